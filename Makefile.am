@@ -339,7 +339,7 @@ EXTRA_DIST += src/swarm/README
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/swarm
 tests_unit_swarm_SOURCES = tests/unit/swarm.c tests/unit/swarm_net.c tests/unit/swarm_net.h tests/unit/swarm_peers.c \
-	tests/unit/swarm_storm.c tests/unit/swarm_waits.c tests/unit/unit.h
+	tests/unit/swarm_flow.c tests/unit/swarm_storm.c tests/unit/swarm_waits.c tests/unit/unit.h
 tests_unit_swarm_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_swarm_LDADD = libgw_swarm.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS) $(CHECK_LIBS)
 endif

@@ -38,6 +38,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	swarm.seed = gw_rng_u64(&n->rng);
 	memcpy(swarm.identity, mesh.self->identity, sizeof swarm.identity);
 	swarm.region = mesh.self->region;
+	swarm.publishes = config->publishes && config->publishes[0];
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)
 		err = gw_board_new(&n->board, &board, why);
@@ -58,7 +59,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 
 void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l)
 {
-	gw_swarm_cap(n->swarm, l->upload_bytes_per_s, l->border_bytes_per_s);
+	gw_swarm_cap(n->swarm, l->upload_bytes_per_s, l->border_bytes_per_s, l->fallback_bytes_per_s);
 	n->disk_bytes = l->disk_bytes;
 	n->keep_ns = 0;
 }

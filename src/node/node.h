@@ -47,7 +47,7 @@ struct gw_node;
 
 /* Limits that can change while it runs; 0: none. */
 struct gw_node_limits {
-	uint64_t upload_bytes_per_s, border_bytes_per_s, disk_bytes;
+	uint64_t upload_bytes_per_s, border_bytes_per_s, disk_bytes, fallback_bytes_per_s;
 };
 
 struct gw_node_config {

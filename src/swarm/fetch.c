@@ -42,11 +42,13 @@ static uint64_t room_in_budget(const struct gw_swarm *s)
 	return s->cfg.budget_bytes > taken ? s->cfg.budget_bytes - taken : 0;
 }
 
-static uint64_t room_for(const struct gw_swarm *s, const struct peer *p)
+/* A window that less urgent objects have filled has room for one block more: it may take long to drain. */
+static uint64_t room_for(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	uint64_t window = gw_swarm_peer_window(s, p), owed = p->outstanding - p->ahead;
+	uint64_t least = o->key > p->urgency && !o->outstanding ? GW_BLOCK_MAX : 0;
 
-	return gw_min_u64(window > owed ? window - owed : 0, room_in_budget(s));
+	return gw_min_u64(window > owed + least ? window - owed : least, room_in_budget(s));
 }
 
 /* What is asked for ahead waits for others: half of the budget is left to what could come now. It is one piece of each
@@ -66,7 +68,7 @@ static uint64_t room_ahead(const struct gw_swarm *s, const struct object *o, con
 /* Grants credit for more of the piece, in whole blocks. */
 static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 {
-	uint64_t room = f->ahead ? room_ahead(s, o, f->peer) : room_for(s, f->peer), left = f->size - f->asked, bytes = left;
+	uint64_t room = f->ahead ? room_ahead(s, o, f->peer) : room_for(s, o, f->peer), left = f->size - f->asked, bytes = left;
 	struct gw_m_piece_get *m;
 
 	if (left > room)
@@ -78,6 +80,8 @@ static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 	m->piece = f->piece;
 	m->offset = f->asked;
 	m->bytes = (uint32_t)bytes;
+	m->urgency = o->key;
+	f->peer->urgency = f->peer->outstanding ? gw_min_u64(f->peer->urgency, o->key) : o->key;
 	if (f->ahead) {
 		f->peer->ahead += bytes;
 		s->ahead_bytes += bytes;
@@ -91,6 +95,7 @@ static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 	f->peer->outstanding += bytes;
 	f->peer->asked_bytes += bytes;
 	gw_swarm_link_use(s, f->peer);
+	o->outstanding += bytes;
 	s->outstanding += bytes;
 }
 
@@ -139,10 +144,11 @@ void gw_swarm_flights_arrived(struct gw_swarm *s, struct object *o, const struct
 			arrived(s, f);
 }
 
-static void owed_less(struct gw_swarm *s, struct peer *p, uint64_t bytes)
+static void owed_less(struct gw_swarm *s, struct object *o, struct peer *p, uint64_t bytes)
 {
 	assert(p->outstanding >= bytes && s->outstanding >= bytes);
 	p->outstanding -= bytes;
+	o->outstanding -= bytes;
 	s->outstanding -= bytes;
 }
 
@@ -160,7 +166,7 @@ static void flight_end(struct gw_swarm *s, struct object *o, struct flight *f, i
 	s->flight_count--;
 	arrived(s, f);
 	if (!f->pushed)
-		owed_less(s, f->peer, f->asked - f->got);
+		owed_less(s, o, f->peer, f->asked - f->got);
 	if (f->checking)
 		s->checking -= f->size;
 	if (cancel && !f->checking && f->peer->linked) {
@@ -222,7 +228,7 @@ static struct holder *next_holder(const struct gw_swarm *s, const struct object 
 
 		if (h->dry == o->change || (!h->bits && !h->whole && !h->source) || !gw_swarm_peer_usable(s, h->peer) ||
 		    h->peer->region == UINT32_MAX || (h->peer->region != 0 && !o->claimed) ||
-		    gw_max_u64(room_for(s, h->peer), h->source ? room_ahead(s, o, h->peer) : 0) <
+		    gw_max_u64(room_for(s, o, h->peer), h->source ? room_ahead(s, o, h->peer) : 0) <
 			    gw_min_u64(GW_BLOCK_MAX, o->m.piece_bytes))
 			continue;
 		if (!best || goes_before(o, h, best))
@@ -244,7 +250,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		int ahead = piece != NO_PIECE && !(gw_swarm_holder_word(o, h, piece / 64) >> (piece % 64) & 1);
 
 		if (piece == NO_PIECE ||
-		    (ahead ? room_ahead(s, o, h->peer) : room_for(s, h->peer)) < gw_min_u64(GW_BLOCK_MAX, piece_size(o, piece)) ||
+		    (ahead ? room_ahead(s, o, h->peer) : room_for(s, o, h->peer)) < gw_min_u64(GW_BLOCK_MAX, piece_size(o, piece)) ||
 		    gw_swarm_better_wait(s, o, h, piece)) {
 			h->dry = o->change;
 			continue;
@@ -395,7 +401,7 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	arrived(s, f);
 	if (!f->pushed) {
 		measure(s, f->peer, f, n);
-		owed_less(s, f->peer, n);
+		owed_less(s, o, f->peer, n);
 	}
 	f->blocks |= bit;
 	f->got += n;
@@ -589,7 +595,7 @@ static void late_one(struct gw_swarm *s, struct object *o, struct flight *f)
 		struct holder *h = o->holders[i];
 
 		if (h->peer != f->peer && h->peer->region == 0 && gw_swarm_peer_usable(s, h->peer) &&
-		    (gw_swarm_holder_word(o, h, piece / 64) >> (piece % 64) & 1) && room_for(s, h->peer) >= f->size &&
+		    (gw_swarm_holder_word(o, h, piece / 64) >> (piece % 64) & 1) && room_for(s, o, h->peer) >= f->size &&
 		    (!best || gw_swarm_queue_ns(h->peer, 0) < gw_swarm_queue_ns(best->peer, 0)))
 			best = h;
 	}

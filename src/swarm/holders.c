@@ -292,6 +292,8 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	gw_swarm_on_word(s, o, h);
 	if (first)
 		h->got_at = o->have;
+	if (!h->answered)
+		h->answer_ns = s->now - h->asked_ns;
 	h->origin = (uint8_t)(first && m->whole);
 	h->answered = 1;
 	h->unknown = m->pieces == 0;

@@ -54,6 +54,7 @@ struct region {
 struct serve {
 	struct object *object;
 	uint32_t piece, at, end;
+	uint64_t urgency;
 };
 
 /* The same of a piece that is on its way here. */
@@ -83,6 +84,7 @@ struct peer {
 
 	uint64_t outstanding;		 /* bytes asked for and not here */
 	uint64_t ahead;			 /* of them of pieces that it does not have yet */
+	uint64_t urgency;		 /* the lowest that it was asked with since it last owed nothing */
 	uint64_t asked_bytes, got_bytes; /* in all */
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
 	uint8_t rtt_measured;
@@ -115,6 +117,7 @@ struct holder {
 	uint64_t claims;
 	uint64_t source; /* stripes for which it is the one to ask in its region */
 	uint64_t asked_ns, ahead_after_ns;
+	uint64_t answer_ns;	   /* how long its first answer took */
 	uint64_t word_ns, told_ns; /* last sign that it is at it; last sign to it that we are */
 	uint8_t denied;		   /* times that it said it had all, and then that it had not */
 	uint32_t got_at;	   /* pieces that were here when it last had a new one */
@@ -168,6 +171,7 @@ struct object {
 	uint64_t *covered, *multi; /* some, or several, of the region have it */
 	uint64_t *news;		   /* verified and not announced yet */
 	uint64_t *first;	   /* small patches: this host brought it into the region */
+	uint64_t *exported;	   /* at a publisher: it has sent all of it to another region; NULL: none yet */
 	uint8_t *avail;		   /* how many of the region have it */
 	uint32_t leaves_left;
 	uint64_t change; /* rises when something may have become possible to ask for */
@@ -182,6 +186,7 @@ struct object {
 	uint64_t astray; /* stripes that did not come by their tree: the rest of them is fetched otherwise */
 	struct flight *flights, **flights_end; /* oldest first: that is mostly the one that is looked for */
 	uint32_t part_asked;		       /* flights of which more can be asked for */
+	uint64_t outstanding;		       /* bytes asked for and not here */
 	uint64_t late_bytes; /* given up in the endgame */
 
 	struct gw_swarm_object count;
@@ -229,7 +234,7 @@ struct gw_swarm {
 	struct ahead *ahead; /* in order */
 	size_t ahead_count, ahead_cap;
 	uint64_t handed;
-	uint64_t tokens, border_tokens, tokens_ns;
+	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns;
 	uint64_t tick_at, news_at, tokens_at;	 /* timers set; 0 none */
 	uint64_t rate_from_ns, rate_bytes, rate; /* of all that comes in */
 	struct gw_swarm_totals total;

@@ -55,6 +55,7 @@ void gw_swarm_object_free(void *v)
 	bitmaps_free(o);
 	free(o->by_region);
 	free(o->absent);
+	free(o->exported);
 	free((void *)o->raw.p);
 	free(o);
 }

@@ -91,23 +91,33 @@ static void queue_end(struct gw_swarm *s, struct peer *p)
 	p->q_at = 0;
 }
 
-static int queue_add(struct gw_swarm *s, struct peer *p, struct object *o, uint32_t piece, uint32_t at, uint32_t end)
+static struct serve *queue_at(const struct peer *p, uint32_t i)
 {
-	struct serve *last;
+	return &p->queue[(p->q_at + i) % GW_SWARM_QUEUE_PEER_MAX];
+}
+
+/* Behind all that is as urgent. */
+static int queue_add(struct gw_swarm *s, struct peer *p, const struct serve *e)
+{
+	uint32_t place = p->q_n, i;
+	struct serve *before;
 
 	if (!p->queue)
 		p->queue = calloc(GW_SWARM_QUEUE_PEER_MAX, sizeof *p->queue);
 	if (!p->queue)
 		return GW_ENOMEM;
-	last = &p->queue[(p->q_at + p->q_n + GW_SWARM_QUEUE_PEER_MAX - 1) % GW_SWARM_QUEUE_PEER_MAX];
-	if (p->q_n && last->object == o && last->piece == piece && last->end == at) {
-		last->end = end;
+	while (place && queue_at(p, place - 1)->urgency < e->urgency)
+		place--;
+	before = place ? queue_at(p, place - 1) : NULL;
+	if (before && before->object == e->object && before->piece == e->piece && before->end == e->at) {
+		before->end = e->end;
 		return 0;
 	}
 	if (p->q_n == GW_SWARM_QUEUE_PEER_MAX || s->queued == GW_SWARM_QUEUE_MAX)
 		return GW_ELIMIT;
-	p->queue[(p->q_at + p->q_n++) % GW_SWARM_QUEUE_PEER_MAX] =
-		(struct serve){.object = o, .piece = piece, .at = at, .end = end};
+	for (i = p->q_n++; i > place; i--)
+		*queue_at(p, i) = *queue_at(p, i - 1);
+	*queue_at(p, place) = *e;
 	s->queued++;
 	ring_add(s, p);
 	return 0;
@@ -119,11 +129,11 @@ static void queue_drop(struct gw_swarm *s, struct peer *p, const struct object *
 	uint32_t i, kept = 0;
 
 	for (i = 0; i < p->q_n; i++) {
-		struct serve *e = &p->queue[(p->q_at + i) % GW_SWARM_QUEUE_PEER_MAX];
+		struct serve *e = queue_at(p, i);
 
 		if (!o || (e->object == o && (piece == UINT32_MAX || e->piece == piece)))
 			continue;
-		p->queue[(p->q_at + kept++) % GW_SWARM_QUEUE_PEER_MAX] = *e;
+		*queue_at(p, kept++) = *e;
 	}
 	s->queued -= p->q_n - kept;
 	p->q_n = kept;
@@ -174,7 +184,7 @@ void gw_swarm_serve_ahead(struct gw_swarm *s, struct object *o, uint32_t piece)
 		if (a->serve.object != o || a->serve.piece != piece)
 			continue;
 		found++;
-		if (queue_add(s, a->peer, o, piece, a->serve.at, a->serve.end))
+		if (queue_add(s, a->peer, &a->serve))
 			refuse(s, a->peer, o->id.b, piece, REFUSE_BUSY);
 	}
 	if (found)
@@ -224,7 +234,7 @@ static int is_coming(const struct object *o, const struct peer *p, uint32_t piec
 
 static int take(struct gw_swarm *s, struct peer *p, const struct serve *e)
 {
-	return is_here(e->object, e->piece) ? queue_add(s, p, e->object, e->piece, e->at, e->end) : ahead_add(s, p, e);
+	return is_here(e->object, e->piece) ? queue_add(s, p, e) : ahead_add(s, p, e);
 }
 
 void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_get *m)
@@ -246,7 +256,7 @@ void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece
 		return;
 	gw_swarm_link_use(s, p);
 	o->count.asked_ns = s->now;
-	switch (take(s, p, &(struct serve){o, m->piece, m->offset, m->offset + m->bytes})) {
+	switch (take(s, p, &(struct serve){o, m->piece, m->offset, m->offset + m->bytes, m->urgency})) {
 	case 0:
 		break;
 	case GW_ENOMEM:
@@ -270,8 +280,8 @@ void gw_swarm_on_cancel(struct gw_swarm *s, struct peer *p, const struct gw_m_pi
 
 void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p)
 {
-	if (p->linked)
-		queue_add(s, p, o, piece, 0, piece_size(o, piece)); /* where there is no room it asks by itself */
+	if (p->linked) /* where there is no room it asks by itself */
+		queue_add(s, p, &(struct serve){o, piece, 0, piece_size(o, piece), UINT64_MAX});
 }
 
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev)
@@ -319,6 +329,26 @@ static void tokens_refill(struct gw_swarm *s)
 	s->tokens_ns = s->now;
 	s->tokens = refill(s->tokens, s->cfg.upload_bytes_per_s, ns);
 	s->border_tokens = refill(s->border_tokens, s->cfg.border_bytes_per_s, ns);
+	s->fallback_tokens = refill(s->fallback_tokens, s->cfg.fallback_bytes_per_s, ns);
+}
+
+/* What it waits for has left the region before: it falls back on the publisher for what others should pass on. */
+static int falls_back(const struct gw_swarm *s, const struct peer *p)
+{
+	const struct serve *e = queue_at(p, 0);
+
+	return s->cfg.fallback_bytes_per_s && p->region != 0 && e->object->exported &&
+	       bit_get(e->object->exported, e->piece);
+}
+
+static void note_export(struct gw_swarm *s, struct object *o, uint32_t piece)
+{
+	if (!o->exported)
+		o->exported = calloc(o->words, sizeof *o->exported);
+	if (o->exported)
+		bit_set(o->exported, piece);
+	else
+		s->err = GW_ENOMEM;
 }
 
 /* May a block go to this peer now? *dry is set where only tokens are missing. */
@@ -327,7 +357,8 @@ static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t byt
 	if (p->handed + bytes > HANDED_PEER_MAX)
 		return 0;
 	if ((s->cfg.upload_bytes_per_s && s->tokens < bytes) ||
-	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes)) {
+	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes) ||
+	    (falls_back(s, p) && s->fallback_tokens < bytes)) {
 		*dry = 1;
 		return 0;
 	}
@@ -354,7 +385,11 @@ static void send_block(struct gw_swarm *s, struct peer *p, uint32_t bytes)
 		s->tokens -= bytes;
 	if (s->cfg.border_bytes_per_s && p->region != 0)
 		s->border_tokens -= bytes;
+	if (falls_back(s, p))
+		s->fallback_tokens -= bytes;
 	e->at += bytes;
+	if (s->cfg.publishes && p->region != 0 && e->at == piece_size(e->object, e->piece))
+		note_export(s, e->object, e->piece);
 	if (e->at < e->end)
 		return;
 	p->q_at = (p->q_at + 1) % GW_SWARM_QUEUE_PEER_MAX;

@@ -166,6 +166,28 @@ static uint64_t hosts_first_ns(const struct gw_swarm *s)
 	return (s->roots ? 3 : 1) * s->cfg.ask_timeout_ns;
 }
 
+/* How soon a block would come from that region, as measured; UINT64_MAX where none of its hosts offers any. */
+static uint64_t distance_ns(const struct gw_swarm *s, const struct object *o, uint32_t region)
+{
+	uint64_t least = UINT64_MAX;
+	size_t i;
+
+	for (i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->peer->region == region && h->count && gw_swarm_peer_usable(s, h->peer))
+			least = gw_min_u64(least, h->answer_ns + GW_BLOCK_MAX * SECOND / gw_swarm_peer_rate(h->peer));
+	}
+	return least;
+}
+
+static int is_nearer(const struct gw_swarm *s, const struct object *o, uint32_t a, uint32_t b)
+{
+	if (s->regions[a].cost != s->regions[b].cost)
+		return s->regions[a].cost < s->regions[b].cost;
+	return distance_ns(s, o, a) < distance_ns(s, o, b);
+}
+
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 {
 	uint8_t done[GW_SWARM_REGIONS_MAX] = {0};
@@ -182,7 +204,7 @@ void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 	for (k = 0; others && k < at_once; k++) {
 		best = 0;
 		for (i = 1; i < s->region_count; i++)
-			if (!done[i] && s->regions[i].n && (!best || s->regions[i].cost < s->regions[best].cost))
+			if (!done[i] && s->regions[i].n && (!best || is_nearer(s, o, i, best)))
 				best = i;
 		if (!best || (best == GW_REGION_MIRROR && k && s->now < o->claimed_ns + hosts_first_ns(s)))
 			return; /* hosts have the first word */

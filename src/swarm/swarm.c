@@ -315,11 +315,14 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 	return s->err ? s->err : out->err;
 }
 
-void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t border_bytes_per_s)
+void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t border_bytes_per_s,
+		  uint64_t fallback_bytes_per_s)
 {
 	s->cfg.upload_bytes_per_s = upload_bytes_per_s;
 	s->cfg.border_bytes_per_s = border_bytes_per_s;
-	s->tokens = s->border_tokens = 0; /* what a higher rate had saved up is not spent under a lower one */
+	s->cfg.fallback_bytes_per_s = fallback_bytes_per_s;
+	/* What a higher rate had saved up is not spent under a lower one. */
+	s->tokens = s->border_tokens = s->fallback_tokens = 0;
 }
 
 /* --- looking in --- */

@@ -31,8 +31,10 @@
  * and at once where the parent's hosts do not fetch the object. A region that has lost all links to others claims
  * nothing until it has one.
  *
- * Nearest: by configured cost between regions; of equals the first, since all must come to the same. Where three
- * regions are known and no costs, the log says so. If a nearer region is fetching it and lies nearer to the one that
+ * Nearest: by configured cost between regions; of equals the one from which a block would come soonest, by measured
+ * round trip and rate. Trees go by cost alone, since all must come to the same: where three regions are known and no
+ * costs, the log says so.
+ * If a nearer region is fetching it and lies nearer to the one that
  * has it, the owner waits for it as long: so regions form chains and trees. An origin is spared: while others of its
  * region are fetching, a host that has all gives other regions only the stripes that it ranks first for, and inside its
  * region a piece that nobody else has goes to the stripe's owner alone, one that fetching hosts have comes from these.
@@ -53,7 +55,9 @@
  * time, or nothing but refusals, is left alone for 1, 2, 4, … 64 s; one that sends a bad piece, or bytes nobody asked
  * for, is not asked again, a mirror not for 10 minutes, since it may be repaired. Both are logged. Serving: at most 256
  * requests queued a peer and 8192 in all, block by block round robin over the peers, at most 1 MiB handed to one link's
- * queue and 16 MiB to all, under upload_bytes_per_s and border_bytes_per_s.
+ * queue and 16 MiB to all, under upload_bytes_per_s and border_bytes_per_s; of one peer's requests the most urgent
+ * first. A publisher sends each piece out once at full speed; further copies, which regions ask for when their parents
+ * fail them, share one token bucket, so that no failure stampedes the trainer.
  *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
@@ -108,6 +112,8 @@ struct gw_swarm_config {
 	uint64_t eager_max_bytes;    /* 0: no pushes */
 	uint64_t upload_bytes_per_s; /* 0: no cap */
 	uint64_t border_bytes_per_s; /* 0: no cap; of what leaves the region */
+	uint64_t fallback_bytes_per_s; /* 0: no cap; of that, at a publisher, pieces that it has sent out before */
+	int publishes;
 	uint64_t silence_ns;	     /* 1 s: who says nothing for so long is not waited for */
 	uint64_t ask_timeout_ns;     /* 500 ms */
 	uint64_t settle_ns;	     /* 2 s */
@@ -124,8 +130,9 @@ void gw_swarm_free(struct gw_swarm *s);
  * object is complete. GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actions *out);
 
-/* New caps on what this host sends, from now on: in all, and out of the region, whatever others of it send; 0: none. */
-void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t border_bytes_per_s);
+/* New caps on what this host sends, from now on, whatever others of its region send; as in the configuration. */
+void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t border_bytes_per_s,
+		  uint64_t fallback_bytes_per_s);
 
 struct gw_swarm_object {
 	uint32_t pieces, have, in_flight;

@@ -56,7 +56,7 @@ class Known(Fleet):
         self.trainer.start()
 
 
-def story() -> None:
+def test() -> None:
     versions = series("lr1e-6/bf16", 3)
     with Lab(BUILD, ["eu", "us", "ap"], [POLICY], KEEP) as lab:
         fleet = Known(lab, {"us": 1, "ap": 1})
@@ -69,17 +69,6 @@ def story() -> None:
         fleet.islands[0].stop()
         fleet.engines.pop(fleet.islands[0].name).kill()
         fleet.from_the_folder_of_an_anchor(fleet.islands[1])
-
-
-def test() -> None:
-    """Twice at most: where a host asks for the anchor before it knows the steps, these wait behind it, once in some twenty starts."""
-    try:
-        story()
-    except Failed as e:
-        if "has fetched an anchor before" not in str(e):
-            raise
-        print(f"- once more, since {e}")
-        story()
 
 
 if __name__ == "__main__":

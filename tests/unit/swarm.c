@@ -453,6 +453,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_changed_view_does_not_fetch_twice);
 	tcase_set_timeout(t, 60);
 	suite_add_tcase(s, t);
+	suite_add_tcase(s, swarm_flow_case());
 	suite_add_tcase(s, swarm_peers_case());
 	suite_add_tcase(s, swarm_storm_case());
 	suite_add_tcase(s, swarm_waits_case());

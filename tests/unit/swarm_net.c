@@ -76,7 +76,9 @@ static void later(struct net *n, uint64_t at, int to, const struct gw_event *ev,
 
 static uint64_t delay(const struct net *n, int a, int b)
 {
-	return n->hosts[a].region == n->hosts[b].region ? n->near_ns : n->far_ns;
+	if (n->hosts[a].region == n->hosts[b].region)
+		return n->near_ns;
+	return n->far_ns + n->hosts[a].remote_ns + n->hosts[b].remote_ns;
 }
 
 /* --- actions --- */

@@ -45,6 +45,7 @@ struct net_host {
 	struct net_store store[NET_OBJECTS];
 	uint64_t uplink_free_ns, uplink_bytes_per_s; /* 0: as all others */
 	uint64_t opens_ns; /* how long its store takes to open an object; 0: hardly any time */
+	uint64_t remote_ns; /* so much longer is every way over a border, to it and from it */
 	uint64_t blocks_out;
 	const char *logs[NET_LOGS];
 	gw_host log_host[NET_LOGS];
@@ -103,6 +104,7 @@ gw_host net_handle(int host);
 int net_logged(const struct net *n, int host, const char *part, int about);
 struct gw_swarm_object net_count(const struct net *n, int host, int object);
 
+TCase *swarm_flow_case(void);
 TCase *swarm_peers_case(void);
 TCase *swarm_storm_case(void);
 TCase *swarm_waits_case(void);

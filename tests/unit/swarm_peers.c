@@ -468,7 +468,7 @@ START_TEST(a_border_has_its_own_cap_and_caps_change_at_any_time)
 	ck_assert_uint_le(net_into(&net, 0, 1), 5 << 20);
 	ck_assert_uint_ge(net_into(&net, 0, 1), 3 << 20);
 	for (int i = 0; i < 2; i++)
-		gw_swarm_cap(net.hosts[i].swarm, 0, 0);
+		gw_swarm_cap(net.hosts[i].swarm, 0, 0, 0);
 	ck_assert(net_run(&net, 0, began + 3 * NET_S));
 	net_free(&net);
 }

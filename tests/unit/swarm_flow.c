@@ -1,0 +1,89 @@
+/* Stories of narrow ways: what goes first, from where, and how much an origin gives. */
+#include "swarm_net.h"
+
+enum { KIB = 1024, MIB = 1024 * KIB };
+
+static struct net net;
+
+/* The window was wide when the anchor was asked for, and would now take half a minute to drain. */
+START_TEST(a_step_overtakes_an_anchor_that_was_asked_for_before)
+{
+	net_trainer_and(&net, 1, 2000);
+	net_object(&net, 1, 1, 0, 64 * KIB);
+	net_give(&net, 0, 1, 1);
+	net_want_all(&net, 0);
+	while (net_count(&net, 1, 0).in_flight < 100)
+		net_run(&net, -1, net.now + NET_MS);
+	gw_swarm_cap(net.hosts[0].swarm, 200 * KIB, 0, 0);
+	net_run(&net, -1, net.now + 3 * NET_S);
+	net_want(&net, 0, 1, 1000);
+	net_want(&net, 1, 1, 1000);
+	ck_assert(net_run(&net, 1, net.now + 2 * NET_S));
+	net_free(&net);
+}
+END_TEST
+
+/* Two regions of equal cost have it. One of them, the first or the second, is far or slow. */
+START_TEST(of_equal_costs_the_nearest_by_measure_gives_it)
+{
+	int worse = _i % 2, i;
+
+	net_init(&net, 3);
+	for (i = 0; i < 3; i++)
+		net_add(&net, i);
+	if (_i < 2)
+		net.hosts[worse].remote_ns = 100 * NET_MS;
+	else
+		net.hosts[worse].uplink_bytes_per_s = 300 * KIB;
+	net_meet(&net);
+	net_object(&net, 0, 1000, 0, 64 * KIB);
+	net_give(&net, 0, 0, 1000);
+	net_give(&net, 1, 0, 1000);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
+	ck_assert_uint_le(net.border_bytes[0][worse][2], net_payload(&net, 0) / 20);
+	net_free(&net);
+}
+END_TEST
+
+/* The only region that had it is gone, and five others turn to the publisher at once. */
+START_TEST(who_falls_back_on_the_publisher_shares_one_bucket)
+{
+	uint64_t before;
+	int i;
+
+	net_init(&net, 4);
+	net.cfg.publishes = 1;
+	net.cfg.fallback_bytes_per_s = MIB;
+	net_add(&net, 0);
+	net.cfg.publishes = 0;
+	for (i = 1; i < 7; i++)
+		net_add(&net, i);
+	net_meet(&net);
+	net_object(&net, 0, 256, 0, 64 * KIB);
+	net_give(&net, 0, 0, 256);
+	net_want(&net, 0, 0, 1);
+	net_want(&net, 1, 0, 1);
+	net_run(&net, -1, net.now + 3 * NET_S);
+	ck_assert_msg(net_whole(&net, 1, 0), "the first copy was held back");
+	net_kill(&net, 1);
+	net_down(&net, 1);
+	before = net_count(&net, 0, 0).border_tx_bytes;
+	net_want_all(&net, 0);
+	net_run(&net, -1, net.now + 5 * NET_S);
+	ck_assert_uint_le(net_count(&net, 0, 0).border_tx_bytes - before, 5 * MIB + GW_BLOCK_MAX);
+	ck_assert(net_run(&net, 0, net.now + 100 * NET_S));
+	net_free(&net);
+}
+END_TEST
+
+TCase *swarm_flow_case(void)
+{
+	TCase *t = tcase_create("flow");
+
+	tcase_add_test(t, a_step_overtakes_an_anchor_that_was_asked_for_before);
+	tcase_add_loop_test(t, of_equal_costs_the_nearest_by_measure_gives_it, 0, 4);
+	tcase_add_test(t, who_falls_back_on_the_publisher_shares_one_bucket);
+	tcase_set_timeout(t, 60);
+	return t;
+}
