@@ -1,23 +1,15 @@
 /*
- * What to ask of whom, what comes of it, and who is to blame.
+ * What to ask of whom, and what comes of it.
  */
-#include "base/log.h"
 #include "swarm/inner.h"
 
 enum {
-	STALL_DOUBLINGS = 6,
 	LATE_SHARE = 50,
 	LATE_BYTES_MIN = 256 << 10,
-	WORDS_MIN_S = 10,
-	WORDS_NEW_S = 2, /* where it has never sent anything */
-	STALL_MAX_S = 120,
-	FAR_RATE = 1 << 20,
-	FAR_SHARES = 32,
 	REFUSALS_MAX = 8,
 	YIELDS_MAX = 6,
 };
 #define YIELD_SLACK_NS (25 * MS)
-#define HOLLOW_NS (600 * SECOND)
 #define LATE_MIN_NS (500 * MS)
 #define RATE_WINDOW_NS (50 * MS)
 #define REFUSAL_NS (250 * MS)
@@ -65,6 +57,13 @@ static uint64_t room_ahead(const struct gw_swarm *s, const struct object *o, con
 			  room_in_budget(s));
 }
 
+static void begins_to_owe(const struct gw_swarm *s, struct peer *p)
+{
+	p->heard_ns = p->window_from_ns = s->now;
+	p->window_bytes = 0;
+	p->mark = s->regions[p->region].blocks;
+}
+
 /* Grants credit for more of the piece, in whole blocks. */
 static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 {
@@ -87,8 +86,7 @@ static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 		s->ahead_bytes += bytes;
 	} else if (f->peer->outstanding == f->peer->ahead) {
 		f->probe = f->asked == 0 && !f->peer->ahead;
-		f->peer->heard_ns = f->peer->window_from_ns = s->now;
-		f->peer->window_bytes = 0;
+		begins_to_owe(s, f->peer);
 	}
 	f->asked += (uint32_t)bytes;
 	o->part_asked -= f->asked == f->size;
@@ -126,10 +124,8 @@ static void arrived(struct gw_swarm *s, struct flight *f)
 		return;
 	f->ahead = 0;
 	f->was_ahead = 1;
-	if (p->outstanding == p->ahead) {
-		p->heard_ns = p->window_from_ns = s->now;
-		p->window_bytes = 0;
-	}
+	if (p->outstanding == p->ahead)
+		begins_to_owe(s, p);
 	f->heard_ns = s->now;
 	p->ahead -= f->asked - f->got;
 	s->ahead_bytes -= f->asked - f->got;
@@ -309,6 +305,7 @@ static void measure(struct gw_swarm *s, struct peer *p, struct flight *f, uint64
 	if (f->blocks == 0 && p->rtt_measured && !f->was_ahead && !f->pushed)
 		yield(s, p, s->now - f->began_ns);
 	p->heard_ns = f->heard_ns = s->now;
+	s->regions[p->region].blocks++;
 	p->refusals = 0;
 	p->window_bytes += bytes;
 	/* Over a round trip, since what waited at a border comes in bursts. */
@@ -366,24 +363,6 @@ static struct flight *flight_of(struct gw_swarm *s, struct object *o, struct pee
 	return f;
 }
 
-/* What it says counts from now on: it is asked for it anew. */
-static void gives_again(struct gw_swarm *s, struct peer *p)
-{
-	size_t i;
-
-	if (!p->hollow_until_ns)
-		return;
-	p->hollow_until_ns = 0;
-	for (i = 0; i < s->object_count; i++) {
-		struct holder *h = gw_swarm_holder_get(s->order[i], p);
-
-		if (!h || !gw_swarm_object_fetching(s->order[i]))
-			continue;
-		gw_swarm_holder_clear(s->order[i], h);
-		gw_swarm_have_ask(s, s->order[i], h);
-	}
-}
-
 static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, const struct gw_m_block *m)
 {
 	uint32_t bit = 1u << (m->offset / GW_BLOCK_MAX), n = (uint32_t)m->data.n;
@@ -418,7 +397,7 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	f->checking = 1;
 	s->checking += f->size;
 	f->peer->stalls = 0;
-	gives_again(s, f->peer);
+	gw_swarm_gives_again(s, f->peer);
 	a = gw_actions_add(s->out, GW_ACT_PIECE_CHECK);
 	a->host = f->peer->host;
 	a->object = o->id;
@@ -431,6 +410,8 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 	struct flight *f;
 
 	count_block(s, o, p, m->data.n);
+	if (!p->got_bytes) /* it was only slow to begin */
+		gw_swarm_gives_again(s, p);
 	p->got_bytes += m->data.n;
 	if (may_push(s, o, p))
 		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
@@ -445,9 +426,6 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 	else
 		count_duplicate(s, o, m->data.n); /* given up, or here from elsewhere */
 }
-
-static void stall(struct gw_swarm *s, struct peer *p);
-static void give_up(struct gw_swarm *s, struct peer *p);
 
 /* Nonzero where nothing but refusals has come for long: then what it says it has must not count, or nobody in the
  * region would get it from elsewhere. */
@@ -467,7 +445,7 @@ static int refuses_all(struct gw_swarm *s, struct peer *p)
 static void lacks(struct gw_swarm *s, struct object *o, struct holder *h, uint32_t piece)
 {
 	if (h->whole && ++h->denied == 2)
-		give_up(s, h->peer);
+		gw_swarm_caught(s, h->peer, "does not send what it says it has: not counted on");
 	else
 		gw_swarm_holder_lacks(o, h, piece);
 }
@@ -487,7 +465,7 @@ void gw_swarm_on_refuse(struct gw_swarm *s, struct peer *p, const struct gw_m_pi
 	if (ahead && h) /* it sees no way to it either */
 		h->ahead_after_ns = s->now + AHEAD_RETRY_NS;
 	else if (refuses_all(s, p))
-		stall(s, p);
+		gw_swarm_stall(s, p);
 	else if (m->reason == 1 && h)
 		lacks(s, o, h, m->piece);
 	else
@@ -535,50 +513,6 @@ void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev)
 
 /* --- time --- */
 
-/* It owes blocks and is silent. */
-static int is_silent(const struct gw_swarm *s, const struct peer *p)
-{
-	return p->outstanding > p->ahead &&
-	       s->now > gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns) + gw_swarm_silence_ns(s, p);
-}
-
-/* It gives nothing but words for much longer than blocks should take. */
-static int is_hollow(const struct gw_swarm *s, const struct peer *p)
-{
-	uint64_t owed = p->outstanding - p->ahead;
-	/* Across a border many others may have their blocks first. */
-	double rate = p->region == 0 ? (double)gw_swarm_peer_rate(p) / 4
-				     : (double)(p->rate ? p->rate : FAR_RATE) / FAR_SHARES;
-	uint64_t limit = 4 * p->rtt_ns + (uint64_t)((double)owed * 1e9 / rate);
-
-	limit = gw_min_u64(gw_max_u64(limit, (p->rate ? WORDS_MIN_S : WORDS_NEW_S) * SECOND), STALL_MAX_S * SECOND);
-	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + limit;
-}
-
-static void stall(struct gw_swarm *s, struct peer *p)
-{
-	size_t i;
-
-	p->stalled_until_ns = s->now + (SECOND << (p->stalls < STALL_DOUBLINGS ? p->stalls : STALL_DOUBLINGS));
-	p->stalls++;
-	gw_swarm_log_host(s, GW_LOG_WARN, p->host,
-			  gw_swarm_peer_hollow(s, p) ? "does not send what it says it has: not counted on"
-						     : "does not send what it was asked for: left alone for a while");
-	gw_swarm_flights_drop_peer(s, p, 1);
-	for (i = 0; i < s->object_count; i++) {
-		struct holder *h = gw_swarm_holder_get(s->order[i], p);
-
-		if (h)
-			gw_swarm_holder_clear(s->order[i], h);
-	}
-}
-
-static void give_up(struct gw_swarm *s, struct peer *p)
-{
-	p->hollow_until_ns = s->now + HOLLOW_NS;
-	stall(s, p);
-}
-
 /* The last pieces of an object, where one is late: from the start, from somebody else in the region. */
 static void late_one(struct gw_swarm *s, struct object *o, struct flight *f)
 {
@@ -623,6 +557,20 @@ static void late(struct gw_swarm *s, struct object *o)
 	}
 }
 
+/* Another host is to give that stripe by now, and has the piece. */
+static int is_replaced(const struct gw_swarm *s, const struct object *o, const struct flight *f)
+{
+	size_t i;
+
+	for (i = 0; s->now > f->began_ns + s->cfg.ask_timeout_ns && i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if ((h->source & gw_swarm_holder_word(o, h, f->piece / 64)) >> f->piece % 64 & 1)
+			return 1;
+	}
+	return 0;
+}
+
 /* Does the host of whom it was asked ahead still seem to get it? */
 static int is_awaited(const struct gw_swarm *s, const struct object *o, const struct flight *f, const struct holder *h)
 {
@@ -630,7 +578,7 @@ static int is_awaited(const struct gw_swarm *s, const struct object *o, const st
 
 	return !o->avail[f->piece] && /* else it is to be had in the region */
 	       (gw_swarm_is_heard(s, o, h) || s->now < gw_max_u64(f->began_ns, s->awake_ns) + answers_ns) &&
-	       !gw_swarm_tree_is_late(s, o, f->piece % GW_SWARM_STRIPES);
+	       !gw_swarm_tree_is_late(s, o, f->piece % GW_SWARM_STRIPES) && !is_replaced(s, o, f);
 }
 
 /* What was asked for ahead and does not come there either is asked for elsewhere. Returns the next flight. */
@@ -659,9 +607,7 @@ void gw_swarm_flights_tick(struct gw_swarm *s)
 	for (i = 0; i < s->object_count; i++) {
 		f = s->order[i]->flights;
 		while (f) {
-			if (!f->checking && (is_silent(s, f->peer) || is_hollow(s, f->peer))) {
-				/* Who was silent once may have stopped; since then it has answered. */
-				(is_silent(s, f->peer) && !f->peer->stalls ? stall : give_up)(s, f->peer);
+			if (!f->checking && gw_swarm_overdue(s, s->order[i], f->peer)) {
 				f = s->order[i]->flights; /* the list has changed */
 				continue;
 			}

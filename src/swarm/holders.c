@@ -4,7 +4,7 @@
 #include "base/log.h"
 #include "swarm/inner.h"
 
-enum { NEAR_MAX = 64 };
+enum { NEAR_MAX = 64, REPEATS = 4 /* an answer, and the news that was due then: two messages each */ };
 #define ASK_AGAIN_NS (3 * SECOND)
 
 struct holder *gw_swarm_holder_get(const struct object *o, const struct peer *p)
@@ -133,6 +133,7 @@ void gw_swarm_have_ask(struct gw_swarm *s, struct object *o, struct holder *h)
 	if (!h || !h->peer->linked)
 		return;
 	h->asked_ns = s->now;
+	h->may_repeat += REPEATS;
 	memcpy(gw_swarm_send_about(s, h->peer, GW_MSG_have_ask)->u.have_ask.object, o->id.b, 32);
 }
 
@@ -146,6 +147,7 @@ static void have_send(struct gw_swarm *s, struct object *o, struct peer *p, cons
 
 	memcpy(m->object, o->id.b, 32);
 	m->pieces = o->n;
+	m->lacks = o->n - o->have;
 	m->whole = bits == NULL;
 	if (!bits)
 		return;
@@ -274,6 +276,31 @@ static int holder_bits(struct gw_swarm *s, struct object *o, struct holder *h, c
 	return 0;
 }
 
+/* It names pieces, and all of them were known. */
+static int is_old_news(const struct object *o, const struct holder *h, const struct gw_m_have *m)
+{
+	size_t i, at = m->first / 8;
+	uint8_t any = 0;
+
+	for (i = 0; i < m->bits.n; i++, at++) {
+		if (!h->bits || at / 8 >= o->words || m->bits.p[i] & ~(h->bits[at / 8] >> at % 8 * 8))
+			return 0;
+		any |= m->bits.p[i];
+	}
+	return any != 0;
+}
+
+/* That, and "no part in it", are only ever said in answer. */
+static int is_unasked(const struct object *o, struct holder *h, const struct gw_m_have *m)
+{
+	if (m->pieces && !is_old_news(o, h, m))
+		return 0;
+	if (!h->may_repeat)
+		return 1;
+	h->may_repeat--;
+	return 0;
+}
+
 void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have *m)
 {
 	struct object *o = gw_swarm_object_get(s, m->object);
@@ -284,11 +311,16 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 		p->lags = 0;
 	if (!h || !gw_swarm_object_fetching(o) || p->banned || !h->asked_ns)
 		return;
+	if (is_unasked(o, h, m)) {
+		gw_swarm_strike(s, p);
+		return;
+	}
 	first = !h->answered || h->unknown;
 	if (first || m->whole || !m->pieces) {
 		o->change++;
 		o->reconsider = 1;
 	}
+	gw_swarm_on_lacks(o, h, m->lacks);
 	gw_swarm_on_word(s, o, h);
 	if (first)
 		h->got_at = o->have;
@@ -325,6 +357,11 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	gw_swarm_flights_arrived(s, o, h);
 }
 
+int gw_swarm_listens(const struct holder *h)
+{
+	return h->tells && h->peer->linked && (!h->whole || h->peer->lies_until_ns);
+}
+
 /* It has all of the news itself, as far as we know. */
 static int lacks_some(const struct object *o, const struct holder *h, size_t from, size_t to)
 {
@@ -345,7 +382,7 @@ static void news_send(struct gw_swarm *s, struct object *o)
 	for (i = 0; i < o->holder_count; i++) {
 		struct holder *h = o->holders[i];
 
-		if (!h->tells || h->whole || !h->peer->linked || !lacks_some(o, h, from, to))
+		if (!gw_swarm_listens(h) || (!h->whole && !lacks_some(o, h, from, to)))
 			continue;
 		h->told_ns = s->now;
 		have_send_span(s, o, h->peer, o->news, from, to);

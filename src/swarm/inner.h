@@ -47,6 +47,7 @@ struct region {
 	size_t n;	       /* live members */
 	struct peer **members; /* of the own region: these, in order of arrival */
 	size_t cap;
+	uint64_t blocks;       /* that came from there */
 	uint8_t publishes;     /* a publisher was seen there */
 };
 
@@ -95,10 +96,13 @@ struct peer {
 	uint64_t window_from_ns, window_bytes; /* of the rate being measured */
 	uint64_t stalled_until_ns, refused_until_ns; /* refusals count once until then */
 	uint64_t hollow_until_ns;  /* it gave nothing but words: until then, or a piece, these count for nothing */
+	uint64_t lies_until_ns;	   /* it contradicted itself: the same, and no piece makes up for it */
+	uint64_t strikes_ns;	   /* when the senseless messages that it has sent are all forgotten */
+	uint64_t mark;		   /* blocks that had come from its region when it first owed us one */
 	unsigned stalls, refusals; /* refusals: since the last block */
 
 	struct taken *taken;	    /* TAKEN_MAX, a ring; NULL: it has asked for nothing */
-	uint32_t taken_at, repeats; /* repeats: times that it asked for the same again */
+	uint32_t taken_at;
 	struct serve *queue; /* GW_SWARM_QUEUE_PEER_MAX, a ring */
 	uint32_t q_at, q_n;
 	uint64_t handed;	   /* bytes given to BLOCK_SEND and not yet sent */
@@ -119,7 +123,9 @@ struct holder {
 	uint64_t asked_ns, ahead_after_ns;
 	uint64_t answer_ns;	   /* how long its first answer took */
 	uint64_t word_ns, told_ns; /* last sign that it is at it; last sign to it that we are */
+	uint8_t trails;		   /* when it last spoke it was far behind its region */
 	uint8_t denied;		   /* times that it said it had all, and then that it had not */
+	uint32_t may_repeat;	   /* messages in which it may tell what is known, since it was asked */
 	uint32_t got_at;	   /* pieces that were here when it last had a new one */
 	uint64_t dry; /* the object's `change` when nothing was left to ask of it; 0 never */
 };
@@ -341,6 +347,8 @@ void gw_swarm_news_flush(struct gw_swarm *s);
 /* All of it is here: tells those who want to know. */
 void gw_swarm_news_whole(struct gw_swarm *s, struct object *o);
 uint64_t gw_swarm_holder_word(const struct object *o, const struct holder *h, size_t w);
+/* Does it want to hear what this host gets? Also one that only says it has all: else it would pull all of it across. */
+int gw_swarm_listens(const struct holder *h);
 /* Links and questions inside the region, while the object is fetched. */
 void gw_swarm_look_around(struct gw_swarm *s, struct object *o);
 
@@ -374,9 +382,23 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i);
 /* It says that it is at it, and gets nothing. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h);
+/* It says that it lacks so many pieces. */
+void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks);
 void gw_swarm_on_word(struct gw_swarm *s, struct object *o, struct holder *h);
 /* Says that we are at it to whom we have told nothing for a while. */
 void gw_swarm_words(struct gw_swarm *s);
+
+/* --- blame.c: who is not counted on --- */
+/* Left alone for a while, longer each time. */
+void gw_swarm_stall(struct gw_swarm *s, struct peer *p);
+/* Judges a peer that owes blocks. Nonzero where it is waited for no longer: its flights are gone. */
+int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p);
+/* It does send: what it says counts from now on, and it is asked for it anew. */
+void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p);
+/* It has contradicted itself. Named in the log; its flights are gone. */
+void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why);
+/* It has sent what makes no sense, as a race may now and then. Who does so all the time is caught. */
+void gw_swarm_strike(struct gw_swarm *s, struct peer *p);
 
 /* --- tree.c: over which regions a stripe travels --- */
 /* Anew where the regions have changed. */

@@ -53,7 +53,7 @@ int gw_swarm_peer_usable(const struct gw_swarm *s, const struct peer *p)
 
 int gw_swarm_peer_hollow(const struct gw_swarm *s, const struct peer *p)
 {
-	return s->now < p->hollow_until_ns;
+	return s->now < gw_max_u64(p->hollow_until_ns, p->lies_until_ns);
 }
 
 uint64_t gw_swarm_peer_rate(const struct peer *p)
@@ -85,7 +85,7 @@ static void forget_holdings(struct gw_swarm *s, const struct peer *p)
 			continue;
 		gw_swarm_holder_clear(s->order[i], h);
 		h->claims = 0;
-		h->tells = 0;
+		h->tells &= p->banned; /* who heard no news would pull everything across the border */
 	}
 }
 

@@ -1,10 +1,9 @@
 /*
  * What others ask of this host: bounded queues, block by block in turn, under the caps.
  */
-#include "base/log.h"
 #include "swarm/inner.h"
 
-enum { REFUSE_NOT_HERE = 1, REFUSE_BUSY = 2, REFUSE_SENSELESS = 3, REPEATS_MAX = 64 };
+enum { REFUSE_NOT_HERE = 1, REFUSE_BUSY = 2, REFUSE_SENSELESS = 3 };
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
 
@@ -33,8 +32,7 @@ static int is_taken(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_
 		if (!t->ns || t->object != now.object || t->piece != now.piece || t->at != now.at ||
 		    s->now > t->ns + TAKEN_NS)
 			continue;
-		if (++p->repeats == REPEATS_MAX)
-			gw_swarm_log_host(s, GW_LOG_WARN, p->host, "asks for the same again and again: gets it once");
+		gw_swarm_strike(s, p);
 		return 1;
 	}
 	p->taken[p->taken_at++ % TAKEN_MAX] = now;
@@ -254,6 +252,10 @@ void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece
 	}
 	if (is_taken(s, p, m))
 		return;
+	if (p->region != 0 && s->now < p->lies_until_ns) { /* a border is too narrow to be shared with it */
+		refuse(s, p, m->object, m->piece, REFUSE_BUSY);
+		return;
+	}
 	gw_swarm_link_use(s, p);
 	o->count.asked_ns = s->now;
 	switch (take(s, p, &(struct serve){o, m->piece, m->offset, m->offset + m->bytes, m->urgency})) {

@@ -73,7 +73,7 @@ static int stands_aside(const struct gw_swarm *s, const struct object *o, const 
 {
 	const struct holder *h = gw_swarm_holder_get(o, p);
 
-	if (gw_swarm_peer_hollow(s, p) || (p->lags && p->lags == gw_le64(o->m.run)))
+	if (gw_swarm_peer_hollow(s, p) || (h && h->trails) || (p->lags && p->lags == gw_le64(o->m.run)))
 		return 1;
 	if (h && h->answered)
 		return h->unknown && s->now >= o->claimed_ns + s->cfg.ask_timeout_ns;
@@ -265,7 +265,7 @@ static int comes_before(const struct gw_swarm *s, uint32_t region, uint32_t sour
 /* Any host of the parent region may give what it has, an origin only the stripes that it ranks first for. */
 static uint64_t from_parent(const struct gw_swarm *s, const struct object *o, const struct holder *h)
 {
-	uint64_t stripes = by_tree(s, o) & (h->origin ? h->source : ~0ull), mask = 0;
+	uint64_t stripes = by_tree(s, o) & (h->origin || gw_swarm_peer_hollow(s, h->peer) ? h->source : ~0ull), mask = 0;
 	uint32_t i;
 
 	for (i = 0; stripes && i < GW_SWARM_STRIPES; i++)

@@ -246,14 +246,17 @@ void gw_swarm_on_claim(struct gw_swarm *s, struct peer *p, const struct gw_m_cla
 	struct object *o = gw_swarm_object_get(s, m->object);
 	struct holder *h;
 
-	if (!o || !gw_swarm_object_fetching(o) || !p->up || p->region != 0)
+	if (p->up && p->region != 0) /* claims stay inside a region */
+		gw_swarm_strike(s, p);
+	if (!o || !gw_swarm_object_fetching(o) || !p->up || p->region != 0 || p->banned || gw_swarm_peer_hollow(s, p))
 		return;
 	h = gw_swarm_holder_make(s, o, p);
 	if (!h)
 		return;
 	/* A claim that ends is news too: mostly its pieces are here, and the word of them is on its way. */
 	gw_swarm_on_word(s, o, h);
-	yield_to(s, o, p, m->stripes & ~h->claims);
+	if (!h->trails)
+		yield_to(s, o, p, m->stripes & ~h->claims);
 	if (h->claims != m->stripes) {
 		o->change++;
 		o->reconsider = 1;

@@ -19,10 +19,12 @@
  * hears of nobody at a stripe, asks the owner after k × silence, and takes over after three times as long.
  *
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
- * here is not waited for, nor in the next object of that run until it has all of one. Who owes blocks and sends only
- * words, is silent twice without a piece between, or says twice that it has all and then that it has not, is named, and
- * for 10 minutes or until a piece comes from it what it has counts for nobody and it is asked last. Who asks for the
- * same blocks again within a second gets them once, and is named when that goes on.
+ * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
+ * Who owes blocks and sends only words, is silent twice without a piece between, or has never sent a block while its
+ * neighbours send many, is named; for 10 minutes or until a piece comes from it what it has or claims counts for nobody,
+ * and it is asked last. The same, whatever it sends later, for who says twice that it has all and then that it has not,
+ * or goes on repeating requests and news; it gets nothing across a border either. All of them still hear what their
+ * region has and are served there: else they would pull everything across.
  *
  * Trees. Where members with the role of a publisher are known, in up to three regions, each stripe travels from theirs
  * by a tree over all regions, another one for each stripe, which all hosts compute alike (tree.c): an owner pulls from

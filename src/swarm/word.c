@@ -6,16 +6,30 @@
 #include "swarm/inner.h"
 
 enum { WORDS = 4, PROMISE_SILENCES = 10, PROMISE_TIMES = 4, BORDER_RATE_MIN = 1 << 20, IDLE_SHARE = 2, IDLE_MIN = 16 };
+enum { TRAIL_SHARE = 4, TRAIL_MIN = 2 * GW_SWARM_STRIPES };
 
 uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 {
 	return s->cfg.silence_ns + gw_min_u64(4 * p->rtt_ns, SECOND); /* that of a slow host counts its blocks, too */
 }
 
-/* It got nothing while this host got half of the object; or nothing of the last one. */
+void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
+{
+	uint64_t has = lacks < o->n ? o->n - lacks : 0, least = TRAIL_SHARE * has + gw_max_u64(o->n / 16, TRAIL_MIN);
+	size_t i;
+
+	h->trails = h->peer->region == 0 && o->have > least;
+	for (i = 0; h->peer->region != 0 && least < o->n && i < o->holder_count; i++) {
+		const struct holder *q = o->holders[i];
+
+		h->trails |= q->peer->region == h->peer->region && !q->whole && q->count > least;
+	}
+}
+
+/* It is far behind its region; it got nothing while this host got half of the object; or nothing of the last one. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h)
 {
-	return !h->whole && ((h->peer->lags && h->peer->lags == gw_le64(o->m.run)) ||
+	return !h->whole && (h->trails || (h->peer->lags && h->peer->lags == gw_le64(o->m.run)) ||
 			     o->have >= h->got_at + gw_max_u64(o->n / IDLE_SHARE, IDLE_MIN));
 }
 
@@ -54,13 +68,14 @@ void gw_swarm_on_word(struct gw_swarm *s, struct object *o, struct holder *h)
 		o->stripes[__builtin_ctzll(stripes)].word_ns = s->now;
 }
 
-static void say(struct gw_swarm *s, struct peer *p, const struct gw_digest *object, uint32_t pieces, int whole)
+static void say(struct gw_swarm *s, struct peer *p, const struct object *o)
 {
 	struct gw_m_have *m = &gw_swarm_send_about(s, p, GW_MSG_have)->u.have;
 
-	memcpy(m->object, object->b, 32);
-	m->pieces = pieces;
-	m->whole = (uint8_t)whole;
+	memcpy(m->object, o->id.b, 32);
+	m->pieces = o->n;
+	m->lacks = o->n - o->have;
+	m->whole = o->whole;
 }
 
 /* To those who asked for news of what this host fetches. */
@@ -71,13 +86,12 @@ static void say_fetching(struct gw_swarm *s, struct object *o, uint64_t every)
 	for (i = 0; i < o->holder_count; i++) {
 		struct holder *h = o->holders[i];
 
-		if (!h->tells || h->whole || !h->peer->linked || s->now < h->told_ns + every)
+		if (!gw_swarm_listens(h) || s->now < h->told_ns + every)
 			continue;
 		h->told_ns = s->now;
 		if (o->claimed && h->peer->region == 0)
 			gw_swarm_claims_tell(s, o, h->peer);
-		else
-			say(s, h->peer, &o->id, o->n, 0);
+		say(s, h->peer, o);
 	}
 }
 
@@ -96,7 +110,7 @@ static void say_sending(struct gw_swarm *s, uint64_t every)
 		p->sent_ns = s->now;
 		o = p->q_n ? p->queue[p->q_at].object : gw_swarm_object_get(s, p->sent.b);
 		if (o && p->linked)
-			say(s, p, &o->id, o->n, o->whole);
+			say(s, p, o);
 	}
 }
 

@@ -1,4 +1,5 @@
 /* Stories about those who lie: publishers and hosts. */
+#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,7 +7,10 @@
 #include "stories.h"
 #include "telling.h"
 
-enum { LIARS = 6 };
+enum { LIARS = 6, FIGURE_SEEDS = 5 };
+
+/* As long as without liars. make bench-liars has the figures; this leaves room for other seeds. */
+#define TIMES_MAX 1.8
 
 static struct gw_board_policy policy_of(const struct sim *s, int host)
 {
@@ -55,9 +59,6 @@ struct lies {
 	const char *name;
 	enum sim_lie v[2];
 	int n;
-	/* what is promised: */
-	double times; /* as long as without them, at most */
-	int are_named;
 	/* what came of it: */
 	double took_s; /* until the last honest host had the last of them; less than 0: it has not */
 	int named, wronged; /* liars, and honest hosts, that honest ones named */
@@ -85,15 +86,14 @@ static void carry(uint64_t seed, struct lies *l, uint64_t patience_ns)
 	sim_free(s);
 }
 
-/* make bench-liars has the figures; the limits here leave room for other seeds. */
 static const struct lies kinds[] = {
-	{.name = "wrong_bytes", .v = {SIM_BAD_BLOCKS}, .n = 1, .times = 4, .are_named = 1},
-	{.name = "stalls", .v = {SIM_STALLS}, .n = 1, .times = 4, .are_named = 1},
-	{.name = "false_have", .v = {SIM_CLAIMS_ALL}, .n = 1, .times = 4},
-	{.name = "floods", .v = {SIM_FLOODS}, .n = 1, .times = 2, .are_named = 1},
-	{.name = "replays", .v = {SIM_REPLAYS}, .n = 1, .times = 12},
-	{.name = "accusations", .v = {SIM_ACCUSES}, .n = 1, .times = 2},
-	{.name = "wrong bytes and stalls", .v = {SIM_BAD_BLOCKS, SIM_STALLS}, .n = 2, .times = 4, .are_named = 1},
+	{.name = "wrong_bytes", .v = {SIM_BAD_BLOCKS}, .n = 1},
+	{.name = "stalls", .v = {SIM_STALLS}, .n = 1},
+	{.name = "false_have", .v = {SIM_CLAIMS_ALL}, .n = 1},
+	{.name = "floods", .v = {SIM_FLOODS}, .n = 1},
+	{.name = "replays", .v = {SIM_REPLAYS}, .n = 1},
+	{.name = "accusations", .v = {SIM_ACCUSES}, .n = 1},
+	{.name = "wrong bytes and stalls", .v = {SIM_BAD_BLOCKS, SIM_STALLS}, .n = 2},
 };
 
 /* All honest hosts get there, in time, and name none of their own. */
@@ -106,8 +106,7 @@ static void a_third_of_the_hosts_lies(uint64_t seed)
 		struct lies l = kinds[i];
 
 		carry(seed, &l, 120 * SECOND);
-		if (l.took_s >= 0 && l.took_s <= l.times * clean.took_s && !l.wronged &&
-		    (!l.are_named || l.named == LIARS))
+		if (l.took_s >= 0 && l.took_s <= TIMES_MAX * clean.took_s && !l.wronged && l.named == LIARS)
 			continue;
 		fprintf(stderr,
 			"seed %llu, %s: %.1f s, without liars %.1f; %d of %d liars are named, and %d honest hosts\n",
@@ -116,25 +115,44 @@ static void a_third_of_the_hosts_lies(uint64_t seed)
 	}
 }
 
+static int by_size(const void *a, const void *b)
+{
+	const double *x = a, *y = b;
+
+	return (*x > *y) - (*x < *y);
+}
+
+/* Where an honest host is not done after a minute, a run counts as endless. */
+static void figure(struct lies l, uint64_t first, const struct lies *clean)
+{
+	double ratio[FIGURE_SEEDS];
+	int named = 0, wronged = 0;
+
+	for (unsigned k = 0; k < FIGURE_SEEDS; k++) {
+		carry(first + k, &l, 60 * SECOND);
+		ratio[k] = l.took_s < 0 ? INFINITY : l.took_s / clean[k].took_s;
+		named += l.named;
+		wronged += l.wronged;
+	}
+	qsort(ratio, FIGURE_SEEDS, sizeof *ratio, by_size);
+	printf("RESULT sim.liars.%s %.2f of_clean worst=%.2f named=%d of=%d wronged=%d\n", l.name,
+	       ratio[FIGURE_SEEDS / 2], ratio[FIGURE_SEEDS - 1], named, LIARS * FIGURE_SEEDS, wronged);
+	(void)fflush(stdout);
+}
+
 /* make bench-liars */
 static int figures(const char *only)
 {
-	struct lies clean = {.name = "clean"};
+	uint64_t first = getenv("SEED") ? strtoull(getenv("SEED"), NULL, 0) : 1;
+	struct lies clean[FIGURE_SEEDS];
 
-	carry(1, &clean, 60 * SECOND);
-	for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++) {
-		struct lies l = kinds[i];
-
-		if (l.n > 1 || (only && strcmp(only, l.name) != 0))
-			continue;
-		carry(1, &l, 60 * SECOND);
-		if (l.took_s < 0)
-			printf("RESULT sim.liars.%s never s", l.name);
-		else
-			printf("RESULT sim.liars.%s %.2f s ratio=%.2f", l.name, l.took_s, l.took_s / clean.took_s);
-		printf(" clean=%.2f named=%d of=%d wronged=%d\n", clean.took_s, l.named, LIARS, l.wronged);
-		(void)fflush(stdout);
+	for (unsigned k = 0; k < FIGURE_SEEDS; k++) {
+		clean[k] = (struct lies){.name = "clean"};
+		carry(first + k, &clean[k], 60 * SECOND);
 	}
+	for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++)
+		if (kinds[i].n == 1 && (!only || !strcmp(only, kinds[i].name)))
+			figure(kinds[i], first, clean);
 	return 0;
 }
 

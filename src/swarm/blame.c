@@ -1,0 +1,118 @@
+/*
+ * Who is not counted on: swarm.h, "Liars". Each host judges by what it has seen itself, and tells nobody but its log.
+ */
+#include "base/log.h"
+#include "swarm/inner.h"
+
+enum {
+	STALL_DOUBLINGS = 6,
+	WORDS_MIN_S = 10,
+	WORDS_NEW_S = 2, /* where it has never sent anything */
+	STALL_MAX_S = 120,
+	FAR_RATE = 1 << 20,
+	FAR_SHARES = 32,
+	OUTRUN_BLOCKS = 16,
+	STRIKES = 8,
+};
+#define HOLLOW_NS (600 * SECOND)
+#define STRIKE_NS SECOND /* one is forgotten in that time */
+
+static void leave_alone(struct gw_swarm *s, struct peer *p, const char *why)
+{
+	size_t i;
+
+	p->stalled_until_ns = s->now + (SECOND << (p->stalls < STALL_DOUBLINGS ? p->stalls : STALL_DOUBLINGS));
+	p->stalls++;
+	gw_swarm_log_host(s, GW_LOG_WARN, p->host, why);
+	gw_swarm_flights_drop_peer(s, p, 1);
+	for (i = 0; i < s->object_count; i++) {
+		struct holder *h = gw_swarm_holder_get(s->order[i], p);
+
+		if (h)
+			gw_swarm_holder_clear(s->order[i], h);
+	}
+}
+
+void gw_swarm_stall(struct gw_swarm *s, struct peer *p)
+{
+	leave_alone(s, p,
+		    gw_swarm_peer_hollow(s, p) ? "does not send what it says it has: not counted on"
+					       : "does not send what it was asked for: left alone for a while");
+}
+
+/* --- blocks that do not come --- */
+
+/* It owes blocks and is silent. */
+static int is_silent(const struct gw_swarm *s, const struct peer *p)
+{
+	return p->outstanding > p->ahead &&
+	       s->now > gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns) + gw_swarm_silence_ns(s, p);
+}
+
+/* It gives nothing but words for much longer than blocks should take. */
+static int is_hollow(const struct gw_swarm *s, const struct peer *p)
+{
+	uint64_t owed = p->outstanding - p->ahead;
+	/* Across a border many others may have their blocks first. */
+	double rate = p->region == 0 ? (double)gw_swarm_peer_rate(p) / 4
+				     : (double)(p->rate ? p->rate : FAR_RATE) / FAR_SHARES;
+	uint64_t limit = 4 * p->rtt_ns + (uint64_t)((double)owed * 1e9 / rate);
+
+	limit = gw_min_u64(gw_max_u64(limit, (p->rate ? WORDS_MIN_S : WORDS_NEW_S) * SECOND), STALL_MAX_S * SECOND);
+	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + limit;
+}
+
+/* It has never sent a block, and since it was asked its neighbours have sent many: it is not the way that is slow.
+ * Before the piece table is here they cannot. A publisher has most to do, and nobody can stand in for it. */
+static int is_outrun(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	return p->outstanding > p->ahead && !p->got_bytes && !p->publishes &&
+	       (s->regions[p->region].blocks >= p->mark + OUTRUN_BLOCKS || (p->region == 0 && o->leaves_left)) &&
+	       s->now > gw_max_u64(p->heard_ns, s->awake_ns) + gw_swarm_silence_ns(s, p) / 2;
+}
+
+int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
+{
+	int silent = is_silent(s, p);
+
+	if (!silent && !is_hollow(s, p) && !is_outrun(s, o, p))
+		return 0;
+	if (!silent || p->stalls) /* who is silent for the first time may have stopped */
+		p->hollow_until_ns = s->now + HOLLOW_NS;
+	gw_swarm_stall(s, p);
+	return 1;
+}
+
+void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p)
+{
+	size_t i;
+
+	if (!p->hollow_until_ns)
+		return;
+	p->hollow_until_ns = 0;
+	for (i = 0; i < s->object_count; i++) {
+		struct holder *h = gw_swarm_holder_get(s->order[i], p);
+
+		if (!h || !gw_swarm_object_fetching(s->order[i]))
+			continue;
+		gw_swarm_holder_clear(s->order[i], h);
+		gw_swarm_have_ask(s, s->order[i], h);
+	}
+}
+
+/* --- words that cannot be true --- */
+
+void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why)
+{
+	p->lies_until_ns = s->now + HOLLOW_NS;
+	leave_alone(s, p, why);
+}
+
+void gw_swarm_strike(struct gw_swarm *s, struct peer *p)
+{
+	if (s->now < p->lies_until_ns)
+		return;
+	p->strikes_ns = gw_max_u64(p->strikes_ns, s->now) + STRIKE_NS;
+	if (p->strikes_ns > s->now + STRIKES * STRIKE_NS)
+		gw_swarm_caught(s, p, "says the same again and again, or what makes no sense: not counted on");
+}
