@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <time.h>
 
 #include "base/num.h"
@@ -23,8 +24,21 @@ static int number(const char *name, int otherwise)
 
 static void print_work(const struct sim *s, const char *what)
 {
-	fprintf(stderr, "%s: %.1f s of processor time, %llu events\n", what, (double)clock() / CLOCKS_PER_SEC,
-		(unsigned long long)s->events);
+	struct rusage used;
+
+	getrusage(RUSAGE_SELF, &used);
+	fprintf(stderr, "%s: %.1f s of processor time, %.2f GB, %llu events, trace %016llx\n", what,
+		(double)clock() / CLOCKS_PER_SEC, (double)used.ru_maxrss * 1024 / 1e9, (unsigned long long)s->events,
+		(unsigned long long)s->trace);
+}
+
+static uint64_t sent_bytes(const struct sim *s)
+{
+	uint64_t sum = 0;
+
+	for (int i = 0; i < s->config.hosts; i++)
+		sum += s->hosts[i].sent_bytes;
+	return sum;
 }
 
 /* All borders alike: 100 ms there and back, and no region nearer than another. */
@@ -216,6 +230,7 @@ static void membership(void)
 		sim_fail(s, NULL, "somebody holds a dead host alive after a minute");
 	printf("RESULT sim.detect %.1f s killed=%d starved=%d false_deaths=%d hosts=%d\n", (double)(s->now_ns - began) / 1e9, KILLED,
 	       n / 5, s->deaths, n);
+	print_work(s, "membership");
 	sim_free(s);
 }
 
@@ -226,6 +241,22 @@ static void goes_on(struct sim *s)
 
 	for (int i = 5 * turn; i < s->config.hosts; i += 30)
 		sim_freeze(s, i, gw_rng_below(&s->rng, 8000) * MS);
+}
+
+/* What that costs all hosts; membership alone. */
+static void overload(void)
+{
+	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops});
+	uint64_t before = sent_bytes(s);
+
+	for (int i = 0; i < 3; i++) {
+		goes_on(s);
+		sim_run(s, 10 * SECOND);
+	}
+	printf("RESULT sim.overload %.0f B/s hosts=%d\n", (double)(sent_bytes(s) - before) / 30 / s->config.hosts,
+	       s->config.hosts);
+	print_work(s, "overload");
+	sim_free(s);
 }
 
 /* Until all have noticed; then it comes back. */
@@ -269,9 +300,10 @@ static void hours(void)
 		}
 		if (i % 6)
 			continue;
-		printf("RESULT sim.hours %d h false_deaths=%d detected_within=%.1f failed=%d hosts=%d\n", i / 6, s->deaths,
-		       (double)slowest / 1e9, i, n);
+		printf("RESULT sim.hours %d h false_deaths=%d detected_within=%.1f failed=%d sent_B_per_s=%.0f hosts=%d\n",
+		       i / 6, s->deaths, (double)slowest / 1e9, i, (double)sent_bytes(s) * 1e9 / (double)s->now_ns / n, n);
 		fflush(stdout);
+		print_work(s, "hours");
 		SIM_CHECK(s, NULL, !s->deaths && slowest <= 20 * SECOND, "the living are held dead, or the dead alive");
 	}
 	sim_free(s);
@@ -282,7 +314,8 @@ int main(void)
 	static const struct {
 		const char *name;
 		void (*run)(void);
-	} parts[] = {{"patches", patches}, {"big", big_patch}, {"membership", membership}, {"hours", hours}};
+	} parts[] = {{"patches", patches}, {"big", big_patch}, {"membership", membership},
+		     {"overload", overload}, {"hours", hours}};
 	const char *only = getenv("ONLY");
 
 	/* Machines have tables for the worst: their pages cost nothing until they are written. */
