@@ -90,16 +90,18 @@ struct gw_mesh {
 	unsigned health, health_good;
 	uint8_t started, leaving, picks_dirty, neighbours_dirty, flush_set;
 	uint32_t seq;
-	struct gw_mesh_link links[GW_MESH_LINKS_MAX];
-	struct gw_mesh_errand errands[GW_MESH_ERRANDS_MAX];
-	struct gw_mesh_pending pending[GW_MESH_PENDING_MAX];
+	size_t link_end, errand_end; /* all slots from there on are free */
 	unsigned pending_count;
 	const struct gw_notices *notices;
-	uint64_t notices_seen[NOTICES_SEEN];
 	size_t notices_at;
 	size_t out_count; /* members that are out and not forgotten */
 	gw_host *suspects; /* hosts in state suspect */
 	size_t suspect_count, suspect_cap;
+	/* Tables last: what each step reads takes few lines of the cache. */
+	struct gw_mesh_link links[GW_MESH_LINKS_MAX];
+	struct gw_mesh_errand errands[GW_MESH_ERRANDS_MAX];
+	struct gw_mesh_pending pending[GW_MESH_PENDING_MAX];
+	uint64_t notices_seen[NOTICES_SEEN];
 };
 
 /* --- mesh.c --- */

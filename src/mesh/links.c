@@ -40,6 +40,7 @@ struct gw_mesh_link *gw_mesh_link_get(struct gw_mesh *m, gw_host host)
 		l->heard_ns = m->last_ns;
 		l->quiet_ns = GW_MESH_QUIET + gw_rng_below(&m->rng, GW_MESH_TICK);
 		e->link = (int16_t)i;
+		m->link_end = gw_max_u64(m->link_end, (size_t)i + 1);
 		m->picks_dirty |= l->up && !gw_roster_dialable(e); /* now it can be picked */
 		return l;
 	}
@@ -60,7 +61,7 @@ static unsigned standing_count(const struct gw_mesh *m)
 {
 	unsigned n = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
+	for (size_t i = 0; i < m->link_end; i++)
 		n += (unsigned)gw_mesh_link_standing(&m->links[i]);
 	return n;
 }
@@ -100,6 +101,8 @@ static void free_slot(struct gw_mesh *m, struct gw_mesh_link *l)
 	if (e)
 		e->link = -1;
 	l->host = GW_HOST_NONE;
+	while (m->link_end && m->links[m->link_end - 1].host == GW_HOST_NONE)
+		m->link_end--;
 }
 
 static void backoff(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now)
@@ -204,7 +207,7 @@ static void pick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	m->picks_dirty = 0;
 	m->repick_ns = UINT64_MAX;
 	choose(m, &p, now);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE || !l->want || picked(&p, l->host))
@@ -433,7 +436,7 @@ void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 		return;
 	if (m->picks_dirty || now >= m->repick_ns)
 		pick(m, now, out);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE)

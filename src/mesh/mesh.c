@@ -82,7 +82,7 @@ size_t gw_mesh_neighbours(const struct gw_mesh *m, gw_host *out, size_t max)
 {
 	size_t n = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX && n < max; i++)
+	for (size_t i = 0; i < m->link_end && n < max; i++)
 		if (gw_mesh_link_standing(&m->links[i]))
 			out[n++] = m->links[i].host;
 	return n;

@@ -348,7 +348,7 @@ void gw_mesh_flush(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	int more = 0;
 
 	m->flush_set = 0;
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
+	for (size_t i = 0; i < m->link_end; i++)
 		if (gw_mesh_link_standing(&m->links[i]))
 			more |= flush_link(m, &m->links[i], out);
 	if (more)

@@ -53,7 +53,7 @@ void gw_mesh_notice_taken(struct gw_mesh *m, const struct gw_event *ev, struct g
 	if (seen(m, id))
 		return;
 	m->notices_seen[m->notices_at++ % NOTICES_SEEN] = id;
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
+	for (size_t i = 0; i < m->link_end; i++)
 		if (gw_mesh_link_standing(&m->links[i]) && m->links[i].host != ev->host)
 			send_notice(ev->raw, m->links[i].host, out);
 }

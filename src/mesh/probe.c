@@ -18,7 +18,7 @@ void gw_mesh_health(struct gw_mesh *m, int change)
 
 void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 {
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE)
@@ -29,7 +29,7 @@ void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 		if (l->watch_until_ns)
 			l->watch_until_ns += gap;
 	}
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++)
+	for (size_t i = 0; i < m->errand_end; i++)
 		m->errands[i].deadline_ns += gap;
 	for (size_t i = 0; i < m->suspect_count; i++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, m->suspects[i]);
@@ -49,10 +49,10 @@ void gw_mesh_ping(struct gw_mesh *m, gw_host host, uint32_t seq, struct gw_actio
 
 static struct gw_mesh_errand *errand_new(struct gw_mesh *m)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++)
+	for (size_t i = 0; i < m->errand_end; i++)
 		if (m->errands[i].target == GW_HOST_NONE)
 			return &m->errands[i];
-	return NULL;
+	return m->errand_end < GW_MESH_ERRANDS_MAX ? &m->errands[m->errand_end++] : NULL;
 }
 
 static void ask_witness(struct gw_mesh *m, gw_host witness, gw_host target, uint32_t seq, struct gw_actions *out)
@@ -100,7 +100,7 @@ void gw_mesh_probe_request(struct gw_mesh *m, gw_host from, const struct gw_m_pr
 
 void gw_mesh_probe_link_up(struct gw_mesh *m, gw_host host, struct gw_actions *out)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *e = &m->errands[i];
 
 		if (e->target == GW_HOST_NONE || e->sent)
@@ -117,7 +117,7 @@ void gw_mesh_probe_link_up(struct gw_mesh *m, gw_host host, struct gw_actions *o
 
 static void errands_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *e = &m->errands[i];
 
 		if (e->target == GW_HOST_NONE || now < e->deadline_ns)
@@ -126,6 +126,8 @@ static void errands_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out
 			reply(m, e, 0, out);
 		e->target = GW_HOST_NONE;
 	}
+	while (m->errand_end && m->errands[m->errand_end - 1].target == GW_HOST_NONE)
+		m->errand_end--;
 }
 
 /* --- what is heard --- */
@@ -135,7 +137,7 @@ void gw_mesh_heard(struct gw_mesh *m, gw_host from, uint64_t now, struct gw_acti
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, from);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, from);
 
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *errand = &m->errands[i];
 
 		if (errand->target == from && errand->relay && errand->sent) {
@@ -182,7 +184,7 @@ static int isolated(const struct gw_mesh *m, uint64_t now)
 {
 	unsigned watched = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		const struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE || !gw_mesh_link_watched(l, now))
@@ -295,7 +297,7 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 void gw_mesh_probe_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
 	errands_tick(m, now, out);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host != GW_HOST_NONE && !l->muted && gw_mesh_link_watched(l, now))
