@@ -112,7 +112,6 @@ static void backoff(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now)
 
 	notes->fails = notes->fails < 255 ? notes->fails + 1 : 255;
 	notes->retry_ns = now + wait / 2 + gw_rng_below(&m->rng, wait);
-	m->picks_dirty = 1;
 }
 
 struct gw_mesh_link *gw_mesh_link_borrow(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
@@ -283,7 +282,8 @@ void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now)
 		backoff(m, e, now);
 	l->up = l->theirs = l->asked = 0;
 	l->temp_until_ns = 0;
-	m->picks_dirty = m->neighbours_dirty = 1;
+	m->picks_dirty |= l->want;
+	m->neighbours_dirty = 1;
 	if (!gw_roster_is_in(e) && !l->want)
 		free_slot(m, l);
 }
@@ -292,9 +292,9 @@ void gw_mesh_link_drop(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_a
 {
 	struct gw_mesh_link *l = gw_mesh_link_of(m, e->host);
 
-	m->picks_dirty = 1;
 	if (!l)
 		return;
+	m->picks_dirty |= l->want;
 	if (gw_mesh_link_standing(l))
 		m->neighbours_dirty = 1;
 	l->want = 0;
@@ -319,7 +319,6 @@ void gw_mesh_link_unmute(struct gw_mesh *m, struct gw_roster_entry *e)
 {
 	struct gw_mesh_link *l = gw_mesh_link_of(m, e->host);
 
-	m->picks_dirty = 1;
 	if (!l || !l->muted)
 		return;
 	l->muted = 0;

@@ -152,9 +152,14 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	if (now < m->expiry_ns || !m->wall_ns)
 		return;
 	m->expiry_ns = now + EXPIRY_EVERY;
+	if (m->wall_ns < m->roster.expires_ns)
+		return;
+	m->roster.expires_ns = UINT64_MAX;
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
+		if (e)
+			m->roster.expires_ns = gw_min_u64(m->roster.expires_ns, e->record->expires_ns);
 		if (!e || e->record->expires_ns > m->wall_ns)
 			continue;
 		if (gw_roster_is_in(e)) {

@@ -100,6 +100,7 @@ static void now_alive(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t inc
 	gw_roster_set(&m->roster, e, GW_MEMBER_ALIVE, incarnation);
 	if (was == GW_MEMBER_ALIVE)
 		return;
+	m->picks_dirty |= was != GW_MEMBER_SUSPECT; /* a suspect is picked like any other */
 	gw_mesh_link_unmute(m, e);
 	gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
 	if (was != GW_MEMBER_SUSPECT)

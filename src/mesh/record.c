@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/map.h"
 
 static const char *put(char **at, const char *text, size_t n)
 {
@@ -39,6 +40,7 @@ int gw_member_record_new(const struct gw_member_record *from, struct gw_member_r
 	r->raw.p = (uint8_t *)at;
 	if (raw)
 		memcpy(at, from->raw.p, raw);
+	r->region_hash = (uint32_t)gw_siphash13(0, 0, r->region, strlen(r->region));
 	*out = r;
 	return 0;
 }

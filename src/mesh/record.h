@@ -23,6 +23,7 @@ enum { GW_DIAL_REGION = 1, GW_DIAL_ANY = 2 };
 
 struct gw_member_record {
 	uint32_t refs;
+	uint32_t region_hash;		     /* spares comparing the name with all others */
 	uint8_t identity[GW_IDENTITY_BYTES]; /* Ed25519 public key */
 	uint8_t curve[32];		     /* X25519: the key its links use */
 	uint64_t stamp_ns, expires_ns;	     /* since the epoch; of two records of one host the later stamp holds */
@@ -32,7 +33,7 @@ struct gw_member_record {
 	struct gw_bytes raw;		    /* the signed bytes, for passing on */
 };
 
-/* Copies all that `from` points to; its refs is not looked at. The new record has one reference.
+/* Copies all that `from` points to; refs and region_hash are not looked at. The new record has one reference.
  * GW_ELIMIT where a text or the signed record is too long, GW_EINVAL where the region is empty. */
 int gw_member_record_new(const struct gw_member_record *from, struct gw_member_record **out);
 struct gw_member_record *gw_member_record_ref(struct gw_member_record *r);

@@ -45,6 +45,7 @@ static void count_in(struct gw_roster *r, const struct gw_roster_entry *e)
 
 	r->buckets[gw_roster_bucket(e->record->identity)] += h;
 	r->digest += h;
+	r->expires_ns = gw_min_u64(r->expires_ns, e->record->expires_ns);
 	r->in += (size_t)gw_roster_is_in(e);
 }
 
@@ -58,26 +59,31 @@ static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
 }
 
 /* The handle of a region, made where it is new. */
-static int region_of(struct gw_roster *r, const char *name, uint32_t *out)
+static int region_of(struct gw_roster *r, const struct gw_member_record *record, uint32_t *out)
 {
 	char **regions, *copy;
+	uint32_t *hashes;
 
 	for (uint32_t i = 0; i < r->region_count; i++)
-		if (!strcmp(r->regions[i], name)) {
+		if (r->region_hashes[i] == record->region_hash && !strcmp(r->regions[i], record->region)) {
 			*out = i;
 			return 0;
 		}
 	if (r->region_count == GW_REGIONS_MAX)
 		return GW_ELIMIT;
-	copy = strdup(name);
+	copy = strdup(record->region);
 	regions = reallocarray(r->regions, r->region_count + 1, sizeof *regions);
 	if (regions)
 		r->regions = regions;
-	if (!copy || !regions) {
+	hashes = reallocarray(r->region_hashes, r->region_count + 1, sizeof *hashes);
+	if (hashes)
+		r->region_hashes = hashes;
+	if (!copy || !regions || !hashes) {
 		free(copy);
 		return GW_ENOMEM;
 	}
 	*out = r->region_count;
+	r->region_hashes[r->region_count] = record->region_hash;
 	r->regions[r->region_count++] = copy;
 	return 0;
 }
@@ -89,6 +95,7 @@ int gw_roster_init(struct gw_roster *r, uint64_t seed, struct gw_member_record *
 
 	memset(r, 0, sizeof *r);
 	r->seed = seed;
+	r->expires_ns = UINT64_MAX;
 	r->oldest = r->newest = GW_HOST_NONE;
 	err = gw_roster_add(r, self, GW_MEMBER_ALIVE, 0, &e);
 	if (err)
@@ -112,6 +119,7 @@ void gw_roster_free(struct gw_roster *r)
 	for (uint32_t i = 0; i < r->region_count; i++)
 		free(r->regions[i]);
 	free(r->regions);
+	free(r->region_hashes);
 	free(r->chunks);
 	free(r->by_identity.slots);
 	free(r->by_curve.slots);
@@ -252,7 +260,7 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 		return GW_EDUPLICATE;
 	if (gw_roster_count(r) >= GW_MEMBERS_MAX)
 		return GW_ELIMIT;
-	err = region_of(r, record->region, &region);
+	err = region_of(r, record, &region);
 	if (!err)
 		err = index_room(r, &r->by_identity, identity_of, 1);
 	if (!err)
@@ -310,7 +318,7 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 	assert(!memcmp(e->record->identity, record->identity, GW_IDENTITY_BYTES));
 	if (other && other != e)
 		return GW_EDUPLICATE;
-	err = region_of(r, record->region, &region);
+	err = region_of(r, record, &region);
 	if (!err && e->host == GW_HOST_SELF && region != 0)
 		err = GW_EINVAL;
 	if (!err && !other)

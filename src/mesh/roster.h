@@ -84,12 +84,14 @@ struct gw_roster {
 	struct gw_roster_entry **chunks; /* of GW_ROSTER_CHUNK entries: they stay where they are */
 	uint32_t n;			 /* handles given */
 	size_t count, in;		 /* members; those alive or suspect */
-	struct gw_roster_notes lost;	 /* written where there is no memory, read by nobody */
 	char **regions;
+	uint32_t *region_hashes;
 	uint32_t region_count;
-	uint64_t buckets[GW_ROSTER_BUCKETS], digest;
+	uint64_t expires_ns; /* no record of another host expires earlier */
 	uint64_t news_seq;
 	gw_host oldest, newest;
+	uint64_t digest, buckets[GW_ROSTER_BUCKETS];
+	struct gw_roster_notes lost; /* written where there is no memory, read by nobody */
 };
 
 /* Handle 0 and region 0 come from `self`, of which a reference is taken. */
