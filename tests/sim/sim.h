@@ -79,7 +79,7 @@ struct sim_object {
 
 struct sim_piece_work {
 	uint32_t piece;
-	uint8_t *got; /* a bit for 512 bytes */
+	uint8_t got[GW_PIECE_MAX / GW_PIECE_MIN];
 	int bad, checking;
 	struct sim_piece_work *next;
 };

@@ -5,7 +5,7 @@
 #include "base/num.h"
 #include "sim.h"
 
-enum { GRAIN = 512 }; /* bytes a bit of sim_piece_work.got stands for */
+enum { GRAIN = GW_PIECE_MIN }; /* bytes that an entry of sim_piece_work.got stands for */
 
 struct sim_object *sim_object(const struct sim *s, const struct gw_digest *id)
 {
@@ -74,18 +74,12 @@ void sim_store_whole(struct sim_host *h, struct sim_object *o)
 	st->have_count = pieces(o);
 }
 
-static void work_free(struct sim_piece_work *w)
-{
-	free(w->got);
-	free(w);
-}
-
 static void stored_free(struct sim_stored *st)
 {
 	while (st->work) {
 		struct sim_piece_work *next = st->work->next;
 
-		work_free(st->work);
+		free(st->work);
 		st->work = next;
 	}
 	free(st->have);
@@ -100,7 +94,7 @@ void sim_store_crash(struct sim_host *h)
 		while (st->work) {
 			struct sim_piece_work *next = st->work->next;
 
-			work_free(st->work);
+			free(st->work);
 			st->work = next;
 		}
 	}
@@ -144,7 +138,6 @@ static struct sim_piece_work *work_of(struct sim_stored *st, uint32_t piece, int
 		return w;
 	w = sim_alloc(sizeof *w);
 	w->piece = piece;
-	w->got = sim_alloc(gw_div_up(piece_size(st->object, piece), 8 * GRAIN));
 	w->next = st->work;
 	st->work = w;
 	return w;
@@ -158,7 +151,7 @@ static void drop_work(struct sim_stored *st, uint32_t piece)
 		if (w->piece != piece)
 			continue;
 		*at = w->next;
-		work_free(w);
+		free(w);
 		return;
 	}
 }
@@ -178,8 +171,7 @@ static void block_store(struct sim *s, struct sim_host *h, const struct gw_actio
 	if (has(st, a->piece))
 		return;
 	w = work_of(st, a->piece, 1);
-	for (uint64_t i = a->offset / GRAIN; i < gw_div_up(a->offset + a->data.n, GRAIN); i++)
-		w->got[i / 8] |= (uint8_t)(1 << i % 8);
+	memset(w->got + a->offset / GRAIN, 1, gw_div_up(a->data.n, GRAIN));
 	w->bad |= (int)((uintptr_t)a->data.p & 1); /* the tag, see net.c */
 }
 
@@ -194,9 +186,8 @@ static void piece_check(struct sim *s, struct sim_host *h, const struct gw_actio
 	size = piece_size(st->object, a->piece);
 	w = work_of(st, a->piece, 0);
 	SIM_CHECK(s, h, w || has(st, a->piece), "checks a piece of which no block came");
-	for (uint64_t i = 0; w && i < gw_div_up(size, GRAIN); i++)
-		SIM_CHECK(s, h, w->got[i / 8] >> i % 8 & 1, "checks piece %u before all its blocks are stored",
-			  a->piece);
+	SIM_CHECK(s, h, !w || !memchr(w->got, 0, gw_div_up(size, GRAIN)),
+		  "checks piece %u before all its blocks are stored", a->piece);
 	if (w && w->bad)
 		ev.kind = GW_EV_PIECE_BAD;
 	sim_feed_later(s, h->index, MS / 2 + size, &ev); /* a nanosecond a byte: 1 GB/s */

@@ -39,7 +39,8 @@ void *sim_alloc(size_t n)
 
 	if (!p)
 		abort();
-	return memset(p, 0, n);
+	explicit_bzero(p, n); /* of malloc and memset the compiler makes calloc */
+	return p;
 }
 
 static int region_of(const struct sim_config *c, int host)
