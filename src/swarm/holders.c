@@ -255,6 +255,8 @@ static int holder_bits(struct gw_swarm *s, struct object *o, struct holder *h, c
 	for (i = 0; i < m->bits.n * 8; i++) {
 		uint32_t piece = m->first + (uint32_t)i;
 
+		if (!m->bits.p[i / 8])
+			i |= 7; /* news is mostly zeros */
 		if (!(m->bits.p[i / 8] >> (i % 8) & 1))
 			continue;
 		if (piece >= o->n)
