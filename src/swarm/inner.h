@@ -22,6 +22,7 @@ enum {
 	PEERS_MAX = GW_SWARM_MEMBERS_MAX + 4096,
 	HAVE_BITS_MAX = 16384, /* bytes of bitmap in one message */
 	TAKEN_MAX = 64,
+	RECENT_PEERS = 64,
 	BLOCKS_MAX = GW_PIECE_MAX / GW_BLOCK_MAX,
 	ROOTS_MAX = 3, /* regions of publishers that have trees */
 	WINDOW_MIN = 2 * GW_BLOCK_MAX,
@@ -211,6 +212,7 @@ struct gw_swarm {
 	uint64_t *far_keys;    /* the first eight bytes of their identities */
 	uint32_t far_cap;
 	uint32_t far_links;
+	uint64_t idle_ns; /* no link is idle before */
 	uint8_t lonely;	 /* no other member of the region can be reached */
 	uint8_t cut_off; /* the last of them is gone: nothing can be pulled, so nobody claims it */
 	struct gw_map objects;			    /* by id */
@@ -238,6 +240,8 @@ struct gw_swarm {
 	uint64_t now, wall;
 	struct gw_actions *out;
 	int err;
+
+	struct peer *recent[RECENT_PEERS]; /* of `peers`, by the low bits of the host; none is freed before the swarm */
 };
 
 /* --- bitmaps --- */

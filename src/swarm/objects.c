@@ -9,6 +9,8 @@ enum { RETRY_DOUBLINGS = 4, DELAY_SHARE = 100, DELAY_MOST = 20, LAST_SHARE = 16 
 
 struct object *gw_swarm_object_get(const struct gw_swarm *s, const uint8_t id[32])
 {
+	if (s->object_count && !memcmp(s->order[0]->id.b, id, 32)) /* nearly all is about the most wanted */
+		return s->order[0];
 	return gw_map_get(&s->objects, id, 32);
 }
 

@@ -7,7 +7,9 @@ enum { FAR_STEP = 1024, LINK_RETRY_NS = 1000000000, LINK_RETRY_DOUBLINGS = 5, RT
 
 struct peer *gw_swarm_peer_get(const struct gw_swarm *s, gw_host host)
 {
-	return gw_map_get(&s->peers, &host, sizeof host);
+	struct peer *p = s->recent[host % RECENT_PEERS];
+
+	return p && p->host == host ? p : gw_map_get(&s->peers, &host, sizeof host);
 }
 
 static void is_member(struct peer *p, uint32_t region)
@@ -22,6 +24,7 @@ struct peer *gw_swarm_peer_make(struct gw_swarm *s, gw_host host)
 {
 	struct peer *p = gw_swarm_peer_get(s, host);
 
+	s->recent[host % RECENT_PEERS] = p;
 	if (p || host == GW_HOST_SELF || host == GW_HOST_NONE || gw_map_count(&s->peers) >= PEERS_MAX)
 		return p;
 	p = calloc(1, sizeof *p);
@@ -438,10 +441,15 @@ void gw_swarm_links_idle(struct gw_swarm *s)
 	const struct gw_map_entry *e;
 	size_t at = 0;
 
+	if (s->now < s->idle_ns)
+		return;
+	s->idle_ns = s->now + LINK_IDLE_NS;
 	while (s->kept_links && (e = gw_map_next(&s->peers, &at))) {
 		struct peer *p = e->value;
 		uint64_t idle_ns = p->far ? FAR_IDLE_NS : LINK_IDLE_NS;
 
+		if (p->kept)
+			s->idle_ns = gw_min_u64(s->idle_ns, p->used_ns + LINK_IDLE_NS);
 		if (!p->kept || !p->linked || p->outstanding || p->q_n || p->used_ns + idle_ns > s->now)
 			continue;
 		gw_actions_add(s->out, GW_ACT_DISCONNECT)->host = p->host;
