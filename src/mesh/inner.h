@@ -85,7 +85,7 @@ struct gw_mesh {
 	uint64_t last_ns, wall_ns;
 	uint64_t ahead_ns; /* how far the wall clock was before the other when it was first read: no jump counts for what is for good */
 	uint64_t sync_ns, revive_ns, expiry_ns, repick_ns; /* next */
-	uint32_t sync_round, mark;
+	uint32_t sync_round;
 	gw_host sync_again; /* compare with it once more when the pending records are through */
 	unsigned health, health_good;
 	uint8_t started, leaving, picks_dirty, neighbours_dirty, flush_set;

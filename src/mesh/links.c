@@ -7,6 +7,8 @@
 #include "base/num.h"
 #include "mesh/inner.h"
 
+_Static_assert(GW_MESH_LINKS_MAX - 1 <= INT8_MAX, "the index of a link fits an entry");
+
 /* Rendezvous hash (Thaler and Ravishankar, 1998). One-sided, so that the picks of two hosts are independent and the
  * graph of all picks is random: such a graph with three picks a host is connected with overwhelming probability. */
 uint32_t gw_mesh_score(const struct gw_mesh *m, const uint8_t identity[GW_IDENTITY_BYTES])
@@ -39,7 +41,7 @@ struct gw_mesh_link *gw_mesh_link_get(struct gw_mesh *m, gw_host host)
 		l->up = e->linked;
 		l->heard_ns = m->last_ns;
 		l->quiet_ns = GW_MESH_QUIET + gw_rng_below(&m->rng, GW_MESH_TICK);
-		e->link = (int16_t)i;
+		e->link = (int8_t)i;
 		m->link_end = gw_max_u64(m->link_end, (size_t)i + 1);
 		m->picks_dirty |= l->up && !gw_roster_dialable(e); /* now it can be picked */
 		return l;

@@ -324,22 +324,18 @@ void gw_mesh_send_news(struct gw_mesh *m, gw_host to, struct gw_roster_entry *co
 static int flush_link(struct gw_mesh *m, struct gw_mesh_link *l, struct gw_actions *out)
 {
 	const struct gw_roster *r = &m->roster;
-	const struct gw_roster_entry *e = gw_roster_at(r, r->newest), *older;
+	const struct gw_roster_entry *e = gw_roster_news_after(r, l->sent_seq);
 	struct gw_m_member_news *msg = NULL;
 
-	if (!e || e->news_seq <= l->sent_seq)
-		return 0;
-	while ((older = gw_roster_at(r, e->older)) && older->news_seq > l->sent_seq)
-		e = older;
-	for (; e; e = gw_roster_at(r, e->newer)) {
+	for (; e; e = gw_roster_news_next(r, e)) {
 		if (msg && msg->members.n + GW_WITNESSES > NEWS_BATCH)
 			return 1;
-		if (e->news_from != l->host && (e->host != l->host || e->state != GW_MEMBER_ALIVE)) {
+		if (gw_roster_change(r, e)->from != l->host && (e->host != l->host || e->state != GW_MEMBER_ALIVE)) {
 			if (!msg && !(msg = news_message(l->host, out)))
 				return 0;
 			msg->members.n += put_member(e, gw_roster_notes(e)->record_seq > l->sent_seq, msg->members.v + msg->members.n);
 		}
-		l->sent_seq = e->news_seq;
+		l->sent_seq = gw_roster_change(r, e)->seq;
 	}
 	return 0;
 }

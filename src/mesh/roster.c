@@ -121,6 +121,7 @@ void gw_roster_free(struct gw_roster *r)
 	free(r->regions);
 	free(r->region_hashes);
 	free(r->chunks);
+	free(r->changes);
 	free(r->by_identity.slots);
 	free(r->by_curve.slots);
 	memset(r, 0, sizeof *r);
@@ -272,13 +273,10 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 	e = &r->chunks[r->n / GW_ROSTER_CHUNK][r->n % GW_ROSTER_CHUNK];
 	*e = (struct gw_roster_entry){.record = gw_member_record_ref(record),
 				      .host = r->n++,
-				      .region = (uint16_t)region,
+				      .region = region & (GW_REGIONS_MAX - 1),
 				      .state = (uint8_t)state,
 				      .incarnation = incarnation,
-				      .link = -1,
-				      .news_from = GW_HOST_NONE,
-				      .older = GW_HOST_NONE,
-				      .newer = GW_HOST_NONE};
+				      .link = -1};
 	place(&r->by_identity, identity, e->host);
 	place(&r->by_curve, curve, e->host);
 	r->count++;
@@ -329,7 +327,7 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 	gw_member_record_ref(record);
 	gw_member_record_unref(e->record);
 	e->record = record;
-	e->region = (uint16_t)region;
+	e->region = region & (GW_REGIONS_MAX - 1);
 	count_in(r, e);
 	if (!other)
 		place(&r->by_curve, hash_of(r, record->curve), e->host);
@@ -338,31 +336,62 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 
 static gw_host *link_after(struct gw_roster *r, gw_host host)
 {
-	return host == GW_HOST_NONE ? &r->oldest : &gw_roster_at(r, host)->newer;
+	return host == GW_HOST_NONE ? &r->oldest : &gw_roster_change(r, gw_roster_at(r, host))->newer;
 }
 
 static gw_host *link_before(struct gw_roster *r, gw_host host)
 {
-	return host == GW_HOST_NONE ? &r->newest : &gw_roster_at(r, host)->older;
+	return host == GW_HOST_NONE ? &r->newest : &gw_roster_change(r, gw_roster_at(r, host))->older;
 }
 
-static void unlink_news(struct gw_roster *r, struct gw_roster_entry *e)
+static void unlink_news(struct gw_roster *r, const struct gw_roster_entry *e)
 {
-	if (!e->news_seq)
+	const struct gw_roster_change *c;
+
+	if (!e->change)
 		return;
-	*link_after(r, e->older) = e->newer;
-	*link_before(r, e->newer) = e->older;
-	e->older = e->newer = GW_HOST_NONE;
+	c = gw_roster_change(r, e);
+	*link_after(r, c->older) = c->newer;
+	*link_before(r, c->newer) = c->older;
+}
+
+static int change_add(struct gw_roster *r, struct gw_roster_entry *e)
+{
+	if (r->change_count == r->change_cap) {
+		uint32_t cap = r->change_cap + r->change_cap / 4 + 16;
+		struct gw_roster_change *v = reallocarray(r->changes, cap, sizeof *v);
+
+		if (!v)
+			return GW_ENOMEM;
+		r->changes = v;
+		r->change_cap = cap;
+	}
+	e->change = ++r->change_count;
+	return 0;
 }
 
 void gw_roster_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from)
 {
 	unlink_news(r, e);
-	e->news_seq = ++r->news_seq;
-	e->news_from = from;
-	e->older = r->newest;
-	*link_after(r, e->older) = e->host;
+	if (!e->change && change_add(r, e))
+		return;
+	*gw_roster_change(r, e) = (struct gw_roster_change){++r->news_seq, r->newest, GW_HOST_NONE, from};
+	*link_after(r, r->newest) = e->host;
 	r->newest = e->host;
+}
+
+const struct gw_roster_entry *gw_roster_news_after(const struct gw_roster *r, uint64_t seq)
+{
+	const struct gw_roster_entry *e = r->news_seq > seq ? gw_roster_at(r, r->newest) : NULL, *first = NULL;
+
+	for (; e && gw_roster_change(r, e)->seq > seq; e = gw_roster_at(r, gw_roster_change(r, e)->older))
+		first = e;
+	return first;
+}
+
+const struct gw_roster_entry *gw_roster_news_next(const struct gw_roster *r, const struct gw_roster_entry *e)
+{
+	return gw_roster_at(r, gw_roster_change(r, e)->newer);
 }
 
 void gw_roster_forget(struct gw_roster *r, struct gw_roster_entry *e)

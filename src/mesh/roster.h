@@ -12,7 +12,7 @@
  * News order: members changed lately form a list in order of their last change (`news_seq`), from which each
  * link is told what it has not heard. So the backlog of a link is one number, bounded by the table.
  *
- * An entry takes 64 bytes and its two places in the indexes about 13, so that a process can hold the tables of ten
+ * An entry takes 40 bytes and its two places in the indexes about 13, so that a process can hold the tables of ten
  * thousand hosts (tests/sim): what is remembered of few members lies in notes of their own.
  */
 #ifndef GW_MESH_ROSTER_H
@@ -52,24 +52,30 @@ struct gw_roster_notes {
 	struct gw_suspicion suspicion; /* while suspect */
 };
 
+/* A member's place in the news order. */
+struct gw_roster_change {
+	uint64_t seq;
+	gw_host older, newer; /* GW_HOST_NONE at the ends */
+	gw_host from;	      /* who told us: not told again */
+};
+
+_Static_assert(GW_REGIONS_MAX <= 1 << 10, "a region fits an entry");
 struct gw_roster_entry {
 	struct gw_member_record *record; /* NULL where forgotten */
 	uint64_t incarnation;
 
 	/* Mesh's own. */
-	uint64_t news_seq; /* of the last change */
 	struct gw_roster_notes *notes;
-	gw_host older, newer; /* GW_HOST_NONE at the ends */
-	gw_host news_from;    /* who told us: not told again */
-	uint32_t score;	      /* rendezvous weight of this member for this host */
-	uint32_t mark;	      /* of the last comparison that listed it */
+	uint32_t change; /* index into changes + 1; 0: it has never been news */
+	uint32_t score;	 /* rendezvous weight of this member for this host */
 
 	gw_host host;
-	uint16_t region;
-	int16_t link;	/* index into mesh's links, -1 none */
-	uint8_t state;	/* enum gw_member_state */
-	uint8_t linked; /* a link is up, whoever asked for it */
-	uint8_t out;	/* by order: to be forgotten */
+	unsigned region : 10;
+	unsigned linked : 1; /* a link is up, whoever asked for it */
+	unsigned out : 1;    /* by order: to be forgotten */
+	unsigned listed : 1; /* by the comparison under way */
+	int8_t link;	     /* index into mesh's links, -1 none */
+	uint8_t state;	     /* enum gw_member_state */
 };
 
 /* Handles by a key of 32 bytes that lies in the record. Places of what is gone stay taken until it grows. */
@@ -90,6 +96,8 @@ struct gw_roster {
 	uint64_t expires_ns; /* no record of another host expires earlier */
 	uint64_t news_seq;
 	gw_host oldest, newest;
+	struct gw_roster_change *changes;
+	uint32_t change_count, change_cap;
 	uint64_t digest, buckets[GW_ROSTER_BUCKETS];
 	struct gw_roster_notes lost; /* written where there is no memory, read by nobody */
 };
@@ -131,7 +139,15 @@ void gw_roster_forget(struct gw_roster *r, struct gw_roster_entry *e);
 const struct gw_roster_notes *gw_roster_notes(const struct gw_roster_entry *e);
 /* To be written. */
 struct gw_roster_notes *gw_roster_note(struct gw_roster *r, struct gw_roster_entry *e);
-/* Makes the member the newest news. */
+/* Of a member that is in the news order; valid until the next news. */
+static inline struct gw_roster_change *gw_roster_change(const struct gw_roster *r, const struct gw_roster_entry *e)
+{
+	return &r->changes[e->change - 1];
+}
+/* The oldest news after that number, and the one after that member's; NULL where there is none. */
+const struct gw_roster_entry *gw_roster_news_after(const struct gw_roster *r, uint64_t seq);
+const struct gw_roster_entry *gw_roster_news_next(const struct gw_roster *r, const struct gw_roster_entry *e);
+/* Makes the member the newest news. Where there is no memory for that, it is left to anti-entropy. */
 void gw_roster_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from);
 unsigned gw_roster_bucket(const uint8_t identity[GW_IDENTITY_BYTES]);
 

@@ -105,7 +105,7 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 	if (l->state >= GW_MEMBER_STATES)
 		return;
 	if (e) {
-		e->mark = m->mark;
+		e->listed = 1;
 		gw_mesh_apply(m, e, &s, from, 1, now, out);
 		if (ours_is_newer(e, l) && f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
@@ -119,13 +119,14 @@ void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table
 {
 	struct found f = {.tells = 0};
 
-	m->mark++;
 	for (size_t i = 0; i < l->lines.n; i++)
 		compare_line(m, from, &l->lines.v[i], now, &f, out);
-	for (gw_host h = 0; h < m->roster.n && f.tells < SYNC_NEWS_MAX; h++) {
+	for (gw_host h = 0; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (e && l->buckets >> gw_roster_bucket(e->record->identity) & 1 && e->mark != m->mark)
+		if (e && e->listed)
+			e->listed = 0;
+		else if (e && f.tells < SYNC_NEWS_MAX && l->buckets >> gw_roster_bucket(e->record->identity) & 1)
 			f.tell[f.tells++] = e;
 	}
 	gw_mesh_send_news(m, from, f.tell, f.tells, 1, out);

@@ -122,7 +122,7 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 	}
 	e->score = gw_mesh_score(m, record->identity);
 	gw_roster_news(&m->roster, e, from);
-	gw_roster_note(&m->roster, e)->record_seq = e->news_seq;
+	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
 	if (!gw_roster_is_in(e))
 		return;
 	m->picks_dirty = 1;
@@ -143,7 +143,7 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 		return;
 	}
 	gw_roster_news(&m->roster, e, from);
-	gw_roster_note(&m->roster, e)->record_seq = e->news_seq;
+	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
 	gw_roster_note(&m->roster, e)->retry_ns = 0;
 	m->picks_dirty = 1;
 	if (e->host != GW_HOST_SELF && gw_roster_is_in(e))

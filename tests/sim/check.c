@@ -58,7 +58,6 @@ static void check_death(struct sim *s, struct sim_host *h, const struct gw_roste
 
 void sim_check_host(struct sim *s, struct sim_host *h)
 {
-	const struct gw_roster_entry *newest;
 	const struct gw_roster *r;
 
 	if (!h->machine)
@@ -67,8 +66,7 @@ void sim_check_host(struct sim *s, struct sim_host *h)
 	r = gw_mesh_roster(s->config.ops->mesh(h->machine));
 	SIM_CHECK(s, h, gw_roster_count(r) <= GW_MEMBERS_MAX && gw_roster_count(r) <= (size_t)s->config.hosts,
 		  "%zu members", gw_roster_count(r));
-	newest = r->news_seq > h->judged ? gw_roster_at(r, r->newest) : NULL;
-	for (const struct gw_roster_entry *e = newest; e && e->news_seq > h->judged; e = gw_roster_at(r, e->older))
+	for (const struct gw_roster_entry *e = gw_roster_news_after(r, h->judged); e; e = gw_roster_news_next(r, e))
 		if (e->state == GW_MEMBER_DEAD)
 			check_death(s, h, e);
 	h->judged = r->news_seq;
