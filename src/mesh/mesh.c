@@ -55,8 +55,7 @@ int gw_mesh_new(const struct gw_mesh_config *config, struct gw_mesh **out)
 		goto err0;
 	/* A damaged or lost number is no harm: the others remember a higher one and say so. */
 	if (config->stored.n == 8)
-		m->self->incarnation = gw_le64(config->stored.p);
-	gw_roster_set(&m->roster, m->self, GW_MEMBER_ALIVE, m->self->incarnation);
+		gw_roster_set(&m->roster, m->self, GW_MEMBER_ALIVE, gw_le64(config->stored.p));
 	*out = m;
 	return 0;
 err0:

@@ -186,6 +186,15 @@ static void a_silent_host_goes_and_comes_back(uint64_t seed)
 	sim_free(s);
 }
 
+static int digests_agree(struct sim *s, void *ctx)
+{
+	(void)ctx;
+	for (int i = 1; i < s->config.hosts; i++)
+		if (gw_mesh_roster(s->hosts[i].machine)->digest != gw_mesh_roster(s->hosts[0].machine)->digest)
+			return 0;
+	return 1;
+}
+
 static void a_machine_fails(uint64_t seed)
 {
 	struct sim *s = world(seed, "a machine fails", (struct sim_config){.hosts = 24, .regions = 3});
@@ -204,6 +213,8 @@ static void a_machine_fails(uint64_t seed)
 	sim_run(s, 3 * SECOND);
 	sim_restart(s, (host + 5) % 24);
 	agree_within(s, 10 * SECOND, "after a quick restart");
+	if (sim_run_until(s, 60 * SECOND, digests_agree, NULL))
+		sim_fail(s, NULL, "digests of the tables differ a minute after a restart");
 	sim_free(s);
 }
 
