@@ -52,6 +52,7 @@ struct gw_mesh_link {
 	uint64_t quiet_ns; /* silence before the next ping, jittered */
 	enum probe_phase phase;
 	uint32_t seq; /* of the last ping, and of the question to witnesses */
+	uint8_t waited; /* for the last ping as long as for a host that is starved */
 	uint8_t asked_witnesses, answered_witnesses;
 	uint64_t sent_seq; /* news up to here has gone over it */
 	uint32_t peer_count;

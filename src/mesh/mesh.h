@@ -20,6 +20,10 @@
  * later; who hears from nobody accuses nobody. The dead are dialled again now and then, so that partitions heal; and so
  * are those that left, since a host that comes back cannot dial those without an address.
  *
+ * All hosts hear each accusation and each refutation, so what overloaded hosts cost every other grows with their number. Among
+ * more than GW_MESH_MANY members a host whose connection stands is therefore accused only when a ping is unanswered for
+ * GW_MESH_STARVED. Its accuser counts GW_MESH_WAITED of that towards the suspicion, which keeps the 20 s.
+ *
  * Spreading. What changes is flooded over the standing links with dedupe (news is what changed the table); each
  * link has one number for its backlog. Every GW_MESH_SYNC a neighbour, every third time a random member, is
  * compared with by digests. Signed records come along when they are new; verifying
@@ -43,6 +47,7 @@
 enum {
 	GW_MESH_NEAR = 3,
 	GW_MESH_FAR = 2,
+	GW_MESH_MANY = 128,
 	GW_MESH_STANDING_MAX = 24,
 	GW_MESH_LINKS_MAX = 128,
 	GW_MESH_PENDING_MAX = 512,
@@ -52,6 +57,8 @@ enum {
 #define GW_MESH_SECOND UINT64_C(1000000000)
 #define GW_MESH_TICK (GW_MESH_SECOND / 2)
 #define GW_MESH_QUIET (2 * GW_MESH_SECOND)
+#define GW_MESH_STARVED (8 * GW_MESH_SECOND)
+#define GW_MESH_WAITED (3 * GW_MESH_SECOND)
 #define GW_MESH_SURE (8 * GW_MESH_SECOND)
 #define GW_MESH_LONE (9 * GW_MESH_SECOND)
 #define GW_MESH_SYNC (10 * GW_MESH_SECOND)

@@ -242,6 +242,7 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
 	struct gw_statement s = {GW_MEMBER_SUSPECT, e->incarnation, m->self->record->identity};
+	int first = e->state == GW_MEMBER_ALIVE;
 
 	l->phase = PROBE_ACCUSED;
 	l->phase_ns = now;
@@ -249,6 +250,8 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 		gw_mesh_health(m, 1); /* even a "not heard" would have been an answer */
 	gw_mesh_note(out, GW_LOG_INFO, "no answer from a member: suspected", l->host);
 	gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
+	if (l->waited && first && e->state == GW_MEMBER_SUSPECT)
+		gw_roster_note(&m->roster, e)->suspicion.since_ns -= GW_MESH_WAITED;
 }
 
 static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase phase, uint64_t now,
@@ -260,6 +263,12 @@ static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase ph
 		gw_mesh_ping(m, l->host, ++m->seq, out);
 	if (phase == PROBE_INDIRECT)
 		ask_witnesses(m, l, now, out);
+}
+
+/* Worth waiting for: see GW_MESH_MANY. A process that ends takes its connections with it, one that is starved does not. */
+static int may_be_starved(const struct gw_mesh *m, const struct gw_mesh_link *l)
+{
+	return l->up && m->roster.in > GW_MESH_MANY;
 }
 
 static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struct gw_actions *out)
@@ -275,7 +284,8 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 		}
 		break;
 	case PROBE_DIRECT:
-		if (gone >= wait)
+		l->waited = gone + wait >= GW_MESH_STARVED;
+		if (may_be_starved(m, l) ? l->waited : gone >= wait)
 			enter(m, l, PROBE_INDIRECT, now, out);
 		break;
 	case PROBE_INDIRECT:

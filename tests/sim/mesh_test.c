@@ -218,6 +218,43 @@ static void a_machine_fails(uint64_t seed)
 	sim_free(s);
 }
 
+static struct sim *many(uint64_t seed, const char *story)
+{
+	struct sim *s = world(seed, story, (struct sim_config){.hosts = 200, .regions = 4, .settled = 1});
+
+	sim_run(s, 5 * SECOND);
+	return s;
+}
+
+static void overload_among_many_is_no_news(uint64_t seed)
+{
+	struct sim *s = many(seed, "starved among many");
+
+	for (int i = 1; i < s->config.hosts; i += 5)
+		sim_freeze(s, i, 7500 * MS);
+	sim_run(s, 15 * SECOND);
+	for (int i = 1; i < s->config.hosts; i += 5) {
+		SIM_CHECK(s, &s->hosts[i], view(s, i, i)->incarnation == 1, "had to refute an accusation");
+		sim_freeze(s, i, 11 * SECOND);
+	}
+	sim_run(s, 20 * SECOND); /* these are accused, and a verdict of death ends the story */
+	sim_free(s);
+}
+
+static void failures_among_many_are_seen(uint64_t seed)
+{
+	struct sim *s = many(seed, "failures among many");
+
+	sim_crash(s, 0, 0);
+	agree_within(s, 13 * SECOND, "after a process ended");
+	sim_crash(s, 2, 1);
+	agree_within(s, 16 * SECOND, "after a machine failed");
+	for (int i = 1; i < s->config.hosts; i += 4)
+		sim_crash(s, i, 1);
+	agree_within(s, 20 * SECOND, "after a region failed");
+	sim_free(s);
+}
+
 static int first_region(const struct sim *s, int host)
 {
 	return s->hosts[host].region == 0;
@@ -453,6 +490,8 @@ int main(void)
 		{"starved for 8 s", a_starved_host_stays},
 		{"silent for 20 s", a_silent_host_goes_and_comes_back},
 		{"a machine fails", a_machine_fails},
+		{"starved among many", overload_among_many_is_no_news},
+		{"failures among many", failures_among_many_are_seen},
 		{"partition and heal", a_partition_heals},
 		{"one of two comes back", one_of_two_comes_back},
 		{"the only address comes back", the_only_address_comes_back},
