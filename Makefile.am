@@ -991,8 +991,10 @@ noinst_PROGRAMS += tests/sim/scale
 tests_sim_scale_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/scale.c tests/sim/whole.c \
 	tests/sim/whole.h
 tests_sim_scale_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
+# Huge pages, and more freed events at hand: these runs wait for memory most of the time.
+SIM_MALLOC = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=4096
 bench-sim: tests/sim/scale$(EXEEXT)
-	@tests/sim/scale
+	@$(SIM_MALLOC) tests/sim/scale
 .PHONY: bench-sim
 check_PROGRAMS += tests/sim/field_test
 tests_sim_field_test_SOURCES = $(SIM_SOURCES) tests/sim/field_test.c tests/sim/telling.c tests/sim/telling.h tests/sim/whole.c \
@@ -1028,7 +1030,7 @@ check-long-sim: tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test test
 	SEEDS=200 tests/sim/hostile_test
 	SEEDS=200 tests/sim/store_test
 	HOSTS=1000 STORY=idle SEED=1 tests/sim/sim_test
-	HOSTS=1000 ONLY=hours tests/sim/scale
+	HOSTS=1000 ONLY=hours $(SIM_MALLOC) tests/sim/scale
 .PHONY: check-long check-long-sim
 
 dist_check_SCRIPTS += tests/check_layers.sh tests/check_planted.sh

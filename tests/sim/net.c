@@ -249,6 +249,7 @@ void sim_net_frame(struct sim *s, struct sim_frame *f)
 	struct gw_event ev = {.kind = GW_EV_MSG, .msg = &msg, .bytes = f->n};
 	int err;
 
+	__builtin_prefetch(f->bytes);
 	ev.host = h->running ? handle_at(s, l, f->to) : GW_HOST_NONE;
 	if (ev.host == GW_HOST_NONE || f->epoch != l->epoch || f->life != h->life)
 		goto out;

@@ -2,7 +2,6 @@
  * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one of
  * the parts below. Figures stand in tests/bench/README.
  */
-#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -317,9 +316,6 @@ int main(void)
 	} parts[] = {{"patches", patches}, {"big", big_patch}, {"membership", membership},
 		     {"overload", overload}, {"hours", hours}};
 	const char *only = getenv("ONLY");
-
-	/* Machines have tables for the worst: their pages cost nothing until they are written. */
-	mallopt(M_MMAP_THRESHOLD, 64 << 10);
 
 	for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
 		if (!only || !*only || !strcmp(only, parts[i].name))

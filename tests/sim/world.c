@@ -28,9 +28,10 @@ void sim_fail(const struct sim *s, const struct sim_host *h, const char *fmt, ..
 
 void sim_trace(struct sim *s, uint64_t a, uint64_t b, uint64_t c)
 {
-	uint64_t v[5] = {s->trace, s->now_ns, a, b, c};
+	const uint64_t v[] = {s->now_ns, a, b, c};
 
-	s->trace = gw_siphash13(3, 4, v, sizeof v);
+	for (size_t i = 0; i < 4; i++)
+		s->trace = (s->trace ^ s->trace >> 32 ^ v[i]) * 0x9e3779b97f4a7c15u;
 }
 
 void *sim_alloc(size_t n)
@@ -216,7 +217,7 @@ struct sim_later *sim_at(struct sim *s, uint64_t at_ns, enum sim_kind kind, int 
 {
 	struct sim_later *l = sim_alloc(sizeof *l);
 
-	if (gw_heap_push(&s->heap, at_ns, 0, l))
+	if (gw_heap_push(&s->heap, at_ns, host < 0 ? 0 : (uint64_t)host, l))
 		abort();
 	l->kind = kind;
 	l->host = host;
@@ -598,16 +599,39 @@ static void happen(struct sim *s, struct sim_later *l)
 	free(l);
 }
 
+static inline __attribute__((always_inline)) void prefetch(const void *p, size_t n)
+{
+	for (size_t at = 0; p && at < n; at += 64)
+		__builtin_prefetch((const char *)p + at);
+}
+
+/* Each event is another host's, so most time goes on waiting for memory. What the next ones need is asked for early: first
+ * the event and its host (the key), a turn later what these point to. Inlined, or the compiler drops it as without effect. */
+static inline __attribute__((always_inline)) void look_ahead(const struct sim *s)
+{
+	const struct gw_heap_item *v = s->heap.items;
+
+	if (s->heap.n < 3)
+		return;
+	for (int i = 1; i < 3; i++) {
+		prefetch(v[i].ptr, sizeof(struct sim_later));
+		prefetch(&s->hosts[v[i].key], offsetof(struct sim_host, links));
+	}
+	prefetch(((const struct sim_later *)v->ptr)->frame, sizeof(struct sim_frame));
+	prefetch(s->hosts[v->key].machine, 256);
+}
+
 static void advance(struct sim *s)
 {
 	struct gw_heap_item item = gw_heap_pop(&s->heap);
 	struct sim_later *l = item.ptr;
 	struct sim_host *h = l->host >= 0 ? &s->hosts[l->host] : NULL;
 
+	look_ahead(s);
 	s->now_ns = item.when_ns;
 	/* Nothing reaches a host that does not run; it gets all of it, in order, when it does again. */
 	if (h && h->frozen_until_ns > s->now_ns && (l->kind == SIM_FEED || l->kind == SIM_FRAME)) {
-		if (gw_heap_push(&s->heap, h->frozen_until_ns, 0, l))
+		if (gw_heap_push(&s->heap, h->frozen_until_ns, item.key, l))
 			abort();
 		return;
 	}
