@@ -273,7 +273,6 @@ static int may_be_starved(const struct gw_mesh *m, const struct gw_mesh_link *l)
 
 static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struct gw_actions *out)
 {
-	const struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
 	uint64_t wait = PROBE_WAIT * (1 + m->health), gone = now - l->phase_ns;
 
 	switch (l->phase) {
@@ -293,7 +292,7 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 			accuse(m, l, now, out);
 		break;
 	case PROBE_ACCUSED:
-		if (e->state == GW_MEMBER_ALIVE) { /* it has refuted */
+		if (gw_roster_at(&m->roster, l->host)->state == GW_MEMBER_ALIVE) { /* it has refuted */
 			l->phase = PROBE_IDLE;
 			l->heard_ns = now;
 		} else if (l->up && now - l->pinged_ns >= 2 * GW_MESH_SECOND) {
