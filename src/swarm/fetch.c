@@ -154,6 +154,8 @@ static void flight_end(struct gw_swarm *s, struct object *o, struct flight *f, i
 	while (*at != f)
 		at = &(*at)->next;
 	*at = f->next;
+	if (o->part_from == f)
+		o->part_from = f->next;
 	if (!f->next)
 		o->flights_end = at;
 	o->part_asked -= f->asked < f->size;
@@ -231,12 +233,23 @@ static struct holder *next_holder(const struct gw_swarm *s, const struct object 
 	return best;
 }
 
+static struct flight *first_part_asked(struct object *o)
+{
+	struct flight *f = o->part_from ? o->part_from : o->flights;
+
+	if (!o->part_asked)
+		return NULL;
+	while (f && f->asked == f->size)
+		f = f->next;
+	return o->part_from = f;
+}
+
 static void object_pump(struct gw_swarm *s, struct object *o)
 {
 	struct flight *f;
 	struct holder *h;
 
-	for (f = o->part_asked ? o->flights : NULL; f; f = f->next)
+	for (f = first_part_asked(o); f; f = f->next)
 		if (f->asked < f->size)
 			ask_more(s, o, f);
 	while (s->flight_count < GW_SWARM_FLIGHTS_MAX && (h = next_holder(s, o))) {

@@ -183,6 +183,7 @@ struct object {
 	uint64_t astray; /* stripes that did not come by their tree: the rest of them is fetched otherwise */
 	struct flight *flights, **flights_end; /* oldest first: that is mostly the one that is looked for */
 	uint32_t part_asked;		       /* flights of which more can be asked for */
+	struct flight *part_from;	       /* none of these is older; NULL: not known */
 	uint64_t late_bytes; /* given up in the endgame */
 
 	struct gw_swarm_object count;
