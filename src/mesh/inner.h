@@ -52,6 +52,7 @@ struct gw_mesh_link {
 	uint64_t quiet_ns; /* silence before the next ping, jittered */
 	enum probe_phase phase;
 	uint32_t seq; /* of the last ping, and of the question to witnesses */
+	uint8_t waited; /* for the last ping as long as for a host that is starved */
 	uint8_t asked_witnesses, answered_witnesses;
 	uint64_t sent_seq; /* news up to here has gone over it */
 	uint32_t peer_count;
@@ -85,21 +86,23 @@ struct gw_mesh {
 	uint64_t last_ns, wall_ns;
 	uint64_t ahead_ns; /* how far the wall clock was before the other when it was first read: no jump counts for what is for good */
 	uint64_t sync_ns, revive_ns, expiry_ns, repick_ns; /* next */
-	uint32_t sync_round, mark;
+	uint32_t sync_round;
 	gw_host sync_again; /* compare with it once more when the pending records are through */
 	unsigned health, health_good;
 	uint8_t started, leaving, picks_dirty, neighbours_dirty, flush_set;
 	uint32_t seq;
-	struct gw_mesh_link links[GW_MESH_LINKS_MAX];
-	struct gw_mesh_errand errands[GW_MESH_ERRANDS_MAX];
-	struct gw_mesh_pending pending[GW_MESH_PENDING_MAX];
+	size_t link_end, errand_end; /* all slots from there on are free */
 	unsigned pending_count;
 	const struct gw_notices *notices;
-	uint64_t notices_seen[NOTICES_SEEN];
 	size_t notices_at;
 	size_t out_count; /* members that are out and not forgotten */
 	gw_host *suspects; /* hosts in state suspect */
 	size_t suspect_count, suspect_cap;
+	/* Tables last: what each step reads takes few lines of the cache. */
+	struct gw_mesh_link links[GW_MESH_LINKS_MAX];
+	struct gw_mesh_errand errands[GW_MESH_ERRANDS_MAX];
+	struct gw_mesh_pending pending[GW_MESH_PENDING_MAX];
+	uint64_t notices_seen[NOTICES_SEEN];
 };
 
 /* --- mesh.c --- */

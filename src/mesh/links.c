@@ -7,6 +7,8 @@
 #include "base/num.h"
 #include "mesh/inner.h"
 
+_Static_assert(GW_MESH_LINKS_MAX - 1 <= INT8_MAX, "the index of a link fits an entry");
+
 /* Rendezvous hash (Thaler and Ravishankar, 1998). One-sided, so that the picks of two hosts are independent and the
  * graph of all picks is random: such a graph with three picks a host is connected with overwhelming probability. */
 uint32_t gw_mesh_score(const struct gw_mesh *m, const uint8_t identity[GW_IDENTITY_BYTES])
@@ -39,7 +41,8 @@ struct gw_mesh_link *gw_mesh_link_get(struct gw_mesh *m, gw_host host)
 		l->up = e->linked;
 		l->heard_ns = m->last_ns;
 		l->quiet_ns = GW_MESH_QUIET + gw_rng_below(&m->rng, GW_MESH_TICK);
-		e->link = (int16_t)i;
+		e->link = (int8_t)i;
+		m->link_end = gw_max_u64(m->link_end, (size_t)i + 1);
 		m->picks_dirty |= l->up && !gw_roster_dialable(e); /* now it can be picked */
 		return l;
 	}
@@ -60,7 +63,7 @@ static unsigned standing_count(const struct gw_mesh *m)
 {
 	unsigned n = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
+	for (size_t i = 0; i < m->link_end; i++)
 		n += (unsigned)gw_mesh_link_standing(&m->links[i]);
 	return n;
 }
@@ -100,6 +103,8 @@ static void free_slot(struct gw_mesh *m, struct gw_mesh_link *l)
 	if (e)
 		e->link = -1;
 	l->host = GW_HOST_NONE;
+	while (m->link_end && m->links[m->link_end - 1].host == GW_HOST_NONE)
+		m->link_end--;
 }
 
 static void backoff(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now)
@@ -109,7 +114,6 @@ static void backoff(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now)
 
 	notes->fails = notes->fails < 255 ? notes->fails + 1 : 255;
 	notes->retry_ns = now + wait / 2 + gw_rng_below(&m->rng, wait);
-	m->picks_dirty = 1;
 }
 
 struct gw_mesh_link *gw_mesh_link_borrow(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
@@ -204,7 +208,7 @@ static void pick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	m->picks_dirty = 0;
 	m->repick_ns = UINT64_MAX;
 	choose(m, &p, now);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE || !l->want || picked(&p, l->host))
@@ -280,7 +284,8 @@ void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now)
 		backoff(m, e, now);
 	l->up = l->theirs = l->asked = 0;
 	l->temp_until_ns = 0;
-	m->picks_dirty = m->neighbours_dirty = 1;
+	m->picks_dirty |= l->want;
+	m->neighbours_dirty = 1;
 	if (!gw_roster_is_in(e) && !l->want)
 		free_slot(m, l);
 }
@@ -289,9 +294,9 @@ void gw_mesh_link_drop(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_a
 {
 	struct gw_mesh_link *l = gw_mesh_link_of(m, e->host);
 
-	m->picks_dirty = 1;
 	if (!l)
 		return;
+	m->picks_dirty |= l->want;
 	if (gw_mesh_link_standing(l))
 		m->neighbours_dirty = 1;
 	l->want = 0;
@@ -316,7 +321,6 @@ void gw_mesh_link_unmute(struct gw_mesh *m, struct gw_roster_entry *e)
 {
 	struct gw_mesh_link *l = gw_mesh_link_of(m, e->host);
 
-	m->picks_dirty = 1;
 	if (!l || !l->muted)
 		return;
 	l->muted = 0;
@@ -433,7 +437,7 @@ void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 		return;
 	if (m->picks_dirty || now >= m->repick_ns)
 		pick(m, now, out);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE)

@@ -55,8 +55,7 @@ int gw_mesh_new(const struct gw_mesh_config *config, struct gw_mesh **out)
 		goto err0;
 	/* A damaged or lost number is no harm: the others remember a higher one and say so. */
 	if (config->stored.n == 8)
-		m->self->incarnation = gw_le64(config->stored.p);
-	gw_roster_set(&m->roster, m->self, GW_MEMBER_ALIVE, m->self->incarnation);
+		gw_roster_set(&m->roster, m->self, GW_MEMBER_ALIVE, gw_le64(config->stored.p));
 	*out = m;
 	return 0;
 err0:
@@ -82,7 +81,7 @@ size_t gw_mesh_neighbours(const struct gw_mesh *m, gw_host *out, size_t max)
 {
 	size_t n = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX && n < max; i++)
+	for (size_t i = 0; i < m->link_end && n < max; i++)
 		if (gw_mesh_link_standing(&m->links[i]))
 			out[n++] = m->links[i].host;
 	return n;
@@ -152,9 +151,14 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	if (now < m->expiry_ns || !m->wall_ns)
 		return;
 	m->expiry_ns = now + EXPIRY_EVERY;
+	if (m->wall_ns < m->roster.expires_ns)
+		return;
+	m->roster.expires_ns = UINT64_MAX;
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
+		if (e)
+			m->roster.expires_ns = gw_min_u64(m->roster.expires_ns, e->record->expires_ns);
 		if (!e || e->record->expires_ns > m->wall_ns)
 			continue;
 		if (gw_roster_is_in(e)) {

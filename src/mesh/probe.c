@@ -18,7 +18,7 @@ void gw_mesh_health(struct gw_mesh *m, int change)
 
 void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 {
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE)
@@ -29,7 +29,7 @@ void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 		if (l->watch_until_ns)
 			l->watch_until_ns += gap;
 	}
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++)
+	for (size_t i = 0; i < m->errand_end; i++)
 		m->errands[i].deadline_ns += gap;
 	for (size_t i = 0; i < m->suspect_count; i++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, m->suspects[i]);
@@ -49,10 +49,10 @@ void gw_mesh_ping(struct gw_mesh *m, gw_host host, uint32_t seq, struct gw_actio
 
 static struct gw_mesh_errand *errand_new(struct gw_mesh *m)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++)
+	for (size_t i = 0; i < m->errand_end; i++)
 		if (m->errands[i].target == GW_HOST_NONE)
 			return &m->errands[i];
-	return NULL;
+	return m->errand_end < GW_MESH_ERRANDS_MAX ? &m->errands[m->errand_end++] : NULL;
 }
 
 static void ask_witness(struct gw_mesh *m, gw_host witness, gw_host target, uint32_t seq, struct gw_actions *out)
@@ -100,7 +100,7 @@ void gw_mesh_probe_request(struct gw_mesh *m, gw_host from, const struct gw_m_pr
 
 void gw_mesh_probe_link_up(struct gw_mesh *m, gw_host host, struct gw_actions *out)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *e = &m->errands[i];
 
 		if (e->target == GW_HOST_NONE || e->sent)
@@ -117,7 +117,7 @@ void gw_mesh_probe_link_up(struct gw_mesh *m, gw_host host, struct gw_actions *o
 
 static void errands_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *e = &m->errands[i];
 
 		if (e->target == GW_HOST_NONE || now < e->deadline_ns)
@@ -126,6 +126,8 @@ static void errands_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out
 			reply(m, e, 0, out);
 		e->target = GW_HOST_NONE;
 	}
+	while (m->errand_end && m->errands[m->errand_end - 1].target == GW_HOST_NONE)
+		m->errand_end--;
 }
 
 /* --- what is heard --- */
@@ -135,7 +137,7 @@ void gw_mesh_heard(struct gw_mesh *m, gw_host from, uint64_t now, struct gw_acti
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, from);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, from);
 
-	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++) {
+	for (size_t i = 0; i < m->errand_end; i++) {
 		struct gw_mesh_errand *errand = &m->errands[i];
 
 		if (errand->target == from && errand->relay && errand->sent) {
@@ -182,7 +184,7 @@ static int isolated(const struct gw_mesh *m, uint64_t now)
 {
 	unsigned watched = 0;
 
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		const struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host == GW_HOST_NONE || !gw_mesh_link_watched(l, now))
@@ -240,6 +242,7 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
 	struct gw_statement s = {GW_MEMBER_SUSPECT, e->incarnation, m->self->record->identity};
+	int first = e->state == GW_MEMBER_ALIVE;
 
 	l->phase = PROBE_ACCUSED;
 	l->phase_ns = now;
@@ -247,6 +250,8 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 		gw_mesh_health(m, 1); /* even a "not heard" would have been an answer */
 	gw_mesh_note(out, GW_LOG_INFO, "no answer from a member: suspected", l->host);
 	gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
+	if (l->waited && first && e->state == GW_MEMBER_SUSPECT)
+		gw_roster_note(&m->roster, e)->suspicion.since_ns -= GW_MESH_WAITED;
 }
 
 static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase phase, uint64_t now,
@@ -260,9 +265,14 @@ static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase ph
 		ask_witnesses(m, l, now, out);
 }
 
+/* Worth waiting for: see GW_MESH_MANY. A process that ends takes its connections with it, one that is starved does not. */
+static int may_be_starved(const struct gw_mesh *m, const struct gw_mesh_link *l)
+{
+	return l->up && m->roster.in > GW_MESH_MANY;
+}
+
 static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struct gw_actions *out)
 {
-	const struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
 	uint64_t wait = PROBE_WAIT * (1 + m->health), gone = now - l->phase_ns;
 
 	switch (l->phase) {
@@ -273,7 +283,8 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 		}
 		break;
 	case PROBE_DIRECT:
-		if (gone >= wait)
+		l->waited = gone + wait >= GW_MESH_STARVED;
+		if (may_be_starved(m, l) ? l->waited : gone >= wait)
 			enter(m, l, PROBE_INDIRECT, now, out);
 		break;
 	case PROBE_INDIRECT:
@@ -281,7 +292,7 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 			accuse(m, l, now, out);
 		break;
 	case PROBE_ACCUSED:
-		if (e->state == GW_MEMBER_ALIVE) { /* it has refuted */
+		if (gw_roster_at(&m->roster, l->host)->state == GW_MEMBER_ALIVE) { /* it has refuted */
 			l->phase = PROBE_IDLE;
 			l->heard_ns = now;
 		} else if (l->up && now - l->pinged_ns >= 2 * GW_MESH_SECOND) {
@@ -295,7 +306,7 @@ static void probe(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struc
 void gw_mesh_probe_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
 	errands_tick(m, now, out);
-	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++) {
+	for (size_t i = 0; i < m->link_end; i++) {
 		struct gw_mesh_link *l = &m->links[i];
 
 		if (l->host != GW_HOST_NONE && !l->muted && gw_mesh_link_watched(l, now))

@@ -45,6 +45,7 @@ static void count_in(struct gw_roster *r, const struct gw_roster_entry *e)
 
 	r->buckets[gw_roster_bucket(e->record->identity)] += h;
 	r->digest += h;
+	r->expires_ns = gw_min_u64(r->expires_ns, e->record->expires_ns);
 	r->in += (size_t)gw_roster_is_in(e);
 }
 
@@ -58,26 +59,31 @@ static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
 }
 
 /* The handle of a region, made where it is new. */
-static int region_of(struct gw_roster *r, const char *name, uint32_t *out)
+static int region_of(struct gw_roster *r, const struct gw_member_record *record, uint32_t *out)
 {
 	char **regions, *copy;
+	uint32_t *hashes;
 
 	for (uint32_t i = 0; i < r->region_count; i++)
-		if (!strcmp(r->regions[i], name)) {
+		if (r->region_hashes[i] == record->region_hash && !strcmp(r->regions[i], record->region)) {
 			*out = i;
 			return 0;
 		}
 	if (r->region_count == GW_REGIONS_MAX)
 		return GW_ELIMIT;
-	copy = strdup(name);
+	copy = strdup(record->region);
 	regions = reallocarray(r->regions, r->region_count + 1, sizeof *regions);
 	if (regions)
 		r->regions = regions;
-	if (!copy || !regions) {
+	hashes = reallocarray(r->region_hashes, r->region_count + 1, sizeof *hashes);
+	if (hashes)
+		r->region_hashes = hashes;
+	if (!copy || !regions || !hashes) {
 		free(copy);
 		return GW_ENOMEM;
 	}
 	*out = r->region_count;
+	r->region_hashes[r->region_count] = record->region_hash;
 	r->regions[r->region_count++] = copy;
 	return 0;
 }
@@ -89,6 +95,7 @@ int gw_roster_init(struct gw_roster *r, uint64_t seed, struct gw_member_record *
 
 	memset(r, 0, sizeof *r);
 	r->seed = seed;
+	r->expires_ns = UINT64_MAX;
 	r->oldest = r->newest = GW_HOST_NONE;
 	err = gw_roster_add(r, self, GW_MEMBER_ALIVE, 0, &e);
 	if (err)
@@ -112,7 +119,9 @@ void gw_roster_free(struct gw_roster *r)
 	for (uint32_t i = 0; i < r->region_count; i++)
 		free(r->regions[i]);
 	free(r->regions);
+	free(r->region_hashes);
 	free(r->chunks);
+	free(r->changes);
 	free(r->by_identity.slots);
 	free(r->by_curve.slots);
 	memset(r, 0, sizeof *r);
@@ -252,7 +261,7 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 		return GW_EDUPLICATE;
 	if (gw_roster_count(r) >= GW_MEMBERS_MAX)
 		return GW_ELIMIT;
-	err = region_of(r, record->region, &region);
+	err = region_of(r, record, &region);
 	if (!err)
 		err = index_room(r, &r->by_identity, identity_of, 1);
 	if (!err)
@@ -264,13 +273,10 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 	e = &r->chunks[r->n / GW_ROSTER_CHUNK][r->n % GW_ROSTER_CHUNK];
 	*e = (struct gw_roster_entry){.record = gw_member_record_ref(record),
 				      .host = r->n++,
-				      .region = (uint16_t)region,
+				      .region = region & (GW_REGIONS_MAX - 1),
 				      .state = (uint8_t)state,
 				      .incarnation = incarnation,
-				      .link = -1,
-				      .news_from = GW_HOST_NONE,
-				      .older = GW_HOST_NONE,
-				      .newer = GW_HOST_NONE};
+				      .link = -1};
 	place(&r->by_identity, identity, e->host);
 	place(&r->by_curve, curve, e->host);
 	r->count++;
@@ -310,7 +316,7 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 	assert(!memcmp(e->record->identity, record->identity, GW_IDENTITY_BYTES));
 	if (other && other != e)
 		return GW_EDUPLICATE;
-	err = region_of(r, record->region, &region);
+	err = region_of(r, record, &region);
 	if (!err && e->host == GW_HOST_SELF && region != 0)
 		err = GW_EINVAL;
 	if (!err && !other)
@@ -321,7 +327,7 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 	gw_member_record_ref(record);
 	gw_member_record_unref(e->record);
 	e->record = record;
-	e->region = (uint16_t)region;
+	e->region = region & (GW_REGIONS_MAX - 1);
 	count_in(r, e);
 	if (!other)
 		place(&r->by_curve, hash_of(r, record->curve), e->host);
@@ -330,31 +336,62 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 
 static gw_host *link_after(struct gw_roster *r, gw_host host)
 {
-	return host == GW_HOST_NONE ? &r->oldest : &gw_roster_at(r, host)->newer;
+	return host == GW_HOST_NONE ? &r->oldest : &gw_roster_change(r, gw_roster_at(r, host))->newer;
 }
 
 static gw_host *link_before(struct gw_roster *r, gw_host host)
 {
-	return host == GW_HOST_NONE ? &r->newest : &gw_roster_at(r, host)->older;
+	return host == GW_HOST_NONE ? &r->newest : &gw_roster_change(r, gw_roster_at(r, host))->older;
 }
 
-static void unlink_news(struct gw_roster *r, struct gw_roster_entry *e)
+static void unlink_news(struct gw_roster *r, const struct gw_roster_entry *e)
 {
-	if (!e->news_seq)
+	const struct gw_roster_change *c;
+
+	if (!e->change)
 		return;
-	*link_after(r, e->older) = e->newer;
-	*link_before(r, e->newer) = e->older;
-	e->older = e->newer = GW_HOST_NONE;
+	c = gw_roster_change(r, e);
+	*link_after(r, c->older) = c->newer;
+	*link_before(r, c->newer) = c->older;
+}
+
+static int change_add(struct gw_roster *r, struct gw_roster_entry *e)
+{
+	if (r->change_count == r->change_cap) {
+		uint32_t cap = r->change_cap + r->change_cap / 4 + 16;
+		struct gw_roster_change *v = reallocarray(r->changes, cap, sizeof *v);
+
+		if (!v)
+			return GW_ENOMEM;
+		r->changes = v;
+		r->change_cap = cap;
+	}
+	e->change = ++r->change_count;
+	return 0;
 }
 
 void gw_roster_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from)
 {
 	unlink_news(r, e);
-	e->news_seq = ++r->news_seq;
-	e->news_from = from;
-	e->older = r->newest;
-	*link_after(r, e->older) = e->host;
+	if (!e->change && change_add(r, e))
+		return;
+	*gw_roster_change(r, e) = (struct gw_roster_change){++r->news_seq, r->newest, GW_HOST_NONE, from};
+	*link_after(r, r->newest) = e->host;
 	r->newest = e->host;
+}
+
+const struct gw_roster_entry *gw_roster_news_after(const struct gw_roster *r, uint64_t seq)
+{
+	const struct gw_roster_entry *e = r->news_seq > seq ? gw_roster_at(r, r->newest) : NULL, *first = NULL;
+
+	for (; e && gw_roster_change(r, e)->seq > seq; e = gw_roster_at(r, gw_roster_change(r, e)->older))
+		first = e;
+	return first;
+}
+
+const struct gw_roster_entry *gw_roster_news_next(const struct gw_roster *r, const struct gw_roster_entry *e)
+{
+	return gw_roster_at(r, gw_roster_change(r, e)->newer);
 }
 
 void gw_roster_forget(struct gw_roster *r, struct gw_roster_entry *e)

@@ -105,7 +105,7 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 	if (l->state >= GW_MEMBER_STATES)
 		return;
 	if (e) {
-		e->mark = m->mark;
+		e->listed = 1;
 		gw_mesh_apply(m, e, &s, from, 1, now, out);
 		if (ours_is_newer(e, l) && f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
@@ -119,29 +119,41 @@ void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table
 {
 	struct found f = {.tells = 0};
 
-	m->mark++;
 	for (size_t i = 0; i < l->lines.n; i++)
 		compare_line(m, from, &l->lines.v[i], now, &f, out);
-	for (gw_host h = 0; h < m->roster.n && f.tells < SYNC_NEWS_MAX; h++) {
+	for (gw_host h = 0; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (e && l->buckets >> gw_roster_bucket(e->record->identity) & 1 && e->mark != m->mark)
+		if (e && e->listed)
+			e->listed = 0;
+		else if (e && f.tells < SYNC_NEWS_MAX && l->buckets >> gw_roster_bucket(e->record->identity) & 1)
 			f.tell[f.tells++] = e;
 	}
 	gw_mesh_send_news(m, from, f.tell, f.tells, 1, out);
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])f.ask, f.asks);
 }
 
-/* A random member that is in, not one of our neighbours; NULL where there is none. */
+static int is_stranger(const struct gw_roster_entry *e)
+{
+	return e && e->host != GW_HOST_SELF && gw_roster_is_in(e) && e->link < 0 && gw_roster_dialable(e);
+}
+
+/* A random member that is in, not one of our neighbours; NULL where there is none. Among many a few draws find one. */
 static struct gw_roster_entry *stranger(struct gw_mesh *m)
 {
 	struct gw_roster_entry *chosen = NULL;
 	uint64_t seen = 0;
 
+	for (size_t draws = m->roster.n / GW_MESH_LINKS_MAX; draws; draws--) {
+		struct gw_roster_entry *e = gw_roster_at(&m->roster, (gw_host)gw_rng_below(&m->rng, m->roster.n));
+
+		if (is_stranger(e))
+			return e;
+	}
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (e && gw_roster_is_in(e) && e->link < 0 && gw_roster_dialable(e) && !gw_rng_below(&m->rng, ++seen))
+		if (is_stranger(e) && !gw_rng_below(&m->rng, ++seen))
 			chosen = e;
 	}
 	return chosen;
