@@ -73,7 +73,8 @@ def serve(role: str, socket: str, folder: Path) -> None:
 
         def say(what: str) -> None:
             now = {n: (t[0], t[1], arrays[n].tobytes()) for n, t in mine.items()}
-            print(json.dumps({"what": what, "digest": digest(now)}), flush=True)
+            # In one write, since it may be killed between two.
+            print(json.dumps({"what": what, "digest": digest(now)}) + "\n", end="", flush=True)
 
         engine.attach()
         say("serves")

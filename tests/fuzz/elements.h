@@ -18,8 +18,8 @@ enum { FUZZ_DTYPES = sizeof fuzz_dtypes / sizeof fuzz_dtypes[0] };
 
 static inline void fuzz_use_survey(unsigned choice)
 {
-	/* What this machine has not got leaves it as it was. */
-	(void)gw_survey_use((enum gw_survey_impl)(choice % (GW_SURVEY_AVX512 + 1)));
+	if (gw_survey_use((enum gw_survey_impl)(choice % (GW_SURVEY_AVX512 + 1))))
+		(void)gw_survey_use(GW_SURVEY_SCALAR); /* this machine has not got it; a planted one must not stay */
 }
 
 /* A weight: exponents below the middle, each half as often as the one above. */
