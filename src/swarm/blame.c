@@ -11,7 +11,6 @@ enum {
 	STALL_MAX_S = 120,
 	FAR_RATE = 1 << 20,
 	FAR_SHARES = 32,
-	OUTRUN_BLOCKS = 16,
 	STRIKES = 8,
 };
 #define HOLLOW_NS (600 * SECOND)
@@ -62,12 +61,15 @@ static int is_hollow(const struct gw_swarm *s, const struct peer *p)
 	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + limit;
 }
 
-/* It has never sent a block, and since it was asked its neighbours have sent many: it is not the way that is slow.
- * Before the piece table is here they cannot. A publisher has most to do, and nobody can stand in for it. */
+/* It has never sent a block, and its neighbours have answered requests that were made later: it is not the way that
+ * is slow (as RACK finds losses, RFC 8985). Before the piece table is here there are no later ones. A publisher has most
+ * to do, and nobody can stand in for it. */
 static int is_outrun(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
+	uint64_t answered_ns = p->region == 0 && o->leaves_left ? s->now : s->regions[p->region].answered_ns;
+
 	return p->outstanding > p->ahead && !p->got_bytes && !p->publishes &&
-	       (s->regions[p->region].blocks >= p->mark + OUTRUN_BLOCKS || (p->region == 0 && o->leaves_left)) &&
+	       answered_ns > p->heard_ns + p->rtt_ns &&
 	       s->now > gw_max_u64(p->heard_ns, s->awake_ns) + gw_swarm_silence_ns(s, p) / 2;
 }
 

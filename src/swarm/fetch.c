@@ -61,7 +61,6 @@ static void begins_to_owe(const struct gw_swarm *s, struct peer *p)
 {
 	p->heard_ns = p->window_from_ns = s->now;
 	p->window_bytes = 0;
-	p->mark = s->regions[p->region].blocks;
 }
 
 /* Grants credit for more of the piece, in whole blocks. */
@@ -317,8 +316,9 @@ static void measure(struct gw_swarm *s, struct peer *p, struct flight *f, uint64
 	}
 	if (f->blocks == 0 && p->rtt_measured && !f->was_ahead && !f->pushed)
 		yield(s, p, s->now - f->began_ns);
+	if (f->blocks == 0)
+		s->regions[p->region].answered_ns = gw_max_u64(s->regions[p->region].answered_ns, f->began_ns);
 	p->heard_ns = f->heard_ns = s->now;
-	s->regions[p->region].blocks++;
 	p->refusals = 0;
 	p->window_bytes += bytes;
 	/* Over a round trip, since what waited at a border comes in bursts. */
@@ -578,7 +578,7 @@ static int is_replaced(const struct gw_swarm *s, const struct object *o, const s
 	for (i = 0; s->now > f->began_ns + s->cfg.ask_timeout_ns && i < o->holder_count; i++) {
 		const struct holder *h = o->holders[i];
 
-		if ((h->source & gw_swarm_holder_word(o, h, f->piece / 64)) >> f->piece % 64 & 1)
+		if (h->peer != f->peer && (h->source & gw_swarm_holder_word(o, h, f->piece / 64)) >> f->piece % 64 & 1)
 			return 1;
 	}
 	return 0;
@@ -600,7 +600,7 @@ static struct flight *overtaken(struct gw_swarm *s, struct object *o, struct fli
 	struct flight *next = f->next;
 	struct holder *h = f->ahead ? gw_swarm_holder_get(o, f->peer) : NULL;
 
-	if (!f->checking && gw_swarm_peer_hollow(s, f->peer) && o->avail[f->piece]) { /* somebody else has it now */
+	if (!f->checking && gw_swarm_peer_hollow(s, f->peer) && (o->avail[f->piece] || is_replaced(s, o, f))) {
 		flight_end(s, o, f, 1);
 		return next;
 	}

@@ -48,7 +48,7 @@ struct region {
 	size_t n;	       /* live members */
 	struct peer **members; /* of the own region: these, in order of arrival */
 	size_t cap;
-	uint64_t blocks;       /* that came from there */
+	uint64_t answered_ns;  /* when the newest request was made for which a block has come from there */
 	uint8_t publishes;     /* a publisher was seen there */
 };
 
@@ -99,7 +99,6 @@ struct peer {
 	uint64_t hollow_until_ns;  /* it gave nothing but words: until then, or a piece, these count for nothing */
 	uint64_t lies_until_ns;	   /* it contradicted itself: the same, and no piece makes up for it */
 	uint64_t strikes_ns;	   /* when the senseless messages that it has sent are all forgotten */
-	uint64_t mark;		   /* blocks that had come from its region when it first owed us one */
 	unsigned stalls, refusals; /* refusals: since the last block */
 
 	struct taken *taken;	    /* TAKEN_MAX, a ring; NULL: it has asked for nothing */

@@ -35,7 +35,7 @@ static uint64_t nearer_word(const struct gw_swarm *s, const struct object *o, ui
 		const struct holder *h = o->holders[i];
 
 		if (h->peer->region != 0 && gw_swarm_region_cost(s, 0, h->peer->region) < cost &&
-		    gw_swarm_peer_usable(s, h->peer))
+		    gw_swarm_peer_usable(s, h->peer) && !gw_swarm_peer_hollow(s, h->peer))
 			bits |= gw_swarm_holder_word(o, h, w);
 	}
 	return bits;

@@ -51,6 +51,8 @@ static enum verdict judge(const struct gw_swarm *s, const struct object *o, cons
 	if (!p->linked && (p->connect_after_ns > s->now ||
 			   (p->connecting && s->now > p->connect_began_ns + 2 * s->cfg.ask_timeout_ns)))
 		return SKIP;
+	if (gw_swarm_peer_hollow(s, p) && s->now < o->stripes[__builtin_ctzll(stripe)].news_ns + ASK_AGAIN_NS)
+		return SKIP; /* the last resort, not one while the others are being asked */
 	if (!h || !h->asked_ns)
 		return ASK;
 	age = s->now - h->asked_ns;
@@ -286,7 +288,7 @@ static uint64_t from_elsewhere(struct gw_swarm *s, struct object *o, const struc
 {
 	uint32_t region = h->peer->region, here = gw_swarm_region_cost(s, 0, region), nearer;
 	/* An origin gives what its region's other hosts are not there to give: the rest comes from these. */
-	uint64_t from = h->whole ? o->claimed & h->source : o->claimed;
+	uint64_t from = h->whole || gw_swarm_peer_hollow(s, h->peer) ? o->claimed & h->source : o->claimed;
 
 	for (nearer = 1; nearer < s->region_count; nearer++)
 		if (nearer != region && s->regions[nearer].n && gw_swarm_region_cost(s, 0, nearer) < here &&

@@ -21,7 +21,7 @@
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
  * Who owes blocks and sends only words, is silent twice without a piece between, or has never sent a block while its
- * neighbours send many, is named; for 10 minutes or until a piece comes from it what it has or claims counts for nobody,
+ * neighbours answer later requests, is named; for 10 minutes or until a piece comes from it what it has or claims counts for nobody,
  * and it is asked last. The same, whatever it sends later, for who says twice that it has all and then that it has not,
  * or goes on repeating requests and news; it gets nothing across a border either. All of them still hear what their
  * region has and are served there: else they would pull everything across.
