@@ -16,6 +16,7 @@ enum {
 	LINES_BATCH = 512,
 	SYNC_NEWS_MAX = 4 * NEWS_BATCH, /* members sent in answer to one comparison */
 	HEALTH_MAX = 2,
+	SLANDERS_MAX = 8, /* before their author is named */
 	NOTICES_SEEN = 64, /* notices passed on lately */
 	REFUSALS_MAX = 3, /* records of one host that did not verify, before it is left alone */
 };

@@ -24,6 +24,9 @@
  * more than GW_MESH_MANY members a host whose connection stands is therefore accused only when a ping is unanswered for
  * GW_MESH_STARVED. Its accuser counts GW_MESH_WAITED of that towards the suspicion, which keeps the 20 s.
  *
+ * Another host's verdict holds only when the accused has been a suspect here for GW_MESH_APPEAL; until then it is passed on as
+ * an accusation. So no word removes a host that can answer, and who goes on making up deaths is their author, and is named.
+ *
  * Spreading. What changes is flooded over the standing links with dedupe (news is what changed the table); each
  * link has one number for its backlog. Every GW_MESH_SYNC a neighbour, every third time a random member, is
  * compared with by digests. Signed records come along when they are new; verifying
@@ -61,6 +64,7 @@ enum {
 #define GW_MESH_WAITED (3 * GW_MESH_SECOND)
 #define GW_MESH_SURE (8 * GW_MESH_SECOND)
 #define GW_MESH_LONE (9 * GW_MESH_SECOND)
+#define GW_MESH_APPEAL (2 * GW_MESH_SECOND)
 #define GW_MESH_SYNC (10 * GW_MESH_SECOND)
 
 struct gw_mesh_config {

@@ -117,6 +117,8 @@ static int now_suspect(struct gw_mesh *m, struct gw_roster_entry *e, const struc
 	if (e->state == GW_MEMBER_SUSPECT) {
 		if (s->incarnation > e->incarnation) {
 			sus->count = 0;
+			sus->judged = 0;
+			notes->gone_ns = now;
 			gw_roster_set(&m->roster, e, GW_MEMBER_SUSPECT, s->incarnation);
 		}
 		return witness(sus, s->by);
@@ -203,11 +205,27 @@ static void tell_accused(struct gw_mesh *m, struct gw_roster_entry *e, const str
 	n->members.n = 1;
 }
 
+/* A death in an incarnation that the host, which is heard here, never reached. */
+static void slandered(struct gw_mesh *m, gw_host from, struct gw_actions *out)
+{
+	struct gw_roster_entry *by = gw_roster_at(&m->roster, from);
+
+	if (by && ++gw_roster_note(&m->roster, by)->slanders == SLANDERS_MAX)
+		gw_mesh_note(out, GW_LOG_WARN, "says of hosts that are heard here that they are dead: not believed", from);
+}
+
+/* Has it had the time to answer an accusation of that incarnation? */
+static int could_refute(const struct gw_roster_entry *e, uint64_t incarnation, uint64_t now)
+{
+	return e->state == GW_MEMBER_SUSPECT && e->incarnation == incarnation &&
+	       now >= gw_roster_notes(e)->gone_ns + GW_MESH_APPEAL;
+}
+
 void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_statement *said, gw_host from,
 		   int compared, uint64_t now, struct gw_actions *out)
 {
 	struct gw_statement s = *said;
-	int news = 1;
+	int news = 1, early;
 
 	if (e->host == GW_HOST_SELF) {
 		about_self(m, &s, now, out);
@@ -224,10 +242,16 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 	if (s.incarnation == e->incarnation && s.state < e->state)
 		return;
 	if (gw_roster_is_in(e) && known_better(m, e, &s, from, now)) {
+		if (s.state == GW_MEMBER_DEAD && s.incarnation > e->incarnation && !compared)
+			slandered(m, from, out);
 		tell_accused(m, e, &s, now, out);
 		return;
 	}
 	if (s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && (compared || heard_lately(m, e, now)))
+		s.state = GW_MEMBER_SUSPECT;
+	early = s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && from != GW_HOST_SELF &&
+		!could_refute(e, s.incarnation, now);
+	if (early)
 		s.state = GW_MEMBER_SUSPECT;
 	if (s.incarnation == e->incarnation && s.state == e->state && s.state != GW_MEMBER_SUSPECT)
 		return;
@@ -238,6 +262,8 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 	case GW_MEMBER_SUSPECT:
 		/* Somebody's doubt about one who is gone here proves nothing. */
 		news = gw_roster_is_in(e) && now_suspect(m, e, &s, now, out);
+		if (early)
+			gw_roster_note(&m->roster, e)->suspicion.judged = 1;
 		break;
 	default:
 		now_gone(m, e, &s, now, out);
@@ -276,7 +302,8 @@ void gw_mesh_suspicion_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *
 			continue;
 		sus = &gw_roster_notes(e)->suspicion;
 		m->suspects[kept++] = e->host;
-		if (now - sus->since_ns < grace(sus) || heard_lately(m, e, now))
+		if ((now - sus->since_ns < grace(sus) && !(sus->judged && could_refute(e, e->incarnation, now))) ||
+		    heard_lately(m, e, now))
 			continue;
 		kept--;
 		dead = (struct gw_statement){GW_MEMBER_DEAD, e->incarnation, NULL};

@@ -36,6 +36,7 @@ enum gw_member_state { GW_MEMBER_ALIVE, GW_MEMBER_SUSPECT, GW_MEMBER_DEAD, GW_ME
 struct gw_suspicion {
 	uint64_t since_ns;
 	unsigned count;
+	uint8_t judged; /* another host says that it is dead */
 	uint8_t by[GW_WITNESSES][16];
 };
 
@@ -48,6 +49,7 @@ struct gw_roster_notes {
 	uint64_t told_ns;	/* when it was last told what is said of it */
 	uint64_t deaf_ns;	/* records from it are not looked at before */
 	uint8_t fails;		/* dials in a row that failed */
+	uint8_t slanders;	/* deaths that it has made up */
 	uint8_t refusals;	/* records that it passed on and that did not verify */
 	struct gw_suspicion suspicion; /* while suspect */
 };

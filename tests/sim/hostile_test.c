@@ -10,7 +10,7 @@
 enum { LIARS = 6, FIGURE_SEEDS = 5 };
 
 /* As long as without liars. make bench-liars has the figures; this leaves room for other seeds. */
-#define TIMES_MAX 1.8
+#define TIMES_MAX 2.5
 
 static struct gw_board_policy policy_of(const struct sim *s, int host)
 {
@@ -70,7 +70,6 @@ static void carry(uint64_t seed, struct lies *l, uint64_t patience_ns)
 
 	for (int i = 0; i < LIARS && l->n; i++)
 		s->hosts[1 + (int)((seed + (uint64_t)i * 7) % 19)].liar = l->v[i % l->n];
-	s->quiet = l->n > 0; /* whom liars accuse may look dead for a moment */
 	l->took_s = 0;
 	for (uint64_t v = 0; v <= 2 && l->took_s >= 0; v++) {
 		uint64_t began = s->now_ns;
