@@ -17,8 +17,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
 sys.dont_write_bytecode = True
 from common import BUILD, KEEP, main  # noqa: E402
-from mesh import Host, Lab  # noqa: E402
-from procs import run  # noqa: E402
+from mesh import Host, Json, Lab  # noqa: E402
+from procs import Failed, run  # noqa: E402
 
 BYTES, ROUNDS, POLICY, MIB = os.environ.get("BYTES", "700M"), 3, "bench", "256"
 
@@ -29,23 +29,24 @@ def cpu_s(h: Host) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def have(h: Host, version: int) -> tuple[int, int]:
-    """Pieces of the object that are here, and all."""
-    for o in h.objects(POLICY):
-        if o["to"] == version:
-            return o["have"], o["pieces"]
-    return 0, 1
+def begun(h: Host, version: int) -> Json | None:
+    """What the host says of the object, once it has a piece of it."""
+    return next((o for o in h.objects(POLICY) if o["to"] == version and o["have"]), None)
 
 
 def transfer(lab: Lab, a: Host, b: Host, version: int, size: int) -> tuple[float, float]:
-    """GB/s between the first and the last piece that b was seen to have, and processor seconds of both for each GB."""
+    """GB/s from the first pieces that b was seen to have to its last, and processor seconds of both for each GB.
+
+    Each question starts a process, on the processors that the hosts need. So b is asked seldom, and says itself when it had all."""
     b.start()
-    lab.wait("the first piece", 60, lambda: have(b, version)[0] > 0, every=0.005)
-    first, begun, used = have(b, version)[0], time.monotonic(), cpu_s(a) + cpu_s(b)
-    lab.wait("the last piece", 600, lambda: have(b, version)[0] == have(b, version)[1], every=0.01)
-    pieces = have(b, version)[1]
-    gb = 1e-9 * size * (pieces - first) / pieces
-    return gb / (time.monotonic() - begun), (cpu_s(a) + cpu_s(b) - used) / gb
+    lab.wait("the first piece", 60, lambda: begun(b, version), every=0.02)
+    from_ns, used = time.time_ns(), cpu_s(a) + cpu_s(b)  # before the question: its time counts against the hosts
+    first = begun(b, version)
+    if not first or 2 * first["have"] > first["pieces"]:
+        raise Failed("half of the object was there before the clock started: give more BYTES")
+    to_ns = lab.wait("the last piece", 600, lambda: (begun(b, version) or first)["whole_ns"] or None, every=0.5)
+    gb = 1e-9 * size * (1 - first["have"] / first["pieces"])
+    return gb / (1e-9 * (to_ns - from_ns)), (cpu_s(a) + cpu_s(b) - used) / gb
 
 
 def loops() -> dict[str, tuple[float, float]]:
