@@ -3,6 +3,7 @@
 #include "trust/member.h"
 
 enum { FAR_STEP = 1024, LINK_RETRY_NS = 1000000000, LINK_RETRY_DOUBLINGS = 5, RTT_GUESS_NEAR = 1000000, RTT_GUESS_FAR = 100000000 };
+#define THREADS_NS (20 * MS)
 #define MIRROR_BAN_NS (600 * SECOND)
 
 struct peer *gw_swarm_peer_get(const struct gw_swarm *s, gw_host host)
@@ -61,6 +62,20 @@ uint64_t gw_swarm_peer_rate(const struct peer *p)
 	return p->rate ? p->rate : RATE_GUESS;
 }
 
+/* Of the region, asked alone, and it has all of what is wanted most: no border waits for it. */
+static int is_sole_source(const struct gw_swarm *s, const struct peer *p)
+{
+	const struct holder *h;
+	size_t i = 0;
+
+	if (p->region != 0 || !p->outstanding || p->outstanding != s->outstanding)
+		return 0;
+	while (i < s->object_count && !s->order[i]->flights)
+		i++;
+	h = i < s->object_count ? gw_swarm_holder_get(s->order[i], p) : NULL;
+	return h && h->whole;
+}
+
 uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p)
 {
 	/* Many may share a border: there it begins with a block, and doubles with each round trip. */
@@ -68,6 +83,10 @@ uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p)
 
 	if (gw_swarm_peer_hollow(s, p))
 		return GW_BLOCK_MAX;
+	/* On a short way blocks wait for threads more than for the network. Several peers keep those busy; one alone
+	 * must be asked for more. */
+	if (is_sole_source(s, p))
+		least = gw_max_u64(least, gw_min_u64(p->rate / (SECOND / THREADS_NS), WINDOW_START) >> p->yields);
 	if (p->rate) /* and a little: one block in a round trip makes two, though it took a moment longer */
 		w = ((uint64_t)(2.0 * (double)p->rate * (double)p->rtt_ns / 1e9) >> p->yields) + GW_BLOCK_MAX / 8;
 	return gw_min_u64(gw_max_u64(w, least), s->cfg.window_max_bytes);

@@ -46,7 +46,8 @@
  * piece or 256 KiB.
  *
  * Flow. piece_get grants credit for the bytes it asks for; outstanding bytes per peer stay under 2 × rate × least
- * round trip (256 KiB, over a border 128 KiB, to window_max) and all together under budget. Of what a parent does not
+ * round trip (256 KiB, over a border 128 KiB, to window_max; a peer of the region that has all and is asked alone
+ * gets 20 ms of its rate, up to 1 MiB) and all together under budget. Of what a parent does not
  * have yet, one piece of each stripe is asked for: the first pieces of all stripes cross before the second of any, so
  * that every region soon has something to pass on. Where blocks take more than four round trips, others fill the way:
  * the window is halved until they take less, since inference traffic comes first. A peer from which nothing comes in
