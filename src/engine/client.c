@@ -257,12 +257,19 @@ static void on_refused(struct gw_client *c, const struct gw_m_eng_refused *m)
 	break_off(c, GW_EACCESS);
 }
 
+/* List and page are needed until it is over. */
+static int in_commit(const struct gw_client *c)
+{
+	return c->state == GW_CLIENT_PAUSING || c->state == GW_CLIENT_PAUSED || c->state == GW_CLIENT_SETTLING ||
+	       c->in_doubt;
+}
+
 static int look_at_list(const struct gw_client *c, const struct gw_client_event *ev, const struct gw_m_eng_stage *m)
 {
 	const struct gw_list_header *h = ev->list;
 	int err;
 
-	if (c->state == GW_CLIENT_PAUSING || c->state == GW_CLIENT_PAUSED || c->state == GW_CLIENT_SETTLING || c->in_doubt)
+	if (in_commit(c))
 		return GW_ESTATE;
 	if (!ev->list || !ev->page)
 		return GW_EINVAL;
@@ -392,7 +399,7 @@ static void on_msg(struct gw_client *c, const struct gw_client_event *ev)
 	case GW_MSG_eng_refused: on_refused(c, &m->u.eng_refused); break;
 	case GW_MSG_eng_stage: on_stage(c, ev); break;
 	case GW_MSG_eng_unstage:
-		if (c->state == GW_CLIENT_PAUSING || c->state == GW_CLIENT_PAUSED || c->in_doubt) {
+		if (in_commit(c)) {
 			break_off(c, GW_ESTATE);
 			break;
 		}
