@@ -5,6 +5,7 @@ bytes, in the same network and run (tools/lab/wan).
     swarm.py [godwit aria2 nginx rsync …]
 
 SIZES="200KB 20MB 500MB", HOSTS=12 in REGIONS=3, the first of them the publisher's, borders of MBIT=100 each way, ROUND_TRIP_MS=100.
+BORDER_CONNECTIONS sets network.border_connections.
 Where there is memory for it all files lie in /dev/shm, since one disk for all hosts is none of theirs.
 """
 import json
@@ -73,6 +74,7 @@ class Bench:
         self.takers = [lab.add_host(f"{regions[i % REGIONS]}-{i // REGIONS}", regions[i % REGIONS]) for i in range(1, HOSTS)]
         for h in lab.hosts:
             h.set("limits", eager_max="")  # as it comes
+            h.set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
         lab.start_first(self.trainer)
         for h in self.takers:
             lab.join(h, self.trainer)
@@ -112,8 +114,9 @@ class Bench:
 
     def finish(self, size: str) -> None:
         """Once more with a host killed; then the daemons and all that they hold make room for the others."""
-        f = self.measure("killed", checkpoint(self.lab.root / "again", bytes_of(size)), bytes_of(size))
-        print(f"RESULT swarm.killed.{size} {f.border:.3f} of_patch last={f.last:.3f}", flush=True)
+        if len(self.takers) > 1:
+            f = self.measure("killed", checkpoint(self.lab.root / "again", bytes_of(size)), bytes_of(size))
+            print(f"RESULT swarm.killed.{size} {f.border:.3f} of_patch last={f.last:.3f}", flush=True)
         for h in self.lab.hosts:
             h.kill()
             shutil.rmtree(h.dir)

@@ -16,6 +16,7 @@
 #include "io/os/thread.h"
 #include "io/zmq/inbound.h"
 #include "io/zmq/peers.h"
+#include "io/zmq/tcp.h"
 #include "unit.h"
 #include "zmq_net.h"
 
@@ -609,6 +610,111 @@ START_TEST(a_routing_id_of_ones_own_is_refused)
 }
 END_TEST
 
+/* --- lanes --- */
+
+static const uint8_t a_block[128 * 1024];
+
+static size_t inbound(struct host *h)
+{
+	struct gw_peers_counts n;
+
+	gw_peers_counts(h->peers, &n);
+	return n.inbound;
+}
+
+static int send_block(struct host *from, const struct host *to)
+{
+	return !gw_peers_send(from->peers, to->keys.curve_pk, GW_CHANNEL_BULK, a_block, sizeof a_block);
+}
+
+/* Ends of connections in this process by which more than two blocks came. */
+static int busy_connections(void)
+{
+	uint64_t bytes;
+	int n = 0;
+
+	for (int fd = 0; fd < 1024; fd++)
+		n += !gw_tcp_consumed(fd, &bytes) && bytes > 2 * sizeof a_block;
+	return n;
+}
+
+/* Both ways: a cannot be dialled. */
+START_TEST(a_busy_link_spreads_over_its_lanes)
+{
+	struct host *from = _i ? &a : &b, *to = _i ? &b : &a;
+	unsigned sent = 0;
+
+	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);
+	link_to(&a, &b);
+	gw_peers_allow_lanes(a.peers, b.keys.curve_pk, 3);
+	TURN_UNTIL(loop, linked(&a, &b) && linked(&b, &a));
+	turn_for(loop, 100);
+	ck_assert_uint_eq(inbound(&b), 2);
+	TURN_UNTIL(loop, (sent += (unsigned)send_block(from, to), busy_connections() == 3));
+	TURN_UNTIL(loop, to->frames == sent);
+	ck_assert_uint_eq(inbound(&b), 4);
+	ck_assert_uint_eq(from->frames + a.downs + b.downs + b.bads, 0);
+	gw_peers_disconnect(a.peers, b.keys.curve_pk);
+	TURN_UNTIL(loop, !inbound(&b));
+}
+END_TEST
+
+/* It would close each connection when the next one comes. */
+START_TEST(a_release_without_lanes_gets_one_connection)
+{
+	char at[GW_NET_ENDPOINT_MAX], part[8];
+	struct gw_net_counts n;
+	void *old;
+
+	ck_assert_int_eq(gw_net_socket(b.net, GW_NET_BULK_IN, NULL, &old, NULL), 0);
+	ck_assert(!zmq_bind(old, "tcp://127.0.0.1:*") && !gw_net_bound(old, at));
+	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);
+	ck_assert_int_eq(gw_peers_connect(a.peers, b.keys.curve_pk, b.at[0], at, NULL), 0);
+	gw_peers_allow_lanes(a.peers, b.keys.curve_pk, 3);
+	TURN_UNTIL(loop, linked(&a, &b));
+	for (size_t sent = 0; sent < 3 * GW_PEERS_BUSY_BYTES; sent += sizeof a_block) {
+		TURN_UNTIL(loop, send_block(&a, &b));
+		TURN_UNTIL(loop, zmq_recv(old, part, sizeof part, 0) == sizeof a_block);
+	}
+	gw_net_counts(b.net, &n);
+	ck_assert_uint_eq(n.admitted, 2);
+	(void)zmq_close(old);
+}
+END_TEST
+
+/* A bulk connection of a's to b, which has heard its greeting or closed it. */
+static int greet_as(uint8_t lane)
+{
+	struct curve_client client;
+	unsigned frames = b.frames;
+
+	ck_assert(!curve_client_begin(&client, tcp_to(b.at[1]), b.keys.curve_pk, a.keys.curve_pk, a.keys.curve_sk));
+	ck_assert(!curve_client_part(&client, &lane, lane ? 1 : 0, 0) && !curve_client_part(&client, "block", 5, 0));
+	TURN_UNTIL(loop, b.frames > frames || is_closed(client.fd));
+	return client.fd;
+}
+
+START_TEST(lanes_are_few_and_end_with_the_first)
+{
+	enum { EARLY, FIRST, REPLACED, LAST, BEYOND, ALL };
+	const uint8_t lanes[ALL] = {1, 0, GW_PEERS_LANES_MAX - 1, GW_PEERS_LANES_MAX - 1, GW_PEERS_LANES_MAX};
+	int fd[ALL];
+
+	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);
+	for (int i = 0; i < ALL; i++)
+		fd[i] = greet_as(lanes[i]);
+	TURN_UNTIL(loop, is_closed(fd[EARLY]) && is_closed(fd[REPLACED]) && is_closed(fd[BEYOND]) && inbound(&b) == 2);
+	ck_assert_uint_eq(b.frames, 3);
+	ck_assert_str_eq(b.why, "no such lane");
+	ck_assert_int_eq(shutdown(fd[FIRST], SHUT_RDWR), 0);
+	TURN_UNTIL(loop, is_closed(fd[LAST]));
+	for (int i = 0; i < ALL; i++)
+		(void)close(fd[i]);
+}
+END_TEST
+
+/* --- strangers --- */
+
 static size_t resident_kb(void)
 {
 	FILE *f = fopen("/proc/self/statm", "r");
@@ -733,6 +839,9 @@ static Suite *suite(void)
 	tcase_add_test(t, a_message_of_many_parts_is_refused);
 	tcase_add_test(t, a_message_without_end_is_refused);
 	tcase_add_test(t, a_routing_id_of_ones_own_is_refused);
+	tcase_add_loop_test(t, a_busy_link_spreads_over_its_lanes, 0, 2);
+	tcase_add_test(t, a_release_without_lanes_gets_one_connection);
+	tcase_add_test(t, lanes_are_few_and_end_with_the_first);
 	tcase_add_test(t, garbage_from_the_net_does_no_harm);
 	tcase_add_test(t, the_domain_is_enforced_even_without_a_handler);
 	tcase_add_test(t, every_socket_has_its_limits);

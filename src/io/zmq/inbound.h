@@ -30,7 +30,7 @@ struct gw_inbound_conn {
 	uint32_t number;	   /* in it */
 	/* the owner's */
 	void *owner;
-	unsigned requests;
+	unsigned lane, requests;
 	uint64_t done_ns; /* when it had its answer: a second later it is closed */
 };
 

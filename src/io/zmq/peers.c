@@ -29,9 +29,10 @@ struct peer *gw_peers_find_or_add(struct gw_peers *p, const uint8_t key[GW_NET_K
 		return NULL;
 	peer->peers = p;
 	memcpy(peer->key, key, GW_NET_KEY);
-	for (int i = 0; i < CHANNELS; i++) {
+	for (int i = 0; i < SLOTS; i++) {
 		peer->link[i].peer = peer;
-		peer->link[i].channel = (enum gw_channel)i;
+		peer->link[i].channel = i ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL;
+		peer->link[i].lane = (uint8_t)(i ? i - GW_CHANNEL_BULK : 0);
 		peer->link[i].fd = -1;
 		peer->link[i].retry.fire = gw_peers_link_retry;
 		peer->link[i].retry.ctx = &peer->link[i];
@@ -115,6 +116,20 @@ void gw_peers_count_in(struct gw_peers *p, enum gw_channel channel, size_t n)
 
 /* --- the inboxes --- */
 
+static int send_by_conn(struct inbox *b, struct gw_inbound_conn *c, zmq_msg_t *frame);
+
+/* Closes the connection of a slot; with lane 0 the further lanes. */
+static void vacate(struct inbox *b, struct peer *peer, unsigned slot)
+{
+	for (unsigned end = slot == GW_CHANNEL_BULK ? SLOTS : slot + 1; slot < end; slot++) {
+		if (!peer->conn[slot])
+			continue;
+		peer->conn[slot]->owner = NULL;
+		gw_inbound_close(&b->inbound, peer->conn[slot]);
+		peer->conn[slot] = NULL;
+	}
+}
+
 static void conn_gone(void *ctx, struct gw_inbound_conn *c)
 {
 	struct inbox *b = ctx;
@@ -122,7 +137,8 @@ static void conn_gone(void *ctx, struct gw_inbound_conn *c)
 
 	if (!peer)
 		return;
-	peer->conn[b->channel] = NULL;
+	peer->conn[b->channel + c->lane] = NULL; /* not to be closed: it may have turned out to be another one's */
+	vacate(b, peer, b->channel + c->lane);
 	if (b->channel == GW_CHANNEL_CONTROL)
 		gw_peers_tell(peer);
 	gw_peers_bury_if_idle(peer);
@@ -135,8 +151,32 @@ static void conn_dropped(void *ctx, struct gw_inbound_conn *c, const char *reaso
 	gw_peers_tell_bad(b->peers, c->key, reason);
 }
 
-/* Notes whose connection it is. A host opens one a channel, so an older one is what it left behind; and nobody's queues
- * are had many times over by one key. */
+/* Half of the inbox is kept for hosts that have no connection yet. */
+static int has_room_for_lanes(const struct inbox *b)
+{
+	return b->channel == GW_CHANNEL_BULK && gw_map_count(&b->inbound.conns) < GW_PEERS_INBOUND_MAX / 2;
+}
+
+static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
+{
+	zmq_msg_t empty;
+
+	(void)zmq_msg_init(&empty);
+	(void)send_by_conn(b, c, &empty);
+	(void)zmq_msg_close(&empty);
+}
+
+/* A host opens one connection a slot, so an older one is what it left behind; and nobody's queues are had many times
+ * over by one key. */
+static void occupy(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c, unsigned lane)
+{
+	vacate(b, peer, b->channel + lane);
+	c->owner = peer;
+	c->lane = lane;
+	peer->conn[b->channel + lane] = c;
+}
+
+/* Notes whose connection it is. */
 static struct peer *own(struct inbox *b, struct gw_inbound_conn *c)
 {
 	struct peer *peer = c->owner;
@@ -146,15 +186,24 @@ static struct peer *own(struct inbox *b, struct gw_inbound_conn *c)
 	peer = gw_peers_find_or_add(b->peers, c->key);
 	if (!peer)
 		return NULL;
-	if (peer->conn[b->channel]) {
-		peer->conn[b->channel]->owner = NULL;
-		gw_inbound_close(&b->inbound, peer->conn[b->channel]);
-	}
-	c->owner = peer;
-	peer->conn[b->channel] = c;
+	occupy(b, peer, c, 0);
 	if (b->channel == GW_CHANNEL_CONTROL)
 		gw_peers_tell(peer);
+	else if (has_room_for_lanes(b))
+		offer_lanes(b, c);
 	return peer;
+}
+
+static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, unsigned lane)
+{
+	struct peer *peer = gw_peers_find(b->peers, c->key);
+
+	if (!lane || lane >= GW_PEERS_LANES_MAX)
+		gw_inbound_kick(&b->inbound, c, "no such lane");
+	else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b))
+		gw_inbound_close(&b->inbound, c);
+	else
+		occupy(b, peer, c, lane);
 }
 
 static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
@@ -176,6 +225,10 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 	/* Its last words before it was dropped are worth nothing either. */
 	if (c->kicked)
 		return;
+	if (!c->owner && b->channel == GW_CHANNEL_BULK && n == 1) {
+		own_further_lane(b, c, *(const uint8_t *)zmq_msg_data(payload));
+		return;
+	}
 	peer = own(b, c);
 	gw_peers_count_in(p, b->channel, n);
 	if (peer && n)
@@ -270,7 +323,10 @@ static int send_by_link(struct link *l, zmq_msg_t *frame)
 	int r = zmq_msg_send(frame, l->socket, ZMQ_DONTWAIT);
 
 	gw_pump_touch(&l->frames);
-	return r < 0 ? gw_net_error() : 0;
+	if (r < 0)
+		return gw_net_error();
+	gw_peers_link_carried(l, (size_t)r);
+	return 0;
 }
 
 /* Control is up, and bulk is shaking hands. */
@@ -293,6 +349,34 @@ static int send_by_conn(struct inbox *b, struct gw_inbound_conn *c, zmq_msg_t *f
 	return r < 0 ? gw_net_error() : 0;
 }
 
+/* Lane 0 decides for all lanes whose connections are used: this side's, or the host's. */
+static int send_by_lane(struct peer *peer, enum gw_channel channel, unsigned lane, zmq_msg_t *frame)
+{
+	struct link *l = &peer->link[channel + lane];
+	struct gw_inbound_conn *c = peer->conn[channel + lane];
+
+	if (peer->link[channel].state == LINK_UP)
+		return l->state == LINK_UP ? send_by_link(l, frame) : GW_EUNREACH;
+	return c && !c->kicked ? send_by_conn(&peer->peers->inbox[channel], c, frame) : GW_EUNREACH;
+}
+
+/* By the next lane that has room. */
+static int send_bulk(struct peer *peer, zmq_msg_t *frame)
+{
+	int full = 0;
+
+	for (unsigned i = 0; i < GW_PEERS_LANES_MAX; i++) {
+		int err;
+
+		peer->turn = (peer->turn + 1) % GW_PEERS_LANES_MAX;
+		err = send_by_lane(peer, GW_CHANNEL_BULK, peer->turn, frame);
+		if (err != GW_EAGAIN && err != GW_EUNREACH)
+			return err;
+		full |= err == GW_EAGAIN;
+	}
+	return full || bulk_comes(peer, gw_loop_now_ns(peer->peers->c.loop)) ? GW_EAGAIN : GW_EUNREACH;
+}
+
 static void note_full(struct peer *peer, enum gw_channel channel)
 {
 	struct gw_peers *p = peer->peers;
@@ -310,7 +394,7 @@ static int send_frame(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw
 {
 	struct peer *peer = gw_peers_find(p, key);
 	size_t n = zmq_msg_size(frame);
-	int err = GW_EUNREACH;
+	int err;
 
 	if (!n)
 		return GW_EINVAL;
@@ -318,12 +402,7 @@ static int send_frame(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw
 		return GW_ELIMIT;
 	if (!peer)
 		return GW_EUNREACH;
-	if (peer->link[channel].state == LINK_UP)
-		err = send_by_link(&peer->link[channel], frame);
-	else if (peer->conn[channel] && !peer->conn[channel]->kicked)
-		err = send_by_conn(&p->inbox[channel], peer->conn[channel], frame);
-	else if (channel == GW_CHANNEL_BULK && bulk_comes(peer, gw_loop_now_ns(p->c.loop)))
-		err = GW_EAGAIN;
+	err = channel == GW_CHANNEL_BULK ? send_bulk(peer, frame) : send_by_lane(peer, channel, 0, frame);
 	if (err == GW_EAGAIN)
 		note_full(peer, channel);
 	if (!err) {
@@ -427,11 +506,11 @@ static void sweep(void *ctx)
 			gw_inbound_sweep(&p->inbox[ch].inbound, now);
 	}
 	for (size_t i = 0; i < n; i++) {
-		for (int ch = 0; ch < CHANNELS; ch++) {
+		for (int slot = 0; slot < SLOTS; slot++) {
 			struct peer *peer = gw_peers_find(p, keys + i * GW_NET_KEY);
 
 			if (peer)
-				gw_peers_link_sweep(&peer->link[ch], now);
+				gw_peers_link_sweep(&peer->link[slot], now);
 		}
 	}
 	free(keys);

@@ -4,14 +4,20 @@
  * up, else back over a connection that the host opened, so hosts that cannot be dialled take part fully.
  *
  * A link reports up when the handshake is done and down when it is gone or could not be opened; it tries again
- * until gw_peers_disconnect, with growing, randomised pauses. A refused client stops for good in libzmq, so on a refusal
- * the socket is made anew: a host that was refused because a roster lagged comes in later.
+ * until gw_peers_disconnect, with growing, randomised pauses. A refused client stops for good in libzmq, so on a
+ * refusal the socket is made anew: a host that was refused because a roster lagged comes in later.
  *
  * Nothing here waits. Delivery is not promised: a frame may be lost with its connection, and then `down` follows.
  *
  * On the wire: a frame is one ZeroMQ message of one part. An empty one is a greeting, sent first by who connects; it
  * tells the other side which key this connection has. More parts, or a key that is no longer admitted, drop the
- * connection. A key has one connection a channel: an older one is closed.
+ * connection. A key has one connection a channel and lane: an older one is closed.
+ *
+ * Lanes. One TCP connection carries at most its window each round trip, so a bulk link may have several, numbered from
+ * 0. A bulk inbox that takes more than lane 0 answers its greeting with an empty frame; releases without lanes send
+ * none, and ignore one. Who dialled opens the others once lane 0 has carried GW_PEERS_BUSY_BYTES within a second,
+ * either way; their greeting is one byte, the lane's number. They end with lane 0. Both sides send by all lanes in
+ * turn, so bulk frames may overtake each other; control frames never do.
  */
 #ifndef GW_IO_ZMQ_PEERS_H
 #define GW_IO_ZMQ_PEERS_H
@@ -22,8 +28,10 @@
 enum gw_channel { GW_CHANNEL_CONTROL, GW_CHANNEL_BULK };
 
 enum {
-	GW_PEERS_LINKS_MAX = 4096,    /* hosts linked by this side */
-	GW_PEERS_INBOUND_MAX = 8192,  /* connections accepted, each channel */
+	GW_PEERS_LINKS_MAX = 4096,   /* hosts linked by this side */
+	GW_PEERS_INBOUND_MAX = 8192, /* connections accepted, each channel */
+	GW_PEERS_LANES_MAX = 8,
+	GW_PEERS_BUSY_BYTES = 4 << 20,
 };
 
 struct gw_peers;
@@ -56,7 +64,9 @@ int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_
 /* Opens and keeps links on both channels; once more with other addresses moves them. */
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
 		     struct gw_diag *why);
-/* Closes them, and reports down. What the host opened stays: then it stays up. */
+/* After connect: the bulk link may grow to so many lanes, 1 … GW_PEERS_LANES_MAX. Without this it has one. */
+void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], unsigned lanes);
+/* Closes the links, and reports down. What the host opened stays: then it stays up. */
 void gw_peers_disconnect(struct gw_peers *p, const uint8_t key[GW_NET_KEY]);
 
 /* Closes what the host opened too. Its key is admitted no more. */

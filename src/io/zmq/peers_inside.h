@@ -8,7 +8,8 @@
 #include "io/zmq/peers.h"
 #include "io/zmq/pump.h"
 
-enum { CHANNELS = 2, FRAMES_A_TURN = 64 };
+/* A peer's connections are kept in slots: channel + lane. Those from CHANNELS on are the further lanes of bulk. */
+enum { CHANNELS = 2, SLOTS = GW_CHANNEL_BULK + GW_PEERS_LANES_MAX, FRAMES_A_TURN = 64 };
 
 #define MS 1000000ull
 
@@ -19,10 +20,11 @@ enum link_state {
 	LINK_UP,
 };
 
-/* The connection that this side opens to a host, on one channel. */
+/* The connection that this side opens to a host, on one channel and lane. */
 struct link {
 	struct peer *peer;
 	enum gw_channel channel;
+	uint8_t lane;
 	enum link_state state;
 	void *socket, *monitor;
 	struct gw_pump_socket frames, events;
@@ -38,8 +40,12 @@ struct peer {
 	struct gw_peers *peers;
 	uint8_t key[GW_NET_KEY];
 	int wanted;
-	struct link link[CHANNELS];
-	struct gw_inbound_conn *conn[CHANNELS]; /* the latest that it opened */
+	struct link link[SLOTS];
+	struct gw_inbound_conn *conn[SLOTS]; /* the latest that it opened */
+	unsigned lanes;			     /* that this side may open */
+	int takes_lanes;		     /* it said so, on the present lane 0 */
+	uint64_t busy_bytes;		     /* by that lane since the last sweep */
+	unsigned turn;			     /* the lane that was sent by last */
 	int told_up;         /* what the owner heard last … */
 	int told_down;       /* … and whether it heard anything since connect */
 	int full[CHANNELS];  /* a send gave GW_EAGAIN */
@@ -85,6 +91,8 @@ extern const enum gw_net_use gw_peers_use_out[CHANNELS];
 void gw_peers_link_close(struct link *l);
 /* A timer's: opens it where it is wanted and not there. */
 void gw_peers_link_retry(void *link);
+/* A frame went by it, either way: a busy bulk link gets its further lanes. */
+void gw_peers_link_carried(struct link *l, size_t n);
 void gw_peers_link_sweep(struct link *l, uint64_t now_ns);
 
 #endif

@@ -1,6 +1,7 @@
 /* The links that this side opens. */
 #include "io/zmq/peers_inside.h"
 
+#include <assert.h>
 #include <string.h>
 #include <zmq.h>
 
@@ -13,8 +14,24 @@
 
 const enum gw_net_use gw_peers_use_out[CHANNELS] = {GW_NET_CONTROL_OUT, GW_NET_BULK_OUT};
 
+static int is_first_lane(const struct link *l)
+{
+	return l->channel == GW_CHANNEL_BULK && !l->lane;
+}
+
+/* Whoever answers on lane 0 next may be of another release. */
+static void close_further_lanes(struct link *l)
+{
+	if (!is_first_lane(l))
+		return;
+	l->peer->takes_lanes = 0;
+	for (int i = CHANNELS; i < SLOTS; i++)
+		gw_peers_link_close(&l->peer->link[i]);
+}
+
 void gw_peers_link_close(struct link *l)
 {
+	close_further_lanes(l);
 	gw_timer_stop(l->peer->peers->c.loop, &l->retry);
 	gw_pump_remove(&l->events);
 	gw_pump_remove(&l->frames);
@@ -57,11 +74,24 @@ static void greet(struct link *l)
 {
 	if (l->state != LINK_SHAKEN)
 		return;
-	if (zmq_send(l->socket, "", 0, ZMQ_DONTWAIT) < 0)
+	if (zmq_send(l->socket, &l->lane, l->lane ? 1 : 0, ZMQ_DONTWAIT) < 0)
 		return; /* the pipe comes a moment after the event */
 	gw_pump_touch(&l->frames);
 	gw_pump_touch(&l->events);
 	set_state(l, LINK_UP);
+}
+
+static void broken(struct link *l)
+{
+	/* Were libzmq to connect again, a block could leave before the greeting, and be taken for lane 0's. */
+	if (l->lane) {
+		reopen_later(l);
+		return;
+	}
+	close_further_lanes(l);
+	l->fd = -1;
+	l->failures++;
+	set_state(l, LINK_CONNECTING);
 }
 
 static void on_event(struct link *l, uint16_t event, uint32_t value)
@@ -78,9 +108,7 @@ static void on_event(struct link *l, uint16_t event, uint32_t value)
 		break;
 	case ZMQ_EVENT_DISCONNECTED:
 	case ZMQ_EVENT_CONNECT_RETRIED:
-		l->fd = -1;
-		l->failures++;
-		set_state(l, LINK_CONNECTING);
+		broken(l);
 		break;
 	case ZMQ_EVENT_HANDSHAKE_FAILED_AUTH:
 	case ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL:
@@ -134,6 +162,9 @@ static int link_frame(struct link *l)
 
 		l->delivered += gw_wire_bytes(n);
 		gw_peers_count_in(p, l->channel, n);
+		if (!n && is_first_lane(l) && l->state == LINK_UP)
+			l->peer->takes_lanes = 1;
+		gw_peers_link_carried(l, n);
 		if (n)
 			p->c.frame(p->c.ctx, l->peer->key, l->channel, zmq_msg_data(&m), n);
 	}
@@ -195,6 +226,34 @@ void gw_peers_link_retry(void *ctx)
 
 	if (l->peer->wanted && !l->socket && open_socket(l, NULL))
 		reopen_later(l);
+}
+
+void gw_peers_link_carried(struct link *l, size_t n)
+{
+	struct peer *peer = l->peer;
+
+	if (!is_first_lane(l))
+		return;
+	peer->busy_bytes += n;
+	if (!peer->takes_lanes || peer->busy_bytes < GW_PEERS_BUSY_BYTES)
+		return;
+	for (unsigned lane = 1; lane < peer->lanes; lane++) {
+		struct link *further = &peer->link[GW_CHANNEL_BULK + lane];
+
+		if (further->socket || further->retry.node)
+			continue;
+		memcpy(further->address, l->address, sizeof further->address);
+		gw_peers_link_retry(further);
+	}
+}
+
+void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], unsigned lanes)
+{
+	struct peer *peer = gw_peers_find(p, key);
+
+	assert(lanes >= 1 && lanes <= GW_PEERS_LANES_MAX);
+	if (peer)
+		peer->lanes = lanes;
 }
 
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
@@ -260,7 +319,9 @@ static int has_too_much(const struct link *l, uint64_t now_ns)
 
 void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 {
-	if (!l->peer->wanted)
+	if (is_first_lane(l))
+		l->peer->busy_bytes = 0;
+	if (!l->peer->wanted || (l->lane && !l->socket))
 		return;
 	if (!l->socket && !l->retry.node)
 		reopen_later(l);
