@@ -511,6 +511,7 @@ EXTRA_DIST += src/io/os/README proto/STORE.md
 noinst_LTLIBRARIES += libgw_zmq.la
 libgw_zmq_la_SOURCES = \
 	src/io/zmq/guard.c src/io/zmq/guard.h \
+	src/io/zmq/throttle.c src/io/zmq/throttle.h \
 	src/io/zmq/inbound.c src/io/zmq/inbound.h \
 	src/io/zmq/join.c src/io/zmq/join.h \
 	src/io/zmq/net.c src/io/zmq/net.h \

@@ -1,4 +1,6 @@
 /* Connections of strangers, and what they cost others (io/zmq/inbound.h). */
+#include <netdb.h>
+#include <poll.h>
 #include <pthread.h>
 #include <sodium.h>
 #include <stdatomic.h>
@@ -12,6 +14,7 @@
 #include "io/os/thread.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/tcp.h"
+#include "io/zmq/throttle.h"
 #include "zmq_net.h"
 
 enum { CROWD = 800, MEMBERS = 150, MIB = 1 << 20 };
@@ -142,14 +145,14 @@ static void *push(void *arg)
 	return NULL;
 }
 
-static void crowds_begin(struct crowds *c)
+static void crowds_begin(struct crowds *c, size_t n)
 {
 	char to[32];
 
 	memset(c, 0, sizeof *c);
 	for (int ch = 0; ch < 2; ch++) {
 		(void)snprintf(to, sizeof to, "127.0.0.1%s", strrchr(server.at[ch], ':'));
-		ck_assert_int_eq(crowd_begin(&c->at[ch], CROWD, to, "127.0.0.1",
+		ck_assert_int_eq(crowd_begin(&c->at[ch], n, to, "127.0.0.1",
 					     gw_net_limits(ch ? GW_NET_BULK_IN : GW_NET_CONTROL_IN)->message_bytes,
 					     500),
 				 0);
@@ -165,18 +168,18 @@ static void crowds_end(struct crowds *c)
 		crowd_end(&c->at[ch]);
 }
 
-static void comes_in_through_a_crowd(const char *source)
+static void comes_in_through_a_crowd(const char *source, size_t n, unsigned wait_ms)
 {
 	struct crowds crowds;
 	size_t before = resident_bytes(), most = 0;
 
-	crowds_begin(&crowds);
+	crowds_begin(&crowds, n);
 #define WATCHED (most = resident_bytes() > most ? resident_bytes() : most)
-	TURN_UNTIL(loop, (WATCHED, atomic_load(&crowds.dropped) > CROWD));
+	TURN_UNTIL(loop, (WATCHED, atomic_load(&crowds.dropped) > GW_THROTTLE_FAILURES));
 	host_begin(&newcomer, NULL, source);
 	ck_assert_int_eq(gw_net_admit(server.net, newcomer.keys.curve_pk), 0);
 	ck_assert_int_eq(gw_peers_connect(newcomer.peers, server.keys.curve_pk, server.at[0], server.at[1], NULL), 0);
-	TURN_UNTIL(loop, (WATCHED, is_linked() && server.ups));
+	TURN_WITHIN(loop, wait_ms, (WATCHED, is_linked() && server.ups));
 #undef WATCHED
 	crowds_end(&crowds);
 	/* Unbounded they fill 300 MiB. */
@@ -187,13 +190,75 @@ static void comes_in_through_a_crowd(const char *source)
 
 START_TEST(a_crowd_of_strangers_fills_no_memory_and_keeps_nobody_out)
 {
-	comes_in_through_a_crowd("127.0.0.2");
+	comes_in_through_a_crowd("127.0.0.2", CROWD, WAIT_MS);
 }
 END_TEST
 
 START_TEST(who_has_the_address_of_a_crowd_comes_in_after_some_tries)
 {
-	comes_in_through_a_crowd("127.0.0.1");
+	/* How many tries is chance, and grows with the crowd (io/zmq/throttle.h). */
+	comes_in_through_a_crowd("127.0.0.1", CROWD / 4, 5 * WAIT_MS);
+}
+END_TEST
+
+/* Whether a SYN is answered at once. */
+static int is_answered(const char *from, const char *to, const char *port)
+{
+	const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM};
+	struct addrinfo *here, *there;
+	struct pollfd p = {.events = POLLOUT};
+	int answered;
+
+	ck_assert(!getaddrinfo(from, "0", &hints, &here) && !getaddrinfo(to, port, &hints, &there));
+	p.fd = socket(here->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+	ck_assert_int_eq(bind(p.fd, here->ai_addr, here->ai_addrlen), 0);
+	ck_assert(!connect(p.fd, there->ai_addr, there->ai_addrlen) || errno == EINPROGRESS);
+	answered = poll(&p, 1, 200) == 1;
+	(void)usleep(1000); /* for the other side to see whose it is */
+	(void)close(p.fd);
+	freeaddrinfo(here);
+	freeaddrinfo(there);
+	return answered;
+}
+
+START_TEST(who_keeps_coming_back_is_not_answered_for_a_while)
+{
+	const char *port = strrchr(server.at[0], ':') + 1;
+	struct gw_peers_counts n;
+
+	/* Few at a time: a full queue is not why a SYN is dropped. */
+	for (int i = 0; is_answered("127.0.0.3", "127.0.0.1", port); i++) {
+		ck_assert_int_lt(i, 20 * GW_THROTTLE_FAILURES);
+		TURN_UNTIL(loop, (gw_peers_counts(server.peers, &n), n.inbound < 16));
+	}
+	ck_assert(is_answered("127.0.0.2", "127.0.0.1", port));
+	TURN_UNTIL(loop, is_answered("127.0.0.3", "127.0.0.1", port));
+}
+END_TEST
+
+START_TEST(a_network_is_ignored_from_one_failure_too_many_to_the_end_of_the_period)
+{
+	struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+	const struct gw_tcp_end crowd = {.socket = 1, .network = {127, 0, 0, 3}};
+	socklen_t n = sizeof in;
+	struct gw_throttle t;
+	char port[8];
+
+	gw_throttle_init(&t, 1);
+	t.listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	ck_assert(!bind(t.listener, (struct sockaddr *)&in, n) && !listen(t.listener, 16));
+	ck_assert_int_eq(getsockname(t.listener, (struct sockaddr *)&in, &n), 0);
+	(void)snprintf(port, sizeof port, "%u", ntohs(in.sin_port));
+	for (int i = 0; i < GW_THROTTLE_FAILURES; i++)
+		gw_throttle_failed(&t, &crowd, 1);
+	ck_assert(is_answered("127.0.0.3", "127.0.0.1", port));
+	gw_throttle_failed(&t, &crowd, 1);
+	ck_assert(!is_answered("127.0.0.3", "127.0.0.1", port) && is_answered("127.0.0.2", "127.0.0.1", port));
+	for (int i = 0; i < 10000; i++)
+		gw_throttle_failed(&t, &crowd, 1);
+	gw_throttle_tick(&t, 2250000001);
+	ck_assert(is_answered("127.0.0.3", "127.0.0.1", port));
+	(void)close(t.listener);
 }
 END_TEST
 
@@ -292,6 +357,8 @@ TCase *zmq_crowd_case(void)
 	tcase_set_timeout(t, 60);
 	tcase_add_test(t, a_crowd_of_strangers_fills_no_memory_and_keeps_nobody_out);
 	tcase_add_test(t, who_has_the_address_of_a_crowd_comes_in_after_some_tries);
+	tcase_add_test(t, who_keeps_coming_back_is_not_answered_for_a_while);
+	tcase_add_test(t, a_network_is_ignored_from_one_failure_too_many_to_the_end_of_the_period);
 	tcase_add_test(t, members_who_all_come_at_once_come_in);
 	tcase_add_test(t, who_shakes_no_hands_is_gone_after_a_while);
 	tcase_add_test(t, a_key_has_one_connection_a_socket);

@@ -19,9 +19,10 @@ TCase *zmq_join_case(void);
 TCase *zmq_crowd_case(void);
 
 /* Turns the loop until the condition holds. */
-#define TURN_UNTIL(loop, condition) \
+#define TURN_UNTIL(loop, condition) TURN_WITHIN(loop, WAIT_MS, condition)
+#define TURN_WITHIN(loop, ms, condition) \
 	do { \
-		uint64_t end_ = gw_clock_mono_ns() + WAIT_MS * 1000000ull; \
+		uint64_t end_ = gw_clock_mono_ns() + (ms) * 1000000ull; \
 		while (!(condition)) { \
 			ck_assert_msg(gw_clock_mono_ns() < end_, "waited in vain for " #condition); \
 			ck_assert_int_eq(gw_loop_turn((loop), 10), 0); \

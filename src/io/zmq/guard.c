@@ -17,16 +17,19 @@
 #include "io/os/clock.h"
 #include "io/os/thread.h"
 #include "io/zmq/tcp.h"
+#include "io/zmq/throttle.h"
 
 enum {
 	GROUPS = 256, /* addresses that share one share its fate */
 	SWEEP_MS = 1000,
+	THROTTLE_MS = 50,
 };
 
 enum state { STRANGER, KNOWN, DROPPED };
 
 struct conn {
 	struct gw_guard_conn is;
+	struct gw_tcp_end from;
 	enum state state;
 	uint8_t group;
 	struct conn *next, **at; /* among strangers, or those that ended */
@@ -44,6 +47,7 @@ struct gw_guard {
 	size_t live, strangers_n, max_strangers, in_group[GROUPS]; /* live: but for those that were dropped */
 	uint64_t max_undelivered, dropped, salt, swept_ns;
 	struct gw_rng rng;
+	struct gw_throttle throttle;
 	struct gw_quiet quiet;
 };
 
@@ -76,6 +80,7 @@ static void drop(struct gw_guard *g, struct conn *c, const char *reason)
 	c->state = DROPPED;
 	g->live--;
 	g->dropped++;
+	gw_throttle_failed(&g->throttle, &c->from, gw_clock_mono_ns());
 	(void)gw_tcp_shutdown(c->is.fd, c->is.socket);
 	if (gw_quiet_may_say(&g->quiet, reason, gw_clock_mono_ns()))
 		GW_LOG(GW_LOG_WARN, "connection dropped", "reason", reason, "address", c->is.address, NULL);
@@ -106,8 +111,10 @@ static void end(struct gw_guard *g, int fd)
 
 	if (!c)
 		return;
-	if (c->state == STRANGER)
+	if (c->state == STRANGER) {
 		no_stranger(g, c);
+		gw_throttle_failed(&g->throttle, &c->from, gw_clock_mono_ns());
+	}
 	g->live -= c->state != DROPPED;
 	if (c->state != KNOWN) {
 		free(c);
@@ -144,6 +151,7 @@ static void begin(struct gw_guard *g, int fd, const char *address)
 	}
 	c->is = (struct gw_guard_conn){.fd = fd, .socket = other.socket, .accepted_ns = gw_clock_mono_ns()};
 	(void)snprintf(c->is.address, sizeof c->is.address, "%s", other.address);
+	c->from = other;
 	c->group = (uint8_t)(gw_siphash13(g->salt, 0, other.network, sizeof other.network) % GROUPS);
 	g->live++;
 	is_stranger(g, c);
@@ -160,6 +168,8 @@ static void listen_to_monitor(struct gw_guard *g)
 			begin(g, (int)value, address);
 		else if (event == ZMQ_EVENT_DISCONNECTED)
 			end(g, (int)value);
+		else if (event == ZMQ_EVENT_LISTENING)
+			g->throttle.listener = (int)value;
 	}
 	while (g->strangers && (g->strangers_n > g->max_strangers || g->live > g->c.max_conns))
 		drop(g, any_of_the_crowd(g), "too many strangers");
@@ -195,11 +205,15 @@ static void *run(void *arg)
 	struct pollfd fds[] = {{g->monitor_fd, POLLIN, 0}, {g->stop, POLLIN, 0}};
 
 	while (!fds[1].revents) {
+		int wait_ms;
+
 		pthread_mutex_lock(&g->lock);
 		listen_to_monitor(g);
 		sweep(g);
+		gw_throttle_tick(&g->throttle, gw_clock_mono_ns());
+		wait_ms = g->throttle.failures ? THROTTLE_MS : SWEEP_MS;
 		pthread_mutex_unlock(&g->lock);
-		if (poll(fds, 2, SWEEP_MS) < 0 && errno != EINTR)
+		if (poll(fds, 2, wait_ms) < 0 && errno != EINTR)
 			break;
 	}
 	return NULL;
@@ -219,6 +233,7 @@ int gw_guard_start(struct gw_guard **out, const struct gw_guard_config *c)
 	gw_map_init(&g->conns, c->seed);
 	gw_rng_init(&g->rng, c->seed);
 	g->salt = gw_rng_u64(&g->rng);
+	gw_throttle_init(&g->throttle, gw_rng_u64(&g->rng));
 	g->last_ended = &g->ended;
 	g->max_strangers = GW_STRANGERS_BYTES / gw_wire_bytes(l->message_bytes);
 	g->max_undelivered = gw_undelivered_max(l);
@@ -226,7 +241,8 @@ int gw_guard_start(struct gw_guard **out, const struct gw_guard_config *c)
 	g->told = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
 	err = g->stop < 0 || g->told < 0 ? gw_err_from_errno(errno) : 0;
 	if (!err)
-		err = gw_net_monitor(c->context, c->socket, ZMQ_EVENT_ACCEPTED | ZMQ_EVENT_DISCONNECTED, &g->monitor);
+		err = gw_net_monitor(c->context, c->socket,
+				     ZMQ_EVENT_LISTENING | ZMQ_EVENT_ACCEPTED | ZMQ_EVENT_DISCONNECTED, &g->monitor);
 	if (!err && zmq_getsockopt(g->monitor, ZMQ_FD, &g->monitor_fd, &n))
 		err = gw_net_error();
 	if (!err)

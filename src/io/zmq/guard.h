@@ -7,6 +7,7 @@
  * them. One more, and one is dropped: of the address that has the most, which of them is left to chance. So a crowd
  * from one address drops only its own; against one from many a newcomer has a fair chance each time that it tries, and
  * it tries until it is in (peers.h). Had the newest to go, or the oldest, a crowd could keep it out for good.
+ * How fast a crowd may come back is limited too: throttle.h.
  *
  * This happens on a thread of its own: while the loop is busy for a tenth of a second, a crowd can fill 100 MiB.
  *

@@ -59,14 +59,14 @@ struct option {
 static const struct option house[] = {
 	{ZMQ_LINGER, 0},
 	{ZMQ_IPV6, 1},
-	{ZMQ_BACKLOG, 4096},
+	{ZMQ_BACKLOG, 64}, /* all who wait there are read from, and few strangers are kept (guard.h) */
 	{ZMQ_HANDSHAKE_IVL, 5000},
 	{ZMQ_CONNECT_TIMEOUT, 5000},
 	{ZMQ_RECONNECT_IVL_MAX, 30000},
 	{ZMQ_IMMEDIATE, 1}, /* no queue for a host that is not there */
-	/* Not ZMQ_HEARTBEAT_IVL: its timer writes to a connection that has failed while its input was stopped, and libzmq
-	 * aborts (!_io_error), as it did in a host that had been stopped for half a minute. The kernel finds dead
-	 * connections as soon. */
+	/* Not ZMQ_HEARTBEAT_IVL: its timer writes to a connection that has failed while its input was stopped, and
+	 * libzmq aborts (!_io_error), as it did in a host that had been stopped for half a minute. The kernel finds
+	 * dead connections as soon. */
 	{ZMQ_TCP_KEEPALIVE, 1},
 	{ZMQ_TCP_KEEPALIVE_IDLE, 5},
 	{ZMQ_TCP_KEEPALIVE_INTVL, 5},

@@ -1,12 +1,15 @@
 /* Apart from guard.c because <linux/tcp.h> and <netinet/tcp.h> exclude each other. */
 #include <arpa/inet.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <linux/tcp.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/random.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "io/os/fs_os.h"
 #include "io/zmq/tcp.h"
 
 int gw_tcp_consumed(int fd, uint64_t *bytes)
@@ -47,6 +50,7 @@ static void take_address(const struct sockaddr_storage *a, struct gw_tcp_end *ou
 		memcpy(out->network, four, 4);
 		(void)inet_ntop(AF_INET, four, out->address, sizeof out->address);
 	} else {
+		out->six = 1;
 		memcpy(out->network, &six->sin6_addr, sizeof out->network);
 		(void)inet_ntop(AF_INET6, &six->sin6_addr, out->address, sizeof out->address);
 	}
@@ -79,6 +83,41 @@ int gw_tcp_shutdown(int fd, uint64_t socket)
 	if (own >= 0)
 		(void)close(own);
 	return same;
+}
+
+/* As a socket of that family names it. */
+static void put_network(struct tcp_md5sig *s, int family, const struct gw_tcp_end *from)
+{
+	struct sockaddr_in four = {.sin_family = AF_INET};
+	struct sockaddr_in6 six = {.sin6_family = AF_INET6};
+
+	s->tcpm_flags = TCP_MD5SIG_FLAG_PREFIX;
+	s->tcpm_prefixlen = from->six ? 64 : 32;
+	if (family == AF_INET) {
+		memcpy(&four.sin_addr, from->network, 4);
+		memcpy(&s->tcpm_addr, &four, sizeof four);
+		return;
+	}
+	if (from->six) {
+		memcpy(&six.sin6_addr, from->network, sizeof from->network);
+	} else {
+		memset(&six.sin6_addr.s6_addr[10], 0xff, 2);
+		memcpy(&six.sin6_addr.s6_addr[12], from->network, 4);
+	}
+	memcpy(&s->tcpm_addr, &six, sizeof six);
+}
+
+int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore)
+{
+	struct tcp_md5sig s = {.tcpm_keylen = ignore ? 16 : 0};
+	int family;
+	socklen_t n = sizeof family;
+
+	if (getsockopt(listener, SOL_SOCKET, SO_DOMAIN, &family, &n) ||
+	    (ignore && getrandom(s.tcpm_key, s.tcpm_keylen, 0) < 0))
+		return gw_err_from_errno(errno);
+	put_network(&s, family, from);
+	return setsockopt(listener, IPPROTO_TCP, TCP_MD5SIG_EXT, &s, sizeof s) ? gw_err_from_errno(errno) : 0;
 }
 
 uint64_t gw_wire_bytes(size_t n)

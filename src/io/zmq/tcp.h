@@ -15,6 +15,7 @@ struct gw_tcp_end {
 	uint16_t port;	    /* of this end */
 	uint8_t network[8]; /* what one owner has, at the other end: an IPv4 address, or the first half of an IPv6 one
 			     */
+	int six;	    /* which of the two */
 	char address[46];   /* of the other end */
 };
 
@@ -22,6 +23,9 @@ struct gw_tcp_end {
 int gw_tcp_other_end(int fd, struct gw_tcp_end *out);
 /* Shuts the connection down, both ways. 0 where the descriptor is by now another socket's: nothing is done then. */
 int gw_tcp_shutdown(int fd, uint64_t socket);
+/* Has a listening socket drop, or take again, the SYNs from that end's network. This asks for a signature (RFC 2385)
+ * under a key that nobody has: a socket filter would do too, but newer kernels keep those from ordinary users. */
+int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore);
 
 /* What the kernel received on a connection that was read from it. */
 int gw_tcp_consumed(int fd, uint64_t *bytes);
