@@ -169,8 +169,8 @@ tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_bas
 tests_fuzz_patch_corpus_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 EXTRA_DIST += tests/fuzz/patch.hex tests/fuzz/tile.hex tests/fuzz/diff.hex tests/fuzz/run.sh tests/fuzz/targets
 # Fuzzing, where clang and its libFuzzer are: make fuzz MINUTES=n; what else can be said, run.sh tells.
-FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
-	FUZZ_LIBS='$(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
+FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(CURL_CFLAGS) $(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
+	FUZZ_LIBS='$(CURL_LIBS) $(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
 fuzz:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh run
 fuzz-coverage:
@@ -459,7 +459,10 @@ tests_fuzz_engine_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust
 tests_fuzz_attach_SOURCES = tests/fuzz/attach.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_attach_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
-EXTRA_DIST += tests/fuzz/attach.hex tests/fuzz/engine.hex tests/fuzz/engine.hex
+check_PROGRAMS += tests/fuzz/client
+tests_fuzz_client_SOURCES = tests/fuzz/client.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_client_LDADD = $(tests_fuzz_engine_LDADD)
+EXTRA_DIST += tests/fuzz/attach.hex tests/fuzz/engine.hex tests/fuzz/client.hex
 check_PROGRAMS += tests/apply/parallel
 tests_apply_parallel_SOURCES = tests/apply/parallel.c tests/apply/decoder.c tests/apply/decoder.h
 tests_apply_parallel_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
@@ -792,6 +795,12 @@ tests_fuzz_config_LDADD = libgw_daemon.la libgw_gate.la libgw_trust.la libgw_bas
 tests_fuzz_state_SOURCES = tests/fuzz/state.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_state_LDADD = $(DAEMON_LIBS)
 EXTRA_DIST += tests/fuzz/config.hex tests/fuzz/config.dict tests/fuzz/state.hex
+check_PROGRAMS += tests/fuzz/fresh tests/fuzz/mirror
+tests_fuzz_fresh_SOURCES = tests/fuzz/fresh.c tests/fuzz/replay.c tests/fuzz/fuzz.h $(CRASH_FS)
+tests_fuzz_fresh_LDADD = libgw_os.la libgw_trust.la libgw_base.la $(SODIUM_LIBS)
+tests_fuzz_mirror_SOURCES = tests/fuzz/mirror.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_mirror_LDADD = $(DAEMON_LIBS)
+EXTRA_DIST += tests/fuzz/fresh.hex tests/fuzz/mirror.hex tests/fuzz/mirror.dict
 
 # --- tools: the godwit command --------------------------------------------------------------------
 bin_PROGRAMS += tools/godwit

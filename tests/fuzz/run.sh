@@ -19,7 +19,8 @@ sources() {
 		ls "$top/src/$layer"/*.c
 	done
 	ls "$top"/src/io/os/*.c "$top"/src/io/zmq/*.c "$top"/src/daemon/config*.c "$top"/src/daemon/identity.c \
-		"$top"/src/daemon/publish_record.c "$top"/tests/bench/memfs.c
+		"$top"/src/daemon/publish_record.c "$top"/tests/bench/memfs.c "$top"/src/io/http/http.c \
+		"$top"/src/daemon/mirror_work.c "$top"/tests/crash/crash_*.c
 	for c in world net ids store check whole; do
 		echo "$top/tests/sim/$c.c"
 	done
@@ -68,10 +69,11 @@ report() {
 			BEGIN {
 				n = split(readers, r, " ")
 				for (i = 1; i <= n; i++) {
-					parts = split(r[i], p, "-")
+					parts = split(r[i], p, /[-+]/)
+					only[p[1] ".c"] = r[i] ~ /\+/
 					wanted[p[1] ".c"] = 1
 					for (j = 2; j <= parts; j++)
-						out[p[1] ".c", p[j]] = 1
+						named[p[1] ".c", p[j]] = 1
 				}
 			}
 			$1 == "SF" { file = $2; sub(/.*\/src\//, "", file); file = file in wanted ? file : ""; split("", begins) }
@@ -79,7 +81,7 @@ report() {
 			$1 == "DA" && file {
 				if ($2 in begins)
 					name = begins[$2]
-				if ((file, name) in out)
+				if (((file, name) in named) != only[file])
 					next
 				lines++
 				missed += !$3
@@ -145,7 +147,7 @@ minimise)
 	seed "$2"
 	"$dir/$2" -merge=1 -use_counters=0 "$dir/$2.small" "$dir/$2.seeds" "$dir/$2.found" >"$dir/$2.log" 2>&1
 	# Long ones are replayed only as they are, and all that take milliseconds each.
-	[ "$2" = node ] && most=0 || most=200
+	[ "$2" = node ] || [ "$2" = mirror ] && most=0 || most=200
 	"${PYTHON3:-python3}" -c '
 import pathlib, sys
 for p in sorted(pathlib.Path(sys.argv[1]).iterdir(), key=lambda p: (p.stat().st_size, p.name)):
