@@ -14,6 +14,7 @@ enum {
 	STRIKES = 8,
 };
 #define HOLLOW_NS (600 * SECOND)
+#define FIRST_LIE_NS (30 * SECOND)
 #define STRIKE_NS SECOND /* one is forgotten in that time */
 
 static void leave_alone(struct gw_swarm *s, struct peer *p, const char *why)
@@ -106,15 +107,22 @@ void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p)
 
 void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why)
 {
-	p->lies_until_ns = s->now + HOLLOW_NS;
+	/* Briefly at first: it may be a failing disk that speaks, and nobody else may have the object. */
+	p->lies_until_ns = s->now + (p->lies_until_ns ? HOLLOW_NS : FIRST_LIE_NS);
 	leave_alone(s, p, why);
 }
 
 void gw_swarm_strike(struct gw_swarm *s, struct peer *p)
 {
-	if (s->now < p->lies_until_ns)
-		return;
 	p->strikes_ns = gw_max_u64(p->strikes_ns, s->now) + STRIKE_NS;
-	if (p->strikes_ns > s->now + STRIKES * STRIKE_NS)
+	if (p->strikes_ns <= s->now + STRIKES * STRIKE_NS)
+		return;
+	p->strikes_ns = s->now + STRIKES * STRIKE_NS;
+	if (s->now >= p->lies_until_ns)
 		gw_swarm_caught(s, p, "says the same again and again, or what makes no sense: not counted on");
+}
+
+int gw_swarm_babbles(const struct gw_swarm *s, const struct peer *p)
+{
+	return s->now < p->lies_until_ns && s->now < p->strikes_ns;
 }

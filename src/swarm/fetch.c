@@ -316,9 +316,11 @@ static void measure(struct gw_swarm *s, struct peer *p, struct flight *f, uint64
 	}
 	if (f->blocks == 0 && p->rtt_measured && !f->was_ahead && !f->pushed)
 		yield(s, p, s->now - f->began_ns);
-	if (f->blocks == 0)
+	if (f->blocks == 0) {
+		s->answered_ns = gw_max_u64(s->answered_ns, f->began_ns);
 		s->regions[p->region].answered_ns = gw_max_u64(s->regions[p->region].answered_ns, f->began_ns);
-	p->heard_ns = f->heard_ns = s->now;
+	}
+	s->block_ns = p->heard_ns = f->heard_ns = s->now;
 	p->refusals = 0;
 	p->window_bytes += bytes;
 	/* Over a round trip, since what waited at a border comes in bursts. */
@@ -526,6 +528,13 @@ void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev)
 
 /* --- time --- */
 
+/* Blocks keep coming, and none that was asked for later: it waits in this host's own queue. To ask again would make that
+ * longer, until nothing comes in time. */
+static int is_in_line(const struct gw_swarm *s, const struct flight *f)
+{
+	return s->now < s->block_ns + LATE_MIN_NS && s->answered_ns <= f->began_ns;
+}
+
 /* The last pieces of an object, where one is late: from the start, from somebody else in the region. */
 static void late_one(struct gw_swarm *s, struct object *o, struct flight *f)
 {
@@ -534,7 +543,7 @@ static void late_one(struct gw_swarm *s, struct object *o, struct flight *f)
 	uint32_t piece = f->piece;
 	size_t i;
 
-	if (f->checking || f->pushed || f->ahead || s->now < f->heard_ns + limit ||
+	if (f->checking || f->pushed || f->ahead || s->now < f->heard_ns + limit || is_in_line(s, f) ||
 	    o->late_bytes + f->asked >
 		    gw_max_u64(o->m.object_bytes / LATE_SHARE, gw_max_u64(o->m.piece_bytes, LATE_BYTES_MIN)))
 		return;
@@ -620,7 +629,7 @@ void gw_swarm_flights_tick(struct gw_swarm *s)
 	for (i = 0; i < s->object_count; i++) {
 		f = s->order[i]->flights;
 		while (f) {
-			if (!f->checking && gw_swarm_overdue(s, s->order[i], f->peer)) {
+			if (!f->checking && !is_in_line(s, f) && gw_swarm_overdue(s, s->order[i], f->peer)) {
 				f = s->order[i]->flights; /* the list has changed */
 				continue;
 			}

@@ -234,6 +234,7 @@ struct gw_swarm {
 	uint64_t awake_ns;	/* before it this host did not run: what others said then is still to be heard */
 
 	uint64_t outstanding;
+	uint64_t answered_ns, block_ns; /* as of a region, of all; when the last block came */
 	uint64_t ahead_bytes; /* of them */
 	uint64_t checking; /* bytes of pieces that are all here and not verified yet: the workers hold them in memory */
 	uint32_t flight_count, kept_links;
@@ -403,6 +404,8 @@ void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p);
 void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why);
 /* It has sent what makes no sense, as a race may now and then. Who does so all the time is caught. */
 void gw_swarm_strike(struct gw_swarm *s, struct peer *p);
+/* It was caught, and has not stopped. */
+int gw_swarm_babbles(const struct gw_swarm *s, const struct peer *p);
 
 /* --- tree.c: over which regions a stripe travels --- */
 /* Anew where the regions have changed. */
@@ -437,6 +440,8 @@ struct flight *gw_swarm_flight_find(const struct object *o, uint32_t piece);
 
 /* --- serve.c: what others ask of us --- */
 void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_get *m);
+/* It may have started anew before its link was seen to end: it may ask for all again. */
+void gw_swarm_serve_anew(struct peer *p);
 void gw_swarm_on_cancel(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_cancel *m);
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p);

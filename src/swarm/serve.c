@@ -17,6 +17,11 @@ static void taken_forget(struct peer *p, const uint8_t object[32], uint32_t piec
 			p->taken[i].ns = 0;
 }
 
+void gw_swarm_serve_anew(struct peer *p)
+{
+	taken_forget(p, NULL, UINT32_MAX);
+}
+
 /* Who asks for the same again within a moment gets it once, and is named if it goes on: nobody needs that. */
 static int is_taken(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_get *m)
 {
@@ -203,7 +208,7 @@ void gw_swarm_serve_drop_peer(struct gw_swarm *s, struct peer *p)
 {
 	queue_drop(s, p, NULL, 0);
 	ahead_drop(s, p, NULL, UINT32_MAX);
-	taken_forget(p, NULL, UINT32_MAX);
+	gw_swarm_serve_anew(p);
 	s->handed -= p->handed;
 	p->handed = 0;
 }
@@ -252,7 +257,7 @@ void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece
 	}
 	if (is_taken(s, p, m))
 		return;
-	if (p->region != 0 && s->now < p->lies_until_ns) { /* a border is too narrow to be shared with it */
+	if (p->region != 0 && gw_swarm_babbles(s, p)) { /* a border is too narrow to be shared with it */
 		refuse(s, p, m->object, m->piece, REFUSE_BUSY);
 		return;
 	}

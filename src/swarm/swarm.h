@@ -21,10 +21,11 @@
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
  * Who owes blocks and sends only words, is silent twice without a piece between, or has never sent a block while its
- * neighbours answer later requests, is named; for 10 minutes or until a piece comes from it what it has or claims counts for nobody,
- * and it is asked last. The same, whatever it sends later, for who says twice that it has all and then that it has not,
- * or goes on repeating requests and news; it gets nothing across a border either. All of them still hear what their
- * region has and are served there: else they would pull everything across.
+ * neighbours answer later requests, is named; for 10 minutes or until a piece comes from it what it has or claims
+ * counts for nobody, and it is asked last. The same, whatever it sends later (the first time for 30 s), for who says
+ * twice that it has all and then that it has not, or goes on repeating requests and news; while it does, it gets
+ * nothing across a border. All of them still hear what their region has and are served there: else they would pull
+ * everything across.
  *
  * Trees. Where members with the role of a publisher are known, in up to three regions, each stripe travels from theirs
  * by a tree over all regions, another one for each stripe, which all hosts compute alike (tree.c): an owner pulls from
@@ -35,13 +36,12 @@
  *
  * Nearest: by configured cost between regions; of equals the one from which a block would come soonest, by measured
  * round trip and rate. Trees go by cost alone, since all must come to the same: where three regions are known and no
- * costs, the log says so.
- * If a nearer region is fetching it and lies nearer to the one that
- * has it, the owner waits for it as long: so regions form chains and trees. An origin is spared: while others of its
- * region are fetching, a host that has all gives other regions only the stripes that it ranks first for, and inside its
- * region a piece that nobody else has goes to the stripe's owner alone, one that fetching hosts have comes from these.
- * A mirror is asked when no host of a nearer region has said that it has all; where several regions have only the
- * mirror, the first by name begins and the others wait for it as above.
+ * costs, the log says so. If a nearer region is fetching it and lies nearer to the one that has it, the owner waits for
+ * it as long: so regions form chains and trees. An origin is spared: while others of its region are fetching, a host
+ * that has all gives other regions only the stripes that it ranks first for, and inside its region a piece that nobody
+ * else has goes to the stripe's owner alone, one that fetching hosts have comes from these. A mirror is asked when no
+ * host of a nearer region has said that it has all; where several regions have only the mirror, the first by name
+ * begins and the others wait for it as above.
  *
  * Order. Objects by the key of WANT, largest first; the leaves of the piece table before the pieces they verify; peers
  * by least expected queue (bytes outstanding over measured rate); of what that peer has, the rarest piece in the
@@ -49,18 +49,18 @@
  * to ask for, a late piece is asked for again elsewhere in the region, for at most 2 % of an object's bytes or one
  * piece or 256 KiB.
  *
- * Flow. piece_get grants credit for the bytes it asks for; outstanding bytes per peer stay under 2 × rate × least
- * round trip (256 KiB, over a border 128 KiB, to window_max; a peer of the region that has all and is asked alone
- * gets 20 ms of its rate, up to 1 MiB) and all together under budget. Of what a parent does not
- * have yet, one piece of each stripe is asked for: the first pieces of all stripes cross before the second of any, so
- * that every region soon has something to pass on. Where blocks take more than four round trips, others fill the way:
- * the window is halved until they take less, since inference traffic comes first. A peer from which nothing comes in
- * time, or nothing but refusals, is left alone for 1, 2, 4, … 64 s; one that sends a bad piece, or bytes nobody asked
- * for, is not asked again, a mirror not for 10 minutes, since it may be repaired. Both are logged. Serving: at most 256
- * requests queued a peer and 8192 in all, block by block round robin over the peers, at most 1 MiB handed to one link's
- * queue and 16 MiB to all, under upload_bytes_per_s and border_bytes_per_s; of one peer's requests the most urgent
- * first. A publisher sends each piece out once at full speed; further copies, which regions ask for when their parents
- * fail them, share one token bucket, so that no failure stampedes the trainer.
+ * Flow. piece_get grants credit for the bytes it asks for; outstanding bytes per peer stay under 2 × rate × least round
+ * trip (256 KiB, over a border 128 KiB, to window_max; a peer of the region that has all and is asked alone gets 20 ms
+ * of its rate, up to 1 MiB) and all together under budget. Of what a parent does not have yet, one piece of each stripe
+ * is asked for: the first pieces of all stripes cross before the second of any, so that every region soon has something
+ * to pass on. Where blocks take more than four round trips, others fill the way: the window is halved until they take
+ * less, since inference traffic comes first. A peer from which nothing comes in time, or nothing but refusals, is left
+ * alone for 1, 2, 4, … 64 s; one that sends a bad piece, or bytes nobody asked for, is not asked again, a mirror not
+ * for 10 minutes, since it may be repaired. Both are logged. Serving: at most 256 requests queued a peer and 8192 in
+ * all, block by block round robin over the peers, at most 1 MiB handed to one link's queue and 16 MiB to all, under
+ * upload_bytes_per_s and border_bytes_per_s; of one peer's requests the most urgent first. A publisher sends each piece
+ * out once at full speed; further copies, which regions ask for when their parents fail them, share one token bucket,
+ * so that no failure stampedes the trainer.
  *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.

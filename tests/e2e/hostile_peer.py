@@ -23,7 +23,7 @@ GROWTH_MAX = 96 << 20  # bytes of memory that a victim may take on: its budget f
 ROUNDS: List[Tuple[str, List[str]]] = [
     ("newer", ["over the limits of this release"]),
     ("refuse", ["does not send what"]),
-    ("flood", ["asks for the same again and again"]),
+    ("flood", ["the same again and again"]),
     ("silent,replay,forge", ["does not send what", "did not verify"]),
     ("garbage", ["does not match its digest"]),
     ("noise", []),

@@ -140,6 +140,8 @@ static void a_slow_newcomer_comes_in(uint64_t seed)
 	gw_swarm_totals(gw_node_swarm(sim_node(late)), &t);
 	SIM_CHECK(s, late, late->served >= 0, "serves nothing after %llu s, having taken in %.1f anchors",
 		  (unsigned long long)(3 * needs), (double)t.rx_bytes / (double)payload(o));
+	SIM_CHECK(s, late, t.duplicate_bytes <= t.rx_bytes / 10, "%.2f of what it took in had been given up as late",
+		  (double)t.duplicate_bytes / (double)t.rx_bytes);
 	served_within(s, 2 * needs * SECOND);
 	sim_free(s);
 }

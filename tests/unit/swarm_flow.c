@@ -1,4 +1,6 @@
 /* Stories of narrow ways: what goes first, from where, and how much an origin gives. */
+#include <string.h>
+
 #include "swarm_net.h"
 
 enum { KIB = 1024, MIB = 1024 * KIB };
@@ -77,6 +79,46 @@ START_TEST(who_falls_back_on_the_publisher_shares_one_bucket)
 }
 END_TEST
 
+static void hears_nothing(struct net *n, int host, int from, const struct gw_msg *m)
+{
+	(void)n, (void)host, (void)from, (void)m;
+}
+
+/* Host 1 asks the trainer for twenty pieces, as one that has just started or not; returns how many it is sent. */
+static uint64_t asks_for_twenty(uint32_t first, int started)
+{
+	struct gw_msg ask = {.type = GW_MSG_have_ask}, get = {.type = GW_MSG_piece_get};
+	uint64_t before = net.hosts[0].blocks_out;
+
+	memcpy(ask.u.have_ask.object, net.objects[0].m.id.b, 32);
+	memcpy(get.u.piece_get.object, net.objects[0].m.id.b, 32);
+	get.u.piece_get.bytes = 64 * KIB;
+	if (started)
+		net_say(&net, 1, 0, &ask);
+	for (get.u.piece_get.piece = first; get.u.piece_get.piece < first + 20; get.u.piece_get.piece++)
+		net_say(&net, 1, 0, &get);
+	net_run(&net, -1, net.now + 200 * NET_MS);
+	return net.hosts[0].blocks_out - before;
+}
+
+START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
+{
+	net_trainer_and(&net, 1, 64);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
+	net.hosts[1].puppet = hears_nothing;
+	ck_assert_uint_eq(asks_for_twenty(0, 1), 20);
+	ck_assert_uint_eq(asks_for_twenty(0, 1), 20);
+	ck_assert(!net_logged(&net, 0, "again and again", 1));
+	ck_assert_uint_eq(asks_for_twenty(0, 0), 0);
+	ck_assert(net_logged(&net, 0, "again and again", 1));
+	ck_assert_uint_eq(asks_for_twenty(20, 0), 0);
+	net_run(&net, -1, net.now + 10 * NET_S);
+	ck_assert_uint_eq(asks_for_twenty(20, 0), 20);
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_flow_case(void)
 {
 	TCase *t = tcase_create("flow");
@@ -84,6 +126,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, a_step_overtakes_an_anchor_that_was_asked_for_before);
 	tcase_add_loop_test(t, of_equal_costs_the_nearest_by_measure_gives_it, 0, 4);
 	tcase_add_test(t, who_falls_back_on_the_publisher_shares_one_bucket);
+	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
 	tcase_set_timeout(t, 60);
 	return t;
 }
