@@ -3,7 +3,7 @@
  */
 #include "swarm/inner.h"
 
-enum { REGIONS_AT_ONCE = 4 };
+enum { REGIONS_AT_ONCE = 4, LEAF_PULLERS = 8 };
 #define WIDEN_NS (500 * MS)
 #define ASK_AGAIN_NS (3 * SECOND)
 #define UNKNOWN_RETRY_NS SECOND
@@ -300,8 +300,22 @@ static uint64_t from_elsewhere(struct gw_swarm *s, struct object *o, const struc
 	return from & gw_swarm_stripes_late(s, o);
 }
 
+/* The whole region waits for the piece table, which is a 2048th of the object at most: where its owner is late, the
+ * next few in rank pull it too, from whomever they are linked with. */
+static uint64_t late_leaves(const struct gw_swarm *s, const struct object *o, const struct holder *h)
+{
+	uint64_t mask = 0;
+	uint32_t i;
+
+	if (!o->leaves_left || s->now < o->claimed_ns + s->cfg.ask_timeout_ns || !h->source)
+		return 0;
+	for (i = 0; i < o->leaves && i < GW_SWARM_STRIPES; i++)
+		mask |= (uint64_t)(o->stripes[i].rank < LEAF_PULLERS) << i;
+	return mask;
+}
+
 uint64_t gw_swarm_sources_allowed(struct gw_swarm *s, struct object *o, const struct holder *h, uint64_t *tree)
 {
 	*tree = from_parent(s, o, h);
-	return *tree | (from_elsewhere(s, o, h) & ~by_tree(s, o));
+	return *tree | (from_elsewhere(s, o, h) & ~by_tree(s, o)) | late_leaves(s, o, h);
 }
