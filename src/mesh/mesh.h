@@ -20,9 +20,10 @@
  * later; who hears from nobody accuses nobody. The dead are dialled again now and then, so that partitions heal; and so
  * are those that left, since a host that comes back cannot dial those without an address.
  *
- * All hosts hear each accusation and each refutation, so what overloaded hosts cost every other grows with their number. Among
- * more than GW_MESH_MANY members a host whose connection stands is therefore accused only when a ping is unanswered for
- * GW_MESH_STARVED. Its accuser counts GW_MESH_WAITED of that towards the suspicion, which keeps the 20 s.
+ * All hosts hear each accusation and each refutation, so what overloaded hosts cost every other grows with their
+ * number. Among more than GW_MESH_MANY members a host whose connection stands is therefore accused only when a ping is
+ * unanswered for GW_MESH_STARVED. So that the 20 s hold, its accuser counts GW_MESH_WAITED of that towards the
+ * suspicion.
  *
  * Another host's verdict holds only when the accused has been a suspect here for GW_MESH_APPEAL; until then it is passed on as
  * an accusation. So no word removes a host that can answer, and who goes on making up deaths is their author, and is named.
@@ -32,13 +33,14 @@
  * compared with by digests. Signed records come along when they are new; verifying
  * them is an action. A member whose record has expired is out until it brings a newer one, and forgotten a day later.
  *
- * Notices (trust/notices.h) are flooded and compared in the same way. Mesh only carries them: the owner verifies and keeps them,
- * and says by MEMBER_OUT whom they put out. Such a host is forgotten, and nobody's word brings it back.
+ * Notices (trust/notices.h) are flooded and compared in the same way. Mesh only carries them: the owner verifies and
+ * keeps them, and says by MEMBER_OUT whom they put out. Such a host is forgotten, and nobody's word brings it back.
  *
  * Limits: GW_MEMBERS_MAX members; GW_MESH_LINKS_MAX links known to mesh; GW_MESH_PENDING_MAX records being
  * verified; GW_MESH_ERRANDS_MAX probes on behalf of others or by them. Beyond them news is dropped and anti-entropy
- * brings it again. Persistent: one slot "mesh" of 8 bytes, this host's incarnation; and the members that it knows, which
- * the owner keeps (gw_mesh_known): a host that starts without one that others count on can neither dial it nor let it in.
+ * brings it again. Persistent: one slot "mesh" of 8 bytes, this host's incarnation; and the members that it knows,
+ * which the owner keeps (gw_mesh_known): a host that starts without one that others count on can neither dial it nor
+ * let it in.
  */
 #ifndef GW_MESH_MESH_H
 #define GW_MESH_MESH_H

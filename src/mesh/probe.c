@@ -265,7 +265,7 @@ static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase ph
 		ask_witnesses(m, l, now, out);
 }
 
-/* Worth waiting for: see GW_MESH_MANY. A process that ends takes its connections with it, one that is starved does not. */
+/* See GW_MESH_MANY. A process that ends takes its connections with it, one that is starved does not. */
 static int may_be_starved(const struct gw_mesh *m, const struct gw_mesh_link *l)
 {
 	return l->up && m->roster.in > GW_MESH_MANY;

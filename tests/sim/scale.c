@@ -1,6 +1,6 @@
 /*
- * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one of
- * the parts below. Figures stand in tests/bench/README.
+ * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one
+ * of the parts below. Figures stand in tests/bench/README.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -299,8 +299,10 @@ static void hours(void)
 		}
 		if (i % 6)
 			continue;
-		printf("RESULT sim.hours %d h false_deaths=%d detected_within=%.1f failed=%d sent_B_per_s=%.0f hosts=%d\n",
-		       i / 6, s->deaths, (double)slowest / 1e9, i, (double)sent_bytes(s) * 1e9 / (double)s->now_ns / n, n);
+		printf("RESULT sim.hours %d h false_deaths=%d detected_within=%.1f failed=%d sent_B_per_s=%.0f "
+		       "hosts=%d\n",
+		       i / 6, s->deaths, (double)slowest / 1e9, i, (double)sent_bytes(s) * 1e9 / (double)s->now_ns / n,
+		       n);
 		fflush(stdout);
 		print_work(s, "hours");
 		SIM_CHECK(s, NULL, !s->deaths && slowest <= 20 * SECOND, "the living are held dead, or the dead alive");
@@ -313,8 +315,11 @@ int main(void)
 	static const struct {
 		const char *name;
 		void (*run)(void);
-	} parts[] = {{"patches", patches}, {"big", big_patch}, {"membership", membership},
-		     {"overload", overload}, {"hours", hours}};
+	} parts[] = {{"patches", patches},
+		     {"big", big_patch},
+		     {"membership", membership},
+		     {"overload", overload},
+		     {"hours", hours}};
 	const char *only = getenv("ONLY");
 
 	for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)

@@ -138,9 +138,9 @@ struct sim_host {
 	uint64_t nic_out_ns, nic_in_ns; /* busy until */
 	uint64_t sent_bytes, sent_messages, rx_border;
 	uint64_t highest_head;
-	uint64_t judged; /* news of members up to here */
+	uint64_t judged;		   /* news of members up to here */
 	struct sim_link *links[SIM_LINKS]; /* those used last, by the other end: a map of millions is slow */
-	uint64_t over_ns; /* since when its store holds too much that nothing needs */
+	uint64_t over_ns;		   /* since when its store holds too much that nothing needs */
 	uint64_t health_key; /* of the last HEALTH answer */
 	size_t health_count, health_unreachable, health_serving;
 };

@@ -605,8 +605,9 @@ static inline __attribute__((always_inline)) void prefetch(const void *p, size_t
 		__builtin_prefetch((const char *)p + at);
 }
 
-/* Each event is another host's, so most time goes on waiting for memory. What the next ones need is asked for early: first
- * the event and its host (the key), a turn later what these point to. Inlined, or the compiler drops it as without effect. */
+/* Each event is another host's, so most time goes on waiting for memory. What the next ones need is asked for early:
+ * first the event and its host (the key), a turn later what these point to. Inlined, or the compiler drops it as
+ * without effect. */
 static inline __attribute__((always_inline)) void look_ahead(const struct sim *s)
 {
 	const struct gw_heap_item *v = s->heap.items;
