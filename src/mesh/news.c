@@ -302,7 +302,7 @@ void gw_mesh_suspicion_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *
 			continue;
 		sus = &gw_roster_notes(e)->suspicion;
 		m->suspects[kept++] = e->host;
-		if ((now - sus->since_ns < grace(sus) && !(sus->judged && could_refute(e, e->incarnation, now))) ||
+		if ((now - sus->since_ns < grace(sus) && !sus->judged) || !could_refute(e, e->incarnation, now) ||
 		    heard_lately(m, e, now))
 			continue;
 		kept--;

@@ -425,8 +425,10 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 	struct flight *f;
 
 	count_block(s, o, p, m->data.n);
-	if (!p->got_bytes) /* it was only slow to begin */
-		gw_swarm_gives_again(s, p);
+	if (!p->has_sent && o && m->piece < o->n && m->data.n == gw_min_u64(GW_BLOCK_MAX, piece_size(o, m->piece))) {
+		p->has_sent = 1;
+		gw_swarm_gives_again(s, p); /* it was only slow to begin */
+	}
 	p->got_bytes += m->data.n;
 	if (may_push(s, o, p))
 		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);

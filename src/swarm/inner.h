@@ -90,6 +90,7 @@ struct peer {
 	uint64_t asked_bytes, got_bytes; /* in all */
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
 	uint8_t rtt_measured;
+	uint8_t has_sent; /* a block of an object that is known here */
 	uint8_t yields;	    /* times its window is halved: others use the way too */
 	uint64_t yield_ns; /* when that was last judged */
 	uint64_t heard_ns;		       /* last block, or the moment it first owed us one */
@@ -103,6 +104,8 @@ struct peer {
 
 	struct taken *taken;	    /* TAKEN_MAX, a ring; NULL: it has asked for nothing */
 	uint32_t taken_at;
+	uint32_t anew_object; /* which it last began anew, and when */
+	uint64_t anew_ns;
 	struct serve *queue; /* GW_SWARM_QUEUE_PEER_MAX, a ring */
 	uint32_t q_at, q_n;
 	uint64_t handed;	   /* bytes given to BLOCK_SEND and not yet sent */
@@ -440,8 +443,8 @@ struct flight *gw_swarm_flight_find(const struct object *o, uint32_t piece);
 
 /* --- serve.c: what others ask of us --- */
 void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_get *m);
-/* It may have started anew before its link was seen to end: it may ask for all again. */
-void gw_swarm_serve_anew(struct peer *p);
+/* It may have started anew before its link was seen to end: it may ask for all of the object again. */
+void gw_swarm_serve_anew(struct gw_swarm *s, struct peer *p, const uint8_t object[32]);
 void gw_swarm_on_cancel(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_cancel *m);
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p);

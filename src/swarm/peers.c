@@ -84,7 +84,7 @@ uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p)
 	/* Many may share a border: there it begins with a block, and doubles with each round trip. */
 	uint64_t least = p->region == 0 ? WINDOW_MIN : GW_BLOCK_MAX, w = p->region == 0 ? WINDOW_START : least;
 
-	if (gw_swarm_peer_hollow(s, p))
+	if (gw_swarm_peer_hollow(s, p) && p->stalls) /* until a piece has come */
 		return GW_BLOCK_MAX;
 	/* On a short way blocks wait for threads more than for the network. Several peers keep those busy; one alone
 	 * must be asked for more. */

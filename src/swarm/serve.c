@@ -17,9 +17,22 @@ static void taken_forget(struct peer *p, const uint8_t object[32], uint32_t piec
 			p->taken[i].ns = 0;
 }
 
-void gw_swarm_serve_anew(struct peer *p)
+void gw_swarm_serve_anew(struct gw_swarm *s, struct peer *p, const uint8_t object[32])
 {
-	taken_forget(p, NULL, UINT32_MAX);
+	int lately = 0;
+
+	for (uint32_t i = 0; p->taken && i < TAKEN_MAX; i++) {
+		if (p->taken[i].object != gw_le32(object))
+			continue;
+		lately |= p->taken[i].ns && s->now <= p->taken[i].ns + TAKEN_NS;
+		p->taken[i].ns = 0;
+	}
+	if (lately && s->now < p->anew_ns + TAKEN_NS && p->anew_object == gw_le32(object))
+		gw_swarm_strike(s, p); /* nobody starts that often */
+	if (lately) {
+		p->anew_ns = s->now;
+		p->anew_object = gw_le32(object);
+	}
 }
 
 /* Who asks for the same again within a moment gets it once, and is named if it goes on: nobody needs that. */
@@ -208,7 +221,7 @@ void gw_swarm_serve_drop_peer(struct gw_swarm *s, struct peer *p)
 {
 	queue_drop(s, p, NULL, 0);
 	ahead_drop(s, p, NULL, UINT32_MAX);
-	gw_swarm_serve_anew(p);
+	taken_forget(p, NULL, UINT32_MAX);
 	s->handed -= p->handed;
 	p->handed = 0;
 }

@@ -51,7 +51,8 @@ static enum verdict judge(const struct gw_swarm *s, const struct object *o, cons
 	if (!p->linked && (p->connect_after_ns > s->now ||
 			   (p->connecting && s->now > p->connect_began_ns + 2 * s->cfg.ask_timeout_ns)))
 		return SKIP;
-	if (gw_swarm_peer_hollow(s, p) && s->now < o->stripes[__builtin_ctzll(stripe)].news_ns + ASK_AGAIN_NS)
+	if (gw_swarm_peer_hollow(s, p) && p->stalls &&
+	    s->now < o->stripes[__builtin_ctzll(stripe)].news_ns + ASK_AGAIN_NS)
 		return SKIP; /* the last resort, not one while the others are being asked */
 	if (!h || !h->asked_ns)
 		return ASK;

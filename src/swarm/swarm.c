@@ -146,7 +146,7 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 	p->word_ns = s->now;
 	switch (m->type) {
 	case GW_MSG_have_ask:
-		gw_swarm_serve_anew(p);
+		gw_swarm_serve_anew(s, p, m->u.have_ask.object);
 		gw_swarm_on_have_ask(s, p, &m->u.have_ask);
 		break;
 	case GW_MSG_have:

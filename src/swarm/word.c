@@ -22,7 +22,8 @@ void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 	for (i = 0; h->peer->region != 0 && least < o->n && i < o->holder_count; i++) {
 		const struct holder *q = o->holders[i];
 
-		h->trails |= q->peer->region == h->peer->region && !q->whole && q->count > least;
+		h->trails |= q->peer->region == h->peer->region && !q->whole && q->count > least &&
+			     q->peer->rate && !q->peer->stalls; /* only who delivers is believed */
 	}
 }
 

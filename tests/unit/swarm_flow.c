@@ -103,6 +103,8 @@ static uint64_t asks_for_twenty(uint32_t first, int started)
 
 START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
 {
+	int served = 0;
+
 	net_trainer_and(&net, 1, 64);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
@@ -115,6 +117,9 @@ START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
 	ck_assert_uint_eq(asks_for_twenty(20, 0), 0);
 	net_run(&net, -1, net.now + 10 * NET_S);
 	ck_assert_uint_eq(asks_for_twenty(20, 0), 20);
+	for (int i = 0; i < 20; i++) /* nor does it help to say each time that it has just started */
+		served += asks_for_twenty(0, 1) > 0;
+	ck_assert_int_le(served, 10);
 	net_free(&net);
 }
 END_TEST
