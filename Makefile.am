@@ -503,6 +503,7 @@ libgw_os_la_SOURCES = \
 	src/io/os/private.c src/io/os/private.h \
 	src/io/os/seqpacket.c src/io/os/seqpacket.h \
 	src/io/os/store.c src/io/os/store.h src/io/os/store_impl.h \
+	src/io/os/stream.c src/io/os/stream.h \
 	src/io/os/thread.c src/io/os/thread.h \
 	src/io/os/worker.c src/io/os/worker.h
 EXTRA_DIST += src/io/os/README proto/STORE.md
@@ -1041,7 +1042,7 @@ dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py 
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 EXTRA_DIST += tests/e2e/README tests/e2e/common.py tests/e2e/debian.py tests/e2e/spans.py
 check-long: check-long-crash
-check-long-crash: tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm
+check-long-crash: tests/crash/publish tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm
 	for t in $^; do $(AM_TESTS_ENVIRONMENT) CK_TIMEOUT_MULTIPLIER=10 CRASH_STATES=256 $$t || exit 1; done
 .PHONY: check-long-crash
 check-long: check check-long-e2e

@@ -112,7 +112,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 	if (!err)
 		err = gw_gate_rules_new(g);
 	if (!err)
-		err = gw_gate_address_of(&g->engine, cfg->engine, why);
+		err = gw_stream_address_of(&g->engine, cfg->engine, why);
 	if (!err)
 		err = gw_gate_listen(g, why);
 	if (!err)

@@ -120,7 +120,7 @@ static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 	gw_gate_bytes_free(&c->out);
 	err = gw_gate_bytes_add(&c->out, text, (size_t)n);
 	if (!err)
-		err = gw_gate_socket_connect(&c->fd, &g->engine);
+		err = gw_stream_connect(&c->fd, &g->engine);
 	if (err) {
 		c->fd = -1;
 		return err;

@@ -21,7 +21,7 @@ static int watch(struct gw_gate_engine *e, uint32_t events)
 static int make(struct gw_gate *g, struct gw_gate_engine **out)
 {
 	struct gw_gate_engine *e = calloc(1, sizeof *e);
-	int err = e ? gw_gate_socket_connect(&e->fd, &g->engine) : GW_ENOMEM;
+	int err = e ? gw_stream_connect(&e->fd, &g->engine) : GW_ENOMEM;
 
 	if (err) {
 		free(e);

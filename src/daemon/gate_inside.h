@@ -123,7 +123,7 @@ struct gw_gate {
 	uint32_t *slots;               /* free ones first, then those that rest until what was said of them is past */
 	uint32_t slot_n, resting_n;
 
-	struct gw_gate_address engine;
+	struct gw_stream_address engine;
 	int listen_fd, deaf;           /* deaf: no client more for now */
 	struct gw_watch *listen;
 	struct gw_gate_client *clients, *going_on, *dead;

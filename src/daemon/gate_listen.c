@@ -56,11 +56,11 @@ static void on_listen(void *ctx, uint32_t events)
 
 int gw_gate_listen(struct gw_gate *g, struct gw_diag *why)
 {
-	struct gw_gate_address a;
-	int err = gw_gate_address_of(&a, g->cfg.listen, why);
+	struct gw_stream_address a;
+	int err = gw_stream_address_of(&a, g->cfg.listen, why);
 
 	if (!err)
-		err = gw_gate_socket_listen(&g->listen_fd, &a, why);
+		err = gw_stream_listen(&g->listen_fd, &a, why);
 	if (!err)
 		err = gw_loop_watch(g->loop, g->listen_fd, EPOLLIN, on_listen, g, &g->listen);
 	return err ? gw_diag_wrap(why, err, "cannot listen on %s", g->cfg.listen) : 0;

@@ -1,4 +1,4 @@
-/* Stream sockets of the gate: their addresses, and sending that keeps what does not go. */
+/* Stream sockets of the gate: sending that keeps what does not go. */
 #ifndef GW_DAEMON_GATE_SOCKET_H
 #define GW_DAEMON_GATE_SOCKET_H
 
@@ -7,18 +7,7 @@
 #include <sys/socket.h>
 #include <sys/uio.h>
 
-#include "base/err.h"
-
-struct gw_gate_address {
-	struct sockaddr_storage at;
-	socklen_t n;
-};
-
-/* "host:port", "[v6]:port" or "unix:PATH". */
-int gw_gate_address_of(struct gw_gate_address *a, const char *text, struct gw_diag *why);
-/* Both do not block, and send small pieces at once. */
-int gw_gate_socket_listen(int *out, const struct gw_gate_address *a, struct gw_diag *why);
-int gw_gate_socket_connect(int *out, const struct gw_gate_address *a);
+#include "io/os/stream.h"
 
 /* Bytes that are kept; those before `at` are done with. */
 struct gw_gate_bytes {
