@@ -88,6 +88,10 @@ EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README te
 noinst_LTLIBRARIES += libgw_patch.la
 libgw_patch_la_SOURCES = \
 	src/patch/ahead.h src/patch/apply.h \
+	src/patch/assembly.c src/patch/assembly.h src/patch/assembly_inside.h \
+	src/patch/assembly_code.c src/patch/assembly_spool.c src/patch/assembly_take.c \
+	src/patch/batch.c src/patch/batch.h \
+	src/patch/box.c src/patch/box.h \
 	src/patch/device_cpu.c src/patch/device_cpu.h src/patch/device_cpu_list.c \
 	src/patch/body.c src/patch/body.h \
 	src/patch/companion.c src/patch/companion.h \
@@ -101,6 +105,7 @@ libgw_patch_la_SOURCES = \
 	src/patch/fingerprint_impl.h src/patch/fingerprint_x86.c \
 	src/patch/fold.c src/patch/fold.h \
 	src/patch/fold_chain.c src/patch/fold_inside.h src/patch/fold_resident.c \
+	src/patch/image.c src/patch/image.h \
 	src/patch/inplace.c \
 	src/patch/inside.h \
 	src/patch/device_layout.c src/patch/device_layout.h \
@@ -162,6 +167,10 @@ tests_fuzz_redo_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_L
 tests_fuzz_list_SOURCES = tests/fuzz/list.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_list_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 EXTRA_DIST += tests/fuzz/redo.hex tests/fuzz/list.hex
+check_PROGRAMS += tests/fuzz/batch
+tests_fuzz_batch_SOURCES = tests/fuzz/batch.c tests/fuzz/replay.c tests/fuzz/fuzz.h tests/unit/fakefs.h
+tests_fuzz_batch_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
+EXTRA_DIST += tests/fuzz/batch.hex
 # Not built unless asked for: it prints patch.hex.
 EXTRA_PROGRAMS = tests/fuzz/patch_corpus
 tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_base.h tests/fuzz/elements.h \

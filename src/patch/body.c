@@ -140,6 +140,21 @@ int gw_body_pack(struct gw_packer *k, const uint8_t *p, size_t n, unsigned width
 	return 0;
 }
 
+static int is_sparse(size_t coded, const struct gw_tile_changes *c, size_t n, unsigned width)
+{
+	return coded && coded <= n / SPARSE && c->n <= n / width / 4;
+}
+
+size_t gw_body_pack_sparse(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
+			   const uint8_t *old, size_t n, unsigned width, uint8_t *out)
+{
+	size_t coded = 0;
+
+	if (m && c->n <= n / SPARSE) /* a change takes about a byte */
+		coded = gw_tile_code(k->coder, m, old, (uint32_t)(n / width), NULL, c, out + 1, n - 1);
+	return is_sparse(coded, c, n, width) ? finish(out, GW_MODE_CODED, coded, gw_body_base(c, width)) : 0;
+}
+
 int gw_body_pack_tile(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
 		      const uint8_t *old, const uint8_t *raw, const uint64_t *hot, size_t n, unsigned width, uint8_t *out, size_t *size)
 {
@@ -148,7 +163,7 @@ int gw_body_pack_tile(struct gw_packer *k, const struct gw_model *m, const struc
 
 	/* The new bits by themselves, which regular ones can make shorter, are tried where that costs little beside what is
 	 * coded: not where few elements change. */
-	if (coded && coded <= n / SPARSE && c->n <= n / width / 4) {
+	if (is_sparse(coded, c, n, width)) {
 		*size = finish(out, GW_MODE_CODED, coded, gw_body_base(c, width));
 		return 0;
 	}

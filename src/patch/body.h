@@ -42,6 +42,10 @@ int gw_body_pack(struct gw_packer *k, const uint8_t *p, size_t n, unsigned width
 int gw_body_pack_tile(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
 		      const uint8_t *old, const uint8_t *raw, const uint64_t *hot, size_t n, unsigned width, uint8_t *out, size_t *size);
 
+/* The same where few elements change, for who has no `raw` at hand: the body's size, or 0 where it takes that. */
+size_t gw_body_pack_sparse(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
+			   const uint8_t *old, size_t n, unsigned width, uint8_t *out);
+
 /* Checks the check word; mode and payload point into the body. Where the mode is coded, that word covers what the changes
  * are made from too: it is good if *base is what gw_body_base says of them, once they are decoded. */
 int gw_body_open(const uint8_t *p, size_t n, enum gw_patch_mode *mode, const uint8_t **payload, size_t *payload_bytes,

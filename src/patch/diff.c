@@ -205,6 +205,11 @@ static int plan_files(struct gw_diff *d, const struct two *two)
 	return err;
 }
 
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const struct gw_checkpoint *new_)
+{
+	return plan_files(d, &(struct two){old, new_});
+}
+
 int gw_diff(const struct gw_checkpoint *old, const struct gw_checkpoint *new_, struct gw_fs *fs, struct gw_pool *pool,
 	    const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {

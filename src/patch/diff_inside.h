@@ -1,6 +1,6 @@
 /*
  * What makes patch files, whatever the bits come from: diff.c plans for two checkpoints, fold.c and fold_resident.c for
- * a base and what followed. diff_pair.c finds companions, diff_sample.c learns the models from a sample, diff_write.c goes through all tiles
+ * a base and what followed, assembly.c for what ranks put. diff_pair.c finds companions, diff_sample.c learns the models from a sample, diff_write.c goes through all tiles
  * once, codes and writes.
  */
 #ifndef GW_PATCH_DIFF_INSIDE_H
@@ -82,6 +82,12 @@ struct gw_diff_worker {
 	struct gw_sample *sample[GW_PATCH_DTYPES];
 };
 
+/* What is kept of a coded tile, beside its body. */
+struct gw_diff_coded {
+	uint32_t size, changed;
+	uint64_t print_old[2], print_new[2];
+};
+
 struct gw_diff {
 	const struct gw_diff_source *source;
 	struct gw_pool *pool;
@@ -93,6 +99,9 @@ struct gw_diff {
 	uint32_t file_count;
 	struct gw_diff_worker *workers; /* pool->width */
 	struct gw_model *model[GW_PATCH_DTYPES];
+	/* Where models and the tiles of rows without a companion were made before: gives such a tile, on a worker. ctx is
+	 * the source's. */
+	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, uint8_t *body, struct gw_diff_coded *out);
 	struct gw_diff_report report;
 	struct gw_diag *why;
 };
@@ -102,11 +111,15 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 		     unsigned axis);
 /* The axis that the options name, or that names give. */
 unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *t);
+/* The files of two checkpoints; they point into them. */
+int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const struct gw_checkpoint *new_);
 /* Sorts the files and what they carry. */
 void gw_diff_sort_files(struct gw_diff *d);
 
 /* All that follows a plan: sample, pass, tables, publication. Messages are set. */
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path);
+/* Its first step, for who takes the others one by one: workers and companions. */
+int gw_diff_equip(struct gw_diff *d);
 void gw_diff_free(struct gw_diff *d);
 
 /* What came of a tile. */
@@ -120,6 +133,9 @@ struct gw_diff_tile {
 /* Gets a tile's bits from the source and compares them. */
 int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		 struct gw_diff_tile *out);
+/* Its parts of the tensor's fingerprints: from the old bits; from that and the changes. */
+void gw_diff_sum_old(const struct gw_diff_tile *t, uint64_t print_old[2]);
+void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], uint64_t print_new[2]);
 
 /* Finds companions, when all rows are planned. */
 void gw_diff_pair(struct gw_diff *d);

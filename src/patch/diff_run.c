@@ -27,6 +27,12 @@ static int make_workers(struct gw_diff *d)
 	return err;
 }
 
+int gw_diff_equip(struct gw_diff *d)
+{
+	gw_diff_pair(d);
+	return make_workers(d);
+}
+
 void gw_diff_free(struct gw_diff *d)
 {
 	for (unsigned i = 0; d->workers && i < d->pool->width; i++) {
@@ -84,9 +90,8 @@ static uint64_t pass_bytes(const struct gw_diff *d)
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path)
 {
 	struct gw_publish out;
-	int err = make_workers(d);
+	int err = gw_diff_equip(d);
 
-	gw_diff_pair(d);
 	gw_progress_expect(gw_diff_watch(d), pass_bytes(d));
 	if (!err)
 		err = gw_publish_begin(&out, fs, path, d->opt && d->opt->replace ? GW_PUBLISH_REPLACE : 0, d->why);

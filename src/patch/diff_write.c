@@ -72,7 +72,7 @@ static void update_print(uint64_t lane[2], unsigned width, const struct gw_tile_
 	}
 }
 
-static void sum_tile(struct slot *s, const struct gw_diff_tile *t)
+void gw_diff_sum_old(const struct gw_diff_tile *t, uint64_t print_old[2])
 {
 	const struct gw_print_window window = {
 		.width = t->width,
@@ -84,9 +84,14 @@ static void sum_tile(struct slot *s, const struct gw_diff_tile *t)
 		.tensor_cols = t->rect.tensor_cols,
 	};
 
-	gw_print_window(s->print_old, &window, t->old);
-	memcpy(s->print_new, s->print_old, sizeof s->print_new);
-	update_print(s->print_new, t->width, &t->rect, &t->changes);
+	print_old[0] = print_old[1] = 0;
+	gw_print_window(print_old, &window, t->old);
+}
+
+void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], uint64_t print_new[2])
+{
+	memcpy(print_new, print_old, 2 * sizeof *print_new);
+	update_print(print_new, t->width, &t->rect, &t->changes);
 }
 
 static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
@@ -97,12 +102,25 @@ static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 
 	if (err)
 		return err;
-	sum_tile(s, &t);
+	gw_diff_sum_old(&t, s->print_old);
+	gw_diff_sum_new(&t, s->print_old, s->print_new);
 	s->changed = t.changes.n;
 	if (!t.changes.n)
 		return 0;
 	return gw_body_pack_tile(w->packer, d->model[s->row->new_->dtype], &t.changes, t.old, t.new_bits, t.hot,
 				 t.rect.rows * t.rect.cols * t.width, t.width, w->body, &s->size);
+}
+
+static int do_coded(struct gw_diff *d, struct slot *s, unsigned worker)
+{
+	struct gw_diff_coded c = {0};
+	int err = d->coded(d->source->ctx, s->row, (uint32_t)s->index, d->workers[worker].body, &c);
+
+	s->size = c.size;
+	s->changed = c.changed;
+	memcpy(s->print_old, c.print_old, sizeof s->print_old);
+	memcpy(s->print_new, c.print_new, sizeof s->print_new);
+	return err;
 }
 
 static int do_chunk(struct gw_diff *d, struct slot *s, unsigned worker)
@@ -154,7 +172,7 @@ static int do_slot(void *arg, size_t i, unsigned worker)
 
 	switch (s->kind) {
 	case SLOT_TILE:
-		err = do_tile(w->d, s, worker);
+		err = w->d->coded && !s->row->companion ? do_coded(w->d, s, worker) : do_tile(w->d, s, worker);
 		break;
 	case SLOT_CHUNK:
 		err = do_chunk(w->d, s, worker);

@@ -1,0 +1,31 @@
+/*
+ * A box: the part of a tensor that a rank holds, a range of each dimension. Counted in storage elements: of F4 the last
+ * dimension is halved, and where that is odd the tensor has one dimension, of all its bytes. A box's own elements are
+ * numbered in C order.
+ */
+#ifndef GW_PATCH_BOX_H
+#define GW_PATCH_BOX_H
+
+#include "weights/checkpoint.h"
+
+struct gw_box {
+	unsigned dims;
+	uint64_t whole[GW_RANK_MAX], start[GW_RANK_MAX], size[GW_RANK_MAX];
+	uint64_t elements;
+	uint64_t run; /* so many of them follow each other in the tensor */
+};
+
+/* All of the tensor. */
+void gw_box_whole(struct gw_box *b, const struct gw_tensor *t);
+/* After start and size were changed. GW_EINVAL where it is not inside the tensor. */
+int gw_box_settle(struct gw_box *b);
+/* Element i < elements of the box as an element of the tensor; *left: how many of its run there are from it on. */
+uint64_t gw_box_element(const struct gw_box *b, uint64_t i, uint64_t *left);
+
+/* A box in short, for who keeps many: start and size of each dimension, 2 * dims numbers. */
+void gw_box_ranges(const struct gw_box *b, uint64_t *ranges);
+enum gw_box_relation { GW_BOX_APART, GW_BOX_SAME, GW_BOX_OVERLAPS };
+/* Neither is empty. */
+enum gw_box_relation gw_box_compare(const struct gw_box *b, const uint64_t *ranges);
+
+#endif
