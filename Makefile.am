@@ -497,6 +497,7 @@ endif
 # --- io/os ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_os.la
 libgw_os_la_SOURCES = \
+	src/io/os/channel.c src/io/os/channel.h \
 	src/io/os/clock.c src/io/os/clock.h \
 	src/io/os/draft.c \
 	src/io/os/fs_os.c src/io/os/fs_os.h \

@@ -149,6 +149,55 @@ void gw_shm_fill(const struct gw_shm *m)
 	(void)madvise(m->p, m->n, MADV_COLLAPSE);
 }
 
+static int lend_memory(size_t bytes, struct gw_shm *out, int *fd)
+{
+	int err = gw_memfd_new("godwit-base", fd);
+
+	/* Nothing else refuses it: the kernel would end some process when it is filled. */
+	if (!err && bytes / (size_t)sysconf(_SC_PAGESIZE) >= (size_t)sysconf(_SC_PHYS_PAGES))
+		err = GW_ENOMEM;
+	if (!err)
+		err = gw_memfd_resize(*fd, bytes);
+	if (!err)
+		err = gw_shm_map(*fd, bytes, 1, out);
+	if (!err)
+		gw_shm_fill(out);
+	if (!err && fcntl(*fd, F_ADD_SEALS, kernel_seals(GW_SEAL_SIZE) | F_SEAL_FUTURE_WRITE | F_SEAL_SEAL))
+		err = gw_err_from_errno(errno);
+	return err;
+}
+
+static int lend_file(const char *path, size_t bytes, struct gw_shm *out, int *fd)
+{
+	int own = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0400), failed;
+
+	if (own < 0)
+		return gw_err_from_errno(errno);
+	*fd = open(path, O_RDONLY | O_CLOEXEC);
+	failed = *fd < 0 ? errno : 0;
+	(void)unlink(path);
+	if (!failed)
+		failed = posix_fallocate(own, 0, (off_t)bytes);
+	failed = failed ? gw_err_from_errno(failed) : gw_shm_map(own, bytes, 1, out);
+	close(own);
+	return failed;
+}
+
+int gw_shm_lend(const char *path, size_t bytes, struct gw_shm *out, int *fd)
+{
+	int err;
+
+	*out = (struct gw_shm){0};
+	*fd = -1;
+	err = path ? lend_file(path, bytes, out, fd) : lend_memory(bytes, out, fd);
+	if (err && *fd >= 0) {
+		(void)gw_shm_unmap(out);
+		close(*fd);
+		*fd = -1;
+	}
+	return err;
+}
+
 int gw_shm_check(const struct gw_shm *m)
 {
 	return m->guard && gw_guard_hit(m->guard) ? GW_ESHRUNK : 0;

@@ -107,6 +107,12 @@ int gw_seq_peer(int fd, struct gw_seq_peer *peer)
 	return 0;
 }
 
+void gw_seq_unlisten(const char *path, int fd)
+{
+	close(fd);
+	(void)unlink(path);
+}
+
 int gw_seq_accept(int listener, int *fd, struct gw_seq_peer *peer)
 {
 	int err;
