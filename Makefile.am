@@ -703,6 +703,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/publish_mirror.c src/daemon/publish_mirror.h \
 	src/daemon/publish_record.c src/daemon/publish_record.h \
 	src/daemon/publish_shorten.c \
+	src/daemon/publish_way.c src/daemon/publish_way.h \
 	src/daemon/reader.c src/daemon/reader.h \
 	src/daemon/release.c src/daemon/release.h \
 	src/daemon/requests.c src/daemon/requests.h \
@@ -711,6 +712,8 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/shortcuts.c src/daemon/shortcuts.h \
 	src/daemon/sink.h \
 	src/daemon/slots.c src/daemon/slots.h \
+	src/daemon/trainers.c src/daemon/trainers.h src/daemon/trainers_inside.h \
+	src/daemon/trainers_base.c src/daemon/trainers_rank.c src/daemon/trainers_round.c \
 	src/daemon/trim.c src/daemon/trim.h \
 	src/daemon/start.c \
 	src/daemon/upkeep.c src/daemon/upkeep.h \

@@ -40,6 +40,7 @@ static int request(struct args *a, struct gw_m_ctl_publish *p, char **path, char
 
 	memset(p, 0, sizeof *p);
 	p->policy = text(arg_value(a, "policy"));
+	p->run_name = text(arg_value(a, "run-name"));
 	p->anchor = (uint8_t)arg_flag(a, "anchor");
 	p->has_version = (uint8_t)arg_flag(a, "version");
 	err = arg_u64(a, "version", 0, INT64_MAX, &p->version);
@@ -122,6 +123,7 @@ static int run_publish(struct args *a)
 static const struct opt publish_opts[] = {
 	{"policy", "NAME", "which policy, where this host publishes several"},
 	{"version", "N", "the version's number (default: the next)"},
+	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
 	{"anchor", NULL, "publish it whole, as a point that newcomers start from"},
 	{"mirror", "FOLDER", "write it also as files for an HTTP server or object store (proto/MIRROR.md)"},
 	{"json", NULL, "as one JSON document"},

@@ -242,6 +242,10 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 			     "its name");
 	if (c->publish_policy[0] && !c->publish_release_key[0])
 		return WRONG("publish.policy is set, so publish.release_key must be too");
+	if (strcmp(c->publish_base, "memory") && strcmp(c->publish_base, "file"))
+		return WRONG("publish.base is memory or file");
+	if (c->publish_listen[0] && (!c->publish_secret[0] || !c->publish_policy[0]))
+		return WRONG("publish.listen is set, so publish.policy and publish.secret must be too");
 	if (c->publish_head_renew > c->publish_head_expiry / 2)
 		return WRONG("publish.head_renew must be at most half of publish.head_expiry, or one late renewal makes every host "
 			     "stale");

@@ -33,6 +33,7 @@ struct gw_island;
 struct gw_links;
 struct gw_mirror;
 struct gw_requests;
+struct gw_trainers;
 
 /* A health query on its way: answered exactly once, with NULL where there is no answer. */
 struct gw_core_query {
@@ -66,6 +67,7 @@ struct gw_core {
 	struct gw_release *release;
 	struct gw_publisher *publishers[GW_CORE_PUBLISHERS_MAX];
 	uint32_t publisher_count;
+	struct gw_trainers *trainers; /* NULL where nothing is published */
 	struct gw_core_query queries[GW_CORE_QUERIES_MAX];
 	uint64_t next_query;
 	struct gw_core_pending *first, **last; /* events that wait */

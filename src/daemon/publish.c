@@ -1,5 +1,6 @@
 #include "daemon/publish.h"
 
+#include <sodium.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,6 +18,7 @@ struct task {
 	struct gw_publisher *p;
 	struct gw_publish_job work;
 	char *source, *base, *spare, *mirror;
+	char run_name[GW_RUN_NAME_MAX + 1];
 	uint64_t spare_version;
 	uint8_t *head;       /* for the mirror */
 	size_t head_n;
@@ -172,13 +174,20 @@ static int settle(struct gw_publisher *p, struct task *t)
 	struct gw_publish_record r = p->rec;
 	int err;
 
+	if (t->work.new_run) {
+		r = (struct gw_publish_record){.sequence_limit = r.sequence_limit};
+		memcpy(r.run, t->work.run, sizeof r.run);
+	}
+	if (t->run_name[0])
+		memcpy(r.run_name, t->run_name, sizeof r.run_name);
 	r.newest = t->work.to;
 	r.manifest = made->manifest;
 	if (t->work.anchor)
 		gw_publish_record_anchor(&r, &r.manifest, r.newest);
 	err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
-		gw_publisher_take_back(p, &made->manifest, t->work.to);
+		gw_publisher_take_back(p, &made->manifest, t->work.new_run ? NO_VERSION : t->work.to);
+		t->work.result.in_doubt = p->in_doubt;
 		return err;
 	}
 	p->rec = r;
@@ -271,10 +280,16 @@ static void task_done(struct gw_job *job, int err)
 	struct gw_publisher *p = t->p;
 
 	p->task = NULL;
+	if (t->work.cleared) {
+		p->base_count = 0;
+		gw_publisher_tidy(p);
+	}
 	if (t->work.result.gave_up)
 		gw_publisher_lose_base(p, t->spare_version);
 	if (!err && !t->work.result.already)
 		err = settle(p, t);
+	if (err && t->work.cleared)
+		gw_publisher_add_base(p, p->rec.newest);
 	if (t->work.result.already)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
@@ -287,6 +302,12 @@ static void task_done(struct gw_job *job, int err)
 
 void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 {
+	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
+
+	if (skip)
+		j->skip = skip->manifest;
+	if (p->rec.anchor_count)
+		j->start = p->rec.anchors[p->rec.anchor_count - 1];
 	j->policy = p->cfg.policy;
 	j->dir = p->dir;
 	j->fs = p->cfg.fs;
@@ -294,6 +315,35 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 	j->root = p->cfg.root;
 	j->release = p->cfg.release;
 	memcpy(j->run, p->rec.run, sizeof j->run);
+}
+
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
+{
+	if (p->task || p->held)
+		return GW_EAGAIN;
+	p->held = 1;
+	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest};
+	gw_publisher_equip(p, j);
+	return 0;
+}
+
+void gw_publisher_let_go(struct gw_publisher *p)
+{
+	p->held = 0;
+}
+
+static void plan_run(struct gw_publisher *p, const char *name, struct task *t)
+{
+	struct gw_publish_job *j = &t->work;
+
+	(void)snprintf(t->run_name, sizeof t->run_name, "%s", name ? name : "");
+	j->new_run = t->run_name[0] && p->rec.newest != NO_VERSION && strcmp(t->run_name, p->rec.run_name);
+	if (j->new_run) {
+		randombytes_buf(j->run, sizeof j->run);
+		gw_shortcuts_stop(p->shortcuts);
+	} else {
+		j->previous = p->rec.manifest;
+	}
 }
 
 static int plan(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
@@ -308,11 +358,13 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 		return err;
 	gw_publisher_equip(p, j);
 	j->pool = p->cfg.pool;
+	plan_run(p, req->run_name, t);
+	first |= j->new_run;
 	j->anchor = first || req->anchor;
 	j->from = first ? 0 : p->rec.newest;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
-	j->previous = p->rec.manifest;
-	t->source = strdup(req->path);
+	j->assembly = req->assembly;
+	t->source = strdup(req->assembly ? "" : req->path);
 	t->base = first ? NULL : gw_publish_base_path(p->dir, p->rec.newest);
 	t->spare_version = gw_publish_record_start(&p->rec);
 	if (!p->way.unfoldable && t->spare_version != p->rec.newest)
@@ -339,7 +391,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	struct task *t;
 	int err;
 
-	if (p->task)
+	if (p->task || p->held)
 		return GW_EAGAIN;
 	t = calloc(1, sizeof *t);
 	if (!t)
@@ -391,4 +443,9 @@ uint64_t gw_publisher_newest(const struct gw_publisher *p)
 const uint8_t *gw_publisher_run(const struct gw_publisher *p)
 {
 	return p->rec.run;
+}
+
+const char *gw_publisher_run_name(const struct gw_publisher *p)
+{
+	return p->rec.run_name;
 }

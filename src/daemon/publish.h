@@ -8,10 +8,12 @@
  * even that one cannot be written again the disk may hold either, and nothing is published or removed until it can.
  *
  * The base is this host's own copy of the newest version, STATE/publish/POLICY/base-VERSION: the trainer's folders
- * may go away at any time. It is held against the signed fingerprint before anything is made of it.
+ * may go away at any time. It is held against the signed fingerprint before anything is made of it. Versions that ranks
+ * put (daemon/trainers.h) write no folder; it is made from the store when it is needed (daemon/publish_way.h).
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
- * base is not published again, so whoever missed the answer may ask once more.
+ * base is not published again, so whoever missed the answer may ask once more. A publication under another run
+ * name begins a new run; until its record is written the old one goes on.
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
  * the next versions (daemon/shortcuts.h). So the folder of the newest anchor's version stays as well; it gives way where
@@ -35,6 +37,8 @@
 #include "trust/key.h"
 #include "trust/root.h"
 
+struct gw_assembly;
+struct gw_publish_job;
 struct gw_publisher;
 
 struct gw_publisher_config {
@@ -60,7 +64,9 @@ struct gw_publisher_config {
 };
 
 struct gw_publish_request {
-	const char *path;   /* of the checkpoint */
+	const char *path;   /* of the checkpoint, */
+	struct gw_assembly *assembly; /* or what ranks put: checked, and made under a hold that has just ended */
+	const char *run_name; /* with path: where the run has another, a new run begins; NULL or empty: it goes on */
 	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
 	uint64_t version;
 	int anchor;         /* publish it whole even though a base is there */
@@ -71,6 +77,7 @@ struct gw_publish_result {
 	int err;
 	struct gw_diag why;
 	int already;        /* the base holds just this content: nothing was published */
+	int in_doubt;       /* of an error: the disk may hold its record, so that it is published at the next start */
 	int gave_up;        /* the disk was full: the folder that skips are made from is gone */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version, from;
@@ -99,9 +106,18 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 
+/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, for daemon/publish_way.h.
+ * GW_EAGAIN while a publication is under way. */
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
+void gw_publisher_let_go(struct gw_publisher *p);
+/* The disk is full: the folder that skips are made from gives way. */
+void gw_publisher_make_room(struct gw_publisher *p);
+
 const char *gw_publisher_policy(const struct gw_publisher *p);
 /* The newest version published, or UINT64_MAX. */
 uint64_t gw_publisher_newest(const struct gw_publisher *p);
 const uint8_t *gw_publisher_run(const struct gw_publisher *p);
+/* Empty where it has none. */
+const char *gw_publisher_run_name(const struct gw_publisher *p);
 
 #endif

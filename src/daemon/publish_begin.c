@@ -8,6 +8,7 @@
 #include "base/publish.h"
 #include "daemon/publish_inside.h"
 #include "io/os/clock.h"
+#include "patch/assembly.h"
 
 static int record_load(struct gw_publisher *p, struct gw_diag *why)
 {
@@ -77,14 +78,23 @@ static int walk_back(struct sweep *s)
 	return err;
 }
 
+/* The anchor of a new run whose record was not written. */
+static int never_began(const struct sweep *s, const struct gw_manifest *m)
+{
+	struct gw_manifest newest;
+
+	return m->kind == GW_KIND_ANCHOR && gw_digest_is_zero(&m->previous) && !strcmp(m->policy, s->p->policy) &&
+	       !read_manifest(s->p, &s->p->rec.manifest, &newest) && m->created_ns > newest.created_ns;
+}
+
 /* What a killed or failed publication left: its place was, or will be, taken by another manifest. */
 static int sweep_object(void *ctx, const struct gw_digest *id)
 {
 	struct sweep *s = ctx;
 	struct gw_manifest m;
 
-	if (read_manifest(s->p, id, &m) || memcmp(m.run, s->p->rec.run, sizeof m.run) || m.to < s->lowest ||
-	    gw_map_get(&s->published, id->b, sizeof id->b))
+	if (read_manifest(s->p, id, &m) || gw_map_get(&s->published, id->b, sizeof id->b) ||
+	    (memcmp(m.run, s->p->rec.run, sizeof m.run) ? !never_began(s, &m) : m.to < s->lowest))
 		return 0; /* damaged ones too: opening them will say so */
 	return gw_store_drop(s->p->cfg.store, id, s->why);
 }
@@ -128,7 +138,8 @@ static int sweep_base(void *ctx, const char *name)
 	struct gw_publisher *p = ctx;
 	const uint64_t kept[] = {p->rec.newest, gw_publish_record_start(&p->rec)};
 	char *path = gw_path_join(p->dir, name);
-	int ours = !strncmp(name, "base-", 5) || !strcmp(name, GW_PUBLISH_PATCH_NAME) || !strcmp(name, GW_SHORTCUT_PATCH_NAME);
+	int ours = !strncmp(name, "base-", 5) || !strcmp(name, GW_PUBLISH_PATCH_NAME) || !strcmp(name, GW_SHORTCUT_PATCH_NAME) ||
+		   !strncmp(name, GW_ASSEMBLY_SCRATCH, strlen(GW_ASSEMBLY_SCRATCH));
 
 	for (size_t i = 0; path && ours && p->rec.newest != NO_VERSION && i < sizeof kept / sizeof *kept; i++) {
 		char *keep = gw_publish_base_path(p->dir, kept[i]);
@@ -201,6 +212,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (err)
 		(void)gw_diag_set(why, err, "cannot read %s: %s", p->dir ? p->dir : cfg->state, gw_err_text(err));
 	if (!err) {
+		if (p->rec.newest != NO_VERSION)
+			gw_publisher_add_base(p, p->rec.newest);
 		measure(p);
 		gw_publisher_tidy(p);
 	}

@@ -23,6 +23,7 @@ struct gw_publisher {
 	uint64_t sequence;        /* of the last head */
 	struct gw_timer renew;
 	struct task *task;        /* under way */
+	int held;                 /* by ranks that put a version */
 	struct gw_mirror_keeper *mirror;
 	uint8_t *head;            /* the last one signed, or NULL */
 	size_t head_n;
@@ -30,7 +31,7 @@ struct gw_publisher {
 	struct gw_head_entry doubtful; /* … with this as the newest */
 	struct gw_shortcuts *shortcuts;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
-	uint64_t bases[BASES_MAX];  /* versions whose folders are there */
+	uint64_t bases[BASES_MAX];  /* versions whose folders are there; the newest's may be yet to be made */
 	uint32_t base_count;
 	uint64_t anchored_ns, given_ns; /* since when the newest anchor is known; and had left as a whole copy, 0 not yet */
 };

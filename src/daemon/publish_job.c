@@ -5,7 +5,9 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/publish_way.h"
 #include "io/os/clock.h"
+#include "patch/assembly.h"
 #include "patch/diff.h"
 #include "patch/disk.h"
 #include "swarm/swarm.h"
@@ -250,35 +252,42 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 	if (!gw_root_open_manifest(j->root, bytes, n, &m, NULL))
 		same = !memcmp(m.after.lane, report->from_print, sizeof m.after.lane);
 	free(bytes);
+	if (!same && j->assembly)
+		return gw_diag_set(&j->result.why, GW_EBASE, "the base has changed where it lay; it is read anew: put the version again");
 	return same ? 0 : gw_diag_set(&j->result.why, GW_EBASE, "%s is not version %llu any more as it was published; publish "
 				      "the next one whole (seed publish --anchor)", j->base, (unsigned long long)j->from);
 }
 
-/* The new base beside the old one; the object first, so that a version is durable before the base moves. */
-static int advance(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch,
-		   const struct gw_checkpoint *base)
+static int write_folder(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_checkpoint *base)
 {
 	char *next = gw_publish_base_path(j->dir, j->to);
-	int err = next ? 0 : GW_ENOMEM;
+	int err = next ? gw_publish_remove(j->fs, next) : GW_ENOMEM;
 
-	if (!err)
-		err = make_object(j, pt, patch);
-	if (err) {
-		free(next);
-		return err;
-	}
-	err = gw_publish_remove(j->fs, next);
-	if (err && err != GW_ENOENT)
-		(void)gw_diag_set(&j->result.why, err, "cannot remove %s: %s", next, gw_err_text(err));
-	else
+	if (!err || err == GW_ENOENT)
 		err = gw_disk_apply(pt, j->anchor ? NULL : base, j->fs, j->pool, NULL, next, NULL, &j->result.why);
-	if (err)
-		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+	else if (next)
+		(void)gw_diag_set(&j->result.why, err, "cannot remove %s: %s", next, gw_err_text(err));
 	free(next);
 	return err;
 }
 
-static int open_patch(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt)
+/* The new base beside the old one; the object first, so that a version is durable before the base moves. Two runs have
+ * the same names for their folders: there is none while the record may be of either. */
+static int advance(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch,
+		   const struct gw_checkpoint *base)
+{
+	int err = make_object(j, pt, patch);
+
+	if (err || j->assembly)
+		return err;
+	j->cleared = j->new_run;
+	err = j->new_run ? gw_way_clear(j) : write_folder(j, pt, base);
+	if (err)
+		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+	return err;
+}
+
+int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt)
 {
 	struct gw_file *f;
 	int err = gw_fs_open(j->fs, path, GW_OPEN_READ, &f);
@@ -295,7 +304,7 @@ static int open_patch(struct gw_publish_job *j, const char *path, struct gw_mapp
 	return err;
 }
 
-static void close_patch(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt)
+void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt)
 {
 	gw_patch_close(pt);
 	(void)gw_fs_unmap(j->fs, bytes); /* whether it shrank was asked before anything was signed */
@@ -305,17 +314,18 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 {
 	struct gw_mapping patch;
 	struct gw_patch *pt;
-	int err = open_patch(j, path, &patch, &pt);
+	int err = gw_publish_patch_open(j, path, &patch, &pt);
 
 	if (err)
 		return err;
-	j->result.already = !j->anchor && is_empty(pt);
+	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
+	j->result.already = !j->anchor && is_empty(pt) && (!j->assembly || j->same_only);
 	if (!j->result.already && j->same_only)
 		err = gw_diag_set(&j->result.why, GW_EINVAL, "version %llu is published with other content: a run never "
 				  "rewinds; publish this as a new version", (unsigned long long)j->to);
 	else if (!j->result.already)
 		err = advance(j, pt, &patch, base);
-	close_patch(j, &patch, pt);
+	gw_publish_patch_close(j, &patch, pt);
 	return err;
 }
 
@@ -323,34 +333,45 @@ int gw_publish_job_object(struct gw_publish_job *j, const char *path)
 {
 	struct gw_mapping patch;
 	struct gw_patch *pt;
-	int err = open_patch(j, path, &patch, &pt);
+	int err = gw_publish_patch_open(j, path, &patch, &pt);
 
 	if (err)
 		return err;
 	err = make_object(j, pt, &patch);
-	close_patch(j, &patch, pt);
+	gw_publish_patch_close(j, &patch, pt);
 	return err;
 }
 
-static int run_once(struct gw_publish_job *j)
+static int diff_folders(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path, struct gw_diff_report *report)
 {
-	struct gw_checkpoint *base = NULL, *next = NULL;
 	struct gw_diff_options opt = {.replace = 1};
-	struct gw_diff_report report = {0};
-	uint64_t began = gw_clock_mono_ns();
-	char *path = gw_path_join(j->dir, GW_PUBLISH_PATCH_NAME);
-	int err = path ? 0 : GW_ENOMEM;
+	struct gw_checkpoint *next = NULL;
+	int err = j->anchor ? 0 : gw_way_restore(j, j->from);
 
 	if (!err && !j->anchor)
-		err = gw_checkpoint_open(&base, j->fs, j->base, &j->result.why);
-	if (err)
+		err = gw_checkpoint_open(base, j->fs, j->base, &j->result.why);
+	if (err && err != GW_ENOSPACE)
 		(void)gw_diag_wrap(&j->result.why, err, "this host's own copy of version %llu is damaged; publish the next one "
 				   "whole (seed publish --anchor)", (unsigned long long)j->from);
 	if (!err)
 		err = gw_checkpoint_open(&next, j->fs, j->source, &j->result.why);
 	if (!err)
-		err = gw_diff(base, next, j->fs, j->pool, &opt, path, &report, &j->result.why);
-	if (!err && base)
+		err = gw_diff(*base, next, j->fs, j->pool, &opt, path, report, &j->result.why);
+	gw_checkpoint_close(next);
+	return err;
+}
+
+static int run_once(struct gw_publish_job *j)
+{
+	struct gw_checkpoint *base = NULL;
+	struct gw_diff_report report = {0};
+	uint64_t began = gw_clock_mono_ns();
+	char *path = gw_path_join(j->dir, GW_PUBLISH_PATCH_NAME);
+	int err = path ? 0 : GW_ENOMEM;
+
+	if (!err)
+		err = j->assembly ? gw_assembly_write(j->assembly, path, &report, &j->result.why) : diff_folders(j, &base, path, &report);
+	if (!err && !j->anchor)
 		err = check_base(j, &report);
 	if (!err) {
 		j->result.patch_bytes = report.patch_bytes;
@@ -359,7 +380,6 @@ static int run_once(struct gw_publish_job *j)
 		j->result.elements = report.elements;
 		err = with_patch(j, path, base);
 	}
-	gw_checkpoint_close(next);
 	gw_checkpoint_close(base);
 	if (path)
 		(void)gw_fs_unlink(j->fs, path);

@@ -8,6 +8,7 @@
 #include "base/pool.h"
 #include "daemon/publish.h"
 #include "io/os/store.h"
+#include "patch/patch.h"
 
 struct gw_publish_job {
 	/* given */
@@ -17,15 +18,20 @@ struct gw_publish_job {
 	struct gw_store *store;
 	const struct gw_root *root;
 	struct gw_signer release;
-	const char *source;       /* the checkpoint to publish */
+	const char *source;       /* the checkpoint to publish, */
+	struct gw_assembly *assembly; /* or what ranks put */
 	const char *base;         /* the base's folder, or NULL for the first version */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
+	int new_run;              /* the folders that are there are of another */
 	int same_only;            /* `to` is published: nothing but its very content is right */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t from, to;
 	struct gw_digest previous; /* the manifest that ends in `from` */
+	struct gw_head_entry start; /* the newest anchor */
+	struct gw_digest skip;     /* from there, or zero */
 	/* made */
+	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 	uint8_t *signed_bytes;    /* malloced: the manifest */
 	size_t signed_n;
@@ -35,12 +41,16 @@ struct gw_publish_job {
 #define GW_PUBLISH_PATCH_NAME "patch"
 #define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/shortcuts.h */
 
-/* Fills `made`. On 0, and result.already 0: the object is durable, and the folder base-TO holds the new version. On
- * error nothing of it is left. */
+/* Fills `made`. On 0, and result.already 0: the object is durable, and the folder base-TO holds the new version (but
+ * not of an assembly or a new run). On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);
 
 /* The part of it that makes a patch file a signed object in the store: from `from` to `to`, or an anchor as the patch says. */
 int gw_publish_job_object(struct gw_publish_job *j, const char *patch);
+
+/* A patch file, mapped. */
+int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt);
+void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt);
 
 /* STATE/publish/POLICY/base-VERSION, malloced. */
 char *gw_publish_base_path(const char *dir, uint64_t version);

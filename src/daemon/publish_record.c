@@ -47,9 +47,23 @@ int gw_publish_record_put(const struct gw_publish_record *r, struct gw_store *st
 	write_entries(&w, r->anchors, r->anchor_count, 0);
 	gw_wr_u32(&w, r->skip_count);
 	write_entries(&w, r->skips, r->skip_count, 1);
+	if (r->run_name[0]) {
+		gw_wr_u8(&w, (uint8_t)strlen(r->run_name));
+		gw_wr_bytes(&w, r->run_name, strlen(r->run_name));
+	}
 	err = w.err ? w.err : gw_store_put(store, slot, w.p, w.n, why);
 	gw_wr_free(&w);
 	return err;
+}
+
+static void read_name(struct gw_rd *r, char name[GW_RUN_NAME_MAX + 1])
+{
+	size_t n = gw_rd_u8(r);
+
+	if (n <= GW_RUN_NAME_MAX)
+		gw_rd_copy(r, name, n);
+	if (!n || strlen(name) != n)
+		gw_rd_fail(r, GW_EMALFORMED);
 }
 
 static int read_record(struct gw_publish_record *r, const uint8_t *p, size_t n)
@@ -69,6 +83,8 @@ static int read_record(struct gw_publish_record *r, const uint8_t *p, size_t n)
 	read_entries(&rd, r->anchors, &r->anchor_count, 0);
 	if (gw_rd_left(&rd)) /* records of earlier releases end here */
 		read_entries(&rd, r->skips, &r->skip_count, 1);
+	if (gw_rd_left(&rd))
+		read_name(&rd, r->run_name);
 	return gw_rd_end(&rd);
 }
 

@@ -6,8 +6,11 @@
 
 #include "io/os/store.h"
 
+enum { GW_RUN_NAME_MAX = 64 };
+
 struct gw_publish_record {
 	uint8_t run[GW_RUN_BYTES];
+	char run_name[GW_RUN_NAME_MAX + 1]; /* as its trainer calls it, or empty */
 	uint64_t newest;          /* UINT64_MAX before the first */
 	struct gw_digest manifest;
 	uint64_t sequence_limit;  /* no head had a sequence at or above */

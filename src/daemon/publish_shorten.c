@@ -71,6 +71,18 @@ void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version)
 	GW_LOG(GW_LOG_WARN, "the disk is full: the folder that skips are made from has given way", "policy", p->cfg.policy, NULL);
 }
 
+void gw_publisher_make_room(struct gw_publisher *p)
+{
+	uint64_t start = gw_publish_record_start(&p->rec);
+	char *path = start != p->rec.newest && has_base(p, start) ? gw_publish_base_path(p->dir, start) : NULL;
+
+	if (!path)
+		return;
+	remove_later(p, path);
+	gw_publisher_lose_base(p, start);
+	free(path);
+}
+
 void gw_publisher_tidy(struct gw_publisher *p)
 {
 	for (uint32_t i = p->base_count; i-- > 0;) {
@@ -111,12 +123,9 @@ void gw_publisher_retire(struct gw_publisher *p)
 
 static void order(struct gw_publisher *p, struct gw_shortcut_order *o)
 {
-	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
 	struct gw_publish_job *j = &o->work;
 
 	o->way = p->way;
-	if (skip)
-		o->skip = skip->manifest;
 	gw_publisher_equip(p, j);
 	j->from = gw_publish_record_start(&p->rec);
 	j->to = p->rec.newest;

@@ -61,18 +61,9 @@ static int wants(const char *policy, struct gw_text asked)
 
 /* --- publishing --- */
 
-static void published(void *ctx, const struct gw_publish_result *res)
+void gw_requests_published(struct gw_m_ctl_published *p, const char *policy, const struct gw_publish_result *res)
 {
-	struct ask *a = ctx;
-	struct gw_msg m = {.type = GW_MSG_ctl_published};
-	struct gw_m_ctl_published *p = &m.u.ctl_published;
-
-	if (res->err) {
-		gw_control_reply(a->r->control, a->who, res->err, res->why.text[0] ? res->why.text : gw_err_text(res->err));
-		ask_end(a);
-		return;
-	}
-	p->policy = text(a->policy);
+	p->policy = text(policy);
 	memcpy(p->run, res->run, sizeof p->run);
 	p->from = res->from;
 	p->version = res->version;
@@ -86,15 +77,26 @@ static void published(void *ctx, const struct gw_publish_result *res)
 	p->elements = res->elements;
 	p->pieces = res->pieces;
 	p->took_ns = res->took_ns;
-	gw_control_send(a->r->control, a->who, &m);
+}
+
+static void published(void *ctx, const struct gw_publish_result *res)
+{
+	struct ask *a = ctx;
+	struct gw_msg m = {.type = GW_MSG_ctl_published};
+
+	gw_requests_published(&m.u.ctl_published, a->policy, res);
+	if (res->err)
+		gw_control_reply(a->r->control, a->who, res->err, res->why.text[0] ? res->why.text : gw_err_text(res->err));
+	else
+		gw_control_send(a->r->control, a->who, &m);
 	ask_end(a);
 }
 
 static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
 {
-	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025];
+	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
-					 .anchor = m->anchor, .mirror = mirror};
+					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name};
 	struct gw_publisher *p;
 	struct ask *a;
 	int err;
@@ -102,6 +104,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(policy, sizeof policy, "%.*s", (int)m->policy.n, m->policy.p);
 	(void)snprintf(path, sizeof path, "%.*s", (int)m->path.n, m->path.p);
 	(void)snprintf(mirror, sizeof mirror, "%.*s", (int)m->mirror.n, m->mirror.p);
+	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
 	if (path[0] != '/' || (mirror[0] && mirror[0] != '/')) { /* this process has another working directory than who asks */
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
 		return;

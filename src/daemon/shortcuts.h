@@ -15,10 +15,9 @@ struct gw_shortcuts;
 
 struct gw_shortcut_order {
 	enum gw_shortcut kind;
-	/* policy, dir, fs, store, root, release, run; to; previous: the manifest that ends in `to`. An anchor: source, the
+	/* policy, dir, fs, store, root, release, run, start, skip; to; previous: the manifest that ends in `to`. An anchor: source, the
 	 * folder of that version. A skip: from, the anchor's version, and base, its folder. */
 	struct gw_publish_job work;
-	struct gw_digest skip; /* the one there is from the same anchor, or zero */
 	struct gw_shortcut_way way;
 };
 
@@ -27,6 +26,8 @@ typedef void gw_shortcut_done(void *ctx, const struct gw_shortcut_order *o);
 
 int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcut_done *done, void *ctx);
 /* What is under way is given up, and its `done` never comes. */
+void gw_shortcuts_stop(struct gw_shortcuts *s);
+/* Stops it, too. */
 void gw_shortcuts_free(struct gw_shortcuts *s);
 
 /* What the texts of the order point to is copied. GW_EAGAIN while one is being made. */

@@ -16,6 +16,7 @@
 #include "daemon/links.h"
 #include "daemon/mirror.h"
 #include "daemon/requests.h"
+#include "daemon/trainers.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
 #include "trust/role.h"
@@ -414,6 +415,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = gw_island_new(&c->island, c, why);
 	if (!err)
 		err = make_publishers(c, why);
+	if (!err && c->publisher_count)
+		err = gw_trainers_new(&c->trainers, c, why);
 	if (!err)
 		gw_trim_begin(&c->trim, c->loop, c->workers);
 	return err ? err : make_control(c, why);
@@ -508,8 +511,10 @@ void gw_core_stop(struct gw_core *c)
 	gw_trim_end(&c->trim);
 	gw_island_stop(c->island);
 	gw_mirror_free(c->mirror);
+	gw_trainers_stop(c->trainers);
 	if (c->workers)
 		gw_workers_free(c->workers);
+	gw_trainers_free(c->trainers);
 	gw_requests_free(c->requests);
 	gw_control_free(c->control);
 	for (uint32_t i = 0; i < c->publisher_count; i++)

@@ -2,7 +2,8 @@
  * The publisher under every cut. A trainer publishes three versions; the process dies, or the power fails, or one operation
  * of the disk is refused, in every single operation of the second publication in turn. In the lives that follow nothing is
  * announced twice with different content, heads only rise, the store holds what was announced and nothing else, the mirror
- * folder has all that its head reaches at every moment, and publishing goes on.
+ * folder has all that its head reaches at every moment, and publishing goes on. The same where a rank puts the versions, and where
+ * the publication begins a new run.
  */
 #include <string.h>
 
@@ -11,12 +12,17 @@
 #include "base/publish.h"
 #include "crash_fs.h"
 #include "daemon/identity.h"
+#include "daemon/publish_way.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mirror_check.h"
+#include "patch/assembly.h"
+#include "patch/batch.h"
 #include "weights/checkpoint.h"
 
 enum { VERSIONS = 4 };
+
+static enum door { FOLDER, PUT, NEW_RUN } door;
 
 /* --- what the mesh has heard --- */
 
@@ -105,17 +111,86 @@ static void keep(void *ctx, const struct gw_publish_result *r)
 	*(struct gw_publish_result *)ctx = *r;
 }
 
+static struct gw_publish_result ask(struct life *l, const struct gw_publish_request *req)
+{
+	struct gw_publish_result res = {.err = 1};
+
+	ck_assert_int_eq(gw_publisher_publish(l->pub, req, keep, &res), 0);
+	while (res.err > 0)
+		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
+	world_rest(&l->w);
+	return res;
+}
+
+/* The newest version's folder, made where there is none. */
+static int restore(struct life *l, struct gw_publish_job *j, char folder[64])
+{
+	ck_assert_int_eq(gw_publisher_hold(l->pub, j), 0);
+	gw_publisher_let_go(l->pub);
+	(void)snprintf(folder, 64, "%s/base-%llu", j->dir, (unsigned long long)j->from);
+	return gw_way_restore(j, j->from);
+}
+
+static int take(void *assembly, struct gw_batch_writer *w)
+{
+	return gw_assembly_take(assembly, 0, w->p, w->n, NULL);
+}
+
+static int put_tensors(struct gw_assembly *a, const struct gw_image *im, const struct model *m)
+{
+	static uint8_t room[GW_BATCH_MAX];
+	struct gw_batch_writer w = {.p = room, .send = take, .ctx = a};
+	struct gw_box box;
+	int err = 0;
+
+	for (uint32_t i = 0; i < m->n; i++) {
+		gw_box_whole(&box, gw_image_tensor(im, i));
+		for (const struct model_tensor *t = m->t; !err && t < m->t + m->n; t++)
+			if (!strcmp(t->name, gw_image_tensor(im, i)->name))
+				err = gw_batch_put(&w, &(struct gw_batch_part){.tensor = i, .width = 2, .box = &box, .bits = t->p});
+	}
+	if (!err)
+		err = gw_batch_flush(&w);
+	return err ? err : gw_assembly_check(a, 0, NULL);
+}
+
+/* As the first round after a start. */
+static struct gw_publish_result put(struct life *l, int model)
+{
+	struct gw_publish_request req = {.has_version = 1, .version = (uint64_t)model};
+	static uint8_t memory[1 << 16];
+	struct gw_checkpoint *c = NULL;
+	struct gw_image *im = NULL;
+	struct gw_publish_job j;
+	char folder[64];
+	struct gw_publish_result res = {.err = restore(l, &j, folder)};
+
+	if (!res.err)
+		res.err = gw_checkpoint_open(&c, j.fs, folder, NULL);
+	if (!res.err)
+		res.err = gw_image_new(&im, c, j.fs, j.pool, memory);
+	gw_checkpoint_close(c);
+	if (!res.err)
+		res.err = gw_assembly_new(&req.assembly, im, 1, j.fs, j.dir, j.pool, NULL);
+	if (!res.err)
+		res.err = put_tensors(req.assembly, im, &models[model]);
+	if (!res.err)
+		res = ask(l, &req);
+	gw_assembly_free(req.assembly);
+	gw_image_free(im);
+	return res;
+}
+
 static struct gw_publish_result publish(struct life *l, struct mesh *m, int model)
 {
 	char path[16];
 	struct gw_publish_request req = {.path = path};
-	struct gw_publish_result res = {.err = 1};
+	struct gw_publish_result res;
 
 	(void)snprintf(path, sizeof path, "/v%d", model);
-	ck_assert_int_eq(gw_publisher_publish(l->pub, &req, keep, &res), 0);
-	while (res.err > 0)
-		ck_assert_int_eq(gw_loop_turn(l->w.loop, 100), 0);
-	world_rest(&l->w);
+	if (door == NEW_RUN && model >= 2)
+		req = (struct gw_publish_request){.path = path, .run_name = "new", .has_version = 1, .version = (uint64_t)model};
+	res = door == PUT && model ? put(l, model) : ask(l, &req);
 	if (!crash_fs_dead(l->disk))
 		hear(m, &l->w, &l->heard);
 	return res;
@@ -167,6 +242,8 @@ static void check(struct life *l, const struct mesh *m)
 	ck_assert_uint_eq(gw_publisher_newest(l->pub), m->newest);
 	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)m->newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)m->newest);
+	if (door != FOLDER)
+		ck_assert_int_eq(restore(l, &(struct gw_publish_job){0}, base), 0);
 	ck_assert(same_tree(l->w.fs, base, source));
 }
 
@@ -259,11 +336,18 @@ static int story(enum harm harm, int last, uint64_t op, uint64_t seed)
 
 static void every_operation(enum harm harm)
 {
-	for (int last = 0; last < 2; last++) {
-		uint64_t op = 1;
+	static const struct {
+		enum door door;
+		int last;
+	} cases[] = {{FOLDER, 0}, {FOLDER, 1}, {PUT, 2}, {NEW_RUN, 2}};
 
-		while (story(harm, last, op, unit_seed() + op))
-			op++;
+	for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+		/* Of the longer stories one operation in some, unless all are asked for. */
+		uint64_t stride = cases[i].door == FOLDER || getenv("CRASH_STATES") ? 1 : 5, op = 1 + (unit_seed() + harm) % stride;
+
+		door = cases[i].door;
+		while (story(harm, cases[i].last, op, unit_seed() + op))
+			op += stride;
 		ck_assert_uint_gt(op, 20);
 	}
 }

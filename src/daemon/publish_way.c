@@ -1,0 +1,256 @@
+#include "daemon/publish_way.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/publish.h"
+#include "patch/assembly.h"
+#include "patch/disk.h"
+#include "patch/fold.h"
+#include "patch/match.h"
+
+/* Steps are folded at the latest when there are GW_SHORTCUT_STEPS_MAX; more come while that is tried. */
+enum { PATCHES_MAX = 1024 };
+
+/* A patch of the way, as the store has it. */
+struct link {
+	struct gw_object *object;
+	struct gw_object_view view;
+	struct gw_patch *patch;
+};
+
+struct way {
+	struct link v[PATCHES_MAX]; /* newest first */
+	uint32_t n;
+};
+
+static void way_close(struct way *w)
+{
+	for (uint32_t i = 0; w && i < w->n; i++) {
+		gw_patch_close(w->v[i].patch);
+		if (w->v[i].view.object)
+			(void)gw_object_unmap(&w->v[i].view);
+		gw_object_close(w->v[i].object);
+	}
+	free(w);
+}
+
+/* Adds the patch of a manifest, and says where it begins and which was published before it. */
+static int way_add(struct way *w, struct gw_publish_job *j, const struct gw_digest *id, uint64_t *from,
+		   struct gw_digest *previous)
+{
+	struct link *l = &w->v[w->n];
+	struct gw_manifest m;
+	uint8_t *bytes;
+	size_t n;
+	int err = w->n == PATCHES_MAX ? GW_ELIMIT : gw_store_manifest(j->store, id, &bytes, &n);
+
+	if (err)
+		return err;
+	err = gw_root_open_manifest(j->root, bytes, n, &m, &j->result.why);
+	if (!err)
+		err = gw_object_find(&l->object, j->store, &m, bytes, n, &j->result.why);
+	if (!err) {
+		w->n++;
+		*from = m.from;
+		*previous = m.previous;
+		err = gw_object_map(l->object, &l->view);
+		if (err)
+			l->view.object = NULL;
+	}
+	free(bytes);
+	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, &j->result.why);
+}
+
+/* From the newest back to the anchor's version: over the steps, and the skip where they meet it. */
+static int way_open(struct way *w, struct gw_publish_job *j, uint64_t from)
+{
+	struct gw_digest at = j->previous, none;
+	struct gw_manifest skip = {.to = UINT64_MAX};
+	uint8_t *bytes;
+	size_t n;
+	int err = 0;
+
+	if (!gw_digest_is_zero(&j->skip) && !gw_store_manifest(j->store, &j->skip, &bytes, &n)) {
+		if (gw_root_open_manifest(j->root, bytes, n, &skip, NULL))
+			skip.to = UINT64_MAX;
+		free(bytes);
+	}
+	while (!err && from > j->start.to) {
+		if (from == skip.to)
+			err = way_add(w, j, &j->skip, &from, &none);
+		else
+			err = way_add(w, j, &at, &from, &at);
+	}
+	return err || from == j->start.to ? err : GW_EBASE;
+}
+
+static int way_check(const struct way *w)
+{
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < w->n; i++)
+		err = gw_object_view_check(&w->v[i].view);
+	return err;
+}
+
+static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base, const char *path,
+		struct gw_diff_report *report)
+{
+	struct gw_fold_patch *patches = calloc(w->n, sizeof *patches);
+	struct gw_diff_options opt = {.replace = 1};
+	int err = patches ? 0 : GW_ENOMEM;
+
+	for (uint32_t i = 0; !err && i < w->n; i++)
+		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a step in the store"};
+	if (!err)
+		err = gw_fold(base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why);
+	free(patches);
+	return err ? err : way_check(w);
+}
+
+int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	struct way *w = calloc(1, sizeof *w);
+	struct gw_checkpoint *base = NULL;
+	int err = w ? way_open(w, j, j->to) : GW_ENOMEM;
+
+	if (!err)
+		err = gw_checkpoint_open(&base, j->fs, j->base, &j->result.why);
+	if (!err)
+		err = fold(j, w, base, path, report);
+	gw_checkpoint_close(base);
+	way_close(w);
+	return err;
+}
+
+/* --- folders --- */
+
+static char *scratch_path(const struct gw_publish_job *j)
+{
+	char leaf[40];
+
+	(void)snprintf(leaf, sizeof leaf, GW_ASSEMBLY_SCRATCH "%llx", (unsigned long long)gw_fs_nonce(j->fs));
+	return gw_path_join(j->dir, leaf);
+}
+
+static int apply_folded(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base,
+			const char *folder)
+{
+	char *path = scratch_path(j);
+	struct gw_mapping bytes;
+	struct gw_patch *pt;
+	int err = path ? fold(j, w, base, path, NULL) : GW_ENOMEM;
+
+	if (!err)
+		err = gw_publish_patch_open(j, path, &bytes, &pt);
+	if (!err) {
+		err = gw_disk_apply(pt, base, j->fs, j->pool, NULL, folder, NULL, &j->result.why);
+		gw_publish_patch_close(j, &bytes, pt);
+	}
+	if (path)
+		(void)gw_fs_unlink(j->fs, path);
+	free(path);
+	return err;
+}
+
+/* start: the anchor's folder, or NULL. */
+static int make_folder(struct gw_publish_job *j, uint64_t version, const char *start, const char *folder)
+{
+	struct way *w = calloc(1, sizeof *w);
+	struct gw_checkpoint *base = NULL;
+	struct gw_digest none;
+	int err = w ? way_open(w, j, version) : GW_ENOMEM;
+
+	if (!err)
+		err = start ? gw_checkpoint_open(&base, j->fs, start, &j->result.why)
+			    : way_add(w, j, &j->start.manifest, &version, &none);
+	if (!err && w->n == 1)
+		err = gw_disk_apply(w->v[0].patch, base, j->fs, j->pool, NULL, folder, NULL, &j->result.why);
+	else if (!err)
+		err = apply_folded(j, w, base, folder);
+	gw_checkpoint_close(base);
+	way_close(w);
+	return err;
+}
+
+static int is_missing(const struct gw_publish_job *j, const char *folder)
+{
+	struct gw_stat st;
+
+	return gw_fs_stat(j->fs, folder, &st) == GW_ENOENT;
+}
+
+/* What counts is that it is there: the thread that makes anchors may have been quicker. */
+static int restore(struct gw_publish_job *j, uint64_t version, const char *start, const char *folder)
+{
+	int err = GW_ENOENT;
+
+	if (version != j->start.to && is_missing(j, folder))
+		err = make_folder(j, version, start, folder);
+	if (err && err != GW_ENOSPACE && is_missing(j, folder)) {
+		j->result.why.text[0] = 0;
+		err = make_folder(j, version, NULL, folder);
+	}
+	if (err && is_missing(j, folder))
+		return gw_diag_wrap(&j->result.why, err, "cannot make %s from the store", folder);
+	j->result.why.text[0] = 0;
+	return 0;
+}
+
+int gw_way_restore(struct gw_publish_job *j, uint64_t version)
+{
+	char *folder = gw_publish_base_path(j->dir, version), *start = gw_publish_base_path(j->dir, j->start.to);
+	int err = folder && start ? restore(j, version, start, folder) : GW_ENOMEM;
+
+	free(folder);
+	free(start);
+	return err;
+}
+
+/* Half a folder could pass for a checkpoint, so its name goes first. */
+static int remove_folder(struct gw_publish_job *j, const char *folder)
+{
+	char *aside = scratch_path(j);
+	int err = aside && folder ? gw_publish_move(j->fs, folder, aside, &j->result.why) : GW_ENOMEM;
+
+	if (!err)
+		(void)gw_publish_remove(j->fs, aside); /* else the next start sweeps it */
+	free(aside);
+	return err == GW_ENOENT ? 0 : err;
+}
+
+int gw_way_prove(struct gw_publish_job *j, uint64_t version)
+{
+	char *folder = gw_publish_base_path(j->dir, version);
+	struct way *w = calloc(1, sizeof *w);
+	uint64_t from, print[2];
+	struct gw_digest none;
+	int err = folder && w ? way_open(w, j, version) : GW_ENOMEM;
+
+	if (!err && !w->n)
+		err = way_add(w, j, &j->start.manifest, &from, &none);
+	if (!err && !is_missing(j, folder) && gw_match_path(w->v[0].patch, j->fs, j->pool, NULL, folder, print, NULL))
+		err = remove_folder(j, folder);
+	way_close(w);
+	free(folder);
+	return err ? err : gw_way_restore(j, version);
+}
+
+static int clear_one(void *ctx, const char *name)
+{
+	struct gw_publish_job *j = ctx;
+	char *folder = gw_path_join(j->dir, name);
+	int err = strncmp(name, "base-", 5) ? 0 : remove_folder(j, folder);
+
+	free(folder);
+	return err;
+}
+
+int gw_way_clear(struct gw_publish_job *j)
+{
+	int err = gw_fs_list(j->fs, j->dir, clear_one, j);
+
+	return err ? err : gw_publish_sync_dir(j->fs, j->dir, &j->result.why); /* also what tidying removed before */
+}

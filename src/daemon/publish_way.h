@@ -1,0 +1,23 @@
+/*
+ * What a publisher makes of the way from its newest anchor to a version, which its store always holds: one patch for
+ * all of it, or the version's folder. So folders base-VERSION are a cache, and a version that ranks put has none until
+ * somebody needs it. Of the job, `previous` is the manifest that ends in the version. On workers; messages go to
+ * result.why.
+ */
+#ifndef GW_DAEMON_PUBLISH_WAY_H
+#define GW_DAEMON_PUBLISH_WAY_H
+
+#include "daemon/publish_job.h"
+#include "patch/diff.h"
+
+/* The patch from the anchor's version, whose folder is j->base, to j->to. */
+int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
+
+/* Makes the version's folder, unless it is there: from the anchor's folder, or without that from the anchor itself. */
+int gw_way_restore(struct gw_publish_job *j, uint64_t version);
+/* The same; one that is there is held against what was published, and made anew where it differs. */
+int gw_way_prove(struct gw_publish_job *j, uint64_t version);
+/* Removes all folders of versions, each whole or not at all, and durably: a new run will use their names. */
+int gw_way_clear(struct gw_publish_job *j);
+
+#endif

@@ -1,0 +1,270 @@
+#include "daemon/trainers.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <sys/epoll.h>
+#include <unistd.h>
+
+#include "base/publish.h"
+#include "base/utf8.h"
+#include "daemon/trainers_inside.h"
+#include "io/os/seqpacket.h"
+#include "io/os/stream.h"
+
+enum {
+	CONNECTIONS_MAX = 2 * GW_PUT_RANKS_MAX,
+	STRANGERS_MAX = 256, /* connections from other hosts that have not shown the secret; then the oldest goes */
+	HELLO_MS = 10000,
+	TICK_MS = 100,
+	BASE_KEPT_MS = 3600 * 1000, /* after the last rank has left */
+};
+
+/* --- connections --- */
+
+static void rank_free(struct gw_rank *k)
+{
+	struct gw_rank **at = &k->all->ranks;
+
+	while (*at != k)
+		at = &(*at)->next;
+	*at = k->next;
+	gw_loop_unwatch(k->watch);
+	gw_channel_free(k->channel);
+	(void)gw_shm_unmap(&k->ring);
+	free(k);
+}
+
+static void rank_lost(struct gw_rank *k, int err)
+{
+	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
+		gw_round_fail(k->round, err, "rank %u is gone before its receipt (%s)", k->rank, gw_err_text(err));
+	if (k->round && k->round->seeder == k)
+		k->round->seeder = NULL;
+	rank_free(k);
+}
+
+static void flush(struct gw_rank *k)
+{
+	int more = gw_channel_flush(k->channel) == GW_EAGAIN;
+
+	if (k->watch && !k->local)
+		(void)gw_loop_watch_events(k->watch, more ? EPOLLIN | EPOLLOUT : EPOLLIN);
+}
+
+void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd)
+{
+	if (gw_channel_send(k->channel, m, fd))
+		(void)shutdown(gw_channel_fd(k->channel), SHUT_RDWR); /* its end comes as an event */
+	flush(k);
+}
+
+void gw_rank_refuse(struct gw_rank *k, int err, const char *text)
+{
+	struct gw_msg m = {.type = GW_MSG_ctl_reply};
+	char clean[512];
+
+	m.u.ctl_reply.err = err;
+	m.u.ctl_reply.text =
+		(struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, text[0] ? text : gw_err_text(err))};
+	k->state = GW_RANK_REFUSED;
+	gw_rank_send(k, &m, -1);
+}
+
+static void rank_ready(void *ctx, uint32_t events)
+{
+	struct gw_rank *k = ctx;
+	struct gw_round *r = k->round;
+	struct gw_msg m;
+	int fd, err = gw_channel_receive(k->channel, &m, &fd);
+
+	if (events & EPOLLOUT)
+		flush(k);
+	if (err == GW_EAGAIN)
+		return;
+	if (!err)
+		err = gw_rank_message(k, &m, fd);
+	gw_seq_close_fds(&fd, 1);
+	if (err)
+		rank_lost(k, err);
+	if (r)
+		gw_round_drive(r);
+}
+
+void gw_rank_resume(struct gw_rank *k)
+{
+	int err = gw_loop_watch(k->all->core->loop, gw_channel_fd(k->channel), EPOLLIN, rank_ready, k, &k->watch);
+
+	if (err)
+		rank_lost(k, err);
+	else
+		flush(k);
+}
+
+static int make_room(struct gw_trainers *t)
+{
+	struct gw_rank *oldest = NULL;
+	size_t all = 0, strangers = 0;
+
+	for (struct gw_rank *k = t->ranks; k; k = k->next, all++)
+		if (k->state == GW_RANK_NEW && !k->local && ++strangers >= STRANGERS_MAX)
+			oldest = k;
+	if (oldest)
+		rank_free(oldest);
+	return all < CONNECTIONS_MAX ? 0 : GW_ELIMIT;
+}
+
+static void admit(struct gw_trainers *t, int fd, int local)
+{
+	struct gw_rank *k = make_room(t) ? NULL : malloc(sizeof *k);
+
+	if (!k) {
+		close(fd);
+		return;
+	}
+	*k = (struct gw_rank){.next = t->ranks, .all = t, .local = local, .deadline_ns = gw_trainers_in(t, HELLO_MS)};
+	t->ranks = k;
+	if (gw_channel_new(&k->channel, fd, local ? NULL : &t->secret, 1))
+		rank_free(k);
+	else
+		gw_rank_resume(k);
+}
+
+/* The mode of the socket's file says who may come from this host. */
+static void listener_ready(void *ctx, uint32_t events)
+{
+	struct gw_listener *l = ctx;
+	struct gw_trainers *t = l->all;
+	int fd = accept4(l->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+
+	(void)events;
+	if (fd >= 0)
+		admit(t, fd, l == &t->local);
+	else if (errno != EAGAIN) /* out of descriptors: until the next tick */
+		(void)gw_loop_watch_events(l->watch, 0);
+	if (!t->tick.node)
+		(void)gw_timer_set(t->core->loop, &t->tick, gw_trainers_in(t, TICK_MS));
+}
+
+/* --- from time to time --- */
+
+static void tick(void *ctx)
+{
+	struct gw_trainers *t = ctx;
+	int busy = t->ranks != NULL;
+
+	for (struct gw_rank *k = t->ranks, *next; k; k = next) {
+		next = k->next;
+		if (k->state == GW_RANK_NEW && gw_trainers_in(t, 0) >= k->deadline_ns)
+			rank_free(k);
+		else if (k->state == GW_RANK_SEEDING)
+			gw_rank_seed(k);
+	}
+	for (uint32_t i = 0; i < t->core->publisher_count; i++) {
+		gw_round_drive(&t->rounds[i]);
+		busy |= t->rounds[i].phase != GW_ROUND_NONE;
+	}
+	(void)gw_loop_watch_events(t->local.watch, EPOLLIN);
+	if (t->remote.watch)
+		(void)gw_loop_watch_events(t->remote.watch, EPOLLIN);
+	(void)gw_timer_set(t->core->loop, busy ? &t->tick : &t->idle, gw_trainers_in(t, busy ? TICK_MS : BASE_KEPT_MS));
+}
+
+static void drop_bases(void *ctx)
+{
+	struct gw_trainers *t = ctx;
+
+	for (struct gw_round *r = t->rounds; !t->ranks && r < t->rounds + t->core->publisher_count; r++) {
+		if (r->phase != GW_ROUND_NONE)
+			continue;
+		r->drop_base = 1;
+		r->phase = GW_ROUND_OVER;
+		gw_round_drive(r);
+	}
+}
+
+/* --- life --- */
+
+static int watch(struct gw_listener *l)
+{
+	return gw_loop_watch(l->all->core->loop, l->fd, EPOLLIN, listener_ready, l, &l->watch);
+}
+
+static int listen_local(struct gw_trainers *t, struct gw_diag *why)
+{
+	const struct gw_config *c = t->core->cfg;
+	int fd, err;
+
+	t->path = gw_path_join(c->host_run, "publish.sock");
+	err = t->path ? gw_seq_listen(t->path, c->publish_group ? 0660 : 0600, &fd, why) : GW_ENOMEM;
+	if (err)
+		return err;
+	t->local.fd = fd;
+	return watch(&t->local);
+}
+
+static int listen_remote(struct gw_trainers *t, struct gw_diag *why)
+{
+	const struct gw_config *c = t->core->cfg;
+	struct gw_stream_address at;
+	int err = gw_channel_secret(&t->secret, t->core->fs, c->publish_secret, why);
+
+	if (!err)
+		err = gw_stream_address_of(&at, c->publish_listen, why);
+	if (!err)
+		err = gw_stream_listen(&t->remote.fd, &at, why);
+	return err ? gw_diag_wrap(why, err, "publish.listen %s", c->publish_listen) : watch(&t->remote);
+}
+
+int gw_trainers_new(struct gw_trainers **out, struct gw_core *core, struct gw_diag *why)
+{
+	struct gw_trainers *t = *out = calloc(1, sizeof *t);
+	int err;
+
+	if (!t)
+		return GW_ENOMEM;
+	t->core = core;
+	t->local = t->remote = (struct gw_listener){.all = t, .fd = -1};
+	t->tick = (struct gw_timer){.fire = tick, .ctx = t};
+	t->idle = (struct gw_timer){.fire = drop_bases, .ctx = t};
+	for (uint32_t i = 0; i < core->publisher_count; i++)
+		t->rounds[i] = (struct gw_round){.all = t, .publisher = core->publishers[i]};
+	err = gw_workers_new(&t->intake, core->loop, 1, CONNECTIONS_MAX, why);
+	if (!err)
+		err = gw_workers_new(&t->work, core->loop, core->publisher_count, 2 * GW_CORE_PUBLISHERS_MAX, why);
+	if (!err)
+		err = listen_local(t, why);
+	return err || !core->cfg->publish_listen[0] ? err : listen_remote(t, why);
+}
+
+void gw_trainers_stop(struct gw_trainers *t)
+{
+	if (!t)
+		return;
+	t->stopping = 1;
+	if (t->intake)
+		gw_workers_free(t->intake);
+	if (t->work)
+		gw_workers_free(t->work);
+}
+
+void gw_trainers_free(struct gw_trainers *t)
+{
+	if (!t)
+		return;
+	while (t->ranks)
+		rank_free(t->ranks);
+	for (uint32_t i = 0; i < t->core->publisher_count; i++) {
+		gw_assembly_free(t->rounds[i].assembly);
+		gw_base_drop(&t->rounds[i].base);
+	}
+	gw_timer_stop(t->core->loop, &t->tick);
+	gw_timer_stop(t->core->loop, &t->idle);
+	gw_loop_unwatch(t->local.watch);
+	gw_loop_unwatch(t->remote.watch);
+	if (t->local.fd >= 0)
+		gw_seq_unlisten(t->path, t->local.fd);
+	gw_seq_close_fds(&t->remote.fd, 1);
+	gw_wipe(&t->secret, sizeof t->secret);
+	free(t->path);
+	free(t);
+}

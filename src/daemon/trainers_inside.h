@@ -1,0 +1,130 @@
+/* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _round.c leads all of them through a
+ * version, _base.c is that round's work on threads. */
+#ifndef GW_DAEMON_TRAINERS_INSIDE_H
+#define GW_DAEMON_TRAINERS_INSIDE_H
+
+#include "daemon/publish_job.h"
+#include "daemon/publish_record.h"
+#include "daemon/trainers.h"
+#include "io/os/channel.h"
+#include "io/os/memfd.h"
+#include "patch/assembly.h"
+#include "patch/batch.h"
+
+enum gw_rank_state {
+	GW_RANK_NEW,
+	GW_RANK_SEEDING, /* its checkpoint is to begin the run */
+	GW_RANK_IDLE,
+	GW_RANK_WAITING, /* for a round */
+	GW_RANK_JOINED,	 /* one whose base is not there yet */
+	GW_RANK_PUTTING,
+	GW_RANK_ENDED, /* its receipt is in */
+	GW_RANK_REFUSED,
+};
+
+/* A connection. It is closed only by an event of its own, or while it is NEW: whatever else is done to it, it stays. */
+struct gw_rank {
+	struct gw_job job; /* takes a batch in; the connection is not watched meanwhile */
+	struct gw_rank *next;
+	struct gw_trainers *all;
+	struct gw_round *round; /* of its policy, from hello on */
+	struct gw_channel *channel;
+	struct gw_watch *watch;
+	enum gw_rank_state state;
+	int local;
+	uint32_t rank, ranks;
+	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025];
+	uint64_t first_version;
+	struct gw_m_pub_begin begin;
+	uint64_t deadline_ns; /* while NEW or WAITING */
+	struct gw_shm ring;
+	struct gw_bytes batch;
+	uint64_t batches;
+	uint64_t missed_turn; /* of a round that failed before this rank came, */
+	int missed_err;
+	struct gw_diag why; /* and why; or why its batch did */
+};
+
+struct gw_base {
+	struct gw_image *image; /* NULL: there is none */
+	struct gw_shm memory;
+	int fd;
+	uint64_t id;
+	struct gw_digest manifest; /* that ends in the version it holds */
+};
+
+enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
+enum gw_seat { GW_SEAT_EMPTY, GW_SEAT_TAKEN, GW_SEAT_ENDED };
+
+struct gw_round {
+	struct gw_job job;
+	struct gw_trainers *all;
+	struct gw_publisher *publisher;
+	struct gw_rank *seeder; /* whose checkpoint is being published; NULL also where it is gone */
+	int seeding;
+	struct gw_base base;
+	enum gw_round_phase phase;
+	struct gw_m_pub_begin begin; /* of rank 0 */
+	uint64_t version, deadline_ns;
+	uint32_t ranks, ended;
+	uint8_t seats[GW_PUT_RANKS_MAX];
+	struct gw_publish_job newest; /* its result.why is the job's */
+	struct gw_assembly *assembly;
+	int working;	 /* the job is under way */
+	unsigned taking; /* batches are */
+	int spoilt;	 /* the intake's: it has refused one */
+	unsigned coders;
+	int drop_base;
+	struct gw_digest published; /* what the base moves on to, or zero */
+};
+
+struct gw_listener {
+	struct gw_trainers *all;
+	struct gw_watch *watch;
+	int fd;
+};
+
+struct gw_trainers {
+	struct gw_core *core;
+	char *path;
+	struct gw_listener local, remote;
+	struct gw_channel_secret secret;
+	struct gw_workers *intake, *work;
+	struct gw_timer tick, idle;
+	struct gw_rank *ranks; /* newest first */
+	int stopping;
+	struct gw_round rounds[GW_CORE_PUBLISHERS_MAX];
+	uint8_t batch[GW_BATCH_MAX]; /* the intake's */
+};
+
+static inline uint64_t gw_trainers_in(const struct gw_trainers *t, uint64_t ms)
+{
+	return gw_loop_now_ns(t->core->loop) + ms * 1000000;
+}
+
+/* --- trainers.c --- */
+void gw_rank_send(struct gw_rank *k, const struct gw_msg *m, int fd);
+/* Its last message. */
+void gw_rank_refuse(struct gw_rank *k, int err, const char *text);
+/* Watches it again; where that fails it is gone on return. */
+void gw_rank_resume(struct gw_rank *k);
+
+/* --- trainers_rank.c --- */
+/* fd stays the caller's. An error ends the connection. */
+int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
+/* Of one that is SEEDING: tries. */
+void gw_rank_seed(struct gw_rank *k);
+
+/* --- trainers_round.c --- */
+/* Does all that can be done now; after every event. */
+void gw_round_drive(struct gw_round *r);
+/* Unless it is being sealed, or over: tells all its ranks. */
+void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+
+/* --- trainers_base.c: jobs of a round --- */
+int gw_round_prepare(struct gw_job *job, unsigned worker);
+int gw_round_code(struct gw_job *job, unsigned worker);
+int gw_round_clear(struct gw_job *job, unsigned worker);
+void gw_base_drop(struct gw_base *b);
+
+#endif

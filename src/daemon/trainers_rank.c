@@ -1,0 +1,240 @@
+/* What one rank says. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "daemon/trainers_inside.h"
+
+enum { ROWS_MAX = 512, PAGE_BYTES = 64 * 1024 }; /* of pub_tensors */
+
+#define KEEP(to, text) (void)snprintf(to, sizeof to, "%.*s", (int)(text).n, (text).n ? (text).p : "")
+
+/* --- hello --- */
+
+static int has_begun(const struct gw_rank *k)
+{
+	const char *name = gw_publisher_run_name(k->round->publisher);
+
+	return gw_publisher_newest(k->round->publisher) != UINT64_MAX &&
+	       (!k->run_name[0] || !strcmp(k->run_name, name) || (!name[0] && !k->checkpoint[0]));
+}
+
+static void welcome(struct gw_rank *k)
+{
+	struct gw_msg m = {.type = GW_MSG_pub_welcome};
+
+	m.u.pub_welcome.newest = has_begun(k) ? gw_publisher_newest(k->round->publisher) : UINT64_MAX;
+	k->state = GW_RANK_IDLE;
+	gw_rank_send(k, &m, -1);
+}
+
+static void seeded(void *ctx, const struct gw_publish_result *res)
+{
+	struct gw_round *r = ctx;
+
+	if (r->seeder && res->err)
+		gw_rank_refuse(r->seeder, res->err, res->why.text);
+	else if (r->seeder)
+		welcome(r->seeder);
+	r->seeder = NULL;
+	r->seeding = 0;
+}
+
+void gw_rank_seed(struct gw_rank *k)
+{
+	struct gw_publish_request req = {
+		.path = k->checkpoint, .run_name = k->run_name, .has_version = 1, .version = k->first_version};
+	struct gw_round *r = k->round;
+
+	if (has_begun(k) || k->rank || !k->checkpoint[0]) {
+		welcome(k);
+	} else if (!k->local || k->checkpoint[0] != '/') {
+		gw_rank_refuse(
+			k, GW_EINVAL,
+			"a run begins with a checkpoint on the daemon's host: godwit seed publish DIR --run-name NAME");
+	} else if (!r->seeding) {
+		r->seeder = k;
+		r->seeding = 1;
+		if (gw_publisher_publish(r->publisher, &req, seeded, r)) /* at the next tick */
+			r->seeder = NULL, r->seeding = 0;
+	}
+}
+
+static int admit(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
+{
+	char policy[GW_POLICY_NAME_MAX + 1];
+	uint64_t bytes;
+	int err;
+
+	KEEP(policy, m->policy);
+	for (uint32_t i = 0; i < k->all->core->publisher_count; i++)
+		if (k->all->rounds[i].publisher == gw_core_publisher(k->all->core, policy))
+			k->round = &k->all->rounds[i];
+	if (m->protocol != GW_PUT_PROTOCOL)
+		return gw_diag_set(&k->why, GW_EVERSION, "the daemon speaks protocol %d, not %u", GW_PUT_PROTOCOL,
+				   m->protocol);
+	if (!k->round)
+		return gw_diag_set(&k->why, GW_EINVAL, "name a policy that this host publishes: %s",
+				   k->all->core->cfg->publish_policy);
+	if (m->rank >= m->ranks || m->ranks > GW_PUT_RANKS_MAX)
+		return gw_diag_set(&k->why, GW_EINVAL, "rank %u of %u: ranks count from 0, and are at most %d", m->rank,
+				   m->ranks, GW_PUT_RANKS_MAX);
+	if (!k->local)
+		return 0;
+	err = gw_memfd_check(fd, GW_SEAL_SIZE, GW_RING_BYTES, &bytes, &k->why);
+	if (!err)
+		err = gw_shm_map(fd, GW_RING_BYTES, 0, &k->ring);
+	return err ? gw_diag_wrap(&k->why, err, "the ring") : 0;
+}
+
+static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
+{
+	int err = admit(k, m, fd);
+
+	KEEP(k->run_name, m->run_name);
+	KEEP(k->checkpoint, m->checkpoint);
+	k->rank = m->rank;
+	k->ranks = m->ranks;
+	k->first_version = m->first_version;
+	k->state = GW_RANK_SEEDING;
+	if (err)
+		gw_rank_refuse(k, err, k->why.text);
+	else
+		gw_rank_seed(k);
+	return 0;
+}
+
+/* --- a version --- */
+
+static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
+{
+	k->begin = *m;
+	k->batches = 0;
+	k->deadline_ns = gw_trainers_in(k->all, m->timeout_ms);
+	k->state = GW_RANK_WAITING;
+	if (k->missed_err && k->missed_turn == m->turn)
+		gw_rank_refuse(k, k->missed_err, k->why.text);
+	k->missed_err = 0;
+	k->why.text[0] = 0;
+	return 0;
+}
+
+static int list(struct gw_rank *k, uint32_t first)
+{
+	const struct gw_image *im = k->round->base.image;
+	struct gw_msg m = {.type = GW_MSG_pub_tensors};
+	struct gw_r_pub_tensor rows[ROWS_MAX];
+	uint8_t shapes[ROWS_MAX][8 * GW_RANK_MAX];
+	uint32_t n = 0;
+
+	if (first >= gw_image_tensors(im))
+		return GW_EMALFORMED;
+	for (size_t bytes = 0; n < ROWS_MAX && bytes < PAGE_BYTES && first + n < gw_image_tensors(im); n++) {
+		const struct gw_tensor *t = gw_image_tensor(im, first + n);
+
+		for (size_t i = 0; i < t->rank; i++)
+			gw_put_le64(shapes[n] + 8 * i, t->shape[i]);
+		rows[n] = (struct gw_r_pub_tensor){
+			{t->name, strlen(t->name)}, t->dtype, {shapes[n], 8u * t->rank}, t->offset};
+		bytes += rows[n].name.n + rows[n].shape.n;
+	}
+	m.u.pub_tensors.rows.v = rows;
+	m.u.pub_tensors.rows.n = n;
+	gw_rank_send(k, &m, -1);
+	return 0;
+}
+
+/* From a copy, since the rank can still write its ring. After one batch is refused the assembly takes no more. */
+static int take_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_rank *k = (struct gw_rank *)(void *)job;
+	int err;
+
+	(void)worker;
+	if (k->round->spoilt)
+		return 0;
+	memcpy(k->all->batch, k->batch.p, k->batch.n);
+	err = gw_assembly_take(k->round->assembly, k->rank, k->all->batch, k->batch.n, &k->why);
+	k->round->spoilt = err != 0;
+	return err;
+}
+
+static void take_done(struct gw_job *job, int err)
+{
+	struct gw_rank *k = (struct gw_rank *)(void *)job;
+	struct gw_msg m = {.type = GW_MSG_pub_taken, .u.pub_taken.batches = ++k->batches};
+	struct gw_round *r = k->round;
+
+	r->taking--;
+	r->deadline_ns = gw_trainers_in(r->all, r->begin.timeout_ms);
+	if (err)
+		gw_round_fail(r, err, "%s", k->why.text);
+	if (k->state == GW_RANK_PUTTING)
+		gw_rank_send(k, &m, -1);
+	gw_rank_resume(k);
+	gw_round_drive(r);
+}
+
+static int take(struct gw_rank *k, const struct gw_m_pub_batch *m)
+{
+	int err;
+
+	if (m->slot >= GW_RING_SLOTS || m->slot_bytes > GW_BATCH_MAX)
+		return GW_ELIMIT;
+	k->batch = k->local ? (struct gw_bytes){k->ring.p + (size_t)m->slot * GW_BATCH_MAX, m->slot_bytes} : m->records;
+	k->job = (struct gw_job){.work = take_work, .done = take_done};
+	err = k->batch.n && k->batch.n <= GW_BATCH_MAX ? gw_workers_submit(k->all->intake, &k->job) : GW_EMALFORMED;
+	if (err)
+		return err;
+	k->round->taking++;
+	gw_loop_unwatch(k->watch);
+	k->watch = NULL;
+	return 0;
+}
+
+static int receipt(struct gw_rank *k, const struct gw_m_pub_receipt *m)
+{
+	if (m->batches != k->batches)
+		return GW_ETRUNC;
+	k->state = GW_RANK_ENDED;
+	k->round->seats[k->rank] = GW_SEAT_ENDED;
+	k->round->ended++;
+	return 0;
+}
+
+static int give_up(struct gw_rank *k, const struct gw_m_pub_abort *m)
+{
+	char text[401];
+
+	KEEP(text, m->text);
+	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
+		gw_round_fail(k->round, GW_EINTR, "rank %u gave up: %s", k->rank, text);
+	return GW_ECLOSED;
+}
+
+int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
+{
+	int putting = k->state == GW_RANK_PUTTING;
+
+	if (k->state == GW_RANK_REFUSED) /* it has not read that yet */
+		return 0;
+	if (k->state == GW_RANK_NEW)
+		return m->type == GW_MSG_pub_hello ? hello(k, &m->u.pub_hello, fd) : GW_ESTATE;
+	switch (m->type) {
+	case GW_MSG_pub_begin:
+		return k->state == GW_RANK_IDLE ? begin(k, &m->u.pub_begin) : GW_ESTATE;
+	case GW_MSG_pub_list:
+		return putting ? list(k, m->u.pub_list.first) : GW_ESTATE;
+	case GW_MSG_pub_batch:
+		return putting ? take(k, &m->u.pub_batch) : GW_ESTATE;
+	case GW_MSG_pub_receipt:
+		return putting ? receipt(k, &m->u.pub_receipt) : GW_ESTATE;
+	case GW_MSG_pub_abort:
+		return give_up(k, &m->u.pub_abort);
+	case GW_MSG_pub_ping:
+		gw_rank_send(k, m, -1);
+		return 0;
+	default:
+		return GW_EUNKNOWN;
+	}
+}

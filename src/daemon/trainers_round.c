@@ -1,0 +1,273 @@
+/*
+ * A round: rank 0 opens it, the others join, all put; when all receipts are in it is sealed. The publisher is held from
+ * the opening until the sealing, or until the work of a round that failed has ended.
+ */
+#include <sodium.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "daemon/requests.h"
+#include "daemon/trainers_inside.h"
+#include "io/os/thread.h"
+
+enum { NAMED_MAX = 8 }; /* late ranks in a message */
+
+static int is_in(const struct gw_round *r, const struct gw_rank *k)
+{
+	return k->round == r && k->state >= GW_RANK_JOINED && k->state <= GW_RANK_ENDED;
+}
+
+static int is_open(const struct gw_round *r)
+{
+	return r->phase == GW_ROUND_PREPARING || r->phase == GW_ROUND_OPEN;
+}
+
+/* Whether it has yet to join. Trainers of one rank need nobody, and wait for their turn. */
+static int is_expected(const struct gw_round *r, const struct gw_rank *k)
+{
+	return k->round == r && k->ranks == r->ranks && r->ranks > 1 &&
+	       (k->state == GW_RANK_IDLE || (k->state == GW_RANK_WAITING && k->begin.turn == r->begin.turn));
+}
+
+/* --- ends --- */
+
+static void refuse_all(struct gw_round *r, int err, const struct gw_diag *why)
+{
+	r->phase = GW_ROUND_OVER;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
+		if (is_expected(r, k) && k->state == GW_RANK_IDLE) {
+			k->missed_turn = r->begin.turn;
+			k->missed_err = r->seats[k->rank] == GW_SEAT_EMPTY ? err : 0;
+			k->why = *why;
+		} else if (is_in(r, k) || is_expected(r, k)) {
+			gw_rank_refuse(k, err, why->text);
+		}
+	}
+}
+
+void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
+{
+	struct gw_diag why;
+	va_list ap;
+
+	if (!is_open(r))
+		return;
+	va_start(ap, fmt);
+	(void)vsnprintf(why.text, sizeof why.text, fmt, ap);
+	va_end(ap);
+	(void)gw_diag_wrap(&why, err, "version %llu is given up", (unsigned long long)r->version);
+	GW_LOG(GW_LOG_ERR, "not published", "policy", gw_publisher_policy(r->publisher), "error", why.text, NULL);
+	if (!r->working || r->phase == GW_ROUND_OPEN) /* nobody reads its folders */
+		gw_publisher_let_go(r->publisher);
+	if (err == GW_ENOSPACE)
+		gw_publisher_make_room(r->publisher);
+	refuse_all(r, err, &why);
+}
+
+static void sealed(void *ctx, const struct gw_publish_result *res)
+{
+	struct gw_round *r = ctx;
+	struct gw_msg m = {.type = GW_MSG_ctl_published};
+
+	gw_requests_published(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
+	if (!res->err && !res->already)
+		r->published = res->manifest;
+	r->drop_base = res->err == GW_EBASE;
+	r->phase = GW_ROUND_OVER;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
+		if (is_in(r, k) && res->err) {
+			gw_rank_refuse(k, res->in_doubt ? GW_EDOUBT : res->err, res->why.text);
+		} else if (is_in(r, k)) {
+			k->state = GW_RANK_IDLE;
+			gw_rank_send(k, &m, -1);
+		}
+	}
+	gw_round_drive(r);
+}
+
+static void seal(struct gw_round *r)
+{
+	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version};
+	struct gw_diag why = {""};
+	int err = gw_assembly_check(r->assembly, r->begin.partial, &why);
+
+	if (err) {
+		gw_round_fail(r, err, "%s", why.text);
+		return;
+	}
+	r->phase = GW_ROUND_SEALING;
+	gw_publisher_let_go(r->publisher);
+	err = gw_publisher_publish(r->publisher, &req, sealed, r);
+	if (err)
+		refuse_all(r, err, &why);
+}
+
+static void name_late(struct gw_round *r)
+{
+	char names[NAMED_MAX * 40] = "";
+	unsigned n = 0;
+
+	for (uint32_t i = 0; i < r->ranks && n < NAMED_MAX; i++)
+		if (r->seats[i] != GW_SEAT_ENDED)
+			(void)sprintf(names + strlen(names), "%s rank %u has not %s", n++ ? "," : "", i,
+				      r->seats[i] == GW_SEAT_EMPTY ? "begun" : "ended");
+	gw_round_fail(r, GW_ETIMEOUT, "nothing came for %u ms, and %u of %u receipts are in:%s", r->begin.timeout_ms,
+		      r->ended, r->ranks, names);
+}
+
+/* --- work --- */
+
+static void work_done(struct gw_job *job, int err)
+{
+	struct gw_round *r = (struct gw_round *)(void *)job;
+
+	r->working = 0;
+	if (job->work == gw_round_clear) {
+		r->phase = GW_ROUND_NONE;
+		gw_publisher_let_go(r->publisher);
+	} else if (err) {
+		gw_round_fail(r, err, "%s", r->newest.result.why.text);
+	} else if (r->phase == GW_ROUND_PREPARING) {
+		r->phase = GW_ROUND_OPEN;
+	}
+	gw_round_drive(r);
+}
+
+static void work(struct gw_round *r, int (*what)(struct gw_job *job, unsigned worker))
+{
+	r->job = (struct gw_job){.work = what, .done = work_done};
+	r->working = !gw_workers_submit(r->all->work, &r->job);
+}
+
+/* The training loop comes first: each rank that compares on this host keeps a core. */
+static unsigned spare_cores(const struct gw_round *r)
+{
+	unsigned cores = gw_thread_cpus();
+
+	for (const struct gw_rank *k = r->all->ranks; k && cores > 1; k = k->next)
+		cores -= k->local && k->state == GW_RANK_PUTTING;
+	return cores < r->newest.pool->width ? cores : r->newest.pool->width;
+}
+
+static void next_work(struct gw_round *r)
+{
+	if (r->phase == GW_ROUND_PREPARING) {
+		work(r, gw_round_prepare);
+	} else if (r->phase == GW_ROUND_OPEN && r->ended == r->ranks) {
+		seal(r);
+	} else if (r->phase == GW_ROUND_OPEN && gw_assembly_can_code(r->assembly)) {
+		r->coders = spare_cores(r);
+		work(r, gw_round_code);
+	}
+	if (r->phase == GW_ROUND_OVER && !r->working && !r->taking)
+		work(r, gw_round_clear);
+}
+
+/* --- who takes part --- */
+
+/* One that is of another run must not disturb this one's rounds. */
+static int check_run(const struct gw_round *r, const struct gw_rank *k, struct gw_diag *why)
+{
+	const char *name = gw_publisher_run_name(r->publisher);
+
+	if (gw_publisher_newest(r->publisher) == UINT64_MAX)
+		return gw_diag_set(why, GW_ENOENT,
+				   "no run has begun: give the publisher the checkpoint that the engines load, or "
+				   "publish it (godwit seed publish)");
+	if (!sodium_is_zero(k->begin.run, GW_RUN_BYTES) &&
+	    memcmp(k->begin.run, gw_publisher_run(r->publisher), GW_RUN_BYTES))
+		return gw_diag_set(why, GW_EWRONGRUN, "another run, '%s', has taken the place of this trainer's", name);
+	if (k->run_name[0] && name[0] && strcmp(k->run_name, name))
+		return gw_diag_set(why, GW_EWRONGRUN, "the run is '%s', not '%s'; a new one begins with a checkpoint",
+				   name, k->run_name);
+	return 0;
+}
+
+static void join(struct gw_round *r, struct gw_rank *k)
+{
+	k->state = GW_RANK_JOINED;
+	if (r->seats[k->rank] != GW_SEAT_EMPTY)
+		gw_round_fail(r, GW_EDUPLICATE, "two processes say that they are rank %u", k->rank);
+	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial)
+		gw_round_fail(r, GW_EINVAL,
+			      "rank %u began another version than rank 0, or only one of them a partial one", k->rank);
+	r->seats[k->rank] = GW_SEAT_TAKEN;
+}
+
+static void open_round(struct gw_round *r, struct gw_rank *k)
+{
+	if (gw_publisher_hold(r->publisher, &r->newest))
+		return;
+	r->phase = GW_ROUND_PREPARING;
+	r->begin = k->begin;
+	r->version = k->begin.version == UINT64_MAX ? r->newest.from + 1 : k->begin.version;
+	r->ranks = k->ranks;
+	r->ended = 0;
+	r->spoilt = 0;
+	memset(r->seats, GW_SEAT_EMPTY, sizeof r->seats);
+	join(r, k);
+	if (r->version < r->newest.from)
+		gw_round_fail(
+			r, GW_EROLLBACK,
+			"the newest is %llu, and no number is used twice: publish an older state as the next version",
+			(unsigned long long)r->newest.from);
+}
+
+static void seat(struct gw_round *r, struct gw_rank *k)
+{
+	int opens = !k->rank && r->phase == GW_ROUND_NONE, joins = is_open(r) && is_expected(r, k), err = 0;
+	struct gw_diag why = {""};
+
+	if (r->seeding) /* which may take long */
+		k->deadline_ns = gw_trainers_in(r->all, k->begin.timeout_ms);
+	else if (opens || joins ||
+		 !sodium_is_zero(k->begin.run, GW_RUN_BYTES)) /* else rank 0 may be about to begin its run */
+		err = check_run(r, k, &why);
+	if (!err && opens)
+		open_round(r, k);
+	else if (!err && joins)
+		join(r, k);
+	if (!err && k->state == GW_RANK_WAITING && gw_trainers_in(r->all, 0) > k->deadline_ns)
+		err = k->rank ? gw_diag_set(&why, GW_ETIMEOUT,
+					    "rank 0 of %u has not begun this version (turn %llu of rank %u) in %u ms",
+					    k->ranks, (unsigned long long)k->begin.turn, k->rank, k->begin.timeout_ms)
+			      : gw_diag_set(&why, GW_ETIMEOUT, "another publication has been under way for %u ms",
+					    k->begin.timeout_ms);
+	if (err)
+		gw_rank_refuse(k, err, why.text);
+}
+
+static void let_put(struct gw_round *r, struct gw_rank *k)
+{
+	struct gw_msg m = {.type = GW_MSG_pub_begun};
+	struct gw_m_pub_begun *b = &m.u.pub_begun;
+
+	*b = (struct gw_m_pub_begun){.from = r->newest.from,
+				     .version = r->version,
+				     .base = r->base.id,
+				     .base_bytes = r->base.memory.n,
+				     .tensors = gw_image_tensors(r->base.image)};
+	memcpy(b->run, r->newest.run, sizeof b->run);
+	memcpy(b->manifest, r->base.manifest.b, sizeof b->manifest);
+	k->state = GW_RANK_PUTTING;
+	r->deadline_ns = gw_trainers_in(r->all, r->begin.timeout_ms);
+	gw_rank_send(k, &m, r->base.fd);
+}
+
+void gw_round_drive(struct gw_round *r)
+{
+	if (r->all->stopping)
+		return;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
+		if (k->round == r && k->state == GW_RANK_WAITING)
+			seat(r, k);
+		if (k->round == r && k->state == GW_RANK_JOINED && r->phase == GW_ROUND_OPEN)
+			let_put(r, k);
+	}
+	if (r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking &&
+	    gw_trainers_in(r->all, 0) > r->deadline_ns)
+		name_late(r);
+	if (!r->working)
+		next_work(r);
+}
