@@ -648,7 +648,8 @@ lib_LTLIBRARIES += libgodwit.la
 include_HEADERS = src/lib/godwit.h
 pkgconfigdir = $(libdir)/pkgconfig
 pkgconfig_DATA = src/lib/godwit.pc
-libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/godwit.h src/lib/link.c src/lib/object.h src/lib/reader.c
+libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/godwit.h src/lib/link.c src/lib/object.h src/lib/reader.c \
+	src/lib/publisher.c src/lib/publisher.h src/lib/publisher_link.c src/lib/publisher_put.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_'
@@ -902,7 +903,7 @@ dist_check_SCRIPTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.
 TESTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.sh
 EXTRA_DIST += contrib/systemd/README
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
-	contrib/python/godwit_client.py
+	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
 TESTS += contrib/python/test_client.py contrib/python/test_openai.py
 EXTRA_DIST += contrib/gate/README contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf

@@ -1,5 +1,7 @@
 /*
- * libgodwit: the engine's side of Godwit. An inference engine puts its weights into memory that this library
+ * libgodwit: the engine's side of Godwit and, further down, the trainer's.
+ *
+ * An inference engine puts its weights into memory that this library
  * shares with the daemon (godwitd), says which checkpoint tensors lie where, and attaches. From then on new versions
  * are written into that memory while the engine is paused for some milliseconds, proven bit for bit.
  *
@@ -169,6 +171,83 @@ uint64_t godwit_engine_version(const struct godwit_engine *e);
 const uint8_t *godwit_engine_run(const struct godwit_engine *e);
 /* Of the last failed call; never NULL. */
 const char *godwit_engine_error(const struct godwit_engine *e);
+
+/*
+ * The trainer's side (proto/PUBLISH.md). Each rank has a publisher, and all make the same calls but for what they put:
+ *
+ *     godwit_publisher_new(&p, &info);
+ *     godwit_publisher_connect(p);
+ *     after each step:
+ *         godwit_publisher_begin(p, GODWIT_VERSION_NEXT, 0);
+ *         godwit_publisher_put(p, &part);   for each tensor, or slice of one, that this rank holds
+ *         godwit_publisher_end(p);
+ *         godwit_publisher_wait(p, -1);     now, or before the next begin
+ *
+ * A version is published when all ranks have ended it and every element was put; else all get the same error, which names
+ * the rank or tensor. Any error of these calls gives the version up. The publisher stays usable: the next begin
+ * connects again, also to a daemon that was restarted. Error -86 alone leaves open whether the version was published: put
+ * it again under its number.
+ */
+
+#define GODWIT_VERSION_NEXT UINT64_MAX
+
+struct godwit_publisher;
+
+struct godwit_publisher_info {
+	size_t size;            /* sizeof (struct godwit_publisher_info) */
+	const char *daemon;     /* the folder of its sockets; NULL: $GODWIT_RUN, or /run/godwit. With a secret: host:port */
+	const char *secret;     /* for a daemon on another host: a file with the bytes of its publish.secret */
+	const char *policy;     /* NULL: the only one that it publishes */
+	const char *run_name;   /* at most 64 bytes; the same name continues a run. NULL: whichever run there is */
+	const char *checkpoint; /* what the engines loaded: rank 0 begins the run with it, unless that has begun; may be NULL */
+	uint64_t first_version; /* the number of that */
+	uint32_t rank, ranks;   /* ranks 0 means 1 */
+	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
+};
+
+/* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. */
+struct godwit_part {
+	size_t size; /* sizeof (struct godwit_part) */
+	const char *name, *dtype;
+	unsigned dims;
+	const uint64_t *shape; /* of the slice */
+	const uint64_t *start; /* of the slice in each dimension; NULL: it is the whole tensor */
+	const void *bits;      /* in C order without gaps, in host memory, at any alignment */
+	uint64_t bytes;
+};
+
+struct godwit_published {
+	uint8_t run[16];
+	uint64_t version;
+	uint64_t changed, elements, patch_bytes;
+	int already; /* that number was published before, with just this content */
+};
+
+int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publisher_info *info);
+/* A version that this rank has not ended is given up. NULL does nothing. */
+void godwit_publisher_free(struct godwit_publisher *p);
+
+/* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does. */
+int godwit_publisher_connect(struct godwit_publisher *p);
+enum { GODWIT_PARTIAL = 1 }; /* tensors that no rank puts stay as they are */
+int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags);
+int godwit_publisher_end(struct godwit_publisher *p);
+/* 1 when the answer is in, 0 when it did not come in timeout_ms (-1: wait), or an error. */
+int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms);
+
+/* Reads the bits once, where they lie; they are the caller's again on return. Several ranks may put the same part. */
+int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part);
+/* Gives up the version; the other ranks are told the reason. */
+void godwit_publisher_abort(struct godwit_publisher *p, const char *reason);
+
+/* Tensor i of the checkpoint, once a begin is answered and until the next; names rise, bits is NULL. NULL behind the last. */
+const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i);
+/* The run's newest version as last heard, or GODWIT_VERSION_UNKNOWN. */
+uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
+/* Of the version at hand: run and version once begin is answered, the rest once end is. */
+const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p);
+/* Of the last failed call; never NULL. */
+const char *godwit_publisher_error(const struct godwit_publisher *p);
 
 const char *godwit_strerror(int err);
 /* "0.1.0" */

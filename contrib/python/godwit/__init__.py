@@ -1,4 +1,4 @@
-"""The engine's side of Godwit, over libgodwit.so (ctypes). See contrib/python/README and godwit.h."""
+"""The engine's side of Godwit, over libgodwit.so (ctypes); the trainer's is publisher.py. See contrib/python/README and godwit.h."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["Axis", "Codec", "DeviceSegment", "Engine", "Event", "GodwitError", "Kind", "LOAD_FIRST",
-           "Layout", "Opaque", "Segment", "UNKNOWN"]
+from .errors import GodwitError
+from .publisher import IN_DOUBT, Published, Publisher, Version
+
+__all__ = ["Axis", "Codec", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind", "LOAD_FIRST",
+           "Layout", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version"]
 
 UNKNOWN = 2**64 - 1
 """A version that is not known."""
@@ -83,14 +86,6 @@ class Layout:
     codec: Codec = Codec.SAME
     xor_bits: int = 0
     values: bytes | None = None
-
-
-class GodwitError(Exception):
-    """A call of libgodwit failed; `code` is its error number."""
-
-    def __init__(self, code: int, text: str) -> None:
-        super().__init__(text)
-        self.code = code
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,224 @@
+"""The trainer's side of Godwit, over libgodwit.so. See contrib/python/README and proto/PUBLISH.md."""
+
+from __future__ import annotations
+
+import ctypes as c
+import itertools
+import math
+import os
+import weakref
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from .errors import GodwitError
+from .tensors import Shape, Viewer, boxes, is_distributed, local_slices
+
+IN_DOUBT = -86
+"""Code of the one error after which the version may be published: put it again under its number."""
+
+_NONE = 2**64 - 1
+_TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
+
+
+class Spec(NamedTuple):
+    """A tensor as the checkpoint has it."""
+
+    dtype: str
+    shape: Shape
+
+
+class Published(NamedTuple):
+    """A version that is durable and announced. already: it was before, under that number and with just this content."""
+
+    run: str
+    version: int
+    changed: int
+    elements: int
+    patch_bytes: int
+    already: bool
+
+
+class _Info(c.Structure):
+    _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
+                ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
+                ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32)]
+
+
+class _Part(c.Structure):
+    _fields_ = [("size", c.c_size_t), ("name", c.c_char_p), ("dtype", c.c_char_p), ("dims", c.c_uint),
+                ("shape", c.POINTER(c.c_uint64)), ("start", c.POINTER(c.c_uint64)), ("bits", c.c_void_p),
+                ("bytes", c.c_uint64)]
+
+
+class _Result(c.Structure):
+    _fields_ = [("run", c.c_uint8 * 16), ("version", c.c_uint64), ("changed", c.c_uint64), ("elements", c.c_uint64),
+                ("patch_bytes", c.c_uint64), ("already", c.c_int)]
+
+
+def _load() -> c.CDLL:
+    lib = c.CDLL(os.environ.get("GODWIT_LIBRARY", "libgodwit.so.0"))
+    calls: dict[str, tuple[Any, list[Any]]] = {
+        "new": (c.c_int, [c.POINTER(_Info)]), "free": (None, []), "connect": (c.c_int, []),
+        "begin": (c.c_int, [c.c_uint64, c.c_uint]), "put": (c.c_int, [c.POINTER(_Part)]), "end": (c.c_int, []),
+        "wait": (c.c_int, [c.c_int]), "abort": (None, [c.c_char_p]), "tensor": (c.POINTER(_Part), [c.c_uint32]),
+        "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
+    }
+    for name, (result, arguments) in calls.items():
+        function = getattr(lib, f"godwit_publisher_{name}")
+        function.restype, function.argtypes = result, [c.c_void_p, *arguments]
+    return lib
+
+
+def _number(version: int) -> int:
+    if not 0 <= version < 2**63:
+        raise ValueError(f"{version} is no version number")
+    return version
+
+
+class Publisher:
+    """One rank of a trainer; for one thread at a time.
+
+    run         the trainer's name for its run: the same name continues it, another begins a new one. None: whichever there is
+    checkpoint  what the engines loaded; the run begins with it as `first_version`, unless it has begun
+    daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
+    timeout     seconds for which the daemon, or all other ranks, may be silent
+    """
+
+    def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
+                 policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
+                 secret: str | os.PathLike[str] | None = None, timeout: float = 600) -> None:
+        self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
+        self._ended = False
+        texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, checkpoint))
+        info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)))
+        if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
+            raise MemoryError
+        self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
+        self._do("connect")
+        self._answer()
+
+    def _call(self, name: str, *arguments: Any) -> Any:
+        if not self._free.alive:
+            raise ValueError("the publisher is closed")
+        return getattr(self._lib, f"godwit_publisher_{name}")(self._handle, *arguments)
+
+    def _do(self, name: str, *arguments: Any) -> int:
+        code: int = self._call(name, *arguments)
+        if code < 0:
+            self._ended = False
+            raise GodwitError(code, self._call("error").decode(errors="replace"))
+        return code
+
+    def _answer(self) -> None:
+        while not self._do("wait", 200):  # in between, signals are handled
+            pass
+
+    @property
+    def newest(self) -> int | None:
+        """The run's newest version as last heard; None where it had not begun."""
+        version: int = self._call("newest")
+        return None if version == _NONE else version
+
+    @contextmanager
+    def version(self, number: int | None = None, *, partial: bool = False, wait: bool = True) -> Iterator[Version]:
+        """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
+
+        partial: tensors that no rank puts stay as they are. Without `wait` the block ends as soon as this rank's part is
+        handed over, and an error comes from wait(), close() or the next version().
+        """
+        try:
+            self._ended = False
+            self._do("begin", _NONE if number is None else _number(number), partial)
+            self._answer()
+            version = Version(self)
+            yield version
+        except BaseException as e:
+            self._call("abort", f"{type(e).__name__}: {e}".encode(errors="replace"))
+            raise
+        self._do("end")
+        self._ended = True
+        if wait:
+            version.published = self.wait()
+
+    def publish(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any], number: int | None = None, *,
+                partial: bool = False) -> Published:
+        """A whole version in one call."""
+        with self.version(number, partial=partial, wait=False) as version:
+            version.put_all(tensors)
+        return self.wait()
+
+    def wait(self) -> Published:
+        """Until the version that was ended last is published."""
+        if not self._ended:
+            raise ValueError("no version was ended, or it was given up")
+        self._answer()
+        r = self._call("result").contents
+        return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))
+
+    def close(self) -> None:
+        try:
+            if self._ended and self._free.alive:
+                self.wait()
+        finally:
+            self._free()
+
+    def __enter__(self) -> Publisher:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Version:
+    """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
+
+    def __init__(self, publisher: Publisher) -> None:
+        self._publisher = publisher
+        self.number: int = publisher._call("result").contents.version
+        self.published: Published | None = None
+        rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
+        self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
+
+    def put(self, name: str, tensor: Any, start: Sequence[int] | None = None) -> None:
+        """A tensor; or a slice of it, with where it starts in each dimension; of a DTensor what this rank holds.
+
+        Unsigned integers stand for the bits of any dtype of their width. F4 is counted in bytes here, as PyTorch does.
+        The tensor may be changed as soon as this returns.
+        """
+        if name == _TIED and name not in self.tensors:
+            return
+        if is_distributed(tensor):
+            for local, at in local_slices(tensor):
+                self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)])
+        else:
+            self._put(name, tensor, start)
+
+    def put_all(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any]) -> None:
+        for name, tensor in tensors.items() if isinstance(tensors, Mapping) else tensors:
+            self.put(name, tensor)
+
+    def put_flat(self, name: str, elements: Any, first: int) -> None:
+        """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
+        spec, at = self.tensors[name], 0
+        shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
+        if not 0 <= first <= math.prod(shape) - len(elements):
+            raise ValueError(f"{name} {shape} has no elements {first} to {first + len(elements) - 1}")
+        for start, size in boxes(shape, first, first + len(elements)):
+            self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
+            at += math.prod(size)
+
+    def _put(self, name: str, tensor: Any, start: Sequence[int] | None) -> None:
+        view, spec = self._publisher._viewer.view(tensor), self.tensors.get(name)
+        dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
+        if start is not None and len(start) != len(view.shape):
+            raise ValueError(f"{name}: start {tuple(start)} is not of a slice of shape {view.shape}")
+
+        def counted(numbers: Sequence[int]) -> Any:
+            return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))
+
+        part = _Part(c.sizeof(_Part), name.encode(), dtype.encode(), len(view.shape), counted(view.shape),
+                     None if start is None else counted(start), view.address, view.nbytes)
+        if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
+            part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
+        self._publisher._do("put", c.byref(part))

@@ -1,0 +1,88 @@
+"""Tensors of numpy, PyTorch and others as bits in host memory. PyTorch is never imported here unless the caller did."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+Shape = tuple[int, ...]
+
+DTYPES: dict[str, str] = {
+    "bool": "BOOL", "uint8": "U8", "int8": "I8", "int16": "I16", "uint16": "U16", "int32": "I32", "uint32": "U32",
+    "int64": "I64", "uint64": "U64", "float16": "F16", "bfloat16": "BF16", "float32": "F32", "float64": "F64",
+    "complex64": "C64", "float8_e5m2": "F8_E5M2", "float8_e4m3fn": "F8_E4M3", "float8_e8m0fnu": "F8_E8M0",
+    "float8_e4m3fnuz": "F8_E4M3FNUZ", "float8_e5m2fnuz": "F8_E5M2FNUZ", "float4_e2m1fn_x2": "F4",
+}
+"""Names of numpy, ml_dtypes and PyTorch, and those of safetensors."""
+
+
+class View(NamedTuple):
+    """Bits in C order; `owner` keeps them alive."""
+
+    dtype: str
+    shape: Shape
+    address: int
+    nbytes: int
+    owner: object
+
+
+class Viewer:
+    """What lies in host memory in C order is not copied, all else once. A view lasts until the next."""
+
+    def __init__(self) -> None:
+        self._staging: Any = None
+
+    def view(self, tensor: Any) -> View:
+        torch = sys.modules.get("torch")
+        if torch and isinstance(tensor, torch.Tensor):
+            t = tensor.detach()
+            if t.device.type != "cpu" or not t.is_contiguous() or t.is_conj() or t.is_neg():
+                t = self._stage(torch, t)
+            name = str(t.dtype).removeprefix("torch.")
+            return View(DTYPES.get(name, name), tuple(t.shape), t.data_ptr(), t.nbytes, t)
+        a = np.asarray(tensor)
+        a = np.asarray(a, a.dtype.newbyteorder("<") if a.dtype.byteorder == ">" else a.dtype, order="C")
+        return View(DTYPES.get(a.dtype.name, a.dtype.name), a.shape, a.ctypes.data, a.nbytes, a)
+
+    def _stage(self, torch: Any, t: Any) -> Any:
+        """One buffer for all, as large as the largest: fresh pages would cost more than the copy."""
+        with torch.inference_mode():
+            if self._staging is None or self._staging.nbytes < t.nbytes or (t.is_cuda and not self._staging.is_pinned()):
+                self._staging = None
+                self._staging = torch.empty(max(t.nbytes, 8), dtype=torch.uint8, device="cpu", pin_memory=t.is_cuda)
+            return self._staging[:t.nbytes].view(t.dtype).view(t.shape).copy_(t)
+
+
+def is_distributed(tensor: Any) -> bool:
+    module = sys.modules.get("torch.distributed.tensor")
+    return module is not None and isinstance(tensor, module.DTensor)
+
+
+def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
+    """What this rank holds of a DTensor, and where that starts, as PyTorch's own distributed checkpoints have it."""
+    if any(p.is_partial() for p in tensor.placements):
+        raise ValueError("a DTensor with a Partial placement holds no weights: redistribute it")
+    local = tensor.detach().to_local()
+    if local.numel():
+        (chunk,) = tensor.__create_chunk_list__()
+        yield local, tuple(chunk.offsets)
+
+
+def boxes(shape: Sequence[int], first: int, end: int) -> Iterator[tuple[Shape, Shape]]:
+    """Start and size of the slices that make up elements first … end - 1 of a tensor in C order, in that order."""
+    inner = math.prod(shape[1:])
+    if not shape and first < end:
+        yield (), ()
+    while shape and first < end:
+        row, at = divmod(first, inner)
+        rows = 0 if at else (end - first) // inner
+        n = rows * inner or min(inner - at, end - first)
+        if rows:
+            yield (row, *(0 for _ in shape[1:])), (rows, *shape[1:])
+        else:
+            yield from (((row, *start), (1, *size)) for start, size in boxes(shape[1:], at, at + n))
+        first += n

@@ -1,0 +1,182 @@
+#include "lib/publisher.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/num.h"
+#include "base/utf8.h"
+#include "io/os/clock.h"
+
+enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
+
+static int keep_texts(struct godwit_publisher *p)
+{
+	const char **texts[] = {&p->info.daemon, &p->info.secret, &p->info.policy, &p->info.run_name,
+				&p->info.checkpoint};
+	const char *run = getenv("GODWIT_RUN");
+
+	if (!p->info.daemon)
+		p->info.daemon = run && run[0] ? run : "/run/godwit";
+	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+		*texts[i] = *texts[i] ? gw_arena_copy(&p->texts, *texts[i], strlen(*texts[i])) : "";
+		if (!*texts[i])
+			return GW_ENOMEM;
+	}
+	return 0;
+}
+
+int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publisher_info *info)
+{
+	struct godwit_publisher *p;
+
+	if (!info || info->size < offsetof(struct godwit_publisher_info, timeout_ms))
+		return GW_EINVAL;
+	p = calloc(1, sizeof *p);
+	if (!p)
+		return GW_ENOMEM;
+	memcpy(&p->info, info, gw_min_u64(info->size, sizeof *info));
+	gw_arena_init(&p->texts, TEXTS_BYTES);
+	gw_arena_init(&p->list, LIST_BYTES);
+	if (keep_texts(p) || gw_changes_buf_init(&p->writer.changes)) {
+		godwit_publisher_free(p);
+		return GW_ENOMEM;
+	}
+	p->info.ranks += !p->info.ranks;
+	p->info.timeout_ms = p->info.timeout_ms ? (uint32_t)gw_min_u64(p->info.timeout_ms, INT32_MAX) : TIMEOUT_MS;
+	p->local = !p->info.secret[0];
+	p->newest = GODWIT_VERSION_UNKNOWN;
+	p->pid = getpid();
+	*out = p;
+	return 0;
+}
+
+void godwit_publisher_free(struct godwit_publisher *p)
+{
+	if (!p)
+		return;
+	gw_put_disconnect(p);
+	gw_put_forget_base(p);
+	gw_changes_buf_free(&p->writer.changes);
+	gw_arena_reset(&p->texts);
+	free(p);
+}
+
+void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
+{
+	struct gw_msg m = {.type = GW_MSG_pub_abort};
+	char clean[401];
+
+	m.u.pub_abort.text = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, reason ? reason : "")};
+	if (p->channel)
+		(void)gw_channel_send(p->channel, &m, -1);
+	gw_put_disconnect(p);
+}
+
+/* What every call ends with. */
+static int outcome(struct godwit_publisher *p, int err)
+{
+	if (err) {
+		(void)gw_diag_set(&p->why, err, "%s", gw_err_text(err));
+		godwit_publisher_abort(p, p->why.text);
+	}
+	return err;
+}
+
+int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
+{
+	uint64_t began = gw_clock_mono_ns();
+	int err = 0;
+
+	p->why.text[0] = 0;
+	for (int left = timeout_ms; !err && p->state > GW_PUT_OPEN;) {
+		err = gw_put_hear(p, left);
+		if (timeout_ms >= 0 && (left = timeout_ms - (int)((gw_clock_mono_ns() - began) / 1000000)) <= 0)
+			break;
+	}
+	return err ? outcome(p, err) : p->state <= GW_PUT_OPEN;
+}
+
+/* What every call begins with. */
+static int reach(struct godwit_publisher *p, enum gw_put_state state)
+{
+	int err = godwit_publisher_wait(p, -1);
+
+	if (err < 0 || p->state == state)
+		return err < 0 ? err : 0;
+	return gw_diag_set(&p->why, GW_ESTATE, "%s",
+			   state == GW_PUT_OPEN ? "no version is open: none was begun, or it was given up"
+						: "the version before was not ended");
+}
+
+int godwit_publisher_connect(struct godwit_publisher *p)
+{
+	int err = reach(p, GW_PUT_IDLE);
+
+	/* The daemon may have been restarted since; a ping's answer may stand before that news. */
+	for (int i = 0; !err && p->channel && i < 2; i++) {
+		if (gw_put_hear(p, 0))
+			gw_put_disconnect(p);
+		p->why.text[0] = 0;
+	}
+	return outcome(p, err || p->channel ? err : gw_put_connect(p));
+}
+
+int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags)
+{
+	struct gw_msg m = {.type = GW_MSG_pub_begin};
+	int err = godwit_publisher_connect(p);
+
+	/* Also one that fails counts, as it does for the other ranks. */
+	m.u.pub_begin = (struct gw_m_pub_begin){.turn = ++p->turn,
+						.version = version,
+						.partial = (flags & GODWIT_PARTIAL) != 0,
+						.timeout_ms = p->info.timeout_ms};
+	if (!err)
+		err = reach(p, GW_PUT_IDLE);
+	memcpy(m.u.pub_begin.run, p->result.run, sizeof p->result.run);
+	p->state = GW_PUT_BEGIN;
+	return outcome(p, err ? err : gw_put_send(p, &m));
+}
+
+int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	int err = reach(p, GW_PUT_OPEN);
+
+	if (!err && (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
+		     !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits)))
+		err = gw_diag_set(&p->why, GW_EINVAL, "a part needs its size, name, dtype, shape and bits");
+	return outcome(p, err ? err : gw_put_stored(p, part));
+}
+
+int godwit_publisher_end(struct godwit_publisher *p)
+{
+	int err = reach(p, GW_PUT_OPEN);
+
+	if (!err)
+		err = gw_batch_flush(&p->writer);
+	if (!err)
+		err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+	p->state = GW_PUT_END;
+	return outcome(p, err);
+}
+
+const struct godwit_part *godwit_publisher_tensor(const struct godwit_publisher *p, uint32_t i)
+{
+	return i < p->listed ? &p->tensors[i].shown : NULL;
+}
+
+uint64_t godwit_publisher_newest(const struct godwit_publisher *p)
+{
+	return p->newest;
+}
+
+const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p)
+{
+	return &p->result;
+}
+
+const char *godwit_publisher_error(const struct godwit_publisher *p)
+{
+	return p->why.text;
+}

@@ -1,0 +1,79 @@
+/* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors.
+ */
+#ifndef GW_LIB_PUBLISHER_H
+#define GW_LIB_PUBLISHER_H
+
+#include <sys/types.h>
+
+#include "base/arena.h"
+#include "io/os/channel.h"
+#include "io/os/memfd.h"
+#include "lib/godwit.h"
+#include "patch/batch.h"
+
+enum gw_put_state {
+	GW_PUT_IDLE,
+	GW_PUT_OPEN,
+	/* waiting for an answer: */
+	GW_PUT_HELLO,
+	GW_PUT_BEGIN,
+	GW_PUT_LIST,
+	GW_PUT_END,
+};
+
+/* A rank on another host has no base to map, so it keeps what it put last. */
+struct gw_put_copy {
+	struct gw_put_copy *next;
+	uint64_t turn; /* in which it was put */
+	uint8_t *bits;
+	uint64_t ranges[];
+};
+
+struct gw_put_tensor {
+	struct gw_tensor is;
+	struct godwit_part shown;
+	struct gw_put_copy *copies;
+};
+
+struct godwit_publisher {
+	struct godwit_publisher_info info; /* no text is NULL */
+	struct gw_arena texts;
+	pid_t pid;
+	int local, welcomed;
+	struct gw_diag why;
+	/* the connection */
+	struct gw_channel *channel; /* NULL: none */
+	enum gw_put_state state;
+	uint64_t pinged_ns; /* 0: no ping is out */
+	struct gw_shm ring;
+	struct gw_batch_writer writer;
+	uint64_t sent, taken; /* batches of this version */
+	/* the base */
+	uint64_t base_id, newest;
+	struct gw_shm base;
+	struct gw_arena list;
+	struct gw_put_tensor *tensors;
+	uint32_t count, listed;
+	/* versions */
+	uint64_t turn, published_turn;
+	uint8_t manifest[32]; /* that was published in that turn */
+	struct godwit_published result;
+};
+
+/* --- publisher_link.c --- */
+int gw_put_connect(struct godwit_publisher *p);
+void gw_put_disconnect(struct godwit_publisher *p);
+int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m);
+/* Hears the daemon once; 0 also where it said nothing in that time, or within a second. */
+int gw_put_hear(struct godwit_publisher *p, int timeout_ms);
+
+/* --- publisher_put.c --- */
+int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd);
+int gw_put_take_tensors(struct godwit_publisher *p, const struct gw_m_pub_tensors *m);
+void gw_put_forget_base(struct godwit_publisher *p);
+/* The tensor of the checkpoint, or NULL. */
+struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name);
+/* A part that is as the checkpoint stores it. One part of the caller's may become several of these. */
+int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
+
+#endif

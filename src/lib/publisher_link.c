@@ -1,0 +1,292 @@
+/* A publisher's connection: making it, batches out, answers in. */
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/publish.h"
+#include "io/os/clock.h"
+#include "io/os/fs_os.h"
+#include "io/os/seqpacket.h"
+#include "io/os/stream.h"
+#include "lib/publisher.h"
+#include "trust/key.h"
+
+enum { PING_MS = 1000 };
+
+/* The connection failed, and the daemon did not say why. */
+static int lost(struct godwit_publisher *p, int err)
+{
+	if (p->state == GW_PUT_END)
+		return gw_diag_set(
+			&p->why, GW_EDOUBT,
+			"the daemon did not say whether version %llu is published (%s): put it again under that number",
+			(unsigned long long)p->result.version, gw_err_text(err));
+	return gw_diag_set(&p->why, GW_EUNREACH, "the daemon at %s: %s%s", p->info.daemon, gw_err_text(err),
+			   p->state != GW_PUT_HELLO ? ""
+			   : p->local		    ? "; is godwitd running with publish.policy, and as whom?"
+				      : "; is that its publish.listen, and the secret its publish.secret?");
+}
+
+/* --- in --- */
+
+static int list_on(struct godwit_publisher *p)
+{
+	p->state = p->listed < p->count ? GW_PUT_LIST : GW_PUT_OPEN;
+	return p->state == GW_PUT_OPEN
+		       ? 0
+		       : gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_list, .u.pub_list.first = p->listed});
+}
+
+static int welcomed(struct godwit_publisher *p, const struct gw_m_pub_welcome *m)
+{
+	p->newest = m->newest;
+	p->welcomed = 1;
+	p->state = GW_PUT_IDLE;
+	return 0;
+}
+
+static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd)
+{
+	int err = gw_put_take_base(p, m, fd);
+
+	p->result = (struct godwit_published){.version = m->version};
+	memcpy(p->result.run, m->run, sizeof m->run);
+	p->newest = m->from;
+	p->sent = p->taken = p->writer.compared = p->writer.n = 0;
+	p->writer.p = p->ring.p;
+	return err ? err : list_on(p);
+}
+
+static int published(struct godwit_publisher *p, const struct gw_m_ctl_published *m)
+{
+	p->result.changed = m->changed;
+	p->result.elements = m->elements;
+	p->result.patch_bytes = m->patch_bytes;
+	p->result.already = m->already;
+	p->newest = m->version;
+	p->published_turn = p->turn;
+	memcpy(p->manifest, m->manifest, sizeof p->manifest);
+	p->state = GW_PUT_IDLE;
+	return 0;
+}
+
+static int refused(struct godwit_publisher *p, const struct gw_m_ctl_reply *m)
+{
+	return gw_diag_set(&p->why, m->err < 0 && m->err > -1000 ? (int)m->err : GW_EIO, "%.*s", (int)m->text.n,
+			   m->text.n ? m->text.p : "");
+}
+
+static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
+{
+	int err;
+
+	switch (m->type) {
+	case GW_MSG_ctl_reply:
+		return refused(p, &m->u.ctl_reply);
+	case GW_MSG_pub_ping:
+		p->pinged_ns = 0;
+		return 0;
+	case GW_MSG_pub_welcome:
+		return p->state == GW_PUT_HELLO ? welcomed(p, &m->u.pub_welcome) : GW_ESTATE;
+	case GW_MSG_pub_begun:
+		return p->state == GW_PUT_BEGIN ? begun(p, &m->u.pub_begun, fd) : GW_ESTATE;
+	case GW_MSG_pub_tensors:
+		err = p->state == GW_PUT_LIST ? gw_put_take_tensors(p, &m->u.pub_tensors) : GW_ESTATE;
+		return err ? err : list_on(p);
+	case GW_MSG_pub_taken:
+		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? 0 : GW_ESTATE;
+	case GW_MSG_ctl_published:
+		return p->state == GW_PUT_END ? published(p, &m->u.ctl_published) : GW_ESTATE;
+	default:
+		return GW_EUNKNOWN;
+	}
+}
+
+/* A daemon that waits for other ranks answers pings; one that hangs does not. */
+static int mind_silence(struct godwit_publisher *p)
+{
+	uint64_t now = gw_clock_mono_ns();
+
+	if (p->pinged_ns)
+		return now - p->pinged_ns > p->info.timeout_ms * 1000000ull ? lost(p, GW_ETIMEOUT) : 0;
+	p->pinged_ns = now;
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping});
+}
+
+int gw_put_hear(struct godwit_publisher *p, int timeout_ms)
+{
+	struct gw_msg m;
+	int fd, err = gw_seq_wait(gw_channel_fd(p->channel), 0,
+				  timeout_ms < 0 || timeout_ms > PING_MS ? PING_MS : timeout_ms);
+
+	if (err == GW_ETIMEOUT)
+		return p->state == GW_PUT_IDLE ? 0 : mind_silence(p);
+	if (!err)
+		err = gw_channel_receive(p->channel, &m, &fd);
+	if (err)
+		return err == GW_EAGAIN ? 0 : lost(p, err);
+	if (p->pinged_ns) /* it stands behind batches */
+		p->pinged_ns = gw_clock_mono_ns();
+	err = take(p, &m, fd);
+	gw_seq_close_fds(&fd, 1);
+	return err;
+}
+
+/* --- out --- */
+
+/* Tries a step of the channel until it is done. */
+static int finish(struct godwit_publisher *p, int (*step)(struct gw_channel *c))
+{
+	int err;
+
+	while ((err = step(p->channel)) == GW_EAGAIN)
+		if (gw_seq_wait(gw_channel_fd(p->channel), step == gw_channel_flush, (int)p->info.timeout_ms))
+			return GW_ETIMEOUT;
+	return err;
+}
+
+static int send_with(struct godwit_publisher *p, const struct gw_msg *m, int fd)
+{
+	int err = gw_channel_send(p->channel, m, fd);
+
+	if (!err)
+		err = finish(p, gw_channel_flush);
+	return err ? lost(p, err) : 0;
+}
+
+int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m)
+{
+	return send_with(p, m, -1);
+}
+
+/* Back-pressure: it returns when the next slot is free. */
+static int send_batch(void *ctx, struct gw_batch_writer *w)
+{
+	struct godwit_publisher *p = ctx;
+	struct gw_msg m = {.type = GW_MSG_pub_batch};
+	int err;
+
+	if (p->local)
+		m.u.pub_batch = (struct gw_m_pub_batch){.slot = (uint32_t)(p->sent % GW_RING_SLOTS),
+							.slot_bytes = (uint32_t)w->n};
+	else
+		m.u.pub_batch.records = (struct gw_bytes){w->p, w->n};
+	err = gw_put_send(p, &m);
+	for (p->sent++; !err && p->sent - p->taken >= GW_RING_SLOTS;)
+		err = gw_put_hear(p, -1);
+	if (p->local)
+		w->p = p->ring.p + p->sent % GW_RING_SLOTS * GW_BATCH_MAX;
+	return err;
+}
+
+/* --- connecting --- */
+
+static int dial_local(struct godwit_publisher *p)
+{
+	char *path = gw_path_join(p->info.daemon, "publish.sock");
+	int fd, err = path ? gw_seq_connect(path, &fd, NULL) : GW_ENOMEM;
+
+	free(path);
+	return err ? lost(p, err) : gw_channel_new(&p->channel, fd, NULL, 0);
+}
+
+static int dial_remote(struct godwit_publisher *p)
+{
+	struct gw_channel_secret secret;
+	struct gw_stream_address at;
+	int fd, err = gw_stream_address_of(&at, p->info.daemon, &p->why);
+
+	if (!err)
+		err = gw_channel_secret(&secret, gw_fs_os(), p->info.secret, &p->why);
+	if (err)
+		return err;
+	err = gw_stream_connect(&fd, &at);
+	if (!err)
+		err = gw_channel_new(&p->channel, fd, &secret, 0);
+	gw_wipe(&secret, sizeof secret);
+	if (!err)
+		err = finish(p, gw_channel_greet);
+	return err ? lost(p, err) : 0;
+}
+
+static int make_ring(struct godwit_publisher *p, int *fd)
+{
+	int err = gw_memfd_new("godwit-ring", fd);
+
+	if (!err)
+		err = gw_memfd_resize(*fd, GW_RING_BYTES);
+	if (!err)
+		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
+	p->writer.send = send_batch;
+	p->writer.ctx = p;
+	return err ? err : gw_shm_map(*fd, GW_RING_BYTES, 1, &p->ring);
+}
+
+static struct gw_text text(const char *s)
+{
+	return (struct gw_text){s, strlen(s)};
+}
+
+/* Only the first hello may begin a run: a trainer that was replaced must not take the policy back. */
+static int say_hello(struct godwit_publisher *p, int ring)
+{
+	const char *given = p->welcomed ? "" : p->info.checkpoint;
+	char *here = getcwd(NULL, 0), *path = here && given[0] && given[0] != '/' ? gw_path_join(here, given) : NULL;
+	struct gw_msg m = {.type = GW_MSG_pub_hello};
+	struct gw_m_pub_hello *h = &m.u.pub_hello;
+	int err;
+
+	*h = (struct gw_m_pub_hello){.protocol = GW_PUT_PROTOCOL,
+				     .policy = text(p->info.policy),
+				     .run_name = text(p->info.run_name),
+				     .rank = p->info.rank,
+				     .ranks = p->info.ranks,
+				     .checkpoint = text(path ? path : given),
+				     .first_version = p->info.first_version};
+	if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024)
+		err = gw_diag_set(&p->why, GW_EINVAL,
+				  "names of policy and run have at most 64 bytes, a checkpoint's path 1024");
+	else
+		err = send_with(p, &m, ring);
+	free(here);
+	free(path);
+	return err;
+}
+
+int gw_put_connect(struct godwit_publisher *p)
+{
+	int ring = -1, err = make_ring(p, &ring);
+
+	p->state = GW_PUT_HELLO;
+	if (!err)
+		err = p->local ? dial_local(p) : dial_remote(p);
+	if (!err)
+		err = say_hello(p, ring);
+	gw_seq_close_fds(&ring, 1);
+	return err;
+}
+
+/* A socket that is closed with answers unread is reset, and the daemon would lose the last words: a receipt, or a
+ * reason. */
+static void linger(struct godwit_publisher *p)
+{
+	int fd = gw_channel_fd(p->channel), passed, err = shutdown(fd, SHUT_WR);
+	struct gw_msg m;
+
+	while ((!err || err == GW_EAGAIN) && !gw_seq_wait(fd, 0, PING_MS)) {
+		err = gw_channel_receive(p->channel, &m, &passed);
+		gw_seq_close_fds(&passed, 1);
+	}
+}
+
+void gw_put_disconnect(struct godwit_publisher *p)
+{
+	if (p->channel && p->pid == getpid()) /* a child of fork shares the socket */
+		linger(p);
+	gw_channel_free(p->channel);
+	(void)gw_shm_unmap(&p->ring);
+	(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */
+	p->channel = NULL;
+	p->pinged_ns = 0;
+	p->state = GW_PUT_IDLE;
+}
