@@ -918,7 +918,19 @@ distclean-local:
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
+TESTS += tests/e2e/put.py tests/e2e/put_bad.py
 endif
+dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py
+EXTRA_DIST += proto/PUBLISH.md tests/bench/publish.py tests/e2e/putting.py
+check_LTLIBRARIES += tests/bench/ceiling.la
+tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h
+tests_bench_ceiling_la_CFLAGS = $(AM_CFLAGS) -O3
+tests_bench_ceiling_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-version
+LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
+	tools/lab/synth$(EXEEXT)
+bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
+.PHONY: bench-publish
 
 EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engines/venv.sh \
 	contrib/engines/godwit_engines/__init__.py contrib/engines/godwit_engines/disk.py \
@@ -1063,6 +1075,7 @@ check-long: check check-long-e2e
 check-long-e2e: all tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
+	[ -n "$(SANITIZE_FLAGS)" ] || { $(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py; }
 	$(AM_TESTS_ENVIRONMENT) KILLS=1000 $(srcdir)/tests/e2e/engine.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/soak.py
 .PHONY: check-long-e2e

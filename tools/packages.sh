@@ -9,8 +9,8 @@ TEST_PACKAGES="$RUN_PACKAGES check g++ python3-h11 python3-numpy python3-venv py
 git openssl rsync systemd xz-utils $PROXY_LIBRARIES"
 # For a virtual environment with engines: make check-engines.
 ENGINE_PACKAGES="python3-venv python3-dev"
-# Rivals of make bench-codec, bench-gate and bench-swarm; what is missing is left out there.
-BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
+# Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out, and of bench-publish.
+BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync python3-xxhash"
 
 # install_packages "a b c": only what is missing, so that a second run needs no network.
 install_packages() {

@@ -1,0 +1,152 @@
+#!/usr/bin/python3
+"""What ranks put is what islands serve, byte for byte: every dtype, any density, any way to cut it; after restarts, and in a new run."""
+import copy
+import re
+import shutil
+from typing import Any, List
+
+import numpy as np
+from common import TOP, main
+from putting import POLICY, Island, Specs, Weights, check, from_afar, refused, together, trainer_host
+
+from godwit import Published, Publisher, Version
+from mesh import Host
+
+DTYPES = re.findall(r"^GW_DTYPE\((\w+),", (TOP / "src/weights/dtype.def").read_text(), re.M)
+SPECS: Specs = {
+    **{f"of.{dtype}": (dtype, (37, 50)) for dtype in DTYPES},
+    "l.q_proj.weight": ("BF16", (1000, 600)),  # tiles one after the other
+    "l.down_proj.weight": ("BF16", (2100, 260)),  # side by side
+    "l.o_proj.weight": ("F8_E4M3", (1100, 514)),  # and in several bands
+    "l.experts": ("F32", (5, 200, 300)),
+    "l.weight_packed": ("U8", (64, 512)), "l.weight_scale": ("F8_E4M3", (64, 64)),  # companions
+    "scalar": ("F32", ()), "empty": ("BF16", (0, 4)),
+}
+
+
+def one_rank(p: Publisher, w: Weights, island: Island) -> None:
+    for share in (0.004, 0.004, 0, 0.1, 1e-6, 0.004):
+        before = copy.deepcopy(dict(w))
+        done = p.publish(reversed(w.step(share).items()))
+        check(done.changed == sum(np.count_nonzero(before[n] != w[n]) for n in w), f"{share}: {done}")
+        check(share != 0.004 or done.patch_bytes < 2 * done.changed + 8000, f"a large patch: {done}")
+        island.equals(done.version, w)
+    w.update(Weights(SPECS, seed=3))
+    island.equals(p.publish(w).version, w)
+    with p.version(p.wait().version + 10, wait=False) as v:
+        for name, bits in w.step().items():
+            odd = np.array(bits, bits.dtype.newbyteorder(">"), order="F") if name < "o" else bits.copy()
+            v.put(name, odd)
+            odd[...] = 0
+        v.put("lm_head.weight", w["l.q_proj.weight"])
+    island.equals(v.number, w)
+    w["of.F32"] += 1
+    island.equals(p.publish({"of.F32": w["of.F32"].view("f4")}, partial=True).version, w)
+
+
+def put_share(v: Version, layout: str, rank: int, name: str, bits: Any) -> None:
+    """Of three ranks, so that no cut is at a tile's edge."""
+    axis = 0 if layout == "rows" else bits.ndim - 1
+    if layout == "flat":
+        first, end = (bits.size * r // 3 for r in (rank, rank + 1))
+        v.put_flat(name, bits.reshape(-1)[first:end], first)
+    elif layout == "experts" and bits.ndim == 3:
+        for e in range(rank, len(bits), 3):
+            v.put(name, bits[e:e + 1], (e, 0, 0))
+    elif layout == "experts" or not bits.ndim:  # all hold it
+        v.put(name, bits)
+    else:
+        first, end = (bits.shape[axis] * r // 3 for r in (rank, rank + 1))
+        v.put(name, bits.take(range(first, end), axis), [first * (a == axis) for a in range(bits.ndim)])
+
+
+def three_ranks(host: Host, w: Weights, island: Island) -> None:
+    ranks = [Publisher("one", rank=r, ranks=3, **(from_afar(host) if r == 1 else {})) for r in range(3)]
+
+    def put(rank: int, p: Publisher) -> Published:
+        with p.version() as v:
+            for name, bits in w.items():
+                put_share(v, layout, rank, name, bits)
+        return p.wait()
+
+    for layout in ("rows", "columns", "flat", "experts"):
+        for share in (0.004, 0.5 if layout == "columns" else 0.004):
+            w.step(share)
+            told: List[Published] = together(ranks, put)
+            check(len(set(told)) == 1, f"the ranks were told {told}")
+            island.equals(told[0].version, w)
+
+
+def stale_copies(host: Host, w: Weights, island: Island) -> None:
+    """What a rank on another host has kept is not the base after a version that was given up, or somebody else's."""
+    with Publisher(**from_afar(host)) as far:
+        far.publish(w.step())
+        with refused("nobody put scalar"):
+            far.publish((name, bits) for name, bits in w.step().items() if name != "scalar")
+        island.equals(far.publish(w).version, w)
+        Publisher().publish(copy.deepcopy(w).step())
+        island.equals(far.publish(w).version, w)
+
+
+def resume(host: Host, p: Publisher, w: Weights, island: Island) -> None:
+    saved = copy.deepcopy(w)
+    last = p.publish(w.step())
+    again = Publisher("one", checkpoint=host.lab.root / "v0")
+    check(again.newest == last.version and again.publish(w, last.version).already, "asking again is not harmless")
+    with refused("other content"):
+        again.publish(saved, last.version)
+    with refused("no number is used twice"):
+        again.publish(saved, last.version - 1)
+    check(again.publish(saved)[:2] == (last.run, last.version + 1), "rolling back is not the next version")
+    island.equals(last.version + 1, saved)
+    island.equals(host.publish(POLICY, w.step().save(host.lab.root / "folder"))["version"], w)
+    for harm in (lambda d: (d / "config.json").write_text("[]"), lambda d: None, shutil.rmtree):
+        host.kill()
+        for folder in (host.state / "publish" / POLICY).glob("base-*"):
+            harm(folder)
+        host.set("publish", base="file" if harm is shutil.rmtree else "memory")
+        host.start()
+        newest = p.publish(w.step()).version
+        check(p.wait().run == last.run, "the run did not go on")
+        p.publish(w.step())
+    island.equals(newest + 1, w)
+    Island(host).equals(newest + 1, w)
+
+
+def new_run(host: Host, old: Publisher, island: Island) -> None:
+    w = Weights(SPECS, seed=2)
+    with refused("the run is 'one'"):
+        Publisher("two").publish(w)
+    with refused("nowhere"):
+        Publisher("two", checkpoint="/nowhere")
+    before = old.publish({}, partial=True)
+    new = Publisher("two", checkpoint=w.save(host.lab.root / "two"), first_version=5)
+    done = new.publish(w.step())
+    check(done.version == 6 and done.run != before.run, f"not a new run: {done}")
+    for _ in range(2):  # the second time it connects anew
+        with refused("another run, 'two'"):
+            old.publish(w)
+    island.equals(6, w, done.run)
+
+
+def test() -> None:
+    with trainer_host() as host:
+        w = Weights(SPECS)
+        with refused("no run has begun"):
+            Publisher().publish(w)
+        p = Publisher("one", checkpoint=w.save(host.lab.root / "v0"))
+        island = Island(host)
+        one_rank(p, w, island)
+        print(f"one rank: {len(DTYPES)} dtypes, from no change to all")
+        three_ranks(host, w, island)
+        stale_copies(host, w, island)
+        print("three ranks, one of them over TCP: by rows, columns, flat ranges, experts")
+        host.lab.wait("an anchor is made of what was put", 30, lambda: any(o["from"] == o["to"] > 0 for o in host.objects(POLICY)))
+        resume(host, p, w, island)
+        print("trainer and daemon start again; the run goes on")
+        new_run(host, p, island)
+        print("a new run takes its place")
+
+
+if __name__ == "__main__":
+    main(test)

@@ -1,0 +1,234 @@
+#!/usr/bin/python3
+"""Ranks that err, lie, hang or die, strangers, a full disk, and a daemon that is killed: each is named, nothing of it is published,
+and the next version is right. PUT_KILLS: how often the daemon is killed."""
+import fcntl
+import mmap
+import os
+import random
+import signal
+import socket
+import struct
+import threading
+import time
+from contextlib import ExitStack, suppress
+from typing import Any, Callable, List
+
+import numpy as np
+from common import BUILD, main
+from putting import POLICY, PORT, Island, Specs, Weights, check, from_afar, refused, secret, together, trainer_host
+
+from godwit import IN_DOUBT, GodwitError, Publisher, Version
+from mesh import Host
+
+SPECS: Specs = {"a": ("BF16", (300, 400)), "b": ("F32", (64,))}
+SLOT, SLOTS = 245760, 32
+
+
+def misfits(host: Host, w: Weights) -> None:
+    p = Publisher()
+    for words, *part in (("no tensor c", "c", w["a"]), ("F16 [300, 400]", "a", w["a"].view("f2")),
+                         ("[400, 300]", "a", w["a"].T), ("480000 bytes", "a", w["a"].astype("u4")),
+                         ("at [1, 0]", "a", w["a"], (1, 0)), ("does not fit", "a", w["a"][:2], (-1, 0))):
+        with refused(words), p.version() as v:
+            v.put(*part)
+    with refused("given up"), p.version(partial=True) as v, suppress(GodwitError):
+        v.put("c", w["a"])
+    with refused("nobody put a, b"), Publisher() as p, p.version(wait=False):
+        pass
+    with refused(POLICY):
+        Publisher(policy="other")
+    with refused("rank 2 of 2"):
+        Publisher(rank=2, ranks=2)
+
+
+def two_ranks(host: Host, w: Weights) -> None:
+    ranks = [Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2, **from_afar(host))]
+
+    def both_hear(words: str, second: Callable[[Version], Any], partial: bool = False) -> None:
+        def put(rank: int, p: Publisher) -> None:
+            with suppress(ZeroDivisionError), refused(words), p.version(partial=partial and rank == 1) as v:
+                second(v) if rank else (v.put("a", w["a"][:100], (0, 0)), v.put("b", w["b"]))
+
+        together(ranks, put)
+
+    both_hear("rank 1 put b twice", lambda v: v.put_all([("b", w["b"])] * 2))
+    both_hear("put b with different bits", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
+    both_hear("slices of a that overlap", lambda v: v.put("a", w["a"][99:], (99, 0)))
+    both_hear("a slice of a is missing", lambda v: v.put("a", w["a"][101:], (101, 0)))
+    both_hear("rank 1 gave up: ZeroDivisionError", lambda v: 1 / 0)
+    both_hear("rank 1 began another version", lambda v: None, partial=True)
+    with refused("two processes", "rank 0"), Publisher(ranks=2).version(), refused("two processes"):
+        Publisher(ranks=2).publish(w)
+
+
+def late_and_dead(host: Host, w: Weights) -> None:
+    first, late = (Publisher(rank=r, ranks=2, timeout=0.5) for r in range(2))
+    for p in (first, late):  # who comes late hears it too
+        with refused("rank 1 has not begun"):
+            p.publish(w)
+    with refused("rank 1 has not begun"), first.version(partial=True), refused("rank 0 of 2 has not begun"):
+        Publisher(rank=1, ranks=2, timeout=0.5).publish({}, partial=True)  # of another step
+    for sign, words, timeout in ((signal.SIGKILL, "rank 1 is gone", 60), (signal.SIGSTOP, "rank 1 has not ended", 1)):
+        child = os.fork()
+        if not child:
+            try:
+                with Publisher(rank=1, ranks=2).version() as v:
+                    v.put("a", ~w["a"])
+                    os.kill(os.getpid(), sign)
+            finally:
+                os._exit(1)
+        try:
+            with refused(words):
+                Publisher(ranks=2, timeout=timeout).publish({"b": w["b"]})
+        finally:
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+
+
+def frame(*fields: Any) -> bytes:
+    def one(f: Any) -> bytes:
+        if isinstance(f, int):
+            return bytes([0xc2 + f]) if isinstance(f, bool) else struct.pack(">BQ", 0xcf, f)
+        return b"\xa0" if f == "" else bytes([0xc4, len(f)]) + f
+
+    return bytes([0x90 + len(fields)]) + b"".join(map(one, fields))
+
+
+class Raw:
+    """A rank written from the page alone."""
+
+    def __init__(self, host: Host, size: int = SLOT * SLOTS, seals: int = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW) -> None:
+        self.ring = os.memfd_create("ring", os.MFD_ALLOW_SEALING)
+        os.ftruncate(self.ring, size)
+        fcntl.fcntl(self.ring, fcntl.F_ADD_SEALS, seals)
+        self.s = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.s.settimeout(30)
+        self.s.connect(str(host.sockets / "publish.sock"))
+        socket.send_fds(self.s, [frame(224, 1, "", "", 0, 1)], [self.ring])
+        self.welcome = self.s.recv(4096)
+
+    def ask(self, *fields: Any) -> bytes:
+        self.s.send(frame(*fields))
+        answer, self.fds, _, _ = socket.recv_fds(self.s, 4096, 1)
+        return answer
+
+    def begin(self) -> "Raw":
+        self.ask(226, 1, bytes(16), 2**64 - 1, True, 30000)
+        return self
+
+    def batch(self, records: bytes) -> bytes:
+        os.pwrite(self.ring, records, 0)
+        return self.ask(230, 0, len(records))
+
+
+def liars(host: Host, w: Weights) -> None:
+    check(b"not sealed" in Raw(host, seals=0).welcome and b"the ring" in Raw(host, size=SLOT).welcome, "a bad ring is taken")
+    check(not Raw(host).ask(230, 0, 1), "a batch outside of a version is answered")
+    for lie in ((230, SLOTS, 1), (230, SLOTS - 1, SLOT + 1), (232, 1), (228, 2), (224, 1)):
+        check(b"rank 0 is gone" in Raw(host).begin().ask(*lie), f"{lie} is taken")
+    part = struct.pack("<BIQQ", 1, 1, 0, 64)
+    for records in (struct.pack("<BIQQ", 1, 2, 0, 1), struct.pack("<BIQQ", 1, 1, 2**64 - 1, 2), part + part,
+                    part + struct.pack("<BII", 2, 65, 0), part + struct.pack("<BII", 2, 64, 2**32 - 1),
+                    part + struct.pack("<B4I", 2, 64, 1, 64, 7), part + struct.pack("<B6I", 2, 64, 2, 5, 5, 7, 7),
+                    part + struct.pack("<BI", 3, 64) + bytes(255)):
+        check(b"a batch of rank 0" in Raw(host).begin().batch(records), f"{records.hex()} is taken")
+    rank = Raw(host).begin()
+    base = rank.fds[0]
+    harms: List[Callable[[], Any]] = [lambda: os.pwrite(base, b"x", 0), lambda: os.ftruncate(base, 0), lambda: mmap.mmap(base, 0)]
+    for harm in harms:
+        with suppress(OSError):
+            harm()
+            check(False, "a rank can change the base")
+    host.lab.tools.refused(1, "under way", "seed", "publish", str(host.lab.root / "v0"))
+    rank.batch(part + struct.pack("<BII", 2, 63, 0))
+    check(b"in the middle of b" in rank.ask(232, 1), "half a part is taken")
+
+
+def strangers(host: Host, w: Weights) -> None:
+    with refused("secret"):
+        Publisher(**{**from_afar(host), "secret": secret(host.lab.root / "another")})
+    with refused("on the daemon's host"):
+        Publisher("new", checkpoint=host.lab.root / "v0", **from_afar(host))
+    greeting = b"GWRANK1\0" + os.urandom(32)
+    for noise in (os.urandom(40), b"GWRANK1\0" + bytes(32), greeting + struct.pack("<I", 2049), greeting + bytes(20)):
+        with socket.create_connection((host.address, PORT), 8) as s:
+            s.sendall(noise)
+            check(len(s.makefile("rb").read()) == 40, "a stranger is answered")
+    with ExitStack() as stack:
+        silent = [stack.enter_context(socket.create_connection((host.address, PORT), 8)) for _ in range(300)]
+        Publisher(**from_afar(host)).close()
+        check(len(silent[0].makefile("rb").read()) == 40, "strangers pile up")
+
+
+def full_disk(host: Host, w: Weights) -> None:
+    faults = host.lab.root / "faults"
+    faults.write_bytes(bytes(16))
+    host.stop()
+    host.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}"]
+    host.set("publish", base="file")
+    host.start()
+    with faults.open("r+b") as f:
+        for tensors in (w, {}):  # while changes come, and when the patch is written
+            with refused("no space"), Publisher().version(partial=True) as v:
+                os.pwrite(f.fileno(), b"\1", 8)
+                v.put_all(tensors)
+            os.pwrite(f.fileno(), b"\0", 8)
+
+
+def rotten_base(host: Host, w: Weights) -> None:
+    """It is a file by now, which its owner can get at."""
+    path = f"/proc/self/fd/{Raw(host).begin().fds[0]}"
+    os.chmod(path, 0o600)
+    with open(path, "r+b") as f:
+        f.write(b"rot")
+    with refused("the base has changed"):
+        Publisher().publish(w)
+
+
+def hung_daemon(host: Host, w: Weights) -> None:
+    p = Publisher(timeout=0.5)
+    host.process.send(signal.SIGSTOP)
+    with refused("timed out"):
+        p.publish(w)
+    host.process.send(signal.SIGCONT)
+
+
+def kills(host: Host, w: Weights, island: Island, times: int) -> None:
+    p, ends = Publisher(), []
+    for _ in range(times):
+        p.publish(w.step())
+        began = time.monotonic()
+        number = p.publish(w.step()).version + 1
+        killer = threading.Timer(random.uniform(0, time.monotonic() - began), host.kill)
+        killer.start()
+        try:
+            p.publish(w.step(), number)
+            told = "published"
+        except GodwitError as e:
+            told = "in doubt" if e.code == IN_DOUBT else "not published"
+        killer.join()
+        host.start()
+        was = "published" if p.publish(w, number).already else "not published"
+        check(told in (was, "in doubt"), f"the trainer was told '{told}', but it was {was}")
+        ends.append(was)
+    island.equals(number, w)
+    print(f"{times} kills of the daemon: {ends.count('published')} after the version was durable")
+
+
+def test() -> None:
+    with trainer_host() as host:
+        w = Weights(SPECS)
+        good = Publisher(checkpoint=w.save(host.lab.root / "v0"))
+        island = Island(host)
+        cases = (misfits, two_ranks, late_and_dead, liars, strangers, hung_daemon, full_disk, rotten_base)
+        for number, case in enumerate(cases, 1):
+            case(host, w.step())
+            check(good.publish(w.step()).version == number, f"{case.__name__}: something was published")
+            island.equals(number, w)
+            print(f"{case.__name__}: refused, and the next version is right")
+        kills(host, w, island, int(os.environ.get("PUT_KILLS", "8")))
+        host.lab.wait("scratch files are gone", 10, lambda: not list((host.state / "publish" / POLICY).glob("scratch-*")))
+
+
+if __name__ == "__main__":
+    main(test)
