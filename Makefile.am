@@ -914,7 +914,7 @@ check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 .PHONY: check-routers
 distclean-local:
-	rm -rf proxies venv-openai venv-routers
+	rm -rf proxies venv-openai venv-routers venv-trainers
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
@@ -961,6 +961,21 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 bench-engines: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/bench_vllm.py
 .PHONY: check-engines bench-engines
+
+EXTRA_DIST += contrib/trainers/README contrib/trainers/grpo.py contrib/trainers/packages.txt contrib/trainers/pyproject.toml \
+	contrib/trainers/godwit_trainers/__init__.py contrib/trainers/godwit_trainers/common.py \
+	contrib/trainers/godwit_trainers/fsdp.py contrib/trainers/godwit_trainers/slime.py \
+	contrib/trainers/godwit_trainers/trl.py contrib/trainers/godwit_trainers/verl.py contrib/trainers/tests/test_hooks.py
+# By hand. TRL and verl lie beside VENV, since engines behave otherwise where they find Ray.
+venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
+	rm -rf venv-trainers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-trainers \
+		-r $(srcdir)/contrib/trainers/packages.txt
+	touch $@
+check-trainers: $(LAB_TOOLS) venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hooks.py
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
+.PHONY: check-trainers
 
 # --- proto: pages and tables ----------------------------------------------------------------------
 EXTRA_DIST += proto/messages.def proto/README proto/MIRROR.md proto/PATCH.md proto/THREATS.md

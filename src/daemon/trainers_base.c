@@ -33,6 +33,8 @@ static int read_base(struct gw_base *b, struct gw_publish_job *j, const char *wh
 	struct gw_checkpoint *c = NULL;
 	int err = folder ? gw_way_prove(j, j->from) : GW_ENOMEM;
 
+	if (err && err != GW_ENOSPACE)
+		(void)gw_diag_wrap(&j->result.why, err, "if this lasts, publish a folder whole (seed publish --anchor)");
 	if (!err)
 		err = gw_checkpoint_open(&c, j->fs, folder, &j->result.why);
 	if (!err)

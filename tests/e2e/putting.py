@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, Sequence, Tuple
 import numpy as np
 from common import BUILD, KEEP, TOP
 
+from gated import open_gate
 from mesh import Host, Lab
 from procs import Failed
 
@@ -59,9 +60,11 @@ class Weights(Dict[str, Any]):
 class Island:
     """A host that joins now, with an engine in this process that starts from what the mesh gave it."""
 
-    def __init__(self, trainer: Host) -> None:
+    def __init__(self, trainer: Host, gate: bool = False) -> None:
         lab, name = trainer.lab, f"island-{len(trainer.lab.hosts)}"
         self.host = lab.add_host(name, "eu", name, POLICY)
+        if gate:
+            open_gate(self.host)
         lab.join(self.host, trainer)
         current = self.host.state / "checkpoints" / POLICY / "CURRENT"
         lab.wait(f"{name} has a checkpoint", 60, current.exists)

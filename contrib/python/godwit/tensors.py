@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
 import math
 import sys
 from collections.abc import Iterator, Sequence
@@ -62,14 +64,30 @@ def is_distributed(tensor: Any) -> bool:
     return module is not None and isinstance(tensor, module.DTensor)
 
 
+@functools.lru_cache(maxsize=1024)
+def _ranges(mesh: Any, placements: tuple[Any, ...], shape: Shape, dim: int) -> list[tuple[slice, int]]:
+    """Ranges of a dimension in the local tensor, and where each starts in the whole; a strided shard has several. They are
+    found by letting PyTorch cut the indices as it cut the tensor, which needs no communication."""
+    torch, module = sys.modules["torch"], sys.modules["torch.distributed.tensor"]
+    cuts = [module.Replicate() if p.is_replicate() or p.dim % len(shape) != dim else p for p in placements]
+    indices = torch.arange(shape[dim]).view([n if d == dim else 1 for d, n in enumerate(shape)])
+    mine = module.distribute_tensor(indices, mesh, cuts, src_data_rank=None).to_local().flatten().cpu().numpy()
+    edges = [*np.flatnonzero(np.diff(mine, prepend=-2) != 1).tolist(), len(mine)]
+    return [(slice(first, end), int(mine[first])) for first, end in itertools.pairwise(edges)]
+
+
 def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
-    """What this rank holds of a DTensor, and where that starts, as PyTorch's own distributed checkpoints have it."""
+    """What this rank holds of a DTensor, and where that starts."""
     if any(p.is_partial() for p in tensor.placements):
         raise ValueError("a DTensor with a Partial placement holds no weights: redistribute it")
     local = tensor.detach().to_local()
-    if local.numel():
-        (chunk,) = tensor.__create_chunk_list__()
-        yield local, tuple(chunk.offsets)
+    if not local.numel():
+        return
+    ranges = [_ranges(tensor.device_mesh, tensor.placements, tuple(tensor.shape), d) for d in range(tensor.ndim)]
+    if [r[-1][0].stop if r else 0 for r in ranges] != list(local.shape):
+        raise ValueError(f"a shard {tuple(local.shape)} is not what {tensor.placements} make of {tuple(tensor.shape)}")
+    for box in itertools.product(*ranges):
+        yield local[tuple(cut for cut, _ in box)], tuple(start for _, start in box)
 
 
 def boxes(shape: Sequence[int], first: int, end: int) -> Iterator[tuple[Shape, Shape]]:

@@ -1,0 +1,1 @@
+"""Hooks that publish from training frameworks. See contrib/trainers/README."""

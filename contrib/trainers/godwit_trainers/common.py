@@ -1,0 +1,56 @@
+"""What the hooks share."""
+
+from __future__ import annotations
+
+import time
+import urllib.request
+from collections.abc import Iterable
+
+import torch
+
+from godwit import Published, Publisher, Version
+
+Tensors = Iterable[tuple[str, torch.Tensor]]
+
+_FLOATS = {"BF16": torch.bfloat16, "F16": torch.float16, "F32": torch.float32}
+
+
+def put_served(version: Version, tensors: Tensors) -> None:
+    """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
+    for name, tensor in tensors:
+        spec = version.tensors.get(name)
+        if spec and spec.dtype in _FLOATS and tensor.dtype in _FLOATS.values():
+            tensor = tensor.detach().to(_FLOATS[spec.dtype])
+        version.put(name, tensor)
+
+
+def drain(tensors: Tensors) -> None:
+    """Each step of a framework's iterator is a collective: a rank that stops early leaves the others hanging."""
+    for _ in tensors:
+        pass
+
+
+def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None = None, partial: bool = False) -> None:
+    """Hands a version over, from the one rank that sends what all gather; publisher.wait() has the outcome."""
+    stream = iter(tensors)
+    try:
+        with publisher.version(number, partial=partial, wait=False) as version:
+            put_served(version, stream)
+    except Exception:
+        drain(stream)
+        raise
+
+
+def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
+    """Until each gate (http://host:port) admits requests for that version or a later one."""
+    end = time.monotonic() + seconds
+    accept = {"Policy-Version-Accept": f"run={done.run}, min={done.version}, wait=0ms"}
+    for gate in gates:
+        while True:
+            try:
+                with urllib.request.urlopen(urllib.request.Request(f"{gate}/v1/admit", headers=accept), timeout=seconds):
+                    break
+            except OSError as e:
+                if time.monotonic() > end:
+                    raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
+                time.sleep(0.02)

@@ -1,0 +1,44 @@
+"""Plain PyTorch: FSDP2, tensor and expert parallelism by DTensor, DDP, or one process. Nothing is gathered.
+
+    publisher = fsdp.publisher("my-run", checkpoint=folder)      # on every rank
+    optimizer.step()
+    fsdp.publish(publisher, model)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.distributed.checkpoint.state_dict import get_model_state_dict
+from torch.distributed.tensor import DTensor
+
+from godwit import Publisher
+
+from .common import put_served
+
+
+def publisher(run: str | None = None, **options: Any) -> Publisher:
+    """That of this rank of the default group. Ranks on other hosts than the daemon's give `daemon` and `secret`."""
+    if dist.is_initialized():
+        options.update(rank=dist.get_rank(), ranks=dist.get_world_size())
+    return Publisher(run, **options)
+
+
+def _is_mine(tensor: torch.Tensor) -> bool:
+    """Of replicas the first puts: the others would only be compared, and buffers may differ between ranks."""
+    if not isinstance(tensor, DTensor):
+        return not dist.is_initialized() or dist.get_rank() == 0
+    place = tensor.device_mesh.get_coordinate()
+    return place is not None and not any(p.is_replicate() and i for p, i in zip(tensor.placements, place))
+
+
+def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True,
+            rename: Callable[[str], str | None] = lambda name: name) -> int:
+    """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it."""
+    state: dict[str, Any] = get_model_state_dict(model)
+    with publisher.version(number, wait=wait) as version:
+        put_served(version, ((name, tensor) for key, tensor in state.items() if (name := rename(key)) and _is_mine(tensor)))
+    return version.number

@@ -1,0 +1,220 @@
+"""Each hook under its framework, with a real daemon, and an island whose memory must equal the trainer's view. Arguments: cases."""
+import asyncio
+import importlib
+import multiprocessing
+import os
+import sys
+import threading
+from argparse import Namespace
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, Dict, Mapping
+from unittest import TestCase
+
+import torch
+import torch.distributed as dist
+from safetensors.torch import load_file, save_file
+from torch import nn
+
+sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__).parents[1])]
+from common import main  # noqa: E402
+from putting import Island, check, from_afar, refused, trainer_host  # noqa: E402
+
+from gated import GATE, HTTP  # noqa: E402
+from godwit import Publisher  # noqa: E402
+from godwit.tensors import DTYPES, Viewer  # noqa: E402
+from mesh import Host  # noqa: E402
+from procs import wait_for  # noqa: E402
+
+Tensors = Mapping[str, torch.Tensor]
+raises = TestCase().assertRaisesRegex
+
+
+def bits(tensors: Tensors) -> Dict[str, Any]:
+    return {name: t.reshape(-1).view(torch.uint8).numpy() for name, t in tensors.items()}
+
+
+def served(tensors: Tensors) -> Dict[str, torch.Tensor]:
+    return {name: t.bfloat16() for name, t in tensors.items() if name != "lm_head.weight"}
+
+
+def save(tensors: Tensors, folder: Path) -> str:
+    folder.mkdir(parents=True)
+    save_file(dict(tensors), folder / "model.safetensors")
+    return str(folder)
+
+
+def network() -> nn.Module:
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Linear(601, 1002), nn.ReLU(), nn.Linear(1002, 601), nn.LayerNorm(601), nn.Linear(601, 1))
+
+
+def step(model: nn.Module) -> None:
+    model(torch.randn(4, 601)).square().mean().backward()
+    torch.optim.AdamW(model.parameters(), lr=1e-6).step()
+
+
+def dtypes(host: Host) -> None:
+    """All of PyTorch's, without a copy; and tensors that need one."""
+    def fresh() -> Dict[str, torch.Tensor]:
+        return {name: torch.randint(2 if name == "bool" else 256, (6, 32), dtype=torch.uint8).view(getattr(torch, name))
+                for name in DTYPES}
+
+    p, w = Publisher(checkpoint=save(fresh(), host.lab.root / "v0")), fresh()
+    check(all(Viewer().view(t).address == t.data_ptr() for t in w.values()), "a tensor in host memory is copied")
+    p.publish({**w, "bfloat16": nn.Parameter(w["bfloat16"]), "int32": w["int32"].T.contiguous().T})
+    Island(host).equals(1, bits(w))
+
+
+def fsdp_rank(host: Host, rank: int) -> None:
+    from torch.distributed.fsdp import fully_shard
+    from torch.distributed.tensor import DTensor, distribute_tensor, init_device_mesh
+    from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
+    from torch.distributed.tensor.placement_types import _StridedShard
+
+    from godwit_trainers import fsdp
+
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=4)
+    p = fsdp.publisher("run", checkpoint=host.lab.root / "v0", timeout=120, **(from_afar(host) if rank >= 2 else {}))
+    line, square = init_device_mesh("cpu", (4,)), init_device_mesh("cpu", (2, 2), mesh_dim_names=("dp", "tp"))
+    cut = parallelize_module(network(), square["tp"], {"0": ColwiseParallel(), "2": RowwiseParallel()})
+    for model, mesh in ((network(), line), (network(), square), (cut, square["dp"]), (network(), None)):
+        if mesh is None:  # as fused q, k and v are cut: each rank has a part of all
+            strided = [_StridedShard(0, split_factor=3)]
+            model[0].weight = nn.Parameter(distribute_tensor(model[0].weight.data, square["tp"], strided))
+        else:
+            step(fully_shard(model, mesh=mesh))
+        number = fsdp.publish(p, model)
+        whole = served({name: t.full_tensor() if isinstance(t, DTensor) else t for name, t in model.state_dict().items()})
+        if not rank:
+            save(whole, host.lab.root / f"v{number}")
+            (host.lab.root / f"saved{number}").touch()
+            wait_for("the island is looked at", 120, (host.lab.root / f"seen{number}").exists, [])
+    dist.barrier()
+
+
+def fsdp(host: Host) -> None:
+    """Four ranks, two of them over TCP: sharded unevenly; replicated and sharded; tensor-parallel and sharded; strided."""
+    import godwit_trainers.fsdp  # noqa: F401  once, for all ranks
+    import torch._dynamo  # noqa: F401
+
+    save(served(network().state_dict()), host.lab.root / "v0")
+    ranks = [multiprocessing.get_context("fork").Process(target=fsdp_rank, args=(host, r), daemon=True) for r in range(4)]
+    for r in ranks:
+        r.start()
+    island = Island(host)
+    for number in (1, 2, 3, 4):
+        host.lab.wait("the ranks have gathered it", 120,
+                      lambda: (host.lab.root / f"saved{number}").exists() or any(r.exitcode for r in ranks))
+        island.equals(number, bits(load_file(host.lab.root / f"v{number}/model.safetensors")))
+        (host.lab.root / f"seen{number}").touch()
+    for r in ranks:
+        r.join(60)
+        check(r.exitcode == 0, f"a rank ended with {r.exitcode}")
+
+
+class Healthy(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+
+
+def trl(host: Host) -> None:
+    """The trainer's own weight sync, of a tied model. Its constructor is left out, which is for GPUs and a vLLM server."""
+    from accelerate import Accelerator
+    from transformers import Qwen2Config, Qwen2ForCausalLM
+    from trl.trainer.async_grpo_trainer import AsyncGRPOTrainer
+
+    from godwit_trainers.common import wait_served
+    from godwit_trainers.trl import WeightTransfer
+
+    model = Qwen2ForCausalLM(Qwen2Config(vocab_size=99, hidden_size=32, intermediate_size=48, num_hidden_layers=1,
+                                         num_attention_heads=2, num_key_value_heads=1, tie_word_embeddings=True))
+    model.bfloat16().save_pretrained(host.lab.root / "v0")
+    address = host.lab.address("eu", 2)
+    gates = [f"http://{address}:{GATE}"]
+    transfer = WeightTransfer("run", checkpoint=host.lab.root / "v0", gates=gates, timeout=60)
+    trainer = AsyncGRPOTrainer.__new__(AsyncGRPOTrainer)
+    vars(trainer).update(model=model.float(), accelerator=Accelerator(cpu=True), weight_transfer=transfer, model_version=0,
+                         rollout_worker=None, _lora_sync=False, _metrics={"train": defaultdict(list)})
+    transfer.init_weight_transfer()
+    threading.Thread(target=ThreadingHTTPServer((address, HTTP), Healthy).serve_forever, daemon=True).start()
+    island = Island(host, gate=True)
+    with ThreadPoolExecutor(1) as pool:
+        for number in (1, 2):  # it begins by sending the model as it is
+            sync = pool.submit(trainer._sync_weight)
+            island.equals(number, bits(served(model.state_dict())))
+            sync.result()
+            model(torch.arange(9)[None], labels=torch.arange(9)[None]).loss.backward()
+            torch.optim.AdamW(model.parameters(), lr=1e-5).step()
+    assert transfer.published and transfer.published.changed and transfer.published.version == trainer.model_version
+    with raises(TimeoutError, "does not serve"):
+        wait_served(gates, transfer.published._replace(version=3), 0.2)
+    transfer.destroy()
+
+
+def verl(host: Host) -> None:
+    """Made by verl's registry, and called in the order of its manager; without a Ray cluster."""
+    from verl.checkpoint_engine import CheckpointEngineRegistry
+    from verl.utils.import_utils import import_external_libs
+
+    import_external_libs("godwit_trainers.verl")
+    model = network()
+    options = {"bucket_size": 1 << 20, "run": "run", "checkpoint": save(served(model.state_dict()), host.lab.root / "v0")}
+    master, other = (CheckpointEngineRegistry.new("godwit", is_master=first, **options) for first in (True, False))
+    rollout, island = CheckpointEngineRegistry.new("godwit", **options), Island(host)
+
+    async def update(tensors: Tensors, global_steps: int) -> Any:
+        for engine in (other, master):
+            engine.init_process_group(**engine.build_topology(2, 1, [engine.prepare()] * 3)[0])
+            stream = iter(tensors.items())
+            try:
+                metrics = await engine.send_weights(stream, global_steps=global_steps)
+            finally:
+                check(not list(stream), "a rank leaves the others in a collective")
+            engine.finalize()
+        check(not [pair async for pair in rollout.receive_weights(global_steps=global_steps)], "weights come by verl")
+        return metrics["godwit/version"]
+
+    for global_steps, version in ((0, 0), (1, 1), (5, 5), (3, 6)):
+        check(asyncio.run(update(model.state_dict(), global_steps)) == version, f"step {global_steps} is not version {version}")
+        island.equals(version, bits(served(model.state_dict())))
+        step(model)
+    with refused("no tensor odd"):
+        asyncio.run(update({"odd": torch.ones(1), **model.state_dict()}, 7))
+
+
+def slime(host: Host) -> None:
+    """Two jobs make the calls of slime and Miles, which need Megatron and GPUs; with whole versions."""
+    import godwit_trainers.slime as hook
+
+    os.environ["GODWIT"] = host.lab.tools.godwit
+    model, runs = network(), set()
+    base = save(served(model.state_dict()), host.lab.root / "v0")
+    for job in ("first", "second"):
+        importlib.reload(hook)
+        folder = host.lab.root / job
+        args = Namespace(hf_checkpoint=base, update_weight_disk_dir=str(folder))
+        hook.post_write(args, str(folder), [])
+        for number in (1, 2):
+            step(model)
+            hook.post_write(args, save(served(model.state_dict()), folder / f"weight_v{number:06}"), [])
+        runs.add(host.must_status()["policies"][0]["run"])
+    check(len(runs) == 2, "two jobs are one run")
+    Island(host).equals(2, bits(served(model.state_dict())))
+    with raises(RuntimeError, "never rewinds"):
+        hook.post_write(args, str(folder / "weight_v000001"), [])
+
+
+def test() -> None:
+    torch.set_num_threads(1)
+    for name in sys.argv[1:] or ("fsdp", "dtypes", "slime", "trl", "verl"):  # who forks comes first
+        with trainer_host() as host:
+            globals()[name](host)
+        print(f"{name}: the island serves the trainer's bits")
+
+
+if __name__ == "__main__":
+    main(test)
