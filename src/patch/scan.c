@@ -11,6 +11,7 @@
 #include "patch/scan_impl.h"
 
 enum { BLOCK = 64 }; /* bytes compared at once */
+enum { ROWS_AHEAD = 4, ROW_AHEAD = 1024 }; /* of a gather: which row is asked for, and how many bytes of it */
 
 int gw_changes_buf_init(struct gw_changes_buf *b)
 {
@@ -158,7 +159,11 @@ const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struc
 
 	if (r->rows == 1 || r->cols == r->tensor_cols)
 		return p;
-	for (uint64_t row = 0; row < r->rows; row++)
+	for (uint64_t row = 0; row < r->rows; row++) {
+		/* Rows are too short for the processor to see what comes. */
+		for (size_t at = 0; row + ROWS_AHEAD < r->rows && at < gw_min_u64(r->cols * width, ROW_AHEAD); at += BLOCK)
+			__builtin_prefetch(p + (row + ROWS_AHEAD) * r->tensor_cols * width + at);
 		memcpy(out + row * r->cols * width, p + row * r->tensor_cols * width, r->cols * width);
+	}
 	return out;
 }

@@ -298,52 +298,59 @@ static AVX2 INLINE __m256i heads256(unsigned width, const uint8_t *p)
 	}
 }
 
-static AVX2 INLINE __m256i weights256(const struct lut256 *t, __m256i heads, __m256i *listed)
+/* The classes of 32 elements, a byte each; negative where listed. Exponents are below 2^15, so signed arithmetic serves. */
+static AVX2 INLINE __m256i classes256(const struct lut256 *t, unsigned width, const uint8_t *p)
 {
-	__m256i e = _mm256_srl_epi16(_mm256_and_si256(heads, _mm256_set1_epi16(0x7fff)), t->shift), c, lo, hi;
+	const __m256i magnitude = _mm256_set1_epi16(0x7fff);
+	__m256i a = _mm256_srl_epi16(_mm256_and_si256(heads256(width, p), magnitude), t->shift);
+	__m256i b = _mm256_srl_epi16(_mm256_and_si256(heads256(width, p + 16 * (size_t)width), magnitude), t->shift);
+	__m256i c = _mm256_packs_epi16(_mm256_sub_epi16(a, t->edge), _mm256_sub_epi16(b, t->edge));
 
-	/* Exponents are below 2^15, so signed comparison serves. */
-	*listed = _mm256_cmpgt_epi16(t->edge, e);
-	c = _mm256_min_epu16(_mm256_sub_epi16(e, t->edge), _mm256_set1_epi16(GW_CLASSES - 1));
-	/* The class in the low byte finds the low byte of the weight, in the high byte the high one; a set
-	 * highest bit gives zero. */
-	lo = _mm256_shuffle_epi8(t->low, _mm256_or_si256(c, _mm256_set1_epi16((short)0x8000)));
-	hi = _mm256_shuffle_epi8(t->high, _mm256_or_si256(_mm256_slli_epi16(c, 8), _mm256_set1_epi16(0x80)));
-	return _mm256_andnot_si256(*listed, _mm256_or_si256(lo, hi));
+	return _mm256_min_epi8(_mm256_permute4x64_epi64(c, 0xd8), _mm256_set1_epi8(GW_CLASSES - 1));
+}
+
+/* The sum of their weights: a negative class finds zero. */
+static AVX2 INLINE uint32_t time256(const struct lut256 *t, __m256i classes)
+{
+	__m256i low = _mm256_sad_epu8(_mm256_shuffle_epi8(t->low, classes), _mm256_setzero_si256());
+	__m256i high = _mm256_sad_epu8(_mm256_shuffle_epi8(t->high, classes), _mm256_setzero_si256());
+	__m256i s = _mm256_add_epi32(low, _mm256_slli_epi32(high, 8));
+	__m128i q = _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1));
+
+	return (uint32_t)_mm_cvtsi128_si32(_mm_add_epi32(q, _mm_shuffle_epi32(q, 0x4e)));
 }
 
 static AVX2 INLINE uint32_t group256(const struct lut256 *t, unsigned width, const uint8_t *p, uint32_t *listed)
 {
-	const __m256i one = _mm256_set1_epi16(1);
-	__m256i m[2], s, packed;
-	__m128i q;
+	__m256i classes = classes256(t, width, p);
 
-	s = _mm256_add_epi32(
-		_mm256_madd_epi16(weights256(t, heads256(width, p), &m[0]), one),
-		_mm256_madd_epi16(weights256(t, heads256(width, p + 16 * (size_t)width), &m[1]), one));
-	packed = _mm256_permute4x64_epi64(_mm256_packs_epi16(m[0], m[1]), 0xd8);
-	*listed = (uint32_t)_mm256_movemask_epi8(packed);
-	q = _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1));
-	q = _mm_add_epi32(q, _mm_shuffle_epi32(q, 0x4e));
-	q = _mm_add_epi32(q, _mm_shuffle_epi32(q, 0xb1));
-	return (uint32_t)_mm_cvtsi128_si32(q);
+	*listed = (uint32_t)_mm256_movemask_epi8(classes);
+	return time256(t, classes);
 }
 
 static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 				      unsigned width)
 {
 	struct lut256 t = lut256(p);
-	uint32_t i, time = 0, m;
+	uint32_t i, time = 0, m[2], *before = v->before;
+	uint64_t *listed = v->listed;
 
-	for (i = 0; i + 32 <= n; i += 32) {
-		for (unsigned line = 0; line < width && i % 64 == 0; line++)
-			gw_ask_ahead(old, i / 64 * width + line);
-		v->before[i / 32] = time;
-		time += group256(&t, width, old + (size_t)i * width, &m);
-		if (i % 64)
-			v->listed[i / 64] |= (uint64_t)m << 32;
-		else
-			v->listed[i / 64] = m;
+	for (size_t pair = 0; pair < n / 64; pair++) {
+#pragma GCC unroll 8
+		for (unsigned line = 0; line < width; line++)
+			gw_ask_ahead(old, pair * width + line);
+#pragma GCC unroll 2
+		for (size_t k = 0; k < 2; k++) {
+			*before++ = time;
+			time += group256(&t, width, old + (2 * pair + k) * 32 * width, &m[k]);
+		}
+		*listed++ = m[0] | (uint64_t)m[1] << 32;
+	}
+	i = n / 32 * 32;
+	if (i % 64) {
+		*before = time;
+		time += group256(&t, width, old + (size_t)(i - 32) * width, &m[0]);
+		*listed = m[0];
 	}
 	v->before[i / 32] = time;
 	if (i < n) {
@@ -411,10 +418,23 @@ static void find256(const struct gw_survey *v, const struct gw_plan *p, const ui
 	gw_survey_scalar.find(v, p, old, n, time, count, group, place);
 }
 
-static void begin256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-		     const uint32_t *at, size_t count, uint32_t *begin)
+/* Places rise, so those in a group that the tile cuts off come last: they are left to the reference. */
+static AVX2 void begin256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
+			  const uint32_t *at, size_t count, uint32_t *begin)
 {
-	gw_survey_scalar.begin(v, p, old, n, at, count, begin);
+	const __m256i from_one = _mm256_setr_epi8(1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20,
+						  21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32);
+	struct lut256 t = lut256(p);
+	unsigned width = p->shape.width;
+	size_t k = 0;
+
+	for (; k < count && at[k] / 32 < n / 32; k++) {
+		__m256i classes = classes256(&t, width, old + (size_t)(at[k] / 32) * 32 * width);
+		__m256i not_before = _mm256_cmpgt_epi8(from_one, _mm256_set1_epi8((char)(at[k] % 32)));
+
+		begin[k] = v->before[at[k] / 32] + time256(&t, _mm256_or_si256(classes, not_before));
+	}
+	gw_survey_scalar.begin(v, p, old, n, at + k, count - k, begin + k);
 }
 
 static const struct gw_survey_ops ops256 = {take256, listed256, find256, begin256},
