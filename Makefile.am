@@ -120,6 +120,7 @@ libgw_patch_la_SOURCES = \
 	src/patch/redo.c src/patch/redo.h \
 	src/patch/scan.c src/patch/scan.h \
 	src/patch/scan_impl.h src/patch/scan_x86.c \
+	src/patch/scratch.c src/patch/scratch.h \
 	src/patch/share.h \
 	src/patch/step.c \
 	src/patch/survey.c src/patch/survey_x86.c \

@@ -8,21 +8,15 @@
 /* Bytes for remembering who put what: some millions of parts. */
 enum { PARTS_BYTES = 512 << 20 };
 
-static int scratch_open(struct gw_scratch *s, struct gw_fs *fs, const char *dir, const char *name)
-{
-	s->path = gw_path_join(dir, name);
-	return s->path ? gw_fs_open(fs, s->path, GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_PRIVATE,
-				    &s->file)
-		       : GW_ENOMEM;
-}
+/* Changes stay in memory up to that share of the model (0.8 % of the elements of bf16), and up to so many bytes. */
+enum { SPOOL_SHARE = 64, SPOOL_MAX = 64 << 20 };
 
-static void scratch_close(struct gw_scratch *s, struct gw_fs *fs)
+static int open_scratch(struct gw_assembly *a, const char *dir)
 {
-	if (s->file) {
-		gw_fs_close(fs, s->file);
-		(void)gw_fs_unlink(fs, s->path);
-	}
-	free(s->path);
+	size_t bytes = gw_min_u64(a->diff.report.bytes / SPOOL_SHARE, SPOOL_MAX);
+	int err = gw_scratch_open(&a->spool, a->fs, dir, GW_ASSEMBLY_SCRATCH "changes", bytes);
+
+	return err ? err : gw_scratch_open(&a->bodies, a->fs, dir, GW_ASSEMBLY_SCRATCH "bodies", bytes / 4);
 }
 
 static int make_room(struct gw_assembly *a)
@@ -42,6 +36,7 @@ static int make_room(struct gw_assembly *a)
 static int plan(struct gw_assembly *a)
 {
 	struct gw_diff *d = &a->diff;
+	size_t tiles = 0;
 
 	for (uint32_t i = 0; i < a->base->count; i++) {
 		const struct gw_tensor *t = &a->base->tensors[i];
@@ -50,10 +45,13 @@ static int plan(struct gw_assembly *a)
 		if (err)
 			return err;
 		d->rows[i].item = i;
-		a->tensors[i].tiles = gw_arena_array(&a->arena, d->rows[i].tiling.count, sizeof *a->tensors[i].tiles);
-		if (!a->tensors[i].tiles)
-			return GW_ENOMEM;
+		tiles += d->rows[i].tiling.count;
 	}
+	a->tiles = calloc(tiles + 1, sizeof *a->tiles);
+	if (!a->tiles)
+		return GW_ENOMEM;
+	for (size_t i = 0, at = 0; i < d->row_count; at += d->rows[i++].tiling.count)
+		a->tensors[i].tiles = a->tiles + at;
 	a->arena.max = a->arena.used + PARTS_BYTES;
 	d->files = a->base->kept.files;
 	d->file_count = a->base->kept.file_count;
@@ -80,9 +78,7 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, uint32_t ra
 	if (!err)
 		err = plan(a);
 	if (!err)
-		err = scratch_open(&a->spool, fs, dir, GW_ASSEMBLY_SCRATCH "changes");
-	if (!err)
-		err = scratch_open(&a->bodies, fs, dir, GW_ASSEMBLY_SCRATCH "bodies");
+		err = open_scratch(a, dir);
 	if (err) {
 		gw_assembly_free(a);
 		return gw_diag_set(why, err, "cannot begin a version in %s: %s", dir, gw_err_text(err));
@@ -95,8 +91,8 @@ void gw_assembly_free(struct gw_assembly *a)
 {
 	if (!a)
 		return;
-	scratch_close(&a->spool, a->fs);
-	scratch_close(&a->bodies, a->fs);
+	gw_scratch_close(&a->spool);
+	gw_scratch_close(&a->bodies);
 	a->diff.files = NULL;
 	a->diff.file_count = 0;
 	memset(a->diff.model, 0, sizeof a->diff.model);
@@ -104,6 +100,7 @@ void gw_assembly_free(struct gw_assembly *a)
 	gw_changes_buf_free(&a->record);
 	gw_wr_free(&a->pending);
 	gw_arena_reset(&a->arena);
+	free(a->tiles);
 	free(a->elements);
 	free(a->places);
 	free(a->order);

@@ -4,8 +4,8 @@
  *
  *     new;  take, take, … and beside that code, code, …;  check;  write;  when that is durable: advance;  free
  *
- * Changes are sorted by tile as they come, however the ranks cut the tensors, and wait in a scratch file: memory is
- * that of a diff and 64 bytes a tile, at any density. The image is not written before `advance`.
+ * Changes are sorted by tile as they come, however the ranks cut the tensors, and wait in patch/scratch.h: memory is
+ * that of a diff, 80 MiB and 144 bytes a tile, at any density. The image is not written before `advance`.
  *
  * A tensor that is complete is coded while others still come, with the models that were learned from the version
  * before. Where there are none, or the number of changes turns out to differ from that version's by over a quarter,
@@ -41,7 +41,7 @@ int gw_assembly_code(struct gw_assembly *a, unsigned workers, struct gw_diag *wh
 
 /* GW_ETRUNC unless every element of every tensor was put. partial: or none of a tensor. */
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
-/* The patch, as a scratch file that is not synced. from_print is summed over the image as it lies. May be tried again.
+/* The patch, as a scratch file that is not synced. from_print is that of the image as it lies. May be tried again.
  */
 int gw_assembly_write(struct gw_assembly *a, const char *path, struct gw_diff_report *report, struct gw_diag *why);
 /* The image becomes the new version. After an error it is neither. */

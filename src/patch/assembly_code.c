@@ -1,6 +1,8 @@
 /* From the spool to the patch, and into the image. */
+#include <stdlib.h>
 #include <string.h>
 
+#include "patch/ahead.h"
 #include "patch/assembly_inside.h"
 #include "patch/element.h"
 
@@ -35,7 +37,7 @@ static int coded_before(void *ctx, const struct gw_diff_row *r, uint32_t tile, u
 	const struct gw_assembly_tile *t = &a->tensors[r->item].tiles[tile];
 
 	*out = t->coded;
-	return out->size ? gw_fs_pread(a->fs, a->bodies.file, body, out->size, t->body_at) : 0;
+	return gw_scratch_read(&a->bodies, body, out->size, t->body_at);
 }
 
 void gw_assembly_join(struct gw_assembly *a)
@@ -84,6 +86,43 @@ static int make_body(struct gw_assembly *a, const struct gw_diff_row *r, uint32_
 	return gw_body_pack_tile(w->packer, m, &t->changes, t->old, t->new_bits, NULL, bytes, t->width, w->body, size);
 }
 
+/* The sum of words of 8 bytes. */
+static uint64_t checksum_of(const uint8_t *p, size_t n)
+{
+	uint64_t lanes[8] = {0}, sum = 0;
+	size_t at = 0;
+
+	for (; at + sizeof lanes <= n; at += sizeof lanes) {
+		gw_ask_ahead(p, at / sizeof lanes);
+#pragma GCC unroll 8
+		for (size_t k = 0; k < 8; k++)
+			lanes[k] += gw_le64(p + at + 8 * k);
+	}
+	for (; at < n; at++)
+		sum += (uint64_t)p[at] << at % 8 * 8;
+	for (size_t k = 0; k < 8; k++)
+		sum += lanes[k];
+	return sum;
+}
+
+/* A fingerprint may cost more than the coding. That of the version before stands while a plain checksum says that the
+ * tile is as it was left. out->checksum comes as that of the old bits. */
+static void sum_tile(const struct gw_diff_tile *t, const struct gw_assembly_tile *before, struct gw_assembly_tile *out)
+{
+	const struct gw_tile_changes *c = &t->changes;
+	uint64_t sum = out->checksum;
+
+	if (before && before->checksum == sum)
+		memcpy(out->coded.print_old, before->coded.print_new, sizeof out->coded.print_old);
+	else
+		gw_diff_sum_old(t, out->coded.print_old);
+	gw_diff_sum_new(t, out->coded.print_old, out->coded.print_new);
+	for (size_t i = 0, at = 0; i < c->n; i++, at += t->width)
+		sum += (gw_element_load(c->new_bits + at, t->width) - gw_element_load(c->old_bits + at, t->width))
+		       << c->at[i] * t->width % 8 * 8;
+	out->checksum = sum;
+}
+
 static int code_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, unsigned worker)
 {
 	struct gw_assembly_tile *kept = &a->tensors[r->item].tiles[tile];
@@ -94,15 +133,14 @@ static int code_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint32_
 
 	gw_tiling_rect(&r->tiling, tile, &t.rect);
 	t.old = gw_tile_gather(r->old->p, t.width, &t.rect, w->room.old);
-	gw_diff_sum_old(&t, kept->coded.print_old); /* first: it brings the tile into the cache at full speed */
+	kept->checksum = checksum_of(t.old, t.rect.rows * t.rect.cols * t.width); /* first: it fills the cache */
 	err = make_body(a, r, tile, worker, &t, &size);
 	if (err)
 		return err;
-	gw_diff_sum_new(&t, kept->coded.print_old, kept->coded.print_new);
+	sum_tile(&t, a->base->tiles ? &a->base->tiles[kept - a->tiles] : NULL, kept);
 	kept->coded.size = (uint32_t)size;
 	kept->coded.changed = (uint32_t)t.changes.n;
-	kept->body_at = atomic_fetch_add(&a->bodies.end, size);
-	return size ? gw_fs_pwrite(a->fs, a->bodies.file, w->body, size, kept->body_at) : 0;
+	return gw_scratch_append(&a->bodies, w->body, size, &kept->body_at);
 }
 
 struct coding {
@@ -254,5 +292,8 @@ int gw_assembly_advance(struct gw_assembly *a)
 {
 	int err = a->has_learned ? 0 : learn(a);
 
+	free(a->base->tiles);
+	a->base->tiles = a->tiles;
+	a->tiles = NULL;
 	return err ? err : a->diff.pool->run(a->diff.pool, a->diff.row_count, advance_tensor, a);
 }

@@ -9,6 +9,7 @@
 #include "patch/assembly.h"
 #include "patch/batch.h"
 #include "patch/diff_inside.h"
+#include "patch/scratch.h"
 
 struct gw_image {
 	struct gw_arena arena;
@@ -18,6 +19,7 @@ struct gw_image {
 	struct gw_diff kept;		   /* what all its patches share: files and models */
 	uint64_t learned[GW_PATCH_DTYPES]; /* changes of the version that the models are from */
 	int has_learned;
+	struct gw_assembly_tile *tiles; /* of the assembly that led to this version, or NULL */
 };
 
 static inline unsigned gw_tensor_width(const struct gw_tensor *t)
@@ -30,6 +32,7 @@ struct gw_assembly_tile {
 	uint32_t last_bytes, changes;
 	uint64_t body_at;
 	struct gw_diff_coded coded;
+	uint64_t checksum; /* of its new bits */
 };
 
 struct gw_assembly_part;
@@ -48,12 +51,6 @@ struct gw_assembly_rank {
 	uint64_t done; /* elements */
 };
 
-struct gw_scratch {
-	char *path;
-	struct gw_file *file;
-	_Atomic uint64_t end;
-};
-
 struct gw_assembly {
 	struct gw_image *base;
 	struct gw_fs *fs;
@@ -61,6 +58,7 @@ struct gw_assembly {
 	struct gw_diff diff; /* row i is tensor i; files and models are the base's */
 	struct gw_diff_source source;
 	struct gw_assembly_tensor *tensors;
+	struct gw_assembly_tile *tiles; /* of all tensors */
 	struct gw_scratch spool, bodies;
 	/* of take */
 	struct gw_assembly_rank *ranks;

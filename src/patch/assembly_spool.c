@@ -1,6 +1,6 @@
 /*
  * The spool: changes by tile, in a scratch file. What one record has of one tile is a fragment: a head, the gaps
- * between places (of one byte where all fit, else of four), and the new bits. The fragments of a tile are a list,
+ * between places (all of 1, 2 or 4 bytes), and the new bits. The fragments of a tile are a list,
  * newest first.
  */
 #include <string.h>
@@ -23,13 +23,13 @@ static int add_fragment(struct gw_assembly *a, struct gw_assembly_tile *t, const
 			const uint8_t *bits, unsigned width)
 {
 	const uint32_t *places = a->places;
-	uint32_t last = places[order[0]];
+	uint32_t last = places[order[0]], gaps = 0;
 	struct fragment f = {t->last_at, t->last_bytes, n, last & PLACE_MASK, 1};
 	uint8_t *p;
 
-	for (uint32_t i = 1; i < n && f.gap_bytes == 1; i++)
-		if (places[order[i]] - places[order[i - 1]] > UINT8_MAX)
-			f.gap_bytes = 4;
+	for (uint32_t i = 1; i < n; i++)
+		gaps |= places[order[i]] - places[order[i - 1]];
+	f.gap_bytes = gaps > UINT16_MAX ? 4 : gaps > UINT8_MAX ? 2 : 1;
 	t->last_at = a->spool.end + a->pending.n;
 	t->last_bytes = (uint32_t)sizeof f + n * (f.gap_bytes + width);
 	t->changes += n;
@@ -107,9 +107,10 @@ int gw_spool_add(struct gw_assembly *a, uint32_t tensor, const uint8_t *bits, si
 int gw_spool_flush(struct gw_assembly *a)
 {
 	size_t n = a->pending.n;
+	uint64_t at;
 
 	a->pending.n = 0;
-	return n ? gw_fs_pwrite(a->fs, a->spool.file, a->pending.p, n, atomic_fetch_add(&a->spool.end, n)) : 0;
+	return gw_scratch_append(&a->spool, a->pending.p, n, &at);
 }
 
 /* Reads the fragment before *f in its place. What a disk gives back leads nowhere out of bounds. */
@@ -118,12 +119,12 @@ static int read_before(const struct gw_assembly *a, struct fragment *f, size_t m
 	size_t bytes = f->before_bytes;
 	int err = bytes < sizeof *f || bytes > 8 * GW_TILE_ELEMENTS_MAX
 			  ? GW_EIO
-			  : gw_fs_pread(a->fs, a->spool.file, room, bytes, f->before_at);
+			  : gw_scratch_read(&a->spool, room, bytes, f->before_at);
 
 	if (err)
 		return err;
 	memcpy(f, room, sizeof *f);
-	if (!f->changes || f->changes > most || (f->gap_bytes != 1 && f->gap_bytes != 4))
+	if (!f->changes || f->changes > most || (f->gap_bytes != 1 && f->gap_bytes != 2 && f->gap_bytes != 4))
 		return GW_EIO;
 	return bytes == sizeof *f + (size_t)f->changes * (f->gap_bytes + width) ? 0 : GW_EIO;
 }

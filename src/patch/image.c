@@ -117,6 +117,7 @@ void gw_image_free(struct gw_image *im)
 		return;
 	gw_diff_free(&im->kept);
 	gw_arena_reset(&im->arena);
+	free(im->tiles);
 	free(im);
 }
 

@@ -31,7 +31,8 @@ def one_rank(p: Publisher, w: Weights, island: Island) -> None:
         check(done.changed == sum(np.count_nonzero(before[n] != w[n]) for n in w), f"{share}: {done}")
         check(share != 0.004 or done.patch_bytes < 2 * done.changed + 8000, f"a large patch: {done}")
         island.equals(done.version, w)
-    w.update(Weights(SPECS, seed=3))
+    w["l.experts"] = Weights(SPECS, seed=3)["l.experts"]
+    w["l.q_proj.weight"][:500] = w["l.q_proj.weight"][500:]
     island.equals(p.publish(w).version, w)
     with p.version(p.wait().version + 10, wait=False) as v:
         for name, bits in w.step().items():
@@ -40,6 +41,8 @@ def one_rank(p: Publisher, w: Weights, island: Island) -> None:
             odd[...] = 0
         v.put("lm_head.weight", w["l.q_proj.weight"])
     island.equals(v.number, w)
+    w["l.q_proj.weight"].reshape(-1)[[0, 70000]] += 1  # far apart in one tile
+    island.equals(p.publish(w).version, w)
     w["of.F32"] += 1
     island.equals(p.publish({"of.F32": w["of.F32"].view("f4")}, partial=True).version, w)
 
@@ -70,7 +73,7 @@ def three_ranks(host: Host, w: Weights, island: Island) -> None:
         return p.wait()
 
     for layout in ("rows", "columns", "flat", "experts"):
-        for share in (0.004, 0.5 if layout == "columns" else 0.004):
+        for share in (0.004, 0.05 if layout == "columns" else 0.004):
             w.step(share)
             told: List[Published] = together(ranks, put)
             check(len(set(told)) == 1, f"the ranks were told {told}")

@@ -168,7 +168,7 @@ def full_disk(host: Host, w: Weights) -> None:
     host.set("publish", base="file")
     host.start()
     with faults.open("r+b") as f:
-        for tensors in (w, {}):  # while changes come, and when the patch is written
+        for tensors in (w.step(0.5), {}):  # while changes come, and when the patch is written
             with refused("no space"), Publisher().version(partial=True) as v:
                 os.pwrite(f.fileno(), b"\1", 8)
                 v.put_all(tensors)
