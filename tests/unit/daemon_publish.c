@@ -375,7 +375,7 @@ START_TEST(a_damaged_base_is_not_built_upon)
 	ck_assert_ptr_nonnull(strstr(res.why.text, "--anchor"));
 	ck_assert_uint_eq(world_count(&w, GW_EV_MANIFEST), 1);
 	ck_assert_int_eq(gw_publish_remove(w.fs, world_path(&w, "publish/demo/base-0")), 0);
-	ck_assert_int_eq(publish("v0"), 0); /* one that is gone is made from the store */
+	ck_assert_int_eq(publish_as("v0", 0, 0, 0), 0); /* one that is gone is made from the store */
 	ck_assert(res.already);
 	write_whole(w.fs, world_path(&w, "publish/demo/base-0/model-1.safetensors"), "cut", 3);
 	ck_assert_int_ne(publish_as("v1", 0, 0, 0), 0);
