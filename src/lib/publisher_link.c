@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/num.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
@@ -11,7 +12,7 @@
 #include "lib/publisher.h"
 #include "trust/key.h"
 
-enum { PING_MS = 1000 };
+enum { PING_MS = 1000, PATIENCE_MS = 3000 }; /* a daemon on a busy host is given so long in any case */
 
 /* The connection failed, and the daemon did not say why. */
 static int lost(struct godwit_publisher *p, int err)
@@ -108,7 +109,8 @@ static int mind_silence(struct godwit_publisher *p)
 	uint64_t now = gw_clock_mono_ns();
 
 	if (p->pinged_ns)
-		return now - p->pinged_ns > p->info.timeout_ms * 1000000ull ? lost(p, GW_ETIMEOUT) : 0;
+		return now - p->pinged_ns > gw_max_u64(p->info.timeout_ms, PATIENCE_MS) * 1000000 ? lost(p, GW_ETIMEOUT)
+												  : 0;
 	p->pinged_ns = now;
 	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_ping});
 }

@@ -10,6 +10,7 @@ import socket
 import struct
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from typing import Any, Callable, List
 
@@ -68,7 +69,7 @@ def late_and_dead(host: Host, w: Weights) -> None:
             p.publish(w)
     with refused("rank 1 has not begun"), first.version(partial=True), refused("rank 0 of 2 has not begun"):
         Publisher(rank=1, ranks=2, timeout=0.5).publish({}, partial=True)  # of another step
-    for sign, words, timeout in ((signal.SIGKILL, "rank 1 is gone", 60), (signal.SIGSTOP, "rank 1 has not ended", 1)):
+    for sign, words, timeout in ((signal.SIGKILL, "rank 1 is gone", 60), (signal.SIGSTOP, "rank 1 has not ended", 2)):
         child = os.fork()
         if not child:
             try:
@@ -215,6 +216,27 @@ def kills(host: Host, w: Weights, island: Island, times: int) -> None:
     print(f"{times} kills of the daemon: {ends.count('published')} after the version was durable")
 
 
+def back_pressure(host: Host) -> None:
+    """More changes than the ring holds, and more tensors than one message lists. A folder tells what was published."""
+    w = Weights({"large": ("I64", (1 << 20,)), **{f"small.{i}": ("U8", (3,)) for i in range(600)}})
+    Publisher("large", checkpoint=w.save(host.lab.root / "large")).close()
+    for where in ({}, from_afar(host)):
+        w.step()["large"] += 1
+        with ThreadPoolExecutor(1) as pool, Publisher(**where).version() as v:
+            host.process.send(signal.SIGSTOP)
+            put = pool.submit(v.put_all, w)
+            waited = wait([put], 0.3).not_done
+            host.process.send(signal.SIGCONT)
+            put.result()
+        check(waited, "a put runs ahead of a daemon that stands still")
+        check(host.publish(POLICY, w.save(host.lab.root / "large"))["already"], "other bits were published than were put")
+    with refused("closed"), Publisher().version() as v:
+        v.put("large", ~w["large"])
+        host.stop()
+    host.start()
+    print("a put waits for a slow daemon; one that is stopped in the middle ends in order")
+
+
 def test() -> None:
     with trainer_host() as host:
         w = Weights(SPECS)
@@ -228,6 +250,8 @@ def test() -> None:
             print(f"{case.__name__}: refused, and the next version is right")
         kills(host, w, island, int(os.environ.get("PUT_KILLS", "8")))
         host.lab.wait("scratch files are gone", 10, lambda: not list((host.state / "publish" / POLICY).glob("scratch-*")))
+        island.host.stop()
+        back_pressure(host)
 
 
 if __name__ == "__main__":
