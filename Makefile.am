@@ -88,6 +88,10 @@ EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README te
 noinst_LTLIBRARIES += libgw_patch.la
 libgw_patch_la_SOURCES = \
 	src/patch/ahead.h src/patch/apply.h \
+	src/patch/assembly.c src/patch/assembly.h src/patch/assembly_inside.h \
+	src/patch/assembly_code.c src/patch/assembly_spool.c src/patch/assembly_take.c \
+	src/patch/batch.c src/patch/batch.h \
+	src/patch/box.c src/patch/box.h \
 	src/patch/device_cpu.c src/patch/device_cpu.h src/patch/device_cpu_list.c \
 	src/patch/body.c src/patch/body.h \
 	src/patch/companion.c src/patch/companion.h \
@@ -101,6 +105,7 @@ libgw_patch_la_SOURCES = \
 	src/patch/fingerprint_impl.h src/patch/fingerprint_x86.c \
 	src/patch/fold.c src/patch/fold.h \
 	src/patch/fold_chain.c src/patch/fold_inside.h src/patch/fold_resident.c \
+	src/patch/image.c src/patch/image.h \
 	src/patch/inplace.c \
 	src/patch/inside.h \
 	src/patch/device_layout.c src/patch/device_layout.h \
@@ -115,6 +120,7 @@ libgw_patch_la_SOURCES = \
 	src/patch/redo.c src/patch/redo.h \
 	src/patch/scan.c src/patch/scan.h \
 	src/patch/scan_impl.h src/patch/scan_x86.c \
+	src/patch/scratch.c src/patch/scratch.h \
 	src/patch/share.h \
 	src/patch/step.c \
 	src/patch/survey.c src/patch/survey_x86.c \
@@ -162,6 +168,10 @@ tests_fuzz_redo_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_L
 tests_fuzz_list_SOURCES = tests/fuzz/list.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_list_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 EXTRA_DIST += tests/fuzz/redo.hex tests/fuzz/list.hex
+check_PROGRAMS += tests/fuzz/batch
+tests_fuzz_batch_SOURCES = tests/fuzz/batch.c tests/fuzz/replay.c tests/fuzz/fuzz.h tests/unit/fakefs.h
+tests_fuzz_batch_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
+EXTRA_DIST += tests/fuzz/batch.hex
 # Not built unless asked for: it prints patch.hex.
 EXTRA_PROGRAMS = tests/fuzz/patch_corpus
 tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_base.h tests/fuzz/elements.h \
@@ -491,6 +501,7 @@ endif
 # --- io/os ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_os.la
 libgw_os_la_SOURCES = \
+	src/io/os/channel.c src/io/os/channel.h \
 	src/io/os/clock.c src/io/os/clock.h \
 	src/io/os/draft.c \
 	src/io/os/fs_os.c src/io/os/fs_os.h \
@@ -506,6 +517,7 @@ libgw_os_la_SOURCES = \
 	src/io/os/private.c src/io/os/private.h \
 	src/io/os/seqpacket.c src/io/os/seqpacket.h \
 	src/io/os/store.c src/io/os/store.h src/io/os/store_impl.h \
+	src/io/os/stream.c src/io/os/stream.h \
 	src/io/os/thread.c src/io/os/thread.h \
 	src/io/os/worker.c src/io/os/worker.h
 EXTRA_DIST += src/io/os/README proto/STORE.md
@@ -641,7 +653,8 @@ lib_LTLIBRARIES += libgodwit.la
 include_HEADERS = src/lib/godwit.h
 pkgconfigdir = $(libdir)/pkgconfig
 pkgconfig_DATA = src/lib/godwit.pc
-libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/godwit.h src/lib/link.c src/lib/object.h src/lib/reader.c
+libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/godwit.h src/lib/link.c src/lib/object.h src/lib/reader.c \
+	src/lib/publisher.c src/lib/publisher.h src/lib/publisher_link.c src/lib/publisher_put.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_'
@@ -696,6 +709,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/publish_mirror.c src/daemon/publish_mirror.h \
 	src/daemon/publish_record.c src/daemon/publish_record.h \
 	src/daemon/publish_shorten.c \
+	src/daemon/publish_way.c src/daemon/publish_way.h \
 	src/daemon/reader.c src/daemon/reader.h \
 	src/daemon/release.c src/daemon/release.h \
 	src/daemon/requests.c src/daemon/requests.h \
@@ -704,6 +718,8 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/shortcuts.c src/daemon/shortcuts.h \
 	src/daemon/sink.h \
 	src/daemon/slots.c src/daemon/slots.h \
+	src/daemon/trainers.c src/daemon/trainers.h src/daemon/trainers_inside.h \
+	src/daemon/trainers_base.c src/daemon/trainers_rank.c src/daemon/trainers_round.c \
 	src/daemon/trim.c src/daemon/trim.h \
 	src/daemon/start.c \
 	src/daemon/upkeep.c src/daemon/upkeep.h \
@@ -898,7 +914,7 @@ dist_check_SCRIPTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.
 TESTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.sh
 EXTRA_DIST += contrib/systemd/README
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
-	contrib/python/godwit_client.py
+	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
 TESTS += contrib/python/test_client.py contrib/python/test_openai.py
 EXTRA_DIST += contrib/gate/README contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf
@@ -909,11 +925,23 @@ check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 .PHONY: check-routers
 distclean-local:
-	rm -rf proxies venv-openai venv-routers
+	rm -rf proxies venv-openai venv-routers venv-trainers
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
+TESTS += tests/e2e/put.py tests/e2e/put_bad.py
 endif
+dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py
+EXTRA_DIST += proto/PUBLISH.md tests/bench/publish.py tests/e2e/putting.py
+check_LTLIBRARIES += tests/bench/ceiling.la
+tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h
+tests_bench_ceiling_la_CFLAGS = $(AM_CFLAGS) -O3
+tests_bench_ceiling_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-version
+LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
+	tools/lab/synth$(EXEEXT)
+bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
+.PHONY: bench-publish
 
 EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engines/venv.sh \
 	contrib/engines/godwit_engines/__init__.py contrib/engines/godwit_engines/disk.py \
@@ -944,6 +972,21 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 bench-engines: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/bench_vllm.py
 .PHONY: check-engines bench-engines
+
+EXTRA_DIST += contrib/trainers/README contrib/trainers/grpo.py contrib/trainers/packages.txt contrib/trainers/pyproject.toml \
+	contrib/trainers/godwit_trainers/__init__.py contrib/trainers/godwit_trainers/common.py \
+	contrib/trainers/godwit_trainers/fsdp.py contrib/trainers/godwit_trainers/slime.py \
+	contrib/trainers/godwit_trainers/trl.py contrib/trainers/godwit_trainers/verl.py contrib/trainers/tests/test_hooks.py
+# By hand. TRL and verl lie beside VENV, since engines behave otherwise where they find Ray.
+venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
+	rm -rf venv-trainers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-trainers \
+		-r $(srcdir)/contrib/trainers/packages.txt
+	touch $@
+check-trainers: $(LAB_TOOLS) venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hooks.py
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
+.PHONY: check-trainers
 
 # --- proto: pages and tables ----------------------------------------------------------------------
 EXTRA_DIST += proto/messages.def proto/README proto/MIRROR.md proto/PATCH.md proto/THREATS.md
@@ -1053,13 +1096,14 @@ dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py 
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 EXTRA_DIST += tests/e2e/README tests/e2e/common.py tests/e2e/debian.py tests/e2e/spans.py
 check-long: check-long-crash
-check-long-crash: tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm
+check-long-crash: tests/crash/publish tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm
 	for t in $^; do $(AM_TESTS_ENVIRONMENT) CK_TIMEOUT_MULTIPLIER=10 CRASH_STATES=256 $$t || exit 1; done
 .PHONY: check-long-crash
 check-long: check check-long-e2e
 check-long-e2e: all tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
+	[ -n "$(SANITIZE_FLAGS)" ] || { $(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py; }
 	$(AM_TESTS_ENVIRONMENT) KILLS=1000 $(srcdir)/tests/e2e/engine.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/soak.py
 .PHONY: check-long-e2e
