@@ -15,6 +15,7 @@ struct file {
 	int is_shard;
 	int mapped;
 	struct gw_mapping map;
+	struct gw_stat st;	       /* when it was mapped */
 	struct gw_safetensors *header; /* of a shard */
 	unsigned char *served;	       /* of a shard, while opening: one flag a tensor, in data order */
 };
@@ -22,6 +23,7 @@ struct file {
 struct gw_checkpoint {
 	struct gw_fs *fs;
 	char *path;
+	gw_checkpoint_filter *wanted;
 	int is_file;
 	struct file *files; /* bytewise order of names; shards and others mixed */
 	uint32_t file_count;
@@ -103,6 +105,8 @@ static int list_entry(void *ctx, const char *name)
 	free(path);
 	if (err)
 		return gw_diag_set(l->why, err, "%s/%s: %s", c->path, name, gw_err_text(err));
+	if (c->wanted && !c->wanted(name, &st))
+		return 0;
 	err = refuse_odd(c->path, name, &st, l->why);
 	if (!err && c->file_count == GW_CHECKPOINT_SHARDS_MAX + GW_CHECKPOINT_OTHERS_MAX)
 		err = gw_diag_set(l->why, GW_ELIMIT, "%s holds too many files for a checkpoint", c->path);
@@ -140,6 +144,7 @@ static int map_file(struct gw_checkpoint *c, struct file *f, struct gw_diag *why
 	}
 	err = gw_fs_map(c->fs, file, &f->map);
 	f->mapped = !err;
+	f->st = st;
 	if (!err && !f->is_shard && f->map.n > GW_OTHER_FILE_MAX)
 		err = gw_diag_set(why, GW_ELIMIT, "%s grew over 64 MiB", path);
 err2:
@@ -413,6 +418,12 @@ static int open_all(struct gw_checkpoint *c, struct gw_diag *why)
 
 int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
+	return gw_checkpoint_open_some(out, fs, path, NULL, why);
+}
+
+int gw_checkpoint_open_some(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *wanted,
+			    struct gw_diag *why)
+{
 	struct gw_checkpoint *c = calloc(1, sizeof *c);
 	int err = GW_ENOMEM;
 
@@ -420,6 +431,7 @@ int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char 
 	if (!c)
 		return err;
 	c->fs = fs;
+	c->wanted = wanted;
 	c->path = strdup(path);
 	if (c->path)
 		err = open_all(c, why);
@@ -464,6 +476,25 @@ int gw_checkpoint_check(const struct gw_checkpoint *c, struct gw_diag *why)
 	return 0;
 }
 
+int gw_checkpoint_check_unwritten(const struct gw_checkpoint *c, struct gw_diag *why)
+{
+	int err = gw_checkpoint_check(c, why);
+
+	for (uint32_t i = 0; !err && i < c->file_count; i++) {
+		const struct file *f = &c->files[i];
+		char *path = c->is_file ? strdup(c->path) : gw_path_join(c->path, f->name);
+		struct gw_stat st;
+
+		if (!path)
+			return GW_ENOMEM;
+		if (!gw_fs_stat(c->fs, path, &st) && st.inode == f->st.inode &&
+		    (st.size != f->st.size || st.mtime_ns != f->st.mtime_ns))
+			err = gw_diag_set(why, GW_ETRUNC, "%s is not complete: it was written to while it was read", path);
+		free(path);
+	}
+	return err;
+}
+
 int gw_checkpoint_is_file(const struct gw_checkpoint *c)
 {
 	return c->is_file;
@@ -491,6 +522,11 @@ const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const 
 	return c->served_count ? bsearch(&key, c->tensors, c->served_count, sizeof key, by_name) : NULL;
 }
 
+void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p)
+{
+	c->tensors[i].p = p;
+}
+
 uint32_t gw_checkpoint_shards(const struct gw_checkpoint *c)
 {
 	return c->shard_count;
@@ -509,4 +545,12 @@ uint32_t gw_checkpoint_others(const struct gw_checkpoint *c)
 const struct gw_other_file *gw_checkpoint_other(const struct gw_checkpoint *c, uint32_t i)
 {
 	return i < c->other_count ? &c->others[i] : NULL;
+}
+
+const struct gw_other_file *gw_checkpoint_find_other(const struct gw_checkpoint *c, const char *name)
+{
+	for (uint32_t i = 0; i < c->other_count; i++)
+		if (!strcmp(c->others[i].name, name))
+			return &c->others[i];
+	return NULL;
 }

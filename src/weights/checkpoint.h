@@ -61,11 +61,17 @@ struct gw_other_file {
 struct gw_checkpoint;
 
 int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why);
+/* Of a folder only the entries that `wanted` says yes to; NULL: all. */
+typedef int gw_checkpoint_filter(const char *name, const struct gw_stat *st);
+int gw_checkpoint_open_some(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *wanted,
+			    struct gw_diag *why);
 /* Unmaps all. NULL is fine. */
 void gw_checkpoint_close(struct gw_checkpoint *c);
 
 /* GW_ESHRUNK, naming the file, where a mapped one has shrunk since it was opened. */
 int gw_checkpoint_check(const struct gw_checkpoint *c, struct gw_diag *why);
+/* The same, and GW_ETRUNC where one has been written to, by its size and time. Removing or replacing it does no harm. */
+int gw_checkpoint_check_unwritten(const struct gw_checkpoint *c, struct gw_diag *why);
 
 /* 1 where it is a single file: one shard, no other files. */
 int gw_checkpoint_is_file(const struct gw_checkpoint *c);
@@ -77,11 +83,15 @@ uint32_t gw_checkpoint_tensors(const struct gw_checkpoint *c);
 const struct gw_tensor *gw_checkpoint_tensor(const struct gw_checkpoint *c, uint32_t i);
 /* The served one of that name, or NULL. */
 const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const char *name);
+/* From now on the bytes of served tensor i are those at p, which stay the caller's. Its shard's are as they were. */
+void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p);
 
 /* Shards and other files, each in bytewise order of their names. */
 uint32_t gw_checkpoint_shards(const struct gw_checkpoint *c);
 const struct gw_shard *gw_checkpoint_shard(const struct gw_checkpoint *c, uint32_t i);
 uint32_t gw_checkpoint_others(const struct gw_checkpoint *c);
 const struct gw_other_file *gw_checkpoint_other(const struct gw_checkpoint *c, uint32_t i);
+/* NULL where there is none of that name. */
+const struct gw_other_file *gw_checkpoint_find_other(const struct gw_checkpoint *c, const char *name);
 
 #endif

@@ -19,6 +19,7 @@ struct fake_file {
 	size_t n;
 	int shrunk;
 	int mapped; /* how many mappings are out */
+	uint64_t mtime_ns;
 };
 
 struct fake_fs {
@@ -47,6 +48,7 @@ static int fake_stat(struct gw_fs *fs, const char *path, struct gw_stat *st)
 	memset(st, 0, sizeof *st);
 	st->type = f->type;
 	st->size = f->n;
+	st->mtime_ns = f->mtime_ns;
 	return 0;
 }
 

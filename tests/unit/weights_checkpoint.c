@@ -276,6 +276,24 @@ START_TEST(a_file_that_shrinks_is_noticed)
 }
 END_TEST
 
+START_TEST(a_file_that_is_written_to_is_noticed)
+{
+	struct gw_diag why = {""};
+	struct gw_checkpoint *c;
+	struct fake_file *f;
+
+	f = shard("dir/1.safetensors", "{" U8("a", 0, 2) "}", 2);
+	c = opened("dir");
+	ck_assert_int_eq(gw_checkpoint_check_unwritten(c, &why), 0);
+	f->mtime_ns++;
+	ck_assert_int_eq(gw_checkpoint_check_unwritten(c, &why), GW_ETRUNC);
+	ck_assert_ptr_nonnull(strstr(why.text, "1.safetensors"));
+	f->path = "removed";
+	ck_assert_int_eq(gw_checkpoint_check_unwritten(c, &why), 0);
+	gw_checkpoint_close(c);
+}
+END_TEST
+
 TCase *checkpoint_case(void)
 {
 	TCase *t = tcase_create("checkpoint");
@@ -291,5 +309,6 @@ TCase *checkpoint_case(void)
 	tcase_add_test(t, paths_that_are_no_checkpoint);
 	tcase_add_test(t, the_path_itself_may_be_a_link);
 	tcase_add_test(t, a_file_that_shrinks_is_noticed);
+	tcase_add_test(t, a_file_that_is_written_to_is_noticed);
 	return t;
 }
