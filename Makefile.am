@@ -3,7 +3,7 @@
 
 AM_CPPFLAGS = -I$(top_srcdir)/src -I$(top_srcdir) -I$(top_builddir) -D_GNU_SOURCE
 AM_CFLAGS = -std=gnu11 $(WARN_CFLAGS) $(SANITIZE_FLAGS) \
-	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS)
+	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS) $(CHECKSUMS_CFLAGS)
 AM_CXXFLAGS = -std=gnu++17 $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
 AM_LDFLAGS = $(SANITIZE_FLAGS)
 
@@ -83,6 +83,17 @@ tools_lab_synth_LDADD = libgw_weights.la libgw_os.la libgw_base.la
 dist_check_SCRIPTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 TESTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README tests/probe/README tests/py/safetensors_ref.py tests/py/checkpoint_ref.py
+
+# --- export ---------------------------------------------------------------------------------------
+noinst_LTLIBRARIES += libgw_export.la
+libgw_export_la_SOURCES = \
+	src/export/cover.c src/export/cover.h \
+	src/export/delta.c src/export/delta.h src/export/delta_folder.c src/export/delta_index.c
+libgw_export_la_LIBADD = $(CHECKSUMS_LIBS) $(ZSTD_LIBS)
+check_PROGRAMS += tests/fuzz/delta
+tests_fuzz_delta_SOURCES = tests/fuzz/delta.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_delta_LDADD = libgw_export.la libgw_weights.la libgw_base.la
+EXTRA_DIST += src/export/README proto/FOLDERS.md tests/fuzz/delta.hex
 
 # --- patch ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_patch.la
@@ -179,8 +190,8 @@ tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_bas
 tests_fuzz_patch_corpus_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 EXTRA_DIST += tests/fuzz/patch.hex tests/fuzz/tile.hex tests/fuzz/diff.hex tests/fuzz/run.sh tests/fuzz/targets
 # Fuzzing, where clang and its libFuzzer are: make fuzz MINUTES=n; what else can be said, run.sh tells.
-FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
-	FUZZ_LIBS='$(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
+FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(CHECKSUMS_CFLAGS) $(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
+	FUZZ_LIBS='$(CHECKSUMS_LIBS) $(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
 fuzz:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh run
 fuzz-coverage:
@@ -730,11 +741,11 @@ tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights
 
 sbin_PROGRAMS += src/daemon/godwitd
 src_daemon_godwitd_SOURCES = src/daemon/godwitd.c
-src_daemon_godwitd_LDADD = libgw_daemon.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
+src_daemon_godwitd_LDADD = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
 	libgw_zmq.la libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la \
 	$(ZMQ_LIBS) $(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS)
 
-DAEMON_LIBS = libgw_daemon.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
+DAEMON_LIBS = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
 	libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la $(ZMQ_LIBS) \
 	$(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)
 if HAVE_CHECK

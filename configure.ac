@@ -16,6 +16,7 @@ PKG_PROG_PKG_CONFIG
 
 PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
 PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])
+PKG_CHECK_MODULES([CHECKSUMS], [libxxhash >= 0.8 zlib >= 1.2.9])
 PKG_CHECK_MODULES([ZMQ], [libzmq >= 4.3.4])
 PKG_CHECK_MODULES([MSGPACK], [msgpack], [], [PKG_CHECK_MODULES([MSGPACK], [msgpack-c])])
 PKG_CHECK_MODULES([INIH], [inih])

@@ -19,19 +19,19 @@ allowed() {
 	case $1 in
 	base) echo "" ;;
 	weights | trust | wire) echo "base wire" ;;
-	patch) echo "base weights" ;;
+	patch | export) echo "base weights" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
 	node) echo "base weights patch trust wire mesh swarm board engine gate" ;;
 	io/os) echo "base weights patch trust wire" ;;
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
-	daemon) echo "base weights patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
+	daemon) echo "base weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
 	tools) echo "base weights patch trust wire io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights patch trust wire mesh swarm board engine gate node"
+pure="weights export patch trust wire mesh swarm board engine gate node"
 
 # The layer of a path as #include lines spell it.
 layer_of() {
@@ -62,7 +62,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
+layers="base weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
 mkdir "$work/io"
 for layer in $layers; do
 	[ -d "$src/src/$layer" ] || [ -d "$src/$layer" ] || continue
@@ -96,6 +96,7 @@ for layer in $pure; do
 	more='-'
 	case $layer in
 	trust) more='crypto_.*|randombytes_buf|sodium_.*' ;; # keys are made here, by libsodium
+	export) more='XXH.*|adler32_z' ;;
 	patch) more='pthread_once' ;;                        # which instructions the processor has
 	esac
 	for name in $(grep -vxE "($innocent|$more)" "$work/$layer.wanted" || true

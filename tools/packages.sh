@@ -1,16 +1,16 @@
 # Packages that the build and the tests need, and how they are installed. Sourced by tools/check, tools/quickstart and .ci/run;
 # not run.
 BUILD_PACKAGES="gcc libc6-dev make autoconf automake libtool pkg-config libzmq3-dev libsodium-dev libzstd-dev \
-libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev"
+libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev libxxhash-dev zlib1g-dev"
 RUN_PACKAGES="python3 procps ca-certificates"
 # Of nginx and HAProxy, which tests/e2e/debian.py unpacks: installed, they would start services.
 PROXY_LIBRARIES="liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libssl3"
 TEST_PACKAGES="$RUN_PACKAGES check g++ python3-h11 python3-numpy python3-venv python3-zstandard clang libclang-rt-14-dev valgrind iproute2 \
-git openssl rsync systemd xz-utils $PROXY_LIBRARIES"
+git openssl python3-xxhash rsync systemd xz-utils $PROXY_LIBRARIES"
 # For a virtual environment with engines: make check-engines.
 ENGINE_PACKAGES="python3-venv python3-dev"
-# Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out, and of bench-publish.
-BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync python3-xxhash"
+# Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out.
+BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
 
 # install_packages "a b c": only what is missing, so that a second run needs no network.
 install_packages() {

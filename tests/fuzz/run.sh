@@ -15,7 +15,7 @@ targets=${FUZZ_TARGETS:-$(sed -n 's/^\([a-z]\{1,\}\)	.*/\1/p' "$top/tests/fuzz/t
 flags="-std=gnu11 -g -O2 -D_GNU_SOURCE -fno-omit-frame-pointer -I$top/src -I$top -I. $FUZZ_CFLAGS"
 
 sources() {
-	for layer in base weights patch wire trust gate engine board mesh swarm node; do
+	for layer in base weights export patch wire trust gate engine board mesh swarm node; do
 		ls "$top/src/$layer"/*.c
 	done
 	ls "$top"/src/io/os/*.c "$top"/src/io/zmq/*.c "$top"/src/daemon/config*.c "$top"/src/daemon/identity.c \

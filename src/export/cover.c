@@ -1,0 +1,196 @@
+#include "export/cover.h"
+
+#include <stdio.h>
+#include <string.h>
+
+/* Of each kind of gap so many are named; renamed ones are looked for among so many, since that is quadratic. */
+enum { NAMED = 3, GAPS_MAX = 2048 };
+
+static int ends_with(const char *name, const char *end)
+{
+	size_t n = strlen(name), m = strlen(end);
+
+	return n >= m && !strcmp(name + n - m, end);
+}
+
+static int ends_with_any(const char *name, const char *const *ends)
+{
+	while (*ends && !ends_with(name, *ends))
+		ends++;
+	return *ends != NULL;
+}
+
+int gw_cover_is_of_model(const char *name, const struct gw_stat *st)
+{
+	static const char *const state[] = {".pt", ".pth", ".bin", ".distcp", ".tmp", "STABLE", "trainer_state.json",
+					    NULL};
+
+	return st->type != GW_FILE_DIR && name[0] != '.' && !ends_with_any(name, state);
+}
+
+int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why)
+{
+	if (gw_checkpoint_is_file(next) || gw_checkpoint_find_other(next, GW_INDEX_NAME))
+		return 0;
+	for (uint32_t i = 0; i < gw_checkpoint_shards(next); i++) {
+		const char *name = gw_checkpoint_shard(next, i)->name;
+
+		if (strstr(name, "-of-0"))
+			return gw_diag_set(why, GW_ETRUNC, "%s is not complete: it has %s, but no " GW_INDEX_NAME,
+					   gw_checkpoint_path(next), name);
+	}
+	return 0;
+}
+
+/* --- tied tensors --- */
+
+static int same_form(const struct gw_tensor *a, const struct gw_tensor *b)
+{
+	return a->dtype == b->dtype && a->rank == b->rank &&
+	       (!a->rank || !memcmp(a->shape, b->shape, a->rank * sizeof *a->shape));
+}
+
+/* At any depth: multimodal models say it in their text_config. */
+static int is_untied(const struct gw_checkpoint *base)
+{
+	static const char key[] = "\"tie_word_embeddings\"";
+	const struct gw_other_file *f = gw_checkpoint_find_other(base, "config.json");
+	const uint8_t *at = f ? memmem(f->p, f->bytes, key, sizeof key - 1) : NULL;
+
+	if (!at)
+		return 0;
+	for (at += sizeof key - 1; at < f->p + f->bytes; at++)
+		if (!strchr(": \t\r\n", *at))
+			return *at == 'f';
+	return 0;
+}
+
+/* The tensor of `without` whose namesake in `with` is tied to t. Equal bits alone say nothing: all norms begin as ones.
+ */
+static const struct gw_tensor *twin(const struct gw_checkpoint *with, const struct gw_tensor *t,
+				    const struct gw_checkpoint *without)
+{
+	static const char *const tied[] = {"lm_head.weight",	"embed_tokens.weight", "wte.weight",
+					   "embeddings.weight", "shared.weight",       NULL};
+
+	for (uint32_t i = 0; ends_with_any(t->name, tied) && i < gw_checkpoint_tensors(with); i++) {
+		const struct gw_tensor *other = gw_checkpoint_tensor(with, i);
+		const struct gw_tensor *there =
+			ends_with_any(other->name, tied) ? gw_checkpoint_find(without, other->name) : NULL;
+
+		if (there && same_form(t, other) && !memcmp(t->p, other->p, t->bytes))
+			return there;
+	}
+	return NULL;
+}
+
+const struct gw_tensor *gw_cover_source(const struct gw_checkpoint *base, const struct gw_tensor *t,
+					const struct gw_checkpoint *next)
+{
+	const struct gw_tensor *found = gw_checkpoint_find(next, t->name);
+
+	return found || is_untied(base) ? found : twin(base, t, next);
+}
+
+/* --- gaps --- */
+
+struct gaps {
+	const struct gw_tensor *v[GAPS_MAX]; /* NULL: explained since */
+	uint32_t n, beyond;
+};
+
+struct finding {
+	const char *what;
+	uint32_t count;
+	char names[200];
+};
+
+static void find_gaps(struct gaps *g, const struct gw_checkpoint *with, const struct gw_checkpoint *without, int untied,
+		      const char **tied)
+{
+	g->n = g->beyond = 0;
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(with); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(with, i);
+
+		if (gw_checkpoint_find(without, t->name))
+			continue;
+		if (!untied && twin(with, t, without))
+			*tied = t->name;
+		else if (g->n < GAPS_MAX)
+			g->v[g->n++] = t;
+		else
+			g->beyond++;
+	}
+}
+
+static void note(struct finding *f, const char *name, const char *now)
+{
+	size_t n = strlen(f->names);
+
+	if (f->count++ < (now ? 1 : NAMED))
+		(void)snprintf(f->names + n, sizeof f->names - n, "%s%s%s%s", n ? ", " : "", name,
+			       now ? " is now " : "", now ? now : "");
+}
+
+/* Under a wrapper's prefix; or the only two that differ. */
+static void note_renamed(struct finding *f, struct gaps *missing, struct gaps *extra)
+{
+	for (uint32_t i = 0; i < missing->n; i++)
+		for (uint32_t k = 0; missing->v[i] && k < extra->n; k++) {
+			const struct gw_tensor *a = missing->v[i], *b = extra->v[k];
+
+			if (b && same_form(a, b) &&
+			    (missing->n + extra->n == 2 || ends_with(a->name, b->name) ||
+			     ends_with(b->name, a->name))) {
+				note(f, a->name, b->name);
+				missing->v[i] = extra->v[k] = NULL;
+			}
+		}
+}
+
+static void note_gaps(struct finding *f, const struct gaps *g)
+{
+	for (uint32_t i = 0; i < g->n; i++)
+		if (g->v[i])
+			note(f, g->v[i]->name, NULL);
+	f->count += g->beyond;
+}
+
+static void note_form(struct finding *f, const struct gw_tensor *old, const struct gw_tensor *t)
+{
+	char form[80];
+	size_t n;
+
+	if (!t || same_form(old, t))
+		return;
+	n = (size_t)snprintf(form, sizeof form, "%s", gw_dtype_name(t->dtype));
+	for (unsigned i = 0; i < t->rank && n < sizeof form; i++)
+		n += (size_t)snprintf(form + n, sizeof form - n, "%c%llu", i ? 'x' : ' ',
+				      (unsigned long long)t->shape[i]);
+	note(f, t->name, form);
+}
+
+int gw_cover_check(const struct gw_checkpoint *base, const struct gw_checkpoint *next, const char **tied,
+		   struct gw_diag *why)
+{
+	struct finding f[] = {
+		{.what = "renamed"}, {.what = "missing"}, {.what = "extra"}, {.what = "of another dtype or shape"}};
+	struct gaps missing, extra;
+	char text[sizeof why->text];
+	size_t n = 0;
+
+	*tied = NULL;
+	find_gaps(&missing, base, next, is_untied(base), tied);
+	find_gaps(&extra, next, base, is_untied(base), tied);
+	note_renamed(&f[0], &missing, &extra);
+	note_gaps(&f[1], &missing);
+	note_gaps(&f[2], &extra);
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(base); i++)
+		note_form(&f[3], gw_checkpoint_tensor(base, i),
+			  gw_checkpoint_find(next, gw_checkpoint_tensor(base, i)->name));
+	for (size_t i = 0; i < sizeof f / sizeof *f && n < sizeof text; i++)
+		if (f[i].count)
+			n += (size_t)snprintf(text + n, sizeof text - n, "%s%u %s (%s)", n ? "; " : "", f[i].count,
+					      f[i].what, f[i].names);
+	return n ? gw_diag_set(why, GW_EBASE, "%s", text) : 0;
+}
