@@ -716,11 +716,13 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/publish_mirror.c src/daemon/publish_mirror.h \
 	src/daemon/publish_record.c src/daemon/publish_record.h \
 	src/daemon/publish_shorten.c \
+	src/daemon/publish_source.c src/daemon/publish_source.h \
 	src/daemon/publish_way.c src/daemon/publish_way.h \
 	src/daemon/reader.c src/daemon/reader.h \
 	src/daemon/release.c src/daemon/release.h \
 	src/daemon/requests.c src/daemon/requests.h \
 	src/daemon/scrub.c src/daemon/scrub.h \
+	src/daemon/seed_requests.c src/daemon/seed_requests.h \
 	src/daemon/server.c src/daemon/server.h \
 	src/daemon/shortcuts.c src/daemon/shortcuts.h \
 	src/daemon/sink.h \
@@ -831,6 +833,7 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_members.c tools/members.c tools/members.h \
 	tools/cmd_mesh.c \
 	tools/cmd_rotate.c \
+	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
 	tools/cmd_sign.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
@@ -1091,6 +1094,9 @@ TESTS += tests/check_layers.sh tests/check_planted.sh
 dist_check_SCRIPTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 TESTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 EXTRA_DIST += tests/py/mirror_ref.py
+dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py
+TESTS += tests/e2e/folders.py tests/e2e/watch.py
+EXTRA_DIST += tests/e2e/exports.py
 dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 EXTRA_DIST += tests/e2e/README tests/e2e/common.py tests/e2e/debian.py tests/e2e/spans.py

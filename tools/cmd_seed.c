@@ -6,13 +6,7 @@
 
 #include "base/hex.h"
 #include "base/publish.h"
-#include "tools/cmd.h"
-#include "tools/control.h"
-
-static struct gw_text text(const char *s)
-{
-	return (struct gw_text){s ? s : "", s ? strlen(s) : 0};
-}
+#include "tools/seed.h"
 
 /* The daemon has another working directory. The folder need not be there yet. */
 static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
@@ -30,29 +24,21 @@ static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 		return GW_ENOMEM;
 	if (strlen(*path) > 1024)
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: the path is too long", *path);
-	p->mirror = text(*path);
+	p->mirror = seed_text(*path);
 	return 0;
 }
 
-static int request(struct args *a, struct gw_m_ctl_publish *p, char **path, char **mirror_path)
+static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *p, char **path, char **mirror_path)
 {
-	int err;
-
-	memset(p, 0, sizeof *p);
-	p->policy = text(arg_value(a, "policy"));
-	p->run_name = text(arg_value(a, "run-name"));
-	p->anchor = (uint8_t)arg_flag(a, "anchor");
-	p->has_version = (uint8_t)arg_flag(a, "version");
-	err = arg_u64(a, "version", 0, INT64_MAX, &p->version);
-	if (err)
-		return err;
+	p->policy = seed_text(arg_value(a, "policy"));
+	p->run_name = seed_text(arg_value(a, "run-name"));
 	/* The daemon has another working directory. */
-	*path = realpath(a->pos[0], NULL);
+	*path = realpath(folder, NULL);
 	if (!*path)
-		return gw_diag_set(&a->why, GW_ENOENT, "%s: no such checkpoint", a->pos[0]);
+		return gw_diag_set(&a->why, GW_ENOENT, "%s: no such checkpoint", folder);
 	if (strlen(*path) > 1024)
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: the path is too long", *path);
-	p->path = text(*path);
+	p->path = seed_text(*path);
 	return mirror(a, p, mirror_path);
 }
 
@@ -95,12 +81,12 @@ static void show(const struct gw_m_ctl_published *p)
 	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
 }
 
-static int run_publish(struct args *a)
+int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how)
 {
-	struct gw_msg q = {.type = GW_MSG_ctl_publish}, r;
+	struct gw_msg q = {.type = GW_MSG_ctl_publish, .u.ctl_publish = *how}, r;
 	struct control c;
 	char *path = NULL, *mirror_path = NULL;
-	int err = request(a, &q.u.ctl_publish, &path, &mirror_path);
+	int err = request(a, folder, &q.u.ctl_publish, &path, &mirror_path);
 
 	if (!err)
 		err = control_open(&c, arg_value(a, "run"), &a->why);
@@ -110,6 +96,8 @@ static int run_publish(struct args *a)
 		return err;
 	}
 	err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	if (!err && r.u.ctl_published.note.n)
+		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
 	if (!err && arg_flag(a, "json"))
 		err = show_json(a, &r.u.ctl_published);
 	else if (!err)
@@ -120,11 +108,28 @@ static int run_publish(struct args *a)
 	return err;
 }
 
+static int run_publish(struct args *a)
+{
+	struct gw_m_ctl_publish how = {
+		.anchor = (uint8_t)arg_flag(a, "anchor"),
+		.has_version = (uint8_t)arg_flag(a, "version"),
+		.is_export = (uint8_t)arg_flag(a, "export"),
+		.as_is = (uint8_t)arg_flag(a, "as-is"),
+	};
+	int err = arg_u64(a, "version", 0, INT64_MAX, &how.version);
+
+	if (how.is_export && how.as_is)
+		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is exclude each other");
+	return err ? err : seed_publish(a, a->pos[0], &how);
+}
+
 static const struct opt publish_opts[] = {
-	{"policy", "NAME", "which policy, where this host publishes several"},
-	{"version", "N", "the version's number (default: the next)"},
+	SEED_OPTION_POLICY,
+	{"version", "N", "the version's number (default: the next, or a delta's own)"},
 	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
 	{"anchor", NULL, "publish it whole, as a point that newcomers start from"},
+	{"export", NULL, "take only its tensors, and keep the base's files (proto/FOLDERS.md)"},
+	{"as-is", NULL, "also where its tensors have other names, dtypes or shapes than the base's"},
 	{"mirror", "FOLDER", "write it also as files for an HTTP server or object store (proto/MIRROR.md)"},
 	{"json", NULL, "as one JSON document"},
 	CONTROL_OPTION_RUN,

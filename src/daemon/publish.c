@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "base/publish.h"
+#include "base/utf8.h"
 #include "daemon/publish_inside.h"
 #include "io/os/clock.h"
 
@@ -294,6 +295,9 @@ static void task_done(struct gw_job *job, int err)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
 	log_result(p, &t->work.result);
+	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, err ? t->work.result.why.text : "");
+	if (err)
+		(void)gw_diag_set(&p->last_error, err, "%s", gw_err_text(err));
 	if (!err && t->mirror)
 		write_mirror(p, t);
 	else
@@ -364,6 +368,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->from = first ? 0 : p->rec.newest;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
 	j->assembly = req->assembly;
+	j->folder = req->folder;
+	j->has_version = req->has_version;
 	t->source = strdup(req->assembly ? "" : req->path);
 	t->base = first ? NULL : gw_publish_base_path(p->dir, p->rec.newest);
 	t->spare_version = gw_publish_record_start(&p->rec);

@@ -63,6 +63,9 @@ struct gw_publisher_config {
 	struct gw_sink sink;
 };
 
+/* How a folder that is no delta is taken: proto/FOLDERS.md. */
+enum gw_publish_folder { GW_FOLDER_AS_IS, GW_FOLDER_CHECKED, GW_FOLDER_EXPORT };
+
 struct gw_publish_request {
 	const char *path;   /* of the checkpoint, */
 	struct gw_assembly *assembly; /* or what ranks put: checked, and made under a hold that has just ended */
@@ -71,6 +74,7 @@ struct gw_publish_request {
 	uint64_t version;
 	int anchor;         /* publish it whole even though a base is there */
 	const char *mirror; /* folder that is written before done comes, or empty */
+	enum gw_publish_folder folder;
 };
 
 struct gw_publish_result {
@@ -86,6 +90,7 @@ struct gw_publish_result {
 	uint64_t patch_bytes, object_bytes, full_bytes, changed, elements;
 	uint32_t pieces;
 	uint64_t took_ns;
+	char note[256];     /* what who asked should know though all went well */
 };
 
 /* Reads what was published before and sweeps what was not. */

@@ -24,6 +24,7 @@ struct gw_publisher {
 	struct gw_timer renew;
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
+	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;
 	uint8_t *head;            /* the last one signed, or NULL */
 	size_t head_n;

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/publish_source.h"
 #include "daemon/publish_way.h"
 #include "io/os/clock.h"
 #include "patch/assembly.h"
@@ -319,7 +320,7 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 	if (err)
 		return err;
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
-	j->result.already = !j->anchor && is_empty(pt) && (!j->assembly || j->same_only);
+	j->result.already = !j->anchor && is_empty(pt) && (!(j->assembly || j->number_counts) || j->same_only);
 	if (!j->result.already && j->same_only)
 		err = gw_diag_set(&j->result.why, GW_EINVAL, "version %llu is published with other content: a run never "
 				  "rewinds; publish this as a new version", (unsigned long long)j->to);
@@ -342,25 +343,6 @@ int gw_publish_job_object(struct gw_publish_job *j, const char *path)
 	return err;
 }
 
-static int diff_folders(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path, struct gw_diff_report *report)
-{
-	struct gw_diff_options opt = {.replace = 1};
-	struct gw_checkpoint *next = NULL;
-	int err = j->anchor ? 0 : gw_way_restore(j, j->from);
-
-	if (!err && !j->anchor)
-		err = gw_checkpoint_open(base, j->fs, j->base, &j->result.why);
-	if (err && err != GW_ENOSPACE)
-		(void)gw_diag_wrap(&j->result.why, err, "this host's own copy of version %llu is damaged; publish the next one "
-				   "whole (seed publish --anchor)", (unsigned long long)j->from);
-	if (!err)
-		err = gw_checkpoint_open(&next, j->fs, j->source, &j->result.why);
-	if (!err)
-		err = gw_diff(*base, next, j->fs, j->pool, &opt, path, report, &j->result.why);
-	gw_checkpoint_close(next);
-	return err;
-}
-
 static int run_once(struct gw_publish_job *j)
 {
 	struct gw_checkpoint *base = NULL;
@@ -370,7 +352,7 @@ static int run_once(struct gw_publish_job *j)
 	int err = path ? 0 : GW_ENOMEM;
 
 	if (!err)
-		err = j->assembly ? gw_assembly_write(j->assembly, path, &report, &j->result.why) : diff_folders(j, &base, path, &report);
+		err = j->assembly ? gw_assembly_write(j->assembly, path, &report, &j->result.why) : gw_source_diff(j, &base, path, &report);
 	if (!err && !j->anchor)
 		err = check_base(j, &report);
 	if (!err) {

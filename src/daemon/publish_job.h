@@ -23,6 +23,8 @@ struct gw_publish_job {
 	const char *base;         /* the base's folder, or NULL for the first version */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
+	enum gw_publish_folder folder;
+	int has_version;          /* `to` was asked for */
 	int new_run;              /* the folders that are there are of another */
 	int same_only;            /* `to` is published: nothing but its very content is right */
 	uint8_t run[GW_RUN_BYTES];
@@ -31,6 +33,7 @@ struct gw_publish_job {
 	struct gw_head_entry start; /* the newest anchor */
 	struct gw_digest skip;     /* from there, or zero */
 	/* made */
+	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 	uint8_t *signed_bytes;    /* malloced: the manifest */

@@ -6,6 +6,7 @@
 #include "board/board.h"
 #include "daemon/core.h"
 #include "daemon/links.h"
+#include "daemon/seed_requests.h"
 #include "swarm/swarm.h"
 #include "io/os/clock.h"
 
@@ -77,6 +78,7 @@ void gw_requests_published(struct gw_m_ctl_published *p, const char *policy, con
 	p->elements = res->elements;
 	p->pieces = res->pieces;
 	p->took_ns = res->took_ns;
+	p->note = text(res->note);
 }
 
 static void published(void *ctx, const struct gw_publish_result *res)
@@ -105,6 +107,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(path, sizeof path, "%.*s", (int)m->path.n, m->path.p);
 	(void)snprintf(mirror, sizeof mirror, "%.*s", (int)m->mirror.n, m->mirror.p);
 	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
+	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
 	if (path[0] != '/' || (mirror[0] && mirror[0] != '/')) { /* this process has another working directory than who asks */
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
 		return;
@@ -339,7 +342,7 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 		tell(r, who, &m->u.ctl_notice);
 		return 0;
 	default:
-		return GW_EUNKNOWN;
+		return gw_seed_requests_handle(r->core, who, m);
 	}
 }
 

@@ -101,7 +101,7 @@ class Bench:
 
     def godwit(self, file: Path, seconds: float, victim: Optional[Host] = None) -> rivals.Outcome:
         self.version += 1
-        self.trainer.publish(POLICY, file.parent, anchor=self.version > 0)
+        self.trainer.publish(POLICY, file.parent, anchor=self.version > 0, as_is=True)
         cpu, began = self.cpu_s(), self.lab.wait("it is published", 10, lambda: self.whole_ns(self.trainer), every=0.01)
         took = {}
         if victim:

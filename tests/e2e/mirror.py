@@ -147,7 +147,7 @@ class Story:
         call(self.lab.tools.synth, big, "--bytes", 48 << 20, "--steps", 0)
         self.trainer.publish(OTHER, VERSIONS[0])
         self.trainer.publish(POLICY, VERSIONS[1])
-        self.trainer.publish(POLICY, next(p for p in big.iterdir() if p.is_dir()), anchor=True)
+        self.trainer.publish(POLICY, next(p for p in big.iterdir() if p.is_dir()), anchor=True, as_is=True)
         found = self.wait_folder(2)
         expect("versions in the mirror", found, [2, 1, 0])
         modes = {p.stat().st_mode & 0o777 for p in self.folder.rglob("*") if p.is_file()}
@@ -191,7 +191,7 @@ class Story:
         self.wait_held(others, 2)
         self.lab.wait("all see all", 30, lambda: self.trainer.health(POLICY)["summary"]["unreachable"] == 0)
         before = self.nginx.sent()
-        self.trainer.publish(POLICY, VERSIONS[2], anchor=True)
+        self.trainer.publish(POLICY, VERSIONS[2], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 3)
         self.trainer.publish(POLICY, VERSIONS[3], anchor=True)
         self.wait_held(self.three + [self.alone], 4)

@@ -165,9 +165,9 @@ class Host:
     def health(self, policy: str) -> Json:
         return self.lab.tools.json("health", "--policy", policy, "--run", str(self.sockets), ok=(0, 4))
 
-    def publish(self, policy: str, folder: Path, anchor: bool = False) -> Json:
+    def publish(self, policy: str, folder: Path, anchor: bool = False, as_is: bool = False) -> Json:
         args = ["seed", "publish", str(folder), "--policy", policy, "--run", str(self.sockets)]
-        return self.lab.tools.json(*args, *(["--anchor"] if anchor else []))
+        return self.lab.tools.json(*args, *(["--anchor"] if anchor else []), *(["--as-is"] if as_is else []))
 
     def log_has(self, *words: str) -> Optional[str]:
         """The last line of the log that has all these words."""

@@ -1,0 +1,152 @@
+#include "daemon/seed_requests.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "board/board.h"
+#include "daemon/control.h"
+#include "daemon/publish_inside.h"
+#include "io/os/clock.h"
+#include "swarm/swarm.h"
+
+#define BUSY_NS 60000000000ull /* since a host asked for a piece of it */
+
+static struct gw_text text(const char *s)
+{
+	return (struct gw_text){s, strlen(s)};
+}
+
+/* NULL: who asked is told. */
+static struct gw_publisher *publisher(struct gw_core *c, uint64_t who, struct gw_text policy)
+{
+	char name[GW_POLICY_NAME_MAX + 1];
+	struct gw_publisher *p;
+
+	(void)snprintf(name, sizeof name, "%.*s", (int)policy.n, policy.p);
+	p = gw_core_publisher(c, name);
+	if (!p)
+		gw_control_reply(c->control, who, GW_EINVAL,
+				 name[0] ? "this host does not publish that policy (publish.policy)"
+					 : "this host publishes several policies, or none: name one");
+	return p;
+}
+
+static int next_stored(const struct gw_core *c, const struct gw_publisher *p, size_t *at, struct gw_board_stored *o)
+{
+	while (gw_board_stored(gw_node_board(c->node), at, o))
+		if (!strcmp(o->manifest->policy, p->policy))
+			return 1;
+	return 0;
+}
+
+/* --- status --- */
+
+/* Just after a start the board may not have the manifest yet: then its size is 0. */
+static struct gw_r_seed_entry entry(const struct gw_core *c, uint16_t kind, const struct gw_head_entry *e)
+{
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(c->node), &e->manifest, NULL);
+
+	return (struct gw_r_seed_entry){
+		.kind = kind, .from = m ? m->from : e->from, .to = m ? m->to : e->to, .bytes = m ? m->object_bytes : 0};
+}
+
+static void list_entries(const struct gw_core *c, const struct gw_publish_record *r, struct gw_m_ctl_seed_state *s)
+{
+	for (uint32_t i = 0; i < r->anchor_count; i++)
+		s->listed.v[s->listed.n++] = entry(c, GW_KIND_ANCHOR, &r->anchors[i]);
+	for (uint32_t i = 0; i < r->skip_count; i++)
+		s->listed.v[s->listed.n++] = entry(c, GW_KIND_TRANSITION, &r->skips[i]);
+}
+
+static void status(struct gw_core *c, uint64_t who, const struct gw_publisher *p)
+{
+	const struct gw_manifest *newest = gw_board_manifest(gw_node_board(c->node), &p->rec.manifest, NULL);
+	struct gw_r_seed_entry listed[2 * GW_HEAD_LIST_MAX];
+	struct gw_msg m = {.type = GW_MSG_ctl_seed_state};
+	struct gw_m_ctl_seed_state *s = &m.u.ctl_seed_state;
+	struct gw_board_stored o;
+
+	*s = (struct gw_m_ctl_seed_state){.policy = text(p->policy),
+					  .run_name = text(p->rec.run_name),
+					  .newest = p->rec.newest,
+					  .published_ns = newest ? newest->created_ns : 0,
+					  .publishing = p->task || p->held,
+					  .last_error = text(p->last_error.text),
+					  .listed.v = listed};
+	memcpy(s->run, p->rec.run, sizeof s->run);
+	list_entries(c, &p->rec, s);
+	for (size_t at = 0; next_stored(c, p, &at, &o); s->objects++)
+		s->stored_bytes += o.manifest->object_bytes;
+	gw_control_send(c->control, who, &m);
+}
+
+/* --- gc --- */
+
+/* A listed anchor, the skip from there, or a step behind these. */
+static int is_on_listed_way(const struct gw_publish_record *r, const struct gw_manifest *m)
+{
+	for (uint32_t i = 0; i < r->anchor_count; i++) {
+		const struct gw_head_entry *last = &r->anchors[i];
+
+		for (uint32_t k = 0; k < r->skip_count; k++)
+			if (r->skips[k].from == r->anchors[i].to)
+				last = &r->skips[k];
+		if (m->to > last->to || gw_digest_equal(&m->id, &last->manifest) ||
+		    gw_digest_equal(&m->id, &r->anchors[i].manifest))
+			return 1;
+	}
+	return gw_digest_equal(&m->id, &r->manifest);
+}
+
+static int is_spare(const struct gw_core *c, const struct gw_publish_record *r, const struct gw_board_stored *o,
+		    uint64_t keep)
+{
+	const struct gw_manifest *m = o->manifest;
+	struct gw_swarm_object w = {0};
+
+	(void)gw_swarm_object(gw_node_swarm(c->node), &m->id, &w);
+	if (o->needed || !gw_manifest_applies(m) || (w.asked_ns && gw_clock_mono_ns() < w.asked_ns + BUSY_NS))
+		return 0;
+	return memcmp(m->run, r->run, sizeof r->run) || (!is_on_listed_way(r, m) && r->newest - m->to >= keep);
+}
+
+/* Chosen first, since every step of the node may change the board. */
+static int collect(struct gw_core *c, uint64_t who, const struct gw_publisher *p, const struct gw_m_ctl_collect *q)
+{
+	struct gw_digest *spare = calloc(GW_BOARD_MANIFESTS_MAX, sizeof *spare);
+	struct gw_m_ctl_collected sum = {0};
+	struct gw_board_stored o;
+
+	if (!spare)
+		return GW_ENOMEM;
+	for (size_t at = 0; next_stored(c, p, &at, &o);) {
+		if (is_spare(c, &p->rec, &o, q->keep)) {
+			spare[sum.objects++] = o.manifest->id;
+			sum.bytes += o.manifest->object_bytes;
+		} else {
+			sum.kept_bytes += o.manifest->object_bytes;
+		}
+	}
+	for (uint32_t i = 0; !q->dry_run && i < sum.objects; i++)
+		gw_core_put(c, &(struct gw_event){.kind = GW_EV_COLLECT, .object = spare[i]});
+	free(spare);
+	gw_control_send(c->control, who, &(struct gw_msg){.type = GW_MSG_ctl_collected, .u.ctl_collected = sum});
+	return 0;
+}
+
+int gw_seed_requests_handle(struct gw_core *c, uint64_t who, const struct gw_msg *m)
+{
+	struct gw_publisher *p;
+
+	switch (m->type) {
+	case GW_MSG_ctl_seed:
+		if ((p = publisher(c, who, m->u.ctl_seed.policy)))
+			status(c, who, p);
+		return 0;
+	case GW_MSG_ctl_collect:
+		p = publisher(c, who, m->u.ctl_collect.policy);
+		return p ? collect(c, who, p, &m->u.ctl_collect) : 0;
+	default:
+		return GW_EUNKNOWN;
+	}
+}

@@ -1,0 +1,10 @@
+/* What tools ask about a policy that this host publishes: `godwit seed status` and `gc`. On the loop's thread. */
+#ifndef GW_DAEMON_SEED_REQUESTS_H
+#define GW_DAEMON_SEED_REQUESTS_H
+
+#include "daemon/core.h"
+
+/* Answers; GW_EUNKNOWN for a message that is another's. */
+int gw_seed_requests_handle(struct gw_core *c, uint64_t who, const struct gw_msg *m);
+
+#endif

@@ -1,0 +1,131 @@
+#!/usr/bin/python3
+"""`seed watch`: every preset publishes a version when its framework says that it is complete, and not before; watcher and daemon
+are killed and go on; islands get the trainer's bytes in the base's files."""
+import os
+import time
+from pathlib import Path
+from typing import Callable
+
+from common import main
+from exports import INDEX, SPECS, UP, Tensors, copy, delta, ends, seed, sharded, without, write_shard
+from putting import POLICY, Island, Weights, check, trainer_host
+
+from mesh import Host
+from procs import Process
+
+Finish = Callable[[], object]
+
+
+def single(folder: Path, w: Tensors) -> Path:
+    """With what trainers keep beside their weights."""
+    write_shard(folder / "model.safetensors", w)
+    (folder / "global_step").mkdir()
+    with (folder / "optimizer.pt").open("wb") as f:
+        f.truncate(100 << 20)
+    return folder
+
+
+def index_last(folder: Path) -> Finish:
+    hidden = (folder / INDEX).rename(folder / f"{INDEX}.tmp")
+    return lambda: hidden.rename(folder / INDEX)
+
+
+def verl(top: Path, n: int, w: Tensors) -> Finish:
+    sharded(top / f"global_step_{n}/actor/huggingface", w)
+    tracker = top / "latest_checkpointed_iteration.txt"
+    tracker.write_text(str(n - 1))
+    return lambda: tracker.write_text(str(n))
+
+
+def presets(host: Host) -> None:
+    w, top = Weights(SPECS), host.lab.root / "presets"
+    seed(host, "publish", w.save(host.lab.root / "base"))
+    island = Island(host)
+
+    def waits_for(finish: Finish, n: int, *options: str) -> None:
+        ends(host, 0, [], "seed", "watch", top, "--once", "--preset", *options)
+        check(seed(host, "status")["version"] < n, f"{options}: published before it was complete")
+        finish()
+        ends(host, 0, [f"published version {n} "], "seed", "watch", top, "--once", "--preset", *options)
+        island.equals(n, w)
+
+    waits_for(index_last(sharded(top / "checkpoint-1", w.step())), 1, "hf")
+    waits_for((single(top / "checkpoint-5", w.step()) / "trainer_state.json").touch, 5, "hf")
+    waits_for(index_last(sharded(top / "weight_v000006", w.step())), 6, "slime")
+    waits_for(index_last(delta(top, 7, copy(w), w.step(), "overwrite")), 7, "miles")
+    waits_for((sharded(top / "step_8", w.step()) / "STABLE").touch, 8, "prime-rl")
+    waits_for(verl(top, 10, w.step()), 10, "verl")
+    waits_for(index_last(sharded(top / "weight_update_v11", w.step())), 11, "areal")
+    waits_for((single(top / "weight_update_v12", w) / ".complete").touch, 12, "areal")  # unchanged, yet rollouts wait for it
+    folder = single(top / "weight_update_v13", w.step())
+    waits_for(lambda: os.utime(folder / "model.safetensors", (1, 1)), 13, "areal", "--settle", "1h")
+    folder = single(top / "v14.tmp", w.step())
+    waits_for(lambda: folder.rename(top / "v14"), 14, "hf", "--prefix", "v", "--renamed")
+    island.host.stop()
+
+    seed(host, "publish", single(top / "whole", w.step()), "--export", "--anchor")
+    fresh = Island(host)
+    fresh.equals(15, w)
+    check({f.name: f.read_bytes() for f in (fresh.host.state / "checkpoints" / POLICY / "CURRENT").iterdir()} ==
+          {f.name: f.read_bytes() for f in w.save(top / "wanted").iterdir()}, "the island's folder is not the base's with new tensors")
+    fresh.host.stop()
+
+
+def goes_past_and_back(host: Host) -> None:
+    w, top = Weights(SPECS, 2), host.lab.root / "hf"
+    once = ("seed", "watch", top, "--once", "--preset", "hf", "--run-name", "hf")
+    (single(top / "checkpoint-8", w) / ".complete").touch()
+    sharded(top / "checkpoint-9", without(w.step(), UP))
+    index_last(sharded(top / "checkpoint-10", w.step()))
+    sharded(top / "checkpoint-11", w.step())
+    ends(host, 8, ["version 8 ", "checkpoint-9 is refused", UP, "checkpoint-10 is not complete", "version 11 "], *once)
+    ends(host, 0, [], *once)
+    os.utime(sharded(top / "checkpoint-11", w.step()) / INDEX, ns=(0, time.time_ns()))  # files have a coarser clock
+    ends(host, 6, ["checkpoint-11", "never rewinds", "--offset 1"], *once)
+    ends(host, 0, ["version 12 "], *once, "--offset", 1)
+
+
+def resumes(host: Host) -> None:
+    lab, w, top = host.lab, Weights(SPECS, 3), host.lab.root / "slime"
+    watcher = Process("watcher", lab.logs / "watcher.log")
+    argv = [lab.tools.godwit, "seed", "watch", str(top), "--preset", "slime", "--base", str(w.save(lab.root / "base")),
+            "--run-name", "slime", "--every", "20ms"]
+    lab.at_end.callback(watcher.kill)
+
+    def reaches(n: int) -> None:
+        lab.wait(f"version {n} is published", 30, lambda: seed(host, "status")["version"] == n)
+
+    def says(words: str) -> None:
+        lab.wait(f"the watcher says: {words}", 30, lambda: words in watcher.log.read_text())
+
+    watcher.start(argv)  # before the trainer has made its folder
+    reaches(0)
+    for n in range(1, 9):
+        delta(top, n, copy(w), w.step())
+        time.sleep(0.005 * n)
+        if n % 2:
+            watcher.kill()
+            watcher.start(argv)
+        else:
+            host.kill()
+            host.start()
+    reaches(8)
+    old, new = copy(w), copy(w.step())
+    delta(top, 9, old, new, harm=lambda raw: raw[1:])
+    delta(top, 10, new, w.step())
+    says("weight_v000010 is refused")
+    delta(top, 9, old, new)
+    reaches(10)
+    Island(host).equals(10, w)
+    seed(host, "publish", lab.root / "base", "--run-name", "somebody-else")
+    says("another run")
+
+
+def test() -> None:
+    with trainer_host() as host:
+        for part in (presets, goes_past_and_back, resumes):
+            part(host)
+            print(f"- {part.__name__.replace('_', ' ')}")
+
+
+main(test)

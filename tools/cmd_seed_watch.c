@@ -1,0 +1,289 @@
+/*
+ * `godwit seed watch`: publishes the versions that a training framework writes, in order (proto/FOLDERS.md). It keeps
+ * nothing on disk: where to go on is what the daemon has published.
+ */
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/map.h"
+#include "base/num.h"
+#include "io/os/clock.h"
+#include "tools/preset.h"
+#include "tools/seed.h"
+
+#define NONE UINT64_MAX
+#define SECOND 1000000000ull
+#define RETRY_NS (60 * SECOND) /* of a refused folder that has not changed: the fault may have been the daemon's */
+
+/* What is remembered of a folder, so that nothing is said or tried at every look. */
+struct known {
+	char name[NAME_MAX + 1];
+	uint64_t version;
+	uint64_t stamp, newest, retry_ns; /* as they were when it was last refused */
+	uint64_t written_ns;		  /* of its weights, when that was last spoken of */
+	int incomplete;			  /* that was said */
+};
+
+struct watch {
+	struct args *a;
+	struct preset preset;
+	uint64_t offset, base_version, every_ns;
+	uint64_t newest, published_ns; /* as the daemon says */
+	uint8_t run[16];
+	int has_run;
+	struct gw_map known;		 /* by name */
+	struct known *next;		 /* the lowest that can be published, */
+	struct preset_folder folder;	 /* as it was seen */
+	uint64_t review_ns;		 /* when those that are published are looked at again */
+	int reviews, published, refused; /* refused: the last such error */
+	struct gw_diag said;
+};
+
+/* What is in a->why, unless it was the last thing said. */
+static void say(struct watch *w)
+{
+	if (strcmp(w->said.text, w->a->why.text))
+		(void)fprintf(stderr, "godwit seed watch: %s\n", w->a->why.text);
+	w->said = w->a->why;
+	w->a->why.text[0] = 0;
+}
+
+/* --- where the run is --- */
+
+static int is_text(struct gw_text t, const char *s)
+{
+	return t.n == strlen(s) && !memcmp(t.p, s, t.n);
+}
+
+static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
+{
+	const char *name = arg_value(w->a, "run-name");
+
+	if (w->has_run && memcmp(w->run, s->run, sizeof w->run))
+		return gw_diag_set(&w->a->why, GW_EWRONGRUN,
+				   "another run of the policy has begun: %s is not watched any more", w->a->pos[0]);
+	w->newest = name && name[0] && !is_text(s->run_name, name) ? NONE : s->newest;
+	w->published_ns = s->published_ns;
+	w->has_run = w->newest != NONE;
+	memcpy(w->run, s->run, sizeof w->run);
+	return 0;
+}
+
+static int ask(struct watch *w)
+{
+	struct control c;
+	struct gw_msg r;
+	int err = control_open(&c, arg_value(w->a, "run"), &w->a->why);
+
+	if (err)
+		return err;
+	err = seed_state(w->a, &c, &r);
+	if (!err)
+		err = take_state(w, &r.u.ctl_seed_state);
+	control_close(&c);
+	return err;
+}
+
+/* --- which folder is next --- */
+
+static struct known *know(struct watch *w, const char *name, uint64_t version)
+{
+	struct known *k = gw_map_get(&w->known, name, strlen(name));
+
+	if (k || !(k = calloc(1, sizeof *k)))
+		return k;
+	(void)snprintf(k->name, sizeof k->name, "%s", name);
+	k->version = version;
+	if (!gw_map_put(&w->known, k->name, strlen(k->name), k, NULL))
+		return k;
+	free(k);
+	return NULL;
+}
+
+/* A trainer that went back to an earlier step must not train on in the belief that it is served. */
+static void review(struct watch *w, struct known *k)
+{
+	struct preset_folder f;
+
+	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	if (!f.complete || !w->published_ns || f.written_ns <= gw_max_u64(w->published_ns, k->written_ns))
+		return;
+	k->written_ns = f.written_ns;
+	w->refused = gw_diag_set(&w->a->why, GW_EROLLBACK,
+				 "%s was written after version %llu was published, and a run never rewinds: "
+				 "go on with --offset %llu, or another --run-name",
+				 k->name, (unsigned long long)w->newest,
+				 (unsigned long long)(w->offset + w->newest + 1 - k->version));
+	say(w);
+}
+
+static void consider(struct watch *w, struct known *k)
+{
+	struct preset_folder f;
+
+	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	if (!f.complete && !k->incomplete) {
+		(void)fprintf(stderr, "godwit seed watch: %s is not complete yet: waiting for %s or .complete\n",
+			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
+		k->incomplete = 1;
+	}
+	if (f.complete && (f.stamp != k->stamp || w->newest != k->newest || gw_clock_mono_ns() >= k->retry_ns)) {
+		w->next = k;
+		w->folder = f;
+	}
+}
+
+static int look_at(void *ctx, const char *name)
+{
+	struct watch *w = ctx;
+	struct known *k;
+	uint64_t number;
+
+	if (!preset_number(&w->preset, name, &number))
+		return 0;
+	k = know(w, name, number + w->offset);
+	if (!k)
+		return GW_ENOMEM;
+	if (w->newest != NONE && k->version <= w->newest) {
+		if (w->reviews)
+			review(w, k);
+	} else if (!w->next || k->version < w->next->version) {
+		consider(w, k);
+	}
+	return 0;
+}
+
+static int find_next(struct watch *w)
+{
+	const char *top = w->a->pos[0];
+	int err;
+
+	w->next = NULL;
+	w->reviews = gw_clock_mono_ns() >= w->review_ns;
+	if (w->reviews)
+		w->review_ns = gw_clock_mono_ns() + RETRY_NS;
+	err = gw_fs_list(w->a->fs, top, look_at, w);
+	w->reviews = 0;
+	if (!err && w->next) /* an earlier one may have been finished between the looks at the two */
+		err = gw_fs_list(w->a->fs, top, look_at, w);
+	return err ? gw_diag_set(&w->a->why, err == GW_ENOENT && !arg_flag(w->a, "once") ? GW_EAGAIN : err, "%s: %s",
+				 top, gw_err_text(err))
+		   : 0;
+}
+
+/* --- publishing --- */
+
+static int publish(struct watch *w, const char *path, uint64_t version)
+{
+	int err = seed_publish(w->a, path,
+			       &(struct gw_m_ctl_publish){.has_version = 1, .version = version, .is_export = 1});
+
+	(void)fflush(stdout);
+	if (!err) {
+		w->published = 1;
+		w->said.text[0] = 0;
+	}
+	return err;
+}
+
+/* A folder that is refused does not hold up the later ones. */
+static int publish_next(struct watch *w)
+{
+	struct known *k = w->next;
+	int err = publish(w, w->folder.path, k->version);
+
+	k->written_ns = w->folder.written_ns;
+	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
+		return err;
+	k->stamp = w->folder.stamp;
+	k->newest = w->newest;
+	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
+	w->refused = gw_diag_wrap(&w->a->why, err, "%s is refused", k->name);
+	say(w);
+	return 0;
+}
+
+/* All that can be published now. */
+static int catch_up(struct watch *w)
+{
+	int err;
+
+	while (!(err = ask(w))) {
+		if (!w->has_run && arg_flag(w->a, "base"))
+			err = publish(w, arg_value(w->a, "base"), w->base_version);
+		else if ((err = find_next(w)) || !w->next)
+			break;
+		else
+			err = publish_next(w);
+		if (err)
+			break;
+	}
+	return err;
+}
+
+static int follow(struct watch *w)
+{
+	for (;;) {
+		int err = catch_up(w);
+
+		if (arg_flag(w->a, "once") ? err != GW_EAGAIN : err && !gw_err_retryable(err))
+			return err;
+		if (err)
+			say(w);
+		(void)poll(NULL, 0, (int)gw_min_u64(w->every_ns / 1000000 + 1, INT_MAX));
+	}
+}
+
+static int options(struct watch *w, struct args *a)
+{
+	const struct preset *p = arg_flag(a, "preset") ? preset_find(arg_value(a, "preset")) : NULL;
+
+	if (!p)
+		return gw_diag_set(&a->why, GW_EINVAL, "needs --preset " PRESET_NAMES);
+	w->preset = *p;
+	w->preset.renamed = arg_flag(a, "renamed");
+	if (arg_flag(a, "prefix"))
+		w->preset.prefix = arg_value(a, "prefix");
+	if (arg_duration(a, "settle", &w->preset.settle_ns) || arg_duration(a, "every", &w->every_ns) ||
+	    arg_u64(a, "offset", 0, INT64_MAX / 2, &w->offset) ||
+	    arg_u64(a, "base-version", 0, INT64_MAX, &w->base_version))
+		return GW_EINVAL;
+	return 0;
+}
+
+static int run(struct args *a)
+{
+	struct watch w = {.a = a, .every_ns = SECOND / 4};
+	int err = options(&w, a);
+
+	gw_map_init(&w.known, gw_fs_nonce(a->fs));
+	if (!err)
+		err = follow(&w);
+	gw_map_free(&w.known, free);
+	if (!err && w.refused)
+		a->exit_code = w.published ? 8 : gw_err_exit_code(w.refused);
+	return err;
+}
+
+static const struct opt opts[] = {
+	{"preset", "NAME", PRESET_NAMES},
+	{"base", "FOLDER", "the checkpoint that the engines loaded: published first, unless the run has begun"},
+	{"base-version", "N", "its number (default: 0)"},
+	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
+	{"offset", "N", "added to the folders' numbers, for a trainer that went back to an earlier step"},
+	{"prefix", "TEXT", "what stands before the number in a folder's name, in place of the preset's"},
+	{"renamed", NULL, "folders get their names only when they are complete"},
+	{"settle", "TIME", "without any sign, a folder is complete when its weights have rested so long"},
+	{"every", "TIME", "between two looks (default: 250ms)"},
+	{"once", NULL, "end when all that is complete is published; exit code 8 if only some of it is"},
+	SEED_OPTION_POLICY,
+	{"mirror", "FOLDER", "write each version also as files for an HTTP server or object store"},
+	{"json", NULL, "a JSON document for each version"},
+	CONTROL_OPTION_RUN,
+	{NULL, NULL, NULL},
+};
+
+const struct cmd cmd_seed_watch = {
+	"seed watch", "DIR", "publish the versions that a training framework writes into a folder", 1, 1, opts, run,
+};
