@@ -834,6 +834,7 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_mesh.c \
 	tools/cmd_rotate.c \
 	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
+	tools/cmd_wait.c \
 	tools/cmd_sign.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
@@ -1094,8 +1095,8 @@ TESTS += tests/check_layers.sh tests/check_planted.sh
 dist_check_SCRIPTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 TESTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 EXTRA_DIST += tests/py/mirror_ref.py
-dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py
-TESTS += tests/e2e/folders.py tests/e2e/watch.py
+dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py
+TESTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py
 EXTRA_DIST += tests/e2e/exports.py
 dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py

@@ -174,6 +174,7 @@ static void report_served(struct gw_island *i)
 	s.last_error = text_of(error);
 	s.state = i->served != GW_VERSION_NONE ? GW_HOST_IDLE : i->held != GW_VERSION_NONE && !i->by_folder ? GW_HOST_WAITING
 		  : poisoned ? GW_HOST_POISONED : GW_HOST_IDLE;
+	s.for_engines = 1;
 	(void)gw_node_report(i->core->node, &s);
 }
 

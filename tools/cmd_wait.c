@@ -1,0 +1,207 @@
+/*
+ * `godwit wait`: until a share of the islands serves a version of the newest run, or a later one. An island does when
+ * all its hosts say so. One that does not answer counts against, since nobody knows what it serves; no island is no
+ * share.
+ */
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/map.h"
+#include "base/num.h"
+#include "io/os/clock.h"
+#include "tools/cmd.h"
+#include "tools/control.h"
+#include "wire/host_state.h"
+
+/* Every host answers each round, so rounds become rarer. */
+enum { ANSWER_MS = 15000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, NAME = 65 };
+
+struct island {
+	char name[2 * NAME];
+	int behind;
+};
+
+struct waiting {
+	struct args *a;
+	struct control c;
+	uint64_t version, timeout_ns, began_ns;
+	double fraction;
+	char policy[NAME]; /* empty while none is known */
+	uint8_t run[16];
+	/* of the last whole round */
+	size_t islands, serving;
+	char behind[256];
+};
+
+static uint64_t left_ms(const struct waiting *w)
+{
+	return (w->timeout_ns - gw_min_u64(w->timeout_ns, gw_clock_mono_ns() - w->began_ns)) / 1000000;
+}
+
+/* --timeout 0 is one look. */
+static int patience_ms(const struct waiting *w)
+{
+	return (int)(w->timeout_ns ? gw_min_u64(left_ms(w), ANSWER_MS) : ANSWER_MS);
+}
+
+static int ask_policy(struct waiting *w)
+{
+	const char *asked = arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy;
+	struct gw_msg q = {.type = GW_MSG_ctl_policies, .u.ctl_policies.policy = {asked, strlen(asked)}}, r;
+	const struct gw_m_ctl_policy_states *s = &r.u.ctl_policy_states;
+	int err = control_ask(&w->c, &q, GW_MSG_ctl_policy_states, patience_ms(w), &r, &w->a->why);
+
+	if (err || !s->policies.n)
+		return err;
+	if (s->policies.n > 1)
+		return gw_diag_set(&w->a->why, GW_EINVAL, "the mesh has several policies: name one with --policy");
+	(void)snprintf(w->policy, sizeof w->policy, "%.*s", (int)s->policies.v->policy.n, s->policies.v->policy.p);
+	memcpy(w->run, s->policies.v->run, sizeof w->run);
+	return 0;
+}
+
+static int serves(const struct waiting *w, const struct gw_r_host_status *h)
+{
+	return h->ranks && h->served >= (int64_t)w->version && !memcmp(h->run, w->run, sizeof w->run) &&
+	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING;
+}
+
+static int add_host(const struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
+{
+	const struct gw_text *name = h->island.n ? &h->island : &h->name;
+	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
+	struct island fresh = {0}, *it;
+
+	if (silent ? !h->island.n : !h->for_engines)
+		return 0;
+	(void)snprintf(fresh.name, sizeof fresh.name, "%.*s/%.*s", (int)h->region.n, h->region.p, (int)name->n,
+		       name->p);
+	it = gw_map_get(islands, fresh.name, strlen(fresh.name));
+	if (!it) {
+		it = malloc(sizeof *it);
+		if (it)
+			*it = fresh;
+		if (!it || gw_map_put(islands, it->name, strlen(it->name), it, NULL)) {
+			free(it);
+			return GW_ENOMEM;
+		}
+	}
+	it->behind |= !serves(w, h);
+	return 0;
+}
+
+static void count(struct waiting *w, const struct gw_map *islands)
+{
+	const struct gw_map_entry *e;
+
+	w->islands = gw_map_count(islands);
+	w->serving = 0;
+	w->behind[0] = 0;
+	for (size_t at = 0, n = 0; (e = gw_map_next(islands, &at));) {
+		const struct island *it = e->value;
+
+		w->serving += !it->behind;
+		if (it->behind && n < sizeof w->behind)
+			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; not ",
+					      it->name);
+	}
+}
+
+static int ask_hosts(struct waiting *w)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh.policy = {w->policy, strlen(w->policy)}}, r;
+	struct gw_map islands;
+	int err = control_send(&w->c, &q, &w->a->why);
+
+	gw_map_init(&islands, gw_fs_nonce(w->a->fs));
+	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
+		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
+		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
+			err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
+	}
+	if (!err)
+		count(w, &islands);
+	gw_map_free(&islands, free);
+	return err;
+}
+
+static int until_met(struct waiting *w)
+{
+	for (uint64_t pause_ms = PAUSE_FIRST_MS;; pause_ms = gw_min_u64(pause_ms * 3 / 2, PAUSE_MAX_MS)) {
+		int err = ask_policy(w);
+
+		if (!err && w->policy[0])
+			err = ask_hosts(w);
+		if (err && err != GW_EAGAIN && (err != GW_ETIMEOUT || left_ms(w)))
+			return err;
+		w->a->why.text[0] = 0;
+		if (w->serving && (double)w->serving / (double)w->islands >= w->fraction)
+			return 0;
+		if (!left_ms(w))
+			return gw_diag_set(&w->a->why, GW_ENOTREADY,
+					   "timed out: %zu of %zu islands serve version %llu%s", w->serving, w->islands,
+					   (unsigned long long)w->version,
+					   w->policy[0] ? w->behind : "; this host knows nothing of the policy");
+		(void)poll(NULL, 0, (int)gw_min_u64(pause_ms, left_ms(w)));
+	}
+}
+
+static int options(struct waiting *w, struct args *a)
+{
+	const char *fraction = arg_flag(a, "fraction") ? arg_value(a, "fraction") : "1";
+	char *end;
+	int err = arg_u64(a, "version", 0, INT64_MAX, &w->version);
+
+	w->fraction = strtod(fraction, &end);
+	if (!arg_flag(a, "version"))
+		return gw_diag_set(&a->why, GW_EINVAL, "needs --version N");
+	if (*end || !(w->fraction > 0 && w->fraction <= 1))
+		return gw_diag_set(&a->why, GW_EINVAL, "--fraction %s: needs a number above 0, at most 1", fraction);
+	return err ? err : arg_duration(a, "timeout", &w->timeout_ns);
+}
+
+static int show(const struct waiting *w, int met)
+{
+	if (arg_flag(w->a, "json"))
+		return print_json(json_pack("{s:s, s:o, s:b, s:o, s:o, s:f}", "policy", w->policy, "version",
+					    json_u64(w->version), "met", met, "islands", json_u64(w->islands),
+					    "serving", json_u64(w->serving), "took_s",
+					    (double)(gw_clock_mono_ns() - w->began_ns) / 1e9),
+				  &w->a->why);
+	if (met)
+		(void)printf("%zu of %zu islands serve version %llu or a later one%s\n", w->serving, w->islands,
+			     (unsigned long long)w->version, w->behind);
+	return 0;
+}
+
+static int run(struct args *a)
+{
+	struct waiting w = {.a = a, .timeout_ns = UINT64_MAX, .began_ns = gw_clock_mono_ns()};
+	int err = options(&w, a);
+
+	if (!err)
+		err = control_open(&w.c, arg_value(a, "run"), &a->why);
+	if (err)
+		return err;
+	err = until_met(&w);
+	control_close(&w.c);
+	if (err == GW_ENOTREADY)
+		(void)show(&w, 0);
+	return err ? err : show(&w, 1);
+}
+
+static const struct opt opts[] = {
+	{"version", "N", "that version, or a later one"},
+	{"fraction", "F", "the share of islands, such as 0.75 (default: 1)"},
+	{"timeout", "S", "then exit code 5; 0: look once (default: never)"},
+	{"policy", "NAME", "which policy, where the mesh has several"},
+	{"json", NULL, "as one JSON document"},
+	CONTROL_OPTION_RUN,
+	{NULL, NULL, NULL},
+};
+
+const struct cmd cmd_wait = {
+	"wait", "", "until a share of the islands serves a version", 0, 0, opts, run,
+};
