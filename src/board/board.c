@@ -661,6 +661,14 @@ const struct gw_manifest *gw_board_next(const struct gw_board *b, size_t *at, st
 	return e ? &e->m : NULL;
 }
 
+const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy)
+{
+	for (size_t i = 0; i < b->policy_count; i++)
+		if (!strcmp(b->policies[i]->name, policy))
+			return b->policies[i]->refuted ? NULL : b->policies[i]->head;
+	return NULL;
+}
+
 static int may_be_at(const struct gw_board *b, const struct entry *e)
 {
 	size_t i;

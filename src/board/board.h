@@ -11,7 +11,7 @@
  * A head is passed on when the manifest that it names is here, and takes it along to whoever does not have it: over 4 KiB only
  * inside the region, over borders from about 8 hosts of each region, and from who publishes it to one of each. Who hears from
  * another region gives its neighbours 30 ms to bring it before asking there. All else that a head reaches is asked for: the
- * listed anchors and skips; whatever `previous` leads back to, `retain` steps and as far as the newest anchor, or the skip from
+ * listed anchors, skips and adapters; whatever `previous` leads back to, `retain` steps and as far as the newest anchor, or the skip from
  * there; and what leads from an older anchor to the next one. The rest goes, so that a run can have any number of versions. What
  * leads on from the version that this host is at stays longer, as far as it is here.
  *
@@ -111,6 +111,8 @@ struct gw_board_policy {
 size_t gw_board_policy_count(const struct gw_board *b);
 /* The i-th in order of first mention. Pointers hold until the next step. */
 void gw_board_policy(const struct gw_board *b, size_t i, uint64_t wall_ns, struct gw_board_policy *out);
+/* Of that policy; NULL while there is none, or two were signed for its place. */
+const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy);
 
 /* NULL where it is not known; *raw (may be NULL) its signed bytes. Both hold until the next step. */
 const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const struct gw_digest *id, struct gw_bytes *raw);

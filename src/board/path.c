@@ -331,6 +331,20 @@ static void keep(struct gw_board *b, const struct policy *p, struct graph *g)
 	(void)keep_way(g, p->head->newest);
 }
 
+/* No way leads over adapters: all that are listed are wanted. */
+static void want_adapters(struct gw_board *b, const struct policy *p, struct gw_map *on_path)
+{
+	for (uint32_t i = 0; p->head && !p->refuted && i < p->head->adapters.count; i++) {
+		struct entry *e = gw_board_entry(b, &p->head->adapters.v[i].manifest);
+
+		if (!e || !e->reachable)
+			continue;
+		e->kept |= p->keeps;
+		if (gw_board_follows(b, p->name) && gw_map_put(on_path, &e->m.id, sizeof e->m.id, e, NULL) != 0)
+			b->err = GW_ENOMEM;
+	}
+}
+
 static void retry_timer(struct gw_board *b)
 {
 	const struct gw_map_entry *me;
@@ -368,6 +382,7 @@ void gw_board_paths(struct gw_board *b)
 	for (i = 0; i < b->policy_count; i++) {
 		path_one(b, b->policies[i], &graph, &on_path);
 		keep(b, b->policies[i], &graph);
+		want_adapters(b, b->policies[i], &on_path);
 	}
 	for (at = 0; (me = gw_map_next(&on_path, &at));) {
 		struct entry *e = me->value;

@@ -30,7 +30,8 @@ static struct entry *reach_one(struct gw_board *b, struct policy *p, const struc
 	if (!e->was_reachable)
 		b->loose--;
 	e->reachable = e->was_reachable = 1;
-	p->lowest = gw_min_u64(p->lowest, e->m.to);
+	if (e->m.kind != GW_KIND_ADAPTER)
+		p->lowest = gw_min_u64(p->lowest, e->m.to);
 	return e;
 }
 
@@ -43,7 +44,7 @@ static void reach_still(struct gw_board *b, const struct policy *p, uint64_t bel
 	while ((me = gw_map_next(&b->entries, &at))) {
 		struct entry *e = me->value;
 
-		if (e->was_reachable && e->m.to <= below && e->m.to > floor &&
+		if (e->was_reachable && e->m.kind != GW_KIND_ADAPTER && e->m.to <= below && e->m.to > floor &&
 		    memcmp(e->m.run, p->head->run, GW_RUN_BYTES) == 0)
 			e->reachable = 1;
 	}
@@ -99,8 +100,8 @@ static uint32_t steps_after(struct gw_board *b, const struct entry *anchor, int 
 	while ((me = gw_map_next(&b->entries, &at))) {
 		struct entry *e = me->value;
 
-		if (e->reachable || !e->was_reachable || e->m.kind == GW_KIND_ANCHOR || e->m.to <= anchor->m.to ||
-		    memcmp(e->m.run, anchor->m.run, GW_RUN_BYTES) != 0)
+		if (e->reachable || !e->was_reachable || e->m.kind == GW_KIND_ANCHOR || e->m.kind == GW_KIND_ADAPTER ||
+		    e->m.to <= anchor->m.to || memcmp(e->m.run, anchor->m.run, GW_RUN_BYTES) != 0)
 			continue;
 		e->reachable = (uint8_t)mark;
 		n++;
@@ -168,11 +169,16 @@ static int reach_between(struct gw_board *b, struct policy *p, const struct gw_h
 	return reach_chain(b, p, w, 0, floor);
 }
 
+_Static_assert((GW_BOARD_MANIFESTS_MAX - GW_BOARD_LOOSE_MAX) / GW_BOARD_POLICIES_MAX > LISTED + GW_HEAD_ADAPTERS_MAX,
+	       "adapters leave some of a policy's share for its steps");
+
 uint32_t gw_board_steps_max(const struct gw_board *b)
 {
-	const size_t each = (GW_BOARD_MANIFESTS_MAX - GW_BOARD_LOOSE_MAX) / (b->policy_count ? b->policy_count : 1);
+	size_t room = GW_BOARD_MANIFESTS_MAX - GW_BOARD_LOOSE_MAX;
 
-	return (uint32_t)gw_min_u64(GW_BOARD_STEPS_MAX, each - LISTED);
+	for (size_t i = 0; i < b->policy_count; i++)
+		room -= b->policies[i]->head ? b->policies[i]->head->adapters.count : 0;
+	return (uint32_t)gw_min_u64(GW_BOARD_STEPS_MAX, room / (b->policy_count ? b->policy_count : 1) - LISTED);
 }
 
 void gw_board_reach_policy(struct gw_board *b, struct policy *p)
@@ -192,6 +198,8 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 		reach_one(b, p, &p->head->anchors[i].manifest);
 	for (i = 0; i < p->head->skip_count; i++)
 		reach_one(b, p, &p->head->skips[i].manifest);
+	for (i = 0; i < p->head->adapters.count; i++)
+		reach_one(b, p, &p->head->adapters.v[i].manifest);
 	p->chain_known =
 		(uint8_t)reach_chain(b, p, &w, b->cfg.retain, anchor ? steps_begin(p->head, anchor) : UINT64_MAX);
 	if (p->chain_known)

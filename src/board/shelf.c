@@ -309,13 +309,16 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 {
 	size_t i;
 
-	if (e->reachable || gw_board_served_version(b, e->m.run) == e->m.to || gw_board_position(b, e->m.run) == e->m.to)
+	if (e->reachable || (e->m.kind != GW_KIND_ADAPTER &&
+			     (gw_board_served_version(b, e->m.run) == e->m.to || gw_board_position(b, e->m.run) == e->m.to)))
 		return 0;
 	for (i = 0; i < b->policy_count; i++) {
 		const struct policy *p = b->policies[i];
 
 		if (!p->head || strcmp(p->name, e->m.policy) != 0)
 			continue;
+		if (e->m.kind == GW_KIND_ADAPTER) /* the head that lists it may be yet to come */
+			return e->was_reachable || e->m.created_ns + GW_HEAD_LIFE_MAX_NS < p->head->created_ns;
 		if (memcmp(p->head->run, e->m.run, GW_RUN_BYTES) != 0)
 			return e->m.created_ns < p->head->created_ns &&
 			       gw_board_served_version(b, e->m.run) == GW_VERSION_NONE;

@@ -127,7 +127,8 @@ void gw_local_look(struct gw_local *l)
 		return;
 	gw_table_model(l->table, model);
 	while ((m = gw_board_next(gw_node_board(l->core->node), &at, NULL)))
-		if (!memcmp(m->after.lane, model, sizeof model) && !strcmp(m->policy, l->core->cfg->serve_policy)) {
+		if (m->kind != GW_KIND_ADAPTER && !memcmp(m->after.lane, model, sizeof model) &&
+		    !strcmp(m->policy, l->core->cfg->serve_policy)) {
 			take(l, m);
 			return;
 		}

@@ -18,6 +18,20 @@ static const char *list_odd(const struct gw_head_entry *v, uint32_t n, uint64_t 
 	return NULL;
 }
 
+static const char *adapters_odd(const struct gw_head_adapters *l)
+{
+	if (l->count > GW_HEAD_ADAPTERS_MAX)
+		return "it lists too many adapters";
+	for (const struct gw_head_adapter *a = l->v; a < l->v + l->count; a++) {
+		if (gw_digest_is_zero(&a->manifest) || !gw_name_ok(a->name, strnlen(a->name, sizeof a->name), GW_ADAPTER_NAME_MAX))
+			return "an adapter has no manifest, or no good name";
+		for (const struct gw_head_adapter *b = l->v; b < a; b++)
+			if (!strcmp(a->name, b->name))
+				return "it lists an adapter twice";
+	}
+	return NULL;
+}
+
 static const char *odd(const struct gw_head *h)
 {
 	const char *what;
@@ -31,6 +45,8 @@ static const char *odd(const struct gw_head *h)
 	if (gw_digest_is_zero(&h->manifest))
 		return "it names no manifest";
 	what = list_odd(h->anchors, h->anchor_count, h->newest, 1);
+	if (!what)
+		what = adapters_odd(&h->adapters);
 	return what ? what : list_odd(h->skips, h->skip_count, h->newest, 0);
 }
 
@@ -56,6 +72,32 @@ static void read_list(struct gw_rd *r, struct gw_head_entry *v, uint32_t n)
 	}
 }
 
+void gw_head_adapters_write(const struct gw_head_adapters *l, struct gw_wr *w)
+{
+	if (l->count)
+		gw_wr_u8(w, (uint8_t)l->count);
+	for (uint32_t i = 0; i < l->count; i++) {
+		gw_name_write(w, l->v[i].name);
+		gw_wr_u64(w, l->v[i].version);
+		gw_wr_bytes(w, l->v[i].manifest.b, sizeof l->v[i].manifest.b);
+	}
+}
+
+void gw_head_adapters_read(struct gw_head_adapters *l, struct gw_rd *r)
+{
+	l->count = 0;
+	if (!gw_rd_left(r))
+		return;
+	l->count = gw_rd_u8(r);
+	if (!l->count || l->count > GW_HEAD_ADAPTERS_MAX)
+		gw_rd_fail(r, l->count ? GW_ELIMIT : GW_ETRAILING);
+	for (uint32_t i = 0; !r->err && i < l->count; i++) {
+		gw_name_read(r, l->v[i].name, GW_ADAPTER_NAME_MAX, 0);
+		l->v[i].version = gw_rd_u64(r);
+		gw_rd_copy(r, l->v[i].manifest.b, sizeof l->v[i].manifest.b);
+	}
+}
+
 void gw_head_write(const struct gw_head *h, struct gw_wr *w)
 {
 	gw_wr_bytes(w, GW_MAGIC_HEAD, GW_MAGIC_BYTES);
@@ -71,6 +113,7 @@ void gw_head_write(const struct gw_head *h, struct gw_wr *w)
 	gw_name_write(w, h->policy);
 	write_list(w, h->anchors, h->anchor_count);
 	write_list(w, h->skips, h->skip_count);
+	gw_head_adapters_write(&h->adapters, w);
 }
 
 static int parse(struct gw_rd *r, struct gw_head *h)
@@ -87,6 +130,7 @@ static int parse(struct gw_rd *r, struct gw_head *h)
 	gw_name_read(r, h->policy, GW_POLICY_NAME_MAX, 0);
 	read_list(r, h->anchors, h->anchor_count);
 	read_list(r, h->skips, h->skip_count);
+	gw_head_adapters_read(&h->adapters, r);
 	return gw_rd_end(r);
 }
 
@@ -135,4 +179,13 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 				   h->policy, what);
 	gw_digest_of(p, n, &h->id);
 	return 0;
+}
+
+const char *gw_adapter_unbound(const struct gw_manifest *m, const struct gw_head *h, const struct gw_manifest *base)
+{
+	if (m->kind != GW_KIND_ADAPTER || m->encoding != GW_ENCODING_PLAIN)
+		return "its manifest is not that of a plain adapter";
+	if (strcmp(m->policy, h->policy) || memcmp(m->run, h->run, sizeof m->run))
+		return "it is signed for another policy or run";
+	return base && memcmp(&m->before, &base->after, sizeof m->before) ? "it is signed for a base with another fingerprint" : NULL;
 }

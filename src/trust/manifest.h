@@ -29,6 +29,8 @@ enum {
 	GW_RUN_BYTES = 16,
 	GW_POLICY_NAME_MAX = 64,
 	GW_HEAD_LIST_MAX = 32,
+	GW_HEAD_ADAPTERS_MAX = 48, /* with the longest names they fit a head of two anchors and two skips */
+	GW_ADAPTER_NAME_MAX = 32,
 };
 #define GW_HEAD_LIFE_MAX_NS (3600ull * 1000000000) /* from created to expires; usual are 2 to 5 minutes */
 
@@ -76,6 +78,18 @@ struct gw_head_entry {
 	uint64_t from, to;
 };
 
+/* The newest version of each adapter: proto/ADAPTERS.md. */
+struct gw_head_adapter {
+	struct gw_digest manifest;
+	uint64_t version;
+	char name[GW_ADAPTER_NAME_MAX + 1];
+};
+
+struct gw_head_adapters {
+	uint32_t count;
+	struct gw_head_adapter v[GW_HEAD_ADAPTERS_MAX];
+};
+
 struct gw_head {
 	char policy[GW_POLICY_NAME_MAX + 1];
 	uint8_t run[GW_RUN_BYTES];
@@ -85,12 +99,16 @@ struct gw_head {
 	uint64_t created_ns, expires_ns;
 	uint32_t anchor_count, skip_count;
 	struct gw_head_entry anchors[GW_HEAD_LIST_MAX], skips[GW_HEAD_LIST_MAX];
+	struct gw_head_adapters adapters;
 	struct gw_digest id;       /* set by parse and sign */
 };
 
 /* Raw bytes of a record, unsigned: appended to w. */
 void gw_manifest_write(const struct gw_manifest *m, struct gw_wr *w);
 void gw_head_write(const struct gw_head *h, struct gw_wr *w);
+/* The last part of a record; none at all where the list is empty. */
+void gw_head_adapters_write(const struct gw_head_adapters *l, struct gw_wr *w);
+void gw_head_adapters_read(struct gw_head_adapters *l, struct gw_rd *r);
 
 /* raw + trailer. sk: Ed25519 secret key (64 bytes). *signed_bytes is malloced. Sets ->id. GW_EINVAL where open would
  * refuse the record. */
@@ -106,5 +124,7 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 
 /* A kind and an encoding that this program can apply; others are carried. */
 int gw_manifest_applies(const struct gw_manifest *m);
+/* Why a manifest that the head lists as an adapter must not be loaded, or NULL. base: one that ends in its `from`, if known. */
+const char *gw_adapter_unbound(const struct gw_manifest *m, const struct gw_head *h, const struct gw_manifest *base);
 
 #endif

@@ -153,6 +153,7 @@ def read_head(b: bytes) -> Dict[str, Any]:
     out["policy"] = r.name()
     out["anchors"] = [(r.raw(32), r.u(8), r.u(8)) for _ in range(anchors)]
     out["skips"] = [(r.raw(32), r.u(8), r.u(8)) for _ in range(skips)]
+    out["adapters"] = [(r.name(), r.u(8), r.raw(32)) for _ in range(r.u(1) if r.at < len(r.b) else 0)]
     r.end()
     out["signer"], out["id"] = signer, digest(b)
     return out

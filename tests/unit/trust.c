@@ -249,6 +249,46 @@ START_TEST(trailing_bytes_under_a_signature_are_refused)
 }
 END_TEST
 
+START_TEST(a_head_has_room_for_all_adapters_each_once)
+{
+	struct gw_head h = fix.head, back;
+	uint8_t *p;
+	size_t n;
+
+	memset(h.policy, 'p', GW_POLICY_NAME_MAX);
+	h.anchor_count = h.skip_count = 2;
+	h.anchors[1] = h.anchors[0];
+	h.skips[0] = h.skips[1] = (struct gw_head_entry){h.manifest, 0, 1};
+	for (uint32_t i = 0; i < GW_HEAD_ADAPTERS_MAX; h.adapters.count = ++i) {
+		h.adapters.v[i].manifest = h.manifest;
+		h.adapters.v[i].version = i;
+		(void)snprintf(h.adapters.v[i].name, sizeof h.adapters.v[i].name, "%032u", i);
+	}
+	ck_assert_int_eq(gw_head_sign(&h, fix.release.sk, &p, &n), 0);
+	ck_assert_int_eq(gw_head_open(p, n, fix.release.pk, &back, NULL), 0);
+	ck_assert_mem_eq(&back.adapters, &h.adapters, sizeof h.adapters);
+	free(p);
+	h.adapters.v[9] = h.adapters.v[3];
+	ck_assert_int_eq(gw_head_sign(&h, fix.release.sk, &p, &n), GW_EINVAL);
+}
+END_TEST
+
+START_TEST(an_adapter_is_bound_to_its_base)
+{
+	struct gw_manifest m = fix.transition;
+
+	m.before = fix.transition.after;
+	ck_assert_ptr_nonnull(gw_adapter_unbound(&m, &fix.head, &fix.transition));
+	m.kind = GW_KIND_ADAPTER;
+	ck_assert_ptr_null(gw_adapter_unbound(&m, &fix.head, &fix.transition));
+	m.before.lane[1]++;
+	ck_assert_ptr_nonnull(gw_adapter_unbound(&m, &fix.head, &fix.transition));
+	ck_assert_ptr_null(gw_adapter_unbound(&m, &fix.head, NULL));
+	m.run[15]++;
+	ck_assert_ptr_nonnull(gw_adapter_unbound(&m, &fix.head, NULL));
+}
+END_TEST
+
 START_TEST(unknown_kinds_are_carried_and_not_applied)
 {
 	struct gw_manifest m = fix.transition, back;
@@ -612,6 +652,8 @@ static Suite *suite(void)
 	tcase_add_test(t, every_flipped_bit_and_every_cut_is_refused);
 	tcase_add_test(t, odd_manifests_are_refused_though_signed);
 	tcase_add_test(t, trailing_bytes_under_a_signature_are_refused);
+	tcase_add_test(t, a_head_has_room_for_all_adapters_each_once);
+	tcase_add_test(t, an_adapter_is_bound_to_its_base);
 	tcase_add_test(t, unknown_kinds_are_carried_and_not_applied);
 	tcase_add_test(t, one_kind_of_record_never_passes_for_another);
 	tcase_add_test(t, pieces_add_up);
