@@ -88,12 +88,13 @@ EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README te
 noinst_LTLIBRARIES += libgw_export.la
 libgw_export_la_SOURCES = \
 	src/export/cover.c src/export/cover.h \
-	src/export/delta.c src/export/delta.h src/export/delta_folder.c src/export/delta_index.c
+	src/export/delta.c src/export/delta.h src/export/delta_folder.c src/export/delta_index.c \
+	src/export/lora.c src/export/lora.h
 libgw_export_la_LIBADD = $(CHECKSUMS_LIBS) $(ZSTD_LIBS)
 check_PROGRAMS += tests/fuzz/delta
 tests_fuzz_delta_SOURCES = tests/fuzz/delta.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_delta_LDADD = libgw_export.la libgw_weights.la libgw_base.la
-EXTRA_DIST += src/export/README proto/FOLDERS.md tests/fuzz/delta.hex
+EXTRA_DIST += src/export/README proto/FOLDERS.md proto/ADAPTERS.md tests/fuzz/delta.hex
 
 # --- patch ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_patch.la
@@ -390,6 +391,7 @@ endif
 # --- gate -----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_gate.la
 libgw_gate_la_SOURCES = \
+	src/gate/adapters.c src/gate/adapters.h src/gate/adapters_take.c \
 	src/gate/admit.c src/gate/admit.h \
 	src/gate/control.c src/gate/control.h \
 	src/gate/http.c src/gate/http.h src/gate/http_body.c src/gate/http_char.h \
@@ -427,6 +429,10 @@ tests_fuzz_stamp_LDADD = libgw_gate.la libgw_base.la
 check_PROGRAMS += tests/fuzz/gate
 tests_fuzz_gate_SOURCES = tests/fuzz/gate.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_gate_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
+check_PROGRAMS += tests/fuzz/adapters
+tests_fuzz_adapters_SOURCES = tests/fuzz/adapters.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_adapters_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
+EXTRA_DIST += tests/fuzz/adapters.hex
 EXTRA_DIST += tests/fuzz/splice.hex tests/fuzz/stamp.hex tests/fuzz/gate.hex tests/fuzz/gate.dict tests/fuzz/http.dict \
 	tests/fuzz/splice.dict tests/fuzz/stamp.dict
 noinst_PROGRAMS += tests/probe/http
@@ -674,6 +680,7 @@ EXTRA_DIST += src/lib/README
 # --- daemon ---------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_daemon.la
 libgw_daemon_la_SOURCES = \
+	src/daemon/adapters.c src/daemon/adapters.h src/daemon/adapters_engine.c src/daemon/adapters_engine.h \
 	src/daemon/alone.c src/daemon/alone.h \
 	src/daemon/attach.c src/daemon/attach.h src/daemon/attach_inside.h \
 	src/daemon/attach_act.c \
@@ -689,6 +696,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/engines.c src/daemon/engines.h \
 	src/daemon/folders.c src/daemon/folders.h \
 	src/daemon/gate.c src/daemon/gate.h src/daemon/gate_inside.h \
+	src/daemon/gate_adapter.c \
 	src/daemon/gate_client.c \
 	src/daemon/gate_control.c \
 	src/daemon/gate_engine.c \
@@ -711,6 +719,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/notices.c src/daemon/notices.h \
 	src/daemon/objects.c src/daemon/objects.h \
 	src/daemon/publish.c src/daemon/publish.h src/daemon/publish_inside.h \
+	src/daemon/publish_adapter.c src/daemon/publish_adapter.h \
 	src/daemon/publish_begin.c \
 	src/daemon/publish_job.c src/daemon/publish_job.h \
 	src/daemon/publish_mirror.c src/daemon/publish_mirror.h \
@@ -852,6 +861,7 @@ EXTRA_DIST += tests/e2e/README tests/e2e/host.py
 # An engine that speaks HTTP, for the gate, and load for it.
 noinst_PROGRAMS += tests/gate/engine tests/gate/load
 tests_gate_engine_SOURCES = tests/gate/engine.c tests/gate/engine.h tests/gate/engine_conn.c tests/gate/engine_control.c \
+	tests/gate/engine_lora.c \
 	tests/gate/engine_reply.c tests/gate/engine_weights.c tools/demo_device.c tools/demo_device.h tools/demo_model.c \
 	tools/demo_model.h
 tests_gate_engine_LDADD = libgodwit.la libgw_os.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) -lm
@@ -1095,8 +1105,8 @@ TESTS += tests/check_layers.sh tests/check_planted.sh
 dist_check_SCRIPTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 TESTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 EXTRA_DIST += tests/py/mirror_ref.py
-dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py
-TESTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py
+dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py tests/e2e/adapters.py
+TESTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py tests/e2e/adapters.py
 EXTRA_DIST += tests/e2e/exports.py
 dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py

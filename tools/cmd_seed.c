@@ -7,6 +7,8 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "tools/seed.h"
+#include "trust/manifest.h"
+#include "trust/name.h"
 
 /* The daemon has another working directory. The folder need not be there yet. */
 static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
@@ -40,6 +42,31 @@ static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: the path is too long", *path);
 	p->path = seed_text(*path);
 	return mirror(a, p, mirror_path);
+}
+
+static int is_range(const char *text, uint64_t *from, uint64_t *to)
+{
+	char *end;
+
+	*from = *to = strtoull(text, &end, 10);
+	if (!strcmp(end, "-")) {
+		*to = INT64_MAX;
+		end++;
+	} else if (*end == '-') {
+		*to = strtoull(end + 1, &end, 10);
+	}
+	return text[0] >= '0' && text[0] <= '9' && !*end && *from <= *to && *to <= INT64_MAX;
+}
+
+int seed_adapter(struct args *a, struct gw_m_ctl_publish *how)
+{
+	how->adapter = seed_text(arg_value(a, "adapter"));
+	how->has_bases = (uint8_t)arg_flag(a, "bases");
+	if (arg_flag(a, "adapter") && !gw_name_ok(how->adapter.p, how->adapter.n, GW_ADAPTER_NAME_MAX))
+		return gw_diag_set(&a->why, GW_EINVAL, "--adapter: a name is up to %d letters, digits, '.', '_' and '-'", GW_ADAPTER_NAME_MAX);
+	if (how->has_bases && (!how->adapter.n || !is_range(arg_value(a, "bases"), &how->base_from, &how->base_to)))
+		return gw_diag_set(&a->why, GW_EINVAL, "--bases needs --adapter, and versions such as 7, 7-12 or 7-");
+	return 0;
 }
 
 static int show_json(struct args *a, const struct gw_m_ctl_published *p)
@@ -81,6 +108,18 @@ static void show(const struct gw_m_ctl_published *p)
 	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
 }
 
+static void show_adapter(const struct gw_m_ctl_published *p, const char *name)
+{
+	char bytes[32];
+
+	if (p->already)
+		(void)printf("version %llu of adapter %s has just this content; nothing was published\n",
+			     (unsigned long long)p->version, name);
+	else
+		(void)printf("published version %llu of adapter %s: %s, %.2f s\n", (unsigned long long)p->version, name,
+			     human_bytes(bytes, p->patch_bytes), (double)p->took_ns / 1e9);
+}
+
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_publish, .u.ctl_publish = *how}, r;
@@ -100,6 +139,8 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
 	if (!err && arg_flag(a, "json"))
 		err = show_json(a, &r.u.ctl_published);
+	else if (!err && how->adapter.n)
+		show_adapter(&r.u.ctl_published, how->adapter.p);
 	else if (!err)
 		show(&r.u.ctl_published);
 	control_close(&c);
@@ -118,6 +159,8 @@ static int run_publish(struct args *a)
 	};
 	int err = arg_u64(a, "version", 0, INT64_MAX, &how.version);
 
+	if (!err)
+		err = seed_adapter(a, &how);
 	if (how.is_export && how.as_is)
 		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is exclude each other");
 	return err ? err : seed_publish(a, a->pos[0], &how);
@@ -130,6 +173,8 @@ static const struct opt publish_opts[] = {
 	{"anchor", NULL, "publish it whole, as a point that newcomers start from"},
 	{"export", NULL, "take only its tensors, and keep the base's files (proto/FOLDERS.md)"},
 	{"as-is", NULL, "also where its tensors have other names, dtypes or shapes than the base's"},
+	SEED_OPTION_ADAPTER,
+	SEED_OPTION_BASES,
 	{"mirror", "FOLDER", "write it also as files for an HTTP server or object store (proto/MIRROR.md)"},
 	{"json", NULL, "as one JSON document"},
 	CONTROL_OPTION_RUN,

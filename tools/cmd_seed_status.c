@@ -1,4 +1,4 @@
-/* `godwit seed status` and `gc`: what this host has published, and what of it may go. */
+/* `godwit seed status`, `gc` and `withdraw`: what this host has published, and what of it may go. */
 #include <stdio.h>
 
 #include "base/hex.h"
@@ -17,8 +17,14 @@ int seed_state(struct args *a, struct control *c, struct gw_msg *answer)
 
 static json_t *entry_json(const struct gw_r_seed_entry *e)
 {
-	return json_pack("{s:o, s:o, s:o}", "from", json_u64(e->from), "to", json_u64(e->to), "bytes",
-			 json_u64(e->bytes));
+	json_t *doc = json_pack("{s:o, s:o, s:o}", "from", json_u64(e->from), "to", json_u64(e->to), "bytes",
+				json_u64(e->bytes));
+
+	if (e->kind == GW_KIND_ADAPTER) {
+		json_object_set_new(doc, "name", json_stringn(e->name.p, e->name.n));
+		json_object_set_new(doc, "version", json_u64(e->version));
+	}
+	return doc;
 }
 
 static json_t *listed_json(const struct gw_m_ctl_seed_state *s, unsigned kind)
@@ -35,20 +41,31 @@ static json_t *state_json(const struct gw_m_ctl_seed_state *s)
 {
 	char run[33];
 
-	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o}", "policy", s->policy.p,
+	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o, s:o}", "policy", s->policy.p,
 			 s->policy.n, "run", gw_hex(run, s->run, sizeof s->run), "run_name", s->run_name.p,
 			 s->run_name.n, "version", s->newest == UINT64_MAX ? json_null() : json_u64(s->newest),
 			 "published_ns", s->published_ns ? json_u64(s->published_ns) : json_null(), "publishing",
 			 s->publishing, "last_error", s->last_error.p, s->last_error.n, "objects",
 			 (json_int_t)s->objects, "stored_bytes", json_u64(s->stored_bytes), "anchors",
-			 listed_json(s, GW_KIND_ANCHOR), "skips", listed_json(s, GW_KIND_TRANSITION));
+			 listed_json(s, GW_KIND_ANCHOR), "skips", listed_json(s, GW_KIND_TRANSITION), "adapters",
+			 listed_json(s, GW_KIND_ADAPTER));
+}
+
+static void show_adapter(const struct gw_r_seed_entry *e)
+{
+	(void)printf("adapter  %.*s@%llu for bases %llu-", (int)e->name.n, e->name.p, (unsigned long long)e->version,
+		     (unsigned long long)e->from);
+	if (e->to != INT64_MAX)
+		(void)printf("%llu", (unsigned long long)e->to);
 }
 
 static void show_entry(const struct gw_r_seed_entry *e)
 {
 	char bytes[32];
 
-	if (e->kind == GW_KIND_ANCHOR)
+	if (e->kind == GW_KIND_ADAPTER)
+		show_adapter(e);
+	else if (e->kind == GW_KIND_ANCHOR)
 		(void)printf("anchor   %llu", (unsigned long long)e->to);
 	else
 		(void)printf("skip     %llu to %llu", (unsigned long long)e->from, (unsigned long long)e->to);
@@ -127,6 +144,26 @@ static int run_gc(struct args *a)
 	return err;
 }
 
+static int run_withdraw(struct args *a)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_withdraw}, r;
+	struct control c;
+	int err = control_open(&c, arg_value(a, "run"), &a->why);
+
+	if (err)
+		return err;
+	q.u.ctl_withdraw = (struct gw_m_ctl_withdraw){seed_text(arg_value(a, "policy")), seed_text(a->pos[0])};
+	err = control_ask(&c, &q, GW_MSG_ctl_reply, ANSWER_MS, &r, &a->why);
+	control_close(&c);
+	return err;
+}
+
+static const struct opt withdraw_opts[] = {
+	SEED_OPTION_POLICY,
+	CONTROL_OPTION_RUN,
+	{NULL, NULL, NULL},
+};
+
 static const struct opt status_opts[] = {
 	SEED_OPTION_POLICY,
 	{"json", NULL, "as one JSON document"},
@@ -144,10 +181,13 @@ static const struct opt gc_opts[] = {
 };
 
 const struct cmd cmd_seed_status = {
-	"seed status", "",	   "what this host has published; exit code 4 if its last publication failed", 0, 0,
-	status_opts,   run_status,
+	"seed status", "", "what this host has published; exit code 4 after a refusal", 0, 0, status_opts, run_status,
 };
 
 const struct cmd cmd_seed_gc = {
 	"seed gc", "", "drop from this host's store what no newcomer needs", 0, 0, gc_opts, run_gc,
+};
+
+const struct cmd cmd_seed_withdraw = {
+	"seed withdraw", "ADAPTER", "have all engines unload a LoRA adapter", 1, 1, withdraw_opts, run_withdraw,
 };

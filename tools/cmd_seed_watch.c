@@ -28,6 +28,7 @@ struct known {
 struct watch {
 	struct args *a;
 	struct preset preset;
+	struct gw_m_ctl_publish how; /* says which adapter the folders are versions of, if any */
 	uint64_t offset, base_version, every_ns;
 	uint64_t newest, published_ns; /* as the daemon says */
 	uint8_t run[16];
@@ -56,6 +57,16 @@ static int is_text(struct gw_text t, const char *s)
 	return t.n == strlen(s) && !memcmp(t.p, s, t.n);
 }
 
+static void take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
+{
+	w->newest = NONE;
+	for (size_t i = 0; w->has_run && i < s->listed.n; i++)
+		if (is_text(s->listed.v[i].name, w->how.adapter.p)) {
+			w->newest = s->listed.v[i].version;
+			w->published_ns = s->listed.v[i].published_ns;
+		}
+}
+
 static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 {
 	const char *name = arg_value(w->a, "run-name");
@@ -67,6 +78,8 @@ static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 	w->published_ns = s->published_ns;
 	w->has_run = w->newest != NONE;
 	memcpy(w->run, s->run, sizeof w->run);
+	if (w->how.adapter.n)
+		take_adapter(w, s);
 	return 0;
 }
 
@@ -174,11 +187,13 @@ static int find_next(struct watch *w)
 
 /* --- publishing --- */
 
-static int publish(struct watch *w, const char *path, uint64_t version)
+static int publish(struct watch *w, const char *path, uint64_t version, struct gw_m_ctl_publish how)
 {
-	int err = seed_publish(w->a, path,
-			       &(struct gw_m_ctl_publish){.has_version = 1, .version = version, .is_export = 1});
+	int err;
 
+	how.has_version = how.is_export = 1;
+	how.version = version;
+	err = seed_publish(w->a, path, &how);
 	(void)fflush(stdout);
 	if (!err) {
 		w->published = 1;
@@ -191,7 +206,7 @@ static int publish(struct watch *w, const char *path, uint64_t version)
 static int publish_next(struct watch *w)
 {
 	struct known *k = w->next;
-	int err = publish(w, w->folder.path, k->version);
+	int err = publish(w, w->folder.path, k->version, w->how);
 
 	k->written_ns = w->folder.written_ns;
 	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
@@ -211,7 +226,7 @@ static int catch_up(struct watch *w)
 
 	while (!(err = ask(w))) {
 		if (!w->has_run && arg_flag(w->a, "base"))
-			err = publish(w, arg_value(w->a, "base"), w->base_version);
+			err = publish(w, arg_value(w->a, "base"), w->base_version, (struct gw_m_ctl_publish){0});
 		else if ((err = find_next(w)) || !w->next)
 			break;
 		else
@@ -243,13 +258,15 @@ static int options(struct watch *w, struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "needs --preset " PRESET_NAMES);
 	w->preset = *p;
 	w->preset.renamed = arg_flag(a, "renamed");
+	if (arg_flag(a, "adapter") && p->adapter_inside)
+		w->preset.inside = p->adapter_inside;
 	if (arg_flag(a, "prefix"))
 		w->preset.prefix = arg_value(a, "prefix");
 	if (arg_duration(a, "settle", &w->preset.settle_ns) || arg_duration(a, "every", &w->every_ns) ||
 	    arg_u64(a, "offset", 0, INT64_MAX / 2, &w->offset) ||
 	    arg_u64(a, "base-version", 0, INT64_MAX, &w->base_version))
 		return GW_EINVAL;
-	return 0;
+	return seed_adapter(a, &w->how);
 }
 
 static int run(struct args *a)
@@ -278,6 +295,8 @@ static const struct opt opts[] = {
 	{"every", "TIME", "between two looks (default: 250ms)"},
 	{"once", NULL, "end when all that is complete is published; exit code 8 if only some of it is"},
 	SEED_OPTION_POLICY,
+	SEED_OPTION_ADAPTER,
+	SEED_OPTION_BASES,
 	{"mirror", "FOLDER", "write each version also as files for an HTTP server or object store"},
 	{"json", NULL, "a JSON document for each version"},
 	CONTROL_OPTION_RUN,

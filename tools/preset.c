@@ -16,7 +16,8 @@ static const struct preset presets[] = {
 	{"slime", "weight_v", "", .markers = {GW_INDEX_NAME}},
 	{"miles", "weight_v", "", .markers = {GW_INDEX_NAME}},
 	{"prime-rl", "step_", "", .markers = {"STABLE"}},
-	{"verl", "global_step_", "/actor/huggingface", .tracker = "latest_checkpointed_iteration.txt"},
+	{"verl", "global_step_", "/actor/huggingface", .tracker = "latest_checkpointed_iteration.txt",
+	 .adapter_inside = "/actor/lora_adapter"},
 	{"areal", "weight_update_v", "", .markers = {GW_INDEX_NAME}},
 };
 

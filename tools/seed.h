@@ -11,6 +11,8 @@
 	{                                                                                                              \
 		"policy", "NAME", "which policy, where this host publishes several"                                    \
 	}
+#define SEED_OPTION_ADAPTER {"adapter", "NAME", "as a version of this LoRA adapter (proto/ADAPTERS.md)"}
+#define SEED_OPTION_BASES {"bases", "RANGE", "the base versions that the adapter is for: 7, 7-12 or 7- (default: the newest)"}
 
 /* NULL is empty. */
 static inline struct gw_text seed_text(const char *s)
@@ -20,6 +22,8 @@ static inline struct gw_text seed_text(const char *s)
 
 /* Publishes the folder and prints the answer. Of `how`, paths, policy and the run's name are filled in here. */
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how);
+/* Takes --adapter and --bases. */
+int seed_adapter(struct args *a, struct gw_m_ctl_publish *how);
 /* Asks for ctl_seed_state. */
 int seed_state(struct args *a, struct control *c, struct gw_msg *answer);
 

@@ -51,32 +51,30 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 
 /* --- the answer --- */
 
-/* 1: it is whole, or as much of it as anybody wants. */
-static int read_answer(struct gw_gate *g, struct gw_wr *body, unsigned *status)
+int gw_gate_control_read(struct gw_http_head *head, struct gw_bytes in, struct gw_wr *body, unsigned *status)
 {
 	static const struct gw_http_text method = {"GET", 3};
-	struct gw_gate_control *c = &g->control;
 	struct gw_http_body at = {0};
 	size_t from = 0, used;
 	int err;
 
 	do {
-		err = gw_http_response(&g->head, method, c->in + from, c->n - from, &used, NULL);
+		err = gw_http_response(head, method, in.p + from, in.n - from, &used, NULL);
 		from += err ? 0 : used;
-	} while (!err && g->head.status < 200);
+	} while (!err && head->status < 200);
 	if (err)
 		return err != GW_EAGAIN;
-	gw_http_body_init(&at, &g->head);
-	while (from < c->n && !at.done) {
+	gw_http_body_init(&at, head);
+	while (from < in.n && !at.done) {
 		struct gw_bytes data = {0};
 
-		if (gw_http_body_read(&at, c->in + from, c->n - from, &used, &data))
+		if (gw_http_body_read(&at, in.p + from, in.n - from, &used, &data))
 			return 1;
 		gw_wr_bytes(body, data.p, data.n);
 		from += used;
 	}
-	*status = g->head.status;
-	return at.done || c->n == sizeof c->in;
+	*status = head->status;
+	return at.done;
 }
 
 static void on_engine(void *ctx, uint32_t events)
@@ -98,27 +96,33 @@ static void on_engine(void *ctx, uint32_t events)
 		return;
 	c->n += n > 0 ? (size_t)n : 0;
 	gw_wr_init(&body, sizeof c->in);
-	if (read_answer(g, &body, &status) || n <= 0)
+	if (gw_gate_control_read(&g->head, (struct gw_bytes){c->in, c->n}, &body, &status) || n <= 0 || c->n == sizeof c->in)
 		answered(g, status, (const char *)body.p, body.n);
 	gw_wr_free(&body);
 }
 
 /* --- the question --- */
 
+int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body)
+{
+	char head[256];
+	int n = snprintf(head, sizeof head,
+			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: application/json\r\n"
+			 "Content-Length: %zu\r\n\r\n",
+			 method, path, strlen(body));
+	int err = gw_gate_bytes_add(out, head, (size_t)n);
+
+	return err ? err : gw_gate_bytes_add(out, body, strlen(body));
+}
+
 static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 {
 	struct gw_gate_control *c = &g->control;
-	char text[512];
-	int n = snprintf(text, sizeof text,
-			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: "
-			 "application/json\r\nContent-Length: "
-			 "%zu\r\n\r\n%s",
-			 ask->method, ask->path, strlen(ask->body), ask->body);
 	int err;
 
 	c->n = 0;
 	gw_gate_bytes_free(&c->out);
-	err = gw_gate_bytes_add(&c->out, text, (size_t)n);
+	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body);
 	if (!err)
 		err = gw_stream_connect(&c->fd, &g->engine);
 	if (err) {

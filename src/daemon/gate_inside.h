@@ -18,6 +18,7 @@
 #include "base/buf.h"
 #include "daemon/gate.h"
 #include "daemon/gate_socket.h"
+#include "gate/adapters.h"
 #include "gate/control.h"
 #include "gate/http.h"
 #include "gate/refuse.h"
@@ -59,6 +60,8 @@ struct gw_gate_client {
 	struct gw_http_body body;
 	struct gw_want want;
 	struct gw_splice splice;
+	struct gw_adapter_row *adapter; /* that it uses, or NULL */
+	char adapter_label[GW_ADAPTER_LABEL_BYTES];
 	struct gw_wr held;
 	uint64_t held_bytes;           /* of the budget */
 	struct gw_gate_bytes request;  /* what the engine is to get, and may have to get again … */
@@ -115,6 +118,7 @@ struct gw_gate {
 	struct gw_admit_actions said;
 	struct gw_post post;
 	int posted;
+	struct gw_adapter_table adapters; /* under the same lock */
 
 	struct gw_admit_actions doing;
 	int asked;                     /* the machine may have said something */
@@ -218,6 +222,11 @@ void gw_gate_versioned_refused(struct gw_gate_client *c, const struct gw_admit_a
 /* The version that it was admitted to ends. */
 void gw_gate_versioned_ended(struct gw_gate_client *c);
 
+/* gate_adapter.c */
+/* Of a body that is scanned; after an error the request is answered. */
+int gw_gate_adapter_take(struct gw_gate_client *c);
+void gw_gate_adapter_end(struct gw_gate_client *c);
+
 /* gate_own.c: the gate's own routes; `head` is the request's */
 void gw_gate_own(struct gw_gate_client *c, const struct gw_http_head *head);
 
@@ -226,6 +235,9 @@ void gw_gate_control_init(struct gw_gate *g);
 void gw_gate_control_free(struct gw_gate *g);
 /* What the engine serves may have changed. */
 void gw_gate_control_look(struct gw_gate *g);
+/* A question on a connection of its own, and its answer so far: 1 where that is whole, or no HTTP (*status is not set). */
+int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body);
+int gw_gate_control_read(struct gw_http_head *head, struct gw_bytes in, struct gw_wr *body, unsigned *status);
 
 /* gate_engine.c: connections to the engine */
 /* Sends what it can of the request, on a connection that it takes or makes. */

@@ -70,6 +70,8 @@ static void write_policy(struct gw_gate_client *c, struct gw_wr *w)
 	gw_gate_rules_span(c, &span);
 	gw_gate_view(c->g, &view);
 	gw_policy_headers(w, &span, view.newest);
+	if (c->adapter)
+		gw_wr_print(w, "Policy-Adapter: %s\r\n", c->adapter_label);
 }
 
 /* How the client is told where the body ends. */

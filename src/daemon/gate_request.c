@@ -208,6 +208,7 @@ void gw_gate_request_sent(struct gw_gate_client *c)
 void gw_gate_request_free(struct gw_gate_client *c)
 {
 	gw_gate_rules_end(c);
+	gw_gate_adapter_end(c);
 	gw_wr_free(&c->held);
 	gw_gate_request_sent(c);
 }

@@ -54,6 +54,8 @@ void gw_gate_versioned_ask(struct gw_gate_client *c)
 		gw_gate_request_fail(c, GW_ANSWER_WORDS, why.text);
 		return;
 	}
+	if (gw_gate_adapter_take(c))
+		return;
 	c->stage = GW_GATE_BUSY;
 	c->deadline_ns = GW_GATE_NEVER; /* the machine's */
 	if (gw_gate_rules_ask(c)) {

@@ -255,6 +255,11 @@ int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_co
 	return 0;
 }
 
+struct gw_gate *gw_gates_at(const struct gw_gates *g, uint32_t i)
+{
+	return g && i < g->n ? g->v[i].gate : NULL;
+}
+
 void gw_gates_free(struct gw_gates *g)
 {
 	if (!g)

@@ -25,6 +25,8 @@ struct gw_gates_hooks {
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,
 		 struct gw_diag *why);
 void gw_gates_free(struct gw_gates *g);
+/* NULL beyond the last. */
+struct gw_gate *gw_gates_at(const struct gw_gates *g, uint32_t i);
 
 /* How the engine is, while it is in no commit. changes: a version is staged, or to be loaded, so that what gw_gates_let began
  * goes on. */

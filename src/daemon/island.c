@@ -256,6 +256,8 @@ int gw_island_new(struct gw_island **out, struct gw_core *core, struct gw_diag *
 		err = engines_new(i, why);
 	if (!err)
 		err = gw_island_gates_open(i, why);
+	if (!err && i->upkeep)
+		err = gw_adapters_new(&i->adapters, core, i->gates);
 	if (err) {
 		gw_island_free(i);
 		return err;
@@ -290,6 +292,7 @@ void gw_island_free(struct gw_island *i)
 		return;
 	gw_timer_stop(i->core->loop, &i->tend);
 	gw_gates_free(i->gates);
+	gw_adapters_free(i->adapters);
 	gw_island_flip_end(i);
 	gw_engines_free(i->engines);
 	gw_upkeep_free(i->upkeep);

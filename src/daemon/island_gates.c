@@ -101,9 +101,11 @@ void gw_island_newest(struct gw_island *i)
 {
 	struct gw_board_policy p;
 
-	if (i)
-		gw_local_look(i->local);
-	if (!i || !i->gates)
+	if (!i)
+		return;
+	gw_local_look(i->local);
+	gw_adapters_look(i->adapters);
+	if (!i->gates)
 		return;
 	others_moved(i);
 	if (!find_policy(i, &p))

@@ -2,6 +2,7 @@
 #ifndef GW_DAEMON_ISLAND_INSIDE_H
 #define GW_DAEMON_ISLAND_INSIDE_H
 
+#include "daemon/adapters.h"
 #include "daemon/core.h"
 #include "daemon/engines.h"
 #include "daemon/gates.h"
@@ -49,6 +50,7 @@ struct gw_island {
 	struct gw_engines *engines;
 	struct gw_island_engine e[GW_ENGINES_MAX];
 	struct gw_gates *gates; /* NULL where none is configured */
+	struct gw_adapters *adapters; /* NULL where no policy is served */
 	struct {
 		uint8_t run[GW_RUN_BYTES];
 		uint64_t version, bytes; /* of the newest; of the way to it */

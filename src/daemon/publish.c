@@ -67,6 +67,7 @@ static int sign_head(struct gw_publisher *p, struct gw_head *h, uint8_t **bytes,
 	memcpy(h->anchors, p->rec.anchors, sizeof h->anchors);
 	h->skip_count = p->rec.skip_count;
 	memcpy(h->skips, p->rec.skips, sizeof h->skips);
+	h->adapters = p->rec.adapters;
 	return gw_head_sign_by(h, &p->cfg.release, bytes, n, why);
 }
 
@@ -154,7 +155,7 @@ void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *obje
 	}
 }
 
-static int end_doubt(struct gw_publisher *p, struct gw_diag *why)
+int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
 {
 	int err = p->in_doubt ? gw_publisher_record(p, &p->rec, why) : 0;
 
@@ -214,12 +215,19 @@ static int task_work(struct gw_job *job, unsigned worker)
 }
 
 /* Who asked is told too; this is for whoever reads the log later. */
-static void log_result(const struct gw_publisher *p, const struct gw_publish_result *r)
+void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r)
 {
+	const char *text = !r->err ? "" : r->why.text[0] ? r->why.text : gw_err_text(r->err);
+
+	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, text);
 	if (r->err)
-		GW_LOG(GW_LOG_ERR, "not published", "policy", p->cfg.policy, "error",
-		       r->why.text[0] ? r->why.text : gw_err_text(r->err), NULL);
-	else if (!r->already)
+		GW_LOG(GW_LOG_ERR, "not published", "policy", p->cfg.policy, "error", text, NULL);
+}
+
+static void log_result(struct gw_publisher *p, const struct gw_publish_result *r)
+{
+	gw_publisher_note(p, r);
+	if (!r->err && !r->already)
 		gw_publisher_log(p, r->anchor ? "an anchor is published" : "a version is published", r->version, r->object_bytes);
 }
 
@@ -295,9 +303,6 @@ static void task_done(struct gw_job *job, int err)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
 	log_result(p, &t->work.result);
-	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, err ? t->work.result.why.text : "");
-	if (err)
-		(void)gw_diag_set(&p->last_error, err, "%s", gw_err_text(err));
 	if (!err && t->mirror)
 		write_mirror(p, t);
 	else
@@ -357,7 +362,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 
 	err = gw_root_allows_release(p->cfg.root, p->cfg.policy, p->cfg.release.pk, gw_clock_wall_ns(), &j->result.why);
 	if (!err)
-		err = end_doubt(p, &j->result.why);
+		err = gw_publisher_end_doubt(p, &j->result.why);
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);

@@ -69,6 +69,8 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &r->anchors[i].manifest);
 	for (uint32_t i = 0; !err && i < r->skip_count; i++)
 		err = note_published(s, &r->skips[i].manifest);
+	for (uint32_t i = 0; !err && i < r->adapters.count; i++)
+		err = note_published(s, &r->adapters.v[i].manifest);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
 		err = note_published(s, &at);
@@ -94,7 +96,7 @@ static int sweep_object(void *ctx, const struct gw_digest *id)
 	struct gw_manifest m;
 
 	if (read_manifest(s->p, id, &m) || gw_map_get(&s->published, id->b, sizeof id->b) ||
-	    (memcmp(m.run, s->p->rec.run, sizeof m.run) ? !never_began(s, &m) : m.to < s->lowest))
+	    (memcmp(m.run, s->p->rec.run, sizeof m.run) ? !never_began(s, &m) : m.kind != GW_KIND_ADAPTER && m.to < s->lowest))
 		return 0; /* damaged ones too: opening them will say so */
 	return gw_store_drop(s->p->cfg.store, id, s->why);
 }

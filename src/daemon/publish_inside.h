@@ -24,6 +24,7 @@ struct gw_publisher {
 	struct gw_timer renew;
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
+	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;
 	uint8_t *head;            /* the last one signed, or NULL */
@@ -48,6 +49,10 @@ void gw_publisher_log(const struct gw_publisher *p, const char *what, uint64_t n
 void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
 /* The record of it was refused, perhaps after it had reached the disk. */
 void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
+/* Before another record is written. */
+int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
+/* How a publication ended, for the log and `seed status`. */
+void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r);
 /* Of the timer. */
 void gw_publisher_renew(void *p);
 

@@ -169,6 +169,11 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	m->piece_bytes = o->piece_bytes;
 	m->object_pieces = o->pieces;
 	gw_digest_of(table->p, table->n, &m->tensor_table);
+	if (j->adapter) {
+		m->kind = GW_KIND_ADAPTER;
+		m->from = j->from;
+		m->before = j->base_print;
+	}
 }
 
 static int sign_and_store(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table)

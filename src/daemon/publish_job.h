@@ -32,6 +32,8 @@ struct gw_publish_job {
 	struct gw_digest previous; /* the manifest that ends in `from` */
 	struct gw_head_entry start; /* the newest anchor */
 	struct gw_digest skip;     /* from there, or zero */
+	int adapter;              /* the object is one, for the base versions `from` to `to`, */
+	struct gw_model_print base_print; /* the first of which has this fingerprint */
 	/* made */
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int cleared;              /* folders of versions may be gone */

@@ -211,6 +211,8 @@ static int keep_all(struct run *r)
 		err = keep_chain(r, r->head.anchors[i].manifest);
 	for (uint32_t i = 0; !err && i < r->head.skip_count; i++)
 		err = keep_chain(r, r->head.skips[i].manifest);
+	for (uint32_t i = 0; !err && i < r->head.adapters.count; i++)
+		err = keep_chain(r, r->head.adapters.v[i].manifest);
 	if (!err && !gw_map_get(&r->reached, r->head.manifest.b, sizeof r->head.manifest.b))
 		err = gw_diag_set(r->why, GW_ENOENT, "the store has not all of version %llu", (unsigned long long)r->head.newest);
 	return err;
@@ -270,13 +272,15 @@ static int is_there(const struct gw_mirror_folder *f, const struct gw_digest *ma
 
 static void digest_of_named(const struct gw_head *h, struct gw_digest *out)
 {
-	struct gw_digest named[1 + 2 * GW_HEAD_LIST_MAX] = {h->manifest};
+	struct gw_digest named[1 + 2 * GW_HEAD_LIST_MAX + GW_HEAD_ADAPTERS_MAX] = {h->manifest};
 	size_t n = 1;
 
 	for (uint32_t i = 0; i < h->anchor_count; i++)
 		named[n++] = h->anchors[i].manifest;
 	for (uint32_t i = 0; i < h->skip_count; i++)
 		named[n++] = h->skips[i].manifest;
+	for (uint32_t i = 0; i < h->adapters.count; i++)
+		named[n++] = h->adapters.v[i].manifest;
 	gw_digest_of(named, n * sizeof *named, out);
 }
 

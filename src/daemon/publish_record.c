@@ -4,7 +4,7 @@
 #include <string.h>
 
 /* The one before stays listed until the newest is spread. */
-enum { ANCHORS_KEPT = 2, RECORD_MAX = 4096 };
+enum { ANCHORS_KEPT = 2, RECORD_MAX = 8192 };
 
 static const char record_magic[8] = "GWPUBL1";
 
@@ -47,10 +47,11 @@ int gw_publish_record_put(const struct gw_publish_record *r, struct gw_store *st
 	write_entries(&w, r->anchors, r->anchor_count, 0);
 	gw_wr_u32(&w, r->skip_count);
 	write_entries(&w, r->skips, r->skip_count, 1);
-	if (r->run_name[0]) {
+	if (r->run_name[0] || r->adapters.count) {
 		gw_wr_u8(&w, (uint8_t)strlen(r->run_name));
 		gw_wr_bytes(&w, r->run_name, strlen(r->run_name));
 	}
+	gw_head_adapters_write(&r->adapters, &w);
 	err = w.err ? w.err : gw_store_put(store, slot, w.p, w.n, why);
 	gw_wr_free(&w);
 	return err;
@@ -62,7 +63,7 @@ static void read_name(struct gw_rd *r, char name[GW_RUN_NAME_MAX + 1])
 
 	if (n <= GW_RUN_NAME_MAX)
 		gw_rd_copy(r, name, n);
-	if (!n || strlen(name) != n)
+	if ((!n && !gw_rd_left(r)) || strlen(name) != n)
 		gw_rd_fail(r, GW_EMALFORMED);
 }
 
@@ -85,6 +86,7 @@ static int read_record(struct gw_publish_record *r, const uint8_t *p, size_t n)
 		read_entries(&rd, r->skips, &r->skip_count, 1);
 	if (gw_rd_left(&rd))
 		read_name(&rd, r->run_name);
+	gw_head_adapters_read(&r->adapters, &rd);
 	return gw_rd_end(&rd);
 }
 

@@ -17,6 +17,7 @@ struct gw_publish_record {
 	uint32_t anchor_count, skip_count;
 	struct gw_head_entry anchors[GW_HEAD_LIST_MAX]; /* newest last */
 	struct gw_head_entry skips[GW_HEAD_LIST_MAX];   /* each from a listed anchor's version, at most one of each */
+	struct gw_head_adapters adapters;
 };
 
 int gw_publish_record_put(const struct gw_publish_record *r, struct gw_store *store, const char *slot, struct gw_diag *why);

@@ -6,6 +6,7 @@
 #include "board/board.h"
 #include "daemon/core.h"
 #include "daemon/links.h"
+#include "daemon/publish_adapter.h"
 #include "daemon/seed_requests.h"
 #include "swarm/swarm.h"
 #include "io/os/clock.h"
@@ -119,7 +120,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		return;
 	}
 	a = ask_new(r, who, text(gw_publisher_policy(p)));
-	err = a ? gw_publisher_publish(p, &req, published, a) : GW_ENOMEM;
+	err = !a ? GW_ENOMEM : m->adapter.n ? gw_publisher_adapter(p, m, published, a) : gw_publisher_publish(p, &req, published, a);
 	if (!err)
 		return;
 	if (a)

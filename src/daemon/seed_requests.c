@@ -5,6 +5,7 @@
 
 #include "board/board.h"
 #include "daemon/control.h"
+#include "daemon/publish_adapter.h"
 #include "daemon/publish_inside.h"
 #include "io/os/clock.h"
 #include "swarm/swarm.h"
@@ -46,8 +47,12 @@ static struct gw_r_seed_entry entry(const struct gw_core *c, uint16_t kind, cons
 {
 	const struct gw_manifest *m = gw_board_manifest(gw_node_board(c->node), &e->manifest, NULL);
 
-	return (struct gw_r_seed_entry){
-		.kind = kind, .from = m ? m->from : e->from, .to = m ? m->to : e->to, .bytes = m ? m->object_bytes : 0};
+	return (struct gw_r_seed_entry){.kind = kind,
+					.from = m ? m->from : e->from,
+					.to = m ? m->to : e->to,
+					.bytes = m ? m->object_bytes : 0,
+					.name = text(""),
+					.published_ns = m ? m->created_ns : 0};
 }
 
 static void list_entries(const struct gw_core *c, const struct gw_publish_record *r, struct gw_m_ctl_seed_state *s)
@@ -56,12 +61,19 @@ static void list_entries(const struct gw_core *c, const struct gw_publish_record
 		s->listed.v[s->listed.n++] = entry(c, GW_KIND_ANCHOR, &r->anchors[i]);
 	for (uint32_t i = 0; i < r->skip_count; i++)
 		s->listed.v[s->listed.n++] = entry(c, GW_KIND_TRANSITION, &r->skips[i]);
+	for (uint32_t i = 0; i < r->adapters.count; i++) {
+		struct gw_r_seed_entry *e = &s->listed.v[s->listed.n++];
+
+		*e = entry(c, GW_KIND_ADAPTER, &(struct gw_head_entry){.manifest = r->adapters.v[i].manifest});
+		e->name = text(r->adapters.v[i].name);
+		e->version = r->adapters.v[i].version;
+	}
 }
 
 static void status(struct gw_core *c, uint64_t who, const struct gw_publisher *p)
 {
 	const struct gw_manifest *newest = gw_board_manifest(gw_node_board(c->node), &p->rec.manifest, NULL);
-	struct gw_r_seed_entry listed[2 * GW_HEAD_LIST_MAX];
+	struct gw_r_seed_entry listed[2 * GW_HEAD_LIST_MAX + GW_HEAD_ADAPTERS_MAX];
 	struct gw_msg m = {.type = GW_MSG_ctl_seed_state};
 	struct gw_m_ctl_seed_state *s = &m.u.ctl_seed_state;
 	struct gw_board_stored o;
@@ -70,7 +82,7 @@ static void status(struct gw_core *c, uint64_t who, const struct gw_publisher *p
 					  .run_name = text(p->rec.run_name),
 					  .newest = p->rec.newest,
 					  .published_ns = newest ? newest->created_ns : 0,
-					  .publishing = p->task || p->held,
+					  .publishing = p->task || p->held || p->adapting,
 					  .last_error = text(p->last_error.text),
 					  .listed.v = listed};
 	memcpy(s->run, p->rec.run, sizeof s->run);
@@ -134,6 +146,14 @@ static int collect(struct gw_core *c, uint64_t who, const struct gw_publisher *p
 	return 0;
 }
 
+static void withdraw(struct gw_core *c, uint64_t who, struct gw_publisher *p, struct gw_text adapter)
+{
+	struct gw_diag why = {""};
+	int err = gw_publisher_withdraw(p, adapter, &why);
+
+	gw_control_reply(c->control, who, err, why.text);
+}
+
 int gw_seed_requests_handle(struct gw_core *c, uint64_t who, const struct gw_msg *m)
 {
 	struct gw_publisher *p;
@@ -146,6 +166,10 @@ int gw_seed_requests_handle(struct gw_core *c, uint64_t who, const struct gw_msg
 	case GW_MSG_ctl_collect:
 		p = publisher(c, who, m->u.ctl_collect.policy);
 		return p ? collect(c, who, p, &m->u.ctl_collect) : 0;
+	case GW_MSG_ctl_withdraw:
+		if ((p = publisher(c, who, m->u.ctl_withdraw.policy)))
+			withdraw(c, who, p, m->u.ctl_withdraw.adapter);
+		return 0;
 	default:
 		return GW_EUNKNOWN;
 	}

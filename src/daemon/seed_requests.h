@@ -1,4 +1,4 @@
-/* What tools ask about a policy that this host publishes: `godwit seed status` and `gc`. On the loop's thread. */
+/* What tools ask about a policy that this host publishes: `godwit seed status`, `gc`, `withdraw`. On the loop's thread. */
 #ifndef GW_DAEMON_SEED_REQUESTS_H
 #define GW_DAEMON_SEED_REQUESTS_H
 

@@ -115,6 +115,14 @@ void gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int
 	write_reply(w, &r, NULL, 0);
 }
 
+void gw_adapter_refusal_write(struct gw_wr *w, const char *text, int never, unsigned unmet_status, int close)
+{
+	struct reply r = {unmet_status, "AdapterNotReady", text, never ? 0 : SOON_NS, never, close, ""};
+
+	(void)snprintf(r.more, sizeof r.more, ", \"retryable\": %s", never ? "false" : "true");
+	write_reply(w, &r, NULL, 0);
+}
+
 static const char *down_text(enum gw_admit_down down)
 {
 	switch (down) {

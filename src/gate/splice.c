@@ -37,6 +37,10 @@ static int member(struct gw_splice *s, struct gw_skim *r, size_t comma, const ch
 	s->empty = 0;
 	if (gw_skim_spells(r, name + 1, name_end - 1, "stream"))
 		s->stream = r->at - from == 4 && !memcmp(r->p + from, "true", 4);
+	if (gw_skim_spells(r, name + 1, name_end - 1, "model"))
+		s->model = (struct gw_splice_range){from, r->at};
+	if (gw_skim_spells(r, name + 1, name_end - 1, "lora_path"))
+		s->lora = (struct gw_splice_range){from, r->at};
 	if (salt && gw_skim_spells(r, name + 1, name_end - 1, salt))
 		return note(&s->salt, from, r->at, salt, why);
 	return 0;

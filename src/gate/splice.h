@@ -22,6 +22,7 @@ struct gw_splice {
 	struct gw_splice_range version;       /* the value of weight_version */
 	struct gw_splice_range version_whole; /* the member with one comma that it takes along */
 	struct gw_splice_range salt;          /* the value of the member that names the cache: a string or null */
+	struct gw_splice_range model, lora;   /* the values of model and lora_path; of several the last, as engines read it */
 	size_t open;                          /* after the first '{' */
 	int empty;                            /* no member is left once weight_version is out */
 	int stream;                           /* "stream": true */

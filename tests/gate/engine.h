@@ -16,6 +16,7 @@
  *     stall=I   token I takes a second longer
  *     die=I     the connection ends before token I
  *     bytes=N   of a reply that is no stream, beside the tokens
+ *     lora=1    its model is looked up among the adapters, and which one it uses is told
  *     lie=WORD  engine_reply.c
  *
  * How long each pause was is told, too. Lines on standard input, each answered by "ok":
@@ -103,6 +104,13 @@ void job_over(struct engine *e, struct conn *c);
 /* Answers a control route; 0 where it is none. */
 int control(struct engine *e, struct conn *c, const char *method, const char *target, const char *body);
 void answer(struct conn *c, unsigned status, const char *type, const char *body);
+
+/* engine_lora.c */
+void lora_load(struct engine *e, struct conn *c, const char *body);
+void lora_unload(struct engine *e, struct conn *c, const char *body);
+void lora_models(struct engine *e, struct conn *c, const char *body);
+/* 1: the request names an adapter that is not loaded, and is answered. */
+int lora_refuses(struct engine *e, struct conn *c, const char *body);
 
 /* engine_weights.c */
 /* address and opaque, a tensor that cannot be patched in place: may be NULL. */

@@ -10,8 +10,9 @@
 
 void answer(struct conn *c, unsigned status, const char *type, const char *body)
 {
-	put(c, "HTTP/1.1 %u %s\r\nserver: uvicorn\r\ncontent-type: %s\r\ncontent-length: %zu\r\n\r\n%s", status,
-	    status == 200 ? "OK" : "Refused", type, strlen(body), body);
+	put(c, "HTTP/1.1 %u %s\r\nserver: uvicorn\r\ncontent-type: %s\r\ncontent-length: %zu\r\n\r\n", status,
+	    status == 200 ? "OK" : "Refused", type, strlen(body));
+	gw_wr_bytes(&c->out, body, strlen(body));
 	c->job = (struct job){.stage = ENDING};
 }
 
@@ -109,20 +110,17 @@ static void model_info(struct engine *e, struct conn *c, const char *body)
 	json(c, 200, text);
 }
 
-static void models(struct engine *e, struct conn *c, const char *body)
-{
-	(void)e;
-	(void)body;
-	json(c, 200, "{\"object\":\"list\",\"data\":[{\"id\":\"fake\",\"object\":\"model\"}]}");
-}
-
 static const struct {
 	unsigned kinds; /* 1 << enum kind */
 	const char *method, *path;
 	void (*answer)(struct engine *e, struct conn *c, const char *body);
 } routes[] = {
 	{7, "GET", "/health", health},
-	{7, "GET", "/v1/models", models},
+	{7, "GET", "/v1/models", lora_models},
+	{1 << VLLM, "POST", "/v1/load_lora_adapter", lora_load},
+	{1 << VLLM, "POST", "/v1/unload_lora_adapter", lora_unload},
+	{1 << SGLANG, "POST", "/load_lora_adapter", lora_load},
+	{1 << SGLANG, "POST", "/unload_lora_adapter", lora_unload},
 	{1 << VLLM, "GET", "/is_paused", is_paused},
 	{1 << VLLM, "POST", "/pause", do_pause},
 	{1 << VLLM, "POST", "/resume", do_resume},
@@ -171,8 +169,9 @@ int control(struct engine *e, struct conn *c, const char *method, const char *ta
 			routes[i].answer(e, c, body);
 			return 1;
 		}
-	if (strcmp(method, "POST") == 0 && !strstr(path, "pause") && !strstr(path, "cache") && !strstr(path, "weight"))
-		return 0;
+	if (strcmp(method, "POST") == 0 && !strstr(path, "pause") && !strstr(path, "cache") && !strstr(path, "weight") &&
+	    !strstr(path, "lora"))
+		return lora_refuses(e, c, body);
 	answer(c, 404, "application/json", "{\"detail\":\"Not Found\"}");
 	return 1;
 }

@@ -1,0 +1,266 @@
+#include "daemon/adapters.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/hex.h"
+#include "base/log.h"
+#include "base/publish.h"
+#include "board/board.h"
+#include "daemon/adapters_engine.h"
+#include "daemon/held.h"
+#include "patch/disk.h"
+#include "patch/match.h"
+#include "swarm/swarm.h"
+
+#define TICK_NS 100000000ull
+#define RETRY_NS 10000000000ull
+enum { SWEEP_TICKS = 10, DIR_MAX = 900 };
+
+struct listed {
+	struct gw_adapter is[GW_HEAD_ADAPTERS_MAX];
+	uint64_t retry_ns[GW_HEAD_ADAPTERS_MAX];
+	uint32_t n;
+};
+
+struct gw_adapters {
+	struct gw_job job; /* makes or removes one folder: */
+	char label[256];
+	struct gw_held *held; /* NULL: removes */
+	struct gw_model_print print;
+	struct gw_diag why;
+	int busy;
+
+	struct gw_core *core;
+	char dir[DIR_MAX];
+	int had_some, ticks; /* before this start; the timer runs */
+	unsigned turn;
+	struct gw_timer timer;
+	struct listed listed;
+	struct gw_adapter_engine *engines[GW_CONFIG_GATES_MAX];
+	uint32_t engine_count;
+};
+
+/* listed->n where it is not listed. */
+static uint32_t place_of(const struct listed *l, const char *label)
+{
+	uint32_t i = 0;
+
+	while (i < l->n && strcmp(l->is[i].label, label))
+		i++;
+	return i;
+}
+
+/* --- on the worker --- */
+
+/* One that an earlier start left may be in an engine's use: it stays where it is right. */
+static int write_folder(struct gw_adapters *a, const struct gw_patch *pt, const char *path)
+{
+	struct gw_core *c = a->core;
+	struct gw_patch_info info;
+	uint64_t model[2];
+	int err;
+
+	gw_patch_info(pt, &info);
+	if (!info.anchor || memcmp(info.to_print, a->print.lane, sizeof model))
+		return gw_diag_set(&a->why, GW_EFINGERPRINT, "it is not what its manifest says");
+	if (!gw_match_path(pt, c->fs, &c->pool, NULL, path, model, NULL))
+		return 0;
+	(void)gw_publish_remove(c->fs, path);
+	err = gw_publish_folder(c->fs, a->dir, &a->why);
+	return err ? err : gw_disk_apply(pt, NULL, c->fs, &c->pool, NULL, path, NULL, &a->why);
+}
+
+static int work(struct gw_job *job, unsigned worker)
+{
+	struct gw_adapters *a = (struct gw_adapters *)(void *)job;
+	char path[sizeof a->dir + sizeof a->label];
+	struct gw_patch *pt;
+	int err;
+
+	(void)worker;
+	(void)snprintf(path, sizeof path, "%s/%s", a->dir, a->label);
+	if (!a->held)
+		return gw_publish_remove(a->core->fs, path);
+	err = gw_patch_open(&pt, a->held->patch.p, a->held->patch.n, &a->why);
+	if (err)
+		return err;
+	err = write_folder(a, pt, path);
+	gw_patch_close(pt);
+	return err;
+}
+
+/* --- folders --- */
+
+static void refuse(struct gw_adapters *a, uint32_t i, const char *why)
+{
+	GW_LOG(GW_LOG_ERR, "an adapter is refused", "adapter", a->listed.is[i].label, "error", why, NULL);
+	a->listed.retry_ns[i] = gw_loop_now_ns(a->core->loop) + RETRY_NS;
+}
+
+static void done(struct gw_job *job, int err)
+{
+	struct gw_adapters *a = (struct gw_adapters *)(void *)job;
+	uint32_t i = a->held && !a->core->stopping ? place_of(&a->listed, a->label) : a->listed.n;
+
+	if (i < a->listed.n && err) {
+		refuse(a, i, a->why.text[0] ? a->why.text : gw_err_text(err));
+		gw_objects_doubt(a->core->objects, &a->held->id);
+	} else if (i < a->listed.n) {
+		a->listed.is[i].ready = 1;
+	}
+	gw_held_free(a->held);
+	a->held = NULL;
+	a->busy = 0;
+	if (!err) {
+		a->turn = 0;
+		(void)gw_timer_set(a->core->loop, &a->timer, gw_loop_now_ns(a->core->loop));
+	}
+}
+
+static void submit(struct gw_adapters *a, const char *label)
+{
+	int err;
+
+	(void)snprintf(a->label, sizeof a->label, "%s", label);
+	a->job = (struct gw_job){.work = work, .done = done};
+	a->why.text[0] = 0;
+	a->busy = 1;
+	err = gw_workers_submit(a->core->workers, &a->job);
+	if (err)
+		done(&a->job, err);
+}
+
+static void unpack(struct gw_adapters *a, const struct gw_head *h, uint32_t i)
+{
+	const struct gw_board *b = gw_node_board(a->core->node);
+	const struct gw_manifest *m = gw_board_manifest(b, &h->adapters.v[i].manifest, NULL);
+	struct gw_adapter *it = &a->listed.is[i];
+	struct gw_swarm_object o = {0};
+	const char *odd = m ? gw_adapter_unbound(m, h, gw_board_version(b, m->run, m->from)) : NULL;
+
+	if (odd)
+		refuse(a, i, odd);
+	else if (m)
+		(void)gw_swarm_object(gw_node_swarm(a->core->node), &m->id, &o);
+	if (!o.whole || !(a->held = gw_held_new(a->core, &m->id)))
+		return;
+	memcpy(it->run, m->run, sizeof it->run);
+	it->from = m->from;
+	it->to = m->to;
+	a->print = m->after;
+	submit(a, it->label);
+}
+
+static int sweep(void *ctx, const char *name)
+{
+	struct gw_adapters *a = ctx;
+	int used = place_of(&a->listed, name) < a->listed.n;
+
+	for (uint32_t i = 0; !used && i < a->engine_count; i++)
+		used = gw_adapter_engine_uses(a->engines[i], name);
+	if (!used)
+		submit(a, name);
+	return a->busy;
+}
+
+/* --- following the head --- */
+
+static const struct gw_head *head_of(const struct gw_core *c)
+{
+	return gw_board_head(gw_node_board(c->node), c->cfg->serve_policy);
+}
+
+static void list_anew(struct listed *l, const struct gw_head_adapters *now)
+{
+	const struct listed old = *l;
+
+	*l = (struct listed){.n = now->count};
+	for (uint32_t i = 0, k; i < l->n; i++) {
+		char id[9];
+
+		l->is[i].version = now->v[i].version;
+		(void)snprintf(l->is[i].label, sizeof l->is[i].label, "%.32s@%llu.%s", now->v[i].name,
+			       (unsigned long long)now->v[i].version, gw_hex(id, now->v[i].manifest.b, 4));
+		if ((k = place_of(&old, l->is[i].label)) < old.n) {
+			l->is[i] = old.is[k];
+			l->retry_ns[i] = old.retry_ns[k];
+		}
+	}
+}
+
+static void tick(void *ctx)
+{
+	struct gw_adapters *a = ctx;
+	const struct gw_head *h = head_of(a->core);
+	uint64_t now = gw_loop_now_ns(a->core->loop);
+
+	a->ticks = !gw_timer_set(a->core->loop, &a->timer, now + TICK_NS);
+	if (!h || !gw_core_heads_durable(a->core))
+		return;
+	list_anew(&a->listed, &h->adapters);
+	for (uint32_t i = 0; i < a->engine_count; i++)
+		gw_adapter_engine_offer(a->engines[i], a->listed.is, a->listed.n);
+	if (!a->busy && a->turn++ % SWEEP_TICKS == 0)
+		(void)gw_fs_list(a->core->fs, a->dir, sweep, a);
+	for (uint32_t i = 0; !a->busy && i < a->listed.n; i++)
+		if (!a->listed.is[i].ready && now >= a->listed.retry_ns[i])
+			unpack(a, h, i);
+}
+
+void gw_adapters_look(struct gw_adapters *a)
+{
+	const struct gw_head *h = a && !a->ticks ? head_of(a->core) : NULL;
+
+	if (h && (a->had_some || h->adapters.count))
+		a->ticks = !gw_timer_set(a->core->loop, &a->timer, gw_loop_now_ns(a->core->loop));
+}
+
+/* --- life --- */
+
+/* Engines have another working directory. */
+static int find_dir(struct gw_adapters *a)
+{
+	const char *state = a->core->cfg->host_state;
+	char here[DIR_MAX] = "";
+	struct gw_stat st;
+
+	if (state[0] != '/' && !getcwd(here, sizeof here))
+		return GW_ELIMIT;
+	if (snprintf(a->dir, sizeof a->dir, "%s%s%s/adapters", here, here[0] ? "/" : "", state) >= DIR_MAX)
+		return GW_ELIMIT;
+	a->had_some = !gw_fs_stat(a->core->fs, a->dir, &st);
+	return 0;
+}
+
+int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_gates *gates)
+{
+	struct gw_adapters *a = calloc(1, sizeof *a);
+	struct gw_gate *gate;
+	int err;
+
+	if (!a)
+		return GW_ENOMEM;
+	a->core = core;
+	a->timer = (struct gw_timer){.fire = tick, .ctx = a};
+	err = find_dir(a);
+	while (!err && strcmp(core->cfg->gate_kind, "generic") && (gate = gw_gates_at(gates, a->engine_count)))
+		err = gw_adapter_engine_new(&a->engines[a->engine_count++], core->loop, gate, a->dir);
+	if (err)
+		gw_adapters_free(a);
+	else
+		*out = a;
+	return err;
+}
+
+void gw_adapters_free(struct gw_adapters *a)
+{
+	if (!a)
+		return;
+	gw_timer_stop(a->core->loop, &a->timer);
+	for (uint32_t i = 0; i < a->engine_count; i++)
+		gw_adapter_engine_free(a->engines[i]);
+	free(a);
+}

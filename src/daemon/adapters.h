@@ -1,0 +1,21 @@
+/*
+ * The adapters that the head of the served policy lists, from the store into the engines: proto/ADAPTERS.md. Each
+ * becomes a verified folder STATE/adapters/LABEL, on a worker, which goes when neither head nor engine has a use for
+ * it. What an engine is asked is decided by its gate's table (gate/adapters.h). On the loop's thread.
+ */
+#ifndef GW_DAEMON_ADAPTERS_H
+#define GW_DAEMON_ADAPTERS_H
+
+#include "daemon/core.h"
+#include "daemon/gates.h"
+
+struct gw_adapters;
+
+/* gates: may be NULL; then there are folders only. */
+int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_gates *gates);
+/* After the workers and the gates. NULL is fine, here and below. */
+void gw_adapters_free(struct gw_adapters *a);
+/* After each step of the node. Until a head lists an adapter no timer runs, and no engine is asked anything. */
+void gw_adapters_look(struct gw_adapters *a);
+
+#endif

@@ -1,0 +1,277 @@
+#include "daemon/publish_adapter.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/publish.h"
+#include "daemon/publish_inside.h"
+#include "export/cover.h"
+#include "export/lora.h"
+#include "io/os/clock.h"
+#include "patch/assembly.h"
+#include "trust/name.h"
+
+struct adapting {
+	struct gw_job job;
+	struct gw_publisher *p;
+	struct gw_publish_job work;
+	struct gw_head_adapter entry;
+	struct gw_head_adapter before; /* the listed one of that name, or zero */
+	struct gw_digest newest;       /* of the base */
+	char source[1025];
+	void (*done)(void *ctx, const struct gw_publish_result *res);
+	void *ctx;
+};
+
+/* --- on the worker --- */
+
+/* *content: the digest of its digests, which are not kept. */
+static int read_manifest(struct gw_publish_job *j, struct gw_digest id, struct gw_manifest *m,
+			 struct gw_digest *content)
+{
+	uint8_t *bytes;
+	size_t n;
+	int err = gw_store_manifest(j->store, &id, &bytes, &n);
+
+	if (err)
+		return err;
+	err = gw_root_open_manifest(j->root, bytes, n, m, NULL);
+	if (!err)
+		gw_digest_of(m->digests, m->digest_count * sizeof id, content);
+	free(bytes);
+	return err;
+}
+
+static int find_base(struct adapting *t)
+{
+	struct gw_publish_job *j = &t->work;
+	struct gw_manifest m;
+	struct gw_digest unused;
+	int err = 0;
+
+	/* A range may stay the same for longer than its first version's manifest is kept. */
+	if (t->before.name[0] && !read_manifest(j, t->before.manifest, &m, &unused) && m.from == j->from) {
+		j->base_print = m.before;
+		return 0;
+	}
+	for (m = (struct gw_manifest){.previous = t->newest, .to = NO_VERSION}; !err && m.to > j->from;)
+		err = read_manifest(j, m.previous, &m, &unused);
+	if (err || m.to != j->from)
+		return gw_diag_set(&j->result.why, GW_EBASE, "base version %llu is not published, or not kept any more",
+				   (unsigned long long)j->from);
+	j->base_print = m.after;
+	return 0;
+}
+
+static int make_object(struct gw_publish_job *j, const char *source, const char *patch)
+{
+	struct gw_diff_options opt = {.replace = 1};
+	struct gw_diff_report report = {0};
+	struct gw_checkpoint *c;
+	int err = gw_checkpoint_open_some(&c, j->fs, source, gw_cover_is_of_model, &j->result.why);
+
+	if (!err)
+		err = gw_lora_check(c, &j->result.why);
+	if (!err)
+		err = gw_diff(NULL, c, j->fs, j->pool, &opt, patch, &report, &j->result.why);
+	if (!err)
+		err = gw_checkpoint_check_unwritten(c, &j->result.why);
+	gw_checkpoint_close(c);
+	if (!err)
+		err = gw_publish_job_object(j, patch);
+	(void)gw_fs_unlink(j->fs, patch);
+	j->result.patch_bytes = report.patch_bytes;
+	j->result.full_bytes = report.bytes;
+	j->result.changed = j->result.elements = report.elements;
+	return err;
+}
+
+static int is_as_before(struct adapting *t)
+{
+	struct gw_digest x, y;
+	struct gw_manifest a, b;
+
+	return !read_manifest(&t->work, t->before.manifest, &a, &x) &&
+	       !read_manifest(&t->work, t->work.result.manifest, &b, &y) && gw_digest_equal(&x, &y) &&
+	       a.from == b.from && a.to == b.to;
+}
+
+static int compare(struct adapting *t)
+{
+	struct gw_publish_job *j = &t->work;
+	int same_number = t->entry.version == t->before.version;
+
+	j->result.already = (same_number || !j->has_version) && is_as_before(t);
+	if (!j->result.already && !same_number)
+		return 0;
+	(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+	j->result.manifest = t->before.manifest;
+	j->result.version = t->before.version;
+	return j->result.already ? 0
+				 : gw_diag_set(&j->result.why, GW_EINVAL,
+					       "version %llu is published with other content, or for another base",
+					       (unsigned long long)t->before.version);
+}
+
+static int work(struct gw_job *job, unsigned worker)
+{
+	struct adapting *t = (struct adapting *)(void *)job;
+	char *patch = gw_path_join(t->work.dir, GW_ASSEMBLY_SCRATCH "adapter");
+	uint64_t began = gw_clock_mono_ns();
+	int err = patch ? find_base(t) : GW_ENOMEM;
+
+	(void)worker;
+	if (!err)
+		err = make_object(&t->work, t->source, patch);
+	if (!err && t->before.name[0])
+		err = compare(t);
+	free(patch);
+	t->work.result.took_ns = gw_clock_mono_ns() - began;
+	return err;
+}
+
+/* --- on the loop --- */
+
+/* Its place in the list, or the list's end. */
+static uint32_t place_of(const struct gw_head_adapters *l, const char *name)
+{
+	uint32_t i = 0;
+
+	while (i < l->count && strcmp(l->v[i].name, name))
+		i++;
+	return i;
+}
+
+/* made: an object that only the new record names. */
+static int record(struct gw_publisher *p, const struct gw_publish_record *r, const struct gw_digest *made,
+		  struct gw_diag *why)
+{
+	int err = gw_publisher_end_doubt(p, why);
+
+	if (err)
+		gw_publisher_discard(p, made, NO_VERSION);
+	else if ((err = gw_publisher_record(p, r, why)))
+		gw_publisher_take_back(p, made, NO_VERSION);
+	else
+		p->rec = *r;
+	return err;
+}
+
+static int settle(struct gw_publisher *p, struct adapting *t)
+{
+	struct gw_publish_record r = p->rec;
+	uint32_t i = place_of(&r.adapters, t->entry.name);
+	int err;
+
+	t->entry.manifest = t->work.result.manifest;
+	if (memcmp(r.run, t->work.run, sizeof r.run)) {
+		gw_publisher_discard(p, &t->entry.manifest, NO_VERSION);
+		return gw_diag_set(&t->work.result.why, GW_EWRONGRUN, "another run has begun meanwhile");
+	}
+	r.adapters.v[i] = t->entry;
+	r.adapters.count += i == r.adapters.count;
+	err = record(p, &r, &t->entry.manifest, &t->work.result.why);
+	if (err)
+		return err;
+	gw_publisher_tell(p, &t->work);
+	gw_publisher_log(p, "an adapter is published", t->entry.version, t->work.result.object_bytes);
+	return 0;
+}
+
+static void finish(struct gw_job *job, int err)
+{
+	struct adapting *t = (struct adapting *)(void *)job;
+	struct gw_publish_result *res = &t->work.result;
+
+	t->p->adapting = 0;
+	if (!err && !res->already)
+		err = settle(t->p, t);
+	res->err = err ? gw_diag_wrap(&res->why, err, "adapter %s", t->entry.name) : 0;
+	res->from = res->version;
+	memcpy(res->run, t->work.run, sizeof res->run);
+	gw_publisher_note(t->p, res);
+	t->done(t->ctx, res);
+	free(t->work.signed_bytes);
+	free(t);
+}
+
+static int check(const struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct gw_diag *why)
+{
+	if (!gw_name_ok(q->adapter.p, q->adapter.n, GW_ADAPTER_NAME_MAX))
+		return gw_diag_set(why, GW_EINVAL, "a name is letters, digits, '.', '_' and '-'");
+	if (q->anchor || q->as_is || q->mirror.n)
+		return gw_diag_set(why, GW_EINVAL,
+				   "--anchor, --as-is and --mirror are for the base (publish.mirror has adapters too)");
+	if (q->version > INT64_MAX || (q->has_bases && (q->base_from > q->base_to || q->base_to > INT64_MAX)))
+		return gw_diag_set(why, GW_EINVAL, "its base versions are reversed, or a number is too large");
+	if (p->rec.newest == NO_VERSION || (q->run_name.n && (q->run_name.n != strlen(p->rec.run_name) ||
+							      memcmp(q->run_name.p, p->rec.run_name, q->run_name.n))))
+		return gw_diag_set(why, GW_EBASE, "the run has not begun: publish its base first");
+	return gw_root_allows_release(p->cfg.root, p->policy, p->cfg.release.pk, gw_clock_wall_ns(), why);
+}
+
+static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct adapting *t)
+{
+	struct gw_publish_job *j = &t->work;
+	uint32_t i = place_of(&p->rec.adapters, t->entry.name);
+
+	if (i == GW_HEAD_ADAPTERS_MAX)
+		return gw_diag_set(&j->result.why, GW_ELIMIT, "a run has at most %d: withdraw one (seed withdraw)",
+				   GW_HEAD_ADAPTERS_MAX);
+	if (i < p->rec.adapters.count)
+		t->before = p->rec.adapters.v[i];
+	t->entry.version = q->has_version ? q->version : t->before.name[0] ? t->before.version + 1 : 0;
+	if (t->entry.version < t->before.version)
+		return gw_diag_set(&j->result.why, GW_EINVAL, "its newest version is %llu, and it never rewinds",
+				   (unsigned long long)t->before.version);
+	t->newest = p->rec.manifest;
+	*j = (struct gw_publish_job){.adapter = 1,
+				     .pool = p->cfg.pool,
+				     .has_version = q->has_version,
+				     .result.version = t->entry.version,
+				     .from = q->has_bases ? q->base_from : p->rec.newest,
+				     .to = q->has_bases ? q->base_to : p->rec.newest};
+	gw_publisher_equip(p, j);
+	return 0;
+}
+
+int gw_publisher_adapter(struct gw_publisher *p, const struct gw_m_ctl_publish *req,
+			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx)
+{
+	struct adapting *t = p->adapting ? NULL : malloc(sizeof *t);
+	int err;
+
+	if (!t)
+		return p->adapting ? GW_EAGAIN : GW_ENOMEM;
+	*t = (struct adapting){.job = {.work = work, .done = finish}, .p = p, .done = done, .ctx = ctx};
+	(void)snprintf(t->entry.name, sizeof t->entry.name, "%.*s", (int)req->adapter.n, req->adapter.p);
+	(void)snprintf(t->source, sizeof t->source, "%.*s", (int)req->path.n, req->path.p);
+	p->adapting = 1;
+	err = check(p, req, &t->work.result.why);
+	if (!err)
+		err = plan(p, req, t);
+	if (!err)
+		err = gw_workers_submit(p->cfg.workers, &t->job);
+	if (err)
+		finish(&t->job, err);
+	return 0;
+}
+
+int gw_publisher_withdraw(struct gw_publisher *p, struct gw_text name, struct gw_diag *why)
+{
+	struct gw_publish_record r = p->rec;
+	char text[GW_ADAPTER_NAME_MAX + 1];
+	uint32_t i;
+	int err;
+
+	(void)snprintf(text, sizeof text, "%.*s", (int)name.n, name.p);
+	i = place_of(&r.adapters, text);
+	if (i == r.adapters.count)
+		return gw_diag_set(why, GW_ENOENT, "policy %s has no adapter %s", p->policy, text);
+	r.adapters.v[i] = r.adapters.v[--r.adapters.count];
+	err = record(p, &r, &(struct gw_digest){0}, why);
+	if (!err)
+		gw_publisher_renew(p);
+	return err;
+}

@@ -1,0 +1,212 @@
+#!/usr/bin/python3
+"""LoRA adapters reach fake engines of both kinds through their routes: the trainer's bytes, only under the base that they are
+signed for, and one version for the whole of a request (proto/ADAPTERS.md)."""
+import json
+import sys
+import zlib
+from pathlib import Path
+from typing import Any, List
+
+import numpy as np
+from common import main
+from exports import ends, seed, write_shard
+from putting import POLICY, check, trainer_host
+
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / name) for name in ("gate", "py")]
+from client import Asked, Reply, ask, body_of  # noqa: E402
+from mesh import Host  # noqa: E402
+from parts import Engine, free_port  # noqa: E402
+from trust_ref import read_head, read_manifest  # noqa: E402
+from versions import write  # noqa: E402
+
+WEIGHTS, MODULE, MOST = "adapter_model.safetensors", "base_model.model.model.layers.0", 48
+RNG = np.random.default_rng(1)
+
+
+def adapter(folder: Path, factors: str = "AB") -> Path:
+    shapes = {"A": (4, 1024), "B": (512, 4)}
+    write_shard(folder / WEIGHTS, {f"{MODULE}.lora_{f}.weight": RNG.integers(0, 65536, shapes[f], "u2") for f in factors})
+    (folder / "adapter_config.json").write_text('{"peft_type": "LORA", "r": 4}')
+    return folder
+
+
+class Island:
+    def __init__(self, trainer: Host, kind: str) -> None:
+        self.lab, self.kind, self.port, self.http = trainer.lab, kind, free_port(), free_port()
+        self.host = self.lab.add_host(kind, "eu", kind, POLICY)
+        self.host.set("gate", listen=f"127.0.0.1:{self.port}", engine=f"127.0.0.1:{self.http}", kind=kind, drain="60s")
+        self.lab.join(self.host, trainer)
+        self.folders = self.host.state / "adapters"
+        self.start_engine()
+
+    def start_engine(self) -> None:
+        current = self.host.state / "checkpoints" / POLICY / "CURRENT"
+        self.lab.wait("a checkpoint to start from", 60, current.exists)
+        self.engine = Engine(self.lab.logs, "--socket", str(self.host.sockets / "godwitd.sock"), "--checkpoint", str(current),
+                             "--kind", self.kind, port=self.http)
+        self.lab.at_end.callback(self.engine.stop)
+
+    def body(self, name: str, words: str = "", tokens: int = 1, **more: Any) -> bytes:
+        return body_of(f"lora=1 {words}", tokens, model=name if self.kind == "vllm" else f"fake:{name}", **more)
+
+    def ask(self, name: str, **more: Any) -> Reply:
+        return ask(self.port, self.body(name, **more))
+
+    def endless(self, name: str, number: int) -> Asked:
+        asked = Asked(self.port, self.body(name, f"id={number} rate=10", 10000))
+        self.engine.heard(f"took {number} ")
+        return asked
+
+    def loaded(self) -> List[str]:
+        return [card["id"] for card in ask(self.http, path="/v1/models", method="GET").json()["data"][1:]]
+
+    def serves(self, name: str, version: int, folder: Path) -> str:
+        self.lab.wait(f"{self.kind} serves {name}@{version}", 60, lambda: self.ask(f"{name}@{version}").status == 200)
+        since = len(self.engine.lines())
+        label = self.ask(name).headers["policy-adapter"]
+        check(label.startswith(f"{name}@{version}."), f"{name} is {label}")
+        check(self.engine.heard("uses ", since) == f"uses {label} {zlib.adler32((folder / WEIGHTS).read_bytes())}", "other bytes")
+        for file in folder.glob("adapter_*"):
+            check(file.read_bytes() == (self.folders / label / file.name).read_bytes(), f"{file.name} of {label} differs")
+        return label
+
+    def refuses(self, name: str, retryable: bool, words: str, **more: Any) -> None:
+        self.lab.wait(f"{name} is refused: {words}", 30, lambda: words.encode() in self.ask(name, **more).body)
+        r = self.ask(name, **more)
+        check((r.status, r.error()["retryable"]) == (409, retryable), f"{name}: {r}")
+
+    def drops(self, label: str) -> None:
+        self.lab.wait(f"{label} is gone", 30, lambda: label not in self.loaded() and not (self.folders / label).exists())
+
+
+class Story:
+    def __init__(self, trainer: Host) -> None:
+        self.trainer, self.lab, self.top = trainer, trainer.lab, trainer.lab.root
+        self.math, self.code = adapter(self.top / "math"), adapter(self.top / "code")
+
+    def publish(self, folder: Path, *options: object, status: int = 0, says: str = "") -> None:
+        ends(self.trainer, status, [says], "seed", "publish", folder, "--adapter", folder.name, *options)
+
+    def refusals(self) -> None:
+        self.publish(self.math, status=6, says="base first")
+        base = write(self.top / "v0", 0)
+        seed(self.trainer, "publish", base)
+        self.publish(base, status=1, says="no adapter")
+        self.publish(adapter(self.top / "half", "A"), status=1, says=f"{MODULE}.lora_B.weight is missing")
+        (adapter(self.top / "torn") / "adapter_config.json").write_text('{"r"')
+        self.publish(self.top / "torn", status=1, says="adapter_config.json")
+        self.publish(self.math, "--adapter", "../x", status=2, says="name")
+        self.publish(self.math, "--bases", "3", status=6, says="base version 3")
+        ends(self.trainer, 6, ["2 extra"], "seed", "publish", self.math)
+
+    def fresh_islands(self) -> None:
+        self.publish(self.math, says="version 0 of adapter math")
+        self.publish(self.math, says="nothing was published")
+        self.publish(self.code, "--bases", "0-", "--version", 7)
+        self.publish(self.math, "--adapter", "code", "--version", 7, status=2, says="other content")
+        self.publish(self.code, "--version", 6, status=2, says="never rewinds")
+        self.trainer.kill()
+        self.trainer.start()
+        self.vllm, self.sglang = self.islands = [Island(self.trainer, kind) for kind in ("vllm", "sglang")]
+        for i in self.islands:
+            i.serves("math", 0, self.math)
+            i.serves("code", 7, self.code)
+            i.refuses("code@8", True, "code@7")
+            i.refuses("code@6", False, "code@7")
+            i.refuses("math", False, "base versions 0 to 0", weight_version={"min_version": 1})
+            check("policy-adapter" not in ask(i.port, body_of("")).headers, "the base's reply names an adapter")
+        r = ask(self.sglang.port, body_of("lora=1", lora_path="math"), path="/generate")
+        check(r.status == 200 and r.headers["policy-adapter"].startswith("math@0."), f"lora_path: {r}")
+        check(ask(self.sglang.port, body_of("", model="math")).status == 400, "SGLang's base answers in an adapter's name")
+
+    def signed(self) -> None:
+        """As the second reader finds it in the mirror."""
+        path = self.top / "mirror/heads" / POLICY
+        self.lab.wait("the mirror has a head", 30, path.exists)
+        head = read_head(path.read_bytes())
+        check([a[:2] for a in head["adapters"]] == [("math", 0), ("code", 7)], f"the head lists {head['adapters']}")
+        base, code = (read_manifest((self.top / "mirror/manifests" / i.hex()).read_bytes())
+                      for i in (head["manifest"], head["adapters"][1][2]))
+        check([code[k] for k in ("kind", "run", "from", "to", "before")] == [3, base["run"], 0, 2**63 - 1, base["after"]], f"{code}")
+
+    def next_version(self) -> None:
+        """The old one serves while the engine refuses the new, and stays for the request that has it."""
+        i, old = self.vllm, self.vllm.serves("math", 0, self.math)
+        request = i.endless("math", 1)
+        i.engine.tell("route /v1/load_lora_adapter 500")
+        self.math = adapter(self.top / "broadcasts/step_5")
+        (self.math / "STABLE").touch()
+        for says in (["version 5 of adapter math"], []):
+            ends(self.trainer, 0, says, "seed", "watch", self.math.parent, "--preset", "prime-rl", "--adapter", "math", "--once")
+        i.refuses("math@5", True, "refused by the engine")
+        check(i.ask("math").headers["policy-adapter"] == old, "the old version does not stand in")
+        i.engine.tell("route /v1/load_lora_adapter 200")
+        for island in self.islands:
+            island.serves("math", 5, self.math)
+        self.sglang.drops(old)
+        check(old in i.loaded() and (i.folders / old).exists(), "unloaded under a request")
+        request.leave()
+        i.drops(old)
+
+    def base_moves(self) -> None:
+        label, request = self.vllm.serves("math", 5, self.math), self.vllm.endless("math", 2)
+        spans = self.sglang.endless("code", 3)
+        seed(self.trainer, "publish", write(self.top / "v1", 1))
+        self.sglang.refuses("math", False, "base versions 0 to 0")
+        self.lab.wait("version 1 is staged", 30, lambda: self.vllm.host.must_status()["engine"]["staged"] == 1)
+        check(ask(self.vllm.http, body_of("")).versions() == [0], "the base changed under an adapter that is bound to it")
+        request.leave()
+        spans.leave()
+        for i in self.islands:
+            i.refuses("math", False, "base versions 0 to 0")
+            i.engine.heard(f"unloaded {label}")
+            check(i.ask("code").versions() == [1], "an adapter for all later bases is not served")
+
+    def restarts(self) -> None:
+        self.sglang.engine.stop()
+        self.sglang.start_engine()
+        label = self.sglang.serves("code", 7, self.code)
+        i = self.vllm
+        i.host.kill()
+        file = i.folders / label / WEIGHTS
+        file.write_bytes(file.read_bytes()[:-8] + bytes(8))
+        for name, folder in (("theirs", self.code), ("left@1.00000000", adapter(i.folders / "left@1.00000000"))):
+            ask(i.http, json.dumps({"lora_name": name, "lora_path": str(folder)}).encode(), path="/v1/load_lora_adapter")
+        i.host.start()
+        i.serves("code", 7, self.code)
+        i.drops("left@1.00000000")
+        check(i.ask("theirs").status == 200, "somebody else's adapter was unloaded")
+        i.host.stop()
+
+    def many(self) -> None:
+        i, label = self.sglang, self.sglang.serves("code", 7, self.code)
+        for name in ("code", "math"):
+            ends(self.trainer, 0, [], "seed", "withdraw", name)
+        ends(self.trainer, 1, ["no adapter code"], "seed", "withdraw", "code")
+        folders = [adapter(self.top / f"{n:032}") for n in range(MOST)]
+        for folder in folders:
+            self.publish(folder)
+        self.publish(self.code, status=1, says=f"at most {MOST}")
+        seed(self.trainer, "gc", "--keep", 0)
+        check([a["name"] for a in seed(self.trainer, "status")["adapters"]] == [f.name for f in folders], "status lists others")
+        for folder in folders:
+            i.serves(folder.name, 0, folder)
+        i.drops(label)
+        for place in (i.host.state, self.trainer.state, self.top / "mirror"):
+            self.lab.wait(f"{place} has these and two bases", 30, lambda: len(list((place / "objects").iterdir())) == MOST + 2)
+        seed(self.trainer, "publish", self.top / "v0", "--run-name", "another")
+        self.lab.wait("a new run has none", 60, lambda: not i.loaded() and not any(i.folders.iterdir()))
+        i.host.stop()
+
+
+def test() -> None:
+    with trainer_host() as trainer:
+        (trainer.lab.root / "mirror").mkdir()
+        trainer.set("publish", mirror=str(trainer.lab.root / "mirror"))  # from its next start on
+        s = Story(trainer)
+        for part in (s.refusals, s.fresh_islands, s.signed, s.next_version, s.base_moves, s.restarts, s.many):
+            part()
+            print(f"- {part.__name__.replace('_', ' ')}")
+
+
+main(test)
