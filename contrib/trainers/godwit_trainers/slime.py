@@ -25,7 +25,8 @@ _run_name = f"slime-{uuid.uuid4().hex}"
 
 
 def _publish(folder: str, version: int) -> None:
-    command = [os.environ.get("GODWIT", "godwit"), "seed", "publish", folder, "--version", str(version), "--run-name", _run_name]
+    command = [os.environ.get("GODWIT", "godwit"), "seed", "publish", folder, "--export", "--version", str(version),
+               "--run-name", _run_name]
     if policy := os.environ.get("GODWIT_POLICY"):
         command += ["--policy", policy]
     done = subprocess.run(command, capture_output=True, text=True)
