@@ -3,7 +3,7 @@
 
 AM_CPPFLAGS = -I$(top_srcdir)/src -I$(top_srcdir) -I$(top_builddir) -D_GNU_SOURCE
 AM_CFLAGS = -std=gnu11 $(WARN_CFLAGS) $(SANITIZE_FLAGS) \
-	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS)
+	$(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(ZMQ_CFLAGS) $(MSGPACK_CFLAGS) $(INIH_CFLAGS) $(JANSSON_CFLAGS) $(CURL_CFLAGS) $(CHECKSUMS_CFLAGS)
 AM_CXXFLAGS = -std=gnu++17 $(WARN_CXXFLAGS) $(SANITIZE_FLAGS)
 AM_LDFLAGS = $(SANITIZE_FLAGS)
 
@@ -83,6 +83,18 @@ tools_lab_synth_LDADD = libgw_weights.la libgw_os.la libgw_base.la
 dist_check_SCRIPTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 TESTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README tests/probe/README tests/py/safetensors_ref.py tests/py/checkpoint_ref.py
+
+# --- export ---------------------------------------------------------------------------------------
+noinst_LTLIBRARIES += libgw_export.la
+libgw_export_la_SOURCES = \
+	src/export/cover.c src/export/cover.h \
+	src/export/delta.c src/export/delta.h src/export/delta_folder.c src/export/delta_index.c \
+	src/export/lora.c src/export/lora.h
+libgw_export_la_LIBADD = $(CHECKSUMS_LIBS) $(ZSTD_LIBS)
+check_PROGRAMS += tests/fuzz/delta
+tests_fuzz_delta_SOURCES = tests/fuzz/delta.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_delta_LDADD = libgw_export.la libgw_weights.la libgw_base.la
+EXTRA_DIST += src/export/README proto/FOLDERS.md proto/ADAPTERS.md tests/fuzz/delta.hex
 
 # --- patch ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_patch.la
@@ -179,8 +191,8 @@ tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_bas
 tests_fuzz_patch_corpus_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 EXTRA_DIST += tests/fuzz/patch.hex tests/fuzz/tile.hex tests/fuzz/diff.hex tests/fuzz/run.sh tests/fuzz/targets
 # Fuzzing, where clang and its libFuzzer are: make fuzz MINUTES=n; what else can be said, run.sh tells.
-FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(CURL_CFLAGS) $(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
-	FUZZ_LIBS='$(CURL_LIBS) $(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
+FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(CHECKSUMS_CFLAGS) $(CURL_CFLAGS) $(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
+	FUZZ_LIBS='$(CHECKSUMS_LIBS) $(CURL_LIBS) $(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
 fuzz:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh run
 fuzz-coverage:
@@ -379,6 +391,7 @@ endif
 # --- gate -----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_gate.la
 libgw_gate_la_SOURCES = \
+	src/gate/adapters.c src/gate/adapters.h src/gate/adapters_take.c \
 	src/gate/admit.c src/gate/admit.h \
 	src/gate/control.c src/gate/control.h \
 	src/gate/http.c src/gate/http.h src/gate/http_body.c src/gate/http_char.h \
@@ -416,6 +429,10 @@ tests_fuzz_stamp_LDADD = libgw_gate.la libgw_base.la
 check_PROGRAMS += tests/fuzz/gate
 tests_fuzz_gate_SOURCES = tests/fuzz/gate.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_gate_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
+check_PROGRAMS += tests/fuzz/adapters
+tests_fuzz_adapters_SOURCES = tests/fuzz/adapters.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_adapters_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
+EXTRA_DIST += tests/fuzz/adapters.hex
 EXTRA_DIST += tests/fuzz/splice.hex tests/fuzz/stamp.hex tests/fuzz/gate.hex tests/fuzz/gate.dict tests/fuzz/http.dict \
 	tests/fuzz/splice.dict tests/fuzz/stamp.dict
 noinst_PROGRAMS += tests/probe/http
@@ -667,6 +684,7 @@ EXTRA_DIST += src/lib/README
 # --- daemon ---------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_daemon.la
 libgw_daemon_la_SOURCES = \
+	src/daemon/adapters.c src/daemon/adapters.h src/daemon/adapters_engine.c src/daemon/adapters_engine.h \
 	src/daemon/alone.c src/daemon/alone.h \
 	src/daemon/attach.c src/daemon/attach.h src/daemon/attach_inside.h \
 	src/daemon/attach_act.c \
@@ -682,6 +700,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/engines.c src/daemon/engines.h \
 	src/daemon/folders.c src/daemon/folders.h \
 	src/daemon/gate.c src/daemon/gate.h src/daemon/gate_inside.h \
+	src/daemon/gate_adapter.c \
 	src/daemon/gate_client.c \
 	src/daemon/gate_control.c \
 	src/daemon/gate_engine.c \
@@ -704,16 +723,19 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/notices.c src/daemon/notices.h \
 	src/daemon/objects.c src/daemon/objects.h \
 	src/daemon/publish.c src/daemon/publish.h src/daemon/publish_inside.h \
+	src/daemon/publish_adapter.c src/daemon/publish_adapter.h \
 	src/daemon/publish_begin.c \
 	src/daemon/publish_job.c src/daemon/publish_job.h \
 	src/daemon/publish_mirror.c src/daemon/publish_mirror.h \
 	src/daemon/publish_record.c src/daemon/publish_record.h \
 	src/daemon/publish_shorten.c \
+	src/daemon/publish_source.c src/daemon/publish_source.h \
 	src/daemon/publish_way.c src/daemon/publish_way.h \
 	src/daemon/reader.c src/daemon/reader.h \
 	src/daemon/release.c src/daemon/release.h \
 	src/daemon/requests.c src/daemon/requests.h \
 	src/daemon/scrub.c src/daemon/scrub.h \
+	src/daemon/seed_requests.c src/daemon/seed_requests.h \
 	src/daemon/server.c src/daemon/server.h \
 	src/daemon/shortcuts.c src/daemon/shortcuts.h \
 	src/daemon/sink.h \
@@ -734,11 +756,11 @@ tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights
 
 sbin_PROGRAMS += src/daemon/godwitd
 src_daemon_godwitd_SOURCES = src/daemon/godwitd.c
-src_daemon_godwitd_LDADD = libgw_daemon.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
+src_daemon_godwitd_LDADD = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
 	libgw_zmq.la libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la \
 	$(ZMQ_LIBS) $(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS)
 
-DAEMON_LIBS = libgw_daemon.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
+DAEMON_LIBS = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
 	libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la $(ZMQ_LIBS) \
 	$(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)
 if HAVE_CHECK
@@ -830,6 +852,8 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_members.c tools/members.c tools/members.h \
 	tools/cmd_mesh.c \
 	tools/cmd_rotate.c \
+	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
+	tools/cmd_wait.c \
 	tools/cmd_sign.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
@@ -847,6 +871,7 @@ EXTRA_DIST += tests/e2e/README tests/e2e/host.py
 # An engine that speaks HTTP, for the gate, and load for it.
 noinst_PROGRAMS += tests/gate/engine tests/gate/load
 tests_gate_engine_SOURCES = tests/gate/engine.c tests/gate/engine.h tests/gate/engine_conn.c tests/gate/engine_control.c \
+	tests/gate/engine_lora.c \
 	tests/gate/engine_reply.c tests/gate/engine_weights.c tools/demo_device.c tools/demo_device.h tools/demo_model.c \
 	tools/demo_model.h
 tests_gate_engine_LDADD = libgodwit.la libgw_os.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) -lm
@@ -1092,6 +1117,9 @@ TESTS += tests/check_layers.sh tests/check_planted.sh
 dist_check_SCRIPTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 TESTS += tests/e2e/mirror.py tests/e2e/mirror_bad.py
 EXTRA_DIST += tests/py/mirror_ref.py
+dist_check_SCRIPTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py tests/e2e/adapters.py
+TESTS += tests/e2e/folders.py tests/e2e/watch.py tests/e2e/seed.py tests/e2e/adapters.py
+EXTRA_DIST += tests/e2e/exports.py
 dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 EXTRA_DIST += tests/e2e/README tests/e2e/common.py tests/e2e/debian.py tests/e2e/spans.py
