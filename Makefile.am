@@ -46,6 +46,11 @@ libgw_weights_la_SOURCES = \
 	src/weights/index.c src/weights/index.h \
 	src/weights/json.c src/weights/json.h \
 	src/weights/dtype.c src/weights/dtype.def src/weights/dtype.h \
+	src/weights/format.c src/weights/format.h \
+	src/weights/project.c src/weights/project.h \
+	src/weights/project_config.c src/weights/project_inside.h src/weights/project_plan.c \
+	src/weights/quantise.c src/weights/quantise.h \
+	src/weights/rounding.c src/weights/rounding.h src/weights/rounding_x86.c \
 	src/weights/safetensors.c src/weights/safetensors.h src/weights/safetensors_write.c \
 	src/weights/slicing.c src/weights/slicing.h
 EXTRA_DIST += src/weights/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6
@@ -53,7 +58,7 @@ EXTRA_DIST += src/weights/README tests/data/README tests/data/lr1e-5 tests/data/
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/weights
 tests_unit_weights_SOURCES = tests/unit/weights.c tests/unit/weights.h tests/unit/weights_checkpoint.c \
-	tests/unit/weights_json.c tests/unit/weights_safetensors.c tests/unit/fakefs.h tests/unit/unit.h
+	tests/unit/weights_json.c tests/unit/weights_rounding.c tests/unit/weights_safetensors.c tests/unit/fakefs.h tests/unit/unit.h
 tests_unit_weights_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_weights_LDADD = libgw_weights.la libgw_base.la $(CHECK_LIBS)
 endif
@@ -83,6 +88,15 @@ tools_lab_synth_LDADD = libgw_weights.la libgw_os.la libgw_base.la
 dist_check_SCRIPTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 TESTS += tests/py/check_safetensors.py tests/py/check_checkpoints.py
 EXTRA_DIST += tests/bench/RESULTS.md tests/bench/codec.svg tests/bench/README tests/probe/README tests/py/safetensors_ref.py tests/py/checkpoint_ref.py
+dist_check_SCRIPTS += tests/py/check_project.py
+TESTS += tests/py/check_project.py
+EXTRA_DIST += proto/PROJECT.md tests/py/project_ref.py tests/py/projecting.py
+noinst_PROGRAMS += tests/bench/project
+tests_bench_project_SOURCES = tests/bench/project.c tests/bench/clock.c tests/bench/clock.h
+tests_bench_project_LDADD = libgw_weights.la libgw_base.la
+bench-project: tests/bench/project
+	@tests/bench/project
+.PHONY: bench-project
 
 # --- patch ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_patch.la
@@ -819,12 +833,13 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_keygen.c \
 	tools/cmd_members.c tools/members.c tools/members.h \
 	tools/cmd_mesh.c \
+	tools/cmd_project.c \
 	tools/cmd_rotate.c \
 	tools/cmd_sign.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
 tools_godwit_LDADD = libgw_os.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
-	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)
+	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS) -lm
 
 # Holds weights and computes with them, for tests and the quickstart. As engines do, it uses the shared library.
 noinst_PROGRAMS += tools/demo_engine
@@ -962,6 +977,13 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 bench-engines: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/bench_vllm.py
 .PHONY: check-engines bench-engines
+EXTRA_DIST += tests/py/check_quantisers.py contrib/engines/tests/test_projected.py
+check-quantisers: tools/godwit $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/tests/py/check_quantisers.py
+	for e in vllm sglang; do \
+		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
+	done
+.PHONY: check-quantisers
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/grpo.py contrib/trainers/packages.txt contrib/trainers/pyproject.toml \
 	contrib/trainers/godwit_trainers/__init__.py contrib/trainers/godwit_trainers/common.py \

@@ -378,3 +378,19 @@ void gw_json_skip(struct gw_json *j)
 {
 	skip_value(j, 0);
 }
+
+void gw_json_write_string(struct gw_wr *w, const char *s, size_t n)
+{
+	gw_wr_u8(w, '"');
+	for (size_t i = 0; i < n; i++) {
+		unsigned char c = (unsigned char)s[i];
+
+		if (c == '"' || c == '\\')
+			gw_wr_u8(w, '\\');
+		if (c < 0x20)
+			gw_wr_print(w, "\\u%04x", c);
+		else
+			gw_wr_u8(w, c);
+	}
+	gw_wr_u8(w, '"');
+}

@@ -17,6 +17,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/buf.h"
+
 struct gw_json {
 	const uint8_t *p;
 	size_t n, at;
@@ -45,5 +47,8 @@ size_t gw_json_key(struct gw_json *j, char *out, size_t cap);
 uint64_t gw_json_u64(struct gw_json *j);
 /* Any value. */
 void gw_json_skip(struct gw_json *j);
+
+/* For writers: n bytes of UTF-8, quoted and escaped. */
+void gw_json_write_string(struct gw_wr *w, const char *s, size_t n);
 
 #endif

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "weights/json.h"
 
 static void text(struct gw_wr *w, const char *s)
 {
@@ -22,22 +23,7 @@ static void number(struct gw_wr *w, uint64_t v)
 /* UTF-8 as it is; the reader, which has the last word, refuses what is not UTF-8. */
 static void string(struct gw_wr *w, const char *s)
 {
-	gw_wr_u8(w, '"');
-	for (; *s; s++) {
-		unsigned char c = (unsigned char)*s;
-		char escaped[8];
-
-		if (c == '"' || c == '\\') {
-			gw_wr_u8(w, '\\');
-			gw_wr_u8(w, c);
-		} else if (c < 0x20) {
-			(void)snprintf(escaped, sizeof escaped, "\\u%04x", c);
-			text(w, escaped);
-		} else {
-			gw_wr_u8(w, c);
-		}
-	}
-	gw_wr_u8(w, '"');
+	gw_json_write_string(w, s, strlen(s));
 }
 
 static void metadata_object(struct gw_wr *w, const struct gw_safetensors_pair *metadata, size_t pairs)

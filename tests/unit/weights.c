@@ -102,6 +102,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, json_case());
 	suite_add_tcase(s, safetensors_case());
 	suite_add_tcase(s, checkpoint_case());
+	suite_add_tcase(s, rounding_case());
 	return s;
 }
 

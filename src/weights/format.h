@@ -1,0 +1,51 @@
+/*
+ * The formats in which engines serve weights: which tensors a weight becomes, and which weights do (proto/PROJECT.md).
+ * A weight is a matrix "MODULE.weight"; the names of its tensors are its own with a suffix.
+ */
+#ifndef GW_WEIGHTS_FORMAT_H
+#define GW_WEIGHTS_FORMAT_H
+
+#include "weights/safetensors.h"
+
+enum gw_scheme { GW_SCHEME_BF16, GW_SCHEME_FP8, GW_SCHEME_NVFP4, GW_SCHEME_MXFP4, GW_SCHEME_INT4 };
+
+/* The tensors of a quantised weight. */
+enum gw_stored { GW_STORED_VALUES, GW_STORED_SCALES, GW_STORED_GLOBAL, GW_STORED_SHAPE, GW_STORED_COUNT };
+
+enum { GW_FORMAT_NAME_MAX = GW_SAFETENSORS_NAME_MAX + 32, GW_FUSED_MAX = 3 };
+
+struct gw_format {
+	const char *name;
+	enum gw_scheme scheme;
+	unsigned group_rows, group_cols; /* what has one scale; 0 columns: all */
+	unsigned packed;		 /* values in a storage element; above 1, groups must be whole */
+	struct {
+		const char *suffix; /* NULL: the format has no such tensor */
+		enum gw_dtype dtype;
+	} stored[GW_STORED_COUNT];
+};
+
+/* NULL behind the last. */
+const struct gw_format *gw_format_at(unsigned i);
+/* GW_EINVAL lists those that there are. */
+int gw_format_find(const struct gw_format **out, const char *name, struct gw_diag *why);
+
+/* Names of weights have at most GW_SAFETENSORS_NAME_MAX bytes. Returns out. */
+const char *gw_format_name(const struct gw_format *f, enum gw_stored which, const char *weight,
+			   char out[GW_FORMAT_NAME_MAX]);
+/* The shape that a matrix of that size has there; returns the rank. Where a slice starts maps the same way. */
+unsigned gw_format_shape(const struct gw_format *f, enum gw_stored which, const uint64_t size[2], uint64_t out[2]);
+uint64_t gw_format_bytes(const struct gw_format *f, enum gw_stored which, const uint64_t size[2]);
+
+/* The length of MODULE in "MODULE.weight"; 0 for any other name. */
+size_t gw_format_module(const char *name);
+/* Whether it stays unquantised: embeddings, heads and the like, and names that hold a word of "a,b" (may be NULL). */
+int gw_format_leaves(const char *name, const char *words);
+/* Whether engines hold it in fp32 in a model of bf16. */
+int gw_format_stays_f32(const char *name);
+/* Name i of the weights that engines fuse with this one, itself among them; NULL behind the last. */
+const char *gw_format_fused(const char *weight, unsigned i, char out[GW_FORMAT_NAME_MAX]);
+/* For the first of them the module that they become, else NULL. */
+const char *gw_format_fusion(const char *weight, char out[GW_FORMAT_NAME_MAX]);
+
+#endif

@@ -1,0 +1,167 @@
+/* config.json and the index of a projection. The first is spliced: what is not ours to change keeps its spelling. */
+#include "weights/json.h"
+#include "weights/project_inside.h"
+
+/* --- quantization_config --- */
+
+static void numbers(struct gw_wr *w, const char *of, int bits, const char *type, const char *strategy)
+{
+	gw_wr_print(w,
+		    ",\n      \"%s\": {\"num_bits\": %d, \"type\": \"%s\", \"symmetric\": true, \"strategy\": \"%s\"",
+		    of, bits, type, strategy);
+}
+
+static void compressed_tensors(struct gw_wr *w, const struct gw_format *f)
+{
+	int fp8 = f->scheme == GW_SCHEME_FP8, mx = f->scheme == GW_SCHEME_MXFP4;
+
+	gw_wr_print(w,
+		    "\"compressed-tensors\", \"format\": \"%s-quantized\", \"quantization_status\": \"compressed\",\n",
+		    fp8	 ? "float"
+		    : mx ? "mxfp4-pack"
+			 : "pack");
+	gw_wr_print(w, "    \"config_groups\": {\"group_0\": {\"targets\": [\"Linear\"]");
+	if (fp8) {
+		numbers(w, "input_activations", 8, "float", "token");
+		gw_wr_print(w, ", \"dynamic\": true}");
+		numbers(w, "weights", 8, "float", "channel");
+	} else {
+		numbers(w, "weights", 4, mx ? "float" : "int", "group");
+		gw_wr_print(w, ", \"group_size\": %u%s", f->group_cols, mx ? ", \"scale_dtype\": \"torch.uint8\"" : "");
+	}
+	gw_wr_print(w, ", \"dynamic\": false}}}");
+}
+
+/* Some of SGLang's models look for the fused name alone, and without it would silently cast bf16 to fp8. */
+static void list_module(struct gw_wr *w, const char *weight)
+{
+	char fusion[GW_FORMAT_NAME_MAX];
+
+	gw_wr_print(w, ",\n      ");
+	gw_json_write_string(w, weight, gw_format_module(weight));
+	if (gw_format_fusion(weight, fusion)) {
+		gw_wr_print(w, ", ");
+		gw_json_write_string(w, fusion, strlen(fusion));
+	}
+}
+
+/* Engines have an lm_head also where it is tied, and not in the checkpoint. */
+static void unquantised(struct gw_wr *w, const struct gw_projection *p, const char *key)
+{
+	gw_wr_print(w, ",\n    \"%s\": [\n      \"lm_head\"", key);
+	for (const struct gw_project_item *item = p->items; item < p->items + p->count; item++) {
+		const char *name = item->master->name;
+
+		if (item->treatment == GW_QUANTISED || item->master->rank != 2 || !gw_format_module(name) ||
+		    !strcmp(name, "lm_head.weight"))
+			continue;
+		list_module(w, name);
+	}
+	gw_wr_print(w, "\n    ]");
+}
+
+static void quantization_config(struct gw_wr *w, const struct gw_projection *p)
+{
+	const struct gw_format *f = p->opt->format;
+
+	gw_wr_print(w, "\n  \"quantization_config\": {\n    \"quant_method\": ");
+	if (f->group_rows > 1)
+		gw_wr_print(w,
+			    "\"fp8\", \"fmt\": \"e4m3\", \"activation_scheme\": \"dynamic\", \"weight_block_size\": "
+			    "[%u, %u]",
+			    f->group_rows, f->group_cols);
+	else if (f->scheme == GW_SCHEME_NVFP4)
+		gw_wr_print(w, "\"modelopt\", \"quant_algo\": \"W4A16_NVFP4\", \"group_size\": %u", f->group_cols);
+	else
+		compressed_tensors(w, f);
+	unquantised(w, p, f->group_rows > 1 ? "modules_to_not_convert" : "ignore");
+	gw_wr_print(w, "\n  }");
+}
+
+/* --- config.json --- */
+
+struct splice {
+	struct gw_json j;
+	struct gw_wr *w;
+	size_t copied; /* bytes of the old text that are dealt with */
+};
+
+static void copy_to(struct splice *s, size_t end)
+{
+	gw_wr_bytes(s->w, s->j.p + s->copied, end - s->copied);
+	s->copied = end;
+}
+
+static void replace_value(struct splice *s, const char *text)
+{
+	(void)gw_json_peek(&s->j);
+	copy_to(s, s->j.at);
+	gw_json_skip(&s->j);
+	gw_wr_print(s->w, "%s", text);
+	s->copied = s->j.at;
+}
+
+/* Copies an object up to the end of its last member. Those of a model's parts have a dtype too. */
+static unsigned copy_members(struct splice *s, int top)
+{
+	unsigned members = 0;
+
+	gw_json_open(&s->j, '{');
+	for (copy_to(s, s->j.at); gw_json_more(&s->j, '}'); copy_to(s, s->j.at), members++) {
+		char key[64] = "";
+
+		(void)gw_json_key(&s->j, key, sizeof key - 1);
+		if (!strcmp(key, "quantization_config"))
+			(void)gw_json_fail(&s->j, GW_EUNSUP,
+					   "it has a quantization_config already, which masters have not");
+		else if (!strcmp(key, "dtype") || !strcmp(key, "torch_dtype"))
+			replace_value(s, "\"bfloat16\"");
+		else if (top && strstr(key, "_config") && gw_json_peek(&s->j) == '{')
+			(void)copy_members(s, 0);
+		else
+			gw_json_skip(&s->j);
+	}
+	return members;
+}
+
+int gw_project_config(const struct gw_projection *p, const struct gw_other_file *old, struct gw_wr *w)
+{
+	struct splice s = {.w = w};
+	unsigned members;
+
+	gw_json_init(&s.j, old->p, old->bytes);
+	members = copy_members(&s, 1);
+	if (gw_json_peek(&s.j) >= 0)
+		(void)gw_json_fail(&s.j, GW_ETRAILING, "bytes behind the object");
+	if (s.j.err)
+		return gw_diag_set(p->why, s.j.err, "%s/%s, byte %zu: %s", gw_checkpoint_path(p->masters), old->name,
+				   s.j.at, s.j.what);
+	if (p->report.quantised) {
+		gw_wr_print(w, "%s", members ? "," : "");
+		quantization_config(w, p);
+	}
+	copy_to(&s, old->bytes);
+	return w->err;
+}
+
+/* --- the index --- */
+
+int gw_project_index(const struct gw_projection *p, struct gw_wr *w)
+{
+	gw_wr_print(w, "{\n  \"metadata\": {\"total_size\": %llu},\n  \"weight_map\": {",
+		    (unsigned long long)p->report.bytes);
+	for (uint32_t i = 0; i < p->count * GW_STORED_COUNT; i++) {
+		const struct gw_project_item *item = &p->items[i / GW_STORED_COUNT];
+		const char *name = item->out[i % GW_STORED_COUNT].spec.name;
+		const char *file = gw_checkpoint_shard(p->masters, item->master->shard)->name;
+
+		if (!name)
+			continue;
+		gw_wr_print(w, "%s\n    ", i ? "," : "");
+		gw_json_write_string(w, name, strlen(name));
+		gw_wr_print(w, ": ");
+		gw_json_write_string(w, file, strlen(file));
+	}
+	gw_wr_print(w, "\n  }\n}\n");
+	return w->err;
+}

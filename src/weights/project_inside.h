@@ -1,0 +1,48 @@
+/* Inside a projection: project_plan.c decides, project.c writes tensors, project_config.c the JSON beside them. */
+#ifndef GW_WEIGHTS_PROJECT_INSIDE_H
+#define GW_WEIGHTS_PROJECT_INSIDE_H
+
+#include "base/arena.h"
+#include "weights/project.h"
+
+enum gw_treatment { GW_COPIED, GW_CAST, GW_QUANTISED };
+
+struct gw_project_output {
+	struct gw_safetensors_spec spec; /* without a name: there is none */
+	uint64_t shape[2];
+	uint64_t at, bytes; /* in its shard's data */
+	const uint8_t *old; /* of scales that may stay */
+};
+
+/* A tensor of the masters, and what it becomes. */
+struct gw_project_item {
+	const struct gw_tensor *master;
+	enum gw_treatment treatment;
+	float global; /* 0 until it is known */
+	struct gw_project_output out[GW_STORED_COUNT];
+};
+
+struct gw_projection {
+	const struct gw_checkpoint *masters;
+	const struct gw_project_options *opt;
+	struct gw_fs *fs;
+	struct gw_pool *pool;
+	struct gw_diag *why;
+	struct gw_arena arena;
+	struct gw_project_item *items; /* in order of names */
+	uint32_t count;
+	struct gw_project_report report;
+};
+
+/* --- project_plan.c --- */
+int gw_project_plan(struct gw_projection *p);
+/* Gives the outputs of a shard their places, and appends its header. */
+int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w);
+/* Sets `global` of a weight and of those fused with it. */
+void gw_project_global(struct gw_projection *p, const struct gw_project_item *item);
+
+/* --- project_config.c --- */
+int gw_project_config(const struct gw_projection *p, const struct gw_other_file *old, struct gw_wr *w);
+int gw_project_index(const struct gw_projection *p, struct gw_wr *w);
+
+#endif

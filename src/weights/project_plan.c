@@ -1,0 +1,169 @@
+/* What each tensor of the masters becomes; all that can be refused without reading weights is refused here. */
+#include <stdlib.h>
+
+#include "weights/project_inside.h"
+
+static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t, enum gw_treatment *out)
+{
+	const struct gw_format *f = p->opt->format;
+	int master = t->dtype == GW_DT_F32 || t->dtype == GW_DT_BF16;
+
+	*out = t->dtype == GW_DT_F32 && !gw_format_stays_f32(t->name) ? GW_CAST : GW_COPIED;
+	if (!master && (gw_dtype_is_float(t->dtype) || strstr(t->name, ".weight")))
+		return gw_diag_set(p->why, GW_EUNSUP, "%s is %s: masters are F32 or BF16", t->name,
+				   gw_dtype_name(t->dtype));
+	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || gw_format_leaves(t->name, p->opt->leave))
+		return 0;
+	if (t->rank == 3 && strstr(t->name, "experts"))
+		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts: save each as a matrix of its own",
+				   t->name);
+	if (t->rank != 2 || !gw_format_module(t->name))
+		return 0;
+	if (f->packed > 1 && t->shape[1] % f->group_cols)
+		return gw_diag_set(
+			p->why, GW_EUNSUP,
+			"%s has %llu columns, and %s needs a multiple of %u: take another format, or --leave it",
+			t->name, (unsigned long long)t->shape[1], f->name, f->group_cols);
+	*out = GW_QUANTISED;
+	return 0;
+}
+
+static int find_old(const struct gw_projection *p, struct gw_project_output *o)
+{
+	const struct gw_tensor *t = gw_checkpoint_find(p->opt->old, o->spec.name);
+
+	if (!t || t->dtype != o->spec.dtype || t->rank != o->spec.rank ||
+	    (t->rank && memcmp(t->shape, o->shape, t->rank * sizeof *t->shape)))
+		return gw_diag_set(p->why, GW_EBASE,
+				   "%s has no %s as %s has it: is it a projection of this model to that format?",
+				   gw_checkpoint_path(p->opt->old), o->spec.name, p->opt->format->name);
+	o->old = t->p;
+	return 0;
+}
+
+static int plan_output(struct gw_projection *p, const struct gw_tensor *t, enum gw_stored which,
+		       struct gw_project_output *o)
+{
+	const struct gw_format *f = p->opt->format;
+	char name[GW_FORMAT_NAME_MAX];
+
+	if (strcmp(gw_format_name(f, which, t->name, name), t->name) && gw_checkpoint_find(p->masters, name))
+		return gw_diag_set(p->why, GW_EUNSUP, "the masters have a tensor %s already", name);
+	o->spec = (struct gw_safetensors_spec){gw_arena_copy(&p->arena, name, strlen(name)), o->shape,
+					       gw_format_shape(f, which, t->shape, o->shape), f->stored[which].dtype};
+	o->bytes = gw_format_bytes(f, which, t->shape);
+	if (!o->spec.name)
+		return GW_ENOMEM;
+	return p->opt->old && (which == GW_STORED_SCALES || which == GW_STORED_GLOBAL) ? find_old(p, o) : 0;
+}
+
+static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct gw_project_item *item)
+{
+	int err = treatment_of(p, t, &item->treatment), cast = item->treatment == GW_CAST;
+
+	item->master = t;
+	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? GW_DT_BF16 : t->dtype};
+	item->out->bytes = cast ? t->bytes / 2 : t->bytes;
+	for (enum gw_stored which = 0; !err && which < GW_STORED_COUNT; which++) {
+		if (item->treatment == GW_QUANTISED && p->opt->format->stored[which].suffix)
+			err = plan_output(p, t, which, &item->out[which]);
+		p->report.bytes += item->out[which].bytes;
+	}
+	p->report.master_bytes += t->bytes;
+	p->report.quantised += item->treatment == GW_QUANTISED;
+	p->report.cast += item->treatment == GW_CAST;
+	p->report.copied += item->treatment == GW_COPIED;
+	return err;
+}
+
+static int by_name(const void *name, const void *item)
+{
+	return strcmp(name, ((const struct gw_project_item *)item)->master->name);
+}
+
+static unsigned fused_with(const struct gw_projection *p, const struct gw_project_item *item,
+			   struct gw_project_item *out[GW_FUSED_MAX])
+{
+	char name[GW_FORMAT_NAME_MAX];
+	unsigned n = 0;
+
+	for (unsigned i = 0; gw_format_fused(item->master->name, i, name); i++)
+		if ((out[n] = bsearch(name, p->items, p->count, sizeof *p->items, by_name)))
+			n++;
+	return n;
+}
+
+static int check_fused(const struct gw_projection *p, const struct gw_project_item *item)
+{
+	struct gw_project_item *all[GW_FUSED_MAX];
+
+	for (unsigned i = 0, n = fused_with(p, item, all); i < n; i++)
+		if (all[i]->treatment != GW_QUANTISED)
+			return gw_diag_set(p->why, GW_EUNSUP, "engines fuse %s with %s: leave both or neither",
+					   item->master->name, all[i]->master->name);
+	return 0;
+}
+
+int gw_project_plan(struct gw_projection *p)
+{
+	int err;
+
+	p->count = gw_checkpoint_tensors(p->masters);
+	p->items = gw_arena_array(&p->arena, p->count, sizeof *p->items);
+	err = p->items ? 0 : GW_ENOMEM;
+	for (uint32_t i = 0; !err && i < p->count; i++)
+		err = plan_item(p, gw_checkpoint_tensor(p->masters, i), &p->items[i]);
+	for (uint32_t i = 0; !err && i < p->count; i++)
+		if (p->items[i].treatment == GW_QUANTISED)
+			err = check_fused(p, &p->items[i]);
+	if (!err && !p->report.quantised && p->opt->format->scheme != GW_SCHEME_BF16)
+		return gw_diag_set(p->why, GW_EUNSUP, "%s has no matrix MODULE.weight to quantise",
+				   gw_checkpoint_path(p->masters));
+	return err;
+}
+
+void gw_project_global(struct gw_projection *p, const struct gw_project_item *item)
+{
+	struct gw_project_item *all[GW_FUSED_MAX];
+	unsigned n = fused_with(p, item, all);
+	float peak = 0;
+
+	for (unsigned i = 0; i < n; i++) {
+		const struct gw_tensor *t = all[i]->master;
+
+		peak = gw_quantise_peak(t->p, gw_dtype_width(t->dtype), t->shape[0] * t->shape[1], peak);
+	}
+	for (unsigned i = 0; i < n; i++)
+		all[i]->global = gw_quantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old);
+}
+
+/* The widest first, so that every element is aligned. */
+static size_t place(struct gw_projection *p, uint32_t shard, struct gw_safetensors_spec *specs)
+{
+	uint64_t at = 0;
+	size_t n = 0;
+
+	for (unsigned width = 8; width; width /= 2) {
+		for (struct gw_project_item *item = p->items; item < p->items + p->count; item++) {
+			for (unsigned k = 0; item->master->shard == shard && k < GW_STORED_COUNT; k++) {
+				if (gw_dtype_width(item->out[k].spec.dtype) != width)
+					continue;
+				specs[n++] = item->out[k].spec;
+				item->out[k].at = at;
+				at += item->out[k].bytes;
+			}
+		}
+	}
+	return n;
+}
+
+int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w)
+{
+	static const struct gw_safetensors_pair metadata = {"format", "pt"};
+	size_t masters = gw_safetensors_count(gw_checkpoint_shard(p->masters, shard)->header);
+	struct gw_safetensors_spec *specs = calloc(masters * GW_STORED_COUNT + 1, sizeof *specs);
+	int err = specs ? gw_safetensors_write(w, specs, place(p, shard, specs), &metadata, 1, p->why) : GW_ENOMEM;
+
+	free(specs);
+	return err;
+}

@@ -1,0 +1,46 @@
+/*
+ * Masters become values and scales (proto/PROJECT.md). Groups are independent, so a weight may be cut between any two
+ * and quantised in pieces, on several threads or ranks: the bits are the same.
+ */
+#ifndef GW_WEIGHTS_QUANTISE_H
+#define GW_WEIGHTS_QUANTISE_H
+
+#include "weights/format.h"
+#include "weights/rounding.h"
+
+/* A weight, or a slice that cuts no group; not empty. */
+struct gw_matrix {
+	const struct gw_format *format; /* not bf16 */
+	const uint8_t *p;		/* masters, row by row without gaps */
+	unsigned width;			/* 4: fp32, 2: bf16 */
+	uint64_t size[2];
+	float global;	    /* nvfp4: of gw_quantise_global */
+	const uint8_t *old; /* scales that stay where they fit, or NULL */
+	uint64_t old_pitch; /* bytes from one row of them to the next */
+};
+
+/* Sums of squares: of the masters, and of their differences from what is served. */
+struct gw_distortion {
+	double signal, noise;
+};
+
+/* values and scales have room for gw_format_bytes. GW_EMALFORMED: a master is infinite or NaN. */
+int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8_t *values, uint8_t *scales);
+/* Adds that of the result; slow. */
+void gw_quantise_distortion(const struct gw_matrix *m, const uint8_t *values, const uint8_t *scales,
+			    struct gw_distortion *sum);
+/* The message for an error of gw_quantise. */
+int gw_quantise_explain(struct gw_diag *why, int err, const char *weight);
+
+/* Rows of a band of about so many elements: whole groups, one at least. */
+uint64_t gw_quantise_band_rows(const struct gw_matrix *m, uint64_t elements);
+/* So many rows from `first` on, as far as there are any. */
+struct gw_matrix gw_quantise_band(const struct gw_matrix *m, uint64_t first, uint64_t rows);
+
+/* The largest magnitude of n masters and `peak`; infinite or NaN where one of them is. */
+float gw_quantise_peak(const uint8_t *p, unsigned width, uint64_t n, float peak);
+/* nvfp4's scale of all weights that are fused, from their peak. old: the one that stays if it fits, as stored, or NULL.
+ */
+float gw_quantise_global(float peak, const uint8_t *old);
+
+#endif
