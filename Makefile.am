@@ -97,6 +97,8 @@ tests_bench_project_LDADD = libgw_weights.la libgw_base.la
 bench-project: tests/bench/project
 	@tests/bench/project
 .PHONY: bench-project
+dist_check_SCRIPTS += tests/py/check_study.py
+TESTS += tests/py/check_study.py
 
 # --- patch ----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_patch.la
@@ -836,6 +838,7 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_project.c \
 	tools/cmd_rotate.c \
 	tools/cmd_sign.c \
+	tools/cmd_study.c tools/study.h tools/study_count.c tools/study_floats.c tools/study_plot.c tools/study_report.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
 tools_godwit_LDADD = libgw_os.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
@@ -930,7 +933,7 @@ check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 .PHONY: check-routers
 distclean-local:
-	rm -rf proxies venv-openai venv-routers venv-trainers
+	rm -rf proxies study-runs venv-openai venv-routers venv-trainers
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
@@ -984,6 +987,13 @@ check-quantisers: tools/godwit $(VENV)/ready
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
 	done
 .PHONY: check-quantisers
+EXTRA_DIST += tools/lab/study.py tools/lab/study_svg.py tools/lab/train.py
+EXTRA_DIST += tests/bench/STUDY.md tests/bench/study.svg tests/bench/study_run.svg
+study-runs/runs.json: tools/lab/train.py $(VENV)/ready
+	'$(VENV)/bin/python' $(srcdir)/tools/lab/train.py study-runs
+study: tools/godwit study-runs/runs.json
+	$(PYTHON3) -B $(srcdir)/tools/lab/study.py tools/godwit study-runs $(srcdir)/tests/bench
+.PHONY: study
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/grpo.py contrib/trainers/packages.txt contrib/trainers/pyproject.toml \
 	contrib/trainers/godwit_trainers/__init__.py contrib/trainers/godwit_trainers/common.py \
