@@ -666,7 +666,7 @@ include_HEADERS = src/lib/godwit.h
 pkgconfigdir = $(libdir)/pkgconfig
 pkgconfig_DATA = src/lib/godwit.pc
 libgodwit_la_SOURCES = src/lib/device.c src/lib/engine.c src/lib/godwit.h src/lib/link.c src/lib/object.h src/lib/reader.c \
-	src/lib/publisher.c src/lib/publisher.h src/lib/publisher_link.c src/lib/publisher_put.c
+	src/lib/publisher.c src/lib/publisher.h src/lib/publisher_link.c src/lib/publisher_project.c src/lib/publisher_put.c
 libgodwit_la_LIBADD = libgw_engine.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 libgodwit_la_LDFLAGS = $(AM_LDFLAGS) -version-info 0:0:0 -export-symbols-regex '^godwit_'
@@ -937,9 +937,9 @@ distclean-local:
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
-TESTS += tests/e2e/put.py tests/e2e/put_bad.py
+TESTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py
 endif
-dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py
+dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py
 EXTRA_DIST += proto/PUBLISH.md tests/bench/publish.py tests/e2e/putting.py
 check_LTLIBRARIES += tests/bench/ceiling.la
 tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h

@@ -203,9 +203,12 @@ struct godwit_publisher_info {
 	uint64_t first_version; /* the number of that */
 	uint32_t rank, ranks;   /* ranks 0 means 1 */
 	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
+	const char *project;    /* the format of `godwit project` that the checkpoint has: masters may be put. NULL: none */
+	int keep_scales;        /* scales stay while they fit; only on the daemon's host */
 };
 
-/* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. */
+/* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. With `project` also its masters,
+ * F32 or BF16, by their own name and shape (proto/PROJECT.md, "In a publisher"). */
 struct godwit_part {
 	size_t size; /* sizeof (struct godwit_part) */
 	const char *name, *dtype;
@@ -214,6 +217,7 @@ struct godwit_part {
 	const uint64_t *start; /* of the slice in each dimension; NULL: it is the whole tensor */
 	const void *bits;      /* in C order without gaps, in host memory, at any alignment */
 	uint64_t bytes;
+	const float *peak; /* for masters of nvfp4: the largest magnitude in the whole weight and those fused with it; or NULL */
 };
 
 struct godwit_published {

@@ -12,8 +12,8 @@ enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
 
 static int keep_texts(struct godwit_publisher *p)
 {
-	const char **texts[] = {&p->info.daemon, &p->info.secret, &p->info.policy, &p->info.run_name,
-				&p->info.checkpoint};
+	const char **texts[] = {&p->info.daemon,   &p->info.secret,	&p->info.policy,
+				&p->info.run_name, &p->info.checkpoint, &p->info.project};
 	const char *run = getenv("GODWIT_RUN");
 
 	if (!p->info.daemon)
@@ -38,6 +38,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	memcpy(&p->info, info, gw_min_u64(info->size, sizeof *info));
 	gw_arena_init(&p->texts, TEXTS_BYTES);
 	gw_arena_init(&p->list, LIST_BYTES);
+	gw_wr_init(&p->projected, PTRDIFF_MAX);
 	if (keep_texts(p) || gw_changes_buf_init(&p->writer.changes)) {
 		godwit_publisher_free(p);
 		return GW_ENOMEM;
@@ -58,6 +59,7 @@ void godwit_publisher_free(struct godwit_publisher *p)
 	gw_put_disconnect(p);
 	gw_put_forget_base(p);
 	gw_changes_buf_free(&p->writer.changes);
+	gw_wr_free(&p->projected);
 	gw_arena_reset(&p->texts);
 	free(p);
 }
@@ -113,6 +115,8 @@ int godwit_publisher_connect(struct godwit_publisher *p)
 {
 	int err = reach(p, GW_PUT_IDLE);
 
+	if (!err)
+		err = gw_put_choose_format(p);
 	/* The daemon may have been restarted since; a ping's answer may stand before that news. */
 	for (int i = 0; !err && p->channel && i < 2; i++) {
 		if (gw_put_hear(p, 0))
@@ -146,13 +150,15 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 	if (!err && (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
 		     !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits)))
 		err = gw_diag_set(&p->why, GW_EINVAL, "a part needs its size, name, dtype, shape and bits");
-	return outcome(p, err ? err : gw_put_stored(p, part));
+	return outcome(p, err ? err : p->format ? gw_put_projected(p, part) : gw_put_stored(p, part));
 }
 
 int godwit_publisher_end(struct godwit_publisher *p)
 {
 	int err = reach(p, GW_PUT_OPEN);
 
+	if (!err)
+		err = gw_put_drop_held(p, &p->why);
 	if (!err)
 		err = gw_batch_flush(&p->writer);
 	if (!err)

@@ -1,5 +1,5 @@
-/* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors.
- */
+/* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors,
+ * publisher_project.c masters. */
 #ifndef GW_LIB_PUBLISHER_H
 #define GW_LIB_PUBLISHER_H
 
@@ -10,6 +10,7 @@
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
 #include "patch/batch.h"
+#include "weights/format.h"
 
 enum gw_put_state {
 	GW_PUT_IDLE,
@@ -33,6 +34,10 @@ struct gw_put_tensor {
 	struct gw_tensor is;
 	struct godwit_part shown;
 	struct gw_put_copy *copies;
+	/* of the global scale or the shape of a projected weight */
+	uint64_t turn;		  /* in which it was put */
+	float peak;		  /* that it was made from then */
+	struct gw_put_held *held; /* masters that wait for those fused with them */
 };
 
 struct godwit_publisher {
@@ -58,6 +63,9 @@ struct godwit_publisher {
 	uint64_t turn, published_turn;
 	uint8_t manifest[32]; /* that was published in that turn */
 	struct godwit_published result;
+	/* projection */
+	const struct gw_format *format; /* NULL: none */
+	struct gw_wr projected;		/* one band */
 };
 
 /* --- publisher_link.c --- */
@@ -75,5 +83,12 @@ void gw_put_forget_base(struct godwit_publisher *p);
 struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name);
 /* A part that is as the checkpoint stores it. One part of the caller's may become several of these. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
+
+/* --- publisher_project.c --- */
+int gw_put_choose_format(struct godwit_publisher *p);
+/* Masters, or a part as it is stored. */
+int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
+/* An error that names them, if there were any. */
+int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why);
 
 #endif

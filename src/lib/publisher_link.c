@@ -283,6 +283,7 @@ void gw_put_disconnect(struct godwit_publisher *p)
 {
 	if (p->channel && p->pid == getpid()) /* a child of fork shares the socket */
 		linger(p);
+	(void)gw_put_drop_held(p, NULL);
 	gw_channel_free(p->channel);
 	(void)gw_shm_unmap(&p->ring);
 	(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */

@@ -66,7 +66,7 @@ static int take_tensor(struct godwit_publisher *p, const struct gw_r_pub_tensor 
 		return GW_EMALFORMED;
 	t.p = p->local ? p->base.p + row->offset : NULL;
 	out->is = t;
-	out->shown = (struct godwit_part){sizeof out->shown, t.name, dtype, t.rank, shape, NULL, NULL, t.bytes};
+	out->shown = (struct godwit_part){sizeof out->shown, t.name, dtype, t.rank, shape, NULL, NULL, t.bytes, NULL};
 	return 0;
 }
 

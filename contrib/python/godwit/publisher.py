@@ -42,13 +42,14 @@ class Published(NamedTuple):
 class _Info(c.Structure):
     _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
                 ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
-                ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32)]
+                ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32), ("project", c.c_char_p),
+                ("keep_scales", c.c_int)]
 
 
 class _Part(c.Structure):
     _fields_ = [("size", c.c_size_t), ("name", c.c_char_p), ("dtype", c.c_char_p), ("dims", c.c_uint),
                 ("shape", c.POINTER(c.c_uint64)), ("start", c.POINTER(c.c_uint64)), ("bits", c.c_void_p),
-                ("bytes", c.c_uint64)]
+                ("bytes", c.c_uint64), ("peak", c.POINTER(c.c_float))]
 
 
 class _Result(c.Structure):
@@ -83,15 +84,19 @@ class Publisher:
     checkpoint  what the engines loaded; the run begins with it as `first_version`, unless it has begun
     daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
+    project     the format of `godwit project` that the checkpoint has: masters in fp32 or bf16 may be put
+    keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host
     """
 
     def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
-                 secret: str | os.PathLike[str] | None = None, timeout: float = 600) -> None:
+                 secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
+                 keep_scales: bool = False) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
-        self._ended = False
+        self._ended, self.project = False, project
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, checkpoint))
-        info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)))
+        info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
+                     project.encode() if project else None, keep_scales)
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
@@ -180,19 +185,25 @@ class Version:
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
 
-    def put(self, name: str, tensor: Any, start: Sequence[int] | None = None) -> None:
+    def is_quantised(self, name: str) -> bool:
+        """Whether masters of that name become values and scales."""
+        return bool(self._publisher.project) and (f"{name}_scale" in self.tensors or f"{name}_scale_inv" in self.tensors)
+
+    def put(self, name: str, tensor: Any, start: Sequence[int] | None = None, *, peak: float | None = None) -> None:
         """A tensor; or a slice of it, with where it starts in each dimension; of a DTensor what this rank holds.
 
         Unsigned integers stand for the bits of any dtype of their width. F4 is counted in bytes here, as PyTorch does.
         The tensor may be changed as soon as this returns.
+        Masters that are projected go by their own name and shape, and uint16 is bf16. Slices for nvfp4 need `peak`, the
+        largest magnitude in the whole weight and those fused with it (proto/PROJECT.md).
         """
         if name == _TIED and name not in self.tensors:
             return
         if is_distributed(tensor):
             for local, at in local_slices(tensor):
-                self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)])
+                self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)], peak)
         else:
-            self._put(name, tensor, start)
+            self._put(name, tensor, start, peak)
 
     def put_all(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any]) -> None:
         for name, tensor in tensors.items() if isinstance(tensors, Mapping) else tensors:
@@ -200,6 +211,8 @@ class Version:
 
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
+        if self.is_quantised(name):
+            raise ValueError(f"{name} is quantised in groups, which a flat range cuts: put slices")
         spec, at = self.tensors[name], 0
         shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
         if not 0 <= first <= math.prod(shape) - len(elements):
@@ -208,9 +221,11 @@ class Version:
             self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
             at += math.prod(size)
 
-    def _put(self, name: str, tensor: Any, start: Sequence[int] | None) -> None:
+    def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         view, spec = self._publisher._viewer.view(tensor), self.tensors.get(name)
         dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
+        if view.dtype == "U16" and self.is_quantised(name):
+            dtype = "BF16"
         if start is not None and len(start) != len(view.shape):
             raise ValueError(f"{name}: start {tuple(start)} is not of a slice of shape {view.shape}")
 
@@ -218,7 +233,8 @@ class Version:
             return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))
 
         part = _Part(c.sizeof(_Part), name.encode(), dtype.encode(), len(view.shape), counted(view.shape),
-                     None if start is None else counted(start), view.address, view.nbytes)
+                     None if start is None else counted(start), view.address, view.nbytes,
+                     None if peak is None else c.pointer(c.c_float(peak)))
         if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
             part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
         self._publisher._do("put", c.byref(part))

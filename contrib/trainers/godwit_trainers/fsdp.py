@@ -1,4 +1,5 @@
-"""Plain PyTorch: FSDP2, tensor and expert parallelism by DTensor, DDP, or one process. Nothing is gathered.
+"""Plain PyTorch: FSDP2, tensor and expert parallelism by DTensor, DDP, or one process. Nothing is gathered, but for
+weights to quantise (project=) whose shards share a scale.
 
     publisher = fsdp.publisher("my-run", checkpoint=folder)      # on every rank
     optimizer.step()
@@ -13,11 +14,11 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch.distributed.checkpoint.state_dict import get_model_state_dict
-from torch.distributed.tensor import DTensor
+from torch.distributed.tensor import DTensor, Replicate, Shard
 
-from godwit import Publisher
+from godwit import Publisher, Version
 
-from .common import put_served
+from .common import Tensors, drain, put_served
 
 
 def publisher(run: str | None = None, **options: Any) -> Publisher:
@@ -35,10 +36,29 @@ def _is_mine(tensor: torch.Tensor) -> bool:
     return place is not None and not any(p.is_replicate() and i for p, i in zip(tensor.placements, place))
 
 
+def _shares_scales(tensor: DTensor, project: str | None) -> bool:
+    """Whether its shards may; all ranks give the same answer."""
+    by_rows = all(p.is_replicate() or (type(p) is Shard and p.dim == 0) for p in tensor.placements)
+    return not by_rows or project == "nvfp4" or (project == "fp8-block128" and len(tensor) % (128 * tensor.device_mesh.size()) != 0)
+
+
+def _share(version: Version, project: str | None, tensors: Tensors) -> Tensors:
+    for name, tensor in tensors:
+        if isinstance(tensor, DTensor) and version.is_quantised(name) and _shares_scales(tensor, project):
+            tensor = tensor.redistribute(placements=[Replicate()] * tensor.device_mesh.ndim)
+        if _is_mine(tensor):
+            yield name, tensor
+
+
 def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True,
             rename: Callable[[str], str | None] = lambda name: name) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it."""
     state: dict[str, Any] = get_model_state_dict(model)
     with publisher.version(number, wait=wait) as version:
-        put_served(version, ((name, tensor) for key, tensor in state.items() if (name := rename(key)) and _is_mine(tensor)))
+        share = _share(version, publisher.project, ((name, tensor) for key, tensor in state.items() if (name := rename(key))))
+        try:
+            put_served(version, share)
+        except Exception:
+            drain(share)
+            raise
     return version.number

@@ -3,6 +3,7 @@ import asyncio
 import importlib
 import multiprocessing
 import os
+import subprocess
 import sys
 import threading
 from argparse import Namespace
@@ -19,7 +20,7 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 
 sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__).parents[1])]
-from common import main  # noqa: E402
+from common import BUILD, main  # noqa: E402
 from putting import Island, check, from_afar, refused, trainer_host  # noqa: E402
 
 from gated import GATE, HTTP  # noqa: E402
@@ -116,6 +117,41 @@ def fsdp(host: Host) -> None:
         check(r.exitcode == 0, f"a rank ended with {r.exitcode}")
 
 
+def quantisable(seed: int) -> nn.Module:
+    torch.manual_seed(seed)
+    return nn.Sequential(nn.Linear(128, 256), nn.Linear(256, 130))
+
+
+def projected_rank(host: Host, rank: int, first: Dict[str, Path], seen: Any) -> None:
+    from torch.distributed.fsdp import fully_shard
+
+    from godwit_trainers import fsdp
+
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    for to, folder in first.items():
+        fsdp.publish(fsdp.publisher(to, checkpoint=folder, project=to, timeout=120), fully_shard(quantisable(1)))
+        seen.wait(120)
+        seen.wait(120)
+
+
+def projected(host: Host) -> None:
+    """FSDP2 with shards that cut groups, and such as do not."""
+    def view(seed: int, to: str) -> Path:
+        masters, out = save(quantisable(seed).state_dict(), host.lab.root / f"masters-{to}-{seed}"), host.lab.root / f"{to}-{seed}"
+        subprocess.run([BUILD / "tools/godwit", "project", masters, "-o", out, "--to", to], check=True, stdout=subprocess.DEVNULL)
+        return out
+
+    fork = multiprocessing.get_context("fork")
+    first, seen = {to: view(0, to) for to in ("fp8-block128", "nvfp4", "int4-g32")}, fork.Barrier(3)
+    for rank in range(2):
+        fork.Process(target=projected_rank, args=(host, rank, first, seen), daemon=True).start()
+    for to in first:
+        seen.wait(120)
+        Island(host).equals(1, bits(load_file(view(1, to) / "model.safetensors")))
+        seen.wait(120)
+
+
 class Healthy(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -210,7 +246,7 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("fsdp", "dtypes", "slime", "trl", "verl"):  # who forks comes first
+    for name in sys.argv[1:] or ("fsdp", "projected", "dtypes", "slime", "trl", "verl"):  # who forks comes first
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the island serves the trainer's bits")

@@ -1,0 +1,344 @@
+/* Masters that are put become what the checkpoint stores (proto/PROJECT.md), band by band. */
+#include <math.h>
+#include <stdlib.h>
+
+#include "lib/publisher.h"
+#include "weights/quantise.h"
+
+enum { BAND_ELEMENTS = 1 << 21 };
+
+/* Masters of a quantised weight, or of a slice of one. */
+struct weight {
+	struct gw_put_tensor *stored[GW_STORED_COUNT];
+	uint64_t start[2], whole[2];
+	struct gw_matrix m;
+};
+
+struct gw_put_held {
+	struct weight weight;
+	uint8_t masters[];
+};
+
+static uint8_t *scratch(struct godwit_publisher *p, uint64_t bytes)
+{
+	p->projected.n = 0;
+	p->projected.err = 0;
+	return gw_wr_reserve(&p->projected, bytes);
+}
+
+static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t *shape)
+{
+	uint64_t bytes;
+
+	if (part->dims != dims)
+		return 0;
+	for (unsigned i = 0; i < dims; i++)
+		if (part->start ? part->start[i] > shape[i] || part->shape[i] > shape[i] - part->start[i]
+				: part->shape[i] != shape[i])
+			return 0;
+	return !gw_tensor_bytes(gw_dtype_parse(part->dtype, strlen(part->dtype)), dims, part->shape, &bytes) &&
+	       bytes == part->bytes;
+}
+
+/* --- bf16 --- */
+
+/* Also masters of bf16 go in these bands, so that replicas are the same parts whatever their dtypes. */
+static int put_bf16(struct godwit_publisher *p, const struct godwit_part *part, unsigned width)
+{
+	uint64_t shape[GW_RANK_MAX] = {0}, start[GW_RANK_MAX] = {0}, rows = part->dims ? part->shape[0] : 1;
+	uint64_t inner = rows ? part->bytes / width / rows : 0;
+	struct godwit_part band = {sizeof band, part->name, "BF16", part->dims, shape, start, NULL, 0, NULL};
+	int err = 0;
+
+	for (unsigned i = 0; i < part->dims; i++) {
+		shape[i] = part->shape[i];
+		start[i] = part->start ? part->start[i] : 0;
+	}
+	for (uint64_t row = 0; !err && inner && row < rows; row += shape[0], start[0] += shape[0]) {
+		shape[0] = gw_min_u64(gw_div_up(BAND_ELEMENTS, inner), rows - row);
+		band.bytes = 2 * shape[0] * inner;
+		band.bits = (const uint8_t *)part->bits + row * inner * width;
+		if (width == 4) {
+			if (!scratch(p, band.bytes))
+				return GW_ENOMEM;
+			gw_rounding_best()->cast(band.bits, band.bytes / 2, p->projected.p);
+			band.bits = p->projected.p;
+		}
+		err = gw_put_stored(p, &band);
+	}
+	return err;
+}
+
+/* --- a weight and its tensors --- */
+
+static struct gw_put_tensor *stored_of(const struct godwit_publisher *p, const char *weight, enum gw_stored which)
+{
+	char name[GW_FORMAT_NAME_MAX];
+
+	return p->format->stored[which].suffix ? gw_put_find(p, gw_format_name(p->format, which, weight, name)) : NULL;
+}
+
+static int is_as_format(const struct weight *w, enum gw_stored which)
+{
+	const struct gw_put_tensor *t = w->stored[which];
+	uint64_t shape[2];
+
+	if (!t)
+		return !w->m.format->stored[which].suffix;
+	return t->is.dtype == w->m.format->stored[which].dtype &&
+	       t->is.rank == gw_format_shape(w->m.format, which, w->whole, shape) &&
+	       !memcmp(t->is.shape, shape, t->is.rank * sizeof *shape);
+}
+
+static int find_stored(struct godwit_publisher *p, const char *name, struct weight *w)
+{
+	for (enum gw_stored which = 0; which < GW_STORED_COUNT; which++) {
+		const struct gw_put_tensor *t = w->stored[which] = stored_of(p, name, which);
+
+		if (which == GW_STORED_VALUES && t && t->is.rank == 2) {
+			w->whole[0] = t->is.shape[0];
+			w->whole[1] = t->is.shape[1] * p->format->packed;
+		}
+		if (!is_as_format(w, which) || (p->format->packed > 1 && w->whole[1] % p->format->group_cols))
+			return gw_diag_set(
+				&p->why, GW_EINVAL,
+				"the checkpoint has not %s as %s: begin the run with what `godwit project` makes", name,
+				p->format->name);
+	}
+	return 0;
+}
+
+static int place(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
+{
+	unsigned long long group[2] = {p->format->group_rows,
+				       p->format->group_cols ? p->format->group_cols : w->whole[1]};
+
+	if (!lies_in(part, 2, w->whole))
+		return gw_diag_set(&p->why, GW_EINVAL, "the masters of %s are [%llu, %llu]; what was put does not fit",
+				   part->name, (unsigned long long)w->whole[0], (unsigned long long)w->whole[1]);
+	for (unsigned i = 0; part->bytes && i < 2; i++) {
+		w->start[i] = part->start ? part->start[i] : 0;
+		w->m.size[i] = part->shape[i];
+		if (w->start[i] % group[i] ||
+		    (part->shape[i] % group[i] && w->start[i] + part->shape[i] != w->whole[i]))
+			return gw_diag_set(&p->why, GW_EINVAL,
+					   "a slice of %s cuts a group of %llu by %llu that has one scale: cut between "
+					   "groups, or gather it first",
+					   part->name, group[0], group[1]);
+	}
+	return 0;
+}
+
+static void find_old_scales(struct weight *w)
+{
+	const struct gw_tensor *t = &w->stored[GW_STORED_SCALES]->is;
+	uint64_t at[2];
+
+	(void)gw_format_shape(w->m.format, GW_STORED_SCALES, w->start, at);
+	w->m.old_pitch = t->bytes / t->shape[0];
+	w->m.old = t->p + at[0] * w->m.old_pitch + at[1] * gw_dtype_width(t->dtype);
+}
+
+/* --- putting them --- */
+
+static int put_slice(struct godwit_publisher *p, const struct weight *w, enum gw_stored which, const uint8_t *bits)
+{
+	struct godwit_part part = w->stored[which]->shown;
+	uint64_t shape[2], start[2];
+
+	(void)gw_format_shape(p->format, which, w->m.size, shape);
+	(void)gw_format_shape(p->format, which, w->start, start);
+	part.shape = shape;
+	part.start = start;
+	part.bits = bits;
+	part.bytes = gw_format_bytes(p->format, which, w->m.size);
+	return gw_put_stored(p, &part);
+}
+
+static int put_band(struct godwit_publisher *p, const struct weight *w)
+{
+	uint64_t values = gw_format_bytes(p->format, GW_STORED_VALUES, w->m.size);
+	uint8_t *out = scratch(p, values + gw_format_bytes(p->format, GW_STORED_SCALES, w->m.size));
+	int err = out ? gw_quantise(gw_rounding_best(), &w->m, out, out + values) : GW_ENOMEM;
+
+	if (err)
+		return gw_quantise_explain(&p->why, err, w->stored[GW_STORED_VALUES]->is.name);
+	err = put_slice(p, w, GW_STORED_VALUES, out);
+	return err ? err : put_slice(p, w, GW_STORED_SCALES, out + values);
+}
+
+/* What is of the whole weight. Every rank puts it, so that the daemon sees where they disagree. */
+static int put_once(struct godwit_publisher *p, struct gw_put_tensor *t, const uint8_t *bits)
+{
+	struct godwit_part part;
+
+	if (!t || t->turn == p->turn)
+		return 0;
+	t->turn = p->turn;
+	part = t->shown;
+	part.bits = bits;
+	return gw_put_stored(p, &part);
+}
+
+static int put_weight(struct godwit_publisher *p, const struct weight *w)
+{
+	uint64_t rows = gw_quantise_band_rows(&w->m, BAND_ELEMENTS);
+	struct weight band = *w;
+	uint8_t shape[16];
+	int err = 0;
+
+	for (uint64_t row = 0; !err && row < w->m.size[0]; row += rows, band.start[0] += rows) {
+		band.m = gw_quantise_band(&w->m, row, rows);
+		err = put_band(p, &band);
+	}
+	gw_put_le64(shape, w->whole[0]);
+	gw_put_le64(shape + 8, w->whole[1]);
+	return err ? err : put_once(p, w->stored[GW_STORED_SHAPE], shape);
+}
+
+/* --- nvfp4: one global scale for the weights that engines fuse --- */
+
+struct fused {
+	struct gw_put_tensor *globals[GW_FUSED_MAX];
+	unsigned n, held;
+};
+
+static struct fused fused_with(const struct godwit_publisher *p, const char *weight)
+{
+	char name[GW_FORMAT_NAME_MAX];
+	struct fused f = {0};
+
+	for (unsigned i = 0; gw_format_fused(weight, i, name); i++) {
+		struct gw_put_tensor *t = stored_of(p, name, GW_STORED_GLOBAL);
+
+		if (t && t->is.bytes == 4) {
+			f.globals[f.n++] = t;
+			f.held += t->held != NULL;
+		}
+	}
+	return f;
+}
+
+static float peak_of(const struct weight *w, float least)
+{
+	return gw_quantise_peak(w->m.p, w->m.width, w->m.size[0] * w->m.size[1], least);
+}
+
+static int put_under(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
+{
+	struct gw_put_tensor *own = w->stored[GW_STORED_GLOBAL];
+	uint8_t bits[4];
+	int err;
+
+	for (unsigned i = 0; i < f->n; i++)
+		if (f->globals[i]->turn == p->turn && gw_f32_bits(f->globals[i]->peak) != gw_f32_bits(peak))
+			return gw_diag_set(&p->why, GW_EINVAL, "%s: another peak was given for %s", own->is.name,
+					   f->globals[i]->is.name);
+	own->peak = peak;
+	w->m.global = gw_quantise_global(peak, p->info.keep_scales ? f->globals[0]->is.p : NULL);
+	gw_put_le32(bits, gw_f32_bits(w->m.global));
+	err = put_once(p, own, bits);
+	return err ? err : put_weight(p, w);
+}
+
+static int hold(const struct weight *w, uint64_t bytes)
+{
+	struct gw_put_held *h = malloc(sizeof *h + bytes);
+
+	if (!h)
+		return GW_ENOMEM;
+	h->weight = *w;
+	h->weight.m.p = memcpy(h->masters, w->m.p, bytes);
+	w->stored[GW_STORED_GLOBAL]->held = h;
+	return 0;
+}
+
+static void drop(struct gw_put_tensor *t)
+{
+	free(t->held);
+	t->held = NULL;
+}
+
+static int put_with_held(struct godwit_publisher *p, struct weight *last, const struct fused *f)
+{
+	float peak = peak_of(last, 0);
+	int err = 0;
+
+	for (unsigned i = 0; i < f->n; i++)
+		if (f->globals[i]->held)
+			peak = peak_of(&f->globals[i]->held->weight, peak);
+	for (unsigned i = 0; !err && i < f->n; i++) {
+		err = put_under(p, f->globals[i]->held ? &f->globals[i]->held->weight : last, f, peak);
+		drop(f->globals[i]);
+	}
+	return err;
+}
+
+static int put_fused(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
+{
+	const float *peak = part->size >= offsetof(struct godwit_part, peak) + sizeof part->peak ? part->peak : NULL;
+	struct fused f = fused_with(p, part->name);
+
+	if (w->stored[GW_STORED_GLOBAL]->held)
+		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was put twice", part->name);
+	if (peak && (!isfinite(*peak) || peak_of(w, 0) > *peak))
+		return gw_diag_set(&p->why, GW_EINVAL, "%s: %g is no finite peak of what was put", part->name, *peak);
+	if (peak)
+		return put_under(p, w, &f, *peak);
+	if (memcmp(w->m.size, w->whole, sizeof w->whole))
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "a slice of %s needs the peak of the whole and of those fused with it", part->name);
+	return f.held + 1 < f.n ? hold(w, part->bytes) : put_with_held(p, w, &f);
+}
+
+int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
+{
+	int err = 0;
+
+	for (struct gw_put_tensor *t = p->tensors; p->listed && t < p->tensors + p->listed; t++) {
+		if (t->held)
+			err = gw_diag_set(why, GW_EINVAL,
+					  "%s shares a scale with weights that this rank did not put: put them too, or "
+					  "give the peak",
+					  t->held->weight.stored[GW_STORED_VALUES]->is.name);
+		drop(t);
+	}
+	return err;
+}
+
+/* --- which way a part goes --- */
+
+static int put_quantised(struct godwit_publisher *p, const struct godwit_part *part, unsigned width)
+{
+	struct weight w = {.m = {.format = p->format, .p = part->bits, .width = width}};
+	int err = find_stored(p, part->name, &w);
+
+	if (!err)
+		err = place(p, part, &w);
+	if (err || !part->bytes)
+		return err;
+	if (p->info.keep_scales)
+		find_old_scales(&w);
+	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
+}
+
+int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	unsigned width = !strcmp(part->dtype, "F32") ? 4 : !strcmp(part->dtype, "BF16") ? 2 : 0;
+	const struct gw_put_tensor *t = gw_put_find(p, part->name);
+
+	if (width && stored_of(p, part->name, GW_STORED_SCALES) && gw_format_module(part->name))
+		return put_quantised(p, part, width);
+	if (width && t && t->is.dtype == GW_DT_BF16 && lies_in(part, t->is.rank, t->is.shape))
+		return put_bf16(p, part, width);
+	return gw_put_stored(p, part);
+}
+
+int gw_put_choose_format(struct godwit_publisher *p)
+{
+	if (p->info.keep_scales && (!p->local || !p->info.project[0]))
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "keep_scales is for ranks that project, on the daemon's host: others have no base "
+				   "to read them from");
+	return p->info.project[0] ? gw_format_find(&p->format, p->info.project, &p->why) : 0;
+}
