@@ -37,7 +37,7 @@ static int coded_before(void *ctx, const struct gw_diff_row *r, uint32_t tile, u
 	const struct gw_assembly_tile *t = &a->tensors[r->item].tiles[tile];
 
 	*out = t->coded;
-	return gw_scratch_read(&a->bodies, body, out->size, t->body_at);
+	return gw_scratch_read(&a->bodies, body, out->size, t->body_at, t->body_sum);
 }
 
 void gw_assembly_join(struct gw_assembly *a)
@@ -140,7 +140,9 @@ static int code_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint32_
 	sum_tile(&t, a->base->tiles ? &a->base->tiles[kept - a->tiles] : NULL, kept);
 	kept->coded.size = (uint32_t)size;
 	kept->coded.changed = (uint32_t)t.changes.n;
-	return gw_scratch_append(&a->bodies, w->body, size, &kept->body_at);
+	err = gw_scratch_append(&a->bodies, w->body, size, &kept->body_at);
+	kept->body_sum = gw_scratch_sum(&a->bodies, w->body, size, kept->body_at);
+	return err;
 }
 
 struct coding {

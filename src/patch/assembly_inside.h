@@ -28,9 +28,9 @@ static inline unsigned gw_tensor_width(const struct gw_tensor *t)
 }
 
 struct gw_assembly_tile {
-	uint64_t last_at; /* its newest fragment in the spool, which names the one before */
+	uint64_t last_at, last_sum; /* its newest fragment in the spool, which names the one before */
 	uint32_t last_bytes, changes;
-	uint64_t body_at;
+	uint64_t body_at, body_sum;
 	struct gw_diff_coded coded;
 	uint64_t checksum; /* of its new bits */
 };

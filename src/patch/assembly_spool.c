@@ -12,7 +12,7 @@
 enum { SLICES_MAX = 16, PLACE_BITS = 24, PLACE_MASK = (1 << PLACE_BITS) - 1 };
 
 struct fragment {
-	uint64_t before_at;
+	uint64_t before_at, before_sum;
 	uint32_t before_bytes, changes, first, gap_bytes;
 };
 
@@ -24,7 +24,7 @@ static int add_fragment(struct gw_assembly *a, struct gw_assembly_tile *t, const
 {
 	const uint32_t *places = a->places;
 	uint32_t last = places[order[0]], gaps = 0;
-	struct fragment f = {t->last_at, t->last_bytes, n, last & PLACE_MASK, 1};
+	struct fragment f = {t->last_at, t->last_sum, t->last_bytes, n, last & PLACE_MASK, 1};
 	uint8_t *p;
 
 	for (uint32_t i = 1; i < n; i++)
@@ -42,6 +42,7 @@ static int add_fragment(struct gw_assembly *a, struct gw_assembly_tile *t, const
 		gw_element_store(p, f.gap_bytes, places[order[i]] - last);
 	for (size_t i = 0; i < n; i++, p += width)
 		gw_element_store(p, width, gw_element_load(bits + (size_t)order[i] * width, width));
+	t->last_sum = gw_scratch_sum(&a->spool, p - t->last_bytes, t->last_bytes, t->last_at);
 	return 0;
 }
 
@@ -119,7 +120,7 @@ static int read_before(const struct gw_assembly *a, struct fragment *f, size_t m
 	size_t bytes = f->before_bytes;
 	int err = bytes < sizeof *f || bytes > 8 * GW_TILE_ELEMENTS_MAX
 			  ? GW_EIO
-			  : gw_scratch_read(&a->spool, room, bytes, f->before_at);
+			  : gw_scratch_read(&a->spool, room, bytes, f->before_at, f->before_sum);
 
 	if (err)
 		return err;
@@ -133,7 +134,7 @@ int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint
 		  size_t *n)
 {
 	const struct gw_assembly_tile *t = &a->tensors[r->item].tiles[tile];
-	struct fragment f = {.before_at = t->last_at, .before_bytes = t->last_bytes};
+	struct fragment f = {.before_at = t->last_at, .before_sum = t->last_sum, .before_bytes = t->last_bytes};
 	unsigned width = gw_tensor_width(r->new_);
 	struct gw_tile_rect rect;
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/map.h"
 #include "base/num.h"
 #include "base/publish.h"
 
@@ -41,11 +42,17 @@ int gw_scratch_append(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t
 	return front < n ? gw_fs_pwrite(s->fs, s->file, p + front, n - front, *at + front - s->memory_bytes) : 0;
 }
 
-int gw_scratch_read(const struct gw_scratch *s, uint8_t *p, size_t n, uint64_t at)
+uint64_t gw_scratch_sum(const struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at)
+{
+	return in_memory(s, n, at) == n ? 0 : gw_siphash13(at, 0, p, n);
+}
+
+int gw_scratch_read(const struct gw_scratch *s, uint8_t *p, size_t n, uint64_t at, uint64_t sum)
 {
 	size_t front = in_memory(s, n, at);
+	int err = front < n ? gw_fs_pread(s->fs, s->file, p + front, n - front, at + front - s->memory_bytes) : 0;
 
 	if (front)
 		memcpy(p, s->memory + at, front);
-	return front < n ? gw_fs_pread(s->fs, s->file, p + front, n - front, at + front - s->memory_bytes) : 0;
+	return err || gw_scratch_sum(s, p, n, at) == sum ? err : GW_EIO;
 }

@@ -23,6 +23,9 @@ int gw_scratch_open(struct gw_scratch *s, struct gw_fs *fs, const char *dir, con
 void gw_scratch_close(struct gw_scratch *s);
 
 int gw_scratch_append(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t *at);
-int gw_scratch_read(const struct gw_scratch *s, uint8_t *p, size_t n, uint64_t at);
+/* What the caller keeps of bytes that go to `at`, to read them again: what a disk gives back would be signed. */
+uint64_t gw_scratch_sum(const struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at);
+/* GW_EIO where they have another sum. */
+int gw_scratch_read(const struct gw_scratch *s, uint8_t *p, size_t n, uint64_t at, uint64_t sum);
 
 #endif

@@ -176,6 +176,19 @@ def full_disk(host: Host, w: Weights) -> None:
             os.pwrite(f.fileno(), b"\0", 8)
 
 
+def rotten_scratch(host: Host, w: Weights) -> None:
+    """A new bit changes on the disk, while the rest of its tensor is waited for."""
+    first, second = Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2)
+    path = host.state / "publish" / POLICY / "scratch-changes"
+    with first.version(partial=True, wait=False) as v:
+        v.put("a", w["a"][:200] + 1, (0, 0))
+    host.lab.wait("changes are on the disk", 30, lambda: path.stat().st_size > 200_000)
+    with path.open("r+b") as f:
+        os.pwrite(f.fileno(), bytes([path.read_bytes()[-1] ^ 1]), path.stat().st_size - 1)
+    with refused("cannot"), second.version(partial=True) as v:
+        v.put("a", w["a"][200:], (200, 0))
+
+
 def rotten_base(host: Host, w: Weights) -> None:
     """It is a file by now, which its owner can get at."""
     path = f"/proc/self/fd/{Raw(host).begin().fds[0]}"
@@ -242,7 +255,7 @@ def test() -> None:
         w = Weights(SPECS)
         good = Publisher(checkpoint=w.save(host.lab.root / "v0"))
         island = Island(host)
-        cases = (misfits, two_ranks, late_and_dead, liars, strangers, hung_daemon, full_disk, rotten_base)
+        cases = (misfits, two_ranks, late_and_dead, liars, strangers, hung_daemon, rotten_scratch, full_disk, rotten_base)
         for number, case in enumerate(cases, 1):
             case(host, w.step())
             check(good.publish(w.step()).version == number, f"{case.__name__}: something was published")
