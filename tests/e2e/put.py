@@ -20,6 +20,7 @@ SPECS: Specs = {
     "l.o_proj.weight": ("F8_E4M3", (1100, 514)),  # and in several bands
     "l.experts": ("F32", (5, 200, 300)),
     "l.weight_packed": ("U8", (64, 512)), "l.weight_scale": ("F8_E4M3", (64, 64)),  # companions
+    "l.embed_tokens.weight": ("BF16", (200, 16)),
     "scalar": ("F32", ()), "empty": ("BF16", (0, 4)),
 }
 
@@ -39,8 +40,13 @@ def one_rank(p: Publisher, w: Weights, island: Island) -> None:
             odd = np.array(bits, bits.dtype.newbyteorder(">"), order="F") if name < "o" else bits.copy()
             v.put(name, odd)
             odd[...] = 0
-        v.put("lm_head.weight", w["l.q_proj.weight"])
+        v.put("lm_head.weight", w["l.embed_tokens.weight"])
     island.equals(v.number, w)
+    try:
+        p.publish({**w, "lm_head.weight": w["l.embed_tokens.weight"] + 1})
+        check(False, "a head that has come loose was passed over")
+    except ValueError as e:
+        check("tied" in str(e), str(e))
     w["l.q_proj.weight"].reshape(-1)[[0, 70000]] += 1  # far apart in one tile
     island.equals(p.publish(w).version, w)
     w["of.F32"] += 1

@@ -19,6 +19,8 @@ IN_DOUBT = -86
 
 _NONE = 2**64 - 1
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
+_EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
+_TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
 
 
 class Spec(NamedTuple):
@@ -184,6 +186,13 @@ class Version:
         self.published: Published | None = None
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
+        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
+        self._tied_to = min(embeddings, key=len) if embeddings and _TIED not in self.tensors else None
+        self._tie_samples: dict[object, bytes] = {}
+
+    def spec(self, name: str) -> Spec | None:
+        """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
+        return self.tensors.get(self._tied_to if name == _TIED and self._tied_to else name)
 
     def is_quantised(self, name: str) -> bool:
         """Whether masters of that name become values and scales."""
@@ -197,8 +206,6 @@ class Version:
         Masters that are projected go by their own name and shape, and uint16 is bf16. Slices for nvfp4 need `peak`, the
         largest magnitude in the whole weight and those fused with it (proto/PROJECT.md).
         """
-        if name == _TIED and name not in self.tensors:
-            return
         if is_distributed(tensor):
             for local, at in local_slices(tensor):
                 self._put(name, local, at if start is None else [a + b for a, b in zip(at, start, strict=True)], peak)
@@ -221,7 +228,17 @@ class Version:
             self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
             at += math.prod(size)
 
+    def _check_tie(self, tensor: Any, start: Sequence[int] | None) -> None:
+        sample = self._publisher._viewer.view(tensor[::max(1, len(tensor) // _TIE_ROWS)])
+        bits = c.string_at(sample.address, sample.nbytes)
+        if self._tie_samples.setdefault((sample.dtype, len(tensor), None if start is None else tuple(start)), bits) != bits:
+            raise ValueError(f"{_TIED} differs from {self._tied_to}, but the checkpoint has them tied")
+
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
+        if self._tied_to and name in (_TIED, self._tied_to):
+            self._check_tie(tensor, start)
+            if name == _TIED:
+                return
         view, spec = self._publisher._viewer.view(tensor), self.tensors.get(name)
         dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
         if view.dtype == "U16" and self.is_quantised(name):

@@ -18,7 +18,7 @@ _FLOATS = {"BF16": torch.bfloat16, "F16": torch.float16, "F32": torch.float32}
 def put_served(version: Version, tensors: Tensors) -> None:
     """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
     for name, tensor in tensors:
-        spec = version.tensors.get(name)
+        spec = version.spec(name)
         if spec and spec.dtype in _FLOATS and tensor.dtype in _FLOATS.values():
             tensor = tensor.detach().to(_FLOATS[spec.dtype])
         version.put(name, tensor)
