@@ -11,6 +11,9 @@
 #include "trust/name.h"
 
 /* The daemon has another working directory. The folder need not be there yet. */
+/* A new run waits until what is made for the old one has stopped. */
+enum { NEW_RUN_TRIES = 600, NEW_RUN_PAUSE_US = 100000 };
+
 static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 {
 	const char *given = arg_value(a, "mirror");
@@ -135,6 +138,11 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		return err;
 	}
 	err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	for (int i = 0; err == GW_EAGAIN && q.u.ctl_publish.run_name.n && i < NEW_RUN_TRIES; i++) {
+		(void)usleep(NEW_RUN_PAUSE_US);
+		a->why.text[0] = 0;
+		err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	}
 	if (!err && r.u.ctl_published.note.n)
 		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
 	if (!err && arg_flag(a, "json"))

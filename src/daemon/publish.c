@@ -341,18 +341,21 @@ void gw_publisher_let_go(struct gw_publisher *p)
 	p->held = 0;
 }
 
+static int begins_anew(const struct gw_publisher *p, const char *run_name)
+{
+	return run_name && run_name[0] && p->rec.newest != NO_VERSION && strcmp(run_name, p->rec.run_name);
+}
+
 static void plan_run(struct gw_publisher *p, const char *name, struct task *t)
 {
 	struct gw_publish_job *j = &t->work;
 
 	(void)snprintf(t->run_name, sizeof t->run_name, "%s", name ? name : "");
-	j->new_run = t->run_name[0] && p->rec.newest != NO_VERSION && strcmp(t->run_name, p->rec.run_name);
-	if (j->new_run) {
+	j->new_run = begins_anew(p, name);
+	if (j->new_run)
 		randombytes_buf(j->run, sizeof j->run);
-		gw_shortcuts_stop(p->shortcuts);
-	} else {
+	else
 		j->previous = p->rec.manifest;
-	}
 }
 
 static int plan(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
@@ -402,7 +405,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	struct task *t;
 	int err;
 
-	if (p->task || p->held)
+	if (p->task || p->held || (begins_anew(p, req->run_name) && gw_shortcuts_stop(p->shortcuts)))
 		return GW_EAGAIN;
 	t = calloc(1, sizeof *t);
 	if (!t)

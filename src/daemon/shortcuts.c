@@ -48,7 +48,7 @@ static int make_anchor(struct gw_shortcut_order *o, const char *path)
 {
 	struct gw_diff_options opt = {.replace = 1};
 	struct gw_checkpoint *whole;
-	int err = gw_way_restore(&o->work, o->work.to);
+	int err = gw_way_prove(&o->work, o->work.to); /* else a damaged folder gives a version two contents */
 
 	if (!err)
 		err = gw_checkpoint_open(&whole, o->work.fs, o->work.source, &o->work.result.why);
@@ -89,7 +89,7 @@ static void done(struct gw_job *job, int err)
 	s->busy = 0;
 	s->folder = NULL;
 	s->order.work.result.err = err;
-	if (!atomic_load(&s->stop))
+	if (!atomic_exchange(&s->stop, 0))
 		s->done(s->ctx, &s->order);
 	free(bytes);
 	free(folder);
@@ -135,19 +135,18 @@ int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcu
 	return 0;
 }
 
-void gw_shortcuts_stop(struct gw_shortcuts *s)
+int gw_shortcuts_stop(struct gw_shortcuts *s)
 {
-	atomic_store(&s->stop, 1);
-	if (s->thread)
-		gw_workers_free(s->thread);
-	s->thread = NULL;
-	atomic_store(&s->stop, 0);
+	atomic_store(&s->stop, s->busy);
+	return s->busy ? GW_EAGAIN : 0;
 }
 
 void gw_shortcuts_free(struct gw_shortcuts *s)
 {
 	if (!s)
 		return;
-	gw_shortcuts_stop(s);
+	(void)gw_shortcuts_stop(s);
+	if (s->thread)
+		gw_workers_free(s->thread);
 	free(s);
 }

@@ -25,9 +25,9 @@ struct gw_shortcut_order {
 typedef void gw_shortcut_done(void *ctx, const struct gw_shortcut_order *o);
 
 int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcut_done *done, void *ctx);
-/* What is under way is given up, and its `done` never comes. */
-void gw_shortcuts_stop(struct gw_shortcuts *s);
-/* Stops it, too. */
+/* What is under way is given up, and its `done` never comes. GW_EAGAIN until it has ended: the loop must not wait. */
+int gw_shortcuts_stop(struct gw_shortcuts *s);
+/* Stops it, and waits for that. */
 void gw_shortcuts_free(struct gw_shortcuts *s);
 
 /* What the texts of the order point to is copied. GW_EAGAIN while one is being made. */

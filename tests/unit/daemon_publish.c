@@ -3,7 +3,7 @@
 
 #include "base/publish.h"
 #include "daemon.h"
-#include "daemon/publish.h"
+#include "daemon/publish_inside.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "patch/disk.h"
@@ -556,6 +556,68 @@ START_TEST(newcomers_get_an_anchor_when_the_way_is_long)
 }
 END_TEST
 
+/* Returns before the loop could hear that the anchor is done. */
+static void publish_until_an_anchor_is_begun(void)
+{
+	least_bytes = 1;
+	restart();
+	for (int i = 0; gw_shortcuts_reads(pub->shortcuts) == UINT64_MAX; i++) {
+		char name[24];
+		int done = 0;
+
+		ck_assert_int_lt(i, 100);
+		(void)snprintf(name, sizeof name, "v%d", i);
+		for (int k = 0; k < 20; k++)
+			world_step(&model, &rng);
+		model_write(&model, w.fs, world_path(&w, name));
+		ck_assert_int_eq(
+			gw_publisher_publish(pub, &(struct gw_publish_request){.path = world_path(&w, name)}, keep, &done), 0);
+		while (!done)
+			ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	}
+}
+
+START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
+{
+	struct gw_publish_request req = {.run_name = "another"};
+	int done = 0;
+
+	publish_until_an_anchor_is_begun();
+	req.path = world_path(&w, "v0");
+	ck_assert_int_eq(gw_publisher_publish(pub, &req, keep, &done), GW_EAGAIN);
+	while (gw_publisher_publish(pub, &req, keep, &done) == GW_EAGAIN)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	while (!done)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	ck_assert_int_eq(res.err, 0);
+	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 0);
+	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.anchor_count, 1);
+}
+END_TEST
+
+START_TEST(no_anchor_is_signed_of_a_damaged_folder)
+{
+	struct gw_manifest newest;
+	char name[64];
+
+	publish_until_an_anchor_is_begun();
+	newest = world_last(&w, GW_EV_MANIFEST)->manifest;
+	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)gw_publisher_newest(pub));
+	for (size_t i = 0; i < w.seen_n; i++)
+		if (w.seen[i].kind == GW_EV_MANIFEST && w.seen[i].manifest.to > newest.to)
+			newest = w.seen[i].manifest; /* a skip came after it */
+	gw_publisher_free(pub);
+	pub = NULL;
+	ck_assert_int_eq(gw_publish_remove(w.fs, world_path(&w, name)), 0);
+	world_step(&model, &rng);
+	model_write(&model, w.fs, world_path(&w, name));
+	restart();
+	while (!world_last(&w, GW_EV_MANIFEST) || world_last(&w, GW_EV_MANIFEST)->manifest.from != newest.to)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	ck_assert_mem_eq(&world_last(&w, GW_EV_MANIFEST)->manifest.after, &newest.after, sizeof newest.after);
+}
+END_TEST
+
 static struct gw_fs_ops narrow_ops;
 static int (*wide_pwrite)(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at);
 
@@ -712,6 +774,8 @@ TCase *daemon_publish_tests(void)
 	tcase_add_test(t, a_damaged_record_is_named);
 	tcase_add_test(t, newcomers_get_a_skip_over_many_steps);
 	tcase_add_test(t, newcomers_get_an_anchor_when_the_way_is_long);
+	tcase_add_test(t, a_new_run_waits_for_an_anchor_and_the_loop_does_not);
+	tcase_add_test(t, no_anchor_is_signed_of_a_damaged_folder);
 	tcase_add_test(t, the_anchor_before_is_listed_until_the_newest_is_spread);
 	tcase_add_test(t, versions_come_before_skips_when_the_disk_is_full);
 	tcase_add_test(t, objects_hold_what_their_manifests_say);
