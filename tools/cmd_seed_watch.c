@@ -32,7 +32,7 @@ struct watch {
 	uint64_t offset, base_version, every_ns;
 	uint64_t newest, published_ns; /* as the daemon says */
 	uint8_t run[16];
-	int has_run;
+	int has_run, was_listed; /* was_listed: the adapter */
 	struct gw_map known;		 /* by name */
 	struct known *next;		 /* the lowest that can be published, */
 	struct preset_folder folder;	 /* as it was seen */
@@ -57,7 +57,7 @@ static int is_text(struct gw_text t, const char *s)
 	return t.n == strlen(s) && !memcmp(t.p, s, t.n);
 }
 
-static void take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
+static int take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
 {
 	w->newest = NONE;
 	for (size_t i = 0; w->has_run && i < s->listed.n; i++)
@@ -65,6 +65,11 @@ static void take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
 			w->newest = s->listed.v[i].version;
 			w->published_ns = s->listed.v[i].published_ns;
 		}
+	if (w->was_listed && w->newest == NONE)
+		return gw_diag_set(&w->a->why, GW_EWRONGRUN, "the adapter was withdrawn: %s is not watched any more",
+				   w->a->pos[0]);
+	w->was_listed = w->newest != NONE;
+	return 0;
 }
 
 static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
@@ -78,9 +83,7 @@ static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 	w->published_ns = s->published_ns;
 	w->has_run = w->newest != NONE;
 	memcpy(w->run, s->run, sizeof w->run);
-	if (w->how.adapter.n)
-		take_adapter(w, s);
-	return 0;
+	return w->how.adapter.n ? take_adapter(w, s) : 0;
 }
 
 static int ask(struct watch *w)
@@ -125,7 +128,7 @@ static void review(struct watch *w, struct known *k)
 	k->written_ns = f.written_ns;
 	w->refused = gw_diag_set(&w->a->why, GW_EROLLBACK,
 				 "%s was written after version %llu was published, and a run never rewinds: "
-				 "go on with --offset %llu, or another --run-name",
+				 "remove the folders of the abandoned steps, and go on with --offset %llu, or another --run-name",
 				 k->name, (unsigned long long)w->newest,
 				 (unsigned long long)(w->offset + w->newest + 1 - k->version));
 	say(w);
@@ -137,7 +140,7 @@ static void consider(struct watch *w, struct known *k)
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
 	if (!f.complete && !k->incomplete) {
-		(void)fprintf(stderr, "godwit seed watch: %s is not complete yet: waiting for %s or .complete\n",
+		(void)fprintf(stderr, "godwit seed watch: %s is not complete yet: waiting for %s or .complete, newer than its weights\n",
 			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
 		k->incomplete = 1;
 	}

@@ -42,8 +42,11 @@ static void seeded(void *ctx, const struct gw_publish_result *res)
 
 void gw_rank_seed(struct gw_rank *k)
 {
-	struct gw_publish_request req = {
-		.path = k->checkpoint, .run_name = k->run_name, .has_version = 1, .version = k->first_version};
+	struct gw_publish_request req = {.path = k->checkpoint,
+					 .folder = GW_FOLDER_EXPORT,
+					 .run_name = k->run_name,
+					 .has_version = 1,
+					 .version = k->first_version};
 	struct gw_round *r = k->round;
 
 	if (has_begun(k) || k->rank || !k->checkpoint[0]) {

@@ -487,8 +487,8 @@ int gw_checkpoint_check_unwritten(const struct gw_checkpoint *c, struct gw_diag 
 
 		if (!path)
 			return GW_ENOMEM;
-		if (!gw_fs_stat(c->fs, path, &st) && st.inode == f->st.inode &&
-		    (st.size != f->st.size || st.mtime_ns != f->st.mtime_ns))
+		if (!gw_fs_stat(c->fs, path, &st) &&
+		    (st.inode != f->st.inode || st.size != f->st.size || st.mtime_ns != f->st.mtime_ns))
 			err = gw_diag_set(why, GW_ETRUNC, "%s is not complete: it was written to while it was read", path);
 		free(path);
 	}

@@ -54,6 +54,10 @@ def presets(host: Host) -> None:
     waits_for(index_last(sharded(top / "weight_v000006", w.step())), 6, "slime")
     waits_for(index_last(delta(top, 7, copy(w), w.step(), "overwrite")), 7, "miles")
     waits_for((sharded(top / "step_8", w.step()) / "STABLE").touch, 8, "prime-rl")
+    stale = sharded(top / "step_9", w.step()) / "STABLE"
+    stale.touch()
+    os.utime(stale, (1, 1))  # of an earlier try
+    waits_for(stale.touch, 9, "prime-rl")
     waits_for(verl(top, 10, w.step()), 10, "verl")
     waits_for(index_last(sharded(top / "weight_update_v11", w.step())), 11, "areal")
     waits_for((single(top / "weight_update_v12", w) / ".complete").touch, 12, "areal")  # unchanged, yet rollouts wait for it
