@@ -1075,7 +1075,7 @@ tests_unit_io_http_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_io_http_LDADD = libgw_http.la libgw_os.la libgw_base.la $(CURL_LIBS) $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/zmq
-tests_unit_zmq_SOURCES = tests/unit/zmq.c tests/unit/zmq_crowd.c tests/unit/zmq_join.c tests/unit/zmq_net.h \
+tests_unit_zmq_SOURCES = tests/unit/zmq.c tests/unit/zmq_crowd.c tests/unit/zmq_host.h tests/unit/zmq_join.c tests/unit/zmq_net.h \
 	tests/unit/crowd.c tests/unit/crowd.h tests/unit/curve_client.h tests/unit/unit.h
 tests_unit_zmq_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_zmq_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) $(MSGPACK_LIBS) \

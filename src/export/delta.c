@@ -31,11 +31,6 @@ struct decoder {
 	uint8_t place[4 * PLACES], value[PLACES];
 };
 
-static uint32_t u32_at(const uint8_t *p)
-{
-	return p[0] | (uint32_t)p[1] << 8 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 24;
-}
-
 /* --- frames --- */
 
 /* Until `out` is full or the frame ends. */
@@ -107,7 +102,7 @@ static int overwrite_begin(struct decoder *c)
 		err = take(&c->places, c->place, 4, c->why);
 	if (err)
 		return err;
-	c->left = u32_at(c->place);
+	c->left = gw_le32(c->place);
 	if (c->left > c->t->bytes)
 		return gw_diag_set(c->why, GW_EMALFORMED, "it has more places than bytes");
 	for (uint64_t skip = 4 + 4 * c->left, n; !err && skip; skip -= n) {
@@ -133,7 +128,7 @@ static int overwrite_chunk(struct decoder *c, uint8_t *p, uint64_t at, size_t n)
 	memcpy(p, c->t->old + at, n);
 	while (c->at < c->n || c->left) {
 		int err = c->at < c->n ? 0 : read_places(c);
-		uint64_t place = u32_at(c->place + 4 * c->at);
+		uint64_t place = gw_le32(c->place + 4 * c->at);
 
 		if (err)
 			return err;
