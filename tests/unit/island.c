@@ -146,6 +146,11 @@ int gw_island_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYT
 	return !memcmp(a, b, GW_RUN_BYTES);
 }
 
+void gw_adapters_look(struct gw_adapters *a)
+{
+	(void)a;
+}
+
 /* --- the story --- */
 
 static void say(enum gw_flip_action_kind kind)
