@@ -211,7 +211,9 @@ void gw_island_made(void *island, struct gw_held *anchor, int err, const char *t
 	if (err) {
 		(void)snprintf(i->error, sizeof i->error, "anchor %llu: %.200s", (unsigned long long)anchor->patch.to, text);
 		gw_island_put_stage_failed(i, &anchor->id, err);
-	} else if (gw_team_holds(&i->team, run, &version) && (version < anchor->patch.to || !gw_island_same_run(run, anchor->patch.run)) &&
+	} else if (!gw_team_holds(&i->team, run, &version)) {
+		i->step_n = 0; /* they were for engines that are gone, and would lead those that come away from the folder */
+	} else if ((version < anchor->patch.to || !gw_island_same_run(run, anchor->patch.run)) &&
 		   !memcmp(&anchor->id, &i->anchor.object, sizeof anchor->id)) {
 		i->steps[0] = i->anchor;
 		i->step_n = 1;

@@ -3,7 +3,9 @@
 run before come to version 0 of this one: an island of two hosts both at once, one that was a version ahead, and one whose engine
 must load what changes."""
 import shutil
+import signal
 import time
+from pathlib import Path
 from typing import Dict
 
 from common import BUILD, KEEP, main, series
@@ -36,6 +38,22 @@ class Trained(Fleet):
             self.lab.wait(f"{h.name} serves version {version} of the new run", 60,
                           lambda: self.run_of(h) != before[h.name] and h.served() == version)
 
+    def miss_a_run(self, h: Host, missed: Path, then: Path) -> None:
+        """Its engine hangs while one run begins, and is away while the next does."""
+        engine = self.engines[h.name]
+        assert engine.process.popen
+        engine.process.popen.send_signal(signal.SIGSTOP)
+        for folder in missed, then:
+            before = self.current(h).resolve()
+            self.begin_run()
+            run = self.publish(folder)["run"]
+            self.lab.wait(f"{h.name} has the run's folder", 60, lambda: self.current(h).resolve() != before)
+            time.sleep(0.5)
+            engine.kill()
+        engine.start()
+        for other in self.there:
+            self.lab.wait(f"{other.name} serves the newest run", 60, lambda: self.run_of(other) == run and other.served() == 0)
+
 
 def test() -> None:
     versions = series("lr1e-6/bf16", 4)
@@ -63,6 +81,11 @@ def test() -> None:
         fleet.wait_served(1)
         fleet.prove(1)
         print("and follow it")
+        fleet.miss_a_run(fleet.islands[3], series("lr1e-7/bf16", 1)[0], versions[1])
+        fleet.publish(versions[2])
+        fleet.wait_served(1)
+        fleet.prove(1)
+        print("also one that never got to a run in between")
 
 
 if __name__ == "__main__":
