@@ -875,7 +875,7 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_study.c tools/study.h tools/study_count.c tools/study_floats.c tools/study_plot.c tools/study_report.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
-tools_godwit_LDADD = libgw_os.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
+tools_godwit_LDADD = libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
 	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS) -lm
 
 # Holds weights and computes with them, for tests and the quickstart. As engines do, it uses the shared library.

@@ -27,7 +27,7 @@ allowed() {
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
 	daemon) echo "base weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
-	tools) echo "base weights patch trust wire io/os lib" ;;
+	tools) echo "base weights export patch trust wire io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }

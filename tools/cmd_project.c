@@ -3,6 +3,7 @@
 #include <math.h>
 
 #include "base/publish.h"
+#include "export/cover.h"
 #include "tools/patch_report.h"
 #include "weights/project.h"
 
@@ -32,10 +33,14 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 	const char *keep = arg_value(a, "keep-scales"), *out = arg_value(a, "o");
 	struct gw_checkpoint *masters = NULL, *old = NULL;
 	struct gw_project_report report;
-	int err = gw_checkpoint_open(&masters, a->fs, a->pos[0], &a->why);
+	int err = gw_checkpoint_open_some(&masters, a->fs, a->pos[0], gw_cover_is_of_model, &a->why);
 
 	if (!err && keep)
-		err = gw_checkpoint_open(&old, a->fs, keep, &a->why);
+		err = gw_checkpoint_open_some(&old, a->fs, keep, gw_cover_is_of_model, &a->why);
+	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&
+	    !gw_checkpoint_find_other(masters, "config.json"))
+		(void)fprintf(stderr, "godwit project: %s has no config.json, so none tells engines the format\n",
+			      a->pos[0]);
 	opt->old = old;
 	(void)gw_publish_sweep_of(a->fs, out);
 	if (!err)

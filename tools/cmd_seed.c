@@ -37,6 +37,8 @@ static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *
 {
 	p->policy = seed_text(arg_value(a, "policy"));
 	p->run_name = seed_text(arg_value(a, "run-name"));
+	if (p->run_name.n > 64)
+		return gw_diag_set(&a->why, GW_EINVAL, "--run-name has at most 64 characters");
 	/* The daemon has another working directory. */
 	*path = realpath(folder, NULL);
 	if (!*path)

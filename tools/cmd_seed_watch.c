@@ -32,7 +32,7 @@ struct watch {
 	uint64_t offset, base_version, every_ns;
 	uint64_t newest, published_ns; /* as the daemon says */
 	uint8_t run[16];
-	int has_run, was_listed; /* was_listed: the adapter */
+	int has_run, was_listed;	 /* was_listed: the adapter */
 	struct gw_map known;		 /* by name */
 	struct known *next;		 /* the lowest that can be published, */
 	struct preset_folder folder;	 /* as it was seen */
@@ -126,11 +126,11 @@ static void review(struct watch *w, struct known *k)
 	if (!f.complete || !w->published_ns || f.written_ns <= gw_max_u64(w->published_ns, k->written_ns))
 		return;
 	k->written_ns = f.written_ns;
-	w->refused = gw_diag_set(&w->a->why, GW_EROLLBACK,
-				 "%s was written after version %llu was published, and a run never rewinds: "
-				 "remove the folders of the abandoned steps, and go on with --offset %llu, or another --run-name",
-				 k->name, (unsigned long long)w->newest,
-				 (unsigned long long)(w->offset + w->newest + 1 - k->version));
+	w->refused = gw_diag_set(
+		&w->a->why, GW_EROLLBACK,
+		"%s was written after version %llu was published, and a run never rewinds: "
+		"remove the folders of the abandoned steps, and go on with --offset %llu, or another --run-name",
+		k->name, (unsigned long long)w->newest, (unsigned long long)(w->offset + w->newest + 1 - k->version));
 	say(w);
 }
 
@@ -140,7 +140,9 @@ static void consider(struct watch *w, struct known *k)
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
 	if (!f.complete && !k->incomplete) {
-		(void)fprintf(stderr, "godwit seed watch: %s is not complete yet: waiting for %s or .complete, newer than its weights\n",
+		(void)fprintf(stderr,
+			      "godwit seed watch: %s is not complete yet: waiting for %s or .complete, newer than its "
+			      "weights\n",
 			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
 		k->incomplete = 1;
 	}

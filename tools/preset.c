@@ -51,8 +51,7 @@ static int stat_in(struct gw_fs *fs, const char *dir, const char *name, struct g
 	return err;
 }
 
-static int is_tracked(const struct preset *p, struct gw_fs *fs, const char *top, const char *name,
-		      uint64_t written_ns)
+static int is_tracked(const struct preset *p, struct gw_fs *fs, const char *top, const char *name, uint64_t written_ns)
 {
 	char text[32] = "", *path = gw_path_join(top, p->tracker);
 	uint64_t number, newest;
@@ -66,8 +65,8 @@ static int is_tracked(const struct preset *p, struct gw_fs *fs, const char *top,
 	read = !gw_fs_fstat(fs, f, &st) && st.size < sizeof text && !gw_fs_pread(fs, f, text, st.size, 0);
 	gw_fs_close(fs, f);
 	text[strcspn(text, "\r\n")] = 0;
-	return read && st.mtime_ns >= written_ns && is_number(text, &newest) &&
-	       preset_number(p, name, &number) && number <= newest;
+	return read && st.mtime_ns >= written_ns && is_number(text, &newest) && preset_number(p, name, &number) &&
+	       number <= newest;
 }
 
 struct look {
@@ -101,6 +100,7 @@ void preset_look(const struct preset *p, struct gw_fs *fs, const char *top, cons
 	/* A sign that is older than the weights was left by an earlier try. */
 	out->complete |= p->tracker && is_tracked(p, fs, top, name, out->written_ns);
 	for (size_t i = 0; i < sizeof markers / sizeof *markers; i++)
-		out->complete |= markers[i] && !stat_in(fs, out->path, markers[i], &st) && st.mtime_ns >= out->written_ns;
+		out->complete |=
+			markers[i] && !stat_in(fs, out->path, markers[i], &st) && st.mtime_ns >= out->written_ns;
 	out->complete |= p->settle_ns && out->written_ns && gw_clock_wall_ns() >= out->written_ns + p->settle_ns;
 }

@@ -86,7 +86,7 @@ static int open_full(struct source *s)
 					      j->folder == GW_FOLDER_EXPORT ? gw_cover_is_of_model : NULL, s->why);
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
-	j->number_counts = j->has_version && j->folder == GW_FOLDER_EXPORT;
+	j->number_counts = j->has_version;
 	return !err && checked && s->base ? cover(s) : err;
 }
 

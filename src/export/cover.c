@@ -30,6 +30,11 @@ int gw_cover_is_of_model(const char *name, const struct gw_stat *st)
 
 int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why)
 {
+	if (!gw_checkpoint_tensors(next))
+		return gw_diag_set(why, GW_ETRUNC, "%s has no tensors", gw_checkpoint_path(next));
+	if (gw_checkpoint_shards(next) == 1 && !strcmp(gw_checkpoint_shard(next, 0)->name, "adapter_model.safetensors"))
+		return gw_diag_set(why, GW_EINVAL, "%s is a LoRA adapter, not a model: say --adapter NAME",
+				   gw_checkpoint_path(next));
 	if (gw_checkpoint_is_file(next) || gw_checkpoint_find_other(next, GW_INDEX_NAME))
 		return 0;
 	for (uint32_t i = 0; i < gw_checkpoint_shards(next); i++) {

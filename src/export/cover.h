@@ -9,7 +9,8 @@
 /* For gw_checkpoint_open_some: not the trainer's own state, nor markers and temporaries. */
 int gw_cover_is_of_model(const char *name, const struct gw_stat *st);
 
-/* What shows without a base: GW_ETRUNC where shards are numbered and no index lists them. */
+/* What shows without a base: GW_ETRUNC where there is no tensor, or shards are numbered and no index lists them;
+ * GW_EINVAL for an adapter. */
 int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why);
 
 /* GW_EBASE counts and names what is missing, extra, renamed, or of another dtype or shape. *tied: the name of a tied

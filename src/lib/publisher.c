@@ -160,6 +160,8 @@ int godwit_publisher_end(struct godwit_publisher *p)
 	if (!err)
 		err = gw_put_drop_held(p, &p->why);
 	if (!err)
+		err = gw_put_check_format(p);
+	if (!err)
 		err = gw_batch_flush(&p->writer);
 	if (!err)
 		err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});

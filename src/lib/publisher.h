@@ -86,6 +86,8 @@ int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
 
 /* --- publisher_project.c --- */
 int gw_put_choose_format(struct godwit_publisher *p);
+/* GW_EINVAL where the format quantises and the base has none of its scales: masters would go out as they are. */
+int gw_put_check_format(struct godwit_publisher *p);
 /* Masters, or a part as it is stored. */
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
 /* An error that names them, if there were any. */

@@ -334,6 +334,19 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 	return gw_put_stored(p, part);
 }
 
+int gw_put_check_format(struct godwit_publisher *p)
+{
+	const char *suffix = p->format ? p->format->stored[GW_STORED_SCALES].suffix : NULL;
+
+	for (uint32_t i = 0; suffix && i < p->listed; i++)
+		if (strstr(p->tensors[i].is.name, suffix))
+			return 0;
+	return suffix ? gw_diag_set(&p->why, GW_EINVAL,
+				    "the checkpoint has no weight in %s: begin the run with what `godwit project` makes",
+				    p->format->name)
+		      : 0;
+}
+
 int gw_put_choose_format(struct godwit_publisher *p)
 {
 	if (p->info.keep_scales && (!p->local || !p->info.project[0]))

@@ -63,14 +63,13 @@ static int is_hollow(const struct gw_swarm *s, const struct peer *p)
 }
 
 /* It has never sent a block, and its neighbours have answered requests that were made later: it is not the way that
- * is slow (as RACK finds losses, RFC 8985). Before the piece table is here there are no later ones. A publisher has most
- * to do, and nobody can stand in for it. */
+ * is slow (as RACK finds losses, RFC 8985). Before the piece table is here there are no later ones. A publisher has
+ * most to do, and nobody can stand in for it. */
 static int is_outrun(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	uint64_t answered_ns = p->region == 0 && o->leaves_left ? s->now : s->regions[p->region].answered_ns;
 
-	return p->outstanding > p->ahead && !p->has_sent && !p->publishes &&
-	       answered_ns > p->heard_ns + p->rtt_ns &&
+	return p->outstanding > p->ahead && !p->has_sent && !p->publishes && answered_ns > p->heard_ns + p->rtt_ns &&
 	       s->now > gw_max_u64(p->heard_ns, s->awake_ns) + gw_swarm_silence_ns(s, p) / 2;
 }
 
@@ -108,7 +107,8 @@ void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p)
 void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why)
 {
 	/* Briefly at first: it may be a failing disk that speaks, and nobody else may have the object. */
-	p->lies_until_ns = s->now + (p->lies_until_ns && s->now < p->lies_until_ns + FIRST_LIE_NS ? HOLLOW_NS : FIRST_LIE_NS);
+	p->lies_until_ns =
+		s->now + (p->lies_until_ns && s->now < p->lies_until_ns + FIRST_LIE_NS ? HOLLOW_NS : FIRST_LIE_NS);
 	leave_alone(s, p, why);
 }
 

@@ -53,7 +53,8 @@ class Story:
         ends(self.host, 4, ["refused", NORM], "seed", "status")
         ends(self.host, 0, ["version 1"], "seed", "publish", fewer, "--as-is", "--anchor")
         ends(self.host, 0, ["nothing was published"], "seed", "publish", fewer)
-        self.arrives(1, without(w, NORM))
+        ends(self.host, 0, ["published version 7"], "seed", "publish", fewer, "--version", "7")
+        self.arrives(7, without(w, NORM))
 
     def torn(self) -> None:
         w = Weights(SPECS)
@@ -66,6 +67,9 @@ class Story:
         self.refused(folder, 1, shard.name)
         (folder / INDEX).unlink()
         ends(self.host, 1, ["not complete", INDEX], "seed", "publish", folder, "--run-name", "without-a-base")
+        next(folder.glob("*.safetensors")).rename(folder / "adapter_model.safetensors")
+        ends(self.host, 2, ["--adapter"], "seed", "publish", folder, "--run-name", "without-a-base")
+        ends(self.host, 2, ["--run-name"], "seed", "publish", folder, "--run-name", "x" * 65)
         check(seed(self.host, "status")["run"] == self.run, "a run began with half a model")
 
     def tied(self) -> None:

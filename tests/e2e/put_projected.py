@@ -43,6 +43,8 @@ def refusals(host: Host, w: ref.Tensors, to: str) -> None:
     if to == "bf16":
         with refused("int4-g32"):
             Publisher(project="int3")
+        with refused("no weight in nvfp4"):
+            Publisher(project="nvfp4").publish(arrays(w))
         with refused("keep_scales"):
             Publisher(project=to, keep_scales=True, **from_afar(host))
         return

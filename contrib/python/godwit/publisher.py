@@ -95,7 +95,7 @@ class Publisher:
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
                  keep_scales: bool = False) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
-        self._ended, self.project = False, project
+        self._ended, self._begun, self.project = False, 0, project
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, checkpoint))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales)
@@ -138,6 +138,7 @@ class Publisher:
             self._ended = False
             self._do("begin", _NONE if number is None else _number(number), partial)
             self._answer()
+            self._begun += 1
             version = Version(self)
             yield version
         except BaseException as e:
@@ -181,7 +182,7 @@ class Version:
     """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
 
     def __init__(self, publisher: Publisher) -> None:
-        self._publisher = publisher
+        self._publisher, self._turn = publisher, publisher._begun
         self.number: int = publisher._call("result").contents.version
         self.published: Published | None = None
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
@@ -235,6 +236,8 @@ class Version:
             raise ValueError(f"{_TIED} differs from {self._tied_to}, but the checkpoint has them tied")
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
+        if self._turn != self._publisher._begun:
+            raise ValueError(f"version {self.number} has ended")
         if self._tied_to and name in (_TIED, self._tied_to):
             self._check_tie(tensor, start)
             if name == _TIED:
