@@ -81,7 +81,7 @@ def test() -> None:
         fleet.wait_served(1)
         fleet.prove(1)
         print("and follow it")
-        fleet.miss_a_run(fleet.islands[3], series("lr1e-7/bf16", 1)[0], versions[1])
+        fleet.miss_a_run(fleet.islands[3], versions[0], versions[1])
         fleet.publish(versions[2])
         fleet.wait_served(1)
         fleet.prove(1)
