@@ -97,7 +97,7 @@ class Story:
         self.publish(self.top / "torn", status=1, says="adapter_config.json")
         self.publish(self.math, "--adapter", "../x", status=2, says="name")
         self.publish(self.math, "--bases", "3", status=6, says="base version 3")
-        ends(self.trainer, 6, ["2 extra"], "seed", "publish", self.math)
+        ends(self.trainer, 2, ["--adapter"], "seed", "publish", self.math)
 
     def fresh_islands(self) -> None:
         self.publish(self.math, says="version 0 of adapter math")
