@@ -85,6 +85,7 @@ struct gw_mesh {
 	struct gw_roster roster;
 	struct gw_roster_entry *self;
 	uint64_t last_ns, wall_ns;
+	uint64_t backlog_ns; /* it was starved: what it hears until then may have been said long before */
 	uint64_t ahead_ns; /* how far the wall clock was before the other when it was first read: no jump counts for what is for good */
 	uint64_t sync_ns, revive_ns, expiry_ns, repick_ns; /* next */
 	uint32_t sync_round;

@@ -250,6 +250,7 @@ static void look_at_clock(struct gw_mesh *m, const struct gw_event *ev)
 {
 	if (m->started && ev->now_ns > m->last_ns + CLOCK_JUMP) {
 		gw_mesh_forgive(m, ev->now_ns - m->last_ns);
+		m->backlog_ns = ev->now_ns + GW_MESH_APPEAL;
 		gw_mesh_health(m, 1);
 	}
 	if (ev->now_ns > m->last_ns)

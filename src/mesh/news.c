@@ -249,7 +249,7 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 	}
 	if (s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && (compared || heard_lately(m, e, now)))
 		s.state = GW_MEMBER_SUSPECT;
-	early = s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && from != GW_HOST_SELF &&
+	early = s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && from != GW_HOST_SELF && now >= m->backlog_ns &&
 		!could_refute(e, s.incarnation, now);
 	if (early)
 		s.state = GW_MEMBER_SUSPECT;
