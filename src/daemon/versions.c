@@ -28,6 +28,7 @@ struct gw_versions {
 	uint32_t n, cap;
 	struct pin pins[GW_VERSIONS_PINS_MAX]; /* the first pinned, first */
 	uint32_t pin_n;
+	uint64_t kept; /* since the start */
 };
 
 static int same(const struct gw_table *a, const struct gw_table *b)
@@ -294,7 +295,8 @@ int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *
 	pthread_mutex_lock(&v->lock);
 	err = remember(v, gw_table_hold(t));
 	if (!err) {
-		forget_old(v, gw_table_run(t), GW_VERSIONS_KEPT);
+		if (++v->kept > GW_VERSIONS_KEPT)
+			forget_old(v, gw_table_run(t), GW_VERSIONS_KEPT);
 		forget_old(v, NULL, GW_VERSIONS_MAX);
 	}
 	pthread_mutex_unlock(&v->lock);

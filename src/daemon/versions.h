@@ -5,7 +5,8 @@
  *
  * Of each run the GW_VERSIONS_KEPT kept last stay, of all runs together at most GW_VERSIONS_MAX. Besides, whatever their age,
  * stay those that somebody holds, as what an engine serves while many versions are staged over it, and pinned ones: of checkpoint
- * folders that an engine may start from.
+ * folders that an engine may start from. After a start nobody holds any until the engines have attached again, so the
+ * first GW_VERSIONS_KEPT push none of their run out.
  *
  * Thread-safe: the loop looks tables up while a worker keeps a new one.
  */

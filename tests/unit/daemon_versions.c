@@ -147,7 +147,10 @@ START_TEST(what_is_held_stays)
 	folders = NULL;
 	open_versions();
 	ck_assert(knows(run, 1));
-	keep(run, 100);
+	for (uint64_t v = 100; v < 100 + GW_VERSIONS_KEPT; v++) /* folders are made before the engine is back */
+		keep(run, v);
+	ck_assert(knows(run, 1));
+	keep(run, 200);
 	ck_assert(!knows(run, 1));
 }
 END_TEST
