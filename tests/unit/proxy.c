@@ -1,6 +1,7 @@
 /* What passes through a gate, byte by byte: plain requests, and all that can go wrong with connections. */
 #include "proxy.h"
 
+#include <poll.h>
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
@@ -315,6 +316,7 @@ static void start_poor(void)
 START_TEST(heads_that_never_end_are_of_the_budget)
 {
 	int first = proxy_client(), second = proxy_client();
+	struct pollfd refused[] = {{first, POLLIN, 0}, {second, POLLIN, 0}}; /* whichever the gate reads last */
 
 	proxy_say(first, "GET /v1/models HTTP/1.1\r\nX: ");
 	ck_assert_uint_gt(proxy_flood(first, 'a', 60000), 0);
@@ -323,8 +325,9 @@ START_TEST(heads_that_never_end_are_of_the_budget)
 	client = proxy_client();
 	proxy_say(client, GET);
 	(void)proxy_hear_until(proxy_engine(), "\r\n\r\n"); /* whole ones need nothing of it */
-	(void)proxy_hear_until(second, "HTTP/1.1 429 ");
-	proxy_say(first, "\r\nHost: h\r\n\r\n");
+	ck_assert_int_eq(poll(refused, 2, PROXY_PATIENCE_MS), 1);
+	(void)proxy_hear_until(refused[0].revents ? first : second, "HTTP/1.1 429 ");
+	proxy_say(refused[0].revents ? second : first, "\r\nHost: h\r\n\r\n");
 	(void)proxy_hear_until(proxy_engine(), "\r\n\r\n");
 }
 END_TEST
