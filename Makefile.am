@@ -28,7 +28,7 @@ libgw_base_la_SOURCES = \
 	src/base/file.h \
 	src/base/heap.c src/base/heap.h \
 	src/base/hex.c src/base/hex.h \
-	src/base/log.c src/base/log.h \
+	src/base/log.c src/base/log.def src/base/log.h src/base/log_table.c \
 	src/base/map.c src/base/map.h \
 	src/base/num.h \
 	src/base/pool.c src/base/pool.h \
@@ -37,7 +37,12 @@ libgw_base_la_SOURCES = \
 	src/base/quiet.c src/base/quiet.h \
 	src/base/rng.c src/base/rng.h \
 	src/base/utf8.c src/base/utf8.h
-EXTRA_DIST += src/base/README
+EXTRA_DIST += src/base/README tests/py/tables.py
+noinst_PROGRAMS += tests/probe/log
+tests_probe_log_SOURCES = tests/probe/log.c
+tests_probe_log_LDADD = libgw_base.la
+dist_check_SCRIPTS += tests/py/check_log.py
+TESTS += tests/py/check_log.py
 
 # --- weights --------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_weights.la

@@ -98,7 +98,7 @@ static int serve(struct signer *s, int fd)
 	if (m.u.sign_request.raw.n)
 		r->err = sign(&s->key, s->policies, m.u.sign_request.raw, r->signature, &why);
 	if (r->err)
-		GW_LOG(GW_LOG_WARN, "not signed", "why", why.text[0] ? why.text : gw_err_text((int)r->err), NULL);
+		GW_LOG(sign_refused, "error", why.text[0] ? why.text : gw_err_text((int)r->err), NULL);
 	r->text = (struct gw_text){why.text, strlen(why.text)};
 	gw_wr_init(&w, GW_SEQ_MESSAGE_MAX);
 	err = gw_msg_encode(&answer, &w);
@@ -116,7 +116,7 @@ static void accept_all(struct signer *s, int listener)
 	while (!ended && !gw_seq_accept(listener, &fd, &who)) {
 		err = who.uid == 0 || who.uid == geteuid() ? serve(s, fd) : GW_EACCESS;
 		if (err)
-			GW_LOG(GW_LOG_WARN, "a request was not answered", "why", gw_err_text(err), NULL);
+			GW_LOG(sign_failed, "error", gw_err_text(err), NULL);
 		close(fd);
 	}
 }

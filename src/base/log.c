@@ -1,91 +1,112 @@
 #include "base/log.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
-static enum gw_log_level limit = GW_LOG_INFO;
-static enum gw_log_form form = GW_LOG_TEXT;
-static const char *process;
+#include "base/hex.h"
+#include "base/quiet.h"
+#include "base/utf8.h"
 
-/* A line that is cut at the end rather than allocated for: logging must work when memory is gone. */
+/* A line fits PIPE_BUF, so that those of several threads do not mix. Its values share VALUES_BYTES. */
+enum { PAIRS_MAX = 16, LINE_BYTES = 4096, VALUES_BYTES = 3200 };
+
+static _Atomic enum gw_log_level limit = GW_LOG_INFO;
+static _Atomic enum gw_log_form form = GW_LOG_TEXT;
+static const char *_Atomic process;
+
+/* Cut rather than allocated for: logging must work when memory is gone. */
 struct line {
-	char text[2048];
-	size_t n;
+	char text[LINE_BYTES];
+	size_t n, value_max;
+	int json;
 };
 
 static void put(struct line *l, const char *s)
 {
-	size_t n = strlen(s), room = sizeof l->text - 2 - l->n;
+	size_t n = strnlen(s, sizeof l->text - l->n);
 
-	n = n < room ? n : room;
 	memcpy(l->text + l->n, s, n);
 	l->n += n;
 }
 
-/* Control characters, quotes and backslashes as JSON escapes; used by both forms, so that a hostile
- * value can neither forge a line nor move a terminal's cursor. */
-static void put_quoted(struct line *l, const char *s)
+/* One character as JSON spells it; returns its bytes. For both forms, so that a hostile value can neither forge a line
+ * nor move a terminal's cursor. */
+static size_t put_char(struct line *l, const char *s)
 {
-	char esc[8];
+	const unsigned char *c = (const unsigned char *)s;
+	size_t n = gw_utf8_len(s, strnlen(s, 4));
+	char out[8] = "?";
 
-	put(l, "\"");
-	for (; *s; s++) {
-		unsigned char c = (unsigned char)*s;
-
-		if (c == '"' || c == '\\')
-			(void)snprintf(esc, sizeof esc, "\\%c", c);
-		else if (c < 0x20 || c == 0x7f)
-			(void)snprintf(esc, sizeof esc, "\\u%04x", c);
-		else
-			(void)snprintf(esc, sizeof esc, "%c", c);
-		put(l, esc);
-	}
-	put(l, "\"");
+	if (*c == '"' || *c == '\\')
+		(void)snprintf(out, sizeof out, "\\%c", *c);
+	else if (*c < 0x20 || *c == 0x7f || (n == 2 && *c == 0xc2 && c[1] < 0xa0))
+		(void)snprintf(out, sizeof out, "\\u%04x", c[n == 2]);
+	else
+		memcpy(out, s, n);
+	put(l, out);
+	return n ? n : 1;
 }
 
-static int plain(const char *s)
+static int is_plain(const char *s)
 {
 	if (!*s)
 		return 0;
 	for (; *s; s++)
-		if ((unsigned char)*s <= 0x20 || *s == '"' || *s == '\\' || *s == 0x7f)
+		if ((unsigned char)*s <= 0x20 || (unsigned char)*s >= 0x7f || *s == '"' || *s == '\\')
 			return 0;
 	return 1;
 }
 
-static void finish(struct line *l)
+static void put_pair(struct line *l, const char *key, const char *value)
 {
-	ssize_t r;
+	const char *quote = l->json || !is_plain(value) ? "\"" : "";
 
-	l->text[l->n++] = '\n';
-	r = write(STDERR_FILENO, l->text, l->n);
-	(void)r; /* there is nowhere left to say that the log cannot be written */
+	put(l, l->json ? ",\"" : " ");
+	put(l, key);
+	put(l, l->json ? "\":" : "=");
+	put(l, quote);
+	for (size_t end = l->n + l->value_max; *value && l->n < end;)
+		value += put_char(l, value);
+	put(l, *value ? "..." : "");
+	put(l, quote);
 }
 
-static void start(struct line *l, enum gw_log_level level, const char *event)
+static void start(struct line *l, const struct gw_log_event *e)
 {
-	char head[16];
+	const char *who = process;
+	struct timespec now = {0};
 
-	l->n = 0;
-	if (form == GW_LOG_JSON) {
-		(void)snprintf(head, sizeof head, "{\"level\":%d", (int)level);
-		put(l, head);
-		if (process) {
-			put(l, ",\"process\":");
-			put_quoted(l, process);
-		}
-		put(l, ",\"event\":");
-		put_quoted(l, event);
+	if (!l->json) {
+		l->n = (size_t)snprintf(l->text, sizeof l->text, "<%d>%.32s%s", (int)e->level, who ? who : "",
+					who ? ": " : "");
+		put(l, e->text);
 		return;
 	}
-	(void)snprintf(head, sizeof head, "<%d>", (int)level);
-	put(l, head);
-	if (process) {
-		put(l, process);
-		put(l, ": ");
-	}
-	put(l, event);
+	(void)timespec_get(&now, TIME_UTC);
+	l->n = (size_t)snprintf(l->text, sizeof l->text, "{\"time_ns\":%lld,\"level\":%d",
+				now.tv_sec * 1000000000ll + now.tv_nsec, (int)e->level);
+	if (who)
+		put_pair(l, "process", who);
+	put_pair(l, "event", e->name);
+	put_pair(l, "message", e->text);
+}
+
+static void say(const struct gw_log_event *e, const char *const keys[], const char *const values[], size_t n)
+{
+	struct line l = {.value_max = VALUES_BYTES / (n ? n : 1), .json = form == GW_LOG_JSON};
+	ssize_t r;
+
+	start(&l, e);
+	for (size_t i = 0; i < n; i++)
+		put_pair(&l, keys[i], values[i]);
+	if (!l.json)
+		put_pair(&l, "event", e->name);
+	put(&l, l.json ? "}\n" : "\n");
+	r = write(STDERR_FILENO, l.text, l.n);
+	(void)r; /* there is nowhere left to say that the log cannot be written */
 }
 
 void gw_log_setup(enum gw_log_level max, enum gw_log_form f, const char *who)
@@ -100,52 +121,34 @@ int gw_log_enabled(enum gw_log_level level)
 	return level <= limit;
 }
 
-void gw_log(enum gw_log_level level, const char *event, ...)
+void gw_log(const struct gw_log_event *event, ...)
 {
-	struct line l;
+	const char *keys[PAIRS_MAX], *values[PAIRS_MAX], *reason = "";
+	size_t n = 0;
 	va_list ap;
 
-	if (!gw_log_enabled(level))
+	if (!gw_log_enabled(event->level))
 		return;
-	start(&l, level, event);
 	va_start(ap, event);
-	for (const char *key; (key = va_arg(ap, const char *)) != NULL;) {
+	for (; n < PAIRS_MAX && (keys[n] = va_arg(ap, const char *)) != NULL; n++) {
 		const char *value = va_arg(ap, const char *);
 
-		value = value ? value : "-";
-		if (form == GW_LOG_JSON) {
-			put(&l, ",");
-			put_quoted(&l, key);
-			put(&l, ":");
-			put_quoted(&l, value);
-			continue;
-		}
-		put(&l, " ");
-		put(&l, key);
-		put(&l, "=");
-		if (plain(value))
-			put(&l, value);
-		else
-			put_quoted(&l, value);
+		values[n] = value ? value : "-";
+		if (!strcmp(keys[n], "reason"))
+			reason = values[n];
 	}
 	va_end(ap);
-	if (form == GW_LOG_JSON)
-		put(&l, "}");
-	finish(&l);
+	if (!event->quiet || gw_quiet_may_say(event->quiet, reason))
+		say(event, keys, values, n);
 }
 
-void gw_logf(enum gw_log_level level, const char *fmt, ...)
+const char *gw_log_u64(char out[24], uint64_t n)
 {
-	char text[1024];
-	va_list ap;
+	(void)snprintf(out, 24, "%llu", (unsigned long long)n);
+	return n == UINT64_MAX ? NULL : out;
+}
 
-	if (!gw_log_enabled(level))
-		return;
-	va_start(ap, fmt);
-	(void)vsnprintf(text, sizeof text, fmt, ap);
-	va_end(ap);
-	for (char *p = text; *p; p++)
-		if ((unsigned char)*p < 0x20 || *p == 0x7f)
-			*p = ' ';
-	gw_log(level, text, NULL);
+const char *gw_log_run(char out[33], const uint8_t *run)
+{
+	return run ? gw_hex(out, run, 16) : NULL;
 }

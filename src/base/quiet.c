@@ -1,39 +1,41 @@
 #include "base/quiet.h"
 
-#include <stdio.h>
 #include <stddef.h>
 
-#include "base/log.h"
-
-/* Its slot, or a free one, or that of the event that began its span first. */
-static struct gw_quiet_event *slot_of(struct gw_quiet *q, const char *event)
+/* FNV-1a, never 0. */
+static uint32_t hash(const char *s)
 {
-	struct gw_quiet_event *oldest = &q->v[0];
+	uint32_t h = 2166136261u;
 
-	for (size_t i = 0; i < GW_QUIET_EVENTS; i++) {
-		if (q->v[i].event == event || !q->v[i].event)
-			return &q->v[i];
-		if (q->v[i].from_ns < oldest->from_ns)
-			oldest = &q->v[i];
-	}
-	return oldest;
+	for (; *s; s++)
+		h = (h ^ (uint8_t)*s) * 16777619u;
+	return h | 1;
 }
 
-int gw_quiet_may_say(struct gw_quiet *q, const char *event, uint64_t now_ns)
+static size_t slot_of(struct gw_quiet *q, uint32_t reason)
 {
-	struct gw_quiet_event *e = slot_of(q, event);
-	char times[16];
+	for (size_t i = 0; i < GW_QUIET_REASONS - 1; i++) {
+		uint32_t found = 0;
 
-	if (e->event != event || now_ns - e->from_ns >= GW_QUIET_NS) {
-		(void)snprintf(times, sizeof times, "%u", e->kept_back);
-		if (e->kept_back)
-			GW_LOG(GW_LOG_NOTICE, "lines were kept back", "event", e->event, "times", times, NULL);
-		*e = (struct gw_quiet_event){.event = event, .from_ns = now_ns};
+		if (atomic_compare_exchange_strong(&q->v[i].reason, &found, reason) || found == reason)
+			return i;
 	}
-	if (e->said < GW_QUIET_LINES) {
-		e->said++;
+	return GW_QUIET_REASONS - 1;
+}
+
+int gw_quiet_may_say(struct gw_quiet *q, const char *reason)
+{
+	if (atomic_fetch_add(&q->v[slot_of(q, hash(reason))].said, 1) < GW_QUIET_LINES)
 		return 1;
-	}
-	e->kept_back++;
+	q->left_out++;
 	return 0;
+}
+
+uint64_t gw_quiet_turn(struct gw_quiet *q)
+{
+	for (size_t i = 0; i < GW_QUIET_REASONS; i++) {
+		q->v[i].reason = 0;
+		q->v[i].said = 0;
+	}
+	return atomic_exchange(&q->left_out, 0);
 }

@@ -69,13 +69,12 @@ void gw_board_free(struct gw_board *b)
 
 /* --- what the other files use --- */
 
-void gw_board_log(struct gw_board *b, int level, gw_host host, const char *text)
+void gw_board_log(struct gw_board *b, gw_host host, const struct gw_log_event *event)
 {
 	struct gw_action *a = gw_actions_add(b->out, GW_ACT_LOG);
 
-	a->level = level;
 	a->host = host;
-	a->text = text;
+	a->log = event;
 }
 
 void gw_board_timer(struct gw_board *b, uint64_t which, uint64_t *slot, uint64_t at_ns)
@@ -314,15 +313,13 @@ static void on_refused(struct gw_board *b, const struct gw_event *ev)
 		b->counts.heads_refused++;
 	else
 		b->counts.manifests_refused++;
-	gw_board_log(b, GW_LOG_WARN, v->host,
-		     v->is_head ? "a head did not verify: refused" : "a manifest did not verify: refused");
+	gw_board_log(b, v->host, v->is_head ? GW_LOGGED(head_unverified) : GW_LOGGED(manifest_unverified));
 	if (!gw_err_retryable(ev->err)) {
 		gw_board_refuse(b, &v->id, ev->err);
 		if (l && ++l->refused >= MUTE_AFTER) {
 			l->refused = 0;
 			l->muted_until_ns = b->now + MUTE_NS;
-			gw_board_log(b, GW_LOG_ERR, l->host,
-				     "sends what does not verify: not listened to for a minute");
+			gw_board_log(b, l->host, GW_LOGGED(board_peer_muted));
 		}
 	}
 	if (!v->is_head) {
@@ -469,7 +466,7 @@ static void on_stage_failed(struct gw_board *b, const struct gw_event *ev)
 	if (!e)
 		return;
 	e->failed_until_ns = b->now + b->cfg.stage_retry_ns;
-	gw_board_log(b, GW_LOG_WARN, GW_HOST_SELF, "a step could not be staged: looking for another way");
+	gw_board_log(b, GW_HOST_SELF, GW_LOGGED(path_changed));
 	for (i = 0; i < b->policy_count; i++)
 		if (gw_digest_equal(&b->policies[i]->path_told, &ev->object))
 			memset(&b->policies[i]->path_told, 0, sizeof b->policies[i]->path_told);

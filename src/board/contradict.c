@@ -55,9 +55,7 @@ void gw_board_compare(struct gw_board *b, struct entry *e)
 		if (other == e || !contradict(&e->m, &other->m))
 			continue;
 		if (!e->refuted)
-			gw_board_log(b, GW_LOG_ERR, GW_HOST_SELF,
-				     "two contents are signed for one version: both are refused; is the release key "
-				     "stolen?");
+			gw_board_log(b, GW_HOST_SELF, GW_LOGGED(manifest_equivocates));
 		refute(b, e);
 		refute(b, other);
 	}

@@ -175,24 +175,23 @@ static void refused(struct gw_board *b, const struct gw_event *ev, struct policy
 			break; /* the one of the slot, when this host's publisher was faster; a mirror is often behind */
 		b->counts.heads_rolled_back++;
 		if (ev->host != GW_HOST_SELF) /* ours: stored before, and a newer one came while it was verified */
-			gw_board_log(b, GW_LOG_WARN, ev->host, "an older head was sent again: refused");
+			gw_board_log(b, ev->host, GW_LOGGED(head_replayed));
 		if (l && p && p->head)
 			gw_board_send_head(b, p, l); /* it may only be behind */
 		break;
 	case GW_EEQUIVOCATE:
 		b->counts.heads_refused++;
-		gw_board_log(b, GW_LOG_ERR, GW_HOST_SELF,
-			     "two heads are signed for one place: both are refused; is the release key stolen?");
+		gw_board_log(b, GW_HOST_SELF, GW_LOGGED(head_equivocates));
 		if (p && p->head)
 			gw_board_refute_head(b, p, ev);
 		break;
 	case GW_EEXPIRED:
 		b->counts.heads_refused++;
-		gw_board_log(b, GW_LOG_WARN, ev->host, "a head expired long ago, and no counters are stored: refused");
+		gw_board_log(b, ev->host, GW_LOGGED(head_too_old));
 		break;
 	default:
 		b->counts.heads_refused++;
-		gw_board_log(b, GW_LOG_WARN, ev->host, "a head was refused");
+		gw_board_log(b, ev->host, GW_LOGGED(head_refused));
 	}
 }
 
@@ -244,7 +243,7 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 	p = policy_make(b, ev->head->policy);
 	if (!p) {
 		if (!b->err)
-			gw_board_log(b, GW_LOG_ERR, ev->host, "a head of one policy too many: refused");
+			gw_board_log(b, ev->host, GW_LOGGED(too_many_policies));
 		return;
 	}
 	if (p->head)

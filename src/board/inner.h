@@ -142,7 +142,7 @@ struct gw_board {
 };
 
 /* --- board.c --- */
-void gw_board_log(struct gw_board *b, int level, gw_host host, const char *text);
+void gw_board_log(struct gw_board *b, gw_host host, const struct gw_log_event *event);
 void gw_board_timer(struct gw_board *b, uint64_t which, uint64_t *slot, uint64_t at_ns);
 struct link *gw_board_link(const struct gw_board *b, gw_host host);
 int gw_board_link_knows(const struct link *l, const struct gw_digest *id);

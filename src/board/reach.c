@@ -190,7 +190,7 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 
 	p->chain_known = 0;
 	if (newest && gw_head_names(p->head, &newest->m, NULL) != 0) {
-		gw_board_log(b, GW_LOG_ERR, p->from, "a head and the manifest it names contradict each other");
+		gw_board_log(b, p->from, GW_LOGGED(head_contradicts));
 		return;
 	}
 	p->lowest = p->head->newest;

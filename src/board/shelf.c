@@ -149,7 +149,7 @@ void gw_board_on_manifest(struct gw_board *b, const struct gw_event *ev)
 	gw_board_asked_done(b, &ev->manifest->id);
 	if (!e) {
 		if (!make_room(b)) {
-			gw_board_log(b, GW_LOG_ERR, ev->host, "more manifests than there is room for: refused");
+			gw_board_log(b, ev->host, GW_LOGGED(too_many_manifests));
 			return;
 		}
 		e = entry_add(b, ev);

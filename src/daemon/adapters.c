@@ -96,7 +96,7 @@ static int work(struct gw_job *job, unsigned worker)
 
 static void refuse(struct gw_adapters *a, uint32_t i, const char *why)
 {
-	GW_LOG(GW_LOG_ERR, "an adapter is refused", "adapter", a->listed.is[i].label, "error", why, NULL);
+	GW_LOG(adapter_refused, "adapter", a->listed.is[i].label, "error", why, NULL);
 	a->listed.retry_ns[i] = gw_loop_now_ns(a->core->loop) + RETRY_NS;
 }
 

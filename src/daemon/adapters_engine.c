@@ -13,7 +13,6 @@
 #include "daemon/gate_inside.h"
 
 #define PATIENCE_NS 120000000000ull
-#define QUIET_NS 10000000000ull /* between two complaints */
 enum { ANSWER_MAX = 1 << 20 };
 
 struct gw_adapter_engine {
@@ -21,7 +20,6 @@ struct gw_adapter_engine {
 	struct gw_gate *g;
 	struct gw_adapter_ask ask;
 	uint64_t deadline_ns; /* 0: nothing is asked */
-	uint64_t quiet_ns;
 	int fd;
 	struct gw_watch *watch;
 	struct gw_gate_bytes out;
@@ -48,17 +46,15 @@ static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes b
 	char raw[300], text[300];
 
 	if (status == 200 && e->ask.verb != GW_ADAPTER_LIST)
-		GW_LOG(GW_LOG_NOTICE,
-		       e->ask.verb == GW_ADAPTER_LOAD ? "an adapter is loaded" : "an adapter is unloaded", "adapter",
-		       e->ask.label, "engine", e->g->cfg.engine, NULL);
-	if (status == 200 || gw_loop_now_ns(e->loop) < e->quiet_ns)
+		gw_log(e->ask.verb == GW_ADAPTER_LOAD ? GW_LOGGED(adapter_loaded) : GW_LOGGED(adapter_unloaded),
+		       "adapter", e->ask.label, "engine", e->g->cfg.engine, NULL);
+	if (status == 200)
 		return;
-	e->quiet_ns = gw_loop_now_ns(e->loop) + QUIET_NS;
 	(void)snprintf(raw, sizeof raw, "%u %.*s", status, (int)gw_min_u64(body.n, 256),
 		       body.n ? (const char *)body.p : "");
 	(void)gw_utf8_clean(text, sizeof text, status ? raw : "none");
-	GW_LOG(GW_LOG_WARN, "an adapter route of the engine fails", "route", e->ask.path, "adapter", e->ask.label,
-	       "engine", e->g->cfg.engine, "answer", text, NULL);
+	GW_LOG(adapter_route_failed, "route", e->ask.path, "adapter", e->ask.label, "engine", e->g->cfg.engine,
+	       "answer", text, NULL);
 }
 
 static void answered(struct gw_adapter_engine *e, unsigned status, struct gw_bytes body)

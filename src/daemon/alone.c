@@ -96,7 +96,7 @@ static void hook_changed(void *ctx)
 	gw_engine_requests_changed(a->requests, s.state);
 	(void)snprintf(line, sizeof line, "STATUS=engine %s", gw_engine_state_text(s.state));
 	(void)gw_notify(line); /* nobody may be listening */
-	GW_LOG(GW_LOG_DEBUG, "engine", "state", gw_engine_state_text(s.state), NULL);
+	GW_LOG(engine_state, "state", gw_engine_state_text(s.state), NULL);
 }
 
 static int hook_request(void *ctx, uint64_t who, const struct gw_msg *m)

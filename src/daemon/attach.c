@@ -133,6 +133,7 @@ int gw_attach_stage(struct gw_attach *a, struct gw_attach_patch *p, int commit, 
 	assert(!a->running);
 	if (!err) {
 		a->patch = p;
+		memcpy(a->asked_run, p->run, sizeof a->asked_run);
 		err = gw_attach_feed(a, &ev);
 		if (err) /* proving: the machine says no although its state would allow it */
 			gw_diag_set(why, err = GW_EAGAIN, "the engine's weights are being proven; try again");
@@ -198,6 +199,7 @@ int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t versio
 		return gw_diag_set(why, GW_EINVAL, "the engine cannot be told of the folder %s: its path is too long or not absolute",
 				   folder);
 	memcpy(a->reload.run, run, sizeof a->reload.run);
+	memcpy(a->asked_run, run, sizeof a->asked_run);
 	a->reload.version = version;
 	a->reload.path = (struct gw_text){.p = folder, .n = strlen(folder)};
 	a->reload.text = (struct gw_text){.p = text, .n = strnlen(text, 511)};

@@ -98,7 +98,7 @@ static int push(struct gw_attach *a, const struct gw_engine_event *ev, int first
 static void push_surely(struct gw_attach *a, const struct gw_engine_event *ev, int first)
 {
 	if (push(a, ev, first)) {
-		GW_LOG(GW_LOG_ERR, "out of memory in the middle of a commit", NULL);
+		GW_LOG(commit_out_of_memory, NULL);
 		abort(); /* crash-only: the engine side puts the memory right, and a new daemon proves it */
 	}
 }
@@ -131,7 +131,7 @@ static void do_refuse(struct gw_attach *a, int err)
 {
 	gw_refuse(&a->group->no, err, NULL, "%s", gw_err_text(err));
 	snprintf(a->last_error, sizeof a->last_error, "%s", a->group->no.why.text);
-	GW_LOG(GW_LOG_WARN, "engine refused", "why", a->last_error, NULL);
+	GW_LOG(engine_refused, "error", a->last_error, NULL);
 	for (uint32_t i = 0; i < a->group->ranks; i++)
 		if (a->group->conns[i])
 			gw_attach_conn_refuse(a->group->conns[i], &a->group->no);
@@ -236,7 +236,7 @@ static void do_poison(struct gw_attach *a, int err)
 	const char *text = a->group->no.err ? a->group->no.why.text : gw_err_text(err);
 
 	snprintf(a->last_error, sizeof a->last_error, "poisoned: %.480s", text);
-	GW_LOG(GW_LOG_ERR, "engine poisoned", "why", text, NULL);
+	GW_LOG(engine_poisoned, "error", text, NULL);
 	if (a->group->plan) /* not yet for one that came in doubt; it is told when it is proven */
 		memcpy(m.u.eng_poison.plan, gw_plan_digest(a->group->plan)->b, 32);
 	m.u.eng_poison.text = (struct gw_text){.p = text, .n = strlen(text)};
@@ -265,19 +265,18 @@ static void do_failed(struct gw_attach *a, uint64_t version, int err)
 	n->err = err;
 	snprintf(n->text, sizeof n->text, "%s", text);
 	snprintf(a->last_error, sizeof a->last_error, "version %llu: %.480s", (unsigned long long)version, text);
-	GW_LOG(GW_LOG_WARN, "version not applied", "why", a->last_error, NULL);
+	GW_LOG(commit_failed, GW_LOG_VERSION(a->cfg.policy, a->asked_run, version), "error", text, NULL);
 }
 
 static void do_served(struct gw_attach *a, const struct gw_engine_action *act)
 {
-	char version[24], pause[24];
+	char pause[24];
 
 	a->last_apply_ns = act->apply_ns;
 	a->last_pause_ns = act->pause_ns;
 	a->last_error[0] = 0;
-	snprintf(version, sizeof version, "%llu", (unsigned long long)act->version);
 	snprintf(pause, sizeof pause, "%.3f", (double)act->pause_ns / 1e6);
-	GW_LOG(GW_LOG_INFO, "version served", "version", version, "pause_ms", pause, NULL);
+	GW_LOG(commit_done, GW_LOG_VERSION(a->cfg.policy, a->asked_run, act->version), "pause_ms", pause, NULL);
 }
 
 static void timer_fired(void *ctx, uint64_t key)
@@ -348,7 +347,7 @@ static void act(struct gw_attach *a, const struct gw_engine_action *x)
 		break;
 	case GW_EA_TIMER:
 		if (gw_loop_at(a->loop, x->at_ns, timer_fired, a, x->key))
-			GW_LOG(GW_LOG_WARN, "no timer for the engine", NULL);
+			GW_LOG(engine_no_timer, NULL);
 		break;
 	case GW_EA_STATE:
 		note(a, GW_NOTE_CHANGED);
@@ -407,7 +406,7 @@ static int step(struct gw_attach *a, const struct gw_engine_event *ev)
 	a->actions.n = 0;
 	err = gw_engine_step(a->engine, &e, &a->actions);
 	if (a->actions.err) {
-		GW_LOG(GW_LOG_ERR, "out of memory in the engine's machine", NULL);
+		GW_LOG(engine_out_of_memory, NULL);
 		abort(); /* as in push_surely */
 	}
 	/* Actions may push events, never step: the array stays. */

@@ -55,7 +55,7 @@ static int refuse(struct gw_attach_conn *c, int err, const char *text)
 	struct gw_refusal no = {0};
 
 	gw_refuse(&no, err, NULL, "%s", text[0] ? text : gw_err_text(err));
-	GW_LOG(GW_LOG_WARN, "engine rank refused", "why", no.why.text, NULL);
+	GW_LOG(rank_refused, "error", no.why.text, NULL);
 	gw_attach_conn_refuse(c, &no);
 	return 0;
 }

@@ -83,8 +83,7 @@ static void on_forbidden(int signo, siginfo_t *info, void *context)
 	(void)context;
 	(void)snprintf(number, sizeof number, "%d", info->si_syscall);
 	(void)snprintf(pid, sizeof pid, "%d", (int)getpid()); /* not the daemon's where a library started it */
-	GW_LOG(GW_LOG_ERR, "process ended: it was about to make a system call that godwitd never needs", "number",
-	       number, "pid", pid, "remedy",
+	GW_LOG(seccomp_violated, "number", number, "pid", pid, "remedy",
 	       "if nobody broke in but a library here makes it (ausyscall names it): host.seccomp = no", NULL);
 	(void)raise(signo); /* comes when this function returns, and then nothing catches it */
 }

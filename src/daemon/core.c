@@ -25,7 +25,7 @@ struct gw_core_pending {
 /* Crash-only: the machines may have lost something, the disk has not. */
 static void fail(struct gw_core *c, int err)
 {
-	gw_logf(GW_LOG_ERR, "%s: stopping, to start again from what is on disk", gw_err_text(err));
+	GW_LOG(node_failed, "error", gw_err_text(err), NULL);
 	c->stopping = 1;
 	gw_loop_stop(c->loop, 1);
 }
@@ -70,9 +70,11 @@ static void log_action(struct gw_core *c, const struct gw_action *act)
 {
 	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(c->node)), act->host);
 
-	if (gw_quiet_may_say(&c->quiet, act->text, gw_clock_mono_ns()))
-		GW_LOG((enum gw_log_level)act->level, act->text, "host",
-		       act->host == GW_HOST_MIRROR ? "the mirror" : e && e->record ? e->record->name : "-", NULL);
+	gw_log(act->log, "host",
+	       act->host == GW_HOST_MIRROR ? "the mirror"
+	       : e && e->record		   ? e->record->name
+					   : "-",
+	       NULL);
 }
 
 static void answer_health(struct gw_core *c, const struct gw_action *act)

@@ -8,7 +8,6 @@
 #ifndef GW_DAEMON_CORE_H
 #define GW_DAEMON_CORE_H
 
-#include "base/quiet.h"
 #include "daemon/config.h"
 #include "daemon/identity.h"
 #include "daemon/members.h"
@@ -57,7 +56,6 @@ struct gw_core {
 	struct gw_actions actions;
 	struct gw_objects *objects;
 	struct gw_verify verify;
-	struct gw_quiet quiet;
 	struct gw_links *links;
 	struct gw_mirror *mirror; /* NULL without one */
 	struct gw_island *island;

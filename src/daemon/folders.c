@@ -151,7 +151,7 @@ static int find_folder(const struct gw_folders *f, const struct gw_patch *pt, co
 		err = gw_match_path(pt, f->fs, pool, NULL, path, model, &why);
 	if (!err || gw_err_whose(err) == GW_WHOSE_HOST || gw_fs_stat(f->fs, path, &st))
 		return err;
-	GW_LOG(GW_LOG_WARN, "a checkpoint for engines is damaged: it is made anew", "folder", path, "error", why.text, NULL);
+	GW_LOG(checkpoint_damaged, "folder", path, "error", why.text, NULL);
 	err = gw_publish_remove(f->fs, path);
 	return err ? err : GW_ENOENT;
 }

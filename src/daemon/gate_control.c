@@ -17,10 +17,10 @@ static void go_on(struct gw_gate *g);
 /* The version rules hear when it changes, and whoever reads the log. */
 static void tell(struct gw_gate *g)
 {
-	static const char *const events[] = {
-		[GW_ENGINE_WELL] = "the engine is well again",
-		[GW_ENGINE_SILENT] = "the engine does not answer, so it gets no requests",
-		[GW_ENGINE_PAUSED] = "the engine is paused though no commit is under way, so it gets no requests",
+	const struct gw_log_event *const events[] = {
+		[GW_ENGINE_WELL] = GW_LOGGED(engine_well),
+		[GW_ENGINE_SILENT] = GW_LOGGED(engine_silent),
+		[GW_ENGINE_PAUSED] = GW_LOGGED(engine_paused),
 	};
 	struct gw_gate_control *c = &g->control;
 	struct gw_admit_event ev = {.kind = GW_AE_SILENT, .silent = c->machine.state != GW_ENGINE_WELL};
@@ -28,7 +28,7 @@ static void tell(struct gw_gate *g)
 	if (c->silent == ev.silent)
 		return;
 	c->silent = ev.silent;
-	GW_LOG(ev.silent ? GW_LOG_WARN : GW_LOG_NOTICE, events[c->machine.state], "engine", g->cfg.engine, NULL);
+	gw_log(events[c->machine.state], "engine", g->cfg.engine, NULL);
 	gw_gate_tell(g, &ev);
 }
 

@@ -245,7 +245,7 @@ int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_co
 		err = open_one(&g->v[i], cfg, a.listen[i], a.engine[i], why);
 		g->n = i + 1;
 		if (!err)
-			GW_LOG(GW_LOG_NOTICE, "a gate is open", "address", a.listen[i], "engine", a.engine[i], NULL);
+			GW_LOG(gate_open, "address", a.listen[i], "engine", a.engine[i], NULL);
 	}
 	if (err) {
 		gw_gates_free(g);

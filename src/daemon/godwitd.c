@@ -16,6 +16,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
+#include "base/quiet.h"
 #include "daemon/alone.h"
 #include "daemon/confine.h"
 #include "daemon/core.h"
@@ -43,7 +44,7 @@ struct host {
 	struct gw_loop *loop;
 	struct gw_core *core;   /* in a mesh, */
 	struct gw_alone *alone; /* or without one */
-	struct gw_timer watchdog;
+	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
 	int ending;
 };
@@ -274,10 +275,9 @@ static void on_reload(void *ctx, int signo)
 	if (!err && h->core)
 		gw_core_reconfigured(h->core);
 	if (err)
-		GW_LOG(GW_LOG_ERR, "configuration not reloaded, nothing changed", "error",
-		       why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(config_refused, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	else
-		GW_LOG(GW_LOG_NOTICE, "configuration reloaded", NULL);
+		GW_LOG(config_reloaded, NULL);
 	(void)gw_notify("READY=1");
 	free(next);
 }
@@ -300,6 +300,14 @@ static void watchdog(void *ctx)
 
 	(void)gw_notify("WATCHDOG=1");
 	(void)gw_timer_set(h->loop, &h->watchdog, gw_loop_now_ns(h->loop) + within / 2);
+}
+
+static void flush_log(void *ctx)
+{
+	struct host *h = ctx;
+
+	gw_log_flush();
+	(void)gw_timer_set(h->loop, &h->flush, gw_loop_now_ns(h->loop) + GW_QUIET_NS);
 }
 
 static int start(struct host *h, struct gw_diag *why)
@@ -333,8 +341,7 @@ static int start(struct host *h, struct gw_diag *why)
 static void check_locking(void)
 {
 	if (gw_private_memory(SECRET_BYTES))
-		GW_LOG(GW_LOG_WARN, "keys may be written to swap: this process may not lock memory for them", "remedy",
-		       "LimitMEMLOCK=1M in its unit, or ulimit -l 1024", NULL);
+		GW_LOG(memory_not_locked, "remedy", "LimitMEMLOCK=1M in its unit, or ulimit -l 1024", NULL);
 }
 
 /* From here on; nothing from outside was read yet. */
@@ -343,7 +350,7 @@ static void confine(const struct gw_config *cfg)
 	struct gw_diag why = {""};
 
 	if (cfg->host_seccomp && gw_confine(&why))
-		GW_LOG(GW_LOG_WARN, "system calls are not filtered", "why", why.text, NULL);
+		GW_LOG(seccomp_missing, "error", why.text, NULL);
 }
 
 /* As many descriptors as may be: a peer has some, and an engine's GPU memory one an allocation, until it is opened. */
@@ -389,20 +396,23 @@ int main(int argc, char **argv)
 	confine(&h.cfg);
 	err = start(&h, &why);
 	if (err) {
-		GW_LOG(GW_LOG_ERR, "cannot start", "error", why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(start_failed, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	} else {
 		(void)gw_notify("READY=1");
 		h.watchdog = (struct gw_timer){.fire = watchdog, .ctx = &h};
 		if (gw_notify_watchdog_ns())
 			watchdog(&h);
-		GW_LOG(GW_LOG_NOTICE, "ready", "host", h.cfg.host_name, "state", h.cfg.host_state, NULL);
+		h.flush = (struct gw_timer){.fire = flush_log, .ctx = &h};
+		flush_log(&h);
+		GW_LOG(ready, "host", h.cfg.host_name, "state", h.cfg.host_state, NULL);
 		err = gw_loop_run(h.loop);
 		if (err < 0)
-			GW_LOG(GW_LOG_ERR, "ended", "error", gw_err_text(err), NULL);
+			GW_LOG(loop_failed, "error", gw_err_text(err), NULL);
 	}
 	gw_core_stop(h.core);
 	gw_alone_stop(h.alone);
 	if (h.loop)
 		gw_loop_free(h.loop);
+	gw_log_flush();
 	return err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */
 }

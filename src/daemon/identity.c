@@ -216,8 +216,7 @@ static int load_notices(struct gw_notices *s, struct gw_fs *fs, const struct gw_
 	if (!err)
 		err = gw_notices_read(s, gw_clock_wall_ns(), p, n, NULL);
 	if (err && err != GW_ENOENT && gw_err_whose(err) == GW_WHOSE_PEER) {
-		GW_LOG(GW_LOG_WARN, "some of the notices kept here are damaged or of another mesh; the other hosts tell them again", "file",
-		       path, "error", gw_err_text(err), NULL);
+		GW_LOG(notices_damaged, "file", path, "error", gw_err_text(err), NULL);
 		err = 0;
 	}
 	if (err == GW_ENOENT)
@@ -616,7 +615,7 @@ int gw_identity_members(struct gw_fs *fs, const struct gw_config *c,
 		const uint8_t *record = gw_rd_bytes(&r, len);
 
 		if (r.err) { /* it only says whom to dial first: a damaged tail costs nothing but time */
-			GW_LOG(GW_LOG_WARN, "the list of known members is damaged", "file", path, NULL);
+			GW_LOG(members_damaged, "file", path, NULL);
 			break;
 		}
 		err = each(ctx, record, len);

@@ -62,14 +62,12 @@ static void hook_served(void *ctx, const uint8_t run[16], uint64_t version, int 
 {
 	struct gw_island_engine *e = ctx;
 	struct gw_island *i = e->island;
-	char text[24];
 
-	(void)run;
 	e->asked = e->load = GW_VERSION_NONE;
 	e->not_before_ns = i->left_ns = 0;
 	i->error[0] = 0;
-	(void)snprintf(text, sizeof text, "%llu", (unsigned long long)version);
-	GW_LOG(GW_LOG_NOTICE, computes ? "engine serves" : "engine waits for its island", "version", text, NULL);
+	gw_log(computes ? GW_LOGGED(engine_serves) : GW_LOGGED(engine_waits),
+	       GW_LOG_VERSION(i->core->cfg->serve_policy, run, version), NULL);
 	if (computes)
 		gw_engine_requests_served(i->core->engine_requests, version);
 	if (i->upkeep)
@@ -81,10 +79,8 @@ static void hook_served(void *ctx, const uint8_t run[16], uint64_t version, int 
 static void hook_failed(void *ctx, uint64_t version, int err, const char *text)
 {
 	struct gw_island_engine *e = ctx;
-	char number[24];
 
-	(void)snprintf(number, sizeof number, "%llu", (unsigned long long)version);
-	GW_LOG(GW_LOG_ERR, "a version did not come into service", "version", number, "error", text, NULL);
+	GW_LOG(engine_behind, GW_LOG_VERSION(e->island->core->cfg->serve_policy, e->run, version), "error", text, NULL);
 	gw_engine_requests_failed(e->island->core->engine_requests, version, err, text);
 	gw_island_failed(e, version, err, text);
 	gw_island_report(e->island);
@@ -122,7 +118,7 @@ static void hook_scrubbed(void *ctx, int err, const char *text)
 
 	gw_engine_requests_scrubbed(e->island->core->engine_requests, e->index, err, text);
 	if (err)
-		GW_LOG(GW_LOG_ERR, "resident weights are not what they should be", "error", text, NULL);
+		GW_LOG(scrub_failed, "error", text, NULL);
 	gw_island_scrubbed(e, err);
 }
 
@@ -213,6 +209,7 @@ static int engines_new(struct gw_island *i, struct gw_diag *why)
 	void *ctx[GW_ENGINES_MAX];
 	struct gw_attach_config cfg = {
 		.path = path,
+		.policy = c->cfg->serve_policy,
 		.group = (int)c->cfg->serve_group,
 		.list_max_bytes = UINT64_MAX,
 		.scrub_every_ns = c->cfg->serve_scrub_every,

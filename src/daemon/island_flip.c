@@ -99,7 +99,7 @@ static void put(struct gw_island *i, const struct gw_team_event *ev)
 	struct gw_team_actions out;
 
 	if (!s) {
-		GW_LOG(GW_LOG_ERR, "out of memory in the middle of a commit", NULL);
+		GW_LOG(commit_out_of_memory, NULL);
 		abort(); /* crash-only: the engine sides know what to do, and a new daemon asks */
 	}
 	s->ev = *ev;

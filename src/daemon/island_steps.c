@@ -330,7 +330,8 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *s, in
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
 	if (err != GW_EAGAIN)
-		GW_LOG(GW_LOG_ERR, "a version cannot be staged", "error", why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(stage_failed, GW_LOG_VERSION(e->island->core->cfg->serve_policy, s->run, s->to), "error",
+		       why.text[0] ? why.text : gw_err_text(err), NULL);
 }
 
 /* --- what came to nothing --- */

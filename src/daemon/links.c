@@ -66,27 +66,30 @@ static int may_exchange(const struct gw_links *l, const struct peer *p, enum gw_
 /* --- in --- */
 
 /* About whoever is at the other end; `event` is constant text. */
-static void warn(struct gw_links *l, const uint8_t key[GW_NET_KEY], const char *event, const char *reason)
+static void warn(struct gw_links *l, const uint8_t key[GW_NET_KEY], const struct gw_log_event *event,
+		 const char *reason)
 {
 	const struct peer *p = gw_map_get(&l->by_curve, key, 32);
 	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(l->core->node)), host_of(l, key));
 	char id[GW_KEY_ID_CHARS];
 
-	if (gw_quiet_may_say(&l->core->quiet, event, gw_clock_mono_ns()))
-		GW_LOG(GW_LOG_WARN, event, "host", e && e->record ? e->record->name : p ? gw_key_id(id, p->identity) : "unknown",
-		       "reason", reason, NULL);
+	gw_log(event, "host",
+	       e && e->record ? e->record->name
+	       : p	      ? gw_key_id(id, p->identity)
+			      : "unknown",
+	       "reason", reason, NULL);
 }
 
 /* No release of ours sends such a thing: three of them, and it is not listened to for a minute. */
 static void malformed(struct gw_links *l, const uint8_t key[GW_NET_KEY], struct peer *p, int err)
 {
 	if (++p->malformed < MALFORMED_MAX) {
-		warn(l, key, "a message does not decode", gw_err_text(err));
+		warn(l, key, GW_LOGGED(message_malformed), gw_err_text(err));
 		return;
 	}
 	p->malformed = 0;
 	p->muted_until_ns = gw_loop_now_ns(l->core->loop) + MUTE_NS;
-	warn(l, key, "sends what does not decode: not listened to for a minute", gw_err_text(err));
+	warn(l, key, GW_LOGGED(message_flood), gw_err_text(err));
 }
 
 static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const uint8_t *p, size_t n)
@@ -103,13 +106,13 @@ static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel c
 		return;
 	err = gw_msg_decode(p, n, &l->arena, &m);
 	if (!err && !may_exchange(l, peer, m.type))
-		warn(l, key, "sends what its roles, or ours, do not allow", gw_msg_name(m.type));
+		warn(l, key, GW_LOGGED(message_forbidden), gw_msg_name(m.type));
 	else if (!err)
 		gw_core_put(l->core, &ev);
 	else if (gw_msg_is_fault(err))
 		malformed(l, key, peer, err);
 	else if (err == GW_ELIMIT)
-		warn(l, key, "a message is over the limits of this release", gw_err_text(err));
+		warn(l, key, GW_LOGGED(message_too_large), gw_err_text(err));
 	gw_arena_reset(&l->arena);
 }
 
@@ -140,7 +143,7 @@ static void on_writable(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channe
 
 static void on_bad(void *ctx, const uint8_t key[GW_NET_KEY], const char *reason)
 {
-	warn(ctx, key, "a connection was dropped", reason);
+	warn(ctx, key, GW_LOGGED(link_dropped), reason);
 }
 
 /* --- out --- */
@@ -273,7 +276,7 @@ static int remember(struct gw_links *l, struct peer *p)
 	if (!err && (err = gw_map_put(&l->by_curve, p->curve, 32, p, NULL)))
 		(void)gw_map_del(&l->by_identity, p->identity, 32);
 	if (err) {
-		gw_logf(GW_LOG_ERR, "out of memory: a member is not reachable until it is heard of again");
+		GW_LOG(link_out_of_memory, NULL);
 		gw_net_expel(l->net, p->curve);
 		free(p);
 	}
@@ -287,7 +290,7 @@ void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 	int fresh = !p;
 
 	if (other && memcmp(other->identity, m->identity, 32)) {
-		GW_LOG(GW_LOG_WARN, "two hosts claim one transport key; the first keeps it", "host", m->name, NULL);
+		GW_LOG(link_key_taken, "host", m->name, NULL);
 		return;
 	}
 	if (p && p->stamp_ns > m->stamp_ns)
@@ -295,7 +298,7 @@ void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 	if (fresh)
 		p = make_room(l) ? calloc(1, sizeof *p) : NULL;
 	if (!p || gw_net_admit(l->net, m->curve)) {
-		GW_LOG(GW_LOG_WARN, "a member cannot be admitted", "host", m->name, NULL);
+		GW_LOG(link_table_full, "host", m->name, NULL);
 		if (fresh)
 			free(p);
 		return;
@@ -331,7 +334,7 @@ void gw_links_connect(struct gw_links *l, gw_host host)
 	if (p && !p->control[0] && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
 		return;
 	if (why.text[0])
-		GW_LOG(GW_LOG_WARN, "a link cannot be opened", "error", why.text, NULL);
+		GW_LOG(link_failed, "error", why.text, NULL);
 	gw_core_put(l->core, &down);
 }
 
@@ -442,7 +445,7 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	if (err)
 		return gw_diag_wrap(why, err, "the newcomer cannot be written down");
 	list_members(l, m.region, arena, reply);
-	GW_LOG(GW_LOG_NOTICE, "a host joined", "host", m.name, "region", m.region, NULL);
+	GW_LOG(host_joined, "host", m.name, "region", m.region, NULL);
 	return 0;
 }
 

@@ -26,15 +26,14 @@ struct gw_local {
 static void end(struct gw_local *l, enum stage stage)
 {
 	const char *folder = l->core->cfg->serve_checkpoint;
-	char version[24];
 
 	l->stage = stage;
 	if (stage == KNOWN) {
-		(void)snprintf(version, sizeof version, "%llu", (unsigned long long)gw_table_version(l->table));
-		GW_LOG(GW_LOG_NOTICE, "the checkpoint of the engines is a version of the mesh", "folder", folder, "version", version, NULL);
+		GW_LOG(checkpoint_known,
+		       GW_LOG_VERSION(l->core->cfg->serve_policy, gw_table_run(l->table), gw_table_version(l->table)),
+		       "folder", folder, NULL);
 	} else {
-		GW_LOG(GW_LOG_WARN, "the checkpoint of the engines is no version that is known: an anchor is fetched", "folder", folder,
-		       "why", l->why.text, NULL);
+		GW_LOG(checkpoint_unknown, "folder", folder, "error", l->why.text, NULL);
 	}
 	l->changed(l->ctx);
 }

@@ -291,15 +291,14 @@ static void on_more(struct gw_http_get *g)
 
 static void on_done(struct gw_http_get *g, int err)
 {
-	static const char trouble[] = "the mirror cannot be read";
 	struct mirror_errand *e = (struct mirror_errand *)(void *)g;
 	struct gw_mirror *m = e->mirror;
 
 	e->err = err;
 	if (e->stage != MIRROR_OVER)
 		e->stage = MIRROR_DONE;
-	if (err && err != GW_ENOENT && err != GW_EEXIST && gw_quiet_may_say(&m->core->quiet, trouble, gw_clock_mono_ns()))
-		GW_LOG(GW_LOG_WARN, trouble, "file", e->path, "error", g->words, NULL);
+	if (err && err != GW_ENOENT && err != GW_EEXIST)
+		GW_LOG(mirror_unreadable, "file", e->path, "error", g->words, NULL);
 	gw_mirror_work(m);
 }
 

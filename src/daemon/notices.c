@@ -23,7 +23,7 @@ static void keep(struct gw_core *c)
 
 	/* Better acted on and forgotten in a crash than not acted on: the others will tell it again. */
 	if (err)
-		GW_LOG(GW_LOG_ERR, "notices cannot be written down", "error", why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(notices_not_stored, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	c->told.late = err != 0;
 }
 
@@ -50,21 +50,18 @@ static void find_release_key(struct gw_core *c, const struct gw_root *root)
 	if (!gw_release_open(&next, c->fs, c->cfg, &why) && !may_release(c, root, next, &why)) {
 		next->before = c->release;
 		c->release = next;
-		GW_LOG(GW_LOG_NOTICE, "another release key is in use", NULL);
+		GW_LOG(release_key_changed, NULL);
 		return;
 	}
 	gw_release_free(next);
-	GW_LOG(GW_LOG_ERR, "this host can publish no more: put the new release key where publish.release_key says and start again",
-	       "error", why.text, NULL);
+	GW_LOG(release_key_lost, "error", why.text, NULL);
 }
 
 static void take_root(struct gw_core *c)
 {
 	const struct gw_root *root = gw_notices_root(c->identity.notices);
-	char version[24];
 
-	(void)snprintf(version, sizeof version, "%llu", (unsigned long long)root->version);
-	GW_LOG(GW_LOG_NOTICE, "a new root is in force", "version", version, NULL);
+	GW_LOG(root_changed, "root", GW_LOG_U64(root->version), NULL);
 	c->verify.root = root;
 	gw_objects_trust(c->objects, root);
 	find_release_key(c, root);
@@ -83,7 +80,7 @@ static void review(void *ctx)
 	gw_links_review(c->links);
 	if (!gw_notices_allow(c->identity.notices, &own, &why))
 		return;
-	GW_LOG(GW_LOG_ERR, "this host is no longer a member: stopping", "why", why.text, NULL);
+	GW_LOG(membership_lost, "error", why.text, NULL);
 	gw_loop_stop(c->loop, 1);
 }
 
@@ -99,7 +96,7 @@ static int renew_own(struct gw_core *c, const struct gw_delegation *d, struct gw
 		err = gw_verify_record(&id->member, (struct gw_bytes){id->member_bytes, id->member_n}, &ev.record);
 	if (err)
 		return err;
-	GW_LOG(GW_LOG_NOTICE, "this host's certificate was renewed", NULL);
+	GW_LOG(certificate_renewed, NULL);
 	ev.raw = ev.record->raw;
 	gw_core_put(c, &ev);
 	gw_member_record_unref(ev.record);
@@ -169,14 +166,11 @@ static int renew_one(struct gw_core *c, const struct gw_member_record *r, const 
 
 /* --- what ends soon, and takes people to renew --- */
 
-static void warn(const char *what, uint64_t until_ns, uint64_t now, const char *remedy)
+static void warn(const struct gw_log_event *what, uint64_t until_ns, uint64_t now, const char *remedy)
 {
-	char days[24];
-
 	if (until_ns <= now || until_ns - now > SOON_NS)
 		return;
-	(void)snprintf(days, sizeof days, "%llu", (unsigned long long)((until_ns - now) / DAY_NS));
-	GW_LOG(GW_LOG_WARN, what, "days", days, "remedy", remedy, NULL);
+	gw_log(what, "days", GW_LOG_U64((until_ns - now) / DAY_NS), "remedy", remedy, NULL);
 }
 
 static void warn_of_ends(struct gw_core *c, uint64_t now)
@@ -187,12 +181,12 @@ static void warn_of_ends(struct gw_core *c, uint64_t now)
 	if (c->told.warned_ns && now - c->told.warned_ns < DAY_NS)
 		return;
 	c->told.warned_ns = now;
-	warn("the root record ends soon: then nothing new is believed", r->expires_ns, now, rotate);
+	warn(GW_LOGGED(root_expiring), r->expires_ns, now, rotate);
 	for (uint32_t i = 0; c->release && i < r->release_count; i++)
 		if (!memcmp(r->releases[i].pk, c->release->signer.pk, 32))
-			warn("the release key ends soon: then nothing can be published", r->releases[i].until_ns, now, rotate);
+			warn(GW_LOGGED(release_key_expiring), r->releases[i].until_ns, now, rotate);
 	if (c->identity.member.expires_ns - c->identity.member.issued_ns > SOON_NS)
-		warn("this host's membership ends soon", c->identity.member.expires_ns, now,
+		warn(GW_LOGGED(certificate_expiring), c->identity.member.expires_ns, now,
 		     "trust.admission_key on one host renews all, or join again");
 }
 

@@ -120,12 +120,12 @@ static void put_sent(struct gw_objects *o, const struct job *j, int err)
 }
 
 /* What the end of the process interrupted is no news. */
-static void log_failure(const struct entry *e, const char *event, const struct gw_diag *why, int err)
+static void log_failure(const struct entry *e, const struct gw_log_event *event, const struct gw_diag *why, int err)
 {
 	char id[65];
 
 	if (err != GW_EINTR)
-		GW_LOG(GW_LOG_WARN, event, "object", gw_hex(id, e->id.b, sizeof e->id.b), "error",
+		gw_log(event, "object", gw_hex(id, e->id.b, sizeof e->id.b), "error",
 		       why->text[0] ? why->text : gw_err_text(err), NULL);
 }
 
@@ -255,7 +255,7 @@ static void remove_from_disk(struct gw_objects *o, struct entry *e)
 	if (j)
 		submit(o, j);
 	else if (!e->opening)
-		log_failure(e, "object cannot be removed", &(struct gw_diag){""}, GW_ENOMEM);
+		log_failure(e, GW_LOGGED(object_not_removed), &(struct gw_diag){""}, GW_ENOMEM);
 }
 
 static void done_open(struct gw_objects *o, struct job *j, int err)
@@ -270,7 +270,7 @@ static void done_open(struct gw_objects *o, struct job *j, int err)
 	if (j->e->dropped)
 		return;
 	if (err) {
-		log_failure(j->e, "object cannot be opened", &j->why, err);
+		log_failure(j->e, GW_LOGGED(object_not_opened), &j->why, err);
 		j->e->dropped = 1; /* a later OBJECT_OPEN starts anew */
 		put_failed(o, j->e, err);
 		return;
@@ -288,7 +288,7 @@ static void done_check(struct gw_objects *o, struct job *j, int err)
 	} else if (err == GW_EDIGEST) {
 		put_piece(o, j, GW_EV_PIECE_BAD);
 	} else {
-		log_failure(j->e, "a piece cannot be kept", &j->why, err);
+		log_failure(j->e, GW_LOGGED(piece_not_stored), &j->why, err);
 		put_failed(o, j->e, err);
 	}
 }
@@ -307,7 +307,7 @@ static int look_again(struct gw_objects *o, struct entry *e, int err)
 static int done_send(struct gw_objects *o, struct job *j, int err)
 {
 	if (err && err != GW_ENOENT)
-		log_failure(j->e, "a piece cannot be read", &j->why, err);
+		log_failure(j->e, GW_LOGGED(piece_unreadable), &j->why, err);
 	if (!err && j->e->dropped)
 		err = GW_ENOENT;
 	if (!err) {
@@ -338,7 +338,7 @@ static void done_sync(struct gw_objects *o, struct job *j, int err)
 		return;
 	if (!o->sync_said_ns || now - o->sync_said_ns >= SAY_AGAIN_NS) { /* a full disk fails four times a second */
 		o->sync_said_ns = now;
-		log_failure(&failed, "pieces cannot be made durable", &j->why, err);
+		log_failure(&failed, GW_LOGGED(pieces_not_synced), &j->why, err);
 	}
 	while ((m = gw_map_next(&o->entries, &at)) != NULL)
 		if (look_again(o, m->value, err))
@@ -372,7 +372,7 @@ static void done(struct gw_job *job, int err)
 		break;
 	case DROP:
 		if (err && err != GW_ENOENT)
-			log_failure(j->e, "object cannot be removed", &j->why, err);
+			log_failure(j->e, GW_LOGGED(object_not_removed), &j->why, err);
 		break;
 	case SYNC:
 		done_sync(o, j, err);

@@ -87,8 +87,8 @@ static void announce(struct gw_publisher *p)
 	if (!err)
 		err = sign_head(p, &h, &bytes, &n, &why);
 	if (err) {
-		GW_LOG(GW_LOG_ERR, "the head cannot be renewed", "policy", p->cfg.policy, "error",
-		       why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(head_not_renewed, "policy", p->cfg.policy, "error", why.text[0] ? why.text : gw_err_text(err),
+		       NULL);
 	} else {
 		struct gw_event ev = {.kind = GW_EV_HEAD, .host = GW_HOST_SELF, .head = &h, .raw = {bytes, n}};
 
@@ -124,13 +124,10 @@ void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
 	announce(p);
 }
 
-void gw_publisher_log(const struct gw_publisher *p, const char *what, uint64_t number, uint64_t object_bytes)
+void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,
+		      uint64_t object_bytes)
 {
-	char version[24], bytes[24];
-
-	(void)snprintf(version, sizeof version, "%llu", (unsigned long long)number);
-	(void)snprintf(bytes, sizeof bytes, "%llu", (unsigned long long)object_bytes);
-	GW_LOG(GW_LOG_NOTICE, what, "policy", p->cfg.policy, "version", version, "bytes", bytes, NULL);
+	gw_log(what, GW_LOG_VERSION(p->cfg.policy, p->rec.run, number), "bytes", GW_LOG_U64(object_bytes), NULL);
 }
 
 /* What was made and not published. */
@@ -215,20 +212,23 @@ static int task_work(struct gw_job *job, unsigned worker)
 }
 
 /* Who asked is told too; this is for whoever reads the log later. */
-void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r)
+void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version)
 {
 	const char *text = !r->err ? "" : r->why.text[0] ? r->why.text : gw_err_text(r->err);
 
 	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, text);
 	if (r->err)
-		GW_LOG(GW_LOG_ERR, "not published", "policy", p->cfg.policy, "error", text, NULL);
+		GW_LOG(publish_failed, GW_LOG_VERSION(p->cfg.policy, run, version), "error", text, NULL);
 }
 
-static void log_result(struct gw_publisher *p, const struct gw_publish_result *r)
+static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 {
-	gw_publisher_note(p, r);
+	const struct gw_publish_result *r = &j->result;
+
+	gw_publisher_note(p, r, j->run, j->to);
 	if (!r->err && !r->already)
-		gw_publisher_log(p, r->anchor ? "an anchor is published" : "a version is published", r->version, r->object_bytes);
+		gw_publisher_log(p, r->anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published), r->version,
+				 r->object_bytes);
 }
 
 static void task_end(struct task *t, int err)
@@ -302,7 +302,7 @@ static void task_done(struct gw_job *job, int err)
 	if (t->work.result.already)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
-	log_result(p, &t->work.result);
+	log_result(p, &t->work);
 	if (!err && t->mirror)
 		write_mirror(p, t);
 	else

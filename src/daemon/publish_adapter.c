@@ -175,7 +175,8 @@ static int settle(struct gw_publisher *p, struct adapting *t)
 	if (err)
 		return err;
 	gw_publisher_tell(p, &t->work);
-	gw_publisher_log(p, "an adapter is published", t->entry.version, t->work.result.object_bytes);
+	GW_LOG(adapter_published, "policy", p->cfg.policy, "run", GW_LOG_RUN(p->rec.run), "adapter", t->entry.name,
+	       "adapter_version", GW_LOG_U64(t->entry.version), "bytes", GW_LOG_U64(t->work.result.object_bytes), NULL);
 	return 0;
 }
 
@@ -190,7 +191,7 @@ static void finish(struct gw_job *job, int err)
 	res->err = err ? gw_diag_wrap(&res->why, err, "adapter %s", t->entry.name) : 0;
 	res->from = res->version;
 	memcpy(res->run, t->work.run, sizeof res->run);
-	gw_publisher_note(t->p, res);
+	gw_publisher_note(t->p, res, res->run, UINT64_MAX);
 	t->done(t->ctx, res);
 	free(t->work.signed_bytes);
 	free(t);

@@ -44,7 +44,8 @@ int gw_publisher_record(struct gw_publisher *p, const struct gw_publish_record *
 void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j);
 /* The node hears of a manifest, and of the head that names it. */
 void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j);
-void gw_publisher_log(const struct gw_publisher *p, const char *what, uint64_t number, uint64_t object_bytes);
+void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,
+		      uint64_t object_bytes);
 /* What was made and not published: the object, and the folder of that version, if any. */
 void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
 /* The record of it was refused, perhaps after it had reached the disk. */
@@ -52,7 +53,7 @@ void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *obje
 /* Before another record is written. */
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
 /* How a publication ended, for the log and `seed status`. */
-void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r);
+void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version);
 /* Of the timer. */
 void gw_publisher_renew(void *p);
 

@@ -343,8 +343,7 @@ static void done(struct gw_job *job, int err)
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 
 	if (err && err != GW_EINTR)
-		GW_LOG(GW_LOG_ERR, "the mirror folder is not up to date", "folder", k->dir, "error",
-		       k->why.text[0] ? k->why.text : gw_err_text(err), NULL);
+		GW_LOG(mirror_behind, "folder", k->dir, "error", k->why.text[0] ? k->why.text : gw_err_text(err), NULL);
 	free((void *)k->now.p);
 	k->now = (struct gw_bytes){0};
 	if (err != GW_EINTR)

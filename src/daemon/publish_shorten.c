@@ -68,7 +68,7 @@ void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version)
 		if (p->bases[i] == version)
 			p->bases[i] = p->bases[--p->base_count];
 	p->way.unfoldable = !has_base(p, gw_publish_record_start(&p->rec));
-	GW_LOG(GW_LOG_WARN, "the disk is full: the folder that skips are made from has given way", "policy", p->cfg.policy, NULL);
+	GW_LOG(shortcut_base_lost, GW_LOG_VERSION(p->cfg.policy, p->rec.run, version), NULL);
 }
 
 void gw_publisher_make_room(struct gw_publisher *p)
@@ -185,7 +185,8 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_shortcut_orde
 void gw_publisher_shortcut_done(void *ctx, const struct gw_shortcut_order *o)
 {
 	const struct gw_publish_result *made = &o->work.result;
-	const char *what = o->kind == GW_SHORTCUT_ANCHOR ? "an anchor is published" : "a skip is published";
+	const struct gw_log_event *what =
+		o->kind == GW_SHORTCUT_ANCHOR ? GW_LOGGED(anchor_published) : GW_LOGGED(skip_published);
 	struct gw_publisher *p = ctx;
 	int err = made->err;
 
@@ -196,8 +197,8 @@ void gw_publisher_shortcut_done(void *ctx, const struct gw_shortcut_order *o)
 	if (!err && !made->already)
 		gw_publisher_log(p, what, o->work.to, made->object_bytes);
 	else if (err && err != GW_EAGAIN)
-		GW_LOG(GW_LOG_WARN, "no skip or anchor can be made: newcomers take the longer way", "policy", p->cfg.policy,
-		       "error", made->why.text[0] ? made->why.text : gw_err_text(err), NULL);
+		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, o->work.to), "error",
+		       made->why.text[0] ? made->why.text : gw_err_text(err), NULL);
 	gw_publisher_tidy(p);
 	if (!err || err == GW_EAGAIN) /* else with the next version */
 		gw_publisher_shorten(p);

@@ -141,7 +141,7 @@ static void listener_ready(void *ctx, uint32_t events)
 		int err = new_peer(s, fd, &who);
 
 		if (err) {
-			GW_LOG(GW_LOG_WARN, "local peer refused", "socket", s->path, "why", gw_err_text(err), NULL);
+			GW_LOG(local_peer_refused, "socket", s->path, "error", gw_err_text(err), NULL);
 			close(fd);
 		}
 	}

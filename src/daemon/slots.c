@@ -35,7 +35,7 @@ static void try_again(void *ctx)
 
 		if (!slot->p || gw_store_put(s->store, slot->name, slot->p, slot->n, NULL))
 			continue;
-		GW_LOG(GW_LOG_NOTICE, "state is durable again", "slot", slot->name, NULL);
+		GW_LOG(state_durable, "slot", slot->name, NULL);
 		free(slot->p);
 		slot->p = NULL;
 	}
@@ -86,8 +86,7 @@ int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data)
 		slot->p = NULL;
 		return 0;
 	}
-	GW_LOG(GW_LOG_ERR, "state cannot be made durable; what depends on it waits", "slot", name, "error",
-	       why.text[0] ? why.text : gw_err_text(err), NULL);
+	GW_LOG(state_not_durable, "slot", name, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	return keep(s, slot, data) ? GW_ENOMEM : err;
 }
 

@@ -69,8 +69,7 @@ static int add_bootstrap(void *ctx, const void *bytes, size_t n)
 		return 0;
 	err = gw_member_open(gw_notices_root(b->core->identity.notices), gw_clock_wall_ns(), bytes, n, &m, NULL);
 	if (err && err != GW_EEXPIRED) /* damaged, or of another mesh */
-		GW_LOG(GW_LOG_WARN, "a member that was kept is not believed; it is let in when others tell of it, or when it joins again",
-		       "error", gw_err_text(err), NULL);
+		GW_LOG(member_not_believed, "error", gw_err_text(err), NULL);
 	if (err)
 		return 0;
 	s = gw_standing_of(&m);
@@ -111,7 +110,7 @@ static int new_life(struct gw_core *c, uint64_t *first, struct gw_diag *why)
 		return err;
 	gw_put_le64(bytes, *first);
 	if (gw_store_put(c->store, "life", bytes, sizeof bytes, &refused))
-		GW_LOG(GW_LOG_WARN, "this start cannot be written down; that matters where the clock is set back", "error", refused.text, NULL);
+		GW_LOG(start_not_recorded, "error", refused.text, NULL);
 	return 0;
 }
 
@@ -209,8 +208,7 @@ static int tell_object(void *ctx, const struct gw_digest *id)
 
 	err = gw_store_manifest(k->core->store, id, &bytes, &n);
 	if (err) {
-		GW_LOG(GW_LOG_WARN, "an object's manifest cannot be read", "object", gw_hex(name, id->b, sizeof id->b), "error",
-		       gw_err_text(err), NULL);
+		GW_LOG(object_unreadable, "object", gw_hex(name, id->b, sizeof id->b), "error", gw_err_text(err), NULL);
 		/* What is damaged is of no use to anybody; what the disk would not give just now may be. */
 		if (err == GW_EDIGEST || err == GW_ELIMIT)
 			return gw_store_drop(k->core->store, id, k->why);
@@ -221,8 +219,7 @@ static int tell_object(void *ctx, const struct gw_digest *id)
 		ev.raw = (struct gw_bytes){bytes, n};
 		gw_core_put(k->core, &ev);
 	} else {
-		GW_LOG(GW_LOG_WARN, "an object is kept that this root does not let anybody use", "object",
-		       gw_hex(name, id->b, sizeof id->b), "why", why.text, NULL);
+		GW_LOG(object_untrusted, "object", gw_hex(name, id->b, sizeof id->b), "error", why.text, NULL);
 	}
 	free(bytes);
 	return 0;
@@ -401,8 +398,12 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		err = make_node(c, why);
 	if (!err && c->cfg->network_mirror[0])
 		err = gw_mirror_new(&c->mirror, c, why);
-	c->verify = (struct gw_verify){.workers = c->workers, .root = gw_notices_root(c->identity.notices),
-				       .sink = gw_core_sink(c), .member = admit, .notice = told, .ctx = c, .quiet = &c->quiet};
+	c->verify = (struct gw_verify){.workers = c->workers,
+				       .root = gw_notices_root(c->identity.notices),
+				       .sink = gw_core_sink(c),
+				       .member = admit,
+				       .notice = told,
+				       .ctx = c};
 	objects.workers = c->workers;
 	objects.store = c->store;
 	if (!err)
@@ -428,8 +429,8 @@ static void say_join_address(const struct gw_core *c)
 	char key[GW_Z85_CHARS];
 
 	if (c->cfg->network_join[0])
-		GW_LOG(GW_LOG_NOTICE, "newcomers can join here", "address", c->cfg->network_join, "key",
-		       gw_z85_encode(key, c->identity.key->curve_pk), NULL);
+		GW_LOG(join_open, "address", c->cfg->network_join, "key", gw_z85_encode(key, c->identity.key->curve_pk),
+		       NULL);
 }
 
 static int begin(struct gw_core *c, struct gw_diag *why)

@@ -57,7 +57,9 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	(void)vsnprintf(why.text, sizeof why.text, fmt, ap);
 	va_end(ap);
 	(void)gw_diag_wrap(&why, err, "version %llu is given up", (unsigned long long)r->version);
-	GW_LOG(GW_LOG_ERR, "not published", "policy", gw_publisher_policy(r->publisher), "error", why.text, NULL);
+	GW_LOG(publish_failed,
+	       GW_LOG_VERSION(gw_publisher_policy(r->publisher), gw_publisher_run(r->publisher), r->version), "error",
+	       why.text, NULL);
 	if (!r->working || r->phase == GW_ROUND_OPEN) /* nobody reads its folders */
 		gw_publisher_let_go(r->publisher);
 	if (err == GW_ENOSPACE)

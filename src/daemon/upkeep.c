@@ -82,16 +82,15 @@ static void make_done(struct gw_job *job, int err)
 {
 	struct build *b = (struct build *)(void *)job;
 	struct gw_upkeep *u = b->upkeep;
-	char version[24];
 
 	u->building = NULL;
-	(void)snprintf(version, sizeof version, "%llu", (unsigned long long)b->anchor->patch.to);
 	if (!err) {
-		GW_LOG(GW_LOG_NOTICE, "a checkpoint is ready for engines", "policy", b->anchor->policy, "version", version, NULL);
+		GW_LOG(checkpoint_ready, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
+		       NULL);
 		cut_trail(u, 0);
 	} else if (err != GW_EINTR) { /* the process ends */
-		GW_LOG(GW_LOG_ERR, "an anchor cannot be written", "version", version, "error",
-		       b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
+		GW_LOG(checkpoint_failed, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
+		       "error", b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
 	}
 	u->hooks.made(u->hooks.ctx, b->anchor, err, b->why.text[0] ? b->why.text : gw_err_text(err));
 	free(b);
@@ -226,17 +225,15 @@ static void forward_done(struct gw_job *job, int err)
 	const struct gw_held *last = b->trail[b->trail_n - 1];
 	const char *text = b->why.text[0] ? b->why.text : gw_err_text(err);
 	struct gw_digest step = last->id;
-	char version[24];
 
 	u->building = NULL;
 	if (err)
 		u->not_before_ns = gw_loop_now_ns(u->core->loop) + RETRY_NS;
-	(void)snprintf(version, sizeof version, "%llu", (unsigned long long)last->patch.to);
 	if (!err)
-		GW_LOG(GW_LOG_NOTICE, "the checkpoint for engines is brought forward", "policy", last->policy, "version", version,
-		       NULL);
+		GW_LOG(checkpoint_advanced, GW_LOG_VERSION(last->policy, last->patch.run, last->patch.to), NULL);
 	else if (err != GW_EINTR) /* the process ends */
-		GW_LOG(GW_LOG_ERR, "the checkpoint for engines cannot be brought forward", "version", version, "error", text, NULL);
+		GW_LOG(checkpoint_stuck, GW_LOG_VERSION(last->policy, last->patch.run, last->patch.to), "error", text,
+		       NULL);
 	for (size_t k = 0; k < b->trail_n; k++)
 		gw_held_free(b->trail[k]);
 	if (b->load)

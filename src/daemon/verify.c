@@ -59,12 +59,12 @@ static int work(struct gw_job *job, unsigned worker)
 	return gw_member_open(j->root, now, j->bytes, j->n, &j->u.member, &j->why);
 }
 
-static const char *what(enum gw_action_kind kind)
+static const struct gw_log_event *what(enum gw_action_kind kind)
 {
-	return kind == GW_ACT_VERIFY_HEAD ? "head refused"
-	       : kind == GW_ACT_VERIFY_MANIFEST ? "manifest refused"
-	       : kind == GW_ACT_VERIFY_NOTICE	? "notice refused"
-						: "member record refused";
+	return kind == GW_ACT_VERIFY_HEAD	? GW_LOGGED(head_invalid)
+	       : kind == GW_ACT_VERIFY_MANIFEST ? GW_LOGGED(manifest_invalid)
+	       : kind == GW_ACT_VERIFY_NOTICE	? GW_LOGGED(notice_invalid)
+						: GW_LOGGED(record_invalid);
 }
 
 static int answer_member(struct job *j, struct gw_event *ev)
@@ -99,11 +99,6 @@ static void refuse(struct gw_verify *v, gw_host host, uint64_t key, int err)
 	v->sink.put(v->sink.ctx, &ev);
 }
 
-static int may_say(const struct gw_verify *v, enum gw_action_kind kind)
-{
-	return !v->quiet || gw_quiet_may_say(v->quiet, what(kind), gw_clock_mono_ns());
-}
-
 static void done(struct gw_job *job, int err)
 {
 	struct job *j = (struct job *)(void *)job;
@@ -125,8 +120,8 @@ static void done(struct gw_job *job, int err)
 	}
 	if (err) {
 		/* EINTR: the process ends; EEXIST: two told it at a time. */
-		if (err != GW_EINTR && err != GW_EEXIST && may_say(j->v, j->kind))
-			GW_LOG(GW_LOG_WARN, what(j->kind), "error", j->why.text[0] ? j->why.text : gw_err_text(err), NULL);
+		if (err != GW_EINTR && err != GW_EEXIST)
+			gw_log(what(j->kind), "error", j->why.text[0] ? j->why.text : gw_err_text(err), NULL);
 		refuse(j->v, j->host, j->key, err);
 	}
 	free(j->notice);

@@ -5,7 +5,6 @@
 #ifndef GW_DAEMON_VERIFY_H
 #define GW_DAEMON_VERIFY_H
 
-#include "base/quiet.h"
 #include "daemon/sink.h"
 #include "io/os/worker.h"
 #include "mesh/record.h"
@@ -23,7 +22,6 @@ struct gw_verify {
 	int (*member)(void *ctx, const struct gw_member *m, struct gw_diag *why);
 	int (*notice)(void *ctx, const struct gw_notice *n, struct gw_bytes signed_bytes, struct gw_diag *why);
 	void *ctx;
-	struct gw_quiet *quiet; /* NULL: every refusal has its line */
 	unsigned pending;
 };
 

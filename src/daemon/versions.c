@@ -153,7 +153,7 @@ static int read_all(struct gw_versions *v, struct gw_diag *why)
 		struct gw_table *t;
 
 		if (!err && read_file(v->fs, l->files[i].path, &t, &d))
-			GW_LOG(GW_LOG_WARN, "version table skipped", "why", d.text, NULL);
+			GW_LOG(table_skipped, "error", d.text, NULL);
 		else if (!err)
 			err = remember(v, t);
 		free(l->files[i].path);

@@ -109,7 +109,7 @@ struct gw_mesh {
 
 /* --- mesh.c --- */
 void gw_mesh_tell(struct gw_mesh *m, struct gw_actions *out, enum gw_event_kind kind, const struct gw_roster_entry *e);
-void gw_mesh_note(struct gw_actions *out, int level, const char *text, gw_host host);
+void gw_mesh_note(struct gw_actions *out, const struct gw_log_event *event, gw_host host);
 
 /* --- links.c --- */
 struct gw_mesh_link *gw_mesh_link_of(struct gw_mesh *m, gw_host host);

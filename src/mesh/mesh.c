@@ -113,12 +113,11 @@ void gw_mesh_tell(struct gw_mesh *m, struct gw_actions *out, enum gw_event_kind 
 	gw_actions_add(out, GW_ACT_MEMBER)->event = gw_mesh_about(m, kind, e);
 }
 
-void gw_mesh_note(struct gw_actions *out, int level, const char *text, gw_host host)
+void gw_mesh_note(struct gw_actions *out, const struct gw_log_event *event, gw_host host)
 {
 	struct gw_action *a = gw_actions_add(out, GW_ACT_LOG);
 
-	a->level = level;
-	a->text = text;
+	a->log = event;
 	a->host = host;
 }
 
@@ -164,7 +163,7 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 		if (gw_roster_is_in(e)) {
 			struct gw_statement s = {GW_MEMBER_LEFT, e->incarnation, NULL};
 
-			gw_mesh_note(out, GW_LOG_NOTICE, "membership expired", h);
+			gw_mesh_note(out, GW_LOGGED(member_expired), h);
 			gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
 		} else if (passed > e->record->expires_ns && passed - e->record->expires_ns > FORGET_AFTER && e->link < 0) {
 			gw_roster_forget(&m->roster, e);

@@ -104,7 +104,7 @@ static void now_alive(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t inc
 	gw_mesh_link_unmute(m, e);
 	gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
 	if (was != GW_MEMBER_SUSPECT)
-		gw_mesh_note(out, GW_LOG_NOTICE, "member is back", e->host);
+		gw_mesh_note(out, GW_LOGGED(member_back), e->host);
 }
 
 /* 1 where it was news. */
@@ -145,7 +145,7 @@ static void now_gone(struct gw_mesh *m, struct gw_roster_entry *e, const struct 
 	if (!was_in)
 		return;
 	gw_mesh_tell(m, out, GW_EV_MEMBER_DOWN, e);
-	gw_mesh_note(out, GW_LOG_NOTICE, s->state == GW_MEMBER_DEAD ? "member is dead" : "member has left", e->host);
+	gw_mesh_note(out, s->state == GW_MEMBER_DEAD ? GW_LOGGED(member_dead) : GW_LOGGED(member_left), e->host);
 	gw_mesh_link_drop(m, e, out);
 }
 
@@ -211,7 +211,7 @@ static void slandered(struct gw_mesh *m, gw_host from, struct gw_actions *out)
 	struct gw_roster_entry *by = gw_roster_at(&m->roster, from);
 
 	if (by && ++gw_roster_note(&m->roster, by)->slanders == SLANDERS_MAX)
-		gw_mesh_note(out, GW_LOG_WARN, "says of hosts that are heard here that they are dead: not believed", from);
+		gw_mesh_note(out, GW_LOGGED(member_slanders), from);
 }
 
 /* Has it had the time to answer an accusation of that incarnation? */

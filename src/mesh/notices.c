@@ -138,7 +138,7 @@ void gw_mesh_put_out(struct gw_mesh *m, const struct gw_event *ev, struct gw_act
 	if (!e || e->host == GW_HOST_SELF || e->out)
 		return;
 	s.incarnation = e->incarnation;
-	gw_mesh_note(out, GW_LOG_NOTICE, "no longer a member", e->host);
+	gw_mesh_note(out, GW_LOGGED(member_revoked), e->host);
 	gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, ev->now_ns, out);
 	e->out = 1;
 	m->out_count++;

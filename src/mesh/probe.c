@@ -248,7 +248,7 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 	l->phase_ns = now;
 	if (l->answered_witnesses < l->asked_witnesses)
 		gw_mesh_health(m, 1); /* even a "not heard" would have been an answer */
-	gw_mesh_note(out, GW_LOG_INFO, "no answer from a member: suspected", l->host);
+	gw_mesh_note(out, GW_LOGGED(member_suspected), l->host);
 	gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
 	if (l->waited && first && e->state == GW_MEMBER_SUSPECT)
 		gw_roster_note(&m->roster, e)->suspicion.since_ns -= GW_MESH_WAITED;

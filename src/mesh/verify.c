@@ -114,9 +114,7 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 	make_room(m);
 	err = gw_roster_add(&m->roster, record, state, incarnation, &e);
 	if (err) {
-		gw_mesh_note(out, GW_LOG_WARN,
-			     err == GW_EDUPLICATE ? "a member's CURVE key is another's: not admitted"
-						  : "a member could not be admitted",
+		gw_mesh_note(out, err == GW_EDUPLICATE ? GW_LOGGED(member_key_taken) : GW_LOGGED(member_not_listed),
 			     from);
 		return;
 	}
@@ -127,7 +125,7 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 		return;
 	m->picks_dirty = 1;
 	gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
-	gw_mesh_note(out, GW_LOG_INFO, "new member", e->host);
+	gw_mesh_note(out, GW_LOGGED(member_new), e->host);
 }
 
 static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_member_record *record, gw_host from,
@@ -139,7 +137,7 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 		return;
 	err = gw_roster_set_record(&m->roster, e, record);
 	if (err) {
-		gw_mesh_note(out, GW_LOG_WARN, "a member's newer record cannot be taken", e->host);
+		gw_mesh_note(out, GW_LOGGED(member_not_updated), e->host);
 		return;
 	}
 	gw_roster_news(&m->roster, e, from);
@@ -159,7 +157,7 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 	struct gw_statement s = {GW_MEMBER_ALIVE, 0, NULL};
 
 	if (p && memcmp(p->identity, r->identity, GW_IDENTITY_BYTES)) {
-		gw_mesh_note(out, GW_LOG_WARN, "a record was sent under another identity", from);
+		gw_mesh_note(out, GW_LOGGED(member_impersonates), from);
 		pending_free(m, p);
 		return;
 	}
@@ -204,7 +202,7 @@ void gw_mesh_refused(struct gw_mesh *m, const struct gw_event *ev, struct gw_act
 		pending_free(m, p);
 	if (!e || e->host == GW_HOST_SELF || !is_fault(ev->err) || ++gw_roster_note(&m->roster, e)->refusals < REFUSALS_MAX)
 		return;
-	gw_mesh_note(out, GW_LOG_WARN, "sends records that do not verify: left alone", e->host);
+	gw_mesh_note(out, GW_LOGGED(member_forges), e->host);
 	notes = gw_roster_note(&m->roster, e);
 	notes->refusals = 0;
 	notes->deaf_ns = ev->now_ns + DEAF_FOR;

@@ -17,13 +17,13 @@ enum {
 #define FIRST_LIE_NS (30 * SECOND)
 #define STRIKE_NS SECOND /* one is forgotten in that time */
 
-static void leave_alone(struct gw_swarm *s, struct peer *p, const char *why)
+static void leave_alone(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why)
 {
 	size_t i;
 
 	p->stalled_until_ns = s->now + (SECOND << (p->stalls < STALL_DOUBLINGS ? p->stalls : STALL_DOUBLINGS));
 	p->stalls++;
-	gw_swarm_log_host(s, GW_LOG_WARN, p->host, why);
+	gw_swarm_log_host(s, p->host, why);
 	gw_swarm_flights_drop_peer(s, p, 1);
 	for (i = 0; i < s->object_count; i++) {
 		struct holder *h = gw_swarm_holder_get(s->order[i], p);
@@ -35,9 +35,7 @@ static void leave_alone(struct gw_swarm *s, struct peer *p, const char *why)
 
 void gw_swarm_stall(struct gw_swarm *s, struct peer *p)
 {
-	leave_alone(s, p,
-		    gw_swarm_peer_hollow(s, p) ? "does not send what it says it has: not counted on"
-					       : "does not send what it was asked for: left alone for a while");
+	leave_alone(s, p, gw_swarm_peer_hollow(s, p) ? GW_LOGGED(peer_withholds) : GW_LOGGED(peer_stalls));
 }
 
 /* --- blocks that do not come --- */
@@ -104,7 +102,7 @@ void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p)
 
 /* --- words that cannot be true --- */
 
-void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why)
+void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why)
 {
 	/* Briefly at first: it may be a failing disk that speaks, and nobody else may have the object. */
 	p->lies_until_ns =
@@ -119,7 +117,7 @@ void gw_swarm_strike(struct gw_swarm *s, struct peer *p)
 		return;
 	p->strikes_ns = s->now + STRIKES * STRIKE_NS;
 	if (s->now >= p->lies_until_ns)
-		gw_swarm_caught(s, p, "says the same again and again, or what makes no sense: not counted on");
+		gw_swarm_caught(s, p, GW_LOGGED(peer_babbles));
 }
 
 int gw_swarm_babbles(const struct gw_swarm *s, const struct peer *p)

@@ -384,7 +384,7 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	struct gw_action *a;
 
 	if (m->offset % GW_BLOCK_MAX || m->offset >= f->size || n != gw_min_u64(GW_BLOCK_MAX, f->size - m->offset)) {
-		gw_swarm_peer_ban(s, f->peer, "sends malformed blocks: not asked again");
+		gw_swarm_peer_ban(s, f->peer, GW_LOGGED(peer_bad_block));
 		return;
 	}
 	/* More than was asked for: the rest of a request that was taken back, and made anew since. */
@@ -434,7 +434,7 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
 	if (p->got_bytes > p->asked_bytes) {
 		count_duplicate(s, o, m->data.n);
-		gw_swarm_peer_ban(s, p, "sends what nobody asked for: not asked again");
+		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_unasked));
 		return;
 	}
 	f = o && gw_swarm_object_fetching(o) && !p->banned ? flight_of(s, o, p, m->piece) : NULL;
@@ -462,7 +462,7 @@ static int refuses_all(struct gw_swarm *s, struct peer *p)
 static void lacks(struct gw_swarm *s, struct object *o, struct holder *h, uint32_t piece)
 {
 	if (h->whole && ++h->denied == 2)
-		gw_swarm_caught(s, h->peer, "does not send what it says it has: not counted on");
+		gw_swarm_caught(s, h->peer, GW_LOGGED(peer_withholds));
 	else
 		gw_swarm_holder_lacks(o, h, piece);
 }
@@ -525,7 +525,7 @@ void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev)
 		flight_end(s, o, f, 0);
 	o->reconsider = 1;
 	if (p)
-		gw_swarm_peer_ban(s, p, "sent a piece that does not match its digest: not asked again");
+		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_bad_piece));
 }
 
 /* --- time --- */

@@ -339,7 +339,7 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	if (h->unknown || h->whole)
 		return;
 	if (m->pieces != o->n) {
-		gw_swarm_peer_ban(s, p, "counts other pieces than the manifest: not asked again");
+		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_bad_count));
 		return;
 	}
 	if (!h->bits) /* else some of it is counted already */
@@ -352,7 +352,7 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 			s->err = GW_ENOMEM;
 			break;
 		case GW_EMALFORMED:
-			gw_swarm_peer_ban(s, p, "sends a malformed list of pieces: not asked again");
+			gw_swarm_peer_ban(s, p, GW_LOGGED(peer_bad_list));
 			break;
 		}
 	}

@@ -326,7 +326,7 @@ int gw_swarm_peer_hollow(const struct gw_swarm *s, const struct peer *p);
 uint64_t gw_swarm_peer_rate(const struct peer *p);
 uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p);
 /* Named in the log, and never asked again. */
-void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const char *why);
+void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why);
 
 /* --- objects.c: from WANT to FORGET --- */
 struct object *gw_swarm_object_get(const struct gw_swarm *s, const uint8_t id[32]);
@@ -404,7 +404,7 @@ int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
 /* It does send: what it says counts from now on, and it is asked for it anew. */
 void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p);
 /* It has contradicted itself. Named in the log; its flights are gone. */
-void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const char *why);
+void gw_swarm_caught(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why);
 /* It has sent what makes no sense, as a race may now and then. Who does so all the time is caught. */
 void gw_swarm_strike(struct gw_swarm *s, struct peer *p);
 /* It was caught, and has not stopped. */
@@ -459,7 +459,7 @@ void gw_swarm_serve_drop_object(struct gw_swarm *s, struct object *o);
 /* --- swarm.c --- */
 int gw_swarm_cost_order(const void *x, const void *y); /* of struct cost */
 void gw_swarm_timer_set(struct gw_swarm *s, enum timer which, uint64_t *slot, uint64_t at_ns);
-void gw_swarm_log_host(struct gw_swarm *s, int level, gw_host host, const char *text);
+void gw_swarm_log_host(struct gw_swarm *s, gw_host host, const struct gw_log_event *event);
 struct gw_msg *gw_swarm_send_about(struct gw_swarm *s, struct peer *p, enum gw_msg_type type);
 
 #endif

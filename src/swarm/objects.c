@@ -158,8 +158,7 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 
 	if (!o) {
 		if (!ev->manifest || !sizes_ok(ev->manifest) || s->object_count >= GW_SWARM_OBJECTS_MAX) {
-			gw_swarm_log_host(s, GW_LOG_ERR, GW_HOST_NONE,
-					  "an object cannot be fetched: too many objects or pieces");
+			gw_swarm_log_host(s, GW_HOST_NONE, GW_LOGGED(too_many_objects));
 			return;
 		}
 		o = object_new(s, ev);
@@ -277,7 +276,7 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 		return;
 	o->opening = 0;
 	if (ev->piece_count != o->n) {
-		gw_swarm_log_host(s, GW_LOG_ERR, GW_HOST_SELF, "the store counts other pieces than the manifest");
+		gw_swarm_log_host(s, GW_HOST_SELF, GW_LOGGED(store_miscounts));
 		return;
 	}
 	if (bitmaps_make(o) != 0) {
@@ -313,7 +312,7 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 
 	if (!o || (!o->opened && !o->opening)) /* several pieces fail at once */
 		return;
-	gw_swarm_log_host(s, GW_LOG_ERR, GW_HOST_SELF, "the store refuses an object; trying again in a while");
+	gw_swarm_log_host(s, GW_HOST_SELF, GW_LOGGED(store_refuses));
 	gw_swarm_flights_drop_object(s, o, 1);
 	gw_swarm_serve_ahead_end(s, o);
 	gw_swarm_serve_drop_object(s, o);

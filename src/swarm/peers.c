@@ -111,18 +111,18 @@ static void forget_holdings(struct gw_swarm *s, const struct peer *p)
 	}
 }
 
-void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const char *why)
+void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why)
 {
 	if (p->banned)
 		return;
 	if (p->host == GW_HOST_MIRROR) {
 		p->stalled_until_ns = s->now + MIRROR_BAN_NS;
-		why = "sent what is not as it was published: left alone for ten minutes";
+		why = GW_LOGGED(mirror_bad_piece);
 	} else {
 		p->banned = 1;
 		s->total.banned++;
 	}
-	gw_swarm_log_host(s, GW_LOG_ERR, p->host, why);
+	gw_swarm_log_host(s, p->host, why);
 	gw_swarm_flights_drop_peer(s, p, 1);
 	forget_holdings(s, p);
 }
@@ -187,9 +187,7 @@ static void list_by_name(struct gw_swarm *s, uint32_t handle)
 	s->by_name[k] = handle;
 	s->regions_view++;
 	if (s->named == 3 && !s->cfg.cost_count) /* with two there is nothing to choose */
-		gw_swarm_log_host(
-			s, GW_LOG_NOTICE, GW_HOST_NONE,
-			"several regions, and section [cost] names no cost between them: all count as equally far");
+		gw_swarm_log_host(s, GW_HOST_NONE, GW_LOGGED(costs_missing));
 }
 
 /* 0 where the region cannot be known: too many of them. */

@@ -78,10 +78,7 @@ static void heed_loneliness(struct gw_swarm *s)
 	while (i < r->n && r->members[i]->unreachable)
 		i++;
 	if (i == r->n && i && !s->lonely)
-		gw_swarm_log_host(
-			s, GW_LOG_WARN, GW_HOST_NONE,
-			"no other host of this region can be reached, so all that it fetches crosses the border for it "
-			"alone: see network.control_region");
+		gw_swarm_log_host(s, GW_HOST_NONE, GW_LOGGED(region_unreachable));
 	s->lonely = i == r->n && i;
 }
 

@@ -117,13 +117,12 @@ void gw_swarm_timer_set(struct gw_swarm *s, enum timer which, uint64_t *slot, ui
 	a->key = GW_KEY(GW_KEY_SWARM, (uint64_t)which);
 }
 
-void gw_swarm_log_host(struct gw_swarm *s, int level, gw_host host, const char *text)
+void gw_swarm_log_host(struct gw_swarm *s, gw_host host, const struct gw_log_event *event)
 {
 	struct gw_action *a = gw_actions_add(s->out, GW_ACT_LOG);
 
-	a->level = level;
 	a->host = host;
-	a->text = text;
+	a->log = event;
 }
 
 struct gw_msg *gw_swarm_send_about(struct gw_swarm *s, struct peer *p, enum gw_msg_type type)

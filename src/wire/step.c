@@ -59,7 +59,7 @@ struct gw_msg *gw_actions_send(struct gw_actions *a, gw_host to, enum gw_msg_typ
 	if (!m) {
 		a->err = GW_ENOMEM;
 		act->kind = GW_ACT_LOG;
-		act->text = "out of memory";
+		act->log = GW_LOGGED(out_of_memory);
 		m = memset(&scratch_msg, 0, sizeof scratch_msg);
 	}
 	m->type = type;

@@ -25,6 +25,7 @@
 #include <stdint.h>
 
 #include "base/arena.h"
+#include "base/log.h"
 #include "wire/msg.h"
 
 typedef uint32_t gw_host;
@@ -123,28 +124,29 @@ struct gw_event {
 };
 
 enum gw_action_kind {
-	GW_ACT_TIMER,       /* at_ns, key: fires once; a machine may have any number and ignores stale ones */
-	GW_ACT_SEND,        /* host, msg, bulk: dropped quietly when there is no link */
-	GW_ACT_CONNECT,     /* host: open and keep a link */
-	GW_ACT_HOLD,        /* host: a link that another machine asks for stays until the DISCONNECT of this one too */
+	GW_ACT_TIMER,	    /* at_ns, key: fires once; a machine may have any number and ignores stale ones */
+	GW_ACT_SEND,	    /* host, msg, bulk: dropped quietly when there is no link */
+	GW_ACT_CONNECT,	    /* host: open and keep a link */
+	GW_ACT_HOLD,	    /* host: a link that another machine asks for stays until the DISCONNECT of this one too */
 	GW_ACT_DISCONNECT,  /* host */
-	GW_ACT_MEMBER,      /* event: mesh tells the others (MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT) */
-	GW_ACT_TELL,        /* event: board and swarm tell each other; fed to the other machines like MEMBER */
-	GW_ACT_PERSIST,     /* slot, data: durable before any later action of this step */
+	GW_ACT_MEMBER,	    /* event: mesh tells the others (MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT) */
+	GW_ACT_TELL,	    /* event: board and swarm tell each other; fed to the other machines like MEMBER */
+	GW_ACT_PERSIST,	    /* slot, data: durable before any later action of this step */
 	GW_ACT_VERIFY_HEAD, /* host, data, key: signature and roles; answers HEAD or REFUSED */
 	GW_ACT_VERIFY_MANIFEST, /* host, data, key: answers MANIFEST or REFUSED */
-	GW_ACT_VERIFY_MEMBER, /* host, data, key: answers MEMBER_RECORD or REFUSED */
-	GW_ACT_VERIFY_NOTICE, /* host, data, key: verify it and keep it; answers NOTICE or REFUSED */
-	GW_ACT_OBJECT_OPEN, /* object, data (its signed manifest): make or open it in the store; answers OBJECT_OPEN or OBJECT_FAILED */
+	GW_ACT_VERIFY_MEMBER,	/* host, data, key: answers MEMBER_RECORD or REFUSED */
+	GW_ACT_VERIFY_NOTICE,	/* host, data, key: verify it and keep it; answers NOTICE or REFUSED */
+	GW_ACT_OBJECT_OPEN, /* object, data (its signed manifest): make or open it in the store; answers OBJECT_OPEN or
+			       OBJECT_FAILED */
 	GW_ACT_OBJECT_DROP, /* object: no longer wanted */
 	GW_ACT_BLOCK_SEND,  /* host, object, piece, offset, bytes: read from the store and send on bulk */
 	GW_ACT_BLOCK_STORE, /* host, object, piece, offset, data (in the event): write into the store; before any
-	                     * later PIECE_CHECK of that piece */
+			     * later PIECE_CHECK of that piece */
 	GW_ACT_PIECE_CHECK, /* host, object, piece: all blocks stored, verify; answers PIECE_OK or PIECE_BAD */
-	GW_ACT_PATH,        /* object, version: the next transition to stage is whole in the store */
-	GW_ACT_FLIP,        /* flip: what the engines of this host are to do with their island */
-	GW_ACT_HEALTH,      /* key, msg: a status_reply with every host's records; answers the event HEALTH */
-	GW_ACT_LOG,         /* level, text, host */
+	GW_ACT_PATH,	    /* object, version: the next transition to stage is whole in the store */
+	GW_ACT_FLIP,	    /* flip: what the engines of this host are to do with their island */
+	GW_ACT_HEALTH,	    /* key, msg: a status_reply with every host's records; answers the event HEALTH */
+	GW_ACT_LOG,	    /* log, host */
 };
 
 struct gw_action {
@@ -160,8 +162,7 @@ struct gw_action {
 	const struct gw_flip_action *flip; /* in the arena */
 	const char *slot;   /* constant text */
 	struct gw_event event;
-	int level;
-	const char *text;   /* constant text */
+	const struct gw_log_event *log;
 };
 
 struct gw_actions {

@@ -55,7 +55,7 @@ def test() -> None:
 
         # Killed while the folder is made or the engine loads: one whole version again.
         fleet.publish(versions[3])
-        lab.wait("the new version is on its way", 20, lambda: reloads.log_has("version not applied", "version 3"), every=0.002)
+        lab.wait("the new version is on its way", 20, lambda: reloads.log_has("version not applied", "version=3"), every=0.002)
         reloads.kill()
         reloads.start()
         fleet.wait_served(3)

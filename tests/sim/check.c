@@ -37,7 +37,7 @@ void sim_check_action(struct sim *s, struct sim_host *h, const struct gw_action 
 			  "a verification of no machine");
 		break;
 	case GW_ACT_LOG:
-		SIM_CHECK(s, h, a->text && a->level >= 3 && a->level <= 7, "LOG without text or level");
+		SIM_CHECK(s, h, a->log != NULL, "LOG of no event");
 		break;
 	default:
 		break;

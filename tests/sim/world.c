@@ -374,11 +374,13 @@ static void execute(struct sim *s, struct sim_host *h, const struct gw_action *a
 		sim_verify(s, h, a);
 		break;
 	case GW_ACT_LOG:
-		to = a->level <= GW_LOG_WARN && a->host != GW_HOST_NONE && a->host != GW_HOST_SELF ? sim_index(h, s, a->host) : -1;
+		to = a->log->level <= GW_LOG_WARN && a->host != GW_HOST_NONE && a->host != GW_HOST_SELF
+			     ? sim_index(h, s, a->host)
+			     : -1;
 		if (to >= 0 && !h->liar)
 			s->hosts[to].named++;
 		if (getenv("SIM_LOG"))
-			fprintf(stderr, "%.3f host %d: %s (%d)\n", (double)s->now_ns / 1e9, h->index, a->text,
+			fprintf(stderr, "%.3f host %d: %s (%d)\n", (double)s->now_ns / 1e9, h->index, a->log->text,
 				a->host == GW_HOST_NONE ? -1 : sim_index(h, s, a->host));
 		break;
 	case GW_ACT_HEALTH:

@@ -169,8 +169,8 @@ static void act(struct board_net *n, int host, const struct gw_action *a)
 		h->persists++;
 		break;
 	case GW_ACT_LOG:
-		h->errors += a->level == GW_LOG_ERR;
-		h->warnings += a->level == GW_LOG_WARN;
+		h->errors += a->log->level == GW_LOG_ERR;
+		h->warnings += a->log->level == GW_LOG_WARN;
 		break;
 	default:
 		ck_abort_msg("an action that the board has no business with: %d", (int)a->kind);

@@ -267,7 +267,7 @@ static void act(struct net *n, int host, const struct gw_action *a)
 	case GW_ACT_LOG:
 		if (h->log_count < NET_LOGS) {
 			h->log_host[h->log_count] = a->host;
-			h->logs[h->log_count++] = a->text;
+			h->logs[h->log_count++] = a->log->text;
 		}
 		break;
 	default:

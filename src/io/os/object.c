@@ -409,7 +409,7 @@ static int load_have(struct gw_object *o, struct gw_diag *why)
 	if (err && err != GW_EMALFORMED && err != GW_EDIGEST && err != GW_ELIMIT)
 		return err;
 	if (err)
-		GW_LOG(GW_LOG_WARN, "record of verified pieces damaged, fetching again", "folder", o->path, NULL);
+		GW_LOG(pieces_forgotten, "folder", o->path, NULL);
 	if (!err && whole)
 		return 0;
 	memset(o->durable, 0, gw_bitmap_bytes(o->pieces));

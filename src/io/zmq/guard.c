@@ -12,7 +12,6 @@
 
 #include "base/log.h"
 #include "base/map.h"
-#include "base/quiet.h"
 #include "base/rng.h"
 #include "io/os/clock.h"
 #include "io/os/thread.h"
@@ -48,7 +47,6 @@ struct gw_guard {
 	uint64_t max_undelivered, dropped, salt, swept_ns;
 	struct gw_rng rng;
 	struct gw_throttle throttle;
-	struct gw_quiet quiet;
 };
 
 /* --- strangers --- */
@@ -82,8 +80,7 @@ static void drop(struct gw_guard *g, struct conn *c, const char *reason)
 	g->dropped++;
 	gw_throttle_failed(&g->throttle, &c->from, gw_clock_mono_ns());
 	(void)gw_tcp_shutdown(c->is.fd, c->is.socket);
-	if (gw_quiet_may_say(&g->quiet, reason, gw_clock_mono_ns()))
-		GW_LOG(GW_LOG_WARN, "connection dropped", "reason", reason, "address", c->is.address, NULL);
+	GW_LOG(connection_dropped, "reason", reason, "address", c->is.address, NULL);
 }
 
 /* One of the group that has the most. */

@@ -6,7 +6,6 @@
 
 #include "base/hex.h"
 #include "base/log.h"
-#include "io/os/clock.h"
 #include "io/zmq/tcp.h"
 
 #define DONE_NS 1000000000ull /* for the answer to leave */
@@ -74,8 +73,7 @@ void gw_inbound_kick(struct gw_inbound *in, struct gw_inbound_conn *c, const cha
 		return;
 	gw_inbound_close(in, c);
 	in->kicked++;
-	if (gw_quiet_may_say(&in->quiet, reason, gw_clock_mono_ns()))
-		GW_LOG(GW_LOG_WARN, "connection dropped", "reason", reason, "address", c->is.address, NULL);
+	GW_LOG(connection_dropped, "reason", reason, "address", c->is.address, NULL);
 	if (in->dropped)
 		in->dropped(in->ctx, c, reason);
 }

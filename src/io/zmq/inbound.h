@@ -13,7 +13,6 @@
 #include <zmq.h>
 
 #include "base/map.h"
-#include "base/quiet.h"
 #include "io/os/loop.h"
 #include "io/zmq/guard.h"
 #include "io/zmq/net.h"
@@ -50,7 +49,6 @@ struct gw_inbound {
 	struct gw_watch *watch;
 	struct gw_map conns; /* fd -> gw_inbound_conn */
 	uint64_t max_undelivered, kicked;
-	struct gw_quiet quiet;
 };
 
 /* Before the socket is bound. */
@@ -59,7 +57,7 @@ int gw_inbound_init(struct gw_inbound *in, void *context, enum gw_net_use use, u
 void gw_inbound_end(struct gw_inbound *in);
 /* Whose message this is: the routing id frame and the payload frame. NULL where that cannot be told (drop it). */
 struct gw_inbound_conn *gw_inbound_of(struct gw_inbound *in, zmq_msg_t *id, zmq_msg_t *payload);
-/* Drops the connection, with a line in the log (quiet.h); `gone` follows when libzmq has noticed. */
+/* Drops the connection, with a line in the log; `gone` follows when libzmq has noticed. */
 void gw_inbound_kick(struct gw_inbound *in, struct gw_inbound_conn *c, const char *reason);
 /* The same where nothing is wrong with it: no line, no `dropped`. */
 void gw_inbound_close(struct gw_inbound *in, struct gw_inbound_conn *c);

@@ -113,7 +113,7 @@ static void on_event(struct link *l, uint16_t event, uint32_t value)
 	case ZMQ_EVENT_HANDSHAKE_FAILED_AUTH:
 	case ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL:
 		/* libzmq would never try again. */
-		GW_LOG(GW_LOG_INFO, "refused by a host", "address", l->address, NULL);
+		GW_LOG(link_refused, "address", l->address, NULL);
 		reopen_later(l);
 		break;
 	default:
@@ -138,7 +138,7 @@ static void drop_link(struct link *l, const char *reason)
 {
 	struct gw_peers *p = l->peer->peers;
 
-	GW_LOG(GW_LOG_WARN, "connection dropped", "reason", reason, "address", l->address, NULL);
+	GW_LOG(connection_dropped, "reason", reason, "address", l->address, NULL);
 	p->counts.kicked++;
 	reopen_later(l);
 	gw_peers_tell_bad(p, l->peer->key, reason);

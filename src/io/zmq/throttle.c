@@ -39,8 +39,7 @@ static void ignore(struct gw_throttle *t, const struct gw_tcp_end *from)
 		t->ignored[t->ignored_n++] = *from;
 	} else if (!t->warned) {
 		t->warned = 1;
-		GW_LOG(GW_LOG_WARN, "strangers cannot be slowed down: the kernel refuses TCP_MD5SIG", "error",
-		       gw_err_text(err), NULL);
+		GW_LOG(throttle_missing, "error", gw_err_text(err), NULL);
 	}
 }
 

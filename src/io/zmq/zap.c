@@ -12,7 +12,6 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/map.h"
-#include "base/quiet.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/thread.h"
@@ -35,7 +34,6 @@ struct gw_zap {
 	atomic_uint_fast64_t let_in, refused, limited;
 	struct bucket all, by_address[ADDRESS_BUCKETS]; /* addresses that share one share its rate */
 	uint64_t salt;
-	struct gw_quiet quiet; /* the handler's thread's */
 };
 
 static int take(struct bucket *b, double per_s, double most, uint64_t now_ns)
@@ -94,7 +92,6 @@ static int receive(void *socket, struct question *q)
 
 static const char *decide(struct gw_zap *z, const struct question *q)
 {
-	static const char unknown[] = "unknown key refused";
 	int join = !strcmp(q->field[2], "join"), ours = !strcmp(q->field[2], "control") || !strcmp(q->field[2], "bulk");
 
 	if (!q->good || (!join && !ours))
@@ -105,8 +102,7 @@ static const char *decide(struct gw_zap *z, const struct question *q)
 	}
 	if (ours && !z->admitted(z->ctx, (const uint8_t *)q->field[6])) {
 		atomic_fetch_add(&z->refused, 1);
-		if (gw_quiet_may_say(&z->quiet, unknown, gw_clock_mono_ns()))
-			GW_LOG(GW_LOG_INFO, unknown, "address", q->field[3], "socket", q->field[2], NULL);
+		GW_LOG(stranger_refused, "address", q->field[3], "socket", q->field[2], NULL);
 		return "400";
 	}
 	atomic_fetch_add(&z->let_in, 1);
