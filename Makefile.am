@@ -340,6 +340,12 @@ dist_check_SCRIPTS += tests/check_messages.sh
 TESTS += tests/check_messages.sh
 EXTRA_DIST += proto/MESSAGES.md tests/fuzz/message.hex tests/py/messages_ref.py
 
+# --- config ---------------------------------------------------------------------------------------
+noinst_LTLIBRARIES += libgw_config.la
+libgw_config_la_SOURCES = src/config/check.c src/config/config.c src/config/config.def src/config/config.h \
+	src/config/keys.c src/config/keys.h src/config/print.c
+EXTRA_DIST += src/config/README
+
 # --- mesh -----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_mesh.la
 libgw_mesh_la_SOURCES = \
@@ -704,6 +710,7 @@ EXTRA_DIST += src/lib/README
 
 # --- daemon ---------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_daemon.la
+libgw_daemon_la_LIBADD = libgw_config.la
 libgw_daemon_la_SOURCES = \
 	src/daemon/adapters.c src/daemon/adapters.h src/daemon/adapters_engine.c src/daemon/adapters_engine.h \
 	src/daemon/alone.c src/daemon/alone.h \
@@ -712,8 +719,6 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/attach_conn.c \
 	src/daemon/attach_job.c \
 	src/daemon/attach_memory.c \
-	src/daemon/config.c src/daemon/config.def src/daemon/config.h \
-	src/daemon/config_check.c \
 	src/daemon/confine.c src/daemon/confine.h src/daemon/syscalls.def \
 	src/daemon/control.c src/daemon/control.h \
 	src/daemon/core.c src/daemon/core.h \
@@ -788,7 +793,7 @@ if HAVE_CHECK
 check_PROGRAMS += tests/unit/config
 tests_unit_config_SOURCES = tests/unit/config.c
 tests_unit_config_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_config_LDADD = libgw_daemon.la libgw_gate.la libgw_trust.la libgw_base.la $(INIH_LIBS) $(CHECK_LIBS)
+tests_unit_config_LDADD = libgw_config.la libgw_trust.la libgw_base.la $(INIH_LIBS) $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/privileges
 tests_unit_privileges_SOURCES = tests/unit/privileges.c tests/unit/os.h tests/unit/unit.h
@@ -850,7 +855,7 @@ tests_crash_folders_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 endif
 check_PROGRAMS += tests/fuzz/config tests/fuzz/state
 tests_fuzz_config_SOURCES = tests/fuzz/config.c tests/fuzz/replay.c tests/fuzz/fuzz.h
-tests_fuzz_config_LDADD = libgw_daemon.la libgw_gate.la libgw_trust.la libgw_base.la $(INIH_LIBS)
+tests_fuzz_config_LDADD = libgw_config.la libgw_trust.la libgw_base.la $(INIH_LIBS)
 tests_fuzz_state_SOURCES = tests/fuzz/state.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_state_LDADD = $(DAEMON_LIBS)
 EXTRA_DIST += tests/fuzz/config.hex tests/fuzz/config.dict tests/fuzz/state.hex

@@ -19,6 +19,7 @@ allowed() {
 	case $1 in
 	base) echo "" ;;
 	weights | trust | wire) echo "base wire" ;;
+	config) echo "base trust" ;;
 	patch | export) echo "base weights" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
 	node) echo "base weights patch trust wire mesh swarm board engine gate" ;;
@@ -26,8 +27,8 @@ allowed() {
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
-	daemon) echo "base weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
-	tools) echo "base weights export patch trust wire io/os lib" ;;
+	daemon) echo "base config weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
+	tools) echo "base config weights export patch trust wire io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
@@ -62,7 +63,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
+layers="base weights export patch trust wire config mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
 mkdir "$work/io"
 for layer in $layers; do
 	[ -d "$src/src/$layer" ] || [ -d "$src/$layer" ] || continue

@@ -6,7 +6,7 @@
 #define GW_DAEMON_ALONE_H
 
 #include "base/file.h"
-#include "daemon/config.h"
+#include "config/config.h"
 #include "io/os/loop.h"
 
 struct gw_alone;

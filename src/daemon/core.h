@@ -8,7 +8,7 @@
 #ifndef GW_DAEMON_CORE_H
 #define GW_DAEMON_CORE_H
 
-#include "daemon/config.h"
+#include "config/config.h"
 #include "daemon/identity.h"
 #include "daemon/members.h"
 #include "daemon/notices.h"

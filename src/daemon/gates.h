@@ -7,7 +7,7 @@
 #ifndef GW_DAEMON_GATES_H
 #define GW_DAEMON_GATES_H
 
-#include "daemon/config.h"
+#include "config/config.h"
 #include "daemon/engines.h"
 #include "daemon/gate.h"
 

@@ -13,7 +13,7 @@
 #define GW_DAEMON_IDENTITY_H
 
 #include "base/file.h"
-#include "daemon/config.h"
+#include "config/config.h"
 #include "trust/key.h"
 #include "trust/member.h"
 #include "trust/notices.h"

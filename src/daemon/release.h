@@ -7,7 +7,7 @@
 #define GW_DAEMON_RELEASE_H
 
 #include "base/file.h"
-#include "daemon/config.h"
+#include "config/config.h"
 #include "trust/key.h"
 #include "trust/signed.h"
 

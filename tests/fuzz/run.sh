@@ -18,7 +18,7 @@ sources() {
 	for layer in base weights export patch wire trust gate engine board mesh swarm node; do
 		ls "$top/src/$layer"/*.c
 	done
-	ls "$top"/src/io/os/*.c "$top"/src/io/zmq/*.c "$top"/src/daemon/config*.c "$top"/src/daemon/identity.c \
+	ls "$top"/src/io/os/*.c "$top"/src/io/zmq/*.c "$top"/src/config/*.c "$top"/src/daemon/identity.c \
 		"$top"/src/daemon/publish_record.c "$top"/tests/bench/memfs.c "$top"/src/io/http/http.c \
 		"$top"/src/daemon/mirror_work.c "$top"/tests/crash/crash_*.c
 	for c in world net ids store check whole; do

@@ -1,4 +1,4 @@
-#include "daemon/config.h"
+#include "config/config.h"
 
 #include <string.h>
 
@@ -88,20 +88,26 @@ START_TEST(keys_must_fit_together)
 		{"[cost]\ne u = 1\n", "t.conf: cost = e u: a name"},
 		{"[publish]\nrelease_key = k\npolicy = good, b$d\n", "t.conf: publish.policy = b$d: a name"},
 		{"[network]\ncontrol = 7601\n", "t.conf: network.control = 7601: not an address to listen at"},
-		{"[network]\nbulk = 10.0.0.1:99999\n", "t.conf: network.bulk = 10.0.0.1:99999: not an address to listen"},
+		{"[network]\nbulk = 10.0.0.1:99999\n",
+		 "t.conf: network.bulk = 10.0.0.1:99999: not an address to listen"},
 		{"[network]\nbulk = 0.0.0.0:7601\n", "t.conf: network.control and network.bulk are both 0.0.0.0:7601"},
-		{"[network]\njoin = 0.0.0.0:7602\n", "t.conf: network.join = 0.0.0.0:7602: another socket listens there"},
-		{"[network]\ncontrol_any = 0.0.0.0:7601\nbulk_any = 1.2.3.4:1\n", "t.conf: network.control_any = 0.0.0.0:7601: not"},
-		{"[network]\nbulk_any = 1.2.3.4:7602\n", "t.conf: network.bulk_any can be reached, but network.control_any has no"},
-		{"[network]\ncontrol = 10.0.0.1:7601\n", "t.conf: network.control_region can be reached, but network.bulk_region"},
-		{"[network]\nmirror = ftp://a/b\n", "t.conf: network.mirror = ftp://a/b: not an address such as https://"},
+		{"[network]\njoin = 0.0.0.0:7602\n",
+		 "t.conf: network.join = 0.0.0.0:7602: another socket listens there"},
+		{"[network]\ncontrol_any = 0.0.0.0:7601\nbulk_any = 1.2.3.4:1\n",
+		 "t.conf: network.control_any = 0.0.0.0:7601: not"},
+		{"[network]\nbulk_any = 1.2.3.4:7602\n",
+		 "t.conf: network.bulk_any can be reached, but network.control_any has no"},
+		{"[network]\ncontrol = 10.0.0.1:7601\n",
+		 "t.conf: network.control_region can be reached, but network.bulk_region"},
+		{"[network]\nmirror = ftp://a/b\n",
+		 "t.conf: network.mirror = ftp://a/b: not an address such as https://"},
 		{"[network]\nmirror = https://\n", "t.conf: network.mirror = https://: not an address"},
 		{"[network]\nmirror = https://me:word@a/b\n", "t.conf: network.mirror holds a login; it belongs"},
 		{"[serve]\npolicy = p\n", "t.conf: serve.policy is set, so host.island must be too"},
 		{"[publish]\npolicy = p\n", "t.conf: publish.policy is set, so publish.release_key must be too"},
 		{"[publish]\nhead_renew = 100s\n", "t.conf: publish.head_renew must be at most half"},
-		{"[log]\nlevel = loud\n", "t.conf: log.level = loud: not error, warning"},
-		{"[log]\nform = xml\n", "t.conf: log.form = xml: not text or json"},
+		{"[log]\nlevel = loud\n", "t.conf:2: log.level = loud: not error, warning"},
+		{"[log]\nform = xml\n", "t.conf:2: log.form = xml: not text or json"},
 	};
 	static const char *const good[] = {
 		"[network]\ncontrol = 10.0.0.1:7601\nbulk = 10.0.0.1:7602\njoin = *:7603\n",
@@ -146,7 +152,7 @@ START_TEST(reload_is_all_or_nothing)
 	why.text[0] = 0;
 	ck_assert_int_eq(gw_config_parse(&next, "[cost]\nus = 5\n", 14, "n", NULL), 0);
 	ck_assert_int_eq(gw_config_reload(&c, &next, &why), GW_ECONFIG);
-	ck_assert_ptr_nonnull(strstr(why.text, "[cost]"));
+	ck_assert_ptr_nonnull(strstr(why.text, "cost.us"));
 	ck_assert_uint_eq(c.cost_count, 0);
 }
 END_TEST

@@ -5,7 +5,7 @@
 #ifndef GW_TESTS_DAEMON_WORLD_H
 #define GW_TESTS_DAEMON_WORLD_H
 
-#include "daemon/config.h"
+#include "config/config.h"
 #include "daemon/publish.h"
 #include "daemon/sink.h"
 #include "io/os/pool.h"

@@ -1,8 +1,7 @@
 /* What must hold of a configuration that the limits of single keys cannot say: names, addresses, and keys together. */
 #include <string.h>
 
-#include "daemon/config.h"
-#include "gate/route.h"
+#include "config/config.h"
 #include "trust/name.h"
 
 #define WRONG(...) gw_diag_set(why, GW_ECONFIG, __VA_ARGS__)
@@ -13,12 +12,23 @@ static int check_name(const char *key, const char *value, size_t max, struct gw_
 {
 	if (!value[0] || gw_name_ok(value, strlen(value), max))
 		return 0;
-	return WRONG("%s = %s: a name is of letters, digits, '.', '_' and '-', and begins with a letter or digit", key, value);
+	return WRONG("%s = %s: a name is of letters, digits, '.', '_' and '-', and begins with a letter or digit", key,
+		     value);
+}
+
+static int check_list(const char *key, const char names[GW_CONFIG_TEXT_MAX], struct gw_diag *why)
+{
+	char list[GW_CONFIG_TEXT_MAX], *save = NULL;
+	int err = 0;
+
+	memcpy(list, names, sizeof list);
+	for (char *name = strtok_r(list, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
+		err = check_name(key, name, sizeof list, why);
+	return err;
 }
 
 static int check_names(const struct gw_config *c, struct gw_diag *why)
 {
-	char list[GW_CONFIG_TEXT_MAX], *save = NULL;
 	int err = check_name("host.name", c->host_name, GW_NAME_MAX, why);
 
 	if (!err)
@@ -29,10 +39,9 @@ static int check_names(const struct gw_config *c, struct gw_diag *why)
 		err = check_name("serve.policy", c->serve_policy, sizeof c->serve_policy, why);
 	for (uint32_t i = 0; !err && i < c->cost_count; i++)
 		err = check_name("cost", c->costs[i].region, GW_NAME_MAX, why);
-	memcpy(list, c->publish_policy, sizeof list);
-	for (char *name = strtok_r(list, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
-		err = check_name("publish.policy", name, sizeof list, why);
-	return err;
+	if (!err)
+		err = check_list("serve.relay", c->serve_relay, why);
+	return err ? err : check_list("publish.policy", c->publish_policy, why);
 }
 
 /* --- addresses --- */
@@ -87,10 +96,12 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 	if (err)
 		return err;
 	if (same_socket(c->network_control, c->network_bulk))
-		return WRONG("network.control and network.bulk are both %s: each needs a port of its own", c->network_bulk);
+		return WRONG("network.control and network.bulk are both %s: each needs a port of its own",
+			     c->network_bulk);
 	if (c->network_join[0] &&
 	    (same_socket(c->network_join, c->network_control) || same_socket(c->network_join, c->network_bulk)))
-		return WRONG("network.join = %s: another socket listens there; it needs a port of its own", c->network_join);
+		return WRONG("network.join = %s: another socket listens there; it needs a port of its own",
+			     c->network_join);
 	return 0;
 }
 
@@ -139,31 +150,10 @@ static int check_mirror(const struct gw_config *c, struct gw_diag *why)
 		return 0;
 	if (strchr(url, '@')) /* this file is often read by others, and so are logs */
 		return WRONG("network.mirror holds a login; it belongs in the file that network.mirror_login names");
-	if ((!strncmp(url, "https://", 8) || !strncmp(url, "http://", 7)) && server[3] && !strpbrk(url, " ?#\\") && url[n - 1] != '/')
+	if ((!strncmp(url, "https://", 8) || !strncmp(url, "http://", 7)) && server[3] && !strpbrk(url, " ?#\\") &&
+	    url[n - 1] != '/')
 		return 0;
 	return WRONG("network.mirror = %s: not an address such as https://server/folder", url);
-}
-
-/* --- keys together --- */
-
-static int is_one_of(const char *text, const char *const words[])
-{
-	for (; *words; words++)
-		if (!strcmp(text, *words))
-			return 1;
-	return 0;
-}
-
-static int check_log(const struct gw_config *c, struct gw_diag *why)
-{
-	static const char *const levels[] = {"error", "warning", "notice", "info", "debug", NULL};
-	static const char *const forms[] = {"text", "json", NULL};
-
-	if (!is_one_of(c->log_level, levels))
-		return WRONG("log.level = %s: not error, warning, notice, info or debug", c->log_level);
-	if (!is_one_of(c->log_form, forms))
-		return WRONG("log.form = %s: not text or json", c->log_form);
-	return 0;
 }
 
 /* --- gates --- */
@@ -208,16 +198,8 @@ int gw_config_gates(struct gw_config_gates *out, const struct gw_config *cfg, st
 
 static int check_gate(const struct gw_config *c, struct gw_diag *why)
 {
-	static const char *const stale[] = {"serve", "refuse", NULL};
 	struct gw_config_gates gates;
-	enum gw_engine_kind kind;
 
-	if (gw_engine_kind_of(c->gate_kind, &kind))
-		return WRONG("gate.kind = %s: not generic, vllm or sglang", c->gate_kind);
-	if (!is_one_of(c->gate_stale, stale))
-		return WRONG("gate.stale = %s: not serve or refuse", c->gate_stale);
-	if (c->gate_unmet_status != 409 && c->gate_unmet_status != 429 && c->gate_unmet_status != 503)
-		return WRONG("gate.unmet_status = %llu: not 409, 429 or 503", (unsigned long long)c->gate_unmet_status);
 	if (c->gate_listen[0] && !c->serve_policy[0])
 		return WRONG("gate.listen is set, so serve.policy must be too");
 	return gw_config_gates(&gates, c, why);
@@ -232,22 +214,20 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 	if (!err)
 		err = check_mirror(c, why);
 	if (!err)
-		err = check_log(c, why);
-	if (!err)
 		err = check_gate(c, why);
 	if (err)
 		return err;
 	if (c->serve_policy[0] && !c->host_island[0])
-		return WRONG("serve.policy is set, so host.island must be too: what serves one version together; for one host, "
+		return WRONG("serve.policy is set, so host.island must be too: what serves one version together; for "
+			     "one host, "
 			     "its name");
 	if (c->publish_policy[0] && !c->publish_release_key[0])
 		return WRONG("publish.policy is set, so publish.release_key must be too");
-	if (strcmp(c->publish_base, "memory") && strcmp(c->publish_base, "file"))
-		return WRONG("publish.base is memory or file");
 	if (c->publish_listen[0] && (!c->publish_secret[0] || !c->publish_policy[0]))
 		return WRONG("publish.listen is set, so publish.policy and publish.secret must be too");
 	if (c->publish_head_renew > c->publish_head_expiry / 2)
-		return WRONG("publish.head_renew must be at most half of publish.head_expiry, or one late renewal makes every host "
+		return WRONG("publish.head_renew must be at most half of publish.head_expiry, or one late renewal "
+			     "makes every host "
 			     "stale");
 	return 0;
 }

@@ -1,0 +1,48 @@
+/* The rows of config.def, and their values as text. */
+#ifndef GW_CONFIG_KEYS_H
+#define GW_CONFIG_KEYS_H
+
+#include "config/config.h"
+
+enum gw_config_type {
+	GW_TYPE_TEXT,
+	GW_TYPE_PATH,
+	GW_TYPE_FLAG,
+	GW_TYPE_U64,
+	GW_TYPE_BYTES,
+	GW_TYPE_DURATION,
+	GW_TYPE_COSTS
+};
+
+struct gw_config_key {
+	const char *section, *name, *def, *help;
+	const char *choices; /* "a, b or c", or NULL */
+	enum gw_config_type type;
+	uint64_t min, max;
+	size_t offset;
+	int reload;
+};
+
+enum {
+#define GW_CONFIG(s, k, ...) GW_CONFIG_KEY_##s##_##k,
+#define GW_CHOICE GW_CONFIG
+#include "config/config.def"
+#undef GW_CONFIG
+#undef GW_CHOICE
+	GW_CONFIG_KEYS
+};
+
+extern const struct gw_config_key gw_config_keys[GW_CONFIG_KEYS];
+
+int gw_config_is_text(const struct gw_config_key *k);
+/* `name` is the key's, or the region of a cost. */
+int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char *name, const char *text,
+		  struct gw_diag *why);
+/* As a file has it; not of costs. */
+const char *gw_config_get(char buf[32], const struct gw_config *c, const struct gw_config_key *k);
+/* Unit and range, or the choices: "bytes, 16M to 1T". */
+const char *gw_config_range(char buf[96], const struct gw_config_key *k);
+/* The name of the key, or of a region, where the two differ in it; else NULL. */
+const char *gw_config_differs(const struct gw_config_key *k, const struct gw_config *a, const struct gw_config *b);
+
+#endif
