@@ -731,6 +731,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/gate_control.c \
 	src/daemon/gate_engine.c \
 	src/daemon/gate_listen.c \
+	src/daemon/gate_metrics.c \
 	src/daemon/gate_own.c \
 	src/daemon/gate_reply.c \
 	src/daemon/gate_request.c \
@@ -745,6 +746,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/links.c src/daemon/links.h \
 	src/daemon/local.c src/daemon/local.h \
 	src/daemon/members.c src/daemon/members.h \
+	src/daemon/metrics.c src/daemon/metrics.def src/daemon/metrics.h \
 	src/daemon/mirror.c src/daemon/mirror.h src/daemon/mirror_inside.h src/daemon/mirror_work.c \
 	src/daemon/notices.c src/daemon/notices.h \
 	src/daemon/objects.c src/daemon/objects.h \

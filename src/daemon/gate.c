@@ -1,6 +1,7 @@
 /* One gate's life, and its thread. */
 #include "daemon/gate.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -61,6 +62,11 @@ void gw_gate_counts(struct gw_gate *g, struct gw_gate_counts *out)
 #undef READ
 }
 
+const char *gw_gate_address(const struct gw_gate *g)
+{
+	return g->address;
+}
+
 /* --- life --- */
 
 static void *run(void *arg)
@@ -102,6 +108,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 	if (!g)
 		return GW_ENOMEM;
 	g->cfg = *cfg;
+	(void)snprintf(g->address, sizeof g->address, "%s", cfg->listen);
 	g->listen_fd = -1;
 	gw_gate_control_init(g);
 	g->sweep.fire = on_sweep;

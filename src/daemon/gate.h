@@ -12,6 +12,7 @@
 #include "gate/route.h"
 
 struct gw_gate;
+struct gw_scrape;
 
 struct gw_gate_config {
 	const char *listen;        /* host:port */
@@ -49,5 +50,9 @@ struct gw_gate_counts {
 	uint32_t clients, engine_connections;                            /* now */
 };
 void gw_gate_counts(struct gw_gate *g, struct gw_gate_counts *out);
+/* Adds its samples; any thread. name: the label gate, or NULL for none. */
+void gw_gate_metrics(struct gw_gate *g, struct gw_scrape *s, const char *name);
+/* Where it listens, as configured. */
+const char *gw_gate_address(const struct gw_gate *g);
 
 #endif

@@ -18,6 +18,7 @@
 #include "base/buf.h"
 #include "daemon/gate.h"
 #include "daemon/gate_socket.h"
+#include "daemon/metrics.h"
 #include "gate/adapters.h"
 #include "gate/control.h"
 #include "gate/http.h"
@@ -67,6 +68,7 @@ struct gw_gate_client {
 	struct gw_gate_bytes request;  /* what the engine is to get, and may have to get again … */
 	uint64_t sent_ns;              /* … soon after that */
 	struct gw_gate_engine *engine;
+	uint64_t asked_ns;
 	uint32_t slot;                 /* of the machine; it is asked, or has admitted the request */
 	uint8_t close;                 /* after this reply */
 	uint8_t old;                   /* HTTP/1.0 */
@@ -110,6 +112,7 @@ struct gw_gate_control {
 
 struct gw_gate {
 	struct gw_gate_config cfg;
+	char address[64];
 	struct gw_loop *loop;
 	pthread_t thread;
 
@@ -145,6 +148,7 @@ struct gw_gate {
 	/* Written by the gate's thread, read by any. */
 	_Atomic uint64_t admitted, refused[5], ended, requests, engine_failures, rx_bytes, tx_bytes, held_bytes;
 	_Atomic uint64_t client_n, engine_n;
+	struct gw_histogram waits, lags;
 };
 
 /* One writer: no locked instruction is needed. */

@@ -1,6 +1,4 @@
 /* The gate's own routes: proto/GATE.md, "Routes of the gate itself". */
-#include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "daemon/gate_inside.h"
@@ -65,54 +63,18 @@ static void admit(struct gw_gate_client *c, const struct gw_http_head *h)
 	ok(c, "text/plain", "", 0);
 }
 
-/* --- metrics --- */
-
-static void metric(struct gw_wr *w, const char *name, const char *kind, const char *help, uint64_t v)
-{
-	gw_wr_print(w, "# HELP godwit_gate_%s %s\n# TYPE godwit_gate_%s %s\ngodwit_gate_%s %" PRIu64 "\n", name, help,
-		    name, kind, name, v);
-}
-
-static void counts(struct gw_wr *w, const struct gw_gate_counts *n)
-{
-	static const char *const why[] = {"not_yet", "never", "down", "stale", "full"};
-
-	metric(w, "requests_total", "counter", "Requests with a clean head.", n->requests);
-	metric(w, "admitted_total", "counter", "Versioned requests that the engine was sent.", n->admitted);
-	gw_wr_print(w, "# HELP godwit_gate_refused_total Versioned requests refused.\n# TYPE godwit_gate_refused_total "
-		       "counter\n");
-	for (size_t i = 0; i < sizeof why / sizeof why[0]; i++)
-		gw_wr_print(w, "godwit_gate_refused_total{why=\"%s\"} %" PRIu64 "\n", why[i], n->refused[i]);
-	metric(w, "ended_total", "counter", "Requests ended since their version did.", n->ended);
-	metric(w, "engine_failures_total", "counter", "Replies that the engine did not begin or broke off.",
-	       n->engine_failures);
-	metric(w, "received_bytes_total", "counter", "Bytes from clients.", n->rx_bytes);
-	metric(w, "sent_bytes_total", "counter", "Bytes to clients.", n->tx_bytes);
-	metric(w, "held_bytes", "gauge", "Bytes of requests held.", n->held_bytes);
-	metric(w, "clients", "gauge", "Connections of clients.", n->clients);
-	metric(w, "engine_connections", "gauge", "Connections to the engine.", n->engine_connections);
-}
-
 static void metrics(struct gw_gate_client *c)
 {
-	struct gw_gate_counts n;
-	struct gw_admit_view v;
+	struct gw_scrape s;
 	struct gw_wr body;
 
-	gw_gate_counts(c->g, &n);
-	gw_gate_view(c->g, &v);
-	gw_wr_init(&body, 64 * 1024);
-	counts(&body, &n);
-	metric(&body, "ready", "gauge", "Whether a request without constraints is admitted.", (uint64_t)v.serves);
-	metric(&body, "running", "gauge", "Versioned requests at the engine.", v.admitted);
-	metric(&body, "bound", "gauge", "Of them, those that a commit waits for.", v.bound);
-	metric(&body, "waiting", "gauge", "Requests that wait for their version.", v.waiting);
-	if (v.high != GW_WANT_ANY)
-		metric(&body, "version", "gauge", "Policy version served.", v.high);
-	if (v.newest != GW_WANT_ANY)
-		metric(&body, "newest_version", "gauge", "Newest policy version known.", v.newest);
+	gw_wr_init(&body, GW_METRICS_TEXT_MAX);
+	gw_scrape_begin(&s);
+	gw_gate_metrics(c->g, &s, NULL);
+	gw_scrape_end(&s, &body);
+	c->g->text.err = body.err;
 	gw_wr_print(&c->g->text, "HTTP/1.1 200 OK\r\n");
-	ok(c, "text/plain; version=0.0.4", (const char *)body.p, body.n);
+	ok(c, GW_METRICS_TYPE, (const char *)body.p, body.n);
 	gw_wr_free(&body);
 }
 

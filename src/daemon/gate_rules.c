@@ -80,6 +80,7 @@ int gw_gate_rules_ask(struct gw_gate_client *c)
 	/* Those that rest stand behind the free ones. */
 	g->slots[g->slot_n] = g->slots[g->slot_n + g->resting_n];
 	g->by_slot[c->slot] = c;
+	c->asked_ns = gw_loop_now_ns(g->loop);
 	pthread_mutex_lock(&g->lock);
 	step(g, &ev);
 	pthread_mutex_unlock(&g->lock);
@@ -137,6 +138,17 @@ static void on_timer(void *ctx)
 	gw_gate_settle(g);
 }
 
+static void admitted(struct gw_gate_client *c, const struct gw_admit_action *a)
+{
+	struct gw_gate *g = c->g;
+
+	gw_gate_count(&g->admitted, 1);
+	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->loop) - c->asked_ns);
+	if (a->lag != GW_WANT_ANY)
+		gw_histogram_versions(&g->lags, a->lag);
+	gw_gate_versioned_admitted(c);
+}
+
 static void refused(struct gw_gate_client *c, const struct gw_admit_action *a)
 {
 	gw_gate_count(&c->g->refused[a->refusal], 1);
@@ -153,8 +165,7 @@ static void act(struct gw_gate *g, const struct gw_admit_action *a)
 		return; /* it left meanwhile */
 	switch (a->kind) {
 	case GW_AA_ADMIT:
-		gw_gate_count(&g->admitted, 1);
-		gw_gate_versioned_admitted(c);
+		admitted(c, a);
 		break;
 	case GW_AA_REFUSE:
 		refused(c, a);

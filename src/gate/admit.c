@@ -202,13 +202,15 @@ int gw_admit_would(const struct gw_admit *a, const struct gw_want *want, uint64_
 static void admit(struct gw_admit *a, uint32_t slot, struct gw_admit_actions *out)
 {
 	struct request *r = &a->v[slot];
+	struct gw_admit_action *yes = act(out, GW_AA_ADMIT);
 
 	memcpy(r->span.run, a->run, sizeof r->span.run);
 	r->span.start = a->low;
 	r->span.end = a->high;
 	r->bound = r->ended = 0;
 	put(a, &a->admitted, slot, ADMITTED);
-	act(out, GW_AA_ADMIT)->slot = slot;
+	yes->slot = slot;
+	yes->lag = a->any_newest && is_same(a->newest_run, a->run) ? a->newest - gw_min_u64(a->low, a->newest) : GW_WANT_ANY;
 }
 
 static void refuse(uint32_t slot, const struct gw_admit_action *no, struct gw_admit_actions *out)

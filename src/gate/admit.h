@@ -64,7 +64,7 @@ enum gw_denial {
 };
 
 enum gw_admit_action_kind {
-	GW_AA_ADMIT,  /* slot: gw_admit_span tells the version to name */
+	GW_AA_ADMIT,  /* slot, lag (behind the newest of its run, or GW_WANT_ANY): gw_admit_span tells the version to name */
 	GW_AA_REFUSE, /* slot, refusal, target (the version waited for, or GW_WANT_ANY), retry_ns */
 	GW_AA_ENDED,  /* slot */
 	GW_AA_READY,  /* run, version: the engine may change to it from now on */
@@ -77,7 +77,7 @@ struct gw_admit_action {
 	uint32_t slot;
 	enum gw_denial refusal;
 	uint8_t run[16];
-	uint64_t version, target, retry_ns, at_ns;
+	uint64_t version, target, lag, retry_ns, at_ns;
 };
 
 /* Grown by the machine, emptied by the caller between steps. */

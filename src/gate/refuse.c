@@ -140,6 +140,13 @@ static const char *down_text(enum gw_admit_down down)
 	return "no engine is attached";
 }
 
+const char *gw_denial_name(enum gw_denial why)
+{
+	static const char *const names[] = {"not_yet", "never", "down", "stale", "full"};
+
+	return names[why];
+}
+
 /* A version, or null, as a member. */
 static void add_version(struct reply *r, const char *name, uint64_t version)
 {
