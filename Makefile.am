@@ -533,7 +533,7 @@ libgw_node_la_SOURCES = \
 	src/node/status.c \
 	src/node/wishes.c \
 	src/node/words.c
-EXTRA_DIST += src/node/README
+EXTRA_DIST += src/node/README proto/HEALTH.md src/report/ledger.h src/report/report.h src/daemon/surveys.h
 NODE_LIBS = libgw_node.la libgw_swarm.la libgw_board.la libgw_mesh.la libgw_engine.la libgw_trust.la libgw_wire.la libgw_base.la
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/node

@@ -21,14 +21,15 @@ allowed() {
 	weights | trust | wire) echo "base wire" ;;
 	config) echo "base trust" ;;
 	patch | export) echo "base weights" ;;
+	report) echo "base trust wire" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
-	node) echo "base weights patch trust wire mesh swarm board engine gate" ;;
+	node) echo "base weights patch trust wire report mesh swarm board engine gate" ;;
 	io/os) echo "base weights patch trust wire" ;;
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
-	daemon) echo "base config weights export patch trust wire mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
-	tools) echo "base config weights export patch trust wire io/os lib" ;;
+	daemon) echo "base config weights export patch trust wire report mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
+	tools) echo "base config weights export patch trust wire report io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }

@@ -61,6 +61,8 @@ struct gw_core {
 	struct gw_island *island;
 	struct gw_engine_requests *engine_requests;
 	struct gw_requests *requests;
+	struct gw_surveys *surveys;
+	struct gw_history *history;
 	struct gw_control *control;
 	struct gw_release *release;
 	struct gw_publisher *publishers[GW_CORE_PUBLISHERS_MAX];
@@ -73,6 +75,7 @@ struct gw_core {
 	struct gw_told told;
 	struct gw_timer expire_timer;
 	struct gw_trim trim;
+	int draining; /* the gates are out of service by order: health says so */
 	int busy, stopping;
 	int unread; /* the disk did not give all manifests yet */
 };

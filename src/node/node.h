@@ -43,6 +43,7 @@ enum {
 #define GW_NODE_HEALTH_WAIT (3 * GW_MESH_SECOND)
 #define GW_NODE_KEEP_EVERY (10 * GW_MESH_SECOND)
 
+struct gw_ledger;
 struct gw_node;
 
 /* Limits that can change while it runs; 0: none. */
@@ -76,6 +77,8 @@ const struct gw_mesh *gw_node_mesh(const struct gw_node *n);
 const struct gw_board *gw_node_board(const struct gw_node *n);
 const struct gw_swarm *gw_node_swarm(const struct gw_node *n);
 const struct gw_flip *gw_node_flip(const struct gw_node *n);
+/* report/ledger.h. The node notes what is heard and fetched; what engines do, the owner notes. */
+struct gw_ledger *gw_node_ledger(struct gw_node *n);
 
 /* Sets what this host says about a policy (found by its name): engine, ranks, staged, last_apply_ns, last_pause_ns,
  * last_error, and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is

@@ -53,7 +53,7 @@ enum gw_event_kind {
 	/* Between two hosts there is one link, usable by both, while either has asked to keep it. LINK_DOWN ends
 	 * what both asked: who still wants it asks again. */
 	GW_EV_LEAVE,        /* this host is about to stop: say good-bye */
-	GW_EV_HEALTH,       /* key: somebody asks how the whole mesh is; answered by the action HEALTH */
+	GW_EV_HEALTH,       /* key, msg (a ctl_mesh, or NULL for all): how is the mesh? answered by the action HEALTH */
 	GW_EV_MEMBER_RECORD,/* record, host, key: a verified member record; answers VERIFY_MEMBER, or host is
 	                     * GW_HOST_NONE and it comes from the join socket or is this host's own, renewed */
 	GW_EV_NOTICE,       /* raw, host: a notice (trust/notice.h) that was verified and is kept; host GW_HOST_SELF: told here */
@@ -145,7 +145,7 @@ enum gw_action_kind {
 	GW_ACT_PIECE_CHECK, /* host, object, piece: all blocks stored, verify; answers PIECE_OK or PIECE_BAD */
 	GW_ACT_PATH,	    /* object, version: the next transition to stage is whole in the store */
 	GW_ACT_FLIP,	    /* flip: what the engines of this host are to do with their island */
-	GW_ACT_HEALTH,	    /* key, msg: a status_reply with every host's records; answers the event HEALTH */
+	GW_ACT_HEALTH,	    /* key, msg: a status_reply with every host's records, NULL if too many ask; answers the event HEALTH */
 	GW_ACT_LOG,	    /* log, host */
 };
 

@@ -1,0 +1,61 @@
+/*
+ * One host's ledger: what became of each version here, and when (proto/HEALTH.md). Bounded: what was published first
+ * goes first. A zeroed one is empty. Entries stay where they are until the next one is opened.
+ */
+#ifndef GW_REPORT_LEDGER_H
+#define GW_REPORT_LEDGER_H
+
+#include "base/buf.h"
+#include "trust/manifest.h"
+#include "wire/msg.h"
+
+enum { GW_LEDGER_POLICY_MAX = 256, GW_LEDGER_MAX = 1024, GW_LEDGER_ERROR_MAX = 200, GW_LEDGER_FILE_MAX = 1 << 20 };
+
+enum gw_ledger_step { GW_LEDGER_HEARD, GW_LEDGER_FETCHED, GW_LEDGER_STAGED, GW_LEDGER_SERVING, GW_LEDGER_STEPS };
+
+/* What travels, with the error. */
+struct gw_ledger_facts {
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+	uint64_t published_ns, at_ns[GW_LEDGER_STEPS]; /* since the epoch; 0: never */
+	uint64_t pause_ns;			       /* the longest of its engines'; 0: no commit led here */
+	uint64_t patch_bytes, border_bytes, catch_up_bytes;
+	uint32_t checks_passed, checks_failed, scrubs;
+	uint8_t published_here, anchor;
+};
+
+struct gw_ledger_entry {
+	struct gw_ledger_facts is;
+	char policy[GW_POLICY_NAME_MAX + 1], error[GW_LEDGER_ERROR_MAX + 1];
+	uint8_t news; /* a bit for each step that the owner has not logged yet, and GW_LEDGER_PUBLISHED */
+};
+enum { GW_LEDGER_PUBLISHED = 1 << GW_LEDGER_STEPS };
+
+struct gw_ledger {
+	struct gw_ledger_entry *v; /* in order of publication */
+	size_t n, cap;
+	int changed; /* for the owner to clear */
+};
+
+void gw_ledger_free(struct gw_ledger *l);
+/* NULL where there is none. */
+struct gw_ledger_entry *gw_ledger_find(const struct gw_ledger *l, const uint8_t run[GW_RUN_BYTES], uint64_t version);
+/* The entry of the version that m ends in, made where missing. NULL for an adapter, for what is older than all that is
+ * kept, and without memory: the next two take that. */
+struct gw_ledger_entry *gw_ledger_open(struct gw_ledger *l, const struct gw_manifest *m);
+/* The first time counts. */
+void gw_ledger_reach(struct gw_ledger *l, struct gw_ledger_entry *e, enum gw_ledger_step step, uint64_t wall_ns);
+void gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
+
+/* The entries that q asks for, as many as w has room for; run: of the record that carries them. */
+void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
+		    struct gw_wr *w);
+/* The next of them: 1, or 0 at the end. The error is any bytes. */
+int gw_ledger_unpack(struct gw_rd *r, const uint8_t run[GW_RUN_BYTES], struct gw_ledger_facts *f,
+		     struct gw_text *error);
+
+void gw_ledger_write(const struct gw_ledger *l, struct gw_wr *w);
+/* Into an empty one, which stays so on GW_EMALFORMED. */
+int gw_ledger_read(struct gw_ledger *l, const uint8_t *p, size_t n);
+
+#endif
