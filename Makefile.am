@@ -427,6 +427,7 @@ libgw_gate_la_SOURCES = \
 	src/gate/skim.c src/gate/skim.h \
 	src/gate/splice.c src/gate/splice.h \
 	src/gate/stamp.c src/gate/stamp.h \
+	src/gate/trace.c src/gate/trace.h \
 	src/gate/want.c src/gate/want.h
 EXTRA_DIST += src/gate/README proto/GATE.md
 if HAVE_CHECK

@@ -19,6 +19,7 @@ static int relabel(struct gw_gate_client *c, struct gw_splice_range word)
 static void refuse(struct gw_gate_client *c, int err, const char *text)
 {
 	if (err == GW_ENOTREADY || err == GW_EBASE) {
+		gw_gate_request_log(c, text);
 		gw_adapter_refusal_write(&c->g->text, text, err == GW_EBASE, c->g->cfg.unmet_status, c->close);
 		gw_gate_client_answer(c);
 	} else {

@@ -63,6 +63,7 @@ static void close_now(struct gw_gate_client *c)
 	gw_loop_unwatch(c->watch);
 	(void)close(c->fd);
 	c->stage = GW_GATE_GONE;
+	gw_gate_under_way(c, 0);
 	*c->link = c->next;
 	if (c->next)
 		c->next->link = c->link;
@@ -112,6 +113,8 @@ static void next(struct gw_gate_client *c)
 {
 	uint64_t now_ns = gw_loop_now_ns(c->g->loop);
 
+	gw_gate_under_way(c, 0);
+	c->trace_id[0] = 0;
 	if (c->close && c->body.done) {
 		gw_gate_client_gone(c);
 		return;

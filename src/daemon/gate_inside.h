@@ -25,6 +25,7 @@
 #include "gate/refuse.h"
 #include "gate/splice.h"
 #include "gate/stamp.h"
+#include "gate/trace.h"
 #include "io/os/loop.h"
 
 enum {
@@ -70,6 +71,8 @@ struct gw_gate_client {
 	struct gw_gate_engine *engine;
 	uint64_t asked_ns;
 	uint32_t slot;                 /* of the machine; it is asked, or has admitted the request */
+	char trace_id[GW_TRACE_ID_BYTES];
+	uint8_t under_way;             /* counted as such */
 	uint8_t close;                 /* after this reply */
 	uint8_t old;                   /* HTTP/1.0 */
 	uint8_t only_head;             /* HEAD */
@@ -121,6 +124,7 @@ struct gw_gate {
 	struct gw_admit_actions said;
 	struct gw_post post;
 	int posted;
+	atomic_int drained;            /* as the machine was told */
 	struct gw_adapter_table adapters; /* under the same lock */
 
 	struct gw_admit_actions doing;
@@ -147,7 +151,7 @@ struct gw_gate {
 
 	/* Written by the gate's thread, read by any. */
 	_Atomic uint64_t admitted, refused[5], ended, requests, engine_failures, rx_bytes, tx_bytes, held_bytes;
-	_Atomic uint64_t client_n, engine_n;
+	_Atomic uint64_t client_n, engine_n, under_way;
 	struct gw_histogram waits, lags;
 };
 
@@ -155,6 +159,13 @@ struct gw_gate {
 static inline void gw_gate_count(_Atomic uint64_t *count, uint64_t by)
 {
 	atomic_store_explicit(count, atomic_load_explicit(count, memory_order_relaxed) + by, memory_order_relaxed);
+}
+
+/* From when the engine is to get a request until its reply has left: what a drain waits for. */
+static inline void gw_gate_under_way(struct gw_gate_client *c, uint8_t is)
+{
+	gw_gate_count(&c->g->under_way, (uint64_t)is - c->under_way);
+	c->under_way = is;
 }
 
 /* g->text was sent or copied, or did not get what was written: it is empty again. */
@@ -210,6 +221,8 @@ size_t gw_gate_request_take(struct gw_gate_client *c, const uint8_t *p, size_t n
 /* All that has come was taken. */
 void gw_gate_request_push(struct gw_gate_client *c);
 void gw_gate_request_fail(struct gw_gate_client *c, enum gw_answer what, const char *text);
+/* For the log, with the trace id: the request was turned away, or failed after it had been let through. */
+void gw_gate_request_log(const struct gw_gate_client *c, const char *text);
 /* The engine has it: what it was sent is let go. */
 void gw_gate_request_sent(struct gw_gate_client *c);
 /* Gives back what only the request needed. */

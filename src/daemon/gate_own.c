@@ -50,6 +50,7 @@ static void admit(struct gw_gate_client *c, const struct gw_http_head *h)
 
 	if (gw_gate_rules_would(c->g, &c->want, &no)) {
 		gw_gate_view(c->g, &view);
+		gw_gate_request_log(c, gw_denial_text(no.refusal, view.down));
 		gw_refusal_write(&c->g->text, &no, &view, c->g->cfg.unmet_status, deny, c->close);
 		gw_gate_client_answer(c);
 		return;

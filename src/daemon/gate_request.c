@@ -2,18 +2,29 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/log.h"
 #include "daemon/gate_inside.h"
 
 #define ACCEPT "policy-version-accept"
 
 /* --- answers of ours --- */
 
+void gw_gate_request_log(const struct gw_gate_client *c, const char *text)
+{
+	const char *trace_id = c->trace_id[0] ? c->trace_id : NULL;
+
+	if (c->under_way)
+		GW_LOG(request_failed, "gate", c->g->address, "trace_id", trace_id, "reason", text, NULL);
+	else
+		GW_LOG(request_refused, "gate", c->g->address, "trace_id", trace_id, "reason", text, NULL);
+}
+
 void gw_gate_request_fail(struct gw_gate_client *c, enum gw_answer what, const char *why)
 {
 	c->close |= !c->body.done;
 	if (c->engine)
 		gw_gate_engine_release(c->engine, 0);
-	gw_answer_write(&c->g->text, what, why && *why ? why : NULL, c->close);
+	gw_gate_request_log(c, gw_answer_write(&c->g->text, what, why && *why ? why : NULL, c->close));
 	gw_gate_client_answer(c);
 }
 
@@ -104,6 +115,9 @@ static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
 	c->begun = 0;
 	gw_http_body_init(&c->body, h);
 	c->route = gw_route_find(c->g->cfg.kind, h->method, h->target);
+	if (c->route == GW_ROUTE_PASSED && c->g->drained && gw_route_is_probe(h->target))
+		c->route = GW_ROUTE_READYZ;
+	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
 		malformed(c, GW_EUNSUP, "no other protocol is spoken here");
 	else if (c->route == GW_ROUTE_BLOCKED)
@@ -194,6 +208,7 @@ void gw_gate_request_push(struct gw_gate_client *c)
 		gw_gate_versioned_ask(c);
 	} else if (c->stage == GW_GATE_PASS) {
 		c->stage = c->body.done ? GW_GATE_BUSY : GW_GATE_PASS;
+		gw_gate_under_way(c, 1);
 		gw_gate_engine_push(c);
 	}
 }

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "daemon/gate_inside.h"
 #include "io/os/clock.h"
 
@@ -55,6 +56,17 @@ void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out)
 	pthread_mutex_lock(&g->lock);
 	gw_admit_view(g->admit, out);
 	pthread_mutex_unlock(&g->lock);
+}
+
+uint32_t gw_gate_drain(struct gw_gate *g, int on)
+{
+	struct gw_admit_event ev = {.kind = GW_AE_DRAINED, .drained = on};
+	struct gw_admit_view view;
+
+	g->drained = on;
+	gw_gate_tell(g, &ev);
+	gw_gate_view(g, &view); /* it may have admitted one that the gate's thread has yet to count */
+	return (uint32_t)gw_max_u64(view.admitted, g->under_way);
 }
 
 int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw_admit_action *refusal)
@@ -143,6 +155,7 @@ static void admitted(struct gw_gate_client *c, const struct gw_admit_action *a)
 	struct gw_gate *g = c->g;
 
 	gw_gate_count(&g->admitted, 1);
+	gw_gate_under_way(c, 1);
 	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->loop) - c->asked_ns);
 	if (a->lag != GW_WANT_ANY)
 		gw_histogram_versions(&g->lags, a->lag);

@@ -35,6 +35,8 @@ void gw_gate_versioned_refused(struct gw_gate_client *c, const struct gw_admit_a
 	struct gw_admit_view view;
 
 	gw_gate_view(c->g, &view);
+	c->close |= c->g->drained != 0; /* a balancer of connections sends the next one elsewhere */
+	gw_gate_request_log(c, gw_denial_text(no->refusal, view.down));
 	gw_refusal_write(&c->g->text, no, &view, c->g->cfg.unmet_status, 0, c->close);
 	gw_gate_client_answer(c);
 }
@@ -97,6 +99,7 @@ void gw_gate_versioned_ended(struct gw_gate_client *c)
 		gw_gate_request_fail(c, GW_ANSWER_ENDED, NULL);
 		return;
 	}
+	gw_gate_request_log(c, "its version ended in the middle of the reply");
 	if (c->stamp.kind == GW_STAMP_EVENTS) {
 		struct gw_wr *w = &c->g->text;
 		char size[24];

@@ -38,6 +38,7 @@ struct gw_admit {
 	uint8_t up;              /* the engine computes, with a version from low to high of the run */
 	enum gw_admit_down down; /* else */
 	uint8_t silent;          /* it takes no requests all the same */
+	uint8_t drained;         /* or is to get none */
 	uint8_t run[16];
 	uint64_t low, high;      /* … around this one, while it is changed: */
 	uint64_t served;
@@ -177,7 +178,7 @@ static int judge(const struct gw_admit *a, const struct gw_want *w, uint64_t now
 {
 	no->target = target_of(a, w);
 	no->retry_ns = retry_of(a, now_ns);
-	if (!a->up || a->silent) {
+	if (!a->up || a->silent || a->drained) {
 		no->refusal = GW_REFUSE_DOWN;
 		return 1;
 	}
@@ -227,7 +228,7 @@ static uint64_t wait_of(const struct gw_admit *a, const struct gw_want *w, enum 
 {
 	if (refusal == GW_REFUSE_DOWN && ((!a->up && a->down == GW_DOWN_POISONED) || w->wait_ns == GW_WANT_ANY))
 		return 0;
-	if (refusal != GW_REFUSE_DOWN && refusal != GW_REFUSE_NOT_YET)
+	if (a->drained || (refusal != GW_REFUSE_DOWN && refusal != GW_REFUSE_NOT_YET))
 		return 0;
 	return w->wait_ns == GW_WANT_ANY ? a->cfg.wait_ns : gw_min_u64(w->wait_ns, a->cfg.wait_max_ns);
 }
@@ -395,6 +396,12 @@ static void down(struct gw_admit *a, const struct gw_admit_event *ev, struct gw_
 	look_again(a, ev->now_ns, out);
 }
 
+static void drained(struct gw_admit *a, const struct gw_admit_event *ev, struct gw_admit_actions *out)
+{
+	a->drained = !!ev->drained;
+	look_again(a, ev->now_ns, out);
+}
+
 static void silent(struct gw_admit *a, const struct gw_admit_event *ev, struct gw_admit_actions *out)
 {
 	a->silent = !!ev->silent;
@@ -452,6 +459,7 @@ int gw_admit_step(struct gw_admit *a, const struct gw_admit_event *ev, struct gw
 	case GW_AE_DOWN: down(a, ev, out); break;
 	case GW_AE_PREPARE: prepare(a, ev, out); break;
 	case GW_AE_SILENT: silent(a, ev, out); break;
+	case GW_AE_DRAINED: drained(a, ev, out); break;
 	case GW_AE_NEWEST: newest(a, ev, out); break;
 	case GW_AE_ASK:
 		assert(ev->slot < a->cfg.slots);
@@ -486,7 +494,7 @@ void gw_admit_view(const struct gw_admit *a, struct gw_admit_view *out)
 
 	gw_want_any(&any);
 	*out = (struct gw_admit_view){.low = GW_WANT_ANY, .high = GW_WANT_ANY, .newest = GW_WANT_ANY,
-				       .down = a->up ? GW_DOWN_SILENT : a->down};
+				       .down = a->drained ? GW_DOWN_DRAINED : a->up ? GW_DOWN_SILENT : a->down};
 	out->serves = !judge(a, &any, 0, &no);
 	out->why = no.refusal;
 	if (a->up) {

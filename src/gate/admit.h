@@ -40,9 +40,10 @@ enum gw_admit_event_kind {
 	GW_AE_ASK,     /* slot, want */
 	GW_AE_END,     /* slot */
 	GW_AE_TIMER,
+	GW_AE_DRAINED, /* drained: out of service by order; nobody is admitted, and nobody waits */
 };
 
-enum gw_admit_down { GW_DOWN_ENGINE, GW_DOWN_UNPROVEN, GW_DOWN_WAITING, GW_DOWN_POISONED, GW_DOWN_SILENT };
+enum gw_admit_down { GW_DOWN_ENGINE, GW_DOWN_UNPROVEN, GW_DOWN_WAITING, GW_DOWN_POISONED, GW_DOWN_SILENT, GW_DOWN_DRAINED };
 
 struct gw_admit_event {
 	enum gw_admit_event_kind kind;
@@ -52,7 +53,7 @@ struct gw_admit_event {
 	uint8_t run[16];
 	uint64_t version, eta_ns;
 	enum gw_admit_down down;
-	int halted, stale, silent;
+	int halted, stale, silent, drained;
 };
 
 enum gw_denial {

@@ -91,7 +91,7 @@ static void write_reply(struct gw_wr *w, const struct reply *r, const struct gw_
 	gw_wr_free(&body);
 }
 
-void gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close)
+const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close)
 {
 	static const struct reply rows[] = {
 		[GW_ANSWER_MALFORMED] = {400, "BadRequest", "this is no clean HTTP/1.1", 0, 0, 1, ""},
@@ -113,6 +113,7 @@ void gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int
 		r.text = text;
 	r.close |= close;
 	write_reply(w, &r, NULL, 0);
+	return r.text;
 }
 
 void gw_adapter_refusal_write(struct gw_wr *w, const char *text, int never, unsigned unmet_status, int close)
@@ -134,6 +135,8 @@ static const char *down_text(enum gw_admit_down down)
 		return "what the engine serves cannot be proven: it is poisoned until it is";
 	case GW_DOWN_SILENT:
 		return "the engine does not answer, or is paused though no commit is under way";
+	case GW_DOWN_DRAINED:
+		return "this host is drained: out of service until godwit drain --undo";
 	case GW_DOWN_ENGINE:
 		break;
 	}
@@ -145,6 +148,18 @@ const char *gw_denial_name(enum gw_denial why)
 	static const char *const names[] = {"not_yet", "never", "down", "stale", "full"};
 
 	return names[why];
+}
+
+const char *gw_denial_text(enum gw_denial why, enum gw_admit_down down)
+{
+	static const char *const texts[] = {
+		[GW_REFUSE_NOT_YET] = "a version that the request accepts is on its way",
+		[GW_REFUSE_NEVER] = "no version that the request accepts can still come here",
+		[GW_REFUSE_STALE] = "nothing fresh is known of the newest version",
+		[GW_REFUSE_FULL] = "too many requests wait",
+	};
+
+	return why == GW_REFUSE_DOWN ? down_text(down) : texts[why];
 }
 
 /* A version, or null, as a member. */
@@ -162,8 +177,6 @@ static void of_version(struct reply *r, const struct gw_admit_action *refusal, c
 {
 	r->type = "WeightVersionNotReady";
 	r->never = refusal->refusal == GW_REFUSE_NEVER;
-	r->text = r->never ? "no version that the request accepts can still come here"
-			   : "a version that the request accepts is on its way";
 	add_version(r, "target_version", refusal->target);
 	add_version(r, "applied", view->low);
 	(void)strcat(r->more, r->never ? ", \"retryable\": false" : ", \"retryable\": true");
@@ -175,6 +188,7 @@ void gw_refusal_write(struct gw_wr *w, const struct gw_admit_action *refusal, co
 	struct reply r = {.status = 503, .type = "EngineUnavailable", .retry_ns = refusal->retry_ns, .close = close};
 	struct gw_admit_span span = {.start = view->low, .end = view->high};
 
+	r.text = gw_denial_text(refusal->refusal, view->down);
 	switch (refusal->refusal) {
 	case GW_REFUSE_NOT_YET:
 	case GW_REFUSE_NEVER:
@@ -182,15 +196,11 @@ void gw_refusal_write(struct gw_wr *w, const struct gw_admit_action *refusal, co
 		of_version(&r, refusal, view);
 		break;
 	case GW_REFUSE_DOWN:
-		r.text = down_text(view->down);
-		break;
 	case GW_REFUSE_STALE:
-		r.text = "nothing fresh is known of the newest version";
 		break;
 	case GW_REFUSE_FULL:
 		r.status = 429;
 		r.type = "QueueFull";
-		r.text = "too many requests wait";
 		break;
 	}
 	if (deny)

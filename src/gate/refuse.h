@@ -22,13 +22,14 @@ enum gw_answer {
 };
 
 /* Writes a whole reply, head and JSON body, to a request. text: for people, or NULL for the table's. close: it ends the
- * connection. */
-void gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close);
+ * connection. Returns the text that it said. */
+const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close);
 /* What the machine refused. unmet_status: for versions that are not here; deny: that status in place of any other, or 0. */
 void gw_refusal_write(struct gw_wr *w, const struct gw_admit_action *refusal, const struct gw_admit_view *view,
 		      unsigned unmet_status, unsigned deny, int close);
-/* One word, for metrics and the log. */
+/* One word, for metrics; and for people. */
 const char *gw_denial_name(enum gw_denial why);
+const char *gw_denial_text(enum gw_denial why, enum gw_admit_down down);
 /* The adapter that it names is not loaded. never: nor will it be. */
 void gw_adapter_refusal_write(struct gw_wr *w, const char *text, int never, unsigned unmet_status, int close);
 /* "Policy-Run: …\r\n…": of an admitted request, each line ended. */

@@ -75,10 +75,23 @@ static int takes_path(const struct row *row, struct gw_http_text path)
 	return path.n > n && !memcmp(path.p, row->path, n) && is_plain(path.p + n, path.n - n);
 }
 
-enum gw_route gw_route_find(enum gw_engine_kind kind, struct gw_http_text method, struct gw_http_text target)
+static struct gw_http_text path_of(struct gw_http_text target)
 {
 	const char *query = memchr(target.p, '?', target.n);
-	struct gw_http_text path = {target.p, query ? (size_t)(query - target.p) : target.n};
+
+	return (struct gw_http_text){target.p, query ? (size_t)(query - target.p) : target.n};
+}
+
+int gw_route_is_probe(struct gw_http_text target)
+{
+	struct gw_http_text path = path_of(target);
+
+	return same(path, "/health") || same(path, "/health_generate") || same(path, "/ping");
+}
+
+enum gw_route gw_route_find(enum gw_engine_kind kind, struct gw_http_text method, struct gw_http_text target)
+{
+	struct gw_http_text path = path_of(target);
 
 	for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++)
 		if (rows[i].kinds >> kind & 1 && takes_method(&rows[i], method) && takes_path(&rows[i], path))

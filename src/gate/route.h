@@ -24,5 +24,7 @@ enum gw_route gw_route_find(enum gw_engine_kind kind, struct gw_http_text method
 int gw_engine_kind_of(const char *text, enum gw_engine_kind *out);
 /* The member of a request's body that names the cache, or NULL. */
 const char *gw_engine_kind_salt(enum gw_engine_kind kind);
+/* Of a route that is passed: whether routers poll it to learn if the engine takes requests. */
+int gw_route_is_probe(struct gw_http_text target);
 
 #endif

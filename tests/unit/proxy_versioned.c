@@ -2,6 +2,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "gate/trace.h"
 #include "proxy.h"
 #include "proxy_world.h"
 
@@ -182,6 +183,59 @@ START_TEST(probes_ask_without_a_request)
 }
 END_TEST
 
+#define TRACE "4bf92f3577b34da6a3ce929d0e0e4736"
+#define CONTEXT "traceparent: 00-" TRACE "-00f067aa0ba902b7-01\r\ntracestate: a=b, c=d\r\n"
+
+START_TEST(trace_context_passes_unchanged)
+{
+	client = proxy_client();
+	proxy_say(client, POST CONTEXT "Content-Length: 2\r\n\r\n{}");
+	proxy_hear(proxy_engine(), POST CONTEXT);
+}
+END_TEST
+
+START_TEST(only_a_valid_trace_id_is_taken)
+{
+	static const char *const cases[][2] = {
+		{"00-" TRACE "-00f067aa0ba902b7-01", TRACE},
+		{"01-" TRACE "-00f067aa0ba902b7-01-more", TRACE},
+		{"00-" TRACE "-00f067aa0ba902b7-01-more", ""},
+		{"ff-" TRACE "-00f067aa0ba902b7-01", ""},
+		{"00-" TRACE "-00f067aa0ba902b7-0", ""},
+		{"00-" TRACE "-0000000000000000-01", ""},
+		{"00-00000000000000000000000000000000-00f067aa0ba902b7-01", ""},
+		{"00-4bf92f3577b34da6a3ce event=ready-00f067aa0ba902b7-01", ""},
+	};
+	struct gw_http_head h = {.field_n = 1};
+	char id[GW_TRACE_ID_BYTES];
+
+	for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+		h.fields[0] = (struct gw_http_field){{"TraceParent", 11}, {cases[i][0], strlen(cases[i][0])}};
+		gw_trace_id(id, &h);
+		ck_assert_str_eq(id, cases[i][1]);
+	}
+}
+END_TEST
+
+START_TEST(a_drained_gate_finishes_what_it_began)
+{
+	int late = proxy_client();
+
+	streams("{}");
+	ck_assert_uint_eq(gw_gate_drain(proxy.gate, 1), 1);
+	post(late, "{\"weight_version\": {\"wait_ms\": 30000}}");
+	proxy_hear(late, "HTTP/1.1 503 ");
+	(void)proxy_hear_until(late, "Connection: close");
+	proxy_say(engine, "0\r\n\r\n");
+	(void)proxy_hear_until(client, "0\r\n\r\n");
+	proxy_say(client, "GET /health HTTP/1.1\r\nHost: h\r\n\r\n");
+	proxy_hear(client, "HTTP/1.1 503 ");
+	ck_assert_uint_eq(gw_gate_drain(proxy.gate, 0), 0);
+	post(client, "{}");
+	proxy_hear(engine, POST);
+}
+END_TEST
+
 static void start(void)
 {
 	proxy_config();
@@ -203,5 +257,8 @@ TCase *proxy_versioned(void)
 	tcase_add_test(t, one_that_has_not_begun_is_told_so);
 	tcase_add_test(t, bodies_have_a_budget);
 	tcase_add_test(t, probes_ask_without_a_request);
+	tcase_add_test(t, trace_context_passes_unchanged);
+	tcase_add_test(t, only_a_valid_trace_id_is_taken);
+	tcase_add_test(t, a_drained_gate_finishes_what_it_began);
 	return t;
 }
