@@ -748,7 +748,9 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/local.c src/daemon/local.h \
 	src/daemon/members.c src/daemon/members.h \
 	src/daemon/metrics.c src/daemon/metrics.def src/daemon/metrics.h \
+	src/daemon/metrics_host.c src/daemon/metrics_host.h \
 	src/daemon/mirror.c src/daemon/mirror.h src/daemon/mirror_inside.h src/daemon/mirror_work.c \
+	src/daemon/monitor.c src/daemon/monitor.h \
 	src/daemon/notices.c src/daemon/notices.h \
 	src/daemon/objects.c src/daemon/objects.h \
 	src/daemon/publish.c src/daemon/publish.h src/daemon/publish_inside.h \
@@ -766,17 +768,20 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/scrub.c src/daemon/scrub.h \
 	src/daemon/seed_requests.c src/daemon/seed_requests.h \
 	src/daemon/server.c src/daemon/server.h \
+	src/daemon/service.c src/daemon/service.h \
 	src/daemon/shortcuts.c src/daemon/shortcuts.h \
 	src/daemon/sink.h \
 	src/daemon/slots.c src/daemon/slots.h \
+	src/daemon/tally.c src/daemon/tally.h \
 	src/daemon/trainers.c src/daemon/trainers.h src/daemon/trainers_inside.h \
 	src/daemon/trainers_base.c src/daemon/trainers_rank.c src/daemon/trainers_round.c \
 	src/daemon/trim.c src/daemon/trim.h \
 	src/daemon/start.c \
 	src/daemon/upkeep.c src/daemon/upkeep.h \
 	src/daemon/verify.c src/daemon/verify.h \
-	src/daemon/versions.c src/daemon/versions.h
-EXTRA_DIST += src/daemon/README
+	src/daemon/versions.c src/daemon/versions.h \
+	src/daemon/web.c src/daemon/web.h
+EXTRA_DIST += src/daemon/README proto/MONITOR.md
 
 # A gate without a mesh, for tests and the benchmark.
 noinst_PROGRAMS += tests/probe/gate
@@ -817,6 +822,11 @@ tests_unit_proxy_SOURCES = tests/unit/proxy.c tests/unit/proxy.h tests/unit/prox
 	tests/unit/proxy_world.h tests/unit/unit.h
 tests_unit_proxy_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_proxy_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+
+check_PROGRAMS += tests/unit/web
+tests_unit_web_SOURCES = tests/unit/web.c tests/unit/unit.h
+tests_unit_web_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_web_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_base.la $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/gates
 tests_unit_gates_SOURCES = tests/unit/gates.c tests/unit/proxy_world.c tests/unit/proxy_world.h tests/unit/unit.h
@@ -872,7 +882,8 @@ EXTRA_DIST += tests/fuzz/fresh.hex tests/fuzz/mirror.hex tests/fuzz/mirror.dict
 # --- tools: the godwit command --------------------------------------------------------------------
 bin_PROGRAMS += tools/godwit
 tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def \
-	tools/cmd_apply.c tools/cmd_diff.c tools/cmd_engine.c tools/cmd_fingerprint.c tools/cmd_fold.c tools/cmd_health.c \
+	tools/cmd_apply.c tools/cmd_diff.c tools/cmd_drain.c \
+	tools/cmd_engine.c tools/cmd_fingerprint.c tools/cmd_fold.c tools/cmd_health.c \
 	tools/cmd_inspect.c tools/cmd_seed.c tools/cmd_status.c \
 	tools/control.c tools/control.h \
 	tools/manifest_report.c tools/manifest_report.h \

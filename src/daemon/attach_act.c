@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/tally.h"
 
 /* --- telling the rest of the daemon, after the machine has come to rest --- */
 
@@ -261,6 +262,7 @@ static void do_failed(struct gw_attach *a, uint64_t version, int err)
 	struct gw_attach_note *n = note(a, GW_NOTE_FAILED);
 	const char *text = a->group && a->group->no.err == err ? a->group->no.why.text : gw_err_text(err);
 
+	gw_tally_failure(GW_FAILED_APPLY);
 	n->version = version;
 	n->err = err;
 	snprintf(n->text, sizeof n->text, "%s", text);
@@ -272,6 +274,8 @@ static void do_served(struct gw_attach *a, const struct gw_engine_action *act)
 {
 	char pause[24];
 
+	gw_tally_time(GW_TIME_APPLY, act->apply_ns);
+	gw_tally_time(GW_TIME_PAUSE, act->pause_ns);
 	a->last_apply_ns = act->apply_ns;
 	a->last_pause_ns = act->pause_ns;
 	a->last_error[0] = 0;

@@ -5,17 +5,20 @@
 
 #include "base/log.h"
 #include "daemon/attach_inside.h"
+#include "daemon/tally.h"
 #include "engine/stage.h"
+#include "io/os/clock.h"
 
 /* --- proving --- */
 
 struct prove_job {
 	struct gw_job job;
 	struct gw_attach_group *g;
-	uint64_t key;
+	uint64_t key, began_ns;
 	struct gw_table **tables; /* to be tried in this order; held */
 	size_t n, cap, match;
 	void *bits; /* of hooks.take_bits */
+	int expected;  /* it should hold a certain version: a mismatch is damage */
 	int forgotten; /* it claims a version that will not become known */
 	struct gw_refusal no;
 };
@@ -193,6 +196,9 @@ static void prove_done(struct gw_job *job, int err)
 		g->table = gw_table_hold(j->tables[j->match]);
 		ev.version = gw_table_version(g->table);
 		count_tensors(g);
+		gw_tally_time(GW_TIME_VERIFY, gw_clock_mono_ns() - j->began_ns);
+	} else if (err == GW_EFINGERPRINT && j->expected && !g->dead) {
+		gw_tally_failure(GW_FAILED_WEIGHTS);
 	}
 	g->forgotten = err == GW_ENOENT ? gw_decl_info(g->conns[0]->decl)->version : GW_VERSION_NONE;
 	g->no = j->no;
@@ -217,6 +223,8 @@ int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t versio
 	j->job = (struct gw_job){.work = prove_work, .done = prove_done};
 	j->g = g;
 	j->key = key;
+	j->began_ns = gw_clock_mono_ns();
+	j->expected = version != GW_VERSION_NONE;
 	err = collect(j, version, staged);
 	j->forgotten = version != GW_VERSION_NONE && !j->n && h->forgets && h->forgets(h->ctx);
 	if (!err) {
@@ -236,7 +244,7 @@ int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t versio
 struct stage_job {
 	struct gw_job job;
 	struct gw_attach_group *g;
-	uint64_t key;
+	uint64_t key, began_ns;
 	struct gw_attach_patch *patch;
 	struct gw_attach_staged *made;
 	struct gw_refusal no;
@@ -348,6 +356,7 @@ static void stage_done(struct gw_job *job, int err)
 	} else {
 		gw_attach_staged_free(g->staged);
 		g->staged = j->made;
+		gw_tally_time(GW_TIME_STAGE, gw_clock_mono_ns() - j->began_ns);
 	}
 	if (!g->dead)
 		(void)gw_attach_feed(g->a, &ev);
@@ -375,7 +384,7 @@ int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attac
 	for (uint32_t i = 0; i < g->ranks; i++)
 		s->grow[i].fd = -1;
 	*j = (struct stage_job){.job = {.work = stage_work, .done = stage_done}, .g = g, .key = key, .patch = patch,
-				.made = s, .unknown = s->from == GW_VERSION_NONE};
+				.made = s, .unknown = s->from == GW_VERSION_NONE, .began_ns = gw_clock_mono_ns()};
 	err = gw_workers_submit(g->a->workers, &j->job);
 	if (err)
 		goto err0;

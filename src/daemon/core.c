@@ -9,6 +9,7 @@
 #include "daemon/island.h"
 #include "daemon/links.h"
 #include "daemon/mirror.h"
+#include "daemon/tally.h"
 #include "engine/flip.h"
 #include "io/os/clock.h"
 
@@ -186,6 +187,8 @@ static void step(struct gw_core *c, const struct gw_event *given)
 
 	ev.now_ns = gw_clock_mono_ns();
 	ev.wall_ns = gw_clock_wall_ns();
+	if (ev.kind == GW_EV_PIECE_BAD)
+		gw_tally_failure(GW_FAILED_PIECE);
 	gw_actions_reset(&c->actions);
 	err = gw_node_step(c->node, &ev, &c->actions);
 	if (err || c->actions.err) {

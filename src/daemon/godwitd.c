@@ -20,6 +20,7 @@
 #include "daemon/alone.h"
 #include "daemon/confine.h"
 #include "daemon/core.h"
+#include "daemon/monitor.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/lock.h"
@@ -44,6 +45,7 @@ struct host {
 	struct gw_loop *loop;
 	struct gw_core *core;   /* in a mesh, */
 	struct gw_alone *alone; /* or without one */
+	struct gw_monitor *monitor;
 	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
 	int ending;
@@ -334,7 +336,10 @@ static int start(struct host *h, struct gw_diag *why)
 		return err;
 	alone.loop = h->loop;
 	memcpy(alone.base_run, h->opt.base_run, sizeof alone.base_run);
-	return h->opt.base ? gw_alone_start(&h->alone, &alone, why) : gw_core_start(&h->core, h->loop, h->fs, &h->cfg, why);
+	if (h->opt.base)
+		return gw_alone_start(&h->alone, &alone, why);
+	err = gw_core_start(&h->core, h->loop, h->fs, &h->cfg, why);
+	return err ? err : gw_monitor_new(&h->monitor, h->core, why);
 }
 
 /* Keys lie in locked memory, as far as there is any. */
@@ -409,6 +414,7 @@ int main(int argc, char **argv)
 		if (err < 0)
 			GW_LOG(loop_failed, "error", gw_err_text(err), NULL);
 	}
+	gw_monitor_free(h.monitor);
 	gw_core_stop(h.core);
 	gw_alone_stop(h.alone);
 	if (h.loop)

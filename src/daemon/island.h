@@ -12,6 +12,7 @@
 
 struct gw_core;
 struct gw_engines;
+struct gw_gates;
 struct gw_island;
 
 int gw_island_new(struct gw_island **out, struct gw_core *core, struct gw_diag *why);
@@ -21,6 +22,8 @@ void gw_island_begin(struct gw_island *i);
 void gw_island_stop(struct gw_island *i);
 void gw_island_free(struct gw_island *i);
 struct gw_engines *gw_island_engines(struct gw_island *i);
+/* NULL where none is configured. */
+struct gw_gates *gw_island_gates(struct gw_island *i);
 
 /* The action PATH. */
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version);

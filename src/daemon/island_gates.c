@@ -73,6 +73,11 @@ int gw_island_gates_open(struct gw_island *i, struct gw_diag *why)
 	return gw_gates_new(&i->gates, i->core->loop, i->core->cfg, &hooks, why);
 }
 
+struct gw_gates *gw_island_gates(struct gw_island *i)
+{
+	return i->gates;
+}
+
 /* --- what is known --- */
 
 static int find_policy(const struct gw_island *i, struct gw_board_policy *p)

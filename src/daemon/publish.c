@@ -9,6 +9,7 @@
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "daemon/publish_inside.h"
+#include "daemon/tally.h"
 #include "io/os/clock.h"
 
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
@@ -303,6 +304,7 @@ static void task_done(struct gw_job *job, int err)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
 	log_result(p, &t->work);
+	gw_tally_published(p->cfg.policy, &t->work.result);
 	if (!err && t->mirror)
 		write_mirror(p, t);
 	else
@@ -426,6 +428,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 
 void gw_publisher_start(struct gw_publisher *p)
 {
+	gw_tally_published(p->cfg.policy, NULL);
 	gw_publisher_renew(p);
 	gw_publisher_shorten(p);
 }

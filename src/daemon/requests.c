@@ -8,6 +8,7 @@
 #include "daemon/links.h"
 #include "daemon/publish_adapter.h"
 #include "daemon/seed_requests.h"
+#include "daemon/service.h"
 #include "swarm/swarm.h"
 #include "io/os/clock.h"
 
@@ -319,6 +320,15 @@ static void tell(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_noti
 	gw_control_reply(r->control, who, err, !err || why.text[0] ? why.text : gw_err_text(err));
 }
 
+static void drain(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_drain *m)
+{
+	struct gw_msg out = {.type = GW_MSG_ctl_draining};
+
+	out.u.ctl_draining.on = m->on;
+	out.u.ctl_draining.requests = gw_service_drain(r->core, m->on);
+	gw_control_send(r->control, who, &out);
+}
+
 /* --- life --- */
 
 int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg *m)
@@ -341,6 +351,9 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 		return 0;
 	case GW_MSG_ctl_notice:
 		tell(r, who, &m->u.ctl_notice);
+		return 0;
+	case GW_MSG_ctl_drain:
+		drain(r, who, &m->u.ctl_drain);
 		return 0;
 	default:
 		return gw_seed_requests_handle(r->core, who, m);

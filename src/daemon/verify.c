@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/tally.h"
 #include "io/os/clock.h"
 
 struct job {
@@ -99,6 +100,16 @@ static void refuse(struct gw_verify *v, gw_host host, uint64_t key, int err)
 	v->sink.put(v->sink.ctx, &ev);
 }
 
+static void count_refusal(enum gw_action_kind kind, int err)
+{
+	if (err == GW_EINTR || err == GW_EEXIST || err == GW_EAGAIN || err == GW_ENOMEM)
+		return; /* nothing is known to be wrong with it */
+	gw_tally_failure(kind == GW_ACT_VERIFY_HEAD	  ? GW_FAILED_HEAD
+			 : kind == GW_ACT_VERIFY_MANIFEST ? GW_FAILED_MANIFEST
+			 : kind == GW_ACT_VERIFY_NOTICE	  ? GW_FAILED_NOTICE
+							  : GW_FAILED_MEMBER);
+}
+
 static void done(struct gw_job *job, int err)
 {
 	struct job *j = (struct job *)(void *)job;
@@ -112,6 +123,7 @@ static void done(struct gw_job *job, int err)
 	else if (!err && j->kind == GW_ACT_VERIFY_HEAD) {
 		ev.kind = GW_EV_HEAD;
 		ev.head = &j->u.head;
+		gw_tally_head(ev.head, gw_clock_wall_ns());
 		j->v->sink.put(j->v->sink.ctx, &ev);
 	} else if (!err) {
 		ev.kind = GW_EV_MANIFEST;
@@ -122,6 +134,7 @@ static void done(struct gw_job *job, int err)
 		/* EINTR: the process ends; EEXIST: two told it at a time. */
 		if (err != GW_EINTR && err != GW_EEXIST)
 			gw_log(what(j->kind), "error", j->why.text[0] ? j->why.text : gw_err_text(err), NULL);
+		count_refusal(j->kind, err);
 		refuse(j->v, j->host, j->key, err);
 	}
 	free(j->notice);

@@ -1,0 +1,215 @@
+#include "daemon/metrics_host.h"
+
+#include <config.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/statvfs.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/num.h"
+#include "daemon/core.h"
+#include "daemon/gates.h"
+#include "daemon/island.h"
+#include "daemon/service.h"
+#include "daemon/tally.h"
+#include "io/os/clock.h"
+
+#define SECOND 1000000000ull
+
+enum { REGIONS_NAMED = 64 };
+
+static void plain(struct gw_scrape *s, enum gw_metric m, uint64_t value)
+{
+	gw_scrape_u64(s, m, GW_NO_LABELS, value);
+}
+
+static void process(struct gw_scrape *s)
+{
+	FILE *statm = fopen("/proc/self/statm", "re");
+	unsigned long pages;
+	struct timespec t;
+
+	if (!clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &t))
+		gw_scrape_real(s, GW_M_process_cpu_seconds_total, GW_NO_LABELS,
+			       (double)t.tv_sec + (double)t.tv_nsec / 1e9);
+	if (!statm)
+		return;
+	if (fscanf(statm, "%*u %lu", &pages) == 1)
+		plain(s, GW_M_process_resident_memory_bytes, pages * (uint64_t)sysconf(_SC_PAGESIZE));
+	(void)fclose(statm);
+}
+
+static void disk(struct gw_core *c, struct gw_scrape *s)
+{
+	struct statvfs v;
+
+	plain(s, GW_M_godwit_store_bytes, gw_store_bytes(c->store));
+	plain(s, GW_M_godwit_store_objects, gw_store_count(c->store));
+	if (statvfs(c->cfg->host_state, &v))
+		return;
+	plain(s, GW_M_godwit_disk_size_bytes, (uint64_t)v.f_blocks * v.f_frsize);
+	plain(s, GW_M_godwit_disk_available_bytes, (uint64_t)v.f_bavail * v.f_frsize);
+}
+
+/* --- trust --- */
+
+static uint64_t signs_until_ns(const struct gw_root *root, const char *policy, const uint8_t pk[32])
+{
+	uint64_t until_ns = 0;
+
+	for (const struct gw_root_release *r = root->releases; r < root->releases + root->release_count; r++)
+		if (!strcmp(r->policy, policy) && !memcmp(r->pk, pk, sizeof r->pk))
+			until_ns = gw_max_u64(until_ns, r->until_ns);
+	return until_ns;
+}
+
+static void trust(struct gw_core *c, struct gw_scrape *s)
+{
+	const struct gw_root *root = gw_notices_root(c->identity.notices);
+
+	plain(s, GW_M_godwit_root_version, root->version);
+	plain(s, GW_M_godwit_root_expiry_timestamp_seconds, root->expires_ns / SECOND);
+	plain(s, GW_M_godwit_certificate_expiry_timestamp_seconds, c->identity.member.expires_ns / SECOND);
+	for (uint32_t i = 0; i < c->publisher_count; i++) {
+		const char *policy = gw_publisher_policy(c->publishers[i]);
+
+		gw_scrape_u64(s, GW_M_godwit_release_key_expiry_timestamp_seconds, GW_LABELS(policy),
+			      signs_until_ns(root, policy, c->release->signer.pk) / SECOND);
+	}
+}
+
+/* --- the mesh --- */
+
+static void members(const struct gw_roster *roster, struct gw_scrape *s)
+{
+	static const char *const states[GW_MEMBER_STATES] = {"alive", "suspect", "dead", "left"};
+	uint64_t n[GW_MEMBER_STATES] = {0};
+
+	for (gw_host h = 0; h < roster->n; h++) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, h);
+
+		if (e && !e->out)
+			n[e->state]++;
+	}
+	for (size_t i = 0; i < GW_MEMBER_STATES; i++)
+		gw_scrape_u64(s, GW_M_godwit_members, GW_LABELS(states[i]), n[i]);
+}
+
+static void peer_bytes(struct gw_scrape *s, const char *region, struct gw_node_traffic t)
+{
+	gw_scrape_u64(s, GW_M_godwit_peer_bytes_total, GW_LABELS(region, "received"), t.rx_bytes);
+	gw_scrape_u64(s, GW_M_godwit_peer_bytes_total, GW_LABELS(region, "sent"), t.tx_bytes);
+}
+
+/* Most hosts deal with few regions: the others get no series. */
+static void regions(const struct gw_node *node, const struct gw_roster *roster, struct gw_scrape *s)
+{
+	struct gw_node_traffic others = {0, 0};
+
+	for (uint32_t r = 0; r < roster->region_count; r++) {
+		struct gw_node_traffic t = gw_node_traffic(node, r);
+
+		if (r >= REGIONS_NAMED) {
+			others.rx_bytes += t.rx_bytes;
+			others.tx_bytes += t.tx_bytes;
+		} else if (!r || t.rx_bytes || t.tx_bytes) {
+			peer_bytes(s, gw_roster_region_name(roster, r), t);
+		}
+	}
+	if (roster->region_count > REGIONS_NAMED)
+		peer_bytes(s, "(other)", others);
+}
+
+static void mesh(const struct gw_node *node, struct gw_scrape *s)
+{
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(node));
+	struct gw_node_traffic border = gw_node_border(node);
+	struct gw_swarm_totals t;
+
+	members(roster, s);
+	regions(node, roster, s);
+	gw_swarm_totals(gw_node_swarm(node), &t);
+	gw_scrape_u64(s, GW_M_godwit_border_bytes_total, GW_LABELS("received"), border.rx_bytes);
+	gw_scrape_u64(s, GW_M_godwit_border_bytes_total, GW_LABELS("sent"), border.tx_bytes);
+	gw_scrape_u64(s, GW_M_godwit_discarded_bytes_total, GW_LABELS("duplicate"), t.duplicate_bytes);
+	gw_scrape_u64(s, GW_M_godwit_discarded_bytes_total, GW_LABELS("bad"), t.bad_bytes);
+	plain(s, GW_M_godwit_banned_peers, t.banned);
+}
+
+/* --- versions --- */
+
+static void version(struct gw_scrape *s, const char *policy, const char *state, uint64_t v)
+{
+	if (v != GW_VERSION_NONE)
+		gw_scrape_u64(s, GW_M_godwit_policy_version, GW_LABELS(policy, state), v);
+}
+
+/* What is served has been staged: the series has no gaps between commits. */
+static uint64_t staged(struct gw_engines *engines, const struct gw_board_policy *p)
+{
+	uint64_t v = p->served;
+
+	for (uint32_t i = 0; i < gw_engines_count(engines); i++) {
+		struct gw_attach_status st;
+
+		gw_attach_status(gw_engines_at(engines, i), &st);
+		if (st.staged != GW_VERSION_NONE && !memcmp(st.staged_run, p->run, sizeof st.staged_run))
+			v = v == GW_VERSION_NONE ? st.staged : gw_max_u64(v, st.staged);
+	}
+	return v;
+}
+
+static void policies(struct gw_core *c, struct gw_scrape *s)
+{
+	const struct gw_board *board = gw_node_board(c->node);
+
+	for (size_t i = 0; i < gw_board_policy_count(board); i++) {
+		struct gw_board_policy p;
+
+		gw_board_policy(board, i, gw_clock_wall_ns(), &p);
+		if (!p.head)
+			continue;
+		version(s, p.policy, "seen", p.head->newest);
+		version(s, p.policy, "fetched", p.fetched);
+		version(s, p.policy, "staged", staged(gw_island_engines(c->island), &p));
+		version(s, p.policy, "served", p.served);
+		if (!strcmp(p.policy, c->cfg->serve_policy))
+			gw_scrape_u64(s, GW_M_godwit_policy_chain_length, GW_LABELS(p.policy), p.steps);
+		gw_scrape_u64(s, GW_M_godwit_policy_stale, GW_LABELS(p.policy), p.stale != 0);
+		gw_scrape_u64(s, GW_M_godwit_head_expiry_timestamp_seconds, GW_LABELS(p.policy),
+			      p.head->expires_ns / SECOND);
+	}
+}
+
+static void engines(struct gw_core *c, struct gw_scrape *s)
+{
+	struct gw_service_engines n = gw_service_engines(c);
+	struct gw_gate *g;
+
+	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("serving"), n.serving);
+	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("paused"), n.paused);
+	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("waiting"), n.waiting);
+	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("poisoned"), n.poisoned);
+	plain(s, GW_M_godwit_engine_up, n.serving || n.paused);
+	for (uint32_t i = 0; (g = gw_gates_at(gw_island_gates(c->island), i)); i++)
+		gw_gate_metrics(g, s, gw_gate_address(g));
+}
+
+void gw_metrics_host(struct gw_core *c, struct gw_scrape *s)
+{
+	const struct gw_member *self = &c->identity.member;
+
+	gw_scrape_u64(s, GW_M_godwit_build_info, GW_LABELS(PACKAGE_VERSION), 1);
+	gw_scrape_u64(s, GW_M_godwit_host_info, GW_LABELS(self->name, self->region, self->island), 1);
+	plain(s, GW_M_godwit_ready, gw_service_ready(c, NULL) != 0);
+	plain(s, GW_M_godwit_draining, c->draining != 0);
+	process(s);
+	disk(c, s);
+	trust(c, s);
+	mesh(c->node, s);
+	policies(c, s);
+	if (c->cfg->serve_policy[0])
+		engines(c, s);
+	gw_tally_metrics(s);
+}

@@ -1,0 +1,11 @@
+/* The samples of a running host, read from its parts. On the loop's thread; nothing is asked of the mesh. */
+#ifndef GW_DAEMON_METRICS_HOST_H
+#define GW_DAEMON_METRICS_HOST_H
+
+#include "daemon/metrics.h"
+
+struct gw_core;
+
+void gw_metrics_host(struct gw_core *core, struct gw_scrape *s);
+
+#endif

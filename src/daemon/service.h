@@ -1,0 +1,20 @@
+/* Whether this host should be sent requests, and taking it out of service (proto/MONITOR.md). On the loop's thread. */
+#ifndef GW_DAEMON_SERVICE_H
+#define GW_DAEMON_SERVICE_H
+
+#include "base/buf.h"
+
+struct gw_core;
+
+/* The engines that are attached; paused: in a commit. */
+struct gw_service_engines {
+	unsigned serving, paused, waiting, poisoned;
+};
+struct gw_service_engines gw_service_engines(struct gw_core *core);
+
+/* `reasons` (may be NULL) gets a line for each thing that is against it. */
+int gw_service_ready(struct gw_core *core, struct gw_wr *reasons);
+/* Returns how many requests are under way at all gates. */
+uint32_t gw_service_drain(struct gw_core *core, int on);
+
+#endif

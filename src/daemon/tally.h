@@ -1,0 +1,34 @@
+/*
+ * What happens between two scrapes and no part keeps by itself. Like the log there is one for the process, so that
+ * whoever sees a thing happen can count it. On the loop's thread.
+ */
+#ifndef GW_DAEMON_TALLY_H
+#define GW_DAEMON_TALLY_H
+
+#include <stdint.h>
+
+struct gw_head;
+struct gw_publish_result;
+struct gw_scrape;
+
+enum gw_tally_time { GW_TIME_FETCH, GW_TIME_VERIFY, GW_TIME_STAGE, GW_TIME_APPLY, GW_TIME_PAUSE, GW_TIME_CONVERGENCE };
+enum gw_tally_failure {
+	GW_FAILED_HEAD,
+	GW_FAILED_MANIFEST,
+	GW_FAILED_MEMBER,
+	GW_FAILED_NOTICE,
+	GW_FAILED_PIECE,
+	GW_FAILED_WEIGHTS,
+	GW_FAILED_APPLY
+};
+
+void gw_tally_time(enum gw_tally_time what, uint64_t ns);
+void gw_tally_failure(enum gw_tally_failure what);
+/* A head that came from another host just now, verified. */
+void gw_tally_head(const struct gw_head *h, uint64_t wall_ns);
+/* r NULL: this host publishes that policy, so that its counters are seen to start at zero. */
+void gw_tally_published(const char *policy, const struct gw_publish_result *r);
+
+void gw_tally_metrics(struct gw_scrape *s);
+
+#endif
