@@ -37,7 +37,7 @@ static uint64_t room_in_budget(const struct gw_swarm *s)
 /* A window that less urgent objects have filled has room for one block more: it may take long to drain. */
 static uint64_t room_for(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
-	uint64_t window = gw_swarm_peer_window(s, p), owed = p->outstanding - p->ahead;
+	uint64_t window = gw_swarm_peer_window(s, o, p), owed = p->outstanding - p->ahead;
 	uint64_t least = o->key > p->urgency && !o->outstanding ? GW_BLOCK_MAX : 0;
 
 	return gw_min_u64(window > owed + least ? window - owed : least, room_in_budget(s));
@@ -84,7 +84,7 @@ static void ask_more(struct gw_swarm *s, struct object *o, struct flight *f)
 		f->peer->ahead += bytes;
 		s->ahead_bytes += bytes;
 	} else if (f->peer->outstanding == f->peer->ahead) {
-		f->probe = f->asked == 0 && !f->peer->ahead;
+		f->probe = f->asked == 0 && !f->peer->ahead && !gw_swarm_may_come_early(f->peer, f->piece, 0);
 		begins_to_owe(s, f->peer);
 	}
 	f->asked += (uint32_t)bytes;
@@ -301,12 +301,23 @@ static void yield(struct gw_swarm *s, struct peer *p, uint64_t took)
 	p->yield_ns = s->now;
 }
 
-static void measure(struct gw_swarm *s, struct peer *p, struct flight *f, uint64_t bytes)
+/* What a block took longer than the peer's first answer it has waited at a border, behind those of others. Taken for the length
+ * of the way, that would widen this window at their expense. */
+static uint64_t round_trip_ns(const struct gw_swarm *s, const struct object *o, const struct flight *f)
 {
+	const struct holder *h = f->peer->far && f->peer->host != GW_HOST_MIRROR ? gw_swarm_holder_get(o, f->peer) : NULL;
+	uint64_t took = gw_max_u64(s->now - f->began_ns, 1);
+
+	return h && h->answered ? gw_min_u64(took, h->answer_ns + YIELD_SLACK_NS) : took;
+}
+
+static void measure(struct gw_swarm *s, const struct object *o, struct flight *f, uint64_t bytes)
+{
+	struct peer *p = f->peer;
 	uint64_t took = s->now - p->window_from_ns;
 
 	if (f->blocks == 0 && f->probe) {
-		uint64_t rtt = gw_max_u64(s->now - f->began_ns, 1);
+		uint64_t rtt = round_trip_ns(s, o, f);
 
 		if (!p->rtt_measured || rtt < p->rtt_ns)
 			p->rtt_ns = rtt;
@@ -322,6 +333,8 @@ static void measure(struct gw_swarm *s, struct peer *p, struct flight *f, uint64
 	}
 	s->block_ns = p->heard_ns = f->heard_ns = s->now;
 	p->refusals = 0;
+	if (f->blocks == 0 && gw_swarm_may_come_early(p, f->piece, 0))
+		return; /* nobody knows how long it took */
 	p->window_bytes += bytes;
 	/* Over a round trip, since what waited at a border comes in bursts. */
 	if (took >= gw_max_u64(RATE_WINDOW_NS, p->rtt_ns) || p->outstanding <= bytes) {
@@ -378,6 +391,15 @@ static struct flight *flight_of(struct gw_swarm *s, struct object *o, struct pee
 	return f;
 }
 
+/* A source across a border may have been passed over for its full window alone. */
+static void window_opens(const struct object *o, const struct peer *p)
+{
+	struct holder *h = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
+
+	if (h)
+		h->dry = 0;
+}
+
 static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, const struct gw_m_block *m)
 {
 	uint32_t bit = 1u << (m->offset / GW_BLOCK_MAX), n = (uint32_t)m->data.n;
@@ -394,8 +416,9 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	}
 	arrived(s, f);
 	if (!f->pushed) {
-		measure(s, f->peer, f, n);
+		measure(s, o, f, n);
 		owed_less(s, o, f->peer, n);
+		window_opens(o, f->peer);
 	}
 	f->blocks |= bit;
 	f->got += n;
@@ -419,7 +442,7 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	a->piece = f->piece;
 }
 
-void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
+void gw_swarm_block_use(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
 {
 	struct object *o = gw_swarm_object_get(s, m->object);
 	struct flight *f;
@@ -429,19 +452,24 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 		p->has_sent = 1;
 		gw_swarm_gives_again(s, p); /* it was only slow to begin */
 	}
-	p->got_bytes += m->data.n;
-	if (may_push(s, o, p))
-		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
-	if (p->got_bytes > p->asked_bytes) {
-		count_duplicate(s, o, m->data.n);
-		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_unasked));
-		return;
-	}
 	f = o && gw_swarm_object_fetching(o) && !p->banned ? flight_of(s, o, p, m->piece) : NULL;
 	if (f)
 		take_block(s, o, f, m);
 	else
 		count_duplicate(s, o, m->data.n); /* given up, or here from elsewhere */
+}
+
+void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
+{
+	struct object *o = gw_swarm_object_get(s, m->object);
+
+	p->got_bytes += m->data.n;
+	if (may_push(s, o, p))
+		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
+	if (p->got_bytes > p->asked_bytes)
+		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_unasked));
+	if ((o && gw_swarm_flight_find(o, m->piece)) || !gw_swarm_early_keep(s, p, m))
+		gw_swarm_block_use(s, p, m);
 }
 
 /* Nonzero where nothing but refusals has come for long: then what it says it has must not count, or nobody in the

@@ -22,6 +22,8 @@ enum {
 	PEERS_MAX = GW_SWARM_MEMBERS_MAX + 4096,
 	HAVE_BITS_MAX = 16384, /* bytes of bitmap in one message */
 	TAKEN_MAX = 64,
+	ADVANCES_MAX = 4 * GW_SWARM_STRIPES,
+	EARLY_MAX = 2 * GW_SWARM_STRIPES,
 	RECENT_PEERS = 64,
 	BLOCKS_MAX = GW_PIECE_MAX / GW_BLOCK_MAX,
 	ROOTS_MAX = 3, /* regions of publishers that have trees */
@@ -71,6 +73,22 @@ struct taken {
 	uint32_t object, piece, at; /* the first bytes of its id */
 };
 
+/* Credit that a peer has given for a transition to come. */
+struct advance {
+	struct peer *peer;	/* NULL: none */
+	uint64_t run, from, to; /* the first bytes of its id; to: 0 until the transition is known */
+	uint64_t stripes;	/* neither sent nor asked for */
+	uint64_t sent, sent_ns; /* sent and not asked for; since when */
+};
+
+/* A block that came on such credit before it was asked for; its bytes lie behind. */
+struct early {
+	struct early *next;
+	struct peer *peer;
+	uint64_t came_ns;
+	struct gw_m_block block;
+};
+
 struct peer {
 	gw_host host;
 	uint32_t region;
@@ -87,6 +105,7 @@ struct peer {
 	uint64_t outstanding;		 /* bytes asked for and not here */
 	uint64_t ahead;			 /* of them of pieces that it does not have yet */
 	uint64_t urgency;		 /* the lowest that it was asked with since it last owed nothing */
+	uint64_t advanced;		 /* stripes for which it was ever given credit in advance */
 	uint64_t asked_bytes, got_bytes; /* in all */
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
 	uint8_t rtt_measured;
@@ -245,6 +264,9 @@ struct gw_swarm {
 	uint32_t queued;
 	struct ahead *ahead; /* in order */
 	size_t ahead_count, ahead_cap;
+	struct advance *advances; /* ADVANCES_MAX, a ring; NULL: none yet */
+	uint32_t advance_at, early_count;
+	struct early *early;
 	uint64_t handed;
 	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns;
 	uint64_t tick_at, news_at, tokens_at;	 /* timers set; 0 none */
@@ -324,7 +346,7 @@ int gw_swarm_peer_usable(const struct gw_swarm *s, const struct peer *p);
 /* It gave nothing but words: what it says that it has or fetches does not count. */
 int gw_swarm_peer_hollow(const struct gw_swarm *s, const struct peer *p);
 uint64_t gw_swarm_peer_rate(const struct peer *p);
-uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p);
+uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, const struct peer *p);
 /* Named in the log, and never asked again. */
 void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why);
 
@@ -374,7 +396,7 @@ uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const
 
 /* --- sources.c: from which region --- */
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o);
-/* Links for the stripes that an object of so few pieces does not have: the next one may. */
+/* It is whole: links and credit for the next one, which may have more stripes. */
 void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o);
 /* Claimed stripes of which this host of another region may give pieces now; *tree: of them those that are its to give. */
 uint64_t gw_swarm_sources_allowed(struct gw_swarm *s, struct object *o, const struct holder *h, uint64_t *tree);
@@ -431,6 +453,8 @@ int gw_swarm_better_wait(const struct gw_swarm *s, const struct object *o, const
 /* --- fetch.c: what was asked of whom --- */
 void gw_swarm_fetch_pump(struct gw_swarm *s);
 void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);
+/* Stores it where it was asked for; else it counts as a duplicate. */
+void gw_swarm_block_use(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);
 void gw_swarm_on_refuse(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_refuse *m);
 void gw_swarm_piece_ok(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev);
@@ -448,6 +472,8 @@ void gw_swarm_serve_anew(struct gw_swarm *s, struct peer *p, const uint8_t objec
 void gw_swarm_on_cancel(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_cancel *m);
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p);
+/* An error where the queue has no room. */
+int gw_swarm_serve_first_block(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p);
 void gw_swarm_serve_pump(struct gw_swarm *s);
 /* A piece is here: who asked for it ahead gets it. */
 void gw_swarm_serve_ahead(struct gw_swarm *s, struct object *o, uint32_t piece);
@@ -455,6 +481,22 @@ void gw_swarm_serve_ahead(struct gw_swarm *s, struct object *o, uint32_t piece);
 void gw_swarm_serve_ahead_end(struct gw_swarm *s, struct object *o);
 void gw_swarm_serve_drop_peer(struct gw_swarm *s, struct peer *p);
 void gw_swarm_serve_drop_object(struct gw_swarm *s, struct object *o);
+
+/* --- advance.c: credit for the next transition --- */
+void gw_swarm_on_advance(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_advance *m);
+/* A piece is here: who has given credit for its first block gets that. */
+void gw_swarm_advance_send(struct gw_swarm *s, struct object *o, uint32_t piece);
+/* Ends the credit for that piece. Nonzero where its first block is on the way. */
+int gw_swarm_advance_settle(struct gw_swarm *s, const struct object *o, const struct peer *p, uint32_t piece);
+void gw_swarm_advance_drop_peer(struct gw_swarm *s, const struct peer *p);
+/* For the transition after this object. */
+void gw_swarm_advance_grant(struct gw_swarm *s, const struct object *o, struct peer *p, uint64_t stripes);
+int gw_swarm_may_come_early(const struct peer *p, uint32_t piece, uint32_t offset);
+/* Nonzero where a copy is kept until it is asked for. */
+int gw_swarm_early_keep(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);
+/* Uses those that are asked for by now, and lets go of those that will not be. */
+void gw_swarm_early_pump(struct gw_swarm *s);
+void gw_swarm_advances_free(struct gw_swarm *s);
 
 /* --- swarm.c --- */
 int gw_swarm_cost_order(const void *x, const void *y); /* of struct cost */

@@ -236,10 +236,10 @@ static void become_whole(struct gw_swarm *s, struct object *o)
 	o->count.whole_ns = s->wall;
 	o->failures = 0;
 	gw_swarm_news_whole(s, o);
-	if (o->ranks_view == s->view) /* it was fetched */
-		gw_swarm_sources_ready(s, o);
 	o->claimed = 0; /* the news says so */
 	holders_free(o);
+	if (o->ranks_view == s->view) /* it was fetched */
+		gw_swarm_sources_ready(s, o);
 	free(o->own);
 	free(o->busy);
 	free(o->covered);
@@ -292,6 +292,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	o->reconsider = 1;
 	if (o->have == o->n) {
 		memset(o->first, 0xff, o->words * sizeof *o->first); /* nobody gave it to us here */
+		for (uint32_t piece = 0; piece < o->n && piece < GW_SWARM_STRIPES; piece++)
+			gw_swarm_advance_send(s, o, piece);
 		become_whole(s, o);
 		return;
 	}
@@ -358,6 +360,7 @@ void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t i)
 	o->progress_ns = o->here_ns = o->stripes[i % GW_SWARM_STRIPES].news_ns = s->now;
 	claim_may_end(o, i);
 	gw_swarm_serve_ahead(s, o, i);
+	gw_swarm_advance_send(s, o, i);
 	if (o->have == o->n)
 		become_whole(s, o);
 	else if (!s->news_at)

@@ -79,10 +79,19 @@ static int is_sole_source(const struct gw_swarm *s, const struct peer *p)
 	return h && h->whole;
 }
 
-uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct peer *p)
+/* Many may share a border: there a window begins with a block, and doubles with each round trip. A full border is shared
+ * by windows, so that of a peer with two stripes must be twice as wide, or all wait for these at the end. */
+static uint64_t least_across(const struct object *o, const struct peer *p)
 {
-	/* Many may share a border: there it begins with a block, and doubles with each round trip. */
-	uint64_t least = p->region == 0 ? WINDOW_MIN : GW_BLOCK_MAX, w = p->region == 0 ? WINDOW_START : least;
+	const struct holder *h = gw_swarm_holder_get(o, p);
+	uint64_t stripes = h && h->source ? (uint64_t)__builtin_popcountll(h->source) : 1;
+
+	return gw_max_u64(gw_min_u64(stripes * GW_PIECE_MIN, WINDOW_MIN), gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX));
+}
+
+uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	uint64_t least = p->region == 0 ? WINDOW_MIN : least_across(o, p), w = p->region == 0 ? WINDOW_START : least;
 
 	if (gw_swarm_peer_hollow(s, p) && p->stalls) /* until a piece has come */
 		return GW_BLOCK_MAX;

@@ -222,6 +222,7 @@ void gw_swarm_serve_drop_peer(struct gw_swarm *s, struct peer *p)
 	queue_drop(s, p, NULL, 0);
 	ahead_drop(s, p, NULL, UINT32_MAX);
 	taken_forget(p, NULL, UINT32_MAX);
+	gw_swarm_advance_drop_peer(s, p);
 	s->handed -= p->handed;
 	p->handed = 0;
 }
@@ -248,8 +249,12 @@ static int is_coming(const struct object *o, const struct peer *p, uint32_t piec
 	return p->region != 0 && piece < o->n && gw_swarm_object_fetching(o);
 }
 
-static int take(struct gw_swarm *s, struct peer *p, const struct serve *e)
+static int take(struct gw_swarm *s, struct peer *p, struct serve *e)
 {
+	if (e->at == 0 && gw_swarm_advance_settle(s, e->object, p, e->piece))
+		e->at = GW_BLOCK_MAX;
+	if (e->at >= e->end)
+		return 0;
 	return is_here(e->object, e->piece) ? queue_add(s, p, e) : ahead_add(s, p, e);
 }
 
@@ -304,6 +309,13 @@ void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, s
 		queue_add(s, p, &(struct serve){o, piece, 0, piece_size(o, piece), UINT64_MAX});
 }
 
+int gw_swarm_serve_first_block(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p)
+{
+	uint32_t end = (uint32_t)gw_min_u64(piece_size(o, piece), GW_BLOCK_MAX);
+
+	return queue_add(s, p, &(struct serve){o, piece, 0, end, UINT64_MAX});
+}
+
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev)
 {
 	struct object *o = gw_swarm_object_get(s, ev->object.b);
@@ -319,6 +331,8 @@ void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev)
 	if (ev->err) {
 		/* Control reaches it and bulk does not yet, as after a start: better told than waited for. */
 		refuse(s, p, ev->object.b, ev->piece, REFUSE_BUSY);
+		if (o)
+			(void)gw_swarm_advance_settle(s, o, p, ev->piece);
 		return;
 	}
 	s->total.tx_bytes += ev->bytes;

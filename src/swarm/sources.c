@@ -220,20 +220,52 @@ void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 	}
 }
 
+/* No later version of its run is known here. */
+static int is_newest(const struct gw_swarm *s, const struct object *o)
+{
+	for (size_t i = 0; i < s->object_count; i++) {
+		const struct gw_manifest *m = &s->order[i]->m;
+
+		if (gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run))
+			return 0;
+	}
+	return gw_manifest_applies(&o->m);
+}
+
+/* One message to each host, for all of its stripes. */
+static void grant(struct gw_swarm *s, const struct object *o, struct peer *const source[GW_SWARM_STRIPES])
+{
+	uint64_t done = 0;
+
+	for (uint32_t i = 0; i < GW_SWARM_STRIPES; i++) {
+		uint64_t stripes = 0;
+
+		if (!source[i] || done >> i & 1)
+			continue;
+		for (uint32_t k = i; k < GW_SWARM_STRIPES; k++)
+			stripes |= (uint64_t)(source[k] == source[i]) << k;
+		gw_swarm_advance_grant(s, o, source[i], stripes);
+		done |= stripes;
+	}
+}
+
 void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 {
+	struct peer *at_root[GW_SWARM_STRIPES] = {0};
 	enum verdict verdict;
 	uint32_t i, k;
 
 	gw_swarm_trees_plant(s);
-	for (i = o->n; s->roots && i < GW_SWARM_STRIPES; i++)
+	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		for (k = 0; o->stripes[i].rank == 0 && k < s->roots; k++) {
 			gw_host best = best_of(s, o, s->trees[i].parents[k], i, &verdict);
 			struct peer *p = best == GW_HOST_NONE ? NULL : gw_swarm_peer_make(s, best);
 
-			if (p)
-				gw_swarm_link_need(s, p);
+			if (p && gw_swarm_link_need(s, p) && s->trees[i].depth == 1)
+				at_root[i] = p;
 		}
+	if (s->roots == 1 && !s->regions[0].publishes && is_newest(s, o))
+		grant(s, o, at_root);
 }
 
 /* Is this region on its way to have it? */

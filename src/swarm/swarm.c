@@ -102,6 +102,7 @@ void gw_swarm_free(struct gw_swarm *s)
 	free(s->costs);
 	free(s->order);
 	free(s->ahead);
+	gw_swarm_advances_free(s);
 	free(s->far_regions);
 	free(s->far_keys);
 	free(s);
@@ -137,7 +138,7 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 	const struct gw_msg *m = ev->msg;
 	struct peer *p;
 
-	if (m->type < GW_MSG_have_ask || m->type > GW_MSG_block)
+	if (m->type < GW_MSG_have_ask || m->type > GW_MSG_piece_advance)
 		return;
 	p = gw_swarm_peer_make(s, ev->host);
 	if (!p)
@@ -162,6 +163,9 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 		break;
 	case GW_MSG_piece_refuse:
 		gw_swarm_on_refuse(s, p, &m->u.piece_refuse);
+		break;
+	case GW_MSG_piece_advance:
+		gw_swarm_on_advance(s, p, &m->u.piece_advance);
 		break;
 	case GW_MSG_block:
 		gw_swarm_on_block(s, p, &m->u.block);
@@ -227,7 +231,7 @@ static void tick_plan(struct gw_swarm *s)
 			at = s->now + TICK_NS;
 	if (!at && (s->queued || s->handed))
 		at = s->now + s->cfg.silence_ns / 4;
-	if (!at && (s->kept_links || s->rate))
+	if (!at && (s->kept_links || s->rate || s->early))
 		at = s->now + IDLE_TICK_NS;
 	if (at && (!s->tick_at || s->tick_at > at))
 		gw_swarm_timer_set(s, TIMER_TICK, &s->tick_at, at);
@@ -309,6 +313,7 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 		if (s->order[i]->reconsider)
 			gw_swarm_stripes_consider(s, s->order[i]);
 	gw_swarm_fetch_pump(s);
+	gw_swarm_early_pump(s);
 	gw_swarm_serve_pump(s);
 	tick_plan(s);
 	s->out = NULL;

@@ -62,12 +62,18 @@
  * out once at full speed; further copies, which regions ask for when their parents fail them, share one token bucket,
  * so that no failure stampedes the trainer.
  *
+ * Advances. The publisher's border would stand idle for a round trip, until requests answer the head, and all others wait
+ * for that border. So an owner whose parent is the publisher's region, once it has the newest version, gives credit for the
+ * first block of its stripes in the next transition. That block leaves beside the head, and is kept until it has been asked
+ * for in the ordinary way; so nothing else changes where a host knows no advances. Where the owner has changed meanwhile, the
+ * block has crossed in vain: so at most a twentieth of an object and one block go that way.
+ *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
  *
  * Limits: 4096 requests for what is not here yet; 4096 objects; 2^18 pieces an object; bitmaps of 128 peers an object
  * while it is incomplete (4 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the
- * mirror's; 4096 links.
+ * mirror's; 4096 links; 256 advances, and 128 blocks that came on them.
  */
 #ifndef GW_SWARM_SWARM_H
 #define GW_SWARM_SWARM_H

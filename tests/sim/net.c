@@ -242,7 +242,7 @@ void sim_net_send(struct sim *s, struct sim_frame *f)
 
 void sim_net_frame(struct sim *s, struct sim_frame *f)
 {
-	static const uint8_t content[GW_BLOCK_MAX];
+	static const uint8_t content[GW_BLOCK_MAX + 1] = {0, 1};
 	struct sim_link *l = f->link;
 	struct sim_host *h = &s->hosts[f->to];
 	struct gw_msg msg = {.type = GW_MSG_NONE};
@@ -266,7 +266,7 @@ void sim_net_frame(struct sim *s, struct sim_frame *f)
 		memcpy(b->object, f->object.b, 32);
 		b->piece = f->piece;
 		b->offset = f->offset;
-		b->data = (struct gw_bytes){content + f->bad, f->n}; /* the tag is where it points */
+		b->data = (struct gw_bytes){content + f->bad, f->n}; /* the tag is its first byte */
 		if (s->hosts[f->from].region != h->region) {
 			o->border_rx[h->region] += f->n;
 			o->border_tx[s->hosts[f->from].region] += f->n;

@@ -172,7 +172,7 @@ static void block_store(struct sim *s, struct sim_host *h, const struct gw_actio
 		return;
 	w = work_of(st, a->piece, 1);
 	memset(w->got + a->offset / GRAIN, 1, gw_div_up(a->data.n, GRAIN));
-	w->bad |= (int)((uintptr_t)a->data.p & 1); /* the tag, see net.c */
+	w->bad |= a->data.p[0]; /* the tag, see net.c */
 }
 
 static void piece_check(struct sim *s, struct sim_host *h, const struct gw_action *a)

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "swarm_net.h"
+#include "trust/member.h"
 
 enum { KIB = 1024, MIB = 1024 * KIB };
 
@@ -124,6 +125,76 @@ START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
 }
 END_TEST
 
+/* A publisher and a host of another region, which has version 0; object 1 leads on from it, and the publisher has it. */
+static void next_is_published(uint32_t pieces, uint32_t leaves, uint32_t piece_bytes, int liar)
+{
+	net_init(&net, 5);
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net_add(&net, 1);
+	net_meet(&net);
+	net_object(&net, 0, 2, 0, 64 * KIB);
+	net_object(&net, 1, pieces, leaves, piece_bytes);
+	net.objects[0].m.kind = GW_KIND_ANCHOR;
+	net.objects[1].m.kind = GW_KIND_TRANSITION;
+	net.objects[0].m.encoding = net.objects[1].m.encoding = GW_ENCODING_PLAIN;
+	net.objects[1].m.to = 1;
+	net_give(&net, 0, 0, 2);
+	net_want_all(&net, 0);
+	net_run(&net, -1, net.now + 5 * NET_S);
+	net.hosts[0].liar = liar;
+	net_give(&net, 0, 1, pieces + leaves);
+	net_want(&net, 0, 1, 2);
+}
+
+/* The head comes before the blocks, or after them. */
+START_TEST(the_next_transition_crosses_beside_its_head)
+{
+	next_is_published(2, 0, 64 * KIB, 0);
+	net_run(&net, -1, net.now + (_i ? NET_S : net.far_ns / 2));
+	net_want(&net, 1, 1, 2);
+	ck_assert(net_run(&net, 1, net.now + net.far_ns));
+	net_run(&net, -1, net.now + 20 * NET_S);
+	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
+	ck_assert_uint_eq(net_count(&net, 1, 1).border_rx_bytes, net_payload(&net, 1));
+	net_free(&net);
+}
+END_TEST
+
+/* First blocks come early, a twentieth of the object; behind a piece table, only that. */
+START_TEST(what_came_early_does_not_cross_again)
+{
+	next_is_published(100, (uint32_t)_i, 256 * KIB, 0);
+	net_run(&net, -1, net.now + NET_S);
+	ck_assert_uint_eq(net_into(&net, 1, 1), _i ? 100 * 32 : 10 * GW_BLOCK_MAX);
+	net_want(&net, 1, 1, 2);
+	ck_assert(net_run(&net, 1, net.now + 5 * NET_S));
+	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(what_came_much_too_early_is_sent_again_and_nobody_is_blamed)
+{
+	next_is_published(2, 0, 64 * KIB, 0);
+	net_run(&net, -1, net.now + 60 * NET_S);
+	net_want(&net, 1, 1, 2);
+	ck_assert(net_run(&net, 1, net.now + 3 * net.far_ns));
+	ck_assert_uint_eq(net.hosts[1].log_count, 0);
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(what_came_early_is_verified_like_all_else)
+{
+	next_is_published(2, 0, 64 * KIB, 1);
+	net_run(&net, -1, net.now + NET_S);
+	net_want(&net, 1, 1, 2);
+	ck_assert(!net_run(&net, 1, net.now + net.far_ns));
+	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_flow_case(void)
 {
 	TCase *t = tcase_create("flow");
@@ -132,6 +203,10 @@ TCase *swarm_flow_case(void)
 	tcase_add_loop_test(t, of_equal_costs_the_nearest_by_measure_gives_it, 0, 4);
 	tcase_add_test(t, who_falls_back_on_the_publisher_shares_one_bucket);
 	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
+	tcase_add_loop_test(t, the_next_transition_crosses_beside_its_head, 0, 2);
+	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
+	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
+	tcase_add_test(t, what_came_early_is_verified_like_all_else);
 	tcase_set_timeout(t, 60);
 	return t;
 }

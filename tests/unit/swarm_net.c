@@ -187,7 +187,7 @@ static void store_block(struct net *n, int host, const struct gw_action *a)
 	if (a->offset == 0)
 		st->got[a->piece] = st->bad[a->piece] = 0;
 	st->got[a->piece] += (uint32_t)a->bytes;
-	st->bad[a->piece] |= a->data.p == lies;
+	st->bad[a->piece] |= a->data.p[0] != 0;
 }
 
 static void check_piece(struct net *n, int host, const struct gw_action *a)
