@@ -6,7 +6,7 @@
 #include "base/utf8.h"
 #include "daemon/server.h"
 
-enum { PEERS_MAX = 64 };
+enum { PEERS_MAX = 64, BACKLOG_BYTES = 64 << 20 /* an answer about 10,000 hosts fills a socket ten times */ };
 
 struct peer {
 	struct gw_control *c;
@@ -67,7 +67,7 @@ int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path,
 {
 	struct gw_control *c = calloc(1, sizeof *c);
 	struct gw_server_config cfg = {.path = path, .peers_max = PEERS_MAX, .unknown = 1, .opened = opened,
-				       .message = message, .closed = closed, .arg = c};
+				       .message = message, .closed = closed, .arg = c, .backlog_bytes = BACKLOG_BYTES};
 	int err;
 
 	if (!c)

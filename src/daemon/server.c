@@ -13,12 +13,19 @@
 enum { FDS_MAX = 2, ARENA_BYTES = 8 << 20, RECEIVE_TURN = 64 };
 static const uint64_t finish_ns = 5000000000;
 
+struct waiting {
+	struct waiting *next;
+	size_t n;
+	uint8_t frame[];
+};
+
 struct gw_peer {
 	struct gw_server *s;
 	struct gw_peer *next, **link;
 	int fd;
 	int broken;    /* a send failed: close on the next turn */
 	int finishing;
+	struct waiting *first, *last;
 	struct gw_watch *watch;
 	struct gw_timer timer;
 	void *ctx;
@@ -31,10 +38,46 @@ struct gw_server {
 	int fd;
 	struct gw_watch *watch;
 	struct gw_peer *peers;
-	size_t n;
+	size_t n, backlog_bytes;
 	uint8_t *frame;
 	struct gw_arena arena;
 };
+
+static void drop_first(struct gw_peer *p)
+{
+	struct waiting *w = p->first;
+
+	p->first = w->next;
+	p->s->backlog_bytes -= w->n;
+	free(w);
+}
+
+static int send_later(struct gw_peer *p, const struct gw_wr *frame)
+{
+	struct gw_server *s = p->s;
+	struct waiting *w = s->backlog_bytes + frame->n <= s->cfg.backlog_bytes ? malloc(sizeof *w + frame->n) : NULL;
+
+	if (!w)
+		return GW_ELIMIT;
+	w->next = NULL;
+	w->n = frame->n;
+	memcpy(w->frame, frame->p, w->n);
+	s->backlog_bytes += w->n;
+	*(p->first ? &p->last->next : &p->first) = w;
+	p->last = w;
+	return gw_loop_watch_events(p->watch, EPOLLIN | EPOLLOUT);
+}
+
+static int send_backlog(struct gw_peer *p)
+{
+	for (; p->first; drop_first(p)) {
+		int err = gw_seq_send(p->fd, p->first->frame, p->first->n, NULL, 0);
+
+		if (err)
+			return err == GW_EAGAIN ? 0 : err;
+	}
+	return gw_loop_watch_events(p->watch, EPOLLIN);
+}
 
 static void close_peer(struct gw_peer *p)
 {
@@ -47,6 +90,8 @@ static void close_peer(struct gw_peer *p)
 	gw_timer_stop(s->loop, &p->timer);
 	gw_loop_unwatch(p->watch);
 	s->cfg.closed(p->ctx);
+	while (p->first)
+		drop_first(p);
 	close(p->fd);
 	free(p);
 }
@@ -86,6 +131,8 @@ static void peer_ready(void *ctx, uint32_t events)
 
 	if (p->broken || (events & EPOLLERR))
 		err = GW_ECLOSED;
+	else if (p->first)
+		err = send_backlog(p);
 	for (int i = 0; !err && i < RECEIVE_TURN; i++)
 		err = receive(p);
 	if (err == GW_EAGAIN && !p->broken)
@@ -203,7 +250,9 @@ int gw_peer_send(struct gw_peer *p, const struct gw_msg *m, const int *fds, size
 	gw_wr_init(&w, GW_SEQ_MESSAGE_MAX);
 	err = gw_msg_encode(m, &w);
 	if (!err)
-		err = gw_seq_send(p->fd, w.p, w.n, fds, nfds);
+		err = p->first ? GW_EAGAIN : gw_seq_send(p->fd, w.p, w.n, fds, nfds);
+	if (err == GW_EAGAIN && !nfds)
+		err = send_later(p, &w);
 	gw_wr_free(&w);
 	if (!err)
 		return 0;

@@ -26,6 +26,7 @@ struct gw_server_config {
 	const char *path;
 	int group;           /* members of this process's group are admitted too. Always: root and this process's user */
 	size_t peers_max;
+	size_t backlog_bytes; /* of messages without descriptors that may wait for room in the sockets of all peers */
 	size_t fds_max;      /* descriptors that a message may bring, at most 2 */
 	int unknown;         /* messages of unknown kinds are handed over as well, all zeros, since their senders wait; else skipped */
 	/* New peer; *ctx is given to the others. An error refuses it. */
