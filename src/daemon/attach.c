@@ -220,6 +220,12 @@ int gw_attach_scrub(struct gw_attach *a, struct gw_diag *why)
 	return 0;
 }
 
+void gw_attach_forget_gone(struct gw_attach *a)
+{
+	if (!a->group)
+		a->last_error[0] = 0;
+}
+
 void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 {
 	const struct gw_attach_group *g = a->group;
@@ -237,6 +243,7 @@ void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 	s->ranks_wanted = gw_engine_ranks_wanted(a->engine);
 	s->last_apply_ns = a->last_apply_ns;
 	s->last_pause_ns = a->last_pause_ns;
+	s->commits = a->commits;
 	s->last_records = a->last_records;
 	memcpy(s->last_error, a->last_error, sizeof s->last_error);
 	if (!g)

@@ -101,6 +101,8 @@ int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t versio
 		     struct gw_diag *why);
 /* Proves the resident weights again; one that is under way will do. */
 int gw_attach_scrub(struct gw_attach *a, struct gw_diag *why);
+/* Forgets the last error where its engine is gone: that one may have come back in another place. */
+void gw_attach_forget_gone(struct gw_attach *a);
 
 struct gw_attach_status {
 	enum gw_engine_state state;
@@ -117,6 +119,7 @@ struct gw_attach_status {
 	char address[64];              /* of its HTTP server, where it said so */
 	uint32_t ranks, ranks_wanted;
 	uint64_t last_apply_ns, last_pause_ns, last_records;
+	uint64_t commits;              /* that paused an engine here */
 	uint64_t proven, opaque;       /* tensors */
 	char last_error[512];
 };

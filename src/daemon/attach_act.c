@@ -276,6 +276,7 @@ static void do_served(struct gw_attach *a, const struct gw_engine_action *act)
 
 	gw_tally_time(GW_TIME_APPLY, act->apply_ns);
 	gw_tally_time(GW_TIME_PAUSE, act->pause_ns);
+	a->commits++;
 	a->last_apply_ns = act->apply_ns;
 	a->last_pause_ns = act->pause_ns;
 	a->last_error[0] = 0;
@@ -372,6 +373,7 @@ static void note_served(struct gw_attach *a)
 
 	if (gw_engine_served(a->engine) == a->told_served && computes == a->told_computes && !memcmp(run, a->told_run, sizeof a->told_run))
 		return;
+	a->last_error[0] = 0; /* it has been proven since */
 	n = note(a, GW_NOTE_SERVED);
 	n->version = a->told_served = gw_engine_served(a->engine);
 	n->computes = a->told_computes = computes;

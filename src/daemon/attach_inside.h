@@ -109,6 +109,7 @@ struct gw_attach {
 	int told_computes;
 	uint64_t let_go_ns;
 	uint64_t last_apply_ns, last_pause_ns, last_records;
+	uint64_t commits;
 	char last_error[512];
 };
 
