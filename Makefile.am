@@ -524,19 +524,34 @@ tests_apply_parallel_SOURCES = tests/apply/parallel.c tests/apply/decoder.c test
 tests_apply_parallel_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 
+# --- report ---------------------------------------------------------------------------------------
+noinst_LTLIBRARIES += libgw_report.la
+libgw_report_la_SOURCES = \
+	src/report/inside.h \
+	src/report/ledger.c src/report/ledger.h src/report/ledger_pack.c \
+	src/report/out.c src/report/out.h \
+	src/report/record.c src/report/record.h \
+	src/report/report.c src/report/report.h src/report/report_health.c src/report/report_ledger.c \
+	src/report/trouble.def
+EXTRA_DIST += src/report/README proto/HEALTH.md
+
 # --- node -----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_node.la
 libgw_node_la_SOURCES = \
+	src/node/gatherers.c \
 	src/node/health.c \
 	src/node/inner.h \
 	src/node/island.c \
 	src/node/keep.c \
 	src/node/node.c src/node/node.h \
+	src/node/progress.c \
 	src/node/status.c \
+	src/node/trouble.c \
+	src/node/wave.c \
 	src/node/wishes.c \
 	src/node/words.c
-EXTRA_DIST += src/node/README proto/HEALTH.md src/report/ledger.h src/report/report.h src/daemon/surveys.h
-NODE_LIBS = libgw_node.la libgw_swarm.la libgw_board.la libgw_mesh.la libgw_engine.la libgw_trust.la libgw_wire.la libgw_base.la
+EXTRA_DIST += src/node/README
+NODE_LIBS = libgw_node.la libgw_report.la libgw_swarm.la libgw_board.la libgw_mesh.la libgw_engine.la libgw_trust.la libgw_wire.la libgw_base.la
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/node
 tests_unit_node_SOURCES = tests/unit/node.c tests/unit/unit.h
@@ -741,10 +756,11 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/gate_socket.c src/daemon/gate_socket.h \
 	src/daemon/gate_versioned.c \
 	src/daemon/gates.c src/daemon/gates.h \
+	src/daemon/history.c src/daemon/history.h \
 	src/daemon/held.c src/daemon/held.h \
 	src/daemon/identity.c src/daemon/identity.h \
 	src/daemon/island.c src/daemon/island.h src/daemon/island_flip.c src/daemon/island_inside.h \
-	src/daemon/island_gates.c src/daemon/island_load.c src/daemon/island_steps.c \
+	src/daemon/island_gates.c src/daemon/island_load.c src/daemon/island_report.c src/daemon/island_steps.c \
 	src/daemon/links.c src/daemon/links.h \
 	src/daemon/local.c src/daemon/local.h \
 	src/daemon/members.c src/daemon/members.h \
@@ -776,6 +792,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/tally.c src/daemon/tally.h \
 	src/daemon/trainers.c src/daemon/trainers.h src/daemon/trainers_inside.h \
 	src/daemon/trainers_base.c src/daemon/trainers_rank.c src/daemon/trainers_round.c \
+	src/daemon/surveys.c src/daemon/surveys.h \
 	src/daemon/trim.c src/daemon/trim.h \
 	src/daemon/start.c \
 	src/daemon/upkeep.c src/daemon/upkeep.h \
@@ -791,11 +808,11 @@ tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights
 
 sbin_PROGRAMS += src/daemon/godwitd
 src_daemon_godwitd_SOURCES = src/daemon/godwitd.c
-src_daemon_godwitd_LDADD = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
+src_daemon_godwitd_LDADD = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_report.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
 	libgw_zmq.la libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la \
 	$(ZMQ_LIBS) $(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS)
 
-DAEMON_LIBS = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
+DAEMON_LIBS = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_report.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la libgw_zmq.la \
 	libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la $(ZMQ_LIBS) \
 	$(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)
 if HAVE_CHECK
@@ -895,12 +912,14 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_project.c \
 	tools/cmd_rotate.c \
 	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
+	tools/cmd_ledger.c tools/health_table.c tools/health_table.h tools/survey.c tools/survey.h \
+	tools/screen.c tools/screen.h tools/sheet.c tools/sheet.h \
 	tools/cmd_wait.c \
 	tools/cmd_sign.c \
 	tools/cmd_study.c tools/study.h tools/study_count.c tools/study_floats.c tools/study_plot.c tools/study_report.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
-tools_godwit_LDADD = libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
+tools_godwit_LDADD = libgw_report.la libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
 	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS) -lm
 
 # Holds weights and computes with them, for tests and the quickstart. As engines do, it uses the shared library.
@@ -1123,7 +1142,7 @@ tests_fuzz_node_SOURCES = $(SIM_SOURCES) tests/sim/whole.c tests/sim/whole.h tes
 tests_fuzz_node_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 EXTRA_DIST += tests/fuzz/node.hex
 noinst_PROGRAMS += tests/sim/scale
-tests_sim_scale_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/scale.c tests/sim/whole.c \
+tests_sim_scale_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/asking.c tests/sim/asking.h tests/sim/scale.c tests/sim/whole.c \
 	tests/sim/whole.h
 tests_sim_scale_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 # Huge pages, and more freed events at hand: these runs wait for memory most of the time.
@@ -1142,6 +1161,10 @@ tests_sim_hostile_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 bench-liars: tests/sim/hostile_test
 	@FIGURES=1 tests/sim/hostile_test
 .PHONY: bench-liars
+check_PROGRAMS += tests/sim/health_test
+tests_sim_health_test_SOURCES = $(SIM_SOURCES) tests/sim/health_test.c tests/sim/asking.c tests/sim/asking.h tests/sim/whole.c \
+	tests/sim/whole.h
+tests_sim_health_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 check_PROGRAMS += tests/sim/store_test
 tests_sim_store_test_SOURCES = $(SIM_SOURCES) tests/sim/store_test.c tests/sim/telling.c tests/sim/telling.h tests/sim/whole.c \
 	tests/sim/whole.h
@@ -1155,12 +1178,13 @@ tests_sim_island_test_SOURCES = tests/sim/island_test.c tests/sim/island.h tests
 tests_sim_island_test_LDADD = libgw_engine.la libgw_base.la
 EXTRA_DIST += tests/sim/README
 check-long: check-long-sim
-check-long-sim: tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
+check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
 	HOSTS=2 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	HOSTS=2 FAULTS=3 LIMIT=2000000 LINGER=1 tests/sim/island_test
 	HOSTS=3 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	SEEDS=500 tests/sim/mesh_test
 	SEEDS=200 tests/sim/sim_test
+	SEEDS=200 tests/sim/health_test
 	SEEDS=200 tests/sim/field_test
 	SEEDS=200 tests/sim/hostile_test
 	SEEDS=200 tests/sim/store_test

@@ -33,7 +33,7 @@ allowed() {
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights export patch trust wire mesh swarm board engine gate node"
+pure="weights export patch trust wire report mesh swarm board engine gate node"
 
 # The layer of a path as #include lines spell it.
 layer_of() {
@@ -64,7 +64,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire config mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
+layers="base weights export patch trust wire report config mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
 mkdir "$work/io"
 for layer in $layers; do
 	[ -d "$src/src/$layer" ] || [ -d "$src/$layer" ] || continue

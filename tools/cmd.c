@@ -81,7 +81,7 @@ int arg_duration(struct args *a, const char *name, uint64_t *ns)
 
 int print_json(json_t *doc, struct gw_diag *why)
 {
-	int bad = !doc || json_dumpf(doc, stdout, JSON_INDENT(2)) || putchar('\n') == EOF || fflush(stdout);
+	int bad = !doc || json_dumpf(doc, stdout, JSON_INDENT(2) | JSON_REAL_PRECISION(15)) || putchar('\n') == EOF || fflush(stdout);
 
 	json_decref(doc);
 	return bad ? gw_diag_set(why, GW_EIO, "cannot write the JSON document to standard output") : 0;

@@ -3,15 +3,22 @@
 #include <string.h>
 
 #include "base/hex.h"
+#include "report/report.h"
 #include "tools/cmd.h"
 #include "tools/control.h"
 #include "tools/manifest_report.h"
+#include "tools/survey.h"
 
 enum { ANSWER_MS = 15000 };
 
+/* Engines and other hosts have a say in it. */
 static json_t *text(struct gw_text t)
 {
-	return json_stringn(t.p, t.n);
+	char clean[512];
+
+	(void)snprintf(clean, sizeof clean, "%.*s", (int)t.n, t.n ? t.p : "");
+	gw_report_clean(clean);
+	return json_string(clean);
 }
 
 static json_t *version(uint64_t v)
@@ -110,6 +117,37 @@ static int ask_objects(struct control *c, struct args *a, json_t *doc)
 	return err;
 }
 
+static json_t *health_json(const struct gw_r_host_status *h)
+{
+	struct gw_wr w;
+	json_t *doc;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	doc = gw_report_host(h, &w) ? NULL : json_loadb((const char *)w.p, w.n, 0, NULL);
+	gw_wr_free(&w);
+	json_object_set_new(doc, "policy", text(h->policy));
+	return doc;
+}
+
+/* What this host tells `godwit health`, for each policy; an older daemon does not say. */
+static int ask_health(struct control *c, struct args *a, json_t *doc)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_host}, r;
+	json_t *list = json_array();
+	struct gw_diag why = {""};
+	int err = control_ask(c, &q, GW_MSG_ctl_hosts, ANSWER_MS, &r, &why);
+
+	json_object_set_new(doc, "health", list);
+	for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++) {
+		json_t *h = health_json(&r.u.ctl_hosts.hosts.v[i]);
+
+		if (doc_flag(json_object_get(h, "trouble"), "unhealthy"))
+			a->exit_code = EXIT_UNHEALTHY;
+		json_array_append_new(list, h);
+	}
+	return !err || err == GW_EUNKNOWN ? 0 : gw_diag_set(&a->why, err, "%s", why.text);
+}
+
 /* --- for people --- */
 
 static const char *string_of(const json_t *o, const char *key)
@@ -144,6 +182,22 @@ static void show_engine(const json_t *e)
 		(void)printf("  last error: %s\n", string_of(e, "last_error"));
 }
 
+static void show_health(const json_t *h)
+{
+	const json_t *trouble = json_object_get(h, "trouble"), *v;
+	size_t i;
+
+	json_array_foreach(json_object_get(h, "adapters"), i, v)
+		(void)printf("adapter %s version %lld: %s\n", doc_text(v, "name"), doc_int(v, "version"),
+			     doc_text(v, "state"));
+	if (!json_is_object(trouble))
+		return;
+	(void)printf("%s (policy %s): %s\n", doc_text(trouble, "code"), doc_text(h, "policy"), doc_text(trouble, "what"));
+	if (doc_text(h, "last_error")[0])
+		(void)printf("  %s\n", doc_text(h, "last_error"));
+	(void)printf("  to do: %s\n", doc_text(trouble, "remedy"));
+}
+
 static void show(const json_t *doc)
 {
 	const json_t *v;
@@ -152,6 +206,8 @@ static void show(const json_t *doc)
 
 	json_array_foreach(json_object_get(doc, "engines"), i, v)
 		show_engine(v);
+	json_array_foreach(json_object_get(doc, "health"), i, v)
+		show_health(v);
 	if (!json_array_size(json_object_get(doc, "policies")))
 		(void)printf("no policy is known yet\n");
 	json_array_foreach(json_object_get(doc, "policies"), i, v)
@@ -188,9 +244,11 @@ static int run(struct args *a)
 		err = ask_policies(&c, a, doc);
 	if (!err)
 		err = ask_objects(&c, a, doc);
+	if (!err)
+		err = ask_health(&c, a, doc);
 	control_close(&c);
 	if (!err && !strcmp(string_of(json_object_get(doc, "engine"), "state"), "poisoned"))
-		a->exit_code = 4;
+		a->exit_code = EXIT_UNHEALTHY;
 	if (!err && arg_flag(a, "json"))
 		return print_json(doc, &a->why);
 	if (!err)

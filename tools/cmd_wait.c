@@ -11,12 +11,13 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "io/os/clock.h"
+#include "report/report.h"
 #include "tools/cmd.h"
 #include "tools/control.h"
 #include "wire/host_state.h"
 
-/* Every host answers each round, so rounds become rarer. */
-enum { ANSWER_MS = 15000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, NAME = 65 };
+/* Every host answers each round, so rounds become rarer, and keep the pace of proto/HEALTH.md. */
+enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, NAME = 65 };
 
 struct island {
 	char name[2 * NAME];
@@ -31,7 +32,7 @@ struct waiting {
 	char policy[NAME]; /* empty while none is known */
 	uint8_t run[16];
 	/* of the last whole round */
-	size_t islands, serving;
+	size_t hosts, islands, serving;
 	char behind[256];
 };
 
@@ -107,6 +108,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; not ",
 					      it->name);
 	}
+	gw_report_clean(w->behind);
 }
 
 static int ask_hosts(struct waiting *w)
@@ -116,9 +118,10 @@ static int ask_hosts(struct waiting *w)
 	int err = control_send(&w->c, &q, &w->a->why);
 
 	gw_map_init(&islands, gw_fs_nonce(w->a->fs));
+	w->hosts = 0;
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
-		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
+		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++, w->hosts++)
 			err = add_host(w, &islands, &r.u.ctl_hosts.hosts.v[i]);
 	}
 	if (!err)
@@ -144,6 +147,7 @@ static int until_met(struct waiting *w)
 					   "timed out: %zu of %zu islands serve version %llu%s", w->serving, w->islands,
 					   (unsigned long long)w->version,
 					   w->policy[0] ? w->behind : "; this host knows nothing of the policy");
+		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
 		(void)poll(NULL, 0, (int)gw_min_u64(pause_ms, left_ms(w)));
 	}
 }

@@ -218,6 +218,39 @@ void gw_adapters_look(struct gw_adapters *a)
 		a->ticks = !gw_timer_set(a->core->loop, &a->timer, gw_loop_now_ns(a->core->loop));
 }
 
+/* --- for health --- */
+
+/* The least that an engine has made of it. */
+static enum gw_adapter_state state_of(const struct gw_adapters *a, uint32_t i)
+{
+	enum gw_adapter_state least = a->engine_count ? GW_ADAPTER_LOADED : GW_ADAPTER_VERIFIED;
+
+	if (!a->listed.is[i].ready)
+		return a->listed.retry_ns[i] ? GW_ADAPTER_REFUSED : GW_ADAPTER_FETCHING;
+	for (uint32_t k = 0; k < a->engine_count; k++) {
+		enum gw_adapter_state s = gw_adapter_engine_state(a->engines[k], a->listed.is[i].label);
+
+		least = s < least ? s : least;
+	}
+	return least;
+}
+
+int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w)
+{
+	int refused = 0;
+
+	for (uint32_t i = 0; a && i < a->listed.n; i++) {
+		const struct gw_adapter *it = &a->listed.is[i];
+		enum gw_adapter_state state = state_of(a, i);
+
+		gw_text_pack(w, (struct gw_text){it->label, strcspn(it->label, "@")});
+		gw_wr_varint(w, it->version);
+		gw_wr_varint(w, state);
+		refused |= state == GW_ADAPTER_REFUSED;
+	}
+	return refused;
+}
+
 /* --- life --- */
 
 /* Engines have another working directory. */

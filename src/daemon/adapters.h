@@ -17,5 +17,7 @@ int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_ga
 void gw_adapters_free(struct gw_adapters *a);
 /* After each step of the node. Until a head lists an adapter no timer runs, and no engine is asked anything. */
 void gw_adapters_look(struct gw_adapters *a);
+/* How far each is, as health says it (proto/HEALTH.md); returns whether one is refused. */
+int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w);
 
 #endif

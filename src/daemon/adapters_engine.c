@@ -140,6 +140,19 @@ int gw_adapter_engine_uses(struct gw_adapter_engine *e, const char *label)
 	return uses;
 }
 
+enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label)
+{
+	enum gw_adapter_state state = GW_ADAPTER_VERIFIED;
+	const struct gw_adapter_row *row;
+
+	pthread_mutex_lock(&e->g->lock);
+	row = gw_adapter_table_find(&e->g->adapters, label);
+	if (row && e->g->adapters.answers && (row->loaded || row->retry_ns))
+		state = row->loaded ? GW_ADAPTER_LOADED : GW_ADAPTER_REFUSED;
+	pthread_mutex_unlock(&e->g->lock);
+	return state;
+}
+
 int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, struct gw_gate *gate, const char *dir)
 {
 	struct gw_adapter_engine *e = malloc(sizeof *e);

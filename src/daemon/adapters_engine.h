@@ -9,6 +9,7 @@
 #include "daemon/gate.h"
 #include "gate/adapters.h"
 #include "io/os/loop.h"
+#include "report/record.h"
 
 struct gw_adapter_engine;
 
@@ -18,5 +19,7 @@ void gw_adapter_engine_free(struct gw_adapter_engine *e);
 /* Several times a second: it is the clock as well. */
 void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapter *listed, size_t n);
 int gw_adapter_engine_uses(struct gw_adapter_engine *e, const char *label);
+/* Of one that is verified. */
+enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label);
 
 #endif

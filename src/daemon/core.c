@@ -6,10 +6,12 @@
 
 #include "base/log.h"
 #include "board/board.h"
+#include "daemon/history.h"
 #include "daemon/island.h"
 #include "daemon/links.h"
 #include "daemon/mirror.h"
 #include "daemon/tally.h"
+#include "daemon/surveys.h"
 #include "engine/flip.h"
 #include "io/os/clock.h"
 
@@ -76,19 +78,6 @@ static void log_action(struct gw_core *c, const struct gw_action *act)
 	       : e && e->record		   ? e->record->name
 					   : "-",
 	       NULL);
-}
-
-static void answer_health(struct gw_core *c, const struct gw_action *act)
-{
-	for (size_t i = 0; i < GW_CORE_QUERIES_MAX; i++) {
-		struct gw_core_query q = c->queries[i];
-
-		if (!q.answer || q.key != act->key)
-			continue;
-		memset(&c->queries[i], 0, sizeof c->queries[i]);
-		q.answer(q.ctx, act->msg ? &act->msg->u.status_reply : NULL);
-		return;
-	}
 }
 
 /* Returns 0, or an error after which what relies on the value must not happen. */
@@ -168,7 +157,7 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 		flip(c, act->flip, *not_durable);
 		break;
 	case GW_ACT_HEALTH:
-		answer_health(c, act);
+		gw_surveys_answered(c->surveys, act);
 		break;
 	case GW_ACT_LOG:
 		log_action(c, act);
@@ -180,6 +169,13 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 	}
 }
 
+static int asks_health(const struct gw_event *ev)
+{
+	if (ev->kind == GW_EV_MSG)
+		return ev->msg->type == GW_MSG_status_request || ev->msg->type == GW_MSG_status_gather;
+	return ev->kind == GW_EV_HEALTH;
+}
+
 static void step(struct gw_core *c, const struct gw_event *given)
 {
 	struct gw_event ev = *given;
@@ -189,6 +185,8 @@ static void step(struct gw_core *c, const struct gw_event *given)
 	ev.wall_ns = gw_clock_wall_ns();
 	if (ev.kind == GW_EV_PIECE_BAD)
 		gw_tally_failure(GW_FAILED_PIECE);
+	if (asks_health(&ev))
+		gw_island_report(c->island);
 	gw_actions_reset(&c->actions);
 	err = gw_node_step(c->node, &ev, &c->actions);
 	if (err || c->actions.err) {
@@ -220,6 +218,7 @@ void gw_core_put(struct gw_core *c, const struct gw_event *ev)
 		free(p);
 	}
 	c->busy = 0;
+	gw_history_look(c->history);
 	gw_members_look(c);
 	gw_island_newest(c->island);
 }
@@ -245,30 +244,6 @@ struct gw_sink gw_core_sink(struct gw_core *c)
 	return (struct gw_sink){c, sink_put};
 }
 
-/* --- health --- */
-
-int gw_core_health(struct gw_core *c, void (*answer)(void *ctx, const struct gw_m_status_reply *reply), void *ctx)
-{
-	for (size_t i = 0; i < GW_CORE_QUERIES_MAX; i++) {
-		struct gw_event ev = {.kind = GW_EV_HEALTH, .key = ++c->next_query};
-
-		if (c->queries[i].answer)
-			continue;
-		c->queries[i] = (struct gw_core_query){ev.key, answer, ctx};
-		gw_island_report(c->island);
-		gw_core_put(c, &ev);
-		return 0;
-	}
-	return GW_EAGAIN;
-}
-
-void gw_core_health_cancel(struct gw_core *c, const void *ctx)
-{
-	for (size_t i = 0; i < GW_CORE_QUERIES_MAX; i++)
-		if (c->queries[i].answer && c->queries[i].ctx == ctx)
-			memset(&c->queries[i], 0, sizeof c->queries[i]);
-}
-
 struct gw_publisher *gw_core_publisher(struct gw_core *c, const char *policy)
 {
 	if (!policy || !policy[0])
@@ -282,7 +257,7 @@ struct gw_publisher *gw_core_publisher(struct gw_core *c, const char *policy)
 struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
 {
 	return (struct gw_node_limits){cfg->limits_rate, cfg->limits_border_rate, cfg->limits_disk,
-				       cfg->limits_fallback_rate};
+				       cfg->limits_fallback_rate, cfg->limits_stall};
 }
 
 void gw_core_reconfigured(struct gw_core *c)

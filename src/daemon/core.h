@@ -24,7 +24,7 @@
 #include "io/os/worker.h"
 #include "node/node.h"
 
-enum { GW_CORE_PUBLISHERS_MAX = 8, GW_CORE_QUERIES_MAX = 64 };
+enum { GW_CORE_PUBLISHERS_MAX = 8 };
 
 struct gw_control;
 struct gw_engine_requests;
@@ -33,13 +33,6 @@ struct gw_links;
 struct gw_mirror;
 struct gw_requests;
 struct gw_trainers;
-
-/* A health query on its way: answered exactly once, with NULL where there is no answer. */
-struct gw_core_query {
-	uint64_t key;
-	void (*answer)(void *ctx, const struct gw_m_status_reply *reply);
-	void *ctx;
-};
 
 struct gw_core_pending;
 
@@ -68,8 +61,6 @@ struct gw_core {
 	struct gw_publisher *publishers[GW_CORE_PUBLISHERS_MAX];
 	uint32_t publisher_count;
 	struct gw_trainers *trainers; /* NULL where nothing is published */
-	struct gw_core_query queries[GW_CORE_QUERIES_MAX];
-	uint64_t next_query;
 	struct gw_core_pending *first, **last; /* events that wait */
 	struct gw_members members;
 	struct gw_told told;
@@ -98,11 +89,6 @@ struct gw_sink gw_core_sink(struct gw_core *core);
 /* Whether the counters of the heads that are acted on are on the disk. While they are not, the board is silent and
  * nothing is served because of them. */
 int gw_core_heads_durable(const struct gw_core *core);
-
-/* GW_EAGAIN when too many are under way. */
-int gw_core_health(struct gw_core *core, void (*answer)(void *ctx, const struct gw_m_status_reply *reply), void *ctx);
-/* Forgets the queries of an asker that is gone. */
-void gw_core_health_cancel(struct gw_core *core, const void *ctx);
 
 /* NULL where this host does not publish that policy; a NULL name means the only one. */
 struct gw_publisher *gw_core_publisher(struct gw_core *core, const char *policy);

@@ -4,9 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "base/num.h"
 #include "base/publish.h"
-#include "base/utf8.h"
 #include "daemon/engine_requests.h"
 #include "daemon/island_inside.h"
 
@@ -66,6 +64,9 @@ static void hook_served(void *ctx, const uint8_t run[16], uint64_t version, int 
 	e->asked = e->load = GW_VERSION_NONE;
 	e->not_before_ns = i->left_ns = 0;
 	i->error[0] = 0;
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
+		gw_attach_forget_gone(i->e[k].attach);
+	gw_island_note_proven(e, run, version, computes);
 	gw_log(computes ? GW_LOGGED(engine_serves) : GW_LOGGED(engine_waits),
 	       GW_LOG_VERSION(i->core->cfg->serve_policy, run, version), NULL);
 	if (computes)
@@ -82,6 +83,7 @@ static void hook_failed(void *ctx, uint64_t version, int err, const char *text)
 
 	GW_LOG(engine_behind, GW_LOG_VERSION(e->island->core->cfg->serve_policy, e->run, version), "error", text, NULL);
 	gw_engine_requests_failed(e->island->core->engine_requests, version, err, text);
+	gw_island_note_failed(e->island, e->run, version, err, text);
 	gw_island_failed(e, version, err, text);
 	gw_island_report(e->island);
 	gw_island_over(e, err);
@@ -91,6 +93,7 @@ static void hook_staged(void *ctx, uint64_t version)
 {
 	struct gw_island_engine *e = ctx;
 
+	gw_island_note_staged(e, version);
 	gw_engine_requests_staged(e->island->core->engine_requests, version);
 	e->asked = GW_VERSION_NONE;
 	gw_island_report(e->island);
@@ -104,6 +107,7 @@ static void hook_changed(void *ctx)
 	struct gw_attach_status st;
 
 	gw_attach_status(e->attach, &st);
+	e->proven.holds &= st.state != GW_ENGINE_DETACHED && st.state != GW_ENGINE_POISONED;
 	gw_island_report(e->island);
 	if (st.state == GW_ENGINE_DETACHED)
 		gw_island_over(e, GW_ECLOSED);
@@ -118,72 +122,10 @@ static void hook_scrubbed(void *ctx, int err, const char *text)
 
 	gw_engine_requests_scrubbed(e->island->core->engine_requests, e->index, err, text);
 	if (err)
-		GW_LOG(scrub_failed, "error", text, NULL);
+		GW_LOG(scrub_failed, GW_LOG_VERSION(e->island->core->cfg->serve_policy, e->proven.run, e->proven.version),
+		       "error", text, NULL);
+	gw_island_note_scrub(e, err, text);
 	gw_island_scrubbed(e, err);
-}
-
-/* --- what this host says about itself --- */
-
-static struct gw_text text_of(const char *s)
-{
-	return (struct gw_text){s, strlen(s)};
-}
-
-/* "vllm 0.11, vllm 0.11 (waiting)": as many as fit. */
-static void add_name(char *names, size_t cap, const struct gw_attach_status *st)
-{
-	size_t n = strlen(names);
-
-	(void)snprintf(names + n, cap - n, "%s%s%s%s%s", n ? ", " : "", st->engine, st->holds == GW_VERSION_NONE || st->waits ? " (" : "",
-		       st->holds == GW_VERSION_NONE || st->waits ? gw_engine_state_text(st->state) : "",
-		       st->holds == GW_VERSION_NONE || st->waits ? ")" : "");
-}
-
-/* All engines together: the slowest counts, and the first that has a trouble. */
-static void report_served(struct gw_island *i)
-{
-	struct gw_r_host_status s = {.staged = -1};
-	char names[256] = "", engine[65], error[257] = ""; /* the message's limits */
-	int poisoned = 0;
-
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		struct gw_attach_status st;
-
-		gw_attach_status(i->e[k].attach, &st);
-		if (!error[0])
-			(void)gw_utf8_clean(error, sizeof error, st.last_error);
-		if (!st.ranks)
-			continue;
-		add_name(names, sizeof names, &st);
-		s.ranks += st.ranks;
-		if (gw_team_is_front(&i->team, k) && st.staged != GW_VERSION_NONE)
-			s.staged = (int64_t)st.staged;
-		s.last_apply_ns = gw_max_u64(s.last_apply_ns, st.last_apply_ns);
-		s.last_pause_ns = gw_max_u64(s.last_pause_ns, st.last_pause_ns);
-		poisoned |= st.state == GW_ENGINE_POISONED;
-	}
-	if (!error[0])
-		(void)gw_utf8_clean(error, sizeof error, i->error);
-	(void)gw_utf8_clean(engine, sizeof engine, names);
-	s.policy = text_of(i->core->cfg->serve_policy);
-	s.engine = text_of(engine);
-	s.last_error = text_of(error);
-	s.state = i->served != GW_VERSION_NONE ? GW_HOST_IDLE : i->held != GW_VERSION_NONE && !i->by_folder ? GW_HOST_WAITING
-		  : poisoned ? GW_HOST_POISONED : GW_HOST_IDLE;
-	s.for_engines = 1;
-	(void)gw_node_report(i->core->node, &s);
-}
-
-void gw_island_report(struct gw_island *i)
-{
-	for (uint32_t k = 0; k < i->core->publisher_count; k++) {
-		struct gw_r_host_status s = {.staged = -1, .state = GW_HOST_SEEDING};
-
-		s.policy = text_of(gw_publisher_policy(i->core->publishers[k]));
-		(void)gw_node_report(i->core->node, &s);
-	}
-	if (i->core->cfg->serve_policy[0])
-		report_served(i);
 }
 
 /* --- life --- */

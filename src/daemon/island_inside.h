@@ -40,6 +40,11 @@ struct gw_island_engine {
 	uint8_t next_run[GW_RUN_BYTES];
 	int early;               /* others of the island do not have that yet: requests go on as if it were not here */
 	int go;                  /* it may compute as soon as its gate is ready for that */
+	struct {
+		uint8_t run[GW_RUN_BYTES];
+		uint64_t version, commits;
+		int holds; /* still */
+	} proven; /* last, as the ledger was told */
 };
 
 struct gw_island {
@@ -84,6 +89,7 @@ struct gw_island {
 	uint8_t run[GW_RUN_BYTES], staged_run[GW_RUN_BYTES];
 	uint64_t served, held, staged; /* GW_VERSION_NONE where none */
 	int by_folder;                 /* held by a folder alone */
+	int had_engine;                /* since the start */
 	char error[256];               /* of this host; attach keeps its own */
 };
 
@@ -107,7 +113,16 @@ void gw_island_rest(struct gw_island_engine *e, uint64_t ns);
 void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, const char *text);
 void gw_island_scrubbed(struct gw_island_engine *e, int err);
 
+/* island_report.c: for the ledger */
+void gw_island_note_staged(struct gw_island_engine *e, uint64_t version);
+void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes);
+void gw_island_note_failed(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
+			   const char *text);
+void gw_island_note_scrub(struct gw_island_engine *e, int err, const char *text);
+
 /* island_load.c */
+/* Whether an engine has left to load a version, and may still come back with it. */
+int gw_island_loads(const struct gw_island *i);
 /* Has the engine load the version that it is to, once the folder is of it and the island goes on without the engine. */
 void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *st);
 /* Where nothing leads on from what the engine holds, since that was too long ago, it is to load a later version. */

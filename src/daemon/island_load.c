@@ -8,6 +8,11 @@
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
 #define LOAD_NS 600000000000ull
 
+int gw_island_loads(const struct gw_island *i)
+{
+	return i->left_ns && gw_loop_now_ns(i->core->loop) < i->left_ns + LOAD_NS;
+}
+
 /* Whether the island goes on without this one: another engine of the host computes, or waits with that version, or none that left for
  * it is still away and another host carries on. */
 static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
@@ -20,7 +25,7 @@ static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_
 		if (k != e->index && st.holds != GW_VERSION_NONE && gw_island_same_run(st.run, run) && (!st.waits || st.holds >= version))
 			return 1;
 	}
-	if (i->left_ns && gw_loop_now_ns(i->core->loop) < i->left_ns + LOAD_NS)
+	if (gw_island_loads(i))
 		return 0;
 	return gw_flip_may_leave(gw_node_flip(i->core->node), run, version);
 }

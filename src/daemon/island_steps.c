@@ -210,6 +210,7 @@ void gw_island_made(void *island, struct gw_held *anchor, int err, const char *t
 	i->error[0] = 0;
 	if (err) {
 		(void)snprintf(i->error, sizeof i->error, "anchor %llu: %.200s", (unsigned long long)anchor->patch.to, text);
+		gw_island_note_failed(i, anchor->patch.run, anchor->patch.to, err, text);
 		gw_island_put_stage_failed(i, &anchor->id, err);
 	} else if (!gw_team_holds(&i->team, run, &version)) {
 		i->step_n = 0; /* they were for engines that are gone, and would lead those that come away from the folder */

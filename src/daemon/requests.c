@@ -5,14 +5,17 @@
 
 #include "board/board.h"
 #include "daemon/core.h"
+#include "daemon/island.h"
 #include "daemon/links.h"
 #include "daemon/publish_adapter.h"
 #include "daemon/seed_requests.h"
 #include "daemon/service.h"
+#include "daemon/surveys.h"
+#include "report/record.h"
 #include "swarm/swarm.h"
 #include "io/os/clock.h"
 
-enum { HOSTS_A_MESSAGE = 32, OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
+enum { OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
 
 struct gw_requests {
 	struct gw_core *core;
@@ -131,36 +134,53 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 
 /* --- the whole mesh --- */
 
+/* A host that knows nothing of the policy has a record without one, which belongs to every answer. */
+static void send_hosts(struct gw_requests *r, uint64_t who, struct gw_text policy, const struct gw_r_host_status *v,
+		       size_t n)
+{
+	struct gw_r_host_status batch[GW_RECORD_BATCH];
+	struct gw_msg m = {.type = GW_MSG_ctl_hosts, .u.ctl_hosts = {.hosts.v = batch, .more = 1}};
+
+	for (size_t i = 0, bytes = 0; i < n; i++) {
+		if (policy.n && v[i].policy.n && gw_text_order(v[i].policy, policy))
+			continue;
+		if (m.u.ctl_hosts.hosts.n == GW_RECORD_BATCH || bytes >= GW_RECORD_BATCH_BYTES) {
+			gw_control_send(r->control, who, &m);
+			m.u.ctl_hosts.hosts.n = bytes = 0;
+		}
+		batch[m.u.ctl_hosts.hosts.n++] = v[i];
+		bytes += gw_record_extra(&v[i]);
+	}
+	m.u.ctl_hosts.more = 0;
+	gw_control_send(r->control, who, &m);
+}
+
+static void host(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_host *m)
+{
+	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
+	struct gw_arena texts;
+
+	gw_arena_init(&texts, GW_RECORD_BATCH_BYTES);
+	gw_island_report(r->core->island);
+	send_hosts(r, who, m->policy, own, gw_node_status(r->core->node, gw_clock_wall_ns(), &texts, own));
+	gw_arena_reset(&texts);
+}
+
 static void mesh_answer(void *ctx, const struct gw_m_status_reply *reply)
 {
 	struct ask *a = ctx;
-	struct gw_msg m = {.type = GW_MSG_ctl_hosts};
-	struct gw_r_host_status batch[HOSTS_A_MESSAGE];
-	struct gw_text asked = text(a->policy);
 
-	m.u.ctl_hosts.hosts.v = batch;
-	for (size_t i = 0; reply && i < reply->hosts.n; i++) {
-		const struct gw_r_host_status *s = &reply->hosts.v[i];
-
-		/* A host that serves nothing has a record without a policy: it belongs to every answer. */
-		if (asked.n && s->policy.n && (s->policy.n != asked.n || memcmp(s->policy.p, asked.p, asked.n)))
-			continue;
-		if (m.u.ctl_hosts.hosts.n == HOSTS_A_MESSAGE) {
-			m.u.ctl_hosts.more = 1;
-			gw_control_send(a->r->control, a->who, &m);
-			m.u.ctl_hosts.hosts.n = 0;
-			m.u.ctl_hosts.more = 0;
-		}
-		batch[m.u.ctl_hosts.hosts.n++] = *s;
-	}
-	gw_control_send(a->r->control, a->who, &m);
+	if (reply)
+		send_hosts(a->r, a->who, text(a->policy), reply->hosts.v, reply->hosts.n);
+	else
+		gw_control_reply(a->r->control, a->who, GW_ENOMEM, gw_err_text(GW_ENOMEM));
 	ask_end(a);
 }
 
 static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh *m)
 {
 	struct ask *a = ask_new(r, who, m->policy);
-	int err = a ? gw_core_health(r->core, mesh_answer, a) : GW_ENOMEM;
+	int err = a ? gw_surveys_ask(r->core->surveys, m, mesh_answer, a) : GW_ENOMEM;
 
 	if (!err)
 		return;
@@ -171,9 +191,7 @@ static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh
 
 /* --- policies and objects, as this host has them --- */
 
-/* words: room for what is wrong with it */
-static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, const char *island, char words[WORDS_MAX],
-			struct gw_r_policy_state *s)
+void gw_requests_policy(const struct gw_board_policy *b, struct gw_r_policy_state *s)
 {
 	memset(s, 0, sizeof *s);
 	s->policy = text(b->policy);
@@ -188,6 +206,13 @@ static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, 
 	s->steps = b->steps;
 	s->path_bytes = b->path_bytes;
 	s->no_path = (uint8_t)(b->no_path != 0);
+}
+
+/* words: room for what is wrong with it */
+static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, const char *island, char words[WORDS_MAX],
+			struct gw_r_policy_state *s)
+{
+	gw_requests_policy(b, s);
 	s->publishes = gw_core_publisher(r->core, b->policy) != NULL;
 	s->island = text(strcmp(b->policy, r->core->cfg->serve_policy) ? "" : island);
 	if (gw_node_policy_words(b, words, WORDS_MAX))
@@ -340,6 +365,9 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 	case GW_MSG_ctl_mesh:
 		mesh(r, who, &m->u.ctl_mesh);
 		return 0;
+	case GW_MSG_ctl_host:
+		host(r, who, &m->u.ctl_host);
+		return 0;
 	case GW_MSG_ctl_policies:
 		policies(r, who, &m->u.ctl_policies);
 		return 0;
@@ -381,7 +409,7 @@ void gw_requests_free(struct gw_requests *r)
 	if (!r)
 		return;
 	while (r->asks) {
-		gw_core_health_cancel(r->core, r->asks);
+		gw_surveys_cancel(r->core->surveys, r->asks);
 		ask_end(r->asks);
 	}
 	free(r);

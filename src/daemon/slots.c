@@ -87,7 +87,13 @@ int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data)
 		return 0;
 	}
 	GW_LOG(state_not_durable, "slot", name, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
+	s->err = err;
 	return keep(s, slot, data) ? GW_ENOMEM : err;
+}
+
+int gw_slots_error(const struct gw_slots *s)
+{
+	return any_late(s) ? s->err : 0;
 }
 
 int gw_slots_late(const struct gw_slots *s, const char *name)

@@ -15,6 +15,7 @@ struct gw_slots {
 	struct gw_store *store;
 	struct gw_loop *loop;
 	struct gw_timer timer;
+	int err; /* the last */
 	struct gw_slot {
 		const char *name; /* constant text */
 		uint8_t *p;       /* what is not durable yet, or NULL */
@@ -28,5 +29,7 @@ void gw_slots_end(struct gw_slots *s);
 /* 0: durable. GW_ENOMEM: nor could it be kept. Other errors: it will be tried again. */
 int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data);
 int gw_slots_late(const struct gw_slots *s, const char *name);
+/* Why any is late, or 0. */
+int gw_slots_error(const struct gw_slots *s);
 
 #endif

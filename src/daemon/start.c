@@ -12,10 +12,12 @@
 #include "daemon/control.h"
 #include "daemon/core.h"
 #include "daemon/engine_requests.h"
+#include "daemon/history.h"
 #include "daemon/island.h"
 #include "daemon/links.h"
 #include "daemon/mirror.h"
 #include "daemon/requests.h"
+#include "daemon/surveys.h"
 #include "daemon/trainers.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
@@ -411,6 +413,10 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = gw_engine_requests_new(&c->engine_requests, c->fs);
 	if (!err)
+		err = gw_history_new(&c->history, c);
+	if (!err)
+		err = gw_surveys_new(&c->surveys, c);
+	if (!err)
 		err = gw_requests_new(&c->requests, c);
 	if (!err)
 		err = gw_island_new(&c->island, c, why);
@@ -523,6 +529,8 @@ void gw_core_stop(struct gw_core *c)
 	gw_island_free(c->island);
 	gw_engine_requests_free(c->engine_requests);
 	gw_objects_free(c->objects);
+	gw_surveys_free(c->surveys);
+	gw_history_free(c->history);
 	gw_node_free(c->node);
 	gw_links_free(c->links);
 	gw_slots_end(&c->slots);

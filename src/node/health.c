@@ -1,53 +1,53 @@
-/*
- * The health query: an echo wave (Chang, "Echo algorithms", 1982) over the standing links. Each host passes the
- * question on once, answers to where it came from, and hands on what comes back, gathered for a moment. Nobody waits
- * for the branches below: the asker counts.
- */
+/* This host's own health queries: rounds of waves until all have answered (proto/HEALTH.md). */
+#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
-#include "base/err.h"
 #include "base/num.h"
 #include "node/inner.h"
+#include "report/report.h"
 
-#define GATHER (GW_MESH_SECOND / 20)
-#define RELAY_FOR (2 * GW_NODE_HEALTH_WAIT)
+#define MS (GW_MESH_SECOND / 1000)
+#define MOMENT (5 * MS)
+#define QUIET (100 * MS) /* while answers flow, asking again would only add to the queues */
 
-static void clear(struct gw_query *q)
+enum { BY_REGION, EVERYWHERE, ANY_RELEASE, ROUNDS };
+static const uint64_t round_at[ROUNDS] = {0, 600 * MS, 1100 * MS};
+
+enum { KEPT_MAX = 32 << 20, WANTED_MIN = 64, WANTED_MAX = 512 };
+
+struct gw_query {
+	uint64_t key;			    /* of the event */
+	struct gw_m_status_gather question; /* of the round under way, whose number is first + round */
+	char policy[GW_POLICY_NAME_MAX + 1], host[GW_MEMBER_TEXT_MAX + 1];
+	uint8_t wanted[WANTED_MAX];
+	uint64_t first, began_ns, began_wall_ns, heard_ns;
+	unsigned round;
+	struct gw_gatherer *gatherers; /* by region */
+	struct gw_kept_status **of;    /* by handle; who joins meanwhile is left out */
+	uint32_t regions, handles;
+	size_t records, bytes;
+};
+
+static void query_free(struct gw_query *q)
 {
-	for (size_t i = 0; i < q->n; i++)
-		free(q->v[i]);
-	free(q->v);
-	memset(q, 0, sizeof *q);
+	if (!q)
+		return;
+	for (gw_host h = 0; q->of && h < q->handles; h++)
+		gw_status_free(q->of[h]);
+	free(q->of);
+	free(q->gatherers);
+	free(q);
 }
 
 void gw_health_free(struct gw_node *n)
 {
 	for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++)
-		clear(&n->queries[i]);
+		query_free(n->queries[i]);
+	gw_waves_forget(n, UINT64_MAX);
+	gw_gatherers_release(n, NULL);
 }
 
-static struct gw_query *find(struct gw_node *n, const uint8_t origin[GW_IDENTITY_BYTES], uint64_t number)
-{
-	for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++) {
-		struct gw_query *q = &n->queries[i];
-
-		if (q->used && (q->number == number || (q->second && q->second == number)) &&
-		    !memcmp(q->origin, origin, GW_IDENTITY_BYTES))
-			return q;
-	}
-	return NULL;
-}
-
-static struct gw_query *fresh(struct gw_node *n)
-{
-	for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++)
-		if (!n->queries[i].used)
-			return &n->queries[i];
-	return NULL;
-}
-
-static void set_timer(struct gw_node *n, uint64_t now, struct gw_actions *out)
+void gw_health_soon(struct gw_node *n, struct gw_actions *out)
 {
 	struct gw_action *a;
 
@@ -55,289 +55,290 @@ static void set_timer(struct gw_node *n, uint64_t now, struct gw_actions *out)
 		return;
 	n->health_timer = 1;
 	a = gw_actions_add(out, GW_ACT_TIMER);
-	a->at_ns = now + GATHER;
+	a->at_ns = n->now_ns + MOMENT;
 	a->key = GW_KEY(GW_KEY_NODE, HEALTH_KEY);
 }
 
-static int keep(struct gw_query *q, const struct gw_r_host_status *r)
+/* The member, where the query is about it. */
+static const struct gw_roster_entry *subject(const struct gw_node *n, const struct gw_query *q, gw_host h)
 {
-	struct gw_kept_status *k;
+	const struct gw_roster_entry *e = h < q->handles ? gw_roster_at(gw_mesh_roster(n->mesh), h) : NULL;
 
-	if (q->n == q->cap) {
-		size_t cap = q->cap ? q->cap * 2 : 16;
-		struct gw_kept_status **v = reallocarray(q->v, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		q->v = v;
-		q->cap = cap;
-	}
-	k = gw_status_keep(r);
-	if (!k)
-		return GW_ENOMEM;
-	q->v[q->n++] = k;
-	return 0;
+	if (!e || e->out || (e->state == GW_MEMBER_LEFT && h != GW_HOST_SELF))
+		return NULL;
+	return !q->host[0] || !strcmp(q->host, e->record->name) ? e : NULL;
 }
 
-/* Hands the batch on to where the wave came from. */
-static void pass_on(struct gw_query *q, struct gw_actions *out)
+/* The next from *h on that is waited for. */
+static const struct gw_roster_entry *missing(const struct gw_node *n, const struct gw_query *q, gw_host *h)
 {
-	struct gw_m_status_reply *r;
+	for (const struct gw_roster_entry *e; *h < q->handles; ++*h)
+		if (!q->of[*h] && (e = subject(n, q, *h)) && gw_roster_is_in(e))
+			return e;
+	return NULL;
+}
 
-	if (!q->n)
+/* --- answers --- */
+
+/* It read its clock between question and answer. */
+static int64_t clock_ahead(uint64_t its_ns, uint64_t asked_ns, uint64_t answered_ns)
+{
+	if (its_ns > answered_ns)
+		return (int64_t)(its_ns - answered_ns);
+	return its_ns && its_ns < asked_ns ? (int64_t)(its_ns - asked_ns) : 0;
+}
+
+static int is_new(const struct gw_kept_status *k, const struct gw_r_host_status *r)
+{
+	for (size_t count = 1; k; k = k->next, count++)
+		if (count == GW_NODE_POLICIES_MAX || !gw_text_order(k->r.policy, r->policy))
+			return 0;
+	return 1;
+}
+
+static void collect(struct gw_node *n, struct gw_query *q, const struct gw_r_host_status *r, uint64_t wall_ns)
+{
+	const struct gw_roster_entry *e = gw_roster_find(gw_mesh_roster(n->mesh), r->identity);
+	size_t bytes = sizeof(struct gw_kept_status) + gw_record_extra(r);
+
+	if (!e || !subject(n, q, e->host) || !gw_record_answered(r) || !is_new(q->of[e->host], r) ||
+	    q->bytes + bytes > KEPT_MAX || gw_status_keep(&q->of[e->host], r))
 		return;
-	r = &gw_actions_send(out, q->parent, GW_MSG_status_reply)->u.status_reply;
-	memcpy(r->origin, q->origin, sizeof r->origin);
-	r->query = q->number;
-	r->hosts.v = gw_arena_array(&out->arena, q->n, sizeof *r->hosts.v);
-	if (!r->hosts.v) {
+	q->of[e->host]->r.clock_ahead_ns = clock_ahead(r->wall_ns, q->began_wall_ns, wall_ns);
+	q->records++;
+	q->bytes += bytes;
+	q->heard_ns = n->now_ns;
+}
+
+static struct gw_gatherer *as_gatherer(const struct gw_query *q, gw_host host, uint32_t region)
+{
+	return q && host && region < q->regions && q->gatherers[region].host == host ? &q->gatherers[region] : NULL;
+}
+
+static void answered(struct gw_node *n, struct gw_query *q, const struct gw_event *ev)
+{
+	const struct gw_m_status_reply *r = &ev->msg->u.status_reply;
+	struct gw_gatherer *g = as_gatherer(q, ev->host, ev->region);
+
+	if (!q || r->query - q->first > q->round)
+		return;
+	if (g && g->asked_ns && !g->rtt_ns && r->query == q->first)
+		g->rtt_ns = ev->now_ns - g->asked_ns;
+	for (size_t i = 0; i < r->hosts.n; i++)
+		collect(n, q, &r->hosts.v[i], ev->wall_ns);
+}
+
+/* Names are those of the signed member record, whatever the answer says. */
+static void list(const struct gw_query *q, const struct gw_roster_entry *e, struct gw_r_host_status r,
+		 struct gw_m_status_reply *reply, struct gw_actions *out)
+{
+	const struct gw_gatherer *g = as_gatherer(q, e->host, e->region);
+
+	gw_status_name(&r, e->record);
+	r.linked = e->linked;
+	r.rtt_ns = g ? g->rtt_ns : 0;
+	if (gw_status_copy(&reply->hosts.v[reply->hosts.n++], &r, &out->arena))
 		out->err = GW_ENOMEM;
-		return;
-	}
-	for (size_t i = 0; i < q->n; i++) {
-		struct gw_r_host_status *to = &r->hosts.v[r->hosts.n++];
-
-		*to = q->v[i]->r;
-		if (gw_status_texts(to, &out->arena))
-			out->err = GW_ENOMEM;
-		free(q->v[i]);
-	}
-	q->relayed += q->n;
-	q->n = 0;
 }
 
-static void keep_own(struct gw_node *n, struct gw_query *q, uint64_t wall_ns, struct gw_actions *out)
+static struct gw_r_host_status absent(const struct gw_roster_entry *e)
 {
-	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
-	size_t k = gw_node_status(n, wall_ns, &out->arena, own);
+	struct gw_r_host_status r = {.head = -1, .served = -1, .staged = -1, .fetched = -1};
 
-	for (size_t i = 0; i < k; i++)
-		if (keep(q, &own[i]))
-			out->err = GW_ENOMEM;
+	r.state = e->state == GW_MEMBER_SUSPECT ? GW_HOST_SUSPECT : GW_HOST_UNREACHABLE;
+	r.trouble = e->state == GW_MEMBER_ALIVE ? GW_TROUBLE_SILENT : GW_TROUBLE_DOWN;
+	return r;
 }
 
-static void wave(struct gw_node *n, const uint8_t origin[GW_IDENTITY_BYTES], uint64_t number, uint8_t hops,
-		 gw_host except, struct gw_actions *out)
+/* To status_request a host answers about all that it knows, which may not include the policy. */
+static struct gw_r_host_status about_policy(const struct gw_query *q, const struct gw_kept_status *k)
 {
-	gw_host v[GW_MESH_LINKS_MAX];
-	size_t k = gw_mesh_neighbours(n->mesh, v, GW_MESH_LINKS_MAX);
+	struct gw_r_host_status r = k->r;
 
-	for (size_t i = 0; i < k; i++) {
-		struct gw_m_status_request *r;
+	for (; k; k = k->next)
+		if (!gw_text_order(k->r.policy, q->question.policy))
+			return k->r;
+	gw_record_drop_policy(&r);
+	return r;
+}
 
-		if (v[i] == except)
-			continue;
-		r = &gw_actions_send(out, v[i], GW_MSG_status_request)->u.status_request;
-		memcpy(r->origin, origin, sizeof r->origin);
-		r->query = number;
-		r->hops = hops;
+static void deliver(const struct gw_node *n, const struct gw_query *q, struct gw_actions *out)
+{
+	size_t most = q->records + gw_roster_count(gw_mesh_roster(n->mesh));
+	struct gw_r_host_status *v = gw_arena_array(&out->arena, most, sizeof *v);
+	struct gw_action *a = gw_actions_add(out, GW_ACT_HEALTH);
+
+	a->key = q->key;
+	a->msg = v ? gw_arena_alloc(&out->arena, sizeof *a->msg) : NULL;
+	if (!a->msg)
+		return;
+	*a->msg = (struct gw_msg){.type = GW_MSG_status_reply, .u.status_reply.hosts.v = v};
+	for (gw_host h = 0; h < q->handles; h++) {
+		const struct gw_roster_entry *e = subject(n, q, h);
+
+		if (e && !q->of[h])
+			list(q, e, absent(e), &a->msg->u.status_reply, out);
+		else if (e && q->policy[0])
+			list(q, e, about_policy(q, q->of[h]), &a->msg->u.status_reply, out);
+		else
+			for (const struct gw_kept_status *k = q->of[h]; e && k; k = k->next)
+				list(q, e, k->r, &a->msg->u.status_reply, out);
 	}
 }
 
-static void asked(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
-{
-	const struct gw_m_status_request *r = &ev->msg->u.status_request;
-	struct gw_query *q = find(n, r->origin, r->query);
+/* --- questions --- */
 
-	if (q || r->hops >= HOPS_MAX || !gw_roster_at(gw_mesh_roster(n->mesh), ev->host))
-		return;
-	q = fresh(n);
-	if (!q) /* too many at once: the asker will see us as unreachable, or ask again */
-		return;
-	q->used = 1;
-	memcpy(q->origin, r->origin, sizeof q->origin);
-	q->number = r->query;
-	q->parent = ev->host;
-	q->end_ns = ev->now_ns + RELAY_FOR;
-	wave(n, r->origin, r->query, (uint8_t)(r->hops + 1), ev->host, out);
-	keep_own(n, q, ev->wall_ns, out);
-	set_timer(n, ev->now_ns, out);
+static void want_missing(const struct gw_node *n, struct gw_query *q)
+{
+	const struct gw_roster_entry *e;
+	size_t bytes = WANTED_MIN;
+
+	for (gw_host h = 0; bytes < WANTED_MAX && missing(n, q, &h); h++)
+		bytes += 2;
+	memset(q->wanted, 0, sizeof q->wanted);
+	q->question.wanted = (struct gw_bytes){q->wanted, bytes};
+	for (gw_host h = 0; (e = missing(n, q, &h)); h++) {
+		size_t bit = gw_wave_bit(&q->question, e->record->identity);
+
+		q->wanted[bit / 8] |= (uint8_t)(1u << bit % 8);
+	}
 }
 
-/* --- ours --- */
+static void ask_gatherer(const struct gw_node *n, struct gw_query *q, struct gw_gatherer *g, struct gw_actions *out)
+{
+	if (!g || g->asked_ns || q->round != BY_REGION)
+		return;
+	g->asked_ns = n->now_ns;
+	gw_wave_send(g->host, GW_MSG_status_gather, &q->question, out);
+}
+
+static void scatter(struct gw_node *n, struct gw_query *q, struct gw_actions *out)
+{
+	const struct gw_roster_entry *e;
+
+	if (q->host[0])
+		want_missing(n, q);
+	for (gw_host h = 0; (e = missing(n, q, &h)); h++)
+		q->gatherers[e->region].needed = 1;
+	if (q->gatherers[0].needed)
+		gw_wave_spread(n, GW_MSG_status_gather, &q->question, GW_HOST_NONE, out);
+	gw_gatherers_choose(n, q->gatherers);
+	for (uint32_t i = 1; i < q->regions; i++)
+		if (q->gatherers[i].host && gw_gatherers_link(n, q->gatherers[i].host, out))
+			ask_gatherer(n, q, &q->gatherers[i], out);
+}
+
+static void ask_again(const struct gw_node *n, struct gw_query *q, struct gw_actions *out)
+{
+	q->question.query = q->first + ++q->round;
+	q->question.everywhere = 1;
+	q->heard_ns = n->now_ns;
+	want_missing(n, q);
+	gw_wave_spread(n, q->round == ANY_RELEASE ? GW_MSG_status_request : GW_MSG_status_gather, &q->question,
+		       GW_HOST_NONE, out);
+}
+
+static void set_question(const struct gw_node *n, struct gw_query *q, const struct gw_m_ctl_mesh *m)
+{
+	size_t hosts = 0;
+
+	(void)snprintf(q->policy, sizeof q->policy, "%.*s", (int)m->policy.n, m->policy.n ? m->policy.p : "");
+	(void)snprintf(q->host, sizeof q->host, "%.*s", (int)m->host.n, m->host.n ? m->host.p : "");
+	for (gw_host h = 0; h < q->handles; h++)
+		hosts += subject(n, q, h) != NULL;
+	q->question.policy = gw_text_of(q->policy);
+	q->question.last = (uint16_t)gw_report_last(m->last, hosts);
+	q->question.has_version = m->has_version;
+	q->question.version = m->version;
+}
+
+static struct gw_query *query_new(struct gw_node *n, const struct gw_event *ev)
+{
+	const struct gw_roster *r = gw_mesh_roster(n->mesh);
+	struct gw_query *q = malloc(sizeof *q);
+
+	if (!q)
+		return NULL;
+	*q = (struct gw_query){.key = ev->key, .began_ns = ev->now_ns, .began_wall_ns = ev->wall_ns};
+	q->gatherers = calloc(q->regions = r->region_count, sizeof *q->gatherers);
+	q->of = calloc(q->handles = r->n, sizeof *q->of);
+	if (!q->gatherers || !q->of) {
+		query_free(q);
+		return NULL;
+	}
+	q->question.query = q->first = gw_rng_u64(&n->rng);
+	memcpy(q->question.origin, gw_node_self(n)->identity, GW_IDENTITY_BYTES);
+	if (ev->msg)
+		set_question(n, q, &ev->msg->u.ctl_mesh);
+	return q;
+}
 
 static void begin(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
 {
-	const uint8_t *self = gw_roster_at(gw_mesh_roster(n->mesh), GW_HOST_SELF)->record->identity;
-	struct gw_query *q = fresh(n);
-	struct gw_action *a;
+	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
+	struct gw_query *q = NULL;
 
+	for (size_t i = 0; i < GW_NODE_QUERIES_MAX && !q; i++)
+		if (!n->queries[i])
+			q = n->queries[i] = query_new(n, ev);
 	if (!q) {
-		a = gw_actions_add(out, GW_ACT_HEALTH);
-		a->key = ev->key;
-		a->msg = gw_arena_alloc(&out->arena, sizeof *a->msg);
-		if (a->msg)
-			a->msg->type = GW_MSG_status_reply;
-		else
-			out->err = GW_ENOMEM;
+		gw_actions_add(out, GW_ACT_HEALTH)->key = ev->key;
 		return;
 	}
-	q->used = q->ours = 1;
-	q->key = ev->key;
-	memcpy(q->origin, self, sizeof q->origin);
-	q->number = gw_rng_u64(&n->rng) | 1;
-	q->ask_ns = ev->now_ns + GW_NODE_HEALTH_WAIT / 2;
-	q->end_ns = ev->now_ns + GW_NODE_HEALTH_WAIT;
-	keep_own(n, q, ev->wall_ns, out);
-	wave(n, q->origin, q->number, 0, GW_HOST_NONE, out);
-	set_timer(n, ev->now_ns, out);
+	for (size_t i = gw_status_answer(n, &q->question, ev->wall_ns, &out->arena, own); i-- > 0;)
+		collect(n, q, &own[i], ev->wall_ns);
+	scatter(n, q, out);
+	gw_health_soon(n, out);
 }
 
-static int same_record(const struct gw_r_host_status *a, const struct gw_r_host_status *b)
+/* One answer a step: two might not fit its arena. */
+static void tick(struct gw_node *n, struct gw_actions *out)
 {
-	return !memcmp(a->identity, b->identity, sizeof a->identity) && a->policy.n == b->policy.n &&
-	       (!a->policy.n || !memcmp(a->policy.p, b->policy.p, a->policy.n));
-}
-
-/* A record that came for our own query: of a member, once per policy. */
-static void collect(struct gw_node *n, struct gw_query *q, const struct gw_r_host_status *r, struct gw_actions *out)
-{
-	size_t of_host = 0;
-
-	if (!gw_roster_find(gw_mesh_roster(n->mesh), r->identity) || r->state >= GW_HOST_STATES_COUNT)
-		return;
-	for (size_t i = 0; i < q->n; i++) {
-		if (memcmp(q->v[i]->r.identity, r->identity, sizeof r->identity) != 0)
-			continue;
-		if (++of_host == GW_NODE_POLICIES_MAX || same_record(&q->v[i]->r, r))
-			return;
-	}
-	if (keep(q, r))
-		out->err = GW_ENOMEM;
-}
-
-static void answered(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
-{
-	const struct gw_m_status_reply *r = &ev->msg->u.status_reply;
-	struct gw_query *q = find(n, r->origin, r->query);
-
-	for (size_t i = 0; q && i < r->hosts.n; i++) {
-		if (q->ours) {
-			collect(n, q, &r->hosts.v[i], out);
-			continue;
-		}
-		if (q->relayed + q->n >= RELAYED_MAX)
-			return;
-		if (keep(q, &r->hosts.v[i]))
-			out->err = GW_ENOMEM;
-		if (q->n == STATUS_BATCH)
-			pass_on(q, out);
-	}
-	if (q)
-		set_timer(n, ev->now_ns, out);
-}
-
-/* Marks who has answered; returns how many members have not. `there` is by handle. */
-static size_t missing(const struct gw_node *n, const struct gw_query *q, uint8_t *there)
-{
-	const struct gw_roster *r = gw_mesh_roster(n->mesh);
-	size_t count = 0;
-
-	for (size_t i = 0; i < q->n; i++) {
-		const struct gw_roster_entry *e = gw_roster_find(r, q->v[i]->r.identity);
-
-		if (e)
-			there[e->host] = 1;
-	}
-	for (gw_host h = 0; h < r->n; h++)
-		count += gw_roster_at(r, h) && !there[h] && gw_roster_is_in(gw_roster_at(r, h));
-	return count;
-}
-
-static void put_absent(const struct gw_roster_entry *e, struct gw_r_host_status *to)
-{
-	memset(to, 0, sizeof *to);
-	memcpy(to->identity, e->record->identity, sizeof to->identity);
-	to->name = (struct gw_text){e->record->name, strlen(e->record->name)};
-	to->region = (struct gw_text){e->record->region, strlen(e->record->region)};
-	to->island = (struct gw_text){e->record->island, strlen(e->record->island)};
-	to->state = e->state == GW_MEMBER_SUSPECT ? GW_HOST_SUSPECT : GW_HOST_UNREACHABLE;
-	to->head = to->served = to->staged = to->fetched = -1;
-}
-
-/* Hands the records over, with the absent, the dead among them, added. What they point to lives until the query is
- * cleared: texts are copied. */
-static void deliver(const struct gw_node *n, struct gw_query *q, const uint8_t *there, struct gw_actions *out)
-{
-	const struct gw_roster *r = gw_mesh_roster(n->mesh);
-	struct gw_action *a = gw_actions_add(out, GW_ACT_HEALTH);
-	struct gw_m_status_reply *reply;
-
-	a->key = q->key;
-	a->msg = gw_arena_alloc(&out->arena, sizeof *a->msg);
-	if (!a->msg) {
-		out->err = GW_ENOMEM;
-		return;
-	}
-	a->msg->type = GW_MSG_status_reply;
-	reply = &a->msg->u.status_reply;
-	memcpy(reply->origin, q->origin, sizeof reply->origin);
-	reply->query = q->number;
-	reply->hosts.v = gw_arena_array(&out->arena, q->n + r->n, sizeof *reply->hosts.v);
-	if (!reply->hosts.v) {
-		out->err = GW_ENOMEM;
-		return;
-	}
-	for (size_t i = 0; i < q->n; i++)
-		reply->hosts.v[reply->hosts.n++] = q->v[i]->r;
-	for (gw_host h = 0; h < r->n; h++)
-		if (gw_roster_at(r, h) && !there[h] && gw_roster_at(r, h)->state != GW_MEMBER_LEFT)
-			put_absent(gw_roster_at(r, h), &reply->hosts.v[reply->hosts.n++]);
-	for (size_t i = 0; i < reply->hosts.n; i++)
-		if (gw_status_texts(&reply->hosts.v[i], &out->arena))
-			out->err = GW_ENOMEM;
-}
-
-static void tick_ours(struct gw_node *n, struct gw_query *q, uint64_t now, struct gw_actions *out)
-{
-	uint8_t *there = gw_arena_alloc(&out->arena, gw_mesh_roster(n->mesh)->n);
-	size_t absent;
-
-	if (!there) {
-		out->err = GW_ENOMEM;
-		return;
-	}
-	absent = missing(n, q, there);
-	if (!absent || now >= q->end_ns) {
-		deliver(n, q, there, out);
-		clear(q);
-	} else if (now >= q->ask_ns && !q->second) {
-		q->second = gw_rng_u64(&n->rng) | 1;
-		wave(n, q->origin, q->second, 0, GW_HOST_NONE, out);
-	}
-}
-
-static void tick(struct gw_node *n, uint64_t now, struct gw_actions *out)
-{
-	int busy = 0;
-
 	n->health_timer = 0;
+	gw_waves_flush(n, out);
 	for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++) {
-		struct gw_query *q = &n->queries[i];
+		struct gw_query *q = n->queries[i];
+		gw_host h = 0;
 
-		if (!q->used)
+		if (!q)
 			continue;
-		if (q->ours) {
-			tick_ours(n, q, now, out);
-		} else {
-			pass_on(q, out);
-			if (now >= q->end_ns)
-				clear(q);
+		gw_health_soon(n, out);
+		if (!missing(n, q, &h) || n->now_ns >= q->began_ns + GW_NODE_HEALTH_WAIT) {
+			deliver(n, q, out);
+			query_free(q);
+			n->queries[i] = NULL;
+			return;
 		}
-		busy |= q->used;
+		if (q->round + 1 < ROUNDS &&
+		    n->now_ns >= gw_max_u64(q->began_ns + round_at[q->round + 1], q->heard_ns + QUIET))
+			ask_again(n, q, out);
 	}
-	if (busy)
-		set_timer(n, now, out);
+}
+
+static void hear(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
+{
+	if (ev->msg->type != GW_MSG_status_reply)
+		gw_wave_asked(n, ev, out);
+	else if (memcmp(ev->msg->u.status_reply.origin, gw_node_self(n)->identity, GW_IDENTITY_BYTES))
+		gw_wave_answered(n, &ev->msg->u.status_reply, out);
+	else
+		for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++)
+			answered(n, n->queries[i], ev);
 }
 
 void gw_health_step(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
 {
-	if (ev->kind == GW_EV_HEALTH)
+	if (ev->kind == GW_EV_HEALTH) {
 		begin(n, ev, out);
-	else if (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_status_request)
-		asked(n, ev, out);
-	else if (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_status_reply)
-		answered(n, ev, out);
-	else if (ev->kind == GW_EV_TIMER && ev->key == GW_KEY(GW_KEY_NODE, HEALTH_KEY))
-		tick(n, ev->now_ns, out);
+	} else if (ev->kind == GW_EV_MSG) {
+		hear(n, ev, out);
+	} else if (ev->kind == GW_EV_LINK_UP) {
+		for (size_t i = 0; i < GW_NODE_QUERIES_MAX; i++)
+			ask_gatherer(n, n->queries[i], as_gatherer(n->queries[i], ev->host, ev->region), out);
+	} else if (ev->key == GW_KEY(GW_KEY_NODE, HEALTH_KEY)) {
+		tick(n, out);
+	} else {
+		gw_gatherers_release(n, out);
+		gw_progress_look(n, ev->wall_ns);
+	}
 }

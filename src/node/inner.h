@@ -4,12 +4,12 @@
 
 #include "base/rng.h"
 #include "node/node.h"
+#include "report/ledger.h"
+#include "report/record.h"
 
 enum {
 	HEALTH_KEY = 1,	   /* low part of the timer's key */
-	STATUS_BATCH = 32, /* of proto/messages.def */
-	HOPS_MAX = 32,
-	RELAYED_MAX = 64 * 1024, /* records passed on for one query */
+	RATE_SECONDS = 10,
 };
 
 /* Which machines have asked for the link to a host: a bit each, by enum gw_machine. */
@@ -36,19 +36,26 @@ struct gw_node_island {
 
 /* A record kept: its texts lie behind it. */
 struct gw_kept_status {
+	struct gw_kept_status *next;
 	struct gw_r_host_status r;
 };
 
-/* A query under way through this host, ours or another's. */
-struct gw_query {
-	uint8_t used, ours, again;
-	uint8_t origin[GW_IDENTITY_BYTES];
-	uint64_t number, second;   /* of the wave; of the second one, 0 while there is none */
-	uint64_t key;		   /* ours: of the event */
-	gw_host parent;		   /* another's: where the wave came from */
-	uint64_t ask_ns, end_ns;   /* second wave; end */
-	struct gw_kept_status **v; /* ours: all so far; another's: the batch to be passed on */
-	size_t n, cap, relayed;
+/* Of a region, for one query. */
+struct gw_gatherer {
+	int needed;
+	gw_host host; /* 0: none can be reached from here */
+	uint64_t merit, asked_ns, rtt_ns;
+};
+
+struct gw_second {
+	uint64_t number;
+	struct gw_node_traffic traffic;
+};
+
+/* Since when a policy has waited for a piece, and for its engines to serve something newer; 0: it does not. */
+struct gw_waits {
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t served, fetch_ns, apply_ns;
 };
 
 struct gw_node {
@@ -67,11 +74,25 @@ struct gw_node {
 	uint64_t mirror_rx_bytes;
 	struct gw_node_island island;
 	uint64_t now_ns; /* of the last event */
-	struct gw_query queries[GW_NODE_QUERIES_MAX];
+	struct gw_second seconds[RATE_SECONDS + 1];
+	struct gw_waits waits[GW_BOARD_POLICIES_MAX];
+	uint64_t stall_ns, started_wall_ns;
+	struct gw_ledger ledger;
+	int state_err, disk_err; /* as the owner reports; of this object: */
+	struct gw_digest disk_object;
+	struct gw_query *queries[GW_NODE_QUERIES_MAX];
+	struct gw_dialled *dialled;
+	struct gw_wave *waves;
+	size_t wave_count;
 	int health_timer;
 	char publishes[256]; /* with commas */
 	uint64_t disk_bytes, keep_ns; /* keep_ns: when the store is looked at next */
 };
+
+static inline const struct gw_member_record *gw_node_self(const struct gw_node *n)
+{
+	return gw_roster_at(gw_mesh_roster(n->mesh), GW_HOST_SELF)->record;
+}
 
 /* --- node.c --- */
 /* Another machine hears of it in this step. */
@@ -88,16 +109,61 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev);
 int gw_wish(struct gw_wishes *w, gw_host host, unsigned machine, enum gw_action_kind kind, int *err);
 void gw_wishes_end(struct gw_wishes *w, gw_host host);
 
+/* --- progress.c --- */
+/* Every event, those that machines tell each other too. */
+void gw_progress_note(struct gw_node *n, const struct gw_event *ev);
+/* Every GW_MESH_TICK or so. */
+void gw_progress_look(struct gw_node *n, uint64_t wall_ns);
+struct gw_node_traffic gw_progress_rates(const struct gw_node *n);
+/* Why pieces that are wanted cannot be stored, or 0. */
+int gw_progress_disk(const struct gw_node *n);
+int gw_progress_fetches(const struct gw_board_policy *p);
+/* Of the board's policy i, now. */
+struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p);
+
+/* --- trouble.c --- */
+/* Sets trouble and last_error, which may then point into room. */
+void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r,
+		     char room[GW_RECORD_ERROR_MAX + 1]);
+
 /* --- status.c --- */
-/* A copy that owns its texts; NULL without memory. */
-struct gw_kept_status *gw_status_keep(const struct gw_r_host_status *r);
-/* Moves what r's texts point to into the arena. */
-int gw_status_texts(struct gw_r_host_status *r, struct gw_arena *a);
+/* Puts a copy in front. */
+int gw_status_keep(struct gw_kept_status **list, const struct gw_r_host_status *r);
+void gw_status_free(struct gw_kept_status *list);
+int gw_status_copy(struct gw_r_host_status *to, const struct gw_r_host_status *r, struct gw_arena *a);
+void gw_status_name(struct gw_r_host_status *r, const struct gw_member_record *m);
+/* What the owner has reported, or NULL. */
+const struct gw_r_host_status *gw_status_said(const struct gw_node *n, struct gw_text policy);
+/* As gw_node_status, to that question. */
+size_t gw_status_answer(const struct gw_node *n, const struct gw_m_status_gather *q, uint64_t wall_ns,
+			struct gw_arena *a, struct gw_r_host_status out[GW_NODE_POLICIES_MAX]);
 
 /* --- health.c --- */
-/* The event HEALTH, the messages 16 and 17, and the timer. */
+/* HEALTH, the messages 16 to 18, LINK_UP, its timer and those of mesh. */
 void gw_health_step(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out);
+/* Sets its timer. */
+void gw_health_soon(struct gw_node *n, struct gw_actions *out);
 void gw_health_free(struct gw_node *n);
+
+/* --- gatherers.c --- */
+/* Of the other regions that are needed. */
+void gw_gatherers_choose(struct gw_node *n, struct gw_gatherer *by_region);
+/* Whether there is a link; else it is dialled. */
+int gw_gatherers_link(struct gw_node *n, gw_host host, struct gw_actions *out);
+/* Gives up links that have not been used for a while; forgets all without `out`. */
+void gw_gatherers_release(struct gw_node *n, struct gw_actions *out);
+
+/* --- wave.c --- */
+void gw_wave_asked(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out);
+void gw_wave_answered(struct gw_node *n, const struct gw_m_status_reply *r, struct gw_actions *out);
+/* type: status_gather, or status_request, which carries less of q. */
+void gw_wave_send(gw_host to, enum gw_msg_type type, const struct gw_m_status_gather *q, struct gw_actions *out);
+void gw_wave_spread(const struct gw_node *n, enum gw_msg_type type, const struct gw_m_status_gather *q, gw_host except,
+		    struct gw_actions *out);
+/* Of q's `wanted`, which is not empty. */
+size_t gw_wave_bit(const struct gw_m_status_gather *q, const uint8_t identity[GW_IDENTITY_BYTES]);
+void gw_waves_flush(struct gw_node *n, struct gw_actions *out);
+void gw_waves_forget(struct gw_node *n, uint64_t now_ns);
 
 /* --- island.c --- */
 int gw_node_island_new(struct gw_node *n, const struct gw_flip_config *config, struct gw_diag *why);

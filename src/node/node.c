@@ -60,6 +60,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l)
 {
 	gw_swarm_cap(n->swarm, l->upload_bytes_per_s, l->border_bytes_per_s, l->fallback_bytes_per_s);
+	n->stall_ns = l->stall_ns;
 	n->disk_bytes = l->disk_bytes;
 	n->keep_ns = 0;
 }
@@ -73,6 +74,7 @@ void gw_node_free(struct gw_node *n)
 	gw_board_free(n->board);
 	gw_mesh_free(n->mesh);
 	gw_health_free(n);
+	gw_ledger_free(&n->ledger);
 	for (size_t i = 0; i < n->report_count; i++)
 		free(n->reports[i]);
 	free(n->wishes.of);
@@ -101,37 +103,9 @@ const struct gw_flip *gw_node_flip(const struct gw_node *n)
 	return n->island.flip;
 }
 
-/* --- traffic --- */
-
-struct gw_node_traffic gw_node_traffic(const struct gw_node *n, uint32_t region)
+struct gw_ledger *gw_node_ledger(struct gw_node *n)
 {
-	return region < GW_REGIONS_MAX ? n->traffic[region] : (struct gw_node_traffic){0, 0};
-}
-
-struct gw_node_traffic gw_node_border(const struct gw_node *n)
-{
-	struct gw_node_traffic sum = {0, 0};
-
-	sum.rx_bytes = n->mirror_rx_bytes;
-	for (uint32_t i = 1; i < gw_mesh_roster(n->mesh)->region_count; i++) {
-		sum.rx_bytes += n->traffic[i].rx_bytes;
-		sum.tx_bytes += n->traffic[i].tx_bytes;
-	}
-	return sum;
-}
-
-static void count(struct gw_node *n, const struct gw_event *ev)
-{
-	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(n->mesh), ev->host);
-
-	if (ev->host == GW_HOST_MIRROR && ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_block)
-		n->mirror_rx_bytes += ev->msg->u.block.data.n;
-	if (!e)
-		return;
-	if (ev->kind == GW_EV_BLOCK_SENT && !ev->err)
-		n->traffic[e->region].tx_bytes += ev->bytes;
-	else if (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_block)
-		n->traffic[e->region].rx_bytes += ev->msg->u.block.data.n;
+	return &n->ledger;
 }
 
 /* --- routing --- */
@@ -139,7 +113,7 @@ static void count(struct gw_node *n, const struct gw_event *ev)
 static unsigned message_goes_to(unsigned type)
 {
 	/* Mesh sees all: whatever arrives proves its sender alive. */
-	if (type == GW_MSG_status_request || type == GW_MSG_status_reply)
+	if (type >= GW_MSG_status_request && type <= GW_MSG_status_gather)
 		return TO_MESH | TO_NODE;
 	if (type == GW_MSG_piece_get) /* what is asked for stays */
 		return TO_MESH | TO_BOARD | TO_SWARM;
@@ -156,6 +130,9 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 {
 	switch (ev->kind) {
 	case GW_EV_TIMER:
+		if (GW_KEY_MACHINE(ev->key) == GW_KEY_MESH) /* its tick spares an idle host a second one */
+			return TO_MESH | TO_NODE;
+		/* fall through */
 	case GW_EV_REFUSED:
 		return GW_KEY_MACHINE(ev->key) < 8 ? 1u << GW_KEY_MACHINE(ev->key) : 0;
 	case GW_EV_MSG:
@@ -183,8 +160,9 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_MEMBER_UP:
 	case GW_EV_MEMBER_DOWN:
 		return TO_BOARD | TO_SWARM | TO_ISLAND;
-	case GW_EV_START:
 	case GW_EV_LINK_UP:
+		return TO_MACHINES | TO_NODE;
+	case GW_EV_START:
 	case GW_EV_LINK_DOWN:
 		return TO_MACHINES;
 	default:
@@ -301,6 +279,7 @@ static size_t feed_told(struct gw_node *n, size_t from, const struct gw_event *e
 
 		told.now_ns = ev->now_ns;
 		told.wall_ns = ev->wall_ns;
+		gw_progress_note(n, &told);
 		feed(n, &told, goes_to(&told) & ~(1u << n->queue_from[i]), out);
 	}
 	return i;
@@ -345,7 +324,7 @@ int gw_node_step(struct gw_node *n, const struct gw_event *given, struct gw_acti
 	n->now_ns = ev->now_ns;
 	if (ev->kind == GW_EV_LINK_DOWN)
 		gw_wishes_end(&n->wishes, ev->host);
-	count(n, ev);
+	gw_progress_note(n, ev);
 	feed(n, ev, goes_to(ev), out);
 	if (ev->kind == GW_EV_START)
 		feed_members(n, out);

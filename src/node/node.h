@@ -13,11 +13,8 @@
  * alive, links that others want too, and an order of PERSIST and SEND. The engines' side is the event and the action FLIP. Hosts of
  * this region whose records name the same island are those of this island; there is a link to each.
  *
- * It also answers the health query (wire/host_state.h): a wave over the standing links asks every host, the records
- * come back the way the wave went, in batches. Where some are missing after half the time a second wave asks again. The
- * asker closes when all members have answered or after GW_NODE_HEALTH_WAIT, and adds those that did not as
- * unreachable. At most GW_NODE_QUERIES_MAX queries are under way through a host; a host answers for at most
- * GW_NODE_POLICIES_MAX policies.
+ * It also asks and answers health queries, and keeps the ledger (proto/HEALTH.md). Asked for all policies at once, a host answers
+ * for at most GW_NODE_POLICIES_MAX.
  *
  * It sees to the store (proto/STORE.md, "What stays"): which hosts of the region keep what newcomers need, and what goes where
  * room is short. It looks every GW_NODE_KEEP_EVERY, when more is wanted, and when the disk is full.
@@ -36,11 +33,12 @@
 #include "wire/step.h"
 
 enum {
-	GW_NODE_QUERIES_MAX = 16,
+	GW_NODE_QUERIES_MAX = 4, /* of its own, under way */
+	GW_NODE_WAVES_MAX = 512, /* of others */
 	GW_NODE_POLICIES_MAX = 8,
 	GW_NODE_CUSTODIANS = 3, /* in a region, and all where there are fewer */
 };
-#define GW_NODE_HEALTH_WAIT (3 * GW_MESH_SECOND)
+#define GW_NODE_HEALTH_WAIT (19 * GW_MESH_SECOND / 10)
 #define GW_NODE_KEEP_EVERY (10 * GW_MESH_SECOND)
 
 struct gw_ledger;
@@ -49,6 +47,7 @@ struct gw_node;
 /* Limits that can change while it runs; 0: none. */
 struct gw_node_limits {
 	uint64_t upload_bytes_per_s, border_bytes_per_s, disk_bytes, fallback_bytes_per_s;
+	uint64_t stall_ns; /* without progress, after which health calls it stalled */
 };
 
 struct gw_node_config {
@@ -81,9 +80,11 @@ const struct gw_flip *gw_node_flip(const struct gw_node *n);
 struct gw_ledger *gw_node_ledger(struct gw_node *n);
 
 /* Sets what this host says about a policy (found by its name): engine, ranks, staged, last_apply_ns, last_pause_ns,
- * last_error, and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is
+ * last_error, trouble, draining, adapters, and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is
  * filled in by the node. Texts are copied. GW_ELIMIT beyond GW_NODE_POLICIES_MAX or the limits of the message table. */
 int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
+/* Why what must be persisted cannot be, or 0. */
+void gw_node_report_disk(struct gw_node *n, int err);
 
 /* This host's own records, one a policy, at least one; texts live in the arena. Returns how many, at most
  * GW_NODE_POLICIES_MAX. */

@@ -1,188 +1,218 @@
 /* What this host says about itself. */
-#include <stdlib.h>
-#include <string.h>
+#include "config.h"
 
-#include "base/err.h"
+#include <stdlib.h>
+
 #include "node/inner.h"
 
-enum { NAME_MAX_BYTES = 64, ERROR_MAX_BYTES = 256 }; /* of proto/messages.def */
+enum { NAME_MAX_BYTES = 64, FLOW_MAX_BYTES = 1 + GW_MEMBER_TEXT_MAX + 10 };
 
-struct gw_kept_status *gw_status_keep(const struct gw_r_host_status *r)
+int gw_status_keep(struct gw_kept_status **list, const struct gw_r_host_status *r)
 {
-	const struct gw_text *texts[] = {&r->name, &r->region, &r->island, &r->policy, &r->engine, &r->last_error};
-	size_t count = sizeof texts / sizeof *texts, total = 0;
-	struct gw_kept_status *k;
-	char *at;
+	struct gw_kept_status *k = malloc(sizeof *k + gw_record_extra(r));
 
-	for (size_t i = 0; i < count; i++)
-		total += texts[i]->n;
-	k = malloc(sizeof *k + total + 1);
 	if (!k)
-		return NULL;
-	k->r = *r;
-	at = (char *)(k + 1);
-	for (size_t i = 0; i < count; i++) {
-		struct gw_text *to[] = {&k->r.name,   &k->r.region, &k->r.island,
-					&k->r.policy, &k->r.engine, &k->r.last_error};
-
-		if (texts[i]->n)
-			memcpy(at, texts[i]->p, texts[i]->n);
-		to[i]->p = at;
-		at += texts[i]->n;
-	}
-	return k;
-}
-
-int gw_status_texts(struct gw_r_host_status *r, struct gw_arena *a)
-{
-	struct gw_text *texts[] = {&r->name, &r->region, &r->island, &r->policy, &r->engine, &r->last_error};
-
-	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
-		texts[i]->p = gw_arena_copy(a, texts[i]->p, texts[i]->n);
-		if (!texts[i]->p)
-			return GW_ENOMEM;
-	}
+		return GW_ENOMEM;
+	*k = (struct gw_kept_status){*list, *r};
+	gw_record_move(&k->r, k + 1);
+	*list = k;
 	return 0;
 }
 
-static int same_text(struct gw_text a, struct gw_text b)
+void gw_status_free(struct gw_kept_status *list)
 {
-	return a.n == b.n && (!a.n || !memcmp(a.p, b.p, a.n));
+	for (struct gw_kept_status *next; list; list = next) {
+		next = list->next;
+		free(list);
+	}
+}
+
+int gw_status_copy(struct gw_r_host_status *to, const struct gw_r_host_status *r, struct gw_arena *a)
+{
+	void *room = gw_arena_alloc(a, gw_record_extra(r));
+
+	if (!room)
+		return GW_ENOMEM;
+	*to = *r;
+	gw_record_move(to, room);
+	return 0;
+}
+
+void gw_status_name(struct gw_r_host_status *r, const struct gw_member_record *m)
+{
+	memcpy(r->identity, m->identity, sizeof r->identity);
+	r->name = gw_text_of(m->name);
+	r->region = gw_text_of(m->region);
+	r->island = gw_text_of(m->island);
+}
+
+/* --- what the owner reports --- */
+
+static size_t report_of(const struct gw_node *n, struct gw_text policy)
+{
+	size_t i = 0;
+
+	while (i < n->report_count && gw_text_order(n->reports[i]->r.policy, policy))
+		i++;
+	return i;
+}
+
+const struct gw_r_host_status *gw_status_said(const struct gw_node *n, struct gw_text policy)
+{
+	size_t i = report_of(n, policy);
+
+	return i < n->report_count ? &n->reports[i]->r : NULL;
 }
 
 int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status)
 {
-	struct gw_kept_status *k;
-	size_t i = 0;
+	struct gw_kept_status *k = NULL;
+	size_t i = report_of(n, status->policy);
 
-	if (status->policy.n > NAME_MAX_BYTES || status->engine.n > NAME_MAX_BYTES ||
-	    status->last_error.n > ERROR_MAX_BYTES)
+	if (i == GW_NODE_POLICIES_MAX || status->policy.n > NAME_MAX_BYTES || status->engine.n > NAME_MAX_BYTES ||
+	    status->last_error.n > GW_RECORD_ERROR_MAX || status->adapters.n > GW_RECORD_ADAPTERS_MAX)
 		return GW_ELIMIT;
-	while (i < n->report_count && !same_text(n->reports[i]->r.policy, status->policy))
-		i++;
-	if (i == GW_NODE_POLICIES_MAX)
-		return GW_ELIMIT;
-	k = gw_status_keep(status);
-	if (!k)
+	if (gw_status_keep(&k, status))
 		return GW_ENOMEM;
-	if (i == n->report_count)
-		n->report_count++;
-	else
-		free(n->reports[i]);
+	n->report_count += i == n->report_count;
+	free(n->reports[i]);
 	n->reports[i] = k;
 	return 0;
 }
 
-static struct gw_text text(const char *p)
+void gw_node_report_disk(struct gw_node *n, int err)
 {
-	return (struct gw_text){p, strlen(p)};
+	n->state_err = err;
 }
 
-static int64_t version(uint64_t v)
-{
-	return v == GW_VERSION_NONE ? -1 : (int64_t)v;
-}
+/* --- a record --- */
 
 static uint8_t state_of(const struct gw_r_host_status *r, const struct gw_board_policy *p)
 {
 	if (r->state == GW_HOST_POISONED || r->state == GW_HOST_SEEDING || r->state == GW_HOST_WAITING)
 		return r->state;
-	if (!p || !p->head)
+	if (!p->head)
 		return GW_HOST_IDLE;
 	if (r->served == r->head)
 		return p->stale ? GW_HOST_STALE : GW_HOST_SERVING;
-	if (r->fetched == r->head && r->served >= 0)
+	if (r->fetched == r->head && (r->served >= 0 || r->ranks))
 		return GW_HOST_STAGING;
-	if (r->fetched == r->head)
-		return p->stale ? GW_HOST_STALE : GW_HOST_IDLE;
-	return GW_HOST_FETCHING;
+	if (gw_progress_fetches(p) || r->served >= 0)
+		return GW_HOST_FETCHING;
+	return p->stale ? GW_HOST_STALE : GW_HOST_IDLE;
 }
 
-/* What does not depend on the policy. */
 static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 {
-	const struct gw_member_record *self = gw_roster_at(gw_mesh_roster(n->mesh), GW_HOST_SELF)->record;
-	struct gw_node_traffic border = gw_node_border(n), own = gw_node_traffic(n, 0);
+	struct gw_node_traffic border = gw_node_border(n), own = gw_node_traffic(n, 0), rates = gw_progress_rates(n);
 
-	memcpy(r->identity, self->identity, sizeof r->identity);
-	r->name = text(self->name);
-	r->region = text(self->region);
-	r->island = text(self->island);
+	gw_status_name(r, gw_node_self(n));
+	r->release = gw_text_of(PACKAGE_VERSION);
 	r->rx_bytes = own.rx_bytes + border.rx_bytes;
 	r->tx_bytes = own.tx_bytes + border.tx_bytes;
 	r->border_rx_bytes = border.rx_bytes;
 	r->border_tx_bytes = border.tx_bytes;
+	r->rx_bytes_per_s = rates.rx_bytes;
+	r->tx_bytes_per_s = rates.tx_bytes;
 }
 
-static void fill_policy(struct gw_r_host_status *r, const struct gw_board_policy *p)
+/* GW_VERSION_NONE is -1. */
+static void fill_policy(const struct gw_node *n, struct gw_r_host_status *r, char words[GW_RECORD_ERROR_MAX + 1])
 {
-	r->head = r->served = r->fetched = -1;
-	if (p) {
-		r->policy = text(p->policy);
-		memcpy(r->run, p->run, sizeof r->run);
-		r->head = p->head ? (int64_t)p->head->newest : -1;
-		r->served = version(p->served);
-		r->fetched = version(p->fetched);
+	struct gw_board_policy p;
+
+	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
+		gw_board_policy(n->board, i, r->wall_ns, &p);
+		if (gw_text_order(gw_text_of(p.policy), r->policy))
+			continue;
+		memcpy(r->run, p.run, sizeof r->run);
+		r->head = p.head ? (int64_t)p.head->newest : -1;
+		r->served = (int64_t)p.served;
+		r->fetched = (int64_t)p.fetched;
+		r->state = state_of(r, &p);
+		gw_trouble_find(n, i, &p, r, words);
+		return;
 	}
-	r->state = state_of(r, p);
+	p = (struct gw_board_policy){.run = r->run, .fetched = GW_VERSION_NONE, .contradicted = GW_VERSION_NONE};
+	p.policy = "";
+	r->head = r->served = r->fetched = -1;
+	r->state = state_of(r, &p);
+	gw_trouble_find(n, 0, &p, r, words);
 }
 
-static const struct gw_r_host_status *report_of(const struct gw_node *n, struct gw_text policy)
+static void pack_flow(struct gw_wr *w, const char *from, uint64_t bytes)
 {
-	for (size_t i = 0; i < n->report_count; i++)
-		if (same_text(n->reports[i]->r.policy, policy))
-			return &n->reports[i]->r;
-	return NULL;
+	if (!bytes || w->max - w->n < FLOW_MAX_BYTES)
+		return;
+	gw_text_pack(w, gw_text_of(from));
+	gw_wr_varint(w, bytes);
 }
 
-/* An engine that is well may still wait for its island, or for a version that can be believed. */
-static void add_words(const struct gw_node *n, const struct gw_board_policy *p, struct gw_arena *a, struct gw_r_host_status *r)
+/* Copies r with its packed lists. */
+static int with_lists(const struct gw_node *n, const struct gw_m_status_gather *q, struct gw_r_host_status *r,
+		      struct gw_arena *a, struct gw_r_host_status *out)
 {
-	char words[ERROR_MAX_BYTES + 1];
-	size_t len = r->last_error.n ? 0 : gw_node_policy_words(p, words, sizeof words);
+	const struct gw_roster *roster = gw_mesh_roster(n->mesh);
+	struct gw_wr flows, ledger;
+	int err;
 
-	if (!len && r->ranks && !r->last_error.n)
-		len = gw_node_island_words(n, words, sizeof words);
-	if (len && (r->last_error.p = gw_arena_copy(a, words, len)) != NULL)
-		r->last_error.n = len;
+	gw_wr_init(&flows, q->last ? 0 : GW_RECORD_FLOWS_MAX);
+	gw_wr_init(&ledger, GW_RECORD_LEDGER_MAX);
+	pack_flow(&flows, "(mirror)", n->mirror_rx_bytes);
+	for (uint32_t i = 1; i < roster->region_count; i++)
+		pack_flow(&flows, gw_roster_region_name(roster, i), n->traffic[i].rx_bytes);
+	if (q->last) { /* in place of the other two */
+		gw_ledger_pack(&n->ledger, q, r->run, &ledger);
+		r->adapters.n = 0;
+	}
+	r->flows = (struct gw_bytes){flows.p, flows.n};
+	r->ledger = (struct gw_bytes){ledger.p, ledger.n};
+	err = flows.err || ledger.err ? GW_ENOMEM : gw_status_copy(out, r, a);
+	gw_wr_free(&flows);
+	gw_wr_free(&ledger);
+	return err;
+}
+
+/* Those that the owner reports come first: they matter most where not all fit. At least one, if without a name. */
+static size_t policies_of(const struct gw_node *n, struct gw_text v[GW_NODE_POLICIES_MAX])
+{
+	struct gw_board_policy p;
+	size_t count;
+
+	for (count = 0; count < n->report_count; count++)
+		v[count] = n->reports[count]->r.policy;
+	for (size_t i = 0; i < gw_board_policy_count(n->board) && count < GW_NODE_POLICIES_MAX; i++) {
+		gw_board_policy(n->board, i, 0, &p);
+		if (!gw_status_said(n, gw_text_of(p.policy)))
+			v[count++] = gw_text_of(p.policy);
+	}
+	return count ? count : 1;
+}
+
+size_t gw_status_answer(const struct gw_node *n, const struct gw_m_status_gather *q, uint64_t wall_ns,
+			struct gw_arena *a, struct gw_r_host_status out[GW_NODE_POLICIES_MAX])
+{
+	struct gw_text policies[GW_NODE_POLICIES_MAX] = {q->policy};
+	size_t count = q->policy.n ? 1 : policies_of(n, policies), made = 0;
+
+	for (size_t i = 0; i < count; i++) {
+		const struct gw_r_host_status *said = gw_status_said(n, policies[i]);
+		struct gw_r_host_status r =
+			said ? *said : (struct gw_r_host_status){.policy = policies[i], .staged = -1};
+		char words[GW_RECORD_ERROR_MAX + 1];
+
+		r.wall_ns = wall_ns;
+		fill_host(n, &r);
+		fill_policy(n, &r, words);
+		made += !with_lists(n, q, &r, a, &out[made]);
+	}
+	return made;
 }
 
 size_t gw_node_status(const struct gw_node *n, uint64_t wall_ns, struct gw_arena *a,
 		      struct gw_r_host_status out[GW_NODE_POLICIES_MAX])
 {
-	static const struct gw_r_host_status nothing = {.staged = -1};
-	size_t policies = gw_board_policy_count(n->board), count = 0;
+	static const struct gw_m_status_gather all;
 
-	for (size_t i = 0; i < policies && count < GW_NODE_POLICIES_MAX; i++) {
-		const struct gw_r_host_status *said;
-		struct gw_board_policy p;
-
-		gw_board_policy(n->board, i, wall_ns, &p);
-		said = report_of(n, text(p.policy));
-		out[count] = said ? *said : nothing;
-		fill_host(n, &out[count]);
-		fill_policy(&out[count], &p);
-		add_words(n, &p, a, &out[count]);
-		count += !gw_status_texts(&out[count], a);
-	}
-	/* Reported, but the board knows nothing of it yet: the host shows all the same. */
-	for (size_t i = 0; i < n->report_count && count < GW_NODE_POLICIES_MAX; i++) {
-		int known = 0;
-
-		for (size_t k = 0; k < count; k++)
-			known |= same_text(out[k].policy, n->reports[i]->r.policy);
-		if (known)
-			continue;
-		out[count] = n->reports[i]->r;
-		fill_host(n, &out[count]);
-		fill_policy(&out[count], NULL);
-		count += !gw_status_texts(&out[count], a);
-	}
-	if (!count) {
-		out[0] = nothing;
-		fill_host(n, &out[0]);
-		fill_policy(&out[0], NULL);
-		count += !gw_status_texts(&out[0], a);
-	}
-	return count;
+	return gw_status_answer(n, &all, wall_ns, a, out);
 }

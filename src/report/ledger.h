@@ -27,9 +27,9 @@ struct gw_ledger_facts {
 struct gw_ledger_entry {
 	struct gw_ledger_facts is;
 	char policy[GW_POLICY_NAME_MAX + 1], error[GW_LEDGER_ERROR_MAX + 1];
-	uint8_t news; /* a bit for each step that the owner has not logged yet, and GW_LEDGER_PUBLISHED */
+	uint8_t news; /* a bit for each step that the owner has not logged yet, and GW_LEDGER_UNSTORED */
 };
-enum { GW_LEDGER_PUBLISHED = 1 << GW_LEDGER_STEPS };
+enum { GW_LEDGER_UNSTORED = 1 << GW_LEDGER_STEPS };
 
 struct gw_ledger {
 	struct gw_ledger_entry *v; /* in order of publication */
@@ -40,17 +40,20 @@ struct gw_ledger {
 void gw_ledger_free(struct gw_ledger *l);
 /* NULL where there is none. */
 struct gw_ledger_entry *gw_ledger_find(const struct gw_ledger *l, const uint8_t run[GW_RUN_BYTES], uint64_t version);
+/* A copy of one that is not there yet; NULL as below. */
+struct gw_ledger_entry *gw_ledger_add(struct gw_ledger *l, const struct gw_ledger_entry *e);
 /* The entry of the version that m ends in, made where missing. NULL for an adapter, for what is older than all that is
  * kept, and without memory: the next two take that. */
 struct gw_ledger_entry *gw_ledger_open(struct gw_ledger *l, const struct gw_manifest *m);
 /* The first time counts. */
 void gw_ledger_reach(struct gw_ledger *l, struct gw_ledger_entry *e, enum gw_ledger_step step, uint64_t wall_ns);
-void gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
+/* Returns whether that is new. */
+int gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
 
 /* The entries that q asks for, as many as w has room for; run: of the record that carries them. */
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w);
-/* The next of them: 1, or 0 at the end. The error is any bytes. */
+/* The next of them, after the first byte: 1, or 0 at the end. The error is any bytes. */
 int gw_ledger_unpack(struct gw_rd *r, const uint8_t run[GW_RUN_BYTES], struct gw_ledger_facts *f,
 		     struct gw_text *error);
 

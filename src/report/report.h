@@ -29,6 +29,8 @@ int gw_report_health(const struct gw_report *r, struct gw_wr *w);
 int gw_report_ledger(const struct gw_report *r, struct gw_wr *w);
 /* One HOST of the health document, by the head that it knows itself. */
 int gw_report_host(const struct gw_r_host_status *h, struct gw_wr *w);
+/* Makes a text as harmless as those of a document, in place. */
+void gw_report_clean(char *text);
 
 /* How many versions so many hosts are asked for, where `last` are wished. */
 unsigned gw_report_last(unsigned last, size_t hosts);

@@ -142,7 +142,7 @@ class Story:
         for h in (self.trainer, *self.victims):
             self.lab.wait(f"{h.name} says: {words}", 20, lambda: says(h))
         a.kill()
-        health = self.lab.tools.call("health", "--json", "--run", str(self.trainer.sockets), ok=(0, 4))
+        health = self.lab.tools.call("health", "--json", "--run", str(self.trainer.sockets), ok=(0, 4, 8))
         if health.count(words) != 3:
             raise Failed(f"health must say of three hosts '{words}', but says {health}")
         print("- twin: both contents refused by all")

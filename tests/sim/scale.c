@@ -8,8 +8,9 @@
 #include <sys/resource.h>
 #include <time.h>
 
+#include "asking.h"
 #include "base/num.h"
-#include "whole.h"
+#include "report/report.h"
 
 enum { TRAINER = 0, GRAIN = 8 };
 #define MBIT UINT64_C(125000) /* bytes a second */
@@ -60,7 +61,7 @@ static struct sim *world(struct sim_config c)
 			s->cost[a][b] = a != b;
 		}
 	sim_boot(s);
-	if (c.ops == &sim_node_ops)
+	if (c.ops != &sim_mesh_ops)
 		sim_trainer_starts(s, TRAINER);
 	sim_run(s, 5 * SECOND);
 	print_work(s, "started");
@@ -310,6 +311,41 @@ static void hours(void)
 	sim_free(s);
 }
 
+static void ask(struct sim *s, const char *name, struct asking a)
+{
+	uint64_t before = sent_bytes(s);
+
+	a = sim_ask(s, a);
+	printf("RESULT sim.%s %.3f s hosts=%zu regions=%d answered=%zu crossings=%.2f sent_B_per_host=%.0f document_B=%zu "
+	       "document_ms=%.0f\n",
+	       name, (double)a.took_ns / 1e9, a.hosts, s->config.regions, a.answered, (double)a.crossings / (double)a.hosts,
+	       (double)(sent_bytes(s) - before) / (double)a.hosts, a.document_bytes, a.document_s * 1e3);
+	fflush(stdout);
+}
+
+/* One host in twenty cannot be dialled. The dead are not known to be yet, so they are waited for. */
+static void health(void)
+{
+	struct sim *s = world((struct sim_config){.nic_bytes_per_s = 10000 * MBIT, .border_bytes_per_s = 100 * MBIT,
+						  .undialable = number("HOSTS", 10000) / 20, .ops = sim_asking_ops()});
+
+	sim_publish(s, TRAINER, GW_KIND_ANCHOR, 0, 0, 1);
+	SIM_CHECK(s, NULL, !sim_run_until(s, 60 * SECOND, sim_all_serve_head, NULL), "not all serve");
+	sim_asking_furnish(s, GW_REPORT_LAST);
+	ask(s, "health.first", (struct asking){.host = 1});
+	ask(s, "health.again", (struct asking){.host = 1});
+	ask(s, "health.undialable", (struct asking){.host = s->config.hosts - 1});
+	ask(s, "ledger", (struct asking){.host = 2, .question.last = GW_REPORT_LAST});
+	ask(s, "health.older", (struct asking){.host = 1, .older = 7});
+	ask(s, "health.dead_gatherers", (struct asking){.host = 3, .gatherers_die = 2});
+	for (int i = 50; i < s->config.hosts; i += 101)
+		if (s->hosts[i].running)
+			sim_crash(s, i, 1);
+	ask(s, "health.dead_hosts", (struct asking){.host = 4});
+	print_work(s, "health");
+	sim_free(s);
+}
+
 int main(void)
 {
 	static const struct {
@@ -319,6 +355,7 @@ int main(void)
 		     {"big", big_patch},
 		     {"membership", membership},
 		     {"overload", overload},
+		     {"health", health},
 		     {"hours", hours}};
 	const char *only = getenv("ONLY");
 

@@ -384,7 +384,8 @@ static void execute(struct sim *s, struct sim_host *h, const struct gw_action *a
 				a->host == GW_HOST_NONE ? -1 : sim_index(h, s, a->host));
 		break;
 	case GW_ACT_HEALTH:
-		health(h, a);
+		if (a->msg)
+			health(h, a);
 		break;
 	case GW_ACT_MEMBER:
 	case GW_ACT_TELL:

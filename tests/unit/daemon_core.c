@@ -6,7 +6,10 @@
 #include "base/publish.h"
 #include "board/board.h"
 #include "daemon.h"
+#include "daemon/control.h"
 #include "daemon/core.h"
+#include "daemon/surveys.h"
+#include "report/report.h"
 #include "daemon_world.h"
 #include "io/os/seqpacket.h"
 #include "unit.h"
@@ -328,7 +331,7 @@ START_TEST(an_asker_may_hang_up)
 	struct gw_msg m = {.type = GW_MSG_ctl_mesh};
 
 	must_start();
-	for (int i = 0; i < GW_CORE_QUERIES_MAX + 8; i++)
+	for (int i = 0; i < 128; i++)
 		ask(&m);
 	(void)gw_loop_turn(loop, 1);
 	close(tool);
@@ -336,6 +339,47 @@ START_TEST(an_asker_may_hang_up)
 	write_model("v0");
 	ask_publish("", world_path(&w, "v0"));
 	(void)published();
+}
+END_TEST
+
+/* As many bytes as an answer about 10,000 hosts: far more than a socket holds. */
+START_TEST(a_long_answer_waits_for_its_reader)
+{
+	static const char filler[500] = {0};
+	struct gw_msg m = {.type = GW_MSG_sign_request, .u.sign_request.raw.p = (const uint8_t *)filler};
+
+	must_start();
+	ask(&(struct gw_msg){.type = GW_MSG_ctl_host});
+	ck_assert_uint_eq(hear()->u.ctl_hosts.hosts.n, 1);
+	for (size_t i = 0; i < 10000; i++) {
+		m.u.sign_request.raw.n = i % sizeof filler;
+		gw_control_send(core->control, 1, &m);
+	}
+	for (size_t i = 0; i < 10000; i++)
+		ck_assert_uint_eq(hear()->u.sign_request.raw.n, i % sizeof filler);
+}
+END_TEST
+
+static void note_asked(void *ctx, const struct gw_m_status_reply *reply)
+{
+	*(uint64_t *)ctx = reply->hosts.v->wall_ns;
+}
+
+START_TEST(queries_are_shared_and_paced)
+{
+	enum { KINDS = GW_NODE_QUERIES_MAX + 4 };
+	uint64_t asked_ns[2 * KINDS] = {0}, began_ns;
+
+	must_start();
+	began_ns = gw_loop_now_ns(loop);
+	for (uint64_t i = 0; i < 2 * KINDS; i++)
+		ck_assert(!gw_surveys_ask(core->surveys, &(struct gw_m_ctl_mesh){.version = i / 2}, note_asked, &asked_ns[i]));
+	for (size_t i = 0; i < 2 * KINDS; i += 2) {
+		while (!asked_ns[i])
+			ck_assert_int_eq(gw_loop_turn(loop, 50), 0);
+		ck_assert_uint_eq(asked_ns[i], asked_ns[i + 1]);
+	}
+	ck_assert_uint_ge(gw_loop_now_ns(loop) - began_ns, 4 * gw_report_pace_ns(1));
 }
 END_TEST
 
@@ -403,6 +447,8 @@ TCase *daemon_core_tests(void)
 	tcase_add_test(t, one_publication_at_a_time);
 	tcase_add_test(t, stopped_at_any_moment_it_goes_on);
 	tcase_add_test(t, an_asker_may_hang_up);
+	tcase_add_test(t, a_long_answer_waits_for_its_reader);
+	tcase_add_test(t, queries_are_shared_and_paced);
 	tcase_add_test(t, a_damaged_manifest_costs_its_object_alone);
 	tcase_add_test(t, an_anchor_becomes_a_folder);
 	return t;

@@ -226,10 +226,11 @@ START_TEST(a_question_goes_on_once_and_answers_go_back)
 	begin(&b, 4);
 	q.u.status_request.origin[0] = 77;
 	q.u.status_request.query = 5;
+	q.u.status_request.hops = 1;
 	step(&b, &ev);
 	ck_assert_ptr_null(sent(&b, 1, GW_MSG_status_request));
 	for (gw_host h = 2; h <= 4; h++)
-		ck_assert_uint_eq(sent(&b, h, GW_MSG_status_request)->u.status_request.hops, 1);
+		ck_assert_uint_eq(sent(&b, h, GW_MSG_status_request)->u.status_request.hops, 2);
 	ev.host = 2;
 	step(&b, &ev); /* the wave comes from elsewhere too */
 	ck_assert_uint_eq(b.out.n, 0);
@@ -251,7 +252,7 @@ END_TEST
 
 START_TEST(the_asker_counts_and_names_who_is_missing)
 {
-	struct gw_r_host_status from = {.name = {"x", 1}, .served = 1};
+	struct gw_r_host_status from = {.name = {"x", 1}, .served = 1, .state = GW_HOST_SERVING};
 	struct gw_msg r = {.type = GW_MSG_status_reply};
 	struct gw_event ask = {.kind = GW_EV_HEALTH, .key = 42}, ev = {.kind = GW_EV_MSG, .msg = &r};
 	const struct gw_action *h;
@@ -260,8 +261,8 @@ START_TEST(the_asker_counts_and_names_who_is_missing)
 
 	begin(&b, 3);
 	step(&b, &ask);
-	r.u.status_reply.query = sent(&b, 1, GW_MSG_status_request)->u.status_request.query;
-	memcpy(r.u.status_reply.origin, sent(&b, 1, GW_MSG_status_request)->u.status_request.origin, 32);
+	r.u.status_reply.query = sent(&b, 2, GW_MSG_status_gather)->u.status_gather.query;
+	memcpy(r.u.status_reply.origin, sent(&b, 2, GW_MSG_status_gather)->u.status_gather.origin, 32);
 	r.u.status_reply.hosts.v = &from;
 	r.u.status_reply.hosts.n = 1;
 	for (int k = 0; k < 2; k++)
@@ -277,7 +278,8 @@ START_TEST(the_asker_counts_and_names_who_is_missing)
 		waves += sent(&b, 3, GW_MSG_status_request) != NULL;
 	}
 	ck_assert_int_eq(waves, 1); /* the missing were asked once more */
-	ck_assert_uint_ge(b.now, 4 * SECOND);
+	ck_assert_uint_eq(b.now, SECOND + GW_NODE_HEALTH_WAIT);
+	ck_assert_mem_eq(h->msg->u.status_reply.hosts.v[1].name.p, "name", 4); /* as it is signed */
 	ck_assert_uint_eq(h->key, 42);
 	ck_assert_uint_eq(h->msg->u.status_reply.hosts.n, 4);
 	ck_assert_uint_eq(h->msg->u.status_reply.hosts.v[3].state, GW_HOST_UNREACHABLE);
@@ -288,23 +290,26 @@ END_TEST
 
 START_TEST(too_many_questions_are_not_passed_on)
 {
-	struct gw_msg q = {.type = GW_MSG_status_request};
+	struct gw_msg q = {.type = GW_MSG_status_request, .u.status_request.origin = {77}};
 	struct gw_event ev = {.kind = GW_EV_MSG, .host = 1, .msg = &q}, ask = {.kind = GW_EV_HEALTH, .key = 9};
 	struct bench b;
 	int passed = 0;
 
 	begin(&b, 3);
-	for (unsigned i = 0; i < 3 * GW_NODE_QUERIES_MAX; i++) {
+	for (unsigned i = 0; i < 2 * GW_NODE_WAVES_MAX; i++) {
 		q.u.status_request.query = i + 1;
 		step(&b, &ev);
 		passed += sent(&b, 2, GW_MSG_status_request) != NULL;
+		ck_assert_ptr_nonnull(sent(&b, 1, GW_MSG_status_reply)); /* it still speaks for itself */
 	}
-	ck_assert_int_eq(passed, GW_NODE_QUERIES_MAX);
-	step(&b, &ask); /* answered all the same: with nothing */
-	ck_assert_ptr_nonnull(health(&b));
-	ck_assert_uint_eq(health(&b)->msg->u.status_reply.hosts.n, 0);
-	for (int i = 0; i < 7; i++)
-		tick(&b, SECOND);
+	ck_assert_int_eq(passed, GW_NODE_WAVES_MAX);
+	for (int i = 0; i < GW_NODE_QUERIES_MAX; i++) { /* and asks */
+		step(&b, &ask);
+		ck_assert_ptr_nonnull(sent(&b, 2, GW_MSG_status_gather));
+	}
+	step(&b, &ask); /* one too many is refused: an empty answer would look like a healthy mesh */
+	ck_assert_ptr_null(health(&b)->msg);
+	tick(&b, 3 * SECOND);
 	step(&b, &ev);
 	ck_assert_ptr_nonnull(sent(&b, 2, GW_MSG_status_request)); /* they ended */
 	end(&b);

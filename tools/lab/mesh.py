@@ -163,7 +163,7 @@ class Host:
             o["policy"] == policy and o["to"] == to and o["have"] == o["pieces"] for o in doc["objects"])
 
     def health(self, policy: str) -> Json:
-        return self.lab.tools.json("health", "--policy", policy, "--run", str(self.sockets), ok=(0, 4))
+        return self.lab.tools.json("health", "--policy", policy, "--run", str(self.sockets), ok=(0, 4, 8))
 
     def publish(self, policy: str, folder: Path, anchor: bool = False, as_is: bool = False) -> Json:
         args = ["seed", "publish", str(folder), "--policy", policy, "--run", str(self.sockets)]

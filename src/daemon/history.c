@@ -1,0 +1,152 @@
+#include "daemon/history.h"
+
+#include <stdlib.h>
+
+#include "base/log.h"
+#include "base/publish.h"
+#include "daemon/core.h"
+#include "report/ledger.h"
+
+#define SOON_NS 250000000ull
+#define RETRY_NS 5000000000ull
+
+struct gw_history {
+	struct gw_job job; /* writes: */
+	struct gw_wr bytes;
+	struct gw_core *core;
+	struct gw_ledger *ledger;
+	char *path;
+	struct gw_timer timer;
+	int dirty, busy; /* busy: the timer is set, or the job under way */
+};
+
+/* --- the file --- */
+
+static void plan(struct gw_history *h, uint64_t after_ns)
+{
+	if (h->dirty && !h->busy && !h->core->stopping)
+		h->busy = !gw_timer_set(h->core->loop, &h->timer, gw_loop_now_ns(h->core->loop) + after_ns);
+}
+
+static void snapshot(struct gw_history *h)
+{
+	gw_wr_init(&h->bytes, GW_LEDGER_FILE_MAX);
+	gw_ledger_write(h->ledger, &h->bytes);
+	h->dirty = 0;
+}
+
+static int work(struct gw_job *job, unsigned worker)
+{
+	struct gw_history *h = (struct gw_history *)(void *)job;
+
+	(void)worker;
+	if (h->bytes.err)
+		return h->bytes.err;
+	return gw_publish_bytes(h->core->fs, h->path, GW_PUBLISH_REPLACE, h->bytes.p, h->bytes.n, NULL);
+}
+
+static void done(struct gw_job *job, int err)
+{
+	struct gw_history *h = (struct gw_history *)(void *)job;
+
+	gw_wr_free(&h->bytes);
+	if (err && err != GW_EINTR && err != GW_EAGAIN)
+		GW_LOG(ledger_not_written, "error", gw_err_text(err), NULL);
+	h->busy = 0;
+	h->dirty |= err != 0;
+	plan(h, err ? RETRY_NS : SOON_NS);
+}
+
+static void fire(void *history)
+{
+	struct gw_history *h = history;
+	int err;
+
+	snapshot(h);
+	h->job = (struct gw_job){.work = work, .done = done};
+	if ((err = gw_workers_submit(h->core->workers, &h->job)))
+		done(&h->job, err);
+}
+
+static void load(struct gw_history *h)
+{
+	uint8_t *p;
+	size_t n;
+	int err = gw_identity_read_file(h->core->fs, h->path, GW_LEDGER_FILE_MAX, &p, &n, NULL);
+
+	if (!err) {
+		err = gw_ledger_read(h->ledger, p, n);
+		free(p);
+	}
+	if (err && err != GW_ENOENT)
+		GW_LOG(ledger_lost, "error", gw_err_text(err), NULL);
+	(void)gw_publish_sweep_of(h->core->fs, h->path);
+}
+
+/* --- the log; publisher and engines tell their own parts --- */
+
+static uint64_t after_ms(const struct gw_ledger_facts *f, enum gw_ledger_step step)
+{
+	return f->at_ns[step] > f->published_ns ? (f->at_ns[step] - f->published_ns) / 1000000 : 0;
+}
+
+static void tell(struct gw_ledger_entry *e)
+{
+	const struct gw_ledger_facts *f = &e->is;
+
+	if (e->news & 1 << GW_LEDGER_HEARD)
+		GW_LOG(version_heard, GW_LOG_VERSION(e->policy, f->run, f->version), "after_ms",
+		       GW_LOG_U64(after_ms(f, GW_LEDGER_HEARD)), "bytes", GW_LOG_U64(f->patch_bytes), NULL);
+	if (e->news & GW_LEDGER_UNSTORED)
+		GW_LOG(version_not_stored, GW_LOG_VERSION(e->policy, f->run, f->version), "error", e->error, NULL);
+	if (e->news & 1 << GW_LEDGER_FETCHED)
+		GW_LOG(version_fetched, GW_LOG_VERSION(e->policy, f->run, f->version), "after_ms",
+		       GW_LOG_U64(after_ms(f, GW_LEDGER_FETCHED)), "border_bytes",
+		       GW_LOG_U64(f->border_bytes + f->catch_up_bytes), NULL);
+	if (e->news & 1 << GW_LEDGER_STAGED)
+		GW_LOG(version_staged, GW_LOG_VERSION(e->policy, f->run, f->version), "after_ms",
+		       GW_LOG_U64(after_ms(f, GW_LEDGER_STAGED)), NULL);
+	e->news = 0;
+}
+
+void gw_history_look(struct gw_history *h)
+{
+	if (!h || !h->ledger->changed)
+		return;
+	for (size_t i = 0; i < h->ledger->n; i++)
+		tell(&h->ledger->v[i]);
+	h->ledger->changed = 0;
+	h->dirty = 1;
+	plan(h, SOON_NS);
+}
+
+/* --- life --- */
+
+int gw_history_new(struct gw_history **out, struct gw_core *core)
+{
+	struct gw_history *h = calloc(1, sizeof *h);
+
+	if (!h || !(h->path = gw_path_join(core->cfg->host_state, "ledger"))) {
+		free(h);
+		return GW_ENOMEM;
+	}
+	h->core = core;
+	h->ledger = gw_node_ledger(core->node);
+	h->timer = (struct gw_timer){.fire = fire, .ctx = h};
+	load(h);
+	*out = h;
+	return 0;
+}
+
+void gw_history_free(struct gw_history *h)
+{
+	if (!h)
+		return;
+	gw_timer_stop(h->core->loop, &h->timer);
+	if (h->dirty) {
+		snapshot(h);
+		done(&h->job, work(&h->job, 0));
+	}
+	free(h->path);
+	free(h);
+}

@@ -1,0 +1,18 @@
+/*
+ * The node's ledger (report/ledger.h) in the log and in STATE/ledger. The file is written by a worker, a moment after a
+ * change: no commit waits for it, and nothing that is served depends on it. On the loop's thread.
+ */
+#ifndef GW_DAEMON_HISTORY_H
+#define GW_DAEMON_HISTORY_H
+
+struct gw_core;
+struct gw_history;
+
+/* Reads the file; before the node starts. */
+int gw_history_new(struct gw_history **out, struct gw_core *core);
+/* Writes what is left; after the workers, before the node. NULL is fine, here and below. */
+void gw_history_free(struct gw_history *h);
+/* After the ledger may have changed. */
+void gw_history_look(struct gw_history *h);
+
+#endif

@@ -1,0 +1,189 @@
+/* What this host says of its engines: how they are now, for health, and what they did with a version, for the ledger.
+ */
+#include <stdio.h>
+
+#include "base/num.h"
+#include "base/utf8.h"
+#include "daemon/history.h"
+#include "daemon/island_inside.h"
+#include "io/os/clock.h"
+#include "report/ledger.h"
+#include "report/record.h"
+
+/* --- now --- */
+
+/* All engines together: the slowest counts, and the error of one that is poisoned, else the first. */
+struct engines {
+	struct gw_r_host_status s;
+	char names[256], error[GW_RECORD_ERROR_MAX + 1];
+	int poisoned, loads;
+};
+
+/* "vllm 0.11, vllm 0.11 (waiting)": as many as fit. */
+static void add_name(char *names, size_t cap, const struct gw_attach_status *st)
+{
+	int rests = st->holds == GW_VERSION_NONE || st->waits;
+	size_t n = strlen(names);
+
+	(void)snprintf(names + n, cap - n, "%s%s%s%s%s", n ? ", " : "", st->engine, rests ? " (" : "",
+		       rests ? gw_engine_state_text(st->state) : "", rests ? ")" : "");
+}
+
+static void add_engine(struct engines *all, const struct gw_island_engine *e)
+{
+	struct gw_attach_status st;
+
+	gw_attach_status(e->attach, &st);
+	if (!all->error[0] || st.state == GW_ENGINE_POISONED)
+		(void)gw_utf8_clean(all->error, sizeof all->error, st.last_error);
+	if (!st.ranks)
+		return;
+	add_name(all->names, sizeof all->names, &st);
+	all->s.ranks += st.ranks;
+	if (gw_team_is_front(&e->island->team, e->index) && st.staged != GW_VERSION_NONE)
+		all->s.staged = (int64_t)st.staged;
+	all->s.last_apply_ns = gw_max_u64(all->s.last_apply_ns, st.last_apply_ns);
+	all->s.last_pause_ns = gw_max_u64(all->s.last_pause_ns, st.last_pause_ns);
+	all->poisoned |= st.state == GW_ENGINE_POISONED;
+	all->loads |= e->load != GW_VERSION_NONE;
+}
+
+static enum gw_trouble trouble_of(const struct gw_island *i, const struct engines *all, int adapter_refused)
+{
+	if (all->poisoned)
+		return GW_TROUBLE_POISONED;
+	if (all->loads || gw_island_loads(i))
+		return GW_TROUBLE_RELOADS;
+	if (!all->s.ranks && i->had_engine && !i->core->draining)
+		return GW_TROUBLE_ENGINE_GONE;
+	if (all->error[0])
+		return GW_TROUBLE_FAILED;
+	if (adapter_refused)
+		return GW_TROUBLE_ADAPTER;
+	if (i->core->draining)
+		return GW_TROUBLE_DRAINING;
+	return all->s.ranks ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
+}
+
+static enum gw_host_state state_of(const struct gw_island *i, const struct engines *all)
+{
+	if (i->served != GW_VERSION_NONE)
+		return GW_HOST_IDLE; /* the node works it out */
+	if (i->held != GW_VERSION_NONE && !i->by_folder)
+		return GW_HOST_WAITING;
+	return all->poisoned ? GW_HOST_POISONED : GW_HOST_IDLE;
+}
+
+static void report_served(struct gw_island *i)
+{
+	struct engines all = {.s = {.staged = -1, .for_engines = 1, .draining = i->core->draining != 0}};
+	char engine[65]; /* the message's limit */
+	struct gw_wr adapters;
+
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
+		add_engine(&all, &i->e[k]);
+	if (!all.error[0])
+		(void)gw_utf8_clean(all.error, sizeof all.error, i->error);
+	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
+	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
+	all.s.adapters = (struct gw_bytes){adapters.p, adapters.n};
+	all.s.policy = gw_text_of(i->core->cfg->serve_policy);
+	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};
+	all.s.last_error = gw_text_of(all.error);
+	all.s.state = (uint8_t)state_of(i, &all);
+	(void)gw_node_report(i->core->node, &all.s);
+	gw_wr_free(&adapters);
+}
+
+void gw_island_report(struct gw_island *i)
+{
+	gw_node_report_disk(i->core->node, gw_slots_error(&i->core->slots));
+	for (uint32_t k = 0; k < i->core->publisher_count; k++) {
+		struct gw_r_host_status s = {.staged = -1, .state = GW_HOST_SEEDING};
+
+		s.policy = gw_text_of(gw_publisher_policy(i->core->publishers[k]));
+		(void)gw_node_report(i->core->node, &s);
+	}
+	if (i->core->cfg->serve_policy[0])
+		report_served(i);
+}
+
+/* --- the ledger --- */
+
+/* A version that was in the store at the start may have no entry. */
+static struct gw_ledger_entry *entry_of(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	struct gw_ledger *l = gw_node_ledger(i->core->node);
+	struct gw_ledger_entry *it = gw_ledger_find(l, run, version);
+	const struct gw_manifest *m = it ? NULL : gw_board_version(gw_node_board(i->core->node), run, version);
+
+	return m ? gw_ledger_open(l, m) : it;
+}
+
+static void noted(struct gw_island *i)
+{
+	gw_node_ledger(i->core->node)->changed = 1;
+	gw_history_look(i->core->history);
+}
+
+void gw_island_note_staged(struct gw_island_engine *e, uint64_t version)
+{
+	struct gw_island *i = e->island;
+
+	gw_ledger_reach(gw_node_ledger(i->core->node), entry_of(i, e->run, version), GW_LEDGER_STAGED,
+			gw_clock_wall_ns());
+	noted(i);
+}
+
+/* An engine that has waited is told of again when it computes: that is no second check. */
+void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes)
+{
+	struct gw_island *i = e->island;
+	struct gw_ledger_entry *it = entry_of(i, run, version);
+	int again = e->proven.holds && e->proven.version == version && gw_island_same_run(e->proven.run, run);
+	struct gw_attach_status st;
+
+	gw_attach_status(e->attach, &st);
+	if (it && st.commits != e->proven.commits)
+		it->is.pause_ns = gw_max_u64(it->is.pause_ns, st.last_pause_ns);
+	if (it && !again)
+		it->is.checks_passed++;
+	if (computes)
+		gw_ledger_reach(gw_node_ledger(i->core->node), it, GW_LEDGER_SERVING, gw_clock_wall_ns());
+	memcpy(e->proven.run, run, GW_RUN_BYTES);
+	e->proven.version = version;
+	e->proven.commits = st.commits;
+	e->proven.holds = i->had_engine = 1;
+	noted(i);
+}
+
+static int is_mismatch(int err)
+{
+	return err == GW_EFINGERPRINT || err == GW_EBASE;
+}
+
+void gw_island_note_failed(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
+			   const char *text)
+{
+	struct gw_ledger_entry *it = entry_of(i, run, version);
+
+	if (it && is_mismatch(err))
+		it->is.checks_failed++;
+	(void)gw_ledger_fail(gw_node_ledger(i->core->node), it, text);
+	noted(i);
+}
+
+void gw_island_note_scrub(struct gw_island_engine *e, int err, const char *text)
+{
+	struct gw_island *i = e->island;
+	struct gw_ledger_entry *it = entry_of(i, e->proven.run, e->proven.version);
+
+	if (!it || (err && !is_mismatch(err))) /* it came to no result */
+		return;
+	it->is.scrubs++;
+	it->is.checks_passed += !err;
+	if (err)
+		gw_island_note_failed(i, e->proven.run, e->proven.version, err, text);
+	else
+		noted(i);
+}

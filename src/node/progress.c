@@ -1,0 +1,198 @@
+/* What this host notes of the events that pass: traffic, the ledger's first steps, and since when nothing moves. */
+#include <stdio.h>
+
+#include "node/inner.h"
+
+/* --- traffic --- */
+
+struct gw_node_traffic gw_node_traffic(const struct gw_node *n, uint32_t region)
+{
+	return region < GW_REGIONS_MAX ? n->traffic[region] : (struct gw_node_traffic){0, 0};
+}
+
+struct gw_node_traffic gw_node_border(const struct gw_node *n)
+{
+	struct gw_node_traffic sum = {n->mirror_rx_bytes, 0};
+
+	for (uint32_t i = 1; i < gw_mesh_roster(n->mesh)->region_count; i++) {
+		sum.rx_bytes += n->traffic[i].rx_bytes;
+		sum.tx_bytes += n->traffic[i].tx_bytes;
+	}
+	return sum;
+}
+
+static struct gw_node_traffic *this_second(struct gw_node *n)
+{
+	uint64_t second = n->now_ns / GW_MESH_SECOND;
+	struct gw_second *s = &n->seconds[second % (RATE_SECONDS + 1)];
+
+	if (s->number != second)
+		*s = (struct gw_second){.number = second};
+	return &s->traffic;
+}
+
+/* Of the oldest second as much counts as is left of this one. */
+struct gw_node_traffic gw_progress_rates(const struct gw_node *n)
+{
+	uint64_t second = n->now_ns / GW_MESH_SECOND, left_ms = 1000 - n->now_ns / 1000000 % 1000;
+	struct gw_node_traffic sum = {0, 0};
+
+	for (size_t i = 0; i <= RATE_SECONDS; i++) {
+		uint64_t age = second - n->seconds[i].number;
+		uint64_t ms = age < RATE_SECONDS ? 1000 : age == RATE_SECONDS ? left_ms : 0;
+
+		sum.rx_bytes += n->seconds[i].traffic.rx_bytes * ms / 1000;
+		sum.tx_bytes += n->seconds[i].traffic.tx_bytes * ms / 1000;
+	}
+	return (struct gw_node_traffic){sum.rx_bytes / RATE_SECONDS, sum.tx_bytes / RATE_SECONDS};
+}
+
+static struct gw_ledger_entry *entry_of(const struct gw_node *n, const struct gw_manifest *m)
+{
+	return m && gw_manifest_applies(m) ? gw_ledger_find(&n->ledger, m->run, m->to) : NULL;
+}
+
+/* Not a change that is worth writing down by itself. */
+static void crossed(struct gw_node *n, const struct gw_m_block *b)
+{
+	const struct gw_manifest *m;
+	struct gw_ledger_entry *e;
+	struct gw_digest id;
+
+	memcpy(id.b, b->object, sizeof id.b);
+	m = gw_board_manifest(n->board, &id, NULL);
+	if ((e = entry_of(n, m)))
+		*(m->created_ns == e->is.published_ns ? &e->is.border_bytes : &e->is.catch_up_bytes) += b->data.n;
+}
+
+static void received(struct gw_node *n, const struct gw_event *ev)
+{
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(n->mesh), ev->host);
+	const struct gw_m_block *b = &ev->msg->u.block;
+
+	if (!e && ev->host != GW_HOST_MIRROR)
+		return;
+	*(e ? &n->traffic[e->region].rx_bytes : &n->mirror_rx_bytes) += b->data.n;
+	this_second(n)->rx_bytes += b->data.n;
+	if (!e || e->region)
+		crossed(n, b);
+}
+
+static void sent(struct gw_node *n, const struct gw_event *ev)
+{
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(n->mesh), ev->host);
+
+	if (!e || ev->err)
+		return;
+	n->traffic[e->region].tx_bytes += ev->bytes;
+	this_second(n)->tx_bytes += ev->bytes;
+}
+
+/* --- versions --- */
+
+/* What a start finds in the store is no news. */
+static void heard(struct gw_node *n, const struct gw_event *ev)
+{
+	const struct gw_manifest *m = ev->manifest;
+	int here = ev->host == GW_HOST_SELF;
+	struct gw_ledger_entry *e;
+
+	if (here && (!n->publishes[0] || m->created_ns < n->started_wall_ns || entry_of(n, m)))
+		return;
+	e = gw_ledger_open(&n->ledger, m);
+	if (e && here)
+		e->is.published_here = 1;
+	else if (e && !e->is.published_here)
+		gw_ledger_reach(&n->ledger, e, GW_LEDGER_HEARD, ev->wall_ns);
+}
+
+static void whole(struct gw_node *n, const struct gw_event *ev)
+{
+	struct gw_ledger_entry *e = entry_of(n, gw_board_manifest(n->board, &ev->object, NULL));
+
+	if (!e || !e->is.at_ns[GW_LEDGER_HEARD])
+		return;
+	gw_ledger_reach(&n->ledger, e, GW_LEDGER_FETCHED, ev->wall_ns);
+	n->ledger.changed |= e->is.catch_up_bytes != 0;
+}
+
+static void disk_refused(struct gw_node *n, const struct gw_event *ev)
+{
+	struct gw_ledger_entry *e = entry_of(n, gw_board_manifest(n->board, &ev->object, NULL));
+	char text[100];
+
+	if (ev->err != GW_ENOSPACE && ev->err != GW_EIO && ev->err != GW_EACCESS)
+		return;
+	n->disk_err = ev->err;
+	n->disk_object = ev->object;
+	(void)snprintf(text, sizeof text, "pieces cannot be stored: %s", gw_err_text(ev->err));
+	if (gw_ledger_fail(&n->ledger, e, text))
+		e->news |= GW_LEDGER_UNSTORED;
+}
+
+int gw_progress_disk(const struct gw_node *n)
+{
+	struct gw_swarm_object o;
+
+	return n->disk_err && !gw_swarm_object(n->swarm, &n->disk_object, &o) && o.wanted && !o.whole ? n->disk_err : 0;
+}
+
+static void stored(struct gw_node *n, const struct gw_event *ev)
+{
+	const struct gw_manifest *m = gw_board_manifest(n->board, &ev->object, NULL);
+
+	n->disk_err = 0;
+	for (size_t i = 0; m && i < gw_board_policy_count(n->board); i++)
+		if (!memcmp(n->waits[i].run, m->run, sizeof m->run))
+			n->waits[i].fetch_ns = 0;
+}
+
+void gw_progress_note(struct gw_node *n, const struct gw_event *ev)
+{
+	if (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_block)
+		received(n, ev);
+	else if (ev->kind == GW_EV_BLOCK_SENT)
+		sent(n, ev);
+	else if (ev->kind == GW_EV_PIECE_OK)
+		stored(n, ev);
+	else if (ev->kind == GW_EV_MANIFEST)
+		heard(n, ev);
+	else if (ev->kind == GW_EV_OBJECT_WHOLE)
+		whole(n, ev);
+	else if (ev->kind == GW_EV_OBJECT_FAILED)
+		disk_refused(n, ev);
+	else if (ev->kind == GW_EV_START)
+		n->started_wall_ns = ev->wall_ns;
+}
+
+/* --- stalls --- */
+
+int gw_progress_fetches(const struct gw_board_policy *p)
+{
+	return p->head && p->fetched != p->head->newest && (p->steps || p->no_path);
+}
+
+struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p)
+{
+	const struct gw_r_host_status *said = gw_status_said(n, gw_text_of(p->policy));
+	const struct gw_waits *was = &n->waits[i];
+	struct gw_waits w = {.served = p->served};
+
+	memcpy(w.run, p->run, sizeof w.run);
+	if (gw_progress_fetches(p))
+		w.fetch_ns = was->fetch_ns ? was->fetch_ns : n->now_ns;
+	if (said && said->ranks && p->fetched != GW_VERSION_NONE &&
+	    (p->served == GW_VERSION_NONE || p->served < p->fetched))
+		w.apply_ns = was->apply_ns && was->served == p->served ? was->apply_ns : n->now_ns;
+	return w;
+}
+
+void gw_progress_look(struct gw_node *n, uint64_t wall_ns)
+{
+	struct gw_board_policy p;
+
+	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
+		gw_board_policy(n->board, i, wall_ns, &p);
+		n->waits[i] = gw_progress_waits(n, i, &p);
+	}
+}

@@ -1,0 +1,59 @@
+/* What is wrong with this host and a policy: of several things, the one that is likeliest to cause the others. */
+#include <stdio.h>
+
+#include "base/utf8.h"
+#include "node/inner.h"
+
+enum { WORDS = 2 * GW_RECORD_ERROR_MAX };
+
+static int lasts(const struct gw_node *n, uint64_t since_ns)
+{
+	return n->stall_ns && since_ns && n->now_ns - since_ns >= n->stall_ns;
+}
+
+static enum gw_trouble stall(const struct gw_node *n, size_t i, const struct gw_board_policy *p, char words[WORDS])
+{
+	struct gw_waits w = gw_progress_waits(n, i, p);
+
+	if (lasts(n, w.apply_ns)) {
+		(void)gw_node_island_words(n, words, WORDS);
+		return GW_TROUBLE_NOT_APPLIED;
+	}
+	if (!lasts(n, w.fetch_ns))
+		return GW_TROUBLE_NONE;
+	return p->no_path ? GW_TROUBLE_NO_PATH : GW_TROUBLE_NOT_FETCHED;
+}
+
+/* Where words stay empty, those of the report do. */
+static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_board_policy *p,
+			    const struct gw_r_host_status *r, char words[WORDS])
+{
+	enum gw_trouble said = (enum gw_trouble)r->trouble, stalled;
+	int disk_err = n->state_err ? n->state_err : gw_progress_disk(n);
+
+	if (said == GW_TROUBLE_POISONED)
+		return said;
+	if (disk_err) {
+		(void)snprintf(words, WORDS, "the disk refuses writes: %s", gw_err_text(disk_err));
+		return GW_TROUBLE_DISK;
+	}
+	if (gw_node_policy_words(p, words, WORDS))
+		return GW_TROUBLE_CONTRADICTED;
+	if ((stalled = stall(n, i, p, words)))
+		return stalled;
+	if (said == GW_TROUBLE_FAILED || said == GW_TROUBLE_ENGINE_GONE || said == GW_TROUBLE_ADAPTER)
+		return said;
+	if (p->stale)
+		return GW_TROUBLE_STALE;
+	return r->ranks && !r->last_error.n && gw_node_island_words(n, words, WORDS) ? GW_TROUBLE_WAITS : said;
+}
+
+void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r,
+		     char room[GW_RECORD_ERROR_MAX + 1])
+{
+	char words[WORDS] = "";
+
+	r->trouble = (uint8_t)find(n, i, p, r, words);
+	if (words[0])
+		r->last_error = (struct gw_text){room, gw_utf8_clean(room, GW_RECORD_ERROR_MAX + 1, words)};
+}

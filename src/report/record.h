@@ -1,0 +1,50 @@
+/* The record host_status: its troubles, its packed lists (proto/HEALTH.md), and copies of it. */
+#ifndef GW_REPORT_RECORD_H
+#define GW_REPORT_RECORD_H
+
+#include <string.h>
+
+#include "base/buf.h"
+#include "wire/host_state.h"
+#include "wire/msg.h"
+
+enum {
+	/* of proto/messages.def */
+	GW_RECORD_ERROR_MAX = 256,
+	GW_RECORD_FLOWS_MAX = 1024,
+	GW_RECORD_ADAPTERS_MAX = 2304,
+	GW_RECORD_LEDGER_MAX = 16384,
+	GW_RECORD_BATCH = 32,
+	GW_RECORD_BATCH_BYTES = 64 * 1024, /* a batch that has reached this is full too */
+};
+
+enum gw_trouble {
+	GW_TROUBLE_NONE,
+#define GW_TROUBLE(name, code, unhealthy, what, remedy) GW_TROUBLE_##name,
+#include "report/trouble.def"
+#undef GW_TROUBLE
+	GW_TROUBLES
+};
+
+enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED };
+
+static inline struct gw_text gw_text_of(const char *s)
+{
+	return (struct gw_text){s, strlen(s)};
+}
+
+/* As strcmp. */
+int gw_text_order(struct gw_text a, struct gw_text b);
+void gw_text_pack(struct gw_wr *w, struct gw_text t);
+/* Any bytes; empty on error. */
+struct gw_text gw_text_unpack(struct gw_rd *r);
+
+/* Not so for one that the asker made up for a host that was silent. */
+int gw_record_answered(const struct gw_r_host_status *r);
+/* Leaves what is true of the host whatever the policy. */
+void gw_record_drop_policy(struct gw_r_host_status *h);
+/* Bytes that it points to; and moving them to where there is room for so many. */
+size_t gw_record_extra(const struct gw_r_host_status *r);
+void gw_record_move(struct gw_r_host_status *r, void *room);
+
+#endif

@@ -1,0 +1,310 @@
+/* The document of `health --json`. */
+#include <stdlib.h>
+
+#include "base/err.h"
+#include "base/num.h"
+#include "report/inside.h"
+#include "trust/manifest.h"
+
+enum { CLOCK_SLACK_NS = 1000000000, SOURCES_MAX = 257, SOURCE_NAME_MAX = 64 };
+
+static const struct {
+	const char *code;
+	int unhealthy;
+	const char *what, *remedy;
+} troubles[GW_TROUBLES] = {
+#define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {code, unhealthy, what, remedy},
+#include "report/trouble.def"
+#undef GW_TROUBLE
+};
+
+/* --- a host --- */
+
+/* An older daemon names none, and a later one may know more. */
+static enum gw_trouble trouble_of(const struct gw_r_host_status *h)
+{
+	if (h->trouble)
+		return h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
+	if (!gw_record_answered(h))
+		return GW_TROUBLE_DOWN;
+	if (h->state == GW_HOST_POISONED || h->state == GW_HOST_STALE)
+		return h->state == GW_HOST_STALE ? GW_TROUBLE_STALE : GW_TROUBLE_POISONED;
+	if (h->last_error.n)
+		return GW_TROUBLE_OTHER;
+	if (h->clock_ahead_ns > CLOCK_SLACK_NS || h->clock_ahead_ns < -CLOCK_SLACK_NS)
+		return GW_TROUBLE_CLOCK;
+	return GW_TROUBLE_NONE;
+}
+
+/* No state on the wire: an older asker would take the host for unreachable. */
+static int is_stalled(const struct gw_r_host_status *h)
+{
+	return h->trouble == GW_TROUBLE_NOT_APPLIED || h->trouble == GW_TROUBLE_NOT_FETCHED ||
+	       h->trouble == GW_TROUBLE_NO_PATH;
+}
+
+/* A version may be published while the question is on its way. */
+static int64_t lag_of(const struct gw_r_host_status *h, int64_t head)
+{
+	return h->served < 0 || head < 0 ? -1 : h->served > head ? 0 : head - h->served;
+}
+
+static void put_trouble(struct gw_wr *w, enum gw_trouble t)
+{
+	gw_out(w, "trouble", t ? "{" : "null");
+	if (!t)
+		return;
+	gw_out_word(w, "code", troubles[t].code);
+	gw_out_flag(w, "unhealthy", troubles[t].unhealthy);
+	gw_out_word(w, "what", troubles[t].what);
+	gw_out_word(w, "remedy", troubles[t].remedy);
+	gw_out_end(w, "}");
+}
+
+static void put_adapters(struct gw_wr *w, struct gw_bytes packed)
+{
+	static const char *const states[] = {"fetching", "refused", "verified", "loaded"};
+	struct gw_rd r;
+
+	gw_rd_init(&r, packed.p, packed.n);
+	gw_out(w, "adapters", "[");
+	for (int i = 0; i < GW_HEAD_ADAPTERS_MAX; i++) {
+		struct gw_text name = gw_text_unpack(&r);
+		uint64_t version = gw_rd_varint(&r), state = gw_rd_varint(&r);
+
+		if (r.err)
+			break;
+		gw_out(w, NULL, "{");
+		gw_out_text(w, "name", name);
+		gw_out_u64(w, "version", version);
+		gw_out_word(w, "state", state <= GW_ADAPTER_LOADED ? states[state] : "unknown");
+		gw_out_end(w, "}");
+	}
+	gw_out_end(w, "]");
+}
+
+/* What an older daemon does not say. */
+static void put_newer(struct gw_wr *w, const struct gw_r_host_status *h)
+{
+	static const char *const keys[] = {"rx_bytes_per_s", "tx_bytes_per_s", "release",
+					   "clock_ahead_ms", "draining",       "adapters"};
+
+	if (!h->release.n) {
+		for (size_t i = 0; i < sizeof keys / sizeof *keys; i++)
+			gw_out(w, keys[i], "null");
+		return;
+	}
+	gw_out_u64(w, "rx_bytes_per_s", h->rx_bytes_per_s);
+	gw_out_u64(w, "tx_bytes_per_s", h->tx_bytes_per_s);
+	gw_out_text(w, "release", h->release);
+	gw_out_ms(w, "clock_ahead_ms", h->clock_ahead_ns);
+	gw_out_flag(w, "draining", h->draining);
+	put_adapters(w, h->adapters);
+}
+
+static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t head)
+{
+	gw_out(w, NULL, "{");
+	gw_out_text(w, "name", h->name);
+	gw_out_word(w, "state", is_stalled(h) ? "stalled" : gw_host_state_name(h->state));
+	gw_out_count(w, "served", h->served);
+	gw_out_count(w, "staged", h->staged);
+	gw_out_count(w, "fetched", h->fetched);
+	gw_out_count(w, "lag", lag_of(h, head));
+	gw_out_text(w, "engine", h->engine);
+	gw_out_u64(w, "ranks", h->ranks);
+	gw_out_u64(w, "rx_bytes", h->rx_bytes);
+	gw_out_u64(w, "tx_bytes", h->tx_bytes);
+	gw_out_u64(w, "border_rx_bytes", h->border_rx_bytes);
+	gw_out_u64(w, "border_tx_bytes", h->border_tx_bytes);
+	gw_out_ms(w, "last_apply_ms", (int64_t)h->last_apply_ns);
+	gw_out_ms(w, "last_pause_ms", (int64_t)h->last_pause_ns);
+	gw_out_text(w, "last_error", h->last_error);
+	put_newer(w, h);
+	put_trouble(w, trouble_of(h));
+	gw_out_end(w, "}");
+}
+
+int gw_report_host(const struct gw_r_host_status *h, struct gw_wr *w)
+{
+	put_host(w, h, h->head);
+	return w->err;
+}
+
+/* --- many --- */
+
+struct summary {
+	uint64_t answered, engines, serving_head, stale, poisoned, stalled, troubled;
+	uint64_t pause_ns, rx_per_s, tx_per_s, border_rx, border_tx, links, rtt_ns;
+	int64_t lag;
+};
+
+static void add(struct summary *s, const struct gw_r_host_status *h, int64_t head)
+{
+	enum gw_trouble t = trouble_of(h);
+	int64_t lag = lag_of(h, head);
+
+	s->answered += gw_record_answered(h) != 0;
+	s->engines += h->for_engines;
+	s->serving_head += lag == 0;
+	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
+	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
+	s->stalled += is_stalled(h) != 0;
+	s->troubled += troubles[t].unhealthy != 0;
+	s->lag = lag > s->lag ? lag : s->lag;
+	s->pause_ns = gw_max_u64(s->pause_ns, h->last_pause_ns);
+	s->rx_per_s += h->rx_bytes_per_s;
+	s->tx_per_s += h->tx_bytes_per_s;
+	s->border_rx += h->border_rx_bytes;
+	s->border_tx += h->border_tx_bytes;
+	s->links += h->linked;
+	s->rtt_ns = gw_max_u64(s->rtt_ns, h->rtt_ns);
+}
+
+static struct summary put_summary(struct gw_wr *w, const struct gw_r_host_status *v, size_t n, int64_t head)
+{
+	struct summary s = {.lag = -1};
+
+	for (size_t i = 0; i < n; i++)
+		add(&s, &v[i], head);
+	gw_out(w, "summary", "{");
+	gw_out_u64(w, "hosts", n);
+	gw_out_u64(w, "answered", s.answered);
+	gw_out_u64(w, "engines", s.engines);
+	gw_out_u64(w, "serving_head", s.serving_head);
+	gw_out_u64(w, "stale", s.stale);
+	gw_out_u64(w, "poisoned", s.poisoned);
+	gw_out_u64(w, "unreachable", n - s.answered);
+	gw_out_u64(w, "stalled", s.stalled);
+	gw_out_u64(w, "troubled", s.troubled);
+	gw_out_count(w, "max_lag", s.lag);
+	gw_out_ms(w, "max_pause_ms", (int64_t)s.pause_ns);
+	gw_out_u64(w, "rx_bytes_per_s", s.rx_per_s);
+	gw_out_u64(w, "tx_bytes_per_s", s.tx_per_s);
+	gw_out_u64(w, "border_rx_bytes", s.border_rx);
+	gw_out_u64(w, "border_tx_bytes", s.border_tx);
+	gw_out_end(w, "}");
+	return s;
+}
+
+/* The first is without a name: what is not attributed. */
+struct flows {
+	struct gw_text from[SOURCES_MAX];
+	uint64_t bytes[SOURCES_MAX];
+	size_t n;
+};
+
+static size_t source_of(struct flows *f, struct gw_text from)
+{
+	for (size_t i = 0; i < f->n; i++)
+		if (!gw_text_order(f->from[i], from))
+			return i;
+	if (f->n == SOURCES_MAX || from.n > SOURCE_NAME_MAX)
+		return 0;
+	f->from[f->n] = from;
+	return f->n++;
+}
+
+static void add_flows(struct flows *f, const struct gw_r_host_status *h)
+{
+	uint64_t left = h->border_rx_bytes;
+	struct gw_rd r;
+
+	for (gw_rd_init(&r, h->flows.p, h->flows.n); !r.err;) {
+		struct gw_text from = gw_text_unpack(&r);
+		uint64_t bytes = gw_min_u64(gw_rd_varint(&r), left);
+
+		if (bytes)
+			f->bytes[source_of(f, from)] += bytes;
+		left -= bytes;
+	}
+	f->bytes[0] += left;
+}
+
+static void put_flows(struct gw_wr *w, const struct gw_r_host_status *v, size_t n)
+{
+	struct flows f = {.n = 1};
+
+	for (size_t i = 0; i < n; i++)
+		add_flows(&f, &v[i]);
+	gw_out(w, "flows", "[");
+	for (size_t i = f.bytes[0] ? 0 : 1; i < f.n; i++) {
+		gw_out(w, NULL, "{");
+		gw_out_text(w, "from", f.from[i]);
+		gw_out_u64(w, "bytes", f.bytes[i]);
+		gw_out_end(w, "}");
+	}
+	gw_out_end(w, "]");
+}
+
+static void put_islands(struct gw_wr *w, const struct gw_r_host_status *v, size_t n, int64_t head)
+{
+	gw_out(w, "islands", "[");
+	for (size_t i = 0; i < n;) {
+		struct gw_text island = v[i].island;
+
+		gw_out(w, NULL, "{");
+		gw_out_text(w, "name", island);
+		gw_out(w, "hosts", "[");
+		for (; i < n && !gw_text_order(v[i].island, island); i++)
+			put_host(w, &v[i], head);
+		gw_out_end(w, "]}");
+	}
+	gw_out_end(w, "]");
+}
+
+static void put_region(struct gw_wr *w, const struct gw_r_host_status *v, size_t n, int64_t head)
+{
+	struct summary s;
+
+	gw_out(w, NULL, "{");
+	gw_out_text(w, "name", v->region);
+	s = put_summary(w, v, n, head);
+	gw_out_u64(w, "links", s.links);
+	if (s.rtt_ns)
+		gw_out_ms(w, "rtt_ms", (int64_t)s.rtt_ns);
+	else
+		gw_out(w, "rtt_ms", "null");
+	put_flows(w, v, n);
+	put_islands(w, v, n, head);
+	gw_out_end(w, "}");
+}
+
+static void put_head(struct gw_wr *w, const struct gw_report *r, int64_t head)
+{
+	gw_out(w, "head", head < 0 ? "null" : "{");
+	if (head < 0)
+		return;
+	gw_out_count(w, "version", head);
+	gw_out_s(w, "age_s", (int64_t)(r->wall_ns - r->policy.created_ns));
+	gw_out_s(w, "expires_in_s", (int64_t)(r->policy.expires_ns - r->wall_ns));
+	gw_out_flag(w, "stale", r->policy.stale);
+	gw_out_end(w, "}");
+}
+
+int gw_report_health(const struct gw_report *r, struct gw_wr *w)
+{
+	int64_t head = r->policy.policy.n ? (int64_t)r->policy.newest : -1;
+	size_t n;
+	struct gw_r_host_status *v = gw_report_hosts(r, &n);
+	struct summary s;
+
+	if (!v)
+		return GW_ENOMEM;
+	for (size_t i = 0; i < n; i++)
+		if (memcmp(v[i].run, r->policy.run, sizeof v->run)) /* the same number is another version there */
+			v[i].served = v[i].staged = v[i].fetched = -1;
+	gw_report_begin(r, w);
+	put_head(w, r, head);
+	s = put_summary(w, v, n, head);
+	gw_out_flag(w, "healthy", s.answered == n && !s.troubled && !r->policy.stale);
+	gw_out_flag(w, "partial", s.answered < n);
+	gw_out(w, "regions", "[");
+	for (size_t i = 0, k; i < n; i += k) {
+		k = gw_report_region(v + i, n - i);
+		put_region(w, v + i, k, head);
+	}
+	gw_out_end(w, "]}");
+	free(v);
+	return w->err;
+}

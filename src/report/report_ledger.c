@@ -1,0 +1,301 @@
+/*
+ * The document of `ledger --json`. Each host's entries come newest first, so they are merged like sorted runs: one
+ * entry a host is unpacked at a time.
+ */
+#include <stdlib.h>
+
+#include "base/err.h"
+#include "base/num.h"
+#include "report/inside.h"
+#include "report/ledger.h"
+
+/* The worst first. */
+enum outcome { FAILED, UNKNOWN, UNHEARD, HEARD, FETCHED, STAGED, SKIPPED, SERVED, RELAYED, PUBLISHED };
+static const char *const outcomes[] = {"failed", "unknown", "unheard", "heard",	  "fetched",
+				       "staged", "skipped", "served",  "relayed", "published"};
+
+enum { PAUSE = GW_LEDGER_STEPS, TIMES };
+static const char *const times[TIMES] = {"heard_ms", "fetched_ms", "staged_ms", "serving_ms", "pause_ms"};
+
+struct row {
+	const struct gw_r_host_status *host;
+	struct gw_rd rest;
+	int whole; /* it has told all that was asked */
+	int more;  /* there is a next entry: */
+	struct gw_ledger_facts next;
+	struct gw_text next_error;
+	int went_on; /* it has served a later version */
+	/* of the version at hand; zero where it has no entry */
+	struct gw_ledger_facts is;
+	struct gw_text error;
+	enum outcome outcome;
+};
+
+struct merge {
+	struct gw_wr *w;
+	struct gw_r_host_status *hosts;
+	struct row *rows, **worst;
+	int64_t *sorted;
+	size_t n, named;
+	struct gw_ledger_facts version; /* at hand */
+};
+
+static void advance(struct row *r)
+{
+	r->more = gw_ledger_unpack(&r->rest, r->host->run, &r->next, &r->next_error);
+}
+
+static int same(const struct gw_ledger_facts *a, const struct gw_ledger_facts *b)
+{
+	return a->version == b->version && !memcmp(a->run, b->run, sizeof a->run);
+}
+
+/* Who knows a version only by a skip or a later anchor takes it for younger than it is. */
+static int is_better(const struct gw_ledger_facts *a, const struct gw_ledger_facts *than)
+{
+	if (same(a, than))
+		return a->published_ns < than->published_ns;
+	if (!memcmp(a->run, than->run, sizeof a->run))
+		return a->version > than->version;
+	return a->published_ns > than->published_ns;
+}
+
+static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts *v, int has)
+{
+	const struct gw_r_host_status *h = r->host;
+	const uint64_t *at = r->is.at_ns;
+	int64_t now_at = memcmp(h->run, v->run, sizeof h->run) ? -1 : h->for_engines ? h->served : h->fetched;
+
+	if (at[GW_LEDGER_SERVING] || (h->for_engines && now_at >= 0 && (uint64_t)now_at == v->version))
+		return SERVED;
+	if (!has)
+		return r->whole ? UNHEARD : UNKNOWN;
+	if (!h->for_engines && (r->is.published_here || at[GW_LEDGER_FETCHED]))
+		return r->is.published_here ? PUBLISHED : RELAYED;
+	if (r->error.n)
+		return FAILED;
+	if (r->went_on || (now_at >= 0 && (uint64_t)now_at > v->version))
+		return SKIPPED;
+	return at[GW_LEDGER_STAGED] ? STAGED : at[GW_LEDGER_FETCHED] || r->is.published_here ? FETCHED : HEARD;
+}
+
+static void take(struct row *r, const struct gw_ledger_facts *v)
+{
+	int has = r->more && same(&r->next, v);
+
+	r->is = has ? r->next : (struct gw_ledger_facts){0};
+	r->error = has ? r->next_error : gw_text_of("");
+	r->outcome = outcome_of(r, v, has);
+	r->went_on |= r->outcome == SERVED;
+	if (has)
+		advance(r);
+}
+
+/* 0 where there is none. */
+static int next_version(struct merge *m)
+{
+	const struct gw_ledger_facts *best = NULL;
+
+	for (size_t i = 0; i < m->n; i++)
+		if (m->rows[i].more && (!best || is_better(&m->rows[i].next, best)))
+			best = &m->rows[i].next;
+	if (!best)
+		return 0;
+	m->version = *best;
+	for (size_t i = 0; i < m->n; i++)
+		take(&m->rows[i], &m->version);
+	return 1;
+}
+
+/* --- writing --- */
+
+/* 0 where it did not happen. */
+static int time_of(const struct merge *m, const struct row *r, int which, int64_t *ns)
+{
+	uint64_t at = which == PAUSE ? r->is.pause_ns : r->is.at_ns[which];
+
+	*ns = (int64_t)(which == PAUSE ? at : at - m->version.published_ns);
+	return at != 0;
+}
+
+static int by_size(const void *x, const void *y)
+{
+	int64_t a = *(const int64_t *)x, b = *(const int64_t *)y;
+
+	return (a > b) - (a < b);
+}
+
+/* Percentiles by nearest rank. */
+static void put_spread(struct merge *m, const struct row *v, size_t n, int which)
+{
+	size_t k = 0;
+
+	for (size_t i = 0; i < n; i++)
+		k += time_of(m, &v[i], which, &m->sorted[k]) != 0;
+	gw_out(m->w, times[which], k ? "{" : "null");
+	if (!k)
+		return;
+	qsort(m->sorted, k, sizeof *m->sorted, by_size);
+	gw_out_u64(m->w, "hosts", k);
+	gw_out_ms(m->w, "min", m->sorted[0]);
+	gw_out_ms(m->w, "p50", m->sorted[gw_div_up(k, 2) - 1]);
+	gw_out_ms(m->w, "p99", m->sorted[gw_div_up(k * 99, 100) - 1]);
+	gw_out_ms(m->w, "max", m->sorted[k - 1]);
+	gw_out_end(m->w, "}");
+}
+
+static void put_sums(struct gw_wr *w, const struct row *v, size_t n)
+{
+	uint64_t border = 0, catch_up = 0, passed = 0, failed = 0, scrubs = 0;
+
+	for (size_t i = 0; i < n; i++) {
+		border += v[i].is.border_bytes;
+		catch_up += v[i].is.catch_up_bytes;
+		passed += v[i].is.checks_passed;
+		failed += v[i].is.checks_failed;
+		scrubs += v[i].is.scrubs;
+	}
+	gw_out_u64(w, "border_bytes", border);
+	gw_out_u64(w, "catch_up_bytes", catch_up);
+	gw_out(w, "checks", "{");
+	gw_out_u64(w, "passed", passed);
+	gw_out_u64(w, "failed", failed);
+	gw_out_u64(w, "scrubs", scrubs);
+	gw_out_end(w, "}");
+}
+
+static void put_totals(struct merge *m, const struct row *v, size_t n)
+{
+	uint64_t engines = 0, failed = 0;
+
+	for (size_t i = 0; i < n; i++) {
+		engines += v[i].host->for_engines;
+		failed += v[i].outcome == FAILED;
+	}
+	gw_out_u64(m->w, "engines", engines);
+	gw_out_u64(m->w, "failed", failed);
+	for (int which = 0; which < TIMES; which++)
+		put_spread(m, v, n, which);
+	put_sums(m->w, v, n);
+}
+
+static void put_row(struct merge *m, const struct row *r)
+{
+	int64_t ns;
+
+	gw_out(m->w, NULL, "{");
+	gw_out_text(m->w, "name", r->host->name);
+	gw_out_text(m->w, "region", r->host->region);
+	gw_out_text(m->w, "island", r->host->island);
+	gw_out_word(m->w, "outcome", outcomes[r->outcome]);
+	for (int which = 0; which < TIMES; which++)
+		if (time_of(m, r, which, &ns))
+			gw_out_ms(m->w, times[which], ns);
+		else
+			gw_out(m->w, times[which], "null");
+	put_sums(m->w, r, 1);
+	gw_out_text(m->w, "error", r->error);
+	gw_out_end(m->w, "}");
+}
+
+/* Errors first; hosts that have nothing to serve last. */
+static int rank_of(const struct row *r)
+{
+	if (r->error.n)
+		return r->outcome == FAILED ? -2 : -1;
+	return (int)r->outcome + (r->host->for_engines || r->outcome == UNKNOWN ? 0 : PUBLISHED);
+}
+
+static int worst_first(const void *x, const void *y)
+{
+	const struct row *a = *(struct row *const *)x, *b = *(struct row *const *)y;
+	uint64_t at = a->is.at_ns[GW_LEDGER_SERVING], bt = b->is.at_ns[GW_LEDGER_SERVING];
+
+	if (rank_of(a) != rank_of(b))
+		return rank_of(a) - rank_of(b);
+	return at != bt ? (at < bt) - (at > bt) : (a > b) - (a < b);
+}
+
+static void put_regions(struct merge *m)
+{
+	gw_out(m->w, "regions", "[");
+	for (size_t i = 0, k; i < m->n; i += k) {
+		k = gw_report_region(m->hosts + i, m->n - i);
+		gw_out(m->w, NULL, "{");
+		gw_out_text(m->w, "name", m->hosts[i].region);
+		put_totals(m, m->rows + i, k);
+		gw_out_end(m->w, "}");
+	}
+	gw_out_end(m->w, "]");
+}
+
+static void put_version(struct merge *m)
+{
+	gw_out(m->w, NULL, "{");
+	gw_out_run(m->w, m->version.run);
+	gw_out_u64(m->w, "version", m->version.version);
+	gw_out_word(m->w, "kind", m->version.anchor ? "anchor" : "transition");
+	gw_out_u64(m->w, "published_ns", m->version.published_ns);
+	gw_out_u64(m->w, "patch_bytes", m->version.patch_bytes);
+	put_totals(m, m->rows, m->n);
+	put_regions(m);
+	qsort(m->worst, m->n, sizeof *m->worst, worst_first);
+	gw_out(m->w, "hosts", "[");
+	for (size_t i = 0; i < m->named; i++)
+		put_row(m, m->worst[i]);
+	gw_out_end(m->w, "]");
+	gw_out_u64(m->w, "hosts_omitted", m->n - m->named);
+	gw_out_end(m->w, "}");
+}
+
+/* Returns how many have told all. */
+static size_t open_rows(struct merge *m)
+{
+	size_t whole = 0;
+
+	for (size_t i = 0; i < m->n; i++) {
+		struct row *r = m->worst[i] = &m->rows[i];
+
+		r->host = &m->hosts[i];
+		gw_rd_init(&r->rest, r->host->ledger.p, r->host->ledger.n);
+		r->whole = !gw_rd_u8(&r->rest) && !r->rest.err;
+		whole += r->whole != 0;
+		advance(r);
+	}
+	return whole;
+}
+
+static int put_document(struct merge *m, const struct gw_report *r)
+{
+	size_t answered = open_rows(m);
+
+	gw_report_begin(r, m->w);
+	gw_out_flag(m->w, "partial", answered < m->n);
+	gw_out(m->w, "summary", "{");
+	gw_out_u64(m->w, "hosts", m->n);
+	gw_out_u64(m->w, "answered", answered);
+	gw_out_end(m->w, "}");
+	gw_out(m->w, "versions", "[");
+	for (unsigned left = gw_report_last(r->last, m->n); left && next_version(m); left--)
+		put_version(m);
+	gw_out_end(m->w, "]}");
+	return m->w->err;
+}
+
+int gw_report_ledger(const struct gw_report *r, struct gw_wr *w)
+{
+	struct merge m = {.w = w};
+	int err;
+
+	m.hosts = gw_report_hosts(r, &m.n);
+	m.named = r->all ? m.n : gw_min_u64(m.n, GW_REPORT_ROWS);
+	m.rows = calloc(m.n + 1, sizeof *m.rows);
+	m.worst = calloc(m.n + 1, sizeof *m.worst);
+	m.sorted = calloc(m.n + 1, sizeof *m.sorted);
+	err = m.hosts && m.rows && m.worst && m.sorted ? put_document(&m, r) : GW_ENOMEM;
+	free(m.sorted);
+	free(m.worst);
+	free(m.rows);
+	free(m.hosts);
+	return err;
+}

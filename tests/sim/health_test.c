@@ -1,0 +1,167 @@
+/* Stories about the health query. sim_ask itself demands an answer within 2 s that is right about every host. */
+#include "asking.h"
+#include "report/record.h"
+#include "stories.h"
+
+enum { HOSTS = 60, REGIONS = 5 };
+#define MUST(cond) SIM_CHECK(s, NULL, cond, "line %d: not %s", __LINE__, #cond)
+
+static struct sim *world(uint64_t seed, const char *story, struct sim_config c)
+{
+	struct sim *s;
+
+	c.seed = seed;
+	c.hosts = HOSTS;
+	c.regions = REGIONS;
+	c.ops = sim_asking_ops();
+	s = sim_new(&c);
+	s->story = story;
+	sim_boot(s);
+	sim_trainer_starts(s, 0);
+	sim_run(s, 5 * SECOND);
+	sim_publish(s, 0, GW_KIND_ANCHOR, 0, 0, 4);
+	MUST(!sim_run_until(s, 60 * SECOND, sim_all_serve_head, NULL));
+	sim_run(s, 2 * SECOND);
+	return s;
+}
+
+static void a_record_crosses_one_border(uint64_t seed)
+{
+	struct sim *s = world(seed, "by region", (struct sim_config){.undialable = 5});
+
+	for (int i = 0; i < HOSTS; i += 7) {
+		struct asking a;
+
+		MUST(sim_ask(s, (struct asking){.host = i}).serving == HOSTS);
+		sim_run(s, SECOND);
+		a = sim_ask(s, (struct asking){.host = i, .question.last = 4});
+		MUST(a.ledgers == HOSTS && a.crossings == HOSTS - HOSTS / REGIONS);
+	}
+	sim_free(s);
+}
+
+static void one_host_is_asked(uint64_t seed)
+{
+	struct sim *s = world(seed, "one host", (struct sim_config){0});
+	struct asking a = sim_ask(s, (struct asking){.host = 1, .question = {.last = 4, .host = gw_text_of("host-7")}});
+
+	MUST(a.hosts == 1 && a.ledgers == 1 && a.crossings < HOSTS / REGIONS / 2);
+	a = sim_ask(s, (struct asking){.host = 1, .question.host = gw_text_of("nobody")});
+	MUST(!a.hosts);
+	sim_free(s);
+}
+
+static void a_region_that_nobody_can_dial(uint64_t seed)
+{
+	struct sim *s = world(seed, "behind NAT", (struct sim_config){.undialable = 6, .behind_nat = 1});
+
+	MUST(sim_ask(s, (struct asking){.host = 1}).answered == HOSTS);
+	MUST(sim_ask(s, (struct asking){.host = HOSTS - 1, .question.last = 1}).ledgers == HOSTS);
+	sim_free(s);
+}
+
+static void the_dead_hide_nobody(uint64_t seed)
+{
+	struct sim *s = world(seed, "dead", (struct sim_config){0});
+	struct asking a;
+
+	MUST(sim_ask(s, (struct asking){.host = 1, .gatherers_die = 2}).answered >= HOSTS - 2);
+	sim_crash(s, 1 + REGIONS, 1);
+	sim_freeze(s, 1 + 2 * REGIONS, 5 * SECOND);
+	MUST(sim_ask(s, (struct asking){.host = 1}).answered == HOSTS - 4);
+	sim_run(s, 30 * SECOND); /* who is known to be dead is not waited for */
+	a = sim_ask(s, (struct asking){.host = 1});
+	MUST(a.answered == HOSTS - 3 && a.took_ns < GW_NODE_HEALTH_WAIT);
+	sim_free(s);
+}
+
+static int side(const struct sim *s, int host)
+{
+	return s->hosts[host].region == 2;
+}
+
+static void each_side_of_a_cut_sees_its_own(uint64_t seed)
+{
+	struct sim *s = world(seed, "cut", (struct sim_config){0});
+
+	sim_partition(s, side);
+	MUST(sim_ask(s, (struct asking){.host = 2}).answered == HOSTS / REGIONS);
+	MUST(sim_ask(s, (struct asking){.host = 3}).answered == HOSTS - HOSTS / REGIONS);
+	sim_free(s);
+}
+
+static void older_daemons_answer(uint64_t seed)
+{
+	struct sim *s = world(seed, "older", (struct sim_config){0});
+
+	for (int older = 2; older <= REGIONS; older++) /* the last: a whole region */
+		MUST(sim_ask(s, (struct asking){.host = 1, .older = older}).serving == HOSTS);
+	sim_free(s);
+}
+
+static int links_of(const struct sim *s, int host)
+{
+	int links = 0;
+
+	for (int i = 0; i < HOSTS; i++)
+		links += sim_net_linked(s, host, i);
+	return links;
+}
+
+static void links_are_given_back(uint64_t seed)
+{
+	struct sim_config c = {.seed = seed, .hosts = HOSTS, .regions = 30, .ops = sim_asking_ops()};
+	struct sim *s = sim_new(&c);
+
+	s->story = "links";
+	sim_boot(s);
+	sim_run(s, 5 * SECOND);
+	sim_ask(s, (struct asking){.host = 1});
+	sim_run(s, 50 * SECOND);
+	MUST(links_of(s, 1) > GW_MESH_STANDING_MAX);
+	sim_run(s, 15 * SECOND);
+	MUST(links_of(s, 1) <= GW_MESH_STANDING_MAX);
+	sim_free(s);
+}
+
+static unsigned trouble_of(const struct sim *s, int host)
+{
+	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
+	struct gw_arena a;
+
+	gw_arena_init(&a, 1 << 16);
+	MUST(gw_node_status(sim_node(&s->hosts[host]), EPOCH_NS + s->now_ns, &a, own) == 1);
+	gw_arena_reset(&a);
+	return own->trouble;
+}
+
+static void slow_is_not_stalled(uint64_t seed)
+{
+	struct sim *s = world(seed, "stalled", (struct sim_config){.border_bytes_per_s = 1000000});
+
+	gw_node_limit(sim_node(&s->hosts[2]), &(struct gw_node_limits){.stall_ns = 8 * SECOND});
+	sim_publish(s, 0, GW_KIND_TRANSITION, 0, 1, 320);
+	sim_run(s, 10 * SECOND);
+	MUST(s->hosts[2].served == 0 && trouble_of(s, 2) == GW_TROUBLE_NONE);
+	sim_partition(s, side);
+	s->quiet = 1;
+	sim_run(s, 30 * SECOND);
+	MUST(trouble_of(s, 2) == GW_TROUBLE_NOT_FETCHED);
+	sim_free(s);
+}
+
+int main(void)
+{
+	static const struct story stories[] = {
+		{"by region", a_record_crosses_one_border},
+		{"one host", one_host_is_asked},
+		{"behind NAT", a_region_that_nobody_can_dial},
+		{"dead", the_dead_hide_nobody},
+		{"cut", each_side_of_a_cut_sees_its_own},
+		{"older", older_daemons_answer},
+		{"links", links_are_given_back},
+		{"stalled", slow_is_not_stalled},
+	};
+
+	return stories_main(stories, sizeof stories / sizeof *stories, 1);
+}

@@ -1,0 +1,207 @@
+/* `godwit ledger`: who served which version when, in how many ms, or why not (proto/HEALTH.md). */
+#include <time.h>
+
+#include "report/ledger.h"
+#include "report/record.h"
+#include "report/report.h"
+#include "tools/control.h"
+#include "tools/sheet.h"
+#include "tools/survey.h"
+
+enum { HOST_NAME_BYTES = 64, REASONS_SHOWN = 3 };
+
+static void version_cells(struct sheet *s, const json_t *v)
+{
+	time_t at = (time_t)(doc_int(v, "published_ns") / 1000000000);
+	char text[32] = "";
+	struct tm tm;
+
+	if (gmtime_r(&at, &tm))
+		(void)strftime(text, sizeof text, "%Y-%m-%d %H:%M:%S", &tm);
+	sheet_cell(s, INK_PLAIN, "%.8s", doc_text(v, "run"));
+	sheet_number(s, v, "version");
+	sheet_cell(s, INK_PLAIN, "%s", text);
+}
+
+static void last_cells(struct sheet *s, const json_t *o)
+{
+	const json_t *checks = json_object_get(o, "checks");
+
+	sheet_bytes(s, o, "border_bytes");
+	if (doc_int(checks, "failed"))
+		sheet_cell(s, INK_BAD, "%lld FAILED", doc_int(checks, "failed"));
+	else if (doc_int(checks, "passed"))
+		sheet_cell(s, INK_PLAIN, "%lld passed", doc_int(checks, "passed"));
+	else
+		sheet_cell(s, INK_PLAIN, "-");
+}
+
+static const struct column total_columns[] = {
+	{"RUN", 0, 9},	       {"VERSION", 1, 0},   {"PUBLISHED-UTC", 0, 3}, {"PATCH", 1, 5},
+	{"REGION", 0, 0},      {"SERVED", 1, 0},    {"FETCHED-P50", 1, 8},   {"SERVING-P50", 1, 4},
+	{"SERVING-MAX", 1, 0}, {"PAUSE-MAX", 1, 2}, {"BORDER", 1, 6},	     {"CHECKS", 0, 1},
+	{NULL, 0, 0},
+};
+
+/* of: the version itself, or one of its regions. */
+static void total_row(struct sheet *s, const json_t *v, const json_t *of)
+{
+	const json_t *serving = json_object_get(of, "serving_ms");
+
+	version_cells(s, v);
+	sheet_bytes(s, v, "patch_bytes");
+	sheet_cell(s, INK_PLAIN, "%s", of == v ? "(all)" : doc_text(of, "name"));
+	sheet_cell(s, doc_int(of, "failed") ? INK_BAD : INK_PLAIN, "%lld/%lld", doc_int(serving, "hosts"),
+		   doc_int(of, "engines"));
+	sheet_number(s, json_object_get(of, "fetched_ms"), "p50");
+	sheet_number(s, serving, "p50");
+	sheet_number(s, serving, "max");
+	sheet_number(s, json_object_get(of, "pause_ms"), "max");
+	last_cells(s, of);
+}
+
+static void totals(struct sheet *s, const json_t *versions, int regions)
+{
+	const json_t *v, *region;
+	size_t i, k;
+
+	json_array_foreach(versions, i, v) {
+		total_row(s, v, v);
+		json_array_foreach(regions ? json_object_get(v, "regions") : NULL, k, region)
+			total_row(s, v, region);
+	}
+	sheet_gap(s);
+	sheet_table(s, total_columns);
+}
+
+static const struct column host_columns[] = {
+	{"RUN", 0, 9},	   {"VERSION", 1, 0}, {"PUBLISHED-UTC", 0, 8}, {"REGION", 0, 7}, {"HOST", 0, 0},
+	{"OUTCOME", 0, 0}, {"HEARD", 1, 6},   {"FETCHED", 1, 3},       {"STAGED", 1, 4}, {"SERVING", 1, 0},
+	{"PAUSE", 1, 2},   {"BORDER", 1, 5},  {"CHECKS", 0, 1},	       {NULL, 0, 0},
+};
+
+static void host_row(struct sheet *s, const json_t *v, const json_t *h)
+{
+	static const char *const times[] = {"heard_ms", "fetched_ms", "staged_ms", "serving_ms", "pause_ms"};
+	const char *outcome = doc_text(h, "outcome");
+
+	version_cells(s, v);
+	sheet_text(s, h, "region");
+	sheet_text(s, h, "name");
+	sheet_cell(s, strcmp(outcome, "failed") ? INK_PLAIN : INK_BAD, "%s", outcome);
+	for (size_t i = 0; i < sizeof times / sizeof *times; i++)
+		sheet_number(s, h, times[i]);
+	last_cells(s, strcmp(outcome, "unknown") ? h : NULL);
+}
+
+static void hosts(struct sheet *s, const json_t *versions)
+{
+	long long omitted = doc_int(json_array_get(versions, 0), "hosts_omitted");
+	const json_t *v, *h;
+	size_t i, k;
+
+	json_array_foreach(versions, i, v)
+		json_array_foreach(json_object_get(v, "hosts"), k, h)
+			host_row(s, v, h);
+	sheet_gap(s);
+	sheet_table(s, host_columns);
+	if (omitted)
+		sheet_say(s, INK_PLAIN, 0, "the worst are listed; --all lists the other %lld", omitted);
+}
+
+/* Rows with errors come first. */
+static void reasons(struct sheet *s, const json_t *versions, size_t most)
+{
+	const json_t *v, *h;
+	size_t i, k;
+
+	json_array_foreach(versions, i, v)
+		json_array_foreach(json_object_get(v, "hosts"), k, h)
+			if (k < most && doc_text(h, "error")[0])
+				sheet_say(s, INK_NOTE, 0, "version %lld on %s (%s): %s", doc_int(v, "version"),
+					  doc_text(h, "name"), doc_text(h, "outcome"), doc_text(h, "error"));
+}
+
+static void show(struct sheet *s, const struct args *a, const json_t *doc)
+{
+	const json_t *versions = json_object_get(doc, "versions"), *sum = json_object_get(doc, "summary");
+	int by_host = arg_flag(a, "host") || arg_flag(a, "version") || arg_flag(a, "all");
+	size_t n = json_array_size(versions);
+
+	if (n)
+		sheet_say(s, INK_PLAIN, 0, "policy %s, %zu version%s; times in ms, from publication",
+			  doc_text(doc, "policy"), n, plural(n));
+	else
+		sheet_say(s, INK_PLAIN, 0, "no entries");
+	if (doc_flag(doc, "partial"))
+		sheet_say(s, INK_BAD, 0,
+			  "PARTIAL: %lld of %lld hosts told their ledgers; godwit health names the silent",
+			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
+	if (n && !arg_flag(a, "host"))
+		totals(s, versions, arg_flag(a, "version"));
+	if (n && by_host)
+		hosts(s, versions);
+	reasons(s, versions, by_host ? SIZE_MAX : REASONS_SHOWN);
+}
+
+static int question(struct args *a, struct gw_m_ctl_mesh *q)
+{
+	uint64_t last = GW_REPORT_LAST;
+	int err = arg_u64(a, "last", 1, GW_LEDGER_POLICY_MAX, &last);
+
+	q->last = (uint16_t)last;
+	q->has_version = arg_flag(a, "version") != 0;
+	q->host = gw_text_of(arg_flag(a, "host") ? arg_value(a, "host") : "");
+	if (q->host.n > HOST_NAME_BYTES)
+		return gw_diag_set(&a->why, GW_EINVAL, "--host: a name has %d bytes at most", HOST_NAME_BYTES);
+	return err ? err : arg_u64(a, "version", 0, INT64_MAX, &q->version);
+}
+
+static int judge(struct args *a, const json_t *doc)
+{
+	if (arg_flag(a, "host") && !doc_int(json_object_get(doc, "summary"), "hosts"))
+		return gw_diag_set(&a->why, GW_ENOENT, "no member is named %s; godwit mesh members lists them",
+				   arg_value(a, "host"));
+	if (doc_flag(doc, "partial"))
+		a->exit_code = EXIT_PARTIAL;
+	else if (arg_flag(a, "version") && !json_array_size(json_object_get(doc, "versions")))
+		return gw_diag_set(&a->why, GW_ENOTREADY, "no ledger has version %s: hosts keep the last %d",
+				   arg_value(a, "version"), GW_LEDGER_POLICY_MAX);
+	return 0;
+}
+
+static int run(struct args *a)
+{
+	struct gw_m_ctl_mesh q = {0};
+	struct sheet s;
+	json_t *doc;
+	int err = question(a, &q);
+
+	if (err || (err = survey(a, q, arg_flag(a, "all"), &doc)))
+		return err;
+	err = judge(a, doc);
+	if (!err && arg_flag(a, "json"))
+		return print_json(doc, &a->why);
+	if (!err) {
+		sheet_begin(&s);
+		show(&s, a, doc);
+		err = sheet_print(&s);
+	}
+	json_decref(doc);
+	return err;
+}
+
+static const struct opt opts[] = {
+	{"version", "N", "that version alone, by region and host"},
+	{"host", "NAME", "that host alone"},
+	{"last", "N", "so many versions (default: 10; at most 100,000 entries of all hosts)"},
+	{"all", NULL, "a row for every host; else the worst 16 of a version"},
+	{"policy", "NAME", "which policy, where the mesh has several"},
+	{"json", NULL, "as one JSON document"},
+	CONTROL_OPTION_RUN,
+	{NULL, NULL, NULL},
+};
+
+const struct cmd cmd_ledger = {
+	"ledger", "", "who served which version when, in how many ms, or why not", 0, 0, opts, run,
+};

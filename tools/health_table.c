@@ -1,0 +1,222 @@
+#include "tools/health_table.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "tools/survey.h"
+
+enum { HOSTS_SHOWN = 40, TROUBLED_SHOWN = 20, NAMED = 4, ADAPTERS_SHOWN = 48 };
+
+/* Walks the hosts of a document; zeroed but for `doc` at first. */
+struct walk {
+	const json_t *doc;
+	json_t *region, *island, *host, *trouble;
+	size_t r, i, h;
+};
+
+static int next_host(struct walk *w)
+{
+	for (; (w->region = json_array_get(json_object_get(w->doc, "regions"), w->r)); w->r++, w->i = 0)
+		for (; (w->island = json_array_get(json_object_get(w->region, "islands"), w->i)); w->i++, w->h = 0)
+			if ((w->host = json_array_get(json_object_get(w->island, "hosts"), w->h++))) {
+				w->trouble = json_object_get(w->host, "trouble");
+				return 1;
+			}
+	return 0;
+}
+
+static enum ink ink_of(const json_t *trouble)
+{
+	return doc_flag(trouble, "unhealthy") ? INK_BAD : json_is_object(trouble) ? INK_NOTE : INK_GOOD;
+}
+
+/* --- words --- */
+
+static void say_head(struct sheet *s, const json_t *doc)
+{
+	const json_t *head = json_object_get(doc, "head");
+
+	if (!doc_text(doc, "policy")[0])
+		sheet_say(s, INK_PLAIN, 0, "nothing is published yet, as far as this host knows");
+	else if (json_is_null(head))
+		sheet_say(s, INK_BAD, 0, "policy %s: no head is known yet", doc_text(doc, "policy"));
+	else
+		sheet_say(s, doc_flag(head, "stale") ? INK_BAD : INK_PLAIN, 0,
+			  "policy %s  run %.8s  head %lld, %.0f s old, %s", doc_text(doc, "policy"),
+			  doc_text(doc, "run"), doc_int(head, "version"),
+			  json_real_value(json_object_get(head, "age_s")),
+			  doc_flag(head, "stale") ? "EXPIRED" : "fresh");
+}
+
+static void say_summary(struct sheet *s, const json_t *doc)
+{
+	const json_t *sum = json_object_get(doc, "summary");
+
+	sheet_say(s, doc_flag(doc, "healthy") ? INK_GOOD : INK_BAD, 0,
+		  "%lld hosts: %lld serve the head, %lld stale, %lld poisoned, %lld unreachable, %lld stalled",
+		  doc_int(sum, "hosts"), doc_int(sum, "serving_head"), doc_int(sum, "stale"), doc_int(sum, "poisoned"),
+		  doc_int(sum, "unreachable"), doc_int(sum, "stalled"));
+	if (doc_flag(doc, "partial"))
+		sheet_say(s, INK_BAD, 0, "PARTIAL: %lld of %lld hosts answered; the figures are of these alone",
+			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
+}
+
+static void file_under(json_t *groups, const char *key, json_t *item)
+{
+	if (!json_object_get(groups, key))
+		json_object_set_new(groups, key, json_array());
+	json_array_append(json_object_get(groups, key), item);
+}
+
+/* Of hosts with the same trouble. */
+static void say_trouble(struct sheet *s, const json_t *hosts, int all)
+{
+	const json_t *trouble = json_object_get(json_array_get(hosts, 0), "trouble"), *h;
+	size_t count = json_array_size(hosts), n = 0;
+	char names[NAMED * 70 + 40];
+
+	for (size_t i = 0; i < NAMED && (h = json_array_get(hosts, i)); i++)
+		n += (size_t)snprintf(names + n, sizeof names - n, "%s%.64s", i ? ", " : "", doc_text(h, "name"));
+	if (count > NAMED)
+		(void)snprintf(names + n, sizeof names - n, " and %zu more", count - NAMED);
+	sheet_gap(s);
+	sheet_say(s, ink_of(trouble), 0, "%s (%s): %s", doc_text(trouble, "code"), names, doc_text(trouble, "what"));
+	for (size_t i = 0; (all || i < NAMED) && (h = json_array_get(hosts, i)); i++)
+		if (doc_text(h, "last_error")[0])
+			sheet_say(s, INK_PLAIN, 2, "%s: %s", doc_text(h, "name"), doc_text(h, "last_error"));
+	sheet_say(s, INK_PLAIN, 2, "to do: %s", doc_text(trouble, "remedy"));
+}
+
+static void say_troubles(struct sheet *s, const json_t *doc, enum ink ink, int all)
+{
+	json_t *groups = json_object(), *hosts;
+	const char *code;
+
+	for (struct walk w = {.doc = doc}; next_host(&w);)
+		if (ink_of(w.trouble) == ink)
+			file_under(groups, doc_text(w.trouble, "code"), w.host);
+	json_object_foreach(groups, code, hosts)
+		say_trouble(s, hosts, all);
+	json_decref(groups);
+}
+
+static void say_adapters(struct sheet *s, const json_t *doc, int all)
+{
+	json_t *groups = json_object(), *v;
+	const char *key;
+	char text[128];
+	size_t i, shown = 0;
+
+	for (struct walk w = {.doc = doc}; next_host(&w);)
+		json_array_foreach(json_object_get(w.host, "adapters"), i, v) {
+			(void)snprintf(text, sizeof text, "%.32s version %lld: %s", doc_text(v, "name"),
+				       doc_int(v, "version"), doc_text(v, "state"));
+			file_under(groups, text, w.host);
+		}
+	json_object_foreach(groups, key, v)
+		if (all || shown++ < ADAPTERS_SHOWN)
+			sheet_say(s, INK_PLAIN, 0, "adapter %s on %zu host%s", key, json_array_size(v),
+				  plural(json_array_size(v)));
+	if (shown > ADAPTERS_SHOWN)
+		sheet_say(s, INK_PLAIN, 0, "and %zu more, with --all", shown - ADAPTERS_SHOWN);
+	json_decref(groups);
+}
+
+/* --- tables --- */
+
+static void traffic_cells(struct sheet *s, const json_t *o)
+{
+	sheet_bytes(s, o, "rx_bytes_per_s");
+	sheet_bytes(s, o, "tx_bytes_per_s");
+	sheet_bytes(s, o, "border_rx_bytes");
+	sheet_bytes(s, o, "border_tx_bytes");
+}
+
+static const struct column host_columns[] = {
+	{"REGION", 0, 2},    {"ISLAND", 0, 6},	  {"HOST", 0, 0},     {"STATE", 0, 0},	 {"SERVED", 1, 0},
+	{"FETCHED", 1, 7},   {"LAG", 1, 0},	  {"RX/S", 1, 4},     {"TX/S", 1, 8},	 {"BORDER-RX", 1, 5},
+	{"BORDER-TX", 1, 9}, {"APPLY-MS", 1, 10}, {"PAUSE-MS", 1, 3}, {"TROUBLE", 0, 1}, {NULL, 0, 0},
+};
+
+static void host_row(struct sheet *s, const struct walk *w)
+{
+	const char *state = doc_text(w->host, "state");
+	const json_t *said = strcmp(state, "unreachable") && strcmp(state, "suspect") ? w->host : NULL;
+	const json_t *commit = json_real_value(json_object_get(said, "last_apply_ms")) > 0 ? said : NULL;
+
+	sheet_text(s, w->region, "name");
+	sheet_text(s, w->island, "name");
+	sheet_text(s, w->host, "name");
+	sheet_cell(s, ink_of(w->trouble), "%s", state);
+	sheet_number(s, said, "served");
+	sheet_number(s, said, "fetched");
+	sheet_number(s, said, "lag");
+	traffic_cells(s, said);
+	sheet_number(s, commit, "last_apply_ms");
+	sheet_number(s, commit, "last_pause_ms");
+	sheet_text(s, w->trouble, "code");
+}
+
+static const struct column region_columns[] = {
+	{"REGION", 0, 0},    {"HOSTS", 1, 0},	     {"ANSWERED", 1, 2}, {"ENGINES", 1, 3}, {"AT-HEAD", 1, 0},
+	{"TROUBLED", 1, 0},  {"MAX-LAG", 1, 1},	     {"RX/S", 1, 4},	 {"TX/S", 1, 7},    {"BORDER-RX", 1, 5},
+	{"BORDER-TX", 1, 8}, {"MAX-PAUSE-MS", 1, 6}, {NULL, 0, 0},
+};
+
+static void region_row(struct sheet *s, const json_t *region)
+{
+	const json_t *sum = json_object_get(region, "summary"), *said = doc_int(sum, "answered") ? sum : NULL;
+
+	sheet_text(s, region, "name");
+	sheet_number(s, sum, "hosts");
+	sheet_cell(s, doc_int(sum, "unreachable") ? INK_BAD : INK_PLAIN, "%lld", doc_int(sum, "answered"));
+	sheet_number(s, said, "engines");
+	sheet_number(s, said, "serving_head");
+	sheet_cell(s, doc_int(sum, "troubled") ? INK_BAD : INK_PLAIN, "%lld", doc_int(sum, "troubled"));
+	sheet_number(s, said, "max_lag");
+	traffic_cells(s, said);
+	sheet_number(s, said, "max_pause_ms");
+}
+
+static size_t troubled_rows(struct sheet *s, const json_t *doc, enum ink ink, size_t shown)
+{
+	for (struct walk w = {.doc = doc}; shown < TROUBLED_SHOWN && next_host(&w);)
+		if (ink_of(w.trouble) == ink) {
+			host_row(s, &w);
+			shown++;
+		}
+	return shown;
+}
+
+static void by_region(struct sheet *s, const json_t *doc, size_t hosts)
+{
+	const json_t *region;
+	size_t i, shown;
+
+	json_array_foreach(json_object_get(doc, "regions"), i, region)
+		region_row(s, region);
+	sheet_table(s, region_columns);
+	sheet_gap(s);
+	shown = troubled_rows(s, doc, INK_NOTE, troubled_rows(s, doc, INK_BAD, 0));
+	sheet_table(s, host_columns);
+	sheet_say(s, INK_PLAIN, 0, "%zu hosts are not listed; --all lists them", hosts - shown);
+}
+
+void health_table(struct sheet *s, const json_t *doc, int all)
+{
+	size_t hosts = (size_t)doc_int(json_object_get(doc, "summary"), "hosts");
+
+	say_head(s, doc);
+	say_summary(s, doc);
+	say_troubles(s, doc, INK_BAD, all);
+	say_troubles(s, doc, INK_NOTE, all);
+	sheet_gap(s);
+	if (all || hosts <= HOSTS_SHOWN) {
+		for (struct walk w = {.doc = doc}; next_host(&w);)
+			host_row(s, &w);
+		sheet_table(s, host_columns);
+	} else {
+		by_region(s, doc, hosts);
+	}
+	say_adapters(s, doc, all);
+}

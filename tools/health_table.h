@@ -1,0 +1,11 @@
+/* The health document (proto/HEALTH.md) for people: the verdict first, then what is wrong and what to do, then tables.
+ */
+#ifndef GW_TOOLS_HEALTH_TABLE_H
+#define GW_TOOLS_HEALTH_TABLE_H
+
+#include "tools/sheet.h"
+
+/* A mesh of more than 40 hosts is shown by region, with its troubled hosts, unless `all`. */
+void health_table(struct sheet *s, const json_t *doc, int all);
+
+#endif

@@ -1,0 +1,126 @@
+#include "tools/survey.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "io/os/clock.h"
+#include "report/record.h"
+#include "report/report.h"
+#include "tools/control.h"
+
+enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
+
+struct asking {
+	struct args *a;
+	struct control c;
+	struct gw_report report;
+	struct gw_arena texts;
+	struct gw_wr records;
+};
+
+/* "a, b": as many as fit. */
+static const char *names_of(char *buf, size_t cap, const struct gw_m_ctl_policy_states *p)
+{
+	size_t n = 0;
+
+	buf[0] = 0;
+	for (size_t i = 0; i < p->policies.n && n < cap; i++)
+		n += (size_t)snprintf(buf + n, cap - n, "%s%.*s", i ? ", " : "", (int)p->policies.v[i].policy.n,
+				      p->policies.v[i].policy.p);
+	return buf;
+}
+
+/* The one that was asked for, or the only one; none before anything was published. */
+static int choose_policy(const struct gw_m_ctl_policy_states *p, const char *asked, struct gw_r_policy_state *out,
+			 struct gw_diag *why)
+{
+	char names[300];
+
+	for (size_t i = 0; i < p->policies.n; i++)
+		if (!asked || !gw_text_order(p->policies.v[i].policy, gw_text_of(asked)))
+			*out = p->policies.v[i];
+	if (asked && !out->policy.n)
+		return gw_diag_set(why, GW_ENOENT, "this host knows no policy %s%s%s", asked,
+				   p->policies.n ? "; it knows " : "", names_of(names, sizeof names, p));
+	if (!asked && p->policies.n > 1)
+		return gw_diag_set(why, GW_EINVAL,
+				   "the mesh has several policies: name one with --policy; there are %s",
+				   names_of(names, sizeof names, p));
+	return 0;
+}
+
+static int ask_policy(struct asking *s, const char *name)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
+	struct gw_text *policy = &s->report.policy.policy;
+	int err = control_ask(&s->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &s->a->why);
+
+	if (!err)
+		err = choose_policy(&r.u.ctl_policy_states, name, &s->report.policy, &s->a->why);
+	if (!err && !(policy->p = gw_arena_copy(&s->texts, policy->p, policy->n)))
+		err = GW_ENOMEM;
+	return err;
+}
+
+static int keep(struct asking *s, struct gw_r_host_status r)
+{
+	void *room = gw_arena_alloc(&s->texts, gw_record_extra(&r));
+
+	if (!room)
+		return GW_ENOMEM;
+	gw_record_move(&r, room);
+	gw_wr_bytes(&s->records, &r, sizeof r);
+	s->report.records = (void *)s->records.p;
+	s->report.count++;
+	return s->records.err;
+}
+
+static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *question)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh = *question}, r;
+	int err;
+
+	q.u.ctl_mesh.policy = s->report.policy.policy;
+	err = control_send(&s->c, &q, &s->a->why);
+	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
+		err = control_next(&s->c, GW_MSG_ctl_hosts, TURN_MS, &r, &s->a->why);
+		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
+			err = keep(s, r.u.ctl_hosts.hosts.v[i]);
+	}
+	return err;
+}
+
+static int document(const struct gw_report *r, json_t **doc)
+{
+	struct gw_wr w;
+	int err;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	err = r->last ? gw_report_ledger(r, &w) : gw_report_health(r, &w);
+	if (!err && !(*doc = json_loadb((const char *)w.p, w.n, 0, NULL)))
+		err = GW_ENOMEM;
+	gw_wr_free(&w);
+	return err;
+}
+
+int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc)
+{
+	struct asking s = {.a = a, .report = {.last = q.last, .all = all}};
+	int err = control_open(&s.c, arg_value(a, "run"), &a->why);
+
+	*doc = NULL;
+	if (err)
+		return err;
+	gw_arena_init(&s.texts, KEPT_MAX);
+	gw_wr_init(&s.records, KEPT_MAX);
+	err = ask_policy(&s, arg_value(a, "policy"));
+	s.report.wall_ns = gw_clock_wall_ns();
+	if (!err)
+		err = ask_hosts(&s, &q);
+	control_close(&s.c);
+	if (!err)
+		err = document(&s.report, doc);
+	gw_wr_free(&s.records);
+	gw_arena_reset(&s.texts);
+	return err;
+}

@@ -1,0 +1,31 @@
+/* Asking the whole mesh through this host's daemon, and reading the documents that come of it (proto/HEALTH.md). */
+#ifndef GW_TOOLS_SURVEY_H
+#define GW_TOOLS_SURVEY_H
+
+#include "tools/cmd.h"
+#include "wire/msg.h"
+
+enum { EXIT_UNHEALTHY = 4, EXIT_PARTIAL = 8 };
+
+/* The health document where q.last is 0, else the ledger's; by the options `run` and `policy`. */
+int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc);
+
+/* Members of an object; "", 0 and false where there is none such. */
+static inline const char *doc_text(const json_t *o, const char *key)
+{
+	const char *s = json_string_value(json_object_get(o, key));
+
+	return s ? s : "";
+}
+
+static inline long long doc_int(const json_t *o, const char *key)
+{
+	return json_integer_value(json_object_get(o, key));
+}
+
+static inline int doc_flag(const json_t *o, const char *key)
+{
+	return json_is_true(json_object_get(o, key));
+}
+
+#endif
