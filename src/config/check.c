@@ -1,4 +1,5 @@
 /* What must hold of a configuration that the limits of single keys cannot say: names, addresses, and keys together. */
+#include <stdio.h>
 #include <string.h>
 
 #include "config/config.h"
@@ -27,6 +28,22 @@ static int check_list(const char *key, const char names[GW_CONFIG_TEXT_MAX], str
 	return err;
 }
 
+static int check_cost(const struct gw_config *c, const char *key, struct gw_diag *why)
+{
+	const char *slash = strchr(key, '/');
+	char turned[sizeof c->costs[0].region];
+
+	if (!slash)
+		return check_name("cost", key, GW_NAME_MAX, why);
+	if (!gw_name_ok(key, (size_t)(slash - key), GW_NAME_MAX) || !gw_name_ok(slash + 1, strlen(slash + 1), GW_NAME_MAX))
+		return WRONG("cost.%s: not the names of two regions, such as eu-west/us-east", key);
+	(void)snprintf(turned, sizeof turned, "%s/%.*s", slash + 1, (int)(slash - key), key);
+	for (uint32_t i = 0; i < c->cost_count; i++)
+		if (!strcmp(c->costs[i].region, turned))
+			return WRONG("cost.%s: a cost is between two different regions, holds both ways, and is given once", key);
+	return 0;
+}
+
 static int check_names(const struct gw_config *c, struct gw_diag *why)
 {
 	int err = check_name("host.name", c->host_name, GW_NAME_MAX, why);
@@ -38,7 +55,7 @@ static int check_names(const struct gw_config *c, struct gw_diag *why)
 	if (!err)
 		err = check_name("serve.policy", c->serve_policy, sizeof c->serve_policy, why);
 	for (uint32_t i = 0; !err && i < c->cost_count; i++)
-		err = check_name("cost", c->costs[i].region, GW_NAME_MAX, why);
+		err = check_cost(c, c->costs[i].region, why);
 	if (!err)
 		err = check_list("serve.relay", c->serve_relay, why);
 	return err ? err : check_list("publish.policy", c->publish_policy, why);

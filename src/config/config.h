@@ -16,7 +16,7 @@
 enum { GW_CONFIG_COSTS_MAX = 256, GW_CONFIG_GATES_MAX = 16, GW_CONFIG_FILE_MAX = 256 * 1024, GW_CONFIG_TEXT_MAX = 176 };
 
 struct gw_config_cost {
-	char region[32];
+	char region[64]; /* one, or two with a slash between them */
 	uint32_t cost;
 };
 

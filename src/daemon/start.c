@@ -116,14 +116,20 @@ static int new_life(struct gw_core *c, uint64_t *first, struct gw_diag *why)
 	return 0;
 }
 
-static int costs(const struct gw_config *c, const char *region, struct gw_region_cost **out, size_t *n)
+/* The names lie behind the list. */
+static int costs(const struct gw_config *c, struct gw_region_cost **out, size_t *n)
 {
-	struct gw_region_cost *v = calloc(c->cost_count + 1, sizeof *v);
+	struct gw_region_cost *v = calloc(c->cost_count + 1, sizeof *v + sizeof *c->costs);
+	struct gw_config_cost *copy;
 
 	if (!v)
 		return GW_ENOMEM;
-	for (uint32_t i = 0; i < c->cost_count; i++)
-		v[i] = (struct gw_region_cost){region, c->costs[i].region, c->costs[i].cost};
+	copy = memcpy(v + c->cost_count, c->costs, c->cost_count * sizeof *copy);
+	for (uint32_t i = 0; i < c->cost_count; i++) {
+		char *second = copy[i].region, *first = strsep(&second, "/");
+
+		v[i] = (struct gw_region_cost){first, second ? second : "", copy[i].cost};
+	}
 	*out = v;
 	*n = c->cost_count;
 	return 0;
@@ -156,7 +162,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = new_life(c, &cfg.island.first, why);
 	if (!err)
-		err = costs(c->cfg, c->identity.member.region, &cost, &cfg.swarm.cost_count);
+		err = costs(c->cfg, &cost, &cfg.swarm.cost_count);
 	if (!err) {
 		cfg.mesh.self = self;
 		cfg.mesh.notices = c->identity.notices;

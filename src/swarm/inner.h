@@ -338,7 +338,9 @@ int gw_swarm_link_need(struct gw_swarm *s, struct peer *p);
 /* Something is asked or served over it: whoever opened it is to keep it. */
 void gw_swarm_link_use(struct gw_swarm *s, struct peer *p);
 void gw_swarm_links_idle(struct gw_swarm *s);
-uint32_t gw_swarm_region_cost(const struct gw_swarm *s, uint32_t a, uint32_t b);
+/* As all hosts have it; and of fetching from there, as this one does. */
+uint32_t gw_swarm_agreed_cost(const struct gw_swarm *s, uint32_t a, uint32_t b);
+uint32_t gw_swarm_own_cost(const struct gw_swarm *s, uint32_t region);
 /* The key is the identity's first eight bytes. */
 uint64_t gw_swarm_rendezvous(const uint8_t run[16], uint32_t stripe, uint64_t key);
 /* Not to be asked now: no link, banned or stalled. */

@@ -143,13 +143,13 @@ static int name_is(const char *a, const struct gw_text *b)
 	return a && strlen(a) == b->n && (b->n == 0 || memcmp(a, b->p, b->n) == 0);
 }
 
-static uint32_t cost_by_name(const struct gw_swarm *s, const char *a, const char *b)
+static uint32_t cost_by_name(const struct gw_swarm *s, const char *a, const char *b, uint32_t otherwise)
 {
 	int turned = strcmp(a, b) > 0;
 	const struct cost key = {(char *)(uintptr_t)(turned ? b : a), (char *)(uintptr_t)(turned ? a : b), 0};
 	const struct cost *c = bsearch(&key, s->costs, s->cfg.cost_count, sizeof key, gw_swarm_cost_order);
 
-	return c ? c->cost : GW_SWARM_COST;
+	return c ? c->cost : otherwise;
 }
 
 /* What the table says of two others, so that nobody searches it again. */
@@ -163,23 +163,24 @@ static int costs_learn(struct gw_swarm *s, uint32_t handle)
 	if (s->cfg.cost_count && handle && !r->to)
 		return GW_ENOMEM;
 	for (i = 0; r->to && i < handle; i++)
-		r->to[i] = s->regions[i].name ? cost_by_name(s, s->regions[i].name, r->name) : GW_SWARM_COST;
+		r->to[i] = s->regions[i].name ? cost_by_name(s, s->regions[i].name, r->name, GW_SWARM_COST) : GW_SWARM_COST;
 	return 0;
 }
 
-uint32_t gw_swarm_region_cost(const struct gw_swarm *s, uint32_t a, uint32_t b)
+uint32_t gw_swarm_agreed_cost(const struct gw_swarm *s, uint32_t a, uint32_t b)
 {
 	if (a == b)
 		return 0;
 	if (a >= s->region_count || b >= s->region_count || !s->regions[a].name || !s->regions[b].name)
 		return GW_SWARM_COST;
-	if (a == 0)
-		return s->regions[b].cost;
-	if (b == 0)
-		return s->regions[a].cost;
 	if (a < b)
 		return s->regions[b].to ? s->regions[b].to[a] : GW_SWARM_COST;
 	return s->regions[a].to ? s->regions[a].to[b] : GW_SWARM_COST;
+}
+
+uint32_t gw_swarm_own_cost(const struct gw_swarm *s, uint32_t region)
+{
+	return region < s->region_count && s->regions[region].name ? s->regions[region].cost : GW_SWARM_COST;
 }
 
 static void list_by_name(struct gw_swarm *s, uint32_t handle)
@@ -218,13 +219,12 @@ static int region_learn(struct gw_swarm *s, const struct gw_event *ev)
 			s->err = GW_ENOMEM;
 			return 0;
 		}
-		r->cost = handle == 0		       ? 0
-			  : handle == GW_REGION_MIRROR ? s->cfg.mirror_cost
-						       : cost_by_name(s, s->regions[0].name, r->name);
 		if (handle != GW_REGION_MIRROR && costs_learn(s, handle)) {
 			s->err = GW_ENOMEM;
 			return 0;
 		}
+		r->cost = handle == GW_REGION_MIRROR ? s->cfg.mirror_cost
+						     : cost_by_name(s, r->name, "", gw_swarm_agreed_cost(s, 0, handle));
 		if (handle != GW_REGION_MIRROR) /* no tree leads there */
 			list_by_name(s, handle);
 	}

@@ -34,7 +34,7 @@ static uint64_t nearer_word(const struct gw_swarm *s, const struct object *o, ui
 	for (i = 0; i < o->holder_count; i++) {
 		const struct holder *h = o->holders[i];
 
-		if (h->peer->region != 0 && gw_swarm_region_cost(s, 0, h->peer->region) < cost &&
+		if (h->peer->region != 0 && gw_swarm_own_cost(s, h->peer->region) < cost &&
 		    gw_swarm_peer_usable(s, h->peer) && !gw_swarm_peer_hollow(s, h->peer))
 			bits |= gw_swarm_holder_word(o, h, w);
 	}
@@ -148,7 +148,7 @@ static uint64_t pushed(const struct gw_swarm *s, const struct object *o)
 
 uint32_t gw_swarm_pick(struct gw_swarm *s, struct object *o, const struct holder *h)
 {
-	struct choice c = {.near = h->peer->region == 0, .cost = gw_swarm_region_cost(s, 0, h->peer->region)};
+	struct choice c = {.near = h->peer->region == 0, .cost = gw_swarm_own_cost(s, h->peer->region)};
 	uint32_t best;
 
 	c.whole = c.near && h->origin;

@@ -294,7 +294,7 @@ static int comes_before(const struct gw_swarm *s, uint32_t region, uint32_t sour
 {
 	if (source == GW_REGION_MIRROR)
 		return strcmp(s->regions[region].name, s->regions[0].name) < 0;
-	return gw_swarm_region_cost(s, region, source) < gw_swarm_region_cost(s, 0, source);
+	return gw_swarm_agreed_cost(s, region, source) < gw_swarm_agreed_cost(s, 0, source);
 }
 
 /* Any host of the parent region may give what it has, an origin only the stripes that it ranks first for. */
@@ -319,12 +319,12 @@ uint64_t gw_swarm_sources_ahead(const struct gw_swarm *s, const struct object *o
 
 static uint64_t from_elsewhere(struct gw_swarm *s, struct object *o, const struct holder *h)
 {
-	uint32_t region = h->peer->region, here = gw_swarm_region_cost(s, 0, region), nearer;
+	uint32_t region = h->peer->region, here = gw_swarm_own_cost(s, region), nearer;
 	/* An origin gives what its region's other hosts are not there to give: the rest comes from these. */
 	uint64_t from = h->whole || gw_swarm_peer_hollow(s, h->peer) ? o->claimed & h->source : o->claimed;
 
 	for (nearer = 1; nearer < s->region_count; nearer++)
-		if (nearer != region && s->regions[nearer].n && gw_swarm_region_cost(s, 0, nearer) < here &&
+		if (nearer != region && s->regions[nearer].n && gw_swarm_own_cost(s, nearer) < here &&
 		    comes_before(s, nearer, region) && is_fetching(s, o, nearer))
 			break;
 	if (nearer == s->region_count)

@@ -102,7 +102,8 @@ enum {
 struct gw_swarm;
 
 /* What a byte between two regions costs, both ways, in any unit. A pair that is not listed costs GW_SWARM_COST, two hosts of one
- * region 0. The same table belongs on every host. */
+ * region 0. The same table belongs on every host, but for rows whose b is "": what fetching from a costs this host alone. Trees and
+ * chains take no notice of those, or two regions might wait for each other. */
 struct gw_region_cost {
 	const char *a, *b;
 	uint32_t cost;

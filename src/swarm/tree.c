@@ -36,7 +36,7 @@ static void put_below(const struct gw_swarm *s, struct place *line, size_t i)
 
 		if (!line[k].room)
 			continue;
-		cost = gw_swarm_region_cost(s, line[i].region, line[k].region);
+		cost = gw_swarm_agreed_cost(s, line[i].region, line[k].region);
 		if (cost >= best)
 			continue;
 		best = cost;
@@ -82,7 +82,7 @@ static void plant(struct gw_swarm *s, uint32_t region, uint8_t root)
 		uint32_t r = s->by_name[i];
 
 		if (r != region && (r == 0 || s->regions[r].n))
-			line[n++] = (struct place){.region = r, .cost = gw_swarm_region_cost(s, region, r)};
+			line[n++] = (struct place){.region = r, .cost = gw_swarm_agreed_cost(s, region, r)};
 	}
 	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		plant_one(s, line, n, &s->trees[i], root);

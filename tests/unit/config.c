@@ -85,6 +85,8 @@ START_TEST(keys_must_fit_together)
 		{"[host]\nname = a b\n", "t.conf: host.name = a b: a name is of letters"},
 		{"[host]\nregion = -eu\n", "t.conf: host.region = -eu: a name"},
 		{"[host]\nisland = a/b\n", "t.conf: host.island = a/b: a name"},
+		{"[cost]\neu/ = 1\n", "t.conf: cost.eu/: not the names of two regions"},
+		{"[cost]\neu/us = 1\nus/eu = 2\n", "t.conf: cost.eu/us: a cost is between two different regions"},
 		{"[cost]\ne u = 1\n", "t.conf: cost = e u: a name"},
 		{"[publish]\nrelease_key = k\npolicy = good, b$d\n", "t.conf: publish.policy = b$d: a name"},
 		{"[network]\ncontrol = 7601\n", "t.conf: network.control = 7601: not an address to listen at"},
