@@ -86,6 +86,7 @@ class Host:
         self.outside: Dict[str, str] = {}  # channel → the forwarder's address for it
         self.settings: Dict[str, Dict[str, str]] = {}
         self.before: List[str] = []  # what starts the daemon
+        self.answers_newcomers = bool(publishes)
         self.curve = ""
 
     def make(self) -> None:
@@ -103,8 +104,9 @@ class Host:
         }
         if self.serves:
             conf["serve"] = {"policy": self.serves, "relay": ", ".join(p for p in self.lab.policies if p != self.serves)}
-        if self.publishes:
+        if self.answers_newcomers:
             conf["network"]["join"] = f"{self.address}:{JOIN}"
+        if self.publishes:
             conf["publish"] = {"policy": ", ".join(self.publishes), "release_key": str(self.lab.release_key)}
         for section, keys in self.settings.items():
             conf.setdefault(section, {}).update(keys)
@@ -290,7 +292,7 @@ class Lab:
         self.tools.call("mesh", "invite", "--dir", str(self.mesh), "--region", h.region, "--bootstrap",
                         f"{through.address}:{JOIN}={through.curve}", "-o", str(h.token),
                         *(["--island", h.island] if h.island else []),
-                        *(["--roles", "seed,relay,join"] if h.publishes else []))
+                        "--roles", "seed,relay,join" if h.publishes else "relay,join" if h.answers_newcomers else "island")
 
     def join(self, h: Host, through: Host) -> None:
         self.invite(h, through)

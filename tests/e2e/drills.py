@@ -1,0 +1,96 @@
+#!/usr/bin/python3
+"""The recovery drills of contrib/fleet/README, one after the other in one mesh: each must end with the right bits in every engine
+and a mesh that `godwit health` calls well. The configurations on that page must be good ones."""
+import re
+import shutil
+import textwrap
+from pathlib import Path
+
+from common import BUILD, KEEP, TOP, main, series
+
+from fleet import POLICY, Fleet
+from mesh import Host, Lab
+from procs import Failed, run
+
+V = series("lr1e-6/bf16", 4)
+
+
+class Drills(Fleet):
+    def ends_well(self, drill: str, folder: Path, *options: str) -> None:
+        """With that folder as the next version."""
+        at = ["--run", str(self.trainer.sockets)]
+        p = self.lab.tools.json("seed", "publish", str(folder), *options, *at)
+        self.folders[p["version"]] = folder
+        self.wait_served(p["version"])
+        self.prove(p["version"])
+        try:
+            self.lab.wait("the mesh is well", 60, lambda: run([self.lab.tools.godwit, "health", *at]).returncode == 0, every=0.3)
+        except Failed as e:
+            raise Failed(f"{drill}: {e}\n{run([self.lab.tools.godwit, 'health', *at]).stdout}") from e
+        print(f"{drill}: all serve version {p['version']}")
+
+    def replace(self, h: Host, through: Host) -> None:
+        """It is gone with its disk, and another takes its name and address."""
+        h.kill()
+        shutil.rmtree(h.dir)
+        shutil.rmtree(h.sockets)
+        self.lab.tools.call("mesh", "revoke", h.name, "--keep-token", "--dir", str(self.lab.mesh), "--run", str(through.sockets))
+        h.make()
+        self.lab.join(h, through)
+
+
+def check_configurations(lab: Lab) -> None:
+    found = re.findall(r"^    \[host\]\n(?:    .*\n)+", (TOP / "contrib/fleet/README").read_text(), re.M)
+    if len(found) != 2:
+        raise Failed(f"{len(found)} configurations on the page")
+    for text in found:
+        file = lab.root / "page.conf"
+        file.write_text(re.sub(r"(?<=release_key = ).*", str(lab.release_key), textwrap.dedent(text)).replace("my-model", POLICY))
+        done = run([lab.tools.godwitd, "--check", "--config", str(file)])
+        if done.returncode:
+            raise Failed(done.stderr)
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu", "us", "ap"], [POLICY], KEEP) as lab:
+        check_configurations(lab)
+        fleet = Drills(lab, {"us": 1, "ap": 1})
+        us, ap = fleet.islands
+        door = lab.add_host("door", "us")
+        door.answers_newcomers = True
+        fleet.start_mesh()
+        lab.join(door, fleet.trainer)
+        fleet.publish(V[0])
+        for h in fleet.islands:
+            fleet.start_engine(h)
+        fleet.ends_well("at first", V[1])
+
+        fleet.ends_well("a bad version is taken back", V[0])
+
+        us.kill()
+        fleet.prove(2)
+        us.start()
+        fleet.ends_well("a daemon dies", V[1])
+
+        fleet.engines[us.name].kill()
+        fleet.start_engine(us)
+        fleet.ends_well("an engine dies", V[2])
+
+        fleet.engines[ap.name].kill()
+        fleet.replace(ap, door)
+        fleet.start_engine(ap)
+        fleet.ends_well("a host is lost with its disk", V[3])
+
+        fleet.replace(fleet.trainer, door)
+        fleet.prove(5)
+        fleet.ends_well("the trainer's host is lost with its disk", V[2], "--version", "100")
+
+        for h in lab.hosts:
+            h.kill()
+        for h in reversed(lab.hosts):
+            h.start()
+        fleet.ends_well("all daemons start anew", V[3])
+
+
+if __name__ == "__main__":
+    main(test)
