@@ -807,7 +807,7 @@ tests_probe_gate_SOURCES = tests/probe/gate.c
 tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la
 
 sbin_PROGRAMS += src/daemon/godwitd
-src_daemon_godwitd_SOURCES = src/daemon/godwitd.c
+src_daemon_godwitd_SOURCES = src/daemon/godwitd.c src/daemon/options.def
 src_daemon_godwitd_LDADD = libgw_daemon.la libgw_export.la libgw_gate.la libgw_node.la libgw_report.la libgw_mesh.la libgw_swarm.la libgw_board.la libgw_engine.la \
 	libgw_zmq.la libgw_http.la libgw_gpu.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la libgw_base.la \
 	$(ZMQ_LIBS) $(CURL_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS)
@@ -899,7 +899,8 @@ EXTRA_DIST += tests/fuzz/fresh.hex tests/fuzz/mirror.hex tests/fuzz/mirror.dict
 
 # --- tools: the godwit command --------------------------------------------------------------------
 bin_PROGRAMS += tools/godwit
-tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def \
+tools_godwit_SOURCES = tools/godwit.c tools/exits.def $(VERBS)
+VERBS = tools/commands.c tools/cmd.c tools/cmd.h tools/commands.def \
 	tools/cmd_apply.c tools/cmd_diff.c tools/cmd_drain.c \
 	tools/cmd_engine.c tools/cmd_fingerprint.c tools/cmd_fold.c tools/cmd_health.c \
 	tools/cmd_inspect.c tools/cmd_seed.c tools/cmd_status.c \
@@ -909,6 +910,7 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_keygen.c \
 	tools/cmd_members.c tools/members.c tools/members.h \
 	tools/cmd_mesh.c \
+	tools/cmd_config.c tools/settings.h \
 	tools/cmd_project.c \
 	tools/cmd_rotate.c \
 	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
@@ -919,8 +921,34 @@ tools_godwit_SOURCES = tools/godwit.c tools/cmd.c tools/cmd.h tools/commands.def
 	tools/cmd_study.c tools/study.h tools/study_count.c tools/study_floats.c tools/study_plot.c tools/study_report.c \
 	tools/cmd_verify.c tools/verify.h tools/verify_checkpoint.c \
 	tools/records.c tools/records.h
-tools_godwit_LDADD = libgw_report.la libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
+tools_godwit_LDADD = libgw_config.la $(INIH_LIBS) \
+	libgw_report.la libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
 	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS) -lm
+
+# Manual pages. Which there are follows from the tables, so they are installed by pattern.
+MANUAL = $(srcdir)/tools/man/verbs.md $(srcdir)/tools/man/pages.md $(srcdir)/proto/*.md
+EXTRA_DIST += tools/man/README tools/man/pages.md tools/man/verbs.md contrib/completions/README
+dist_check_SCRIPTS += tests/e2e/config.py tests/py/check_manual.py
+TESTS += tests/e2e/config.py tests/py/check_manual.py
+CLEANFILES += man/*
+if NATIVE
+noinst_PROGRAMS += tools/man/mkman
+tools_man_mkman_SOURCES = tools/man/markdown.c tools/man/mkman.c tools/man/remedies.def tools/man/roff.c tools/man/roff.h \
+	tools/man/tables.c tools/man/tables.h $(VERBS)
+tools_man_mkman_LDADD = $(tools_godwit_LDADD)
+noinst_DATA = man/made
+endif
+man/made: tools/man/mkman$(EXEEXT) $(MANUAL)
+	$(AM_V_GEN)rm -rf man && $(MKDIR_P) man && tools/man/mkman man $(MANUAL) && touch $@
+completiondir = $(datadir)/bash-completion/completions
+dist_completion_DATA = contrib/completions/godwit
+install-data-local: $(noinst_DATA)
+	for s in 1 5 7 8; do [ -f man/made ] || break; \
+		$(MKDIR_P) "$(DESTDIR)$(mandir)/man$$s" && $(INSTALL_DATA) man/*.$$s "$(DESTDIR)$(mandir)/man$$s" || exit; done
+	$(MKDIR_P) "$(DESTDIR)$(completiondir)" && ln -sf godwit "$(DESTDIR)$(completiondir)/godwitd"
+uninstall-local: $(noinst_DATA)
+	for p in man/*.[1578]; do rm -f "$(DESTDIR)$(mandir)/man$${p##*.}/$${p#man/}"; done
+	rm -f "$(DESTDIR)$(completiondir)/godwitd"
 
 # Holds weights and computes with them, for tests and the quickstart. As engines do, it uses the shared library.
 noinst_PROGRAMS += tools/demo_engine

@@ -60,6 +60,7 @@ AC_SUBST([NVCC_TARGETS])
 AM_CONDITIONAL([HAVE_NVCC], [test "$with_cuda" != no && test -n "$NVCC"])
 
 AC_CHECK_HEADERS([linux/memfd.h])
+AM_CONDITIONAL([NATIVE], [test "$cross_compiling" != yes])
 AC_SUBST([WARN_CFLAGS], ["-Wall -Wextra -Wpedantic -Wconversion -Wshadow -Wstrict-prototypes -Wmissing-prototypes"])
 AC_SUBST([WARN_CXXFLAGS], ["-Wall -Wextra"])
 AC_PATH_PROG([PYTHON3], [python3], [/usr/bin/python3], [/usr/bin:$PATH])

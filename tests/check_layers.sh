@@ -51,6 +51,7 @@ for f in $files; do
 	sed -n 's/^[[:space:]]*#[[:space:]]*include[[:space:]]*["<]\([^">]*\/[^">]*\)[">].*/\1/p' "$src/$f" >"$work/includes"
 	while read -r inc; do
 		to=$(layer_of "$inc")
+		case $f:$inc in tools/man/*:*.def) continue ;; esac # the manual is made from the tables of all layers
 		case $inc in
 		proto/*) to=wire ;; # tables that belong to the wire layer, and are fit for messages everywhere
 		../* | */../*) bad "$f includes $inc: write the path from the top" && continue ;;

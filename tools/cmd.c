@@ -8,6 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/utf8.h"
 #include "io/os/pool.h"
 
 const char *arg_value(const struct args *a, const char *name)
@@ -85,6 +86,13 @@ int print_json(json_t *doc, struct gw_diag *why)
 
 	json_decref(doc);
 	return bad ? gw_diag_set(why, GW_EIO, "cannot write the JSON document to standard output") : 0;
+}
+
+json_t *json_clean(const char *text)
+{
+	char clean[4096];
+
+	return json_stringn(clean, gw_utf8_clean(clean, sizeof clean, text));
 }
 
 json_t *json_u64(uint64_t v)

@@ -32,6 +32,9 @@ struct cmd {
 	int (*run)(struct args *a);
 };
 
+/* Those of commands.def, and NULL. */
+extern const struct cmd *const commands[];
+
 struct args {
 	const struct cmd *cmd;
 	const char *value[CMD_OPTIONS_MAX]; /* by position in cmd->opts; "" for a flag that was given */
@@ -55,6 +58,8 @@ int arg_duration(struct args *a, const char *name, uint64_t *ns);
 int print_json(json_t *doc, struct gw_diag *why);
 /* An unsigned 64-bit value: jansson's integers are signed, so above 2^63-1 it becomes a string. */
 json_t *json_u64(uint64_t v);
+/* Text of any bytes, as gw_utf8_clean leaves it. */
+json_t *json_clean(const char *text);
 /* "1.4 MB", "312 B": at least 32 bytes of buffer. Decimal units. */
 const char *human_bytes(char *buf, uint64_t bytes);
 /* What an English word needs behind it for so many: "" or "s". */

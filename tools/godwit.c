@@ -9,17 +9,6 @@
 #include "base/log.h"
 #include "io/os/fs_os.h"
 
-#define GW_COMMAND(name) extern const struct cmd cmd_##name;
-#include "tools/commands.def"
-#undef GW_COMMAND
-
-static const struct cmd *const commands[] = {
-#define GW_COMMAND(name) &cmd_##name,
-#include "tools/commands.def"
-#undef GW_COMMAND
-	NULL,
-};
-
 /* "mesh" is the family of "mesh init". */
 static int is_in_family(const struct cmd *c, const char *word)
 {
@@ -33,16 +22,16 @@ static void list_verbs(FILE *to, const char *family)
 {
 	for (const struct cmd *const *c = commands; *c; c++)
 		if (!family || is_in_family(*c, family))
-			(void)fprintf(to, "  %-14s %s\n", (*c)->verb, (*c)->does);
+			(void)fprintf(to, "  %-13s  %s\n", (*c)->verb, (*c)->does);
 }
 
 static int usage(FILE *to, int code)
 {
 	(void)fprintf(to, "usage: godwit VERB [OPTION…] [ARGUMENT…]\n\n");
 	list_verbs(to, NULL);
-	(void)fprintf(to, "\n`godwit VERB --help` says more. Exit codes: 0 fine, 1 failed, 2 usage, 3 unreachable, 4 unhealthy,\n"
-			  "5 version not met or timed out, 6 digest, base, fingerprint or signature refused, 7 configuration,\n"
-			  "8 partly done, 130 interrupted.\n");
+	(void)fprintf(to, "\n`godwit VERB --help` and `man godwit-VERB` say more. Exit codes:\n");
+#define GW_EXIT(number, text) (void)fprintf(to, "%5d  %s\n", number, text);
+#include "tools/exits.def"
 	return code;
 }
 
@@ -54,9 +43,9 @@ static int help(const struct cmd *c, FILE *to, int code)
 
 		(void)snprintf(left, sizeof left, "%s%s%s%s", o->name[1] ? "--" : "-", o->name, o->arg ? " " : "",
 			       o->arg ? o->arg : "");
-		(void)fprintf(to, "  %-24s %s\n", left, o->help);
+		(void)fprintf(to, "  %-23s  %s\n", left, o->help);
 	}
-	(void)fprintf(to, "  %-24s %s\n", "--help", "this text");
+	(void)fprintf(to, "  %-23s  %s\n", "--help", "this text");
 	return code;
 }
 

@@ -162,7 +162,9 @@ static int load(struct gw_config *c, struct gw_fs *fs, const char *path, struct 
 	if (!err)
 		err = gw_fs_pread(fs, f, text, st.size, 0);
 	gw_fs_close(fs, f);
-	if (!err)
+	if (err)
+		err = gw_diag_set(why, GW_ECONFIG, "cannot read %s: %s", path, gw_err_text(err));
+	else
 		err = gw_config_parse(c, text, st.size, path, why);
 	free(text);
 	return err;

@@ -194,3 +194,8 @@ void gw_alone_stop(struct gw_alone *a)
 	gw_pool_threads_free(&a->pool);
 	free(a);
 }
+
+struct gw_control *gw_alone_control(const struct gw_alone *a)
+{
+	return a->control;
+}

@@ -22,5 +22,6 @@ struct gw_alone_config {
 
 int gw_alone_start(struct gw_alone **out, const struct gw_alone_config *c, struct gw_diag *why);
 void gw_alone_stop(struct gw_alone *a);
+struct gw_control *gw_alone_control(const struct gw_alone *a);
 
 #endif

@@ -17,8 +17,8 @@ struct peer {
 
 struct gw_control {
 	struct gw_server *server;
-	gw_control_request *request;
-	void *ctx;
+	gw_control_request *request, *first;
+	void *ctx, *first_ctx;
 	struct peer *peers;
 	uint64_t last;
 };
@@ -52,10 +52,12 @@ static void closed(void *ctx)
 static int message(void *ctx, const struct gw_msg *m, const int *fds, size_t nfds)
 {
 	struct peer *peer = ctx;
-	int err = peer->c->request(peer->c->ctx, peer->who, m);
+	int err = peer->c->first ? peer->c->first(peer->c->first_ctx, peer->who, m) : GW_EUNKNOWN;
 
 	(void)fds;
 	(void)nfds;
+	if (err == GW_EUNKNOWN)
+		err = peer->c->request(peer->c->ctx, peer->who, m);
 	if (err != GW_EUNKNOWN)
 		return err;
 	gw_control_reply(peer->c, peer->who, GW_EUNKNOWN, "this daemon does not answer such a request");
@@ -81,6 +83,12 @@ int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path,
 	}
 	*out = c;
 	return 0;
+}
+
+void gw_control_first(struct gw_control *c, gw_control_request *request, void *ctx)
+{
+	c->first = request;
+	c->first_ctx = ctx;
 }
 
 void gw_control_free(struct gw_control *c)

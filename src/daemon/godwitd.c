@@ -17,8 +17,10 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/quiet.h"
+#include "base/utf8.h"
 #include "daemon/alone.h"
 #include "daemon/confine.h"
+#include "daemon/control.h"
 #include "daemon/core.h"
 #include "daemon/monitor.h"
 #include "io/os/clock.h"
@@ -30,6 +32,7 @@
 #define LEAVE_NS 300000000ull /* for the words of good-bye to get out */
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
+enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
 
 struct options {
 	const char *config, *state, *run, *join, *base;
@@ -49,23 +52,19 @@ struct host {
 	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
 	int ending;
+	char system_name[HOST_NAME_MAX + 1]; /* at the start: a new one is no reason to refuse a reload */
 };
 
-static const char usage[] =
-	"usage: godwitd [--config FILE] [--join FILE|-] [--state DIR] [--run DIR] [--check]\n"
-	"       godwitd --base DIR [--base-version N] [--base-run HEX] [--state DIR] [--run DIR]\n"
-	"\n"
-	"  --config FILE       configuration (default: /etc/godwit/godwit.conf where it is there)\n"
-	"  --join FILE|-       a token from `godwit mesh invite`: become a member first (- reads standard input)\n"
-	"  --state DIR         durable state (default: host.state of the configuration)\n"
-	"  --run DIR           sockets (default: host.run)\n"
-	"  --check             read the configuration, say what is wrong with it, and end\n"
-	"  --print-config      every key with its default, as a configuration file, and end\n"
-	"  --base DIR          no mesh: engines attach with this checkpoint, patches come from files\n"
-	"  --base-version N    its number (default 0)\n"
-	"  --base-run HEX      its run, 32 hexadecimal digits (default: zero)\n";
-
 /* --- options --- */
+
+static void usage(void)
+{
+	(void)puts("usage: godwitd [--config FILE] [--join FILE|-] [--state DIR] [--run DIR] [--check]\n"
+		   "       godwitd --base DIR [--base-version N] [--base-run HEX] [--state DIR] [--run DIR]\n");
+#define GW_OPTION(code, name, arg, help) (void)printf("  %-18s  %s\n", "--" name " " arg, help);
+#include "daemon/options.def"
+#undef GW_OPTION
+}
 
 static int read_u64(const char *text, uint64_t *out)
 {
@@ -79,12 +78,9 @@ static int read_u64(const char *text, uint64_t *out)
 static int parse_options(int argc, char **argv, struct options *o, struct gw_diag *why)
 {
 	static const struct option longs[] = {
-		{"config", required_argument, NULL, 'c'}, {"state", required_argument, NULL, 's'},
-		{"run", required_argument, NULL, 'r'},    {"join", required_argument, NULL, 'j'},
-		{"base", required_argument, NULL, 'b'},   {"base-version", required_argument, NULL, 'v'},
-		{"base-run", required_argument, NULL, 'u'}, {"check", no_argument, NULL, 'k'},
-		{"print-config", no_argument, NULL, 'p'}, {"help", no_argument, NULL, 'h'},
-		{"version", no_argument, NULL, 'V'},      {NULL, 0, NULL, 0},
+#define GW_OPTION(code, name, arg, help) {name, sizeof arg > 1 ? required_argument : no_argument, NULL, code},
+#include "daemon/options.def"
+		{NULL, 0, NULL, 0},
 	};
 	int c;
 
@@ -106,7 +102,7 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 		case 'k': o->check = 1; break;
 		case 'p': o->print_config = 1; break;
 		case 'h':
-			(void)fputs(usage, stdout);
+			usage();
 			exit(0);
 		case 'V':
 			(void)puts("godwitd " PACKAGE_VERSION);
@@ -128,31 +124,22 @@ static int take_path(char *out, size_t cap, const char *option, const char *valu
 	return 0;
 }
 
-/* The file that is read, or NULL where none was named and the usual one is not there. */
 static const char *config_file(const struct host *h)
 {
-	static const char usual[] = "/etc/godwit/godwit.conf";
-	struct gw_stat st;
-
-	if (h->opt.config)
-		return h->opt.config;
-	return gw_fs_stat(h->fs, usual, &st) == GW_ENOENT ? NULL : usual;
+	return gw_config_file(h->fs, h->opt.config);
 }
 
 static int load_config(const struct host *h, struct gw_config *cfg, struct gw_diag *why)
 {
-	const char *file = config_file(h);
-	int err = 0;
+	int err = gw_config_load(cfg, h->fs, config_file(h), why);
 
-	if (file)
-		err = gw_config_load(cfg, h->fs, file, why);
-	else
-		gw_config_defaults(cfg);
 	if (!err)
 		err = take_path(cfg->host_state, sizeof cfg->host_state, "--state", h->opt.state, why);
 	if (!err)
 		err = take_path(cfg->host_run, sizeof cfg->host_run, "--run", h->opt.run, why);
-	if (!err && !cfg->host_name[0] && gethostname(cfg->host_name, sizeof cfg->host_name - 1))
+	if (!err && !cfg->host_name[0])
+		memcpy(cfg->host_name, h->system_name, sizeof h->system_name);
+	if (!err && !cfg->host_name[0])
 		err = gw_diag_set(why, GW_ECONFIG, "host.name is not set and the system has no name");
 	return err;
 }
@@ -259,38 +246,107 @@ static void on_end(void *ctx, int signo)
 		gw_loop_stop(h->loop, 0);
 }
 
-static void on_reload(void *ctx, int signo)
-{
-	struct host *h = ctx;
-	struct gw_config *next = malloc(sizeof *next);
-	struct gw_diag why = {""};
-	char line[64];
-	int err = next ? load_config(h, next, &why) : GW_ENOMEM;
+/* --- reloading --- */
 
-	(void)signo;
+static int reload(struct host *h, struct gw_diag *why)
+{
+	struct gw_config *next = malloc(sizeof *next);
+	char line[64];
+	int err = next ? load_config(h, next, why) : GW_ENOMEM;
+
 	(void)snprintf(line, sizeof line, "RELOADING=1\nMONOTONIC_USEC=%llu", (unsigned long long)(gw_clock_mono_ns() / 1000));
 	(void)gw_notify(line);
 	if (!err)
-		err = gw_config_reload(&h->cfg, next, &why);
+		err = gw_config_reload(&h->cfg, next, why);
 	if (!err)
 		setup_log(&h->cfg);
 	if (!err && h->core)
 		gw_core_reconfigured(h->core);
 	if (err)
-		GW_LOG(config_refused, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
+		GW_LOG(config_refused, "error", why->text[0] ? why->text : gw_err_text(err), NULL);
 	else
 		GW_LOG(config_reloaded, NULL);
 	(void)gw_notify("READY=1");
 	free(next);
+	return err;
+}
+
+static void on_reload(void *ctx, int signo)
+{
+	struct gw_diag why = {""};
+
+	(void)signo;
+	(void)reload(ctx, &why); /* the log has the outcome */
+}
+
+static struct gw_control *control_of(const struct host *h)
+{
+	return h->core ? h->core->control : gw_alone_control(h->alone);
+}
+
+/* The first line is "#" and the file. A reload gets no more than that, so that its answer cannot fail. */
+static int tell_config(const struct host *h, uint64_t who, int whole, struct gw_diag *why)
+{
+	struct gw_msg m = {.type = GW_MSG_ctl_config_text};
+	const char *file = config_file(h);
+	char clean[500];
+	struct gw_wr w;
+	int err;
+
+	(void)gw_utf8_clean(clean, sizeof clean, file ? file : "");
+	gw_wr_init(&w, CONFIG_TEXT_BYTES);
+	gw_wr_print(&w, "#%s\n", clean);
+	err = whole ? gw_config_write(&h->cfg, &w) : w.err;
+	if (!err && !gw_utf8_ok(w.p, w.n))
+		err = gw_diag_set(why, GW_EUNSUP, "a value of the configuration is not UTF-8");
+	m.u.ctl_config_text.text = (struct gw_text){(const char *)w.p, w.n};
+	if (!err)
+		gw_control_send(control_of(h), who, &m);
+	gw_wr_free(&w);
+	return err;
+}
+
+static int on_request(void *ctx, uint64_t who, const struct gw_msg *m)
+{
+	struct gw_diag why = {""};
+	int err;
+
+	if (m->type != GW_MSG_ctl_config)
+		return GW_EUNKNOWN;
+	err = m->u.ctl_config.reload ? reload(ctx, &why) : 0;
+	if (!err)
+		err = tell_config(ctx, who, !m->u.ctl_config.reload, &why);
+	if (err)
+		gw_control_reply(control_of(ctx), who, err, why.text[0] ? why.text : gw_err_text(err));
+	return 0;
 }
 
 /* --- start and end --- */
 
+/* The folders above it that are missing. */
+static int make_parents(struct gw_fs *fs, const char *key, const char path[GW_CONFIG_TEXT_MAX], struct gw_diag *why)
+{
+	char above[GW_CONFIG_TEXT_MAX] = "";
+	struct gw_stat st;
+	int err = 0;
+
+	for (size_t i = 0; !err && path[i]; i++) {
+		if (i && path[i] == '/' && gw_fs_stat(fs, above, &st) == GW_ENOENT)
+			err = gw_publish_folder(fs, above, why);
+		above[i] = path[i];
+	}
+	return err ? gw_diag_wrap(why, err, "%s", key) : 0;
+}
+
 /* Two daemons on one state folder would sweep away what the other is making. */
 static int take_state(struct host *h, struct gw_diag *why)
 {
-	int err = gw_publish_folder(h->fs, h->cfg.host_state, why);
+	int err = make_parents(h->fs, "host.state", h->cfg.host_state, why);
 
+	if (!err)
+		err = make_parents(h->fs, "host.run", h->cfg.host_run, why);
+	if (!err)
+		err = gw_publish_folder(h->fs, h->cfg.host_state, why);
 	return err ? err : gw_lock_folder(h->cfg.host_state, &h->lock, why);
 }
 
@@ -384,6 +440,7 @@ int main(int argc, char **argv)
 	}
 	if (h.opt.print_config)
 		return gw_config_print(stdout) ? 1 : 0;
+	(void)gethostname(h.system_name, sizeof h.system_name);
 	err = load_config(&h, &h.cfg, &why);
 	if (!err && h.opt.check)
 		err = check_keys(&h, &why);
@@ -403,6 +460,7 @@ int main(int argc, char **argv)
 	if (err) {
 		GW_LOG(start_failed, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	} else {
+		gw_control_first(control_of(&h), on_request, &h);
 		(void)gw_notify("READY=1");
 		h.watchdog = (struct gw_timer){.fire = watchdog, .ctx = &h};
 		if (gw_notify_watchdog_ns())

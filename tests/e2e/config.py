@@ -1,0 +1,141 @@
+#!/usr/bin/python3
+"""Walks src/config/config.def against a running daemon: a reload is all or nothing and names the key, and what is printed
+reads back equal."""
+import json
+import re
+import signal
+import sys
+from typing import NamedTuple
+
+from common import BUILD, TOP, main
+from mesh import Lab
+from procs import run
+
+sys.path.append(str(TOP / "tests/py"))
+from tables import rows  # noqa: E402
+
+Values = dict[str, str]
+
+
+class Key(NamedTuple):
+    name: str
+    reloads: bool
+    good: list[str]
+    bad: list[str]
+
+
+def key_of(row: list[str]) -> Key:
+    name, kind, reloads = f"{row[0]}.{row[1]}", row[2], row[-2] == "1"
+    if len(row) == 7:
+        return Key(name, reloads, re.split(", | or ", row[4]), ["or", "410", "", row[4]])
+    low, high = int(row[4]), int(row[5])
+    if kind in ("TEXT", "PATH"):
+        return Key(name, reloads, ["other", "127.0.0.9:9", "http://other"], ["x" * (high + 1)])
+    if kind == "FLAG":
+        return Key(name, reloads, ["yes", "no"], ["1"])
+    scale, unit = (10**6, "ms") if kind == "DURATION" else (1, "")
+    low, high = low // scale, high // scale
+    return Key(name, reloads, [f"{high}{unit}", f"{low}{unit}"], [f"{high + 1}{unit}", f"{low - 1}{unit}", "1x"])
+
+
+def parse(text: str) -> Values:
+    return {f"{section}.{key}": value for section, body in re.findall(r"\[(\w+)\]\n((?:.+\n)*)", text)
+            for key, value in re.findall(r"(\w+) = ?(.*)", body)}
+
+
+class Test:
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.tools = lab, lab.tools
+        self.host = h = lab.add_host("a", "eu", island="i", serves="p", publishes=["p"])
+        secret = lab.root / "secret"
+        secret.touch(0o600)
+        secret.write_bytes(bytes(range(32)))
+        h.sockets = lab.root / "not/there/yet"
+        h.set("gate", listen=f"{h.address}:18100", engine=f"{h.address}:18000")
+        h.set("publish", secret=str(secret))
+        h.set("cost", us="7", ap="9")
+        lab.start_first(h)
+        self.at = ["--run", str(h.sockets)]
+        self.base = self.running()
+
+    def running(self) -> Values:
+        return parse(self.tools.call("config", "show", "--running", *self.at))
+
+    def write(self, values: Values) -> None:
+        self.host.conf.write_text("".join("[{}]\n{} ={}\n".format(*k.split("."), v) for k, v in values.items()))
+
+    def is_good(self, changes: Values) -> bool:
+        self.write(self.base | changes)
+        return bool(self.tools.json("config", "check", str(self.host.conf), ok=(0, 7))["good"])
+
+    def file(self) -> Values:
+        return parse(self.tools.call("config", "show", str(self.host.conf)))
+
+    def refused(self, name: str, value: str, says: str) -> None:
+        """The good changes before and after it in the file are not taken either."""
+        self.write(self.base | {"publish.head_renew": "7s", "log.form": "json", name: value})
+        self.tools.refused(7, says, "config", "reload", *self.at)
+        assert self.running() == self.base, name
+
+    def walk(self, key: Key) -> None:
+        for value in key.bad:
+            self.refused(key.name, value, key.name)
+        other = next(v for v in key.good if self.is_good({key.name: v}) and self.file() != self.base)
+        if not key.reloads:
+            self.refused(key.name, other, f"{key.name} cannot change")
+            return
+        for values in (self.file(), self.base):
+            self.write(values)
+            self.tools.call("config", "reload", *self.at)
+            assert self.running() == values, key.name
+
+    def printed(self) -> None:
+        assert self.file() == self.base
+        odd = self.base | {"serve.checkpoint": ";a b#c", "limits.disk": "1025", "gate.wait": "1500ms"}
+        self.write(odd)
+        self.host.conf.write_text(self.tools.call("config", "show", str(self.host.conf)))
+        assert self.file() == odd
+        doc = self.tools.json("config", "show", str(self.host.conf))
+        assert (doc["gate"]["wait_s"], doc["limits"]["disk"], doc["cost"]) == (1.5, 1025, {"us": 7, "ap": 9})
+        self.write({})
+        defaults = self.file()
+        self.host.conf.write_text(re.sub(r"(?m)^#(?=[a-z])", "", run([self.tools.godwitd, "--print-config"]).stdout))
+        assert self.file() == defaults
+
+    def by_signal(self) -> None:
+        self.write(self.base | {"log.form": "json", "limits.rate": "fast"})
+        self.host.process.send(signal.SIGHUP)
+        self.lab.wait("the refusal", 30, lambda: self.host.log_has("event=config_refused", "limits.rate = fast"))
+        assert self.running() == self.base
+        self.write(dict(reversed((self.base | {"log.form": "json"}).items())))  # order is no change, not of costs either
+        self.host.process.send(signal.SIGHUP)
+        line = self.lab.wait("the reload", 30, lambda: self.host.log_has('"config_reloaded"'))
+        assert json.loads(line)["level"] == 5
+        self.write(self.base)
+        self.tools.call("config", "reload", *self.at)
+
+    def without(self) -> None:
+        self.host.conf.unlink()
+        self.tools.refused(7, "cannot read", "config", "reload", *self.at)
+        self.host.stop()
+        self.tools.refused(3, "no daemon", "config", "reload", *self.at)
+        state = self.lab.root / "nor/is/this"
+        self.write(self.base)
+        for path, says in ((state, "has not joined"), ("/proc/no/state", "host.state: cannot make the folder /proc/no")):
+            assert says in run([self.tools.godwitd, "--config", str(self.host.conf), "--state", str(path)]).stderr
+        assert state.is_dir()
+
+
+def test() -> None:
+    keys = [key_of(row) for row in rows("src/config/config.def", "GW_CONFIG|GW_CHOICE")]
+    with Lab(BUILD, ["eu"], ["p"]) as lab:
+        t = Test(lab)
+        t.printed()
+        t.by_signal()
+        for key in keys:
+            t.walk(key)
+        t.without()
+    print(f"{len(keys)} keys, {sum(k.reloads for k in keys)} of them by reload")
+
+
+main(test)

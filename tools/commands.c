@@ -1,0 +1,11 @@
+#include "tools/cmd.h"
+
+#define GW_COMMAND(name) extern const struct cmd cmd_##name;
+#include "tools/commands.def"
+#undef GW_COMMAND
+
+const struct cmd *const commands[] = {
+#define GW_COMMAND(name) &cmd_##name,
+#include "tools/commands.def"
+	NULL,
+};
