@@ -105,9 +105,10 @@ static void show(const struct gw_m_ctl_published *p)
 	if (p->anchor)
 		(void)printf("an anchor, %s for %s of weights", patch, full);
 	else
-		(void)printf("%llu of %llu elements changed, a patch of %s (1/%.0f of %s)", (unsigned long long)p->changed,
-			     (unsigned long long)p->elements, patch,
-			     p->patch_bytes ? (double)p->full_bytes / (double)p->patch_bytes : 0.0, full);
+		(void)printf("%llu of %llu elements changed, a patch of %s", (unsigned long long)p->changed,
+			     (unsigned long long)p->elements, patch);
+	if (!p->anchor && p->patch_bytes && p->patch_bytes <= p->full_bytes / 2)
+		(void)printf(" (1/%.0f of %s)", (double)p->full_bytes / (double)p->patch_bytes, full);
 	if (!p->anchor && p->changed)
 		(void)printf(", %.2f bits a change", 8.0 * (double)p->patch_bytes / (double)p->changed);
 	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
