@@ -341,6 +341,10 @@ static void skip_scalar(struct gw_json *j, int c)
 {
 	if (c == '"')
 		(void)gw_json_string(j, NULL, 0);
+	else if (j->python && (c == 'N' || c == 'I'))
+		skip_word(j, c == 'N' ? "NaN" : "Infinity");
+	else if (j->python && c == '-' && j->n - j->at > 1 && j->p[j->at + 1] == 'I')
+		skip_word(j, "-Infinity");
 	else if (c == '-' || is_digit(c))
 		skip_number(j);
 	else if (c == 't')

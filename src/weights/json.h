@@ -25,6 +25,7 @@ struct gw_json {
 	int err;          /* 0, or the first failure; `at` stays there */
 	const char *what; /* constant text: what was wrong there */
 	int fresh;        /* an object or array was opened, and nothing read from it yet */
+	int python;	  /* set by the caller: NaN, Infinity and -Infinity are values, as Python writes them */
 	int control;      /* the last string holds a control character, U+0000 … U+001F or U+007F … U+009F */
 };
 

@@ -64,7 +64,7 @@ static void quantization_config(struct gw_wr *w, const struct gw_projection *p)
 {
 	const struct gw_format *f = p->opt->format;
 
-	gw_wr_print(w, "\n  \"quantization_config\": {\n    \"quant_method\": ");
+	gw_wr_print(w, "{\n    \"quant_method\": ");
 	if (f->group_rows > 1)
 		gw_wr_print(w,
 			    "\"fp8\", \"fmt\": \"e4m3\", \"activation_scheme\": \"dynamic\", \"weight_block_size\": "
@@ -83,6 +83,7 @@ static void quantization_config(struct gw_wr *w, const struct gw_projection *p)
 struct splice {
 	struct gw_json j;
 	struct gw_wr *w;
+	const struct gw_projection *unsaid; /* its quantization_config has yet to be written */
 	size_t copied; /* bytes of the old text that are dealt with */
 };
 
@@ -101,6 +102,20 @@ static void replace_value(struct splice *s, const char *text)
 	s->copied = s->j.at;
 }
 
+/* transformers writes a quantization_config of null for some models that have none. */
+static void replace_null(struct splice *s, int top)
+{
+	if (gw_json_peek(&s->j) != 'n') {
+		(void)gw_json_fail(&s->j, GW_EUNSUP, "it has a quantization_config already, which masters have not");
+	} else if (top && s->unsaid) {
+		replace_value(s, "");
+		quantization_config(s->w, s->unsaid);
+		s->unsaid = NULL;
+	} else {
+		gw_json_skip(&s->j);
+	}
+}
+
 /* Copies an object up to the end of its last member. Those of a model's parts have a dtype too. */
 static unsigned copy_members(struct splice *s, int top)
 {
@@ -112,8 +127,7 @@ static unsigned copy_members(struct splice *s, int top)
 
 		(void)gw_json_key(&s->j, key, sizeof key - 1);
 		if (!strcmp(key, "quantization_config"))
-			(void)gw_json_fail(&s->j, GW_EUNSUP,
-					   "it has a quantization_config already, which masters have not");
+			replace_null(s, top);
 		else if (!strcmp(key, "dtype") || !strcmp(key, "torch_dtype"))
 			replace_value(s, "\"bfloat16\"");
 		else if (top && strstr(key, "_config") && gw_json_peek(&s->j) == '{')
@@ -126,18 +140,19 @@ static unsigned copy_members(struct splice *s, int top)
 
 int gw_project_config(const struct gw_projection *p, const struct gw_other_file *old, struct gw_wr *w)
 {
-	struct splice s = {.w = w};
+	struct splice s = {.w = w, .unsaid = p->report.quantised ? p : NULL};
 	unsigned members;
 
 	gw_json_init(&s.j, old->p, old->bytes);
+	s.j.python = 1;
 	members = copy_members(&s, 1);
 	if (gw_json_peek(&s.j) >= 0)
 		(void)gw_json_fail(&s.j, GW_ETRAILING, "bytes behind the object");
 	if (s.j.err)
 		return gw_diag_set(p->why, s.j.err, "%s/%s, byte %zu: %s", gw_checkpoint_path(p->masters), old->name,
 				   s.j.at, s.j.what);
-	if (p->report.quantised) {
-		gw_wr_print(w, "%s", members ? "," : "");
+	if (s.unsaid) {
+		gw_wr_print(w, "%s\n  \"quantization_config\": ", members ? "," : "");
 		quantization_config(w, p);
 	}
 	copy_to(&s, old->bytes);

@@ -47,6 +47,11 @@ def worked_bytes(work: Path) -> None:
 
 
 def other_files(work: Path) -> None:
+    config = '{"quantization_config": null, "limit": [-Infinity, Infinity, NaN, -1], "text_config": {"quantization_config": null}}'
+    source = save(work, masters("F32"), config=config)
+    assert (project(source, "bf16") / "config.json").read_text() == config
+    text = (project(source, "fp8-channel") / "config.json").read_text()
+    assert json.loads(text)["quantization_config"]["ignore"] and text.endswith(config.partition("null")[2])
     config = '{"eps": 1.0e-06, "torch_dtype" : "float32", "text_config": {"dtype": "float32"}, "x": {"dtype": 1}}\n'
     source = save(work, {**masters("F32"), 'a"b.weight': normal(2, 5)}, 3, config)
     (source / "tokenizer.json").write_text("as it is")
