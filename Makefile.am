@@ -911,6 +911,9 @@ VERBS = tools/commands.c tools/cmd.c tools/cmd.h tools/commands.def \
 	tools/cmd_members.c tools/members.c tools/members.h \
 	tools/cmd_mesh.c \
 	tools/cmd_config.c tools/settings.h \
+	tools/cmd_bugreport.c tools/redact.c tools/redact.h \
+	tools/cmd_doctor.c tools/doctor.def tools/doctor.h tools/doctor_engines.c tools/doctor_keys.c tools/doctor_ports.c \
+	tools/doctor_regions.c tools/doctor_system.c \
 	tools/cmd_project.c \
 	tools/cmd_rotate.c \
 	tools/cmd_seed_status.c tools/cmd_seed_watch.c tools/seed.h tools/preset.c tools/preset.h \
@@ -924,6 +927,17 @@ VERBS = tools/commands.c tools/cmd.c tools/cmd.h tools/commands.def \
 tools_godwit_LDADD = libgw_config.la $(INIH_LIBS) \
 	libgw_report.la libgw_os.la libgw_export.la libgw_patch.la libgw_weights.la libgw_trust.la libgw_wire.la libgw_base.la \
 	$(JANSSON_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS) -lm
+
+FAULTY = $(AM_LDFLAGS) -Wl,--wrap=gw_clock_wall_ns,--wrap=adjtimex,--wrap=statfs
+noinst_PROGRAMS += tests/probe/godwit tests/probe/godwitd
+tests_probe_godwit_SOURCES = tests/probe/faulty.c $(tools_godwit_SOURCES)
+tests_probe_godwit_LDADD = $(tools_godwit_LDADD)
+tests_probe_godwit_LDFLAGS = $(FAULTY)
+tests_probe_godwitd_SOURCES = tests/probe/faulty.c $(src_daemon_godwitd_SOURCES)
+tests_probe_godwitd_LDADD = $(src_daemon_godwitd_LDADD)
+tests_probe_godwitd_LDFLAGS = $(FAULTY)
+dist_check_SCRIPTS += tests/e2e/bugreport.py tests/e2e/doctor.py
+TESTS += tests/e2e/bugreport.py tests/e2e/doctor.py
 
 # Manual pages. Which there are follows from the tables, so they are installed by pattern.
 MANUAL = $(srcdir)/tools/man/verbs.md $(srcdir)/tools/man/pages.md $(srcdir)/proto/*.md

@@ -14,23 +14,27 @@ int control_open(struct control *c, const char *run, struct gw_diag *why)
 {
 	const char *env = getenv("GODWIT_RUN");
 	char *path = gw_path_join(run ? run : env && env[0] ? env : CONTROL_RUN_DEFAULT, "control.sock");
+	int err = path ? control_open_at(c, path, why) : GW_ENOMEM;
+
+	free(path);
+	return err;
+}
+
+int control_open_at(struct control *c, const char *path, struct gw_diag *why)
+{
 	int err;
 
 	memset(c, 0, sizeof *c);
 	gw_arena_init(&c->arena, 8 << 20);
 	c->frame = malloc(GW_SEQ_MESSAGE_MAX);
-	if (!path || !c->frame) {
-		free(path);
-		free(c->frame);
+	if (!c->frame)
 		return GW_ENOMEM;
-	}
 	err = gw_seq_connect(path, &c->fd, NULL);
 	if (err) {
 		gw_diag_set(why, err = err == GW_EACCESS ? err : GW_EUNREACH,
 			    "no daemon answers at %s; is godwitd running, and as whom?", path);
 		free(c->frame);
 	}
-	free(path);
 	return err;
 }
 

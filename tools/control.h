@@ -19,6 +19,8 @@ struct control {
 
 /* run: the folder of the sockets; NULL: $GODWIT_RUN, else the default. GW_EUNREACH where no daemon answers. */
 int control_open(struct control *c, const char *run, struct gw_diag *why);
+/* Any socket that speaks these messages, such as a signer's. */
+int control_open_at(struct control *c, const char *path, struct gw_diag *why);
 int control_send(struct control *c, const struct gw_msg *request, struct gw_diag *why);
 /* The next answer, which lives until the next call. timeout_ms: -1 for ever. A ctl_reply with an error is returned
  * as that error, its text in why; another message than `want` is GW_EMALFORMED. */

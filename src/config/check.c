@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "config/config.h"
+#include "config/keys.h"
 #include "trust/name.h"
 
 #define WRONG(...) gw_diag_set(why, GW_ECONFIG, __VA_ARGS__)
@@ -63,7 +63,7 @@ static int check_names(const struct gw_config *c, struct gw_diag *why)
 
 /* --- addresses --- */
 
-static int is_wildcard(const char *address)
+int gw_config_is_wildcard(const char *address)
 {
 	return !strncmp(address, "*:", 2) || !strncmp(address, "0.0.0.0:", 8) || !strncmp(address, "[::]:", 5);
 }
@@ -92,9 +92,16 @@ static int check_listen(const char *key, const char *value, struct gw_diag *why)
 
 static int check_dialled(const char *key, const char *value, struct gw_diag *why)
 {
-	if (!value[0] || (gw_address_ok(value, strlen(value)) && !is_wildcard(value)))
+	if (!value[0] || (gw_address_ok(value, strlen(value)) && !gw_config_is_wildcard(value)))
 		return 0;
 	return WRONG("network.%s = %s: not an address that other hosts can reach, such as 10.0.0.5:7601", key, value);
+}
+
+static int check_stream(const char *key, const char *value, struct gw_diag *why)
+{
+	if (!value[0] || !strncmp(value, "unix:", 5) || gw_address_ok(value, strlen(value)))
+		return 0;
+	return WRONG("%s = %s: not an address to listen at, host:port", key, value);
 }
 
 static int same_socket(const char *a, const char *b)
@@ -110,6 +117,10 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 		err = check_listen("bulk", c->network_bulk, why);
 	if (!err)
 		err = check_listen("join", c->network_join, why);
+	if (!err)
+		err = check_stream("publish.listen", c->publish_listen, why);
+	if (!err)
+		err = check_stream("monitor.listen", c->monitor_listen, why);
 	if (err)
 		return err;
 	if (same_socket(c->network_control, c->network_bulk))
@@ -133,7 +144,7 @@ static int check_pair(const char *scope, const char *control, const char *bulk, 
 
 static const char *or_listener(const char *given, const char *listener)
 {
-	return given[0] ? given : is_wildcard(listener) ? "" : listener;
+	return given[0] ? given : gw_config_is_wildcard(listener) ? "" : listener;
 }
 
 static int check_addresses(const struct gw_config *c, struct gw_diag *why)

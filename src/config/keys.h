@@ -35,6 +35,8 @@ enum {
 extern const struct gw_config_key gw_config_keys[GW_CONFIG_KEYS];
 
 int gw_config_is_text(const struct gw_config_key *k);
+/* Whether a listener's address stands for all of this host. */
+int gw_config_is_wildcard(const char *address);
 /* `name` is the key's, or the region of a cost. */
 int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char *name, const char *text,
 		  struct gw_diag *why);

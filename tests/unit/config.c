@@ -108,6 +108,8 @@ START_TEST(keys_must_fit_together)
 		{"[serve]\npolicy = p\n", "t.conf: serve.policy is set, so host.island must be too"},
 		{"[publish]\npolicy = p\n", "t.conf: publish.policy is set, so publish.release_key must be too"},
 		{"[publish]\nhead_renew = 100s\n", "t.conf: publish.head_renew must be at most half"},
+		{"[monitor]\nlisten = 7600\n", "t.conf: monitor.listen = 7600: not an address to listen at"},
+		{"[serve]\nrelay = a, b$d\n", "t.conf: serve.relay = b$d: a name"},
 		{"[log]\nlevel = loud\n", "t.conf:2: log.level = loud: not error, warning"},
 		{"[log]\nform = xml\n", "t.conf:2: log.form = xml: not text or json"},
 	};

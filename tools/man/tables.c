@@ -106,14 +106,31 @@ static void metrics(struct roff *r)
 #include "daemon/metrics.def"
 }
 
+static void findings(struct roff *r)
+{
+#define GW_FINDING(area, code, level, remedy)                                                                          \
+	roff_item(r, "`%s` (%s, %s)", #code, #area, #level);                                                           \
+	roff_text(r, "%s", remedy);
+#include "tools/doctor.def"
+}
+
+static void troubles(struct roff *r)
+{
+#define GW_TROUBLE(name, code, unhealthy, what, remedy)                                                                \
+	roff_item(r, "`%s`%s: %s", code, unhealthy ? " (unhealthy)" : "", what);                                       \
+	roff_text(r, "%s", remedy);
+#include "report/trouble.def"
+}
+
 void man_table(struct roff *r, const char *name)
 {
 	static const struct {
 		const char *name;
 		void (*write)(struct roff *r);
 	} tables[] = {
-		{"verbs", verbs},   {"options", daemon_options}, {"exits", exits},     {"keys", keys},
-		{"events", events}, {"errors", errors},		 {"metrics", metrics},
+		{"verbs", verbs},     {"options", daemon_options}, {"exits", exits},
+		{"keys", keys},	      {"events", events},	   {"errors", errors},
+		{"metrics", metrics}, {"findings", findings},	   {"troubles", troubles},
 	};
 
 	for (size_t i = 0; i < sizeof tables / sizeof tables[0]; i++)

@@ -1,0 +1,248 @@
+#!/usr/bin/python3
+"""Provokes every finding of tools/doctor.def, each from a host where nothing is found. Daemons, keys and ports are real;
+/proc is a folder, and clock and free space are those of tests/probe/faulty.c."""
+import json
+import os
+import shutil
+import socket
+import sys
+import threading
+from contextlib import contextmanager
+from copy import deepcopy
+from pathlib import Path
+from typing import Iterator
+
+from common import BUILD, TOP, main
+from host import pack
+from mesh import BULK, CONTROL, Host, Lab
+from procs import Process, run
+
+sys.path.append(str(TOP / "tests/py"))
+from tables import rows  # noqa: E402
+
+FINDINGS = {code: (area, level, remedy) for area, code, level, remedy in rows("tools/doctor.def", "GW_FINDING")}
+DAY_S = 86400
+LIMITS = "Max open files  1024  {}  files\nMax locked memory  {}  unlimited  bytes\n"
+SYSTEM = {  # each file as it is well, as it is not, and what is found then
+    "proc/meminfo": ("MemTotal: 9 kB\nMemAvailable:  600000 kB\n", "MemAvailable:  500000 kB\n", "memory_low"),
+    "proc/self/cgroup": ("0::/a/b\n", "", ""),
+    "sys/fs/cgroup/a/memory.max": ("max\n", "500000000\n", "memory_low"),
+    "proc/self/limits": (LIMITS.format(65536, "unlimited"), LIMITS.format(4096, 0), "files_limited locking_limited"),
+    "proc/sys/net/core/somaxconn": ("4096\n", "128\n", "backlog_short"),
+    "proc/sys/net/ipv4/tcp_wmem": ("4096\t16384\t4194304\n", "4096\t16384\t1000000\n", "window_small"),
+    "proc/sys/net/ipv4/tcp_rmem": ("4096\t16384\t6291456\n", "", "system_unseen"),
+    "proc/sys/net/ipv4/tcp_slow_start_after_idle": ("0\n", "1\n", "slow_start"),
+    "proc/0077/environ": ("A=b\0VLLM_SERVER_DEV_MODE=1\0", "A=b\0", "engine_flag_missing"),
+}
+
+
+@contextmanager
+def changed(path: Path, content: str | None) -> Iterator[None]:
+    kept = path.rename(path.with_name("kept"))
+    if content is not None:
+        path.touch(0o600)
+        path.write_text(content)
+    yield
+    kept.replace(path)
+
+
+class Test:
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.system = lab, lab.root / "system"
+        self.seen: set[str] = set()
+        self.a = a = lab.add_host("a", "eu", island="i", serves="p", publishes=["p"])
+        self.engine = lab.at_end.enter_context(socket.create_server((a.address, 18000), backlog=512))
+        a.set("gate", listen=f"{a.address}:18100", engine=f"{a.address}:18000", kind="vllm", health="0s")
+        a.set("monitor", listen=f"{a.address}:17700")
+        self.socket = f'--model-loader-extra-config {{"socket":"{a.sockets}/godwitd.sock"}}'
+        self.vllm = ("python3 /bin/vllm serve m --load_format=godwit -dp 1 "
+                     f"--worker-extension-cls godwit_engines.vllm_adapter.GodwitWorker {self.socket}")
+        for name, (well, _, _) in SYSTEM.items():
+            (self.system / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.system / name).write_text(well)
+        self.start_engine(self.vllm)
+        lab.start_first(a)
+        a.stop()
+        self.always = "daemon_down"
+
+    def start_engine(self, line: str) -> None:
+        (self.system / "proc/0077/cmdline").write_text(line.replace(" ", "\0") + "\0")
+
+    def examine(self, *args: str, **env: int) -> tuple[set[str], str]:
+        done = run([str(BUILD / "tests/probe/godwit"), "doctor", "--json", "--system", str(self.system),
+                    *(args or ["--config", str(self.a.conf)])], env=os.environ | {k: str(v) for k, v in env.items()})
+        found = [c for c in json.loads(done.stdout)["checks"] if c["level"] != "ok"]
+        assert all((c["area"], c["level"], c["remedy"]) == FINDINGS[c["code"]] for c in found), found
+        assert done.returncode == 4 * any(c["level"] == "error" for c in found), done
+        return {c["code"] for c in found}, done.stdout
+
+    def finds(self, codes: str, says: str = "", *args: str, **env: int) -> None:
+        """These and nothing else."""
+        found, text = self.examine(*args, **env)
+        assert found == set(f"{codes} {self.always}".split()) and says in text, f"{codes}, {says}: {text}"
+        self.seen |= found
+
+    def comes_to(self, code: str, says: str) -> None:
+        def there() -> bool:
+            found, text = self.examine()
+            return found == set(f"{code} {self.always}".split()) and says in text
+        self.lab.wait(f"{code}: {says}", 60, there, every=0.3)
+        self.seen |= set(code.split())
+
+    def with_keys(self, codes: str, says: str, section: str, **keys: object) -> None:
+        before = deepcopy(self.a.settings)
+        self.a.set(section, **{k: str(v) for k, v in keys.items()})
+        self.a.write_conf()
+        self.finds(codes, says)
+        self.a.settings = before
+        self.a.write_conf()
+
+    def machine(self) -> None:
+        self.finds("")
+        for name, (_, ill, codes) in SYSTEM.items():
+            with changed(self.system / name, ill):
+                self.finds(codes)
+        self.finds("clock_unsynchronised", UNSYNCHRONISED=1)
+        self.finds("clock_behind", AHEAD_S=-DAY_S)
+        self.finds("state_volatile", FS_TYPE=0x01021994)
+        self.finds("disk_full", FREE_MIB=1)
+        with (self.a.dir / "model.safetensors").open("wb") as f:
+            f.truncate(3 * 10**9)
+        self.with_keys("disk_low", "6.0 GB should be", "serve", checkpoint=self.a.dir)
+        self.with_keys("not_joined", "are free", "host", state=self.a.dir / "not/yet")
+        self.with_keys("not_joined state_unwritable", "Not a directory", "host", state=self.a.conf)
+        self.with_keys("config_bad", "limits.rate = fast", "limits", rate="fast")
+
+    def keys(self) -> None:
+        self.finds("certificate_ending key_ending", "key of p ends in 10.0 days", AHEAD_S=80 * DAY_S)
+        self.finds("certificate_ended key_ended", "root record ended 35.0 days ago", AHEAD_S=400 * DAY_S)
+        for name, content, code in (("member", None, "not_joined"), ("member", "x", "record_bad"), ("root", "x", "record_bad"),
+                                    ("host.key", None, "key_unusable")):
+            with changed(self.a.state / name, content):
+                self.finds(code)
+        for kind, section, key in (("host", "host", "identity"), ("release", "publish", "release_key"), ("admission", "trust", "admission_key")):
+            self.lab.tools.call("keygen", "--kind", kind, "-o", str(self.a.dir / kind))
+            self.with_keys("key_unknown", key, section, **{key: self.a.dir / kind})
+        self.with_keys("key_unknown", "release key of typo", "serve", policy="typo")
+        self.with_keys("certificate_differs", "host.region", "host", region="us")
+        self.with_keys("key_unusable", "no secret release key", "publish", release_key=self.a.dir / "host")
+        self.with_keys("key_unseen", "credential", "publish", release_key="/run/credentials/none.service/key")
+        (self.a.dir / "host").chmod(0o640)
+        self.with_keys("key_exposed", "publish.secret", "publish", secret=self.a.dir / "host")
+
+    def signer(self) -> None:
+        signer, at = Process("signer", self.lab.logs / "signer.log"), self.lab.root / "sign"
+        signer.start([self.lab.tools.godwit, "sign", "--key", str(self.lab.release_key), "--socket", str(at)])
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s:
+            self.lab.wait("the signer", 30, lambda: s.connect_ex(str(at)) == 0)
+        self.with_keys("", "key of p lasts 90", "publish", release_key=at)
+        signer.kill()
+        self.with_keys("key_unusable", "unreachable", "publish", release_key=at)
+
+    def ports(self) -> None:
+        with socket.create_server((self.a.address, BULK)):
+            self.finds("port_unusable", "network.bulk")
+        self.with_keys("port_unusable", "gate.listen", "gate", listen=f"{self.a.address}:{CONTROL}")
+        self.with_keys("port_unusable", "network.source", "network", source="192.0.2.99")
+        self.with_keys("not_dialable", "", "network", control="*:*", bulk="*:*")
+        # The daemon of another test may hold the default port and let it go at any time: so another key asks for it first.
+        self.a.set("monitor", listen="")
+        self.a.set("network", join="127.0.0.1:7600")
+        self.a.write_conf()
+        assert "monitor_taken" in self.examine()[0]
+        self.seen.add("monitor_taken")
+        del self.a.settings["network"]["join"]
+        self.a.set("monitor", listen=f"{self.a.address}:17700")
+        self.a.write_conf()
+
+    def engines(self) -> None:
+        for line, codes, says in (
+                ("less vllm.log", "engine_unseen", ""),
+                ("vllm serve m", "engine_flag_missing engine_socket", "--load-format=godwit"),
+                (f"{self.vllm} --data-parallel-size 2", "engine_flag_refused", "--data-parallel-size"),
+                (f"{self.vllm} --api-key x", "engine_key", ""),
+                ("python3 -m sglang.launch_server", "engine_flag_missing engine_kind", "socket"),
+                (f"sglang serve {self.socket} --enable-memory-saver", "engine_flag_refused engine_kind", "memory-saver"),
+                (self.vllm, "", "has the right flags")):
+            self.start_engine(line)
+            self.finds(codes, says)
+        self.with_keys("engine_unreachable", ":18001", "gate", engine=f"{self.a.address}:18001")
+
+    def odd_daemons(self) -> None:
+        """One that hangs up, and one that knows neither ctl_config nor any other host."""
+        def serve(replies: list[bytes]) -> None:
+            with server.accept()[0] as c:
+                while c.recv(4096) and replies:
+                    c.send(replies.pop(0))
+        self.always = ""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
+            server.bind(str(self.a.dir / "control.sock"))
+            server.listen()
+            for code, replies in (("daemon_silent", []), ("daemon_older", [pack([160, -46, ""]), pack([168, [], False])])):
+                threading.Thread(target=serve, args=[replies], daemon=True).start()
+                self.finds(code, "", "--config", str(self.a.conf), "--run", str(self.a.dir))
+
+    def running(self) -> None:
+        self.a.start()
+        self.finds("host_troubled", "no engine", "--run", str(self.a.sockets))
+        self.with_keys("host_troubled config_not_loaded", "limits.rate", "limits", rate="1G")
+        self.a.stop()
+        self.a.serves = ""
+        del self.a.settings["gate"]
+        self.a.start()
+        self.finds("", "in force")
+        text = self.lab.tools.call("doctor", "--run", str(self.a.sockets), ok=(0, 4))  # on the machine as it is
+        assert {area for area, _, _ in FINDINGS.values()} <= {line.split()[1] for line in text.splitlines()}, text
+        print(text)
+
+    def again(self, h: Host, **network: str) -> None:
+        h.stop()
+        h.settings["network"] = network
+        h.start()
+
+    def regions(self) -> None:
+        b, c = self.lab.add_host("b", "us"), self.lab.add_host("c", "us")
+        self.lab.join(b, self.a)
+        self.comes_to("", "us: 1 of 1 hosts answer")
+        self.again(b, bulk_any=f"{b.address}:9")
+        self.comes_to("bulk_blocked", f"{b.address}:9")
+        self.again(b, control_any=f"{b.address}:9")
+        self.comes_to("control_blocked", f"{b.address}:9")
+        self.lab.tools.godwitd, b.before = str(BUILD / "tests/probe/godwitd"), ["env", "AHEAD_S=30"]
+        self.again(b, control="*:*", bulk="*:*")
+        self.comes_to("clock_differs", "0 of 0 dialled")
+        self.a.stop()
+        self.finds("daemon_down region_untried")
+        self.a.start()
+        b.kill()
+        self.lab.join(c, self.a)
+        self.comes_to("hosts_silent", "us: 1 of 2")
+        self.a.stop()
+        self.finds("daemon_down", "us: 1 of 1 hosts dialled")
+        c.kill()
+        self.finds("daemon_down region_unreachable", c.address)
+
+    def notices(self) -> None:
+        """What the mesh was told counts, not only what was installed."""
+        self.a.start()
+        self.lab.tools.call("mesh", "rotate", str(self.lab.mesh), "--root-ttl", "500d")
+        self.lab.tools.call("mesh", "spread", str(self.lab.mesh / "root.v2"), "--run", str(self.a.sockets))
+        self.lab.tools.call("mesh", "revoke", "c", "--dir", str(self.lab.mesh), "--run", str(self.a.sockets))
+        self.a.stop()
+        c = self.lab.hosts[-1]
+        shutil.copy(self.a.state / "notices", c.state)
+        found, text = self.examine("--config", str(c.conf))
+        assert "revoked" in found and "root record lasts 500" in text, text
+        self.seen.add("revoked")
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu", "us"], ["p"]) as lab:
+        t = Test(lab)
+        for story in (t.machine, t.keys, t.signer, t.ports, t.engines, t.odd_daemons, t.running, t.regions, t.notices):
+            story()
+    assert t.seen == set(FINDINGS), f"never provoked: {set(FINDINGS) - t.seen}"
+    print(f"{len(FINDINGS)} findings")
+
+
+main(test)

@@ -1,0 +1,181 @@
+/* How vLLM and SGLang were started, by their command lines; contrib/engines/README says why each flag matters. */
+#include <string.h>
+
+#include "base/publish.h"
+#include "tools/doctor.h"
+
+/* What the adapters refuse, unless it has the usual value. */
+static const struct {
+	const char *kind, *flag, *usual;
+} refused[] = {
+	{"vllm", "--enable-sleep-mode", NULL},
+	{"vllm", "--data-parallel-size", "1"},
+	{"vllm", "-dp", "1"},
+	{"vllm", "--enable-eplb", NULL},
+	{"vllm", "--enable-lora", NULL},
+	{"vllm", "--offload-backend", "auto"},
+	{"sglang", "--enable-memory-saver", NULL},
+	{"sglang", "--data-parallel-size", "1"},
+	{"sglang", "--dp-size", "1"},
+	{"sglang", "--dp", "1"},
+	{"sglang", "--pipeline-parallel-size", "1"},
+	{"sglang", "--pp-size", "1"},
+	{"sglang", "--enable-dp-attention", NULL},
+	{"sglang", "--enable-eplb", NULL},
+	{"sglang", "--enable-lora", NULL},
+	{"sglang", "--lora-paths", NULL},
+	{"sglang", "--init-expert-location", "trivial"},
+	{"sglang", "--ep-num-redundant-experts", "0"},
+	{"sglang", "--speculative-algorithm", NULL},
+	{"sglang", "--disaggregation-mode", "null"},
+	{"sglang", "--cpu-offload-gb", "0"},
+	{"sglang", "--offload-group-size", "-1"},
+	{"sglang", "--weight-cache-mode", "off"},
+};
+
+/* Each ends with a NUL. */
+struct words {
+	char p[128 << 10];
+	size_t n;
+};
+
+struct engine {
+	struct doctor *d;
+	const char *kind, *pid;
+	struct words argv, env;
+};
+
+/* Of "NAME=VALUE" or "NAME VALUE", the last; NULL where NAME is not there. Flags may be spelled with '_'. */
+static const char *value_of(const struct words *w, const char *name)
+{
+	const char *found = NULL;
+
+	for (const char *p = w->p; p < w->p + w->n; p += strlen(p) + 1) {
+		size_t i = 0;
+
+		while (name[i] && (p[i] == name[i] || (p[i] == '_' && name[i] == '-')))
+			i++;
+		if (!name[i] && (!p[i] || p[i] == '='))
+			found = p + i < w->p + w->n ? p + i + 1 : "";
+	}
+	return found;
+}
+
+static const char *kind_of(const struct words *w)
+{
+	const char *before = "";
+
+	for (const char *p = w->p; p < w->p + w->n; before = gw_path_base(p), p += strlen(p) + 1) {
+		int module = !strcmp(before, "-m"), serve = !strcmp(p, "serve");
+
+		if ((serve && !strcmp(before, "vllm")) || (module && !strncmp(p, "vllm.entrypoints.", 17)))
+			return "vllm";
+		if ((serve && !strcmp(before, "sglang")) || (module && !strcmp(p, "sglang.launch_server")))
+			return "sglang";
+	}
+	return NULL;
+}
+
+static void need(const struct engine *e, const struct words *w, const char *name, const char *value)
+{
+	const char *has = value_of(w, name);
+
+	if (w->n && (!has || strcmp(has, value)))
+		doctor_found(e->d, FINDING_engine_flag_missing, "%s, process %s, lacks %s=%s", e->kind, e->pid, name,
+			     value);
+}
+
+static void check_socket(const struct engine *e)
+{
+	const char *text = value_of(&e->argv, "--model-loader-extra-config");
+	json_t *extra = text ? json_loads(text, 0, NULL) : NULL;
+	const char *named = json_string_value(json_object_get(extra, "socket"));
+	char ours[PATH_MAX];
+
+	(void)snprintf(ours, sizeof ours, "%s/godwitd.sock", e->d->cfg.host_run);
+	if (!named && !strcmp(e->kind, "sglang"))
+		doctor_found(e->d, FINDING_engine_flag_missing,
+			     "sglang, process %s, lacks \"socket\" in --model-loader-extra-config", e->pid);
+	else if (strcmp(named ? named : CONTROL_RUN_DEFAULT "/godwitd.sock", ours))
+		doctor_found(e->d, FINDING_engine_socket, "%s, process %s, names another socket than this daemon's",
+			     e->kind, e->pid);
+	json_decref(extra);
+}
+
+static void check_flags(const struct engine *e)
+{
+	if (!strcmp(e->kind, "vllm")) {
+		need(e, &e->argv, "--load-format", "godwit");
+		need(e, &e->argv, "--worker-extension-cls", "godwit_engines.vllm_adapter.GodwitWorker");
+		need(e, &e->env, "VLLM_SERVER_DEV_MODE", "1");
+	}
+	for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++) {
+		const char *has = strcmp(refused[i].kind, e->kind) ? NULL : value_of(&e->argv, refused[i].flag);
+
+		if (has && (!refused[i].usual || strcmp(has, refused[i].usual)))
+			doctor_found(e->d, FINDING_engine_flag_refused,
+				     "%s, process %s, is not patched in place with %s", e->kind, e->pid,
+				     refused[i].flag);
+	}
+}
+
+static void check_gate(const struct engine *e)
+{
+	if (strcmp(e->d->cfg.gate_kind, e->kind))
+		doctor_found(e->d, FINDING_engine_kind, "process %s is %s, but gate.kind is %s", e->pid, e->kind,
+			     e->d->cfg.gate_kind);
+	if (value_of(&e->argv, "--api-key") || value_of(&e->env, "VLLM_API_KEY"))
+		doctor_found(e->d, FINDING_engine_key, "%s, process %s, asks for an API key", e->kind, e->pid);
+}
+
+static int look_at(void *ctx, const char *pid)
+{
+	struct engine *e = ctx;
+	size_t before = json_array_size(e->d->checks);
+
+	if (pid[strspn(pid, "0123456789")])
+		return 0;
+	e->pid = pid;
+	e->argv.n = doctor_system_file(e->d, e->argv.p, sizeof e->argv.p, "proc/%s/cmdline", pid);
+	if (!(e->kind = kind_of(&e->argv)))
+		return 0;
+	e->env.n = doctor_system_file(e->d, e->env.p, sizeof e->env.p, "proc/%s/environ", pid);
+	check_flags(e);
+	check_socket(e);
+	if (e->d->cfg.gate_listen[0])
+		check_gate(e);
+	if (json_array_size(e->d->checks) == before)
+		doctor_fine(e->d, "%s, process %s, has the right flags", e->kind, pid);
+	return 0;
+}
+
+static void check_servers(struct doctor *d)
+{
+	struct knock knocks[GW_CONFIG_GATES_MAX] = {0};
+	struct gw_config_gates gates;
+
+	(void)gw_config_gates(&gates, &d->cfg, NULL);
+	for (uint32_t i = 0; i < gates.n; i++)
+		memcpy(knocks[i].address, gates.engine[i], sizeof gates.engine[i]);
+	doctor_knock(knocks, gates.n, "");
+	for (uint32_t i = 0; i < gates.n; i++)
+		if (!knocks[i].open)
+			doctor_found(d, FINDING_engine_unreachable, "nothing listens at %s", gates.engine[i]);
+}
+
+void doctor_engines(struct doctor *d)
+{
+	size_t before = json_array_size(d->checks);
+	struct engine e = {.d = d};
+	char proc[PATH_MAX];
+
+	if (!d->cfg.serve_policy[0] && !d->alone) {
+		doctor_fine(d, "this host serves no policy");
+		return;
+	}
+	(void)snprintf(proc, sizeof proc, "%s/proc", arg_flag(d->a, "system") ? arg_value(d->a, "system") : "");
+	(void)gw_fs_list(d->a->fs, proc, look_at, &e);
+	if (json_array_size(d->checks) == before)
+		doctor_found(d, FINDING_engine_unseen, "no server of vLLM or SGLang is seen, so no flags were checked");
+	check_servers(d);
+}

@@ -1,0 +1,169 @@
+/* Whether this host can listen where it is to, and whether others listen. */
+#include <errno.h>
+#include <poll.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "io/os/clock.h"
+#include "io/os/stream.h"
+#include "tools/doctor.h"
+
+enum { KNOCK_MS = 3000 };
+
+/* Also with ZeroMQ's * for any address or port. */
+static int resolve(struct gw_stream_address *a, const char *text)
+{
+	char plain[GW_CONFIG_TEXT_MAX + 16];
+	int n = snprintf(plain, sizeof plain, "%s%.180s", text[0] == '*' ? "0.0.0.0" : "", text + (text[0] == '*'));
+
+	if (n > 0 && plain[n - 1] == '*')
+		plain[n - 1] = '0';
+	return gw_stream_address_of(a, plain, NULL);
+}
+
+static int resolve_source(struct gw_stream_address *a, const char *source)
+{
+	char text[GW_CONFIG_TEXT_MAX + 2];
+
+	(void)snprintf(text, sizeof text, "%s:0", source);
+	return resolve(a, text);
+}
+
+/* A socket that is connecting, or -1. */
+static int dial(const char *address, const char *source)
+{
+	struct gw_stream_address to, from;
+	int fd = resolve(&to, address) ? -1 : socket(to.at.ss_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+
+	if (fd < 0)
+		return -1;
+	if (!resolve_source(&from, source))
+		(void)bind(fd, (const struct sockaddr *)&from.at, from.n); /* doctor_ports says so where it cannot be */
+	if (!connect(fd, (const struct sockaddr *)&to.at, to.n) || errno == EINPROGRESS)
+		return fd;
+	(void)close(fd);
+	return -1;
+}
+
+static int becomes(int fd, short event, uint64_t until_ns)
+{
+	struct pollfd p = {.fd = fd, .events = event};
+	uint64_t now = gw_clock_mono_ns();
+
+	return fd >= 0 && poll(&p, 1, now < until_ns ? (int)((until_ns - now) / 1000000) : 0) == 1 &&
+	       p.revents == event;
+}
+
+static uint64_t deadline(void)
+{
+	return gw_clock_mono_ns() + KNOCK_MS * 1000000ull;
+}
+
+void doctor_knock(struct knock *v, size_t n, const char *source)
+{
+	struct pollfd p[KNOCKS_MAX];
+	size_t left = 0;
+
+	for (size_t i = 0; i < n; i++) {
+		p[i] = (struct pollfd){.fd = dial(v[i].address, source), .events = POLLOUT};
+		left += p[i].fd >= 0;
+	}
+	for (uint64_t until_ns = deadline(); left;) {
+		int late = gw_clock_mono_ns() > until_ns;
+
+		(void)poll(p, n, 100);
+		for (size_t i = 0; i < n; i++) {
+			if (p[i].fd < 0 || (!p[i].revents && !late))
+				continue;
+			v[i].open = p[i].revents == POLLOUT;
+			(void)close(p[i].fd);
+			p[i].fd = -1;
+			left--;
+		}
+	}
+}
+
+/* --- this host's --- */
+
+/* A listening socket, or -1. */
+static int try_port(struct doctor *d, enum finding f, const char *key, const char *address)
+{
+	struct gw_stream_address a;
+	struct gw_diag why = {""};
+	int fd = -1;
+
+	if (!address[0] || !strncmp(address, "unix:", 5))
+		return -1;
+	if (resolve(&a, address))
+		doctor_found(d, f, "%s: no such address", key);
+	else if (gw_stream_listen(&fd, &a, &why))
+		doctor_found(d, f, "%s = %s: %s", key, address, why.text);
+	return fd;
+}
+
+/* All are held until the last is tried, since two keys may name one port. Only the default monitor may be missing. */
+static void try_ports(struct doctor *d)
+{
+	const struct gw_config *c = &d->cfg;
+	int usual = !strcmp(c->monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
+	int fds[5 + GW_CONFIG_GATES_MAX], n = 0;
+	struct gw_config_gates gates;
+
+	fds[n++] = try_port(d, FINDING_port_unusable, "network.control", c->network_control);
+	fds[n++] = try_port(d, FINDING_port_unusable, "network.bulk", c->network_bulk);
+	fds[n++] = try_port(d, FINDING_port_unusable, "network.join", c->network_join);
+	fds[n++] = try_port(d, FINDING_port_unusable, "publish.listen", c->publish_listen);
+	fds[n++] =
+		try_port(d, usual ? FINDING_monitor_taken : FINDING_port_unusable, "monitor.listen", c->monitor_listen);
+	(void)gw_config_gates(&gates, c, NULL);
+	for (uint32_t i = 0; i < gates.n; i++)
+		fds[n++] = try_port(d, FINDING_port_unusable, "gate.listen", gates.listen[i]);
+	while (n--)
+		if (fds[n] >= 0)
+			(void)close(fds[n]);
+}
+
+/* Whether the metrics there are this host's. */
+static int has_monitor(const struct doctor *d)
+{
+	static const char request[] = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+	int fd = dial(d->cfg.monitor_listen, "");
+	uint64_t until_ns = deadline();
+	ssize_t n = becomes(fd, POLLOUT, until_ns) ? write(fd, request, strlen(request)) : 0;
+	char reply[4096] = "", label[96];
+
+	for (size_t at = 0; n > 0 && at < sizeof reply - 1 && becomes(fd, POLLIN, until_ns); at += (size_t)n)
+		n = read(fd, reply + at, sizeof reply - 1 - at);
+	if (fd >= 0)
+		(void)close(fd);
+	(void)snprintf(label, sizeof label, "{host=\"%s\"", d->member.name);
+	return strstr(reply, label) != NULL;
+}
+
+static void check_own_addresses(struct doctor *d)
+{
+	const struct gw_config *c = &d->cfg;
+	struct gw_stream_address a;
+	int fd = -1;
+
+	if (c->network_source[0] && (resolve_source(&a, c->network_source) || gw_stream_listen(&fd, &a, NULL)))
+		doctor_found(d, FINDING_port_unusable, "network.source is no address of this host");
+	if (fd >= 0)
+		(void)close(fd);
+	if (!c->network_control_region[0] && !c->network_control_any[0] && gw_config_is_wildcard(c->network_control))
+		doctor_found(d, FINDING_not_dialable, "this host tells others no address");
+}
+
+void doctor_ports(struct doctor *d)
+{
+	int usual = !strcmp(d->cfg.monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
+	size_t before = json_array_size(d->checks);
+
+	if (!d->runs)
+		try_ports(d);
+	else if (usual && d->answers && d->member.name[0] && !has_monitor(d))
+		doctor_found(d, FINDING_monitor_taken, "this daemon's metrics are not at %s", d->cfg.monitor_listen);
+	check_own_addresses(d);
+	if (json_array_size(d->checks) == before)
+		doctor_fine(d, d->runs ? "the daemon holds them" : "all are free");
+}

@@ -1,0 +1,231 @@
+/* Clock, disk, memory and the kernel's limits. */
+#include <errno.h>
+#include <glob.h>
+#include <libgen.h>
+#include <linux/magic.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/statfs.h>
+#include <sys/timex.h>
+#include <unistd.h>
+
+#include "base/num.h"
+#include "tools/doctor.h"
+#include "trust/freshness.h"
+
+enum {
+	FULL_BYTES = 64 << 20,
+	LOW_BYTES = 1 << 30, /* where no model is known */
+	IDLE_BYTES = 64 << 20,
+	LOCKED_BYTES = 64 << 10,
+	WINDOWS_BYTES = 12500000, /* 1 Gb/s over 100 ms */
+	MESH_FILES = 1024,
+	BACKLOG = 1024,
+};
+
+size_t doctor_system_file(const struct doctor *d, char *out, size_t cap, const char *fmt, ...)
+{
+	char path[PATH_MAX];
+	size_t at = (size_t)snprintf(path, sizeof path, "%.1024s/",
+				     arg_flag(d->a, "system") ? arg_value(d->a, "system") : ""),
+	       n = 0;
+	va_list ap;
+	FILE *f;
+
+	va_start(ap, fmt);
+	(void)vsnprintf(path + at, sizeof path - at, fmt, ap);
+	va_end(ap);
+	f = fopen(path, "re");
+	if (f) {
+		n = fread(out, 1, cap - 1, f);
+		(void)fclose(f);
+	}
+	out[n] = 0;
+	return n;
+}
+
+/* The number after `label` and so many other words; UINT64_MAX where there is none, as for "unlimited". */
+static uint64_t number(const char *text, const char *label, int skip)
+{
+	const char *p = strstr(text, label);
+
+	if (!p)
+		return UINT64_MAX;
+	for (p += strlen(label); p += strspn(p, " \t"), skip--;)
+		p += strcspn(p, " \t");
+	return *p >= '0' && *p <= '9' ? strtoull(p, NULL, 10) : UINT64_MAX;
+}
+
+static uint64_t sysctl(const struct doctor *d, const char *group, const char *name, int skip)
+{
+	char text[128];
+
+	(void)doctor_system_file(d, text, sizeof text, "proc/sys/net/%s/%s", group, name);
+	return number(text, "", skip);
+}
+
+/* The daemon's; without one, what a daemon started from here would inherit. */
+static void process_file(const struct doctor *d, char *out, size_t cap, const char *name)
+{
+	if (!doctor_system_file(d, out, cap, "proc/%ld/%s", d->pid, name))
+		(void)doctor_system_file(d, out, cap, "proc/self/%s", name);
+}
+
+static uint64_t gate_count(const struct doctor *d)
+{
+	struct gw_config_gates gates;
+
+	return gw_config_gates(&gates, &d->cfg, NULL) ? 0 : gates.n;
+}
+
+void doctor_clock(struct doctor *d)
+{
+	uint64_t past_ns = gw_max_u64(d->root.created_ns, d->member.delegation.created_ns);
+	struct timex t = {0};
+	int state = adjtimex(&t);
+
+	if (past_ns > d->now_ns + GW_CLOCK_SKEW_NS)
+		doctor_found(d, FINDING_clock_behind,
+			     "by this clock, this host's records were signed %.0f s in the future",
+			     (double)(past_ns - d->now_ns) / 1e9);
+	else if (state < 0 || state == TIME_ERROR)
+		doctor_found(d, FINDING_clock_unsynchronised, "the kernel does not report the clock as synchronised");
+	else
+		doctor_fine(d, "synchronised to within %ld ms", (long)t.maxerror / 1000);
+}
+
+/* --- disk --- */
+
+static uint64_t bytes_of(const char *folder, const char *below)
+{
+	char pattern[PATH_MAX];
+	uint64_t bytes = 0;
+	struct stat st;
+	glob_t g;
+
+	(void)snprintf(pattern, sizeof pattern, "%s/%s*.safetensors", folder, below);
+	if (!folder[0] || glob(pattern, GLOB_NOSORT, NULL, &g))
+		return 0;
+	for (size_t i = 0; i < g.gl_pathc; i++)
+		bytes += stat(g.gl_pathv[i], &st) ? 0 : (uint64_t)st.st_size;
+	globfree(&g);
+	return bytes;
+}
+
+static void check_room(struct doctor *d, uint64_t free_bytes)
+{
+	uint64_t model =
+		gw_max_u64(bytes_of(d->state, "checkpoints/*/CURRENT/"), bytes_of(d->cfg.serve_checkpoint, ""));
+	uint64_t wanted = gw_max_u64(2 * model, LOW_BYTES);
+	char have[32], want[32];
+
+	(void)human_bytes(have, free_bytes);
+	if (free_bytes < wanted)
+		doctor_found(d, free_bytes < FULL_BYTES ? FINDING_disk_full : FINDING_disk_low,
+			     "%s are free for host.state, and %s should be", have, human_bytes(want, wanted));
+	else
+		doctor_fine(d, "%s are free for host.state", have);
+}
+
+void doctor_disk(struct doctor *d)
+{
+	char path[PATH_MAX], *at = path;
+	struct statfs fs;
+
+	(void)snprintf(path, sizeof path, "%s/", d->state);
+	while (at == path && access(at, F_OK) && errno == ENOENT) /* the daemon would make it */
+		at = dirname(at);
+	if (access(at, W_OK | X_OK) || statfs(at, &fs)) {
+		doctor_found(d, FINDING_state_unwritable, "host.state: %s", strerror(errno));
+		return;
+	}
+	if (fs.f_type == TMPFS_MAGIC)
+		doctor_found(d, FINDING_state_volatile, "host.state is on a tmpfs");
+	check_room(d, (uint64_t)fs.f_bavail * (uint64_t)fs.f_bsize);
+}
+
+/* --- memory --- */
+
+/* The least memory.max of its control group (version 2) and those above. */
+static uint64_t group_limit(const struct doctor *d)
+{
+	char text[2048], max[32], *group, *end;
+	uint64_t least = UINT64_MAX;
+
+	process_file(d, text, sizeof text, "cgroup");
+	group = strstr(text, "0::/");
+	for (end = group ? strchr(group, '\n') : NULL; end; end = strrchr(group, '/')) {
+		*end = 0;
+		(void)doctor_system_file(d, max, sizeof max, "sys/fs/cgroup%s/memory.max", group + 3);
+		least = gw_min_u64(least, number(max, "", 0));
+	}
+	return least;
+}
+
+void doctor_memory(struct doctor *d)
+{
+	uint64_t wanted = IDLE_BYTES + d->cfg.limits_memory + gate_count(d) * d->cfg.gate_body_budget;
+	uint64_t limit = group_limit(d), kib;
+	char text[1024], have[32], want[32];
+
+	(void)doctor_system_file(d, text, sizeof text, "proc/meminfo");
+	kib = number(text, "MemAvailable:", 0);
+	(void)human_bytes(want, wanted);
+	if (limit < wanted)
+		doctor_found(d, FINDING_memory_low, "the daemon's budgets are %s, and its control group allows %s",
+			     want, human_bytes(have, limit));
+	else if (kib == UINT64_MAX)
+		doctor_found(d, FINDING_system_unseen, "/proc/meminfo cannot be read");
+	else if (kib < wanted / 1024)
+		doctor_found(d, FINDING_memory_low, "the daemon's budgets are %s, and %s are available", want,
+			     human_bytes(have, kib * 1024));
+	else
+		doctor_fine(d, "the daemon's budgets are %s, and %s are available", want,
+			    human_bytes(have, gw_min_u64(limit, kib * 1024)));
+}
+
+/* --- the kernel --- */
+
+static void check_limits(struct doctor *d)
+{
+	/* A request takes two, and gates leave a quarter of all to the mesh. */
+	uint64_t wanted = MESH_FILES + gate_count(d) * d->cfg.gate_requests * 2 * 4 / 3, files;
+	char text[4096];
+
+	process_file(d, text, sizeof text, "limits");
+	files = number(text, "Max open files", 1); /* the daemon raises the soft limit */
+	if (!text[0])
+		doctor_found(d, FINDING_system_unseen, "the limits of the process cannot be read");
+	else if (files < wanted)
+		doctor_found(d, FINDING_files_limited, "%llu files may be open, and %llu may be needed",
+			     (unsigned long long)files, (unsigned long long)wanted);
+	else
+		doctor_fine(d, "%llu files may be open", (unsigned long long)files);
+	if (number(text, "Max locked memory", 0) < LOCKED_BYTES)
+		doctor_found(d, FINDING_locking_limited, "too little memory may be locked for the keys");
+}
+
+static void check_window(struct doctor *d, const char *name)
+{
+	uint64_t bytes = sysctl(d, "ipv4", name, 2), links = d->cfg.network_border_connections;
+	char rate[32];
+
+	if (bytes == UINT64_MAX)
+		doctor_found(d, FINDING_system_unseen, "net.ipv4.%s cannot be read", name);
+	else if (bytes < WINDOWS_BYTES / links)
+		doctor_found(d, FINDING_window_small, "net.ipv4.%s allows at most %s a second with a host 100 ms away",
+			     name, human_bytes(rate, bytes * links * 10));
+}
+
+void doctor_kernel(struct doctor *d)
+{
+	check_limits(d);
+	check_window(d, "tcp_rmem");
+	check_window(d, "tcp_wmem");
+	if (gate_count(d) && sysctl(d, "core", "somaxconn", 0) < BACKLOG)
+		doctor_found(d, FINDING_backlog_short, "fewer than %d connections may wait at a gate", BACKLOG);
+	if (sysctl(d, "ipv4", "tcp_slow_start_after_idle", 0) == 1)
+		doctor_found(d, FINDING_slow_start, "links that were idle between two versions start slowly again");
+}
