@@ -107,7 +107,7 @@ static void hook_changed(void *ctx)
 	struct gw_attach_status st;
 
 	gw_attach_status(e->attach, &st);
-	e->proven.holds &= st.state != GW_ENGINE_DETACHED && st.state != GW_ENGINE_POISONED;
+	gw_island_note_state(e, st.state);
 	gw_island_report(e->island);
 	if (st.state == GW_ENGINE_DETACHED)
 		gw_island_over(e, GW_ECLOSED);

@@ -40,6 +40,7 @@ struct gw_island_engine {
 	uint8_t next_run[GW_RUN_BYTES];
 	int early;               /* others of the island do not have that yet: requests go on as if it were not here */
 	int go;                  /* it may compute as soon as its gate is ready for that */
+	int poisoned;            /* also while it is being cured */
 	struct {
 		uint8_t run[GW_RUN_BYTES];
 		uint64_t version, commits;
@@ -114,6 +115,7 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 void gw_island_scrubbed(struct gw_island_engine *e, int err);
 
 /* island_report.c: for the ledger */
+void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state);
 void gw_island_note_staged(struct gw_island_engine *e, uint64_t version);
 void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes);
 void gw_island_note_failed(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,

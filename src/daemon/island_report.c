@@ -34,7 +34,7 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 	struct gw_attach_status st;
 
 	gw_attach_status(e->attach, &st);
-	if (!all->error[0] || st.state == GW_ENGINE_POISONED)
+	if (!all->error[0] || e->poisoned)
 		(void)gw_utf8_clean(all->error, sizeof all->error, st.last_error);
 	if (!st.ranks)
 		return;
@@ -44,8 +44,21 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 		all->s.staged = (int64_t)st.staged;
 	all->s.last_apply_ns = gw_max_u64(all->s.last_apply_ns, st.last_apply_ns);
 	all->s.last_pause_ns = gw_max_u64(all->s.last_pause_ns, st.last_pause_ns);
-	all->poisoned |= st.state == GW_ENGINE_POISONED;
+	all->poisoned |= e->poisoned;
 	all->loads |= e->load != GW_VERSION_NONE;
+}
+
+static int any_silent(const struct gw_gates *gates)
+{
+	struct gw_admit_view v;
+	struct gw_gate *g;
+
+	for (uint32_t k = 0; (g = gw_gates_at(gates, k)); k++) {
+		gw_gate_view(g, &v);
+		if (!v.serves && v.why == GW_REFUSE_DOWN && v.down == GW_DOWN_SILENT)
+			return 1;
+	}
+	return 0;
 }
 
 static enum gw_trouble trouble_of(const struct gw_island *i, const struct engines *all, int adapter_refused)
@@ -56,6 +69,8 @@ static enum gw_trouble trouble_of(const struct gw_island *i, const struct engine
 		return GW_TROUBLE_RELOADS;
 	if (!all->s.ranks && i->had_engine && !i->core->draining)
 		return GW_TROUBLE_ENGINE_GONE;
+	if (any_silent(i->gates))
+		return GW_TROUBLE_ENGINE_SILENT;
 	if (all->error[0])
 		return GW_TROUBLE_FAILED;
 	if (adapter_refused)
@@ -126,6 +141,14 @@ static void noted(struct gw_island *i)
 	gw_history_look(i->core->history);
 }
 
+void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state)
+{
+	if (state != GW_ENGINE_DETACHED && state != GW_ENGINE_POISONED)
+		return;
+	e->proven.holds = 0;
+	e->poisoned = state == GW_ENGINE_POISONED;
+}
+
 void gw_island_note_staged(struct gw_island_engine *e, uint64_t version)
 {
 	struct gw_island *i = e->island;
@@ -153,6 +176,7 @@ void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_
 	memcpy(e->proven.run, run, GW_RUN_BYTES);
 	e->proven.version = version;
 	e->proven.commits = st.commits;
+	e->poisoned = 0;
 	e->proven.holds = i->had_engine = 1;
 	noted(i);
 }

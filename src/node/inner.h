@@ -10,6 +10,7 @@
 enum {
 	HEALTH_KEY = 1,	   /* low part of the timer's key */
 	RATE_SECONDS = 10,
+	EARLY_OBJECTS = 8,
 };
 
 /* Which machines have asked for the link to a host: a bit each, by enum gw_machine. */
@@ -47,6 +48,12 @@ struct gw_gatherer {
 	uint64_t merit, asked_ns, rtt_ns;
 };
 
+/* What has crossed a border ahead of its manifest. */
+struct gw_early {
+	struct gw_digest object;
+	uint64_t bytes;
+};
+
 struct gw_second {
 	uint64_t number;
 	struct gw_node_traffic traffic;
@@ -78,6 +85,8 @@ struct gw_node {
 	struct gw_waits waits[GW_BOARD_POLICIES_MAX];
 	uint64_t stall_ns, started_wall_ns;
 	struct gw_ledger ledger;
+	struct gw_early early[EARLY_OBJECTS];
+	size_t early_at;
 	int state_err, disk_err; /* as the owner reports; of this object: */
 	struct gw_digest disk_object;
 	struct gw_query *queries[GW_NODE_QUERIES_MAX];

@@ -53,16 +53,32 @@ static struct gw_ledger_entry *entry_of(const struct gw_node *n, const struct gw
 }
 
 /* Not a change that is worth writing down by itself. */
+static void count_border(struct gw_ledger_entry *e, const struct gw_manifest *m, uint64_t bytes)
+{
+	if (e)
+		*(m->created_ns == e->is.published_ns ? &e->is.border_bytes : &e->is.catch_up_bytes) += bytes;
+}
+
+static struct gw_early *early_of(struct gw_node *n, const struct gw_digest *id)
+{
+	for (size_t i = 0; i < EARLY_OBJECTS; i++)
+		if (!memcmp(&n->early[i].object, id, sizeof *id))
+			return &n->early[i];
+	return NULL;
+}
+
 static void crossed(struct gw_node *n, const struct gw_m_block *b)
 {
+	struct gw_early fresh = {.bytes = b->data.n}, *early;
 	const struct gw_manifest *m;
-	struct gw_ledger_entry *e;
-	struct gw_digest id;
 
-	memcpy(id.b, b->object, sizeof id.b);
-	m = gw_board_manifest(n->board, &id, NULL);
-	if ((e = entry_of(n, m)))
-		*(m->created_ns == e->is.published_ns ? &e->is.border_bytes : &e->is.catch_up_bytes) += b->data.n;
+	memcpy(fresh.object.b, b->object, sizeof b->object);
+	if ((m = gw_board_manifest(n->board, &fresh.object, NULL)))
+		count_border(entry_of(n, m), m, b->data.n);
+	else if ((early = early_of(n, &fresh.object)))
+		early->bytes += b->data.n;
+	else
+		n->early[n->early_at++ % EARLY_OBJECTS] = fresh;
 }
 
 static void received(struct gw_node *n, const struct gw_event *ev)
@@ -94,12 +110,17 @@ static void sent(struct gw_node *n, const struct gw_event *ev)
 static void heard(struct gw_node *n, const struct gw_event *ev)
 {
 	const struct gw_manifest *m = ev->manifest;
+	struct gw_early *early = early_of(n, &m->id);
 	int here = ev->host == GW_HOST_SELF;
 	struct gw_ledger_entry *e;
 
 	if (here && (!n->publishes[0] || m->created_ns < n->started_wall_ns || entry_of(n, m)))
 		return;
 	e = gw_ledger_open(&n->ledger, m);
+	if (early) {
+		count_border(e, m, early->bytes);
+		early->bytes = 0;
+	}
 	if (e && here)
 		e->is.published_here = 1;
 	else if (e && !e->is.published_here)

@@ -41,7 +41,7 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return GW_TROUBLE_CONTRADICTED;
 	if ((stalled = stall(n, i, p, words)))
 		return stalled;
-	if (said == GW_TROUBLE_FAILED || said == GW_TROUBLE_ENGINE_GONE || said == GW_TROUBLE_ADAPTER)
+	if (gw_trouble_is_unhealthy(said))
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;

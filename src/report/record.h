@@ -26,6 +26,9 @@ enum gw_trouble {
 	GW_TROUBLES
 };
 
+/* Else it is only worth a note. */
+int gw_trouble_is_unhealthy(enum gw_trouble t);
+
 enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED };
 
 static inline struct gw_text gw_text_of(const char *s)

@@ -18,6 +18,11 @@ static const struct {
 #undef GW_TROUBLE
 };
 
+int gw_trouble_is_unhealthy(enum gw_trouble t)
+{
+	return t >= GW_TROUBLES || troubles[t].unhealthy;
+}
+
 /* --- a host --- */
 
 /* An older daemon names none, and a later one may know more. */
@@ -282,6 +287,16 @@ static void put_head(struct gw_wr *w, const struct gw_report *r, int64_t head)
 	gw_out_end(w, "}");
 }
 
+/* In another run the same number is another version. */
+static void keep_to_run(struct gw_r_host_status *h, const struct gw_report *r)
+{
+	if (!memcmp(h->run, r->policy.run, sizeof h->run))
+		return;
+	h->served = h->staged = h->fetched = -1;
+	if (r->policy.policy.n && h->head >= 0 && !troubles[trouble_of(h)].unhealthy)
+		h->trouble = GW_TROUBLE_OTHER_RUN;
+}
+
 int gw_report_health(const struct gw_report *r, struct gw_wr *w)
 {
 	int64_t head = r->policy.policy.n ? (int64_t)r->policy.newest : -1;
@@ -292,8 +307,7 @@ int gw_report_health(const struct gw_report *r, struct gw_wr *w)
 	if (!v)
 		return GW_ENOMEM;
 	for (size_t i = 0; i < n; i++)
-		if (memcmp(v[i].run, r->policy.run, sizeof v->run)) /* the same number is another version there */
-			v[i].served = v[i].staged = v[i].fetched = -1;
+		keep_to_run(&v[i], r);
 	gw_report_begin(r, w);
 	put_head(w, r, head);
 	s = put_summary(w, v, n, head);

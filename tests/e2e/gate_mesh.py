@@ -41,6 +41,16 @@ def engine_dies(w: Whole) -> None:
     catches_up(w)
 
 
+def health_tells_of_an_unwell_engine(w: Whole) -> None:
+    """It is attached and holds the newest version, but serves nothing."""
+    w.engine.tell("route /health 503")
+    w.lab.wait("the gate closes", 30, lambda: not w.is_open())
+    assert "engine_silent" in w.lab.tools.call("health", "--run", str(w.host.sockets), ok=(4,))
+    w.engine.tell("route /health 200")
+    w.lab.wait("the gate opens", 30, w.is_open)
+    assert "engine_silent" not in str(w.host.must_status())
+
+
 def weights_are_damaged(w: Whole) -> None:
     """Nothing of what cannot be proven reaches a client; the host cures itself from an anchor."""
     stream = Asked(w.port, body_of("id=2 rate=20", 1000, stream=True))
@@ -92,6 +102,7 @@ def test() -> None:
             w.next()
             time.sleep(0.1)
         print(f"{w.version} versions carried and applied, {load.check()}")
+        health_tells_of_an_unwell_engine(w)
         engine_dies(w)
         weights_are_damaged(w)
         versions_are_loaded(w)

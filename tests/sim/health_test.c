@@ -1,5 +1,6 @@
 /* Stories about the health query. sim_ask itself demands an answer within 2 s that is right about every host. */
 #include "asking.h"
+#include "report/ledger.h"
 #include "report/record.h"
 #include "stories.h"
 
@@ -99,6 +100,40 @@ static void older_daemons_answer(uint64_t seed)
 	sim_free(s);
 }
 
+static void a_block_overtakes_its_manifest(struct sim *s, struct sim_host *h, uint64_t version)
+{
+	static const uint8_t data[100];
+	const struct sim_object *o = sim_make_object(s, GW_KIND_TRANSITION, version - 1, version, 1);
+	struct gw_msg m = {.type = GW_MSG_block, .u.block.data = {data, sizeof data}};
+	struct gw_event ev = {.kind = GW_EV_MSG, .host = sim_handle(s, h, 0), .msg = &m};
+
+	memcpy(m.u.block.object, o->manifest.id.b, sizeof m.u.block.object);
+	sim_feed(s, h->index, &ev);
+	ev = (struct gw_event){
+		.kind = GW_EV_MANIFEST, .host = ev.host, .manifest = &o->manifest, .raw = {o->raw, o->raw_n}};
+	sim_feed(s, h->index, &ev);
+	MUST(gw_ledger_find(gw_node_ledger(sim_node(h)), o->manifest.run, version)->is.border_bytes == sizeof data);
+}
+
+static void ledgers_count_what_crossed(uint64_t seed)
+{
+	struct sim *s = world(seed, "border bytes", (struct sim_config){0});
+
+	for (uint64_t v = 1; v <= 4; v++) {
+		const struct sim_object *o = sim_publish(s, 0, GW_KIND_TRANSITION, v - 1, v, 4);
+		uint64_t bytes[REGIONS] = {0};
+
+		MUST(!sim_run_until(s, 60 * SECOND, sim_all_serve_head, NULL));
+		sim_run(s, SECOND);
+		for (struct sim_host *h = s->hosts; h < s->hosts + HOSTS; h++)
+			bytes[h->region] +=
+				gw_ledger_find(gw_node_ledger(sim_node(h)), o->manifest.run, v)->is.border_bytes;
+		MUST(!memcmp(bytes, o->border_rx, sizeof bytes));
+	}
+	a_block_overtakes_its_manifest(s, &s->hosts[2], 5);
+	sim_free(s);
+}
+
 static int links_of(const struct sim *s, int host)
 {
 	int links = 0;
@@ -159,6 +194,7 @@ int main(void)
 		{"dead", the_dead_hide_nobody},
 		{"cut", each_side_of_a_cut_sees_its_own},
 		{"older", older_daemons_answer},
+		{"border bytes", ledgers_count_what_crossed},
 		{"links", links_are_given_back},
 		{"stalled", slow_is_not_stalled},
 	};
