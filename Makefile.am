@@ -533,7 +533,15 @@ libgw_report_la_SOURCES = \
 	src/report/record.c src/report/record.h \
 	src/report/report.c src/report/report.h src/report/report_health.c src/report/report_ledger.c \
 	src/report/trouble.def
-EXTRA_DIST += src/report/README proto/HEALTH.md
+EXTRA_DIST += src/report/README proto/HEALTH.md tests/e2e/truth.py
+if HAVE_CHECK
+check_PROGRAMS += tests/unit/report
+tests_unit_report_SOURCES = tests/unit/report.c tests/unit/unit.h
+tests_unit_report_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_report_LDADD = libgw_report.la libgw_wire.la libgw_base.la $(JANSSON_LIBS) $(CHECK_LIBS)
+endif
+dist_check_SCRIPTS += tests/e2e/health.py tests/e2e/health_screen.py
+TESTS += tests/e2e/health.py tests/e2e/health_screen.py
 
 # --- node -----------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_node.la

@@ -11,6 +11,7 @@ import numpy as np
 from common import main
 from exports import ends, seed, write_shard
 from putting import POLICY, check, trainer_host
+from truth import hosts_of
 
 sys.path[:0] = [str(Path(__file__).resolve().parents[1] / name) for name in ("gate", "py")]
 from client import Asked, Reply, ask, body_of  # noqa: E402
@@ -74,6 +75,15 @@ class Island:
         self.lab.wait(f"{name} is refused: {words}", 30, lambda: words.encode() in self.ask(name, **more).body)
         r = self.ask(name, **more)
         check((r.status, r.error()["retryable"]) == (409, retryable), f"{name}: {r}")
+
+    def shows(self, name: str, version: int, state: str, asked: Host) -> None:
+        """In its own status, and in another host's health."""
+        it = {"name": name, "version": version, "state": state}
+        self.lab.wait(f"status has {it}", 30, lambda: it in self.host.must_status()["health"][0]["adapters"])
+        check(it in hosts_of(asked.health(POLICY))[self.host.name]["adapters"], f"health lacks {it}")
+        for verb in ("health", "status"):
+            said = self.lab.tools.call(verb, "--run", str(self.host.sockets), ok=(4 if state == "refused" else 0,))
+            check(f"adapter {name} version {version}: {state}" in said, said)
 
     def drops(self, label: str) -> None:
         self.lab.wait(f"{label} is gone", 30, lambda: label not in self.loaded() and not (self.folders / label).exists())
@@ -139,10 +149,12 @@ class Story:
         for says in (["version 5 of adapter math"], []):
             ends(self.trainer, 0, says, "seed", "watch", self.math.parent, "--preset", "prime-rl", "--adapter", "math", "--once")
         i.refuses("math@5", True, "refused by the engine")
+        i.shows("math", 5, "refused", self.trainer)
         check(i.ask("math").headers["policy-adapter"] == old, "the old version does not stand in")
         i.engine.tell("route /v1/load_lora_adapter 200")
         for island in self.islands:
             island.serves("math", 5, self.math)
+        i.shows("math", 5, "loaded", self.trainer)
         self.sglang.drops(old)
         check(old in i.loaded() and (i.folders / old).exists(), "unloaded under a request")
         request.leave()

@@ -1,0 +1,213 @@
+#!/usr/bin/python3
+"""health, ledger and wait before a daemon that is played here, with records written from proto/HEALTH.md alone: ten thousand hosts, texts that
+would steer a terminal, and --watch on a pseudo-terminal.
+"""
+import fcntl
+import json
+import os
+import re
+import select
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import termios
+import threading
+import time
+import unicodedata
+from contextlib import suppress
+from typing import Any, List
+
+from common import BUILD, TOP, main
+
+from mesh import Json, Tools
+from procs import short_temp_dir, wait_for
+
+sys.path.insert(0, str(TOP / "tests/py"))
+from messages_ref import read_table, unpack  # noqa: E402
+
+RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
+RUN, SERVING, POISONED, SILENT = b"r" * 16, 4, 6, 2
+HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
+ENTER, LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l", "\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
+COLOUR = re.compile("\x1b\\[\\d*m")
+
+
+def pack(v: Any) -> bytes:
+    if isinstance(v, int):
+        return bytes([0xc2 + v]) if isinstance(v, bool) else struct.pack(">Bq", 0xd3, v)
+    if isinstance(v, list):
+        return struct.pack(">BH", 0xdc, len(v)) + b"".join(map(pack, v))
+    body = v.encode() if isinstance(v, str) else v
+    return struct.pack(">BH", 0xda if isinstance(v, str) else 0xc5, len(body)) + bytes(body)
+
+
+def record(kind: str, values: Json) -> List[Any]:
+    return [values.get(f.name, {"TEXT": "", "BYTES": b"", "FLAG": False}.get(f.kind, 0)) for f in RECORDS[kind].fields]
+
+
+def packed(*items: Any) -> bytes:
+    out = b""
+    for v in items:
+        out += packed(len(v)) + v if isinstance(v, bytes) else bytes([v]) if v < 128 else bytes([v & 127 | 128]) + packed(v >> 7)
+    return out
+
+
+def host(i: int, error: bytes = b"", **more: Any) -> Json:
+    """It served version 7 after i + 1 ms."""
+    entry = packed(0, 7, 10**18, 2000, 1, 0, 0 if error else 2000 * (i + 1) + 1, 1500, 999, 3, 0, 1, 0, 0, error, 77)
+    return {"identity": i.to_bytes(32, "big"), "name": f"host-{i}", "region": f"region-{i % 30}", "island": f"island-{i}", "policy": "p",
+            "run": RUN, "state": SERVING, "head": 7, "served": 7, "staged": -1, "fetched": 7, "ranks": 8, "for_engines": True,
+            "release": "1", "ledger": packed(0, entry), **more}
+
+
+class Daemon:
+    def __init__(self, run: str) -> None:
+        self.run, self.queries, self.tools = run, 0, Tools(BUILD)
+        self.frames: List[bytes] = []
+        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.socket.bind(f"{run}/control.sock")
+        self.socket.listen()
+        threading.Thread(target=self.serve, daemon=True).start()
+
+    def has(self, hosts: List[Json]) -> None:
+        self.frames = [pack([168, [record("host_status", h) for h in hosts[i:i + 32]], i + 32 < len(hosts)]) for i in range(0, len(hosts), 32)]
+
+    def serve(self) -> None:
+        policy = pack([170, [record("policy_state", {"policy": "p", "run": RUN, "newest": 7, "created_ns": time.time_ns()})]])
+        while True:
+            with self.socket.accept()[0] as tool, suppress(ConnectionError):
+                while (request := tool.recv(4096)) and self.frames:
+                    query = unpack(request, 0)[0][0] == 167
+                    self.queries += query
+                    for frame in self.frames if query else [policy]:
+                        tool.send(frame)
+
+    def says(self, status: int, *args: str) -> str:
+        return harmless(self.tools.call(*args, "--run", self.run, ok=(status,)))
+
+
+def harmless(text: str) -> str:
+    assert not re.search("[\0-\t\v-\x1f\x7f-\x9f\u202e]", text), repr(text)
+    return text
+
+
+class Terminal:
+    def __init__(self, daemon: Daemon, **env: str) -> None:
+        self.master, self.slave = os.openpty()
+        self.modes, self.seen = termios.tcgetattr(self.slave), b""
+        self.resize(50, 200)
+        self.tool = subprocess.Popen([daemon.tools.godwit, "health", "--watch", "--every", env.pop("every", "50ms"), "--run", daemon.run],
+                                     stdin=self.slave, stdout=self.slave, env={**os.environ, "TERM": "xterm", "NO_COLOR": "", **env},
+                                     start_new_session=True, preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0))
+
+    def resize(self, rows: int, columns: int) -> None:
+        self.rows, self.columns = rows, columns
+        fcntl.ioctl(self.master, termios.TIOCSWINSZ, struct.pack("4H", rows, columns, 0, 0))
+
+    def until(self, end: str) -> str:
+        while end.encode() not in self.seen:
+            assert select.select([self.master], [], [], 30)[0], f"no {end!r} after {self.seen!r}"
+            self.seen += os.read(self.master, 65536)
+        text, _, self.seen = self.seen.partition(end.encode())
+        return text.decode()
+
+    def frame(self) -> str:
+        """It is written over the last: no sequence but these, so none that clears or scrolls the screen."""
+        assert self.until("\x1b[H") in ("", ENTER)
+        text = self.until("\x1b[J").replace("\x1b[K\r\n", "\n")
+        lines = harmless(COLOUR.sub("", text)).split("\n")
+        assert len(lines) <= self.rows, text
+        assert all(sum(1 + (unicodedata.east_asian_width(c) == "W") for c in line) < self.columns for line in lines), text
+        return text
+
+    def shows(self, words: str) -> str:
+        return wait_for(words, 30, lambda: text if words in (text := self.frame()) else None, every=0)
+
+    def is_restored(self) -> None:
+        self.until(LEAVE)
+        wait_for("the terminal's modes", 30, lambda: termios.tcgetattr(self.slave) == self.modes)
+
+
+def hostile(i: int) -> Json:
+    return host(i, HOSTILE.encode() + b"\xff", name=HOSTILE, region=HOSTILE, island=HOSTILE, engine=HOSTILE, last_error=HOSTILE * 9,
+                state=POISONED, served=-1, adapters=packed(b"\x1b[2J\xff", 1, 3))
+
+
+def verdicts(d: Daemon) -> None:
+    d.has([host(0), host(1, state=0, trouble=SILENT, served=-1, ledger=b"")])
+    assert "PARTIAL: 1 of 2" in d.says(8, "health") and "PARTIAL: 1 of 2" in d.says(8, "ledger")
+    d.has([host(0), host(1, run=b"o" * 16)])
+    assert "1 serve the head" in d.says(4, "health"), "version 7 of another run is not the head"
+    d.has([host(0), host(1, state=99, trouble=99)])
+    assert "other (host-1)" in d.says(4, "health"), "a later release's trouble is one"
+    d.has([host(0), hostile(1)])
+    assert "to do:" in d.says(4, "health") and "漢字" in d.says(0, "ledger", "--all")
+    assert "漢字" in d.says(0, "wait", "--version", "7", "--fraction", "0.5")
+
+
+def watching(d: Daemon) -> None:
+    t = Terminal(d, every="1h")  # so only a change of size brings a frame
+    wide = t.frame()
+    assert "BORDER-TX" in wide and "\x1b[31mpoisoned" in wide and termios.tcgetattr(t.slave) != t.modes, wide
+    for columns in (80, 40, 12):
+        t.resize(120, columns)
+        narrow = t.frame()
+        assert "BORDER-TX" not in narrow and "host-0" in narrow and (columns < 40 or "LAG" in narrow), narrow
+    t.resize(5, 80)
+    assert "more lines" in t.frame()
+    os.write(t.master, b"\x1a")
+    t.is_restored()
+    os.waitpid(t.tool.pid, os.WUNTRACED)
+    t.tool.send_signal(signal.SIGCONT)
+    t.frame()
+    os.write(t.master, b"q")
+    t.is_restored()
+    assert t.tool.wait(30) == 0
+    for signo in (signal.SIGINT, signal.SIGTERM):
+        t = Terminal(d, NO_COLOR="1")
+        assert not COLOUR.search(t.frame())
+        d.has([])
+        assert "host-0" not in t.shows("daemon"), "what a daemon said before it went is still shown"
+        d.has([host(0)])
+        t.shows("1 serve the head")
+        t.tool.send_signal(signo)
+        t.is_restored()
+        assert t.tool.wait(30) == 128 + signo
+    with subprocess.Popen([d.tools.godwit, "health", "--watch", "--json", "--every", "0", "--run", d.run], stdout=subprocess.PIPE,
+                          stderr=subprocess.DEVNULL) as piped:
+        assert piped.stdout and all(json.loads(piped.stdout.readline())["healthy"] for _ in range(2))
+
+
+def ten_thousand(d: Daemon) -> None:
+    d.has([host(i) if i < 9900 else host(i, b"bad", state=POISONED, served=-1) for i in range(10000)])
+    before = sum(os.times()[2:4])
+    table = d.says(4, "health")
+    print(f"{table}the tool took {sum(os.times()[2:4]) - before:.2f} s of processor time")
+    assert table.count("\n") < 65 and all(words in table for words in ("9900 serve the head", "and 96 more", "region-29", "host-9900"))
+    assert d.says(4, "health", "--all").count("island-") == 10000
+    text = d.says(0, "ledger", "--json")
+    [v] = json.loads(text)["versions"]
+    assert len(text) < 50000 and [r["outcome"] for r in v["hosts"]] == 16 * ["failed"] and v["hosts_omitted"] == 9984
+    assert v["serving_ms"] == {"hosts": 9900, "min": 1, "p50": 4950, "p99": 9801, "max": 9900}, v["serving_ms"]
+    assert (v["heard_ms"]["max"], v["staged_ms"], v["pause_ms"]["p50"], v["failed"], v["border_bytes"]) == (-1, None, 1.5, 100, 30000)
+    assert sum(r["serving_ms"]["hosts"] for r in v["regions"]) == 9900
+    d.queries = 0
+    d.says(5, "wait", "--version", "8", "--timeout", "1")
+    assert d.queries <= 2, f"{d.queries} queries in a second"
+    t = Terminal(d)
+    assert "every 5 s" in t.frame()
+    t.tool.kill()
+
+
+def test() -> None:
+    with tempfile.TemporaryDirectory(dir=short_temp_dir()) as run:
+        daemon = Daemon(run)
+        for step in (verdicts, watching, ten_thousand):
+            step(daemon)
+            print(f"- {step.__name__.replace('_', ' ')}")
+
+
+main(test)

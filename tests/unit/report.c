@@ -1,0 +1,175 @@
+/* One host's ledger, and documents of records that are noise. What documents say: tests/e2e/health*.py. */
+#include <jansson.h>
+
+#include "base/map.h"
+#include "base/num.h"
+#include "base/rng.h"
+#include "report/ledger.h"
+#include "report/record.h"
+#include "report/report.h"
+#include "unit.h"
+
+static struct gw_ledger_entry *open_at(struct gw_ledger *l, char policy, uint64_t version, uint64_t created_ns)
+{
+	struct gw_manifest m = {
+		.kind = GW_KIND_TRANSITION, .policy = {policy}, .run = {(uint8_t)policy}, .to = version};
+
+	m.created_ns = m.object_bytes = created_ns;
+	return gw_ledger_open(l, &m);
+}
+
+static void fill(struct gw_ledger *l, char policy, uint64_t versions, const char *error)
+{
+	for (uint64_t v = 1; v <= versions; v++) {
+		struct gw_ledger_entry *e = open_at(l, policy, v, (uint64_t)policy * 1000000 + v);
+
+		gw_ledger_reach(l, e, GW_LEDGER_HEARD, e->is.published_ns - 1000);
+		gw_ledger_reach(l, e, GW_LEDGER_SERVING, e->is.published_ns + 5000);
+		gw_ledger_fail(l, e, error);
+	}
+}
+
+START_TEST(a_ledger_is_bounded)
+{
+	struct gw_ledger l = {0};
+
+	fill(&l, 'a', 1, "");
+	fill(&l, 'b', 1000, "");
+	ck_assert_uint_eq(l.n, 1 + GW_LEDGER_POLICY_MAX); /* a busy policy leaves a quiet one its entry */
+	ck_assert_uint_eq(l.v[1].is.version, 1001 - GW_LEDGER_POLICY_MAX);
+	ck_assert_ptr_null(open_at(&l, 'b', 5, UINT64_MAX));			 /* old news pushes nothing out */
+	ck_assert_ptr_eq(open_at(&l, 'b', 1001, 1), &l.v[GW_LEDGER_POLICY_MAX]); /* the clock was set back */
+	for (char policy = 'c'; policy < 'h'; policy++)
+		fill(&l, policy, 300, "");
+	ck_assert_uint_eq(l.n, GW_LEDGER_MAX);
+	gw_ledger_free(&l);
+}
+END_TEST
+
+START_TEST(the_first_counts)
+{
+	struct gw_ledger l = {0};
+	struct gw_ledger_entry *e = open_at(&l, 'a', 8, 900); /* a skip */
+
+	e->is.border_bytes = 70;
+	gw_ledger_reach(&l, e, GW_LEDGER_HEARD, 1000);
+	gw_ledger_reach(&l, open_at(&l, 'a', 8, 500), GW_LEDGER_HEARD, 2000);
+	open_at(&l, 'a', 8, 950);
+	ck_assert(l.n == 1 && e->is.patch_bytes == 500 && e->is.at_ns[GW_LEDGER_HEARD] == 1000);
+	ck_assert(!e->is.border_bytes && e->is.catch_up_bytes == 70);
+	gw_ledger_free(&l);
+}
+END_TEST
+
+START_TEST(a_file_is_whole_or_refused)
+{
+	struct gw_ledger l = {0}, back = {0};
+	struct gw_wr w;
+
+	fill(&l, 'a', 3, "oh");
+	gw_wr_init(&w, GW_LEDGER_FILE_MAX);
+	gw_ledger_write(&l, &w);
+	ck_assert_int_eq(gw_ledger_read(&back, w.p, w.n), 0);
+	ck_assert(back.n == 3 && !back.v[2].news && !strcmp(back.v[2].error, "oh"));
+	ck_assert_mem_eq(&back.v[2].is, &l.v[2].is, offsetof(struct gw_ledger_facts, anchor) + 1);
+	for (size_t bit = 0; bit < (w.n - 8) * 8; bit++) {
+		gw_ledger_free(&back);
+		gw_put_le64(w.p + w.n - 8, gw_siphash13(0, 0, w.p, w.n - 8));
+		w.p[bit / 8] ^= (uint8_t)(1 << bit % 8);
+		ck_assert(gw_ledger_read(&back, w.p, w.n) && gw_ledger_read(&back, w.p, bit / 8));
+		gw_put_le64(w.p + w.n - 8, gw_siphash13(0, 0, w.p, w.n - 8)); /* and with a sum that fits */
+		ck_assert(!gw_ledger_read(&back, w.p, w.n) || !back.n);
+		w.p[bit / 8] ^= (uint8_t)(1 << bit % 8);
+	}
+	gw_ledger_free(&back);
+	gw_ledger_free(&l);
+	gw_wr_free(&w);
+}
+END_TEST
+
+static void pack(uint64_t versions, const char *error, struct gw_wr *w)
+{
+	struct gw_m_status_gather q = {.policy = {"a", 1}, .last = UINT16_MAX};
+	struct gw_ledger l = {0};
+
+	fill(&l, 'a', versions, error);
+	gw_wr_init(w, GW_RECORD_LEDGER_MAX);
+	gw_ledger_pack(&l, &q, l.v->is.run, w);
+	ck_assert_int_eq(w->err, 0);
+	gw_ledger_free(&l);
+}
+
+/* Returns whether it is partial. */
+static int must_parse(const struct gw_r_host_status *v, size_t n, unsigned last)
+{
+	struct gw_report r = {.records = v, .count = n, .last = last, .policy.policy = {"a", 1}};
+	struct gw_wr w;
+	json_t *doc;
+	int partial;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(last ? gw_report_ledger(&r, &w) : gw_report_health(&r, &w), 0);
+	ck_assert_ptr_nonnull(doc = json_loadb((char *)w.p, w.n, JSON_REJECT_DUPLICATES, NULL));
+	partial = json_is_true(json_object_get(doc, "partial"));
+	json_decref(doc);
+	gw_wr_free(&w);
+	return partial;
+}
+
+START_TEST(a_ledger_that_does_not_fit_says_so)
+{
+	char error[300] = "";
+	struct gw_wr w;
+
+	memset(error, 'x', _i ? sizeof error - 1 : 0);
+	pack(GW_LEDGER_POLICY_MAX, error, &w);
+	ck_assert_int_eq(must_parse(&(struct gw_r_host_status){.ledger = {w.p, w.n}}, 1, 256), _i);
+	gw_wr_free(&w);
+}
+END_TEST
+
+static void noise(struct gw_rng *rng, struct gw_r_host_status *h, struct gw_wr *w)
+{
+	pack(4, "an error", w);
+	for (int i = 0; i < 6; i++)
+		w->p[gw_rng_below(rng, w->n)] = (uint8_t)gw_rng_u64(rng);
+	for (size_t i = 0; i < sizeof *h; i++)
+		((uint8_t *)h)[i] = (uint8_t)gw_rng_u64(rng);
+	memset(h->run, (int)gw_rng_below(rng, 2), sizeof h->run);
+	h->name = h->island = h->engine = h->last_error = h->release = (struct gw_text){(char *)h->identity, 32};
+	h->region = h->policy = gw_text_of("a");
+	h->flows = h->adapters = h->ledger = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
+}
+
+START_TEST(any_records_make_a_document)
+{
+	struct gw_r_host_status v[4];
+	struct gw_wr lists[4];
+	struct gw_rng rng;
+
+	gw_rng_init(&rng, unit_seed());
+	for (unsigned round = 0; round < 1000; round++) {
+		for (int i = 0; i < 4; i++)
+			noise(&rng, &v[i], &lists[i]);
+		(void)must_parse(v, round % 5, round % 2 * 4);
+		for (int i = 0; i < 4; i++)
+			gw_wr_free(&lists[i]);
+	}
+}
+END_TEST
+
+static Suite *suite(void)
+{
+	Suite *s = suite_create("report");
+	TCase *t = tcase_create("report");
+
+	tcase_add_test(t, a_ledger_is_bounded);
+	tcase_add_test(t, the_first_counts);
+	tcase_add_test(t, a_file_is_whole_or_refused);
+	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
+	tcase_add_test(t, any_records_make_a_document);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(suite)
