@@ -321,6 +321,16 @@ static int region_add(struct gw_swarm *s, const struct gw_event *ev, struct peer
 	return ev->region == 0 ? near_add(s, p) : far_set(s, ev->host, ev->region, gw_le64(ev->identity));
 }
 
+/* Link and membership come in either order: a host that had left dials first, and says then that it is back. */
+static void count_far_link(struct gw_swarm *s, struct peer *p)
+{
+	if (!p->linked || !p->up || p->region == 0 || p->far)
+		return;
+	p->far = 1;
+	if (s->far_links++ == 0 && s->cut_off)
+		gw_swarm_stripes_cut_off(s, 0);
+}
+
 static void region_enter(struct gw_swarm *s, const struct gw_event *ev, struct peer *p)
 {
 	if (region_add(s, ev, p)) {
@@ -331,6 +341,7 @@ static void region_enter(struct gw_swarm *s, const struct gw_event *ev, struct p
 	if (p) {
 		memcpy(p->identity, ev->identity, sizeof p->identity);
 		is_member(p, ev->region);
+		count_far_link(s, p);
 	}
 	view_changed(s, ev->region);
 }
@@ -394,11 +405,7 @@ void gw_swarm_link_up(struct gw_swarm *s, const struct gw_event *ev)
 		return;
 	p->linked = 1;
 	p->unreachable = 0;
-	if (p->up && p->region != 0 && !p->far) {
-		p->far = 1;
-		if (s->far_links++ == 0 && s->cut_off)
-			gw_swarm_stripes_cut_off(s, 0);
-	}
+	count_far_link(s, p);
 	p->connecting = 0;
 	p->connect_failures = 0;
 	p->used_ns = s->now;

@@ -66,6 +66,29 @@ START_TEST(a_restart_asks_only_for_what_is_missing)
 }
 END_TEST
 
+START_TEST(a_border_opens_again_with_a_host_that_had_left)
+{
+	struct gw_event up = {.kind = GW_EV_LINK_UP, .host = net_handle(0)};
+
+	net_trainer_and(&net, 1, 8);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
+	net_kill(&net, 0);
+	net_down(&net, 0);
+	net_object(&net, 1, 8, 0, GW_PIECE_MIN);
+	(void)net_run(&net, 1, net.now + NET_S);
+	net_event(&net, 1, &up); /* before it is known to be back */
+	net_restart(&net, 0);
+	up.host = net_handle(1);
+	net.hosts[0].linked[1] = net.hosts[1].linked[0] = 1;
+	net_event(&net, 0, &up);
+	net_give(&net, 0, 1, 8);
+	net_want_all(&net, 1);
+	ck_assert(net_run(&net, 1, net.now + 30 * NET_S));
+	net_free(&net);
+}
+END_TEST
+
 START_TEST(credit_bounds_what_is_in_flight)
 {
 	net_init(&net, 6);
@@ -603,6 +626,7 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, who_asks_too_early_hears_later);
 	tcase_add_test(t, a_bad_piece_has_one_author);
 	tcase_add_test(t, a_restart_asks_only_for_what_is_missing);
+	tcase_add_test(t, a_border_opens_again_with_a_host_that_had_left);
 	tcase_add_test(t, credit_bounds_what_is_in_flight);
 	tcase_add_test(t, what_is_asked_for_ahead_is_in_the_budget);
 	tcase_add_test(t, the_window_grows_to_the_path);
