@@ -211,3 +211,13 @@ int gw_manifest_open(const void *p, size_t n, const uint8_t pk[32], struct gw_ma
 	gw_digest_of(p, n, &m->id);
 	return 0;
 }
+
+int gw_manifest_reopen(const void *p, size_t n, struct gw_manifest *m)
+{
+	struct gw_rd r;
+	int err = gw_signed_reopen(p, n, GW_MANIFEST_MAX, GW_MAGIC_MANIFEST, "manifest", NULL, &r, NULL);
+
+	memset(m, 0, sizeof *m);
+	gw_digest_of(p, n, &m->id);
+	return err ? err : parse(&r, m);
+}

@@ -122,6 +122,9 @@ int gw_head_sign_by(struct gw_head *h, const struct gw_signer *s, uint8_t **sign
 int gw_manifest_open(const void *p, size_t n, const uint8_t pk[32], struct gw_manifest *m, struct gw_diag *why);
 int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *h, struct gw_diag *why);
 
+/* Parses without verifying: for the bytes of a host's own store alone, which were verified on their way in. */
+int gw_manifest_reopen(const void *p, size_t n, struct gw_manifest *m);
+
 /* A kind and an encoding that this program can apply; others are carried. */
 int gw_manifest_applies(const struct gw_manifest *m);
 /* Why a manifest that the head lists as an adapter must not be loaded, or NULL. base: one that ends in its `from`, if known. */

@@ -5,6 +5,10 @@
 
 #include "trust/signed.h"
 
+/* gw_signed_open, or gw_signed_reopen. */
+typedef int open_fn(const void *p, size_t n, size_t max, const char *magic, const char *what, const uint8_t *pk,
+		    struct gw_rd *raw, struct gw_diag *why);
+
 /* --- roles --- */
 
 static const struct {
@@ -94,12 +98,12 @@ int gw_delegation_sign(struct gw_delegation *d, const uint8_t admission_sk[64], 
 	return gw_signed_seal(w, start, admission_sk);
 }
 
-int gw_delegation_read(const void *p, size_t n, struct gw_delegation *d, struct gw_diag *why)
+static int delegation_read(open_fn *opener, const void *p, size_t n, struct gw_delegation *d, struct gw_diag *why)
 {
 	const char *what;
 	int island;
 	struct gw_rd r;
-	int err = gw_signed_open(p, n, GW_DELEGATION_MAX, GW_MAGIC_DELEGATION, "delegation", NULL, &r, why);
+	int err = opener(p, n, GW_DELEGATION_MAX, GW_MAGIC_DELEGATION, "delegation", NULL, &r, why);
 
 	memset(d, 0, sizeof *d);
 	if (err)
@@ -125,8 +129,8 @@ int gw_delegation_read(const void *p, size_t n, struct gw_delegation *d, struct 
 }
 
 /* The key first: the bytes are not looked into before they are known to be an admission key's. */
-int gw_delegation_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_delegation *d,
-		       struct gw_diag *why)
+static int delegation_open(open_fn *opener, const struct gw_root *r, uint64_t now_ns, const void *p, size_t n,
+			   struct gw_delegation *d, struct gw_diag *why)
 {
 	const uint8_t *signer = gw_signed_signer(p, n);
 	int err = GW_EUNTRUSTED;
@@ -139,7 +143,7 @@ int gw_delegation_open(const struct gw_root *r, uint64_t now_ns, const void *p, 
 			err = 0;
 	if (err)
 		return gw_diag_set(why, err, "delegation refused: signed by a key that the root does not name for admission");
-	err = gw_delegation_read(p, n, d, why);
+	err = delegation_read(opener, p, n, d, why);
 	if (!err)
 		err = gw_root_allows_admission(r, signer, d->created_ns, why);
 	if (!err && now_ns >= d->expires_ns)
@@ -147,6 +151,17 @@ int gw_delegation_open(const struct gw_root *r, uint64_t now_ns, const void *p, 
 	if (err)
 		memset(d, 0, sizeof *d);
 	return err;
+}
+
+int gw_delegation_read(const void *p, size_t n, struct gw_delegation *d, struct gw_diag *why)
+{
+	return delegation_read(gw_signed_open, p, n, d, why);
+}
+
+int gw_delegation_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_delegation *d,
+		       struct gw_diag *why)
+{
+	return delegation_open(gw_signed_open, r, now_ns, p, n, d, why);
 }
 
 /* --- certificate --- */
@@ -183,11 +198,11 @@ static void certificate_write(const struct gw_member *m, struct gw_wr *w)
 	gw_wr_u64(w, m->expires_ns);
 }
 
-static int certificate_read(const void *p, size_t n, struct gw_member *m, struct gw_diag *why)
+static int certificate_read(open_fn *opener, const void *p, size_t n, struct gw_member *m, struct gw_diag *why)
 {
 	const char *what;
 	struct gw_rd r;
-	int err = gw_signed_open(p, n, GW_MEMBER_MAX, GW_MAGIC_CERTIFICATE, "certificate", m->delegation.pk, &r, why);
+	int err = opener(p, n, GW_MEMBER_MAX, GW_MAGIC_CERTIFICATE, "certificate", m->delegation.pk, &r, why);
 
 	if (err)
 		return err;
@@ -236,11 +251,11 @@ static void presence_write(const struct gw_member *m, struct gw_wr *w)
 	}
 }
 
-static int presence_read(const void *p, size_t n, struct gw_member *m, struct gw_diag *why)
+static int presence_read(open_fn *opener, const void *p, size_t n, struct gw_member *m, struct gw_diag *why)
 {
 	const char *what;
 	struct gw_rd r;
-	int err = gw_signed_open(p, n, GW_MEMBER_MAX, GW_MAGIC_PRESENCE, "presence", m->identity, &r, why);
+	int err = opener(p, n, GW_MEMBER_MAX, GW_MAGIC_PRESENCE, "presence", m->identity, &r, why);
 
 	if (err)
 		return err;
@@ -346,25 +361,37 @@ int gw_member_renew(const struct gw_member *m, const void *record, size_t n, con
 	return w->err;
 }
 
-int gw_member_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_member *m,
-		   struct gw_diag *why)
+static int member_open(open_fn *opener, const struct gw_root *r, uint64_t now_ns, const void *p, size_t n,
+		       struct gw_member *m, struct gw_diag *why)
 {
 	struct chain c;
 	int err = split(p, n, &c, why);
 
 	memset(m, 0, sizeof *m);
 	if (!err)
-		err = gw_delegation_open(r, now_ns, c.part[0].p, c.part[0].n, &m->delegation, why);
+		err = delegation_open(opener, r, now_ns, c.part[0].p, c.part[0].n, &m->delegation, why);
 	if (!err)
-		err = certificate_read(c.part[1].p, c.part[1].n, m, why);
+		err = certificate_read(opener, c.part[1].p, c.part[1].n, m, why);
 	if (!err && now_ns >= m->expires_ns)
 		err = gw_diag_set(why, GW_EEXPIRED, "certificate of host %s refused: it has expired; a new token is needed",
 				  m->name);
 	if (!err)
-		err = presence_read(c.part[2].p, c.part[2].n, m, why);
+		err = presence_read(opener, c.part[2].p, c.part[2].n, m, why);
 	if (err)
 		memset(m, 0, sizeof *m);
 	return err;
+}
+
+int gw_member_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_member *m,
+		   struct gw_diag *why)
+{
+	return member_open(gw_signed_open, r, now_ns, p, n, m, why);
+}
+
+int gw_member_reopen(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_member *m,
+		     struct gw_diag *why)
+{
+	return member_open(gw_signed_reopen, r, now_ns, p, n, m, why);
 }
 
 int gw_member_may_join(const struct gw_member *m, uint64_t now_ns, struct gw_diag *why)

@@ -93,6 +93,9 @@ int gw_member_renew(const struct gw_member *m, const void *record, size_t n, con
 /* Verifies the whole chain, strictly, at that time. */
 int gw_member_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_member *m,
 		   struct gw_diag *why);
+/* All of that but the three signatures: see gw_signed_reopen. */
+int gw_member_reopen(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_member *m,
+		     struct gw_diag *why);
 /* At a join socket: also within join_until_ns. */
 int gw_member_may_join(const struct gw_member *m, uint64_t now_ns, struct gw_diag *why);
 

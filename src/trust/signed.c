@@ -67,8 +67,8 @@ const uint8_t *gw_signed_signer(const void *p, size_t n)
 	return n < GW_TRAILER_BYTES ? NULL : (const uint8_t *)p + n - GW_TRAILER_BYTES;
 }
 
-int gw_signed_open(const void *p, size_t n, size_t max, const char *magic, const char *what, const uint8_t *pk,
-		   struct gw_rd *raw, struct gw_diag *why)
+int gw_signed_reopen(const void *p, size_t n, size_t max, const char *magic, const char *what, const uint8_t *pk,
+		     struct gw_rd *raw, struct gw_diag *why)
 {
 	const uint8_t *trailer = gw_signed_signer(p, n);
 	int err;
@@ -83,10 +83,20 @@ int gw_signed_open(const void *p, size_t n, size_t max, const char *magic, const
 		return gw_diag_set(why, GW_ETRUNC, "%s refused: only %zu bytes", what, n);
 	if (pk && memcmp(pk, trailer, GW_SIGNER_BYTES))
 		return gw_diag_set(why, GW_ESIGNATURE, "%s refused: signed by another key than the one expected", what);
-	if (crypto_sign_verify_detached(trailer + GW_SIGNER_BYTES, p, n - GW_TRAILER_BYTES, trailer))
-		return gw_diag_set(why, GW_ESIGNATURE, "%s refused: its signature does not verify; the bytes were changed "
-				   "or cut", what);
 	gw_rd_init(raw, p, n - GW_TRAILER_BYTES);
 	(void)gw_rd_bytes(raw, GW_MAGIC_BYTES);
 	return 0;
+}
+
+int gw_signed_open(const void *p, size_t n, size_t max, const char *magic, const char *what, const uint8_t *pk,
+		   struct gw_rd *raw, struct gw_diag *why)
+{
+	const uint8_t *trailer = gw_signed_signer(p, n);
+	int err = gw_signed_reopen(p, n, max, magic, what, pk, raw, why);
+
+	if (err || !crypto_sign_verify_detached(trailer + GW_SIGNER_BYTES, p, n - GW_TRAILER_BYTES, trailer))
+		return err;
+	gw_rd_init(raw, NULL, 0);
+	return gw_diag_set(why, GW_ESIGNATURE,
+			   "%s refused: its signature does not verify; the bytes were changed or cut", what);
 }

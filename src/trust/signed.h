@@ -61,6 +61,10 @@ int gw_signed_seal_by(struct gw_wr *w, size_t from, const struct gw_signer *s, s
 int gw_signed_open(const void *p, size_t n, size_t max, const char *magic, const char *what,
 		   const uint8_t *pk, struct gw_rd *raw, struct gw_diag *why);
 
+/* The same but for the signature: only for bytes that this host has verified before and kept under their digest. */
+int gw_signed_reopen(const void *p, size_t n, size_t max, const char *magic, const char *what, const uint8_t *pk,
+		     struct gw_rd *raw, struct gw_diag *why);
+
 /* The key in the trailer, unverified; NULL where n is too small. */
 const uint8_t *gw_signed_signer(const void *p, size_t n);
 
