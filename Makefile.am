@@ -767,6 +767,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/history.c src/daemon/history.h \
 	src/daemon/held.c src/daemon/held.h \
 	src/daemon/identity.c src/daemon/identity.h \
+	src/daemon/inventory.c src/daemon/inventory.h \
 	src/daemon/island.c src/daemon/island.h src/daemon/island_flip.c src/daemon/island_inside.h \
 	src/daemon/island_gates.c src/daemon/island_load.c src/daemon/island_report.c src/daemon/island_steps.c \
 	src/daemon/links.c src/daemon/links.h \
@@ -1079,6 +1080,8 @@ LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$
 bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
 .PHONY: bench-publish
+dist_check_SCRIPTS += tests/e2e/history.py
+TESTS += tests/e2e/history.py
 
 EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engines/venv.sh \
 	contrib/engines/godwit_engines/__init__.py contrib/engines/godwit_engines/disk.py \

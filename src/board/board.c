@@ -666,6 +666,19 @@ const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy
 	return NULL;
 }
 
+int gw_board_is_starting(const struct gw_board *b)
+{
+	for (size_t i = 0; i < GW_BOARD_VERIFY_MAX; i++)
+		if (b->verifying[i].key && b->verifying[i].host == GW_HOST_SELF)
+			return 1;
+	return 0;
+}
+
+const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i)
+{
+	return i < b->ask_count ? &b->asks[i].id : NULL;
+}
+
 static int may_be_at(const struct gw_board *b, const struct entry *e)
 {
 	size_t i;

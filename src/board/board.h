@@ -40,7 +40,8 @@
  * needs here; COLLECT takes it away, and its manifest stays known.
  *
  * START: feed it after new(). Feed MANIFEST with host GW_HOST_SELF for every object in the store, then, as always,
- * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF.
+ * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF. With more
+ * objects than GW_BOARD_LOOSE_MAX wait for those heads, and feed what is missing first.
  *
  * Limits: 64 policies with one run each at a time; 4096 manifests (of 32 KiB: 128 MiB at most; usual are 600 bytes) of which
  * 256 not yet reached from a head; of each policy its share of them, at most 1024 steps; 1024 links; 256 verifications under
@@ -122,6 +123,11 @@ const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8
 uint32_t gw_board_steps_max(const struct gw_board *b);
 /* Walks all manifests: *at starts at 0, NULL ends. */
 const struct gw_manifest *gw_board_next(const struct gw_board *b, size_t *at, struct gw_bytes *raw);
+
+/* Whether a head of the persisted slot is still being verified. */
+int gw_board_is_starting(const struct gw_board *b);
+/* The i-th manifest that a head leads to and that is not here; NULL beyond the last. Holds until the next step. */
+const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i);
 
 /* An object that takes room in this host's store. */
 struct gw_board_stored {

@@ -43,7 +43,15 @@ static void entry_remove(struct gw_board *b, struct entry *e, int drop)
 	gw_board_entry_free(e);
 }
 
-/* Room for one more: the oldest that no head reaches goes, but not from the disk. */
+/* Of one that no head reaches: all is known that its run's head does, so no missing manifest will lead to it. */
+static int is_left_behind(struct gw_board *b, const struct entry *e)
+{
+	const struct policy *p = gw_board_policy_of_run(b, e->m.run);
+
+	return p && p->head && p->chain_known && e->m.kind != GW_KIND_ADAPTER && e->m.to < p->head->newest;
+}
+
+/* Room for one more: the oldest that no head reaches goes; from the disk only where none will. */
 static int make_room(struct gw_board *b)
 {
 	const struct gw_map_entry *me;
@@ -56,7 +64,7 @@ static int make_room(struct gw_board *b)
 
 		if (e->reachable || (b->loose >= GW_BOARD_LOOSE_MAX && e->was_reachable))
 			continue;
-		entry_remove(b, e, 0);
+		entry_remove(b, e, !e->was_reachable && is_left_behind(b, e));
 		return 1;
 	}
 	return 0;

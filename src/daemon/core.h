@@ -10,6 +10,7 @@
 
 #include "config/config.h"
 #include "daemon/identity.h"
+#include "daemon/inventory.h"
 #include "daemon/members.h"
 #include "daemon/notices.h"
 #include "daemon/objects.h"
@@ -62,13 +63,13 @@ struct gw_core {
 	uint32_t publisher_count;
 	struct gw_trainers *trainers; /* NULL where nothing is published */
 	struct gw_core_pending *first, **last; /* events that wait */
+	struct gw_inventory inventory;
 	struct gw_members members;
 	struct gw_told told;
 	struct gw_timer expire_timer;
 	struct gw_trim trim;
 	int draining; /* the gates are out of service by order: health says so */
 	int busy, stopping;
-	int unread; /* the disk did not give all manifests yet */
 };
 
 /* Reads the state folder and starts all parts. On error what was started is stopped. `cfg` stays the caller's. */

@@ -1,23 +1,50 @@
 #include "daemon/members.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #include "daemon/core.h"
+
+enum { LONG_FILE = 128, DIGESTS_BYTES = (GW_MEMBERS_KEPT + GW_IDENTITY_STATES) * sizeof(struct gw_digest) };
 
 static const struct gw_roster *roster(const struct gw_core *c)
 {
 	return gw_mesh_roster(gw_node_mesh(c->node));
 }
 
+static int add_digest(void *w, const void *record, size_t n)
+{
+	struct gw_digest one;
+
+	gw_digest_of(record, n, &one);
+	gw_wr_bytes(w, one.b, sizeof one.b);
+	return 0;
+}
+
 static void digest_of(const struct gw_bytes *v, size_t n, struct gw_wr *w, struct gw_digest *out)
 {
-	for (size_t i = 0; i < n; i++) {
-		struct gw_digest one;
-
-		gw_digest_of(v[i].p, v[i].n, &one);
-		gw_wr_bytes(w, one.b, sizeof one.b);
-	}
+	for (size_t i = 0; i < n; i++)
+		(void)add_digest(w, v[i].p, v[i].n);
 	gw_digest_of(w->p, w->n, out);
+}
+
+int gw_members_are_verified(struct gw_core *c)
+{
+	struct gw_digest all;
+	struct gw_wr w;
+	uint8_t *kept;
+	size_t n;
+	int same;
+
+	if (gw_store_get(c->store, "members", &kept, &n, NULL))
+		return 0;
+	gw_wr_init(&w, DIGESTS_BYTES);
+	same = !gw_identity_members(c->fs, c->cfg, add_digest, &w, NULL) && !w.err;
+	gw_digest_of(w.p, w.n, &all);
+	same = same && n == sizeof all.b && !memcmp(kept, all.b, n);
+	gw_wr_free(&w);
+	free(kept);
+	return same;
 }
 
 static int keep_these(struct gw_core *c, const struct gw_bytes *v, size_t n, struct gw_diag *why)
@@ -26,7 +53,7 @@ static int keep_these(struct gw_core *c, const struct gw_bytes *v, size_t n, str
 	struct gw_wr w;
 	int err;
 
-	gw_wr_init(&w, (GW_MEMBERS_KEPT + GW_IDENTITY_STATES) * sizeof all.b);
+	gw_wr_init(&w, DIGESTS_BYTES);
 	digest_of(v, n, &w, &all);
 	err = w.err;
 	gw_wr_free(&w);
@@ -36,6 +63,8 @@ static int keep_these(struct gw_core *c, const struct gw_bytes *v, size_t n, str
 		err = gw_identity_save_members(c->fs, c->cfg, v, n, why);
 	if (!err)
 		c->members.file = all;
+	if (!err && n > LONG_FILE) /* where this fails, the next start takes longer */
+		(void)gw_store_put(c->store, "members", all.b, sizeof all.b, NULL);
 	return err;
 }
 

@@ -9,9 +9,10 @@
 
 #include "base/err.h"
 #include "io/os/loop.h"
+#include "mesh/roster.h"
 #include "wire/step.h"
 
-enum { GW_MEMBERS_KEPT = 4096 };
+enum { GW_MEMBERS_KEPT = GW_MEMBERS_MAX };
 
 struct gw_core;
 
@@ -24,6 +25,9 @@ struct gw_members {
 	size_t n;
 };
 
+/* Whether the file is a long one, and just what this host wrote: then its signatures, three a member, need no second
+ * look. The slot "members" has the digest. */
+int gw_members_are_verified(struct gw_core *c);
 /* When the node is made, before it starts. */
 void gw_members_begin(struct gw_core *c);
 /* After every step of the node: has them kept soon where the table has changed. */

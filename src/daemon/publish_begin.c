@@ -36,7 +36,7 @@ struct sweep {
 	uint64_t lowest;         /* version down to which all are known */
 };
 
-/* 0 and the manifest without its digests. */
+/* 0 and the manifest without its digests. Signatures would take most of a start with a large store. */
 static int read_manifest(struct gw_publisher *p, const struct gw_digest *id, struct gw_manifest *m)
 {
 	uint8_t *bytes;
@@ -45,7 +45,9 @@ static int read_manifest(struct gw_publisher *p, const struct gw_digest *id, str
 
 	if (err)
 		return err;
-	err = gw_root_open_manifest(p->cfg.root, bytes, n, m, NULL);
+	err = gw_manifest_reopen(bytes, n, m);
+	if (!err)
+		err = gw_root_allows_release(p->cfg.root, m->policy, gw_signed_signer(bytes, n), m->created_ns, NULL);
 	m->digests = NULL;
 	free(bytes);
 	return err;
@@ -95,7 +97,7 @@ static int sweep_object(void *ctx, const struct gw_digest *id)
 	struct sweep *s = ctx;
 	struct gw_manifest m;
 
-	if (read_manifest(s->p, id, &m) || gw_map_get(&s->published, id->b, sizeof id->b) ||
+	if (gw_map_get(&s->published, id->b, sizeof id->b) || read_manifest(s->p, id, &m) ||
 	    (memcmp(m.run, s->p->rec.run, sizeof m.run) ? !never_began(s, &m) : m.kind != GW_KIND_ADAPTER && m.to < s->lowest))
 		return 0; /* damaged ones too: opening them will say so */
 	return gw_store_drop(s->p->cfg.store, id, s->why);

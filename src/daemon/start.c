@@ -5,7 +5,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
@@ -54,6 +53,7 @@ struct boot {
 	struct gw_member_record *v[GW_MEMBERS_KEPT];
 	size_t n, of[GW_IDENTITY_STATES]; /* in all; of those in, dead, left */
 	unsigned state;
+	int verified;
 };
 
 static int add_bootstrap(void *ctx, const void *bytes, size_t n)
@@ -69,7 +69,8 @@ static int add_bootstrap(void *ctx, const void *bytes, size_t n)
 	}
 	if (b->n == GW_MEMBERS_KEPT)
 		return 0;
-	err = gw_member_open(gw_notices_root(b->core->identity.notices), gw_clock_wall_ns(), bytes, n, &m, NULL);
+	err = (b->verified ? gw_member_reopen : gw_member_open)(gw_notices_root(b->core->identity.notices),
+								gw_clock_wall_ns(), bytes, n, &m, NULL);
 	if (err && err != GW_EEXPIRED) /* damaged, or of another mesh */
 		GW_LOG(member_not_believed, "error", gw_err_text(err), NULL);
 	if (err)
@@ -148,6 +149,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	randombytes_buf(&cfg.seed, sizeof cfg.seed);
 	if (!err) {
 		b->core = c;
+		b->verified = gw_members_are_verified(c);
 		err = gw_identity_members(c->fs, c->cfg, add_bootstrap, b, why);
 	}
 	if (!err)
@@ -194,51 +196,6 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	free(board);
 	free(island);
 	return err;
-}
-
-/* --- what is in the store --- */
-
-struct known {
-	struct gw_core *core;
-	struct gw_diag *why;
-};
-
-static int tell_object(void *ctx, const struct gw_digest *id)
-{
-	struct known *k = ctx;
-	struct gw_manifest m;
-	struct gw_event ev = {.kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m};
-	struct gw_diag why = {""};
-	uint8_t *bytes;
-	char name[65];
-	size_t n;
-	int err;
-
-	err = gw_store_manifest(k->core->store, id, &bytes, &n);
-	if (err) {
-		GW_LOG(object_unreadable, "object", gw_hex(name, id->b, sizeof id->b), "error", gw_err_text(err), NULL);
-		/* What is damaged is of no use to anybody; what the disk would not give just now may be. */
-		if (err == GW_EDIGEST || err == GW_ELIMIT)
-			return gw_store_drop(k->core->store, id, k->why);
-		k->core->unread = 1;
-		return 0;
-	}
-	if (!gw_root_open_manifest(gw_notices_root(k->core->identity.notices), bytes, n, &m, &why)) {
-		ev.raw = (struct gw_bytes){bytes, n};
-		gw_core_put(k->core, &ev);
-	} else {
-		GW_LOG(object_untrusted, "object", gw_hex(name, id->b, sizeof id->b), "error", why.text, NULL);
-	}
-	free(bytes);
-	return 0;
-}
-
-static int tell_objects(struct gw_core *c, struct gw_diag *why)
-{
-	struct known k = {c, why};
-
-	c->unread = 0;
-	return gw_store_list(c->store, tell_object, &k);
 }
 
 /* --- publishers --- */
@@ -314,8 +271,6 @@ static void expire(void *ctx)
 	struct gw_core *c = ctx;
 
 	gw_links_expire(c->links);
-	if (c->unread)
-		(void)tell_objects(c, NULL);
 	(void)gw_timer_set(c->loop, &c->expire_timer, gw_loop_now_ns(c->loop) + EXPIRE_NS);
 }
 
@@ -457,7 +412,7 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 		gw_mirror_begin(c->mirror);
 	gw_island_report(c->island);
 	say_join_address(c);
-	err = tell_objects(c, why);
+	err = gw_inventory_begin(c, why);
 	if (err)
 		return err;
 	for (uint32_t i = 0; i < c->publisher_count; i++)
@@ -520,6 +475,7 @@ void gw_core_stop(struct gw_core *c)
 	c->stopping = 1;
 	gw_members_end(c);
 	gw_told_end(c);
+	gw_inventory_end(c);
 	gw_timer_stop(c->loop, &c->expire_timer);
 	gw_trim_end(&c->trim);
 	gw_island_stop(c->island);

@@ -118,6 +118,11 @@ static int is_due(const struct gw_node *n, const struct gw_event *ev)
 	return ev->now_ns >= n->keep_ns || (ev->kind == GW_EV_OBJECT_FAILED && ev->err == GW_ENOSPACE);
 }
 
+void gw_node_keep_later(struct gw_node *n, uint64_t now_ns)
+{
+	n->keep_ns = gw_max_u64(n->keep_ns, now_ns + GW_MESH_SECOND);
+}
+
 int gw_node_keep_choose(struct gw_node *n, const struct gw_event *ev)
 {
 	struct gw_board_policy p;

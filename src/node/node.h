@@ -71,6 +71,8 @@ void gw_node_free(struct gw_node *n);
 int gw_node_step(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out);
 
 void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l);
+/* No room is made in the store within the next second: while the board is told what is there, half a way looks like none. */
+void gw_node_keep_later(struct gw_node *n, uint64_t now_ns);
 
 const struct gw_mesh *gw_node_mesh(const struct gw_node *n);
 const struct gw_board *gw_node_board(const struct gw_node *n);
