@@ -802,6 +802,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/trainers.c src/daemon/trainers.h src/daemon/trainers_inside.h \
 	src/daemon/trainers_base.c src/daemon/trainers_rank.c src/daemon/trainers_round.c \
 	src/daemon/surveys.c src/daemon/surveys.h \
+	src/daemon/status_line.c src/daemon/status_line.h \
 	src/daemon/trim.c src/daemon/trim.h \
 	src/daemon/start.c \
 	src/daemon/upkeep.c src/daemon/upkeep.h \

@@ -161,6 +161,10 @@ serves() {
 	godwit status --json | python3 -c "import json, sys; sys.exit(json.load(sys.stdin)['engine']['served'] != $1)"
 }
 
+shows() {
+	systemctl show -p StatusText --value godwitd | grep "$1"
+}
+
 # started_again PID: another one runs in its place
 started_again() {
 	local now
@@ -219,7 +223,8 @@ story() {
 	flag NoNewPrivs 1
 	flag Seccomp 2
 	flag CapBnd 0000000000000000
-	echo "- it starts, joins by a token from systemd, and is confined"
+	until_true "it has a status line" shows "1 of 1 members alive"
+	echo "- it starts, joins by a token from systemd, is confined, and ready before it has any version"
 
 	godwit seed publish /story/v0 --policy my-model 2>&1
 	until_true "a checkpoint is there" test -e /var/lib/godwit/checkpoints/my-model/CURRENT
@@ -227,7 +232,8 @@ story() {
 	until_true "the engine serves version 0" serves 0
 	godwit seed publish /story/v1 --policy my-model 2>&1
 	until_true "the engine serves version 1" serves 1
-	echo "- an engine of another user follows"
+	until_true "systemd shows that" shows "at version 1, newest 1"
+	echo "- an engine of another user follows: $(shows .)"
 	refused cat /var/lib/godwit/host.key
 	refused godwit status
 	echo "- who can neither read its keys nor give it orders"

@@ -23,6 +23,7 @@
 #include "daemon/control.h"
 #include "daemon/core.h"
 #include "daemon/monitor.h"
+#include "daemon/status_line.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/lock.h"
@@ -468,6 +469,8 @@ int main(int argc, char **argv)
 		h.flush = (struct gw_timer){.fire = flush_log, .ctx = &h};
 		flush_log(&h);
 		GW_LOG(ready, "host", h.cfg.host_name, "state", h.cfg.host_state, NULL);
+		if (h.core)
+			gw_status_line_begin(h.core);
 		err = gw_loop_run(h.loop);
 		if (err < 0)
 			GW_LOG(loop_failed, "error", gw_err_text(err), NULL);
