@@ -750,6 +750,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/engine_requests.c src/daemon/engine_requests.h \
 	src/daemon/engines.c src/daemon/engines.h \
 	src/daemon/folders.c src/daemon/folders.h \
+	src/daemon/format.c src/daemon/format.h \
 	src/daemon/gate.c src/daemon/gate.h src/daemon/gate_inside.h \
 	src/daemon/gate_adapter.c \
 	src/daemon/gate_client.c \
@@ -1083,6 +1084,13 @@ bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
 .PHONY: bench-publish
 dist_check_SCRIPTS += tests/e2e/history.py
 TESTS += tests/e2e/history.py
+dist_check_SCRIPTS += tests/e2e/state.py tests/e2e/upgrade.py
+TESTS += tests/e2e/state.py
+EXTRA_DIST += proto/UPGRADE.md tests/data/state-1.tar.xz
+check-upgrade: $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/upgrade.py
+check-long: check-upgrade
+.PHONY: check-upgrade
 
 EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engines/venv.sh \
 	contrib/engines/godwit_engines/__init__.py contrib/engines/godwit_engines/disk.py \

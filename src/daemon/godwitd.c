@@ -22,6 +22,7 @@
 #include "daemon/confine.h"
 #include "daemon/control.h"
 #include "daemon/core.h"
+#include "daemon/format.h"
 #include "daemon/monitor.h"
 #include "daemon/status_line.h"
 #include "io/os/clock.h"
@@ -377,6 +378,8 @@ static int start(struct host *h, struct gw_diag *why)
 
 	if (!err)
 		err = take_state(h, why);
+	if (!err)
+		gw_format_mark(h->fs, h->cfg.host_state);
 	if (!err && !h->opt.join)
 		h->opt.join = brought_token(h, path, sizeof path);
 	if (!err && h->opt.join)
@@ -443,6 +446,8 @@ int main(int argc, char **argv)
 		return gw_config_print(stdout) ? 1 : 0;
 	(void)gethostname(h.system_name, sizeof h.system_name);
 	err = load_config(&h, &h.cfg, &why);
+	if (!err)
+		err = gw_format_check(h.fs, h.cfg.host_state, &why);
 	if (!err && h.opt.check)
 		err = check_keys(&h, &why);
 	if (err) {
