@@ -1065,7 +1065,7 @@ check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 .PHONY: check-routers
 distclean-local:
-	rm -rf proxies study-runs venv-openai venv-routers venv-trainers
+	rm -rf older proxies roots study-runs venv-openai venv-routers venv-trainers
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
@@ -1082,6 +1082,13 @@ LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$
 bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
 .PHONY: bench-publish
+noinst_PROGRAMS += tests/bench/members
+tests_bench_members_SOURCES = tests/bench/members.c
+tests_bench_members_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) $(SODIUM_LIBS)
+EXTRA_DIST += tests/bench/daemon.py
+bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/daemon.py
+.PHONY: bench-daemon
 dist_check_SCRIPTS += tests/e2e/history.py
 TESTS += tests/e2e/history.py
 dist_check_SCRIPTS += tests/e2e/state.py tests/e2e/upgrade.py
