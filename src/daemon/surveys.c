@@ -136,22 +136,73 @@ int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_
 	return add(s, &a);
 }
 
-static void document(const struct gw_surveys *s, const struct ask *a, const struct gw_m_status_reply *reply)
-{
-	struct gw_report r = {.wall_ns = gw_clock_wall_ns(), .last = a->q.last};
-	struct gw_wr w;
-	int err = GW_ENOMEM;
+/* A document is written on a worker: that of a large mesh would hold up the loop, and with it an engine's pause. */
+struct writing {
+	struct gw_job job;
+	struct gw_surveys *surveys;
+	uint64_t key; /* of its ask, which may be cancelled meanwhile */
+	char policy[GW_POLICY_NAME_MAX + 1];
+	struct gw_report report;
+	struct gw_wr json;
+	struct gw_r_host_status records[]; /* and after them what they point to */
+};
 
-	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
-	if (a->q.policy.n)
-		(void)find_policy(s, a->q.policy, &r.policy);
-	if (reply) {
-		r.records = reply->hosts.v;
-		r.count = reply->hosts.n;
-		err = r.last ? gw_report_ledger(&r, &w) : gw_report_health(&r, &w);
+static int write_document(struct gw_job *job, unsigned worker)
+{
+	struct writing *w = (struct writing *)(void *)job;
+
+	(void)worker;
+	return w->report.last ? gw_report_ledger(&w->report, &w->json) : gw_report_health(&w->report, &w->json);
+}
+
+static void written(struct gw_job *job, int err)
+{
+	struct writing *w = (struct writing *)(void *)job;
+	struct ask **at = with_key(w->surveys, w->key), *a = *at;
+
+	if (a) {
+		*at = a->next;
+		a->json(a->ctx, err, (struct gw_bytes){w->json.p, err ? 0 : w->json.n});
+		free(a);
 	}
-	a->json(a->ctx, err, (struct gw_bytes){w.p, err ? 0 : w.n});
-	gw_wr_free(&w);
+	gw_wr_free(&w->json);
+	free(w);
+}
+
+static struct writing *writing_new(const struct gw_r_host_status *v, size_t n)
+{
+	size_t at = sizeof(struct writing) + n * sizeof *v, bytes = at;
+	struct writing *w;
+
+	for (size_t i = 0; i < n; i++)
+		bytes += gw_record_extra(&v[i]);
+	if (!(w = calloc(1, bytes)))
+		return NULL;
+	for (size_t i = 0; i < n; at += gw_record_extra(&v[i++])) {
+		w->records[i] = v[i];
+		gw_record_move(&w->records[i], (char *)w + at);
+	}
+	w->job = (struct gw_job){.work = write_document, .done = written};
+	w->report = (struct gw_report){.wall_ns = gw_clock_wall_ns(), .records = w->records, .count = n};
+	gw_wr_init(&w->json, GW_REPORT_BYTES_MAX);
+	return w;
+}
+
+static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m_status_reply *reply)
+{
+	struct writing *w = reply ? writing_new(reply->hosts.v, reply->hosts.n) : NULL;
+	int err;
+
+	if (!w)
+		return GW_ENOMEM;
+	w->surveys = s;
+	w->key = a->key = ++s->last_key;
+	w->report.last = a->q.last;
+	if (a->q.policy.n && find_policy(s, a->q.policy, &w->report.policy))
+		own(&w->report.policy.policy, w->policy, sizeof w->policy);
+	if ((err = gw_workers_submit(s->core->workers, &w->job)))
+		free(w);
+	return err;
 }
 
 /* Who is answered may ask or cancel, so the list is searched anew each time. */
@@ -159,12 +210,17 @@ void gw_surveys_answered(struct gw_surveys *s, const struct gw_action *act)
 {
 	const struct gw_m_status_reply *reply = act->msg ? &act->msg->u.status_reply : NULL;
 
-	for (struct ask **at, *a; (a = *(at = with_key(s, act->key))); free(a)) {
+	for (struct ask **at, *a; (a = *(at = with_key(s, act->key)));) {
+		int err = a->json ? begin_document(s, a, reply) : 0;
+
+		if (a->json && !err)
+			continue;
 		*at = a->next;
 		if (a->json)
-			document(s, a, reply);
+			a->json(a->ctx, err, (struct gw_bytes){0});
 		else
 			a->records(a->ctx, reply);
+		free(a);
 	}
 	s->running--;
 	(void)wake(s);
