@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/core.h"
+#include "daemon/tally.h"
 #include "report/ledger.h"
 
 #define SOON_NS 250000000ull
@@ -106,6 +107,8 @@ static void tell(struct gw_ledger_entry *e)
 	if (e->news & 1 << GW_LEDGER_STAGED)
 		GW_LOG(version_staged, GW_LOG_VERSION(e->policy, f->run, f->version), "after_ms",
 		       GW_LOG_U64(after_ms(f, GW_LEDGER_STAGED)), NULL);
+	if (e->news & 1 << GW_LEDGER_FETCHED && f->at_ns[GW_LEDGER_HEARD])
+		gw_tally_span(GW_TIME_FETCH, f->at_ns[GW_LEDGER_HEARD], f->at_ns[GW_LEDGER_FETCHED]);
 	e->news = 0;
 }
 

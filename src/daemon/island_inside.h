@@ -91,6 +91,7 @@ struct gw_island {
 	uint64_t served, held, staged; /* GW_VERSION_NONE where none */
 	int by_folder;                 /* held by a folder alone */
 	int had_engine;                /* since the start */
+	uint64_t first_served_ns; /* since the epoch; 0: nothing yet in this life */
 	char error[256];               /* of this host; attach keeps its own */
 };
 

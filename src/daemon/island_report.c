@@ -6,6 +6,7 @@
 #include "base/utf8.h"
 #include "daemon/history.h"
 #include "daemon/island_inside.h"
+#include "daemon/tally.h"
 #include "io/os/clock.h"
 #include "report/ledger.h"
 #include "report/record.h"
@@ -158,6 +159,19 @@ void gw_island_note_staged(struct gw_island_engine *e, uint64_t version)
 	noted(i);
 }
 
+/* What was known before the first engine served has waited for that engine's start, not for the mesh. */
+static void note_serving(struct gw_island *i, struct gw_ledger_entry *it)
+{
+	uint64_t wall_ns = gw_clock_wall_ns();
+
+	if (!i->first_served_ns)
+		i->first_served_ns = wall_ns;
+	if (it && !it->is.at_ns[GW_LEDGER_SERVING] &&
+	    (it->is.published_here ? it->is.published_ns : it->is.at_ns[GW_LEDGER_HEARD]) > i->first_served_ns)
+		gw_tally_span(GW_TIME_CONVERGENCE, it->is.published_ns, wall_ns);
+	gw_ledger_reach(gw_node_ledger(i->core->node), it, GW_LEDGER_SERVING, wall_ns);
+}
+
 /* An engine that has waited is told of again when it computes: that is no second check. */
 void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes)
 {
@@ -172,7 +186,7 @@ void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_
 	if (it && !again)
 		it->is.checks_passed++;
 	if (computes)
-		gw_ledger_reach(gw_node_ledger(i->core->node), it, GW_LEDGER_SERVING, gw_clock_wall_ns());
+		note_serving(i, it);
 	memcpy(e->proven.run, run, GW_RUN_BYTES);
 	e->proven.version = version;
 	e->proven.commits = st.commits;

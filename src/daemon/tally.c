@@ -27,6 +27,11 @@ void gw_tally_time(enum gw_tally_time what, uint64_t ns)
 	gw_histogram_ns(&times[what], ns);
 }
 
+void gw_tally_span(enum gw_tally_time what, uint64_t from_ns, uint64_t to_ns)
+{
+	gw_tally_time(what, to_ns > from_ns ? to_ns - from_ns : 0);
+}
+
 void gw_tally_failure(enum gw_tally_failure what)
 {
 	failures[what]++;

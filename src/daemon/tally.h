@@ -23,6 +23,8 @@ enum gw_tally_failure {
 };
 
 void gw_tally_time(enum gw_tally_time what, uint64_t ns);
+/* By wall clocks, which may disagree: less than nothing counts as 0. */
+void gw_tally_span(enum gw_tally_time what, uint64_t from_ns, uint64_t to_ns);
 void gw_tally_failure(enum gw_tally_failure what);
 /* A head that came from another host just now, verified. */
 void gw_tally_head(const struct gw_head *h, uint64_t wall_ns);
