@@ -780,6 +780,7 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/monitor.c src/daemon/monitor.h \
 	src/daemon/notices.c src/daemon/notices.h \
 	src/daemon/objects.c src/daemon/objects.h \
+	src/daemon/page.c src/daemon/page.h \
 	src/daemon/publish.c src/daemon/publish.h src/daemon/publish_inside.h \
 	src/daemon/publish_adapter.c src/daemon/publish_adapter.h \
 	src/daemon/publish_begin.c \
@@ -811,6 +812,16 @@ libgw_daemon_la_SOURCES = \
 	src/daemon/versions.c src/daemon/versions.h \
 	src/daemon/web.c src/daemon/web.h
 EXTRA_DIST += src/daemon/README proto/MONITOR.md
+
+PAGE = src/daemon/page/embed.sh src/daemon/page/map.js src/daemon/page/page.css src/daemon/page/page.html \
+	src/daemon/page/page.js src/daemon/page/parts.js src/daemon/page/versions.js
+nodist_libgw_daemon_la_SOURCES = src/daemon/page_text.c
+src/daemon/page_text.c: $(PAGE)
+	$(AM_V_GEN)$(MKDIR_P) src/daemon && $(SHELL) $(srcdir)/src/daemon/page/embed.sh $(srcdir)/src/daemon/page >$@.new && mv $@.new $@
+CLEANFILES += src/daemon/page_text.c screenshots/*.png
+EXTRA_DIST += $(PAGE) src/daemon/page/README tests/e2e/browser.py tests/e2e/monitored.py
+dist_check_SCRIPTS += tests/e2e/monitor.py tests/e2e/page.py
+TESTS += tests/e2e/monitor.py tests/e2e/page.py
 
 # A gate without a mesh, for tests and the benchmark.
 noinst_PROGRAMS += tests/probe/gate

@@ -8,17 +8,136 @@
 #include "base/num.h"
 #include "daemon/core.h"
 #include "daemon/metrics_host.h"
+#include "daemon/page.h"
 #include "daemon/service.h"
+#include "daemon/surveys.h"
 #include "daemon/web.h"
 #include "io/os/clock.h"
+#include "report/report.h"
 
 #define TIMEOUT_NS 30000000000ull
+#define KEEP_MIN_NS 2000000000ull
+
+enum { DOCUMENTS_MAX = 8 };
+
+/* What the mesh is being asked, or has answered a moment ago; else free. */
+struct document {
+	struct gw_monitor *monitor;
+	char policy[GW_POLICY_NAME_MAX + 1];
+	int is_ledger, asked;
+	struct gw_web_reply *reply;
+	struct gw_timer expiry;
+};
 
 struct gw_monitor {
 	struct gw_core *core;
 	struct gw_web *web;
 	uint64_t started_ns, queries;
+	char page_policy[GW_PAGE_POLICY_BYTES];
+	struct document documents[DOCUMENTS_MAX];
 };
+
+/* --- about the mesh: one query for all viewers --- */
+
+static void forget(void *document)
+{
+	struct document *d = document;
+
+	gw_web_reply_free(d->reply);
+	d->reply = NULL;
+}
+
+static struct gw_web_reply *failure(int err)
+{
+	return err == GW_ENOENT ? gw_web_reply_text(404, "this host knows no such policy")
+				: gw_web_reply_text(503, gw_err_text(err));
+}
+
+static void answered(void *document, int err, struct gw_bytes json)
+{
+	struct document *d = document;
+	struct gw_core *core = d->monitor->core;
+	uint64_t now_ns = gw_loop_now_ns(core->loop);
+	/* A page's two documents take half of the queries that the mesh can bear; the rest is for tools. */
+	uint64_t keep_ns = 4 * gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(core->node))));
+
+	d->asked = 0;
+	d->reply = err ? failure(err) : gw_web_reply_new(200, "application/json");
+	if (!err && d->reply) {
+		d->reply->made_ns = now_ns;
+		gw_wr_bytes(&d->reply->body, json.p, json.n);
+	}
+	gw_web_answer_parked(d->monitor->web, d, d->reply);
+	if (err || !d->reply || gw_timer_set(core->loop, &d->expiry, now_ns + gw_max_u64(keep_ns, KEEP_MIN_NS)))
+		forget(d);
+}
+
+static void ask(struct document *d)
+{
+	struct gw_m_ctl_mesh q = {.policy = {d->policy, strlen(d->policy)}, .last = d->is_ledger ? GW_REPORT_LAST : 0};
+	int err = gw_surveys_document(d->monitor->core->surveys, &q, answered, d);
+
+	d->asked = 1;
+	if (err)
+		answered(d, err, (struct gw_bytes){0});
+	else
+		d->monitor->queries++;
+}
+
+/* That document, or a free one made into it; NULL where all are in use. */
+static struct document *find(struct gw_monitor *m, const char *policy, int is_ledger)
+{
+	struct document *spare = NULL;
+
+	for (struct document *d = m->documents; d < m->documents + DOCUMENTS_MAX; d++) {
+		if (!d->asked && !d->reply)
+			spare = d;
+		else if (d->is_ledger == is_ledger && !strcmp(d->policy, policy))
+			return d;
+	}
+	if (spare) {
+		*spare = (struct document){
+			.monitor = m, .is_ledger = is_ledger, .expiry = {.fire = forget, .ctx = spare}};
+		memcpy(spare->policy, policy, sizeof spare->policy);
+	}
+	return spare;
+}
+
+/* Names of policies have nothing in them that a URL would encode. */
+static void policy_in(const char *query, char out[GW_POLICY_NAME_MAX + 1])
+{
+	static const char key[] = "policy=";
+
+	for (size_t n, key_n = sizeof key - 1; *query; query += n + (query[n] == '&')) {
+		n = strcspn(query, "&");
+		if (!strncmp(query, key, key_n))
+			(void)snprintf(out, GW_POLICY_NAME_MAX + 1, "%.*s", (int)(n - key_n), query + key_n);
+	}
+}
+
+static void document(struct gw_monitor *m, struct gw_web_client *c, const char *query, int is_ledger)
+{
+	char policy[GW_POLICY_NAME_MAX + 1] = "";
+	struct document *d;
+
+	policy_in(query, policy);
+	d = find(m, policy, is_ledger);
+	if (!d || d->reply) {
+		gw_web_answer(c, d ? gw_web_reply_hold(d->reply) : failure(GW_EAGAIN));
+		return;
+	}
+	gw_web_park(c, d);
+	if (!d->asked)
+		ask(d);
+}
+
+/* --- about this host --- */
+
+static void page(struct gw_monitor *m, struct gw_web_reply *r)
+{
+	r->policy = m->page_policy;
+	gw_wr_bytes(&r->body, gw_page_text, strlen((const char *)gw_page_text));
+}
 
 static void metrics(struct gw_monitor *m, struct gw_web_reply *r)
 {
@@ -45,13 +164,32 @@ static void ready(struct gw_monitor *m, struct gw_web_reply *r)
 		r->status = 503;
 }
 
+/* These names passed gw_name_ok: nothing in them needs an escape. */
+static void host(struct gw_monitor *m, struct gw_web_reply *r)
+{
+	const struct gw_board *board = gw_node_board(m->core->node);
+
+	gw_wr_print(&r->body, "{\"name\": \"%s\", \"release\": \"%s\", \"policies\": [", m->core->identity.member.name,
+		    PACKAGE_VERSION);
+	for (size_t i = 0, n = 0; i < gw_board_policy_count(board); i++) {
+		struct gw_board_policy p;
+
+		gw_board_policy(board, i, gw_clock_wall_ns(), &p);
+		if (p.head)
+			gw_wr_print(&r->body, "%s\"%s\"", n++ ? ", " : "", p.policy);
+	}
+	gw_wr_print(&r->body, "]}\n");
+}
+
 static struct gw_web_reply *local(struct gw_monitor *m, const char *path)
 {
 	static const struct {
 		const char *path, *type;
 		void (*write)(struct gw_monitor *m, struct gw_web_reply *r);
-	} routes[] = {  {"/metrics", GW_METRICS_TYPE, metrics},
+	} routes[] = {
+		{"/", "text/html; charset=utf-8", page},  {"/metrics", GW_METRICS_TYPE, metrics},
 		{"/livez", "text/plain", live},		  {"/readyz", "text/plain", ready},
+		{"/host.json", "application/json", host},
 	};
 
 	for (size_t i = 0; i < sizeof routes / sizeof routes[0]; i++) {
@@ -65,13 +203,17 @@ static struct gw_web_reply *local(struct gw_monitor *m, const char *path)
 		return r;
 	}
 	return gw_web_reply_text(404,
-				 "this port has /metrics, /livez, /readyz");
+				 "this port has /, /metrics, /livez, /readyz, /health.json, /ledger.json, /host.json");
 }
 
 static void request(void *monitor, struct gw_web_client *c, const char *path, const char *query)
 {
-	(void)query;
-	gw_web_answer(c, local(monitor, path));
+	int is_ledger = !strcmp(path, "/ledger.json");
+
+	if (is_ledger || !strcmp(path, "/health.json"))
+		document(monitor, c, query, is_ledger);
+	else
+		gw_web_answer(c, local(monitor, path));
 }
 
 /* --- life --- */
@@ -107,6 +249,7 @@ int gw_monitor_new(struct gw_monitor **out, struct gw_core *core, struct gw_diag
 	}
 	m->core = core;
 	m->started_ns = gw_clock_wall_ns();
+	gw_page_policy(m->page_policy);
 	GW_LOG(monitor_open, "address", web.listen, NULL);
 	*out = m;
 	return 0;
@@ -117,5 +260,10 @@ void gw_monitor_free(struct gw_monitor *m)
 	if (!m)
 		return;
 	gw_web_free(m->web);
+	for (struct document *d = m->documents; d < m->documents + DOCUMENTS_MAX; d++) {
+		gw_surveys_cancel(m->core->surveys, d);
+		gw_timer_stop(m->core->loop, &d->expiry);
+		forget(d);
+	}
 	free(m);
 }

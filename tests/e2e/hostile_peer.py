@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import List, Tuple
 
 from common import BUILD, main
+from monitored import port_of, scrape
 
 from mesh import BULK, CONTROL, Host, Json, Lab
 from procs import Failed, Process, run
@@ -65,6 +66,7 @@ class Story:
         self.lab.start_forwarder()
         self.lab.start_first(self.trainer)
         for h in self.victims:
+            h.set("monitor", listen=port_of(h))
             self.lab.join(h, self.trainer)
         self.newest = self.publish(0)
         self.turn(self.liars.pop(0))
@@ -153,6 +155,8 @@ class Story:
         self.twin()
         for number, (mode, says) in enumerate(ROUNDS, 1):
             self.round(mode, says, number)
+        for sample in ('godwit_verify_failures_total{stage="piece"}', 'godwit_discarded_bytes_total{why="bad"}', "godwit_banned_peers"):
+            assert any(scrape(h)[sample] for h in self.victims), f"no victim has counted {sample}"
         print("- memory taken on: " + ", ".join(f"{h.name} {(memory(h) - self.before[h.name]) >> 20} MiB" for h in self.victims))
 
 

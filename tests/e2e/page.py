@@ -1,0 +1,187 @@
+#!/usr/bin/python3
+"""The status page in Chromium: of a real mesh that is empty, well, harmed and gone; and of its documents enlarged to 10,000
+hosts, and filled with hostile text. Screenshots stay in the build folder, under screenshots/."""
+from __future__ import annotations
+
+import json
+import re
+import signal
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+from browser import Browser
+from common import BUILD, KEEP, main
+from monitored import POLICY, Monitored, get, port_of
+
+from mesh import Json, Lab
+
+VIEWS = [(1280, "light"), (375, "dark"), (375, "light"), (1280, "dark")]
+HOSTILE = "\"'></script><img src=x onerror=alert(1)>" + "W" * 200
+# What stands out of the window, or out of its section.
+OUTSIDE = """[...document.querySelectorAll("body *")].filter(e => e.checkVisibility() && e.getBoundingClientRect().right >
+    (e.closest("section")?.getBoundingClientRect().right ?? innerWidth) + 1).map(e => e.outerHTML.slice(0, 80))"""
+
+
+def hosts_of(health: Json) -> list[Json]:
+    return [h for r in health["regions"] for i in r["islands"] for h in i["hosts"]]
+
+
+def enlarged(health: Json, ill: Json) -> Json:
+    """10,000 hosts in 30 regions, each an island; some are behind, and one is as `ill`."""
+    well, seeding = (next(h for h in hosts_of(health) if h["state"] == s) for s in ("serving", "seeding"))
+    behind = {**well, "state": "fetching", "served": well["served"] - 1, "lag": 1}
+    hosts = [{**(seeding if not n else ill if n == 7777 else behind if n % 30 > 25 and n % 7 < 2 else well), "name": f"gpu-{n}"}
+             for n in range(10000)]
+    regions = [{**health["regions"][0], "name": f"region-{r}",
+                "flows": [{"from": f"region-{(r - 1) // 2}", "bytes": 5 * 10**9}] if r else [],
+                "islands": [{"name": f"island-{i}", "hosts": [h]} for i, h in enumerate(hosts[r::30])]} for r in range(30)]
+    return {**health, "healthy": False, "regions": regions,
+            "summary": {**health["summary"], "hosts": 10000, "answered": 10000, "engines": 9999, "troubled": 1, "max_lag": 1,
+                        "serving_head": sum(h["state"] == "serving" for h in hosts)}}
+
+
+def hostile(doc: Any) -> Any:
+    if isinstance(doc, dict):
+        return {k: v if k == "state" else hostile(v) for k, v in doc.items()}
+    return [hostile(v) for v in doc] if isinstance(doc, list) else doc + HOSTILE if isinstance(doc, str) else doc
+
+
+class Story(Monitored):
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab, "eu-west-1", "us-east-2", "us-east-3", "ap-south-4")
+        self.browser = Browser(lab.root)
+        lab.at_end.callback(self.browser.close)
+        self.page = get(self.trainer, "/")
+        self.origins: list[str] = []
+
+    def open(self, address: str, query: str = "") -> None:
+        self.origins.append(f"http://{address}/")
+        self.browser.call("Page.navigate", url=self.origins[-1] + query)
+
+    def documents(self, answered: int) -> Json:
+        docs: Json = {}
+
+        def ask() -> bool:
+            docs.update({name: get(self.trainer, f"/{name}.json").json() for name in ("host", "health", "ledger")})
+            return bool(docs["health"]["summary"]["answered"] == docs["ledger"]["summary"]["answered"] == answered)
+
+        self.lab.wait(f"{answered} hosts answer", 60, ask)
+        return docs
+
+    def open_with(self, docs: Json, age_s: int = 0) -> None:
+        """The daemon's page under its policy, with other documents."""
+        page, bodies = self.page, {f"/{name}.json": json.dumps(doc).encode() for name, doc in docs.items()}
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                self.send_response_only(200)
+                for name in ("content-type", "content-security-policy"):
+                    self.send_header(name, page.headers[name])
+                self.send_header("Age", str(age_s))
+                self.end_headers()
+                self.wfile.write(bodies.get(self.path, page.body))
+
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.open(f"127.0.0.1:{server.server_port}")
+
+    def look(self, name: str, views: int = 2) -> None:
+        b = self.browser
+        for width, scheme in VIEWS[:views]:
+            b.view(width, scheme)
+            b.screenshot(BUILD / "screenshots" / f"{name}-{width}-{scheme}.png")
+            assert b.js("document.documentElement.scrollWidth") <= width and not b.js(OUTSIDE), (name, width, b.js(OUTSIDE))
+            red = int(re.findall(r"\d+", b.js("getComputedStyle(document.body).backgroundColor"))[0])
+            assert (red < 128) == (scheme == "dark")
+        assert not re.findall(r".{30}(?:NaN|undefined|null|Infinity|\[object)", b.js("document.querySelector('main').innerHTML"))
+        assert not b.errors, b.errors
+        assert b.requests and all(url.startswith(("data:", *self.origins)) for url in b.requests), b.requests
+
+    # What happens.
+
+    def empty(self) -> None:
+        self.open(port_of(self.trainer), "?policy=nothing")
+        self.browser.wait("#old", "no such policy")
+        self.open(port_of(self.trainer))
+        self.browser.wait("h1", "Nothing is published")
+        self.look("empty", 1)
+
+    def well(self) -> None:
+        """The page is not loaded again: it follows by itself."""
+        b = self.browser
+        self.serve()
+        for _ in range(6):
+            self.publish()
+        b.wait("h1", "Version 6 is served everywhere")
+        b.wait("#timelines details:first-child summary", "v6" "4 of 4")
+        self.look("well", 4)
+        self.when_well = self.documents(answered=5)
+        v, size = self.when_well["ledger"]["versions"][0], self.published[6]["object_bytes"]
+        b.wait("#borders .row:first-child", f"{v['border_bytes'] / 2 / size:.2f}× {size} B")
+        b.wait("#checks .row:first-child", "v6" "4 passed")
+        b.wait("#map .island.good text:last-child", "v6" * 4)
+        assert sorted(b.texts("#map .name")) == sorted(self.lab.regions) and b.texts("#map .name")[0] == self.trainer.region
+        self.lab.wait("flows, pauses and three steps are drawn, and no warning", 60, lambda: (
+            len(b.texts("#map .flow")) >= 2 and len(b.texts("#pauses rect")) == 6
+            and len(b.texts("#timelines details:first-child rect")) == 3 and not b.texts("#old, #partial, #attention")))
+
+    def harmed(self) -> None:
+        b, (damaged, _, dead, stopped) = self.browser, self.islands
+        self.damage(damaged)
+        self.engines[dead].stop()
+        stopped.process.send(signal.SIGSTOP)
+        b.js("document.querySelector('summary').click()")
+        b.wait("#partial", "4 of 5 hosts answered")
+        b.wait("#checks", "1 failed")
+        b.wait("#troubles .bad", dead.name)
+        b.wait("#troubles", stopped.name)
+        b.wait("h1", "attention")
+        assert len(b.texts("details table")) == 2
+        self.when_harmed = self.documents(answered=4)
+        self.look("harmed")
+
+    def gone(self) -> None:
+        self.trainer.kill()
+        self.browser.wait("#old", "The daemon does not answer. This is how things stood")
+        self.look("gone", 1)
+        self.open_with(self.when_well, age_s=600)
+        self.browser.wait("#age", "10 min old")
+        assert self.browser.texts("#old")
+
+    def large(self) -> None:
+        b, ledger = self.browser, self.when_well["ledger"]
+        ill = next(h for h in hosts_of(self.when_harmed["health"]) if h["name"] == self.islands[2].name)
+        versions = [{**v, "regions": v["regions"] * 10, "border_bytes": v["border_bytes"] * 10} for v in ledger["versions"]]
+        self.open_with({**self.when_well, "health": enlarged(self.when_well["health"], ill), "ledger": {**ledger, "versions": versions}})
+        b.wait("#head", "10,000 hosts in 30 regions")
+        self.look("large")
+        elements = b.js("document.querySelectorAll('*').length")
+        took_ms = b.js("{ const t = performance.now(); draw(); document.body.offsetHeight; performance.now() - t }")
+        print(f"  10,000 hosts: {elements} elements, drawn in {took_ms:.0f} ms; the page is {len(self.page.body)} bytes")
+        assert elements < 5000 and b.texts("#map path.bad")[0].startswith("1 island") and b.texts("#hosts td")[0] == "gpu-7777"
+        b.js("document.getElementById('filter').focus()")
+        b.call("Input.insertText", text="gpu-9876")
+        assert b.texts("#hosts td:first-child") == ["gpu-9876"]
+        b.js("document.querySelector('.region').dispatchEvent(new Event('click'))")
+        assert b.texts("#more") == ["Show more of 334"]
+
+    def lied_to(self) -> None:
+        b = self.browser
+        self.open_with(hostile(self.when_harmed))
+        b.wait("#hosts", HOSTILE)
+        b.js("document.querySelector('summary').click()")
+        self.look("hostile")
+        assert b.js("document.images.length") == 0
+        assert b.js("try { document.body.innerHTML = '<b>' } catch (e) { e.name }") == "TypeError", "the policy allows markup"
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu-west", "us-east", "ap-south"], [POLICY], KEEP) as lab:
+        s = Story(lab)
+        for step in (s.empty, s.well, s.harmed, s.gone, s.large, s.lied_to):
+            step()
+            print(f"- {step.__name__.replace('_', ' ')}")
+
+
+main(test)
