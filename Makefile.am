@@ -1068,6 +1068,14 @@ EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py con
 	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
 TESTS += contrib/python/test_client.py contrib/python/test_openai.py
+EXTRA_DIST += contrib/monitoring/README contrib/monitoring/alerts.yml contrib/monitoring/alerts_test.yml \
+	contrib/monitoring/dashboard.json contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml
+dist_check_SCRIPTS += contrib/monitoring/test_prometheus.py
+check-long: check-monitoring
+check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/monitoring/test_prometheus.py
+.PHONY: check-monitoring
+
 EXTRA_DIST += contrib/gate/README contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf
 dist_check_SCRIPTS += contrib/gate/test_proxies.py contrib/gate/test_routers.py
 TESTS += contrib/gate/test_proxies.py
