@@ -24,20 +24,21 @@ static void plain(struct gw_scrape *s, enum gw_metric m, uint64_t value)
 	gw_scrape_u64(s, m, GW_NO_LABELS, value);
 }
 
-static void process(struct gw_scrape *s)
+static void process(struct gw_fs *fs, struct gw_scrape *s)
 {
-	FILE *statm = fopen("/proc/self/statm", "re");
+	char text[24] = ""; /* read whole or not at all: its first two numbers fit, and all seven are longer */
+	struct gw_file *statm;
 	unsigned long pages;
 	struct timespec t;
 
 	if (!clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &t))
 		gw_scrape_real(s, GW_M_process_cpu_seconds_total, GW_NO_LABELS,
 			       (double)t.tv_sec + (double)t.tv_nsec / 1e9);
-	if (!statm)
+	if (gw_fs_open(fs, "/proc/self/statm", GW_OPEN_READ, &statm))
 		return;
-	if (fscanf(statm, "%*u %lu", &pages) == 1)
+	if (!gw_fs_pread(fs, statm, text, sizeof text - 1, 0) && sscanf(text, "%*u %lu", &pages) == 1)
 		plain(s, GW_M_process_resident_memory_bytes, pages * (uint64_t)sysconf(_SC_PAGESIZE));
-	(void)fclose(statm);
+	gw_fs_close(fs, statm);
 }
 
 static void disk(struct gw_core *c, struct gw_scrape *s)
@@ -204,7 +205,7 @@ void gw_metrics_host(struct gw_core *c, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_host_info, GW_LABELS(self->name, self->region, self->island), 1);
 	plain(s, GW_M_godwit_ready, gw_service_ready(c, NULL) != 0);
 	plain(s, GW_M_godwit_draining, c->draining != 0);
-	process(s);
+	process(c->fs, s);
 	disk(c, s);
 	trust(c, s);
 	mesh(c->node, s);
