@@ -4,7 +4,9 @@ reads back equal."""
 import json
 import re
 import signal
+import socket
 import sys
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from common import BUILD, TOP, main
@@ -114,6 +116,15 @@ class Test:
         self.write(self.base)
         self.tools.call("config", "reload", *self.at)
 
+    def flood(self) -> None:
+        """More tools than the daemon takes at once."""
+        with ExitStack() as stack:
+            for _ in range(100):
+                s = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+                s.connect(str(self.host.sockets / "control.sock"))
+            assert not s.recv(1)
+        self.host.wait_up()
+
     def without(self) -> None:
         self.host.conf.unlink()
         self.tools.refused(7, "cannot read", "config", "reload", *self.at)
@@ -132,8 +143,10 @@ def test() -> None:
         t = Test(lab)
         t.printed()
         t.by_signal()
+        t.flood()
         for key in keys:
             t.walk(key)
+        lab.wait("the count of what the flood would have logged", 60, lambda: t.host.log_has("lines_left_out", "local_peer_refused"))
         t.without()
     print(f"{len(keys)} keys, {sum(k.reloads for k in keys)} of them by reload")
 
