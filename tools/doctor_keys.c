@@ -105,6 +105,7 @@ static void check_certificate(struct doctor *d, const struct gw_notices *notices
 static int check_secret(struct doctor *d, const char *key, const char *path, struct stat *st)
 {
 	int credential = !strncmp(path, CREDENTIALS, strlen(CREDENTIALS));
+	struct stat state;
 
 	if (!path[0])
 		return 0;
@@ -115,6 +116,8 @@ static int check_secret(struct doctor *d, const char *key, const char *path, str
 	}
 	if (S_ISREG(st->st_mode) && !gw_is_private(path, st->st_mode & (credential ? 0707u : 0777u)))
 		doctor_found(d, FINDING_key_exposed, "%s can be read by others", key);
+	else if (!credential && !stat(d->state, &state) && state.st_uid && state.st_uid != st->st_uid)
+		doctor_found(d, FINDING_key_unusable, "%s belongs to another user than host.state does", key);
 	return 1;
 }
 

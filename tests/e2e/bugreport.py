@@ -90,7 +90,7 @@ def test() -> None:
         h.stop()
         (h.dir / "journalctl").write_text(f"#!/bin/sh\nsed 's/^/1700000000.500000 a godwitd[7]: /' {h.process.log}\n")
         (h.dir / "journalctl").chmod(0o700)
-        for pasted in (PASSWORD, *secrets[1:10]):
+        for pasted in (PASSWORD, *(s.lstrip(";") for s in secrets[1:10])):
             h.set("publish", release_key=pasted, secret=pasted)
             h.write_conf()
             doc = report(h, secrets)

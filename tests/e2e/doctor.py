@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Iterator
 
 from common import BUILD, TOP, main
-from host import pack
+from host import Host as Alone, pack
 from mesh import BULK, CONTROL, Host, Lab
 from procs import Process, run
 
@@ -109,6 +109,11 @@ class Test:
         with (self.a.dir / "model.safetensors").open("wb") as f:
             f.truncate(3 * 10**9)
         self.with_keys("disk_low", "6.0 GB should be", "serve", checkpoint=self.a.dir)
+        for folder, size in (("checkpoints/p/CURRENT", "6.0"), ("publish/p/base-3", "3.0")):
+            (self.a.dir / size / folder).mkdir(parents=True)
+            (self.a.dir / size / folder / "m.safetensors").symlink_to(self.a.dir / "model.safetensors")
+            self.finds("disk_low not_joined", f"{size} GB should", "--config", str(self.a.conf), "--state", str(self.a.dir / size),
+                       FREE_MIB=2000)
         self.with_keys("not_joined", "are free", "host", state=self.a.dir / "not/yet")
         self.with_keys("not_joined state_unwritable", "Not a directory", "host", state=self.a.conf)
         self.with_keys("config_bad", "limits.rate = fast", "limits", rate="fast")
@@ -129,6 +134,12 @@ class Test:
         self.with_keys("key_unseen", "credential", "publish", release_key="/run/credentials/none.service/key")
         (self.a.dir / "host").chmod(0o640)
         self.with_keys("key_exposed", "publish.secret", "publish", secret=self.a.dir / "host")
+        if os.geteuid():
+            print("not root: keys of another user are not tried")
+            return
+        os.chown(self.a.state, 65534, -1)
+        self.finds("key_unusable", "publish.release_key belongs to another user")
+        os.chown(self.a.state, 0, -1)
 
     def signer(self) -> None:
         signer, at = Process("signer", self.lab.logs / "signer.log"), self.lab.root / "sign"
@@ -195,6 +206,11 @@ class Test:
         assert {area for area, _, _ in FINDINGS.values()} <= {line.split()[1] for line in text.splitlines()}, text
         print(text)
 
+    def without_a_mesh(self) -> None:
+        with Alone() as h:
+            h.start()
+            self.finds("engine_socket", "", "--run", str(h.dir / "run"))
+
     def again(self, h: Host, **network: str) -> None:
         h.stop()
         h.settings["network"] = network
@@ -239,7 +255,8 @@ class Test:
 def test() -> None:
     with Lab(BUILD, ["eu", "us"], ["p"]) as lab:
         t = Test(lab)
-        for story in (t.machine, t.keys, t.signer, t.ports, t.engines, t.odd_daemons, t.running, t.regions, t.notices):
+        for story in (t.machine, t.keys, t.signer, t.ports, t.engines, t.odd_daemons, t.running, t.without_a_mesh,
+                      t.regions, t.notices):
             story()
     assert t.seen == set(FINDINGS), f"never provoked: {set(FINDINGS) - t.seen}"
     print(f"{len(FINDINGS)} findings")
