@@ -200,6 +200,11 @@ static int publish(struct watch *w, const char *path, uint64_t version, struct g
 	how.version = version;
 	err = seed_publish(w->a, path, &how);
 	(void)fflush(stdout);
+	if (err == GW_EPARTLY) { /* the mesh has it */
+		w->refused = err;
+		say(w);
+		err = 0;
+	}
 	if (!err) {
 		w->published = 1;
 		w->said.text[0] = 0;

@@ -126,6 +126,8 @@ int gw_err_exit_code(int err)
 		return 6;
 	case GW_ECONFIG:
 		return 7;
+	case GW_EPARTLY:
+		return 8;
 	case GW_EINTR:
 		return 130;
 	default:

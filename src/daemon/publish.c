@@ -260,9 +260,10 @@ static void mirror_done(struct gw_job *job, int err)
 	struct task *t = (struct task *)(void *)job;
 
 	if (err)
-		err = gw_diag_wrap(&t->work.result.why, err, "version %llu is published, but the mirror in %s is not up to date",
+		(void)gw_diag_wrap(&t->work.result.why, err,
+				   "version %llu is published, but the mirror in %s is not up to date",
 				   (unsigned long long)t->work.result.version, t->mirror);
-	task_end(t, err);
+	task_end(t, err ? GW_EPARTLY : 0);
 }
 
 /* The same task goes on as another job. */

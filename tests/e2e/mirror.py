@@ -218,7 +218,7 @@ class Story:
                 call("sh", "-c", line.replace("DIR", str(once)).replace("FIRST", str(first)).replace("TO/", f"{copy}/"))
         expect("the same in its copy", [m["to"] for m in read_mirror(copy, POLICY)], versions)
         expect("old files in the copy", (copy / "objects" / ("0" * 64)).exists(), False)
-        self.lab.tools.refused(1, "mirror", "seed", "publish", str(VERSIONS[1]), "--policy", POLICY, "--run",
+        self.lab.tools.refused(8, "mirror", "seed", "publish", str(VERSIONS[1]), "--policy", POLICY, "--run",
                                str(self.trainer.sockets), "--mirror", "/proc/nowhere")
 
     def play(self) -> None:

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import Callable
 
-from common import main
+from common import DATA, main
 from exports import INDEX, SPECS, UP, Tensors, copy, delta, ends, seed, sharded, without, write_shard
 from putting import POLICY, Island, Weights, check, trainer_host
 
@@ -125,7 +125,17 @@ def resumes(host: Host) -> None:
     says("another run")
 
 
+def mirror_fails(host: Host) -> None:
+    """What the mesh has is not refused, and the next version follows."""
+    said = host.lab.tools.refused(8, "version 0 is published, but the mirror", "seed", "watch", str(DATA / "lr1e-6/bf16"),
+                                  "--preset", "hf", "--prefix", "v", "--renamed", "--once",
+                                  "--mirror", "/proc/nowhere", "--run", str(host.sockets))
+    check("version 1 is published" in said and "refused" not in said, said)
+
+
 def test() -> None:
+    with trainer_host() as host:
+        mirror_fails(host)
     with trainer_host() as host:
         for part in (presets, goes_past_and_back, resumes):
             part(host)
