@@ -3,7 +3,7 @@
  */
 #include "swarm/inner.h"
 
-enum { RISK_SHARE = 20 };
+enum { RISK_SHARE = 20, RUNS_RECALLED = 8 };
 /* A block is kept for longer than its sender counts on that. */
 #define COUNTS_NS (2 * SECOND)
 #define KEPT_NS (10 * SECOND)
@@ -106,6 +106,16 @@ void gw_swarm_advance_grant(struct gw_swarm *s, const struct object *o, struct p
 	m->stripes = stripes;
 	p->advanced |= stripes;
 	p->asked_bytes += (uint64_t)__builtin_popcountll(stripes) * GW_BLOCK_MAX;
+}
+
+void gw_swarm_advance_recall(const struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
+{
+	uint64_t stripe = stripe_if_first(m->piece, m->offset) & ~p->advanced;
+
+	if (!stripe || !p->far || !s->regions[p->region].publishes)
+		return;
+	p->advanced |= stripe;
+	p->asked_bytes += RUNS_RECALLED * GW_BLOCK_MAX;
 }
 
 int gw_swarm_may_come_early(const struct peer *p, uint32_t piece, uint32_t offset)

@@ -462,13 +462,17 @@ void gw_swarm_block_use(struct gw_swarm *s, struct peer *p, const struct gw_m_bl
 void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
 {
 	struct object *o = gw_swarm_object_get(s, m->object);
+	const struct flight *f = o ? gw_swarm_flight_find(o, m->piece) : NULL;
+	int awaited = f && f->peer == p;
 
+	if (!awaited)
+		gw_swarm_advance_recall(s, p, m);
 	p->got_bytes += m->data.n;
 	if (may_push(s, o, p))
 		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
 	if (p->got_bytes > p->asked_bytes)
 		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_unasked));
-	if ((o && gw_swarm_flight_find(o, m->piece)) || !gw_swarm_early_keep(s, p, m))
+	if (awaited || !gw_swarm_early_keep(s, p, m))
 		gw_swarm_block_use(s, p, m);
 }
 

@@ -493,6 +493,8 @@ int gw_swarm_advance_settle(struct gw_swarm *s, const struct object *o, const st
 void gw_swarm_advance_drop_peer(struct gw_swarm *s, const struct peer *p);
 /* For the transition after this object. */
 void gw_swarm_advance_grant(struct gw_swarm *s, const struct object *o, struct peer *p, uint64_t stripes);
+/* This host may have given credit for that block before it started anew: that is believed once for each stripe. */
+void gw_swarm_advance_recall(const struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);
 int gw_swarm_may_come_early(const struct peer *p, uint32_t piece, uint32_t offset);
 /* Nonzero where a copy is kept until it is asked for. */
 int gw_swarm_early_keep(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);

@@ -195,6 +195,28 @@ START_TEST(what_came_early_is_verified_like_all_else)
 }
 END_TEST
 
+/* As after a reset that the other end did not notice. Who goes on sending is banned all the same. */
+START_TEST(credit_of_a_former_life_bans_nobody)
+{
+	static const uint8_t bytes[GW_BLOCK_MAX];
+	struct gw_msg m = {.type = GW_MSG_block, .u.block.data = {bytes, sizeof bytes}};
+	struct gw_event up = {.kind = GW_EV_LINK_UP, .host = net_handle(0)};
+	struct gw_event block = {.kind = GW_EV_MSG, .host = net_handle(0), .msg = &m};
+
+	net_init(&net, 5);
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net_add(&net, 1);
+	net_meet(&net);
+	net_event(&net, 1, &up);
+	net_event(&net, 1, &block);
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	for (int i = 0; i < 10; i++)
+		net_event(&net, 1, &block);
+	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_flow_case(void)
 {
 	TCase *t = tcase_create("flow");
@@ -207,6 +229,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
+	tcase_add_test(t, credit_of_a_former_life_bans_nobody);
 	tcase_set_timeout(t, 60);
 	return t;
 }
