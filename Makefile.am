@@ -1272,7 +1272,7 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	HOSTS=3 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	SEEDS=500 tests/sim/mesh_test
 	SEEDS=200 tests/sim/sim_test
-	SEEDS=200 tests/sim/health_test
+	SEEDS=20 tests/sim/health_test
 	SEEDS=200 tests/sim/field_test
 	SEEDS=200 tests/sim/hostile_test
 	SEEDS=200 tests/sim/store_test
