@@ -239,8 +239,14 @@ story() {
 	echo "- who can neither read its keys nor give it orders"
 
 	systemctl reload godwitd
-	until_true "it says that it was reloaded" grep -q "configuration reloaded" /log/daemon
+	grep -q "configuration reloaded" /log/daemon
 	pid=$(main_pid)
+	echo 'no_such_key = 1' >>/etc/godwit/godwit.conf
+	! systemctl reload godwitd || false
+	grep -q no_such_key /log/daemon
+	[ "$(main_pid)" = "$pid" ]
+	sed -i /no_such_key/d /etc/godwit/godwit.conf
+	echo "- a reload with a mistake fails and names the key; the daemon goes on"
 	kill -SEGV "$pid"
 	until_true "it was started after its crash" started_again "$pid"
 	until_true "the engine is back" serves 1
