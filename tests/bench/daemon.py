@@ -75,7 +75,7 @@ def start() -> None:
 
 
 def alive(h: Host) -> int:
-    return sum(m["state"] == "alive" for r in range(30) for m in h.lab.tools.json("mesh", "members", "--region", f"region-{r}", "--run", str(h.sockets))["members"])
+    return sum(m["state"] == "alive" for m in h.lab.tools.json("mesh", "members", "--run", str(h.sockets))["members"])
 
 
 def surround(h: Host) -> Process:
