@@ -1064,6 +1064,11 @@ install-data-hook:
 dist_check_SCRIPTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.sh
 TESTS += contrib/systemd/test_figures.py contrib/systemd/test_boot.sh
 EXTRA_DIST += contrib/systemd/README
+EXTRA_DIST += tests/install/README tests/install/enter.sh tests/install/root.sh tests/install/walk.sh
+dist_check_SCRIPTS += tests/e2e/readme.py
+TESTS += tests/e2e/readme.py
+check-walk:
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/walk.sh
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
 	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py

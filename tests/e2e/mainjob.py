@@ -1,16 +1,25 @@
 #!/usr/bin/python3
-"""The main job (tools/lab/story.py) with fewer hosts and a smaller large anchor."""
+"""The main job (tools/lab/story.py) with fewer hosts and a smaller large anchor. The README shows every kind of line that it says."""
 from common import BUILD, KEEP, main, series
 
 from fleet import POLICY
 from mesh import Lab
+from procs import Failed
+from readme import masked, quickstart_shown
 from story import BIG, MIB, MainJob, Plan
+
+
+class AsShown(MainJob):
+    def say(self, text: str) -> None:
+        super().say(text)
+        if masked(f"[0 s] {text}")[0] not in quickstart_shown():
+            raise Failed("the README does not show such a line of tools/quickstart")
 
 
 def test() -> None:
     plan = Plan({"eu": 1, "us": 2, "ap": 1}, "ap", series("lr1e-6/bf16", 4), 12 * MIB)
     with Lab(BUILD, list(plan.regions), [POLICY, BIG], KEEP) as lab:
-        job = MainJob(lab, plan)
+        job = AsShown(lab, plan)
         job.run()
         print(job.report())
 
