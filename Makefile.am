@@ -1069,6 +1069,9 @@ dist_check_SCRIPTS += tests/e2e/readme.py
 TESTS += tests/e2e/readme.py
 check-walk:
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/walk.sh
+EXTRA_DIST += contrib/debian tests/install/installed.sh tests/install/packages.sh
+check-packages: dist
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/packages.sh $(distdir).tar.xz
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
 	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
