@@ -1072,6 +1072,13 @@ check-walk:
 EXTRA_DIST += contrib/debian tests/install/installed.sh tests/install/packages.sh
 check-packages: dist
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/packages.sh $(distdir).tar.xz
+EXTRA_DIST += .dockerignore contrib/container/Containerfile contrib/container/README contrib/container/island.yaml
+dist_check_SCRIPTS += contrib/container/test_pod.py tests/install/container.sh
+TESTS += contrib/container/test_pod.py
+check-container: dist $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/container.sh $(distdir).tar.xz
+check-long: check-walk check-packages check-container
+.PHONY: check-walk check-packages check-container
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
 	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py

@@ -1,0 +1,128 @@
+# Engines, each with godwitd as its sidecar; a pod is an island. Kubernetes 1.29 or later. README says what to fill in.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: godwit-island}
+data:
+  godwit.conf: |
+    [host]
+    name = @POD_NAME@
+    region = us-east
+    island = us-east-@POD_NAME@
+    state = /var/lib/godwit
+    run = /run/godwit
+    [network]
+    control = @POD_IP@:7601
+    bulk = @POD_IP@:7602
+    [monitor]
+    listen = @POD_IP@:7600
+    [serve]
+    policy = my-model
+    group = yes
+    [gate]
+    listen = @POD_IP@:8100
+    engine = 127.0.0.1:8000
+    kind = sglang
+    [log]
+    form = json
+---
+apiVersion: v1
+kind: Service
+metadata: {name: rollout}
+spec:
+  selector: {app: rollout}
+  ports: [{name: gate, port: 8100}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: rollout}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: rollout}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: rollout}
+spec:
+  serviceName: rollout
+  replicas: 3
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: rollout}}
+  template:
+    metadata:
+      labels: {app: rollout}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7600"}
+    spec:
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 120
+      # The daemon watches the engine's process, and opens its memory on GPUs.
+      shareProcessNamespace: true
+      # By the default policy every start would make the host's key readable for the group, which godwitd refuses.
+      securityContext: {fsGroup: 7600, fsGroupChangePolicy: OnRootMismatch}
+      initContainers:
+        - name: godwitd
+          image: godwit:0.1.0
+          restartPolicy: Always
+          command:
+            - sh
+            - -ec
+            - |
+              rm -f /run/godwit/drained
+              sed "s/@POD_IP@/$POD_IP/; s/@POD_NAME@/$POD_NAME/" /etc/godwit/godwit.conf >/run/godwit/godwit.conf
+              exec godwitd --config /run/godwit/godwit.conf
+          env:
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: CREDENTIALS_DIRECTORY, value: /run/credentials}
+          ports:
+            - {name: monitor, containerPort: 7600}
+            - {name: control, containerPort: 7601}
+            - {name: bulk, containerPort: 7602}
+            - {name: gate, containerPort: 8100}
+          # Not /readyz: the engine starts only after this probe, and without an engine the host is never ready.
+          startupProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 1, failureThreshold: 120}
+          livenessProbe: {httpGet: {path: /livez, port: 7600}, periodSeconds: 10, timeoutSeconds: 5}
+          readinessProbe: {httpGet: {path: /readyz, port: 7600}, periodSeconds: 2}
+          lifecycle:
+            preStop:
+              exec: {command: [sh, -c, "godwit drain --run /run/godwit --timeout 90; touch /run/godwit/drained"]}
+          resources: {requests: {cpu: "1", memory: 1Gi}}
+          securityContext:
+            runAsNonRoot: true
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/godwit}
+            - {name: run, mountPath: /run/godwit}
+            - {name: config, mountPath: /etc/godwit, readOnly: true}
+            - {name: credentials, mountPath: /run/credentials, readOnly: true}
+      containers:
+        - name: engine
+          image: my-engine:1
+          command:
+            - sh
+            - -ec
+            - |
+              current=/var/lib/godwit/checkpoints/my-model/CURRENT
+              until [ -e $current ]; do sleep 1; done
+              exec python3 -m sglang.launch_server --model-path "`realpath $current`" --host 127.0.0.1 --port 8000 \
+                --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock"}'
+          # Both hooks begin at once; the engine must outlive the requests under way.
+          lifecycle:
+            preStop:
+              exec: {command: [timeout, "95", sh, -c, "until [ -e /run/godwit/drained ]; do sleep 0.2; done"]}
+          # Neither root nor the daemon's user, who could read its key.
+          securityContext: {runAsUser: 1000, allowPrivilegeEscalation: false}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/godwit, readOnly: true}
+            - {name: run, mountPath: /run/godwit, readOnly: true}
+      volumes:
+        - {name: run, emptyDir: {}}
+        - {name: config, configMap: {name: godwit-island}}
+        - {name: credentials, secret: {secretName: godwit-island, defaultMode: 0440}}
+  volumeClaimTemplates:
+    - metadata: {name: state}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 500Gi}}

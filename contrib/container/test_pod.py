@@ -1,0 +1,145 @@
+#!/usr/bin/python3
+"""One pod of island.yaml without Kubernetes: its sidecar's configuration, command and probes and its preStop hooks, with folders for
+volumes and a loopback address for the pod's. IMAGE=DIR: with the programs of that root file system, as the image's user."""
+import http.client
+import json
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Event
+from typing import List, Optional
+
+import yaml
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parents[1] / "tests/e2e"))
+
+from common import BUILD, KEEP, main, series  # noqa: E402
+
+from demo import Engine  # noqa: E402
+from front import Front  # noqa: E402
+from mesh import Host, Json, Lab  # noqa: E402
+from procs import Failed, run  # noqa: E402
+
+POLICY, REGION, IMAGE = "my-model", "us-east", os.environ.get("IMAGE")
+ENTER = """root=$1 lab=$2; shift 2
+mount -o bind,ro $root $root; mount --rbind /dev $root/dev; mount --rbind /proc $root/proc
+mount -t tmpfs tmpfs $root/tmp; mount --mkdir --bind $lab $root$lab
+exec chroot --userspec 7600:7600 $root "$@"
+"""
+
+
+class Pod:
+    def __init__(self, host: Host) -> None:
+        self.host, self.lab, self.ip = host, host.lab, host.address
+        text = (HERE / "island.yaml").read_text().replace("127.0.0.1", host.address)
+        for path, folder in {"/var/lib/godwit": host.state, "/run/godwit": host.sockets, "/etc/godwit": host.dir,
+                             "/run/credentials": host.dir}.items():
+            assert f"mountPath: {path}" in text
+            text = text.replace(path, str(folder))
+        kinds = {doc["kind"]: doc for doc in yaml.safe_load_all(text)}
+        host.conf.write_text(kinds["ConfigMap"]["data"]["godwit.conf"])
+        spec = kinds["StatefulSet"]["spec"]["template"]["spec"]
+        self.sidecar, self.engine = spec["initContainers"][0], spec["containers"][0]
+        self.gate: int = kinds["Service"]["spec"]["ports"][0]["port"]
+        for key in host.state.iterdir():
+            key.unlink()
+        if IMAGE:
+            run(["chown", "-R", "7600:7600", str(self.lab.root)])
+
+    def command(self, argv: List[str]) -> List[str]:
+        fields = {"status.podIP": self.ip, "metadata.name": "rollout-0"}
+        env = [f"{e['name']}={e.get('value') or fields[e['valueFrom']['fieldRef']['fieldPath']]}" for e in self.sidecar["env"]]
+        if IMAGE:
+            return ["unshare", "--mount", "sh", "-ec", ENTER, "-", IMAGE, str(self.lab.root), "env", "PATH=/usr/sbin:/usr/bin", *env, *argv]
+        return ["env", f"PATH={BUILD}/src/daemon:{BUILD}/tools:/usr/bin:/bin", *env, *argv]
+
+    def status(self, port: int, path: str, body: Optional[Json] = None) -> int:
+        c = http.client.HTTPConnection(self.ip, port, timeout=60)
+        try:
+            c.request("POST" if body else "GET", path, json.dumps(body) if body else None, {"Content-Type": "application/json"})
+            reply = c.getresponse()
+            reply.read()
+            return reply.status
+        except ConnectionRefusedError:
+            return 0
+        finally:
+            c.close()
+
+    def passes(self, probe: str) -> bool:
+        return self.status(**self.sidecar[f"{probe}Probe"]["httpGet"]) == 200
+
+    def complete(self) -> int:
+        return self.status(self.gate, "/v1/completions", {"prompt": "2+2=", "max_tokens": 2})
+
+    def start(self) -> None:
+        self.host.process.start(self.command(self.sidecar["command"]))
+        self.lab.wait("the startup probe passes", 60, lambda: self.passes("startup"))
+
+    def pre_stop(self, container: Json) -> int:
+        return run(self.command(container["lifecycle"]["preStop"]["exec"]["command"])).returncode
+
+
+class HeldEngine(Engine):
+    """Its requests stay under way until `go` is set."""
+
+    asked, go = Event(), Event()
+
+    def ask(self, request: str = "gen 0", seconds: float = 30) -> Json:
+        self.asked.set()
+        self.go.wait(60)
+        return super().ask(request, seconds)
+
+
+def check(holds: bool, what: str) -> None:
+    if not holds:
+        raise Failed(f"not so: {what}")
+    print(f"- {what}")
+
+
+def end(pod: Pod, engine: HeldEngine) -> None:
+    engine.go.clear()
+    engine.asked.clear()
+    with ThreadPoolExecutor(3) as pool:
+        request = pool.submit(pod.complete)
+        pod.lab.wait("a request is under way", 60, engine.asked.is_set)
+        hooks = [pool.submit(pod.pre_stop, c) for c in (pod.sidecar, pod.engine)]
+        pod.lab.wait("the pod is not ready", 60, lambda: not pod.passes("readiness"))
+        check(pod.complete() == 503 and pod.passes("liveness"), "told to end, it refuses new requests and stays alive")
+        check(not any(h.done() for h in hooks), "both hooks wait for the request under way")
+        engine.go.set()
+        check(request.result() == 200 and not any(h.result() for h in hooks), "which is answered; then they end")
+    pod.host.stop()
+
+
+def test() -> None:
+    with Lab(BUILD, [REGION], [POLICY], KEEP) as lab:
+        trainer, host = lab.add_host("trainer", REGION, publishes=[POLICY]), lab.add_host("pod", REGION)
+        first, second = series("lr1e-6/bf16", 2)
+        lab.start_first(trainer)
+        host.token = host.dir / "godwit.token"
+        lab.invite(host, trainer)
+        pod = Pod(host)
+        pod.start()
+        check(pod.passes("liveness") and not pod.passes("readiness"), "the sidecar joins; without an engine it is alive and not ready")
+        trainer.publish(POLICY, first)
+        engine = HeldEngine(host, host.state / "checkpoints" / POLICY / "CURRENT")
+        lab.wait("a checkpoint is there", 60, engine.checkpoint.exists)
+        lab.at_end.callback(engine.kill)
+        engine.go.set()
+        engine.start()
+        Front(f"{host.address}:8000", engine)
+        lab.wait("the pod is ready", 60, lambda: pod.passes("readiness"))
+        check(pod.complete() == 200, "ready, it answers at the Service's port")
+        end(pod, engine)
+        pod.ip = lab.address(REGION, 99)
+        host.token.write_text("no longer valid")
+        pod.start()
+        trainer.publish(POLICY, second)
+        lab.wait("the pod serves the next version", 60, lambda: host.served() == 1 and pod.passes("readiness"))
+        check(not (host.sockets / "drained").exists(), "it comes back under another address, without a token")
+
+
+if __name__ == "__main__":
+    main(test)
