@@ -41,6 +41,8 @@ struct gw_island_engine {
 	int early;               /* others of the island do not have that yet: requests go on as if it were not here */
 	int go;                  /* it may compute as soon as its gate is ready for that */
 	int poisoned;            /* also while it is being cured */
+	uint64_t back_by_ns;     /* it has left to load a version, and is not missed until then; 0 */
+	uint64_t left_with;      /* the hash of the error that it left with */
 	struct {
 		uint8_t run[GW_RUN_BYTES];
 		uint64_t version, commits;
@@ -90,7 +92,7 @@ struct gw_island {
 	uint8_t run[GW_RUN_BYTES], staged_run[GW_RUN_BYTES];
 	uint64_t served, held, staged; /* GW_VERSION_NONE where none */
 	int by_folder;                 /* held by a folder alone */
-	int had_engine;                /* since the start */
+	uint32_t expected;             /* engines: with fewer, one is gone */
 	uint64_t first_served_ns; /* since the epoch; 0: nothing yet in this life */
 	char error[256];               /* of this host; attach keeps its own */
 };
@@ -117,6 +119,7 @@ void gw_island_scrubbed(struct gw_island_engine *e, int err);
 
 /* island_report.c: for the ledger */
 void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state);
+void gw_island_note_left(struct gw_island_engine *e, uint64_t back_by_ns);
 void gw_island_note_staged(struct gw_island_engine *e, uint64_t version);
 void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes);
 void gw_island_note_failed(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,

@@ -99,6 +99,7 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *s
 	if (path && !gw_attach_reload(e->attach, run, version, path, i->error, &why)) {
 		e->load = GW_VERSION_NONE;
 		i->left_ns = gw_loop_now_ns(i->core->loop);
+		gw_island_note_left(e, i->left_ns + LOAD_NS);
 	}
 	free(path);
 }

@@ -2,6 +2,7 @@
  */
 #include <stdio.h>
 
+#include "base/map.h"
 #include "base/num.h"
 #include "base/utf8.h"
 #include "daemon/history.h"
@@ -13,11 +14,12 @@
 
 /* --- now --- */
 
-/* All engines together: the slowest counts, and the error of one that is poisoned, else the first. */
+/* All engines together: the slowest counts, and the error of one that is poisoned or refused, else the first. */
 struct engines {
 	struct gw_r_host_status s;
 	char names[256], error[GW_RECORD_ERROR_MAX + 1];
-	int poisoned, loads;
+	uint32_t present; /* attached, or away to load a version */
+	int poisoned, loads, refused;
 };
 
 /* "vllm 0.11, vllm 0.11 (waiting)": as many as fit. */
@@ -30,12 +32,33 @@ static void add_name(char *names, size_t cap, const struct gw_attach_status *st)
 		       rests ? gw_engine_state_text(st->state) : "", rests ? ")" : "");
 }
 
+static uint64_t error_hash(const struct gw_attach_status *st)
+{
+	return gw_siphash13(0, 0, st->last_error, strlen(st->last_error));
+}
+
+static int is_away(const struct gw_island_engine *e)
+{
+	return gw_loop_now_ns(e->island->core->loop) < e->back_by_ns;
+}
+
+/* Any error but the one that says why it loads. */
+static int is_refused(const struct gw_island_engine *e, const struct gw_attach_status *st)
+{
+	if (!st->last_error[0] || (st->ranks && e->load != GW_VERSION_NONE))
+		return 0;
+	return !is_away(e) || error_hash(st) != e->left_with;
+}
+
 static void add_engine(struct engines *all, const struct gw_island_engine *e)
 {
 	struct gw_attach_status st;
 
 	gw_attach_status(e->attach, &st);
-	if (!all->error[0] || e->poisoned)
+	all->present += st.ranks || is_away(e);
+	all->loads |= is_away(e);
+	all->refused |= is_refused(e, &st);
+	if (!all->error[0] || e->poisoned || (!all->poisoned && is_refused(e, &st)))
 		(void)gw_utf8_clean(all->error, sizeof all->error, st.last_error);
 	if (!st.ranks)
 		return;
@@ -49,36 +72,60 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 	all->loads |= e->load != GW_VERSION_NONE;
 }
 
-static int any_silent(const struct gw_gates *gates)
+static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 {
 	struct gw_admit_view v;
 	struct gw_gate *g;
 
 	for (uint32_t k = 0; (g = gw_gates_at(gates, k)); k++) {
 		gw_gate_view(g, &v);
-		if (!v.serves && v.why == GW_REFUSE_DOWN && v.down == GW_DOWN_SILENT)
+		if (!v.serves && v.why == GW_REFUSE_DOWN && v.down == down)
 			return 1;
 	}
 	return 0;
 }
 
+/* Where the ledger says that engines were here before the start: one a gate, or as many as at the end. */
+static uint32_t expected_at_start(const struct gw_island *i)
+{
+	const struct gw_ledger *l = gw_node_ledger(i->core->node);
+	uint32_t n = i->engines_before ? i->engines_before : 1;
+
+	while (gw_gates_at(i->gates, n))
+		n++;
+	for (size_t k = 0; k < l->n; k++)
+		if (l->v[k].is.checks_passed && !strcmp(l->v[k].policy, i->core->cfg->serve_policy))
+			return (uint32_t)gw_min_u64(n, gw_engines_count(i->engines));
+	return 0;
+}
+
+/* A drain is how an operator says that fewer are meant. */
+static void expect(struct gw_island *i, uint32_t present)
+{
+	if (!i->expected)
+		i->expected = expected_at_start(i);
+	if (i->core->draining && present < i->expected)
+		i->expected = present ? present : 1;
+}
+
+/* All that is unhealthy comes before what is only worth a note. */
 static enum gw_trouble trouble_of(const struct gw_island *i, const struct engines *all, int adapter_refused)
 {
 	if (all->poisoned)
 		return GW_TROUBLE_POISONED;
-	if (all->loads || gw_island_loads(i))
-		return GW_TROUBLE_RELOADS;
-	if (!all->s.ranks && i->had_engine && !i->core->draining)
-		return GW_TROUBLE_ENGINE_GONE;
-	if (any_silent(i->gates))
+	if (any_gate(i->gates, GW_DOWN_SILENT))
 		return GW_TROUBLE_ENGINE_SILENT;
-	if (all->error[0])
+	if (all->present < i->expected && !i->core->draining)
+		return GW_TROUBLE_ENGINE_GONE;
+	if (all->refused || (all->error[0] && !all->loads))
 		return GW_TROUBLE_FAILED;
 	if (adapter_refused)
 		return GW_TROUBLE_ADAPTER;
+	if (all->loads)
+		return GW_TROUBLE_RELOADS;
 	if (i->core->draining)
 		return GW_TROUBLE_DRAINING;
-	return all->s.ranks ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
+	return all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE) ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
 }
 
 static enum gw_host_state state_of(const struct gw_island *i, const struct engines *all)
@@ -98,6 +145,7 @@ static void report_served(struct gw_island *i)
 
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		add_engine(&all, &i->e[k]);
+	expect(i, all.present);
 	if (!all.error[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, i->error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
@@ -150,6 +198,32 @@ void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state
 	e->poisoned = state == GW_ENGINE_POISONED;
 }
 
+void gw_island_note_left(struct gw_island_engine *e, uint64_t back_by_ns)
+{
+	struct gw_attach_status st;
+
+	gw_attach_status(e->attach, &st);
+	e->back_by_ns = back_by_ns;
+	e->left_with = error_hash(&st);
+}
+
+/* One that was away may come back to another place. */
+static void note_present(struct gw_island_engine *e)
+{
+	struct gw_island *i = e->island;
+	struct gw_island_engine *was = e;
+	uint32_t proven = 1;
+
+	for (struct gw_island_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++) {
+		proven += o != e && o->proven.holds;
+		if (!e->proven.holds && !e->poisoned && !is_away(was))
+			was = o;
+	}
+	was->back_by_ns = 0;
+	if (proven > i->expected)
+		i->expected = proven;
+}
+
 void gw_island_note_staged(struct gw_island_engine *e, uint64_t version)
 {
 	struct gw_island *i = e->island;
@@ -190,8 +264,9 @@ void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_
 	memcpy(e->proven.run, run, GW_RUN_BYTES);
 	e->proven.version = version;
 	e->proven.commits = st.commits;
+	note_present(e);
 	e->poisoned = 0;
-	e->proven.holds = i->had_engine = 1;
+	e->proven.holds = 1;
 	noted(i);
 }
 

@@ -1,11 +1,13 @@
 #!/usr/bin/python3
 """Two engines on one host, a gate each. They say their addresses, and attach in the other order; versions reach both at once,
-under load at both gates, and one goes on while the other is away. SEED=N replays the requests; SECONDS=N."""
+under load at both gates, and one goes on while the other is away, which health tells.
+SEED=N replays the requests; SECONDS=N."""
 
 from __future__ import annotations
 
 import os
 import random
+import signal
 import sys
 import time
 from pathlib import Path
@@ -14,6 +16,7 @@ from common import BUILD, KEEP, main
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "gate"))
 from client import Asked, ask, body_of  # noqa: E402
+from demo import Engine as Demo  # noqa: E402
 from load import Load  # noqa: E402
 from mesh import Lab  # noqa: E402
 from parts import Engine, free_port  # noqa: E402
@@ -41,10 +44,15 @@ class Story:
         lab.wait("a checkpoint to start from", 60, self.current.exists)
         second = self.start_engine(1)
         assert not self.is_open(0), "the gate of an engine that is not there is open"
+        self.health_says(0, "no_engine")
         self.engines = [self.start_engine(0), second]
 
     def is_open(self, i: int) -> bool:
         return ask(self.gates[i], path="/readyz", method="GET").status == 200
+
+    def health_says(self, status: int, code: str | None) -> None:
+        self.lab.wait(f"the trouble is {code}", 30, lambda: (self.host.must_status()["health"][0]["trouble"] or {}).get("code") == code)
+        self.lab.tools.call("health", "--run", str(self.host.sockets), ok=(status,))
 
     def start_engine(self, i: int) -> Engine:
         address = f"127.0.0.1:{self.https[i]}"
@@ -83,12 +91,44 @@ class Story:
         self.engines[0].stop()
         self.lab.wait("its gate closes", 10, lambda: not self.is_open(0))
         assert self.is_open(1)
+        self.health_says(4, "engine_gone")
+        self.host.stop()
+        self.host.start()
+        self.lab.wait("the other is back", 30, lambda: self.host.served() == self.version and self.is_open(1))
+        self.health_says(4, "engine_gone")
         self.next()
         r = ask(self.gates[1], body_of("", 2), f"exact={self.version}, wait=20s")
         assert r.versions() == [self.version] * 2, r
         self.engines[0] = self.start_engine(0)
         r = ask(self.gates[0], body_of("", 2), f"exact={self.version}, wait=20s")
         assert r.status == 200 and r.versions() == [self.version] * 2, r
+        self.health_says(0, None)
+
+    def a_reload_hides_nothing(self) -> None:
+        """A third engine, without a gate, has to load the next version, and stands still."""
+        third = Demo(self.host, self.current, opaque="model.layers.0.weight")
+        third.start()
+        self.lab.at_end.callback(third.kill)
+        self.lab.wait("three serve", 30, lambda: [e["served"] for e in self.host.must_status()["engines"]] == [self.version] * 3)
+        third.process.send(signal.SIGSTOP)
+        self.next()
+        self.health_says(0, "reloads")
+        self.engines[1].tell("route /health 503")
+        self.health_says(4, "engine_silent")
+        self.engines[1].tell("route /health 200")
+        self.health_says(0, "reloads")
+        wrong = Demo(self.host, self.lab.root / "v0", "wrong")
+        wrong.options = ["--version", str(self.version)]
+        wrong.start()
+        self.lab.wait("weights that are not what they claim are refused", 30, wrong.refused)
+        self.health_says(4, "failed")
+        third.process.send(signal.SIGCONT)
+        self.health_says(0, None)
+        third.kill()
+        self.health_says(4, "engine_gone")
+        for undo in ([], ["--undo"]):
+            self.lab.tools.call("drain", *undo, "--run", str(self.host.sockets))
+        self.health_says(0, None)
 
 
 def test() -> None:
@@ -98,6 +138,7 @@ def test() -> None:
         s.both_under_load()
         s.one_waits_for_the_other()
         s.one_dies()
+        s.a_reload_hides_nothing()
 
 
 if __name__ == "__main__":
