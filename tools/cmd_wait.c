@@ -1,7 +1,7 @@
 /*
  * `godwit wait`: until a share of the islands serves a version of the newest run, or a later one. An island does when
  * all its hosts say so. One that does not answer counts against, since nobody knows what it serves; no island is no
- * share.
+ * share. Drained hosts take no requests, and are left out.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -11,6 +11,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "io/os/clock.h"
+#include "report/record.h"
 #include "report/report.h"
 #include "tools/cmd.h"
 #include "tools/control.h"
@@ -66,7 +67,7 @@ static int ask_policy(struct waiting *w)
 static int serves(const struct waiting *w, const struct gw_r_host_status *h)
 {
 	return h->ranks && h->served >= (int64_t)w->version && !memcmp(h->run, w->run, sizeof w->run) &&
-	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING;
+	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING && h->trouble != GW_TROUBLE_ENGINE_SILENT;
 }
 
 static int add_host(const struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
@@ -75,7 +76,7 @@ static int add_host(const struct waiting *w, struct gw_map *islands, const struc
 	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
 	struct island fresh = {0}, *it;
 
-	if (silent ? !h->island.n : !h->for_engines)
+	if (silent ? !h->island.n : !h->for_engines || h->draining)
 		return 0;
 	(void)snprintf(fresh.name, sizeof fresh.name, "%.*s/%.*s", (int)h->region.n, h->region.p, (int)name->n,
 		       name->p);

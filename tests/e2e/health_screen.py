@@ -29,7 +29,7 @@ sys.path.insert(0, str(TOP / "tests/py"))
 from messages_ref import read_table, unpack  # noqa: E402
 
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
-RUN, SERVING, POISONED, SILENT = b"r" * 16, 4, 6, 2
+RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l", "\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 COLOUR = re.compile("\x1b\\[\\d*m")
@@ -143,6 +143,13 @@ def verdicts(d: Daemon) -> None:
     assert "1 serve the head" in d.says(4, "health"), "version 7 of another run is not the head"
     d.has([host(0), host(1, state=99, trouble=99)])
     assert "other (host-1)" in d.says(4, "health"), "a later release's trouble is one"
+    look = ("wait", "--version", "7", "--timeout", "0", "--json")
+    d.has([host(0), host(1, trouble=ENGINE_SILENT)])
+    assert json.loads(d.says(5, *look))["serving"] == 1
+    d.has([host(0), host(1, draining=True), host(2, draining=True, served=6)])
+    assert json.loads(d.says(0, *look))["islands"] == 1
+    d.has([host(0, draining=True)])
+    d.says(5, *look)
     d.has([host(0), hostile(1)])
     assert "to do:" in d.says(4, "health") and "漢字" in d.says(0, "ledger", "--all")
     assert "漢字" in d.says(0, "wait", "--version", "7", "--fraction", "0.5")
