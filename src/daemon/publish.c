@@ -436,8 +436,12 @@ void gw_publisher_start(struct gw_publisher *p)
 
 void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t head_renew_ns)
 {
+	if (p->cfg.head_expiry_ns == head_expiry_ns && p->cfg.head_renew_ns == head_renew_ns)
+		return;
 	p->cfg.head_expiry_ns = head_expiry_ns;
 	p->cfg.head_renew_ns = head_renew_ns;
+	if (p->renew.node) /* the next version's head may expire before the old timer fires */
+		gw_publisher_renew(p);
 }
 
 void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release)

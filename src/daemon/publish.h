@@ -101,7 +101,7 @@ void gw_publisher_free(struct gw_publisher *p);
 /* Announces what is published, and renews the head from now on. After the node's START. */
 void gw_publisher_start(struct gw_publisher *p);
 
-/* From the next renewal on. */
+/* A change renews the head at once. */
 void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t head_renew_ns);
 
 /* Another root is in force, and perhaps another key: the head is signed anew. */

@@ -38,7 +38,7 @@ class Story(Fleet):
         super().__init__(lab, {})
         self.a, self.b, self.c = self.islands = [lab.add_host(*place, POLICY) for place in
                                                  (("a", "us", "pair"), ("b", "us", "pair"), ("c", "ap", "solo"))]
-        self.trainer.set("publish", head_expiry=f"{EXPIRY_S}s", head_renew="400ms")
+        self.trainer.set("publish", head_expiry="1h", head_renew="10m")
         for h in lab.hosts:
             (h.dir / "faults").write_bytes(bytes(16))
             h.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={h.dir / 'faults'}"]
@@ -110,6 +110,9 @@ class Story(Fleet):
         self.start_mesh()
         for h in self.lab.hosts:
             self.lab.wait(f"{h.name} knows all", 30, lambda: len(json.loads(self.godwit(h, "mesh", "members", "--json"))["members"]) == 4)
+        self.trainer.set("publish", head_expiry=f"{EXPIRY_S}s", head_renew="400ms")  # at the old pace all that follows would be stale
+        self.trainer.write_conf()
+        self.godwit(self.trainer, "config", "reload")
         self.next_version()
         for h in self.islands:
             self.current(h)
