@@ -532,6 +532,7 @@ libgw_report_la_SOURCES = \
 	src/report/out.c src/report/out.h \
 	src/report/record.c src/report/record.h \
 	src/report/report.c src/report/report.h src/report/report_health.c src/report/report_ledger.c \
+	src/report/claims.c src/report/claims.h \
 	src/report/trouble.def
 EXTRA_DIST += src/report/README proto/HEALTH.md tests/e2e/truth.py
 if HAVE_CHECK

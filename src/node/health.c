@@ -162,6 +162,7 @@ static struct gw_r_host_status about_policy(const struct gw_query *q, const stru
 	return r;
 }
 
+/* This host comes first, which is how a ledger knows whom to believe. */
 static void deliver(const struct gw_node *n, const struct gw_query *q, struct gw_actions *out)
 {
 	size_t most = q->records + gw_roster_count(gw_mesh_roster(n->mesh));

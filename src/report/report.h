@@ -18,7 +18,7 @@ enum {
 struct gw_report {
 	struct gw_r_policy_state policy; /* as the asker knows it; without a name where nothing is published */
 	uint64_t wall_ns;
-	const struct gw_r_host_status *records; /* in any order; of a host's the one about the policy counts */
+	const struct gw_r_host_status *records; /* the asker's first; of a host's the one about the policy counts */
 	size_t count;
 	unsigned last; /* ledger: versions, as asked for */
 	int all;       /* ledger: a row for every host */

@@ -1,13 +1,10 @@
-/*
- * The document of `ledger --json`. Each host's entries come newest first, so they are merged like sorted runs: one
- * entry a host is unpacked at a time.
- */
+/* The document of `ledger --json`. */
 #include <stdlib.h>
 
 #include "base/err.h"
 #include "base/num.h"
+#include "report/claims.h"
 #include "report/inside.h"
-#include "report/ledger.h"
 
 /* The worst first. */
 enum outcome { FAILED, UNKNOWN, UNHEARD, HEARD, FETCHED, STAGED, SKIPPED, SERVED, RELAYED, PUBLISHED };
@@ -19,13 +16,10 @@ static const char *const times[TIMES] = {"heard_ms", "fetched_ms", "staged_ms", 
 
 struct row {
 	const struct gw_r_host_status *host;
-	struct gw_rd rest;
-	int whole; /* it has told all that was asked */
-	int more;  /* there is a next entry: */
-	struct gw_ledger_facts next;
-	struct gw_text next_error;
+	int whole;   /* it has told all that was asked */
 	int went_on; /* it has served a later version */
 	/* of the version at hand; zero where it has no entry */
+	int has;
 	struct gw_ledger_facts is;
 	struct gw_text error;
 	enum outcome outcome;
@@ -34,33 +28,14 @@ struct row {
 struct merge {
 	struct gw_wr *w;
 	struct gw_r_host_status *hosts;
+	struct gw_claims claims;
 	struct row *rows, **worst;
 	int64_t *sorted;
 	size_t n, named;
 	struct gw_ledger_facts version; /* at hand */
 };
 
-static void advance(struct row *r)
-{
-	r->more = gw_ledger_unpack(&r->rest, r->host->run, &r->next, &r->next_error);
-}
-
-static int same(const struct gw_ledger_facts *a, const struct gw_ledger_facts *b)
-{
-	return a->version == b->version && !memcmp(a->run, b->run, sizeof a->run);
-}
-
-/* Who knows a version only by a skip or a later anchor takes it for younger than it is. */
-static int is_better(const struct gw_ledger_facts *a, const struct gw_ledger_facts *than)
-{
-	if (same(a, than))
-		return a->published_ns < than->published_ns;
-	if (!memcmp(a->run, than->run, sizeof a->run))
-		return a->version > than->version;
-	return a->published_ns > than->published_ns;
-}
-
-static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts *v, int has)
+static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts *v)
 {
 	const struct gw_r_host_status *h = r->host;
 	const uint64_t *at = r->is.at_ns;
@@ -68,7 +43,7 @@ static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts
 
 	if (at[GW_LEDGER_SERVING] || (h->for_engines && now_at >= 0 && (uint64_t)now_at == v->version))
 		return SERVED;
-	if (!has)
+	if (!r->has)
 		return r->whole ? UNHEARD : UNKNOWN;
 	if (!h->for_engines && (r->is.published_here || at[GW_LEDGER_FETCHED]))
 		return r->is.published_here ? PUBLISHED : RELAYED;
@@ -79,32 +54,21 @@ static enum outcome outcome_of(const struct row *r, const struct gw_ledger_facts
 	return at[GW_LEDGER_STAGED] ? STAGED : at[GW_LEDGER_FETCHED] || r->is.published_here ? FETCHED : HEARD;
 }
 
-static void take(struct row *r, const struct gw_ledger_facts *v)
+static void take_version(struct merge *m, const struct gw_claimed *v)
 {
-	int has = r->more && same(&r->next, v);
+	for (struct row *r = m->rows; r < m->rows + m->n; r++)
+		*r = (struct row){.host = r->host, .whole = r->whole, .went_on = r->went_on, .error = gw_text_of("")};
+	for (const struct gw_claim *c = v->claims; c < v->claims + v->n; c++) {
+		struct row *r = &m->rows[c->host];
+		struct gw_rd entry = c->entry;
 
-	r->is = has ? r->next : (struct gw_ledger_facts){0};
-	r->error = has ? r->next_error : gw_text_of("");
-	r->outcome = outcome_of(r, v, has);
-	r->went_on |= r->outcome == SERVED;
-	if (has)
-		advance(r);
-}
-
-/* 0 where there is none. */
-static int next_version(struct merge *m)
-{
-	const struct gw_ledger_facts *best = NULL;
-
-	for (size_t i = 0; i < m->n; i++)
-		if (m->rows[i].more && (!best || is_better(&m->rows[i].next, best)))
-			best = &m->rows[i].next;
-	if (!best)
-		return 0;
-	m->version = *best;
-	for (size_t i = 0; i < m->n; i++)
-		take(&m->rows[i], &m->version);
-	return 1;
+		r->has = gw_ledger_unpack(&entry, r->host->run, &r->is, &r->error);
+	}
+	m->version = m->rows[v->believed->host].is;
+	for (struct row *r = m->rows; r < m->rows + m->n; r++) {
+		r->outcome = outcome_of(r, &m->version);
+		r->went_on |= r->outcome == SERVED;
+	}
 }
 
 /* --- writing --- */
@@ -257,10 +221,8 @@ static size_t open_rows(struct merge *m)
 		struct row *r = m->worst[i] = &m->rows[i];
 
 		r->host = &m->hosts[i];
-		gw_rd_init(&r->rest, r->host->ledger.p, r->host->ledger.n);
-		r->whole = !gw_rd_u8(&r->rest) && !r->rest.err;
+		r->whole = r->host->ledger.n && !r->host->ledger.p[0];
 		whole += r->whole != 0;
-		advance(r);
 	}
 	return whole;
 }
@@ -276,8 +238,10 @@ static int put_document(struct merge *m, const struct gw_report *r)
 	gw_out_u64(m->w, "answered", answered);
 	gw_out_end(m->w, "}");
 	gw_out(m->w, "versions", "[");
-	for (unsigned left = gw_report_last(r->last, m->n); left && next_version(m); left--)
+	for (size_t i = 0; i < m->claims.n; i++) {
+		take_version(m, &m->claims.versions[i]);
 		put_version(m);
+	}
 	gw_out_end(m->w, "]}");
 	return m->w->err;
 }
@@ -292,7 +256,10 @@ int gw_report_ledger(const struct gw_report *r, struct gw_wr *w)
 	m.rows = calloc(m.n + 1, sizeof *m.rows);
 	m.worst = calloc(m.n + 1, sizeof *m.worst);
 	m.sorted = calloc(m.n + 1, sizeof *m.sorted);
-	err = m.hosts && m.rows && m.worst && m.sorted ? put_document(&m, r) : GW_ENOMEM;
+	err = m.hosts && m.rows && m.worst && m.sorted ? gw_claims_weigh(&m.claims, r, m.hosts, m.n) : GW_ENOMEM;
+	if (!err)
+		err = put_document(&m, r);
+	gw_claims_free(&m.claims);
 	free(m.sorted);
 	free(m.worst);
 	free(m.rows);

@@ -128,6 +128,66 @@ START_TEST(a_ledger_that_does_not_fit_says_so)
 }
 END_TEST
 
+/* Three entries, from `first` downwards. */
+struct tale {
+	uint8_t run;
+	uint64_t first, step, published_ns;
+};
+
+static struct gw_r_host_status tell(uint8_t who, struct tale t, struct gw_wr *w)
+{
+	struct gw_m_status_gather q = {.policy = {"a", 1}, .last = 3};
+	struct gw_r_host_status h = {.identity = {who}, .run = {'a'}};
+	struct gw_ledger_entry v[3];
+
+	for (unsigned i = 0; i < 3; i++)
+		v[2 - i] = (struct gw_ledger_entry){
+			.policy = "a",
+			.is = {.run = {t.run}, .version = t.first - i * t.step, .published_ns = t.published_ns}};
+	gw_wr_init(w, GW_RECORD_LEDGER_MAX);
+	gw_ledger_pack(&(struct gw_ledger){.v = v, .n = t.run ? 3 : 0}, &q, h.run, w);
+	h.ledger = (struct gw_bytes){w->p, w->n};
+	return h;
+}
+
+static const struct tale truth = {'a', 300, 100, 5000};
+static const struct tale lies[] = {{'a', UINT64_MAX, 1, 5000}, {'z', 9, 1, UINT64_MAX}, {'a', 299, 1, 5000},
+				   {'a', 300, 100, 1},	       {'a', 300, 100, 9000},	{'a', 300, 0, 1}};
+
+static void must_show_truth(const struct tale *tales, uint8_t n)
+{
+	struct gw_r_host_status v[5];
+	struct gw_report r = {.records = v, .count = n, .last = 3, .policy = {.run = {'a'}, .newest = 300}};
+	struct gw_wr lists[5], w;
+	json_t *doc;
+
+	for (uint8_t i = 0; i < n; i++)
+		v[i] = tell((uint8_t)(n - i), tales[i], &lists[i]);
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(gw_report_ledger(&r, &w), 0);
+	doc = json_loadb((char *)w.p, w.n, 0, NULL);
+	for (unsigned i = 0; i < 3; i++) {
+		const json_t *it = json_array_get(json_object_get(doc, "versions"), i);
+
+		ck_assert_int_eq(json_integer_value(json_object_get(it, "version")), 300 - 100 * i);
+		ck_assert_int_eq(json_integer_value(json_object_get(it, "published_ns")), 5000);
+	}
+	json_decref(doc);
+	gw_wr_free(&w);
+	while (n)
+		gw_wr_free(&lists[--n]);
+}
+
+START_TEST(a_liar_neither_hides_nor_moves_versions)
+{
+	const struct tale newcomer = {0}, by_skips = {'a', 300, 100, 7000};
+
+	must_show_truth((struct tale[]){truth, lies[_i]}, 2);
+	must_show_truth((struct tale[]){newcomer, lies[_i], truth, truth}, 4);
+	must_show_truth((struct tale[]){by_skips, lies[_i], truth, truth, truth}, 5);
+}
+END_TEST
+
 static void noise(struct gw_rng *rng, struct gw_r_host_status *h, struct gw_wr *w)
 {
 	pack(4, "an error", w);
@@ -167,6 +227,7 @@ static Suite *suite(void)
 	tcase_add_test(t, the_first_counts);
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
+	tcase_add_loop_test(t, a_liar_neither_hides_nor_moves_versions, 0, sizeof lies / sizeof *lies);
 	tcase_add_test(t, any_records_make_a_document);
 	suite_add_tcase(s, t);
 	return s;
