@@ -10,12 +10,15 @@
 
 #define WAY_BACK_FOR (3 * GW_MESH_SECOND) /* as long as an asker of any release waits */
 enum { HOPS_MAX = 32, RELAYED_MAX = GW_MEMBERS_MAX * GW_NODE_POLICIES_MAX };
+/* Shares of GW_NODE_WAVES_MAX. At its fastest pace a daemon begins 64 queries while the way back is kept. */
+enum { OF_ORIGIN_MAX = 80, OF_PARENT_MAX = 160, EVERYWHERE_MAX = GW_NODE_WAVES_MAX / 2 };
 
 struct gw_wave {
 	struct gw_wave *next;
 	uint8_t origin[GW_IDENTITY_BYTES];
 	uint64_t number, end_ns;
-	gw_host parent;
+	gw_host parent, asker; /* origins that are no members here are all GW_HOST_NONE */
+	int everywhere;
 	struct gw_kept_status *batch; /* the last first */
 	size_t count, bytes, relayed;
 };
@@ -147,10 +150,27 @@ static struct gw_m_status_gather question_of(const struct gw_msg *m)
 	return q;
 }
 
+/* An origin can be forged. So waves over all borders count apart: no flood of them stops a query's first round. */
+static int has_room(const struct gw_node *n, const struct gw_wave *fresh)
+{
+	size_t of_kind = 0, of_origin = 0, of_parent = 0;
+
+	for (const struct gw_wave *w = n->waves; w; w = w->next) {
+		if (w->everywhere != fresh->everywhere)
+			continue;
+		of_kind++;
+		of_origin += w->asker == fresh->asker;
+		of_parent += w->parent == fresh->parent;
+	}
+	return n->wave_count < GW_NODE_WAVES_MAX && of_origin < OF_ORIGIN_MAX && of_parent < OF_PARENT_MAX &&
+	       (!fresh->everywhere || of_kind < EVERYWHERE_MAX);
+}
+
 void gw_wave_asked(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out)
 {
 	struct gw_m_status_gather q = question_of(ev->msg);
 	struct gw_wave w = {.number = q.query, .end_ns = ev->now_ns + WAY_BACK_FOR, .parent = ev->host}, *kept;
+	const struct gw_roster_entry *asker = gw_roster_find(gw_mesh_roster(n->mesh), q.origin);
 	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
 
 	gw_waves_forget(n, ev->now_ns);
@@ -158,9 +178,11 @@ void gw_wave_asked(struct gw_node *n, const struct gw_event *ev, struct gw_actio
 	    !memcmp(q.origin, gw_node_self(n)->identity, sizeof q.origin))
 		return;
 	memcpy(w.origin, q.origin, sizeof w.origin);
+	w.asker = asker ? asker->host : GW_HOST_NONE;
+	w.everywhere = q.everywhere;
 	if (is_wanted(n, &q))
 		gather(&w, own, gw_status_answer(n, &q, ev->wall_ns, &out->arena, own), out);
-	kept = n->wave_count < GW_NODE_WAVES_MAX ? malloc(sizeof *kept) : NULL;
+	kept = has_room(n, &w) ? malloc(sizeof *kept) : NULL;
 	if (!kept || !q.hops) /* the asker measures the round trip by it */
 		hand_on(&w, out);
 	if (!kept)

@@ -76,6 +76,34 @@ static void the_dead_hide_nobody(uint64_t seed)
 	sim_free(s);
 }
 
+/* Host 7 asks its neighbours 600 times: in its own name, then in everybody's. */
+static void a_flood_stops_no_query(uint64_t seed)
+{
+	struct sim *s = world(seed, "flood", (struct sim_config){0});
+	const struct gw_roster *members = gw_mesh_roster(gw_node_mesh(sim_node(&s->hosts[7])));
+	static const uint8_t nobody[1];
+	struct gw_msg m = {.type = GW_MSG_status_gather, .u.status_gather = {.everywhere = 1, .wanted = {nobody, 1}}};
+
+	for (int forges = 0, to = 0; forges < 2; forges++) {
+		for (gw_host i = 0; i < 600; i++) {
+			do
+				to = (to + 1) % HOSTS;
+			while (!sim_net_linked(s, 7, to));
+			memcpy(m.u.status_gather.origin,
+			       gw_roster_at(members, forges ? i % HOSTS : GW_HOST_SELF)->record->identity,
+			       GW_IDENTITY_BYTES);
+			m.u.status_gather.query++;
+			sim_feed(s, to,
+				 &(struct gw_event){
+					 .kind = GW_EV_MSG, .host = sim_handle(s, &s->hosts[to], 7), .msg = &m});
+		}
+		sim_run(s, SECOND);
+		MUST(sim_ask(s, (struct asking){.host = 1}).answered == HOSTS);
+		sim_run(s, 4 * SECOND);
+	}
+	sim_free(s);
+}
+
 static int side(const struct sim *s, int host)
 {
 	return s->hosts[host].region == 2;
@@ -192,6 +220,7 @@ int main(void)
 		{"one host", one_host_is_asked},
 		{"behind NAT", a_region_that_nobody_can_dial},
 		{"dead", the_dead_hide_nobody},
+		{"flood", a_flood_stops_no_query},
 		{"cut", each_side_of_a_cut_sees_its_own},
 		{"older", older_daemons_answer},
 		{"border bytes", ledgers_count_what_crossed},

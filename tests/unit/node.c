@@ -288,6 +288,37 @@ START_TEST(the_asker_counts_and_names_who_is_missing)
 }
 END_TEST
 
+/* How many are passed on of 600 questions, in the names of so many hosts from `origin` on. */
+static int flood(struct bench *b, gw_host parent, uint32_t origin, uint32_t origins, uint8_t everywhere)
+{
+	struct gw_msg q = {.type = GW_MSG_status_gather, .u.status_gather.everywhere = everywhere};
+	struct gw_event ev = {.kind = GW_EV_MSG, .host = parent, .msg = &q};
+	int passed = 0;
+
+	for (uint32_t i = 0; i < 600; i++) {
+		gw_put_le32(q.u.status_gather.origin, origin + i % origins);
+		q.u.status_gather.query = (2 * parent + everywhere) * 1000 + i;
+		step(b, &ev);
+		passed += sent(b, 2, GW_MSG_status_gather) != NULL;
+	}
+	return passed;
+}
+
+START_TEST(a_flood_of_questions_leaves_room_for_others)
+{
+	struct bench b;
+
+	begin(&b, 4);
+	ck_assert_int_eq(flood(&b, 1, 100, 600, 1), 80); /* strangers count as one */
+	ck_assert_int_eq(flood(&b, 3, 1, 4, 1), 160);
+	ck_assert_int_eq(flood(&b, 4, 1, 4, 1), 256 - 240);
+	ck_assert_int_eq(flood(&b, 1, 1, 1, 0), 80);
+	ck_assert_int_eq(flood(&b, 3, 1, 4, 0), 160);
+	ck_assert_int_eq(flood(&b, 4, 1, 4, 0), GW_NODE_WAVES_MAX - 256 - 240);
+	end(&b);
+}
+END_TEST
+
 START_TEST(too_many_questions_are_not_passed_on)
 {
 	struct gw_msg q = {.type = GW_MSG_status_request, .u.status_request.origin = {77}};
@@ -302,7 +333,7 @@ START_TEST(too_many_questions_are_not_passed_on)
 		passed += sent(&b, 2, GW_MSG_status_request) != NULL;
 		ck_assert_ptr_nonnull(sent(&b, 1, GW_MSG_status_reply)); /* it still speaks for itself */
 	}
-	ck_assert_int_eq(passed, GW_NODE_WAVES_MAX);
+	ck_assert_int_eq(passed, 80);
 	for (int i = 0; i < GW_NODE_QUERIES_MAX; i++) { /* and asks */
 		step(&b, &ask);
 		ck_assert_ptr_nonnull(sent(&b, 2, GW_MSG_status_gather));
@@ -520,6 +551,7 @@ static Suite *suite(void)
 	tcase_add_test(t, traffic_is_counted_by_region);
 	tcase_add_test(t, a_question_goes_on_once_and_answers_go_back);
 	tcase_add_test(t, the_asker_counts_and_names_who_is_missing);
+	tcase_add_test(t, a_flood_of_questions_leaves_room_for_others);
 	tcase_add_test(t, too_many_questions_are_not_passed_on);
 	tcase_add_test(t, an_engine_computes_when_its_island_agrees);
 	tcase_add_test(t, what_is_staged_waits_for_the_island);
