@@ -45,10 +45,7 @@ static json_t *output_of(const char *const argv[], json_t *(*take)(FILE *from))
 
 static json_t *take_document(FILE *from)
 {
-	json_t *doc = json_loadf(from, 0, NULL);
-
-	redact_json(doc);
-	return doc;
+	return json_loadf(from, 0, NULL);
 }
 
 static json_t *take_log(FILE *from)
@@ -82,7 +79,7 @@ static int read_log(struct args *a, json_t **log)
 	return 0;
 }
 
-/* The document of another verb. */
+/* The document of another verb, not yet redacted. */
 static json_t *ask(const struct doctor *d, const char *verb, const char *policy)
 {
 	const char *argv[] = {"/proc/self/exe",		  verb,	  "--json", "--run", settings_run(d->a, &d->cfg),
@@ -99,6 +96,7 @@ static json_t *ask_by_policy(const struct doctor *d, const char *verb, const jso
 	for (size_t i = 0; !i || i < json_array_size(policies); i++)
 		json_array_append_new(
 			all, ask(d, verb, json_string_value(json_object_get(json_array_get(policies, i), "policy"))));
+	redact_json(all);
 	return all;
 }
 
@@ -120,15 +118,16 @@ static json_t *gather(struct args *a, json_t *log)
 {
 	struct doctor d;
 	json_t *findings = examine(&d, a), *status = ask(&d, "status", NULL);
+	json_t *health = ask_by_policy(&d, "health", status), *ledger = ask_by_policy(&d, "ledger", status);
 	struct utsname u = {0};
 
+	redact_json(status); /* only now: a long name of a policy does not survive it */
 	(void)uname(&u);
 	return json_pack("{s:s, s:o, s:{s:o, s:o, s:i}, s:o, s:o?, s:o?, s:o, s:o, s:o?}", "release", PACKAGE_VERSION,
 			 "made_ns", json_u64(d.now_ns), "system", "kernel", json_clean(u.release), "machine",
 			 json_clean(u.machine), "cores", (int)sysconf(_SC_NPROCESSORS_ONLN), "doctor", findings,
-			 "config", d.configured ? redact_config(&d.cfg) : NULL, "status", status, "health",
-			 ask_by_policy(&d, "health", status), "ledger", ask_by_policy(&d, "ledger", status), "log",
-			 log);
+			 "config", d.configured ? redact_config(&d.cfg) : NULL, "status", status, "health", health,
+			 "ledger", ledger, "log", log);
 }
 
 static int save(struct args *a, const char *path, json_t *doc)

@@ -14,6 +14,7 @@ from procs import Process, run
 Z85 = bytes.maketrans(b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz!#$%&()*+-;<=>?@^_`{|}~",
                       b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#")
 PASSWORD = "swordfish"  # looks like any word
+POLICY = "qwen3-235b-a22b-instruct2507-grpo-math-ablation7"  # as long as a key, so it is redacted
 
 
 def spellings(raw: bytes) -> list[str]:
@@ -47,7 +48,7 @@ def report(h: Host, secrets: list[str], *args: str) -> Json:
 
 
 def start(lab: Lab) -> Host:
-    h = lab.add_host("gpu017", "eu", island="i", serves="p", publishes=["p"])
+    h = lab.add_host("gpu017", "eu", island="i", serves=POLICY, publishes=[POLICY])
     for name, content in (("secret", os.urandom(32)), ("login", f"Bearer {PASSWORD}".encode())):
         (h.dir / name).touch(0o600)
         (h.dir / name).write_bytes(content)
@@ -72,10 +73,10 @@ def plant_in_log(h: Host, secrets: list[str]) -> None:
 
 
 def test() -> None:
-    with Lab(BUILD, ["eu"], ["p"]) as lab:
+    with Lab(BUILD, ["eu"], [POLICY]) as lab:
         h = start(lab)
         secrets, log, good = secrets_of(lab, h), ["--log", str(h.process.log)], h.conf.read_text()
-        published = [h.publish("p", folder) for folder in series("lr1e-6/bf16", 2)][-1]
+        published = [h.publish(POLICY, folder) for folder in series("lr1e-6/bf16", 2)][-1]
         plant_in_log(h, secrets)
         for mistake in (f"[log]\nlevel = {PASSWORD}", f"[host]\n{PASSWORD}=", f"[limits]\nrate = https://me:{PASSWORD}@a/"):
             h.conf.write_text(good + mistake)
