@@ -55,6 +55,7 @@ static void on_signal(int signo)
 		_exit(128 + signo);
 	(void)raise(SIGSTOP);
 	enter();
+	(void)raise(SIGWINCH); /* the screen is empty: where this interrupted no wait, it ends the next */
 	errno = saved;
 }
 
