@@ -130,7 +130,7 @@ static int target_of(struct args *a, const char *what, struct target *t)
 	char hex[65];
 	int err = 0;
 
-	if (!gw_fs_stat(a->fs, what, &st))
+	if (!gw_fs_stat(a->fs, what, &st) && st.type != GW_FILE_DIR) /* a host's name may be a folder's too */
 		err = target_of_file(a, what, t);
 	else if (strlen(what) == 64 && !gw_unhex(t->identity, 32, what))
 		t->host = 1;

@@ -191,6 +191,7 @@ def check_revocation(d: str) -> None:
     assert len(both) == 2 * 161 and ref.read_revocation(both[161:])["key"] == token["delegation"]["key"]
     refused(2, "--token", *args, f"{d}/host.key.pub", "--token", "beef", "-o", f"{d}/out")
     refused(3, "no daemon", *args, "somebody")
+    refused(3, "no daemon", *args, d)  # a folder is taken for a name
     refused(2, "--dir", "mesh", "revoke", f"{d}/host.key.pub")
     good("mesh", "admit", f"{d}/host.key.pub", "--dir", f"{d}/mesh", "-o", f"{d}/admission")
     admission = ref.read_token(open(f"{d}/admission", "rb").read().strip())
