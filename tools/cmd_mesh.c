@@ -168,7 +168,7 @@ static int init_print(struct args *a, const struct init *in, const char *dir)
 					    json_u64(in->record.expires_ns)),
 				  &a->why);
 	(void)printf("%s holds a new mesh for policy %s; root %s\n"
-		     "  root.v1            signed root record: goes to every host (trust.root)\n"
+		     "  root.v1            signed root record: goes to the first host (trust.root); others get it as they join\n"
 		     "  root-*.key         %llu root keys, %llu must sign the next record: take them offline, apart from each other\n"
 		     "  %-18s goes to the trainer host (publish.release_key)\n"
 		     "  admission.key      stays where hosts are invited: godwit mesh invite --dir %s\n",

@@ -32,7 +32,8 @@ int control_open_at(struct control *c, const char *path, struct gw_diag *why)
 	err = gw_seq_connect(path, &c->fd, NULL);
 	if (err) {
 		gw_diag_set(why, err = err == GW_EACCESS ? err : GW_EUNREACH,
-			    "no daemon answers at %s; is godwitd running, and as whom?", path);
+			    "no daemon answers at %s; is godwitd running, and as whom? Another host.run needs --run",
+			    path);
 		free(c->frame);
 	}
 	return err;

@@ -342,8 +342,8 @@ int gw_root_allows_release(const struct gw_root *r, const char *policy, const ui
 			continue;
 		if (within(a->from_ns, a->until_ns, at_ns))
 			return 0;
-		return gw_diag_set(why, GW_EEXPIRED, "the release key of %s was not valid then: the root's holders must "
-				   "delegate a new one", policy);
+		return gw_diag_set(why, GW_EEXPIRED, "the release key of %s was not valid then: the publisher must start "
+				   "again with a new one that the root names (godwit mesh rotate)", policy);
 	}
 	return err ? err : gw_diag_set(why, GW_EUNTRUSTED, "signed by a key that may not release %s", policy);
 }
