@@ -66,7 +66,7 @@ class Mixed:
         self.islands = [self.add("us-1", "us", "pair", old), self.add("us-2", "us", "pair", old), self.add("eu-1", "eu", "one", new)]
         self.fleet.islands = list(self.islands)
         # Never restarted: the oldest build stops fetching once all its peers in other regions have been (proto/UPGRADE.md).
-        relay = self.add("ap-1", "ap", "", old)
+        relay = self.add("ap-1", "ap", "", new)
         self.fleet.start_mesh()
         lab.join(relay, self.trainer)
         self.publish()
