@@ -23,16 +23,16 @@ def header(accept: dict[str, int | bool]) -> str:
 class Client(threading.Thread):
     """Asks one thing after the other, and checks what it gets."""
 
-    def __init__(self, port: int, served: Callable[[], int], until: float, seed: str, first: int) -> None:
+    def __init__(self, port: int, served: Callable[[], int], lasts: Callable[[], bool], seed: str, first: int) -> None:
         super().__init__(daemon=True)
-        self.port, self.served, self.until, self.rng, self.next = port, served, until, random.Random(seed), first
+        self.port, self.served, self.lasts, self.rng, self.next = port, served, lasts, random.Random(seed), first
         self.failure = ""
         self.done: dict[int, tuple[Reply, int, int]] = {}  # by id: the reply, and what the request accepted
         self.refused = self.spanned = 0
 
     def run(self) -> None:
         try:
-            while time.monotonic() < self.until:
+            while self.lasts():
                 self.one()
         except Exception as e:  # told by check()
             self.failure = f"request {self.next - 1}: {type(e).__name__} {e}"
@@ -69,12 +69,15 @@ class Load:
 
     def __init__(self, port: int, engine: Engine, served: Callable[[], int], seconds: float, seed: int, clients: int = 32) -> None:
         self.engine, self.until = engine, time.monotonic() + seconds
-        self.clients = [Client(port, served, self.until, f"{seed} {i}", i * 100000 + 1) for i in range(clients)]
+        self.clients = [Client(port, served, self.lasts, f"{seed} {i}", i * 100000 + 1) for i in range(clients)]
         for c in self.clients:
             c.start()
 
     def lasts(self) -> bool:
-        return time.monotonic() < self.until
+        """Longer on a busy machine, until there is something of each kind to check."""
+        enough = (sum(len(c.done) for c in self.clients) > 100 and any(c.spanned for c in self.clients)
+                  and any(c.refused for c in self.clients))
+        return time.monotonic() < self.until + (0 if enough else 30)
 
     def runs(self) -> bool:
         return any(c.is_alive() for c in self.clients)
