@@ -151,7 +151,7 @@ static void add(struct summary *s, const struct gw_r_host_status *h, int64_t hea
 
 	s->answered += gw_record_answered(h) != 0;
 	s->engines += h->for_engines;
-	s->serving_head += lag == 0;
+	s->serving_head += lag == 0 && t != GW_TROUBLE_ENGINE_SILENT;
 	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
 	s->stalled += is_stalled(h) != 0;

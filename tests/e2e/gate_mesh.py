@@ -46,6 +46,7 @@ def health_tells_of_an_unwell_engine(w: Whole) -> None:
     w.engine.tell("route /health 503")
     w.lab.wait("the gate closes", 30, lambda: not w.is_open())
     assert "engine_silent" in w.lab.tools.call("health", "--run", str(w.host.sockets), ok=(4,))
+    assert w.host.health("p")["summary"]["serving_head"] == 0
     w.engine.tell("route /health 200")
     w.lab.wait("the gate opens", 30, w.is_open)
     assert "engine_silent" not in str(w.host.must_status())
