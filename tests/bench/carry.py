@@ -1,14 +1,15 @@
 #!/usr/bin/python3
 """How fast one real host gives an object to another over loopback, beside the bare loops of carry.c in the same run: before and
-after each of three transfers, so that what else the machine does meets both.
+after each transfer, so that what else the machine does meets both. Each ratio is to the mean of these two.
 
-    carry.py        BYTES=700M of model
+    carry.py        BYTES=700M of model, ROUNDS=7
 """
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import statistics
 import sys
 import time
@@ -20,7 +21,7 @@ from common import BUILD, KEEP, main  # noqa: E402
 from mesh import Host, Json, Lab  # noqa: E402
 from procs import Failed, run  # noqa: E402
 
-BYTES, ROUNDS, POLICY, MIB = os.environ.get("BYTES", "700M"), 3, "bench", "256"
+BYTES, ROUNDS, POLICY, MIB = os.environ.get("BYTES", "700M"), int(os.environ.get("ROUNDS", "7")), "bench", "256"
 
 
 def cpu_s(h: Host) -> float:
@@ -57,7 +58,7 @@ def loops() -> dict[str, tuple[float, float]]:
 
 
 def test() -> None:
-    rates, costs, bare = [], [], [loops()]
+    rates, costs, bare = [], [], []
     with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
         a = lab.add_host("trainer", "eu", publishes=[POLICY])
         b = lab.add_host("relay", "eu")
@@ -66,20 +67,25 @@ def test() -> None:
         lab.start_forwarder()
         lab.start_first(a)
         lab.join(b, a)
-        run([lab.tools.synth, str(lab.root / "model"), "--bytes", BYTES, "--steps", str(ROUNDS - 1), "--density", "0.01"], 600)
-        for version in range(ROUNDS):
-            b.stop()
-            size = a.publish(POLICY, lab.root / "model" / f"v{version}", anchor=True)["object_bytes"]
-            rate, cost = transfer(lab, a, b, version, size)
+        run([lab.tools.synth, str(lab.root / "model"), "--bytes", BYTES, "--steps", "0", "--density", "0.01"], 600)
+        b.stop()
+        size = a.publish(POLICY, lab.root / "model/v0")["object_bytes"]
+        os.sync()  # else the first rounds wait for the disk to take the model
+        bare.append(loops())
+        for _ in range(ROUNDS):
+            rate, cost = transfer(lab, a, b, 0, size)
             rates.append(rate)
             costs.append(cost)
+            b.stop()
+            shutil.rmtree(b.state / "objects")  # as the loop's file goes
             bare.append(loops())
+    ratios = [2 * rate / (before["curve"][0] + after["curve"][0]) for rate, before, after in zip(rates, bare, bare[1:])]
     loop = {name: [statistics.median(x[name][i] for x in bare) for i in range(2)] for name in bare[0]}
     for name, (rate, cost) in loop.items():
         print(f"RESULT carry.{name} {rate:.3f} GB/s cpu_s_per_gb={cost:.2f}")
     rate, cost = statistics.median(rates), statistics.median(costs)
-    print(f"RESULT carry.hosts {rate:.3f} GB/s cpu_s_per_gb={cost:.2f} of_curve={rate / loop['curve'][0]:.2f} "
-          f"cpu_of_curve={cost / loop['curve'][1]:.2f}")
+    print(f"RESULT carry.hosts {rate:.3f} GB/s cpu_s_per_gb={cost:.2f} of_curve={statistics.median(ratios):.2f} "
+          f"least={min(ratios):.2f} most={max(ratios):.2f} cpu_of_curve={cost / loop['curve'][1]:.2f}")
 
 
 if __name__ == "__main__":
