@@ -88,6 +88,16 @@ int gw_swarm_advance_settle(struct gw_swarm *s, const struct object *o, const st
 	return 0;
 }
 
+void gw_swarm_advance_void(struct gw_swarm *s, const struct peer *p, uint32_t piece)
+{
+	for (size_t i = 0; s->advances && i < ADVANCES_MAX; i++) {
+		if (s->advances[i].peer != p)
+			continue;
+		s->advances[i].stripes &= ~stripe_if_first(piece, 0);
+		s->advances[i].sent &= ~stripe_if_first(piece, 0);
+	}
+}
+
 void gw_swarm_advance_drop_peer(struct gw_swarm *s, const struct peer *p)
 {
 	for (size_t i = 0; s->advances && i < ADVANCES_MAX; i++)

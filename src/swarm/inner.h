@@ -490,6 +490,8 @@ void gw_swarm_on_advance(struct gw_swarm *s, struct peer *p, const struct gw_m_p
 void gw_swarm_advance_send(struct gw_swarm *s, struct object *o, uint32_t piece);
 /* Ends the credit for that piece. Nonzero where its first block is on the way. */
 int gw_swarm_advance_settle(struct gw_swarm *s, const struct object *o, const struct peer *p, uint32_t piece);
+/* It is refused that piece, perhaps of an object that is not known here yet, and will ask again or elsewhere. */
+void gw_swarm_advance_void(struct gw_swarm *s, const struct peer *p, uint32_t piece);
 void gw_swarm_advance_drop_peer(struct gw_swarm *s, const struct peer *p);
 /* For the transition after this object. */
 void gw_swarm_advance_grant(struct gw_swarm *s, const struct object *o, struct peer *p, uint64_t stripes);

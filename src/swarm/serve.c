@@ -62,6 +62,7 @@ static void refuse(struct gw_swarm *s, struct peer *p, const uint8_t object[32],
 	struct gw_m_piece_refuse *m = &gw_swarm_send_about(s, p, GW_MSG_piece_refuse)->u.piece_refuse;
 
 	taken_forget(p, object, piece);
+	gw_swarm_advance_void(s, p, piece);
 	memcpy(m->object, object, 32);
 	m->piece = piece;
 	m->reason = reason;
@@ -331,8 +332,6 @@ void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev)
 	if (ev->err) {
 		/* Control reaches it and bulk does not yet, as after a start: better told than waited for. */
 		refuse(s, p, ev->object.b, ev->piece, REFUSE_BUSY);
-		if (o)
-			(void)gw_swarm_advance_settle(s, o, p, ev->piece);
 		return;
 	}
 	s->total.tx_bytes += ev->bytes;

@@ -126,7 +126,7 @@ START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
 END_TEST
 
 /* A publisher and a host of another region, which has version 0; object 1 leads on from it, and the publisher has it. */
-static void next_is_published(uint32_t pieces, uint32_t leaves, uint32_t piece_bytes, int liar)
+static void next_is_made(uint32_t pieces, uint32_t leaves, uint32_t piece_bytes)
 {
 	net_init(&net, 5);
 	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
@@ -141,8 +141,13 @@ static void next_is_published(uint32_t pieces, uint32_t leaves, uint32_t piece_b
 	net_give(&net, 0, 0, 2);
 	net_want_all(&net, 0);
 	net_run(&net, -1, net.now + 5 * NET_S);
-	net.hosts[0].liar = liar;
 	net_give(&net, 0, 1, pieces + leaves);
+}
+
+static void next_is_published(uint32_t pieces, uint32_t leaves, uint32_t piece_bytes, int liar)
+{
+	next_is_made(pieces, leaves, piece_bytes);
+	net.hosts[0].liar = liar;
 	net_want(&net, 0, 1, 2);
 }
 
@@ -195,6 +200,20 @@ START_TEST(what_came_early_is_verified_like_all_else)
 }
 END_TEST
 
+/* It asked before the other knew the object, and may have turned elsewhere since. */
+START_TEST(who_was_refused_gets_nothing_unasked)
+{
+	next_is_made(2, 0, 64 * KIB);
+	net_want(&net, 1, 1, 2);
+	net_run(&net, -1, net.now + 3 * net.far_ns / 2);
+	net_want(&net, 0, 1, 2);
+	net_run(&net, -1, net.now + net.far_ns);
+	ck_assert_uint_eq(net_into(&net, 1, 1), 0);
+	ck_assert(net_run(&net, 1, net.now + NET_S));
+	net_free(&net);
+}
+END_TEST
+
 /* As after a reset that the other end did not notice. Who goes on sending is banned all the same. */
 START_TEST(credit_of_a_former_life_bans_nobody)
 {
@@ -230,6 +249,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
 	tcase_add_test(t, credit_of_a_former_life_bans_nobody);
+	tcase_add_test(t, who_was_refused_gets_nothing_unasked);
 	tcase_set_timeout(t, 60);
 	return t;
 }
