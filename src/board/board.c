@@ -676,7 +676,9 @@ int gw_board_is_starting(const struct gw_board *b)
 
 const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i)
 {
-	return i < b->ask_count ? &b->asks[i].id : NULL;
+	if (i < b->ask_count)
+		return &b->asks[i].id;
+	return i - b->ask_count < b->policy_count ? &b->policies[i - b->ask_count]->own_end : NULL;
 }
 
 static int may_be_at(const struct gw_board *b, const struct entry *e)

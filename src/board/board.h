@@ -126,7 +126,8 @@ const struct gw_manifest *gw_board_next(const struct gw_board *b, size_t *at, st
 
 /* Whether a head of the persisted slot is still being verified. */
 int gw_board_is_starting(const struct gw_board *b);
-/* The i-th manifest that a head leads to and that is not here; NULL beyond the last. Holds until the next step. */
+/* The i-th manifest that a head leads to and that is not here, then of each policy the next on the way back to this host's
+ * version; NULL beyond the last. Holds until the next step. */
 const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i);
 
 /* An object that takes room in this host's store. */

@@ -72,6 +72,7 @@ struct policy {
 	gw_host from;
 	uint64_t stale_ns; /* monotonic: from then on the head has expired, whatever the wall clock says */
 	struct gw_digest path_told; /* the step of the last PATH; zero for none */
+	struct gw_digest own_end;   /* where the way back to this host's version ended; no peer is asked for it */
 	uint64_t fetched, path_bytes;
 	uint32_t steps;
 	int no_path;

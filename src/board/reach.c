@@ -81,6 +81,7 @@ static void reach_own(struct gw_board *b, struct policy *p, struct walk *w)
 		(void)reach_one(b, p, &w->at);
 		w->at = e->m.previous;
 	}
+	p->own_end = w->at;
 }
 
 int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const struct entry *e)

@@ -43,12 +43,20 @@ static void entry_remove(struct gw_board *b, struct entry *e, int drop)
 	gw_board_entry_free(e);
 }
 
+/* It leads to the version that this host serves or starts from. */
+static int is_own(const struct gw_board *b, const struct entry *e)
+{
+	return e->m.kind != GW_KIND_ADAPTER &&
+	       (gw_board_served_version(b, e->m.run) == e->m.to || gw_board_position(b, e->m.run) == e->m.to);
+}
+
 /* Of one that no head reaches: all is known that its run's head does, so no missing manifest will lead to it. */
 static int is_left_behind(struct gw_board *b, const struct entry *e)
 {
 	const struct policy *p = gw_board_policy_of_run(b, e->m.run);
 
-	return p && p->head && p->chain_known && e->m.kind != GW_KIND_ADAPTER && e->m.to < p->head->newest;
+	return p && p->head && p->chain_known && e->m.kind != GW_KIND_ADAPTER && e->m.to < p->head->newest &&
+	       !e->refuted && !is_own(b, e);
 }
 
 /* Room for one more: the oldest that no head reaches goes; from the disk only where none will. */
@@ -317,8 +325,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 {
 	size_t i;
 
-	if (e->reachable || (e->m.kind != GW_KIND_ADAPTER &&
-			     (gw_board_served_version(b, e->m.run) == e->m.to || gw_board_position(b, e->m.run) == e->m.to)))
+	if (e->reachable || is_own(b, e))
 		return 0;
 	for (i = 0; i < b->policy_count; i++) {
 		const struct policy *p = b->policies[i];
