@@ -2,7 +2,8 @@
 """State of format 1, as an earlier build left it (tests/data/state-1.tar.xz), is read and carried on; what is written has the same
 forms; and state of a later format is refused untouched. See proto/UPGRADE.md.
 
-    state.py FILE     writes such an archive with this build: for a new format, beside the old ones
+    state.py FILE     writes such an archive with this build: for a new format, beside the old ones. Set the clock years back
+                      for it (faketime), since keys are not valid before they were made
 """
 import re
 import shutil

@@ -19,10 +19,18 @@ from procs import Failed, Process, run, tail, wait_for  # noqa: E402, F401
 RUN = "1f3a" + "0" * 28
 
 
+GIVEN: set[int] = set()
+
+
 def free_port() -> int:
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return int(s.getsockname()[1])
+    """Never the same twice: the first may not be in use yet."""
+    while True:
+        with socket.socket() as s:
+            s.bind(("127.0.0.1", 0))
+            port = int(s.getsockname()[1])
+        if port not in GIVEN:
+            GIVEN.add(port)
+            return port
 
 
 class Talker:
