@@ -5,7 +5,7 @@ metadata: {name: godwit-island}
 data:
   godwit.conf: |
     [host]
-    name = @POD_NAME@
+    name = us-east-@POD_NAME@
     region = us-east
     island = us-east-@POD_NAME@
     state = /var/lib/godwit
@@ -54,7 +54,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 120
-      # The daemon watches the engine's process, and opens its memory on GPUs.
+      # The daemon watches the engine's process.
       shareProcessNamespace: true
       # By the default policy every start would make the host's key readable for the group, which godwitd refuses.
       securityContext: {fsGroup: 7600, fsGroupChangePolicy: OnRootMismatch}
@@ -107,7 +107,8 @@ spec:
               current=/var/lib/godwit/checkpoints/my-model/CURRENT
               until [ -e $current ]; do sleep 1; done
               exec python3 -m sglang.launch_server --model-path "`realpath $current`" --host 127.0.0.1 --port 8000 \
-                --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock"}'
+                --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock", "in_process": true}'
+          resources: {limits: {nvidia.com/gpu: "1"}}
           # Both hooks begin at once; the engine must outlive the requests under way.
           lifecycle:
             preStop:

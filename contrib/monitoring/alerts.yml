@@ -42,6 +42,7 @@ groups:
         expr: |
           godwit_policy_version{state="served"}
           < ignoring (state) min_over_time(godwit_policy_version{state="seen"}[5m])
+          or godwit_policy_chain_length unless ignoring (state) godwit_policy_version{state="served"}
         for: 5m
         labels: {severity: warning}
         annotations:

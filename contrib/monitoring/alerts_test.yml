@@ -46,10 +46,12 @@ tests:
       - {series: 'godwit_policy_version{state="served",region="well"}', values: 1+1x30}
       - {series: 'godwit_policy_version{state="seen",region="ill"}', values: 2+1x30}
       - {series: 'godwit_policy_version{state="seen",region="well"}', values: 2+1x30}
+      - {series: 'godwit_policy_chain_length{region="well"}', values: 1x30}
+      - {series: 'godwit_policy_chain_length{region="in-the-run-before"}', values: 1x30}
     promql_expr_test:
       - expr: count by (region) (max_over_time(ALERTS{alertname="GodwitVersionBehind", alertstate="firing"}[30m]))
         eval_time: 30m
-        exp_samples: [{labels: '{region="ill"}', value: 1}]
+        exp_samples: [{labels: '{region="in-the-run-before"}', value: 1}, {labels: '{region="ill"}', value: 1}]
 
   - interval: 1m
     input_series:
