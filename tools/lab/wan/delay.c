@@ -6,6 +6,9 @@
  *
  * Packets stay as the kernel gives them, up to 64 KiB at a time (VNET_HDR), so that a fast border costs little processor time.
  * How many wait is bounded by who sends: the borders before it are capped.
+ *
+ * A packet that is given back is answered within the same call, so reading and writing take turns: else the answers to a
+ * backlog would wait unread, and be late or lost.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -17,10 +20,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/resource.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { PACKET_MAX = 65536 + 256 };
+enum { PACKET_MAX = 65536 + 256, PACKETS_A_TURN = 16, TICK_NS = 1000000 };
 
 struct packet {
 	struct packet *next;
@@ -81,7 +85,7 @@ static int take(int fd, uint64_t delay_ns)
 
 static void give_due(int fd)
 {
-	while (first && first->due_ns <= now_ns()) {
+	for (int i = 0; i < PACKETS_A_TURN && first && first->due_ns <= now_ns(); i++) {
 		struct packet *p = first;
 
 		if (write(fd, p->bytes, p->n) < 0 && errno != EINVAL && errno != EIO)
@@ -93,22 +97,28 @@ static void give_due(int fd)
 	}
 }
 
+/* While packets are on their way it looks once a tick: to be woken for each would cost more than to pass it on. */
+static void rest(int fd)
+{
+	if (!first)
+		(void)poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, -1);
+	else if (first->due_ns > now_ns())
+		(void)nanosleep(&(struct timespec){.tv_nsec = TICK_NS}, NULL);
+}
+
 int main(int argc, char **argv)
 {
 	uint64_t delay_ns = argc == 3 ? (uint64_t)(atof(argv[2]) * 1e6) : 0;
-	struct pollfd p = {.events = POLLIN};
+	int fd;
 
 	if (!delay_ns)
 		return fprintf(stderr, "usage: delay DEVICE MILLISECONDS\n"), 2;
-	p.fd = open_device(argv[1]);
+	fd = open_device(argv[1]);
+	(void)setpriority(PRIO_PROCESS, 0, -20); /* where it may: a network does not wait for its hosts' processors */
 	for (;;) {
-		uint64_t now = now_ns(), wait = first && first->due_ns > now ? first->due_ns - now : 0;
-		struct timespec t = {(time_t)(wait / 1000000000), (long)(wait % 1000000000)};
-
-		if (ppoll(&p, 1, first ? &t : NULL, NULL) < 0 && errno != EINTR)
-			die("ppoll");
-		while (take(p.fd, delay_ns))
+		rest(fd);
+		while (take(fd, delay_ns))
 			;
-		give_due(p.fd);
+		give_due(fd);
 	}
 }

@@ -17,7 +17,7 @@ from procs import LIBC, Failed, Process, run
 
 CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
 BURST = 70000  # bytes: more than the kernel sends at once
-
+WAITING = 32000  # packets that delay.c has not read yet
 
 SYSCTL = {"ip_forward": "1", "conf/all/rp_filter": "0", "conf/default/rp_filter": "0"}
 
@@ -75,7 +75,7 @@ class Regions:
         self.delay = Process("delay", log)
         self.middle = self._space()
         _do("ip tuntap add dev far mode tun vnet_hdr")
-        _do("ip link set far up")
+        _do(f"ip link set far txqueuelen {WAITING} up")
         _do("ip route add default dev far table 100")
         for number, name in enumerate(names, 1):
             self._add(name, number, f"root tbf rate {mbit:g}mbit burst {BURST} latency {round_trip_ms:g}ms")
@@ -114,12 +114,15 @@ class Regions:
         """What to put before a command that is to run in that region."""
         return ["nsenter", f"--net={self.spaces[region]}"]
 
+    @staticmethod
+    def _counters() -> Dict[str, List[int]]:
+        rows = (line.partition(":") for line in Path("/proc/self/net/dev").read_text().splitlines()[2:])
+        return {name.strip(): [int(n) for n in numbers.split()] for name, _, numbers in rows}
+
+    def lost(self) -> int:
+        """Packets that the distance has lost. Only full borders are meant to: a measurement with others is one of this laboratory."""
+        return self._counters()["far"][11]
+
     def crossed(self) -> Dict[str, Crossed]:
         """Since the start. Headers of segments that the kernel sends as one are counted once."""
-        found = {}
-        for line in Path("/proc/self/net/dev").read_text().splitlines()[2:]:
-            name, _, numbers = line.partition(":")
-            n = numbers.split()
-            if name.strip() in self.names:
-                found[name.strip()] = Crossed(into=int(n[8]), out=int(n[0]))
-        return found
+        return {name: Crossed(into=n[8], out=n[0]) for name, n in self._counters().items() if name in self.names}
