@@ -83,6 +83,17 @@ int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
 	return 1;
 }
 
+/* Anybody on the way can end a connection. But so could the peer, to have its time begin anew for ever. */
+void gw_swarm_blocks_lost(struct gw_swarm *s, const struct gw_event *ev)
+{
+	struct peer *p = gw_swarm_peer_get(s, ev->host);
+
+	if (!p || !p->may_lose)
+		return;
+	p->may_lose = 0;
+	gw_swarm_flights_drop_peer(s, p, 1);
+}
+
 void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p)
 {
 	size_t i;

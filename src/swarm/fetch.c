@@ -6,6 +6,7 @@
 enum {
 	LATE_SHARE = 50,
 	LATE_BYTES_MIN = 256 << 10,
+	LATE_ROUNDS_MAX = 3,
 	REFUSALS_MAX = 8,
 	YIELDS_MAX = 6,
 };
@@ -245,6 +246,14 @@ static struct flight *first_part_asked(struct object *o)
 	return o->part_from = f;
 }
 
+/* Stripes cross in order of pieces. */
+static uint8_t late_rounds(const struct object *o, uint32_t piece)
+{
+	uint32_t all = o->came / GW_SWARM_STRIPES, own = piece / GW_SWARM_STRIPES;
+
+	return (uint8_t)(all > own ? gw_min_u64(all - own, LATE_ROUNDS_MAX) : 0);
+}
+
 static void object_pump(struct gw_swarm *s, struct object *o)
 {
 	struct flight *f;
@@ -269,6 +278,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 			return;
 		}
 		f->ahead = (uint8_t)ahead;
+		h->late_rounds = late_rounds(o, piece);
 		ask_more(s, o, f);
 		if (!f->asked) { /* a short piece's room is not a block's */
 			flight_end(s, o, f, 0);
@@ -333,6 +343,7 @@ static void measure(struct gw_swarm *s, const struct object *o, struct flight *f
 	}
 	s->block_ns = p->heard_ns = f->heard_ns = s->now;
 	p->refusals = 0;
+	p->may_lose = 1;
 	if (f->blocks == 0 && gw_swarm_may_come_early(p, f->piece, 0))
 		return; /* nobody knows how long it took */
 	p->window_bytes += bytes;

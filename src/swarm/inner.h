@@ -110,6 +110,7 @@ struct peer {
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
 	uint8_t rtt_measured;
 	uint8_t has_sent; /* a block of an object that is known here */
+	uint8_t may_lose; /* a block has come since a connection was last lost */
 	uint8_t yields;	    /* times its window is halved: others use the way too */
 	uint64_t yield_ns; /* when that was last judged */
 	uint64_t heard_ns;		       /* last block, or the moment it first owed us one */
@@ -146,6 +147,7 @@ struct holder {
 	uint64_t answer_ns;	   /* how long its first answer took */
 	uint64_t word_ns, told_ns; /* last sign that it is at it; last sign to it that we are */
 	uint8_t trails;		   /* when it last spoke it was far behind its region */
+	uint8_t late_rounds;	   /* by so many pieces of each stripe what it was last asked for is behind the rest */
 	uint8_t denied;		   /* times that it said it had all, and then that it had not */
 	uint32_t may_repeat;	   /* messages in which it may tell what is known, since it was asked */
 	uint32_t got_at;	   /* pieces that were here when it last had a new one */
@@ -425,6 +427,7 @@ void gw_swarm_words(struct gw_swarm *s);
 void gw_swarm_stall(struct gw_swarm *s, struct peer *p);
 /* Judges a peer that owes blocks. Nonzero where it is waited for no longer: its flights are gone. */
 int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p);
+void gw_swarm_blocks_lost(struct gw_swarm *s, const struct gw_event *ev);
 /* It does send: what it says counts from now on, and it is asked for it anew. */
 void gw_swarm_gives_again(struct gw_swarm *s, struct peer *p);
 /* It has contradicted itself. Named in the log; its flights are gone. */

@@ -89,6 +89,15 @@ static uint64_t least_across(const struct object *o, const struct peer *p)
 	return gw_max_u64(gw_min_u64(stripes * GW_PIECE_MIN, WINDOW_MIN), gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX));
 }
 
+/* A window of one block can stay so for good: TCP paces the block at the rate of the last, so it never comes sooner. Stripes
+ * that fall behind for that, or for any reason, would cross alone in the end, and fill a fraction of the border. */
+static uint64_t to_catch_up(const struct object *o, const struct peer *p)
+{
+	const struct holder *h = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
+
+	return h ? h->late_rounds * gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX) >> p->yields : 0;
+}
+
 uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	uint64_t least = p->region == 0 ? WINDOW_MIN : least_across(o, p), w = p->region == 0 ? WINDOW_START : least;
@@ -101,7 +110,7 @@ uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, 
 		least = gw_max_u64(least, gw_min_u64(p->rate / (SECOND / THREADS_NS), WINDOW_START) >> p->yields);
 	if (p->rate) /* and a little: one block in a round trip makes two, though it took a moment longer */
 		w = ((uint64_t)(2.0 * (double)p->rate * (double)p->rtt_ns / 1e9) >> p->yields) + GW_BLOCK_MAX / 8;
-	return gw_min_u64(gw_max_u64(w, least), s->cfg.window_max_bytes);
+	return gw_min_u64(gw_max_u64(w, least) + to_catch_up(o, p), s->cfg.window_max_bytes);
 }
 
 /* Its part in every object is over. */

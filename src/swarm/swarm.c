@@ -257,6 +257,9 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	case GW_EV_LINK_DOWN:
 		gw_swarm_link_down(s, ev);
 		break;
+	case GW_EV_BLOCKS_LOST:
+		gw_swarm_blocks_lost(s, ev);
+		break;
 	case GW_EV_MEMBER_UP:
 		gw_swarm_member_up(s, ev);
 		break;

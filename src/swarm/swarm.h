@@ -62,6 +62,10 @@
  * out once at full speed; further copies, which regions ask for when their parents fail them, share one token bucket,
  * so that no failure stampedes the trainer.
  *
+ * Stragglers. Across a border a window is one block wider for each round of pieces, up to three, by which its stripes are
+ * behind the region's others: all should end together. When a bulk connection ends, what its host owes is asked for anew at
+ * once and without blame, if a block has come from it since the last time.
+ *
  * Advances. The publisher's border would stand idle for a round trip, until requests answer the head, and all others wait
  * for that border. So an owner whose parent is the publisher's region, once it has the newest version, gives credit for the
  * first block of its stripes in the next transition. That block leaves beside the head, and is kept until it has been asked
@@ -136,8 +140,8 @@ int gw_swarm_new(struct gw_swarm **out, const struct gw_swarm_config *cfg, struc
 void gw_swarm_free(struct gw_swarm *s);
 
 /* Takes START, TIMER, MSG, LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT, WANT, UNWANT, FORGET,
- * OBJECT_OPEN, OBJECT_FAILED, PIECE_OK, PIECE_BAD, BLOCK_SENT; ignores the rest. A TELL of OBJECT_WHOLE says that an
- * object is complete. GW_ENOMEM: the actions must be dropped and the process should restart. */
+ * OBJECT_OPEN, OBJECT_FAILED, PIECE_OK, PIECE_BAD, BLOCK_SENT, BLOCKS_LOST; ignores the rest. A TELL of OBJECT_WHOLE says
+ * that an object is complete. GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actions *out);
 
 /* New caps on what this host sends, from now on, whatever others of its region send; as in the configuration. */

@@ -164,6 +164,28 @@ START_TEST(who_does_not_send_is_left_alone)
 }
 END_TEST
 
+/* Once, or again and again with nothing between. */
+START_TEST(a_lost_connection_is_an_excuse_once)
+{
+	struct gw_event lost = {.kind = GW_EV_BLOCKS_LOST, .host = net_handle(0)};
+
+	net_trainer_and(&net, 1, 400);
+	net_want_all(&net, 0);
+	while (net_count(&net, 1, 0).have < 20)
+		ck_assert(!net_run(&net, 0, net.now + 10 * NET_MS));
+	net.hosts[0].mute = 1;
+	for (int i = 0; i < (_i ? 60 : 1); i++) {
+		ck_assert(!net_run(&net, 0, net.now + 500 * NET_MS));
+		net.hosts[0].mute = _i;
+		net_event(&net, 1, &lost);
+	}
+	net.hosts[0].mute = 0;
+	ck_assert(net_run(&net, 0, net.now + 100 * NET_S));
+	ck_assert_int_eq(!!net_logged(&net, 1, "", 0), _i);
+	net_free(&net);
+}
+END_TEST
+
 static void block_from(int to, int from, uint32_t piece, uint32_t offset, size_t n)
 {
 	static uint8_t data[GW_BLOCK_MAX];
@@ -631,6 +653,7 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, what_is_asked_for_ahead_is_in_the_budget);
 	tcase_add_test(t, the_window_grows_to_the_path);
 	tcase_add_test(t, who_does_not_send_is_left_alone);
+	tcase_add_loop_test(t, a_lost_connection_is_an_excuse_once, 0, 2);
 	tcase_add_test(t, unasked_bytes_ban_their_sender);
 	tcase_add_test(t, late_blocks_are_no_reason_to_ban);
 	tcase_add_test(t, senseless_requests_are_refused);
