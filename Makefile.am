@@ -595,17 +595,21 @@ EXTRA_DIST += src/io/os/README proto/STORE.md
 # --- io/zmq ---------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_zmq.la
 libgw_zmq_la_SOURCES = \
+	src/io/zmq/cipher.c src/io/zmq/cipher.h \
+	src/io/zmq/direct.c src/io/zmq/direct.h \
 	src/io/zmq/guard.c src/io/zmq/guard.h \
 	src/io/zmq/throttle.c src/io/zmq/throttle.h \
 	src/io/zmq/inbound.c src/io/zmq/inbound.h \
 	src/io/zmq/join.c src/io/zmq/join.h \
 	src/io/zmq/net.c src/io/zmq/net.h \
 	src/io/zmq/peers.c src/io/zmq/peers.h src/io/zmq/peers_inside.h \
-	src/io/zmq/peers_link.c \
+	src/io/zmq/peers_direct.c src/io/zmq/peers_link.c \
 	src/io/zmq/pump.c src/io/zmq/pump.h \
 	src/io/zmq/tcp.c src/io/zmq/tcp.h \
 	src/io/zmq/zap.c src/io/zmq/zap.h
-EXTRA_DIST += src/io/zmq/README
+EXTRA_DIST += src/io/zmq/README proto/LANES.md
+dist_check_SCRIPTS += tests/py/lanes_ref.py tests/e2e/lanes.py
+TESTS += tests/py/lanes_ref.py tests/e2e/lanes.py
 
 # --- io/http --------------------------------------------------------------------------------------
 noinst_LTLIBRARIES += libgw_http.la
@@ -1049,7 +1053,7 @@ bench-swarm: all
 .PHONY: bench-swarm
 
 EXTRA_DIST += tools/README tools/check tools/packages.sh tools/quickstart tools/lab/demo.py tools/lab/fleet.py \
-	tools/lab/front.py tools/lab/gated.py tools/lab/mainjob.py tools/lab/mesh.py tools/lab/procs.py tools/lab/story.py
+	tools/lab/front.py tools/lab/gated.py tools/lab/mainjob.py tools/lab/mesh.py tools/lab/noise.py tools/lab/procs.py tools/lab/story.py
 
 # --- contrib --------------------------------------------------------------------------------------
 systemdunitdir = $(prefix)/lib/systemd/system
@@ -1221,6 +1225,11 @@ check_PROGRAMS += tests/unit/io_http
 tests_unit_io_http_SOURCES = tests/unit/io_http.c tests/unit/unit.h
 tests_unit_io_http_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_io_http_LDADD = libgw_http.la libgw_os.la libgw_base.la $(CURL_LIBS) $(CHECK_LIBS)
+
+check_PROGRAMS += tests/unit/zmq_direct
+tests_unit_zmq_direct_SOURCES = tests/unit/zmq_direct.c
+tests_unit_zmq_direct_CFLAGS = $(tests_unit_zmq_CFLAGS)
+tests_unit_zmq_direct_LDADD = $(tests_unit_zmq_LDADD)
 
 check_PROGRAMS += tests/unit/zmq
 tests_unit_zmq_SOURCES = tests/unit/zmq.c tests/unit/zmq_crowd.c tests/unit/zmq_host.h tests/unit/zmq_join.c tests/unit/zmq_net.h \

@@ -6,8 +6,10 @@
 
 #include "base/log.h"
 #include "base/map.h"
+#include "base/num.h"
 #include "daemon/core.h"
 #include "io/os/clock.h"
+#include "io/os/thread.h"
 #include "io/zmq/join.h"
 #include "io/zmq/peers.h"
 #include "trust/join.h"
@@ -15,6 +17,7 @@
 #include "wire/codec.h"
 
 enum { FRAME_ARENA = 1 << 20, REPLY_MEMBERS = 32, ROOTS = 8, MALFORMED_MAX = 3, BACK_A_TURN = 512 };
+enum { DIRECT_THREADS_MAX = 4 }; /* about a GB/s each */
 #define MUTE_NS 60000000000ull
 
 /* What is needed to dial a member, and to know it when it speaks. */
@@ -132,6 +135,11 @@ static void on_up(void *ctx, const uint8_t key[GW_NET_KEY])
 static void on_down(void *ctx, const uint8_t key[GW_NET_KEY])
 {
 	on_link(ctx, key, GW_EV_LINK_DOWN);
+}
+
+static void on_lost(void *ctx, const uint8_t key[GW_NET_KEY])
+{
+	on_link(ctx, key, GW_EV_BLOCKS_LOST);
 }
 
 static void on_writable(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel)
@@ -451,6 +459,11 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 
 /* --- life --- */
 
+static unsigned direct_threads(void)
+{
+	return (unsigned)gw_min_u64(gw_thread_cpus(), DIRECT_THREADS_MAX);
+}
+
 static int bind_all(struct gw_links *l, struct gw_diag *why)
 {
 	const struct gw_config *c = l->core->cfg;
@@ -460,10 +473,12 @@ static int bind_all(struct gw_links *l, struct gw_diag *why)
 		.bind = {c->network_control, c->network_bulk},
 		.source = c->network_source,
 		.seed = gw_clock_mono_ns(),
+		.direct_threads = c->network_direct_lanes ? direct_threads() : 0,
 		.ctx = l,
 		.frame = on_frame,
 		.up = on_up,
 		.down = on_down,
+		.lost = on_lost,
 		.writable = on_writable,
 		.bad = on_bad,
 	};
@@ -500,6 +515,17 @@ int gw_links_new(struct gw_links **out, struct gw_core *core, struct gw_diag *wh
 	}
 	*out = l;
 	return 0;
+}
+
+void gw_links_counts(struct gw_links *l, struct gw_peers_counts *out)
+{
+	gw_peers_counts(l->peers, out);
+}
+
+void gw_links_stop(struct gw_links *l)
+{
+	if (l)
+		gw_peers_stop(l->peers);
 }
 
 void gw_links_free(struct gw_links *l)

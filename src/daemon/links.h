@@ -11,10 +11,14 @@
 
 struct gw_core;
 struct gw_links;
+struct gw_peers_counts;
 
 /* Binds the sockets of the configuration. */
 int gw_links_new(struct gw_links **out, struct gw_core *core, struct gw_diag *why);
+/* Turns the loop until its workers are done: so before anything on the loop is freed. */
+void gw_links_stop(struct gw_links *l);
 void gw_links_free(struct gw_links *l);
+void gw_links_counts(struct gw_links *l, struct gw_peers_counts *out);
 
 /* A member record that verified: its CURVE key is admitted, its addresses are remembered. Called before the node
  * hears of it, and for every record given to it at its start. */

@@ -11,9 +11,11 @@
 #include "daemon/core.h"
 #include "daemon/gates.h"
 #include "daemon/island.h"
+#include "daemon/links.h"
 #include "daemon/service.h"
 #include "daemon/tally.h"
 #include "io/os/clock.h"
+#include "io/zmq/peers.h"
 
 #define SECOND 1000000000ull
 
@@ -95,6 +97,15 @@ static void members(const struct gw_roster *roster, struct gw_scrape *s)
 	}
 	for (size_t i = 0; i < GW_MEMBER_STATES; i++)
 		gw_scrape_u64(s, GW_M_godwit_members, GW_LABELS(states[i]), n[i]);
+}
+
+static void lanes(struct gw_links *links, struct gw_scrape *s)
+{
+	struct gw_peers_counts n;
+
+	gw_links_counts(links, &n);
+	gw_scrape_u64(s, GW_M_godwit_direct_bytes_total, GW_LABELS("received"), n.direct_bytes_in);
+	gw_scrape_u64(s, GW_M_godwit_direct_bytes_total, GW_LABELS("sent"), n.direct_bytes_out);
 }
 
 static void peer_bytes(struct gw_scrape *s, const char *region, struct gw_node_traffic t)
@@ -208,6 +219,7 @@ void gw_metrics_host(struct gw_core *c, struct gw_scrape *s)
 	process(c->fs, s);
 	disk(c, s);
 	trust(c, s);
+	lanes(c->links, s);
 	mesh(c->node, s);
 	policies(c, s);
 	if (c->cfg->serve_policy[0])

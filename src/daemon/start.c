@@ -480,6 +480,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_trim_end(&c->trim);
 	gw_island_stop(c->island);
 	gw_mirror_free(c->mirror);
+	gw_links_stop(c->links);
 	gw_trainers_stop(c->trainers);
 	if (c->workers)
 		gw_workers_free(c->workers);

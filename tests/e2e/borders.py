@@ -2,13 +2,11 @@
 """Three regions 40 ms apart, each behind a border of its own (tools/lab/wan): both hosts of a region get a version bit for bit,
 and it enters the region once. Skipped, saying why, where the kernel lets nobody make networks.
 """
-import json
-import os
 import sys
-from pathlib import Path
 
 from common import BUILD, KEEP, main
 
+from noise import checkpoint
 from procs import Failed
 from wan.lab import WanLab
 from wan.regions import Missing, enter_own_network
@@ -18,21 +16,13 @@ SIZE = 4 << 20
 MOST = 1.05 * SIZE + (256 << 10)  # headers, and what hosts say to each other meanwhile
 
 
-def checkpoint(folder: Path) -> Path:
-    """Nothing in it can be compressed."""
-    head = json.dumps({"w": {"dtype": "BF16", "shape": [SIZE // 2], "data_offsets": [0, SIZE]}}).encode()
-    folder.mkdir()
-    (folder / "model.safetensors").write_bytes(len(head).to_bytes(8, "little") + head + os.urandom(SIZE))
-    return folder
-
-
 def play(lab: WanLab) -> None:
     trainer = lab.add_host("trainer", "eu", publishes=[POLICY])
     islands = [lab.add_host(f"{region}-{i}", region, f"island-{region}-{i}", POLICY) for region in ("us", "ap") for i in (1, 2)]
     lab.start_first(trainer)
     for h in islands:
         lab.join(h, trainer)
-    before, folder = lab.far.crossed(), checkpoint(lab.root / "v0")
+    before, folder = lab.far.crossed(), checkpoint(lab.root / "v0", SIZE).parent
     trainer.publish(POLICY, folder)
     for h in islands:
         current = h.state / "checkpoints" / POLICY / "CURRENT"

@@ -112,6 +112,7 @@ class Story(Monitored):
             f"godwit_clock_skew_seconds{{{P}}}": (1e-6, 5),
             'godwit_peer_bytes_total{peer_region="eu",direction="received"}': received,
             'godwit_border_bytes_total{direction="received"}': received,
+            'godwit_direct_bytes_total{direction="received"}': (0, received),  # more closely in lanes.py
             'godwit_discarded_bytes_total{why="duplicate"}': sum(o["duplicate_bytes"] for o in status["objects"]),
             'godwit_engines{state="serving"}': 1, "godwit_engine_up": 1, "godwit_ready": 1, "godwit_apply_failures_total": 0,
             **self.of_member(self.host),

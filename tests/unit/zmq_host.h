@@ -16,6 +16,7 @@ struct host {
 	struct gw_peers *peers;
 	char at[2][GW_NET_ENDPOINT_MAX];
 	unsigned ups, downs, bads, writables, frames, control_at; /* control_at: the number of the first control frame */
+	unsigned losses;
 	uint8_t from[GW_NET_KEY];
 	enum gw_channel channel;
 	uint8_t last[64];
@@ -51,6 +52,12 @@ static inline void on_down(void *ctx, const uint8_t key[GW_NET_KEY])
 	((struct host *)ctx)->downs++;
 }
 
+static inline void on_lost(void *ctx, const uint8_t key[GW_NET_KEY])
+{
+	(void)key;
+	((struct host *)ctx)->losses++;
+}
+
 static inline void on_writable(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel)
 {
 	(void)key;
@@ -67,7 +74,7 @@ static inline void on_bad(void *ctx, const uint8_t key[GW_NET_KEY], const char *
 	(void)snprintf(h->why, sizeof h->why, "%s", reason);
 }
 
-static inline void host_begin(struct host *h, struct gw_loop *loop, int listens)
+static inline void host_begin_with(struct host *h, struct gw_loop *loop, int listens, unsigned direct_threads)
 {
 	struct gw_peers_config c = {.frame = on_frame, .up = on_up, .down = on_down, .writable = on_writable, .bad = on_bad};
 
@@ -80,12 +87,19 @@ static inline void host_begin(struct host *h, struct gw_loop *loop, int listens)
 	c.net = h->net;
 	c.loop = loop;
 	c.ctx = h;
+	c.lost = on_lost;
 	c.seed = 1;
+	c.direct_threads = direct_threads;
 	for (int i = 0; listens && i < 2; i++)
 		c.bind[i] = "127.0.0.1:*";
 	ck_assert_int_eq(gw_peers_new(&h->peers, &c, NULL), 0);
 	for (int i = 0; listens && i < 2; i++)
 		ck_assert_int_eq(gw_peers_bound(h->peers, (enum gw_channel)i, h->at[i]), 0);
+}
+
+static inline void host_begin(struct host *h, struct gw_loop *loop, int listens)
+{
+	host_begin_with(h, loop, listens, 0);
 }
 
 static inline void host_end(struct host *h)

@@ -96,7 +96,7 @@ int gw_loop_watch_events(struct gw_watch *w, uint32_t events)
 {
 	struct epoll_event ev = {.events = events, .data.ptr = w};
 
-	if (w->events == events)
+	if (w->events == events && !(events & EPOLLONESHOT))
 		return 0;
 	if (epoll_ctl(w->loop->epoll, EPOLL_CTL_MOD, w->fd, &ev))
 		return gw_err_from_errno(errno);

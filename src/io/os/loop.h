@@ -38,7 +38,8 @@ uint64_t gw_loop_now_ns(const struct gw_loop *l);
 struct gw_watch;
 
 /* events: EPOLLIN, EPOLLOUT, 0 for errors only. `ready` gets what epoll reports (EPOLLERR and EPOLLHUP
- * come unasked). The descriptor must stay open until unwatch. */
+ * come unasked). The descriptor must stay open until unwatch. With EPOLLONESHOT it is called once each time
+ * that events are set. */
 int gw_loop_watch(struct gw_loop *l, int fd, uint32_t events, void (*ready)(void *ctx, uint32_t events), void *ctx,
 		  struct gw_watch **out);
 int gw_loop_watch_events(struct gw_watch *w, uint32_t events);

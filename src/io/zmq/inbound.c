@@ -22,8 +22,10 @@ static void forget_ended(struct gw_inbound *in)
 	while (gw_guard_ended(in->guard, &ended)) {
 		struct gw_inbound_conn *c = gw_map_del(&in->conns, &ended.fd, sizeof ended.fd);
 
-		if (c)
-			in->gone(in->ctx, c);
+		if (!c)
+			continue;
+		c->ended = 1;
+		in->gone(in->ctx, c);
 		free(c);
 	}
 }

@@ -23,6 +23,7 @@ struct gw_inbound_conn {
 	struct gw_guard_conn is;
 	uint64_t delivered; /* bytes that arrived here, with their overhead */
 	int kicked;
+	int ended; /* libzmq has closed its descriptor */
 	int named; /* what follows is set */
 	uint8_t key[GW_NET_KEY];
 	uint8_t id[GW_INBOUND_ID]; /* routing id, as libzmq assigns it; one of the peer's choice is not allowed */

@@ -9,6 +9,8 @@
 #define SHAKE_NS (5000 * MS) /* within this the second channel of a link comes up, or does not: ZMQ_HANDSHAKE_IVL */
 #define FULL_NS (10 * MS)    /* a full queue is tried again after this */
 
+enum { DIRECT_MAX = GW_PEERS_LINKS_MAX * GW_PEERS_LANES_MAX + GW_PEERS_INBOUND_MAX };
+
 static const enum gw_net_use use_in[CHANNELS] = {GW_NET_CONTROL_IN, GW_NET_BULK_IN};
 
 /* --- peers --- */
@@ -28,9 +30,10 @@ struct peer *gw_peers_find_or_add(struct gw_peers *p, const uint8_t key[GW_NET_K
 	if (!peer)
 		return NULL;
 	peer->peers = p;
+	peer->lanes = 1;
 	memcpy(peer->key, key, GW_NET_KEY);
 	for (int i = 0; i < SLOTS; i++) {
-		peer->link[i].peer = peer;
+		peer->link[i].peer = peer->accepted[i].peer = peer;
 		peer->link[i].channel = i ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL;
 		peer->link[i].lane = (uint8_t)(i ? i - GW_CHANNEL_BULK : 0);
 		peer->link[i].fd = -1;
@@ -108,10 +111,26 @@ void gw_peers_tell_writable(struct peer *peer, enum gw_channel channel)
 	p->c.writable(p->c.ctx, peer->key, channel);
 }
 
-void gw_peers_count_in(struct gw_peers *p, enum gw_channel channel, size_t n)
+void gw_peers_tell_frame(struct peer *peer, enum gw_channel channel, int dialled, const uint8_t *bytes, size_t n)
 {
+	struct gw_peers *p = peer->peers;
+
 	p->counts.frames_in[channel]++;
 	p->counts.bytes_in[channel] += n;
+	if (!n)
+		return;
+	peer->came[dialled] |= channel == GW_CHANNEL_BULK;
+	p->c.frame(p->c.ctx, peer->key, channel, bytes, n);
+}
+
+void gw_peers_tell_lost(struct peer *peer, int dialled)
+{
+	struct gw_peers *p = peer->peers;
+
+	if (!peer->came[dialled] || !p->c.lost)
+		return;
+	peer->came[dialled] = 0;
+	p->c.lost(p->c.ctx, peer->key);
 }
 
 /* --- the inboxes --- */
@@ -122,6 +141,7 @@ static int send_by_conn(struct inbox *b, struct gw_inbound_conn *c, zmq_msg_t *f
 static void vacate(struct inbox *b, struct peer *peer, unsigned slot)
 {
 	for (unsigned end = slot == GW_CHANNEL_BULK ? SLOTS : slot + 1; slot < end; slot++) {
+		gw_peers_direct_close(&peer->accepted[slot]);
 		if (!peer->conn[slot])
 			continue;
 		peer->conn[slot]->owner = NULL;
@@ -134,13 +154,21 @@ static void conn_gone(void *ctx, struct gw_inbound_conn *c)
 {
 	struct inbox *b = ctx;
 	struct peer *peer = c->owner;
+	struct gw_direct *direct;
+	int carried;
 
 	if (!peer)
 		return;
 	peer->conn[b->channel + c->lane] = NULL; /* not to be closed: it may have turned out to be another one's */
+	direct = peer->accepted[b->channel + c->lane].direct;
+	carried = !direct;
+	if (direct && c->ended && !c->kicked && !gw_direct_farewell(direct) && !gw_direct_start(direct))
+		return;
 	vacate(b, peer, b->channel + c->lane);
 	if (b->channel == GW_CHANNEL_CONTROL)
 		gw_peers_tell(peer);
+	else if (carried)
+		gw_peers_tell_lost(peer, 0);
 	gw_peers_bury_if_idle(peer);
 }
 
@@ -154,10 +182,11 @@ static void conn_dropped(void *ctx, struct gw_inbound_conn *c, const char *reaso
 /* Half of the inbox is kept for hosts that have no connection yet. */
 static int has_room_for_lanes(const struct inbox *b)
 {
-	return b->channel == GW_CHANNEL_BULK && gw_map_count(&b->inbound.conns) < GW_PEERS_INBOUND_MAX / 2;
+	return b->channel == GW_CHANNEL_BULK &&
+	       gw_map_count(&b->inbound.conns) + b->peers->accepted < GW_PEERS_INBOUND_MAX / 2;
 }
 
-static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
+static void send_empty(struct inbox *b, struct gw_inbound_conn *c)
 {
 	zmq_msg_t empty;
 
@@ -166,14 +195,26 @@ static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
 	(void)zmq_msg_close(&empty);
 }
 
+static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
+{
+	for (int left = b->peers->workers ? OFFER_DIRECT : OFFER_LANES; left; left--)
+		send_empty(b, c);
+}
+
 /* A host opens one connection a slot, so an older one is what it left behind; and nobody's queues are had many times
  * over by one key. */
 static void occupy(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c, unsigned lane)
 {
-	vacate(b, peer, b->channel + lane);
+	unsigned slot = b->channel + lane;
+	const struct gw_direct *direct = peer->accepted[slot].direct;
+	int replaces = direct ? gw_direct_is_up(direct) : peer->conn[slot] != NULL;
+
+	vacate(b, peer, slot);
 	c->owner = peer;
 	c->lane = lane;
-	peer->conn[b->channel + lane] = c;
+	peer->conn[slot] = c;
+	if (replaces && b->channel == GW_CHANNEL_BULK)
+		gw_peers_tell_lost(peer, 0);
 }
 
 /* Notes whose connection it is. */
@@ -194,14 +235,26 @@ static struct peer *own(struct inbox *b, struct gw_inbound_conn *c)
 	return peer;
 }
 
-static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, unsigned lane)
+static void own_direct_lane(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c, const uint8_t *greeting)
+{
+	occupy(b, peer, c, greeting[0]);
+	if (!b->peers->workers || gw_peers_direct_accept(&peer->accepted[GW_CHANNEL_BULK + c->lane], c, greeting + 1))
+		gw_inbound_close(&b->inbound, c);
+	else
+		send_empty(b, c);
+}
+
+static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting, int direct)
 {
 	struct peer *peer = gw_peers_find(b->peers, c->key);
+	unsigned lane = greeting[0];
 
-	if (!lane || lane >= GW_PEERS_LANES_MAX)
+	if (!lane || lane >= (direct ? LANES : LANES - 1))
 		gw_inbound_kick(&b->inbound, c, "no such lane");
 	else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b))
 		gw_inbound_close(&b->inbound, c);
+	else if (direct)
+		own_direct_lane(b, peer, c, greeting);
 	else
 		occupy(b, peer, c, lane);
 }
@@ -225,14 +278,14 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 	/* Its last words before it was dropped are worth nothing either. */
 	if (c->kicked)
 		return;
-	if (!c->owner && b->channel == GW_CHANNEL_BULK && n == 1) {
-		own_further_lane(b, c, *(const uint8_t *)zmq_msg_data(payload));
+	if (!c->owner && b->channel == GW_CHANNEL_BULK && (n == LANE_GREETING || n == DIRECT_GREETING)) {
+		own_further_lane(b, c, zmq_msg_data(payload), n == DIRECT_GREETING);
+		explicit_bzero(zmq_msg_data(payload), n);
 		return;
 	}
 	peer = own(b, c);
-	gw_peers_count_in(p, b->channel, n);
-	if (peer && n)
-		p->c.frame(p->c.ctx, peer->key, b->channel, zmq_msg_data(payload), n);
+	if (peer)
+		gw_peers_tell_frame(peer, b->channel, 0, zmq_msg_data(payload), n);
 }
 
 static int inbox_frame(struct inbox *b)
@@ -349,32 +402,82 @@ static int send_by_conn(struct inbox *b, struct gw_inbound_conn *c, zmq_msg_t *f
 	return r < 0 ? gw_net_error() : 0;
 }
 
-/* Lane 0 decides for all lanes whose connections are used: this side's, or the host's. */
-static int send_by_lane(struct peer *peer, enum gw_channel channel, unsigned lane, zmq_msg_t *frame)
-{
-	struct link *l = &peer->link[channel + lane];
-	struct gw_inbound_conn *c = peer->conn[channel + lane];
+/* While this thread closes a frame that was not sent: its bytes are still the caller's. */
+static _Thread_local int keep;
 
-	if (peer->link[channel].state == LINK_UP)
-		return l->state == LINK_UP ? send_by_link(l, frame) : GW_EUNREACH;
-	return c && !c->kicked ? send_by_conn(&peer->peers->inbox[channel], c, frame) : GW_EUNREACH;
+static void let_go(void *bytes, void *hint)
+{
+	(void)hint;
+	if (!keep)
+		free(bytes);
 }
 
-/* By the next lane that has room. */
-static int send_bulk(struct peer *peer, zmq_msg_t *frame)
+/* Lane 0 decides for all lanes whose connections are used: this side's, or the host's. */
+static int uses_own(const struct peer *peer, enum gw_channel channel)
+{
+	return peer->link[channel].state == LINK_UP;
+}
+
+static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n)
+{
+	struct link *l = &peer->link[slot];
+	struct gw_inbound_conn *c = peer->conn[slot];
+	int own = uses_own(peer, l->channel), err;
+	zmq_msg_t frame;
+
+	if (own ? l->state != LINK_UP : !c || c->kicked || peer->accepted[slot].direct)
+		return GW_EUNREACH;
+	if (zmq_msg_init_data(&frame, bytes, n, let_go, NULL))
+		return GW_ENOMEM;
+	err = own ? send_by_link(l, &frame) : send_by_conn(&peer->peers->inbox[l->channel], c, &frame);
+	if (err) {
+		keep = 1;
+		(void)zmq_msg_close(&frame);
+		keep = 0;
+	}
+	return err;
+}
+
+static int give_to_direct(struct peer *peer, unsigned slot, void *bytes, size_t n)
+{
+	const struct gw_inbound_conn *first = peer->conn[GW_CHANNEL_BULK];
+	int own = uses_own(peer, GW_CHANNEL_BULK), err;
+
+	if (!own && (!first || first->kicked))
+		return GW_EUNREACH;
+	err = gw_direct_give(own ? peer->link[slot].direct : peer->accepted[slot].direct, bytes, n);
+	if (err)
+		return err;
+	peer->peers->counts.direct_bytes_out += n;
+	if (own)
+		gw_peers_link_carried(&peer->link[slot], n);
+	return 0;
+}
+
+/* To the next lane of that kind that has room. */
+static int give_in_turn(struct peer *peer, int (*give)(struct peer *, unsigned, void *, size_t), void *bytes, size_t n)
 {
 	int full = 0;
 
-	for (unsigned i = 0; i < GW_PEERS_LANES_MAX; i++) {
+	for (unsigned i = 0; i < LANES; i++) {
 		int err;
 
-		peer->turn = (peer->turn + 1) % GW_PEERS_LANES_MAX;
-		err = send_by_lane(peer, GW_CHANNEL_BULK, peer->turn, frame);
+		peer->turn = (peer->turn + 1) % LANES;
+		err = give(peer, GW_CHANNEL_BULK + peer->turn, bytes, n);
 		if (err != GW_EAGAIN && err != GW_EUNREACH)
 			return err;
 		full |= err == GW_EAGAIN;
 	}
-	return full || bulk_comes(peer, gw_loop_now_ns(peer->peers->c.loop)) ? GW_EAGAIN : GW_EUNREACH;
+	return full ? GW_EAGAIN : GW_EUNREACH;
+}
+
+static int give_bulk(struct peer *peer, void *bytes, size_t n)
+{
+	int err = give_in_turn(peer, give_to_direct, bytes, n);
+
+	if (err == GW_EUNREACH)
+		err = give_in_turn(peer, give_to_curve, bytes, n);
+	return err == GW_EUNREACH && bulk_comes(peer, gw_loop_now_ns(peer->peers->c.loop)) ? GW_EAGAIN : err;
 }
 
 static void note_full(struct peer *peer, enum gw_channel channel)
@@ -389,11 +492,9 @@ static void note_full(struct peer *peer, enum gw_channel channel)
 		(void)gw_timer_set(p->c.loop, &p->retry_full, gw_loop_now_ns(p->c.loop) + FULL_NS);
 }
 
-/* On error the frame is as it was. */
-static int send_frame(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, zmq_msg_t *frame)
+int gw_peers_give(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, void *bytes, size_t n)
 {
 	struct peer *peer = gw_peers_find(p, key);
-	size_t n = zmq_msg_size(frame);
 	int err;
 
 	if (!n)
@@ -402,7 +503,7 @@ static int send_frame(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw
 		return GW_ELIMIT;
 	if (!peer)
 		return GW_EUNREACH;
-	err = channel == GW_CHANNEL_BULK ? send_bulk(peer, frame) : send_by_lane(peer, channel, 0, frame);
+	err = channel == GW_CHANNEL_BULK ? give_bulk(peer, bytes, n) : give_to_curve(peer, channel, bytes, n);
 	if (err == GW_EAGAIN)
 		note_full(peer, channel);
 	if (!err) {
@@ -414,42 +515,16 @@ static int send_frame(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw
 
 int gw_peers_send(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const void *bytes, size_t n)
 {
-	zmq_msg_t frame;
+	void *copy = malloc(n ? n : 1);
 	int err;
 
-	if (zmq_msg_init_size(&frame, n))
+	if (!copy)
 		return GW_ENOMEM;
 	if (n)
-		memcpy(zmq_msg_data(&frame), bytes, n);
-	err = send_frame(p, key, channel, &frame);
+		memcpy(copy, bytes, n);
+	err = gw_peers_give(p, key, channel, copy, n);
 	if (err)
-		(void)zmq_msg_close(&frame);
-	return err;
-}
-
-/* While this thread closes a frame that was not sent: its bytes are still the caller's. */
-static _Thread_local int keep;
-
-static void let_go(void *bytes, void *hint)
-{
-	(void)hint;
-	if (!keep)
-		free(bytes);
-}
-
-int gw_peers_give(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, void *bytes, size_t n)
-{
-	zmq_msg_t frame;
-	int err;
-
-	if (zmq_msg_init_data(&frame, bytes, n, let_go, NULL))
-		return GW_ENOMEM;
-	err = send_frame(p, key, channel, &frame);
-	if (err) {
-		keep = 1;
-		(void)zmq_msg_close(&frame);
-		keep = 0;
-	}
+		free(copy);
 	return err;
 }
 
@@ -523,6 +598,7 @@ void gw_peers_counts(struct gw_peers *p, struct gw_peers_counts *out)
 {
 	*out = p->counts;
 	out->links = p->wanted;
+	out->inbound = p->accepted;
 	for (int ch = 0; ch < CHANNELS; ch++) {
 		size_t conns;
 		uint64_t dropped;
@@ -548,6 +624,7 @@ void gw_peers_free(struct gw_peers *p)
 {
 	if (!p)
 		return;
+	gw_peers_stop(p);
 	for (int ch = 0; ch < CHANNELS; ch++)
 		close_inbox(&p->inbox[ch]);
 	gw_map_free(&p->peers, free_peer);
@@ -578,6 +655,8 @@ int gw_peers_new(struct gw_peers **out, const struct gw_peers_config *c, struct 
 		free(p);
 		return err;
 	}
+	if (c->direct_threads && gw_cipher_possible())
+		err = gw_workers_new(&p->workers, c->loop, c->direct_threads, DIRECT_MAX * GW_DIRECT_JOBS, why);
 	for (int ch = 0; !err && ch < CHANNELS; ch++)
 		err = open_inbox(p, (enum gw_channel)ch, why);
 	if (!err)

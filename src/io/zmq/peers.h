@@ -7,17 +7,16 @@
  * until gw_peers_disconnect, with growing, randomised pauses. A refused client stops for good in libzmq, so on a
  * refusal the socket is made anew: a host that was refused because a roster lagged comes in later.
  *
- * Nothing here waits. Delivery is not promised: a frame may be lost with its connection, and then `down` follows.
+ * Nothing here waits. Delivery is not promised: a frame may be lost with its connection, and then `down` or `lost` follows.
  *
  * On the wire: a frame is one ZeroMQ message of one part. An empty one is a greeting, sent first by who connects; it
  * tells the other side which key this connection has. More parts, or a key that is no longer admitted, drop the
  * connection. A key has one connection a channel and lane: an older one is closed.
  *
- * Lanes. One TCP connection carries at most its window each round trip, so a bulk link may have several, numbered from
- * 0. A bulk inbox that takes more than lane 0 answers its greeting with an empty frame; releases without lanes send
- * none, and ignore one. Who dialled opens the others once lane 0 has carried GW_PEERS_BUSY_BYTES within a second,
- * either way; their greeting is one byte, the lane's number. They end with lane 0. Both sides send by all lanes in
- * turn, so bulk frames may overtake each other; control frames never do.
+ * Lanes (proto/LANES.md). CURVE costs much, and one TCP connection carries at most its window each round trip. So a bulk
+ * link that has carried GW_PEERS_DIRECT_BYTES goes on by a direct lane (direct.h) where both sides can, and one that
+ * carries GW_PEERS_BUSY_BYTES within a second by as many lanes as it is allowed. Both sides send by all lanes in turn, so
+ * bulk frames may overtake each other; control frames never do.
  */
 #ifndef GW_IO_ZMQ_PEERS_H
 #define GW_IO_ZMQ_PEERS_H
@@ -31,6 +30,7 @@ enum {
 	GW_PEERS_LINKS_MAX = 4096,   /* hosts linked by this side */
 	GW_PEERS_INBOUND_MAX = 8192, /* connections accepted, each channel */
 	GW_PEERS_LANES_MAX = 8,
+	GW_PEERS_DIRECT_BYTES = 1 << 20,
 	GW_PEERS_BUSY_BYTES = 4 << 20,
 };
 
@@ -42,12 +42,15 @@ struct gw_peers_config {
 	const char *bind[2]; /* "host:port" by channel; NULL: this host is not dialled */
 	const char *source;  /* local address that links come from; NULL or "": the system chooses. Kept, not copied. */
 	uint64_t seed;       /* of pauses and hash tables */
+	unsigned direct_threads; /* that en- and decrypt for direct lanes; 0: all lanes keep CURVE */
 	void *ctx;
 	/* Bytes are the peer's, checked for size only, and dead on return. Any of these may connect, disconnect and send. */
 	void (*frame)(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const uint8_t *p, size_t n);
 	/* By the control channel, either way: works; gone, or not reached. */
 	void (*up)(void *ctx, const uint8_t key[GW_NET_KEY]);
 	void (*down)(void *ctx, const uint8_t key[GW_NET_KEY]);
+	/* A bulk connection by which frames came has ended. May be NULL. */
+	void (*lost)(void *ctx, const uint8_t key[GW_NET_KEY]);
 	/* After a send gave GW_EAGAIN: try again. */
 	void (*writable)(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel);
 	/* It broke a rule of the transport and was dropped; a name for the log. May be NULL. */
@@ -55,7 +58,9 @@ struct gw_peers_config {
 };
 
 int gw_peers_new(struct gw_peers **out, const struct gw_peers_config *c, struct gw_diag *why);
-/* Not inside a callback. Calls nothing back. */
+/* Ends the direct lanes for good, and turns the loop until their threads are done. Not inside a callback. */
+void gw_peers_stop(struct gw_peers *p);
+/* Not inside a callback. Stops first; where that was done it calls nothing back. */
 void gw_peers_free(struct gw_peers *p);
 
 /* The address that an inbox has got, as "host:port"; GW_ENOENT where none is bound. */
@@ -82,6 +87,7 @@ int gw_peers_linked(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_c
 
 struct gw_peers_counts {
 	uint64_t frames_in[2], frames_out[2], bytes_in[2], bytes_out[2]; /* by channel */
+	uint64_t direct_bytes_in, direct_bytes_out;			 /* of those of bulk */
 	uint64_t kicked; /* connections dropped */
 	size_t links, inbound;
 };

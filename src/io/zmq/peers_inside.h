@@ -4,12 +4,16 @@
 
 #include "base/map.h"
 #include "base/rng.h"
+#include "io/zmq/direct.h"
 #include "io/zmq/inbound.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/pump.h"
 
-/* A peer's connections are kept in slots: channel + lane. Those from CHANNELS on are the further lanes of bulk. */
-enum { CHANNELS = 2, SLOTS = GW_CHANNEL_BULK + GW_PEERS_LANES_MAX, FRAMES_A_TURN = 64 };
+/* A peer's connections are kept in slots: channel + lane. Those from CHANNELS on are the further lanes of bulk. Beside direct
+ * lanes lane 0 rests, so there is one more than may carry. */
+enum { CHANNELS = 2, LANES = 1 + GW_PEERS_LANES_MAX, SLOTS = GW_CHANNEL_BULK + LANES, FRAMES_A_TURN = 64 };
+enum { LANE_GREETING = 1, DIRECT_GREETING = 1 + GW_CIPHER_SECRET }; /* bytes */
+enum { OFFER_LANES = 1, OFFER_DIRECT };				    /* empty frames that answer lane 0's greeting */
 
 #define MS 1000000ull
 
@@ -18,6 +22,11 @@ enum link_state {
 	LINK_CONNECTING, /* libzmq tries, and tries again after a broken connection */
 	LINK_SHAKEN,     /* hands are shaken, the greeting is not sent */
 	LINK_UP,
+	/* In place of that, on the way to a direct lane: */
+	LINK_GREETED,  /* the other side is to answer */
+	LINK_FAREWELL, /* it has: libzmq is to let go */
+	LINK_STARTED,  /* it has: the other side's first record is to come */
+	LINK_DIRECT,
 };
 
 /* The connection that this side opens to a host, on one channel and lane. */
@@ -27,6 +36,8 @@ struct link {
 	uint8_t lane;
 	enum link_state state;
 	void *socket, *monitor;
+	struct gw_direct *direct;
+	uint8_t greeting[DIRECT_GREETING]; /* until it is sent */
 	struct gw_pump_socket frames, events;
 	struct gw_timer retry;
 	unsigned failures; /* since it was up */
@@ -36,15 +47,23 @@ struct link {
 	char address[GW_NET_ENDPOINT_MAX];
 };
 
+/* A direct lane that the host opened. Until libzmq lets go, it has the slot's connection too. */
+struct accepted {
+	struct peer *peer;
+	struct gw_direct *direct;
+};
+
 struct peer {
 	struct gw_peers *peers;
 	uint8_t key[GW_NET_KEY];
 	int wanted;
 	struct link link[SLOTS];
 	struct gw_inbound_conn *conn[SLOTS]; /* the latest that it opened */
+	struct accepted accepted[SLOTS];     /* none outlasts the connection of lane 0 */
 	unsigned lanes;			     /* that this side may open */
-	int takes_lanes;		     /* it said so, on the present lane 0 */
-	uint64_t busy_bytes;		     /* by that lane since the last sweep */
+	unsigned offer;			     /* its, on the present lane 0 */
+	uint64_t carried_bytes, busy_bytes;  /* by this side's lanes: since that came up; since the last sweep */
+	int came[2];			     /* bulk frames, since `lost` was told: by its connections, by this side's */
 	unsigned turn;			     /* the lane that was sent by last */
 	int told_up;         /* what the owner heard last … */
 	int told_down;       /* … and whether it heard anything since connect */
@@ -68,7 +87,8 @@ struct gw_peers {
 	struct inbox inbox[CHANNELS];
 	struct gw_map peers; /* key -> peer */
 	struct peer *dead;
-	size_t wanted, full;
+	struct gw_workers *workers; /* NULL: no direct lanes */
+	size_t wanted, full, accepted;
 	struct gw_timer sweep, retry_full, bury;
 	struct gw_rng rng;
 	struct gw_peers_counts counts;
@@ -82,17 +102,29 @@ void gw_peers_bury_if_idle(struct peer *peer);
 /* Tells the owner what it does not know yet. */
 void gw_peers_tell(struct peer *peer);
 void gw_peers_tell_bad(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *reason);
+/* A bulk connection that was up has ended: one that this side dialled, or one of the host's. */
+void gw_peers_tell_lost(struct peer *peer, int dialled);
 /* Its queue has room, perhaps. */
 void gw_peers_tell_writable(struct peer *peer, enum gw_channel channel);
-void gw_peers_count_in(struct gw_peers *p, enum gw_channel channel, size_t n);
+/* Counts a frame, and tells of it unless it is empty. */
+void gw_peers_tell_frame(struct peer *peer, enum gw_channel channel, int dialled, const uint8_t *bytes, size_t n);
 
 /* peers_link.c */
 extern const enum gw_net_use gw_peers_use_out[CHANNELS];
 void gw_peers_link_close(struct link *l);
+/* Closes it and has it opened again after a pause: doubling, and random between its half and its whole. */
+void gw_peers_link_reopen_later(struct link *l);
 /* A timer's: opens it where it is wanted and not there. */
 void gw_peers_link_retry(void *link);
 /* A frame went by it, either way: a busy bulk link gets its further lanes. */
 void gw_peers_link_carried(struct link *l, size_t n);
 void gw_peers_link_sweep(struct link *l, uint64_t now_ns);
+
+/* peers_direct.c */
+/* Hands are shaken: holds the connection, and makes the secret of its greeting. */
+int gw_peers_direct_prepare(struct link *l);
+/* The other side of that. */
+int gw_peers_direct_accept(struct accepted *a, const struct gw_inbound_conn *conn, const uint8_t secret[GW_CIPHER_SECRET]);
+void gw_peers_direct_close(struct accepted *a);
 
 #endif

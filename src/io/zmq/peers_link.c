@@ -24,15 +24,14 @@ static void close_further_lanes(struct link *l)
 {
 	if (!is_first_lane(l))
 		return;
-	l->peer->takes_lanes = 0;
+	l->peer->offer = 0;
+	l->peer->carried_bytes = 0;
 	for (int i = CHANNELS; i < SLOTS; i++)
 		gw_peers_link_close(&l->peer->link[i]);
 }
 
-void gw_peers_link_close(struct link *l)
+static void close_socket(struct link *l)
 {
-	close_further_lanes(l);
-	gw_timer_stop(l->peer->peers->c.loop, &l->retry);
 	gw_pump_remove(&l->events);
 	gw_pump_remove(&l->frames);
 	if (l->socket) {
@@ -40,8 +39,17 @@ void gw_peers_link_close(struct link *l)
 		(void)zmq_close(l->socket);
 	}
 	l->socket = l->monitor = NULL;
-	l->state = LINK_OFF;
 	l->fd = -1;
+}
+
+void gw_peers_link_close(struct link *l)
+{
+	close_further_lanes(l);
+	gw_timer_stop(l->peer->peers->c.loop, &l->retry);
+	close_socket(l);
+	gw_direct_free(l->direct);
+	l->direct = NULL;
+	l->state = LINK_OFF;
 }
 
 static void set_state(struct link *l, enum link_state state)
@@ -53,11 +61,16 @@ static void set_state(struct link *l, enum link_state state)
 		gw_peers_tell(l->peer);
 }
 
-/* Closes it and has it opened again after a pause: doubling, and random between its half and its whole. */
-static void reopen_later(struct link *l)
+static int carries_bulk(const struct link *l)
+{
+	return l->channel == GW_CHANNEL_BULK && (l->state == LINK_UP || l->state == LINK_DIRECT);
+}
+
+void gw_peers_link_reopen_later(struct link *l)
 {
 	struct gw_peers *p = l->peer->peers;
 	uint64_t pause = RETRY_FIRST_NS << (l->failures < 6 ? l->failures : 6);
+	int carried = carries_bulk(l);
 
 	gw_peers_link_close(l);
 	l->failures++;
@@ -67,6 +80,8 @@ static void reopen_later(struct link *l)
 	/* Without memory for the timer the sweep finds it. */
 	(void)gw_timer_set(p->c.loop, &l->retry, gw_loop_now_ns(p->c.loop) + pause);
 	set_state(l, LINK_OFF);
+	if (carried)
+		gw_peers_tell_lost(l->peer, 1);
 }
 
 /* The greeting, without which the other side does not know whose connection this is. */
@@ -74,21 +89,57 @@ static void greet(struct link *l)
 {
 	if (l->state != LINK_SHAKEN)
 		return;
-	if (zmq_send(l->socket, &l->lane, l->lane ? 1 : 0, ZMQ_DONTWAIT) < 0)
+	l->greeting[0] = l->lane;
+	if (zmq_send(l->socket, l->greeting, l->direct ? DIRECT_GREETING : l->lane ? LANE_GREETING : 0, ZMQ_DONTWAIT) < 0)
 		return; /* the pipe comes a moment after the event */
+	explicit_bzero(l->greeting, sizeof l->greeting);
 	gw_pump_touch(&l->frames);
 	gw_pump_touch(&l->events);
-	set_state(l, LINK_UP);
+	set_state(l, l->direct ? LINK_GREETED : LINK_UP);
+}
+
+static int goes_direct(const struct peer *peer)
+{
+	return peer->offer == OFFER_DIRECT && peer->peers->workers;
+}
+
+static void shaken(struct link *l)
+{
+	l->state = LINK_SHAKEN;
+	if (l->lane && goes_direct(l->peer) && gw_peers_direct_prepare(l))
+		gw_peers_link_reopen_later(l);
+	greet(l);
+}
+
+/* An empty frame has come. */
+static void answered(struct link *l)
+{
+	if (is_first_lane(l) && l->state == LINK_UP && l->peer->offer < OFFER_DIRECT)
+		l->peer->offer++;
+	if (l->state != LINK_GREETED)
+		return;
+	l->state = LINK_FAREWELL;
+	if (gw_direct_farewell(l->direct))
+		gw_peers_link_reopen_later(l);
+}
+
+/* Where the connection has ended in earnest, the direct lane finds that out. */
+static void let_go(struct link *l)
+{
+	close_socket(l);
+	l->state = LINK_STARTED;
+	if (gw_direct_start(l->direct))
+		gw_peers_link_reopen_later(l);
 }
 
 static void broken(struct link *l)
 {
-	/* Were libzmq to connect again, a block could leave before the greeting, and be taken for lane 0's. */
-	if (l->lane) {
-		reopen_later(l);
+	/* Were libzmq to connect again, a block could leave before the greeting, and be taken for lane 0's; and an offer that
+	 * is still unread be taken for the next host's. */
+	if (l->lane || carries_bulk(l)) {
+		gw_peers_link_reopen_later(l);
 		return;
 	}
-	close_further_lanes(l);
 	l->fd = -1;
 	l->failures++;
 	set_state(l, LINK_CONNECTING);
@@ -103,18 +154,20 @@ static void on_event(struct link *l, uint16_t event, uint32_t value)
 		l->began_ns = gw_loop_now_ns(l->peer->peers->c.loop);
 		break;
 	case ZMQ_EVENT_HANDSHAKE_SUCCEEDED:
-		l->state = LINK_SHAKEN;
-		greet(l);
+		shaken(l);
 		break;
 	case ZMQ_EVENT_DISCONNECTED:
 	case ZMQ_EVENT_CONNECT_RETRIED:
-		broken(l);
+		if (l->state == LINK_FAREWELL)
+			let_go(l);
+		else
+			broken(l);
 		break;
 	case ZMQ_EVENT_HANDSHAKE_FAILED_AUTH:
 	case ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL:
 		/* libzmq would never try again. */
 		GW_LOG(link_refused, "address", l->address, NULL);
-		reopen_later(l);
+		gw_peers_link_reopen_later(l);
 		break;
 	default:
 		break;
@@ -140,14 +193,13 @@ static void drop_link(struct link *l, const char *reason)
 
 	GW_LOG(connection_dropped, "reason", reason, "address", l->address, NULL);
 	p->counts.kicked++;
-	reopen_later(l);
+	gw_peers_link_reopen_later(l);
 	gw_peers_tell_bad(p, l->peer->key, reason);
 }
 
 /* One frame from the host at the other end, who is known by the key of its server. 0 when there is none. */
 static int link_frame(struct link *l)
 {
-	struct gw_peers *p = l->peer->peers;
 	zmq_msg_t m;
 	int got;
 
@@ -161,12 +213,10 @@ static int link_frame(struct link *l)
 		size_t n = zmq_msg_size(&m);
 
 		l->delivered += gw_wire_bytes(n);
-		gw_peers_count_in(p, l->channel, n);
-		if (!n && is_first_lane(l) && l->state == LINK_UP)
-			l->peer->takes_lanes = 1;
+		if (!n)
+			answered(l);
 		gw_peers_link_carried(l, n);
-		if (n)
-			p->c.frame(p->c.ctx, l->peer->key, l->channel, zmq_msg_data(&m), n);
+		gw_peers_tell_frame(l->peer, l->channel, 1, zmq_msg_data(&m), n);
 	}
 	(void)zmq_msg_close(&m);
 	return got;
@@ -224,25 +274,31 @@ void gw_peers_link_retry(void *ctx)
 {
 	struct link *l = ctx;
 
-	if (l->peer->wanted && !l->socket && open_socket(l, NULL))
-		reopen_later(l);
+	if (l->peer->wanted && l->state == LINK_OFF && open_socket(l, NULL))
+		gw_peers_link_reopen_later(l);
+}
+
+static unsigned further_lanes_wanted(const struct peer *peer)
+{
+	unsigned carrying = peer->offer && peer->busy_bytes >= GW_PEERS_BUSY_BYTES ? peer->lanes : 1;
+
+	return goes_direct(peer) && peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? carrying : carrying - 1;
 }
 
 void gw_peers_link_carried(struct link *l, size_t n)
 {
 	struct peer *peer = l->peer;
 
-	if (!is_first_lane(l))
+	if (l->channel != GW_CHANNEL_BULK)
 		return;
+	peer->carried_bytes += n;
 	peer->busy_bytes += n;
-	if (!peer->takes_lanes || peer->busy_bytes < GW_PEERS_BUSY_BYTES)
-		return;
-	for (unsigned lane = 1; lane < peer->lanes; lane++) {
+	for (unsigned lane = further_lanes_wanted(peer); lane; lane--) {
 		struct link *further = &peer->link[GW_CHANNEL_BULK + lane];
 
-		if (further->socket || further->retry.node)
+		if (further->state != LINK_OFF || further->retry.node)
 			continue;
-		memcpy(further->address, l->address, sizeof further->address);
+		memcpy(further->address, peer->link[GW_CHANNEL_BULK].address, sizeof further->address);
 		gw_peers_link_retry(further);
 	}
 }
@@ -321,12 +377,14 @@ void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 {
 	if (is_first_lane(l))
 		l->peer->busy_bytes = 0;
-	if (!l->peer->wanted || (l->lane && !l->socket))
+	if (l->state == LINK_DIRECT && now_ns - l->began_ns > STUCK_NS)
+		l->failures = 0; /* only now: one that is broken each time it comes up is tried ever more seldom */
+	if (!l->peer->wanted || l->state == LINK_DIRECT || (l->lane && l->state == LINK_OFF))
 		return;
-	if (!l->socket && !l->retry.node)
-		reopen_later(l);
-	else if (l->socket && l->state != LINK_UP && now_ns - l->began_ns > STUCK_NS)
-		reopen_later(l);
-	else if (l->state == LINK_UP && has_too_much(l, now_ns))
+	if (l->state == LINK_OFF && !l->retry.node)
+		gw_peers_link_reopen_later(l);
+	else if (l->state != LINK_OFF && l->state != LINK_UP && now_ns - l->began_ns > STUCK_NS)
+		gw_peers_link_reopen_later(l);
+	else if (has_too_much(l, now_ns))
 		drop_link(l, "a message without end");
 }

@@ -30,8 +30,7 @@ int gw_tcp_consumed(int fd, uint64_t *bytes)
 	return 0;
 }
 
-/* Zero where there is no such socket. */
-static uint64_t number_of(int fd)
+uint64_t gw_tcp_number(int fd)
 {
 	uint64_t number = 0;
 	socklen_t n = sizeof number;
@@ -62,7 +61,7 @@ int gw_tcp_other_end(int fd, struct gw_tcp_end *out)
 	socklen_t n = sizeof here, m = sizeof there;
 
 	memset(out, 0, sizeof *out);
-	out->socket = number_of(fd);
+	out->socket = gw_tcp_number(fd);
 	if (!out->socket || getsockname(fd, (struct sockaddr *)&here, &n) ||
 	    getpeername(fd, (struct sockaddr *)&there, &m) ||
 	    (there.ss_family != AF_INET && there.ss_family != AF_INET6))
@@ -73,16 +72,26 @@ int gw_tcp_other_end(int fd, struct gw_tcp_end *out)
 	return 0;
 }
 
+int gw_tcp_hold(int fd, uint64_t socket)
+{
+	/* First, so that nobody can make it another socket's after the look. */
+	int own = socket ? fcntl(fd, F_DUPFD_CLOEXEC, 0) : -1;
+
+	if (own < 0 || gw_tcp_number(own) == socket)
+		return own;
+	(void)close(own);
+	return -1;
+}
+
 int gw_tcp_shutdown(int fd, uint64_t socket)
 {
-	/* A descriptor of our own: nobody can make it another socket's between the look and the act. */
-	int own = fcntl(fd, F_DUPFD_CLOEXEC, 0), same = own >= 0 && socket && number_of(own) == socket;
+	int own = gw_tcp_hold(fd, socket);
 
-	if (same)
-		(void)shutdown(own, SHUT_RDWR);
-	if (own >= 0)
-		(void)close(own);
-	return same;
+	if (own < 0)
+		return 0;
+	(void)shutdown(own, SHUT_RDWR);
+	(void)close(own);
+	return 1;
 }
 
 /* As a socket of that family names it. */

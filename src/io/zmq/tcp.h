@@ -21,6 +21,10 @@ struct gw_tcp_end {
 
 /* GW_ECLOSED where the descriptor is no connection any more. */
 int gw_tcp_other_end(int fd, struct gw_tcp_end *out);
+/* The kernel's number for the socket; 0 where it is none. */
+uint64_t gw_tcp_number(int fd);
+/* A descriptor of the caller's own for that socket; -1 where fd is by now another one's. */
+int gw_tcp_hold(int fd, uint64_t socket);
 /* Shuts the connection down, both ways. 0 where the descriptor is by now another socket's: nothing is done then. */
 int gw_tcp_shutdown(int fd, uint64_t socket);
 /* Has a listening socket drop, or take again, the SYNs from that end's network. This asks for a signature (RFC 2385)

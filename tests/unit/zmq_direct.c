@@ -1,0 +1,370 @@
+/* Direct lanes: between two hosts, and against one made by hand that follows proto/LANES.md until it does not. */
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "base/hex.h"
+#include "base/num.h"
+#include "curve_client.h"
+#include "io/zmq/direct.h"
+#include "zmq_host.h"
+
+enum { BLOCK = 128 << 10, FRAME_MAX = BLOCK + 4096, EMPTY_MESSAGE = 2 + 33 };
+
+static const uint8_t farewell[] = {0x02, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff};
+static uint8_t block[FRAME_MAX];
+static struct gw_loop *loop;
+static struct host a, b; /* a cannot be dialled */
+
+static void begin(unsigned threads_a, unsigned threads_b)
+{
+	ck_assert_int_eq(gw_loop_new(&loop, NULL), 0);
+	host_begin_with(&a, loop, 0, threads_a);
+	host_begin_with(&b, loop, 1, threads_b);
+	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);
+	randombytes_buf(block, sizeof block);
+}
+
+static void end(void)
+{
+	host_end(&a);
+	host_end(&b);
+	gw_loop_free(loop);
+}
+
+static struct gw_peers_counts counts(struct host *h)
+{
+	struct gw_peers_counts n;
+
+	gw_peers_counts(h->peers, &n);
+	return n;
+}
+
+static int give(struct host *from, const struct host *to, size_t n)
+{
+	return gw_peers_send(from->peers, to->keys.curve_pk, GW_CHANNEL_BULK, block, n);
+}
+
+static void pass(struct host *from, struct host *to, size_t n)
+{
+	unsigned frames = to->frames;
+
+	TURN_UNTIL(loop, !give(from, to, n));
+	TURN_UNTIL(loop, to->frames == frames + 1);
+	ck_assert_uint_eq(to->n, n);
+	ck_assert_mem_eq(to->last, block, gw_min_u64(n, sizeof to->last));
+}
+
+static void go_direct(struct host *from, struct host *to)
+{
+	uint64_t before = counts(to).direct_bytes_in;
+
+	link_to(&a, &b);
+	TURN_UNTIL(loop, linked(&a, &b) && linked(&b, &a));
+	TURN_UNTIL(loop, (pass(from, to, BLOCK), counts(to).direct_bytes_in > before));
+}
+
+static int descriptors(void)
+{
+	int n = 0;
+
+	for (int fd = 0; fd < 1024; fd++)
+		n += fcntl(fd, F_GETFD) >= 0;
+	return n;
+}
+
+/* --- two hosts --- */
+
+START_TEST(a_link_that_carries_much_goes_direct)
+{
+	struct host *from = _i ? &a : &b, *to = _i ? &b : &a;
+	uint64_t before;
+
+	begin(2, 2);
+	go_direct(from, to);
+	ck_assert_uint_gt(counts(to).bytes_in[GW_CHANNEL_BULK], GW_PEERS_DIRECT_BYTES);
+	before = counts(to).direct_bytes_in;
+	pass(from, to, FRAME_MAX);
+	pass(from, to, 1);
+	pass(to, from, 7);
+	ck_assert_uint_eq(counts(to).direct_bytes_in - before, FRAME_MAX + 1);
+	ck_assert_uint_eq(counts(from).direct_bytes_in, 7);
+	ck_assert_uint_eq(a.downs + b.downs + a.losses + b.losses + counts(&a).kicked + counts(&b).kicked, 0);
+	end();
+}
+END_TEST
+
+START_TEST(where_one_side_cannot_curve_carries_on)
+{
+	begin(_i ? 2 : 0, _i ? 0 : 2);
+	link_to(&a, &b);
+	for (int i = 0; i < 4 * GW_PEERS_DIRECT_BYTES / BLOCK; i++)
+		pass(&a, &b, BLOCK);
+	turn_for(loop, 100);
+	ck_assert_uint_eq(counts(&b).inbound, 2);
+	ck_assert_uint_eq(counts(&b).direct_bytes_in + counts(&b).kicked, 0);
+	end();
+}
+END_TEST
+
+static unsigned fill(struct host *from, const struct host *to)
+{
+	unsigned n = 0;
+
+	while (n < GW_DIRECT_QUEUE && !give(from, to, BLOCK))
+		n++;
+	return n;
+}
+
+START_TEST(all_lanes_carry_both_ways_and_lose_nothing)
+{
+	unsigned to_a = 0, to_b;
+
+	begin(2, 2);
+	go_direct(&a, &b);
+	to_b = b.frames;
+	gw_peers_allow_lanes(a.peers, b.keys.curve_pk, GW_PEERS_LANES_MAX);
+	for (int i = 0; i < 8; i++)
+		TURN_UNTIL(loop, (to_b += fill(&a, &b), to_a += fill(&b, &a), counts(&b).inbound == 2 + GW_PEERS_LANES_MAX));
+	TURN_UNTIL(loop, a.frames == to_a && b.frames == to_b);
+	ck_assert_uint_eq(counts(&a).kicked + counts(&b).kicked, 0);
+	end();
+}
+END_TEST
+
+START_TEST(lanes_that_end_at_full_speed_leave_nothing)
+{
+	int before;
+
+	begin(2, 2);
+	before = descriptors();
+	for (int i = 0; i < 5; i++) {
+		go_direct(&a, &b);
+		ck_assert(fill(&a, &b) && fill(&b, &a));
+		gw_peers_disconnect(a.peers, b.keys.curve_pk);
+		TURN_UNTIL(loop, !counts(&b).inbound && descriptors() <= before);
+	}
+	go_direct(&a, &b);
+	ck_assert(fill(&a, &b) && fill(&b, &a));
+	end();
+}
+END_TEST
+
+START_TEST(when_the_lanes_are_gone_curve_carries_on)
+{
+	struct host *from = _i ? &a : &b, *to = _i ? &b : &a;
+
+	begin(2, 2);
+	go_direct(from, to);
+	gw_peers_stop(from->peers);
+	TURN_UNTIL(loop, to->losses == 1);
+	pass(&a, &b, BLOCK);
+	pass(&b, &a, BLOCK);
+	ck_assert_uint_eq(a.downs + b.downs, 0);
+	end();
+}
+END_TEST
+
+/* --- by hand, with a's key --- */
+
+static struct curve_client first, lane;
+static struct gw_cipher forth, back;
+
+static void receive(int fd, uint8_t *p, size_t n)
+{
+	for (ssize_t got; n; p += got, n -= (size_t)got)
+		TURN_UNTIL(loop, (got = recv(fd, p, n, MSG_DONTWAIT)) > 0);
+}
+
+/* Leaves nothing unread: so many empty messages answer. */
+static void greet(struct curve_client *c, const uint8_t *greeting, size_t n, size_t answers)
+{
+	uint8_t got[256];
+
+	ck_assert(!curve_client_begin(c, tcp_to(b.at[1]), b.keys.curve_pk, a.keys.curve_pk, a.keys.curve_sk));
+	ck_assert(!curve_client_part(c, greeting, n, 0));
+	receive(c->fd, got, answers * EMPTY_MESSAGE);
+}
+
+static void greet_direct(void)
+{
+	uint8_t greeting[1 + GW_CIPHER_SECRET] = {1};
+
+	forth = (struct gw_cipher){.forth = 1};
+	back = (struct gw_cipher){.forth = 0};
+	greet(&lane, greeting, sizeof greeting, 1);
+}
+
+static size_t make_record(struct gw_cipher *c, uint8_t *record, const char *text)
+{
+	memcpy(record + GW_CIPHER_HEAD, text, strlen(text));
+	gw_cipher_encrypt(c, record, record + GW_CIPHER_HEAD, strlen(text));
+	return GW_CIPHER_HEAD + strlen(text);
+}
+
+static void say(const char *text)
+{
+	uint8_t record[64];
+
+	ck_assert(!cc_send(lane.fd, record, make_record(&forth, record, text)));
+}
+
+static size_t hear(uint8_t *p)
+{
+	uint8_t head[GW_CIPHER_HEAD];
+
+	receive(lane.fd, head, sizeof head);
+	receive(lane.fd, p, gw_cipher_bytes(head));
+	ck_assert_int_eq(gw_cipher_decrypt(&back, head, p), 0);
+	return gw_cipher_bytes(head);
+}
+
+static void hand_over(void)
+{
+	uint8_t got[sizeof farewell];
+
+	begin(0, 2);
+	greet(&first, block, 0, 2);
+	greet_direct();
+	ck_assert(!cc_send(lane.fd, farewell, sizeof farewell));
+	receive(lane.fd, got, sizeof got);
+	ck_assert_mem_eq(got, farewell, sizeof got);
+	say("");
+	ck_assert_uint_eq(hear(got), 0);
+}
+
+START_TEST(the_worked_bytes_are_made)
+{
+	struct gw_cipher c = {.forth = 1, .number = 1};
+	uint8_t record[64];
+	char text[129];
+
+	for (uint8_t i = 0; i < sizeof c.secret; i++)
+		c.secret[i] = i;
+	(void)gw_hex(text, record, make_record(&c, record, "godwit"));
+	ck_assert_str_eq(text, "06000000635b4973fa3469f818c2c59cb7bfa87f402fed66a0c1");
+}
+END_TEST
+
+START_TEST(a_record_may_come_byte_by_byte)
+{
+	uint8_t record[64];
+	size_t n;
+
+	hand_over();
+	n = make_record(&forth, record, "a frame that is longer than a head");
+	for (size_t i = 0; i < n; i++) {
+		turn_for(loop, 1);
+		ck_assert_uint_eq(b.frames, 0);
+		ck_assert(!cc_send(lane.fd, record + i, 1));
+	}
+	TURN_UNTIL(loop, b.frames == 1);
+	say("x");
+	TURN_UNTIL(loop, b.frames == 2 && b.last[0] == 'x');
+	end();
+}
+END_TEST
+
+enum harm { BYTES, TAG, SHORTER, TOO_LONG, REPEATED, SKIPPED, REFLECTED, CUT, HARMS };
+
+START_TEST(who_tampers_ends_the_lane_and_nobody_is_blamed)
+{
+	uint8_t record[64];
+	size_t n;
+
+	hand_over();
+	say("right");
+	forth.number = _i == REPEATED ? 1 : _i == SKIPPED ? 3 : 2;
+	forth.forth = _i != REFLECTED;
+	n = make_record(&forth, record, "right");
+	record[n - 1] ^= _i == BYTES;
+	record[4] ^= _i == TAG;
+	if (_i == SHORTER || _i == TOO_LONG)
+		gw_put_le32(record, _i == SHORTER ? 4 : FRAME_MAX + 1);
+	ck_assert(!cc_send(lane.fd, record, n - (_i == CUT)));
+	if (_i == CUT)
+		ck_assert(!shutdown(lane.fd, SHUT_WR));
+	TURN_UNTIL(loop, is_closed(lane.fd));
+	ck_assert_uint_eq(b.frames, 1);
+	ck_assert_uint_eq(b.bads, 0);
+	ck_assert_uint_eq(b.losses, 1);
+	ck_assert_uint_eq(counts(&b).kicked, _i != CUT);
+	ck_assert(!curve_client_part(&first, "on", 2, 0));
+	TURN_UNTIL(loop, b.frames == 2);
+	end();
+}
+END_TEST
+
+START_TEST(who_does_not_read_is_kept_a_queue_and_no_more)
+{
+	static uint8_t got[FRAME_MAX];
+	unsigned sent = 0, more;
+
+	hand_over();
+	while ((more = fill(&b, &a))) {
+		sent += more;
+		ck_assert_uint_lt(sent, GW_DIRECT_QUEUE + (64 << 20) / BLOCK); /* the kernel has the rest */
+		turn_for(loop, 100);
+	}
+	ck_assert_int_eq(give(&b, &a, BLOCK), GW_EAGAIN);
+	while (sent--)
+		ck_assert(hear(got) == BLOCK && !memcmp(got, block, BLOCK));
+	end();
+}
+END_TEST
+
+START_TEST(who_is_expelled_is_not_heard_by_its_lane)
+{
+	hand_over();
+	gw_net_expel(b.net, a.keys.curve_pk);
+	say("still here");
+	TURN_UNTIL(loop, is_closed(lane.fd) && is_closed(first.fd));
+	ck_assert_uint_eq(b.frames, 0);
+	ck_assert_int_eq(give(&b, &a, BLOCK), GW_EUNREACH);
+	end();
+}
+END_TEST
+
+/* Neither a lane nor a handover that is never finished. */
+START_TEST(nothing_outlasts_its_successor_or_the_first_lane)
+{
+	hand_over();
+	for (int i = 0; i < 2; i++) {
+		int before = lane.fd;
+
+		greet_direct();
+		TURN_UNTIL(loop, is_closed(before));
+	}
+	(void)close(first.fd);
+	TURN_UNTIL(loop, is_closed(lane.fd) && !counts(&b).inbound);
+	end();
+}
+END_TEST
+
+static Suite *suite(void)
+{
+	Suite *s;
+	TCase *t;
+
+	if (!gw_cipher_possible()) {
+		puts("SKIP: libsodium has no AES-GCM on this processor, so all lanes keep CURVE");
+		exit(77);
+	}
+	s = suite_create("direct");
+	t = tcase_create("all");
+	tcase_set_timeout(t, 30);
+	tcase_add_loop_test(t, a_link_that_carries_much_goes_direct, 0, 2);
+	tcase_add_loop_test(t, where_one_side_cannot_curve_carries_on, 0, 2);
+	tcase_add_test(t, all_lanes_carry_both_ways_and_lose_nothing);
+	tcase_add_test(t, lanes_that_end_at_full_speed_leave_nothing);
+	tcase_add_loop_test(t, when_the_lanes_are_gone_curve_carries_on, 0, 2);
+	tcase_add_test(t, the_worked_bytes_are_made);
+	tcase_add_test(t, a_record_may_come_byte_by_byte);
+	tcase_add_loop_test(t, who_tampers_ends_the_lane_and_nobody_is_blamed, 0, HARMS);
+	tcase_add_test(t, who_does_not_read_is_kept_a_queue_and_no_more);
+	tcase_add_test(t, who_is_expelled_is_not_heard_by_its_lane);
+	tcase_add_test(t, nothing_outlasts_its_successor_or_the_first_lane);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(suite)
