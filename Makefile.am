@@ -1016,6 +1016,13 @@ bench-gate: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate_commit.py
 .PHONY: bench-gate
 
+# The daemon with pieces sealed once, for bench-swarm.
+noinst_PROGRAMS += tests/bench/sealed
+tests_bench_sealed_SOURCES = tests/bench/sealed.c $(src_daemon_godwitd_SOURCES)
+tests_bench_sealed_LDADD = $(src_daemon_godwitd_LDADD)
+tests_bench_sealed_LDFLAGS = -Wl,--wrap=gw_draft_file,--wrap=gw_piece_bytes_for,--wrap=gw_object_put \
+	-Wl,--wrap=gw_peers_new,--wrap=gw_peers_send,--wrap=gw_cipher_encrypt,--wrap=gw_cipher_decrypt
+
 # From one host to another, and what that takes bare.
 noinst_PROGRAMS += tests/bench/carry
 tests_bench_carry_SOURCES = tests/bench/carry.c tests/bench/clock.c tests/bench/clock.h

@@ -1,11 +1,11 @@
 /*
  * Pieces from one host to another, bare: what the network's encryption, the digest and the file take, without any daemon.
  *   carry [MIB] [ROUNDS]
- * curve: as hosts do it, CURVE on the connection, both ends of which en- and decrypt every byte. sealed: pieces encrypted once by
- * whom they come from, over plain connections, and opened once by each host that needs them; what a hop then costs, what sealing
+ * curve: CURVE on the connection. direct: AES-256-GCM of each block in its place, as on direct lanes. sealed: pieces encrypted once
+ * by whom they come from, over plain connections, and opened once by each host that needs them; what a hop then costs, what sealing
  * and what opening do are lines of their own. marked: the same with a Poly1305 of each block under the connection's own key, so that
- * who alters bytes on the way cannot make an honest host look like a liar. Prints RESULT lines; bench_carry.py runs this beside
- * two real hosts.
+ * who alters bytes on the way cannot make an honest host look like a liar. Prints RESULT lines; carry.py runs this beside two real
+ * hosts.
  */
 #include <pthread.h>
 #include <sodium.h>
@@ -20,8 +20,8 @@
 enum { BLOCK = 256 << 10, PIECE = 1 << 20, QUEUE = 32, DIGEST = 32, KEY = 32, MARK = 16, PORT_MAX = 64 };
 
 /* Of a hop. */
-enum guard { CURVE, MARKED, PLAIN, GUARDS };
-static const char *const guards[] = {"curve", "sealed.hop_marked", "sealed.hop"};
+enum guard { CURVE, DIRECT, MARKED, PLAIN, GUARDS };
+static const char *const guards[] = {"curve", "direct", "sealed.hop_marked", "sealed.hop"};
 
 struct carry {
 	size_t pieces;
@@ -31,7 +31,7 @@ struct carry {
 	void *context[2], *from, *to;
 };
 
-static const uint8_t key[KEY] = {1};
+static const uint8_t key[KEY] = {1}, nonce[24];
 
 static void must(int good, const char *what)
 {
@@ -41,6 +41,25 @@ static void must(int good, const char *what)
 	exit(1);
 }
 
+static int has_marks(const struct carry *c)
+{
+	return c->guard == DIRECT || c->guard == MARKED;
+}
+
+static int put_mark(const struct carry *c, uint8_t *block, uint8_t mark[MARK])
+{
+	if (c->guard == MARKED)
+		return crypto_onetimeauth(mark, block, BLOCK, key);
+	return crypto_aead_aes256gcm_encrypt_detached(block, mark, NULL, block, BLOCK, NULL, 0, NULL, nonce, key);
+}
+
+static int check_mark(const struct carry *c, uint8_t *block, const uint8_t mark[MARK])
+{
+	if (c->guard == MARKED)
+		return crypto_onetimeauth_verify(mark, block, BLOCK, key);
+	return crypto_aead_aes256gcm_decrypt_detached(block, NULL, block, BLOCK, mark, NULL, 0, nonce, key);
+}
+
 static void *send_all(void *arg)
 {
 	struct carry *c = arg;
@@ -48,8 +67,8 @@ static void *send_all(void *arg)
 
 	for (size_t i = 0; i < c->pieces; i++)
 		for (size_t at = 0; at < PIECE; at += BLOCK) {
-			if (c->guard == MARKED) {
-				(void)crypto_onetimeauth(mark, c->bytes + at, BLOCK, key);
+			if (has_marks(c)) {
+				must(!put_mark(c, c->bytes + at, mark), "mark");
 				must(zmq_send(c->from, mark, sizeof mark, ZMQ_SNDMORE) == sizeof mark, "send");
 			}
 			must(zmq_send(c->from, c->bytes + at, BLOCK, 0) == BLOCK, "send");
@@ -65,9 +84,9 @@ static void take_all(struct carry *c)
 	must(piece != NULL, "memory");
 	for (size_t i = 0; i < c->pieces; i++) {
 		for (size_t at = 0; at < PIECE; at += BLOCK) {
-			must(c->guard != MARKED || zmq_recv(c->to, mark, sizeof mark, 0) == sizeof mark, "receive");
+			must(!has_marks(c) || zmq_recv(c->to, mark, sizeof mark, 0) == sizeof mark, "receive");
 			must(zmq_recv(c->to, piece + at, BLOCK, 0) == BLOCK, "receive");
-			must(c->guard != MARKED || !crypto_onetimeauth_verify(mark, piece + at, BLOCK, key), "verify");
+			must(!has_marks(c) || !check_mark(c, piece + at, mark), "verify");
 		}
 		(void)crypto_generichash(digest, sizeof digest, piece, PIECE, NULL, 0);
 		must(pwrite(c->fd, piece, PIECE, (off_t)(i * PIECE)) == PIECE, "write");
@@ -130,7 +149,6 @@ struct sealing {
 static int seal(void *arg)
 {
 	struct sealing *s = arg;
-	uint8_t nonce[24] = {0};
 	unsigned long long n;
 
 	for (size_t i = 0; i < s->pieces; i++) {
@@ -176,6 +194,8 @@ int main(int argc, char **argv)
 	must(c.bytes && s.sealed, "memory");
 	randombytes_buf(c.bytes, PIECE);
 	for (c.guard = CURVE; c.guard < GUARDS; c.guard++) {
+		if (c.guard == DIRECT && !crypto_aead_aes256gcm_is_available())
+			continue;
 		must(!bench_median(&t, rounds, NULL, carry, &c), "carry");
 		print(guards[c.guard], &t, c.pieces, curve_s);
 		curve_s = c.guard == CURVE ? t.wall_s : curve_s;

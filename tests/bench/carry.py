@@ -79,13 +79,16 @@ def test() -> None:
             b.stop()
             shutil.rmtree(b.state / "objects")  # as the loop's file goes
             bare.append(loops())
-    ratios = [2 * rate / (before["curve"][0] + after["curve"][0]) for rate, before, after in zip(rates, bare, bare[1:])]
     loop = {name: [statistics.median(x[name][i] for x in bare) for i in range(2)] for name in bare[0]}
     for name, (rate, cost) in loop.items():
         print(f"RESULT carry.{name} {rate:.3f} GB/s cpu_s_per_gb={cost:.2f}")
     rate, cost = statistics.median(rates), statistics.median(costs)
-    print(f"RESULT carry.hosts {rate:.3f} GB/s cpu_s_per_gb={cost:.2f} of_curve={statistics.median(ratios):.2f} "
-          f"least={min(ratios):.2f} most={max(ratios):.2f} cpu_of_curve={cost / loop['curve'][1]:.2f}")
+    beside = []
+    for name in [n for n in ("curve", "direct") if n in loop]:
+        ratios = [2 * r / (before[name][0] + after[name][0]) for r, before, after in zip(rates, bare, bare[1:])]
+        beside.append(f"of_{name}={statistics.median(ratios):.2f} rounds_of_{name}={min(ratios):.2f}..{max(ratios):.2f} "
+                      f"cpu_of_{name}={cost / loop[name][1]:.2f}")
+    print(f"RESULT carry.hosts {rate:.3f} GB/s cpu_s_per_gb={cost:.2f}", *beside)
 
 
 if __name__ == "__main__":

@@ -2,13 +2,19 @@
 """How long a patch takes to all hosts of three regions, real daemons over real borders, beside other ways to give out the same
 bytes, in the same network and run (tools/lab/wan).
 
-    swarm.py [godwit aria2 nginx rsync …]
+    swarm.py [WAY …]        or WAYS="…"; all of them by default
+
+    godwit                  as it comes
+    curve                   with network.direct_lanes = no
+    sealed, marked          with pieces sealed once (sealed.c); marked: and authenticated on each hop
+    aria2, nginx, rsync     tools/lab/wan/rivals.py
 
 SIZES="200KB 20MB 500MB", HOSTS=12 in REGIONS=3, the first of them the publisher's, borders of MBIT=100 each way, ROUND_TRIP_MS=100.
-BORDER_CONNECTIONS sets network.border_connections.
-Where there is memory for it all files lie in /dev/shm, since one disk for all hosts is none of theirs.
+BORDER_CONNECTIONS sets network.border_connections. The bytes are published as anchors, so that nothing else is made of them; these
+travel as transitions do, but without credit in advance.
+Where there is memory for it all files lie in /dev/shm, since one disk for all hosts is none of theirs. WARM=no: see warm().
 """
-import json
+import mmap
 import os
 import shutil
 import statistics
@@ -21,6 +27,7 @@ TOP = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(TOP / "tools/lab"))
 sys.dont_write_bytecode = True
 from mesh import Host  # noqa: E402
+from noise import checkpoint  # noqa: E402
 from procs import Failed, end_on_signals  # noqa: E402
 from wan import rivals  # noqa: E402
 from wan.lab import WanLab  # noqa: E402
@@ -30,7 +37,10 @@ BUILD = Path(os.environ.get("top_builddir", TOP / "build"))
 SIZES = os.environ.get("SIZES", "200KB 20MB 500MB").split()
 HOSTS, REGIONS = int(os.environ.get("HOSTS", "12")), int(os.environ.get("REGIONS", "3"))
 MBIT, ROUND_TRIP_MS = float(os.environ.get("MBIT", "100")), float(os.environ.get("ROUND_TRIP_MS", "100"))
+WARM = os.environ.get("WARM", "yes") == "yes"
 POLICY = "p"
+MIB = 1 << 20
+DAEMONS = ["godwit", "curve", "sealed", "marked"]
 UNITS = {"KB": 10**3, "MB": 10**6, "GB": 10**9}
 
 
@@ -55,15 +65,15 @@ def fluid_s(size: int) -> float:
     return size * 8 / (MBIT * 1e6)
 
 
-def checkpoint(folder: Path, size: int) -> Path:
-    """One tensor that cannot be compressed: what is published is as large. The file."""
-    head = json.dumps({"w": {"dtype": "BF16", "shape": [size // 2], "data_offsets": [0, size]}}).encode()
-    folder.mkdir()
-    with (folder / "model.safetensors").open("wb") as f:
-        f.write(len(head).to_bytes(8, "little") + head)
-        for at in range(0, size, 1 << 20):
-            f.write(os.urandom(min(1 << 20, size - at)))
-    return folder / "model.safetensors"
+def warm(size: int) -> mmap.mmap:
+    """Leaves that much memory free which has been in use, as that of a host that has run for a while has.
+
+    A virtual machine may give large free blocks back to its hypervisor, and wait for each page when it next stores to it: here for
+    all hosts' files, on the few processors that they share. One page of each MiB is kept, as long as the result is."""
+    memory = mmap.mmap(-1, size + MIB, mmap.MAP_PRIVATE | mmap.MAP_POPULATE)
+    for at in range(0, size, MIB):
+        memory.madvise(mmap.MADV_DONTNEED, at + mmap.PAGESIZE, MIB - mmap.PAGESIZE)
+    return memory
 
 
 class Bench:
@@ -71,15 +81,31 @@ class Bench:
         self.lab, self.version = lab, -1
         regions = lab.regions
         self.trainer = lab.add_host("trainer", regions[0], publishes=[POLICY])
-        self.takers = [lab.add_host(f"{regions[i % REGIONS]}-{i // REGIONS}", regions[i % REGIONS]) for i in range(1, HOSTS)]
+        for i in range(1, HOSTS):
+            lab.add_host(f"{regions[i % REGIONS]}-{i // REGIONS}", regions[i % REGIONS])
+        self.takers: List[Host] = []
+        self.first = checkpoint(lab.root / "first", 200_000)
+
+    def start(self, way: str) -> None:
+        lab, self.version, self.takers = self.lab, -1, self.lab.hosts[1:]
+        lab.tools.godwitd = str(lab.tools.build / ("tests/bench/sealed" if way in ("sealed", "marked") else "src/daemon/godwitd"))
         for h in lab.hosts:
+            h.before = ["env", "SEALED_MARKS=1"] if way == "marked" else []
             h.set("limits", eager_max="")  # as it comes
-            h.set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
+            h.set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""), direct_lanes="no" if way == "curve" else "")
         lab.start_first(self.trainer)
         for h in self.takers:
             lab.join(h, self.trainer)
-        self.godwit(checkpoint(lab.root / "first", 200_000), 60)  # versions follow one another: links stand by now
+        self.godwit(self.first, 60)  # versions follow one another: links stand by now
         time.sleep(5)  # who has just joined is still getting to know the others
+
+    def clear(self) -> None:
+        """The daemons and all that they hold make room for the next way."""
+        for h in self.lab.hosts:
+            h.kill()
+            shutil.rmtree(h.dir)
+            shutil.rmtree(h.sockets)
+            h.make()
 
     def cpu_s(self) -> float:
         """Of all daemons that run, so far."""
@@ -112,23 +138,22 @@ class Bench:
             took[h.name] = (self.lab.wait(f"{h.name} has {file}", seconds, lambda: self.whole_ns(h), every=1) - began) / 1e9
         return rivals.Outcome(took, self.cpu_s() - cpu)
 
-    def finish(self, size: str) -> None:
-        """Once more with a host killed; then the daemons and all that they hold make room for the others."""
-        if len(self.takers) > 1:
-            f = self.measure("killed", checkpoint(self.lab.root / "again", bytes_of(size)), bytes_of(size))
-            print(f"RESULT swarm.killed.{size} {f.border:.3f} of_patch last={f.last:.3f}", flush=True)
-        for h in self.lab.hosts:
-            h.kill()
-            shutil.rmtree(h.dir)
+    def with_a_host_killed(self, size: str) -> None:
+        f = self.measure("killed", checkpoint(self.lab.root / "again", bytes_of(size)), bytes_of(size))
+        shutil.rmtree(self.lab.root / "again")
+        print(f"RESULT swarm.killed.{size} {f.border:.3f} of_patch last={f.last:.3f}", flush=True)
 
     def measure(self, way: str, file: Path, size: int) -> Figures:
         """way "killed" is godwit with a host killed while it fetches; that one is left out of the times."""
         seconds = 60 + 3 * HOSTS * fluid_s(size)
-        before = self.lab.far.crossed()
-        if way in ("godwit", "killed"):
-            out = self.godwit(file, seconds, self.takers[0] if way == "killed" else None)
-        else:
-            out = rivals.distribute(self.lab, way, file, seconds)
+        with warm(min((HOSTS + 2) * size, available_bytes() // 2) if WARM else 0):
+            before = self.lab.far.crossed()
+            if way not in rivals.WAYS:
+                out = self.godwit(file, seconds, self.takers[0] if way == "killed" else None)
+            else:
+                out = rivals.distribute(self.lab, way, file, seconds)
+        if self.lab.far.lost():
+            raise Failed(f"the laboratory has lost {self.lab.far.lost()} packets by itself: this machine is too slow for MBIT={MBIT:g}")
         after, took = self.lab.far.crossed(), sorted(out.took_s.values())
         into = [after[r].into - before[r].into for r in self.lab.regions[1:]]
         source = self.lab.regions[0]
@@ -159,33 +184,40 @@ def print_table(all_found: Dict[str, Dict[str, Figures]]) -> None:
 
 def run(ways: List[str]) -> None:
     regions = [f"r{i}" for i in range(REGIONS)]
-    all_found: Dict[str, Dict[str, Figures]] = {}
+    all_found: Dict[str, Dict[str, Figures]] = {size: {} for size in SIZES}
     with WanLab(BUILD, regions, [POLICY], MBIT, ROUND_TRIP_MS, bool(os.environ.get("KEEP"))) as lab:
         bench = Bench(lab)
-        for size in SIZES:
-            file = checkpoint(lab.root / size, bytes_of(size))
-            all_found[size] = {}
-            for way in ways:
+        files = {size: checkpoint(lab.root / size, bytes_of(size)) for size in SIZES}
+        for way in ways:
+            if way in DAEMONS:
+                bench.start(way)
+            for size, file in files.items():
                 all_found[size][way] = bench.measure(way, file, bytes_of(size))
                 print(f"{size} by {way}: {all_found[size][way]}", file=sys.stderr)
-                if way == "godwit" and size == SIZES[-1]:
-                    bench.finish(size)
-            print_results(size, all_found[size])
-            file.unlink()
+            if way == "godwit" and HOSTS > 2:
+                bench.with_a_host_killed(SIZES[-1])
+            bench.clear()
+    for size, found in all_found.items():
+        print_results(size, found)
     print_table(all_found)
 
 
+def available_bytes() -> int:
+    return next(int(line.split()[1]) << 10 for line in open("/proc/meminfo") if line.startswith("MemAvailable"))
+
+
 def place_files() -> None:
-    available = next(int(line.split()[1]) << 10 for line in open("/proc/meminfo") if line.startswith("MemAvailable"))
-    if "TMPDIR" not in os.environ and available > 3 * HOSTS * sum(map(bytes_of, SIZES)) and os.access("/dev/shm", os.W_OK):
+    if "TMPDIR" not in os.environ and available_bytes() > 3 * HOSTS * sum(map(bytes_of, SIZES)) and os.access("/dev/shm", os.W_OK):
         os.environ["TMPDIR"] = "/dev/shm"
 
 
 def main() -> None:
     end_on_signals()
     place_files()
-    ways = sys.argv[1:] or ["godwit", *rivals.WAYS]
-    for way in [w for w in ways if w != "godwit" and rivals.missing(w)]:
+    ways = sys.argv[1:] or os.environ.get("WAYS", "").split() or [*DAEMONS, *rivals.WAYS]
+    if set(ways) - {*DAEMONS, *rivals.WAYS}:
+        sys.exit(__doc__)
+    for way in [w for w in ways if w in rivals.WAYS and rivals.missing(w)]:
         print(f"RESULT swarm.missing.{way} 1 way not_installed={','.join(rivals.missing(way))}")
         ways.remove(way)
     try:
