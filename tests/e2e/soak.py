@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """Twenty hosts while a trainer publishes version after version, and everything that happens to machines happens to them: killed,
 stopped for up to 30 s, their disks full, their clocks ahead and behind. No engine ever computes with a wrong byte or goes back, all
-hosts come to the last version when it is over, and no daemon has grown.
+hosts come to the last version when it is over, what their stores hold is right, and no daemon has grown: a quarter of them is never
+killed, to show that. Beside the small patches, which are pushed, a second policy has large versions, which go by direct lanes.
 
 SECONDS is how long (600), EVERY the seconds from one version to the next (1), SEED repeats the choices. What a host's clock and
 disk are is up to faults.c.
@@ -10,15 +11,21 @@ import os
 import random
 import signal
 import struct
+import sys
 import time
 from pathlib import Path
 from typing import Callable, Dict, List, Tuple
 
-from common import BUILD, KEEP, main, series
+from common import BUILD, KEEP, TOP, main, series
 
 from fleet import POLICY, Fleet
 from mesh import Host, Lab
+from noise import checkpoint
 from procs import Failed
+
+sys.path.insert(0, str(TOP / "tests/py"))
+from mirror_ref import read_object  # noqa: E402
+from trust_ref import read_manifest  # noqa: E402
 
 SECONDS = float(os.environ.get("SECONDS", "600"))
 EVERY = float(os.environ.get("EVERY", "1"))
@@ -26,7 +33,8 @@ SEED = int(os.environ.get("SEED", random.SystemRandom().randrange(1 << 32)))
 REGIONS = {"eu": 6, "us": 6, "ap": 7}
 ENGINES = 2  # a region
 VERSIONS = [series("lr1e-6/bf16", 4)[i] for i in (0, 1, 2, 3, 2, 1)]  # there and back for ever
-GROWTH_KIB = 16 << 10
+LARGE, LARGE_BYTES, LARGE_EVERY = "large", 8 << 20, 30  # versions of the other
+GROWTH_KIB = 6 << 10
 
 
 def resident_kib(h: Host) -> int:
@@ -45,8 +53,10 @@ class Soak(Fleet):
         self.sizes: Dict[int, Tuple[float, Dict[int, int]]] = {}  # of a process: since when it is looked at; KiB, by minute
         self.grown = 0  # KiB, the most of all
         self.looked = False
+        self.spared = lab.hosts[1::4]
         self.count: Dict[str, int] = {}
         for h in lab.hosts:
+            h.set("limits", eager_max="")  # as it comes
             file = lab.root / f"{h.name}.faults"
             file.write_bytes(bytes(16))
             h.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={file}"]
@@ -82,6 +92,7 @@ class Soak(Fleet):
         """Something, to a host to which nothing else is happening."""
         struck = [h for _, h, _ in self.ends]
         what = self.rng.choice([self.kill, self.stop, self.fill, self.jump])
+        struck += self.spared if what == self.kill else []
         among = self.there if what == self.stop else self.lab.hosts  # who publishes must answer
         h = self.rng.choice([h for h in among if h not in struck])
         lasts = what(h)
@@ -117,6 +128,16 @@ class Soak(Fleet):
             if name not in stopped:
                 self.check_answer(e)
 
+    @staticmethod
+    def read_store(h: Host) -> int:
+        """Holds what the host calls whole against its manifests; how many objects."""
+        whole = [h.state / "objects" / o["manifest"] for o in h.must_status()["objects"] if o["have"] == o["pieces"]]
+        h.stop()
+        kept = [folder for folder in whole if folder.exists()]
+        for folder in kept:
+            read_object((folder / "data").read_bytes(), read_manifest((folder / "manifest").read_bytes()))
+        return len(kept)
+
     def has_come_to(self, h: Host, version: int) -> bool:
         return h.served() == version if h.name in self.engines else h.holds(POLICY, version)
 
@@ -125,6 +146,8 @@ class Soak(Fleet):
         folder = VERSIONS[len(self.folders) % len(VERSIONS)]
         while True:
             try:
+                if len(self.folders) % LARGE_EVERY == 0:
+                    self.trainer.publish(LARGE, checkpoint(self.lab.root / LARGE, LARGE_BYTES).parent, as_is=True)
                 version: int = self.publish(folder)["version"]
                 return version
             except Failed as e:
@@ -160,13 +183,16 @@ class Soak(Fleet):
             self.lab.wait(f"{h.name} comes to version {version}", 120, lambda: self.has_come_to(h, version), every=0.2)
         self.prove(version)
         self.never_back()
+        if SECONDS >= 300 and not self.looked:
+            raise Failed("no daemon's memory was judged")
+        print(f"{sum(map(self.read_store, self.lab.hosts))} objects in all stores are right")
         print(f"{version} versions in {SECONDS:.0f} s; " + ", ".join(f"{k} {n}" for k, n in sorted(self.count.items())) +
               (f"; no daemon has grown by more than {self.grown} KiB" if self.looked else "; too short to see whether daemons grow"))
 
 
 def test() -> None:
     print(f"SEED={SEED} SECONDS={SECONDS:g}")
-    with Lab(BUILD, list(REGIONS), [POLICY], KEEP) as lab:
+    with Lab(BUILD, list(REGIONS), [POLICY, LARGE], KEEP) as lab:
         Soak(lab, random.Random(SEED)).run()
 
 
