@@ -383,6 +383,7 @@ libgw_swarm_la_SOURCES = \
 	src/swarm/stripes.c \
 	src/swarm/swarm.c src/swarm/swarm.h \
 	src/swarm/tree.c \
+	src/swarm/turns.c \
 	src/swarm/word.c
 EXTRA_DIST += src/swarm/README
 

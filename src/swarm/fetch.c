@@ -162,6 +162,7 @@ static void flight_end(struct gw_swarm *s, struct object *o, struct flight *f, i
 		o->flights_end = at;
 	o->part_asked -= f->asked < f->size;
 	s->flight_count--;
+	gw_swarm_turn_return(o, f);
 	arrived(s, f);
 	if (!f->pushed)
 		owed_less(s, o, f->peer, f->asked - f->got);
@@ -279,6 +280,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		}
 		f->ahead = (uint8_t)ahead;
 		h->late_rounds = late_rounds(o, piece);
+		gw_swarm_turn_take(s, o, f);
 		ask_more(s, o, f);
 		if (!f->asked) { /* a short piece's room is not a block's */
 			flight_end(s, o, f, 0);

@@ -74,6 +74,8 @@ static void avail_add(struct gw_swarm *s, struct object *o, uint32_t i)
 	if (o->avail[i]++ == 0) {
 		bit_set(o->covered, i);
 		o->came += !bit_get(o->own, i);
+		if (!(o->claimed >> (i % GW_SWARM_STRIPES) & 1)) /* its owner has spent them */
+			o->stripes[i % GW_SWARM_STRIPES].turns = 0;
 		o->stripes[i % GW_SWARM_STRIPES].news_ns = s->now;
 		o->progress_ns = s->now;
 		claim_may_end(o, i);
@@ -384,7 +386,8 @@ static void news_send(struct gw_swarm *s, struct object *o)
 	for (i = 0; i < o->holder_count; i++) {
 		struct holder *h = o->holders[i];
 
-		if (!gw_swarm_listens(h) || (!h->whole && !lacks_some(o, h, from, to)))
+		/* Under a cap pieces come one by one: who always has them first would take this host for idle. */
+		if (!gw_swarm_listens(h) || (!h->whole && !s->cfg.region_bytes_per_s && !lacks_some(o, h, from, to)))
 			continue;
 		h->told_ns = s->now;
 		have_send_span(s, o, h->peer, o->news, from, to);

@@ -161,6 +161,7 @@ struct stripe {
 	uint64_t news_ns;      /* last piece of it that came into the region, or the last reason to wait */
 	uint64_t word_ns;      /* last word of who is to bring it */
 	uint64_t ask_until_ns; /* others may be at it, and are asked */
+	uint64_t turns;	       /* pieces of it that the region's cap lets in now */
 	uint8_t yields; /* to others who claimed it too */
 };
 
@@ -177,6 +178,7 @@ struct flight {
 	uint32_t blocks;		  /* which have come */
 	uint8_t checking, pushed, probe;  /* probe: nothing else was owed when it was asked for */
 	uint8_t ahead, was_ahead;	  /* the peer does not have it yet; or did not when it was asked */
+	uint8_t took_turn;
 	uint64_t began_ns, heard_ns;
 };
 
@@ -219,6 +221,11 @@ struct object {
 	uint64_t outstanding;		       /* bytes asked for and not here */
 	struct flight *part_from;	       /* none of these is older; NULL: not known */
 	uint64_t late_bytes; /* given up in the endgame */
+
+	uint64_t lacking;   /* stripes with pieces that nobody in the region has, when they were last considered */
+	uint64_t round;     /* stripes whose turn is still to come in this round */
+	double turn_part;   /* how much of the time until the next turn has passed, 0 to 1 */
+	uint64_t round_ns;  /* the longest time so far between two turns of a stripe; 0: there was no cap */
 
 	struct gw_swarm_object count;
 	struct region_bytes *by_region;
@@ -270,7 +277,7 @@ struct gw_swarm {
 	uint32_t advance_at, early_count;
 	struct early *early;
 	uint64_t handed;
-	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns;
+	uint64_t tokens, border_tokens, fallback_tokens, tokens_ns, turns_ns;
 	uint64_t tick_at, news_at, tokens_at;	 /* timers set; 0 none */
 	uint64_t rate_from_ns, rate_bytes, rate; /* of all that comes in */
 	struct gw_swarm_totals total;
@@ -506,6 +513,15 @@ int gw_swarm_early_keep(struct gw_swarm *s, struct peer *p, const struct gw_m_bl
 /* Uses those that are asked for by now, and lets go of those that will not be. */
 void gw_swarm_early_pump(struct gw_swarm *s);
 void gw_swarm_advances_free(struct gw_swarm *s);
+
+/* --- turns.c: the cap on what enters the region --- */
+/* Deals out the turns that have become due. */
+void gw_swarm_turns_pump(struct gw_swarm *s);
+/* Those of `stripes` of which no further piece may be asked for across a border now. */
+uint64_t gw_swarm_turns_awaited(const struct gw_swarm *s, const struct object *o, uint64_t stripes);
+void gw_swarm_turn_take(const struct gw_swarm *s, struct object *o, struct flight *f);
+/* The flight ends: where nothing has come of it, its stripe need not wait again. */
+void gw_swarm_turn_return(struct object *o, const struct flight *f);
 
 /* --- swarm.c --- */
 int gw_swarm_cost_order(const void *x, const void *y); /* of struct cost */

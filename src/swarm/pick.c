@@ -158,10 +158,12 @@ uint32_t gw_swarm_pick(struct gw_swarm *s, struct object *o, const struct holder
 		c.stripes = c.whole ? gw_swarm_stripes_first_from(s, o, h->peer) : ~0ull;
 	else
 		c.stripes = gw_swarm_sources_allowed(s, o, h, &c.tree);
+	if (!c.near)
+		c.stripes &= ~gw_swarm_turns_awaited(s, o, c.stripes);
 	if (!c.stripes && !c.near)
 		return NO_PIECE;
 	best = c.tree ? first(s, o, h, &c) : choose(s, o, h, &c);
-	if (best != NO_PIECE || c.near || !(c.ahead = gw_swarm_sources_ahead(s, o, h)))
+	if (best != NO_PIECE || c.near || !(c.ahead = gw_swarm_sources_ahead(s, o, h) & c.stripes))
 		return best;
 	c.asks_ahead = 1;
 	return first(s, o, h, &c);

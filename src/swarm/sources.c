@@ -264,7 +264,7 @@ void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 			if (p && gw_swarm_link_need(s, p) && s->trees[i].depth == 1)
 				at_root[i] = p;
 		}
-	if (s->roots == 1 && !s->regions[0].publishes && is_newest(s, o))
+	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && is_newest(s, o))
 		grant(s, o, at_root);
 }
 

@@ -5,7 +5,7 @@
 #include "base/log.h"
 #include "swarm/inner.h"
 
-enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7 };
+enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7, WATCHING_RANKS = 2 };
 
 /* a before b? Equal scores (not to be expected) go by identity. */
 static int better(uint64_t score_a, const uint8_t *id_a, uint64_t score_b, const uint8_t *id_b)
@@ -324,6 +324,9 @@ static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	uint64_t last = gw_swarm_stripe_heard(s, o, i),
 		 step = s->cfg.silence_ns * gw_min_u64(st->rank, PATIENCE_RANKS_MAX);
 
+	/* A stripe rests between its turns. An owner could not tell hundreds that it is still at it. */
+	if (st->rank > WATCHING_RANKS)
+		last += 2 * o->round_ns;
 	if (s->now < last + step)
 		return;
 	if (st->rank > 0 && s->now < last + TAKE_OVER * step) {
@@ -377,6 +380,13 @@ void gw_swarm_stripes_cut_off(struct gw_swarm *s, int cut_off)
 	}
 }
 
+/* The last link across may only have been closed as one too many. Under a cap the owner tries a new one, since others
+ * are slow to stand in for it. */
+static int may_claim(const struct gw_swarm *s, const struct stripe *st)
+{
+	return !s->cut_off || (s->cfg.region_bytes_per_s && st->rank == 0);
+}
+
 void gw_swarm_stripes_consider(struct gw_swarm *s, struct object *o)
 {
 	uint64_t open, kept;
@@ -387,15 +397,15 @@ void gw_swarm_stripes_consider(struct gw_swarm *s, struct object *o)
 		return;
 	gw_swarm_stripes_rank(s, o);
 	gw_swarm_trees_plant(s);
-	open = uncovered(o);
+	open = o->lacking = uncovered(o);
 	kept = o->claimed & open;
 	if (kept != o->claimed)
 		o->claim_news = 1;
 	if (!o->claimed)
 		o->claimed_ns = s->now;
 	o->claimed = kept;
-	for (i = 0; i < GW_SWARM_STRIPES && !s->cut_off; i++)
-		if (open & ~o->claimed & 1ull << i)
+	for (i = 0; i < GW_SWARM_STRIPES; i++)
+		if (open & ~o->claimed & 1ull << i && may_claim(s, &o->stripes[i]))
 			consider_one(s, o, i);
 	if (o->claim_news)
 		gw_swarm_sources_find(s, o);

@@ -315,6 +315,7 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 	for (i = 0; i < s->object_count; i++)
 		if (s->order[i]->reconsider)
 			gw_swarm_stripes_consider(s, s->order[i]);
+	gw_swarm_turns_pump(s);
 	gw_swarm_fetch_pump(s);
 	gw_swarm_early_pump(s);
 	gw_swarm_serve_pump(s);

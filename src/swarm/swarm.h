@@ -72,6 +72,17 @@
  * for in the ordinary way; so nothing else changes where a host knows no advances. Where the owner has changed meanwhile, the
  * block has crossed in vain: so at most a twentieth of an object and one block go that way.
  *
+ * Turns. region_bytes_per_s caps what enters a region, from a mirror too, without a message. Each host splits it evenly
+ * among the objects of which the region lacks pieces, and at that rate deals turns, a piece each, round the stripes
+ * that are not complete. Who has claimed a stripe spends a turn on each piece that it asks for across a border, ahead
+ * or not, and gives no advances. So the shares add up to the cap however many hosts there are, they move with the
+ * claims, and owners pull one after the other. A stripe that awaits its turn is not late, and words count for four
+ * rounds. The cap is a mean: a piece comes at full speed, and after a hold-up so do all that were asked for, one more
+ * of each stripe, and 200 ms of the rate. It is exceeded where hosts count differently: groups that fetch different
+ * objects (other policies, a newcomer's anchor) or do not reach each other may take it once each, and a host without
+ * it is not held. It is not reached while a stripe or an object is not to be had, whose turns lapse. Urgency counts for
+ * nothing, and trees take no notice of it: regions that get stripes through a capped one may be slowed to its pace.
+ *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
  *
@@ -127,6 +138,7 @@ struct gw_swarm_config {
 	uint64_t upload_bytes_per_s; /* 0: no cap */
 	uint64_t border_bytes_per_s; /* 0: no cap; of what leaves the region */
 	uint64_t fallback_bytes_per_s; /* 0: no cap; of that, at a publisher, pieces that it has sent out before */
+	uint64_t region_bytes_per_s;   /* 0: no cap; of what enters the region, through all of its hosts together */
 	int publishes;
 	uint64_t silence_ns;	     /* 1 s: who says nothing for so long is not waited for */
 	uint64_t ask_timeout_ns;     /* 500 ms */
@@ -147,6 +159,8 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 /* New caps on what this host sends, from now on, whatever others of its region send; as in the configuration. */
 void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t border_bytes_per_s,
 		  uint64_t fallback_bytes_per_s);
+/* The same for what enters its region. Pieces that are under way come at full speed. */
+void gw_swarm_cap_region(struct gw_swarm *s, uint64_t region_bytes_per_s);
 
 struct gw_swarm_object {
 	uint32_t pieces, have, in_flight;

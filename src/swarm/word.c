@@ -41,13 +41,14 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 }
 
 /* How long words alone keep others waiting for the next piece of a stripe: some times as long as it took the region so
- * far to get one of each. */
+ * far to get one of each, or as its cap makes that take. */
 static uint64_t promise_ns(const struct gw_swarm *s, const struct object *o)
 {
 	uint64_t one =
 		o->came ? (o->progress_ns - o->opened_ns) / o->came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
 
-	return PROMISE_SILENCES * s->cfg.silence_ns + PROMISE_TIMES * one * gw_min_u64(o->n, GW_SWARM_STRIPES);
+	return PROMISE_SILENCES * s->cfg.silence_ns +
+	       PROMISE_TIMES * gw_max_u64(one * gw_min_u64(o->n, GW_SWARM_STRIPES), o->round_ns);
 }
 
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i)

@@ -80,6 +80,48 @@ START_TEST(who_falls_back_on_the_publisher_shares_one_bucket)
 }
 END_TEST
 
+/* The runs have other owners, and pieces of other sizes. */
+START_TEST(two_policies_share_the_cap_of_a_region)
+{
+	net_trainer_and(&net, 20, 200);
+	net_object(&net, 1, 50, 1, 256 * KIB);
+	net.objects[1].m.run[0] ^= 1;
+	net_give(&net, 0, 1, net.objects[1].pieces);
+	for (int i = 1; i < net.n; i++)
+		gw_swarm_cap_region(net.hosts[i].swarm, MIB);
+	net_want_all(&net, 0);
+	net_want_all(&net, 1);
+	net_run(&net, -1, net.now + 20 * NET_S);
+	for (int k = 0; k < 2; k++) {
+		ck_assert_uint_le(net_into(&net, k, 1), 10 * MIB);
+		ck_assert_uint_ge(net_into(&net, k, 1), 9 * MIB);
+	}
+	for (int k = 0; k < 2; k++) {
+		ck_assert(net_run(&net, k, net.now + 7 * NET_S));
+		ck_assert_uint_le(net_into(&net, k, 1), net_payload(&net, k) * 101 / 100);
+	}
+	net_free(&net);
+}
+END_TEST
+
+/* Each sees stripes completed by those that began before it, and must not take that for time gained. */
+START_TEST(hosts_that_count_out_of_step_hold_the_cap)
+{
+	net_trainer_and(&net, 20, 60);
+	net_run(&net, -1, net.now + 3 * NET_S);
+	for (int i = 1; i < net.n; i++) {
+		gw_swarm_cap_region(net.hosts[i].swarm, 128 * KIB);
+		net.hosts[i].opens_ns = (uint64_t)i * 20 * NET_MS;
+	}
+	net_want_all(&net, 0);
+	net_run(&net, -1, net.now + 20 * NET_S);
+	ck_assert_uint_le(net_into(&net, 0, 1), 20 * 128 * KIB + 64 * KIB);
+	ck_assert(net_run(&net, 0, net.now + 12 * NET_S));
+	ck_assert_uint_eq(net_into(&net, 0, 1), net_payload(&net, 0));
+	net_free(&net);
+}
+END_TEST
+
 static void hears_nothing(struct net *n, int host, int from, const struct gw_msg *m)
 {
 	(void)n, (void)host, (void)from, (void)m;
@@ -243,6 +285,8 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, a_step_overtakes_an_anchor_that_was_asked_for_before);
 	tcase_add_loop_test(t, of_equal_costs_the_nearest_by_measure_gives_it, 0, 4);
 	tcase_add_test(t, who_falls_back_on_the_publisher_shares_one_bucket);
+	tcase_add_test(t, two_policies_share_the_cap_of_a_region);
+	tcase_add_test(t, hosts_that_count_out_of_step_hold_the_cap);
 	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
 	tcase_add_loop_test(t, the_next_transition_crosses_beside_its_head, 0, 2);
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
