@@ -257,7 +257,7 @@ struct gw_publisher *gw_core_publisher(struct gw_core *c, const char *policy)
 struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
 {
 	return (struct gw_node_limits){cfg->limits_rate, cfg->limits_border_rate, cfg->limits_disk,
-				       cfg->limits_fallback_rate, cfg->limits_stall};
+				       cfg->limits_fallback_rate, cfg->limits_stall, cfg->limits_region_rate};
 }
 
 void gw_core_reconfigured(struct gw_core *c)

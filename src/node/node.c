@@ -60,6 +60,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l)
 {
 	gw_swarm_cap(n->swarm, l->upload_bytes_per_s, l->border_bytes_per_s, l->fallback_bytes_per_s);
+	gw_swarm_cap_region(n->swarm, l->region_bytes_per_s);
 	n->stall_ns = l->stall_ns;
 	n->disk_bytes = l->disk_bytes;
 	n->keep_ns = 0;

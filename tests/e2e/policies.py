@@ -25,7 +25,8 @@ class Shared:
             h.set("serve", relay="")
 
     def begin(self) -> None:
-        done = run([self.lab.tools.synth, str(self.lab.root / "s"), "--bytes", "4M", "--steps", "3", "--density", "0.5"])
+        done = run([self.lab.tools.synth, str(self.lab.root / "s"), "--bytes", "4M",
+                    "--steps", "4", "--density", "0.5"])
         if done.returncode:
             raise Failed(done.stderr)
         self.lab.start_forwarder()
@@ -52,23 +53,22 @@ class Shared:
                 raise Failed(f"{h.name} has {there}, which nobody in its region follows")
         print("- each host has what it serves, and what its region needs")
 
-    def capped(self) -> None:
+    def capped(self, hosts: List[Host], key: str, folder: str) -> None:
         trainer = self.trainers[0]
-        self.cap("200K")
+        self.cap(hosts, key, "200K")
         time.sleep(1)
         begin = time.monotonic()
-        version = trainer.publish(ONE, self.lab.root / "s" / "v2", anchor=True)["version"]
+        version = trainer.publish(ONE, self.lab.root / "s" / folder, anchor=True)["version"]
         time.sleep(5)
         if any(h.holds(ONE, version) for h in self.both + self.one):
             raise Failed("4 MB crossed a border of 200 KB a second within 5 s")
-        self.cap("")
+        self.cap(hosts, key, "")
         self.hold(self.one, ONE, version, 12)
-        print(f"- a version held up by a cap on the border came when it was lifted, {time.monotonic() - begin:.1f} s after its start")
+        print(f"- a version held up by {key} came when it was lifted, {time.monotonic() - begin:.1f} s after its start")
 
-    def cap(self, rate: str) -> None:
-        """Of what leaves eu, whose hosts relay for each other."""
-        for h in self.trainers:
-            h.set("limits", border_rate=rate)
+    def cap(self, hosts: List[Host], key: str, rate: str) -> None:
+        for h in hosts:
+            h.set("limits", **{key: rate})
             self.reload(h)
 
     def reload(self, h: Host) -> None:
@@ -84,7 +84,8 @@ def test() -> None:
         story = Shared(lab)
         story.begin()
         story.shared()
-        story.capped()
+        story.capped(story.trainers, "border_rate", "v2")  # what leaves eu, whose hosts relay for each other
+        story.capped(story.both + story.one, "region_rate", "v3")
 
 
 if __name__ == "__main__":
