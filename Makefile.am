@@ -1275,6 +1275,10 @@ check_PROGRAMS += tests/sim/field_test
 tests_sim_field_test_SOURCES = $(SIM_SOURCES) tests/sim/field_test.c tests/sim/telling.c tests/sim/telling.h tests/sim/whole.c \
 	tests/sim/whole.h
 tests_sim_field_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
+check_PROGRAMS += tests/sim/cap_test
+tests_sim_cap_test_SOURCES = $(SIM_SOURCES) tests/sim/cap_test.c tests/sim/telling.c tests/sim/telling.h \
+	tests/sim/whole.c tests/sim/whole.h
+tests_sim_cap_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 check_PROGRAMS += tests/sim/hostile_test
 tests_sim_hostile_test_SOURCES = $(SIM_SOURCES) tests/sim/hostile_test.c tests/sim/telling.c tests/sim/telling.h tests/sim/whole.c \
 	tests/sim/whole.h
@@ -1299,6 +1303,7 @@ tests_sim_island_test_SOURCES = tests/sim/island_test.c tests/sim/island.h tests
 tests_sim_island_test_LDADD = libgw_engine.la libgw_base.la
 EXTRA_DIST += tests/sim/README
 check-long: check-long-sim
+check-long-sim: tests/sim/cap_test
 check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
 	HOSTS=2 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	HOSTS=2 FAULTS=3 LIMIT=2000000 LINGER=1 tests/sim/island_test
@@ -1306,6 +1311,7 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	SEEDS=500 tests/sim/mesh_test
 	SEEDS=200 tests/sim/sim_test
 	SEEDS=20 tests/sim/health_test
+	SEEDS=10 tests/sim/cap_test
 	SEEDS=200 tests/sim/field_test
 	SEEDS=200 tests/sim/hostile_test
 	SEEDS=200 tests/sim/store_test
