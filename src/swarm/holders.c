@@ -378,7 +378,11 @@ static int lacks_some(const struct object *o, const struct holder *h, size_t fro
 static void news_send(struct gw_swarm *s, struct object *o)
 {
 	size_t i, from = 0, to = o->words;
+	/* Now and then also to who has it: a host that always has pieces first would take this one for idle. */
+	int to_all = o->have >= o->told_all_at + gw_swarm_idle_pieces(o) / 2;
 
+	if (to_all)
+		o->told_all_at = o->have;
 	while (from < to && !o->news[from])
 		from++;
 	while (to > from && !o->news[to - 1])
@@ -386,8 +390,7 @@ static void news_send(struct gw_swarm *s, struct object *o)
 	for (i = 0; i < o->holder_count; i++) {
 		struct holder *h = o->holders[i];
 
-		/* Under a cap pieces come one by one: who always has them first would take this host for idle. */
-		if (!gw_swarm_listens(h) || (!h->whole && !s->cfg.region_bytes_per_s && !lacks_some(o, h, from, to)))
+		if (!gw_swarm_listens(h) || (!h->whole && !to_all && !lacks_some(o, h, from, to)))
 			continue;
 		h->told_ns = s->now;
 		have_send_span(s, o, h->peer, o->news, from, to);
@@ -415,28 +418,36 @@ void gw_swarm_news_flush(struct gw_swarm *s)
 			news_send(s, s->order[i]);
 }
 
-/* Some more links inside the region, from a random place in its list. Who has no part in the object does not count. */
+/* A member of the region that could be linked, from a random place in its list; or NULL. */
+static struct peer *any_unlinked(struct gw_swarm *s, const struct object *o)
+{
+	const struct region *r = &s->regions[0];
+	size_t start = (size_t)gw_rng_below(&s->rng, r->n);
+
+	for (size_t i = 0; i < r->n; i++) {
+		struct peer *p = r->members[(start + i) % r->n];
+
+		if (!p->linked && !p->connecting && !p->banned && p->aside != gw_le64(o->m.run))
+			return p;
+	}
+	return NULL;
+}
+
+/* Some more links inside the region, each drawn by itself: hosts that came together may well go together.
+ * Who has no part in the object does not count. */
 static void region_links(struct gw_swarm *s, const struct object *o)
 {
 	struct region *r = &s->regions[0];
-	size_t i, linked = 0, start;
+	size_t i, linked = 0;
+	struct peer *p;
 
 	for (i = 0; i < r->n; i++)
 		linked += r->members[i]->linked || r->members[i]->connecting;
 	for (i = 0; i < o->holder_count; i++)
 		linked -= o->holders[i]->unknown && o->holders[i]->peer->linked && o->holders[i]->peer->up &&
 			  o->holders[i]->peer->region == 0;
-	if (linked >= r->n || linked >= s->cfg.region_links)
-		return;
-	start = (size_t)gw_rng_below(&s->rng, r->n);
-	for (i = 0; i < r->n && linked < s->cfg.region_links; i++) {
-		struct peer *p = r->members[(start + i) % r->n];
-
-		if (p->linked || p->connecting || p->banned || p->aside == gw_le64(o->m.run))
-			continue;
+	for (; linked < gw_min_u64(r->n, s->cfg.region_links) && (p = any_unlinked(s, o)); linked++)
 		gw_swarm_link_need(s, p);
-		linked++;
-	}
 }
 
 void gw_swarm_look_around(struct gw_swarm *s, struct object *o)

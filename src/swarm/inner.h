@@ -206,6 +206,7 @@ struct object {
 	uint64_t *exported;	   /* at a publisher: it has sent all of it to another region; NULL: none yet */
 	uint8_t *avail;		   /* how many of the region have it */
 	uint32_t leaves_left;
+	uint32_t told_all_at; /* pieces that were here when news last went to all who listen */
 	uint64_t change; /* rises when something may have become possible to ask for */
 	uint64_t progress_ns, here_ns; /* of the region, as it says; the last piece that was verified here */
 
@@ -256,7 +257,7 @@ struct gw_swarm {
 	uint32_t far_links;
 	uint64_t idle_ns; /* no link is idle before */
 	uint8_t lonely;	 /* no other member of the region can be reached */
-	uint8_t cut_off; /* the last of them is gone: nothing can be pulled, so nobody claims it */
+	uint8_t cut_off; /* the last of them is gone: no stripe is taken over */
 	struct gw_map objects;			    /* by id */
 	struct object **order;                      /* by key, largest first */
 	size_t object_count, order_cap;
@@ -421,6 +422,8 @@ uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p);
 int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const struct holder *h);
 /* The last sign that a stripe is on its way, words included while they count. */
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i);
+/* Who gets nothing while so many pieces come here is idle. */
+uint32_t gw_swarm_idle_pieces(const struct object *o);
 /* It says that it is at it, and gets nothing. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h);
 /* It says that it lacks so many pieces. */

@@ -286,7 +286,7 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	}
 	o->opened = 1;
 	o->opened_ns = o->progress_ns = s->now;
-	o->have = count_have(o, ev->have);
+	o->have = o->told_all_at = count_have(o, ev->have);
 	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		o->stripes[i].news_ns = s->now;
 	o->reconsider = 1;

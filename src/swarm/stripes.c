@@ -380,11 +380,11 @@ void gw_swarm_stripes_cut_off(struct gw_swarm *s, int cut_off)
 	}
 }
 
-/* The last link across may only have been closed as one too many. Under a cap the owner tries a new one, since others
- * are slow to stand in for it. */
+/* The last link across may only have been closed as one too many. The owner tries a new one, since others are slow to
+ * stand in for it. */
 static int may_claim(const struct gw_swarm *s, const struct stripe *st)
 {
-	return !s->cut_off || (s->cfg.region_bytes_per_s && st->rank == 0);
+	return !s->cut_off || st->rank == 0;
 }
 
 void gw_swarm_stripes_consider(struct gw_swarm *s, struct object *o)

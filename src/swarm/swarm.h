@@ -31,8 +31,8 @@
  * by a tree over all regions, another one for each stripe, which all hosts compute alike (tree.c): an owner pulls from
  * the parent region alone, in order of pieces, and asks the host that ranks first there also for those that are on
  * their way. It looks elsewhere, as follows, after 3 × silence for each border on the way without a sign of the stripe,
- * and at once where the parent's hosts do not fetch the object. A region that has lost all links to others claims
- * nothing until it has one.
+ * and at once where the parent's hosts do not fetch the object. A host that has lost all links to other regions
+ * claims none but its own stripes until it has one.
  *
  * Nearest: by configured cost between regions; of equals the one from which a block would come soonest, by measured
  * round trip and rate. Trees go by cost alone, since all must come to the same: where three regions are known and no

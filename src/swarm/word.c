@@ -27,11 +27,16 @@ void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 	}
 }
 
+uint32_t gw_swarm_idle_pieces(const struct object *o)
+{
+	return (uint32_t)gw_max_u64(o->n / IDLE_SHARE, IDLE_MIN);
+}
+
 /* It is far behind its region; it got nothing while this host got half of the object; or nothing of the last one. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h)
 {
 	return !h->whole && (h->trails || (h->peer->lags && h->peer->lags == gw_le64(o->m.run)) ||
-			     o->have >= h->got_at + gw_max_u64(o->n / IDLE_SHARE, IDLE_MIN));
+			     o->have >= h->got_at + gw_swarm_idle_pieces(o));
 }
 
 int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const struct holder *h)

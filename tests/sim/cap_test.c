@@ -211,6 +211,17 @@ static void who_withholds_is_still_left(uint64_t seed)
 	sim_free(s);
 }
 
+/* What a cap has brought to light holds without one. Most of the hundreds have had a link across closed. */
+static void owners_claim_though_their_last_link_was_closed(uint64_t seed)
+{
+	struct sim *s = regions_of(seed, "no cap: hundreds", 1, 300, 0);
+
+	sim_run(s, 10 * SECOND);
+	publish(s, 0, 80);
+	served_within(s, 2 * SECOND);
+	ends_well(s);
+}
+
 int main(void)
 {
 	static const struct story stories[] = {
@@ -222,6 +233,7 @@ int main(void)
 		{"cut off", lost_time_is_not_made_up_for},
 		{"all capped", capped_regions_pass_it_on},
 		{"one capped", regions_without_a_cap_blame_nobody},
+		{"no cap", owners_claim_though_their_last_link_was_closed},
 		{"withheld", who_withholds_is_still_left},
 	};
 
