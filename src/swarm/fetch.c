@@ -173,6 +173,8 @@ static void flight_end(struct gw_swarm *s, struct object *o, struct flight *f, i
 
 		memcpy(m->object, o->id.b, 32);
 		m->piece = f->piece;
+		f->peer->given_up_bytes =
+			gw_min_u64(f->peer->given_up_bytes + f->asked - f->got, s->cfg.window_max_bytes);
 	}
 	if (o->own && !bit_get(o->own, f->piece)) {
 		bit_clear(o->busy, f->piece);
@@ -374,8 +376,13 @@ static void count_block(struct gw_swarm *s, struct object *o, const struct peer 
 	gw_swarm_count_region(s, o, p->region, n);
 }
 
-static void count_duplicate(struct gw_swarm *s, struct object *o, uint64_t n)
+/* What was given up fills this host's way like any block, and others wait behind it (is_in_line). To give these up too
+ * would leave the way to nothing else. */
+static void count_duplicate(struct gw_swarm *s, struct object *o, struct peer *p, uint64_t n)
 {
+	if (p->given_up_bytes)
+		s->block_ns = s->now;
+	p->given_up_bytes -= gw_min_u64(p->given_up_bytes, gw_max_u64(n, GW_PIECE_MIN));
 	s->total.duplicate_bytes += n;
 	if (o)
 		o->count.duplicate_bytes += n;
@@ -424,7 +431,7 @@ static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, c
 	}
 	/* More than was asked for: the rest of a request that was taken back, and made anew since. */
 	if (f->blocks & bit || m->offset + n > f->asked) {
-		count_duplicate(s, o, n);
+		count_duplicate(s, o, f->peer, n);
 		return;
 	}
 	arrived(s, f);
@@ -469,7 +476,7 @@ void gw_swarm_block_use(struct gw_swarm *s, struct peer *p, const struct gw_m_bl
 	if (f)
 		take_block(s, o, f, m);
 	else
-		count_duplicate(s, o, m->data.n); /* given up, or here from elsewhere */
+		count_duplicate(s, o, p, m->data.n); /* given up, or here from elsewhere */
 }
 
 void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m)
@@ -576,10 +583,11 @@ void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev)
 /* --- time --- */
 
 /* Blocks keep coming, and none that was asked for later: it waits in this host's own queue. To ask again would make that
- * longer, until nothing comes in time. */
+ * longer, until nothing comes in time. Requests of about the same time are answered in any order (the reordering window of
+ * RFC 8985). */
 static int is_in_line(const struct gw_swarm *s, const struct flight *f)
 {
-	return s->now < s->block_ns + LATE_MIN_NS && s->answered_ns <= f->began_ns;
+	return s->now < s->block_ns + LATE_MIN_NS && s->answered_ns <= f->began_ns + (s->now - f->began_ns) / 4;
 }
 
 /* The last pieces of an object, where one is late: from the start, from somebody else in the region. */

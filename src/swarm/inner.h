@@ -107,6 +107,7 @@ struct peer {
 	uint64_t urgency;		 /* the lowest that it was asked with since it last owed nothing */
 	uint64_t advanced;		 /* stripes for which it was ever given credit in advance */
 	uint64_t asked_bytes, got_bytes; /* in all */
+	uint64_t given_up_bytes;	 /* asked for and taken back: they may be on their way */
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
 	uint8_t rtt_measured;
 	uint8_t has_sent; /* a block of an object that is known here */
