@@ -313,6 +313,7 @@ static void keep_fetched(struct gw_board *b, const struct policy *p, struct grap
 static void keep(struct gw_board *b, const struct policy *p, struct graph *g)
 {
 	const struct entry *anchor = NULL;
+	const struct node *far;
 	uint32_t i;
 
 	if (!p->head || !p->keeps)
@@ -327,6 +328,10 @@ static void keep(struct gw_board *b, const struct policy *p, struct graph *g)
 	shortest(g, GW_VERSION_NONE, 0, anchor);
 	if (keep_way(g, p->head->newest))
 		return;
+	/* A head is faster than its manifest. To stop fetching meanwhile would waste all that is in flight, at each version. */
+	far = farthest(g, GW_VERSION_NONE);
+	if (far)
+		(void)keep_way(g, far->version);
 	shortest(g, GW_VERSION_NONE, 1, NULL);
 	(void)keep_way(g, p->head->newest);
 }

@@ -338,6 +338,23 @@ static int serving_host(void)
 	return first;
 }
 
+START_TEST(a_custodian_fetches_on_while_a_head_is_ahead_of_its_manifest)
+{
+	int first = serving_host(), newer = add_anchor(first, first + 5, 3);
+	int head = bn_head(&net, RUN, 1000, bn_manifest(&net, RUN, 3, 4, MIB, first + 5, SMALL));
+
+	keep(1, 1);
+	net.records[head].head.anchor_count = 1;
+	net.records[head].head.anchors[0] = (struct gw_head_entry){bn_id(&net, newer), 3, 3};
+	bn_seal(&net, head);
+	bn_receive(&net, 1, 0, head);
+	bn_run(&net, 100 * BN_MS);
+	ck_assert_uint_eq(newest(1), 4);
+	ck_assert(bn_wanted(&net, 1, newer));
+	bn_free(&net);
+}
+END_TEST
+
 START_TEST(a_custodian_fetches_the_newest_anchor_and_keeps_the_old_until_then)
 {
 	int first = serving_host(), newer;
@@ -662,6 +679,7 @@ TCase *board_path_case(void)
 	tcase_add_test(t, a_host_that_proves_nothing_starts_from_an_anchor);
 	tcase_add_test(t, old_versions_are_let_go);
 	tcase_add_test(t, the_way_from_the_newest_anchor_stays);
+	tcase_add_test(t, a_custodian_fetches_on_while_a_head_is_ahead_of_its_manifest);
 	tcase_add_test(t, a_custodian_fetches_the_newest_anchor_and_keeps_the_old_until_then);
 	tcase_add_test(t, who_has_half_of_an_anchor_does_not_begin_another);
 	tcase_add_test(t, an_anchor_stays_while_somebody_fetches_it);
