@@ -315,11 +315,11 @@ static void yield(struct gw_swarm *s, struct peer *p, uint64_t took)
 	p->yield_ns = s->now;
 }
 
-/* What a block took longer than the peer's first answer it has waited at a border, behind those of others. Taken for the length
+/* What a block took longer than the peer's first answer it has waited on the way, behind those of others. Taken for the length
  * of the way, that would widen this window at their expense. */
 static uint64_t round_trip_ns(const struct gw_swarm *s, const struct object *o, const struct flight *f)
 {
-	const struct holder *h = f->peer->far && f->peer->host != GW_HOST_MIRROR ? gw_swarm_holder_get(o, f->peer) : NULL;
+	const struct holder *h = f->peer->host != GW_HOST_MIRROR ? gw_swarm_holder_get(o, f->peer) : NULL;
 	uint64_t took = gw_max_u64(s->now - f->began_ns, 1);
 
 	return h && h->answered ? gw_min_u64(took, h->answer_ns + YIELD_SLACK_NS) : took;
