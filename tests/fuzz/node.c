@@ -24,6 +24,7 @@ static struct sim *begin(void)
 	struct sim *s = sim_new(&c);
 
 	s->quiet = 1; /* a liar may have a host held dead, until that says that it lives */
+	s->hosts[LIAR].liar = SIM_SCRIPTED;
 	sim_boot(s);
 	(void)sim_publish(s, TRAINER, GW_KIND_ANCHOR, 0, 0, 2);
 	return s;

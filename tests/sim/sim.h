@@ -79,6 +79,7 @@ struct sim_object {
 
 struct sim_piece_work {
 	uint32_t piece;
+	gw_host from;
 	uint8_t got[GW_PIECE_MAX / GW_PIECE_MIN];
 	int bad, checking;
 	struct sim_piece_work *next;
@@ -109,6 +110,7 @@ enum sim_lie {
 	SIM_FLOODS,	/* says everything many times */
 	SIM_REPLAYS,	/* says again what it or others were told before */
 	SIM_ACCUSES,	/* says that others are dead */
+	SIM_SCRIPTED,	/* the test speaks in its name */
 	SIM_LIES,
 };
 enum { SIM_OLD = 16 };
@@ -138,6 +140,7 @@ struct sim_host {
 	uint64_t nic_out_ns, nic_in_ns; /* busy until */
 	uint64_t sent_bytes, sent_messages, rx_border;
 	uint64_t highest_head;
+	uint32_t bans;			   /* so many were judged */
 	uint64_t judged;		   /* news of members up to here */
 	struct sim_link *links[SIM_LINKS]; /* those used last, by the other end: a map of millions is slow */
 	uint64_t over_ns;		   /* since when its store holds too much that nothing needs */

@@ -204,7 +204,7 @@ static void a_liar_is_named(uint64_t seed)
 {
 	struct sim *s = world(seed, "a liar", (struct sim_config){.hosts = 24});
 	int liar = 3 + (int)(seed % 21), accusers = 0;
-	uint64_t bad[2] = {0, 0};
+	uint64_t bad[24] = {0};
 
 	s->hosts[liar].liar = 1;
 	for (uint64_t v = 0; v <= 2; v++) {
@@ -214,7 +214,8 @@ static void a_liar_is_named(uint64_t seed)
 			struct gw_swarm_totals t;
 
 			gw_swarm_totals(gw_node_swarm(sim_node(&s->hosts[i])), &t);
-			bad[v > 0] += v == 0 || v == 2 ? t.bad_bytes : 0;
+			SIM_CHECK(s, &s->hosts[i], !bad[i] || t.bad_bytes == bad[i], "took from the liar again");
+			bad[i] = t.bad_bytes;
 		}
 	}
 	for (int i = 0; i < s->config.hosts; i++) {

@@ -114,6 +114,36 @@ static void check_store(struct sim *s, struct sim_host *h)
 		  (unsigned long long)bytes, (unsigned long long)s->config.disk_bytes);
 }
 
+static void check_only_liars_banned(struct sim *s, struct sim_host *h)
+{
+	for (int i = 0; i < s->config.hosts; i++)
+		SIM_CHECK(s, h, s->hosts[i].liar || !gw_swarm_banned(gw_node_swarm(h->machine), sim_handle(s, h, i)),
+			  "bans host %d, which is honest", i);
+}
+
+static int is_request(const struct gw_action *a)
+{
+	return a->kind == GW_ACT_SEND && (a->msg->type == GW_MSG_piece_get || a->msg->type == GW_MSG_piece_advance);
+}
+
+/* An honest host is never banned, and a banned one never asked for a piece. */
+static void check_bans(struct sim *s, struct sim_host *h, uint32_t bans)
+{
+	const int is_new = bans > h->bans;
+
+	h->bans = bans;
+	if (is_new && !h->liar) /* who replays requests gets blocks that it does not expect */
+		check_only_liars_banned(s, h);
+	for (size_t i = bans ? s->actions.n : 0; i-- > 0;) {
+		const struct gw_action *a = &s->actions.v[i];
+
+		if (is_new && a->kind == GW_ACT_LOG)
+			break; /* the rest may have come before the ban */
+		SIM_CHECK(s, h, !is_request(a) || !gw_swarm_banned(gw_node_swarm(h->machine), a->host),
+			  "asks host %d, which it has banned", sim_index(h, s, a->host));
+	}
+}
+
 /* After every step, or one of 64 where hosts are many: heads never go back, queues stay within what the manuals promise, and nothing counts as fetched
  * that is not verified in the store. */
 static void check(struct sim *s, struct sim_host *h)
@@ -127,6 +157,7 @@ static void check(struct sim *s, struct sim_host *h)
 	gw_swarm_totals(gw_node_swarm(h->machine), &t);
 	SIM_CHECK(s, h, t.queued <= GW_SWARM_QUEUE_MAX, "%llu requests queued", (unsigned long long)t.queued);
 	SIM_CHECK(s, h, t.in_flight_bytes <= 64 << 20, "%llu bytes asked for", (unsigned long long)t.in_flight_bytes);
+	check_bans(s, h, t.banned);
 	if (s->config.disk_bytes && h->index)
 		check_store(s, h);
 	SIM_CHECK(s, h, gw_board_policy_count(b) <= 1, "more policies than there are");
