@@ -1,4 +1,4 @@
-/* What must hold after every event, and at the end. */
+/* What must hold after every event, at intervals, and at the end. */
 #include <string.h>
 
 #include "sim.h"
@@ -72,6 +72,13 @@ void sim_check_host(struct sim *s, struct sim_host *h)
 	h->judged = r->news_seq;
 	if (s->config.ops->check)
 		s->config.ops->check(s, h);
+}
+
+void sim_check_world(struct sim *s)
+{
+	s->swept_ns = s->now_ns;
+	if (s->config.ops->sweep)
+		s->config.ops->sweep(s);
 }
 
 int sim_tables_agree(struct sim *s, void *ctx)

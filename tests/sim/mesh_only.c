@@ -39,4 +39,4 @@ static const struct gw_mesh *mesh_of(const void *machine)
 	return machine;
 }
 
-const struct sim_ops sim_mesh_ops = {make, free_mesh, step, mesh_of, NULL, NULL};
+const struct sim_ops sim_mesh_ops = {make, free_mesh, step, mesh_of, NULL, NULL, NULL};

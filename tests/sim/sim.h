@@ -1,6 +1,7 @@
 /*
  * A deterministic world for the state machines: N hosts in R regions in one process, virtual time, one event
- * at a time, every invariant checked after each. A seed fixes everything: the same seed gives the same trace hash.
+ * at a time. The invariants of a host are checked after each of its events, those of all together at intervals and at
+ * the end. A seed fixes everything: the same seed gives the same trace hash.
  *
  * What is modelled: links as io/zmq has them (one a pair, while either end asks; TCP order; dials that fail, take a
  * round trip and a half, and need the other end to know the caller), delay, jitter, loss (as delay spikes, since TCP
@@ -26,6 +27,7 @@
 #define MS UINT64_C(1000000)
 #define SECOND UINT64_C(1000000000)
 #define EPOCH_NS (UINT64_C(1700000000) * SECOND) /* wall time at the start */
+#define SIM_SWEEP_NS (5 * SECOND)
 
 enum { SIM_HOSTS_MAX = 12000, SIM_MANY = 300, SIM_REGIONS_MAX = 32, SIM_SLOTS = 4, SIM_LINKS = 64, SIM_FRAMING = 42 /* CURVE and ZMTP, a message */ };
 
@@ -43,6 +45,8 @@ struct sim_ops {
 	void (*check)(struct sim *s, struct sim_host *h);
 	/* 1 where it carried the action out in place of the world; may be NULL. */
 	int (*act)(struct sim *s, struct sim_host *h, const struct gw_action *a);
+	/* Judges all hosts together, every SIM_SWEEP_NS and at the end; may be NULL. */
+	void (*sweep)(struct sim *s);
 };
 extern const struct sim_ops sim_mesh_ops, sim_node_ops;
 
@@ -75,6 +79,7 @@ struct sim_object {
 	size_t raw_n;
 	uint64_t border_rx[SIM_REGIONS_MAX], border_tx[SIM_REGIONS_MAX]; /* piece payload that entered and left the region */
 	uint64_t published_ns, last_served_ns;
+	int copies; /* whole ones, at the last sweep */
 };
 
 struct sim_piece_work {
@@ -180,6 +185,7 @@ struct sim {
 	int64_t head_version; /* newest published; -1 none */
 	uint64_t head_sequence;
 	uint64_t trace, events;
+	uint64_t swept_ns;
 	int deaths; /* verdicts of death on hosts that lived and were not meant to die */
 	int quiet;
 	const char *story;
@@ -292,6 +298,7 @@ void sim_store_whole(struct sim_host *h, struct sim_object *o);
 /* --- check.c --- */
 void sim_check_action(struct sim *s, struct sim_host *h, const struct gw_action *a);
 void sim_check_host(struct sim *s, struct sim_host *h);
+void sim_check_world(struct sim *s);
 /* All running hosts hold all running hosts for alive, and nobody else; returns 0 if so. */
 int sim_tables_agree(struct sim *s, void *ctx);
 

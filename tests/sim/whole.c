@@ -144,22 +144,23 @@ static void check_bans(struct sim *s, struct sim_host *h, uint32_t bans)
 	}
 }
 
-/* After every step, or one of 64 where hosts are many: heads never go back, queues stay within what the manuals promise, and nothing counts as fetched
- * that is not verified in the store. */
-static void check(struct sim *s, struct sim_host *h)
+/* Queues stay within what the manual promises. */
+static void check_swarm(struct sim *s, struct sim_host *h)
 {
-	const struct gw_board *b = gw_node_board(h->machine);
 	struct gw_swarm_totals t;
-	struct gw_board_policy p;
 
-	if (s->config.hosts >= SIM_MANY && s->events % 64)
-		return;
 	gw_swarm_totals(gw_node_swarm(h->machine), &t);
 	SIM_CHECK(s, h, t.queued <= GW_SWARM_QUEUE_MAX, "%llu requests queued", (unsigned long long)t.queued);
 	SIM_CHECK(s, h, t.in_flight_bytes <= 64 << 20, "%llu bytes asked for", (unsigned long long)t.in_flight_bytes);
 	check_bans(s, h, t.banned);
-	if (s->config.disk_bytes && h->index)
-		check_store(s, h);
+}
+
+/* Heads never go back, and nothing counts as fetched that is not verified in the store. */
+static void check_board(struct sim *s, struct sim_host *h)
+{
+	const struct gw_board *b = gw_node_board(h->machine);
+	struct gw_board_policy p;
+
 	SIM_CHECK(s, h, gw_board_policy_count(b) <= 1, "more policies than there are");
 	if (!gw_board_policy_count(b))
 		return;
@@ -172,6 +173,64 @@ static void check(struct sim *s, struct sim_host *h)
 			  (unsigned long long)h->highest_head, (unsigned long long)p.head->sequence);
 		h->highest_head = p.head->sequence;
 	}
+}
+
+static void check(struct sim *s, struct sim_host *h)
+{
+	check_swarm(s, h);
+	check_board(s, h);
+	if (s->config.disk_bytes && h->index)
+		check_store(s, h);
+}
+
+/* --- all hosts together --- */
+
+/* Nobody is ahead of the trainer, or of its own disk. */
+static void sweep_host(struct sim *s, struct sim_host *h)
+{
+	SIM_CHECK(s, h, h->served <= s->head_version && h->highest_head <= s->head_sequence,
+		  "has a version or a head that was never published");
+	for (const struct sim_stored *st = h->store; st; st = st->next) {
+		struct gw_swarm_object o;
+
+		st->object->copies += sim_whole(st);
+		if (!h->running || gw_swarm_object(gw_node_swarm(h->machine), &st->object->manifest.id, &o))
+			continue;
+		SIM_CHECK(s, h, o.have <= st->have_count && (!o.whole || sim_whole(st)),
+			  "counts %u pieces of version %llu as verified, and %u are", o.have,
+			  (unsigned long long)st->object->manifest.to, st->have_count);
+	}
+}
+
+/* From an anchor, by objects that are whole on some disk. */
+static int newest_is_reachable(const struct sim *s)
+{
+	uint8_t *reached = sim_alloc((size_t)s->head_version + 1);
+	int grew = 1, found;
+
+	while (grew) {
+		grew = 0;
+		for (size_t i = 0; i < s->object_count; i++) {
+			const struct gw_manifest *m = &s->objects[i]->manifest;
+
+			if (s->objects[i]->copies && (int64_t)m->to <= s->head_version && !reached[m->to] &&
+			    (m->kind == GW_KIND_ANCHOR || reached[m->from]))
+				grew = reached[m->to] = 1;
+		}
+	}
+	found = reached[s->head_version];
+	free(reached);
+	return found;
+}
+
+static void sweep(struct sim *s)
+{
+	for (size_t i = 0; i < s->object_count; i++)
+		s->objects[i]->copies = 0;
+	for (int i = 0; i < s->config.hosts; i++)
+		sweep_host(s, &s->hosts[i]);
+	SIM_CHECK(s, NULL, s->head_version < 0 || newest_is_reachable(s), "the last way to version %lld is gone",
+		  (long long)s->head_version);
 }
 
 /* --- an engine whose version is too old for any step --- */
@@ -222,7 +281,7 @@ static int act(struct sim *s, struct sim_host *h, const struct gw_action *a)
 	return 1;
 }
 
-const struct sim_ops sim_node_ops = {make, free_node, step, mesh_of, check, act};
+const struct sim_ops sim_node_ops = {make, free_node, step, mesh_of, check, act, sweep};
 
 /* --- the trainer --- */
 

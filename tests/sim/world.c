@@ -166,6 +166,7 @@ static void signed_free(void *p)
 
 void sim_free(struct sim *s)
 {
+	sim_check_world(s);
 	while (gw_heap_top(&s->heap))
 		later_free(gw_heap_pop(&s->heap).ptr);
 	gw_heap_free(&s->heap);
@@ -640,6 +641,8 @@ static void advance(struct sim *s)
 		return;
 	}
 	happen(s, l);
+	if (s->now_ns >= s->swept_ns + SIM_SWEEP_NS)
+		sim_check_world(s);
 }
 
 void sim_run(struct sim *s, uint64_t for_ns)
