@@ -254,6 +254,8 @@ void sim_net_frame(struct sim *s, struct sim_frame *f)
 	if (ev.host == GW_HOST_NONE || f->epoch != l->epoch || f->life != h->life)
 		goto out;
 	if (f->bytes) {
+		if (s->hosts[f->from].region != h->region)
+			s->control_rx[h->region] += f->size;
 		err = gw_msg_decode(f->bytes, f->n, &s->arrived, &msg);
 		if (err && !gw_msg_is_fault(err) && s->config.newer)
 			goto out;

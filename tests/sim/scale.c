@@ -111,6 +111,19 @@ static void print_borders(const struct sim *s, const struct sim_object *o, const
 	       (double)most / payload);
 }
 
+/* What entered a region beside the patch while that spread, gossip included. It took no bandwidth: see sim.h. */
+static void print_control(const struct sim *s, const char *object, double bytes)
+{
+	uint64_t most = 0, sum = 0;
+
+	for (int r = 0; r < s->config.regions; r++) {
+		most = gw_max_u64(most, s->control_rx[r]);
+		sum += s->control_rx[r];
+	}
+	printf("RESULT sim.%s.control %.4f of_patch worst=%.4f\n", object, (double)sum / bytes / s->config.regions,
+	       (double)most / bytes);
+}
+
 struct spread {
 	const struct sim_object *object;
 	size_t n;
@@ -138,6 +151,7 @@ static void spread(struct sim *s, const char *name, uint64_t version, uint32_t p
 
 	if (!took)
 		abort();
+	memset(s->control_rx, 0, sizeof s->control_rx);
 	if (sim_run_until(s, (uint64_t)(20 * fluid * 1e9) + 60 * SECOND, is_everywhere, &w))
 		sim_fail(s, &s->hosts[w.n], "does not have all of %s", name);
 	for (size_t i = 0; i < n; i++)
@@ -147,6 +161,7 @@ static void spread(struct sim *s, const char *name, uint64_t version, uint32_t p
 	print_time(s, name, "p99", took[n * 99 / 100], fluid);
 	print_time(s, name, "last", took[n - 1], fluid);
 	print_borders(s, o, name);
+	print_control(s, name, bytes);
 	fflush(stdout);
 	print_work(s, name);
 	free(took);

@@ -11,6 +11,9 @@
  * control messages go through the real codec. Blocks carry a tag, good or bad, in place of content; signatures are
  * looked up in a registry of what was signed.
  *
+ * Not modelled: control messages take no bandwidth and wait behind nothing. Times are too good where they would be a
+ * large part of what a border carries; control_rx counts them.
+ *
  * world.c runs it, net.c carries frames, ids.c signs, store.c keeps pieces and plays the engine, check.c judges.
  * A broken invariant prints seed, time, host and reason, and ends the process.
  */
@@ -177,6 +180,7 @@ struct sim {
 	uint64_t delay_ns[SIM_REGIONS_MAX][SIM_REGIONS_MAX]; /* one way */
 	uint32_t cost[SIM_REGIONS_MAX][SIM_REGIONS_MAX];     /* as the hosts' configuration has it */
 	uint64_t border_out_ns[SIM_REGIONS_MAX], border_in_ns[SIM_REGIONS_MAX];
+	uint64_t control_rx[SIM_REGIONS_MAX]; /* bytes of all messages but blocks that entered the region, framed */
 	int partitioned;
 	int *group;
 	struct gw_map signed_records; /* signed bytes → struct sim_signed */
