@@ -1,5 +1,6 @@
 /* Stories of what has gone wrong for others in the field, told to whole hosts. README has the list. */
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "base/num.h"
 #include "stories.h"
@@ -137,15 +138,29 @@ static void overloaded_hosts_accuse_nobody(uint64_t seed)
 	sim_free(s);
 }
 
+/* HOSTS=n for a larger one. */
+static struct sim_config fleet(void)
+{
+	const char *hosts = getenv("HOSTS");
+	int n = hosts && *hosts ? atoi(hosts) : 45;
+
+	return (struct sim_config){.hosts = n, .regions = n >= 1000 ? 10 : 3};
+}
+
 /* An autoscaler replaces half of the fleet within ten minutes, while versions go on. */
 static void half_of_the_fleet_is_replaced(uint64_t seed)
 {
-	struct sim *s = world(seed, "half replaced", (struct sim_config){.hosts = 45, .regions = 3, .late = 15});
+	struct sim_config c = fleet();
+	const int half = c.hosts / 3; /* of those that run at a time */
+	const uint64_t pause_ns = 300 * SECOND / (uint64_t)half;
 	uint64_t version = 0;
+	struct sim *s;
 
+	c.late = half;
+	s = world(seed, "half replaced", c);
 	publish(s, 0, PIECES);
 	served_within(s, 20 * SECOND);
-	for (int i = 0; i < 15; i++) {
+	for (int i = 0; i < half; i++) {
 		int old = 1 + i;
 
 		s->hosts[old].expected_dead = 1;
@@ -153,11 +168,11 @@ static void half_of_the_fleet_is_replaced(uint64_t seed)
 			sim_leave(s, old);
 		else
 			sim_crash(s, old, i % 2);
-		sim_run(s, 20 * SECOND);
-		sim_join(s, 30 + i, 16 + (int)(seed % 14));
-		if (i % 3 == 2)
+		sim_run(s, pause_ns);
+		sim_join(s, c.hosts - half + i, half + 1 + (int)(seed % 14));
+		if ((i + 1) % (half / 5) == 0)
 			publish(s, ++version, PIECES / 2);
-		sim_run(s, 20 * SECOND);
+		sim_run(s, pause_ns);
 	}
 	served_within(s, 30 * SECOND);
 	if (sim_run_until(s, 30 * SECOND, sim_tables_agree, NULL))
@@ -168,9 +183,12 @@ static void half_of_the_fleet_is_replaced(uint64_t seed)
 /* The power comes back everywhere at once, in the middle of a transfer. */
 static void the_whole_fleet_restarts(uint64_t seed)
 {
-	struct sim *s = world(seed, "all restart", (struct sim_config){.hosts = 45, .border_bytes_per_s = 8u << 20});
+	struct sim_config c = fleet();
 	struct sim_object *o;
+	struct sim *s;
 
+	c.border_bytes_per_s = 8u << 20;
+	s = world(seed, "all restart", c);
 	publish(s, 0, PIECES);
 	served_within(s, 30 * SECOND);
 	o = publish(s, 1, PIECES);
@@ -182,7 +200,7 @@ static void the_whole_fleet_restarts(uint64_t seed)
 	for (int i = 0; i < s->config.hosts; i++) {
 		sim_restart(s, i);
 		s->hosts[i].served = 0; /* the engine begins with what lies on disk */
-		sim_run(s, gw_rng_below(&s->rng, 50) * MS);
+		sim_run(s, gw_rng_below(&s->rng, 50) * MS * 45 / (uint64_t)c.hosts); /* all in about a second */
 	}
 	s->hosts[TRAINER].served = 1;
 	served_within(s, 60 * SECOND);
