@@ -5,7 +5,7 @@
  *
  * What is modelled: links as io/zmq has them (one a pair, while either end asks; TCP order; dials that fail, take a
  * round trip and a half, and need the other end to know the caller), delay, jitter, loss (as delay spikes, since TCP
- * resends), messages dropped at a full queue, rates per host and per region border, partitions, hosts that crash (by
+ * resends), messages dropped at a full queue, rates per host, disk and region border, partitions, hosts that crash (by
  * themselves or with their machine), restart with what was durable (which of the members too), or do not get the
  * processor for a while. All
  * control messages go through the real codec. Blocks carry a tag, good or bad, in place of content; signatures are
@@ -32,7 +32,8 @@
 #define EPOCH_NS (UINT64_C(1700000000) * SECOND) /* wall time at the start */
 #define SIM_SWEEP_NS (5 * SECOND)
 
-enum { SIM_HOSTS_MAX = 12000, SIM_MANY = 300, SIM_REGIONS_MAX = 32, SIM_SLOTS = 4, SIM_LINKS = 64, SIM_FRAMING = 42 /* CURVE and ZMTP, a message */ };
+enum { SIM_HOSTS_MAX = 12000, SIM_REGIONS_MAX = 32, SIM_SLOTS = 4, SIM_LINKS = 64 };
+enum { SIM_FRAMING = 42 }; /* CURVE and ZMTP, a message */
 
 struct sim;
 struct sim_host;
@@ -71,6 +72,7 @@ struct sim_config {
 	uint32_t piece_bytes; /* 0: the smallest there are */
 	uint64_t renew_ns;			 /* between two heads; 0: 20 s */
 	uint64_t disk_bytes;			 /* limits.disk of all but the first */
+	uint64_t budget_bytes;			 /* of the swarm; 0: 64 MiB */
 	int settled; /* all have heard of each other's start; and who starts again finds all in, not whom it knew */
 	const struct sim_ops *ops;
 };
@@ -132,6 +134,7 @@ struct sim_host {
 	int named; /* others have told it in their logs, as one that does wrong */
 	struct sim_frame *old; /* what it repeats: SIM_OLD */
 	uint64_t nic_bytes_per_s; /* 0: as all others */
+	uint64_t disk_bytes_per_s; /* of writing, piece after piece; 0: no limit. Reading takes no time. */
 	uint64_t frozen_until_ns;
 	void *machine;
 	struct gw_member_record *record;
@@ -145,7 +148,9 @@ struct sim_host {
 	struct gw_mesh_kinds known_of;
 	uint64_t known_table, known_ns;	 /* the roster's digest then, and when */
 	/* measured */
-	uint64_t nic_out_ns, nic_in_ns; /* busy until */
+	uint64_t nic_out_ns, nic_in_ns, disk_ns; /* busy until */
+	uint64_t unverified_bytes;		 /* of pieces that wait for their verdict */
+	uint64_t most_taken_bytes;		 /* the peak of these and those asked for */
 	uint64_t sent_bytes, sent_messages, rx_border;
 	uint64_t highest_head;
 	uint32_t bans;			   /* so many were judged */

@@ -189,6 +189,38 @@ static void an_owner_fails_in_the_middle(uint64_t seed)
 	sim_free(s);
 }
 
+static int fast_hosts_serve(struct sim *s, void *ctx)
+{
+	(void)ctx;
+	for (int i = 0; i < s->config.hosts; i++)
+		if (!s->hosts[i].disk_bytes_per_s && s->hosts[i].served != s->head_version)
+			return 0;
+	return 1;
+}
+
+/* The busiest owner of each region needs 32 s to write the version: it asks no faster, and the others do not wait. */
+static void owners_have_slow_disks(uint64_t seed)
+{
+	struct sim_config c = {.hosts = 24, .budget_bytes = 4 << 20, .piece_bytes = seed % 2 ? GW_PIECE_MIN : 1 << 20};
+	struct sim *s = world(seed, "slow disks", c);
+	struct sim_object *o = publish(s, 0, (32 << 20) / c.piece_bytes);
+	/* Pieces of several blocks that were begun come on top. */
+	const uint64_t most = c.piece_bytes > GW_BLOCK_MAX ? 2 * c.budget_bytes : c.budget_bytes;
+
+	for (int r = 1; r < s->config.regions; r++)
+		s->hosts[busiest_owner(s, r, o)].disk_bytes_per_s = 1 << 20;
+	SIM_CHECK(s, NULL, !sim_run_until(s, 8 * SECOND, fast_hosts_serve, NULL), "all wait for the slow disks");
+	served_within(s, 34 * SECOND);
+	for (const struct sim_host *h = s->hosts; h < s->hosts + c.hosts; h++) {
+		double share = (double)h->most_taken_bytes / (double)c.budget_bytes;
+
+		SIM_CHECK(s, h, h->most_taken_bytes <= most, "took %.2f times its budget", share);
+		SIM_CHECK(s, h, !h->disk_bytes_per_s || share > 0.9, "its disk is too fast to fill the budget");
+	}
+	crossed_at_most(s, o, 125); /* what waits for a slow disk is fetched once more */
+	sim_free(s);
+}
+
 static void a_lossy_network_is_no_obstacle(uint64_t seed)
 {
 	struct sim *s = world(seed, "lossy network", (struct sim_config){.hosts = 21, .loss = 0.03, .drop = 0.002});
@@ -544,6 +576,7 @@ int main(void)
 		{"starved for 8 s", a_starved_host_stays},
 		{"silent for 20 s", a_silent_host_goes_and_comes_back},
 		{"an owner fails", an_owner_fails_in_the_middle},
+		{"slow disks", owners_have_slow_disks},
 		{"lossy network", a_lossy_network_is_no_obstacle},
 		{"a liar", a_liar_is_named},
 		{"trainer crash", the_trainer_crashes},

@@ -88,6 +88,7 @@ static void stored_free(struct sim_stored *st)
 
 void sim_store_crash(struct sim_host *h)
 {
+	h->disk_ns = h->unverified_bytes = 0;
 	memset(&h->staging, 0, sizeof h->staging);
 	for (struct sim_stored *st = h->store; st; st = st->next) {
 		st->open = 0;
@@ -177,6 +178,15 @@ static void block_store(struct sim *s, struct sim_host *h, const struct gw_actio
 	w->bad |= a->data.p[0]; /* the tag, see net.c */
 }
 
+/* Until so many bytes are written, after all that came before. */
+static uint64_t write_ns(const struct sim *s, struct sim_host *h, uint64_t bytes)
+{
+	if (!h->disk_bytes_per_s)
+		return 0;
+	h->disk_ns = gw_max_u64(h->disk_ns, s->now_ns) + bytes * SECOND / h->disk_bytes_per_s;
+	return h->disk_ns - s->now_ns;
+}
+
 static void piece_check(struct sim *s, struct sim_host *h, const struct gw_action *a)
 {
 	struct sim_stored *st = sim_stored(h, &a->object);
@@ -192,13 +202,15 @@ static void piece_check(struct sim *s, struct sim_host *h, const struct gw_actio
 		  "checks piece %u before all its blocks are stored", a->piece);
 	if (w && w->bad)
 		ev.kind = GW_EV_PIECE_BAD;
-	sim_feed_later(s, h->index, MS / 2 + size, &ev); /* a nanosecond a byte: 1 GB/s */
+	h->unverified_bytes += size;
+	sim_feed_later(s, h->index, MS / 2 + size + write_ns(s, h, size), &ev); /* hashed at a nanosecond a byte */
 }
 
 static void verified(struct sim *s, struct sim_host *h, const struct gw_event *ev)
 {
 	struct sim_stored *st = sim_stored(h, &ev->object);
 
+	h->unverified_bytes -= piece_size(st ? st->object : sim_object(s, &ev->object), ev->piece);
 	if (!st)
 		return;
 	if (ev->kind == GW_EV_PIECE_OK && !has(st, ev->piece)) {

@@ -61,6 +61,17 @@ void crossed_once(const struct sim *s, const struct sim_object *o)
 	}
 }
 
+void crossed_at_most(const struct sim *s, const struct sim_object *o, uint64_t percent)
+{
+	const uint64_t most = payload(o) * percent / 100 + GW_BLOCK_MAX, given = o->border_tx[s->hosts[TRAINER].region];
+
+	SIM_CHECK(s, NULL, given <= most, "the publisher's region gave %.2f times the payload",
+		  (double)given / (double)payload(o));
+	for (int r = 0; r < s->config.regions; r++)
+		SIM_CHECK(s, NULL, o->border_rx[r] <= most, "region %d took in %.2f times the payload", r,
+			  (double)o->border_rx[r] / (double)payload(o));
+}
+
 struct sim_object *publish(struct sim *s, uint64_t to, uint32_t pieces)
 {
 	return sim_publish(s, TRAINER, to ? GW_KIND_TRANSITION : GW_KIND_ANCHOR, to ? to - 1 : 0, to, pieces);

@@ -15,5 +15,7 @@ struct sim_object *publish(struct sim *s, uint64_t to, uint32_t pieces);
 uint64_t payload(const struct sim_object *o);
 /* Where nothing fails, each region takes in a version once. */
 void crossed_once(const struct sim *s, const struct sim_object *o);
+/* No more than so much of a version, and a block, has left the trainer's region or entered any. */
+void crossed_at_most(const struct sim *s, const struct sim_object *o, uint64_t percent);
 
 #endif

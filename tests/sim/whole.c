@@ -51,6 +51,7 @@ static int make(struct sim *s, struct sim_host *h, void **out)
 	c.board.persisted = slot(h, "board");
 	c.island = (struct gw_flip_config){.stored = slot(h, "island"), .first = EPOCH_NS + s->now_ns};
 	c.swarm.eager_max_bytes = s->config.eager_max_bytes;
+	c.swarm.budget_bytes = s->config.budget_bytes;
 	c.board.follows = sim_follows(s, h->index) ? NULL : "another";
 	c.publishes = h->index ? NULL : "policy"; /* the first one is the trainer */
 	c.limits.disk_bytes = h->index ? s->config.disk_bytes : 0;
@@ -121,9 +122,14 @@ static void check_only_liars_banned(struct sim *s, struct sim_host *h)
 			  "bans host %d, which is honest", i);
 }
 
+static int sends(const struct gw_action *a, enum gw_msg_type type)
+{
+	return a->kind == GW_ACT_SEND && a->msg->type == type;
+}
+
 static int is_request(const struct gw_action *a)
 {
-	return a->kind == GW_ACT_SEND && (a->msg->type == GW_MSG_piece_get || a->msg->type == GW_MSG_piece_advance);
+	return sends(a, GW_MSG_piece_get) || sends(a, GW_MSG_piece_advance);
 }
 
 /* An honest host is never banned, and a banned one never asked for a piece. */
@@ -144,6 +150,20 @@ static void check_bans(struct sim *s, struct sim_host *h, uint32_t bans)
 	}
 }
 
+/* No request takes what is asked for or waits for the disk beyond the budget. The last block of a piece may, since
+ * those before it count again from then on. */
+static void check_budget(struct sim *s, struct sim_host *h, uint64_t asked_bytes)
+{
+	const uint64_t budget = s->config.budget_bytes ? s->config.budget_bytes : 64 << 20;
+	const uint64_t taken = asked_bytes + h->unverified_bytes;
+
+	h->most_taken_bytes = gw_max_u64(h->most_taken_bytes, taken);
+	for (size_t i = 0; taken > budget && i < s->actions.n; i++)
+		SIM_CHECK(s, h, !sends(&s->actions.v[i], GW_MSG_piece_get),
+			  "asks beyond its budget: %llu bytes asked for, %llu unverified",
+			  (unsigned long long)asked_bytes, (unsigned long long)h->unverified_bytes);
+}
+
 /* Queues stay within what the manual promises. */
 static void check_swarm(struct sim *s, struct sim_host *h)
 {
@@ -151,7 +171,7 @@ static void check_swarm(struct sim *s, struct sim_host *h)
 
 	gw_swarm_totals(gw_node_swarm(h->machine), &t);
 	SIM_CHECK(s, h, t.queued <= GW_SWARM_QUEUE_MAX, "%llu requests queued", (unsigned long long)t.queued);
-	SIM_CHECK(s, h, t.in_flight_bytes <= 64 << 20, "%llu bytes asked for", (unsigned long long)t.in_flight_bytes);
+	check_budget(s, h, t.in_flight_bytes);
 	check_bans(s, h, t.banned);
 }
 
