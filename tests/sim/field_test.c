@@ -279,6 +279,26 @@ static void large_pieces_cross_a_slow_border_once(uint64_t seed)
 	sim_free(s);
 }
 
+/* Of eight regions in a chain one dies when it has passed on a third, and stays gone. Those behind it do not all turn
+ * to the publisher. */
+static void a_relaying_region_is_lost(uint64_t seed)
+{
+	struct sim_config c = {.hosts = 32, .regions = 8, .border_bytes_per_s = 5u << 20}; /* 4 s for the version */
+	struct sim *s = world(seed, "region lost", c);
+	struct sim_object *o = publish(s, 0, 2 * PIECES);
+	const int lost = 1 + (int)((seed - 1) / 2 % 6), silent = (int)(seed % 2);
+
+	while (o->border_tx[lost] < payload(o) / 3) {
+		SIM_CHECK(s, NULL, s->now_ns < o->published_ns + 4 * SECOND, "region %d does not relay", lost);
+		sim_run(s, 10 * MS);
+	}
+	for (int i = lost; i < c.hosts; i += c.regions)
+		sim_crash(s, i, silent);
+	served_within(s, o->published_ns + (silent ? 12 : 8) * SECOND - s->now_ns);
+	crossed_at_most(s, o, 125);
+	sim_free(s);
+}
+
 static int those_awake_serve(struct sim *s, void *ctx)
 {
 	(void)ctx;
@@ -360,6 +380,7 @@ int main(void)
 		{"liars", liars_in_every_region},
 		{"two releases", two_releases_in_one_mesh},
 		{"large pieces", large_pieces_cross_a_slow_border_once},
+		{"region lost", a_relaying_region_is_lost},
 		{"some stop", who_stops_holds_nobody_up},
 		{"behind NAT", a_region_behind_nat_is_on_its_own},
 		{"few follow", policies_that_few_follow_are_quick},
