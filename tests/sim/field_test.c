@@ -246,15 +246,6 @@ static void two_releases_in_one_mesh(uint64_t seed)
 	sim_free(s);
 }
 
-/* The publisher's region is only the first source: it gives one copy to all others together. */
-static void given_once(const struct sim *s, const struct sim_object *o)
-{
-	uint64_t given = o->border_tx[s->hosts[TRAINER].region];
-
-	SIM_CHECK(s, NULL, given <= payload(o) * 105 / 100 + GW_BLOCK_MAX,
-		  "the publisher's region gave %.2f times the payload", (double)given / (double)payload(o));
-}
-
 /* The first pieces of all stripes share a border and take seconds, of 4 MiB half a minute: nobody gives up who is at
  * it. */
 static void large_pieces_cross_a_slow_border_once(uint64_t seed)
@@ -268,7 +259,7 @@ static void large_pieces_cross_a_slow_border_once(uint64_t seed)
 
 	served_within(s, bound * 5 / 4 + 2 * SECOND);
 	crossed_once(s, o);
-	given_once(s, o);
+	crossed_at_most(s, o, 105);
 	for (int i = 0; i < c.hosts; i++) {
 		struct gw_swarm_totals t;
 
@@ -336,7 +327,7 @@ static void who_stops_holds_nobody_up(uint64_t seed)
 		sim_run(s, 10 * SECOND);
 		served_within(s, 20 * SECOND);
 		crossed_once(s, o);
-		given_once(s, o);
+		crossed_at_most(s, o, 105);
 	}
 	sim_free(s);
 }

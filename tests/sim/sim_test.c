@@ -183,9 +183,7 @@ static void an_owner_fails_in_the_middle(uint64_t seed)
 		  gw_node_border(sim_node(&s->hosts[owner])).rx_bytes;
 	SIM_CHECK(s, &s->hosts[owner], fetched <= (PIECES - before) * (uint64_t)GW_PIECE_MIN * 102 / 100,
 		  "had %u pieces and fetched %llu bytes after its restart", before, (unsigned long long)fetched);
-	for (int r = 1; r < s->config.regions; r++)
-		SIM_CHECK(s, NULL, o->border_rx[r] <= payload(o) * 13 / 10 + GW_BLOCK_MAX,
-			  "region %d took in %.2f times the payload", r, (double)o->border_rx[r] / (double)payload(o));
+	crossed_at_most(s, o, 105);
 	sim_free(s);
 }
 
