@@ -1,4 +1,5 @@
 /* Objects: blocks gathered into pieces, pieces checked and served, and what a disk that refuses leads to. */
+#include <semaphore.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -13,7 +14,7 @@
 #include "unit.h"
 #include "wire/codec.h"
 
-enum { PIECE = 64 * 1024, PIECES = 4, OBJECT = 3 * PIECE + 1000, BLOCK = 16 * 1024 };
+enum { PIECE = 64 * 1024, PIECES = 4, OBJECT = 3 * PIECE + 1000, BLOCK = 16 * 1024, WORKERS = 2 };
 
 static struct daemon_world w;
 static struct gw_objects *objects;
@@ -109,7 +110,7 @@ static void setup(void)
 {
 	sync_err = write_err = 0;
 	memset(&sent, 0, sizeof sent);
-	world_init(&w, NULL, 2);
+	world_init(&w, NULL, WORKERS);
 	shaky_ops = *w.fs->ops;
 	shaky_ops.sync = shaky_sync;
 	shaky_ops.pwrite = shaky_pwrite;
@@ -197,6 +198,49 @@ START_TEST(pieces_arrive_and_stay)
 	ck_assert_uint_eq(opened()->have, PIECES);
 	restart();
 	ck_assert_uint_eq(opened()->have, PIECES);
+}
+END_TEST
+
+static sem_t let_go;
+
+static int hold(struct gw_job *job, unsigned worker)
+{
+	(void)job;
+	(void)worker;
+	while (sem_wait(&let_go))
+		;
+	return 0;
+}
+
+static void held(struct gw_job *job, int err)
+{
+	(void)job;
+	ck_assert_int_eq(err, 0);
+}
+
+/* A wrong piece too: its verdict needs no disk. */
+START_TEST(the_loop_does_not_hash)
+{
+	struct gw_job jobs[WORKERS];
+
+	opened();
+	ck_assert_int_eq(sem_init(&let_go, 0, 0), 0);
+	for (int i = 0; i < WORKERS; i++) {
+		jobs[i] = (struct gw_job){.work = hold, .done = held};
+		ck_assert_int_eq(gw_workers_submit(w.workers, &jobs[i]), 0);
+	}
+	object[0] ^= 1;
+	whole_piece(2, 0);
+	whole_piece(3, 1);
+	for (int i = 0; i < 10; i++)
+		ck_assert_int_eq(gw_loop_turn(w.loop, 5), 0);
+	ck_assert_uint_eq(w.seen_n, 1);
+	for (int i = 0; i < WORKERS; i++)
+		ck_assert_int_eq(sem_post(&let_go), 0);
+	world_rest(&w);
+	ck_assert_uint_eq(world_count(&w, GW_EV_PIECE_BAD), 1);
+	ck_assert_uint_eq(world_count(&w, GW_EV_PIECE_OK), 1);
+	sem_destroy(&let_go);
 }
 END_TEST
 
@@ -542,6 +586,7 @@ TCase *daemon_objects_tests(void)
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_set_timeout(t, 60);
 	tcase_add_test(t, pieces_arrive_and_stay);
+	tcase_add_test(t, the_loop_does_not_hash);
 	tcase_add_test(t, a_wrong_piece_names_its_sender);
 	tcase_add_test(t, only_what_the_root_allows_is_opened);
 	tcase_add_test(t, blocks_are_served);
