@@ -220,6 +220,37 @@ START_TEST(an_older_head_is_refused_again_and_again)
 }
 END_TEST
 
+/* Whether host 1 had to verify it. */
+static int is_looked_at(int head)
+{
+	uint64_t before = net.hosts[1].verified_heads;
+
+	bn_receive(&net, 1, 2, head);
+	bn_run(&net, 20 * BN_MS);
+	return net.hosts[1].verified_heads > before;
+}
+
+START_TEST(only_the_last_refusals_are_remembered)
+{
+	enum { FORGOTTEN = 100, HEADS = GW_BOARD_REFUSED_MAX + FORGOTTEN };
+	int anchor, heads[HEADS], i;
+
+	mesh(3);
+	anchor = chain(2);
+	bn_run(&net, BN_S);
+	for (i = 0; i < HEADS; i++) {
+		heads[i] = bn_head(&net, RUN, 1, anchor + 1);
+		ck_assert(is_looked_at(heads[i]));
+	}
+	for (i = FORGOTTEN; i < HEADS; i++)
+		ck_assert(!is_looked_at(heads[i]));
+	for (i = FORGOTTEN - 1; i >= 0; i--)
+		ck_assert(is_looked_at(heads[i]));
+	ck_assert_uint_eq(newest(1), 2);
+	bn_free(&net);
+}
+END_TEST
+
 START_TEST(counters_survive_a_restart)
 {
 	int anchor, old;
@@ -578,6 +609,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_small_manifest_stays_with_its_head);
 	tcase_add_test(t, neighbours_bring_what_crossed_the_border);
 	tcase_add_test(t, an_older_head_is_refused_again_and_again);
+	tcase_add_test(t, only_the_last_refusals_are_remembered);
 	tcase_add_test(t, counters_survive_a_restart);
 	tcase_add_test(t, a_damaged_slot_is_an_error);
 	tcase_add_test(t, the_worked_slot);
