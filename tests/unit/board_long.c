@@ -237,6 +237,107 @@ START_TEST(questions_that_nobody_can_answer_are_given_up)
 }
 END_TEST
 
+/* --- a start with more in the store than a head leads to --- */
+
+enum { RETAIN = 4, STORED = 20, OWN = 5 };
+
+static void start_alone(void)
+{
+	bn_init(&net);
+	net.cfg.retain = RETAIN;
+	bn_add(&net);
+}
+
+/* Of which the board is told nothing. Returns the record of version 0; that of v is v later. */
+static int store_run(uint8_t run)
+{
+	int first = bn_manifest(&net, run, 0, 0, 100 * MIB, -1, SMALL);
+
+	for (int v = 1; v <= STORED; v++)
+		bn_manifest(&net, run, (uint64_t)v - 1, (uint64_t)v, MIB, first + v - 1, SMALL);
+	return first;
+}
+
+static int is_missing(int record)
+{
+	const struct gw_digest id = bn_id(&net, record), *it;
+
+	for (size_t i = 0; (it = gw_board_missing(net.hosts[0].board, i)); i++)
+		if (gw_digest_equal(it, &id))
+			return !knows(0, record);
+	return 0;
+}
+
+/* As the daemon does at its start. */
+static void feed_missing(void)
+{
+	for (int i = net.record_count - 1; i >= 0; i--)
+		if (is_missing(i))
+			bn_publish(&net, 0, i);
+}
+
+START_TEST(a_start_is_led_back_to_its_own_version_of_each_policy)
+{
+	static const uint8_t runs[] = {RUN, RUN + 0x10};
+	int first[2];
+
+	start_alone();
+	for (int i = 0; i < 2; i++) {
+		first[i] = store_run(runs[i]);
+		bn_publish(&net, 0, bn_head(&net, runs[i], 1, first[i] + STORED));
+		bn_served(&net, 0, runs[i], OWN + (uint64_t)i);
+	}
+	feed_missing();
+	for (int i = 0; i < 2; i++)
+		for (int v = 0; v <= STORED; v++)
+			ck_assert_int_eq(knows(0, first[i] + v), v >= OWN + i);
+	bn_free(&net);
+}
+END_TEST
+
+static const struct {
+	const char *name;
+	uint8_t run;
+	uint16_t kind;
+	uint64_t to;
+	int chain_known, dropped;
+} pushed_off[] = {
+	{"left behind", RUN, GW_KIND_TRANSITION, 2, 1, 1},
+	{"a missing manifest may lead to it", RUN, GW_KIND_TRANSITION, 2, 0, 0},
+	{"its run has no head yet", RUN + 0x10, GW_KIND_TRANSITION, 2, 1, 0},
+	{"the next head may list it", RUN, GW_KIND_TRANSITION, STORED, 1, 0},
+	{"this host's version", RUN, GW_KIND_TRANSITION, OWN, 1, 0},
+	{"an adapter", RUN, GW_KIND_ADAPTER, 2, 1, 0},
+};
+
+/* Off the shelf nothing would count it, or ever collect it. */
+START_TEST(what_is_pushed_off_the_shelf_leaves_the_disk_if_left_behind)
+{
+	struct publisher p = {.run = RUN, .anchor_count = 1};
+	int it;
+
+	start_alone();
+	it = bn_manifest(&net, pushed_off[_i].run, 0, pushed_off[_i].to, MIB, -1, SMALL);
+	net.records[it].manifest.kind = pushed_off[_i].kind;
+	bn_publish(&net, 0, it);
+	/* Between an old anchor and the steps that are kept: what is older than all goes in any case. */
+	p.last = store_run(RUN) + STORED;
+	p.anchors[0] = entry_of(p.last - STORED);
+	p.skips[0] = entry_of(bn_manifest(&net, RUN, 0, STORED - 1, MIB, p.last - 1, SMALL));
+	bn_publish(&net, 0, p.last - STORED);
+	tell_head(&p);
+	bn_served(&net, 0, RUN, OWN);
+	if (pushed_off[_i].chain_known)
+		feed_missing();
+	ck_assert(knows(0, it));
+	for (uint64_t v = 0; v < GW_BOARD_LOOSE_MAX; v++)
+		bn_publish(&net, 0, bn_manifest(&net, RUN + 0x20, v, v + 1, MIB, -1, SMALL));
+	ck_assert(!knows(0, it));
+	ck_assert_msg((int)net.hosts[0].drops == pushed_off[_i].dropped, "%s", pushed_off[_i].name);
+	bn_free(&net);
+}
+END_TEST
+
 TCase *board_long_case(void)
 {
 	TCase *t = tcase_create("long");
@@ -247,5 +348,15 @@ TCase *board_long_case(void)
 	tcase_add_test(t, what_leads_on_from_an_engine_stays_with_its_host);
 	tcase_add_test(t, several_long_runs_share_the_shelf);
 	tcase_add_test(t, questions_that_nobody_can_answer_are_given_up);
+	return t;
+}
+
+TCase *board_start_case(void)
+{
+	TCase *t = tcase_create("start");
+
+	tcase_add_test(t, a_start_is_led_back_to_its_own_version_of_each_policy);
+	tcase_add_loop_test(t, what_is_pushed_off_the_shelf_leaves_the_disk_if_left_behind, 0,
+			    sizeof pushed_off / sizeof *pushed_off);
 	return t;
 }
