@@ -393,6 +393,12 @@ static int may_push(const struct gw_swarm *s, const struct object *o, const stru
 	return p->region == 0 && o && gw_swarm_is_eager(s, o);
 }
 
+/* The neighbour may have a higher limit for that than this host, which may have forgotten the object since. */
+static int could_be_pushed(const struct object *o, const struct peer *p)
+{
+	return p->region == 0 && (!o || o->m.object_bytes <= GW_SWARM_EAGER_MAX);
+}
+
 /* The flight that a block belongs to; a pushed piece opens one. */
 static struct flight *flight_of(struct gw_swarm *s, struct object *o, struct peer *p, uint32_t piece)
 {
@@ -488,8 +494,8 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 	if (!awaited)
 		gw_swarm_advance_recall(s, p, m);
 	p->got_bytes += m->data.n;
-	if (may_push(s, o, p))
-		p->asked_bytes = gw_max_u64(p->asked_bytes, p->got_bytes);
+	if (could_be_pushed(o, p))
+		p->asked_bytes += m->data.n; /* it must not use up the credit for blocks that are still to come */
 	if (p->got_bytes > p->asked_bytes)
 		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_unasked));
 	if (awaited || !gw_swarm_early_keep(s, p, m))

@@ -111,6 +111,7 @@ enum {
 	GW_SWARM_QUEUE_PEER_MAX = 256,
 	GW_SWARM_QUEUE_MAX = 8192,
 	GW_SWARM_AHEAD_MAX = 4096,
+	GW_SWARM_EAGER_MAX = 4 << 20, /* the highest limits.eager_max of any host */
 	GW_SWARM_COST = 100, /* between regions of which nothing is configured */
 };
 

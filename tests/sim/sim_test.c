@@ -515,6 +515,8 @@ static void chaos(uint64_t seed)
 		case 6:
 			if (s->hosts[TRAINER].running)
 				publish(s, ++version, PIECES / 2 + (uint32_t)gw_rng_below(&rng, PIECES));
+			if (s->hosts[TRAINER].running && c.eager_max_bytes)
+				publish(s, ++version, 2); /* pushed while the other is asked for */
 			break;
 		default:
 			if (late && !h->running && !(joined >> host & 1) && s->hosts[via].running) {

@@ -211,6 +211,56 @@ START_TEST(unasked_bytes_ban_their_sender)
 }
 END_TEST
 
+/* Host 0 has a small patch and a large one. */
+static void neighbours(uint64_t eager_max_0, uint64_t eager_max_1)
+{
+	net_init(&net, 6);
+	net.cfg.eager_max_bytes = eager_max_0;
+	net_add(&net, 0);
+	net.cfg.eager_max_bytes = eager_max_1;
+	net_add(&net, 0);
+	net_meet(&net);
+	net_object(&net, 0, 2, 0, 64 * KIB);
+	net_give(&net, 0, 0, 2);
+	net_object(&net, 1, 100, 0, 64 * KIB);
+	net_give(&net, 0, 1, 100);
+}
+
+START_TEST(a_push_uses_up_no_credit)
+{
+	neighbours(128 * KIB, 128 * KIB);
+	net_want_all(&net, 1);
+	while (!net_count(&net, 1, 1).rx_bytes)
+		net_run(&net, 1, net.now + NET_MS);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 1, net.now + 30 * NET_S));
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(who_pushes_more_than_we_would_is_not_banned)
+{
+	neighbours(128 * KIB, 0);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
+	net_run(&net, -1, net.now + NET_S);
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(a_push_of_what_is_forgotten_bans_nobody)
+{
+	neighbours(128 * KIB, 128 * KIB);
+	net_want_all(&net, 0);
+	net_event(&net, 1, &(struct gw_event){.kind = GW_EV_FORGET, .object = net.objects[0].m.id});
+	block_from(1, 0, 0, 0, 64 * KIB);
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
 /* What was under way when a request was taken back comes late, and the new one has not got that far. */
 START_TEST(late_blocks_are_no_reason_to_ban)
 {
@@ -655,6 +705,9 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, who_does_not_send_is_left_alone);
 	tcase_add_loop_test(t, a_lost_connection_is_an_excuse_once, 0, 2);
 	tcase_add_test(t, unasked_bytes_ban_their_sender);
+	tcase_add_test(t, a_push_uses_up_no_credit);
+	tcase_add_test(t, who_pushes_more_than_we_would_is_not_banned);
+	tcase_add_test(t, a_push_of_what_is_forgotten_bans_nobody);
 	tcase_add_test(t, late_blocks_are_no_reason_to_ban);
 	tcase_add_test(t, senseless_requests_are_refused);
 	tcase_add_test(t, a_block_that_cannot_leave_is_refused);
