@@ -122,7 +122,8 @@ void gw_swarm_advance_recall(const struct gw_swarm *s, struct peer *p, const str
 {
 	uint64_t stripe = stripe_if_first(m->piece, m->offset) & ~p->advanced;
 
-	if (!stripe || !p->far || !s->regions[p->region].publishes)
+	/* By its region, not its link: this life may not have seen that come up. */
+	if (!stripe || p->region == 0 || p->region == UINT32_MAX || !s->regions[p->region].publishes)
 		return;
 	p->advanced |= stripe;
 	p->asked_bytes += RUNS_RECALLED * GW_BLOCK_MAX;

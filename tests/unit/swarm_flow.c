@@ -268,7 +268,8 @@ START_TEST(credit_of_a_former_life_bans_nobody)
 	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
 	net_add(&net, 1);
 	net_meet(&net);
-	net_event(&net, 1, &up);
+	if (_i) /* else the block comes before the news of the link */
+		net_event(&net, 1, &up);
 	net_event(&net, 1, &block);
 	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
 	for (int i = 0; i < 10; i++)
@@ -292,7 +293,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
-	tcase_add_test(t, credit_of_a_former_life_bans_nobody);
+	tcase_add_loop_test(t, credit_of_a_former_life_bans_nobody, 0, 2);
 	tcase_add_test(t, who_was_refused_gets_nothing_unasked);
 	tcase_set_timeout(t, 60);
 	return t;
