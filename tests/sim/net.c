@@ -163,6 +163,13 @@ static uint64_t nic(const struct sim *s, const struct sim_host *h)
 	return h->nic_bytes_per_s ? h->nic_bytes_per_s : s->config.nic_bytes_per_s;
 }
 
+/* A control message waits for nothing, but blocks wait for it. */
+static void take_room(struct sim *s, const struct sim_host *a, const struct sim_host *b, size_t bytes)
+{
+	occupy(&s->border_out_ns[a->region], &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
+	occupy(&s->border_in_ns[b->region], &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
+}
+
 static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
 {
 	struct sim_host *a = &s->hosts[f->from], *b = &s->hosts[f->to];
@@ -170,6 +177,8 @@ static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
 	int border = a->region != b->region;
 	uint64_t *fifo = &l->fifo_ns[side(l, f->from)][f->bulk];
 
+	if (!f->bulk && border && s->config.control_takes_room)
+		take_room(s, a, b, f->size);
 	if (f->bulk) {
 		occupy(&a->nic_out_ns, &at, f->size, nic(s, a));
 		if (border)

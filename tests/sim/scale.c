@@ -51,6 +51,7 @@ static struct sim *world(struct sim_config c)
 	c.regions = number("REGIONS", 30);
 	c.renew_ns = 30 * SECOND;
 	c.settled = 1;
+	c.control_takes_room = number("CONTROL", 0);
 	if (!c.ops)
 		c.ops = &sim_node_ops;
 	s = sim_new(&c);
@@ -111,7 +112,7 @@ static void print_borders(const struct sim *s, const struct sim_object *o, const
 	       (double)most / payload);
 }
 
-/* What entered a region beside the patch while that spread, gossip included. It took no bandwidth: see sim.h. */
+/* What entered a region beside the patch while that spread, gossip included. It takes bandwidth only with CONTROL=1. */
 static void print_control(const struct sim *s, const char *object, double bytes)
 {
 	uint64_t most = 0, sum = 0;

@@ -11,8 +11,8 @@
  * control messages go through the real codec. Blocks carry a tag, good or bad, in place of content; signatures are
  * looked up in a registry of what was signed.
  *
- * Not modelled: control messages take no bandwidth and wait behind nothing. Times are too good where they would be a
- * large part of what a border carries; control_rx counts them.
+ * Not modelled: control messages wait behind nothing, and take no bandwidth unless control_takes_room. Times are too
+ * good where they would be a large part of what a border carries; control_rx counts them.
  *
  * world.c runs it, net.c carries frames, ids.c signs, store.c keeps pieces and plays the engine, check.c judges.
  * A broken invariant prints seed, time, host and reason, and ends the process.
@@ -73,6 +73,7 @@ struct sim_config {
 	uint64_t renew_ns;			 /* between two heads; 0: 20 s */
 	uint64_t disk_bytes;			 /* limits.disk of all but the first */
 	uint64_t budget_bytes;			 /* of the swarm; 0: 64 MiB */
+	int control_takes_room;			 /* on borders */
 	int settled; /* all have heard of each other's start; and who starts again finds all in, not whom it knew */
 	const struct sim_ops *ops;
 };
