@@ -85,6 +85,7 @@
  *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
+ * So a neighbour is not banned for unasked blocks of an object that is unknown, or of at most GW_SWARM_EAGER_MAX bytes.
  *
  * Limits: 4096 requests for what is not here yet; 4096 objects; 2^18 pieces an object; bitmaps of 128 peers an object
  * while it is incomplete (4 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the

@@ -11,7 +11,7 @@
  * control messages go through the real codec. Blocks carry a tag, good or bad, in place of content; signatures are
  * looked up in a registry of what was signed.
  *
- * Not modelled: control messages wait behind nothing, and take no bandwidth unless control_takes_room. Times are too
+ * Simplified: control messages wait behind nothing, and take no bandwidth unless control_takes_room. Times are too
  * good where they would be a large part of what a border carries; control_rx counts them.
  *
  * world.c runs it, net.c carries frames, ids.c signs, store.c keeps pieces and plays the engine, check.c judges.
