@@ -211,9 +211,10 @@ struct object {
 	uint64_t change; /* rises when something may have become possible to ask for */
 	uint64_t progress_ns, here_ns; /* of the region, as it says; the last piece that was verified here */
 
-	struct holder *holders[GW_SWARM_PEERS_MAX];
+	/* From when the store is asked until it is whole: a host keeps hundreds of objects, and fetches few. */
+	struct holder **holders; /* GW_SWARM_PEERS_MAX */
+	struct stripe *stripes;	 /* GW_SWARM_STRIPES */
 	size_t holder_count;
-	struct stripe stripes[GW_SWARM_STRIPES];
 	uint64_t claimed, claimed_ns, ranks_view, ranks_tick;
 	uint64_t *absent; /* members of the region that were not ranked, by their place in it */
 	uint32_t came;	 /* pieces that came into the region */

@@ -43,6 +43,27 @@ static void holders_free(struct object *o)
 	o->holder_count = 0;
 }
 
+static void tables_free(struct object *o)
+{
+	free(o->holders);
+	free(o->stripes);
+	free(o->absent);
+	o->holders = NULL;
+	o->stripes = NULL;
+	o->absent = NULL;
+	o->ranks_view = UINT64_MAX;
+}
+
+static int tables_make(struct object *o)
+{
+	o->holders = calloc(GW_SWARM_PEERS_MAX, sizeof(struct holder *));
+	o->stripes = calloc(GW_SWARM_STRIPES, sizeof *o->stripes);
+	if (o->holders && o->stripes)
+		return 0;
+	tables_free(o);
+	return GW_ENOMEM;
+}
+
 void gw_swarm_object_free(void *v)
 {
 	struct object *o = v;
@@ -55,8 +76,8 @@ void gw_swarm_object_free(void *v)
 	}
 	holders_free(o);
 	bitmaps_free(o);
+	tables_free(o);
 	free(o->by_region);
-	free(o->absent);
 	free(o->exported);
 	free((void *)o->raw.p);
 	free(o);
@@ -135,8 +156,13 @@ static struct object *object_new(struct gw_swarm *s, const struct gw_event *ev)
 
 static void ask_store(struct gw_swarm *s, struct object *o)
 {
-	struct gw_action *a = gw_actions_add(s->out, GW_ACT_OBJECT_OPEN);
+	struct gw_action *a;
 
+	if (!o->stripes && tables_make(o) != 0) {
+		s->err = GW_ENOMEM;
+		return;
+	}
+	a = gw_actions_add(s->out, GW_ACT_OBJECT_OPEN);
 	a->object = o->id;
 	a->data = o->raw;
 	o->opening = 1;
@@ -240,6 +266,7 @@ static void become_whole(struct gw_swarm *s, struct object *o)
 	holders_free(o);
 	if (o->ranks_view == s->view) /* it was fetched */
 		gw_swarm_sources_ready(s, o);
+	tables_free(o);
 	free(o->own);
 	free(o->busy);
 	free(o->covered);

@@ -367,7 +367,7 @@ void gw_swarm_stripes_cut_off(struct gw_swarm *s, int cut_off)
 		struct object *o = s->order[i];
 
 		/* Else all would have waited long enough to claim all when the border opens. */
-		for (k = 0; k < GW_SWARM_STRIPES; k++) {
+		for (k = 0; o->stripes && k < GW_SWARM_STRIPES; k++) {
 			o->stripes[k].news_ns = s->now;
 			o->stripes[k].ask_until_ns = 0;
 			o->stripes[k].yields = 0;

@@ -103,7 +103,7 @@ void gw_swarm_turn_take(const struct gw_swarm *s, struct object *o, struct fligh
 
 void gw_swarm_turn_return(struct object *o, const struct flight *f)
 {
-	if (f->took_turn && !f->got)
+	if (f->took_turn && !f->got && !o->whole)
 		o->stripes[f->piece % GW_SWARM_STRIPES].turns++;
 }
 
@@ -111,7 +111,7 @@ void gw_swarm_cap_region(struct gw_swarm *s, uint64_t region_bytes_per_s)
 {
 	if (region_bytes_per_s < s->cfg.region_bytes_per_s) /* what a higher rate had saved up is not spent */
 		for (size_t i = 0; i < s->object_count; i++)
-			for (uint32_t k = 0; k < GW_SWARM_STRIPES; k++)
+			for (uint32_t k = 0; s->order[i]->stripes && k < GW_SWARM_STRIPES; k++)
 				s->order[i]->stripes[k].turns = 0;
 	s->cfg.region_bytes_per_s = region_bytes_per_s;
 }
