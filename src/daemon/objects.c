@@ -34,7 +34,7 @@ struct gather {
 	struct entry *e;
 	uint32_t piece;
 	gw_host host;
-	uint64_t size;
+	uint64_t size, got; /* bytes */
 	uint8_t *bytes;
 };
 
@@ -214,6 +214,7 @@ static int work(struct gw_job *job, unsigned worker)
 
 static void submit(struct gw_objects *o, struct job *j);
 static void done(struct gw_job *job, int err);
+static void gathers_end(struct gw_objects *o, const struct entry *e);
 
 static void try_again(void *ctx)
 {
@@ -285,6 +286,9 @@ static void done_check(struct gw_objects *o, struct job *j, int err)
 	if (!err || err == GW_EEXIST) {
 		j->e->told++;
 		put_piece(o, j, GW_EV_PIECE_OK);
+		if (j->e->told >= gw_object_pieces(j->e->object) &&
+		    gw_object_have_count(j->e->object) == gw_object_pieces(j->e->object))
+			gathers_end(o, j->e); /* of hosts that were given up half-way */
 	} else if (err == GW_EDIGEST) {
 		put_piece(o, j, GW_EV_PIECE_BAD);
 	} else {
@@ -463,6 +467,15 @@ static uint8_t *gather_end(struct gw_objects *o, struct gather *g)
 	return bytes;
 }
 
+static void gathers_end(struct gw_objects *o, const struct entry *e)
+{
+	for (struct gather *g = o->oldest.next, *next; g != &o->oldest; g = next) {
+		next = g->next;
+		if (g->e == e)
+			free(gather_end(o, g));
+	}
+}
+
 static struct gather *gather_new(struct gw_objects *o, struct entry *e, uint32_t piece, gw_host host)
 {
 	uint64_t size = gw_manifest_piece_size(gw_object_manifest(e->object), piece);
@@ -511,6 +524,7 @@ static void block_store(struct gw_objects *o, const struct gw_action *act)
 		put_failed(o, e, GW_ENOMEM);
 		return;
 	}
+	g->got += act->data.n;
 	if (act->offset > g->size || act->data.n > g->size - act->offset)
 		return; /* the check will find the piece wrong, and its sender named */
 	memcpy(g->bytes + act->offset, act->data.p, act->data.n);
@@ -526,7 +540,7 @@ static void piece_check(struct gw_objects *o, const struct gw_action *act)
 
 	if (!e || !e->object)
 		return;
-	if (!g) { /* let go for lack of memory: the piece is asked for again */
+	if (!g || g->got < g->size) { /* let go for lack of memory, which is not its sender's fault: it is asked for again */
 		put_failed(o, e, GW_ENOMEM);
 		return;
 	}
@@ -609,11 +623,7 @@ static void object_drop(struct gw_objects *o, const struct gw_action *act)
 
 	if (!e)
 		return;
-	for (struct gather *g = o->oldest.next, *next; g != &o->oldest; g = next) {
-		next = g->next;
-		if (g->e == e)
-			free(gather_end(o, g));
-	}
+	gathers_end(o, e);
 	remove_from_disk(o, e);
 	e->jobs--;
 	release(o, e);

@@ -4,7 +4,7 @@
  *
  * The blocks of a piece are gathered in memory and go to the disk in one write when the piece is complete
  * (PIECE_CHECK): a piece is what is verified, so half of one is worth nothing after a crash. When more than
- * gather_max_bytes is gathered, the piece that waited longest is let go.
+ * gather_max_bytes is gathered, the piece that waited longest is let go; so is what is left when an object is whole.
  *
  * What the disk refuses is told as OBJECT_FAILED, after which the node asks again what is there; so is a sync that
  * failed, and a piece that turns out damaged, for every object of which the store has forgotten pieces. OBJECT_DROP also

@@ -558,6 +558,34 @@ START_TEST(gathering_has_a_bound)
 }
 END_TEST
 
+START_TEST(a_piece_that_was_let_go_half_way_blames_nobody)
+{
+	gw_objects_free(objects);
+	start(PIECE);
+	opened();
+	block(1, 0, 0);
+	block(2, 1, 0);
+	for (uint64_t at = BLOCK; at < PIECE; at += BLOCK)
+		block(1, 0, at);
+	act(GW_ACT_PIECE_CHECK, 1, 0);
+	ck_assert_int_eq(world_wait(&w, 1)->kind, GW_EV_OBJECT_FAILED);
+}
+END_TEST
+
+START_TEST(nothing_stays_gathered_of_a_whole_object)
+{
+	opened();
+	block(2, 0, 0);
+	for (uint32_t i = 0; i < PIECES; i++)
+		whole_piece(1, i);
+	ck_assert_int_eq(world_wait(&w, PIECES)->kind, GW_EV_PIECE_OK);
+	for (uint64_t at = BLOCK; at < PIECE; at += BLOCK)
+		block(2, 0, at);
+	act(GW_ACT_PIECE_CHECK, 2, 0);
+	ck_assert_int_eq(world_wait(&w, PIECES + 1)->err, GW_ENOMEM); /* its first block is gone */
+}
+END_TEST
+
 START_TEST(what_makes_no_sense_does_nothing)
 {
 	struct gw_action far = {.kind = GW_ACT_BLOCK_STORE, .object = m.id, .piece = 0, .offset = UINT64_MAX - 3,
@@ -602,6 +630,8 @@ TCase *daemon_objects_tests(void)
 	tcase_add_test(t, what_a_failed_sync_forgot_is_told);
 	tcase_add_test(t, a_piece_is_not_believed_whose_sync_failed_under_it);
 	tcase_add_test(t, gathering_has_a_bound);
+	tcase_add_test(t, a_piece_that_was_let_go_half_way_blames_nobody);
+	tcase_add_test(t, nothing_stays_gathered_of_a_whole_object);
 	tcase_add_test(t, what_makes_no_sense_does_nothing);
 	return t;
 }
