@@ -528,6 +528,7 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		link_up(b, ev->host, ev->region);
 		break;
 	case GW_EV_LINK_DOWN:
+	case GW_EV_MEMBER_FORGOTTEN:
 		free(gw_map_del(&b->links, &ev->host, sizeof ev->host));
 		break;
 	case GW_EV_HEAD:

@@ -89,7 +89,8 @@ struct gw_board_config {
 int gw_board_new(struct gw_board **out, const struct gw_board_config *cfg, struct gw_diag *why);
 void gw_board_free(struct gw_board *b);
 
-/* Takes START, TIMER, MSG (piece_get too), LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, HEAD, MANIFEST, REFUSED, OBJECT_OPEN,
+/* Takes START, TIMER, MSG (piece_get too), LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_FORGOTTEN,
+ * HEAD, MANIFEST, REFUSED, OBJECT_OPEN,
  * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, SOUGHT, KEEP, COLLECT, NOWHERE; ignores the rest. GW_ENOMEM: the
  * actions must be dropped and the process should restart. */
 int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actions *out);

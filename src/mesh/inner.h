@@ -182,6 +182,15 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 void gw_mesh_refused(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out);
 void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 
+/* --- forget.c --- */
+void gw_mesh_forget(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_actions *out);
+int gw_mesh_is_full(const struct gw_mesh *m);
+/* Who is forgotten for the next newcomer; NULL where nobody need be, or can. */
+struct gw_roster_entry *gw_mesh_next_to_go(const struct gw_mesh *m, uint64_t now);
+/* Of a host that is not in the table. */
+int gw_mesh_is_worth_a_place(const struct gw_mesh *m, const struct gw_roster_entry *next_to_go,
+			     const struct gw_r_member_line *l, uint64_t now);
+
 /* --- notices.c --- */
 void gw_mesh_notice(struct gw_mesh *m, gw_host from, const struct gw_m_notice *n, uint64_t now, struct gw_actions *out);
 void gw_mesh_notice_taken(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out);
@@ -189,7 +198,7 @@ uint64_t gw_mesh_notices_digest(const struct gw_mesh *m);
 void gw_mesh_list_notices(struct gw_mesh *m, gw_host to, int answer, struct gw_actions *out);
 void gw_mesh_notices_listed(struct gw_mesh *m, gw_host from, const struct gw_m_notice_list *l, struct gw_actions *out);
 void gw_mesh_put_out(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out);
-void gw_mesh_forget_out(struct gw_mesh *m);
+void gw_mesh_forget_out(struct gw_mesh *m, struct gw_actions *out);
 
 /* --- sync.c --- */
 void gw_mesh_sync_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);

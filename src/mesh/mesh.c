@@ -166,7 +166,7 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 			gw_mesh_note(out, GW_LOGGED(member_expired), h);
 			gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
 		} else if (passed > e->record->expires_ns && passed - e->record->expires_ns > FORGET_AFTER && e->link < 0) {
-			gw_roster_forget(&m->roster, e);
+			gw_mesh_forget(m, e, out);
 		}
 	}
 }
@@ -175,7 +175,7 @@ static void tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
 	if (m->leaving)
 		return;
-	gw_mesh_forget_out(m);
+	gw_mesh_forget_out(m, out);
 	gw_mesh_probe_tick(m, now, out);
 	gw_mesh_suspicion_tick(m, now, out);
 	expire(m, now, out);

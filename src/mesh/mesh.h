@@ -34,6 +34,11 @@
  * compared with by digests. Signed records come along when they are new; verifying
  * them is an action. A member whose record has expired is out until it brings a newer one, and forgotten a day later.
  *
+ * A full table. Where hosts come and go, it fills up with those that are gone, and each newcomer takes the place of one: of
+ * those gone for GW_MESH_LONG_GONE the one with the oldest record, else the one gone longest. A host that is itself gone
+ * gets a place only from one of the first kind, by a newer record. So all tables come to agree; else hosts would tell each
+ * other of the forgotten for ever.
+ *
  * Notices (trust/notices.h) are flooded and compared in the same way. Mesh only carries them: the owner verifies and
  * keeps them, and says by MEMBER_OUT whom they put out. Such a host is forgotten, and nobody's word brings it back.
  *
@@ -69,6 +74,7 @@ enum {
 #define GW_MESH_LONE (9 * GW_MESH_SECOND)
 #define GW_MESH_APPEAL (2 * GW_MESH_SECOND)
 #define GW_MESH_SYNC (10 * GW_MESH_SECOND)
+#define GW_MESH_LONG_GONE (3600 * GW_MESH_SECOND)
 
 struct gw_mesh_config {
 	uint64_t seed;

@@ -430,7 +430,8 @@ void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news
 			memcpy(ask[asks++], v->identity, GW_IDENTITY_BYTES);
 	}
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])ask, asks);
-	/* A full message with new records: there is more where it comes from. */
-	if (m->pending_count && n->members.n + GW_WITNESSES > NEWS_BATCH)
+	/* A full message with new records: there is more where it comes from, but those that are gone come last. */
+	if (m->pending_count && n->members.n + GW_WITNESSES > NEWS_BATCH &&
+	    (!gw_mesh_is_full(m) || n->members.v[n->members.n - 1].state < GW_MEMBER_DEAD))
 		m->sync_again = from;
 }

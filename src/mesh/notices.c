@@ -145,7 +145,7 @@ void gw_mesh_put_out(struct gw_mesh *m, const struct gw_event *ev, struct gw_act
 }
 
 /* Not at once: the other machines still hear of its end. */
-void gw_mesh_forget_out(struct gw_mesh *m)
+void gw_mesh_forget_out(struct gw_mesh *m, struct gw_actions *out)
 {
 	for (gw_host h = 1; m->out_count && h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
@@ -154,7 +154,7 @@ void gw_mesh_forget_out(struct gw_mesh *m)
 			continue;
 		m->out_count--;
 		gw_mesh_link_end(m, e);
-		gw_roster_forget(&m->roster, e);
+		gw_mesh_forget(m, e, out);
 	}
 	m->out_count = 0;
 }

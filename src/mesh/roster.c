@@ -8,7 +8,8 @@
 #include "base/map.h"
 #include "base/num.h"
 
-enum { HANDLE_END = 2 * GW_HANDLES_MAX }; /* above every handle + 1 in a slot of an index */
+enum { HANDLE_END = 1 << 16 };
+_Static_assert((int)GW_HANDLES_MAX < (int)HANDLE_END, "every handle + 1 fits a slot of an index");
 
 unsigned gw_roster_bucket(const uint8_t identity[GW_IDENTITY_BYTES])
 {
@@ -103,6 +104,11 @@ int gw_roster_init(struct gw_roster *r, uint64_t seed, struct gw_member_record *
 	return err;
 }
 
+static struct gw_roster_entry *entry_of(const struct gw_roster *r, gw_host host)
+{
+	return &r->chunks[host / GW_ROSTER_CHUNK][host % GW_ROSTER_CHUNK];
+}
+
 static void entry_clear(struct gw_roster_entry *e)
 {
 	gw_member_record_unref(e->record);
@@ -113,7 +119,7 @@ static void entry_clear(struct gw_roster_entry *e)
 void gw_roster_free(struct gw_roster *r)
 {
 	for (uint32_t i = 0; i < r->n; i++)
-		entry_clear(&r->chunks[i / GW_ROSTER_CHUNK][i % GW_ROSTER_CHUNK]);
+		entry_clear(entry_of(r, i));
 	for (uint32_t i = 0; i < r->n; i += GW_ROSTER_CHUNK)
 		free(r->chunks[i / GW_ROSTER_CHUNK]);
 	for (uint32_t i = 0; i < r->region_count; i++)
@@ -237,8 +243,6 @@ static int grow(struct gw_roster *r)
 
 	if (r->n % GW_ROSTER_CHUNK)
 		return 0;
-	if (r->n >= GW_HANDLES_MAX)
-		return GW_ELIMIT;
 	chunks = reallocarray(r->chunks, n + 1, sizeof *chunks);
 	if (!chunks)
 		return GW_ENOMEM;
@@ -247,12 +251,26 @@ static int grow(struct gw_roster *r)
 	return chunks[n] ? 0 : GW_ENOMEM;
 }
 
+static int take_handle(struct gw_roster *r, gw_host *out)
+{
+	if (r->n - r->count > GW_HANDLES_RESTING) {
+		*out = r->first_free;
+		r->first_free = entry_of(r, *out)->host;
+		return 0;
+	}
+	if (grow(r))
+		return GW_ENOMEM;
+	*out = r->n++;
+	return 0;
+}
+
 int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_member_state state,
 		  uint64_t incarnation, struct gw_roster_entry **out)
 {
 	uint64_t identity = hash_of(r, record->identity), curve = hash_of(r, record->curve);
 	struct gw_roster_entry *e;
 	uint32_t region;
+	gw_host host;
 	int err;
 
 	if (find(r, &r->by_identity, identity_of, record->identity, identity))
@@ -267,12 +285,12 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 	if (!err)
 		err = index_room(r, &r->by_curve, curve_of, 1);
 	if (!err)
-		err = grow(r);
+		err = take_handle(r, &host);
 	if (err)
 		return err;
-	e = &r->chunks[r->n / GW_ROSTER_CHUNK][r->n % GW_ROSTER_CHUNK];
+	e = entry_of(r, host);
 	*e = (struct gw_roster_entry){.record = gw_member_record_ref(record),
-				      .host = r->n++,
+				      .host = host,
 				      .region = region & (GW_REGIONS_MAX - 1),
 				      .state = (uint8_t)state,
 				      .incarnation = incarnation,
@@ -357,6 +375,11 @@ static void unlink_news(struct gw_roster *r, const struct gw_roster_entry *e)
 
 static int change_add(struct gw_roster *r, struct gw_roster_entry *e)
 {
+	if (r->change_free) {
+		e->change = r->change_free;
+		r->change_free = gw_roster_change(r, e)->newer;
+		return 0;
+	}
 	if (r->change_count == r->change_cap) {
 		uint32_t cap = r->change_cap + r->change_cap / 4 + 16;
 		struct gw_roster_change *v = reallocarray(r->changes, cap, sizeof *v);
@@ -399,6 +422,12 @@ void gw_roster_forget(struct gw_roster *r, struct gw_roster_entry *e)
 	assert(e->host != GW_HOST_SELF);
 	count_out(r, e);
 	unlink_news(r, e);
+	if (e->change) {
+		gw_roster_change(r, e)->newer = r->change_free;
+		r->change_free = e->change;
+	}
+	*(r->n == r->count ? &r->first_free : &entry_of(r, r->last_free)->host) = e->host;
+	r->last_free = e->host;
 	r->count--;
 	entry_clear(e);
 }

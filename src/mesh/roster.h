@@ -1,9 +1,9 @@
 /*
  * The table of all members: identity → handle, record, state. One per node; mesh alone changes it, others read.
  *
- * Handles (gw_host) are given in order of first mention and never reused while the process lives; 0 is this
- * host. Region handles likewise; 0 is this host's region. Limits: GW_MEMBERS_MAX members at a time,
- * GW_HANDLES_MAX handles and GW_REGIONS_MAX regions in a process's life.
+ * Handles (gw_host) are given in order of first mention; 0 is this host. That of a forgotten member is given again when
+ * GW_HANDLES_RESTING more have been forgotten, so that nothing under way still means it. Region handles are never given again;
+ * 0 is this host's region. Limits: GW_MEMBERS_MAX members at a time, GW_REGIONS_MAX regions in a process's life.
  *
  * For anti-entropy the table keeps digests: each member adds a keyed hash of (identity, incarnation, whether it
  * is in, the record's stamp) to the sum of one of 64 buckets, so that a change costs one hash and equal tables
@@ -23,7 +23,8 @@
 
 enum {
 	GW_MEMBERS_MAX = 16384,
-	GW_HANDLES_MAX = 1 << 20,
+	GW_HANDLES_RESTING = 4096,
+	GW_HANDLES_MAX = GW_MEMBERS_MAX + GW_HANDLES_RESTING,
 	GW_REGIONS_MAX = 1024,
 	GW_ROSTER_BUCKETS = 64,
 	GW_ROSTER_CHUNK = 64,
@@ -71,7 +72,7 @@ struct gw_roster_entry {
 	uint32_t change; /* index into changes + 1; 0: it has never been news */
 	uint32_t score;	 /* rendezvous weight of this member for this host */
 
-	gw_host host;
+	gw_host host; /* where forgotten: the one forgotten next */
 	unsigned region : 10;
 	unsigned linked : 1; /* a link is up, whoever asked for it */
 	unsigned out : 1;    /* by order: to be forgotten */
@@ -91,6 +92,7 @@ struct gw_roster {
 	struct gw_roster_index by_identity, by_curve;
 	struct gw_roster_entry **chunks; /* of GW_ROSTER_CHUNK entries: they stay where they are */
 	uint32_t n;			 /* handles given */
+	gw_host first_free, last_free;	 /* of the n - count that are forgotten */
 	size_t count, in;		 /* members; those alive or suspect */
 	char **regions;
 	uint32_t *region_hashes;
@@ -100,6 +102,7 @@ struct gw_roster {
 	gw_host oldest, newest;
 	struct gw_roster_change *changes;
 	uint32_t change_count, change_cap;
+	uint32_t change_free; /* as in an entry; the next one in its `newer` */
 	uint64_t digest, buckets[GW_ROSTER_BUCKETS];
 	struct gw_roster_notes lost; /* written where there is no memory, read by nobody */
 };
@@ -135,7 +138,7 @@ void gw_roster_set(struct gw_roster *r, struct gw_roster_entry *e, enum gw_membe
 /* Its region may change with it, but this host's own may not (GW_EINVAL). GW_EDUPLICATE as above; GW_ELIMIT, GW_ENOMEM.
  * On error nothing changed. */
 int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct gw_member_record *record);
-/* Frees the entry; its handle stays unused. Not for this host. */
+/* Frees the entry. Not for this host. */
 void gw_roster_forget(struct gw_roster *r, struct gw_roster_entry *e);
 /* To be read: all zero where there are none. */
 const struct gw_roster_notes *gw_roster_notes(const struct gw_roster_entry *e);

@@ -89,6 +89,7 @@ static int ours_is_newer(const struct gw_roster_entry *e, const struct gw_r_memb
 }
 
 struct found {
+	const struct gw_roster_entry *next_to_go;
 	struct gw_roster_entry *tell[SYNC_NEWS_MAX];
 	size_t tells;
 	uint8_t ask[NEWS_BATCH][GW_IDENTITY_BYTES];
@@ -110,25 +111,35 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 		if (ours_is_newer(e, l) && f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
 	}
-	if ((!e || l->stamp > e->record->stamp_ns) && f->asks < NEWS_BATCH)
+	if ((e ? l->stamp > e->record->stamp_ns : gw_mesh_is_worth_a_place(m, f->next_to_go, l, now)) &&
+	    f->asks < NEWS_BATCH)
 		memcpy(f->ask[f->asks++], l->identity, GW_IDENTITY_BYTES);
+}
+
+/* Members that the other has not listed: those that are in, or those that are gone. */
+static void find_unlisted(struct gw_mesh *m, uint64_t buckets, int in, struct found *f)
+{
+	for (gw_host h = 0; h < m->roster.n; h++) {
+		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
+
+		if (!e || gw_roster_is_in(e) != in)
+			continue;
+		if (e->listed)
+			e->listed = 0;
+		else if (f->tells < SYNC_NEWS_MAX && buckets >> gw_roster_bucket(e->record->identity) & 1)
+			f->tell[f->tells++] = e;
+	}
 }
 
 void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table_lines *l, uint64_t now,
 			struct gw_actions *out)
 {
-	struct found f = {.tells = 0};
+	struct found f = {.next_to_go = gw_mesh_next_to_go(m, now)};
 
 	for (size_t i = 0; i < l->lines.n; i++)
 		compare_line(m, from, &l->lines.v[i], now, &f, out);
-	for (gw_host h = 0; h < m->roster.n; h++) {
-		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
-
-		if (e && e->listed)
-			e->listed = 0;
-		else if (e && f.tells < SYNC_NEWS_MAX && l->buckets >> gw_roster_bucket(e->record->identity) & 1)
-			f.tell[f.tells++] = e;
-	}
+	find_unlisted(m, l->buckets, 1, &f);
+	find_unlisted(m, l->buckets, 0, &f);
 	gw_mesh_send_news(m, from, f.tell, f.tells, 1, out);
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])f.ask, f.asks);
 }

@@ -78,25 +78,23 @@ void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out
 	}
 }
 
-/* Room for one more: the host that has been gone longest is forgotten. */
-static void make_room(struct gw_mesh *m)
+/* 0 where the table is full and this host not worth a place in it. */
+static int make_room(struct gw_mesh *m, const struct gw_member_record *record, enum gw_member_state state, uint64_t now,
+		     struct gw_actions *out)
 {
-	struct gw_roster_entry *oldest = NULL;
+	struct gw_r_member_line l = {.state = (uint8_t)state, .stamp = record->stamp_ns};
+	struct gw_roster_entry *goes = gw_mesh_next_to_go(m, now);
 
-	if (gw_roster_count(&m->roster) < GW_MEMBERS_MAX)
-		return;
-	for (gw_host h = 1; h < m->roster.n; h++) {
-		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
-
-		if (e && !gw_roster_is_in(e) && e->link < 0 && (!oldest || gw_roster_notes(e)->gone_ns < gw_roster_notes(oldest)->gone_ns))
-			oldest = e;
-	}
-	if (oldest)
-		gw_roster_forget(&m->roster, oldest);
+	memcpy(l.identity, record->identity, sizeof l.identity);
+	if (!gw_mesh_is_worth_a_place(m, goes, &l, now))
+		return 0;
+	if (goes)
+		gw_mesh_forget(m, goes, out);
+	return 1;
 }
 
 static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const struct gw_mesh_pending *p, gw_host from,
-		     struct gw_actions *out)
+		     uint64_t now, struct gw_actions *out)
 {
 	enum gw_member_state state = p ? p->state : GW_MEMBER_ALIVE;
 	uint64_t incarnation = p ? p->incarnation : 0;
@@ -111,7 +109,8 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 		incarnation = 0;
 		state = GW_MEMBER_ALIVE;
 	}
-	make_room(m);
+	if (!make_room(m, record, state, now, out))
+		return;
 	err = gw_roster_add(&m->roster, record, state, incarnation, &e);
 	if (err) {
 		gw_mesh_note(out, err == GW_EDUPLICATE ? GW_LOGGED(member_key_taken) : GW_LOGGED(member_not_listed),
@@ -167,7 +166,7 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 		return;
 	}
 	if (!e) {
-		newcomer(m, r, p, from, out);
+		newcomer(m, r, p, from, ev->now_ns, out);
 	} else {
 		newer_record(m, e, r, from, out);
 		if (p) {

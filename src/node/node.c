@@ -212,6 +212,8 @@ static void sift(struct gw_node *n, unsigned machine, size_t first, struct gw_ac
 			err = gw_node_tell(n, &a->event, machine);
 			if (a->event.kind == GW_EV_WANT)
 				n->keep_ns = 0; /* it takes room */
+			if (a->event.kind == GW_EV_MEMBER_FORGOTTEN)
+				gw_wishes_end(&n->wishes, a->event.host);
 		} else if (a->kind == GW_ACT_CONNECT || a->kind == GW_ACT_HOLD || a->kind == GW_ACT_DISCONNECT) {
 			leaves = gw_wish(&n->wishes, a->host, machine, a->kind, &err);
 		}

@@ -181,6 +181,16 @@ void gw_swarm_early_pump(struct gw_swarm *s)
 	}
 }
 
+void gw_swarm_early_drop_peer(struct gw_swarm *s, const struct peer *p)
+{
+	for (struct early **at = &s->early; *at;) {
+		if ((*at)->peer == p)
+			early_end(s, at);
+		else
+			at = &(*at)->next;
+	}
+}
+
 void gw_swarm_advances_free(struct gw_swarm *s)
 {
 	while (s->early)

@@ -204,6 +204,15 @@ void gw_swarm_flights_drop_peer(struct gw_swarm *s, struct peer *p, int cancel)
 	}
 }
 
+void gw_swarm_flights_forget_peer(struct gw_swarm *s, struct object *o, const struct peer *p)
+{
+	for (struct flight *f = o->flights, *next; f; f = next) {
+		next = f->next;
+		if (f->peer == p)
+			flight_end(s, o, f, 0);
+	}
+}
+
 /* What crosses the border first, since others wait for it; then hosts that are fetching too, so that an origin in
  * the region is asked last. */
 static int turn_of(const struct holder *h)

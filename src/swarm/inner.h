@@ -290,7 +290,7 @@ struct gw_swarm {
 	struct gw_actions *out;
 	int err;
 
-	struct peer *recent[RECENT_PEERS]; /* of `peers`, by the low bits of the host; none is freed before the swarm */
+	struct peer *recent[RECENT_PEERS]; /* of `peers`, by the low bits of the host */
 };
 
 /* --- bitmaps --- */
@@ -343,6 +343,7 @@ void gw_swarm_peer_free(void *p);
 void gw_swarm_member_up(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_member_down(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_member_suspect(struct gw_swarm *s, const struct gw_event *ev);
+void gw_swarm_member_forgotten(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_link_up(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_link_down(struct gw_swarm *s, const struct gw_event *ev);
 /* Sees to it that there will be a link; nonzero when there is one now. */
@@ -476,6 +477,8 @@ void gw_swarm_on_refuse(struct gw_swarm *s, struct peer *p, const struct gw_m_pi
 void gw_swarm_piece_ok(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_flights_drop_peer(struct gw_swarm *s, struct peer *p, int cancel);
+/* Also those that are being verified. */
+void gw_swarm_flights_forget_peer(struct gw_swarm *s, struct object *o, const struct peer *p);
 void gw_swarm_flights_drop_object(struct gw_swarm *s, struct object *o, int cancel);
 void gw_swarm_flights_tick(struct gw_swarm *s);
 /* A holder has more than before: what was asked of it ahead may be there. */
@@ -517,6 +520,7 @@ int gw_swarm_may_come_early(const struct peer *p, uint32_t piece, uint32_t offse
 int gw_swarm_early_keep(struct gw_swarm *s, struct peer *p, const struct gw_m_block *m);
 /* Uses those that are asked for by now, and lets go of those that will not be. */
 void gw_swarm_early_pump(struct gw_swarm *s);
+void gw_swarm_early_drop_peer(struct gw_swarm *s, const struct peer *p);
 void gw_swarm_advances_free(struct gw_swarm *s);
 
 /* --- turns.c: the cap on what enters the region --- */

@@ -403,6 +403,36 @@ void gw_swarm_member_suspect(struct gw_swarm *s, const struct gw_event *ev)
 	view_changed(s, p->region);
 }
 
+/* Of a peer that is down: nothing of the object points to it afterwards. */
+static void object_forgets(struct gw_swarm *s, struct object *o, const struct peer *p)
+{
+	gw_swarm_flights_forget_peer(s, o, p);
+	for (size_t i = 0; i < o->holder_count; i++) {
+		if (o->holders[i]->peer != p)
+			continue;
+		free(o->holders[i]);
+		o->holders[i] = o->holders[--o->holder_count];
+	}
+	for (size_t i = 0; o->stripes && i < GW_SWARM_STRIPES; i++)
+		if (o->stripes[i].first == p || o->stripes[i].second == p)
+			o->stripes[i].first = o->stripes[i].second = NULL; /* ranks of an earlier view */
+}
+
+void gw_swarm_member_forgotten(struct gw_swarm *s, const struct gw_event *ev)
+{
+	struct peer *p = gw_swarm_peer_get(s, ev->host);
+
+	gw_swarm_member_down(s, ev);
+	if (!p)
+		return;
+	gw_swarm_link_down(s, ev);
+	gw_swarm_early_drop_peer(s, p);
+	for (size_t i = 0; i < s->object_count; i++)
+		object_forgets(s, s->order[i], p);
+	s->recent[p->host % RECENT_PEERS] = NULL;
+	gw_swarm_peer_free(gw_map_del(&s->peers, &ev->host, sizeof ev->host));
+}
+
 /* --- links --- */
 
 void gw_swarm_link_up(struct gw_swarm *s, const struct gw_event *ev)

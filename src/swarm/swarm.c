@@ -269,6 +269,9 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	case GW_EV_MEMBER_SUSPECT:
 		gw_swarm_member_suspect(s, ev);
 		break;
+	case GW_EV_MEMBER_FORGOTTEN:
+		gw_swarm_member_forgotten(s, ev);
+		break;
 	case GW_EV_WANT:
 		gw_swarm_object_want(s, ev);
 		break;

@@ -154,8 +154,8 @@ struct gw_swarm_config {
 int gw_swarm_new(struct gw_swarm **out, const struct gw_swarm_config *cfg, struct gw_diag *why);
 void gw_swarm_free(struct gw_swarm *s);
 
-/* Takes START, TIMER, MSG, LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT, WANT, UNWANT, FORGET,
- * OBJECT_OPEN, OBJECT_FAILED, PIECE_OK, PIECE_BAD, BLOCK_SENT, BLOCKS_LOST; ignores the rest. A TELL of OBJECT_WHOLE says
+/* Takes START, TIMER, MSG, LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT, MEMBER_FORGOTTEN, WANT, UNWANT,
+ * FORGET, OBJECT_OPEN, OBJECT_FAILED, PIECE_OK, PIECE_BAD, BLOCK_SENT, BLOCKS_LOST; ignores the rest. A TELL of OBJECT_WHOLE says
  * that an object is complete. GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actions *out);
 

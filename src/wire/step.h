@@ -10,7 +10,7 @@
  *
  * src/node feeds one event to the machines that want it and collects their actions; io (the daemon) or
  * the simulator executes them. Hosts are named by handles: the node's roster gives each identity it
- * learns a number, in order, never reused while the process lives; 0 is this host.
+ * learns a number, which is another's only long after MEMBER_FORGOTTEN; 0 is this host.
  *
  * Objects are named by the BLAKE2b-256 digest of their manifest. An object's bytes are cut into pieces
  * (trust/manifest.h); a piece crosses the wire as blocks of at most GW_BLOCK_MAX.
@@ -64,6 +64,7 @@ enum gw_event_kind {
 	                     * roles changed, and when it is suspected no longer */
 	GW_EV_MEMBER_DOWN,  /* host: dead or left (not when merely suspected) */
 	GW_EV_MEMBER_SUSPECT, /* host: suspected; owners of its stripes get ready */
+	GW_EV_MEMBER_FORGOTTEN, /* host: it was down, and is out of the roster; nothing is kept of it, its link included */
 	/* from the store and its workers */
 	GW_EV_OBJECT_OPEN,  /* object, piece_count, have: it is in the store, with these pieces verified */
 	GW_EV_PIECE_OK,     /* object, piece: verified and durable enough to serve */
@@ -130,7 +131,7 @@ enum gw_action_kind {
 	GW_ACT_CONNECT,	    /* host: open and keep a link */
 	GW_ACT_HOLD,	    /* host: a link that another machine asks for stays until the DISCONNECT of this one too */
 	GW_ACT_DISCONNECT,  /* host */
-	GW_ACT_MEMBER,	    /* event: mesh tells the others (MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT) */
+	GW_ACT_MEMBER,	    /* event: mesh tells the others (MEMBER_UP, MEMBER_DOWN, MEMBER_SUSPECT, MEMBER_FORGOTTEN) */
 	GW_ACT_TELL,	    /* event: board and swarm tell each other; fed to the other machines like MEMBER */
 	GW_ACT_PERSIST,	    /* slot, data: durable before any later action of this step */
 	GW_ACT_VERIFY_HEAD, /* host, data, key: signature and roles; answers HEAD or REFUSED */

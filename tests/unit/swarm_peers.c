@@ -211,6 +211,41 @@ START_TEST(unasked_bytes_ban_their_sender)
 }
 END_TEST
 
+START_TEST(hosts_come_and_go_without_end)
+{
+	const uint8_t identity[32] = {1};
+
+	net_trainer_and(&net, 1, 100);
+	for (gw_host h = 100; h < 2 * GW_SWARM_MEMBERS_MAX; h++) {
+		net_event(&net, 1, &(struct gw_event){.kind = GW_EV_MEMBER_UP, .host = h, .identity = identity});
+		net_event(&net, 1, &(struct gw_event){.kind = GW_EV_MEMBER_DOWN, .host = h});
+		net_event(&net, 1, &(struct gw_event){.kind = GW_EV_MEMBER_FORGOTTEN, .host = h});
+	}
+	net_join(&net, net_add(&net, 1));
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
+	ck_assert_uint_gt(net_count(&net, 1, 0).tx_bytes, 0);
+	net_free(&net);
+}
+END_TEST
+
+/* As one that is revoked, at any moment of a transfer. Who gets its handle starts with a clean record. */
+START_TEST(nothing_stays_of_a_forgotten_host)
+{
+	net_trainer_and(&net, 3, 100);
+	net_want_all(&net, 0);
+	while (net_count(&net, 1, 0).have < 10 * (uint32_t)_i)
+		net_run(&net, 0, net.now + NET_MS);
+	while (_i % 2 && !gw_swarm_banned(net.hosts[1].swarm, net_handle(2)))
+		block_from(1, 2, 5, 0, 64 * KIB);
+	net_event(&net, 1, &(struct gw_event){.kind = GW_EV_MEMBER_FORGOTTEN, .host = net_handle(2)});
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(2)));
+	net_kill(&net, 2);
+	ck_assert(net_run(&net, 0, net.now + 60 * NET_S));
+	net_free(&net);
+}
+END_TEST
+
 /* Host 0 has a small patch and a large one. */
 static void neighbours(uint64_t eager_max_0, uint64_t eager_max_1)
 {
@@ -705,6 +740,8 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, who_does_not_send_is_left_alone);
 	tcase_add_loop_test(t, a_lost_connection_is_an_excuse_once, 0, 2);
 	tcase_add_test(t, unasked_bytes_ban_their_sender);
+	tcase_add_test(t, hosts_come_and_go_without_end);
+	tcase_add_loop_test(t, nothing_stays_of_a_forgotten_host, 0, 8);
 	tcase_add_test(t, a_push_uses_up_no_credit);
 	tcase_add_test(t, who_pushes_more_than_we_would_is_not_banned);
 	tcase_add_test(t, a_push_of_what_is_forgotten_bans_nobody);
