@@ -141,6 +141,17 @@ int gw_board_is_near(const struct gw_board *b, gw_host host)
 	return host / 8 < b->near_cap && b->near[host / 8] >> host % 8 & 1;
 }
 
+int gw_board_has_neighbour(const struct gw_board *b)
+{
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	while ((e = gw_map_next(&b->links, &at)))
+		if (gw_board_is_near(b, ((const struct link *)e->value)->host))
+			return 1;
+	return 0;
+}
+
 static void set_near(struct gw_board *b, gw_host host, int near)
 {
 	if (host == GW_HOST_MIRROR || gw_board_is_near(b, host) == near)
@@ -159,6 +170,7 @@ static void set_near(struct gw_board *b, gw_host host, int near)
 	}
 	b->near[host / 8] ^= (uint8_t)(1 << host % 8);
 	b->near_count += near ? 1 : UINT32_MAX;
+	gw_board_count_company(b);
 }
 
 static void link_up(struct gw_board *b, gw_host host, uint32_t region)
@@ -179,6 +191,7 @@ static void link_up(struct gw_board *b, gw_host host, uint32_t region)
 		l->host = host;
 	}
 	l->region = region;
+	gw_board_count_company(b);
 	gw_board_send_digest(b, l);
 	gw_board_send_proof(b, l);
 	if (!b->digest_at)
@@ -530,6 +543,7 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 	case GW_EV_LINK_DOWN:
 	case GW_EV_MEMBER_FORGOTTEN:
 		free(gw_map_del(&b->links, &ev->host, sizeof ev->host));
+		gw_board_count_company(b);
 		break;
 	case GW_EV_HEAD:
 		verified_by_key(b, ev);

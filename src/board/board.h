@@ -8,6 +8,11 @@
  * accepts is persisted (slot "board"), then sent to every link but those that sent it here. A head with lower counters than
  * seen is refused, counted and logged, and its sender gets the newer one.
  *
+ * Hundreds of hosts have a thousand links over their border, and a head on each would be more than a small patch. So each host
+ * says how many others its region has, its company, or 0 while it has a link to none of them; again when that has halved or doubled.
+ * A head crosses a link with a chance of 8 in the size of the smaller of the two regions: each region gets about 32 copies, and none
+ * once in e^32 times. A few hosts that reach each other but not the rest of their region may have to wait for a comparison.
+ *
  * A head is passed on when the manifest that it names is here, and takes it along to whoever does not have it: over 4 KiB only
  * inside the region, over borders from about 8 hosts of each region, and from who publishes it to one of each. Who hears from
  * another region gives its neighbours 30 ms to bring it before asking there. All else that a head reaches is asked for: the
@@ -16,7 +21,7 @@
  * leads on from the version that this host is at stays longer, as far as it is here.
  *
  * Every digest_interval one link, at random, is told which heads are known here (the comparison goes both ways); at once, but
- * at most once a second, where a version is SOUGHT.
+ * at most once a second, where a version is SOUGHT. That is one line a policy, 64 at most; hash buckets are for members (mesh/roster.h).
  *
  * Path: versions are nodes; transitions, skips (edges) and anchors (edges from nothing) weigh the bytes still to be
  * fetched, what is here weighs next to nothing. The cheapest path from the served version, or from nothing, to

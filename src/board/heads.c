@@ -67,18 +67,19 @@ static int leads_there(const struct gw_board *b, const struct link *l)
 	return 1;
 }
 
-/* Small ones always; others inside the region, and over borders as often as is needed for each region to hear: what is
- * published here to one host of each, since nobody there can have it yet. */
-static int rides_along(struct gw_board *b, const struct policy *p, const struct link *l, const struct entry *e)
+/* From 0 to 1; the lower, the more goes over that link. What is published here goes to one host of each region, since nobody
+ * there can have it yet. */
+static double lot_of(struct gw_board *b, const struct policy *p, const struct link *l)
 {
-	if (gw_board_link_knows(l, &e->m.id))
-		return 0;
-	return e->n <= SMALL_MANIFEST || gw_board_is_near(b, l->host) ||
-	       (p->from == GW_HOST_SELF && leads_there(b, l)) ||
-	       gw_rng_below(&b->rng, (uint64_t)b->near_count + 1) < RIDES_ACROSS;
+	return gw_board_is_near(b, l->host) || (p->from == GW_HOST_SELF && leads_there(b, l)) ? 0 : gw_rng_unit(&b->rng);
 }
 
-void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l)
+static int wins(double lot, uint64_t others)
+{
+	return lot * (double)(others + 1) < RIDES_ACROSS;
+}
+
+static void send_head(struct gw_board *b, struct policy *p, struct link *l, double lot)
 {
 	const struct entry *e = gw_board_entry(b, &p->head->manifest);
 	struct gw_m_head *m = &gw_actions_send(b->out, l->host, GW_MSG_head)->u.head;
@@ -86,7 +87,7 @@ void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l)
 	/* Copies: a later event of the same step may replace them. */
 	m->head.p = gw_arena_copy(&b->out->arena, p->raw, p->n);
 	m->head.n = m->head.p ? p->n : 0;
-	if (e && rides_along(b, p, l, e)) {
+	if (e && !gw_board_link_knows(l, &e->m.id) && (e->n <= SMALL_MANIFEST || wins(lot, b->near_count))) {
 		m->manifest.p = gw_arena_copy(&b->out->arena, e->raw, e->n);
 		m->manifest.n = m->manifest.p ? e->n : 0;
 		gw_board_link_learn(l, &e->m.id);
@@ -97,14 +98,37 @@ void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l)
 	b->counts.heads_sent++;
 }
 
+void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l)
+{
+	send_head(b, p, l, lot_of(b, p, l));
+}
+
 static void flood(struct gw_board *b, struct policy *p)
 {
 	const struct gw_map_entry *e;
 	size_t at = 0;
 
+	while ((e = gw_map_next(&b->links, &at))) {
+		struct link *l = e->value;
+		double lot = lot_of(b, p, l);
+
+		if (!gw_board_link_knows(l, &p->head->id) && wins(lot, gw_min_u64(b->company, l->company)))
+			send_head(b, p, l, lot);
+	}
+}
+
+void gw_board_count_company(struct gw_board *b)
+{
+	const uint32_t company = b->near_count >= RIDES_ACROSS && gw_board_has_neighbour(b) ? b->near_count : 0;
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	if (company <= 2 * b->company && 2 * company >= b->company)
+		return;
+	b->company = company;
 	while ((e = gw_map_next(&b->links, &at)))
-		if (!gw_board_link_knows(e->value, &p->head->id))
-			gw_board_send_head(b, p, e->value);
+		if (!gw_board_is_near(b, ((const struct link *)e->value)->host))
+			gw_board_send_digest(b, e->value);
 }
 
 void gw_board_heads_go(struct gw_board *b, const struct gw_digest *manifest)
@@ -282,6 +306,7 @@ void gw_board_send_digest(struct gw_board *b, struct link *l)
 		return;
 	}
 	m->heads.v = v;
+	m->company = b->company;
 	for (i = 0; i < b->policy_count && m->heads.n < DIGEST_HEADS_MAX; i++) {
 		const struct policy *p = b->policies[i];
 
@@ -322,6 +347,7 @@ void gw_board_on_digest(struct gw_board *b, struct link *l, const struct gw_m_bo
 	size_t i, answers = 0;
 	int asks = 0; /* it does not know of a policy that others in its region follow it */
 
+	l->company = m->company;
 	for (i = 0; i < m->heads.n && answers < ANSWERS_MAX; i++) {
 		const struct gw_r_head_line *line = &m->heads.v[i];
 		struct policy *p = gw_board_policy_of_run(b, line->run);

@@ -36,6 +36,7 @@ enum {
 struct link {
 	gw_host host;
 	uint32_t region;
+	uint32_t company;		  /* as it said */
 	struct gw_digest known[LINK_IDS]; /* ids of heads and manifests it has for certain: a ring */
 	uint8_t known_at, owed_at;
 	struct gw_digest owed[LINK_OWED]; /* manifests it asked for before they were here: a ring */
@@ -118,6 +119,7 @@ struct gw_board {
 	struct gw_map links;   /* by host */
 	uint8_t *near;	       /* a bit for each member of the own region, by host */
 	uint32_t near_cap, near_count;
+	uint32_t company; /* as links are told */
 	struct gw_map refused; /* id to error, as a pointer to one of the ring's */
 	struct refusal {
 		struct gw_digest id;
@@ -167,6 +169,10 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev);
 void gw_board_on_digest(struct gw_board *b, struct link *l, const struct gw_m_board_digest *m, int near);
 int gw_board_is_followed(const struct gw_board *b, const struct policy *p);
 void gw_board_on_head_ask(struct gw_board *b, struct link *l, const struct gw_m_head_ask *m);
+/* A link inside the region. */
+int gw_board_has_neighbour(const struct gw_board *b);
+/* Members or links have changed. */
+void gw_board_count_company(struct gw_board *b);
 void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l);
 /* That manifest is here, or refused: a head that waited for it goes on. */
 void gw_board_heads_go(struct gw_board *b, const struct gw_digest *manifest);

@@ -219,6 +219,18 @@ void gw_board_asked_done(struct gw_board *b, const struct gw_digest *id)
 	}
 }
 
+/* That of a newest version, where the one before is known. */
+static int is_next(const struct gw_board *b, const struct gw_digest *id)
+{
+	for (size_t i = 0; i < b->policy_count; i++) {
+		const struct gw_head *h = b->policies[i]->head;
+
+		if (h && gw_digest_equal(&h->manifest, id))
+			return gw_board_version(b, h->run, h->newest - 1) != NULL;
+	}
+	return 0;
+}
+
 static void ask_send(struct gw_board *b, gw_host host, const struct gw_digest *ids, size_t n)
 {
 	struct gw_m_manifest_ask *m = &gw_actions_send(b->out, host, GW_MSG_manifest_ask)->u.manifest_ask;
@@ -232,7 +244,7 @@ static void ask_send(struct gw_board *b, gw_host host, const struct gw_digest *i
 	for (i = 0; i < n; i++)
 		memcpy(m->ids.v[i].object, ids[i].b, sizeof ids[i].b);
 	m->ids.n = n;
-	m->back = BACK_MAX;
+	m->back = is_next(b, &ids[0]) ? 0 : BACK_MAX;
 }
 
 /* All that nobody was asked for yet goes to one host: who sent the head, or after that anybody. */
@@ -263,15 +275,7 @@ static void ask_flush(struct gw_board *b, gw_host preferred, gw_host but)
 /* A neighbour brings it in a moment: if all that hear from another region asked there, it would cross as many times. */
 static int comes_by_itself(struct gw_board *b, gw_host from)
 {
-	const struct gw_map_entry *me;
-	size_t at = 0;
-
-	if (!gw_board_link(b, from) || gw_board_is_near(b, from))
-		return 0;
-	while ((me = gw_map_next(&b->links, &at)))
-		if (gw_board_is_near(b, ((const struct link *)me->value)->host))
-			return 1;
-	return 0;
+	return gw_board_link(b, from) && !gw_board_is_near(b, from) && gw_board_has_neighbour(b);
 }
 
 void gw_board_ask_again(struct gw_board *b)
