@@ -367,36 +367,55 @@ int gw_swarm_listens(const struct holder *h)
 }
 
 /* It has all of the news itself, as far as we know. */
-static int lacks_some(const struct object *o, const struct holder *h, size_t from, size_t to)
+static int lacks_some(const struct object *o, const struct holder *h, const uint64_t *news, size_t from, size_t to)
 {
 	for (; from < to; from++)
-		if (o->news[from] & ~gw_swarm_holder_word(o, h, from))
+		if (news[from] & ~gw_swarm_holder_word(o, h, from))
 			return 1;
 	return 0;
 }
 
+/* To those inside the region, or those outside. */
+static void news_tell(struct gw_swarm *s, struct object *o, int near, int to_all)
+{
+	uint64_t *news = near ? o->news : o->far_news;
+	size_t i, from = 0, to = o->words;
+
+	while (from < to && !news[from])
+		from++;
+	while (to > from && !news[to - 1])
+		to--;
+	for (i = 0; from < to && i < o->holder_count; i++) {
+		struct holder *h = o->holders[i];
+
+		if (!gw_swarm_listens(h) || (h->peer->region == 0) != near ||
+		    (!h->whole && !to_all && !lacks_some(o, h, news, from, to)))
+			continue;
+		h->told_ns = s->now;
+		have_send_span(s, o, h->peer, news, from, to);
+	}
+	memset(news, 0, o->words * sizeof *news);
+}
+
 static void news_send(struct gw_swarm *s, struct object *o)
 {
-	size_t i, from = 0, to = o->words;
 	/* Now and then also to who has it: a host that always has pieces first would take this one for idle. */
 	int to_all = o->have >= o->told_all_at + gw_swarm_idle_pieces(o) / 2;
 
 	if (to_all)
 		o->told_all_at = o->have;
-	while (from < to && !o->news[from])
-		from++;
-	while (to > from && !o->news[to - 1])
-		to--;
-	for (i = 0; i < o->holder_count; i++) {
-		struct holder *h = o->holders[i];
+	news_tell(s, o, 1, to_all);
+	if (to_all || o->far_due)
+		news_tell(s, o, 0, to_all);
+	o->has_news = o->far_due = 0;
+}
 
-		if (!gw_swarm_listens(h) || (!h->whole && !to_all && !lacks_some(o, h, from, to)))
-			continue;
-		h->told_ns = s->now;
-		have_send_span(s, o, h->peer, o->news, from, to);
-	}
-	memset(o->news, 0, o->words * sizeof *o->news);
-	o->has_news = 0;
+void gw_swarm_news_tick(struct gw_swarm *s, struct object *o)
+{
+	if (o->has_news)
+		o->far_due = 1;
+	else if (o->far_news)
+		news_tell(s, o, 0, 0);
 }
 
 void gw_swarm_news_whole(struct gw_swarm *s, struct object *o)

@@ -196,6 +196,7 @@ struct object {
 	uint32_t n, leaves, have;
 	size_t words;
 	uint8_t opened, opening, whole, claim_news, has_news, reconsider;
+	uint8_t far_due; /* other regions hear the next news too */
 	uint64_t opened_ns, retry_ns;
 	unsigned failures; /* of the store */
 
@@ -203,6 +204,7 @@ struct object {
 	uint64_t *busy;		   /* own, or in flight */
 	uint64_t *covered, *multi; /* some, or several, of the region have it */
 	uint64_t *news;		   /* verified and not announced yet */
+	uint64_t *far_news;	   /* the same, for other regions */
 	uint64_t *first;	   /* small patches: this host brought it into the region */
 	uint64_t *exported;	   /* at a publisher: it has sent all of it to another region; NULL: none yet */
 	uint8_t *avail;		   /* how many of the region have it */
@@ -389,6 +391,8 @@ void gw_swarm_have_ask(struct gw_swarm *s, struct object *o, struct holder *h);
 void gw_swarm_on_have_ask(struct gw_swarm *s, struct peer *p, const struct gw_m_have_ask *m);
 void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have *m);
 void gw_swarm_news_flush(struct gw_swarm *s);
+/* Other regions hear at once of stripes that they get from here, and of all others with a tick. */
+void gw_swarm_news_tick(struct gw_swarm *s, struct object *o);
 /* All of it is here: tells those who want to know. */
 void gw_swarm_news_whole(struct gw_swarm *s, struct object *o);
 uint64_t gw_swarm_holder_word(const struct object *o, const struct holder *h, size_t w);

@@ -26,9 +26,10 @@ static void bitmaps_free(struct object *o)
 	free(o->covered);
 	free(o->multi);
 	free(o->news);
+	free(o->far_news);
 	free(o->first);
 	free(o->avail);
-	o->own = o->busy = o->covered = o->multi = o->news = o->first = NULL;
+	o->own = o->busy = o->covered = o->multi = o->news = o->far_news = o->first = NULL;
 	o->avail = NULL;
 }
 
@@ -90,9 +91,10 @@ static int bitmaps_make(struct object *o)
 	o->covered = calloc(o->words, sizeof *o->covered);
 	o->multi = calloc(o->words, sizeof *o->multi);
 	o->news = calloc(o->words, sizeof *o->news);
+	o->far_news = calloc(o->words, sizeof *o->far_news);
 	o->first = calloc(o->words, sizeof *o->first);
 	o->avail = calloc(o->n, 1);
-	return o->own && o->busy && o->covered && o->multi && o->news && o->first && o->avail ? 0 : GW_ENOMEM;
+	return o->own && o->busy && o->covered && o->multi && o->news && o->far_news && o->first && o->avail ? 0 : GW_ENOMEM;
 }
 
 /* By key, largest first; equal ones in order of arrival. */
@@ -272,8 +274,9 @@ static void become_whole(struct gw_swarm *s, struct object *o)
 	free(o->covered);
 	free(o->multi);
 	free(o->news);
+	free(o->far_news);
 	free(o->avail);
-	o->own = o->busy = o->covered = o->multi = o->news = NULL;
+	o->own = o->busy = o->covered = o->multi = o->news = o->far_news = NULL;
 	o->avail = NULL;
 	tell_whole(s, o);
 }
@@ -326,7 +329,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	}
 	if (o->have && o->holder_count) { /* who asked too early */
 		memcpy(o->news, o->own, o->words * sizeof *o->news);
-		o->has_news = 1;
+		memcpy(o->far_news, o->own, o->words * sizeof *o->far_news);
+		o->has_news = o->far_due = 1;
 		gw_swarm_news_flush(s);
 	}
 	if (gw_swarm_object_fetching(o))
@@ -372,6 +376,12 @@ static uint64_t news_delay(const struct gw_swarm *s, const struct object *o)
 	return gw_min_u64(gw_max_u64(share, s->cfg.have_delay_ns), DELAY_MOST * s->cfg.have_delay_ns);
 }
 
+/* Other regions look to this host for that stripe. The first in rank may be the publisher, which is spared. */
+static int is_source(const struct object *o, uint32_t stripe)
+{
+	return o->claimed >> stripe & 1 || o->stripes[stripe].rank <= 1;
+}
+
 void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t i)
 {
 	if (!o->opened || o->whole || bit_get(o->own, i))
@@ -379,6 +389,9 @@ void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t i)
 	bit_set(o->own, i);
 	bit_set(o->busy, i);
 	bit_set(o->news, i);
+	bit_set(o->far_news, i);
+	if (is_source(o, i % GW_SWARM_STRIPES))
+		o->far_due = 1;
 	o->have++;
 	if (i < o->leaves && --o->leaves_left == 0)
 		o->change++;

@@ -184,6 +184,7 @@ static void tick(struct gw_swarm *s)
 		struct object *o = s->order[i];
 
 		gw_swarm_object_retry(s, o);
+		gw_swarm_news_tick(s, o);
 		if (!gw_swarm_object_fetching(o))
 			continue;
 		o->change++;
