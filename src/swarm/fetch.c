@@ -227,16 +227,25 @@ static int goes_before(const struct object *o, const struct holder *a, const str
 	return gw_swarm_queue_ns(a->peer, o->m.piece_bytes) < gw_swarm_queue_ns(b->peer, o->m.piece_bytes);
 }
 
-/* The holder to ask next: one that has room and may have something. */
-static struct holder *next_holder(const struct gw_swarm *s, const struct object *o)
+static uint64_t *dry_now(struct object *o)
 {
+	if (o->dry_at != o->change)
+		memset(o->dry, 0, sizeof o->dry);
+	o->dry_at = o->change;
+	return o->dry;
+}
+
+/* The holder to ask next: one that has room and may have something. */
+static struct holder *next_holder(const struct gw_swarm *s, struct object *o)
+{
+	const uint64_t *dry = dry_now(o);
 	struct holder *best = NULL;
 	size_t i;
 
 	for (i = 0; i < o->holder_count; i++) {
 		struct holder *h = o->holders[i];
 
-		if (h->dry == o->change || (!h->bits && !h->whole && !h->source) || !gw_swarm_peer_usable(s, h->peer) ||
+		if (bit_get(dry, (uint32_t)i) || (!h->bits && !h->whole && !h->source) || !gw_swarm_peer_usable(s, h->peer) ||
 		    h->peer->region == UINT32_MAX || (h->peer->region != 0 && !o->claimed) ||
 		    gw_max_u64(room_for(s, o, h->peer), h->source ? room_ahead(s, o, h->peer) : 0) <
 			    gw_min_u64(GW_BLOCK_MAX, o->m.piece_bytes))
@@ -281,7 +290,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		if (piece == NO_PIECE ||
 		    (ahead ? room_ahead(s, o, h->peer) : room_for(s, o, h->peer)) < gw_min_u64(GW_BLOCK_MAX, piece_size(o, piece)) ||
 		    gw_swarm_better_wait(s, o, h, piece)) {
-			h->dry = o->change;
+			bit_set(dry_now(o), h->place);
 			continue;
 		}
 		f = flight_add(s, o, h->peer, piece);
@@ -295,7 +304,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		ask_more(s, o, f);
 		if (!f->asked) { /* a short piece's room is not a block's */
 			flight_end(s, o, f, 0);
-			h->dry = o->change;
+			bit_set(dry_now(o), h->place);
 		}
 	}
 }
@@ -427,12 +436,12 @@ static struct flight *flight_of(struct gw_swarm *s, struct object *o, struct pee
 }
 
 /* A source across a border may have been passed over for its full window alone. */
-static void window_opens(const struct object *o, const struct peer *p)
+static void window_opens(struct object *o, const struct peer *p)
 {
 	struct holder *h = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
 
 	if (h)
-		h->dry = 0;
+		bit_clear(o->dry, h->place);
 }
 
 static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, const struct gw_m_block *m)

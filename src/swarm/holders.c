@@ -32,6 +32,13 @@ static struct holder *holder_spare(struct object *o, int near)
 	return NULL;
 }
 
+static void holder_begin(struct object *o, struct holder *h, uint32_t place, struct peer *p)
+{
+	*h = (struct holder){.peer = p, .got_at = o->have, .place = place};
+	o->holders[place] = h;
+	bit_clear(o->dry, place);
+}
+
 struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct peer *p)
 {
 	struct holder *h = gw_swarm_holder_get(o, p);
@@ -47,9 +54,7 @@ struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct
 		h = holder_spare(o, near);
 		if (h) {
 			free(h->bits);
-			memset(h, 0, sizeof *h);
-			h->peer = p;
-			h->got_at = o->have;
+			holder_begin(o, h, h->place, p);
 		}
 		return h;
 	}
@@ -58,9 +63,7 @@ struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct
 		s->err = GW_ENOMEM;
 		return NULL;
 	}
-	h->peer = p;
-	h->got_at = o->have;
-	o->holders[o->holder_count++] = h;
+	holder_begin(o, h, (uint32_t)o->holder_count++, p);
 	return h;
 }
 
@@ -107,7 +110,7 @@ void gw_swarm_holder_clear(struct object *o, struct holder *h)
 	h->bits = NULL;
 	h->count = 0;
 	h->near = h->whole = h->origin = h->unknown = h->answered = 0;
-	h->asked_ns = h->word_ns = h->dry = 0;
+	h->asked_ns = h->word_ns = 0;
 	o->change++;
 	o->reconsider = 1;
 }
@@ -271,7 +274,7 @@ static int holder_bits(struct gw_swarm *s, struct object *o, struct holder *h, c
 		h->count++;
 		h->got_at = o->have;
 		if (!bit_get(o->busy, piece))
-			h->dry = 0;
+			bit_clear(o->dry, h->place);
 		if (h->near)
 			avail_add(s, o, piece);
 	}

@@ -92,13 +92,16 @@ struct early {
 struct peer {
 	gw_host host;
 	uint32_t region;
-	uint8_t identity[32];
 	uint8_t up, suspect, linked, connecting, kept, banned, publishes;
 	uint8_t unreachable; /* the last attempt to connect failed */
 	uint8_t absent;	     /* for the object whose stripes are being ranked */
 	uint64_t aside;	     /* the run of which it had no part in an object; 0 none */
+	uint64_t stalled_until_ns, refused_until_ns; /* refusals count once until then */
+	uint64_t hollow_until_ns;  /* it gave nothing but words: until then, or a piece, these count for nothing */
+	uint64_t lies_until_ns;	   /* it contradicted itself: the same, and no piece makes up for it */
 	uint64_t lags;	     /* the run of which it said that it fetched an object, and got nothing; 0 none */
 	uint8_t far; /* linked, and of another region */
+	uint8_t identity[32];
 	uint64_t connect_after_ns, connect_began_ns, used_ns; /* no new attempt before; last attempt; last need */
 	unsigned connect_failures;
 
@@ -117,9 +120,6 @@ struct peer {
 	uint64_t heard_ns;		       /* last block, or the moment it first owed us one */
 	uint64_t word_ns;		       /* last message */
 	uint64_t window_from_ns, window_bytes; /* of the rate being measured */
-	uint64_t stalled_until_ns, refused_until_ns; /* refusals count once until then */
-	uint64_t hollow_until_ns;  /* it gave nothing but words: until then, or a piece, these count for nothing */
-	uint64_t lies_until_ns;	   /* it contradicted itself: the same, and no piece makes up for it */
 	uint64_t strikes_ns;	   /* when the senseless messages that it has sent are all forgotten */
 	unsigned stalls, refusals; /* refusals: since the last block */
 
@@ -152,7 +152,7 @@ struct holder {
 	uint8_t denied;		   /* times that it said it had all, and then that it had not */
 	uint32_t may_repeat;	   /* messages in which it may tell what is known, since it was asked */
 	uint32_t got_at;	   /* pieces that were here when it last had a new one */
-	uint64_t dry; /* the object's `change` when nothing was left to ask of it; 0 never */
+	uint32_t place;		   /* among the object's holders */
 };
 
 struct stripe {
@@ -211,6 +211,7 @@ struct object {
 	uint32_t leaves_left;
 	uint32_t told_all_at; /* pieces that were here when news last went to all who listen */
 	uint64_t change; /* rises when something may have become possible to ask for */
+	uint64_t dry[GW_SWARM_PEERS_MAX / 64], dry_at; /* holders of which nothing was left to ask, at that `change` */
 	uint64_t progress_ns, here_ns; /* of the region, as it says; the last piece that was verified here */
 
 	/* From when the store is asked until it is whole: a host keeps hundreds of objects, and fetches few. */

@@ -410,6 +410,7 @@ static void object_forgets(struct gw_swarm *s, struct object *o, const struct pe
 	for (size_t i = 0; i < o->holder_count; i++) {
 		if (o->holders[i]->peer != p)
 			continue;
+		o->holders[o->holder_count - 1]->place = (uint32_t)i;
 		free(o->holders[i]);
 		o->holders[i] = o->holders[--o->holder_count];
 	}

@@ -120,7 +120,7 @@ static int queue_add(struct gw_swarm *s, struct peer *p, const struct serve *e)
 	struct serve *before;
 
 	if (!p->queue)
-		p->queue = calloc(GW_SWARM_QUEUE_PEER_MAX, sizeof *p->queue);
+		p->queue = malloc(GW_SWARM_QUEUE_PEER_MAX * sizeof *p->queue);
 	if (!p->queue)
 		return GW_ENOMEM;
 	while (place && queue_at(p, place - 1)->urgency < e->urgency)

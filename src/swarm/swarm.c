@@ -304,6 +304,12 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	}
 }
 
+/* Half of all events, and none of them makes room for a request. */
+static int only_serves(const struct gw_event *ev)
+{
+	return ev->kind == GW_EV_BLOCK_SENT || (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_piece_get);
+}
+
 int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actions *out)
 {
 	size_t i;
@@ -319,8 +325,10 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 	for (i = 0; i < s->object_count; i++)
 		if (s->order[i]->reconsider)
 			gw_swarm_stripes_consider(s, s->order[i]);
-	gw_swarm_turns_pump(s);
-	gw_swarm_fetch_pump(s);
+	if (!only_serves(ev)) {
+		gw_swarm_turns_pump(s);
+		gw_swarm_fetch_pump(s);
+	}
 	gw_swarm_early_pump(s);
 	gw_swarm_serve_pump(s);
 	tick_plan(s);
