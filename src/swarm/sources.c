@@ -191,6 +191,23 @@ static int is_nearer(const struct gw_swarm *s, const struct object *o, uint32_t 
 	return distance_ns(s, o, a) < distance_ns(s, o, b);
 }
 
+/* The only publishers are in this region, and one of them has yet to answer: links to other regions would be opened in vain. */
+static int comes_from_here(const struct gw_swarm *s, const struct object *o)
+{
+	const struct region *r = &s->regions[0];
+
+	if (s->roots || !r->publishes || s->now >= o->claimed_ns + s->cfg.ask_timeout_ns)
+		return 0;
+	for (size_t i = 0; i < r->n; i++) {
+		const struct peer *p = r->members[i];
+		const struct holder *h = p->publishes ? gw_swarm_holder_get(o, p) : NULL;
+
+		if (p->publishes && (p->connecting || (p->linked && !(h && h->answered))))
+			return 1;
+	}
+	return 0;
+}
+
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 {
 	uint8_t done[GW_SWARM_REGIONS_MAX] = {0};
@@ -200,7 +217,7 @@ void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 	gw_swarm_trees_plant(s);
 	for (i = 0; i < o->holder_count; i++)
 		o->holders[i]->source = 0;
-	if (!o->claimed)
+	if (!o->claimed || comes_from_here(s, o))
 		return;
 	others = o->claimed & ~by_tree(s, o);
 	find_parents(s, o, o->claimed & ~others);
