@@ -13,12 +13,18 @@ uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 	return s->cfg.silence_ns + gw_min_u64(4 * p->rtt_ns, SECOND); /* that of a slow host counts its blocks, too */
 }
 
+static uint64_t far_more_than(const struct object *o, uint64_t pieces)
+{
+	return TRAIL_SHARE * pieces + gw_max_u64(o->n / 16, TRAIL_MIN);
+}
+
+/* At first it shows in what a host has, towards the end in what it lacks. */
 void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 {
-	uint64_t has = lacks < o->n ? o->n - lacks : 0, least = TRAIL_SHARE * has + gw_max_u64(o->n / 16, TRAIL_MIN);
+	uint64_t least = far_more_than(o, lacks < o->n ? o->n - lacks : 0);
 	size_t i;
 
-	h->trails = h->peer->region == 0 && o->have > least;
+	h->trails = h->peer->region == 0 && (o->have > least || lacks > far_more_than(o, o->n - o->have));
 	for (i = 0; h->peer->region != 0 && least < o->n && i < o->holder_count; i++) {
 		const struct holder *q = o->holders[i];
 

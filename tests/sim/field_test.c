@@ -332,6 +332,29 @@ static void who_stops_holds_nobody_up(uint64_t seed)
 	sim_free(s);
 }
 
+static int all_others_serve(struct sim *s, void *ctx)
+{
+	for (int i = 0; i < s->config.hosts; i++)
+		if (&s->hosts[i] != ctx && s->hosts[i].served != s->head_version)
+			return 0;
+	return 1;
+}
+
+/* An owner of stripes, beside the trainer or across a border, all but stops when it has a third. It goes on saying that it is at it. */
+static void who_slows_down_half_way_holds_nobody_up(uint64_t seed)
+{
+	struct sim *s = world(seed, "slows down", (struct sim_config){.nic_bytes_per_s = 50u << 20, .budget_bytes = 8 << 20});
+	struct sim_host *slow = &s->hosts[1 + (seed + 1) % 20];
+	const struct sim_object *o = publish(s, 0, 10 * PIECES);
+	const struct sim_stored *st;
+
+	while (!(st = sim_stored(slow, &o->manifest.id)) || st->have_count < 10 * PIECES / 3)
+		sim_run(s, MS);
+	slow->disk_bytes_per_s = 4 * GW_PIECE_MIN;
+	SIM_CHECK(s, slow, !sim_run_until(s, 10 * SECOND, all_others_serve, slow), "the others wait for it");
+	sim_free(s);
+}
+
 /* They reach all others and not each other: none waits for a neighbour that it cannot connect to. */
 static void a_region_behind_nat_is_on_its_own(uint64_t seed)
 {
@@ -343,6 +366,25 @@ static void a_region_behind_nat_is_on_its_own(uint64_t seed)
 		served_within(s, 2500 * MS);
 		sim_run(s, 5 * SECOND);
 	}
+	sim_free(s);
+}
+
+/* Not over each of their links; yet over all of those of hosts that hear nothing from their own region. */
+static void heads_cross_between_large_regions_a_few_times(uint64_t seed)
+{
+	struct sim *s = world(seed, "few heads", (struct sim_config){.hosts = 240, .undialable = 40, .behind_nat = 1});
+	uint64_t before;
+
+	publish(s, 0, 1);
+	served_within(s, 10 * SECOND);
+	sim_run(s, 10 * SECOND);
+	before = s->control_rx[0];
+	publish(s, 1, 1);
+	sim_run(s, 300 * MS);
+	for (int i = 0; i < s->config.hosts; i++)
+		SIM_CHECK(s, &s->hosts[i], s->hosts[i].highest_head == s->head_sequence, "has not heard the head");
+	SIM_CHECK(s, NULL, s->control_rx[0] - before < 150000, "%llu bytes of messages for one piece",
+		  (unsigned long long)(s->control_rx[0] - before));
 	sim_free(s);
 }
 
@@ -373,7 +415,9 @@ int main(void)
 		{"large pieces", large_pieces_cross_a_slow_border_once},
 		{"region lost", a_relaying_region_is_lost},
 		{"some stop", who_stops_holds_nobody_up},
+		{"slows down", who_slows_down_half_way_holds_nobody_up},
 		{"behind NAT", a_region_behind_nat_is_on_its_own},
+		{"few heads", heads_cross_between_large_regions_a_few_times},
 		{"few follow", policies_that_few_follow_are_quick},
 	};
 
