@@ -164,10 +164,9 @@ static uint64_t nic(const struct sim *s, const struct sim_host *h)
 }
 
 /* A control message waits for nothing, but blocks wait for it. */
-static void take_room(struct sim *s, const struct sim_host *a, const struct sim_host *b, size_t bytes)
+static void take_room(const struct sim *s, uint64_t *border_ns, size_t bytes)
 {
-	occupy(&s->border_out_ns[a->region], &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
-	occupy(&s->border_in_ns[b->region], &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
+	occupy(border_ns, &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
 }
 
 static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
@@ -177,8 +176,8 @@ static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
 	int border = a->region != b->region;
 	uint64_t *fifo = &l->fifo_ns[side(l, f->from)][f->bulk];
 
-	if (!f->bulk && border && s->config.control_takes_room)
-		take_room(s, a, b, f->size);
+	if (!f->bulk && border)
+		take_room(s, &s->border_out_ns[a->region], f->size);
 	if (f->bulk) {
 		occupy(&a->nic_out_ns, &at, f->size, nic(s, a));
 		if (border)
@@ -263,8 +262,10 @@ void sim_net_frame(struct sim *s, struct sim_frame *f)
 	if (ev.host == GW_HOST_NONE || f->epoch != l->epoch || f->life != h->life)
 		goto out;
 	if (f->bytes) {
-		if (s->hosts[f->from].region != h->region)
+		if (s->hosts[f->from].region != h->region) {
 			s->control_rx[h->region] += f->size;
+			take_room(s, &s->border_in_ns[h->region], f->bulk ? 0 : f->size);
+		}
 		err = gw_msg_decode(f->bytes, f->n, &s->arrived, &msg);
 		if (err && !gw_msg_is_fault(err) && s->config.newer)
 			goto out;

@@ -1,6 +1,6 @@
 /*
  * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one
- * of the parts below. Figures stand in tests/bench/README.
+ * of the parts below. Figures stand in tests/bench/README. Time is virtual, so an aim that is missed is a failure.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,12 +14,22 @@
 
 enum { TRAINER = 0, GRAIN = 8 };
 #define MBIT UINT64_C(125000) /* bytes a second */
+#define BORDER_NS (50 * MS)
 
 static int number(const char *name, int otherwise)
 {
 	const char *v = getenv(name);
 
 	return v && *v ? atoi(v) : otherwise;
+}
+
+static int missed;
+
+static void aim(const char *what, double seen, double most)
+{
+	if (seen > most)
+		printf("MISSED %s: %.4f, the aim is %g\n", what, seen, most);
+	missed |= seen > most;
 }
 
 static void print_work(const struct sim *s, const char *what)
@@ -51,14 +61,13 @@ static struct sim *world(struct sim_config c)
 	c.regions = number("REGIONS", 30);
 	c.renew_ns = 30 * SECOND;
 	c.settled = 1;
-	c.control_takes_room = number("CONTROL", 0);
 	if (!c.ops)
 		c.ops = &sim_node_ops;
 	s = sim_new(&c);
 	s->story = "scale";
 	for (int a = 0; a < c.regions; a++)
 		for (int b = 0; b < c.regions; b++) {
-			s->delay_ns[a][b] = a == b ? MS / 4 : 50 * MS;
+			s->delay_ns[a][b] = a == b ? MS / 4 : BORDER_NS;
 			s->cost[a][b] = a != b;
 		}
 	sim_boot(s);
@@ -110,9 +119,10 @@ static void print_borders(const struct sim *s, const struct sim_object *o, const
 	}
 	printf("RESULT sim.%s.border %.4f of_patch worst=%.4f\n", object, (double)sum / payload / (s->config.regions - 1),
 	       (double)most / payload);
+	aim("into a region", (double)most / payload, 1.05 + GW_BLOCK_MAX / payload);
 }
 
-/* What entered a region beside the patch while that spread, gossip included. It takes bandwidth only with CONTROL=1. */
+/* What entered a region beside the patch while that spread, gossip included. */
 static void print_control(const struct sim *s, const char *object, double bytes)
 {
 	uint64_t most = 0, sum = 0;
@@ -161,6 +171,13 @@ static void spread(struct sim *s, const char *name, uint64_t version, uint32_t p
 	print_time(s, name, "p50", took[n / 2], fluid);
 	print_time(s, name, "p99", took[n * 99 / 100], fluid);
 	print_time(s, name, "last", took[n - 1], fluid);
+	if (fluid < 1) {
+		aim("seconds to the last host", (double)took[n - 1] / 1e9, 1);
+	} else {
+		aim("p50 over the bound", (double)took[n / 2] / 1e9 / fluid, 1.25);
+		aim("p99 over the bound", (double)took[n * 99 / 100] / 1e9 / fluid, 1.5);
+		aim("the last over the bound", (double)took[n - 1] / 1e9 / fluid, 2);
+	}
 	print_borders(s, o, name);
 	print_control(s, name, bytes);
 	fflush(stdout);
@@ -172,7 +189,7 @@ static void spread(struct sim *s, const char *name, uint64_t version, uint32_t p
 static void patches(void)
 {
 	struct sim *s = world((struct sim_config){.nic_bytes_per_s = 10000 * MBIT, .border_bytes_per_s = 100 * MBIT,
-						  .eager_max_bytes = 256 << 10});
+						  .eager_max_bytes = 128 << 10});
 
 	spread(s, "first", 0, 4, 2e5);
 	sim_run(s, 2 * SECOND);
@@ -189,10 +206,13 @@ static void big_patch(void)
 {
 	struct sim *s = world((struct sim_config){.nic_bytes_per_s = 10000 * MBIT / GRAIN,
 						  .border_bytes_per_s = 1000 * MBIT / GRAIN,
-						  .piece_bytes = GW_PIECE_MAX / GRAIN});
+						  .piece_bytes = GW_PIECE_MAX / GRAIN,
+						  .budget_bytes = (64 << 20) / GRAIN,
+						  .window_max_bytes = (16 << 20) / GRAIN});
 
 	spread(s, "first", 0, 1, 5e5);
 	sim_run(s, 2 * SECOND);
+	s->window.width_ns = BORDER_NS;
 	spread(s, "5GB", 1, 1193, 5e9 / GRAIN);
 	sim_free(s);
 }
@@ -235,6 +255,7 @@ static void membership(void)
 		most = gw_max_u64(most, s->hosts[i].sent_bytes);
 	}
 	printf("RESULT sim.idle %.0f B/s busiest=%.0f hosts=%d\n", (double)sum / 60 / n, (double)most / 60, n);
+	aim("bytes a second when idle", (double)most / 60, 2000);
 	fflush(stdout);
 	s->quiet = 1;
 	for (int i = 1; i < n; i += 5)
@@ -246,7 +267,70 @@ static void membership(void)
 		sim_fail(s, NULL, "somebody holds a dead host alive after a minute");
 	printf("RESULT sim.detect %.1f s killed=%d starved=%d false_deaths=%d hosts=%d\n", (double)(s->now_ns - began) / 1e9, KILLED,
 	       n / 5, s->deaths, n);
+	aim("seconds until all see them dead", (double)(s->now_ns - began) / 1e9, 20);
+	aim("false deaths", s->deaths, 0);
 	print_work(s, "membership");
+	sim_free(s);
+}
+
+/* By digests: line by line it would be a hundred million. */
+static int tables_agree(struct sim *s, void *ctx)
+{
+	const struct gw_roster *first = gw_mesh_roster(s->config.ops->mesh(s->hosts[0].machine));
+	size_t running = 0;
+
+	(void)ctx;
+	for (const struct sim_host *h = s->hosts; h < s->hosts + s->config.hosts; h++) {
+		if (h->running && gw_mesh_roster(s->config.ops->mesh(h->machine))->digest != first->digest)
+			return 0;
+		running += (size_t)h->running;
+	}
+	return first->in == running;
+}
+
+static void print_agreement(struct sim *s, const char *name)
+{
+	uint64_t began = s->now_ns;
+
+	SIM_CHECK(s, NULL, !sim_run_until(s, 600 * SECOND, tables_agree, NULL), "%s: tables do not agree", name);
+	printf("RESULT sim.%s %.1f s hosts=%d\n", name, (double)(s->now_ns - began) / 1e9, s->config.hosts);
+	fflush(stdout);
+	print_work(s, name);
+}
+
+static int last_region(const struct sim *s, int host)
+{
+	return s->hosts[host].region == s->config.regions - 1;
+}
+
+/* Membership alone. Hosts are replaced at a rate of half of all in ten minutes, by ones that know a single member. */
+static void churn(void)
+{
+	const int n = number("HOSTS", 10000), replaced = number("REPLACED", n / 200);
+	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops, .late = replaced});
+
+	for (int i = 1; i <= replaced; i++) {
+		if (i % 2)
+			sim_leave(s, i);
+		else
+			sim_crash(s, i, 1);
+		sim_join(s, n - i, replaced + i);
+		sim_run(s, 1200 * SECOND / (uint64_t)n);
+	}
+	print_agreement(s, "churn");
+	sim_free(s);
+}
+
+/* Membership alone. A region is cut off until its neighbours have given it up. */
+static void partition(void)
+{
+	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops});
+
+	s->quiet = 1;
+	sim_partition(s, last_region);
+	sim_run(s, 25 * SECOND);
+	sim_heal(s);
+	print_agreement(s, "healed");
 	sim_free(s);
 }
 
@@ -370,6 +454,8 @@ int main(void)
 	} parts[] = {{"patches", patches},
 		     {"big", big_patch},
 		     {"membership", membership},
+		     {"churn", churn},
+		     {"partition", partition},
 		     {"overload", overload},
 		     {"health", health},
 		     {"hours", hours}};
@@ -378,5 +464,5 @@ int main(void)
 	for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
 		if (!only || !*only || !strcmp(only, parts[i].name))
 			parts[i].run();
-	return 0;
+	return missed;
 }

@@ -11,8 +11,7 @@
  * control messages go through the real codec. Blocks carry a tag, good or bad, in place of content; signatures are
  * looked up in a registry of what was signed.
  *
- * Simplified: control messages wait behind nothing, and take no bandwidth unless control_takes_room. Times are too
- * good where they would be a large part of what a border carries; control_rx counts them.
+ * Simplified: control messages wait behind nothing, and take bandwidth on borders alone.
  *
  * world.c runs it, net.c carries frames, ids.c signs, store.c keeps pieces and plays the engine, check.c judges.
  * A broken invariant prints seed, time, host and reason, and ends the process.
@@ -72,8 +71,7 @@ struct sim_config {
 	uint32_t piece_bytes; /* 0: the smallest there are */
 	uint64_t renew_ns;			 /* between two heads; 0: 20 s */
 	uint64_t disk_bytes;			 /* limits.disk of all but the first */
-	uint64_t budget_bytes;			 /* of the swarm; 0: 64 MiB */
-	int control_takes_room;			 /* on borders */
+	uint64_t budget_bytes, window_max_bytes; /* of the swarm; 0: as swarm.h says */
 	int settled; /* all have heard of each other's start; and who starts again finds all in, not whom it knew */
 	const struct sim_ops *ops;
 };
@@ -174,11 +172,25 @@ struct sim_link {
 	struct sim_frame *held, **held_tail;
 };
 
+/*
+ * Nothing crosses a border in less than its delay, so for that long each region can run by itself while its hosts are in the
+ * processor's cache (conservative time windows: Nicol, J. ACM 40, 1993). Messages keep their times. What does not: the far end may
+ * hear of a new link up to a window later, and loses what is under way up to a window sooner or later when one ends. Callbacks
+ * run with region 0, and must touch no other.
+ */
+struct sim_window {
+	uint64_t width_ns; /* set by the story, to no more than the least delay across a border; 0: all in order of time */
+	uint64_t end_ns;   /* of the one under way, else 0 */
+	int region;	   /* whose turn it is */
+	struct gw_heap heaps[SIM_REGIONS_MAX];
+};
+
 struct sim {
 	struct sim_config config;
 	struct gw_rng rng;
 	uint64_t now_ns;
 	struct gw_heap heap;
+	struct sim_window window;
 	struct sim_host *hosts;
 	struct gw_actions actions; /* of the step under way */
 	struct gw_arena arrived;   /* the message that it is about */

@@ -169,11 +169,12 @@ static void ends_what_it_replaces(uint64_t seed, const char *story, uint16_t kin
 	before = t.rx_bytes;
 	SIM_CHECK(s, &s->hosts[host], before > PIECE && before < 4 * PIECES * PIECE, "the shorter way comes too early or too late: %llu",
 		  (unsigned long long)before);
+	before += t.in_flight_bytes; /* too late to be taken back */
 	shorter = sim_publish(s, TRAINER, kind, kind == GW_KIND_ANCHOR ? 8 : 0, 8, PIECES);
 	served_within(s, 60 * SECOND);
 	gw_swarm_totals(gw_node_swarm(sim_node(&s->hosts[host])), &t);
 	SIM_CHECK(s, &s->hosts[host], sim_whole(sim_stored(&s->hosts[host], &shorter->manifest.id)), "did not take the shorter way");
-	SIM_CHECK(s, &s->hosts[host], t.rx_bytes <= before + payload(shorter) + (8u << 20), "went on with %llu bytes of steps",
+	SIM_CHECK(s, &s->hosts[host], t.rx_bytes <= before + payload(shorter) + (2u << 20), "went on with %llu bytes of steps",
 		  (unsigned long long)(t.rx_bytes - before - payload(shorter)));
 	sim_free(s);
 }

@@ -52,6 +52,7 @@ static int make(struct sim *s, struct sim_host *h, void **out)
 	c.island = (struct gw_flip_config){.stored = slot(h, "island"), .first = EPOCH_NS + s->now_ns};
 	c.swarm.eager_max_bytes = s->config.eager_max_bytes;
 	c.swarm.budget_bytes = s->config.budget_bytes;
+	c.swarm.window_max_bytes = s->config.window_max_bytes;
 	c.board.follows = sim_follows(s, h->index) ? NULL : "another";
 	c.publishes = h->index ? NULL : "policy"; /* the first one is the trainer */
 	c.limits.disk_bytes = h->index ? s->config.disk_bytes : 0;

@@ -170,6 +170,8 @@ void sim_free(struct sim *s)
 	while (gw_heap_top(&s->heap))
 		later_free(gw_heap_pop(&s->heap).ptr);
 	gw_heap_free(&s->heap);
+	for (int r = 0; r < s->config.regions; r++)
+		gw_heap_free(&s->window.heaps[r]);
 	gw_actions_free(&s->actions);
 	gw_arena_reset(&s->arrived);
 	for (int i = 0; i < s->config.hosts; i++) {
@@ -214,15 +216,28 @@ gw_host sim_handle(const struct sim *s, const struct sim_host *h, int index)
 	return e ? e->host : GW_HOST_NONE;
 }
 
+static void schedule(struct sim *s, uint64_t at_ns, struct sim_later *l)
+{
+	struct sim_window *w = &s->window;
+	struct gw_heap *heap = &s->heap;
+	int host = l->host < 0 ? 0 : l->host;
+
+	if (at_ns < w->end_ns && s->hosts[host].region >= w->region)
+		heap = &w->heaps[s->hosts[host].region];
+	else
+		at_ns = gw_max_u64(at_ns, w->end_ns);
+	if (gw_heap_push(heap, at_ns, (uint64_t)host, l))
+		abort();
+}
+
 struct sim_later *sim_at(struct sim *s, uint64_t at_ns, enum sim_kind kind, int host)
 {
 	struct sim_later *l = sim_alloc(sizeof *l);
 
-	if (gw_heap_push(&s->heap, at_ns, host < 0 ? 0 : (uint64_t)host, l))
-		abort();
 	l->kind = kind;
 	l->host = host;
 	l->life = host >= 0 ? s->hosts[host].life : 0;
+	schedule(s, at_ns, l);
 	return l;
 }
 
@@ -612,11 +627,11 @@ static inline __attribute__((always_inline)) void prefetch(const void *p, size_t
 /* Each event is another host's, so most time goes on waiting for memory. What the next ones need is asked for early:
  * first the event and its host (the key), a turn later what these point to. Inlined, or the compiler drops it as
  * without effect. */
-static inline __attribute__((always_inline)) void look_ahead(const struct sim *s)
+static inline __attribute__((always_inline)) void look_ahead(const struct sim *s, const struct gw_heap *heap)
 {
-	const struct gw_heap_item *v = s->heap.items;
+	const struct gw_heap_item *v = heap->items;
 
-	if (s->heap.n < 3)
+	if (heap->n < 3)
 		return;
 	for (int i = 1; i < 3; i++) {
 		prefetch(v[i].ptr, sizeof(struct sim_later));
@@ -626,23 +641,38 @@ static inline __attribute__((always_inline)) void look_ahead(const struct sim *s
 	prefetch(s->hosts[v->key].machine, 256);
 }
 
-static void advance(struct sim *s)
+static void advance(struct sim *s, struct gw_heap *heap)
 {
-	struct gw_heap_item item = gw_heap_pop(&s->heap);
+	struct gw_heap_item item = gw_heap_pop(heap);
 	struct sim_later *l = item.ptr;
 	struct sim_host *h = l->host >= 0 ? &s->hosts[l->host] : NULL;
 
-	look_ahead(s);
+	look_ahead(s, heap);
 	s->now_ns = item.when_ns;
 	/* Nothing reaches a host that does not run; it gets all of it, in order, when it does again. */
-	if (h && h->frozen_until_ns > s->now_ns && (l->kind == SIM_FEED || l->kind == SIM_FRAME)) {
-		if (gw_heap_push(&s->heap, h->frozen_until_ns, item.key, l))
-			abort();
-		return;
+	if (h && h->frozen_until_ns > s->now_ns && (l->kind == SIM_FEED || l->kind == SIM_FRAME))
+		schedule(s, h->frozen_until_ns, l);
+	else
+		happen(s, l);
+}
+
+/* All that happens before that time, region by region. */
+static void advance_window(struct sim *s, uint64_t end_ns)
+{
+	struct sim_window *w = &s->window;
+
+	w->end_ns = end_ns;
+	w->region = 0;
+	while (gw_heap_top(&s->heap) && gw_heap_top(&s->heap)->when_ns < end_ns) {
+		struct gw_heap_item item = gw_heap_pop(&s->heap);
+
+		schedule(s, item.when_ns, item.ptr);
 	}
-	happen(s, l);
-	if (s->now_ns >= s->swept_ns + SIM_SWEEP_NS)
-		sim_check_world(s);
+	for (; w->region < s->config.regions; w->region++)
+		while (gw_heap_top(&w->heaps[w->region]))
+			advance(s, &w->heaps[w->region]);
+	w->end_ns = 0;
+	s->now_ns = end_ns - 1;
 }
 
 void sim_run(struct sim *s, uint64_t for_ns)
@@ -655,7 +685,12 @@ int sim_run_until(struct sim *s, uint64_t for_ns, int (*done)(struct sim *s, voi
 	uint64_t end = s->now_ns + for_ns, look = 0;
 
 	while (gw_heap_top(&s->heap) && gw_heap_top(&s->heap)->when_ns <= end) {
-		advance(s);
+		if (s->window.width_ns)
+			advance_window(s, gw_min_u64(gw_heap_top(&s->heap)->when_ns + s->window.width_ns, end + 1));
+		else
+			advance(s, &s->heap);
+		if (s->now_ns >= s->swept_ns + SIM_SWEEP_NS)
+			sim_check_world(s);
 		if (done && s->now_ns >= look) {
 			look = s->now_ns + SECOND / 10;
 			if (done(s, ctx))
