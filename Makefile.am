@@ -1347,11 +1347,12 @@ check-long-e2e: all tests/e2e/faults.la
 	[ -n "$(SANITIZE_FLAGS)" ] || { $(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py; }
 	$(AM_TESTS_ENVIRONMENT) KILLS=1000 $(srcdir)/tests/e2e/engine.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/soak.py
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/plateau.py
 .PHONY: check-long-e2e
 check_LTLIBRARIES += tests/e2e/faults.la
 tests_e2e_faults_la_SOURCES = tests/e2e/faults.c
 tests_e2e_faults_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-version
-EXTRA_DIST += tests/e2e/soak.py
+EXTRA_DIST += tests/e2e/plateau.py tests/e2e/soak.py
 
 AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)'; PYTHON3='$(PYTHON3)'; \
 	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=1; CK_DEFAULT_TIMEOUT=60; \

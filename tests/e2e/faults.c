@@ -1,6 +1,7 @@
 /*
  * What happens to a machine, for one process that loads this first (LD_PRELOAD): its clock jumps and its disk is full, as the file
  * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, not 0 while the disk is full.
+ * In 8 more bytes for each it notes that the process has met it.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -14,19 +15,19 @@
 #include <unistd.h>
 
 struct faults {
-	volatile int64_t ahead_ns, full;
+	volatile int64_t ahead_ns, full, met_clock, met_full;
 };
 
-static const struct faults *now(void)
+static struct faults *now(void)
 {
-	static const struct faults none, *f;
+	static struct faults none, *f;
 	const char *path = getenv("GW_FAULTS");
 	int fd;
 
 	if (f || !path)
 		return f ? f : &none;
-	fd = (int)syscall(SYS_openat, AT_FDCWD, path, O_RDONLY | O_CLOEXEC);
-	f = mmap(NULL, sizeof *f, PROT_READ, MAP_SHARED, fd, 0);
+	fd = (int)syscall(SYS_openat, AT_FDCWD, path, O_RDWR | O_CLOEXEC);
+	f = mmap(NULL, sizeof *f, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	if (f == MAP_FAILED)
 		abort();
 	(void)close(fd);
@@ -36,7 +37,10 @@ static const struct faults *now(void)
 static int full(void)
 {
 	errno = ENOSPC;
-	return now()->full != 0;
+	if (!now()->full)
+		return 0;
+	now()->met_full = 1;
+	return 1;
 }
 
 int clock_gettime(clockid_t id, struct timespec *t)
@@ -45,7 +49,8 @@ int clock_gettime(clockid_t id, struct timespec *t)
 
 	if (syscall(SYS_clock_gettime, id, t))
 		return -1;
-	if (id == CLOCK_REALTIME) {
+	if (id == CLOCK_REALTIME && now()->ahead_ns) {
+		now()->met_clock = 1;
 		ns = (int64_t)t->tv_sec * 1000000000 + t->tv_nsec + now()->ahead_ns;
 		t->tv_sec = ns / 1000000000;
 		t->tv_nsec = ns % 1000000000;

@@ -40,7 +40,7 @@ class Story(Fleet):
                                                  (("a", "us", "pair"), ("b", "us", "pair"), ("c", "ap", "solo"))]
         self.trainer.set("publish", head_expiry="1h", head_renew="10m")
         for h in lab.hosts:
-            (h.dir / "faults").write_bytes(bytes(16))
+            (h.dir / "faults").write_bytes(bytes(32))
             h.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={h.dir / 'faults'}"]
             h.set("limits", stall="1500ms")
             h.set("log", form="json")

@@ -163,7 +163,7 @@ def strangers(host: Host, w: Weights) -> None:
 
 def full_disk(host: Host, w: Weights) -> None:
     faults = host.lab.root / "faults"
-    faults.write_bytes(bytes(16))
+    faults.write_bytes(bytes(32))
     host.stop()
     host.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}"]
     host.set("publish", base="file")

@@ -53,12 +53,13 @@ class Soak(Fleet):
         self.sizes: Dict[int, Tuple[float, Dict[int, int]]] = {}  # of a process: since when it is looked at; KiB, by minute
         self.grown = 0  # KiB, the most of all
         self.looked = False
+        self.large = 0  # its newest version
         self.spared = lab.hosts[1::4]
         self.count: Dict[str, int] = {}
         for h in lab.hosts:
             h.set("limits", eager_max="")  # as it comes
             file = lab.root / f"{h.name}.faults"
-            file.write_bytes(bytes(16))
+            file.write_bytes(bytes(32))
             h.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={file}"]
 
     def set_faults(self, h: Host, ahead_s: float = 0, full: bool = False) -> None:
@@ -121,6 +122,12 @@ class Soak(Fleet):
             if least[minute - 1] > least[2] + GROWTH_KIB:
                 raise Failed(f"{h.name} has grown from {least[2]} to {least[minute - 1]} KiB in {minute - 3} minutes")
 
+    def faults_were_met(self) -> None:
+        met = [struct.unpack("<4q", (self.lab.root / f"{h.name}.faults").read_bytes()) for h in self.lab.hosts]
+        for name, field in ("jump", 2), ("fill", 3):
+            if name in self.count and not any(m[field] for m in met):
+                raise Failed(f"no daemon has noticed a {name}")
+
     def right(self) -> None:
         """Whoever can answer does so with the bits of the version that it names."""
         stopped = [h.name for _, h, _ in self.ends]
@@ -147,7 +154,8 @@ class Soak(Fleet):
         while True:
             try:
                 if len(self.folders) % LARGE_EVERY == 0:
-                    self.trainer.publish(LARGE, checkpoint(self.lab.root / LARGE, LARGE_BYTES).parent, as_is=True)
+                    noise = checkpoint(self.lab.root / LARGE, LARGE_BYTES).parent
+                    self.large = self.trainer.publish(LARGE, noise, as_is=True)["version"]
                 version: int = self.publish(folder)["version"]
                 return version
             except Failed as e:
@@ -178,9 +186,14 @@ class Soak(Fleet):
             self.right()
             self.look_at_sizes()
         self.mend(all_of_it=True)
+        for h in self.spared:
+            assert h.process.popen
+            print(f"{h.name}, KiB by minute:", *self.sizes[h.process.popen.pid][1].values())
         version = self.publish_next()
         for h in self.there:
             self.lab.wait(f"{h.name} comes to version {version}", 120, lambda: self.has_come_to(h, version), every=0.2)
+            self.lab.wait(f"{h.name} has the last large version", 120, lambda: h.holds(LARGE, self.large), every=0.2)
+        self.faults_were_met()
         self.prove(version)
         self.never_back()
         if SECONDS >= 300 and not self.looked:
