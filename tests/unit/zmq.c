@@ -1,13 +1,9 @@
-#include <dirent.h>
 #include <fcntl.h>
 #include <malloc.h>
-#include <net/if.h>
 #include <pthread.h>
-#include <sched.h>
 #include <sodium.h>
 #include <stdatomic.h>
 #include <string.h>
-#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 #include <zmq.h>
@@ -178,18 +174,6 @@ START_TEST(an_impostor_with_another_key_is_not_believed)
 }
 END_TEST
 
-static int descriptors(void)
-{
-	DIR *d = opendir("/proc/self/fd");
-	int n = 0;
-
-	ck_assert_ptr_nonnull(d);
-	while (readdir(d))
-		n++;
-	(void)closedir(d);
-	return n;
-}
-
 /* a links with b where `at` listens, and lets go of it, so many times. */
 static void come_and_go(const struct host *at, int times)
 {
@@ -321,43 +305,44 @@ START_TEST(control_does_not_wait_behind_bulk)
 }
 END_TEST
 
-/* --- a network of its own --- */
+/* --- silence --- */
 
-static int own_network;
-
-static int loopback(short flags)
+static int is_port_of_b(const struct sockaddr_in6 *end) /* in the same place for both families */
 {
-	struct ifreq r = {.ifr_name = "lo", .ifr_flags = flags};
-	int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), err = ioctl(fd, SIOCSIFFLAGS, &r);
+	int port = ntohs(end->sin6_port);
 
-	(void)close(fd);
-	return err;
+	return port == atoi(strrchr(b.at[0], ':') + 1) || port == atoi(strrchr(b.at[1], ':') + 1);
 }
 
-/* Before libzmq has threads, which take the network that is theirs when they begin. */
-static void setup_network(void)
+/* Has the kernel drop all that comes to b's listeners and to either end of their connections, by asking for a time to live that
+ * no packet has (RFC 5082). That takes no privilege. A relay that stops would not do: its kernel goes on answering keepalives. */
+static void deafen(int deaf)
 {
-	own_network = (!unshare(CLONE_NEWNET) || !unshare(CLONE_NEWUSER | CLONE_NEWNET)) && !loopback(IFF_UP);
-	setup();
+	const int ttl = deaf ? 255 : 0;
+
+	for (int fd = 0; fd < 1024; fd++) {
+		struct sockaddr_in6 here = {0}, there = {0};
+
+		(void)getsockname(fd, (struct sockaddr *)&here, &(socklen_t){sizeof here});
+		(void)getpeername(fd, (struct sockaddr *)&there, &(socklen_t){sizeof there});
+		if (here.sin6_family != AF_UNIX && (is_port_of_b(&here) || is_port_of_b(&there)))
+			ck_assert(!setsockopt(fd, IPPROTO_IP, IP_MINTTL, &ttl, sizeof ttl) || !deaf); /* some end meanwhile */
+	}
 }
 
 /* As when a machine loses its power: nothing says that the connection is gone, and nothing comes over it any more. */
 START_TEST(a_connection_that_falls_silent_is_noticed)
 {
-	if (!own_network) {
-		(void)fprintf(stderr, "skipped: a connection that falls silent needs a network namespace\n");
-		return;
-	}
 	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);
 	link_to(&a, &b);
 	TURN_UNTIL(loop, linked(&a, &b) && linked(&b, &a));
-	ck_assert_int_eq(loopback(0), 0);
+	deafen(1);
 	turn_for(loop, 1000);
 	ck_assert_uint_eq(a.downs + b.downs, 0);
 	for (int i = 0; i < 300 && !(a.downs && b.downs); i++)
 		turn_for(loop, 100);
 	ck_assert(a.downs && b.downs);
-	ck_assert_int_eq(loopback(IFF_UP), 0);
+	deafen(0);
 	TURN_UNTIL(loop, a.ups == 2 && linked(&a, &b));
 }
 END_TEST
@@ -736,7 +721,7 @@ static Suite *suite(void)
 	tcase_add_test(t, the_domain_is_enforced_even_without_a_handler);
 	tcase_add_test(t, every_socket_has_its_limits);
 	suite_add_tcase(s, t);
-	tcase_add_checked_fixture(silent, setup_network, teardown);
+	tcase_add_checked_fixture(silent, setup, teardown);
 	tcase_set_timeout(silent, 60);
 	tcase_add_test(silent, a_connection_that_falls_silent_is_noticed);
 	suite_add_tcase(s, silent);

@@ -1,5 +1,4 @@
 /* Direct lanes: between two hosts, and against one made by hand that follows proto/LANES.md until it does not. */
-#include <fcntl.h>
 #include <unistd.h>
 
 #include "base/hex.h"
@@ -61,15 +60,6 @@ static void go_direct(struct host *from, struct host *to)
 	link_to(&a, &b);
 	TURN_UNTIL(loop, linked(&a, &b) && linked(&b, &a));
 	TURN_UNTIL(loop, (pass(from, to, BLOCK), counts(to).direct_bytes_in > before));
-}
-
-static int descriptors(void)
-{
-	int n = 0;
-
-	for (int fd = 0; fd < 1024; fd++)
-		n += fcntl(fd, F_GETFD) >= 0;
-	return n;
 }
 
 /* --- two hosts --- */

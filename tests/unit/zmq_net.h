@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <check.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
@@ -49,6 +50,15 @@ static inline int is_closed(int fd)
 	ssize_t n = recv(fd, buf, sizeof buf, MSG_DONTWAIT);
 
 	return n == 0 || (n < 0 && errno != EAGAIN);
+}
+
+static inline int descriptors(void)
+{
+	int n = 0;
+
+	for (int fd = 0; fd < 1024; fd++)
+		n += fcntl(fd, F_GETFD) >= 0;
+	return n;
 }
 
 #endif
