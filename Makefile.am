@@ -1239,6 +1239,12 @@ tests_unit_zmq_direct_SOURCES = tests/unit/zmq_direct.c
 tests_unit_zmq_direct_CFLAGS = $(tests_unit_zmq_CFLAGS)
 tests_unit_zmq_direct_LDADD = $(tests_unit_zmq_LDADD)
 
+check_PROGRAMS += tests/unit/zmq_dialler
+tests_unit_zmq_dialler_SOURCES = tests/unit/zmq_dialler.c tests/unit/curve_server.h
+tests_unit_zmq_dialler_CFLAGS = $(tests_unit_zmq_CFLAGS)
+tests_unit_zmq_dialler_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=gw_clock_mono_ns
+tests_unit_zmq_dialler_LDADD = $(tests_unit_zmq_LDADD)
+
 check_PROGRAMS += tests/unit/zmq
 tests_unit_zmq_SOURCES = tests/unit/zmq.c tests/unit/zmq_crowd.c tests/unit/zmq_host.h tests/unit/zmq_join.c tests/unit/zmq_net.h \
 	tests/unit/crowd.c tests/unit/crowd.h tests/unit/curve_client.h tests/unit/unit.h
