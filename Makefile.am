@@ -924,6 +924,10 @@ tests_fuzz_fresh_LDADD = libgw_os.la libgw_trust.la libgw_base.la $(SODIUM_LIBS)
 tests_fuzz_mirror_SOURCES = tests/fuzz/mirror.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_mirror_LDADD = $(DAEMON_LIBS)
 EXTRA_DIST += tests/fuzz/fresh.hex tests/fuzz/mirror.hex tests/fuzz/mirror.dict
+check_PROGRAMS += tests/fuzz/lane
+tests_fuzz_lane_SOURCES = tests/fuzz/lane.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_lane_LDADD = libgw_zmq.la libgw_base.la $(SODIUM_LIBS)
+EXTRA_DIST += tests/fuzz/lane.hex
 
 # --- tools: the godwit command --------------------------------------------------------------------
 bin_PROGRAMS += tools/godwit
