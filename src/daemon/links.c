@@ -116,6 +116,8 @@ static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel c
 		malformed(l, key, peer, err);
 	else if (err == GW_ELIMIT)
 		warn(l, key, GW_LOGGED(message_too_large), gw_err_text(err));
+	else
+		warn(l, key, GW_LOGGED(message_unknown), gw_err_text(err));
 	gw_arena_reset(&l->arena);
 }
 

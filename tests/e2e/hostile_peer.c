@@ -237,12 +237,13 @@ static void noise(struct victim *v)
 	gw_arena_reset(&arena);
 }
 
-/* table_buckets with 513 bytes, one over the limit. */
+/* table_buckets with 513 bytes, one over the limit; and a number that no message has. */
 static void newer(struct victim *v)
 {
 	static const uint8_t larger[5 + 513] = {0x92, GW_MSG_table_buckets, 0xc5, 2, 1};
 
 	send_bytes(v, 0, larger, sizeof larger);
+	send_bytes(v, 0, "\x91\xcc\xff", 3);
 }
 
 static void flood(struct victim *v)

@@ -22,7 +22,7 @@ GROWTH_MAX = 96 << 20  # bytes of memory that a victim may take on: its budget f
 
 # What they do, and what their victims must say of them. Each is another member: who was named once is muted, or not asked again.
 ROUNDS: List[Tuple[str, List[str]]] = [
-    ("newer", ["over the limits of this release"]),
+    ("newer", ["over the limits of this release", "unknown to this release"]),
     ("refuse", ["does not send what"]),
     ("flood", ["the same again and again"]),
     ("silent,replay,forge", ["does not send what", "did not verify"]),
@@ -125,6 +125,8 @@ class Story:
             a.popen.wait(SECONDS + 30)
         a.kill()
         for h in self.victims:
+            if mode == "newer" and self.said(h, since[h.name], "does not decode"):
+                raise Failed(f"{h.name} blames a later release")
             grown = memory(h) - self.before[h.name]
             if grown > GROWTH_MAX:
                 raise Failed(f"{h.name} took on {grown >> 20} MiB through '{mode}'")
