@@ -191,12 +191,13 @@ static int is_nearer(const struct gw_swarm *s, const struct object *o, uint32_t 
 	return distance_ns(s, o, a) < distance_ns(s, o, b);
 }
 
-/* The only publishers are in this region, and one of them has yet to answer: links to other regions would be opened in vain. */
+/* The only publishers are in this region, and one of them has yet to answer: links to other regions would be opened in vain.
+ * Only for a moment, so that hosts there can still answer before a mirror is asked. */
 static int comes_from_here(const struct gw_swarm *s, const struct object *o)
 {
 	const struct region *r = &s->regions[0];
 
-	if (s->roots || !r->publishes || s->now >= o->claimed_ns + s->cfg.ask_timeout_ns)
+	if (s->roots || !r->publishes || s->now >= o->claimed_ns + TICK_NS)
 		return 0;
 	for (size_t i = 0; i < r->n; i++) {
 		const struct peer *p = r->members[i];
