@@ -299,6 +299,9 @@ void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 	struct peer *p = gw_map_get(&l->by_identity, m->identity, 32), *other = gw_map_get(&l->by_curve, m->curve, 32);
 	int fresh = !p;
 
+	/* Its place in the roster is the one that is spare here, for a newcomer until the roster has forgotten somebody. */
+	if (!memcmp(m->identity, l->core->identity.member.identity, 32))
+		return;
 	if (other && memcmp(other->identity, m->identity, 32)) {
 		GW_LOG(link_key_taken, "host", m->name, NULL);
 		return;

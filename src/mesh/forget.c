@@ -27,8 +27,11 @@ static int is_older(const struct gw_member_record *r, uint64_t stamp_ns, const u
 	return r->stamp_ns != stamp_ns ? r->stamp_ns < stamp_ns : memcmp(r->identity, identity, GW_IDENTITY_BYTES) < 0;
 }
 
-static int goes_before(const struct gw_roster_entry *a, const struct gw_roster_entry *b, uint64_t now)
+/* `reached`: by region, whether any of its hosts is in. */
+static int goes_before(const struct gw_roster_entry *a, const struct gw_roster_entry *b, const uint8_t *reached, uint64_t now)
 {
+	if (reached[a->region] != reached[b->region])
+		return reached[a->region];
 	if (went_ns(a, now) != went_ns(b, now))
 		return went_ns(a, now) < went_ns(b, now);
 	return is_older(a->record, b->record->stamp_ns, b->record->identity);
@@ -36,12 +39,17 @@ static int goes_before(const struct gw_roster_entry *a, const struct gw_roster_e
 
 struct gw_roster_entry *gw_mesh_next_to_go(const struct gw_mesh *m, uint64_t now)
 {
-	struct gw_roster_entry *first = NULL;
+	struct gw_roster_entry *first = NULL, *e;
+	uint8_t reached[GW_REGIONS_MAX] = {0};
 
-	for (gw_host h = 1; gw_mesh_is_full(m) && h < m->roster.n; h++) {
-		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
-
-		if (e && !gw_roster_is_in(e) && e->link < 0 && (!first || goes_before(e, first, now)))
+	if (!gw_mesh_is_full(m))
+		return NULL;
+	for (gw_host h = 0; h < m->roster.n; h++)
+		if ((e = gw_roster_at(&m->roster, h)) && gw_roster_is_in(e))
+			reached[e->region] = 1;
+	for (gw_host h = 1; h < m->roster.n; h++) {
+		e = gw_roster_at(&m->roster, h);
+		if (e && !gw_roster_is_in(e) && e->link < 0 && !e->linked && (!first || goes_before(e, first, reached, now)))
 			first = e;
 	}
 	return first;

@@ -37,7 +37,7 @@
  * A full table. Where hosts come and go, it fills up with those that are gone, and each newcomer takes the place of one: of
  * those gone for GW_MESH_LONG_GONE the one with the oldest record, else the one gone longest. A host that is itself gone
  * gets a place only from one of the first kind, by a newer record. So all tables come to agree; else hosts would tell each
- * other of the forgotten for ever.
+ * other of the forgotten for ever. Hosts of a region in which nobody is left go last: it may only be cut off.
  *
  * Notices (trust/notices.h) are flooded and compared in the same way. Mesh only carries them: the owner verifies and
  * keeps them, and says by MEMBER_OUT whom they put out. Such a host is forgotten, and nobody's word brings it back.

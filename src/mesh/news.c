@@ -141,9 +141,9 @@ static void now_gone(struct gw_mesh *m, struct gw_roster_entry *e, const struct 
 	int was_in = gw_roster_is_in(e);
 
 	gw_roster_set(&m->roster, e, s->state, s->incarnation);
-	gw_roster_note(&m->roster, e)->gone_ns = now;
 	if (!was_in)
 		return;
+	gw_roster_note(&m->roster, e)->gone_ns = now; /* only once, or anybody could say who is forgotten next */
 	gw_mesh_tell(m, out, GW_EV_MEMBER_DOWN, e);
 	gw_mesh_note(out, s->state == GW_MEMBER_DEAD ? GW_LOGGED(member_dead) : GW_LOGGED(member_left), e->host);
 	gw_mesh_link_drop(m, e, out);

@@ -5,9 +5,9 @@
 enum { FIRST = 100, GONE = 8, NEW = 100000 };
 
 /* Host 1 tells of one that is not known here; the higher its number, the newer its record. */
-static void hear_of(struct bench *b, int who, enum gw_member_state state)
+static void hear_of_in(struct bench *b, const char *region, int who, enum gw_member_state state)
 {
-	struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = 1, .record = bench_record(who, "odd", (uint64_t)who)};
+	struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = 1, .record = bench_record(who, region, (uint64_t)who)};
 	struct gw_r_member_news n;
 	struct gw_msg m = bench_say(&n, who, state, 0);
 
@@ -16,6 +16,11 @@ static void hear_of(struct bench *b, int who, enum gw_member_state state)
 	ev.key = bench_find(b, GW_ACT_VERIFY_MEMBER, 1)->key;
 	bench_step(b, &ev);
 	gw_member_record_unref(ev.record);
+}
+
+static void hear_of(struct bench *b, int who, enum gw_member_state state)
+{
+	hear_of_in(b, "odd", who, state);
 }
 
 static const struct gw_roster_entry *known(const struct bench *b, int who)
@@ -88,6 +93,24 @@ START_TEST(who_has_just_gone_is_forgotten_last)
 }
 END_TEST
 
+START_TEST(who_is_cut_off_or_has_dialled_in_stays)
+{
+	struct gw_r_member_news n;
+	struct gw_msg again = bench_say(&n, NEW + 2, GW_MEMBER_LEFT, 1);
+	struct bench b;
+
+	begin_with_room_for(&b, 4);
+	hear_of_in(&b, "cut off", NEW, GW_MEMBER_DEAD);
+	for (int i = 1; i <= 3; i++)
+		hear_of(&b, NEW + i, GW_MEMBER_DEAD);
+	bench_step(&b, &(struct gw_event){.kind = GW_EV_LINK_UP, .host = known(&b, NEW + 1)->host});
+	bench_hear(&b, 1, &again); /* that does not move it back in the line */
+	hear_of(&b, 2 * NEW, GW_MEMBER_ALIVE);
+	ck_assert(known(&b, NEW) && known(&b, NEW + 1) && !known(&b, NEW + 2) && known(&b, NEW + 3));
+	bench_end(&b);
+}
+END_TEST
+
 START_TEST(handles_rest_and_are_given_again)
 {
 	struct gw_member_record *record = bench_record(0, "here", 1);
@@ -116,6 +139,7 @@ TCase *mesh_churn_case(void)
 
 	tcase_add_test(t, full_tables_agree_whatever_they_heard_first);
 	tcase_add_loop_test(t, who_has_just_gone_is_forgotten_last, 0, 2);
+	tcase_add_test(t, who_is_cut_off_or_has_dialled_in_stays);
 	tcase_add_test(t, handles_rest_and_are_given_again);
 	tcase_set_timeout(t, 120);
 	return t;
