@@ -679,7 +679,7 @@ START_TEST(every_socket_has_its_limits)
 		ck_assert_int_eq(zmq_getsockopt(s, ZMQ_MECHANISM, &value, &m), 0);
 		ck_assert_int_eq(value, ZMQ_CURVE);
 		ck_assert_int_eq(zmq_getsockopt(s, ZMQ_RCVHWM, &value, &m), 0);
-		ck_assert_int_gt(value, 0);
+		ck_assert_int_eq(value > 0, use != GW_NET_JOIN_IN);
 		ck_assert_int_eq(zmq_getsockopt(s, ZMQ_HANDSHAKE_IVL, &value, &m), 0);
 		ck_assert_int_eq(value, 5000);
 		ck_assert_int_eq(zmq_getsockopt(s, ZMQ_CURVE_SERVER, &value, &m), 0);

@@ -1,10 +1,12 @@
 /* The join socket, which takes strangers. */
+#include <netinet/tcp.h>
 #include <pthread.h>
 #include <sodium.h>
 #include <stdatomic.h>
 #include <unistd.h>
 #include <zmq.h>
 
+#include "curve_client.h"
 #include "io/os/thread.h"
 #include "io/zmq/join.h"
 #include "wire/codec.h"
@@ -261,6 +263,91 @@ START_TEST(strangers_are_few_at_a_time)
 }
 END_TEST
 
+/* From 127.0.1.host, since each address has a rate of its own. Says whether it was let in. */
+static int stranger_begins(struct curve_client *c, const struct desk *d, unsigned host)
+{
+	struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(0x7f000100 + host)};
+	int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+	ck_assert(!setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int)));
+	ck_assert(!bind(fd, (struct sockaddr *)&in, sizeof in));
+	in.sin_port = htons((uint16_t)atoi(strrchr(d->at, ':') + 1));
+	in.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+	ck_assert(!connect(fd, (struct sockaddr *)&in, sizeof in));
+	return !curve_client_begin(c, fd, b.keys.curve_pk, a.keys.curve_pk, a.keys.curve_sk);
+}
+
+static void desk_still_answers_and_ends(struct desk *d)
+{
+	struct newcomer n;
+
+	newcomer_asks(&n, d, NULL);
+	ck_assert_msg(n.err == 0, "%s", n.why.text);
+	newcomer_ends(&n);
+	gw_join_free(d->join);
+}
+
+START_TEST(a_strangers_pings_and_reset_do_no_harm)
+{
+	enum { COMMAND = 2 };
+	struct curve_client c;
+	struct desk d;
+
+	desk_begin(&d);
+	ck_assert(stranger_begins(&c, &d, 1));
+	ck_assert(!setsockopt(c.fd, IPPROTO_TCP, TCP_CORK, &(int){1}, sizeof(int)));
+	for (int i = 0; i < 80; i++)
+		ck_assert(!curve_client_part(&c, "", 0, 0) && !curve_client_part(&c, "\4PING\0\0", 7, COMMAND));
+	ck_assert(!setsockopt(c.fd, IPPROTO_TCP, TCP_CORK, &(int){0}, sizeof(int)));
+	reset_unheard(c.fd);
+	desk_still_answers_and_ends(&d);
+}
+END_TEST
+
+/* Whole messages or parts of one, before or after a request. */
+START_TEST(who_sends_too_much_is_dropped_while_the_loop_is_busy)
+{
+	static const uint8_t part[4000];
+	struct curve_client c;
+	struct gw_wr w;
+	struct desk d;
+
+	desk_begin(&d);
+	ck_assert(stranger_begins(&c, &d, 1));
+	if (_i & 2) {
+		gw_wr_init(&w, GW_JOIN_REQUEST_MAX);
+		ck_assert(!gw_msg_encode(&(struct gw_msg){.type = GW_MSG_join_request}, &w));
+		ck_assert(!curve_client_part(&c, w.p, w.n, 0));
+		gw_wr_free(&w);
+		TURN_UNTIL(loop, d.asked);
+	}
+	/* Over before it would be dropped for silence. */
+	for (int i = 0; !curve_client_part(&c, part, sizeof part, _i & 1); i++) {
+		ck_assert_int_lt(i, 200);
+		(void)usleep(20000);
+	}
+	(void)close(c.fd);
+	desk_still_answers_and_ends(&d);
+}
+END_TEST
+
+START_TEST(few_are_let_in_while_the_loop_is_busy)
+{
+	struct curve_client c;
+	struct desk d;
+	int in = 0;
+
+	desk_begin(&d);
+	for (unsigned i = 1; i <= GW_NET_JOIN_UNREAD + 4; i++) {
+		in += stranger_begins(&c, &d, i);
+		(void)close(c.fd);
+		(void)usleep(20000); /* within the rate */
+	}
+	ck_assert_int_eq(in, GW_NET_JOIN_UNREAD);
+	desk_still_answers_and_ends(&d);
+}
+END_TEST
+
 TCase *zmq_join_case(void)
 {
 	TCase *t = tcase_create("join");
@@ -272,5 +359,8 @@ TCase *zmq_join_case(void)
 	tcase_add_test(t, nobody_answers);
 	tcase_add_test(t, the_join_socket_takes_one_small_request_and_no_more);
 	tcase_add_test(t, strangers_are_few_at_a_time);
+	tcase_add_test(t, a_strangers_pings_and_reset_do_no_harm);
+	tcase_add_loop_test(t, who_sends_too_much_is_dropped_while_the_loop_is_busy, 0, 4);
+	tcase_add_test(t, few_are_let_in_while_the_loop_is_busy);
 	return t;
 }

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "io/os/clock.h"
 #include "io/os/loop.h"
@@ -59,6 +60,16 @@ static inline int descriptors(void)
 	for (int fd = 0; fd < 1024; fd++)
 		n += fcntl(fd, F_GETFD) >= 0;
 	return n;
+}
+
+/* The loop does not turn meanwhile: libzmq reads what its queue takes, and then learns of the reset. */
+static inline void reset_unheard(int fd)
+{
+	const struct linger reset = {.l_onoff = 1};
+
+	(void)usleep(300000);
+	ck_assert(!setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset) && !close(fd));
+	(void)usleep(100000);
 }
 
 #endif

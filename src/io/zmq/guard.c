@@ -22,6 +22,7 @@ enum {
 	GROUPS = 256, /* addresses that share one share its fate */
 	SWEEP_MS = 1000,
 	THROTTLE_MS = 50,
+	QUOTA_MS = 5,
 };
 
 enum state { STRANGER, KNOWN, DROPPED };
@@ -37,7 +38,7 @@ struct conn {
 struct gw_guard {
 	struct gw_guard_config c;
 	void *monitor;
-	int monitor_fd, stop, told; /* the last two are eventfds */
+	int monitor_fd, stop, told, wake; /* the last three are eventfds */
 	pthread_t thread;
 	int started;
 	pthread_mutex_t lock; /* of all below, and of the monitor */
@@ -45,6 +46,7 @@ struct gw_guard {
 	struct conn *strangers, *ended, **last_ended;
 	size_t live, strangers_n, max_strangers, in_group[GROUPS]; /* live: but for those that were dropped */
 	uint64_t max_undelivered, dropped, salt, swept_ns;
+	uint64_t quota, quota_ns; /* bytes, 0 for none; when it was last enforced */
 	struct gw_rng rng;
 	struct gw_throttle throttle;
 };
@@ -152,6 +154,9 @@ static void begin(struct gw_guard *g, int fd, const char *address)
 	c->group = (uint8_t)(gw_siphash13(g->salt, 0, other.network, sizeof other.network) % GROUPS);
 	g->live++;
 	is_stranger(g, c);
+	/* This may be the loop, which has taken the event that would have woken the thread. */
+	if (g->quota)
+		(void)eventfd_write(g->wake, 1);
 }
 
 static void listen_to_monitor(struct gw_guard *g)
@@ -196,21 +201,52 @@ static void sweep(struct gw_guard *g)
 	}
 }
 
+static void enforce_quota(struct gw_guard *g)
+{
+	uint64_t now = gw_clock_mono_ns(), consumed;
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	if (!g->quota || now - g->quota_ns < QUOTA_MS * 1000000ull)
+		return;
+	g->quota_ns = now;
+	while ((e = gw_map_next(&g->conns, &at))) {
+		struct conn *c = e->value;
+
+		if (c->state == DROPPED || gw_tcp_consumed(c->is.fd, &consumed) || consumed <= g->quota)
+			continue;
+		if (c->state == STRANGER)
+			drop(g, c, "sent too much");
+		else
+			(void)gw_tcp_shutdown(c->is.fd, c->is.socket);
+	}
+}
+
+static int pause_ms(const struct gw_guard *g)
+{
+	if (g->quota && g->live)
+		return QUOTA_MS;
+	return g->throttle.failures ? THROTTLE_MS : SWEEP_MS;
+}
+
 static void *run(void *arg)
 {
 	struct gw_guard *g = arg;
-	struct pollfd fds[] = {{g->monitor_fd, POLLIN, 0}, {g->stop, POLLIN, 0}};
+	struct pollfd fds[] = {{g->monitor_fd, POLLIN, 0}, {g->stop, POLLIN, 0}, {g->wake, POLLIN, 0}};
 
 	while (!fds[1].revents) {
 		int wait_ms;
 
+		if (fds[2].revents)
+			(void)eventfd_read(g->wake, &(eventfd_t){0});
 		pthread_mutex_lock(&g->lock);
 		listen_to_monitor(g);
+		enforce_quota(g);
 		sweep(g);
 		gw_throttle_tick(&g->throttle, gw_clock_mono_ns());
-		wait_ms = g->throttle.failures ? THROTTLE_MS : SWEEP_MS;
+		wait_ms = pause_ms(g);
 		pthread_mutex_unlock(&g->lock);
-		if (poll(fds, 2, wait_ms) < 0 && errno != EINTR)
+		if (poll(fds, 3, wait_ms) < 0 && errno != EINTR)
 			break;
 	}
 	return NULL;
@@ -234,9 +270,11 @@ int gw_guard_start(struct gw_guard **out, const struct gw_guard_config *c)
 	g->last_ended = &g->ended;
 	g->max_strangers = GW_STRANGERS_BYTES / gw_wire_bytes(l->message_bytes);
 	g->max_undelivered = gw_undelivered_max(l);
+	g->quota = l->messages ? 0 : gw_wire_bytes(l->message_bytes);
+	g->wake = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
 	g->stop = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
 	g->told = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-	err = g->stop < 0 || g->told < 0 ? gw_err_from_errno(errno) : 0;
+	err = g->stop < 0 || g->told < 0 || g->wake < 0 ? gw_err_from_errno(errno) : 0;
 	if (!err)
 		err = gw_net_monitor(c->context, c->socket,
 				     ZMQ_EVENT_LISTENING | ZMQ_EVENT_ACCEPTED | ZMQ_EVENT_DISCONNECTED, &g->monitor);
@@ -273,6 +311,8 @@ void gw_guard_stop(struct gw_guard *g)
 		(void)close(g->stop);
 	if (g->told >= 0)
 		(void)close(g->told);
+	if (g->wake >= 0)
+		(void)close(g->wake);
 	(void)pthread_mutex_destroy(&g->lock);
 	free(g);
 }

@@ -11,6 +11,9 @@
  *
  * This happens on a thread of its own: while the loop is busy for a tenth of a second, a crowd can fill 100 MiB.
  *
+ * Where a socket's queue has no limit (net.h), a connection has a quota: the bytes of one frame for its whole life,
+ * handshake included, known or not. That is looked at every 5 ms while there is a connection.
+ *
  * Descriptors are used again, and a crowd sees to it that this is soon. A connection is therefore known by the kernel's
  * number for its socket as well, noted when the monitor tells of it. libzmq tells of an end before it closes, so
  * once the monitor has nothing more to say, what was noted is the connection that was meant; only then is anything
@@ -30,7 +33,7 @@ struct gw_guard;
 struct gw_guard_config {
 	void *context, *socket; /* not bound yet */
 	enum gw_net_use use;
-	size_t max_conns; /* known ones included, which are never dropped here */
+	size_t max_conns; /* known ones included, which are never dropped to make room */
 	uint64_t
 		silent_ns; /* a stranger that says nothing for so long is dropped; 0: the handshake's limit is enough */
 	uint64_t seed;

@@ -116,6 +116,8 @@ static int requests(void *ctx)
 
 	while (left && one_request(j))
 		left--;
+	if (left)
+		gw_net_join_drained(j->c.net);
 	return !left;
 }
 
@@ -125,6 +127,7 @@ static void sweep(void *ctx)
 	uint64_t now = gw_loop_now_ns(j->c.loop);
 
 	gw_inbound_sweep(&j->inbound, now);
+	gw_pump_touch(&j->frames); /* who left in the handshake counts as unread, and has woken nobody */
 	(void)gw_timer_set(j->c.loop, &j->sweep, now + SECOND_NS);
 }
 

@@ -42,7 +42,7 @@ static const struct row rows[] = {
 	[GW_NET_CONTROL_OUT] = {ZMQ_DEALER, NULL, 0, {256 * 1024, 64, CONTROL_SENT_MAX}},
 	[GW_NET_BULK_IN] = {ZMQ_ROUTER, "bulk", 1, {GW_BLOCK_MAX + 4096, 32, 32}},
 	[GW_NET_BULK_OUT] = {ZMQ_DEALER, NULL, 1, {GW_BLOCK_MAX + 4096, 32, 32}},
-	[GW_NET_JOIN_IN] = {ZMQ_ROUTER, "join", 0, {8 * 1024, 4, 4}},
+	[GW_NET_JOIN_IN] = {ZMQ_ROUTER, "join", 0, {8 * 1024, 0, 4}},
 	[GW_NET_JOIN_OUT] = {ZMQ_DEALER, NULL, 0, {256 * 1024, 4, 4}},
 };
 
@@ -113,6 +113,9 @@ static int set_house(void *s, const struct row *row)
 		err = set_int(s, ZMQ_RCVHWM, row->limits.messages);
 	if (!err)
 		err = set_int(s, ZMQ_SNDHWM, row->limits.sent);
+	/* What the kernel holds of a connection that is dropped is still read. */
+	if (!err && !row->limits.messages)
+		err = set_int(s, ZMQ_RCVBUF, (int)max);
 	if (!err && row->type == ZMQ_ROUTER)
 		err = set_int(s, ZMQ_ROUTER_MANDATORY, 1);
 	if (!err && zmq_setsockopt(s, ZMQ_MAXMSGSIZE, &max, sizeof max))
@@ -322,6 +325,11 @@ int gw_net_admitted(struct gw_net *n, const uint8_t key[GW_NET_KEY])
 static int admitted(void *ctx, const uint8_t key[GW_NET_KEY])
 {
 	return gw_net_admitted(ctx, key);
+}
+
+void gw_net_join_drained(struct gw_net *n)
+{
+	gw_zap_join_drained(n->zap);
 }
 
 void gw_net_counts(struct gw_net *n, struct gw_net_counts *out)

@@ -10,6 +10,8 @@
  *   - routing ids are the peer's choice: who sent a message is told by the "User-Id" of its payload frame alone,
  *     here the CURVE key in hexadecimal (the identity frame loses it)
  *   - connections are neither counted nor dropped: inbound.h
+ *   - a connection that fails while its queue is full is decoded on once there is room, and a PING in what was read
+ *     ahead aborts the process (!_io_error): the join socket's queue is never full. For members: proto/THREATS.md
  *
  * Domains: "control" and "bulk" admit the keys of the allow-set; "join" admits any key, a few a second.
  *
@@ -29,6 +31,7 @@ enum {
 	GW_NET_ENDPOINT_MAX = 300,
 	GW_NET_JOIN_PER_S = 20,      /* handshakes of strangers, in all … */
 	GW_NET_JOIN_PER_ADDRESS = 5, /* … and at once from one address, which gets one more a second */
+	GW_NET_JOIN_UNREAD = 20,     /* … and since the join socket was last found empty */
 };
 
 struct gw_net;
@@ -50,6 +53,9 @@ int gw_net_admit(struct gw_net *n, const uint8_t key[GW_NET_KEY]);
 void gw_net_expel(struct gw_net *n, const uint8_t key[GW_NET_KEY]);
 int gw_net_admitted(struct gw_net *n, const uint8_t key[GW_NET_KEY]);
 
+/* The join socket is empty. What a stranger sent outlasts its connection, so few are let in between two such calls. */
+void gw_net_join_drained(struct gw_net *n);
+
 struct gw_net_counts {
 	uint64_t admitted, refused, limited; /* handshakes: let in, unknown key, over the rate of the join socket */
 };
@@ -68,7 +74,7 @@ enum gw_net_use {
 
 struct gw_net_limits {
 	size_t message_bytes; /* of one payload, as received on such a socket */
-	int messages;         /* RCVHWM, each connection */
+	int messages;         /* RCVHWM, each connection; 0: none, and guard.h has a quota of bytes instead */
 	int sent;             /* SNDHWM: of our own making */
 };
 const struct gw_net_limits *gw_net_limits(enum gw_net_use use);

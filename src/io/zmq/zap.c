@@ -32,6 +32,7 @@ struct gw_zap {
 	pthread_t thread;
 	int started;
 	atomic_uint_fast64_t let_in, refused, limited;
+	atomic_int unread; /* strangers let in since the join socket was empty */
 	struct bucket all, by_address[ADDRESS_BUCKETS]; /* addresses that share one share its rate */
 	uint64_t salt;
 };
@@ -96,7 +97,7 @@ static const char *decide(struct gw_zap *z, const struct question *q)
 
 	if (!q->good || (!join && !ours))
 		return "500";
-	if (join && !within_rate(z, q->field[3])) {
+	if (join && (atomic_load(&z->unread) >= GW_NET_JOIN_UNREAD || !within_rate(z, q->field[3]))) {
 		atomic_fetch_add(&z->limited, 1);
 		return "400";
 	}
@@ -105,6 +106,7 @@ static const char *decide(struct gw_zap *z, const struct question *q)
 		GW_LOG(stranger_refused, "address", q->field[3], "socket", q->field[2], NULL);
 		return "400";
 	}
+	atomic_fetch_add(&z->unread, join);
 	atomic_fetch_add(&z->let_in, 1);
 	return "200";
 }
@@ -201,6 +203,11 @@ void gw_zap_stop(struct gw_zap *z)
 	if (z->stop >= 0)
 		(void)close(z->stop);
 	free(z);
+}
+
+void gw_zap_join_drained(struct gw_zap *z)
+{
+	atomic_store(&z->unread, 0);
 }
 
 void gw_zap_counts(struct gw_zap *z, struct gw_net_counts *out)

@@ -14,6 +14,7 @@ int gw_zap_start(struct gw_zap **out, void *control_context, void *bulk_context,
 		 int (*admitted)(void *ctx, const uint8_t key[GW_NET_KEY]), void *ctx);
 /* Before the contexts end. NULL does nothing. */
 void gw_zap_stop(struct gw_zap *z);
+void gw_zap_join_drained(struct gw_zap *z);
 void gw_zap_counts(struct gw_zap *z, struct gw_net_counts *out);
 
 #endif
