@@ -25,6 +25,7 @@
 #include "daemon/format.h"
 #include "daemon/monitor.h"
 #include "daemon/status_line.h"
+#include "daemon/trim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/lock.h"
@@ -458,6 +459,7 @@ int main(int argc, char **argv)
 		return printf("%s: good\n", config_file(&h) ? config_file(&h) : "no configuration file, all at its default") < 0;
 	setup_log(&h.cfg);
 	umask(h.cfg.serve_group ? 0027 : 0077);
+	gw_trim_setup();
 	raise_descriptors();
 	check_locking();
 	(void)signal(SIGPIPE, SIG_IGN);

@@ -1,12 +1,22 @@
 #include "daemon/trim.h"
 
 #include <malloc.h>
+#include <stdlib.h>
 
 #define EVERY_NS 30000000000ull
 
 /* Blocks and pieces come and go a thousand times a second. By itself the C library gives each back as soon as it is freed, and the kernel
  * must clear the next one's pages. */
 enum { MAPPED_BYTES = 8 << 20, KEPT_BYTES = 32 << 20 };
+
+void gw_trim_setup(void)
+{
+	(void)mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES);
+	(void)mallopt(M_TRIM_THRESHOLD, KEPT_BYTES);
+	/* malloc_trim leaves the free end of every arena but the first: each thread would keep the most that it ever had. */
+	if (!getenv("MALLOC_ARENA_MAX"))
+		(void)mallopt(M_ARENA_MAX, 1);
+}
 
 static int work(struct gw_job *job, unsigned worker)
 {
@@ -33,8 +43,6 @@ static void fire(void *ctx)
 
 void gw_trim_begin(struct gw_trim *t, struct gw_loop *loop, struct gw_workers *workers)
 {
-	(void)mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES);
-	(void)mallopt(M_TRIM_THRESHOLD, KEPT_BYTES);
 	*t = (struct gw_trim){.job = {.work = work, .done = done}, .loop = loop, .workers = workers, .timer = {.fire = fire, .ctx = t}};
 	fire(t);
 }

@@ -188,7 +188,7 @@ class Soak(Fleet):
         self.mend(all_of_it=True)
         for h in self.spared:
             assert h.process.popen
-            print(f"{h.name}, KiB by minute:", *self.sizes[h.process.popen.pid][1].values())
+            print(f"{h.name}, KiB by minute:", *list(self.sizes[h.process.popen.pid][1].values())[:-1])
         version = self.publish_next()
         for h in self.there:
             self.lab.wait(f"{h.name} comes to version {version}", 120, lambda: self.has_come_to(h, version), every=0.2)
