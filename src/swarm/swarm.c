@@ -304,10 +304,13 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	}
 }
 
-/* Half of all events, and none of them makes room for a request. */
-static int only_serves(const struct gw_event *ev)
+/* Half of all events serve others, and make no room for a request. Objects are given up in a row: the room that one leaves would go
+ * to the next, for blocks that are on their way before it is given up too. */
+static int may_ask_after(const struct gw_event *ev)
 {
-	return ev->kind == GW_EV_BLOCK_SENT || (ev->kind == GW_EV_MSG && ev->msg->type == GW_MSG_piece_get);
+	if (ev->kind == GW_EV_MSG)
+		return ev->msg->type != GW_MSG_piece_get;
+	return ev->kind != GW_EV_BLOCK_SENT && ev->kind != GW_EV_UNWANT && ev->kind != GW_EV_FORGET;
 }
 
 int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actions *out)
@@ -325,7 +328,7 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 	for (i = 0; i < s->object_count; i++)
 		if (s->order[i]->reconsider)
 			gw_swarm_stripes_consider(s, s->order[i]);
-	if (!only_serves(ev)) {
+	if (may_ask_after(ev)) {
 		gw_swarm_turns_pump(s);
 		gw_swarm_fetch_pump(s);
 	}
