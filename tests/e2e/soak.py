@@ -50,9 +50,7 @@ class Soak(Fleet):
         super().__init__(lab, REGIONS)
         self.rng = rng
         self.ends: List[Tuple[float, Host, Callable[[], None]]] = []  # of faults that last
-        self.sizes: Dict[int, Tuple[float, Dict[int, int]]] = {}  # of a process: since when it is looked at; KiB, by minute
-        self.grown = 0  # KiB, the most of all
-        self.looked = False
+        self.sizes: Dict[Tuple[str, int], Tuple[float, Dict[int, int]]] = {}  # of a process: since when it is looked at; KiB, by minute
         self.large = 0  # its newest version
         self.spared = lab.hosts[1::4]
         self.count: Dict[str, int] = {}
@@ -109,18 +107,22 @@ class Soak(Fleet):
     # --- what must hold ---
 
     def look_at_sizes(self) -> None:
-        """A daemon that has run for two minutes has all that it needs. What counts is the least of a minute: large jobs come and go."""
         for h in self.lab.hosts:
             assert h.process.popen
-            since, least = self.sizes.setdefault(h.process.popen.pid, (time.monotonic(), {}))
+            since, least = self.sizes.setdefault((h.name, h.process.popen.pid), (time.monotonic(), {}))
             minute = int((time.monotonic() - since) / 60)
             least[minute] = min(resident_kib(h), least.get(minute, 1 << 62))
-            if minute < 4 or 2 not in least or minute - 1 not in least:
-                continue
-            self.looked = True
-            self.grown = max(self.grown, least[minute - 1] - least[2])
-            if least[minute - 1] > least[2] + GROWTH_KIB:
-                raise Failed(f"{h.name} has grown from {least[2]} to {least[minute - 1]} KiB in {minute - 3} minutes")
+
+    def growth(self) -> List[int]:
+        """Of each daemon that ran long enough: from its third minute, when it has its links, to its end. What counts is the least of
+        three minutes, since an engine's host folds 64 patches at a time, which takes 8 MB and on a crowded machine over a minute."""
+        grown = []
+        for (name, _), (_, least) in self.sizes.items():
+            kib = list(least.values())
+            if len(kib) >= 8:
+                print(f"{name}, KiB by minute:", *kib[:-1])
+                grown.append(min(kib[-4:]) - min(kib[2:5]))
+        return grown
 
     def faults_were_met(self) -> None:
         met = [struct.unpack("<4q", (self.lab.root / f"{h.name}.faults").read_bytes()) for h in self.lab.hosts]
@@ -186,9 +188,7 @@ class Soak(Fleet):
             self.right()
             self.look_at_sizes()
         self.mend(all_of_it=True)
-        for h in self.spared:
-            assert h.process.popen
-            print(f"{h.name}, KiB by minute:", *list(self.sizes[h.process.popen.pid][1].values())[:-1])
+        grown = self.growth()
         version = self.publish_next()
         for h in self.there:
             self.lab.wait(f"{h.name} comes to version {version}", 120, lambda: self.has_come_to(h, version), every=0.2)
@@ -196,11 +196,13 @@ class Soak(Fleet):
         self.faults_were_met()
         self.prove(version)
         self.never_back()
-        if SECONDS >= 300 and not self.looked:
+        if SECONDS >= 600 and not grown:
             raise Failed("no daemon's memory was judged")
+        if max(grown, default=0) > GROWTH_KIB:
+            raise Failed(f"a daemon has grown by {max(grown)} KiB")
         print(f"{sum(map(self.read_store, self.lab.hosts))} objects in all stores are right")
         print(f"{version} versions in {SECONDS:.0f} s; " + ", ".join(f"{k} {n}" for k, n in sorted(self.count.items())) +
-              (f"; no daemon has grown by more than {self.grown} KiB" if self.looked else "; too short to see whether daemons grow"))
+              (f"; no daemon has grown by more than {max(grown)} KiB" if grown else "; too short to see whether daemons grow"))
 
 
 def test() -> None:
