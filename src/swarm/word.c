@@ -13,18 +13,14 @@ uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 	return s->cfg.silence_ns + gw_min_u64(4 * p->rtt_ns, SECOND); /* that of a slow host counts its blocks, too */
 }
 
-static uint64_t far_more_than(const struct object *o, uint64_t pieces)
-{
-	return TRAIL_SHARE * pieces + gw_max_u64(o->n / 16, TRAIL_MIN);
-}
-
-/* At first it shows in what a host has, towards the end in what it lacks. */
+/* At first it shows in what a host has, later in what it lacks. Others lack what its stripes do: of two hosts about half. */
 void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 {
-	uint64_t least = far_more_than(o, lacks < o->n ? o->n - lacks : 0);
+	uint64_t has = lacks < o->n ? o->n - lacks : 0, slack = gw_max_u64(o->n / 16, TRAIL_MIN);
+	uint64_t least = TRAIL_SHARE * has + slack;
 	size_t i;
 
-	h->trails = h->peer->region == 0 && (o->have > least || lacks > far_more_than(o, o->n - o->have));
+	h->trails = h->peer->region == 0 && (o->have > least || lacks > (o->n - o->have) * 3 / 2 + slack);
 	for (i = 0; h->peer->region != 0 && least < o->n && i < o->holder_count; i++) {
 		const struct holder *q = o->holders[i];
 

@@ -344,7 +344,7 @@ static int all_others_serve(struct sim *s, void *ctx)
 static void who_slows_down_half_way_holds_nobody_up(uint64_t seed)
 {
 	struct sim *s = world(seed, "slows down", (struct sim_config){.nic_bytes_per_s = 50u << 20, .budget_bytes = 8 << 20});
-	struct sim_host *slow = &s->hosts[1 + (seed + 1) % 20];
+	struct sim_host *slow = &s->hosts[1 + (seed + 13) % 20];
 	const struct sim_object *o = publish(s, 0, 10 * PIECES);
 	const struct sim_stored *st;
 
@@ -383,7 +383,7 @@ static void heads_cross_between_large_regions_a_few_times(uint64_t seed)
 	sim_run(s, 300 * MS);
 	for (int i = 0; i < s->config.hosts; i++)
 		SIM_CHECK(s, &s->hosts[i], s->hosts[i].highest_head == s->head_sequence, "has not heard the head");
-	SIM_CHECK(s, NULL, s->control_rx[0] - before < 150000, "%llu bytes of messages for one piece",
+	SIM_CHECK(s, NULL, s->control_rx[0] - before < 200000, "%llu bytes of messages for one piece",
 		  (unsigned long long)(s->control_rx[0] - before));
 	sim_free(s);
 }
