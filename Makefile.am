@@ -1328,6 +1328,8 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	HOSTS=1000 STORY=idle SEED=1 tests/sim/sim_test
 	HOSTS=1000 STORY='half replaced' SEED=1 $(SIM_MALLOC) tests/sim/field_test
 	HOSTS=1000 STORY='all restart' SEED=1 $(SIM_MALLOC) tests/sim/field_test
+	HOSTS=1000 ONLY=churn $(SIM_MALLOC) tests/sim/scale
+	HOSTS=1000 ONLY=partition $(SIM_MALLOC) tests/sim/scale
 	HOSTS=1000 ONLY=hours $(SIM_MALLOC) tests/sim/scale
 .PHONY: check-long check-long-sim
 
