@@ -29,6 +29,7 @@ enum {
 #define TEMP_LINK (5 * GW_MESH_SECOND)
 #define WATCH_AFTER_LOSS (30 * GW_MESH_SECOND)
 #define REVIVE_EVERY (5 * GW_MESH_SECOND)
+#define HOPE_ENDS (GW_MESH_SECOND * 365 * 24 * 3600)
 #define REPICK_FULL (10 * GW_MESH_SECOND)
 #define EXPIRY_EVERY (60 * GW_MESH_SECOND)
 #define FORGET_AFTER (24 * 3600 * GW_MESH_SECOND)
@@ -89,7 +90,8 @@ struct gw_mesh {
 	uint64_t ahead_ns; /* how far the wall clock was before the other when it was first read: no jump counts for what is for good */
 	uint64_t sync_ns, revive_ns, expiry_ns, repick_ns; /* next */
 	uint32_t sync_round;
-	gw_host sync_again; /* compare with it once more when the pending records are through */
+	gw_host sync_again; /* compare with it once more when the pending records are through … */
+	int took_record;    /* … if any has been taken */
 	unsigned health, health_good;
 	uint8_t started, leaving, picks_dirty, neighbours_dirty, flush_set;
 	uint32_t seq;

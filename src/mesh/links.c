@@ -406,6 +406,14 @@ static void tell_neighbours(struct gw_mesh *m, struct gw_actions *out)
 	}
 }
 
+/* In inverse to how long it has been gone: thousands that left for good must not hide a few that were cut off. */
+static uint64_t hope_for(const struct gw_roster_entry *e, uint64_t now)
+{
+	uint64_t gone_ns = gw_roster_notes(e)->gone_ns;
+
+	return 1 + (gone_ns ? HOPE_ENDS / (now - gone_ns + REVIVE_EVERY) : 0);
+}
+
 /* Now and then one of those that are gone is dialled: that is how the halves of a partition find each other again, and how
  * a host that left and came back hears from those that it cannot dial itself. */
 static void revive(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
@@ -424,7 +432,8 @@ static void revive(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 		if (!e || gw_roster_is_in(e) || e->host == GW_HOST_SELF || !gw_roster_dialable(e) || e->link >= 0 ||
 		    (m->wall_ns && e->record->expires_ns <= m->wall_ns))
 			continue;
-		if (!gw_rng_below(&m->rng, ++seen))
+		seen += hope_for(e, now);
+		if (gw_rng_below(&m->rng, seen) < hope_for(e, now))
 			chosen = h;
 	}
 	if (chosen != GW_HOST_NONE)

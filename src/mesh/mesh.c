@@ -150,15 +150,17 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	if (now < m->expiry_ns || !m->wall_ns)
 		return;
 	m->expiry_ns = now + EXPIRY_EVERY;
-	if (m->wall_ns < m->roster.expires_ns)
+	if (m->wall_ns < m->roster.expires_ns && !m->roster.expired)
 		return;
 	m->roster.expires_ns = UINT64_MAX;
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (e)
-			m->roster.expires_ns = gw_min_u64(m->roster.expires_ns, e->record->expires_ns);
-		if (!e || e->record->expires_ns > m->wall_ns)
+		if (!e)
+			continue;
+		m->roster.expires_ns = gw_min_u64(m->roster.expires_ns, e->record->expires_ns);
+		gw_roster_set_expired(&m->roster, e, e->record->expires_ns <= m->wall_ns);
+		if (!e->expired)
 			continue;
 		if (gw_roster_is_in(e)) {
 			struct gw_statement s = {GW_MEMBER_LEFT, e->incarnation, NULL};

@@ -42,21 +42,23 @@ static uint64_t line_hash(const struct gw_roster_entry *e)
 /* Adds or takes out the entry's share of the digests. */
 static void count_in(struct gw_roster *r, const struct gw_roster_entry *e)
 {
-	uint64_t h = line_hash(e);
+	uint64_t h = e->expired ? 0 : line_hash(e);
 
 	r->buckets[gw_roster_bucket(e->record->identity)] += h;
 	r->digest += h;
 	r->expires_ns = gw_min_u64(r->expires_ns, e->record->expires_ns);
 	r->in += (size_t)gw_roster_is_in(e);
+	r->expired += e->expired;
 }
 
 static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
 {
-	uint64_t h = line_hash(e);
+	uint64_t h = e->expired ? 0 : line_hash(e);
 
 	r->buckets[gw_roster_bucket(e->record->identity)] -= h;
 	r->digest -= h;
 	r->in -= (size_t)gw_roster_is_in(e);
+	r->expired -= e->expired;
 }
 
 /* The handle of a region, made where it is new. */
@@ -325,6 +327,15 @@ void gw_roster_set(struct gw_roster *r, struct gw_roster_entry *e, enum gw_membe
 	count_in(r, e);
 }
 
+void gw_roster_set_expired(struct gw_roster *r, struct gw_roster_entry *e, int expired)
+{
+	if (e->expired == (expired != 0))
+		return;
+	count_out(r, e);
+	e->expired = expired != 0;
+	count_in(r, e);
+}
+
 int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct gw_member_record *record)
 {
 	const struct gw_roster_entry *other = gw_roster_find_curve(r, record->curve);
@@ -345,6 +356,7 @@ int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct 
 	gw_member_record_ref(record);
 	gw_member_record_unref(e->record);
 	e->record = record;
+	e->expired = 0;
 	e->region = region & (GW_REGIONS_MAX - 1);
 	count_in(r, e);
 	if (!other)

@@ -7,7 +7,8 @@
  *
  * For anti-entropy the table keeps digests: each member adds a keyed hash of (identity, incarnation, whether it
  * is in, the record's stamp) to the sum of one of 64 buckets, so that a change costs one hash and equal tables
- * have equal sums. A suspect counts as alive: suspicion passes by itself.
+ * have equal sums. A suspect counts as alive: suspicion passes by itself. A record that has expired does not count: who
+ * has joined since cannot take it.
  *
  * News order: members changed lately form a list in order of their last change (`news_seq`), from which each
  * link is told what it has not heard. So the backlog of a link is one number, bounded by the table.
@@ -77,6 +78,7 @@ struct gw_roster_entry {
 	unsigned linked : 1; /* a link is up, whoever asked for it */
 	unsigned out : 1;    /* by order: to be forgotten */
 	unsigned listed : 1; /* by the comparison under way */
+	unsigned expired : 1; /* its record has: no part of digests and comparisons */
 	int8_t link;	     /* index into mesh's links, -1 none */
 	uint8_t state;	     /* enum gw_member_state */
 };
@@ -94,6 +96,7 @@ struct gw_roster {
 	uint32_t n;			 /* handles given */
 	gw_host first_free, last_free;	 /* of the n - count that are forgotten */
 	size_t count, in;		 /* members; those alive or suspect */
+	size_t expired;
 	char **regions;
 	uint32_t *region_hashes;
 	uint32_t region_count;
@@ -135,6 +138,8 @@ int gw_roster_is_in(const struct gw_roster_entry *e);
 int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_member_state state,
 		  uint64_t incarnation, struct gw_roster_entry **out);
 void gw_roster_set(struct gw_roster *r, struct gw_roster_entry *e, enum gw_member_state state, uint64_t incarnation);
+/* Until it gets a new record. */
+void gw_roster_set_expired(struct gw_roster *r, struct gw_roster_entry *e, int expired);
 /* Its region may change with it, but this host's own may not (GW_EINVAL). GW_EDUPLICATE as above; GW_ELIMIT, GW_ENOMEM.
  * On error nothing changed. */
 int gw_roster_set_record(struct gw_roster *r, struct gw_roster_entry *e, struct gw_member_record *record);

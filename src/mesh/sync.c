@@ -5,11 +5,24 @@
 #include "base/num.h"
 #include "mesh/inner.h"
 
+static uint32_t count(const struct gw_mesh *m)
+{
+	return (uint32_t)(gw_roster_count(&m->roster) - m->roster.expired);
+}
+
+/* NULL where there is none to be compared. */
+static struct gw_roster_entry *line_at(const struct gw_mesh *m, gw_host host)
+{
+	struct gw_roster_entry *e = gw_roster_at(&m->roster, host);
+
+	return e && !e->expired ? e : NULL;
+}
+
 void gw_mesh_compare(struct gw_mesh *m, gw_host with, struct gw_actions *out)
 {
 	struct gw_m_table_digest *d = &gw_actions_send(out, with, GW_MSG_table_digest)->u.table_digest;
 
-	d->count = (uint32_t)gw_roster_count(&m->roster);
+	d->count = count(m);
 	d->digest = m->roster.digest;
 	d->notices = gw_mesh_notices_digest(m);
 }
@@ -21,7 +34,7 @@ void gw_mesh_sync_digest(struct gw_mesh *m, gw_host from, const struct gw_m_tabl
 
 	if (d->notices != gw_mesh_notices_digest(m))
 		gw_mesh_list_notices(m, from, 0, out);
-	if (d->count == gw_roster_count(&m->roster) && d->digest == m->roster.digest)
+	if (d->count == count(m) && d->digest == m->roster.digest)
 		return;
 	v = gw_arena_alloc(&out->arena, GW_ROSTER_BUCKETS * 8);
 	if (!v) {
@@ -52,8 +65,8 @@ void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_tab
 	if (b->digests.n != GW_ROSTER_BUCKETS * 8)
 		return;
 	for (gw_host h = 0; h < m->roster.n; h++)
-		if (gw_roster_at(&m->roster, h))
-			counts[gw_roster_bucket(gw_roster_at(&m->roster, h)->record->identity)]++;
+		if (line_at(m, h))
+			counts[gw_roster_bucket(line_at(m, h)->record->identity)]++;
 	/* As many differing buckets as one message holds whole, from a random one on: the rest comes next time. */
 	for (size_t k = 0; k < GW_ROSTER_BUCKETS; k++) {
 		size_t i = (start + k) % GW_ROSTER_BUCKETS;
@@ -73,7 +86,7 @@ void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_tab
 		return;
 	}
 	for (gw_host h = 0; h < m->roster.n; h++) {
-		const struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
+		const struct gw_roster_entry *e = line_at(m, h);
 
 		if (e && mask >> gw_roster_bucket(e->record->identity) & 1)
 			put_line(e, &l->lines.v[l->lines.n++]);
@@ -106,7 +119,7 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 	if (l->state >= GW_MEMBER_STATES)
 		return;
 	if (e) {
-		e->listed = 1;
+		e->listed = !e->expired;
 		gw_mesh_apply(m, e, &s, from, 1, now, out);
 		if (ours_is_newer(e, l) && f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
@@ -120,7 +133,7 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 static void find_unlisted(struct gw_mesh *m, uint64_t buckets, int in, struct found *f)
 {
 	for (gw_host h = 0; h < m->roster.n; h++) {
-		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
+		struct gw_roster_entry *e = line_at(m, h);
 
 		if (!e || gw_roster_is_in(e) != in)
 			continue;

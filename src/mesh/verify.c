@@ -73,9 +73,11 @@ void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out
 		if (m->pending[i].used && now >= m->pending[i].deadline_ns)
 			pending_free(m, &m->pending[i]); /* the answer got lost: ask anew when it comes up again */
 	if (m->sync_again != GW_HOST_NONE && !m->pending_count) {
-		gw_mesh_compare(m, m->sync_again, out);
+		if (m->took_record)
+			gw_mesh_compare(m, m->sync_again, out);
 		m->sync_again = GW_HOST_NONE;
 	}
+	m->took_record &= m->pending_count != 0;
 }
 
 /* 0 where the table is full and this host not worth a place in it. */
@@ -117,6 +119,7 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 			     from);
 		return;
 	}
+	m->took_record = 1;
 	e->score = gw_mesh_score(m, record->identity);
 	gw_roster_news(&m->roster, e, from);
 	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
@@ -142,6 +145,7 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 	gw_roster_news(&m->roster, e, from);
 	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
 	gw_roster_note(&m->roster, e)->retry_ns = 0;
+	m->took_record = 1;
 	m->picks_dirty = 1;
 	if (e->host != GW_HOST_SELF && gw_roster_is_in(e))
 		gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);

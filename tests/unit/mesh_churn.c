@@ -5,17 +5,23 @@
 enum { FIRST = 100, GONE = 8, NEW = 100000 };
 
 /* Host 1 tells of one that is not known here; the higher its number, the newer its record. */
-static void hear_of_in(struct bench *b, const char *region, int who, enum gw_member_state state)
+static void hear_of_until(struct bench *b, const char *region, int who, enum gw_member_state state, uint64_t expires_ns)
 {
 	struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = 1, .record = bench_record(who, region, (uint64_t)who)};
 	struct gw_r_member_news n;
 	struct gw_msg m = bench_say(&n, who, state, 0);
 
+	ev.record->expires_ns = expires_ns;
 	n.record = ev.record->raw;
 	bench_hear(b, 1, &m);
 	ev.key = bench_find(b, GW_ACT_VERIFY_MEMBER, 1)->key;
 	bench_step(b, &ev);
 	gw_member_record_unref(ev.record);
+}
+
+static void hear_of_in(struct bench *b, const char *region, int who, enum gw_member_state state)
+{
+	hear_of_until(b, region, who, state, UINT64_MAX);
 }
 
 static void hear_of(struct bench *b, int who, enum gw_member_state state)
@@ -111,6 +117,78 @@ START_TEST(who_is_cut_off_or_has_dialled_in_stays)
 }
 END_TEST
 
+/* Thousands have come and gone. A partition heals only when somebody dials one of those that it took. */
+START_TEST(who_went_lately_is_dialled_soon)
+{
+	struct gw_r_member_news n;
+	struct gw_msg goes = bench_say(&n, NEW, GW_MEMBER_LEFT, 0);
+	struct bench b;
+	gw_host lately;
+	int ticks = 0;
+
+	bench_begin(&b, 4);
+	for (int i = 0; i < 5000; i++)
+		hear_of(&b, FIRST + i, GW_MEMBER_DEAD);
+	hear_of(&b, NEW, GW_MEMBER_ALIVE);
+	lately = known(&b, NEW)->host;
+	bench_hear(&b, lately, &goes);
+	do
+		bench_tick(&b, SECOND);
+	while (!bench_find(&b, GW_ACT_CONNECT, lately) && ++ticks < 60);
+	ck_assert_int_lt(ticks, 60);
+	bench_end(&b);
+}
+END_TEST
+
+/* All hosts of a token end together, and a newcomer takes none of their records. */
+START_TEST(records_that_have_expired_are_no_difference)
+{
+	const struct gw_msg all = {.type = GW_MSG_table_lines, .u.table_lines.buckets = UINT64_MAX};
+	struct gw_msg digest = {.type = GW_MSG_table_digest};
+	struct bench b;
+
+	bench_begin(&b, 1);
+	digest.u.table_digest = (struct gw_m_table_digest){.count = 2, .digest = gw_mesh_roster(b.m)->digest};
+	for (int i = 0; i < 100; i++)
+		hear_of_until(&b, "odd", FIRST + i, GW_MEMBER_LEFT, b.now + 30 * SECOND);
+	bench_hear(&b, 1, &digest);
+	ck_assert(bench_sent(&b, 1, GW_MSG_table_buckets));
+	bench_tick(&b, 100 * SECOND);
+	bench_hear(&b, 1, &digest);
+	ck_assert(known(&b, FIRST) && !bench_sent(&b, 1, GW_MSG_table_buckets));
+	bench_hear(&b, 1, &all);
+	ck_assert_uint_eq(bench_sent(&b, 1, GW_MSG_member_news)->u.member_news.members.n, 2);
+	bench_end(&b);
+}
+END_TEST
+
+/* As from a host whose clock is behind. */
+START_TEST(records_that_are_refused_are_not_asked_for_again_at_once)
+{
+	struct gw_r_member_news n[64];
+	struct gw_msg m = {.type = GW_MSG_member_news, .u.member_news.members = {.v = n, .n = 64}};
+	struct gw_event no[64];
+	struct bench b;
+	size_t count = 0;
+
+	bench_begin(&b, 1);
+	for (int i = 0; i < 64; i++) {
+		(void)bench_say(&n[i], FIRST + i, GW_MEMBER_LEFT, 0);
+		n[i].record = (struct gw_bytes){n[i].identity, 8};
+	}
+	bench_hear(&b, 1, &m);
+	for (size_t i = 0; i < b.out.n; i++)
+		if (b.out.v[i].kind == GW_ACT_VERIFY_MEMBER)
+			no[count++] = (struct gw_event){.kind = GW_EV_REFUSED, .key = b.out.v[i].key, .err = GW_EEXPIRED};
+	ck_assert_uint_eq(count, 64);
+	while (count)
+		bench_step(&b, &no[--count]);
+	bench_tick(&b, SECOND / 2);
+	ck_assert(!bench_sent(&b, 1, GW_MSG_table_digest));
+	bench_end(&b);
+}
+END_TEST
+
 START_TEST(handles_rest_and_are_given_again)
 {
 	struct gw_member_record *record = bench_record(0, "here", 1);
@@ -140,6 +218,9 @@ TCase *mesh_churn_case(void)
 	tcase_add_test(t, full_tables_agree_whatever_they_heard_first);
 	tcase_add_loop_test(t, who_has_just_gone_is_forgotten_last, 0, 2);
 	tcase_add_test(t, who_is_cut_off_or_has_dialled_in_stays);
+	tcase_add_test(t, who_went_lately_is_dialled_soon);
+	tcase_add_test(t, records_that_have_expired_are_no_difference);
+	tcase_add_test(t, records_that_are_refused_are_not_asked_for_again_at_once);
 	tcase_add_test(t, handles_rest_and_are_given_again);
 	tcase_set_timeout(t, 120);
 	return t;
