@@ -1345,8 +1345,8 @@ EXTRA_DIST += tests/e2e/exports.py
 dist_check_SCRIPTS += tests/e2e/costs.py tests/e2e/drills.py
 TESTS += tests/e2e/costs.py tests/e2e/drills.py
 EXTRA_DIST += contrib/fleet/README
-dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
-TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
+dist_check_SCRIPTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/churn.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
+TESTS += tests/e2e/island.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/behind.py tests/e2e/churn.py tests/e2e/hostile.py tests/e2e/kills.py tests/e2e/mainjob.py tests/e2e/daemons.py
 EXTRA_DIST += tests/e2e/README tests/e2e/common.py tests/e2e/debian.py tests/e2e/spans.py
 check-long: check-long-crash
 check-long-crash: tests/crash/publish tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm

@@ -185,6 +185,9 @@ static void step(struct gw_core *c, const struct gw_event *given)
 	ev.wall_ns = gw_clock_wall_ns();
 	if (ev.kind == GW_EV_PIECE_BAD)
 		gw_tally_failure(GW_FAILED_PIECE);
+	/* It ends the wish for the link, and io/zmq would go on dialling. Here, since events may wait while others ask anew. */
+	if (ev.kind == GW_EV_LINK_DOWN)
+		gw_links_disconnect(c->links, ev.host);
 	if (asks_health(&ev))
 		gw_island_report(c->island);
 	gw_actions_reset(&c->actions);
