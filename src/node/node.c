@@ -39,6 +39,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	memcpy(swarm.identity, mesh.self->identity, sizeof swarm.identity);
 	swarm.region = mesh.self->region;
 	swarm.publishes = config->publishes && config->publishes[0];
+	swarm.has_run_before = mesh.stored.n != 0;
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)
 		err = gw_board_new(&n->board, &board, why);

@@ -7,6 +7,7 @@ enum {
 	LATE_SHARE = 50,
 	LATE_BYTES_MIN = 256 << 10,
 	LATE_ROUNDS_MAX = 3,
+	LATE_TIMES = 4,
 	REFUSALS_MAX = 8,
 	YIELDS_MAX = 6,
 };
@@ -511,6 +512,9 @@ void gw_swarm_on_block(struct gw_swarm *s, struct peer *p, const struct gw_m_blo
 
 	if (!awaited)
 		gw_swarm_advance_recall(s, p, m);
+	/* A machine that is reset closes no connection: the other may have seen no end of the link, and goes on with the requests. */
+	if (!p->got_bytes && m->data.n && s->now < s->former_life_ns)
+		p->asked_bytes += s->cfg.budget_bytes;
 	p->got_bytes += m->data.n;
 	if (could_be_pushed(o, p))
 		p->asked_bytes += m->data.n; /* it must not use up the credit for blocks that are still to come */
@@ -614,31 +618,50 @@ static int is_in_line(const struct gw_swarm *s, const struct flight *f)
 	return s->now < s->block_ns + LATE_MIN_NS && s->answered_ns <= f->began_ns + (s->now - f->began_ns) / 4;
 }
 
+/* Who else in the region could begin to send that piece soonest; NULL: nobody. */
+static struct peer *stand_in(const struct gw_swarm *s, const struct object *o, const struct flight *f)
+{
+	struct peer *best = NULL;
+
+	for (size_t i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->peer != f->peer && h->peer->region == 0 && gw_swarm_peer_usable(s, h->peer) &&
+		    (gw_swarm_holder_word(o, h, f->piece / 64) >> (f->piece % 64) & 1) &&
+		    room_for(s, o, h->peer) >= gw_min_u64(f->size, GW_BLOCK_MAX) &&
+		    (!best || gw_swarm_queue_ns(h->peer, 0) < gw_swarm_queue_ns(best, 0)))
+			best = h->peer;
+	}
+	return best;
+}
+
+/* Nothing comes of it; or so little that the rest would take several times as long as all of it from the other. */
+static int is_late(const struct gw_swarm *s, const struct flight *f, const struct peer *other, uint64_t limit_ns)
+{
+	double rest_ns = f->got ? (double)(s->now - f->began_ns) * (f->size - f->got) / f->got : 0;
+
+	if (s->now >= f->heard_ns + limit_ns && !is_in_line(s, f))
+		return 1;
+	return other->rate && rest_ns > (double)(limit_ns + LATE_TIMES * gw_swarm_queue_ns(other, f->size));
+}
+
 /* The last pieces of an object, where one is late: from the start, from somebody else in the region. */
 static void late_one(struct gw_swarm *s, struct object *o, struct flight *f)
 {
-	uint64_t limit = gw_max_u64(LATE_MIN_NS, f->peer->region == 0 ? 0 : 4 * f->peer->rtt_ns);
-	struct holder *best = NULL;
+	uint64_t limit_ns = gw_max_u64(LATE_MIN_NS, f->peer->region == 0 ? 0 : 4 * f->peer->rtt_ns);
 	uint32_t piece = f->piece;
-	size_t i;
+	struct peer *other;
 
-	if (f->checking || f->pushed || f->ahead || s->now < f->heard_ns + limit || is_in_line(s, f) ||
+	if (f->checking || f->pushed || f->ahead || s->now < f->began_ns + limit_ns ||
 	    o->late_bytes + f->asked >
 		    gw_max_u64(o->m.object_bytes / LATE_SHARE, gw_max_u64(o->m.piece_bytes, LATE_BYTES_MIN)))
 		return;
-	for (i = 0; i < o->holder_count; i++) {
-		struct holder *h = o->holders[i];
-
-		if (h->peer != f->peer && h->peer->region == 0 && gw_swarm_peer_usable(s, h->peer) &&
-		    (gw_swarm_holder_word(o, h, piece / 64) >> (piece % 64) & 1) && room_for(s, o, h->peer) >= f->size &&
-		    (!best || gw_swarm_queue_ns(h->peer, 0) < gw_swarm_queue_ns(best->peer, 0)))
-			best = h;
-	}
-	if (!best)
+	other = stand_in(s, o, f);
+	if (!other || !is_late(s, f, other, limit_ns))
 		return;
 	o->late_bytes += f->asked;
 	flight_end(s, o, f, 1);
-	f = flight_add(s, o, best->peer, piece);
+	f = flight_add(s, o, other, piece);
 	if (f)
 		ask_more(s, o, f);
 }

@@ -329,11 +329,12 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	}
 	gw_swarm_on_lacks(o, h, m->lacks);
 	gw_swarm_on_word(s, o, h);
-	if (first)
+	if (first) {
 		h->got_at = o->have;
+		h->origin = (uint8_t)m->whole;
+	}
 	if (!h->answered)
 		h->answer_ns = s->now - h->asked_ns;
-	h->origin = (uint8_t)(first && m->whole);
 	h->answered = 1;
 	h->unknown = m->pieces == 0;
 	if (h->unknown && (h->bits || h->whole)) {
@@ -484,6 +485,9 @@ void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 
 		/* It gives new pieces to the owners of their stripes. */
 		if (p->publishes && !p->linked && gw_swarm_stripes_own_from(s, o, p))
+			gw_swarm_link_need(s, p);
+		/* It is left out of the ranks here and nowhere else: its stripes cross twice until it is tried again. */
+		if (p->unreachable)
 			gw_swarm_link_need(s, p);
 		if (!gw_swarm_peer_usable(s, p))
 			continue;

@@ -39,6 +39,7 @@ enum {
 #define TICK_NS (100 * MS)
 #define LINK_IDLE_NS (60 * SECOND)
 #define FAR_IDLE_NS (660 * SECOND) /* the next version comes the same way */
+#define FORMER_LIFE_NS (60 * SECOND) /* a dead connection is noticed sooner */
 #define EAGER_WAIT_NS (200 * MS)
 
 enum timer { TIMER_TICK = 1, TIMER_NEWS, TIMER_TOKENS };
@@ -51,7 +52,8 @@ struct region {
 	struct peer **members; /* of the own region: these, in order of arrival */
 	size_t cap;
 	uint64_t answered_ns;  /* when the newest request was made for which a block has come from there */
-	uint8_t publishes;     /* a publisher was seen there */
+	uint32_t publishers;   /* of its live members */
+	uint8_t publishes;     /* it has one, or had when there last were any */
 };
 
 /* A request of a peer, waiting to be sent: bytes [at, end) of a piece. */
@@ -268,6 +270,7 @@ struct gw_swarm {
 	size_t object_count, order_cap;
 	uint64_t view, view_ns; /* of the own region's members: rises with each change; the last */
 	uint64_t ticks;		/* so many: once in each it is looked who is absent */
+	uint64_t former_life_ns; /* until then blocks may begin to come that were asked for before the start */
 	uint64_t awake_ns;	/* before it this host did not run: what others said then is still to be heard */
 
 	uint64_t outstanding;

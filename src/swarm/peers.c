@@ -355,29 +355,60 @@ static void region_enter(struct gw_swarm *s, const struct gw_event *ev, struct p
 	view_changed(s, ev->region);
 }
 
-void gw_swarm_member_up(struct gw_swarm *s, const struct gw_event *ev)
+/* Trees begin where publishers are. While there is none they stay, since what is under way comes by them. */
+static void choose_roots(struct gw_swarm *s)
 {
-	int near = ev->region == 0 || ev->host == GW_HOST_MIRROR;
-	struct peer *p = near ? gw_swarm_peer_make(s, ev->host) : gw_swarm_peer_get(s, ev->host);
+	uint32_t all = 0;
 
-	if ((!p && near) || !ev->identity || !region_learn(s, ev))
+	for (uint32_t i = 0; i < s->region_count; i++)
+		all += s->regions[i].publishers;
+	for (struct region *r = s->regions; all && r < s->regions + s->region_count; r++) {
+		s->regions_view += r->publishes != (r->publishers != 0);
+		r->publishes = r->publishers != 0;
+	}
+}
+
+static void publisher_goes(struct gw_swarm *s, struct peer *p)
+{
+	if (!p || !p->publishes)
 		return;
-	if (ev->roles & GW_ROLE_SEED && !s->regions[ev->region].publishes) {
-		s->regions[ev->region].publishes = 1;
-		s->regions_view++;
-	}
-	if (p)
-		p->publishes = (ev->roles & GW_ROLE_SEED) != 0;
-	if (p && p->suspect) {
-		p->suspect = 0;
-		view_changed(s, p->region);
-	}
+	p->publishes = 0;
+	s->regions[p->region].publishers--;
+	choose_roots(s);
+}
+
+static void publisher_comes(struct gw_swarm *s, struct peer *p)
+{
+	p->publishes = 1;
+	s->regions[p->region].publishers++;
+	choose_roots(s);
+}
+
+static void region_move(struct gw_swarm *s, const struct gw_event *ev, struct peer *p)
+{
 	if (p ? p->up && p->region == ev->region : far_region(s, ev->host) == ev->region)
 		return;
 	region_leave(s, ev->host, p);
 	if (p && p->region != UINT32_MAX)
 		forget_holdings(s, p); /* what it has counts for another region now */
 	region_enter(s, ev, p);
+}
+
+void gw_swarm_member_up(struct gw_swarm *s, const struct gw_event *ev)
+{
+	int publishes = (ev->roles & GW_ROLE_SEED) != 0, known = publishes || ev->region == 0 || ev->host == GW_HOST_MIRROR;
+	struct peer *p = known ? gw_swarm_peer_make(s, ev->host) : gw_swarm_peer_get(s, ev->host);
+
+	if ((!p && known) || !ev->identity || !region_learn(s, ev))
+		return;
+	if (p && p->suspect) {
+		p->suspect = 0;
+		view_changed(s, p->region);
+	}
+	publisher_goes(s, p);
+	region_move(s, ev, p);
+	if (publishes && p->up)
+		publisher_comes(s, p);
 }
 
 void gw_swarm_member_down(struct gw_swarm *s, const struct gw_event *ev)
@@ -390,6 +421,7 @@ void gw_swarm_member_down(struct gw_swarm *s, const struct gw_event *ev)
 		forget_holdings(s, p);
 		p->suspect = 0;
 	}
+	publisher_goes(s, p);
 	region_leave(s, ev->host, p);
 }
 

@@ -245,6 +245,7 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	switch (ev->kind) {
 	case GW_EV_START:
 		s->view_ns = s->now; /* the members are only getting known */
+		s->former_life_ns = s->cfg.has_run_before ? s->now + FORMER_LIFE_NS : 0;
 		break;
 	case GW_EV_TIMER:
 		on_timer(s, ev);

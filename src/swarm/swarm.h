@@ -27,7 +27,7 @@
  * nothing across a border. All of them still hear what their region has and are served there: else they would pull
  * everything across.
  *
- * Trees. Where members with the role of a publisher are known, in up to three regions, each stripe travels from theirs
+ * Trees. Where members with the role of a publisher live, or last did, in up to three regions, each stripe travels from theirs
  * by a tree over all regions, another one for each stripe, which all hosts compute alike (tree.c): an owner pulls from
  * the parent region alone, in order of pieces, and asks the host that ranks first there also for those that are on
  * their way. It looks elsewhere, as follows, after 3 × silence for each border on the way without a sign of the stripe,
@@ -46,8 +46,8 @@
  * Order. Objects by the key of WANT, largest first; the leaves of the piece table before the pieces they verify; peers
  * by least expected queue (bytes outstanding over measured rate); of what that peer has, the rarest piece in the
  * region, from a random start. A whole piece comes from one peer, so a bad one has one author. When nothing is left
- * to ask for, a late piece is asked for again elsewhere in the region, for at most 2 % of an object's bytes or one
- * piece or 256 KiB.
+ * to ask for, a piece that stands still or trickles is asked for again elsewhere in the region, for at most 2 % of an
+ * object's bytes or one piece or 256 KiB.
  *
  * Flow. piece_get grants credit for the bytes it asks for; outstanding bytes per peer stay under 2 × rate × least round
  * trip (256 KiB, over a border 128 KiB, to window_max; a peer of the region that has all and is asked alone gets 20 ms
@@ -85,7 +85,8 @@
  *
  * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
  * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
- * So a neighbour is not banned for unasked blocks of an object that is unknown, or of at most GW_SWARM_EAGER_MAX bytes.
+ * So a neighbour is not banned for unasked blocks of an object that is unknown, or of at most GW_SWARM_EAGER_MAX bytes. Nor is
+ * anybody for a budget of them that begins within a minute of a restart.
  *
  * Limits: 4096 requests for what is not here yet; 4096 objects; 2^18 pieces an object; bitmaps of 128 peers an object
  * while it is incomplete (4 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the
@@ -143,6 +144,7 @@ struct gw_swarm_config {
 	uint64_t fallback_bytes_per_s; /* 0: no cap; of that, at a publisher, pieces that it has sent out before */
 	uint64_t region_bytes_per_s;   /* 0: no cap; of what enters the region, through all of its hosts together */
 	int publishes;
+	int has_run_before;	     /* others may still be sending what it asked for then */
 	uint64_t silence_ns;	     /* 1 s: who says nothing for so long is not waited for */
 	uint64_t ask_timeout_ns;     /* 500 ms */
 	uint64_t settle_ns;	     /* 2 s */

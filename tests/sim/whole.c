@@ -56,6 +56,7 @@ static int make(struct sim *s, struct sim_host *h, void **out)
 	c.board.follows = sim_follows(s, h->index) ? NULL : "another";
 	c.publishes = h->index ? NULL : "policy"; /* the first one is the trainer */
 	c.limits.disk_bytes = h->index ? s->config.disk_bytes : 0;
+	c.limits.fallback_bytes_per_s = 256 << 20; /* as the daemon has it */
 	set_costs(s, costs, names, &c.swarm);
 	err = gw_node_new(&c, &node, &why);
 	SIM_CHECK(s, h, !err, "a node cannot be made: %s", why.text);

@@ -279,6 +279,99 @@ START_TEST(credit_of_a_former_life_bans_nobody)
 }
 END_TEST
 
+/* A machine that is reset closes no connection: the other goes on with its requests when the link is back. */
+START_TEST(requests_of_a_former_life_ban_nobody)
+{
+	static const uint8_t bytes[GW_BLOCK_MAX];
+	struct gw_msg m = {.type = GW_MSG_block, .u.block = {.piece = 100, .data = {bytes, sizeof bytes}}};
+	struct gw_event block = {.kind = GW_EV_MSG, .host = net_handle(0), .msg = &m};
+	const int late = _i;
+
+	net_trainer_and(&net, 1, 200);
+	net.cfg.has_run_before = 1;
+	net.cfg.budget_bytes = 8 * GW_BLOCK_MAX;
+	net_restart(&net, 1);
+	net_run(&net, -1, net.now + (late ? 100 : 10) * NET_S);
+	for (int i = 0; i < 8; i++)
+		net_event(&net, 1, &block);
+	ck_assert_int_eq(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)), late);
+	net_event(&net, 1, &block);
+	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_free(&net);
+}
+END_TEST
+
+/* Its blocks wait so long that it says in between that it is at it. */
+START_TEST(a_publisher_with_a_full_uplink_gives_one_copy)
+{
+	net_init(&net, 7);
+	for (int i = 0; i < 9; i++)
+		net_add(&net, 0);
+	net.hosts[0].roles = GW_ROLE_SEED;
+	net.hosts[0].uplink_bytes_per_s = 3 * MIB;
+	net_meet(&net);
+	net_object(&net, 0, 256, 0, 128 * KIB);
+	net_give(&net, 0, 0, 256);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 200 * NET_S));
+	ck_assert_uint_le(net_count(&net, 0, 0).tx_bytes, net_payload(&net, 0) * 21 / 20);
+	net_free(&net);
+}
+END_TEST
+
+/* All have dialled it in vain once. Most of them have no other reason to do so again. */
+START_TEST(who_was_out_of_reach_gets_its_stripes_back)
+{
+	net_init(&net, 8 + (uint64_t)_i);
+	net.cfg.region_links = 3;
+	net.no_links = 1;
+	for (int i = 0; i < NET_HOSTS; i++)
+		net_add(&net, i > 0);
+	net.hosts[0].roles = GW_ROLE_SEED;
+	net_meet(&net);
+	for (int i = 2; i < net.n; i++)
+		net_event(&net, i, &(struct gw_event){.kind = GW_EV_LINK_DOWN, .host = net_handle(1)});
+	net_run(&net, -1, net.now + 10 * NET_S);
+	for (int object = 0; object < 2; object++) {
+		net_object(&net, object, 128, 0, 64 * KIB);
+		net_give(&net, 0, object, 128);
+		net_want_all(&net, object);
+		ck_assert(net_run(&net, object, net.now + 30 * NET_S));
+	}
+	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
+	net_free(&net);
+}
+END_TEST
+
+/* Credit in advance is given only where all trees have one root. */
+START_TEST(trees_follow_a_publisher_that_has_moved)
+{
+	net_init(&net, 5);
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net_add(&net, 1);
+	net_meet(&net);
+	for (int region = 2; region < 7; region++) {
+		const int old = region == 2 ? 0 : net.n - 1, fresh = net_add(&net, region);
+
+		net.hosts[fresh].roles = GW_ROLE_SEED;
+		if (_i)
+			net_join(&net, fresh);
+		net_kill(&net, old);
+		net_down(&net, old);
+		if (!_i)
+			net_join(&net, fresh);
+	}
+	net_object(&net, 0, 2, 0, 64 * KIB);
+	net.objects[0].m.kind = GW_KIND_ANCHOR;
+	net.objects[0].m.encoding = GW_ENCODING_PLAIN;
+	net_give(&net, net.n - 1, 0, 2);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
+	ck_assert_uint_gt(net.hosts[1].sent[GW_MSG_piece_advance], 0);
+	net_free(&net);
+}
+END_TEST
+
 TCase *swarm_flow_case(void)
 {
 	TCase *t = tcase_create("flow");
@@ -295,6 +388,10 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
 	tcase_add_loop_test(t, credit_of_a_former_life_bans_nobody, 0, 2);
 	tcase_add_test(t, who_was_refused_gets_nothing_unasked);
+	tcase_add_loop_test(t, requests_of_a_former_life_ban_nobody, 0, 2);
+	tcase_add_test(t, a_publisher_with_a_full_uplink_gives_one_copy);
+	tcase_add_loop_test(t, who_was_out_of_reach_gets_its_stripes_back, 0, 4);
+	tcase_add_loop_test(t, trees_follow_a_publisher_that_has_moved, 0, 2);
 	tcase_set_timeout(t, 60);
 	return t;
 }

@@ -86,6 +86,21 @@ START_TEST(the_last_piece_of_a_slow_one_comes_from_another)
 }
 END_TEST
 
+/* No window has room for all of such a piece. The slow one sends next to nothing, or a block three times a second. */
+START_TEST(so_does_a_large_one)
+{
+	one_is_quick_and_one_slow(100 << 20);
+	net.hosts[0].uplink_bytes_per_s = _i ? 3 * GW_BLOCK_MAX : 30 * KIB;
+	net_object(&net, 1, 8, 0, 4096 * KIB);
+	for (int k = 0; k < 2; k++)
+		net_give(&net, k, 1, 8);
+	net_want_all(&net, 1);
+	ck_assert(net_run(&net, 1, net.now + 1500 * NET_MS));
+	ck_assert_uint_le(net_count(&net, 2, 1).duplicate_bytes, 4096 * KIB);
+	net_free(&net);
+}
+END_TEST
+
 START_TEST(the_least_expected_queue_comes_first)
 {
 	uint64_t before;
@@ -162,6 +177,7 @@ TCase *swarm_waits_case(void)
 	tcase_add_test(t, who_is_slow_and_goes_on_is_waited_for);
 	tcase_add_test(t, who_falls_silent_is_replaced_in_a_moment);
 	tcase_add_test(t, the_last_piece_of_a_slow_one_comes_from_another);
+	tcase_add_loop_test(t, so_does_a_large_one, 0, 2);
 	tcase_add_test(t, the_least_expected_queue_comes_first);
 	tcase_add_test(t, the_rarest_piece_comes_first);
 	tcase_add_test(t, several_sources_add_up);
