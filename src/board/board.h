@@ -28,7 +28,7 @@
  * the newest is told to the swarm as WANT, newest first (as far as one gets, while a manifest is missing); when its first step
  * is whole, PATH says so. A step whose staging failed is avoided for stage_retry, while another way exists. What is staged
  * counts as served for the path, so that the next step can be staged over it. Where nothing leads on from there, since it was
- * too long ago, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
+ * too long ago, or nothing that anybody has sent for a minute, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
  * chain: so it relays what its region needs. One that follows certain policies has no way in others; which of them others in
  * its region follow it hears with the digests.
  *
@@ -47,6 +47,9 @@
  * START: feed it after new(). Feed MANIFEST with host GW_HOST_SELF for every object in the store, then, as always,
  * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF. With more
  * objects than GW_BOARD_LOOSE_MAX wait for those heads, and feed what is missing first.
+ *
+ * A policy whose head has expired for longer than freshness_floor gives its place to a new one, with all its objects, unless this
+ * host names it in `follows` or holds a version of it. Its counters are not missed: a host without any refuses such heads.
  *
  * Limits: 64 policies with one run each at a time; 4096 manifests (of 32 KiB: 128 MiB at most; usual are 600 bytes) of which
  * 256 not yet reached from a head; of each policy its share of them, at most 1024 steps; 1024 links; 256 verifications under

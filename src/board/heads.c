@@ -3,6 +3,7 @@
  */
 #include "base/log.h"
 #include "board/inner.h"
+#include "trust/name.h"
 
 enum { ANSWERS_MAX = 16 }; /* heads sent, or asked for, for one digest */
 
@@ -36,20 +37,54 @@ struct policy *gw_board_policy_of_head(const struct gw_board *b, const struct gw
 	return NULL;
 }
 
+/* Since when it needs no counters to refuse its heads; UINT64_MAX where it is in use here. One whose head no longer verifies comes
+ * behind all that can be dated. */
+static uint64_t ended_ns(const struct gw_board *b, const struct policy *p)
+{
+	if (gw_name_listed(b->follows, p->name) || gw_board_position(b, p->counters.run) != GW_VERSION_NONE)
+		return UINT64_MAX;
+	if (!p->head)
+		return gw_board_is_starting(b) ? UINT64_MAX : b->wall - 1;
+	return p->head->expires_ns + gw_min_u64(b->cfg.freshness_floor_ns, UINT64_MAX - p->head->expires_ns);
+}
+
+/* Empties the one that ended first; NULL where none has. */
+static struct policy *policy_end(struct gw_board *b)
+{
+	struct policy *p = b->policies[0];
+
+	for (size_t i = 1; i < b->policy_count; i++)
+		if (ended_ns(b, b->policies[i]) < ended_ns(b, p))
+			p = b->policies[i];
+	if (ended_ns(b, p) >= b->wall)
+		return NULL;
+	free(p->head);
+	free(p->raw);
+	return memset(p, 0, sizeof *p);
+}
+
+static struct policy *policy_add(struct gw_board *b)
+{
+	struct policy *p = calloc(1, sizeof *p);
+
+	if (p)
+		b->policies[b->policy_count++] = p;
+	else
+		b->err = GW_ENOMEM;
+	return p;
+}
+
 static struct policy *policy_make(struct gw_board *b, const char *name)
 {
 	struct policy *p = policy_by_name(b, name);
 
-	if (p || b->policy_count == GW_BOARD_POLICIES_MAX)
+	if (p)
 		return p;
-	p = calloc(1, sizeof *p);
-	if (!p) {
-		b->err = GW_ENOMEM;
+	p = b->policy_count < GW_BOARD_POLICIES_MAX ? policy_add(b) : policy_end(b);
+	if (!p)
 		return NULL;
-	}
 	memcpy(p->name, name, strlen(name) + 1);
 	p->fetched = GW_VERSION_NONE;
-	b->policies[b->policy_count++] = p;
 	return p;
 }
 
@@ -174,13 +209,13 @@ static void tell_followed(struct gw_board *b)
 /* The latest that anybody has heard: so it goes around by itself, and dies out an hour after the last who follows it. */
 static void hear_followed(struct gw_board *b, struct policy *p, uint32_t followed)
 {
-	uint64_t ago = (followed - 1) * SECOND, at = b->now - gw_min_u64(ago, b->now);
+	uint64_t ago = (followed - 1) * SECOND;
 	int known = gw_board_is_followed(b, p);
 
-	if (!followed || (p->heard && at <= p->followed_ns))
+	if (!followed || (p->heard && ago >= b->now - p->followed_ns))
 		return;
 	p->heard = 1;
-	p->followed_ns = at;
+	p->followed_ns = b->now - ago;
 	if (!known && gw_board_is_followed(b, p))
 		tell_followed(b);
 }
@@ -344,12 +379,14 @@ static int mentions(const struct gw_m_board_digest *m, const uint8_t run[GW_RUN_
 
 void gw_board_on_digest(struct gw_board *b, struct link *l, const struct gw_m_board_digest *m, int near)
 {
+	/* Not from the first: heads that the other side refuses would use up the answers every time. */
+	const size_t start = (size_t)gw_rng_below(&b->rng, GW_BOARD_POLICIES_MAX);
 	size_t i, answers = 0;
 	int asks = 0; /* it does not know of a policy that others in its region follow it */
 
 	l->company = m->company;
 	for (i = 0; i < m->heads.n && answers < ANSWERS_MAX; i++) {
-		const struct gw_r_head_line *line = &m->heads.v[i];
+		const struct gw_r_head_line *line = &m->heads.v[(start + i) % m->heads.n];
 		struct policy *p = gw_board_policy_of_run(b, line->run);
 		int cmp = p && p->head ? compare(p->head, line) : -1;
 		struct gw_digest id;
@@ -368,9 +405,11 @@ void gw_board_on_digest(struct gw_board *b, struct link *l, const struct gw_m_bo
 		}
 	}
 	for (i = 0; i < b->policy_count && answers < ANSWERS_MAX; i++) {
-		if (!b->policies[i]->head || mentions(m, b->policies[i]->head->run))
+		struct policy *p = b->policies[(start + i) % b->policy_count];
+
+		if (!p->head || mentions(m, p->head->run))
 			continue;
-		gw_board_send_head(b, b->policies[i], l);
+		gw_board_send_head(b, p, l);
 		answers++;
 	}
 	if (asks)

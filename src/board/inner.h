@@ -78,13 +78,14 @@ struct policy {
 	uint32_t steps;
 	int no_path;
 	uint8_t lost; /* nothing leads on from the version that this host is at */
+	uint64_t lost_at_ns; /* it seems so while manifests are missing: from then on it is; 0 none */
 	uint8_t refuted;     /* another head was signed for its place: followed no more, until a newer one comes */
 	uint8_t held;	     /* goes on when its manifest is here */
 	uint8_t chain_known; /* all that the head reaches is here: what it does not reach is over */
 	uint64_t lowest;     /* version that it reaches */
 	uint8_t keeps;	     /* this host keeps what newcomers need */
 	uint8_t heard;	     /* that it is followed in this region, at: */
-	uint64_t followed_ns;
+	uint64_t followed_ns; /* may lie before the clock began: only its distance from now counts */
 };
 
 struct verifying {

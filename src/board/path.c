@@ -8,6 +8,8 @@
 
 enum { WAY_MAX = 2 * GW_BOARD_STEPS_MAX, HELD_SHARE = 16, STEP_COST = 4096 };
 #define FAR UINT64_MAX
+#define NOWHERE_COST (FAR / (2 * WAY_MAX))
+#define UNKNOWN_NS (60 * SECOND) /* a manifest that nobody has sent for so long, nobody has */
 #define NOTHING GW_VERSION_NONE /* where a host is that has nothing: it comes first */
 
 /* A version, or nothing. */
@@ -93,14 +95,14 @@ static uint64_t bytes_here(const struct entry *e)
  * version. What nobody sends costs more than all else together. */
 static uint64_t edge_cost(const struct gw_board *b, const struct entry *e, uint64_t base)
 {
-	const uint64_t most = FAR / (2 * WAY_MAX), here = bytes_here(e);
+	const uint64_t here = bytes_here(e);
 	uint64_t bytes = e->m.object_bytes;
 
 	if (e->nowhere_until_ns > b->now && !e->whole)
-		return most;
+		return NOWHERE_COST;
 	if (base == GW_VERSION_NONE || e->m.kind != GW_KIND_ANCHOR)
 		bytes -= here - here / HELD_SHARE;
-	return gw_min_u64(bytes, most / WAY_MAX) + STEP_COST;
+	return gw_min_u64(bytes, NOWHERE_COST / (2 * WAY_MAX)) + STEP_COST;
 }
 
 static int is_step(const struct gw_board *b, const struct policy *p, const struct entry *e)
@@ -221,25 +223,36 @@ int gw_board_follows(const struct gw_board *b, const char *policy)
 	return !b->follows[strspn(b->follows, ", ")] || gw_name_listed(b->follows, policy);
 }
 
-/* Where the way begins: what this host is at, or nothing where no step leads on from there and all are known that
- * might. A newer version comes before its manifest, so it is what is known that counts. */
+/* One gets farther from nothing than from `base`, or as far without a step that nobody sends: those below a skip are
+ * nobody's to keep. A newer version comes before its manifest, so it is what is known that counts. */
+static int is_dead_end(struct graph *g, uint64_t base)
+{
+	const struct node *far;
+	struct node from_base;
+
+	shortest(g, base, 0, NULL);
+	far = farthest(g, base);
+	from_base = far ? *far : (struct node){.version = base};
+	shortest(g, GW_VERSION_NONE, 0, NULL);
+	far = farthest(g, base);
+	if (far && far->version == from_base.version)
+		return from_base.dist >= NOWHERE_COST && far->dist < NOWHERE_COST;
+	return far && far->version > from_base.version;
+}
+
+/* Where the way begins: what this host is at, or nothing where that is a dead end and no more manifests will come. */
 static uint64_t way_from(const struct gw_board *b, struct policy *p, struct graph *g)
 {
 	const uint64_t base = gw_board_position(b, p->head->run);
-	const struct node *from_base, *from_nothing;
 
-	if (base == GW_VERSION_NONE || base >= p->head->newest) {
+	if (base == GW_VERSION_NONE || base >= p->head->newest || !is_dead_end(g, base)) {
 		p->lost = 0;
+		p->lost_at_ns = 0;
 		return base;
 	}
-	shortest(g, base, 0, NULL);
-	from_base = farthest(g, base);
-	shortest(g, GW_VERSION_NONE, 0, NULL);
-	from_nothing = farthest(g, base);
-	if (!from_nothing || (from_base && from_base->version >= from_nothing->version))
-		p->lost = 0;
-	else if (p->chain_known)
-		p->lost = 1;
+	if (!p->lost_at_ns)
+		p->lost_at_ns = b->now + UNKNOWN_NS;
+	p->lost |= p->chain_known || b->now >= p->lost_at_ns;
 	return p->lost ? GW_VERSION_NONE : base;
 }
 
@@ -280,16 +293,15 @@ static void path_one(struct gw_board *b, struct policy *p, struct graph *g, stru
 
 /* --- for newcomers --- */
 
-/* Marks the way from nothing to the newest version; 0 where it is not all whole, or there is none. */
+/* Marks the way from nothing as far as it leads, since each version is heard of before its manifest and its step are here.
+ * Nonzero where it leads to the newest and is all whole. */
 static int keep_way(struct graph *g, uint64_t newest)
 {
-	const struct node *at = node_find(g, newest);
-	int whole = 1;
+	const struct node *at = farthest(g, GW_VERSION_NONE);
+	int whole = at && at->version >= newest;
 	struct entry *e;
 
-	if (!at || at->dist == FAR)
-		return 0;
-	for (; (e = at->via); at = node_find(g, start_of(e))) {
+	for (; at && (e = at->via); at = node_find(g, start_of(e))) {
 		e->kept = 1;
 		whole &= e->whole;
 	}
@@ -313,7 +325,6 @@ static void keep_fetched(struct gw_board *b, const struct policy *p, struct grap
 static void keep(struct gw_board *b, const struct policy *p, struct graph *g)
 {
 	const struct entry *anchor = NULL;
-	const struct node *far;
 	uint32_t i;
 
 	if (!p->head || !p->keeps)
@@ -328,10 +339,6 @@ static void keep(struct gw_board *b, const struct policy *p, struct graph *g)
 	shortest(g, GW_VERSION_NONE, 0, anchor);
 	if (keep_way(g, p->head->newest))
 		return;
-	/* A head is faster than its manifest. To stop fetching meanwhile would waste all that is in flight, at each version. */
-	far = farthest(g, GW_VERSION_NONE);
-	if (far)
-		(void)keep_way(g, far->version);
 	shortest(g, GW_VERSION_NONE, 1, NULL);
 	(void)keep_way(g, p->head->newest);
 }

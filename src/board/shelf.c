@@ -348,7 +348,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 			return 0; /* the engine may be at it */
 		return e->was_reachable || (p->chain_known && e->m.to < p->lowest);
 	}
-	return 0;
+	return e->was_reachable; /* its policy has given up its place */
 }
 
 void gw_board_collect(struct gw_board *b, struct entry *e)
@@ -374,10 +374,13 @@ void gw_board_reach(struct gw_board *b)
 	for (i = 0; i < b->ask_count; i++)
 		b->asks[i].needed = 0;
 	for (i = 0; i < b->policy_count; i++) {
+		const size_t asked = b->ask_count;
+
 		if (!b->policies[i]->head)
 			continue;
 		gw_board_reach_policy(b, b->policies[i]);
-		from = b->policies[i]->from;
+		if (from == GW_HOST_NONE || b->ask_count > asked)
+			from = b->policies[i]->from;
 	}
 	give_up_asks(b);
 	at = 0;

@@ -1,4 +1,5 @@
 /* Stories of boards: which way leads to the newest version, and what is kept for it. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -375,6 +376,26 @@ START_TEST(a_custodian_fetches_the_newest_anchor_and_keeps_the_old_until_then)
 }
 END_TEST
 
+/* The newest step is not here yet, as with each version. */
+START_TEST(nor_does_it_let_go_of_the_old_one_for_a_new_version)
+{
+	int first = serving_host(), newer = add_anchor(first, first + 5, 3);
+	int step = bn_manifest(&net, RUN, 3, 4, MIB, first + 5, SMALL), head = bn_head(&net, RUN, 1000, step);
+
+	keep(1, 1);
+	net.records[head].head.anchor_count = 2;
+	net.records[head].head.anchors[0].manifest = bn_id(&net, first);
+	net.records[head].head.anchors[1] = (struct gw_head_entry){bn_id(&net, newer), 3, 3};
+	bn_seal(&net, head);
+	bn_publish(&net, 0, step);
+	bn_publish(&net, 0, head);
+	bn_run(&net, BN_S);
+	ck_assert(bn_wanted(&net, 1, step) && bn_wanted(&net, 1, newer));
+	ck_assert(is_needed(1, first) && is_needed(1, first + 1) && is_needed(1, first + 5));
+	bn_free(&net);
+}
+END_TEST
+
 static void opened(int host, int manifest, uint32_t pieces, uint8_t have)
 {
 	struct gw_event ev = {.kind = GW_EV_OBJECT_OPEN, .object = bn_id(&net, manifest), .piece_count = pieces, .have = &have};
@@ -490,6 +511,56 @@ START_TEST(what_nobody_sends_is_the_last_choice)
 }
 END_TEST
 
+/* All others have taken the skip, or have let go of the steps below it. */
+START_TEST(who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor)
+{
+	struct gw_event ev = {.kind = GW_EV_NOWHERE};
+	int first, skip;
+
+	mesh(2);
+	first = chain(8);
+	skip = add_skip(2 * MIB);
+	bn_served(&net, 1, RUN, 5);
+	ck_assert(!bn_policy(&net, 1).lost && !bn_wanted(&net, 1, first));
+	ev.object = bn_id(&net, first + 11);
+	bn_event(&net, 1, &ev);
+	ck_assert(bn_policy(&net, 1).lost && bn_wanted(&net, 1, first) && bn_wanted(&net, 1, skip));
+	/* Nothing at all comes: then the steps are the better hope. */
+	ev.object = bn_id(&net, skip);
+	bn_event(&net, 1, &ev);
+	ck_assert(!bn_policy(&net, 1).lost && bn_wanted(&net, 1, first + 11));
+	bn_free(&net);
+}
+END_TEST
+
+/* Their manifests went with them, and all hosts have started again since. */
+START_TEST(so_does_who_hears_of_no_steps)
+{
+	int first, skip, last, head;
+
+	mesh(2);
+	last = first = bn_manifest(&net, RUN, 0, 0, 100 * MIB, -1, SMALL);
+	for (uint64_t v = 1; v <= 8; v++)
+		last = bn_manifest(&net, RUN, v - 1, v, MIB, last, SMALL);
+	skip = bn_manifest(&net, RUN, 0, 8, MIB, last, SMALL);
+	head = bn_head(&net, RUN, 1, last);
+	net.records[head].head.anchor_count = net.records[head].head.skip_count = 1;
+	net.records[head].head.anchors[0].manifest = bn_id(&net, first);
+	net.records[head].head.skips[0] = (struct gw_head_entry){.manifest = bn_id(&net, skip), .to = 8};
+	bn_seal(&net, head);
+	bn_served(&net, 1, RUN, 5);
+	bn_publish(&net, 0, first);
+	bn_publish(&net, 0, last);
+	bn_publish(&net, 0, skip);
+	bn_publish(&net, 0, head);
+	bn_run(&net, 30 * BN_S);
+	ck_assert(!bn_policy(&net, 1).lost && !bn_wanted(&net, 1, first));
+	bn_run(&net, 40 * BN_S);
+	ck_assert(bn_policy(&net, 1).lost && bn_wanted(&net, 1, first) && bn_wanted(&net, 1, skip));
+	bn_free(&net);
+}
+END_TEST
+
 START_TEST(a_host_with_a_policy_of_its_own_follows_no_other)
 {
 	int first;
@@ -554,6 +625,87 @@ START_TEST(what_a_region_follows_goes_around_in_it)
 	bn_run(&net, 1000 * BN_S);
 	for (i = 0; i < 3; i++)
 		ck_assert(!bn_policy(&net, i).followed);
+	bn_free(&net);
+}
+END_TEST
+
+/* Its clock began a moment ago. */
+START_TEST(a_machine_that_has_just_booted_revives_nothing)
+{
+	struct gw_r_head_line line = {.followed = 5 * 24 * 3600};
+	struct gw_msg m = {.type = GW_MSG_board_digest, .u.board_digest.heads = {.v = &line, .n = 1}};
+
+	bn_init(&net);
+	net.cfg.follows = "another";
+	bn_add(&net);
+	bn_add(&net);
+	bn_link(&net, 0, 1);
+	chain(1);
+	bn_run(&net, BN_S);
+	memset(line.run, RUN, sizeof line.run);
+	bn_event(&net, 1, &(struct gw_event){.kind = GW_EV_MSG, .host = bn_handle(0), .msg = &m});
+	ck_assert(!bn_policy(&net, 1).followed);
+	bn_free(&net);
+}
+END_TEST
+
+/* A policy of that number with one version, published now; its manifest. */
+static int publish_policy(int host, int number)
+{
+	const uint8_t run = (uint8_t)number;
+	int anchor = bn_manifest(&net, run, 0, 0, MIB, -1, SMALL), head;
+
+	(void)snprintf(net.records[anchor].manifest.policy, sizeof net.records[anchor].manifest.policy, "p%d", number);
+	bn_seal(&net, anchor);
+	head = bn_head(&net, run, 1, anchor);
+	(void)snprintf(net.records[head].head.policy, sizeof net.records[head].head.policy, "p%d", number);
+	net.records[head].head.created_ns += net.now + net.wall_offset;
+	net.records[head].head.expires_ns += net.now + net.wall_offset;
+	bn_seal(&net, head);
+	bn_publish(&net, host, anchor);
+	bn_publish(&net, host, head);
+	bn_run(&net, BN_S);
+	return anchor;
+}
+
+START_TEST(policies_that_ended_long_ago_make_room)
+{
+	int served, ended;
+
+	mesh(2);
+	served = publish_policy(0, 1);
+	ended = publish_policy(0, 2);
+	bn_served(&net, 1, 1, 0);
+	for (int i = 3; i <= GW_BOARD_POLICIES_MAX + 1; i++)
+		publish_policy(0, i);
+	ck_assert(gw_board_head(net.hosts[1].board, "p64") && !gw_board_head(net.hosts[0].board, "p65"));
+	net.wall_offset = 25 * 3600 * BN_S;
+	publish_policy(0, 100);
+	bn_run(&net, 60 * BN_S); /* each offers the other what that has dropped */
+	ck_assert(gw_board_head(net.hosts[1].board, "p100") && knows(1, served));
+	ck_assert(!gw_board_head(net.hosts[1].board, "p2"));
+	ck_assert_int_eq(bn_told(&net, 1, ended)->kind, GW_EV_FORGET);
+	bn_restart(&net, 1);
+	bn_run(&net, BN_S);
+	ck_assert(gw_board_head(net.hosts[1].board, "p100"));
+	bn_free(&net);
+}
+END_TEST
+
+/* Nothing floods it: its trainer is down. */
+START_TEST(a_newcomer_hears_of_a_policy_behind_many_that_ended)
+{
+	bn_init(&net);
+	bn_add(&net);
+	bn_add(&net);
+	for (int i = 1; i <= 40; i++)
+		publish_policy(0, i);
+	net.wall_offset = 25 * 3600 * BN_S;
+	publish_policy(0, 100);
+	bn_link(&net, 0, 1);
+	bn_run(&net, 120 * BN_S);
+	ck_assert(gw_board_head(net.hosts[1].board, "p100"));
+	ck_assert_uint_eq(gw_board_policy_count(net.hosts[1].board), 1);
 	bn_free(&net);
 }
 END_TEST
@@ -681,13 +833,19 @@ TCase *board_path_case(void)
 	tcase_add_test(t, the_way_from_the_newest_anchor_stays);
 	tcase_add_test(t, a_custodian_fetches_on_while_a_head_is_ahead_of_its_manifest);
 	tcase_add_test(t, a_custodian_fetches_the_newest_anchor_and_keeps_the_old_until_then);
+	tcase_add_test(t, nor_does_it_let_go_of_the_old_one_for_a_new_version);
 	tcase_add_test(t, who_has_half_of_an_anchor_does_not_begin_another);
 	tcase_add_test(t, an_anchor_stays_while_somebody_fetches_it);
 	tcase_add_test(t, what_is_collected_stays_known_and_can_come_again);
 	tcase_add_test(t, what_nobody_sends_is_the_last_choice);
+	tcase_add_test(t, who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor);
+	tcase_add_test(t, so_does_who_hears_of_no_steps);
 	tcase_add_test(t, a_host_with_a_policy_of_its_own_follows_no_other);
 	tcase_add_test(t, who_is_about_to_hold_a_version_fetches_nothing_before);
 	tcase_add_test(t, what_a_region_follows_goes_around_in_it);
+	tcase_add_test(t, a_machine_that_has_just_booted_revives_nothing);
+	tcase_add_test(t, policies_that_ended_long_ago_make_room);
+	tcase_add_test(t, a_newcomer_hears_of_a_policy_behind_many_that_ended);
 	tcase_add_test(t, unknown_kinds_are_carried);
 	tcase_add_test(t, a_head_cannot_name_another_runs_manifest);
 	tcase_add_test(t, a_new_run_replaces_the_old);
