@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """Twenty hosts while a trainer publishes version after version, and everything that happens to machines happens to them: killed,
 stopped for up to 30 s, their disks full, their clocks ahead and behind. No engine ever computes with a wrong byte or goes back, all
-hosts come to the last version when it is over, what their stores hold is right, and no daemon has grown: a quarter of them is never
-killed, to show that. Beside the small patches, which are pushed, a second policy has large versions, which go by direct lanes.
+hosts come to the last version when it is over, what their stores hold is right, nobody is banned, and no daemon has grown: a quarter of
+them is never killed, to show that. Beside the small patches, which are pushed, a second policy has large versions, which go by direct lanes.
 
 SECONDS is how long (600), EVERY the seconds from one version to the next (1), SEED repeats the choices. What a host's clock and
 disk are is up to faults.c.
@@ -130,6 +130,11 @@ class Soak(Fleet):
             if name in self.count and not any(m[field] for m in met):
                 raise Failed(f"no daemon has noticed a {name}")
 
+    def nobody_was_banned(self) -> None:
+        for h in self.lab.hosts:
+            if line := h.log_has("not asked again"):
+                raise Failed(f"{h.name} has banned an honest host: {line}")
+
     def right(self) -> None:
         """Whoever can answer does so with the bits of the version that it names."""
         stopped = [h.name for _, h, _ in self.ends]
@@ -194,6 +199,7 @@ class Soak(Fleet):
             self.lab.wait(f"{h.name} comes to version {version}", 120, lambda: self.has_come_to(h, version), every=0.2)
             self.lab.wait(f"{h.name} has the last large version", 120, lambda: h.holds(LARGE, self.large), every=0.2)
         self.faults_were_met()
+        self.nobody_was_banned()
         self.prove(version)
         self.never_back()
         if SECONDS >= 600 and not grown:
