@@ -14,7 +14,7 @@ enum { RANKS = 6 /* doublings of the time between polls */, LOGIN_MAX = 2048 };
 
 /* --- heads --- */
 
-static void ask_head(struct gw_mirror *m, const char *policy, int known)
+static void ask_head(struct gw_mirror *m, const char *policy, const struct gw_head *known)
 {
 	struct mirror_followed *f = m->followed;
 	struct mirror_errand *e;
@@ -36,7 +36,7 @@ static void ask_head(struct gw_mirror *m, const char *policy, int known)
 	if (!e)
 		return;
 	e->followed = f;
-	if (known)
+	if (known && gw_digest_equal(&known->id, &f->id)) /* one that was refused may be good by now */
 		memcpy(e->get.tag, f->tag, sizeof e->get.tag);
 }
 
@@ -50,11 +50,11 @@ static void ask_heads(struct gw_mirror *m)
 		struct gw_board_policy p;
 
 		gw_board_policy(b, i, gw_clock_wall_ns(), &p);
-		ask_head(m, p.policy, p.head != NULL);
+		ask_head(m, p.policy, p.head);
 		served_is_known |= !strcmp(p.policy, serves);
 	}
 	if (!served_is_known)
-		ask_head(m, serves, 0);
+		ask_head(m, serves, NULL);
 }
 
 static void poll(void *ctx)

@@ -16,6 +16,7 @@ enum mirror_stage { MIRROR_WAITING, MIRROR_RUNNING, MIRROR_DONE, MIRROR_OVER };
 struct mirror_followed {
 	char policy[GW_POLICY_NAME_MAX + 1];
 	char tag[GW_HTTP_TAG_MAX]; /* of the last one */
+	struct gw_digest id;	   /* of the same, which the board may have refused */
 };
 
 /* One request, and the messages that answer it. */

@@ -258,6 +258,7 @@ static void tell_small(const struct mirror_errand *e)
 		return;
 	if (e->what == MIRROR_HEAD) {
 		memcpy(e->followed->tag, e->get.tag, sizeof e->followed->tag);
+		gw_digest_of(bytes.p, bytes.n, &e->followed->id);
 		msg.u.head.head = bytes;
 	} else {
 		msg.u.manifest.manifest = bytes;

@@ -3,12 +3,13 @@
 
 Replies to its first requests are redirected, stand still, break off, never end, say that nothing is there or that the server is
 busy, or carry a wrong byte; heads and manifests are forged. Then the server is well again. A wrong piece is never stored, and who sent
-it is not asked again for long: there the host is started anew.
+it is not asked again for long: there the host is started anew. A head that comes before its root is taken when the root is there.
 """
 import os
 import shutil
 import threading
 import time
+import zlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import List, Optional
@@ -64,10 +65,20 @@ class Reply(BaseHTTPRequestHandler):
             elif "/objects/" not in self.path and self.server.forged > 0:
                 self.server.forged -= 1
                 self.send(200, flipped(body))
+            elif "/heads/" in self.path:
+                self.tagged(body)
             else:
                 self.send(206 if "Range" in self.headers else 200, body)
         except OSError:  # the host had enough
             self.close_connection = True
+
+    def tagged(self, body: bytes) -> None:
+        tag = f'"{zlib.crc32(body)}"'
+        if self.headers.get("If-None-Match") == tag:
+            self.server.unchanged.set()
+            self.send(304, b"")
+        else:
+            self.send(200, body, -1, **{"ETag": tag, "Last-Modified": self.date_time_string(time.time() - 60)})
 
     # What can be wrong.
 
@@ -107,7 +118,7 @@ class Server(ThreadingHTTPServer):
         super().__init__((address, 0), Reply)
         self.root, self.forged = root, 0  # forged: so many heads and manifests
         self.faults: List[str] = []
-        self.over, self.lock = threading.Event(), threading.Lock()
+        self.over, self.unchanged, self.lock = threading.Event(), threading.Event(), threading.Lock()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, *_: object) -> None:
@@ -201,11 +212,33 @@ class Story:
         self.wait_held()
         self.check()
 
+    def is_ahead(self) -> None:
+        """Of the root that the host has. The head stays the same from then on, and is not sent again once it is taken."""
+        godwit = self.lab.tools
+        spread = ("mesh", "spread", str(self.lab.mesh / "root.v2"), "--run")
+        self.host.stop()
+        self.trainer.set("publish", mirror="")
+        self.trainer.start()
+        godwit.call("mesh", "rotate", str(self.lab.mesh))
+        godwit.call(*spread, str(self.trainer.sockets))
+        godwit.call("seed", "publish", str(series("lr1e-6/bf16", 2)[1]), "--mirror", str(self.lab.root / "next"), "--run",
+                    str(self.trainer.sockets))
+        self.trainer.kill()
+        self.server.unchanged.clear()
+        self.host.start()
+        self.lab.wait("the host has the old head", 10, self.server.unchanged.is_set)
+        shutil.copytree(self.lab.root / "next", self.server.root, dirs_exist_ok=True)
+        self.lab.wait("the head is refused", 10, lambda: self.host.log_has("fetch the next root"))
+        godwit.call(*spread, str(self.host.sockets))
+        self.lab.wait("the host has the next version", 10, lambda: self.host.holds(POLICY, 1))
+        self.server.unchanged.clear()
+        self.lab.wait("requests are conditional again", 10, self.server.unchanged.is_set)
+
 
 def test() -> None:
     with Lab(BUILD, ["eu", "us"], [POLICY], keep=KEEP) as lab:
         story = Story(lab)
-        for step in (story.prepare, story.fails, story.paces, story.lies, story.forges):
+        for step in (story.prepare, story.fails, story.paces, story.lies, story.forges, story.is_ahead):
             step()
             print(f"- {step.__name__}")
 
