@@ -20,7 +20,8 @@
  * the disk is full, and only anchors are made until the next one.
  *
  * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:
- * until a whole copy of it has left this host, and then four times as long as that took.
+ * until a whole copy of it has left this host, and then four times as long as that took. A restart begins that count
+ * anew, so the one before may stay until the next anchor; more than two are never listed.
  *
  * A mirror folder (daemon/publish_mirror.h) follows every head; another can be written along with one publication.
  *
