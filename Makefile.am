@@ -1120,9 +1120,9 @@ distclean-local:
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
 TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
-TESTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py
+TESTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/full.py
 endif
-dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py
+dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/full.py
 EXTRA_DIST += proto/PUBLISH.md tests/bench/publish.py tests/e2e/putting.py
 check_LTLIBRARIES += tests/bench/ceiling.la
 tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h

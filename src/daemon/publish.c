@@ -90,6 +90,7 @@ static void announce(struct gw_publisher *p)
 	if (err) {
 		GW_LOG(head_not_renewed, "policy", p->cfg.policy, "error", why.text[0] ? why.text : gw_err_text(err),
 		       NULL);
+		gw_sink_written(p->cfg.sink, err);
 	} else {
 		struct gw_event ev = {.kind = GW_EV_HEAD, .host = GW_HOST_SELF, .head = &h, .raw = {bytes, n}};
 
@@ -220,6 +221,7 @@ void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r
 	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, text);
 	if (r->err)
 		GW_LOG(publish_failed, GW_LOG_VERSION(p->cfg.policy, run, version), "error", text, NULL);
+	gw_sink_written(p->cfg.sink, r->err);
 }
 
 static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)

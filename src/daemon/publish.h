@@ -116,7 +116,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
  * GW_EAGAIN while a publication is under way. */
 int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
 void gw_publisher_let_go(struct gw_publisher *p);
-/* The disk is full: the folder that skips are made from gives way. */
+/* The disk is full: the folder that skips are made from gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);
 
 const char *gw_publisher_policy(const struct gw_publisher *p);

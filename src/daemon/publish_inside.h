@@ -52,7 +52,7 @@ void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object
 void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object, uint64_t version);
 /* Before another record is written. */
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
-/* How a publication ended, for the log and `seed status`. */
+/* How a publication ended, for the log, `seed status` and the node, which makes room. */
 void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version);
 /* Of the timer. */
 void gw_publisher_renew(void *p);

@@ -76,6 +76,7 @@ void gw_publisher_make_room(struct gw_publisher *p)
 	uint64_t start = gw_publish_record_start(&p->rec);
 	char *path = start != p->rec.newest && has_base(p, start) ? gw_publish_base_path(p->dir, start) : NULL;
 
+	gw_sink_written(p->cfg.sink, GW_ENOSPACE);
 	if (!path)
 		return;
 	remove_later(p, path);
@@ -199,6 +200,7 @@ void gw_publisher_shortcut_done(void *ctx, const struct gw_shortcut_order *o)
 	else if (err && err != GW_EAGAIN)
 		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, o->work.to), "error",
 		       made->why.text[0] ? made->why.text : gw_err_text(err), NULL);
+	gw_sink_written(p->cfg.sink, err);
 	gw_publisher_tidy(p);
 	if (!err || err == GW_EAGAIN) /* else with the next version */
 		gw_publisher_shorten(p);

@@ -41,13 +41,15 @@ static void try_again(void *ctx)
 	}
 	if (any_late(s))
 		(void)gw_timer_set(s->loop, &s->timer, gw_loop_now_ns(s->loop) + RETRY_NS);
+	gw_sink_written(s->sink, gw_slots_error(s)); /* not at once: the step that this leads to may persist again */
 }
 
-void gw_slots_init(struct gw_slots *s, struct gw_store *store, struct gw_loop *loop)
+void gw_slots_init(struct gw_slots *s, struct gw_store *store, struct gw_loop *loop, struct gw_sink sink)
 {
 	memset(s, 0, sizeof *s);
 	s->store = store;
 	s->loop = loop;
+	s->sink = sink;
 	s->timer.fire = try_again;
 	s->timer.ctx = s;
 }

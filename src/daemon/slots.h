@@ -1,10 +1,12 @@
 /*
  * The slots that the node's machines persist. A value that the disk refuses is kept and tried again every second,
- * the newest of each slot; until it is durable, whoever relies on it asks gw_slots_late and waits. On the loop's thread.
+ * the newest of each slot; until it is durable, whoever relies on it asks gw_slots_late and waits. While the disk is
+ * full each of these tries tells the node so. On the loop's thread.
  */
 #ifndef GW_DAEMON_SLOTS_H
 #define GW_DAEMON_SLOTS_H
 
+#include "daemon/sink.h"
 #include "io/os/loop.h"
 #include "io/os/store.h"
 #include "wire/step.h"
@@ -14,6 +16,7 @@ enum { GW_SLOTS_MAX = 4 };
 struct gw_slots {
 	struct gw_store *store;
 	struct gw_loop *loop;
+	struct gw_sink sink;
 	struct gw_timer timer;
 	int err; /* the last */
 	struct gw_slot {
@@ -23,7 +26,7 @@ struct gw_slots {
 	} v[GW_SLOTS_MAX];
 };
 
-void gw_slots_init(struct gw_slots *s, struct gw_store *store, struct gw_loop *loop);
+void gw_slots_init(struct gw_slots *s, struct gw_store *store, struct gw_loop *loop, struct gw_sink sink);
 /* A zeroed one is fine. */
 void gw_slots_end(struct gw_slots *s);
 /* 0: durable. GW_ENOMEM: nor could it be kept. Other errors: it will be tried again. */

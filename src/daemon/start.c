@@ -354,7 +354,7 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = gw_store_open(&c->store, c->fs, c->cfg->host_state, 0, why); /* the node sees to limits.disk */
 	if (c->store)
-		gw_slots_init(&c->slots, c->store, c->loop);
+		gw_slots_init(&c->slots, c->store, c->loop, gw_core_sink(c));
 	if (!err)
 		err = gw_links_new(&c->links, c, why);
 	if (!err)

@@ -93,6 +93,7 @@ static void make_done(struct gw_job *job, int err)
 		       "error", b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
 	}
 	u->hooks.made(u->hooks.ctx, b->anchor, err, b->why.text[0] ? b->why.text : gw_err_text(err));
+	gw_sink_written(gw_core_sink(u->core), err);
 	free(b);
 }
 
@@ -238,6 +239,7 @@ static void forward_done(struct gw_job *job, int err)
 		gw_held_free(b->trail[k]);
 	if (b->load)
 		u->hooks.ready(u->hooks.ctx, &step, err, text);
+	gw_sink_written(gw_core_sink(u->core), err);
 	free(b->trail);
 	free(b);
 }

@@ -96,6 +96,7 @@ struct gw_node {
 	int health_timer;
 	char publishes[256]; /* with commas */
 	uint64_t disk_bytes, keep_ns; /* keep_ns: when the store is looked at next */
+	uint64_t told_ns;	      /* until when the board may still be told what is there */
 };
 
 static inline const struct gw_member_record *gw_node_self(const struct gw_node *n)

@@ -67,6 +67,14 @@ static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 	return o->wanted && !o->whole && o->here_ns && now >= o->here_ns + NOWHERE_NS;
 }
 
+/* Published here, and no head names it yet: on a full disk none may be signed. Nobody else has it. */
+static int is_unannounced(const struct gw_node *n, const struct gw_manifest *m)
+{
+	const struct gw_head *h = gw_board_head(n->board, m->policy);
+
+	return gw_name_listed(n->publishes, m->policy) && (!h || m->created_ns > h->created_ns);
+}
+
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 {
 	struct gw_swarm_totals all;
@@ -84,7 +92,7 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		(void)gw_swarm_object(n->swarm, &o.manifest->id, &w);
 		if (!all.in_flight_bytes && is_nowhere(&w, now))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
-		if (!err && !o.needed && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
+		if (!err && !o.needed && !is_unannounced(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
 			err = note(s, &o);
 	}
 	return err;
@@ -113,14 +121,23 @@ static int is_custodian(const struct gw_node *n, const struct gw_board_policy *p
 	       (p->followed && gw_swarm_rank(n->swarm, p->run, GW_SWARM_STRIPES, GW_HOST_SELF) < GW_NODE_CUSTODIANS);
 }
 
+/* DISK_FULL may come at a start, before the board knows what is needed. It comes again. */
+static int is_full(const struct gw_node *n, const struct gw_event *ev)
+{
+	if (ev->kind == GW_EV_DISK_FULL)
+		return ev->now_ns >= n->told_ns && !gw_board_is_starting(n->board);
+	return ev->kind == GW_EV_OBJECT_FAILED && ev->err == GW_ENOSPACE;
+}
+
 static int is_due(const struct gw_node *n, const struct gw_event *ev)
 {
-	return ev->now_ns >= n->keep_ns || (ev->kind == GW_EV_OBJECT_FAILED && ev->err == GW_ENOSPACE);
+	return ev->now_ns >= n->keep_ns || is_full(n, ev);
 }
 
 void gw_node_keep_later(struct gw_node *n, uint64_t now_ns)
 {
-	n->keep_ns = gw_max_u64(n->keep_ns, now_ns + GW_MESH_SECOND);
+	n->told_ns = now_ns + GW_MESH_SECOND;
+	n->keep_ns = gw_max_u64(n->keep_ns, n->told_ns);
 }
 
 int gw_node_keep_choose(struct gw_node *n, const struct gw_event *ev)
@@ -148,7 +165,7 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 		return 0;
 	n->keep_ns = ev->now_ns + GW_NODE_KEEP_EVERY;
 	err = take_stock(n, ev->now_ns, &s);
-	if (!err && ev->kind == GW_EV_OBJECT_FAILED && ev->err == GW_ENOSPACE)
+	if (!err && is_full(n, ev))
 		err = collect(n, &s, s.bytes / 8 * LOW_EIGHTHS);
 	else if (!err && n->disk_bytes && s.bytes > n->disk_bytes)
 		err = collect(n, &s, n->disk_bytes / 8 * LOW_EIGHTHS);

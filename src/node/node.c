@@ -146,6 +146,8 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 		return TO_MESH;
 	case GW_EV_HEALTH:
 		return TO_NODE;
+	case GW_EV_DISK_FULL: /* for keep.c, which sees all */
+		return 0;
 	case GW_EV_HEAD:
 	case GW_EV_MANIFEST:
 	case GW_EV_SERVED:

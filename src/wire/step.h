@@ -70,6 +70,7 @@ enum gw_event_kind {
 	GW_EV_PIECE_OK,     /* object, piece: verified and durable enough to serve */
 	GW_EV_PIECE_BAD,    /* object, piece, host: digest wrong; host is who sent it */
 	GW_EV_OBJECT_FAILED,/* object, err: the disk refused; may be retried */
+	GW_EV_DISK_FULL,    /* there was no room for something that is not fetched: a publication, a folder, a slot */
 	GW_EV_BLOCK_SENT,   /* host, object, piece, bytes: an earlier BLOCK_SEND left this host, or was given up (err) */
 	/* from trust and the publisher */
 	GW_EV_HEAD,         /* head: verified by a worker; counters not yet checked */

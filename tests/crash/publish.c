@@ -46,6 +46,8 @@ static void hear(struct mesh *m, const struct daemon_world *w, size_t *heard)
 	for (; *heard < w->seen_n; (*heard)++) {
 		const struct seen *s = &w->seen[*heard];
 
+		if (s->kind == GW_EV_DISK_FULL)
+			continue;
 		if (s->kind == GW_EV_MANIFEST) {
 			hear_version(m, s->manifest.to, &s->manifest.id);
 			continue;

@@ -1,13 +1,15 @@
 /*
  * What happens to a machine, for one process that loads this first (LD_PRELOAD): its clock jumps and its disk is full, as the file
  * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, not 0 while the disk is full.
- * In 8 more bytes for each it notes that the process has met it.
+ * In 8 more bytes for each it notes that the process has met it. With GW_FULL_PATH the disk is full only for new files and folders
+ * that have those letters in their path.
  */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -34,10 +36,12 @@ static struct faults *now(void)
 	return f;
 }
 
-static int full(void)
+static int full(const char *path)
 {
+	const char *only = getenv("GW_FULL_PATH");
+
 	errno = ENOSPC;
-	if (!now()->full)
+	if (!now()->full || (only && !strstr(path, only)))
 		return 0;
 	now()->met_full = 1;
 	return 1;
@@ -60,12 +64,12 @@ int clock_gettime(clockid_t id, struct timespec *t)
 
 ssize_t pwrite(int fd, const void *p, size_t n, off_t at)
 {
-	return full() ? -1 : syscall(SYS_pwrite64, fd, p, n, at);
+	return full("") ? -1 : syscall(SYS_pwrite64, fd, p, n, at);
 }
 
 int mkdir(const char *path, mode_t mode)
 {
-	return full() ? -1 : (int)syscall(SYS_mkdirat, AT_FDCWD, path, mode);
+	return full(path) ? -1 : (int)syscall(SYS_mkdirat, AT_FDCWD, path, mode);
 }
 
 int open(const char *path, int flags, ...)
@@ -78,5 +82,5 @@ int open(const char *path, int flags, ...)
 		mode = va_arg(more, mode_t);
 		va_end(more);
 	}
-	return flags & O_CREAT && full() ? -1 : (int)syscall(SYS_openat, AT_FDCWD, path, flags, mode);
+	return flags & O_CREAT && full(path) ? -1 : (int)syscall(SYS_openat, AT_FDCWD, path, flags, mode);
 }

@@ -396,13 +396,15 @@ START_TEST(a_slot_is_written_again_until_it_is_durable)
 	shaky_ops = *gw_fs_os()->ops;
 	shaky_ops.rename = shaky_rename;
 	ck_assert_int_eq(gw_store_open(&store, &shaky, world_path(&w, "shaky"), 0, NULL), 0);
-	gw_slots_init(&slots, store, w.loop);
+	gw_slots_init(&slots, store, w.loop, world_sink(&w));
 	ck_assert_int_eq(gw_slots_put(&slots, "board", bytes_of("one")), 0);
 	rename_err = GW_ENOSPACE;
 	ck_assert_int_eq(gw_slots_put(&slots, "board", bytes_of("two")), GW_ENOSPACE);
 	ck_assert_int_eq(gw_slots_put(&slots, "board", bytes_of("three")), GW_ENOSPACE);
 	ck_assert(gw_slots_late(&slots, "board"));
 	ck_assert(!gw_slots_late(&slots, "mesh"));
+	ck_assert_uint_eq(world_count(&w, GW_EV_DISK_FULL), 0);
+	ck_assert_int_eq(world_wait(&w, w.seen_n)->kind, GW_EV_DISK_FULL);
 	rename_err = 0;
 	while (gw_slots_late(&slots, "board")) /* a second */
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);

@@ -539,6 +539,23 @@ START_TEST(a_full_disk_gives_up_an_eighth)
 }
 END_TEST
 
+START_TEST(a_full_disk_waits_until_the_store_is_known)
+{
+	struct gw_event full = {.kind = GW_EV_DISK_FULL};
+	struct bench b;
+
+	begin(&b, 3);
+	fill_store(&b);
+	gw_node_keep_later(b.n, b.now);
+	step(&b, &full);
+	ck_assert_int_eq(oldest_dropped(&b, 0), 0);
+	tick(&b, SECOND);
+	step(&b, &full);
+	ck_assert_int_eq(oldest_dropped(&b, 0), OBJECTS / 8);
+	end(&b);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("node");
@@ -559,6 +576,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_store_over_its_mark_is_emptied_to_seven_eighths);
 	tcase_add_test(t, what_somebody_asks_for_stays_a_minute);
 	tcase_add_test(t, a_full_disk_gives_up_an_eighth);
+	tcase_add_test(t, a_full_disk_waits_until_the_store_is_known);
 	suite_add_tcase(s, t);
 	return s;
 }
