@@ -26,8 +26,8 @@ def leave_spares(host: Host, w: Weights, *others: Host) -> None:
 def restart(host: Host, path: str) -> None:
     """With a disk that can be full for that path. A file begins as .NAME.tmp-HEX."""
     faults = host.dir / "faults"
+    host.stop()  # first: it has the file mapped
     faults.write_bytes(bytes(32))
-    host.stop()
     host.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}", f"GW_FULL_PATH={path}"]
     host.start()
 
