@@ -14,21 +14,12 @@ enum { RANKS = 6 /* doublings of the time between polls */, LOGIN_MAX = 2048 };
 
 /* --- heads --- */
 
-static void ask_head(struct gw_mirror *m, const char *policy, const struct gw_head *known)
+static void ask_head(struct gw_mirror *m, struct mirror_followed *f, const char *policy, const struct gw_head *known)
 {
-	struct mirror_followed *f = m->followed;
 	struct mirror_errand *e;
 
 	if (!policy[0] || gw_core_publisher(m->core, policy))
 		return; /* this host makes its heads */
-	while (f < m->followed + m->followed_count && strcmp(f->policy, policy))
-		f++;
-	if (f == m->followed + GW_BOARD_POLICIES_MAX + 1)
-		return;
-	if (f == m->followed + m->followed_count) {
-		m->followed_count++;
-		(void)snprintf(f->policy, sizeof f->policy, "%s", policy);
-	}
 	for (e = m->first; e; e = e->next)
 		if (e->followed == f)
 			return; /* still at it */
@@ -50,11 +41,11 @@ static void ask_heads(struct gw_mirror *m)
 		struct gw_board_policy p;
 
 		gw_board_policy(b, i, gw_clock_wall_ns(), &p);
-		ask_head(m, p.policy, p.head);
+		ask_head(m, &m->followed[i], p.policy, p.head);
 		served_is_known |= !strcmp(p.policy, serves);
 	}
 	if (!served_is_known)
-		ask_head(m, serves, NULL);
+		ask_head(m, &m->followed[GW_BOARD_POLICIES_MAX], serves, NULL);
 }
 
 static void poll(void *ctx)

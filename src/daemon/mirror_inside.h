@@ -14,7 +14,6 @@ enum mirror_stage { MIRROR_WAITING, MIRROR_RUNNING, MIRROR_DONE, MIRROR_OVER };
 
 /* A policy whose head is polled. */
 struct mirror_followed {
-	char policy[GW_POLICY_NAME_MAX + 1];
 	char tag[GW_HTTP_TAG_MAX]; /* of the last one */
 	struct gw_digest id;	   /* of the same, which the board may have refused */
 };
@@ -46,8 +45,7 @@ struct gw_mirror {
 		uint64_t until_ns;
 	} absent[MIRROR_ABSENT_MAX];
 	size_t absent_at;
-	struct mirror_followed followed[GW_BOARD_POLICIES_MAX + 1];
-	size_t followed_count;
+	struct mirror_followed followed[GW_BOARD_POLICIES_MAX + 1]; /* as on the board; then the served one, until it is there */
 	uint32_t ticks; /* since heads were polled */
 };
 
