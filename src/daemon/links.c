@@ -338,6 +338,9 @@ void gw_links_connect(struct gw_links *l, gw_host host)
 	struct gw_event down = {.kind = GW_EV_LINK_DOWN, .host = host};
 	struct gw_diag why = {""};
 
+	/* It dialled in before the mesh knew it: the transport will not say so twice. */
+	if (p && !entry_of(l, p)->linked && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
+		on_up(l, p->curve);
 	if (p && p->control[0] && !gw_peers_connect(l->peers, p->curve, p->control, p->bulk, &why)) {
 		if (strcmp(p->region, l->core->identity.member.region))
 			gw_peers_allow_lanes(l->peers, p->curve, (unsigned)l->core->cfg->network_border_connections);
