@@ -419,21 +419,24 @@ static uint64_t hope_for(const struct gw_roster_entry *e, uint64_t now)
 static void revive(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
 	gw_host chosen = GW_HOST_NONE;
-	uint64_t seen = 0;
+	uint64_t seen = 0, hope;
+	int alike;
 
 	if (now < m->revive_ns)
 		return;
 	m->revive_ns = now + REVIVE_EVERY / 2 + gw_rng_below(&m->rng, REVIVE_EVERY);
 	if (m->roster.in == m->roster.count)
 		return;
+	alike = (int)gw_rng_below(&m->rng, 2); /* this host may not have seen those go who are cut off */
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		const struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
 		if (!e || gw_roster_is_in(e) || e->host == GW_HOST_SELF || !gw_roster_dialable(e) || e->link >= 0 ||
 		    (m->wall_ns && e->record->expires_ns <= m->wall_ns))
 			continue;
-		seen += hope_for(e, now);
-		if (gw_rng_below(&m->rng, seen) < hope_for(e, now))
+		hope = alike ? 1 : hope_for(e, now);
+		seen += hope;
+		if (gw_rng_below(&m->rng, seen) < hope)
 			chosen = h;
 	}
 	if (chosen != GW_HOST_NONE)
