@@ -190,9 +190,22 @@ static int keep(struct run *r, const struct gw_digest *id, struct gw_digest *pre
 	return err;
 }
 
-/* And all that was published before it, as far as the store keeps it or it is here already. */
-static int keep_chain(struct run *r, struct gw_digest at)
+/* Somebody may have cleared the folder. */
+static int is_there(const struct gw_mirror_folder *f, const struct gw_digest *manifest)
 {
+	char *path = place_of(f, "manifests", manifest);
+	struct gw_stat st;
+	int there = path && !gw_fs_stat(f->fs, path, &st);
+
+	free(path);
+	return there;
+}
+
+/* One that the head names, also where the store has had to let go of it; and all that was published before it, as far as the
+ * store keeps that. */
+static int keep_chain(struct run *r, const struct gw_digest named)
+{
+	struct gw_digest at = named;
 	int err = 0;
 
 	while (!err && !gw_digest_is_zero(&at) && !gw_map_get(&r->reached, at.b, sizeof at.b)) {
@@ -200,6 +213,8 @@ static int keep_chain(struct run *r, struct gw_digest at)
 
 		err = keep(r, &id, &at);
 	}
+	if (!err && !gw_map_get(&r->reached, named.b, sizeof named.b) && is_there(r->f, &named))
+		err = gw_map_put(&r->reached, named.b, sizeof named.b, r, NULL);
 	return err;
 }
 
@@ -257,17 +272,6 @@ static int drop_old(void *ctx, const char *name)
 	free(object);
 	free(path);
 	return 0;
-}
-
-/* Somebody may have cleared the folder. */
-static int is_there(const struct gw_mirror_folder *f, const struct gw_digest *manifest)
-{
-	char *path = place_of(f, "manifests", manifest);
-	struct gw_stat st;
-	int there = path && !gw_fs_stat(f->fs, path, &st);
-
-	free(path);
-	return there;
 }
 
 static void digest_of_named(const struct gw_head *h, struct gw_digest *out)

@@ -239,7 +239,7 @@ static void forward_done(struct gw_job *job, int err)
 		gw_held_free(b->trail[k]);
 	if (b->load)
 		u->hooks.ready(u->hooks.ctx, &step, err, text);
-	gw_sink_written(gw_core_sink(u->core), err);
+	/* No room is asked for: it would be made of the steps that lead on from the folder. */
 	free(b->trail);
 	free(b);
 }

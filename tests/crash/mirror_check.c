@@ -17,8 +17,8 @@ static uint8_t *read_mirror(struct crash_fs *disk, const char *folder, const cha
 	return gw_identity_read_file(crash_fs_table(disk), path, 1 << 24, &p, n, NULL) ? NULL : p;
 }
 
-/* The manifest and every piece; what was published before it, until one can start from nothing. */
-static struct gw_digest check_mirrored(struct crash_fs *disk, const struct gw_root *root, const struct gw_digest *id)
+/* The manifest and every piece. */
+static struct gw_manifest check_mirrored(struct crash_fs *disk, const struct gw_root *root, const struct gw_digest *id)
 {
 	char name[65];
 	size_t n, bytes;
@@ -39,7 +39,20 @@ static struct gw_digest check_mirrored(struct crash_fs *disk, const struct gw_ro
 	}
 	free(object);
 	free(p);
-	return m.kind == GW_KIND_ANCHOR ? (struct gw_digest){{0}} : m.previous;
+	return m;
+}
+
+/* An anchor of that version, or a skip to it from one. */
+static int starts_at(const struct gw_head *h, uint64_t version)
+{
+	for (uint32_t i = 0; i < h->anchor_count; i++) {
+		if (h->anchors[i].to == version)
+			return 1;
+		for (uint32_t k = 0; k < h->skip_count; k++)
+			if (h->skips[k].from == h->anchors[i].to && h->skips[k].to == version)
+				return 1;
+	}
+	return 0;
 }
 
 uint64_t mirror_check(struct crash_fs *disk, const struct gw_root *root)
@@ -47,13 +60,18 @@ uint64_t mirror_check(struct crash_fs *disk, const struct gw_root *root)
 	size_t n;
 	uint8_t *p = read_mirror(disk, "heads", "demo", &n);
 	struct gw_head h;
-	struct gw_digest at;
+	struct gw_manifest m;
 
 	if (!p)
 		return UINT64_MAX;
 	ck_assert_int_eq(gw_root_open_head(root, gw_clock_wall_ns(), p, n, &h, NULL), 0);
-	for (at = h.manifest; !gw_digest_is_zero(&at);)
-		at = check_mirrored(disk, root, &at);
+	for (uint32_t i = 0; i < h.anchor_count; i++)
+		(void)check_mirrored(disk, root, &h.anchors[i].manifest);
+	for (uint32_t i = 0; i < h.skip_count; i++)
+		(void)check_mirrored(disk, root, &h.skips[i].manifest);
+	m = check_mirrored(disk, root, &h.manifest);
+	while (m.kind != GW_KIND_ANCHOR && !starts_at(&h, m.to) && !starts_at(&h, m.from))
+		m = check_mirrored(disk, root, &m.previous);
 	free(p);
 	return h.newest;
 }
