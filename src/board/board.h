@@ -28,7 +28,7 @@
  * the newest is told to the swarm as WANT, newest first (as far as one gets, while a manifest is missing); when its first step
  * is whole, PATH says so. A step whose staging failed is avoided for stage_retry, while another way exists. What is staged
  * counts as served for the path, so that the next step can be staged over it. Where nothing leads on from there, since it was
- * too long ago, or nothing that anybody has sent for a minute, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
+ * too long ago, or nothing that anybody has sent for two minutes, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
  * chain: so it relays what its region needs. One that follows certain policies has no way in others; which of them others in
  * its region follow it hears with the digests.
  *

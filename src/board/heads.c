@@ -6,6 +6,7 @@
 #include "trust/name.h"
 
 enum { ANSWERS_MAX = 16 }; /* heads sent, or asked for, for one digest */
+#define OUTAGE_NS (60 * SECOND)
 
 static struct policy *policy_by_name(const struct gw_board *b, const char *name)
 {
@@ -254,6 +255,18 @@ static void refused(struct gw_board *b, const struct gw_event *ev, struct policy
 	}
 }
 
+/* Heads have been missed for long: it was this host that nothing reached, and what did not come may well be there. */
+static void heed_outage(struct gw_board *b, const struct policy *p, const struct gw_head *next)
+{
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	if (!p->head || next->sequence <= p->head->sequence + 1 || b->now < p->came_ns + OUTAGE_NS)
+		return;
+	while ((e = gw_map_next(&b->entries, &at)))
+		((struct entry *)e->value)->nowhere_until_ns = 0;
+}
+
 /* Puts it in the place of the one before. */
 static int install(struct gw_board *b, struct policy *p, const struct gw_event *ev)
 {
@@ -266,6 +279,7 @@ static int install(struct gw_board *b, struct policy *p, const struct gw_event *
 		free(raw);
 		return GW_ENOMEM;
 	}
+	heed_outage(b, p, ev->head);
 	*head = *ev->head;
 	if (ev->raw.n)
 		memcpy(raw, ev->raw.p, ev->raw.n);
@@ -275,6 +289,7 @@ static int install(struct gw_board *b, struct policy *p, const struct gw_event *
 	p->raw = raw;
 	p->n = ev->raw.n;
 	p->from = ev->host;
+	p->came_ns = b->now;
 	p->refuted = 0;
 	/* A wall clock that is set back must not make it fresh again. */
 	life = head->expires_ns - gw_min_u64(gw_max_u64(b->wall, head->created_ns), head->expires_ns);

@@ -71,6 +71,7 @@ struct policy {
 	uint8_t *raw;
 	size_t n;
 	gw_host from;
+	uint64_t came_ns;
 	uint64_t stale_ns; /* monotonic: from then on the head has expired, whatever the wall clock says */
 	struct gw_digest path_told; /* the step of the last PATH; zero for none */
 	struct gw_digest own_end;   /* where the way back to this host's version ended; no peer is asked for it */
@@ -78,7 +79,7 @@ struct policy {
 	uint32_t steps;
 	int no_path;
 	uint8_t lost; /* nothing leads on from the version that this host is at */
-	uint64_t lost_at_ns; /* it seems so while manifests are missing: from then on it is; 0 none */
+	uint64_t lost_at_ns; /* it seems so, but a manifest or a step may yet come: from then on it is; 0 none */
 	uint8_t refuted;     /* another head was signed for its place: followed no more, until a newer one comes */
 	uint8_t held;	     /* goes on when its manifest is here */
 	uint8_t chain_known; /* all that the head reaches is here: what it does not reach is over */

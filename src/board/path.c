@@ -9,7 +9,7 @@
 enum { WAY_MAX = 2 * GW_BOARD_STEPS_MAX, HELD_SHARE = 16, STEP_COST = 4096 };
 #define FAR UINT64_MAX
 #define NOWHERE_COST (FAR / (2 * WAY_MAX))
-#define UNKNOWN_NS (60 * SECOND) /* a manifest that nobody has sent for so long, nobody has */
+#define DEAD_END_NS (60 * SECOND) /* what nobody has sent for so long, nobody has */
 #define NOTHING GW_VERSION_NONE /* where a host is that has nothing: it comes first */
 
 /* A version, or nothing. */
@@ -223,9 +223,11 @@ int gw_board_follows(const struct gw_board *b, const char *policy)
 	return !b->follows[strspn(b->follows, ", ")] || gw_name_listed(b->follows, policy);
 }
 
-/* One gets farther from nothing than from `base`, or as far without a step that nobody sends: those below a skip are
+enum way { LEADS_ON, ENDS, IS_NOT_SENT };
+
+/* From nothing one may get farther than from `base`, or as far without a step that nobody sends: those below a skip are
  * nobody's to keep. A newer version comes before its manifest, so it is what is known that counts. */
-static int is_dead_end(struct graph *g, uint64_t base)
+static enum way way_judge(struct graph *g, uint64_t base)
 {
 	const struct node *far;
 	struct node from_base;
@@ -236,23 +238,25 @@ static int is_dead_end(struct graph *g, uint64_t base)
 	shortest(g, GW_VERSION_NONE, 0, NULL);
 	far = farthest(g, base);
 	if (far && far->version == from_base.version)
-		return from_base.dist >= NOWHERE_COST && far->dist < NOWHERE_COST;
-	return far && far->version > from_base.version;
+		return from_base.dist >= NOWHERE_COST && far->dist < NOWHERE_COST ? IS_NOT_SENT : LEADS_ON;
+	return far && far->version > from_base.version ? ENDS : LEADS_ON;
 }
 
-/* Where the way begins: what this host is at, or nothing where that is a dead end and no more manifests will come. */
+/* Where the way begins: what this host is at, or nothing where that is a dead end. An anchor is dear, so what may
+ * yet come is waited for. */
 static uint64_t way_from(const struct gw_board *b, struct policy *p, struct graph *g)
 {
 	const uint64_t base = gw_board_position(b, p->head->run);
+	const enum way way = base == GW_VERSION_NONE || base >= p->head->newest ? LEADS_ON : way_judge(g, base);
 
-	if (base == GW_VERSION_NONE || base >= p->head->newest || !is_dead_end(g, base)) {
+	if (way == LEADS_ON) {
 		p->lost = 0;
 		p->lost_at_ns = 0;
 		return base;
 	}
 	if (!p->lost_at_ns)
-		p->lost_at_ns = b->now + UNKNOWN_NS;
-	p->lost |= p->chain_known || b->now >= p->lost_at_ns;
+		p->lost_at_ns = b->now + DEAD_END_NS;
+	p->lost |= (way == ENDS && p->chain_known) || b->now >= p->lost_at_ns;
 	return p->lost ? GW_VERSION_NONE : base;
 }
 

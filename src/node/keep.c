@@ -67,12 +67,14 @@ static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 	return o->wanted && !o->whole && o->here_ns && now >= o->here_ns + NOWHERE_NS;
 }
 
-/* Published here, and no head names it yet: on a full disk none may be signed. Nobody else has it. */
-static int is_unannounced(const struct gw_node *n, const struct gw_manifest *m)
+/* Published here, and the head's own or newer: on a full disk none may be signed. Perhaps nobody else has it, and those who are
+ * a step behind would have to take an anchor. */
+static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 {
 	const struct gw_head *h = gw_board_head(n->board, m->policy);
 
-	return gw_name_listed(n->publishes, m->policy) && (!h || m->created_ns > h->created_ns);
+	return gw_name_listed(n->publishes, m->policy) &&
+	       (!h || m->created_ns > h->created_ns || gw_digest_equal(&m->id, &h->manifest));
 }
 
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
@@ -90,9 +92,9 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		s->count++;
 		s->bytes += room_of(o.manifest);
 		(void)gw_swarm_object(n->swarm, &o.manifest->id, &w);
-		if (!all.in_flight_bytes && is_nowhere(&w, now))
+		if (!all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
-		if (!err && !o.needed && !is_unannounced(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
+		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
 			err = note(s, &o);
 	}
 	return err;

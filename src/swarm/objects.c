@@ -193,6 +193,8 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 		if (!o)
 			return;
 	}
+	if (!o->key)
+		o->here_ns = s->now; /* nobody was asked meanwhile */
 	o->key = ev->key;
 	order_put(s, o);
 	o->change++;

@@ -176,7 +176,7 @@ struct gw_swarm_object {
 	uint64_t tx_bytes, border_tx_bytes;
 	uint64_t claimed; /* stripes being pulled across the border */
 	uint64_t whole_ns; /* since the epoch: when the last piece was verified, or found here; 0 before */
-	/* Monotonic: when a piece was last verified here, or it was opened; when somebody last asked for one. */
+	/* Monotonic: when a piece was last verified here, or it was opened or wanted anew; when somebody last asked for one. */
 	uint64_t here_ns, asked_ns;
 	int whole, wanted;
 };

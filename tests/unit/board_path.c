@@ -524,6 +524,9 @@ START_TEST(who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor)
 	ck_assert(!bn_policy(&net, 1).lost && !bn_wanted(&net, 1, first));
 	ev.object = bn_id(&net, first + 11);
 	bn_event(&net, 1, &ev);
+	ck_assert(!bn_policy(&net, 1).lost && bn_wanted(&net, 1, first + 11));
+	bn_run(&net, 60 * BN_S);
+	bn_event(&net, 1, &ev);
 	ck_assert(bn_policy(&net, 1).lost && bn_wanted(&net, 1, first) && bn_wanted(&net, 1, skip));
 	/* Nothing at all comes: then the steps are the better hope. */
 	ev.object = bn_id(&net, skip);
@@ -533,8 +536,35 @@ START_TEST(who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor)
 }
 END_TEST
 
+/* It was cut off, and the first head afterwards shows that it has missed some. */
+START_TEST(an_outage_is_no_dead_end)
+{
+	struct gw_event ev = {.kind = GW_EV_NOWHERE};
+	int first, head, next;
+
+	mesh(2);
+	first = chain(8);
+	head = add_skip(2 * MIB) + 1;
+	bn_served(&net, 1, RUN, 5);
+	ev.object = bn_id(&net, first + 11);
+	for (int i = 0; i < 2; i++) {
+		bn_run(&net, 60 * BN_S);
+		bn_event(&net, 1, &ev);
+	}
+	ck_assert(bn_policy(&net, 1).lost);
+	next = bn_head(&net, RUN, 0, first + 15);
+	net.records[next].head = net.records[head].head;
+	net.records[next].head.sequence += 5;
+	bn_seal(&net, next);
+	bn_publish(&net, 0, next);
+	bn_run(&net, BN_S);
+	ck_assert(!bn_policy(&net, 1).lost && bn_wanted(&net, 1, first + 11) && !bn_wanted(&net, 1, first));
+	bn_free(&net);
+}
+END_TEST
+
 /* Their manifests went with them, and all hosts have started again since. */
-START_TEST(so_does_who_hears_of_no_steps)
+START_TEST(who_hears_of_no_steps_begins_at_the_anchor)
 {
 	int first, skip, last, head;
 
@@ -839,7 +869,8 @@ TCase *board_path_case(void)
 	tcase_add_test(t, what_is_collected_stays_known_and_can_come_again);
 	tcase_add_test(t, what_nobody_sends_is_the_last_choice);
 	tcase_add_test(t, who_is_below_a_skip_and_gets_no_steps_begins_at_the_anchor);
-	tcase_add_test(t, so_does_who_hears_of_no_steps);
+	tcase_add_test(t, an_outage_is_no_dead_end);
+	tcase_add_test(t, who_hears_of_no_steps_begins_at_the_anchor);
 	tcase_add_test(t, a_host_with_a_policy_of_its_own_follows_no_other);
 	tcase_add_test(t, who_is_about_to_hold_a_version_fetches_nothing_before);
 	tcase_add_test(t, what_a_region_follows_goes_around_in_it);
