@@ -552,6 +552,7 @@ static void the_same_seed_is_the_same_run(uint64_t seed)
 
 		publish(s, 0, PIECES);
 		sim_run(s, 600 * MS);
+		s->hosts[4].expected_dead = 1; /* the verdict may fall when it is just back */
 		sim_crash(s, 4, 0);
 		sim_run(s, 10 * SECOND);
 		sim_restart(s, 4);
