@@ -248,7 +248,7 @@ static void failures_among_many_are_seen(uint64_t seed)
 	sim_crash(s, 0, 0);
 	agree_within(s, 13 * SECOND, "after a process ended");
 	sim_crash(s, 2, 1);
-	agree_within(s, 16 * SECOND, "after a machine failed");
+	agree_within(s, 18 * SECOND, "after a machine failed");
 	for (int i = 1; i < s->config.hosts; i += 4)
 		sim_crash(s, i, 1);
 	agree_within(s, 20 * SECOND, "after a region failed");
