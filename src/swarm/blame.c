@@ -48,7 +48,7 @@ static int is_silent(const struct gw_swarm *s, const struct peer *p)
 }
 
 /* It gives nothing but words for much longer than blocks should take. */
-static int is_hollow(const struct gw_swarm *s, const struct peer *p)
+static int is_hollow(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	uint64_t owed = p->outstanding - p->ahead;
 	/* Across a border many others may have their blocks first. */
@@ -56,6 +56,9 @@ static int is_hollow(const struct gw_swarm *s, const struct peer *p)
 				     : (double)(p->rate ? p->rate : FAR_RATE) / FAR_SHARES;
 	uint64_t limit = 4 * p->rtt_ns + (uint64_t)((double)owed * 1e9 / rate);
 
+	/* Or all of a piece each. In a large region an owner has one stripe, and sees nothing come meanwhile. */
+	if (p->region != 0 && p->has_sent)
+		limit = gw_max_u64(limit, 2 * gw_swarm_pace_ns(o));
 	limit = gw_min_u64(gw_max_u64(limit, (p->rate ? WORDS_MIN_S : WORDS_NEW_S) * SECOND), STALL_MAX_S * SECOND);
 	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + limit;
 }
@@ -75,7 +78,7 @@ int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
 {
 	int silent = is_silent(s, p);
 
-	if (!silent && !is_hollow(s, p) && !is_outrun(s, o, p))
+	if (!silent && !is_hollow(s, o, p) && !is_outrun(s, o, p))
 		return 0;
 	if (!silent || p->stalls) /* who is silent for the first time may have stopped */
 		p->hollow_until_ns = s->now + HOLLOW_NS;

@@ -220,6 +220,8 @@ void gw_swarm_on_have_ask(struct gw_swarm *s, struct peer *p, const struct gw_m_
 		h->tells = 1;
 	have_send_span(s, o, p, o->own, 0, o->words);
 	push_first(s, o, p);
+	if (p->region == 0 && !h && !o->crowd_ns)
+		o->crowd_ns = s->now;
 	if (p->region != 0 || !h || !gw_swarm_object_fetching(o))
 		return;
 	if (o->claimed)

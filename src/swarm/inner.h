@@ -220,6 +220,7 @@ struct object {
 	struct holder **holders; /* GW_SWARM_PEERS_MAX */
 	struct stripe *stripes;	 /* GW_SWARM_STRIPES */
 	size_t holder_count;
+	uint64_t crowd_ns; /* when askers without a place were last told of claims; 0: all have one */
 	uint64_t claimed, claimed_ns, ranks_view, ranks_tick;
 	uint64_t *absent; /* members of the region that were not ranked, by their place in it */
 	uint32_t came;	 /* pieces that came into the region */
@@ -435,6 +436,8 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i);
 /* Who gets nothing while so many pieces come here is idle. */
 uint32_t gw_swarm_idle_pieces(const struct object *o);
+/* How long it has taken the region so far to get a piece of each stripe; before the first, how long it may. */
+uint64_t gw_swarm_pace_ns(const struct object *o);
 /* It says that it is at it, and gets nothing. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h);
 /* It says that it lacks so many pieces. */

@@ -5,7 +5,7 @@
 #include "base/log.h"
 #include "swarm/inner.h"
 
-enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7, WATCHING_RANKS = 2 };
+enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7, WATCHING_RANKS = 2, ROUNDS_BEHIND = 4 };
 
 /* a before b? Equal scores (not to be expected) go by identity. */
 static int better(uint64_t score_a, const uint8_t *id_a, uint64_t score_b, const uint8_t *id_b)
@@ -324,9 +324,10 @@ static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 	uint64_t last = gw_swarm_stripe_heard(s, o, i),
 		 step = s->cfg.silence_ns * gw_min_u64(st->rank, PATIENCE_RANKS_MAX);
 
-	/* A stripe rests between its turns. An owner could not tell hundreds that it is still at it. */
+	/* A stripe rests between its turns, and one that has a long way is some rounds behind the others. An owner could not tell
+	 * hundreds that it is still at it: those for whom it has no place would take it for silent. */
 	if (st->rank > WATCHING_RANKS)
-		last += 2 * o->round_ns;
+		last += gw_max_u64(2 * o->round_ns, o->came ? ROUNDS_BEHIND * gw_swarm_pace_ns(o) : 0);
 	if (s->now < last + step)
 		return;
 	if (st->rank > 0 && s->now < last + TAKE_OVER * step) {

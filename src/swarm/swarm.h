@@ -16,7 +16,8 @@
  * four round trips is not. Words alone count for 10 × silence, and four times as long as the region needed so far to
  * get a piece of each stripe. Members that are silent, suspected, out of reach, or have no part in the object are left
  * out of the ranks; so are those who had none in the last one of that run, until they ask for one. Rank k, where it
- * hears of nobody at a stripe, asks the owner after k × silence, and takes over after three times as long.
+ * hears of nobody at a stripe, asks the owner after k × silence, and takes over after three times as long. From
+ * rank 3 on it waits four rounds of pieces more, so that hundreds seldom ask; if they do, all of them hear of claims.
  *
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.

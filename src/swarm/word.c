@@ -47,15 +47,19 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 	       s->now < gw_max_u64(h->word_ns, s->awake_ns) + gw_swarm_silence_ns(s, h->peer);
 }
 
+uint64_t gw_swarm_pace_ns(const struct object *o)
+{
+	uint64_t one_ns =
+		o->came ? (o->progress_ns - o->opened_ns) / o->came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
+
+	return one_ns * gw_min_u64(o->n, GW_SWARM_STRIPES);
+}
+
 /* How long words alone keep others waiting for the next piece of a stripe: some times as long as it took the region so
  * far to get one of each, or as its cap makes that take. */
 static uint64_t promise_ns(const struct gw_swarm *s, const struct object *o)
 {
-	uint64_t one =
-		o->came ? (o->progress_ns - o->opened_ns) / o->came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
-
-	return PROMISE_SILENCES * s->cfg.silence_ns +
-	       PROMISE_TIMES * gw_max_u64(one * gw_min_u64(o->n, GW_SWARM_STRIPES), o->round_ns);
+	return PROMISE_SILENCES * s->cfg.silence_ns + PROMISE_TIMES * gw_max_u64(gw_swarm_pace_ns(o), o->round_ns);
 }
 
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i)
@@ -87,6 +91,20 @@ static void say(struct gw_swarm *s, struct peer *p, const struct object *o)
 	m->whole = o->whole;
 }
 
+/* Where more have asked than an object has places for, the rest still hear of claims: else they would take over. */
+static void say_to_crowd(struct gw_swarm *s, struct object *o, uint64_t every)
+{
+	if (!o->crowd_ns || !o->claimed || s->now < o->crowd_ns + every)
+		return;
+	o->crowd_ns = s->now;
+	for (size_t i = 0; i < s->regions[0].n; i++) {
+		struct peer *p = s->regions[0].members[i];
+
+		if (p->linked && !gw_swarm_holder_get(o, p))
+			gw_swarm_claims_tell(s, o, p);
+	}
+}
+
 /* To those who asked for news of what this host fetches. */
 static void say_fetching(struct gw_swarm *s, struct object *o, uint64_t every)
 {
@@ -102,6 +120,7 @@ static void say_fetching(struct gw_swarm *s, struct object *o, uint64_t every)
 			gw_swarm_claims_tell(s, o, h->peer);
 		say(s, h->peer, o);
 	}
+	say_to_crowd(s, o, every);
 }
 
 /* To those whose blocks wait for room on the way. */

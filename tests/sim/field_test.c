@@ -270,6 +270,34 @@ static void large_pieces_cross_a_slow_border_once(uint64_t seed)
 	sim_free(s);
 }
 
+/* An owner has one stripe there, and nothing comes to it while the first pieces of all others cross. */
+static void so_they_do_into_a_large_region(uint64_t seed)
+{
+	struct sim_config c = {.hosts = 200, .regions = 2, .border_bytes_per_s = 25 * MBIT, .piece_bytes = 1 << 20};
+	struct sim *s = world(seed, "one stripe each", c);
+	struct sim_object *o = publish(s, 0, 96);
+
+	served_within(s, payload(o) * SECOND / c.border_bytes_per_s * 5 / 4);
+	crossed_at_most(s, o, 102);
+	sim_free(s);
+}
+
+/* The publisher is so slow at first that all of a region ask the owners, who have places for fewer. */
+static void owners_are_heard_by_a_crowd(uint64_t seed)
+{
+	struct sim *s = world(seed, "crowd", (struct sim_config){.hosts = 200, .regions = 2, .piece_bytes = 1 << 20});
+	struct gw_node *trainer = sim_node(&s->hosts[TRAINER]);
+	struct sim_object *o;
+
+	gw_node_limit(trainer, &(struct gw_node_limits){.upload_bytes_per_s = 25 * MBIT});
+	o = publish(s, 0, 64);
+	sim_run(s, 40 * SECOND);
+	gw_node_limit(trainer, &(struct gw_node_limits){0});
+	served_within(s, 40 * SECOND);
+	crossed_at_most(s, o, 115); /* twice where they hear nothing */
+	sim_free(s);
+}
+
 /* Of eight regions in a chain one dies when it has passed on a third, and stays gone. Those behind it do not all turn
  * to the publisher. */
 static void a_relaying_region_is_lost(uint64_t seed)
@@ -413,6 +441,8 @@ int main(void)
 		{"liars", liars_in_every_region},
 		{"two releases", two_releases_in_one_mesh},
 		{"large pieces", large_pieces_cross_a_slow_border_once},
+		{"one stripe each", so_they_do_into_a_large_region},
+		{"crowd", owners_are_heard_by_a_crowd},
 		{"region lost", a_relaying_region_is_lost},
 		{"some stop", who_stops_holds_nobody_up},
 		{"slows down", who_slows_down_half_way_holds_nobody_up},
