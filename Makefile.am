@@ -412,7 +412,7 @@ EXTRA_DIST += src/board/README proto/BOARD.md
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/board
 tests_unit_board_SOURCES = tests/unit/board.c tests/unit/board.h tests/unit/board_net.c tests/unit/board_net.h \
-	tests/unit/board_long.c tests/unit/board_path.c tests/unit/board_shortcut.c tests/unit/unit.h
+	tests/unit/board_long.c tests/unit/board_path.c tests/unit/board_policies.c tests/unit/board_shortcut.c tests/unit/unit.h
 tests_unit_board_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_board_LDADD = libgw_board.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS) $(CHECK_LIBS) -lm
 endif
