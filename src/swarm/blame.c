@@ -11,6 +11,9 @@ enum {
 	STALL_MAX_S = 120,
 	FAR_RATE = 1 << 20,
 	FAR_SHARES = 32,
+	QUEUE_ROUNDS = 2,
+	GUESS_TIMES = 8,
+	WAIT_TIMES = 4,
 	STRIKES = 8,
 };
 #define HOLLOW_NS (600 * SECOND)
@@ -40,11 +43,37 @@ void gw_swarm_stall(struct gw_swarm *s, struct peer *p)
 
 /* --- blocks that do not come --- */
 
-/* It owes blocks and is silent. */
-static int is_silent(const struct gw_swarm *s, const struct peer *p)
+/* Its blocks share a narrow way with those of all other stripes: a border, or the publisher's uplink. */
+static int is_queued(const struct peer *p)
 {
-	return p->outstanding > p->ahead &&
-	       s->now > gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns) + gw_swarm_silence_ns(s, p);
+	return p->region != 0 || p->publishes;
+}
+
+/* How long they may wait there, behind a piece of each stripe: in a large region an owner has one, and sees nothing come
+ * meanwhile. Until the region has a piece the pace is a guess: a generous one for who is known to send. Others are
+ * given a block of each, and only once. */
+static uint64_t queue_ns(const struct object *o, const struct peer *p)
+{
+	uint64_t ns = is_queued(p) && (p->has_sent || !p->stalls) ? QUEUE_ROUNDS * gw_swarm_pace_ns(o) : 0;
+
+	if (!gw_swarm_came(o))
+		ns = p->has_sent ? ns * GUESS_TIMES : ns / gw_div_up(o->m.piece_bytes, GW_BLOCK_MAX);
+	return ns;
+}
+
+/* It owes blocks and is silent. But who has all, and has handed them to the network, has nothing more to say while they wait
+ * there; and to ask another would make them wait longer, until nothing comes in time. */
+static int is_silent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	uint64_t since = gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns);
+	const struct holder *h;
+
+	if (p->outstanding == p->ahead || s->now <= since + gw_swarm_silence_ns(s, p))
+		return 0;
+	h = gw_swarm_holder_get(o, p);
+	if (!h || !h->whole || !is_queued(p) || p->suspect)
+		return 1;
+	return s->now > since + gw_max_u64(queue_ns(o, p), WAIT_TIMES * p->took_ns);
 }
 
 /* It gives nothing but words for much longer than blocks should take. */
@@ -54,13 +83,10 @@ static int is_hollow(const struct gw_swarm *s, const struct object *o, const str
 	/* Across a border many others may have their blocks first. */
 	double rate = p->region == 0 ? (double)gw_swarm_peer_rate(p) / 4
 				     : (double)(p->rate ? p->rate : FAR_RATE) / FAR_SHARES;
-	uint64_t limit = 4 * p->rtt_ns + (uint64_t)((double)owed * 1e9 / rate);
+	uint64_t limit = gw_max_u64(4 * p->rtt_ns + (uint64_t)((double)owed * 1e9 / rate), queue_ns(o, p));
 
-	/* Or all of a piece each. In a large region an owner has one stripe, and sees nothing come meanwhile. */
-	if (p->region != 0 && p->has_sent)
-		limit = gw_max_u64(limit, 2 * gw_swarm_pace_ns(o));
-	limit = gw_min_u64(gw_max_u64(limit, (p->rate ? WORDS_MIN_S : WORDS_NEW_S) * SECOND), STALL_MAX_S * SECOND);
-	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + limit;
+	limit = gw_max_u64(limit, (p->rate || p->publishes ? WORDS_MIN_S : WORDS_NEW_S) * SECOND);
+	return owed && s->now > gw_max_u64(p->heard_ns, s->awake_ns) + gw_min_u64(limit, STALL_MAX_S * SECOND);
 }
 
 /* It has never sent a block, and its neighbours have answered requests that were made later: it is not the way that
@@ -76,7 +102,7 @@ static int is_outrun(const struct gw_swarm *s, const struct object *o, const str
 
 int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
 {
-	int silent = is_silent(s, p);
+	int silent = is_silent(s, o, p);
 
 	if (!silent && !is_hollow(s, o, p) && !is_outrun(s, o, p))
 		return 0;

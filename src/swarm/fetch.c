@@ -358,8 +358,11 @@ static void measure(struct gw_swarm *s, const struct object *o, struct flight *f
 			p->rtt_ns += (rtt - p->rtt_ns) / (p->yields ? 256 : 16); /* a longer way, or a full one? */
 		p->rtt_measured = 1;
 	}
-	if (f->blocks == 0 && p->rtt_measured && !f->was_ahead && !f->pushed)
-		yield(s, p, s->now - f->began_ns);
+	if (f->blocks == 0 && !f->was_ahead) {
+		p->took_ns = s->now - f->began_ns;
+		if (p->rtt_measured)
+			yield(s, p, p->took_ns);
+	}
 	if (f->blocks == 0) {
 		s->answered_ns = gw_max_u64(s->answered_ns, f->began_ns);
 		s->regions[p->region].answered_ns = gw_max_u64(s->regions[p->region].answered_ns, f->began_ns);

@@ -496,6 +496,8 @@ void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 		h = gw_swarm_holder_make(s, o, p);
 		if (!h)
 			break;
+		if (p->publishes && h->origin)
+			gw_swarm_stripes_watch(s, o, p);
 		if (!h->asked_ns || (!h->whole && s->now >= gw_max_u64(h->asked_ns, h->word_ns) + ASK_AGAIN_NS))
 			gw_swarm_have_ask(s, o, h);
 	}

@@ -114,6 +114,7 @@ struct peer {
 	uint64_t asked_bytes, got_bytes; /* in all */
 	uint64_t given_up_bytes;	 /* asked for and taken back: they may be on their way */
 	uint64_t rate, rtt_ns;		 /* bytes per second, 0 unknown; the least seen, or a guess */
+	uint64_t took_ns;		 /* from the request to the first block, last time */
 	uint8_t rtt_measured;
 	uint8_t has_sent; /* a block of an object that is known here */
 	uint8_t may_lose; /* a block has come since a connection was last lost */
@@ -225,6 +226,7 @@ struct object {
 	uint64_t *absent; /* members of the region that were not ranked, by their place in it */
 	uint32_t came;	 /* pieces that came into the region */
 	uint64_t astray; /* stripes that did not come by their tree: the rest of them is fetched otherwise */
+	uint64_t orphaned; /* stripes that did not come from the publisher by their owners */
 	struct flight *flights, **flights_end; /* oldest first: that is mostly the one that is looked for */
 	uint32_t part_asked;		       /* flights of which more can be asked for */
 	uint64_t outstanding;		       /* bytes asked for and not here */
@@ -417,6 +419,8 @@ void gw_swarm_stripes_rank(struct gw_swarm *s, struct object *o);
 uint64_t gw_swarm_stripes_own_from(struct gw_swarm *s, struct object *o, const struct peer *p);
 /* Stripes of pieces that only `p` has in the region, which this host may take from it. */
 uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const struct peer *p);
+/* What only the publisher has is claimed by nobody: asks the owners of stripes that are late, and in the end gives them up. */
+void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct peer *publisher);
 
 /* --- sources.c: from which region --- */
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o);
@@ -436,6 +440,8 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o, uint32_t i);
 /* Who gets nothing while so many pieces come here is idle. */
 uint32_t gw_swarm_idle_pieces(const struct object *o);
+/* Pieces that came into the region; where it has all, as with the publisher in it, those that came here. */
+uint32_t gw_swarm_came(const struct object *o);
 /* How long it has taken the region so far to get a piece of each stripe; before the first, how long it may. */
 uint64_t gw_swarm_pace_ns(const struct object *o);
 /* It says that it is at it, and gets nothing. */

@@ -169,6 +169,28 @@ static int advances(const struct gw_swarm *s, const struct object *o, const stru
 	return gw_swarm_is_heard(s, o, h);
 }
 
+/* From when a stripe's silence counts. It rests between its turns, and one that has a long way is some rounds behind the others.
+ * An owner could not tell hundreds that it is still at it: those for whom it has no place would take it for silent. */
+static uint64_t quiet_since_ns(const struct gw_swarm *s, const struct object *o, uint32_t i)
+{
+	uint64_t last = gw_swarm_stripe_heard(s, o, i);
+
+	if (o->stripes[i].rank <= WATCHING_RANKS)
+		return last;
+	return last + gw_max_u64(2 * o->round_ns, gw_swarm_came(o) ? ROUNDS_BEHIND * gw_swarm_pace_ns(o) : 0);
+}
+
+/* So much silence until this host asks the owner, TAKE_OVER times as much until it acts. */
+static uint64_t patience_ns(const struct gw_swarm *s, const struct stripe *st)
+{
+	return s->cfg.silence_ns * gw_min_u64(st->rank, PATIENCE_RANKS_MAX);
+}
+
+static struct peer *owner_beside(const struct stripe *st, const struct peer *p)
+{
+	return st->first == p ? st->second : st->first;
+}
+
 uint64_t gw_swarm_stripes_own_from(struct gw_swarm *s, struct object *o, const struct peer *p)
 {
 	uint32_t i, n = o->n < GW_SWARM_STRIPES ? o->n : GW_SWARM_STRIPES;
@@ -181,15 +203,31 @@ uint64_t gw_swarm_stripes_own_from(struct gw_swarm *s, struct object *o, const s
 	return mask;
 }
 
+/* Most neighbours fetch it or have done so: then so will owners that are strangers to this host. */
+static int is_in_demand(const struct gw_swarm *s, const struct object *o)
+{
+	int lead = 0;
+
+	for (size_t i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->peer->region == 0 && h->peer->linked && !h->origin)
+			lead += h->whole || advances(s, o, h->peer) ? 1 : -1;
+	}
+	return lead >= 0;
+}
+
 uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const struct peer *p)
 {
 	uint32_t i, n = o->n < GW_SWARM_STRIPES ? o->n : GW_SWARM_STRIPES;
 	uint64_t mask = gw_swarm_stripes_own_from(s, o, p);
+	uint64_t trusted = p->publishes && is_in_demand(s, o) ? ~o->orphaned : 0; /* owners go to a publisher, to no other origin */
 
 	for (i = 0; i < n; i++) {
-		const struct stripe *st = &o->stripes[i];
+		const struct peer *owner = owner_beside(&o->stripes[i], p);
+		int is_stranger = owner && !(owner->linked && gw_swarm_holder_get(o, owner));
 
-		if (!advances(s, o, st->first == p ? st->second : st->first))
+		if (is_stranger ? !(trusted >> i & 1) : !advances(s, o, owner))
 			mask |= 1ull << i;
 	}
 	return mask;
@@ -321,13 +359,8 @@ static int others_are_asked(struct gw_swarm *s, const struct object *o, struct s
 static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 {
 	struct stripe *st = &o->stripes[i];
-	uint64_t last = gw_swarm_stripe_heard(s, o, i),
-		 step = s->cfg.silence_ns * gw_min_u64(st->rank, PATIENCE_RANKS_MAX);
+	uint64_t last = quiet_since_ns(s, o, i), step = patience_ns(s, st);
 
-	/* A stripe rests between its turns, and one that has a long way is some rounds behind the others. An owner could not tell
-	 * hundreds that it is still at it: those for whom it has no place would take it for silent. */
-	if (st->rank > WATCHING_RANKS)
-		last += gw_max_u64(2 * o->round_ns, o->came ? ROUNDS_BEHIND * gw_swarm_pace_ns(o) : 0);
 	if (s->now < last + step)
 		return;
 	if (st->rank > 0 && s->now < last + TAKE_OVER * step) {
@@ -338,6 +371,29 @@ static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 		return;
 	if (st->rank > 0 || s->now >= s->view_ns + s->cfg.settle_ns || others_are_asked(s, o, st))
 		take(o, i);
+}
+
+void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct peer *publisher)
+{
+	uint64_t mask = 0;
+
+	for (size_t w = 0; w < o->words; w++)
+		mask |= valid_word(o, w) & ~o->busy[w] & ~o->multi[w];
+	mask &= ~gw_swarm_stripes_first_from(s, o, publisher);
+	/* All has come to a halt, so the publisher has time to spare. */
+	if (o->have && !o->flights && s->now >= o->here_ns + s->cfg.ask_timeout_ns + 2 * gw_swarm_pace_ns(o))
+		o->orphaned |= mask;
+	for (; mask; mask &= mask - 1) {
+		const uint32_t i = (uint32_t)__builtin_ctzll(mask);
+		const struct stripe *st = &o->stripes[i];
+		/* While it has this host waiting in line, it has others too. */
+		uint64_t last = gw_max_u64(quiet_since_ns(s, o, i), st->rank > WATCHING_RANKS ? publisher->heard_ns : 0);
+
+		if (s->now >= last + patience_ns(s, st))
+			is_asked(s, o, owner_beside(st, publisher));
+		if (s->now >= last + TAKE_OVER * patience_ns(s, st))
+			o->orphaned |= 1ull << i;
+	}
 }
 
 /* Region first: nothing is pulled across before the neighbours have said what they have; for a few that do not answer

@@ -18,6 +18,9 @@
  * out of the ranks; so are those who had none in the last one of that run, until they ask for one. Rank k, where it
  * hears of nobody at a stripe, asks the owner after k × silence, and takes over after three times as long. From
  * rank 3 on it waits four rounds of pieces more, so that hundreds seldom ask; if they do, all of them hear of claims.
+ * But who has all falls silent once its blocks are in the network's hands. Across a border, and if it is the publisher, it is
+ * waited for until it is suspected, or for two rounds of pieces, or four times as long as its last block took, whichever of
+ * these two is longer: to ask others would lengthen the queue in which the blocks wait, until none comes in time.
  *
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
@@ -35,14 +38,15 @@
  * and at once where the parent's hosts do not fetch the object. A host that has lost all links to other regions
  * claims none but its own stripes until it has one.
  *
- * Nearest: by configured cost between regions; of equals the one from which a block would come soonest, by measured
- * round trip and rate. Trees go by cost alone, since all must come to the same: where three regions are known and no
- * costs, the log says so. If a nearer region is fetching it and lies nearer to the one that has it, the owner waits for
- * it as long: so regions form chains and trees. An origin is spared: while others of its region are fetching, a host
- * that has all gives other regions only the stripes that it ranks first for, and inside its region a piece that nobody
- * else has goes to the stripe's owner alone, one that fetching hosts have comes from these. A mirror is asked when no
- * host of a nearer region has said that it has all; where several regions have only the mirror, the first by name
- * begins and the others wait for it as above.
+ * Nearest: by configured cost between regions; of equals the one from which a block would come soonest, by measured round
+ * trip and rate. Trees go by cost alone, since all must come to the same: where three regions are known and no costs, the
+ * log says so. If a nearer region is fetching it and lies nearer to the one that has it, the owner waits for it as long: so
+ * regions form chains and trees. An origin is spared: while others of its region are fetching, a host that has all gives
+ * other regions only the stripes that it ranks first for, and inside its region a piece that nobody else has goes to the
+ * stripe's owner alone, one that fetching hosts have comes from these. An owner to which a host has no link is taken to be
+ * at it where the origin is the publisher and most neighbours fetch the object; it is asked and given up by rank, as above,
+ * and at once when all has come to a halt. A mirror is asked when no host of a nearer region has said that it has all;
+ * where several regions have only the mirror, the first by name begins and the others wait for it as above.
  *
  * Order. Objects by the key of WANT, largest first; the leaves of the piece table before the pieces they verify; peers
  * by least expected queue (bytes outstanding over measured rate); of what that peer has, the rarest piece in the

@@ -47,10 +47,15 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 	       s->now < gw_max_u64(h->word_ns, s->awake_ns) + gw_swarm_silence_ns(s, h->peer);
 }
 
+uint32_t gw_swarm_came(const struct object *o)
+{
+	return o->came < o->n ? o->came : o->have;
+}
+
 uint64_t gw_swarm_pace_ns(const struct object *o)
 {
-	uint64_t one_ns =
-		o->came ? (o->progress_ns - o->opened_ns) / o->came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
+	uint32_t came = gw_swarm_came(o);
+	uint64_t one_ns = came ? (o->progress_ns - o->opened_ns) / came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
 
 	return one_ns * gw_min_u64(o->n, GW_SWARM_STRIPES);
 }
@@ -94,7 +99,7 @@ static void say(struct gw_swarm *s, struct peer *p, const struct object *o)
 /* Where more have asked than an object has places for, the rest still hear of claims: else they would take over. */
 static void say_to_crowd(struct gw_swarm *s, struct object *o, uint64_t every)
 {
-	if (!o->crowd_ns || !o->claimed || s->now < o->crowd_ns + every)
+	if (!o->crowd_ns || s->now < o->crowd_ns + every)
 		return;
 	o->crowd_ns = s->now;
 	for (size_t i = 0; i < s->regions[0].n; i++) {

@@ -205,7 +205,7 @@ static void who_withholds_is_still_left(uint64_t seed)
 	parent->liar = SIM_STALLS;
 	cap(s, 2, 2 * MIB);
 	publish(s, 0, 400);
-	served_within(s, 20 * SECOND);
+	served_within(s, 24 * SECOND); /* 12.5 at the cap, 8 in which the first block might wait at a thin border */
 	crossed_once(s, s->objects[0]);
 	SIM_CHECK(s, parent, parent->named, "is not named");
 	sim_free(s);
