@@ -298,6 +298,25 @@ static void owners_are_heard_by_a_crowd(uint64_t seed)
 	sim_free(s);
 }
 
+static void nobody_is_named(const struct sim *s)
+{
+	for (const struct sim_host *h = s->hosts; h < s->hosts + s->config.hosts; h++)
+		SIM_CHECK(s, h, !h->named, "is named in a log");
+}
+
+/* Blocks wait for many seconds, and who has sent them is silent. To ask others meanwhile would let nothing come in time. */
+static void a_thin_border_does_not_collapse(uint64_t seed)
+{
+	struct sim_config c = {.hosts = seed % 2 ? 160 : 12, .regions = 4, .border_bytes_per_s = 4 * MBIT};
+	struct sim *s = world(seed, "thin border", c);
+	struct sim_object *o = publish(s, 0, 306);
+
+	served_within(s, payload(o) * SECOND / c.border_bytes_per_s * 5 / 4);
+	crossed_at_most(s, o, 102);
+	nobody_is_named(s);
+	sim_free(s);
+}
+
 /* Of eight regions in a chain one dies when it has passed on a third, and stays gone. Those behind it do not all turn
  * to the publisher. */
 static void a_relaying_region_is_lost(uint64_t seed)
@@ -325,6 +344,36 @@ static int those_awake_serve(struct sim *s, void *ctx)
 		if (s->hosts[i].frozen_until_ns <= s->now_ns && s->hosts[i].served != s->head_version)
 			return 0;
 	return 1;
+}
+
+/* Its uplink is the narrowest way, by a cap or by its interface, and most owners of its region are strangers to each other. Yet
+ * it sends a version once; and where owners have stopped, others do not wait long for them. */
+static void a_slow_publisher_is_spared(uint64_t seed)
+{
+	const uint64_t rate = 25 * MBIT;
+	struct sim *s = world(seed, "slow publisher", (struct sim_config){.hosts = 160, .regions = 2});
+	struct sim_host *trainer = &s->hosts[TRAINER];
+	struct gw_swarm_totals t;
+	struct sim_object *o;
+
+	if (seed % 2)
+		trainer->nic_bytes_per_s = rate;
+	else
+		gw_node_limit(sim_node(trainer), &(struct gw_node_limits){.upload_bytes_per_s = rate});
+	o = publish(s, 0, 306);
+	served_within(s, payload(o) * SECOND / rate * 5 / 4);
+	gw_swarm_totals(gw_node_swarm(sim_node(trainer)), &t);
+	SIM_CHECK(s, trainer, t.tx_bytes <= payload(o) * 11 / 10, "sent %.2f copies", (double)t.tx_bytes / (double)payload(o));
+	nobody_is_named(s);
+
+	trainer->nic_bytes_per_s = 0;
+	gw_node_limit(sim_node(trainer), &(struct gw_node_limits){0});
+	s->quiet = 1;
+	for (int i = 1; i <= 12; i++)
+		sim_freeze(s, 2 * i, 8 * SECOND);
+	publish(s, 1, PIECES);
+	SIM_CHECK(s, NULL, !sim_run_until(s, 3500 * MS, those_awake_serve, NULL), "others wait for owners that have stopped");
+	sim_free(s);
 }
 
 /* Hosts stop in silence just before a version, owners of stripes and sources of others: the rest has it a moment later
@@ -443,6 +492,8 @@ int main(void)
 		{"large pieces", large_pieces_cross_a_slow_border_once},
 		{"one stripe each", so_they_do_into_a_large_region},
 		{"crowd", owners_are_heard_by_a_crowd},
+		{"thin border", a_thin_border_does_not_collapse},
+		{"slow publisher", a_slow_publisher_is_spared},
 		{"region lost", a_relaying_region_is_lost},
 		{"some stop", who_stops_holds_nobody_up},
 		{"slows down", who_slows_down_half_way_holds_nobody_up},

@@ -169,52 +169,73 @@ static void take_room(const struct sim *s, uint64_t *border_ns, size_t bytes)
 	occupy(border_ns, &(uint64_t){s->now_ns}, bytes, s->config.border_bytes_per_s);
 }
 
-static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
+/* It is on the wire from `at` on. */
+static void travel(struct sim *s, struct sim_frame *f, uint64_t at)
 {
-	struct sim_host *a = &s->hosts[f->from], *b = &s->hosts[f->to];
-	uint64_t at = s->now_ns;
-	int border = a->region != b->region;
-	uint64_t *fifo = &l->fifo_ns[side(l, f->from)][f->bulk];
+	uint64_t *fifo = &f->link->fifo_ns[side(f->link, f->from)][f->bulk];
 
-	if (!f->bulk && border)
-		take_room(s, &s->border_out_ns[a->region], f->size);
-	if (f->bulk) {
-		occupy(&a->nic_out_ns, &at, f->size, nic(s, a));
-		if (border)
-			occupy(&s->border_out_ns[a->region], &at, f->size, s->config.border_bytes_per_s);
-		if (!f->bytes) {
-			struct gw_event sent = {.kind = GW_EV_BLOCK_SENT,
-						.host = handle_at(s, l, f->from),
-						.object = f->object,
-						.piece = f->piece,
-						.bytes = f->n};
-
-			if (sent.host != GW_HOST_NONE)
-				sim_feed_later(s, f->from, at - s->now_ns, &sent);
-		}
-	}
 	at += one_way(s, f->from, f->to);
 	for (uint64_t again = 200 * MS; gw_rng_unit(&s->rng) < s->config.loss && again < 2 * SECOND; again *= 2)
 		at += again;
 	if (at < *fifo)
 		at = *fifo;
 	*fifo = at;
+	f->queue = s->hosts[f->from].region != s->hosts[f->to].region ? SIM_BORDER_IN : SIM_NIC_IN;
+	sim_at(s, at, f->bulk ? SIM_QUEUE : SIM_FRAME, f->to)->frame = f;
+}
+
+/* Once it has left the host: how long it waits farther on, its sender cannot see. */
+static void tell_sent(struct sim *s, const struct sim_frame *f, gw_host to, uint64_t delay_ns)
+{
+	struct gw_event sent = {.kind = GW_EV_BLOCK_SENT, .host = to, .object = f->object, .piece = f->piece, .bytes = f->n};
+
+	if (!f->bytes && to != GW_HOST_NONE)
+		sim_feed_later(s, f->from, delay_ns, &sent);
+}
+
+static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
+{
+	struct sim_host *a = &s->hosts[f->from], *b = &s->hosts[f->to];
+	uint64_t at = s->now_ns;
+	int border = a->region != b->region;
+
 	f->link = l;
 	f->epoch = l->epoch;
 	f->life = b->life;
-	sim_at(s, at, f->bulk ? SIM_BORDER : SIM_FRAME, f->to)->frame = f;
+	if (f->bulk) {
+		occupy(&a->nic_out_ns, &at, f->size, nic(s, a));
+		tell_sent(s, f, handle_at(s, l, f->from), at - s->now_ns);
+	} else if (border) {
+		take_room(s, &s->border_out_ns[a->region], f->size);
+	}
+	f->queue = SIM_BORDER_OUT;
+	if (f->bulk && border)
+		sim_at(s, at, SIM_QUEUE, f->from)->frame = f;
+	else
+		travel(s, f, at);
 }
 
-/* It has reached the other side, and waits there for its turn among what came before it. */
-void sim_net_border(struct sim *s, struct sim_frame *f)
+/* It takes its place in a queue only when it gets there: else all that come sooner would wait for it. */
+void sim_net_queue(struct sim *s, struct sim_frame *f)
 {
 	struct sim_host *b = &s->hosts[f->to];
 	uint64_t at = s->now_ns;
 
-	if (s->hosts[f->from].region != b->region)
+	switch (f->queue) {
+	case SIM_BORDER_OUT:
+		occupy(&s->border_out_ns[s->hosts[f->from].region], &at, f->size, s->config.border_bytes_per_s);
+		travel(s, f, at);
+		break;
+	case SIM_BORDER_IN:
 		occupy(&s->border_in_ns[b->region], &at, f->size, s->config.border_bytes_per_s);
-	occupy(&b->nic_in_ns, &at, f->size, nic(s, b));
-	sim_at(s, at, SIM_FRAME, f->to)->frame = f;
+		f->queue = SIM_NIC_IN;
+		sim_at(s, at, SIM_QUEUE, f->to)->frame = f;
+		break;
+	case SIM_NIC_IN:
+		occupy(&b->nic_in_ns, &at, f->size, nic(s, b));
+		sim_at(s, at, SIM_FRAME, f->to)->frame = f;
+		break;
+	}
 }
 
 void sim_net_send(struct sim *s, struct sim_frame *f)
@@ -226,15 +247,7 @@ void sim_net_send(struct sim *s, struct sim_frame *f)
 	s->hosts[f->from].sent_bytes += f->size;
 	if (!l->up || (!f->bytes && s->hosts[f->from].liar == SIM_STALLS) || (s->config.drop > 0 && gw_rng_unit(&s->rng) < s->config.drop)) {
 		/* io says that a block left whether or not it arrives */
-		if (!f->bytes) {
-			struct gw_event sent = {.kind = GW_EV_BLOCK_SENT,
-						.object = f->object,
-						.piece = f->piece,
-						.bytes = f->n,
-						.host = sim_handle(s, &s->hosts[f->from], f->to)};
-
-			sim_feed_later(s, f->from, MS, &sent);
-		}
+		tell_sent(s, f, sim_handle(s, &s->hosts[f->from], f->to), MS);
 		free(f->bytes);
 		free(f);
 		return;

@@ -250,11 +250,12 @@ gw_host sim_handle(const struct sim *s, const struct sim_host *h, int index);
 void sim_trace(struct sim *s, uint64_t a, uint64_t b, uint64_t c);
 
 /* --- things that happen later --- */
-enum sim_kind { SIM_FEED, SIM_FRAME, SIM_BORDER, SIM_DIALED, SIM_LINK_TIMEOUT, SIM_CALL };
+enum sim_kind { SIM_FEED, SIM_FRAME, SIM_QUEUE, SIM_DIALED, SIM_LINK_TIMEOUT, SIM_CALL };
 struct sim_frame {
 	int from, to;
 	uint32_t epoch, life;
 	int bulk;
+	enum { SIM_BORDER_OUT, SIM_BORDER_IN, SIM_NIC_IN } queue; /* the next on its way */
 	size_t n, size; /* size on the wire */
 	uint8_t *bytes; /* an encoded message; NULL for a block */
 	struct gw_digest object;
@@ -283,7 +284,7 @@ void *sim_alloc(size_t n);
 void sim_net_connect(struct sim *s, int a, int b);
 void sim_net_disconnect(struct sim *s, int a, int b);
 void sim_net_send(struct sim *s, struct sim_frame *f);
-void sim_net_border(struct sim *s, struct sim_frame *f);
+void sim_net_queue(struct sim *s, struct sim_frame *f);
 void sim_net_frame(struct sim *s, struct sim_frame *f);
 void sim_net_dialed(struct sim *s, const struct sim_later *l);
 void sim_net_timeout(struct sim *s, const struct sim_later *l);

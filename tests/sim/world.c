@@ -602,8 +602,8 @@ static void happen(struct sim *s, struct sim_later *l)
 	case SIM_FRAME:
 		sim_net_frame(s, l->frame);
 		break;
-	case SIM_BORDER:
-		sim_net_border(s, l->frame);
+	case SIM_QUEUE:
+		sim_net_queue(s, l->frame);
 		break;
 	case SIM_DIALED:
 		sim_net_dialed(s, l);
