@@ -14,7 +14,7 @@
  * once in e^32 times. A few hosts that reach each other but not the rest of their region may have to wait for a comparison.
  *
  * A head is passed on when the manifest that it names is here, and takes it along to whoever does not have it: over 4 KiB only
- * inside the region, over borders from about 8 hosts of each region, and from who publishes it to one of each. Who hears from
+ * inside the region, from who publishes it to one host of each region, and out of a large region over about four links. Who hears from
  * another region gives its neighbours 30 ms to bring it before asking there. All else that a head reaches is asked for: the
  * listed anchors, skips and adapters; whatever `previous` leads back to, `retain` steps and as far as the newest anchor, or the skip from
  * there; and what leads from an older anchor to the next one. The rest goes, so that a run can have any number of versions. What

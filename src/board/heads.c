@@ -112,7 +112,13 @@ static double lot_of(struct gw_board *b, const struct policy *p, const struct li
 
 static int wins(double lot, uint64_t others)
 {
-	return lot * (double)(others + 1) < RIDES_ACROSS;
+	return lot * (double)(others + 1) < HEADS_ACROSS;
+}
+
+/* Of large ones as many leave a large region as one of its hosts has links across. */
+static int rides_along(const struct gw_board *b, const struct entry *e, double lot)
+{
+	return e->n <= SMALL_MANIFEST || b->near_count < HEADS_ACROSS || lot * (double)(b->near_count + 1) < 1;
 }
 
 static void send_head(struct gw_board *b, struct policy *p, struct link *l, double lot)
@@ -123,7 +129,7 @@ static void send_head(struct gw_board *b, struct policy *p, struct link *l, doub
 	/* Copies: a later event of the same step may replace them. */
 	m->head.p = gw_arena_copy(&b->out->arena, p->raw, p->n);
 	m->head.n = m->head.p ? p->n : 0;
-	if (e && !gw_board_link_knows(l, &e->m.id) && (e->n <= SMALL_MANIFEST || wins(lot, b->near_count))) {
+	if (e && !gw_board_link_knows(l, &e->m.id) && rides_along(b, e, lot)) {
 		m->manifest.p = gw_arena_copy(&b->out->arena, e->raw, e->n);
 		m->manifest.n = m->manifest.p ? e->n : 0;
 		gw_board_link_learn(l, &e->m.id);
@@ -155,7 +161,7 @@ static void flood(struct gw_board *b, struct policy *p)
 
 void gw_board_count_company(struct gw_board *b)
 {
-	const uint32_t company = b->near_count >= RIDES_ACROSS && gw_board_has_neighbour(b) ? b->near_count : 0;
+	const uint32_t company = b->near_count >= HEADS_ACROSS && gw_board_has_neighbour(b) ? b->near_count : 0;
 	const struct gw_map_entry *e;
 	size_t at = 0;
 

@@ -18,7 +18,7 @@ enum {
 	LINK_IDS = 16,
 	LINK_OWED = 32,
 	SMALL_MANIFEST = 4096, /* rides along with its head over all borders */
-	RIDES_ACROSS = 8,      /* larger ones: from about so many hosts of a region */
+	HEADS_ACROSS = 8,      /* from about so many hosts of a region */
 	BACK_MAX = 16,	       /* predecessors asked for along with a manifest */
 	FOLLOWED_S = 3600,
 	ASK_IDS_MAX = 32,
