@@ -372,6 +372,7 @@ endif
 noinst_LTLIBRARIES += libgw_swarm.la
 libgw_swarm_la_SOURCES = \
 	src/swarm/advance.c \
+	src/swarm/aside.c \
 	src/swarm/blame.c src/swarm/fetch.c \
 	src/swarm/holders.c \
 	src/swarm/inner.h \

@@ -26,7 +26,7 @@ static struct holder *holder_spare(struct object *o, int near)
 		struct holder *h = o->holders[i];
 
 		if ((h->peer->region == 0) == near && !h->claims && !h->count && !h->whole &&
-		    (!h->peer->linked || h->peer->banned || h->unknown) && !h->tells)
+		    ((!h->peer->linked && !h->peer->connecting) || h->peer->banned || h->unknown) && !h->tells)
 			return h;
 	}
 	return NULL;
@@ -37,6 +37,7 @@ static void holder_begin(struct object *o, struct holder *h, uint32_t place, str
 	*h = (struct holder){.peer = p, .got_at = o->have, .place = place};
 	o->holders[place] = h;
 	bit_clear(o->dry, place);
+	gw_swarm_has_part(o, p);
 }
 
 struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct peer *p)
@@ -53,6 +54,8 @@ struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct
 	if (same >= max || o->holder_count == GW_SWARM_PEERS_MAX) {
 		h = holder_spare(o, near);
 		if (h) {
+			if (h->unknown)
+				gw_swarm_no_part(s, o, h->peer);
 			free(h->bits);
 			holder_begin(o, h, h->place, p);
 		}
@@ -202,7 +205,7 @@ void gw_swarm_on_have_ask(struct gw_swarm *s, struct peer *p, const struct gw_m_
 	struct holder *h;
 
 	if (o && o->opened && (!o->whole || s->now < o->opened_ns + 2 * s->cfg.ask_timeout_ns))
-		p->aside = 0; /* who asks much later only keeps it for others */
+		gw_swarm_follows(o, p); /* who asks much later only keeps it for others */
 	if (!o || !o->opened || (!o->whole && !o->key && !o->have)) {
 		memcpy(gw_swarm_send_about(s, p, GW_MSG_have)->u.have.object, m->object, 32); /* pieces 0 */
 		h = o && o->opening ? gw_swarm_holder_make(s, o, p) : NULL;
@@ -452,7 +455,7 @@ static struct peer *any_unlinked(struct gw_swarm *s, const struct object *o)
 	for (size_t i = 0; i < r->n; i++) {
 		struct peer *p = r->members[(start + i) % r->n];
 
-		if (!p->linked && !p->connecting && !p->banned && p->aside != gw_le64(o->m.run))
+		if (!p->linked && !p->connecting && !p->banned && !gw_swarm_is_bystander(o, p))
 			return p;
 	}
 	return NULL;
@@ -467,7 +470,8 @@ static void region_links(struct gw_swarm *s, const struct object *o)
 	struct peer *p;
 
 	for (i = 0; i < r->n; i++)
-		linked += r->members[i]->linked || r->members[i]->connecting;
+		linked += (r->members[i]->linked || r->members[i]->connecting) &&
+			  (!gw_swarm_is_bystander(o, r->members[i]) || gw_swarm_holder_get(o, r->members[i]));
 	for (i = 0; i < o->holder_count; i++)
 		linked -= o->holders[i]->unknown && o->holders[i]->peer->linked && o->holders[i]->peer->up &&
 			  o->holders[i]->peer->region == 0;
@@ -491,7 +495,10 @@ void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 		/* It is left out of the ranks here and nowhere else: its stripes cross twice until it is tried again. */
 		if (p->unreachable)
 			gw_swarm_link_need(s, p);
-		if (!gw_swarm_peer_usable(s, p))
+		if (!gw_swarm_peer_usable(s, p) || gw_swarm_has_no_part(o, p))
+			continue;
+		/* Hundreds of them may be linked. One that has a part after all will ask. */
+		if (o->holder_count >= NEAR_MAX / 2 && gw_swarm_is_bystander(o, p) && !gw_swarm_holder_get(o, p))
 			continue;
 		h = gw_swarm_holder_make(s, o, p);
 		if (!h)

@@ -25,6 +25,7 @@ enum {
 	ADVANCES_MAX = 4 * GW_SWARM_STRIPES,
 	EARLY_MAX = 2 * GW_SWARM_STRIPES,
 	RECENT_PEERS = 64,
+	RUNS_NOTED = 4, /* its own policy, and those that a host keeps for its region */
 	BLOCKS_MAX = GW_PIECE_MAX / GW_BLOCK_MAX,
 	ROOTS_MAX = 3, /* regions of publishers that have trees */
 	WINDOW_MIN = 2 * GW_BLOCK_MAX,
@@ -97,7 +98,7 @@ struct peer {
 	uint8_t up, suspect, linked, connecting, kept, banned, publishes;
 	uint8_t unreachable; /* the last attempt to connect failed */
 	uint8_t absent;	     /* for the object whose stripes are being ranked */
-	uint64_t aside;	     /* the run of which it had no part in an object; 0 none */
+	uint32_t runs[RUNS_NOTED]; /* whether it had a part in their last objects: aside.c */
 	uint64_t stalled_until_ns, refused_until_ns; /* refusals count once until then */
 	uint64_t hollow_until_ns;  /* it gave nothing but words: until then, or a piece, these count for nothing */
 	uint64_t lies_until_ns;	   /* it contradicted itself: the same, and no piece makes up for it */
@@ -224,6 +225,9 @@ struct object {
 	uint64_t crowd_ns; /* when askers without a place were last told of claims; 0: all have one */
 	uint64_t claimed, claimed_ns, ranks_view, ranks_tick;
 	uint64_t *absent; /* members of the region that were not ranked, by their place in it */
+	uint64_t *no_part; /* by host: it has said so, and its place among the holders went to another */
+	size_t no_part_words;
+	uint64_t no_part_ns; /* since when */
 	uint32_t came;	 /* pieces that came into the region */
 	uint64_t astray; /* stripes that did not come by their tree: the rest of them is fetched otherwise */
 	uint64_t orphaned; /* stripes that did not come from the publisher by their owners */
@@ -265,6 +269,7 @@ struct gw_swarm {
 	uint64_t *far_keys;    /* the first eight bytes of their identities */
 	uint32_t far_cap;
 	uint32_t far_links;
+	uint64_t herald_after_ns; /* a publisher does not see to its links to other regions before */
 	uint64_t idle_ns; /* no link is idle before */
 	uint8_t lonely;	 /* no other member of the region can be reached */
 	uint8_t cut_off; /* the last of them is gone: no stripe is taken over */
@@ -384,6 +389,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_object_retry(struct gw_swarm *s, struct object *o);
 int gw_swarm_object_fetching(const struct object *o);
+/* No later version of its run is known here. */
+int gw_swarm_is_newest(const struct gw_swarm *s, const struct object *o);
 void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t piece);
 void gw_swarm_count_region(struct gw_swarm *s, struct object *o, uint32_t region, uint64_t bytes);
 
@@ -408,6 +415,22 @@ int gw_swarm_listens(const struct holder *h);
 /* Links and questions inside the region, while the object is fetched. */
 void gw_swarm_look_around(struct gw_swarm *s, struct object *o);
 
+/* --- aside.c: who has no part --- */
+/* It has said that it has none in this object, and has no holder any longer; it has one after all. */
+void gw_swarm_no_part(struct gw_swarm *s, struct object *o, const struct peer *p);
+void gw_swarm_has_part(struct object *o, const struct peer *p);
+int gw_swarm_has_no_part(const struct object *o, const struct peer *p);
+/* While nothing comes, all are asked anew now and then. */
+void gw_swarm_no_part_ages(const struct gw_swarm *s, struct object *o);
+/* That, or it had none in the last one of the run. */
+int gw_swarm_is_bystander(const struct object *o, const struct peer *p);
+/* It had a part in the last one, and this is a step that it will want too. */
+int gw_swarm_is_follower(const struct object *o, const struct peer *p);
+/* It has shown that it follows the run. */
+void gw_swarm_follows(const struct object *o, struct peer *p);
+/* The object is whole: who had no part in it will hardly have one in the next version. */
+void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object *o);
+
 /* --- stripes.c: who crosses the border --- */
 void gw_swarm_on_claim(struct gw_swarm *s, struct peer *p, const struct gw_m_claim *m);
 void gw_swarm_claims_tell(struct gw_swarm *s, struct object *o, struct peer *p);
@@ -419,6 +442,8 @@ void gw_swarm_stripes_rank(struct gw_swarm *s, struct object *o);
 uint64_t gw_swarm_stripes_own_from(struct gw_swarm *s, struct object *o, const struct peer *p);
 /* Stripes of pieces that only `p` has in the region, which this host may take from it. */
 uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const struct peer *p);
+/* Where many have no part: asks those who rank first, one after the other, until one has. */
+void gw_swarm_stripes_seek(struct gw_swarm *s, struct object *o);
 /* What only the publisher has is claimed by nobody: asks the owners of stripes that are late, and in the end gives them up. */
 void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct peer *publisher);
 
@@ -426,6 +451,8 @@ void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct p
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o);
 /* It is whole: links and credit for the next one, which may have more stripes. */
 void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o);
+/* It was published here: a link to each region, over which the next head goes there at once. */
+void gw_swarm_sources_herald(struct gw_swarm *s, const struct object *o);
 /* Claimed stripes of which this host of another region may give pieces now; *tree: of them those that are its to give. */
 uint64_t gw_swarm_sources_allowed(struct gw_swarm *s, struct object *o, const struct holder *h, uint64_t *tree);
 /* Those of which it may be asked for pieces that it is only about to have. */

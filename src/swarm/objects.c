@@ -19,6 +19,17 @@ int gw_swarm_object_fetching(const struct object *o)
 	return o->key && o->opened && !o->whole;
 }
 
+int gw_swarm_is_newest(const struct gw_swarm *s, const struct object *o)
+{
+	for (size_t i = 0; i < s->object_count; i++) {
+		const struct gw_manifest *m = &s->order[i]->m;
+
+		if (gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run))
+			return 0;
+	}
+	return gw_manifest_applies(&o->m);
+}
+
 static void bitmaps_free(struct object *o)
 {
 	free(o->own);
@@ -49,9 +60,11 @@ static void tables_free(struct object *o)
 	free(o->holders);
 	free(o->stripes);
 	free(o->absent);
+	free(o->no_part);
 	o->holders = NULL;
 	o->stripes = NULL;
-	o->absent = NULL;
+	o->absent = o->no_part = NULL;
+	o->no_part_words = 0;
 	o->ranks_view = UINT64_MAX;
 }
 
@@ -244,24 +257,22 @@ static void tell_whole(struct gw_swarm *s, struct object *o)
 	a->event.object = o->id;
 }
 
-/* Who had no part in it will hardly have one in the next version. */
-static void remember_who_stood_aside(struct object *o)
+static void remember_who_lagged(struct object *o)
 {
 	size_t i;
 
 	for (i = 0; i < o->holder_count; i++) {
 		const struct holder *h = o->holders[i];
 
-		if (!h->answered)
-			continue;
-		h->peer->aside = h->unknown ? gw_le64(o->m.run) : 0;
-		h->peer->lags = gw_swarm_is_idle(o, h) ? gw_le64(o->m.run) : 0;
+		if (h->answered)
+			h->peer->lags = gw_swarm_is_idle(o, h) ? gw_le64(o->m.run) : 0;
 	}
 }
 
 static void become_whole(struct gw_swarm *s, struct object *o)
 {
-	remember_who_stood_aside(o);
+	gw_swarm_bystanders_remember(s, o);
+	remember_who_lagged(o);
 	o->whole = 1;
 	o->count.whole_ns = s->wall;
 	o->failures = 0;
@@ -326,6 +337,7 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 		memset(o->first, 0xff, o->words * sizeof *o->first); /* nobody gave it to us here */
 		for (uint32_t piece = 0; piece < o->n && piece < GW_SWARM_STRIPES; piece++)
 			gw_swarm_advance_send(s, o, piece);
+		gw_swarm_sources_herald(s, o);
 		become_whole(s, o);
 		return;
 	}

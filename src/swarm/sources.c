@@ -6,6 +6,7 @@
 enum { REGIONS_AT_ONCE = 4, LEAF_PULLERS = 8 };
 #define WIDEN_NS (500 * MS)
 #define ASK_AGAIN_NS (3 * SECOND)
+#define HERALD_NS (10 * SECOND) /* a start finds hundreds of objects */
 #define UNKNOWN_RETRY_NS SECOND
 #define UNKNOWN_RETRY_EARLY_NS (100 * MS)
 
@@ -71,30 +72,47 @@ static enum verdict judge(const struct gw_swarm *s, const struct object *o, cons
 	return age < ASK_AGAIN_NS ? SKIP : ASK;
 }
 
-/* It has no part in this object, or had none in the last one; or it gives nothing but words. */
+/* It gives nothing but words, or is far behind. */
+static int is_idle(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	const struct holder *h = gw_swarm_holder_get(o, p);
+
+	return gw_swarm_peer_hollow(s, p) || (h && h->trails) || (p->lags && p->lags == gw_le64(o->m.run));
+}
+
+/* It has no part in this object, or had none in the last one. */
 static int stands_aside(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	const struct holder *h = gw_swarm_holder_get(o, p);
 
-	if (gw_swarm_peer_hollow(s, p) || (h && h->trails) || (p->lags && p->lags == gw_le64(o->m.run)))
-		return 1;
 	if (h && h->answered)
 		return h->unknown && s->now >= o->claimed_ns + s->cfg.ask_timeout_ns;
-	return p->aside && p->aside == gw_le64(o->m.run);
+	return gw_swarm_is_bystander(o, p);
 }
 
-/* The best ranked host of another region that is worth it; GW_HOST_NONE. */
-static gw_host best_of(const struct gw_swarm *s, const struct object *o, uint32_t region, uint32_t stripe,
-		       enum verdict *verdict)
+/* It has one, as far as is known here. A publisher is spared while others are looked for. */
+static int is_proven(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
-	gw_host best = GW_HOST_NONE, i;
-	uint64_t best_score = 0;
+	const struct holder *h = gw_swarm_holder_get(o, p);
 
-	if (region == GW_REGION_MIRROR) {
-		*verdict = judge(s, o, gw_swarm_peer_get(s, GW_HOST_MIRROR), 1ull << stripe);
-		return *verdict == SKIP ? GW_HOST_NONE : GW_HOST_MIRROR;
-	}
-	for (i = 1; i < s->far_cap; i++) {
+	if (p->publishes)
+		return s->now >= o->claimed_ns + ASK_AGAIN_NS;
+	return h && h->answered ? !h->unknown : gw_swarm_is_follower(o, p);
+}
+
+struct candidate {
+	gw_host host;
+	enum verdict verdict;
+	uint64_t score;
+	uint64_t passed_over; /* the best score of those that stand aside */
+};
+
+static struct candidate best_candidate(const struct gw_swarm *s, const struct object *o, uint32_t region, uint32_t stripe,
+				       int proven_first)
+{
+	struct candidate best = {.host = GW_HOST_NONE};
+
+	for (gw_host i = 1; i < s->far_cap; i++) {
 		const struct peer *p;
 		enum verdict v;
 		uint64_t score;
@@ -102,21 +120,42 @@ static gw_host best_of(const struct gw_swarm *s, const struct object *o, uint32_
 		if (s->far_regions[i] != region)
 			continue;
 		score = gw_swarm_rendezvous(o->m.run, stripe, s->far_keys[i]);
-		if (best != GW_HOST_NONE && score <= best_score)
+		if (best.host != GW_HOST_NONE && score <= best.score)
 			continue;
 		p = gw_swarm_peer_get(s, i);
-		if (p && stands_aside(s, o, p))
+		if (p && stands_aside(s, o, p)) {
+			best.passed_over = gw_max_u64(best.passed_over, score);
 			score >>= 32; /* behind all others */
-		if (best != GW_HOST_NONE && score <= best_score)
+		} else if (p && is_idle(s, o, p)) {
+			score >>= 32;
+		} else if (proven_first && !(p && is_proven(s, o, p))) {
+			score >>= 16;
+		}
+		if (best.host != GW_HOST_NONE && score <= best.score)
 			continue;
 		v = judge(s, o, p, 1ull << stripe);
-		if (v == SKIP)
-			continue;
-		best = i;
-		best_score = score;
-		*verdict = v;
+		if (v != SKIP)
+			best = (struct candidate){i, v, score, best.passed_over};
 	}
 	return best;
+}
+
+/* The best ranked host of another region that is worth it; GW_HOST_NONE. Where the first has no part, the next may have none
+ * either, and each costs a handshake to ask: any that is known to have one will do. */
+static gw_host best_of(const struct gw_swarm *s, const struct object *o, uint32_t region, uint32_t stripe,
+		       enum verdict *verdict)
+{
+	struct candidate best;
+
+	if (region == GW_REGION_MIRROR) {
+		*verdict = judge(s, o, gw_swarm_peer_get(s, GW_HOST_MIRROR), 1ull << stripe);
+		return *verdict == SKIP ? GW_HOST_NONE : GW_HOST_MIRROR;
+	}
+	best = best_candidate(s, o, region, stripe, 0);
+	if (best.passed_over > best.score)
+		best = best_candidate(s, o, region, stripe, 1);
+	*verdict = best.verdict;
+	return best.host;
 }
 
 static void find_in(struct gw_swarm *s, struct object *o, uint32_t region, uint32_t stripe)
@@ -238,18 +277,6 @@ void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 	}
 }
 
-/* No later version of its run is known here. */
-static int is_newest(const struct gw_swarm *s, const struct object *o)
-{
-	for (size_t i = 0; i < s->object_count; i++) {
-		const struct gw_manifest *m = &s->order[i]->m;
-
-		if (gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run))
-			return 0;
-	}
-	return gw_manifest_applies(&o->m);
-}
-
 /* One message to each host, for all of its stripes. */
 static void grant(struct gw_swarm *s, const struct object *o, struct peer *const source[GW_SWARM_STRIPES])
 {
@@ -282,8 +309,27 @@ void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 			if (p && gw_swarm_link_need(s, p) && s->trees[i].depth == 1)
 				at_root[i] = p;
 		}
-	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && is_newest(s, o))
+	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && gw_swarm_is_newest(s, o))
 		grant(s, o, at_root);
+}
+
+void gw_swarm_sources_herald(struct gw_swarm *s, const struct object *o)
+{
+	enum verdict verdict;
+
+	if (!s->cfg.publishes || s->now < s->herald_after_ns)
+		return;
+	s->herald_after_ns = s->now + HERALD_NS;
+	for (uint32_t i = 0, links = 0; i < s->named && links < GW_SWARM_STRIPES; i++) {
+		const uint32_t region = s->by_name[i];
+		gw_host best = region ? best_of(s, o, region, 0, &verdict) : GW_HOST_NONE;
+		struct peer *p = best == GW_HOST_NONE ? NULL : gw_swarm_peer_make(s, best);
+
+		if (!p)
+			continue;
+		gw_swarm_link_need(s, p);
+		links++;
+	}
 }
 
 /* Is this region on its way to have it? */

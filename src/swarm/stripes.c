@@ -6,6 +6,8 @@
 #include "swarm/inner.h"
 
 enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7, WATCHING_RANKS = 2, ROUNDS_BEHIND = 4 };
+enum { SEEKERS = 2, BYSTANDERS_SHARE = 8 };
+#define SEEK_WIDEN_NS (250 * MS)
 
 /* a before b? Equal scores (not to be expected) go by identity. */
 static int better(uint64_t score_a, const uint8_t *id_a, uint64_t score_b, const uint8_t *id_b)
@@ -53,7 +55,7 @@ static void rank_one(struct gw_swarm *s, struct object *o, uint32_t i)
 static int is_absent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	return p->suspect || p->banned || p->unreachable || gw_swarm_peer_hollow(s, p) ||
-	       (p->aside && p->aside == gw_le64(o->m.run)) ||
+	       gw_swarm_is_bystander(o, p) ||
 	       (p->connecting && s->now > gw_max_u64(p->connect_began_ns, s->awake_ns) + 2 * s->cfg.ask_timeout_ns);
 }
 
@@ -203,31 +205,17 @@ uint64_t gw_swarm_stripes_own_from(struct gw_swarm *s, struct object *o, const s
 	return mask;
 }
 
-/* Most neighbours fetch it or have done so: then so will owners that are strangers to this host. */
-static int is_in_demand(const struct gw_swarm *s, const struct object *o)
-{
-	int lead = 0;
-
-	for (size_t i = 0; i < o->holder_count; i++) {
-		const struct holder *h = o->holders[i];
-
-		if (h->peer->region == 0 && h->peer->linked && !h->origin)
-			lead += h->whole || advances(s, o, h->peer) ? 1 : -1;
-	}
-	return lead >= 0;
-}
-
 uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const struct peer *p)
 {
 	uint32_t i, n = o->n < GW_SWARM_STRIPES ? o->n : GW_SWARM_STRIPES;
 	uint64_t mask = gw_swarm_stripes_own_from(s, o, p);
-	uint64_t trusted = p->publishes && is_in_demand(s, o) ? ~o->orphaned : 0; /* owners go to a publisher, to no other origin */
 
 	for (i = 0; i < n; i++) {
 		const struct peer *owner = owner_beside(&o->stripes[i], p);
-		int is_stranger = owner && !(owner->linked && gw_swarm_holder_get(o, owner));
+		/* Most owners of a large region are strangers to this host. They go to a publisher, and to no other origin. */
+		int is_trusted = p->publishes && owner && !(owner->linked && gw_swarm_holder_get(o, owner));
 
-		if (is_stranger ? !(trusted >> i & 1) : !advances(s, o, owner))
+		if (is_trusted ? (o->orphaned >> i & 1) != 0 : !advances(s, o, owner))
 			mask |= 1ull << i;
 	}
 	return mask;
@@ -393,6 +381,41 @@ void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct p
 			is_asked(s, o, owner_beside(st, publisher));
 		if (s->now >= last + TAKE_OVER * patience_ns(s, st))
 			o->orphaned |= 1ull << i;
+	}
+}
+
+/* Up to which rank this host may turn out to be one of the first with a part; 0 where nearly all of its neighbours have one. */
+static uint64_t reach(const struct gw_swarm *s, const struct object *o)
+{
+	uint64_t with = 0, without = 0, ranked = 0;
+
+	for (size_t i = 0; i < s->regions[0].n; i++) {
+		const struct peer *p = s->regions[0].members[i];
+		const struct holder *h = p->linked ? gw_swarm_holder_get(o, p) : NULL;
+
+		if (gw_swarm_is_bystander(o, p) || (h && h->unknown && is_aside(s, o, h))) {
+			without++;
+			continue;
+		}
+		with += h && h->answered;
+		ranked++;
+	}
+	return BYSTANDERS_SHARE * without > with ? SEEKERS * (ranked + 1) / (with + 1) : 0;
+}
+
+void gw_swarm_stripes_seek(struct gw_swarm *s, struct object *o)
+{
+	uint64_t ranks;
+
+	gw_swarm_stripes_rank(s, o);
+	ranks = reach(s, o);
+	for (uint32_t i = 0; ranks && i < GW_SWARM_STRIPES && i < o->n; i++) {
+		const struct stripe *st = &o->stripes[i];
+		/* By chance it may be many more. */
+		uint64_t times = 1 + (o->lacking >> i & 1 ? (s->now - st->news_ns) / SEEK_WIDEN_NS : 0);
+
+		if (st->rank < times * ranks && st->first && !gw_swarm_is_follower(o, st->first))
+			is_asked(s, o, st->first);
 	}
 }
 

@@ -22,6 +22,13 @@
  * waited for until it is suspected, or for two rounds of pieces, or four times as long as its last block took, whichever of
  * these two is longer: to ask others would lengthen the queue in which the blocks wait, until none comes in time.
  *
+ * Bystanders. A member's record does not say which policies it follows, so who has no part is found out by asking, and
+ * remembered for four runs. Where more than an eighth of its neighbours have none, a host that may be among the first for a
+ * stripe asks those who rank before it at once, one after the other, unless they had a part in the last version. Across a
+ * border, where the first in rank has none, any host that is known to have one stands in, after 3 s the publisher too. So
+ * the first versions of a policy that few in a large region follow take seconds longer, and its followers open a link to
+ * most members of their region once.
+ *
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
  * Who owes blocks and sends only words, is silent twice without a piece between, or has never sent a block while its
@@ -44,9 +51,9 @@
  * regions form chains and trees. An origin is spared: while others of its region are fetching, a host that has all gives
  * other regions only the stripes that it ranks first for, and inside its region a piece that nobody else has goes to the
  * stripe's owner alone, one that fetching hosts have comes from these. An owner to which a host has no link is taken to be
- * at it where the origin is the publisher and most neighbours fetch the object; it is asked and given up by rank, as above,
- * and at once when all has come to a halt. A mirror is asked when no host of a nearer region has said that it has all;
- * where several regions have only the mirror, the first by name begins and the others wait for it as above.
+ * at it where the origin is the publisher; it is asked and given up by rank, as above, and at once when all has come to a
+ * halt. A mirror is asked when no host of a nearer region has said that it has all; where several regions have only the
+ * mirror, the first by name begins and the others wait for it as above.
  *
  * Order. Objects by the key of WANT, largest first; the leaves of the piece table before the pieces they verify; peers
  * by least expected queue (bytes outstanding over measured rate); of what that peer has, the rarest piece in the
@@ -76,6 +83,9 @@
  * first block of its stripes in the next transition. That block leaves beside the head, and is kept until it has been asked
  * for in the ordinary way; so nothing else changes where a host knows no advances. Where the owner has changed meanwhile, the
  * block has crossed in vain: so at most a twentieth of an object and one block go that way.
+ *
+ * Heads. A publisher keeps a link to one host of each other region, of 64 at most, so that a head and its manifest are
+ * there after one border (board/board.h).
  *
  * Turns. region_bytes_per_s caps what enters a region, from a mirror too, without a message. Each host splits it evenly
  * among the objects of which the region lacks pieces, and at that rate deals turns, a piece each, round the stripes

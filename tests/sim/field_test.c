@@ -478,6 +478,48 @@ static void policies_that_few_follow_are_quick(uint64_t seed)
 	sim_free(s);
 }
 
+/* Those who follow are one in ten, and an object has places for fewer hosts than have to be asked. */
+static void so_they_are_in_a_large_region(uint64_t seed)
+{
+	struct sim *s = world(seed, "few of many", (struct sim_config){.hosts = 300, .regions = 2, .followers = 10});
+
+	for (uint64_t v = 0; v <= 5; v++) {
+		struct sim_object *o = publish(s, v, PIECES);
+
+		served_within(s, v < 4 ? 15 * SECOND : 4 * SECOND);
+		crossed_at_most(s, o, 115);
+		sim_run(s, 5 * SECOND);
+	}
+	sim_free(s);
+}
+
+/* All regions hear of a version after one border, from the publisher; few more copies of a large manifest follow. */
+static void a_large_manifest_enters_a_region_a_few_times(uint64_t seed)
+{
+	struct sim *s = world(seed, "few manifests", (struct sim_config){.hosts = 240, .regions = 12, .settled = 1});
+	const struct sim_object *o;
+	uint64_t sum = 0;
+
+	publish(s, 0, 1);
+	served_within(s, 10 * SECOND);
+	sim_run(s, 10 * SECOND);
+	for (int r = 1; r < s->config.regions; r++) {
+		int i = r;
+
+		while (i < s->config.hosts && !sim_net_linked(s, TRAINER, i))
+			i += s->config.regions;
+		SIM_CHECK(s, NULL, i < s->config.hosts, "the publisher has no link to region %d", r);
+		s->control_rx[r] = 0;
+	}
+	o = publish(s, 1, 306);
+	sim_run(s, 300 * MS);
+	for (int r = 1; r < s->config.regions; r++)
+		sum += s->control_rx[r];
+	sum /= o->raw_n * (uint64_t)(s->config.regions - 1);
+	SIM_CHECK(s, NULL, sum <= 25, "messages as long as %llu manifests enter a region", (unsigned long long)sum);
+	sim_free(s);
+}
+
 int main(void)
 {
 	static const struct story stories[] = {
@@ -499,7 +541,9 @@ int main(void)
 		{"slows down", who_slows_down_half_way_holds_nobody_up},
 		{"behind NAT", a_region_behind_nat_is_on_its_own},
 		{"few heads", heads_cross_between_large_regions_a_few_times},
+		{"few manifests", a_large_manifest_enters_a_region_a_few_times},
 		{"few follow", policies_that_few_follow_are_quick},
+		{"few of many", so_they_are_in_a_large_region},
 	};
 
 	return stories_main(stories, sizeof stories / sizeof *stories, 2);

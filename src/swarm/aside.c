@@ -1,0 +1,105 @@
+/*
+ * Who has no part in an object: swarm.h, "Bystanders". Holders have places for few, and a region of hundreds may have to be
+ * asked one by one; so what they answered is kept here, a bit for each host.
+ */
+#include "swarm/inner.h"
+
+enum { HAD_NONE = 1, HAD_PART = 2, BOTH = 3 }; /* in the place of the lowest bits of a run */
+#define NO_PART_NS (30 * SECOND)
+
+static uint32_t tag_of(const struct object *o, uint32_t what)
+{
+	return (gw_le32(o->m.run) & ~(uint32_t)BOTH) | what;
+}
+
+static int is_noted(const struct object *o, const struct peer *p, uint32_t what)
+{
+	for (size_t i = 0; i < RUNS_NOTED; i++)
+		if (p->runs[i] == tag_of(o, what))
+			return 1;
+	return 0;
+}
+
+/* The latest first; the oldest goes. */
+static void note(const struct object *o, struct peer *p, uint32_t what)
+{
+	size_t i = 0;
+
+	while (i < RUNS_NOTED - 1 && (p->runs[i] | BOTH) != tag_of(o, BOTH))
+		i++;
+	memmove(&p->runs[1], &p->runs[0], i * sizeof *p->runs);
+	p->runs[0] = tag_of(o, what);
+}
+
+int gw_swarm_has_no_part(const struct object *o, const struct peer *p)
+{
+	return p->host / 64 < o->no_part_words && bit_get(o->no_part, p->host);
+}
+
+int gw_swarm_is_bystander(const struct object *o, const struct peer *p)
+{
+	return is_noted(o, p, HAD_NONE) || gw_swarm_has_no_part(o, p);
+}
+
+int gw_swarm_is_follower(const struct object *o, const struct peer *p)
+{
+	return o->m.kind == GW_KIND_TRANSITION && is_noted(o, p, HAD_PART);
+}
+
+void gw_swarm_no_part(struct gw_swarm *s, struct object *o, const struct peer *p)
+{
+	const size_t words = p->host / 64 + 1;
+
+	if (p->host == GW_HOST_MIRROR)
+		return;
+	if (!o->no_part_words)
+		o->no_part_ns = s->now;
+	if (words > o->no_part_words) {
+		uint64_t *v = reallocarray(o->no_part, words, sizeof *v);
+
+		if (!v) {
+			s->err = GW_ENOMEM;
+			return;
+		}
+		memset(v + o->no_part_words, 0, (words - o->no_part_words) * sizeof *v);
+		o->no_part = v;
+		o->no_part_words = words;
+	}
+	bit_set(o->no_part, p->host);
+}
+
+void gw_swarm_has_part(struct object *o, const struct peer *p)
+{
+	if (gw_swarm_has_no_part(o, p))
+		bit_clear(o->no_part, p->host);
+}
+
+void gw_swarm_no_part_ages(const struct gw_swarm *s, struct object *o)
+{
+	if (s->now >= gw_max_u64(o->no_part_ns, o->here_ns) + NO_PART_NS)
+		o->no_part_words = 0;
+}
+
+void gw_swarm_follows(const struct object *o, struct peer *p)
+{
+	note(o, p, HAD_PART);
+}
+
+void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object *o)
+{
+	/* Else they may only be through with it. */
+	const size_t words = o->no_part_words && gw_swarm_is_newest(s, o) ? o->no_part_words : 0;
+
+	for (gw_host host = 0; host < words * 64; host++) {
+		struct peer *p = bit_get(o->no_part, host) ? gw_swarm_peer_get(s, host) : NULL;
+
+		if (p)
+			note(o, p, HAD_NONE);
+	}
+	for (size_t i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->answered)
+			note(o, h->peer, h->unknown ? HAD_NONE : HAD_PART);
+	}
+}
