@@ -5,6 +5,7 @@
 #include "swarm/inner.h"
 
 enum { HAD_NONE = 1, HAD_PART = 2, BOTH = 3 }; /* in the place of the lowest bits of a run */
+enum { RECENT = 8 };
 #define NO_PART_NS (30 * SECOND)
 
 static uint32_t tag_of(const struct object *o, uint32_t what)
@@ -85,12 +86,22 @@ void gw_swarm_follows(const struct object *o, struct peer *p)
 	note(o, p, HAD_PART);
 }
 
+/* All who follow its run have it, or fetch it: a recent step, or the first version. */
+static int is_for_all(const struct gw_swarm *s, const struct object *o)
+{
+	if (o->m.kind == GW_KIND_TRANSITION)
+		return gw_swarm_later_count(s, o) <= RECENT;
+	for (size_t i = 0; i < s->object_count; i++)
+		if (s->order[i] != o && !memcmp(s->order[i]->m.run, o->m.run, sizeof o->m.run))
+			return 0;
+	return 1;
+}
+
 void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object *o)
 {
-	/* Else they may only be through with it. */
-	const size_t words = o->no_part_words && gw_swarm_is_newest(s, o) ? o->no_part_words : 0;
-
-	for (gw_host host = 0; host < words * 64; host++) {
+	if (!o->holder_count || !is_for_all(s, o))
+		return;
+	for (gw_host host = 0; host < o->no_part_words * 64; host++) {
 		struct peer *p = bit_get(o->no_part, host) ? gw_swarm_peer_get(s, host) : NULL;
 
 		if (p)

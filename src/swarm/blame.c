@@ -50,30 +50,38 @@ static int is_queued(const struct peer *p)
 }
 
 /* How long they may wait there, behind a piece of each stripe: in a large region an owner has one, and sees nothing come
- * meanwhile. Until the region has a piece the pace is a guess: a generous one for who is known to send. Others are
- * given a block of each, and only once. */
+ * meanwhile. Until the region has a piece that is a guess: a generous one for who is known to send. Others are given a block of
+ * each, and only once; so is the piece table, which comes before all else. */
 static uint64_t queue_ns(const struct object *o, const struct peer *p)
 {
-	uint64_t ns = is_queued(p) && (p->has_sent || !p->stalls) ? QUEUE_ROUNDS * gw_swarm_pace_ns(o) : 0;
+	uint64_t guess_ns = QUEUE_ROUNDS * gw_swarm_guessed_pace_ns(o);
 
-	if (!gw_swarm_came(o))
-		ns = p->has_sent ? ns * GUESS_TIMES : ns / gw_div_up(o->m.piece_bytes, GW_BLOCK_MAX);
-	return ns;
+	if (!is_queued(p) || (!p->has_sent && p->stalls))
+		return 0;
+	if (gw_swarm_came(o) > o->leaves)
+		return QUEUE_ROUNDS * gw_swarm_pace_ns(o);
+	return p->has_sent && !o->leaves_left ? GUESS_TIMES * guess_ns : guess_ns / gw_div_up(o->m.piece_bytes, GW_BLOCK_MAX);
 }
 
-/* It owes blocks and is silent. But who has all, and has handed them to the network, has nothing more to say while they wait
- * there; and to ask another would make them wait longer, until nothing comes in time. */
-static int is_silent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+static uint64_t last_sign_ns(const struct gw_swarm *s, const struct peer *p)
 {
-	uint64_t since = gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns);
-	const struct holder *h;
+	return gw_max_u64(gw_max_u64(p->heard_ns, p->word_ns), s->awake_ns);
+}
 
-	if (p->outstanding == p->ahead || s->now <= since + gw_swarm_silence_ns(s, p))
-		return 0;
-	h = gw_swarm_holder_get(o, p);
-	if (!h || !h->whole || !is_queued(p) || p->suspect)
-		return 1;
-	return s->now > since + gw_max_u64(queue_ns(o, p), WAIT_TIMES * p->took_ns);
+/* It owes blocks and is silent. */
+static int is_silent(const struct gw_swarm *s, const struct peer *p)
+{
+	return p->outstanding > p->ahead && s->now > last_sign_ns(s, p) + gw_swarm_silence_ns(s, p);
+}
+
+/* Who has all, and has handed its blocks to the network, has nothing more to say while they wait there; and to ask another would
+ * make them wait longer, until nothing comes in time. */
+static int may_have_sent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	const struct holder *h = gw_swarm_holder_get(o, p);
+
+	return h && h->whole && is_queued(p) && !p->suspect &&
+	       s->now <= last_sign_ns(s, p) + gw_max_u64(queue_ns(o, p), WAIT_TIMES * p->took_ns);
 }
 
 /* It gives nothing but words for much longer than blocks should take. */
@@ -102,9 +110,9 @@ static int is_outrun(const struct gw_swarm *s, const struct object *o, const str
 
 int gw_swarm_overdue(struct gw_swarm *s, const struct object *o, struct peer *p)
 {
-	int silent = is_silent(s, o, p);
+	int silent = is_silent(s, p);
 
-	if (!silent && !is_hollow(s, o, p) && !is_outrun(s, o, p))
+	if ((!silent || may_have_sent(s, o, p)) && !is_hollow(s, o, p) && !is_outrun(s, o, p))
 		return 0;
 	if (!silent || p->stalls) /* who is silent for the first time may have stopped */
 		p->hollow_until_ns = s->now + HOLLOW_NS;

@@ -479,6 +479,15 @@ static void region_links(struct gw_swarm *s, const struct object *o)
 		gw_swarm_link_need(s, p);
 }
 
+/* Hundreds of bystanders may be linked. One that fetches it after all will ask; for one that has it, it is time when nothing comes. */
+static int is_worth_a_place(const struct gw_swarm *s, const struct object *o, const struct peer *p)
+{
+	if (p->publishes || !gw_swarm_is_bystander(o, p) || gw_swarm_holder_get(o, p))
+		return 1;
+	return !gw_swarm_has_no_part(o, p) &&
+	       (o->holder_count < NEAR_MAX / 2 || s->now >= gw_max_u64(o->opened_ns, o->here_ns) + ASK_AGAIN_NS);
+}
+
 void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 {
 	struct region *r = &s->regions[0];
@@ -495,16 +504,11 @@ void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 		/* It is left out of the ranks here and nowhere else: its stripes cross twice until it is tried again. */
 		if (p->unreachable)
 			gw_swarm_link_need(s, p);
-		if (!gw_swarm_peer_usable(s, p) || gw_swarm_has_no_part(o, p))
-			continue;
-		/* Hundreds of them may be linked. One that has a part after all will ask. */
-		if (o->holder_count >= NEAR_MAX / 2 && gw_swarm_is_bystander(o, p) && !gw_swarm_holder_get(o, p))
+		if (!gw_swarm_peer_usable(s, p) || !is_worth_a_place(s, o, p))
 			continue;
 		h = gw_swarm_holder_make(s, o, p);
 		if (!h)
 			break;
-		if (p->publishes && h->origin)
-			gw_swarm_stripes_watch(s, o, p);
 		if (!h->asked_ns || (!h->whole && s->now >= gw_max_u64(h->asked_ns, h->word_ns) + ASK_AGAIN_NS))
 			gw_swarm_have_ask(s, o, h);
 	}

@@ -228,7 +228,7 @@ struct object {
 	uint64_t *no_part; /* by host: it has said so, and its place among the holders went to another */
 	size_t no_part_words;
 	uint64_t no_part_ns; /* since when */
-	uint32_t came;	 /* pieces that came into the region */
+	uint32_t came, had; /* pieces that came into the region; that were here when it was opened */
 	uint64_t astray; /* stripes that did not come by their tree: the rest of them is fetched otherwise */
 	uint64_t orphaned; /* stripes that did not come from the publisher by their owners */
 	struct flight *flights, **flights_end; /* oldest first: that is mostly the one that is looked for */
@@ -389,8 +389,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_object_retry(struct gw_swarm *s, struct object *o);
 int gw_swarm_object_fetching(const struct object *o);
-/* No later version of its run is known here. */
-int gw_swarm_is_newest(const struct gw_swarm *s, const struct object *o);
+/* Objects of its run that are known here and lead to a later version. */
+size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o);
 void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t piece);
 void gw_swarm_count_region(struct gw_swarm *s, struct object *o, uint32_t region, uint64_t bytes);
 
@@ -445,7 +445,7 @@ uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const
 /* Where many have no part: asks those who rank first, one after the other, until one has. */
 void gw_swarm_stripes_seek(struct gw_swarm *s, struct object *o);
 /* What only the publisher has is claimed by nobody: asks the owners of stripes that are late, and in the end gives them up. */
-void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct peer *publisher);
+void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o);
 
 /* --- sources.c: from which region --- */
 void gw_swarm_sources_find(struct gw_swarm *s, struct object *o);
@@ -469,7 +469,9 @@ uint64_t gw_swarm_stripe_heard(const struct gw_swarm *s, const struct object *o,
 uint32_t gw_swarm_idle_pieces(const struct object *o);
 /* Pieces that came into the region; where it has all, as with the publisher in it, those that came here. */
 uint32_t gw_swarm_came(const struct object *o);
-/* How long it has taken the region so far to get a piece of each stripe; before the first, how long it may. */
+/* How long a piece of each stripe may take over a border of which nothing is known. */
+uint64_t gw_swarm_guessed_pace_ns(const struct object *o);
+/* How long that has taken the region so far; before the first piece, the guess. */
 uint64_t gw_swarm_pace_ns(const struct object *o);
 /* It says that it is at it, and gets nothing. */
 int gw_swarm_is_idle(const struct object *o, const struct holder *h);

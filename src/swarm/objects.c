@@ -19,15 +19,16 @@ int gw_swarm_object_fetching(const struct object *o)
 	return o->key && o->opened && !o->whole;
 }
 
-int gw_swarm_is_newest(const struct gw_swarm *s, const struct object *o)
+size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o)
 {
+	size_t n = 0;
+
 	for (size_t i = 0; i < s->object_count; i++) {
 		const struct gw_manifest *m = &s->order[i]->m;
 
-		if (gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run))
-			return 0;
+		n += gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run);
 	}
-	return gw_manifest_applies(&o->m);
+	return n;
 }
 
 static void bitmaps_free(struct object *o)
@@ -206,8 +207,10 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 		if (!o)
 			return;
 	}
-	if (!o->key)
+	if (!o->key) {
 		o->here_ns = s->now; /* nobody was asked meanwhile */
+		o->orphaned = 0;
+	}
 	o->key = ev->key;
 	order_put(s, o);
 	o->change++;
@@ -329,7 +332,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	}
 	o->opened = 1;
 	o->opened_ns = o->progress_ns = s->now;
-	o->have = o->told_all_at = count_have(o, ev->have);
+	o->have = o->had = o->told_all_at = count_have(o, ev->have);
+	o->came = 0;
 	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		o->stripes[i].news_ns = s->now;
 	o->reconsider = 1;
@@ -368,7 +372,7 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 	o->opened = o->opening = o->whole = o->has_news = 0;
 	o->count.whole_ns = 0;
 	o->have = 0;
-	o->claimed = 0;
+	o->claimed = o->orphaned = 0;
 	o->retry_ns = s->now + (RETRY_NS << o->failures);
 	if (o->failures < RETRY_DOUBLINGS)
 		o->failures++;

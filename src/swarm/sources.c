@@ -309,7 +309,8 @@ void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 			if (p && gw_swarm_link_need(s, p) && s->trees[i].depth == 1)
 				at_root[i] = p;
 		}
-	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && gw_swarm_is_newest(s, o))
+	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && gw_manifest_applies(&o->m) &&
+	    !gw_swarm_later_count(s, o))
 		grant(s, o, at_root);
 }
 

@@ -7,6 +7,7 @@
 
 enum { YIELDS_MAX = 3, TAKE_OVER = 3, FEW_SILENT = 4, PATIENCE_RANKS_MAX = 7, WATCHING_RANKS = 2, ROUNDS_BEHIND = 4 };
 enum { SEEKERS = 2, BYSTANDERS_SHARE = 8 };
+#define ROUNDS_MAX_NS (120 * SECOND)
 #define SEEK_WIDEN_NS (250 * MS)
 
 /* a before b? Equal scores (not to be expected) go by identity. */
@@ -171,6 +172,12 @@ static int advances(const struct gw_swarm *s, const struct object *o, const stru
 	return gw_swarm_is_heard(s, o, h);
 }
 
+/* As seen so far, which may include a long time in which nothing was to be had. */
+static uint64_t rounds_ns(const struct object *o, uint64_t rounds)
+{
+	return gw_swarm_came(o) ? gw_min_u64(rounds * gw_swarm_pace_ns(o), ROUNDS_MAX_NS) : 0;
+}
+
 /* From when a stripe's silence counts. It rests between its turns, and one that has a long way is some rounds behind the others.
  * An owner could not tell hundreds that it is still at it: those for whom it has no place would take it for silent. */
 static uint64_t quiet_since_ns(const struct gw_swarm *s, const struct object *o, uint32_t i)
@@ -179,7 +186,7 @@ static uint64_t quiet_since_ns(const struct gw_swarm *s, const struct object *o,
 
 	if (o->stripes[i].rank <= WATCHING_RANKS)
 		return last;
-	return last + gw_max_u64(2 * o->round_ns, gw_swarm_came(o) ? ROUNDS_BEHIND * gw_swarm_pace_ns(o) : 0);
+	return last + gw_max_u64(2 * o->round_ns, rounds_ns(o, ROUNDS_BEHIND));
 }
 
 /* So much silence until this host asks the owner, TAKE_OVER times as much until it acts. */
@@ -361,7 +368,7 @@ static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 		take(o, i);
 }
 
-void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct peer *publisher)
+static void watch(struct gw_swarm *s, struct object *o, const struct peer *publisher)
 {
 	uint64_t mask = 0;
 
@@ -369,7 +376,7 @@ void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct p
 		mask |= valid_word(o, w) & ~o->busy[w] & ~o->multi[w];
 	mask &= ~gw_swarm_stripes_first_from(s, o, publisher);
 	/* All has come to a halt, so the publisher has time to spare. */
-	if (o->have && !o->flights && s->now >= o->here_ns + s->cfg.ask_timeout_ns + 2 * gw_swarm_pace_ns(o))
+	if (o->have && !o->flights && s->now >= o->here_ns + s->cfg.ask_timeout_ns + rounds_ns(o, 2))
 		o->orphaned |= mask;
 	for (; mask; mask &= mask - 1) {
 		const uint32_t i = (uint32_t)__builtin_ctzll(mask);
@@ -381,6 +388,16 @@ void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o, const struct p
 			is_asked(s, o, owner_beside(st, publisher));
 		if (s->now >= last + TAKE_OVER * patience_ns(s, st))
 			o->orphaned |= 1ull << i;
+	}
+}
+
+void gw_swarm_stripes_watch(struct gw_swarm *s, struct object *o)
+{
+	for (size_t i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->peer->region == 0 && h->peer->publishes && h->origin)
+			watch(s, o, h->peer);
 	}
 }
 

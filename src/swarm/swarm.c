@@ -192,6 +192,7 @@ static void tick(struct gw_swarm *s)
 		gw_swarm_no_part_ages(s, o);
 		gw_swarm_look_around(s, o);
 		gw_swarm_stripes_seek(s, o);
+		gw_swarm_stripes_watch(s, o);
 		gw_swarm_sources_find(s, o);
 	}
 	gw_swarm_flights_tick(s);

@@ -84,8 +84,8 @@
  * for in the ordinary way; so nothing else changes where a host knows no advances. Where the owner has changed meanwhile, the
  * block has crossed in vain: so at most a twentieth of an object and one block go that way.
  *
- * Heads. A publisher keeps a link to one host of each other region, of 64 at most, so that a head and its manifest are
- * there after one border (board/board.h).
+ * Heads. For 11 minutes after each version a publisher keeps a link to one host of each other region, of 64 at most, so
+ * that the next head and its manifest are there after one border (board/board.h).
  *
  * Turns. region_bytes_per_s caps what enters a region, from a mirror too, without a message. Each host splits it evenly
  * among the objects of which the region lacks pieces, and at that rate deals turns, a piece each, round the stripes

@@ -49,15 +49,19 @@ int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const st
 
 uint32_t gw_swarm_came(const struct object *o)
 {
-	return o->came < o->n ? o->came : o->have;
+	return o->came + o->had < o->n ? o->came : o->have - o->had;
+}
+
+uint64_t gw_swarm_guessed_pace_ns(const struct object *o)
+{
+	return o->m.piece_bytes * SECOND / BORDER_RATE_MIN * gw_min_u64(o->n, GW_SWARM_STRIPES);
 }
 
 uint64_t gw_swarm_pace_ns(const struct object *o)
 {
 	uint32_t came = gw_swarm_came(o);
-	uint64_t one_ns = came ? (o->progress_ns - o->opened_ns) / came : o->m.piece_bytes * SECOND / BORDER_RATE_MIN;
 
-	return one_ns * gw_min_u64(o->n, GW_SWARM_STRIPES);
+	return came ? (o->progress_ns - o->opened_ns) / came * gw_min_u64(o->n, GW_SWARM_STRIPES) : gw_swarm_guessed_pace_ns(o);
 }
 
 /* How long words alone keep others waiting for the next piece of a stripe: some times as long as it took the region so
@@ -105,7 +109,7 @@ static void say_to_crowd(struct gw_swarm *s, struct object *o, uint64_t every)
 	for (size_t i = 0; i < s->regions[0].n; i++) {
 		struct peer *p = s->regions[0].members[i];
 
-		if (p->linked && !gw_swarm_holder_get(o, p))
+		if (p->linked && !gw_swarm_holder_get(o, p) && (o->claimed || !gw_swarm_is_bystander(o, p)))
 			gw_swarm_claims_tell(s, o, p);
 	}
 }
