@@ -8,6 +8,8 @@ enum {
 	LATE_BYTES_MIN = 256 << 10,
 	LATE_ROUNDS_MAX = 3,
 	LATE_TIMES = 4,
+	LEAD_ROUNDS = 2,
+	LEAD_TRIPS = 4,
 	REFUSALS_MAX = 8,
 	YIELDS_MAX = 6,
 };
@@ -276,6 +278,17 @@ static uint8_t late_rounds(const struct object *o, uint32_t piece)
 	return (uint8_t)(all > own ? gw_min_u64(all - own, LATE_ROUNDS_MAX) : 0);
 }
 
+/* By more than the region has on its way anyhow, and blocks have to wait for room. */
+static int leads(const struct gw_swarm *s, const struct object *o, const struct peer *p, uint32_t piece)
+{
+	const uint32_t stripe = piece % GW_SWARM_STRIPES, all = (o->came + o->had) / GW_SWARM_STRIPES;
+
+	if (p->region == 0 || !gw_swarm_tree_has(s, stripe, p->region) || o->astray >> stripe & 1 ||
+	    p->took_ns < p->rtt_ns * 3 / 2 + YIELD_SLACK_NS)
+		return 0;
+	return piece / GW_SWARM_STRIPES >= all + LEAD_ROUNDS + LEAD_TRIPS * p->rtt_ns / (gw_swarm_pace_ns(o) + 1);
+}
+
 static void object_pump(struct gw_swarm *s, struct object *o)
 {
 	struct flight *f;
@@ -301,6 +314,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		}
 		f->ahead = (uint8_t)ahead;
 		h->late_rounds = late_rounds(o, piece);
+		h->leads = (uint8_t)leads(s, o, h->peer, piece);
 		gw_swarm_turn_take(s, o, f);
 		ask_more(s, o, f);
 		if (!f->asked) { /* a short piece's room is not a block's */

@@ -153,6 +153,7 @@ struct holder {
 	uint64_t word_ns, told_ns; /* last sign that it is at it; last sign to it that we are */
 	uint8_t trails;		   /* when it last spoke it was far behind its region */
 	uint8_t late_rounds;	   /* by so many pieces of each stripe what it was last asked for is behind the rest */
+	uint8_t leads;		   /* or it is so far ahead of them that it takes their room */
 	uint8_t denied;		   /* times that it said it had all, and then that it had not */
 	uint32_t may_repeat;	   /* messages in which it may tell what is known, since it was asked */
 	uint32_t got_at;	   /* pieces that were here when it last had a new one */

@@ -81,9 +81,8 @@ static int is_sole_source(const struct gw_swarm *s, const struct peer *p)
 
 /* Many may share a border: there a window begins with a block, and doubles with each round trip. A full border is shared
  * by windows, so that of a peer with two stripes must be twice as wide, or all wait for these at the end. */
-static uint64_t least_across(const struct object *o, const struct peer *p)
+static uint64_t least_across(const struct object *o, const struct holder *h)
 {
-	const struct holder *h = gw_swarm_holder_get(o, p);
 	uint64_t stripes = h && h->source ? (uint64_t)__builtin_popcountll(h->source) : 1;
 
 	return gw_max_u64(gw_min_u64(stripes * GW_PIECE_MIN, WINDOW_MIN), gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX));
@@ -91,26 +90,27 @@ static uint64_t least_across(const struct object *o, const struct peer *p)
 
 /* A window of one block can stay so for good: TCP paces the block at the rate of the last, so it never comes sooner. Stripes
  * that fall behind for that, or for any reason, would cross alone in the end, and fill a fraction of the border. */
-static uint64_t to_catch_up(const struct object *o, const struct peer *p)
+static uint64_t to_catch_up(const struct object *o, const struct holder *h)
 {
-	const struct holder *h = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
-
-	return h ? h->late_rounds * gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX) >> p->yields : 0;
+	return h ? h->late_rounds * gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX) : 0;
 }
 
 uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
-	uint64_t least = p->region == 0 ? WINDOW_MIN : least_across(o, p), w = p->region == 0 ? WINDOW_START : least;
+	const struct holder *far = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
+	uint64_t least = p->region == 0 ? WINDOW_MIN : least_across(o, far), w = p->region == 0 ? WINDOW_START : least;
 
 	if (gw_swarm_peer_hollow(s, p) && p->stalls) /* until a piece has come */
 		return GW_BLOCK_MAX;
+	if (far && far->leads) /* whoever was first to fill the border would keep it */
+		return least;
 	/* On a short way blocks wait for threads more than for the network. Several peers keep those busy; one alone
 	 * must be asked for more. */
 	if (is_sole_source(s, p))
 		least = gw_max_u64(least, gw_min_u64(p->rate / (SECOND / THREADS_NS), WINDOW_START) >> p->yields);
 	if (p->rate) /* and a little: one block in a round trip makes two, though it took a moment longer */
 		w = ((uint64_t)(2.0 * (double)p->rate * (double)p->rtt_ns / 1e9) >> p->yields) + GW_BLOCK_MAX / 8;
-	return gw_min_u64(gw_max_u64(w, least) + to_catch_up(o, p), s->cfg.window_max_bytes);
+	return gw_min_u64(gw_max_u64(w, least) + to_catch_up(o, far), s->cfg.window_max_bytes);
 }
 
 /* Its part in every object is over. */

@@ -75,8 +75,9 @@
  * so that no failure stampedes the trainer.
  *
  * Stragglers. Across a border a window is one block wider for each round of pieces, up to three, by which its stripes are
- * behind the region's others: all should end together. When a bulk connection ends, what its host owes is asked for anew at
- * once and without blame, if a block has come from it since the last time.
+ * behind the region's others; it is the least there is while they are ahead by two rounds and what the region gets in four
+ * round trips: all should end together. When a bulk connection ends, what its host owes is asked for anew at once and
+ * without blame, if a block has come from it since the last time.
  *
  * Advances. The publisher's border would stand idle for a round trip, until requests answer the head, and all others wait
  * for that border. So an owner whose parent is the publisher's region, once it has the newest version, gives credit for the
