@@ -13,7 +13,7 @@ enum {
 	FAR_SHARES = 32,
 	QUEUE_ROUNDS = 2,
 	GUESS_TIMES = 8,
-	WAIT_TIMES = 4,
+	WAIT_TIMES = 3,
 	STRIKES = 8,
 };
 #define HOLLOW_NS (600 * SECOND)
@@ -79,9 +79,10 @@ static int is_silent(const struct gw_swarm *s, const struct peer *p)
 static int may_have_sent(const struct gw_swarm *s, const struct object *o, const struct peer *p)
 {
 	const struct holder *h = gw_swarm_holder_get(o, p);
+	/* An object begins with the windows that the last one ended with, all at once. */
+	uint64_t least_ns = WAIT_TIMES * gw_max_u64(p->took_ns, s->cfg.silence_ns);
 
-	return h && h->whole && is_queued(p) && !p->suspect &&
-	       s->now <= last_sign_ns(s, p) + gw_max_u64(queue_ns(o, p), WAIT_TIMES * p->took_ns);
+	return h && h->whole && is_queued(p) && !p->suspect && s->now <= last_sign_ns(s, p) + gw_max_u64(queue_ns(o, p), least_ns);
 }
 
 /* It gives nothing but words for much longer than blocks should take. */
