@@ -57,6 +57,8 @@ struct gw_mesh_link {
 	uint8_t waited; /* for the last ping as long as for a host that is starved */
 	uint8_t asked_witnesses, answered_witnesses;
 	uint64_t sent_seq; /* news up to here has gone over it */
+	uint64_t next_seq; /* the first that had no room in the last message, */
+	gw_host next_host; /* and whom it is about */
 	uint32_t peer_count;
 	gw_host peers[PEERS_MAX]; /* its neighbours: the witnesses for it */
 };

@@ -347,16 +347,27 @@ void gw_mesh_send_news(struct gw_mesh *m, gw_host to, struct gw_roster_entry *co
 	}
 }
 
+/* A backlog may be all members, and takes a message for every sixty: it is not searched anew for each. */
+static const struct gw_roster_entry *first_unsent(const struct gw_roster *r, const struct gw_mesh_link *l)
+{
+	const struct gw_roster_entry *e = l->next_seq > l->sent_seq ? gw_roster_at(r, l->next_host) : NULL;
+
+	return e && e->change && gw_roster_change(r, e)->seq == l->next_seq ? e : gw_roster_news_after(r, l->sent_seq);
+}
+
 /* Sends a link the oldest news that it has not heard, one message; returns whether more is left. */
 static int flush_link(struct gw_mesh *m, struct gw_mesh_link *l, struct gw_actions *out)
 {
 	const struct gw_roster *r = &m->roster;
-	const struct gw_roster_entry *e = gw_roster_news_after(r, l->sent_seq);
+	const struct gw_roster_entry *e = first_unsent(r, l);
 	struct gw_m_member_news *msg = NULL;
 
 	for (; e; e = gw_roster_news_next(r, e)) {
-		if (msg && msg->members.n + GW_WITNESSES > NEWS_BATCH)
+		if (msg && msg->members.n + GW_WITNESSES > NEWS_BATCH) {
+			l->next_seq = gw_roster_change(r, e)->seq;
+			l->next_host = e->host;
 			return 1;
+		}
 		if (gw_roster_change(r, e)->from != l->host && (e->host != l->host || e->state != GW_MEMBER_ALIVE)) {
 			if (!msg && !(msg = news_message(l->host, out)))
 				return 0;
