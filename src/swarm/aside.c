@@ -86,15 +86,19 @@ void gw_swarm_follows(const struct object *o, struct peer *p)
 	note(o, p, HAD_PART);
 }
 
-/* All who follow its run have it, or fetch it: a recent step, or the first version. */
+/* All who follow its run have it, or fetch it: the first version, or a recent step that leaps over no other. */
 static int is_for_all(const struct gw_swarm *s, const struct object *o)
 {
-	if (o->m.kind == GW_KIND_TRANSITION)
-		return gw_swarm_later_count(s, o) <= RECENT;
-	for (size_t i = 0; i < s->object_count; i++)
-		if (s->order[i] != o && !memcmp(s->order[i]->m.run, o->m.run, sizeof o->m.run))
+	if (o->m.kind != GW_KIND_TRANSITION && (o->m.kind != GW_KIND_ANCHOR || o->m.to != 0))
+		return 0;
+	for (size_t i = 0; i < s->object_count; i++) {
+		const struct gw_manifest *m = &s->order[i]->m;
+
+		if (m->kind == GW_KIND_TRANSITION && m->to > o->m.from && m->to < o->m.to &&
+		    !memcmp(m->run, o->m.run, sizeof m->run))
 			return 0;
-	return 1;
+	}
+	return gw_swarm_later_count(s, o) <= RECENT;
 }
 
 void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object *o)

@@ -51,16 +51,16 @@ static int is_queued(const struct peer *p)
 
 /* How long they may wait there, behind a piece of each stripe: in a large region an owner has one, and sees nothing come
  * meanwhile. Until the region has a piece that is a guess: a generous one for who is known to send. Others are given a block of
- * each, and only once; so is the piece table, which comes before all else. */
+ * each, and only once. The piece table comes before all else, and waits for nothing. */
 static uint64_t queue_ns(const struct object *o, const struct peer *p)
 {
 	uint64_t guess_ns = QUEUE_ROUNDS * gw_swarm_guessed_pace_ns(o);
 
-	if (!is_queued(p) || (!p->has_sent && p->stalls))
+	if (!is_queued(p) || o->leaves_left || (!p->has_sent && p->stalls))
 		return 0;
 	if (gw_swarm_came(o) > o->leaves)
 		return QUEUE_ROUNDS * gw_swarm_pace_ns(o);
-	return p->has_sent && !o->leaves_left ? GUESS_TIMES * guess_ns : guess_ns / gw_div_up(o->m.piece_bytes, GW_BLOCK_MAX);
+	return p->has_sent ? GUESS_TIMES * guess_ns : guess_ns / gw_div_up(o->m.piece_bytes, GW_BLOCK_MAX);
 }
 
 static uint64_t last_sign_ns(const struct gw_swarm *s, const struct peer *p)

@@ -273,7 +273,7 @@ static struct flight *first_part_asked(struct object *o)
 /* Stripes cross in order of pieces. */
 static uint8_t late_rounds(const struct object *o, uint32_t piece)
 {
-	uint32_t all = o->came / GW_SWARM_STRIPES, own = piece / GW_SWARM_STRIPES;
+	uint32_t all = (o->came + o->had) / GW_SWARM_STRIPES, own = piece / GW_SWARM_STRIPES;
 
 	return (uint8_t)(all > own ? gw_min_u64(all - own, LATE_ROUNDS_MAX) : 0);
 }

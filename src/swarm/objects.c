@@ -194,6 +194,15 @@ static int sizes_ok(const struct gw_manifest *m)
 	       m->piece_bytes <= GW_PIECE_MAX;
 }
 
+/* Nobody was asked meanwhile. */
+static void waits_anew(const struct gw_swarm *s, struct object *o)
+{
+	o->here_ns = s->now;
+	o->orphaned = 0;
+	for (size_t i = 0; o->stripes && i < GW_SWARM_STRIPES; i++)
+		o->stripes[i].news_ns = s->now;
+}
+
 void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 {
 	struct object *o = gw_swarm_object_get(s, ev->object.b);
@@ -207,10 +216,8 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 		if (!o)
 			return;
 	}
-	if (!o->key) {
-		o->here_ns = s->now; /* nobody was asked meanwhile */
-		o->orphaned = 0;
-	}
+	if (!o->key)
+		waits_anew(s, o);
 	o->key = ev->key;
 	order_put(s, o);
 	o->change++;
@@ -333,7 +340,6 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	o->opened = 1;
 	o->opened_ns = o->progress_ns = s->now;
 	o->have = o->had = o->told_all_at = count_have(o, ev->have);
-	o->came = 0;
 	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		o->stripes[i].news_ns = s->now;
 	o->reconsider = 1;
@@ -371,7 +377,7 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 	bitmaps_free(o);
 	o->opened = o->opening = o->whole = o->has_news = 0;
 	o->count.whole_ns = 0;
-	o->have = 0;
+	o->have = o->had = o->came = 0;
 	o->claimed = o->orphaned = 0;
 	o->retry_ns = s->now + (RETRY_NS << o->failures);
 	if (o->failures < RETRY_DOUBLINGS)

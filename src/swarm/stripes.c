@@ -172,10 +172,13 @@ static int advances(const struct gw_swarm *s, const struct object *o, const stru
 	return gw_swarm_is_heard(s, o, h);
 }
 
-/* As seen so far, which may include a long time in which nothing was to be had. */
+/* No time until something has come; the piece table says nothing of how long pieces take. */
 static uint64_t rounds_ns(const struct object *o, uint64_t rounds)
 {
-	return gw_swarm_came(o) ? gw_min_u64(rounds * gw_swarm_pace_ns(o), ROUNDS_MAX_NS) : 0;
+	const uint32_t came = gw_swarm_came(o);
+	const uint64_t pace_ns = came > o->leaves ? gw_swarm_pace_ns(o) : gw_swarm_guessed_pace_ns(o);
+
+	return came ? gw_min_u64(rounds * pace_ns, ROUNDS_MAX_NS) : 0;
 }
 
 /* From when a stripe's silence counts. It rests between its turns, and one that has a long way is some rounds behind the others.
@@ -376,7 +379,7 @@ static void watch(struct gw_swarm *s, struct object *o, const struct peer *publi
 		mask |= valid_word(o, w) & ~o->busy[w] & ~o->multi[w];
 	mask &= ~gw_swarm_stripes_first_from(s, o, publisher);
 	/* All has come to a halt, so the publisher has time to spare. */
-	if (o->have && !o->flights && s->now >= o->here_ns + s->cfg.ask_timeout_ns + rounds_ns(o, 2))
+	if (gw_swarm_came(o) && !o->flights && s->now >= o->here_ns + s->cfg.ask_timeout_ns + rounds_ns(o, 2))
 		o->orphaned |= mask;
 	for (; mask; mask &= mask - 1) {
 		const uint32_t i = (uint32_t)__builtin_ctzll(mask);

@@ -7,6 +7,7 @@
 
 enum { WORDS = 4, PROMISE_SILENCES = 10, PROMISE_TIMES = 4, BORDER_RATE_MIN = 1 << 20, IDLE_SHARE = 2, IDLE_MIN = 16 };
 enum { TRAIL_SHARE = 4, TRAIL_MIN = 2 * GW_SWARM_STRIPES };
+#define PACE_MAX_NS (300 * SECOND)
 
 uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 {
@@ -61,7 +62,10 @@ uint64_t gw_swarm_pace_ns(const struct object *o)
 {
 	uint32_t came = gw_swarm_came(o);
 
-	return came ? (o->progress_ns - o->opened_ns) / came * gw_min_u64(o->n, GW_SWARM_STRIPES) : gw_swarm_guessed_pace_ns(o);
+	if (!came)
+		return gw_swarm_guessed_pace_ns(o);
+	/* It may include a long time in which nothing was to be had. */
+	return gw_min_u64((o->progress_ns - o->opened_ns) / came * gw_min_u64(o->n, GW_SWARM_STRIPES), PACE_MAX_NS);
 }
 
 /* How long words alone keep others waiting for the next piece of a stripe: some times as long as it took the region so

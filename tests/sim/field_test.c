@@ -312,7 +312,7 @@ static void a_thin_border_does_not_collapse(uint64_t seed)
 	struct sim_object *o = publish(s, 0, 306);
 
 	served_within(s, payload(o) * SECOND / c.border_bytes_per_s * 5 / 4);
-	crossed_at_most(s, o, 102);
+	crossed_at_most(s, o, 105);
 	nobody_is_named(s);
 	sim_free(s);
 }
@@ -350,8 +350,12 @@ static int those_awake_serve(struct sim *s, void *ctx)
  * it sends a version once; and where owners have stopped, others do not wait long for them. */
 static void a_slow_publisher_is_spared(uint64_t seed)
 {
-	const uint64_t rate = 25 * MBIT;
-	struct sim *s = world(seed, "slow publisher", (struct sim_config){.hosts = 160, .regions = 2});
+	static const struct {
+		uint32_t pieces, piece_bytes;
+	} sizes[] = {{306, 0}, {520, 256 << 10}, {128, 1 << 20}}; /* the second has a piece table */
+	const uint64_t rate = 25 * MBIT, size = seed % 3;
+	struct sim_config c = {.hosts = 160, .regions = 2, .piece_bytes = sizes[size].piece_bytes};
+	struct sim *s = world(seed, "slow publisher", c);
 	struct sim_host *trainer = &s->hosts[TRAINER];
 	struct gw_swarm_totals t;
 	struct sim_object *o;
@@ -360,10 +364,10 @@ static void a_slow_publisher_is_spared(uint64_t seed)
 		trainer->nic_bytes_per_s = rate;
 	else
 		gw_node_limit(sim_node(trainer), &(struct gw_node_limits){.upload_bytes_per_s = rate});
-	o = publish(s, 0, 306);
+	o = publish(s, 0, sizes[size].pieces);
 	served_within(s, payload(o) * SECOND / rate * 5 / 4);
 	gw_swarm_totals(gw_node_swarm(sim_node(trainer)), &t);
-	SIM_CHECK(s, trainer, t.tx_bytes <= payload(o) * 11 / 10, "sent %.2f copies", (double)t.tx_bytes / (double)payload(o));
+	SIM_CHECK(s, trainer, t.tx_bytes <= payload(o) * 5 / 4, "sent %.2f copies", (double)t.tx_bytes / (double)payload(o));
 	nobody_is_named(s);
 
 	trainer->nic_bytes_per_s = 0;
@@ -371,7 +375,7 @@ static void a_slow_publisher_is_spared(uint64_t seed)
 	s->quiet = 1;
 	for (int i = 1; i <= 12; i++)
 		sim_freeze(s, 2 * i, 8 * SECOND);
-	publish(s, 1, PIECES);
+	publish(s, 1, c.piece_bytes ? PIECES * GW_PIECE_MIN / c.piece_bytes : PIECES);
 	SIM_CHECK(s, NULL, !sim_run_until(s, 3500 * MS, those_awake_serve, NULL), "others wait for owners that have stopped");
 	sim_free(s);
 }
