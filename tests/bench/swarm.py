@@ -143,6 +143,13 @@ class Bench:
         shutil.rmtree(self.lab.root / "again")
         print(f"RESULT swarm.killed.{size} {f.border:.3f} of_patch last={f.last:.3f}", flush=True)
 
+    def print_payload(self, size: str) -> None:
+        """Of the newest version, as the daemons count it: without headers and control."""
+        into = {r: 0 for r in self.lab.regions}
+        for h in self.takers:
+            into[h.region] += sum(o["border_rx_bytes"] for o in h.objects(POLICY) if o["to"] == self.version)
+        print(f"RESULT swarm.payload.{size} {max(into.values()) / bytes_of(size):.3f} of_patch", flush=True)
+
     def measure(self, way: str, file: Path, size: int) -> Figures:
         """way "killed" is godwit with a host killed while it fetches; that one is left out of the times."""
         seconds = 60 + 3 * HOSTS * fluid_s(size)
@@ -174,12 +181,12 @@ def print_results(size: str, found: Dict[str, Figures]) -> None:
 
 
 def print_table(all_found: Dict[str, Dict[str, Figures]]) -> None:
-    print(f"\n{'':15} {'first':>9} {'median':>9} {'last':>9} {'last/fluid':>11} {'into region':>12} {'out of source':>14} "
-          f"{'CPU s/GB':>9}")
+    """Each time with its ratio to the fluid bound."""
+    print(f"\n{'':15} {'first':>17} {'median':>17} {'last':>17} {'into region':>12} {'out of source':>14} {'CPU s/GB':>9}")
     for size, found in all_found.items():
         for way, f in found.items():
-            print(f"{size:7} {way:7} {f.first:8.2f}s {f.median:8.2f}s {f.last:8.2f}s {f.last / fluid_s(bytes_of(size)):11.2f} "
-                  f"{f.border:11.3f}x {f.source:13.3f}x {f.cpu_per_GB:9.2f}")
+            times = " ".join(f"{t:8.2f}s {t / fluid_s(bytes_of(size)):6.2f}x" for t in (f.first, f.median, f.last))
+            print(f"{size:7} {way:7} {times} {f.border:11.3f}x {f.source:13.3f}x {f.cpu_per_GB:9.2f}")
 
 
 def run(ways: List[str]) -> None:
@@ -194,6 +201,8 @@ def run(ways: List[str]) -> None:
             for size, file in files.items():
                 all_found[size][way] = bench.measure(way, file, bytes_of(size))
                 print(f"{size} by {way}: {all_found[size][way]}", file=sys.stderr)
+                if way == "godwit":
+                    bench.print_payload(size)
             if way == "godwit" and HOSTS > 2:
                 bench.with_a_host_killed(SIZES[-1])
             bench.clear()
