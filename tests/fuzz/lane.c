@@ -87,7 +87,7 @@ static int is_readable(void)
 	socklen_t n = sizeof mark;
 	int err = ioctl(w.fd[0], FIONREAD, &unread) || getsockopt(w.fd[0], SOL_SOCKET, SO_RCVLOWAT, &mark, &n);
 
-	assert(!err);
+	assert(!err && mark <= GW_DIRECT_WAKE_MAX);
 	return w.closed || unread >= mark;
 }
 

@@ -100,9 +100,13 @@ static int read_record(struct gw_direct *d)
 	return 0;
 }
 
-/* Over a border a block comes in a hundred packets. The kernel is to say when all are there, not when each is. */
-static void wake_at(struct gw_direct *d, int bytes)
+/* Over a border a block comes in a hundred packets. The kernel is to say when many are there, not when each is. But not so many
+ * that it must enlarge a new connection's buffer for them: Linux then clamps the window to the mark, and now and then it stays
+ * there, at one block a round trip. */
+static void wake_at(struct gw_direct *d, size_t left)
 {
+	const int bytes = left < GW_DIRECT_WAKE_MAX ? (int)left : GW_DIRECT_WAKE_MAX;
+
 	if (bytes != d->wake_bytes)
 		(void)setsockopt(d->fd, SOL_SOCKET, SO_RCVLOWAT, &bytes, sizeof bytes);
 	d->wake_bytes = bytes;
@@ -117,7 +121,7 @@ static int read_some(struct gw_job *job, unsigned worker)
 	while (!err && d->came.n < GW_DIRECT_BATCH)
 		err = read_record(d);
 	if (err == GW_EAGAIN)
-		wake_at(d, (int)left_of(&d->coming));
+		wake_at(d, left_of(&d->coming));
 	return err;
 }
 

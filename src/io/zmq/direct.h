@@ -13,6 +13,7 @@
 #include "io/zmq/cipher.h"
 
 enum { GW_DIRECT_BATCH = 4, GW_DIRECT_QUEUE = 32, GW_DIRECT_JOBS = 2 };
+enum { GW_DIRECT_WAKE_MAX = 32 << 10 }; /* the highest SO_RCVLOWAT */
 
 struct gw_direct;
 
