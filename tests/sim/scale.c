@@ -327,6 +327,7 @@ static void partition(void)
 	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops});
 
 	s->quiet = 1;
+	s->window.width_ns = BORDER_NS;
 	sim_partition(s, last_region);
 	sim_run(s, 25 * SECOND);
 	sim_heal(s);
