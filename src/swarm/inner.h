@@ -423,7 +423,7 @@ void gw_swarm_has_part(struct object *o, const struct peer *p);
 int gw_swarm_has_no_part(const struct object *o, const struct peer *p);
 /* While nothing comes, all are asked anew now and then. */
 void gw_swarm_no_part_ages(const struct gw_swarm *s, struct object *o);
-/* That, or it had none in the last one of the run. */
+/* It has no part in this object, or had none in the last one of the run. */
 int gw_swarm_is_bystander(const struct object *o, const struct peer *p);
 /* It had a part in the last one, and this is a step that it will want too. */
 int gw_swarm_is_follower(const struct object *o, const struct peer *p);

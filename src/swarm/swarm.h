@@ -10,19 +10,20 @@
  * ranks first for the same stripe. Everyone else waits for the owner's pieces and swarms. An owner asks the next two
  * first when the region's members changed within settle: they may be at it.
  *
- * Waiting. Nobody guesses how long a piece may take. Who fetches an object, or has blocks to send, says so every quarter of
- * `silence` to whom it has had nothing else to tell (a HAVE without pieces, a CLAIM again). Who is heard from is waited
- * for, so that what is slow and goes on never crosses a border twice; who says nothing for `silence` and four round trips
- * is not. Words alone count for 10 × silence, and four times as long as the region needed so far to get a piece of each
- * stripe. Members that are silent, suspected, out of reach, or have no part in the object are left out of the ranks; so are
- * those who had none in the last one of that run, until they ask for one. Rank k, where it hears of nobody at a stripe,
- * asks the owner after k × silence, and takes over after three times as long. From rank 3 on it waits four rounds of pieces
- * more, two minutes at most, so that hundreds seldom ask; if they do, all of them hear of claims. But who has all falls
- * silent once its blocks are in the network's hands. Across a border, and if it is the publisher, it is waited for until it
- * is suspected, at most for the longest of 3 × silence, two rounds of pieces, and three times what its last block took: to
- * ask others would lengthen the queue in which the blocks wait, until none comes in time. Before the region has a piece,
- * two rounds are guessed: at 1 Mb/s for who has sent a block before, else as rounds of blocks at 8 Mb/s. Nobody who owes
- * blocks is waited for longer than two minutes.
+ * Waiting. Who fetches an object, or has blocks to send, says so every quarter of `silence` to whom it has had nothing else
+ * to tell (a HAVE without pieces, a CLAIM again). Who is heard from is waited for, so that what is slow and goes on never
+ * crosses a border twice; who says nothing for `silence` and four round trips is not. Words alone count for 10 × silence,
+ * and four times as long as the region needed so far to get a piece of each stripe. Members that are silent, suspected, out
+ * of reach, or have no part in the object are left out of the ranks; so are those who had none in the last one of that run,
+ * until they ask for one. Rank k, where it hears of nobody at a stripe, asks the owner after k × silence, and takes over
+ * after three times as long. From rank 3 on it waits four rounds of pieces more, two minutes at most, so that hundreds
+ * seldom ask; if they do, all of them hear of claims.
+ *
+ * Queues. Who has all falls silent once its blocks are in the network's hands. Across a border, and if it is the publisher,
+ * it is waited for until it is suspected, at most for the longest of 3 × silence, two rounds of pieces, and three times
+ * what its last block took: to ask others would lengthen the queue in which the blocks wait, until none comes in time.
+ * Before the region has a piece, two rounds are guessed: at 1 Mb/s for who has sent a block before, else as rounds of
+ * blocks at 8 Mb/s. Nobody who owes blocks is waited for longer than two minutes.
  *
  * Bystanders. A member's record does not say which policies it follows, so who has no part is found out by asking, and
  * remembered for four runs. Where more than an eighth of its neighbours have none, a host that may be among the first for a

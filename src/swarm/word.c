@@ -1,7 +1,7 @@
 /*
  * Who is at it. Whoever fetches an object, or owes blocks of it, says so to those who wait for it, every quarter of
- * `silence`, unless it has had something else to tell them: a message "have" without pieces. So nobody needs to guess
- * how long a piece may take: who is heard from is waited for, who is silent is not.
+ * `silence`, unless it has had something else to tell them: a message "have" without pieces. Who is heard from is
+ * waited for, however long a piece takes; who is silent is not, unless its blocks may be in a queue (blame.c).
  */
 #include "swarm/inner.h"
 
