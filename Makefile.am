@@ -351,7 +351,7 @@ noinst_LTLIBRARIES += libgw_mesh.la
 libgw_mesh_la_SOURCES = \
 	src/mesh/inner.h \
 	src/mesh/known.c \
-	src/mesh/forget.c src/mesh/links.c \
+	src/mesh/borders.c src/mesh/forget.c src/mesh/links.c \
 	src/mesh/mesh.c src/mesh/mesh.h \
 	src/mesh/news.c src/mesh/notices.c \
 	src/mesh/probe.c \
@@ -362,7 +362,7 @@ libgw_mesh_la_SOURCES = \
 EXTRA_DIST += src/mesh/README
 if HAVE_CHECK
 check_PROGRAMS += tests/unit/mesh
-tests_unit_mesh_SOURCES = tests/unit/mesh.c tests/unit/mesh_bench.c tests/unit/mesh_bench.h tests/unit/mesh_churn.c tests/unit/mesh_notices.c \
+tests_unit_mesh_SOURCES = tests/unit/mesh.c tests/unit/mesh_bench.c tests/unit/mesh_bench.h tests/unit/mesh_churn.c tests/unit/mesh_many.c tests/unit/mesh_notices.c \
 	tests/unit/trust_fixture.c tests/unit/trust_fixture.h tests/unit/unit.h
 tests_unit_mesh_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_mesh_LDADD = libgw_mesh.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS) $(CHECK_LIBS)
@@ -1329,7 +1329,8 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	HOSTS=1000 STORY=idle SEED=1 tests/sim/sim_test
 	HOSTS=1000 STORY='half replaced' SEED=1 $(SIM_MALLOC) tests/sim/field_test
 	HOSTS=1000 STORY='all restart' SEED=1 $(SIM_MALLOC) tests/sim/field_test
-	HOSTS=1000 ONLY=churn $(SIM_MALLOC) tests/sim/scale
+	HOSTS=1000 REGIONS=4 ONLY=churn $(SIM_MALLOC) tests/sim/scale
+	HOSTS=1000 REGIONS=4 ONLY=restart $(SIM_MALLOC) tests/sim/scale
 	HOSTS=1000 ONLY=partition $(SIM_MALLOC) tests/sim/scale
 	HOSTS=1000 ONLY=hours $(SIM_MALLOC) tests/sim/scale
 .PHONY: check-long check-long-sim

@@ -10,6 +10,7 @@
 enum {
 	TICK_KEY = 1,
 	FLUSH_KEY = 2,
+	SYNC_KEY = 3,
 	PEERS_MAX = 32, /* neighbours of a neighbour remembered */
 	WITNESSES_ASKED = 3,
 	NEWS_BATCH = 64, /* of proto/messages.def */
@@ -22,9 +23,12 @@ enum {
 };
 
 #define FLUSH_DELAY (GW_MESH_SECOND / 20)
+#define FLUSH_PACE (GW_MESH_SECOND / 4) /* among many, from one to the next; a backlog goes faster */
 #define PROBE_WAIT GW_MESH_SECOND	/* each of the two phases, before local health */
 #define CLOCK_JUMP (2 * GW_MESH_SECOND) /* a step so late means that this host was starved */
+#define HEARD_LATELY (GW_MESH_QUIET + PROBE_WAIT)
 #define TELL_EVERY (GW_MESH_SECOND / 10)
+#define SYNC_PAUSE (GW_MESH_SECOND / 50) /* for the rest of an answer of several messages */
 #define DEAF_FOR (60 * GW_MESH_SECOND)
 #define TEMP_LINK (5 * GW_MESH_SECOND)
 #define WATCH_AFTER_LOSS (30 * GW_MESH_SECOND)
@@ -47,10 +51,13 @@ struct gw_mesh_link {
 	uint8_t up, asked; /* asked: CONNECT is out or in force */
 	uint8_t want;	   /* a standing link that we picked */
 	uint8_t theirs;	   /* the other end picked us */
+	uint8_t spare;	   /* the other end wants no news of third hosts */
+	uint8_t spared;	   /* the same, as this end has last told it */
 	uint8_t muted;	   /* the host counts as dead or left, whatever the link says */
 	uint64_t temp_until_ns;	 /* wanted for an errand until then */
 	uint64_t watch_until_ns; /* its silence matters until then, though the link is gone */
 	uint64_t heard_ns, phase_ns, pinged_ns, told_ns;
+	uint64_t spoke_ns; /* as heard_ns, but never by the word of a witness */
 	uint64_t quiet_ns; /* silence before the next ping, jittered */
 	enum probe_phase phase;
 	uint32_t seq; /* of the last ping, and of the question to witnesses */
@@ -77,6 +84,7 @@ struct gw_mesh_pending {
 	uint8_t identity[GW_IDENTITY_BYTES];
 	uint32_t generation;
 	uint8_t used;
+	uint8_t answer, more; /* it has come of a comparison; another may bring more */
 	enum gw_member_state state;
 	uint64_t incarnation, deadline_ns;
 	gw_host from;
@@ -91,9 +99,15 @@ struct gw_mesh {
 	uint64_t backlog_ns; /* it was starved: what it hears until then may have been said long before */
 	uint64_t ahead_ns; /* how far the wall clock was before the other when it was first read: no jump counts for what is for good */
 	uint64_t sync_ns, revive_ns, expiry_ns, repick_ns; /* next */
+	uint64_t flushed_ns;
+	uint64_t young_ns;	    /* until then it is catching up */
+	uint64_t marks[2], mark_ns; /* news_seq at the last two marks; when the next is set */
+	unsigned near_fails;	    /* dials to members of this region, in a row */
+	uint32_t least_picked[2];   /* near and far: a member of less weight would not be picked */
 	uint32_t sync_round;
-	gw_host sync_again; /* compare with it once more when the pending records are through … */
-	int took_record;    /* … if any has been taken */
+	gw_host sync_again; /* a comparison with it has brought something, and there may be more */
+	unsigned gained;    /* how much */
+	gw_host sync_afar;  /* the same of one beyond a border, while one of this region is tried */
 	unsigned health, health_good;
 	uint8_t started, leaving, picks_dirty, neighbours_dirty, flush_set;
 	uint32_t seq;
@@ -113,6 +127,7 @@ struct gw_mesh {
 
 /* --- mesh.c --- */
 void gw_mesh_tell(struct gw_mesh *m, struct gw_actions *out, enum gw_event_kind kind, const struct gw_roster_entry *e);
+void gw_mesh_timer(struct gw_actions *out, uint64_t at, uint64_t key);
 void gw_mesh_note(struct gw_actions *out, const struct gw_log_event *event, gw_host host);
 
 /* --- links.c --- */
@@ -130,14 +145,25 @@ void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now);
 void gw_mesh_hello(struct gw_mesh *m, gw_host from, const struct gw_m_link_hello *h, uint64_t now,
 		   struct gw_actions *out);
 void gw_mesh_answer(struct gw_mesh *m, gw_host from, int accepted, uint64_t now, struct gw_actions *out);
-void gw_mesh_peers(struct gw_mesh *m, gw_host from, const struct gw_m_neighbours *n);
+void gw_mesh_peers(struct gw_mesh *m, gw_host from, const struct gw_m_neighbours *n, uint64_t now, struct gw_actions *out);
 /* The member came back. */
 void gw_mesh_link_unmute(struct gw_mesh *m, struct gw_roster_entry *e);
 /* The member is gone: lets go of its link. */
 void gw_mesh_link_drop(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_actions *out);
 /* The member is about to be forgotten: its slot goes, whatever the link says. */
 void gw_mesh_link_end(struct gw_mesh *m, struct gw_roster_entry *e);
+/* The member is new, back, or has another record: it may have to be picked. */
+void gw_mesh_consider(struct gw_mesh *m, const struct gw_roster_entry *e);
 uint32_t gw_mesh_score(const struct gw_mesh *m, const uint8_t identity[GW_IDENTITY_BYTES]);
+
+/* --- borders.c --- */
+/* Whether this host can count on hearing the news from its neighbours in the region. */
+int gw_mesh_is_sheltered(const struct gw_mesh *m, uint64_t now);
+/* Whether it can do without what that member has to tell of others. */
+int gw_mesh_can_spare(const struct gw_mesh *m, gw_host host, uint64_t now);
+/* The other end of the link says whether it can. */
+void gw_mesh_spare(struct gw_mesh *m, struct gw_mesh_link *l, int spare, uint64_t now, struct gw_actions *out);
+void gw_mesh_borders_tick(struct gw_mesh *m, uint64_t now);
 
 /* --- probe.c --- */
 /* Anything came from that host. */
@@ -160,6 +186,7 @@ struct gw_statement {
 	enum gw_member_state state;
 	uint64_t incarnation;
 	const uint8_t *by; /* 16 bytes, or NULL */
+	int answer;	   /* not flooded: it comes of a comparison */
 };
 /* What is said of a known member. `from` said it, GW_HOST_SELF for own observations. A comparison's dead are only
  * suspects where we hold them alive. */
@@ -168,9 +195,11 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news *n, uint64_t now,
 		  struct gw_actions *out);
 void gw_mesh_asked(struct gw_mesh *m, gw_host from, const struct gw_m_member_ask *a, struct gw_actions *out);
-/* Tells one host about some members; with their signed records where asked. */
-void gw_mesh_send_news(struct gw_mesh *m, gw_host to, struct gw_roster_entry *const *v, size_t n, int records,
-		       struct gw_actions *out);
+/* Tells one host about some members. */
+enum { WITH_RECORDS = 1, AS_ANSWER = 2 /* to table_lines */ };
+void gw_mesh_send_news(gw_host to, struct gw_roster_entry *const *v, size_t n, unsigned how, struct gw_actions *out);
+/* What waits for that link goes now. */
+void gw_mesh_flush_to(struct gw_mesh *m, gw_host to, struct gw_actions *out);
 void gw_mesh_flush(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 void gw_mesh_flush_soon(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 /* A higher incarnation of this host, stored and told at once. */
@@ -180,11 +209,11 @@ void gw_mesh_ask_for(struct gw_actions *out, gw_host to, const uint8_t (*ids)[GW
 
 /* --- verify.c --- */
 /* A record came along with news: to the worker with it. */
-void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_r_member_news *n, uint64_t now,
-		    struct gw_actions *out);
+void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_m_member_news *in, const struct gw_r_member_news *n,
+		    uint64_t now, struct gw_actions *out);
 void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out);
 void gw_mesh_refused(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out);
-void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
+void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now);
 
 /* --- forget.c --- */
 void gw_mesh_forget(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_actions *out);
@@ -207,6 +236,14 @@ void gw_mesh_forget_out(struct gw_mesh *m, struct gw_actions *out);
 /* --- sync.c --- */
 void gw_mesh_sync_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 void gw_mesh_compare(struct gw_mesh *m, gw_host with, struct gw_actions *out);
+/* Then what comparisons bring is no news: mesh.h, "Catching up". */
+int gw_mesh_is_catching_up(const struct gw_mesh *m, uint64_t now);
+/* A comparison with `from` has changed that entry. */
+void gw_mesh_sync_gained(struct gw_mesh *m, const struct gw_roster_entry *e, gw_host from);
+/* The records that it brought are verified. */
+void gw_mesh_sync_verified(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
+/* Compares again where the last time has brought something. */
+void gw_mesh_sync_go_on(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 void gw_mesh_sync_digest(struct gw_mesh *m, gw_host from, const struct gw_m_table_digest *d, struct gw_actions *out);
 void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_table_buckets *b, struct gw_actions *out);
 void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table_lines *l, uint64_t now,

@@ -191,14 +191,24 @@ static void choose(struct gw_mesh *m, struct picks *p, uint64_t now)
 {
 	size_t factor = m->self->record->dial ? 1 : 2; /* who is not dialled opens all its links itself */
 	size_t near = GW_MESH_NEAR * factor, all = near + GW_MESH_FAR * factor;
-	const struct gw_roster_entry *e;
+	const struct gw_roster_entry *e = NULL;
 
 	p->n = 0;
 	while (p->n < near && (e = best(m, p, 1, 0, now)))
 		p->v[p->n++] = e->host;
+	m->least_picked[0] = p->n == near ? e->score : 0;
 	/* A small region is made up for by more links across. */
-	while (p->n < all && ((e = best(m, p, 0, 1, now)) || (e = best(m, p, 0, 0, now))))
+	while (p->n < all && (e = best(m, p, 0, 1, now)))
 		p->v[p->n++] = e->host;
+	m->least_picked[1] = p->n == all ? e->score : 0;
+	while (p->n < all && (e = best(m, p, 0, 0, now)))
+		p->v[p->n++] = e->host;
+}
+
+/* Picking reads the whole table several times, and among thousands there is always somebody new. */
+void gw_mesh_consider(struct gw_mesh *m, const struct gw_roster_entry *e)
+{
+	m->picks_dirty |= e->host == GW_HOST_SELF || e->link >= 0 || e->score >= m->least_picked[e->region != 0];
 }
 
 static void pick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
@@ -231,7 +241,8 @@ static void pick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 			m->neighbours_dirty = 1;
 			l->sent_seq = m->roster.news_seq;
 			hello(m, l, out);
-			gw_mesh_compare(m, l->host, out);
+			if (!gw_mesh_can_spare(m, l->host, now))
+				gw_mesh_compare(m, l->host, out);
 		}
 	}
 }
@@ -248,18 +259,20 @@ void gw_mesh_link_up(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_ac
 	e->linked = 1;
 	if (e->notes)
 		e->notes->fails = 0;
+	if (e->region == 0 && l && l->asked)
+		m->near_fails = 0;
 	if (!l) /* it dialled us and will say why */
 		return;
 	l->up = 1;
 	m->picks_dirty |= !gw_roster_dialable(e);
 	l->heard_ns = now;
 	l->phase = PROBE_IDLE;
-	l->theirs = 0;
+	l->theirs = l->spare = 0;
 	l->muted = (uint8_t)!gw_roster_is_in(e);
 	l->sent_seq = m->roster.news_seq;
-	m->neighbours_dirty = 1;
+	m->neighbours_dirty |= l->want;
 	hello(m, l, out);
-	if (l->want || l->temp_until_ns > now)
+	if ((l->want && !gw_mesh_can_spare(m, host, now)) || l->temp_until_ns > now)
 		gw_mesh_compare(m, host, out);
 	gw_mesh_probe_link_up(m, host, out);
 }
@@ -275,17 +288,19 @@ void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now)
 		return;
 	if (gw_mesh_link_standing(l)) {
 		l->watch_until_ns = now + WATCH_AFTER_LOSS;
+		m->neighbours_dirty = 1;
 	} else if (!l->up && l->asked && gw_roster_is_in(e) && l->watch_until_ns <= now) {
 		/* A member that cannot be dialled though it should: see whether it lives. */
 		l->watch_until_ns = now + WATCH_AFTER_LOSS;
 		l->heard_ns = now;
 	}
-	if (l->asked && !l->up)
+	if (l->asked && !l->up) {
 		backoff(m, e, now);
+		m->near_fails += e->region == 0 && l->want;
+	}
 	l->up = l->theirs = l->asked = 0;
 	l->temp_until_ns = 0;
 	m->picks_dirty |= l->want;
-	m->neighbours_dirty = 1;
 	if (!gw_roster_is_in(e) && !l->want)
 		free_slot(m, l);
 }
@@ -334,12 +349,12 @@ void gw_mesh_hello(struct gw_mesh *m, gw_host from, const struct gw_m_link_hello
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, from);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, from);
-	struct gw_statement alive = {GW_MEMBER_ALIVE, h->incarnation, NULL};
+	struct gw_statement alive = {.state = GW_MEMBER_ALIVE, .incarnation = h->incarnation};
 	int was = l ? gw_mesh_link_standing(l) : 0, accept;
 
 	gw_mesh_apply(m, e, &alive, from, 0, now, out);
 	if (!gw_roster_is_in(e) || e->state == GW_MEMBER_SUSPECT || e->incarnation > h->incarnation)
-		gw_mesh_send_news(m, from, &e, 1, 0, out); /* what is held against it: it will refute */
+		gw_mesh_send_news(from, &e, 1, 0, out); /* what is held against it: it will refute */
 	if (h->standing)
 		l = gw_mesh_link_get(m, from);
 	accept = l && l->up && (l->want || l->theirs || standing_count(m) < GW_MESH_STANDING_MAX);
@@ -366,16 +381,19 @@ void gw_mesh_answer(struct gw_mesh *m, gw_host from, int accepted, uint64_t now,
 	gw_roster_note(&m->roster, e)->retry_ns = now + 60 * GW_MESH_SECOND;
 	l->want = 0;
 	m->picks_dirty = m->neighbours_dirty = 1;
+	if (!standing_count(m) && gw_roster_notes(e)->deaf_ns <= now)
+		l->temp_until_ns = now + TEMP_LINK; /* a newcomer may know nobody else until their comparison is through */
 	if (!l->theirs && l->temp_until_ns <= now)
 		release(l, out);
 }
 
-void gw_mesh_peers(struct gw_mesh *m, gw_host from, const struct gw_m_neighbours *n)
+void gw_mesh_peers(struct gw_mesh *m, gw_host from, const struct gw_m_neighbours *n, uint64_t now, struct gw_actions *out)
 {
 	struct gw_mesh_link *l = gw_mesh_link_of(m, from);
 
 	if (!l)
 		return;
+	gw_mesh_spare(m, l, n->spare, now, out);
 	l->peer_count = 0;
 	for (size_t i = 0; i < n->hosts.n && l->peer_count < PEERS_MAX; i++) {
 		const struct gw_roster_entry *e = gw_roster_find(&m->roster, n->hosts.v[i].identity);
@@ -400,6 +418,7 @@ static void tell_neighbours(struct gw_mesh *m, struct gw_actions *out)
 			out->err = GW_ENOMEM;
 			return;
 		}
+		msg->spare = gw_mesh_link_of(m, v[i])->spared;
 		msg->hosts.n = n;
 		for (size_t j = 0; j < n; j++)
 			memcpy(msg->hosts.v[j].identity, gw_roster_at(&m->roster, v[j])->record->identity, GW_IDENTITY_BYTES);
@@ -468,6 +487,7 @@ void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 			free_slot(m, l);
 	}
 	revive(m, now, out);
+	gw_mesh_borders_tick(m, now);
 	if (m->neighbours_dirty)
 		tell_neighbours(m, out);
 }

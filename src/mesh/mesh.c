@@ -40,7 +40,7 @@ int gw_mesh_new(const struct gw_mesh_config *config, struct gw_mesh **out)
 		return GW_ENOMEM;
 	m->magic = MAGIC;
 	gw_rng_init(&m->rng, config->seed);
-	m->sync_again = GW_HOST_NONE;
+	m->sync_again = m->sync_afar = GW_HOST_NONE;
 	m->notices = config->notices;
 	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
 		m->links[i].host = GW_HOST_NONE;
@@ -121,7 +121,7 @@ void gw_mesh_note(struct gw_actions *out, const struct gw_log_event *event, gw_h
 	a->host = host;
 }
 
-static void set_timer(struct gw_actions *out, uint64_t at, uint64_t key)
+void gw_mesh_timer(struct gw_actions *out, uint64_t at, uint64_t key)
 {
 	struct gw_action *a = gw_actions_add(out, GW_ACT_TIMER);
 
@@ -136,9 +136,10 @@ static void start(struct gw_mesh *m, const struct gw_event *ev, struct gw_action
 	m->sync_ns = ev->now_ns + gw_rng_below(&m->rng, GW_MESH_SYNC);
 	m->revive_ns = ev->now_ns + REVIVE_EVERY;
 	m->expiry_ns = ev->now_ns;
+	m->young_ns = ev->now_ns + GW_MESH_YOUNG;
 	gw_mesh_reincarnate(m, m->self->incarnation, ev->now_ns, out);
 	gw_mesh_links_tick(m, ev->now_ns, out);
-	set_timer(out, ev->now_ns + gw_rng_below(&m->rng, GW_MESH_TICK), TICK_KEY);
+	gw_mesh_timer(out, ev->now_ns + gw_rng_below(&m->rng, GW_MESH_TICK), TICK_KEY);
 }
 
 /* Members whose record has expired are out; long after that they are forgotten. A wall clock that jumps ahead puts members out
@@ -163,7 +164,7 @@ static void expire(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 		if (!e->expired)
 			continue;
 		if (gw_roster_is_in(e)) {
-			struct gw_statement s = {GW_MEMBER_LEFT, e->incarnation, NULL};
+			struct gw_statement s = {.state = GW_MEMBER_LEFT, .incarnation = e->incarnation};
 
 			gw_mesh_note(out, GW_LOGGED(member_expired), h);
 			gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
@@ -182,9 +183,9 @@ static void tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	gw_mesh_suspicion_tick(m, now, out);
 	expire(m, now, out);
 	gw_mesh_links_tick(m, now, out);
-	gw_mesh_verify_tick(m, now, out);
+	gw_mesh_verify_tick(m, now);
 	gw_mesh_sync_tick(m, now, out);
-	set_timer(out, now + GW_MESH_TICK, TICK_KEY);
+	gw_mesh_timer(out, now + GW_MESH_TICK, TICK_KEY);
 }
 
 static void leave(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
@@ -218,7 +219,7 @@ static void message(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 		gw_mesh_answer(m, ev->host, msg->u.link_answer.accepted, now, out);
 		break;
 	case GW_MSG_neighbours:
-		gw_mesh_peers(m, ev->host, &msg->u.neighbours);
+		gw_mesh_peers(m, ev->host, &msg->u.neighbours, now, out);
 		break;
 	case GW_MSG_member_news:
 		gw_mesh_news(m, ev->host, &msg->u.member_news, now, out);
@@ -276,6 +277,8 @@ int gw_mesh_step(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions
 			tick(m, ev->now_ns, out);
 		else if (ev->key == GW_KEY(GW_KEY_MESH, FLUSH_KEY))
 			gw_mesh_flush(m, ev->now_ns, out);
+		else if (ev->key == GW_KEY(GW_KEY_MESH, SYNC_KEY))
+			gw_mesh_sync_go_on(m, ev->now_ns, out);
 		break;
 	case GW_EV_MSG:
 		if (gw_roster_at(&m->roster, ev->host))

@@ -31,8 +31,20 @@
  *
  * Spreading. What changes is flooded over the standing links with dedupe (news is what changed the table); each
  * link has one number for its backlog. Every GW_MESH_SYNC a neighbour, every third time a random member, is
- * compared with by digests. Signed records come along when they are new; verifying
- * them is an action. A member whose record has expired is out until it brings a newer one, and forgotten a day later.
+ * compared with by digests; a comparison that brings something is followed by another. Signed records come along when they
+ * are new; verifying them is an action. A member whose record has expired is out until it brings a newer one, and forgotten a
+ * day later.
+ *
+ * Borders. A region of 300 has 1,200 links to others, and a flood would bring each record over every one. So among many, a
+ * host that hears two neighbours in its own region is sheltered: it asks those beyond a border to spare it all news but that of
+ * the two of them, and does not compare with them. A lot exempts GW_MESH_ENVOYS in n of these links, where the smaller of the two
+ * regions has n hosts that can be dialled from outside. So news enters and leaves a region about 32 times, whatever its size
+ * (as in multi-level gossip: van Renesse, Minsky, Hayden, Middleware 1998). A host that loses its near neighbours, or fails to
+ * dial others there, takes the request back and is told the news of the last seconds; it honours none itself. Probes, heads and
+ * notices use all links.
+ *
+ * Catching up. A host that has just started lacks what all others have. For GW_MESH_YOUNG, among many, it does not flood what
+ * comparisons bring it, unless a flood of that comes by; and it takes the table from its own region once it has a link there.
  *
  * A full table. Where hosts come and go, it fills up with those that are gone, and each newcomer takes the place of one: of
  * those gone for GW_MESH_LONG_GONE the one with the oldest record, else the one gone longest. A host that is itself gone
@@ -59,6 +71,7 @@ enum {
 	GW_MESH_NEAR = 3,
 	GW_MESH_FAR = 2,
 	GW_MESH_MANY = 128,
+	GW_MESH_ENVOYS = 8,
 	GW_MESH_STANDING_MAX = 24,
 	GW_MESH_LINKS_MAX = 128,
 	GW_MESH_PENDING_MAX = 512,
@@ -74,6 +87,7 @@ enum {
 #define GW_MESH_LONE (9 * GW_MESH_SECOND)
 #define GW_MESH_APPEAL (2 * GW_MESH_SECOND)
 #define GW_MESH_SYNC (10 * GW_MESH_SECOND)
+#define GW_MESH_YOUNG (120 * GW_MESH_SECOND)
 #define GW_MESH_LONG_GONE (3600 * GW_MESH_SECOND)
 
 struct gw_mesh_config {

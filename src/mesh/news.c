@@ -13,19 +13,15 @@
 
 static void set_flush(struct gw_mesh *m, uint64_t at, struct gw_actions *out)
 {
-	struct gw_action *a;
-
-	if (m->flush_set)
-		return;
+	if (!m->flush_set)
+		gw_mesh_timer(out, at, FLUSH_KEY);
 	m->flush_set = 1;
-	a = gw_actions_add(out, GW_ACT_TIMER);
-	a->at_ns = at;
-	a->key = GW_KEY(GW_KEY_MESH, FLUSH_KEY);
 }
 
+/* Among thousands there may be news all the time: then it goes in fewer, fuller messages. */
 void gw_mesh_flush_soon(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 {
-	set_flush(m, now + FLUSH_DELAY, out);
+	set_flush(m, gw_max_u64(now + FLUSH_DELAY, m->roster.in > GW_MESH_MANY ? m->flushed_ns + FLUSH_PACE : 0), out);
 }
 
 void gw_mesh_reincarnate(struct gw_mesh *m, uint64_t above, uint64_t now, struct gw_actions *out)
@@ -100,7 +96,8 @@ static void now_alive(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t inc
 	gw_roster_set(&m->roster, e, GW_MEMBER_ALIVE, incarnation);
 	if (was == GW_MEMBER_ALIVE)
 		return;
-	m->picks_dirty |= was != GW_MEMBER_SUSPECT; /* a suspect is picked like any other */
+	if (was != GW_MEMBER_SUSPECT) /* a suspect is picked like any other */
+		gw_mesh_consider(m, e);
 	gw_mesh_link_unmute(m, e);
 	gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
 	if (was != GW_MEMBER_SUSPECT)
@@ -163,14 +160,14 @@ static int heard_itself(const struct gw_roster_entry *e, uint64_t now)
 {
 	uint64_t heard_ns = gw_roster_notes(e)->heard_ns;
 
-	return e->linked && heard_ns && now - heard_ns < GW_MESH_QUIET + PROBE_WAIT;
+	return e->linked && heard_ns && now - heard_ns < HEARD_LATELY;
 }
 
 static int heard_lately(struct gw_mesh *m, const struct gw_roster_entry *e, uint64_t now)
 {
 	const struct gw_mesh_link *l = gw_mesh_link_of(m, e->host);
 
-	return l && l->up && now - l->heard_ns < GW_MESH_QUIET + PROBE_WAIT;
+	return l && l->up && now - l->heard_ns < HEARD_LATELY;
 }
 
 /* Whether others say of a host that it is silent or gone, and this one heard it itself a moment ago. Who leaves says so
@@ -224,6 +221,7 @@ static int could_refute(const struct gw_roster_entry *e, uint64_t incarnation, u
 void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_statement *said, gw_host from,
 		   int compared, uint64_t now, struct gw_actions *out)
 {
+	const enum gw_member_state was = e->state;
 	struct gw_statement s = *said;
 	int news = 1, early;
 
@@ -271,11 +269,18 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 	}
 	if (!news)
 		return;
+	if (s.answer)
+		gw_mesh_sync_gained(m, e, from);
+	/* Of accusations and of what ends them nobody shall hear late. */
+	if (s.answer && gw_mesh_is_catching_up(m, now) && was == GW_MEMBER_ALIVE && s.state != GW_MEMBER_SUSPECT) {
+		e->unsaid = 1;
+		return;
+	}
 	gw_roster_news(&m->roster, e, from);
 	gw_mesh_flush_soon(m, now, out);
 	/* Who has a link to the suspect looks for itself; its silence, if so, is one more witness. */
 	if (s.state == GW_MEMBER_SUSPECT && heard_lately(m, e, now) && from != GW_HOST_SELF)
-		gw_mesh_send_news(m, e->host, &e, 1, 0, out);
+		gw_mesh_send_news(e->host, &e, 1, 0, out);
 }
 
 /* --- suspicion --- */
@@ -306,7 +311,7 @@ void gw_mesh_suspicion_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *
 		    heard_lately(m, e, now))
 			continue;
 		kept--;
-		dead = (struct gw_statement){GW_MEMBER_DEAD, e->incarnation, NULL};
+		dead = (struct gw_statement){.state = GW_MEMBER_DEAD, .incarnation = e->incarnation};
 		gw_mesh_apply(m, e, &dead, GW_HOST_SELF, 0, now, out);
 	}
 	m->suspect_count = kept;
@@ -332,18 +337,17 @@ static size_t put_member(const struct gw_roster_entry *e, int record, struct gw_
 	return n;
 }
 
-void gw_mesh_send_news(struct gw_mesh *m, gw_host to, struct gw_roster_entry *const *v, size_t n, int records,
-		       struct gw_actions *out)
+void gw_mesh_send_news(gw_host to, struct gw_roster_entry *const *v, size_t n, unsigned how, struct gw_actions *out)
 {
 	struct gw_m_member_news *msg = NULL;
 
-	(void)m;
 	for (size_t i = 0; i < n; i++) {
 		if (!msg || msg->members.n + GW_WITNESSES > NEWS_BATCH)
 			msg = news_message(to, out);
 		if (!msg)
 			return;
-		msg->members.n += put_member(v[i], records, msg->members.v + msg->members.n);
+		msg->answer = (how & AS_ANSWER) != 0;
+		msg->members.n += put_member(v[i], how & WITH_RECORDS, msg->members.v + msg->members.n);
 	}
 }
 
@@ -355,25 +359,36 @@ static const struct gw_roster_entry *first_unsent(const struct gw_roster *r, con
 	return e && e->change && gw_roster_change(r, e)->seq == l->next_seq ? e : gw_roster_news_after(r, l->sent_seq);
 }
 
+static int is_for(const struct gw_roster *r, const struct gw_roster_entry *e, const struct gw_mesh_link *l, int spare)
+{
+	if (gw_roster_change(r, e)->from == l->host)
+		return 0;
+	return e->host == l->host ? e->state != GW_MEMBER_ALIVE : !spare || e->host == GW_HOST_SELF;
+}
+
 /* Sends a link the oldest news that it has not heard, one message; returns whether more is left. */
 static int flush_link(struct gw_mesh *m, struct gw_mesh_link *l, struct gw_actions *out)
 {
+	/* Where its own region may not hear this host, nobody else would take its word across. */
+	const int spare = l->spare && gw_mesh_is_sheltered(m, m->last_ns);
 	const struct gw_roster *r = &m->roster;
 	const struct gw_roster_entry *e = first_unsent(r, l);
 	struct gw_m_member_news *msg = NULL;
 
 	for (; e; e = gw_roster_news_next(r, e)) {
+		const struct gw_roster_change *c = gw_roster_change(r, e);
+
 		if (msg && msg->members.n + GW_WITNESSES > NEWS_BATCH) {
-			l->next_seq = gw_roster_change(r, e)->seq;
+			l->next_seq = c->seq;
 			l->next_host = e->host;
 			return 1;
 		}
-		if (gw_roster_change(r, e)->from != l->host && (e->host != l->host || e->state != GW_MEMBER_ALIVE)) {
+		if (is_for(r, e, l, spare)) {
 			if (!msg && !(msg = news_message(l->host, out)))
 				return 0;
-			msg->members.n += put_member(e, gw_roster_notes(e)->record_seq > l->sent_seq, msg->members.v + msg->members.n);
+			msg->members.n += put_member(e, c->record_seq > l->sent_seq, msg->members.v + msg->members.n);
 		}
-		l->sent_seq = gw_roster_change(r, e)->seq;
+		l->sent_seq = c->seq;
 	}
 	return 0;
 }
@@ -383,11 +398,20 @@ void gw_mesh_flush(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	int more = 0;
 
 	m->flush_set = 0;
+	m->flushed_ns = now;
 	for (size_t i = 0; i < m->link_end; i++)
 		if (gw_mesh_link_standing(&m->links[i]))
 			more |= flush_link(m, &m->links[i], out);
 	if (more)
 		set_flush(m, now + FLUSH_DELAY, out);
+}
+
+void gw_mesh_flush_to(struct gw_mesh *m, gw_host to, struct gw_actions *out)
+{
+	struct gw_mesh_link *l = gw_mesh_link_of(m, to);
+
+	if (l && gw_mesh_link_standing(l))
+		flush_link(m, l, out);
 }
 
 void gw_mesh_ask_for(struct gw_actions *out, gw_host to, const uint8_t (*ids)[GW_IDENTITY_BYTES], size_t n)
@@ -416,7 +440,15 @@ void gw_mesh_asked(struct gw_mesh *m, gw_host from, const struct gw_m_member_ask
 		v[n] = gw_roster_find(&m->roster, a->hosts.v[i].identity);
 		n += v[n] != NULL;
 	}
-	gw_mesh_send_news(m, from, v, n, 1, out);
+	gw_mesh_send_news(from, v, n, WITH_RECORDS, out);
+}
+
+/* A comparison was here before the flood, which must go on. */
+static void say_after_all(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_r_member_news *v, gw_host from,
+			  uint64_t now, struct gw_actions *out)
+{
+	(v->record.n ? gw_roster_record_news : gw_roster_news)(&m->roster, e, from);
+	gw_mesh_flush_soon(m, now, out);
 }
 
 void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news *n, uint64_t now,
@@ -428,21 +460,19 @@ void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news
 	for (size_t i = 0; i < n->members.n; i++) {
 		const struct gw_r_member_news *v = &n->members.v[i];
 		struct gw_roster_entry *e = gw_roster_find(&m->roster, v->identity);
-		struct gw_statement s = {(enum gw_member_state)v->state, v->incarnation, v->by};
+		struct gw_statement s = {(enum gw_member_state)v->state, v->incarnation, v->by, n->answer};
 
 		if (v->state >= GW_MEMBER_STATES)
 			continue;
 		if (v->record.n &&
 		    (!e || v->record.n != e->record->raw.n || memcmp(v->record.p, e->record->raw.p, v->record.n)))
-			gw_mesh_verify(m, from, v, now, out);
+			gw_mesh_verify(m, from, n, v, now, out);
+		if (e && e->unsaid && !n->answer)
+			say_after_all(m, e, v, from, now, out);
 		if (e)
 			gw_mesh_apply(m, e, &s, from, 0, now, out);
 		else if (!v->record.n && asks < NEWS_BATCH)
 			memcpy(ask[asks++], v->identity, GW_IDENTITY_BYTES);
 	}
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])ask, asks);
-	/* A full message with new records: there is more where it comes from, but those that are gone come last. */
-	if (m->pending_count && n->members.n + GW_WITNESSES > NEWS_BATCH &&
-	    (!gw_mesh_is_full(m) || n->members.v[n->members.n - 1].state < GW_MEMBER_DEAD))
-		m->sync_again = from;
 }

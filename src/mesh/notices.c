@@ -133,7 +133,7 @@ void gw_mesh_notices_listed(struct gw_mesh *m, gw_host from, const struct gw_m_n
 void gw_mesh_put_out(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out)
 {
 	struct gw_roster_entry *e = gw_roster_find(&m->roster, ev->identity);
-	struct gw_statement s = {GW_MEMBER_LEFT, 0, NULL};
+	struct gw_statement s = {.state = GW_MEMBER_LEFT};
 
 	if (!e || e->host == GW_HOST_SELF || e->out)
 		return;

@@ -24,6 +24,7 @@ void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 		if (l->host == GW_HOST_NONE)
 			continue;
 		l->heard_ns += gap;
+		l->spoke_ns += gap;
 		l->phase_ns += gap;
 		l->pinged_ns += gap;
 		if (l->watch_until_ns)
@@ -150,12 +151,12 @@ void gw_mesh_heard(struct gw_mesh *m, gw_host from, uint64_t now, struct gw_acti
 		return;
 	if (l->phase == PROBE_DIRECT)
 		gw_mesh_health(m, -1);
-	l->heard_ns = now;
+	l->heard_ns = l->spoke_ns = now;
 	l->phase = PROBE_IDLE;
 	/* It lives and does not know what is said of it. */
 	if (e->state != GW_MEMBER_ALIVE && now - l->told_ns >= GW_MESH_SECOND) {
 		l->told_ns = now;
-		gw_mesh_send_news(m, from, &e, 1, 0, out);
+		gw_mesh_send_news(from, &e, 1, 0, out);
 	}
 }
 
@@ -241,7 +242,7 @@ static void ask_witnesses(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t no
 static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, struct gw_actions *out)
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
-	struct gw_statement s = {GW_MEMBER_SUSPECT, e->incarnation, m->self->record->identity};
+	struct gw_statement s = {.state = GW_MEMBER_SUSPECT, .incarnation = e->incarnation, .by = m->self->record->identity};
 	int first = e->state == GW_MEMBER_ALIVE;
 
 	l->phase = PROBE_ACCUSED;

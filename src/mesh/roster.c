@@ -39,36 +39,45 @@ static uint64_t line_hash(const struct gw_roster_entry *e)
 	return gw_siphash13(0x6d656d6265727321u, 0x676f647769742031u, line, sizeof line);
 }
 
+static unsigned is_gateway(const struct gw_roster_entry *e)
+{
+	return gw_roster_is_in(e) && e->record->dial & GW_DIAL_ANY;
+}
+
 /* Adds or takes out the entry's share of the digests. */
 static void count_in(struct gw_roster *r, const struct gw_roster_entry *e)
 {
 	uint64_t h = e->expired ? 0 : line_hash(e);
 
-	r->buckets[gw_roster_bucket(e->record->identity)] += h;
+	r->buckets[e->bucket] += h;
+	r->lines[e->bucket] += !e->expired;
 	r->digest += h;
 	r->expires_ns = gw_min_u64(r->expires_ns, e->record->expires_ns);
 	r->in += (size_t)gw_roster_is_in(e);
 	r->expired += e->expired;
+	r->regions[e->region].gateways += is_gateway(e);
 }
 
 static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
 {
 	uint64_t h = e->expired ? 0 : line_hash(e);
 
-	r->buckets[gw_roster_bucket(e->record->identity)] -= h;
+	r->buckets[e->bucket] -= h;
+	r->lines[e->bucket] -= !e->expired;
 	r->digest -= h;
 	r->in -= (size_t)gw_roster_is_in(e);
 	r->expired -= e->expired;
+	r->regions[e->region].gateways -= is_gateway(e);
 }
 
 /* The handle of a region, made where it is new. */
 static int region_of(struct gw_roster *r, const struct gw_member_record *record, uint32_t *out)
 {
-	char **regions, *copy;
-	uint32_t *hashes;
+	struct gw_roster_region *regions;
+	char *copy;
 
 	for (uint32_t i = 0; i < r->region_count; i++)
-		if (r->region_hashes[i] == record->region_hash && !strcmp(r->regions[i], record->region)) {
+		if (r->regions[i].hash == record->region_hash && !strcmp(r->regions[i].name, record->region)) {
 			*out = i;
 			return 0;
 		}
@@ -78,16 +87,12 @@ static int region_of(struct gw_roster *r, const struct gw_member_record *record,
 	regions = reallocarray(r->regions, r->region_count + 1, sizeof *regions);
 	if (regions)
 		r->regions = regions;
-	hashes = reallocarray(r->region_hashes, r->region_count + 1, sizeof *hashes);
-	if (hashes)
-		r->region_hashes = hashes;
-	if (!copy || !regions || !hashes) {
+	if (!copy || !regions) {
 		free(copy);
 		return GW_ENOMEM;
 	}
 	*out = r->region_count;
-	r->region_hashes[r->region_count] = record->region_hash;
-	r->regions[r->region_count++] = copy;
+	r->regions[r->region_count++] = (struct gw_roster_region){.name = copy, .hash = record->region_hash};
 	return 0;
 }
 
@@ -125,9 +130,8 @@ void gw_roster_free(struct gw_roster *r)
 	for (uint32_t i = 0; i < r->n; i += GW_ROSTER_CHUNK)
 		free(r->chunks[i / GW_ROSTER_CHUNK]);
 	for (uint32_t i = 0; i < r->region_count; i++)
-		free(r->regions[i]);
+		free(r->regions[i].name);
 	free(r->regions);
-	free(r->region_hashes);
 	free(r->chunks);
 	free(r->changes);
 	free(r->by_identity.slots);
@@ -234,7 +238,7 @@ size_t gw_roster_count(const struct gw_roster *r)
 
 const char *gw_roster_region_name(const struct gw_roster *r, uint32_t region)
 {
-	return region < r->region_count ? r->regions[region] : "";
+	return region < r->region_count ? r->regions[region].name : "";
 }
 
 /* A chunk for the next handle. */
@@ -294,7 +298,8 @@ int gw_roster_add(struct gw_roster *r, struct gw_member_record *record, enum gw_
 	*e = (struct gw_roster_entry){.record = gw_member_record_ref(record),
 				      .host = host,
 				      .region = region & (GW_REGIONS_MAX - 1),
-				      .state = (uint8_t)state,
+				      .bucket = gw_roster_bucket(record->identity) & (GW_ROSTER_BUCKETS - 1),
+				      .state = state & 3,
 				      .incarnation = incarnation,
 				      .link = -1};
 	place(&r->by_identity, identity, e->host);
@@ -322,7 +327,7 @@ struct gw_roster_notes *gw_roster_note(struct gw_roster *r, struct gw_roster_ent
 void gw_roster_set(struct gw_roster *r, struct gw_roster_entry *e, enum gw_member_state state, uint64_t incarnation)
 {
 	count_out(r, e);
-	e->state = (uint8_t)state;
+	e->state = state & 3;
 	e->incarnation = incarnation;
 	count_in(r, e);
 }
@@ -407,12 +412,22 @@ static int change_add(struct gw_roster *r, struct gw_roster_entry *e)
 
 void gw_roster_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from)
 {
+	uint64_t record_seq = e->change ? gw_roster_change(r, e)->record_seq : 0;
+
+	e->unsaid = 0;
 	unlink_news(r, e);
 	if (!e->change && change_add(r, e))
 		return;
-	*gw_roster_change(r, e) = (struct gw_roster_change){++r->news_seq, r->newest, GW_HOST_NONE, from};
+	*gw_roster_change(r, e) = (struct gw_roster_change){++r->news_seq, record_seq, r->newest, GW_HOST_NONE, from};
 	*link_after(r, r->newest) = e->host;
 	r->newest = e->host;
+}
+
+void gw_roster_record_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from)
+{
+	gw_roster_news(r, e, from);
+	if (e->change)
+		gw_roster_change(r, e)->record_seq = r->news_seq;
 }
 
 const struct gw_roster_entry *gw_roster_news_after(const struct gw_roster *r, uint64_t seq)

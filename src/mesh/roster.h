@@ -45,7 +45,6 @@ struct gw_suspicion {
 /* Mesh's own. */
 struct gw_roster_notes {
 	uint64_t gone_ns;	/* when it was last found to be suspect, dead or gone */
-	uint64_t record_seq;	/* news_seq of its last record */
 	uint64_t retry_ns;	/* not to be dialled before */
 	uint64_t heard_ns;	/* the last word of its own */
 	uint64_t told_ns;	/* when it was last told what is said of it */
@@ -59,11 +58,12 @@ struct gw_roster_notes {
 /* A member's place in the news order. */
 struct gw_roster_change {
 	uint64_t seq;
+	uint64_t record_seq;  /* when its record was last news; 0: never */
 	gw_host older, newer; /* GW_HOST_NONE at the ends */
 	gw_host from;	      /* who told us: not told again */
 };
 
-_Static_assert(GW_REGIONS_MAX <= 1 << 10, "a region fits an entry");
+_Static_assert(GW_REGIONS_MAX <= 1 << 10 && GW_ROSTER_BUCKETS <= 1 << 6 && GW_MEMBER_STATES <= 1 << 2, "they fit an entry");
 struct gw_roster_entry {
 	struct gw_member_record *record; /* NULL where forgotten */
 	uint64_t incarnation;
@@ -79,14 +79,22 @@ struct gw_roster_entry {
 	unsigned out : 1;    /* by order: to be forgotten */
 	unsigned listed : 1; /* by the comparison under way */
 	unsigned expired : 1; /* its record has: no part of digests and comparisons */
+	unsigned unsaid : 1; /* its last change was not made news */
+	unsigned bucket : 6; /* gw_roster_bucket: a comparison need not read every record */
+	unsigned state : 2;  /* enum gw_member_state */
 	int8_t link;	     /* index into mesh's links, -1 none */
-	uint8_t state;	     /* enum gw_member_state */
 };
 
 /* Handles by a key of 32 bytes that lies in the record. Places of what is gone stay taken until it grows. */
 struct gw_roster_index {
 	uint32_t *slots; /* handle + 1, and above it some of the key's hash */
 	size_t taken, size;
+};
+
+struct gw_roster_region {
+	char *name;
+	uint32_t hash;	   /* of the name */
+	uint32_t gateways; /* members that are in and can be dialled from other regions */
 };
 
 struct gw_roster {
@@ -97,8 +105,7 @@ struct gw_roster {
 	gw_host first_free, last_free;	 /* of the n - count that are forgotten */
 	size_t count, in;		 /* members; those alive or suspect */
 	size_t expired;
-	char **regions;
-	uint32_t *region_hashes;
+	struct gw_roster_region *regions;
 	uint32_t region_count;
 	uint64_t expires_ns; /* no record of another host expires earlier */
 	uint64_t news_seq;
@@ -107,6 +114,7 @@ struct gw_roster {
 	uint32_t change_count, change_cap;
 	uint32_t change_free; /* as in an entry; the next one in its `newer` */
 	uint64_t digest, buckets[GW_ROSTER_BUCKETS];
+	uint32_t lines[GW_ROSTER_BUCKETS]; /* members that count in each */
 	struct gw_roster_notes lost; /* written where there is no memory, read by nobody */
 };
 
@@ -157,8 +165,10 @@ static inline struct gw_roster_change *gw_roster_change(const struct gw_roster *
 /* The oldest news after that number, and the one after that member's; NULL where there is none. */
 const struct gw_roster_entry *gw_roster_news_after(const struct gw_roster *r, uint64_t seq);
 const struct gw_roster_entry *gw_roster_news_next(const struct gw_roster *r, const struct gw_roster_entry *e);
-/* Makes the member the newest news. Where there is no memory for that, it is left to anti-entropy. */
+/* Makes the member the newest news; or the member and its record. Where there is no memory for that, it is left to
+ * anti-entropy. */
 void gw_roster_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from);
+void gw_roster_record_news(struct gw_roster *r, struct gw_roster_entry *e, gw_host from);
 unsigned gw_roster_bucket(const uint8_t identity[GW_IDENTITY_BYTES]);
 
 #endif

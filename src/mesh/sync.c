@@ -5,6 +5,11 @@
 #include "base/num.h"
 #include "mesh/inner.h"
 
+enum {
+	ANY_STRANGER = 30, /* rounds */
+	UNDER_WAY = 8,	   /* a comparison across a border may find so many that are only on their way here */
+};
+
 static uint32_t count(const struct gw_mesh *m)
 {
 	return (uint32_t)(gw_roster_count(&m->roster) - m->roster.expired);
@@ -20,8 +25,10 @@ static struct gw_roster_entry *line_at(const struct gw_mesh *m, gw_host host)
 
 void gw_mesh_compare(struct gw_mesh *m, gw_host with, struct gw_actions *out)
 {
-	struct gw_m_table_digest *d = &gw_actions_send(out, with, GW_MSG_table_digest)->u.table_digest;
+	struct gw_m_table_digest *d;
 
+	gw_mesh_flush_to(m, with, out); /* or what is merely under way would be found as a difference */
+	d = &gw_actions_send(out, with, GW_MSG_table_digest)->u.table_digest;
 	d->count = count(m);
 	d->digest = m->roster.digest;
 	d->notices = gw_mesh_notices_digest(m);
@@ -36,6 +43,7 @@ void gw_mesh_sync_digest(struct gw_mesh *m, gw_host from, const struct gw_m_tabl
 		gw_mesh_list_notices(m, from, 0, out);
 	if (d->count == count(m) && d->digest == m->roster.digest)
 		return;
+	gw_mesh_flush_to(m, from, out);
 	v = gw_arena_alloc(&out->arena, GW_ROSTER_BUCKETS * 8);
 	if (!v) {
 		out->err = GW_ENOMEM;
@@ -57,16 +65,13 @@ static void put_line(const struct gw_roster_entry *e, struct gw_r_member_line *t
 
 void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_table_buckets *b, struct gw_actions *out)
 {
-	uint32_t counts[GW_ROSTER_BUCKETS] = {0};
+	const uint32_t *counts = m->roster.lines;
 	size_t total = 0, start = gw_rng_below(&m->rng, GW_ROSTER_BUCKETS);
 	struct gw_m_table_lines *l;
 	uint64_t mask = 0;
 
 	if (b->digests.n != GW_ROSTER_BUCKETS * 8)
 		return;
-	for (gw_host h = 0; h < m->roster.n; h++)
-		if (line_at(m, h))
-			counts[gw_roster_bucket(line_at(m, h)->record->identity)]++;
 	/* As many differing buckets as one message holds whole, from a random one on: the rest comes next time. */
 	for (size_t k = 0; k < GW_ROSTER_BUCKETS; k++) {
 		size_t i = (start + k) % GW_ROSTER_BUCKETS;
@@ -88,23 +93,20 @@ void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_tab
 	for (gw_host h = 0; h < m->roster.n; h++) {
 		const struct gw_roster_entry *e = line_at(m, h);
 
-		if (e && mask >> gw_roster_bucket(e->record->identity) & 1)
+		if (e && mask >> e->bucket & 1)
 			put_line(e, &l->lines.v[l->lines.n++]);
 	}
 }
 
-/* Whether our line says more than theirs. */
-static int ours_is_newer(const struct gw_roster_entry *e, const struct gw_r_member_line *l)
+static int our_state_is_newer(const struct gw_roster_entry *e, const struct gw_r_member_line *l)
 {
-	if (e->record->stamp_ns > l->stamp || e->incarnation > l->incarnation)
-		return 1;
-	return e->incarnation == l->incarnation && e->state > l->state;
+	return e->incarnation != l->incarnation ? e->incarnation > l->incarnation : e->state > l->state;
 }
 
 struct found {
 	const struct gw_roster_entry *next_to_go;
-	struct gw_roster_entry *tell[SYNC_NEWS_MAX];
-	size_t tells;
+	struct gw_roster_entry *tell[SYNC_NEWS_MAX], *correct[LINES_BATCH]; /* with their records, and without */
+	size_t tells, corrects;
 	uint8_t ask[NEWS_BATCH][GW_IDENTITY_BYTES];
 	size_t asks;
 };
@@ -114,15 +116,17 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 {
 	const uint8_t *by = gw_roster_at(&m->roster, from)->record->identity;
 	struct gw_roster_entry *e = gw_roster_find(&m->roster, l->identity);
-	struct gw_statement s = {(enum gw_member_state)l->state, l->incarnation, by};
+	struct gw_statement s = {(enum gw_member_state)l->state, l->incarnation, by, 1};
 
 	if (l->state >= GW_MEMBER_STATES)
 		return;
 	if (e) {
 		e->listed = !e->expired;
 		gw_mesh_apply(m, e, &s, from, 1, now, out);
-		if (ours_is_newer(e, l) && f->tells < SYNC_NEWS_MAX)
+		if (e->record->stamp_ns > l->stamp && f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
+		else if (our_state_is_newer(e, l) && f->corrects < LINES_BATCH)
+			f->correct[f->corrects++] = e;
 	}
 	if ((e ? l->stamp > e->record->stamp_ns : gw_mesh_is_worth_a_place(m, f->next_to_go, l, now)) &&
 	    f->asks < NEWS_BATCH)
@@ -135,11 +139,11 @@ static void find_unlisted(struct gw_mesh *m, uint64_t buckets, int in, struct fo
 	for (gw_host h = 0; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = line_at(m, h);
 
-		if (!e || gw_roster_is_in(e) != in)
+		if (!e || (!e->listed && !(buckets >> e->bucket & 1)) || gw_roster_is_in(e) != in)
 			continue;
 		if (e->listed)
 			e->listed = 0;
-		else if (f->tells < SYNC_NEWS_MAX && buckets >> gw_roster_bucket(e->record->identity) & 1)
+		else if (f->tells < SYNC_NEWS_MAX)
 			f->tell[f->tells++] = e;
 	}
 }
@@ -153,7 +157,8 @@ void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table
 		compare_line(m, from, &l->lines.v[i], now, &f, out);
 	find_unlisted(m, l->buckets, 1, &f);
 	find_unlisted(m, l->buckets, 0, &f);
-	gw_mesh_send_news(m, from, f.tell, f.tells, 1, out);
+	gw_mesh_send_news(from, f.tell, f.tells, AS_ANSWER | WITH_RECORDS, out);
+	gw_mesh_send_news(from, f.correct, f.corrects, AS_ANSWER, out);
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])f.ask, f.asks);
 }
 
@@ -183,22 +188,81 @@ static struct gw_roster_entry *stranger(struct gw_mesh *m)
 	return chosen;
 }
 
-void gw_mesh_sync_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
+int gw_mesh_is_catching_up(const struct gw_mesh *m, uint64_t now)
+{
+	return now < m->young_ns && gw_roster_count(&m->roster) > GW_MESH_MANY;
+}
+
+void gw_mesh_sync_gained(struct gw_mesh *m, const struct gw_roster_entry *e, gw_host from)
+{
+	if (!gw_roster_is_in(e) && gw_mesh_is_full(m)) /* there the gone only take each other's places */
+		return;
+	m->sync_again = from;
+	m->gained++;
+}
+
+/* A random one, of the region if `near`; GW_HOST_NONE where there is none. */
+static gw_host neighbour(struct gw_mesh *m, int near, uint64_t now)
 {
 	gw_host v[GW_MESH_LINKS_MAX];
-	struct gw_roster_entry *e;
-	size_t n;
+	size_t n = gw_mesh_neighbours(m, v, GW_MESH_LINKS_MAX), kept = 0;
 
-	if (now < m->sync_ns || m->leaving)
+	for (size_t i = 0; i < n; i++)
+		if (near ? gw_roster_at(&m->roster, v[i])->region == 0 : !gw_mesh_can_spare(m, v[i], now))
+			v[kept++] = v[i];
+	return kept ? v[gw_rng_below(&m->rng, kept)] : GW_HOST_NONE;
+}
+
+/* A table of ten thousand has megabytes: who is catching up takes it in its own region as soon as it has a link there. */
+void gw_mesh_sync_go_on(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
+{
+	const struct gw_roster_entry *e = gw_roster_at(&m->roster, m->sync_again);
+	unsigned gained = m->gained;
+	gw_host near;
+
+	if (m->pending_count || m->leaving)
+		return;
+	m->sync_again = GW_HOST_NONE;
+	m->gained = 0;
+	if (!e || (e->region != 0 && gained <= UNDER_WAY && gw_mesh_is_sheltered(m, now)))
+		return;
+	near = e->region != 0 && gw_mesh_is_catching_up(m, now) ? neighbour(m, 1, now) : GW_HOST_NONE;
+	if (near != GW_HOST_NONE)
+		m->sync_afar = e->host;
+	gw_mesh_compare(m, near != GW_HOST_NONE ? near : e->host, out);
+}
+
+/* Within the region it does not wait for the tick: a newcomer refuses those that it does not know yet, and they accuse it. */
+void gw_mesh_sync_verified(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
+{
+	const struct gw_roster_entry *e = gw_roster_at(&m->roster, m->sync_again);
+
+	if (e && e->region == 0)
+		gw_mesh_timer(out, now + SYNC_PAUSE, SYNC_KEY);
+}
+
+void gw_mesh_sync_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
+{
+	struct gw_roster_entry *e;
+	gw_host with;
+
+	if (m->sync_again == GW_HOST_NONE && !m->pending_count) { /* the near one may have known no more than this host */
+		if (gw_roster_at(&m->roster, m->sync_afar))
+			gw_mesh_compare(m, m->sync_afar, out);
+		m->sync_afar = GW_HOST_NONE;
+	}
+	gw_mesh_sync_go_on(m, now, out);
+	if (now < m->sync_ns)
 		return;
 	m->sync_ns = now + GW_MESH_SYNC * 3 / 4 + gw_rng_below(&m->rng, GW_MESH_SYNC / 2);
 	/* Strangers too: flooding and neighbours alone could leave two halves that do not know of each other. The
-	 * comparison starts when the link is up. */
-	if (++m->sync_round % 3 == 0 && (e = stranger(m))) {
+	 * comparison starts when the link is up. Now and then it is any of them, in case the lot has left a gap. */
+	if (++m->sync_round % 3 == 0 && (e = stranger(m)) &&
+	    (m->sync_round % ANY_STRANGER == 0 || !gw_mesh_can_spare(m, e->host, now))) {
 		gw_mesh_link_borrow(m, e->host, now, out);
 		return;
 	}
-	n = gw_mesh_neighbours(m, v, GW_MESH_LINKS_MAX);
-	if (n)
-		gw_mesh_compare(m, v[gw_rng_below(&m->rng, n)], out);
+	with = neighbour(m, 0, now);
+	if (with != GW_HOST_NONE)
+		gw_mesh_compare(m, with, out);
 }

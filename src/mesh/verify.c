@@ -8,27 +8,31 @@
 static struct gw_mesh_pending *pending_of(struct gw_mesh *m, const uint8_t identity[GW_IDENTITY_BYTES])
 {
 	struct gw_mesh_pending *free = NULL;
+	unsigned left = m->pending_count;
 
-	for (size_t i = 0; i < GW_MESH_PENDING_MAX; i++) {
+	for (size_t i = 0; i < GW_MESH_PENDING_MAX && (left || !free); i++) {
 		struct gw_mesh_pending *p = &m->pending[i];
 
 		if (p->used && !memcmp(p->identity, identity, GW_IDENTITY_BYTES))
 			return p;
 		if (!p->used && !free)
 			free = p;
+		left -= p->used;
 	}
 	return free;
 }
 
 /* Sends a record to be verified; a second one of the same host waits for anti-entropy. */
-void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_r_member_news *n, uint64_t now,
-		    struct gw_actions *out)
+void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_m_member_news *in, const struct gw_r_member_news *n,
+		    uint64_t now, struct gw_actions *out)
 {
 	struct gw_mesh_pending *p = pending_of(m, n->identity);
 	const struct gw_roster_entry *sender = gw_roster_at(&m->roster, from);
 	struct gw_action *a;
 	uint8_t *copy;
 
+	if (p && p->used)
+		p->answer &= in->answer; /* a flood shall not end here */
 	if (!p || p->used || (sender && gw_roster_notes(sender)->deaf_ns > now))
 		return;
 	copy = gw_arena_copy(&out->arena, n->record.p, n->record.n);
@@ -38,6 +42,8 @@ void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_r_member_ne
 	}
 	memcpy(p->identity, n->identity, GW_IDENTITY_BYTES);
 	p->used = 1;
+	p->answer = in->answer;
+	p->more = in->answer || in->members.n + GW_WITNESSES > NEWS_BATCH; /* older daemons do not say what is an answer */
 	p->generation++;
 	p->state = n->state < GW_MEMBER_STATES ? (enum gw_member_state)n->state : GW_MEMBER_ALIVE;
 	p->incarnation = n->incarnation;
@@ -67,17 +73,11 @@ static void pending_free(struct gw_mesh *m, struct gw_mesh_pending *p)
 	m->pending_count--;
 }
 
-void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
+void gw_mesh_verify_tick(struct gw_mesh *m, uint64_t now)
 {
 	for (size_t i = 0; m->pending_count && i < GW_MESH_PENDING_MAX; i++)
 		if (m->pending[i].used && now >= m->pending[i].deadline_ns)
 			pending_free(m, &m->pending[i]); /* the answer got lost: ask anew when it comes up again */
-	if (m->sync_again != GW_HOST_NONE && !m->pending_count) {
-		if (m->took_record)
-			gw_mesh_compare(m, m->sync_again, out);
-		m->sync_again = GW_HOST_NONE;
-	}
-	m->took_record &= m->pending_count != 0;
 }
 
 /* 0 where the table is full and this host not worth a place in it. */
@@ -93,6 +93,17 @@ static int make_room(struct gw_mesh *m, const struct gw_member_record *record, e
 	if (goes)
 		gw_mesh_forget(m, goes, out);
 	return 1;
+}
+
+/* `p`: NULL where the record has come by no link. */
+static void pass_on(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_mesh_pending *p, uint64_t now)
+{
+	if (p && p->more)
+		gw_mesh_sync_gained(m, e, p->from);
+	if (p && p->answer && gw_mesh_is_catching_up(m, now))
+		e->unsaid = 1;
+	else
+		gw_roster_record_news(&m->roster, e, p ? p->from : GW_HOST_NONE);
 }
 
 static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const struct gw_mesh_pending *p, gw_host from,
@@ -119,19 +130,17 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 			     from);
 		return;
 	}
-	m->took_record = 1;
 	e->score = gw_mesh_score(m, record->identity);
-	gw_roster_news(&m->roster, e, from);
-	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
+	pass_on(m, e, p, now);
 	if (!gw_roster_is_in(e))
 		return;
-	m->picks_dirty = 1;
+	gw_mesh_consider(m, e);
 	gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
 	gw_mesh_note(out, GW_LOGGED(member_new), e->host);
 }
 
-static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_member_record *record, gw_host from,
-			 struct gw_actions *out)
+static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_member_record *record,
+			 const struct gw_mesh_pending *p, uint64_t now, struct gw_actions *out)
 {
 	int err;
 
@@ -142,11 +151,10 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 		gw_mesh_note(out, GW_LOGGED(member_not_updated), e->host);
 		return;
 	}
-	gw_roster_news(&m->roster, e, from);
-	gw_roster_note(&m->roster, e)->record_seq = m->roster.news_seq;
-	gw_roster_note(&m->roster, e)->retry_ns = 0;
-	m->took_record = 1;
-	m->picks_dirty = 1;
+	pass_on(m, e, p, now);
+	if (e->notes)
+		e->notes->retry_ns = 0;
+	gw_mesh_consider(m, e);
 	if (e->host != GW_HOST_SELF && gw_roster_is_in(e))
 		gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
 }
@@ -157,7 +165,7 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 	struct gw_member_record *r = ev->record;
 	struct gw_roster_entry *e = gw_roster_find(&m->roster, r->identity);
 	gw_host from = p ? p->from : GW_HOST_NONE;
-	struct gw_statement s = {GW_MEMBER_ALIVE, 0, NULL};
+	struct gw_statement s = {.state = GW_MEMBER_ALIVE};
 
 	if (p && memcmp(p->identity, r->identity, GW_IDENTITY_BYTES)) {
 		gw_mesh_note(out, GW_LOGGED(member_impersonates), from);
@@ -172,15 +180,18 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 	if (!e) {
 		newcomer(m, r, p, from, ev->now_ns, out);
 	} else {
-		newer_record(m, e, r, from, out);
+		newer_record(m, e, r, p, ev->now_ns, out);
 		if (p) {
 			s.state = p->state;
 			s.incarnation = p->incarnation;
+			s.answer = p->answer;
 			gw_mesh_apply(m, e, &s, from, 1, ev->now_ns, out);
 		}
 	}
 	if (p)
 		pending_free(m, p);
+	if (p && !m->pending_count)
+		gw_mesh_sync_verified(m, ev->now_ns, out);
 	gw_mesh_flush_soon(m, ev->now_ns, out);
 }
 

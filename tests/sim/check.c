@@ -101,3 +101,22 @@ int sim_tables_agree(struct sim *s, void *ctx)
 	}
 	return 1;
 }
+
+int sim_digests_agree(struct sim *s, void *ctx)
+{
+	const struct gw_roster *first = NULL;
+	size_t running = 0;
+
+	(void)ctx;
+	for (const struct sim_host *h = s->hosts; h < s->hosts + s->config.hosts; h++) {
+		const struct gw_roster *r = h->running ? gw_mesh_roster(s->config.ops->mesh(h->machine)) : NULL;
+
+		if (!r)
+			continue;
+		first = first ? first : r;
+		if (r->digest != first->digest)
+			return 0;
+		running++;
+	}
+	return first && first->in == running;
+}

@@ -9,7 +9,8 @@ static struct sim *world(uint64_t seed, const char *story, struct sim_config c)
 	struct sim *s;
 
 	c.seed = seed;
-	c.ops = &sim_mesh_ops;
+	if (!c.ops)
+		c.ops = &sim_mesh_ops;
 	s = sim_new(&c);
 	s->story = story;
 	sim_boot(s);
@@ -186,15 +187,6 @@ static void a_silent_host_goes_and_comes_back(uint64_t seed)
 	sim_free(s);
 }
 
-static int digests_agree(struct sim *s, void *ctx)
-{
-	(void)ctx;
-	for (int i = 1; i < s->config.hosts; i++)
-		if (gw_mesh_roster(s->hosts[i].machine)->digest != gw_mesh_roster(s->hosts[0].machine)->digest)
-			return 0;
-	return 1;
-}
-
 static void a_machine_fails(uint64_t seed)
 {
 	struct sim *s = world(seed, "a machine fails", (struct sim_config){.hosts = 24, .regions = 3});
@@ -213,7 +205,7 @@ static void a_machine_fails(uint64_t seed)
 	sim_run(s, 3 * SECOND);
 	sim_restart(s, (host + 5) % 24);
 	agree_within(s, 10 * SECOND, "after a quick restart");
-	if (sim_run_until(s, 60 * SECOND, digests_agree, NULL))
+	if (sim_run_until(s, 60 * SECOND, sim_digests_agree, NULL))
 		sim_fail(s, NULL, "digests of the tables differ a minute after a restart");
 	sim_free(s);
 }
@@ -274,6 +266,161 @@ static void a_partition_heals(uint64_t seed)
 	sim_run(s, 30 * SECOND);
 	SIM_CHECK(s, NULL, sim_tables_agree(s, NULL), "the mesh fell apart again");
 	links_stand(s);
+	sim_free(s);
+}
+
+/* --- regions that are large enough to spare their borders --- */
+
+enum { LARGE = 600, RECORD = 800 /* bytes, with its line */ };
+
+static struct sim *large(uint64_t seed, const char *story, struct sim_config c)
+{
+	struct sim *s;
+
+	c.hosts = LARGE + c.late;
+	c.settled = 1;
+	s = world(seed, story, c);
+	sim_run(s, 5 * SECOND);
+	return s;
+}
+
+static void alike_within(struct sim *s, uint64_t ns, const char *when)
+{
+	SIM_CHECK(s, NULL, !sim_run_until(s, ns, sim_digests_agree, NULL), "member tables are not alike %s", when);
+}
+
+/* Bytes that have entered all regions together. */
+static uint64_t crossed(const struct sim *s)
+{
+	uint64_t sum = 0;
+
+	for (int r = 0; r < s->config.regions; r++)
+		sum += s->control_rx[r];
+	return sum;
+}
+
+/* Each region has 800 links to the others. */
+static void a_record_crosses_seldom(uint64_t seed)
+{
+	enum { MOVERS = 40, REGIONS = 3 };
+	struct sim *s = large(seed, "records cross seldom", (struct sim_config){.regions = REGIONS});
+	uint64_t before = crossed(s), times;
+
+	for (int i = 0; i < MOVERS; i++) {
+		struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = GW_HOST_NONE};
+		struct gw_member_record *old = s->hosts[i].record;
+
+		s->hosts[i].record = ev.record = sim_record_new(s, i, EPOCH_NS + 1);
+		sim_feed(s, i, &ev);
+		gw_member_record_unref(old);
+	}
+	alike_within(s, 2 * SECOND, "two seconds after hosts moved");
+	times = (crossed(s) - before) / RECORD / MOVERS / REGIONS;
+	SIM_CHECK(s, NULL, times <= 50, "a record has entered a region %llu times", (unsigned long long)times);
+	sim_free(s);
+}
+
+/* Through a member of another region. */
+static void a_newcomer_takes_the_table_nearby(uint64_t seed)
+{
+	enum { HOSTS = 2100, TABLE = HOSTS * RECORD };
+	struct sim *s = world(seed, "newcomer among thousands",
+			      (struct sim_config){.hosts = HOSTS + 1, .late = 1, .regions = 7, .settled = 1});
+	struct sim_host *h = &s->hosts[HOSTS];
+
+	sim_run(s, 2 * SECOND);
+	sim_join(s, HOSTS, 1);
+	alike_within(s, 4 * SECOND, "after one joined");
+	SIM_CHECK(s, h, h->sent_bytes < TABLE / 4, "has sent %llu bytes", (unsigned long long)h->sent_bytes);
+	SIM_CHECK(s, h, s->hosts[1].sent_bytes < TABLE / 2, "has taken %llu bytes from afar", (unsigned long long)s->hosts[1].sent_bytes);
+	sim_run(s, 5 * SECOND);
+	SIM_CHECK(s, h, view(s, 0, HOSTS)->incarnation == 1, "had to refute an accusation");
+	sim_free(s);
+}
+
+/* Neither says nor reads what later releases have added. */
+static int step_as_older(void *machine, const struct gw_event *ev, struct gw_actions *out)
+{
+	struct gw_event told = *ev;
+	struct gw_msg m;
+
+	if (ev->kind == GW_EV_MSG) {
+		m = *ev->msg;
+		told.msg = &m;
+		if (m.type == GW_MSG_member_news)
+			m.u.member_news.answer = 0;
+		if (m.type == GW_MSG_neighbours)
+			m.u.neighbours.spare = 0;
+	}
+	return gw_mesh_step(machine, &told, out);
+}
+
+/* An autoscaler adds half as many again; in odd seeds among daemons that know nothing of sparing and answers. */
+static void hundreds_join_at_once(uint64_t seed)
+{
+	struct sim_ops ops = sim_mesh_ops;
+	struct sim *s;
+
+	if (seed % 2)
+		ops.step = step_as_older;
+	s = large(seed, "hundreds join", (struct sim_config){.regions = 4, .late = LARGE / 2, .ops = &ops});
+	for (int i = 0; i < LARGE / 2; i++) {
+		sim_join(s, LARGE + i, i % 3);
+		sim_run(s, 5 * MS);
+	}
+	alike_within(s, 15 * SECOND, "after hundreds joined");
+	sim_run(s, 15 * SECOND); /* a verdict of death ends the story */
+	sim_free(s);
+}
+
+/* Beside large regions: one of a single host, or one in which nobody can dial another. */
+static void odd_regions_hear_and_are_heard(uint64_t seed)
+{
+	for (int nat = 0; nat <= 1; nat++) {
+		struct sim *s = large(seed, "odd regions",
+				      (struct sim_config){.regions = 3, .alone = !nat, .behind_nat = nat, .undialable = nat * 60});
+
+		sim_leave(s, 1);
+		alike_within(s, 2 * SECOND, "after a host of a large region left");
+		sim_leave(s, nat ? LARGE - 1 : 0);
+		alike_within(s, 2 * SECOND, "after a host of the odd region left");
+		sim_free(s);
+	}
+}
+
+/* Who hears nobody of its region any more is told by the others in time. */
+static void all_near_neighbours_fail(uint64_t seed)
+{
+	struct sim *s = large(seed, "near neighbours fail", (struct sim_config){.regions = 3});
+
+	for (int host = 0; host < 6; host++) {
+		struct sim_host *h = &s->hosts[host];
+		gw_host v[GW_MESH_LINKS_MAX];
+
+		for (size_t n = h->running ? gw_mesh_neighbours(h->machine, v, GW_MESH_LINKS_MAX) : 0; n--;) {
+			struct sim_host *other = &s->hosts[sim_index(h, s, v[n])];
+
+			if (other->running && other->region == h->region)
+				sim_crash(s, other->index, 1);
+		}
+	}
+	alike_within(s, 20 * SECOND, "20 s after hosts failed");
+	sim_free(s);
+}
+
+/* Those that come late have missed the floods of all others. */
+static void hundreds_restart(uint64_t seed)
+{
+	struct sim *s = large(seed, "hundreds restart", (struct sim_config){.regions = 3});
+
+	for (int i = 0; i < LARGE; i++)
+		sim_crash(s, i, 1);
+	sim_run(s, 20 * SECOND);
+	for (int i = 0; i < LARGE; i++) {
+		sim_restart(s, i);
+		sim_run(s, 5 * MS);
+	}
+	alike_within(s, 40 * SECOND, "after all restarted");
 	sim_free(s);
 }
 
@@ -493,6 +640,12 @@ int main(void)
 		{"starved among many", overload_among_many_is_no_news},
 		{"failures among many", failures_among_many_are_seen},
 		{"partition and heal", a_partition_heals},
+		{"records cross seldom", a_record_crosses_seldom},
+		{"newcomer among thousands", a_newcomer_takes_the_table_nearby},
+		{"hundreds join", hundreds_join_at_once},
+		{"odd regions", odd_regions_hear_and_are_heard},
+		{"near neighbours fail", all_near_neighbours_fail},
+		{"hundreds restart", hundreds_restart},
 		{"one of two comes back", one_of_two_comes_back},
 		{"the only address comes back", the_only_address_comes_back},
 		{"some of many come back", some_of_many_come_back},

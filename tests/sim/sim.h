@@ -31,7 +31,7 @@
 #define EPOCH_NS (UINT64_C(1700000000) * SECOND) /* wall time at the start */
 #define SIM_SWEEP_NS (5 * SECOND)
 
-enum { SIM_HOSTS_MAX = 12000, SIM_REGIONS_MAX = 32, SIM_SLOTS = 4, SIM_LINKS = 64 };
+enum { SIM_HOSTS_MAX = GW_MEMBERS_MAX, SIM_REGIONS_MAX = 32, SIM_SLOTS = 4, SIM_LINKS = 64 };
 enum { SIM_FRAMING = 42 }; /* CURVE and ZMTP, a message */
 
 struct sim;
@@ -322,7 +322,9 @@ void sim_store_whole(struct sim_host *h, struct sim_object *o);
 void sim_check_action(struct sim *s, struct sim_host *h, const struct gw_action *a);
 void sim_check_host(struct sim *s, struct sim_host *h);
 void sim_check_world(struct sim *s);
-/* All running hosts hold all running hosts for alive, and nobody else; returns 0 if so. */
+/* All running hosts hold all running hosts for alive, and nobody else; returns 1 if so. */
 int sim_tables_agree(struct sim *s, void *ctx);
+/* The same by digests, which is quick for thousands; and they agree in incarnations and records too. */
+int sim_digests_agree(struct sim *s, void *ctx);
 
 #endif

@@ -134,9 +134,12 @@ static void know(struct sim_host *h, struct gw_member_record *const *v, struct g
 static void keep_members(struct sim *s, struct sim_host *h)
 {
 	const struct gw_mesh *m = s->config.ops->mesh(h->machine);
-	struct gw_member_record **v = calloc((size_t)s->config.hosts, sizeof *v);
+	struct gw_member_record **v;
 	struct gw_mesh_kinds k;
 
+	if (s->config.settled) /* it will start knowing all */
+		return;
+	v = calloc((size_t)s->config.hosts, sizeof *v);
 	if (!v)
 		abort();
 	k = gw_mesh_known(m, v, (size_t)s->config.hosts);
