@@ -57,7 +57,7 @@ static struct sim *world(struct sim_config c)
 	struct sim *s;
 
 	c.seed = (uint64_t)number("SEED", 1);
-	c.hosts = number("HOSTS", 10000);
+	c.hosts = number("HOSTS", 10000) + c.late;
 	c.regions = number("REGIONS", 30);
 	c.renew_ns = 30 * SECOND;
 	c.settled = 1;
@@ -273,27 +273,27 @@ static void membership(void)
 	sim_free(s);
 }
 
-/* By digests: line by line it would be a hundred million. */
-static int tables_agree(struct sim *s, void *ctx)
+/* From here on bytes count for print_agreement. */
+static uint64_t count_anew(struct sim *s)
 {
-	const struct gw_roster *first = gw_mesh_roster(s->config.ops->mesh(s->hosts[0].machine));
-	size_t running = 0;
-
-	(void)ctx;
-	for (const struct sim_host *h = s->hosts; h < s->hosts + s->config.hosts; h++) {
-		if (h->running && gw_mesh_roster(s->config.ops->mesh(h->machine))->digest != first->digest)
-			return 0;
-		running += (size_t)h->running;
-	}
-	return first->in == running;
+	memset(s->control_rx, 0, sizeof s->control_rx);
+	for (int i = 0; i < s->config.hosts; i++)
+		s->hosts[i].sent_bytes = 0;
+	return s->now_ns;
 }
 
-static void print_agreement(struct sim *s, const char *name)
+/* How long it takes from now until all tables are alike, and what it has cost since counted_ns. */
+static void print_agreement(struct sim *s, const char *name, uint64_t counted_ns)
 {
-	uint64_t began = s->now_ns;
+	uint64_t began = s->now_ns, border = 0;
+	int n = s->config.hosts - s->config.late;
 
-	SIM_CHECK(s, NULL, !sim_run_until(s, 600 * SECOND, tables_agree, NULL), "%s: tables do not agree", name);
-	printf("RESULT sim.%s %.1f s hosts=%d\n", name, (double)(s->now_ns - began) / 1e9, s->config.hosts);
+	SIM_CHECK(s, NULL, !sim_run_until(s, 600 * SECOND, sim_digests_agree, NULL), "%s: tables do not agree", name);
+	for (int r = 0; r < s->config.regions; r++)
+		border = gw_max_u64(border, s->control_rx[r]);
+	printf("RESULT sim.%s %.1f s hosts=%d counted_s=%.0f sent_MB_per_host=%.2f border_MB=%.1f\n", name,
+	       (double)(s->now_ns - began) / 1e9, n, (double)(s->now_ns - counted_ns) / 1e9,
+	       (double)sent_bytes(s) / n / 1e6, (double)border / 1e6);
 	fflush(stdout);
 	print_work(s, name);
 }
@@ -303,21 +303,46 @@ static int last_region(const struct sim *s, int host)
 	return s->hosts[host].region == s->config.regions - 1;
 }
 
-/* Membership alone. Hosts are replaced at a rate of half of all in ten minutes, by ones that know a single member. */
+/* Membership alone. Half of the hosts are replaced in ten minutes, by ones that know a single member; with REPLACED=n so many, at
+ * that rate. Every third fails in silence, the others say good-bye. A verdict of death on one that lives ends the run. */
 static void churn(void)
 {
-	const int n = number("HOSTS", 10000), replaced = number("REPLACED", n / 200);
+	const int n = number("HOSTS", 10000), replaced = number("REPLACED", n / 2);
 	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops, .late = replaced});
+	uint64_t counted_ns = count_anew(s);
 
-	for (int i = 1; i <= replaced; i++) {
-		if (i % 2)
+	s->window.width_ns = BORDER_NS;
+	for (int i = 0; i < replaced; i++) {
+		if (i % 3)
 			sim_leave(s, i);
 		else
 			sim_crash(s, i, 1);
-		sim_join(s, n - i, replaced + i);
+		sim_join(s, n + i, replaced + (int)gw_rng_below(&s->rng, (uint64_t)(n - replaced)));
 		sim_run(s, 1200 * SECOND / (uint64_t)n);
+		if (i % 500 == 499)
+			print_work(s, "500 more replaced");
 	}
-	print_agreement(s, "churn");
+	print_agreement(s, "churn", counted_ns);
+	sim_free(s);
+}
+
+/* Membership alone. The power fails everywhere, and comes back within five seconds. */
+static void restart(void)
+{
+	struct sim *s = world((struct sim_config){.ops = &sim_mesh_ops});
+	uint64_t counted_ns;
+
+	for (int i = 0; i < s->config.hosts; i++)
+		sim_crash(s, i, 1);
+	sim_run(s, 60 * SECOND);
+	counted_ns = count_anew(s);
+	s->window.width_ns = BORDER_NS;
+	for (int i = 0; i < s->config.hosts; i++) {
+		sim_restart(s, i);
+		if (i % (s->config.hosts / 100) == 0)
+			sim_run(s, 50 * MS);
+	}
+	print_agreement(s, "restart", counted_ns);
 	sim_free(s);
 }
 
@@ -331,7 +356,7 @@ static void partition(void)
 	sim_partition(s, last_region);
 	sim_run(s, 25 * SECOND);
 	sim_heal(s);
-	print_agreement(s, "healed");
+	print_agreement(s, "healed", count_anew(s));
 	sim_free(s);
 }
 
@@ -456,6 +481,7 @@ int main(void)
 		     {"big", big_patch},
 		     {"membership", membership},
 		     {"churn", churn},
+		     {"restart", restart},
 		     {"partition", partition},
 		     {"overload", overload},
 		     {"health", health},
