@@ -207,6 +207,15 @@ void gw_swarm_flights_drop_peer(struct gw_swarm *s, struct peer *p, int cancel)
 	}
 }
 
+void gw_swarm_flights_drop_stripe(struct gw_swarm *s, struct object *o, uint32_t stripe)
+{
+	for (struct flight *f = o->flights, *next; f; f = next) {
+		next = f->next;
+		if (f->piece % GW_SWARM_STRIPES == stripe && f->peer->region != 0 && !f->checking)
+			flight_end(s, o, f, 1);
+	}
+}
+
 void gw_swarm_flights_forget_peer(struct gw_swarm *s, struct object *o, const struct peer *p)
 {
 	for (struct flight *f = o->flights, *next; f; f = next) {

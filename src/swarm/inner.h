@@ -478,6 +478,8 @@ uint64_t gw_swarm_pace_ns(const struct object *o);
 int gw_swarm_is_idle(const struct object *o, const struct holder *h);
 /* It says that it lacks so many pieces. */
 void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks);
+/* That neighbour has so much which this host lacks that it may take it for far behind. */
+int gw_swarm_may_trail(const struct object *o, const struct holder *h);
 void gw_swarm_on_word(struct gw_swarm *s, struct object *o, struct holder *h);
 /* Says that we are at it to whom we have told nothing for a while. */
 void gw_swarm_words(struct gw_swarm *s);
@@ -524,6 +526,8 @@ void gw_swarm_on_refuse(struct gw_swarm *s, struct peer *p, const struct gw_m_pi
 void gw_swarm_piece_ok(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_piece_bad(struct gw_swarm *s, const struct gw_event *ev);
 void gw_swarm_flights_drop_peer(struct gw_swarm *s, struct peer *p, int cancel);
+/* Those that cross a border. */
+void gw_swarm_flights_drop_stripe(struct gw_swarm *s, struct object *o, uint32_t stripe);
 /* Also those that are being verified. */
 void gw_swarm_flights_forget_peer(struct gw_swarm *s, struct object *o, const struct peer *p);
 void gw_swarm_flights_drop_object(struct gw_swarm *s, struct object *o, int cancel);

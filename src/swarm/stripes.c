@@ -256,16 +256,21 @@ static void claims_tell_all(struct gw_swarm *s, struct object *o)
 	}
 }
 
-/* Both claim it: the one that ranks worse, as we see it, leaves it to the other. */
-static void yield_to(struct gw_swarm *s, struct object *o, const struct peer *p, uint64_t stripes)
+/* Both claim it: the one that ranks worse, as we see it, leaves it to the other. So does one that has been passed over for
+ * being behind, whatever its rank: the other will not yield, and asks for the very pieces that this one is waiting for. */
+static void yield_to(struct gw_swarm *s, struct object *o, const struct holder *h, uint64_t stripes)
 {
+	const struct peer *p = h->peer;
+	const int passed_over = (o->claimed & stripes) && gw_swarm_may_trail(o, h);
 	uint32_t i;
 
 	for (i = 0; i < GW_SWARM_STRIPES; i++) {
 		if (!(o->claimed & stripes & 1ull << i) || o->stripes[i].yields == YIELDS_MAX)
 			continue;
-		if (!better(gw_swarm_rendezvous(o->m.run, i, gw_le64(p->identity)), p->identity,
-			    gw_swarm_rendezvous(o->m.run, i, gw_le64(s->cfg.identity)), s->cfg.identity))
+		if (passed_over)
+			gw_swarm_flights_drop_stripe(s, o, i);
+		else if (!better(gw_swarm_rendezvous(o->m.run, i, gw_le64(p->identity)), p->identity,
+				 gw_swarm_rendezvous(o->m.run, i, gw_le64(s->cfg.identity)), s->cfg.identity))
 			continue;
 		o->claimed &= ~(1ull << i);
 		o->claim_news = 1;
@@ -289,7 +294,7 @@ void gw_swarm_on_claim(struct gw_swarm *s, struct peer *p, const struct gw_m_cla
 	/* A claim that ends is news too: mostly its pieces are here, and the word of them is on its way. */
 	gw_swarm_on_word(s, o, h);
 	if (!h->trails)
-		yield_to(s, o, p, m->stripes & ~h->claims);
+		yield_to(s, o, h, m->stripes & ~h->claims);
 	if (h->claims != m->stripes) {
 		o->change++;
 		o->reconsider = 1;
@@ -365,7 +370,8 @@ static void consider_one(struct gw_swarm *s, struct object *o, uint32_t i)
 		is_asked(s, o, st->first);
 		return;
 	}
-	if (s->now < last + s->cfg.silence_ns && is_claimed(s, o, i))
+	/* The claim to which it has yielded ends before the news of the last pieces is here. */
+	if (s->now < last + s->cfg.silence_ns && (st->yields || is_claimed(s, o, i)))
 		return;
 	if (st->rank > 0 || s->now >= s->view_ns + s->cfg.settle_ns || others_are_asked(s, o, st))
 		take(o, i);

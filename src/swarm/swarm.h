@@ -19,6 +19,11 @@
  * after three times as long. From rank 3 on it waits four rounds of pieces more, two minutes at most, so that hundreds
  * seldom ask; if they do, all of them hear of claims.
  *
+ * Yielding. Of two that claim a stripe the worse in rank leaves it to the other, unless that is far behind (Liars), as an honest
+ * owner on a busy machine may be. So who hears a new claim on its stripe from a neighbour that offers more than 64 pieces which it
+ * lacks, and more than a 32nd of the object, yields whatever its rank, and takes back its requests: only what was on its way
+ * crosses twice. Who has yielded claims again only after `silence` without a sign of the stripe.
+ *
  * Queues. Who has all falls silent once its blocks are in the network's hands. Across a border, and if it is the publisher,
  * it is waited for until it is suspected, at most for the longest of 3 × silence, two rounds of pieces, and three times
  * what its last block took: to ask others would lengthen the queue in which the blocks wait, until none comes in time.

@@ -14,10 +14,15 @@ uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 	return s->cfg.silence_ns + gw_min_u64(4 * p->rtt_ns, SECOND); /* that of a slow host counts its blocks, too */
 }
 
+static uint64_t trail_slack(const struct object *o)
+{
+	return gw_max_u64(o->n / 16, TRAIL_MIN);
+}
+
 /* At first it shows in what a host has, later in what it lacks. Others lack what its stripes do: of two hosts about half. */
 void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 {
-	uint64_t has = lacks < o->n ? o->n - lacks : 0, slack = gw_max_u64(o->n / 16, TRAIL_MIN);
+	uint64_t has = lacks < o->n ? o->n - lacks : 0, slack = trail_slack(o);
 	uint64_t least = TRAIL_SHARE * has + slack;
 	size_t i;
 
@@ -28,6 +33,17 @@ void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 		h->trails |= q->peer->region == h->peer->region && !q->whole && q->count > least &&
 			     q->peer->rate && !q->peer->stalls; /* only who delivers is believed */
 	}
+}
+
+/* By the pieces that it offers, which are asked for, and not by its count, which costs nothing to say. Half of what it takes
+ * will do: each has the other's news late. */
+int gw_swarm_may_trail(const struct object *o, const struct holder *h)
+{
+	uint64_t offered = 0;
+
+	for (size_t w = 0; h->bits && w < o->words; w++)
+		offered += (uint64_t)__builtin_popcountll(h->bits[w] & ~o->own[w]);
+	return offered > trail_slack(o) / 2;
 }
 
 uint32_t gw_swarm_idle_pieces(const struct object *o)

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "swarm_net.h"
+#include "trust/member.h"
 
 enum { KIB = 1024 };
 
@@ -48,6 +49,30 @@ START_TEST(who_falls_silent_is_replaced_in_a_moment)
 		ck_assert(!net_run(&net, 0, net.now + 10 * NET_MS));
 	net.hosts[2].puppet = does_nothing;
 	ck_assert(net_run(&net, 0, net.now + 2500 * NET_MS)); /* a second of it for what was left to fetch */
+	net_free(&net);
+}
+END_TEST
+
+/* Of two neighbours one gives slowly, so the other falls far behind and is passed over, though it brings its stripes in as fast as
+ * they are to be had. With a third region it has asked for some of their pieces ahead. */
+START_TEST(who_is_passed_over_leaves_its_stripes_to_the_other)
+{
+	const int regions = 2 + _i;
+
+	net_init(&net, 18);
+	net_add(&net, 0);
+	for (int i = 2; i < 2 * regions; i++)
+		net_add(&net, i / 2);
+	net.hosts[0].roles = GW_ROLE_SEED;
+	net.hosts[0].uplink_bytes_per_s = 4 << 20;
+	net.hosts[1].uplink_bytes_per_s = 1 << 20;
+	net.far_ns = 5 * NET_MS;
+	net_meet(&net);
+	net_object(&net, 0, 1024, 0, 64 * KIB);
+	net_give(&net, 0, 0, 1024);
+	net_want_all(&net, 0);
+	ck_assert(net_run(&net, 0, net.now + 120 * NET_S));
+	ck_assert_uint_le(net_into(&net, 0, 1), net_payload(&net, 0) * 102 / 100);
 	net_free(&net);
 }
 END_TEST
@@ -176,6 +201,7 @@ TCase *swarm_waits_case(void)
 
 	tcase_add_test(t, who_is_slow_and_goes_on_is_waited_for);
 	tcase_add_test(t, who_falls_silent_is_replaced_in_a_moment);
+	tcase_add_loop_test(t, who_is_passed_over_leaves_its_stripes_to_the_other, 0, 2);
 	tcase_add_test(t, the_last_piece_of_a_slow_one_comes_from_another);
 	tcase_add_loop_test(t, so_does_a_large_one, 0, 2);
 	tcase_add_test(t, the_least_expected_queue_comes_first);
