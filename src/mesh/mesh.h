@@ -25,8 +25,9 @@
  * unanswered for GW_MESH_STARVED. So that the 20 s hold, its accuser counts GW_MESH_WAITED of that towards the
  * suspicion.
  *
- * Another host's verdict holds only when the accused has been a suspect here for GW_MESH_APPEAL; until then it is passed on as
- * an accusation. So no word removes a host that can answer, and who goes on making up deaths is their author, and is named.
+ * Another host's verdict holds only when the accused has been a suspect here for GW_MESH_APPEAL, among many twice that,
+ * since news takes more hops there, and longer for each; until then it is passed on as an accusation.
+ * So no word removes a host that can answer, and who goes on making up deaths is their author, and is named.
  * Who has just been starved hears accusation and verdict together, and takes the verdict: it has lost enough of the 20 s.
  *
  * Spreading. What changes is flooded over the standing links with dedupe (news is what changed the table); each

@@ -212,10 +212,11 @@ static void slandered(struct gw_mesh *m, gw_host from, struct gw_actions *out)
 }
 
 /* Has it had the time to answer an accusation of that incarnation? */
-static int could_refute(const struct gw_roster_entry *e, uint64_t incarnation, uint64_t now)
+static int could_refute(const struct gw_mesh *m, const struct gw_roster_entry *e, uint64_t incarnation, uint64_t now)
 {
-	return e->state == GW_MEMBER_SUSPECT && e->incarnation == incarnation &&
-	       now >= gw_roster_notes(e)->gone_ns + GW_MESH_APPEAL;
+	uint64_t appeal_ns = m->roster.in > GW_MESH_MANY ? 2 * GW_MESH_APPEAL : GW_MESH_APPEAL;
+
+	return e->state == GW_MEMBER_SUSPECT && e->incarnation == incarnation && now >= gw_roster_notes(e)->gone_ns + appeal_ns;
 }
 
 void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_statement *said, gw_host from,
@@ -248,7 +249,7 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 	if (s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && (compared || heard_lately(m, e, now)))
 		s.state = GW_MEMBER_SUSPECT;
 	early = s.state == GW_MEMBER_DEAD && gw_roster_is_in(e) && from != GW_HOST_SELF && now >= m->backlog_ns &&
-		!could_refute(e, s.incarnation, now);
+		!could_refute(m, e, s.incarnation, now);
 	if (early)
 		s.state = GW_MEMBER_SUSPECT;
 	if (s.incarnation == e->incarnation && s.state == e->state && s.state != GW_MEMBER_SUSPECT)
@@ -307,7 +308,7 @@ void gw_mesh_suspicion_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *
 			continue;
 		sus = &gw_roster_notes(e)->suspicion;
 		m->suspects[kept++] = e->host;
-		if ((now - sus->since_ns < grace(sus) && !sus->judged) || !could_refute(e, e->incarnation, now) ||
+		if ((now - sus->since_ns < grace(sus) && !sus->judged) || !could_refute(m, e, e->incarnation, now) ||
 		    heard_lately(m, e, now))
 			continue;
 		kept--;
@@ -447,6 +448,8 @@ void gw_mesh_asked(struct gw_mesh *m, gw_host from, const struct gw_m_member_ask
 static void say_after_all(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw_r_member_news *v, gw_host from,
 			  uint64_t now, struct gw_actions *out)
 {
+	if (v->incarnation < e->incarnation)
+		from = GW_HOST_NONE; /* that one is behind too */
 	(v->record.n ? gw_roster_record_news : gw_roster_news)(&m->roster, e, from);
 	gw_mesh_flush_soon(m, now, out);
 }
@@ -467,7 +470,7 @@ void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news
 		if (v->record.n &&
 		    (!e || v->record.n != e->record->raw.n || memcmp(v->record.p, e->record->raw.p, v->record.n)))
 			gw_mesh_verify(m, from, n, v, now, out);
-		if (e && e->unsaid && !n->answer)
+		if (e && e->unsaid && !n->answer && gw_mesh_is_catching_up(m, now))
 			say_after_all(m, e, v, from, now, out);
 		if (e)
 			gw_mesh_apply(m, e, &s, from, 0, now, out);

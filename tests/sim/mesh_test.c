@@ -280,7 +280,7 @@ static struct sim *large(uint64_t seed, const char *story, struct sim_config c)
 	c.hosts = LARGE + c.late;
 	c.settled = 1;
 	s = world(seed, story, c);
-	sim_run(s, 5 * SECOND);
+	sim_run(s, seed % 2 ? 5 * SECOND : GW_MESH_YOUNG); /* while all are catching up, or after */
 	return s;
 }
 
@@ -299,6 +299,16 @@ static uint64_t crossed(const struct sim *s)
 	return sum;
 }
 
+static void moves(struct sim *s, int host)
+{
+	struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = GW_HOST_NONE};
+	struct gw_member_record *old = s->hosts[host].record;
+
+	s->hosts[host].record = ev.record = sim_record_new(s, host, old->stamp_ns + 1);
+	sim_feed(s, host, &ev);
+	gw_member_record_unref(old);
+}
+
 /* Each region has 800 links to the others. */
 static void a_record_crosses_seldom(uint64_t seed)
 {
@@ -306,17 +316,29 @@ static void a_record_crosses_seldom(uint64_t seed)
 	struct sim *s = large(seed, "records cross seldom", (struct sim_config){.regions = REGIONS});
 	uint64_t before = crossed(s), times;
 
-	for (int i = 0; i < MOVERS; i++) {
-		struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = GW_HOST_NONE};
-		struct gw_member_record *old = s->hosts[i].record;
-
-		s->hosts[i].record = ev.record = sim_record_new(s, i, EPOCH_NS + 1);
-		sim_feed(s, i, &ev);
-		gw_member_record_unref(old);
-	}
+	for (int i = 0; i < MOVERS; i++)
+		moves(s, i);
 	alike_within(s, 2 * SECOND, "two seconds after hosts moved");
 	times = (crossed(s) - before) / RECORD / MOVERS / REGIONS;
 	SIM_CHECK(s, NULL, times <= 50, "a record has entered a region %llu times", (unsigned long long)times);
+	sim_free(s);
+}
+
+/* Where there is news all the time, each hop waits its turn; the answer of the accused is in time all the same. HOSTS=n for
+ * another size. */
+static void verdicts_are_made_up(uint64_t seed)
+{
+	const char *hosts = getenv("HOSTS");
+	int n = hosts ? atoi(hosts) : LARGE;
+	struct sim *s = world(seed, "made-up verdicts", (struct sim_config){.hosts = n, .regions = n / 150, .settled = 1});
+
+	sim_run(s, 5 * SECOND);
+	for (int i = 0; i < 4; i++)
+		s->hosts[i].liar = SIM_ACCUSES;
+	for (int i = 0; i < 100; i++) {
+		moves(s, 100 + i);
+		sim_run(s, 100 * MS); /* a verdict that holds ends the story */
+	}
 	sim_free(s);
 }
 
@@ -338,13 +360,19 @@ static void a_newcomer_takes_the_table_nearby(uint64_t seed)
 	sim_free(s);
 }
 
-/* Neither says nor reads what later releases have added. */
+static int is_older(const struct gw_roster *r, gw_host host)
+{
+	return sim_identity_index(gw_roster_at(r, host)->record->identity) % 3 == 0;
+}
+
+/* Every third host neither says nor reads the flags for sparing and answers. */
 static int step_as_older(void *machine, const struct gw_event *ev, struct gw_actions *out)
 {
+	const struct gw_roster *r = gw_mesh_roster(machine);
 	struct gw_event told = *ev;
 	struct gw_msg m;
 
-	if (ev->kind == GW_EV_MSG) {
+	if (ev->kind == GW_EV_MSG && (is_older(r, GW_HOST_SELF) || is_older(r, ev->host))) {
 		m = *ev->msg;
 		told.msg = &m;
 		if (m.type == GW_MSG_member_news)
@@ -355,7 +383,7 @@ static int step_as_older(void *machine, const struct gw_event *ev, struct gw_act
 	return gw_mesh_step(machine, &told, out);
 }
 
-/* An autoscaler adds half as many again; in odd seeds among daemons that know nothing of sparing and answers. */
+/* An autoscaler adds half as many again; in odd seeds among older daemons. */
 static void hundreds_join_at_once(uint64_t seed)
 {
 	struct sim_ops ops = sim_mesh_ops;
@@ -641,6 +669,7 @@ int main(void)
 		{"failures among many", failures_among_many_are_seen},
 		{"partition and heal", a_partition_heals},
 		{"records cross seldom", a_record_crosses_seldom},
+		{"made-up verdicts", verdicts_are_made_up},
 		{"newcomer among thousands", a_newcomer_takes_the_table_nearby},
 		{"hundreds join", hundreds_join_at_once},
 		{"odd regions", odd_regions_hear_and_are_heard},
