@@ -1265,6 +1265,9 @@ SIM_SOURCES = tests/sim/sim.h tests/sim/check.c tests/sim/ids.c tests/sim/liar.c
 check_PROGRAMS += tests/sim/mesh_test
 tests_sim_mesh_test_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/mesh_test.c
 tests_sim_mesh_test_LDADD = libgw_mesh.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS)
+check_PROGRAMS += tests/sim/many_test
+tests_sim_many_test_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/many_test.c
+tests_sim_many_test_LDADD = $(tests_sim_mesh_test_LDADD)
 check_PROGRAMS += tests/sim/sim_test
 tests_sim_sim_test_SOURCES = $(SIM_SOURCES) tests/sim/sim_test.c tests/sim/telling.c tests/sim/telling.h tests/sim/whole.c \
 	tests/sim/whole.h
@@ -1314,12 +1317,13 @@ tests_sim_island_test_SOURCES = tests/sim/island_test.c tests/sim/island.h tests
 tests_sim_island_test_LDADD = libgw_engine.la libgw_base.la
 EXTRA_DIST += tests/sim/README
 check-long: check-long-sim
-check-long-sim: tests/sim/cap_test
+check-long-sim: tests/sim/cap_test tests/sim/many_test
 check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
 	HOSTS=2 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	HOSTS=2 FAULTS=3 LIMIT=2000000 LINGER=1 tests/sim/island_test
 	HOSTS=3 FAULTS=2 LIMIT=3000000 tests/sim/island_test
 	SEEDS=500 tests/sim/mesh_test
+	SEEDS=20 tests/sim/many_test
 	SEEDS=200 tests/sim/sim_test
 	SEEDS=20 tests/sim/health_test
 	SEEDS=10 tests/sim/cap_test
