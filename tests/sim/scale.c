@@ -339,7 +339,7 @@ static void restart(void)
 	s->window.width_ns = BORDER_NS;
 	for (int i = 0; i < s->config.hosts; i++) {
 		sim_restart(s, i);
-		if (i % (s->config.hosts / 100) == 0)
+		if (i % ((s->config.hosts + 99) / 100) == 0)
 			sim_run(s, 50 * MS);
 	}
 	print_agreement(s, "restart", counted_ns);
