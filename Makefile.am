@@ -1165,7 +1165,7 @@ EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engi
 	contrib/engines/tests/sharded.py contrib/engines/tests/test_gate.py \
 	contrib/engines/tests/small.py contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_recorder.py contrib/engines/tests/test_routes.py \
 	contrib/engines/tests/test_sglang.py contrib/engines/tests/test_sharded.py contrib/engines/tests/test_vllm.py \
-	contrib/engines/tests/workers.py
+	contrib/engines/tests/workers.py contrib/engines/tests/zoo.py
 dist_check_SCRIPTS += contrib/engines/tests/test_plain.py
 TESTS += contrib/engines/tests/test_plain.py
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.

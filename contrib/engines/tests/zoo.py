@@ -1,0 +1,167 @@
+#!/usr/bin/env python3
+"""Tiny random checkpoints of real model families: `zoo.py DIR [FAMILY...]` writes three versions of each into DIR.
+
+The tensors' names and shapes come from transformers' configuration and model classes. They are stored as the released
+checkpoints store them, with the same dtypes, and config.json uses the same keys. All sizes divide for tensor parallel size 2.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import zlib
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors.torch import save_file
+
+VOCAB, BLOCK = 1024, 128
+CHANGED_SHARE = 0.03
+Tensors = dict[str, torch.Tensor]
+
+COMMON = {"vocab_size": VOCAB, "hidden_size": 256, "intermediate_size": 512, "num_hidden_layers": 2, "num_attention_heads": 4,
+          "num_key_value_heads": 2, "max_position_embeddings": 512, "hidden_act": "silu", "rms_norm_eps": 1e-6,
+          "rope_theta": 10000.0, "attention_bias": False, "tie_word_embeddings": False, "torch_dtype": "bfloat16",
+          "bos_token_id": 1, "eos_token_id": 2}
+QWEN_EXPERTS = {"num_experts": 4, "num_experts_per_tok": 2, "moe_intermediate_size": 128, "norm_topk_prob": True,
+                "decoder_sparse_step": 1, "mlp_only_layers": []}
+DEEPSEEK_EXPERTS = {"n_routed_experts": 4, "n_shared_experts": 1, "num_experts_per_tok": 2, "moe_intermediate_size": 128,
+                    "norm_topk_prob": True, "first_k_dense_replace": 1, "n_group": 1, "topk_group": 1}
+QWEN3_MOE = COMMON | QWEN_EXPERTS | {"architectures": ["Qwen3MoeForCausalLM"], "model_type": "qwen3_moe", "head_dim": 64}
+
+FAMILIES: dict[str, dict[str, Any]] = {
+    "qwen3": COMMON | {"architectures": ["Qwen3ForCausalLM"], "model_type": "qwen3", "head_dim": 64},
+    "qwen3-moe": QWEN3_MOE,
+    "glm4-moe": COMMON | DEEPSEEK_EXPERTS | {
+        "architectures": ["Glm4MoeForCausalLM"], "model_type": "glm4_moe", "head_dim": 64, "attention_bias": True,
+        "partial_rotary_factor": 0.5, "use_qk_norm": True, "routed_scaling_factor": 2.5, "num_nextn_predict_layers": 1},
+    "deepseek-v3": COMMON | DEEPSEEK_EXPERTS | {
+        "architectures": ["DeepseekV3ForCausalLM"], "model_type": "deepseek_v3", "num_key_value_heads": 4, "q_lora_rank": 128,
+        "kv_lora_rank": 512, "qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128, "moe_layer_freq": 1,
+        "routed_scaling_factor": 2.5, "scoring_func": "sigmoid", "topk_method": "noaux_tc", "num_nextn_predict_layers": 0,
+        "rope_scaling": {"type": "yarn", "factor": 4.0, "original_max_position_embeddings": 128, "beta_fast": 32.0,
+                         "beta_slow": 1.0, "mscale": 1.0, "mscale_all_dim": 1.0}},
+    "qwen3-next": COMMON | QWEN_EXPERTS | {
+        "architectures": ["Qwen3NextForCausalLM"], "model_type": "qwen3_next", "head_dim": 64, "partial_rotary_factor": 0.25,
+        "full_attention_interval": 2, "linear_conv_kernel_dim": 4, "linear_key_head_dim": 128, "linear_value_head_dim": 128,
+        "linear_num_key_heads": 2, "linear_num_value_heads": 4, "shared_expert_intermediate_size": 128},
+    "gpt-oss": COMMON | {
+        "architectures": ["GptOssForCausalLM"], "model_type": "gpt_oss", "head_dim": 64, "attention_bias": True,
+        "intermediate_size": 384, "num_local_experts": 4, "num_experts_per_tok": 2, "experts_per_token": 2, "swiglu_limit": 7.0,
+        "sliding_window": 128, "layer_types": ["sliding_attention", "full_attention"], "initial_context_length": 128,
+        "rope_scaling": {"rope_type": "yarn", "factor": 4.0, "original_max_position_embeddings": 128, "beta_fast": 32.0,
+                         "beta_slow": 1.0, "truncate": False}},
+    "qwen3-moe-fp8": QWEN3_MOE | {
+        "head_dim": 128, "moe_intermediate_size": 256,
+        "quantization_config": {"quant_method": "fp8", "fmt": "e4m3", "activation_scheme": "dynamic",
+                                "weight_block_size": [BLOCK, BLOCK],
+                                "modules_to_not_convert": ["lm_head", "model.layers.0.mlp.gate", "model.layers.1.mlp.gate"]}},
+}
+"""The config.json of each family."""
+
+
+def checkpoint_shapes(config: dict[str, Any]) -> dict[str, tuple[int, ...]]:
+    """Returns the name and shape of every tensor of the checkpoint, apart from the scales of a quantised one."""
+    from transformers import AutoConfig, AutoModelForCausalLM
+
+    # transformers does not build MTP layers. Each is one more decoder layer, with the few tensors that are added below.
+    layers, mtp_layers = config["num_hidden_layers"], config.get("num_nextn_predict_layers", 0)
+    settings = json.loads(json.dumps(config)) | {"num_hidden_layers": layers + mtp_layers}
+    settings.pop("quantization_config", None)
+    with torch.device("meta"):
+        model = AutoModelForCausalLM.from_config(AutoConfig.for_model(**settings))
+    shapes: dict[str, tuple[int, ...]] = {}
+    for name, tensor in model.state_dict().items():
+        prefix, fused, kind = name.partition(".experts.")
+        if not fused or config["model_type"] == "gpt_oss":  # Only gpt-oss is released with one tensor for all experts.
+            shapes[name] = tuple(tensor.shape)
+            continue
+        experts, rows, columns = tensor.shape
+        parts = {"gate_up_proj": ("gate_proj", "up_proj"), "down_proj": ("down_proj",)}[kind]
+        shapes |= {f"{prefix}.experts.{e}.{part}.weight": (rows // len(parts), columns) for e in range(experts) for part in parts}
+    hidden = config["hidden_size"]
+    for layer in range(layers, layers + mtp_layers):
+        shapes |= {f"model.layers.{layer}.{name}.weight": shape for name, shape in {
+            "embed_tokens": (VOCAB, hidden), "enorm": (hidden,), "hnorm": (hidden,), "eh_proj": (hidden, 2 * hidden),
+            "shared_head.norm": (hidden,), "shared_head.head": (VOCAB, hidden)}.items()}
+    return shapes
+
+
+def generator(name: str, version: int) -> torch.Generator:
+    return torch.Generator().manual_seed(zlib.crc32(f"{name} {version}".encode()))
+
+
+def first_version(config: dict[str, Any]) -> Tensors:
+    tensors: Tensors = {}
+    for name, shape in checkpoint_shapes(config).items():
+        noise = torch.randn(shape, generator=generator(name, 0))
+        # Gemma-style norms store their weight minus one. In Qwen3-Next, only the gated norm of linear attention does not.
+        gemma_style = config["model_type"] == "qwen3_next" and "linear_attn" not in name
+        if name.endswith("e_score_correction_bias"):
+            tensors[name] = noise * 0.06
+        elif name.endswith("norm.weight"):
+            tensors[name] = (noise * 0.1 + (0 if gemma_style else 1)).bfloat16()
+        elif "quantization_config" in config and name.endswith("_proj.weight"):
+            blocks = noise.reshape(shape[0] // BLOCK, BLOCK, shape[1] // BLOCK, BLOCK) * 0.06
+            scale = blocks.abs().amax((1, 3), keepdim=True) / torch.finfo(torch.float8_e4m3fn).max
+            tensors[name] = (blocks / scale).reshape(shape).to(torch.float8_e4m3fn)
+            tensors[name + "_scale_inv"] = scale[:, 0, :, 0].contiguous()
+        else:
+            tensors[name] = (noise * 0.06).bfloat16()
+    return tensors
+
+
+def next_version(tensors: Tensors, version: int) -> Tensors:
+    """Changes a few per cent of the elements of every tensor, and at least one, by 15 to 45 per cent of their value."""
+    changed: Tensors = {}
+    for name, old in tensors.items():
+        rng, values = generator(name, version), old.float().flatten().clone()
+        places = torch.randperm(len(values), generator=rng)[:max(1, round(len(values) * CHANGED_SHARE))]
+        step = (0.15 + 0.3 * torch.rand(len(places), generator=rng)) * (torch.randint(2, (len(places),), generator=rng) * 2 - 1)
+        values[places] *= 1 + step
+        limit = torch.finfo(old.dtype).max
+        changed[name] = values.clamp(-limit, limit).reshape(old.shape).to(old.dtype)
+        assert not torch.equal(changed[name].float(), old.float()), f"{name} did not change in version {version}"
+    return changed
+
+
+def write_tokenizer(directory: Path) -> None:
+    """Writes a word-level tokenizer in which the word `t17` is token 17."""
+    from tokenizers import Tokenizer, models, pre_tokenizers
+
+    words = ["<unk>", "<s>", "</s>", *(f"t{i}" for i in range(3, VOCAB))]
+    tokenizer = Tokenizer(models.WordLevel({word: i for i, word in enumerate(words)}, unk_token="<unk>"))
+    tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
+    tokenizer.save(str(directory / "tokenizer.json"))
+    (directory / "tokenizer_config.json").write_text(json.dumps({
+        "tokenizer_class": "PreTrainedTokenizerFast", "unk_token": "<unk>", "bos_token": "<s>", "eos_token": "</s>",
+        "chat_template": "{% for message in messages %}{{ message.content }} {% endfor %}"}))
+
+
+def versions(family: str, directory: Path) -> list[Path]:
+    """Writes DIRECTORY/FAMILY/v0, v1 and v2 and returns them. Every call writes the same bytes."""
+    config = FAMILIES[family]
+    paths = [Path(directory) / family / f"v{version}" for version in range(3)]
+    tensors = first_version(config)
+    for version, path in enumerate(paths):
+        if version:
+            tensors = next_version(tensors, version)
+        path.mkdir(parents=True, exist_ok=True)
+        (path / "config.json").write_text(json.dumps(config, indent=1))
+        save_file(tensors, str(path / "model.safetensors"), metadata={"format": "pt"})
+        write_tokenizer(path)
+    return paths
+
+
+def main(arguments: list[str]) -> int:
+    if not arguments or arguments[0].startswith("-") or set(arguments[1:]) - set(FAMILIES):
+        print(f"usage: zoo.py DIR [FAMILY...]\nThe families are {', '.join(FAMILIES)}.", file=sys.stderr)
+        return 2
+    for family in arguments[1:] or FAMILIES:
+        print(*versions(family, Path(arguments[0])))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
