@@ -88,6 +88,7 @@ int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_d
 	i->rank = m->rank;
 	i->ranks = m->ranks;
 	i->in_process = m->apply == 2;
+	i->loader_copies = m->loader_copies;
 	i->version = m->version;
 	i->doubt = m->doubt;
 	i->computes = m->computes;

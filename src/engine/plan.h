@@ -79,6 +79,7 @@ struct gw_decl_info {
 	uint64_t start_ticks;
 	uint8_t instance[16], run[16];
 	int in_process;      /* the engine side writes */
+	int loader_copies;   /* not a worker: it holds host copies for the engine's own loader */
 	uint64_t version;    /* claimed, or GW_VERSION_NONE */
 	int doubt;           /* in a pause that a daemon before this one reported */
 	int computes;        /* already, or may: it was attached before */

@@ -55,6 +55,7 @@ static int take_info(struct godwit_engine *e, const struct godwit_engine_info *g
 	if (e->rank >= e->ranks || e->ranks > GW_PLAN_RANKS_MAX)
 		return GW_EINVAL;
 	e->in_process = info->in_process != 0;
+	e->loader_copies = info->loader_copies != 0;
 	memcpy(e->instance, info->instance, sizeof e->instance);
 	memcpy(e->run, info->run, sizeof e->run);
 	e->version = info->version;
@@ -125,6 +126,13 @@ void godwit_engine_free(struct godwit_engine *e)
 	free(e);
 }
 
+int godwit_engine_detach(struct godwit_engine *e)
+{
+	e->why.text[0] = 0;
+	gw_lib_link_detach(e);
+	return 0;
+}
+
 /* --- declaring --- */
 
 /* Room for one more entry while things may still be added. */
@@ -168,6 +176,8 @@ int gw_lib_segment_room(struct godwit_engine *e, uint64_t bytes, int on_gpu)
 	e->why.text[0] = 0;
 	if (e->segment_n && on_gpu != (e->dev.dev != NULL))
 		return gw_diag_set(&e->why, GW_EINVAL, "a rank's segments lie all in host memory or all on one GPU");
+	if (on_gpu && e->loader_copies)
+		return gw_diag_set(&e->why, GW_EINVAL, "a rank with loader_copies keeps its segments in host memory");
 	if (bytes == 0 || bytes > SIZE_MAX / 2)
 		return gw_diag_set(&e->why, GW_EINVAL, "a segment of %llu bytes", (unsigned long long)bytes);
 	err = room(e, (void **)&e->segments, e->segment_n, &e->segment_cap, sizeof *e->segments, GW_PLAN_SEGMENTS_MAX);
@@ -454,6 +464,8 @@ int godwit_engine_attach(struct godwit_engine *e, int timeout_ms)
 	int err;
 
 	e->why.text[0] = 0;
+	if (e->detached)
+		return gw_diag_set(&e->why, GW_ESTATE, "the engine has detached and cannot attach again; restart it");
 	if (e->attached)
 		return gw_diag_set(&e->why, GW_ESTATE, "attached already");
 	err = make_client(e);
@@ -533,7 +545,7 @@ int godwit_engine_reloaded(struct godwit_engine *e, int error)
 
 uint64_t godwit_engine_version(const struct godwit_engine *e)
 {
-	return e->client ? gw_client_version(e->client) : GODWIT_VERSION_UNKNOWN;
+	return e->client && !e->detached ? gw_client_version(e->client) : GODWIT_VERSION_UNKNOWN;
 }
 
 const uint8_t *godwit_engine_run(const struct godwit_engine *e)

@@ -50,17 +50,33 @@ struct godwit_engine_info {
 	const char *engine_version;
 	const char *quantisation;
 	const char *device;         /* NULL: "cpu", or the UUID of the GPU that the segments lie on */
-	uint32_t rank, ranks;       /* among all workers of the engine; ranks 0 means 1 */
+	uint32_t rank, ranks;       /* among all ranks of the engine, those with loader_copies included; ranks 0 means 1 */
 	int in_process;             /* 1: this library writes, 0: the daemon does */
 	uint8_t instance[16];       /* random, the same for all ranks; zero: made here, for ranks = 1 only */
 	uint8_t run[16];            /* of the weights; zero: unknown */
 	uint64_t version;           /* what the weights are; GODWIT_VERSION_UNKNOWN: the daemon finds out */
 	const char *address;        /* host:port of its HTTP server, for the gate; needed where a host has several engines */
+	int loader_copies;          /* 1: this rank is not a worker. It holds copies of checkpoint tensors in host memory, or none. The
+				     * daemon patches and proves them; the engine hands them to its own loader between GODWIT_RESUME
+				     * and godwit_engine_resumed */
 };
 
 int godwit_engine_new(struct godwit_engine **out, const char *socket_path, const struct godwit_engine_info *info);
 /* Says goodbye to the daemon and unmaps the segments. NULL does nothing. */
 void godwit_engine_free(struct godwit_engine *e);
+/* Says goodbye to the daemon, whose gate then refuses requests, and never attaches again. The segments stay mapped until
+ * godwit_engine_free. No more events come, the version is unknown, and godwit_engine_attach fails. A second call does nothing. */
+int godwit_engine_detach(struct godwit_engine *e);
+
+enum godwit_notice {
+	GODWIT_NOTICE_FALLBACK = 1,      /* the engine takes versions, or some tensors, by reloading from disk; the host stays healthy */
+	GODWIT_NOTICE_NOT_FOLLOWING = 2, /* the engine runs, but nothing makes it follow versions; the host is unhealthy */
+	GODWIT_NOTICE_STOPPED = 3        /* the engine has stopped serving until it is restarted; the host is unhealthy */
+};
+/* Tells the daemon something that `godwit health` should show. The text gives the cause and the remedy, and is cut to 511 bytes. The
+ * daemon keeps the latest text of each kind for 10 s, so repeat the call every second or two while the notice is true. It needs no
+ * engine object, may be called from any thread and does not wait. It fails when no daemon listens. */
+int godwit_engine_notice(const char *socket_path, enum godwit_notice kind, const char *text);
 
 /* Memory that the daemon can write: a new one, zeroed; or a memfd of the engine's own, from its start (a copy of the
  * descriptor is kept, and its size is sealed). *memory is valid until godwit_engine_free. */

@@ -9,6 +9,7 @@
 
 #include "base/buf.h"
 #include "base/num.h"
+#include "base/utf8.h"
 #include "io/os/clock.h"
 #include "io/os/seqpacket.h"
 #include "lib/object.h"
@@ -101,22 +102,44 @@ static struct godwit_event *push(struct godwit_engine *e, enum godwit_event_kind
 
 /* --- out --- */
 
-int gw_lib_link_send(struct godwit_engine *e, const struct gw_msg *m, const int *fds, size_t nfds)
+static int send_message(int sock, const struct gw_msg *m, const int *fds, size_t nfds)
 {
 	struct gw_wr w;
 	int err;
 
-	if (e->sock < 0)
-		return GW_ECLOSED;
 	gw_wr_init(&w, FRAME_MAX);
 	err = gw_msg_encode(m, &w);
 	while (!err) {
-		err = gw_seq_send(e->sock, w.p, w.n, fds, nfds);
+		err = gw_seq_send(sock, w.p, w.n, fds, nfds);
 		if (err != GW_EAGAIN)
 			break;
-		err = gw_seq_wait(e->sock, 1, SEND_MS);
+		err = gw_seq_wait(sock, 1, SEND_MS);
 	}
 	gw_wr_free(&w);
+	return err;
+}
+
+int gw_lib_link_send(struct godwit_engine *e, const struct gw_msg *m, const int *fds, size_t nfds)
+{
+	return e->sock < 0 ? GW_ECLOSED : send_message(e->sock, m, fds, nfds);
+}
+
+/* A new socket has room for one message, so this never waits for the daemon. */
+int godwit_engine_notice(const char *socket_path, enum godwit_notice kind, const char *text)
+{
+	struct gw_msg m = {.type = GW_MSG_eng_notice};
+	char clean[512];
+	int sock, err;
+
+	if (!socket_path || !text || kind < GODWIT_NOTICE_FALLBACK || kind > GODWIT_NOTICE_STOPPED)
+		return GW_EINVAL;
+	m.u.eng_notice.kind = (uint8_t)kind;
+	m.u.eng_notice.text = (struct gw_text){.p = clean, .n = gw_utf8_clean(clean, sizeof clean, text)};
+	err = gw_seq_connect(socket_path, &sock, NULL);
+	if (err)
+		return err;
+	err = send_message(sock, &m, NULL, 0);
+	close(sock);
 	return err;
 }
 
@@ -159,6 +182,7 @@ static int send_hello(struct godwit_engine *e)
 	h->quantisation = text_of(e->quantisation);
 	h->device = text_of(e->device);
 	h->address = text_of(e->address);
+	h->loader_copies = e->loader_copies != 0;
 	h->pid = (uint32_t)getpid();
 	h->start_ticks = start_ticks();
 	memcpy(h->instance, e->instance, sizeof h->instance);
@@ -385,8 +409,11 @@ int gw_lib_link_open(struct godwit_engine *e)
 	return err == GW_ECLOSED ? 0 : err;
 }
 
-void gw_lib_link_fini(struct godwit_engine *e)
+void gw_lib_link_detach(struct godwit_engine *e)
 {
+	const struct itimerspec never = {0};
+	uint64_t n;
+
 	if (e->sock >= 0) {
 		struct gw_msg m = {.type = GW_MSG_eng_bye};
 
@@ -394,6 +421,15 @@ void gw_lib_link_fini(struct godwit_engine *e)
 		(void)gw_lib_link_send(e, &m, NULL, 0);
 	}
 	hang_up(e);
+	e->detached = 1;
+	e->event_n = 0;
+	(void)!read(e->eventfd, &n, sizeof n);
+	(void)timerfd_settime(e->timer, 0, &never, NULL);
+}
+
+void gw_lib_link_fini(struct godwit_engine *e)
+{
+	gw_lib_link_detach(e);
 	for (int i = 0; i < GW_LIB_PAIRS; i++) {
 		gw_shm_unmap(&e->pairs[i].list);
 		gw_shm_unmap(&e->pairs[i].page);
@@ -517,6 +553,8 @@ int gw_lib_link_step(struct godwit_engine *e, struct gw_client_event *ev)
 	struct gw_client_actions out;
 	int err = 0, close_it = 0;
 
+	if (e->detached)
+		return 0;
 	ev->now_ns = gw_clock_mono_ns();
 	gw_client_step(e->client, ev, &out);
 	for (size_t i = 0; i < out.n && !err; i++)
@@ -573,6 +611,8 @@ int gw_lib_link_work(struct godwit_engine *e)
 	uint64_t n;
 	int due = read(e->timer, &n, sizeof n) == sizeof n, err;
 
+	if (e->detached)
+		return 0;
 	if (e->sock < 0 && gw_client_state(e->client) != GW_CLIENT_SETTLING &&
 	    gw_client_state(e->client) != GW_CLIENT_RELOADING) {
 		/* At once at first, then at the timer's pace. */

@@ -50,7 +50,7 @@ struct godwit_engine {
 	char *path;
 	char engine[64], engine_version[64], quantisation[64], device[64], address[64];
 	uint32_t rank, ranks;
-	int in_process;
+	int in_process, loader_copies;
 	uint8_t instance[16], run[16];
 	uint64_t version; /* claimed at the first attach */
 
@@ -71,6 +71,7 @@ struct godwit_engine {
 	struct gw_lib_pair pairs[GW_LIB_PAIRS];
 	int sock, epoll, timer;   /* sock: -1 while there is no daemon */
 	int attached;             /* once in the object's life */
+	int detached;             /* for good, by godwit_engine_detach */
 	uint64_t timer_ns;        /* what the timer is set to */
 	uint64_t retry_ns;        /* how long until the next try to attach */
 	int eventfd;              /* readable while events wait */
@@ -95,6 +96,8 @@ void gw_lib_reader_stop(struct godwit_engine *e);
 int gw_lib_link_send(struct godwit_engine *e, const struct gw_msg *m, const int *fds, size_t nfds);
 int gw_lib_link_init(struct godwit_engine *e);
 void gw_lib_link_fini(struct godwit_engine *e);
+/* Says goodbye, and leaves nothing that could make the engine's descriptor readable. */
+void gw_lib_link_detach(struct godwit_engine *e);
 /* Connects and declares. */
 int gw_lib_link_open(struct godwit_engine *e);
 /* Receives and ticks whatever is due, without waiting. */

@@ -17,7 +17,7 @@ from .errors import GodwitError
 from .publisher import IN_DOUBT, Published, Publisher, Version
 
 __all__ = ["Axis", "Codec", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind", "LOAD_FIRST",
-           "Layout", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version"]
+           "Layout", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version", "notice"]
 
 UNKNOWN = 2**64 - 1
 """A version that is not known."""
@@ -51,6 +51,17 @@ class Opaque(enum.IntEnum):
     UNKNOWN_OPERATION = 2
     MOVES = 3
     UNUSED = 4
+
+
+class Notice(enum.IntEnum):
+    """What notice() tells the daemon about an engine."""
+
+    FALLBACK = 1
+    """The engine takes versions, or some tensors, by reloading from disk. The host stays healthy."""
+    NOT_FOLLOWING = 2
+    """The engine runs, but nothing makes it follow versions. The host is unhealthy."""
+    STOPPED = 3
+    """The engine has stopped serving until it is restarted. The host is unhealthy."""
 
 
 class Codec(enum.IntEnum):
@@ -104,7 +115,7 @@ class _Info(c.Structure):
         ("size", c.c_size_t), ("engine", c.c_char_p), ("engine_version", c.c_char_p), ("quantisation", c.c_char_p),
         ("device", c.c_char_p), ("rank", c.c_uint32), ("ranks", c.c_uint32), ("in_process", c.c_int),
         ("instance", c.c_uint8 * 16), ("run", c.c_uint8 * 16), ("version", c.c_uint64),
-        ("address", c.c_char_p),
+        ("address", c.c_char_p), ("loader_copies", c.c_int),
     ]
 
 
@@ -151,6 +162,8 @@ def _load() -> c.CDLL:
     calls: dict[str, tuple[Any, list[Any]]] = {
         "new": (c.c_int, [c.POINTER(handle), c.c_char_p, c.POINTER(_Info)]),
         "free": (None, [handle]),
+        "detach": (c.c_int, [handle]),
+        "notice": (c.c_int, [c.c_char_p, c.c_int, c.c_char_p]),
         "add_segment": (c.c_int, [handle, u64, c.POINTER(c.c_void_p), c.POINTER(u32)]),
         "take_segment": (c.c_int, [handle, c.c_int, u64, c.POINTER(c.c_void_p), c.POINTER(u32)]),
         "add_device_segment": (c.c_int, [handle, u64, u64, c.POINTER(u32)]),
@@ -176,6 +189,14 @@ def _load() -> c.CDLL:
     return lib
 
 
+def notice(socket_path: str, kind: Notice, text: str) -> None:
+    """Has `godwit health` show the text for 10 s; repeat it while it is true. Raises GodwitError when no daemon listens."""
+    lib = _load()
+    err = lib.godwit_engine_notice(os.fsencode(socket_path), int(kind), text.encode(errors="replace"))
+    if err:
+        raise GodwitError(err, f"cannot send a notice to {socket_path}: {lib.godwit_strerror(err).decode()}")
+
+
 class Segment:
     """Memory that the daemon can write. `bytes` is it, as a numpy array; it must not be used after the engine's close."""
 
@@ -192,16 +213,16 @@ class DeviceSegment:
 
 
 class Engine:
-    """One rank of an inference engine."""
+    """One rank of an inference engine: a worker, or (loader_copies) host copies of tensors for the engine's own loader."""
 
     def __init__(self, socket_path: str, *, name: str = "python", name_version: str = "", quantisation: str = "",
                  rank: int = 0, ranks: int = 1, instance: bytes = bytes(16), in_process: bool = False,
-                 run: bytes = bytes(16), version: int = UNKNOWN, address: str = "") -> None:
+                 run: bytes = bytes(16), version: int = UNKNOWN, address: str = "", loader_copies: bool = False) -> None:
         self._lib = _load()
         self._handle = c.c_void_p()
         info = _Info(size=c.sizeof(_Info), engine=name.encode(), engine_version=name_version.encode(),
                      quantisation=quantisation.encode(), rank=rank, ranks=ranks, in_process=in_process, version=version,
-                     address=address.encode())
+                     address=address.encode(), loader_copies=loader_copies)
         info.instance[:] = instance
         info.run[:] = run
         err = self._lib.godwit_engine_new(c.byref(self._handle), os.fsencode(socket_path), c.byref(info))
@@ -219,6 +240,10 @@ class Engine:
         if self._handle:
             self._lib.godwit_engine_free(self._handle)
             self._handle = c.c_void_p()
+
+    def detach(self) -> None:
+        """Leaves the daemon for good, so that its gate refuses requests. The segments stay mapped until close()."""
+        self._check(self._lib.godwit_engine_detach(self._handle))
 
     def __enter__(self) -> Engine:
         return self
