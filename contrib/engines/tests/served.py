@@ -9,9 +9,10 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,10 +23,13 @@ from host import BUILD, Host, godwit, until  # noqa: E402
 from mesh import Lab  # noqa: E402
 from procs import Process, end_on_signals  # noqa: E402
 
-__all__ = ["BUILD", "PATHS", "TOP", "Host", "Served", "beside", "end_on_signals", "godwit", "island", "until"]
+__all__ = ["BUILD", "OFFLINE", "PATHS", "TOP", "Host", "Served", "beside", "end_on_signals", "godwit", "island", "until"]
 
 PATHS = [TOP / "contrib/engines", TOP / "contrib/python"]
 os.environ.update(GODWIT_LIBRARY=str(next(BUILD.glob(".libs/libgodwit.so.0"))), PYTHONPATH=os.pathsep.join(map(str, PATHS)))
+OFFLINE = {"HF_HUB_OFFLINE": "1", "VLLM_NO_USAGE_STATS": "1", "DO_NOT_TRACK": "1", "VLLM_HOST_IP": "127.0.0.1",
+           "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo"}
+"""Keeps the engines on the loopback interface and turns their usage reports off."""
 
 
 class Served:
@@ -36,19 +40,27 @@ class Served:
             s.bind(("127.0.0.1", 0))
             port = str(s.getsockname()[1])
         self.url, self._sign = f"http://127.0.0.1:{port}", sign
-        self.log = tempfile.TemporaryFile("w+")
-        self.child = subprocess.Popen([*argv, "--host", "127.0.0.1", "--port", port], stdout=self.log, stderr=subprocess.STDOUT,
-                                      start_new_session=True, env={**os.environ, "HF_HUB_OFFLINE": "1", **env})
+        self.log = tempfile.NamedTemporaryFile("a+", prefix="gw-server-", errors="replace")
+        self.child = self.start([*argv, "--host", "127.0.0.1", "--port", port], {**os.environ, **OFFLINE, **env})
+
+    def start(self, argv: list[str], env: dict[str, str]) -> Any:
+        """Starts the command as the leader of a new process group. The result has the `pid`, `poll` and `wait` of a Popen."""
+        return subprocess.Popen(argv, stdout=self.log, stderr=subprocess.STDOUT, start_new_session=True, env=env)
 
     def __enter__(self) -> Any:
-        until("the server", lambda: self.child.poll() is not None or self._up(), 300)
-        assert self.child.poll() is None, self.text()
+        try:
+            until("the server", lambda: self.child.poll() is not None or self._up(), 300)
+            assert self.child.poll() is None, "the server ended before it answered"
+        except BaseException as error:
+            self.__exit__(type(error))
+            raise
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
         if kind:
             print(self.text())
-        os.killpg(self.child.pid, signal.SIGKILL)
+        with suppress(ProcessLookupError):
+            os.killpg(self.child.pid, signal.SIGKILL)
         self.child.wait()
 
     def _up(self) -> bool:
@@ -56,15 +68,16 @@ class Served:
             self.ask(self._sign)
             return True
         except OSError:
+            time.sleep(0.05)
             return False
 
     def text(self) -> str:
         self.log.seek(0)
         return "".join(self.log.readlines()[-60:])
 
-    def ask(self, route: str, **body: Any) -> Any:
+    def ask(self, route: str, headers: dict[str, str] | None = None, /, **body: Any) -> Any:
         request = urllib.request.Request(self.url + route, json.dumps(body).encode() if body else None,
-                                         {"Content-Type": "application/json"})
+                                         {"Content-Type": "application/json", **(headers or {})})
         with urllib.request.urlopen(request, timeout=120) as answer:
             return json.loads(answer.read() or b"null")
 

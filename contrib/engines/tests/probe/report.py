@@ -1,0 +1,37 @@
+"""Answers each connection to a Unix socket in the directory PROBE_SOCKETS with the tensors of this process's models."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+from . import walk
+
+
+def listen(models: Callable[[], dict[str, Any]]) -> None:
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(os.path.join(os.environ["PROBE_SOCKETS"], f"{os.getpid()}.sock"))
+    listener.listen()
+    threading.Thread(target=answer, args=(listener, models), name="probe", daemon=True).start()
+
+
+def answer(listener: socket.socket, models: Callable[[], dict[str, Any]]) -> None:
+    from setproctitle import getproctitle
+
+    while True:
+        with listener.accept()[0] as connection:
+            interval = sys.getswitchinterval()
+            sys.setswitchinterval(1e-5)  # An idle scheduler spins, and would otherwise hold the GIL for 5 ms after each torch call.
+            try:
+                # Both engines put the data, tensor and expert parallel ranks into the title of the process.
+                reply = {"rank": getproctitle(), "tensors": walk.tensors(models())}
+            except Exception:
+                reply = {"error": traceback.format_exc()}
+            sys.setswitchinterval(interval)
+            connection.sendall(json.dumps(reply).encode())
