@@ -6,9 +6,12 @@
 #include "base/hex.h"
 #include "cmd.h"
 #include "control.h"
+#include "survey.h"
 
 #define OPT_RUN CONTROL_OPTION_RUN
 #define OPT_TIMEOUT {"timeout", "S", "give up after that long (default: wait)"}
+
+enum { STATUS_MS = 15000 };
 
 static int ask(struct args *a, const struct gw_msg *request, enum gw_msg_type want, struct control *c,
 	       struct gw_msg *answer)
@@ -33,19 +36,33 @@ static json_t *json_version(uint64_t v)
 	return v == GW_VERSION_NONE ? json_null() : json_u64(v);
 }
 
-static int print_status_json(const struct gw_m_ctl_engine *e, struct gw_diag *why)
+static json_t *status_json(const struct gw_m_ctl_engine *e)
 {
 	char run[33];
+	json_t *o;
 
-	return print_json(json_pack("{s:s#, s:s, s:o, s:o, s:s#, s:i, s:i, s:f, s:f, s:o, s:o, s:o, s:s#}", "state",
-				    e->state.p, (int)e->state.n, "run", gw_hex(run, e->run, 16), "served",
-				    json_version(e->served), "staged", json_version(e->staged), "engine", e->engine.p,
-				    (int)e->engine.n, "ranks", (int)e->ranks, "ranks_wanted", (int)e->ranks_wanted,
-				    "last_apply_ms", (double)e->last_apply_ns / 1e6, "last_pause_ms",
-				    (double)e->last_pause_ns / 1e6, "last_records", json_u64(e->last_records), "proven",
-				    json_u64(e->proven), "opaque", json_u64(e->opaque), "last_error", e->last_error.p,
-				    (int)e->last_error.n),
-			  why);
+	o = json_pack("{s:s#, s:s, s:o, s:o, s:s#, s:i, s:i, s:f, s:f, s:o, s:o, s:o, s:s#}", "state",
+		      e->state.p, (int)e->state.n, "run", gw_hex(run, e->run, 16), "served",
+		      json_version(e->served), "staged", json_version(e->staged), "engine", e->engine.p,
+		      (int)e->engine.n, "ranks", (int)e->ranks, "ranks_wanted", (int)e->ranks_wanted,
+		      "last_apply_ms", (double)e->last_apply_ns / 1e6, "last_pause_ms",
+		      (double)e->last_pause_ns / 1e6, "last_records", json_u64(e->last_records), "proven",
+		      json_u64(e->proven), "opaque", json_u64(e->opaque), "last_error", e->last_error.p,
+		      (int)e->last_error.n);
+	doc_add_engine(o, e);
+	return o;
+}
+
+static void print_coverage(const struct gw_m_ctl_engine *e)
+{
+	json_t *o = status_json(e);
+	char shares[DOC_SHARES_MAX];
+
+	if (doc_shares(o, shares))
+		printf("%s\n", shares);
+	if (e->notice_kind)
+		printf("%s: %s\n", doc_text(o, "notice_code"), doc_text(o, "notice"));
+	json_decref(o);
 }
 
 static void print_version(const char *what, uint64_t v)
@@ -64,7 +81,7 @@ static int engine_status(struct args *a)
 	if (err)
 		return err;
 	if (arg_flag(a, "json")) {
-		err = print_status_json(e, &a->why);
+		err = print_json(status_json(e), &a->why);
 	} else {
 		printf("state %.*s\n", (int)e->state.n, e->state.p);
 		if (e->engine.n)
@@ -73,6 +90,7 @@ static int engine_status(struct args *a)
 		print_version("staged", e->staged);
 		printf("tensors proven %llu, not patchable %llu\n", (unsigned long long)e->proven,
 		       (unsigned long long)e->opaque);
+		print_coverage(e);
 		if (e->last_apply_ns)
 			printf("last apply %.1f ms, pause %.3f ms, %llu places\n", (double)e->last_apply_ns / 1e6,
 			       (double)e->last_pause_ns / 1e6, (unsigned long long)e->last_records);
@@ -141,15 +159,23 @@ const struct cmd cmd_engine_apply = {
 
 static int scrub(struct args *a)
 {
-	struct gw_msg m = {.type = GW_MSG_ctl_scrub}, answer;
+	struct gw_msg m = {.type = GW_MSG_ctl_scrub}, status = {.type = GW_MSG_ctl_status}, answer;
 	struct control c;
 	int err = ask(a, &m, GW_MSG_ctl_reply, &c, &answer);
 
 	if (err)
 		return err;
 	printf("%.*s\n", (int)answer.u.ctl_reply.text.n, answer.u.ctl_reply.text.p);
+	err = control_send(&c, &status, &a->why);
+	for (int more = 1; !err && more;) {
+		err = control_next(&c, GW_MSG_ctl_engine, STATUS_MS, &answer, &a->why);
+		if (!err) {
+			print_coverage(&answer.u.ctl_engine);
+			more = answer.u.ctl_engine.more;
+		}
+	}
 	control_close(&c);
-	return 0;
+	return err;
 }
 
 const struct cmd cmd_scrub = {

@@ -35,12 +35,16 @@ static json_t *hex(const uint8_t *p, size_t n)
 
 static json_t *engine_json(const struct gw_m_ctl_engine *e)
 {
-	return json_pack("{s:o, s:o, s:o, s:o, s:o, s:I, s:I, s:f, s:f, s:o, s:o, s:o, s:o}", "state", text(e->state), "name",
-			 text(e->engine), "run", hex(e->run, sizeof e->run), "served", version(e->served), "staged",
-			 version(e->staged), "ranks", (json_int_t)e->ranks, "ranks_wanted", (json_int_t)e->ranks_wanted,
-			 "last_apply_ms", (double)e->last_apply_ns / 1e6, "last_pause_ms", (double)e->last_pause_ns / 1e6,
-			 "last_records", json_u64(e->last_records), "proven_tensors", json_u64(e->proven), "opaque_tensors",
-			 json_u64(e->opaque), "last_error", text(e->last_error));
+	json_t *o;
+
+	o = json_pack("{s:o, s:o, s:o, s:o, s:o, s:I, s:I, s:f, s:f, s:o, s:o, s:o, s:o}", "state", text(e->state), "name",
+		      text(e->engine), "run", hex(e->run, sizeof e->run), "served", version(e->served), "staged",
+		      version(e->staged), "ranks", (json_int_t)e->ranks, "ranks_wanted", (json_int_t)e->ranks_wanted,
+		      "last_apply_ms", (double)e->last_apply_ns / 1e6, "last_pause_ms", (double)e->last_pause_ns / 1e6,
+		      "last_records", json_u64(e->last_records), "proven_tensors", json_u64(e->proven), "opaque_tensors",
+		      json_u64(e->opaque), "last_error", text(e->last_error));
+	doc_add_engine(o, e);
+	return o;
 }
 
 /* All of them, and the first, for who knows that there is one. */
@@ -170,7 +174,7 @@ static const char *number_of(char *buf, const json_t *o, const char *key)
 
 static void show_engine(const json_t *e)
 {
-	char x[32], y[32], z[32];
+	char x[32], y[32], z[32], shares[DOC_SHARES_MAX];
 
 	if (!strcmp(string_of(e, "state"), "detached"))
 		(void)printf("engine: none is attached\n");
@@ -178,6 +182,8 @@ static void show_engine(const json_t *e)
 		(void)printf("engine: %s %s, serves %s, staged %s, ranks %s, last pause %.1f ms\n", string_of(e, "state"),
 			     string_of(e, "name"), number_of(x, e, "served"), number_of(y, e, "staged"), number_of(z, e, "ranks"),
 			     json_real_value(json_object_get(e, "last_pause_ms")));
+	if (doc_shares(e, shares))
+		(void)printf("  %s\n", shares);
 	if (strlen(string_of(e, "last_error")) > 1)
 		(void)printf("  last error: %s\n", string_of(e, "last_error"));
 }
@@ -193,8 +199,10 @@ static void show_health(const json_t *h)
 	if (!json_is_object(trouble))
 		return;
 	(void)printf("%s (policy %s): %s\n", doc_text(trouble, "code"), doc_text(h, "policy"), doc_text(trouble, "what"));
-	if (doc_text(h, "last_error")[0])
-		(void)printf("  %s\n", doc_text(h, "last_error"));
+	if (doc_error(h)[0])
+		(void)printf("  %s\n", doc_error(h));
+	if (doc_text(h, "notice")[0])
+		(void)printf("  notice: %s\n", doc_text(h, "notice"));
 	(void)printf("  to do: %s\n", doc_text(trouble, "remedy"));
 }
 

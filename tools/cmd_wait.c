@@ -67,7 +67,7 @@ static int ask_policy(struct waiting *w)
 static int serves(const struct waiting *w, const struct gw_r_host_status *h)
 {
 	return h->ranks && h->served >= (int64_t)w->version && !memcmp(h->run, w->run, sizeof w->run) &&
-	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING && h->trouble != GW_TROUBLE_ENGINE_SILENT;
+	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING && !gw_trouble_is_engine_down((enum gw_trouble)h->trouble);
 }
 
 static int add_host(const struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)

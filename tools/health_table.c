@@ -81,9 +81,12 @@ static void say_trouble(struct sheet *s, const json_t *hosts, int all)
 		(void)snprintf(names + n, sizeof names - n, " and %zu more", count - NAMED);
 	sheet_gap(s);
 	sheet_say(s, ink_of(trouble), 0, "%s (%s): %s", doc_text(trouble, "code"), names, doc_text(trouble, "what"));
-	for (size_t i = 0; (all || i < NAMED) && (h = json_array_get(hosts, i)); i++)
-		if (doc_text(h, "last_error")[0])
-			sheet_say(s, INK_PLAIN, 2, "%s: %s", doc_text(h, "name"), doc_text(h, "last_error"));
+	for (size_t i = 0; (all || i < NAMED) && (h = json_array_get(hosts, i)); i++) {
+		if (doc_error(h)[0])
+			sheet_say(s, INK_PLAIN, 2, "%s: %s", doc_text(h, "name"), doc_error(h));
+		if (doc_text(h, "notice")[0])
+			sheet_say(s, INK_PLAIN, 2, "%s: notice: %s", doc_text(h, "name"), doc_text(h, "notice"));
+	}
 	sheet_say(s, INK_PLAIN, 2, "to do: %s", doc_text(trouble, "remedy"));
 }
 
@@ -119,6 +122,32 @@ static void say_adapters(struct sheet *s, const json_t *doc, int all)
 				  plural(json_array_size(v)));
 	if (shown > ADAPTERS_SHOWN)
 		sheet_say(s, INK_PLAIN, 0, "and %zu more, with --all", shown - ADAPTERS_SHOWN);
+	json_decref(groups);
+}
+
+/* Hosts that run the same model in the same way share a line. */
+static void say_shares(struct sheet *s, const json_t *doc, int all)
+{
+	json_t *groups = json_object(), *v;
+	char text[DOC_SHARES_MAX];
+	const char *key;
+	size_t shown = 0;
+
+	for (struct walk w = {.doc = doc}; next_host(&w);)
+		if (doc_shares(w.host, text))
+			file_under(groups, text, w.host);
+	json_object_foreach(groups, key, v) {
+		const char *first = doc_text(json_array_get(v, 0), "name");
+
+		if (!all && shown++ >= NAMED)
+			continue;
+		if (json_array_size(v) == 1)
+			sheet_say(s, INK_PLAIN, 0, "weights on %s: %s", first, key);
+		else
+			sheet_say(s, INK_PLAIN, 0, "weights on %s and %zu more: %s", first, json_array_size(v) - 1, key);
+	}
+	if (shown > NAMED)
+		sheet_say(s, INK_PLAIN, 0, "--all lists %zu more groups of hosts with other shares", shown - NAMED);
 	json_decref(groups);
 }
 
@@ -218,5 +247,6 @@ void health_table(struct sheet *s, const json_t *doc, int all)
 	} else {
 		by_region(s, doc, hosts);
 	}
+	say_shares(s, doc, all);
 	say_adapters(s, doc, all);
 }

@@ -2,6 +2,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "io/os/clock.h"
 #include "report/record.h"
@@ -123,4 +124,57 @@ int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc)
 	gw_wr_free(&s.records);
 	gw_arena_reset(&s.texts);
 	return err;
+}
+
+/* --- how much of an engine is verified --- */
+
+/* Rounds down, and shows neither a part as 100 % nor a remainder as 0 %. */
+static const char *share(char buf[24], double part, double rest)
+{
+	unsigned tenths = (unsigned)(part / (part + rest) * 1000);
+
+	if (part <= 0 || rest <= 0)
+		return part <= 0 ? "0 %" : "100 %";
+	if (!tenths)
+		return "under 0.1 %";
+	tenths = tenths > 999 ? 999 : tenths;
+	(void)snprintf(buf, 24, "%u.%u %%", tenths / 10, tenths % 10);
+	return buf;
+}
+
+int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
+{
+	double in_place = (double)doc_int(o, "bytes_in_place"), by_loader = (double)doc_int(o, "bytes_by_loader"),
+	       unverified = (double)doc_int(o, "bytes_unverified");
+	char a[24], b[24], c[24];
+
+	if (in_place < 0 || by_loader < 0 || unverified < 0 || in_place + by_loader + unverified <= 0)
+		return 0;
+	(void)snprintf(text, DOC_SHARES_MAX,
+		       "%s of the bytes are verified in place, the engine's loader handles %s from verified host copies, and %s are not verified",
+		       share(a, in_place, by_loader + unverified), share(b, by_loader, in_place + unverified),
+		       share(c, unverified, in_place + by_loader));
+	return 1;
+}
+
+const char *doc_error(const json_t *host)
+{
+	const char *error = doc_text(host, "last_error");
+
+	return strncmp(error, doc_text(host, "notice"), strlen(error)) ? error : "";
+}
+
+void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e)
+{
+	static const char *const codes[] = {NULL, "engine_fallback", "engine_not_following", "engine_stopped"};
+	const char *code = e->notice_kind < sizeof codes / sizeof *codes ? codes[e->notice_kind] : "other";
+	char notice[512];
+
+	(void)snprintf(notice, sizeof notice, "%.*s", (int)e->notice.n, e->notice.n ? e->notice.p : "");
+	gw_report_clean(notice);
+	json_object_set_new(o, "bytes_in_place", e->counts_bytes ? json_u64(e->bytes_in_place) : json_null());
+	json_object_set_new(o, "bytes_by_loader", e->counts_bytes ? json_u64(e->bytes_by_loader) : json_null());
+	json_object_set_new(o, "bytes_unverified", e->counts_bytes ? json_u64(e->bytes_unverified) : json_null());
+	json_object_set_new(o, "notice_code", code ? json_string(code) : json_null());
+	json_object_set_new(o, "notice", code ? json_string(notice) : json_null());
 }

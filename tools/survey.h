@@ -28,4 +28,13 @@ static inline int doc_flag(const json_t *o, const char *key)
 	return json_is_true(json_object_get(o, key));
 }
 
+/* What share of the checkpoint's bytes a host or engine object says is verified, as a sentence without a full stop. Returns 0,
+ * and writes nothing, if the object counts no bytes. */
+enum { DOC_SHARES_MAX = 200 };
+int doc_shares(const json_t *o, char text[DOC_SHARES_MAX]);
+/* A host's last_error, or "" if that only repeats the start of its notice. */
+const char *doc_error(const json_t *host);
+/* Adds the byte counts and the notice of an engine to its object. */
+void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e);
+
 #endif

@@ -226,6 +226,25 @@ void gw_attach_forget_gone(struct gw_attach *a)
 		a->last_error[0] = 0;
 }
 
+/* Until all ranks are there, an engine with loader copies is taken to have one such rank for each worker. */
+static void count_workers(const struct gw_attach_group *g, struct gw_attach_status *s)
+{
+	uint32_t declared = 0, loaders = 0;
+
+	for (uint32_t i = 0; i < g->ranks; i++) {
+		const struct gw_attach_conn *c = g->conns[i];
+
+		if (!c)
+			continue;
+		declared++;
+		if (gw_decl_info(c->decl)->loader_copies)
+			loaders++;
+		else
+			s->workers += c->peer && !c->let_go;
+	}
+	s->workers_wanted = loaders && declared < g->ranks ? g->ranks / 2 : g->ranks - loaders;
+}
+
 void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 {
 	const struct gw_attach_group *g = a->group;
@@ -250,6 +269,11 @@ void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 		return;
 	s->proven = g->proven;
 	s->opaque = g->opaque;
+	s->must_load = s->state == GW_ENGINE_POISONED && g->must_load;
+	s->bytes = g->bytes;
+	if (s->holds == GW_VERSION_NONE)
+		s->bytes = (struct gw_weight_bytes){.unverified = g->bytes.in_place + g->bytes.by_loader + g->bytes.unverified};
+	count_workers(g, s);
 	memcpy(s->instance, g->instance, sizeof s->instance);
 	if (g->staged)
 		memcpy(s->staged_run, g->staged->run, sizeof s->staged_run);

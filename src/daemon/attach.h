@@ -16,6 +16,7 @@
 
 #include "base/pool.h"
 #include "engine/engine.h"
+#include "engine/proof.h"
 #include "engine/table.h"
 #include "io/os/loop.h"
 #include "io/os/worker.h"
@@ -110,6 +111,7 @@ struct gw_attach_status {
 	uint64_t served, staged;       /* GW_VERSION_NONE where none */
 	uint64_t holds;                /* what is served, or would be if the engine did not wait */
 	uint64_t forgotten;            /* what it says it holds, and nobody here knows any more: it is to load another; or NONE */
+	int must_load;                 /* it is poisoned, and only loading a version from disk can cure that */
 	int waits;
 	int went_on;                   /* it computed without a daemon before it attached */
 	int may_compute;               /* … and nothing is proven yet */
@@ -118,9 +120,11 @@ struct gw_attach_status {
 	char engine[128];              /* name and version; empty where none is attached */
 	char address[64];              /* of its HTTP server, where it said so */
 	uint32_t ranks, ranks_wanted;
+	uint32_t workers, workers_wanted; /* the same without the ranks that hold loader copies; this is what users see */
 	uint64_t last_apply_ns, last_pause_ns, last_records;
 	uint64_t commits;              /* that paused an engine here */
 	uint64_t proven, opaque;       /* tensors */
+	struct gw_weight_bytes bytes;  /* all are unverified while its version is unknown */
 	char last_error[512];
 };
 void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "daemon/tally.h"
 
 /* --- telling the rest of the daemon, after the machine has come to rest --- */
@@ -403,10 +404,50 @@ static void came_to_rest(struct gw_attach *a)
 		note_served(a);
 }
 
+/* --- an engine that does not answer --- */
+
+enum { FOR_STAGED, FOR_PAUSED, FOR_NOTHING };
+
+/* Which answer the engine owes. A pause that is taken back before it was answered is still owed while the ranks resume. */
+static int awaited(const struct gw_attach *a)
+{
+	switch (gw_engine_state(a->engine)) {
+	case GW_ENGINE_HANDING: return FOR_STAGED;
+	case GW_ENGINE_PAUSING: return FOR_PAUSED;
+	case GW_ENGINE_RESUMING: return a->group->unanswered_ns[FOR_PAUSED] ? FOR_PAUSED : FOR_NOTHING;
+	default: return FOR_NOTHING;
+	}
+}
+
+uint64_t gw_attach_unanswered_ns(const struct gw_attach *a)
+{
+	const struct gw_attach_group *g = a->group;
+	uint64_t ns[FOR_NOTHING + 1] = {0};
+
+	if (!g)
+		return 0;
+	memcpy(ns, g->unanswered_ns, sizeof g->unanswered_ns);
+	ns[awaited(a)] += gw_loop_now_ns(a->loop) - g->stepped_ns;
+	return gw_max_u64(ns[FOR_STAGED], ns[FOR_PAUSED]);
+}
+
+/* The time adds up over retries, and starts again only when all ranks have answered. */
+static void count_unanswered(struct gw_attach_group *g, const struct gw_engine_event *ev, int owed, int state_changed)
+{
+	if (owed != FOR_NOTHING)
+		g->unanswered_ns[owed] += ev->now_ns - g->stepped_ns;
+	if (owed != FOR_NOTHING && state_changed && (ev->kind == GW_EE_TAKEN || ev->kind == GW_EE_PAUSED))
+		g->unanswered_ns[owed] = 0;
+	g->stepped_ns = ev->now_ns;
+}
+
+/* --- stepping --- */
+
 static int step(struct gw_attach *a, const struct gw_engine_event *ev)
 {
 	struct gw_engine_event e = *ev;
-	int err;
+	enum gw_engine_state before = gw_engine_state(a->engine);
+	int err, owed = awaited(a);
 
 	e.now_ns = gw_loop_now_ns(a->loop);
 	a->actions.n = 0;
@@ -415,6 +456,11 @@ static int step(struct gw_attach *a, const struct gw_engine_event *ev)
 		GW_LOG(engine_out_of_memory, NULL);
 		abort(); /* as in push_surely */
 	}
+	if (a->group)
+		count_unanswered(a->group, &e, owed, gw_engine_state(a->engine) != before);
+	/* The status changes without the state: a gate must close for a lost rank, and a failed proof may call for a reload. */
+	if (!err && gw_engine_state(a->engine) == before && (e.kind == GW_EE_RANK_DOWN || (e.kind == GW_EE_PROVED && e.err)))
+		note(a, GW_NOTE_CHANGED);
 	/* Actions may push events, never step: the array stays. */
 	for (size_t i = 0; !err && i < a->actions.n; i++)
 		act(a, &a->actions.v[i]);

@@ -146,13 +146,8 @@ int gw_attach_conn_opened(void *arg, struct gw_peer *p, const struct gw_seq_peer
 		gw_attach_conn_free(c);
 		return err;
 	}
-	/* In another PID namespace the socket's own end is the only sign. */
-	if (gw_pidfd_of_peer(gw_peer_fd(p), &c->pidfd) == 0) {
-		if (gw_loop_watch(a->loop, c->pidfd, EPOLLIN, process_ended, c, &c->pidwatch))
-			c->pidwatch = NULL;
-	} else {
+	if (gw_pidfd_of_peer(gw_peer_fd(p), &c->pidfd)) /* in another PID namespace the socket's own end is the only sign */
 		c->pidfd = -1;
-	}
 	*ctx = c;
 	return 0;
 }
@@ -238,6 +233,9 @@ static int declare(struct gw_attach_conn *c, const struct gw_msg *m, const int *
 	switch (m->type) {
 	case GW_MSG_eng_hello:
 		err = gw_decl_hello(c->decl, &m->u.eng_hello, &why);
+		/* Not before the hello: a notice must be read even if its sender has ended since. */
+		if (!err && c->pidfd >= 0 && gw_loop_watch(c->a->loop, c->pidfd, EPOLLIN, process_ended, c, &c->pidwatch))
+			c->pidwatch = NULL;
 		count(c, m->u.eng_hello.computes || m->u.eng_hello.doubt);
 		break;
 	case GW_MSG_eng_segment: err = gw_attach_memory_add(c, &m->u.eng_segment, fds, nfds, &why); break;
@@ -281,6 +279,10 @@ int gw_attach_conn_message(void *ctx, const struct gw_msg *m, const int *fds, si
 	}
 	if (m->type == GW_MSG_eng_pong)
 		return 0;
+	if (m->type == GW_MSG_eng_notice) {
+		gw_engines_take_notice(c->engines, &m->u.eng_notice);
+		return 0;
+	}
 	if (!c->group)
 		return declare(c, m, fds, nfds);
 	switch (m->type) {

@@ -63,6 +63,10 @@ struct gw_attach_group {
 	unsigned jobs;
 	int dead;                        /* freed when its jobs and connections are gone */
 	uint64_t proven, opaque;
+	struct gw_weight_bytes bytes;
+	int must_load;                   /* the last proof found no version, and an anchor cannot make it one */
+	uint64_t unanswered_ns[2];       /* spent waiting for eng_staged [0] and eng_paused [1] since the last of each came */
+	uint64_t stepped_ns;             /* up to when that is counted */
 	uint64_t forgotten;              /* GW_VERSION_NONE, or the claim that nobody here knows any more */
 	struct gw_refusal no;            /* of the last PROVE or STAGE */
 };
@@ -123,11 +127,15 @@ void gw_attach_staged_free(struct gw_attach_staged *s);
 /* Keeps for people where a check found what it should not. */
 void gw_attach_note_found(struct gw_attach_conn *c, enum gw_engine_op op, const struct gw_list_found *found);
 
-/* attach_act.c: a step of the machine, and what follows from it */
+/* attach_act.c: a step of the machine, and what follows from it; how long the engine has left eng_stage or eng_pause unanswered */
+uint64_t gw_attach_unanswered_ns(const struct gw_attach *a);
 int gw_attach_feed(struct gw_attach *a, const struct gw_engine_event *ev);
 
 /* engines.c: where the engine of that name attaches, or may; NULL where there is no room. */
 struct gw_attach *gw_engines_place(const struct gw_engines *e, const uint8_t instance[16]);
+
+/* Keeps what an engine says in eng_notice. */
+void gw_engines_take_notice(struct gw_engines *e, const struct gw_m_eng_notice *m);
 
 /* attach_conn.c: the server's callbacks, and refusing one connection */
 int gw_attach_conn_opened(void *arg, struct gw_peer *p, const struct gw_seq_peer *who, void **ctx);

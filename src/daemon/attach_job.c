@@ -20,6 +20,7 @@ struct prove_job {
 	void *bits; /* of hooks.take_bits */
 	int expected;  /* it should hold a certain version: a mismatch is damage */
 	int forgotten; /* it claims a version that will not become known */
+	int must_load; /* its version is unknown, and it has tensors that no anchor can be written into */
 	struct gw_refusal no;
 };
 
@@ -80,6 +81,28 @@ static void find_first(void *arg, const void *p, uint64_t n)
 	gw_proof_find(f->g->plan, f->g->mem, p, n, f->no);
 }
 
+/* The mapped tensors fit table `match`. That settles the version only if no other candidate could hide behind the same proof. */
+static int check_unambiguous(struct prove_job *j, const uint64_t *prints)
+{
+	const struct gw_plan *plan = j->g->plan;
+	const struct gw_table *t = j->tables[j->match];
+	struct gw_weight_bytes bytes = gw_proof_bytes(plan, t);
+
+	if (!j->expected && !bytes.in_place && !bytes.by_loader && bytes.unverified)
+		return gw_refuse(&j->no, GW_ENOENT, NULL,
+				 "the engine claims no version and maps no tensor, so its version is unknown; it must load a known one");
+	for (size_t i = j->match + 1; i < j->n; i++) {
+		const char *name = gw_proof_compare(plan, j->tables[i], prints, NULL) ? NULL : gw_proof_unseen_difference(plan, t, j->tables[i]);
+
+		if (name)
+			return gw_refuse(&j->no, GW_ENOENT, name,
+					 "the mapped tensors fit both version %llu and version %llu, which differ in tensor %s; the engine "
+					 "does not map it, so it must load a known version",
+					 (unsigned long long)gw_table_version(t), (unsigned long long)gw_table_version(j->tables[i]), name);
+	}
+	return 0;
+}
+
 static int compare(struct prove_job *j, const uint64_t *prints)
 {
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
@@ -91,7 +114,7 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 		if (gw_proof_compare(j->g->plan, j->tables[i], prints, &no) == 0) {
 			j->match = i;
 			memset(&j->no, 0, sizeof j->no);
-			return 0;
+			return check_unambiguous(j, prints);
 		}
 		if (i == 0)
 			j->no = no;
@@ -148,12 +171,14 @@ static int prove_work(struct gw_job *job, unsigned worker)
 	err = gw_proof_sum(j->g->plan, j->g->mem, j->g->a->pool, prints, &j->no);
 	if (!err)
 		err = compare(j, prints);
+	j->must_load = (err == GW_ENOENT || err == GW_EFINGERPRINT) && j->n && gw_proof_bytes(j->g->plan, j->tables[0]).unverified;
 	free(prints);
 	return err;
 }
 
 static void count_tensors(struct gw_attach_group *g)
 {
+	g->bytes = gw_proof_bytes(g->plan, g->table);
 	g->proven = g->opaque = 0;
 	for (uint32_t i = 0; i < gw_table_rows(g->table); i++) {
 		const struct gw_plan_tensor *t = gw_plan_find(g->plan, gw_table_row(g->table, i)->name);
@@ -200,7 +225,8 @@ static void prove_done(struct gw_job *job, int err)
 	} else if (err == GW_EFINGERPRINT && j->expected && !g->dead) {
 		gw_tally_failure(GW_FAILED_WEIGHTS);
 	}
-	g->forgotten = err == GW_ENOENT ? gw_decl_info(g->conns[0]->decl)->version : GW_VERSION_NONE;
+	g->must_load = j->must_load;
+	g->forgotten = err == GW_ENOENT && j->forgotten ? gw_decl_info(g->conns[0]->decl)->version : GW_VERSION_NONE;
 	g->no = j->no;
 	if (scrubbed)
 		a->scrubbing = 0;

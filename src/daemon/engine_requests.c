@@ -22,6 +22,7 @@ struct gw_engine_requests {
 	int stage_only;
 	uint64_t scrubbing;
 	uint32_t scrubs;     /* engines whose answer is still out, a bit each */
+	int scrub_skipped;   /* an attached engine was busy, and is not being checked */
 	int scrub_err;       /* of the first that failed */
 	char scrub_text[512];
 };
@@ -59,6 +60,7 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	struct gw_m_ctl_engine *e = &m.u.ctl_engine;
 	struct gw_attach_status s;
 	char engine[65], error[512]; /* the fields' limits */
+	const char *notice;
 
 	gw_attach_status(gw_engines_at(r->engines, i), &s);
 	(void)gw_utf8_clean(engine, sizeof engine, s.engine);
@@ -68,8 +70,8 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->served = s.served;
 	e->staged = s.staged;
 	e->engine = text_of(engine);
-	e->ranks = s.ranks;
-	e->ranks_wanted = s.ranks_wanted;
+	e->ranks = s.workers;
+	e->ranks_wanted = s.workers_wanted;
 	e->last_apply_ns = s.last_apply_ns;
 	e->last_pause_ns = s.last_pause_ns;
 	e->last_records = s.last_records;
@@ -77,6 +79,12 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->opaque = s.opaque;
 	e->last_error = text_of(error);
 	e->more = more != 0;
+	e->counts_bytes = 1;
+	e->bytes_in_place = s.bytes.in_place;
+	e->bytes_by_loader = s.bytes.by_loader;
+	e->bytes_unverified = s.bytes.unverified;
+	e->notice_kind = (uint8_t)gw_engines_notice(r->engines, &notice);
+	e->notice = text_of(notice);
 	gw_control_send(r->control, who, &m);
 }
 
@@ -196,10 +204,11 @@ static int scrub(struct gw_engine_requests *r, struct gw_diag *why)
 	if (r->scrubbing)
 		return gw_diag_set(why, GW_EAGAIN, "a scrub is under way");
 	r->scrubs = 0;
-	r->scrub_err = 0;
+	r->scrub_err = r->scrub_skipped = 0;
 	for (uint32_t i = 0; i < gw_engines_count(r->engines); i++) {
 		err = gw_attach_scrub(gw_engines_at(r->engines, i), why);
 		r->scrubs |= (uint32_t)!err << i;
+		r->scrub_skipped |= err && attached_from(r, i) == i;
 	}
 	return r->scrubs ? 0 : err;
 }
@@ -269,6 +278,16 @@ void gw_engine_requests_changed(struct gw_engine_requests *r, enum gw_engine_sta
 		answer(r, GW_ECLOSED, "the engine went away before it served the version");
 }
 
+/* A scrub that found no fault may still have seen only a part of what the engines compute with. */
+static const char *scrub_verdict(const struct gw_engine_requests *r)
+{
+	struct gw_weight_bytes bytes = gw_engines_bytes(r->engines);
+
+	if (!bytes.in_place && !bytes.by_loader)
+		return "nothing could be checked";
+	return bytes.by_loader || bytes.unverified || r->scrub_skipped ? "partly proven" : "proven";
+}
+
 void gw_engine_requests_scrubbed(struct gw_engine_requests *r, uint32_t engine, int err, const char *text)
 {
 	uint64_t who = r->scrubbing;
@@ -283,5 +302,5 @@ void gw_engine_requests_scrubbed(struct gw_engine_requests *r, uint32_t engine, 
 	if (r->scrubs)
 		return;
 	r->scrubbing = 0;
-	gw_control_reply(r->control, who, r->scrub_err, r->scrub_err ? r->scrub_text : "proven");
+	gw_control_reply(r->control, who, r->scrub_err, r->scrub_err ? r->scrub_text : scrub_verdict(r));
 }

@@ -21,5 +21,21 @@ void gw_engines_free(struct gw_engines *e);
 
 uint32_t gw_engines_count(const struct gw_engines *e); /* places */
 struct gw_attach *gw_engines_at(const struct gw_engines *e, uint32_t i);
+/* Summed over the attached engines. */
+struct gw_weight_bytes gw_engines_bytes(const struct gw_engines *e);
+
+/* The kinds of eng_notice, from the least to the most serious. */
+enum gw_engine_notice {
+	GW_ENGINE_NOTICE_NONE,
+	GW_ENGINE_NOTICE_FALLBACK,
+	GW_ENGINE_NOTICE_NOT_FOLLOWING,
+	GW_ENGINE_NOTICE_STOPPED,
+	GW_ENGINE_NOTICES
+};
+/* How long an engine may fail to follow versions before the daemon says so by itself. */
+#define GW_ENGINES_PATIENCE_NS 15000000000ull
+/* The most serious notice that holds now: one that an engine sent in the last 10 s, or the daemon's own about an engine that
+ * does not answer. *text is clean, at most 511 bytes, and valid until the loop goes on; it is empty if there is no notice. */
+enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char **text);
 
 #endif

@@ -42,6 +42,8 @@ void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev);
  * thread. */
 int gw_gate_is_ready(struct gw_gate *g, const uint8_t run[16], uint64_t version);
 void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out);
+/* For how long a server has been answering at the engine's address while no engine is attached; any thread. */
+uint64_t gw_gate_unattached_ns(struct gw_gate *g);
 /* Out of service, or back; in force on return. Returns how many requests the engine was sent whose reply has not left yet. */
 uint32_t gw_gate_drain(struct gw_gate *g, int on);
 

@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/gate_inside.h"
+#include "io/os/clock.h"
 
 static void go_on(struct gw_gate *g);
 
@@ -25,6 +26,7 @@ static void tell(struct gw_gate *g)
 	struct gw_gate_control *c = &g->control;
 	struct gw_admit_event ev = {.kind = GW_AE_SILENT, .silent = c->machine.state != GW_ENGINE_WELL};
 
+	c->found_ns = c->machine.found_ns;
 	if (c->silent == ev.silent)
 		return;
 	c->silent = ev.silent;
@@ -138,7 +140,7 @@ static void go_on(struct gw_gate *g)
 	uint64_t now = gw_loop_now_ns(g->loop), at;
 	struct gw_engine_control_ask ask;
 
-	if (c->fd >= 0 || !c->machine.rests)
+	if (c->fd >= 0 || (!c->machine.rests && !c->machine.probes))
 		return;
 	if (gw_engine_control_next(&c->machine, now, &ask))
 		at = send_ask(g, &ask) ? now : now + GW_ENGINE_PATIENCE * c->machine.every_ns;
@@ -169,6 +171,12 @@ void gw_gate_control_look(struct gw_gate *g)
 	if (!c->machine.every_ns)
 		return;
 	gw_gate_view(g, &v);
+	if (v.low == GW_WANT_ANY && v.down == GW_DOWN_ENGINE) {
+		gw_engine_control_probes(&c->machine);
+		tell(g);
+		go_on(g);
+		return;
+	}
 	if (v.low == GW_WANT_ANY || v.low != v.high) {
 		gw_engine_control_changes(&c->machine);
 		tell(g);
@@ -178,7 +186,15 @@ void gw_gate_control_look(struct gw_gate *g)
 		return;
 	memcpy(c->run, v.run, sizeof c->run);
 	gw_engine_control_serves(&c->machine, gw_loop_now_ns(g->loop), v.low);
+	c->found_ns = 0;
 	go_on(g);
+}
+
+uint64_t gw_gate_unattached_ns(struct gw_gate *g)
+{
+	uint64_t since_ns = g->control.found_ns;
+
+	return since_ns ? gw_clock_mono_ns() - since_ns : 0;
 }
 
 /* --- life --- */

@@ -108,6 +108,7 @@ struct gw_gate_control {
 	struct gw_timer timer;
 	struct gw_watch *watch;
 	int fd, silent;  /* silent: as the rules were told */
+	_Atomic uint64_t found_ns; /* the machine's, for other threads */
 	struct gw_gate_bytes out;
 	size_t n;        /* of in */
 	uint8_t in[4096];

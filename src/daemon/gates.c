@@ -139,7 +139,7 @@ static void look(struct one *o, int changes)
 {
 	const struct gw_attach_status *st = o->engine == NO_ENGINE ? NULL : &o->gates->engines[o->engine];
 
-	if (!st)
+	if (!st || st->ranks < st->ranks_wanted)
 		tell_down(o, GW_DOWN_ENGINE, 0);
 	else if (st->state == GW_ENGINE_POISONED)
 		tell_down(o, GW_DOWN_POISONED, 1);

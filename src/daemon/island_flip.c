@@ -175,8 +175,11 @@ void gw_island_look(struct gw_island_engine *e)
 	int may_commit;
 
 	gw_attach_status(e->attach, &st);
-	if (is_committing(st.state) || (st.waits && st.state != GW_ENGINE_WAITING))
+	if (is_committing(st.state) || (st.waits && st.state != GW_ENGINE_WAITING)) {
+		if (st.ranks < st.ranks_wanted) /* the gate closes at once, while the other ranks finish the commit */
+			gw_gates_engine(i->gates, e->index, &st, 0);
 		return;
+	}
 	may_commit = gw_island_gates_look(e, &st);
 	memcpy(l->instance, st.instance, sizeof l->instance);
 	memcpy(l->run, st.run, sizeof l->run);

@@ -35,7 +35,8 @@ struct gw_island_engine {
 	uint64_t not_before_ns;  /* after something failed */
 	uint64_t doubted;        /* what could not be staged, while the weights are proven again; or GW_VERSION_NONE */
 	uint64_t load;           /* the version that it is to load from the folder, or GW_VERSION_NONE */
-	uint8_t run[GW_RUN_BYTES]; /* of these two */
+	uint64_t needs;          /* with `load`: the first version that it cannot reach without loading */
+	uint8_t run[GW_RUN_BYTES]; /* of these three */
 	uint64_t next;           /* staged in an engine behind a gate, or GW_VERSION_NONE; of that run: */
 	uint8_t next_run[GW_RUN_BYTES];
 	int early;               /* others of the island do not have that yet: requests go on as if it were not here */
@@ -129,9 +130,12 @@ void gw_island_note_scrub(struct gw_island_engine *e, int err, const char *text)
 /* island_load.c */
 /* Whether an engine has left to load a version, and may still come back with it. */
 int gw_island_loads(const struct gw_island *i);
+/* The engine cannot be patched to that version of its run: it is to load the newest that is here now. The choice is made once, so
+ * versions that keep arriving do not put the reload off. */
+void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs);
 /* Has the engine load the version that it is to, once the folder is of it and the island goes on without the engine. */
 void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *st);
-/* Where nothing leads on from what the engine holds, since that was too long ago, it is to load a later version. */
+/* Where nothing leads on from what the engine holds, since that was too long ago or is unknown, it is to load the newest version. */
 void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_attach_status *st);
 /* Whether this host has to begin anew in that run (gw_board_policy). */
 int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES]);

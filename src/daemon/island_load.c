@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "daemon/island_inside.h"
 
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
@@ -55,6 +56,33 @@ int gw_island_folder_leads_on(const struct gw_island *i)
 	       gw_island_kept_step(i, run, version, UINT64_MAX, &s);
 }
 
+/* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
+static uint64_t newest_to_load(const struct gw_island_engine *e, uint64_t needs)
+{
+	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	const struct gw_island *i = e->island;
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_board_policy p;
+	uint64_t version;
+
+	for (const struct gw_island_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++)
+		if (o != e && o->load != GW_VERSION_NONE && o->load >= needs && gw_island_same_run(o->run, e->run))
+			return o->load;
+	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_same_run(run, e->run))
+		return needs;
+	if (gw_island_loads(i) && version >= needs)
+		return version;
+	if (gw_island_policy(i, run, &p) && p.fetched != GW_VERSION_NONE)
+		(void)steps_from_folder(i, p.fetched, steps, &version);
+	return gw_max_u64(version, needs);
+}
+
+void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs)
+{
+	e->needs = needs;
+	e->load = newest_to_load(e, needs);
+}
+
 /* Brings CURRENT nearer to the version that the engine is to load. */
 static void refresh(struct gw_island_engine *e)
 {
@@ -84,13 +112,14 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *s
 	char *path;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
-	if (!gw_folders_current(f, run, &version))
+	if (!gw_folders_current(f, run, &version) || !gw_core_heads_durable(i->core))
 		return;
 	if (version < e->load || !gw_island_same_run(run, e->run)) { /* beyond it is as good: the others will come there */
 		refresh(e);
 		return;
 	}
-	if (!st->waits && st->holds != GW_VERSION_NONE && !may_leave(e, run, version))
+	/* Hosts may choose different versions. One that waits with any version that this engine needs can take over. */
+	if (!st->waits && st->holds != GW_VERSION_NONE && !may_leave(e, run, e->needs) && !may_leave(e, run, version))
 		return;
 	if (!st->waits && st->holds != GW_VERSION_NONE && !gw_gates_let(i->gates, e->index, run, version))
 		return;
@@ -100,6 +129,7 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *s
 		e->load = GW_VERSION_NONE;
 		i->left_ns = gw_loop_now_ns(i->core->loop);
 		gw_island_note_left(e, i->left_ns + LOAD_NS);
+		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
 	}
 	free(path);
 }
@@ -135,22 +165,26 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_attac
 	uint64_t version;
 	size_t n;
 
-	if (holds == GW_VERSION_NONE || (st->forgotten == GW_VERSION_NONE && !gw_island_is_lost(i, st->run)))
+	if (!st->must_load && (holds == GW_VERSION_NONE || (st->forgotten == GW_VERSION_NONE && !gw_island_is_lost(i, st->run))))
 		return;
 	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
 	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_policy(i, run, &p))
 		return;
 	n = steps_from_folder(i, UINT64_MAX, steps, &version);
-	if (version <= holds && version < p.head->newest) {
+	if (!st->must_load && version <= holds && version < p.head->newest) {
 		if (n == GW_UPKEEP_STEPS_MAX && !gw_upkeep_busy(i->upkeep)) /* there are more */
 			gw_upkeep_follow(i->upkeep, steps, n);
 		return;
 	}
-	e->load = version;
+	e->load = e->needs = version;
 	memcpy(e->run, run, sizeof e->run);
-	(void)snprintf(i->error, sizeof i->error,
-		       "nothing leads on from version %llu, which is too old: version %llu is to be loaded",
-		       (unsigned long long)holds, (unsigned long long)version);
+	if (st->must_load)
+		(void)snprintf(i->error, sizeof i->error, "the engine's version is unknown, so it is to load version %llu",
+			       (unsigned long long)version);
+	else
+		(void)snprintf(i->error, sizeof i->error,
+			       "nothing leads on from version %llu, which is too old: version %llu is to be loaded",
+			       (unsigned long long)holds, (unsigned long long)version);
 }
 
 void gw_island_mend_trail(struct gw_island *i)

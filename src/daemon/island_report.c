@@ -19,6 +19,8 @@ struct engines {
 	struct gw_r_host_status s;
 	char names[256], error[GW_RECORD_ERROR_MAX + 1];
 	uint32_t present; /* attached, or away to load a version */
+	uint32_t away;
+	enum gw_engine_notice notice;
 	int poisoned, loads, refused;
 };
 
@@ -56,6 +58,7 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 
 	gw_attach_status(e->attach, &st);
 	all->present += st.ranks || is_away(e);
+	all->away += is_away(e) != 0;
 	all->loads |= is_away(e);
 	all->refused |= is_refused(e, &st);
 	if (!all->error[0] || e->poisoned || (!all->poisoned && is_refused(e, &st)))
@@ -63,7 +66,7 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 	if (!st.ranks)
 		return;
 	add_name(all->names, sizeof all->names, &st);
-	all->s.ranks += st.ranks;
+	all->s.ranks += st.workers;
 	if (gw_team_is_front(&e->island->team, e->index) && st.staged != GW_VERSION_NONE)
 		all->s.staged = (int64_t)st.staged;
 	all->s.last_apply_ns = gw_max_u64(all->s.last_apply_ns, st.last_apply_ns);
@@ -83,6 +86,23 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 			return 1;
 	}
 	return 0;
+}
+
+/* The engines' own notice, unless a server that never attached is the more serious matter. */
+static enum gw_engine_notice notice_of(const struct gw_island *i, uint32_t away, const char **text)
+{
+	enum gw_engine_notice kind = gw_engines_notice(i->engines, text);
+	uint32_t unattached = 0;
+	struct gw_gate *g;
+
+	for (uint32_t k = 0; (g = gw_gates_at(i->gates, k)); k++)
+		unattached += gw_gate_unattached_ns(g) >= GW_ENGINES_PATIENCE_NS;
+	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
+		return kind;
+	*text = "a server answers at gate.engine but has not attached; install godwit-engines and start vLLM with "
+		"`--load-format godwit`, or SGLang with `--model-loader-extra-config '{\"socket\": ...}'`; if it has attached, "
+		"make gate.engine the address that it names";
+	return GW_ENGINE_NOTICE_NOT_FOLLOWING;
 }
 
 /* Where the ledger says that engines were here before the start: one a gate, or as many as at the end. */
@@ -111,6 +131,10 @@ static void expect(struct gw_island *i, uint32_t present)
 /* All that is unhealthy comes before what is only worth a note. */
 static enum gw_trouble trouble_of(const struct gw_island *i, const struct engines *all, int adapter_refused)
 {
+	if (all->notice == GW_ENGINE_NOTICE_STOPPED)
+		return GW_TROUBLE_ENGINE_STOPPED;
+	if (all->notice == GW_ENGINE_NOTICE_NOT_FOLLOWING)
+		return GW_TROUBLE_ENGINE_NOT_FOLLOWING;
 	if (all->poisoned)
 		return GW_TROUBLE_POISONED;
 	if (any_gate(i->gates, GW_DOWN_SILENT))
@@ -125,6 +149,8 @@ static enum gw_trouble trouble_of(const struct gw_island *i, const struct engine
 		return GW_TROUBLE_RELOADS;
 	if (i->core->draining)
 		return GW_TROUBLE_DRAINING;
+	if (all->notice == GW_ENGINE_NOTICE_FALLBACK)
+		return GW_TROUBLE_RELOADS; /* with a notice, the asker shows it as engine_fallback */
 	return all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE) ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
 }
 
@@ -141,15 +167,24 @@ static void report_served(struct gw_island *i)
 {
 	struct engines all = {.s = {.staged = -1, .for_engines = 1, .draining = i->core->draining != 0}};
 	char engine[65]; /* the message's limit */
+	struct gw_weight_bytes bytes = gw_engines_bytes(i->engines);
 	struct gw_wr adapters;
+	const char *notice;
 
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		add_engine(&all, &i->e[k]);
 	expect(i, all.present);
+	all.notice = notice_of(i, all.away, &notice);
 	if (!all.error[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, i->error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
 	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
+	if (!all.error[0]) /* for askers that do not know the field `notice` */
+		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
+	all.s.notice = gw_text_of(notice);
+	all.s.bytes_in_place = bytes.in_place;
+	all.s.bytes_by_loader = bytes.by_loader;
+	all.s.bytes_unverified = bytes.unverified;
 	all.s.adapters = (struct gw_bytes){adapters.p, adapters.n};
 	all.s.policy = gw_text_of(i->core->cfg->serve_policy);
 	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};

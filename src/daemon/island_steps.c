@@ -283,7 +283,7 @@ static const struct gw_island_step *late_step(struct gw_island_engine *e, const 
 		return NULL;
 	if (gw_island_same_run(run, st->run) && gw_island_kept_step(e->island, run, st->holds, version, s))
 		return s;
-	e->load = version;
+	e->load = e->needs = version;
 	memcpy(e->run, run, sizeof e->run);
 	return NULL;
 }
@@ -384,7 +384,7 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* also where the commit failed, here or on another host */
 	if (staging && err == GW_EOPAQUE) {
 		(void)snprintf(i->error, sizeof i->error, "%.255s", text); /* health names the tensor until the engine is through */
-		e->load = version;
+		gw_island_load_newest(e, version);
 		e->not_before_ns = 0;
 		gw_island_wake(i, 0);
 	} else if (staging && !gw_err_retryable(err) && !prove_first(e, version, err)) {
@@ -411,7 +411,7 @@ static void tend_engine(struct gw_island_engine *e)
 	     st.state != GW_ENGINE_POISONED))
 		return;
 	if (e->load == GW_VERSION_NONE) {
-		if (st.state == GW_ENGINE_POISONED && st.forgotten == GW_VERSION_NONE)
+		if (st.state == GW_ENGINE_POISONED && st.forgotten == GW_VERSION_NONE && !st.must_load)
 			s = i->anchor.to != GW_VERSION_NONE ? &i->anchor : NULL;
 		else if (gw_team_is_front(&i->team, e->index))
 			s = front_step(i, &st);

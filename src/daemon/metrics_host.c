@@ -197,6 +197,7 @@ static void policies(struct gw_core *c, struct gw_scrape *s)
 static void engines(struct gw_core *c, struct gw_scrape *s)
 {
 	struct gw_service_engines n = gw_service_engines(c);
+	struct gw_weight_bytes bytes = gw_engines_bytes(gw_island_engines(c->island));
 	struct gw_gate *g;
 
 	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("serving"), n.serving);
@@ -204,6 +205,9 @@ static void engines(struct gw_core *c, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("waiting"), n.waiting);
 	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("poisoned"), n.poisoned);
 	plain(s, GW_M_godwit_engine_up, n.serving || n.paused);
+	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("in_place"), bytes.in_place);
+	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("by_loader"), bytes.by_loader);
+	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("unverified"), bytes.unverified);
 	for (uint32_t i = 0; (g = gw_gates_at(gw_island_gates(c->island), i)); i++)
 		gw_gate_metrics(g, s, gw_gate_address(g));
 }

@@ -60,7 +60,7 @@ enum gw_engine_event_kind {
 	GW_EE_RANK_UP,    /* rank, ranks, version, in_process: its declaration is whole; computes: it went on without a daemon;
 			   * doubt: attempt, version is that of its list */
 	GW_EE_RANK_DOWN,  /* rank */
-	GW_EE_PROVED,     /* key, err, version: answer to PROVE; GW_ENOENT: what it claims nobody knows any more */
+	GW_EE_PROVED,     /* key, err, version: answer to PROVE; GW_ENOENT: its claim is forgotten, or the proof cannot tell its version */
 	GW_EE_STAGE,      /* version, anchor: a patch to that version is at hand */
 	GW_EE_LISTED,     /* key, err: answer to STAGE: the lists are made, and replace what was staged */
 	GW_EE_TAKEN,      /* rank, version, err: the rank holds its list and the page */

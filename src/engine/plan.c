@@ -156,11 +156,13 @@ static int merge(struct gw_plan *p, const struct gw_decl *d, uint32_t rank, stru
 		err = merge_opaque(p, &d->opaques[i], no);
 	for (size_t i = 0; !err && i < d->map_n; i++) {
 		const char *name = d->tensors[d->maps[i].tensor].name;
+		struct gw_plan_tensor *t = lookup(p, name);
 		struct gw_dev_window w = d->maps[i].w;
 
+		t->by_loader |= d->info.loader_copies;
 		if (d->maps[i].layout)
 			w.layout = p->layouts[layouts + d->maps[i].layout - 1];
-		err = add_window(lookup(p, name), rank, &w);
+		err = add_window(t, rank, &w);
 		if (err)
 			gw_refuse(no, err, name, "tensor %s: more than %d windows", name, GW_PLAN_WINDOWS_MAX);
 	}

@@ -165,6 +165,52 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const ui
 	return 0;
 }
 
+/* --- what a proof does not cover --- */
+
+static int is_unverified(const struct gw_plan_tensor *t)
+{
+	return !t || (t->opaque != GW_OPAQUE_NONE && t->opaque != GW_OPAQUE_UNUSED);
+}
+
+struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_table *t)
+{
+	struct gw_weight_bytes sum = {0};
+
+	for (uint32_t i = 0; i < gw_table_rows(t); i++) {
+		const struct gw_table_row *r = gw_table_row(t, i);
+		const struct gw_plan_tensor *pt = gw_plan_find(p, r->name);
+		uint64_t bytes = r->elements * gw_dtype_width(r->dtype);
+
+		if (is_unverified(pt))
+			sum.unverified += bytes;
+		else if (pt->opaque == GW_OPAQUE_NONE)
+			*(pt->by_loader ? &sum.by_loader : &sum.in_place) += bytes;
+	}
+	return sum;
+}
+
+/* The first unverified tensor of `a` that `b` lacks or has with other contents. */
+static const char *first_unseen(const struct gw_plan *p, const struct gw_table *a, const struct gw_table *b)
+{
+	for (uint32_t i = 0; i < gw_table_rows(a); i++) {
+		const struct gw_table_row *r = gw_table_row(a, i), *other;
+
+		if (!is_unverified(gw_plan_find(p, r->name)))
+			continue;
+		other = gw_table_find(b, r->name);
+		if (!other || !gw_table_row_is(other, r->dtype, r->dims, r->shape) || memcmp(r->print, other->print, sizeof r->print) != 0)
+			return r->name;
+	}
+	return NULL;
+}
+
+const char *gw_proof_unseen_difference(const struct gw_plan *p, const struct gw_table *a, const struct gw_table *b)
+{
+	const char *name = first_unseen(p, a, b);
+
+	return name ? name : first_unseen(p, b, a);
+}
+
 /* --- the first element that differs --- */
 
 static uint64_t bits_at(const uint8_t *p, unsigned width)

@@ -28,6 +28,18 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
  * (GW_EFINGERPRINT); or 0. */
 int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const uint64_t *prints, struct gw_refusal *no);
 
+/* The bytes of a version by how far a proof covers them. Tensors that the engine does not use are left out. */
+struct gw_weight_bytes {
+	uint64_t in_place;   /* verified in the memory that the engine computes with */
+	uint64_t by_loader;  /* verified in host copies, which the engine's own loader reads */
+	uint64_t unverified; /* opaque or unmapped */
+};
+struct gw_weight_bytes gw_proof_bytes(const struct gw_plan *p, const struct gw_table *t);
+
+/* The name of a tensor that differs between two versions and that the engine uses without mapping it, or NULL. If there is one, a
+ * proof that fits both versions does not say which of them the engine holds. */
+const char *gw_proof_unseen_difference(const struct gw_plan *p, const struct gw_table *a, const struct gw_table *b);
+
 /* Adds to a refusal the first element of its tensor that differs from the checkpoint's bytes (all of them, in
  * order), and the rank that holds it. */
 void gw_proof_find(const struct gw_plan *p, const struct gw_rank_mem *ranks, const void *bytes, uint64_t n,

@@ -36,6 +36,8 @@ void gw_engine_control_init(struct gw_engine_control *c, enum gw_engine_kind kin
 void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint64_t version)
 {
 	c->rests = c->committed = 1;
+	c->probes = 0;
+	c->found_ns = 0;
 	c->mute = 0; /* it may be another one by now */
 	c->version = version;
 	c->next_ns = now_ns;
@@ -45,10 +47,18 @@ void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint
 
 void gw_engine_control_changes(struct gw_engine_control *c)
 {
-	c->rests = c->resume = 0;
+	c->rests = c->resume = c->probes = 0;
 	c->silent = 0;
-	c->paused_ns = 0;
+	c->paused_ns = c->found_ns = 0;
 	c->state = GW_ENGINE_WELL;
+}
+
+void gw_engine_control_probes(struct gw_engine_control *c)
+{
+	if (c->probes)
+		return;
+	gw_engine_control_changes(c);
+	c->probes = 1;
 }
 
 /* --- asking --- */
@@ -71,10 +81,13 @@ static int is_due(const struct gw_engine_control *c, uint32_t i)
 
 int gw_engine_control_next(struct gw_engine_control *c, uint64_t now_ns, struct gw_engine_control_ask *ask)
 {
-	const struct row *row = &rows[c->at];
+	const struct row *row;
 
-	if (!c->rests || c->asked || now_ns < c->next_ns)
+	if ((!c->rests && !c->probes) || c->asked || now_ns < c->next_ns)
 		return 0;
+	if (c->probes)
+		c->at = 0;
+	row = &rows[c->at];
 	*ask = (struct gw_engine_control_ask){.method = row->method, .path = row->path};
 	if (row->body)
 		(void)snprintf(ask->body, sizeof ask->body, row->body, c->version);
@@ -129,6 +142,10 @@ void gw_engine_control_reply(struct gw_engine_control *c, uint64_t now_ns, unsig
 	const struct row *row = &rows[c->at];
 
 	c->asked = 0;
+	if (c->probes) {
+		c->found_ns = !answers ? 0 : c->found_ns ? c->found_ns : now_ns;
+		c->next_ns = now_ns + c->every_ns;
+	}
 	if (!c->rests) {
 		c->at = 0;
 		return;

@@ -5,6 +5,7 @@
  *
  *     gw_engine_control_serves   a commit is over: from now on the engine is looked after
  *     gw_engine_control_changes  one is under way, or nothing is served: it is left alone
+ *     gw_engine_control_probes   no engine is attached: it is only asked whether a server answers there
  *     gw_engine_control_next     what to ask the engine now            gw_engine_control_reply  what it said
  *
  * One request at a time. Whoever asks waits for GW_ENGINE_PATIENCE rounds at most, and gives status 0 for no answer
@@ -36,11 +37,13 @@ struct gw_engine_control {
 	uint64_t next_ns; /* of the next round */
 
 	uint8_t rests;	    /* no commit is under way */
+	uint8_t probes;	    /* no engine is attached */
 	uint8_t committed;  /* one was, since the engine was last seen to compute */
 	uint8_t resume;	    /* its pause is to be ended */
 	uint8_t mute;	    /* it does not tell whether it is paused */
 	uint32_t silent;    /* rounds without an answer */
 	uint64_t paused_ns; /* since when it is seen paused, or 0 */
+	uint64_t found_ns;  /* since when a server answers the probes, or 0 */
 	uint64_t version, said_version;
 	uint32_t tasks; /* a bit for each row of the table that a commit asks for */
 	uint32_t at;	/* the row that comes next */
@@ -50,6 +53,7 @@ struct gw_engine_control {
 void gw_engine_control_init(struct gw_engine_control *c, enum gw_engine_kind kind, uint64_t every_ns);
 void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint64_t version);
 void gw_engine_control_changes(struct gw_engine_control *c);
+void gw_engine_control_probes(struct gw_engine_control *c);
 /* 1 and what to ask; 0: nothing now. */
 int gw_engine_control_next(struct gw_engine_control *c, uint64_t now_ns, struct gw_engine_control_ask *ask);
 /* body: the first bytes of it. */

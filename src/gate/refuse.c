@@ -153,7 +153,7 @@ const char *gw_denial_name(enum gw_denial why)
 const char *gw_denial_text(enum gw_denial why, enum gw_admit_down down)
 {
 	static const char *const texts[] = {
-		[GW_REFUSE_NOT_YET] = "a version that the request accepts is on its way",
+		[GW_REFUSE_NOT_YET] = "no version that the request accepts is served here yet",
 		[GW_REFUSE_NEVER] = "no version that the request accepts can still come here",
 		[GW_REFUSE_STALE] = "nothing fresh is known of the newest version",
 		[GW_REFUSE_FULL] = "too many requests wait",
@@ -177,6 +177,10 @@ static void of_version(struct reply *r, const struct gw_admit_action *refusal, c
 {
 	r->type = "WeightVersionNotReady";
 	r->never = refusal->refusal == GW_REFUSE_NEVER;
+	if (!r->never && refusal->target != GW_WANT_ANY && view->newest != GW_WANT_ANY)
+		r->text = refusal->target <= view->newest
+				  ? "a version that the request accepts is on its way"
+				  : "no version that the request accepts has been published yet, as far as this host knows";
 	add_version(r, "target_version", refusal->target);
 	add_version(r, "applied", view->low);
 	(void)strcat(r->more, r->never ? ", \"retryable\": false" : ", \"retryable\": true");

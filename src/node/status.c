@@ -70,7 +70,8 @@ int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status)
 	size_t i = report_of(n, status->policy);
 
 	if (i == GW_NODE_POLICIES_MAX || status->policy.n > NAME_MAX_BYTES || status->engine.n > NAME_MAX_BYTES ||
-	    status->last_error.n > GW_RECORD_ERROR_MAX || status->adapters.n > GW_RECORD_ADAPTERS_MAX)
+	    status->last_error.n > GW_RECORD_ERROR_MAX || status->adapters.n > GW_RECORD_ADAPTERS_MAX ||
+	    status->notice.n > GW_RECORD_NOTICE_MAX)
 		return GW_ELIMIT;
 	if (gw_status_keep(&k, status))
 		return GW_ENOMEM;
@@ -108,6 +109,7 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 
 	gw_status_name(r, gw_node_self(n));
 	r->release = gw_text_of(PACKAGE_VERSION);
+	r->counts_bytes = 1;
 	r->rx_bytes = own.rx_bytes + border.rx_bytes;
 	r->tx_bytes = own.tx_bytes + border.tx_bytes;
 	r->border_rx_bytes = border.rx_bytes;

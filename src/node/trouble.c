@@ -31,7 +31,7 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 	enum gw_trouble said = (enum gw_trouble)r->trouble, stalled;
 	int disk_err = n->state_err ? n->state_err : gw_progress_disk(n);
 
-	if (said == GW_TROUBLE_POISONED || said == GW_TROUBLE_ENGINE_SILENT) /* `wait` goes by these */
+	if (said == GW_TROUBLE_POISONED || gw_trouble_is_engine_down(said)) /* `wait` goes by these */
 		return said;
 	if (disk_err) {
 		(void)snprintf(words, WORDS, "the disk refuses writes: %s", gw_err_text(disk_err));

@@ -28,7 +28,8 @@ int gw_record_answered(const struct gw_r_host_status *r)
 
 void gw_record_drop_policy(struct gw_r_host_status *h)
 {
-	h->policy.n = h->island.n = h->engine.n = h->last_error.n = h->adapters.n = 0;
+	h->policy.n = h->island.n = h->engine.n = h->last_error.n = h->adapters.n = h->notice.n = 0;
+	h->bytes_in_place = h->bytes_by_loader = h->bytes_unverified = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
 	h->last_apply_ns = h->last_pause_ns = h->ranks = h->for_engines = h->trouble = 0;
 	h->state = GW_HOST_IDLE;
@@ -37,7 +38,7 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 size_t gw_record_extra(const struct gw_r_host_status *r)
 {
 	return r->name.n + r->region.n + r->island.n + r->policy.n + r->engine.n + r->last_error.n + r->release.n +
-	       r->flows.n + r->adapters.n + r->ledger.n;
+	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n;
 }
 
 static void *put(uint8_t **at, const void *p, size_t n)
@@ -51,7 +52,7 @@ static void *put(uint8_t **at, const void *p, size_t n)
 void gw_record_move(struct gw_r_host_status *r, void *room)
 {
 	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy,
-				   &r->engine, &r->last_error, &r->release};
+				   &r->engine, &r->last_error, &r->release, &r->notice};
 	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger};
 	uint8_t *at = room;
 

@@ -11,6 +11,7 @@
 enum {
 	/* of proto/messages.def */
 	GW_RECORD_ERROR_MAX = 256,
+	GW_RECORD_NOTICE_MAX = 511,
 	GW_RECORD_FLOWS_MAX = 1024,
 	GW_RECORD_ADAPTERS_MAX = 2304,
 	GW_RECORD_LEDGER_MAX = 16384,
@@ -28,6 +29,12 @@ enum gw_trouble {
 
 /* Else it is only worth a note. */
 int gw_trouble_is_unhealthy(enum gw_trouble t);
+
+/* Whether an engine of the host may be out of service although the record names a served version. */
+static inline int gw_trouble_is_engine_down(enum gw_trouble t)
+{
+	return t == GW_TROUBLE_ENGINE_SILENT || t == GW_TROUBLE_ENGINE_NOT_FOLLOWING || t == GW_TROUBLE_ENGINE_STOPPED;
+}
 
 enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED };
 

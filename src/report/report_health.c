@@ -28,6 +28,9 @@ int gw_trouble_is_unhealthy(enum gw_trouble t)
 /* An older daemon names none, and a later one may know more. */
 static enum gw_trouble trouble_of(const struct gw_r_host_status *h)
 {
+	/* An older asker takes a code that it does not know for unhealthy, so this note travels as one that it knows. */
+	if (h->trouble == GW_TROUBLE_RELOADS && h->notice.n)
+		return GW_TROUBLE_ENGINE_FALLBACK;
 	if (h->trouble)
 		return h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
 	if (!gw_record_answered(h))
@@ -107,6 +110,14 @@ static void put_newer(struct gw_wr *w, const struct gw_r_host_status *h)
 	put_adapters(w, h->adapters);
 }
 
+static void put_bytes(struct gw_wr *w, const struct gw_r_host_status *h, const char *key, uint64_t bytes)
+{
+	if (h->counts_bytes)
+		gw_out_u64(w, key, bytes);
+	else
+		gw_out(w, key, "null");
+}
+
 static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t head)
 {
 	gw_out(w, NULL, "{");
@@ -126,6 +137,13 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	gw_out_ms(w, "last_pause_ms", (int64_t)h->last_pause_ns);
 	gw_out_text(w, "last_error", h->last_error);
 	put_newer(w, h);
+	put_bytes(w, h, "bytes_in_place", h->bytes_in_place);
+	put_bytes(w, h, "bytes_by_loader", h->bytes_by_loader);
+	put_bytes(w, h, "bytes_unverified", h->bytes_unverified);
+	if (h->notice.n)
+		gw_out_text(w, "notice", h->notice);
+	else
+		gw_out(w, "notice", "null");
 	put_trouble(w, trouble_of(h));
 	gw_out_end(w, "}");
 }
@@ -151,7 +169,7 @@ static void add(struct summary *s, const struct gw_r_host_status *h, int64_t hea
 
 	s->answered += gw_record_answered(h) != 0;
 	s->engines += h->for_engines;
-	s->serving_head += lag == 0 && t != GW_TROUBLE_ENGINE_SILENT;
+	s->serving_head += lag == 0 && !gw_trouble_is_engine_down(t);
 	s->stale += h->state == GW_HOST_STALE || t == GW_TROUBLE_STALE;
 	s->poisoned += h->state == GW_HOST_POISONED || t == GW_TROUBLE_POISONED;
 	s->stalled += is_stalled(h) != 0;

@@ -49,6 +49,7 @@ function drawTroubles() {
     const names = hosts.slice(0, 4).map(h => h.name).join(", ") + (more > 0 ? ` and ${count(more)} more` : "");
     return html("div", {class: `trouble ${first.tone}`},
       html("p", {}, html("b", {}, names), ` · ${first.trouble.what}`),
+      ...first.notice ? [html("p", {}, first.notice)] : [],
       soft(first.trouble.remedy.split("`").map((part, i) => i % 2 ? html("code", {}, part) : part)));
   }));
 }
