@@ -4,11 +4,102 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 from typing import Any
 
-from . import report
+import torch
 
-OPTIONS: dict[str, Any] = {}
+from . import report, torch_kernels
+
+
+def absorbed_mla() -> None:
+    """Makes prefill use absorbed attention, as decode does. The torch backend cannot prefill in the other way."""
+    from sglang.srt.models.deepseek_common.attention_backend_handler import AttentionBackendRegistry, AttnForwardMethod
+
+    AttentionBackendRegistry.register("torch_native", lambda attention, batch: AttnForwardMethod.MLA)
+
+
+def attention_sinks() -> None:
+    """Adds attention sinks to the torch backend, and lets it pass the check of backends that have them."""
+    from sglang.srt.arg_groups import model_hook
+    from sglang.srt.layers.attention import torch_native_backend as backend
+
+    def with_sinks(forward: Any) -> Any:
+        def run(*args: Any, sinks: torch.Tensor, **kwargs: Any) -> Any:
+            backend.scaled_dot_product_attention = functools.partial(torch_kernels.attention_with_sinks, sinks)
+            return forward(*args, **kwargs)
+        return run
+
+    model_hook.attention_backends_of = lambda arguments: ("triton", "triton")
+    native = backend.TorchNativeAttnBackend
+    native.forward_extend, native.forward_decode = with_sinks(native.forward_extend), with_sinks(native.forward_decode)
+
+
+def triton_fp8() -> None:
+    """Runs the post-load code that block fp8 has on a GPU with Triton kernels. torch then computes for those kernels."""
+    from sglang.srt.layers.moe.token_dispatcher import StandardCombineInput
+    from sglang.srt.layers.quantization import fp8
+
+    fp8._is_cpu = False
+    fp8.Fp8LinearMethod.apply = torch_kernels.block_fp8_linear
+    fp8.Fp8MoEMethod.apply = lambda self, layer, dispatch_output: StandardCombineInput(
+        torch_kernels.block_fp8_experts(layer, dispatch_output.hidden_states, *dispatch_output.topk_output[:2]))
+
+
+def local_experts() -> None:
+    """Makes the torch MoE kernel pass over the experts of other ranks, whose number is -1."""
+    from sglang.srt.layers.moe import fused_moe_native
+
+    forward = fused_moe_native.moe_forward_native
+
+    def forward_locally(layer: Any, x: torch.Tensor, top: Any, config: Any) -> Any:
+        # The kernel cannot take one expert twice for a token, so each of the token's choices gets a call of its own.
+        choices = zip((top.topk_weights * (top.topk_ids >= 0)).split(1, -1), top.topk_ids.clamp(min=0).split(1, -1))
+        return sum(forward(layer, x, (weights, ids, None), config) for weights, ids in choices)
+
+    fused_moe_native.moe_forward_native = forward_locally
+
+
+def padded_batches() -> None:
+    """Tells the torch backend what to pad sequence lengths with under data parallel attention, as the AMX backend does."""
+    from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend
+
+    TorchNativeAttnBackend.get_cpu_graph_seq_len_fill_value = lambda self: 1
+
+
+def no_linear_attention() -> None:
+    """Lets Qwen3-Next load without its kernels. Its linear attention layers return their input, so its outputs mean nothing."""
+    import sgl_kernel
+
+    sys.modules["sgl_kernel.mamba"] = sgl_kernel
+    for name in ("fused_gdn_gating_cpu", "fused_sigmoid_gating_delta_rule_update_cpu"):
+        setattr(torch.ops.sgl_kernel, name, getattr(sgl_kernel, name))
+    from sglang.srt.models.qwen3_next import Qwen3GatedDeltaNet
+
+    Qwen3GatedDeltaNet.forward = lambda self, hidden_states, *args, **kwargs: hidden_states
+
+
+def no_speculation_kernels() -> None:
+    """Lets a server with a draft model start. It cannot answer requests, because drafting and verifying need sgl_kernel."""
+    from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend
+    from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+    from sglang.srt.speculative.draft_utils import DraftBackendFactory
+
+    torch.cuda.synchronize = lambda *args: None  # The draft model calls it on every platform.
+    MHATokenToKVPool._init_kv_copy_and_warmup = lambda self: None
+    DraftBackendFactory.create_draft_extend_backend = lambda self: TorchNativeAttnBackend(self.draft_model_runner)
+
+
+OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
+                                                  no_linear_attention, no_speculation_kernels)}
+
+
+def rank_name(runner: Any) -> str:
+    if not hasattr(runner, "tp_rank"):  # Newer releases keep the ranks in a context of the process.
+        from sglang.srt.runtime_context import get_parallel
+
+        runner = get_parallel()
+    return f"dp{runner.dp_rank or 0}/tp{runner.tp_rank}"
 
 
 def register() -> None:
@@ -23,7 +114,7 @@ def register() -> None:
     def load_and_listen(runner: Any, *args: Any, **kwargs: Any) -> None:
         load_model(runner, *args, **kwargs)
         if not runners:
-            report.listen(lambda: {name: each.model for name, each in runners.items()})
+            report.listen(rank_name(runner), lambda: {name: each.model for name, each in runners.items()})
         runners["draft" if runner.is_draft_worker else "target"] = runner
 
     ModelRunner.load_model = load_and_listen

@@ -6,7 +6,9 @@ import functools
 import os
 from typing import Any
 
-from . import report
+import torch
+
+from . import report, torch_kernels
 
 
 def plain_gemm() -> None:
@@ -16,7 +18,54 @@ def plain_gemm() -> None:
     _plain_gemm()
 
 
-OPTIONS = {"plain_gemm": plain_gemm}
+def local_experts() -> None:
+    """Gives the CPU's MoE kernel local expert numbers. It ignores the expert map, and crashes under expert parallelism."""
+    from vllm.model_executor.layers.fused_moe.experts.cpu_moe import CPUUnquantizedExperts
+
+    apply = CPUUnquantizedExperts.apply
+
+    def apply_locally(experts: Any, **arguments: Any) -> Any:
+        ids = arguments["expert_map"][arguments["topk_ids"].long()].to(arguments["topk_ids"].dtype)
+        return apply(experts, **arguments | {"topk_ids": ids.clamp(min=0), "topk_weights": arguments["topk_weights"] * (ids >= 0)})
+
+    CPUUnquantizedExperts.apply = apply_locally
+
+
+def uneven_collectives() -> None:
+    """Adds the two collectives that experts need under data parallelism, which the CPU's communicator does not implement."""
+    from vllm.distributed.device_communicators.cpu_communicator import CpuCommunicator
+
+    def all_gatherv(self: Any, inputs: Any, dim: int = 0, sizes: list[int] | None = None) -> Any:
+        if isinstance(inputs, list):
+            return [all_gatherv(self, each, dim, sizes) for each in inputs]
+        parts: list[Any] = [None] * self.world_size
+        torch.distributed.all_gather_object(parts, inputs.clone(), group=self.cpu_group)
+        return torch.cat(parts, dim)
+
+    def reduce_scatterv(self: Any, tensor: torch.Tensor, dim: int = -1, sizes: list[int] | None = None) -> torch.Tensor:
+        total = tensor.clone()
+        torch.distributed.all_reduce(total, group=self.cpu_group)
+        return total.split(sizes or total.shape[dim] // self.world_size, dim)[self.rank_in_group].contiguous()
+
+    CpuCommunicator.all_gatherv, CpuCommunicator.reduce_scatterv = all_gatherv, reduce_scatterv
+
+
+def triton_fp8() -> None:
+    """Chooses the Triton kernels for block fp8, as a GPU does, so that their post-load code runs. torch then computes for them."""
+    from vllm.model_executor.kernels import linear
+    from vllm.model_executor.layers.fused_moe.oracle.fp8 import Fp8MoeBackend, backend_to_kernel_cls
+    from vllm.model_executor.layers.quantization import fp8
+    from vllm.platforms import PlatformEnum
+
+    linear.TritonFp8BlockScaledMMKernel.is_supported = classmethod(lambda cls, compute_capability=None: (True, None))
+    linear._POSSIBLE_FP8_BLOCK_KERNELS[PlatformEnum.CPU] = [linear.TritonFp8BlockScaledMMKernel]
+    fp8.select_fp8_moe_backend = lambda *args, **kwargs: (Fp8MoeBackend.TRITON, backend_to_kernel_cls(Fp8MoeBackend.TRITON)[0])
+    fp8.Fp8LinearMethod.apply = torch_kernels.block_fp8_linear
+    fp8.Fp8MoEMethod.apply = lambda self, layer, x, topk_weights, topk_ids, *args, **kwargs: (
+        torch_kernels.block_fp8_experts(layer, x, topk_weights, topk_ids))
+
+
+OPTIONS = {option.__name__: option for option in (plain_gemm, local_experts, uneven_collectives, triton_fp8)}
 
 
 def models(runner: Any) -> dict[str, Any]:
@@ -36,6 +85,7 @@ def register() -> None:
         for option in os.environ["PROBE_OPTIONS"].split():
             OPTIONS[option]()
         load_model(worker, *args, **kwargs)
-        report.listen(lambda: models(worker.model_runner))
+        replica = getattr(worker.parallel_config, "data_parallel_index", worker.parallel_config.data_parallel_rank)
+        report.listen(f"dp{replica}/tp{worker.rank}", lambda: models(worker.model_runner))
 
     Worker.load_model = load_and_listen

@@ -14,23 +14,20 @@ from typing import Any
 from . import walk
 
 
-def listen(models: Callable[[], dict[str, Any]]) -> None:
+def listen(rank: str, models: Callable[[], dict[str, Any]]) -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(os.path.join(os.environ["PROBE_SOCKETS"], f"{os.getpid()}.sock"))
     listener.listen()
-    threading.Thread(target=answer, args=(listener, models), name="probe", daemon=True).start()
+    threading.Thread(target=answer, args=(listener, rank, models), name="probe", daemon=True).start()
 
 
-def answer(listener: socket.socket, models: Callable[[], dict[str, Any]]) -> None:
-    from setproctitle import getproctitle
-
+def answer(listener: socket.socket, rank: str, models: Callable[[], dict[str, Any]]) -> None:
     while True:
         with listener.accept()[0] as connection:
             interval = sys.getswitchinterval()
             sys.setswitchinterval(1e-5)  # An idle scheduler spins, and would otherwise hold the GIL for 5 ms after each torch call.
             try:
-                # Both engines put the data, tensor and expert parallel ranks into the title of the process.
-                reply = {"rank": getproctitle(), "tensors": walk.tensors(models())}
+                reply = {"rank": rank, "tensors": walk.tensors(models())}
             except Exception:
                 reply = {"error": traceback.format_exc()}
             sys.setswitchinterval(interval)

@@ -1,0 +1,50 @@
+"""The cases of test_zoo.py: a model family, and the flags and stand-ins with which each stock engine runs it on a CPU without AMX."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from engines import Setup
+
+
+@dataclass(frozen=True)
+class Case:
+    title: str
+    family: str
+    setups: dict[str, Setup]
+    may_refuse: tuple[str, ...] = ()
+    """The engines that pass if they stop serving and say why. In any other engine, a refusal is a regression."""
+
+
+def setup(arguments: str = "", ranks: int = 1, stand_in: str = "") -> Setup:
+    return Setup(tuple(arguments.split()), ranks, tuple(stand_in.split()))
+
+
+CASES = {
+    "qwen3": Case("Qwen3", "qwen3", {"vllm": setup(), "sglang": setup()}),
+    "qwen3-moe": Case("Qwen3-MoE", "qwen3-moe", {"vllm": setup(), "sglang": setup()}),
+    "glm4-moe": Case("GLM-4.5", "glm4-moe", {"vllm": setup(), "sglang": setup()}),
+    "deepseek-v3": Case("DeepSeek-V3", "deepseek-v3", {"vllm": setup(), "sglang": setup(stand_in="absorbed_mla")}),
+    "qwen3-next": Case("Qwen3-Next", "qwen3-next", {
+        "vllm": setup(), "sglang": setup("--disable-radix-cache", stand_in="no_linear_attention")}),
+    "gpt-oss": Case("gpt-oss, bf16", "gpt-oss", {"vllm": setup(), "sglang": setup(stand_in="attention_sinks")}),
+    "qwen3-moe-fp8": Case("Qwen3-MoE, block fp8", "qwen3-moe-fp8", {
+        "vllm": setup(stand_in="triton_fp8"), "sglang": setup(stand_in="triton_fp8")}),
+    "qwen3-moe-tp": Case("Qwen3-MoE, tensor parallel", "qwen3-moe", {
+        "vllm": setup("--tensor-parallel-size 2", 2), "sglang": setup("--tp-size 2", 2)}),
+    "qwen3-moe-ep": Case("Qwen3-MoE, expert parallel", "qwen3-moe", {
+        "vllm": setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "local_experts"),
+        "sglang": setup("--tp-size 2 --ep-size 2", 2, "local_experts")}),
+    "qwen3-dp": Case("Qwen3, data parallel", "qwen3", {
+        "vllm": setup("--data-parallel-size 2", 2), "sglang": setup("--dp-size 2", 2)}),
+    "qwen3-moe-dp": Case("Qwen3-MoE, data parallel", "qwen3-moe", {
+        "vllm": setup("--data-parallel-size 2", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
+    # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
+    "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {
+        "vllm": setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
+        "sglang": setup("--tp-size 2 --dp-size 2 --enable-dp-attention", 2, "padded_batches")}),
+    "glm4-moe-mtp": Case("GLM-4.5, speculative decoding with MTP", "glm4-moe", {
+        "vllm": setup('--speculative-config {"method":"mtp","num_speculative_tokens":1}'),
+        "sglang": setup("--speculative-algorithm EAGLE --speculative-num-steps 1 --speculative-eagle-topk 1 "
+                        "--speculative-num-draft-tokens 2", stand_in="no_speculation_kernels")}),
+}
