@@ -1100,6 +1100,7 @@ check-long: check-walk check-packages check-container
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
 	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
+dist_check_SCRIPTS += tests/e2e/following.py
 TESTS += contrib/python/test_client.py contrib/python/test_openai.py
 EXTRA_DIST += contrib/monitoring/README contrib/monitoring/alerts.yml contrib/monitoring/alerts_test.yml \
 	contrib/monitoring/dashboard.json contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml
@@ -1120,7 +1121,7 @@ distclean-local:
 	rm -rf older proxies roots study-runs venv-openai venv-routers venv-trainers
 if !SANITIZED
 # A plain Python cannot load an instrumented library.
-TESTS += contrib/python/test_godwit.py tests/e2e/draft.py
+TESTS += contrib/python/test_godwit.py tests/e2e/draft.py tests/e2e/following.py
 TESTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/full.py
 endif
 dist_check_SCRIPTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/full.py

@@ -1,0 +1,325 @@
+#!/usr/bin/python3
+"""Engines that are not wholly patched in place, or do not follow versions: what the daemon does with them, and what it says.
+
+The engines are threads of this process and use the Python binding as the adapters do, with two ranks for each worker."""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import sys
+import threading
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from common import BUILD, KEEP, TOP, main, series
+
+sys.path.insert(0, str(TOP / "contrib/python"))
+os.environ.setdefault("GODWIT_LIBRARY", str(BUILD / ".libs/libgodwit.so"))
+
+import godwit
+from fleet import POLICY, Fleet
+from front import Front
+from gated import GATE, HTTP, open_gate
+from mesh import Host, Json, Lab
+from monitored import fetch, port_of, scrape
+
+VERSIONS = series("lr1e-6/bf16", 4)
+QUERY, KEY = (f"model.layers.0.self_attn.{name}_proj.weight" for name in "qk")
+NORM = "model.layers.0.input_layernorm.weight"  # the same in all versions
+WAIT_S = 90
+
+
+def read(folder: Path) -> dict[str, tuple[str, list[int], bytes]]:
+    data = (folder / "model.safetensors").read_bytes()
+    start = 8 + int.from_bytes(data[:8], "little")
+    rows = json.loads(data[8:start])
+    rows.pop("__metadata__", None)
+    return {n: (r["dtype"], r["shape"], data[start + r["data_offsets"][0]:start + r["data_offsets"][1]]) for n, r in rows.items()}
+
+
+SIZES = {name: len(bits) for name, (_, _, bits) in read(VERSIONS[0]).items()}
+
+
+class Gpu:
+    """Memory of the driver in tests/apply, which libgodwit finds once it is loaded here."""
+
+    def __init__(self) -> None:
+        self.cuda = ctypes.CDLL(str(BUILD / "tests/apply/.libs/libcuda.so.1"))
+        context, device = ctypes.c_void_p(), ctypes.c_int()
+        assert not self.cuda.cuInit(0) and not self.cuda.cuDeviceGet(ctypes.byref(device), 0)
+        assert not self.cuda.cuDevicePrimaryCtxRetain(ctypes.byref(context), device)
+        assert not self.cuda.cuCtxPushCurrent_v2(context)
+
+    def hold(self, bits: bytes) -> int:
+        address = ctypes.c_uint64()
+        assert not self.cuda.cuMemAlloc_v2(ctypes.byref(address), ctypes.c_size_t(len(bits)))
+        assert not self.cuda.cuMemcpyHtoD_v2(address, bits, ctypes.c_size_t(len(bits)))
+        return address.value
+
+    def read(self, address: int, size: int) -> bytes:
+        out = ctypes.create_string_buffer(size)
+        assert not self.cuda.cuMemcpyDtoH_v2(out, ctypes.c_uint64(address), ctypes.c_size_t(size))
+        return out.raw
+
+
+class Worker:
+    """Holds `copied` tensors on its loader rank, does not map `opaque` and `unused` ones, and maps the rest in place."""
+
+    def __init__(self, host: Host, folder: Path, *, copied: Collection[str] = (), opaque: Collection[str] = (),
+                 unused: Collection[str] = (), version: int = godwit.UNKNOWN, gpu: Gpu | None = None) -> None:
+        instance = os.urandom(16)
+        self.ranks = [godwit.Engine(str(host.sockets / "godwitd.sock"), rank=r, ranks=2, instance=instance, version=version,
+                                    loader_copies=r == 1) for r in range(2)]
+        self.gpu, self.addresses, self.segments = gpu, {}, {}
+        self.loaded = {name: bits for name, (_, _, bits) in read(folder).items() if name not in unused}
+        for name, (dtype, shape, bits) in read(folder).items():
+            rank = self.ranks[name in copied]
+            if name in opaque or name in unused:
+                rank.opaque(name, godwit.Opaque.UNUSED if name in unused else godwit.Opaque.VALUES_CHANGE)
+            elif gpu and name not in copied:
+                self.addresses[name] = gpu.hold(bits)
+                rank.place(name, dtype, shape, rank.device_segment(self.addresses[name], len(bits)), 0)
+            else:
+                self.segments[name] = rank.segment(len(bits))
+                rank.place(name, dtype, shape, self.segments[name], 0)
+        self.load(folder)
+        self.reloads: list[int] = []
+        self.failing_reloads = 0
+        self.pauses = self.answers = self.runs = True
+        self.detaches_on_resume = False
+        self.thread = threading.Thread(target=self.run, daemon=True)
+        self.thread.start()
+        host.lab.at_end.callback(self.end)
+
+    def load(self, folder: Path) -> None:
+        for name, (_, _, bits) in read(folder).items():
+            if name in self.segments:
+                memoryview(self.segments[name].bytes)[:] = bits
+            if name in self.loaded:
+                self.loaded[name] = bits
+
+    def holds(self, folder: Path) -> bool:
+        now = self.loaded | {name: s.bytes.tobytes() for name, s in self.segments.items()}
+        now |= {name: self.gpu.read(address, SIZES[name]) for name, address in self.addresses.items() if self.gpu}
+        wanted = read(folder)
+        return all(bits == wanted[name][2] for name, bits in now.items())
+
+    def handle(self, rank: godwit.Engine, event: godwit.Event) -> None:
+        if event.kind is godwit.Kind.PAUSE and self.pauses:
+            rank.paused()
+        elif event.kind is godwit.Kind.RESUME and self.detaches_on_resume:
+            self.ranks[1].detach()  # The other rank never answers, so the daemon stays in the commit.
+        elif event.kind is godwit.Kind.RESUME:
+            rank.resumed()
+        elif event.kind is godwit.Kind.RELOAD:
+            if rank is self.ranks[0]:
+                self.reloads.append(event.version)
+            fails = len(self.reloads) <= self.failing_reloads
+            if not fails:
+                self.load(Path(event.text))
+            rank.reloaded(-1 if fails else 0)
+
+    def run(self) -> None:
+        attached: list[godwit.Engine] = []
+        while self.runs:
+            time.sleep(0.005)
+            for rank in self.ranks if self.answers else ():
+                try:
+                    if rank not in attached:
+                        rank.attach(timeout=0)
+                        attached.append(rank)
+                except godwit.GodwitError as e:
+                    if e.code != godwit.LOAD_FIRST:
+                        continue
+                for event in rank.events():
+                    self.handle(rank, event)
+
+    def end(self) -> None:
+        self.runs = False
+        self.thread.join()
+        for rank in self.ranks:
+            rank.close()
+
+
+class Story:
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.fleet = lab, Fleet(lab, {"us": 4})
+        self.host, self.second, self.third, self.twin = self.fleet.islands
+        self.twin.island = self.third.island
+        open_gate(self.host)
+        self.host.set("monitor", listen=port_of(self.host))
+        self.host.before = ["env", f"LD_LIBRARY_PATH={BUILD}/tests/apply/.libs"]
+        self.fleet.start_mesh()
+        self.newest = self.fleet.publish(VERSIONS[0])["version"]
+        for h in self.fleet.islands:
+            self.fleet.current(h)
+
+    def publish(self) -> None:
+        self.newest = self.fleet.publish(VERSIONS[(self.newest + 1) % 4])["version"]
+
+    def served(self, h: Host, worker: Worker) -> None:
+        self.lab.wait(f"{h.name} serves version {self.newest}", WAIT_S, lambda: h.served() == self.newest)
+        assert worker.holds(self.fleet.folders[self.newest]), f"{h.name} does not hold version {self.newest}"
+
+    def leave(self, h: Host, worker: Worker) -> None:
+        worker.end()
+        self.lab.wait("the engine is gone", WAIT_S, lambda: h.must_status()["engine"]["state"] == "detached")
+
+    def says(self, h: Host, *verb: str, ok: tuple[int, ...] = (0, 4)) -> str:
+        return self.lab.tools.call(*verb, "--run", str(h.sockets), ok=ok)
+
+    def record(self, h: Host) -> Json:
+        """What the trainer's host hears of it."""
+        regions = self.fleet.trainer.health(POLICY)["regions"]
+        return next(r for region in regions for island in region["islands"] for r in island["hosts"] if r["name"] == h.name)
+
+    def code(self, h: Host) -> str | None:
+        return (h.must_status()["health"][0]["trouble"] or {}).get("code")
+
+    def wait_code(self, h: Host, code: str | None) -> None:
+        self.lab.wait(f"the trouble of {h.name} is {code}", WAIT_S, lambda: self.code(h) == code, every=0.2)
+
+    def shares(self, in_place: int, by_loader: int, unverified: int, verdict: str, *words: str) -> None:
+        h, samples = self.host, scrape(self.host)
+        wanted = {"in_place": in_place, "by_loader": by_loader, "unverified": unverified}
+        for doc in (self.record(h), h.must_status()["engine"], json.loads(self.says(h, "engine", "status", "--json"))):
+            assert {k: doc[f"bytes_{k}"] for k in wanted} == wanted, doc
+            assert doc["ranks"] == doc.get("ranks_wanted", 1) == 1, doc
+        assert {k: samples[f'godwit_engine_weight_bytes{{handling="{k}"}}'] for k in wanted} == wanted
+        assert self.says(h, "scrub").splitlines()[0] == verdict
+        for verb in (["scrub"], ["status"], ["engine", "status"], ["health"]):
+            text = self.says(h, *verb)
+            assert all(w in text for w in words), text
+
+    # --- what happens ---
+
+    def shares_of_bytes(self) -> None:
+        h, total, front = self.host, sum(SIZES.values()), Front(f"{self.host.address}:{HTTP}", None)
+        worker = Worker(h, VERSIONS[0], unused=[KEY])  # Its loader rank has no segment.
+        self.served(h, worker)
+        self.shares(total - SIZES[KEY], 0, 0, "proven", "100 % of the bytes are verified in place")
+        self.leave(h, worker)
+        worker = Worker(h, VERSIONS[0], opaque=[NORM])
+        self.served(h, worker)
+        self.shares(total - SIZES[NORM], 0, SIZES[NORM], "partly proven", "99.9 % of the", "under 0.1 % are not verified")
+        self.leave(h, worker)
+        worker = Worker(h, VERSIONS[0], opaque=SIZES, version=0)
+        self.served(h, worker)
+        self.shares(0, 0, total, "nothing could be checked", "100 % are not verified")
+        assert not worker.reloads
+        self.leave(h, worker)
+        for gpu in (None, Gpu()):
+            worker = Worker(h, self.fleet.folders[self.newest], copied=[QUERY], gpu=gpu)
+            self.served(h, worker)
+            self.publish()
+            self.served(h, worker)
+            self.shares(total - SIZES[QUERY], SIZES[QUERY], 0, "partly proven", "92.1 % of the", "loader handles 7.8 %")
+            assert not worker.reloads
+            self.leave(h, worker)
+        front.end()
+
+    def notices(self) -> None:
+        h, socket = self.second, str(self.second.sockets / "godwitd.sock")
+        for kind, status in ((godwit.Notice.FALLBACK, 0), (godwit.Notice.NOT_FOLLOWING, 4), (godwit.Notice.STOPPED, 4)):
+            code, sent = f"engine_{kind.name.lower()}", f"{kind.name}\x1b " + "é" * 300
+            text = sent.replace("\x1b", "?").encode()[:511].decode(errors="ignore")
+            for verb in (["status"], ["status", "--json"], ["engine", "status"], ["engine", "status", "--json"], ["health"]):
+                godwit.notice(socket, kind, sent)
+                self.wait_code(h, code)
+                said = self.says(h, *verb)
+                assert code in said and text in said, said
+            godwit.notice(socket, kind, sent)
+            self.says(h, "status", ok=(status,))
+            record = self.record(h)
+            assert (record["notice"], record["trouble"]["code"], record["trouble"]["unhealthy"]) == (text, code, status == 4), record
+            assert h.process.log.read_text().count(f"{kind.name}?") == 1, "a repeated notice is logged once"
+        self.wait_code(h, "no_engine")
+        try:
+            godwit.notice(str(self.lab.root / "nobody.sock"), godwit.Notice.STOPPED, "lost")
+        except godwit.GodwitError:
+            return
+        raise AssertionError("a notice without a daemon must fail")
+
+    def no_guessed_version(self) -> None:
+        """Each engine holds the files of version 1 and claims nothing, and what it maps does not tell the version."""
+        h = self.host
+        for opaque, failing in ((set(SIZES), 0), (set(SIZES) - {NORM}, 0), (set(SIZES), 1)):
+            worker = Worker(h, VERSIONS[1], opaque=opaque)
+            worker.failing_reloads = failing
+            self.served(h, worker)
+            assert worker.reloads == [self.newest] * (1 + failing), worker.reloads
+            self.leave(h, worker)
+
+    def straight_to_the_newest(self) -> None:
+        h = self.second
+        for _ in range(5):
+            self.publish()
+        self.lab.wait("all versions are there", WAIT_S, lambda: h.must_status()["policies"][0]["fetched"] == self.newest)
+        worker = Worker(h, VERSIONS[0], opaque=[QUERY], version=0)
+        self.served(h, worker)
+        assert worker.reloads == [self.newest], worker.reloads
+        # Two hosts of one island may choose different versions while more keep coming; neither may wait for the other for ever.
+        pair = {o: Worker(o, VERSIONS[0], opaque=[QUERY], version=0) for o in (self.third, self.twin)}
+        self.lab.wait("reloads go on while versions arrive", WAIT_S,
+                      lambda: self.publish() or all(len(w.reloads) >= 3 for w in (worker, *pair.values())), every=0.001)
+        for o, w in {h: worker, **pair}.items():
+            self.served(o, w)
+        for o, w in {h: worker, **pair}.items():
+            self.leave(o, w)
+
+    def not_following(self) -> None:
+        """Three hosts at once, since each has to be waited for."""
+        front = Front(f"{self.host.address}:{HTTP}", None)
+        silent, busy = (Worker(h, self.fleet.current(h).resolve()) for h in (self.second, self.third))
+        self.served(self.second, silent)
+        self.served(self.third, busy)
+        silent.answers = busy.pauses = False
+        self.publish()
+        for h, remedy in ((self.host, "--load-format godwit"), (self.second, "does not answer"), (self.third, "does not answer")):
+            self.wait_code(h, "engine_not_following")
+            assert remedy in self.record(h)["notice"] and remedy in self.says(h, "health", ok=(4,))
+
+        def retried() -> bool:
+            assert self.code(self.second) == self.code(self.third) == "engine_not_following"
+            return all(h.log_has("version not applied", f"version={self.newest}") for h in (self.second, self.third))
+
+        self.lab.wait("the daemons give up once", WAIT_S, retried, every=0.2)
+        for _ in range(10):
+            time.sleep(0.3)
+            retried()
+        silent.answers = busy.pauses = True
+        for h, worker in ((self.second, silent), (self.third, busy)):
+            self.lab.wait(f"{h.name} follows again", WAIT_S, lambda h=h: h.served() == self.newest)
+            self.served(h, worker)
+            self.wait_code(h, None)
+        front.end()
+
+    def detach_closes_the_gate(self) -> None:
+        h, front = self.host, Front(f"{self.host.address}:{HTTP}", None)
+        worker = Worker(h, self.fleet.current(h).resolve(), copied=[QUERY])
+        self.served(h, worker)
+        self.wait_code(h, None)
+        assert fetch(f"{h.address}:{GATE}", "/readyz").status == 200
+        worker.detaches_on_resume = True
+        self.publish()
+        self.lab.wait("the gate refuses", WAIT_S, lambda: fetch(f"{h.address}:{GATE}", "/readyz").status == 503)
+        assert h.must_status()["engine"]["state"] == "resuming", "the gate must not wait for the end of the commit"
+        worker.answers = False
+        assert worker.holds(self.fleet.folders[self.newest]) and worker.ranks[1].version == godwit.UNKNOWN
+        front.end()
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        s = Story(lab)
+        for step in (s.shares_of_bytes, s.notices, s.no_guessed_version, s.straight_to_the_newest, s.not_following,
+                     s.detach_closes_the_gate):
+            step()
+            print(f"- {step.__name__.replace('_', ' ')}")
+
+
+if __name__ == "__main__":
+    main(test)
