@@ -1166,21 +1166,42 @@ EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engi
 	contrib/engines/tests/sharded.py contrib/engines/tests/test_gate.py \
 	contrib/engines/tests/small.py contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_recorder.py contrib/engines/tests/test_routes.py \
 	contrib/engines/tests/test_sglang.py contrib/engines/tests/test_sharded.py contrib/engines/tests/test_vllm.py \
-	contrib/engines/tests/workers.py contrib/engines/tests/zoo.py
+	contrib/engines/tests/workers.py contrib/engines/tests/zoo.py contrib/engines/tests/zoo_cases.py \
+	contrib/engines/tests/test_zoo.py contrib/engines/tests/engines.py contrib/engines/tests/forkserver.py \
+	contrib/engines/tests/probe/__init__.py contrib/engines/tests/probe/batch_kernels.py \
+	contrib/engines/tests/probe/for_sglang.py contrib/engines/tests/probe/for_vllm.py contrib/engines/tests/probe/report.py \
+	contrib/engines/tests/probe/torch_kernels.py contrib/engines/tests/probe/walk.py
 dist_check_SCRIPTS += contrib/engines/tests/test_plain.py
 TESTS += contrib/engines/tests/test_plain.py
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_vllm test_sglang
+ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_vllm test_sglang test_zoo
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
+# Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
+ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.35.0:1.0.1
+RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
+check-engine-releases: all
+	$(AM_TESTS_ENVIRONMENT) rm -f zoo-release-*.json; status=0; zoo='$(srcdir)/contrib/engines/tests/test_zoo.py'; \
+	for pair in $(ENGINE_RELEASES); do \
+		vllm=$${pair%:*}; sglang=$${pair#*:}; venv='$(RELEASE_VENVS)'/vllm-$$vllm-sglang-$$sglang; \
+		test -e "$$venv/ready" || PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh "$$venv" $$vllm $$sglang || \
+			{ status=1; continue; }; \
+		python=$$venv/bin/python; \
+		for release in vllm-$$vllm sglang-$$sglang; do \
+			test -e zoo-release-$$release.json || \
+			"$$python" "$$zoo" --engine $${release%%-*} --results zoo-release-$$release.json qwen3 qwen3-moe || status=1; \
+		done; \
+	done; \
+	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 bench-engines: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/bench_vllm.py
-.PHONY: check-engines bench-engines
+CLEANFILES += zoo.json zoo-release-*.json engine-cache/*.json
+.PHONY: check-engines check-engine-releases bench-engines
 EXTRA_DIST += tests/py/check_quantisers.py contrib/engines/tests/test_projected.py
 check-quantisers: tools/godwit $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/tests/py/check_quantisers.py

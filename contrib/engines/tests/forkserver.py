@@ -40,7 +40,7 @@ class ForkServer:
     """The server ends when this process does, because its standard input closes."""
 
     def __init__(self, modules: list[str], env: dict[str, str]) -> None:
-        self.errors = tempfile.TemporaryFile("a+", errors="replace")
+        self.errors = tempfile.TemporaryFile("a+", errors="replace")  # noqa: SIM115
         self.process = subprocess.Popen([sys.executable, "-P", __file__, *modules], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                         stderr=self.errors, text=True, env=env)
 

@@ -40,7 +40,7 @@ class Served:
             s.bind(("127.0.0.1", 0))
             port = str(s.getsockname()[1])
         self.url, self._sign = f"http://127.0.0.1:{port}", sign
-        self.log = tempfile.NamedTemporaryFile("a+", prefix="gw-server-", errors="replace")
+        self.log = tempfile.NamedTemporaryFile("a+", prefix="gw-server-", errors="replace")  # noqa: SIM115
         self.child = self.start([*argv, "--host", "127.0.0.1", "--port", port], {**os.environ, **OFFLINE, **env})
 
     def start(self, argv: list[str], env: dict[str, str]) -> Any:

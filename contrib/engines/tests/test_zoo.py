@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Checks that after any update an engine holds and computes what a fresh load of that version does, or stops serving and says why.
+"""Checks that after any update an engine computes what a fresh load of that version does, or stops serving and says why.
 
 Each case starts a real server beside a real daemon and publishes the zoo's checkpoints v1, v2 and v0 again. After each update it
-compares every reachable tensor and the log probabilities, bit for bit, with those of a stock server. `make check-engines` runs it.
+compares every reachable tensor and the log probabilities, bit for bit, with those of a stock server.
+`make check-engines` runs it.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def route_of(status: Json) -> str:
     if stopped(status):
         return "refused"
     engines = status["engines"]
-    assert all(engine.get("bytes_in_place") is not None for engine in engines), "the daemon's status does not count bytes by route"
+    assert all(engine.get("bytes_in_place") is not None for engine in engines), "the status does not count bytes by route"
     if any(engine["bytes_unverified"] for engine in engines):
         return "reload"
     assert all(engine["bytes_in_place"] or engine["bytes_by_loader"] for engine in engines), "the daemon has verified no bytes"
@@ -63,23 +64,25 @@ def route_of(status: Json) -> str:
 
 
 def check_experts_in_place(checkpoint: Path, status: Json) -> None:
-    """The status counts bytes, not names. If fewer are outside than one layer has of one kind of expert weight, none of those is."""
+    """The status counts bytes and names no tensors. So the bytes that are not in place must be fewer than those of the smallest
+    stack of expert weights, which is one projection of all the experts of one layer.
+    """
     sizes: dict[str, int] = {}
+    latent = 0
     for name, tensor in load_file(checkpoint / "model.safetensors").items():
         if ROUTED_EXPERT.search(name) and not name.endswith(("_bias", "_scale_inv")):
             kind = re.sub(r"\.experts\.\d+\.", ".experts.", name)
             sizes[kind] = sizes.get(kind, 0) + tensor.nbytes
         elif name.endswith("kv_b_proj.weight"):  # Latent attention derives tensors from it, so the loader may have to handle it.
-            sizes.setdefault("", 0)
-            sizes[""] += tensor.nbytes
-    latent = sizes.pop("", 0)
+            latent += tensor.nbytes
     for engine in status["engines"] if sizes else ():
         outside = engine["bytes_by_loader"] + engine["bytes_unverified"]
         outside -= latent if outside >= latent else 0
         assert outside < min(sizes.values()), f"the experts must be patched in place, but {outside} bytes are not: {engine}"
 
 
-def follow_versions(kind: type[Engine], name: str, setup: Setup, checkpoints: list[Path], fresh: list[Json], result: Json) -> None:
+def follow_versions(kind: type[Engine], name: str, checkpoints: list[Path], fresh: list[Json], result: Json) -> None:
+    setup = CASES[name].setups[kind.name]
     with island(checkpoints[0]) as (fleet, current, socket), \
             kind(current.resolve(), setup, {"socket": str(socket)}, forked=name != EXECUTED) as server:
         directories = set(current.parent.iterdir())
@@ -94,7 +97,7 @@ def follow_versions(kind: type[Engine], name: str, setup: Setup, checkpoints: li
                 assert kind.name in CASES[name].may_refuse, f"the engine stopped serving at version {number}: {result['notice']}"
                 return
             wrong = differences(server.observe(), fresh[index])
-            assert not wrong, f"version {number} (checkpoint v{index}) has {len(wrong)} differences:\n  " + "\n  ".join(wrong[:12])
+            assert not wrong, "\n  ".join([f"version {number} (checkpoint v{index}) has {len(wrong)} differences:", *wrong[:12]])
             written |= set(current.parent.iterdir()) - directories
         result["route"] = route_of(status)
         result["bytes"] = {key: status["engine"][f"bytes_{key}"] for key in ("in_place", "by_loader", "unverified")}
@@ -112,10 +115,11 @@ def check_references(fresh: list[Json]) -> None:
 
 
 def run_case(engine: str, name: str, case: Case, work: Path, stock_only: bool) -> Json:
-    """A case that the stock engine cannot start is "not run". That fails the test too, because each listed case is known to run."""
+    """A case that the stock engine cannot start is "not run". That fails too, because each listed case is known to run."""
     setup, started, output = case.setups[engine], time.monotonic(), io.StringIO()
     result: Json = {"engine": engine, "release": version(engine).partition("+")[0], "case": name, "title": case.title,
-                    "loader_only": setup.loader_only, "stand_ins": setup.stand_ins, "outcome": "not run", "route": None}
+                    "loader_only": setup.loader_only, "stand_ins": ENGINES[engine].stand_ins(setup), "outcome": "not run",
+                    "route": None}
     try:
         with redirect_stdout(output):
             checkpoints = zoo.versions(case.family, work)
@@ -123,9 +127,9 @@ def run_case(engine: str, name: str, case: Case, work: Path, stock_only: bool) -
             result["outcome"] = "failed"
             check_references(fresh)
             if not stock_only:
-                follow_versions(ENGINES[engine], name, setup, checkpoints, fresh, result)
+                follow_versions(ENGINES[engine], name, checkpoints, fresh, result)
             result["outcome"] = "stock only" if stock_only else "ok"
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 (The remaining cases still run, and the exit status tells.)
         result["error"] = str(error)
         print(output.getvalue(), traceback.format_exc(), sep="", end="")
     result["seconds"] = round(time.monotonic() - started, 1)
@@ -136,7 +140,7 @@ def run_case(engine: str, name: str, case: Case, work: Path, stock_only: bool) -
 def cell(result: Json) -> str:
     if result["outcome"] == "not run":
         return "not run"
-    how = "loader only" if result["loader_only"] else "run with stand-in kernels" if result["stand_ins"] else "run"
+    how = "loader only" if result["loader_only"] else "run with stand-ins" if result["stand_ins"] else "run"
     return ", ".join(filter(None, ("FAILED" * (result["outcome"] == "failed"), result["route"], how)))
 
 
@@ -152,9 +156,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"any of {', '.join(CASES)} (default: all)")
     parser.add_argument("--engine", choices=list(ENGINES), help="run only this engine")
-    parser.add_argument("--results", type=Path, default=BUILD / "zoo.json", help="where to write the results (default: %(default)s)")
+    parser.add_argument("--results", type=Path, default=BUILD / "zoo.json", help="the results file (default: %(default)s)")
     parser.add_argument("--stock", action="store_true", help="only load the references into the stock engines, without Godwit")
-    parser.add_argument("--table", type=Path, nargs="*", metavar="RESULTS", help="run nothing, and print results as a Markdown table")
+    parser.add_argument("--table", type=Path, nargs="*", metavar="RESULTS", help="only print results as a Markdown table")
     options = parser.parse_args()
     if options.table is not None:
         print(table([result for path in options.table or [options.results] for result in json.loads(path.read_text())]))

@@ -1,4 +1,4 @@
-"""The cases of test_zoo.py: a model family, and the flags and stand-ins with which each stock engine runs it on a CPU without AMX."""
+"""The cases of test_zoo.py: a model family, and the flags and stand-ins that each stock engine needs on a CPU without AMX."""
 
 from __future__ import annotations
 

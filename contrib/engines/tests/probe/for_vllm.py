@@ -1,14 +1,15 @@
-"""The probe's entry point in vLLM. PROBE_OPTIONS names the functions of OPTIONS that it calls before a model is loaded."""
+"""The probe's entry point in vLLM. PROBE_OPTIONS names the functions of OPTIONS that it calls."""
 
 from __future__ import annotations
 
 import functools
 import os
 from typing import Any
+from unittest import mock
 
 import torch
 
-from . import report, torch_kernels
+from . import batch_kernels, report, torch_kernels
 
 
 def plain_gemm() -> None:
@@ -26,7 +27,8 @@ def local_experts() -> None:
 
     def apply_locally(experts: Any, **arguments: Any) -> Any:
         ids = arguments["expert_map"][arguments["topk_ids"].long()].to(arguments["topk_ids"].dtype)
-        return apply(experts, **arguments | {"topk_ids": ids.clamp(min=0), "topk_weights": arguments["topk_weights"] * (ids >= 0)})
+        weights = arguments["topk_weights"] * (ids >= 0)
+        return apply(experts, **arguments | {"topk_ids": ids.clamp(min=0), "topk_weights": weights})
 
     CPUUnquantizedExperts.apply = apply_locally
 
@@ -51,7 +53,7 @@ def uneven_collectives() -> None:
 
 
 def triton_fp8() -> None:
-    """Chooses the Triton kernels for block fp8, as a GPU does, so that their post-load code runs. torch then computes for them."""
+    """Chooses the Triton kernels for block fp8, as a GPU does, so that their post-load code runs. torch computes for them."""
     from vllm.model_executor.kernels import linear
     from vllm.model_executor.layers.fused_moe.oracle.fp8 import Fp8MoeBackend, backend_to_kernel_cls
     from vllm.model_executor.layers.quantization import fp8
@@ -65,25 +67,43 @@ def triton_fp8() -> None:
         torch_kernels.block_fp8_experts(layer, x, topk_weights, topk_ids))
 
 
-OPTIONS = {option.__name__: option for option in (plain_gemm, local_experts, uneven_collectives, triton_fp8)}
+def standalone_runner() -> None:
+    """Chooses the model runner that newer releases use on CPUs other than x86. On x86 they want triton-cpu, which PyPI lacks."""
+    from vllm import _cpu_ops, triton_utils
+    from vllm.platforms.cpu import CpuPlatform
+
+    check = CpuPlatform.check_and_update_config.__func__
+
+    def check_as_with_triton(cls: type, config: Any) -> None:
+        with mock.patch.object(triton_utils, "HAS_TRITON", True):
+            check(cls, config)
+
+    CpuPlatform.check_and_update_config = classmethod(check_as_with_triton)
+    CpuPlatform.uses_standalone_cpu_model_runner = classmethod(lambda cls: True)
+    vars(_cpu_ops).update({name: kernel for name, kernel in vars(batch_kernels).items() if name.endswith("_cpu")})
+
+
+OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, standalone_runner)}
 
 
 def models(runner: Any) -> dict[str, Any]:
-    drafts = {name: getattr(getattr(runner, name, None), "model", None) for name in ("drafter", "speculator")}
-    return {"target": runner.get_model()} | {"draft": model for model in drafts.values() if model is not None}
+    draft = getattr(getattr(runner, "drafter", None) or getattr(runner, "speculator", None), "model", None)
+    return {"target": runner.get_model()} | ({} if draft is None else {"draft": draft})
 
 
 def register() -> None:
     from vllm.model_executor.models import registry
     from vllm.v1.worker.gpu_worker import Worker
 
+    for option in os.environ["PROBE_OPTIONS"].split():
+        OPTIONS[option]()
     registry._run_in_subprocess = lambda inspect: inspect()  # The subprocess only keeps CUDA from being initialised here.
     load_model = Worker.load_model
 
     @functools.wraps(load_model)
     def load_and_listen(worker: Any, *args: Any, **kwargs: Any) -> None:
-        for option in os.environ["PROBE_OPTIONS"].split():
-            OPTIONS[option]()
+        if os.environ["PROBE_STOCK"]:
+            plain_gemm()
         load_model(worker, *args, **kwargs)
         replica = getattr(worker.parallel_config, "data_parallel_index", worker.parallel_config.data_parallel_rank)
         report.listen(f"dp{replica}/tp{worker.rank}", lambda: models(worker.model_runner))

@@ -25,10 +25,10 @@ def answer(listener: socket.socket, rank: str, models: Callable[[], dict[str, An
     while True:
         with listener.accept()[0] as connection:
             interval = sys.getswitchinterval()
-            sys.setswitchinterval(1e-5)  # An idle scheduler spins, and would otherwise hold the GIL for 5 ms after each torch call.
+            sys.setswitchinterval(1e-5)  # An idle scheduler spins, and would hold the GIL for 5 ms after each torch call.
             try:
                 reply = {"rank": rank, "tensors": walk.tensors(models())}
-            except Exception:
+            except Exception:  # noqa: BLE001 (The test gets the traceback, and fails with it.)
                 reply = {"error": traceback.format_exc()}
             sys.setswitchinterval(interval)
             connection.sendall(json.dumps(reply).encode())
