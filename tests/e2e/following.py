@@ -23,8 +23,9 @@ import godwit
 from fleet import POLICY, Fleet
 from front import Front
 from gated import GATE, HTTP, open_gate
-from mesh import Host, Json, Lab
 from monitored import fetch, port_of, scrape
+
+from mesh import Host, Json, Lab
 
 VERSIONS = series("lr1e-6/bf16", 4)
 QUERY, KEY = (f"model.layers.0.self_attn.{name}_proj.weight" for name in "qk")
@@ -69,7 +70,8 @@ class Worker:
     """Holds `copied` tensors on its loader rank, does not map `opaque` and `unused` ones, and maps the rest in place."""
 
     def __init__(self, host: Host, folder: Path, *, copied: Collection[str] = (), opaque: Collection[str] = (),
-                 unused: Collection[str] = (), version: int = godwit.UNKNOWN, gpu: Gpu | None = None) -> None:
+                 unused: Collection[str] = (), version: int = godwit.UNKNOWN, gpu: Gpu | None = None,
+                 failing_reloads: int = 0) -> None:
         instance = os.urandom(16)
         self.ranks = [godwit.Engine(str(host.sockets / "godwitd.sock"), rank=r, ranks=2, instance=instance, version=version,
                                     loader_copies=r == 1) for r in range(2)]
@@ -87,7 +89,7 @@ class Worker:
                 rank.place(name, dtype, shape, self.segments[name], 0)
         self.load(folder)
         self.reloads: list[int] = []
-        self.failing_reloads = 0
+        self.failing_reloads = failing_reloads
         self.pauses = self.answers = self.runs = True
         self.detaches_on_resume = False
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -234,7 +236,8 @@ class Story:
             godwit.notice(socket, kind, sent)
             self.says(h, "status", ok=(status,))
             record = self.record(h)
-            assert (record["notice"], record["trouble"]["code"], record["trouble"]["unhealthy"]) == (text, code, status == 4), record
+            assert record["notice"] == text, record
+            assert (record["trouble"]["code"], record["trouble"]["unhealthy"]) == (code, status == 4), record
             assert h.process.log.read_text().count(f"{kind.name}?") == 1, "a repeated notice is logged once"
         self.wait_code(h, "no_engine")
         try:
@@ -247,11 +250,17 @@ class Story:
         """Each engine holds the files of version 1 and claims nothing, and what it maps does not tell the version."""
         h = self.host
         for opaque, failing in ((set(SIZES), 0), (set(SIZES) - {NORM}, 0), (set(SIZES), 1)):
-            worker = Worker(h, VERSIONS[1], opaque=opaque)
-            worker.failing_reloads = failing
+            worker = Worker(h, VERSIONS[1], opaque=opaque, failing_reloads=failing)
             self.served(h, worker)
             assert worker.reloads == [self.newest] * (1 + failing), worker.reloads
             self.leave(h, worker)
+        worker = Worker(h, self.fleet.folders[self.newest], opaque=set(SIZES) - {NORM}, version=self.newest)
+        self.served(h, worker)
+        worker.segments[NORM].bytes[0] ^= 1
+        self.says(h, "scrub", ok=tuple(range(1, 9)))
+        self.lab.wait("the poisoned engine reloads", WAIT_S, lambda: worker.reloads)
+        self.served(h, worker)
+        self.leave(h, worker)
 
     def straight_to_the_newest(self) -> None:
         h = self.second

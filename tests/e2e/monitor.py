@@ -115,6 +115,8 @@ class Story(Monitored):
             'godwit_direct_bytes_total{direction="received"}': (0, received),  # more closely in lanes.py
             'godwit_discarded_bytes_total{why="duplicate"}': sum(o["duplicate_bytes"] for o in status["objects"]),
             'godwit_engines{state="serving"}': 1, "godwit_engine_up": 1, "godwit_ready": 1, "godwit_apply_failures_total": 0,
+            'godwit_engine_weight_bytes{handling="in_place"}': status["engine"]["bytes_in_place"],  # exactly in following.py
+            'godwit_engine_weight_bytes{handling="unverified"}': 0,
             **self.of_member(self.host),
         }
 

@@ -90,10 +90,18 @@ class Truth:
                 "engine": f"demo {self.release}" if engine else "", "ranks": engine.ranks if engine else 0,
                 **{k: life.count(k) for k in COUNTERS}, "rx_bytes_per_s": life.rate("rx_bytes"), "tx_bytes_per_s": life.rate("tx_bytes"),
                 "last_apply_ms": life.apply_ms if engine else 0, "last_pause_ms": life.pause_ms if engine else 0, "last_error": "",
-                "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "trouble": ""}
+                "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "notice": None, "trouble": ""}
+
+    def tensor_bytes(self) -> int:
+        """Of a version: its files without their headers."""
+        files = (f.read_bytes() for f in self.fleet.folders[0].glob("*.safetensors"))
+        return sum(len(data) - 8 - int.from_bytes(data[:8], "little") for data in files)
 
     def present(self, h: Host, but: Json) -> Json:
         true = {**self.well(h, "served" not in but), **but}
+        size = self.tensor_bytes() if true["ranks"] else 0
+        in_place = 0 if true["state"] == "poisoned" else size
+        true |= {"bytes_in_place": in_place, "bytes_by_loader": 0, "bytes_unverified": size - in_place}
         return {**true, "lag": None if true["served"] is None else self.head - true["served"], "trouble": trouble(true["trouble"])}
 
     @staticmethod

@@ -100,9 +100,12 @@ static void check_control(const uint8_t *p, size_t n)
 			gw_engine_control_serves(&c, now, p[i + 1]);
 		else if (p[i] % 8 == 5)
 			gw_engine_control_changes(&c);
+		else if (p[i] % 8 == 6)
+			gw_engine_control_probes(&c);
 		if (p[i] % 8 > 3 || !gw_engine_control_next(&c, now, &ask))
 			continue;
-		assert(c.rests && ask.path[0] == '/' && !gw_engine_control_next(&c, now, &second));
+		assert(c.rests || (c.probes && !strcmp(ask.path, "/health")));
+		assert(ask.path[0] == '/' && !gw_engine_control_next(&c, now, &second));
 		gw_engine_control_reply(&c, now, statuses[p[i] % 4], (const char *)p + i + 2, len);
 		assert(c.state == GW_ENGINE_WELL || c.silent >= 3 || c.paused_ns);
 		i += 1 + len;

@@ -153,6 +153,29 @@ START_TEST(odd_answers_about_a_pause_are_none)
 }
 END_TEST
 
+START_TEST(a_server_that_has_not_attached_is_only_probed)
+{
+	uint64_t first;
+
+	begin(GW_KIND_VLLM);
+	gw_engine_control_probes(&c);
+	for (int i = 0; i < 5; i++)
+		ck_assert_str_eq(ROUND({"/health", 0, ""}), "/health, well");
+	ck_assert_uint_eq(c.found_ns, 0);
+	ck_assert_str_eq(ROUND(RUNS), "/health, well");
+	first = now;
+	gw_engine_control_probes(&c);
+	(void)ROUND(RUNS);
+	ck_assert_uint_eq(c.found_ns, first);
+	(void)ROUND({"/health", 502, ""});
+	ck_assert_uint_eq(c.found_ns, 0);
+	(void)ROUND(RUNS);
+	gw_engine_control_serves(&c, now, 7);
+	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, /reset_encoder_cache, well");
+	ck_assert_uint_eq(c.found_ns, 0);
+}
+END_TEST
+
 TCase *gate_control_tests(void)
 {
 	TCase *t = tcase_create("control");
@@ -162,5 +185,6 @@ TCase *gate_control_tests(void)
 	tcase_add_test(t, an_engine_that_does_not_answer_is_silent_after_three_rounds);
 	tcase_add_test(t, a_pause_that_a_commit_left_behind_is_ended);
 	tcase_add_test(t, odd_answers_about_a_pause_are_none);
+	tcase_add_test(t, a_server_that_has_not_attached_is_only_probed);
 	return t;
 }

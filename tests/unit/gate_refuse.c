@@ -75,6 +75,20 @@ START_TEST(a_version_that_may_come)
 }
 END_TEST
 
+START_TEST(a_version_that_nobody_has_published)
+{
+	const struct gw_admit_action refusal = {.refusal = GW_REFUSE_NOT_YET, .target = 125};
+	struct gw_admit_view unknown = serving;
+
+	ck_assert_str_eq(body_of(refused(&refusal, &serving, 0)),
+			 "{\"error\": {\"type\": \"WeightVersionNotReady\", \"message\": \"no version that the request accepts "
+			 "has been published yet, as far as this host knows\", \"code\": 409, \"target_version\": 125, "
+			 "\"applied\": 121, \"retryable\": true}}");
+	unknown.newest = GW_WANT_ANY;
+	ck_assert_ptr_nonnull(strstr(refused(&refusal, &unknown, 0), "no version that the request accepts is served here yet"));
+}
+END_TEST
+
 START_TEST(a_version_that_is_past)
 {
 	const struct gw_admit_action refusal = {.refusal = GW_REFUSE_NEVER, .target = GW_WANT_ANY};
@@ -169,6 +183,7 @@ TCase *gate_refuse_tests(void)
 	TCase *t = tcase_create("refuse");
 
 	tcase_add_test(t, a_version_that_may_come);
+	tcase_add_test(t, a_version_that_nobody_has_published);
 	tcase_add_test(t, a_version_that_is_past);
 	tcase_add_test(t, no_version_at_all);
 	tcase_add_test(t, answers_of_all_kinds);

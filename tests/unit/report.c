@@ -196,10 +196,39 @@ static void noise(struct gw_rng *rng, struct gw_r_host_status *h, struct gw_wr *
 	for (size_t i = 0; i < sizeof *h; i++)
 		((uint8_t *)h)[i] = (uint8_t)gw_rng_u64(rng);
 	memset(h->run, (int)gw_rng_below(rng, 2), sizeof h->run);
-	h->name = h->island = h->engine = h->last_error = h->release = (struct gw_text){(char *)h->identity, 32};
+	h->name = h->island = h->engine = h->last_error = h->release = h->notice = (struct gw_text){(char *)h->identity, 32};
 	h->region = h->policy = gw_text_of("a");
 	h->flows = h->adapters = h->ledger = (struct gw_bytes){w->p, gw_rng_below(rng, w->n)};
 }
+
+static json_t *host_document(const struct gw_r_host_status *h)
+{
+	struct gw_wr w;
+	json_t *doc;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	ck_assert_int_eq(gw_report_host(h, &w), 0);
+	doc = json_loadb((const char *)w.p, w.n, 0, NULL);
+	gw_wr_free(&w);
+	return doc;
+}
+
+START_TEST(what_an_older_daemon_does_not_count_is_null)
+{
+	struct gw_r_host_status h = {.state = GW_HOST_SERVING, .release = gw_text_of("0.1.0"), .trouble = GW_TROUBLE_RELOADS};
+	json_t *doc = host_document(&h);
+
+	ck_assert(json_is_null(json_object_get(doc, "bytes_in_place")) && json_is_null(json_object_get(doc, "notice")));
+	ck_assert_str_eq(json_string_value(json_object_get(json_object_get(doc, "trouble"), "code")), "reloads");
+	json_decref(doc);
+	h.counts_bytes = 1;
+	h.notice = gw_text_of("LoRA is on");
+	doc = host_document(&h);
+	ck_assert(json_is_integer(json_object_get(doc, "bytes_in_place")));
+	ck_assert_str_eq(json_string_value(json_object_get(json_object_get(doc, "trouble"), "code")), "engine_fallback");
+	json_decref(doc);
+}
+END_TEST
 
 START_TEST(any_records_make_a_document)
 {
@@ -228,6 +257,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
 	tcase_add_loop_test(t, a_liar_neither_hides_nor_moves_versions, 0, sizeof lies / sizeof *lies);
+	tcase_add_test(t, what_an_older_daemon_does_not_count_is_null);
 	tcase_add_test(t, any_records_make_a_document);
 	suite_add_tcase(s, t);
 	return s;
