@@ -1161,7 +1161,13 @@ EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engi
 	contrib/engines/godwit_engines/sglang_plugin.py contrib/engines/godwit_engines/turns.py \
 	contrib/engines/godwit_engines/versions.py contrib/engines/godwit_engines/vllm_adapter.py \
 	contrib/engines/godwit_engines/vllm_control.py contrib/engines/godwit_engines/vllm_plugin.py \
-	contrib/engines/godwit_engines/vllm_prefixes.py \
+	contrib/engines/godwit_engines/vllm_prefixes.py contrib/engines/godwit_engines/caches.py \
+	contrib/engines/godwit_engines/checkpoint.py contrib/engines/godwit_engines/groups.py \
+	contrib/engines/godwit_engines/host_copies.py contrib/engines/godwit_engines/lineage.py \
+	contrib/engines/godwit_engines/models.py contrib/engines/godwit_engines/notices.py \
+	contrib/engines/godwit_engines/reachable.py contrib/engines/godwit_engines/selftest.py \
+	contrib/engines/godwit_engines/session.py contrib/engines/godwit_engines/sorting.py \
+	contrib/engines/godwit_engines/unloaded.py contrib/engines/godwit_engines/vllm_core.py \
 	contrib/engines/tests/bench_vllm.py contrib/engines/tests/serve_vllm.py contrib/engines/tests/served.py \
 	contrib/engines/tests/sharded.py contrib/engines/tests/test_gate.py \
 	contrib/engines/tests/small.py contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_recorder.py contrib/engines/tests/test_routes.py \

@@ -1,32 +1,46 @@
-"""An engine's own loader, watched: what the adapters have in common.
+"""An engine's own loader, watched, and the way by which each checkpoint tensor can then be updated.
 
-    watched = Watched(engine, model)               # on a CPU the parameters move into memory shared with the daemon
+    watched = Watched(engine, model)
     with watched.recorder:
         model.load_weights(watched.sources(checkpoint))
-        watched.loaded()
         …                                          # the engine makes of them what its kernels want
-    declared = declare(engine, watched.plan(METHODS, dict(checkpoint)))
+    watched.processed()
+    …                                              # the engine warms up
+    declared = declare(engine, watched.plan(None, dict(checkpoint)))
 
-What the engine's own steps after loading do is followed as the loader is. Whatever went another way is declared opaque.
+A tensor is patched in place if every storage that still holds something of it holds plain copies. Otherwise it belongs to one of
+`watched.groups`, which the engine's loader can take from memory, or it is left to a reload from disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import gc
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import godwit
 import torch
 from torch import nn
+from torch.multiprocessing.reductions import StorageWeakRef
 
-from .placement import Declared, Placement, Plan, named_weights, private_copies
+from .caches import Caches
+from .groups import Group
+from .lineage import Found, Reason, Root
+from .placement import Declared, Placement, Plan, named_weights
+from .reachable import bytes_of, key_of, may_be_weights, name_of, own_modules, tensors_of
 from .recorder import Recorder
-from .turns import Rank
+from .sorting import Layers, Sorting
+from .unloaded import Unloaded
 
-__all__ = ["OWN_KEYS", "Watched", "Worker", "connect"]
+if TYPE_CHECKING:
+    from .session import Session
 
-OWN_KEYS = ("socket", "in_process", "base_version", "plain_gemm", "recompute", "address")
-"""Of the engines' --model-loader-extra-config; the others are theirs."""
+__all__ = ["OWN_KEYS", "SOCKET", "Watched", "Worker", "connect"]
+
+OWN_KEYS = ("socket", "in_process", "base_version", "plain_gemm", "recompute", "address", "instance", "replicas")
+"""Of the engines' --model-loader-extra-config; the others are theirs. The vLLM plugin sets the last two."""
+SOCKET = "/run/godwit/godwitd.sock"
 
 
 @dataclass
@@ -37,25 +51,26 @@ class Worker:
     folder: str = ""
     plans: list[list[Plan]] = field(default_factory=list)
     """Of the model, and of a draft model out of the same folder."""
-    rank: Rank | None = None
+    rank: Session | None = None
     declared: Declared | None = None
     refused: str = ""
     how: str = ""
 
 
 def connect(options: Mapping[str, object], name: str, version: str, quantisation: str, rank: int, ranks: int,
-            instance: bytes) -> godwit.Engine:
+            instance: bytes, loader_copies: bool = False, run: bytes = bytes(16)) -> godwit.Engine:
     return godwit.Engine(
-        str(options.get("socket", "/run/godwit/godwitd.sock")), name=name, name_version=version, quantisation=quantisation,
-        rank=rank, ranks=ranks, instance=instance, in_process=bool(options.get("in_process", False)),
-        version=int(str(options.get("base_version", godwit.UNKNOWN))), address=str(options.get("address", "")))
+        str(options.get("socket", SOCKET)), name=name, name_version=version, quantisation=quantisation,
+        rank=rank, ranks=ranks, instance=instance, in_process=bool(options.get("in_process", False)), run=run,
+        version=int(str(options.get("base_version", godwit.UNKNOWN))), address=str(options.get("address", "")),
+        loader_copies=loader_copies)
 
 
-def _way(module: nn.Module) -> str:
-    """Names of the classes by which a layer holds its weights: of its method, and of the scheme and the kernel that this has."""
-    method, scheme = getattr(module, "quant_method", None), getattr(module, "scheme", None)
-    kernels = [getattr(of, name, None) for of in (method, scheme) for name in ("fp8_linear", "kernel")]
-    return " ".join(type(part).__name__ for part in (method, scheme, *kernels) if part is not None)
+def _is_uniform(tensor: torch.Tensor) -> bool:
+    if not key_of(tensor):
+        return False
+    elements = tensor.detach().contiguous().reshape(-1).view(torch.uint8).view(tensor.numel(), -1)
+    return bool((elements == elements[0]).all())
 
 
 class Watched:
@@ -63,26 +78,93 @@ class Watched:
 
     def __init__(self, engine: godwit.Engine, model: nn.Module) -> None:
         self.engine, self.model = engine, model
-        self.placement = Placement(engine, named_weights(model))
+        self.placement = Placement(engine, ())
         self.recorder = Recorder()
-        self.placement.watch(self.recorder)
+        self.groups: list[Group] = []
+        self.caches = Caches({})
+        self._layers = Layers({name: (module, Unloaded(module)) for name, module in own_modules(model).items()})
+        self._before: dict[int, StorageWeakRef] | None = {
+            key_of(t): StorageWeakRef(t.untyped_storage())
+            for module, _ in self._layers.modules.values() for t in tensors_of(module).values() if key_of(t)}
+        for name, tensor in named_weights(model):
+            self.recorder.target(name, tensor)
+            self._layers.first_owners.setdefault(key_of(tensor), set()).add(name.rpartition(".")[0])
 
     def sources(self, weights: Iterable[tuple[str, torch.Tensor]]) -> Iterator[tuple[str, torch.Tensor]]:
         for name, tensor in weights:
             yield name, self.recorder.source(name, tensor)
 
     def loaded(self) -> None:
-        self._copies = private_copies(self.model)
+        """Needs no call: what `load_weights` derives is treated like what is derived after it."""
 
-    def plan(self, methods: Collection[str], checkpoint: Mapping[str, torch.Tensor]) -> list[Plan]:
-        """methods: the ways (_way) by which a layer may hold its weights, since they leave them in the parameters."""
-        unsafe = self.placement.settle(self.model, self.recorder, self._copies.made(self.model))
-        modules = self._copies.modules(self.model, self.placement)
-        for name, module in self.model.named_modules():
-            if (way := _way(module)) and way not in methods:
-                modules.setdefault(name, f"{name} holds its weights by {way}, which is not known")
-        for user, _ in self.placement.places:
-            if (module_name := user.rpartition(".")[0]) in modules:
-                unsafe.setdefault(user, modules[module_name])
-        self.model._godwit = self.placement  # type: ignore[assignment]  # lives as long as the weights are used
-        return self.placement.plan(self.recorder.found(), unsafe, checkpoint)
+    def processed(self) -> None:
+        """The engine has loaded and processed the weights, and has not computed with them yet."""
+        if self._before is None:
+            return
+        for name, (module, unloaded) in self._layers.modules.items():
+            unloaded.loaded()
+            for path, tensor in tensors_of(module).items():
+                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) and may_be_weights(tensor) \
+                        and not _is_uniform(tensor):
+                    self._layers.unexplained.add((name, path))
+                    self.recorder.written_from_elsewhere(name_of(name, path))
+        self._before = None
+        loaded = {name for key, s in self.recorder.storages.items() if s.roots for name in self._layers.first_owners.get(key, ())}
+        above = {".".join(parts[:n]) for name in loaded for parts in [name.split(".")] for n in range(len(parts) + 1)}
+        self.caches = Caches({name: module for name, (module, _) in self._layers.modules.items() if name in above})
+
+    def plan(self, methods: Collection[str] | None, checkpoint: Mapping[str, torch.Tensor],
+             others: Sequence[Watched] = ()) -> list[Plan]:
+        """Shares the tensors that can be patched in place with the daemon. Those of `groups` get the reason why they cannot.
+
+        `methods` is not used: layers are judged by what they do, not by their names. `others`: the worker's other models."""
+        self.processed()
+        gc.collect()
+        sorting = Sorting(self.model, self.recorder, self._layers, checkpoint, {key for w in others for key in w.weights()})
+        self.groups = sorting.groups
+        self.placement.take(sorting.take_tensors())
+        gc.collect()
+        plans = self.placement.plan(sorting.found, {})
+        for plan in plans:
+            if plan.reason is None and self._has_hidden_view(plan.found):
+                plan.reason, plan.text = Reason.OPERATION, "something outside the model holds a view or a copy of it"
+        self._layers = Layers({})
+        self.model._godwit = _Keep(self.placement)  # type: ignore[assignment]  # lives as long as the weights are used
+        return plans
+
+    def _has_hidden_view(self, found: Found) -> bool:
+        """Whether memory that the weights have moved out of is still in use."""
+        for key, _ in (*found.copies, *found.widened):
+            if (storage := self.recorder.storages[key].get()) is not None:
+                if (shared := self.placement.memory(key)) is None or key_of(shared) != storage._cdata:
+                    return True
+        return False
+
+    def weights(self) -> set[int]:
+        """The keys of the storages that hold something of the checkpoint."""
+        return {key for key, s in self.recorder.storages.items() if len(s.parts) or s.root} | set(self.placement.areas)
+
+    def beneath(self, module: str) -> list[Root]:
+        """The checkpoint tensors that were loaded into a module or its children."""
+        prefix = f"{module}." if module else ""
+        return [root for s in self.recorder.storages.values() if s.name.startswith(prefix) and s.name for root in s.roots]
+
+    def first_bytes(self, names: Collection[str] | None = None) -> Iterator[tuple[torch.Tensor, list[int]]]:
+        """The live storages that were made of these checkpoint tensors, each with the offsets at which their parts begin."""
+        keys = self.recorder.storages if names is None else {key for name in names for key in self.recorder.roots[name].storages}
+        for key in keys:
+            known = self.recorder.storages[key]
+            memory = self.placement.memory(key)
+            if memory is None and (storage := known.get()) is not None:
+                memory = bytes_of(storage)
+            if memory is not None and len(known.parts):
+                yield memory, sorted({part.copy.target for part in known.parts})
+
+
+class _Keep:
+    """Holds an object without making it part of the model's state."""
+
+    __slots__ = ("__value",)
+
+    def __init__(self, value: object) -> None:
+        self.__value = value

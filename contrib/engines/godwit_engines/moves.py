@@ -7,10 +7,11 @@ comes out must be a box of steps, as tiles and interleaves are; whatever else it
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import torch
 
-__all__ = ["moved"]
+__all__ = ["Packings", "moved"]
 
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 
@@ -26,12 +27,54 @@ def moved(operation: Callable[[torch.Tensor], torch.Tensor], like: torch.Tensor)
     came, order = torch.arange(n, dtype=torch.int32), torch.zeros(n, dtype=torch.int32)
     for shift in range(0, (n - 1).bit_length(), 8):
         numbers = (came >> shift & 255).to(kind)
-        given = numbers.clone()
+        given = numbers.to(like.device, copy=True)
         out = operation(given.view(like.dtype).reshape(like.shape))
-        if not torch.equal(given, numbers) or out.numel() != n or out.dtype != like.dtype or not out.is_contiguous():
+        if not torch.equal(given.cpu(), numbers) or out.numel() != n or out.dtype != like.dtype or not out.is_contiguous():
             return None
-        order |= (out.reshape(-1).view(kind).to(torch.int32) & 255) << shift
+        order |= (out.reshape(-1).view(kind).to("cpu", torch.int32) & 255) << shift
     return _steps(order)
+
+
+class Packings:
+    """The maps of an engine's own operations, each found once for a shape."""
+
+    def __init__(self) -> None:
+        self._maps: dict[str, Steps | None] = {}
+
+    def steps(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], source: torch.Tensor,
+              result: torch.Tensor) -> Steps | None:
+        """Where the call, which has been made, put each element of `source` in `result`; None unless it only moved them."""
+        others = [a for a in (*args, *kwargs.values()) if a is not source and a is not result]
+        if not any(a is source for a in args) or any(isinstance(a, (torch.Tensor, list, tuple)) for a in others):
+            return None
+
+        def operation(given: torch.Tensor) -> torch.Tensor:
+            room = torch.empty_like(given)
+            out = func(*(given if a is source else room if a is result else a for a in args), **kwargs)
+            return out if isinstance(out, torch.Tensor) else room
+
+        key = repr((str(func), source.shape, source.dtype, others))
+        if key not in self._maps:
+            self._maps[key] = _of_stack(operation, source) if _may_be_moved(source, result) else None
+        return self._maps[key]
+
+
+def _may_be_moved(source: torch.Tensor, result: torch.Tensor) -> bool:
+    """An operation is only run on made-up input after its real result has shown that it may be a permutation."""
+    if (source.dtype, source.shape) != (result.dtype, result.shape) or not (source.is_contiguous() and result.is_contiguous()):
+        return False
+    kind = _INTEGERS[source.element_size()]
+    return bool(source.view(kind).sum(dtype=kind) == result.view(kind).sum(dtype=kind))
+
+
+def _of_stack(operation: Callable[[torch.Tensor], torch.Tensor], like: torch.Tensor) -> Steps | None:
+    """Experts are packed one by one, so two of them show the map of all. The caller compares the result with the checkpoint."""
+    if like.dim() < 3 or len(like) <= 2:
+        return moved(operation, like)
+    steps, one = moved(operation, like[:2]), like[0].numel()
+    if steps is None or steps[-1][1] != steps[-1][2] or steps[-1][0] % 2 or one % steps[-1][2]:
+        return moved(operation, like)
+    return [*steps[:-1], (steps[-1][0] // 2 * len(like), *steps[-1][1:])]
 
 
 def _steps(order: torch.Tensor) -> Steps | None:

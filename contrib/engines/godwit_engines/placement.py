@@ -1,28 +1,29 @@
-"""A model's parameters in memory that the daemon can write, and what was found of them as a declaration.
+"""A model's weights in memory that the daemon can write, and what was found of them as a declaration.
 
-On a CPU the parameters are moved before the loader runs: then what the loader writes is at once where the daemon looks for it, the
-recorder's offsets are the segment's, and the weights never lie in memory twice. The objects stay the same, only their memory is
+On a CPU the weights are moved into shared memory, a part at a time. The tensor objects stay the same and only their memory is
 another, so that attributes and loaders hanging on them, and modules that share one, are as they were. On a GPU nothing moves.
 """
 
 from __future__ import annotations
 
 import itertools
-import types
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 import godwit
 import torch
 from torch import nn
+from torch.multiprocessing.reductions import StorageWeakRef
 
-from .geometry import Copy, Digits, Unclear, Window, windows
+from .geometry import Copy, Unclear, Window, windows
+from .reachable import bytes_of, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
-__all__ = ["Declared", "Placement", "Plan", "declare", "named_weights", "private_copies"]
+__all__ = ["Declared", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies"]
 
 _ALIGN = 64
+_SEGMENT_BYTES = 256 << 20
+"""Weights are moved in parts of about this size, or a 64th of the model. Each part is in memory twice for a moment."""
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 _OPAQUE = {Reason.UNUSED: godwit.Opaque.UNUSED, Reason.VALUES: godwit.Opaque.VALUES_CHANGE,
            Reason.OPERATION: godwit.Opaque.UNKNOWN_OPERATION}
@@ -54,6 +55,8 @@ class Plan:
     reason: Reason | None
     text: str
     windows: list[tuple[godwit.Segment | godwit.DeviceSegment, Window]] = field(default_factory=list)
+    widened: list[tuple[godwit.Segment | godwit.DeviceSegment, Window]] = field(default_factory=list)
+    """Windows in which a bf16 tensor lies as fp32."""
 
 
 @dataclass(frozen=True)
@@ -76,50 +79,85 @@ class _Place:
 
 @dataclass(frozen=True)
 class _Area:
-    """Where a storage lies that the daemon writes: so far behind the start of a segment, which is here as bytes."""
+    """A storage that the daemon writes: its bytes, and how far behind the start of a segment they begin."""
 
     segment: godwit.Segment | godwit.DeviceSegment
     bytes: torch.Tensor
     start: int = 0
 
 
-def _bytes_of(storage: torch.UntypedStorage) -> torch.Tensor:
-    return torch.empty(0, dtype=torch.uint8, device=storage.device).set_(storage)  # type: ignore
+def _views(copy: Copy, memory: torch.Tensor, tensor: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    """The elements of a copy as integers: in the bytes of its storage, and in the checkpoint tensor."""
+    width = tensor.element_size()
+    c, kind = copy.of_width(width), _INTEGERS[width]
+    n, source = [a.n for a in c.axes], tensor.detach().contiguous().reshape(-1).view(kind)
+    memory = memory[:len(memory) // width * width].view(kind)
+    return (memory.as_strided(n, [a.target // width for a in c.axes], memory.storage_offset() + c.target // width),
+            source.as_strided(n, [a.source // width for a in c.axes], source.storage_offset() + c.source // width))
+
+
+def pairs(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tensor | None],
+          ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """For each copy of a checkpoint tensor, where it lies and what belongs there. `memory` gives a storage's bytes by its key."""
+    for copies, widened in ((found.copies, False), (found.widened, True)):
+        for key, copy in copies:
+            if (there := memory(key)) is not None:
+                yield _views(copy, there, tensor.float() if widened else tensor)
 
 
 class Placement:
     """One model of one rank. The engine must live as long as the model.
 
-    On a CPU its parameters move into a segment. On a GPU each storage is a segment where it lies; in_place: elsewhere too."""
+    On a CPU its parameters move into segments. On a GPU each storage is a segment where it lies; in_place: elsewhere too."""
 
     def __init__(self, engine: godwit.Engine, named: Iterable[tuple[str, torch.Tensor]], in_place: bool = False) -> None:
         self.engine, self.named = engine, list(named)
         devices = {str(t.device) for _, t in self.named}
-        if len(devices) != 1:
-            raise Unclear(f"the model lies on {' and '.join(sorted(devices)) or 'no device'}")
-        self.in_place = in_place or devices != {"cpu"}
+        if len(devices) > 1:
+            raise Unclear(f"the model lies on {' and '.join(sorted(devices))}")
+        self.in_place = in_place or bool(devices - {"cpu"})
         self.areas: dict[int, _Area] = {}
         """By the key that the recorder has of a storage."""
+        self._keys: list[StorageWeakRef] = []  # keeps the keys of storages that have moved from being used again
         if not self.in_place:
-            self._move([t for _, t in self.named])
+            self.take([t for _, t in self.named])
         self.places = [(name, _Place.of(t)) for name, t in self.named]
 
-    def _move(self, tensors: Sequence[torch.Tensor]) -> None:
-        """With all of their storages."""
-        storages = {s._cdata: s for s in (t.untyped_storage() for t in tensors)}
-        starts, total = {}, 0
-        for key, storage in storages.items():
-            starts[key] = total
-            total += -(-storage.nbytes() // _ALIGN) * _ALIGN
-        segment = self.engine.segment(max(total, _ALIGN))
-        shared = torch.from_numpy(segment.bytes)
-        for key, storage in storages.items():
-            shared[starts[key]:starts[key] + storage.nbytes()].copy_(_bytes_of(storage))
-            self.areas[key] = _Area(segment, shared, starts[key])
-        self.areas[shared.untyped_storage()._cdata] = _Area(segment, shared)
-        for t in {id(t): t for t in tensors}.values():  # one object may have two names
-            at = starts[t.untyped_storage()._cdata] // t.element_size() + t.storage_offset()
-            t.data = shared[:0].view(t.dtype).as_strided(t.shape, t.stride(), at)
+    def take(self, tensors: Iterable[torch.Tensor]) -> None:
+        """Lets the daemon write the storages of these tensors. Of a storage that moves, all views must be among them."""
+        views: dict[int, dict[int, torch.Tensor]] = {}
+        for t in (t for view in tensors for t in (view, view._base) if t is not None and key_of(t) == key_of(view)):
+            views.setdefault(key_of(t), {})[id(t)] = t
+        moving: list[list[torch.Tensor]] = []
+        for key, same in views.items():
+            storage = next(iter(same.values())).untyped_storage()
+            if self.in_place or storage.device.type != "cpu":
+                self.areas[key] = _Area(self.engine.device_segment(storage.data_ptr(), storage.nbytes()), bytes_of(storage))
+            else:
+                moving.append(list(same.values()))
+        storage = None
+        sizes = [-(-same[0].untyped_storage().nbytes() // _ALIGN) * _ALIGN for same in moving]
+        limit, first, size = max(_SEGMENT_BYTES, sum(sizes) // 64), 0, 0
+        for end, more in enumerate(sizes, 1):
+            size += more
+            if size >= limit or end == len(sizes):
+                self._move(moving[first:end], sizes[first:end])
+                first, size = end, 0
+
+    def _move(self, storages: Sequence[Sequence[torch.Tensor]], sizes: Sequence[int]) -> None:
+        segment = self.engine.segment(max(sum(sizes), _ALIGN))
+        for same, start in zip(storages, itertools.accumulate(sizes, initial=0), strict=False):
+            old = same[0].untyped_storage()
+            new = torch.from_numpy(segment.bytes[start:start + old.nbytes()]).copy_(bytes_of(old))
+            self.areas[old._cdata] = self.areas[key_of(new)] = _Area(segment, new, start)
+            self._keys.append(StorageWeakRef(old))
+            for t in same:
+                t.data = torch.empty(0, dtype=t.dtype, device="cpu").set_(
+                    new.untyped_storage(), t.storage_offset(), t.shape, t.stride())
+
+    def memory(self, key: int) -> torch.Tensor | None:
+        """The bytes of a storage that the daemon writes."""
+        return self.areas[key].bytes if key in self.areas else None
 
     def watch(self, recorder: Recorder) -> None:
         """Makes the parameters the recorder's targets."""
@@ -142,36 +180,24 @@ class Placement:
         others = [(n, t) for n, t in (*now.items(), *own) if t.numel() and recorder.wrote(t) and not self.holds(t)]
         for name, t in others:
             recorder.target(name, t)
-        if self.in_place:
-            for s in {s._cdata: s for s in (t.untyped_storage() for _, t in others)}.values():
-                self.areas[s._cdata] = _Area(self.engine.device_segment(s.data_ptr(), s.nbytes()), _bytes_of(s))
-        elif others:
-            self._move([t for _, t in others])
+        self.take(t for _, t in others)
         self.places += [(name, _Place.of(t)) for name, t in others]
         return {name: f"{name} was {'exchanged' if name in now else 'removed'} after loading" for name, _ in self.named
                 if name not in now or not self.holds(now[name])}
 
     def users(self, key: int, copy: Copy) -> list[str]:
         """Names of the parameters that a copy wrote into; a module's name and a dot for what it keeps to itself."""
-        at = self.areas[key].bytes.data_ptr() + self.areas[key].start + copy.target
+        at = self.areas[key].bytes.data_ptr() + copy.target
         return [name for name, p in self.places if p.meets(at, copy.target_end() - copy.target)]
 
     def differs(self, found: Found, tensor: torch.Tensor) -> bool:
         """Whether the memory holds something else than the checkpoint, where the copies say it lies."""
-        kind = _INTEGERS[found.width]
-        source = tensor.detach().contiguous().reshape(-1).view(kind)
-        for key, copy in found.copies:
-            if (area := self.areas.get(key)) is None:
-                continue
-            c = copy.of_width(found.width)
-            n = [a.n for a in c.axes]
-            ours = area.bytes[:0].view(kind).as_strided(
-                n, [a.target // c.width for a in c.axes], (area.start + c.target) // c.width)
-            theirs = source.as_strided(n, [a.source // c.width for a in c.axes],
-                                       c.source // c.width + source.storage_offset())
-            if not torch.equal(ours, theirs.to(ours.device)):
-                return True
-        return False
+        return not all(torch.equal(ours, theirs.to(ours.device)) for ours, theirs in pairs(found, tensor, self.memory))
+
+    def _windows(self, copies: Iterable[tuple[int, Copy]], shape: Sequence[int], width: int,
+                 ) -> list[tuple[godwit.Segment | godwit.DeviceSegment, Window]]:
+        return [(area.segment, replace(w, base=w.base + area.start))
+                for key, c in copies if (area := self.areas.get(key)) for w in windows(c, shape, width)]
 
     def plan(self, found: Sequence[Found], unsafe: Mapping[str, str], tensors: Mapping[str, torch.Tensor] | None = None,
              ) -> list[Plan]:
@@ -181,12 +207,12 @@ class Placement:
         for f in found:
             plan = Plan(f, f.reason, f.text)
             if f.reason is None:
-                there = [(key, c) for key, c in f.copies if key in self.areas]
-                hit = next((unsafe[u] for key, c in there for u in self.users(key, c) if u in unsafe), None)
+                there = [(key, c) for key, c in (*f.copies, *f.widened) if key in self.areas]
+                hit = next((unsafe[u] for key, c in there if unsafe for u in self.users(key, c) if u in unsafe), None)
                 try:
-                    plan.windows = [(self.areas[key].segment, replace(w, base=w.base + self.areas[key].start))
-                                    for key, c in there for w in windows(c, f.shape, f.width)]
-                    if hit is not None or (f.copies and not there):
+                    plan.windows = self._windows(f.copies, f.shape, f.width)
+                    plan.widened = self._windows(f.widened, f.shape, 2 * f.width)
+                    if hit is not None or ((f.copies or f.widened) and not there):
                         plan.reason, plan.text = Reason.OPERATION, hit or "what it was loaded into is gone"
                     elif tensors is not None and self.differs(f, tensors[f.name]):
                         plan.reason, plan.text = Reason.VALUES, "its values are changed after loading"
@@ -196,14 +222,18 @@ class Placement:
         return out
 
 
-def _layout(rows: Digits, cols: Digits, width: int) -> godwit.Layout:
-    return godwit.Layout(width, godwit.Axis(rows), godwit.Axis(cols), 8 * width)
+def _layout(w: Window, width: int, widened: bool) -> godwit.Layout | None:
+    """None where two pitches say it."""
+    if not widened:
+        return godwit.Layout(width, godwit.Axis(w.layout[0]), godwit.Axis(w.layout[1]), 8 * width) if w.layout else None
+    rows, cols = w.layout or (((0, w.row_pitch // 4),), ((0, w.col_pitch // 4),))
+    return godwit.Layout(width, godwit.Axis(rows), godwit.Axis(cols), 32, codec=godwit.Codec.BF16_TO_F32)
 
 
 def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
     """Tells the daemon, of one model or of several that were loaded from the same checkpoint (a draft model beside its target)."""
     out = Declared()
-    layouts: dict[tuple[Any, int], int] = {}
+    layouts: dict[godwit.Layout, int] = {}
     tensors: dict[str, list[Plan]] = {}
     for plan in itertools.chain(*models):
         tensors.setdefault(plan.found.name, []).append(plan)
@@ -216,53 +246,20 @@ def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
             continue
         number = engine.declare(name, plans[0].found.dtype, plans[0].found.shape)
         out.tensors += 1
-        for segment, w in itertools.chain(*(p.windows for p in used)):
-            key = (w.layout, plans[0].found.width)
-            if key not in layouts:
-                layouts[key] = engine.layout(_layout(*w.layout, key[1])) if w.layout else 0
-            engine.window(number, segment, **{**vars(w), "layout": layouts[key]})
+        for segment, w, widened in [(*at, wide) for p in used for wide in (False, True) for at in (p.windows, p.widened)[wide]]:
+            if (layout := _layout(w, plans[0].found.width, widened)) is not None:
+                if layout not in layouts:
+                    layouts[layout] = engine.layout(layout)
+                w = replace(w, row_pitch=0, col_pitch=0)
+            engine.window(number, segment, **{**vars(w), "layout": layouts[layout] if layout else 0})
             out.windows += 1
     return out
 
 
 # --- tensors that a module made for itself ---
 
-_PLAIN = (str, bytes, int, float, complex, bool, type(None), torch.dtype, torch.device, torch.Size, type, types.ModuleType)
-
-
-def _hidden(value: Any, depth: int, seen: set[int]) -> Iterator[torch.Tensor]:
-    """Tensors that hang on a value: in containers, closures, partial calls, and the attributes of objects."""
-    if isinstance(value, torch.Tensor):
-        yield value
-        return
-    if depth == 0 or isinstance(value, (*_PLAIN, nn.Module)) or id(value) in seen:
-        return
-    seen.add(id(value))
-    inner: Iterable[Any] = ()
-    if isinstance(value, Mapping):
-        inner = list(value.values())
-    elif isinstance(value, (list, tuple, set)):
-        inner = list(value)
-    elif isinstance(value, types.FunctionType):
-        cells = [c.cell_contents for c in value.__closure__ or () if c is not None]
-        inner = [*cells, *(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]
-    elif isinstance(value, types.MethodType):
-        inner = [value.__self__]
-    elif hasattr(value, "func") and hasattr(value, "args"):
-        inner = [value.func, value.args, getattr(value, "keywords", {})]
-    elif hasattr(value, "__dict__"):
-        inner = list(vars(value).values())
-    for v in inner:
-        yield from _hidden(v, depth - 1, seen)
-
-
 def _state(model: nn.Module) -> dict[str, list[torch.Tensor]]:
-    out = {}
-    for name, module in model.named_modules():
-        own = {k: v for k, v in vars(module).items() if k not in ("_modules", "_parameters", "_buffers")}
-        seen: set[int] = set()
-        out[name] = [*module._parameters.values(), *module._buffers.values(), *_hidden(own, 4, seen)]
-    return {k: [t for t in v if t is not None] for k, v in out.items()}
+    return {name: list(tensors_of(module).values()) for name, module in own_modules(model).items()}
 
 
 class private_copies:

@@ -20,18 +20,18 @@ With `execute=False` and sources from `lazy` nothing is read or written: the map
 
 from __future__ import annotations
 
-import enum
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from .geometry import Copy, Unclear, compose, overlap, same_place
-from .moves import moved
+from .geometry import Axis, Copy, Unclear, compose
+from .lineage import Found, Part, Reason, Root, Storage, roots_of
+from .moves import Packings
 
 __all__ = ["DTYPES", "Found", "Reason", "Recorder"]
 
@@ -52,55 +52,6 @@ _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
-_PACKS = {"_C.convert_weight_packed.default"}
-"""By which engines arrange weights for their kernels. What these do to a dtype is found out by moves.py."""
-
-
-class Reason(enum.Enum):
-    """Why a tensor is not mapped."""
-
-    UNUSED = "the loader does not use it"
-    VALUES = "its values are changed or looked at by the loader"
-    OPERATION = "the loader does something with it that is not understood"
-
-
-@dataclass
-class Found:
-    """What was found of a checkpoint tensor: copies into targets, or the reason why not."""
-
-    name: str
-    dtype: str
-    shape: tuple[int, ...]
-    width: int
-    copies: list[tuple[int, Copy]] = field(default_factory=list)
-    """(key of the target's storage, copy); the offsets count from the storages' starts."""
-    reason: Reason | None = None
-    text: str = ""
-
-
-@dataclass
-class _Root:
-    found: Found
-    dtype: torch.dtype
-
-
-@dataclass
-class _Part:
-    """Bytes of a storage: from a root, or (copy.axes as written) something that was made of some."""
-
-    copy: Copy
-    root: _Root | None
-    of: tuple[_Root, ...] = ()
-    why: str = ""
-
-
-@dataclass
-class _Storage:
-    ref: StorageWeakRef  # keeps the key from being used again
-    name: str = ""
-    target: bool = False
-    root: _Root | None = None
-    parts: list[_Part] = field(default_factory=list)
 
 
 def _key(t: torch.Tensor) -> int | None:
@@ -113,6 +64,11 @@ def _key(t: torch.Tensor) -> int | None:
 def _flip(c: Copy) -> Copy:
     return replace(c, source=c.target, target=c.source,
                    axes=tuple(replace(a, source=a.target, target=a.source) for a in c.axes))
+
+
+def _doubled(c: Copy) -> Copy:
+    """The same copy with elements of twice the width."""
+    return Copy(2 * c.width, 2 * c.source, 2 * c.target, tuple(Axis(a.n, 2 * a.source, 2 * a.target) for a in c.axes))
 
 
 def _box(to: torch.Tensor, source: torch.Tensor | None = None) -> Copy:
@@ -153,9 +109,12 @@ class Recorder(TorchDispatchMode):
         self._execute = execute
         self._watching = False
         self._turn = threading.RLock()
-        self._storages: dict[int, _Storage] = {}
-        self._roots: dict[str, _Root] = {}
-        self._packings: dict[tuple[str, tuple[int, ...], torch.dtype], Any] = {}
+        self.storages: dict[int, Storage] = {}
+        """By key, the address of torch's storage object."""
+        self.roots: dict[str, Root] = {}
+        self._packings = Packings()
+        self._looked_at: tuple[Root, ...] = ()
+        """The tensors that the last operation turned into a Python number, which the next may write somewhere."""
         self.foreign: list[str] = []
         """Targets that got bytes which come from no source."""
 
@@ -187,7 +146,7 @@ class Recorder(TorchDispatchMode):
     def wrote(self, tensor: torch.Tensor) -> bool:
         """Whether it is a parameter, or something that was seen to be made of checkpoint tensors."""
         s = self._known(tensor)
-        return s is not None and (s.target or any(p.root or p.of for p in s.parts))
+        return s is not None and (s.target or len(s.parts) > 0)
 
     def source(self, name: str, tensor: torch.Tensor) -> torch.Tensor:
         """A checkpoint tensor, to be given to the loader instead of `tensor`: the same memory under a storage of its own."""
@@ -196,7 +155,7 @@ class Recorder(TorchDispatchMode):
             tensor = torch.empty_like(tensor, device="meta") if tensor.is_meta else tensor.contiguous()
         size = tensor.numel() * tensor.element_size()
         begin = tensor.storage_offset() * tensor.element_size()
-        if not tensor.is_meta and (tensor.untyped_storage().nbytes() != size or _key(tensor) in self._storages):
+        if not tensor.is_meta and (tensor.untyped_storage().nbytes() != size or _key(tensor) in self.storages):
             storage = tensor.untyped_storage()[begin:begin + size]
             tensor = torch.empty(0, dtype=tensor.dtype, device=tensor.device).set_(storage, 0, tensor.shape)  # type: ignore[call-overload]
         self._root(name, tensor)
@@ -210,49 +169,50 @@ class Recorder(TorchDispatchMode):
 
     def found(self) -> list[Found]:
         """One for each source, in their order."""
-        copies: dict[str, list[tuple[int, Copy]]] = {}
-        for s in self._storages.values():
-            if not s.target:
-                continue
-            for p in s.parts:
-                for root in p.of:
-                    self._opaque(root, Reason.OPERATION, p.why)
-                if p.root:
-                    copies.setdefault(p.root.found.name, []).append((int(s.ref.cdata), p.copy))
-        out = []
-        for name, root in self._roots.items():
-            f = replace(root.found)
-            if f.reason is None:
-                f.copies = copies.get(name, [])
-                if not f.copies and f.width and 0 not in f.shape:
-                    f.reason = Reason.OPERATION if self.foreign else Reason.UNUSED
-                    f.text = f"{self.foreign[0]} is written from elsewhere" if self.foreign else ""
-            out.append(f)
-        return out
+        targets = [(key, part) for key, s in self.storages.items() if s.target for part in s.parts]
+        for _, part in targets:
+            for root in part.of:
+                self._opaque(root, Reason.OPERATION, part.why)
+        out = {name: replace(root.found, copies=[], widened=[]) for name, root in self.roots.items()}
+        for key, part in targets:
+            if part.root and (f := out[part.root.found.name]).reason is None:
+                (f.widened if part.widened else f.copies).append((key, part.copy))
+        for name, f in out.items():
+            if f.reason is None and not f.copies and not f.widened and f.width and 0 not in f.shape:
+                hidden = self.foreign and self.roots[name].seen
+                f.reason = Reason.OPERATION if hidden else Reason.UNUSED
+                f.text = f"{self.foreign[0]} is written from elsewhere" if hidden else ""
+        return list(out.values())
+
+    def written_from_elsewhere(self, name: str) -> None:
+        """Bytes of unknown origin appeared there. They may come from a checkpoint tensor by a way that torch does not show."""
+        self.foreign.append(name)
+        if self.roots:
+            next(reversed(self.roots.values())).seen = True
 
     def _root(self, name: str, tensor: torch.Tensor) -> None:
-        if name in self._roots:
+        if name in self.roots:
             raise ValueError(f"checkpoint tensor {name} comes twice")
         found = Found(name, DTYPES.get(tensor.dtype, ""), tuple(tensor.shape), tensor.element_size())
-        root = self._roots[name] = _Root(found, tensor.dtype)
+        root = self.roots[name] = Root(found, tensor.dtype, _key(tensor) or 0, tensor.nbytes)
         if not found.dtype:
             self._opaque(root, Reason.OPERATION, f"dtype {tensor.dtype}")
         self._at(tensor).root = root
 
-    def _at(self, tensor: torch.Tensor) -> _Storage:
+    def _at(self, tensor: torch.Tensor) -> Storage:
         key = _key(tensor)
         if key is None:
             raise ValueError("a tensor without a storage")
-        if key not in self._storages:
-            self._storages[key] = _Storage(StorageWeakRef(tensor.untyped_storage()))
-        return self._storages[key]
+        if key not in self.storages:
+            self.storages[key] = Storage(StorageWeakRef(tensor.untyped_storage()))
+        return self.storages[key]
 
-    def _known(self, tensor: torch.Tensor) -> _Storage | None:
+    def _known(self, tensor: torch.Tensor) -> Storage | None:
         key = _key(tensor)
-        return self._storages.get(key) if key is not None else None
+        return self.storages.get(key) if key is not None else None
 
     @staticmethod
-    def _opaque(root: _Root, reason: Reason, text: str) -> None:
+    def _opaque(root: Root, reason: Reason, text: str) -> None:
         if root.found.reason is None:
             root.found.reason, root.found.text = reason, text
 
@@ -266,34 +226,46 @@ class Recorder(TorchDispatchMode):
             return self._operation(func, args, kwargs or {})
 
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        ins = [t for t in _tensors((args, kwargs)) if self._known(t)]
-        if not ins:
-            written = self._written(func, args, kwargs)
-            return func(*args, **kwargs) if not written else self._writes(func, args, kwargs, written)
-        if str(func) in _PACKS and len(args) == 1 and (out := self._packed(func, args[0])) is not None:
-            return out
-        written = self._written(func, args, kwargs)
+        known = [(t, s) for t in _tensors((args, kwargs)) if (s := self._known(t))]
+        if not known or func in _ONLY_SHAPES:
+            return func(*args, **kwargs)
+        for _, s in known:
+            if s.root:
+                s.root.seen = True
+        if func.is_view and func.namespace == "aten":
+            out = func(*args, **kwargs)
+            if all(self._known(t) for t in _tensors(out)):
+                return out
         if func is aten.copy_.default:
             return self._copy(func, args, kwargs)
+        ins, written = [t for t, _ in known], self._written(func, args, kwargs)
+        if func.namespace != "aten" and len(ins) == 1 and not ins[0].is_meta:
+            return self._custom(func, args, kwargs, ins[0], written)
         if written:
             return self._writes(func, args, kwargs, written)
-        if func in _ONLY_SHAPES:
-            return func(*args, **kwargs)
         if func in _COPIES:
             return self._fresh(func, args, kwargs)
         out = func(*args, **kwargs)
         if func in (aten.cat.default, aten.stack.default):
             self._joined(func, args, kwargs, out)
-            return out
+        else:
+            self._computed(func, ins, out)
+        return out
+
+    def _computed(self, func: Any, ins: list[torch.Tensor], out: Any) -> None:
+        """An operation whose results depend on its inputs in a way that is not known."""
+        results = [t for t in _tensors(out) if _key(t) is not None]
+        if results and all(self._known(t) for t in results):  # views of what is known already
+            return
         roots = self._roots_of(ins)
-        results = list(_tensors(out))
         if not results:  # a number, a truth: the loader may go another way for other values
+            self._looked_at = roots
             for root in roots:
+                root.captured |= func.namespace != "aten" or isinstance(out, torch.Tensor)
                 self._opaque(root, Reason.VALUES, str(func))
         for t in results:
-            if self._known(t) is None:  # not a view of what is known already
-                self._put(t, _Part(_box(t), None, tuple(roots), str(func)))
-        return out
+            if self._known(t) is None:
+                self._put(t, Part(_box(t), None, roots, str(func)))
 
     @staticmethod
     def _written(func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[torch.Tensor]:
@@ -313,50 +285,56 @@ class Recorder(TorchDispatchMode):
 
     def _copy(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         to, source = args[0], args[1]
-        self._record_copy(to, source)
+        if not isinstance(source, torch.Tensor):
+            self._constant(to)
+        elif (_key(to), to.dtype, to.storage_offset(), to.stride(), to.shape) != (
+                _key(source), source.dtype, source.storage_offset(), source.stride(), source.shape):
+            self._record_copy(to, source)
         return self._run(func, args, kwargs, to)
 
+    def _constant(self, to: torch.Tensor) -> None:
+        """A Python number is written. It may be one that was just read from a checkpoint tensor."""
+        roots, self._looked_at = self._looked_at, ()
+        self._put(to, Part(_box(to), None, roots if to.numel() == 1 else (), "written as a number"))
+
     def _record_copy(self, to: torch.Tensor, source: torch.Tensor) -> None:
-        if not isinstance(source, torch.Tensor):
-            return self._put(to, _Part(_box(to), None))
         source = source.expand(to.shape) if source.shape != to.shape else source
         for part in self._read(to, source):
             self._put(to, part)
-        return None
 
-    def _read(self, to: torch.Tensor, source: torch.Tensor) -> list[_Part]:
+    def _read(self, to: torch.Tensor, source: torch.Tensor) -> list[Part]:
         """What a copy brings."""
         known = self._known(source)
         everything = _box(to)
         if known is None:
             if (s := self._known(to)) and s.target:
-                self.foreign.append(s.name)
-            return [_Part(everything, None)]
-        roots = tuple(self._roots_of([source]))
-        if to.dtype != source.dtype or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
-            return [_Part(everything, None, roots, f"stored as {to.dtype}")]
+                self.written_from_elsewhere(s.name)
+            return [Part(everything, None)]
+        parts = self._parts_of(known, source)
+        roots = roots_of(parts)
+        widens = (source.dtype, to.dtype) == (torch.bfloat16, torch.float32) and all(
+            p.root and p.root.dtype == torch.bfloat16 and p.copy.width == 2 for p in parts)
+        if (to.dtype != source.dtype and not widens) or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
+            return [Part(everything, None, roots, f"stored as {to.dtype}")]
+        if any(p.root is None or (p.widened and source.dtype != torch.float32) for p in parts):
+            return [Part(everything, None, roots, next((p.why for p in parts if p.why), "put together with others"))]
+        read = _box(to, source)  # in elements of the target's width
+        if known.root:
+            return [Part(read, known.root, widened=widens)]
+        if widens:
+            parts = [Part(_doubled(p.copy), p.root, widened=True) for p in parts]
         try:
-            read = _box(to, source)
-            if known.root:
-                return [_Part(read, known.root)]
-            parts = [p for p in known.parts if overlap(p.copy, _flip(_box(source)))]
-            if any(p.root is None for p in parts):
-                made = tuple({id(r): r for p in parts for r in (p.of or ((p.root,) if p.root else ()))}.values())
-                if made:
-                    return [_Part(everything, None, made, next((p.why for p in parts if p.why), "put together with others"))]
-                parts = [p for p in parts if p.root]
-            for p in parts:
-                if (c := compose(p.copy, read)) is not None:
-                    return [_Part(c, p.root)]
-            out = [_Part(everything, None)]  # what no part brings is constant
+            if len(parts) == 1 and (c := compose(parts[0].copy, read)) is not None:
+                return [replace(parts[0], copy=c)]
+            out = [Part(everything, None)]  # what no part brings is constant
             for p in parts:
                 c = compose(_flip(read), _flip(p.copy))
                 if c is None:
                     raise Unclear("read across what was written")
-                out.append(_Part(_flip(c), p.root))
+                out.append(replace(p, copy=_flip(c)))
             return out
         except Unclear as e:
-            return [_Part(everything, None, roots, str(e))]
+            return [Part(everything, None, roots, str(e))]
 
     def _fresh(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """A copy into new memory."""
@@ -382,79 +360,68 @@ class Recorder(TorchDispatchMode):
                 self._record_copy(out.narrow(dim, at, t.size(dim)), t)
                 at += t.size(dim)
 
-    def _packed(self, func: Any, source: torch.Tensor) -> torch.Tensor | None:
-        """The result, if it is known where each element went."""
-        key = (str(func), tuple(source.shape), source.dtype)
-        if key not in self._packings:
-            self._packings[key] = moved(func, source) if source.is_contiguous() else None
-        if (steps := self._packings[key]) is None:
-            return None
-        out: torch.Tensor = func(source)
-        count, come, go = zip(*steps, strict=True)
-        self._at(out)
-        self._record_copy(out.as_strided(count, go), source.detach().as_strided(count, come))
+    def _custom(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], source: torch.Tensor,
+                written: list[torch.Tensor]) -> Any:
+        """An operation of the engine's own. If it only moves elements, as packing for a kernel does, it is a copy."""
+        before = source.clone() if any(t is source for t in written) else source
+        out = func(*args, **kwargs)
+        results = [t for t in (*written, *_tensors(out)) if t is not source and _key(t) is not None]
+        unchanged = before is source or torch.equal(before.contiguous().view(torch.uint8), source.contiguous().view(torch.uint8))
+        if unchanged and len(results) == 1 and (steps := self._packings.steps(func, args, kwargs, source, results[0])):
+            count, come, go = zip(*steps, strict=True)
+            self._at(results[0])
+            self._record_copy(results[0].as_strided(count, go), source.detach().as_strided(count, come))
+            return out
+        changed = [t for t in written if t is not source or not unchanged]
+        roots = self._roots_of([source])
+        for t in changed:
+            self._put(t, Part(_box(t), None, roots, str(func)))
+        if out is not None or not changed:
+            self._computed(func, [source], out)
         return out
 
     def _writes(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], written: list[torch.Tensor]) -> Any:
         """Something else that writes: a constant, or what is not understood."""
-        roots = tuple(self._roots_of(list(_tensors((args, kwargs)))))
-        for to in written:
-            if self._known(to) is None and (not roots or func in _CONSTANTS):
-                continue
-            if func in _CONSTANTS:
-                self._put(to, _Part(_box(to), None))
-            else:
-                s = self._at(to)
-                if s.target:
-                    self.foreign.append(s.name)
-                self._put(to, _Part(_box(to), None, roots, str(func)))
-        if len(written) == 1:
+        if func in _CONSTANTS:
+            self._constant(written[0])
             return self._run(func, args, kwargs, written[0])
-        return func(*args, **kwargs)
+        ins = list(_tensors((args, kwargs)))
+        roots = self._roots_of(ins)
+        for to in written:
+            if (s := self._known(to)) and s.target and not all(self._known(t) for t in ins):
+                self.written_from_elsewhere(s.name)
+            if s or roots:
+                self._put(to, Part(_box(to), None, roots, str(func)))
+        out = self._run(func, args, kwargs, written[0]) if len(written) == 1 else func(*args, **kwargs)
+        for t in _tensors(out):
+            if roots and _key(t) is not None and self._known(t) is None:
+                self._put(t, Part(_box(t), None, roots, str(func)))
+        return out
 
-    def _roots_of(self, tensors: Sequence[torch.Tensor]) -> list[_Root]:
+    def _parts_of(self, storage: Storage, t: torch.Tensor) -> list[Part]:
+        """What an operation gets that reads this view."""
+        if t.numel() == 0:
+            return []
+        if root := storage.root:
+            same = t.element_size() == root.found.width
+            root.views.add((int(t.storage_offset()), tuple(t.shape), tuple(t.stride())) if same else None)
+            return [Part(_box(t), root)]
+        parts = storage.parts.within(_box(t))
+        storage.read |= bool(parts)
+        return parts
+
+    def _roots_of(self, tensors: Sequence[torch.Tensor]) -> tuple[Root, ...]:
         """Whatever may be in these views."""
-        out: dict[int, _Root] = {}
-        for t in tensors:
-            s = self._known(t)
-            if s is None or t.numel() == 0:
-                continue
-            box = _flip(_box(t))
-            for root in [s.root] if s.root else [r for p in s.parts if self._may_overlap(p.copy, box)
-                                                 for r in (p.of or ((p.root,) if p.root else ()))]:
-                out[id(root)] = root
-        return list(out.values())
+        return roots_of(part for t in tensors if (s := self._known(t)) for part in self._parts_of(s, t))
 
-    @staticmethod
-    def _may_overlap(a: Copy, b: Copy) -> bool:
-        try:
-            return overlap(a, b)
-        except Unclear:
-            return True
-
-    def _put(self, to: torch.Tensor, part: _Part) -> None:
+    def _put(self, to: torch.Tensor, part: Part) -> None:
         """The part is in `to` now, over what was there."""
         s = self._at(to)
         if s.root:  # the loader writes into a checkpoint tensor
-            for r in (s.root, *part.of, *([part.root] if part.root else [])):
+            for r in (s.root, *roots_of([part])):
                 self._opaque(r, Reason.VALUES, "the loader writes into it")
-            return
-        if part.copy.elements == 0:
-            return
-        kept = []
-        for old in s.parts:
-            try:
-                if not overlap(old.copy, part.copy):
-                    kept.append(old)
-                    continue
-                length, starts = part.copy.target_runs()
-                inside = len(starts) == 1 and starts[0] <= old.copy.target and old.copy.target_end() <= starts[0] + length
-                if inside or same_place(old.copy, part.copy):
-                    continue
-                why = "partly written over"
-            except Unclear as e:
-                why = str(e)
-            kept.append(_Part(old.copy, None, old.of or ((old.root,) if old.root else ()), why))
-        if part.root or part.of:  # a constant only takes away
-            kept.append(part)
-        s.parts = kept
+        elif part.copy.elements:
+            s.parts.put(part)
+            for root in roots_of([part]):
+                s.roots.add(root)
+                root.storages.add(int(s.ref.cdata))

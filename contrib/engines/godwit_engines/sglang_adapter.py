@@ -1,60 +1,133 @@
-"""SGLang: a plugin, without a fork. See the README for how it is switched on.
+"""SGLang: a plugin, without a fork. The README says how to switch it on.
 
-SGLang's plugins may wrap its functions. Wrapped are the choice of the model loader, which gives SGLang's own, watched, and the
-place where the scheduler takes in requests, between two steps. There each rank listens to its daemon. When that wants to write, the
-first rank sends a request round by which all ranks stop at the same step, let the daemon write, and go on; nothing but the daemon
-is waited for. Anything unknown is refused by name before a byte is shared, and the engine then serves as without Godwit.
+SGLang's plugins may wrap its functions. One is the choice of the model loader, which gives SGLang's own, watched. Another is where
+the scheduler takes in requests, between two steps. There the ranks agree on whether the daemon wants a stop, and if so all stop at
+the same step, let the daemon write, and go on.
 """
 
 from __future__ import annotations
 
 import copy
+import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
+import godwit
 import sglang
 import torch
+from sglang.srt import distributed, runtime_context
 from sglang.srt.configs.load_config import LoadConfig
 from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput
 from sglang.srt.model_loader.loader import DefaultModelLoader
 from sglang.srt.model_loader.utils import set_default_torch_dtype
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
-from sglang.srt.runtime_context import get_context, get_parallel
 from torch import nn
 
-from .geometry import Unclear
-from .loading import OWN_KEYS, Watched, Worker, connect
-from .placement import declare
-from .turns import Follower, Rank
-from .versions import SGLANG, UNTESTED, Refused, check
+from .loading import OWN_KEYS, SOCKET, Watched, Worker
+from .models import Model
+from .notices import Notices
+from .session import Session, Setup
+from .sglang_plugin import RUNNERS
+from .turns import Follower
+from .versions import SGLANG, UNTESTED, Refused, how_known, require
 
 __all__ = ["GodwitLoader", "Inside", "loader"]
 
 log = logging.getLogger("godwit.sglang")
 
-METHODS = {"UnquantizedLinearMethod", "UnquantizedEmbeddingMethod", "UnquantizedFusedMoEMethod"}
-"""Ways to hold a layer's weights that were read: after loading they are in the parameters, as loaded, and nowhere else."""
-STOP = "godwit: stop here"
-"""What the first rank sends round."""
 STATE = Worker()
+
+_IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
+             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
+"""Weights can only be patched in place with these values. With others, each version is reloaded from disk."""
+_IN_STEP = {"pp_size": 1, "enable_dp_attention_local_control_broadcast": False}
+"""With other values than these the ranks cannot be stopped at one step, so the engine cannot follow."""
+
+
+def _server_args() -> dict[str, Any]:
+    context = runtime_context.get_context()
+    if hasattr(context, "resolved_server_args_dict"):
+        return dict(context.resolved_server_args_dict())
+    return dict(vars(runtime_context.get_server_args()))
+
+
+def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
+    return next((f"--{name.replace('_', '-')} {args[name]}".removesuffix(" True") for name, value in usual.items()
+                 if args.get(name, value) != value), "")
 
 
 def refuse_unknown(args: dict[str, Any]) -> str:
-    """Raises Refused for whatever was not looked at, and says how this version is known."""
-    how = check("sglang", sglang.__version__, SGLANG, os.environ.get("GODWIT_ENGINES_UNTESTED", ""))
-    usual = {"device": "cuda" if how == UNTESTED and args["device"] == "cuda" else "cpu", "enable_memory_saver": False,
-             "dp_size": 1, "pp_size": 1, "enable_dp_attention": False, "enable_eplb": False, "init_expert_location": "trivial",
-             "ep_num_redundant_experts": 0, "speculative_algorithm": None, "disaggregation_mode": "null", "cpu_offload_gb": 0,
-             "offload_group_size": -1, "weight_cache_mode": "off"}
-    for option, value in usual.items():
-        if args[option] != value:
-            raise Refused(f"sglang with {option} = {args[option]}: not looked at; the weights go the disk way")
-    if args["enable_lora"] or args["lora_paths"]:
-        raise Refused("sglang with LoRA: not looked at; the weights go the disk way")
+    """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
+    how = how_known("sglang", sglang.__version__, SGLANG)
+    if args["device"] == "cuda" and how != UNTESTED:
+        raise Refused(f"a GPU, unless GODWIT_ENGINES_UNTESTED=sglang=={sglang.__version__} is set")
+    if args.get("enable_lora") or args.get("lora_paths"):
+        raise Refused("LoRA")
+    if setting := _unusual(args, _IN_PLACE | {"disaggregation_mode": "null", "device": "cuda" if how == UNTESTED and
+                                              args["device"] == "cuda" else "cpu"}):
+        raise Refused(setting)
     return how
+
+
+def _group() -> Any:
+    """The ranks that compute together: all of a replica, also with data-parallel attention."""
+    return getattr(runtime_context.get_parallel(), "tp_group", None) or distributed.get_tp_group()
+
+
+def _gather(value: Any) -> list[Any]:
+    group = _group()
+    values = [value] * group.world_size
+    if group.world_size > 1:
+        torch.distributed.all_gather_object(values, value, group=group.cpu_group)
+    return values
+
+
+def _replica(args: dict[str, Any]) -> tuple[int, int]:
+    """Which of the independent replicas of --dp-size this is, and how many there are."""
+    if args.get("dp_size", 1) == 1 or args.get("enable_dp_attention"):
+        return 0, 1
+    knows = runtime_context.get_parallel() if hasattr(runtime_context.get_parallel(), "dp_rank") else RUNNERS[0]
+    return int(knows.dp_rank), int(args["dp_size"])
+
+
+def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
+    """Raises Refused where the engine cannot follow at all."""
+    from sglang.srt.managers.scheduler import Scheduler
+
+    args = _server_args()
+    require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
+            "continue_generation", "flush_cache")
+    if setting := _unusual(args, _IN_STEP):
+        raise Refused(f"its ranks cannot be stopped at the same step with {setting}")
+    if not isinstance(plain, DefaultModelLoader) or type(plain).load_weights_and_postprocess is not \
+            DefaultModelLoader.load_weights_and_postprocess or args.get("load_format") == "layered":
+        raise Refused(f"its loader {type(plain).__name__} cannot be watched")
+    try:
+        STATE.how = refuse_unknown(args)
+    except Refused as e:
+        STATE.refused = str(e)
+    replica = _replica(args)
+    if replica[1] > 1:  # all replicas are children of one controller, and have one HTTP server
+        options = options | {"instance": hashlib.sha256(f"{os.getppid()} {args['host']} {args['port']}".encode()).hexdigest()[:32]}
+    settings = {name: value for name, value in sorted(args.items()) if not name.startswith("_") and name.endswith(
+        ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion"))}
+    device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
+    session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
+                            f"{settings} {device} {STATE.refused}", _gather, _group().rank_in_group, replica, STATE.refused))
+    STATE.engine, STATE.folder = session.engine, model_config.model_path
+    _listen(session, bool(options.get("recompute", False)))
+    return session
+
+
+def _cannot_follow(options: dict[str, Any], why: str) -> None:
+    STATE.refused, STATE.folder = why, "-"
+    Notices(str(options.get("socket", SOCKET))).set(
+        godwit.Notice.NOT_FOLLOWING, f"SGLang cannot follow versions by itself: {why}. Start it without that, or run "
+        "python3 -m godwit_engines.disk beside it, which reloads each version from disk.")
 
 
 def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: Any = None) -> Any:
@@ -66,15 +139,39 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
     config = copy.copy(load_config)
     config.model_loader_extra_config = {k: v for k, v in extra.items() if k not in OWN_KEYS}
     plain = original(config, model_config)
-    try:
-        STATE.how = refuse_unknown(get_context().resolved_server_args_dict())
-        if type(plain) is not DefaultModelLoader:
-            raise Refused(f"sglang with {type(plain).__name__}: not looked at; the weights go the disk way")
-    except Refused as e:
-        STATE.refused = str(e)
-        log.error("godwit: %s", e)
-        return plain
-    return GodwitLoader(config, options)
+    if not STATE.folder:
+        try:
+            STATE.rank = _begin(options, plain, model_config)
+        except Refused as e:
+            _cannot_follow(options, str(e))
+    session = STATE.rank
+    if session is None or session.finished or (model_config.model_path != STATE.folder
+                                               and os.path.realpath(model_config.model_path) != session.setup.directory):
+        return plain  # for example a draft model of its own, which no version changes
+    return (GodwitLoader if type(plain) is DefaultModelLoader else type("GodwitLoader", (GodwitLoader, type(plain)), {}))(
+        config, options)
+
+
+def _scope(model: nn.Module) -> AbstractContextManager[Any]:
+    """What SGLang enters around its own updates of a model's weights."""
+    updater = next((getattr(runner, "weight_updater", None) for runner in RUNNERS if runner.model is model), None)
+    scope: AbstractContextManager[Any] = getattr(updater, "weight_scope", nullcontext)()
+    return scope
+
+
+def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: list[tuple[str, torch.Tensor]],
+               only: nn.Module) -> None:
+    only.load_weights, only.quant_config = model.load_weights, getattr(model, "quant_config", None)  # type: ignore[assignment]
+    with _scope(model), set_default_torch_dtype(dtype):
+        DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
+
+
+def _reload(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
+    """What /update_weights_from_disk does."""
+    with _scope(model), set_default_torch_dtype(dtype):
+        if hasattr(DefaultModelLoader, "restore_weights_before_loading"):
+            DefaultModelLoader.restore_weights_before_loading(model, device)
+        DefaultModelLoader.load_weights_and_postprocess(model, weights, device)
 
 
 class GodwitLoader(DefaultModelLoader):
@@ -83,46 +180,57 @@ class GodwitLoader(DefaultModelLoader):
     def __init__(self, load_config: LoadConfig, options: dict[str, Any]) -> None:
         super().__init__(load_config)
         self.godwit = options
-        self.watched: Watched | None = None
+        self._config: Any = None
 
-    def load_model(self, *, model_config: Any, device_config: Any) -> nn.Module:
-        model: nn.Module = super().load_model(model_config=model_config, device_config=device_config)
-        if self.watched is not None:
-            watched, self.watched = self.watched, None
-            STATE.declared = declare(watched.engine, watched.plan(METHODS, dict(self._get_all_weights(model_config, model))))
-            log.info("godwit: %d tensors in %d windows, %d opaque", STATE.declared.tensors, STATE.declared.windows,
-                     len(STATE.declared.opaque))
-            for name, why in STATE.declared.opaque.items():
-                log.info("godwit: opaque: %s: %s", name, why)
-            STATE.rank = Rank(watched.engine, partial(self._load, model, model_config, torch.device(device_config.device)))
-            STATE.rank.attach(60)
-            _listen(bool(self.godwit.get("recompute", False)))
-        return model
-
-    def _load(self, model: nn.Module, model_config: Any, device: torch.device, folder: str) -> None:
-        """Into the same memory."""
-        config = copy.copy(model_config)
-        config.model_path = folder
-        with set_default_torch_dtype(config.dtype):
-            self.restore_weights_before_loading(model, device)
-            super().load_weights_and_postprocess(model, self._get_all_weights(config, model), device)
+    def _get_all_weights(self, model_config: Any, model: nn.Module) -> Any:
+        assert STATE.rank is not None
+        self._config = copy.copy(model_config)
+        self._config.model_path = STATE.rank.setup.directory
+        return super()._get_all_weights(self._config, model)
 
     def load_weights_and_postprocess(self, model: nn.Module, weights: Any, target_device: Any) -> None:
-        group = get_parallel().tp_group
-        instance = group.broadcast_object(os.urandom(16) if group.rank_in_group == 0 else None, src=0)
-        engine = connect(self.godwit, "sglang", sglang.__version__, "", group.rank_in_group, group.world_size, instance)
-        try:
-            watched = Watched(engine, model)
-        except Unclear as e:
-            STATE.refused = str(e)
-            log.error("godwit: %s", e)
-            super().load_weights_and_postprocess(model, weights, target_device)
-            return
+        session = STATE.rank
+        assert session is not None
+        watched = Watched(session.engine, model)
         with watched.recorder:
-            self.load_weights_only(model, watched.sources(weights), target_device)
-            watched.loaded()
-            self.postprocess_weights(model, target_device)
-        self.watched = watched
+            super().load_weights_and_postprocess(model, watched.sources(weights), target_device)
+        watched.processed()
+        context = (model, self._config.dtype, target_device)
+        session.models.append(Model(watched, session.checkpoint or dict(self._get_all_weights(self._config, model)),
+                                    partial(_load_some, *context), partial(_reload, *context)))
+
+
+def _forward(runner: Any) -> torch.Tensor:
+    """SGLang's dummy run, as it uses for tuning kernels, on a fixed token."""
+    eager, results = runner.eager_runner, []
+    forward, own = runner.model.forward, vars(runner.model).get("forward")
+
+    def keep(*args: Any, **kwargs: Any) -> Any:
+        results.append(forward(*args, **kwargs))
+        return results[-1]
+    count = _group().world_size
+    runner.model.forward = keep
+    try:
+        with torch.no_grad():
+            per_request = getattr(runner, "decode_num_tokens_per_req", getattr(runner, "decode_num_tokens_per_bs", lambda: 1))()
+            buffers = eager._alloc_dummy_decode_buffers(count * per_request)
+            buffers.input_ids.fill_(3)
+            eager._dummy_run(batch_size=count, buffers=buffers)
+    finally:
+        del runner.model.forward
+        if own is not None:
+            runner.model.forward = own
+    logits: torch.Tensor = results[-1].next_token_logits
+    return logits
+
+
+def _why_no_updates(model: nn.Module) -> str:
+    """SGLang knows of some caches of its own, outside the model, that no update refreshes."""
+    try:
+        from sglang.srt.model_executor.model_runner_components.weight_updater import _unsupported_derived_weight_cache_error
+    except ImportError:
+        return ""
+    return str(_unsupported_derived_weight_cache_error(model) or "")
 
 
 # --- in the scheduler ---
@@ -154,62 +262,79 @@ class Inside:
 
     def __init__(self, scheduler: Any, recompute: bool) -> None:
         self._scheduler, self._recompute = scheduler, recompute
-        self._group = scheduler.tp_cpu_group if get_parallel().tp_size > 1 else None
+        self._group = _group().cpu_group if _group().world_size > 1 else None
+        self._votes, self._counting = torch.zeros(1, dtype=torch.int32, device="cpu"), None
+        self._was_paused = False
+
+    def wants_stop(self) -> bool:
+        """The same on all ranks. Their votes are counted while the next step runs, so that no step waits for the count."""
+        assert STATE.rank is not None
+        if self._group is None:
+            return STATE.rank.wants_stop
+        counting, self._counting = self._counting, None
+        if counting is not None:
+            counting.wait()
+            if self._votes.item():
+                return True
+        self._votes.fill_(STATE.rank.wants_stop)
+        self._counting = torch.distributed.all_reduce(self._votes, group=self._group, async_op=True)
+        return False
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         assert STATE.rank is not None
-        if stopped and torch.cuda.is_available():
-            torch.cuda.synchronize()  # the last step may still run
-        own = STATE.rank.turn(stopped, wait)
-        if self._group is None:
-            return [own]
-        ranks: list[Any] = [None] * torch.distributed.get_world_size(self._group)
-        torch.distributed.all_gather_object(ranks, own, group=self._group)
-        return ranks
+        return _gather(STATE.rank.turn(stopped, wait))
 
     def pause(self) -> None:
         """Running requests go on with their keys and values; retracted, they keep their tokens and have those computed anew."""
-        self._was_paused = self._scheduler._engine_paused
-        self._scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if self._recompute else "in_place"))
+        scheduler = self._scheduler
+        self._was_paused = scheduler.pause_state.paused if hasattr(scheduler, "pause_state") else scheduler._engine_paused
+        scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if self._recompute else "in_place"))
 
     def version(self, version: int) -> None:
         if self._recompute and not self._scheduler.flush_cache(empty_cache=False):
             raise RuntimeError("sglang did not drop its prefix cache")
         PREFIXES.begin(self._scheduler.waiting_queue)
-        self._scheduler.record_weight_version_change(new_version=str(version))
+        if hasattr(self._scheduler, "record_weight_version_change"):  # in older releases only the gate sets the label
+            self._scheduler.record_weight_version_change(new_version=str(version))
 
     def resume(self) -> None:
         if not self._was_paused:  # by somebody else, who will resume it
             self._scheduler.continue_generation(ContinueGenerationReqInput(torch_empty_cache=False))
 
 
-def _listen(recompute: bool) -> None:
-    """Has the scheduler look at the daemon between its steps."""
-    follower: Follower | None = None
+def _listen(session: Session, recompute: bool) -> None:
+    """Has the scheduler finish the session before it reports that it is ready, and then look at it between its steps."""
+    following: list[tuple[Inside, Follower]] = []
 
-    def first_rank(original: Callable[..., Any], scheduler: Any) -> list[Any]:
-        assert STATE.rank is not None
-        asked = follower is not None and STATE.rank.turn(False)["state"] != "serving"
-        return [*original(scheduler), *([STOP] if asked else [])]
+    def ready(original: Callable[..., Any], scheduler: Any) -> Any:
+        runner = scheduler.tp_worker.model_runner
+        if not session.models or session.models[0].module is not runner.model:
+            _cannot_follow(dict(session.setup.options), "it has loaded the model by a way that cannot be watched")
+        elif not session.finished:
+            if why := next(filter(None, (_why_no_updates(model.module) for model in session.models)), ""):
+                session.refuse_reloads(why)
+            session.finish(partial(_forward, runner))
+            STATE.declared = session.declared
+            inside = Inside(scheduler, recompute)
+            following.append((inside, Follower(inside)))
+            if all(rank["state"] == "detached" for rank in inside.turn(False, 0)):
+                following[0][1].stop()
+        return original(scheduler)
 
-    def every_rank(original: Callable[..., Any], scheduler: Any, requests: list[Any]) -> None:
-        nonlocal follower
-        assert STATE.rank is not None
-        if follower is None:
-            follower = Follower(Inside(scheduler, recompute))
-            follower.poll()
-        original(scheduler, [r for r in requests if r != STOP])
-        if STOP not in requests:
-            STATE.rank.turn(False)
-        elif (turn := follower.poll()) is not None:
-            log.info("godwit: version %d, stopped for %.1f ms", turn.version, turn.stopped_ms)
+    def between_steps(original: Callable[..., Any], scheduler: Any, requests: list[Any]) -> None:
+        original(scheduler, requests)
+        for inside, follower in following:
+            if inside.wants_stop() or (follower.served is None and session.state == "stopped"):
+                turn = follower.stop()
+                follower.turns.clear()
+                log.info("godwit: version %d, stopped for %.1f ms", turn.version, turn.stopped_ms)
 
     def queued(original: Callable[..., Any], scheduler: Any, request: Any, *more: Any, **named: Any) -> None:
         PREFIXES.apart(request)
         original(scheduler, request, *more, **named)
 
     scheduler = "sglang.srt.managers.scheduler.Scheduler."
+    HookRegistry.register(scheduler + "get_init_info", ready, HookType.AROUND)
     HookRegistry.register(scheduler + "_add_request_to_queue", queued, HookType.AROUND)
-    HookRegistry.register(scheduler + "_poll_timeout_aborts", first_rank, HookType.AROUND)
-    HookRegistry.register(scheduler + "process_input_requests", every_rank, HookType.AROUND)
+    HookRegistry.register(scheduler + "process_input_requests", between_steps, HookType.AROUND)
     HookRegistry.apply_hooks()

@@ -5,6 +5,9 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+RUNNERS: list[Any] = []
+"""The model runners of this process, in the order in which they begin to load: the target's, then draft models'."""
+
 
 def register() -> None:
     if "sglang.srt.managers.scheduler" not in sys.modules:
@@ -15,4 +18,9 @@ def register() -> None:
         from . import sglang_adapter
 
         return sglang_adapter.loader(original, *args, **more)
+
+    def load_model(original: Any, runner: Any, *args: Any, **more: Any) -> Any:
+        RUNNERS.append(runner)
+        return original(runner, *args, **more)
+    HookRegistry.register("sglang.srt.model_executor.model_runner.ModelRunner.load_model", load_model, HookType.AROUND)
     HookRegistry.register("sglang.srt.model_loader.loader.get_model_loader", loader, HookType.AROUND)

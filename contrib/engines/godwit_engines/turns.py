@@ -50,8 +50,7 @@ class Rank:
                 self.state = "asked"
             elif event.kind is godwit.Kind.RESUME:
                 # Before the pause was reported it is taken back, and nothing was written.
-                self.engine.resumed()
-                self.state = "serving"
+                self._resume()
             elif event.kind is godwit.Kind.RELOAD:
                 self.state, self.text = "reload", event.text
             elif event.kind is godwit.Kind.POISONED:
@@ -60,6 +59,10 @@ class Rank:
                 self.text = event.text
             self._report(stopped)
         return {"state": self.state, "run": self.engine.run.hex(), "version": self.engine.version, "text": self.text}
+
+    def _resume(self) -> None:
+        self.engine.resumed()
+        self.state = "serving"
 
     def _report(self, stopped: bool) -> None:
         if stopped and self.state == "asked":
@@ -115,15 +118,35 @@ class Follower:
     def poll(self) -> Turn | None:
         """One look at the daemon; returns when the engine may compute again. To be called every few milliseconds."""
         ranks = self._control.turn(False, 0)
-        if self._agree(ranks):
-            if self.served is None:
-                self._take(ranks[0])
+        if any(r.get("driven") for r in ranks):
+            return self._watch(ranks)
+        if not self.may_compute(ranks):
+            return self.stop()
+        if self.served is None and self._agree(ranks):
+            self._take(ranks[0])
+        return None
+
+    def _watch(self, ranks: list[dict[str, Any]]) -> Turn | None:
+        """The engine follows by itself, and there is only its progress to report."""
+        if not self._agree(ranks) or (ranks[0]["run"], ranks[0]["version"]) == (self._run, self.served):
             return None
+        first, self._run, self.served = self.served is None, ranks[0]["run"], ranks[0]["version"]
+        if first:
+            return None
+        self.turns.append(Turn(ranks[0]["version"], ranks[0]["stopped_ms"], True))
+        return self.turns[-1]
+
+    @classmethod
+    def may_compute(cls, ranks: list[dict[str, Any]]) -> bool:
+        return cls._agree(ranks) or all(r["state"] == "alone" for r in ranks)
+
+    def stop(self) -> Turn:
+        """Stops the engine, and lets it go on when all ranks have the same version."""
         start = self._clock()
         self._control.pause()
         ranks = self._control.turn(True, 0)
         while not self._agree(ranks):
-            self.text = next((r["text"] for r in ranks if r["state"] == "poisoned"), self.text)
+            self.text = next((r["text"] for r in ranks if r["state"] in ("poisoned", "stopped")), self.text)
             ranks = self._control.turn(True, 0.01)
         changed = (ranks[0]["run"], ranks[0]["version"]) != (self._run, self.served)
         if changed:

@@ -1,11 +1,12 @@
-"""Which engines are known. Whatever is not listed here is refused by name: then the weights go the disk way."""
+"""Which releases of the engines `make check-engines` runs. The adapters take any release that has the hooks they need."""
 
 from __future__ import annotations
 
+import os
 import re
 from dataclasses import dataclass
 
-__all__ = ["SGLANG", "UNTESTED", "VLLM", "Range", "Refused", "check"]
+__all__ = ["SGLANG", "UNTESTED", "VLLM", "Range", "Refused", "check", "how_known", "require"]
 
 
 class Refused(Exception):
@@ -44,3 +45,17 @@ def check(engine: str, version: str, known: tuple[Range, ...], untested: str = "
             return r.how
     listed = ", ".join(f"{'.'.join(map(str, r.first))} to below {'.'.join(map(str, r.end))}" for r in known) or "none"
     raise Refused(f"{engine} {version} is not known to this adapter (known: {listed}): {DISK_WAY}")
+
+
+def how_known(engine: str, version: str, known: tuple[Range, ...]) -> str:
+    """For the worker's status. It is UNTESTED where the operator has set GODWIT_ENGINES_UNTESTED, which allows GPUs."""
+    try:
+        return check(engine, version, known, os.environ.get("GODWIT_ENGINES_UNTESTED", ""))
+    except Refused:
+        return "taken for its hooks, and checked by the daemon's proof and the self-test"
+
+
+def require(engine: str, owner: object, *names: str) -> None:
+    """Raises Refused unless a class or a module of the engine has all of these attributes."""
+    if missing := [name for name in names if not hasattr(owner, name)]:
+        raise Refused(f"this release of {engine} has no {getattr(owner, '__name__', owner)}.{missing[0]}, which the adapter needs")

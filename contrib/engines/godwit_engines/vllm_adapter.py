@@ -1,20 +1,19 @@
-"""vLLM: a model loader and a worker extension, without a fork. See the README for how they are switched on.
+"""vLLM's workers: a model loader, and the calls by which a worker is made to follow. The README says how to switch them on.
 
-The loader (`--load-format godwit`) is vLLM's own, with three things around it: before it the parameters move into memory
-shared with the daemon, while it runs the model's load_weights is watched, and after it, and after vLLM's processing of the
-weights, whatever does not lie where it was put, or was copied by its module, is declared opaque. The worker extension answers the
-calls by which vllm_control stops the engine and lets the daemon write. Anything unknown is refused by name before a byte is
-shared, and the engine then serves as without Godwit.
+The loader (`--load-format godwit`) is vLLM's own, watched. vllm_core.py makes the calls from vLLM's scheduling process. Where the
+package is not installed as a plugin, the worker extension offers the same calls to vllm_control.
 """
 
 from __future__ import annotations
 
 import copy
+import inspect
 import logging
 import os
-from collections.abc import Generator
-from contextlib import ExitStack
-from dataclasses import asdict
+import socket
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any
 
@@ -24,26 +23,40 @@ from torch import nn
 from vllm.config import ModelConfig, VllmConfig, set_current_vllm_config
 from vllm.config.load import LoadConfig
 from vllm.model_executor.model_loader import register_model_loader
+from vllm.model_executor.model_loader import reload as layerwise
 from vllm.model_executor.model_loader.default_loader import DefaultModelLoader
-from vllm.model_executor.model_loader.reload.inplace import reload_weights
+from vllm.model_executor.model_loader.utils import process_weights_after_loading
 from vllm.platforms import current_platform
+from vllm.utils.torch_utils import set_default_torch_dtype
 
-from .geometry import Unclear
-from .loading import OWN_KEYS, Watched, Worker, connect
-from .placement import declare
-from .turns import Rank
-from .versions import UNTESTED, VLLM, Refused, check
+from .loading import OWN_KEYS, Watched, Worker
+from .models import Model
+from .session import Session, Setup
+from .versions import UNTESTED, VLLM, Refused, how_known
 from .vllm_prefixes import install
 
 __all__ = ["GodwitLoader", "GodwitWorker", "register"]
 
 log = logging.getLogger("godwit.vllm")
 
-METHODS = {"UnquantizedLinearMethod", "UnquantizedEmbeddingMethod",
-           "CompressedTensorsLinearMethod CompressedTensorsW8A8Fp8 ChannelWiseTorchFP8ScaledMMLinearKernel",
-           "Fp8LinearMethod CPUFp8BlockScaledMMKernel"}
-"""Ways to hold a layer's weights that were read: after loading they are in the parameters, as loaded, and nowhere else."""
 STATE = Worker()
+UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit-engines in "
+            "vLLM's environment and restart vLLM, or run: python3 -m godwit_engines.vllm_control http://HOST:PORT")
+
+
+@dataclass
+class _Driver:
+    """What this process knows about whoever makes it follow."""
+
+    plugin: bool = False
+    """The package is installed, so the scheduling process will."""
+    worker: Any = None
+    recompute: bool = False
+    settled: dict[str, Any] | None = None
+    """The status at the end of the last stop, once the scheduling process has taken over."""
+
+
+DRIVER = _Driver()
 
 
 def _plain_gemm() -> None:
@@ -57,24 +70,78 @@ def _plain_gemm() -> None:
 
 
 def refuse_unknown(config: VllmConfig) -> str:
-    """Raises Refused for whatever was not looked at, and says how this version is known."""
-    how = check("vllm", vllm.__version__, VLLM, os.environ.get("GODWIT_ENGINES_UNTESTED", ""))
-    p = config.parallel_config
-    draft = config.speculative_config.method if config.speculative_config else None
+    """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
+    how = how_known("vllm", vllm.__version__, VLLM)
+    offload = getattr(config, "offload_config", None)
     for what, is_so in {
-        f"platform {current_platform.device_type}": not current_platform.is_cpu() and not (
-            current_platform.is_cuda() and how == UNTESTED),
+        f"a GPU, unless GODWIT_ENGINES_UNTESTED=vllm=={vllm.__version__} is set": current_platform.is_cuda() and how != UNTESTED,
+        f"the platform {current_platform.device_type}": not current_platform.is_cpu() and not current_platform.is_cuda(),
         "sleep mode": config.model_config.enable_sleep_mode,
-        "data parallelism": p.data_parallel_size > 1,
-        "expert load balancing": getattr(p, "enable_eplb", False),
-        f"speculative decoding by {draft}": draft not in (None, "ngram", "draft_model"),
+        "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
+        "elastic expert parallelism": getattr(config.parallel_config, "enable_elastic_ep", False),
         "LoRA": config.lora_config is not None,
-        "weight offloading": bool(getattr(config, "offload_config", None)
-                                  and getattr(config.offload_config, "offload_backend", "auto") not in ("auto", "none")),
+        "weight offloading": getattr(offload, "offload_backend", "auto") not in ("auto", "none") or bool(
+            getattr(getattr(offload, "uva", None), "cpu_offload_gb", 0)
+            or getattr(getattr(offload, "prefetch", None), "offload_group_size", 0)),
     }.items():
         if is_so:
-            raise Refused(f"vllm with {what}: not looked at; the weights go the disk way")
+            raise Refused(what)
     return how
+
+
+def _gather(value: Any) -> list[Any]:
+    from vllm.distributed import get_world_group
+
+    world = get_world_group()
+    values = [value] * world.world_size
+    if world.world_size > 1:
+        torch.distributed.all_gather_object(values, value, group=world.cpu_group)
+    return values
+
+
+@contextmanager
+def _as_when_loading(config: VllmConfig, model_config: ModelConfig) -> Iterator[None]:
+    with set_current_vllm_config(config), set_default_torch_dtype(model_config.dtype):
+        yield
+
+
+def _load_some(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: list[tuple[str, torch.Tensor]],
+               only: nn.Module) -> None:
+    """What BaseModelLoader.load_model does with a new model, for some of its tensors and modules."""
+    online = any(getattr(getattr(module, "quant_method", None), "uses_meta_device", False) for module in only.modules())
+    with _as_when_loading(config, model_config):
+        for module in only.modules():
+            if getattr(getattr(module, "quant_method", None), "uses_meta_device", False):  # quantised as it is loaded
+                layerwise.layerwise.initialize_online_processing(module)
+        model.load_weights(iter(weights))  # type: ignore[operator]
+        if online:
+            layerwise.finalize_layerwise_processing(only, model_config)
+        process_weights_after_loading(only, model_config, torch.device(config.load_config.device or config.device_config.device))
+
+
+def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
+    with _as_when_loading(config, model_config):
+        if STATE.rank is not None and model is STATE.rank.models[0].module:
+            DRIVER.worker.reload_weights(weights_iterator=weights)
+        else:
+            layerwise.initialize_layerwise_reload(model)
+            model.load_weights(weights)  # type: ignore[operator]
+            layerwise.finalize_layerwise_reload(model, model_config)
+
+
+def _forward() -> torch.Tensor | None:
+    """vLLM's dummy run, as it uses for warm-up, on fixed tokens. A stage of a pipeline may have no result."""
+    runner = DRIVER.worker.model_runner
+    with _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode():
+        count = min(8, runner.max_num_tokens)
+        if (tokens := getattr(getattr(runner, "input_ids", None), "gpu", None)) is not None:
+            tokens[:count] = torch.arange(3, 3 + count)
+        more = {"force_attention": True} if "force_attention" in inspect.signature(runner._dummy_run).parameters else {}
+        hidden = runner._dummy_run(count, **more)[0]
+        if not isinstance(hidden, torch.Tensor):
+            return None
+        logits = runner.get_model().compute_logits(hidden[:count])
+        return torch.cat([t.float().flatten() for t in (hidden[:count], logits) if t is not None])
 
 
 class GodwitLoader(DefaultModelLoader):
@@ -92,85 +159,129 @@ class GodwitLoader(DefaultModelLoader):
         self.watching = ExitStack()
 
     def load_model(self, vllm_config: VllmConfig, model_config: ModelConfig, prefix: str = "") -> nn.Module:
-        if STATE.engine is None and not STATE.refused:
-            self._begin(vllm_config)
-            STATE.folder = model_config.model
-        self.watch = STATE.engine is not None and model_config.model == STATE.folder
+        if STATE.rank is None:
+            STATE.rank, STATE.folder = self._begin(vllm_config, model_config), model_config.model
+        session = STATE.rank
+        self.watch = model_config.model == STATE.folder or os.path.realpath(model_config.model) == session.setup.directory
+        model: nn.Module
+        if not self.watch:  # a draft model of its own, which no version changes
+            model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
+            return model
+        model_config = copy.copy(model_config)
+        model_config.model = session.setup.directory
+        # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
+        model_config.word_embeddings_untied_by_checkpoint = False
         with self.watching:
-            model: nn.Module = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
-        if self.watched is not None:
-            watched, self.watched = self.watched, None
-            STATE.plans.append(watched.plan(METHODS, dict(self.get_all_weights(model_config, model))))
+            model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
+        watched, self.watched, self.watch = self.watched, None, False
+        assert watched is not None
+        watched.processed()
+        context = (vllm_config, model_config, model)
+        session.models.append(Model(watched, session.checkpoint or dict(self.get_all_weights(model_config, model)),
+                                    partial(_load_some, *context), partial(_reload, *context)))
+        if not DRIVER.plugin:
+            session.expect_turns(UNDRIVEN)
         return model
 
-    def _begin(self, config: VllmConfig) -> None:
+    def _begin(self, config: VllmConfig, model_config: ModelConfig) -> Session:
         from vllm.distributed import get_world_group
 
         try:
             STATE.how = refuse_unknown(config)
         except Refused as e:
             STATE.refused = str(e)
-            log.error("godwit: %s", e)
-            return
+        frozen = config.compilation_config.inductor_compile_config.get("max_autotune") and current_platform.is_cpu()
         if current_platform.is_cpu() and self.godwit.get("plain_gemm", True):
             _plain_gemm()
-        world = get_world_group()
-        instance = world.broadcast_object(os.urandom(16) if world.rank_in_group == 0 else None, src=0)
-        STATE.engine = connect(self.godwit, "vllm", vllm.__version__, str(config.model_config.quantization or ""),
-                               world.rank_in_group, world.world_size, instance)
+        DRIVER.recompute = bool(self.godwit.get("recompute", False))
+        p, replicas = config.parallel_config, int(self.godwit.get("replicas", 1))
+        settings = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
+                    config.model_config.enforce_eager, p.tensor_parallel_size, p.pipeline_parallel_size, p.data_parallel_size,
+                    p.enable_expert_parallel, getattr(config, "kernel_config", None), self.godwit.get("plain_gemm"), STATE.refused,
+                    current_platform.get_device_name(), sorted(item for item in os.environ.items() if item[0].startswith("VLLM_USE")))
+        session = Session(Setup(
+            "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
+            _gather, get_world_group().rank_in_group, unsupported=STATE.refused,
+            replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
+        if frozen and not config.model_config.enforce_eager:
+            session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
+        STATE.engine = session.engine
+        return session
 
     def load_weights(self, model: nn.Module, model_config: ModelConfig) -> None:
         if self.watch and STATE.engine is not None:
-            try:
-                self.watched = Watched(STATE.engine, model)
-            except Unclear as e:
-                STATE.refused = str(e)
-                log.error("godwit: %s", e)
-        if self.watched:
+            self.watched = Watched(STATE.engine, model)
             self.watching.enter_context(self.watched.recorder)
         super().load_weights(model, model_config)
-        if self.watched:
-            self.watched.loaded()
 
     def get_all_weights(self, model_config: ModelConfig, model: nn.Module) -> Generator[tuple[str, torch.Tensor], None, None]:
         weights = super().get_all_weights(model_config, model)
         yield from self.watched.sources(weights) if self.watched else weights
 
 
+# --- calls into a worker ---
+
+def _session() -> Session:
+    if STATE.rank is None:
+        raise Refused("this worker's model was not loaded with --load-format godwit")
+    return STATE.rank
+
+
+def finish(worker: Any) -> None:
+    """After warm-up. Every worker of the engine must get this call at the same time."""
+    session, DRIVER.worker = _session(), worker
+    for name in ("godwit_attach", "godwit_turn", "godwit_status"):  # so that vllm_control needs no worker extension
+        if not hasattr(worker, name):
+            setattr(worker, name, partial(getattr(GodwitWorker, name), worker))
+    if not session.finished:
+        session.finish(_forward)
+        session.expect_turns(UNDRIVEN)
+        STATE.declared = session.declared
+
+
+def take_over(worker: Any, bell: bytes) -> None:
+    """The scheduling process drives this worker from now on, and wants a datagram at `bell` when it should look."""
+    sender = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+
+    def ring() -> None:
+        with suppress(OSError):  # from another host the scheduler's regular look has to do
+            sender.sendto(b"!", bell)
+    _session().ring = ring
+    _session().expect_turns("vLLM's scheduler has not looked for a new version for 20 s. Read vLLM's log, and restart it if it hangs.")
+    DRIVER.settled = _session().status() | {"stopped_ms": 0.0}
+
+
+def turn(worker: Any, stopped: bool, wait: float) -> dict[str, Any]:
+    return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute}
+
+
+def settle(worker: Any, status: dict[str, Any]) -> None:
+    DRIVER.settled = status
+
+
 class GodwitWorker:
-    """For --worker-extension-cls; called by collective_rpc. Answers are plain dictionaries, for the HTTP route's sake."""
+    """For --worker-extension-cls; called by collective_rpc. Answers are plain dictionaries, for the HTTP route's sake.
 
-    model_runner: Any
-    reload_weights: Any
+    Where vLLM follows by itself, these calls only report."""
 
-    def _load(self, draft: bool, folder: str) -> None:
-        self.reload_weights(weights_path=folder)
-        if draft:
-            drafter = self.model_runner.drafter
-            config = drafter._create_draft_vllm_config()
-            with set_current_vllm_config(config):
-                reload_weights(config, drafter.model, None, folder, True)
-
-    def godwit_attach(self, timeout: float | str = 60) -> dict[str, Any]:
-        """Waits until the daemon has proven every rank's weights."""
-        if STATE.refused or STATE.engine is None:
-            raise Refused(STATE.refused or "this worker's model was not loaded with --load-format godwit")
-        if STATE.rank is None:
-            STATE.declared = declare(STATE.engine, *STATE.plans)
-            STATE.rank = Rank(STATE.engine, partial(self._load, len(STATE.plans) > 1))
-            STATE.plans.clear()
-        return {"version": STATE.rank.attach(float(timeout)), **self.godwit_status()}
+    def godwit_attach(self, timeout: float | str = 60, recompute: bool | str = False) -> dict[str, Any]:
+        """Waits until the daemon has proven every rank's weights. It may be called again."""
+        finish(self)
+        DRIVER.recompute |= recompute in (True, "true")
+        if DRIVER.settled is None:
+            _session().attach(float(timeout))
+        return (DRIVER.settled or _session().status()) | GodwitWorker.godwit_status(self)
 
     def godwit_turn(self, stopped: bool | str, wait: float | str = 0) -> dict[str, Any]:
-        if STATE.rank is None:
-            raise Refused(STATE.refused or "this worker is not attached")
-        stopped = stopped in (True, "true")
-        if stopped and not current_platform.is_cpu():
-            torch.accelerator.synchronize()  # its last step may still run
-        return STATE.rank.turn(stopped, float(wait))
+        if DRIVER.settled is not None:
+            return DRIVER.settled | {"driven": True}
+        if not _session().finished:
+            raise Refused("this worker is not attached")
+        return _session().turn(stopped in (True, "true"), float(wait))
 
     def godwit_status(self) -> dict[str, Any]:
-        return {"refused": STATE.refused, "known": STATE.how, **(asdict(STATE.declared) if STATE.declared else {})}
+        return {"refused": STATE.refused, "known": STATE.how, "driven": DRIVER.settled is not None,
+                **(asdict(STATE.declared) if STATE.declared else {})}
 
 
 def register() -> None:

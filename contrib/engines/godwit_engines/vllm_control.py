@@ -3,21 +3,36 @@
 Running requests keep their keys and values, and so span versions, as in-flight updates do elsewhere; `recompute` has them computed
 anew by the new weights, for which every request waits. So it is too where the scheduling process lacks vllm_prefixes.
 
-`Inside` is for whoever holds an LLM or LLMEngine object; `Server` speaks to `vllm serve` (VLLM_SERVER_DEV_MODE=1), and is what
-the command runs:
+With the package installed, vLLM follows by itself (vllm_core.py), and what is here only reports its progress. Otherwise, and where
+vLLM's core runs in the caller's process, it makes vLLM follow. `Inside` is for whoever holds an LLM or LLMEngine object. `Server`
+speaks to `vllm serve` (VLLM_SERVER_DEV_MODE=1), and is what the command runs, which may be started and restarted at any time:
 
     python3 -m godwit_engines.vllm_control http://127.0.0.1:8000
 """
 
 from __future__ import annotations
 
+import http.client
 import sys
+import time
+import urllib.error
+from collections.abc import Callable
 from typing import Any
 
 from .routes import Routes
 from .turns import Follower
 
 __all__ = ["Inside", "Server"]
+
+
+def _attached(call: Callable[[], list[dict[str, Any]]], timeout: float) -> list[dict[str, Any]]:
+    """Workers that follow by themselves answer at once, so they are asked until they serve."""
+    end = time.monotonic() + timeout
+    while (ranks := call())[0]["driven"] and ranks[0]["state"] != "serving":
+        if time.monotonic() > end:
+            raise TimeoutError(ranks[0]["text"] or "no daemon has verified the weights in time")
+        time.sleep(0.1)
+    return ranks
 
 
 class Inside:
@@ -33,7 +48,7 @@ class Inside:
             self._core.call_utility(method, *args))
 
     def attach(self, timeout: float = 60) -> list[dict[str, Any]]:
-        return list(self._engine.collective_rpc("godwit_attach", args=(timeout,)))
+        return _attached(lambda: list(self._engine.collective_rpc("godwit_attach", args=(timeout, self.recompute))), timeout)
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         return list(self._engine.collective_rpc("godwit_turn", args=(stopped, wait)))
@@ -47,7 +62,8 @@ class Inside:
             raise RuntimeError("vllm did not drop its prefix cache")
         if self._engine.model_config.is_multimodal_model:
             self._utility("reset_encoder_cache")
-        self._utility("set_weight_version", str(version))
+        if hasattr(self._core, "set_weight_version"):
+            self._utility("set_weight_version", str(version))
 
     def resume(self) -> None:
         self._utility("resume_scheduler")
@@ -64,7 +80,7 @@ class Server(Routes):
         return list(self.post("/collective_rpc", method=method, args=list(args))["results"])
 
     def attach(self, timeout: float = 60) -> list[dict[str, Any]]:
-        return self._all("godwit_attach", str(timeout))
+        return _attached(lambda: self._all("godwit_attach", str(timeout), str(self.recompute).lower()), timeout)
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         return self._all("godwit_turn", str(stopped).lower(), str(wait))
@@ -77,7 +93,11 @@ class Server(Routes):
                    for running in (str(self.recompute).lower(), "true")):
             raise RuntimeError("vllm did not drop its prefix cache")
         self.post("/reset_encoder_cache")
-        self.post("/update_weight_version", new_version=str(version))
+        try:
+            self.post("/update_weight_version", new_version=str(version))
+        except urllib.error.HTTPError as error:
+            if error.code != 404:  # older releases have no label
+                raise
 
     def resume(self) -> None:
         self.post("/resume")
@@ -87,17 +107,36 @@ class Server(Routes):
         self.post("/collective_rpc", method="reload_weights", kwargs={"weights_path": folder})
 
 
+def _follow(server: Server) -> None:
+    ranks = server.attach()
+    for rank, said in enumerate(ranks):
+        print(f"rank {rank}: version {said['version']}, {said['tensors']} tensors in {said['windows']} windows")
+        for name, why in said["opaque"].items():
+            print(f"    {name}: {why}")
+    follower = Follower(server)
+    if ranks[0]["driven"]:
+        print("vLLM follows versions by itself, so this command only reports them.", flush=True)
+    else:
+        follower.stop()  # this also ends a pause that an earlier run of the command left behind
+    follower.run()
+
+
 def main(argv: list[str]) -> int:
     if len(argv) != 2:
         print(__doc__, file=sys.stderr)
         return 2
-    server = Server(argv[1])
-    for rank, said in enumerate(server.attach()):
-        print(f"rank {rank}: version {said['version']}, {said['tensors']} tensors in {said['windows']} windows")
-        for name, why in said["opaque"].items():
-            print(f"    {name}: {why}")
-    Follower(server).run()
-    return 0
+    said = ""
+    while True:
+        try:
+            _follow(Server(argv[1]))
+        except (OSError, http.client.HTTPException) as error:
+            if isinstance(error, urllib.error.HTTPError) and error.code == 404:
+                print(f"{argv[1]} has no /collective_rpc route. Start vLLM with VLLM_SERVER_DEV_MODE=1, or install the package "
+                      "godwit-engines in its environment, which makes this command unnecessary.", file=sys.stderr)
+                return 1
+            if said != (said := f"Waiting for vLLM at {argv[1]}, started with --load-format godwit: {error}"):
+                print(said, file=sys.stderr, flush=True)
+            time.sleep(1)
 
 
 if __name__ == "__main__":

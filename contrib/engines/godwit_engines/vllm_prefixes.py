@@ -26,9 +26,9 @@ def _apart(request: Any, salt: str) -> None:
 def install() -> None:
     """Once a process."""
     from vllm.v1.core.sched.scheduler import Scheduler
-    from vllm.v1.request import RequestStatus
+    from vllm.v1.request import Request, RequestStatus
 
-    if hasattr(Scheduler, "godwit_salt"):
+    if hasattr(Scheduler, "godwit_salt") or not hasattr(Request, "update_block_hashes"):
         return
     Scheduler.godwit_salt = ""
     add, reset = Scheduler.add_request, Scheduler.reset_prefix_cache

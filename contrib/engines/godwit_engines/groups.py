@@ -1,0 +1,130 @@
+"""Checkpoint tensors that cannot be patched in place, and how the engine's own loader takes them from memory.
+
+A group is a set of such tensors together with the tensors and modules that they are processed with. To load it, its modules are
+put back into their unloaded state with new memory, and the loader runs on the group's tensors alone. The results are then copied
+into the memory that the engine computes with, so every address stays valid, as CUDA graphs need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+from torch import nn
+
+from .reachable import Path, bytes_of, contents, holders, key_of, name_of, put, tensors_of
+from .unloaded import SMALL_BYTES, Unloaded
+
+__all__ = ["Group", "Load", "Only", "Untrusted", "batches", "load_groups"]
+
+Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
+"""Gives tensors to a model's `load_weights`, and runs the engine's code for after loading on the modules of an `Only`."""
+
+_BATCH_BYTES = 256 << 20
+"""Groups are loaded together up to this size, which bounds the extra memory on the device."""
+
+
+class Untrusted(Exception):
+    """The engine's weights may not be what a fresh load makes. The text names the tensor or the check."""
+
+
+@dataclass(eq=False)
+class Group:
+    names: list[str] = field(default_factory=list)
+    """Of the checkpoint tensors."""
+    size: int = 0
+    modules: dict[str, tuple[nn.Module, Unloaded]] = field(default_factory=dict)
+    fresh: set[int] = field(default_factory=set)
+    """The storages of the unloaded modules that the loader writes."""
+    results: set[tuple[str, Path]] = field(default_factory=set)
+    """The tensors, by module, that the loader has to make again."""
+    captured: bool = False
+    """A library holds the weights in objects of its own. The modules then keep the new objects in place of the old."""
+    why: str = ""
+
+
+class Only(nn.Module):
+    """Stands in for a model, so that code which goes over all of its modules meets only some."""
+
+    def __init__(self, modules: dict[str, nn.Module]) -> None:
+        super().__init__()
+        vars(self)["_chosen"] = modules
+        if hook := getattr(modules.get(""), "process_weights_after_loading", None):
+            self.process_weights_after_loading = hook
+
+    def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[tuple[str, nn.Module]]:
+        return iter(vars(self)["_chosen"].items())
+
+
+def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:
+    batch: list[Group] = []
+    for group in groups:
+        if batch and sum(g.size for g in batch) + group.size > _BATCH_BYTES:
+            yield batch
+            batch = []
+        batch.append(group)
+    if batch:
+        yield batch
+
+
+def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> None:
+    """Loads groups of one model; `tensor` gives a checkpoint tensor that the loader may keep or overwrite."""
+    modules = {name: module for group in groups for name, (module, _) in group.modules.items()}
+    live = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
+    serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
+    undo: list[tuple[torch.Tensor, torch.Tensor]] = []
+    storages: dict[int, torch.Tensor] = {}
+    try:
+        for group in groups:
+            for _, unloaded in group.modules.values():
+                unloaded.restore(group.fresh, storages, undo)
+        unloaded_state = {name: [contents(holder) for holder, _ in serving[name]] for name in modules}
+        with torch.no_grad():
+            load([(name, tensor(name)) for group in groups for name in group.names], Only(modules))
+        made = {name: tensors_of(module) for name, module in modules.items()}
+        for group in groups:
+            _copy_back(group, live, made)
+            for name in group.modules:
+                for (holder, state), before in zip(serving[name], unloaded_state[name], strict=True):
+                    (_keep_changes if group.captured else _check_numbers)(name, state, before, contents(holder))
+    finally:
+        for parameter, data in reversed(undo):
+            parameter.data = data
+        for holder, state in (pair for pairs in serving.values() for pair in pairs):
+            put(holder, state)
+
+
+def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: dict[str, dict[Path, torch.Tensor]]) -> None:
+    """Small tensors are copied even if they were not seen to be made of weights: a scale may have gone through a Python number."""
+    done = set()
+    for name, path, old in ((name, path, t) for name in group.modules for path, t in live[name].items()):
+        new, result = made[name].get(path), (name, path) in group.results
+        if new is None or (new.dtype, new.shape) != (old.dtype, old.shape) or new.is_meta or not key_of(old):
+            if result and not group.captured:
+                raise Untrusted(f"the loader did not make {name_of(name, path)} again")
+        elif key_of(old) != key_of(new) and (result or (old.nbytes <= SMALL_BYTES and not group.captured)) and not old.is_meta:
+            view = (key_of(old), old.storage_offset(), old.shape, old.stride())
+            if view not in done:
+                done.add(view)
+                _copy(old, new)
+
+
+@torch.inference_mode()
+def _copy(old: torch.Tensor, new: torch.Tensor) -> None:
+    if 0 in old.stride() and old.untyped_storage().nbytes() == new.untyped_storage().nbytes():  # copy_ refuses expanded views
+        old, new = bytes_of(old.untyped_storage()), bytes_of(new.untyped_storage())
+    old.copy_(new)
+
+
+def _keep_changes(module: str, state: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]) -> None:
+    state.update({name: value for name, value in after.items()
+                  if not isinstance(value, torch.Tensor) and (name not in before or before[name] is not value)})
+
+
+def _check_numbers(module: str, state: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]) -> None:
+    """A Python number made of weights, such as a KV-cache scale, is built into compiled and captured graphs."""
+    for name, value in after.items():
+        if isinstance(value, float) and isinstance(state.get(name), float) and repr(state[name]) != repr(value):
+            raise Untrusted(f"{module}.{name} changes from {state[name]} to {value}, and the engine's graphs hold the old number")

@@ -1,0 +1,101 @@
+"""Copies, in host memory, of the checkpoint tensors that go through the engine's loader.
+
+The daemon patches and verifies them like any weights. A worker keeps only the slice of each tensor that its loader reads, so the
+workers of a tensor-parallel engine hold each sharded tensor once between them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from math import prod
+
+import godwit
+import torch
+
+from .geometry import Copy, windows
+from .lineage import Root, View
+from .placement import Plan
+from .reachable import digest
+
+__all__ = ["HostCopies"]
+
+_ALIGN = 64
+
+
+def _extent(view: View | None, shape: tuple[int, ...], axis: int) -> tuple[int, int]:
+    """The indices on one axis of a tensor that a view of it reaches, or the whole axis where that is not plain."""
+    inner, whole = prod(shape[axis + 1:]), (0, shape[axis])
+    if view is None:
+        return whole
+    offset, sizes, strides = view
+    span = inner * shape[axis]
+    first = offset % span
+    last = first + sum((n - 1) * stride for n, stride in zip(sizes, strides, strict=True) if stride % span)
+    return (first // inner, last // inner + 1) if last < span else whole
+
+
+@dataclass
+class _Slice:
+    root: Root
+    axis: int
+    start: int
+    length: int
+    data: torch.Tensor
+    offset: int = 0
+
+    @staticmethod
+    def read_of(root: Root) -> _Slice:
+        shape = root.found.shape or (1,)
+        best = (1.0, 0, 0, shape[0])
+        for axis in range(len(shape)) if root.views else ():
+            starts, ends = zip(*(_extent(view, shape, axis) for view in root.views), strict=True)
+            best = min(best, ((max(ends) - min(starts)) / shape[axis], axis, min(starts), max(ends) - min(starts)))
+        _, axis, start, length = best
+        return _Slice(root, axis, start, length, torch.empty(shape, dtype=root.dtype, device="meta").narrow(axis, start, length))
+
+    def of(self, tensor: torch.Tensor) -> torch.Tensor:
+        return tensor.reshape(self.root.found.shape or (1,)).narrow(self.axis, self.start, self.length)
+
+
+class HostCopies:
+    """For one model. `engine` is the worker's second connection, the one for loader copies."""
+
+    def __init__(self, engine: godwit.Engine, roots: Iterable[Root], checkpoint: Mapping[str, torch.Tensor]) -> None:
+        self._slices = {root.found.name: _Slice.read_of(root) for root in roots}
+        self.size = 0
+        for piece in self._slices.values():
+            piece.offset = self.size
+            self.size += -(-piece.data.nbytes // _ALIGN) * _ALIGN
+        self.plans: dict[str, Plan] = {}
+        if self.size:
+            segment = engine.segment(self.size)
+            memory = torch.from_numpy(segment.bytes)
+            for name, piece in self._slices.items():
+                self.plans[name] = self._place(piece, segment, memory)
+        self.fill(checkpoint)
+        self._loaded = {name: digest(piece.data) for name, piece in self._slices.items()}
+
+    @staticmethod
+    def _place(piece: _Slice, segment: godwit.Segment, memory: torch.Tensor) -> Plan:
+        found, source = piece.root.found, piece.data
+        piece.data = memory[piece.offset:piece.offset + source.nbytes].view(source.dtype).view(source.shape)
+        copy = Copy.of(found.width, source.shape, int(source.storage_offset()) * found.width,
+                       [s * found.width for s in source.stride()], piece.offset, [s * found.width for s in piece.data.stride()])
+        return Plan(replace(found, reason=None), None, "", [(segment, w) for w in windows(copy, found.shape, found.width)])
+
+    def fill(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
+        for name, piece in self._slices.items():
+            piece.data.copy_(piece.of(checkpoint[name]))
+
+    def tensor(self, name: str) -> torch.Tensor:
+        """A private tensor of the checkpoint's shape. Pages that the loader does not read are never touched."""
+        piece = self._slices[name]
+        whole = torch.empty(piece.root.found.shape, dtype=piece.root.dtype, device="cpu")
+        piece.of(whole).copy_(piece.data)
+        return whole
+
+    def take_changes(self) -> set[str]:
+        """The tensors that differ from what they were at the last call, whether by a patch, an undo or an anchor."""
+        before, self._loaded = self._loaded, {name: digest(piece.data) for name, piece in self._slices.items()}
+        return {name for name, value in self._loaded.items() if value != before[name]}

@@ -1,0 +1,159 @@
+"""What the recorder knows about memory: which bytes of which storage come from which checkpoint tensor."""
+
+from __future__ import annotations
+
+import enum
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+import torch
+from torch.multiprocessing.reductions import StorageWeakRef
+
+from .geometry import Copy, Unclear, overlap, same_place
+
+__all__ = ["Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "roots_of"]
+
+
+class Reason(enum.Enum):
+    """Why a tensor is not mapped."""
+
+    UNUSED = "the loader does not use it"
+    VALUES = "its values are changed or looked at by the loader"
+    OPERATION = "the loader does something with it that is not understood"
+
+
+@dataclass
+class Found:
+    """What was found of a checkpoint tensor: copies into targets, or the reason why not."""
+
+    name: str
+    dtype: str
+    shape: tuple[int, ...]
+    width: int
+    copies: list[tuple[int, Copy]] = field(default_factory=list)
+    """(key of the target's storage, copy); the offsets count from the storages' starts."""
+    reason: Reason | None = None
+    text: str = ""
+    widened: list[tuple[int, Copy]] = field(default_factory=list)
+    """Copies of a bf16 tensor into fp32 memory. Their source offsets are those that the tensor would have in fp32."""
+
+
+View = tuple[int, tuple[int, ...], tuple[int, ...]]
+"""The offset, shape and strides of a view, in elements."""
+
+
+@dataclass(eq=False)
+class Root:
+    """A checkpoint tensor, as the origin of bytes."""
+
+    found: Found
+    dtype: torch.dtype
+    key: int
+    """Of the storage in which the loader was given the tensor."""
+    size: int
+    """In bytes."""
+    storages: set[int] = field(default_factory=set)
+    """The keys of all storages that its values have reached, including those that were overwritten or freed since."""
+    views: set[View | None] = field(default_factory=set)
+    """The views through which the loader read it. None stands for a read in another dtype."""
+    seen: bool = False
+    """The loader did something with it, if only to take a view."""
+    captured: bool = False
+    """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
+
+
+@dataclass
+class Part:
+    """Bytes of a storage. They are a copy of `root`, or were computed from the tensors in `of`, or else are constant."""
+
+    copy: Copy
+    root: Root | None
+    of: tuple[Root, ...] = ()
+    why: str = ""
+    widened: bool = False
+
+
+def roots_of(parts: Iterable[Part]) -> tuple[Root, ...]:
+    return tuple(dict.fromkeys(root for part in parts for root in ((part.root,) if part.root else part.of)))
+
+
+class Parts:
+    """The parts of one storage, sorted by offset, so that loading n experts into a stack takes n searches and not n² tests."""
+
+    def __init__(self) -> None:
+        self._sorted: list[Part] = []
+        self._longest = 0
+
+    def __iter__(self) -> Iterator[Part]:
+        return iter(self._sorted)
+
+    def __len__(self) -> int:
+        return len(self._sorted)
+
+    def _range(self, box: Copy) -> slice:
+        return slice(bisect_left(self._sorted, box.target - self._longest + 1, key=_start),
+                     bisect_left(self._sorted, box.target_end(), key=_start))
+
+    def within(self, box: Copy) -> list[Part]:
+        """The parts that may share a byte with the box's target."""
+        return [part for part in self._sorted[self._range(box)] if _may_overlap(part.copy, box)]
+
+    def put(self, part: Part) -> None:
+        """Writes the part over what was there. A constant only removes what it covers."""
+        near = self._range(part.copy)
+        self._sorted[near] = [left for old in self._sorted[near] if (left := _what_is_left(old, part.copy))]
+        if part.root or part.of:
+            self._longest = max(self._longest if self._sorted else 0, part.copy.target_end() - part.copy.target)
+            insort(self._sorted, part, key=_start)
+
+
+def _start(part: Part) -> int:
+    return part.copy.target
+
+
+def _covers(box: Copy, other: Copy) -> bool:
+    """Whether the box is one run of bytes that holds all of the other. This needs no list of the other's runs."""
+    end = box.target_end()
+    return box.target <= other.target and other.target_end() <= end and box.elements * box.width == end - box.target
+
+
+def _may_overlap(a: Copy, b: Copy) -> bool:
+    try:
+        return _covers(b, a) or overlap(a, b)
+    except Unclear:
+        return True
+
+
+def _what_is_left(old: Part, written: Copy) -> Part | None:
+    if _covers(written, old.copy):
+        return None
+    try:
+        if not overlap(old.copy, written):
+            return old
+        if same_place(old.copy, written):
+            return None
+        why = "partly written over"
+    except Unclear as error:
+        why = str(error)
+    return Part(old.copy, None, roots_of([old]), why)
+
+
+@dataclass
+class Storage:
+    """A torch storage. The reference is weak, so it keeps no memory alive, but it keeps the key from being used again."""
+
+    ref: StorageWeakRef
+    name: str = ""
+    target: bool = False
+    root: Root | None = None
+    parts: Parts = field(default_factory=Parts)
+    roots: set[Root] = field(default_factory=set)
+    """All checkpoint tensors whose values were ever in it."""
+    read: bool = False
+    """An operation has computed or copied something from those values."""
+
+    def get(self) -> torch.UntypedStorage | None:
+        """The storage, unless it has been freed."""
+        storage: torch.UntypedStorage | None = torch.UntypedStorage._new_with_weak_ptr(self.ref.cdata)
+        return storage if storage is not None and storage.nbytes() and storage.device.type != "meta" else None

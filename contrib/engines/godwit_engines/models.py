@@ -1,0 +1,124 @@
+"""One loaded model of a worker, the target or a draft model, and the ways by which it takes a new version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+import godwit
+import torch
+
+from .groups import Group, Load, Untrusted, batches, load_groups
+from .host_copies import HostCopies
+from .lineage import Found, Reason
+from .loading import Watched
+from .placement import Plan, pairs
+from .reachable import key_of, name_of, own_modules, tensors_of
+
+__all__ = ["Model", "Reload"]
+
+Reload = Callable[[Iterable[tuple[str, torch.Tensor]]], None]
+"""The engine's own way to load a whole checkpoint into a model that is serving."""
+
+
+class Model:
+    def __init__(self, watched: Watched, checkpoint: Mapping[str, torch.Tensor], load: Load, reload: Reload) -> None:
+        self.watched, self.module, self.checkpoint = watched, watched.model, checkpoint
+        self._load, self._reload = load, reload
+        self._names = set(checkpoint)
+        self.plans: dict[str, Plan] = {}
+        """By checkpoint tensor. Those of `groups` have the reason why they are not patched in place."""
+        self.groups: list[Group] = []
+        self.copies: HostCopies | None = None
+        self.stale: set[str] = set()
+        """Tensors of which the engine may keep a copy that nothing updates."""
+        self._parameters: list[torch.Tensor] = []
+
+    # --- setting up ---
+
+    def share(self, copies: godwit.Engine, others: Sequence[Model]) -> None:
+        """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
+        self.plans = {p.found.name: p for p in self.watched.plan(None, self.checkpoint, [m.watched for m in others])}
+        self.groups = self.watched.groups
+        roots = self.watched.recorder.roots
+        self.copies = HostCopies(copies, (roots[name] for group in self.groups for name in group.names), self.checkpoint)
+        if roots.keys() <= self._names:  # otherwise the engine renames tensors, and those that it left out may well be used
+            for name in self._names - roots.keys():
+                self.plans[name] = Plan(Found(name, "", (), 0), Reason.UNUSED, "")
+
+    def share_nothing(self, why: str) -> None:
+        self.plans = {name: Plan(Found(name, "", (), 0), Reason.OPERATION, why) for name in self.checkpoint}
+
+    def leave_to_disk(self, names: Iterable[str], why: str) -> None:
+        """These tensors, and their groups, are then only updated by the engine's own reload."""
+        names = set(names)
+        names.update(name for group in self.groups if names.intersection(group.names) for name in group.names)
+        self.groups = [group for group in self.groups if not names.intersection(group.names)]
+        for name in names & self.plans.keys():
+            self.plans[name] = replace(self.plans[name], reason=Reason.OPERATION, text=why)
+
+    def by_loader(self) -> set[str]:
+        return {name for group in self.groups for name in group.names}
+
+    def by_disk(self) -> dict[str, str]:
+        """The tensors that need a reload from disk, each with the reason."""
+        by_loader = self.by_loader()
+        return {name: p.text for name, p in self.plans.items() if p.reason not in (None, Reason.UNUSED) and name not in by_loader}
+
+    def ready(self) -> None:
+        """Ends the setting up, and lets go of the checkpoint's files."""
+        self.checkpoint = {}
+        self._accept()
+
+    def _accept(self) -> None:
+        self.watched.caches.accept()
+        self._parameters = [p for p in self.module.parameters() if not p.is_inference()]
+
+    # --- updating ---
+
+    def updated(self) -> None:
+        """The daemon has written the weights and the host copies. Everything that is derived from them follows here."""
+        self.watched.caches.drop()
+        torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
+        changed = self.copies.take_changes() if self.copies and self.groups else set()
+        for batch in batches([group for group in self.groups if not changed.isdisjoint(group.names)]):
+            self.load(batch)
+
+    def load(self, groups: Sequence[Group], tensor: Callable[[str], torch.Tensor] | None = None) -> None:
+        assert self.copies is not None
+        load_groups(groups, tensor or self.copies.tensor, self._load)
+        self.watched.caches.accept([name for group in groups if group.captured for name in group.modules])
+
+    def write(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
+        """Takes a whole version the way that patches come, without the engine's reload. `updated` must follow."""
+        assert self.copies is not None
+        if extra := checkpoint.keys() - self._names:
+            raise Untrusted(f"the new version has a tensor that the engine was not started with: {min(extra)}")
+        for name, plan in self.plans.items():
+            root = self.watched.recorder.roots.get(name)
+            if root and plan.reason is not Reason.UNUSED and (
+                    name not in checkpoint or (checkpoint[name].dtype, checkpoint[name].shape) != (root.dtype, root.found.shape)):
+                raise Untrusted(f"the new version lacks {name}, or has it in another dtype or shape")
+        for name, plan in self.plans.items():
+            if plan.reason is None:
+                for there, bits in pairs(plan.found, checkpoint[name], self.watched.placement.memory):
+                    there.copy_(bits)
+        self.copies.fill(checkpoint)
+
+    def reload(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
+        """Takes a whole version by the engine's own reload, which has to leave the shared weights where they are."""
+        self.watched.caches.drop()
+        shared, wanted = self._shared(), self.watched.recorder.roots
+        names = [*wanted, *(name for name in checkpoint if name not in self._names)]
+        with torch.no_grad():
+            self._reload((name, checkpoint[name]) for name in names)
+        if moved := shared - self._shared():
+            raise Untrusted(f"the reload moves {min(moved)[0]} out of the memory that the daemon writes")
+        if self.copies:
+            self.copies.fill(checkpoint)
+            self.copies.take_changes()
+        self._accept()
+
+    def _shared(self) -> set[tuple[str, int]]:
+        return {(name_of(name, path), key_of(t)) for name, module in own_modules(self.module).items()
+                for path, t in tensors_of(module).items() if key_of(t) in self.watched.placement.areas}

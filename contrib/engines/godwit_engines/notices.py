@@ -1,0 +1,48 @@
+"""What a worker tells `godwit health` about itself."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import Callable
+
+import godwit
+
+__all__ = ["Notices"]
+
+log = logging.getLogger("godwit")
+
+_EVERY_S = 2
+"""The daemon forgets a notice after 10 s."""
+
+
+class Notices:
+    """Repeats each notice for as long as it is true, also to a daemon that starts later. `check` is called before each round."""
+
+    def __init__(self, socket: str, check: Callable[[], None] = lambda: None) -> None:
+        self._socket, self._check = socket, check
+        self._texts: dict[godwit.Notice, str] = {}
+        threading.Thread(target=self._repeat, name="godwit-notices", daemon=True).start()
+
+    def set(self, kind: godwit.Notice, text: str) -> None:
+        """An empty text withdraws the notice."""
+        if text == self._texts.get(kind, ""):
+            return
+        self._texts = self._texts | {kind: text}
+        if text:
+            log.log(logging.WARNING if kind is godwit.Notice.FALLBACK else logging.ERROR, "godwit: %s", text)
+            self._send()
+
+    def _send(self) -> None:
+        with contextlib.suppress(godwit.GodwitError):
+            for kind, text in self._texts.items():
+                if text:
+                    godwit.notice(self._socket, kind, text)
+
+    def _repeat(self) -> None:
+        while True:
+            time.sleep(_EVERY_S)
+            self._check()
+            self._send()

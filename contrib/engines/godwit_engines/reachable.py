@@ -1,0 +1,163 @@
+"""The tensors that can be reached from a model: parameters, buffers, plain attributes, and whatever helper objects hold."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import logging
+import types
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Any
+
+import torch
+from torch import nn
+
+try:
+    from xxhash import xxh3_128 as _hash
+except ImportError:  # the package is on PYTHONPATH without its dependencies
+    _hash = hashlib.sha256  # type: ignore[assignment,misc,unused-ignore]
+
+__all__ = ["Path", "bytes_of", "contents", "digest", "digests", "holders", "key_of", "may_be_weights", "name_of",
+           "own_modules", "put", "tensors_in", "tensors_of"]
+
+Path = tuple[Hashable, ...]
+"""The attribute names, keys and indices that lead from a module to a tensor."""
+Holder = dict[Any, Any] | list[Any]
+
+_DEPTH = 6
+_LEAVES = (str, bytes, int, float, complex, type(None), torch.dtype, torch.device, torch.Size, type, types.ModuleType,
+           logging.Logger)
+_METHODS = ("quant_method", "scheme")
+"""These attributes hold a layer's own state, even where their classes derive from nn.Module."""
+_NOT_STATE = {*vars(nn.Module()), "kv_cache"} - {"_parameters", "_buffers"}
+"""PyTorch's bookkeeping, and the KV cache, which vLLM hangs on its attention layers."""
+
+
+def key_of(tensor: torch.Tensor) -> int:
+    """Identifies the tensor's storage for as long as that lives. It is 0 for a tensor without one."""
+    try:
+        return int(tensor.untyped_storage()._cdata)
+    except (NotImplementedError, RuntimeError):
+        return 0
+
+
+def bytes_of(storage: torch.UntypedStorage) -> torch.Tensor:
+    out: torch.Tensor = torch.empty(0, dtype=torch.uint8, device=storage.device).set_(storage)  # type: ignore[call-overload]
+    return out
+
+
+def may_be_weights(tensor: torch.Tensor) -> bool:
+    """Indices, masks and lock words are the engine's bookkeeping. Any other tensor may have been made of weights."""
+    return tensor.numel() > 0 and not tensor.is_meta and tensor.dtype not in (torch.int32, torch.int64, torch.bool)
+
+
+def _is_leaf(value: Any) -> bool:
+    name = type(value).__name__  # an engine's configuration is large and shared by all layers; only a quantisation's has tensors
+    return isinstance(value, _LEAVES) or (name.endswith("Config") and "Quant" not in name)
+
+
+def _children(value: Any) -> Iterable[tuple[Hashable, Any]]:
+    if isinstance(value, nn.Module):
+        methods = [(name, value._modules[name]) for name in _METHODS if value._modules.get(name) is not None]
+        return [*((name, v) for name, v in vars(value).items() if name not in _NOT_STATE), *methods]
+    if isinstance(value, dict):
+        return list(value.items())
+    if isinstance(value, (list, tuple)):
+        return list(enumerate(value))
+    if isinstance(value, types.FunctionType):
+        cells = [_cell(cell) for cell in value.__closure__ or ()]
+        return list(enumerate([*cells, *(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]))
+    if isinstance(value, types.MethodType):
+        return [("__self__", value.__self__)]
+    if isinstance(value, functools.partial):
+        return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
+    slots = getattr(type(value), "__slots__", ())
+    return [*getattr(value, "__dict__", {}).items(), *((name, getattr(value, name, None)) for name in slots if name[:2] != "__")]
+
+
+def _cell(cell: types.CellType) -> Any:
+    try:
+        return cell.cell_contents
+    except ValueError:
+        return None
+
+
+def _walk(start: Any) -> Iterator[tuple[Path, Any]]:
+    """Goes breadth first, so that each object is found by its shortest path. Other modules are not entered."""
+    level: list[tuple[Path, Any]] = [((), start)]
+    seen = {id(start)}
+    yield level[0]
+    for _ in range(_DEPTH):
+        parents, level = level, []
+        for path, parent in parents:
+            for name, value in _children(parent):
+                if _is_leaf(value) or (isinstance(value, nn.Module) and name not in _METHODS):
+                    continue
+                if id(value) not in seen:
+                    seen.add(id(value))
+                    level.append(((*path, name), value))
+                elif not isinstance(value, torch.Tensor):
+                    continue
+                yield (*path, name), value
+
+
+def tensors_of(module: nn.Module) -> dict[Path, torch.Tensor]:
+    """The tensors of one module, without those of its children."""
+    return {path: value for path, value in _walk(module) if isinstance(value, torch.Tensor)}
+
+
+def tensors_in(value: Any) -> list[torch.Tensor]:
+    return [] if _is_leaf(value) or isinstance(value, nn.Module) else [v for _, v in _walk(value) if isinstance(v, torch.Tensor)]
+
+
+def own_modules(model: nn.Module) -> dict[str, nn.Module]:
+    """The model's modules by name, without the methods that count as part of a layer."""
+    return {name: module for name, module in model.named_modules() if not any(part in _METHODS for part in name.split("."))}
+
+
+def holders(module: nn.Module) -> list[Holder]:
+    """The dictionaries and lists in which a module and its helper objects keep their state."""
+    out: list[Holder] = []
+    for path, value in _walk(module):
+        if len(path) <= (3 if path and path[0] in _METHODS else 2) and not isinstance(value, (types.FunctionType, types.MethodType)):
+            holder = value if isinstance(value, (dict, list)) else getattr(value, "__dict__", None)
+            if isinstance(holder, (dict, list)):
+                out.append(holder)
+    return out
+
+
+def contents(holder: Holder) -> dict[Any, Any]:
+    return dict(holder) if isinstance(holder, dict) else dict(enumerate(holder))
+
+
+def put(holder: Holder, items: dict[Any, Any]) -> None:
+    """Makes the holder contain exactly these items."""
+    if isinstance(holder, list):
+        holder[:] = items.values()
+        return
+    for name in [name for name in holder if name not in items]:
+        del holder[name]
+    holder.update(items)
+
+
+def digest(tensor: torch.Tensor) -> bytes:
+    flat = tensor.detach().to_dense().contiguous().reshape(-1).cpu()
+    return bytes(_hash(flat.view(torch.uint8).numpy().data if len(flat) else b"").digest())
+
+
+def digests(models: Iterable[nn.Module]) -> dict[str, bytes]:
+    """A digest of every reachable tensor, by a name that can be shown to people."""
+    known: dict[int, bytes] = {}
+    out = {}
+    for number, model in enumerate(models):
+        for name, module in own_modules(model).items():
+            for path, tensor in tensors_of(module).items():
+                if not tensor.is_meta:
+                    if id(tensor) not in known:
+                        known[id(tensor)] = digest(tensor)
+                    out[("the draft model's " if number else "") + name_of(name, path)] = known[id(tensor)]
+    return out
+
+
+def name_of(module: str, path: Path) -> str:
+    return ".".join(str(part) for part in (module, *path) if part not in ("", "_parameters", "_buffers"))

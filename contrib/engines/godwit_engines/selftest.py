@@ -1,0 +1,248 @@
+"""Tests of every way to update a model that the daemon's fingerprints do not cover. They run before the engine serves.
+
+Each test loads the current version again, and compares all reachable tensors and a fixed forward pass with what they were. That
+alone would pass a loader that skips a derived tensor, so a byte of each such tensor is spoilt first: the loader has to repair it.
+
+Workers that compute together must run the same forward passes, so they agree on each test before it and on its result after it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch.multiprocessing.reductions import StorageWeakRef
+
+from .groups import Group, Untrusted, batches
+from .models import Model
+from .reachable import bytes_of, digest, digests, key_of, name_of, tensors_of
+
+__all__ = ["Damaged", "SelfTest"]
+
+log = logging.getLogger("godwit")
+
+
+class Damaged(Exception):
+    """A test has changed what the engine computes, so the engine must not serve."""
+
+
+def _explain(error: Exception) -> str:
+    return str(error) if isinstance(error, Untrusted) else f"the loader raised {type(error).__name__}: {str(error)[:120]}"
+
+
+def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
+    memory[torch.tensor(offsets, device=memory.device)] ^= 1
+
+
+class SelfTest:
+    """`forward` runs the fixed forward pass. `gather` gives the values of all workers that compute together."""
+
+    def __init__(self, models: Sequence[Model], settings: str, forward: Callable[[], torch.Tensor | None],
+                 gather: Callable[[Any], list[Any]]) -> None:
+        self._models, self._run_forward, self._gather = models, forward, gather
+        self._expected: bytes | None = None
+        self._no_forward = ""
+        self._file = _cache_directory() / f"{_identify(models, settings)}.json"
+
+    # --- the three tests; each gives the reason why the way cannot be used, or nothing ---
+
+    def caches(self) -> str:
+        """Tensors that appeared during warm-up must come back, with the same result, after they have been dropped."""
+        weights = {key for model in self._models for key in model.watched.weights()}
+        found = [(model, cache) for model in self._models for cache in model.watched.caches.find(weights)]
+        if not any(self._gather(bool(found))):
+            return ""
+        self._find_expected(drop=False)
+        for _, cache in found:
+            cache.swap()
+        same = self._forward() == self._expected and not self._no_forward
+        again = {str(cache) for model in self._models for cache in model.watched.caches.find(weights)}
+        on_cpu = all(p.device.type == "cpu" for model in self._models for p in model.module.parameters())
+        why = ""
+        for model, cache in found:
+            if not (same and on_cpu and str(cache) in again):  # on a GPU, captured graphs would go on reading the old tensor
+                cache.swap()
+                model.watched.caches.accept([cache.module])
+                why = f"{cache} is made during warm-up and cannot be made again"
+                model.stale |= {root.found.name for root in model.watched.beneath(cache.module)}
+        for model in self._models:
+            model.watched.caches.drop(weights)
+        return why
+
+    def loader(self) -> str:
+        return self._test("loader", any(model.groups for model in self._models), self._load_groups)
+
+    def reload(self) -> str:
+        return self._test("reload", any(model.by_disk() for model in self._models), self._reload)
+
+    # --- what they share ---
+
+    def _test(self, way: str, needed: bool, load: Callable[[], str]) -> str:
+        if not any(self._gather(needed)):
+            return ""
+        remembered = self._gather(self._recall().get(way))
+        if None not in remembered:
+            why = next(filter(None, remembered), "")
+            return f"{why} (remembered in {self._file})" if why else ""
+        self._find_expected()
+        before = self._digests()
+        why = load()
+        after = self._digests()
+        changed = [name for name in before if after.get(name) != before[name]]
+        damage = f"it changes {changed[0]}" if changed else ""
+        if self._forward() != self._expected and not self._no_forward:
+            damage = damage or "it changes the result of a forward pass"
+        self._drop_caches()
+        if way == "reload":
+            damage = damage or why
+        if self._no_forward and (way == "reload" or any(g.captured for m in self._models for g in m.groups)):
+            why = why or self._no_forward  # the tensors alone are only enough where nothing else has been replaced
+        results = self._gather((why, damage))
+        why, damage = (next(filter(None, texts), "") for texts in zip(*results, strict=True))
+        kept = self._remember(way, damage) if damage or not why else True
+        if damage:
+            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed its test: {damage}. "
+                          + ("Restart the engine, which will then do without this path."
+                             if kept else "Set GODWIT_CACHE to a writable directory and restart the engine."))
+        return why
+
+    def _digests(self) -> dict[str, bytes]:
+        """A library's handle is a new number after each load, so of such modules only the tensors of weights count."""
+        groups = [group for model in self._models for group in model.watched.groups if group.captured]
+        handles = {name_of(name, path) for group in groups for name, (module, _) in group.modules.items()
+                   for path, t in tensors_of(module).items() if t.dtype == torch.int64 and t.numel() == 1}
+        return {name: value for name, value in digests(m.module for m in self._models).items()
+                if name.removeprefix("the draft model's ") not in handles}
+
+    def _forward(self) -> bytes | None:
+        try:
+            out = self._run_forward()
+        except Exception as error:  # the engine's dummy run is not part of its interface, and may be anything
+            log.warning("godwit: the self-test cannot run a forward pass", exc_info=True)
+            self._no_forward = f"no forward pass can be run to test it ({type(error).__name__})"
+            return None
+        return None if out is None else digest(out) if bool(out.isfinite().all()) else b""
+
+    def _find_expected(self, drop: bool = True) -> None:
+        first, self._expected = self._forward(), self._forward()
+        if not self._no_forward and (first != self._expected or first == b""):
+            self._no_forward = "the engine's dummy forward pass has no repeatable result to test it with"
+            log.warning("godwit: the self-test compares tensors only, since %s", self._no_forward)
+        if drop:
+            self._drop_caches()
+
+    def _drop_caches(self) -> None:
+        for model in self._models:
+            model.watched.caches.drop()
+
+    def _load_groups(self) -> str:
+        captured = [(model, [group for group in model.groups if group.captured]) for model in self._models]
+        why = ""
+        if any(self._gather(any(groups for _, groups in captured))):
+            why = self._load_zeros(captured)
+        for model in self._models:
+            for batch in batches(model.groups):
+                why = self._load_batch(model, batch) or why
+        return why
+
+    def _load_zeros(self, captured: list[tuple[Model, list[Group]]]) -> str:
+        """What a library holds cannot be spoilt or read. Other weights must at least give another result."""
+        why = ""
+        try:
+            for model, groups in captured:
+                for batch in batches(groups):
+                    model.load(batch, lambda name, m=model: torch.zeros_like(m.checkpoint[name]))  # type: ignore[misc]
+        except Exception as error:
+            why = _explain(error)
+        if self._forward() == self._expected and captured[0][1]:
+            why = why or f"the forward pass does not use what the loader makes of {captured[0][1][0].names[0]}"
+        self._drop_caches()
+        return why
+
+    @staticmethod
+    def _load_batch(model: Model, batch: list[Group]) -> str:
+        """The memory is saved first, so that a failure does no harm."""
+        results = {}
+        for group in batch:
+            tensors = {name: tensors_of(module) for name, (module, _) in group.modules.items()}
+            results |= {name_of(name, path): t for name, path in group.results if (t := tensors[name].get(path)) is not None}
+        memory = {key_of(t): bytes_of(t.untyped_storage()) for t in results.values() if key_of(t)}
+        saved = {key: data.clone() for key, data in memory.items()}
+        wanted = {name: digest(t) for name, t in results.items()}
+        offsets = {key_of(data): at for data, at in model.watched.first_bytes([n for group in batch for n in group.names])}
+        if not any(group.captured for group in batch):
+            for key, data in memory.items():
+                _spoil(data, offsets.get(key, [0]))
+        try:
+            model.load(batch)
+            return next((f"the loader does not make {name} again as it was" for name, t in sorted(results.items())
+                         if digest(t) != wanted[name]), "")
+        except Exception as error:
+            log.warning("godwit: the loader failed its test", exc_info=True)
+            return _explain(error)
+        finally:
+            for key, data in memory.items():
+                data.copy_(saved[key])
+
+    def _reload(self) -> str:
+        spoilt = []
+        for model in self._models:
+            for memory, offsets in model.watched.first_bytes():
+                spoilt.append((StorageWeakRef(memory.untyped_storage()), offsets, memory[offsets]))
+                _spoil(memory, offsets)
+        memory = torch.empty(0)
+        try:
+            for model in self._models:
+                model.reload(model.checkpoint)
+        except Exception as error:
+            log.warning("godwit: the reload failed its test", exc_info=True)
+            return _explain(error)
+        for ref, offsets, wanted in spoilt:  # this finds copies that no module shows
+            storage = torch.UntypedStorage._new_with_weak_ptr(ref.cdata)
+            if storage is not None and not torch.equal(bytes_of(storage)[offsets], wanted):
+                return "it leaves a copy of some weights as it was"
+        return ""
+
+    # --- remembering ---
+
+    def _recall(self) -> dict[str, str]:
+        try:
+            return {str(way): str(why) for way, why in json.loads(self._file.read_text()).items()}
+        except (OSError, ValueError, AttributeError):
+            return {}
+
+    def _remember(self, way: str, why: str) -> bool:
+        try:
+            self._file.parent.mkdir(parents=True, exist_ok=True)
+            draft = self._file.with_suffix(f".{os.getpid()}")
+            draft.write_text(json.dumps(self._recall() | {way: why}))
+            draft.replace(self._file)
+        except OSError as error:
+            log.warning("godwit: cannot remember the result of the self-test: %s", error)
+            return False
+        return True
+
+
+def _cache_directory() -> Path:
+    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return Path(os.environ.get("GODWIT_CACHE") or Path(base, "godwit"))
+
+
+def _identify(models: Sequence[Model], settings: str) -> str:
+    """A result holds for one build of the engine and of this package, one model, and one set of settings."""
+    classes = {type(part) for model in models for module in model.module.modules()
+               for part in (module, getattr(module, "quant_method", None))}
+    files = {getattr(sys.modules.get(kind.__module__), "__file__", None) for kind in classes}
+    out = hashlib.sha256(f"{torch.__version__} {settings} {sorted(kind.__name__ for kind in classes)}".encode())
+    for path in sorted({*map(str, Path(__file__).parent.glob("*.py")), *filter(None, files)}):
+        out.update(Path(path).read_bytes() if os.path.isfile(path) else b"")
+    for model in models:
+        out.update(repr(sorted((name, r.found.dtype, r.found.shape) for name, r in model.watched.recorder.roots.items())).encode())
+    return out.hexdigest()[:32]

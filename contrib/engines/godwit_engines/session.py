@@ -1,0 +1,300 @@
+"""One worker process of an engine, from loading its models to following the daemon. It is the same for every engine.
+
+A worker has two connections to the daemon: one for the weights that it computes with, which may lie on a GPU, and one for the host
+copies of tensors that go through the engine's loader. To the engine they are one rank, which `turn` drives.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import godwit
+import torch
+
+from .checkpoint import Checkpoint
+from .groups import Untrusted
+from .loading import SOCKET, connect
+from .models import Model
+from .notices import Notices
+from .placement import Declared, declare
+from .selftest import Damaged, SelfTest
+from .turns import Rank
+
+__all__ = ["Session", "Setup"]
+
+log = logging.getLogger("godwit")
+
+_TIMED_OUT = -10
+_UNDRIVEN_S = 20
+"""A worker that is not asked for a turn for this long reports that its engine does not follow."""
+
+
+@dataclass
+class Setup:
+    """What an adapter knows about its engine before the first model is loaded."""
+
+    name: str
+    version: str
+    quantisation: str
+    options: Mapping[str, Any]
+    directory: str
+    """Of the checkpoint that is loaded."""
+    settings: str
+    """All that may decide how the engine holds its weights."""
+    gather: Callable[[Any], list[Any]]
+    """Gives a value to all workers that compute together, and returns all of theirs in the order of their ranks."""
+    rank: int
+    replica: tuple[int, int] = (0, 1)
+    """The number of this data-parallel replica and how many there are, if they compute independently."""
+    unsupported: str = ""
+    """The setting, if any, under which weights cannot be patched in place."""
+
+
+class _Connection(Rank):
+    """A rank that attaches without blocking, and that tells the daemon it has resumed only when it is told to."""
+
+    def step(self, stopped: bool) -> None:
+        while self.state == "detached" and stopped:
+            try:
+                self.engine.attach(0)
+                self.state = "resuming"
+            except godwit.GodwitError as error:
+                if error.code != godwit.LOAD_FIRST:
+                    if error.code != _TIMED_OUT and str(error) != self.text:
+                        self.text = str(error)
+                        log.error("godwit: the daemon refuses the engine: %s", error)
+                    return
+                self.turn(True)
+                self.state = "detached"
+        if self.state != "detached":
+            self.turn(stopped)
+
+    def _resume(self) -> None:
+        self.state = "resuming"
+
+    def resume(self) -> None:
+        if self.state == "resuming":
+            super()._resume()
+
+
+class Session:
+    def __init__(self, setup: Setup) -> None:
+        self.setup, self.models = setup, list[Model]()
+        self.declared = Declared()
+        self.finished = False
+        self.ring: Callable[[], None] = lambda: None
+        """Called from another thread when the daemon wants the engine stopped."""
+        if os.path.isdir(setup.directory):  # CURRENT may be made to point to a newer version while the engine loads
+            setup.directory = os.path.realpath(setup.directory)
+        self.checkpoint: Mapping[str, torch.Tensor] = Checkpoint(setup.directory)
+        """Until `finish`. It is empty for a model that is not given as a directory of safetensors files."""
+        self._undriven = ""
+        self._socket = str(setup.options.get("socket", SOCKET))
+        self._lock, self._serving = threading.Lock(), threading.Event()
+        self._alone, self._stopped, self._no_reload, self._reloaded = True, "", "", ""
+        self._ever_served, self._last_turn = False, time.monotonic()
+        self._notices = Notices(self._socket, self._check_driven)
+        self._weights, self._copies = self._connections = self._connect()
+
+    @property
+    def engine(self) -> godwit.Engine:
+        return self._weights.engine
+
+    def _connect(self) -> tuple[_Connection, _Connection]:
+        s, options, run = self.setup, dict(self.setup.options), bytes(16)
+        peers = s.gather((socket.gethostname(), str(options.get("instance") or os.urandom(16).hex())))
+        here = [rank for rank, (host, _) in enumerate(peers) if host == peers[s.rank][0]]
+        if len(here) < len(peers):
+            s.unsupported = s.unsupported or "workers on several hosts"
+        named = re.search(r"/checkpoints/[^/]+/(\d+)-([0-9a-f]{32})$", s.directory)
+        if s.unsupported and named and "base_version" not in options:  # the daemon has no weights to tell the version by
+            options["base_version"], run = named[1], bytes.fromhex(named[2])
+        worker, workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
+        instance = bytes.fromhex(peers[0][1])
+        weights, copies = (_Connection(connect(options, s.name, s.version, s.quantisation, 2 * worker + n, 2 * workers, instance,
+                                               bool(n), run), self._reload) for n in (0, 1))
+        return weights, copies
+
+    # --- after warm-up ---
+
+    def finish(self, forward: Callable[[], torch.Tensor | None]) -> None:
+        """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
+        with self._lock:
+            try:
+                self._test_and_declare(SelfTest(self.models, self.setup.settings, forward, self.setup.gather))
+            except Damaged as error:
+                self._stop(str(error))
+            for model in self.models:
+                model.ready()
+            self.checkpoint, self.finished = {}, True
+        threading.Thread(target=self._listen, name="godwit-listener", daemon=True).start()
+
+    def _test_and_declare(self, test: SelfTest) -> None:
+        unsupported = next(filter(None, self.setup.gather(self.setup.unsupported)), "")
+        stale = next(filter(None, self.setup.gather(test.caches())), "")
+        for model in self.models:
+            if unsupported:
+                model.share_nothing(unsupported)
+            else:
+                model.share(self._copies.engine, [other for other in self.models if other is not model])
+            model.watched.caches.accept()
+            model.leave_to_disk(model.stale, stale)
+        if why := test.loader():
+            for model in self.models:
+                model.leave_to_disk(model.by_loader(), why)
+        self._no_reload = self._no_reload or stale or test.reload()
+        self._declare()
+        by_disk = {name: why for model in self.models for name, why in model.by_disk().items()}
+        if by_disk:
+            name, why = min(by_disk.items())
+            cause = (f"{self.setup.name} cannot be patched in place with {unsupported}, so each version" if unsupported else
+                     f"{len(by_disk)} tensors, such as {name}, cannot be updated from memory ({why}). A version that changes one")
+            self._notices.set(godwit.Notice.FALLBACK, cause + (
+                f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
+                " is reloaded from disk."))
+
+    def refuse_reloads(self, why: str) -> None:
+        """The engine itself says that it cannot take new weights. To be called before `finish`."""
+        self.setup.unsupported, self._no_reload = self.setup.unsupported or "its present settings", why
+
+    def _declare(self) -> None:
+        own = [[plan for name, plan in model.plans.items() if name not in by_loader]
+               for model in self.models for by_loader in [model.by_loader()]]
+        self.declared = declare(self.engine, *own)
+        declare(self._copies.engine, *([m.copies.plans[name] for name in sorted(m.by_loader())] for m in self.models if m.copies))
+        by_loader = {name: model.plans[name].text for model in self.models for name in model.by_loader()}
+        self.declared.opaque |= by_loader
+        log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,
+                 len(by_loader))
+        for group in [group for model in self.models for group in model.groups][:20]:
+            log.info("godwit: through the loader, with %d more: %s", len(group.names) - 1, group.why)
+
+    # --- following ---
+
+    @property
+    def state(self) -> str:
+        if self._stopped or self._alone:
+            return "stopped" if self._stopped else "alone"
+        return next((c.state for c in self._connections if c.state != "serving"), "serving")
+
+    @property
+    def wants_stop(self) -> bool:
+        return self.state not in ("serving", "alone")
+
+    def status(self) -> dict[str, Any]:
+        return {"state": self.state, "run": self.engine.run.hex(), "version": self.engine.version,
+                "text": self._stopped or self._weights.text}
+
+    def turn(self, stopped: bool, wait: float = 0) -> dict[str, Any]:
+        """As Rank.turn. While no daemon has ever been there, the state is "alone" and the engine serves what it has loaded."""
+        with self._lock:
+            if stopped and torch.cuda.is_initialized():
+                torch.cuda.synchronize()  # the last step may still run
+            if wait and self.state != "serving":
+                select.select([] if self._stopped or self._alone else [c.engine for c in self._connections], [], [], wait)
+            self._step(stopped)
+            self._last_turn = time.monotonic()
+            if not self.wants_stop:
+                self._serving.set()
+            return self.status()
+
+    def attach(self, timeout: float) -> int:
+        """For a caller that lets nothing compute meanwhile. Returns the version that the daemon has verified."""
+        end = time.monotonic() + timeout
+        while not self._ever_served:
+            status = self.turn(True, 0.01)
+            if status["state"] == "stopped" or (status["state"] != "serving" and time.monotonic() > end):
+                raise godwit.GodwitError(_TIMED_OUT, status["text"] or f"no daemon at {self._socket} verified the weights in time")
+        return self.engine.version
+
+    def _step(self, stopped: bool) -> None:
+        self._alone = self._alone and not self._daemon_listens()
+        if self._stopped or self._alone:
+            return
+        for connection in self._connections:
+            if not self._stopped:
+                connection.step(stopped)
+        states = {connection.state for connection in self._connections}
+        if stopped and not self._stopped and "resuming" in states and states <= {"resuming", "serving"}:
+            try:
+                for model in self.models:
+                    model.updated()
+                if torch.cuda.is_initialized():
+                    torch.cuda.synchronize()
+            except Exception as error:
+                self._fail(f"version {self.engine.version}", error)
+            else:
+                self._reloaded, self._ever_served = "", True
+                for connection in self._connections:
+                    connection.resume()
+        if self._stopped:
+            for connection in self._connections:
+                connection.engine.detach()
+
+    def _daemon_listens(self) -> bool:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:
+            error = probe.connect_ex(self._socket)
+        if error and self._weights.text != (text := f"cannot reach the daemon at {self._socket}: {os.strerror(error)}"):
+            self._weights.text = text
+            log.warning("godwit: %s. The engine serves the weights that it has loaded until it can.", text)
+        elif not error:
+            self._weights.text = ""
+        return not error
+
+    def _reload(self, directory: str) -> None:
+        """Both connections are told to load the directory, which is done once."""
+        if directory == self._reloaded:
+            return
+        try:
+            checkpoint = Checkpoint(directory)
+            for model in self.models:
+                if not model.by_disk():
+                    model.write(checkpoint)
+                elif self._no_reload:
+                    raise Untrusted(f"it needs a reload, which is not safe: {self._no_reload}")
+                else:
+                    model.reload(checkpoint)
+            self._reloaded = directory
+        except Exception as error:
+            self._fail(f"version {os.path.basename(directory).partition('-')[0]}", error)
+            raise
+
+    def _fail(self, what: str, error: Exception) -> None:
+        log.error("godwit: the engine cannot take %s", what, exc_info=not isinstance(error, Untrusted))
+        why = str(error) if isinstance(error, Untrusted) else f"{type(error).__name__}: {error}"
+        self._stop(f"The engine cannot take {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint.")
+
+    def _stop(self, text: str) -> None:
+        self._stopped = text
+        self._notices.set(godwit.Notice.STOPPED, text)
+
+    def _listen(self) -> None:
+        """Answers the daemon while the engine computes, so that a version is staged without the engine's help."""
+        while not self._stopped:
+            if self.wants_stop:
+                self._serving.clear()
+                self.ring()
+                self._serving.wait(1)
+                continue
+            select.select([] if self._alone else [c.engine for c in self._connections], [], [], 0.5)
+            with self._lock:
+                if not self.wants_stop:
+                    self._step(False)
+        self.ring()
+
+    def expect_turns(self, complaint: str) -> None:
+        """From now on `godwit health` shows the complaint whenever `turn` has not been called for a while."""
+        self._undriven, self._last_turn = complaint, time.monotonic()
+
+    def _check_driven(self) -> None:
+        idle = not self._lock.locked() and time.monotonic() - self._last_turn > _UNDRIVEN_S
+        self._notices.set(godwit.Notice.NOT_FOLLOWING, self._undriven if idle and not self._stopped else "")

@@ -1,0 +1,175 @@
+"""Sorts a loaded model's checkpoint tensors into those that are patched in place and the groups that go through the loader."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+
+import torch
+from torch import nn
+
+from .geometry import Unclear, windows
+from .groups import Group
+from .lineage import Found, Reason, Root
+from .placement import pairs
+from .reachable import Path, bytes_of, key_of, name_of, tensors_of
+from .recorder import Recorder
+from .unloaded import Unloaded
+
+__all__ = ["Layers", "Sorting"]
+
+_REGISTERS = ("_parameters", "_buffers")
+
+
+@dataclass
+class Layers:
+    """What was noted about a model's modules while it was loaded."""
+
+    modules: dict[str, tuple[nn.Module, Unloaded]]
+    first_owners: dict[int, set[str]] = field(default_factory=dict)
+    """For each storage, the modules that had it as a parameter or a buffer before loading."""
+    unexplained: set[tuple[str, Path]] = field(default_factory=set)
+    """Tensors that appeared during loading by a way that torch does not show, such as a Triton kernel."""
+
+
+class Sorting:
+    """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's."""
+
+    def __init__(self, model: nn.Module, recorder: Recorder, layers: Layers, checkpoint: Mapping[str, torch.Tensor],
+                 shared: Collection[int]) -> None:
+        self._recorder, self._layers = recorder, layers
+        present = {id(module) for module in model.modules()}
+        self._tensors = {name: tensors_of(module) for name, (module, _) in layers.modules.items() if id(module) in present}
+        self._given_up = {name for name in layers.modules if name not in self._tensors or any(
+            path[0] == "_parameters" and key_of(t) in shared for path, t in self._tensors[name].items())}
+        self._owners = self._find_owners()
+        self._live = {key for key, s in recorder.storages.items() if len(s.parts) and s.get() is not None}
+        for key in self._live:
+            recorder.storages[key].target = True
+        self.found = recorder.found()
+        self._found = {recorder.roots[f.name]: f for f in self.found}
+        for root, f in self._found.items():
+            self._judge(root, f, checkpoint)
+        for module, path in layers.unexplained:
+            self._suspect(module, path)
+        self.groups = [group for group in self._grow_groups() if self._can_be_loaded(group, checkpoint)]
+
+    def take_tensors(self) -> list[torch.Tensor]:
+        """All views of the storages that are patched in place. This object holds no tensor afterwards."""
+        keys = {key for f in self.found if f.reason is None for key, _ in (*f.copies, *f.widened)}
+        tensors, self._tensors = self._tensors, {}
+        out = [t for module in tensors.values() for t in module.values() if key_of(t) in keys]
+        # A copy that no module reaches can be patched where it lies on a GPU. On a CPU it cannot be moved.
+        hidden = [self._recorder.storages[key].get() for key in keys - self._owners.keys()]
+        return out + [bytes_of(storage) for storage in hidden if storage is not None and storage.device.type != "cpu"]
+
+    # --- one tensor ---
+
+    def _find_owners(self) -> dict[int, set[str]]:
+        """A storage belongs to the modules that register it, or else to those that are nearest to it."""
+        nearest: dict[int, tuple[int, set[str]]] = {}
+        for name, tensors in self._tensors.items():
+            for path, tensor in tensors.items():
+                distance = 0 if len(path) == 2 and path[0] in _REGISTERS else len(path)
+                best, names = nearest.get(key_of(tensor), (distance, set()))
+                if distance <= best:
+                    nearest[key_of(tensor)] = (distance, names | {name} if distance == best else {name})
+        return {key: names for key, (_, names) in nearest.items()}
+
+    def _memory(self, key: int) -> torch.Tensor | None:
+        storage = self._recorder.storages[key].get()
+        return None if storage is None else bytes_of(storage)
+
+    def _judge(self, root: Root, found: Found, checkpoint: Mapping[str, torch.Tensor]) -> None:
+        first = {name for key in root.storages for name in self._layers.first_owners.get(key, ())}
+        if first and first <= self._given_up and not root.storages & self._live:
+            found.reason, found.text = Reason.UNUSED, ""
+        elif root.key in self._owners:
+            found.reason, found.text = Reason.OPERATION, "the model computes with the loader's own tensor"
+        elif found.reason is not None or 0 in found.shape:
+            return
+        elif not any(key in self._live for key, _ in (*found.copies, *found.widened)):
+            found.reason, found.text = Reason.OPERATION, "what it was loaded into is gone"
+        elif found.name not in checkpoint:
+            found.reason, found.text = Reason.OPERATION, "the checkpoint has no tensor of this name"
+        elif not all(torch.equal(a, b.to(a.device)) for a, b in pairs(found, checkpoint[found.name], self._memory)):
+            found.reason, found.text = Reason.VALUES, "its values are changed after loading"
+        else:
+            try:
+                for copies, width in ((found.copies, found.width), (found.widened, 2 * found.width)):
+                    for _, copy in copies:
+                        windows(copy, found.shape, width)
+            except Unclear as error:
+                found.reason, found.text = Reason.OPERATION, str(error)
+
+    def _roots_beneath(self, module: str) -> Iterator[Root]:
+        for key, names in self._layers.first_owners.items():
+            if any(not module or name == module or name.startswith(f"{module}.") for name in names):
+                yield from self._recorder.storages[key].roots
+
+    def _suspect(self, module: str, path: Path) -> None:
+        for found in (self._found[root] for root in self._roots_beneath(module)):
+            if found.reason is None and module in self._tensors:
+                found.reason, found.text = Reason.OPERATION, f"{name_of(module, path)} may be made of it"
+
+    # --- groups ---
+
+    def _grow_groups(self) -> Iterator[Group]:
+        """Tensors, storages and modules are nodes of a graph, and a group is all that can be reached from an opaque tensor."""
+        storages = self._recorder.storages
+        edges: dict[Root | int | str, set[Root | int | str]] = defaultdict(set)
+        for root, found in self._found.items():
+            if found.reason is not Reason.UNUSED:
+                edges[root] |= {key for key in (*root.storages, root.key) if key in self._owners or key in self._layers.first_owners}
+                for key in edges[root]:
+                    edges[key].add(root)
+        for key in [node for node in edges if isinstance(node, int)]:
+            first = self._layers.first_owners.get(key, set())
+            for name in (first | self._owners.get(key, set())) - self._given_up:
+                edges[key].add(name)
+                # A parameter that was only filled, such as a router's bias beside its experts, stays in place.
+                if storages[key].read or name not in first or key not in self._live:
+                    edges[name].add(key)
+        for name, _ in self._layers.unexplained:
+            for root in self._roots_beneath(name) if name in self._tensors else ():
+                edges[name].add(root)
+                edges[root].add(name)
+        groups: list[set[Root | int | str]] = []
+        group_of: dict[Root | int | str, set[Root | int | str]] = {}
+        for seed in (root for root, found in self._found.items() if found.reason not in (None, Reason.UNUSED)):
+            members: set[Root | int | str] = set()
+            todo: list[Root | int | str] = [] if seed in group_of else [seed]
+            while todo:
+                if (node := todo.pop()) not in members:
+                    members.add(node)
+                    todo += edges[node]
+                    if (earlier := group_of.get(node)) and earlier is not members:
+                        todo += earlier
+                        earlier.clear()
+                    group_of[node] = members
+            groups.append(members)
+        order = {root: number for number, root in enumerate(self._found)}
+        return (self._group(members, order) for members in groups if members)
+
+    def _group(self, members: set[Root | int | str], order: dict[Root, int]) -> Group:
+        roots = sorted((node for node in members if isinstance(node, Root)), key=order.__getitem__)
+        keys = {node for node in members if isinstance(node, int)}
+        cause = next(f for f in map(self._found.__getitem__, roots) if f.reason is not None)
+        group = Group(names=[root.found.name for root in roots], size=sum(root.size for root in roots), fresh=keys,
+                      captured=any(root.captured for root in roots), why=f"{cause.name}: {cause.text}")
+        for found in (self._found[root] for root in roots if self._found[root].reason is None):
+            found.reason, found.text = Reason.OPERATION, f"it is processed with {cause.name}"
+        for name in (name for name in self._tensors if name in members):
+            module, unloaded = group.modules[name] = self._layers.modules[name]
+            group.fresh = group.fresh | unloaded.replaced(module)
+            group.results |= {(name, path) for path, t in self._tensors[name].items()
+                              if (key_of(t) in keys and t.numel()) or (name, path) in self._layers.unexplained}
+        return group
+
+    def _can_be_loaded(self, group: Group, checkpoint: Mapping[str, torch.Tensor]) -> bool:
+        """The loader's results can only be put where a module shows them."""
+        roots = [self._recorder.roots[name] for name in group.names]
+        hidden = any(key in self._live and key not in self._owners for root in roots for key in root.storages)
+        on_gpu = any(t.device.type != "cpu" for name in group.modules for t in self._tensors[name].values())
+        return bool(group.modules) and not hidden and not (group.captured and on_gpu) and all(n in checkpoint for n in group.names)

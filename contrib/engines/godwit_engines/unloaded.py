@@ -1,0 +1,83 @@
+"""The state that a module had before its weights were loaded.
+
+An engine's code for after loading is written to run once: it replaces parameters by packed ones, builds kernels and sets flags.
+Run a second time on the same module it may pack twice, or not at all. Put back into this state, the module goes through exactly
+what it went through at the start.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Collection
+from typing import Any
+
+import torch
+from torch import nn
+from torch.multiprocessing.reductions import StorageWeakRef
+
+from .reachable import bytes_of, contents, holders, key_of, put, tensors_of
+
+__all__ = ["SMALL_BYTES", "Unloaded"]
+
+SMALL_BYTES = 1 << 16
+"""The first contents of storages up to this size are kept: scales start as ones, or as a value that means "not loaded"."""
+
+
+class _Blank:
+    """How to make a tensor again. It does not keep the tensor or its memory alive."""
+
+    def __init__(self, tensor: torch.Tensor) -> None:
+        storage = tensor.untyped_storage()
+        self.tensor, self.storage, self.key = weakref.ref(tensor), StorageWeakRef(storage), key_of(tensor)
+        self.kind, self.attributes = type(tensor), dict(vars(tensor))
+        self.dtype, self.device, self.size = tensor.dtype, tensor.device, storage.nbytes()
+        self.view = (tensor.storage_offset(), tensor.shape, tensor.stride())
+        self.first = bytes_of(storage).clone() if self.size <= SMALL_BYTES else None
+
+    def make(self, storages: dict[int, torch.Tensor], undo: list[tuple[torch.Tensor, torch.Tensor]]) -> torch.Tensor:
+        if self.key not in storages:
+            storages[self.key] = (torch.zeros(self.size, dtype=torch.uint8, device=self.device) if self.first is None
+                                  else self.first.clone())
+        data = torch.empty(0, dtype=self.dtype, device=self.device).set_(storages[self.key].untyped_storage(), *self.view)
+        tensor = self.tensor()
+        if isinstance(tensor, nn.Parameter) and tensor.device == self.device:  # a loader may have cached its parameters
+            undo.append((tensor, tensor.data))
+            tensor.data = data
+        else:
+            tensor = torch.Tensor._make_subclass(self.kind, data, False)
+        vars(tensor).update(self.attributes)
+        return tensor
+
+
+class Unloaded:
+    """Made before loading. `loaded` is called when the engine has processed the weights, and before it does anything else."""
+
+    def __init__(self, module: nn.Module) -> None:
+        self._before = [(holder, {name: _Blank(v) if isinstance(v, torch.Tensor) and key_of(v) else v
+                                  for name, v in contents(holder).items()}) for holder in holders(module)]
+        self._added: list[set[Any]] = []
+
+    def loaded(self) -> None:
+        """Keeps only what loading has changed, since what the engine sets up later is not the loader's to repeat."""
+        for holder, before in self._before:
+            now = contents(holder)
+            self._added.append(now.keys() - before.keys())
+            for name in [name for name, value in before.items() if name in now and now[name] is value]:
+                del before[name]
+
+    def replaced(self, module: nn.Module) -> set[int]:
+        """The storages that the module had before loading and no longer has, such as a scale that is not in the checkpoint."""
+        before = {v.key for _, state in self._before for v in state.values() if isinstance(v, _Blank)}
+        return before - {key_of(t) for t in tensors_of(module).values()}
+
+    def restore(self, fresh: Collection[int], storages: dict[int, torch.Tensor],
+                undo: list[tuple[torch.Tensor, torch.Tensor]]) -> None:
+        """Tensors get new memory if their storage is in `fresh`. `undo` collects parameters with their live data."""
+        for (holder, before), added in zip(self._before, self._added, strict=True):
+            items = {name: value for name, value in contents(holder).items() if name not in added}
+            for name, value in before.items():
+                if not isinstance(value, _Blank):
+                    items[name] = value
+                elif value.key in fresh or items.get(name) is None:
+                    items[name] = value.make(storages, undo)
+            put(holder, items)

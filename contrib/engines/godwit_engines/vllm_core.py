@@ -1,0 +1,192 @@
+"""Makes vLLM follow versions by itself, from the process that schedules (its EngineCore).
+
+A thread waits until a worker says that the daemon wants a stop. It then pauses and resumes the scheduler by vLLM's own calls, as
+vllm_control does over HTTP. Those calls run in the core's loop, between two steps, like any that a client sends.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import os
+import select
+import signal
+import socket
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import wraps
+from typing import Any
+
+from . import vllm_adapter
+from .turns import Follower, Turn
+from .versions import require
+
+__all__ = ["install"]
+
+log = logging.getLogger("godwit.vllm")
+
+_CALL = object()
+"""The type of a request, in the core's input queue, that is a function to call."""
+_HELD_BACK = ("pause_scheduler", "resume_scheduler", "sleep", "wake_up")
+"""A client's calls that wait until Godwit's stop is over, since they would let the scheduler run during it."""
+
+
+class _Core:
+    """One EngineCore, as the Follower drives it. Data-parallel cores of a MoE model compute together, so they stop together."""
+
+    def __init__(self, core: Any) -> None:
+        self._core, self._handle = core, core._handle_client_request
+        core._handle_client_request = self._handle_request
+        self._group = getattr(core, "dp_group", None)
+        self._held: list[tuple[Any, Any]] | None = None
+        self._was_paused, self._pause_state = False, None
+        self._ranks: list[dict[str, Any]] = []
+        self._bell = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._bell.bind(f"\0godwit-{os.urandom(16).hex()}")
+        core.collective_rpc(vllm_adapter.take_over, args=(self._bell.getsockname(),))
+
+    # --- in the core's loop ---
+
+    def _handle_request(self, kind: Any, request: Any) -> None:
+        if kind is _CALL:
+            function, result = request
+            try:
+                result.set_result(function())
+            except Exception as error:
+                result.set_exception(error)
+        elif self._held is not None and getattr(kind, "name", "") == "UTILITY" and request[2] in _HELD_BACK:
+            self._held.append((kind, request))
+        else:
+            self._handle(kind, request)
+
+    def _turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
+        import torch.distributed
+
+        ranks = self._core.collective_rpc(vllm_adapter.turn, args=(stopped, wait))
+        if not stopped or self._group is None:
+            return list(ranks)
+        cores: list[Any] = [None] * self._group.size()
+        torch.distributed.all_gather_object(cores, ranks, group=self._group)
+        return [rank for core in cores for rank in core]
+
+    def _pause(self) -> Any:
+        self._held = []
+        self._was_paused, self._pause_state = self._core.is_scheduler_paused(), self._core.scheduler.pause_state
+        return self._core.pause_scheduler("keep", False)
+
+    def _label(self, version: int) -> None:
+        core = self._core
+        # In this order: the second way is open to all.
+        if not any(core.reset_prefix_cache(running, True) for running in (self._ranks[0]["recompute"], True)):
+            raise RuntimeError("vLLM did not drop its prefix cache")
+        if core.vllm_config.model_config.is_multimodal_model:
+            core.reset_encoder_cache()
+        if hasattr(core, "set_weight_version"):
+            core.set_weight_version(str(version))
+
+    def _resume(self) -> None:
+        if self._was_paused:  # by a client, who will resume it
+            self._core.scheduler.set_pause_state(self._pause_state)
+        else:
+            self._core.resume_scheduler()
+        held, self._held = self._held or [], None
+        for kind, request in held:
+            self._handle(kind, request)
+
+    # --- in the thread ---
+
+    def _call(self, function: Callable[[], Any]) -> Any:
+        result: Future[Any] = Future()
+        self._core.input_queue.put_nowait((_CALL, (function, result)))
+        value = result.result()
+        return value.result() if isinstance(value, Future) else value
+
+    def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
+        self._ranks = self._call(lambda: self._turn(stopped, wait))
+        return self._ranks
+
+    def pause(self) -> None:
+        self._call(self._pause)
+
+    def version(self, version: int) -> None:
+        self._call(lambda: self._label(version))
+
+    def resume(self) -> None:
+        self._call(self._resume)
+
+    def _wait_for_stop(self, number: int) -> None:
+        """Workers ring when the daemon wants one, and are asked every second besides. Other cores say so in vLLM's store."""
+        store, key = self._core.dp_store if self._group is not None else None, f"godwit/stop/{number}"
+        while Follower.may_compute(self.turn(False, 0)):
+            for _ in range(50):
+                if store is not None and store.add(key, 0):
+                    return
+                if select.select([self._bell], [], [], 0.02)[0]:
+                    self._bell.recv(1)
+                    break
+        if store is not None:
+            store.add(key, 1)
+
+    def start(self) -> None:
+        """A worker whose self-test has failed must not compute at all, so the scheduler does not wait for the thread."""
+        if any(rank["state"] == "stopped" for rank in self._turn(False, 0)):
+            self._pause()
+        threading.Thread(target=self._follow, name="godwit-follower", daemon=True).start()
+
+    def _settle(self, turn: Turn) -> None:
+        status = self._ranks[0] | {"stopped_ms": turn.stopped_ms}
+        self._call(lambda: self._core.collective_rpc(vllm_adapter.settle, args=(status,)))
+        log.info("godwit: version %d, stopped for %.1f ms", turn.version, turn.stopped_ms)
+
+    def _follow(self) -> None:
+        follower = Follower(self)
+        try:
+            for number in itertools.count():
+                self._wait_for_stop(number)
+                self._settle(follower.stop())
+                follower.turns.clear()
+        except Exception:
+            log.exception("godwit: vLLM cannot follow versions any more, and is shut down")
+            os.kill(os.getpid(), signal.SIGTERM)
+
+
+def install() -> None:
+    """Once a process. Raises Refused if this release of vLLM lacks a hook."""
+    from vllm.engine.arg_utils import EngineArgs
+    from vllm.v1.engine.core import EngineCore, EngineCoreProc
+
+    if hasattr(EngineCoreProc, "godwit"):
+        return
+    require("vLLM", EngineCoreProc, "_initialize_kv_caches", "_process_input_queue", "_handle_client_request", "pause_scheduler",
+            "resume_scheduler", "is_scheduler_paused", "collective_rpc", "reset_prefix_cache")
+    EngineCoreProc.godwit = None
+    configure, warm_up, take_input = (EngineArgs.create_engine_config, EngineCore._initialize_kv_caches,
+                                      EngineCoreProc._process_input_queue)
+
+    @wraps(configure)
+    def create_engine_config(self: Any, *args: Any, **kwargs: Any) -> Any:
+        """The replicas of a dense model know nothing of each other. They are told here that they are one engine."""
+        config = configure(self, *args, **kwargs)
+        if config.load_config.load_format == "godwit":
+            config.load_config.model_loader_extra_config = {
+                **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
+                "replicas": max(1, config.parallel_config.data_parallel_size_local)}
+        return config
+
+    @wraps(warm_up)
+    def _initialize_kv_caches(self: Any, vllm_config: Any, *args: Any, **kwargs: Any) -> Any:
+        result = warm_up(self, vllm_config, *args, **kwargs)
+        if vllm_config.load_config.load_format == "godwit":
+            self.collective_rpc(vllm_adapter.finish)
+        return result
+
+    @wraps(take_input)
+    def _process_input_queue(self: Any) -> None:
+        if self.godwit is None and self.vllm_config.load_config.load_format == "godwit":
+            self.godwit = _Core(self)
+            self.godwit.start()
+        take_input(self)
+
+    EngineArgs.create_engine_config, EngineCore._initialize_kv_caches = create_engine_config, _initialize_kv_caches
+    EngineCoreProc._process_input_queue = _process_input_queue
