@@ -4,33 +4,35 @@
 #include "base/publish.h"
 #include "tools/doctor.h"
 
-/* What the adapters refuse, unless it has the usual value. */
-static const struct {
-	const char *kind, *flag, *usual;
-} refused[] = {
-	{"vllm", "--enable-sleep-mode", NULL},
-	{"vllm", "--data-parallel-size", "1"},
-	{"vllm", "-dp", "1"},
-	{"vllm", "--enable-eplb", NULL},
-	{"vllm", "--enable-lora", NULL},
-	{"vllm", "--offload-backend", "auto"},
-	{"sglang", "--enable-memory-saver", NULL},
-	{"sglang", "--data-parallel-size", "1"},
-	{"sglang", "--dp-size", "1"},
-	{"sglang", "--dp", "1"},
-	{"sglang", "--pipeline-parallel-size", "1"},
-	{"sglang", "--pp-size", "1"},
-	{"sglang", "--enable-dp-attention", NULL},
-	{"sglang", "--enable-eplb", NULL},
-	{"sglang", "--enable-lora", NULL},
-	{"sglang", "--lora-paths", NULL},
-	{"sglang", "--init-expert-location", "trivial"},
-	{"sglang", "--ep-num-redundant-experts", "0"},
-	{"sglang", "--speculative-algorithm", NULL},
-	{"sglang", "--disaggregation-mode", "null"},
-	{"sglang", "--cpu-offload-gb", "0"},
-	{"sglang", "--offload-group-size", "-1"},
-	{"sglang", "--weight-cache-mode", "off"},
+static const char reloads[] = "it reloads each version from disk by itself";
+static const char needs_disk[] = "it follows versions only if python3 -m godwit_engines.disk runs beside it";
+
+/* An engine is not patched in place with these flags, unless they have a usual value. The rows follow refuse_unknown()
+ * of both adapters, and _IN_STEP of SGLang's. */
+static const struct setting {
+	const char *kind, *flag, *usual[2], *consequence;
+} settings[] = {
+	{"vllm", "--enable-sleep-mode", {NULL}, reloads},
+	{"vllm", "--enable-eplb", {NULL}, reloads},
+	{"vllm", "--enable-elastic-ep", {NULL}, reloads},
+	{"vllm", "--enable-lora", {NULL}, reloads},
+	{"vllm", "--offload-backend", {"auto", "none"}, reloads},
+	{"vllm", "--cpu-offload-gb", {"0"}, reloads},
+	{"vllm", "--offload-group-size", {"0"}, reloads},
+	{"sglang", "--enable-memory-saver", {NULL}, reloads},
+	{"sglang", "--enable-eplb", {NULL}, reloads},
+	{"sglang", "--elastic-ep-backend", {NULL}, reloads},
+	{"sglang", "--enable-lora", {NULL}, reloads},
+	{"sglang", "--lora-paths", {NULL}, reloads},
+	{"sglang", "--init-expert-location", {"trivial"}, reloads},
+	{"sglang", "--ep-num-redundant-experts", {"0"}, reloads},
+	{"sglang", "--disaggregation-mode", {"null"}, reloads},
+	{"sglang", "--cpu-offload-gb", {"0"}, reloads},
+	{"sglang", "--offload-group-size", {"-1"}, reloads},
+	{"sglang", "--weight-cache-mode", {"off"}, reloads},
+	{"sglang", "--pipeline-parallel-size", {"1"}, needs_disk},
+	{"sglang", "--pp-size", {"1"}, needs_disk},
+	{"sglang", "--enable-dp-attention-local-control-broadcast", {NULL}, needs_disk},
 };
 
 /* Each ends with a NUL. */
@@ -76,13 +78,12 @@ static const char *kind_of(const struct words *w)
 	return NULL;
 }
 
-static void need(const struct engine *e, const struct words *w, const char *name, const char *value)
+static void check_load_format(const struct engine *e)
 {
-	const char *has = value_of(w, name);
+	const char *format = value_of(&e->argv, "--load-format");
 
-	if (w->n && (!has || strcmp(has, value)))
-		doctor_found(e->d, FINDING_engine_flag_missing, "%s, process %s, lacks %s=%s", e->kind, e->pid, name,
-			     value);
+	if (!format || strcmp(format, "godwit"))
+		doctor_found(e->d, FINDING_engine_flag_missing, "vllm, process %s, lacks --load-format=godwit", e->pid);
 }
 
 static void check_socket(const struct engine *e)
@@ -102,20 +103,23 @@ static void check_socket(const struct engine *e)
 	json_decref(extra);
 }
 
+static int is_usual(const struct setting *s, const char *value)
+{
+	return (s->usual[0] && !strcmp(value, s->usual[0])) || (s->usual[1] && !strcmp(value, s->usual[1]));
+}
+
 static void check_flags(const struct engine *e)
 {
-	if (!strcmp(e->kind, "vllm")) {
-		need(e, &e->argv, "--load-format", "godwit");
-		need(e, &e->argv, "--worker-extension-cls", "godwit_engines.vllm_adapter.GodwitWorker");
-		need(e, &e->env, "VLLM_SERVER_DEV_MODE", "1");
-	}
-	for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++) {
-		const char *has = strcmp(refused[i].kind, e->kind) ? NULL : value_of(&e->argv, refused[i].flag);
+	if (!strcmp(e->kind, "vllm"))
+		check_load_format(e);
+	for (size_t i = 0; i < sizeof settings / sizeof settings[0]; i++) {
+		const struct setting *s = &settings[i];
+		const char *value = strcmp(s->kind, e->kind) ? NULL : value_of(&e->argv, s->flag);
 
-		if (has && (!refused[i].usual || strcmp(has, refused[i].usual)))
+		if (value && !is_usual(s, value))
 			doctor_found(e->d, FINDING_engine_flag_refused,
-				     "%s, process %s, is not patched in place with %s", e->kind, e->pid,
-				     refused[i].flag);
+				     "%s, process %s, is not patched in place with %s, so %s", e->kind, e->pid, s->flag,
+				     s->consequence);
 	}
 }
 

@@ -32,7 +32,7 @@ SYSTEM = {  # each file as it is well, as it is not, and what is found then
     "proc/sys/net/ipv4/tcp_wmem": ("4096\t16384\t4194304\n", "4096\t16384\t1000000\n", "window_small"),
     "proc/sys/net/ipv4/tcp_rmem": ("4096\t16384\t6291456\n", "", "system_unseen"),
     "proc/sys/net/ipv4/tcp_slow_start_after_idle": ("0\n", "1\n", "slow_start"),
-    "proc/0077/environ": ("A=b\0VLLM_SERVER_DEV_MODE=1\0", "A=b\0", "engine_flag_missing"),
+    "proc/0077/environ": ("A=b\0", "A=b\0VLLM_API_KEY=x\0", "engine_key"),
 }
 
 
@@ -55,8 +55,7 @@ class Test:
         a.set("gate", listen=f"{a.address}:18100", engine=f"{a.address}:18000", kind="vllm", health="0s")
         a.set("monitor", listen=f"{a.address}:17700")
         self.socket = f'--model-loader-extra-config {{"socket":"{a.sockets}/godwitd.sock"}}'
-        self.vllm = ("python3 /bin/vllm serve m --load_format=godwit -dp 1 "
-                     f"--worker-extension-cls godwit_engines.vllm_adapter.GodwitWorker {self.socket}")
+        self.vllm = f"python3 /bin/vllm serve m --load_format=godwit {self.socket}"
         for name, (well, _, _) in SYSTEM.items():
             (self.system / name).parent.mkdir(parents=True, exist_ok=True)
             (self.system / name).write_text(well)
@@ -167,13 +166,19 @@ class Test:
         self.a.write_conf()
 
     def engines(self) -> None:
+        sglang, reloads = f"sglang serve {self.socket}", "so it reloads each version from disk by itself"
+        needs_disk = "so it follows versions only if python3 -m godwit_engines.disk runs beside it"
         for line, codes, says in (
                 ("less vllm.log", "engine_unseen", ""),
                 ("vllm serve m", "engine_flag_missing engine_socket", "--load-format=godwit"),
-                (f"{self.vllm} --data-parallel-size 2", "engine_flag_refused", "--data-parallel-size"),
+                (f"{self.vllm} --data-parallel-size 2 --offload-backend none --cpu-offload-gb 0", "", "has the right flags"),
+                (f"{self.vllm} --cpu-offload-gb 4", "engine_flag_refused", f"--cpu-offload-gb, {reloads}"),
                 (f"{self.vllm} --api-key x", "engine_key", ""),
                 ("python3 -m sglang.launch_server", "engine_flag_missing engine_kind", "socket"),
-                (f"sglang serve {self.socket} --enable-memory-saver", "engine_flag_refused engine_kind", "memory-saver"),
+                (f"{sglang} --dp-size 2 --enable-dp-attention --speculative-algorithm EAGLE --pp-size 1", "engine_kind", ""),
+                (f"{sglang} --enable-memory-saver", "engine_flag_refused engine_kind", f"memory-saver, {reloads}"),
+                (f"{sglang} --pp-size 2", "engine_flag_refused engine_kind", f"--pp-size, {needs_disk}"),
+                (f"{sglang} --enable-dp-attention-local-control-broadcast", "engine_flag_refused engine_kind", needs_disk),
                 (self.vllm, "", "has the right flags")):
             self.start_engine(line)
             self.finds(codes, says)
