@@ -5,7 +5,6 @@ version has cached serves no other. `make check-engines`."""
 from __future__ import annotations
 
 import json
-import os
 import sys
 import tempfile
 import urllib.error
@@ -13,46 +12,16 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE)]
-import small  # noqa: E402
-from served import PATHS, TOP, Served, end_on_signals  # noqa: E402
+import zoo
+from engines import ENGINES, Setup
+from served import TOP, Served, end_on_signals
 
 sys.path[:0] = [str(TOP / "tests/gate")]
 from parts import RUN, Gate  # noqa: E402
 
-TEMPLATE = "{% for m in messages %}{{ m['content'] }} {% endfor %}"
-PROMPT = " ".join(f"w{i}" for i in range(5, 180))
+ARGUMENTS = {"vllm": ("--enable-prompt-tokens-details", "--enable-prefix-caching"), "sglang": ("--enable-cache-report",)}
+PROMPT = " ".join(f"t{i}" for i in range(5, 180))
 CHAT = [{"role": "user", "content": PROMPT}]
-
-
-def with_tokenizer(folder: Path) -> Path:
-    """One word, one token."""
-    from tokenizers import Tokenizer, models, pre_tokenizers
-
-    words = {"[UNK]": 0, "[BOS]": 1, "[EOS]": 2} | {f"w{i}": i for i in range(3, small.VOCAB)}
-    tokenizer = Tokenizer(models.WordLevel(words, "[UNK]"))
-    tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
-    tokenizer.save(str(folder / "tokenizer.json"))
-    (folder / "tokenizer_config.json").write_text(json.dumps({
-        "tokenizer_class": "PreTrainedTokenizerFast", "bos_token": "[BOS]", "eos_token": "[EOS]", "unk_token": "[UNK]",
-        "model_max_length": 512, "chat_template": TEMPLATE}))
-    return folder
-
-
-def vllm(folder: Path) -> Served:
-    return Served([sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--model", str(folder), "--served-model-name", "m",
-                   "--enforce-eager", "--max-model-len", "512", "--enable-prompt-tokens-details", "--enable-prefix-caching"],
-                  "/v1/models", {"VLLM_SERVER_DEV_MODE": "1", "VLLM_CPU_KVCACHE_SPACE": "1", "OMP_NUM_THREADS": "1",
-                                 "VLLM_CPU_OMP_THREADS_BIND": "nobind", "PYTHONPATH": os.pathsep.join(map(str, (*PATHS, HERE)))})
-
-
-def sglang(folder: Path) -> Served:
-    return Served([sys.executable, "-m", "sglang.launch_server", "--model-path", str(folder), "--served-model-name", "m", "--device",
-                   "cpu", "--attention-backend", "torch_native", "--skip-server-warmup", "--max-total-tokens", "4096",
-                   "--enable-cache-report"],
-                  "/model_info", {"SGLANG_USE_CPU_ENGINE": "1", "OMP_NUM_THREADS": "1",
-                                  "PYTHONPATH": os.pathsep.join(map(str, (HERE / "stubs", *PATHS)))})
 
 
 class Through:
@@ -111,9 +80,11 @@ def caches(t: Through) -> None:
 def main() -> None:
     end_on_signals()
     with tempfile.TemporaryDirectory() as work:
-        folder = with_tokenizer(small.dense(Path(work) / "m"))
-        for kind, start in (("vllm", vllm), ("sglang", sglang)):
-            with start(folder) as engine:
+        folder = zoo.versions("qwen3", Path(work))[0]
+        for kind, server in ENGINES.items():
+            # vLLM has the routes that the gate must keep closed only in its development mode.
+            setup = Setup(("--served-model-name", "m", *ARGUMENTS[kind]))
+            with server(folder, setup, env={"VLLM_SERVER_DEV_MODE": "1"}) as engine:
                 t = Through(engine, kind, Path(work))
                 try:
                     routes(t)

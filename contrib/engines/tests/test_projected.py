@@ -19,7 +19,8 @@ from safetensors.torch import load_file
 
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE / "stubs"), str(HERE.parents[2] / "tests/py")]
-os.environ.update(HF_HUB_OFFLINE="1", VLLM_LOGGING_LEVEL="ERROR", VLLM_CPU_KVCACHE_SPACE="1", SGLANG_USE_CPU_ENGINE="1")
+os.environ.update(HF_HUB_OFFLINE="1", VLLM_LOGGING_LEVEL="ERROR", VLLM_CPU_KVCACHE_SPACE="1", SGLANG_USE_CPU_ENGINE="1",
+                  VLLM_NO_USAGE_STATS="1", GLOO_SOCKET_IFNAME="lo")
 from project_ref import FORMATS  # noqa: E402
 from projecting import project  # noqa: E402
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import zoo
-from engines import ENGINES, Engine, Json, Setup, differences
+from engines import ENGINES, Engine, Json, differences
 from safetensors.torch import load_file
 from served import BUILD, end_on_signals, island
 from zoo_cases import CASES, Case
