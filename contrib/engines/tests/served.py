@@ -32,13 +32,20 @@ OFFLINE = {"HF_HUB_OFFLINE": "1", "VLLM_NO_USAGE_STATS": "1", "DO_NOT_TRACK": "1
 """Keeps the engines on the loopback interface and turns their usage reports off."""
 
 
+def free_port() -> int:
+    """Returns a port of at most 55535. Some SGLang releases add 10000 to it for gRPC, and do not start if the sum is no port."""
+    while True:
+        with socket.socket() as s:
+            s.bind(("127.0.0.1", 0))
+            if (port := int(s.getsockname()[1])) <= 65535 - 10000:
+                return port
+
+
 class Served:
     """`argv` gets --port; `sign`: the route that answers as soon as it is up."""
 
     def __init__(self, argv: list[str], sign: str, env: dict[str, str]) -> None:
-        with socket.socket() as s:
-            s.bind(("127.0.0.1", 0))
-            port = str(s.getsockname()[1])
+        port = str(free_port())
         self.url, self._sign = f"http://127.0.0.1:{port}", sign
         self.log = tempfile.NamedTemporaryFile("a+", prefix="gw-server-", errors="replace")  # noqa: SIM115
         self.child = self.start([*argv, "--host", "127.0.0.1", "--port", port], {**os.environ, **OFFLINE, **env})
