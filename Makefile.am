@@ -1181,13 +1181,18 @@ dist_check_SCRIPTS += contrib/engines/tests/test_plain.py
 TESTS += contrib/engines/tests/test_plain.py
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_vllm test_sglang test_zoo
+ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_vllm test_sglang test_zoo test_real_model
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
+# This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
+check-real-model: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
+EXTRA_DIST += contrib/engines/tests/test_real_model.py contrib/engines/tests/real_steps.py
+.PHONY: check-real-model
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
 ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.35.0:1.0.1
 RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
