@@ -1172,6 +1172,7 @@ EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engi
 	contrib/engines/tests/sharded.py contrib/engines/tests/test_gate.py \
 	contrib/engines/tests/small.py contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_recorder.py contrib/engines/tests/test_routes.py \
 	contrib/engines/tests/test_sglang.py contrib/engines/tests/test_sharded.py contrib/engines/tests/test_vllm.py \
+	contrib/engines/tests/toy.py contrib/engines/tests/test_updates.py contrib/engines/tests/test_following.py \
 	contrib/engines/tests/workers.py contrib/engines/tests/zoo.py contrib/engines/tests/zoo_cases.py \
 	contrib/engines/tests/test_zoo.py contrib/engines/tests/engines.py contrib/engines/tests/forkserver.py \
 	contrib/engines/tests/probe/__init__.py contrib/engines/tests/probe/batch_kernels.py \
@@ -1181,7 +1182,7 @@ dist_check_SCRIPTS += contrib/engines/tests/test_plain.py
 TESTS += contrib/engines/tests/test_plain.py
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_vllm test_sglang test_zoo test_real_model
+ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_following test_vllm test_sglang test_zoo test_real_model
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 check-engines: all tests/apply/libcuda.la $(VENV)/ready

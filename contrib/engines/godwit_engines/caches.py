@@ -92,6 +92,9 @@ class Caches:
             self._modules[name] = _Module(name, module)
             self._weights.update(key_of(t) for t in module._parameters.values() if t is not None)
 
+    def forget(self, name: str) -> None:
+        self._modules.pop(name, None)
+
     def find(self, weights: Iterable[int] = ()) -> list[Cache]:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
         known = self._weights | set(weights) if weights else self._weights

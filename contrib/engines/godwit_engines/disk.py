@@ -3,15 +3,18 @@
     python3 -m godwit_engines.disk vllm|sglang URL FOLDER [SOCKET]
 
 FOLDER is the daemon's checkpoints/POLICY/CURRENT, SOCKET its godwitd.sock. The server is paused, loads by its own route, and
-resumes. To the daemon this is an engine that can be patched nowhere: it brings the folder forward to every version, and says so in
-its health.
+resumes. To the daemon this is an engine that can be patched nowhere: it brings the folder forward to the newest version, and says
+so in its health. The server's reload is tested first: loading the checkpoint that it was started with again must not change its
+log probabilities. Its tensors cannot be seen from outside, so this test is weaker than that of the adapters.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import struct
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Protocol
@@ -19,6 +22,7 @@ from typing import Any, Protocol
 import godwit
 
 from . import sglang_control, vllm_control
+from .notices import Notices
 from .turns import Follower, Rank
 
 __all__ = ["Folders"]
@@ -28,6 +32,12 @@ class Server(Protocol):
     def pause(self) -> None: ...
 
     def reload(self, folder: str) -> None: ...
+
+    def started_with(self) -> str:
+        """The checkpoint that the server was started with, or nothing if it has been given a version since."""
+
+    def probe(self) -> Any:
+        """The log probabilities of a fixed prompt."""
 
     def version(self, version: int) -> None: ...
 
@@ -53,6 +63,20 @@ class Folders:
         return [self._rank.turn(stopped, wait)]
 
 
+def reload_is_safe(server: Server) -> bool:
+    """A server that fails is left paused. One that has a version label has passed in an earlier run of this command."""
+    if not (first := server.started_with()):
+        return True
+    before = server.probe()
+    server.pause()
+    server.reload(first)
+    server.resume()
+    if server.probe() == before:
+        return True
+    server.pause()
+    return False
+
+
 def main(argv: list[str]) -> int:
     servers: dict[str, Callable[[str], Server]] = {"vllm": vllm_control.Server, "sglang": sglang_control.Server}
     if len(argv) not in (4, 5) or argv[1] not in servers:
@@ -60,8 +84,17 @@ def main(argv: list[str]) -> int:
         return 2
     server = servers[argv[1]](argv[2])
     folder = Path(argv[3]).resolve()
-    with godwit.Engine(argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock", name=argv[1], name_version="by disk",
-                       version=int(folder.name.partition("-")[0])) as engine:
+    socket = argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock"
+    if not reload_is_safe(server):
+        text = (f"The engine's reload failed its test: loading the checkpoint that {argv[1]} was started with again changes its "
+                "log probabilities. It is paused. Restart it, and do not use godwit_engines.disk with this model.")
+        Notices(socket).set(godwit.Notice.STOPPED, text)
+        with contextlib.suppress(OSError):
+            while True:  # the notice lasts for as long as that server does
+                server.pause()
+                time.sleep(2)
+        return 1
+    with godwit.Engine(socket, name=argv[1], name_version="by disk", version=int(folder.name.partition("-")[0])) as engine:
         for name in tensors(folder):
             engine.opaque(name, godwit.Opaque.UNKNOWN_OPERATION)
         server.pause()  # whatever it was started with

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from math import prod
 
-__all__ = ["Axis", "Copy", "Unclear", "Window", "compose", "overlap", "same_place", "windows"]
+__all__ = ["Axis", "Copy", "Unclear", "Window", "compose", "overlap", "same_place", "windows", "windows_in_one_view"]
 
 RUNS_MAX = 1 << 22
 """Contiguous runs that an overlap is decided by, before it is refused instead."""
@@ -263,3 +263,29 @@ def windows(copy: Copy, shape: Sequence[int], width: int) -> list[Window]:
             raise Unclear("a rectangle over the end of a row")
         out.append(Window(box.target, pitch or n * col.target, col.target, rows, n, row0, col0, cols))
     return out
+
+
+def windows_in_one_view(copies: Sequence[tuple[Copy, int]], shape: Sequence[int]) -> list[list[Window]]:
+    """The windows of all copies of one tensor, each given with the width of its elements.
+
+    The daemon needs them as rectangles of one matrix. A copy of every other block of rows, as latent attention makes, is one
+    rectangle only where each pair of blocks counts as a row, so the others have to be seen that way too."""
+    found = [windows(copy, shape, width) for copy, width in copies]
+    lengths = sorted({w.tensor_cols for some in found for w in some}, reverse=True)
+    for cols in (None, *lengths) if len(lengths) > 1 else ():
+        if cols is not None:
+            found = [windows(copy, (prod(shape) // cols, cols), width) for copy, width in copies]
+        fixed = {w.tensor_cols for some, (_, width) in zip(found, copies, strict=True) for w in some
+                 if width != min(n for _, n in copies) or not _is_run(w, width)}
+        length = min(fixed or lengths)
+        if len(fixed) <= 1 and all(w.tensor_cols == length or w.row0 * w.tensor_cols % length == w.rows * w.cols % length == 0
+                                   for some in found for w in some):
+            return found
+    if len(lengths) > 1:
+        raise Unclear("its copies cut it along different axes")
+    return found
+
+
+def _is_run(w: Window, width: int) -> bool:
+    """Whole rows without gaps, which the daemon can cut into rows of another length."""
+    return not w.layout and w.cols == w.tensor_cols and w.col_pitch == width and (w.rows == 1 or w.row_pitch == w.cols * width)

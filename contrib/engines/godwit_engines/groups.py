@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from .reachable import Path, bytes_of, contents, holders, key_of, name_of, put, tensors_of
+from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
 from .unloaded import SMALL_BYTES, Unloaded
 
 __all__ = ["Group", "Load", "Only", "Untrusted", "batches", "load_groups"]
@@ -41,7 +41,7 @@ class Group:
     results: set[tuple[str, Path]] = field(default_factory=set)
     """The tensors, by module, that the loader has to make again."""
     captured: bool = False
-    """A library holds the weights in objects of its own. The modules then keep the new objects in place of the old."""
+    """A library holds the weights in objects of its own. The modules then stay as the loader leaves them."""
     why: str = ""
 
 
@@ -74,26 +74,27 @@ def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], 
     modules = {name: module for group in groups for name, (module, _) in group.modules.items()}
     live = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
-    undo: list[tuple[torch.Tensor, torch.Tensor]] = []
+    undo: dict[Group, list[tuple[torch.Tensor, torch.Tensor]]] = {group: [] for group in groups}
     storages: dict[int, torch.Tensor] = {}
     try:
         for group in groups:
             for _, unloaded in group.modules.values():
-                unloaded.restore(group.fresh, storages, undo)
-        unloaded_state = {name: [contents(holder) for holder, _ in serving[name]] for name in modules}
+                unloaded.restore(group.fresh, storages, undo[group])
         with torch.no_grad():
             load([(name, tensor(name)) for group in groups for name in group.names], Only(modules))
         made = {name: tensors_of(module) for name, module in modules.items()}
         for group in groups:
             _copy_back(group, live, made)
-            for name in group.modules:
-                for (holder, state), before in zip(serving[name], unloaded_state[name], strict=True):
-                    (_keep_changes if group.captured else _check_numbers)(name, state, before, contents(holder))
+            for name in () if group.captured else group.modules:
+                for holder, state in serving[name]:
+                    _check_numbers(name, state, contents(holder))
+        undo = {group: parameters for group, parameters in undo.items() if not group.captured}
     finally:
-        for parameter, data in reversed(undo):
-            parameter.data = data
-        for holder, state in (pair for pairs in serving.values() for pair in pairs):
-            put(holder, state)
+        for group, parameters in undo.items():
+            for parameter, data in reversed(parameters):
+                parameter.data = data
+            for holder, state in (pair for name in group.modules for pair in serving[name]):
+                put(holder, state)
 
 
 def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: dict[str, dict[Path, torch.Tensor]]) -> None:
@@ -104,7 +105,7 @@ def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: di
         if new is None or (new.dtype, new.shape) != (old.dtype, old.shape) or new.is_meta or not key_of(old):
             if result and not group.captured:
                 raise Untrusted(f"the loader did not make {name_of(name, path)} again")
-        elif key_of(old) != key_of(new) and (result or (old.nbytes <= SMALL_BYTES and not group.captured)) and not old.is_meta:
+        elif key_of(old) != key_of(new) and (result or (old.nbytes <= SMALL_BYTES and may_be_weights(old))):
             view = (key_of(old), old.storage_offset(), old.shape, old.stride())
             if view not in done:
                 done.add(view)
@@ -118,12 +119,7 @@ def _copy(old: torch.Tensor, new: torch.Tensor) -> None:
     old.copy_(new)
 
 
-def _keep_changes(module: str, state: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]) -> None:
-    state.update({name: value for name, value in after.items()
-                  if not isinstance(value, torch.Tensor) and (name not in before or before[name] is not value)})
-
-
-def _check_numbers(module: str, state: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]) -> None:
+def _check_numbers(module: str, state: dict[Any, Any], after: dict[Any, Any]) -> None:
     """A Python number made of weights, such as a KV-cache scale, is built into compiled and captured graphs."""
     for name, value in after.items():
         if isinstance(value, float) and isinstance(state.get(name), float) and repr(state[name]) != repr(value):

@@ -113,14 +113,23 @@ class Watched:
         above = {".".join(parts[:n]) for name in loaded for parts in [name.split(".")] for n in range(len(parts) + 1)}
         self.caches = Caches({name: module for name, (module, _) in self._layers.modules.items() if name in above})
 
+    def forget_removed(self) -> None:
+        """Lets go of modules that the engine has taken out of the model, such as a draft model's own embedding."""
+        present = {id(module) for module in self.model.modules()}
+        for name in [name for name, (module, _) in self._layers.modules.items() if id(module) not in present]:
+            del self._layers.modules[name]
+            self._layers.removed.add(name)
+            self.caches.forget(name)
+
     def plan(self, methods: Collection[str] | None, checkpoint: Mapping[str, torch.Tensor],
-             others: Sequence[Watched] = ()) -> list[Plan]:
+             others: Sequence[Watched] = (), workers: int = 1) -> list[Plan]:
         """Shares the tensors that can be patched in place with the daemon. Those of `groups` get the reason why they cannot.
 
         `methods` is not used: layers are judged by what they do, not by their names. `others`: the worker's other models."""
         self.processed()
+        self.forget_removed()
         gc.collect()
-        sorting = Sorting(self.model, self.recorder, self._layers, checkpoint, {key for w in others for key in w.weights()})
+        sorting = Sorting(self.recorder, self._layers, checkpoint, {key for w in others for key in w.weights()}, workers)
         self.groups = sorting.groups
         self.placement.take(sorting.take_tensors())
         gc.collect()

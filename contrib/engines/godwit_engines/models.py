@@ -36,9 +36,9 @@ class Model:
 
     # --- setting up ---
 
-    def share(self, copies: godwit.Engine, others: Sequence[Model]) -> None:
+    def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
-        self.plans = {p.found.name: p for p in self.watched.plan(None, self.checkpoint, [m.watched for m in others])}
+        self.plans = {p.found.name: p for p in self.watched.plan(None, self.checkpoint, [m.watched for m in others], workers)}
         self.groups = self.watched.groups
         roots = self.watched.recorder.roots
         self.copies = HostCopies(copies, (roots[name] for group in self.groups for name in group.names), self.checkpoint)
@@ -70,8 +70,8 @@ class Model:
         self.checkpoint = {}
         self._accept()
 
-    def _accept(self) -> None:
-        self.watched.caches.accept()
+    def _accept(self, modules: Iterable[str] | None = None) -> None:
+        self.watched.caches.accept(modules)
         self._parameters = [p for p in self.module.parameters() if not p.is_inference()]
 
     # --- updating ---
@@ -84,10 +84,13 @@ class Model:
         for batch in batches([group for group in self.groups if not changed.isdisjoint(group.names)]):
             self.load(batch)
 
-    def load(self, groups: Sequence[Group], tensor: Callable[[str], torch.Tensor] | None = None) -> None:
-        assert self.copies is not None
-        load_groups(groups, tensor or self.copies.tensor, self._load)
-        self.watched.caches.accept([name for group in groups if group.captured for name in group.modules])
+    def load(self, groups: Sequence[Group], zeros: bool = False) -> None:
+        """Has the engine's loader take these groups from the host copies, or (for a test) tensors of zeros in their place."""
+        copies = self.copies
+        assert copies is not None
+        load_groups(groups, lambda name: torch.zeros_like(copies.tensor(name)) if zeros else copies.tensor(name), self._load)
+        if replaced := [name for group in groups if group.captured for name in group.modules]:
+            self._accept(replaced)
 
     def write(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
         """Takes a whole version the way that patches come, without the engine's reload. `updated` must follow."""

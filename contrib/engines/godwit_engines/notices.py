@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
-import time
 from collections.abc import Callable
 
 import godwit
@@ -24,6 +23,7 @@ class Notices:
     def __init__(self, socket: str, check: Callable[[], None] = lambda: None) -> None:
         self._socket, self._check = socket, check
         self._texts: dict[godwit.Notice, str] = {}
+        self._closed = threading.Event()
         threading.Thread(target=self._repeat, name="godwit-notices", daemon=True).start()
 
     def set(self, kind: godwit.Notice, text: str) -> None:
@@ -35,6 +35,9 @@ class Notices:
             log.log(logging.WARNING if kind is godwit.Notice.FALLBACK else logging.ERROR, "godwit: %s", text)
             self._send()
 
+    def close(self) -> None:
+        self._closed.set()
+
     def _send(self) -> None:
         with contextlib.suppress(godwit.GodwitError):
             for kind, text in self._texts.items():
@@ -42,7 +45,6 @@ class Notices:
                     godwit.notice(self._socket, kind, text)
 
     def _repeat(self) -> None:
-        while True:
-            time.sleep(_EVERY_S)
+        while not self._closed.wait(_EVERY_S):
             self._check()
             self._send()

@@ -7,7 +7,7 @@ another, so that attributes and loaders hanging on them, and modules that share 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import godwit
@@ -15,11 +15,11 @@ import torch
 from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .geometry import Copy, Unclear, Window, windows
+from .geometry import Copy, Unclear, Window, windows_in_one_view
 from .reachable import bytes_of, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
-__all__ = ["Declared", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies"]
+__all__ = ["Declared", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies", "windows_of"]
 
 _ALIGN = 64
 _SEGMENT_BYTES = 256 << 20
@@ -103,6 +103,14 @@ def pairs(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tens
         for key, copy in copies:
             if (there := memory(key)) is not None:
                 yield _views(copy, there, tensor.float() if widened else tensor)
+
+
+def windows_of(found: Found, keys: Container[int]) -> list[tuple[int, bool, Window]]:
+    """The windows of a tensor's copies in these storages, each with its storage's key and whether it is widened."""
+    copies = [(key, widened, copy) for widened in (False, True) for key, copy in (found.copies, found.widened)[widened]
+              if key in keys]
+    each = windows_in_one_view([(copy, found.width << widened) for _, widened, copy in copies], found.shape)
+    return [(key, widened, w) for (key, widened, _), some in zip(copies, each, strict=True) for w in some]
 
 
 class Placement:
@@ -194,11 +202,6 @@ class Placement:
         """Whether the memory holds something else than the checkpoint, where the copies say it lies."""
         return not all(torch.equal(ours, theirs.to(ours.device)) for ours, theirs in pairs(found, tensor, self.memory))
 
-    def _windows(self, copies: Iterable[tuple[int, Copy]], shape: Sequence[int], width: int,
-                 ) -> list[tuple[godwit.Segment | godwit.DeviceSegment, Window]]:
-        return [(area.segment, replace(w, base=w.base + area.start))
-                for key, c in copies if (area := self.areas.get(key)) for w in windows(c, shape, width)]
-
     def plan(self, found: Sequence[Found], unsafe: Mapping[str, str], tensors: Mapping[str, torch.Tensor] | None = None,
              ) -> list[Plan]:
         """What to declare. `unsafe`: parameters (by name) that no tensor may be patched through, and why. `tensors`: the
@@ -210,8 +213,9 @@ class Placement:
                 there = [(key, c) for key, c in (*f.copies, *f.widened) if key in self.areas]
                 hit = next((unsafe[u] for key, c in there if unsafe for u in self.users(key, c) if u in unsafe), None)
                 try:
-                    plan.windows = self._windows(f.copies, f.shape, f.width)
-                    plan.widened = self._windows(f.widened, f.shape, 2 * f.width)
+                    for key, widened, w in windows_of(f, self.areas):
+                        area = self.areas[key]
+                        (plan.widened if widened else plan.windows).append((area.segment, replace(w, base=w.base + area.start)))
                     if hit is not None or ((f.copies or f.widened) and not there):
                         plan.reason, plan.text = Reason.OPERATION, hit or "what it was loaded into is gone"
                     elif tensors is not None and self.differs(f, tensors[f.name]):

@@ -27,6 +27,7 @@ from typing import Any
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
+from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from .geometry import Axis, Copy, Unclear, compose
@@ -52,6 +53,8 @@ _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
+_EXPORTS = {torch.Tensor.numpy, torch.Tensor.tolist, torch.Tensor.__array__, torch.Tensor.__dlpack__}
+_OPERATIONS = (torch._ops.OpOverload, torch._ops.OpOverloadPacket)
 
 
 def _key(t: torch.Tensor) -> int | None:
@@ -101,6 +104,20 @@ class _Deputy(TorchDispatchMode):
         return self._recorder.__torch_dispatch__(func, types, args, kwargs)
 
 
+class _Calls(TorchFunctionMode):
+    """Sees what never reaches a dispatch mode: conversions to Python's types, and operations registered for all backends."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        super().__init__()
+        self._recorder = recorder
+
+    def __torch_function__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        out = func(*args, **(kwargs or {}))
+        if func in _EXPORTS or (isinstance(func, _OPERATIONS) and not str(func).startswith(("aten.", "prim"))):
+            self._recorder.left_torch(func, list(_tensors((args, kwargs))), out)
+        return out
+
+
 class Recorder(TorchDispatchMode):
     """Watches a loader, and the threads that it starts."""
 
@@ -122,15 +139,17 @@ class Recorder(TorchDispatchMode):
         self._thread_run = run = threading.Thread.run
 
         def watched(thread: threading.Thread) -> None:
-            with _Deputy(self):
+            with _Calls(self), _Deputy(self):
                 run(thread)
         threading.Thread.run = watched  # type: ignore
         self._watching = True
+        self._calls = _Calls(self).__enter__()
         super().__enter__()
         return self
 
     def __exit__(self, *why: Any) -> None:
         super().__exit__(*why)
+        self._calls.__exit__(*why)
         self._watching = False  # threads may live on
         threading.Thread.run = self._thread_run  # type: ignore
 
@@ -225,6 +244,18 @@ class Recorder(TorchDispatchMode):
         with self._turn:
             return self._operation(func, args, kwargs or {})
 
+    def left_torch(self, func: Any, arguments: list[torch.Tensor], out: Any) -> None:
+        """A call has returned that may have read these tensors through their addresses."""
+        if not self._watching or out is None:
+            return
+        with self._turn:
+            ins = [t for t in arguments if self._known(t)]
+            if func not in _EXPORTS:
+                self._computed(func, ins, out)
+                return
+            for root in self._roots_of(ins):
+                self._opaque(root, Reason.OPERATION, f"it is read by {func.__name__}()")
+
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         known = [(t, s) for t in _tensors((args, kwargs)) if (s := self._known(t))]
         if not known or func in _ONLY_SHAPES:
@@ -257,11 +288,12 @@ class Recorder(TorchDispatchMode):
         results = [t for t in _tensors(out) if _key(t) is not None]
         if results and all(self._known(t) for t in results):  # views of what is known already
             return
-        roots = self._roots_of(ins)
+        if not (roots := self._roots_of(ins)):
+            return
         if not results:  # a number, a truth: the loader may go another way for other values
             self._looked_at = roots
             for root in roots:
-                root.captured |= func.namespace != "aten" or isinstance(out, torch.Tensor)
+                root.captured |= not str(func).startswith("aten.") or isinstance(out, torch.Tensor)
                 self._opaque(root, Reason.VALUES, str(func))
         for t in results:
             if self._known(t) is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import urllib.error
 import urllib.request
 from typing import Any
 
@@ -12,6 +13,16 @@ __all__ = ["Routes"]
 class Routes:
     def __init__(self, url: str, timeout: float = 600) -> None:
         self._url, self._timeout = url.rstrip("/"), timeout
+
+    def get(self, route: str) -> Any:
+        """What it answers, or an empty dictionary where it has no such route."""
+        try:
+            with urllib.request.urlopen(self._url + route, timeout=self._timeout) as answer:
+                return json.load(answer)
+        except urllib.error.HTTPError as error:
+            if error.code != 404:
+                raise
+        return {}
 
     def post(self, route: str, **body: Any) -> Any:
         """What it answers; urllib's error for anything but 200."""

@@ -97,7 +97,8 @@ class SelfTest:
         after = self._digests()
         changed = [name for name in before if after.get(name) != before[name]]
         damage = f"it changes {changed[0]}" if changed else ""
-        if self._forward() != self._expected and not self._no_forward:
+        usable = not self._no_forward
+        if self._forward() != self._expected and usable:
             damage = damage or "it changes the result of a forward pass"
         self._drop_caches()
         if way == "reload":
@@ -125,7 +126,8 @@ class SelfTest:
         try:
             out = self._run_forward()
         except Exception as error:  # the engine's dummy run is not part of its interface, and may be anything
-            log.warning("godwit: the self-test cannot run a forward pass", exc_info=True)
+            if not self._no_forward:
+                log.warning("godwit: the self-test cannot run a forward pass, and compares tensors only", exc_info=True)
             self._no_forward = f"no forward pass can be run to test it ({type(error).__name__})"
             return None
         return None if out is None else digest(out) if bool(out.isfinite().all()) else b""
@@ -154,17 +156,19 @@ class SelfTest:
 
     def _load_zeros(self, captured: list[tuple[Model, list[Group]]]) -> str:
         """What a library holds cannot be spoilt or read. Other weights must at least give another result."""
-        why = ""
-        try:
-            for model, groups in captured:
-                for batch in batches(groups):
-                    model.load(batch, lambda name, m=model: torch.zeros_like(m.checkpoint[name]))  # type: ignore[misc]
-        except Exception as error:
-            why = _explain(error)
+        def load(zeros: bool) -> str:
+            try:
+                for model, groups in captured:
+                    for batch in batches(groups):
+                        model.load(batch, zeros)
+            except Exception as error:
+                return _explain(error)
+            return ""
+        why = load(zeros=True)
         if self._forward() == self._expected and captured[0][1]:
             why = why or f"the forward pass does not use what the loader makes of {captured[0][1][0].names[0]}"
         self._drop_caches()
-        return why
+        return load(zeros=False) or why
 
     @staticmethod
     def _load_batch(model: Model, batch: list[Group]) -> str:

@@ -6,6 +6,7 @@ copies of tensors that go through the engine's loader. To the engine they are on
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
@@ -57,6 +58,10 @@ class Setup:
     """The number of this data-parallel replica and how many there are, if they compute independently."""
     unsupported: str = ""
     """The setting, if any, under which weights cannot be patched in place."""
+
+
+class _Stopped(BaseException):
+    """Leaves a reload without an answer to the daemon, which must not hear of this engine again."""
 
 
 class _Connection(Rank):
@@ -118,10 +123,10 @@ class Session:
         named = re.search(r"/checkpoints/[^/]+/(\d+)-([0-9a-f]{32})$", s.directory)
         if s.unsupported and named and "base_version" not in options:  # the daemon has no weights to tell the version by
             options["base_version"], run = named[1], bytes.fromhex(named[2])
-        worker, workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
+        worker, self._workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
         instance = bytes.fromhex(peers[0][1])
-        weights, copies = (_Connection(connect(options, s.name, s.version, s.quantisation, 2 * worker + n, 2 * workers, instance,
-                                               bool(n), run), self._reload) for n in (0, 1))
+        weights, copies = (_Connection(connect(options, s.name, s.version, s.quantisation, 2 * worker + n,
+                                               2 * self._workers, instance, bool(n), run), self._reload) for n in (0, 1))
         return weights, copies
 
     # --- after warm-up ---
@@ -145,19 +150,21 @@ class Session:
             if unsupported:
                 model.share_nothing(unsupported)
             else:
-                model.share(self._copies.engine, [other for other in self.models if other is not model])
+                model.share(self._copies.engine, [other for other in self.models if other is not model], self._workers)
             model.watched.caches.accept()
             model.leave_to_disk(model.stale, stale)
         if why := test.loader():
             for model in self.models:
                 model.leave_to_disk(model.by_loader(), why)
+        by_disk = {name: why for model in self.models for name, why in model.by_disk().items()}
+        for name in [] if unsupported else sorted(by_disk)[:20]:
+            log.info("godwit: needs a reload from disk: %s: %s", name, by_disk[name])
         self._no_reload = self._no_reload or stale or test.reload()
         self._declare()
-        by_disk = {name: why for model in self.models for name, why in model.by_disk().items()}
         if by_disk:
             name, why = min(by_disk.items())
             cause = (f"{self.setup.name} cannot be patched in place with {unsupported}, so each version" if unsupported else
-                     f"{len(by_disk)} tensors, such as {name}, cannot be updated from memory ({why}). A version that changes one")
+                     f"{name} ({why}) and {len(by_disk) - 1} more tensors cannot be updated from memory. A version that changes one")
             self._notices.set(godwit.Notice.FALLBACK, cause + (
                 f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
                 " is reloaded from disk."))
@@ -216,12 +223,23 @@ class Session:
                 raise godwit.GodwitError(_TIMED_OUT, status["text"] or f"no daemon at {self._socket} verified the weights in time")
         return self.engine.version
 
+    def close(self) -> None:
+        """Leaves the daemon for good. The weights stay in memory."""
+        with self._lock:
+            self._stopped = self._stopped or "the session is closed"
+            self._notices.close()
+            self._detach()
+
+    def _detach(self) -> None:
+        for connection in self._connections:
+            connection.engine.detach()
+
     def _step(self, stopped: bool) -> None:
         self._alone = self._alone and not self._daemon_listens()
         if self._stopped or self._alone:
             return
-        for connection in self._connections:
-            if not self._stopped:
+        with contextlib.suppress(_Stopped):
+            for connection in self._connections:
                 connection.step(stopped)
         states = {connection.state for connection in self._connections}
         if stopped and not self._stopped and "resuming" in states and states <= {"resuming", "serving"}:
@@ -237,8 +255,7 @@ class Session:
                 for connection in self._connections:
                     connection.resume()
         if self._stopped:
-            for connection in self._connections:
-                connection.engine.detach()
+            self._detach()
 
     def _daemon_listens(self) -> bool:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:
@@ -266,10 +283,11 @@ class Session:
             self._reloaded = directory
         except Exception as error:
             self._fail(f"version {os.path.basename(directory).partition('-')[0]}", error)
-            raise
+            raise _Stopped from error
 
     def _fail(self, what: str, error: Exception) -> None:
-        log.error("godwit: the engine cannot take %s", what, exc_info=not isinstance(error, Untrusted))
+        if not isinstance(error, Untrusted):
+            log.error("godwit: the engine's loader has failed", exc_info=error)
         why = str(error) if isinstance(error, Untrusted) else f"{type(error).__name__}: {error}"
         self._stop(f"The engine cannot take {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint.")
 

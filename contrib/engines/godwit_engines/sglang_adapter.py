@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import godwit
 import sglang
@@ -30,6 +31,7 @@ from torch import nn
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
 from .notices import Notices
+from .reachable import tensors_in
 from .session import Session, Setup
 from .sglang_plugin import RUNNERS
 from .turns import Follower
@@ -201,25 +203,20 @@ class GodwitLoader(DefaultModelLoader):
 
 
 def _forward(runner: Any) -> torch.Tensor:
-    """SGLang's dummy run, as it uses for tuning kernels, on a fixed token."""
-    eager, results = runner.eager_runner, []
-    forward, own = runner.model.forward, vars(runner.model).get("forward")
+    """SGLang's dummy run, as it uses for tuning kernels, on a fixed token. The run returns nothing, so its result is caught."""
+    forward, results = runner.model.forward, []
 
     def keep(*args: Any, **kwargs: Any) -> Any:
         results.append(forward(*args, **kwargs))
         return results[-1]
     count = _group().world_size
-    runner.model.forward = keep
-    try:
-        with torch.no_grad():
-            per_request = getattr(runner, "decode_num_tokens_per_req", getattr(runner, "decode_num_tokens_per_bs", lambda: 1))()
-            buffers = eager._alloc_dummy_decode_buffers(count * per_request)
-            buffers.input_ids.fill_(3)
-            eager._dummy_run(batch_size=count, buffers=buffers)
-    finally:
-        del runner.model.forward
-        if own is not None:
-            runner.model.forward = own
+    with torch.no_grad(), mock.patch.object(runner.model, "forward", keep), \
+            mock.patch.object(runner.attn_backend, "get_cuda_graph_seq_len_fill_value", lambda: 1):
+        for state in tensors_in(getattr(getattr(runner.req_to_token_pool, "mamba_pool", None), "mamba_cache", None)):
+            state.zero_()  # each run would begin with the last one's state
+        buffers = runner.eager_runner._alloc_dummy_decode_buffers(count * (_server_args().get("speculative_num_draft_tokens") or 1))
+        buffers.input_ids.fill_(3)
+        runner.eager_runner._dummy_run(batch_size=count, buffers=buffers)
     logits: torch.Tensor = results[-1].next_token_logits
     return logits
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from .routes import Routes
 
 __all__ = ["Server"]
@@ -17,6 +19,16 @@ class Server(Routes):
 
     def resume(self) -> None:
         self.post("/continue_generation")
+
+    def started_with(self) -> str:
+        info = self.get("/model_info")
+        return "" if str(info.get("weight_version")).isdigit() else str(info["model_path"])
+
+    def probe(self) -> Any:
+        self.post("/flush_cache")
+        answer = self.post("/generate", input_ids=list(range(3, 15)), return_logprob=True, top_logprobs_num=4,
+                           sampling_params={"temperature": 0, "max_new_tokens": 1})
+        return answer["meta_info"]["output_top_logprobs"]
 
     def reload(self, folder: str) -> None:
         """While paused."""

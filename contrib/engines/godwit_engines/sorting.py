@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 import torch
 from torch import nn
 
-from .geometry import Unclear, windows
+from .geometry import Unclear
 from .groups import Group
 from .lineage import Found, Reason, Root
-from .placement import pairs
+from .placement import pairs, windows_of
 from .reachable import Path, bytes_of, key_of, name_of, tensors_of
 from .recorder import Recorder
 from .unloaded import Unloaded
@@ -20,6 +20,8 @@ from .unloaded import Unloaded
 __all__ = ["Layers", "Sorting"]
 
 _REGISTERS = ("_parameters", "_buffers")
+_WINDOWS_MAX = 4096
+"""The daemon takes so many windows of one tensor over all workers."""
 
 
 @dataclass
@@ -29,6 +31,8 @@ class Layers:
     modules: dict[str, tuple[nn.Module, Unloaded]]
     first_owners: dict[int, set[str]] = field(default_factory=dict)
     """For each storage, the modules that had it as a parameter or a buffer before loading."""
+    removed: set[str] = field(default_factory=set)
+    """Modules that the engine has taken out of the model since."""
     unexplained: set[tuple[str, Path]] = field(default_factory=set)
     """Tensors that appeared during loading by a way that torch does not show, such as a Triton kernel."""
 
@@ -36,13 +40,12 @@ class Layers:
 class Sorting:
     """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's."""
 
-    def __init__(self, model: nn.Module, recorder: Recorder, layers: Layers, checkpoint: Mapping[str, torch.Tensor],
-                 shared: Collection[int]) -> None:
-        self._recorder, self._layers = recorder, layers
-        present = {id(module) for module in model.modules()}
-        self._tensors = {name: tensors_of(module) for name, (module, _) in layers.modules.items() if id(module) in present}
-        self._given_up = {name for name in layers.modules if name not in self._tensors or any(
-            path[0] == "_parameters" and key_of(t) in shared for path, t in self._tensors[name].items())}
+    def __init__(self, recorder: Recorder, layers: Layers, checkpoint: Mapping[str, torch.Tensor],
+                 shared: Collection[int], workers: int) -> None:
+        self._recorder, self._layers, self._windows_max = recorder, layers, _WINDOWS_MAX // workers
+        self._tensors = {name: tensors_of(module) for name, (module, _) in layers.modules.items()}
+        self._given_up = layers.removed | {name for name, tensors in self._tensors.items() for path, t in tensors.items()
+                                           if path[0] == "_parameters" and key_of(t) in shared}
         self._owners = self._find_owners()
         self._live = {key for key, s in recorder.storages.items() if len(s.parts) and s.get() is not None}
         for key in self._live:
@@ -97,9 +100,8 @@ class Sorting:
             found.reason, found.text = Reason.VALUES, "its values are changed after loading"
         else:
             try:
-                for copies, width in ((found.copies, found.width), (found.widened, 2 * found.width)):
-                    for _, copy in copies:
-                        windows(copy, found.shape, width)
+                if len(windows_of(found, self._live)) > self._windows_max:
+                    raise Unclear(f"it lies in more than {self._windows_max} rectangles")
             except Unclear as error:
                 found.reason, found.text = Reason.OPERATION, str(error)
 

@@ -31,6 +31,7 @@ from vllm.utils.torch_utils import set_default_torch_dtype
 
 from .loading import OWN_KEYS, Watched, Worker
 from .models import Model
+from .reachable import tensors_in
 from .session import Session, Setup
 from .versions import UNTESTED, VLLM, Refused, how_known
 from .vllm_prefixes import install
@@ -136,11 +137,15 @@ def _forward() -> torch.Tensor | None:
         count = min(8, runner.max_num_tokens)
         if (tokens := getattr(getattr(runner, "input_ids", None), "gpu", None)) is not None:
             tokens[:count] = torch.arange(3, 3 + count)
+        if runner.model_config.is_hybrid or runner.model_config.is_attention_free:  # each run would begin with the last one's state
+            for layer in runner.vllm_config.compilation_config.static_forward_context.values():
+                for state in tensors_in(getattr(layer, "kv_cache", None)):
+                    state.zero_()
         more = {"force_attention": True} if "force_attention" in inspect.signature(runner._dummy_run).parameters else {}
         hidden = runner._dummy_run(count, **more)[0]
         if not isinstance(hidden, torch.Tensor):
             return None
-        logits = runner.get_model().compute_logits(hidden[:count])
+        logits = None if runner.vllm_config.lora_config else runner.get_model().compute_logits(hidden[:count])
         return torch.cat([t.float().flatten() for t in (hidden[:count], logits) if t is not None])
 
 
@@ -227,6 +232,12 @@ def _session() -> Session:
     return STATE.rank
 
 
+def before_warm_up(worker: Any) -> None:
+    """vLLM is about to measure how much memory is left for the KV cache."""
+    for model in _session().models:
+        model.watched.forget_removed()
+
+
 def finish(worker: Any) -> None:
     """After warm-up. Every worker of the engine must get this call at the same time."""
     session, DRIVER.worker = _session(), worker
@@ -290,6 +301,8 @@ def register() -> None:
 
     if "godwit" not in known:
         register_model_loader("godwit")(GodwitLoader)
+        if not logging.getLogger("godwit").handlers:
+            logging.getLogger("godwit").parent = logging.getLogger("vllm")  # for its handlers and its level
     install()
 
 

@@ -102,6 +102,20 @@ class Server(Routes):
     def resume(self) -> None:
         self.post("/resume")
 
+    def started_with(self) -> str:
+        labelled = str(self.get("/weight_info").get("weight_version")).isdigit()
+        return "" if labelled else str(self.get("/v1/models")["data"][0]["root"])
+
+    def probe(self) -> Any:
+        """The prompt is shorter than a block of the prefix cache, so it is computed each time."""
+        prompt, sampling = list(range(3, 15)), {"temperature": 0, "max_tokens": 1, "logprobs": 4}
+        try:
+            return self.post("/inference/v1/generate", token_ids=prompt, sampling_params=sampling)["choices"][0]["logprobs"]
+        except urllib.error.HTTPError as error:
+            if error.code != 404:
+                raise
+        return self.post("/v1/completions", prompt=prompt, **sampling)["choices"][0]["logprobs"]
+
     def reload(self, folder: str) -> None:
         """For disk.py, and while paused."""
         self.post("/collective_rpc", method="reload_weights", kwargs={"weights_path": folder})

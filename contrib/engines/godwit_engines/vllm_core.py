@@ -176,9 +176,11 @@ def install() -> None:
 
     @wraps(warm_up)
     def _initialize_kv_caches(self: Any, vllm_config: Any, *args: Any, **kwargs: Any) -> Any:
+        if vllm_config.load_config.load_format != "godwit":
+            return warm_up(self, vllm_config, *args, **kwargs)
+        self.collective_rpc(vllm_adapter.before_warm_up)
         result = warm_up(self, vllm_config, *args, **kwargs)
-        if vllm_config.load_config.load_format == "godwit":
-            self.collective_rpc(vllm_adapter.finish)
+        self.collective_rpc(vllm_adapter.finish)
         return result
 
     @wraps(take_input)

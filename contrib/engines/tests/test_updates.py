@@ -1,0 +1,156 @@
+#!/usr/bin/env python3
+"""After any update a model computes what a fresh load computes, or its host stops serving and says why.
+
+The layers of toy.py derive tensors in ways that the zoo's models do not on a CPU. `make check-engines` runs this; it needs PyTorch.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+import tempfile
+import weakref
+from pathlib import Path
+
+from served import PATHS, end_on_signals, island, until
+
+sys.path[:0] = map(str, PATHS)
+import godwit  # noqa: E402
+import torch  # noqa: E402
+import toy  # noqa: E402
+from safetensors.torch import load_file, save_file  # noqa: E402
+
+from godwit_engines.loading import Watched  # noqa: E402
+
+IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace]
+BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen]
+TENSOR_BYTES = 2 * toy.WIDTH**2
+
+
+def check(engine, directory, kinds, version):
+    until(f"version {version}", lambda: engine.follower.served == version)
+    with engine.computing:
+        for rank, net in enumerate(engine.nets):
+            assert torch.equal(net(), toy.fresh(directory, kinds, rank, len(engine.nets))), f"version {version}, rank {rank}"
+
+
+def shares(host):
+    """In tensors: verified in place, handled by the loader, and not verified."""
+    engine = host.must_status()["engine"]
+    return tuple(engine[f"bytes_{way}"] / TENSOR_BYTES for way in ("in_place", "by_loader", "unverified"))
+
+
+def trouble(host, code):
+    def found():
+        health = host.must_status()["health"][0]
+        return health if (health["trouble"] or {}).get("code") == code else None
+    return until(f"the trouble {code}", found)["notice"]
+
+
+def from_memory(work, ranks, warm_up):
+    kinds = IN_PLACE + BY_LOADER
+    one_changed = {kind.__name__: 2 for kind in kinds} | {"Requantised": 3, "Plain": 3}
+    versions = [toy.checkpoint(work / f"v{n}", kinds, seeds) for n, seeds in enumerate((0, 1, 2, one_changed, 0))]
+    with island(versions[0]) as (fleet, current, socket), toy.Engine(current, socket, kinds, ranks, warm_up) as engine:
+        check(engine, versions[0], kinds, 0)
+        addresses = [t.data_ptr() for net in engine.nets for t in (*net.parameters(), *net.buffers())]
+        directories = set(current.parent.iterdir())
+        for number, directory in enumerate(versions[1:], 1):
+            toy.LOADED.clear()
+            fleet.publish(directory)
+            until("the version", lambda number=number: engine.follower.served == number)
+            wanted = {"Requantised"} if number == 3 else {kind.__name__ for kind in BY_LOADER}
+            assert set(toy.LOADED) == wanted, f"the loader must get the changed opaque tensors only, not {toy.LOADED}"
+            check(engine, directory, kinds, number)
+        assert addresses == [t.data_ptr() for net in engine.nets for t in (*net.parameters(), *net.buffers())]
+        assert directories == set(current.parent.iterdir()), "a checkpoint was written"
+        assert shares(fleet.islands[0]) == (len(IN_PLACE), len(BY_LOADER), 0)
+        assert sum(session.models[0].copies.size for session in engine.sessions) == len(BY_LOADER) * TENSOR_BYTES
+
+        # The engine is brought back after its daemon was killed.
+        fleet.islands[0].kill()
+        fleet.islands[0].start()
+        fleet.publish(versions[1])
+        check(engine, versions[1], kinds, len(versions))
+
+
+def by_tested_reload(work, kinds, unsupported, named):
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(3)]
+    with island(versions[0]) as (fleet, current, socket), toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
+        for number, directory in enumerate(versions):
+            if number:
+                fleet.publish(directory)
+            check(engine, directory, kinds, number)
+        assert named in trouble(fleet.islands[0], "engine_fallback")
+        assert shares(fleet.islands[0]) == ((0, 0, len(kinds)) if unsupported else (1, 1, 1))
+
+
+def reload_that_fails(work, kinds, unsupported, named):
+    """The first start stops. The second serves, until a version needs the reload. The third has loaded that version."""
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
+    with island(versions[0]) as (fleet, current, socket):
+        host = fleet.islands[0]
+        with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
+            text = trouble(host, "engine_stopped")
+            assert named in text and "Restart the engine" in text, text
+            until("the stop", engine.computing.locked)
+            assert host.served() is None
+        with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
+            check(engine, versions[0], kinds, 0)
+            toy.LOADED.clear()
+            fleet.publish(versions[1])
+            until("the notice", lambda: "cannot take version 1" in trouble(host, "engine_stopped"))
+            assert engine.computing.locked() and not toy.LOADED and host.served() is None
+        with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
+            check(engine, versions[1], kinds, 1)
+
+
+def new_tensor(work):
+    """Nobody knows what a fresh load would do with a tensor that the engine has never seen."""
+    kinds = [toy.Plain]
+    first, second = (toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2))
+    save_file(load_file(second / "model.safetensors") | {"bias": torch.ones(4)}, second / "model.safetensors")
+    with island(first) as (fleet, current, socket), toy.Engine(current, socket, kinds) as engine:
+        check(engine, first, kinds, 0)
+        fleet.trainer.publish(fleet.islands[0].serves, second, as_is=True)
+        assert "bias" in trouble(fleet.islands[0], "engine_stopped")
+        assert engine.computing.locked()
+
+
+def nothing_replaced_stays_alive(work):
+    kinds = [toy.Repacked, toy.Requantised]
+    weights, net = load_file(toy.checkpoint(work / "v0", kinds, 0) / "model.safetensors"), toy.Net(kinds)
+    old = [weakref.ref(thing) for p in net.parameters() for thing in (p, p.untyped_storage())]
+    with godwit.Engine("/nowhere") as engine:
+        watched = Watched(engine, net)
+        with watched.recorder:
+            net.load(watched.sources(weights.items()))
+        assert not any(ref() is not None for ref in old), "a replaced parameter is alive while the next layer is processed"
+        watched.plan(None, weights)
+        gc.collect()
+        assert {area.segment.bytes.nbytes for area in watched.placement.areas.values()} == {TENSOR_BYTES}
+
+
+def main():
+    end_on_signals()
+    torch.set_num_threads(1)
+    stories = {
+        "in place and by the loader": (from_memory, 1, True),
+        "the same on two ranks, with caches that appear while serving": (from_memory, 2, False),
+        "a copy outside the model": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Global], "", "Global"),
+        "an unsupported setting": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Lazy], "a setting", "a setting"),
+        "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised"),
+        "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed its test"),
+        "a tensor that is new": (new_tensor,),
+        "replaced parameters are freed": (nothing_replaced_stays_alive,),
+    }
+    for name, (story, *arguments) in stories.items():
+        with tempfile.TemporaryDirectory(prefix="gw-updates-") as work:
+            os.environ["GODWIT_CACHE"] = f"{work}/cache"
+            story(Path(work), *arguments)
+        print(f"  ok: {name}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

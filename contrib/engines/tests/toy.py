@@ -1,0 +1,249 @@
+"""A small engine made of torch alone, whose layers each derive something from their weights in another way.
+
+It is driven through a real Session and a real daemon. Its layers do what those of real engines do, on GPUs above all.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+import numpy as np
+import torch
+from safetensors.torch import load_file, save_file
+from torch import nn
+
+from godwit_engines.loading import Watched
+from godwit_engines.models import Model
+from godwit_engines.session import Session, Setup
+from godwit_engines.turns import Follower
+
+WIDTH = 32
+ELSEWHERE: dict[int, torch.Tensor] = {}
+
+
+def parameter(*shape: int, dtype: torch.dtype = torch.bfloat16) -> nn.Parameter:
+    return nn.Parameter(torch.zeros(*shape, dtype=dtype), requires_grad=False)
+
+
+class Plain(nn.Module):
+    """It takes the left half of its checkpoint tensor's columns or the right, by its rank, as a row-parallel layer does."""
+
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__()
+        self.columns = slice(rank * WIDTH // ranks, (rank + 1) * WIDTH // ranks)
+        self.weight = parameter(WIDTH, WIDTH // ranks)
+
+    def load(self, tensor: torch.Tensor) -> None:
+        self.weight.data.copy_(tensor[:, self.columns])
+
+    def process(self) -> None:
+        pass
+
+    def matrix(self) -> torch.Tensor:
+        return self.weight.float()
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return x + torch.tanh(self.matrix() @ x[self.columns])
+
+
+class Widened(Plain):
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.weight = parameter(*self.weight.shape, dtype=torch.float32)
+
+
+class CopiedInLoad(Plain):
+    """As SGLang makes w_kc for latent attention."""
+
+    def load(self, tensor: torch.Tensor) -> None:
+        super().load(tensor)
+        self.copy = self.weight.t().contiguous().t()
+
+    def matrix(self) -> torch.Tensor:
+        return self.copy.float()
+
+
+class Repacked(Plain):
+    def process(self) -> None:
+        self.weight = nn.Parameter(self.weight.t().contiguous(), requires_grad=False)
+
+    def matrix(self) -> torch.Tensor:
+        return self.weight.t().float()
+
+
+class PlusOne(Plain):
+    """As SGLang's Gemma-style norm does."""
+
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.register_buffer("shifted", torch.ones_like(self.weight), persistent=False)
+
+    def load(self, tensor: torch.Tensor) -> None:
+        super().load(tensor)
+        torch.add(self.weight.data, 1.0, out=self.shifted)
+
+    def matrix(self) -> torch.Tensor:
+        return self.shifted.float() - 1
+
+
+class Requantised(Plain):
+    """It does its work only once, as vLLM's experts do."""
+
+    done = False
+
+    def process(self) -> None:
+        if not self.done:
+            self.done, self.scale = True, self.weight.float().abs().amax(1, keepdim=True) / 127
+            self.weight = nn.Parameter((self.weight / self.scale).round().to(torch.int8), requires_grad=False)
+
+    def matrix(self) -> torch.Tensor:
+        return self.weight * self.scale
+
+
+class Unseen(Plain):
+    """Its copy is made past torch, as by a Triton kernel."""
+
+    def process(self) -> None:
+        self.copy = torch.from_numpy(np.flip(self.weight.view(torch.int16).numpy(), 0).copy()).view(torch.bfloat16)
+
+    def matrix(self) -> torch.Tensor:
+        return self.copy.flip(0).float()
+
+
+class Lazy(Plain):
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.ready = False
+
+    def matrix(self) -> torch.Tensor:
+        if not self.ready:
+            self.ready, self.cache = True, self.weight.float() * 2
+        return self.cache / 2
+
+
+class LazyInPlace(Lazy):
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.cache = torch.zeros(self.weight.shape)
+
+    def matrix(self) -> torch.Tensor:
+        if not self.ready:
+            self.ready = True
+            self.cache.copy_(self.weight)
+        return self.cache
+
+
+class Global(Plain):
+    """It keeps its copy outside the model, and a reload replaces the copy."""
+
+    def process(self) -> None:
+        ELSEWHERE[id(self)] = self.weight.float() * 2
+
+    def matrix(self) -> torch.Tensor:
+        return ELSEWHERE[id(self)] / 2
+
+
+class GlobalOnce(Global):
+    """A reload of the same version changes nothing, and that of another leaves the old copy."""
+
+    done = False
+
+    def process(self) -> None:
+        if not self.done:
+            self.done = True
+            super().process()
+
+
+class Net(nn.Module):
+    def __init__(self, kinds: Iterable[type[Plain]], rank: int = 0, ranks: int = 1) -> None:
+        super().__init__()
+        self.layers = nn.ModuleDict({kind.__name__: kind(rank, ranks) for kind in kinds})
+
+    def load(self, weights: Iterable[tuple[str, torch.Tensor]], only: nn.Module | None = None) -> None:
+        for name, tensor in weights:
+            self.layers[name].load(tensor)
+            LOADED.append(name)
+        for module in (only or self).modules():
+            if isinstance(module, Plain):
+                module.process()
+
+    def forward(self) -> torch.Tensor:
+        x = torch.linspace(-1, 1, WIDTH)
+        for layer in self.layers.values():
+            x = layer(x)
+        return x
+
+
+LOADED: list[str] = []
+"""The tensors that any loader has been given."""
+
+
+def checkpoint(directory: Path, kinds: Iterable[type[Plain]], versions: dict[str, int] | int) -> Path:
+    """`versions`: the seed of all tensors, or of each."""
+    directory.mkdir()
+    (directory / "config.json").write_text("{}")
+    seeds = {kind.__name__: versions if isinstance(versions, int) else versions.get(kind.__name__, 0) for kind in kinds}
+    save_file({name: torch.randn(WIDTH, WIDTH, generator=torch.Generator().manual_seed(100 * seed + n)).mul(0.2).bfloat16()
+               for n, (name, seed) in enumerate(seeds.items())}, directory / "model.safetensors")
+    return directory
+
+
+def fresh(directory: Path, kinds: Iterable[type[Plain]], rank: int = 0, ranks: int = 1) -> torch.Tensor:
+    net = Net(kinds, rank, ranks)
+    net.load(load_file(directory / "model.safetensors").items())
+    return net()
+
+
+class Engine:
+    """Ranks that compute independently, in one process. They follow in a thread, and compute when they are asked to."""
+
+    def __init__(self, directory: Path, socket: Path, kinds: list[type[Plain]], ranks: int = 1, warm_up: bool = True,
+                 unsupported: str = "") -> None:
+        self.nets, self.sessions = [Net(kinds, rank, ranks) for rank in range(ranks)], []
+        options = {"socket": str(socket), "instance": np.random.default_rng().bytes(16).hex()}
+        for rank, net in enumerate(self.nets):
+            session = Session(Setup("toy", "1", "", options, str(directory), unsupported, lambda value: [value], 0, (rank, ranks),
+                                    unsupported))
+            watched = Watched(session.engine, net)
+            with watched.recorder:
+                net.load(watched.sources(load_file(directory / "model.safetensors").items()))
+            watched.processed()
+            session.models.append(Model(watched, session.checkpoint, net.load, net.load))
+            if warm_up:
+                net()
+            session.finish(net)
+            self.sessions.append(session)
+        self.computing, self.follower, self._ending = threading.Lock(), Follower(self), False
+        self._thread = threading.Thread(target=self._follow, daemon=True)
+
+    def __enter__(self) -> Engine:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ending = True
+        self._thread.join()
+        for session in self.sessions:
+            session.close()
+
+    def _follow(self) -> None:
+        while True:
+            self.follower.poll()
+            time.sleep(0.005)
+
+    def turn(self, stopped: bool, wait: float) -> list[dict]:
+        if self._ending:
+            raise SystemExit
+        return [session.turn(stopped, wait) for session in self.sessions]
+
+    def pause(self) -> None:
+        self.computing.acquire()
+
+    def version(self, version: int) -> None:
+        pass
+
+    def resume(self) -> None:
+        self.computing.release()
