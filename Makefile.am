@@ -1211,7 +1211,10 @@ check-engine-releases: all
 	done; \
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 bench-engines: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/bench_vllm.py
+	for b in bench_moe bench_attach bench_vllm; do \
+		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
+	done
+EXTRA_DIST += contrib/engines/tests/bench_moe.py contrib/engines/tests/bench_attach.py contrib/engines/tests/load_timer.py
 CLEANFILES += zoo.json zoo-release-*.json engine-cache/*.json
 .PHONY: check-engines check-engine-releases bench-engines
 EXTRA_DIST += tests/py/check_quantisers.py contrib/engines/tests/test_projected.py
