@@ -1158,6 +1158,7 @@ EXTRA_DIST += contrib/engines/README contrib/engines/pyproject.toml contrib/engi
 	contrib/engines/godwit_engines/moves.py contrib/engines/godwit_engines/placement.py contrib/engines/godwit_engines/py.typed \
 	contrib/engines/godwit_engines/recorder.py contrib/engines/godwit_engines/routes.py \
 	contrib/engines/godwit_engines/sglang_adapter.py contrib/engines/godwit_engines/sglang_control.py \
+	contrib/engines/godwit_engines/sglang_internals.py \
 	contrib/engines/godwit_engines/sglang_plugin.py contrib/engines/godwit_engines/turns.py \
 	contrib/engines/godwit_engines/versions.py contrib/engines/godwit_engines/vllm_adapter.py \
 	contrib/engines/godwit_engines/vllm_control.py contrib/engines/godwit_engines/vllm_plugin.py \

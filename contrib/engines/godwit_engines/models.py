@@ -66,8 +66,13 @@ class Model:
         return {name: p.text for name, p in self.plans.items() if p.reason not in (None, Reason.UNUSED) and name not in by_loader}
 
     def ready(self) -> None:
-        """Ends the setting up, and lets go of the checkpoint's files."""
+        """Ends the setting up, and lets go of the checkpoint's files and of all that only the setting up needed."""
         self.checkpoint = {}
+        self.plans = {name: Plan(plan.found, plan.reason, plan.text) for name, plan in self.plans.items()}
+        self.watched.recorder.storages.clear()
+        for root in self.watched.recorder.roots.values():
+            root.storages.clear()
+            root.views.clear()
         self._accept()
 
     def _accept(self, modules: Iterable[str] | None = None) -> None:

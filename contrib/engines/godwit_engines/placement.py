@@ -6,6 +6,7 @@ another, so that attributes and loaders hanging on them, and modules that share 
 
 from __future__ import annotations
 
+import ctypes
 import itertools
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -105,6 +106,12 @@ def pairs(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tens
                 yield _views(copy, there, tensor.float() if widened else tensor)
 
 
+def _return_freed_memory() -> None:
+    """glibc keeps freed blocks of up to 32 MiB for itself, which would leave such weights in memory twice."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
+
+
 def windows_of(found: Found, keys: Container[int]) -> list[tuple[int, bool, Window]]:
     """The windows of a tensor's copies in these storages, each with its storage's key and whether it is widened."""
     copies = [(key, widened, copy) for widened in (False, True) for key, copy in (found.copies, found.widened)[widened]
@@ -151,6 +158,7 @@ class Placement:
             if size >= limit or end == len(sizes):
                 self._move(moving[first:end], sizes[first:end])
                 first, size = end, 0
+                _return_freed_memory()
 
     def _move(self, storages: Sequence[Sequence[torch.Tensor]], sizes: Sequence[int]) -> None:
         segment = self.engine.segment(max(sum(sizes), _ALIGN))

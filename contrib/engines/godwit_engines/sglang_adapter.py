@@ -12,15 +12,12 @@ import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
-from unittest import mock
 
 import godwit
 import sglang
 import torch
-from sglang.srt import distributed, runtime_context
 from sglang.srt.configs.load_config import LoadConfig
 from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput
 from sglang.srt.model_loader.loader import DefaultModelLoader
@@ -28,12 +25,11 @@ from sglang.srt.model_loader.utils import set_default_torch_dtype
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 from torch import nn
 
+from . import sglang_internals as internals
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
 from .notices import Notices
-from .reachable import tensors_in
 from .session import Session, Setup
-from .sglang_plugin import RUNNERS
 from .turns import Follower
 from .versions import SGLANG, UNTESTED, Refused, how_known, require
 
@@ -44,17 +40,11 @@ log = logging.getLogger("godwit.sglang")
 STATE = Worker()
 
 _IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
-             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
+             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None,
+             "disaggregation_mode": "null"}
 """Weights can only be patched in place with these values. With others, each version is reloaded from disk."""
 _IN_STEP = {"pp_size": 1, "enable_dp_attention_local_control_broadcast": False}
 """With other values than these the ranks cannot be stopped at one step, so the engine cannot follow."""
-
-
-def _server_args() -> dict[str, Any]:
-    context = runtime_context.get_context()
-    if hasattr(context, "resolved_server_args_dict"):
-        return dict(context.resolved_server_args_dict())
-    return dict(vars(runtime_context.get_server_args()))
 
 
 def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
@@ -69,57 +59,35 @@ def refuse_unknown(args: dict[str, Any]) -> str:
         raise Refused(f"a GPU, unless GODWIT_ENGINES_UNTESTED=sglang=={sglang.__version__} is set")
     if args.get("enable_lora") or args.get("lora_paths"):
         raise Refused("LoRA")
-    if setting := _unusual(args, _IN_PLACE | {"disaggregation_mode": "null", "device": "cuda" if how == UNTESTED and
-                                              args["device"] == "cuda" else "cpu"}):
+    if setting := _unusual(args, _IN_PLACE | ({} if args["device"] == "cuda" else {"device": "cpu"})):
         raise Refused(setting)
     return how
-
-
-def _group() -> Any:
-    """The ranks that compute together: all of a replica, also with data-parallel attention."""
-    return getattr(runtime_context.get_parallel(), "tp_group", None) or distributed.get_tp_group()
-
-
-def _gather(value: Any) -> list[Any]:
-    group = _group()
-    values = [value] * group.world_size
-    if group.world_size > 1:
-        torch.distributed.all_gather_object(values, value, group=group.cpu_group)
-    return values
-
-
-def _replica(args: dict[str, Any]) -> tuple[int, int]:
-    """Which of the independent replicas of --dp-size this is, and how many there are."""
-    if args.get("dp_size", 1) == 1 or args.get("enable_dp_attention"):
-        return 0, 1
-    knows = runtime_context.get_parallel() if hasattr(runtime_context.get_parallel(), "dp_rank") else RUNNERS[0]
-    return int(knows.dp_rank), int(args["dp_size"])
 
 
 def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     """Raises Refused where the engine cannot follow at all."""
     from sglang.srt.managers.scheduler import Scheduler
 
-    args = _server_args()
+    args = internals.server_args()
     require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
             "continue_generation", "flush_cache")
     if setting := _unusual(args, _IN_STEP):
         raise Refused(f"its ranks cannot be stopped at the same step with {setting}")
-    if not isinstance(plain, DefaultModelLoader) or type(plain).load_weights_and_postprocess is not \
-            DefaultModelLoader.load_weights_and_postprocess or args.get("load_format") == "layered":
+    if getattr(type(plain), "load_weights_and_postprocess", None) is not DefaultModelLoader.load_weights_and_postprocess:
         raise Refused(f"its loader {type(plain).__name__} cannot be watched")
     try:
         STATE.how = refuse_unknown(args)
     except Refused as e:
         STATE.refused = str(e)
-    replica = _replica(args)
+    replica = internals.replica(args)
     if replica[1] > 1:  # all replicas are children of one controller, and have one HTTP server
         options = options | {"instance": hashlib.sha256(f"{os.getppid()} {args['host']} {args['port']}".encode()).hexdigest()[:32]}
     settings = {name: value for name, value in sorted(args.items()) if not name.startswith("_") and name.endswith(
         ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion"))}
     device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
     session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
-                            f"{settings} {device} {STATE.refused}", _gather, _group().rank_in_group, replica, STATE.refused))
+                            f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank_in_group, replica,
+                            STATE.refused))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
     _listen(session, bool(options.get("recompute", False)))
     return session
@@ -154,23 +122,16 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
         config, options)
 
 
-def _scope(model: nn.Module) -> AbstractContextManager[Any]:
-    """What SGLang enters around its own updates of a model's weights."""
-    updater = next((getattr(runner, "weight_updater", None) for runner in RUNNERS if runner.model is model), None)
-    scope: AbstractContextManager[Any] = getattr(updater, "weight_scope", nullcontext)()
-    return scope
-
-
 def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: list[tuple[str, torch.Tensor]],
                only: nn.Module) -> None:
     only.load_weights, only.quant_config = model.load_weights, getattr(model, "quant_config", None)  # type: ignore[assignment]
-    with _scope(model), set_default_torch_dtype(dtype):
+    with internals.weight_scope(model), set_default_torch_dtype(dtype):
         DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
 
 
 def _reload(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: Iterable[tuple[str, torch.Tensor]]) -> None:
     """What /update_weights_from_disk does."""
-    with _scope(model), set_default_torch_dtype(dtype):
+    with internals.weight_scope(model), set_default_torch_dtype(dtype):
         if hasattr(DefaultModelLoader, "restore_weights_before_loading"):
             DefaultModelLoader.restore_weights_before_loading(model, device)
         DefaultModelLoader.load_weights_and_postprocess(model, weights, device)
@@ -202,34 +163,6 @@ class GodwitLoader(DefaultModelLoader):
                                     partial(_load_some, *context), partial(_reload, *context)))
 
 
-def _forward(runner: Any) -> torch.Tensor:
-    """SGLang's dummy run, as it uses for tuning kernels, on a fixed token. The run returns nothing, so its result is caught."""
-    forward, results = runner.model.forward, []
-
-    def keep(*args: Any, **kwargs: Any) -> Any:
-        results.append(forward(*args, **kwargs))
-        return results[-1]
-    count = _group().world_size
-    with torch.no_grad(), mock.patch.object(runner.model, "forward", keep), \
-            mock.patch.object(runner.attn_backend, "get_cuda_graph_seq_len_fill_value", lambda: 1):
-        for state in tensors_in(getattr(getattr(runner.req_to_token_pool, "mamba_pool", None), "mamba_cache", None)):
-            state.zero_()  # each run would begin with the last one's state
-        buffers = runner.eager_runner._alloc_dummy_decode_buffers(count * (_server_args().get("speculative_num_draft_tokens") or 1))
-        buffers.input_ids.fill_(3)
-        runner.eager_runner._dummy_run(batch_size=count, buffers=buffers)
-    logits: torch.Tensor = results[-1].next_token_logits
-    return logits
-
-
-def _why_no_updates(model: nn.Module) -> str:
-    """SGLang knows of some caches of its own, outside the model, that no update refreshes."""
-    try:
-        from sglang.srt.model_executor.model_runner_components.weight_updater import _unsupported_derived_weight_cache_error
-    except ImportError:
-        return ""
-    return str(_unsupported_derived_weight_cache_error(model) or "")
-
-
 # --- in the scheduler ---
 
 class Prefixes:
@@ -259,7 +192,7 @@ class Inside:
 
     def __init__(self, scheduler: Any, recompute: bool) -> None:
         self._scheduler, self._recompute = scheduler, recompute
-        self._group = _group().cpu_group if _group().world_size > 1 else None
+        self._group = internals.group().cpu_group if internals.group().world_size > 1 else None
         self._votes, self._counting = torch.zeros(1, dtype=torch.int32, device="cpu"), None
         self._was_paused = False
 
@@ -279,7 +212,7 @@ class Inside:
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         assert STATE.rank is not None
-        return _gather(STATE.rank.turn(stopped, wait))
+        return internals.gather(STATE.rank.turn(stopped, wait))
 
     def pause(self) -> None:
         """Running requests go on with their keys and values; retracted, they keep their tokens and have those computed anew."""
@@ -308,9 +241,9 @@ def _listen(session: Session, recompute: bool) -> None:
         if not session.models or session.models[0].module is not runner.model:
             _cannot_follow(dict(session.setup.options), "it has loaded the model by a way that cannot be watched")
         elif not session.finished:
-            if why := next(filter(None, (_why_no_updates(model.module) for model in session.models)), ""):
+            if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)
-            session.finish(partial(_forward, runner))
+            session.finish(partial(internals.forward, runner))
             STATE.declared = session.declared
             inside = Inside(scheduler, recompute)
             following.append((inside, Follower(inside)))

@@ -14,10 +14,12 @@ def register() -> None:
         return  # a process that has no model: nothing is imported for it
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
-    def loader(original: Any, *args: Any, **more: Any) -> Any:
+    def loader(original: Any, load_config: Any, *args: Any, **more: Any) -> Any:
+        if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports
+            return original(load_config, *args, **more)
         from . import sglang_adapter
 
-        return sglang_adapter.loader(original, *args, **more)
+        return sglang_adapter.loader(original, load_config, *args, **more)
 
     def load_model(original: Any, runner: Any, *args: Any, **more: Any) -> Any:
         RUNNERS.append(runner)

@@ -48,6 +48,7 @@ class Sorting:
                                            if path[0] == "_parameters" and key_of(t) in shared}
         self._owners = self._find_owners()
         self._live = {key for key, s in recorder.storages.items() if len(s.parts) and s.get() is not None}
+        self._on_host = {key for key in self._live if (s := recorder.storages[key].get()) is not None and s.device.type == "cpu"}
         for key in self._live:
             recorder.storages[key].target = True
         self.found = recorder.found()
@@ -94,6 +95,8 @@ class Sorting:
             return
         elif not any(key in self._live for key, _ in (*found.copies, *found.widened)):
             found.reason, found.text = Reason.OPERATION, "what it was loaded into is gone"
+        elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):
+            found.reason, found.text = Reason.OPERATION, "the model is on a GPU, and has a copy of it in host memory"
         elif found.name not in checkpoint:
             found.reason, found.text = Reason.OPERATION, "the checkpoint has no tensor of this name"
         elif not all(torch.equal(a, b.to(a.device)) for a, b in pairs(found, checkpoint[found.name], self._memory)):

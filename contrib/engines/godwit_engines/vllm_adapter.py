@@ -66,7 +66,7 @@ def _plain_gemm() -> None:
     from vllm import _custom_ops
     from vllm.model_executor.layers import utils
 
-    _custom_ops._supports_onednn = False
+    getattr(utils, "cpu_ops", _custom_ops)._supports_onednn = False
     utils.check_cpu_sgl_kernel = lambda n, k, dtype: False
 
 

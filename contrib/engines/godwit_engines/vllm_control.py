@@ -110,11 +110,9 @@ class Server(Routes):
         """The prompt is shorter than a block of the prefix cache, so it is computed each time."""
         prompt, sampling = list(range(3, 15)), {"temperature": 0, "max_tokens": 1, "logprobs": 4}
         try:
+            return self.post("/v1/completions", prompt=prompt, **sampling)["choices"][0]["logprobs"]
+        except urllib.error.HTTPError:  # a server without a tokenizer
             return self.post("/inference/v1/generate", token_ids=prompt, sampling_params=sampling)["choices"][0]["logprobs"]
-        except urllib.error.HTTPError as error:
-            if error.code != 404:
-                raise
-        return self.post("/v1/completions", prompt=prompt, **sampling)["choices"][0]["logprobs"]
 
     def reload(self, folder: str) -> None:
         """For disk.py, and while paused."""

@@ -6,12 +6,17 @@ import logging
 
 
 def register() -> None:
-    from . import vllm_adapter, vllm_core
     from .versions import Refused
 
+    log = logging.getLogger("godwit.vllm")
+    try:
+        from . import vllm_adapter, vllm_core
+    except ImportError as error:  # a vLLM that does not use Godwit must still start
+        log.warning("godwit: --load-format godwit is not available in this release of vLLM: %s", error)
+        return
     vllm_adapter.register()
     try:
         vllm_core.install()
         vllm_adapter.DRIVER.plugin = True
     except Refused as error:
-        logging.getLogger("godwit.vllm").warning("godwit: %s. It can only follow with godwit_engines.vllm_control.", error)
+        log.warning("godwit: %s. It can only follow with godwit_engines.vllm_control.", error)
