@@ -1183,13 +1183,15 @@ dist_check_SCRIPTS += contrib/engines/tests/test_plain.py
 TESTS += contrib/engines/tests/test_plain.py
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_following test_vllm test_sglang test_zoo test_real_model
+ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_following test_vllm test_sglang test_zoo
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py --eager
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_zoo.py --table
 # This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
 check-real-model: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)

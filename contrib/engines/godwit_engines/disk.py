@@ -68,11 +68,14 @@ def reload_is_safe(server: Server) -> bool:
     if not (first := server.started_with()):
         return True
     before = server.probe()
-    server.pause()
-    server.reload(first)
-    server.resume()
-    if server.probe() == before:
-        return True
+    # CURRENT may have moved on since the server read it. Any checkpoint that gives the same result shows that reloading works.
+    older = sorted(Path(first).parent.glob("[0-9]*-*"), reverse=True) if Path(first).is_symlink() else []
+    for candidate in (first, *map(str, older)):
+        server.pause()
+        server.reload(candidate)
+        server.resume()
+        if server.probe() == before:
+            return True
     server.pause()
     return False
 
@@ -87,7 +90,8 @@ def main(argv: list[str]) -> int:
     socket = argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock"
     if not reload_is_safe(server):
         text = (f"The engine's reload failed its test: loading the checkpoint that {argv[1]} was started with again changes its "
-                "log probabilities. It is paused. Restart it, and do not use godwit_engines.disk with this model.")
+                "log probabilities. It is paused. Restart it from the directory that CURRENT points to. If the test fails "
+                "again, this model cannot be reloaded.")
         Notices(socket).set(godwit.Notice.STOPPED, text)
         with contextlib.suppress(OSError):
             while True:  # the notice lasts for as long as that server does

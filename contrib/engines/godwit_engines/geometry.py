@@ -62,7 +62,7 @@ class Copy:
                 out[-1] = Axis(out[-1].n * a.n, a.source, a.target)
             else:
                 out.append(a)
-        return replace(self, axes=tuple(out))
+        return Copy(self.width, self.source, self.target, tuple(out))
 
     def of_width(self, width: int) -> Copy:
         """The same bytes as elements of another width: a tensor's storage may be viewed in another dtype."""

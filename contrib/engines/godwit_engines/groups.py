@@ -55,7 +55,7 @@ class Only(nn.Module):
             self.process_weights_after_loading = hook
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[tuple[str, nn.Module]]:
-        return iter(vars(self)["_chosen"].items())
+        yield from vars(self)["_chosen"].items()
 
 
 def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:

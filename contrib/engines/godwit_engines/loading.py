@@ -91,8 +91,13 @@ class Watched:
             self._layers.first_owners.setdefault(key_of(tensor), set()).add(name.rpartition(".")[0])
 
     def sources(self, weights: Iterable[tuple[str, torch.Tensor]]) -> Iterator[tuple[str, torch.Tensor]]:
-        for name, tensor in weights:
-            yield name, self.recorder.source(name, tensor)
+        remaining = iter(weights)
+        while True:
+            with torch._C._DisableTorchDispatch():  # how the engine reads its files is not part of the record
+                if (item := next(remaining, None)) is None:
+                    return
+                item = item[0], self.recorder.source(*item)
+            yield item
 
     def loaded(self) -> None:
         """Needs no call: what `load_weights` derives is treated like what is derived after it."""
@@ -104,8 +109,9 @@ class Watched:
         for name, (module, unloaded) in self._layers.modules.items():
             unloaded.loaded()
             for path, tensor in tensors_of(module).items():
-                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) and may_be_weights(tensor) \
-                        and not _is_uniform(tensor):
+                packed = tensor.dtype == torch.int32 and tensor.numel() > 1 and not tensor.is_meta  # as DeepGEMM's scales are
+                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) \
+                        and (may_be_weights(tensor) or packed) and not _is_uniform(tensor):
                     self._layers.unexplained.add((name, path))
                     self.recorder.written_from_elsewhere(name_of(name, path))
         self._before = None

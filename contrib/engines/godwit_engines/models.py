@@ -13,7 +13,7 @@ from .host_copies import HostCopies
 from .lineage import Found, Reason
 from .loading import Watched
 from .placement import Plan, pairs
-from .reachable import key_of, name_of, own_modules, tensors_of
+from .reachable import key_of, may_be_weights, name_of, own_modules, tensors_of
 
 __all__ = ["Model", "Reload"]
 
@@ -121,12 +121,14 @@ class Model:
         with torch.no_grad():
             self._reload((name, checkpoint[name]) for name in names)
         if moved := shared - self._shared():
-            raise Untrusted(f"the reload moves {min(moved)[0]} out of the memory that the daemon writes")
+            raise Untrusted(f"the reload moves {min(moved)[0]} to other memory")
         if self.copies:
             self.copies.fill(checkpoint)
             self.copies.take_changes()
         self._accept()
 
     def _shared(self) -> set[tuple[str, int]]:
-        return {(name_of(name, path), key_of(t)) for name, module in own_modules(self.module).items()
-                for path, t in tensors_of(module).items() if key_of(t) in self.watched.placement.areas}
+        """The addresses that the daemon writes to, and those on a GPU, which CUDA graphs may read."""
+        return {(name_of(name, path), t.data_ptr()) for name, module in own_modules(self.module).items()
+                for path, t in tensors_of(module).items()
+                if key_of(t) in self.watched.placement.areas or (t.device.type != "cpu" and may_be_weights(t))}

@@ -7,9 +7,10 @@ another, so that attributes and loaders hanging on them, and modules that share 
 from __future__ import annotations
 
 import ctypes
+import functools
 import itertools
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import godwit
 import torch
@@ -112,12 +113,21 @@ def _return_freed_memory() -> None:
         trim(0)
 
 
+_windows_from_zero = functools.lru_cache(256)(windows_in_one_view)
+"""The experts of a layer differ only in where they begin."""
+
+
+def _shifted(w: Window, by: int) -> Window:
+    return Window(w.base + by, w.row_pitch, w.col_pitch, w.rows, w.cols, w.row0, w.col0, w.tensor_cols, w.layout)
+
+
 def windows_of(found: Found, keys: Container[int]) -> list[tuple[int, bool, Window]]:
     """The windows of a tensor's copies in these storages, each with its storage's key and whether it is widened."""
     copies = [(key, widened, copy) for widened in (False, True) for key, copy in (found.copies, found.widened)[widened]
               if key in keys]
-    each = windows_in_one_view([(copy, found.width << widened) for _, widened, copy in copies], found.shape)
-    return [(key, widened, w) for (key, widened, _), some in zip(copies, each, strict=True) for w in some]
+    each = _windows_from_zero(tuple([(Copy(c.width, c.source, 0, c.axes), found.width << widened) for _, widened, c in copies]),
+                              found.shape)
+    return [(key, widened, _shifted(w, copy.target)) for (key, widened, copy), some in zip(copies, each, strict=True) for w in some]
 
 
 class Placement:
@@ -223,7 +233,7 @@ class Placement:
                 try:
                     for key, widened, w in windows_of(f, self.areas):
                         area = self.areas[key]
-                        (plan.widened if widened else plan.windows).append((area.segment, replace(w, base=w.base + area.start)))
+                        (plan.widened if widened else plan.windows).append((area.segment, _shifted(w, area.start)))
                     if hit is not None or ((f.copies or f.widened) and not there):
                         plan.reason, plan.text = Reason.OPERATION, hit or "what it was loaded into is gone"
                     elif tensors is not None and self.differs(f, tensors[f.name]):
@@ -245,7 +255,7 @@ def _layout(w: Window, width: int, widened: bool) -> godwit.Layout | None:
 def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
     """Tells the daemon, of one model or of several that were loaded from the same checkpoint (a draft model beside its target)."""
     out = Declared()
-    layouts: dict[godwit.Layout, int] = {}
+    layouts: dict[object, dict[str, int]] = {}
     tensors: dict[str, list[Plan]] = {}
     for plan in itertools.chain(*models):
         tensors.setdefault(plan.found.name, []).append(plan)
@@ -259,11 +269,11 @@ def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
         number = engine.declare(name, plans[0].found.dtype, plans[0].found.shape)
         out.tensors += 1
         for segment, w, widened in [(*at, wide) for p in used for wide in (False, True) for at in (p.windows, p.widened)[wide]]:
-            if (layout := _layout(w, plans[0].found.width, widened)) is not None:
-                if layout not in layouts:
-                    layouts[layout] = engine.layout(layout)
-                w = replace(w, row_pitch=0, col_pitch=0)
-            engine.window(number, segment, **{**vars(w), "layout": layouts[layout] if layout else 0})
+            key = (w.layout, w.row_pitch, w.col_pitch, plans[0].found.width, widened)
+            if key not in layouts:
+                layout = _layout(w, plans[0].found.width, widened)
+                layouts[key] = {"layout": engine.layout(layout), "row_pitch": 0, "col_pitch": 0} if layout else {"layout": 0}
+            engine.window(number, segment, **vars(w) | layouts[key])
             out.windows += 1
     return out
 

@@ -21,13 +21,14 @@ With `execute=False` and sources from `lazy` nothing is read or written: the map
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
-from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from .geometry import Axis, Copy, Unclear, compose
@@ -49,12 +50,14 @@ DTYPES: dict[torch.dtype, str] = {
 """As safetensors calls them."""
 
 _COPIES = {aten.clone.default, aten._to_copy.default}
+_VIEWS = {aten.detach.default, aten.select.int, aten.slice.Tensor, aten.view.default, aten.t.default, aten.alias.default}
 _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like.default, aten.full_like.default,
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
-_EXPORTS = {torch.Tensor.numpy, torch.Tensor.tolist, torch.Tensor.__array__, torch.Tensor.__dlpack__}
-_OPERATIONS = (torch._ops.OpOverload, torch._ops.OpOverloadPacket)
+_PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
+                  (torch._ops.OpOverloadPacket, "__call__")]
+"""Calls that read a tensor without reaching a dispatch mode. The last is for operations that are registered for all backends."""
 
 
 def _key(t: torch.Tensor) -> int | None:
@@ -65,8 +68,7 @@ def _key(t: torch.Tensor) -> int | None:
 
 
 def _flip(c: Copy) -> Copy:
-    return replace(c, source=c.target, target=c.source,
-                   axes=tuple(replace(a, source=a.target, target=a.source) for a in c.axes))
+    return Copy(c.width, c.target, c.source, tuple([Axis(a.n, a.target, a.source) for a in c.axes]))
 
 
 def _doubled(c: Copy) -> Copy:
@@ -82,14 +84,10 @@ def _box(to: torch.Tensor, source: torch.Tensor | None = None) -> Copy:
     return Copy.of(w, to.shape, source.storage_offset() * w, strides, to.storage_offset() * w, [s * w for s in to.stride()])
 
 
-def _tensors(values: Any) -> Iterator[torch.Tensor]:
-    if isinstance(values, torch.Tensor):
-        yield values
-    elif isinstance(values, (list, tuple)):
-        for v in values:
-            yield from _tensors(v)
-    elif isinstance(values, dict):
-        yield from _tensors(tuple(values.values()))
+def _tensors(values: Any) -> list[torch.Tensor]:
+    if isinstance(values, (list, tuple, dict)):
+        return [t for v in (values.values() if isinstance(values, dict) else values) for t in _tensors(v)]
+    return [values] if isinstance(values, torch.Tensor) else []
 
 
 class _Deputy(TorchDispatchMode):
@@ -102,20 +100,6 @@ class _Deputy(TorchDispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (),
                            kwargs: dict[str, Any] | None = None) -> Any:
         return self._recorder.__torch_dispatch__(func, types, args, kwargs)
-
-
-class _Calls(TorchFunctionMode):
-    """Sees what never reaches a dispatch mode: conversions to Python's types, and operations registered for all backends."""
-
-    def __init__(self, recorder: Recorder) -> None:
-        super().__init__()
-        self._recorder = recorder
-
-    def __torch_function__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
-        out = func(*args, **(kwargs or {}))
-        if func in _EXPORTS or (isinstance(func, _OPERATIONS) and not str(func).startswith(("aten.", "prim"))):
-            self._recorder.left_torch(func, list(_tensors((args, kwargs))), out)
-        return out
 
 
 class Recorder(TorchDispatchMode):
@@ -136,22 +120,39 @@ class Recorder(TorchDispatchMode):
         """Targets that got bytes which come from no source."""
 
     def __enter__(self) -> Recorder:
-        self._thread_run = run = threading.Thread.run
+        run = threading.Thread.run
 
         def watched(thread: threading.Thread) -> None:
-            with _Calls(self), _Deputy(self):
+            with _Deputy(self):
                 run(thread)
-        threading.Thread.run = watched  # type: ignore
+        self._patches = ExitStack()
+        self._patches.enter_context(mock.patch.object(threading.Thread, "run", watched))
+        for owner, name in _PAST_DISPATCH:
+            self._patches.enter_context(mock.patch.object(owner, name, self._reporting(getattr(owner, name), owner is torch.Tensor)))
         self._watching = True
-        self._calls = _Calls(self).__enter__()
         super().__enter__()
         return self
 
     def __exit__(self, *why: Any) -> None:
         super().__exit__(*why)
-        self._calls.__exit__(*why)
         self._watching = False  # threads may live on
-        threading.Thread.run = self._thread_run  # type: ignore
+        self._patches.close()
+
+    def _reporting(self, call: Callable[..., Any], exports: bool) -> Callable[..., Any]:
+        """A TorchFunctionMode would see these calls too, but it also sees every `.shape`, and doubles the time of a load."""
+        def export(tensor: torch.Tensor, /, *args: Any, **kwargs: Any) -> Any:
+            with self._turn:
+                for root in self._roots_of([tensor]):
+                    self._opaque(root, Reason.OPERATION, f"it is read by {call.__name__}()")
+            return call(tensor, *args, **kwargs)
+
+        def operation(func: Any, /, *args: Any, **kwargs: Any) -> Any:
+            out = call(func, *args, **kwargs)
+            if out is not None and not func._qualified_op_name.startswith(("aten::", "prim")):
+                with self._turn:
+                    self._computed(func, [t for t in _tensors((args, kwargs)) if self._known(t)], out)
+            return out
+        return export if exports else operation
 
     # --- what there is ---
 
@@ -192,7 +193,7 @@ class Recorder(TorchDispatchMode):
         for _, part in targets:
             for root in part.of:
                 self._opaque(root, Reason.OPERATION, part.why)
-        out = {name: replace(root.found, copies=[], widened=[]) for name, root in self.roots.items()}
+        out = {f.name: Found(f.name, f.dtype, f.shape, f.width, [], f.reason, f.text) for f in (r.found for r in self.roots.values())}
         for key, part in targets:
             if part.root and (f := out[part.root.found.name]).reason is None:
                 (f.widened if part.widened else f.copies).append((key, part.copy))
@@ -244,19 +245,11 @@ class Recorder(TorchDispatchMode):
         with self._turn:
             return self._operation(func, args, kwargs or {})
 
-    def left_torch(self, func: Any, arguments: list[torch.Tensor], out: Any) -> None:
-        """A call has returned that may have read these tensors through their addresses."""
-        if not self._watching or out is None:
-            return
-        with self._turn:
-            ins = [t for t in arguments if self._known(t)]
-            if func not in _EXPORTS:
-                self._computed(func, ins, out)
-                return
-            for root in self._roots_of(ins):
-                self._opaque(root, Reason.OPERATION, f"it is read by {func.__name__}()")
-
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if func in _VIEWS:  # most of what a loader does
+            if (s := self._known(args[0])) and s.root:
+                s.root.seen = True
+            return func(*args, **kwargs)
         known = [(t, s) for t in _tensors((args, kwargs)) if (s := self._known(t))]
         if not known or func in _ONLY_SHAPES:
             return func(*args, **kwargs)
@@ -304,7 +297,7 @@ class Recorder(TorchDispatchMode):
         out = []
         for i, a in enumerate(func._schema.arguments):
             if a.alias_info is not None and a.alias_info.is_write:
-                out += list(_tensors(args[i] if i < len(args) else kwargs.get(a.name)))
+                out += _tensors(args[i] if i < len(args) else kwargs.get(a.name))
         return out
 
     def _run(self, func: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], to: torch.Tensor) -> Any:
@@ -337,6 +330,9 @@ class Recorder(TorchDispatchMode):
     def _read(self, to: torch.Tensor, source: torch.Tensor) -> list[Part]:
         """What a copy brings."""
         known = self._known(source)
+        if known and known.root and to.dtype == source.dtype and not (to.is_neg() or source.is_neg() or to.is_complex()):
+            self._parts_of(known, source, boxes=False)  # the common case, without the boxes that the others need
+            return [Part(_box(to, source), known.root)]
         everything = _box(to)
         if known is None:
             if (s := self._known(to)) and s.target:
@@ -358,12 +354,12 @@ class Recorder(TorchDispatchMode):
         try:
             if len(parts) == 1 and (c := compose(parts[0].copy, read)) is not None:
                 return [replace(parts[0], copy=c)]
-            out = [Part(everything, None)]  # what no part brings is constant
+            out, back = [Part(everything, None)], _flip(read)  # what no part brings is constant
             for p in parts:
-                c = compose(_flip(read), _flip(p.copy))
+                c = compose(back, _flip(p.copy))
                 if c is None:
                     raise Unclear("read across what was written")
-                out.append(replace(p, copy=_flip(c)))
+                out.append(Part(_flip(c), p.root, widened=p.widened))
             return out
         except Unclear as e:
             return [Part(everything, None, roots, str(e))]
@@ -417,7 +413,7 @@ class Recorder(TorchDispatchMode):
         if func in _CONSTANTS:
             self._constant(written[0])
             return self._run(func, args, kwargs, written[0])
-        ins = list(_tensors((args, kwargs)))
+        ins = _tensors((args, kwargs))
         roots = self._roots_of(ins)
         for to in written:
             if (s := self._known(to)) and s.target and not all(self._known(t) for t in ins):
@@ -430,14 +426,14 @@ class Recorder(TorchDispatchMode):
                 self._put(t, Part(_box(t), None, roots, str(func)))
         return out
 
-    def _parts_of(self, storage: Storage, t: torch.Tensor) -> list[Part]:
+    def _parts_of(self, storage: Storage, t: torch.Tensor, boxes: bool = True) -> list[Part]:
         """What an operation gets that reads this view."""
         if t.numel() == 0:
             return []
         if root := storage.root:
             same = t.element_size() == root.found.width
             root.views.add((int(t.storage_offset()), tuple(t.shape), tuple(t.stride())) if same else None)
-            return [Part(_box(t), root)]
+            return [Part(_box(t), root)] if boxes else []
         parts = storage.parts.within(_box(t))
         storage.read |= bool(parts)
         return parts

@@ -92,6 +92,10 @@ class SelfTest:
             why = next(filter(None, remembered), "")
             return f"{why} (remembered in {self._file})" if why else ""
         self._find_expected()
+        # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
+        replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
+        if why := next(filter(None, self._gather(self._no_forward if replaces else "")), ""):
+            return why
         before = self._digests()
         why = load()
         after = self._digests()
@@ -103,15 +107,14 @@ class SelfTest:
         self._drop_caches()
         if way == "reload":
             damage = damage or why
-        if self._no_forward and (way == "reload" or any(g.captured for m in self._models for g in m.groups)):
-            why = why or self._no_forward  # the tensors alone are only enough where nothing else has been replaced
         results = self._gather((why, damage))
         why, damage = (next(filter(None, texts), "") for texts in zip(*results, strict=True))
         kept = self._remember(way, damage) if damage or not why else True
         if damage:
-            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed its test: {damage}. "
-                          + ("Restart the engine, which will then do without this path."
-                             if kept else "Set GODWIT_CACHE to a writable directory and restart the engine."))
+            remedy = ("Restart the engine, which will then do without this path." if kept else
+                      "Set GODWIT_CACHE to a writable directory and restart the engine.")
+            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed its test: "
+                          f"{damage}. {remedy}")
         return why
 
     def _digests(self) -> dict[str, bytes]:
@@ -173,7 +176,7 @@ class SelfTest:
     @staticmethod
     def _load_batch(model: Model, batch: list[Group]) -> str:
         """The memory is saved first, so that a failure does no harm."""
-        results = {}
+        results: dict[str, torch.Tensor] = {}
         for group in batch:
             tensors = {name: tensors_of(module) for name, (module, _) in group.modules.items()}
             results |= {name_of(name, path): t for name, path in group.results if (t := tensors[name].get(path)) is not None}

@@ -30,11 +30,15 @@ from .placement import Declared, declare
 from .selftest import Damaged, SelfTest
 from .turns import Rank
 
-__all__ = ["Session", "Setup"]
+__all__ = ["ASLEEP", "Session", "Setup"]
 
 log = logging.getLogger("godwit")
 
+ASLEEP = ("The engine was told to release its weights, so they are no longer known. Restart it to make it follow versions again, "
+          "and do not put it to sleep.")
 _TIMED_OUT = -10
+_SWITCH = re.compile(r"(VLLM|SGLANG)_(.*_)?(USE|OPT|ENABLE|DISABLE|FORCE|BACKEND)(_|$)")
+"""Environment variables by which the engines choose kernels."""
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
 
@@ -106,7 +110,7 @@ class Session:
         self._socket = str(setup.options.get("socket", SOCKET))
         self._lock, self._serving = threading.Lock(), threading.Event()
         self._alone, self._stopped, self._no_reload, self._reloaded = True, "", "", ""
-        self._ever_served, self._last_turn = False, time.monotonic()
+        self._ever_served, self._left, self._last_turn = False, False, time.monotonic()
         self._notices = Notices(self._socket, self._check_driven)
         self._weights, self._copies = self._connections = self._connect()
 
@@ -133,9 +137,11 @@ class Session:
 
     def finish(self, forward: Callable[[], torch.Tensor | None]) -> None:
         """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
+        switches = sorted(item for item in os.environ.items() if _SWITCH.match(item[0]))
+        settings = f"{self.setup.name} {self.setup.version} {self.setup.settings} {switches}"
         with self._lock:
             try:
-                self._test_and_declare(SelfTest(self.models, self.setup.settings, forward, self.setup.gather))
+                self._test_and_declare(SelfTest(self.models, settings, forward, self.setup.gather))
             except Damaged as error:
                 self._stop(str(error))
             for model in self.models:
@@ -214,28 +220,33 @@ class Session:
                 self._serving.set()
             return self.status()
 
-    def attach(self, timeout: float) -> int:
+    def attach(self, timeout: float | None = None) -> int:
         """For a caller that lets nothing compute meanwhile. Returns the version that the daemon has verified."""
-        end = time.monotonic() + timeout
+        end = time.monotonic() + (float("inf") if timeout is None else timeout)
         while not self._ever_served:
             status = self.turn(True, 0.01)
             if status["state"] == "stopped" or (status["state"] != "serving" and time.monotonic() > end):
                 raise godwit.GodwitError(_TIMED_OUT, status["text"] or f"no daemon at {self._socket} verified the weights in time")
         return self.engine.version
 
-    def close(self) -> None:
-        """Leaves the daemon for good. The weights stay in memory."""
+    def leave(self, why: str) -> None:
+        """Leaves the daemon for good, which closes the gate. The engine goes on as it would without Godwit."""
         with self._lock:
-            self._stopped = self._stopped or "the session is closed"
-            self._notices.close()
+            self._left = self._alone = True
             self._detach()
+            self._notices.set(godwit.Notice.NOT_FOLLOWING, why)
+
+    def close(self) -> None:
+        """Leaves without a word, and ends the session's threads."""
+        self.leave("")
+        self._notices.close()
 
     def _detach(self) -> None:
         for connection in self._connections:
             connection.engine.detach()
 
     def _step(self, stopped: bool) -> None:
-        self._alone = self._alone and not self._daemon_listens()
+        self._alone = self._left or (self._alone and not self._daemon_listens())
         if self._stopped or self._alone:
             return
         with contextlib.suppress(_Stopped):
@@ -297,7 +308,7 @@ class Session:
 
     def _listen(self) -> None:
         """Answers the daemon while the engine computes, so that a version is staged without the engine's help."""
-        while not self._stopped:
+        while not self._stopped and not self._left:
             if self.wants_stop:
                 self._serving.clear()
                 self.ring()
@@ -315,4 +326,5 @@ class Session:
 
     def _check_driven(self) -> None:
         idle = not self._lock.locked() and time.monotonic() - self._last_turn > _UNDRIVEN_S
-        self._notices.set(godwit.Notice.NOT_FOLLOWING, self._undriven if idle and not self._stopped else "")
+        if not self._left:
+            self._notices.set(godwit.Notice.NOT_FOLLOWING, self._undriven if idle and not self._stopped else "")

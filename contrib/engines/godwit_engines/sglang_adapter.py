@@ -19,7 +19,7 @@ import godwit
 import sglang
 import torch
 from sglang.srt.configs.load_config import LoadConfig
-from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput
+from sglang.srt.managers.io_struct import ContinueGenerationReqInput, PauseGenerationReqInput, ReleaseMemoryOccupationReqInput
 from sglang.srt.model_loader.loader import DefaultModelLoader
 from sglang.srt.model_loader.utils import set_default_torch_dtype
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
@@ -29,7 +29,7 @@ from . import sglang_internals as internals
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
 from .notices import Notices
-from .session import Session, Setup
+from .session import ASLEEP, Session, Setup
 from .turns import Follower
 from .versions import SGLANG, UNTESTED, Refused, how_known, require
 
@@ -37,6 +37,8 @@ __all__ = ["GodwitLoader", "Inside", "loader"]
 
 log = logging.getLogger("godwit.sglang")
 
+METHODS: set[str] = set()
+"""For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker()
 
 _IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
@@ -223,6 +225,7 @@ class Inside:
     def version(self, version: int) -> None:
         if self._recompute and not self._scheduler.flush_cache(empty_cache=False):
             raise RuntimeError("sglang did not drop its prefix cache")
+        internals.drop_image_embeddings()
         PREFIXES.begin(self._scheduler.waiting_queue)
         if hasattr(self._scheduler, "record_weight_version_change"):  # in older releases only the gate sets the label
             self._scheduler.record_weight_version_change(new_version=str(version))
@@ -252,6 +255,8 @@ def _listen(session: Session, recompute: bool) -> None:
         return original(scheduler)
 
     def between_steps(original: Callable[..., Any], scheduler: Any, requests: list[Any]) -> None:
+        if any(isinstance(r, ReleaseMemoryOccupationReqInput) and "weights" in (r.tags or ["weights"]) for r in requests):
+            session.leave(ASLEEP)
         original(scheduler, requests)
         for inside, follower in following:
             if inside.wants_stop() or (follower.served is None and session.state == "stopped"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import sys
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 from unittest import mock
@@ -15,7 +16,7 @@ from torch import nn
 from .reachable import tensors_in
 from .sglang_plugin import RUNNERS
 
-__all__ = ["forward", "gather", "group", "replica", "server_args", "weight_scope", "why_no_updates"]
+__all__ = ["drop_image_embeddings", "forward", "gather", "group", "replica", "server_args", "weight_scope", "why_no_updates"]
 
 
 def _find(module: str, name: str) -> Any:
@@ -85,6 +86,13 @@ def forward(runner: Any) -> torch.Tensor:
             runner._dummy_run(count)
     logits: torch.Tensor = results[-1].next_token_logits
     return logits
+
+
+def drop_image_embeddings() -> None:
+    """SGLang finds what its vision tower has made of an image by the image alone, and never clears that cache."""
+    for name in ("mm_schedule", "mm_utils"):
+        if (cache := getattr(sys.modules.get(f"sglang.srt.managers.{name}"), "embedding_cache", None)) is not None:
+            cache.clear()
 
 
 def why_no_updates(model: nn.Module) -> str:

@@ -32,7 +32,7 @@ from vllm.utils.torch_utils import set_default_torch_dtype
 from .loading import OWN_KEYS, Watched, Worker
 from .models import Model
 from .reachable import tensors_in
-from .session import Session, Setup
+from .session import ASLEEP, Session, Setup
 from .versions import UNTESTED, VLLM, Refused, how_known
 from .vllm_prefixes import install
 
@@ -40,6 +40,8 @@ __all__ = ["GodwitLoader", "GodwitWorker", "register"]
 
 log = logging.getLogger("godwit.vllm")
 
+METHODS: set[str] = set()
+"""For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker()
 UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit-engines in "
             "vLLM's environment and restart vLLM, or run: python3 -m godwit_engines.vllm_control http://HOST:PORT")
@@ -203,13 +205,15 @@ class GodwitLoader(DefaultModelLoader):
         settings = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
                     config.model_config.enforce_eager, p.tensor_parallel_size, p.pipeline_parallel_size, p.data_parallel_size,
                     p.enable_expert_parallel, getattr(config, "kernel_config", None), self.godwit.get("plain_gemm"), STATE.refused,
-                    current_platform.get_device_name(), sorted(item for item in os.environ.items() if item[0].startswith("VLLM_USE")))
+                    current_platform.get_device_name())
         session = Session(Setup(
             "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused,
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
+        if getattr(p, "enable_eplb", False):
+            session.refuse_reloads("it would load the experts into the places that they had before load balancing")
         STATE.engine = session.engine
         return session
 
@@ -264,6 +268,10 @@ def take_over(worker: Any, bell: bytes) -> None:
 
 def turn(worker: Any, stopped: bool, wait: float) -> dict[str, Any]:
     return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute}
+
+
+def leave(worker: Any) -> None:
+    _session().leave(ASLEEP)
 
 
 def settle(worker: Any, status: dict[str, Any]) -> None:

@@ -55,10 +55,14 @@ class _Core:
                 result.set_result(function())
             except Exception as error:
                 result.set_exception(error)
-        elif self._held is not None and getattr(kind, "name", "") == "UTILITY" and request[2] in _HELD_BACK:
+            return
+        method, arguments = request[2:4] if getattr(kind, "name", "") == "UTILITY" else ("", ())
+        if self._held is not None and method in _HELD_BACK:
             self._held.append((kind, request))
-        else:
-            self._handle(kind, request)
+            return
+        if method == "sleep" and self._core.vllm_config.model_config.enable_sleep_mode and (not arguments or arguments[0]):
+            self._core.collective_rpc(vllm_adapter.leave)  # level 0 only pauses; the others release the weights
+        self._handle(kind, request)
 
     def _turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         import torch.distributed
@@ -92,7 +96,7 @@ class _Core:
             self._core.resume_scheduler()
         held, self._held = self._held or [], None
         for kind, request in held:
-            self._handle(kind, request)
+            self._handle_request(kind, request)
 
     # --- in the thread ---
 

@@ -21,10 +21,12 @@ import torch  # noqa: E402
 import toy  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 
+from godwit_engines.checkpoint import Checkpoint  # noqa: E402
 from godwit_engines.loading import Watched  # noqa: E402
+from godwit_engines.session import ASLEEP  # noqa: E402
 
 IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace]
-BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen]
+BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen, toy.UnseenWords]
 TENSOR_BYTES = 2 * toy.WIDTH**2
 
 
@@ -118,6 +120,28 @@ def new_tensor(work):
         assert engine.computing.locked()
 
 
+def asleep(work):
+    """An engine that releases its weights leaves the daemon, and stays usable without it."""
+    first = toy.checkpoint(work / "v0", [toy.Plain], 0)
+    with island(first) as (fleet, current, socket), toy.Engine(current, socket, [toy.Plain]) as engine:
+        check(engine, first, [toy.Plain], 0)
+        engine.sessions[0].leave(ASLEEP)
+        assert trouble(fleet.islands[0], "engine_not_following") == ASLEEP
+        until("the daemon lets go", lambda: fleet.islands[0].served() is None)
+        assert not engine.computing.locked()
+
+
+def too_old(work):
+    """An engine whose version no patch leads on from takes a whole checkpoint without its own reload."""
+    kinds = IN_PLACE + BY_LOADER
+    first, second = (toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2))
+    with toy.Engine(first, work / "no daemon", kinds, ranks=2) as engine:
+        for rank, session in enumerate(engine.sessions):
+            session.models[0].write(Checkpoint(str(second)))
+            session.models[0].updated()
+            assert torch.equal(engine.nets[rank](), toy.fresh(second, kinds, rank, 2))
+
+
 def nothing_replaced_stays_alive(work):
     kinds = [toy.Repacked, toy.Requantised]
     weights, net = load_file(toy.checkpoint(work / "v0", kinds, 0) / "model.safetensors"), toy.Net(kinds)
@@ -143,6 +167,8 @@ def main():
         "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised"),
         "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed its test"),
         "a tensor that is new": (new_tensor,),
+        "an engine that is put to sleep": (asleep,),
+        "a whole version, written as patches are": (too_old,),
         "replaced parameters are freed": (nothing_replaced_stays_alive,),
     }
     for name, (story, *arguments) in stories.items():

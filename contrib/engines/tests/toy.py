@@ -5,6 +5,7 @@ It is driven through a real Session and a real daemon. Its layers do what those 
 
 from __future__ import annotations
 
+import ctypes
 import threading
 import time
 from collections.abc import Iterable
@@ -111,6 +112,17 @@ class Unseen(Plain):
 
     def matrix(self) -> torch.Tensor:
         return self.copy.flip(0).float()
+
+
+class UnseenWords(Plain):
+    """Its copy is packed into 32-bit words past torch, as DeepGEMM's scales are."""
+
+    def process(self) -> None:
+        self.words = torch.zeros(self.weight.nbytes // 4, dtype=torch.int32)
+        ctypes.memmove(self.words.data_ptr(), self.weight.data_ptr(), self.weight.nbytes)
+
+    def matrix(self) -> torch.Tensor:
+        return self.words.view(torch.bfloat16).view(self.weight.shape).float()
 
 
 class Lazy(Plain):

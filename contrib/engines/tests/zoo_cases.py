@@ -35,6 +35,11 @@ CASES = {
     "qwen3-moe-ep": Case("Qwen3-MoE, expert parallel", "qwen3-moe", {
         "vllm": setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "local_experts"),
         "sglang": setup("--tp-size 2 --ep-size 2", 2, "local_experts")}),
+    "qwen3-moe-fp8-tp": Case("Qwen3-MoE, block fp8, tensor parallel", "qwen3-moe-fp8", {
+        "vllm": setup("--tensor-parallel-size 2", 2, "triton_fp8"), "sglang": setup("--tp-size 2", 2, "triton_fp8")}),
+    "qwen3-moe-fp8-ep": Case("Qwen3-MoE, block fp8, expert parallel", "qwen3-moe-fp8", {
+        "vllm": setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "triton_fp8"),
+        "sglang": setup("--tp-size 2 --ep-size 2", 2, "triton_fp8")}),
     "qwen3-dp": Case("Qwen3, data parallel", "qwen3", {
         "vllm": setup("--data-parallel-size 2", 2), "sglang": setup("--dp-size 2", 2)}),
     "qwen3-moe-dp": Case("Qwen3-MoE, data parallel", "qwen3-moe", {
