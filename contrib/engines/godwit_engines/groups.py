@@ -42,6 +42,8 @@ class Group:
     """The tensors, by module, that the loader has to make again."""
     captured: bool = False
     """A library holds the weights in objects of its own. The modules then stay as the loader leaves them."""
+    exchanged: bool = False
+    """The workers load it together, so each has to load it at every update, even if its own slices have not changed."""
     why: str = ""
 
 
@@ -50,12 +52,12 @@ class Only(nn.Module):
 
     def __init__(self, modules: dict[str, nn.Module]) -> None:
         super().__init__()
-        vars(self)["_chosen"] = modules
+        self._chosen = modules
         if hook := getattr(modules.get(""), "process_weights_after_loading", None):
             self.process_weights_after_loading = hook
 
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[tuple[str, nn.Module]]:
-        yield from vars(self)["_chosen"].items()
+        yield from self._chosen.items()
 
 
 def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:
@@ -100,7 +102,7 @@ def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], 
 def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: dict[str, dict[Path, torch.Tensor]]) -> None:
     """Small tensors are copied even if they were not seen to be made of weights: a scale may have gone through a Python number."""
     done = set()
-    for name, path, old in ((name, path, t) for name in group.modules for path, t in live[name].items()):
+    for name, path, old in ((module, *item) for module in group.modules for item in live[module].items()):
         new, result = made[name].get(path), (name, path) in group.results
         if new is None or (new.dtype, new.shape) != (old.dtype, old.shape) or new.is_meta or not key_of(old):
             if result and not group.captured:
@@ -122,5 +124,6 @@ def _copy(old: torch.Tensor, new: torch.Tensor) -> None:
 def _check_numbers(module: str, state: dict[Any, Any], after: dict[Any, Any]) -> None:
     """A Python number made of weights, such as a KV-cache scale, is built into compiled and captured graphs."""
     for name, value in after.items():
-        if isinstance(value, float) and isinstance(state.get(name), float) and repr(state[name]) != repr(value):
+        timing = str(name).endswith("_time")  # vLLM notes on each layer how long quantising took
+        if isinstance(value, float) and isinstance(state.get(name), float) and repr(state[name]) != repr(value) and not timing:
             raise Untrusted(f"{module}.{name} changes from {state[name]} to {value}, and the engine's graphs hold the old number")

@@ -59,6 +59,8 @@ class Root:
     """The views through which the loader read it. None stands for a read in another dtype."""
     seen: bool = False
     """The loader did something with it, if only to take a view."""
+    exchanged: bool = False
+    """The loader exchanged something of it with other workers, such as the largest magnitude for a scale."""
     captured: bool = False
     """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
 

@@ -86,7 +86,7 @@ class Model:
         self.watched.caches.drop()
         torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
         changed = self.copies.take_changes() if self.copies and self.groups else set()
-        for batch in batches([group for group in self.groups if not changed.isdisjoint(group.names)]):
+        for batch in batches([group for group in self.groups if group.exchanged or not changed.isdisjoint(group.names)]):
             self.load(batch)
 
     def load(self, groups: Sequence[Group], zeros: bool = False) -> None:

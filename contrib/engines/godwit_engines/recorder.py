@@ -20,6 +20,7 @@ With `execute=False` and sources from `lazy` nothing is read or written: the map
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -55,6 +56,7 @@ _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
+_COLLECTIVE = re.compile("c10d|all_?(reduce|gather)|reduce_scatter|all_?to_?all")
 _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
                   (torch._ops.OpOverloadPacket, "__call__")]
 """Calls that read a tensor without reaching a dispatch mode. The last is for operations that are registered for all backends."""
@@ -263,7 +265,11 @@ class Recorder(TorchDispatchMode):
         if func is aten.copy_.default:
             return self._copy(func, args, kwargs)
         ins, written = [t for t, _ in known], self._written(func, args, kwargs)
-        if func.namespace != "aten" and len(ins) == 1 and not ins[0].is_meta:
+        if func.namespace != "aten" and _COLLECTIVE.search(str(func)):
+            for root in self._roots_of(ins):
+                root.exchanged = True
+                self._opaque(root, Reason.OPERATION, str(func))
+        elif func.namespace != "aten" and len(ins) == 1 and not ins[0].is_meta:
             return self._custom(func, args, kwargs, ins[0], written)
         if written:
             return self._writes(func, args, kwargs, written)

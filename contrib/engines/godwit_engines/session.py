@@ -71,21 +71,31 @@ class _Stopped(BaseException):
 class _Connection(Rank):
     """A rank that attaches without blocking, and that tells the daemon it has resumed only when it is told to."""
 
-    def step(self, stopped: bool) -> None:
-        while self.state == "detached" and stopped:
-            try:
-                self.engine.attach(0)
-                self.state = "resuming"
-            except godwit.GodwitError as error:
-                if error.code != godwit.LOAD_FIRST:
-                    if error.code != _TIMED_OUT and str(error) != self.text:
-                        self.text = str(error)
-                        log.error("godwit: the daemon refuses the engine: %s", error)
-                    return
-                self.turn(True)
-                self.state = "detached"
-        if self.state != "detached":
+    _attached = _may_reload = False
+
+    def step(self, stopped: bool, may_reload: bool) -> None:
+        self._may_reload = may_reload
+        if self._attached:
             self.turn(stopped)
+        elif stopped:
+            self._report(True)
+            if self.state != "reload":
+                self._try_to_attach()
+
+    def _try_to_attach(self) -> None:
+        self.state = "detached"
+        try:
+            self.engine.attach(0)
+            self.state, self._attached = "resuming", True
+        except godwit.GodwitError as error:
+            if error.code == godwit.LOAD_FIRST:
+                self.turn(False)
+            elif error.code != _TIMED_OUT and str(error) != self.text:
+                self.text = str(error)
+                log.error("godwit: the daemon refuses the engine: %s", error)
+
+    def _report(self, stopped: bool) -> None:
+        super()._report(stopped and (self.state != "reload" or self._may_reload))
 
     def _resume(self) -> None:
         self.state = "resuming"
@@ -99,7 +109,7 @@ class Session:
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
         self.declared = Declared()
-        self.finished = False
+        self.finished = self._together = False
         self.ring: Callable[[], None] = lambda: None
         """Called from another thread when the daemon wants the engine stopped."""
         if os.path.isdir(setup.directory):  # CURRENT may be made to point to a newer version while the engine loads
@@ -151,6 +161,8 @@ class Session:
 
     def _test_and_declare(self, test: SelfTest) -> None:
         unsupported = next(filter(None, self.setup.gather(self.setup.unsupported)), "")
+        self._together = any(self.setup.gather(any(
+            root.exchanged for model in self.models for root in model.watched.recorder.roots.values())))
         stale = next(filter(None, self.setup.gather(test.caches())), "")
         for model in self.models:
             if unsupported:
@@ -212,7 +224,7 @@ class Session:
         with self._lock:
             if stopped and torch.cuda.is_initialized():
                 torch.cuda.synchronize()  # the last step may still run
-            if wait and self.state != "serving":
+            if wait and self.state not in ("serving", "reload"):
                 select.select([] if self._stopped or self._alone else [c.engine for c in self._connections], [], [], wait)
             self._step(stopped)
             self._last_turn = time.monotonic()
@@ -247,26 +259,35 @@ class Session:
 
     def _step(self, stopped: bool) -> None:
         self._alone = self._left or (self._alone and not self._daemon_listens())
-        if self._stopped or self._alone:
-            return
+        told = bool(self._reloaded) or any(connection.state == "reload" for connection in self._connections)
+        may_reload = stopped and all(self._of_all(told))
         with contextlib.suppress(_Stopped):
-            for connection in self._connections:
-                connection.step(stopped)
-        states = {connection.state for connection in self._connections}
-        if stopped and not self._stopped and "resuming" in states and states <= {"resuming", "serving"}:
-            try:
-                for model in self.models:
-                    model.updated()
-                if torch.cuda.is_initialized():
-                    torch.cuda.synchronize()
-            except Exception as error:
-                self._fail(f"version {self.engine.version}", error)
-            else:
-                self._reloaded, self._ever_served = "", True
-                for connection in self._connections:
-                    connection.resume()
+            for connection in () if self._stopped or self._alone else self._connections:
+                connection.step(stopped, may_reload)
+        if stopped:
+            own = {self.state, *(connection.state for connection in self._connections)}
+            states = set().union(*self._of_all(own))
+            if "resuming" in states and states <= {"resuming", "serving"}:
+                self._update()
         if self._stopped:
             self._detach()
+
+    def _of_all(self, value: Any) -> list[Any]:
+        """Workers whose loaders exchange values have to load in the same turn. All others go by their own state alone."""
+        return self.setup.gather(value) if self._together else [value]
+
+    def _update(self) -> None:
+        try:
+            for model in self.models:
+                model.updated()
+            if torch.cuda.is_initialized():
+                torch.cuda.synchronize()
+        except Exception as error:
+            self._fail(f"version {self.engine.version}", error)
+            return
+        self._reloaded, self._ever_served = "", True
+        for connection in self._connections:
+            connection.resume()
 
     def _daemon_listens(self) -> bool:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:

@@ -162,7 +162,8 @@ class Sorting:
         keys = {node for node in members if isinstance(node, int)}
         cause = next(f for f in map(self._found.__getitem__, roots) if f.reason is not None)
         group = Group(names=[root.found.name for root in roots], size=sum(root.size for root in roots), fresh=keys,
-                      captured=any(root.captured for root in roots), why=f"{cause.name}: {cause.text}")
+                      captured=any(root.captured for root in roots), exchanged=any(root.exchanged for root in roots),
+                      why=f"{cause.name}: {cause.text}")
         for found in (self._found[root] for root in roots if self._found[root].reason is None):
             found.reason, found.text = Reason.OPERATION, f"it is processed with {cause.name}"
         for name in (name for name in self._tensors if name in members):

@@ -19,6 +19,7 @@ from safetensors.torch import load_file, save_file
 from served import beside, end_on_signals, godwit, island, until
 from test_zoo import route_of, wait_until_settled
 
+PLAIN = Setup()
 LORA = Setup(("--enable-lora",))
 EXTENSION = Setup(("--worker-extension-cls", "godwit_engines.vllm_adapter.GodwitWorker"))
 DEV_MODE = {"VLLM_SERVER_DEV_MODE": "1"}
@@ -31,7 +32,7 @@ def trouble(host, code):
     return done.returncode, " ".join(done.stdout.split())
 
 
-def same_answers(server, checkpoint, setup=Setup()):
+def same_answers(server, checkpoint, setup=PLAIN):
     assert server.generate() == server.fresh(checkpoint, setup)["generated"], f"{checkpoint.name} is not served as by a fresh load"
 
 
@@ -80,6 +81,15 @@ def held_by_a_library(work):
     by_loader(Vllm, checkpoints, Setup())
 
 
+def quantised_while_loading(work):
+    """The two ranks agree on each scale as they load. Version 1 changes only what the first rank holds of one tensor."""
+    checkpoints = zoo.versions("qwen3", work)
+    tensors = {name: t.clone() for name, t in load_file(checkpoints[0] / "model.safetensors").items()}
+    tensors["model.layers.1.mlp.down_proj.weight"][:, 0] = 1
+    save_file(tensors, checkpoints[1] / "model.safetensors")
+    by_loader(Vllm, checkpoints, Setup(("--quantization", "fp8_per_channel", "--tensor-parallel-size", "2"), 2))
+
+
 def fallback(work):
     """An engine with LoRA falls back to reloading by itself, and skips the versions that it has missed."""
     checkpoints = zoo.versions("qwen3", work)
@@ -97,6 +107,20 @@ def fallback(work):
             fleet.publish(checkpoints[1])
             assert route_of(wait_until_settled(host, server, 6)) == "reload"
             same_answers(server, checkpoints[1], LORA)
+
+
+def fallback_in_sglang(work):
+    """Its reload has to make the copies of latent attention again."""
+    checkpoints = zoo.versions("deepseek-v3", work)
+    setup = Setup(("--cpu-offload-gb", "1"), stand_ins=("absorbed_mla",))
+    with island(checkpoints[0]) as (fleet, current, socket), Sglang(current, setup, {"socket": str(socket)}) as server:
+        for number, checkpoint in enumerate(checkpoints[:2]):
+            if number:
+                fleet.publish(checkpoint)
+            assert route_of(wait_until_settled(fleet.islands[0], server, number)) == "reload"
+            assert not differences(server.observe(), Sglang.fresh(checkpoint, setup))
+        code, text = trouble(fleet.islands[0], "engine_fallback")
+        assert code == 0 and "--cpu-offload-gb 1" in text, text
 
 
 def reload_is_wrong(work):
@@ -176,8 +200,8 @@ def under_load(work):
             same_answers(server, checkpoints[0])
 
 
-STORIES = (opaque_experts, opaque_latent_attention, held_by_a_library, fallback, reload_is_wrong, disk_command_tests_the_reload,
-           control_command_alone, under_load)
+STORIES = (opaque_experts, opaque_latent_attention, held_by_a_library, quantised_while_loading, fallback, fallback_in_sglang,
+           reload_is_wrong, disk_command_tests_the_reload, control_command_alone, under_load)
 
 
 def main():
