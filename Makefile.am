@@ -1065,6 +1065,7 @@ bench-swarm: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/swarm.py
 .PHONY: bench-swarm
 
+EXTRA_DIST += tools/lint tools/mypy.ini tools/ruff.toml
 EXTRA_DIST += tools/README tools/check tools/packages.sh tools/quickstart tools/lab/demo.py tools/lab/fleet.py \
 	tools/lab/front.py tools/lab/gated.py tools/lab/mainjob.py tools/lab/mesh.py tools/lab/noise.py tools/lab/procs.py tools/lab/story.py
 
