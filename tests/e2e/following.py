@@ -88,7 +88,8 @@ class Worker:
                 self.segments[name] = rank.segment(len(bits))
                 rank.place(name, dtype, shape, self.segments[name], 0)
         self.load(folder)
-        self.reloads: list[int] = []
+        self.told: tuple[list[int], list[int]] = ([], [])
+        self.reloads = self.told[0]
         self.failing_reloads = failing_reloads
         self.pauses = self.answers = self.runs = True
         self.detaches_on_resume = False
@@ -117,9 +118,9 @@ class Worker:
         elif event.kind is godwit.Kind.RESUME:
             rank.resumed()
         elif event.kind is godwit.Kind.RELOAD:
-            if rank is self.ranks[0]:
-                self.reloads.append(event.version)
-            fails = len(self.reloads) <= self.failing_reloads
+            told = self.told[self.ranks.index(rank)]  # Either rank may hear of a reload first.
+            told.append(event.version)
+            fails = len(told) <= self.failing_reloads
             if not fails:
                 self.load(Path(event.text))
             rank.reloaded(-1 if fails else 0)
@@ -138,6 +139,8 @@ class Worker:
                         continue
                 for event in rank.events():
                     self.handle(rank, event)
+                    if rank not in attached:  # What follows the reload is for attach() to read.
+                        break
 
     def end(self) -> None:
         self.runs = False
