@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from .reachable import Holder, contents, holders, key_of, may_be_weights, put, tensors_in
+from .reachable import KV_CACHE, Holder, contents, holders, key_of, may_be_weights, put, tensors_in
 
 __all__ = ["Cache", "Caches"]
 
@@ -58,7 +58,7 @@ class _Module:
             return []
         own = self.module._parameters
         changed.append((own, dict(list(own.items())[:self.parameters]), dict(own)))
-        new = [[name for name, value in now.items() if before.get(name, _ABSENT) is not value and name != "kv_cache"]
+        new = [[name for name, value in now.items() if before.get(name, _ABSENT) is not value and name != KV_CACHE]
                for _, before, now in changed]
         made = [[name for name in names if any(may_be_weights(t) and key_of(t) not in weights for t in tensors_in(now[name]))]
                 for names, (_, _, now) in zip(new, changed, strict=True)]

@@ -17,7 +17,7 @@ try:
 except ImportError:  # the package is on PYTHONPATH without its dependencies
     _hash = hashlib.sha256  # type: ignore[assignment,misc,unused-ignore]
 
-__all__ = ["Path", "bytes_of", "contents", "digest", "digests", "holders", "key_of", "may_be_weights", "name_of",
+__all__ = ["KV_CACHE", "Path", "bytes_of", "contents", "digest", "digests", "holders", "key_of", "may_be_weights", "name_of",
            "own_modules", "put", "tensors_in", "tensors_of"]
 
 Path = tuple[Hashable, ...]
@@ -29,8 +29,9 @@ _LEAVES = (str, bytes, int, float, complex, type(None), torch.dtype, torch.devic
            logging.Logger)
 _METHODS = ("quant_method", "scheme")
 """These attributes hold a layer's own state, even where their classes derive from nn.Module."""
-_NOT_STATE = {*vars(nn.Module()), "kv_cache"} - {"_parameters", "_buffers"}
-"""PyTorch's bookkeeping, and the KV cache, which vLLM hangs on its attention layers."""
+KV_CACHE = "kv_cache"
+"""The attribute under which vLLM hangs the KV cache on its attention layers. It is not part of the model's state."""
+_NOT_STATE = {*vars(nn.Module()), KV_CACHE} - {"_parameters", "_buffers"}
 
 
 def key_of(tensor: torch.Tensor) -> int:

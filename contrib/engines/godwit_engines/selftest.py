@@ -96,12 +96,11 @@ class SelfTest:
         replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
         if why := next(filter(None, self._gather(self._no_forward if replaces else "")), ""):
             return why
-        before = self._digests()
+        before, usable = self._digests(), not self._no_forward
         why = load()
         after = self._digests()
         changed = [name for name in before if after.get(name) != before[name]]
         damage = f"it changes {changed[0]}" if changed else ""
-        usable = not self._no_forward
         if self._forward() != self._expected and usable:
             damage = damage or "it changes the result of a forward pass"
         self._drop_caches()

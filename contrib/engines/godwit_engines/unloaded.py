@@ -15,7 +15,7 @@ import torch
 from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .reachable import bytes_of, contents, holders, key_of, put, tensors_of
+from .reachable import KV_CACHE, bytes_of, contents, holders, key_of, put, tensors_of
 
 __all__ = ["SMALL_BYTES", "Unloaded"]
 
@@ -53,7 +53,7 @@ class Unloaded:
     """Made before loading. `loaded` is called when the engine has processed the weights, and before it does anything else."""
 
     def __init__(self, module: nn.Module) -> None:
-        self._before = [(holder, {name: _Blank(v) if isinstance(v, torch.Tensor) and key_of(v) else v
+        self._before = [(holder, {name: _Blank(v) if isinstance(v, torch.Tensor) and key_of(v) and name != KV_CACHE else v
                                   for name, v in contents(holder).items()}) for holder in holders(module)]
         self._added: list[set[Any]] = []
 
