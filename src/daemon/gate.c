@@ -73,6 +73,7 @@ static void *run(void *arg)
 {
 	struct gw_gate *g = arg;
 
+	gw_gate_control_look(g); /* a server may answer at the engine's address and never attach */
 	if (gw_loop_run(g->loop))
 		abort(); /* the loop broke: a daemon that starts anew serves, this one would not */
 	return NULL;

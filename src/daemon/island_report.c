@@ -100,7 +100,7 @@ static enum gw_engine_notice notice_of(const struct gw_island *i, uint32_t away,
 	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
 		return kind;
 	*text = "a server answers at gate.engine but has not attached; install godwit-engines and start vLLM with "
-		"`--load-format godwit`, or SGLang with `--model-loader-extra-config '{\"socket\": ...}'`; if it has attached, "
+		"`--load-format godwit`, and either engine with `--model-loader-extra-config '{\"socket\": ...}'`; if it has attached, "
 		"make gate.engine the address that it names";
 	return GW_ENGINE_NOTICE_NOT_FOLLOWING;
 }

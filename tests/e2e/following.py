@@ -201,6 +201,13 @@ class Story:
 
     # --- what happens ---
 
+    def never_attached(self) -> None:
+        """The first engine of a host was started without the plugin, so nothing has ever told the gate about one."""
+        front = Front(f"{self.host.address}:{HTTP}", None)
+        self.wait_code(self.host, "engine_not_following")
+        assert "--load-format godwit" in self.says(self.host, "health", ok=(4,))
+        front.end()
+
     def shares_of_bytes(self) -> None:
         h, total, front = self.host, sum(SIZES.values()), Front(f"{self.host.address}:{HTTP}", None)
         worker = Worker(h, VERSIONS[0], unused=[KEY])  # Its loader rank has no segment.
@@ -327,8 +334,8 @@ class Story:
 def test() -> None:
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
         s = Story(lab)
-        for step in (s.shares_of_bytes, s.notices, s.no_guessed_version, s.straight_to_the_newest, s.not_following,
-                     s.detach_closes_the_gate):
+        for step in (s.never_attached, s.shares_of_bytes, s.notices, s.no_guessed_version, s.straight_to_the_newest,
+                     s.not_following, s.detach_closes_the_gate):
             step()
             print(f"- {step.__name__.replace('_', ' ')}")
 
