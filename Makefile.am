@@ -1099,7 +1099,7 @@ check-container: dist $(LAB_TOOLS)
 check-long: check-walk check-packages check-container
 .PHONY: check-walk check-packages check-container
 EXTRA_DIST += contrib/README contrib/python/README contrib/python/example.py contrib/python/godwit/__init__.py \
-	contrib/python/godwit/errors.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
+	contrib/python/godwit/errors.py contrib/python/godwit/library.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py contrib/python/godwit_client.py
 dist_check_SCRIPTS += contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py tests/e2e/draft.py
 dist_check_SCRIPTS += tests/e2e/following.py
 TESTS += contrib/python/test_client.py contrib/python/test_openai.py

@@ -159,7 +159,14 @@ def example(host: Host, patch: Path) -> None:
     assert lines[0].startswith("version 0, digest ") and lines[2].startswith("version 1, digest "), said
 
 
+def without_the_library() -> None:
+    env = {**os.environ, "PYTHONPATH": str(HERE), "GODWIT_LIBRARY": "/nonexistent/libgodwit.so"}
+    run = subprocess.run([sys.executable, "-Bc", "import godwit; godwit.Engine('x')"], env=env, capture_output=True, text=True)
+    assert run.returncode and "set GODWIT_LIBRARY" in run.stderr.splitlines()[-1], run.stderr
+
+
 def main() -> None:
+    without_the_library()
     with tempfile.TemporaryDirectory() as work, Host() as host:
         patch = Path(work) / "patch"
         command("diff", SERIES / "v0", SERIES / "v1", "-o", patch)

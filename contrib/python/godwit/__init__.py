@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from .errors import GodwitError
+from .library import open_library
 from .publisher import IN_DOUBT, Published, Publisher, Version
 
 __all__ = ["Axis", "Codec", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind", "LOAD_FIRST",
@@ -157,7 +158,7 @@ class _Event(c.Structure):
 
 
 def _load() -> c.CDLL:
-    lib = c.CDLL(os.environ.get("GODWIT_LIBRARY", "libgodwit.so.0"))
+    lib = open_library()
     handle, u32, u64 = c.c_void_p, c.c_uint32, c.c_uint64
     calls: dict[str, tuple[Any, list[Any]]] = {
         "new": (c.c_int, [c.POINTER(handle), c.c_char_p, c.POINTER(_Info)]),

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from .errors import GodwitError
+from .library import open_library
 from .tensors import Shape, Viewer, boxes, is_distributed, local_slices
 
 IN_DOUBT = -86
@@ -60,7 +61,7 @@ class _Result(c.Structure):
 
 
 def _load() -> c.CDLL:
-    lib = c.CDLL(os.environ.get("GODWIT_LIBRARY", "libgodwit.so.0"))
+    lib = open_library()
     calls: dict[str, tuple[Any, list[Any]]] = {
         "new": (c.c_int, [c.POINTER(_Info)]), "free": (None, []), "connect": (c.c_int, []),
         "begin": (c.c_int, [c.c_uint64, c.c_uint]), "put": (c.c_int, [c.POINTER(_Part)]), "end": (c.c_int, []),
