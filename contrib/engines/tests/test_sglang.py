@@ -82,14 +82,16 @@ def story(work: Path, name: str, folders: list[Path], ranks: int, **options: Any
             assert "opaque:" not in engine.text(), engine.text()
     for v, folder in enumerate(folders):
         with Sglang(work, folder, ranks) as fresh:
-            for got, prompt in zip(answers[v], (*prompts, [v, *prompts[0]])):
-                same(got, fresh.generate(prompt, TOKENS), 0, f"version {v}")
             if v:
                 got = running[v - 1]
                 (old, _, changed), (new, _, end) = got["versions"]
                 assert (old, new, end) == (str(v - 1), str(v), LONG)
                 if "recompute" in options:
                     same(got, fresh.generate([v, *prompts[0], *got["tokens"][:changed]], LONG - changed), changed, f"across, {v}")
+            # The order is the served engine's. The last prompt finds its prefix in the cache of the recomputed request, and the
+            # expert kernels round differently in a longer prefill.
+            for got, prompt in zip(answers[v], (*prompts, [v, *prompts[0]])):
+                same(got, fresh.generate(prompt, TOKENS), 0, f"version {v}")
     assert answers[0] != answers[1]
     print(f"  ok: {name}, {len(folders)} versions, {ranks} ranks")
     return answers
