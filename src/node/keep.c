@@ -104,7 +104,8 @@ static int collect(struct gw_node *n, struct stock *s, uint64_t low)
 {
 	int err = 0;
 
-	qsort(s->v, s->n, sizeof *s->v, goes_first);
+	if (s->n)
+		qsort(s->v, s->n, sizeof *s->v, goes_first);
 	for (size_t i = 0; !err && i < s->n && (s->bytes > low || s->count > OBJECTS_HIGH); i++) {
 		struct gw_event ev = {.kind = GW_EV_COLLECT, .object = s->v[i].id};
 

@@ -286,7 +286,7 @@ static int c_pread(struct gw_fs *fs, struct gw_file *f, void *p, size_t n, uint6
 		err = GW_EINVAL;
 	if (!err && (at > node->seen_size || n > node->seen_size - at))
 		err = GW_ETRUNC;
-	if (!err)
+	if (!err && n)
 		memcpy(p, node->seen + at, n);
 	return leave(c, err);
 }
