@@ -1,5 +1,5 @@
 /*
- * The CUDA row of the device table (patch/apply.h). Optional: built where nvcc is, used where a driver and a device
+ * The CUDA row of the device table (patch/device/apply.h). Optional: built where nvcc is, used where a driver and a device
  * are; elsewhere it declines with GW_EUNSUP and a reason, and the caller goes on with row 0 or refuses the engine.
  *
  * A device runs in the process's primary context, which PyTorch uses too, on a stream of its own; the context that was
@@ -16,8 +16,8 @@
 
 #include "base/err.h"
 #include "gpu/driver.h"
-#include "patch/apply.h"
-#include "patch/share.h"
+#include "patch/device/apply.h"
+#include "patch/device/share.h"
 
 /* Device number `ordinal` of this process. GW_EUNSUP where there is no CUDA here, GW_EINVAL for a number that
  * no device has, GW_EDEVICE where one fails. out->ops->close frees all. */

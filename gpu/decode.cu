@@ -1,5 +1,5 @@
 /*
- * Tiles of a patch against resident weights: proto/PATCH.md, "Coded tiles". src/patch/coder.c is the reference.
+ * Tiles of a patch against resident weights: proto/PATCH.md, "Coded tiles". src/patch/codec/coder.c is the reference.
  *
  * One warp a tile. What depends on old bits alone is done by all lanes: how long each element lasts, which are listed
  * (survey), whose time a change's is (place). The stack of bits is serial; all lanes take from it in step and know

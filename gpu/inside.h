@@ -5,7 +5,7 @@
 #include <pthread.h>
 
 #include "gpu/driver.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 enum gw_cuda_kernel {
 	GW_CUDA_WRITE,

@@ -9,7 +9,7 @@
 #ifdef __cplusplus
 extern "C" {
 #endif
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 #ifdef __cplusplus
 }
 #endif
@@ -36,7 +36,7 @@ struct gw_kernel_window {
 };
 
 /*
- * A window's layout (patch/layout.h), passed with each launch as a kernel argument: so nothing of it is kept. Of its
+ * A window's layout (patch/device/layout.h), passed with each launch as a kernel argument: so nothing of it is kept. Of its
  * tables the part that the window's coordinates see lies on the device for as long as the launch runs.
  */
 struct gw_kernel_digit {

@@ -6,7 +6,7 @@
 #include "base/num.h"
 #include "gpu/inside.h"
 #include "gpu/kernels.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 _Static_assert((int)GW_KERNEL_SLOTS == (int)GW_TABLE_SIZE && (int)GW_KERNEL_ESCAPE == (int)GW_ESCAPE &&
 		       (int)GW_KERNEL_GAP_SYMBOLS == (int)GW_GAP_SYMBOLS && (int)GW_KERNEL_FAR == (int)GW_STEP_FAR &&

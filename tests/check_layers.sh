@@ -23,17 +23,18 @@ allowed() {
 	patch | export) echo "base weights" ;;
 	report) echo "base trust wire" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
-	node) echo "base weights patch trust wire report mesh swarm board engine gate" ;;
+	island) echo "base weights patch trust wire mesh swarm board engine" ;;
+	node) echo "base weights patch trust wire report mesh swarm board engine island gate" ;;
 	io/os) echo "base weights patch trust wire" ;;
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
-	daemon) echo "base config weights export patch trust wire report mesh swarm board engine gate node io/os io/zmq io/http gpu lib" ;;
+	daemon) echo "base config weights export patch trust wire report mesh swarm board engine island gate node io/os io/zmq io/http gpu lib" ;;
 	tools) echo "base config weights export patch trust wire report io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights export patch trust wire report mesh swarm board engine gate node"
+pure="weights export patch trust wire report mesh swarm board engine island gate node"
 
 # The layer of a path as #include lines spell it.
 layer_of() {
@@ -65,7 +66,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config mesh swarm board engine gate node io/os io/zmq io/http gpu daemon"
+layers="base weights export patch trust wire report config mesh swarm board engine island gate node io/os io/zmq io/http gpu daemon"
 mkdir "$work/io"
 for layer in $layers; do
 	[ -d "$src/src/$layer" ] || [ -d "$src/$layer" ] || continue

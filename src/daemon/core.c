@@ -6,13 +6,13 @@
 
 #include "base/log.h"
 #include "board/board.h"
-#include "daemon/history.h"
-#include "daemon/island.h"
-#include "daemon/links.h"
-#include "daemon/mirror.h"
-#include "daemon/tally.h"
-#include "daemon/surveys.h"
-#include "engine/flip.h"
+#include "daemon/state/history.h"
+#include "daemon/rollout/island.h"
+#include "daemon/net/links.h"
+#include "daemon/net/mirror.h"
+#include "daemon/common/tally.h"
+#include "daemon/net/surveys.h"
+#include "island/flip.h"
 #include "io/os/clock.h"
 
 /* An event that waits, with copies of what it points to. Only the parts of this process give rise to such events

@@ -6,7 +6,7 @@
 #include "base/err.h"
 #include "base/num.h"
 #include "engine/map.h"
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 enum { PAIRS_MAX = 1 << 22 }; /* of windows whose spans meet: an engine may declare millions on the same bytes */
 

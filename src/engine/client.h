@@ -26,8 +26,8 @@
 
 #include "engine/commit.h"
 #include "engine/table.h"
-#include "patch/apply.h"
-#include "patch/list.h"
+#include "patch/device/apply.h"
+#include "patch/device/list.h"
 #include "wire/msg.h"
 
 enum gw_client_state {

@@ -7,7 +7,7 @@
  * that has put its memory in the decided state, and checked it, sets its settled byte; ranks whose daemon
  * is gone resume when all have.
  *
- * On a host that is one of several of an island (engine/flip.h), the daemon says "reported" before its report leaves: from
+ * On a host that is one of several of an island (island/flip.h), the daemon says "reported" before its report leaves: from
  * then on nobody here decides alone, and the page is the host's durable record of its promise. It lives just as long as
  * the memory that it is about.
  */

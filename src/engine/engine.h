@@ -34,7 +34,7 @@
 #include "engine/commit.h"
 #include "engine/op.h"
 #include "engine/plan.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 enum gw_engine_state {
 	GW_ENGINE_DETACHED,

@@ -1,10 +1,10 @@
 /*
  * Maps: where the elements of a checkpoint tensor lie in a rank's memory.
  *
- * A map is a window (struct gw_dev_window, patch/apply.h) on the tensor, which is seen as a matrix with
+ * A map is a window (struct gw_dev_window, patch/device/apply.h) on the tensor, which is seen as a matrix with
  * tensor_cols columns. Where its elements lie is said by two pitches: a contiguous range, a tensor-parallel slice of any
  * one axis (rows = product of the dimensions before it), a member of a fused tensor, a window of a vocabulary, a
- * transpose; or by a layout (patch/layout.h), which may cut an element into parts. The language: proto/MAP.md.
+ * transpose; or by a layout (patch/device/layout.h), which may cut an element into parts. The language: proto/MAP.md.
  *
  * All counts are 64-bit; every sum and product is checked once, by gw_window_check, and the other functions
  * rely on it.
@@ -16,8 +16,8 @@
 #include <stdint.h>
 
 #include "base/err.h"
-#include "patch/apply.h"
-#include "patch/patch.h"
+#include "patch/device/apply.h"
+#include "patch/codec/patch.h"
 
 /* Refuses an empty window, one that leaves its tensor or its segment, one in which two elements share
  * a byte, and a width that is none. */

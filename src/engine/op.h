@@ -8,8 +8,8 @@
 
 #include <stdint.h>
 
-#include "patch/apply.h"
-#include "patch/list.h"
+#include "patch/device/apply.h"
+#include "patch/device/list.h"
 
 /* As in eng_apply. */
 enum gw_engine_op { GW_OP_NONE = 0, GW_OP_CHECK = 1, GW_OP_WRITE = 2, GW_OP_UNDO = 3 };

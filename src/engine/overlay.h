@@ -8,7 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 struct gw_overlay_run {
 	uint32_t segment, run;

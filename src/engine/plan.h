@@ -22,8 +22,8 @@
 #include "base/err.h"
 #include "engine/commit.h"
 #include "engine/table.h"
-#include "patch/apply.h"
-#include "patch/share.h"
+#include "patch/device/apply.h"
+#include "patch/device/share.h"
 #include "wire/msg.h"
 #include "wire/step.h"
 

@@ -10,7 +10,7 @@
 #include "base/pool.h"
 #include "engine/plan.h"
 #include "engine/table.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 /* One rank's memory, as the device sees it. */
 struct gw_rank_mem {

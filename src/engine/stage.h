@@ -18,8 +18,8 @@
 #include "engine/plan.h"
 #include "engine/proof.h"
 #include "engine/table.h"
-#include "patch/list.h"
-#include "patch/patch.h"
+#include "patch/device/list.h"
+#include "patch/codec/patch.h"
 
 struct gw_stage {
 	const struct gw_plan *plan;

@@ -5,7 +5,7 @@
 
 #include "base/num.h"
 #include "engine/map.h"
-#include "patch/body.h"
+#include "patch/codec/body.h"
 
 enum { TILES = 4096 }; /* at a time, or a tensor's */
 

@@ -6,7 +6,7 @@
 
 #include "engine/plan.h"
 #include "engine/stage_tile.h"
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 /* Scratch; all zero at first. */
 struct gw_stage_put {

@@ -12,7 +12,7 @@
 
 #include "base/buf.h"
 #include "base/err.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 #include "trust/tensor_table.h"
 #include "weights/dtype.h"
 #include "wire/msg.h"

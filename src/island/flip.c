@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "engine/flip_inside.h"
+#include "island/flip_inside.h"
 #include "engine/table.h"
 
 #define SECOND UINT64_C(1000000000)

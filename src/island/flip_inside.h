@@ -2,7 +2,7 @@
 #ifndef GW_ENGINE_FLIP_INSIDE_H
 #define GW_ENGINE_FLIP_INSIDE_H
 
-#include "engine/flip.h"
+#include "island/flip.h"
 
 /* As in island_state. */
 enum said { SAID_OVER = 0, SAID_BEGUN = 1, SAID_REPORTED = 2, SAID_ADOPTED = 3, SAID_POISONED = 4, SAID_WAITS = 5 };

@@ -1,7 +1,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "engine/flip_inside.h"
+#include "island/flip_inside.h"
 #include "engine/table.h"
 
 /* Which of two versions goes on where engines hold both: above 0 the first. */

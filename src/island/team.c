@@ -1,4 +1,4 @@
-#include "engine/team.h"
+#include "island/team.h"
 
 #include <assert.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /*
- * The engines of one host as one member of its island: what stands between flip (engine/flip.h) and their machines
+ * The engines of one host as one member of its island: what stands between flip (island/flip.h) and their machines
  * (engine/engine.h). To flip they are one engine, which reports when all have reported, has adopted when all have, and is over a
  * commit when all are.
  *
@@ -16,7 +16,7 @@
 #ifndef GW_ENGINE_TEAM_H
 #define GW_ENGINE_TEAM_H
 
-#include "engine/flip.h"
+#include "island/flip.h"
 
 enum { GW_TEAM_MAX = 16, GW_TEAM_ACTIONS_MAX = 3 * GW_TEAM_MAX + 8 };
 

@@ -8,7 +8,7 @@
 #include "engine/client.h"
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
-#include "patch/share.h"
+#include "patch/device/share.h"
 #include "wire/msg.h"
 
 enum { GW_LIB_MAGIC = 0x676f6477, GW_LIB_EVENTS = 32, GW_LIB_PAIRS = 4 };

@@ -9,7 +9,7 @@
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
-#include "patch/batch.h"
+#include "patch/assemble/batch.h"
 #include "weights/format.h"
 
 enum gw_put_state {

@@ -1,4 +1,4 @@
-/* The machine of engine/flip.h among the others: it knows hosts by identity, and wants links to all of its island. */
+/* The machine of island/flip.h among the others: it knows hosts by identity, and wants links to all of its island. */
 #include <stdlib.h>
 #include <string.h>
 

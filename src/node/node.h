@@ -9,7 +9,7 @@
  *
  * What comes from a mirror (GW_HOST_MIRROR) goes to board and swarm alone.
  *
- * Flip (engine/flip.h) is stepped here and not by whoever holds the engines, since it needs what only the node has: who is
+ * Flip (island/flip.h) is stepped here and not by whoever holds the engines, since it needs what only the node has: who is
  * alive, links that others want too, and an order of PERSIST and SEND. The engines' side is the event and the action FLIP. Hosts of
  * this region whose records name the same island are those of this island; there is a link to each.
  *
@@ -26,7 +26,7 @@
 #define GW_NODE_NODE_H
 
 #include "board/board.h"
-#include "engine/flip.h"
+#include "island/flip.h"
 #include "mesh/mesh.h"
 #include "swarm/swarm.h"
 #include "wire/host_state.h"

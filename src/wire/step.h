@@ -95,7 +95,7 @@ enum gw_event_kind {
 	GW_EV_OBJECT_WHOLE, /* object: all its pieces are here */
 };
 
-struct gw_flip_action; /* engine/flip.h */
+struct gw_flip_action; /* island/flip.h */
 struct gw_flip_event;
 struct gw_head;
 struct gw_manifest;

@@ -11,7 +11,7 @@
 extern "C" {
 #endif
 
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 /* Memory of the device. All abort on failure. */
 struct compare_memory {

@@ -3,8 +3,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "patch/coder.h"
-#include "patch/scan.h"
+#include "patch/codec/coder.h"
+#include "patch/diff/scan.h"
 
 static int decode_tile(const struct gw_model *model, struct gw_dev_tile *t, const struct gw_dev_mem *mem,
 		       uint32_t segments, struct gw_list_build *list, uint32_t tile)

@@ -2,7 +2,7 @@
 #ifndef GW_TESTS_DECODER_H
 #define GW_TESTS_DECODER_H
 
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 /* decoded: counts tiles; every eighth is left to the caller. */
 struct gw_device decoder_device(uint64_t *decoded);

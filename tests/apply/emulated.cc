@@ -13,7 +13,7 @@ extern "C" {
 #include "compare.h"
 #include "gpu/cuda.h"
 #include "lists.h"
-#include "patch/layout_codec.h"
+#include "patch/device/layout_codec.h"
 #include "tiles.h"
 }
 

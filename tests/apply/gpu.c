@@ -6,7 +6,7 @@
 
 #include "compare.h"
 #include "gpu/cuda.h"
-#include "patch/tile.h"
+#include "patch/codec/tile.h"
 #include "tiles.h"
 
 /* The context in which `put` allocates: the primary one, as the device's. */

@@ -13,7 +13,7 @@ extern "C" {
 #endif
 
 #include "base/rng.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 struct layouts {
 	struct gw_layout *l;

@@ -8,7 +8,7 @@
 
 #include "base/num.h"
 #include "base/rng.h"
-#include "patch/list_impl.h"
+#include "patch/device/list_impl.h"
 
 static void *grow(void *ctx, size_t n)
 {

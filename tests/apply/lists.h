@@ -13,8 +13,8 @@ extern "C" {
 #endif
 
 #include "base/rng.h"
-#include "patch/apply.h"
-#include "patch/list.h"
+#include "patch/device/apply.h"
+#include "patch/device/list.h"
 
 enum { LISTS_SEGMENTS = 3 };
 

@@ -16,7 +16,7 @@
 #include "decoder.h"
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "weights/checkpoint.h"
 #include "weights/safetensors.h"

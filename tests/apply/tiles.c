@@ -7,9 +7,9 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "lists.h"
-#include "patch/coder.h"
+#include "patch/codec/coder.h"
 #include "patch/element.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 #include "weights/dtype.h"
 
 enum { BATCH = 6 };

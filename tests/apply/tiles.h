@@ -1,5 +1,5 @@
 /*
- * A device's decoder of tiles against the coder's (patch/coder.h): every dtype, sparse and dense, of many shapes, honest and
+ * A device's decoder of tiles against the coder's (patch/codec/coder.h): every dtype, sparse and dense, of many shapes, honest and
  * damaged. Aborts at the first difference.
  */
 #ifndef GW_TESTS_TILES_H

@@ -1,6 +1,6 @@
 /*
  * crowd ADDRESS CONNECTIONS FRAME PAUSE_MS [ADDRESS CONNECTIONS FRAME PAUSE_MS …]: strangers at ZeroMQ sockets of this
- * machine (tests/unit/crowd.h), until it is told to end; then says how many connections were opened, and dropped by the
+ * machine (tests/unit/layers/io/crowd.h), until it is told to end; then says how many connections were opened, and dropped by the
  * other side.
  */
 #include <signal.h>
@@ -9,7 +9,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
-#include "../unit/crowd.h"
+#include "tests/unit/layers/io/crowd.h"
 #include "io/os/clock.h"
 
 enum { CROWDS_MAX = 8 };

@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "patch/fingerprint.h"
-#include "patch/patch.h"
-#include "patch/scan.h"
+#include "patch/codec/patch.h"
+#include "patch/diff/scan.h"
 
 struct godwit_tile {
 	const struct gw_patch_tensor *tensor;

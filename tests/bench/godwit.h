@@ -9,7 +9,7 @@
 #include "clock.h"
 #include "memfs.h"
 #include "pair.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 
 enum godwit_decode {
 	GODWIT_LIST,	 /* the changes of every tile, as a list */

@@ -13,8 +13,8 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "gpu/cuda.h"
-#include "patch/coder.h"
-#include "patch/scan.h"
+#include "patch/codec/coder.h"
+#include "patch/diff/scan.h"
 
 enum { COLUMNS = 8192, BATCH = 4096, MIB_MOST = 16 << 10, RECORDS_MOST = 16 };
 

@@ -6,7 +6,7 @@
 #include "base/num.h"
 #include "ceiling.h"
 #include "patch/fingerprint.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 enum { PIECE = 16 * 1024 * 1024 };
 

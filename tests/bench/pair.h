@@ -6,7 +6,7 @@
 
 #include <stdint.h>
 
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 #include "weights/checkpoint.h"
 
 struct bench_tensor {

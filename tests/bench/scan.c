@@ -9,7 +9,7 @@
 #include "base/rng.h"
 #include "ceiling.h"
 #include "clock.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 enum { PIECE = 4 << 20, WIDTHS = 4, TASKS = BENCH_READ_SHAPES + WIDTHS * (GW_SCAN_AVX512 + 1) };
 

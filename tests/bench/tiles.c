@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/coder.h"
-#include "patch/tile.h"
+#include "patch/codec/coder.h"
+#include "patch/codec/tile.h"
 #include "weights/slicing.h"
 
 enum { SAMPLE_ONE_IN = 16, SAMPLE_LEAST = 64 };

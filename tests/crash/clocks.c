@@ -3,8 +3,8 @@
  */
 #include <string.h>
 
-#include "../unit/trust_fixture.h"
-#include "../unit/unit.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 #include "base/num.h"
 #include "board/board.h"
 #include "clock.h"

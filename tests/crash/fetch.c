@@ -6,8 +6,8 @@
 #include <pthread.h>
 #include <string.h>
 
-#include "../unit/trust_fixture.h"
-#include "../unit/unit.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
 #include "host.h"

@@ -4,11 +4,11 @@
  */
 #include <string.h>
 
-#include "../unit/daemon_world.h"
-#include "../unit/unit.h"
+#include "tests/unit/layers/daemon/daemon_world.h"
+#include "tests/unit/support/unit.h"
 #include "crash_fs.h"
-#include "daemon/folders.h"
-#include "patch/diff.h"
+#include "daemon/rollout/folders.h"
+#include "patch/diff/diff.h"
 #include "weights/checkpoint.h"
 
 enum { VERSIONS = 4 };

@@ -8,13 +8,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "../unit/os.h"
-#include "../unit/trust_fixture.h"
-#include "../unit/unit.h"
+#include "tests/unit/support/os.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
-#include "daemon/island_inside.h"
-#include "daemon/links.h"
+#include "daemon/rollout/island_inside.h"
+#include "daemon/net/links.h"
 #include "io/os/clock.h"
 #include "mirror_check.h"
 

@@ -8,7 +8,7 @@
 
 #include <stdatomic.h>
 
-#include "../unit/daemon_world.h"
+#include "tests/unit/layers/daemon/daemon_world.h"
 #include "crash_fs.h"
 #include "daemon/core.h"
 

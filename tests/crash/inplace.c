@@ -5,12 +5,12 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "../unit/model.h"
-#include "../unit/unit.h"
+#include "tests/unit/support/model.h"
+#include "tests/unit/support/unit.h"
 #include "base/publish.h"
 #include "crash_fs.h"
-#include "patch/diff.h"
-#include "patch/disk.h"
+#include "patch/diff/diff.h"
+#include "patch/disk/disk.h"
 
 struct world {
 	struct crash_fs *c;

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "base/hex.h"
-#include "daemon/identity.h"
+#include "daemon/state/identity.h"
 #include "io/os/clock.h"
 
 static uint8_t *read_mirror(struct crash_fs *disk, const char *folder, const char *name, size_t *n)

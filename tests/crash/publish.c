@@ -7,17 +7,17 @@
  */
 #include <string.h>
 
-#include "../unit/daemon_world.h"
-#include "../unit/unit.h"
+#include "tests/unit/layers/daemon/daemon_world.h"
+#include "tests/unit/support/unit.h"
 #include "base/publish.h"
 #include "crash_fs.h"
-#include "daemon/identity.h"
-#include "daemon/publish_way.h"
+#include "daemon/state/identity.h"
+#include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mirror_check.h"
-#include "patch/assembly.h"
-#include "patch/batch.h"
+#include "patch/assemble/assembly.h"
+#include "patch/assemble/batch.h"
 #include "weights/checkpoint.h"
 
 enum { VERSIONS = 4 };

@@ -5,7 +5,7 @@
  */
 #include <string.h>
 
-#include "../unit/unit.h"
+#include "tests/unit/support/unit.h"
 #include "base/num.h"
 #include "io/os/store_impl.h"
 #include "sample.h"

@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "../unit/os.h"
+#include "tests/unit/support/os.h"
 #include "base/publish.h"
 #include "io/os/fs_os.h"
 #include "io/os/store_impl.h"

@@ -5,7 +5,7 @@
  */
 #include <string.h>
 
-#include "../unit/unit.h"
+#include "tests/unit/support/unit.h"
 #include "host.h"
 
 struct story {

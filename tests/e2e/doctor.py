@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Provokes every finding of tools/doctor.def, each from a host where nothing is found. Daemons, keys and ports are real;
+"""Provokes every finding of tools/cli/doctor/doctor.def, each from a host where nothing is found. Daemons, keys and ports are real;
 /proc is a folder, and clock and free space are those of tests/probe/faulty.c."""
 import json
 import os
@@ -20,7 +20,7 @@ from procs import Process, run
 sys.path.append(str(TOP / "tests/py"))
 from tables import rows  # noqa: E402
 
-FINDINGS = {code: (area, level, remedy) for area, code, level, remedy in rows("tools/doctor.def", "GW_FINDING")}
+FINDINGS = {code: (area, level, remedy) for area, code, level, remedy in rows("tools/cli/doctor/doctor.def", "GW_FINDING")}
 DAY_S = 86400
 LIMITS = "Max open files  1024  {}  files\nMax locked memory  {}  unlimited  bytes\n"
 SYSTEM = {  # each file as it is well, as it is not, and what is found then

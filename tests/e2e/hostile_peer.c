@@ -20,7 +20,7 @@
 #include "base/rng.h"
 #include "io/os/clock.h"
 #include "io/zmq/net.h"
-#include "tests/unit/wire_random.h"
+#include "tests/unit/layers/wire/wire_random.h"
 #include "trust/key.h"
 #include "trust/manifest.h"
 #include "trust/signed.h"

@@ -6,12 +6,12 @@
 #include <assert.h>
 #include <string.h>
 
-#include "../unit/fakefs.h"
+#include "tests/unit/support/fakefs.h"
 #include "base/num.h"
 #include "fuzz.h"
-#include "patch/assembly.h"
+#include "patch/assemble/assembly.h"
 #include "patch/fingerprint.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 
 const char fuzz_name[] = "batch";
 

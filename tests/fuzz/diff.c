@@ -14,12 +14,12 @@
 #include <string.h>
 
 #include "../bench/memfs.h"
-#include "../unit/fakefs.h"
+#include "tests/unit/support/fakefs.h"
 #include "elements.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
-#include "patch/inside.h"
-#include "patch/scan.h"
+#include "patch/codec/inside.h"
+#include "patch/diff/scan.h"
 
 const char fuzz_name[] = "diff";
 

@@ -7,7 +7,7 @@
 
 #include "base/buf.h"
 #include "base/rng.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 static const enum gw_dtype fuzz_dtypes[] = {
 #define GW_DTYPE(name, number, bits, class) GW_DT_##name,

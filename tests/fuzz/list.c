@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/apply.h"
-#include "patch/list_impl.h"
+#include "patch/device/apply.h"
+#include "patch/device/list_impl.h"
 
 const char fuzz_name[] = "list";
 

@@ -6,7 +6,7 @@
 #define GW_TESTS_FUZZ_MEDDLE_H
 
 #include "base/rng.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 static struct {
 	const struct gw_survey_ops *real;

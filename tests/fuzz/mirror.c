@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "daemon/mirror_inside.h"
+#include "daemon/net/mirror_inside.h"
 
 const char fuzz_name[] = "mirror";
 

@@ -10,8 +10,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/coder_inside.h"
-#include "patch/inside.h"
+#include "patch/codec/coder_inside.h"
+#include "patch/codec/inside.h"
 #include "patch_base.h"
 
 const char fuzz_name[] = "patch";

@@ -11,9 +11,9 @@
 #include <string.h>
 
 #include "../bench/memfs.h"
-#include "../unit/fakefs.h"
+#include "tests/unit/support/fakefs.h"
 #include "elements.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch_base.h"
 #include "weights/checkpoint.h"
 

@@ -8,8 +8,8 @@
 #include "base/buf.h"
 #include "base/file.h"
 #include "base/num.h"
-#include "patch/body.h"
-#include "patch/redo.h"
+#include "patch/codec/body.h"
+#include "patch/disk/redo.h"
 
 const char fuzz_name[] = "redo";
 

@@ -12,9 +12,9 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "board/board.h"
-#include "daemon/identity.h"
-#include "daemon/publish_record.h"
-#include "engine/flip.h"
+#include "daemon/state/identity.h"
+#include "daemon/publish/publish_record.h"
+#include "island/flip.h"
 #include "engine/table.h"
 #include "io/os/store_impl.h"
 

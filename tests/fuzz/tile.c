@@ -17,7 +17,7 @@
 #include "base/err.h"
 #include "elements.h"
 #include "meddle.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 const char fuzz_name[] = "tile";
 

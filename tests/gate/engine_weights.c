@@ -5,7 +5,7 @@
 
 #include "base/num.h"
 #include "engine.h"
-#include "tools/demo_model.h"
+#include "tools/demo/demo_model.h"
 
 struct weights {
 	struct demo_rank rank;

@@ -17,7 +17,7 @@
 #include <string.h>
 
 #include "base/hex.h"
-#include "daemon/gate.h"
+#include "daemon/proxy/gate.h"
 
 #define MS 1000000ull
 

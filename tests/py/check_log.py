@@ -80,7 +80,7 @@ def calls_have_their_keys(name: str, text: str) -> set[str]:
     if re.match("src/(mesh|swarm|board|node|wire)/", name):
         logs = source(SRC / "src/daemon/core.c")
     else:
-        logs = text + (source(SRC / "src/daemon/publish.c") if "gw_publisher_log" in text else "")
+        logs = text + (source(SRC / "src/daemon/publish/publish.c") if "gw_publisher_log" in text else "")
     for (event,) in calls(text, "GW_LOGGED"):
         assert EVENTS[event].keys in [keys_of(args[1:]) for args in calls(logs, "gw_log")], (name, event)
     return {args[0] for args in calls(text, "GW_LOG|GW_LOGGED")}
@@ -88,7 +88,7 @@ def calls_have_their_keys(name: str, text: str) -> set[str]:
 
 def the_sources_keep_to_the_table() -> None:
     used: set[str] = set()
-    for path in [*SRC.glob("src/**/*.c"), *SRC.glob("tools/*.c")]:
+    for path in [*SRC.glob("src/**/*.c"), *SRC.glob("tools/cli/**/*.c")]:
         name, text = str(path.relative_to(SRC)), source(path)
         if "GW_LOG" in text:
             used |= calls_have_their_keys(name, text)

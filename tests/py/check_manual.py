@@ -48,7 +48,7 @@ def pages_are_clean() -> None:
 
 
 def commands_have_pages() -> None:
-    assert len(VERBS) == len(rows("tools/commands.def", "GW_COMMAND"))
+    assert len(VERBS) == len(rows("tools/cli/commands.def", "GW_COMMAND"))
     assert set(VERBS) <= set(re.findall(r"(?m)^# (.*)", (SRC / "tools/man/verbs.md").read_text())), "see tools/man/verbs.md"
     for command, options in OPTIONS.items():
         page = "godwitd.8" if command == "godwitd" else command.replace(" ", "-") + ".1"
@@ -60,8 +60,8 @@ def tables_are_there() -> None:
     has("godwit.conf.5", *(f"{k[0]}.{k[1]}{k[3] and '='}{k[3]}{k[-1]}" for k in KEYS))
     has("godwit-events.7", *(e[i] for e in rows("src/base/log.def", "GW_LOG_EVENT") for i in (0, 3, 4, 5)))
     has("godwit-errors.7", *(f"{e[2]}({e[1]},{e[0]};" for e in rows("src/base/err.def", "GW_ERR")))
-    has("godwit-metrics.7", *(m[i] for m in rows("src/daemon/metrics.def", "GW_METRIC") for i in (0, 3)))
-    has("godwit-doctor.1", *(f[3] for f in rows("tools/doctor.def", "GW_FINDING")))
+    has("godwit-metrics.7", *(m[i] for m in rows("src/daemon/common/metrics.def", "GW_METRIC") for i in (0, 3)))
+    has("godwit-doctor.1", *(f[3] for f in rows("tools/cli/doctor/doctor.def", "GW_FINDING")))
     has("godwit-health.1", *(t[4] for t in rows("src/report/trouble.def", "GW_TROUBLE")))
     for path in SRC.glob("proto/*.md"):
         (page,) = [text for name, text in PAGES.items() if re.fullmatch(rf"godwit-{path.stem.lower()}\.[57]", name)]

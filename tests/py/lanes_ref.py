@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Reads the worked record of proto/LANES.md by that page alone, without libsodium. tests/unit/zmq_direct.c makes the same bytes."""
+"""Reads the worked record of proto/LANES.md by that page alone, without libsodium. tests/unit/layers/io/zmq_direct.c makes the same bytes."""
 import hashlib
 import re
 from pathlib import Path

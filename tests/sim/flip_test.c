@@ -1,6 +1,6 @@
 /*
  * Stories about an island among whole hosts. Its engines are modelled as the daemon sees them: each holds a version, takes a while to
- * stage and to write the next, and does what the node's machine says (engine/flip.h). They outlive their daemons. After every event: no
+ * stage and to write the next, and does what the node's machine says (island/flip.h). They outlive their daemons. After every event: no
  * two of them compute with different versions.
  */
 #include <stdlib.h>

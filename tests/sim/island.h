@@ -1,5 +1,5 @@
 /*
- * The model behind island_test.c: hosts of an island, each with the machine of engine/flip.h and an engine reduced to what matters to
+ * The model behind island_test.c: hosts of an island, each with the machine of island/flip.h and an engine reduced to what matters to
  * it, and messages on their way. island_host.c is how one host answers, island_happen.c what may happen and what must hold after it.
  */
 #ifndef GW_SIM_ISLAND_H
@@ -7,7 +7,7 @@
 
 enum { GW_FLIP_HOSTS_MAX = 2, GW_FLIP_RECORDS_MAX = 4, GW_FLIP_OUTCOMES_MAX = 4 }; /* fewer, so that states are small */
 #define GW_FLIP_HOSTS_MAX GW_FLIP_HOSTS_MAX
-#include "engine/flip_inside.h"
+#include "island/flip_inside.h"
 
 enum { HOSTS = 3, OLD = 1, NEW = 2, NONE = 255, NET_MAX = 96, ATTEMPTS = 24, REPORT_MAX = 10, DOUBT_MAX = 20, PATH_MAX_STEPS = 64 };
 

@@ -4,10 +4,10 @@
 
 #include "island.h"
 
-#include "engine/flip.c"
-#include "engine/flip_lead.c"
-#include "engine/flip_member.c"
-#include "engine/flip_wait.c"
+#include "island/flip.c"
+#include "island/flip_lead.c"
+#include "island/flip_member.c"
+#include "island/flip_wait.c"
 
 const char *island_bad;
 

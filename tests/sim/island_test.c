@@ -1,5 +1,5 @@
 /*
- * Model check of islands: the machine of engine/flip.h on 2 and 3 hosts, with engines and daemons reduced to what matters
+ * Model check of islands: the machine of island/flip.h on 2 and 3 hosts, with engines and daemons reduced to what matters
  * to it, and everything that may happen in every order: messages that arrive, are lost, doubled and overtake each other;
  * daemons that die and start again with what was durable; engines that die and start anew; hosts that are taken for dead,
  * rightly or not; reports and doubts that take too long. Breadth first, each state once.

@@ -172,7 +172,7 @@ static void block_store(struct sim *s, struct sim_host *h, const struct gw_actio
 	if (has(st, a->piece))
 		return;
 	w = work_of(st, a->piece, 1);
-	if (w->from != a->host) /* as daemon/objects.c: blocks of two hosts are never mixed */
+	if (w->from != a->host) /* as daemon/state/objects.c: blocks of two hosts are never mixed */
 		*w = (struct sim_piece_work){.piece = a->piece, .from = a->host, .next = w->next};
 	memset(w->got + a->offset / GRAIN, 1, gw_div_up(a->data.n, GRAIN));
 	w->bad |= a->data.p[0]; /* the tag, see net.c */

@@ -262,7 +262,7 @@ struct loading {
 	uint32_t life;
 };
 
-/* As daemon/island_load.c: it loads the newest version that can be made of what is here, once that is beyond what it
+/* As daemon/rollout/island_load.c: it loads the newest version that can be made of what is here, once that is beyond what it
  * holds. */
 static void load(struct sim *s, void *ctx)
 {

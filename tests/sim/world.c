@@ -130,7 +130,7 @@ static void know(struct sim_host *h, struct gw_member_record *const *v, struct g
 	}
 }
 
-/* As daemon/members.h. */
+/* As daemon/state/members.h. */
 static void keep_members(struct sim *s, struct sim_host *h)
 {
 	const struct gw_mesh *m = s->config.ops->mesh(h->machine);

@@ -1,4 +1,4 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <assert.h>
 #include <errno.h>

@@ -1,6 +1,6 @@
 /* main of `godwit`: finds the verb, parses its options, maps errors to exit codes. */
 #include "config.h"
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <signal.h>
 #include <stdio.h>
@@ -31,7 +31,7 @@ static int usage(FILE *to, int code)
 	list_verbs(to, NULL);
 	(void)fprintf(to, "\n`godwit VERB --help` and `man godwit-VERB` say more. Exit codes:\n");
 #define GW_EXIT(number, text) (void)fprintf(to, "%5d  %s\n", number, text);
-#include "tools/exits.def"
+#include "tools/cli/exits.def"
 	return code;
 }
 

@@ -411,7 +411,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 	d->held = d->one_rank ? 1 : d->ranks;
 	if (bad || optind != argc || !d->checkpoint || d->held == 0 || d->held > DEMO_RANKS_MAX ||
 	    (!d->digest_only && (!d->socket || !d->listen)))
-		return gw_diag_set(why, GW_EINVAL, "see the head of tools/demo_engine.c for its options");
+		return gw_diag_set(why, GW_EINVAL, "see the head of tools/demo/demo_engine.c for its options");
 	if (!d->one_rank && d->ranks > 1)
 		d->instance[0] |= 1; /* a name for all ranks that this process holds: its pid follows */
 	for (int i = 0; !d->one_rank && d->ranks > 1 && i < 4; i++)

@@ -1,4 +1,4 @@
-"""A demonstration engine (tools/demo_engine.c) attached to a host: real weights in memory, computed with on request."""
+"""A demonstration engine (tools/demo/demo_engine.c) attached to a host: real weights in memory, computed with on request."""
 import json
 import socket
 from pathlib import Path

@@ -49,7 +49,7 @@ static void exits(struct roff *r)
 #define GW_EXIT(code, text)                                                                                            \
 	roff_item(r, "`%d`", code);                                                                                    \
 	roff_text(r, "%s", text);
-#include "tools/exits.def"
+#include "tools/cli/exits.def"
 }
 
 static void keys(struct roff *r)
@@ -103,7 +103,7 @@ static void metrics(struct roff *r)
 #define GW_METRIC(name, type, labels, help)                                                                            \
 	roff_item(r, "`%s` (%s%s%s)", #name, type, sizeof labels > 1 ? ", by " : "", labels);                          \
 	roff_text(r, "%s", help);
-#include "daemon/metrics.def"
+#include "daemon/common/metrics.def"
 }
 
 static void findings(struct roff *r)
@@ -111,7 +111,7 @@ static void findings(struct roff *r)
 #define GW_FINDING(area, code, level, remedy)                                                                          \
 	roff_item(r, "`%s` (%s, %s)", #code, #area, #level);                                                           \
 	roff_text(r, "%s", remedy);
-#include "tools/doctor.def"
+#include "tools/cli/doctor/doctor.def"
 }
 
 static void troubles(struct roff *r)

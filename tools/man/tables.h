@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_MAN_TABLES_H
 #define GW_TOOLS_MAN_TABLES_H
 
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 #include "tools/man/roff.h"
 
 /* What a line "@name" stands for; an unknown name ends the program. */

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The routes that vLLM and SGLang serve are those that tests/unit/engine_routes.def lists, by which the gate's table is checked.
+"""The routes that vLLM and SGLang serve are those that tests/unit/layers/gate/engine_routes.def lists, by which the gate's table is checked.
 Read from their sources: what a server registers depends on how it is started. Needs both: make check-engines."""
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-LIST = Path(__file__).resolve().parents[3] / "tests/unit/engine_routes.def"
+LIST = Path(__file__).resolve().parents[3] / "tests/unit/layers/gate/engine_routes.def"
 METHODS = {"get", "post", "put", "delete", "patch", "head", "options"}
 SOURCES = {"VLLM": ("vllm", "entrypoints"), "SGLANG": ("sglang", "srt/entrypoints")}
 # Servers beside the engine's, and a route that is given by the environment alone.

@@ -1,4 +1,4 @@
-#include "daemon/attach.h"
+#include "daemon/attach/attach.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -6,7 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "daemon/attach_inside.h"
+#include "daemon/attach/attach_inside.h"
 
 /* --- memory --- */
 

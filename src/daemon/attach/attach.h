@@ -1,6 +1,6 @@
 /*
  * Serving an engine, of any number of ranks (proto/ATTACH.md): the machine of engine/engine.h carried out. Where it attaches, and
- * besides which others: daemon/engines.h.
+ * besides which others: daemon/attach/engines.h.
  *
  * It plugs into a loop: messages, timers and results come on the loop's thread; proving, staging, checking, writing and
  * undoing run on the workers, over memory that stays mapped until they are done, whatever becomes of the engine.

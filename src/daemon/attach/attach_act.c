@@ -1,4 +1,4 @@
-#include "daemon/attach_inside.h"
+#include "daemon/attach/attach_inside.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -7,7 +7,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/tally.h"
+#include "daemon/common/tally.h"
 
 /* --- telling the rest of the daemon, after the machine has come to rest --- */
 

@@ -4,7 +4,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "daemon/attach_inside.h"
+#include "daemon/attach/attach_inside.h"
 #include "io/os/pidfd.h"
 
 static const uint64_t declare_ns = 60000000000;

@@ -2,8 +2,8 @@
 #ifndef GW_DAEMON_ATTACH_INSIDE_H
 #define GW_DAEMON_ATTACH_INSIDE_H
 
-#include "daemon/engines.h"
-#include "daemon/server.h"
+#include "daemon/attach/engines.h"
+#include "daemon/common/server.h"
 #include "engine/plan.h"
 #include "engine/proof.h"
 #include "io/os/memfd.h"

@@ -4,8 +4,8 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "daemon/attach_inside.h"
-#include "daemon/tally.h"
+#include "daemon/attach/attach_inside.h"
+#include "daemon/common/tally.h"
 #include "engine/stage.h"
 #include "io/os/clock.h"
 

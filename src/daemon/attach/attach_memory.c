@@ -7,8 +7,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "daemon/attach_inside.h"
-#include "daemon/reader.h"
+#include "daemon/attach/attach_inside.h"
+#include "daemon/attach/reader.h"
 #include "gpu/cuda.h"
 
 static const uint64_t segment_max = 1ull << 46;

@@ -1,4 +1,4 @@
-#include "daemon/engines.h"
+#include "daemon/attach/engines.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,8 +6,8 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
-#include "daemon/attach_inside.h"
-#include "daemon/scrub.h"
+#include "daemon/attach/attach_inside.h"
+#include "daemon/attach/scrub.h"
 
 #define NOTICE_NS 10000000000ull
 

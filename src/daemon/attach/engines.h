@@ -5,7 +5,7 @@
 #ifndef GW_DAEMON_ENGINES_H
 #define GW_DAEMON_ENGINES_H
 
-#include "daemon/attach.h"
+#include "daemon/attach/attach.h"
 
 enum { GW_ENGINES_MAX = 16 };
 

@@ -1,4 +1,4 @@
-#include "daemon/reader.h"
+#include "daemon/attach/reader.h"
 
 #include <pthread.h>
 #include <stdlib.h>

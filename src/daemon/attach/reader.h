@@ -8,7 +8,7 @@
 
 #include <stdint.h>
 
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 /* fds: what the engine side gets with eng_reader, the caller's to close; *bytes: what goes into that message. */
 int gw_reader_new(struct gw_device *out, int fds[2], uint64_t *bytes);

@@ -1,4 +1,4 @@
-#include "daemon/scrub.h"
+#include "daemon/attach/scrub.h"
 
 #include "base/num.h"
 

@@ -5,7 +5,7 @@
 #ifndef GW_DAEMON_SCRUB_H
 #define GW_DAEMON_SCRUB_H
 
-#include "daemon/attach.h"
+#include "daemon/attach/attach.h"
 
 struct gw_scrub {
 	struct gw_loop *loop;

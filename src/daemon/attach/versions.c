@@ -1,4 +1,4 @@
-#include "daemon/versions.h"
+#include "daemon/attach/versions.h"
 
 #include <pthread.h>
 #include <stdio.h>

@@ -1,4 +1,4 @@
-#include "daemon/metrics.h"
+#include "daemon/common/metrics.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -16,7 +16,7 @@ static const struct family {
 	const char *labels, *help;
 } families[] = {
 #define GW_METRIC(name, type, labels, help) {#name, type, labels, help},
-#include "daemon/metrics.def"
+#include "daemon/common/metrics.def"
 #undef GW_METRIC
 };
 

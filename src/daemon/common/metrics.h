@@ -2,8 +2,8 @@
  * Metrics as Prometheus text (exposition format 0.0.4), from one table, metrics.def.
  *
  * A scrape takes samples in any order and writes them by family, each under its HELP and TYPE. Values that some part
- * keeps anyway are read when somebody scrapes (daemon/metrics_host.h); what happens in between is counted in
- * daemon/tally.h, and by each gate.
+ * keeps anyway are read when somebody scrapes (daemon/monitor/metrics_host.h); what happens in between is counted in
+ * daemon/common/tally.h, and by each gate.
  */
 #ifndef GW_DAEMON_METRICS_H
 #define GW_DAEMON_METRICS_H
@@ -16,7 +16,7 @@
 
 enum gw_metric {
 #define GW_METRIC(name, type, labels, help) GW_M_##name,
-#include "daemon/metrics.def"
+#include "daemon/common/metrics.def"
 #undef GW_METRIC
 	GW_METRICS
 };

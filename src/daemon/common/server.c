@@ -1,4 +1,4 @@
-#include "daemon/server.h"
+#include "daemon/common/server.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,10 +1,10 @@
-#include "daemon/tally.h"
+#include "daemon/common/tally.h"
 
 #include <stdio.h>
 #include <string.h>
 
-#include "daemon/metrics.h"
-#include "daemon/publish.h"
+#include "daemon/common/metrics.h"
+#include "daemon/publish/publish.h"
 
 enum { POLICIES_MAX = 64, HEADS = 4 };
 

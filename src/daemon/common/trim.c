@@ -1,4 +1,4 @@
-#include "daemon/trim.h"
+#include "daemon/common/trim.h"
 
 #include <malloc.h>
 #include <stdlib.h>

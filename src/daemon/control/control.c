@@ -1,10 +1,10 @@
-#include "daemon/control.h"
+#include "daemon/control/control.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/utf8.h"
-#include "daemon/server.h"
+#include "daemon/common/server.h"
 
 enum { PEERS_MAX = 64, BACKLOG_BYTES = 64 << 20 /* an answer about 10,000 hosts fills a socket ten times */ };
 

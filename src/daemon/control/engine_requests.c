@@ -1,4 +1,4 @@
-#include "daemon/engine_requests.h"
+#include "daemon/control/engine_requests.h"
 
 #include <stdio.h>
 #include <stdlib.h>

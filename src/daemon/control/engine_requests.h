@@ -6,8 +6,8 @@
 #define GW_DAEMON_ENGINE_REQUESTS_H
 
 #include "base/file.h"
-#include "daemon/engines.h"
-#include "daemon/control.h"
+#include "daemon/attach/engines.h"
+#include "daemon/control/control.h"
 
 struct gw_engine_requests;
 

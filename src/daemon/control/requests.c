@@ -1,16 +1,16 @@
-#include "daemon/requests.h"
+#include "daemon/control/requests.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "board/board.h"
 #include "daemon/core.h"
-#include "daemon/island.h"
-#include "daemon/links.h"
-#include "daemon/publish_adapter.h"
-#include "daemon/seed_requests.h"
-#include "daemon/service.h"
-#include "daemon/surveys.h"
+#include "daemon/rollout/island.h"
+#include "daemon/net/links.h"
+#include "daemon/publish/publish_adapter.h"
+#include "daemon/control/seed_requests.h"
+#include "daemon/rollout/service.h"
+#include "daemon/net/surveys.h"
 #include "report/record.h"
 #include "swarm/swarm.h"
 #include "io/os/clock.h"

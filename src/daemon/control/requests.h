@@ -1,11 +1,11 @@
 /*
  * The control requests about this host and its mesh: publishing, the health of all hosts, policies, objects. Those
- * about the engine are daemon/engine_requests.h's.
+ * about the engine are daemon/control/engine_requests.h's.
  */
 #ifndef GW_DAEMON_REQUESTS_H
 #define GW_DAEMON_REQUESTS_H
 
-#include "daemon/control.h"
+#include "daemon/control/control.h"
 
 struct gw_core;
 struct gw_requests;

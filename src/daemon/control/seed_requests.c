@@ -1,12 +1,12 @@
-#include "daemon/seed_requests.h"
+#include "daemon/control/seed_requests.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "board/board.h"
-#include "daemon/control.h"
-#include "daemon/publish_adapter.h"
-#include "daemon/publish_inside.h"
+#include "daemon/control/control.h"
+#include "daemon/publish/publish_adapter.h"
+#include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
 #include "swarm/swarm.h"
 

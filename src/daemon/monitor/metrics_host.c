@@ -1,4 +1,4 @@
-#include "daemon/metrics_host.h"
+#include "daemon/monitor/metrics_host.h"
 
 #include <config.h>
 #include <stdio.h>
@@ -9,11 +9,11 @@
 
 #include "base/num.h"
 #include "daemon/core.h"
-#include "daemon/gates.h"
-#include "daemon/island.h"
-#include "daemon/links.h"
-#include "daemon/service.h"
-#include "daemon/tally.h"
+#include "daemon/proxy/gates.h"
+#include "daemon/rollout/island.h"
+#include "daemon/net/links.h"
+#include "daemon/rollout/service.h"
+#include "daemon/common/tally.h"
 #include "io/os/clock.h"
 #include "io/zmq/peers.h"
 

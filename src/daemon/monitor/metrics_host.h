@@ -2,7 +2,7 @@
 #ifndef GW_DAEMON_METRICS_HOST_H
 #define GW_DAEMON_METRICS_HOST_H
 
-#include "daemon/metrics.h"
+#include "daemon/common/metrics.h"
 
 struct gw_core;
 

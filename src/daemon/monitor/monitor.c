@@ -1,4 +1,4 @@
-#include "daemon/monitor.h"
+#include "daemon/monitor/monitor.h"
 
 #include <config.h>
 #include <stdlib.h>
@@ -7,11 +7,11 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/core.h"
-#include "daemon/metrics_host.h"
-#include "daemon/page.h"
-#include "daemon/service.h"
-#include "daemon/surveys.h"
-#include "daemon/web.h"
+#include "daemon/monitor/metrics_host.h"
+#include "daemon/monitor/page.h"
+#include "daemon/rollout/service.h"
+#include "daemon/net/surveys.h"
+#include "daemon/monitor/web.h"
 #include "io/os/clock.h"
 #include "report/report.h"
 

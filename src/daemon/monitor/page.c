@@ -1,4 +1,4 @@
-#include "daemon/page.h"
+#include "daemon/monitor/page.h"
 
 #include <sodium.h>
 #include <stdio.h>

@@ -1,10 +1,10 @@
-#include "daemon/status_line.h"
+#include "daemon/monitor/status_line.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "daemon/core.h"
-#include "daemon/island.h"
+#include "daemon/rollout/island.h"
 #include "io/os/clock.h"
 #include "io/os/notify.h"
 #include "wire/host_state.h"

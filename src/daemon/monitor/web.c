@@ -1,4 +1,4 @@
-#include "daemon/web.h"
+#include "daemon/monitor/web.h"
 
 #include <arpa/inet.h>
 #include <errno.h>

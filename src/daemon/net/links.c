@@ -1,4 +1,4 @@
-#include "daemon/links.h"
+#include "daemon/net/links.h"
 
 #include <assert.h>
 #include <stdlib.h>

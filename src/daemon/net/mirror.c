@@ -1,11 +1,11 @@
-#include "daemon/mirror.h"
+#include "daemon/net/mirror.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/num.h"
-#include "daemon/mirror_inside.h"
+#include "daemon/net/mirror_inside.h"
 #include "io/os/clock.h"
 #include "trust/member.h"
 

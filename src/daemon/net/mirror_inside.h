@@ -4,7 +4,7 @@
 
 #include "board/board.h"
 #include "daemon/core.h"
-#include "daemon/mirror.h"
+#include "daemon/net/mirror.h"
 #include "io/http/http.h"
 
 enum { MIRROR_ABSENT_MAX = 16 };

@@ -6,7 +6,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/mirror_inside.h"
+#include "daemon/net/mirror_inside.h"
 #include "io/os/clock.h"
 
 enum { ERRANDS_MAX = 512, SMALL_AT_ONCE = 16, PIECES_AT_ONCE = 8, PIECES_IN_MEMORY = 16 };

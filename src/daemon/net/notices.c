@@ -1,4 +1,4 @@
-#include "daemon/notices.h"
+#include "daemon/net/notices.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -6,7 +6,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/core.h"
-#include "daemon/links.h"
+#include "daemon/net/links.h"
 #include "io/os/clock.h"
 
 #define REVIEW_NS 200000000ull

@@ -1,11 +1,11 @@
-#include "daemon/surveys.h"
+#include "daemon/net/surveys.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/num.h"
 #include "daemon/core.h"
-#include "daemon/requests.h"
+#include "daemon/control/requests.h"
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"

@@ -1,11 +1,11 @@
-#include "daemon/verify.h"
+#include "daemon/net/verify.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/tally.h"
+#include "daemon/common/tally.h"
 #include "io/os/clock.h"
 
 struct job {

@@ -5,7 +5,7 @@
 #ifndef GW_DAEMON_VERIFY_H
 #define GW_DAEMON_VERIFY_H
 
-#include "daemon/sink.h"
+#include "daemon/common/sink.h"
 #include "io/os/worker.h"
 #include "mesh/record.h"
 #include "trust/notice.h"

@@ -1,4 +1,4 @@
-#include "daemon/adapters_engine.h"
+#include "daemon/proxy/adapters_engine.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -10,7 +10,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/utf8.h"
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 #define PATIENCE_NS 120000000000ull
 enum { ANSWER_MAX = 1 << 20 };

@@ -6,7 +6,7 @@
 #ifndef GW_DAEMON_ADAPTERS_ENGINE_H
 #define GW_DAEMON_ADAPTERS_ENGINE_H
 
-#include "daemon/gate.h"
+#include "daemon/proxy/gate.h"
 #include "gate/adapters.h"
 #include "io/os/loop.h"
 #include "report/record.h"

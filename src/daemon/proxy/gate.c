@@ -1,12 +1,12 @@
 /* One gate's life, and its thread. */
-#include "daemon/gate.h"
+#include "daemon/proxy/gate.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "base/num.h"
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 #include "io/os/thread.h"
 
 #define SWEEP_MIN_NS 10000000ull

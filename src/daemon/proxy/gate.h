@@ -2,7 +2,7 @@
  * One gate: the HTTP front of one engine (proto/GATE.md). A thread and a loop of its own; the machine gate/admit.h behind a
  * lock, so that the daemon's thread changes versions at once, and what the proxy asks afterwards is judged by that.
  *
- * Who opens gates and tells them what the engine serves: daemon/gates.h.
+ * Who opens gates and tells them what the engine serves: daemon/proxy/gates.h.
  */
 #ifndef GW_DAEMON_GATE_H
 #define GW_DAEMON_GATE_H

@@ -1,7 +1,7 @@
 /* Requests that name an adapter: the engine is told one version of it, which stays loaded until they end. */
 #include <string.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 static int relabel(struct gw_gate_client *c, struct gw_splice_range word)
 {

@@ -5,7 +5,7 @@
 #include <sys/epoll.h>
 #include <unistd.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 #define LINGER_NS 2000000000ull
 

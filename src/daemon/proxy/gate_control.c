@@ -10,7 +10,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 #include "io/os/clock.h"
 
 static void go_on(struct gw_gate *g);

@@ -6,7 +6,7 @@
 #include <sys/epoll.h>
 #include <unistd.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 static void on_engine(void *ctx, uint32_t events);
 

@@ -16,9 +16,9 @@
 #include <sys/uio.h>
 
 #include "base/buf.h"
-#include "daemon/gate.h"
-#include "daemon/gate_socket.h"
-#include "daemon/metrics.h"
+#include "daemon/proxy/gate.h"
+#include "daemon/proxy/gate_socket.h"
+#include "daemon/common/metrics.h"
 #include "gate/adapters.h"
 #include "gate/control.h"
 #include "gate/http.h"

@@ -5,7 +5,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 /* An idle connection that the engine had closed proves it sooner than this. */
 #define PROOF_NS 1000000000ull

@@ -1,5 +1,5 @@
 /* The godwit_gate_ families of metrics.def. */
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 static void counts(struct gw_gate *g, struct gw_scrape *s, const char *name)
 {

@@ -1,7 +1,7 @@
 /* The gate's own routes: proto/GATE.md, "Routes of the gate itself". */
 #include <string.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 static void ok(struct gw_gate_client *c, const char *type, const char *body, size_t n)
 {

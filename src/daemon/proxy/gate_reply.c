@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 /* What is sent at once: head, chunk size, content, end. */
 struct pieces {

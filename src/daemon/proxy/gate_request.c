@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 #define ACCEPT "policy-version-accept"
 

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 #include "io/os/clock.h"
 
 /* Under the lock. */

@@ -1,4 +1,4 @@
-#include "daemon/gate_socket.h"
+#include "daemon/proxy/gate_socket.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
  * engine. */
 #include <stdio.h>
 
-#include "daemon/gate_inside.h"
+#include "daemon/proxy/gate_inside.h"
 
 void gw_gate_versioned_begin(struct gw_gate_client *c, const struct gw_http_head *h)
 {

@@ -1,4 +1,4 @@
-#include "daemon/gates.h"
+#include "daemon/proxy/gates.h"
 
 #include <pthread.h>
 #include <stddef.h>

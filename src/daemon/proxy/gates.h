@@ -1,5 +1,5 @@
 /*
- * The gates of this host (daemon/gate.h): opened from the configuration, and told what the engine behind each serves. An
+ * The gates of this host (daemon/proxy/gate.h): opened from the configuration, and told what the engine behind each serves. An
  * engine is known by the address that it said when it attached; where one gate and one engine are there it need not say any.
  *
  * No engine is let go to another version before its gate is ready for it: gw_gates_let. On the loop's thread.
@@ -8,8 +8,8 @@
 #define GW_DAEMON_GATES_H
 
 #include "config/config.h"
-#include "daemon/engines.h"
-#include "daemon/gate.h"
+#include "daemon/attach/engines.h"
+#include "daemon/proxy/gate.h"
 
 struct gw_gates;
 

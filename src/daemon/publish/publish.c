@@ -1,4 +1,4 @@
-#include "daemon/publish.h"
+#include "daemon/publish/publish.h"
 
 #include <sodium.h>
 #include <stdio.h>
@@ -8,8 +8,8 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
-#include "daemon/publish_inside.h"
-#include "daemon/tally.h"
+#include "daemon/publish/publish_inside.h"
+#include "daemon/common/tally.h"
 #include "io/os/clock.h"
 
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */

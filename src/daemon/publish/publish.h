@@ -9,21 +9,21 @@
  *
  * The base is this host's own copy of the newest version, STATE/publish/POLICY/base-VERSION: the trainer's folders
  * may go away at any time. It is held against the signed fingerprint before anything is made of it. Versions that ranks
- * put (daemon/trainers.h) write no folder; it is made from the store when it is needed (daemon/publish_way.h).
+ * put (daemon/publish/trainers.h) write no folder; it is made from the store when it is needed (daemon/publish/publish_way.h).
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
  * name begins a new run; until its record is written the old one goes on.
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
- * the next versions (daemon/shortcuts.h). So the folder of the newest anchor's version stays as well; it gives way where
+ * the next versions (daemon/publish/shortcuts.h). So the folder of the newest anchor's version stays as well; it gives way where
  * the disk is full, and only anchors are made until the next one.
  *
  * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:
  * until a whole copy of it has left this host, and then four times as long as that took. A restart begins that count
  * anew, so the one before may stay until the next anchor; more than two are never listed.
  *
- * A mirror folder (daemon/publish_mirror.h) follows every head; another can be written along with one publication.
+ * A mirror folder (daemon/publish/publish_mirror.h) follows every head; another can be written along with one publication.
  *
  * Sequences of heads rise, over restarts and in a later run too: those of a run begin at the microseconds since the
  * epoch, which no run that began earlier has reached. All on the loop's thread but the job itself.
@@ -32,7 +32,7 @@
 #define GW_DAEMON_PUBLISH_H
 
 #include "base/pool.h"
-#include "daemon/sink.h"
+#include "daemon/common/sink.h"
 #include "io/os/store.h"
 #include "io/os/worker.h"
 #include "trust/key.h"
@@ -112,7 +112,7 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 
-/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, for daemon/publish_way.h.
+/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, for daemon/publish/publish_way.h.
  * GW_EAGAIN while a publication is under way. */
 int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
 void gw_publisher_let_go(struct gw_publisher *p);

@@ -1,15 +1,15 @@
-#include "daemon/publish_adapter.h"
+#include "daemon/publish/publish_adapter.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
-#include "daemon/publish_inside.h"
+#include "daemon/publish/publish_inside.h"
 #include "export/cover.h"
 #include "export/lora.h"
 #include "io/os/clock.h"
-#include "patch/assembly.h"
+#include "patch/assemble/assembly.h"
 #include "trust/name.h"
 
 struct adapting {

@@ -6,7 +6,7 @@
 #ifndef GW_DAEMON_PUBLISH_ADAPTER_H
 #define GW_DAEMON_PUBLISH_ADAPTER_H
 
-#include "daemon/publish.h"
+#include "daemon/publish/publish.h"
 
 /* As gw_publisher_publish, for a request with `adapter`; other errors than GW_EAGAIN and GW_ENOMEM come by `done`. */
 int gw_publisher_adapter(struct gw_publisher *p, const struct gw_m_ctl_publish *req,

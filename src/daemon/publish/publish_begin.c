@@ -6,9 +6,9 @@
 #include "base/log.h"
 #include "base/map.h"
 #include "base/publish.h"
-#include "daemon/publish_inside.h"
+#include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
-#include "patch/assembly.h"
+#include "patch/assemble/assembly.h"
 
 static int record_load(struct gw_publisher *p, struct gw_diag *why)
 {

@@ -3,11 +3,11 @@
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
-#include "daemon/publish.h"
-#include "daemon/publish_job.h"
-#include "daemon/publish_mirror.h"
-#include "daemon/publish_record.h"
-#include "daemon/shortcuts.h"
+#include "daemon/publish/publish.h"
+#include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_mirror.h"
+#include "daemon/publish/publish_record.h"
+#include "daemon/publish/shortcuts.h"
 
 #define NO_VERSION UINT64_MAX
 

@@ -1,16 +1,16 @@
-#include "daemon/publish_job.h"
+#include "daemon/publish/publish_job.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
-#include "daemon/publish_source.h"
-#include "daemon/publish_way.h"
+#include "daemon/publish/publish_source.h"
+#include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
-#include "patch/assembly.h"
-#include "patch/diff.h"
-#include "patch/disk.h"
+#include "patch/assemble/assembly.h"
+#include "patch/diff/diff.h"
+#include "patch/disk/disk.h"
 #include "swarm/swarm.h"
 #include "trust/tensor_table.h"
 

@@ -6,9 +6,9 @@
 #define GW_DAEMON_PUBLISH_JOB_H
 
 #include "base/pool.h"
-#include "daemon/publish.h"
+#include "daemon/publish/publish.h"
 #include "io/os/store.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 
 struct gw_publish_job {
 	/* given */
@@ -44,7 +44,7 @@ struct gw_publish_job {
 
 /* The patch, while it is made: in `dir`. */
 #define GW_PUBLISH_PATCH_NAME "patch"
-#define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/shortcuts.h */
+#define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/publish/shortcuts.h */
 
 /* Fills `made`. On 0, and result.already 0: the object is durable, and the folder base-TO holds the new version (but
  * not of an assembly or a new run). On error nothing of it is left. */

@@ -1,4 +1,4 @@
-#include "daemon/publish_mirror.h"
+#include "daemon/publish/publish_mirror.h"
 
 #include <stdlib.h>
 #include <string.h>

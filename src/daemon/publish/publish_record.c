@@ -1,4 +1,4 @@
-#include "daemon/publish_record.h"
+#include "daemon/publish/publish_record.h"
 
 #include <stdlib.h>
 #include <string.h>

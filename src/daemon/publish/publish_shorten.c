@@ -5,7 +5,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
-#include "daemon/publish_inside.h"
+#include "daemon/publish/publish_inside.h"
 
 #define SPREAD_NS 600000000000ull
 

@@ -1,14 +1,14 @@
-#include "daemon/publish_source.h"
+#include "daemon/publish/publish_source.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/publish.h"
 #include "base/utf8.h"
-#include "daemon/publish_way.h"
+#include "daemon/publish/publish_way.h"
 #include "export/cover.h"
 #include "export/delta.h"
-#include "patch/assembly.h"
+#include "patch/assemble/assembly.h"
 
 struct source {
 	struct gw_publish_job *j;

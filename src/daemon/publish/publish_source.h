@@ -5,8 +5,8 @@
 #ifndef GW_DAEMON_PUBLISH_SOURCE_H
 #define GW_DAEMON_PUBLISH_SOURCE_H
 
-#include "daemon/publish_job.h"
-#include "patch/diff.h"
+#include "daemon/publish/publish_job.h"
+#include "patch/diff/diff.h"
 
 /* Writes the patch to path. *base, if set, is the caller's to close, after an error too. A delta that was given no
  * number sets j->to. */

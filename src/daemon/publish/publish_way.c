@@ -1,14 +1,14 @@
-#include "daemon/publish_way.h"
+#include "daemon/publish/publish_way.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
-#include "patch/assembly.h"
-#include "patch/disk.h"
-#include "patch/fold.h"
-#include "patch/match.h"
+#include "patch/assemble/assembly.h"
+#include "patch/disk/disk.h"
+#include "patch/diff/fold.h"
+#include "patch/disk/match.h"
 
 /* Steps are folded at the latest when there are GW_SHORTCUT_STEPS_MAX; more come while that is tried. */
 enum { PATCHES_MAX = 1024 };

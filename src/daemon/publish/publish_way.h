@@ -7,8 +7,8 @@
 #ifndef GW_DAEMON_PUBLISH_WAY_H
 #define GW_DAEMON_PUBLISH_WAY_H
 
-#include "daemon/publish_job.h"
-#include "patch/diff.h"
+#include "daemon/publish/publish_job.h"
+#include "patch/diff/diff.h"
 
 /* The patch from the anchor's version, whose folder is j->base, to j->to. */
 int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);

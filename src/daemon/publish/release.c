@@ -1,10 +1,10 @@
-#include "daemon/release.h"
+#include "daemon/publish/release.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "daemon/identity.h"
+#include "daemon/state/identity.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 

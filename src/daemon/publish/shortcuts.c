@@ -1,11 +1,11 @@
-#include "daemon/shortcuts.h"
+#include "daemon/publish/shortcuts.h"
 
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
-#include "daemon/publish_way.h"
+#include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
 
 struct gw_shortcuts {

@@ -8,7 +8,7 @@
 #define GW_DAEMON_SHORTCUTS_H
 
 #include "board/shortcut.h"
-#include "daemon/publish_job.h"
+#include "daemon/publish/publish_job.h"
 #include "io/os/loop.h"
 
 struct gw_shortcuts;

@@ -1,4 +1,4 @@
-#include "daemon/trainers.h"
+#include "daemon/publish/trainers.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 
 #include "base/publish.h"
 #include "base/utf8.h"
-#include "daemon/trainers_inside.h"
+#include "daemon/publish/trainers_inside.h"
 #include "io/os/seqpacket.h"
 #include "io/os/stream.h"
 

@@ -1,7 +1,7 @@
 /*
  * Where the ranks of trainers put tensors (proto/PUBLISH.md): RUN/publish.sock for those of this host, publish.listen
  * for those of others. For each policy there is one base, which ranks of this host map and compare with, and at most
- * one round: a version on its way from its ranks to the publisher (daemon/publish.h).
+ * one round: a version on its way from its ranks to the publisher (daemon/publish/publish.h).
  *
  * All is decided on the loop's thread. One thread of its own takes batches in, one for each policy reads the base,
  * codes and moves it on, so that the mesh's workers never wait for a trainer.

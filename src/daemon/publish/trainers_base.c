@@ -4,8 +4,8 @@
 #include <unistd.h>
 
 #include "base/publish.h"
-#include "daemon/publish_way.h"
-#include "daemon/trainers_inside.h"
+#include "daemon/publish/publish_way.h"
+#include "daemon/publish/trainers_inside.h"
 
 void gw_base_drop(struct gw_base *b)
 {

@@ -3,13 +3,13 @@
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
-#include "daemon/publish_job.h"
-#include "daemon/publish_record.h"
-#include "daemon/trainers.h"
+#include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_record.h"
+#include "daemon/publish/trainers.h"
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
-#include "patch/assembly.h"
-#include "patch/batch.h"
+#include "patch/assemble/assembly.h"
+#include "patch/assemble/batch.h"
 
 enum gw_rank_state {
 	GW_RANK_NEW,

@@ -7,8 +7,8 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/requests.h"
-#include "daemon/trainers_inside.h"
+#include "daemon/control/requests.h"
+#include "daemon/publish/trainers_inside.h"
 #include "io/os/thread.h"
 
 enum { NAMED_MAX = 8 }; /* late ranks in a message */

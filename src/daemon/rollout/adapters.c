@@ -1,4 +1,4 @@
-#include "daemon/adapters.h"
+#include "daemon/rollout/adapters.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,10 +9,10 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "board/board.h"
-#include "daemon/adapters_engine.h"
-#include "daemon/held.h"
-#include "patch/disk.h"
-#include "patch/match.h"
+#include "daemon/proxy/adapters_engine.h"
+#include "daemon/rollout/held.h"
+#include "patch/disk/disk.h"
+#include "patch/disk/match.h"
 #include "swarm/swarm.h"
 
 #define TICK_NS 100000000ull

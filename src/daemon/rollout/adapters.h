@@ -7,7 +7,7 @@
 #define GW_DAEMON_ADAPTERS_H
 
 #include "daemon/core.h"
-#include "daemon/gates.h"
+#include "daemon/proxy/gates.h"
 
 struct gw_adapters;
 

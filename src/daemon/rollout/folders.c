@@ -1,4 +1,4 @@
-#include "daemon/folders.h"
+#include "daemon/rollout/folders.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,8 +7,8 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
-#include "patch/disk.h"
-#include "patch/match.h"
+#include "patch/disk/disk.h"
+#include "patch/disk/match.h"
 
 enum { NAME_BYTES = 64 };
 

@@ -16,8 +16,8 @@
 
 #include "base/file.h"
 #include "base/pool.h"
-#include "daemon/versions.h"
-#include "patch/patch.h"
+#include "daemon/attach/versions.h"
+#include "patch/codec/patch.h"
 
 struct gw_folders;
 

@@ -1,4 +1,4 @@
-#include "daemon/held.h"
+#include "daemon/rollout/held.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,7 +4,7 @@
 #ifndef GW_DAEMON_HELD_H
 #define GW_DAEMON_HELD_H
 
-#include "daemon/attach.h"
+#include "daemon/attach/attach.h"
 #include "daemon/core.h"
 
 struct gw_held {

@@ -1,12 +1,12 @@
-#include "daemon/island.h"
+#include "daemon/rollout/island.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "base/publish.h"
-#include "daemon/engine_requests.h"
-#include "daemon/island_inside.h"
+#include "daemon/control/engine_requests.h"
+#include "daemon/rollout/island_inside.h"
 
 /* --- what attach asks --- */
 

@@ -1,8 +1,8 @@
 /*
  * What this host does with versions that are whole in its store: an anchor becomes a checkpoint folder that an engine can start
  * from, a transition goes into the memory of the attached engines, staged until the island flips to it; and what it says about itself
- * for the health query. The folders: daemon/upkeep.h. When the hosts of the island commit, and whose engine may compute:
- * engine/flip.h, which the node steps.
+ * for the health query. The folders: daemon/rollout/upkeep.h. When the hosts of the island commit, and whose engine may compute:
+ * island/flip.h, which the node steps.
  */
 #ifndef GW_DAEMON_ISLAND_H
 #define GW_DAEMON_ISLAND_H

@@ -1,9 +1,9 @@
-/* This host's engines as a member of their island: engine/team.h carried out. */
+/* This host's engines as a member of their island: island/team.h carried out. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/island_inside.h"
+#include "daemon/rollout/island_inside.h"
 
 /* An engine that computes without a daemon attaches to the next one within a tenth of that. */
 #define SURE_NS 2000000000ull

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "board/board.h"
-#include "daemon/island_inside.h"
+#include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
 
 static int is_early(const struct gw_island_engine *e)

@@ -2,15 +2,15 @@
 #ifndef GW_DAEMON_ISLAND_INSIDE_H
 #define GW_DAEMON_ISLAND_INSIDE_H
 
-#include "daemon/adapters.h"
+#include "daemon/rollout/adapters.h"
 #include "daemon/core.h"
-#include "daemon/engines.h"
-#include "daemon/gates.h"
-#include "daemon/island.h"
-#include "daemon/local.h"
-#include "daemon/upkeep.h"
-#include "daemon/versions.h"
-#include "engine/team.h"
+#include "daemon/attach/engines.h"
+#include "daemon/proxy/gates.h"
+#include "daemon/rollout/island.h"
+#include "daemon/rollout/local.h"
+#include "daemon/rollout/upkeep.h"
+#include "daemon/attach/versions.h"
+#include "island/team.h"
 
 #define GW_ISLAND_RETRY_NS 100000000ull         /* where something else is under way */
 #define GW_ISLAND_RETRY_FAILED_NS 1000000000ull /* where the engine, this host or the island failed */

@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/island_inside.h"
+#include "daemon/rollout/island_inside.h"
 
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
 #define LOAD_NS 600000000000ull

@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 #include "board/board.h"
-#include "daemon/island_inside.h"
+#include "daemon/rollout/island_inside.h"
 
 void gw_island_wake(struct gw_island *i, uint64_t after_ns)
 {

@@ -1,4 +1,4 @@
-#include "daemon/local.h"
+#include "daemon/rollout/local.h"
 
 #include <stdlib.h>
 #include <string.h>

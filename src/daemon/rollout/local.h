@@ -9,7 +9,7 @@
 #define GW_DAEMON_LOCAL_H
 
 #include "daemon/core.h"
-#include "daemon/versions.h"
+#include "daemon/attach/versions.h"
 
 struct gw_local;
 

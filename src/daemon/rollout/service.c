@@ -1,9 +1,9 @@
-#include "daemon/service.h"
+#include "daemon/rollout/service.h"
 
 #include "base/log.h"
 #include "daemon/core.h"
-#include "daemon/gates.h"
-#include "daemon/island.h"
+#include "daemon/proxy/gates.h"
+#include "daemon/rollout/island.h"
 #include "gate/refuse.h"
 
 struct gw_service_engines gw_service_engines(struct gw_core *core)

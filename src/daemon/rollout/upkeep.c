@@ -1,10 +1,10 @@
-#include "daemon/upkeep.h"
+#include "daemon/rollout/upkeep.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
-#include "patch/fold.h"
+#include "patch/diff/fold.h"
 #include "weights/checkpoint.h"
 
 /* Each attempt writes a model. */

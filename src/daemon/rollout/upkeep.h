@@ -1,12 +1,12 @@
 /*
- * The checkpoint folders that engines start from (daemon/folders.h), kept up on workers: made of anchors, and brought
+ * The checkpoint folders that engines start from (daemon/rollout/folders.h), kept up on workers: made of anchors, and brought
  * forward by the steps since, which are held for it. One job at a time.
  */
 #ifndef GW_DAEMON_UPKEEP_H
 #define GW_DAEMON_UPKEEP_H
 
-#include "daemon/folders.h"
-#include "daemon/held.h"
+#include "daemon/rollout/folders.h"
+#include "daemon/rollout/held.h"
 
 enum { GW_UPKEEP_STEPS_MAX = 256 + 64 }; /* serve.disk_every, and what may be staged at once */
 

@@ -1,11 +1,11 @@
-#include "daemon/format.h"
+#include "daemon/state/format.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/num.h"
 #include "base/publish.h"
-#include "daemon/identity.h"
+#include "daemon/state/identity.h"
 
 #define PREFIX "godwit-state "
 #define FORMAT "1"

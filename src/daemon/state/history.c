@@ -1,11 +1,11 @@
-#include "daemon/history.h"
+#include "daemon/state/history.h"
 
 #include <stdlib.h>
 
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/core.h"
-#include "daemon/tally.h"
+#include "daemon/common/tally.h"
 #include "report/ledger.h"
 
 #define SOON_NS 250000000ull

@@ -1,4 +1,4 @@
-#include "daemon/identity.h"
+#include "daemon/state/identity.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "daemon/inventory.h"
+#include "daemon/state/inventory.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "daemon/members.h"
+#include "daemon/state/members.h"
 
 #include <stdlib.h>
 #include <string.h>

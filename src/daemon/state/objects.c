@@ -1,4 +1,4 @@
-#include "daemon/objects.h"
+#include "daemon/state/objects.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -15,7 +15,7 @@
 #ifndef GW_DAEMON_OBJECTS_H
 #define GW_DAEMON_OBJECTS_H
 
-#include "daemon/sink.h"
+#include "daemon/common/sink.h"
 #include "io/os/store.h"
 #include "io/os/worker.h"
 #include "trust/root.h"

@@ -1,4 +1,4 @@
-#include "daemon/slots.h"
+#include "daemon/state/slots.h"
 
 #include <stdlib.h>
 #include <string.h>

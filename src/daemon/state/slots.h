@@ -6,7 +6,7 @@
 #ifndef GW_DAEMON_SLOTS_H
 #define GW_DAEMON_SLOTS_H
 
-#include "daemon/sink.h"
+#include "daemon/common/sink.h"
 #include "io/os/loop.h"
 #include "io/os/store.h"
 #include "wire/step.h"

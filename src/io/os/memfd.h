@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/err.h"
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 enum gw_memfd_seal {
 	GW_SEAL_SIZE = 1,  /* neither shrinks nor grows any more */

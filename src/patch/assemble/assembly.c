@@ -1,9 +1,9 @@
-#include "patch/assembly.h"
+#include "patch/assemble/assembly.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/assembly_inside.h"
+#include "patch/assemble/assembly_inside.h"
 
 /* Bytes for remembering who put what: some millions of parts. */
 enum { PARTS_BYTES = 512 << 20 };

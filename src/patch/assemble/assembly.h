@@ -1,10 +1,10 @@
 /*
- * The next version of an image, put together from the batches of its ranks (patch/batch.h), and the patch that leads to
+ * The next version of an image, put together from the batches of its ranks (patch/assemble/batch.h), and the patch that leads to
  * it.
  *
  *     new;  take, take, … and beside that code, code, …;  check;  write;  when that is durable: advance;  free
  *
- * Changes are sorted by tile as they come, however the ranks cut the tensors, and wait in patch/scratch.h: memory is
+ * Changes are sorted by tile as they come, however the ranks cut the tensors, and wait in patch/assemble/scratch.h: memory is
  * that of a diff, 80 MiB and 144 bytes a tile, at any density. The image is not written before `advance`.
  *
  * A tensor that is complete is coded while others still come, with the models that were learned from the version
@@ -17,8 +17,8 @@
 #ifndef GW_PATCH_ASSEMBLY_H
 #define GW_PATCH_ASSEMBLY_H
 
-#include "patch/diff.h"
-#include "patch/image.h"
+#include "patch/diff/diff.h"
+#include "patch/assemble/image.h"
 
 /* What the names of its files begin with; a crash leaves them. */
 #define GW_ASSEMBLY_SCRATCH "scratch-"

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "patch/ahead.h"
-#include "patch/assembly_inside.h"
+#include "patch/assemble/assembly_inside.h"
 #include "patch/element.h"
 
 enum { TILES_MAX = 1024, TILES_A_WORKER = 64 }; /* coded in one go; while ranks still put */

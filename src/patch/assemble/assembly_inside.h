@@ -6,10 +6,10 @@
 #include <stdatomic.h>
 
 #include "base/arena.h"
-#include "patch/assembly.h"
-#include "patch/batch.h"
-#include "patch/diff_inside.h"
-#include "patch/scratch.h"
+#include "patch/assemble/assembly.h"
+#include "patch/assemble/batch.h"
+#include "patch/diff/diff_inside.h"
+#include "patch/assemble/scratch.h"
 
 struct gw_image {
 	struct gw_arena arena;

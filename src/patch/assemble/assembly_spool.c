@@ -5,7 +5,7 @@
  */
 #include <string.h>
 
-#include "patch/assembly_inside.h"
+#include "patch/assemble/assembly_inside.h"
 #include "patch/element.h"
 
 /* A place holds its slice above these bits. */

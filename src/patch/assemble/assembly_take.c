@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/rng.h"
-#include "patch/assembly_inside.h"
+#include "patch/assemble/assembly_inside.h"
 #include "patch/element.h"
 
 enum { NAMED_MAX = 3 }; /* missing tensors in a message */

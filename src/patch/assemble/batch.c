@@ -1,4 +1,4 @@
-#include "patch/batch.h"
+#include "patch/assemble/batch.h"
 
 #include <string.h>
 

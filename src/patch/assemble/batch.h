@@ -1,12 +1,12 @@
 /*
  * Batches: how a rank tells what its part of a version is. It compares its tensors with the base where they lie, and
- * only the changes travel. Format: proto/PUBLISH.md. This is the writer; patch/assembly.h reads.
+ * only the changes travel. Format: proto/PUBLISH.md. This is the writer; patch/assemble/assembly.h reads.
  */
 #ifndef GW_PATCH_BATCH_H
 #define GW_PATCH_BATCH_H
 
-#include "patch/box.h"
-#include "patch/scan.h"
+#include "patch/assemble/box.h"
+#include "patch/diff/scan.h"
 
 enum {
 	GW_PUT_PROTOCOL = 1,

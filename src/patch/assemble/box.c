@@ -1,4 +1,4 @@
-#include "patch/box.h"
+#include "patch/assemble/box.h"
 
 void gw_box_whole(struct gw_box *b, const struct gw_tensor *t)
 {

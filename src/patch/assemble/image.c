@@ -1,9 +1,9 @@
-#include "patch/image.h"
+#include "patch/assemble/image.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/assembly_inside.h"
+#include "patch/assemble/assembly_inside.h"
 
 enum { LINE = 64 };
 

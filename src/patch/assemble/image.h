@@ -1,6 +1,6 @@
 /*
  * An image: all served tensors of a version in one stretch of memory, and what a patch has to say of its files. It is
- * the base that ranks compare with, and patch/assembly.h moves it from version to version. It keeps nothing of the
+ * the base that ranks compare with, and patch/assemble/assembly.h moves it from version to version. It keeps nothing of the
  * checkpoint that it was read from.
  */
 #ifndef GW_PATCH_IMAGE_H

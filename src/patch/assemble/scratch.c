@@ -1,4 +1,4 @@
-#include "patch/scratch.h"
+#include "patch/assemble/scratch.h"
 
 #include <stdlib.h>
 #include <string.h>

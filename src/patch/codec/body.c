@@ -1,4 +1,4 @@
-#include "patch/body.h"
+#include "patch/codec/body.h"
 
 #include <assert.h>
 #include <sodium.h>

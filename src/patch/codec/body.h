@@ -8,8 +8,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "patch/coder.h"
-#include "patch/patch.h"
+#include "patch/codec/coder.h"
+#include "patch/codec/patch.h"
 
 enum {
 	GW_BODY_EXTRA = 5, /* mode and check: a body has at most so many bytes more than the raw ones */
@@ -38,7 +38,7 @@ struct gw_coder *gw_packer_coder(struct gw_packer *k);
 int gw_body_pack(struct gw_packer *k, const uint8_t *p, size_t n, unsigned width, uint8_t *out, size_t *size);
 
 /* Codes a tile: its changes by the model (NULL: not), or its new bits, whatever is shortest. old and raw: the tile's old
- * and new bits, row by row; n bytes. hot: as in patch/coder.h. out as above. */
+ * and new bits, row by row; n bytes. hot: as in patch/codec/coder.h. out as above. */
 int gw_body_pack_tile(struct gw_packer *k, const struct gw_model *m, const struct gw_tile_changes *c,
 		      const uint8_t *old, const uint8_t *raw, const uint64_t *hot, size_t n, unsigned width, uint8_t *out, size_t *size);
 
@@ -50,7 +50,7 @@ size_t gw_body_pack_sparse(struct gw_packer *k, const struct gw_model *m, const 
  * are made from too: it is good if *base is what gw_body_base says of them, once they are decoded. */
 int gw_body_open(const uint8_t *p, size_t n, enum gw_patch_mode *mode, const uint8_t **payload, size_t *payload_bytes,
 		 uint32_t *base);
-/* Of a tile's changes: their places and old bits. Any single wrong bit shows (tests/unit/patch_coder.c tries all). */
+/* Of a tile's changes: their places and old bits. Any single wrong bit shows (tests/unit/layers/patch/patch_coder.c tries all). */
 uint32_t gw_body_base(const struct gw_tile_changes *c, unsigned width);
 
 /* Scratch for decoding: a zstd context. */

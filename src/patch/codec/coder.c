@@ -2,14 +2,14 @@
  * Coding and decoding a tile. The decoder reads from the top of a stack of bits and puts the rest of a change's time
  * back on it; the coder undoes what the decoder will do, from its last step to its first.
  */
-#include "patch/coder.h"
+#include "patch/codec/coder.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 #define INLINE inline __attribute__((always_inline))
 #define NOINLINE __attribute__((noinline))

@@ -20,7 +20,7 @@
  * also one unlike the sample; it only costs more. All is integer arithmetic: the same on every machine.
  *
  * A tile's old bits lie row by row without holes; `old` is read up to n elements and nothing beyond. `hot` may name
- * elements that are likely to change for a reason that both ends see and old bits do not tell (patch/companion.h): a bit
+ * elements that are likely to change for a reason that both ends see and old bits do not tell (patch/codec/companion.h): a bit
  * an element, in words of 64, and they are listed too. NULL: none; of floats always.
  */
 #ifndef GW_PATCH_CODER_H
@@ -30,7 +30,7 @@
 #include <stdint.h>
 
 #include "base/buf.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 
 /* What is counted in a sample; one a worker and dtype. About 80 KiB. */
 struct gw_sample;

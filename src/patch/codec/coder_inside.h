@@ -6,9 +6,9 @@
 #define GW_PATCH_CODER_INSIDE_H
 
 #include "base/num.h"
-#include "patch/coder.h"
+#include "patch/codec/coder.h"
 #include "patch/element.h"
-#include "patch/tile.h"
+#include "patch/codec/tile.h"
 
 enum {
 	GW_CLASS_HOT = 15,   /* of listed elements without exponents: those that are hot */

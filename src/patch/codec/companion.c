@@ -1,4 +1,4 @@
-#include "patch/companion.h"
+#include "patch/codec/companion.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
  * Packed weights and their scales. Values of 4 bits keep no trace of how near they were to a change, but when the scale
  * of a group changed, its values are likely to: a fifth of all changes of a step lie in a few groups in a thousand. So a tensor
  * may name a companion, the tensor of its scales in the same patch: elements of the groups whose scale changed are hot
- * (patch/coder.h). Measured on the real series: 6 to 18 % of the packed tensors' bytes of NVFP4,
+ * (patch/codec/coder.h). Measured on the real series: 6 to 18 % of the packed tensors' bytes of NVFP4,
  * 5 % of MXFP4; 4 % of int4 in words, where it is not used. Format: proto/PATCH.md,
  * "Companions".
  *
@@ -14,7 +14,7 @@
 
 #include <stdint.h>
 
-#include "patch/tile.h"
+#include "patch/codec/tile.h"
 
 /* How a companion's name comes from the tensor's: by number, as the format has it. */
 enum { GW_COMPANION_NONE, GW_COMPANION_RULES = 3, GW_COMPANION_NAME_MAX = 4096 + 8 };

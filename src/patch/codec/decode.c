@@ -3,8 +3,8 @@
 #include <stdlib.h>
 
 #include "base/err.h"
-#include "patch/inside.h"
-#include "patch/scan.h"
+#include "patch/codec/inside.h"
+#include "patch/diff/scan.h"
 
 struct gw_tile_decoder {
 	struct gw_coder *coder;

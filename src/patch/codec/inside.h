@@ -8,9 +8,9 @@
 #include "base/arena.h"
 #include "base/buf.h"
 #include "base/num.h"
-#include "patch/body.h"
-#include "patch/coder.h"
-#include "patch/patch.h"
+#include "patch/codec/body.h"
+#include "patch/codec/coder.h"
+#include "patch/codec/patch.h"
 
 enum {
 	GW_PATCH_VERSION = 1,

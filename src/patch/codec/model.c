@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 enum {
 	EXPONENTS = 2048,

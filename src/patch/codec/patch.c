@@ -1,11 +1,11 @@
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/inside.h"
+#include "patch/codec/inside.h"
 
 static int check_digest(const struct gw_patch *pt, uint64_t tables_at, struct gw_diag *why)
 {

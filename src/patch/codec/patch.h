@@ -1,6 +1,6 @@
 /*
- * Patch files: reading. Format: proto/PATCH.md. Writing is patch/diff.h, applying to folders
- * patch/disk.h; the engine room reads tiles from here and makes lists of them.
+ * Patch files: reading. Format: proto/PATCH.md. Writing is patch/diff/diff.h, applying to folders
+ * patch/disk/disk.h; the engine room reads tiles from here and makes lists of them.
  *
  * A patch names tensors in rising byte order of their names. Each is changed (tiles), whole (new, or
  * changed in shape or dtype: bytes travel compressed), or removed; unchanged tensors are not named. An
@@ -17,8 +17,8 @@
 #include <stdint.h>
 
 #include "base/err.h"
-#include "patch/companion.h"
-#include "patch/tile.h"
+#include "patch/codec/companion.h"
+#include "patch/codec/tile.h"
 #include "weights/dtype.h"
 
 enum {
@@ -114,7 +114,7 @@ const struct gw_patch_file *gw_patch_find_file(const struct gw_patch *pt, const 
 /* How a tile or chunk is coded; NONE: a tile without change, which has no body. */
 enum gw_patch_mode {
 	GW_MODE_NONE = 0,
-	GW_MODE_CODED = 1,  /* places and steps of what changed: patch/coder.h */
+	GW_MODE_CODED = 1,  /* places and steps of what changed: patch/codec/coder.h */
 	GW_MODE_RAW = 2,    /* the new bits */
 	GW_MODE_ZSTD = 3,   /* the same in a zstd frame */
 	GW_MODE_PLANES = 4, /* the same, cut into byte planes first: all lowest bytes, then the next … */

@@ -1,5 +1,5 @@
 /* Steps of packed integers, which change a nibble at a time: proto/PATCH.md, "Steps". */
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 enum { NIBBLE_STEPS = 15 };
 

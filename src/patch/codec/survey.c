@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 static inline uint32_t weight(const struct gw_plan *p, const uint8_t *old, uint32_t i, unsigned *log)
 {

@@ -1,6 +1,6 @@
 /* The survey with vectors: 32 elements at a time, each seen by its highest 16 bits. */
 #include "patch/ahead.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/coder_inside.h"
 
 #if defined(__x86_64__)
 

@@ -4,7 +4,7 @@
 #include "base/err.h"
 #include "base/publish.h"
 #include "base/utf8.h"
-#include "patch/inside.h"
+#include "patch/codec/inside.h"
 
 enum {
 	TENSOR_ROW_MIN = 2 + 1 + 4 + 16, /* bytes that the smallest row takes */

@@ -1,4 +1,4 @@
-#include "patch/tile.h"
+#include "patch/codec/tile.h"
 
 #include <assert.h>
 

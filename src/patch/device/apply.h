@@ -18,8 +18,8 @@
 
 #include "base/err.h"
 #include "base/pool.h"
-#include "patch/layout.h"
-#include "patch/list.h"
+#include "patch/device/layout.h"
+#include "patch/device/list.h"
 
 struct gw_model;
 
@@ -50,7 +50,7 @@ struct gw_dev_window {
 	uint64_t from[2];
 };
 
-/* A coded tile (patch/coder.h) whose elements a window without a layout holds, row by row. */
+/* A coded tile (patch/codec/coder.h) whose elements a window without a layout holds, row by row. */
 struct gw_dev_tile {
 	struct gw_dev_window w;
 	const uint8_t *payload;

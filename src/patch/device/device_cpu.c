@@ -6,11 +6,11 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/apply.h"
-#include "patch/device_cpu.h"
-#include "patch/device_layout.h"
+#include "patch/device/apply.h"
+#include "patch/device/device_cpu.h"
+#include "patch/device/device_layout.h"
 #include "patch/fingerprint.h"
-#include "patch/list_impl.h"
+#include "patch/device/list_impl.h"
 
 enum { PIECE_BYTES = 4 * 1024 * 1024 }; /* of a window a task */
 

@@ -1,9 +1,9 @@
-/* Row 0's work on staged lists, as patch/apply.h says of `check` and `write`. dev: a pool to spread it over, or NULL.
+/* Row 0's work on staged lists, as patch/device/apply.h says of `check` and `write`. dev: a pool to spread it over, or NULL.
  */
 #ifndef GW_PATCH_DEVICE_CPU_H
 #define GW_PATCH_DEVICE_CPU_H
 
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 int gw_cpu_list_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		      struct gw_list_found *found);

@@ -7,8 +7,8 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/device_cpu.h"
-#include "patch/list_impl.h"
+#include "patch/device/device_cpu.h"
+#include "patch/device/list_impl.h"
 
 enum {
 	RUNS_A_TASK = 64,

@@ -1,11 +1,11 @@
-#include "patch/device_layout.h"
+#include "patch/device/device_layout.h"
 
 #include <string.h>
 
 #include "base/num.h"
 #include "patch/element.h"
 #include "patch/fingerprint.h"
-#include "patch/layout_codec.h"
+#include "patch/device/layout_codec.h"
 
 enum {
 	ENTRIES = 4096, /* columns, or parts of columns, of a piece */

@@ -1,5 +1,5 @@
 /*
- * Row 0 and windows with a layout (patch/layout.h): a piece of a window is gathered element by element, decoded, and
+ * Row 0 and windows with a layout (patch/device/layout.h): a piece of a window is gathered element by element, decoded, and
  * copied or summed. The caller has checked that the window lies in its segment. GW_EUNPROVEN where a unit holds what
  * the codec never writes: then what was summed or copied is of no use. Any number of threads.
  */
@@ -8,7 +8,7 @@
 
 #include <stdint.h>
 
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 /* What a window with a layout takes behind its base, in bytes. GW_EINVAL where it has no such place. */
 int gw_dev_layout_bytes(const struct gw_dev_window *w, uint64_t *bytes);

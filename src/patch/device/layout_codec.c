@@ -1,6 +1,6 @@
-#include "patch/layout_codec.h"
+#include "patch/device/layout_codec.h"
 #include "patch/element.h"
-#include "patch/layout.h"
+#include "patch/device/layout.h"
 
 uint32_t gw_codec_f16_to_f32(uint16_t h)
 {

@@ -1,7 +1,7 @@
 #include <stdlib.h>
 
 #include "base/num.h"
-#include "patch/layout.h"
+#include "patch/device/layout.h"
 
 /* Along one axis of the matrix: n coordinates first, first + step, … */
 struct line {

@@ -1,4 +1,4 @@
-#include "patch/layout.h"
+#include "patch/device/layout.h"
 
 #include <stdlib.h>
 #include <string.h>

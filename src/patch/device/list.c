@@ -1,11 +1,11 @@
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 #include <assert.h>
 #include <string.h>
 
 #include "base/num.h"
 #include "patch/fingerprint.h"
-#include "patch/list_impl.h"
+#include "patch/device/list_impl.h"
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "lists are used as they lie in memory");
 _Static_assert(sizeof(struct gw_list_header) == 96 && sizeof(struct gw_list_run) == 24, "proto/LIST.md");

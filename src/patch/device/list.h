@@ -9,7 +9,7 @@
  * from the record before), then the old bits, then the new bits. 6 bytes a record for bf16. A byte of a
  * segment is named at most once in a list. Runs may interleave.
  *
- * Width GW_LIST_NIBBLE: halves of bytes, for layouts that put them apart (patch/layout.h). There gaps and places count
+ * Width GW_LIST_NIBBLE: halves of bytes, for layouts that put them apart (patch/device/layout.h). There gaps and places count
  * halves, the lower one first; old and new bits are a byte each, 0 to 15. Its other half is read and written back: so of
  * a byte whose halves are named, no other run names the whole.
  *

@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/list.h"
-#include "patch/list_impl.h"
+#include "patch/device/list.h"
+#include "patch/device/list_impl.h"
 
 struct gw_list_build {
 	struct gw_list_mem mem;

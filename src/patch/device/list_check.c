@@ -2,8 +2,8 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "patch/list.h"
-#include "patch/list_impl.h"
+#include "patch/device/list.h"
+#include "patch/device/list_impl.h"
 
 /* A run's stretch of its segment. */
 struct span {

@@ -4,7 +4,7 @@
 #ifndef GW_PATCH_LIST_IMPL_H
 #define GW_PATCH_LIST_IMPL_H
 
-#include "patch/list.h"
+#include "patch/device/list.h"
 
 extern const uint8_t gw_list_magic[8];
 

@@ -13,7 +13,7 @@
 #include <stdint.h>
 
 #include "base/err.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 
 enum { GW_SHARE_UUID = 16, GW_SHARE_HANDLE = 64 };
 

@@ -1,12 +1,12 @@
 /* A diff of two checkpoints: which tensors and files there are; and what all makers of patches share. */
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/diff_inside.h"
-#include "patch/match.h"
+#include "patch/diff/diff_inside.h"
+#include "patch/disk/match.h"
 #include "weights/slicing.h"
 
 static int same_shape(const struct gw_tensor *a, const struct gw_tensor *b)

@@ -8,7 +8,7 @@
  * for any pool (and any machine that has the same release of libzstd).
  *
  * Tensors are matched by name: one that moved to another shard is not a change. A patch from a chain of patches is
- * patch/fold.h's.
+ * patch/diff/fold.h's.
  */
 #ifndef GW_PATCH_DIFF_H
 #define GW_PATCH_DIFF_H

@@ -7,9 +7,9 @@
 #define GW_PATCH_DIFF_INSIDE_H
 
 #include "base/publish.h"
-#include "patch/diff.h"
-#include "patch/inside.h"
-#include "patch/scan.h"
+#include "patch/diff/diff.h"
+#include "patch/codec/inside.h"
+#include "patch/diff/scan.h"
 
 struct gw_diff;
 
@@ -23,7 +23,7 @@ struct gw_diff_row {
 	uint64_t elements, changed;
 	uint64_t print_old[2], print_new[2];
 	uint32_t item; /* the source's */
-	struct gw_diff_row *companion; /* patch/companion.h, or NULL */
+	struct gw_diff_row *companion; /* patch/codec/companion.h, or NULL */
 	unsigned rule;                 /* by which it is */
 	int heated;
 	struct gw_hot *hot; /* what changes of the companion, while the row is at hand; NULL: nothing does */

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/diff_inside.h"
+#include "patch/diff/diff_inside.h"
 
 static int by_row_name(const void *name, const void *row)
 {

@@ -3,12 +3,12 @@
  * sample depends on the tensors alone: all of a dtype that has up to SAMPLE_ELEMENTS, else a share of them down to one in
  * STRIDE_MAX, spread evenly by the golden ratio (so that no slicing of tensors falls into step with the choice). Where
  * that shows fewer than CHANGES_MIN changes of a dtype, as when one tensor alone has changed, all its tiles are looked at.
- * First some tiles of the sample are seen, which is enough for a plan; then all are learned from: patch/coder.h.
+ * First some tiles of the sample are seen, which is enough for a plan; then all are learned from: patch/codec/coder.h.
  */
 #include <stdlib.h>
 
 #include "base/err.h"
-#include "patch/diff_inside.h"
+#include "patch/diff/diff_inside.h"
 
 enum {
 	SAMPLE_ELEMENTS = 64 * GW_TILE_ELEMENTS_MAX,

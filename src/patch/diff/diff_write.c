@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/diff_inside.h"
+#include "patch/diff/diff_inside.h"
 #include "patch/fingerprint.h"
 
 enum {

@@ -1,13 +1,13 @@
 /* A fold: which tensors and files the last version of the chain has, as a diff plans them, and their bits. */
-#include "patch/fold.h"
+#include "patch/diff/fold.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/arena.h"
 #include "base/err.h"
-#include "patch/fold_inside.h"
-#include "patch/match.h"
+#include "patch/diff/fold_inside.h"
+#include "patch/disk/match.h"
 
 /* How the new bits of a row come about. */
 enum fold_kind {

@@ -13,8 +13,8 @@
 #ifndef GW_PATCH_FOLD_H
 #define GW_PATCH_FOLD_H
 
-#include "patch/diff.h"
-#include "patch/patch.h"
+#include "patch/diff/diff.h"
+#include "patch/codec/patch.h"
 
 struct gw_fold_patch {
 	const struct gw_patch *pt;
@@ -41,7 +41,7 @@ struct gw_undo {
 	uint64_t n;
 };
 
-/* A file of the newest version, or one that is gone from it, as the patch shall tell it: patch/patch.h. */
+/* A file of the newest version, or one that is gone from it, as the patch shall tell it: patch/codec/patch.h. */
 struct gw_fold_file {
 	const char *name;
 	enum gw_patch_file_kind kind; /* of what a shard carries: not looked at */

@@ -5,8 +5,8 @@
 #include "base/err.h"
 #include "patch/element.h"
 #include "patch/fingerprint.h"
-#include "patch/fold_inside.h"
-#include "patch/match.h"
+#include "patch/diff/fold_inside.h"
+#include "patch/disk/match.h"
 
 int gw_chain_init(struct gw_chain *c)
 {

@@ -2,8 +2,8 @@
 #ifndef GW_PATCH_FOLD_INSIDE_H
 #define GW_PATCH_FOLD_INSIDE_H
 
-#include "patch/diff_inside.h"
-#include "patch/fold.h"
+#include "patch/diff/diff_inside.h"
+#include "patch/diff/fold.h"
 
 /* Scratch of one worker. */
 struct gw_chain_worker {

@@ -3,9 +3,9 @@
 #include <string.h>
 
 #include "base/err.h"
-#include "patch/diff_inside.h"
+#include "patch/diff/diff_inside.h"
 #include "patch/element.h"
-#include "patch/fold.h"
+#include "patch/diff/fold.h"
 
 /* The first of v's places that is not below `at`. */
 static uint64_t lower_bound(const struct gw_undo *v, uint64_t at)

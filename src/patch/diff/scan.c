@@ -1,4 +1,4 @@
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 #include <assert.h>
 #include <pthread.h>
@@ -8,7 +8,7 @@
 #include "base/err.h"
 #include "base/num.h"
 #include "patch/element.h"
-#include "patch/scan_impl.h"
+#include "patch/diff/scan_impl.h"
 
 enum { BLOCK = 64 }; /* bytes compared at once */
 enum { ROWS_AHEAD = 4, ROW_AHEAD = 1024 }; /* of a gather: which row is asked for, and how many bytes of it */

@@ -8,8 +8,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "patch/patch.h"
-#include "patch/tile.h"
+#include "patch/codec/patch.h"
+#include "patch/codec/tile.h"
 
 /* Room for the changes of one tile, whatever they are; one a thread. */
 struct gw_changes_buf {

@@ -2,7 +2,7 @@
 #ifndef GW_PATCH_SCAN_IMPL_H
 #define GW_PATCH_SCAN_IMPL_H
 
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 /* As gw_scan_run. Columns have room for GW_SCAN_SLACK elements more than those that are compared. */
 typedef size_t gw_scan_fn(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,

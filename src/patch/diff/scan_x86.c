@@ -3,7 +3,7 @@
  * side by side, each line is asked for well before it is needed, and no load waits for a branch that was guessed wrong:
  * a vector's first changes are appended whether it has any or not.
  */
-#include "patch/scan_impl.h"
+#include "patch/diff/scan_impl.h"
 
 #if defined(__x86_64__)
 

@@ -1,13 +1,13 @@
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "base/publish.h"
-#include "patch/inside.h"
-#include "patch/match.h"
-#include "patch/rebuild.h"
+#include "patch/codec/inside.h"
+#include "patch/disk/match.h"
+#include "patch/disk/rebuild.h"
 
 struct output {
 	struct gw_fs *fs;

@@ -19,7 +19,7 @@
 #include "base/file.h"
 #include "base/pool.h"
 #include "base/progress.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 #include "weights/checkpoint.h"
 
 struct gw_disk_report {

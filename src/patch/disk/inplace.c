@@ -5,11 +5,11 @@
 
 #include "base/err.h"
 #include "base/publish.h"
-#include "patch/disk.h"
-#include "patch/inside.h"
-#include "patch/match.h"
-#include "patch/rebuild.h"
-#include "patch/redo.h"
+#include "patch/disk/disk.h"
+#include "patch/codec/inside.h"
+#include "patch/disk/match.h"
+#include "patch/disk/rebuild.h"
+#include "patch/disk/redo.h"
 
 /* Where things are. A checkpoint that is a single file lies in its parent, among strangers. */
 struct place {

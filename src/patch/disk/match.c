@@ -1,13 +1,13 @@
-#include "patch/match.h"
+#include "patch/disk/match.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "base/num.h"
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
-#include "patch/inside.h"
+#include "patch/codec/inside.h"
 
 enum { RUN_ELEMENTS = 512 * 1024, JOBS = 1024 };
 

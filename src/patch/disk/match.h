@@ -9,7 +9,7 @@
 
 #include "base/pool.h"
 #include "base/progress.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 #include "weights/checkpoint.h"
 
 /* The name a shard has in patches: its own, or "model.safetensors" for a checkpoint that is a single file. */

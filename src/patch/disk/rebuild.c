@@ -1,14 +1,14 @@
 #include "patch/element.h"
-#include "patch/rebuild.h"
+#include "patch/disk/rebuild.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "patch/fingerprint.h"
-#include "patch/inside.h"
-#include "patch/match.h"
-#include "patch/scan.h"
+#include "patch/codec/inside.h"
+#include "patch/disk/match.h"
+#include "patch/diff/scan.h"
 
 enum {
 	/* Of the elements made at once; a tile has 32 Ki at least, or is its whole tensor. */

@@ -11,7 +11,7 @@
 
 #include "base/pool.h"
 #include "base/progress.h"
-#include "patch/patch.h"
+#include "patch/codec/patch.h"
 #include "weights/checkpoint.h"
 
 enum { GW_REBUILD_ELEMENTS = 4 * 1024 * 1024 };

@@ -1,11 +1,11 @@
-#include "patch/redo.h"
+#include "patch/disk/redo.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/buf.h"
 #include "base/err.h"
-#include "patch/inside.h"
+#include "patch/codec/inside.h"
 #include "patch/element.h"
 
 enum {

@@ -10,7 +10,7 @@
 
 #include "base/err.h"
 #include "base/publish.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 struct gw_redo_writer;
 

@@ -11,9 +11,9 @@
 #include <unistd.h>
 
 #include "base/publish.h"
-#include "tools/doctor.h"
-#include "tools/records.h"
-#include "tools/redact.h"
+#include "tools/cli/doctor/doctor.h"
+#include "tools/cli/keys/records.h"
+#include "tools/cli/doctor/redact.h"
 
 enum { LOG_LINES = 2000 };
 

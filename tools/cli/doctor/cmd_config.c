@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "tools/settings.h"
+#include "tools/cli/doctor/settings.h"
 
 enum { ANSWER_MS = 5000, RELOAD_MS = 60000 };
 

@@ -4,8 +4,8 @@
 
 #include "io/os/clock.h"
 #include "io/os/seqpacket.h"
-#include "tools/doctor.h"
-#include "tools/records.h"
+#include "tools/cli/doctor/doctor.h"
+#include "tools/cli/keys/records.h"
 
 enum { ANSWER_MS = 5000 };
 
@@ -13,7 +13,7 @@ static const struct kind {
 	const char *area, *code, *level, *remedy;
 } kinds[] = {
 #define GW_FINDING(area, code, level, remedy) {#area, #code, #level, remedy},
-#include "tools/doctor.def"
+#include "tools/cli/doctor/doctor.def"
 };
 
 static void add(struct doctor *d, const struct kind *k, const char *fmt, va_list ap)

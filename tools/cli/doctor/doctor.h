@@ -6,7 +6,7 @@
 #ifndef GW_TOOLS_DOCTOR_H
 #define GW_TOOLS_DOCTOR_H
 
-#include "tools/settings.h"
+#include "tools/cli/doctor/settings.h"
 #include "trust/member.h"
 
 #define DOCTOR_OPTIONS                                                                                                 \
@@ -19,7 +19,7 @@
 
 enum finding {
 #define GW_FINDING(area, code, level, remedy) FINDING_##code,
-#include "tools/doctor.def"
+#include "tools/cli/doctor/doctor.def"
 #undef GW_FINDING
 };
 

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/publish.h"
-#include "tools/doctor.h"
+#include "tools/cli/doctor/doctor.h"
 
 static const char reloads[] = "it reloads each version from disk by itself";
 static const char needs_disk[] = "it follows versions only if python3 -m godwit_engines.disk runs beside it";

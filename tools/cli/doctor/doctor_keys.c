@@ -1,12 +1,12 @@
-/* The root, this host's certificate and its secret files, read as the daemon reads them (daemon/identity.h). */
+/* The root, this host's certificate and its secret files, read as the daemon reads them (daemon/state/identity.h). */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 
 #include "io/os/fs_os.h"
-#include "tools/doctor.h"
-#include "tools/records.h"
+#include "tools/cli/doctor/doctor.h"
+#include "tools/cli/keys/records.h"
 #include "trust/notices.h"
 
 #define DAY_NS 86400000000000ull

@@ -6,7 +6,7 @@
 
 #include "io/os/clock.h"
 #include "io/os/stream.h"
-#include "tools/doctor.h"
+#include "tools/cli/doctor/doctor.h"
 
 enum { KNOCK_MS = 3000 };
 

@@ -8,7 +8,7 @@
 
 #include "base/map.h"
 #include "base/num.h"
-#include "tools/doctor.h"
+#include "tools/cli/doctor/doctor.h"
 #include "wire/host_state.h"
 
 enum { TRIED = 4, REGIONS_MAX = KNOCKS_MAX / (2 * TRIED), MEMBERS_BYTES = 16 << 20, ANSWER_MS = 15000 };

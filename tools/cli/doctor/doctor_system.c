@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
-#include "tools/doctor.h"
+#include "tools/cli/doctor/doctor.h"
 #include "trust/freshness.h"
 
 enum {

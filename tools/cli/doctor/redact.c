@@ -1,4 +1,4 @@
-#include "tools/redact.h"
+#include "tools/cli/doctor/redact.h"
 
 #include <ctype.h>
 #include <stdlib.h>

@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_REDACT_H
 #define GW_TOOLS_REDACT_H
 
-#include "tools/settings.h"
+#include "tools/cli/doctor/settings.h"
 
 /* In place. Names and identifiers stay under the keys that are for them; of other text, plain words and numbers. */
 void redact_json(json_t *doc);

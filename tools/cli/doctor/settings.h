@@ -5,8 +5,8 @@
 #include <limits.h>
 
 #include "config/keys.h"
-#include "tools/cmd.h"
-#include "tools/control.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
 
 /* Where the daemon's sockets are: --run, else $GODWIT_RUN, else what the file says. */
 const char *settings_run(const struct args *a, const struct gw_config *file);

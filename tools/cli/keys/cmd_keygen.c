@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/hex.h"
-#include "tools/records.h"
+#include "tools/cli/keys/records.h"
 
 static const struct opt opts[] = {
 	{"o", "FILE", "where the secret key goes (0600); FILE.pub gets the public one"},

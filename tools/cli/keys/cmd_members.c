@@ -6,7 +6,7 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
-#include "tools/members.h"
+#include "tools/cli/keys/members.h"
 #include "trust/token.h"
 
 #define DAY_NS (24ull * 3600 * 1000000000)

@@ -9,7 +9,7 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
-#include "tools/records.h"
+#include "tools/cli/keys/records.h"
 
 #define DAY_NS (24ull * 3600 * 1000000000)
 #define SKEW_NS (300 * 1000000000ull) /* clocks of other hosts may be so much behind this one's */

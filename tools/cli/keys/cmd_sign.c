@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "io/os/notify.h"
 #include "io/os/seqpacket.h"
-#include "tools/records.h"
+#include "tools/cli/keys/records.h"
 #include "trust/manifest.h"
 #include "wire/codec.h"
 

@@ -5,8 +5,8 @@
 
 #include "base/hex.h"
 #include "io/os/clock.h"
-#include "tools/manifest_report.h"
-#include "tools/verify.h"
+#include "tools/cli/keys/manifest_report.h"
+#include "tools/cli/keys/verify.h"
 #include "trust/freshness.h"
 #include "trust/notice.h"
 

@@ -1,4 +1,4 @@
-#include "tools/manifest_report.h"
+#include "tools/cli/keys/manifest_report.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_MANIFEST_REPORT_H
 #define GW_TOOLS_MANIFEST_REPORT_H
 
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 #include "trust/manifest.h"
 
 /* "transition", "anchor", "adapter", or "unknown". */

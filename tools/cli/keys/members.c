@@ -1,4 +1,4 @@
-#include "tools/members.h"
+#include "tools/cli/keys/members.h"
 
 #include <stdio.h>
 #include <stdlib.h>

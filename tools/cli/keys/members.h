@@ -2,8 +2,8 @@
 #ifndef GW_TOOLS_MEMBERS_H
 #define GW_TOOLS_MEMBERS_H
 
-#include "tools/control.h"
-#include "tools/records.h"
+#include "tools/cli/control.h"
+#include "tools/cli/keys/records.h"
 #include "trust/member.h"
 #include "trust/notice.h"
 

@@ -1,4 +1,4 @@
-#include "tools/records.h"
+#include "tools/cli/keys/records.h"
 
 #include <stdio.h>
 #include <stdlib.h>

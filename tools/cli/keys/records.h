@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_RECORDS_H
 #define GW_TOOLS_RECORDS_H
 
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 #include "trust/key.h"
 #include "trust/root.h"
 

@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_VERIFY_H
 #define GW_TOOLS_VERIFY_H
 
-#include "tools/records.h"
+#include "tools/cli/keys/records.h"
 #include "trust/tensor_table.h"
 
 struct verify {

@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
-#include "tools/verify.h"
+#include "tools/cli/keys/verify.h"
 
 /* Which tensors differ from the table, to stderr; the first goes into the message too. */
 static int compare_tensors(struct verify *v, const struct gw_checkpoint *c, uint64_t (*lanes)[2], struct gw_tensor_table *t)

@@ -1,4 +1,4 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -8,9 +8,9 @@
 
 #include "base/publish.h"
 #include "io/os/lock.h"
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
-#include "tools/patch_report.h"
+#include "tools/cli/patch/patch_report.h"
 
 static int print_report(struct args *a, const char *where, const struct gw_disk_report *r)
 {

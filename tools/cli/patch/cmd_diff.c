@@ -1,7 +1,7 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
-#include "patch/diff.h"
-#include "tools/patch_report.h"
+#include "patch/diff/diff.h"
+#include "tools/cli/patch/patch_report.h"
 
 static int run(struct args *a)
 {

@@ -1,13 +1,13 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
-#include "tools/patch_report.h"
+#include "tools/cli/patch/patch_report.h"
 
 static json_t *as_json(const struct gw_checkpoint *c, uint64_t (*lanes)[2], const uint64_t model[2])
 {

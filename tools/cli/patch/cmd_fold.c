@@ -1,9 +1,9 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <stdlib.h>
 
-#include "patch/fold.h"
-#include "tools/patch_report.h"
+#include "patch/diff/fold.h"
+#include "tools/cli/patch/patch_report.h"
 
 static int open_all(struct args *a, struct patch_file *files, struct gw_fold_patch *patches, unsigned *opened)
 {

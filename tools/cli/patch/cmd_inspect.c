@@ -4,9 +4,9 @@
 #include <string.h>
 
 #include "patch/fingerprint.h"
-#include "tools/manifest_report.h"
-#include "tools/patch_report.h"
-#include "tools/records.h"
+#include "tools/cli/keys/manifest_report.h"
+#include "tools/cli/patch/patch_report.h"
+#include "tools/cli/keys/records.h"
 
 static void print_of(const char *what, const uint64_t lane[2])
 {

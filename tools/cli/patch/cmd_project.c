@@ -1,10 +1,10 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <math.h>
 
 #include "base/publish.h"
 #include "export/cover.h"
-#include "tools/patch_report.h"
+#include "tools/cli/patch/patch_report.h"
 #include "weights/project.h"
 
 static int tell(struct args *a, const struct gw_project_options *opt, const struct gw_project_report *r)

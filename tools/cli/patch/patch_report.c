@@ -1,4 +1,4 @@
-#include "tools/patch_report.h"
+#include "tools/cli/patch/patch_report.h"
 
 #include <inttypes.h>
 #include <stdio.h>

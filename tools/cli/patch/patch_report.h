@@ -2,8 +2,8 @@
 #ifndef GW_TOOLS_PATCH_REPORT_H
 #define GW_TOOLS_PATCH_REPORT_H
 
-#include "patch/patch.h"
-#include "tools/cmd.h"
+#include "patch/codec/patch.h"
+#include "tools/cli/cmd.h"
 
 /* An open patch file. */
 struct patch_file {

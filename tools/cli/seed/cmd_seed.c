@@ -6,7 +6,7 @@
 
 #include "base/hex.h"
 #include "base/publish.h"
-#include "tools/seed.h"
+#include "tools/cli/seed/seed.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
 

@@ -3,7 +3,7 @@
 
 #include "base/hex.h"
 #include "io/os/clock.h"
-#include "tools/seed.h"
+#include "tools/cli/seed/seed.h"
 #include "trust/manifest.h"
 
 enum { ANSWER_MS = 15000, KEEP_DEFAULT = 16 };

@@ -9,8 +9,8 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "io/os/clock.h"
-#include "tools/preset.h"
-#include "tools/seed.h"
+#include "tools/cli/seed/preset.h"
+#include "tools/cli/seed/seed.h"
 
 #define NONE UINT64_MAX
 #define SECOND 1000000000ull

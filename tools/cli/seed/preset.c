@@ -1,4 +1,4 @@
-#include "tools/preset.h"
+#include "tools/cli/seed/preset.h"
 
 #include <stdio.h>
 #include <stdlib.h>

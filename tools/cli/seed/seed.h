@@ -4,8 +4,8 @@
 
 #include <string.h>
 
-#include "tools/cmd.h"
-#include "tools/control.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
 
 #define SEED_OPTION_POLICY                                                                                             \
 	{                                                                                                              \

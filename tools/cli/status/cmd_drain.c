@@ -3,8 +3,8 @@
 #include <stdio.h>
 
 #include "io/os/clock.h"
-#include "tools/cmd.h"
-#include "tools/control.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
 
 enum { ANSWER_MS = 15000, PAUSE_MS = 50 };
 

@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "base/hex.h"
-#include "cmd.h"
-#include "control.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
 #include "survey.h"
 
 #define OPT_RUN CONTROL_OPTION_RUN

@@ -6,10 +6,10 @@
 #include "base/num.h"
 #include "io/os/clock.h"
 #include "report/report.h"
-#include "tools/control.h"
-#include "tools/health_table.h"
-#include "tools/screen.h"
-#include "tools/survey.h"
+#include "tools/cli/control.h"
+#include "tools/cli/status/health_table.h"
+#include "tools/cli/status/screen.h"
+#include "tools/cli/status/survey.h"
 
 #define SECOND_NS UINT64_C(1000000000)
 

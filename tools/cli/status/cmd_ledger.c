@@ -4,9 +4,9 @@
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
-#include "tools/control.h"
-#include "tools/sheet.h"
-#include "tools/survey.h"
+#include "tools/cli/control.h"
+#include "tools/cli/status/sheet.h"
+#include "tools/cli/status/survey.h"
 
 enum { HOST_NAME_BYTES = 64, REASONS_SHOWN = 3 };
 

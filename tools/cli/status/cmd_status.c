@@ -4,10 +4,10 @@
 
 #include "base/hex.h"
 #include "report/report.h"
-#include "tools/cmd.h"
-#include "tools/control.h"
-#include "tools/manifest_report.h"
-#include "tools/survey.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
+#include "tools/cli/keys/manifest_report.h"
+#include "tools/cli/status/survey.h"
 
 enum { ANSWER_MS = 15000 };
 

@@ -13,8 +13,8 @@
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
-#include "tools/cmd.h"
-#include "tools/control.h"
+#include "tools/cli/cmd.h"
+#include "tools/cli/control.h"
 #include "wire/host_state.h"
 
 /* Every host answers each round, so rounds become rarer, and keep the pace of proto/HEALTH.md. */

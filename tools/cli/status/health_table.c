@@ -1,9 +1,9 @@
-#include "tools/health_table.h"
+#include "tools/cli/status/health_table.h"
 
 #include <stdio.h>
 #include <string.h>
 
-#include "tools/survey.h"
+#include "tools/cli/status/survey.h"
 
 enum { HOSTS_SHOWN = 40, TROUBLED_SHOWN = 20, NAMED = 4, ADAPTERS_SHOWN = 48 };
 

@@ -3,7 +3,7 @@
 #ifndef GW_TOOLS_HEALTH_TABLE_H
 #define GW_TOOLS_HEALTH_TABLE_H
 
-#include "tools/sheet.h"
+#include "tools/cli/status/sheet.h"
 
 /* A mesh of more than 40 hosts is shown by region, with its troubled hosts, unless `all`. */
 void health_table(struct sheet *s, const json_t *doc, int all);

@@ -1,4 +1,4 @@
-#include "tools/screen.h"
+#include "tools/cli/status/screen.h"
 
 #include <errno.h>
 #include <poll.h>

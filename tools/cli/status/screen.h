@@ -6,7 +6,7 @@
 #ifndef GW_TOOLS_SCREEN_H
 #define GW_TOOLS_SCREEN_H
 
-#include "tools/sheet.h"
+#include "tools/cli/status/sheet.h"
 
 enum screen_news { SCREEN_TIME, SCREEN_REDRAW, SCREEN_QUIT };
 

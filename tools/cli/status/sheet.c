@@ -1,4 +1,4 @@
-#include "tools/sheet.h"
+#include "tools/cli/status/sheet.h"
 
 #include <locale.h>
 #include <stdarg.h>
@@ -10,7 +10,7 @@
 #include <wchar.h>
 
 #include "base/num.h"
-#include "tools/survey.h"
+#include "tools/cli/status/survey.h"
 
 enum { TEXT_MAX = 4096, SHEET_MAX = 256 << 20, COLUMNS_MAX = 24, GAP = 2, WIDTH_MIN = 10, NAME_MIN = 8 };
 

@@ -1,4 +1,4 @@
-#include "tools/survey.h"
+#include "tools/cli/status/survey.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
-#include "tools/control.h"
+#include "tools/cli/control.h"
 
 enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
 

@@ -2,7 +2,7 @@
 #ifndef GW_TOOLS_SURVEY_H
 #define GW_TOOLS_SURVEY_H
 
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 #include "wire/msg.h"
 
 enum { EXIT_UNHEALTHY = 4, EXIT_PARTIAL = 8 };

@@ -1,12 +1,12 @@
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 
 #include <inttypes.h>
 #include <limits.h>
 #include <stdlib.h>
 
 #include "base/publish.h"
-#include "tools/patch_report.h"
-#include "tools/study.h"
+#include "tools/cli/patch/patch_report.h"
+#include "tools/cli/study/study.h"
 
 static int save(struct args *a, const struct study *s, const char *option,
 		void (*render)(const struct study *, struct gw_wr *))

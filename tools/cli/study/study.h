@@ -7,7 +7,7 @@
 
 #include "base/buf.h"
 #include "base/map.h"
-#include "tools/cmd.h"
+#include "tools/cli/cmd.h"
 #include "weights/checkpoint.h"
 
 /* All but the distances are of consecutive versions. */

@@ -3,9 +3,9 @@
 #include <string.h>
 
 #include "export/cover.h"
-#include "patch/diff.h"
-#include "tools/patch_report.h"
-#include "tools/study.h"
+#include "patch/diff/diff.h"
+#include "tools/cli/patch/patch_report.h"
+#include "tools/cli/study/study.h"
 
 struct counting {
 	struct study *s;

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/num.h"
-#include "tools/study.h"
+#include "tools/cli/study/study.h"
 
 const struct study_float study_floats[STUDY_FLOATS] = {
 	{GW_DT_F8_E4M3, 3, 7}, {GW_DT_F8_E5M2, 2, 15}, {GW_DT_BF16, 7, 127}, {GW_DT_F16, 10, 15}, {GW_DT_F32, 23, 127},

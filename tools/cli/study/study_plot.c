@@ -2,7 +2,7 @@
  */
 #include <math.h>
 
-#include "tools/study.h"
+#include "tools/cli/study/study.h"
 
 enum {
 	PANEL_W = 330,

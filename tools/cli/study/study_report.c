@@ -1,7 +1,7 @@
 /* A study as table, JSON and CSV. */
 #include <inttypes.h>
 
-#include "tools/study.h"
+#include "tools/cli/study/study.h"
 
 static const struct {
 	const char *key, *plural, *title;

@@ -11,7 +11,7 @@
 #include "base/publish.h"
 #include "base/rng.h"
 #include "base/utf8.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 START_TEST(errors_have_one_row_each)
 {

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "board.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 struct board_net net;
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 struct delivery {
 	struct gw_event ev;

@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct gw_config c;
 static struct gw_diag why;

@@ -1,7 +1,7 @@
 /* src/daemon but for engines and configuration, part by part, and a whole host in this process. */
 #include "daemon.h"
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static Suite *suite(void)
 {

@@ -6,13 +6,13 @@
 #include "base/publish.h"
 #include "board/board.h"
 #include "daemon.h"
-#include "daemon/control.h"
+#include "daemon/control/control.h"
 #include "daemon/core.h"
-#include "daemon/surveys.h"
+#include "daemon/net/surveys.h"
 #include "report/report.h"
 #include "daemon_world.h"
 #include "io/os/seqpacket.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "wire/codec.h"
 
 static struct daemon_world w;

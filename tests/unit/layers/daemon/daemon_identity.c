@@ -5,10 +5,10 @@
 
 #include "base/publish.h"
 #include "daemon.h"
-#include "daemon/identity.h"
+#include "daemon/state/identity.h"
 #include "daemon_world.h"
-#include "trust_fixture.h"
-#include "unit.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct daemon_world w;
 static struct gw_config c;

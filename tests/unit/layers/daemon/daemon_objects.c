@@ -6,12 +6,12 @@
 #include "base/hex.h"
 #include "base/num.h"
 #include "daemon.h"
-#include "daemon/objects.h"
+#include "daemon/state/objects.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
-#include "trust_fixture.h"
-#include "unit.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 #include "wire/codec.h"
 
 enum { PIECE = 64 * 1024, PIECES = 4, OBJECT = 3 * PIECE + 1000, BLOCK = 16 * 1024, WORKERS = 2 };

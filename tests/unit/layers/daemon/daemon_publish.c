@@ -3,14 +3,14 @@
 
 #include "base/publish.h"
 #include "daemon.h"
-#include "daemon/publish_inside.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
-#include "patch/disk.h"
-#include "patch/patch.h"
+#include "patch/disk/disk.h"
+#include "patch/codec/patch.h"
 #include "trust/freshness.h"
 #include "trust/tensor_table.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct daemon_world w;
 static struct gw_publisher *pub;

@@ -2,11 +2,11 @@
 #include <string.h>
 
 #include "daemon.h"
-#include "daemon/verify.h"
+#include "daemon/net/verify.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
-#include "trust_fixture.h"
-#include "unit.h"
+#include "tests/unit/support/trust_fixture.h"
+#include "tests/unit/support/unit.h"
 
 static struct daemon_world w;
 static struct gw_verify verify;

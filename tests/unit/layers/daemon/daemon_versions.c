@@ -3,14 +3,14 @@
 #include <unistd.h>
 
 #include "daemon.h"
-#include "daemon/folders.h"
-#include "daemon/slots.h"
-#include "daemon/versions.h"
+#include "daemon/rollout/folders.h"
+#include "daemon/state/slots.h"
+#include "daemon/attach/versions.h"
 #include "daemon_world.h"
 #include "io/os/fs_os.h"
 #include "io/os/lock.h"
-#include "patch/diff.h"
-#include "unit.h"
+#include "patch/diff/diff.h"
+#include "tests/unit/support/unit.h"
 #include "weights/checkpoint.h"
 
 static const uint8_t run[16] = {1, 2, 3}, other_run[16] = {9};

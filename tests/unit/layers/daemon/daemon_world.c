@@ -8,8 +8,8 @@
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "mesh/record.h"
-#include "os.h"
-#include "trust_fixture.h"
+#include "tests/unit/support/os.h"
+#include "tests/unit/support/trust_fixture.h"
 
 static void make_root(struct daemon_world *w)
 {

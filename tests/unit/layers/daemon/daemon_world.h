@@ -6,12 +6,12 @@
 #define GW_TESTS_DAEMON_WORLD_H
 
 #include "config/config.h"
-#include "daemon/publish.h"
-#include "daemon/sink.h"
+#include "daemon/publish/publish.h"
+#include "daemon/common/sink.h"
 #include "io/os/pool.h"
 #include "io/os/store.h"
 #include "io/os/worker.h"
-#include "model.h"
+#include "tests/unit/support/model.h"
 #include "trust/root.h"
 #include "trust/token.h"
 

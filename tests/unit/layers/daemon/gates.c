@@ -1,11 +1,11 @@
 /* Which engine is behind which gate, and what becomes of requests when that was a mistake. */
-#include "daemon/gates.h"
+#include "daemon/proxy/gates.h"
 
 #include <string.h>
 #include <unistd.h>
 
 #include "proxy_world.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 #define POST "POST /v1/completions HTTP/1.1\r\nHost: h\r\nPolicy-Version-Accept: exact=5\r\nContent-Length: 2\r\n\r\n{}"
 

@@ -19,9 +19,9 @@
 #include "daemon/confine.h"
 #include "io/os/private.h"
 #include "io/os/thread.h"
-#include "os.h"
+#include "tests/unit/support/os.h"
 #include "trust/key.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static char dir[64], said[4096]; /* what the last child wrote to stderr */
 

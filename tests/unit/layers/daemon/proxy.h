@@ -2,7 +2,7 @@
 #ifndef GW_TESTS_UNIT_PROXY_H
 #define GW_TESTS_UNIT_PROXY_H
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 TCase *proxy_versioned(void);
 TCase *proxy_noise(void);

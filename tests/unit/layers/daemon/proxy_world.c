@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 struct proxy_world proxy;
 

@@ -5,9 +5,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "daemon/metrics.h"
-#include "daemon/web.h"
-#include "unit.h"
+#include "daemon/common/metrics.h"
+#include "daemon/monitor/web.h"
+#include "tests/unit/support/unit.h"
 
 #define GET(path) "GET " path " HTTP/1.1\r\nHost: localhost\r\n\r\n"
 #define NEVER_NS 3600000000000ull

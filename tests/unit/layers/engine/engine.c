@@ -1,6 +1,6 @@
 #include "engine.h"
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static Suite *engine_suite(void)
 {

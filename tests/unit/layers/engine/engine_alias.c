@@ -10,9 +10,9 @@
 #include "engine/alias.h"
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "weights/safetensors.h"
 
 enum { TENSORS = 4, ROWS = 4, COLS = 8, ELEMENTS = ROWS * COLS, BYTES = 2 * ELEMENTS, MEMORY = 16 * BYTES };

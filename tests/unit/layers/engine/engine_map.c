@@ -6,7 +6,7 @@
 #include "base/rng.h"
 #include "engine.h"
 #include "engine/map.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static const unsigned widths[] = {1, 2, 4, 8};
 

@@ -8,7 +8,7 @@
 #include "engine/map.h"
 #include "engine/plan.h"
 #include "trust/manifest.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct gw_text text(const char *s)
 {

@@ -14,10 +14,10 @@
 #include "engine/op.h"
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "random_layout.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "weights/safetensors.h"
 
 enum { RANKS = 2, TENSORS = 8, VERSIONS = 4, SEGMENT = 3 << 20 };

@@ -4,7 +4,7 @@
 
 #include "engine.h"
 #include "engine_world.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 enum { LIMIT = 4000 };
 

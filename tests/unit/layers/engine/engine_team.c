@@ -1,4 +1,4 @@
-/* The engines of one host as one member: the machines of engine/team.h and engine/flip.h, and engines reduced to what matters to
+/* The engines of one host as one member: the machines of island/team.h and island/flip.h, and engines reduced to what matters to
  * them. A seed picks what happens; whatever it is, no two engines compute with different versions. */
 #include <stdlib.h>
 #include <string.h>
@@ -7,8 +7,8 @@
 #include "base/rng.h"
 #include "engine.h"
 #include "engine/table.h"
-#include "engine/team.h"
-#include "unit.h"
+#include "island/team.h"
+#include "tests/unit/support/unit.h"
 
 enum { ENGINES = 3, QUEUE = 256, SECOND_NS = 1000000000 };
 

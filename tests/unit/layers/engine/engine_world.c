@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "engine/plan.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 /* About a third of the elements change with each version; the others never do. */
 uint16_t world_bits(uint32_t rank, uint64_t version, unsigned i)

@@ -4,7 +4,7 @@
 
 #include "base/rng.h"
 #include "engine/plan.h"
-#include "patch/layout.h"
+#include "patch/device/layout.h"
 #include "weights/dtype.h"
 
 /* For rows * cols elements of that dtype, from coordinates from[]. Bytes behind a window's base: *bytes. */

@@ -1,6 +1,6 @@
 #include "gate.h"
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static Suite *gate_suite(void)
 {

@@ -7,7 +7,7 @@
 #include "gate.h"
 #include "gate/skim.h"
 #include "gate/splice.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 #define NAME "0a1b2c3d:121"
 

@@ -5,7 +5,7 @@
 #include "base/rng.h"
 #include "gate.h"
 #include "gate/stamp.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static const struct gw_admit_span span = {.run = {0x1f, 0x3a}, .start = 121, .end = 122};
 

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct gw_http_head head;
 static size_t used;

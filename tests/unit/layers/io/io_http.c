@@ -8,7 +8,7 @@
 
 #include "io/http/http.h"
 #include "io/os/clock.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 enum { REPLIES = 4, FILE_BYTES = 100 };
 

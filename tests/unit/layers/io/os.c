@@ -22,8 +22,8 @@
 #include "io/os/pool.h"
 #include "io/os/seqpacket.h"
 #include "io/os/thread.h"
-#include "os.h"
-#include "unit.h"
+#include "tests/unit/support/os.h"
+#include "tests/unit/support/unit.h"
 
 static char dir[64];
 

@@ -13,8 +13,8 @@
 #include "io/os/loop.h"
 #include "io/os/thread.h"
 #include "io/os/worker.h"
-#include "os.h"
-#include "unit.h"
+#include "tests/unit/support/os.h"
+#include "tests/unit/support/unit.h"
 
 struct story {
 	struct gw_loop *loop;

@@ -13,7 +13,7 @@
 #include "io/zmq/inbound.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/tcp.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "zmq_host.h"
 
 static struct gw_loop *loop;

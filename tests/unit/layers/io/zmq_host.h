@@ -5,7 +5,7 @@
 #include <sodium.h>
 
 #include "io/zmq/peers.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "zmq_net.h"
 
 /* One host: what its owner heard, last things last. */

@@ -2,8 +2,8 @@
  * are written down here; between them is what the daemon does. */
 #include <string.h>
 
-#include "daemon/island_inside.h"
-#include "unit.h"
+#include "daemon/rollout/island_inside.h"
+#include "tests/unit/support/unit.h"
 
 static struct {
 	struct gw_attach_status engine;

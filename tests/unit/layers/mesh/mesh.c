@@ -6,7 +6,7 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "mesh_bench.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct gw_roster_entry *add(struct gw_roster *r, int i, const char *region)
 {

@@ -3,7 +3,7 @@
 
 #include "base/num.h"
 #include "mesh_bench.h"
-#include "trust_fixture.h"
+#include "tests/unit/support/trust_fixture.h"
 
 static struct fixture fix;
 

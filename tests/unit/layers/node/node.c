@@ -4,7 +4,7 @@
 
 #include "base/num.h"
 #include "node/inner.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 #define SECOND GW_MESH_SECOND
 

@@ -6,10 +6,10 @@
 #include <string.h>
 
 #include "base/rng.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 #include "patch/fingerprint.h"
 #include "tests/apply/lists.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 /* A pool that runs tasks in an order and on workers of its own choice. */
 static int odd_run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)

@@ -1,15 +1,15 @@
-#include "patch/coder.h"
+#include "patch/codec/coder.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/rng.h"
-#include "patch/body.h"
-#include "patch/coder_inside.h"
+#include "patch/codec/body.h"
+#include "patch/codec/coder_inside.h"
 #include "patch/fingerprint.h"
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 #include "patch_file.h"
-#include "../fuzz/meddle.h"
+#include "tests/fuzz/meddle.h"
 
 static const enum gw_dtype dtypes[] = {
 #define GW_DTYPE(name, number, bits, class) GW_DT_##name,

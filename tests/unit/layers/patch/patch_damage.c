@@ -4,7 +4,7 @@
 
 #include "base/buf.h"
 #include "base/publish.h"
-#include "patch/inside.h"
+#include "patch/codec/inside.h"
 #include "patch_file.h"
 #include "patch_world.h"
 

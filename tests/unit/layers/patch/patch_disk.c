@@ -1,5 +1,5 @@
 /* Diff and apply: any two checkpoints, byte for byte; wrong bases and damaged patches refused. */
-#include "patch/disk.h"
+#include "patch/disk/disk.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,9 +7,9 @@
 
 #include "base/buf.h"
 #include "base/publish.h"
-#include "model.h"
-#include "patch/diff.h"
-#include "patch/inside.h"
+#include "tests/unit/support/model.h"
+#include "patch/diff/diff.h"
+#include "patch/codec/inside.h"
 #include "patch_file.h"
 #include "patch_world.h"
 

@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 uint64_t test_seed(void)
 {

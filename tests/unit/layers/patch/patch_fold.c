@@ -1,5 +1,5 @@
 /* Folding chains of patches: byte for byte the patch that a diff of the first and the last version is. */
-#include "patch/fold.h"
+#include "patch/diff/fold.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,8 +6,8 @@
 
 #include "base/num.h"
 #include "base/rng.h"
-#include "patch/layout.h"
-#include "unit.h"
+#include "patch/device/layout.h"
+#include "tests/unit/support/unit.h"
 
 #define DIGITS(...)                                                                                                    \
 	(const struct gw_digit[]){__VA_ARGS__}, sizeof((const struct gw_digit[]){__VA_ARGS__}) / sizeof(struct gw_digit)

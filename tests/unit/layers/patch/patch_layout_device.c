@@ -6,7 +6,7 @@
 
 #include "base/pool.h"
 #include "io/os/pool.h"
-#include "patch/apply.h"
+#include "patch/device/apply.h"
 #include "patch/element.h"
 #include "patch/fingerprint.h"
 

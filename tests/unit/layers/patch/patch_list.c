@@ -6,9 +6,9 @@
 
 #include "base/num.h"
 #include "base/rng.h"
-#include "patch/list.h"
+#include "patch/device/list.h"
 #include "tests/apply/lists.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static int check(const struct lists *l, const void *p, size_t n)
 {

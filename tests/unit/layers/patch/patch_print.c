@@ -7,7 +7,7 @@
 #include "base/err.h"
 #include "base/rng.h"
 #include "patch/fingerprint.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static const unsigned widths[] = {1, 2, 4, 8};
 

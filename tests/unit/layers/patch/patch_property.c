@@ -8,20 +8,20 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../crash/crash_fs.h"
+#include "tests/crash/crash_fs.h"
 #include "base/buf.h"
 #include "base/publish.h"
 #include "io/os/fs_os.h"
 #include "io/os/pool.h"
-#include "model.h"
-#include "patch/coder_inside.h"
-#include "patch/diff.h"
-#include "patch/disk.h"
+#include "tests/unit/support/model.h"
+#include "patch/codec/coder_inside.h"
+#include "patch/diff/diff.h"
+#include "patch/disk/disk.h"
 #include "patch/element.h"
 #include "patch/fingerprint.h"
-#include "patch/inside.h"
-#include "patch/scan.h"
-#include "unit.h"
+#include "patch/codec/inside.h"
+#include "patch/diff/scan.h"
+#include "tests/unit/support/unit.h"
 
 static const enum gw_dtype dtypes[] = {
 #define GW_DTYPE(name, number, bits, class) GW_DT_##name,

@@ -1,5 +1,5 @@
 /* The scan: every implementation against the obvious comparison, element by element. */
-#include "patch/scan.h"
+#include "patch/diff/scan.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -4,11 +4,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../crash/crash_fs.h"
+#include "tests/crash/crash_fs.h"
 #include "base/hex.h"
-#include "model.h"
-#include "patch/diff.h"
-#include "patch/disk.h"
+#include "tests/unit/support/model.h"
+#include "patch/diff/diff.h"
+#include "patch/disk/disk.h"
 #include "patch_file.h"
 
 enum { LINE_MAX_BYTES = 4096 };

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "patch/diff.h"
+#include "patch/diff/diff.h"
 #include "patch_file.h"
 
 /* A pool that claims several workers and runs its tasks in an order of its own. */

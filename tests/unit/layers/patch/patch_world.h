@@ -5,9 +5,9 @@
 #include <check.h>
 #include <stdint.h>
 
-#include "../crash/crash_fs.h"
-#include "model.h"
-#include "patch/disk.h"
+#include "tests/crash/crash_fs.h"
+#include "tests/unit/support/model.h"
+#include "patch/disk/disk.h"
 
 /* A pool that claims several workers and runs its tasks in an order of its own. */
 int run_backwards(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg);

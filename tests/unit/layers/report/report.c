@@ -7,7 +7,7 @@
 #include "report/ledger.h"
 #include "report/record.h"
 #include "report/report.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 static struct gw_ledger_entry *open_at(struct gw_ledger *l, char policy, uint64_t version, uint64_t created_ns)
 {

@@ -5,7 +5,7 @@
 
 #include "swarm_net.h"
 #include "trust/member.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 enum { KIB = 1024 };
 

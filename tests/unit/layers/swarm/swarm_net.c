@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "trust/member.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 enum delivery_kind { TO_HOST, SENT };
 

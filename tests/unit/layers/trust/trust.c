@@ -5,7 +5,7 @@
 
 #include "base/err.h"
 #include "trust_tests.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 
 struct fixture fix;
 

@@ -3,7 +3,7 @@
 
 #include <check.h>
 
-#include "trust_fixture.h"
+#include "tests/unit/support/trust_fixture.h"
 
 extern struct fixture fix;
 

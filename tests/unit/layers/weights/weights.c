@@ -1,5 +1,5 @@
-#include "tests/unit/weights.h"
-#include "tests/unit/unit.h"
+#include "tests/unit/layers/weights/weights.h"
+#include "tests/unit/support/unit.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,9 +1,9 @@
-#include "tests/unit/weights.h"
+#include "tests/unit/layers/weights/weights.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/unit/fakefs.h"
+#include "tests/unit/support/fakefs.h"
 #include "weights/checkpoint.h"
 
 #define U8(name, begin, end) "\"" name "\":{\"dtype\":\"U8\",\"shape\":[2],\"data_offsets\":[" #begin "," #end "]}"

@@ -1,4 +1,4 @@
-#include "tests/unit/weights.h"
+#include "tests/unit/layers/weights/weights.h"
 
 #include <string.h>
 

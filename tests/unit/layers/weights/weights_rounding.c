@@ -1,8 +1,8 @@
 /* The kernels of this processor give the bits of the scalar ones. tests/py/check_project.py says that those are right.
  */
 #include "base/rng.h"
-#include "tests/unit/unit.h"
-#include "tests/unit/weights.h"
+#include "tests/unit/support/unit.h"
+#include "tests/unit/layers/weights/weights.h"
 #include "weights/quantise.h"
 
 enum { ROW = 1 << 16 };

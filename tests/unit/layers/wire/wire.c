@@ -5,7 +5,7 @@
 
 #include "base/err.h"
 #include "base/utf8.h"
-#include "unit.h"
+#include "tests/unit/support/unit.h"
 #include "wire_random.h"
 
 static uint64_t seed(void)

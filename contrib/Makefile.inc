@@ -1,0 +1,36 @@
+systemdunitdir = $(prefix)/lib/systemd/system
+sysusersdir = $(prefix)/lib/sysusers.d
+tmpfilesdir = $(prefix)/lib/tmpfiles.d
+dist_systemdunit_DATA = contrib/systemd/godwitd.service contrib/systemd/godwit-sign.service
+dist_sysusers_DATA = contrib/systemd/sysusers.d/godwit.conf
+dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/godwit.conf
+dist_pkgdata_DATA = contrib/systemd/gpu.conf
+dist_doc_DATA = README
+
+install-data-hook:
+	cd '$(DESTDIR)$(systemdunitdir)' && sed -i 's|=/usr/sbin/|=$(sbindir)/|; s|=/usr/bin/|=$(bindir)/|' godwitd.service godwit-sign.service
+
+check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/monitoring/test_prometheus.py
+
+# By hand: they come from PyPI.
+check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
+
+if !SANITIZED
+# A plain Python cannot load an instrumented library.
+TESTS += contrib/python/test_godwit.py
+endif
+
+SCRIPT_TESTS += contrib/container/test_pod.py contrib/gate/test_proxies.py contrib/python/test_client.py \
+	contrib/python/test_openai.py contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
+dist_check_SCRIPTS += contrib/gate/test_routers.py contrib/monitoring/test_prometheus.py contrib/python/test_godwit.py
+EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/container/Containerfile \
+	contrib/container/README contrib/container/island.yaml contrib/debian contrib/fleet/README contrib/gate/README \
+	contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf contrib/monitoring/README \
+	contrib/monitoring/alerts.yml contrib/monitoring/alerts_test.yml contrib/monitoring/dashboard.json \
+	contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml contrib/python/README \
+	contrib/python/example.py contrib/python/godwit/__init__.py contrib/python/godwit/errors.py \
+	contrib/python/godwit/library.py contrib/python/godwit/publisher.py contrib/python/godwit/tensors.py \
+	contrib/python/godwit_client.py contrib/systemd/README
+.PHONY: check-monitoring check-routers

@@ -1,0 +1,22 @@
+noinst_LTLIBRARIES += libgw_gpu.la
+libgw_gpu_la_SOURCES = gpu/cuda.c gpu/cuda.h gpu/driver.c gpu/driver.h gpu/inside.h gpu/kernels.h gpu/lists.c \
+	gpu/share.c gpu/tiles.c gpu/windows.c
+
+KERNELS = gpu/decode.cu gpu/device.h gpu/kernels.cu gpu/layout.h gpu/overwrite.cu gpu/warp.h
+
+if HAVE_NVCC
+# The kernels travel inside the library, for the architectures that configure found and as PTX for later ones.
+libgw_gpu_la_SOURCES += gpu/image.S
+
+gpu/image.lo: gpu/kernels.fatbin
+
+gpu/kernels.fatbin: $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
+	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
+		$(NVCC_TARGETS) -o $@ $(top_srcdir)/gpu/kernels.cu
+
+CLEANFILES += gpu/kernels.fatbin
+else
+libgw_gpu_la_SOURCES += gpu/image_none.c
+endif
+
+EXTRA_DIST += $(KERNELS) gpu/README gpu/emu.h

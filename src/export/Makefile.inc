@@ -1,0 +1,6 @@
+noinst_LTLIBRARIES += libgw_export.la
+libgw_export_la_SOURCES = src/export/cover.c src/export/cover.h src/export/delta.c src/export/delta.h \
+	src/export/delta_folder.c src/export/delta_index.c src/export/lora.c src/export/lora.h
+libgw_export_la_LIBADD = $(CHECKSUMS_LIBS) $(ZSTD_LIBS)
+
+EXTRA_DIST += src/export/README

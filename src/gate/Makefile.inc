@@ -1,0 +1,8 @@
+noinst_LTLIBRARIES += libgw_gate.la
+libgw_gate_la_SOURCES = src/gate/adapters.c src/gate/adapters.h src/gate/adapters_take.c src/gate/admit.c \
+	src/gate/admit.h src/gate/control.c src/gate/control.h src/gate/http.c src/gate/http.h src/gate/http_body.c \
+	src/gate/http_char.h src/gate/refuse.c src/gate/refuse.h src/gate/route.c src/gate/route.def src/gate/route.h \
+	src/gate/skim.c src/gate/skim.h src/gate/splice.c src/gate/splice.h src/gate/stamp.c src/gate/stamp.h \
+	src/gate/trace.c src/gate/trace.h src/gate/want.c src/gate/want.h
+
+EXTRA_DIST += src/gate/README

@@ -1,0 +1,65 @@
+# `make check-LAYER` builds and runs only the tests of one layer. A % matches any part of a test's name.
+LAYERS = base weights export patch trust wire report config mesh swarm board engine island gate node io device lib \
+	daemon cli
+tests_of_base = tests/unit/base tests/py/check_log.py
+tests_of_weights = tests/unit/weights tests/fuzz/safetensors tests/fuzz/index tests/py/check_safetensors.py \
+	tests/py/check_checkpoints.py tests/py/check_project.py
+tests_of_export = tests/fuzz/delta tests/e2e/folders.py
+tests_of_patch = tests/unit/patch_% tests/crash/inplace tests/fuzz/patch tests/fuzz/tile tests/fuzz/diff \
+	tests/fuzz/redo tests/fuzz/list tests/fuzz/batch
+tests_of_trust = tests/unit/trust tests/fuzz/record tests/fuzz/root tests/fuzz/member tests/fuzz/token tests/fuzz/fresh
+tests_of_wire = tests/unit/wire tests/fuzz/message tests/check_messages.sh
+tests_of_report = tests/unit/report
+tests_of_config = tests/unit/config tests/fuzz/config
+tests_of_mesh = tests/unit/mesh tests/sim/mesh_test
+tests_of_swarm = tests/unit/swarm tests/sim/sim_test
+tests_of_board = tests/unit/board tests/sim/store_test
+tests_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/engine tests/fuzz/client tests/apply/parallel
+tests_of_island = tests/unit/island tests/sim/island_test tests/sim/flip_test
+tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/fuzz/gate \
+	tests/fuzz/adapters tests/sim/gate_check
+tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
+tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane
+tests_of_device = tests/apply/% tests/check_kernels.sh
+tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.py
+tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit/web tests/unit/privileges \
+	tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
+tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/config.py \
+	tests/e2e/doctor.py
+# Test scripts run the programs of the ordinary build, so a layer that has scripts builds those first.
+$(LAYERS:%=check-%): check-%:
+	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \
+		$(filter $(tests_of_$*),$(TESTS))
+	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
+.PHONY: $(LAYERS:%=check-%)
+
+check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
+	check-container check-monitoring
+
+check-series: tools/godwit
+	@[ -n "$(SERIES)" ] || { echo "make check-series SERIES=DIR"; exit 1; }
+	@SERIES='$(SERIES)' top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' $(top_srcdir)/tests/series.sh
+
+# A tensor of more than 2^31 elements: minutes, and 9 GB of disk.
+check-huge: tools/godwit
+	@top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' $(PYTHON3) $(top_srcdir)/tests/huge.py
+
+check-memory: tools/godwit tools/lab/synth
+	@top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' PYTHON3='$(PYTHON3)' $(top_srcdir)/tests/memory.sh
+
+distclean-local:
+	rm -rf older proxies roots study-runs venv-openai venv-routers venv-trainers
+
+LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
+	tools/lab/synth$(EXEEXT)
+
+AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)'; PYTHON3='$(PYTHON3)'; \
+	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=1; CK_DEFAULT_TIMEOUT=60; \
+	export top_srcdir top_builddir PYTHON3 CC AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
+
+SCRIPT_TESTS += tests/check_kernels.sh tests/check_layers.sh tests/check_messages.sh tests/check_places.sh \
+	tests/check_planted.sh tests/check_trust.sh tests/cli_patch.sh tests/series.sh
+dist_check_SCRIPTS += tests/check_gpu.sh
+EXTRA_DIST += tests/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6 tests/data/state-1.tar.xz \
+	tests/huge.py tests/memory.sh
+.PHONY: check-huge check-long check-memory check-series

@@ -1,0 +1,124 @@
+noinst_PROGRAMS += tests/bench/header
+tests_bench_header_SOURCES = tests/bench/header.c
+tests_bench_header_LDADD = libgw_weights.la libgw_base.la
+
+noinst_PROGRAMS += tests/bench/project
+tests_bench_project_SOURCES = tests/bench/project.c tests/bench/clock.c tests/bench/clock.h
+tests_bench_project_LDADD = libgw_weights.la libgw_base.la
+
+bench-project: tests/bench/project
+	@tests/bench/project
+
+noinst_PROGRAMS += tests/bench/scan
+tests_bench_scan_SOURCES = tests/bench/scan.c tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c \
+	tests/bench/clock.h
+tests_bench_scan_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
+
+bench-scan: tests/bench/scan
+	tests/bench/scan
+
+noinst_PROGRAMS += tests/bench/codec
+tests_bench_codec_SOURCES = tests/bench/codec.c tests/bench/bound.c tests/bench/bound.h tests/bench/ceiling.c \
+	tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h tests/bench/godwit.c tests/bench/godwit.h \
+	tests/bench/kernels.c tests/bench/kernels.h tests/bench/memfs.c tests/bench/memfs.h tests/bench/pair.c \
+	tests/bench/pair.h tests/bench/result.c tests/bench/result.h tests/bench/rivals.c tests/bench/rivals.h \
+	tests/bench/rivals_xor.c tests/bench/tiles.c tests/bench/tiles.h tests/bench/tools.c tests/bench/tools.h
+tests_bench_codec_CFLAGS = $(AM_CFLAGS) -O3
+tests_bench_codec_LDADD = libgw_os.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS) -lm
+
+bench-codec: tests/bench/codec tools/lab/synth
+	@top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' $(top_srcdir)/tests/bench/codec.sh \
+		>tests/bench/codec.lines
+	@$(PYTHON3) $(top_srcdir)/tools/lab/bench_table.py tests/bench/codec.lines
+
+bench-codec-results: bench-codec
+	@$(PYTHON3) $(top_srcdir)/tools/lab/bench_table.py tests/bench/codec.lines \
+		--markdown $(top_srcdir)/tests/bench/RESULTS.md --svg $(top_srcdir)/tests/bench/codec.svg >/dev/null
+
+noinst_PROGRAMS += tests/bench/commit tests/bench/stage
+tests_bench_commit_SOURCES = tests/bench/commit.c tests/bench/clock.c tests/bench/clock.h tests/apply/lists.c \
+	tests/apply/lists.h
+tests_bench_commit_CPPFLAGS = $(AM_CPPFLAGS) -I$(top_srcdir)/tests
+tests_bench_commit_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
+	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
+tests_bench_stage_SOURCES = tests/bench/stage.c tests/bench/clock.c tests/bench/clock.h tests/bench/godwit.c \
+	tests/bench/godwit.h tests/bench/memfs.c tests/bench/memfs.h tests/bench/pair.c tests/bench/pair.h
+tests_bench_stage_LDADD = $(tests_bench_commit_LDADD)
+
+bench-engine: tests/bench/commit$(EXEEXT) tests/bench/stage$(EXEEXT) tools/lab/synth$(EXEEXT) tools/godwit$(EXEEXT) \
+	tools/demo_engine$(EXEEXT) src/daemon/godwitd$(EXEEXT)
+	@top_builddir='$(top_builddir)' $(top_srcdir)/tests/bench/engine.sh
+	@top_builddir='$(top_builddir)' $(PYTHON3) $(top_srcdir)/tests/bench/engine_memory.py
+
+# On a device, by hand: make check-gpu, make bench-gpu.
+noinst_PROGRAMS += tests/bench/gpu
+tests_bench_gpu_SOURCES = tests/bench/gpu.c tests/apply/lists.c tests/apply/lists.h
+tests_bench_gpu_CPPFLAGS = $(AM_CPPFLAGS) -I$(top_srcdir)/tests
+tests_bench_gpu_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
+
+bench-gpu: tests/bench/gpu$(EXEEXT)
+	tests/bench/gpu$(EXEEXT)
+
+noinst_PROGRAMS += tests/bench/fingerprint
+tests_bench_fingerprint_SOURCES = tests/bench/fingerprint.c tests/bench/ceiling.c tests/bench/ceiling.h \
+	tests/bench/clock.c tests/bench/clock.h
+tests_bench_fingerprint_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
+
+bench: bench-fingerprint bench-codec
+
+bench-fingerprint: tests/bench/fingerprint
+	tests/bench/fingerprint
+
+bench-gate: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate.py
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate_commit.py
+
+# The daemon with pieces sealed once, for bench-swarm.
+noinst_PROGRAMS += tests/bench/sealed
+tests_bench_sealed_SOURCES = tests/bench/sealed.c $(src_daemon_godwitd_SOURCES)
+tests_bench_sealed_LDADD = $(src_daemon_godwitd_LDADD)
+tests_bench_sealed_LDFLAGS = -Wl,--wrap=gw_draft_file,--wrap=gw_piece_bytes_for,--wrap=gw_object_put \
+	-Wl,--wrap=gw_peers_new,--wrap=gw_peers_send,--wrap=gw_cipher_encrypt,--wrap=gw_cipher_decrypt
+
+# From one host to another, and what that takes bare.
+noinst_PROGRAMS += tests/bench/carry
+tests_bench_carry_SOURCES = tests/bench/carry.c tests/bench/clock.c tests/bench/clock.h
+tests_bench_carry_LDADD = $(ZMQ_LIBS) $(SODIUM_LIBS)
+
+bench-carry: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/carry.py
+
+noinst_PROGRAMS += tests/bench/crowd
+tests_bench_crowd_SOURCES = tests/bench/crowd.c tests/unit/layers/io/crowd.c tests/unit/layers/io/crowd.h
+tests_bench_crowd_LDADD = libgw_os.la libgw_base.la
+
+bench-crowd: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/crowd.py
+
+bench-swarm: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/swarm.py
+
+check_LTLIBRARIES += tests/bench/ceiling.la
+tests_bench_ceiling_la_SOURCES = tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/clock.c tests/bench/clock.h
+tests_bench_ceiling_la_CFLAGS = $(AM_CFLAGS) -O3
+tests_bench_ceiling_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-version
+
+bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/publish.py
+
+noinst_PROGRAMS += tests/bench/members
+tests_bench_members_SOURCES = tests/bench/members.c
+tests_bench_members_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) \
+	$(SODIUM_LIBS)
+
+bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/daemon.py
+
+SCRIPT_TESTS += tests/bench/check_codec.sh
+EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/carry.py tests/bench/codec.sh \
+	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
+	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
+	tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
+CLEANFILES += tests/bench/codec.lines
+.PHONY: bench bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
+	bench-gate bench-gpu bench-project bench-publish bench-scan bench-swarm

@@ -1,0 +1,13 @@
+check-walk:
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/walk.sh
+
+check-packages: dist
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/packages.sh $(distdir).tar.xz
+
+check-container: dist $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/container.sh $(distdir).tar.xz
+
+dist_check_SCRIPTS += tests/install/container.sh
+EXTRA_DIST += tests/install/README tests/install/enter.sh tests/install/installed.sh tests/install/packages.sh \
+	tests/install/root.sh tests/install/walk.sh
+.PHONY: check-container check-packages check-walk

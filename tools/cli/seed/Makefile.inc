@@ -1,0 +1,2 @@
+VERBS += tools/cli/seed/cmd_seed.c tools/cli/seed/cmd_seed_status.c tools/cli/seed/cmd_seed_watch.c \
+	tools/cli/seed/preset.c tools/cli/seed/preset.h tools/cli/seed/seed.h

@@ -1,0 +1,27 @@
+# Manual pages. Which there are follows from the tables, so they are installed by pattern.
+MANUAL = $(srcdir)/tools/man/verbs.md $(srcdir)/tools/man/pages.md $(srcdir)/proto/*.md
+
+if NATIVE
+noinst_PROGRAMS += tools/man/mkman
+tools_man_mkman_SOURCES = tools/man/markdown.c tools/man/mkman.c tools/man/remedies.def tools/man/roff.c \
+	tools/man/roff.h tools/man/tables.c tools/man/tables.h $(VERBS)
+tools_man_mkman_LDADD = $(tools_godwit_LDADD)
+noinst_DATA = man/made
+endif
+
+man/made: tools/man/mkman$(EXEEXT) $(MANUAL)
+	$(AM_V_GEN)rm -rf man && $(MKDIR_P) man && tools/man/mkman man $(MANUAL) && touch $@
+completiondir = $(datadir)/bash-completion/completions
+dist_completion_DATA = contrib/completions/godwit
+
+install-data-local: $(noinst_DATA)
+	for s in 1 5 7 8; do [ -f man/made ] || break; \
+		$(MKDIR_P) "$(DESTDIR)$(mandir)/man$$s" && $(INSTALL_DATA) man/*.$$s "$(DESTDIR)$(mandir)/man$$s" || exit; done
+	$(MKDIR_P) "$(DESTDIR)$(completiondir)" && ln -sf godwit "$(DESTDIR)$(completiondir)/godwitd"
+
+uninstall-local: $(noinst_DATA)
+	for p in man/*.[1578]; do rm -f "$(DESTDIR)$(mandir)/man$${p##*.}/$${p#man/}"; done
+	rm -f "$(DESTDIR)$(completiondir)/godwitd"
+
+EXTRA_DIST += tools/man/README tools/man/pages.md tools/man/verbs.md
+CLEANFILES += man/*
