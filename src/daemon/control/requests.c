@@ -1,0 +1,416 @@
+#include "daemon/control/requests.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "board/board.h"
+#include "daemon/core.h"
+#include "daemon/rollout/island.h"
+#include "daemon/net/links.h"
+#include "daemon/publish/publish_adapter.h"
+#include "daemon/control/seed_requests.h"
+#include "daemon/rollout/service.h"
+#include "daemon/net/surveys.h"
+#include "report/record.h"
+#include "swarm/swarm.h"
+#include "io/os/clock.h"
+
+enum { OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
+
+struct gw_requests {
+	struct gw_core *core;
+	struct gw_control *control;
+	struct ask *asks; /* under way */
+};
+
+/* A request that is answered later. */
+struct ask {
+	struct ask *next;
+	struct gw_requests *r;
+	uint64_t who;
+	char policy[GW_POLICY_NAME_MAX + 1];
+};
+
+static struct ask *ask_new(struct gw_requests *r, uint64_t who, struct gw_text policy)
+{
+	struct ask *a = calloc(1, sizeof *a);
+
+	if (!a)
+		return NULL;
+	a->r = r;
+	a->who = who;
+	(void)snprintf(a->policy, sizeof a->policy, "%.*s", (int)policy.n, policy.p);
+	a->next = r->asks;
+	r->asks = a;
+	return a;
+}
+
+static void ask_end(struct ask *a)
+{
+	struct ask **at = &a->r->asks;
+
+	while (*at != a)
+		at = &(*at)->next;
+	*at = a->next;
+	free(a);
+}
+
+static struct gw_text text(const char *s)
+{
+	return (struct gw_text){s, strlen(s)};
+}
+
+static int wants(const char *policy, struct gw_text asked)
+{
+	return !asked.n || (strlen(policy) == asked.n && !memcmp(policy, asked.p, asked.n));
+}
+
+/* --- publishing --- */
+
+void gw_requests_published(struct gw_m_ctl_published *p, const char *policy, const struct gw_publish_result *res)
+{
+	p->policy = text(policy);
+	memcpy(p->run, res->run, sizeof p->run);
+	p->from = res->from;
+	p->version = res->version;
+	p->anchor = (uint8_t)res->anchor;
+	p->already = (uint8_t)res->already;
+	memcpy(p->manifest, res->manifest.b, sizeof p->manifest);
+	p->patch_bytes = res->patch_bytes;
+	p->object_bytes = res->object_bytes;
+	p->full_bytes = res->full_bytes;
+	p->changed = res->changed;
+	p->elements = res->elements;
+	p->pieces = res->pieces;
+	p->took_ns = res->took_ns;
+	p->note = text(res->note);
+}
+
+static void published(void *ctx, const struct gw_publish_result *res)
+{
+	struct ask *a = ctx;
+	struct gw_msg m = {.type = GW_MSG_ctl_published};
+
+	gw_requests_published(&m.u.ctl_published, a->policy, res);
+	if (res->err)
+		gw_control_reply(a->r->control, a->who, res->err, res->why.text[0] ? res->why.text : gw_err_text(res->err));
+	else
+		gw_control_send(a->r->control, a->who, &m);
+	ask_end(a);
+}
+
+static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
+{
+	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65];
+	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
+					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name};
+	struct gw_publisher *p;
+	struct ask *a;
+	int err;
+
+	(void)snprintf(policy, sizeof policy, "%.*s", (int)m->policy.n, m->policy.p);
+	(void)snprintf(path, sizeof path, "%.*s", (int)m->path.n, m->path.p);
+	(void)snprintf(mirror, sizeof mirror, "%.*s", (int)m->mirror.n, m->mirror.p);
+	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
+	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
+	if (path[0] != '/' || (mirror[0] && mirror[0] != '/')) { /* this process has another working directory than who asks */
+		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
+		return;
+	}
+	p = gw_core_publisher(r->core, policy);
+	if (!p) {
+		gw_control_reply(r->control, who, GW_EINVAL, policy[0] ? "this host does not publish that policy (publish.policy)"
+								       : "this host publishes several policies, or none: name one");
+		return;
+	}
+	a = ask_new(r, who, text(gw_publisher_policy(p)));
+	err = !a ? GW_ENOMEM : m->adapter.n ? gw_publisher_adapter(p, m, published, a) : gw_publisher_publish(p, &req, published, a);
+	if (!err)
+		return;
+	if (a)
+		ask_end(a);
+	gw_control_reply(r->control, who, err, err == GW_EAGAIN ? "a publication of this policy is under way" : gw_err_text(err));
+}
+
+/* --- the whole mesh --- */
+
+/* A host that knows nothing of the policy has a record without one, which belongs to every answer. */
+static void send_hosts(struct gw_requests *r, uint64_t who, struct gw_text policy, const struct gw_r_host_status *v,
+		       size_t n)
+{
+	struct gw_r_host_status batch[GW_RECORD_BATCH];
+	struct gw_msg m = {.type = GW_MSG_ctl_hosts, .u.ctl_hosts = {.hosts.v = batch, .more = 1}};
+
+	for (size_t i = 0, bytes = 0; i < n; i++) {
+		if (policy.n && v[i].policy.n && gw_text_order(v[i].policy, policy))
+			continue;
+		if (m.u.ctl_hosts.hosts.n == GW_RECORD_BATCH || bytes >= GW_RECORD_BATCH_BYTES) {
+			gw_control_send(r->control, who, &m);
+			m.u.ctl_hosts.hosts.n = bytes = 0;
+		}
+		batch[m.u.ctl_hosts.hosts.n++] = v[i];
+		bytes += gw_record_extra(&v[i]);
+	}
+	m.u.ctl_hosts.more = 0;
+	gw_control_send(r->control, who, &m);
+}
+
+static void host(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_host *m)
+{
+	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
+	struct gw_arena texts;
+
+	gw_arena_init(&texts, GW_RECORD_BATCH_BYTES);
+	gw_island_report(r->core->island);
+	send_hosts(r, who, m->policy, own, gw_node_status(r->core->node, gw_clock_wall_ns(), &texts, own));
+	gw_arena_reset(&texts);
+}
+
+static void mesh_answer(void *ctx, const struct gw_m_status_reply *reply)
+{
+	struct ask *a = ctx;
+
+	if (reply)
+		send_hosts(a->r, a->who, text(a->policy), reply->hosts.v, reply->hosts.n);
+	else
+		gw_control_reply(a->r->control, a->who, GW_ENOMEM, gw_err_text(GW_ENOMEM));
+	ask_end(a);
+}
+
+static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh *m)
+{
+	struct ask *a = ask_new(r, who, m->policy);
+	int err = a ? gw_surveys_ask(r->core->surveys, m, mesh_answer, a) : GW_ENOMEM;
+
+	if (!err)
+		return;
+	if (a)
+		ask_end(a);
+	gw_control_reply(r->control, who, err, err == GW_EAGAIN ? "too many health queries are under way" : gw_err_text(err));
+}
+
+/* --- policies and objects, as this host has them --- */
+
+void gw_requests_policy(const struct gw_board_policy *b, struct gw_r_policy_state *s)
+{
+	memset(s, 0, sizeof *s);
+	s->policy = text(b->policy);
+	memcpy(s->run, b->run, sizeof s->run);
+	s->newest = b->head ? b->head->newest : GW_VERSION_NONE;
+	s->sequence = b->head ? b->head->sequence : 0;
+	s->created_ns = b->head ? b->head->created_ns : 0;
+	s->expires_ns = b->head ? b->head->expires_ns : 0;
+	s->stale = (uint8_t)(b->stale != 0);
+	s->served = b->served;
+	s->fetched = b->fetched;
+	s->steps = b->steps;
+	s->path_bytes = b->path_bytes;
+	s->no_path = (uint8_t)(b->no_path != 0);
+}
+
+/* words: room for what is wrong with it */
+static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, const char *island, char words[WORDS_MAX],
+			struct gw_r_policy_state *s)
+{
+	gw_requests_policy(b, s);
+	s->publishes = gw_core_publisher(r->core, b->policy) != NULL;
+	s->island = text(strcmp(b->policy, r->core->cfg->serve_policy) ? "" : island);
+	if (gw_node_policy_words(b, words, WORDS_MAX))
+		s->island = text(words);
+}
+
+static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_policies *m)
+{
+	const struct gw_board *board = gw_node_board(r->core->node);
+	struct gw_msg out = {.type = GW_MSG_ctl_policy_states};
+	struct gw_r_policy_state list[POLICIES_MAX];
+	char words[POLICIES_MAX][WORDS_MAX];
+	size_t n = gw_board_policy_count(board);
+	char island[256];
+
+	(void)gw_node_island_words(r->core->node, island, sizeof island);
+	out.u.ctl_policy_states.policies.v = list;
+	for (size_t i = 0; i < n && out.u.ctl_policy_states.policies.n < POLICIES_MAX; i++) {
+		struct gw_board_policy b;
+
+		gw_board_policy(board, i, gw_clock_wall_ns(), &b);
+		if (wants(b.policy, m->policy)) {
+			size_t k = out.u.ctl_policy_states.policies.n++;
+
+			fill_policy(r, &b, island, words[k], &list[k]);
+		}
+	}
+	gw_control_send(r->control, who, &out);
+}
+
+static void fill_object(const struct gw_swarm *swarm, const struct gw_manifest *m, struct gw_r_object_state *s)
+{
+	struct gw_swarm_object o = {0};
+
+	(void)gw_swarm_object(swarm, &m->id, &o); /* not known to the swarm: nothing of it is here */
+	memset(s, 0, sizeof *s);
+	memcpy(s->manifest, m->id.b, sizeof s->manifest);
+	s->policy = text(m->policy);
+	s->kind = m->kind;
+	s->from = m->from;
+	s->to = m->to;
+	s->bytes = m->object_bytes;
+	s->pieces = gw_manifest_pieces(m);
+	s->have = o.have;
+	s->rx_bytes = o.rx_bytes;
+	s->border_rx_bytes = o.border_rx_bytes;
+	s->duplicate_bytes = o.duplicate_bytes;
+	s->bad_bytes = o.bad_bytes;
+	s->tx_bytes = o.tx_bytes;
+	s->border_tx_bytes = o.border_tx_bytes;
+	s->created_ns = m->created_ns;
+	s->whole_ns = o.whole_ns;
+}
+
+static void objects(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_objects *m)
+{
+	const struct gw_board *board = gw_node_board(r->core->node);
+	struct gw_msg out = {.type = GW_MSG_ctl_object_states};
+	struct gw_r_object_state list[OBJECTS_A_MESSAGE];
+	const struct gw_manifest *manifest;
+	size_t at = 0;
+
+	out.u.ctl_object_states.objects.v = list;
+	while ((manifest = gw_board_next(board, &at, NULL)) != NULL) {
+		if (!wants(manifest->policy, m->policy))
+			continue;
+		if (out.u.ctl_object_states.objects.n == OBJECTS_A_MESSAGE) {
+			out.u.ctl_object_states.more = 1;
+			gw_control_send(r->control, who, &out);
+			out.u.ctl_object_states.objects.n = 0;
+			out.u.ctl_object_states.more = 0;
+		}
+		fill_object(gw_node_swarm(r->core->node), manifest, &list[out.u.ctl_object_states.objects.n++]);
+	}
+	gw_control_send(r->control, who, &out);
+}
+
+/* --- members --- */
+
+static void fill_member(const struct gw_roster_entry *e, const struct gw_standing *st, struct gw_r_member_state *s)
+{
+	const struct gw_member_record *r = e->record;
+
+	memset(s, 0, sizeof *s);
+	memcpy(s->identity, r->identity, sizeof s->identity);
+	memcpy(s->curve, r->curve, sizeof s->curve);
+	memcpy(s->token, st->token, sizeof s->token);
+	s->name = text(r->name);
+	s->region = text(r->region);
+	s->island = text(r->island);
+	s->roles = r->roles;
+	s->issued_ns = st->issued_ns;
+	s->expires_ns = r->expires_ns;
+	s->state = e->state;
+}
+
+static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_members *m)
+{
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(r->core->node));
+	struct gw_msg out = {.type = GW_MSG_ctl_member_states};
+	struct gw_m_ctl_member_states *l = &out.u.ctl_member_states;
+	struct gw_r_member_state list[MEMBERS_A_MESSAGE];
+
+	l->root_version = gw_notices_root(r->core->identity.notices)->version;
+	l->members.v = list;
+	for (gw_host h = 0; h < roster->n; h++) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, h);
+		struct gw_standing st;
+
+		/* Who was just put out is in the table for a moment still. */
+		if (!e || e->out || !wants(e->record->region, m->region) ||
+		    !gw_links_standing(r->core->links, e->record->identity, &st))
+			continue;
+		if (l->members.n == MEMBERS_A_MESSAGE) {
+			l->more = 1;
+			gw_control_send(r->control, who, &out);
+			l->members.n = 0;
+			l->more = 0;
+		}
+		fill_member(e, &st, &list[l->members.n++]);
+	}
+	gw_control_send(r->control, who, &out);
+}
+
+static void tell(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_notice *m)
+{
+	struct gw_diag why = {""};
+	int err = gw_tell(r->core, m->signed_bytes, &why);
+
+	gw_control_reply(r->control, who, err, !err || why.text[0] ? why.text : gw_err_text(err));
+}
+
+static void drain(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_drain *m)
+{
+	struct gw_msg out = {.type = GW_MSG_ctl_draining};
+
+	out.u.ctl_draining.on = m->on;
+	out.u.ctl_draining.requests = gw_service_drain(r->core, m->on);
+	gw_control_send(r->control, who, &out);
+}
+
+/* --- life --- */
+
+int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg *m)
+{
+	switch (m->type) {
+	case GW_MSG_ctl_publish:
+		publish(r, who, &m->u.ctl_publish);
+		return 0;
+	case GW_MSG_ctl_mesh:
+		mesh(r, who, &m->u.ctl_mesh);
+		return 0;
+	case GW_MSG_ctl_host:
+		host(r, who, &m->u.ctl_host);
+		return 0;
+	case GW_MSG_ctl_policies:
+		policies(r, who, &m->u.ctl_policies);
+		return 0;
+	case GW_MSG_ctl_objects:
+		objects(r, who, &m->u.ctl_objects);
+		return 0;
+	case GW_MSG_ctl_members:
+		members(r, who, &m->u.ctl_members);
+		return 0;
+	case GW_MSG_ctl_notice:
+		tell(r, who, &m->u.ctl_notice);
+		return 0;
+	case GW_MSG_ctl_drain:
+		drain(r, who, &m->u.ctl_drain);
+		return 0;
+	default:
+		return gw_seed_requests_handle(r->core, who, m);
+	}
+}
+
+int gw_requests_new(struct gw_requests **out, struct gw_core *core)
+{
+	struct gw_requests *r = calloc(1, sizeof *r);
+
+	if (!r)
+		return GW_ENOMEM;
+	r->core = core;
+	*out = r;
+	return 0;
+}
+
+void gw_requests_join(struct gw_requests *r, struct gw_control *control)
+{
+	r->control = control;
+}
+
+void gw_requests_free(struct gw_requests *r)
+{
+	if (!r)
+		return;
+	while (r->asks) {
+		gw_surveys_cancel(r->core->surveys, r->asks);
+		ask_end(r->asks);
+	}
+	free(r);
+}

@@ -1,0 +1,262 @@
+#include "daemon/net/surveys.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/num.h"
+#include "daemon/core.h"
+#include "daemon/control/requests.h"
+#include "io/os/clock.h"
+#include "report/record.h"
+#include "report/report.h"
+
+enum { ASKS_MAX = 96 };
+
+struct ask {
+	struct ask *next;
+	struct gw_m_ctl_mesh q;
+	char policy[GW_POLICY_NAME_MAX + 1], host[GW_MEMBER_TEXT_MAX + 1];
+	uint64_t key; /* of the query that answers it; 0 while it waits for one */
+	gw_surveys_records *records;
+	gw_surveys_json *json;
+	void *ctx;
+};
+
+struct gw_surveys {
+	struct gw_core *core;
+	struct ask *asks; /* the oldest first */
+	struct gw_timer timer;
+	uint64_t last_key, paid_ns; /* when the queries so far would all have begun, at the steady pace */
+	unsigned running;
+};
+
+static int same(const struct ask *a, const struct ask *b)
+{
+	return !strcmp(a->policy, b->policy) && !strcmp(a->host, b->host) && a->q.last == b->q.last &&
+	       a->q.has_version == b->q.has_version && a->q.version == b->q.version;
+}
+
+static void begin(struct gw_surveys *s, struct ask *first)
+{
+	struct gw_msg m = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh = first->q};
+	struct gw_event ev = {.kind = GW_EV_HEALTH, .key = ++s->last_key, .msg = &m};
+
+	for (struct ask *a = first; a; a = a->next)
+		if (!a->key && same(a, first))
+			a->key = ev.key;
+	s->running++;
+	gw_core_put(s->core, &ev);
+}
+
+static struct ask **with_key(struct gw_surveys *s, uint64_t key)
+{
+	struct ask **at = &s->asks;
+
+	while (*at && (*at)->key != key)
+		at = &(*at)->next;
+	return at;
+}
+
+static void go_on(void *surveys)
+{
+	struct gw_surveys *s = surveys;
+	uint64_t pace_ns = gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(s->core->node))));
+	uint64_t now = gw_loop_now_ns(s->core->loop), burst_ns = (GW_NODE_QUERIES_MAX - 1) * pace_ns;
+
+	for (struct ask *a; s->running < GW_NODE_QUERIES_MAX && (a = *with_key(s, 0));) {
+		if (s->paid_ns > now + burst_ns) {
+			(void)gw_timer_set(s->core->loop, &s->timer, s->paid_ns - burst_ns);
+			return;
+		}
+		s->paid_ns = gw_max_u64(s->paid_ns, now) + pace_ns;
+		begin(s, a);
+	}
+}
+
+static int wake(struct gw_surveys *s)
+{
+	return gw_timer_set(s->core->loop, &s->timer, gw_loop_now_ns(s->core->loop));
+}
+
+static void own(struct gw_text *t, char *room, size_t cap)
+{
+	(void)snprintf(room, cap, "%.*s", (int)t->n, t->n ? t->p : "");
+	*t = gw_text_of(room);
+}
+
+static int add(struct gw_surveys *s, const struct ask *given)
+{
+	struct ask **at = &s->asks, *a;
+
+	for (size_t n = 1; *at; at = &(*at)->next)
+		if (++n > ASKS_MAX)
+			return GW_EAGAIN;
+	if (wake(s) || !(a = malloc(sizeof *a)))
+		return GW_ENOMEM;
+	*a = *given;
+	own(&a->q.policy, a->policy, sizeof a->policy);
+	own(&a->q.host, a->host, sizeof a->host);
+	*at = a;
+	return 0;
+}
+
+int gw_surveys_ask(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_records *answer, void *ctx)
+{
+	return add(s, &(struct ask){.q = *q, .records = answer, .ctx = ctx});
+}
+
+/* --- documents --- */
+
+/* Without a name: the first. 0 where there is none. */
+static int find_policy(const struct gw_surveys *s, struct gw_text name, struct gw_r_policy_state *out)
+{
+	const struct gw_board *board = gw_node_board(s->core->node);
+	struct gw_board_policy p;
+
+	for (size_t i = 0; i < gw_board_policy_count(board); i++) {
+		gw_board_policy(board, i, gw_clock_wall_ns(), &p);
+		if (!name.n || !gw_text_order(name, gw_text_of(p.policy))) {
+			gw_requests_policy(&p, out);
+			return 1;
+		}
+	}
+	return 0;
+}
+
+int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_json *answer, void *ctx)
+{
+	struct ask a = {.q = *q, .json = answer, .ctx = ctx};
+	struct gw_r_policy_state p;
+
+	if ((!q->policy.n && find_policy(s, gw_text_of(s->core->cfg->serve_policy), &p)) ||
+	    find_policy(s, q->policy, &p))
+		a.q.policy = p.policy;
+	else if (q->policy.n)
+		return GW_ENOENT;
+	return add(s, &a);
+}
+
+/* A document is written on a worker: that of a large mesh would hold up the loop, and with it an engine's pause. */
+struct writing {
+	struct gw_job job;
+	struct gw_surveys *surveys;
+	uint64_t key; /* of its ask, which may be cancelled meanwhile */
+	char policy[GW_POLICY_NAME_MAX + 1];
+	struct gw_report report;
+	struct gw_wr json;
+	struct gw_r_host_status records[]; /* and after them what they point to */
+};
+
+static int write_document(struct gw_job *job, unsigned worker)
+{
+	struct writing *w = (struct writing *)(void *)job;
+
+	(void)worker;
+	return w->report.last ? gw_report_ledger(&w->report, &w->json) : gw_report_health(&w->report, &w->json);
+}
+
+static void written(struct gw_job *job, int err)
+{
+	struct writing *w = (struct writing *)(void *)job;
+	struct ask **at = with_key(w->surveys, w->key), *a = *at;
+
+	if (a) {
+		*at = a->next;
+		a->json(a->ctx, err, (struct gw_bytes){w->json.p, err ? 0 : w->json.n});
+		free(a);
+	}
+	gw_wr_free(&w->json);
+	free(w);
+}
+
+static struct writing *writing_new(const struct gw_r_host_status *v, size_t n)
+{
+	size_t at = sizeof(struct writing) + n * sizeof *v, bytes = at;
+	struct writing *w;
+
+	for (size_t i = 0; i < n; i++)
+		bytes += gw_record_extra(&v[i]);
+	if (!(w = calloc(1, bytes)))
+		return NULL;
+	for (size_t i = 0; i < n; at += gw_record_extra(&v[i++])) {
+		w->records[i] = v[i];
+		gw_record_move(&w->records[i], (char *)w + at);
+	}
+	w->job = (struct gw_job){.work = write_document, .done = written};
+	w->report = (struct gw_report){.wall_ns = gw_clock_wall_ns(), .records = w->records, .count = n};
+	gw_wr_init(&w->json, GW_REPORT_BYTES_MAX);
+	return w;
+}
+
+static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m_status_reply *reply)
+{
+	struct writing *w = reply ? writing_new(reply->hosts.v, reply->hosts.n) : NULL;
+	int err;
+
+	if (!w)
+		return GW_ENOMEM;
+	w->surveys = s;
+	w->key = a->key = ++s->last_key;
+	w->report.last = a->q.last;
+	if (a->q.policy.n && find_policy(s, a->q.policy, &w->report.policy))
+		own(&w->report.policy.policy, w->policy, sizeof w->policy);
+	if ((err = gw_workers_submit(s->core->workers, &w->job)))
+		free(w);
+	return err;
+}
+
+/* Who is answered may ask or cancel, so the list is searched anew each time. */
+void gw_surveys_answered(struct gw_surveys *s, const struct gw_action *act)
+{
+	const struct gw_m_status_reply *reply = act->msg ? &act->msg->u.status_reply : NULL;
+
+	for (struct ask **at, *a; (a = *(at = with_key(s, act->key)));) {
+		int err = a->json ? begin_document(s, a, reply) : 0;
+
+		if (a->json && !err)
+			continue;
+		*at = a->next;
+		if (a->json)
+			a->json(a->ctx, err, (struct gw_bytes){0});
+		else
+			a->records(a->ctx, reply);
+		free(a);
+	}
+	s->running--;
+	(void)wake(s);
+}
+
+/* --- life --- */
+
+void gw_surveys_cancel(struct gw_surveys *s, const void *ctx)
+{
+	for (struct ask **at = &s->asks, *a; (a = *at);) {
+		if (a->ctx != ctx) {
+			at = &a->next;
+			continue;
+		}
+		*at = a->next;
+		free(a);
+	}
+}
+
+int gw_surveys_new(struct gw_surveys **out, struct gw_core *core)
+{
+	struct gw_surveys *s = malloc(sizeof *s);
+
+	if (!s)
+		return GW_ENOMEM;
+	*s = (struct gw_surveys){.core = core, .timer = {.fire = go_on, .ctx = s}};
+	*out = s;
+	return 0;
+}
+
+void gw_surveys_free(struct gw_surveys *s)
+{
+	if (!s)
+		return;
+	gw_timer_stop(s->core->loop, &s->timer);
+	while (s->asks)
+		gw_surveys_cancel(s, s->asks->ctx);
+	free(s);
+}

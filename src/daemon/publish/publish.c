@@ -1,0 +1,475 @@
+#include "daemon/publish/publish.h"
+
+#include <sodium.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/publish.h"
+#include "base/utf8.h"
+#include "daemon/publish/publish_inside.h"
+#include "daemon/common/tally.h"
+#include "io/os/clock.h"
+
+/* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
+enum { SEQUENCE_STRIDE = 1024 };
+
+struct task {
+	struct gw_job job;
+	struct gw_publisher *p;
+	struct gw_publish_job work;
+	char *source, *base, *spare, *mirror;
+	char run_name[GW_RUN_NAME_MAX + 1];
+	uint64_t spare_version;
+	uint8_t *head;       /* for the mirror */
+	size_t head_n;
+	void (*done)(void *ctx, const struct gw_publish_result *res);
+	void *ctx;
+};
+
+int gw_publisher_record(struct gw_publisher *p, const struct gw_publish_record *r, struct gw_diag *why)
+{
+	return gw_publish_record_put(r, p->cfg.store, p->slot, why);
+}
+
+/* --- heads --- */
+
+static int next_sequence(struct gw_publisher *p, struct gw_diag *why)
+{
+	struct gw_publish_record r = p->rec;
+	int err;
+
+	if (p->sequence + 1 < r.sequence_limit) {
+		p->sequence++;
+		return 0;
+	}
+	r.sequence_limit = p->sequence + SEQUENCE_STRIDE;
+	err = gw_publisher_record(p, &r, why);
+	if (err)
+		return err;
+	p->rec = r;
+	p->sequence++;
+	return 0;
+}
+
+static int sign_head(struct gw_publisher *p, struct gw_head *h, uint8_t **bytes, size_t *n, struct gw_diag *why)
+{
+	memset(h, 0, sizeof *h);
+	(void)snprintf(h->policy, sizeof h->policy, "%s", p->cfg.policy);
+	memcpy(h->run, p->rec.run, sizeof h->run);
+	h->root_epoch = p->cfg.root->epoch;
+	h->sequence = p->sequence;
+	h->newest = p->rec.newest;
+	h->manifest = p->rec.manifest;
+	h->created_ns = gw_clock_wall_ns();
+	h->expires_ns = h->created_ns + p->cfg.head_expiry_ns;
+	h->anchor_count = p->rec.anchor_count;
+	memcpy(h->anchors, p->rec.anchors, sizeof h->anchors);
+	h->skip_count = p->rec.skip_count;
+	memcpy(h->skips, p->rec.skips, sizeof h->skips);
+	h->adapters = p->rec.adapters;
+	return gw_head_sign_by(h, &p->cfg.release, bytes, n, why);
+}
+
+static void announce(struct gw_publisher *p)
+{
+	struct gw_head h;
+	struct gw_diag why = {""};
+	uint8_t *bytes = NULL;
+	size_t n;
+	int err;
+
+	if (p->rec.newest == NO_VERSION)
+		return;
+	err = gw_root_allows_release(p->cfg.root, p->cfg.policy, p->cfg.release.pk, gw_clock_wall_ns(), &why);
+	if (!err)
+		err = next_sequence(p, &why);
+	if (!err)
+		err = sign_head(p, &h, &bytes, &n, &why);
+	if (err) {
+		GW_LOG(head_not_renewed, "policy", p->cfg.policy, "error", why.text[0] ? why.text : gw_err_text(err),
+		       NULL);
+		gw_sink_written(p->cfg.sink, err);
+	} else {
+		struct gw_event ev = {.kind = GW_EV_HEAD, .host = GW_HOST_SELF, .head = &h, .raw = {bytes, n}};
+
+		p->cfg.sink.put(p->cfg.sink.ctx, &ev);
+		if (p->mirror)
+			gw_mirror_keeper_head(p->mirror, p->cfg.root, bytes, n);
+		free(p->head);
+		p->head = bytes;
+		p->head_n = n;
+	}
+}
+
+void gw_publisher_renew(void *ctx)
+{
+	struct gw_publisher *p = ctx;
+
+	gw_publisher_retire(p);
+	announce(p);
+	(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + p->cfg.head_renew_ns);
+}
+
+/* --- publishing --- */
+
+void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
+{
+	struct gw_manifest m;
+	struct gw_event ev = {.kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m,
+			      .raw = {j->signed_bytes, j->signed_n}};
+
+	if (gw_root_open_manifest(p->cfg.root, j->signed_bytes, j->signed_n, &m, NULL))
+		return; /* new() refuses a release key that the root does not allow */
+	p->cfg.sink.put(p->cfg.sink.ctx, &ev);
+	announce(p);
+}
+
+void gw_publisher_log(const struct gw_publisher *p, const struct gw_log_event *what, uint64_t number,
+		      uint64_t object_bytes)
+{
+	gw_log(what, GW_LOG_VERSION(p->cfg.policy, p->rec.run, number), "bytes", GW_LOG_U64(object_bytes), NULL);
+}
+
+/* What was made and not published. */
+void gw_publisher_discard(struct gw_publisher *p, const struct gw_digest *object, uint64_t version)
+{
+	char *base = gw_publish_base_path(p->dir, version);
+
+	(void)gw_store_drop(p->cfg.store, object, NULL);
+	if (base)
+		(void)gw_publish_remove(p->cfg.fs, base);
+	free(base);
+}
+
+/* The record of a new version was refused, perhaps after it had reached the disk. */
+void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *object, uint64_t version)
+{
+	if (gw_publisher_record(p, &p->rec, NULL)) {
+		p->in_doubt = 1;
+		p->doubtful = (struct gw_head_entry){*object, version, version};
+	} else {
+		gw_publisher_discard(p, object, version);
+	}
+}
+
+int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
+{
+	int err = p->in_doubt ? gw_publisher_record(p, &p->rec, why) : 0;
+
+	if (err)
+		return gw_diag_wrap(why, err, "the record of what policy %s published cannot be written", p->cfg.policy);
+	if (p->in_doubt)
+		gw_publisher_discard(p, &p->doubtful.manifest, p->doubtful.to);
+	p->in_doubt = 0;
+	return 0;
+}
+
+/* --- versions --- */
+
+/* The record makes the version published; folders that it replaces go after it. */
+static int settle(struct gw_publisher *p, struct task *t)
+{
+	const struct gw_publish_result *made = &t->work.result;
+	struct gw_publish_record r = p->rec;
+	int err;
+
+	if (t->work.new_run) {
+		r = (struct gw_publish_record){.sequence_limit = r.sequence_limit};
+		memcpy(r.run, t->work.run, sizeof r.run);
+	}
+	if (t->run_name[0])
+		memcpy(r.run_name, t->run_name, sizeof r.run_name);
+	r.newest = t->work.to;
+	r.manifest = made->manifest;
+	if (t->work.anchor)
+		gw_publish_record_anchor(&r, &r.manifest, r.newest);
+	err = gw_publisher_record(p, &r, &t->work.result.why);
+	if (err) {
+		gw_publisher_take_back(p, &made->manifest, t->work.new_run ? NO_VERSION : t->work.to);
+		t->work.result.in_doubt = p->in_doubt;
+		return err;
+	}
+	p->rec = r;
+	if (t->work.anchor) {
+		p->way = (struct gw_shortcut_way){.anchor_bytes = made->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
+		p->anchored_ns = p->given_ns = 0;
+	} else {
+		gw_shortcut_step(&p->way, made->object_bytes);
+	}
+	gw_publisher_add_base(p, r.newest);
+	gw_publisher_tidy(p);
+	gw_publisher_tell(p, &t->work);
+	gw_publisher_shorten(p);
+	return 0;
+}
+
+static int task_work(struct gw_job *job, unsigned worker)
+{
+	struct task *t = (struct task *)(void *)job;
+
+	(void)worker;
+	return gw_publish_job_run(&t->work);
+}
+
+/* Who asked is told too; this is for whoever reads the log later. */
+void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version)
+{
+	const char *text = !r->err ? "" : r->why.text[0] ? r->why.text : gw_err_text(r->err);
+
+	(void)gw_utf8_clean(p->last_error.text, sizeof p->last_error.text, text);
+	if (r->err)
+		GW_LOG(publish_failed, GW_LOG_VERSION(p->cfg.policy, run, version), "error", text, NULL);
+	gw_sink_written(p->cfg.sink, r->err);
+}
+
+static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
+{
+	const struct gw_publish_result *r = &j->result;
+
+	gw_publisher_note(p, r, j->run, j->to);
+	if (!r->err && !r->already)
+		gw_publisher_log(p, r->anchor ? GW_LOGGED(anchor_published) : GW_LOGGED(version_published), r->version,
+				 r->object_bytes);
+}
+
+static void task_end(struct task *t, int err)
+{
+	t->work.result.err = err;
+	t->done(t->ctx, &t->work.result);
+	free(t->work.signed_bytes);
+	free(t->source);
+	free(t->base);
+	free(t->spare);
+	free(t->mirror);
+	free(t->head);
+	free(t);
+}
+
+static int mirror_work(struct gw_job *job, unsigned worker)
+{
+	struct task *t = (struct task *)(void *)job;
+	const struct gw_publisher_config *c = &t->p->cfg;
+	struct gw_mirror_folder f = {.fs = c->fs, .store = c->store, .root = t->work.root, .dir = t->mirror};
+
+	(void)worker;
+	return gw_mirror_folder_write(&f, t->head, t->head_n, &t->work.result.why);
+}
+
+static void mirror_done(struct gw_job *job, int err)
+{
+	struct task *t = (struct task *)(void *)job;
+
+	if (err)
+		(void)gw_diag_wrap(&t->work.result.why, err,
+				   "version %llu is published, but the mirror in %s is not up to date",
+				   (unsigned long long)t->work.result.version, t->mirror);
+	task_end(t, err ? GW_EPARTLY : 0);
+}
+
+/* The same task goes on as another job. */
+static void write_mirror(struct gw_publisher *p, struct task *t)
+{
+	int err = p->head ? 0 : GW_ESTATE; /* why no head could be signed stands in the log */
+
+	t->head = err ? NULL : malloc(p->head_n);
+	if (t->head) {
+		memcpy(t->head, p->head, p->head_n);
+		t->head_n = p->head_n;
+		t->job.work = mirror_work;
+		t->job.done = mirror_done;
+		err = gw_workers_submit(p->cfg.workers, &t->job);
+	} else if (!err) {
+		err = GW_ENOMEM;
+	}
+	if (err)
+		mirror_done(&t->job, err);
+}
+
+static void task_done(struct gw_job *job, int err)
+{
+	struct task *t = (struct task *)(void *)job;
+	struct gw_publisher *p = t->p;
+
+	p->task = NULL;
+	if (t->work.cleared) {
+		p->base_count = 0;
+		gw_publisher_tidy(p);
+	}
+	if (t->work.result.gave_up)
+		gw_publisher_lose_base(p, t->spare_version);
+	if (!err && !t->work.result.already)
+		err = settle(p, t);
+	if (err && t->work.cleared)
+		gw_publisher_add_base(p, p->rec.newest);
+	if (t->work.result.already)
+		t->work.result.version = p->rec.newest;
+	t->work.result.err = err;
+	log_result(p, &t->work);
+	gw_tally_published(p->cfg.policy, &t->work.result);
+	if (!err && t->mirror)
+		write_mirror(p, t);
+	else
+		task_end(t, err);
+}
+
+void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
+{
+	const struct gw_head_entry *skip = gw_publish_record_skip_from_start(&p->rec);
+
+	if (skip)
+		j->skip = skip->manifest;
+	if (p->rec.anchor_count)
+		j->start = p->rec.anchors[p->rec.anchor_count - 1];
+	j->policy = p->cfg.policy;
+	j->dir = p->dir;
+	j->fs = p->cfg.fs;
+	j->store = p->cfg.store;
+	j->root = p->cfg.root;
+	j->release = p->cfg.release;
+	memcpy(j->run, p->rec.run, sizeof j->run);
+}
+
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
+{
+	if (p->task || p->held)
+		return GW_EAGAIN;
+	p->held = 1;
+	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest};
+	gw_publisher_equip(p, j);
+	return 0;
+}
+
+void gw_publisher_let_go(struct gw_publisher *p)
+{
+	p->held = 0;
+}
+
+static int begins_anew(const struct gw_publisher *p, const char *run_name)
+{
+	return run_name && run_name[0] && p->rec.newest != NO_VERSION && strcmp(run_name, p->rec.run_name);
+}
+
+static void plan_run(struct gw_publisher *p, const char *name, struct task *t)
+{
+	struct gw_publish_job *j = &t->work;
+
+	(void)snprintf(t->run_name, sizeof t->run_name, "%s", name ? name : "");
+	j->new_run = begins_anew(p, name);
+	if (j->new_run)
+		randombytes_buf(j->run, sizeof j->run);
+	else
+		j->previous = p->rec.manifest;
+}
+
+static int plan(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
+{
+	struct gw_publish_job *j = &t->work;
+	int first = p->rec.newest == NO_VERSION, err;
+
+	err = gw_root_allows_release(p->cfg.root, p->cfg.policy, p->cfg.release.pk, gw_clock_wall_ns(), &j->result.why);
+	if (!err)
+		err = gw_publisher_end_doubt(p, &j->result.why);
+	if (err)
+		return err;
+	gw_publisher_equip(p, j);
+	j->pool = p->cfg.pool;
+	plan_run(p, req->run_name, t);
+	first |= j->new_run;
+	j->anchor = first || req->anchor;
+	j->from = first ? 0 : p->rec.newest;
+	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
+	j->assembly = req->assembly;
+	j->folder = req->folder;
+	j->has_version = req->has_version;
+	t->source = strdup(req->assembly ? "" : req->path);
+	t->base = first ? NULL : gw_publish_base_path(p->dir, p->rec.newest);
+	t->spare_version = gw_publish_record_start(&p->rec);
+	if (!p->way.unfoldable && t->spare_version != p->rec.newest)
+		t->spare = gw_publish_base_path(p->dir, t->spare_version);
+	t->mirror = req->mirror && req->mirror[0] ? strdup(req->mirror) : NULL;
+	if (!t->source || (!first && !t->base) || (req->mirror && req->mirror[0] && !t->mirror))
+		return GW_ENOMEM;
+	j->source = t->source;
+	j->base = t->base;
+	j->spare = t->spare;
+	j->same_only = !first && j->to == p->rec.newest;
+	if (j->same_only)
+		j->anchor = 0;
+	if (j->to == NO_VERSION || (!first && j->to < p->rec.newest))
+		return gw_diag_set(&j->result.why, GW_EINVAL, "version %llu is not above %llu, the newest of policy %s: a "
+				   "run never rewinds; publish an older state as a new version", (unsigned long long)j->to,
+				   (unsigned long long)p->rec.newest, p->cfg.policy);
+	return 0;
+}
+
+int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
+			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx)
+{
+	struct task *t;
+	int err;
+
+	if (p->task || p->held || (begins_anew(p, req->run_name) && gw_shortcuts_stop(p->shortcuts)))
+		return GW_EAGAIN;
+	t = calloc(1, sizeof *t);
+	if (!t)
+		return GW_ENOMEM;
+	t->job.work = task_work;
+	t->job.done = task_done;
+	t->p = p;
+	t->done = done;
+	t->ctx = ctx;
+	p->task = t;
+	err = plan(p, req, t);
+	if (!err)
+		err = gw_workers_submit(p->cfg.workers, &t->job);
+	if (err)
+		task_done(&t->job, err);
+	return 0;
+}
+
+void gw_publisher_start(struct gw_publisher *p)
+{
+	gw_tally_published(p->cfg.policy, NULL);
+	gw_publisher_renew(p);
+	gw_publisher_shorten(p);
+}
+
+void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t head_renew_ns)
+{
+	if (p->cfg.head_expiry_ns == head_expiry_ns && p->cfg.head_renew_ns == head_renew_ns)
+		return;
+	p->cfg.head_expiry_ns = head_expiry_ns;
+	p->cfg.head_renew_ns = head_renew_ns;
+	if (p->renew.node) /* the next version's head may expire before the old timer fires */
+		gw_publisher_renew(p);
+}
+
+void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release)
+{
+	p->cfg.root = root;
+	p->cfg.release = *release;
+	if (p->renew.node) /* it has started: heads of the old epoch are worth nothing now */
+		announce(p);
+}
+
+const char *gw_publisher_policy(const struct gw_publisher *p)
+{
+	return p->cfg.policy;
+}
+
+uint64_t gw_publisher_newest(const struct gw_publisher *p)
+{
+	return p->rec.newest;
+}
+
+const uint8_t *gw_publisher_run(const struct gw_publisher *p)
+{
+	return p->rec.run;
+}
+
+const char *gw_publisher_run_name(const struct gw_publisher *p)
+{
+	return p->rec.run_name;
+}

@@ -1,0 +1,129 @@
+/*
+ * The trainer's side: turns a checkpoint folder into a signed version of a policy, and keeps its head fresh.
+ *
+ * One publication at a time and policy, on a worker: diff against the base, tensor table, pieces, manifest, all into
+ * the store; then the base moves on; then the record of what is published (slot "publish-POLICY"); only then
+ * the node hears of it. Killed before that, the version was never published: what is left of it is swept at the next
+ * start, and publishing it again is safe. A record that the disk refuses leaves the version before as the newest; where
+ * even that one cannot be written again the disk may hold either, and nothing is published or removed until it can.
+ *
+ * The base is this host's own copy of the newest version, STATE/publish/POLICY/base-VERSION: the trainer's folders
+ * may go away at any time. It is held against the signed fingerprint before anything is made of it. Versions that ranks
+ * put (daemon/publish/trainers.h) write no folder; it is made from the store when it is needed (daemon/publish/publish_way.h).
+ *
+ * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
+ * base is not published again, so whoever missed the answer may ask once more. A publication under another run
+ * name begins a new run; until its record is written the old one goes on.
+ *
+ * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
+ * the next versions (daemon/publish/shortcuts.h). So the folder of the newest anchor's version stays as well; it gives way where
+ * the disk is full, and only anchors are made until the next one.
+ *
+ * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:
+ * until a whole copy of it has left this host, and then four times as long as that took. A restart begins that count
+ * anew, so the one before may stay until the next anchor; more than two are never listed.
+ *
+ * A mirror folder (daemon/publish/publish_mirror.h) follows every head; another can be written along with one publication.
+ *
+ * Sequences of heads rise, over restarts and in a later run too: those of a run begin at the microseconds since the
+ * epoch, which no run that began earlier has reached. All on the loop's thread but the job itself.
+ */
+#ifndef GW_DAEMON_PUBLISH_H
+#define GW_DAEMON_PUBLISH_H
+
+#include "base/pool.h"
+#include "daemon/common/sink.h"
+#include "io/os/store.h"
+#include "io/os/worker.h"
+#include "trust/key.h"
+#include "trust/root.h"
+
+struct gw_assembly;
+struct gw_publish_job;
+struct gw_publisher;
+
+struct gw_publisher_config {
+	const char *policy;           /* copied */
+	struct gw_fs *fs;
+	const char *state;            /* STATE */
+	struct gw_loop *loop;
+	struct gw_workers *workers;
+	struct gw_pool *pool;         /* for the job; not used by others meanwhile, or taking turns */
+	struct gw_store *store;
+	const struct gw_root *root;  /* alive as long as the publisher, also when another takes its place */
+	struct gw_signer release;    /* thread-safe; the root must allow it */
+	uint64_t head_expiry_ns, head_renew_ns;
+	const char *mirror;           /* folder that is kept up, or empty */
+	uint64_t shortcut_least_bytes; /* of board/shortcut.h */
+	/* Whether as much as a whole copy of an object has left this host. NULL: never. */
+	int (*given)(void *ctx, const struct gw_digest *object);
+	/* How many steps are many (board/shortcut.h). NULL: as many as may be. */
+	uint32_t (*many)(void *ctx);
+	void *mesh_ctx; /* of these two */
+	uint64_t spread_ns;           /* 10 min: an anchor is spread no sooner */
+	struct gw_sink sink;
+};
+
+/* How a folder that is no delta is taken: proto/FOLDERS.md. */
+enum gw_publish_folder { GW_FOLDER_AS_IS, GW_FOLDER_CHECKED, GW_FOLDER_EXPORT };
+
+struct gw_publish_request {
+	const char *path;   /* of the checkpoint, */
+	struct gw_assembly *assembly; /* or what ranks put: checked, and made under a hold that has just ended */
+	const char *run_name; /* with path: where the run has another, a new run begins; NULL or empty: it goes on */
+	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
+	uint64_t version;
+	int anchor;         /* publish it whole even though a base is there */
+	const char *mirror; /* folder that is written before done comes, or empty */
+	enum gw_publish_folder folder;
+};
+
+struct gw_publish_result {
+	int err;
+	struct gw_diag why;
+	int already;        /* the base holds just this content: nothing was published */
+	int in_doubt;       /* of an error: the disk may hold its record, so that it is published at the next start */
+	int gave_up;        /* the disk was full: the folder that skips are made from is gone */
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version, from;
+	int anchor;
+	struct gw_digest manifest;
+	uint64_t patch_bytes, object_bytes, full_bytes, changed, elements;
+	uint32_t pieces;
+	uint64_t took_ns;
+	char note[256];     /* what who asked should know though all went well */
+};
+
+/* Reads what was published before and sweeps what was not. */
+int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config *cfg, struct gw_diag *why);
+/* No job may be under way: free the workers first. */
+void gw_publisher_free(struct gw_publisher *p);
+
+/* Announces what is published, and renews the head from now on. After the node's START. */
+void gw_publisher_start(struct gw_publisher *p);
+
+/* A change renews the head at once. */
+void gw_publisher_pace(struct gw_publisher *p, uint64_t head_expiry_ns, uint64_t head_renew_ns);
+
+/* Another root is in force, and perhaps another key: the head is signed anew. */
+void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, const struct gw_signer *release);
+
+/* `done` comes on the loop's thread. GW_EAGAIN while another publication is under way: done is not called. */
+int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
+			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
+
+/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, for daemon/publish/publish_way.h.
+ * GW_EAGAIN while a publication is under way. */
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
+void gw_publisher_let_go(struct gw_publisher *p);
+/* The disk is full: the folder that skips are made from gives way, and so do objects that nothing needs. */
+void gw_publisher_make_room(struct gw_publisher *p);
+
+const char *gw_publisher_policy(const struct gw_publisher *p);
+/* The newest version published, or UINT64_MAX. */
+uint64_t gw_publisher_newest(const struct gw_publisher *p);
+const uint8_t *gw_publisher_run(const struct gw_publisher *p);
+/* Empty where it has none. */
+const char *gw_publisher_run_name(const struct gw_publisher *p);
+
+#endif

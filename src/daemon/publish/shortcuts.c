@@ -1,0 +1,152 @@
+#include "daemon/publish/shortcuts.h"
+
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/publish.h"
+#include "daemon/publish/publish_way.h"
+#include "io/os/clock.h"
+
+struct gw_shortcuts {
+	struct gw_job job;
+	struct gw_loop *loop;
+	struct gw_workers *thread; /* NULL until it is needed */
+	struct gw_shortcut_order order;
+	char *folder; /* what the order's points to */
+	gw_shortcut_done *done;
+	void *ctx;
+	atomic_int stop;
+	int busy;
+};
+
+/* --- on the thread --- */
+
+static int run_until_stopped(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
+{
+	struct gw_shortcuts *s = pool->ctx;
+	int err = 0;
+
+	for (size_t i = 0; !err && i < n; i++)
+		err = atomic_load(&s->stop) ? GW_EINTR : task(arg, i, 0);
+	return err;
+}
+
+static int make_skip(struct gw_shortcut_order *o, const char *path)
+{
+	struct gw_diff_report report = {0};
+	int err = gw_way_fold(&o->work, path, &report);
+
+	if (err)
+		return err;
+	o->work.result.object_bytes = report.patch_bytes;
+	o->work.result.already = !gw_shortcut_pays(&o->way, report.patch_bytes);
+	return o->work.result.already ? 0 : gw_publish_job_object(&o->work, path);
+}
+
+static int make_anchor(struct gw_shortcut_order *o, const char *path)
+{
+	struct gw_diff_options opt = {.replace = 1};
+	struct gw_checkpoint *whole;
+	int err = gw_way_prove(&o->work, o->work.to); /* else a damaged folder gives a version two contents */
+
+	if (!err)
+		err = gw_checkpoint_open(&whole, o->work.fs, o->work.source, &o->work.result.why);
+	if (err)
+		return err;
+	err = gw_diff(NULL, whole, o->work.fs, o->work.pool, &opt, path, NULL, &o->work.result.why);
+	gw_checkpoint_close(whole);
+	return err ? err : gw_publish_job_object(&o->work, path);
+}
+
+static int work(struct gw_job *job, unsigned worker)
+{
+	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
+	struct gw_pool alone = {s, 1, run_until_stopped};
+	uint64_t began = gw_clock_mono_ns();
+	char *path = gw_path_join(s->order.work.dir, GW_SHORTCUT_PATCH_NAME);
+	int err = path ? 0 : GW_ENOMEM;
+
+	(void)worker;
+	s->order.work.pool = &alone;
+	if (!err)
+		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(&s->order, path) : make_anchor(&s->order, path);
+	if (path)
+		(void)gw_fs_unlink(s->order.work.fs, path);
+	free(path);
+	s->order.work.result.took_ns = gw_clock_mono_ns() - began;
+	return err;
+}
+
+/* --- on the loop --- */
+
+static void done(struct gw_job *job, int err)
+{
+	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
+	char *folder = s->folder; /* `done` may order the next one */
+	uint8_t *bytes = s->order.work.signed_bytes;
+
+	s->busy = 0;
+	s->folder = NULL;
+	s->order.work.result.err = err;
+	if (!atomic_exchange(&s->stop, 0))
+		s->done(s->ctx, &s->order);
+	free(bytes);
+	free(folder);
+}
+
+int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
+{
+	int err = s->busy ? GW_EAGAIN : 0;
+
+	if (!err && !s->thread)
+		err = gw_workers_new(&s->thread, s->loop, 1, 1, NULL);
+	if (err)
+		return err;
+	s->order = *o;
+	s->folder = strdup(o->kind == GW_SHORTCUT_SKIP ? o->work.base : o->work.source);
+	s->order.work.base = s->order.work.source = s->folder;
+	s->job.work = work;
+	s->job.done = done;
+	err = s->folder ? gw_workers_submit(s->thread, &s->job) : GW_ENOMEM;
+	s->busy = !err;
+	if (err) {
+		free(s->folder);
+		s->folder = NULL;
+	}
+	return err;
+}
+
+uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s)
+{
+	return s->busy && s->order.kind == GW_SHORTCUT_ANCHOR ? s->order.work.to : UINT64_MAX;
+}
+
+int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcut_done *done_, void *ctx)
+{
+	struct gw_shortcuts *s = calloc(1, sizeof *s);
+
+	if (!s)
+		return GW_ENOMEM;
+	s->loop = loop;
+	s->done = done_;
+	s->ctx = ctx;
+	*out = s;
+	return 0;
+}
+
+int gw_shortcuts_stop(struct gw_shortcuts *s)
+{
+	atomic_store(&s->stop, s->busy);
+	return s->busy ? GW_EAGAIN : 0;
+}
+
+void gw_shortcuts_free(struct gw_shortcuts *s)
+{
+	if (!s)
+		return;
+	(void)gw_shortcuts_stop(s);
+	if (s->thread)
+		gw_workers_free(s->thread);
+	free(s);
+}

@@ -1,0 +1,202 @@
+/* Versions that engines load from the folder: where a tensor cannot be patched in place, or the patches are not here any more. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "daemon/rollout/island_inside.h"
+
+/* How long an engine may take to load a model, and the last one goes on computing for it. */
+#define LOAD_NS 600000000000ull
+
+int gw_island_loads(const struct gw_island *i)
+{
+	return i->left_ns && gw_loop_now_ns(i->core->loop) < i->left_ns + LOAD_NS;
+}
+
+/* Whether the island goes on without this one: another engine of the host computes, or waits with that version, or none that left for
+ * it is still away and another host carries on. */
+static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	struct gw_island *i = e->island;
+	struct gw_attach_status st;
+
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
+		gw_attach_status(i->e[k].attach, &st);
+		if (k != e->index && st.holds != GW_VERSION_NONE && gw_island_same_run(st.run, run) && (!st.waits || st.holds >= version))
+			return 1;
+	}
+	if (gw_island_loads(i))
+		return 0;
+	return gw_flip_may_leave(gw_node_flip(i->core->node), run, version);
+}
+
+/* The patches that bring CURRENT to a version, as far as they are here; how many. */
+static size_t steps_from_folder(const struct gw_island *i, uint64_t to, struct gw_digest steps[GW_UPKEEP_STEPS_MAX],
+				uint64_t *reached)
+{
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_island_step s;
+	size_t n = 0;
+
+	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, reached))
+		return 0;
+	for (; n < GW_UPKEEP_STEPS_MAX && gw_island_kept_step(i, run, *reached, to, &s); *reached = s.to)
+		steps[n++] = s.object;
+	return n;
+}
+
+int gw_island_folder_leads_on(const struct gw_island *i)
+{
+	struct gw_island_step s;
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+
+	return gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) &&
+	       gw_island_kept_step(i, run, version, UINT64_MAX, &s);
+}
+
+/* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
+static uint64_t newest_to_load(const struct gw_island_engine *e, uint64_t needs)
+{
+	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	const struct gw_island *i = e->island;
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_board_policy p;
+	uint64_t version;
+
+	for (const struct gw_island_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++)
+		if (o != e && o->load != GW_VERSION_NONE && o->load >= needs && gw_island_same_run(o->run, e->run))
+			return o->load;
+	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_same_run(run, e->run))
+		return needs;
+	if (gw_island_loads(i) && version >= needs)
+		return version;
+	if (gw_island_policy(i, run, &p) && p.fetched != GW_VERSION_NONE)
+		(void)steps_from_folder(i, p.fetched, steps, &version);
+	return gw_max_u64(version, needs);
+}
+
+void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs)
+{
+	e->needs = needs;
+	e->load = newest_to_load(e, needs);
+}
+
+/* Brings CURRENT nearer to the version that the engine is to load. */
+static void refresh(struct gw_island_engine *e)
+{
+	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_island *i = e->island;
+	uint64_t version;
+	size_t n;
+
+	if (gw_upkeep_busy(i->upkeep))
+		return;
+	n = steps_from_folder(i, e->load, steps, &version);
+	if (n && gw_upkeep_load(i->upkeep, steps, n))
+		return;
+	(void)snprintf(i->error, sizeof i->error, "version %llu is to be loaded, and the checkpoint here cannot be brought to it",
+		       (unsigned long long)e->load);
+	e->load = GW_VERSION_NONE; /* it is looked at anew; an anchor helps in any case */
+	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS);
+}
+
+void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *st)
+{
+	const struct gw_folders *f = gw_upkeep_folders(e->island->upkeep);
+	struct gw_island *i = e->island;
+	struct gw_diag why = {""};
+	uint64_t version;
+	uint8_t run[GW_RUN_BYTES];
+	char *path;
+
+	gw_island_wake(i, GW_ISLAND_RETRY_NS);
+	if (!gw_folders_current(f, run, &version) || !gw_core_heads_durable(i->core))
+		return;
+	if (version < e->load || !gw_island_same_run(run, e->run)) { /* beyond it is as good: the others will come there */
+		refresh(e);
+		return;
+	}
+	/* Hosts may choose different versions. One that waits with any version that this engine needs can take over. */
+	if (!st->waits && st->holds != GW_VERSION_NONE && !may_leave(e, run, e->needs) && !may_leave(e, run, version))
+		return;
+	if (!st->waits && st->holds != GW_VERSION_NONE && !gw_gates_let(i->gates, e->index, run, version))
+		return;
+	path = gw_folders_path(f, run, version);
+	(void)gw_attach_unstage(e->attach);
+	if (path && !gw_attach_reload(e->attach, run, version, path, i->error, &why)) {
+		e->load = GW_VERSION_NONE;
+		i->left_ns = gw_loop_now_ns(i->core->loop);
+		gw_island_note_left(e, i->left_ns + LOAD_NS);
+		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
+	}
+	free(path);
+}
+
+void gw_island_ready(void *island, const struct gw_digest *step, int err, const char *text)
+{
+	struct gw_island *i = island;
+
+	if (err) {
+		(void)snprintf(i->error, sizeof i->error, "the checkpoint to load: %.200s", text);
+		gw_island_put_stage_failed(i, step, err);
+	}
+	gw_island_wake(i, 0);
+}
+
+/* --- what was too long ago --- */
+
+int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES])
+{
+	struct gw_board_policy p;
+
+	return gw_island_policy(i, run, &p) && p.lost;
+}
+
+/* It is not taken back: the folder must be beyond what it holds, or there is nothing newer. */
+void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_attach_status *st)
+{
+	const uint64_t holds = st->forgotten != GW_VERSION_NONE ? st->forgotten : st->holds;
+	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_island *i = e->island;
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_board_policy p;
+	uint64_t version;
+	size_t n;
+
+	if (!st->must_load && (holds == GW_VERSION_NONE || (st->forgotten == GW_VERSION_NONE && !gw_island_is_lost(i, st->run))))
+		return;
+	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
+	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_policy(i, run, &p))
+		return;
+	n = steps_from_folder(i, UINT64_MAX, steps, &version);
+	if (!st->must_load && version <= holds && version < p.head->newest) {
+		if (n == GW_UPKEEP_STEPS_MAX && !gw_upkeep_busy(i->upkeep)) /* there are more */
+			gw_upkeep_follow(i->upkeep, steps, n);
+		return;
+	}
+	e->load = e->needs = version;
+	memcpy(e->run, run, sizeof e->run);
+	if (st->must_load)
+		(void)snprintf(i->error, sizeof i->error, "the engine's version is unknown, so it is to load version %llu",
+			       (unsigned long long)version);
+	else
+		(void)snprintf(i->error, sizeof i->error,
+			       "nothing leads on from version %llu, which is too old: version %llu is to be loaded",
+			       (unsigned long long)holds, (unsigned long long)version);
+}
+
+void gw_island_mend_trail(struct gw_island *i)
+{
+	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+
+	if (!i->trail_lost || i->served == GW_VERSION_NONE || gw_upkeep_busy(i->upkeep))
+		return;
+	i->trail_lost = 0;
+	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_same_run(run, i->run))
+		return;
+	gw_upkeep_follow(i->upkeep, steps, steps_from_folder(i, i->served, steps, &version));
+}

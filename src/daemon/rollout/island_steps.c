@@ -1,0 +1,450 @@
+/* Versions on their way into the engines: staged one over the other until the island flips. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "board/board.h"
+#include "daemon/rollout/island_inside.h"
+
+void gw_island_wake(struct gw_island *i, uint64_t after_ns)
+{
+	uint64_t at = gw_loop_now_ns(i->core->loop) + after_ns;
+
+	if (i->tend_ns && i->tend_ns <= at)
+		return;
+	i->tend_ns = at;
+	(void)gw_timer_set(i->core->loop, &i->tend, at);
+}
+
+static void later(struct gw_island *i, const struct gw_digest *object, uint64_t version)
+{
+	i->again.object = *object;
+	i->again.version = version;
+	i->again.wanted = 1;
+	gw_island_wake(i, GW_ISLAND_RETRY_NS);
+}
+
+void gw_island_put_stage_failed(struct gw_island *i, const struct gw_digest *id, int err)
+{
+	struct gw_event ev = {.kind = GW_EV_STAGE_FAILED, .object = *id, .err = err};
+
+	gw_objects_doubt(i->core->objects, id);
+	gw_core_put(i->core, &ev);
+}
+
+int gw_island_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYTES])
+{
+	return !memcmp(a, b, GW_RUN_BYTES);
+}
+
+/* Where the steps lead, or what the front holds without any. */
+static uint64_t position(const struct gw_island *i, uint8_t run[GW_RUN_BYTES])
+{
+	uint64_t version = GW_VERSION_NONE;
+
+	if (!i->step_n)
+		return gw_team_holds(&i->team, run, &version) ? version : GW_VERSION_NONE;
+	memcpy(run, i->steps[i->step_n - 1].run, GW_RUN_BYTES);
+	return i->steps[i->step_n - 1].to;
+}
+
+/* --- the board: where the way begins, and the next step on it --- */
+
+static int all_staged(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to)
+{
+	struct gw_attach_status st;
+
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
+		gw_attach_status(i->e[k].attach, &st);
+		if (gw_team_is_front(&i->team, k) && (st.staged != to || !gw_island_same_run(st.staged_run, run)))
+			return 0;
+	}
+	return 1;
+}
+
+static void tell(struct gw_island *i, enum gw_event_kind kind, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	struct gw_event ev = {.kind = kind, .run = run, .version = version};
+
+	gw_core_put(i->core, &ev);
+}
+
+/* While no engine is there, the folder that one will start from counts: it needs no anchor. One that is there and holds nothing
+ * known does. */
+static int folder_holds(const struct gw_island *i, uint8_t run[GW_RUN_BYTES], uint64_t *version)
+{
+	struct gw_attach_status st;
+
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
+		gw_attach_status(i->e[k].attach, &st);
+		if (st.state != GW_ENGINE_DETACHED)
+			return 0;
+	}
+	return gw_folders_current(gw_upkeep_folders(i->upkeep), run, version) || gw_local_version(i->local, run, version);
+}
+
+static void tell_board(struct gw_island *i)
+{
+	uint64_t version = GW_VERSION_NONE, served, held;
+	uint8_t run[GW_RUN_BYTES];
+	int any = gw_team_holds(&i->team, run, &version), computes = any && !gw_team_waits(&i->team);
+	int by_folder = !any && folder_holds(i, run, &version), counts = any || by_folder;
+
+	served = computes ? version : GW_VERSION_NONE;
+	held = counts && !computes ? version : GW_VERSION_NONE;
+	if (served != i->served || held != i->held || by_folder != i->by_folder || (counts && !gw_island_same_run(run, i->run))) {
+		if (counts && !gw_island_same_run(run, i->run) && (i->served != GW_VERSION_NONE || i->held != GW_VERSION_NONE))
+			tell(i, GW_EV_SERVED, i->run, GW_VERSION_NONE);
+		if (counts)
+			memcpy(i->run, run, sizeof i->run);
+		i->by_folder = by_folder;
+		i->served = served;
+		i->held = held;
+		i->staged = GW_VERSION_NONE;
+		tell(i, held != GW_VERSION_NONE ? GW_EV_HELD : GW_EV_SERVED, i->run, held != GW_VERSION_NONE ? held : served);
+		gw_island_report(i);
+	}
+	version = position(i, run);
+	if (i->step_n && any && (version != i->staged || !gw_island_same_run(run, i->staged_run)) && all_staged(i, run, version)) {
+		i->staged = version;
+		memcpy(i->staged_run, run, sizeof i->staged_run);
+		tell(i, GW_EV_STAGED, run, version);
+	}
+}
+
+/* The steps that the front has taken are kept for the folder; what does not lead on from where it is, is of no use. */
+static void drop_steps(struct gw_island *i)
+{
+	uint64_t version = GW_VERSION_NONE;
+	uint8_t run[GW_RUN_BYTES];
+	size_t n = 0;
+
+	if (!i->step_n || !gw_team_holds(&i->team, run, &version))
+		return;
+	for (size_t k = 0; k < i->step_n && !n; k++)
+		if (i->steps[k].to == version && gw_island_same_run(i->steps[k].run, run))
+			n = k + 1;
+	for (size_t k = 0; k < n; k++)
+		i->trail_lost |= !gw_upkeep_served(i->upkeep, &i->steps[k].object);
+	if (!n && !i->steps[0].anchor && (i->steps[0].from != version || !gw_island_same_run(i->steps[0].run, run)))
+		n = i->step_n;
+	i->step_n -= n;
+	memmove(i->steps, i->steps + n, i->step_n * sizeof i->steps[0]);
+}
+
+static struct gw_island_step step_of(const struct gw_manifest *m)
+{
+	struct gw_island_step s = {.object = m->id, .from = m->from, .to = m->to, .anchor = m->kind == GW_KIND_ANCHOR};
+
+	memcpy(s.run, m->run, sizeof s.run);
+	return s;
+}
+
+int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], struct gw_board_policy *p)
+{
+	const struct gw_board *b = gw_node_board(i->core->node);
+
+	for (size_t k = 0; k < gw_board_policy_count(b); k++) {
+		gw_board_policy(b, k, 0, p);
+		if (p->head && gw_island_same_run(p->run, run))
+			return 1;
+	}
+	return 0;
+}
+
+/* The newest version of that run, as far as this host has heard; 0 where it has not. */
+static uint64_t newest_of(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES])
+{
+	struct gw_board_policy p;
+
+	return gw_island_policy(i, run, &p) ? p.head->newest : 0;
+}
+
+/* All that there was when the first step was begun goes in one commit. Beyond it what is staged waits for the others of the island,
+ * unless one of them has gone further, or has not begun. */
+static int may_go_on(struct gw_island *i, const struct gw_manifest *m)
+{
+	if (!i->step_n)
+		i->goal = newest_of(i, m->run);
+	return !i->step_n || (i->step_n < GW_ISLAND_STEPS_MAX && (m->to <= i->goal || gw_flip_may_stage(gw_node_flip(i->core->node))));
+}
+
+static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
+{
+	struct gw_held *h;
+
+	i->anchor = step_of(m);
+	h = gw_upkeep_busy(i->upkeep) ? NULL : gw_held_new(i->core, &m->id);
+	if (!h || gw_upkeep_make(i->upkeep, h, gw_island_is_lost(i, m->run) && !gw_island_folder_leads_on(i))) {
+		gw_held_free(h);
+		later(i, &i->anchor.object, i->anchor.to);
+	}
+}
+
+void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)
+{
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(i->core->node), object, NULL);
+	uint8_t run[GW_RUN_BYTES];
+
+	if (!m || !i->upkeep || strcmp(m->policy, i->core->cfg->serve_policy))
+		return; /* this host relays it */
+	if (m->kind == GW_KIND_ANCHOR) {
+		take_anchor(i, m);
+	} else if (position(i, run) != m->from || !gw_island_same_run(run, m->run)) {
+		return; /* PATH comes again with what the engines hold */
+	} else if (!may_go_on(i, m) || !gw_core_heads_durable(i->core)) {
+		later(i, object, version);
+	} else {
+		i->steps[i->step_n++] = step_of(m);
+		gw_island_wake(i, 0);
+	}
+}
+
+/* An engine that comes loads the folder; those that are there take the anchor in memory, unless they hold a later version. */
+void gw_island_made(void *island, struct gw_held *anchor, int err, const char *text)
+{
+	struct gw_island *i = island;
+	uint64_t version = GW_VERSION_NONE;
+	uint8_t run[GW_RUN_BYTES];
+
+	i->error[0] = 0;
+	if (err) {
+		(void)snprintf(i->error, sizeof i->error, "anchor %llu: %.200s", (unsigned long long)anchor->patch.to, text);
+		gw_island_note_failed(i, anchor->patch.run, anchor->patch.to, err, text);
+		gw_island_put_stage_failed(i, &anchor->id, err);
+	} else if (!gw_team_holds(&i->team, run, &version)) {
+		i->step_n = 0; /* they were for engines that are gone, and would lead those that come away from the folder */
+	} else if ((version < anchor->patch.to || !gw_island_same_run(run, anchor->patch.run)) &&
+		   !memcmp(&anchor->id, &i->anchor.object, sizeof anchor->id)) {
+		i->steps[0] = i->anchor;
+		i->step_n = 1;
+		i->goal = newest_of(i, i->anchor.run);
+	}
+	gw_held_free(anchor);
+	gw_island_wake(i, 0);
+}
+
+/* --- an engine and its next step --- */
+
+static int leads_to(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	for (size_t k = 0; k < i->step_n; k++)
+		if (i->steps[k].to == version && gw_island_same_run(i->steps[k].run, run))
+			return 1;
+	return 0;
+}
+
+/* What waits, or is poisoned, is brought forward without anybody's consent; but an engine of the front that waits only when the
+ * others of the island compute with a later version, and never beyond them on purpose. */
+static const struct gw_island_step *front_step(const struct gw_island *i, const struct gw_attach_status *st)
+{
+	uint64_t at = st->staged != GW_VERSION_NONE ? st->staged : st->holds;
+	const uint8_t *run = st->staged != GW_VERSION_NONE ? st->staged_run : st->run;
+
+	if (st->waits && !gw_flip_is_behind(gw_node_flip(i->core->node)))
+		return NULL;
+	for (size_t k = 0; k < i->step_n; k++)
+		if (i->steps[k].anchor ? !leads_to(i, run, at) : i->steps[k].from == at && gw_island_same_run(i->steps[k].run, run))
+			return &i->steps[k];
+	return NULL;
+}
+
+int gw_island_kept_step(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t from, uint64_t to, struct gw_island_step *s)
+{
+	const struct gw_manifest *m;
+	struct gw_swarm_object o;
+	size_t at = 0;
+
+	s->to = from;
+	while ((m = gw_board_next(gw_node_board(i->core->node), &at, NULL)) != NULL)
+		if (m->kind == GW_KIND_TRANSITION && m->from == from && m->to > s->to && m->to <= to && gw_island_same_run(m->run, run) &&
+		    !gw_swarm_object(gw_node_swarm(i->core->node), &m->id, &o) && o.whole)
+			*s = step_of(m);
+	return s->to != from;
+}
+
+int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_attach_status *st)
+{
+	const struct gw_island *i = e->island;
+
+	if (st->staged == GW_VERSION_NONE || e->load != GW_VERSION_NONE || gw_loop_now_ns(i->core->loop) < e->not_before_ns ||
+	    !leads_to(i, st->staged_run, st->staged))
+		return 0;
+	return st->staged != i->staged || !gw_island_same_run(st->staged_run, i->staged_run) || front_step(i, st);
+}
+
+/* One that came late takes the steps that the others took, as far as they are here; else it loads the folder. */
+static const struct gw_island_step *late_step(struct gw_island_engine *e, const struct gw_attach_status *st, struct gw_island_step *s)
+{
+	uint64_t version = GW_VERSION_NONE;
+	uint8_t run[GW_RUN_BYTES];
+
+	if (!gw_team_holds(&e->island->team, run, &version) || (gw_island_same_run(run, st->run) && st->holds >= version))
+		return NULL;
+	if (gw_island_same_run(run, st->run) && gw_island_kept_step(e->island, run, st->holds, version, s))
+		return s;
+	e->load = e->needs = version;
+	memcpy(e->run, run, sizeof e->run);
+	return NULL;
+}
+
+static int patch_check(struct gw_attach_patch *p)
+{
+	return gw_object_view_check(&((struct gw_held *)(void *)p)->view);
+}
+
+static void patch_release(struct gw_attach_patch *p)
+{
+	struct gw_held *h = (struct gw_held *)(void *)p;
+	struct gw_island *i = h->core->island;
+
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
+		if (i->e[k].staging == h)
+			i->e[k].staging = NULL;
+	gw_held_free(h);
+}
+
+void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
+{
+	e->not_before_ns = gw_loop_now_ns(e->island->core->loop) + ns;
+	gw_island_wake(e->island, ns);
+}
+
+static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)
+{
+	struct gw_held *h = gw_held_new(e->island->core, &s->object);
+	struct gw_diag why = {""};
+	int err;
+
+	if (!h) {
+		gw_island_rest(e, GW_ISLAND_RETRY_NS);
+		return;
+	}
+	h->patch.check = patch_check;
+	h->patch.release = patch_release;
+	e->staging = h;
+	e->asked = s->to;
+	memcpy(e->run, s->run, sizeof e->run);
+	err = gw_attach_stage(e->attach, &h->patch, commit, &why);
+	if (!err)
+		return;
+	e->asked = GW_VERSION_NONE;
+	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
+	if (err != GW_EAGAIN)
+		GW_LOG(stage_failed, GW_LOG_VERSION(e->island->core->cfg->serve_policy, s->run, s->to), "error",
+		       why.text[0] ? why.text : gw_err_text(err), NULL);
+}
+
+/* --- what came to nothing --- */
+
+/* No engine can be told to take this step, nor those after it. */
+static void give_up_step(struct gw_island *i, uint64_t to, int err)
+{
+	for (size_t k = 0; k < i->step_n; k++)
+		if (i->steps[k].to == to) {
+			struct gw_digest id = i->steps[k].object;
+
+			i->step_n = k;
+			for (uint32_t j = 0; j < gw_engines_count(i->engines); j++)
+				(void)gw_attach_unstage(i->e[j].attach);
+			gw_island_put_stage_failed(i, &id, err);
+			return;
+		}
+}
+
+/* A step that does not fit the weights: it is either of them, which a proof tells. 1 where one has begun. */
+static int prove_first(struct gw_island_engine *e, uint64_t version, int err)
+{
+	if (err != GW_EBASE && err != GW_EFINGERPRINT)
+		return 0;
+	(void)gw_attach_unstage(e->attach);
+	if (gw_attach_scrub(e->attach, NULL))
+		return 0;
+	e->doubted = version;
+	return 1;
+}
+
+/* Weights that are damaged poison the engine, and an anchor cures it: then the step is as good as any. */
+void gw_island_scrubbed(struct gw_island_engine *e, int err)
+{
+	uint64_t version = e->doubted;
+
+	e->doubted = GW_VERSION_NONE;
+	if (version != GW_VERSION_NONE && !err)
+		give_up_step(e->island, version, GW_EBASE);
+	gw_island_wake(e->island, 0);
+}
+
+void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, const char *text)
+{
+	struct gw_island *i = e->island;
+	int staging = e->asked == version;
+
+	e->asked = GW_VERSION_NONE;
+	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* also where the commit failed, here or on another host */
+	if (staging && err == GW_EOPAQUE) {
+		(void)snprintf(i->error, sizeof i->error, "%.255s", text); /* health names the tensor until the engine is through */
+		gw_island_load_newest(e, version);
+		e->not_before_ns = 0;
+		gw_island_wake(i, 0);
+	} else if (staging && !gw_err_retryable(err) && !prove_first(e, version, err)) {
+		give_up_step(i, version, err);
+	}
+}
+
+/* --- all of it --- */
+
+static void tend_engine(struct gw_island_engine *e)
+{
+	struct gw_island *i = e->island;
+	const struct gw_island_step *s = NULL;
+	struct gw_attach_status st;
+	struct gw_island_step late;
+
+	gw_attach_status(e->attach, &st);
+	if (gw_loop_now_ns(i->core->loop) < e->not_before_ns) {
+		gw_island_wake(i, e->not_before_ns - gw_loop_now_ns(i->core->loop));
+		return;
+	}
+	if (e->staging || e->doubted != GW_VERSION_NONE ||
+	    (st.state != GW_ENGINE_SERVING && st.state != GW_ENGINE_STAGED && st.state != GW_ENGINE_WAITING &&
+	     st.state != GW_ENGINE_POISONED))
+		return;
+	if (e->load == GW_VERSION_NONE) {
+		if (st.state == GW_ENGINE_POISONED && st.forgotten == GW_VERSION_NONE && !st.must_load)
+			s = i->anchor.to != GW_VERSION_NONE ? &i->anchor : NULL;
+		else if (gw_team_is_front(&i->team, e->index))
+			s = front_step(i, &st);
+		else if (st.waits)
+			s = late_step(e, &st, &late);
+		if (!s)
+			gw_island_look_for_folder(e, &st);
+	}
+	if ((s || e->load != GW_VERSION_NONE) && st.waits)
+		(void)gw_attach_wait(e->attach); /* so that it takes part although it is not told to begin */
+	if (s)
+		stage(e, s, st.waits || st.state == GW_ENGINE_POISONED);
+	else if (e->load != GW_VERSION_NONE)
+		gw_island_load(e, &st);
+}
+
+void gw_island_tend(void *island)
+{
+	struct gw_island *i = island;
+	int again = i->again.wanted;
+
+	i->tend_ns = 0;
+	if (!i->upkeep)
+		return;
+	drop_steps(i);
+	i->again.wanted = 0; /* what the board is told may bring another */
+	if (again)
+		gw_island_path(i, &i->again.object, i->again.version);
+	tell_board(i);
+	gw_island_mend_trail(i);
+	gw_island_count(i);
+	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
+		tend_engine(&i->e[k]);
+		gw_island_look(&i->e[k]);
+	}
+}

@@ -1,0 +1,448 @@
+#include "daemon/rollout/upkeep.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "patch/diff/fold.h"
+#include "weights/checkpoint.h"
+
+/* Each attempt writes a model. */
+#define RETRY_NS 60000000000ull
+
+/* A job: makes an anchor's folder and table; brings the folder forward along a trail, to a version that an engine shall load
+ * then where `load` says so; or, with neither, removes older folders. */
+struct build {
+	struct gw_job job;
+	struct gw_upkeep *upkeep;
+	struct gw_held *anchor;
+	struct gw_held **trail;
+	size_t trail_n;
+	int load, anew;
+	struct gw_diag why;
+};
+
+struct gw_upkeep {
+	struct gw_core *core;
+	struct gw_versions *versions;
+	struct gw_upkeep_hooks hooks;
+	struct gw_folders *folders;
+	struct build *building;
+	struct gw_held
+		*trail[GW_UPKEEP_STEPS_MAX]; /* the steps from the folder's version to the served one, without a gap */
+	size_t trail_n;
+	uint64_t not_before_ns; /* after it could not be written */
+};
+
+static void cut_trail(struct gw_upkeep *u, size_t n)
+{
+	while (u->trail_n > n)
+		gw_held_free(u->trail[--u->trail_n]);
+}
+
+static int submit(struct gw_upkeep *u, struct build *b, int (*work)(struct gw_job *job, unsigned worker),
+		  void (*done)(struct gw_job *job, int err))
+{
+	b->job.work = work;
+	b->job.done = done;
+	b->upkeep = u;
+	if (gw_workers_submit(u->core->workers, &b->job))
+		return GW_EAGAIN;
+	u->building = b;
+	return 0;
+}
+
+/* --- anchors --- */
+
+static int make_work(struct gw_job *job, unsigned worker)
+{
+	struct build *b = (struct build *)(void *)job;
+	const struct gw_held *h = b->anchor;
+	struct gw_patch *pt = NULL;
+	struct gw_table *table = NULL;
+	int err = gw_patch_open(&pt, h->patch.p, h->patch.n, &b->why);
+
+	(void)worker;
+	if (!err)
+		err = gw_table_patched(NULL, pt, h->patch.run, h->patch.to, &table, &b->why);
+	/* Known before the folder shows, since an engine may start from it at once. */
+	if (!err)
+		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
+	if (!err)
+		err = gw_folders_make(b->upkeep->folders, pt, h->patch.run, h->patch.to, b->anew,
+				      &b->upkeep->core->pool, &b->why);
+	gw_table_free(table);
+	gw_patch_close(pt);
+	if (gw_object_view_check(&h->view) && !err)
+		err = GW_ESHRUNK;
+	return err;
+}
+
+static void make_done(struct gw_job *job, int err)
+{
+	struct build *b = (struct build *)(void *)job;
+	struct gw_upkeep *u = b->upkeep;
+
+	u->building = NULL;
+	if (!err) {
+		GW_LOG(checkpoint_ready, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
+		       NULL);
+		cut_trail(u, 0);
+	} else if (err != GW_EINTR) { /* the process ends */
+		GW_LOG(checkpoint_failed, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
+		       "error", b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
+	}
+	u->hooks.made(u->hooks.ctx, b->anchor, err, b->why.text[0] ? b->why.text : gw_err_text(err));
+	gw_sink_written(gw_core_sink(u->core), err);
+	free(b);
+}
+
+int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew)
+{
+	struct build *b = u->building ? NULL : calloc(1, sizeof *b);
+
+	if (!b)
+		return GW_EAGAIN;
+	b->anchor = anchor;
+	b->anew = anew;
+	if (submit(u, b, make_work, make_done)) {
+		free(b);
+		return GW_EAGAIN;
+	}
+	return 0;
+}
+
+/* --- older folders --- */
+
+static int sweep_work(struct gw_job *job, unsigned worker)
+{
+	(void)worker;
+	gw_folders_sweep(((struct build *)(void *)job)->upkeep->folders);
+	return 0;
+}
+
+static void sweep_done(struct gw_job *job, int err)
+{
+	struct build *b = (struct build *)(void *)job;
+
+	(void)err; /* what is left goes another time */
+	b->upkeep->building = NULL;
+	free(b);
+}
+
+void gw_upkeep_sweep(struct gw_upkeep *u)
+{
+	struct build *b = u->building || !gw_folders_has_old(u->folders) ? NULL : calloc(1, sizeof *b);
+
+	if (b && submit(u, b, sweep_work, sweep_done))
+		free(b);
+}
+
+/* --- the folder brought forward --- */
+
+/* Whether h follows the trail, or begins one. */
+static int follows(const struct gw_upkeep *u, const struct gw_held *h)
+{
+	const struct gw_held *last = u->trail_n ? u->trail[u->trail_n - 1] : NULL;
+	uint8_t run[16];
+	uint64_t version;
+
+	if (last)
+		return h->patch.from == last->patch.to && !memcmp(h->patch.run, last->patch.run, sizeof h->patch.run);
+	return gw_folders_current(u->folders, run, &version) && h->patch.from == version &&
+	       !memcmp(h->patch.run, run, sizeof run);
+}
+
+/* A step more. 0 where it is none. */
+static int add(struct gw_upkeep *u, const struct gw_digest *id)
+{
+	struct gw_held *h = gw_held_new(u->core, id);
+
+	if (!h)
+		return 0;
+	if (h->patch.anchor || u->trail_n == GW_UPKEEP_STEPS_MAX || !follows(u, h)) {
+		cut_trail(u, 0);
+		if (h->patch.anchor || !follows(u, h)) {
+			gw_held_free(h);
+			return 0;
+		}
+	}
+	u->trail[u->trail_n++] = h;
+	return 1;
+}
+
+/* An engine that loads the folder comes back with that version. What was served on the way there may be forgotten, what
+ * the folder was made of is not. */
+static int keep_table(struct build *b, struct gw_patch *const *steps)
+{
+	const struct gw_attach_patch *first = &b->trail[0]->patch;
+	struct gw_table *table = gw_versions_find(b->upkeep->versions, first->run, first->from), *next;
+	int err = table ? 0
+			: gw_diag_set(&b->why, GW_ENOTREADY, "version %llu is not known any more",
+				      (unsigned long long)first->from);
+
+	for (size_t k = 0; !err && k < b->trail_n; k++) {
+		err = gw_table_patched(table, steps[k], first->run, b->trail[k]->patch.to, &next, &b->why);
+		if (err)
+			break;
+		gw_table_free(table);
+		table = next;
+	}
+	if (!err)
+		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
+	gw_table_free(table);
+	return err;
+}
+
+static int forward_work(struct gw_job *job, unsigned worker)
+{
+	struct build *b = (struct build *)(void *)job;
+	const struct gw_attach_patch *last = &b->trail[b->trail_n - 1]->patch;
+	struct gw_patch **patches = calloc(b->trail_n, sizeof(struct gw_patch *));
+	int err = patches ? 0 : GW_ENOMEM;
+
+	(void)worker;
+	for (size_t k = 0; !err && k < b->trail_n; k++)
+		err = gw_patch_open(&patches[k], b->trail[k]->patch.p, b->trail[k]->patch.n, &b->why);
+	if (!err)
+		err = keep_table(b, patches);
+	if (!err)
+		err = gw_folders_forward(b->upkeep->folders, (const struct gw_patch *const *)patches, b->trail_n, last->run, last->to,
+					 &b->upkeep->core->pool, &b->why);
+	for (size_t k = 0; k < b->trail_n; k++) {
+		if (patches)
+			gw_patch_close(patches[k]);
+		if (gw_object_view_check(&b->trail[k]->view) && !err)
+			err = GW_ESHRUNK;
+	}
+	free(patches);
+	return err;
+}
+
+static void forward_done(struct gw_job *job, int err)
+{
+	struct build *b = (struct build *)(void *)job;
+	struct gw_upkeep *u = b->upkeep;
+	const struct gw_held *last = b->trail[b->trail_n - 1];
+	const char *text = b->why.text[0] ? b->why.text : gw_err_text(err);
+	struct gw_digest step = last->id;
+
+	u->building = NULL;
+	if (err)
+		u->not_before_ns = gw_loop_now_ns(u->core->loop) + RETRY_NS;
+	if (!err)
+		GW_LOG(checkpoint_advanced, GW_LOG_VERSION(last->policy, last->patch.run, last->patch.to), NULL);
+	else if (err != GW_EINTR) /* the process ends */
+		GW_LOG(checkpoint_stuck, GW_LOG_VERSION(last->policy, last->patch.run, last->patch.to), "error", text,
+		       NULL);
+	for (size_t k = 0; k < b->trail_n; k++)
+		gw_held_free(b->trail[k]);
+	if (b->load)
+		u->hooks.ready(u->hooks.ctx, &step, err, text);
+	/* No room is asked for: it would be made of the steps that lead on from the folder. */
+	free(b->trail);
+	free(b);
+}
+
+/* The folder may have been brought over some steps for an engine before others had served them. */
+static void align(struct gw_upkeep *u)
+{
+	uint64_t version = 0;
+	uint8_t run[16];
+	size_t n = 0;
+
+	if (!gw_folders_current(u->folders, run, &version))
+		return;
+	while (n < u->trail_n && (u->trail[n]->patch.from != version || memcmp(u->trail[n]->patch.run, run, sizeof run)))
+		gw_held_free(u->trail[n++]);
+	u->trail_n -= n;
+	memmove(u->trail, u->trail + n, u->trail_n * sizeof(struct gw_held *));
+}
+
+/* The trail becomes the job's. 0 where it cannot be done now. */
+static int forward(struct gw_upkeep *u, int load)
+{
+	struct build *b;
+
+	if (u->building)
+		return 0;
+	align(u);
+	b = u->trail_n ? calloc(1, sizeof *b) : NULL;
+
+	if (!b)
+		return 0;
+	b->trail = malloc(u->trail_n * sizeof(struct gw_held *));
+	if (b->trail)
+		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
+	b->trail_n = u->trail_n;
+	b->load = load;
+	if (!b->trail || submit(u, b, forward_work, forward_done)) {
+		free(b->trail);
+		free(b);
+		return 0;
+	}
+	u->trail_n = 0;
+	return 1;
+}
+
+int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step)
+{
+	const uint64_t every = u->core->cfg->serve_disk_every;
+
+	if (!every)
+		return 1;
+	if (!add(u, step))
+		return 0;
+	if (u->trail_n >= every)
+		(void)forward(u, 0);
+	return 1;
+}
+
+void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
+{
+	size_t i = 0;
+
+	cut_trail(u, 0);
+	while (i < n && add(u, &steps[i]))
+		i++;
+	if (u->trail_n >= u->core->cfg->serve_disk_every && gw_loop_now_ns(u->core->loop) >= u->not_before_ns)
+		(void)forward(u, 0);
+}
+
+int gw_upkeep_load(struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
+{
+	if (u->building)
+		return 0;
+	cut_trail(u, 0);
+	for (size_t i = 0; i < n; i++)
+		if (!add(u, &steps[i]))
+			return 0;
+	return forward(u, 1);
+}
+
+/* --- bits of tensors --- */
+
+struct gw_upkeep_bits {
+	struct gw_core *core;
+	char *folder;
+	uint8_t run[16];
+	uint64_t version; /* of the folder */
+	size_t n;
+	struct gw_held *steps[]; /* from there on */
+};
+
+struct gw_upkeep_bits *gw_upkeep_bits_take(struct gw_upkeep *u)
+{
+	struct gw_upkeep_bits *b;
+
+	align(u);
+	b = calloc(1, sizeof *b + u->trail_n * sizeof(struct gw_held *));
+	if (!b)
+		return NULL;
+	b->core = u->core;
+	if (gw_folders_current(u->folders, b->run, &b->version))
+		b->folder = gw_folders_path(u->folders, b->run, b->version);
+	if (!b->folder) {
+		free(b);
+		return NULL;
+	}
+	while (b->n < u->trail_n && (b->steps[b->n] = gw_held_new(u->core, &u->trail[b->n]->id)))
+		b->n++;
+	return b;
+}
+
+void gw_upkeep_bits_give(struct gw_upkeep_bits *b)
+{
+	while (b->n)
+		gw_held_free(b->steps[--b->n]);
+	free(b->folder);
+	free(b);
+}
+
+/* How many steps lead to a version; -1: none do. */
+static int steps_to(const struct gw_upkeep_bits *b, const uint8_t run[16], uint64_t version)
+{
+	if (memcmp(run, b->run, sizeof b->run) != 0)
+		return -1;
+	if (version == b->version)
+		return 0;
+	for (size_t i = 0; i < b->n; i++)
+		if (b->steps[i]->patch.to == version)
+			return (int)i + 1;
+	return -1;
+}
+
+void gw_upkeep_bits(const struct gw_upkeep_bits *b, const uint8_t run[16], uint64_t version, const char *tensor,
+		    void (*each)(void *arg, const void *p, uint64_t n), void *arg)
+{
+	struct gw_fold_patch patches[GW_UPKEEP_STEPS_MAX];
+	int n = steps_to(b, run, version), opened = 0, err;
+	struct gw_checkpoint *base = NULL;
+	struct gw_diag why = {""};
+	uint8_t *own = NULL;
+	const uint8_t *p;
+	uint64_t bytes;
+
+	if (n < 0 || gw_checkpoint_open(&base, b->core->fs, b->folder, NULL))
+		return;
+	for (err = 0; !err && opened < n; opened += !err) {
+		struct gw_patch *pt;
+
+		err = gw_patch_open(&pt, b->steps[opened]->patch.p, b->steps[opened]->patch.n, &why);
+		patches[opened] = (struct gw_fold_patch){err ? NULL : pt, b->steps[opened]->policy};
+	}
+	if (!err)
+		err = gw_fold_tensor(base, patches, (uint32_t)n, &b->core->pool, tensor, &own, &p, &bytes, &why);
+	if (!err)
+		each(arg, p, bytes);
+	free(own);
+	while (opened)
+		gw_patch_close((struct gw_patch *)(uintptr_t)patches[--opened].pt);
+	gw_checkpoint_close(base);
+}
+
+/* --- life --- */
+
+const struct gw_folders *gw_upkeep_folders(const struct gw_upkeep *u)
+{
+	return u->folders;
+}
+
+int gw_upkeep_busy(const struct gw_upkeep *u)
+{
+	return u->building != NULL;
+}
+
+int gw_upkeep_new(struct gw_upkeep **out, struct gw_core *core, struct gw_versions *versions, const struct gw_upkeep_hooks *hooks,
+		  struct gw_diag *why)
+{
+	struct gw_upkeep *u = calloc(1, sizeof *u);
+	int err;
+
+	if (!u)
+		return GW_ENOMEM;
+	u->core = core;
+	u->versions = versions;
+	u->hooks = *hooks;
+	err = gw_folders_open(&u->folders, core->fs, core->cfg->host_state, core->cfg->serve_policy, versions, why);
+	if (err) {
+		free(u);
+		return err;
+	}
+	*out = u;
+	return 0;
+}
+
+void gw_upkeep_stop(struct gw_upkeep *u)
+{
+	if (u)
+		cut_trail(u, 0);
+}
+
+void gw_upkeep_free(struct gw_upkeep *u)
+{
+	if (!u)
+		return;
+	gw_folders_free(u->folders);
+	free(u);
+}

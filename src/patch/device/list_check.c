@@ -1,0 +1,278 @@
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "patch/device/list.h"
+#include "patch/device/list_impl.h"
+
+/* A run's stretch of its segment. */
+struct span {
+	uint64_t first, end;
+	uint32_t segment, run;
+};
+
+/* Where a walk over a run stands. */
+struct cursor {
+	uint64_t half; /* of a byte: whole bytes and halves of them are compared as such */
+	struct walk {
+		struct gw_list_part part;
+		unsigned i;
+	} *run; /* apart, since cursors are moved often */
+};
+
+/* Which halves of bytes of a stretch are named, and what the last place takes of the next stretch. */
+enum { STRETCH = 1 << 17, SPILL = 64 };
+struct seen {
+	uint64_t number; /* of the stretch */
+	uint64_t bits[(STRETCH + SPILL) / 64];
+};
+
+static int by_place(const void *a, const void *b)
+{
+	const struct span *x = a, *y = b;
+
+	if (x->segment != y->segment)
+		return x->segment < y->segment ? -1 : 1;
+	return x->first < y->first ? -1 : x->first > y->first;
+}
+
+static void sift_up(struct cursor *heap, size_t at)
+{
+	struct cursor moved = heap[at];
+
+	for (; at && heap[(at - 1) / 2].half > moved.half; at = (at - 1) / 2)
+		heap[at] = heap[(at - 1) / 2];
+	heap[at] = moved;
+}
+
+static void sift_down(struct cursor *heap, size_t n, size_t at)
+{
+	struct cursor moved = heap[at];
+
+	for (size_t child; (child = 2 * at + 1) < n; at = child) {
+		child += (child + 1 < n) & (heap[child + 1].half < heap[child].half); /* no branch: nobody can foretell it */
+		if (heap[child].half >= moved.half)
+			break;
+		heap[at] = heap[child];
+	}
+	heap[at] = moved;
+}
+
+static unsigned halves_of(unsigned width)
+{
+	return width == GW_LIST_NIBBLE ? 1 : 2 * width;
+}
+
+static void step(struct cursor *c)
+{
+	c->half += (uint64_t)gw_le16(c->run->part.gaps + 2ull * c->run->i) * halves_of(c->run->part.width);
+}
+
+static void move_on(struct seen *s, uint64_t number)
+{
+	uint64_t spilt = number == s->number + 1 ? s->bits[STRETCH / 64] : 0;
+
+	memset(s->bits, 0, sizeof s->bits);
+	s->bits[0] = spilt;
+	s->number = number;
+}
+
+/* Notes the places of a run that lie in the stretch at hand. 0 at one that is named already. */
+static int note(struct seen *s, struct cursor *c)
+{
+	const struct gw_list_part *part = &c->run->part;
+	unsigned halves = halves_of(part->width);
+	uint64_t ones = ((uint64_t)1 << halves) - 1;
+
+	for (;;) {
+		unsigned at = c->half % STRETCH, shift = at % 64;
+		uint64_t *word = &s->bits[at / 64], low = ones << shift, high = ones >> 1 >> (63 - shift);
+
+		if ((word[0] & low) | (word[1] & high))
+			return 0;
+		word[0] |= low;
+		word[1] |= high;
+		if (++c->run->i == part->count)
+			return 1;
+		step(c);
+		if (c->half / STRETCH != s->number)
+			return 1;
+	}
+}
+
+/* n runs that interleave, stretch by stretch: all that lies in one is looked at before any of the next. */
+static int compare(const struct gw_list_header *h, const struct span *s, size_t n, struct gw_diag *why)
+{
+	struct cursor *heap = calloc(n + 1, sizeof *heap); /* one is read behind the last */
+	struct walk *runs = calloc(n, sizeof *runs);
+	struct seen *seen = calloc(1, sizeof *seen);
+	uint32_t segment = s->segment;
+	int err = 0;
+
+	if (!heap || !runs || !seen) {
+		err = gw_diag_set(why, GW_ENOMEM, "staged list: no memory to compare %zu runs", n);
+		goto out;
+	}
+	for (size_t i = 0; i < n; i++) {
+		gw_list_part(h, s[i].run, &runs[i].part);
+		heap[i] = (struct cursor){2 * runs[i].part.base, &runs[i]};
+		step(&heap[i]);
+		/* Spans are sorted by first byte; of those that begin in one, a nibble may come before another. */
+		sift_up(heap, i);
+	}
+	while (n) {
+		struct cursor *c = heap;
+
+		if (c->half / STRETCH != seen->number)
+			move_on(seen, c->half / STRETCH);
+		if (!note(seen, c)) {
+			err = gw_diag_set(why, GW_EDUPLICATE, "staged list: byte %llu of segment %u is named twice",
+					  (unsigned long long)c->half / 2, segment);
+			break;
+		}
+		if (c->run->i == c->run->part.count)
+			*c = heap[--n];
+		sift_down(heap, n, 0);
+	}
+out:
+	free(seen);
+	free(runs);
+	free(heap);
+	return err;
+}
+
+int gw_list_disjoint(const struct gw_list_header *h, struct gw_diag *why)
+{
+	struct span *spans = calloc(h->run_count ? h->run_count : 1, sizeof *spans);
+	size_t n = h->run_count, i, k;
+	int err = 0;
+
+	if (!spans)
+		return gw_diag_set(why, GW_ENOMEM, "staged list: no memory to compare %u runs", h->run_count);
+	for (i = 0; i < n && !err; i++) {
+		struct gw_list_part part;
+
+		spans[i].run = (uint32_t)i;
+		err = gw_list_part(h, (uint32_t)i, &part);
+		if (!err)
+			err = gw_list_part_span(&part, &spans[i].first, &spans[i].end);
+		if (!err)
+			spans[i].segment = part.segment;
+	}
+	qsort(spans, n, sizeof *spans, by_place);
+	/* Only runs that interleave can name a byte twice. */
+	for (i = 0; i < n && !err; i = k) {
+		uint64_t end = spans[i].end;
+
+		for (k = i + 1; k < n && spans[k].segment == spans[i].segment && spans[k].first < end; k++)
+			end = gw_max_u64(end, spans[k].end);
+		if (k - i > 1)
+			err = compare(h, spans + i, k - i, why);
+	}
+	free(spans);
+	return err;
+}
+
+static int all_zero(const uint8_t *p, uint64_t n)
+{
+	while (n && !*p)
+		p++, n--;
+	return !n;
+}
+
+static int in_nibbles(const struct gw_list_part *part)
+{
+	for (unsigned i = 0; part->width == GW_LIST_NIBBLE && i < part->count; i++)
+		if (part->old_bits[i] > 15 || part->new_bits[i] > 15)
+			return 0;
+	return 1;
+}
+
+/* Padding behind a column of `bytes` bytes. */
+static int padded(const uint8_t *column, uint64_t bytes)
+{
+	return all_zero(column + bytes, gw_list_pad(bytes) - bytes);
+}
+
+static int check_header(const struct gw_list_header *h, size_t n, uint32_t segments, struct gw_diag *why)
+{
+	if (n < sizeof *h)
+		return gw_diag_set(why, GW_ETRUNC, "staged list: %zu bytes, less than a header", n);
+	if (memcmp(h->magic, gw_list_magic, 7))
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: wrong magic");
+	if (memcmp(h->magic, gw_list_magic, 8) || h->flags)
+		return gw_diag_set(why, GW_EVERSION, "staged list: made by a newer version");
+	if (gw_list_state(h) == GW_LIST_BUILDING)
+		return gw_diag_set(why, GW_ESTATE, "staged list: was never finished");
+	if (h->bytes > n)
+		return gw_diag_set(why, GW_ETRUNC, "staged list: %llu bytes, of which %zu are there",
+				   (unsigned long long)h->bytes, n);
+	if (h->runs_at % 8 || h->runs_at < sizeof *h || h->runs_at > h->bytes ||
+	    h->bytes - h->runs_at != (uint64_t)h->run_count * sizeof(struct gw_list_run))
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: its run table does not end it");
+	if (h->segment_count > segments)
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: %u segments, but there are %u", h->segment_count,
+				   segments);
+	return 0;
+}
+
+static int check_run(const struct gw_list_header *h, uint32_t i, uint64_t data_at, const uint64_t *segment_bytes,
+		     struct gw_list_part *part, struct gw_diag *why)
+{
+	uint64_t column, first, end;
+
+	if (gw_list_part(h, i, part) || gw_list_runs(h)[i].data_at != data_at || part->segment >= h->segment_count)
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has an odd row", i);
+	column = (uint64_t)part->count * gw_list_unit(part->width);
+	if (!padded(part->gaps, 2ull * part->count) || !padded(part->old_bits, column) ||
+	    !padded(part->new_bits, column))
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has odd padding", i);
+	if (!in_nibbles(part))
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has halves of bytes above 15", i);
+	if (gw_list_part_span(part, &first, &end))
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: the places of run %u do not rise", i);
+	if (end > segment_bytes[part->segment])
+		return gw_diag_set(
+			why, GW_EMALFORMED, "staged list: run %u reaches byte %llu of segment %u, which has %llu", i,
+			(unsigned long long)end, part->segment, (unsigned long long)segment_bytes[part->segment]);
+	return 0;
+}
+
+static int check_runs(const struct gw_list_header *h, const uint64_t *segment_bytes, struct gw_diag *why)
+{
+	uint64_t records = 0, data_at = sizeof *h;
+	uint32_t segments = 0;
+
+	for (uint32_t i = 0; i < h->run_count; i++) {
+		struct gw_list_part part;
+		int err = check_run(h, i, data_at, segment_bytes, &part, why);
+
+		if (err)
+			return err;
+		records += part.count;
+		data_at += gw_list_data_bytes(part.count, part.width);
+		if (part.segment >= segments)
+			segments = part.segment + 1;
+	}
+	if (records != h->records || data_at != h->runs_at || segments != h->segment_count)
+		return gw_diag_set(why, GW_EMALFORMED, "staged list: its runs and its header disagree");
+	return 0;
+}
+
+int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32_t segments, struct gw_diag *why)
+{
+	const struct gw_list_header *h = p;
+	uint64_t sum[2];
+	int err;
+
+	if ((uintptr_t)p % 8)
+		return gw_diag_set(why, GW_EINVAL, "staged list: not at a multiple of 8 bytes");
+	err = check_header(h, n, segments, why);
+	if (err)
+		return err;
+	gw_list_sum(h, sum);
+	if (sum[0] != h->check[0] || sum[1] != h->check[1])
+		return gw_diag_set(why, GW_EDIGEST, "staged list: its check sum does not match");
+	err = check_runs(h, segment_bytes, why);
+	return err ? err : gw_list_disjoint(h, why);
+}

@@ -1,0 +1,206 @@
+/*
+ * Vector loops of the scan. Memory gives one core what it has asked for in time. So the parts of a run are gone through
+ * side by side, each line is asked for well before it is needed, and no load waits for a branch that was guessed wrong:
+ * a vector's first changes are appended whether it has any or not.
+ */
+#include "patch/diff/scan_impl.h"
+
+#if defined(__x86_64__)
+
+#include <immintrin.h>
+#include <string.h>
+
+#define AVX2 __attribute__((target("avx2,bmi")))
+#define AVX512 __attribute__((target("avx512f,avx512bw,avx512vl,avx512vbmi2,popcnt")))
+#define INLINE inline __attribute__((always_inline))
+
+enum {
+	VECTOR = 64,  /* bytes of each side looked at together */
+	AHEAD = 2048, /* so many bytes ahead are asked for */
+	PARTS = 3,    /* of a run; two or four of a tile begin in the same set of the cache and push each other out */
+};
+
+/* Appends the changes of a vector of each side behind the `count` that are in b; returns the new count. */
+typedef size_t append_fn(const struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
+			 unsigned width, uint32_t base);
+
+/* Never a fault, also where addresses are nobody's. */
+static INLINE void ask(const uint8_t *p)
+{
+	_mm_prefetch((const char *)((uintptr_t)p + AHEAD), _MM_HINT_T0);
+}
+
+static INLINE struct gw_changes_buf behind(const struct gw_changes_buf *b, size_t count, unsigned width)
+{
+	return (struct gw_changes_buf){b->at + count, b->old_bits + count * width, b->new_bits + count * width};
+}
+
+static INLINE size_t scan(append_fn *append, struct gw_changes_buf *b, size_t count, const uint8_t *old,
+			  const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+{
+	const size_t each = VECTOR / width, part = n / (PARTS * each) * each, bytes = part * width;
+	struct gw_changes_buf to[PARTS];
+	size_t found[PARTS] = {0};
+
+	/* Each part's changes begin where those of the part before cannot reach, and are moved together at the end. */
+	for (size_t k = 0; k < PARTS; k++)
+		to[k] = behind(b, count + k * (part + VECTOR), width);
+	for (size_t i = 0; i < part; i += each)
+#pragma GCC unroll 3
+		for (size_t k = 0; k < PARTS; k++) {
+			const uint8_t *o = old + k * bytes + i * width, *v = new_bits + k * bytes + i * width;
+
+			ask(o);
+			ask(v);
+			found[k] = append(&to[k], found[k], o, v, width, base + (uint32_t)(k * part + i));
+		}
+	count += found[0]; /* they are where they belong */
+	for (size_t k = 1; k < PARTS; count += found[k++]) {
+		struct gw_changes_buf end = behind(b, count, width);
+
+		memmove(end.at, to[k].at, found[k] * sizeof *end.at);
+		memmove(end.old_bits, to[k].old_bits, found[k] * width);
+		memmove(end.new_bits, to[k].new_bits, found[k] * width);
+	}
+	return gw_scan_scalar(b, count, old + PARTS * bytes, new_bits + PARTS * bytes, n - PARTS * part, width,
+			      base + (uint32_t)(PARTS * part));
+}
+
+/* One copy for each width, so that the compiler sees it as a constant. */
+static INLINE size_t by_width(append_fn *append, struct gw_changes_buf *b, size_t count, const uint8_t *old,
+			      const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+{
+	switch (width) {
+	case 1:
+		return scan(append, b, count, old, new_bits, n, 1, base);
+	case 2:
+		return scan(append, b, count, old, new_bits, n, 2, base);
+	case 4:
+		return scan(append, b, count, old, new_bits, n, 4, base);
+	default:
+		return scan(append, b, count, old, new_bits, n, 8, base);
+	}
+}
+
+/* --- AVX2 ------------------------------------------------------------------------------------- */
+
+/* All bits of the elements of 32 bytes that are equal. */
+static AVX2 INLINE uint64_t equal32(unsigned width, const uint8_t *p, const uint8_t *q)
+{
+	__m256i a = _mm256_loadu_si256((const void *)p), b = _mm256_loadu_si256((const void *)q);
+
+	return (uint32_t)_mm256_movemask_epi8(width == 1   ? _mm256_cmpeq_epi8(a, b)
+					      : width == 2 ? _mm256_cmpeq_epi16(a, b)
+					      : width == 4 ? _mm256_cmpeq_epi32(a, b)
+							   : _mm256_cmpeq_epi64(a, b));
+}
+
+/* The first of the elements that differ; where none does the last one, which then does not count. */
+static AVX2 INLINE size_t append_first(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				       const uint8_t *new_bits, uint64_t differ, unsigned width, uint32_t base)
+{
+	unsigned at = (unsigned)_tzcnt_u64(differ | (uint64_t)1 << (VECTOR - width));
+
+	b->at[count] = base + at / width;
+	memcpy(b->old_bits + count * width, old + at, width);
+	memcpy(b->new_bits + count * width, new_bits + at, width);
+	return count + (differ != 0);
+}
+
+static AVX2 INLINE size_t append256(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				    const uint8_t *new_bits, unsigned width, uint32_t base)
+{
+	const uint64_t lowest = UINT64_MAX / ((1u << width) - 1); /* bit of each element */
+	uint64_t differ = ~(equal32(width, old, new_bits) | equal32(width, old + 32, new_bits + 32) << 32) & lowest;
+
+	count = append_first(b, count, old, new_bits, differ, width, base);
+	differ &= differ - 1;
+	count = append_first(b, count, old, new_bits, differ, width, base);
+	while ((differ &= differ - 1))
+		count = append_first(b, count, old, new_bits, differ, width, base);
+	return count;
+}
+
+static AVX2 size_t run256(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
+			  unsigned width, uint32_t base)
+{
+	return by_width(append256, b, count, old, new_bits, n, width, base);
+}
+
+gw_scan_fn *gw_scan_avx2(void)
+{
+	return __builtin_cpu_supports("avx2") && __builtin_cpu_supports("bmi") ? run256 : NULL;
+}
+
+/* --- AVX-512 ---------------------------------------------------------------------------------- */
+
+/* One bit an element. */
+static AVX512 INLINE uint64_t differ512(unsigned width, __m512i a, __m512i b)
+{
+	return width == 1   ? _mm512_cmpneq_epi8_mask(a, b)
+	       : width == 2 ? _mm512_cmpneq_epi16_mask(a, b)
+	       : width == 4 ? _mm512_cmpneq_epi32_mask(a, b)
+			    : _mm512_cmpneq_epi64_mask(a, b);
+}
+
+static AVX512 INLINE __m512i pack512(unsigned width, uint64_t differ, __m512i v)
+{
+	return width == 1   ? _mm512_maskz_compress_epi8(differ, v)
+	       : width == 2 ? _mm512_maskz_compress_epi16((__mmask32)differ, v)
+	       : width == 4 ? _mm512_maskz_compress_epi32((__mmask16)differ, v)
+			    : _mm512_maskz_compress_epi64((__mmask8)differ, v);
+}
+
+/* Those that differ are packed to the front of each column; what is written behind them belongs to who appends next. */
+static AVX512 INLINE size_t append512(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				      const uint8_t *new_bits, unsigned width, uint32_t base)
+{
+	const __m512i elements =
+		_mm512_set_epi8(63, 62, 61, 60, 59, 58, 57, 56, 55, 54, 53, 52, 51, 50, 49, 48, 47, 46, 45, 44, 43, 42,
+				41, 40, 39, 38, 37, 36, 35, 34, 33, 32, 31, 30, 29, 28, 27, 26, 25, 24, 23, 22, 21, 20,
+				19, 18, 17, 16, 15, 14, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0);
+	__m512i o = _mm512_loadu_si512(old), n = _mm512_loadu_si512(new_bits), first = _mm512_set1_epi32((int)base);
+	uint64_t differ = differ512(width, o, n);
+	__m512i at = _mm512_maskz_compress_epi8(differ, elements);
+	size_t end = count + (size_t)__builtin_popcountll(differ);
+
+	_mm512_storeu_si512(b->old_bits + count * width, pack512(width, differ, o));
+	_mm512_storeu_si512(b->new_bits + count * width, pack512(width, differ, n));
+	do {
+		__m512i sixteen = _mm512_cvtepu8_epi32(_mm512_castsi512_si128(at));
+
+		_mm512_storeu_si512(b->at + count, _mm512_add_epi32(first, sixteen));
+		at = _mm512_alignr_epi64(at, at, 2);
+		count += 16;
+	} while (count < end);
+	return end;
+}
+
+static AVX512 size_t run512(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
+			    size_t n, unsigned width, uint32_t base)
+{
+	return by_width(append512, b, count, old, new_bits, n, width, base);
+}
+
+gw_scan_fn *gw_scan_avx512(void)
+{
+	return __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw") &&
+			       __builtin_cpu_supports("avx512vl") && __builtin_cpu_supports("avx512vbmi2") &&
+			       __builtin_cpu_supports("popcnt")
+		       ? run512
+		       : NULL;
+}
+
+#else
+
+gw_scan_fn *gw_scan_avx2(void)
+{
+	return NULL;
+}
+
+gw_scan_fn *gw_scan_avx512(void)
+{
+	return NULL;
+}
+
+#endif

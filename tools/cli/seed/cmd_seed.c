@@ -1,0 +1,197 @@
+/* `godwit seed publish`: hands a checkpoint to this host's daemon, which encodes, signs and seeds it. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/hex.h"
+#include "base/publish.h"
+#include "tools/cli/seed/seed.h"
+#include "trust/manifest.h"
+#include "trust/name.h"
+
+/* The daemon has another working directory. The folder need not be there yet. */
+/* A new run waits until what is made for the old one has stopped. */
+enum { NEW_RUN_TRIES = 600, NEW_RUN_PAUSE_US = 100000 };
+
+static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
+{
+	const char *given = arg_value(a, "mirror");
+	char *here = given && given[0] != '/' ? getcwd(NULL, 0) : strdup("");
+
+	if (!given) {
+		free(here);
+		return 0;
+	}
+	*path = here ? gw_path_join(here, given) : NULL;
+	free(here);
+	if (!*path)
+		return GW_ENOMEM;
+	if (strlen(*path) > 1024)
+		return gw_diag_set(&a->why, GW_EINVAL, "%s: the path is too long", *path);
+	p->mirror = seed_text(*path);
+	return 0;
+}
+
+static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *p, char **path, char **mirror_path)
+{
+	p->policy = seed_text(arg_value(a, "policy"));
+	p->run_name = seed_text(arg_value(a, "run-name"));
+	if (p->run_name.n > 64)
+		return gw_diag_set(&a->why, GW_EINVAL, "--run-name has at most 64 characters");
+	/* The daemon has another working directory. */
+	*path = realpath(folder, NULL);
+	if (!*path)
+		return gw_diag_set(&a->why, GW_ENOENT, "%s: no such checkpoint", folder);
+	if (strlen(*path) > 1024)
+		return gw_diag_set(&a->why, GW_EINVAL, "%s: the path is too long", *path);
+	p->path = seed_text(*path);
+	return mirror(a, p, mirror_path);
+}
+
+static int is_range(const char *text, uint64_t *from, uint64_t *to)
+{
+	char *end;
+
+	*from = *to = strtoull(text, &end, 10);
+	if (!strcmp(end, "-")) {
+		*to = INT64_MAX;
+		end++;
+	} else if (*end == '-') {
+		*to = strtoull(end + 1, &end, 10);
+	}
+	return text[0] >= '0' && text[0] <= '9' && !*end && *from <= *to && *to <= INT64_MAX;
+}
+
+int seed_adapter(struct args *a, struct gw_m_ctl_publish *how)
+{
+	how->adapter = seed_text(arg_value(a, "adapter"));
+	how->has_bases = (uint8_t)arg_flag(a, "bases");
+	if (arg_flag(a, "adapter") && !gw_name_ok(how->adapter.p, how->adapter.n, GW_ADAPTER_NAME_MAX))
+		return gw_diag_set(&a->why, GW_EINVAL, "--adapter: a name is up to %d letters, digits, '.', '_' and '-'", GW_ADAPTER_NAME_MAX);
+	if (how->has_bases && (!how->adapter.n || !is_range(arg_value(a, "bases"), &how->base_from, &how->base_to)))
+		return gw_diag_set(&a->why, GW_EINVAL, "--bases needs --adapter, and versions such as 7, 7-12 or 7-");
+	return 0;
+}
+
+static int show_json(struct args *a, const struct gw_m_ctl_published *p)
+{
+	char run[33], manifest[65];
+
+	return print_json(
+		json_pack("{s:s%, s:s, s:o, s:o, s:b, s:b, s:s, s:o, s:o, s:o, s:o, s:o, s:f, s:I, s:f}", "policy", p->policy.p,
+			  p->policy.n, "run", gw_hex(run, p->run, sizeof p->run), "from", json_u64(p->from), "version",
+			  json_u64(p->version), "anchor", p->anchor, "already", p->already, "manifest",
+			  gw_hex(manifest, p->manifest, sizeof p->manifest), "patch_bytes", json_u64(p->patch_bytes),
+			  "object_bytes", json_u64(p->object_bytes), "full_bytes", json_u64(p->full_bytes), "changed",
+			  json_u64(p->changed), "elements", json_u64(p->elements), "bits_per_change",
+			  p->changed ? 8.0 * (double)p->patch_bytes / (double)p->changed : 0.0, "pieces", (json_int_t)p->pieces,
+			  "took_s", (double)p->took_ns / 1e9),
+		&a->why);
+}
+
+static void show(const struct gw_m_ctl_published *p)
+{
+	char patch[32], full[32];
+
+	if (p->already) {
+		(void)printf("version %llu of %.*s has just this content; nothing was published\n",
+			     (unsigned long long)p->version, (int)p->policy.n, p->policy.p);
+		return;
+	}
+	(void)printf("published version %llu of %.*s: ", (unsigned long long)p->version, (int)p->policy.n, p->policy.p);
+	(void)human_bytes(patch, p->patch_bytes);
+	(void)human_bytes(full, p->full_bytes);
+	if (p->anchor)
+		(void)printf("an anchor, %s for %s of weights", patch, full);
+	else
+		(void)printf("%llu of %llu elements changed, a patch of %s", (unsigned long long)p->changed,
+			     (unsigned long long)p->elements, patch);
+	if (!p->anchor && p->patch_bytes && p->patch_bytes <= p->full_bytes / 2)
+		(void)printf(" (1/%.0f of %s)", (double)p->full_bytes / (double)p->patch_bytes, full);
+	if (!p->anchor && p->changed)
+		(void)printf(", %.2f bits a change", 8.0 * (double)p->patch_bytes / (double)p->changed);
+	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
+}
+
+static void show_adapter(const struct gw_m_ctl_published *p, const char *name)
+{
+	char bytes[32];
+
+	if (p->already)
+		(void)printf("version %llu of adapter %s has just this content; nothing was published\n",
+			     (unsigned long long)p->version, name);
+	else
+		(void)printf("published version %llu of adapter %s: %s, %.2f s\n", (unsigned long long)p->version, name,
+			     human_bytes(bytes, p->patch_bytes), (double)p->took_ns / 1e9);
+}
+
+int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_publish, .u.ctl_publish = *how}, r;
+	struct control c;
+	char *path = NULL, *mirror_path = NULL;
+	int err = request(a, folder, &q.u.ctl_publish, &path, &mirror_path);
+
+	if (!err)
+		err = control_open(&c, arg_value(a, "run"), &a->why);
+	if (err) {
+		free(path);
+		free(mirror_path);
+		return err;
+	}
+	err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	for (int i = 0; err == GW_EAGAIN && q.u.ctl_publish.run_name.n && i < NEW_RUN_TRIES; i++) {
+		(void)usleep(NEW_RUN_PAUSE_US);
+		a->why.text[0] = 0;
+		err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	}
+	if (!err && r.u.ctl_published.note.n)
+		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
+	if (!err && arg_flag(a, "json"))
+		err = show_json(a, &r.u.ctl_published);
+	else if (!err && how->adapter.n)
+		show_adapter(&r.u.ctl_published, how->adapter.p);
+	else if (!err)
+		show(&r.u.ctl_published);
+	control_close(&c);
+	free(path);
+	free(mirror_path);
+	return err;
+}
+
+static int run_publish(struct args *a)
+{
+	struct gw_m_ctl_publish how = {
+		.anchor = (uint8_t)arg_flag(a, "anchor"),
+		.has_version = (uint8_t)arg_flag(a, "version"),
+		.is_export = (uint8_t)arg_flag(a, "export"),
+		.as_is = (uint8_t)arg_flag(a, "as-is"),
+	};
+	int err = arg_u64(a, "version", 0, INT64_MAX, &how.version);
+
+	if (!err)
+		err = seed_adapter(a, &how);
+	if (how.is_export && how.as_is)
+		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is exclude each other");
+	return err ? err : seed_publish(a, a->pos[0], &how);
+}
+
+static const struct opt publish_opts[] = {
+	SEED_OPTION_POLICY,
+	{"version", "N", "the version's number (default: the next, or a delta's own)"},
+	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
+	{"anchor", NULL, "publish it whole, as a point that newcomers start from"},
+	{"export", NULL, "take only its tensors, and keep the base's files (proto/FOLDERS.md)"},
+	{"as-is", NULL, "also where its tensors have other names, dtypes or shapes than the base's"},
+	SEED_OPTION_ADAPTER,
+	SEED_OPTION_BASES,
+	{"mirror", "FOLDER", "write it also as files for an HTTP server or object store (proto/MIRROR.md)"},
+	{"json", NULL, "as one JSON document"},
+	CONTROL_OPTION_RUN,
+	{NULL, NULL, NULL},
+};
+
+const struct cmd cmd_seed_publish = {
+	"seed publish", "DIR", "publish a checkpoint as the next version of a policy", 1, 1, publish_opts, run_publish,
+};

@@ -1,0 +1,180 @@
+#include "tools/cli/status/survey.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "io/os/clock.h"
+#include "report/record.h"
+#include "report/report.h"
+#include "tools/cli/control.h"
+
+enum { ANSWER_MS = 15000, TURN_MS = 60000, KEPT_MAX = 64 << 20 };
+
+struct asking {
+	struct args *a;
+	struct control c;
+	struct gw_report report;
+	struct gw_arena texts;
+	struct gw_wr records;
+};
+
+/* "a, b": as many as fit. */
+static const char *names_of(char *buf, size_t cap, const struct gw_m_ctl_policy_states *p)
+{
+	size_t n = 0;
+
+	buf[0] = 0;
+	for (size_t i = 0; i < p->policies.n && n < cap; i++)
+		n += (size_t)snprintf(buf + n, cap - n, "%s%.*s", i ? ", " : "", (int)p->policies.v[i].policy.n,
+				      p->policies.v[i].policy.p);
+	return buf;
+}
+
+/* The one that was asked for, or the only one; none before anything was published. */
+static int choose_policy(const struct gw_m_ctl_policy_states *p, const char *asked, struct gw_r_policy_state *out,
+			 struct gw_diag *why)
+{
+	char names[300];
+
+	for (size_t i = 0; i < p->policies.n; i++)
+		if (!asked || !gw_text_order(p->policies.v[i].policy, gw_text_of(asked)))
+			*out = p->policies.v[i];
+	if (asked && !out->policy.n)
+		return gw_diag_set(why, GW_ENOENT, "this host knows no policy %s%s%s", asked,
+				   p->policies.n ? "; it knows " : "", names_of(names, sizeof names, p));
+	if (!asked && p->policies.n > 1)
+		return gw_diag_set(why, GW_EINVAL,
+				   "the mesh has several policies: name one with --policy; there are %s",
+				   names_of(names, sizeof names, p));
+	return 0;
+}
+
+static int ask_policy(struct asking *s, const char *name)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
+	struct gw_text *policy = &s->report.policy.policy;
+	int err = control_ask(&s->c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &s->a->why);
+
+	if (!err)
+		err = choose_policy(&r.u.ctl_policy_states, name, &s->report.policy, &s->a->why);
+	if (!err && !(policy->p = gw_arena_copy(&s->texts, policy->p, policy->n)))
+		err = GW_ENOMEM;
+	return err;
+}
+
+static int keep(struct asking *s, struct gw_r_host_status r)
+{
+	void *room = gw_arena_alloc(&s->texts, gw_record_extra(&r));
+
+	if (!room)
+		return GW_ENOMEM;
+	gw_record_move(&r, room);
+	gw_wr_bytes(&s->records, &r, sizeof r);
+	s->report.records = (void *)s->records.p;
+	s->report.count++;
+	return s->records.err;
+}
+
+static int ask_hosts(struct asking *s, const struct gw_m_ctl_mesh *question)
+{
+	struct gw_msg q = {.type = GW_MSG_ctl_mesh, .u.ctl_mesh = *question}, r;
+	int err;
+
+	q.u.ctl_mesh.policy = s->report.policy.policy;
+	err = control_send(&s->c, &q, &s->a->why);
+	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
+		err = control_next(&s->c, GW_MSG_ctl_hosts, TURN_MS, &r, &s->a->why);
+		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++)
+			err = keep(s, r.u.ctl_hosts.hosts.v[i]);
+	}
+	return err;
+}
+
+static int document(const struct gw_report *r, json_t **doc)
+{
+	struct gw_wr w;
+	int err;
+
+	gw_wr_init(&w, GW_REPORT_BYTES_MAX);
+	err = r->last ? gw_report_ledger(r, &w) : gw_report_health(r, &w);
+	if (!err && !(*doc = json_loadb((const char *)w.p, w.n, 0, NULL)))
+		err = GW_ENOMEM;
+	gw_wr_free(&w);
+	return err;
+}
+
+int survey(struct args *a, struct gw_m_ctl_mesh q, int all, json_t **doc)
+{
+	struct asking s = {.a = a, .report = {.last = q.last, .all = all}};
+	int err = control_open(&s.c, arg_value(a, "run"), &a->why);
+
+	*doc = NULL;
+	if (err)
+		return err;
+	gw_arena_init(&s.texts, KEPT_MAX);
+	gw_wr_init(&s.records, KEPT_MAX);
+	err = ask_policy(&s, arg_value(a, "policy"));
+	s.report.wall_ns = gw_clock_wall_ns();
+	if (!err)
+		err = ask_hosts(&s, &q);
+	control_close(&s.c);
+	if (!err)
+		err = document(&s.report, doc);
+	gw_wr_free(&s.records);
+	gw_arena_reset(&s.texts);
+	return err;
+}
+
+/* --- how much of an engine is verified --- */
+
+/* Rounds down, and shows neither a part as 100 % nor a remainder as 0 %. */
+static const char *share(char buf[24], double part, double rest)
+{
+	unsigned tenths = (unsigned)(part / (part + rest) * 1000);
+
+	if (part <= 0 || rest <= 0)
+		return part <= 0 ? "0 %" : "100 %";
+	if (!tenths)
+		return "under 0.1 %";
+	tenths = tenths > 999 ? 999 : tenths;
+	(void)snprintf(buf, 24, "%u.%u %%", tenths / 10, tenths % 10);
+	return buf;
+}
+
+int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
+{
+	double in_place = (double)doc_int(o, "bytes_in_place"), by_loader = (double)doc_int(o, "bytes_by_loader"),
+	       unverified = (double)doc_int(o, "bytes_unverified");
+	char a[24], b[24], c[24];
+
+	if (in_place < 0 || by_loader < 0 || unverified < 0 || in_place + by_loader + unverified <= 0)
+		return 0;
+	(void)snprintf(text, DOC_SHARES_MAX,
+		       "%s of the bytes are verified in place, the engine's loader handles %s from verified host copies, and %s are not verified",
+		       share(a, in_place, by_loader + unverified), share(b, by_loader, in_place + unverified),
+		       share(c, unverified, in_place + by_loader));
+	return 1;
+}
+
+const char *doc_error(const json_t *host)
+{
+	const char *error = doc_text(host, "last_error");
+
+	return strncmp(error, doc_text(host, "notice"), strlen(error)) ? error : "";
+}
+
+void doc_add_engine(json_t *o, const struct gw_m_ctl_engine *e)
+{
+	static const char *const codes[] = {NULL, "engine_fallback", "engine_not_following", "engine_stopped"};
+	const char *code = e->notice_kind < sizeof codes / sizeof *codes ? codes[e->notice_kind] : "other";
+	char notice[512];
+
+	(void)snprintf(notice, sizeof notice, "%.*s", (int)e->notice.n, e->notice.n ? e->notice.p : "");
+	gw_report_clean(notice);
+	json_object_set_new(o, "bytes_in_place", e->counts_bytes ? json_u64(e->bytes_in_place) : json_null());
+	json_object_set_new(o, "bytes_by_loader", e->counts_bytes ? json_u64(e->bytes_by_loader) : json_null());
+	json_object_set_new(o, "bytes_unverified", e->counts_bytes ? json_u64(e->bytes_unverified) : json_null());
+	json_object_set_new(o, "notice_code", code ? json_string(code) : json_null());
+	json_object_set_new(o, "notice", code ? json_string(notice) : json_null());
+}
