@@ -6,6 +6,10 @@ dist_sysusers_DATA = contrib/systemd/sysusers.d/godwit.conf
 dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/godwit.conf
 dist_pkgdata_DATA = contrib/systemd/gpu.conf
 dist_doc_DATA = README
+# The pages keep their directory, so that the paths in the README are also valid where it is installed.
+nobase_dist_doc_DATA = contrib/docs/comparison.md contrib/docs/engines.md contrib/docs/gate.md \
+	contrib/docs/getting-started.md contrib/docs/operations.md contrib/docs/performance.md contrib/docs/security.md \
+	contrib/docs/trainers.md contrib/docs/troubleshooting.md
 
 install-data-hook:
 	cd '$(DESTDIR)$(systemdunitdir)' && sed -i 's|=/usr/sbin/|=$(sbindir)/|; s|=/usr/bin/|=$(bindir)/|' godwitd.service godwit-sign.service
@@ -26,7 +30,7 @@ SCRIPT_TESTS += contrib/container/test_pod.py contrib/gate/test_proxies.py contr
 	contrib/python/test_openai.py contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 dist_check_SCRIPTS += contrib/gate/test_routers.py contrib/monitoring/test_prometheus.py contrib/python/test_godwit.py
 EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/container/Containerfile \
-	contrib/container/README contrib/container/island.yaml contrib/debian contrib/fleet/README contrib/gate/README \
+	contrib/container/README contrib/container/island.yaml contrib/debian contrib/gate/README \
 	contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf contrib/monitoring/README \
 	contrib/monitoring/alerts.yml contrib/monitoring/alerts_test.yml contrib/monitoring/dashboard.json \
 	contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml contrib/python/README \

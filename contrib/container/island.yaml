@@ -1,4 +1,5 @@
-# Engines, each with godwitd as its sidecar; a pod is an island. Kubernetes 1.29 or later. README says what to fill in.
+# Engines, each with godwitd as its sidecar; a pod is an island. Kubernetes 1.29 or later.
+# contrib/docs/operations.md says what to fill in.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: godwit-island}

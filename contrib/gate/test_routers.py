@@ -62,8 +62,8 @@ def before_gates_envoy() -> None:
 
 
 def router(name: str, headers: bool) -> None:
-    """The command from the README, its addresses on loopback. headers: whether it passes on what it does not know."""
-    line, = [line for line in (HERE / "README").read_text().replace("\\\n", " ").splitlines() if line.strip().startswith(f"{name} ")]
+    """The command from contrib/docs/gate.md, its addresses on loopback. headers: whether it passes on what it does not know."""
+    line, = [line for line in (HERE / "../docs/gate.md").read_text().replace("\\\n", " ").splitlines() if line.strip().startswith(f"{name} ")]
     with site("--unmet", "503") as s:
         port = free_port()
         line = line.replace("--port 8000", f"--port {port} --prometheus-port {free_port()}")

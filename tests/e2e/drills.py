@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The recovery drills of contrib/fleet/README, one after the other in one mesh: each must end with the right bits in every engine
+"""The recovery drills of contrib/docs/troubleshooting.md, one after the other in one mesh: each must end with the right bits in every engine
 and a mesh that `godwit health` calls well. The configurations on that page must be good ones."""
 import re
 import shutil
@@ -40,10 +40,12 @@ class Drills(Fleet):
 
 
 def check_configurations(lab: Lab) -> None:
-    found = re.findall(r"^    \[host\]\n(?:    .*\n)+", (TOP / "contrib/fleet/README").read_text(), re.M)
-    if len(found) != 2:
-        raise Failed(f"{len(found)} configurations on the page")
-    for text in found:
+    """The manual's two configurations, alone and with the lines that it adds for several regions."""
+    first, added = (re.findall(r"^    \[\w+\]\n(?:    .*\n)+", (TOP / "contrib/docs" / page).read_text(), re.M)
+                    for page in ("getting-started.md", "operations.md"))
+    if len(first) != 2 or len(added) != 2:
+        raise Failed(f"the manual has {len(first)} configurations and {len(added)} additions, not two of each")
+    for text in first + [a + b for a, b in zip(first, added)]:
         file = lab.root / "page.conf"
         file.write_text(re.sub(r"(?<=release_key = ).*", str(lab.release_key), textwrap.dedent(text)).replace("my-model", POLICY))
         done = run([lab.tools.godwitd, "--check", "--config", str(file)])

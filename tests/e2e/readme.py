@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The examples of the README's "Try it" print what it shows, word for word. One that shows nothing must succeed.
+"""The examples in contrib/docs/getting-started.md print what it shows, word for word. One that shows nothing must succeed.
 
     readme.py -     also tools/quickstart, whose output is read from standard input; its numbers and digests do not count
 """
@@ -16,6 +16,7 @@ from common import BUILD, TOP, main
 
 from procs import Failed
 
+PAGE = "contrib/docs/getting-started.md"
 QUICKSTART = "tools/quickstart"
 MASKS = [(r"\b[0-9a-f]{8,}\b", "#"), (r"\d+(\.\d+)?", "#"), (r"# [kMG]?B", "#"), (r"\[ *", "["), (r"[+-]#%", "#%"),
          (r"(\w+>\w+ #(, )?)+", "BORDERS"), (r" +", " ")]
@@ -23,8 +24,8 @@ MASKS = [(r"\b[0-9a-f]{8,}\b", "#"), (r"\d+(\.\d+)?", "#"), (r"# [kMG]?B", "#"),
 
 def examples() -> List[Tuple[str, str]]:
     """Commands, each with what is shown below it."""
-    section = re.split(r"\n.+\n-{4,}\n", (TOP / "README").read_text().split("\nTry it\n")[1])[0]
-    return re.findall(r"^    \$ (.*)\n((?:    (?!\$ ).*\n|\n)*)", section, re.M)
+    page = re.sub(r" \\\n +", " ", (TOP / PAGE).read_text())
+    return re.findall(r"^    \$ (.*)\n((?:    (?!\$ ).*\n|\n)*)", page, re.M)
 
 
 def masked(text: str) -> List[str]:
@@ -39,8 +40,8 @@ def quickstart_shown() -> List[str]:
 
 def compare(what: str, shown: List[str], printed: List[str]) -> None:
     if shown != printed:
-        raise Failed(f"{what}:\n" + "\n".join(difflib.unified_diff(shown, printed, "README", "printed", lineterm="", n=0)))
-    print(f"- as the README shows: {what}")
+        raise Failed(f"{what}:\n" + "\n".join(difflib.unified_diff(shown, printed, PAGE, "printed", lineterm="", n=0)))
+    print(f"- as the manual shows: {what}")
 
 
 def test() -> None:

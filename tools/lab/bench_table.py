@@ -9,6 +9,7 @@ same in short, as tests/bench/RESULTS.md; --svg draws size against speed.
 
 import argparse
 import sys
+import textwrap
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Iterable, Iterator, List, Optional, Tuple
@@ -115,7 +116,7 @@ def read(lines: Iterable[str]) -> Run:
 
 # --- tables ---------------------------------------------------------------------------------------------------------
 
-HEAD = ["", "bytes", "bits a change", "of bound", "of XOR", "encode GB/s", "of memcpy", "of read",
+HEAD = ["", "bytes", "bits per change", "of bound", "of XOR", "encode GB/s", "of memcpy", "of read",
         "decode GB/s", "of memcpy", "of read"]
 
 
@@ -145,10 +146,10 @@ def rows(block: Block) -> List[List[str]]:
 
 def about(block: Block) -> str:
     bound = block.lines["bound"]
-    return (f"{bound.number('elements') / 1e6:.2f} M elements, {block.model_bytes / 1e6:.1f} MB, "
-            f"{100 * block.density:.3f} % changed; bound {bound.value:.3f} bits a change: places "
-            f"{bound.number('places'):.3f}, steps {bound.number('steps'):.3f}; parameters "
-            f"{bound.number('parameters'):.3f} more")
+    return (f"Of {bound.number('elements') / 1e6:.2f} M elements ({block.model_bytes / 1e6:.1f} MB), "
+            f"{100 * block.density:.3f} % changed. The bound is {bound.value:.3f} bits per change: "
+            f"{bound.number('places'):.3f} for positions and {bound.number('steps'):.3f} for steps. Its parameters would add "
+            f"{bound.number('parameters'):.3f}")
 
 
 def memory(block: Block) -> str:
@@ -158,23 +159,24 @@ def memory(block: Block) -> str:
     def share(name: str) -> str:
         return f"{100 * block.lines['kernel.' + name].number('of_read'):.0f} %"
 
-    cached = "; all of it in the cache" if block.model_bytes < SMALL else ""
-    return (f"memcpy {gbs('memcpy')} GB/s, read {gbs('read')}, read both {gbs('read_both')}; scan {gbs('scan')} "
-            f"({share('scan')} of read both), fingerprint {gbs('fingerprint')} ({share('fingerprint')} of read){cached}")
+    cached = ". The model fits in the cache" if block.model_bytes < SMALL else ""
+    return (f"In GB/s, memcpy runs at {gbs('memcpy')}, reading one version at {gbs('read')} and reading both at "
+            f"{gbs('read_both')}. Comparing runs at {gbs('scan')} ({share('scan')} of reading both), and fingerprinting at "
+            f"{gbs('fingerprint')} ({share('fingerprint')} of reading one){cached}")
 
 
 def more(block: Block) -> Optional[str]:
     lists, prints = block.lines.get("decode_list.godwit"), block.lines.get("decode_prints.godwit")
     if not lists or not prints:
         return None
-    text = f"Godwit decodes to lists at {lists.value:.2f} GB/s, with fingerprints of what changed at {prints.value:.2f}"
+    text = f"Godwit decodes to lists at {lists.value:.2f} GB/s, or with fingerprint updates at {prints.value:.2f}"
     tiles = block.lines.get("encode_tiles.godwit")
     if tiles:
-        text += f"; compares and codes tiles alone at {tiles.value:.2f}"
+        text += f". It compares and encodes tiles alone at {tiles.value:.2f}"
     for way in ("encode", "decode"):
         two = block.lines.get("two_threads." + way)
         if two:
-            text += f"; {way} gains {two.value:.2f} × from a second thread (reading: {two.number('read_gains'):.2f} ×)"
+            text += f". Two threads {way} {two.value:.2f} times as fast as one, and read {two.number('read_gains'):.2f} times as fast"
     return text
 
 
@@ -237,7 +239,7 @@ def promises(run: Run) -> List[List[str]]:
     return out
 
 
-PROMISE_HEAD = ["", "figure", "measured", "wanted", "met"]
+PROMISE_HEAD = ["", "figure", "measured", "aim", "met"]
 
 
 def machine_text(run: Run) -> List[str]:
@@ -246,8 +248,8 @@ def machine_text(run: Run) -> List[str]:
            f"{m.get('memory', '?')}; {m.get('kernel', '')}; compiler {m.get('compiler', '?')}, libzstd "
            f"{m.get('libzstd', '?')}; {m.get('date', '')}"]
     if float(m.get("load", 0)) >= 1:
-        out.append(f"Others worked on this machine too: {m['load']} processes were ready to run as it began. Times are of "
-                   "the processor, not the clock, but memory and caches were shared: take ratios, and speeds as the least.")
+        out.append(f"The machine was busy, with a load of {m['load']} at the start. Times are CPU times, but memory and caches "
+                   "were shared, so trust the ratios and treat the speeds as lower bounds.")
     if run.missing:
         names = " ".join(run.missing)
         out.append(f"Not installed, so their rows are empty: {names}. On Debian: apt-get install {names}")
@@ -289,22 +291,27 @@ def sizes(run: Run) -> List[List[str]]:
     return out
 
 
+def wrapped(paragraph: str) -> str:
+    return textwrap.fill(paragraph, 120, break_on_hyphens=False)
+
+
 def markdown(run: Run) -> Iterator[str]:
-    yield "# The codec, measured"
+    yield "# Codec results"
     yield ""
-    yield "Written by `make bench-codec-results`; what each figure holds stands in `README` beside this file."
+    yield wrapped("`make bench-codec-results` writes this page, and `tests/bench/README` defines each figure. "
+                  'A column "of X" is a ratio to X. The machine was:')
     yield ""
-    yield from machine_text(run)
+    yield from map(wrapped, machine_text(run))
     yield ""
     yield "![Size against speed](codec.svg)"
     yield ""
-    yield "## What was wanted"
+    yield "## Aims"
     yield ""
     yield from marked([PROMISE_HEAD] + promises(run))
     yield ""
-    yield "## Sizes: bits a change"
+    yield "## Sizes in bits per change"
     yield ""
-    yield "Whole files. xdelta3 and bsdiff took part where the model has at most 8 MiB."
+    yield "These are the sizes of complete files. xdelta3 and bsdiff ran only on inputs of at most 8 MiB."
     yield ""
     yield from marked(sizes(run))
     for b in run.whole():
@@ -313,13 +320,13 @@ def markdown(run: Run) -> Iterator[str]:
         yield ""
         yield f"## {b.title}"
         yield ""
-        yield about(b) + ". " + memory(b) + "."
+        yield wrapped(about(b) + ". " + memory(b) + ".")
         yield ""
         yield from marked([HEAD] + rows(b))
         extra = more(b)
         if extra:
             yield ""
-            yield extra + "."
+            yield wrapped(extra + ".")
 
 
 # --- the drawing --------------------------------------------------------------------------------------------------------

@@ -92,7 +92,7 @@ def dense() -> str:
 
 def tables(studies: Studies, runs: list[str]) -> dict[str, str]:
     return {
-        "bf16": table(["run", "changed, %", "of them by 1 ulp, %", "bits a change", "patch, % of full", "2 apart", "4", "8",
+        "bf16": table(["run", "changed, %", "of them by 1 ulp, %", "bits per change", "patch, % of full", "2 apart", "4", "8",
                        "dense tiles"], ([run, *in_bf16(studies[run, "bf16"])] for run in runs)),
         "formats": table(["run", *FORMATS[1:]], ([run, *(" / ".join(f"{size(row):.2g}" for row in studies[run, to]["distances"])
                                                          for to in FORMATS[1:])] for run in runs)),

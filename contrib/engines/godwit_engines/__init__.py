@@ -1,1 +1,1 @@
-"""Godwit in inference engines written in PyTorch. See contrib/engines/README."""
+"""Godwit in inference engines written in PyTorch. See contrib/docs/engines.md."""

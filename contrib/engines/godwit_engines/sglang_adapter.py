@@ -1,4 +1,4 @@
-"""SGLang: a plugin, without a fork. The README says how to switch it on.
+"""SGLang: a plugin, without a fork. contrib/docs/engines.md says how to switch it on.
 
 SGLang's plugins may wrap its functions. One is the choice of the model loader, which gives SGLang's own, watched. Another is where
 the scheduler takes in requests, between two steps. There the ranks agree on whether the daemon wants a stop, and if so all stop at

@@ -1,4 +1,4 @@
-"""vLLM's workers: a model loader, and the calls by which a worker is made to follow. The README says how to switch them on.
+"""vLLM's workers: a model loader, and the calls by which a worker is made to follow. contrib/docs/engines.md says how to switch them on.
 
 The loader (`--load-format godwit`) is vLLM's own, watched. vllm_core.py makes the calls from vLLM's scheduling process. Where the
 package is not installed as a plugin, the worker extension offers the same calls to vllm_control.

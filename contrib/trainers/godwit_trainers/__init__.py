@@ -1,1 +1,1 @@
-"""Hooks that publish from training frameworks. See contrib/trainers/README."""
+"""Hooks that publish from training frameworks. See contrib/docs/trainers.md."""

@@ -1,0 +1,91 @@
+#!/usr/bin/python3
+"""The README and contrib/docs stay short, name only things that exist, and agree on the headline figures."""
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+TOP = Path(os.environ.get("top_srcdir", Path(__file__).parents[2])).resolve()
+BUILD = Path(os.environ.get("top_builddir", TOP / "build")).resolve()
+README = TOP / "README"
+PAGES = sorted((TOP / "contrib/docs").glob("*.md"))
+MAX_README_LINES = MAX_COLUMNS = 120
+HEADLINE_FIGURES = 4
+
+
+def check_shape(page: Path) -> Iterator[str]:
+    lines = page.read_text().splitlines()
+    if page == README and len(lines) > MAX_README_LINES:
+        yield f"has {len(lines)} lines, more than {MAX_README_LINES}"
+    for number, line in enumerate(lines, 1):
+        if len(line) > MAX_COLUMNS and (page == README or not line.startswith("|")):
+            yield f"line {number} has more than {MAX_COLUMNS} columns"
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.M)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def check_links(page: Path) -> Iterator[str]:
+    for file, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", page.read_text()):
+        target = page.parent / file if file else page
+        if not target.exists():
+            yield f"links to {file}, which does not exist"
+        elif anchor and anchor not in anchors(target):
+            yield f"links to {file}#{anchor}, but there is no such heading"
+
+
+def check_paths(page: Path) -> Iterator[str]:
+    """A path names a source file, or a program that the Makefile builds. An upper-case directory is a placeholder."""
+    makefile = (BUILD / "Makefile").read_text()
+    for path in re.findall(r"(?<![\w/.-])(?:\./)?((?:contrib|gpu|proto|src|tests|tools)/[\w./*-]*[\w/*])", page.read_text()):
+        if not re.search(r"/[A-Z]+/", path) and not any(TOP.glob(path)) and f"\n{path}$(EXEEXT):" not in makefile:
+            yield f"names {path}, which does not exist"
+
+
+def check_targets(page: Path) -> Iterator[str]:
+    """A target with an upper-case part, such as check-LAYER, is a placeholder."""
+    rules = re.findall(r"^([^\s#:=][^:=\n]*):(?!=)", (BUILD / "Makefile").read_text(), re.M)
+    known = {target for rule in rules for target in rule.split()}
+    for target in re.findall(r"(?:`|^    |&& |sudo )make (?:-\S+ )*([a-z][\w-]*)", page.read_text(), re.M):
+        if target not in known and target.islower():
+            yield f"names `make {target}`, which is not a target"
+
+
+def check_table_of_pages() -> Iterator[str]:
+    listed = set(re.findall(r"^\| (contrib/docs/\S+)", README.read_text(), re.M))
+    for page in PAGES:
+        if str(page.relative_to(TOP)) not in listed:
+            yield f"does not list {page.name} in its table"
+
+
+def numbers(text: str) -> set[str]:
+    return set(re.findall(r"(?<![\w.])\d+(?:[.,]\d+)*", text))
+
+
+def check_figures() -> Iterator[str]:
+    """One section of the performance page must have the command of a headline figure, and all of its numbers."""
+    section = README.read_text().split("\nFigures\n")[1].split("\n---")[0]
+    figures = re.findall(r"^- .*\n(?:  .*\n)*", section, re.M)
+    if len(figures) != HEADLINE_FIGURES:
+        yield f"has {len(figures)} headline figures, not {HEADLINE_FIGURES}"
+    sections = (TOP / "contrib/docs/performance.md").read_text().split("\n## ")
+    for figure in figures:
+        command = re.search(r"`(make [\w-]+)`", figure)
+        if not command or not any(command[1] in text and numbers(figure) <= numbers(text) for text in sections):
+            yield f"has a figure that performance.md lacks: {' '.join(figure.split())}"
+
+
+def main() -> int:
+    faults = [f"README {fault}" for check in (check_table_of_pages, check_figures) for fault in check()]
+    for page in [README, *PAGES]:
+        for check in check_shape, check_links, check_paths, check_targets:
+            faults += [f"{page.relative_to(TOP)} {fault}" for fault in check(page)]
+    print(*faults, f"{len(faults)} faults in the README and {len(PAGES)} pages", sep="\n")
+    return 1 if faults else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
