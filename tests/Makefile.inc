@@ -9,7 +9,7 @@ tests_of_patch = tests/unit/patch_% tests/crash/inplace tests/fuzz/patch tests/f
 	tests/fuzz/redo tests/fuzz/list tests/fuzz/batch
 tests_of_trust = tests/unit/trust tests/fuzz/record tests/fuzz/root tests/fuzz/member tests/fuzz/token tests/fuzz/fresh
 tests_of_wire = tests/unit/wire tests/fuzz/message tests/check_messages.sh
-tests_of_report = tests/unit/report
+tests_of_report = tests/unit/report tests/fuzz/health
 tests_of_config = tests/unit/config tests/fuzz/config
 tests_of_mesh = tests/unit/mesh tests/sim/mesh_test
 tests_of_swarm = tests/unit/swarm tests/sim/sim_test
@@ -19,7 +19,8 @@ tests_of_island = tests/unit/island tests/sim/island_test tests/sim/flip_test
 tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/fuzz/gate \
 	tests/fuzz/adapters tests/sim/gate_check
 tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
-tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane
+tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane \
+	tests/fuzz/channel
 tests_of_device = tests/apply/% tests/check_kernels.sh
 tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.py
 tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit/web tests/unit/privileges \

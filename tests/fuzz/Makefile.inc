@@ -36,9 +36,8 @@ tests_fuzz_patch_corpus_SOURCES = tests/fuzz/patch_corpus.c tests/fuzz/patch_bas
 	tests/bench/memfs.c tests/bench/memfs.h tests/unit/support/fakefs.h
 tests_fuzz_patch_corpus_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 
-# Fuzzing, where clang and its libFuzzer are: make fuzz MINUTES=n; what else can be said, run.sh tells.
-FUZZ_ENVIRONMENT = FUZZ_CFLAGS='$(CHECKSUMS_CFLAGS) $(CURL_CFLAGS) $(ZMQ_CFLAGS) $(INIH_CFLAGS) $(SODIUM_CFLAGS) $(ZSTD_CFLAGS) $(MSGPACK_CFLAGS)' \
-	FUZZ_LIBS='$(CHECKSUMS_LIBS) $(CURL_LIBS) $(ZMQ_LIBS) $(INIH_LIBS) $(SODIUM_LIBS) $(ZSTD_LIBS) $(MSGPACK_LIBS)' MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
+# `make fuzz MINUTES=n` builds the same programs with clang's libFuzzer and runs them. run.sh lists further settings.
+FUZZ_ENVIRONMENT = MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PYTHON3)'
 
 fuzz:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh run
@@ -108,6 +107,14 @@ check_PROGRAMS += tests/fuzz/lane
 tests_fuzz_lane_SOURCES = tests/fuzz/lane.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_lane_LDADD = libgw_zmq.la libgw_base.la $(SODIUM_LIBS)
 
+check_PROGRAMS += tests/fuzz/channel
+tests_fuzz_channel_SOURCES = tests/fuzz/channel.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_channel_LDADD = libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS)
+
+check_PROGRAMS += tests/fuzz/health
+tests_fuzz_health_SOURCES = tests/fuzz/health.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_health_LDADD = libgw_report.la libgw_wire.la libgw_base.la $(JANSSON_LIBS)
+
 check_PROGRAMS += tests/fuzz/node
 tests_fuzz_node_SOURCES = $(SIM_SOURCES) tests/sim/whole.c tests/sim/whole.h tests/fuzz/node.c tests/fuzz/replay.c \
 	tests/fuzz/fuzz.h
@@ -121,5 +128,5 @@ EXTRA_DIST += tests/fuzz/README tests/fuzz/adapters.hex tests/fuzz/attach.hex te
 	tests/fuzz/patch.hex tests/fuzz/record.hex tests/fuzz/redo.hex tests/fuzz/root.hex tests/fuzz/run.sh \
 	tests/fuzz/safetensors.dict tests/fuzz/safetensors.hex tests/fuzz/splice.dict tests/fuzz/splice.hex \
 	tests/fuzz/stamp.dict tests/fuzz/stamp.hex tests/fuzz/state.hex tests/fuzz/targets tests/fuzz/tile.hex \
-	tests/fuzz/token.hex
+	tests/fuzz/token.hex tests/fuzz/channel.hex tests/fuzz/health.hex
 .PHONY: fuzz fuzz-coverage

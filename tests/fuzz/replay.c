@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#ifndef FUZZER /* libFuzzer has its own main(). */
 enum { INPUT_MAX = 64 * 1024, MUTATED_MAX = 2048 };
 
 static int digit(int c)
@@ -121,3 +122,4 @@ int main(int argc, char **argv)
 	(void)printf("%s: %zu inputs\n", fuzz_name, inputs);
 	return inputs ? 0 : 1;
 }
+#endif

@@ -5,44 +5,32 @@
 #   run.sh build        the programs alone
 #   run.sh coverage     of the corpora alone; FUZZ_COVERAGE=found: with what runs found
 #   run.sh minimise N   prints what was found for target N, as small as it goes, as lines for N.hex
-# Targets and their readers: tests/fuzz/targets; FUZZ_TARGETS picks some.
-# Under $FUZZ_DIR (fuzz): NAME, the program; NAME.found, inputs; NAME.log; crash-… where something broke.
+# Every tests/fuzz/NAME.hex is the corpus of a target; FUZZ_TARGETS picks some. FUZZ_CC and FUZZ_CFLAGS replace clang and -g -O2.
+# Under $FUZZ_DIR (fuzz): build/tests/fuzz/NAME, the program; NAME.found, inputs; NAME.log; crash-… where something broke.
 set -eu
-top=${top_srcdir:-.}
+top=$(cd "${top_srcdir:-.}" && pwd)
 dir=${FUZZ_DIR:-fuzz}
-cc=${FUZZ_CC:-clang}
-targets=${FUZZ_TARGETS:-$(sed -n 's/^\([a-z]\{1,\}\)	.*/\1/p' "$top/tests/fuzz/targets")}
-flags="-std=gnu11 -g -O2 -D_GNU_SOURCE -fno-omit-frame-pointer -I$top/src -I$top -I. $FUZZ_CFLAGS"
+targets=${FUZZ_TARGETS:-$(cd "$top/tests/fuzz" && basename -s .hex -- *.hex)}
 
-sources() {
-	for layer in base weights export patch wire trust gate engine board mesh swarm node; do
-		ls "$top/src/$layer"/*.c
-	done
-	ls "$top"/src/io/os/*.c "$top"/src/io/zmq/*.c "$top"/src/config/*.c "$top"/src/daemon/identity.c \
-		"$top"/src/daemon/publish_record.c "$top"/tests/bench/memfs.c "$top"/src/io/http/http.c \
-		"$top"/src/daemon/mirror_work.c "$top"/tests/crash/crash_*.c
-	for c in world net ids store check whole; do
-		echo "$top/tests/sim/$c.c"
-	done
-}
-
-# build SUFFIX FLAGS…: objects of all layers, as far as they are old, then the targets.
+# build NAME LDFLAGS CONFIGURE-ARGUMENTS…: builds the targets with clang and the project's own Makefile, in $dir/NAME.
 build() {
-	suffix=$1
-	o="$dir/o$suffix"
-	shift
-	mkdir -p "$o"
-	{
-		sources | while read -r c; do
-			to="$o/$(basename "$(dirname "$c")")_$(basename "$c" .c).o"
-			printf 'all.a: %s\n%s: %s\n\t$(COMPILE) -MMD -MP -c $< -o $@\n' "$to" "$to" "$c"
-		done
-		printf 'all.a:\n\trm -f %s/$@\n\tar rcs %s/$@ $^\n-include %s/*.d\n' "$o" "$o" "$o"
-	} >"$o/makefile"
-	make -s -j2 -f "$o/makefile" COMPILE="$cc $flags $*" all.a
-	for t in $targets; do
-		"$cc" $flags "$@" $link "$top/tests/fuzz/$t.c" "$o/all.a" $FUZZ_LIBS -o "$dir/$t$suffix"
-	done
+	into=$dir/$1
+	ldflags=$2
+	shift 2
+	source=$top
+	mkdir -p "$into"
+	if [ -e "$top/config.status" ]; then
+		# A source tree that is configured in place cannot serve a second build directory.
+		source=$(cd "$dir" && pwd)/source
+		make -s -C "$top" distdir distdir="$source"
+	fi
+	set -- --quiet --with-cuda=no --disable-shared --enable-static CC="${FUZZ_CC:-clang}" "$@"
+	if [ "$(cat "$into/arguments" 2>/dev/null)" != "$*" ]; then
+		rm -rf "$into"
+		mkdir "$into"
+		(cd "$into" && "$source/configure" "$@" >/dev/null && echo "$*" >arguments)
+	fi
+	MAKEFLAGS= make -s -C "$into" -j"$(nproc)" LDFLAGS="$ldflags" $(printf 'tests/fuzz/%s ' $targets) >/dev/null
 }
 
 # Seeds of a target, each in a file.
@@ -64,7 +52,7 @@ executions() {
 
 # How many lines of a target's readers were reached; FUZZ_MISSED=1: of which functions not all.
 report() {
-	llvm-cov-14 export -format=lcov "$dir/$1.cov" -instr-profile="$dir/$1.profdata" 2>/dev/null |
+	llvm-cov-14 export -format=lcov "$dir/coverage/tests/fuzz/$1" -instr-profile="$dir/$1.profdata" 2>/dev/null |
 		awk -v target="$1" -v readers="$(sed -n "s/^$1	//p" "$top/tests/fuzz/targets")" -F '[:,]' '
 			BEGIN {
 				n = split(readers, r, " ")
@@ -96,11 +84,11 @@ report() {
 }
 
 build_fuzzers() {
-	link=-fsanitize=fuzzer
 	# Without the tracing of comparisons, which costs more than all else together and finds no bits of a stack.
-	build "" -DFUZZER -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all \
-		-fno-sanitize-coverage=trace-cmp,trace-div,trace-gep
+	build build -fsanitize=fuzzer --with-sanitizer=address,undefined,fuzzer-no-link CPPFLAGS=-DFUZZER \
+		CFLAGS="${FUZZ_CFLAGS:--g -O2} -fno-sanitize-coverage=trace-cmp,trace-div,trace-gep"
 }
+fuzzers=$dir/build/tests/fuzz
 
 case ${1:-run} in
 build)
@@ -113,28 +101,33 @@ run)
 	build_fuzzers
 	each=$((${MINUTES:-5} * 60 / $(echo $targets | wc -w) + 1))
 	all=0
+	failed=
 	for t in $targets; do
 		seed "$t"
 		dict="$top/tests/fuzz/$t.dict"
 		[ -f "$dict" ] && dict="-dict=$dict" || dict=
-		"$dir/$t" "$dir/$t.found" "$dir/$t.seeds" -runs="${FUZZ_RUNS:--1}" -max_total_time="$each" -max_len=4096 $dict \
+		"$fuzzers/$t" "$dir/$t.found" "$dir/$t.seeds" -runs="${FUZZ_RUNS:--1}" -max_total_time="$each" -max_len=4096 $dict \
 			-entropic=0 -timeout=20 -rss_limit_mb=2048 -malloc_limit_mb=512 -print_final_stats=1 \
-			-artifact_prefix="$dir/crash-$t-" >"$dir/$t.log" 2>&1 || { tail -n 60 "$dir/$t.log"; exit 1; }
+			-artifact_prefix="$dir/crash-$t-" >"$dir/$t.log" 2>&1 || {
+			tail -n 60 "$dir/$t.log"
+			failed="$failed $t"
+			continue
+		}
 		n=$(executions "$dir/$t.log")
 		all=$((all + n))
 		printf '%-12s %12d executions, nothing found\n' "$t" "$n"
 	done
 	printf '%-12s %12d executions\n' all "$all"
+	[ -z "$failed" ] || { echo "these targets failed:$failed (logs and inputs are in $dir)"; exit 1; }
 	;;
 coverage)
-	link=$top/tests/fuzz/replay.c
-	build .cov -fprofile-instr-generate -fcoverage-mapping
+	build coverage "" CFLAGS="-g -O2 -fprofile-instr-generate -fcoverage-mapping"
 	for t in $targets; do
 		seed "$t"
-		LLVM_PROFILE_FILE="$dir/$t.corpus.profraw" "$dir/$t.cov" >/dev/null
+		LLVM_PROFILE_FILE="$dir/$t.corpus.profraw" "$dir/coverage/tests/fuzz/$t" >/dev/null
 		set -- "$dir/$t.corpus.profraw"
 		if [ "${FUZZ_COVERAGE:-corpus}" = found ]; then
-			LLVM_PROFILE_FILE="$dir/$t.found.profraw" "$dir/$t.cov" "$dir/$t.found" >/dev/null
+			LLVM_PROFILE_FILE="$dir/$t.found.profraw" "$dir/coverage/tests/fuzz/$t" "$dir/$t.found" >/dev/null
 			set -- "$@" "$dir/$t.found.profraw"
 		fi
 		llvm-profdata-14 merge -sparse "$@" -o "$dir/$t.profdata"
@@ -145,7 +138,7 @@ minimise)
 	rm -rf "$dir/$2.small"
 	mkdir "$dir/$2.small"
 	seed "$2"
-	"$dir/$2" -merge=1 -use_counters=0 "$dir/$2.small" "$dir/$2.seeds" "$dir/$2.found" >"$dir/$2.log" 2>&1
+	"$fuzzers/$2" -merge=1 -use_counters=0 "$dir/$2.small" "$dir/$2.seeds" "$dir/$2.found" >"$dir/$2.log" 2>&1
 	# Long ones are replayed only as they are, and all that take milliseconds each.
 	[ "$2" = node ] || [ "$2" = mirror ] && most=0 || most=200
 	"${PYTHON3:-python3}" -c '
