@@ -1,5 +1,5 @@
 /*
- * RESULT lines of the codec bench: what is measured, and how it is said. Figures stand in README.
+ * RESULT lines of the codec bench: what is measured, and how it is said. README defines the figures.
  */
 #ifndef GW_BENCH_RESULT_H
 #define GW_BENCH_RESULT_H

@@ -1,6 +1,6 @@
 /*
  * make bench-sim: whole hosts by the thousand, in one process. HOSTS=n and REGIONS=n for other sizes, ONLY=name for one
- * of the parts below. Figures stand in tests/bench/README. Time is virtual, so an aim that is missed is a failure.
+ * of the parts below. Figures stand in contrib/docs/performance.md. Time is virtual, so an aim that is missed is a failure.
  */
 #include <stdio.h>
 #include <stdlib.h>

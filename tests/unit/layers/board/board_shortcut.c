@@ -109,7 +109,7 @@ START_TEST(an_anchor_comes_when_no_fold_comes)
 }
 END_TEST
 
-/* Changes that hit the same elements again: n steps fold to step × n^0.7, as measured of eight (field/codec). What is
+/* Changes that hit the same elements again: n steps fold to step × n^0.7, as measured of eight (tests/bench/STUDY.md). What is
  * made costs little, and the way of newcomers stays short, at any density. */
 START_TEST(over_a_long_run_little_is_made_and_the_way_stays_short)
 {
