@@ -58,6 +58,7 @@ AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)
 	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=1; CK_DEFAULT_TIMEOUT=60; \
 	export top_srcdir top_builddir PYTHON3 CC AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
 
+SCRIPT_TESTS += tests/check_dist.sh tests/check_lint.sh tests/check_release.sh
 SCRIPT_TESTS += tests/check_kernels.sh tests/check_layers.sh tests/check_messages.sh tests/check_places.sh \
 	tests/check_planted.sh tests/check_trust.sh tests/cli_patch.sh tests/series.sh
 dist_check_SCRIPTS += tests/check_gpu.sh

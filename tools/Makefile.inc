@@ -1,1 +1,2 @@
-EXTRA_DIST += tools/README tools/check tools/lint tools/mypy.ini tools/packages.sh tools/quickstart tools/ruff.toml
+EXTRA_DIST += tools/README tools/check tools/check-release tools/clang-tidy.yaml tools/lint \
+	tools/mypy.ini tools/packages.sh tools/quickstart tools/ruff.toml

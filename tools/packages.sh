@@ -7,6 +7,7 @@ RUN_PACKAGES="python3 procps ca-certificates"
 PROXY_LIBRARIES="liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libssl3"
 TEST_PACKAGES="$RUN_PACKAGES check g++ python3-cryptography python3-h11 python3-numpy python3-venv python3-zstandard clang libclang-rt-14-dev valgrind iproute2 \
 git man-db mandoc openssl python3-xxhash python3-yaml rsync systemd xz-utils chromium-headless-shell fonts-dejavu-core $PROXY_LIBRARIES"
+LINT_PACKAGES="clang-format clang-tidy git python3-venv shellcheck"
 # For a virtual environment with engines: make check-engines.
 ENGINE_PACKAGES="python3-venv python3-dev"
 # For make check-packages and check-container.
@@ -14,6 +15,9 @@ DEBIAN_PACKAGES="build-essential debhelper dh-python lintian"
 CONTAINER_PACKAGES="buildah python3-venv python3-yaml"
 # Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out.
 BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
+
+# The released commit. tools/lint exempts its files, and tools/check-release upgrades from it.
+RELEASED=1af9e97
 
 # install_packages "a b c": only what is missing, so that a second run needs no network.
 install_packages() {
@@ -47,4 +51,14 @@ find_nvcc() {
 		touch "$1/ready"
 	fi
 	ls "$1"/lib/python3*/site-packages/nvidia/*/bin/nvcc
+}
+
+# configure_build DIR [OPTION…]: configures a build directory unless it already is. The current directory must be the source
+# tree. CONFIGURE_FLAGS holds further options.
+configure_build() {
+	local source=$PWD dir=$1
+	shift
+	[ -x configure ] && [ configure -nt configure.ac ] || autoreconf -fi || return
+	mkdir -p "$dir"
+	[ -f "$dir/config.status" ] || (cd "$dir" && "$source/configure" --quiet ${CONFIGURE_FLAGS:-} "$@")
 }

@@ -1,0 +1,51 @@
+#!/bin/bash
+# Checks the table and the exit status of tools/check-release, in a scratch tree whose make targets pass, fail or skip at once.
+set -euo pipefail
+top=$(cd "${top_srcdir:-.}" && pwd)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+unset MAKEFLAGS MAKELEVEL
+
+mkdir tools build-release venv
+cp "$top"/tools/{check-release,packages.sh} tools/
+echo 'install_packages() { :; }; configure_build() { :; }' >>tools/packages.sh
+touch venv/ready
+cat >build-release/Makefile <<'END'
+check-routers: ; echo it went wrong; false
+check-gpu: ; echo there is no GPU; exit 77
+check-monitoring: ; echo SKIP: one part
+check-engines: $(VENV)/ready ; echo environment $(VENV)
+$(VENV)/ready: always ; echo the environment was rebuilt; false
+always:
+END
+
+# expect FILE PATTERN
+expect() {
+	grep -Eq -- "$2" "$1" || { echo "FAILED: no line of $1 matches \"$2\":"; cat "$1"; exit 1; }
+}
+
+# run STATUS ARGUMENT…
+run() {
+	local status=0
+	tools/check-release "${@:2}" >output 2>&1 || status=$?
+	[ $status = "$1" ] || { echo "FAILED: ${*:2}: the exit status is $status, not $1:"; cat output; exit 1; }
+}
+
+GIT_DIR=none run 1 routers gpu upgrade monitoring
+expect output '^routers +FAILED +[0-9]+m[0-9]+s +build-release/logs/routers.log$'
+expect build-release/logs/routers.log 'it went wrong'
+expect output '^gpu +not run: there is no GPU '
+expect output '^upgrade +not run: it needs a git clone'
+expect output '^monitoring +passed \(1 skipped\) '
+expect output '^1 of 4 checks passed$'
+run 1 gpu
+
+run 0 --engines-venv venv engines
+expect build-release/logs/engines.log '^environment /.*/venv$'
+run 2 --engines-venv tools engines
+run 2 no-such-check
+
+# Every check that --help lists has a function, and the reverse.
+run 0 --help
+diff <(sed '1,/^Checks:/d' output | awk '{print $1}' | sort) <(sed -n 's/^check_\(.*\)() {.*/\1/p' tools/check-release | sort)
