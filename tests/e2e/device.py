@@ -167,7 +167,7 @@ def lies_are_refused() -> None:
             ("part of it is segment 0", 1, [([0, 2, 4096, gpu, 0, 8192, real], []), ([1, 2, 4096, gpu, 4000, 8192, real], [])]),
             ("of an allocation of 8192", 1, [([0, 3, 4096, gpu, 0, 8192], [memory]), ([0, 3, 4096, gpu, 0, 8192], [memory])]),
             ("all on one GPU", 1, [([0, 4, 4096, gpu], [])]),
-            ("the other side closed", 2, [([0, 4, 4096, gpu], [])]),
+            ("closed by the other side", 2, [([0, 4, 4096, gpu], [])]),
         ]
         for text, apply, segments in cases:
             got = refusal(host, apply, segments)

@@ -91,7 +91,7 @@ class Hostile(Fleet):
         self.us2.start()
         if store(self.us2, BIG, 0, "data").read_bytes() != good:
             raise Failed(f"{self.us2.name} took damaged bytes from {self.us.name}")
-        named = self.us.log_has("a piece cannot be read", "digest")
+        named = self.us.log_has("cannot read a stored piece", "digest")
         if not named:
             raise Failed(f"{self.us.name} did not say that a piece of its store is damaged")
         self.lab.wait(f"{self.us.name} mends its store", 30, lambda: store(self.us, BIG, 0, "data").read_bytes() == good)
@@ -150,7 +150,7 @@ class Hostile(Fleet):
     def in_served_memory(self) -> None:
         """A bit that a fault changes in memory while it is served: found without being asked for, named, cured."""
         flip(self.memory(self.eu), 4096)
-        named = self.lab.wait("the bit is found", 30, lambda: self.eu.log_has("resident weights", "on rank 1"))
+        named = self.lab.wait("the bit is found", 30, lambda: self.eu.log_has("event=scrub_failed", "on rank 1"))
         self.wait_served_again(self.eu, 1)
         self.say(f"a bit flipped in served memory: {named}; then cured")
 

@@ -22,13 +22,13 @@ GROWTH_MAX = 96 << 20  # bytes of memory that a victim may take on: its budget f
 
 # What they do, and what their victims must say of them. Each is another member: who was named once is muted, or not asked again.
 ROUNDS: List[Tuple[str, List[str]]] = [
-    ("newer", ["over the limits of this release", "unknown to this release"]),
-    ("refuse", ["does not send what"]),
-    ("flood", ["the same again and again"]),
-    ("silent,replay,forge", ["does not send what", "did not verify"]),
+    ("newer", ["exceeds the limits of this release", "unknown to this release"]),
+    ("refuse", ["does not send the"]),
+    ("flood", ["repeated or invalid messages"]),
+    ("silent,replay,forge", ["does not send the", "failed verification"]),
     ("garbage", ["does not match its digest"]),
     ("noise", []),
-    ("mangle", ["does not decode"]),
+    ("mangle", ["cannot decode"]),
 ]
 
 
@@ -125,7 +125,7 @@ class Story:
             a.popen.wait(SECONDS + 30)
         a.kill()
         for h in self.victims:
-            if mode == "newer" and self.said(h, since[h.name], "does not decode"):
+            if mode == "newer" and self.said(h, since[h.name], "cannot decode"):
                 raise Failed(f"{h.name} blames a later release")
             grown = memory(h) - self.before[h.name]
             if grown > GROWTH_MAX:

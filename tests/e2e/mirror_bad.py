@@ -178,7 +178,7 @@ class Story:
         self.check()
 
     def times_left_alone(self) -> int:
-        return self.host.process.log.read_text(errors="replace").count("does not send what it was asked for")
+        return self.host.process.log.read_text(errors="replace").count("does not send the requested pieces")
 
     def paces(self) -> None:
         """No faster than it may, and without being taken for one who stands still."""
@@ -196,7 +196,7 @@ class Story:
         self.forget()
         self.server.faults = ["lying"]
         self.host.start()
-        self.lab.wait("the lie is found", 10, lambda: self.host.log_has("left alone for ten minutes", "the mirror"))
+        self.lab.wait("the lie is found", 10, lambda: self.host.log_has("not using it for ten minutes", "the mirror"))
         if self.host.holds(POLICY, 0):
             raise Failed("the host says that it has all")
         self.host.kill()
@@ -208,7 +208,7 @@ class Story:
         self.forget()
         self.server.forged = 2
         self.host.start()
-        self.lab.wait("the forged head is refused", 10, lambda: self.host.log_has("did not verify", "the mirror"))
+        self.lab.wait("the forged head is refused", 10, lambda: self.host.log_has("failed verification", "the mirror"))
         self.wait_held()
         self.check()
 

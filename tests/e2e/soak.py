@@ -132,7 +132,7 @@ class Soak(Fleet):
 
     def nobody_was_banned(self) -> None:
         for h in self.lab.hosts:
-            if line := h.log_has("not asked again"):
+            if line := h.log_has("no longer fetching from it"):
                 raise Failed(f"{h.name} has banned an honest host: {line}")
 
     def right(self) -> None:
