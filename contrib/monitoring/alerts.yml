@@ -7,36 +7,39 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer; its engines get no new versions and its gates may be gone."
+          summary: "{{ $labels.instance }} is not responding. Its engines receive no new versions, and its gates may be down."
           remedy: >-
-            Read journalctl -u godwitd there, and run godwit doctor. If godwit health shows it well, check
-            monitor.listen and the firewall.
+            On that host, read journalctl -u godwitd and run godwit doctor. If godwit health shows the host as healthy,
+            check monitor.listen and the firewall.
 
       - alert: GodwitDaemonRestarting
         expr: changes(process_start_time_seconds{job="godwit"}[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps starting again."
+          summary: "The daemon on {{ $labels.instance }} keeps restarting."
           remedy: >-
-            The last lines before each start in journalctl -u godwitd say why; the kernel's log tells if memory ran out.
+            Read the last lines before each start in journalctl -u godwitd. Check the kernel log to see whether memory
+            ran out.
 
       - alert: GodwitEnginePoisoned
         expr: godwit_engines{state="poisoned"} > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "An engine on {{ $labels.instance }} cannot prove its weights, serves nothing, and has not recovered by itself."
+          summary: "The weights of an engine on {{ $labels.instance }} cannot be verified. It serves nothing and has not recovered."
           remedy: >-
-            godwit status names the tensor. Restart the engine; if it recurs, test that GPU's memory.
+            Run godwit status to see which tensor is affected. Restart the engine. If this recurs, test that GPU's
+            memory.
 
       - alert: GodwitNotReady
         expr: godwit_ready == 0 unless godwit_draining == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes no requests, and nobody drained it."
+          summary: "{{ $labels.instance }} is not accepting requests, although it is not drained."
           remedy: >-
-            Its /readyz says why. Start the engine, or read in godwit status why it was refused.
+            The host's /readyz gives the reason. Start the engine, or run godwit status to see why the engine was
+            refused.
 
       - alert: GodwitVersionBehind
         expr: |
@@ -48,17 +51,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is more than five minutes behind on {{ $labels.policy }}."
           remedy: >-
-            godwit ledger shows the step at which versions stop; godwit health says what the host waits for.
+            Run godwit ledger to see at which step versions get stuck, and godwit health to see what the host is waiting
+            for.
 
       - alert: GodwitHeadStale
         expr: count by (policy, region) (godwit_policy_stale == 1)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} hosts in {{ $labels.region }} hear nothing fresh of {{ $labels.policy }}."
+          summary: "{{ $value }} hosts in {{ $labels.region }} have only an expired head of {{ $labels.policy }}."
           remedy: >-
-            In all regions, look at the trainer host's daemon and release key with godwit seed status. In one, run
-            godwit doctor there for links and clock.
+            If all regions are affected, check the daemon and release key on the trainer's host with godwit seed status.
+            If only one region is affected, run godwit doctor there to check its connections and clocks.
 
       - alert: GodwitMembersLost
         expr: |
@@ -67,10 +71,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "All hosts in {{ $labels.region }} have lost over a tenth of the mesh."
+          summary: "Every host in {{ $labels.region }} sees more than a tenth of the mesh as dead."
           remedy: >-
-            godwit health names them. If whole regions are missing, check the control and bulk ports between them with
-            godwit doctor.
+            Run godwit health to list the dead hosts. If entire regions are missing, check the control and bulk ports
+            between the regions with godwit doctor.
 
       - alert: GodwitWeightsDamaged
         expr: increase(godwit_verify_failures_total{stage="weights"}[15m]) > 0
@@ -78,34 +82,34 @@ groups:
         annotations:
           summary: "Weights on {{ $labels.instance }} did not match their signed fingerprint."
           remedy: >-
-            The log names the tensor. Check which checkpoint the engine loaded, what else writes its weights, and the
-            memory. Distrust its rollouts since the last good check.
+            The log names the tensor. Check which checkpoint the engine loaded, whether anything else writes to its
+            weights, and its memory. Do not trust the rollouts that it produced since the last successful check.
 
       - alert: GodwitVerificationFailing
         expr: increase(godwit_verify_failures_total{stage!="weights"}[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps refusing what it is sent ({{ $labels.stage }})."
+          summary: "Data that {{ $labels.instance }} receives keeps failing verification ({{ $labels.stage }})."
           remedy: >-
-            The log says why. Compare clocks and godwit_root_version across hosts; put out a host that sends bad pieces
-            with godwit mesh revoke.
+            The log gives the reason. Compare clocks and godwit_root_version across hosts. If a host sends bad pieces,
+            remove it with godwit mesh revoke.
 
       - alert: GodwitPublishFailing
         expr: increase(godwit_publish_failures_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A version of {{ $labels.policy }} was not published."
+          summary: "Publishing a version of {{ $labels.policy }} failed."
           remedy: >-
-            godwit seed status on {{ $labels.instance }} has the error. Mend that and publish again.
+            Run godwit seed status on {{ $labels.instance }} to see the error. Fix the cause and publish again.
 
       - alert: GodwitApplyFailing
         expr: increase(godwit_apply_failures_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "Versions keep failing to come into service on {{ $labels.instance }}."
+          summary: "{{ $labels.instance }} repeatedly fails to put new versions into service."
           remedy: >-
-            godwit ledger has the error of each. Usual causes are an engine that does not pause in time, and too little
-            memory to stage.
+            Run godwit ledger to see the error for each version. The usual causes are an engine that does not pause in
+            time and too little memory for staging.
 
       - alert: GodwitPausesLong
         expr: rate(godwit_pause_seconds_sum[15m]) / rate(godwit_pause_seconds_count[15m]) > 1
@@ -114,7 +118,7 @@ groups:
         annotations:
           summary: "Commits pause the engines of {{ $labels.instance }} for over a second."
           remedy: >-
-            An island pauses as long as its slowest rank; look for a starved host in it, and at
+            An island stays paused until its slowest rank is done. Look for an overloaded host in the island, and check
             godwit_patch_changed_ratio.
 
       - alert: GodwitGateRefusing
@@ -126,8 +130,9 @@ groups:
         annotations:
           summary: "A gate of {{ $labels.instance }} refuses more than one request for every ten that it admits."
           remedy: >-
-            See the label why of godwit_gate_refused_total. For not_yet raise gate.wait, for full gate.waiting or
-            gate.requests; never means that clients ask for past versions.
+            Check the "why" label of godwit_gate_refused_total. For not_yet, raise gate.wait. For full, raise
+            gate.waiting or gate.requests. The value never means that clients ask for versions that have already been
+            replaced.
 
       - alert: GodwitEngineFailing
         expr: rate(godwit_gate_engine_failures_total[5m]) > 0.01 * rate(godwit_gate_admitted_total[5m])
@@ -136,17 +141,18 @@ groups:
         annotations:
           summary: "An engine of {{ $labels.instance }} fails over 1 % of its replies."
           remedy: >-
-            Take a trace_id from the request_failed lines of the log to the engine's log. Run godwit drain before
-            restarting it.
+            Take a trace_id from a request_failed line in the daemon's log and look it up in the engine's log. Run
+            godwit drain before you restart the engine.
 
       - alert: GodwitDiskFilling
         expr: godwit_disk_available_bytes / godwit_disk_size_bytes < 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The state folder of {{ $labels.instance }} has under 10 % of its disk left."
+          summary: "The disk that holds the state directory of {{ $labels.instance }} has less than 10 % free."
           remedy: >-
-            Lower limits.disk and reload, run godwit seed gc on a trainer host, or give host.state more room.
+            Lower limits.disk and reload the configuration, run godwit seed gc if this is a trainer's host, or give
+            host.state more space.
 
       - alert: GodwitClockSkewed
         expr: abs(godwit_clock_skew_seconds) > 30
@@ -155,24 +161,25 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the publisher's, or heads reach it late."
           remedy: >-
-            Check timedatectl on it, or on the trainer host if all hosts say so. Heads expire by these clocks.
+            Check timedatectl on that host. If the alert fires for all hosts, check the trainer's host instead. The
+            expiry of heads depends on these clocks.
 
       - alert: GodwitCertificateExpiring
         expr: godwit_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stops being a member within a week."
+          summary: "The member certificate of {{ $labels.instance }} expires within a week."
           remedy: >-
-            Set trust.admission_key on one host, which then renews all members; or join this one again with a token from
-            godwit mesh invite.
+            Set trust.admission_key on one host, which then renews all certificates. Alternatively, have this host join
+            again with a token from godwit mesh invite.
 
       - alert: GodwitReleaseKeyExpiring
         expr: godwit_release_key_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Within two weeks nothing of {{ $labels.policy }} can be signed any more."
+          summary: "The release key of {{ $labels.policy }} expires within two weeks. After that, nothing can be published."
           remedy: >-
             Run godwit mesh rotate with the root keys, then godwit mesh spread.
 

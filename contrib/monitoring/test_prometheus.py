@@ -69,7 +69,7 @@ def dashboard(m: Monitored, p: Prometheus) -> None:
     expressions = sum(panels.values(), [])
     for e in expressions + re.findall(r"\b(?:godwit|process)_\w+(?:\{.*?\})?", RULES):
         m.lab.wait(f"there is data for {e}", 60, lambda: p.values(e))
-    for title, value in {"Newest version": 1, "Hosts serving it": 1, "Daemons down": 0}.items():
+    for title, value in {"Newest version": 1, "Hosts on the newest version": 1, "Daemons down": 0}.items():
         m.lab.wait(f"{title} is {value}", 60, lambda: p.values(panels[title][0]) == [value])
     print(f"{len(expressions)} expressions of the dashboard have data")
 

@@ -86,4 +86,4 @@ class Fleet:
         for e in self.engines.values():
             came = [int(n) for n in re.findall(r"resume version (\d+)", e.process.log.read_text())]
             if came != sorted(came):
-                raise Failed(f"{e.process.name} went back: {came[-5:]}")
+                raise Failed(f"{e.process.name} went back to an older version: {came[-5:]}")

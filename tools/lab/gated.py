@@ -35,7 +35,7 @@ class Gated:
     def __init__(self, fleet: Fleet, host: Host, engine: Engine, say: Callable[[str], None]) -> None:
         self.fleet, self.host, self.engine, self.say = fleet, host, engine, say
         self.front = Front(f"{host.address}:{HTTP}", engine)
-        host.lab.wait(f"the gate of {host.name} finds its engine well", 10, self.is_ready)
+        host.lab.wait(f"the gate of {host.name} finds its engine healthy", 10, self.is_ready)
 
     def is_ready(self) -> bool:
         c = http.client.HTTPConnection(self.host.address, GATE, timeout=10)
@@ -65,29 +65,29 @@ class Gated:
         by_digest = {self.fleet.fresh(v, self.engine.ranks)[:16]: v for v in range(start, end + 1)}
         tokens = r.doc["choices"][0]["text"].split()
         if not set(tokens) <= set(by_digest):
-            raise Failed(f"stamped {start} to {end}, but computed by other weights: {tokens}")
+            raise Failed(f"the reply claims versions {start} to {end}, but other weights computed it: {tokens}")
         return [(v, len(list(same))) for v, same in groupby(by_digest[t] for t in tokens)]
 
     def show(self, version: int, publish: Callable[[], None]) -> None:
         """`version` is served; `publish` brings the next one."""
-        self.say(f"the gate of {self.host.name}, with an engine that serves version {version}:")
+        self.say(f"sending requests to the gate of {self.host.name}, whose engine serves version {version}:")
         r = self.ask(2, exact_version=version)
         self.say(f"    exact_version {version}: admitted, computed by {self.told(r)}")
         r = self.ask(2, max_version=version - 1)
         if r.status != 409 or r.doc["error"]["retryable"]:
-            raise Failed(f"max_version {version - 1} was not refused for good: {r}")
-        self.say(f"    max_version {version - 1}: refused, {r.status} {r.doc['error']['type']}, not to be tried again")
+            raise Failed(f"max_version {version - 1} was not refused as non-retryable: {r}")
+        self.say(f"    max_version {version - 1}: refused, {r.status} {r.doc['error']['type']}, not retryable")
         with ThreadPoolExecutor(2) as pool:
             waits = pool.submit(self.ask, 2, min_version=version + 1, wait_ms=30000)
             spans = pool.submit(self.ask, 60)
             time.sleep(0.3)
             publish()
             r = waits.result()
-            self.say(f"    min_version {version + 1}: waited for it, {r.seconds:.2f} s in all, computed by {self.told(r)}")
+            self.say(f"    min_version {version + 1}: waited for that version, {r.seconds:.2f} s in total, computed by {self.told(r)}")
             r = spans.result()
             if len(self.computed(r)) != 2:
                 raise Failed(f"the request did not span the commit: {r.doc}")
-            self.say(f"    no constraint: went on across the commit, computed by {self.told(r)}")
+            self.say(f"    no constraint: kept running through the commit, computed by {self.told(r)}")
 
     def told(self, r: Reply) -> str:
         return " and ".join(f"version {v} ({n} tokens)" for v, n in self.computed(r))

@@ -11,10 +11,10 @@ from story import BIG, MIB, MainJob, Plan
 
 
 def main(argv: Optional[Sequence[str]] = None) -> int:
-    p = argparse.ArgumentParser(description="the main job on loopback, with a build of Godwit")
-    p.add_argument("build", type=Path, help="build folder")
-    p.add_argument("data", type=Path, help="tests/data")
-    p.add_argument("--keep", action="store_true", help="keep the temporary folder: logs, configurations, states")
+    p = argparse.ArgumentParser(description="run a demonstration mesh on loopback with a build of Godwit")
+    p.add_argument("build", type=Path, help="build directory")
+    p.add_argument("data", type=Path, help="path of tests/data")
+    p.add_argument("--keep", action="store_true", help="keep the temporary directory with logs, configurations and state")
     args = p.parse_args(argv)
     series = args.data.resolve() / "lr1e-6" / "bf16"
     plan = Plan({"eu": 1, "us": 2, "ap": 2}, "ap", [series / f"v{i}" for i in range(4)], 92 * MIB, 64 * MIB)

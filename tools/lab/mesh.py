@@ -34,7 +34,7 @@ class Tools:
         self.engine = str(self.build / "tools/demo_engine")
         for path in (self.godwit, self.godwitd, self.forward, self.engine, self.synth):
             if not os.access(path, os.X_OK):
-                raise Failed(f"{path} is not there: run make in {build} first")
+                raise Failed(f"{path} does not exist; run make in {build} first")
 
     def call(self, *args: str, ok: Sequence[int] = (0,), timeout: float = 120) -> str:
         """Standard output of `godwit ARGS`."""
@@ -258,7 +258,7 @@ class Lab:
         self.forwarder.process.kill()
         self.lock.close()
         if self.keep:
-            print(f"kept: {self.root}")
+            print(f"kept the mesh's files in {self.root}")
         else:
             shutil.rmtree(self.root, ignore_errors=True)
 

@@ -50,7 +50,7 @@ class Process:
     def check(self) -> None:
         """Failed where it ended without having been told to."""
         if self.popen is not None and self.popen.poll() is not None:
-            raise Failed(f"{self.name} ended with status {self.popen.returncode}; its last words:\n{tail(self.log)}")
+            raise Failed(f"{self.name} exited with status {self.popen.returncode}; end of its log:\n{tail(self.log)}")
 
     def send(self, signo: int) -> None:
         if self.running():
@@ -64,7 +64,7 @@ class Process:
     def stop(self, seconds: float = 10) -> int:
         """Asks it to end; its exit status. Failed where it had to be killed."""
         if not self._end(signal.SIGTERM, seconds):
-            raise Failed(f"{self.name} did not end within {seconds} s after SIGTERM; its last words:\n{tail(self.log)}")
+            raise Failed(f"{self.name} did not exit within {seconds} s of SIGTERM; end of its log:\n{tail(self.log)}")
         assert self.popen is None
         return self.status
 
@@ -95,7 +95,7 @@ def run(argv: Sequence[str], timeout: float = 120, env: Optional[Dict[str, str]]
         return subprocess.run(list(argv), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout, env=env,
                               preexec_fn=_die_with_parent)
     except subprocess.TimeoutExpired as e:
-        raise Failed(f"{' '.join(argv)}: not done after {timeout} s") from e
+        raise Failed(f"{' '.join(argv)}: timed out after {timeout} s") from e
 
 
 def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], alive: Sequence[Process] = (),
@@ -111,7 +111,7 @@ def wait_for(what: str, seconds: float, condition: Callable[[], Optional[T]], al
             p.check()
         if time.monotonic() > end:
             logs: List[str] = [f"--- {p.name}\n{tail(p.log)}" for p in alive]
-            raise Failed(f"{what}: not within {seconds:g} s\n" + "\n".join(logs))
+            raise Failed(f"timed out after {seconds:g} s waiting for this condition: {what}\n" + "\n".join(logs))
         time.sleep(every)
 
 

@@ -43,7 +43,7 @@ class Carried:
                 "-" if self.pause_ms is None else f"{self.pause_ms:.2f}", borders]
 
 
-HEADER = ["version", "bytes", "bits/change", "of full", "pieces", "encode s", "to last s", "pause ms", "over borders (bulk, on the wire)"]
+HEADER = ["version", "bytes", "bits/change", "size/full", "pieces", "encode s", "last host s", "pause ms", "bulk bytes between regions"]
 
 
 def size(n: float) -> str:
@@ -92,7 +92,8 @@ class MainJob(Fleet):
         self.carried.append(c)
         p = c.published
         kind = "an anchor" if p["anchor"] else f"{p['changed']} of {p['elements']} elements changed"
-        self.say(f"{c.name}: {kind}, {size(p['object_bytes'])} for {size(p['full_bytes'])}; everywhere after {c.seconds:.2f} s")
+        self.say(f"{c.name}: {kind}, {size(p['object_bytes'])} for {size(p['full_bytes'])} of weights; "
+                 f"on all hosts after {c.seconds:.2f} s")
 
     def join_late(self) -> None:
         before, start = self.lab.forwarder.settled(), time.monotonic()
@@ -102,8 +103,8 @@ class MainJob(Fleet):
         self.wait_served(newest)
         seconds = time.monotonic() - start
         crossed = sum(grown(self.lab.forwarder.settled(), before).values())
-        self.say(f"{self.late.name} joined by a token and serves version {newest} after {seconds:.2f} s; {size(crossed)} "
-                 f"crossed borders for it")
+        self.say(f"{self.late.name} joined with a token and served version {newest} after {seconds:.2f} s; {size(crossed)} "
+                 f"was sent between regions for this")
 
     # --- the large anchor ---
 
@@ -115,7 +116,7 @@ class MainJob(Fleet):
         before, start = self.lab.forwarder.settled(), time.monotonic()
         published = self.trainer.publish(BIG, folder / "v0")
         if published["object_bytes"] < self.plan.big_least or published["pieces"] < 128:
-            raise Failed(f"the large anchor has {published['object_bytes']} bytes in {published['pieces']} pieces only")
+            raise Failed(f"the large anchor has {published['object_bytes']} bytes in only {published['pieces']} pieces")
         for h in self.there:
             self.lab.wait(f"{h.name} holds the large anchor", 120, lambda: h.holds(BIG, 0))
         self.take(Carried("big v0", published, time.monotonic() - start, None), before)
@@ -129,14 +130,14 @@ class MainJob(Fleet):
             seen = sum(n for (_, to), n in c.border.items() if to == region)
             if region == self.lab.regions[0]:
                 if told or seen > payload / 100:
-                    raise Failed(f"{told} and {seen} bytes came back into {region}")
+                    raise Failed(f"data came back into the trainer's region {region}: its hosts count {told} bytes, the forwarder {seen}")
                 continue
             if told > 1.05 * payload + BLOCK:
-                raise Failed(f"{told} bytes entered {region} for an object of {payload}: over 1.05 times and a block")
+                raise Failed(f"{told} bytes entered {region} for an object of {payload}, more than 1.05 times its size plus one block")
             if abs(seen - told) > 0.02 * told:
-                raise Failed(f"{region}: its hosts count {told} bytes over the border, the forwarder {seen}: over 2 % apart")
-            self.say(f"{region}: {size(told)} of pieces over its border as its hosts count ({told / payload:.4f} of the object), "
-                     f"{size(seen)} on the wire as the forwarder counts ({seen / told - 1:+.2%})")
+                raise Failed(f"{region}: its hosts count {told} bytes from other regions, the forwarder {seen}: over 2 % apart")
+            self.say(f"{region}: its hosts fetched {size(told)} from other regions ({told / payload:.4f} times the anchor's size); "
+                     f"the network carried {size(seen)} ({seen / told - 1:+.2%})")
 
     # --- the gate ---
 
@@ -157,12 +158,12 @@ class MainJob(Fleet):
 
     def prove_all(self, version: int) -> None:
         self.prove(version)
-        self.say(f"v{version}: {len(self.engines)} engines compute bit for bit what a fresh load of its files computes "
+        self.say(f"v{version}: {len(self.engines)} engines match a fresh load of the checkpoint bit for bit "
                  f"(digest {self.fresh(version)[:16]})")
 
     def run(self) -> None:
         self.start_mesh()
-        self.say(f"{1 + len(self.islands)} hosts in {len(self.lab.regions)} regions; all but the trainer's joined by a token")
+        self.say(f"{1 + len(self.islands)} hosts in {len(self.lab.regions)} regions; all except the trainer's host joined with a token")
         for folder in self.plan.versions[:-1]:
             self.carry(folder)
         self.join_late()
