@@ -21,7 +21,7 @@ def output(*argv: str | Path, given: str = "") -> str:
 
 def flat(text: str) -> str:
     """What is left whatever the layout."""
-    return re.sub(r"[\s`*]", "", text)
+    return re.sub(r"[\s`*]", "", text).replace("…", "...")
 
 
 def options_of(command: str) -> dict[str, tuple[str, str]]:
@@ -67,6 +67,7 @@ def tables_are_there() -> None:
         (page,) = [text for name, text in PAGES.items() if re.fullmatch(rf"godwit-{path.stem.lower()}\.[57]", name)]
         rest = iter(flat(page).lower())
         source = re.sub(r"(?m)^\|.*\n\|[-| :]+\n|^#+|^- |\\?\|", "", path.read_text())
+        source = re.sub(r"\[(\w+)\]\(", r"\1(", source)
         assert all(c in rest for c in flat(source).lower()), f"something of {path.name} is lost"
 
 

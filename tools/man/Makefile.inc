@@ -1,16 +1,21 @@
 # Manual pages. Which there are follows from the tables, so they are installed by pattern.
 MANUAL = $(srcdir)/tools/man/verbs.md $(srcdir)/tools/man/pages.md $(srcdir)/proto/*.md
 
-if NATIVE
+if BUILD_MANUAL
 noinst_PROGRAMS += tools/man/mkman
-tools_man_mkman_SOURCES = tools/man/markdown.c tools/man/mkman.c tools/man/remedies.def tools/man/roff.c \
-	tools/man/roff.h tools/man/tables.c tools/man/tables.h $(VERBS)
+tools_man_mkman_SOURCES = tools/man/mkman.c tools/man/remedies.def tools/man/tables.c tools/man/tables.h $(VERBS)
 tools_man_mkman_LDADD = $(tools_godwit_LDADD)
 noinst_DATA = man/made
 endif
 
-man/made: tools/man/mkman$(EXEEXT) $(MANUAL)
-	$(AM_V_GEN)rm -rf man && $(MKDIR_P) man && tools/man/mkman man $(MANUAL) && touch $@
+man/made: tools/man/mkman$(EXEEXT) $(MANUAL) $(srcdir)/tools/man/page.man $(srcdir)/tools/man/style.lua
+	$(AM_V_GEN)rm -rf man && $(MKDIR_P) man && tools/man/mkman man $(MANUAL)
+	$(AM_V_at)for page in man/*.md; do \
+		$(PANDOC) --from=commonmark+definition_lists+pipe_tables+yaml_metadata_block --to=man --columns=60 \
+			--template=$(srcdir)/tools/man/page.man --lua-filter=$(srcdir)/tools/man/style.lua \
+			--output="$${page%.md}" "$$page" || exit; done
+	$(AM_V_at)touch $@
+
 completiondir = $(datadir)/bash-completion/completions
 dist_completion_DATA = contrib/completions/godwit
 
@@ -23,5 +28,5 @@ uninstall-local: $(noinst_DATA)
 	for p in man/*.[1578]; do rm -f "$(DESTDIR)$(mandir)/man$${p##*.}/$${p#man/}"; done
 	rm -f "$(DESTDIR)$(completiondir)/godwitd"
 
-EXTRA_DIST += tools/man/README tools/man/pages.md tools/man/verbs.md
+EXTRA_DIST += tools/man/README tools/man/page.man tools/man/pages.md tools/man/style.lua tools/man/verbs.md
 CLEANFILES += man/*

@@ -15,25 +15,26 @@ const char *man_name(char out[64], const char *of)
 	return out;
 }
 
-void man_options(struct roff *r, const struct opt *o)
+void man_options(FILE *to, const struct opt *o)
 {
-	for (; o->name; o++) {
-		roff_item(r, o->arg ? "`%s%s` *%s*" : "`%s%s`", o->name[1] ? "--" : "-", o->name, o->arg);
-		roff_text(r, "%s", o->help);
-	}
+	for (; o->name; o++)
+		if (o->arg)
+			(void)fprintf(to, MAN_ENTRY("`%s%s` *%s*", "%s"), o->name[1] ? "--" : "-", o->name, o->arg,
+				      o->help);
+		else
+			(void)fprintf(to, MAN_ENTRY("`%s%s`", "%s"), o->name[1] ? "--" : "-", o->name, o->help);
 }
 
-static void verbs(struct roff *r)
+static void verbs(FILE *to)
 {
 	char name[64];
 
-	for (const struct cmd *const *c = commands; *c; c++) {
-		roff_item(r, "`%s`", (*c)->verb);
-		roff_text(r, "%s; see `%s`(1)", (*c)->does, man_name(name, (*c)->verb));
-	}
+	for (const struct cmd *const *c = commands; *c; c++)
+		(void)fprintf(to, MAN_ENTRY("`%s`", "%s; see `%s`(1)"), (*c)->verb, (*c)->does,
+			      man_name(name, (*c)->verb));
 }
 
-static void daemon_options(struct roff *r)
+static void daemon_options(FILE *to)
 {
 	static const struct opt opts[] = {
 #define GW_OPTION(code, name, arg, help) {name, sizeof arg > 1 ? arg : NULL, help},
@@ -41,92 +42,83 @@ static void daemon_options(struct roff *r)
 		{NULL, NULL, NULL},
 	};
 
-	man_options(r, opts);
+	man_options(to, opts);
 }
 
-static void exits(struct roff *r)
+static void exits(FILE *to)
 {
-#define GW_EXIT(code, text)                                                                                            \
-	roff_item(r, "`%d`", code);                                                                                    \
-	roff_text(r, "%s", text);
+#define GW_EXIT(code, text) (void)fprintf(to, MAN_ENTRY("`%d`", "%s"), code, text);
 #include "tools/cli/exits.def"
 }
 
-static void keys(struct roff *r)
+static void keys(FILE *to)
 {
 	char text[96];
 
 	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++) {
-		(void)snprintf(text, sizeof text, "[%s]", k->section);
 		if (k == gw_config_keys || strcmp(k[-1].section, k->section))
-			roff_heading(r, 2, text);
-		roff_item(r, "`%s.%s`%s%s", k->section, k->name, k->def[0] ? " = " : "", k->def);
-		roff_text(r, "%s", k->help);
-		roff_macro(r, ".br");
-		roff_text(r, "(%s; needs a %s)", gw_config_range(text, k), k->reload ? "reload" : "restart");
+			(void)fprintf(to, "### [%s]\n", k->section);
+		(void)fprintf(to, MAN_ENTRY("`%s.%s`%s%s", "%s" MAN_BREAK "(%s; a change needs a %s)"), k->section,
+			      k->name, k->def[0] ? " = " : "", k->def, k->help, gw_config_range(text, k),
+			      k->reload ? "reload" : "restart");
 	}
 }
 
-static void event(struct roff *r, const struct gw_log_event *e, const char *names, const char *help)
+static void event(FILE *to, const struct gw_log_event *e, const char *names, const char *help)
 {
 	static const char *const levels[] = {[GW_LOG_ERR] = "error", "warning", "notice", "info", "debug"};
 
-	roff_item(r, "`%s` (%s%s)", e->name, levels[e->level], e->quiet ? ", limited" : "");
-	roff_text(r, "\"%s\"%s%s", e->text, names[0] ? "; keys: " : "", names);
-	roff_macro(r, ".br");
-	roff_text(r, "%s", help);
+	(void)fprintf(to, MAN_ENTRY("`%s` (%s%s)", "\"%s\"%s%s" MAN_BREAK "%s"), e->name, levels[e->level],
+		      e->quiet ? ", rate-limited" : "", e->text, names[0] ? "; keys: " : "", names, help);
 }
 
-static void events(struct roff *r)
+static void events(FILE *to)
 {
-#define GW_LOG_GROUP(title) roff_heading(r, 2, title);
-#define GW_LOG_EVENT(name, level, rate, names, text, help) event(r, GW_LOGGED(name), names, help);
+#define GW_LOG_GROUP(title) (void)fprintf(to, "### %s\n", title);
+#define GW_LOG_EVENT(name, level, rate, names, text, help) event(to, GW_LOGGED(name), names, help);
 #include "base/log.def"
 }
 
 /* An error without a remedy does not compile. */
-static void errors(struct roff *r)
+static void errors(FILE *to)
 {
 #define GW_REMEDY(name, text) const char *remedy_##name = text;
 #include "tools/man/remedies.def"
 #define GW_ERR(code, name, text, whose, retry)                                                                         \
-	roff_item(r, "`%s` (%s, %d; exit code %d%s)", text, #name, code, gw_err_exit_code(code),                       \
-		  retry ? "; may pass" : "");                                                                          \
-	roff_text(r, "%s", remedy_##name);
+	(void)fprintf(to, MAN_ENTRY("`%s` (%s, %d; exit code %d%s)", "%s"), text, #name, code, gw_err_exit_code(code), \
+		      retry ? "; retryable" : "", remedy_##name);
 #include "base/err.def"
 }
 
-static void metrics(struct roff *r)
+static void metrics(FILE *to)
 {
 	static const char COUNTER[] = "counter", GAUGE[] = "gauge", HISTOGRAM[] = "histogram";
 
 #define GW_METRIC(name, type, labels, help)                                                                            \
-	roff_item(r, "`%s` (%s%s%s)", #name, type, sizeof labels > 1 ? ", by " : "", labels);                          \
-	roff_text(r, "%s", help);
+	(void)fprintf(to, MAN_ENTRY("`%s` (%s%s%s)", "%s"), #name, type, sizeof labels > 1 ? ", by " : "", labels,     \
+		      help);
 #include "daemon/common/metrics.def"
 }
 
-static void findings(struct roff *r)
+static void findings(FILE *to)
 {
 #define GW_FINDING(area, code, level, remedy)                                                                          \
-	roff_item(r, "`%s` (%s, %s)", #code, #area, #level);                                                           \
-	roff_text(r, "%s", remedy);
+	(void)fprintf(to, MAN_ENTRY("`%s` (%s, %s)", "%s"), #code, #area, #level, remedy);
 #include "tools/cli/doctor/doctor.def"
 }
 
-static void troubles(struct roff *r)
+static void troubles(FILE *to)
 {
 #define GW_TROUBLE(name, code, unhealthy, what, remedy)                                                                \
-	roff_item(r, "`%s`%s: %s", code, unhealthy ? " (unhealthy)" : "", what);                                       \
-	roff_text(r, "%s", remedy);
+	(void)fprintf(to, MAN_ENTRY("`%s`%s: %s", "%s"), code, unhealthy ? " (unhealthy)" : "", what, remedy);
 #include "report/trouble.def"
 }
 
-void man_table(struct roff *r, const char *name)
+void man_table(FILE *to, const char *name)
 {
 	static const struct {
 		const char *name;
-		void (*write)(struct roff *r);
+		void (*write)(FILE *to);
 	} tables[] = {
 		{"verbs", verbs},     {"options", daemon_options}, {"exits", exits},
 		{"keys", keys},	      {"events", events},	   {"errors", errors},
@@ -135,7 +127,7 @@ void man_table(struct roff *r, const char *name)
 
 	for (size_t i = 0; i < sizeof tables / sizeof tables[0]; i++)
 		if (!strcmp(tables[i].name, name)) {
-			tables[i].write(r);
+			tables[i].write(to);
 			return;
 		}
 	errx(1, "@%s: no such table", name);
