@@ -52,10 +52,10 @@ want 1 "exists already" "$godwit" diff "$v0" "$v1" -o "$work/p"
 want 1 "no such file" "$godwit" diff "$v0" "$work/none" -o "$work/q"
 # What --force may replace: patches and empty files; no checkpoint, no device.
 cp "$v0/model.safetensors" "$work/shard"
-want 1 "is no patch file" "$godwit" diff "$work/shard" "$v1" -o "$work/shard" --force
+want 1 "is not a patch file" "$godwit" diff "$work/shard" "$v1" -o "$work/shard" --force
 cmp "$v0/model.safetensors" "$work/shard" && passed=$((passed + 1))
 mkfifo "$work/pipe"
-want 1 "is no patch file" "$godwit" diff "$v0" "$v1" -o "$work/pipe" --force
+want 1 "is not a patch file" "$godwit" diff "$v0" "$v1" -o "$work/pipe" --force
 : >"$work/empty"
 want 0 "elements changed" "$godwit" diff "$v0" "$v1" -o "$work/empty" --force
 "$godwit" diff "$v0" "$v1" -o "$work/p" --force --json >"$work/json"
@@ -65,10 +65,10 @@ field "$work/json" "sum(t['changed'] for t in d['tensors']) == d['changed'] and 
 field "$work/json" "all({'name', 'dtype', 'shape', 'elements', 'changed', 'bytes'} <= t.keys() for t in d['tensors'])"
 "$godwit" inspect "$work/p" --json >"$work/json2"
 cmp "$work/json" "$work/json2" && passed=$((passed + 1))
-want 0 "bits a change" "$godwit" inspect "$work/p"
+want 0 "bits per change" "$godwit" inspect "$work/p"
 "$godwit" fingerprint "$v0" --json >"$work/f0"
 field "$work/f0" "d['fingerprint'] == json.load(open('$work/json'))['before'] and len(d['tensors']) == 9"
-want 0 "the whole:" "$godwit" fingerprint "$v0"
+want 0 "entire model:" "$godwit" fingerprint "$v0"
 
 want 2 "either -o NEW or --in-place" "$godwit" apply "$work/p" "$v0"
 # What a stopped run left beside its output goes with the next: the last check below finds it.
@@ -80,7 +80,7 @@ diff -r "$v1" "$work/new" && passed=$((passed + 1))
 want 1 "exists already" "$godwit" apply "$work/p" "$v0" -o "$work/new"
 want 6 "tensor model." "$godwit" apply "$work/p" "$v1" -o "$work/wrong"
 want 6 "tensor model." "$godwit" apply "$work/p" "$data/fp8/v0" -o "$work/wrong"
-want 0 "holds this version already" "$godwit" apply "$work/p" "$work/new" --in-place
+want 0 "already holds this version" "$godwit" apply "$work/p" "$work/new" --in-place
 cp -r --no-preserve=mode "$v0" "$work/place"
 want 0 "fingerprint" "$godwit" apply "$work/p" "$work/place" --in-place
 diff -r "$v1" "$work/place" && passed=$((passed + 1))
@@ -108,13 +108,13 @@ flip "$work/bad" 60
 want 6 "header or tables are damaged" "$godwit" inspect "$work/bad"
 head -c 20000 "$work/p" >"$work/bad"
 want 1 "ends at 20000 of" "$godwit" inspect "$work/bad"
-want 2 "is a folder, not a patch file" "$godwit" apply "$v0" "$work/p" -o "$work/wrong"
+want 2 "is a directory, not a patch file" "$godwit" apply "$v0" "$work/p" -o "$work/wrong"
 want 1 "no safetensors file" "$godwit" fingerprint "$work/p"
 want 1 "not a patch file" "$godwit" inspect "$v0/model.safetensors"
 cp -r --no-preserve=mode "$v0" "$work/base"
 flip "$work/base/model.safetensors" 3000000
 want 6 "tensor model." "$godwit" apply "$work/p" "$work/base" -o "$work/wrong"
-want 0 "a whole version of" "$godwit" diff --from-nothing "$v1" -o "$work/anchor"
+want 0 "a full version of" "$godwit" diff --from-nothing "$v1" -o "$work/anchor"
 want 0 "fingerprint" "$godwit" apply "$work/anchor" -o "$work/whole"
 diff -r "$v1" "$work/whole" && passed=$((passed + 1))
 # A chain is one patch: the file that a diff of its ends is.
@@ -134,7 +134,7 @@ want 6 "not a chain" "$godwit" fold "$work/p2" "$work/p" --base "$v1" -o "$work/
 want 6 "tensor model." "$godwit" fold "$work/p" "$work/p2" --base "$v1" -o "$work/wrong"
 want 1 "not a patch file" "$godwit" fold "$work/p" "$v0/model.safetensors" --base "$v0" -o "$work/wrong"
 want 6 "takes no base" "$godwit" fold "$work/anchor" "$work/p2" --base "$v1" -o "$work/wrong"
-want 0 "a whole version of" "$godwit" fold "$work/anchor" "$work/p2" -o "$work/anchor2"
+want 0 "a full version of" "$godwit" fold "$work/anchor" "$work/p2" -o "$work/anchor2"
 "$godwit" diff --from-nothing "$v2" -o "$work/direct" --force >/dev/null
 cmp "$work/direct" "$work/anchor2" && passed=$((passed + 1))
 # A bar on a terminal, and nothing elsewhere.
@@ -163,8 +163,8 @@ sys.exit(f"FAILED: drew into a pipe: {quiet.stderr!r}" if quiet.stderr else 0)
 END
 want 0 "--in-place" "$godwit" apply --help
 want 0 "mesh invite" "$godwit" mesh --help
-want 2 "unknown verb none" "$godwit" mesh none
-want 2 "unknown verb none" "$godwit" none
+want 2 "unknown command none" "$godwit" mesh none
+want 2 "unknown command none" "$godwit" none
 want 2 "unknown option --none" "$godwit" diff --none
 
 [ ! -e "$work/wrong" ] && [ -z "$(find "$work" -name '.*.tmp-*' -o -name '*godwit-redo*')" ] || {

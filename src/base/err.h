@@ -27,7 +27,7 @@ int gw_err_retryable(int err);
 /* errno of a failed system call as one of ours; never 0. */
 int gw_err_from_errno(int errnum);
 
-/* The exit code that surface.md promises for an error (0 for 0). */
+/* The exit code for an error (0 for 0). */
 int gw_err_exit_code(int err);
 
 /* One message for the user. The first writer wins: the innermost place knows most. */

@@ -13,7 +13,8 @@ static int check_name(const char *key, const char *value, size_t max, struct gw_
 {
 	if (!value[0] || gw_name_ok(value, strlen(value), max))
 		return 0;
-	return WRONG("%s = %s: a name is of letters, digits, '.', '_' and '-', and begins with a letter or digit", key,
+	return WRONG("%s = %s: a name must consist of letters, digits, '.', '_' and '-', and begin with a letter or "
+		     "digit", key,
 		     value);
 }
 
@@ -36,11 +37,12 @@ static int check_cost(const struct gw_config *c, const char *key, struct gw_diag
 	if (!slash)
 		return check_name("cost", key, GW_NAME_MAX, why);
 	if (!gw_name_ok(key, (size_t)(slash - key), GW_NAME_MAX) || !gw_name_ok(slash + 1, strlen(slash + 1), GW_NAME_MAX))
-		return WRONG("cost.%s: not the names of two regions, such as eu-west/us-east", key);
+		return WRONG("cost.%s: expected two region names, such as eu-west/us-east", key);
 	(void)snprintf(turned, sizeof turned, "%s/%.*s", slash + 1, (int)(slash - key), key);
 	for (uint32_t i = 0; i < c->cost_count; i++)
 		if (!strcmp(c->costs[i].region, turned))
-			return WRONG("cost.%s: a cost is between two different regions, holds both ways, and is given once", key);
+			return WRONG("cost.%s: a cost must name two different regions, and may be given only once "
+				     "because it applies in both directions", key);
 	return 0;
 }
 
@@ -87,21 +89,22 @@ static int check_listen(const char *key, const char *value, struct gw_diag *why)
 {
 	if (!value[0] || listens(value))
 		return 0;
-	return WRONG("network.%s = %s: not an address to listen at, such as 10.0.0.5:7601 or 0.0.0.0:7601", key, value);
+	return WRONG("network.%s = %s: expected a listen address such as 10.0.0.5:7601 or 0.0.0.0:7601", key, value);
 }
 
 static int check_dialled(const char *key, const char *value, struct gw_diag *why)
 {
 	if (!value[0] || (gw_address_ok(value, strlen(value)) && !gw_config_is_wildcard(value)))
 		return 0;
-	return WRONG("network.%s = %s: not an address that other hosts can reach, such as 10.0.0.5:7601", key, value);
+	return WRONG("network.%s = %s: expected an address that other hosts can reach, such as 10.0.0.5:7601",
+		     key, value);
 }
 
 static int check_stream(const char *key, const char *value, struct gw_diag *why)
 {
 	if (!value[0] || !strncmp(value, "unix:", 5) || gw_address_ok(value, strlen(value)))
 		return 0;
-	return WRONG("%s = %s: not an address to listen at, host:port", key, value);
+	return WRONG("%s = %s: expected a listen address of the form host:port", key, value);
 }
 
 static int same_socket(const char *a, const char *b)
@@ -128,7 +131,8 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 			     c->network_bulk);
 	if (c->network_join[0] &&
 	    (same_socket(c->network_join, c->network_control) || same_socket(c->network_join, c->network_bulk)))
-		return WRONG("network.join = %s: another socket listens there; it needs a port of its own",
+		return WRONG("network.join = %s: network.control or network.bulk uses the same address; each needs a "
+			     "port of its own",
 			     c->network_join);
 	return 0;
 }
@@ -138,7 +142,7 @@ static int check_pair(const char *scope, const char *control, const char *bulk, 
 {
 	if (!control[0] == !bulk[0])
 		return 0;
-	return WRONG("network.%s%s can be reached, but network.%s%s has no address: give both, or neither",
+	return WRONG("network.%s%s has an address, but network.%s%s has none; set both or neither",
 		     control[0] ? "control" : "bulk", scope, control[0] ? "bulk" : "control", scope);
 }
 
@@ -177,11 +181,13 @@ static int check_mirror(const struct gw_config *c, struct gw_diag *why)
 	if (!n)
 		return 0;
 	if (strchr(url, '@')) /* this file is often read by others, and so are logs */
-		return WRONG("network.mirror holds a login; it belongs in the file that network.mirror_login names");
+		return WRONG("network.mirror contains a login; put credentials in the file that network.mirror_login "
+			     "names");
 	if ((!strncmp(url, "https://", 8) || !strncmp(url, "http://", 7)) && server[3] && !strpbrk(url, " ?#\\") &&
 	    url[n - 1] != '/')
 		return 0;
-	return WRONG("network.mirror = %s: not an address such as https://server/folder", url);
+	return WRONG("network.mirror = %s: expected a URL such as https://server/directory, without a trailing slash "
+		     "or query", url);
 }
 
 /* --- gates --- */
@@ -210,15 +216,18 @@ int gw_config_gates(struct gw_config_gates *out, const struct gw_config *cfg, st
 		int more = next_of(&listen, a), with = next_of(&engine, b);
 
 		if (more < 0 || (more && !gw_address_ok(a, strlen(a))))
-			return WRONG("gate.listen = %s: not addresses such as 0.0.0.0:8100", cfg->gate_listen);
+			return WRONG("gate.listen = %s: expected comma-separated addresses such as 0.0.0.0:8100",
+				     cfg->gate_listen);
 		if (with < 0 || (with && !gw_address_ok(b, strlen(b))))
-			return WRONG("gate.engine = %s: not addresses such as 127.0.0.1:8000", cfg->gate_engine);
+			return WRONG("gate.engine = %s: expected comma-separated addresses such as 127.0.0.1:8000",
+				     cfg->gate_engine);
 		if (more != with)
-			return WRONG("gate.listen and gate.engine must name as many addresses, one gate an engine");
+			return WRONG("gate.listen and gate.engine must list the same number of addresses, because "
+				     "each gate serves one engine");
 		if (!more)
 			return 0;
 		if (out->n == GW_CONFIG_GATES_MAX)
-			return WRONG("gate.listen: more than %d gates", GW_CONFIG_GATES_MAX);
+			return WRONG("gate.listen: at most %d gates are allowed", GW_CONFIG_GATES_MAX);
 		memcpy(out->listen[out->n], a, sizeof a);
 		memcpy(out->engine[out->n++], b, sizeof b);
 	}
@@ -229,7 +238,7 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 	struct gw_config_gates gates;
 
 	if (c->gate_listen[0] && !c->serve_policy[0])
-		return WRONG("gate.listen is set, so serve.policy must be too");
+		return WRONG("gate.listen is set, so serve.policy must be set too");
 	return gw_config_gates(&gates, c, why);
 }
 
@@ -246,13 +255,12 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 	if (err)
 		return err;
 	if (c->serve_policy[0] && !c->host_island[0])
-		return WRONG("serve.policy is set, so host.island must be too: what serves one version together; for "
-			     "one host, "
-			     "its name");
+		return WRONG("serve.policy is set, so host.island must be set too; an island is a group of hosts "
+			     "that switch versions together, and a host that serves alone can use its own name");
 	if (c->publish_policy[0] && !c->publish_release_key[0])
-		return WRONG("publish.policy is set, so publish.release_key must be too");
+		return WRONG("publish.policy is set, so publish.release_key must be set too");
 	if (c->publish_listen[0] && (!c->publish_secret[0] || !c->publish_policy[0]))
-		return WRONG("publish.listen is set, so publish.policy and publish.secret must be too");
+		return WRONG("publish.listen is set, so publish.policy and publish.secret must be set too");
 	if (c->publish_head_renew > c->publish_head_expiry / 2)
 		return WRONG("publish.head_renew must be at most half of publish.head_expiry, or one late renewal "
 			     "makes every host "

@@ -42,9 +42,10 @@ static int on_pair(void *user, const char *section, const char *name, const char
 					       : gw_config_set(p->c, k, name, value, p->why);
 		return !p->err;
 	}
-	p->err = section[0] ? gw_diag_set(p->why, GW_ECONFIG, "%s.%s: no such key (godwitd --print-config shows all)",
+	p->err = section[0] ? gw_diag_set(p->why, GW_ECONFIG,
+					  "%s.%s: no such key (godwitd --print-config lists all keys)",
 					  section, name)
-			    : gw_diag_set(p->why, GW_ECONFIG, "%s stands before any [section]", name);
+			    : gw_diag_set(p->why, GW_ECONFIG, "key %s appears before any [section]", name);
 	return 0;
 }
 
@@ -103,19 +104,22 @@ static int check_lines(const char *text, size_t n, const char *name, struct gw_d
 		size_t len = end ? (size_t)(end - line) : n - at;
 
 		if (memchr(line, 0, len))
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: holds a NUL byte", name, number);
+			return gw_diag_set(why, GW_ECONFIG, "%s:%u: the line contains a NUL byte", name, number);
 		if (len > LINE_MAX_BYTES)
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: longer than %d bytes", name, number,
+			return gw_diag_set(why, GW_ECONFIG, "%s:%u: the line is longer than %d bytes", name, number,
 					   LINE_MAX_BYTES);
 		if (len && line[0] == '[' && !section_known(line, len))
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: no such section; there are %s", name, number,
+			return gw_diag_set(why, GW_ECONFIG, "%s:%u: no such section; the sections are %s", name, number,
 					   section_names(all, sizeof all));
 		if (len && line[0] == '[' && !ends_there(line, len))
 			return gw_diag_set(why, GW_ECONFIG,
-					   "%s:%u: a key needs a line of its own, after that of its section", name,
+					   "%s:%u: unexpected text after the section name; put each key on a line of "
+					   "its own", name,
 					   number);
 		if (len && (line[0] == ' ' || line[0] == '\t') && !is_blank(line, len))
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: starts with a space; a line may not go on another",
+			return gw_diag_set(why, GW_ECONFIG,
+					   "%s:%u: the line starts with a space; indentation and continuation lines "
+					   "are not allowed",
 					   name, number);
 		at += len + 1;
 	}
@@ -140,7 +144,7 @@ int gw_config_parse(struct gw_config *c, const char *text, size_t n, const char 
 		return GW_ENOMEM;
 	if (line > 0)
 		return p.err ? gw_diag_wrap(why, p.err, "%s:%d", name, line)
-			     : gw_diag_set(why, GW_ECONFIG, "%s:%d: neither [section] nor key = value", name, line);
+			     : gw_diag_set(why, GW_ECONFIG, "%s:%d: expected [section] or key = value", name, line);
 	err = gw_config_check(c, why);
 	return err ? gw_diag_wrap(why, err, "%s", name) : 0;
 }
@@ -156,7 +160,7 @@ static int load(struct gw_config *c, struct gw_fs *fs, const char *path, struct 
 		return gw_diag_set(why, GW_ECONFIG, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
 	if (!err && st.size > GW_CONFIG_FILE_MAX)
-		err = gw_diag_set(why, GW_ECONFIG, "%s: larger than %d bytes", path, GW_CONFIG_FILE_MAX);
+		err = gw_diag_set(why, GW_ECONFIG, "%s: the file is larger than %d bytes", path, GW_CONFIG_FILE_MAX);
 	if (!err && !(text = malloc(st.size + 1)))
 		err = GW_ENOMEM;
 	if (!err)
@@ -194,7 +198,9 @@ int gw_config_reload(struct gw_config *now, const struct gw_config *next, struct
 		const char *name = k->reload ? NULL : gw_config_differs(k, now, next);
 
 		if (name)
-			return gw_diag_set(why, GW_ECONFIG, "%s.%s cannot change while godwitd runs; restart it",
+			return gw_diag_set(why, GW_ECONFIG,
+					   "%s.%s cannot change while godwitd is running; restart the daemon to "
+					   "apply it",
 					   k->section, name);
 	}
 	/* These alone: workers read the others meanwhile. */

@@ -66,10 +66,10 @@ static const char *type_name(enum gw_config_type t)
 	static const char *const names[] = {"text",
 					    "a path",
 					    "yes or no",
-					    "a whole number",
+					    "an integer",
 					    "a size such as 512K, 64M or 2G",
 					    "a duration such as 250ms, 20s, 3m or 24h",
-					    "a whole number"};
+					    "an integer"};
 
 	return names[t];
 }
@@ -92,7 +92,9 @@ static int set_text(struct gw_config *c, const struct gw_config_key *k, const ch
 	size_t n = strlen(text);
 
 	if (n < k->min || n > k->max || n >= GW_CONFIG_TEXT_MAX)
-		return gw_diag_set(why, GW_ECONFIG, "%s.%s: %zu bytes long, but %llu to %llu are allowed", k->section,
+		return gw_diag_set(why, GW_ECONFIG,
+				   "%s.%s: the value is %zu bytes long, but must be %llu to %llu bytes long",
+				   k->section,
 				   k->name, n, (unsigned long long)k->min, (unsigned long long)k->max);
 	memcpy((char *)c + k->offset, text, n + 1);
 	return 0;
@@ -111,9 +113,10 @@ static int set_cost(struct gw_config *c, const char *region, uint64_t v, struct 
 	if (cost_of(c, region))
 		return gw_diag_set(why, GW_ECONFIG, "cost.%s: given twice", region);
 	if (!region[0])
-		return gw_diag_set(why, GW_ECONFIG, "[cost]: a region without a name");
+		return gw_diag_set(why, GW_ECONFIG, "[cost]: a line has no region name");
 	if (c->cost_count == GW_CONFIG_COSTS_MAX || strlen(region) >= sizeof c->costs[0].region)
-		return gw_diag_set(why, GW_ECONFIG, "cost.%s: too many regions, or too long a name", region);
+		return gw_diag_set(why, GW_ECONFIG,
+				   "cost.%s: [cost] has too many lines, or this name is too long", region);
 	(void)snprintf(c->costs[c->cost_count].region, sizeof c->costs[0].region, "%s", region);
 	c->costs[c->cost_count++].cost = (uint32_t)v;
 	return 0;
@@ -126,13 +129,15 @@ int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char
 	uint64_t v;
 
 	if (k->choices && !is_choice(k->choices, text))
-		return gw_diag_set(why, GW_ECONFIG, "%s.%s = %s: not %s", k->section, name, text, k->choices);
+		return gw_diag_set(why, GW_ECONFIG, "%s.%s = %s: expected %s", k->section, name, text, k->choices);
 	if (gw_config_is_text(k))
 		return set_text(c, k, text, why);
 	if (parse_value(k, text, &v))
-		return gw_diag_set(why, GW_ECONFIG, "%s.%s = %s: not %s", k->section, name, text, type_name(k->type));
+		return gw_diag_set(why, GW_ECONFIG,
+				   "%s.%s = %s: expected %s", k->section, name, text, type_name(k->type));
 	if (v < k->min || v > k->max)
-		return gw_diag_set(why, GW_ECONFIG, "%s.%s = %s: out of its limits, %s to %s", k->section, name, text,
+		return gw_diag_set(why, GW_ECONFIG,
+				   "%s.%s = %s: out of range; the limits are %s to %s", k->section, name, text,
 				   format_value(low, sizeof low, k->type, k->min),
 				   format_value(high, sizeof high, k->type, k->max));
 	if (k->type == GW_TYPE_COSTS)

@@ -107,19 +107,19 @@ class Test:
         self.finds("disk_full", FREE_MIB=1)
         with (self.a.dir / "model.safetensors").open("wb") as f:
             f.truncate(3 * 10**9)
-        self.with_keys("disk_low", "6.0 GB should be", "serve", checkpoint=self.a.dir)
+        self.with_keys("disk_low", "at least 6.0 GB", "serve", checkpoint=self.a.dir)
         for folder, size in (("checkpoints/p/CURRENT", "6.0"), ("publish/p/base-3", "3.0")):
             (self.a.dir / size / folder).mkdir(parents=True)
             (self.a.dir / size / folder / "m.safetensors").symlink_to(self.a.dir / "model.safetensors")
-            self.finds("disk_low not_joined", f"{size} GB should", "--config", str(self.a.conf), "--state", str(self.a.dir / size),
+            self.finds("disk_low not_joined", f"at least {size} GB", "--config", str(self.a.conf), "--state", str(self.a.dir / size),
                        FREE_MIB=2000)
-        self.with_keys("not_joined", "are free", "host", state=self.a.dir / "not/yet")
+        self.with_keys("not_joined", "is free", "host", state=self.a.dir / "not/yet")
         self.with_keys("not_joined state_unwritable", "Not a directory", "host", state=self.a.conf)
         self.with_keys("config_bad", "limits.rate = fast", "limits", rate="fast")
 
     def keys(self) -> None:
-        self.finds("certificate_ending key_ending", "key of p ends in 10.0 days", AHEAD_S=80 * DAY_S)
-        self.finds("certificate_ended key_ended", "root record ended 35.0 days ago", AHEAD_S=400 * DAY_S)
+        self.finds("certificate_ending key_ending", "key of p expires in 10.0 days", AHEAD_S=80 * DAY_S)
+        self.finds("certificate_ended key_ended", "root record expired 35.0 days ago", AHEAD_S=400 * DAY_S)
         for name, content, code in (("member", None, "not_joined"), ("member", "x", "record_bad"), ("root", "x", "record_bad"),
                                     ("host.key", None, "key_unusable")):
             with changed(self.a.state / name, content):
@@ -129,7 +129,7 @@ class Test:
             self.with_keys("key_unknown", key, section, **{key: self.a.dir / kind})
         self.with_keys("key_unknown", "release key of typo", "serve", policy="typo")
         self.with_keys("certificate_differs", "host.region", "host", region="us")
-        self.with_keys("key_unusable", "no secret release key", "publish", release_key=self.a.dir / "host")
+        self.with_keys("key_unusable", "does not provide a secret release key", "publish", release_key=self.a.dir / "host")
         self.with_keys("key_unseen", "credential", "publish", release_key="/run/credentials/none.service/key")
         (self.a.dir / "host").chmod(0o640)
         self.with_keys("key_exposed", "publish.secret", "publish", secret=self.a.dir / "host")
@@ -137,7 +137,7 @@ class Test:
             print("not root: keys of another user are not tried")
             return
         os.chown(self.a.state, 65534, -1)
-        self.finds("key_unusable", "publish.release_key belongs to another user")
+        self.finds("key_unusable", "publish.release_key and the directory in host.state have different owners")
         os.chown(self.a.state, 0, -1)
 
     def signer(self) -> None:
@@ -145,7 +145,7 @@ class Test:
         signer.start([self.lab.tools.godwit, "sign", "--key", str(self.lab.release_key), "--socket", str(at)])
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s:
             self.lab.wait("the signer", 30, lambda: s.connect_ex(str(at)) == 0)
-        self.with_keys("", "key of p lasts 90", "publish", release_key=at)
+        self.with_keys("", "key of p is valid for 90", "publish", release_key=at)
         signer.kill()
         self.with_keys("key_unusable", "unreachable", "publish", release_key=at)
 
@@ -206,7 +206,7 @@ class Test:
         self.a.serves = ""
         del self.a.settings["gate"]
         self.a.start()
-        self.finds("", "in force")
+        self.finds("", "the daemon is using it")
         text = self.lab.tools.call("doctor", "--run", str(self.a.sockets), ok=(0, 4))  # on the machine as it is
         assert {area for area, _, _ in FINDINGS.values()} <= {line.split()[1] for line in text.splitlines()}, text
         print(text)
@@ -231,7 +231,7 @@ class Test:
         self.comes_to("control_blocked", f"{b.address}:9")
         self.lab.tools.godwitd, b.before = str(BUILD / "tests/probe/godwitd"), ["env", "AHEAD_S=30"]
         self.again(b, control="*:*", bulk="*:*")
-        self.comes_to("clock_differs", "0 of 0 dialled")
+        self.comes_to("clock_differs", "connected to 0 of 0")
         self.a.stop()
         self.finds("daemon_down region_untried")
         self.a.start()
@@ -239,7 +239,7 @@ class Test:
         self.lab.join(c, self.a)
         self.comes_to("hosts_silent", "us: 1 of 2")
         self.a.stop()
-        self.finds("daemon_down", "us: 1 of 1 hosts dialled")
+        self.finds("daemon_down", "us: connected to 1 of 1 hosts")
         c.kill()
         self.finds("daemon_down region_unreachable", c.address)
 
@@ -253,7 +253,7 @@ class Test:
         c = self.lab.hosts[-1]
         shutil.copy(self.a.state / "notices", c.state)
         found, text = self.examine("--config", str(c.conf))
-        assert "revoked" in found and "root record lasts 500" in text, text
+        assert "revoked" in found and "root record is valid for 500" in text, text
         self.seen.add("revoked")
 
 

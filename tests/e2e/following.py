@@ -220,7 +220,7 @@ class Story:
         self.leave(h, worker)
         worker = Worker(h, VERSIONS[0], opaque=SIZES, version=0)
         self.served(h, worker)
-        self.shares(0, 0, total, "nothing could be checked", "100 % are not verified")
+        self.shares(0, 0, total, "nothing could be checked", "100 % of the bytes are not verified")
         assert not worker.reloads
         self.leave(h, worker)
         for gpu in (None, Gpu()):
@@ -228,7 +228,7 @@ class Story:
             self.served(h, worker)
             self.publish()
             self.served(h, worker)
-            self.shares(total - SIZES[QUERY], SIZES[QUERY], 0, "partly proven", "92.1 % of the", "loader handles 7.8 %")
+            self.shares(total - SIZES[QUERY], SIZES[QUERY], 0, "partly proven", "92.1 % of the", "7.8 % are loaded by the engine")
             assert not worker.reloads
             self.leave(h, worker)
         front.end()

@@ -47,7 +47,7 @@ def scrape(h: Host) -> Samples:
 
 def families() -> list[tuple[str, str, str, str]]:
     """Name, type, labels and help of each row of the table."""
-    text = (TOP / "src/daemon/common/metrics.def").read_text()
+    text = re.sub(r'"\n\s+"', "", (TOP / "src/daemon/common/metrics.def").read_text())
     rows = re.findall(r'^GW_METRIC\((\w+), (\w+), "(.*?)",\s+"(.*)"\)$', text, re.M)
     assert len(rows) == text.count("\nGW_METRIC(")
     return rows

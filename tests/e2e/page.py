@@ -143,7 +143,7 @@ class Story(Monitored):
 
     def gone(self) -> None:
         self.trainer.kill()
-        self.browser.wait("#old", "The daemon does not answer. This is how things stood")
+        self.browser.wait("#old", "The daemon does not answer. This page shows the state at")
         self.look("gone", 1)
         self.open_with(self.when_well, age_s=600)
         self.browser.wait("#age", "10 min old")

@@ -82,7 +82,7 @@ def goes_past_and_back(host: Host) -> None:
     sharded(top / "checkpoint-9", without(w.step(), UP))
     index_last(sharded(top / "checkpoint-10", w.step()))
     sharded(top / "checkpoint-11", w.step())
-    ends(host, 8, ["version 8 ", "checkpoint-9 is refused", UP, "checkpoint-10 is not complete", "version 11 "], *once)
+    ends(host, 8, ["version 8 ", "cannot publish checkpoint-9", UP, "checkpoint-10 is not complete", "version 11 "], *once)
     ends(host, 0, [], *once)
     os.utime(sharded(top / "checkpoint-11", w.step()) / INDEX, ns=(0, time.time_ns()))  # files have a coarser clock
     ends(host, 6, ["checkpoint-11", "never rewinds", "--offset 1"], *once)
@@ -117,7 +117,7 @@ def resumes(host: Host) -> None:
     old, new = copy(w), copy(w.step())
     delta(top, 9, old, new, harm=lambda raw: raw[1:])
     delta(top, 10, new, w.step())
-    says("weight_v000010 is refused")
+    says("cannot publish weight_v000010")
     delta(top, 9, old, new)
     reaches(10)
     Island(host).equals(10, w)
@@ -130,7 +130,7 @@ def mirror_fails(host: Host) -> None:
     said = host.lab.tools.refused(8, "version 0 is published, but the mirror", "seed", "watch", str(DATA / "lr1e-6/bf16"),
                                   "--preset", "hf", "--prefix", "v", "--renamed", "--once",
                                   "--mirror", "/proc/nowhere", "--run", str(host.sockets))
-    check("version 1 is published" in said and "refused" not in said, said)
+    check("version 1 is published" in said and "refused" not in said and "cannot publish" not in said, said)
 
 
 def test() -> None:

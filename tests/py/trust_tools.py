@@ -162,7 +162,7 @@ def check_rotation(d: str) -> None:
     code, out, _ = run("mesh", "rotate", mesh, "--release", f"demo={d}/next.key.pub", "--replace", f"{gone}={d}/root-new.key.pub")
     assert code == 8 and "1 of the 2" in out, (code, out)
     part = f"{mesh}/root.v2.part"
-    refused(1, "being signed", "mesh", "rotate", mesh, "--threshold", "1")
+    refused(1, "waiting for signatures", "mesh", "rotate", mesh, "--threshold", "1")
     refused(2, "root key", "mesh", "rotate", part, "--key", f"{d}/next.key")
     good("mesh", "rotate", part, "--key", f"{d}/far/root-2.key")
     code, out, _ = run("mesh", "rotate", mesh)  # two of the old, one of the new

@@ -55,7 +55,9 @@ int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64
 		end++;
 	}
 	if (err || *end || v < min || v > max)
-		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: needs a whole number from %llu to %llu (suffixes K M G T)",
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--%s %s: expected an integer from %llu to %llu (suffixes K, M, G and T are "
+				   "allowed)",
 				   name, text, (unsigned long long)min, (unsigned long long)max);
 	*out = v;
 	return 0;
@@ -77,7 +79,8 @@ int arg_duration(struct args *a, const char *name, uint64_t *ns)
 		for (size_t i = 0; i < sizeof units / sizeof units[0]; i++)
 			if (!strcmp(end, units[i].unit) && !__builtin_mul_overflow(v, units[i].ns, ns))
 				return 0;
-	return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: needs a duration such as 250ms, 90s, 15m, 12h or 7d", name, text);
+	return gw_diag_set(&a->why, GW_EINVAL,
+			   "--%s %s: expected a duration such as 250ms, 90s, 15m, 12h or 7d", name, text);
 }
 
 int print_json(json_t *doc, struct gw_diag *why)

@@ -1,6 +1,6 @@
 /*
  * The `godwit` command: a table (commands.def) of verbs, one file per verb or family. A verb declares its
- * options; parsing, --help, and exit codes (surface.md) are done here. Nothing here writes to stdout but a
+ * options; parsing, --help, and exit codes (exits.def) are done here. Nothing here writes to stdout but a
  * verb's own result; progress and errors go to stderr.
  */
 #ifndef GW_TOOLS_CMD_H

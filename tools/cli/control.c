@@ -32,7 +32,8 @@ int control_open_at(struct control *c, const char *path, struct gw_diag *why)
 	err = gw_seq_connect(path, &c->fd, NULL);
 	if (err) {
 		gw_diag_set(why, err = err == GW_EACCESS ? err : GW_EUNREACH,
-			    "no daemon answers at %s; is godwitd running, and as whom? Another host.run needs --run",
+			    "no daemon answers at %s; check that godwitd is running and that you are root or its "
+			    "user, and use --run if its host.run is another directory",
 			    path);
 		free(c->frame);
 	}
@@ -49,7 +50,8 @@ int control_send(struct control *c, const struct gw_msg *m, struct gw_diag *why)
 	if (!err)
 		err = gw_seq_send(c->fd, w.p, w.n, NULL, 0);
 	gw_wr_free(&w);
-	return err ? gw_diag_set(why, err == GW_ECLOSED ? GW_EUNREACH : err, "the request cannot be sent: %s", gw_err_text(err))
+	return err ? gw_diag_set(why, err == GW_ECLOSED ? GW_EUNREACH : err,
+				 "cannot send the request to the daemon: %s", gw_err_text(err))
 		   : 0;
 }
 
@@ -71,13 +73,13 @@ int control_next(struct control *c, enum gw_msg_type want, int timeout_ms, struc
 	if (!err)
 		err = gw_msg_decode(c->frame, n, &c->arena, answer);
 	if (err == GW_ECLOSED)
-		return gw_diag_set(why, GW_EUNREACH, "the daemon went away before it answered");
+		return gw_diag_set(why, GW_EUNREACH, "the daemon closed the connection before it answered");
 	if (err)
-		return gw_diag_set(why, err, "asking the daemon: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot read the daemon's answer: %s", gw_err_text(err));
 	if (answer->type == GW_MSG_ctl_reply)
 		err = take_reply(&answer->u.ctl_reply, why);
 	if (!err && answer->type != want)
-		err = gw_diag_set(why, GW_EMALFORMED, "the daemon gave another answer than asked for");
+		err = gw_diag_set(why, GW_EMALFORMED, "the daemon sent an unexpected type of answer");
 	return err;
 }
 

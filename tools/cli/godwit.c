@@ -27,9 +27,9 @@ static void list_verbs(FILE *to, const char *family)
 
 static int usage(FILE *to, int code)
 {
-	(void)fprintf(to, "usage: godwit VERB [OPTION…] [ARGUMENT…]\n\n");
+	(void)fprintf(to, "usage: godwit COMMAND [OPTION…] [ARGUMENT…]\n\n");
 	list_verbs(to, NULL);
-	(void)fprintf(to, "\n`godwit VERB --help` and `man godwit-VERB` say more. Exit codes:\n");
+	(void)fprintf(to, "\nFor details, run `godwit COMMAND --help` or `man godwit-COMMAND`.\n\nExit codes:\n");
 #define GW_EXIT(number, text) (void)fprintf(to, "%5d  %s\n", number, text);
 #include "tools/cli/exits.def"
 	return code;
@@ -45,7 +45,7 @@ static int help(const struct cmd *c, FILE *to, int code)
 			       o->arg ? o->arg : "");
 		(void)fprintf(to, "  %-23s  %s\n", left, o->help);
 	}
-	(void)fprintf(to, "  %-23s  %s\n", "--help", "this text");
+	(void)fprintf(to, "  %-23s  %s\n", "--help", "print this help and exit");
 	return code;
 }
 
@@ -76,12 +76,12 @@ static int no_verb(const char *word, const char *next)
 	int asked = next && (!strcmp(next, "--help") || !strcmp(next, "-h"));
 
 	if (!is_family(word)) {
-		(void)fprintf(stderr, "godwit: unknown verb %s; `godwit --help` lists them\n", word);
+		(void)fprintf(stderr, "godwit: unknown command %s; `godwit --help` lists the commands\n", word);
 		return 2;
 	}
 	if (next && !asked)
-		(void)fprintf(stderr, "godwit %s: unknown verb %s\n", word, next);
-	(void)fprintf(asked ? stdout : stderr, "usage: godwit %s VERB [OPTION…] [ARGUMENT…]\n\n", word);
+		(void)fprintf(stderr, "godwit %s: unknown command %s\n", word, next);
+	(void)fprintf(asked ? stdout : stderr, "usage: godwit %s COMMAND [OPTION…] [ARGUMENT…]\n\n", word);
 	list_verbs(asked ? stdout : stderr, word);
 	return asked ? 0 : 2;
 }
@@ -139,9 +139,9 @@ static int parse(struct args *a, int argc, char **argv)
 			return err;
 	}
 	if (a->count < a->cmd->min)
-		return gw_diag_set(&a->why, GW_EINVAL, "too few arguments: needs %s", a->cmd->args);
+		return gw_diag_set(&a->why, GW_EINVAL, "too few arguments; expected %s", a->cmd->args);
 	if (a->count > a->cmd->max && (a->cmd->max || !a->cmd->min))
-		return gw_diag_set(&a->why, GW_EINVAL, "too many arguments: takes %s",
+		return gw_diag_set(&a->why, GW_EINVAL, "too many arguments; expected %s",
 				   a->cmd->args[0] ? a->cmd->args : "none");
 	return 0;
 }

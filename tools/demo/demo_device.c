@@ -52,7 +52,7 @@ static int start(struct gw_diag *why)
 		return 0;
 	library = dlopen("libcuda.so.1", RTLD_NOW);
 	if (!library)
-		return gw_diag_set(why, GW_EUNSUP, "no CUDA here: %s", dlerror());
+		return gw_diag_set(why, GW_EUNSUP, "cannot load CUDA: %s", dlerror());
 	err |= find(library, "cuInit", &cuda.init);
 	err |= find(library, "cuDeviceGet", &cuda.device);
 	err |= find(library, "cuDevicePrimaryCtxRetain", &cuda.retain);
@@ -94,7 +94,7 @@ int demo_device_alloc(enum demo_memory kind, uint64_t bytes, uint64_t *address, 
 		err = cuda.alloc(address, bytes) ? GW_ENOMEM : 0;
 	else
 		err = cuda.reserve(address, all, 0, 0, 0) ? GW_ENOMEM : map_pieces(*address, all, kind == DEMO_GPU_MAPPED);
-	return err ? gw_diag_set(why, err, "no GPU memory of %llu bytes", (unsigned long long)bytes) : 0;
+	return err ? gw_diag_set(why, err, "cannot allocate %llu bytes of GPU memory", (unsigned long long)bytes) : 0;
 }
 
 void demo_device_put(uint64_t address, const void *p, uint64_t n)

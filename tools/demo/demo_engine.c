@@ -121,7 +121,7 @@ static void answer(struct demo *d, struct client *c)
 			else
 				print_result(d, out, sizeof out, strtoull(c->line + 4, NULL, 10));
 		} else {
-			snprintf(out, sizeof out, "{\"error\": \"gen SEED, or state\"}\n");
+			snprintf(out, sizeof out, "{\"error\": \"unknown command; send gen SEED or state\"}\n");
 		}
 		memmove(c->line, c->line + used, c->n - used);
 		c->n -= used;
@@ -361,7 +361,7 @@ static int open_listener(struct demo *d, struct gw_diag *why)
 	struct sockaddr_un a = {.sun_family = AF_UNIX};
 
 	if (strlen(d->listen) >= sizeof a.sun_path)
-		return gw_diag_set(why, GW_EINVAL, "%s: longer than a socket's path may be", d->listen);
+		return gw_diag_set(why, GW_EINVAL, "%s: the path is too long for a socket", d->listen);
 	strcpy(a.sun_path, d->listen);
 	(void)unlink(d->listen); /* one that a killed engine left */
 	d->listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -411,7 +411,10 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 	d->held = d->one_rank ? 1 : d->ranks;
 	if (bad || optind != argc || !d->checkpoint || d->held == 0 || d->held > DEMO_RANKS_MAX ||
 	    (!d->digest_only && (!d->socket || !d->listen)))
-		return gw_diag_set(why, GW_EINVAL, "see the head of tools/demo/demo_engine.c for its options");
+		return gw_diag_set(why, GW_EINVAL,
+				   "usage: demo_engine --checkpoint DIR --socket RUN/godwitd.sock --listen PATH "
+				   "[--ranks N [--rank R --instance HEX]] [--version V] [--run HEX] [--in-process] "
+				   "[--opaque TENSOR] [--memory gpu|mapped|private] [--digest]");
 	if (!d->one_rank && d->ranks > 1)
 		d->instance[0] |= 1; /* a name for all ranks that this process holds: its pid follows */
 	for (int i = 0; !d->one_rank && d->ranks > 1 && i < 4; i++)

@@ -86,7 +86,8 @@ int demo_rank_load(struct demo_rank *r, const char *checkpoint, struct gw_diag *
 		uint64_t line = t->cols * t->width;
 
 		if (!ct) {
-			err = gw_diag_set(why, GW_ESHRUNK, "tensor %s went away while the checkpoint was read", t->name);
+			err = gw_diag_set(why, GW_ESHRUNK,
+					  "tensor %s disappeared while the checkpoint was being read", t->name);
 			break;
 		}
 		for (uint64_t k = 0; k < t->rows && line; k++)

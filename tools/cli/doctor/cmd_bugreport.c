@@ -75,7 +75,7 @@ static int read_log(struct args *a, json_t **log)
 	if (from && from != stdin)
 		(void)fclose(from);
 	if (!json_array_size(json_object_get(*log, "events")))
-		(void)fprintf(stderr, "godwit bugreport: no log of godwitd was found; --log names one\n");
+		(void)fprintf(stderr, "godwit bugreport: found no godwitd log; use --log to name the log file\n");
 	return 0;
 }
 
@@ -136,7 +136,8 @@ static int save(struct args *a, const char *path, json_t *doc)
 	int err = text ? gw_publish_bytes(a->fs, path, GW_PUBLISH_PRIVATE, text, strlen(text), &a->why) : GW_ENOMEM;
 
 	if (!err)
-		(void)printf("%s: it names hosts, addresses and policies; read it before you send it\n", path);
+		(void)printf("wrote %s; it contains host names, addresses and policy names, so read it before you "
+			     "send it\n", path);
 	free(text);
 	json_decref(doc);
 	return err;
@@ -156,12 +157,13 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"o", "FILE", "the file to write (0600; default: godwit-bugreport.json)"},
-	{"log", "FILE|-", "the daemon's log (default: the journal's)"},
+	{"o", "FILE", "file to write, with mode 0600 (default: godwit-bugreport.json)"},
+	{"log", "FILE|-", "the daemon's log file (default: read the systemd journal)"},
 	DOCTOR_OPTIONS,
-	{"json", NULL, "print the report instead"},
+	{"json", NULL, "print the report instead of writing a file"},
 	{NULL, NULL, NULL},
 };
 
-const struct cmd cmd_bugreport = {"bugreport", "", "gather what a bug report needs in one file, without secrets", 0, 0,
+const struct cmd cmd_bugreport = {"bugreport", "",
+				  "collect diagnostics for a bug report in one file, without secrets", 0, 0,
 				  opts,	       run};

@@ -91,7 +91,7 @@ static int run_check(struct args *a)
 					      "error", err ? json_clean(a->why.text) : NULL),
 				    &a->why);
 	else if (!err)
-		(void)printf("%s: good\n", file ? file : "no configuration file, all at its default");
+		(void)printf("%s: good\n", file ? file : "no configuration file, so the defaults apply");
 	return err ? GW_ECONFIG : unsaid;
 }
 
@@ -114,7 +114,7 @@ static int run_show(struct args *a)
 	struct gw_config c;
 
 	if (running && a->count)
-		return gw_diag_set(&a->why, GW_EINVAL, "either a file or the running daemon");
+		return gw_diag_set(&a->why, GW_EINVAL, "FILE cannot be combined with --running or --run");
 	err = running ? ask(a, 0, &c) : gw_config_load(&c, a->fs, file_of(a), &a->why);
 	return err ? err : arg_flag(a, "json") ? print_json(settings_json(&c), &a->why) : print_config(&c);
 }
@@ -128,23 +128,23 @@ static int run_reload(struct args *a)
 	return err == GW_ECONFIG ? gw_diag_wrap(&a->why, err, "nothing changed") : err;
 }
 
-static const struct opt check_opts[] = {{"json", NULL, "as one JSON document"}, {NULL, NULL, NULL}};
+static const struct opt check_opts[] = {{"json", NULL, "print the result as JSON"}, {NULL, NULL, NULL}};
 static const struct opt reload_opts[] = {CONTROL_OPTION_RUN, {NULL, NULL, NULL}};
 static const struct opt show_opts[] = {
-	{"running", NULL, "what is in force in the daemon, instead of a file; --run implies it"},
-	{"json", NULL, "as one JSON document"},
+	{"running", NULL, "show the running daemon's configuration instead of a file (implied by --run)"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_config_check = {
-	"config check", "[FILE]", "say what is wrong with a configuration file", 0, 1, check_opts, run_check,
+	"config check", "[FILE]", "check a configuration file for errors", 0, 1, check_opts, run_check,
 };
 const struct cmd cmd_config_show = {
-	"config show", "[FILE]", "the effective configuration, of a file or of the running daemon", 0, 1,
+	"config show", "[FILE]", "show the effective configuration of a file or of the running daemon", 0, 1,
 	show_opts,     run_show,
 };
 const struct cmd cmd_config_reload = {
-	"config reload", "",	     "have the daemon read its configuration again, all or nothing", 0, 0,
+	"config reload", "",	     "make the daemon reload its configuration; either all changes apply or none", 0, 0,
 	reload_opts,	 run_reload,
 };

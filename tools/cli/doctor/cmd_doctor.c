@@ -84,13 +84,14 @@ static void ask_daemon(struct doctor *d, const char *run, char file[PATH_MAX])
 			control_close(&d->control);
 	}
 	if (!d->runs)
-		doctor_found(d, FINDING_daemon_down, "no daemon listens at control.sock");
+		doctor_found(d, FINDING_daemon_down, "no daemon is listening on control.sock");
 	else if (!d->answers)
 		doctor_found(d, FINDING_daemon_silent, "the daemon does not answer: %s", gw_err_text(err));
 	else if (err)
-		doctor_found(d, FINDING_daemon_older, "it does not tell its configuration, so the file's is assumed");
+		doctor_found(d, FINDING_daemon_older,
+			     "the daemon does not report its configuration, so doctor uses the configuration file");
 	else
-		doctor_fine(d, "process %ld answers", d->pid);
+		doctor_fine(d, "the daemon (process %ld) is responding", d->pid);
 }
 
 static void compare(struct doctor *d, struct gw_config *file)
@@ -104,10 +105,11 @@ static void compare(struct doctor *d, struct gw_config *file)
 		memcpy(file->host_name, d->cfg.host_name, sizeof file->host_name);
 	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++)
 		if (gw_config_differs(k, file, &d->cfg))
-			doctor_found(d, FINDING_config_not_loaded, "the file's %s.%s is not in force", k->section,
+			doctor_found(d, FINDING_config_not_loaded,
+				     "%s.%s in the file differs from the value that the daemon is using", k->section,
 				     k->name);
 	if (d->warnings == before)
-		doctor_fine(d, "good, and in force");
+		doctor_fine(d, "the configuration is valid and the daemon is using it");
 }
 
 static void find_config(struct doctor *d)
@@ -130,7 +132,7 @@ static void find_config(struct doctor *d)
 	} else {
 		d->cfg = file;
 		d->configured = 1;
-		doctor_fine(d, path ? "good" : "no file, all at its default");
+		doctor_fine(d, path ? "good" : "there is no configuration file, so the defaults apply");
 	}
 }
 
@@ -173,7 +175,7 @@ static void show(const struct doctor *d)
 			(void)printf("%17s -> %s\n", "", field(c, "remedy"));
 	}
 	(void)printf("%u error%s, %u warning%s%s\n", d->errors, plural(d->errors), d->warnings, plural(d->warnings),
-		     d->configured ? "" : "; the other checks need a good configuration");
+		     d->configured ? "" : "; the other checks need a valid configuration");
 }
 
 static int run(struct args *a)
@@ -192,6 +194,6 @@ static int run(struct args *a)
 	return 0;
 }
 
-static const struct opt opts[] = {DOCTOR_OPTIONS, {"json", NULL, "as one JSON document"}, {NULL, NULL, NULL}};
+static const struct opt opts[] = {DOCTOR_OPTIONS, {"json", NULL, "print the result as JSON"}, {NULL, NULL, NULL}};
 
-const struct cmd cmd_doctor = {"doctor", "", "find what is wrong on this host, and say what to do", 0, 0, opts, run};
+const struct cmd cmd_doctor = {"doctor", "", "diagnose problems on this host and suggest fixes", 0, 0, opts, run};

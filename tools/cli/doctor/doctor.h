@@ -10,11 +10,11 @@
 #include "trust/member.h"
 
 #define DOCTOR_OPTIONS                                                                                                 \
-	{"config", "FILE", "the configuration (default: the daemon's, else " GW_CONFIG_FILE ")"},                      \
-		{"state", "DIR", "the state folder (default: host.state)"},                                            \
-		{"run", "DIR", "the daemon's sockets (default: $GODWIT_RUN, else host.run)"},                          \
+	{"config", "FILE", "configuration file (default: the daemon's file, or " GW_CONFIG_FILE ")"},                  \
+		{"state", "DIR", "state directory (default: host.state)"},                                             \
+		{"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN or host.run)"},                    \
 	{                                                                                                              \
-		"system", "DIR", "where the host's proc and sys are mounted (default: /)"                              \
+		"system", "DIR", "directory under which the host's /proc and /sys are mounted (default: /)"            \
 	}
 
 enum finding {

@@ -83,7 +83,8 @@ static void check_load_format(const struct engine *e)
 	const char *format = value_of(&e->argv, "--load-format");
 
 	if (!format || strcmp(format, "godwit"))
-		doctor_found(e->d, FINDING_engine_flag_missing, "vllm, process %s, lacks --load-format=godwit", e->pid);
+		doctor_found(e->d, FINDING_engine_flag_missing,
+			     "vllm (process %s) was started without --load-format=godwit", e->pid);
 }
 
 static void check_socket(const struct engine *e)
@@ -96,9 +97,10 @@ static void check_socket(const struct engine *e)
 	(void)snprintf(ours, sizeof ours, "%s/godwitd.sock", e->d->cfg.host_run);
 	if (!named && !strcmp(e->kind, "sglang"))
 		doctor_found(e->d, FINDING_engine_flag_missing,
-			     "sglang, process %s, lacks \"socket\" in --model-loader-extra-config", e->pid);
+			     "sglang (process %s) has no \"socket\" in --model-loader-extra-config", e->pid);
 	else if (strcmp(named ? named : CONTROL_RUN_DEFAULT "/godwitd.sock", ours))
-		doctor_found(e->d, FINDING_engine_socket, "%s, process %s, names another socket than this daemon's",
+		doctor_found(e->d, FINDING_engine_socket,
+			     "%s (process %s) is configured with a socket that is not this daemon's",
 			     e->kind, e->pid);
 	json_decref(extra);
 }
@@ -118,7 +120,7 @@ static void check_flags(const struct engine *e)
 
 		if (value && !is_usual(s, value))
 			doctor_found(e->d, FINDING_engine_flag_refused,
-				     "%s, process %s, is not patched in place with %s, so %s", e->kind, e->pid, s->flag,
+				     "%s (process %s) is not patched in place with %s, so %s", e->kind, e->pid, s->flag,
 				     s->consequence);
 	}
 }
@@ -129,7 +131,7 @@ static void check_gate(const struct engine *e)
 		doctor_found(e->d, FINDING_engine_kind, "process %s is %s, but gate.kind is %s", e->pid, e->kind,
 			     e->d->cfg.gate_kind);
 	if (value_of(&e->argv, "--api-key") || value_of(&e->env, "VLLM_API_KEY"))
-		doctor_found(e->d, FINDING_engine_key, "%s, process %s, asks for an API key", e->kind, e->pid);
+		doctor_found(e->d, FINDING_engine_key, "%s (process %s) requires an API key", e->kind, e->pid);
 }
 
 static int look_at(void *ctx, const char *pid)
@@ -149,7 +151,7 @@ static int look_at(void *ctx, const char *pid)
 	if (e->d->cfg.gate_listen[0])
 		check_gate(e);
 	if (json_array_size(e->d->checks) == before)
-		doctor_fine(e->d, "%s, process %s, has the right flags", e->kind, pid);
+		doctor_fine(e->d, "%s (process %s) has the right flags", e->kind, pid);
 	return 0;
 }
 
@@ -164,7 +166,7 @@ static void check_servers(struct doctor *d)
 	doctor_knock(knocks, gates.n, "");
 	for (uint32_t i = 0; i < gates.n; i++)
 		if (!knocks[i].open)
-			doctor_found(d, FINDING_engine_unreachable, "nothing listens at %s", gates.engine[i]);
+			doctor_found(d, FINDING_engine_unreachable, "nothing is listening at %s", gates.engine[i]);
 }
 
 void doctor_engines(struct doctor *d)
@@ -180,6 +182,7 @@ void doctor_engines(struct doctor *d)
 	(void)snprintf(proc, sizeof proc, "%s/proc", arg_flag(d->a, "system") ? arg_value(d->a, "system") : "");
 	(void)gw_fs_list(d->a->fs, proc, look_at, &e);
 	if (json_array_size(d->checks) == before)
-		doctor_found(d, FINDING_engine_unseen, "no server of vLLM or SGLang is seen, so no flags were checked");
+		doctor_found(d, FINDING_engine_unseen,
+			     "found no vLLM or SGLang process, so no engine flags were checked");
 	check_servers(d);
 }

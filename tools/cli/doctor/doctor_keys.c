@@ -28,11 +28,11 @@ static void check_end(struct doctor *d, const char *what, uint64_t until_ns, enu
 	double days = ((double)until_ns - (double)d->now_ns) / (double)DAY_NS;
 
 	if (days <= 0)
-		doctor_found(d, ended, "%s ended %.1f days ago", what, -days);
+		doctor_found(d, ended, "%s expired %.1f days ago", what, -days);
 	else if (days < SOON_DAYS)
-		doctor_found(d, ending, "%s ends in %.1f days", what, days);
+		doctor_found(d, ending, "%s expires in %.1f days", what, days);
 	else
-		doctor_fine(d, "%s lasts %.0f more days", what, days);
+		doctor_fine(d, "%s is valid for %.0f more days", what, days);
 }
 
 /* --- records --- */
@@ -71,14 +71,17 @@ static void check_standing(struct doctor *d, const struct gw_notices *notices)
 
 	check_end(d, "this host's certificate", m->expires_ns, FINDING_certificate_ending, FINDING_certificate_ended);
 	if (gw_notices_allow(notices, &s, NULL))
-		doctor_found(d, FINDING_revoked, "this host was put out of the mesh");
+		doctor_found(d, FINDING_revoked, "this host has been revoked");
 	if (c->host_region[0] && strcmp(c->host_region, m->region))
-		doctor_found(d, FINDING_certificate_differs, "host.region is not the certificate's, %s", m->region);
+		doctor_found(d, FINDING_certificate_differs,
+			     "host.region differs from the region in the certificate (%s)", m->region);
 	if (c->host_island[0] && strcmp(c->host_island, m->island))
-		doctor_found(d, FINDING_certificate_differs, "host.island is not the certificate's, %s",
+		doctor_found(d, FINDING_certificate_differs,
+			     "host.island differs from the island in the certificate (%s)",
 			     m->island[0] ? m->island : "none");
 	if (c->publish_policy[0] && !(m->roles & GW_ROLE_SEED))
-		doctor_found(d, FINDING_certificate_differs, "publish.policy needs the role seed");
+		doctor_found(d, FINDING_certificate_differs,
+			     "publish.policy is set, but this host's certificate lacks the role seed");
 }
 
 static void check_certificate(struct doctor *d, const struct gw_notices *notices)
@@ -111,13 +114,14 @@ static int check_secret(struct doctor *d, const char *key, const char *path, str
 		return 0;
 	if (stat(path, st)) {
 		doctor_found(d, credential ? FINDING_key_unseen : FINDING_key_unusable, "%s: %s", key,
-			     credential ? "a credential of the service, not visible from here" : strerror(errno));
+			     credential ? "the file is a systemd credential, which doctor cannot see from here" : strerror(errno));
 		return 0;
 	}
 	if (S_ISREG(st->st_mode) && !gw_is_private(path, st->st_mode & (credential ? 0707u : 0777u)))
-		doctor_found(d, FINDING_key_exposed, "%s can be read by others", key);
+		doctor_found(d, FINDING_key_exposed, "the file in %s is readable by other users", key);
 	else if (!credential && !stat(d->state, &state) && state.st_uid && state.st_uid != st->st_uid)
-		doctor_found(d, FINDING_key_unusable, "%s belongs to another user than host.state does", key);
+		doctor_found(d, FINDING_key_unusable,
+			     "the file in %s and the directory in host.state have different owners", key);
 	return 1;
 }
 
@@ -164,7 +168,8 @@ static int check_key(struct doctor *d, const char *key, const char *path, enum g
 		return 0;
 	err = S_ISSOCK(st.st_mode) ? ask_signer(path, pk) : read_key(d, path, kind, pk);
 	if (err)
-		doctor_found(d, FINDING_key_unusable, "%s gives no secret %s key: %s", key, gw_key_kind_name(kind),
+		doctor_found(d, FINDING_key_unusable,
+			     "%s does not provide a secret %s key: %s", key, gw_key_kind_name(kind),
 			     gw_err_text(err));
 	return !err;
 }
@@ -177,7 +182,7 @@ static void check_host_key(struct doctor *d)
 	(void)snprintf(path, sizeof path, "%s/host.key", d->state);
 	if (check_key(d, "host.identity", d->cfg.host_identity[0] ? d->cfg.host_identity : path, GW_KEY_HOST, pk) &&
 	    memcmp(pk, d->member.identity, 32))
-		doctor_found(d, FINDING_key_unknown, "host.identity is not the key of this host's certificate");
+		doctor_found(d, FINDING_key_unknown, "the key in host.identity does not match this host's certificate");
 }
 
 /* pk NULL: whichever key of the policy lasts longest. */
@@ -193,7 +198,8 @@ static void check_release(struct doctor *d, const char *policy, const uint8_t *p
 	if (until_ns)
 		check_end(d, what, until_ns, FINDING_key_ending, FINDING_key_ended);
 	else
-		doctor_found(d, FINDING_key_unknown, pk ? "publish.release_key is not %s" : "the root does not name %s",
+		doctor_found(d, FINDING_key_unknown, pk ? "publish.release_key is not %s" : "the root record does "
+			     "not list %s",
 			     what);
 }
 
@@ -224,7 +230,7 @@ static void check_admission(struct doctor *d)
 				  FINDING_key_ended);
 			return;
 		}
-	doctor_found(d, FINDING_key_unknown, "the root does not name trust.admission_key");
+	doctor_found(d, FINDING_key_unknown, "the root record does not list the key in trust.admission_key");
 }
 
 void doctor_keys(struct doctor *d)

@@ -95,7 +95,7 @@ static int try_port(struct doctor *d, enum finding f, const char *key, const cha
 	if (!address[0] || !strncmp(address, "unix:", 5))
 		return -1;
 	if (resolve(&a, address))
-		doctor_found(d, f, "%s: no such address", key);
+		doctor_found(d, f, "%s: cannot resolve the address", key);
 	else if (gw_stream_listen(&fd, &a, &why))
 		doctor_found(d, f, "%s = %s: %s", key, address, why.text);
 	return fd;
@@ -147,11 +147,12 @@ static void check_own_addresses(struct doctor *d)
 	int fd = -1;
 
 	if (c->network_source[0] && (resolve_source(&a, c->network_source) || gw_stream_listen(&fd, &a, NULL)))
-		doctor_found(d, FINDING_port_unusable, "network.source is no address of this host");
+		doctor_found(d, FINDING_port_unusable, "network.source is not an address of this host");
 	if (fd >= 0)
 		(void)close(fd);
 	if (!c->network_control_region[0] && !c->network_control_any[0] && gw_config_is_wildcard(c->network_control))
-		doctor_found(d, FINDING_not_dialable, "this host tells others no address");
+		doctor_found(d, FINDING_not_dialable,
+			     "this host advertises no address, so other hosts cannot connect to it");
 }
 
 void doctor_ports(struct doctor *d)
@@ -162,8 +163,9 @@ void doctor_ports(struct doctor *d)
 	if (!d->runs)
 		try_ports(d);
 	else if (usual && d->answers && d->member.name[0] && !has_monitor(d))
-		doctor_found(d, FINDING_monitor_taken, "this daemon's metrics are not at %s", d->cfg.monitor_listen);
+		doctor_found(d, FINDING_monitor_taken,
+			     "this daemon's metrics are not served at %s", d->cfg.monitor_listen);
 	check_own_addresses(d);
 	if (json_array_size(d->checks) == before)
-		doctor_fine(d, d->runs ? "the daemon holds them" : "all are free");
+		doctor_fine(d, d->runs ? "the daemon is listening on its ports" : "all configured ports are free");
 }

@@ -125,7 +125,7 @@ static void ask_mesh(struct survey *s)
 	}
 	gw_map_free(&s->seen, free);
 	if (err)
-		doctor_found(s->d, FINDING_hosts_silent, "the mesh could not be asked: %s", gw_err_text(err));
+		doctor_found(s->d, FINDING_hosts_silent, "cannot query the mesh: %s", gw_err_text(err));
 }
 
 static void judge(struct doctor *d, const struct region *r)
@@ -139,24 +139,29 @@ static void judge(struct doctor *d, const struct region *r)
 		blocked = k[0].open && !k[1].open ? k[1].address : blocked;
 	}
 	if (r->rtt_ns)
-		(void)snprintf(rtt, sizeof rtt, ", the first in %.1f ms", (double)r->rtt_ns / 1e6);
+		(void)snprintf(rtt, sizeof rtt, " (round trip %.1f ms)", (double)r->rtt_ns / 1e6);
 	if (!r->tried && !r->asked)
-		doctor_found(d, FINDING_region_untried, "%s: no host has an address for this one", r->name);
+		doctor_found(d, FINDING_region_untried,
+			     "%s: no host there advertises an address that this host can use", r->name);
 	else if (!open && !r->answered)
-		doctor_found(d, FINDING_region_unreachable, "%s: no host is reached%s%s", r->name,
-			     r->tried ? ", such as " : "", r->knocks->address);
+		doctor_found(d, FINDING_region_unreachable, "%s: cannot reach any host%s%s", r->name,
+			     r->tried ? "; one address tried was " : "", r->knocks->address);
 	else if (blocked)
-		doctor_found(d, FINDING_bulk_blocked, "%s: a control port is open, but %s is not", r->name, blocked);
+		doctor_found(d, FINDING_bulk_blocked,
+			     "%s: a host's control port is open, but its bulk port %s is not", r->name, blocked);
 	else if (r->answered < r->asked)
 		doctor_found(d, FINDING_hosts_silent, "%s: %u of %u hosts answer", r->name, r->answered, r->asked);
 	else if (r->tried && !open)
-		doctor_found(d, FINDING_control_blocked, "%s answers, but %s cannot be dialled", r->name,
+		doctor_found(d, FINDING_control_blocked,
+			     "%s: hosts answer through the mesh, but this host cannot connect to %s", r->name,
 			     r->knocks->address);
 	else if (r->asked)
-		doctor_fine(d, "%s: %u of %u hosts answer%s; %u of %u dialled", r->name, r->answered, r->asked, rtt,
+		doctor_fine(d,
+			    "%s: %u of %u hosts answer%s; connected to %u of %u tested",
+			    r->name, r->answered, r->asked, rtt,
 			    open, r->tried);
 	else
-		doctor_fine(d, "%s: %u of %u hosts dialled", r->name, open, r->tried);
+		doctor_fine(d, "%s: connected to %u of %u hosts tested", r->name, open, r->tried);
 }
 
 void doctor_regions(struct doctor *d)
@@ -174,8 +179,10 @@ void doctor_regions(struct doctor *d)
 	if (!s.n)
 		doctor_fine(d, "no other host is known");
 	if (s.more)
-		doctor_fine(d, "only these %d were looked at; `godwit health` shows all", REGIONS_MAX);
+		doctor_fine(d,
+			    "only the first %d regions were checked; `godwit health` shows all of them", REGIONS_MAX);
 	if (s.skewed)
-		doctor_found(d, FINDING_clock_differs, "more than a second from that of %u host%s; %s is %.1f s %s",
+		doctor_found(d, FINDING_clock_differs,
+			     "this host's clock differs by more than a second from that of %u host%s; %s is %.1f s %s",
 			     s.skewed, plural(s.skewed), s.worst, fabs(s.worst_s), s.worst_s > 0 ? "ahead" : "behind");
 }

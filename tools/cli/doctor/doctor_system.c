@@ -88,7 +88,7 @@ void doctor_clock(struct doctor *d)
 
 	if (past_ns > d->now_ns + GW_CLOCK_SKEW_NS)
 		doctor_found(d, FINDING_clock_behind,
-			     "by this clock, this host's records were signed %.0f s in the future",
+			     "the clock is behind: this host's records appear to be signed %.0f s in the future",
 			     (double)(past_ns - d->now_ns) / 1e9);
 	else if (state < 0 || state == TIME_ERROR)
 		doctor_found(d, FINDING_clock_unsynchronised, "the kernel does not report the clock as synchronised");
@@ -124,9 +124,10 @@ static void check_room(struct doctor *d, uint64_t free_bytes)
 	(void)human_bytes(have, free_bytes);
 	if (free_bytes < wanted)
 		doctor_found(d, free_bytes < FULL_BYTES ? FINDING_disk_full : FINDING_disk_low,
-			     "%s are free for host.state, and %s should be", have, human_bytes(want, wanted));
+			     "only %s is free for host.state; at least %s is recommended",
+			     have, human_bytes(want, wanted));
 	else
-		doctor_fine(d, "%s are free for host.state", have);
+		doctor_fine(d, "%s is free for host.state", have);
 }
 
 void doctor_disk(struct doctor *d)
@@ -138,7 +139,7 @@ void doctor_disk(struct doctor *d)
 	while (at == path && access(at, F_OK) && errno == ENOENT) /* the daemon would make it */
 		at = dirname(at);
 	if (access(at, W_OK | X_OK) || statfs(at, &fs)) {
-		doctor_found(d, FINDING_state_unwritable, "host.state: %s", strerror(errno));
+		doctor_found(d, FINDING_state_unwritable, "cannot write to host.state: %s", strerror(errno));
 		return;
 	}
 	if (fs.f_type == TMPFS_MAGIC)
@@ -174,15 +175,15 @@ void doctor_memory(struct doctor *d)
 	kib = number(text, "MemAvailable:", 0);
 	(void)human_bytes(want, wanted);
 	if (limit < wanted)
-		doctor_found(d, FINDING_memory_low, "the daemon's budgets are %s, and its control group allows %s",
+		doctor_found(d, FINDING_memory_low, "the daemon may need %s, but its control group allows only %s",
 			     want, human_bytes(have, limit));
 	else if (kib == UINT64_MAX)
-		doctor_found(d, FINDING_system_unseen, "/proc/meminfo cannot be read");
+		doctor_found(d, FINDING_system_unseen, "cannot read /proc/meminfo");
 	else if (kib < wanted / 1024)
-		doctor_found(d, FINDING_memory_low, "the daemon's budgets are %s, and %s are available", want,
+		doctor_found(d, FINDING_memory_low, "the daemon may need %s, but only %s is available", want,
 			     human_bytes(have, kib * 1024));
 	else
-		doctor_fine(d, "the daemon's budgets are %s, and %s are available", want,
+		doctor_fine(d, "the daemon may need %s, and %s is available", want,
 			    human_bytes(have, gw_min_u64(limit, kib * 1024)));
 }
 
@@ -197,14 +198,14 @@ static void check_limits(struct doctor *d)
 	process_file(d, text, sizeof text, "limits");
 	files = number(text, "Max open files", 1); /* the daemon raises the soft limit */
 	if (!text[0])
-		doctor_found(d, FINDING_system_unseen, "the limits of the process cannot be read");
+		doctor_found(d, FINDING_system_unseen, "cannot read the resource limits of the process");
 	else if (files < wanted)
-		doctor_found(d, FINDING_files_limited, "%llu files may be open, and %llu may be needed",
+		doctor_found(d, FINDING_files_limited, "the limit on open files is %llu, but the daemon may need %llu",
 			     (unsigned long long)files, (unsigned long long)wanted);
 	else
-		doctor_fine(d, "%llu files may be open", (unsigned long long)files);
+		doctor_fine(d, "the limit on open files is %llu", (unsigned long long)files);
 	if (number(text, "Max locked memory", 0) < LOCKED_BYTES)
-		doctor_found(d, FINDING_locking_limited, "too little memory may be locked for the keys");
+		doctor_found(d, FINDING_locking_limited, "the locked-memory limit is too low to keep keys out of swap");
 }
 
 static void check_window(struct doctor *d, const char *name)
@@ -213,9 +214,10 @@ static void check_window(struct doctor *d, const char *name)
 	char rate[32];
 
 	if (bytes == UINT64_MAX)
-		doctor_found(d, FINDING_system_unseen, "net.ipv4.%s cannot be read", name);
+		doctor_found(d, FINDING_system_unseen, "cannot read net.ipv4.%s", name);
 	else if (bytes < WINDOWS_BYTES / links)
-		doctor_found(d, FINDING_window_small, "net.ipv4.%s allows at most %s a second with a host 100 ms away",
+		doctor_found(d, FINDING_window_small,
+			     "net.ipv4.%s limits transfers to %s per second at a round-trip time of 100 ms",
 			     name, human_bytes(rate, bytes * links * 10));
 }
 
@@ -225,7 +227,10 @@ void doctor_kernel(struct doctor *d)
 	check_window(d, "tcp_rmem");
 	check_window(d, "tcp_wmem");
 	if (gate_count(d) && sysctl(d, "core", "somaxconn", 0) < BACKLOG)
-		doctor_found(d, FINDING_backlog_short, "fewer than %d connections may wait at a gate", BACKLOG);
+		doctor_found(d, FINDING_backlog_short,
+			     "net.core.somaxconn is below %d, which limits the connections that can queue at a gate",
+			     BACKLOG);
 	if (sysctl(d, "ipv4", "tcp_slow_start_after_idle", 0) == 1)
-		doctor_found(d, FINDING_slow_start, "links that were idle between two versions start slowly again");
+		doctor_found(d, FINDING_slow_start,
+			     "TCP connections return to slow start after being idle between versions");
 }

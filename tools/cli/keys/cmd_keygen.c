@@ -5,10 +5,10 @@
 #include "tools/cli/keys/records.h"
 
 static const struct opt opts[] = {
-	{"o", "FILE", "where the secret key goes (0600); FILE.pub gets the public one"},
-	{"kind", "KIND", "root, release, admission or host (default: host)"},
-	{"comment", "TEXT", "a line that stands in both files"},
-	{"json", NULL, "print a JSON document"},
+	{"o", "FILE", "file for the secret key (mode 0600); the public key is written to FILE.pub"},
+	{"kind", "KIND", "root, release, admission or host (the role of the key; default: host)"},
+	{"comment", "TEXT", "comment line to include in both files"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
@@ -38,9 +38,10 @@ static int run(struct args *a)
 	int err;
 
 	if (!path || !path[0])
-		return gw_diag_set(&a->why, GW_EINVAL, "where should the key go? give -o FILE");
+		return gw_diag_set(&a->why, GW_EINVAL, "give -o FILE, the file to write the key to");
 	if (!kind)
-		return gw_diag_set(&a->why, GW_EINVAL, "--kind %s: root, release, admission or host", kind_name);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--kind %s: expected root, release, admission or host", kind_name);
 	err = secrets_init();
 	if (!err)
 		err = gw_key_make(&k, kind, arg_value(a, "comment"), &a->why);
@@ -53,4 +54,4 @@ static int run(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_keygen = {"keygen", "", "makes a key pair: secret file and public file", 0, 0, opts, run};
+const struct cmd cmd_keygen = {"keygen", "", "generate a key pair", 0, 0, opts, run};

@@ -14,8 +14,8 @@
 /* --- mesh members --- */
 
 static const struct opt members_opts[] = {
-	{"region", "NAME", "only those of that region"},
-	{"json", NULL, "print a JSON document"},
+	{"region", "NAME", "list only the members in this region"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
@@ -45,7 +45,8 @@ static void show_members(const struct member_list *l)
 {
 	char id[GW_KEY_ID_CHARS], roles[32], left[24];
 
-	(void)printf("%-24s %-12s %-12s %-23s %-8s %-9s %s\n", "HOST", "REGION", "ISLAND", "ROLES", "STATE", "ENDS IN", "KEY");
+	(void)printf("%-24s %-12s %-12s %-23s %-8s %-9s %s\n", "HOST", "REGION", "ISLAND", "ROLES", "STATE",
+		     "EXPIRES", "KEY");
 	for (size_t i = 0; i < l->n; i++) {
 		const struct member_line *m = &l->v[i];
 
@@ -74,17 +75,19 @@ static int run_members(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_mesh_members = {"mesh members", "", "who is a member: region, roles, until when", 0, 0, members_opts,
+const struct cmd cmd_mesh_members = {"mesh members", "",
+				     "list the members of the mesh with their region, roles and expiry",
+				     0, 0, members_opts,
 				     run_members};
 
 /* --- mesh revoke --- */
 
 static const struct opt revoke_opts[] = {
-	{"dir", "DIR", "the folder that mesh init made: its admission key signs"},
-	{"all", NULL, "put out all that came by the same token as well"},
-	{"token", "KEY", "the token by which it came (mesh members --json), where no daemon can be asked"},
-	{"keep-token", NULL, "let others still come by it"},
-	{"o", "FILE", "write the revocations, for godwit mesh spread on a member, instead of telling this host's daemon"},
+	{"dir", "DIR", "key directory created by mesh init; its admission key signs the revocation"},
+	{"all", NULL, "also revoke every other host that joined with the same token"},
+	{"token", "KEY", "key of the host's join token (see mesh members --json), if no daemon is running here"},
+	{"keep-token", NULL, "keep the host's join token valid for other hosts"},
+	{"o", "FILE", "write the revocation to FILE for godwit mesh spread, instead of sending it to the daemon"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
@@ -114,7 +117,7 @@ static int target_of_file(struct args *a, const char *path, struct target *t)
 		t->host = 1;
 		memcpy(t->identity, k.pk, sizeof t->identity);
 	} else {
-		err = gw_diag_set(&a->why, GW_EINVAL, "%s holds neither a host's key nor a join token", path);
+		err = gw_diag_set(&a->why, GW_EINVAL, "%s contains neither a host key nor a join token", path);
 	}
 	gw_key_wipe(&k);
 	gw_wipe(text, n);
@@ -188,7 +191,7 @@ static int run_revoke(struct args *a)
 	gw_wr_init(&w, 4 * GW_REVOCATION_BYTES);
 	err = target_of(a, a->pos[0], &t);
 	if (!err && token && (t.token = !gw_unhex(t.token_key, 32, token)) == 0)
-		err = gw_diag_set(&a->why, GW_EINVAL, "--token %s: 64 hexadecimal digits are needed", token);
+		err = gw_diag_set(&a->why, GW_EINVAL, "--token %s: expected 64 hexadecimal digits", token);
 	if (!err && t.host)
 		err = sign(a, GW_REVOKED_HOST, t.identity, &admission, &w);
 	if (!err && t.token && (!arg_flag(a, "keep-token") || arg_flag(a, "all")))
@@ -200,12 +203,15 @@ static int run_revoke(struct args *a)
 	gw_key_wipe(&admission);
 	gw_wr_free(&w);
 	if (!err)
-		(void)fprintf(stderr, file ? "%s is revoked when a member has heard it: godwit mesh spread %s\n"
-					   : "%s is revoked; all hosts that can be reached hear it within seconds\n", a->pos[0], file);
+		(void)fprintf(stderr, file ? "%s is not revoked yet; to finish, run this on a member: godwit mesh "
+			      "spread %s\n"
+					   : "%s is revoked; all reachable hosts will know within seconds\n",
+					   a->pos[0], file);
 	return err;
 }
 
-const struct cmd cmd_mesh_revoke = {"mesh revoke", "HOST|KEY|FILE", "puts a host out of the mesh, and closes the token by which it came",
+const struct cmd cmd_mesh_revoke = {"mesh revoke", "HOST|KEY|FILE",
+				    "remove a host from the mesh and invalidate the token that it joined with",
 				    1, 1, revoke_opts, run_revoke};
 
 /* --- mesh spread --- */
@@ -237,5 +243,7 @@ static int run_spread(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_mesh_spread = {"mesh spread", "FILE…", "tells a new root or revocations to all hosts, through this one", 1, 0,
+const struct cmd cmd_mesh_spread = {"mesh spread", "FILE…",
+				    "send a new root record or revocations to all hosts through this host's daemon",
+				    1, 0,
 				    spread_opts, run_spread};

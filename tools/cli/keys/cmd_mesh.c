@@ -15,13 +15,13 @@
 /* --- mesh init --- */
 
 static const struct opt init_opts[] = {
-	{"policy", "NAME,…", "the policies whose manifests and heads the release key will sign"},
-	{"keys", "N", "how many root keys (default: 3)"},
-	{"threshold", "K", "how many of them must sign a root record (default: 2, or N where that is 1)"},
-	{"root-ttl", "TIME", "until the root record must be renewed (default: 365d)"},
-	{"release-ttl", "TIME", "until the release key must be renewed (default: 90d)"},
-	{"admission-ttl", "TIME", "until the admission key must be renewed (default: 365d)"},
-	{"json", NULL, "print a JSON document"},
+	{"policy", "NAME,…", "policies that the release key may sign for"},
+	{"keys", "N", "number of root keys (default: 3)"},
+	{"threshold", "K", "number of root keys that must sign a root record (default: 2, or 1 if there is one key)"},
+	{"root-ttl", "TIME", "lifetime of the root record (default: 365d)"},
+	{"release-ttl", "TIME", "lifetime of the release key (default: 90d)"},
+	{"admission-ttl", "TIME", "lifetime of the admission key (default: 365d)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
@@ -42,10 +42,13 @@ static int init_policies(struct args *a, struct init *in)
 		size_t n = text ? strcspn(text, ",") : 0;
 
 		if (!gw_name_ok(text, n, GW_POLICY_NAME_MAX))
-			return gw_diag_set(&a->why, GW_EINVAL, "--policy NAME is needed, or several with commas between them: each 1 to "
-					   "%d letters, digits, '.', '_', '-', the first a letter or digit", GW_POLICY_NAME_MAX);
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "give --policy NAME, or several names separated by commas; a name has 1 "
+					   "to %d letters, digits, '.', '_' or '-', and begins with a letter or digit",
+					   GW_POLICY_NAME_MAX);
 		if (r->release_count == GW_ROOT_RELEASES_MAX)
-			return gw_diag_set(&a->why, GW_EINVAL, "--policy: at most %d", GW_ROOT_RELEASES_MAX);
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "--policy: at most %d policies are allowed", GW_ROOT_RELEASES_MAX);
 		(void)snprintf(r->releases[r->release_count++].policy, sizeof r->releases[0].policy, "%.*s", (int)n, text);
 		text += n;
 	} while (*text++ == ',');
@@ -167,11 +170,11 @@ static int init_print(struct args *a, const struct init *in, const char *dir)
 					    "keys", json_u64(in->keys), "threshold", json_u64(in->threshold), "expires_ns",
 					    json_u64(in->record.expires_ns)),
 				  &a->why);
-	(void)printf("%s holds a new mesh for policy %s; root %s\n"
-		     "  root.v1            signed root record: goes to the first host (trust.root); others get it as they join\n"
-		     "  root-*.key         %llu root keys, %llu must sign the next record: take them offline, apart from each other\n"
-		     "  %-18s goes to the trainer host (publish.release_key)\n"
-		     "  admission.key      stays where hosts are invited: godwit mesh invite --dir %s\n",
+	(void)printf("created %s with the keys of a new mesh for policy %s; root %s\n"
+		     "  root.v1            signed root record; copy it to the first host (trust.root); other hosts get it when they join\n"
+		     "  root-*.key         %llu root keys, of which %llu must sign the next root record; store them offline and separately\n"
+		     "  %-18s copy it to the trainer's host (publish.release_key)\n"
+		     "  admission.key      keep it here to invite hosts: godwit mesh invite --dir %s\n",
 		     dir, arg_value(a, "policy"), id, (unsigned long long)in->keys, (unsigned long long)in->threshold, release, dir);
 	return 0;
 }
@@ -197,20 +200,22 @@ static int run_init(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_mesh_init = {"mesh init", "DIR", "makes the keys and the root record of a new mesh", 1, 1, init_opts,
+const struct cmd cmd_mesh_init = {"mesh init", "DIR",
+				  "create the keys and the root record of a new mesh", 1, 1, init_opts,
 				  run_init};
 
 /* --- mesh invite --- */
 
 static const struct opt invite_opts[] = {
-	{"dir", "DIR", "the folder that mesh init made: its admission key and root records are used"},
-	{"bootstrap", "LIST", "HOST:PORT=KEY,… join sockets and their CURVE keys; leave out for the first host"},
-	{"region", "NAME", "the region that the newcomer will be in (default: any)"},
-	{"island", "NAME", "the island that it may be of, and no other (default: any)"},
-	{"roles", "LIST", "of island, seed, relay, join (default: island)"},
-	{"ttl", "TIME", "how long the token lets hosts in (default: 1h)"},
-	{"member-ttl", "TIME", "how long those hosts stay members without a new token (default: 90d)"},
-	{"o", "FILE", "where the token goes (0600); - for standard output"},
+	{"dir", "DIR", "key directory created by mesh init, with the admission key and root records"},
+	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
+	{"region", "NAME", "region that new hosts must be in (default: any)"},
+	{"island", "NAME", "island that new hosts must be in (default: any)"},
+	{"roles", "LIST", "roles to grant, from island, seed, relay and join, separated by commas (default: island)"},
+	{"ttl", "TIME", "how long the token can be used to join (default: 1h)"},
+	{"member-ttl", "TIME",
+	 "how long the new hosts stay members unless their certificates are renewed (default: 90d)"},
+	{"o", "FILE", "file to write the token to (mode 0600), or - for standard output"},
 	{NULL, NULL, NULL},
 };
 
@@ -222,8 +227,9 @@ static int parse_bootstrap(struct args *a, const char *text, size_t n, struct gw
 	char key[GW_Z85_CHARS];
 
 	if (!eq || address > GW_ADDRESS_MAX || !gw_address_ok(text, address) || n - address - 1 != sizeof key - 1)
-		return gw_diag_set(&a->why, GW_EINVAL, "--bootstrap %.*s: needs HOST:PORT=KEY with a key of 40 characters (curve, as "
-				   "godwit keygen prints it)", (int)n, text);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--bootstrap %.*s: expected HOST:PORT=KEY, where KEY is the curve key of 40 "
+				   "characters that godwit keygen prints", (int)n, text);
 	memcpy(key, eq + 1, sizeof key - 1);
 	key[sizeof key - 1] = 0;
 	memcpy(b->address, text, address);
@@ -241,7 +247,8 @@ static int parse_bootstraps(struct args *a, struct gw_token *t)
 		size_t n = strcspn(text, ",");
 
 		if (t->bootstrap_count == GW_TOKEN_BOOTSTRAPS_MAX)
-			return gw_diag_set(&a->why, GW_EINVAL, "at most %d bootstrap addresses", GW_TOKEN_BOOTSTRAPS_MAX);
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "--bootstrap: at most %d addresses are allowed", GW_TOKEN_BOOTSTRAPS_MAX);
 		err = parse_bootstrap(a, text, n, &t->bootstraps[t->bootstrap_count++]);
 		text += n + (text[n] == ',');
 	}
@@ -254,7 +261,9 @@ static int fill_name(struct args *a, const char *option, char out[GW_NAME_MAX + 
 	const char *name = arg_value(a, option);
 
 	if (name && !gw_name_ok(name, strlen(name), GW_NAME_MAX))
-		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: letters, digits, '.', '_', '-', at most %d", option, name, GW_NAME_MAX);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--%s %s: a name may contain only letters, digits, '.', '_' and '-', and at most "
+				   "%d of them", option, name, GW_NAME_MAX);
 	(void)snprintf(out, GW_NAME_MAX + 1, "%s", name ? name : "");
 	return 0;
 }
@@ -275,9 +284,11 @@ static int fill_delegation(struct args *a, struct gw_delegation *d)
 		return err;
 	d->roles = roles ? gw_roles_parse(roles) : (uint32_t)GW_ROLE_ISLAND;
 	if (!d->roles)
-		return gw_diag_set(&a->why, GW_EINVAL, "--roles %s: a list of island, seed, relay, join", roles);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--roles %s: expected a comma-separated list of island, seed, relay and join",
+				   roles);
 	if (!ttl || member_ttl < ttl)
-		return gw_diag_set(&a->why, GW_EINVAL, "--member-ttl must not be shorter than --ttl, and neither 0");
+		return gw_diag_set(&a->why, GW_EINVAL, "--member-ttl must be at least --ttl, and neither may be 0");
 	d->created_ns = gw_clock_wall_ns();
 	d->join_until_ns = d->created_ns + ttl;
 	d->expires_ns = d->created_ns + member_ttl;
@@ -339,7 +350,7 @@ static int make_token(struct args *a, const struct gw_key *host)
 	int err = parse_bootstraps(a, &t);
 
 	if (!err && !path)
-		err = gw_diag_set(&a->why, GW_EINVAL, "give -o FILE for the token");
+		err = gw_diag_set(&a->why, GW_EINVAL, "give -o FILE, the file to write the token to");
 	if (!err)
 		err = members_admission_key(a, &root, &admission);
 	if (err)
@@ -362,23 +373,26 @@ static int run_invite(struct args *a)
 	if (!err)
 		err = make_token(a, NULL);
 	if (!err && strcmp(path, "-") != 0)
-		(void)fprintf(stderr, "%s is a secret: who has it can join. On the new host: godwitd --join %s\n", path, path);
+		(void)fprintf(stderr,
+			      "keep %s secret: anyone who has it can join. On the new host, run: godwitd --join %s\n",
+			      path, path);
 	return err;
 }
 
-const struct cmd cmd_mesh_invite = {"mesh invite", "", "makes a join token for new hosts", 0, 0, invite_opts, run_invite};
+const struct cmd cmd_mesh_invite = {"mesh invite", "",
+				    "create a join token for new hosts", 0, 0, invite_opts, run_invite};
 
 /* --- mesh admit --- */
 
 static const struct opt admit_opts[] = {
-	{"dir", "DIR", "the folder that mesh init made: its admission key and root records are used"},
-	{"bootstrap", "LIST", "HOST:PORT=KEY,… join sockets and their CURVE keys; leave out for the first host"},
-	{"region", "NAME", "the region that the host will be in (default: any)"},
-	{"island", "NAME", "the island that it may be of, and no other (default: any)"},
-	{"roles", "LIST", "of island, seed, relay, join (default: island)"},
-	{"ttl", "TIME", "how long the host may take to join (default: 1h)"},
-	{"member-ttl", "TIME", "how long it stays a member (default: 90d)"},
-	{"o", "FILE", "where the token goes; - for standard output"},
+	{"dir", "DIR", "key directory created by mesh init, with the admission key and root records"},
+	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
+	{"region", "NAME", "region that the host must be in (default: any)"},
+	{"island", "NAME", "island that the host must be in (default: any)"},
+	{"roles", "LIST", "roles to grant, from island, seed, relay and join, separated by commas (default: island)"},
+	{"ttl", "TIME", "how long the token can be used to join (default: 1h)"},
+	{"member-ttl", "TIME", "how long the host stays a member unless its certificate is renewed (default: 90d)"},
+	{"o", "FILE", "file to write the token to, or - for standard output"},
 	{NULL, NULL, NULL},
 };
 
@@ -398,14 +412,18 @@ static int run_admit(struct args *a)
 	gw_wipe(text, n);
 	free(text);
 	if (!err && host.kind != GW_KEY_HOST)
-		err = gw_diag_set(&a->why, GW_EINVAL, "%s is no host's key", a->pos[0]);
+		err = gw_diag_set(&a->why, GW_EINVAL, "%s is not a host key", a->pos[0]);
 	if (!err)
 		err = make_token(a, &host);
 	gw_key_wipe(&host);
 	if (!err && strcmp(path, "-") != 0)
-		(void)fprintf(stderr, "%s lets in that host alone, so it is no secret. There: godwitd --join %s\n", path, path);
+		(void)fprintf(stderr,
+			      "%s works only for that host, so it is not secret. On that host, run: godwitd --join "
+			      "%s\n", path, path);
 	return err;
 }
 
-const struct cmd cmd_mesh_admit = {"mesh admit", "KEYFILE", "lets in a host whose public key is known (STATE/host.key.pub)", 1, 1,
+const struct cmd cmd_mesh_admit = {"mesh admit", "KEYFILE",
+				   "create a join token for one host, given its public key file (STATE/host.key.pub)",
+				   1, 1,
 				   admit_opts, run_admit};

@@ -15,16 +15,16 @@
 #define SKEW_NS (300 * 1000000000ull) /* clocks of other hosts may be so much behind this one's */
 
 static const struct opt opts[] = {
-	{"release", "POLICY=FILE,…", "the release key of a policy from now on; the one before signs no more"},
-	{"admission", "FILE,…", "one more admission key"},
-	{"replace", "ID=FILE,…", "another root key for the one with that id"},
-	{"drop", "ID,…", "admission and release keys that count no more, nor anything that they ever signed"},
-	{"threshold", "K", "how many root keys must sign from now on"},
-	{"root-ttl", "TIME", "until the record must be renewed (default: 365d)"},
-	{"release-ttl", "TIME", "until the release keys must be renewed (default: 90d)"},
-	{"admission-ttl", "TIME", "until the admission keys must be renewed (default: 365d)"},
-	{"key", "FILE,…", "secret root keys that sign (default: those in DIR)"},
-	{"json", NULL, "print a JSON document"},
+	{"release", "POLICY=FILE,…", "set a policy's new release key; the previous key can no longer sign"},
+	{"admission", "FILE,…", "add an admission key"},
+	{"replace", "ID=FILE,…", "replace the root key that has this ID with the key in FILE"},
+	{"drop", "ID,…", "remove these admission or release keys, and invalidate everything they ever signed"},
+	{"threshold", "K", "number of root keys that must sign from now on"},
+	{"root-ttl", "TIME", "lifetime of the new root record (default: 365d)"},
+	{"release-ttl", "TIME", "new lifetime of the release keys (default: 90d)"},
+	{"admission-ttl", "TIME", "new lifetime of the admission keys (default: 365d)"},
+	{"key", "FILE,…", "secret root keys to sign with (default: the root keys in DIR)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
@@ -71,7 +71,8 @@ static int read_public(struct rotation *r, const char *path, enum gw_key_kind ki
 		return err;
 	err = gw_key_parse(&k, (char *)text, n, &r->a->why);
 	if (!err && k.kind != kind)
-		err = gw_diag_set(&r->a->why, GW_EINVAL, "%s: a %s key is needed, this is a %s key", path, gw_key_kind_name(kind),
+		err = gw_diag_set(&r->a->why, GW_EINVAL,
+				  "%s: expected a %s key, but this is a %s key", path, gw_key_kind_name(kind),
 				  gw_key_kind_name(k.kind));
 	if (!err)
 		memcpy(pk, k.pk, 32);
@@ -107,7 +108,9 @@ static int change_release(struct rotation *r, const char *policy, const char *pa
 	if (entry)
 		return 0;
 	if (r->next.release_count == GW_ROOT_RELEASES_MAX)
-		return gw_diag_set(&r->a->why, GW_ELIMIT, "the root has %d release keys: --drop old ones", GW_ROOT_RELEASES_MAX);
+		return gw_diag_set(&r->a->why, GW_ELIMIT,
+				   "the root record already has the maximum of %d release keys; remove old ones with "
+				   "--drop", GW_ROOT_RELEASES_MAX);
 	entry = &v[r->next.release_count++];
 	memset(entry, 0, sizeof *entry);
 	(void)snprintf(entry->policy, sizeof entry->policy, "%s", policy);
@@ -123,7 +126,9 @@ static int add_admission(struct rotation *r, const char *path, const char *unuse
 
 	(void)unused;
 	if (r->next.admission_count == GW_ROOT_ADMISSIONS_MAX)
-		return gw_diag_set(&r->a->why, GW_ELIMIT, "the root has %d admission keys: --drop old ones", GW_ROOT_ADMISSIONS_MAX);
+		return gw_diag_set(&r->a->why, GW_ELIMIT,
+				   "the root record already has the maximum of %d admission keys; remove old ones "
+				   "with --drop", GW_ROOT_ADMISSIONS_MAX);
 	r->next.admission_count++;
 	entry->from_ns = r->now - SKEW_NS;
 	entry->until_ns = r->now + 1;
@@ -135,7 +140,7 @@ static int replace_root(struct rotation *r, const char *id, const char *path)
 	for (uint32_t i = 0; i < r->next.key_count; i++)
 		if (has_id(r->next.keys[i], id))
 			return read_public(r, path, GW_KEY_ROOT, r->next.keys[i]);
-	return gw_diag_set(&r->a->why, GW_ENOENT, "--replace %s: no root key has that id", id);
+	return gw_diag_set(&r->a->why, GW_ENOENT, "--replace %s: no root key has that ID", id);
 }
 
 static int drop(struct rotation *r, const char *id, const char *unused)
@@ -152,7 +157,8 @@ static int drop(struct rotation *r, const char *id, const char *unused)
 			n->admissions[admissions++] = n->admissions[i];
 	n->release_count = releases;
 	n->admission_count = admissions;
-	return releases + admissions < all ? 0 : gw_diag_set(&r->a->why, GW_ENOENT, "--drop %s: no key has that id", id);
+	return releases + admissions < all ? 0 : gw_diag_set(&r->a->why, GW_ENOENT,
+		"--drop %s: no admission or release key has that ID", id);
 }
 
 /* Whatever counts now goes on counting. */
@@ -271,9 +277,11 @@ static int told(struct rotation *r, const char *path, const char *missing)
 		return print_json(json_pack("{s:s, s:b, s:i}", "file", path, "complete", !missing, "signed", (int)r->signed_here),
 				  &r->a->why);
 	if (missing)
-		(void)printf("%s is not complete: %s\nits other holders sign it: godwit mesh rotate %s --key FILE\n", path, missing, path);
+		(void)printf("%s is not complete: %s\nask the other root key holders to run: godwit mesh rotate %s "
+			     "--key FILE\n", path, missing, path);
 	else
-		(void)printf("%s is signed; a member tells it to all hosts: godwit mesh spread %s\n", path, path);
+		(void)printf("%s is signed; to send it to all hosts, run this on a member: godwit mesh spread %s\n",
+			     path, path);
 	return 0;
 }
 
@@ -289,7 +297,8 @@ static int rotate_file(struct rotation *r, const char *path)
 	if (!err)
 		err = gw_publish_bytes(r->a->fs, path, GW_PUBLISH_REPLACE, r->record.p, r->record.n, &r->a->why);
 	if (!err)
-		(void)printf("%s: signed; take it back to the folder of the mesh, where godwit mesh rotate DIR completes it\n", path);
+		(void)printf("signed %s; copy it back to the key directory and run godwit mesh rotate DIR to "
+			     "complete it\n", path);
 	return err;
 }
 
@@ -306,7 +315,9 @@ static int rotate_dir(struct rotation *r, const char *dir)
 	(void)snprintf(part, sizeof part, "%s.part", path);
 	going_on = !gw_fs_stat(r->a->fs, part, &st);
 	if (going_on && changes_asked(r->a))
-		return gw_diag_set(&r->a->why, GW_EEXIST, "%s is being signed: complete it, or remove it to begin anew", part);
+		return gw_diag_set(&r->a->why, GW_EEXIST,
+				   "%s is still waiting for signatures; complete it, or remove it to start again",
+				   part);
 	err = going_on ? read_part(r, part) : make_next(r);
 	if (!err)
 		err = sign(r, dir);
@@ -343,5 +354,7 @@ static int run(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_mesh_rotate = {"mesh rotate", "DIR|FILE.part", "makes the next root record: other keys, renewed times", 1, 1, opts,
+const struct cmd cmd_mesh_rotate = {"mesh rotate", "DIR|FILE.part",
+				    "create the next root record, to replace keys or extend their lifetimes",
+				    1, 1, opts,
 				    run};

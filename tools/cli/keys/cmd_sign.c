@@ -19,9 +19,9 @@
 enum { ASK_MS = 1000 }; /* who connects must say what it wants */
 
 static const struct opt opts[] = {
-	{"key", "FILE", "the secret release key (0600, or one of systemd's credentials)"},
-	{"socket", "PATH", "where the daemon asks (0600); its publish.release_key names it"},
-	{"policy", "NAME,…", "sign for these alone (default: all)"},
+	{"key", "FILE", "secret release key file (mode 0600, or a systemd credential)"},
+	{"socket", "PATH", "socket to listen on (mode 0600); set the daemon's publish.release_key to this path"},
+	{"policy", "NAME,…", "sign only for these policies (default: all)"},
 	{NULL, NULL, NULL},
 };
 
@@ -58,7 +58,8 @@ static int sign(const struct gw_key *k, const char *policies, struct gw_bytes ra
 	if (!err)
 		err = is_head ? gw_head_open(w.p, w.n, k->pk, h, why) : gw_manifest_open(w.p, w.n, k->pk, m, why);
 	if (!err && policies && !may_sign_for(policies, is_head ? h->policy : m->policy))
-		err = gw_diag_set(why, GW_EACCESS, "not for policy %s", is_head ? h->policy : m->policy);
+		err = gw_diag_set(why, GW_EACCESS,
+				  "this signer does not sign for policy %s", is_head ? h->policy : m->policy);
 	if (!err)
 		memcpy(signature, w.p + w.n - GW_SIGNATURE_BYTES, GW_SIGNATURE_BYTES);
 	if (w.p)
@@ -127,7 +128,7 @@ static int run_signer(struct args *a, struct signer *s, const char *path)
 
 	if (err)
 		return err;
-	(void)fprintf(stderr, "signing at %s\n", path);
+	(void)fprintf(stderr, "listening for signing requests at %s\n", path);
 	(void)gw_notify("READY=1");
 	while (!ended) {
 		(void)gw_seq_wait(listener, 0, ASK_MS);
@@ -145,7 +146,7 @@ static int run(struct args *a)
 	int err = secrets_init();
 
 	if (!key || !path)
-		return gw_diag_set(&a->why, GW_EINVAL, "give --key FILE, a release key, and --socket PATH");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --key FILE (a release key) and --socket PATH");
 	(void)mlockall(MCL_CURRENT | MCL_FUTURE); /* nothing to swap, as far as the limits allow */
 	(void)signal(SIGTERM, on_end);
 	(void)signal(SIGINT, on_end);
@@ -163,4 +164,5 @@ static int run(struct args *a)
 	return err;
 }
 
-const struct cmd cmd_sign = {"sign", "", "holds a release key in a process of its own and signs for the daemon", 0, 0, opts, run};
+const struct cmd cmd_sign = {"sign", "",
+			     "sign for the daemon, keeping the release key in a separate process", 0, 0, opts, run};

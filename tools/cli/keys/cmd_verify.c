@@ -11,11 +11,11 @@
 #include "trust/notice.h"
 
 static const struct opt opts[] = {
-	{"root", "FILE", "the root record to believe (needed)"},
-	{"pin", "HEX", "the digest that this root record must have"},
-	{"manifest", "FILE", "what a checkpoint folder, or a tensor table, must agree with"},
-	{"table", "FILE", "tensor table of that manifest, or the whole object: names the tensor at fault"},
-	{"json", NULL, "print a JSON document"},
+	{"root", "FILE", "trusted root record (required)"},
+	{"pin", "HEX", "digest that the root record must have"},
+	{"manifest", "FILE", "signed manifest to check a checkpoint directory or a tensor table against"},
+	{"table", "FILE", "the manifest's tensor table or complete object, used to name the tensors that differ"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
@@ -129,7 +129,8 @@ static int verify_revocation(struct verify *v, const char *path, const uint8_t *
 	if (err)
 		return err;
 	(void)gw_key_id(id, r.key);
-	(void)snprintf(text, sizeof text, "revocation of %s %s; good", what[r.what], id);
+	(void)snprintf(text, sizeof text, "revocation of %s %s; good",
+		       r.what == GW_REVOKED_ALL ? "all hosts that joined with token" : what[r.what], id);
 	verify_tell(v, path, "revocation",
 		    json_pack("{s:s, s:s, s:o, s:o}", "revoked", what[r.what], "key", id, "created_ns", json_u64(r.created_ns),
 			      "expires_ns", json_u64(r.expires_ns)),
@@ -141,7 +142,8 @@ int verify_need_manifest(struct verify *v, const char *what)
 {
 	if (v->have_manifest)
 		return 0;
-	return gw_diag_set(&v->a->why, GW_EINVAL, "a %s carries no signature: give the --manifest that it belongs to", what);
+	return gw_diag_set(&v->a->why, GW_EINVAL,
+			   "a %s has no signature of its own; give its manifest with --manifest", what);
 }
 
 int verify_open_table(struct verify *v, const uint8_t *p, size_t n, struct gw_tensor_table *t)
@@ -150,11 +152,13 @@ int verify_open_table(struct verify *v, const uint8_t *p, size_t n, struct gw_te
 	struct gw_digest d;
 
 	if (n < m->tensor_table_bytes)
-		return gw_diag_set(&v->a->why, GW_ETRUNC, "tensor table refused: %zu bytes, the manifest says %llu", n,
+		return gw_diag_set(&v->a->why, GW_ETRUNC,
+				   "tensor table refused: it has %zu bytes, but the manifest says %llu", n,
 				   (unsigned long long)m->tensor_table_bytes);
 	gw_digest_of(p, (size_t)m->tensor_table_bytes, &d);
 	if (!gw_digest_equal(&d, &m->tensor_table))
-		return gw_diag_set(&v->a->why, GW_EDIGEST, "tensor table refused: its digest is not the one in the manifest");
+		return gw_diag_set(&v->a->why, GW_EDIGEST,
+				   "tensor table refused: its digest does not match the manifest");
 	return gw_tensor_table_open(t, p, (size_t)m->tensor_table_bytes, &v->a->why);
 }
 
@@ -188,7 +192,8 @@ static int verify_bytes(struct verify *v, const char *path, const uint8_t *p, si
 		return verify_table(v, path, p, n);
 	if (n > 2 && is_magic(p + 2, n - 2, GW_MAGIC_DELEGATION))
 		return verify_member(v, path, p, n);
-	return gw_diag_set(&v->a->why, GW_EMALFORMED, "not a record of Godwit's: it begins as none");
+	return gw_diag_set(&v->a->why, GW_EMALFORMED,
+			   "not a Godwit record: the file does not begin with a known record header");
 }
 
 /* --- the verb --- */
@@ -228,7 +233,7 @@ static int load_root(struct verify *v)
 	struct gw_digest pin;
 
 	if (hex && (strlen(hex) != 64 || gw_unhex(pin.b, sizeof pin.b, hex)))
-		return gw_diag_set(&v->a->why, GW_EINVAL, "--pin %s: needs 64 hexadecimal digits", hex);
+		return gw_diag_set(&v->a->why, GW_EINVAL, "--pin %s: expected 64 hexadecimal digits", hex);
 	return record_root(v->a, hex ? &pin : NULL, &v->root);
 }
 
@@ -276,5 +281,6 @@ static int run(struct args *a)
 }
 
 const struct cmd cmd_verify = {
-	"verify", "FILE…|DIR…", "checks signed records, or checkpoints against a signed manifest, offline", 1, 0, opts, run,
+	"verify", "FILE…|DIR…",
+	"verify signed records, or a checkpoint against a signed manifest, offline", 1, 0, opts, run,
 };

@@ -105,11 +105,12 @@ void manifest_show(const struct gw_manifest *m)
 		show_print("before  ", &m->before);
 	show_print("after   ", &m->after);
 	if (m->kind == GW_KIND_ANCHOR)
-		(void)printf("a whole version of %" PRIu64 " elements\n", m->elements);
+		(void)printf("a full version of %" PRIu64 " elements\n", m->elements);
 	else
-		(void)printf("%" PRIu64 " of %" PRIu64 " elements of its tensors changed, %.2f bits a change\n", m->changed,
+		(void)printf("%" PRIu64 " of %" PRIu64 " elements of its tensors changed, %.2f bits per change\n",
+			     m->changed,
 			     m->elements, bits_per_change(m));
-	(void)printf("%s patch of %s, with its tensor table %" PRIu64 " bytes in %u pieces of %s\n",
+	(void)printf("%s patch of %s; with its tensor table it takes %" PRIu64 " bytes in %u pieces of %s\n",
 		     encoding_name(m->encoding), human_bytes(payload, payload_bytes(m)), m->object_bytes,
 		     gw_manifest_pieces(m), human_bytes(piece, m->piece_bytes));
 }

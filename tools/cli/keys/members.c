@@ -83,7 +83,9 @@ int members_find(struct args *a, const struct member_list *l, const char *what, 
 		if (strcmp(m->name, what) && strcmp(gw_key_id(id, m->identity), what) && strcmp(gw_hex(hex, m->identity, 32), what))
 			continue;
 		if (*out)
-			return gw_diag_set(&a->why, GW_EINVAL, "several members are called %s: say the key (godwit mesh members)", what);
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "several members are named %s; give the key instead (see godwit mesh "
+					   "members)", what);
 		*out = m;
 	}
 	return *out ? 0 : gw_diag_set(&a->why, GW_ENOENT, "%s: no member has that name or key", what);
@@ -110,7 +112,7 @@ int members_admission_key(struct args *a, struct gw_root *root, struct gw_key *k
 	int err;
 
 	if (!dir)
-		return gw_diag_set(&a->why, GW_EINVAL, "give --dir DIR, the folder that mesh init made: its admission key signs");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --dir DIR, the key directory created by godwit mesh init");
 	if (snprintf(path, sizeof path, "%s/admission.key", dir) >= (int)sizeof path)
 		return gw_diag_set(&a->why, GW_EINVAL, "the path is too long");
 	err = record_newest_root(a, dir, root);

@@ -22,7 +22,7 @@ static int read_file(struct args *a, const char *path, size_t max, uint8_t **p, 
 	if (!err && st.type != GW_FILE_REGULAR)
 		err = gw_diag_set(&a->why, GW_EINVAL, "%s: not a regular file", path);
 	if (!err && st.size > max)
-		err = gw_diag_set(&a->why, GW_ELIMIT, "%s: %llu bytes; at most %zu are expected", path,
+		err = gw_diag_set(&a->why, GW_ELIMIT, "%s is too large: it has %llu bytes, and the limit is %zu", path,
 				  (unsigned long long)st.size, max);
 	if (!err) {
 		*p = malloc((size_t)st.size + 1);
@@ -53,7 +53,7 @@ int record_root(struct args *a, const struct gw_digest *pin, struct gw_root *roo
 	int err;
 
 	if (!path)
-		return gw_diag_set(&a->why, GW_EINVAL, "whom to believe? give --root FILE, the signed root record");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --root FILE, the signed root record to trust");
 	err = record_read(a, path, GW_ROOT_MAX, &p, &n);
 	if (err)
 		return err;
@@ -83,10 +83,12 @@ int record_secret_key(struct args *a, const char *path, enum gw_key_kind kind, s
 	if (err)
 		return gw_diag_wrap(&a->why, err, "%s", path);
 	if (k->secret && !gw_is_private(path, mode))
-		err = gw_diag_set(&a->why, GW_EACCESS, "%s: others may read this secret key (mode %03o): chmod 600 it first",
+		err = gw_diag_set(&a->why, GW_EACCESS,
+				  "%s: this secret key is readable by other users (mode %03o); run chmod 600 on it "
+				  "first",
 				  path, mode & 0777);
 	else if (!k->secret || k->kind != kind)
-		err = gw_diag_set(&a->why, GW_EINVAL, "%s: a secret %s key is needed, this is a %s %s key", path,
+		err = gw_diag_set(&a->why, GW_EINVAL, "%s: expected a secret %s key, but this is a %s %s key", path,
 			  gw_key_kind_name(kind), k->secret ? "secret" : "public", gw_key_kind_name(k->kind));
 	if (err)
 		gw_key_wipe(k);

@@ -33,9 +33,9 @@ static int compare_tensors(struct verify *v, const struct gw_checkpoint *c, uint
 			what = "is missing";
 		else if (x->dtype != row.dtype || x->rank != row.rank ||
 			 (row.rank && memcmp(x->shape, row.shape, row.rank * sizeof row.shape[0]) != 0))
-			what = "has another dtype or shape";
+			what = "has a different dtype or shape";
 		else if (lanes[i][0] != row.print[0] || lanes[i][1] != row.print[1])
-			what = "has other bits";
+			what = "has different contents";
 		if (!what)
 			continue;
 		if (bad++ < 20)
@@ -76,9 +76,12 @@ static int compare_model(struct verify *v, const char *path, const uint64_t mode
 	gw_print_text(should, m->after.lane);
 	if (strcmp(is, should) != 0)
 		return gw_diag_set(&v->a->why, GW_EFINGERPRINT,
-				   "not version %llu of policy %s: its fingerprint is %s, signed is %s%s", (unsigned long long)m->to,
-				   m->policy, is, should, arg_value(v->a, "table") ? "" : "; --table FILE would name the tensors");
-	(void)snprintf(text, sizeof text, "is version %llu of policy %s, fingerprint %s; good", (unsigned long long)m->to,
+				   "not version %llu of policy %s: its fingerprint is %s, but the signed fingerprint "
+				   "is %s%s", (unsigned long long)m->to,
+				   m->policy, is, should, arg_value(v->a, "table") ? "" : "; add --table FILE to see "
+				   "which tensors differ");
+	(void)snprintf(text, sizeof text,
+		       "matches version %llu of policy %s, fingerprint %s; good", (unsigned long long)m->to,
 		       m->policy, is);
 	verify_tell(v, path, "checkpoint",
 	     json_pack("{s:s, s:o, s:s}", "policy", m->policy, "version", json_u64(m->to), "fingerprint", is), text);

@@ -23,9 +23,9 @@ static int print_report(struct args *a, const char *where, const struct gw_disk_
 					    "files", (int)r->files, "fingerprint", text),
 				  &a->why);
 	if (r->recovered)
-		(void)printf("finished what an interrupted run had begun\n");
+		(void)printf("completed an earlier update that had been interrupted\n");
 	if (r->already)
-		(void)printf("%s holds this version already; fingerprint %s\n", where, text);
+		(void)printf("%s already holds this version; fingerprint %s\n", where, text);
 	else
 		(void)printf("%s: %u file%s, %s written; fingerprint %s\n", where, r->files, plural(r->files),
 			     human_bytes(size, r->written_bytes), text);
@@ -53,7 +53,7 @@ static int wait_for_others(const char *dir, int *lock, struct gw_diag *why)
 
 	if (err != GW_EAGAIN)
 		return err;
-	(void)fprintf(stderr, "godwit apply: another process changes %s: waiting for it\n", dir);
+	(void)fprintf(stderr, "godwit apply: waiting for another process that is changing %s\n", dir);
 	return gw_lock_path(dir, 1, lock, why);
 }
 
@@ -64,7 +64,7 @@ static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *p
 	char *dir;
 
 	if (a->count < 2)
-		return gw_diag_set(&a->why, GW_EINVAL, "give the checkpoint that --in-place shall change");
+		return gw_diag_set(&a->why, GW_EINVAL, "--in-place needs BASE, the checkpoint to change");
 	dir = realpath(a->pos[1], NULL);
 	if (!dir) {
 		err = gw_err_from_errno(errno);
@@ -104,14 +104,15 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"o", "NEW", "the checkpoint to write: appears whole or not at all"},
-	{"in-place", NULL, "change BASE itself, under a redo log: a run that was stopped is finished by the next"},
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "say what was done as one JSON document"},
+	{"o", "NEW", "checkpoint to write; it appears only when complete"},
+	{"in-place", NULL, "change BASE itself; if interrupted, run the command again to finish"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_apply = {
-	"apply", "PATCH [BASE]", "the checkpoint after a patch (BASE is left out for a patch from nothing)", 1, 2, opts,
+	"apply", "PATCH [BASE]",
+	"apply a patch to a checkpoint (omit BASE if the patch was made with --from-nothing)", 1, 2, opts,
 	run,
 };

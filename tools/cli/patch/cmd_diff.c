@@ -16,7 +16,8 @@ static int run(struct args *a)
 		return err;
 	if (a->count != (nothing ? 1 : 2))
 		return gw_diag_set(&a->why, GW_EINVAL, "%s",
-				   nothing ? "with --from-nothing only NEW is given" : "give OLD and NEW");
+				   nothing ? "with --from-nothing, give only NEW" : "give two checkpoints, OLD "
+				   "and NEW");
 	pool = patch_pool(a);
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
@@ -32,14 +33,15 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"o", "FILE", "the patch file to write"},
-	{"from-nothing", NULL, "no OLD: a patch that holds the whole of NEW"},
-	{"force", NULL, "replace FILE if it is a patch"},
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "say what changed as one JSON document"},
+	{"o", "FILE", "patch file to write"},
+	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
+	{"force", NULL, "overwrite FILE if it is an existing patch file"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_diff = {
-	"diff", "OLD NEW", "make a patch file from two checkpoints (folders or .safetensors files)", 1, 2, opts, run,
+	"diff", "OLD NEW",
+	"make a patch file from two checkpoints (directories or .safetensors files)", 1, 2, opts, run,
 };

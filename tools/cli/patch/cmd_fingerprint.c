@@ -47,7 +47,7 @@ static void as_table(const struct gw_checkpoint *c, uint64_t (*lanes)[2], const 
 			     t->name);
 	}
 	gw_print_text(text, model);
-	(void)printf("%s  the whole: %u tensors\n", text, gw_checkpoint_tensors(c));
+	(void)printf("%s  entire model: %u tensors\n", text, gw_checkpoint_tensors(c));
 }
 
 static int run(struct args *a)
@@ -78,11 +78,12 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "as one JSON document"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_fingerprint = {
-	"fingerprint", "DIR", "of each tensor of a checkpoint, and of the whole", 1, 1, opts, run,
+	"fingerprint", "DIR",
+	"print the fingerprint of each tensor of a checkpoint and of the entire model", 1, 1, opts, run,
 };

@@ -61,15 +61,15 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"o", "FILE", "the patch file to write"},
-	{"base", "DIR", "the checkpoint that the first patch starts from (left out where that is a whole version)"},
-	{"force", NULL, "replace FILE if it is a patch"},
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "say what changed as one JSON document"},
+	{"o", "FILE", "patch file to write"},
+	{"base", "DIR", "checkpoint that the first patch applies to (omit if that patch is a full version)"},
+	{"force", NULL, "overwrite FILE if it is an existing patch file"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_fold = {
-	"fold", "PATCH PATCH…", "one patch file for a chain of them, each of which starts where the one before ends", 2, 0,
+	"fold", "PATCH PATCH…", "combine a chain of consecutive patches into one patch file", 2, 0,
 	opts, run,
 };

@@ -106,11 +106,12 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"root", "FILE", "the root record to believe (needed for a manifest)"},
-	{"json", NULL, "as one JSON document"},
+	{"root", "FILE", "trusted root record (required to inspect a manifest)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_inspect = {
-	"inspect", "FILE", "what a patch file holds, by tensor, or what a signed manifest says", 1, 1, opts, run,
+	"inspect", "FILE",
+	"show the contents of a patch file, tensor by tensor, or of a signed manifest", 1, 1, opts, run,
 };

@@ -39,7 +39,9 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 		err = gw_checkpoint_open_some(&old, a->fs, keep, gw_cover_is_of_model, &a->why);
 	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&
 	    !gw_checkpoint_find_other(masters, "config.json"))
-		(void)fprintf(stderr, "godwit project: %s has no config.json, so none tells engines the format\n",
+		(void)fprintf(stderr,
+			      "godwit project: %s has no config.json, so engines cannot detect the format of the "
+			      "output\n",
 			      a->pos[0]);
 	opt->old = old;
 	(void)gw_publish_sweep_of(a->fs, out);
@@ -65,15 +67,17 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"o", "NEW", "the checkpoint to write"},
-	{"to", "FORMAT", "bf16, fp8-block128, fp8-channel, nvfp4, mxfp4, int4-g32 or int4-g128"},
-	{"keep-scales", "OLD", "scales of the projection before stay where they still fit: smaller patches"},
-	{"leave", "WORD,WORD", "weights whose names hold one of these stay bf16, as embeddings, heads and routers do"},
+	{"o", "NEW", "checkpoint to write"},
+	{"to", "FORMAT", "bf16, fp8-block128, fp8-channel, nvfp4, mxfp4, int4-g32 or int4-g128 (the format to convert to)"},
+	{"keep-scales", "OLD", "reuse the scales of the previous output OLD where they still fit, for smaller patches"},
+	{"leave", "WORD,WORD",
+	 "keep weights whose names contain one of these words in bf16, like embeddings and routers"},
 	{"error", NULL, "measure the relative RMS error of the quantised weights (slow)"},
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "say what was made as one JSON document"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
 
-const struct cmd cmd_project = {"project", "DIR", "make the served view of a training checkpoint in fp32 or bf16", 1, 1,
+const struct cmd cmd_project = {"project", "DIR",
+				"convert an fp32 or bf16 training checkpoint to the format that engines serve", 1, 1,
 				opts,	   run};

@@ -27,7 +27,7 @@ int patch_file_open(struct patch_file *f, struct gw_fs *fs, const char *path, st
 	if (!err) {
 		err = gw_fs_fstat(fs, file, &st);
 		if (!err && st.type == GW_FILE_DIR)
-			err = gw_diag_set(why, GW_EINVAL, "%s is a folder, not a patch file", path);
+			err = gw_diag_set(why, GW_EINVAL, "%s is a directory, not a patch file", path);
 		if (!err)
 			err = gw_fs_map(fs, file, &f->map);
 		gw_fs_close(fs, file);
@@ -74,14 +74,15 @@ int patch_out(struct args *a, const char **out)
 
 	*out = arg_value(a, "o");
 	if (!*out)
-		return gw_diag_set(&a->why, GW_EINVAL, "where shall the patch go? Give -o FILE");
+		return gw_diag_set(&a->why, GW_EINVAL, "give -o FILE, the patch file to write");
 	/* A run that was stopped may have left much; what this cannot remove does not matter to the new file. */
 	(void)gw_publish_sweep_of(a->fs, *out);
 	if (!arg_flag(a, "force") || gw_fs_stat(a->fs, *out, &st))
 		return 0;
 	if (st.type == GW_FILE_REGULAR && (!st.size || is_patch(a->fs, *out)))
 		return 0;
-	return gw_diag_set(&a->why, GW_EEXIST, "%s is there and is no patch file: --force replaces nothing else", *out);
+	return gw_diag_set(&a->why, GW_EEXIST,
+			   "%s exists and is not a patch file; --force overwrites only patch files", *out);
 }
 
 struct gw_pool *patch_pool(struct args *a)
@@ -248,12 +249,12 @@ void patch_summary(const struct gw_patch *pt)
 	(void)human_bytes(size, info.file_bytes);
 	(void)human_bytes(raw, info.bytes);
 	if (info.anchor)
-		(void)printf("a whole version of %s in %s (%.1f %%): %u tensor%s, %u file%s\n", raw, size,
+		(void)printf("a full version of %s, stored in %s (%.1f %%): %u tensor%s, %u file%s\n", raw, size,
 			     info.bytes ? 100.0 * (double)info.file_bytes / (double)info.bytes : 0.0, info.tensors,
 			     plural(info.tensors), info.files, plural(info.files));
 	else
-		(void)printf("%" PRIu64 " of %" PRIu64
-			     " elements changed (%.4f %%): %s, %.2f bits a change, %.3g %% of %s\n",
+		(void)printf("%" PRIu64 " of %" PRIu64 " elements changed (%.4f %%): %s, %.2f bits per change, %.3g "
+			     "%% of %s\n",
 			     info.changed, info.elements,
 			     info.elements ? 100.0 * (double)info.changed / (double)info.elements : 0.0, size,
 			     bits_per_change(info.file_bytes, info.changed),

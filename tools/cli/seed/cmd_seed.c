@@ -38,7 +38,7 @@ static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *
 	p->policy = seed_text(arg_value(a, "policy"));
 	p->run_name = seed_text(arg_value(a, "run-name"));
 	if (p->run_name.n > 64)
-		return gw_diag_set(&a->why, GW_EINVAL, "--run-name has at most 64 characters");
+		return gw_diag_set(&a->why, GW_EINVAL, "--run-name is longer than 64 characters");
 	/* The daemon has another working directory. */
 	*path = realpath(folder, NULL);
 	if (!*path)
@@ -68,9 +68,12 @@ int seed_adapter(struct args *a, struct gw_m_ctl_publish *how)
 	how->adapter = seed_text(arg_value(a, "adapter"));
 	how->has_bases = (uint8_t)arg_flag(a, "bases");
 	if (arg_flag(a, "adapter") && !gw_name_ok(how->adapter.p, how->adapter.n, GW_ADAPTER_NAME_MAX))
-		return gw_diag_set(&a->why, GW_EINVAL, "--adapter: a name is up to %d letters, digits, '.', '_' and '-'", GW_ADAPTER_NAME_MAX);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--adapter: a name consists of up to %d letters, digits, '.', '_' and '-'",
+				   GW_ADAPTER_NAME_MAX);
 	if (how->has_bases && (!how->adapter.n || !is_range(arg_value(a, "bases"), &how->base_from, &how->base_to)))
-		return gw_diag_set(&a->why, GW_EINVAL, "--bases needs --adapter, and versions such as 7, 7-12 or 7-");
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--bases needs --adapter and a version range such as 7, 7-12 or 7-");
 	return 0;
 }
 
@@ -95,7 +98,7 @@ static void show(const struct gw_m_ctl_published *p)
 	char patch[32], full[32];
 
 	if (p->already) {
-		(void)printf("version %llu of %.*s has just this content; nothing was published\n",
+		(void)printf("version %llu of %.*s already has exactly this content; nothing was published\n",
 			     (unsigned long long)p->version, (int)p->policy.n, p->policy.p);
 		return;
 	}
@@ -110,7 +113,7 @@ static void show(const struct gw_m_ctl_published *p)
 	if (!p->anchor && p->patch_bytes && p->patch_bytes <= p->full_bytes / 2)
 		(void)printf(" (1/%.0f of %s)", (double)p->full_bytes / (double)p->patch_bytes, full);
 	if (!p->anchor && p->changed)
-		(void)printf(", %.2f bits a change", 8.0 * (double)p->patch_bytes / (double)p->changed);
+		(void)printf(", %.2f bits per change", 8.0 * (double)p->patch_bytes / (double)p->changed);
 	(void)printf("; %u piece%s, %.2f s\n", p->pieces, plural(p->pieces), (double)p->took_ns / 1e9);
 }
 
@@ -119,7 +122,7 @@ static void show_adapter(const struct gw_m_ctl_published *p, const char *name)
 	char bytes[32];
 
 	if (p->already)
-		(void)printf("version %llu of adapter %s has just this content; nothing was published\n",
+		(void)printf("version %llu of adapter %s already has exactly this content; nothing was published\n",
 			     (unsigned long long)p->version, name);
 	else
 		(void)printf("published version %llu of adapter %s: %s, %.2f s\n", (unsigned long long)p->version, name,
@@ -173,21 +176,21 @@ static int run_publish(struct args *a)
 	if (!err)
 		err = seed_adapter(a, &how);
 	if (how.is_export && how.as_is)
-		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is exclude each other");
+		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is cannot be combined");
 	return err ? err : seed_publish(a, a->pos[0], &how);
 }
 
 static const struct opt publish_opts[] = {
 	SEED_OPTION_POLICY,
-	{"version", "N", "the version's number (default: the next, or a delta's own)"},
-	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
-	{"anchor", NULL, "publish it whole, as a point that newcomers start from"},
-	{"export", NULL, "take only its tensors, and keep the base's files (proto/FOLDERS.md)"},
-	{"as-is", NULL, "also where its tensors have other names, dtypes or shapes than the base's"},
+	{"version", "N", "version number (default: the next number, or the number stored in a delta directory)"},
+	{"run-name", "NAME", "run name; a different name starts a new run"},
+	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
+	{"export", NULL, "take only the tensors from DIR and keep the other files; see godwit-folders(5)"},
+	{"as-is", NULL, "publish even if tensor names, dtypes or shapes differ from the previous version"},
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "FOLDER", "write it also as files for an HTTP server or object store (proto/MIRROR.md)"},
-	{"json", NULL, "as one JSON document"},
+	{"mirror", "DIR", "also write the version to this mirror directory; see godwit-mirror(5)"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };

@@ -68,7 +68,8 @@ static void show_entry(const struct gw_r_seed_entry *e)
 	else if (e->kind == GW_KIND_ANCHOR)
 		(void)printf("anchor   %llu", (unsigned long long)e->to);
 	else
-		(void)printf("skip     %llu to %llu", (unsigned long long)e->from, (unsigned long long)e->to);
+		(void)printf("patch    %llu to %llu (cumulative)",
+			     (unsigned long long)e->from, (unsigned long long)e->to);
 	(void)printf(", %s\n", human_bytes(bytes, e->bytes));
 }
 
@@ -84,7 +85,7 @@ static void show_state(const struct gw_m_ctl_seed_state *s)
 		(void)printf("version  %llu", (unsigned long long)s->newest);
 	if (s->published_ns)
 		(void)printf(", %.0f s ago", ((double)gw_clock_wall_ns() - (double)s->published_ns) / 1e9);
-	(void)printf("%s\n", s->publishing ? "; the next is under way" : "");
+	(void)printf("%s\n", s->publishing ? "; the next version is being published" : "");
 	for (size_t i = 0; i < s->listed.n; i++)
 		show_entry(&s->listed.v[i]);
 	(void)printf("store    %u object%s, %s\n", s->objects, plural(s->objects), human_bytes(bytes, s->stored_bytes));
@@ -119,7 +120,7 @@ static int show_collected(struct args *a, const struct gw_m_ctl_collected *c)
 		return print_json(json_pack("{s:I, s:o, s:o}", "objects", (json_int_t)c->objects, "bytes",
 					    json_u64(c->bytes), "kept_bytes", json_u64(c->kept_bytes)),
 				  &a->why);
-	(void)printf("%s %u object%s, %s; %s stay\n", arg_flag(a, "dry-run") ? "would drop" : "dropped", c->objects,
+	(void)printf("%s %u object%s, %s; %s kept\n", arg_flag(a, "dry-run") ? "would delete" : "deleted", c->objects,
 		     plural(c->objects), human_bytes(bytes, c->bytes), human_bytes(kept, c->kept_bytes));
 	return 0;
 }
@@ -166,28 +167,31 @@ static const struct opt withdraw_opts[] = {
 
 static const struct opt status_opts[] = {
 	SEED_OPTION_POLICY,
-	{"json", NULL, "as one JSON document"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 static const struct opt gc_opts[] = {
 	SEED_OPTION_POLICY,
-	{"keep", "N", "what leads to the last N version numbers stays, for hosts that are behind (default: 16)"},
-	{"dry-run", NULL, "only say what would go"},
-	{"json", NULL, "as one JSON document"},
+	{"keep", "N", "keep the patches of the last N version numbers, for hosts that are behind (default: 16)"},
+	{"dry-run", NULL, "show what would be deleted, but delete nothing"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_seed_status = {
-	"seed status", "", "what this host has published; exit code 4 after a refusal", 0, 0, status_opts, run_status,
+	"seed status", "",
+	"show what this host has published; exit code 4 if the last publication failed", 0, 0, status_opts, run_status,
 };
 
 const struct cmd cmd_seed_gc = {
-	"seed gc", "", "drop from this host's store what no newcomer needs", 0, 0, gc_opts, run_gc,
+	"seed gc", "",
+	"delete old patches and anchors that new hosts do not need from this host's store", 0, 0, gc_opts, run_gc,
 };
 
 const struct cmd cmd_seed_withdraw = {
-	"seed withdraw", "ADAPTER", "have all engines unload a LoRA adapter", 1, 1, withdraw_opts, run_withdraw,
+	"seed withdraw", "ADAPTER",
+	"withdraw a LoRA adapter, so that all engines unload it", 1, 1, withdraw_opts, run_withdraw,
 };

@@ -66,7 +66,7 @@ static int take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
 			w->published_ns = s->listed.v[i].published_ns;
 		}
 	if (w->was_listed && w->newest == NONE)
-		return gw_diag_set(&w->a->why, GW_EWRONGRUN, "the adapter was withdrawn: %s is not watched any more",
+		return gw_diag_set(&w->a->why, GW_EWRONGRUN, "the adapter was withdrawn; no longer watching %s",
 				   w->a->pos[0]);
 	w->was_listed = w->newest != NONE;
 	return 0;
@@ -78,7 +78,7 @@ static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 
 	if (w->has_run && memcmp(w->run, s->run, sizeof w->run))
 		return gw_diag_set(&w->a->why, GW_EWRONGRUN,
-				   "another run of the policy has begun: %s is not watched any more", w->a->pos[0]);
+				   "another run of the policy has begun; no longer watching %s", w->a->pos[0]);
 	w->newest = name && name[0] && !is_text(s->run_name, name) ? NONE : s->newest;
 	w->published_ns = s->published_ns;
 	w->has_run = w->newest != NONE;
@@ -128,8 +128,8 @@ static void review(struct watch *w, struct known *k)
 	k->written_ns = f.written_ns;
 	w->refused = gw_diag_set(
 		&w->a->why, GW_EROLLBACK,
-		"%s was written after version %llu was published, and a run never rewinds: "
-		"remove the folders of the abandoned steps, and go on with --offset %llu, or another --run-name",
+		"%s was written after version %llu was published, and a run never rewinds; remove the directories of "
+		"the abandoned steps, then continue with --offset %llu or a new --run-name",
 		k->name, (unsigned long long)w->newest, (unsigned long long)(w->offset + w->newest + 1 - k->version));
 	say(w);
 }
@@ -141,8 +141,8 @@ static void consider(struct watch *w, struct known *k)
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
 	if (!f.complete && !k->incomplete) {
 		(void)fprintf(stderr,
-			      "godwit seed watch: %s is not complete yet: waiting for %s or .complete, newer than its "
-			      "weights\n",
+			      "godwit seed watch: %s is not complete yet; waiting for a file %s or .complete that is "
+			      "newer than its weights\n",
 			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
 		k->incomplete = 1;
 	}
@@ -224,7 +224,7 @@ static int publish_next(struct watch *w)
 	k->stamp = w->folder.stamp;
 	k->newest = w->newest;
 	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
-	w->refused = gw_diag_wrap(&w->a->why, err, "%s is refused", k->name);
+	w->refused = gw_diag_wrap(&w->a->why, err, "cannot publish %s", k->name);
 	say(w);
 	return 0;
 }
@@ -265,7 +265,7 @@ static int options(struct watch *w, struct args *a)
 	const struct preset *p = arg_flag(a, "preset") ? preset_find(arg_value(a, "preset")) : NULL;
 
 	if (!p)
-		return gw_diag_set(&a->why, GW_EINVAL, "needs --preset " PRESET_NAMES);
+		return gw_diag_set(&a->why, GW_EINVAL, "give --preset with one of " PRESET_NAMES);
 	w->preset = *p;
 	w->preset.renamed = arg_flag(a, "renamed");
 	if (arg_flag(a, "adapter") && p->adapter_inside)
@@ -294,25 +294,27 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"preset", "NAME", PRESET_NAMES},
-	{"base", "FOLDER", "the checkpoint that the engines loaded: published first, unless the run has begun"},
-	{"base-version", "N", "its number (default: 0)"},
-	{"run-name", "NAME", "of the run; under another name than before a new run begins"},
-	{"offset", "N", "added to the folders' numbers, for a trainer that went back to an earlier step"},
-	{"prefix", "TEXT", "what stands before the number in a folder's name, in place of the preset's"},
-	{"renamed", NULL, "folders get their names only when they are complete"},
-	{"settle", "TIME", "without any sign, a folder is complete when its weights have rested so long"},
-	{"every", "TIME", "between two looks (default: 250ms)"},
-	{"once", NULL, "end when all that is complete is published; exit code 8 if only some of it is"},
+	{"preset", "NAME", PRESET_NAMES " (the framework that writes DIR; required)"},
+	{"base", "DIR",
+	 "checkpoint that the engines loaded; it is published first, unless the run has already begun"},
+	{"base-version", "N", "version number of the --base checkpoint (default: 0)"},
+	{"run-name", "NAME", "run name; a different name starts a new run"},
+	{"offset", "N", "add N to the directories' numbers; use this after a trainer restarts from an earlier step"},
+	{"prefix", "TEXT", "text before the number in a directory's name (default: set by the preset)"},
+	{"renamed", NULL, "treat a directory as complete as soon as it has its final name"},
+	{"settle", "TIME", "treat an unmarked directory as complete once its weights have not changed for this long"},
+	{"every", "TIME", "polling interval (default: 250ms)"},
+	{"once", NULL, "publish what is complete now and exit; exit code 8 if only some of it was published"},
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "FOLDER", "write each version also as files for an HTTP server or object store"},
-	{"json", NULL, "a JSON document for each version"},
+	{"mirror", "DIR", "also write each version to this mirror directory; see godwit-mirror(5)"},
+	{"json", NULL, "print one JSON document for each version"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_seed_watch = {
-	"seed watch", "DIR", "publish the versions that a training framework writes into a folder", 1, 1, opts, run,
+	"seed watch", "DIR",
+	"watch a directory and publish each version that a training framework writes there", 1, 1, opts, run,
 };

@@ -9,10 +9,10 @@
 
 #define SEED_OPTION_POLICY                                                                                             \
 	{                                                                                                              \
-		"policy", "NAME", "which policy, where this host publishes several"                                    \
+		"policy", "NAME", "policy to use, if this host publishes several"                                      \
 	}
-#define SEED_OPTION_ADAPTER {"adapter", "NAME", "as a version of this LoRA adapter (proto/ADAPTERS.md)"}
-#define SEED_OPTION_BASES {"bases", "RANGE", "the base versions that the adapter is for: 7, 7-12 or 7- (default: the newest)"}
+#define SEED_OPTION_ADAPTER {"adapter", "NAME", "publish a version of this LoRA adapter; see godwit-adapters(5)"}
+#define SEED_OPTION_BASES {"bases", "RANGE", "base versions that the adapter works with: 7, 7-12 or 7- (default: the newest)"}
 
 /* NULL is empty. */
 static inline struct gw_text seed_text(const char *s)

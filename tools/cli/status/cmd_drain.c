@@ -31,12 +31,13 @@ static int show(struct args *a, const struct gw_m_ctl_draining *s)
 		err = print_json(json_pack("{s:b, s:o}", "draining", s->on, "requests", json_u64(s->requests)),
 				 &a->why);
 	else if (!late)
-		(void)puts(s->on ? "drained: no request is under way; godwit drain --undo puts this host back"
+		(void)puts(s->on ? "drained: no requests are running; run godwit drain --undo to return this host to "
+			   "service"
 				 : "in service");
 	if (err || !late)
 		return err;
 	return gw_diag_set(&a->why, GW_ENOTREADY,
-			   "timed out with %u request%s under way; the host stays out of service", s->requests,
+			   "timed out with %u request%s still running; the host stays out of service", s->requests,
 			   plural(s->requests));
 }
 
@@ -57,13 +58,13 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"undo", NULL, "back into service"},
-	{"timeout", "S", "then exit code 5; 0: do not wait (default: never)"},
-	{"json", NULL, "as one JSON document"},
+	{"undo", NULL, "return this host to service"},
+	{"timeout", "S", "give up after S seconds with exit code 5; 0 does not wait (default: no limit)"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_drain = {
-	"drain", "", "takes this host out of service and waits for its requests", 0, 0, opts, run,
+	"drain", "", "take this host out of service and wait for its running requests to finish", 0, 0, opts, run,
 };

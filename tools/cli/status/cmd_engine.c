@@ -9,7 +9,7 @@
 #include "survey.h"
 
 #define OPT_RUN CONTROL_OPTION_RUN
-#define OPT_TIMEOUT {"timeout", "S", "give up after that long (default: wait)"}
+#define OPT_TIMEOUT {"timeout", "S", "give up after S seconds (default: no limit)"}
 
 enum { STATUS_MS = 15000 };
 
@@ -88,11 +88,12 @@ static int engine_status(struct args *a)
 			printf("engine %.*s, %u of %u ranks\n", (int)e->engine.n, e->engine.p, e->ranks, e->ranks_wanted);
 		print_version("served", e->served);
 		print_version("staged", e->staged);
-		printf("tensors proven %llu, not patchable %llu\n", (unsigned long long)e->proven,
+		printf("tensors verified %llu, not patchable %llu\n", (unsigned long long)e->proven,
 		       (unsigned long long)e->opaque);
 		print_coverage(e);
 		if (e->last_apply_ns)
-			printf("last apply %.1f ms, pause %.3f ms, %llu places\n", (double)e->last_apply_ns / 1e6,
+			printf("last apply %.1f ms, pause %.3f ms, %llu elements written\n",
+			       (double)e->last_apply_ns / 1e6,
 			       (double)e->last_pause_ns / 1e6, (unsigned long long)e->last_records);
 		if (e->last_error.n)
 			printf("last error: %.*s\n", (int)e->last_error.n, e->last_error.p);
@@ -104,8 +105,9 @@ static int engine_status(struct args *a)
 const struct cmd cmd_engine_status = {
 	.verb = "engine status",
 	.args = "",
-	.does = "what the engine of this host serves",
-	.opts = (const struct opt[]){OPT_RUN, OPT_TIMEOUT, {"json", NULL, "one JSON document"}, {NULL, NULL, NULL}},
+	.does = "show the state of this host's engine and the version that it serves",
+	.opts = (const struct opt[]){OPT_RUN, OPT_TIMEOUT, {"json", NULL,
+		"print the result as JSON"}, {NULL, NULL, NULL}},
 	.run = engine_status,
 };
 
@@ -125,7 +127,7 @@ static int engine_apply(struct args *a)
 	f->stage_only = arg_flag(a, "stage-only") ? 1 : 0;
 	if (!arg_value(a, "from") || !arg_value(a, "to")) {
 		free(path);
-		return gw_diag_set(&a->why, GW_EINVAL, "--from and --to say which versions the patch leads between");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --from and --to, the versions before and after the patch");
 	}
 	err = arg_u64(a, "from", 0, UINT64_MAX - 1, &f->from);
 	if (!err)
@@ -148,9 +150,10 @@ const struct cmd cmd_engine_apply = {
 	.max = 1,
 	.opts = (const struct opt[]){OPT_RUN,
 				     OPT_TIMEOUT,
-				     {"from", "N", "the version that the patch is from"},
-				     {"to", "N", "the version that it leads to"},
-				     {"stage-only", NULL, "make ready, and commit with the next one"},
+				     {"from", "N", "version that the patch applies to"},
+				     {"to", "N", "version that the patch produces"},
+				     {"stage-only", NULL,
+				      "stage the patch now, and commit it together with the next patch"},
 				     {NULL, NULL, NULL}},
 	.run = engine_apply,
 };
@@ -181,7 +184,7 @@ static int scrub(struct args *a)
 const struct cmd cmd_scrub = {
 	.verb = "scrub",
 	.args = "",
-	.does = "prove the weights in the engine's memory again",
+	.does = "verify the weights in the engine's memory again",
 	.opts = (const struct opt[]){OPT_RUN, OPT_TIMEOUT, {NULL, NULL, NULL}},
 	.run = scrub,
 };

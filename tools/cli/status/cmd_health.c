@@ -134,20 +134,21 @@ static int watch(struct args *a)
 static int run(struct args *a)
 {
 	if (arg_flag(a, "every") && !arg_flag(a, "watch"))
-		return gw_diag_set(&a->why, GW_EINVAL, "--every goes with --watch");
+		return gw_diag_set(&a->why, GW_EINVAL, "--every needs --watch");
 	return arg_flag(a, "watch") ? watch(a) : once(a);
 }
 
 static const struct opt opts[] = {
-	{"policy", "NAME", "which policy, where the mesh has several"},
-	{"all", NULL, "every host, also of more than 40; else regions and the troubled"},
-	{"watch", NULL, "again and again, on a terminal in place; q ends it"},
-	{"every", "S", "the pause of --watch (default: 1s; longer in a large mesh)"},
-	{"json", NULL, "as one JSON document; with --watch one a line"},
+	{"policy", "NAME", "policy to show, if the mesh has several"},
+	{"all", NULL, "list every host; by default, a mesh of over 40 hosts shows only regions and hosts in trouble"},
+	{"watch", NULL, "refresh the report continuously; on a terminal, press q to quit"},
+	{"every", "S", "refresh interval of --watch (default: 1s, or longer in a large mesh)"},
+	{"json", NULL, "print the result as JSON; with --watch, one document per line"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_health = {
-	"health", "", "the whole mesh: regions, islands, hosts, and what each serves", 0, 0, opts, run,
+	"health", "",
+	"show the regions, islands and hosts of the mesh, and the version that each serves", 0, 0, opts, run,
 };

@@ -106,7 +106,7 @@ static void hosts(struct sheet *s, const json_t *versions)
 	sheet_gap(s);
 	sheet_table(s, host_columns);
 	if (omitted)
-		sheet_say(s, INK_PLAIN, 0, "the worst are listed; --all lists the other %lld", omitted);
+		sheet_say(s, INK_PLAIN, 0, "only the worst hosts are listed; --all lists the other %lld", omitted);
 }
 
 /* Rows with errors come first. */
@@ -129,13 +129,14 @@ static void show(struct sheet *s, const struct args *a, const json_t *doc)
 	size_t n = json_array_size(versions);
 
 	if (n)
-		sheet_say(s, INK_PLAIN, 0, "policy %s, %zu version%s; times in ms, from publication",
+		sheet_say(s, INK_PLAIN, 0, "policy %s, %zu version%s; times are in ms since publication",
 			  doc_text(doc, "policy"), n, plural(n));
 	else
 		sheet_say(s, INK_PLAIN, 0, "no entries");
 	if (doc_flag(doc, "partial"))
 		sheet_say(s, INK_BAD, 0,
-			  "PARTIAL: %lld of %lld hosts told their ledgers; godwit health names the silent",
+			  "PARTIAL: %lld of %lld hosts sent their ledgers; godwit health shows which did not "
+			  "answer",
 			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
 	if (n && !arg_flag(a, "host"))
 		totals(s, versions, arg_flag(a, "version"));
@@ -153,7 +154,7 @@ static int question(struct args *a, struct gw_m_ctl_mesh *q)
 	q->has_version = arg_flag(a, "version") != 0;
 	q->host = gw_text_of(arg_flag(a, "host") ? arg_value(a, "host") : "");
 	if (q->host.n > HOST_NAME_BYTES)
-		return gw_diag_set(&a->why, GW_EINVAL, "--host: a name has %d bytes at most", HOST_NAME_BYTES);
+		return gw_diag_set(&a->why, GW_EINVAL, "--host: a host name has at most %d bytes", HOST_NAME_BYTES);
 	return err ? err : arg_u64(a, "version", 0, INT64_MAX, &q->version);
 }
 
@@ -165,7 +166,8 @@ static int judge(struct args *a, const json_t *doc)
 	if (doc_flag(doc, "partial"))
 		a->exit_code = EXIT_PARTIAL;
 	else if (arg_flag(a, "version") && !json_array_size(json_object_get(doc, "versions")))
-		return gw_diag_set(&a->why, GW_ENOTREADY, "no ledger has version %s: hosts keep the last %d",
+		return gw_diag_set(&a->why, GW_ENOTREADY,
+				   "no ledger has version %s; hosts keep only the last %d versions",
 				   arg_value(a, "version"), GW_LEDGER_POLICY_MAX);
 	return 0;
 }
@@ -192,16 +194,16 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"version", "N", "that version alone, by region and host"},
-	{"host", "NAME", "that host alone"},
-	{"last", "N", "so many versions (default: 10; at most 100,000 entries of all hosts)"},
-	{"all", NULL, "a row for every host; else the worst 16 of a version"},
-	{"policy", "NAME", "which policy, where the mesh has several"},
-	{"json", NULL, "as one JSON document"},
+	{"version", "N", "show only this version, by region and host"},
+	{"host", "NAME", "show only this host"},
+	{"last", "N", "show the last N versions (default: 10; limited to 100,000 entries over all hosts)"},
+	{"all", NULL, "list every host (default: the 16 worst hosts of each version)"},
+	{"policy", "NAME", "policy to show, if the mesh has several"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_ledger = {
-	"ledger", "", "who served which version when, in how many ms, or why not", 0, 0, opts, run,
+	"ledger", "", "show when each host served each recent version, or why it did not", 0, 0, opts, run,
 };

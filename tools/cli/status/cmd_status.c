@@ -222,7 +222,8 @@ static void show(const json_t *doc)
 		(void)printf("policy %s: newest %s%s, fetched %s, served %s%s%s%s%s\n", string_of(v, "policy"),
 			     number_of(x, v, "newest"), json_is_true(json_object_get(v, "stale")) ? " (head expired)" : "",
 			     number_of(y, v, "fetched"), number_of(z, v, "served"),
-			     json_is_true(json_object_get(v, "no_path")) ? ", no signed path to the newest" : "",
+			     json_is_true(json_object_get(v, "no_path")) ? ", no chain of signed patches to the "
+			     "newest version" : "",
 			     json_is_true(json_object_get(v, "publishes")) ? ", published here" : "",
 			     json_string_length(json_object_get(v, "waits")) ? "; " : "",
 			     json_string_length(json_object_get(v, "waits")) ? string_of(v, "waits") : "");
@@ -266,11 +267,11 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"json", NULL, "as one JSON document"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_status = {
-	"status", "", "this host: its engines, its policies, the objects it holds", 0, 0, opts, run,
+	"status", "", "show this host's engines, policies, and stored patches and anchors", 0, 0, opts, run,
 };

@@ -106,7 +106,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 
 		w->serving += !it->behind;
 		if (it->behind && n < sizeof w->behind)
-			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; not ",
+			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; not yet: ",
 					      it->name);
 	}
 	gw_report_clean(w->behind);
@@ -147,7 +147,7 @@ static int until_met(struct waiting *w)
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
 					   "timed out: %zu of %zu islands serve version %llu%s", w->serving, w->islands,
 					   (unsigned long long)w->version,
-					   w->policy[0] ? w->behind : "; this host knows nothing of the policy");
+					   w->policy[0] ? w->behind : "; this host does not know the policy");
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
 		(void)poll(NULL, 0, (int)gw_min_u64(pause_ms, left_ms(w)));
 	}
@@ -161,9 +161,10 @@ static int options(struct waiting *w, struct args *a)
 
 	w->fraction = strtod(fraction, &end);
 	if (!arg_flag(a, "version"))
-		return gw_diag_set(&a->why, GW_EINVAL, "needs --version N");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --version N, the version to wait for");
 	if (*end || !(w->fraction > 0 && w->fraction <= 1))
-		return gw_diag_set(&a->why, GW_EINVAL, "--fraction %s: needs a number above 0, at most 1", fraction);
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--fraction %s: expected a number greater than 0 and at most 1", fraction);
 	return err ? err : arg_duration(a, "timeout", &w->timeout_ns);
 }
 
@@ -198,15 +199,15 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"version", "N", "that version, or a later one"},
-	{"fraction", "F", "the share of islands, such as 0.75 (default: 1)"},
-	{"timeout", "S", "then exit code 5; 0: look once (default: never)"},
-	{"policy", "NAME", "which policy, where the mesh has several"},
-	{"json", NULL, "as one JSON document"},
+	{"version", "N", "wait for this version or a later one (required)"},
+	{"fraction", "F", "share of the islands that must serve it, such as 0.75 (default: 1)"},
+	{"timeout", "S", "give up after S seconds with exit code 5; 0 checks once (default: no limit)"},
+	{"policy", "NAME", "policy to wait for, if the mesh has several"},
+	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_wait = {
-	"wait", "", "until a share of the islands serves a version", 0, 0, opts, run,
+	"wait", "", "wait until all islands, or a given share of them, serve a version", 0, 0, opts, run,
 };

@@ -37,7 +37,7 @@ static void say_head(struct sheet *s, const json_t *doc)
 	const json_t *head = json_object_get(doc, "head");
 
 	if (!doc_text(doc, "policy")[0])
-		sheet_say(s, INK_PLAIN, 0, "nothing is published yet, as far as this host knows");
+		sheet_say(s, INK_PLAIN, 0, "this host knows of no published version yet");
 	else if (json_is_null(head))
 		sheet_say(s, INK_BAD, 0, "policy %s: no head is known yet", doc_text(doc, "policy"));
 	else
@@ -57,7 +57,7 @@ static void say_summary(struct sheet *s, const json_t *doc)
 		  doc_int(sum, "hosts"), doc_int(sum, "serving_head"), doc_int(sum, "stale"), doc_int(sum, "poisoned"),
 		  doc_int(sum, "unreachable"), doc_int(sum, "stalled"));
 	if (doc_flag(doc, "partial"))
-		sheet_say(s, INK_BAD, 0, "PARTIAL: %lld of %lld hosts answered; the figures are of these alone",
+		sheet_say(s, INK_BAD, 0, "PARTIAL: %lld of %lld hosts answered; the figures cover only those hosts",
 			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
 }
 
@@ -121,7 +121,7 @@ static void say_adapters(struct sheet *s, const json_t *doc, int all)
 			sheet_say(s, INK_PLAIN, 0, "adapter %s on %zu host%s", key, json_array_size(v),
 				  plural(json_array_size(v)));
 	if (shown > ADAPTERS_SHOWN)
-		sheet_say(s, INK_PLAIN, 0, "and %zu more, with --all", shown - ADAPTERS_SHOWN);
+		sheet_say(s, INK_PLAIN, 0, "--all lists %zu more adapters", shown - ADAPTERS_SHOWN);
 	json_decref(groups);
 }
 
@@ -147,7 +147,8 @@ static void say_shares(struct sheet *s, const json_t *doc, int all)
 			sheet_say(s, INK_PLAIN, 0, "weights on %s and %zu more: %s", first, json_array_size(v) - 1, key);
 	}
 	if (shown > NAMED)
-		sheet_say(s, INK_PLAIN, 0, "--all lists %zu more groups of hosts with other shares", shown - NAMED);
+		sheet_say(s, INK_PLAIN, 0,
+			  "--all lists %zu more groups of hosts with different percentages", shown - NAMED);
 	json_decref(groups);
 }
 

@@ -42,10 +42,10 @@ static int choose_policy(const struct gw_m_ctl_policy_states *p, const char *ask
 			*out = p->policies.v[i];
 	if (asked && !out->policy.n)
 		return gw_diag_set(why, GW_ENOENT, "this host knows no policy %s%s%s", asked,
-				   p->policies.n ? "; it knows " : "", names_of(names, sizeof names, p));
+				   p->policies.n ? "; known policies: " : "", names_of(names, sizeof names, p));
 	if (!asked && p->policies.n > 1)
 		return gw_diag_set(why, GW_EINVAL,
-				   "the mesh has several policies: name one with --policy; there are %s",
+				   "the mesh has several policies: name one with --policy (%s)",
 				   names_of(names, sizeof names, p));
 	return 0;
 }
@@ -133,8 +133,8 @@ static const char *share(char buf[24], double part, double rest)
 {
 	unsigned tenths = (unsigned)(part / (part + rest) * 1000);
 
-	if (part <= 0 || rest <= 0)
-		return part <= 0 ? "0 %" : "100 %";
+	if (rest <= 0)
+		return "100 %";
 	if (!tenths)
 		return "under 0.1 %";
 	tenths = tenths > 999 ? 999 : tenths;
@@ -144,17 +144,26 @@ static const char *share(char buf[24], double part, double rest)
 
 int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
 {
-	double in_place = (double)doc_int(o, "bytes_in_place"), by_loader = (double)doc_int(o, "bytes_by_loader"),
-	       unverified = (double)doc_int(o, "bytes_unverified");
-	char a[24], b[24], c[24];
+	const struct {
+		double bytes;
+		const char *handling;
+	} parts[] = {
+		{(double)doc_int(o, "bytes_in_place"), "verified in place"},
+		{(double)doc_int(o, "bytes_by_loader"), "loaded by the engine from verified host copies"},
+		{(double)doc_int(o, "bytes_unverified"), "not verified"},
+	};
+	double all = parts[0].bytes + parts[1].bytes + parts[2].bytes;
+	char percent[24];
+	size_t n = 0;
 
-	if (in_place < 0 || by_loader < 0 || unverified < 0 || in_place + by_loader + unverified <= 0)
+	if (parts[0].bytes < 0 || parts[1].bytes < 0 || parts[2].bytes < 0)
 		return 0;
-	(void)snprintf(text, DOC_SHARES_MAX,
-		       "%s of the bytes are verified in place, the engine's loader handles %s from verified host copies, and %s are not verified",
-		       share(a, in_place, by_loader + unverified), share(b, by_loader, in_place + unverified),
-		       share(c, unverified, in_place + by_loader));
-	return 1;
+	for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
+		if (parts[i].bytes > 0)
+			n += (size_t)snprintf(text + n, DOC_SHARES_MAX - n, "%s%s%s are %s", n ? "; " : "",
+					      share(percent, parts[i].bytes, all - parts[i].bytes),
+					      n ? "" : " of the bytes", parts[i].handling);
+	return n > 0;
 }
 
 const char *doc_error(const json_t *host)

@@ -19,7 +19,8 @@ static int save(struct args *a, const struct study *s, const char *option,
 	if (!path)
 		return 0;
 	if (!gw_fs_stat(a->fs, path, &st) && st.type != GW_FILE_REGULAR)
-		return gw_diag_set(&a->why, GW_EEXIST, "--%s %s: only a regular file is replaced", option, path);
+		return gw_diag_set(&a->why, GW_EEXIST,
+				   "--%s %s: the path exists and is not a regular file", option, path);
 	gw_wr_init(&w, PTRDIFF_MAX);
 	render(s, &w);
 	err = w.err ? w.err : gw_publish_bytes(a->fs, path, GW_PUBLISH_REPLACE, w.p, w.n, &a->why);
@@ -72,7 +73,8 @@ static int run(struct args *a)
 		       gw_fs_nonce(a->fs));
 	err = gw_fs_mkdir(a->fs, folder);
 	if (err)
-		return gw_diag_set(&a->why, err, "cannot make %s: %s; set TMPDIR to where a patch has room", folder,
+		return gw_diag_set(&a->why, err,
+				   "cannot create %s: %s; set TMPDIR to a directory with space for one patch", folder,
 				   gw_err_text(err));
 	err = study_in(a, folder, pool, (unsigned)distance);
 	(void)gw_publish_remove(a->fs, folder);
@@ -80,13 +82,14 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"max-distance", "N", "compare versions 1, 2, 4 … up to N apart (default 8)"},
-	{"csv", "FILE", "write all rows there"},
-	{"svg", "FILE", "draw them there"},
-	{"threads", "N", "at most so many at once (default: one a core, up to 16)"},
-	{"json", NULL, "one JSON document in place of the tables"},
+	{"max-distance", "N", "compare versions that are 1, 2, 4 and so on up to N steps apart (default: 8)"},
+	{"csv", "FILE", "write all rows to a CSV file"},
+	{"svg", "FILE", "write plots to an SVG file"},
+	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"json", NULL, "print JSON instead of tables"},
 	{NULL, NULL, NULL},
 };
 
 const struct cmd cmd_study = {
-	"study", "DIR DIR…", "say how sparse consecutive versions are, and what their patches take", 2, 0, opts, run};
+	"study", "DIR DIR…",
+	"measure how much changes between consecutive checkpoints and how large their patches are", 2, 0, opts, run};

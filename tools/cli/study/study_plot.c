@@ -18,7 +18,7 @@ enum {
 enum series { CHANGED, PATCH, SERIES };
 
 static const char *const colours[SERIES] = {"#0072b2", "#d55e00"};
-static const char *const legends[SERIES] = {"elements changed", "patch, of the full size"};
+static const char *const legends[SERIES] = {"elements changed", "patch size relative to full size"};
 static const struct {
 	const char *title, *axis;
 	int numbered, doubling;
@@ -26,9 +26,9 @@ static const struct {
 	[BY_STEP] = {"By step", "to version", 1, 0},
 	[BY_DISTANCE] = {"By distance", "versions apart", 1, 1},
 	[BY_DTYPE] = {"By dtype", "", 0, 0},
-	[BY_TENSOR] = {"By tensor", "tensors in order of names", 0, 0},
+	[BY_TENSOR] = {"By tensor", "tensors, sorted by name", 0, 0},
 	[BY_EXPONENT] = {"By exponent", "exponent of the old value", 1, 0},
-	[BY_ULPS] = {"By size of the change", "ulps, from", 1, 1},
+	[BY_ULPS] = {"By size of the change", "ulps (lower bound)", 1, 1},
 };
 
 struct panel {

@@ -12,7 +12,7 @@ static const struct {
 	[BY_DTYPE] = {"dtype", "dtypes", "dtype", 0, 1},
 	[BY_TENSOR] = {"tensor", "tensors", "tensor", 0, 1},
 	[BY_EXPONENT] = {"exponent", "exponents", "exponent of the old value", 1, 0},
-	[BY_ULPS] = {"ulps", "ulps", "size of the change, ulps from", 1, 0},
+	[BY_ULPS] = {"ulps", "ulps", "size of the change in ulps (lower bound)", 1, 0},
 };
 
 enum { COUNTS = 7, COUNTS_UNSIZED = 3 };

@@ -55,7 +55,7 @@ function cells(islands, width) {
     const n = islands.filter(i => i.tone === tone).length;
     let d = "";
     for (let k = 0; k < n; k += each, at++) d += `M${at % across * CELL} ${Math.floor(at / across) * CELL}h7v7h-7z`;
-    return n && svg("path", {class: `solid ${tone}`, d}, svg("title", {}, plural(n, "island"), each > 1 && `, up to ${each} a square`));
+    return n && svg("path", {class: `solid ${tone}`, d}, svg("title", {}, plural(n, "island"), each > 1 && `, up to ${each} per square`));
   });
   return {shapes, height: Math.ceil(at / across) * CELL};
 }

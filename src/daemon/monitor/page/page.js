@@ -7,7 +7,7 @@ function verdictOf({head, summary: s, partial, healthy}) {
   if (s.troubled) return ["bad", `${plural(s.troubled, "host")} ${s.troubled === 1 ? "needs" : "need"} attention`];
   if (partial) return ["warn", `${plural(s.hosts - s.answered, "host")} did not answer`];
   if (!head) return ["rest", "Nothing is published yet"];
-  if (!healthy) return ["bad", "The publisher has gone silent"];
+  if (!healthy) return ["bad", "The head has expired: the publisher is not renewing it"];
   if (!state.hosts.some(h => h.ranks)) return ["rest", `Version ${head.version} is published; no engine is attached`];
   if (s.serving_head < s.engines)
     return ["busy", `Version ${head.version} is served by ${count(s.serving_head)} of ${plural(s.engines, "host")}`];
@@ -23,7 +23,7 @@ function drawVerdict(health) {
   const partial = [health, state.ledger].find(doc => doc?.partial)?.summary;
   $("partial").hidden = !partial;
   show("partial", partial && `Partial: ${count(partial.answered)} of ${plural(partial.hosts, "host")} answered. ` +
-    "The figures leave out the others.");
+    "The figures cover only those hosts.");
 }
 
 function drawFigures({head, summary: s}, versions) {
@@ -34,9 +34,9 @@ function drawFigures({head, summary: s}, versions) {
   show("figures",
     figure("Newest version", version(head?.version), s.max_lag != null && `largest lag ${count(s.max_lag)}`),
     figure("Serving it", count(s.serving_head), `of ${plural(s.engines, "engine host")}`),
-    figure("Time to serve", duration(last?.serving_ms.max), of(whole ? "last host" : "so far")),
+    figure("Time to serve", duration(last?.serving_ms.max), of(whole ? "slowest host" : "so far")),
     figure("Pause", duration(last?.pause_ms?.max), of("longest")),
-    figure("Border bytes", last ? borderRatio(last) : NONE, of("of the patch")),
+    figure("Border bytes", last ? borderRatio(last) : NONE, of("the patch size")),
     figure("Traffic", `${bytes(s.rx_bytes_per_s)}/s`, "all hosts, last 10 s"));
 }
 
@@ -88,12 +88,12 @@ function drawSelf({name, release, policies}) {
 
 function drawAge() {
   const age = state.drawnAt && Date.now() - state.drawnAt, isOld = Boolean(state.error) || age > OLD_MS;
-  const since = state.drawnAt ? `This is how things stood at ${new Date(state.drawnAt).toLocaleString()}.` : "";
+  const since = state.drawnAt ? `This page shows the state at ${new Date(state.drawnAt).toLocaleString()}.` : "";
   const words = `${state.error} ${since}`;
-  show("age", age == null ? "asking…" : age < 10000 && !isOld ? "up to date" : `${duration(age)} old`);
+  show("age", age == null ? "loading…" : age < 10000 && !isOld ? "up to date" : `${duration(age)} old`);
   $("old").hidden = !isOld;
   if ($("old").textContent !== words) show("old", words); // a screen reader says it once
-  document.title = `${isOld ? "Out of date" : $("verdict").textContent || "Asking"} · Godwit`;
+  document.title = `${isOld ? "Out of date" : $("verdict").textContent || "Loading"} · Godwit`;
 }
 
 function draw() {
@@ -104,7 +104,7 @@ function draw() {
   drawVerdict(state.health);
   drawFigures(state.health, versions);
   drawTroubles();
-  drawVersions(versions, state.ledgerError || (state.ledger ? "No version yet." : "Asking…"));
+  drawVersions(versions, state.ledgerError || (state.ledger ? "No version yet." : "Loading…"));
   drawHosts();
   drawMap(state.health.regions, chooseRegion);
   if (focus) $(focus)?.focus({preventScroll: true});
@@ -115,7 +115,7 @@ function draw() {
 async function ask(name) {
   const silent = () => { throw new Error("The daemon does not answer."); };
   const reply = await fetch(`${name}.json${location.search}`, {signal: AbortSignal.timeout(PATIENCE_MS)}).catch(silent);
-  if (!reply.ok) throw new Error(`No ${name}: ${(await reply.text()).trim().slice(0, 200)}.`);
+  if (!reply.ok) throw new Error(`Cannot load ${name}.json: ${(await reply.text()).trim().slice(0, 200)}.`);
   return {...await reply.json().catch(silent), madeAt: Date.now() - 1000 * reply.headers.get("Age")};
 }
 

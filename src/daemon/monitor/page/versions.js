@@ -35,10 +35,10 @@ function details(v) {
     ["Staged", "number wide", x => duration(of(x.staged_ms))], ["Serving", "number", x => duration(of(x.serving_ms))]];
   return html("div", {},
     soft(`${v.kind} of ${bytes(v.patch_bytes)}, published ${new Date(v.published_ns / 1e6).toLocaleString()}`),
-    table([["Last host in", "", r => r.name], ["Border bytes", "", r => bytes(r.border_bytes || null)],
+    table([["Region (slowest host)", "", r => r.name], ["Border bytes", "", r => bytes(r.border_bytes || null)],
       ...steps(spread => spread?.max)], v.regions),
     table([["Host", "", h => h.name], ["Outcome", "", h => h.outcome], ...steps(ms => ms)], v.hosts, h => h.error),
-    v.hosts_omitted && soft(`and ${plural(v.hosts_omitted, "host")} that did no worse`));
+    v.hosts_omitted && soft(`and ${plural(v.hosts_omitted, "host")} with the same or a better result`));
 }
 
 function timeline(v, full) {

@@ -42,24 +42,24 @@ START_TEST(refusals_name_the_line_and_the_key)
 		const char *text, *says;
 	} bad[] = {
 		{"[host]\nnmae = a\n", "t.conf:2: host.nmae: no such key"},
-		{"[hots]\nname = a\n", "t.conf:1: no such section; there are host, trust, network, serve, gate, island, publish, limits, monitor, log, cost"},
-		{"name = a\n", "t.conf:1: name stands before any [section]"},
+		{"[hots]\nname = a\n", "t.conf:1: no such section; the sections are host, trust, network, serve, gate, island, publish, limits, monitor, log, cost"},
+		{"name = a\n", "t.conf:1: key name appears before any [section]"},
 		{"[host]\nname = a\nname = b\n", "t.conf:3: host.name: given twice"},
 		{"[hots]\n", "t.conf:1: no such section"},
 		{"[host\n", "t.conf:1: no such section"},
-		{"[limits]\nmemory = lots\n", "t.conf:2: limits.memory = lots: not a size"},
-		{"[limits]\nmemory = 1\n", "t.conf:2: limits.memory = 1: out of its limits, 16M to 1T"},
-		{"[limits]\nmemory = 99999999999T\n", "t.conf:2: limits.memory = 99999999999T: not a size"},
-		{"[limits]\nworkers = -1\n", "t.conf:2: limits.workers = -1: not a whole number"},
-		{"[publish]\nhead_renew = 20\n", "t.conf:2: publish.head_renew = 20: not a duration"},
-		{"[host]\nname\n", "t.conf:2: neither"},
-		{"[host]\n name = a\n", "t.conf:2: starts with a space"},
-		{"[publish]\nhead_expiry = 2h\n", "t.conf:2: publish.head_expiry = 2h: out of its limits, 1s to 1h"},
-		{"[limits]\nworkers = 999\n", "t.conf:2: limits.workers = 999: out of its limits, 0 to 256"},
-		{"[cost]\nus = x\n", "t.conf:2: cost.us = x: not a whole number"},
+		{"[limits]\nmemory = lots\n", "t.conf:2: limits.memory = lots: expected a size"},
+		{"[limits]\nmemory = 1\n", "t.conf:2: limits.memory = 1: out of range; the limits are 16M to 1T"},
+		{"[limits]\nmemory = 99999999999T\n", "t.conf:2: limits.memory = 99999999999T: expected a size"},
+		{"[limits]\nworkers = -1\n", "t.conf:2: limits.workers = -1: expected an integer"},
+		{"[publish]\nhead_renew = 20\n", "t.conf:2: publish.head_renew = 20: expected a duration"},
+		{"[host]\nname\n", "t.conf:2: expected [section]"},
+		{"[host]\n name = a\n", "t.conf:2: the line starts with a space"},
+		{"[publish]\nhead_expiry = 2h\n", "t.conf:2: publish.head_expiry = 2h: out of range; the limits are 1s to 1h"},
+		{"[limits]\nworkers = 999\n", "t.conf:2: limits.workers = 999: out of range; the limits are 0 to 256"},
+		{"[cost]\nus = x\n", "t.conf:2: cost.us = x: expected an integer"},
 		{"[cost]\nus = 1\nus = 2\n", "t.conf:3: cost.us: given twice"},
-		{"[cost]\n= 1\n", "t.conf:2: [cost]: a region without a name"},
-		{"[host] name = a\n", "t.conf:1: a key needs a line of its own"},
+		{"[cost]\n= 1\n", "t.conf:2: [cost]: a line has no region name"},
+		{"[host] name = a\n", "t.conf:1: unexpected text after the section name"},
 	};
 	char line[512];
 
@@ -71,7 +71,7 @@ START_TEST(refusals_name_the_line_and_the_key)
 	memcpy(line, "[host]\nname = ", 14);
 	line[sizeof line - 1] = 0;
 	ck_assert_int_eq(parse(line), GW_ECONFIG);
-	ck_assert_str_eq(why.text, "t.conf:2: longer than 196 bytes");
+	ck_assert_str_eq(why.text, "t.conf:2: the line is longer than 196 bytes");
 	ck_assert_int_eq(gw_config_parse(&c, "[host]\0", 7, "t.conf", NULL), GW_ECONFIG);
 	ck_assert_int_eq(parse("[host] ; here\n \t\nname = a\n "), 0);
 }
@@ -82,36 +82,36 @@ START_TEST(keys_must_fit_together)
 	static const struct {
 		const char *text, *says;
 	} bad[] = {
-		{"[host]\nname = a b\n", "t.conf: host.name = a b: a name is of letters"},
+		{"[host]\nname = a b\n", "t.conf: host.name = a b: a name must consist of letters"},
 		{"[host]\nregion = -eu\n", "t.conf: host.region = -eu: a name"},
 		{"[host]\nisland = a/b\n", "t.conf: host.island = a/b: a name"},
-		{"[cost]\neu/ = 1\n", "t.conf: cost.eu/: not the names of two regions"},
-		{"[cost]\neu/us = 1\nus/eu = 2\n", "t.conf: cost.eu/us: a cost is between two different regions"},
+		{"[cost]\neu/ = 1\n", "t.conf: cost.eu/: expected two region names"},
+		{"[cost]\neu/us = 1\nus/eu = 2\n", "t.conf: cost.eu/us: a cost must name two different regions"},
 		{"[cost]\ne u = 1\n", "t.conf: cost = e u: a name"},
 		{"[publish]\nrelease_key = k\npolicy = good, b$d\n", "t.conf: publish.policy = b$d: a name"},
-		{"[network]\ncontrol = 7601\n", "t.conf: network.control = 7601: not an address to listen at"},
+		{"[network]\ncontrol = 7601\n", "t.conf: network.control = 7601: expected a listen address"},
 		{"[network]\nbulk = 10.0.0.1:99999\n",
-		 "t.conf: network.bulk = 10.0.0.1:99999: not an address to listen"},
+		 "t.conf: network.bulk = 10.0.0.1:99999: expected a listen address"},
 		{"[network]\nbulk = 0.0.0.0:7601\n", "t.conf: network.control and network.bulk are both 0.0.0.0:7601"},
 		{"[network]\njoin = 0.0.0.0:7602\n",
-		 "t.conf: network.join = 0.0.0.0:7602: another socket listens there"},
+		 "t.conf: network.join = 0.0.0.0:7602: network.control or network.bulk uses"},
 		{"[network]\ncontrol_any = 0.0.0.0:7601\nbulk_any = 1.2.3.4:1\n",
-		 "t.conf: network.control_any = 0.0.0.0:7601: not"},
+		 "t.conf: network.control_any = 0.0.0.0:7601: expected an address that other hosts can reach"},
 		{"[network]\nbulk_any = 1.2.3.4:7602\n",
-		 "t.conf: network.bulk_any can be reached, but network.control_any has no"},
+		 "t.conf: network.bulk_any has an address, but network.control_any has none"},
 		{"[network]\ncontrol = 10.0.0.1:7601\n",
-		 "t.conf: network.control_region can be reached, but network.bulk_region"},
+		 "t.conf: network.control_region has an address, but network.bulk_region"},
 		{"[network]\nmirror = ftp://a/b\n",
-		 "t.conf: network.mirror = ftp://a/b: not an address such as https://"},
-		{"[network]\nmirror = https://\n", "t.conf: network.mirror = https://: not an address"},
-		{"[network]\nmirror = https://me:word@a/b\n", "t.conf: network.mirror holds a login; it belongs"},
-		{"[serve]\npolicy = p\n", "t.conf: serve.policy is set, so host.island must be too"},
-		{"[publish]\npolicy = p\n", "t.conf: publish.policy is set, so publish.release_key must be too"},
+		 "t.conf: network.mirror = ftp://a/b: expected a URL such as https://"},
+		{"[network]\nmirror = https://\n", "t.conf: network.mirror = https://: expected a URL"},
+		{"[network]\nmirror = https://me:word@a/b\n", "t.conf: network.mirror contains a login; put credentials"},
+		{"[serve]\npolicy = p\n", "t.conf: serve.policy is set, so host.island must be set too"},
+		{"[publish]\npolicy = p\n", "t.conf: publish.policy is set, so publish.release_key must be set too"},
 		{"[publish]\nhead_renew = 100s\n", "t.conf: publish.head_renew must be at most half"},
-		{"[monitor]\nlisten = 7600\n", "t.conf: monitor.listen = 7600: not an address to listen at"},
+		{"[monitor]\nlisten = 7600\n", "t.conf: monitor.listen = 7600: expected a listen address"},
 		{"[serve]\nrelay = a, b$d\n", "t.conf: serve.relay = b$d: a name"},
-		{"[log]\nlevel = loud\n", "t.conf:2: log.level = loud: not error, warning"},
-		{"[log]\nform = xml\n", "t.conf:2: log.form = xml: not text or json"},
+		{"[log]\nlevel = loud\n", "t.conf:2: log.level = loud: expected error, warning"},
+		{"[log]\nform = xml\n", "t.conf:2: log.form = xml: expected text or json"},
 	};
 	static const char *const good[] = {
 		"[network]\ncontrol = 10.0.0.1:7601\nbulk = 10.0.0.1:7602\njoin = *:7603\n",

@@ -153,7 +153,7 @@ START_TEST(regions_form_a_chain)
 	ck_assert_uint_eq(net.border_bytes[0][0][1], payload);
 	ck_assert_uint_eq(net.border_bytes[0][1][2], payload);
 	ck_assert_uint_eq(net.border_bytes[0][0][2], 0);
-	ck_assert(!net_logged(&net, 0, "names no cost", -1));
+	ck_assert(!net_logged(&net, 0, "sets no costs", -1));
 	net_free(&net);
 }
 END_TEST
@@ -184,7 +184,7 @@ START_TEST(regions_pass_on_alike)
 	payload = net_payload(&net, 0);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 60 * NET_S));
-	ck_assert(net_logged(&net, 0, "names no cost", -1));
+	ck_assert(net_logged(&net, 0, "sets no costs", -1));
 	for (i = 0; i < NET_REGIONS; i++) {
 		ck_assert_uint_le(given_by(i), payload + payload / 20);
 		ck_assert_uint_eq(net_into(&net, 0, i), i ? payload : 0);
@@ -319,7 +319,7 @@ START_TEST(a_mirror_that_lied_is_asked_again_much_later)
 	began = net.now;
 	net.hosts[NET_MIRROR].liar = 1;
 	net_run(&net, 0, began + 60 * NET_S);
-	ck_assert_int_eq(net_logged(&net, 0, "left alone for ten minutes", NET_MIRROR), 1);
+	ck_assert_int_eq(net_logged(&net, 0, "not using it for ten minutes", NET_MIRROR), 1);
 	ck_assert_int_eq(gw_swarm_banned(net.hosts[0].swarm, GW_HOST_MIRROR), 0);
 	net.hosts[NET_MIRROR].liar = 0;
 	ck_assert(!net_run(&net, 0, began + 600 * NET_S));

@@ -154,9 +154,9 @@ START_TEST(who_repeats_itself_gets_nothing_across_a_border_until_it_stops)
 	net.hosts[1].puppet = hears_nothing;
 	ck_assert_uint_eq(asks_for_twenty(0, 1), 20);
 	ck_assert_uint_eq(asks_for_twenty(0, 1), 20);
-	ck_assert(!net_logged(&net, 0, "again and again", 1));
+	ck_assert(!net_logged(&net, 0, "repeated or invalid messages", 1));
 	ck_assert_uint_eq(asks_for_twenty(0, 0), 0);
-	ck_assert(net_logged(&net, 0, "again and again", 1));
+	ck_assert(net_logged(&net, 0, "repeated or invalid messages", 1));
 	ck_assert_uint_eq(asks_for_twenty(20, 0), 0);
 	net_run(&net, -1, net.now + 10 * NET_S);
 	ck_assert_uint_eq(asks_for_twenty(20, 0), 20);

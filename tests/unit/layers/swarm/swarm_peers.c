@@ -205,7 +205,7 @@ START_TEST(unasked_bytes_ban_their_sender)
 	net_want_all(&net, 0);
 	block_from(1, 2, 5, 0, 64 * KIB);
 	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(2)));
-	ck_assert(net_logged(&net, 1, "nobody asked for", 2));
+	ck_assert(net_logged(&net, 1, "was not requested", 2));
 	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
 	net_free(&net);
 }
@@ -689,7 +689,7 @@ START_TEST(a_disk_that_refuses_is_asked_again)
 	ev.object = net.objects[0].m.id;
 	net_event(&net, 1, &ev);
 	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
-	ck_assert(net_logged(&net, 1, "store refuses", -1));
+	ck_assert(net_logged(&net, 1, "cannot add an object to the store", -1));
 	net_free(&net);
 	/* A disk that stays full is filled less and less often. */
 	net_trainer_and(&net, 2, 200);
