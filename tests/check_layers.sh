@@ -14,6 +14,10 @@ bad() {
 	echo "$*" | tee -a "$work/bad"
 }
 
+# Each subdirectory of src/daemon counts as a layer, in an order in which each uses only earlier ones.
+subsystems="common state attach net publish proxy rollout control monitor"
+below_daemon="base config weights export patch trust wire report mesh swarm board engine island gate node io/os io/zmq io/http gpu lib"
+
 # layer: what it may use, itself aside
 allowed() {
 	case $1 in
@@ -24,12 +28,20 @@ allowed() {
 	report) echo "base trust wire" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
-	node) echo "base weights patch trust wire report mesh swarm board engine island gate" ;;
+	node) echo "base weights patch trust wire report mesh swarm board" ;;
 	io/os) echo "base weights patch trust wire" ;;
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
 	gpu) echo "base patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
-	daemon) echo "base config weights export patch trust wire report mesh swarm board engine island gate node io/os io/zmq io/http gpu lib" ;;
+	daemon) echo "$below_daemon $(printf 'daemon/%s ' $subsystems)" ;;
+	daemon/common) echo "$below_daemon" ;;
+	daemon/state | daemon/attach) echo "$below_daemon daemon/common" ;;
+	daemon/net | daemon/publish) echo "$below_daemon daemon/common daemon/state" ;;
+	daemon/proxy) echo "$below_daemon daemon/common daemon/attach" ;;
+	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/proxy" ;;
+	daemon/control | daemon/monitor)
+		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/proxy daemon/rollout"
+		;;
 	tools) echo "base config weights export patch trust wire report io/os lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
@@ -39,7 +51,7 @@ pure="weights export patch trust wire report mesh swarm board engine island gate
 # The layer of a path as #include lines spell it.
 layer_of() {
 	case $1 in
-	io/os/* | io/zmq/* | io/http/*) echo "$1" | cut -d/ -f1-2 ;;
+	io/os/* | io/zmq/* | io/http/* | daemon/*/*) echo "$1" | cut -d/ -f1-2 ;;
 	*) echo "${1%%/*}" ;;
 	esac
 }
@@ -66,15 +78,28 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config mesh swarm board engine island gate node io/os io/zmq io/http gpu daemon"
-mkdir "$work/io"
+layers="base weights export patch trust wire report config mesh swarm board engine island gate node io/os io/zmq io/http gpu"
+layers="$layers $(printf 'daemon/%s ' $subsystems)daemon"
+mkdir "$work/io" "$work/daemon"
 for layer in $layers; do
 	[ -d "$src/src/$layer" ] || [ -d "$src/$layer" ] || continue
-	lib=$build/.libs/libgw_$(basename "$layer").a
+	case $layer in
+	daemon*) lib=$build/.libs/libgw_daemon.a ;;
+	*) lib=$build/.libs/libgw_$(basename "$layer").a ;;
+	esac
 	if ! $nm -A "$lib" >"$work/$layer.nm" 2>"$work/err" || ! [ -s "$work/$layer.nm" ]; then
 		bad "$lib: not there, or $nm cannot read it; run make first" "$(head -n 1 "$work/err")"
 		continue
 	fi
+	case $layer in
+	daemon*) # They share one library, so keep only the members whose sources are in this directory.
+		for c in "$src/src/$layer"/*.c "$build/src/$layer"/*.c; do
+			grep -F ".a:$(basename "$c" .c).o:" "$work/$layer.nm" || true
+		done | sort -u >"$work/members"
+		[ -s "$work/members" ] || bad "$lib has no code from src/$layer"
+		mv "$work/members" "$work/$layer.nm"
+		;;
+	esac
 	# A line of nm -A: library:member:[address] type name. Versions of symbols do not count.
 	awk '{sub(/@.*/, "", $NF); print ($(NF - 1) ~ /^[Uwv]$/ ? "U" : "D"), $NF}' "$work/$layer.nm" |
 		sort -u >"$work/$layer.all"
@@ -85,7 +110,7 @@ for layer in $layers; do
 		[ ! -f "$work/$to.defined" ] || cat "$work/$to.defined" >>"$work/reach"
 	done
 	for name in $(grep '^gw_' "$work/$layer.wanted" | grep -vxF -f "$work/reach" || true); do
-		bad "libgw_$(basename "$layer") takes $name from a layer that $layer may not use"
+		bad "$layer takes $name from a layer that $layer may not use"
 	done
 done
 

@@ -10,7 +10,11 @@ failed=0
 fresh() {
 	rm -rf "$work/top" "$work/build"
 	mkdir -p "$work/top/src/base" "$work/top/src/mesh" "$work/top/src/io/os" "$work/top/tools" "$work/top/gpu" \
-		"$work/top/src/node" "$work/build/.libs"
+		"$work/top/src/node" "$work/top/src/daemon/state" "$work/top/src/daemon/net" "$work/build/.libs"
+	echo 'void gw_core_do(void) {}' >"$work/top/src/daemon/core.c"
+	echo 'void gw_slots_do(void) {}' >"$work/top/src/daemon/state/slots.c"
+	printf '#include "daemon/state/slots.h"\nvoid gw_slots_do(void);\nvoid gw_links_do(void) { gw_slots_do(); }\n' \
+		>"$work/top/src/daemon/net/links.c"
 	echo 'void gw_base_do(void) {}' >"$work/top/src/base/do.c"
 	printf '#include "base/do.h"\nvoid gw_base_do(void);\nvoid gw_mesh_do(void) { gw_base_do(); }\n' >"$work/top/src/mesh/do.c"
 	echo 'void gw_os_do(void) {}' >"$work/top/src/io/os/fs_os.c"
@@ -21,8 +25,9 @@ fresh() {
 
 # Not libtool: what counts is that nm finds the symbols. Includes of headers that nobody wrote are taken out.
 build() {
-	for layer in base mesh io/os node gpu; do
+	for layer in base mesh io/os node gpu daemon daemon/state daemon/net; do
 		name=$(basename $layer)
+		[ "${layer%/*}" != daemon ] || name=daemon
 		dir=$work/top/src/$layer
 		[ -d "$dir" ] || dir=$work/top/$layer
 		for c in "$dir"/*.c; do
@@ -75,7 +80,17 @@ finds check_layers.sh 'libgw_mesh.a: not there'
 fresh
 echo 'void gw_node_do(void); void gw_mesh_more(void) { gw_node_do(); }' >>"$work/top/src/mesh/do.c"
 build
-finds check_layers.sh 'libgw_mesh takes gw_node_do from a layer that mesh may not use'
+finds check_layers.sh 'mesh takes gw_node_do from a layer that mesh may not use'
+fresh && build
+echo '#include "daemon/core.h"' >>"$work/top/src/daemon/net/links.c"
+finds check_layers.sh 'src/daemon/net/links.c includes daemon/core.h: daemon/net may not use daemon'
+fresh && build
+echo '#include "daemon/net/links.h"' >>"$work/top/src/daemon/state/slots.c"
+finds check_layers.sh 'daemon/state may not use daemon/net'
+fresh
+echo 'void gw_core_do(void); void gw_links_more(void) { gw_core_do(); }' >>"$work/top/src/daemon/net/links.c"
+build
+finds check_layers.sh 'daemon/net takes gw_core_do from a layer that daemon/net may not use'
 for call in time getenv clock_gettime socket __read_chk rand; do
 	fresh
 	echo "void $call(void); void gw_node_more(void) { $call(); }" >>"$work/top/src/node/node.c"

@@ -1,4 +1,4 @@
-#include "daemon/core.h"
+#include "daemon/core_inside.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -6,13 +6,7 @@
 
 #include "base/log.h"
 #include "board/board.h"
-#include "daemon/state/history.h"
-#include "daemon/rollout/island.h"
-#include "daemon/net/links.h"
-#include "daemon/net/mirror.h"
 #include "daemon/common/tally.h"
-#include "daemon/net/surveys.h"
-#include "island/flip.h"
 #include "io/os/clock.h"
 
 /* An event that waits, with copies of what it points to. Only the parts of this process give rise to such events
@@ -20,7 +14,6 @@
 struct gw_core_pending {
 	struct gw_core_pending *next;
 	struct gw_event ev;
-	struct gw_flip_event flip;
 	uint8_t run[GW_RUN_BYTES];
 	uint8_t have[];
 };
@@ -29,8 +22,8 @@ struct gw_core_pending {
 static void fail(struct gw_core *c, int err)
 {
 	GW_LOG(node_failed, "error", gw_err_text(err), NULL);
-	c->stopping = 1;
-	gw_loop_stop(c->loop, 1);
+	c->env.stopping = 1;
+	gw_loop_stop(c->env.loop, 1);
 }
 
 static void wait_in_line(struct gw_core *c, const struct gw_event *ev)
@@ -51,11 +44,6 @@ static void wait_in_line(struct gw_core *c, const struct gw_event *ev)
 		memcpy(p->run, ev->run, sizeof p->run);
 		p->ev.run = p->run;
 	}
-	if (ev->flip) {
-		assert(!ev->flip->msg && !ev->flip->host);
-		p->flip = *ev->flip;
-		p->ev.flip = &p->flip;
-	}
 	*c->last = p;
 	c->last = &p->next;
 }
@@ -71,7 +59,7 @@ static void fire(void *ctx, uint64_t key)
 
 static void log_action(struct gw_core *c, const struct gw_action *act)
 {
-	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(c->node)), act->host);
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(c->env.node)), act->host);
 
 	gw_log(act->log, "host",
 	       act->host == GW_HOST_MIRROR ? "the mirror"
@@ -90,34 +78,18 @@ static int persist(struct gw_core *c, const struct gw_action *act)
 	return err;
 }
 
-int gw_core_heads_durable(const struct gw_core *c)
-{
-	return !gw_slots_late(&c->slots, "board");
-}
-
-/* What the board says relies on its counters, in later steps too, and what the island is told on what was decided. That
+/* What the board says relies on its counters, in later steps too. That
  * the mesh's incarnation is not durable matters to a restart alone: then others know a higher one and the host hears of it. */
 static int may_say(const struct gw_core *c, const struct gw_msg *m)
 {
-	if (m->type >= GW_MSG_island_state && m->type <= GW_MSG_island_tell)
-		return !gw_slots_late(&c->slots, "island");
-	return m->type < GW_MSG_head || m->type > GW_MSG_head_ask || gw_core_heads_durable(c);
-}
-
-/* Commits and decisions rely on the slot as well; flip tells them again. */
-static void flip(struct gw_core *c, const struct gw_flip_action *a, int not_durable)
-{
-	int relies = a->kind == GW_FA_COMMIT || a->kind == GW_FA_DECIDE;
-
-	if (!relies || (!not_durable && !gw_slots_late(&c->slots, "island")))
-		gw_island_flip(c->island, a);
+	return m->type < GW_MSG_head || m->type > GW_MSG_head_ask || gw_slots_heads_durable(&c->slots);
 }
 
 static void act_on(struct gw_core *c, const struct gw_action *act, int *not_durable)
 {
 	switch (act->kind) {
 	case GW_ACT_TIMER:
-		if (gw_loop_at(c->loop, act->at_ns, fire, c, act->key))
+		if (gw_loop_at(c->env.loop, act->at_ns, fire, c, act->key))
 			fail(c, GW_ENOMEM);
 		break;
 	case GW_ACT_SEND:
@@ -151,10 +123,10 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 		gw_objects_act(c->objects, act);
 		break;
 	case GW_ACT_PATH:
-		gw_island_path(c->island, &act->object, act->version);
-		break;
-	case GW_ACT_FLIP:
-		flip(c, act->flip, *not_durable);
+	case GW_ACT_PEER_UP:
+	case GW_ACT_PEER_DOWN:
+	case GW_ACT_PEER_MSG:
+		gw_rollout_act(c->rollout, act);
 		break;
 	case GW_ACT_HEALTH:
 		gw_surveys_answered(c->surveys, act);
@@ -189,9 +161,9 @@ static void step(struct gw_core *c, const struct gw_event *given)
 	if (ev.kind == GW_EV_LINK_DOWN)
 		gw_links_disconnect(c->links, ev.host);
 	if (asks_health(&ev))
-		gw_island_report(c->island);
+		gw_rollout_report(c->rollout);
 	gw_actions_reset(&c->actions);
-	err = gw_node_step(c->node, &ev, &c->actions);
+	err = gw_node_step(c->env.node, &ev, &c->actions);
 	if (err || c->actions.err) {
 		fail(c, err ? err : c->actions.err);
 		return;
@@ -202,7 +174,7 @@ static void step(struct gw_core *c, const struct gw_event *given)
 
 void gw_core_put(struct gw_core *c, const struct gw_event *ev)
 {
-	if (c->stopping)
+	if (c->env.stopping)
 		return; /* the workers are being let go: what they still answer has nowhere to lead */
 	if (c->busy) {
 		wait_in_line(c, ev);
@@ -216,14 +188,14 @@ void gw_core_put(struct gw_core *c, const struct gw_event *ev)
 		c->first = p->next;
 		if (!c->first)
 			c->last = &c->first;
-		if (!c->stopping)
+		if (!c->env.stopping)
 			step(c, &p->ev);
 		free(p);
 	}
 	c->busy = 0;
 	gw_history_look(c->history);
-	gw_members_look(c);
-	gw_island_newest(c->island);
+	gw_members_look(&c->members);
+	gw_rollout_node_stepped(c->rollout);
 }
 
 void gw_core_drop_pending(struct gw_core *c)
@@ -247,14 +219,14 @@ struct gw_sink gw_core_sink(struct gw_core *c)
 	return (struct gw_sink){c, sink_put};
 }
 
-struct gw_publisher *gw_core_publisher(struct gw_core *c, const char *policy)
+struct gw_control *gw_core_control(struct gw_core *c)
 {
-	if (!policy || !policy[0])
-		return c->publisher_count == 1 ? c->publishers[0] : NULL;
-	for (uint32_t i = 0; i < c->publisher_count; i++)
-		if (!strcmp(gw_publisher_policy(c->publishers[i]), policy))
-			return c->publishers[i];
-	return NULL;
+	return c->control;
+}
+
+struct gw_monitored gw_core_monitored(struct gw_core *c)
+{
+	return (struct gw_monitored){&c->env, &c->identity, &c->publishers, c->links, c->surveys, c->rollout};
 }
 
 struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
@@ -265,11 +237,10 @@ struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
 
 void gw_core_reconfigured(struct gw_core *c)
 {
-	const struct gw_node_limits limits = gw_core_limits(c->cfg);
+	const struct gw_node_limits limits = gw_core_limits(c->env.cfg);
 
-	gw_node_limit(c->node, &limits);
-	for (uint32_t i = 0; i < c->publisher_count; i++)
-		gw_publisher_pace(c->publishers[i], c->cfg->publish_head_expiry, c->cfg->publish_head_renew);
+	gw_node_limit(c->env.node, &limits);
+	gw_publishers_reconfigure(&c->publishers);
 }
 
 void gw_core_leave(struct gw_core *c)

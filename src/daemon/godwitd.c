@@ -22,6 +22,8 @@
 #include "daemon/confine.h"
 #include "daemon/control/control.h"
 #include "daemon/core.h"
+#include "daemon/publish/release.h"
+#include "daemon/state/identity.h"
 #include "daemon/state/format.h"
 #include "daemon/monitor/monitor.h"
 #include "daemon/monitor/status_line.h"
@@ -51,6 +53,7 @@ struct host {
 	struct gw_loop *loop;
 	struct gw_core *core;   /* in a mesh, */
 	struct gw_alone *alone; /* or without one */
+	struct gw_monitored monitored;
 	struct gw_monitor *monitor;
 	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
@@ -284,7 +287,7 @@ static void on_reload(void *ctx, int signo)
 
 static struct gw_control *control_of(const struct host *h)
 {
-	return h->core ? h->core->control : gw_alone_control(h->alone);
+	return h->core ? gw_core_control(h->core) : gw_alone_control(h->alone);
 }
 
 /* The first line is "#" and the file. A reload gets no more than that, so that its answer cannot fail. */
@@ -400,7 +403,10 @@ static int start(struct host *h, struct gw_diag *why)
 	if (h->opt.base)
 		return gw_alone_start(&h->alone, &alone, why);
 	err = gw_core_start(&h->core, h->loop, h->fs, &h->cfg, why);
-	return err ? err : gw_monitor_new(&h->monitor, h->core, why);
+	if (err)
+		return err;
+	h->monitored = gw_core_monitored(h->core);
+	return gw_monitor_new(&h->monitor, &h->monitored, why);
 }
 
 /* Keys lie in locked memory, as far as there is any. */
@@ -477,7 +483,7 @@ int main(int argc, char **argv)
 		flush_log(&h);
 		GW_LOG(ready, "host", h.cfg.host_name, "state", h.cfg.host_state, NULL);
 		if (h.core)
-			gw_status_line_begin(h.core);
+			gw_status_line_begin(&h.monitored);
 		err = gw_loop_run(h.loop);
 		if (err < 0)
 			GW_LOG(loop_failed, "error", gw_err_text(err), NULL);

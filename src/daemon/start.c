@@ -8,16 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
-#include "daemon/control/control.h"
-#include "daemon/core.h"
-#include "daemon/control/engine_requests.h"
-#include "daemon/state/history.h"
-#include "daemon/rollout/island.h"
-#include "daemon/net/links.h"
-#include "daemon/net/mirror.h"
-#include "daemon/control/requests.h"
-#include "daemon/net/surveys.h"
-#include "daemon/publish/trainers.h"
+#include "daemon/core_inside.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
 #include "trust/role.h"
@@ -25,7 +16,6 @@
 enum { JOBS_MAX = 8192, WORKERS_DEFAULT_MAX = 8 };
 
 #define EXPIRE_NS 30000000000ull
-#define LIFE_MOST (1ull << 40)
 
 static unsigned worker_count(const struct gw_config *c)
 {
@@ -89,32 +79,11 @@ static int add_bootstrap(void *ctx, const void *bytes, size_t n)
 static int slot(struct gw_core *c, const char *name, uint8_t **p, struct gw_bytes *out, struct gw_diag *why)
 {
 	size_t n = 0;
-	int err = gw_store_get(c->store, name, p, &n, why);
+	int err = gw_store_get(c->env.store, name, p, &n, why);
 
 	out->p = *p;
 	out->n = n;
 	return err == GW_ENOENT ? 0 : err;
-}
-
-/* A number above all that earlier lives of this host counted from theirs: the time of day, unless the clock was set back since. No
- * life counts to LIFE_MOST. */
-static int new_life(struct gw_core *c, uint64_t *first, struct gw_diag *why)
-{
-	struct gw_diag refused = {""};
-	uint8_t bytes[8], *kept = NULL;
-	struct gw_bytes b;
-	int err = slot(c, "life", &kept, &b, why);
-
-	*first = gw_clock_wall_ns();
-	if (!err && b.n == sizeof bytes)
-		*first = gw_max_u64(*first, gw_le64(b.p) + LIFE_MOST);
-	free(kept);
-	if (err)
-		return err;
-	gw_put_le64(bytes, *first);
-	if (gw_store_put(c->store, "life", bytes, sizeof bytes, &refused))
-		GW_LOG(start_not_recorded, "error", refused.text, NULL);
-	return 0;
 }
 
 /* The names lie behind the list. */
@@ -142,15 +111,15 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	struct gw_member_record *self = NULL;
 	struct gw_region_cost *cost = NULL;
 	struct boot *b = calloc(1, sizeof *b);
-	uint8_t *mesh = NULL, *board = NULL, *island = NULL;
+	uint8_t *mesh = NULL, *board = NULL;
 	char follows[GW_FOLLOWS_MAX + 1];
 	int err = b ? 0 : GW_ENOMEM;
 
 	randombytes_buf(&cfg.seed, sizeof cfg.seed);
 	if (!err) {
 		b->core = c;
-		b->verified = gw_members_are_verified(c);
-		err = gw_identity_members(c->fs, c->cfg, add_bootstrap, b, why);
+		b->verified = gw_members_are_verified(&c->members);
+		err = gw_identity_members(c->env.fs, c->env.cfg, add_bootstrap, b, why);
 	}
 	if (!err)
 		err = gw_verify_record(&c->identity.member,
@@ -160,11 +129,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = slot(c, "board", &board, &cfg.board.persisted, why);
 	if (!err)
-		err = slot(c, "island", &island, &cfg.island.stored, why);
-	if (!err)
-		err = new_life(c, &cfg.island.first, why);
-	if (!err)
-		err = costs(c->cfg, &cost, &cfg.swarm.cost_count);
+		err = costs(c->env.cfg, &cost, &cfg.swarm.cost_count);
 	if (!err) {
 		cfg.mesh.self = self;
 		cfg.mesh.notices = c->identity.notices;
@@ -172,20 +137,18 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.mesh.bootstrap_count = b->of[0];
 		cfg.mesh.bootstrap_dead = b->of[1];
 		cfg.mesh.bootstrap_left = b->of[2];
-		cfg.board.freshness_floor_ns = c->cfg->trust_freshness_floor;
-		(void)snprintf(follows, sizeof follows, "%.64s %.160s %.160s", c->cfg->serve_policy, c->cfg->publish_policy,
-			       c->cfg->serve_relay);
+		cfg.board.freshness_floor_ns = c->env.cfg->trust_freshness_floor;
+		(void)snprintf(follows, sizeof follows, "%.64s %.160s %.160s", c->env.cfg->serve_policy, c->env.cfg->publish_policy,
+			       c->env.cfg->serve_relay);
 		cfg.board.follows = follows;
-		cfg.board.expects_held = c->cfg->serve_policy[0] && c->cfg->serve_checkpoint[0];
-		cfg.limits = gw_core_limits(c->cfg);
-		cfg.publishes = c->cfg->publish_policy;
+		cfg.board.expects_held = c->env.cfg->serve_policy[0] && c->env.cfg->serve_checkpoint[0];
+		cfg.limits = gw_core_limits(c->env.cfg);
+		cfg.publishes = c->env.cfg->publish_policy;
 		cfg.swarm.costs = cost;
-		cfg.swarm.mirror_cost = (uint32_t)c->cfg->network_mirror_cost;
-		cfg.swarm.budget_bytes = c->cfg->limits_memory / 4;
-		cfg.swarm.eager_max_bytes = c->cfg->limits_eager_max;
-		cfg.island.report_max_ns = c->cfg->island_report_max;
-		cfg.island.doubt_max_ns = c->cfg->island_doubt_max;
-		err = gw_node_new(&cfg, &c->node, why);
+		cfg.swarm.mirror_cost = (uint32_t)c->env.cfg->network_mirror_cost;
+		cfg.swarm.budget_bytes = c->env.cfg->limits_memory / 4;
+		cfg.swarm.eager_max_bytes = c->env.cfg->limits_eager_max;
+		err = gw_node_new(&cfg, &c->env.node, why);
 	}
 	for (size_t i = 0; b && i < b->n; i++)
 		gw_member_record_unref(b->v[i]);
@@ -194,73 +157,6 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 	free(cost);
 	free(mesh);
 	free(board);
-	free(island);
-	return err;
-}
-
-/* --- publishers --- */
-
-static int has_left(void *ctx, const struct gw_digest *object)
-{
-	const struct gw_node *n = ((struct gw_core *)ctx)->node;
-	const struct gw_manifest *m = gw_board_manifest(gw_node_board(n), object, NULL);
-	struct gw_swarm_object o;
-
-	return m && !gw_swarm_object(gw_node_swarm(n), object, &o) && o.tx_bytes >= m->object_bytes;
-}
-
-/* Hosts keep the ways from two anchors, and while one is being shortened it may grow to twice that. */
-static uint32_t many_steps(void *ctx)
-{
-	return gw_board_steps_max(gw_node_board(((const struct gw_core *)ctx)->node)) / 4;
-}
-
-static int add_publisher(struct gw_core *c, const char *policy, struct gw_diag *why)
-{
-	struct gw_publisher_config cfg = {
-		.policy = policy,
-		.fs = c->fs,
-		.state = c->cfg->host_state,
-		.loop = c->loop,
-		.workers = c->workers,
-		.pool = &c->pool,
-		.store = c->store,
-		.root = gw_notices_root(c->identity.notices),
-		.release = c->release->signer,
-		.head_expiry_ns = c->cfg->publish_head_expiry,
-		.head_renew_ns = c->cfg->publish_head_renew,
-		.mirror = c->cfg->publish_mirror,
-		.given = has_left,
-		.many = many_steps,
-		.mesh_ctx = c,
-		.sink = gw_core_sink(c),
-	};
-
-	int err;
-
-	if (c->publisher_count == GW_CORE_PUBLISHERS_MAX)
-		return gw_diag_set(why, GW_ECONFIG, "publish.policy: at most %d", GW_CORE_PUBLISHERS_MAX);
-	if (gw_core_publisher(c, policy)) /* two of one policy would contradict each other */
-		return gw_diag_set(why, GW_ECONFIG, "publish.policy: %s is named twice", policy);
-	err = gw_publisher_new(&c->publishers[c->publisher_count], &cfg, why);
-	c->publisher_count += !err;
-	return err;
-}
-
-static int make_publishers(struct gw_core *c, struct gw_diag *why)
-{
-	char *list = c->cfg->publish_policy, *names, *save = NULL;
-	int err = 0;
-
-	if (!list[0])
-		return 0;
-	err = gw_release_open(&c->release, c->fs, c->cfg, why);
-	names = strdup(list);
-	if (!names)
-		err = err ? err : GW_ENOMEM;
-	for (char *name = err ? NULL : strtok_r(names, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
-		err = add_publisher(c, name, why);
-	free(names);
 	return err;
 }
 
@@ -271,7 +167,7 @@ static void expire(void *ctx)
 	struct gw_core *c = ctx;
 
 	gw_links_expire(c->links);
-	(void)gw_timer_set(c->loop, &c->expire_timer, gw_loop_now_ns(c->loop) + EXPIRE_NS);
+	(void)gw_timer_set(c->env.loop, &c->expire_timer, gw_loop_now_ns(c->env.loop) + EXPIRE_NS);
 }
 
 /* --- life --- */
@@ -289,7 +185,28 @@ static int admit(void *ctx, const struct gw_member *m, struct gw_diag *why)
 
 static int told(void *ctx, const struct gw_notice *n, struct gw_bytes signed_bytes, struct gw_diag *why)
 {
-	return gw_told(ctx, n, signed_bytes, why);
+	return gw_told(&((struct gw_core *)ctx)->told, n, signed_bytes, why);
+}
+
+static void root_changed(void *ctx, const struct gw_root *root)
+{
+	struct gw_core *c = ctx;
+
+	c->verify.root = root;
+	gw_objects_trust(c->objects, root);
+	gw_publishers_trust(&c->publishers, root);
+}
+
+static const uint8_t *release_key(void *ctx)
+{
+	const struct gw_release *release = ((struct gw_core *)ctx)->publishers.release;
+
+	return release ? release->signer.pk : NULL;
+}
+
+static int publishes(void *ctx, const char *policy)
+{
+	return gw_publishers_find(ctx, policy) != NULL;
 }
 
 static int give_block(void *ctx, gw_host host, uint8_t *frame, size_t n)
@@ -312,14 +229,21 @@ static int request(void *ctx, uint64_t who, const struct gw_msg *m)
 
 static int make_control(struct gw_core *c, struct gw_diag *why)
 {
-	char *path = gw_path_join(c->cfg->host_run, "control.sock");
-	int err = path ? gw_control_new(&c->control, c->loop, path, request, c, why) : GW_ENOMEM;
+	const struct gw_requests_targets targets = {
+		&c->env, &c->identity, c->links, &c->publishers, c->surveys, &c->told, c->rollout,
+	};
+	int err = gw_requests_new(&c->requests, &targets);
+	char *path;
 
+	if (err)
+		return err;
+	path = gw_path_join(c->env.cfg->host_run, "control.sock");
+	err = path ? gw_control_new(&c->control, c->env.loop, path, request, c, why) : GW_ENOMEM;
 	free(path);
 	if (err)
 		return err;
 	gw_requests_join(c->requests, c->control);
-	gw_engine_requests_join(c->engine_requests, gw_island_engines(c->island), c->control);
+	gw_engine_requests_join(c->engine_requests, gw_rollout_engines(c->rollout), c->control);
 	return 0;
 }
 
@@ -329,9 +253,9 @@ static int check_roles(const struct gw_core *c, struct gw_diag *why)
 	const struct {
 		const char *key, *value;
 		enum gw_right right;
-	} asked[] = {{"serve.policy", c->cfg->serve_policy, GW_RIGHT_SERVE},
-		     {"publish.policy", c->cfg->publish_policy, GW_RIGHT_PUBLISH},
-		     {"network.join", c->cfg->network_join, GW_RIGHT_ANSWER}};
+	} asked[] = {{"serve.policy", c->env.cfg->serve_policy, GW_RIGHT_SERVE},
+		     {"publish.policy", c->env.cfg->publish_policy, GW_RIGHT_PUBLISH},
+		     {"network.join", c->env.cfg->network_join, GW_RIGHT_ANSWER}};
 	char roles[32];
 
 	for (size_t i = 0; i < sizeof asked / sizeof asked[0]; i++)
@@ -342,51 +266,72 @@ static int check_roles(const struct gw_core *c, struct gw_diag *why)
 	return 0;
 }
 
+static void scrubbed(void *ctx, uint32_t engine, int err, const char *text)
+{
+	gw_engine_requests_scrubbed(ctx, engine, err, text);
+}
+
+static int make_rollout(struct gw_core *c, struct gw_diag *why)
+{
+	const struct gw_rollout_config cfg = {
+		.env = &c->env,
+		.identity = c->identity.member.identity,
+		.objects = c->objects,
+		.slots = &c->slots,
+		.history = c->history,
+		.links = c->links,
+		.scrubbed = scrubbed,
+		.ctx = c->engine_requests,
+	};
+
+	return gw_rollout_new(&c->rollout, &cfg, why);
+}
+
 static int make_parts(struct gw_core *c, struct gw_diag *why)
 {
 	struct gw_objects_config objects = {
-		.loop = c->loop, .root = gw_notices_root(c->identity.notices), .gather_max_bytes = c->cfg->limits_memory / 2,
+		.loop = c->env.loop, .root = gw_notices_root(c->identity.notices), .gather_max_bytes = c->env.cfg->limits_memory / 2,
 		.sink = gw_core_sink(c), .give = give_block, .give_ctx = c};
-	int err = gw_workers_new(&c->workers, c->loop, worker_count(c->cfg), JOBS_MAX, why);
+	int err = gw_workers_new(&c->env.workers, c->env.loop, worker_count(c->env.cfg), JOBS_MAX, why);
 
 	if (!err)
-		err = gw_pool_threads_init(&c->pool, worker_count(c->cfg), why);
+		err = gw_pool_threads_init(&c->pool, worker_count(c->env.cfg), why);
 	if (!err)
-		err = gw_store_open(&c->store, c->fs, c->cfg->host_state, 0, why); /* the node sees to limits.disk */
-	if (c->store)
-		gw_slots_init(&c->slots, c->store, c->loop, gw_core_sink(c));
+		err = gw_store_open(&c->env.store, c->env.fs, c->env.cfg->host_state, 0, why); /* the node sees to limits.disk */
+	if (c->env.store)
+		gw_slots_init(&c->slots, c->env.store, c->env.loop, gw_core_sink(c));
 	if (!err)
-		err = gw_links_new(&c->links, c, why);
+		err = gw_links_new(&c->links, &c->env, &c->identity, &c->members, why);
+	c->told = (struct gw_told){
+		.env = &c->env, .identity = &c->identity, .links = c->links, .hooks = {c, root_changed, release_key}};
 	if (!err)
 		err = make_node(c, why);
-	if (!err && c->cfg->network_mirror[0])
-		err = gw_mirror_new(&c->mirror, c, why);
-	c->verify = (struct gw_verify){.workers = c->workers,
+	if (!err && c->env.cfg->network_mirror[0])
+		err = gw_mirror_new(&c->mirror, &c->env, publishes, &c->publishers, why);
+	c->verify = (struct gw_verify){.workers = c->env.workers,
 				       .root = gw_notices_root(c->identity.notices),
 				       .sink = gw_core_sink(c),
 				       .member = admit,
 				       .notice = told,
 				       .ctx = c};
-	objects.workers = c->workers;
-	objects.store = c->store;
+	objects.workers = c->env.workers;
+	objects.store = c->env.store;
 	if (!err)
 		err = gw_objects_new(&c->objects, &objects);
 	if (!err)
-		err = gw_engine_requests_new(&c->engine_requests, c->fs);
+		err = gw_engine_requests_new(&c->engine_requests, c->env.fs);
 	if (!err)
-		err = gw_history_new(&c->history, c);
+		err = gw_history_new(&c->history, &c->env);
 	if (!err)
-		err = gw_surveys_new(&c->surveys, c);
+		err = gw_surveys_new(&c->surveys, &c->env);
 	if (!err)
-		err = gw_requests_new(&c->requests, c);
+		err = make_rollout(c, why);
 	if (!err)
-		err = gw_island_new(&c->island, c, why);
+		err = gw_publishers_open(&c->publishers, &c->env, gw_notices_root(c->identity.notices), why);
+	if (!err && c->publishers.count)
+		err = gw_trainers_new(&c->trainers, &c->env, &c->publishers, why);
 	if (!err)
-		err = make_publishers(c, why);
-	if (!err && c->publisher_count)
-		err = gw_trainers_new(&c->trainers, c, why);
-	if (!err)
-		gw_trim_begin(&c->trim, c->loop, c->workers);
+		gw_trim_begin(&c->trim, c->env.loop, c->env.workers);
 	return err ? err : make_control(c, why);
 }
 
@@ -395,8 +340,8 @@ static void say_join_address(const struct gw_core *c)
 {
 	char key[GW_Z85_CHARS];
 
-	if (c->cfg->network_join[0])
-		GW_LOG(join_open, "address", c->cfg->network_join, "key", gw_z85_encode(key, c->identity.key->curve_pk),
+	if (c->env.cfg->network_join[0])
+		GW_LOG(join_open, "address", c->env.cfg->network_join, "key", gw_z85_encode(key, c->identity.key->curve_pk),
 		       NULL);
 }
 
@@ -405,24 +350,23 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 	struct gw_event start = {.kind = GW_EV_START};
 	int err;
 
-	gw_members_begin(c);
-	gw_island_begin(c->island);
+	gw_members_begin(&c->members);
+	gw_rollout_begin(c->rollout);
 	gw_core_put(c, &start);
 	if (c->mirror)
 		gw_mirror_begin(c->mirror);
-	gw_island_report(c->island);
+	gw_rollout_report(c->rollout);
 	say_join_address(c);
-	err = gw_inventory_begin(c, why);
+	err = gw_inventory_begin(&c->inventory, why);
 	if (err)
 		return err;
-	for (uint32_t i = 0; i < c->publisher_count; i++)
-		gw_publisher_start(c->publishers[i]);
-	err = gw_told_begin(c, why);
+	gw_publishers_start(&c->publishers);
+	err = gw_told_begin(&c->told, why);
 	if (err)
 		return err;
 	c->expire_timer.fire = expire;
 	c->expire_timer.ctx = c;
-	return gw_timer_set(c->loop, &c->expire_timer, gw_loop_now_ns(c->loop) + EXPIRE_NS);
+	return gw_timer_set(c->env.loop, &c->expire_timer, gw_loop_now_ns(c->env.loop) + EXPIRE_NS);
 }
 
 /* What has ended by a clock that is wrong has not. */
@@ -444,9 +388,9 @@ int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, 
 
 	if (!c)
 		return GW_ENOMEM;
-	c->cfg = cfg;
-	c->fs = fs;
-	c->loop = loop;
+	c->env = (struct gw_env){.cfg = cfg, .fs = fs, .loop = loop, .pool = &c->pool, .sink = gw_core_sink(c)};
+	c->members.env = c->inventory.env = &c->env;
+	c->inventory.identity = &c->identity;
 	c->last = &c->first;
 	gw_actions_init(&c->actions);
 	err = make_folders(cfg, fs, why);
@@ -472,35 +416,33 @@ void gw_core_stop(struct gw_core *c)
 {
 	if (!c)
 		return;
-	c->stopping = 1;
-	gw_members_end(c);
-	gw_told_end(c);
-	gw_inventory_end(c);
-	gw_timer_stop(c->loop, &c->expire_timer);
+	c->env.stopping = 1;
+	gw_members_end(&c->members);
+	gw_told_end(&c->told);
+	gw_inventory_end(&c->inventory);
+	gw_timer_stop(c->env.loop, &c->expire_timer);
 	gw_trim_end(&c->trim);
-	gw_island_stop(c->island);
+	gw_rollout_stop(c->rollout);
 	gw_mirror_free(c->mirror);
 	gw_links_stop(c->links);
 	gw_trainers_stop(c->trainers);
-	if (c->workers)
-		gw_workers_free(c->workers);
+	if (c->env.workers)
+		gw_workers_free(c->env.workers);
 	gw_trainers_free(c->trainers);
 	gw_requests_free(c->requests);
 	gw_control_free(c->control);
-	for (uint32_t i = 0; i < c->publisher_count; i++)
-		gw_publisher_free(c->publishers[i]);
-	gw_island_free(c->island);
+	gw_publishers_close(&c->publishers);
+	gw_rollout_free(c->rollout);
 	gw_engine_requests_free(c->engine_requests);
 	gw_objects_free(c->objects);
 	gw_surveys_free(c->surveys);
 	gw_history_free(c->history);
-	gw_node_free(c->node);
+	gw_node_free(c->env.node);
 	gw_links_free(c->links);
 	gw_slots_end(&c->slots);
-	if (c->store)
-		gw_store_free(c->store);
+	if (c->env.store)
+		gw_store_free(c->env.store);
 	gw_pool_threads_free(&c->pool);
-	gw_release_free(c->release);
 	gw_identity_free(&c->identity);
 	gw_core_drop_pending(c);
 	gw_actions_free(&c->actions);

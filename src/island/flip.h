@@ -19,7 +19,7 @@
  *
  * The machine tells what to do with the engine of this host and hears what came of it. What it tells is told again while nothing
  * came of it, so that the owner may drop it where it must (PERSIST failed: whatever relies on it). GO of an engine that waited is
- * told once, and answered by LOCAL. Version 1 has one engine a host; a member is (host, instance) all the same.
+ * told once, and answered by LOCAL. A member is (host, instance); island/team.h makes a host's engines one member.
  *
  * Limits: GW_FLIP_HOSTS_MAX other hosts in an island: beyond them nothing is proposed. Everything is in one block without
  * pointers.

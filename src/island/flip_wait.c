@@ -51,6 +51,12 @@ int gw_flip_is_behind(const struct gw_flip *f)
 	return 0;
 }
 
+/* Its engine has left to load a version, and is expected back. */
+static int is_reloading(const struct host *h)
+{
+	return h->used && h->stages && h->served == GW_VERSION_NONE;
+}
+
 int gw_flip_may_leave(const struct gw_flip *f, const uint8_t run[16], uint64_t version)
 {
 	const struct host *h;
@@ -62,7 +68,7 @@ int gw_flip_may_leave(const struct gw_flip *f, const uint8_t run[16], uint64_t v
 	for (size_t i = 0; i < GW_FLIP_HOSTS_MAX; i++) {
 		if ((h = engine_at(f, i, SAID_WAITS)) != NULL && compare(h->run, h->served, run, version) >= 0)
 			return 1; /* it computes as soon as nobody does with an earlier one */
-		any |= h != NULL;
+		any |= h != NULL || is_reloading(&f->hosts[i]);
 		if ((h = engine_at(f, i, SAID_OVER)) == NULL)
 			continue;
 		if ((h->staged == version && !memcmp(h->staged_run, run, 16)) || memcmp(h->id, f->self, sizeof h->id) < 0)

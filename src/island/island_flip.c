@@ -1,18 +1,24 @@
-/* This host's engines as a member of their island: island/team.h carried out. */
+/*
+ * The commit decision. Engines report to the team (island/team.h), which makes them one participant of the two-phase
+ * commit (island/flip.h). The protocol's answers return through the team to the engines. One queue orders all of it.
+ */
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/log.h"
-#include "daemon/rollout/island_inside.h"
+#include "island/inner.h"
 
 /* An engine that computes without a daemon attaches to the next one within a tenth of that. */
 #define SURE_NS 2000000000ull
 
-/* An event for the team, with what it points to. */
+/* An event for the team, or for the protocol if for_flip is set, with what it points to. */
 struct gw_island_said {
 	struct gw_island_said *next;
+	int for_flip;
 	struct gw_team_event ev;
 	struct gw_flip_action flip;
+	struct gw_flip_event flip_ev;
+	uint8_t host[32];
 };
 
 /* --- what an engine is told --- */
@@ -25,25 +31,29 @@ static int is_committing(enum gw_engine_state s)
 
 static void commit(struct gw_island_engine *e, const struct gw_flip_action *a)
 {
-	struct gw_diag why = {""};
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 	int err;
 
-	gw_attach_status(e->attach, &st);
-	if (!gw_gates_let(e->island->gates, e->index, st.staged_run, st.staged))
+	gw_island_status(e, &st);
+	if (!gw_island_gate_allows(e, st.staged_run, st.staged))
 		err = GW_EAGAIN; /* it was ready when this was proposed, and something was staged since */
 	else
-		err = a->held ? gw_attach_commit_held(e->attach, &a->attempt, &why) : gw_attach_commit(e->attach, &why);
+		err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_COMMIT, .attempt = a->held ? &a->attempt : NULL});
 	if (err) /* what was staged is not any more */
 		gw_island_over(e, err);
 }
 
+static int pass_decision(struct gw_island_engine *e, enum gw_decision d, int err)
+{
+	return gw_island_command(e, (struct gw_island_command){.kind = GW_IC_DECIDE, .decision = d, .err = err});
+}
+
 static void decide(struct gw_island_engine *e, const struct gw_flip_action *a)
 {
-	int err = gw_attach_island(e->attach, a->decision, a->err);
-	struct gw_attach_status st;
+	int err = pass_decision(e, a->decision, a->err);
+	struct gw_island_engine_status st;
 
-	gw_attach_status(e->attach, &st);
+	gw_island_status(e, &st);
 	/* It is told again until it is over; this may have been so before it was told. */
 	if (err && !is_committing(st.state) && st.state != GW_ENGINE_DOUBT)
 		gw_island_over(e, a->err ? a->err : GW_EDOUBT);
@@ -52,15 +62,14 @@ static void decide(struct gw_island_engine *e, const struct gw_flip_action *a)
 /* What is staged goes in all the same, now that nobody need agree. */
 static void wait(struct gw_island_engine *e)
 {
-	struct gw_diag why = {""};
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 
 	e->go = 0; /* else it would begin as soon as its gate is ready for what it was to compute before */
-	if (gw_attach_wait(e->attach))
+	if (gw_island_order(e, GW_IC_WAIT))
 		return;
-	gw_attach_status(e->attach, &st);
+	gw_island_status(e, &st);
 	if (st.staged != GW_VERSION_NONE)
-		(void)gw_attach_commit(e->attach, &why);
+		(void)gw_island_order(e, GW_IC_COMMIT);
 }
 
 static void tell(struct gw_island_engine *e, const struct gw_flip_action *a)
@@ -68,47 +77,87 @@ static void tell(struct gw_island_engine *e, const struct gw_flip_action *a)
 	switch (a->kind) {
 	case GW_FA_COMMIT: commit(e, a); break;
 	case GW_FA_DECIDE: decide(e, a); break;
-	case GW_FA_GO: gw_island_gates_go(e); break;
+	case GW_FA_GO:
+		/* A host without peers answers every look at a waiting engine with GO, so only the gate may prompt the next. */
+		if (e->go && !gw_flip_others(e->island->flip))
+			return;
+		gw_island_gates_go(e);
+		break;
 	case GW_FA_WAIT: wait(e); break;
-	case GW_FA_POISON: (void)gw_attach_island(e->attach, GW_DECISION_OPEN, GW_EDOUBT); break;
+	case GW_FA_POISON: (void)pass_decision(e, GW_DECISION_OPEN, GW_EDOUBT); break;
 	case GW_FA_SEND:
 	case GW_FA_PERSIST:
-	case GW_FA_TIMER: break; /* the node's */
+	case GW_FA_TIMER: break; /* carried out in step_flip */
 	}
 	gw_island_look(e);
 	gw_island_wake(e->island, 0);
 }
 
-/* --- the team's events, one after the other --- */
+/* --- the queue --- */
 
-static void carry_out(struct gw_island *i, const struct gw_team_actions *out)
+static void enqueue(struct gw_island *i, const struct gw_island_said *given)
 {
-	for (size_t k = 0; k < out->n; k++) {
-		struct gw_event ev = {.kind = GW_EV_FLIP, .flip = &out->v[k].event};
-
-		if (out->v[k].up)
-			gw_core_put(i->core, &ev);
-		else
-			tell(&i->e[out->v[k].engine], &out->v[k].flip);
-	}
-}
-
-static void put(struct gw_island *i, const struct gw_team_event *ev)
-{
-	struct gw_island_said *s = calloc(1, sizeof *s);
-	struct gw_team_actions out;
+	struct gw_island_said *s = malloc(sizeof *s);
 
 	if (!s) {
-		GW_LOG(commit_out_of_memory, NULL);
-		abort(); /* crash-only: the engine sides know what to do, and a new daemon asks */
+		i->cfg.ports->host.out_of_memory(i->cfg.ctx);
+		return;
 	}
-	s->ev = *ev;
-	if (ev->flip) {
-		s->flip = *ev->flip;
-		s->ev.flip = &s->flip;
-	}
+	*s = *given;
 	*i->last = s;
 	i->last = &s->next;
+}
+
+/* Messages, commits and decisions rely on the record of decisions. While the disk refuses that record they are dropped,
+ * and the protocol repeats them. */
+static void step_flip(struct gw_island *i, struct gw_flip_event ev)
+{
+	const struct gw_island_host_ports *host = &i->cfg.ports->host;
+	struct gw_flip_actions *out = &i->flip_actions;
+	int err;
+
+	ev.now_ns = gw_island_now_ns(i);
+	out->n = 0;
+	err = gw_flip_step(i->flip, &ev, out);
+	for (size_t k = 0; k < out->n && err != GW_ENOMEM; k++) {
+		const struct gw_flip_action *a = &out->v[k];
+		const int relies = a->kind == GW_FA_SEND || a->kind == GW_FA_COMMIT || a->kind == GW_FA_DECIDE;
+
+		if (relies && !host->is_durable(i->cfg.ctx, GW_ISLAND_SLOT_DECISIONS))
+			continue;
+		if (a->kind == GW_FA_SEND)
+			host->send(i->cfg.ctx, a->host, &a->msg);
+		else if (a->kind == GW_FA_PERSIST)
+			err = host->store(i->cfg.ctx, GW_ISLAND_SLOT_DECISIONS, a->data);
+		else if (a->kind == GW_FA_TIMER)
+			gw_island_due(i, GW_ISLAND_DUE_FLIP, a->at_ns);
+		else
+			enqueue(i, &(struct gw_island_said){.ev.kind = GW_TE_FLIP, .flip = *a});
+	}
+	if (err == GW_ENOMEM)
+		host->out_of_memory(i->cfg.ctx);
+}
+
+static void step_team(struct gw_island *i, const struct gw_team_event *ev)
+{
+	struct gw_team_actions out;
+
+	gw_team_step(&i->team, ev, &out);
+	for (size_t k = 0; k < out.n; k++)
+		if (out.v[k].up)
+			step_flip(i, out.v[k].event);
+		else
+			tell(&i->e[out.v[k].engine], &out.v[k].flip);
+}
+
+/* Ports may call back at any time, so an event that arises during a step waits for the end of that step. */
+static void run_queue(struct gw_island *i, const struct gw_island_said *given)
+{
+	struct gw_island_said *s;
+
+	if (i->stopped)
+		return;
+	enqueue(i, given);
 	if (i->stepping)
 		return;
 	i->stepping = 1;
@@ -116,29 +165,43 @@ static void put(struct gw_island *i, const struct gw_team_event *ev)
 		i->first = s->next;
 		if (!i->first)
 			i->last = &i->first;
-		gw_team_step(&i->team, &s->ev, &out);
+		s->ev.flip = &s->flip;
+		s->flip_ev.host = s->host;
+		if (s->for_flip)
+			step_flip(i, s->flip_ev);
+		else
+			step_team(i, &s->ev);
 		free(s);
-		carry_out(i, &out);
+		if (!i->first)
+			gw_island_gates_follow_peers(i);
 	}
 	i->stepping = 0;
 }
 
-void gw_island_flip(struct gw_island *i, const struct gw_flip_action *a)
+static void put(struct gw_island *i, const struct gw_team_event *ev)
 {
-	struct gw_team_event ev = {.kind = GW_TE_FLIP, .flip = a};
+	run_queue(i, &(struct gw_island_said){.ev = *ev});
+}
 
-	put(i, &ev);
+void gw_island_step_flip(struct gw_island *i, const struct gw_flip_event *ev)
+{
+	struct gw_island_said s = {.for_flip = 1, .flip_ev = *ev};
+
+	assert(!ev->msg || !i->stepping); /* Messages are not copied, so they must never wait. */
+	if (ev->host)
+		memcpy(s.host, ev->host, sizeof s.host);
+	run_queue(i, &s);
 }
 
 /* --- what the team is told --- */
 
 static unsigned count_engines(const struct gw_island *i)
 {
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 	unsigned n = 0;
 
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		gw_attach_status(i->e[k].attach, &st);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
+		gw_island_status(&i->e[k], &st);
 		n += st.holds != GW_VERSION_NONE || st.state == GW_ENGINE_POISONED;
 	}
 	return n;
@@ -147,18 +210,18 @@ static unsigned count_engines(const struct gw_island *i)
 /* Those that went on computing without a daemon, and have found this one. */
 static unsigned count_back(const struct gw_island *i)
 {
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 	unsigned n = 0;
 
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		gw_attach_status(i->e[k].attach, &st);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
+		gw_island_status(&i->e[k], &st);
 		n += st.holds != GW_VERSION_NONE && st.went_on;
 	}
 	return n;
 }
 
 /* Until when an engine may compute that is not in its place. */
-static uint64_t sure_at(const struct gw_island *i, const struct gw_attach_status *st)
+static uint64_t sure_at(const struct gw_island *i, const struct gw_island_engine_status *st)
 {
 	uint64_t start = i->engines_before ? i->started_ns + SURE_NS : 0;
 	uint64_t gone = st->let_go_ns ? st->let_go_ns + SURE_NS : 0;
@@ -171,13 +234,13 @@ void gw_island_look(struct gw_island_engine *e)
 	struct gw_team_event ev = {.kind = GW_TE_LOCAL, .engine = e->index};
 	struct gw_flip_local *l = &ev.local;
 	struct gw_island *i = e->island;
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 	int may_commit;
 
-	gw_attach_status(e->attach, &st);
+	gw_island_status(e, &st);
 	if (is_committing(st.state) || (st.waits && st.state != GW_ENGINE_WAITING)) {
-		if (st.ranks < st.ranks_wanted) /* the gate closes at once, while the other ranks finish the commit */
-			gw_gates_engine(i->gates, e->index, &st, 0);
+		if (st.lost_rank) /* the gate closes at once, while the other ranks finish the commit */
+			i->cfg.ports->engine.gate_update(i->cfg.ctx, e->index, 0);
 		return;
 	}
 	may_commit = gw_island_gates_look(e, &st);
@@ -187,22 +250,21 @@ void gw_island_look(struct gw_island_engine *e)
 	l->served = st.holds;
 	l->staged = st.waits ? GW_VERSION_NONE : st.staged;
 	l->stages = st.state == GW_ENGINE_STAGING || st.state == GW_ENGINE_HANDING || gw_island_goes_on(e, &st);
+	l->stages |= st.holds == GW_VERSION_NONE && gw_island_loads(i); /* so that the last host goes on serving */
 	l->unready = !may_commit;
 	l->poisoned = st.state == GW_ENGINE_POISONED;
 	l->waits = st.waits != 0;
 	l->unsure = st.may_compute || st.state == GW_ENGINE_DOUBT;
-	if (st.state == GW_ENGINE_DETACHED && gw_loop_now_ns(i->core->loop) < sure_at(i, &st)) {
+	if (st.state == GW_ENGINE_DETACHED && gw_island_now_ns(i) < sure_at(i, &st)) {
 		l->unsure = 1;
-		(void)gw_timer_set(i->core->loop, &i->sure, sure_at(i, &st));
+		gw_island_due(i, GW_ISLAND_DUE_SURE, sure_at(i, &st));
 	}
 	put(i, &ev);
 }
 
-static void sure(void *island)
+void gw_island_sure(struct gw_island *i)
 {
-	struct gw_island *i = island;
-
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
+	for (uint32_t k = 0; k < i->cfg.engines; k++)
 		gw_island_look(&i->e[k]);
 	gw_island_count(i);
 }
@@ -217,14 +279,14 @@ void gw_island_over(struct gw_island_engine *e, int err)
 		put(e->island, &ev);
 }
 
-void gw_island_attempt(void *engine, enum gw_engine_state state, const struct gw_attempt *a, uint64_t version)
+void gw_island_engine_attempt(struct gw_island *i, uint32_t engine, enum gw_engine_state state,
+			      const struct gw_attempt *a, uint64_t version)
 {
-	struct gw_island_engine *e = engine;
 	struct gw_team_event ev = {.kind = state == GW_ENGINE_REPORTED ? GW_TE_REPORTED
 					   : state == GW_ENGINE_ADOPTED ? GW_TE_ADOPTED : GW_TE_DOUBT,
-				   .engine = e->index, .attempt = *a, .version = version};
+				   .engine = engine, .attempt = *a, .version = version};
 
-	put(e->island, &ev);
+	put(i, &ev);
 }
 
 /* --- life --- */
@@ -235,33 +297,20 @@ void gw_island_count(struct gw_island *i)
 
 	if (i->engines_before && count_back(i) >= i->engines_before) {
 		i->engines_before = 0;
-		sure(i);
+		gw_island_sure(i);
 		return;
 	}
-	if (n == i->engines_now || (n < i->engines_before && gw_loop_now_ns(i->core->loop) < i->started_ns + SURE_NS))
+	if (n == i->engines_now || (n < i->engines_before && gw_island_now_ns(i) < i->started_ns + SURE_NS))
 		return;
 	i->engines_before = 0;
 	i->engines_now = n;
-	(void)gw_slots_put(&i->core->slots, "engines", (struct gw_bytes){&n, 1}); /* a guess is as good */
-}
-
-void gw_island_flip_init(struct gw_island *i)
-{
-	uint8_t *p = NULL;
-	size_t n;
-
-	gw_team_init(&i->team);
-	i->last = &i->first;
-	i->started_ns = gw_loop_now_ns(i->core->loop);
-	i->sure = (struct gw_timer){.fire = sure, .ctx = i};
-	if (!gw_store_get(i->core->store, "engines", &p, &n, NULL) && n == 1)
-		i->engines_before = i->engines_now = p[0];
-	free(p);
+	(void)i->cfg.ports->host.store(i->cfg.ctx, GW_ISLAND_SLOT_ENGINES, (struct gw_bytes){&n, 1}); /* a guess is as good */
 }
 
 void gw_island_flip_end(struct gw_island *i)
 {
-	gw_timer_stop(i->core->loop, &i->sure);
+	gw_flip_free(i->flip);
+	free(i->flip_actions.v);
 	while (i->first) {
 		struct gw_island_said *s = i->first;
 

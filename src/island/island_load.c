@@ -1,17 +1,16 @@
 /* Versions that engines load from the folder: where a tensor cannot be patched in place, or the patches are not here any more. */
-#include <stdlib.h>
+#include <stdio.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "base/num.h"
-#include "daemon/rollout/island_inside.h"
+#include "island/inner.h"
 
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
 #define LOAD_NS 600000000000ull
 
 int gw_island_loads(const struct gw_island *i)
 {
-	return i->left_ns && gw_loop_now_ns(i->core->loop) < i->left_ns + LOAD_NS;
+	return i->left_ns && gw_island_now_ns(i) < i->left_ns + LOAD_NS;
 }
 
 /* Whether the island goes on without this one: another engine of the host computes, or waits with that version, or none that left for
@@ -19,29 +18,29 @@ int gw_island_loads(const struct gw_island *i)
 static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
 	struct gw_island *i = e->island;
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		gw_attach_status(i->e[k].attach, &st);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
+		gw_island_status(&i->e[k], &st);
 		if (k != e->index && st.holds != GW_VERSION_NONE && gw_island_same_run(st.run, run) && (!st.waits || st.holds >= version))
 			return 1;
 	}
 	if (gw_island_loads(i))
 		return 0;
-	return gw_flip_may_leave(gw_node_flip(i->core->node), run, version);
+	return gw_flip_may_leave(i->flip, run, version);
 }
 
 /* The patches that bring CURRENT to a version, as far as they are here; how many. */
-static size_t steps_from_folder(const struct gw_island *i, uint64_t to, struct gw_digest steps[GW_UPKEEP_STEPS_MAX],
+static size_t steps_from_folder(const struct gw_island *i, uint64_t to, struct gw_digest steps[GW_ISLAND_CHAIN_MAX],
 				uint64_t *reached)
 {
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_island_step s;
 	size_t n = 0;
 
-	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, reached))
+	if (!gw_island_checkpoint_version(i, run, reached))
 		return 0;
-	for (; n < GW_UPKEEP_STEPS_MAX && gw_island_kept_step(i, run, *reached, to, &s); *reached = s.to)
+	for (; n < GW_ISLAND_CHAIN_MAX && gw_island_kept_step(i, run, *reached, to, &s); *reached = s.to)
 		steps[n++] = s.object;
 	return n;
 }
@@ -52,23 +51,23 @@ int gw_island_folder_leads_on(const struct gw_island *i)
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version;
 
-	return gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) &&
+	return gw_island_checkpoint_version(i, run, &version) &&
 	       gw_island_kept_step(i, run, version, UINT64_MAX, &s);
 }
 
 /* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
 static uint64_t newest_to_load(const struct gw_island_engine *e, uint64_t needs)
 {
-	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_digest steps[GW_ISLAND_CHAIN_MAX];
 	const struct gw_island *i = e->island;
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_board_policy p;
 	uint64_t version;
 
-	for (const struct gw_island_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++)
+	for (const struct gw_island_engine *o = i->e; o < i->e + i->cfg.engines; o++)
 		if (o != e && o->load != GW_VERSION_NONE && o->load >= needs && gw_island_same_run(o->run, e->run))
 			return o->load;
-	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_same_run(run, e->run))
+	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_same_run(run, e->run))
 		return needs;
 	if (gw_island_loads(i) && version >= needs)
 		return version;
@@ -86,33 +85,32 @@ void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs)
 /* Brings CURRENT nearer to the version that the engine is to load. */
 static void refresh(struct gw_island_engine *e)
 {
-	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_digest steps[GW_ISLAND_CHAIN_MAX];
 	struct gw_island *i = e->island;
 	uint64_t version;
 	size_t n;
 
-	if (gw_upkeep_busy(i->upkeep))
+	if (gw_island_checkpoint_busy(i))
 		return;
 	n = steps_from_folder(i, e->load, steps, &version);
-	if (n && gw_upkeep_load(i->upkeep, steps, n))
+	if (n && i->cfg.ports->checkpoint.advance(i->cfg.ctx, steps, n))
 		return;
-	(void)snprintf(i->error, sizeof i->error, "version %llu is to be loaded, and the checkpoint here cannot be brought to it",
+	(void)snprintf(i->error, sizeof i->error,
+		       "the engine must reload version %llu, but this host lacks the patches to build that checkpoint",
 		       (unsigned long long)e->load);
 	e->load = GW_VERSION_NONE; /* it is looked at anew; an anchor helps in any case */
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS);
 }
 
-void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *st)
+void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
-	const struct gw_folders *f = gw_upkeep_folders(e->island->upkeep);
 	struct gw_island *i = e->island;
-	struct gw_diag why = {""};
 	uint64_t version;
 	uint8_t run[GW_RUN_BYTES];
-	char *path;
+	struct gw_island_command reload = {.kind = GW_IC_RELOAD, .run = run, .reason = i->error};
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
-	if (!gw_folders_current(f, run, &version) || !gw_core_heads_durable(i->core))
+	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_heads_durable(i))
 		return;
 	if (version < e->load || !gw_island_same_run(run, e->run)) { /* beyond it is as good: the others will come there */
 		refresh(e);
@@ -121,25 +119,22 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_attach_status *s
 	/* Hosts may choose different versions. One that waits with any version that this engine needs can take over. */
 	if (!st->waits && st->holds != GW_VERSION_NONE && !may_leave(e, run, e->needs) && !may_leave(e, run, version))
 		return;
-	if (!st->waits && st->holds != GW_VERSION_NONE && !gw_gates_let(i->gates, e->index, run, version))
+	if (!st->waits && st->holds != GW_VERSION_NONE && !gw_island_gate_allows(e, run, version))
 		return;
-	path = gw_folders_path(f, run, version);
-	(void)gw_attach_unstage(e->attach);
-	if (path && !gw_attach_reload(e->attach, run, version, path, i->error, &why)) {
+	reload.version = version;
+	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
+	(void)gw_island_order(e, GW_IC_UNSTAGE);
+	if (!gw_island_command(e, reload)) {
 		e->load = GW_VERSION_NONE;
-		i->left_ns = gw_loop_now_ns(i->core->loop);
-		gw_island_note_left(e, i->left_ns + LOAD_NS);
+		i->left_ns = gw_island_now_ns(i);
 		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
 	}
-	free(path);
 }
 
-void gw_island_ready(void *island, const struct gw_digest *step, int err, const char *text)
+void gw_island_checkpoint_advanced(struct gw_island *i, const struct gw_digest *step, int err, const char *text)
 {
-	struct gw_island *i = island;
-
 	if (err) {
-		(void)snprintf(i->error, sizeof i->error, "the checkpoint to load: %.200s", text);
+		(void)snprintf(i->error, sizeof i->error, "cannot update the checkpoint directory for a reload: %.190s", text);
 		gw_island_put_stage_failed(i, step, err);
 	}
 	gw_island_wake(i, 0);
@@ -155,10 +150,10 @@ int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES]
 }
 
 /* It is not taken back: the folder must be beyond what it holds, or there is nothing newer. */
-void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_attach_status *st)
+void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
 	const uint64_t holds = st->forgotten != GW_VERSION_NONE ? st->forgotten : st->holds;
-	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_digest steps[GW_ISLAND_CHAIN_MAX];
 	struct gw_island *i = e->island;
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_board_policy p;
@@ -168,35 +163,35 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_attac
 	if (!st->must_load && (holds == GW_VERSION_NONE || (st->forgotten == GW_VERSION_NONE && !gw_island_is_lost(i, st->run))))
 		return;
 	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
-	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_policy(i, run, &p))
+	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_policy(i, run, &p))
 		return;
 	n = steps_from_folder(i, UINT64_MAX, steps, &version);
 	if (!st->must_load && version <= holds && version < p.head->newest) {
-		if (n == GW_UPKEEP_STEPS_MAX && !gw_upkeep_busy(i->upkeep)) /* there are more */
-			gw_upkeep_follow(i->upkeep, steps, n);
+		if (n == GW_ISLAND_CHAIN_MAX && !gw_island_checkpoint_busy(i)) /* there are more */
+			i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, n);
 		return;
 	}
 	e->load = e->needs = version;
 	memcpy(e->run, run, sizeof e->run);
 	if (st->must_load)
-		(void)snprintf(i->error, sizeof i->error, "the engine's version is unknown, so it is to load version %llu",
+		(void)snprintf(i->error, sizeof i->error, "the engine's version is unknown, so it will reload version %llu",
 			       (unsigned long long)version);
 	else
 		(void)snprintf(i->error, sizeof i->error,
-			       "nothing leads on from version %llu, which is too old: version %llu is to be loaded",
+			       "version %llu is too old to be patched, so the engine will reload version %llu",
 			       (unsigned long long)holds, (unsigned long long)version);
 }
 
 void gw_island_mend_trail(struct gw_island *i)
 {
-	struct gw_digest steps[GW_UPKEEP_STEPS_MAX];
+	struct gw_digest steps[GW_ISLAND_CHAIN_MAX];
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version;
 
-	if (!i->trail_lost || i->served == GW_VERSION_NONE || gw_upkeep_busy(i->upkeep))
+	if (!i->trail_lost || i->served == GW_VERSION_NONE || gw_island_checkpoint_busy(i))
 		return;
 	i->trail_lost = 0;
-	if (!gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version) || !gw_island_same_run(run, i->run))
+	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_same_run(run, i->run))
 		return;
-	gw_upkeep_follow(i->upkeep, steps, steps_from_folder(i, i->served, steps, &version));
+	i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, steps_from_folder(i, i->served, steps, &version));
 }

@@ -1,20 +1,9 @@
 /* Versions on their way into the engines: staged one over the other until the island flips. */
-#include <stdlib.h>
+#include <stdio.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "board/board.h"
-#include "daemon/rollout/island_inside.h"
-
-void gw_island_wake(struct gw_island *i, uint64_t after_ns)
-{
-	uint64_t at = gw_loop_now_ns(i->core->loop) + after_ns;
-
-	if (i->tend_ns && i->tend_ns <= at)
-		return;
-	i->tend_ns = at;
-	(void)gw_timer_set(i->core->loop, &i->tend, at);
-}
+#include "island/inner.h"
 
 static void later(struct gw_island *i, const struct gw_digest *object, uint64_t version)
 {
@@ -28,13 +17,7 @@ void gw_island_put_stage_failed(struct gw_island *i, const struct gw_digest *id,
 {
 	struct gw_event ev = {.kind = GW_EV_STAGE_FAILED, .object = *id, .err = err};
 
-	gw_objects_doubt(i->core->objects, id);
-	gw_core_put(i->core, &ev);
-}
-
-int gw_island_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYTES])
-{
-	return !memcmp(a, b, GW_RUN_BYTES);
+	gw_island_post(i, &ev);
 }
 
 /* Where the steps lead, or what the front holds without any. */
@@ -52,10 +35,10 @@ static uint64_t position(const struct gw_island *i, uint8_t run[GW_RUN_BYTES])
 
 static int all_staged(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to)
 {
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		gw_attach_status(i->e[k].attach, &st);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
+		gw_island_status(&i->e[k], &st);
 		if (gw_team_is_front(&i->team, k) && (st.staged != to || !gw_island_same_run(st.staged_run, run)))
 			return 0;
 	}
@@ -66,21 +49,22 @@ static void tell(struct gw_island *i, enum gw_event_kind kind, const uint8_t run
 {
 	struct gw_event ev = {.kind = kind, .run = run, .version = version};
 
-	gw_core_put(i->core, &ev);
+	gw_island_post(i, &ev);
 }
 
 /* While no engine is there, the folder that one will start from counts: it needs no anchor. One that is there and holds nothing
  * known does. */
 static int folder_holds(const struct gw_island *i, uint8_t run[GW_RUN_BYTES], uint64_t *version)
 {
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
-		gw_attach_status(i->e[k].attach, &st);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
+		gw_island_status(&i->e[k], &st);
 		if (st.state != GW_ENGINE_DETACHED)
 			return 0;
 	}
-	return gw_folders_current(gw_upkeep_folders(i->upkeep), run, version) || gw_local_version(i->local, run, version);
+	return gw_island_checkpoint_version(i, run, version) ||
+	       i->cfg.ports->checkpoint.local(i->cfg.ctx, run, version);
 }
 
 static void tell_board(struct gw_island *i)
@@ -102,7 +86,7 @@ static void tell_board(struct gw_island *i)
 		i->held = held;
 		i->staged = GW_VERSION_NONE;
 		tell(i, held != GW_VERSION_NONE ? GW_EV_HELD : GW_EV_SERVED, i->run, held != GW_VERSION_NONE ? held : served);
-		gw_island_report(i);
+		i->cfg.ports->host.changed(i->cfg.ctx);
 	}
 	version = position(i, run);
 	if (i->step_n && any && (version != i->staged || !gw_island_same_run(run, i->staged_run)) && all_staged(i, run, version)) {
@@ -110,6 +94,14 @@ static void tell_board(struct gw_island *i)
 		memcpy(i->staged_run, run, sizeof i->staged_run);
 		tell(i, GW_EV_STAGED, run, version);
 	}
+}
+
+/* The newest version of that run, as far as this host has heard; 0 where it has not. */
+static uint64_t newest_of(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES])
+{
+	struct gw_board_policy p;
+
+	return gw_island_policy(i, run, &p) ? p.head->newest : 0;
 }
 
 /* The steps that the front has taken are kept for the folder; what does not lead on from where it is, is of no use. */
@@ -125,11 +117,13 @@ static void drop_steps(struct gw_island *i)
 		if (i->steps[k].to == version && gw_island_same_run(i->steps[k].run, run))
 			n = k + 1;
 	for (size_t k = 0; k < n; k++)
-		i->trail_lost |= !gw_upkeep_served(i->upkeep, &i->steps[k].object);
+		i->trail_lost |= !i->cfg.ports->checkpoint.served(i->cfg.ctx, &i->steps[k].object);
 	if (!n && !i->steps[0].anchor && (i->steps[0].from != version || !gw_island_same_run(i->steps[0].run, run)))
 		n = i->step_n;
 	i->step_n -= n;
 	memmove(i->steps, i->steps + n, i->step_n * sizeof i->steps[0]);
+	if (n) /* Steps that remain begin the next commit, which takes all versions that exist by now. */
+		i->goal = newest_of(i, run);
 }
 
 static struct gw_island_step step_of(const struct gw_manifest *m)
@@ -142,7 +136,7 @@ static struct gw_island_step step_of(const struct gw_manifest *m)
 
 int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], struct gw_board_policy *p)
 {
-	const struct gw_board *b = gw_node_board(i->core->node);
+	const struct gw_board *b = i->cfg.board;
 
 	for (size_t k = 0; k < gw_board_policy_count(b); k++) {
 		gw_board_policy(b, k, 0, p);
@@ -152,47 +146,36 @@ int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES],
 	return 0;
 }
 
-/* The newest version of that run, as far as this host has heard; 0 where it has not. */
-static uint64_t newest_of(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES])
-{
-	struct gw_board_policy p;
-
-	return gw_island_policy(i, run, &p) ? p.head->newest : 0;
-}
-
 /* All that there was when the first step was begun goes in one commit. Beyond it what is staged waits for the others of the island,
  * unless one of them has gone further, or has not begun. */
 static int may_go_on(struct gw_island *i, const struct gw_manifest *m)
 {
 	if (!i->step_n)
 		i->goal = newest_of(i, m->run);
-	return !i->step_n || (i->step_n < GW_ISLAND_STEPS_MAX && (m->to <= i->goal || gw_flip_may_stage(gw_node_flip(i->core->node))));
+	return !i->step_n || (i->step_n < GW_ISLAND_STEPS_MAX && (m->to <= i->goal || gw_flip_may_stage(i->flip)));
 }
 
 static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 {
-	struct gw_held *h;
+	const int replace = gw_island_is_lost(i, m->run) && !gw_island_folder_leads_on(i);
 
 	i->anchor = step_of(m);
-	h = gw_upkeep_busy(i->upkeep) ? NULL : gw_held_new(i->core, &m->id);
-	if (!h || gw_upkeep_make(i->upkeep, h, gw_island_is_lost(i, m->run) && !gw_island_folder_leads_on(i))) {
-		gw_held_free(h);
+	if (gw_island_checkpoint_busy(i) || i->cfg.ports->checkpoint.write_anchor(i->cfg.ctx, &i->anchor.object, replace))
 		later(i, &i->anchor.object, i->anchor.to);
-	}
 }
 
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)
 {
-	const struct gw_manifest *m = gw_board_manifest(gw_node_board(i->core->node), object, NULL);
+	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, object, NULL);
 	uint8_t run[GW_RUN_BYTES];
 
-	if (!m || !i->upkeep || strcmp(m->policy, i->core->cfg->serve_policy))
+	if (!m || i->stopped || strcmp(m->policy, i->cfg.policy))
 		return; /* this host relays it */
 	if (m->kind == GW_KIND_ANCHOR) {
 		take_anchor(i, m);
 	} else if (position(i, run) != m->from || !gw_island_same_run(run, m->run)) {
 		return; /* PATH comes again with what the engines hold */
-	} else if (!may_go_on(i, m) || !gw_core_heads_durable(i->core)) {
+	} else if (!may_go_on(i, m) || !gw_island_heads_durable(i)) {
 		later(i, object, version);
 	} else {
 		i->steps[i->step_n++] = step_of(m);
@@ -201,26 +184,24 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 }
 
 /* An engine that comes loads the folder; those that are there take the anchor in memory, unless they hold a later version. */
-void gw_island_made(void *island, struct gw_held *anchor, int err, const char *text)
+void gw_island_anchor_written(struct gw_island *i, const struct gw_island_step *anchor, int err, const char *text)
 {
-	struct gw_island *i = island;
 	uint64_t version = GW_VERSION_NONE;
 	uint8_t run[GW_RUN_BYTES];
 
 	i->error[0] = 0;
 	if (err) {
-		(void)snprintf(i->error, sizeof i->error, "anchor %llu: %.200s", (unsigned long long)anchor->patch.to, text);
-		gw_island_note_failed(i, anchor->patch.run, anchor->patch.to, err, text);
-		gw_island_put_stage_failed(i, &anchor->id, err);
+		(void)snprintf(i->error, sizeof i->error, "cannot write the checkpoint of version %llu: %.180s",
+			       (unsigned long long)anchor->to, text);
+		gw_island_put_stage_failed(i, &anchor->object, err);
 	} else if (!gw_team_holds(&i->team, run, &version)) {
 		i->step_n = 0; /* they were for engines that are gone, and would lead those that come away from the folder */
-	} else if ((version < anchor->patch.to || !gw_island_same_run(run, anchor->patch.run)) &&
-		   !memcmp(&anchor->id, &i->anchor.object, sizeof anchor->id)) {
+	} else if ((version < anchor->to || !gw_island_same_run(run, anchor->run)) &&
+		   !memcmp(&anchor->object, &i->anchor.object, sizeof anchor->object)) {
 		i->steps[0] = i->anchor;
 		i->step_n = 1;
 		i->goal = newest_of(i, i->anchor.run);
 	}
-	gw_held_free(anchor);
 	gw_island_wake(i, 0);
 }
 
@@ -236,12 +217,12 @@ static int leads_to(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], 
 
 /* What waits, or is poisoned, is brought forward without anybody's consent; but an engine of the front that waits only when the
  * others of the island compute with a later version, and never beyond them on purpose. */
-static const struct gw_island_step *front_step(const struct gw_island *i, const struct gw_attach_status *st)
+static const struct gw_island_step *front_step(const struct gw_island *i, const struct gw_island_engine_status *st)
 {
 	uint64_t at = st->staged != GW_VERSION_NONE ? st->staged : st->holds;
 	const uint8_t *run = st->staged != GW_VERSION_NONE ? st->staged_run : st->run;
 
-	if (st->waits && !gw_flip_is_behind(gw_node_flip(i->core->node)))
+	if (st->waits && !gw_flip_is_behind(i->flip))
 		return NULL;
 	for (size_t k = 0; k < i->step_n; k++)
 		if (i->steps[k].anchor ? !leads_to(i, run, at) : i->steps[k].from == at && gw_island_same_run(i->steps[k].run, run))
@@ -256,25 +237,25 @@ int gw_island_kept_step(const struct gw_island *i, const uint8_t run[GW_RUN_BYTE
 	size_t at = 0;
 
 	s->to = from;
-	while ((m = gw_board_next(gw_node_board(i->core->node), &at, NULL)) != NULL)
+	while ((m = gw_board_next(i->cfg.board, &at, NULL)) != NULL)
 		if (m->kind == GW_KIND_TRANSITION && m->from == from && m->to > s->to && m->to <= to && gw_island_same_run(m->run, run) &&
-		    !gw_swarm_object(gw_node_swarm(i->core->node), &m->id, &o) && o.whole)
+		    !gw_swarm_object(i->cfg.swarm, &m->id, &o) && o.whole)
 			*s = step_of(m);
 	return s->to != from;
 }
 
-int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_attach_status *st)
+int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
 	const struct gw_island *i = e->island;
 
-	if (st->staged == GW_VERSION_NONE || e->load != GW_VERSION_NONE || gw_loop_now_ns(i->core->loop) < e->not_before_ns ||
+	if (st->staged == GW_VERSION_NONE || e->load != GW_VERSION_NONE || gw_island_now_ns(i) < e->not_before_ns ||
 	    !leads_to(i, st->staged_run, st->staged))
 		return 0;
 	return st->staged != i->staged || !gw_island_same_run(st->staged_run, i->staged_run) || front_step(i, st);
 }
 
 /* One that came late takes the steps that the others took, as far as they are here; else it loads the folder. */
-static const struct gw_island_step *late_step(struct gw_island_engine *e, const struct gw_attach_status *st, struct gw_island_step *s)
+static const struct gw_island_step *late_step(struct gw_island_engine *e, const struct gw_island_engine_status *st, struct gw_island_step *s)
 {
 	uint64_t version = GW_VERSION_NONE;
 	uint8_t run[GW_RUN_BYTES];
@@ -288,51 +269,23 @@ static const struct gw_island_step *late_step(struct gw_island_engine *e, const 
 	return NULL;
 }
 
-static int patch_check(struct gw_attach_patch *p)
-{
-	return gw_object_view_check(&((struct gw_held *)(void *)p)->view);
-}
-
-static void patch_release(struct gw_attach_patch *p)
-{
-	struct gw_held *h = (struct gw_held *)(void *)p;
-	struct gw_island *i = h->core->island;
-
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
-		if (i->e[k].staging == h)
-			i->e[k].staging = NULL;
-	gw_held_free(h);
-}
-
 void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
 {
-	e->not_before_ns = gw_loop_now_ns(e->island->core->loop) + ns;
+	e->not_before_ns = gw_island_now_ns(e->island) + ns;
 	gw_island_wake(e->island, ns);
 }
 
 static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)
 {
-	struct gw_held *h = gw_held_new(e->island->core, &s->object);
-	struct gw_diag why = {""};
 	int err;
 
-	if (!h) {
-		gw_island_rest(e, GW_ISLAND_RETRY_NS);
-		return;
-	}
-	h->patch.check = patch_check;
-	h->patch.release = patch_release;
-	e->staging = h;
 	e->asked = s->to;
 	memcpy(e->run, s->run, sizeof e->run);
-	err = gw_attach_stage(e->attach, &h->patch, commit, &why);
+	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = s, .commit = commit});
 	if (!err)
 		return;
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
-	if (err != GW_EAGAIN)
-		GW_LOG(stage_failed, GW_LOG_VERSION(e->island->core->cfg->serve_policy, s->run, s->to), "error",
-		       why.text[0] ? why.text : gw_err_text(err), NULL);
 }
 
 /* --- what came to nothing --- */
@@ -345,8 +298,8 @@ static void give_up_step(struct gw_island *i, uint64_t to, int err)
 			struct gw_digest id = i->steps[k].object;
 
 			i->step_n = k;
-			for (uint32_t j = 0; j < gw_engines_count(i->engines); j++)
-				(void)gw_attach_unstage(i->e[j].attach);
+			for (uint32_t j = 0; j < i->cfg.engines; j++)
+				(void)gw_island_order(&i->e[j], GW_IC_UNSTAGE);
 			gw_island_put_stage_failed(i, &id, err);
 			return;
 		}
@@ -357,16 +310,17 @@ static int prove_first(struct gw_island_engine *e, uint64_t version, int err)
 {
 	if (err != GW_EBASE && err != GW_EFINGERPRINT)
 		return 0;
-	(void)gw_attach_unstage(e->attach);
-	if (gw_attach_scrub(e->attach, NULL))
+	(void)gw_island_order(e, GW_IC_UNSTAGE);
+	if (gw_island_order(e, GW_IC_SCRUB))
 		return 0;
 	e->doubted = version;
 	return 1;
 }
 
 /* Weights that are damaged poison the engine, and an anchor cures it: then the step is as good as any. */
-void gw_island_scrubbed(struct gw_island_engine *e, int err)
+void gw_island_engine_scrubbed(struct gw_island *i, uint32_t engine, int err)
 {
+	struct gw_island_engine *e = &i->e[engine];
 	uint64_t version = e->doubted;
 
 	e->doubted = GW_VERSION_NONE;
@@ -398,15 +352,15 @@ static void tend_engine(struct gw_island_engine *e)
 {
 	struct gw_island *i = e->island;
 	const struct gw_island_step *s = NULL;
-	struct gw_attach_status st;
+	struct gw_island_engine_status st;
 	struct gw_island_step late;
 
-	gw_attach_status(e->attach, &st);
-	if (gw_loop_now_ns(i->core->loop) < e->not_before_ns) {
-		gw_island_wake(i, e->not_before_ns - gw_loop_now_ns(i->core->loop));
+	gw_island_status(e, &st);
+	if (gw_island_now_ns(i) < e->not_before_ns) {
+		gw_island_wake(i, e->not_before_ns - gw_island_now_ns(i));
 		return;
 	}
-	if (e->staging || e->doubted != GW_VERSION_NONE ||
+	if (st.reads_patch || e->doubted != GW_VERSION_NONE ||
 	    (st.state != GW_ENGINE_SERVING && st.state != GW_ENGINE_STAGED && st.state != GW_ENGINE_WAITING &&
 	     st.state != GW_ENGINE_POISONED))
 		return;
@@ -421,20 +375,18 @@ static void tend_engine(struct gw_island_engine *e)
 			gw_island_look_for_folder(e, &st);
 	}
 	if ((s || e->load != GW_VERSION_NONE) && st.waits)
-		(void)gw_attach_wait(e->attach); /* so that it takes part although it is not told to begin */
+		(void)gw_island_order(e, GW_IC_WAIT); /* so that it takes part although it is not told to begin */
 	if (s)
 		stage(e, s, st.waits || st.state == GW_ENGINE_POISONED);
 	else if (e->load != GW_VERSION_NONE)
 		gw_island_load(e, &st);
 }
 
-void gw_island_tend(void *island)
+void gw_island_tend(struct gw_island *i)
 {
-	struct gw_island *i = island;
 	int again = i->again.wanted;
 
-	i->tend_ns = 0;
-	if (!i->upkeep)
+	if (!i->cfg.policy[0])
 		return;
 	drop_steps(i);
 	i->again.wanted = 0; /* what the board is told may bring another */
@@ -443,7 +395,9 @@ void gw_island_tend(void *island)
 	tell_board(i);
 	gw_island_mend_trail(i);
 	gw_island_count(i);
-	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++) {
+	if (gw_island_loads(i)) /* The other hosts must hear when this one stops expecting its engine back. */
+		gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
+	for (uint32_t k = 0; k < i->cfg.engines; k++) {
 		tend_engine(&i->e[k]);
 		gw_island_look(&i->e[k]);
 	}

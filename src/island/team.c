@@ -124,6 +124,7 @@ static struct gw_flip_local sum_of(struct gw_team *t)
 		const struct gw_team_engine *e = &t->v[i];
 
 		sum.unsure |= e->local.unsure;
+		sum.stages |= e->local.stages && !f;
 		sum.poisoned |= is_there(e) && e->local.poisoned && !f;
 		if (is_there(e) && !there++ && !memcmp(t->instance, nobody, 16))
 			memcpy(t->instance, e->local.instance, 16);

@@ -29,9 +29,8 @@ struct gw_islander {
 };
 
 struct gw_node_island {
-	struct gw_flip *flip;
-	struct gw_flip_actions told;
-	struct gw_islander v[GW_FLIP_HOSTS_MAX + 1];
+	char wait[GW_NODE_WAIT_TEXT_BYTES]; /* as the owner reports */
+	struct gw_islander v[GW_NODE_PEERS_MAX];
 	size_t count;
 };
 
@@ -176,9 +175,7 @@ void gw_waves_flush(struct gw_node *n, struct gw_actions *out);
 void gw_waves_forget(struct gw_node *n, uint64_t now_ns);
 
 /* --- island.c --- */
-int gw_node_island_new(struct gw_node *n, const struct gw_flip_config *config, struct gw_diag *why);
-void gw_node_island_free(struct gw_node *n);
-/* MEMBER_UP, MEMBER_DOWN, LINK_UP, LINK_DOWN, FLIP, the messages 32 to 63, and its timers. */
+/* MEMBER_UP, MEMBER_DOWN, LINK_UP, LINK_DOWN, the messages 32 to 63, and its timers. */
 void gw_node_island_step(struct gw_node *n, const struct gw_event *ev, struct gw_actions *out);
 
 #endif

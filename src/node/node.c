@@ -45,8 +45,6 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 		err = gw_board_new(&n->board, &board, why);
 	if (!err)
 		err = gw_swarm_new(&n->swarm, &swarm, why);
-	if (!err)
-		err = gw_node_island_new(n, &config->island, why);
 	if (err) {
 		gw_node_free(n);
 		return err;
@@ -71,7 +69,6 @@ void gw_node_free(struct gw_node *n)
 {
 	if (!n)
 		return;
-	gw_node_island_free(n);
 	gw_swarm_free(n->swarm);
 	gw_board_free(n->board);
 	gw_mesh_free(n->mesh);
@@ -98,11 +95,6 @@ const struct gw_board *gw_node_board(const struct gw_node *n)
 const struct gw_swarm *gw_node_swarm(const struct gw_node *n)
 {
 	return n->swarm;
-}
-
-const struct gw_flip *gw_node_flip(const struct gw_node *n)
-{
-	return n->island.flip;
 }
 
 struct gw_ledger *gw_node_ledger(struct gw_node *n)
@@ -159,8 +151,6 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_COLLECT:
 	case GW_EV_NOWHERE:
 		return TO_BOARD;
-	case GW_EV_FLIP:
-		return TO_ISLAND;
 	case GW_EV_MEMBER_UP:
 	case GW_EV_MEMBER_DOWN:
 		return TO_BOARD | TO_SWARM | TO_ISLAND;

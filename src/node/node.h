@@ -1,5 +1,5 @@
 /*
- * One host: mesh, board, swarm and the island's flip behind one step.
+ * One host: mesh, board and swarm behind one step.
  *
  * The node routes each event to the machines that want it (one with a key to that key's machine, a message to the
  * machine of its number, and piece_get to the board too), feeds what machines tell each other (MEMBER, TELL) back into the
@@ -9,9 +9,8 @@
  *
  * What comes from a mirror (GW_HOST_MIRROR) goes to board and swarm alone.
  *
- * Flip (island/flip.h) is stepped here and not by whoever holds the engines, since it needs what only the node has: who is
- * alive, links that others want too, and an order of PERSIST and SEND. The engines' side is the event and the action FLIP. Hosts of
- * this region whose records name the same island are those of this island; there is a link to each.
+ * The hosts of this region whose records name the same island are this host's island. The node keeps a link to each of them, and
+ * reports them and their messages with the PEER actions, which the owner passes to island/island.h.
  *
  * It also asks and answers health queries, and keeps the ledger (proto/HEALTH.md). Asked for all policies at once, a host answers
  * for at most GW_NODE_POLICIES_MAX.
@@ -26,7 +25,6 @@
 #define GW_NODE_NODE_H
 
 #include "board/board.h"
-#include "island/flip.h"
 #include "mesh/mesh.h"
 #include "swarm/swarm.h"
 #include "wire/host_state.h"
@@ -36,6 +34,8 @@ enum {
 	GW_NODE_QUERIES_MAX = 4, /* of its own, under way */
 	GW_NODE_WAVES_MAX = 512, /* of others */
 	GW_NODE_POLICIES_MAX = 8,
+	GW_NODE_PEERS_MAX = 256, /* of the island: one more than the commit protocol takes, so that it notices */
+	GW_NODE_WAIT_TEXT_BYTES = 256,
 	GW_NODE_CUSTODIANS = 3, /* in a region, and all where there are fewer */
 };
 #define GW_NODE_HEALTH_WAIT (19 * GW_MESH_SECOND / 10)
@@ -56,7 +56,6 @@ struct gw_node_config {
 	struct gw_mesh_config mesh;
 	struct gw_board_config board;
 	struct gw_swarm_config swarm; /* identity and region are filled in from mesh.self */
-	struct gw_flip_config island; /* the same; stored is the slot "island" */
 	const char *publishes;        /* the policies of which this host has the newest first, with commas; NULL: none. Copied. */
 	struct gw_node_limits limits; /* those of swarm are not looked at. disk: above which objects go that nothing needs */
 };
@@ -78,7 +77,6 @@ void gw_node_keep_later(struct gw_node *n, uint64_t now_ns);
 const struct gw_mesh *gw_node_mesh(const struct gw_node *n);
 const struct gw_board *gw_node_board(const struct gw_node *n);
 const struct gw_swarm *gw_node_swarm(const struct gw_node *n);
-const struct gw_flip *gw_node_flip(const struct gw_node *n);
 /* report/ledger.h. The node notes what is heard and fetched; what engines do, the owner notes. */
 struct gw_ledger *gw_node_ledger(struct gw_node *n);
 
@@ -88,14 +86,14 @@ struct gw_ledger *gw_node_ledger(struct gw_node *n);
 int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
 /* Why what must be persisted cannot be, or 0. */
 void gw_node_report_disk(struct gw_node *n, int err);
+/* What this host is waiting for in its island, as text for health; empty if nothing. */
+void gw_node_report_wait(struct gw_node *n, const char *text);
 
 /* This host's own records, one a policy, at least one; texts live in the arena. Returns how many, at most
  * GW_NODE_POLICIES_MAX. */
 size_t gw_node_status(const struct gw_node *n, uint64_t wall_ns, struct gw_arena *a,
 		      struct gw_r_host_status out[GW_NODE_POLICIES_MAX]);
 
-/* What this host has been waiting for in its island for more than a moment, for people; returns its length, 0 for nothing. */
-size_t gw_node_island_words(const struct gw_node *n, char *out, size_t cap);
 /* What is wrong with a policy itself. */
 size_t gw_node_policy_words(const struct gw_board_policy *p, char *out, size_t cap);
 

@@ -11,12 +11,17 @@ static int lasts(const struct gw_node *n, uint64_t since_ns)
 	return n->stall_ns && since_ns && n->now_ns - since_ns >= n->stall_ns;
 }
 
+static int island_waits(const struct gw_node *n, char words[WORDS])
+{
+	return snprintf(words, WORDS, "%s", n->island.wait) > 0;
+}
+
 static enum gw_trouble stall(const struct gw_node *n, size_t i, const struct gw_board_policy *p, char words[WORDS])
 {
 	struct gw_waits w = gw_progress_waits(n, i, p);
 
 	if (lasts(n, w.apply_ns)) {
-		(void)gw_node_island_words(n, words, WORDS);
+		(void)island_waits(n, words);
 		return GW_TROUBLE_NOT_APPLIED;
 	}
 	if (!lasts(n, w.fetch_ns))
@@ -45,7 +50,7 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;
-	return r->ranks && !r->last_error.n && gw_node_island_words(n, words, WORDS) ? GW_TROUBLE_WAITS : said;
+	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }
 
 void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r,
@@ -56,4 +61,9 @@ void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_po
 	r->trouble = (uint8_t)find(n, i, p, r, words);
 	if (words[0])
 		r->last_error = (struct gw_text){room, gw_utf8_clean(room, GW_RECORD_ERROR_MAX + 1, words)};
+}
+
+void gw_node_report_wait(struct gw_node *n, const char *text)
+{
+	(void)snprintf(n->island.wait, sizeof n->island.wait, "%s", text);
 }

@@ -83,7 +83,6 @@ enum gw_event_kind {
 	GW_EV_STAGED,       /* run, version: they have it staged over what they hold; SERVED and HELD end that */
 	GW_EV_STAGE_FAILED, /* object, err */
 	GW_EV_SOUGHT,       /* a request waits for a version that is not known here: somebody may know it */
-	GW_EV_FLIP,         /* flip: how far they are, for the island */
 	/* from the node, which knows members and disk */
 	GW_EV_KEEP,         /* run, key: 1 where this host keeps what newcomers to it need, 0 where others do */
 	GW_EV_COLLECT,      /* object: nothing needs it here, and room does: it leaves the store */
@@ -95,8 +94,6 @@ enum gw_event_kind {
 	GW_EV_OBJECT_WHOLE, /* object: all its pieces are here */
 };
 
-struct gw_flip_action; /* island/flip.h */
-struct gw_flip_event;
 struct gw_head;
 struct gw_manifest;
 struct gw_member_record; /* mesh/record.h */
@@ -116,7 +113,6 @@ struct gw_event {
 	uint64_t bytes;
 	const uint8_t *have;   /* bitmap, piece_count bits, LSB first */
 	uint64_t version;
-	const struct gw_flip_event *flip;
 	const struct gw_head *head;
 	const struct gw_manifest *manifest;
 	struct gw_member_record *record;
@@ -147,7 +143,9 @@ enum gw_action_kind {
 			     * later PIECE_CHECK of that piece */
 	GW_ACT_PIECE_CHECK, /* host, object, piece: all blocks stored, verify; answers PIECE_OK or PIECE_BAD */
 	GW_ACT_PATH,	    /* object, version: the next transition to stage is whole in the store */
-	GW_ACT_FLIP,	    /* flip: what the engines of this host are to do with their island */
+	GW_ACT_PEER_UP,	    /* data (its identity): another host of this island is alive, or its link is up again */
+	GW_ACT_PEER_DOWN,   /* data: that host no longer belongs to the island */
+	GW_ACT_PEER_MSG,    /* data, event.msg (the event's own): that host has sent a message of the commit protocol */
 	GW_ACT_HEALTH,	    /* key, msg: a status_reply with every host's records, NULL if too many ask; answers the event HEALTH */
 	GW_ACT_LOG,	    /* log, host */
 };
@@ -162,7 +160,6 @@ struct gw_action {
 	uint32_t piece;
 	uint64_t offset, bytes, version;
 	struct gw_bytes data;
-	const struct gw_flip_action *flip; /* in the arena */
 	const char *slot;   /* constant text */
 	struct gw_event event;
 	const struct gw_log_event *log;

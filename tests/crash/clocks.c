@@ -46,7 +46,7 @@ static size_t linked(const struct host *h)
 {
 	gw_host at[8];
 
-	return gw_mesh_neighbours(gw_node_mesh(h->core->node), at, 8);
+	return gw_mesh_neighbours(gw_node_mesh(h->core->env.node), at, 8);
 }
 
 /* Time goes by faster than it does, in steps that nobody takes for a host that was stopped. */
@@ -70,7 +70,7 @@ static void wait_for_links(void)
 
 static int is_stale(const struct host *h)
 {
-	const struct gw_board *board = gw_node_board(h->core->node);
+	const struct gw_board *board = gw_node_board(h->core->env.node);
 	struct gw_board_policy p = {.stale = 1};
 
 	if (gw_board_policy_count(board))
@@ -132,7 +132,7 @@ static uint64_t life(const struct host *h)
 	uint64_t v;
 	size_t n;
 
-	ck_assert_int_eq(gw_store_get(h->core->store, "life", &p, &n, NULL), 0);
+	ck_assert_int_eq(gw_store_get(h->core->env.store, "life", &p, &n, NULL), 0);
 	ck_assert_uint_eq(n, 8);
 	v = gw_le64(p);
 	free(p);

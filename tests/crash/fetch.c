@@ -54,12 +54,12 @@ static void turn(void)
 /* Everything up to the newest version, on its disk. */
 static int has_all(const struct host *h)
 {
-	const struct gw_board *board = gw_node_board(h->core->node);
+	const struct gw_board *board = gw_node_board(h->core->env.node);
 	struct gw_board_policy p = {0};
 
 	if (gw_board_policy_count(board))
 		gw_board_policy(board, 0, 0, &p);
-	return p.head && p.head->newest == NEWEST && gw_store_count(h->core->store) == NEWEST + 1 && p.fetched == NEWEST;
+	return p.head && p.head->newest == NEWEST && gw_store_count(h->core->env.store) == NEWEST + 1 && p.fetched == NEWEST;
 }
 
 static void fetch_all(void)
@@ -212,7 +212,7 @@ START_TEST(a_host_that_joins_cut_anywhere)
 			must(host_start(&b, left[i], HOST_FOLLOWS), &b);
 		}
 		/* Whom to dial, it knows as soon as it is a member. */
-		ck_assert_ptr_nonnull(gw_roster_find(gw_mesh_roster(gw_node_mesh(b.core->node)), known));
+		ck_assert_ptr_nonnull(gw_roster_find(gw_mesh_roster(gw_node_mesh(b.core->env.node)), known));
 		host_stop(&b);
 	}
 	(void)fprintf(stderr, "%zu crash states: a host that joins\n", left_n);

@@ -185,7 +185,7 @@ void host_stop(struct host *h)
 
 static const struct gw_head *head_of(const struct host *h)
 {
-	const struct gw_board *b = gw_node_board(h->core->node);
+	const struct gw_board *b = gw_node_board(h->core->env.node);
 	struct gw_board_policy p = {0};
 
 	if (gw_board_policy_count(b))
@@ -195,7 +195,7 @@ static const struct gw_head *head_of(const struct host *h)
 
 int host_announces(const struct host *h)
 {
-	return head_of(h) && gw_board_manifest(gw_node_board(h->core->node), &head_of(h)->manifest, NULL);
+	return head_of(h) && gw_board_manifest(gw_node_board(h->core->env.node), &head_of(h)->manifest, NULL);
 }
 
 static void turn(struct host *h, struct host_told *told)
@@ -220,7 +220,7 @@ int host_publish(struct host *h, unsigned n, int anchor, struct host_told *told)
 	struct gw_publish_result res = {.err = 1};
 
 	(void)snprintf(path, sizeof path, "/v%u", n);
-	ck_assert_int_eq(gw_publisher_publish(h->core->publishers[0], &req, keep, &res), 0);
+	ck_assert_int_eq(gw_publisher_publish(h->core->publishers.v[0], &req, keep, &res), 0);
 	while (res.err > 0)
 		turn(h, told);
 	h->why = res.why;
@@ -243,7 +243,7 @@ void host_settle(struct host *h, struct host_told *told)
 
 	do
 		turn(h, told);
-	while (gw_workers_pending(h->core->workers) || gw_upkeep_busy(h->core->island->upkeep) ||
+	while (gw_workers_pending(h->core->env.workers) || gw_upkeep_busy(h->core->rollout->upkeep) ||
 	       gw_fs_stat(h->fs, "/state/checkpoints/demo/CURRENT", &st));
 	if (told)
 		atomic_store(&told->folder, 1);
@@ -259,7 +259,7 @@ int host_revoke(struct host *h, struct host_told *told)
 	memset(v.key, 7, sizeof v.key);
 	gw_wr_init(&w, GW_REVOCATION_BYTES);
 	ck_assert_int_eq(gw_revocation_sign(&v, world.admission.sk, &w, NULL), 0);
-	err = gw_tell(h->core, (struct gw_bytes){w.p, w.n}, &h->why);
+	err = gw_tell(&h->core->told, (struct gw_bytes){w.p, w.n}, &h->why);
 	gw_wr_free(&w);
 	if (told && !err)
 		atomic_store(&told->revoked, 1);
@@ -305,7 +305,7 @@ int host_meet(struct host *h, struct host_told *told)
 	ck_assert_int_eq(gw_token_join(&token, &world.root, &key, gw_clock_wall_ns(), &m, &w, NULL), 0);
 	come_in(h, &m, w.p, w.n);
 	gw_wr_free(&w);
-	err = gw_members_keep(h->core, &h->why); /* as before a newcomer is told that it is in */
+	err = gw_members_keep(&h->core->members, &h->why); /* as before a newcomer is told that it is in */
 	if (told && !err)
 		atomic_store(&told->met, 1);
 	return err;
@@ -324,7 +324,7 @@ static void check_known(struct host *h, const struct host_told *told)
 		ck_assert_int_eq(gw_notices_allow(h->core->identity.notices, &gone, NULL), GW_EREVOKED);
 	other_host(&key);
 	if (atomic_load(&told->met))
-		ck_assert_ptr_nonnull(gw_roster_find(gw_mesh_roster(gw_node_mesh(h->core->node)), key.pk));
+		ck_assert_ptr_nonnull(gw_roster_find(gw_mesh_roster(gw_node_mesh(h->core->env.node)), key.pk));
 }
 
 /* A piece that is claimed, as it would be sent: 0, or what it is refused with. */
@@ -359,9 +359,9 @@ static int check_object(void *ctx, const struct gw_digest *id)
 	uint8_t *p, *have;
 	size_t n;
 
-	ck_assert_int_eq(gw_store_manifest(h->core->store, id, &p, &n), 0);
+	ck_assert_int_eq(gw_store_manifest(h->core->env.store, id, &p, &n), 0);
 	ck_assert_int_eq(gw_root_open_manifest(&world.root, p, n, &m, NULL), 0);
-	ck_assert_int_eq(gw_object_open(&o, h->core->store, &m, p, n, NULL), 0);
+	ck_assert_int_eq(gw_object_open(&o, h->core->env.store, &m, p, n, NULL), 0);
 	have = calloc(1, gw_object_pieces(o) / 8 + 1);
 	ck_assert_ptr_nonnull(have);
 	gw_object_have(o, have);
@@ -376,7 +376,7 @@ static int check_object(void *ctx, const struct gw_digest *id)
 
 static void check_published(struct host *h, const struct host_told *told)
 {
-	uint64_t newest = gw_publisher_newest(h->core->publishers[0]), published = atomic_load(&told->published);
+	uint64_t newest = gw_publisher_newest(h->core->publishers.v[0]), published = atomic_load(&told->published);
 	char base[64], source[16];
 
 	if (published)
@@ -396,7 +396,7 @@ static void check_published(struct host *h, const struct host_told *told)
 /* An engine may start from it at any moment, and is then held against the table of its version. */
 static void check_folder(struct host *h, const struct host_told *told)
 {
-	const struct gw_folders *f = gw_upkeep_folders(h->core->island->upkeep);
+	const struct gw_folders *f = gw_upkeep_folders(h->core->rollout->upkeep);
 	struct gw_table *t;
 	uint64_t version;
 	uint8_t run[16];
@@ -410,7 +410,7 @@ static void check_folder(struct host *h, const struct host_told *told)
 	ck_assert_msg(gw_folders_current(f, run, &version), "CURRENT leads nowhere");
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)version);
 	ck_assert(same_tree(h->fs, "/state/checkpoints/demo/CURRENT/.", source));
-	t = gw_versions_find(h->core->island->versions, run, version);
+	t = gw_versions_find(h->core->rollout->versions, run, version);
 	ck_assert(t || h->lacks_tables);
 	gw_table_free(t);
 }
@@ -419,16 +419,16 @@ void host_check(struct host *h, const struct host_told *told)
 {
 	uint64_t mirrored = mirror_check(h->disk, &world.root);
 
-	ck_assert(mirrored == UINT64_MAX || mirrored <= gw_publisher_newest(h->core->publishers[0]));
+	ck_assert(mirrored == UINT64_MAX || mirrored <= gw_publisher_newest(h->core->publishers.v[0]));
 	check_known(h, told);
 	check_published(h, told);
-	ck_assert_int_eq(gw_store_list(h->core->store, check_object, &(struct look){h, 0}), 0);
+	ck_assert_int_eq(gw_store_list(h->core->env.store, check_object, &(struct look){h, 0}), 0);
 	check_folder(h, told);
 }
 
 void host_check_served(struct host *h)
 {
-	ck_assert_int_eq(gw_store_list(h->core->store, check_object, &(struct look){h, 1}), 0);
+	ck_assert_int_eq(gw_store_list(h->core->env.store, check_object, &(struct look){h, 1}), 0);
 }
 
 uint64_t host_stride(uint64_t usual)

@@ -10,7 +10,7 @@
 
 #include "tests/unit/layers/daemon/daemon_world.h"
 #include "crash_fs.h"
-#include "daemon/core.h"
+#include "daemon/core_inside.h"
 
 enum { HOST_VERSIONS = 6 };
 

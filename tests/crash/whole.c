@@ -28,7 +28,7 @@ static void recover(void *ctx, struct crash_fs *left, int power_cut)
 	ck_assert_msg(!err, "%s", h.why.text);
 	host_check(&h, &s->told);
 	if (s->states++ % 16 == 0) {
-		uint64_t newest = gw_publisher_newest(h.core->publishers[0]);
+		uint64_t newest = gw_publisher_newest(h.core->publishers.v[0]);
 
 		err = host_publish(&h, newest == UINT64_MAX ? 0 : (unsigned)newest + 1, 0, NULL);
 		ck_assert_msg(!err, "%s", h.why.text);

@@ -216,7 +216,7 @@ class Story(Fleet):
         self.next_version()
         self.committed([self.c])
         full = {"state": "fetching", "fetched": 1, "trouble": "disk", "last_error": Like(".*no space left")}
-        stalled = {"state": "stalled", "staged": 2, "trouble": "not_applied", "last_error": "version 2 is staged, and waits for b"}
+        stalled = {"state": "stalled", "staged": 2, "trouble": "not_applied", "last_error": "version 2 is staged; waiting for b"}
         self.all_say(a=stalled, b=full)
         same("why not", {n: [r["outcome"], r["error"]] for n, r in self.rows(2).items()},
              {"trainer": ["published", ""], "a": ["staged", ""], "b": ["failed", Like(".*no space left")], "c": ["served", ""]})

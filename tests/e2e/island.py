@@ -155,7 +155,7 @@ class Island(Fleet):
             version = self.publish_next()
         self.lab.wait("the others have staged them all", 20,
                       lambda: all(h.must_status()["engine"]["staged"] == version for h in self.there[1:]))
-        words = f"version {version} is staged, and waits for {away.name}"
+        words = f"version {version} is staged; waiting for {away.name}"
         self.lab.wait(f"status says: {words}", 5, lambda: self.there[1].must_status()["policies"][0]["waits"] == words)
         self.lab.wait("health does, too", 5, lambda: words in str(self.there[2].health(POLICY)))
         away.process.send(signal.SIGCONT)

@@ -25,7 +25,8 @@ enum { PIECE = 16, PIECES = 3 };
 
 static const struct gw_manifest manifest = {.object_bytes = 40, .piece_bytes = PIECE, .object_pieces = PIECES};
 static struct gw_config config;
-static struct gw_core core = {.cfg = &config};
+static void put(void *ctx, const struct gw_event *ev);
+static struct gw_env env = {.cfg = &config, .sink = {&env, put}};
 static enum mirror_what asked;
 static uint32_t piece, answers;
 
@@ -43,11 +44,11 @@ const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const stru
 	return &manifest;
 }
 
-void gw_core_put(struct gw_core *c, const struct gw_event *ev)
+static void put(void *ctx, const struct gw_event *ev)
 {
 	const struct gw_msg *m = ev->msg;
 
-	assert(c == &core && ev->host == GW_HOST_MIRROR);
+	assert(ctx == &env && ev->host == GW_HOST_MIRROR);
 	answers++;
 	if (asked == MIRROR_HEAD)
 		assert(m->type == GW_MSG_head && m->u.head.head.n <= GW_HEAD_MAX + GW_TRAILER_BYTES);
@@ -101,7 +102,7 @@ static void on_client(void *ctx, uint32_t events)
 	(void)ctx, (void)events;
 	assert(c);
 	c->fd = accept4(listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
-	assert(c->fd >= 0 && !gw_loop_watch(core.loop, c->fd, EPOLLIN, on_request, c, &c->watch));
+	assert(c->fd >= 0 && !gw_loop_watch(env.loop, c->fd, EPOLLIN, on_request, c, &c->watch));
 }
 
 static struct gw_http *begin(void)
@@ -119,8 +120,8 @@ static struct gw_http *begin(void)
 	(void)snprintf(url, sizeof url, "http://127.0.0.1:%u", ntohs(in.sin_port));
 	assert(!setenv("http_proxy", url, 1) && !setenv("https_proxy", url, 1));
 	assert(!unsetenv("no_proxy") && !unsetenv("NO_PROXY"));
-	assert(!gw_loop_new(&core.loop, NULL) && !gw_loop_watch(core.loop, listener, EPOLLIN, on_client, NULL, &watch));
-	assert(!gw_http_new(&http, &(struct gw_http_config){core.loop, url, "Bearer x", ""}, NULL));
+	assert(!gw_loop_new(&env.loop, NULL) && !gw_loop_watch(env.loop, listener, EPOLLIN, on_client, NULL, &watch));
+	assert(!gw_http_new(&http, &(struct gw_http_config){env.loop, url, "Bearer x", ""}, NULL));
 	return http;
 }
 
@@ -141,7 +142,7 @@ static void ask(struct gw_mirror *m)
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 {
 	static struct gw_http *http;
-	struct gw_mirror m = {.core = &core, .last = &m.first, .work_timer = {.fire = gw_mirror_work, .ctx = &m}};
+	struct gw_mirror m = {.env = &env, .last = &m.first, .work_timer = {.fire = gw_mirror_work, .ctx = &m}};
 
 	if (!n)
 		return 0;
@@ -152,8 +153,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	answers = 0;
 	ask(&m);
 	while (m.errands)
-		assert(!gw_loop_turn(core.loop, 100));
-	gw_timer_stop(core.loop, &m.work_timer);
+		assert(!gw_loop_turn(env.loop, 100));
+	gw_timer_stop(env.loop, &m.work_timer);
 	assert(answers == 1 || (!answers && (asked == MIRROR_HEAD || asked == MIRROR_MANIFEST)));
 	assert(memchr(m.followed->tag, 0, sizeof m.followed->tag) && !strpbrk(m.followed->tag, "\r\n"));
 	return 0;

@@ -59,8 +59,9 @@ tests_sim_store_test_SOURCES = $(SIM_SOURCES) tests/sim/store_test.c tests/sim/t
 tests_sim_store_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 
 check_PROGRAMS += tests/sim/flip_test
-tests_sim_flip_test_SOURCES = $(SIM_SOURCES) tests/sim/flip_test.c tests/sim/whole.c tests/sim/whole.h
-tests_sim_flip_test_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
+tests_sim_flip_test_SOURCES = $(SIM_SOURCES) tests/sim/flip_test.c tests/sim/island_engine.c tests/sim/islander.c \
+	tests/sim/islander.h tests/sim/whole.c tests/sim/whole.h
+tests_sim_flip_test_LDADD = libgw_island.la libgw_engine.la $(NODE_LIBS) $(SODIUM_LIBS)
 
 # A model check: the machine itself is part of the program, with smaller tables.
 check_PROGRAMS += tests/sim/island_test

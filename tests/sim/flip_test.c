@@ -1,299 +1,42 @@
-/*
- * Stories about an island among whole hosts. Its engines are modelled as the daemon sees them: each holds a version, takes a while to
- * stage and to write the next, and does what the node's machine says (island/flip.h). They outlive their daemons. After every event: no
- * two of them compute with different versions.
- */
-#include <stdlib.h>
+/* Stories about an island among whole hosts. islander.h says what is real and what is modelled. */
+#include <stdio.h>
 #include <string.h>
 
+#include "base/err.h"
+#include "islander.h"
 #include "stories.h"
 #include "whole.h"
 
 enum { TRAINER = 0, HOSTS = 18, REGIONS = 3, ISLANDERS = 4, PIECES = 40 };
 
-enum engine_at { RESTS, WRITES, REPORTED, ADOPTED, DOUBTS };
-
-struct engine {
-	enum engine_at at;
-	int attached, held;       /* held: the island decides */
-	uint32_t turn;            /* what was begun before counts no more */
-	int64_t computes, memory; /* versions; -1: none */
-	int64_t staged, next;     /* next: a step to it is at hand */
-	struct gw_attempt attempt;
-};
-
-static struct engine engines[HOSTS];
-
-/* --- what happens a little later --- */
-
-struct later {
-	struct sim_host *h;
-	uint32_t turn;
-	void (*then)(struct sim *s, struct sim_host *h, struct engine *e);
-};
-
-static void call(struct sim *s, void *ctx)
+static struct sim_islander *islander(int n)
 {
-	struct later l = *(struct later *)ctx;
-
-	free(ctx);
-	if (engines[l.h->index].turn == l.turn)
-		l.then(s, l.h, &engines[l.h->index]);
+	return sim_islander(1 + REGIONS * n);
 }
 
-static void later(struct sim *s, struct sim_host *h, uint64_t ns, void (*then)(struct sim *s, struct sim_host *h, struct engine *e))
+static struct sim_islander *an_islander(struct sim *s)
 {
-	struct later *l = malloc(sizeof *l);
-
-	if (!l)
-		abort();
-	*l = (struct later){h, engines[h->index].turn, then};
-	sim_call_at(s, s->now_ns + ns, call, l);
+	return islander((int)gw_rng_below(&s->rng, ISLANDERS));
 }
 
-/* --- what its daemon tells --- */
-
-static void put(struct sim *s, struct sim_host *h, struct gw_flip_event flip)
+static int engines_serving(int64_t version)
 {
-	struct gw_event ev = {.kind = GW_EV_FLIP, .flip = &flip};
+	int n = 0;
 
-	sim_feed(s, h->index, &ev);
+	for (int i = 0; i < ISLANDERS; i++)
+		for (uint32_t k = 0; k < islander(i)->engine_count; k++)
+			n += islander(i)->engines[k].serves == version;
+	return n;
 }
 
-static uint64_t version(int64_t v)
+static int all_engines_serve(int64_t version)
 {
-	return v < 0 ? GW_VERSION_NONE : (uint64_t)v;
+	return engines_serving(version) == ISLANDERS * (int)islander(0)->engine_count;
 }
 
-static void tell_local(struct sim *s, struct sim_host *h, const struct engine *e)
+static int head_is_served(struct sim *s, void *ctx)
 {
-	struct gw_flip_event ev = {.kind = GW_FE_LOCAL};
-
-	ev.local.served = version(e->attached ? e->memory : -1);
-	ev.local.staged = version(e->attached ? e->staged : -1);
-	ev.local.unsure = !e->attached && e->memory >= 0;
-	ev.local.waits = e->attached && e->computes < 0 && e->memory >= 0;
-	if (e->attached && e->memory >= 0) {
-		ev.local.instance[0] = (uint8_t)(h->index + 1);
-		memset(ev.local.run, 0x77, sizeof ev.local.run);
-		memset(ev.local.staged_run, 0x77, sizeof ev.local.staged_run);
-	}
-	put(s, h, ev);
-}
-
-static void tell_board(struct sim *s, struct sim_host *h, const struct engine *e)
-{
-	struct gw_event ev = {.kind = e->computes < 0 ? GW_EV_HELD : GW_EV_SERVED, .run = s->objects[0]->manifest.run,
-			      .version = version(e->memory)};
-
-	h->served = e->computes;
-	sim_feed(s, h->index, &ev);
-}
-
-static void tell(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	tell_local(s, h, e);
-	tell_board(s, h, e);
-}
-
-/* --- the engine --- */
-
-static void is_over(struct sim *s, struct sim_host *h, struct engine *e, int64_t memory, int err)
-{
-	struct gw_flip_event over = {.kind = GW_FE_OVER, .err = err};
-
-	e->turn++;
-	e->at = RESTS;
-	e->computes = e->memory = memory;
-	e->staged = -1;
-	tell(s, h, e);
-	put(s, h, over);
-}
-
-static void all_written(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	if (!e->held) {
-		is_over(s, h, e, e->staged, 0);
-		return;
-	}
-	e->at = REPORTED;
-	put(s, h, (struct gw_flip_event){.kind = GW_FE_REPORTED});
-}
-
-static void all_staged(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	if (e->at != RESTS || e->next <= e->memory || e->staged >= 0)
-		return;
-	if (e->computes >= 0) {
-		e->staged = e->next;
-		tell_local(s, h, e);
-	} else if (e->memory < 0 || gw_flip_is_behind(gw_node_flip(sim_node(h)))) {
-		e->memory = e->next; /* nobody's consent is needed for an engine that waits */
-		tell(s, h, e);
-	} else {
-		later(s, h, 50 * MS, all_staged);
-	}
-}
-
-static void adopts(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	(void)e;
-	put(s, h, (struct gw_flip_event){.kind = GW_FE_ADOPTED});
-}
-
-static void resumes_new(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	is_over(s, h, e, e->staged, 0);
-}
-
-static void resumes_old(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	is_over(s, h, e, e->memory, GW_EDOUBT);
-}
-
-static void begins(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	e->computes = e->memory;
-	tell(s, h, e);
-}
-
-static void stops(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	e->staged = -1;
-	tell(s, h, e);
-	later(s, h, 50 * MS, all_staged);
-}
-
-static void decided(struct sim *s, struct sim_host *h, struct engine *e, enum gw_decision d)
-{
-	if (d == GW_DECISION_NEW && e->at == REPORTED) {
-		e->at = ADOPTED;
-		later(s, h, MS, adopts);
-	} else if (d == GW_DECISION_NEW && e->at == DOUBTS) {
-		later(s, h, MS, resumes_new);
-	} else if (d == GW_DECISION_OLD && e->at != RESTS) {
-		e->turn++; /* it writes no more */
-		later(s, h, 2 * MS, resumes_old);
-	}
-}
-
-static void flip(struct sim *s, struct sim_host *h, const struct gw_flip_action *a)
-{
-	struct engine *e = &engines[h->index];
-
-	switch (a->kind) {
-	case GW_FA_COMMIT:
-		SIM_CHECK(s, h, e->at == RESTS && e->staged >= 0, "commits what is not staged");
-		e->at = WRITES;
-		e->held = a->held;
-		e->attempt = a->attempt;
-		e->computes = -1;
-		later(s, h, 2 * MS + gw_rng_below(&s->rng, 5 * MS), all_written);
-		break;
-	case GW_FA_DECIDE: decided(s, h, e, a->decision); break;
-	case GW_FA_GO:
-		later(s, h, gw_rng_below(&s->rng, MS), e->at == ADOPTED ? resumes_new : begins);
-		break;
-	case GW_FA_WAIT:
-		e->computes = -1;
-		later(s, h, MS, stops);
-		break;
-	default: sim_fail(s, h, "an engine is told %d", (int)a->kind);
-	}
-}
-
-static int act(struct sim *s, struct sim_host *h, const struct gw_action *a)
-{
-	if (!sim_is_islander(s, h->index) || (a->kind != GW_ACT_FLIP && a->kind != GW_ACT_PATH))
-		return 0;
-	if (a->kind == GW_ACT_FLIP) {
-		flip(s, h, a->flip);
-	} else {
-		engines[h->index].next = (int64_t)a->version;
-		later(s, h, 20 * MS + gw_rng_below(&s->rng, 100 * MS), all_staged);
-	}
-	return 1;
-}
-
-/* --- daemons come and go --- */
-
-static void attaches(struct sim *s, struct sim_host *h, struct engine *e)
-{
-	struct gw_flip_event ev = {.kind = GW_FE_DOUBT, .attempt = e->attempt, .version = version(e->staged)};
-
-	e->attached = 1;
-	if (e->at != DOUBTS)
-		tell(s, h, e);
-	else
-		put(s, h, ev);
-}
-
-static void begin(struct sim *s, int host)
-{
-	struct engine *e = &engines[host];
-
-	e->turn++;
-	tell_local(s, &s->hosts[host], e);
-	later(s, &s->hosts[host], 200 * MS, attaches);
-}
-
-/* What an engine side does when its daemon is lost: proto/ATTACH.md, "The commit page". */
-static void end(struct sim *s, int host)
-{
-	struct engine *e = &engines[host];
-
-	e->turn++;
-	e->attached = 0;
-	if (e->at == REPORTED || e->at == DOUBTS) {
-		e->at = DOUBTS;
-		return;
-	}
-	if (e->at == ADOPTED)
-		e->memory = e->staged;
-	if (e->at != RESTS)
-		e->computes = e->memory;
-	e->at = RESTS;
-	e->staged = e->next = -1;
-	s->hosts[host].served = e->computes;
-}
-
-static void check(struct sim *s, struct sim_host *h)
-{
-	int64_t v = -1;
-
-	sim_node_ops.check(s, h);
-	for (int i = 0; i < HOSTS; i++) {
-		if (!sim_is_islander(s, i) || engines[i].computes < 0)
-			continue;
-		SIM_CHECK(s, &s->hosts[i], v < 0 || v == engines[i].computes, "computes version %lld while its island does %lld",
-			  (long long)engines[i].computes, (long long)v);
-		v = engines[i].computes;
-	}
-}
-
-/* --- the stories --- */
-
-static struct sim *world(uint64_t seed, const char *story, double loss)
-{
-	static struct sim_ops ops;
-	struct sim_config c = {.seed = seed, .hosts = HOSTS, .regions = REGIONS, .islanders = ISLANDERS, .loss = loss, .ops = &ops,
-			       .nic_bytes_per_s = 200u << 20, .border_bytes_per_s = 50u << 20};
-	struct sim *s;
-
-	ops = sim_node_ops;
-	ops.act = act;
-	ops.check = check;
-	memset(engines, 0, sizeof engines);
-	for (int i = 0; i < HOSTS; i++)
-		engines[i].computes = engines[i].memory = engines[i].staged = engines[i].next = -1;
-	s = sim_new(&c);
-	s->story = story;
-	sim_boot(s);
-	for (int i = 0; i < HOSTS; i++)
-		engines[i].attached = 1;
-	sim_trainer_starts(s, TRAINER);
-	sim_run(s, 4 * SECOND);
-	return s;
+	return sim_all_serve_head(s, ctx) && all_engines_serve(s->head_version);
 }
 
 static void publish(struct sim *s, uint64_t to)
@@ -303,14 +46,33 @@ static void publish(struct sim *s, uint64_t to)
 
 static void served_within(struct sim *s, uint64_t ns)
 {
-	if (sim_run_until(s, ns, sim_all_serve_head, NULL))
+	if (sim_run_until(s, ns, head_is_served, NULL))
 		sim_fail(s, NULL, "version %lld is not served by all after %llu s", (long long)s->head_version,
 			 (unsigned long long)(ns / SECOND));
 }
 
-static int an_islander(struct sim *s)
+/* Each host has one, two or three engines, by the seed. */
+static struct sim *world(uint64_t seed, const char *story, double loss)
 {
-	return 1 + REGIONS * (int)gw_rng_below(&s->rng, ISLANDERS);
+	struct sim_config c = {.seed = seed, .hosts = HOSTS, .regions = REGIONS, .islanders = ISLANDERS, .loss = loss,
+			       .ops = sim_islander_ops(1 + (uint32_t)(seed % SIM_ENGINES_MAX)),
+			       .nic_bytes_per_s = 200u << 20, .border_bytes_per_s = 50u << 20};
+	struct sim *s = sim_new(&c);
+
+	s->story = story;
+	sim_boot(s);
+	sim_trainer_starts(s, TRAINER);
+	sim_run(s, 4 * SECOND);
+	return s;
+}
+
+static struct sim *world_at_version_0(uint64_t seed, const char *story)
+{
+	struct sim *s = world(seed, story, 0);
+
+	publish(s, 0);
+	served_within(s, 20 * SECOND);
+	return s;
 }
 
 static void versions_come_together(uint64_t seed)
@@ -329,22 +91,18 @@ static void versions_come_together(uint64_t seed)
 /* Daemons die at any moment of a commit, and are back before the mesh has them for dead. */
 static void daemons_die(uint64_t seed)
 {
-	struct sim *s = world(seed, "daemons die", 0);
+	struct sim *s = world_at_version_0(seed, "daemons die");
 
-	publish(s, 0);
-	served_within(s, 20 * SECOND);
 	for (uint64_t v = 1; v <= 20; v++) {
-		int host = an_islander(s);
+		struct sim_islander *h = an_islander(s);
 
 		publish(s, v);
-		for (int ms = 0; ms < 1000 && v % 5 && engines[host].at == RESTS; ms++)
+		for (int ms = 0; ms < 1000 && v % 5 && h->engines[0].serves >= 0; ms++)
 			sim_run(s, MS);
 		sim_run(s, gw_rng_below(&s->rng, v % 5 ? 10 * MS : 600 * MS));
-		sim_crash(s, host, 0);
-		end(s, host);
+		sim_crash(s, h->host->index, 0);
 		sim_run(s, gw_rng_below(&s->rng, SECOND));
-		sim_restart(s, host);
-		begin(s, host);
+		sim_restart(s, h->host->index);
 		served_within(s, 60 * SECOND);
 	}
 	sim_free(s);
@@ -353,23 +111,147 @@ static void daemons_die(uint64_t seed)
 /* A daemon that says good-bye most often comes back at once, and its engine computes all the while: the others wait for it. */
 static void a_daemon_is_replaced(uint64_t seed)
 {
-	struct sim *s = world(seed, "a daemon is replaced", 0);
-	int host;
+	struct sim *s = world_at_version_0(seed, "a daemon is replaced");
+	struct sim_host *host = islander(2)->host;
+	char text[256];
 
-	publish(s, 0);
-	served_within(s, 20 * SECOND);
-	host = an_islander(s);
-	sim_leave(s, host);
+	SIM_CHECK(s, NULL, !gw_island_describe_wait(islander(0)->island, text, sizeof text), "at rest: %s", text);
+	sim_leave(s, host->index);
 	sim_run(s, SECOND);
-	end(s, host);
 	publish(s, 1);
 	sim_run(s, 5 * SECOND);
-	for (int i = 0; i < HOSTS; i++)
-		SIM_CHECK(s, &s->hosts[i], !sim_is_islander(s, i) || engines[i].computes == 0, "did not wait for one that is replaced");
-	sim_restart(s, host);
-	s->hosts[host].expected_dead = 0;
-	begin(s, host);
+	SIM_CHECK(s, NULL, all_engines_serve(0), "the island did not wait for a daemon that is being replaced");
+	(void)gw_island_describe_wait(islander(0)->island, text, sizeof text);
+	SIM_CHECK(s, NULL, !strcmp(text, "version 1 is staged; waiting for host-7"), "health says: %s", text);
+	sim_restart(s, host->index);
+	host->expected_dead = 0;
 	served_within(s, 20 * SECOND);
+	sim_free(s);
+}
+
+/* A temporary failure is retried once a second, and the rest of the island waits. */
+static void staging_is_retried(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "staging is retried");
+	struct sim_islander *h = an_islander(s);
+	struct sim_engine *e = &h->engines[0];
+
+	e->stage_err = GW_ENOSPACE;
+	e->stage_failures = 5;
+	publish(s, 1);
+	sim_run(s, 5 * SECOND);
+	SIM_CHECK(s, h->host, all_engines_serve(0), "was left behind, or retried too quickly");
+	served_within(s, 5 * SECOND);
+	SIM_CHECK(s, h->host, e->stages == 6 && !h->gave_up, "staged %u times and gave up %u", e->stages, h->gave_up);
+	sim_free(s);
+}
+
+/* If a patch does not fit weights that a scrub finds intact, the patch is to blame. An anchor then leads past it. */
+static void a_patch_does_not_fit(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "a patch does not fit");
+	struct sim_islander *h = an_islander(s);
+	struct sim_engine *e = &h->engines[0];
+
+	e->stage_err = GW_EBASE;
+	e->stage_failures = 1;
+	publish(s, 1);
+	for (int ms = 0; ms < 5000 && !h->gave_up; ms++)
+		sim_run(s, MS);
+	SIM_CHECK(s, h->host, e->scrubs == 1 && h->gave_up == 1, "scrubbed %u times and gave up %u", e->scrubs, h->gave_up);
+	SIM_CHECK(s, h->host, all_engines_serve(0), "was left behind");
+	(void)sim_publish(s, TRAINER, GW_KIND_ANCHOR, 0, 1, PIECES);
+	served_within(s, 60 * SECOND);
+	sim_free(s);
+}
+
+/* Versions that arrive while one host is slow go into one commit, after the one that may have been under way. */
+static void steps_are_batched(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "steps are batched");
+	struct sim_engine *slow = &islander(1)->engines[0];
+
+	slow->stage_err = GW_ENOSPACE;
+	slow->stage_failures = 6;
+	for (uint64_t v = 1; v <= 4; v++) {
+		publish(s, v);
+		sim_run(s, SECOND);
+	}
+	served_within(s, 20 * SECOND);
+	for (int i = 0; i < ISLANDERS; i++)
+		SIM_CHECK(s, islander(i)->host, islander(i)->engines[0].commits <= 2, "paused %u times for four versions",
+			  islander(i)->engines[0].commits);
+	sim_free(s);
+}
+
+/* Every engine has to reload, and they take turns. None serves during the hand-over, when the others wait
+ * two seconds to be sure that the last one has stopped. */
+static void all_engines_reload(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "all engines reload");
+	int down_ms = 0;
+
+	for (int i = 0; i < ISLANDERS; i++)
+		for (uint32_t k = 0; k < islander(i)->engine_count; k++)
+			islander(i)->engines[k].opaque = 1;
+	publish(s, 1);
+	for (int ms = 0; ms < 30000 && !all_engines_serve(1); ms++) {
+		sim_run(s, MS);
+		down_ms += !engines_serving(0) && !engines_serving(1);
+	}
+	SIM_CHECK(s, NULL, down_ms < 2100, "no engine served for %d ms, and a reload takes 3,000 or more", down_ms);
+	publish(s, 2);
+	served_within(s, 20 * SECOND);
+	for (int i = 0; i < ISLANDERS; i++)
+		SIM_CHECK(s, islander(i)->host, islander(i)->engines[0].reloads == 1, "reloaded %u times",
+			  islander(i)->engines[0].reloads);
+	sim_free(s);
+}
+
+/* An engine restarts from an old checkpoint, and is patched up to the island's version before it serves. */
+static void an_engine_restarts(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "an engine restarts");
+	struct sim_islander *h = an_islander(s);
+
+	for (uint64_t v = 1; v <= 3; v++) {
+		publish(s, v);
+		served_within(s, 20 * SECOND);
+	}
+	sim_engine_start(&h->engines[0], 0);
+	gw_island_engine_changed(h->island, 0);
+	served_within(s, 20 * SECOND);
+	SIM_CHECK(s, h->host, !h->engines[0].reloads, "reloaded although the patches are in its store");
+	sim_free(s);
+}
+
+/* No engine pauses while one gate still has requests that need the old version. */
+static void requests_hold_the_commit(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "requests hold the commit");
+
+	an_islander(s)->engines[0].requests_until_ns = s->now_ns + 8 * SECOND;
+	publish(s, 1);
+	sim_run(s, 7 * SECOND);
+	for (int i = 0; i < ISLANDERS; i++)
+		SIM_CHECK(s, islander(i)->host, !islander(i)->engines[0].commits, "paused while another gate was draining");
+	served_within(s, 2 * SECOND);
+	sim_free(s);
+}
+
+/* Nothing is committed on the strength of a decision that is not on disk. */
+static void the_disks_are_full(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "the disks are full");
+
+	for (int i = 0; i < ISLANDERS; i++)
+		islander(i)->disk_full = 1;
+	publish(s, 1);
+	sim_run(s, 6 * SECOND);
+	SIM_CHECK(s, NULL, !engines_serving(1), "version 1 is served, although no decision could be recorded");
+	for (int i = 0; i < ISLANDERS; i++)
+		sim_islander_free_disk(islander(i));
+	served_within(s, 30 * SECOND);
 	sim_free(s);
 }
 
@@ -379,7 +261,14 @@ int main(void)
 		{"together", versions_come_together},
 		{"daemons die", daemons_die},
 		{"a daemon is replaced", a_daemon_is_replaced},
+		{"staging is retried", staging_is_retried},
+		{"a patch does not fit", a_patch_does_not_fit},
+		{"steps are batched", steps_are_batched},
+		{"all engines reload", all_engines_reload},
+		{"an engine restarts", an_engine_restarts},
+		{"requests hold the commit", requests_hold_the_commit},
+		{"the disks are full", the_disks_are_full},
 	};
 
-	return stories_main(stories, sizeof stories / sizeof *stories, 4);
+	return stories_main(stories, sizeof stories / sizeof *stories, 6);
 }

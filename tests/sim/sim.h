@@ -235,7 +235,11 @@ void sim_partition(struct sim *s, int (*group)(const struct sim *s, int host));
 void sim_heal(struct sim *s);
 /* Feeds an event now; fills in the times. */
 void sim_feed(struct sim *s, int host, struct gw_event *ev);
-/* The same after a delay; what ev points to must stay, `life` drops it after a restart. */
+/* Carries out one action of a host. */
+void sim_execute(struct sim *s, struct sim_host *h, const struct gw_action *a);
+/* What the host has persisted under that name, or nothing. */
+struct gw_bytes sim_slot(const struct sim_host *h, const char *name);
+/* As sim_feed, after a delay; what ev points to must stay, `life` drops it after a restart. */
 void sim_feed_later(struct sim *s, int host, uint64_t delay_ns, const struct gw_event *ev);
 _Noreturn void sim_fail(const struct sim *s, const struct sim_host *h, const char *fmt, ...)
 	__attribute__((format(printf, 3, 4)));

@@ -8,14 +8,6 @@
 #include "base/buf.h"
 #include "base/num.h"
 
-static struct gw_bytes slot(const struct sim_host *h, const char *name)
-{
-	for (int i = 0; i < SIM_SLOTS; i++)
-		if (h->slots[i].name && !strcmp(h->slots[i].name, name))
-			return (struct gw_bytes){h->slots[i].p, h->slots[i].n};
-	return (struct gw_bytes){NULL, 0};
-}
-
 static void set_costs(struct sim *s, struct gw_region_cost *costs, char (*names)[24], struct gw_swarm_config *c)
 {
 	for (int a = 0; a < s->config.regions; a++)
@@ -46,10 +38,9 @@ static int make(struct sim *s, struct sim_host *h, void **out)
 		.bootstrap_count = h->known_of.in,
 		.bootstrap_dead = h->known_of.dead,
 		.bootstrap_left = h->known_of.left,
-		.stored = slot(h, "mesh"),
+		.stored = sim_slot(h, "mesh"),
 	};
-	c.board.persisted = slot(h, "board");
-	c.island = (struct gw_flip_config){.stored = slot(h, "island"), .first = EPOCH_NS + s->now_ns};
+	c.board.persisted = sim_slot(h, "board");
 	c.swarm.eager_max_bytes = s->config.eager_max_bytes;
 	c.swarm.budget_bytes = s->config.budget_bytes;
 	c.swarm.window_max_bytes = s->config.window_max_bytes;
@@ -262,7 +253,7 @@ struct loading {
 	uint32_t life;
 };
 
-/* As daemon/rollout/island_load.c: it loads the newest version that can be made of what is here, once that is beyond what it
+/* As island/island_load.c: it loads the newest version that can be made of what is here, once that is beyond what it
  * holds. */
 static void load(struct sim *s, void *ctx)
 {

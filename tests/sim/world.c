@@ -259,6 +259,14 @@ void sim_feed_later(struct sim *s, int host, uint64_t delay_ns, const struct gw_
 
 /* --- actions --- */
 
+struct gw_bytes sim_slot(const struct sim_host *h, const char *name)
+{
+	for (int i = 0; i < SIM_SLOTS; i++)
+		if (h->slots[i].name && !strcmp(h->slots[i].name, name))
+			return (struct gw_bytes){h->slots[i].p, h->slots[i].n};
+	return (struct gw_bytes){NULL, 0};
+}
+
 static void persist(struct sim *s, struct sim_host *h, const struct gw_action *a)
 {
 	for (int i = 0; i < SIM_SLOTS; i++) {
@@ -360,7 +368,7 @@ static void health(struct sim_host *h, const struct gw_action *a)
 	}
 }
 
-static void execute(struct sim *s, struct sim_host *h, const struct gw_action *a)
+void sim_execute(struct sim *s, struct sim_host *h, const struct gw_action *a)
 {
 	struct sim_later *l;
 	int to;
@@ -434,7 +442,7 @@ void sim_feed(struct sim *s, int host, struct gw_event *ev)
 	err = s->config.ops->step(h->machine, ev, &s->actions);
 	SIM_CHECK(s, h, !err, "step says %s", gw_err_text(err));
 	for (size_t i = 0; i < s->actions.n; i++)
-		execute(s, h, &s->actions.v[i]);
+		sim_execute(s, h, &s->actions.v[i]);
 	sim_check_host(s, h);
 }
 

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "daemon/common/metrics.h"
-#include "daemon/publish/publish.h"
+#include "trust/manifest.h"
 
 enum { POLICIES_MAX = 64, HEADS = 4 };
 
@@ -58,22 +58,40 @@ void gw_tally_head(const struct gw_head *h, uint64_t wall_ns)
 	p->ages_s[p->heads++ % HEADS] = ((double)wall_ns - (double)h->created_ns) / 1e9;
 }
 
-void gw_tally_published(const char *policy, const struct gw_publish_result *r)
+void gw_tally_publisher(const char *policy)
+{
+	struct policy *p = find(policy);
+
+	if (p)
+		p->publishes = 1;
+}
+
+void gw_tally_publish_failed(const char *policy)
+{
+	struct policy *p = find(policy);
+
+	if (p)
+		p->failures++;
+}
+
+void gw_tally_published(const char *policy, uint64_t took_ns, uint64_t object_bytes)
 {
 	struct policy *p = find(policy);
 
 	if (!p)
 		return;
-	p->publishes = 1;
-	p->failures += r && r->err;
-	if (!r || r->err || r->already)
+	gw_histogram_ns(&p->took, took_ns);
+	p->bytes += object_bytes;
+}
+
+void gw_tally_patch(const char *policy, uint64_t object_bytes, uint64_t changed, uint64_t elements)
+{
+	struct policy *p = find(policy);
+
+	if (!p)
 		return;
-	gw_histogram_ns(&p->took, r->took_ns);
-	p->bytes += r->object_bytes;
-	if (!r->anchor) {
-		p->patch_bytes = r->object_bytes;
-		p->changed = r->elements ? (double)r->changed / (double)r->elements : 0;
-	}
+	p->patch_bytes = object_bytes;
+	p->changed = elements ? (double)changed / (double)elements : 0;
 }
 
 /* --- samples --- */

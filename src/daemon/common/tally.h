@@ -8,7 +8,6 @@
 #include <stdint.h>
 
 struct gw_head;
-struct gw_publish_result;
 struct gw_scrape;
 
 enum gw_tally_time { GW_TIME_FETCH, GW_TIME_VERIFY, GW_TIME_STAGE, GW_TIME_APPLY, GW_TIME_PAUSE, GW_TIME_CONVERGENCE };
@@ -28,8 +27,12 @@ void gw_tally_span(enum gw_tally_time what, uint64_t from_ns, uint64_t to_ns);
 void gw_tally_failure(enum gw_tally_failure what);
 /* A head that came from another host just now, verified. */
 void gw_tally_head(const struct gw_head *h, uint64_t wall_ns);
-/* r NULL: this host publishes that policy, so that its counters are seen to start at zero. */
-void gw_tally_published(const char *policy, const struct gw_publish_result *r);
+/* Makes the counters of a policy that this host publishes visible, starting at zero. */
+void gw_tally_publisher(const char *policy);
+void gw_tally_publish_failed(const char *policy);
+void gw_tally_published(const char *policy, uint64_t took_ns, uint64_t object_bytes);
+/* The latest patch of the policy. Anchors do not count. */
+void gw_tally_patch(const char *policy, uint64_t object_bytes, uint64_t changed, uint64_t elements);
 
 void gw_tally_metrics(struct gw_scrape *s);
 

@@ -4,7 +4,9 @@
 #include <string.h>
 
 #include "board/board.h"
-#include "daemon/core.h"
+#include "daemon/net/notices.h"
+#include "daemon/publish/publishers.h"
+#include "daemon/state/identity.h"
 #include "daemon/rollout/island.h"
 #include "daemon/net/links.h"
 #include "daemon/publish/publish_adapter.h"
@@ -18,7 +20,7 @@
 enum { OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
 
 struct gw_requests {
-	struct gw_core *core;
+	struct gw_requests_targets to;
 	struct gw_control *control;
 	struct ask *asks; /* under way */
 };
@@ -67,31 +69,12 @@ static int wants(const char *policy, struct gw_text asked)
 
 /* --- publishing --- */
 
-void gw_requests_published(struct gw_m_ctl_published *p, const char *policy, const struct gw_publish_result *res)
-{
-	p->policy = text(policy);
-	memcpy(p->run, res->run, sizeof p->run);
-	p->from = res->from;
-	p->version = res->version;
-	p->anchor = (uint8_t)res->anchor;
-	p->already = (uint8_t)res->already;
-	memcpy(p->manifest, res->manifest.b, sizeof p->manifest);
-	p->patch_bytes = res->patch_bytes;
-	p->object_bytes = res->object_bytes;
-	p->full_bytes = res->full_bytes;
-	p->changed = res->changed;
-	p->elements = res->elements;
-	p->pieces = res->pieces;
-	p->took_ns = res->took_ns;
-	p->note = text(res->note);
-}
-
 static void published(void *ctx, const struct gw_publish_result *res)
 {
 	struct ask *a = ctx;
 	struct gw_msg m = {.type = GW_MSG_ctl_published};
 
-	gw_requests_published(&m.u.ctl_published, a->policy, res);
+	gw_publish_result_pack(&m.u.ctl_published, a->policy, res);
 	if (res->err)
 		gw_control_reply(a->r->control, a->who, res->err, res->why.text[0] ? res->why.text : gw_err_text(res->err));
 	else
@@ -117,7 +100,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
 		return;
 	}
-	p = gw_core_publisher(r->core, policy);
+	p = gw_publishers_find(r->to.publishers, policy);
 	if (!p) {
 		gw_control_reply(r->control, who, GW_EINVAL, policy[0] ? "this host does not publish that policy (publish.policy)"
 								       : "this host publishes several policies, or none: name one");
@@ -161,8 +144,8 @@ static void host(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_host
 	struct gw_arena texts;
 
 	gw_arena_init(&texts, GW_RECORD_BATCH_BYTES);
-	gw_island_report(r->core->island);
-	send_hosts(r, who, m->policy, own, gw_node_status(r->core->node, gw_clock_wall_ns(), &texts, own));
+	gw_rollout_report(r->to.rollout);
+	send_hosts(r, who, m->policy, own, gw_node_status(r->to.env->node, gw_clock_wall_ns(), &texts, own));
 	gw_arena_reset(&texts);
 }
 
@@ -180,7 +163,7 @@ static void mesh_answer(void *ctx, const struct gw_m_status_reply *reply)
 static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh *m)
 {
 	struct ask *a = ask_new(r, who, m->policy);
-	int err = a ? gw_surveys_ask(r->core->surveys, m, mesh_answer, a) : GW_ENOMEM;
+	int err = a ? gw_surveys_ask(r->to.surveys, m, mesh_answer, a) : GW_ENOMEM;
 
 	if (!err)
 		return;
@@ -191,44 +174,27 @@ static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh
 
 /* --- policies and objects, as this host has them --- */
 
-void gw_requests_policy(const struct gw_board_policy *b, struct gw_r_policy_state *s)
-{
-	memset(s, 0, sizeof *s);
-	s->policy = text(b->policy);
-	memcpy(s->run, b->run, sizeof s->run);
-	s->newest = b->head ? b->head->newest : GW_VERSION_NONE;
-	s->sequence = b->head ? b->head->sequence : 0;
-	s->created_ns = b->head ? b->head->created_ns : 0;
-	s->expires_ns = b->head ? b->head->expires_ns : 0;
-	s->stale = (uint8_t)(b->stale != 0);
-	s->served = b->served;
-	s->fetched = b->fetched;
-	s->steps = b->steps;
-	s->path_bytes = b->path_bytes;
-	s->no_path = (uint8_t)(b->no_path != 0);
-}
-
 /* words: room for what is wrong with it */
 static void fill_policy(struct gw_requests *r, const struct gw_board_policy *b, const char *island, char words[WORDS_MAX],
 			struct gw_r_policy_state *s)
 {
-	gw_requests_policy(b, s);
-	s->publishes = gw_core_publisher(r->core, b->policy) != NULL;
-	s->island = text(strcmp(b->policy, r->core->cfg->serve_policy) ? "" : island);
+	gw_surveys_policy_state(b, s);
+	s->publishes = gw_publishers_find(r->to.publishers, b->policy) != NULL;
+	s->island = text(strcmp(b->policy, r->to.env->cfg->serve_policy) ? "" : island);
 	if (gw_node_policy_words(b, words, WORDS_MAX))
 		s->island = text(words);
 }
 
 static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_policies *m)
 {
-	const struct gw_board *board = gw_node_board(r->core->node);
+	const struct gw_board *board = gw_node_board(r->to.env->node);
 	struct gw_msg out = {.type = GW_MSG_ctl_policy_states};
 	struct gw_r_policy_state list[POLICIES_MAX];
 	char words[POLICIES_MAX][WORDS_MAX];
 	size_t n = gw_board_policy_count(board);
 	char island[256];
 
-	(void)gw_node_island_words(r->core->node, island, sizeof island);
+	gw_rollout_describe_wait(r->to.rollout, island, sizeof island);
 	out.u.ctl_policy_states.policies.v = list;
 	for (size_t i = 0; i < n && out.u.ctl_policy_states.policies.n < POLICIES_MAX; i++) {
 		struct gw_board_policy b;
@@ -269,7 +235,7 @@ static void fill_object(const struct gw_swarm *swarm, const struct gw_manifest *
 
 static void objects(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_objects *m)
 {
-	const struct gw_board *board = gw_node_board(r->core->node);
+	const struct gw_board *board = gw_node_board(r->to.env->node);
 	struct gw_msg out = {.type = GW_MSG_ctl_object_states};
 	struct gw_r_object_state list[OBJECTS_A_MESSAGE];
 	const struct gw_manifest *manifest;
@@ -285,7 +251,7 @@ static void objects(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_o
 			out.u.ctl_object_states.objects.n = 0;
 			out.u.ctl_object_states.more = 0;
 		}
-		fill_object(gw_node_swarm(r->core->node), manifest, &list[out.u.ctl_object_states.objects.n++]);
+		fill_object(gw_node_swarm(r->to.env->node), manifest, &list[out.u.ctl_object_states.objects.n++]);
 	}
 	gw_control_send(r->control, who, &out);
 }
@@ -311,12 +277,12 @@ static void fill_member(const struct gw_roster_entry *e, const struct gw_standin
 
 static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_members *m)
 {
-	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(r->core->node));
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(r->to.env->node));
 	struct gw_msg out = {.type = GW_MSG_ctl_member_states};
 	struct gw_m_ctl_member_states *l = &out.u.ctl_member_states;
 	struct gw_r_member_state list[MEMBERS_A_MESSAGE];
 
-	l->root_version = gw_notices_root(r->core->identity.notices)->version;
+	l->root_version = gw_notices_root(r->to.identity->notices)->version;
 	l->members.v = list;
 	for (gw_host h = 0; h < roster->n; h++) {
 		const struct gw_roster_entry *e = gw_roster_at(roster, h);
@@ -324,7 +290,7 @@ static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_m
 
 		/* Who was just put out is in the table for a moment still. */
 		if (!e || e->out || !wants(e->record->region, m->region) ||
-		    !gw_links_standing(r->core->links, e->record->identity, &st))
+		    !gw_links_standing(r->to.links, e->record->identity, &st))
 			continue;
 		if (l->members.n == MEMBERS_A_MESSAGE) {
 			l->more = 1;
@@ -340,7 +306,7 @@ static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_m
 static void tell(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_notice *m)
 {
 	struct gw_diag why = {""};
-	int err = gw_tell(r->core, m->signed_bytes, &why);
+	int err = gw_tell(r->to.told, m->signed_bytes, &why);
 
 	gw_control_reply(r->control, who, err, !err || why.text[0] ? why.text : gw_err_text(err));
 }
@@ -350,7 +316,7 @@ static void drain(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_dra
 	struct gw_msg out = {.type = GW_MSG_ctl_draining};
 
 	out.u.ctl_draining.on = m->on;
-	out.u.ctl_draining.requests = gw_service_drain(r->core, m->on);
+	out.u.ctl_draining.requests = gw_service_drain(r->to.rollout, m->on);
 	gw_control_send(r->control, who, &out);
 }
 
@@ -384,17 +350,17 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 		drain(r, who, &m->u.ctl_drain);
 		return 0;
 	default:
-		return gw_seed_requests_handle(r->core, who, m);
+		return gw_seed_requests_handle(&(struct gw_seed_requests){r->to.publishers, r->control}, who, m);
 	}
 }
 
-int gw_requests_new(struct gw_requests **out, struct gw_core *core)
+int gw_requests_new(struct gw_requests **out, const struct gw_requests_targets *targets)
 {
 	struct gw_requests *r = calloc(1, sizeof *r);
 
 	if (!r)
 		return GW_ENOMEM;
-	r->core = core;
+	r->to = *targets;
 	*out = r;
 	return 0;
 }
@@ -409,7 +375,7 @@ void gw_requests_free(struct gw_requests *r)
 	if (!r)
 		return;
 	while (r->asks) {
-		gw_surveys_cancel(r->core->surveys, r->asks);
+		gw_surveys_cancel(r->to.surveys, r->asks);
 		ask_end(r->asks);
 	}
 	free(r);

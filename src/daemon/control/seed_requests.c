@@ -18,13 +18,13 @@ static struct gw_text text(const char *s)
 }
 
 /* NULL: who asked is told. */
-static struct gw_publisher *publisher(struct gw_core *c, uint64_t who, struct gw_text policy)
+static struct gw_publisher *publisher(const struct gw_seed_requests *c, uint64_t who, struct gw_text policy)
 {
 	char name[GW_POLICY_NAME_MAX + 1];
 	struct gw_publisher *p;
 
 	(void)snprintf(name, sizeof name, "%.*s", (int)policy.n, policy.p);
-	p = gw_core_publisher(c, name);
+	p = gw_publishers_find(c->publishers, name);
 	if (!p)
 		gw_control_reply(c->control, who, GW_EINVAL,
 				 name[0] ? "this host does not publish that policy (publish.policy)"
@@ -32,9 +32,9 @@ static struct gw_publisher *publisher(struct gw_core *c, uint64_t who, struct gw
 	return p;
 }
 
-static int next_stored(const struct gw_core *c, const struct gw_publisher *p, size_t *at, struct gw_board_stored *o)
+static int next_stored(const struct gw_seed_requests *c, const struct gw_publisher *p, size_t *at, struct gw_board_stored *o)
 {
-	while (gw_board_stored(gw_node_board(c->node), at, o))
+	while (gw_board_stored(gw_node_board(c->publishers->env->node), at, o))
 		if (!strcmp(o->manifest->policy, p->policy))
 			return 1;
 	return 0;
@@ -43,9 +43,9 @@ static int next_stored(const struct gw_core *c, const struct gw_publisher *p, si
 /* --- status --- */
 
 /* Just after a start the board may not have the manifest yet: then its size is 0. */
-static struct gw_r_seed_entry entry(const struct gw_core *c, uint16_t kind, const struct gw_head_entry *e)
+static struct gw_r_seed_entry entry(const struct gw_seed_requests *c, uint16_t kind, const struct gw_head_entry *e)
 {
-	const struct gw_manifest *m = gw_board_manifest(gw_node_board(c->node), &e->manifest, NULL);
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(c->publishers->env->node), &e->manifest, NULL);
 
 	return (struct gw_r_seed_entry){.kind = kind,
 					.from = m ? m->from : e->from,
@@ -55,7 +55,7 @@ static struct gw_r_seed_entry entry(const struct gw_core *c, uint16_t kind, cons
 					.published_ns = m ? m->created_ns : 0};
 }
 
-static void list_entries(const struct gw_core *c, const struct gw_publish_record *r, struct gw_m_ctl_seed_state *s)
+static void list_entries(const struct gw_seed_requests *c, const struct gw_publish_record *r, struct gw_m_ctl_seed_state *s)
 {
 	for (uint32_t i = 0; i < r->anchor_count; i++)
 		s->listed.v[s->listed.n++] = entry(c, GW_KIND_ANCHOR, &r->anchors[i]);
@@ -70,9 +70,9 @@ static void list_entries(const struct gw_core *c, const struct gw_publish_record
 	}
 }
 
-static void status(struct gw_core *c, uint64_t who, const struct gw_publisher *p)
+static void status(const struct gw_seed_requests *c, uint64_t who, const struct gw_publisher *p)
 {
-	const struct gw_manifest *newest = gw_board_manifest(gw_node_board(c->node), &p->rec.manifest, NULL);
+	const struct gw_manifest *newest = gw_board_manifest(gw_node_board(c->publishers->env->node), &p->rec.manifest, NULL);
 	struct gw_r_seed_entry listed[2 * GW_HEAD_LIST_MAX + GW_HEAD_ADAPTERS_MAX];
 	struct gw_msg m = {.type = GW_MSG_ctl_seed_state};
 	struct gw_m_ctl_seed_state *s = &m.u.ctl_seed_state;
@@ -110,20 +110,20 @@ static int is_on_listed_way(const struct gw_publish_record *r, const struct gw_m
 	return gw_digest_equal(&m->id, &r->manifest);
 }
 
-static int is_spare(const struct gw_core *c, const struct gw_publish_record *r, const struct gw_board_stored *o,
+static int is_spare(const struct gw_seed_requests *c, const struct gw_publish_record *r, const struct gw_board_stored *o,
 		    uint64_t keep)
 {
 	const struct gw_manifest *m = o->manifest;
 	struct gw_swarm_object w = {0};
 
-	(void)gw_swarm_object(gw_node_swarm(c->node), &m->id, &w);
+	(void)gw_swarm_object(gw_node_swarm(c->publishers->env->node), &m->id, &w);
 	if (o->needed || !gw_manifest_applies(m) || (w.asked_ns && gw_clock_mono_ns() < w.asked_ns + BUSY_NS))
 		return 0;
 	return memcmp(m->run, r->run, sizeof r->run) || (!is_on_listed_way(r, m) && r->newest - m->to >= keep);
 }
 
 /* Chosen first, since every step of the node may change the board. */
-static int collect(struct gw_core *c, uint64_t who, const struct gw_publisher *p, const struct gw_m_ctl_collect *q)
+static int collect(const struct gw_seed_requests *c, uint64_t who, const struct gw_publisher *p, const struct gw_m_ctl_collect *q)
 {
 	struct gw_digest *spare = calloc(GW_BOARD_MANIFESTS_MAX, sizeof *spare);
 	struct gw_m_ctl_collected sum = {0};
@@ -140,13 +140,13 @@ static int collect(struct gw_core *c, uint64_t who, const struct gw_publisher *p
 		}
 	}
 	for (uint32_t i = 0; !q->dry_run && i < sum.objects; i++)
-		gw_core_put(c, &(struct gw_event){.kind = GW_EV_COLLECT, .object = spare[i]});
+		gw_env_post(c->publishers->env, &(struct gw_event){.kind = GW_EV_COLLECT, .object = spare[i]});
 	free(spare);
 	gw_control_send(c->control, who, &(struct gw_msg){.type = GW_MSG_ctl_collected, .u.ctl_collected = sum});
 	return 0;
 }
 
-static void withdraw(struct gw_core *c, uint64_t who, struct gw_publisher *p, struct gw_text adapter)
+static void withdraw(const struct gw_seed_requests *c, uint64_t who, struct gw_publisher *p, struct gw_text adapter)
 {
 	struct gw_diag why = {""};
 	int err = gw_publisher_withdraw(p, adapter, &why);
@@ -154,7 +154,7 @@ static void withdraw(struct gw_core *c, uint64_t who, struct gw_publisher *p, st
 	gw_control_reply(c->control, who, err, why.text);
 }
 
-int gw_seed_requests_handle(struct gw_core *c, uint64_t who, const struct gw_msg *m)
+int gw_seed_requests_handle(const struct gw_seed_requests *c, uint64_t who, const struct gw_msg *m)
 {
 	struct gw_publisher *p;
 

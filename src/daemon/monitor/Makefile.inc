@@ -1,7 +1,7 @@
 libgw_daemon_la_SOURCES += src/daemon/monitor/metrics_host.c src/daemon/monitor/metrics_host.h \
-	src/daemon/monitor/monitor.c src/daemon/monitor/monitor.h src/daemon/monitor/page.c src/daemon/monitor/page.h \
-	src/daemon/monitor/status_line.c src/daemon/monitor/status_line.h src/daemon/monitor/web.c \
-	src/daemon/monitor/web.h
+	src/daemon/monitor/monitor.c src/daemon/monitor/monitor.h src/daemon/monitor/monitored.h \
+	src/daemon/monitor/page.c src/daemon/monitor/page.h src/daemon/monitor/status_line.c \
+	src/daemon/monitor/status_line.h src/daemon/monitor/web.c src/daemon/monitor/web.h
 
 PAGE = src/daemon/monitor/page/embed.sh src/daemon/monitor/page/map.js src/daemon/monitor/page/page.css \
 	src/daemon/monitor/page/page.html src/daemon/monitor/page/page.js src/daemon/monitor/page/parts.js \

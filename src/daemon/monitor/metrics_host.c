@@ -8,7 +8,9 @@
 #include <unistd.h>
 
 #include "base/num.h"
-#include "daemon/core.h"
+#include "daemon/monitor/monitored.h"
+#include "daemon/publish/publishers.h"
+#include "daemon/state/identity.h"
 #include "daemon/proxy/gates.h"
 #include "daemon/rollout/island.h"
 #include "daemon/net/links.h"
@@ -43,13 +45,13 @@ static void process(struct gw_fs *fs, struct gw_scrape *s)
 	gw_fs_close(fs, statm);
 }
 
-static void disk(struct gw_core *c, struct gw_scrape *s)
+static void disk(const struct gw_monitored *host, struct gw_scrape *s)
 {
 	struct statvfs v;
 
-	plain(s, GW_M_godwit_store_bytes, gw_store_bytes(c->store));
-	plain(s, GW_M_godwit_store_objects, gw_store_count(c->store));
-	if (statvfs(c->cfg->host_state, &v))
+	plain(s, GW_M_godwit_store_bytes, gw_store_bytes(host->env->store));
+	plain(s, GW_M_godwit_store_objects, gw_store_count(host->env->store));
+	if (statvfs(host->env->cfg->host_state, &v))
 		return;
 	plain(s, GW_M_godwit_disk_size_bytes, (uint64_t)v.f_blocks * v.f_frsize);
 	plain(s, GW_M_godwit_disk_available_bytes, (uint64_t)v.f_bavail * v.f_frsize);
@@ -67,18 +69,18 @@ static uint64_t signs_until_ns(const struct gw_root *root, const char *policy, c
 	return until_ns;
 }
 
-static void trust(struct gw_core *c, struct gw_scrape *s)
+static void trust(const struct gw_monitored *host, struct gw_scrape *s)
 {
-	const struct gw_root *root = gw_notices_root(c->identity.notices);
+	const struct gw_root *root = gw_notices_root(host->identity->notices);
 
 	plain(s, GW_M_godwit_root_version, root->version);
 	plain(s, GW_M_godwit_root_expiry_timestamp_seconds, root->expires_ns / SECOND);
-	plain(s, GW_M_godwit_certificate_expiry_timestamp_seconds, c->identity.member.expires_ns / SECOND);
-	for (uint32_t i = 0; i < c->publisher_count; i++) {
-		const char *policy = gw_publisher_policy(c->publishers[i]);
+	plain(s, GW_M_godwit_certificate_expiry_timestamp_seconds, host->identity->member.expires_ns / SECOND);
+	for (uint32_t i = 0; i < host->publishers->count; i++) {
+		const char *policy = gw_publisher_policy(host->publishers->v[i]);
 
 		gw_scrape_u64(s, GW_M_godwit_release_key_expiry_timestamp_seconds, GW_LABELS(policy),
-			      signs_until_ns(root, policy, c->release->signer.pk) / SECOND);
+			      signs_until_ns(root, policy, host->publishers->release->signer.pk) / SECOND);
 	}
 }
 
@@ -172,9 +174,9 @@ static uint64_t staged(struct gw_engines *engines, const struct gw_board_policy 
 	return v;
 }
 
-static void policies(struct gw_core *c, struct gw_scrape *s)
+static void policies(const struct gw_monitored *host, struct gw_scrape *s)
 {
-	const struct gw_board *board = gw_node_board(c->node);
+	const struct gw_board *board = gw_node_board(host->env->node);
 
 	for (size_t i = 0; i < gw_board_policy_count(board); i++) {
 		struct gw_board_policy p;
@@ -184,9 +186,9 @@ static void policies(struct gw_core *c, struct gw_scrape *s)
 			continue;
 		version(s, p.policy, "seen", p.head->newest);
 		version(s, p.policy, "fetched", p.fetched);
-		version(s, p.policy, "staged", staged(gw_island_engines(c->island), &p));
+		version(s, p.policy, "staged", staged(gw_rollout_engines(host->rollout), &p));
 		version(s, p.policy, "served", p.served);
-		if (!strcmp(p.policy, c->cfg->serve_policy))
+		if (!strcmp(p.policy, host->env->cfg->serve_policy))
 			gw_scrape_u64(s, GW_M_godwit_policy_chain_length, GW_LABELS(p.policy), p.steps);
 		gw_scrape_u64(s, GW_M_godwit_policy_stale, GW_LABELS(p.policy), p.stale != 0);
 		gw_scrape_u64(s, GW_M_godwit_head_expiry_timestamp_seconds, GW_LABELS(p.policy),
@@ -194,10 +196,10 @@ static void policies(struct gw_core *c, struct gw_scrape *s)
 	}
 }
 
-static void engines(struct gw_core *c, struct gw_scrape *s)
+static void engines(const struct gw_monitored *host, struct gw_scrape *s)
 {
-	struct gw_service_engines n = gw_service_engines(c);
-	struct gw_weight_bytes bytes = gw_engines_bytes(gw_island_engines(c->island));
+	struct gw_service_engines n = gw_service_engines(host->rollout);
+	struct gw_weight_bytes bytes = gw_engines_bytes(gw_rollout_engines(host->rollout));
 	struct gw_gate *g;
 
 	gw_scrape_u64(s, GW_M_godwit_engines, GW_LABELS("serving"), n.serving);
@@ -208,25 +210,25 @@ static void engines(struct gw_core *c, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("in_place"), bytes.in_place);
 	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("by_loader"), bytes.by_loader);
 	gw_scrape_u64(s, GW_M_godwit_engine_weight_bytes, GW_LABELS("unverified"), bytes.unverified);
-	for (uint32_t i = 0; (g = gw_gates_at(gw_island_gates(c->island), i)); i++)
+	for (uint32_t i = 0; (g = gw_gates_at(gw_rollout_gates(host->rollout), i)); i++)
 		gw_gate_metrics(g, s, gw_gate_address(g));
 }
 
-void gw_metrics_host(struct gw_core *c, struct gw_scrape *s)
+void gw_metrics_host(const struct gw_monitored *host, struct gw_scrape *s)
 {
-	const struct gw_member *self = &c->identity.member;
+	const struct gw_member *self = &host->identity->member;
 
 	gw_scrape_u64(s, GW_M_godwit_build_info, GW_LABELS(PACKAGE_VERSION), 1);
 	gw_scrape_u64(s, GW_M_godwit_host_info, GW_LABELS(self->name, self->region, self->island), 1);
-	plain(s, GW_M_godwit_ready, gw_service_ready(c, NULL) != 0);
-	plain(s, GW_M_godwit_draining, c->draining != 0);
-	process(c->fs, s);
-	disk(c, s);
-	trust(c, s);
-	lanes(c->links, s);
-	mesh(c->node, s);
-	policies(c, s);
-	if (c->cfg->serve_policy[0])
-		engines(c, s);
+	plain(s, GW_M_godwit_ready, gw_service_ready(host->rollout, NULL) != 0);
+	plain(s, GW_M_godwit_draining, gw_service_is_draining(host->rollout) != 0);
+	process(host->env->fs, s);
+	disk(host, s);
+	trust(host, s);
+	lanes(host->links, s);
+	mesh(host->env->node, s);
+	policies(host, s);
+	if (host->env->cfg->serve_policy[0])
+		engines(host, s);
 	gw_tally_metrics(s);
 }

@@ -4,8 +4,8 @@
 
 #include "daemon/common/metrics.h"
 
-struct gw_core;
+struct gw_monitored;
 
-void gw_metrics_host(struct gw_core *core, struct gw_scrape *s);
+void gw_metrics_host(const struct gw_monitored *host, struct gw_scrape *s);
 
 #endif

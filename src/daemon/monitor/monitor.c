@@ -6,7 +6,8 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/core.h"
+#include "daemon/monitor/monitored.h"
+#include "daemon/state/identity.h"
 #include "daemon/monitor/metrics_host.h"
 #include "daemon/monitor/page.h"
 #include "daemon/rollout/service.h"
@@ -30,7 +31,7 @@ struct document {
 };
 
 struct gw_monitor {
-	struct gw_core *core;
+	const struct gw_monitored *host;
 	struct gw_web *web;
 	uint64_t started_ns, queries;
 	char page_policy[GW_PAGE_POLICY_BYTES];
@@ -56,10 +57,10 @@ static struct gw_web_reply *failure(int err)
 static void answered(void *document, int err, struct gw_bytes json)
 {
 	struct document *d = document;
-	struct gw_core *core = d->monitor->core;
-	uint64_t now_ns = gw_loop_now_ns(core->loop);
+	const struct gw_env *env = d->monitor->host->env;
+	uint64_t now_ns = gw_loop_now_ns(env->loop);
 	/* A page's two documents take half of the queries that the mesh can bear; the rest is for tools. */
-	uint64_t keep_ns = 4 * gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(core->node))));
+	uint64_t keep_ns = 4 * gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(env->node))));
 
 	d->asked = 0;
 	d->reply = err ? failure(err) : gw_web_reply_new(200, "application/json");
@@ -68,14 +69,14 @@ static void answered(void *document, int err, struct gw_bytes json)
 		gw_wr_bytes(&d->reply->body, json.p, json.n);
 	}
 	gw_web_answer_parked(d->monitor->web, d, d->reply);
-	if (err || !d->reply || gw_timer_set(core->loop, &d->expiry, now_ns + gw_max_u64(keep_ns, KEEP_MIN_NS)))
+	if (err || !d->reply || gw_timer_set(env->loop, &d->expiry, now_ns + gw_max_u64(keep_ns, KEEP_MIN_NS)))
 		forget(d);
 }
 
 static void ask(struct document *d)
 {
 	struct gw_m_ctl_mesh q = {.policy = {d->policy, strlen(d->policy)}, .last = d->is_ledger ? GW_REPORT_LAST : 0};
-	int err = gw_surveys_document(d->monitor->core->surveys, &q, answered, d);
+	int err = gw_surveys_document(d->monitor->host->surveys, &q, answered, d);
 
 	d->asked = 1;
 	if (err)
@@ -144,7 +145,7 @@ static void metrics(struct gw_monitor *m, struct gw_web_reply *r)
 	struct gw_scrape s;
 
 	gw_scrape_begin(&s);
-	gw_metrics_host(m->core, &s);
+	gw_metrics_host(m->host, &s);
 	gw_scrape_real(&s, GW_M_process_start_time_seconds, GW_NO_LABELS, (double)m->started_ns / 1e9);
 	gw_scrape_u64(&s, GW_M_godwit_monitor_queries_total, GW_NO_LABELS, m->queries);
 	gw_scrape_end(&s, &r->body);
@@ -158,7 +159,7 @@ static void live(struct gw_monitor *m, struct gw_web_reply *r)
 
 static void ready(struct gw_monitor *m, struct gw_web_reply *r)
 {
-	if (gw_service_ready(m->core, &r->body))
+	if (gw_service_ready(m->host->rollout, &r->body))
 		gw_wr_print(&r->body, "ready\n");
 	else
 		r->status = 503;
@@ -167,9 +168,9 @@ static void ready(struct gw_monitor *m, struct gw_web_reply *r)
 /* These names passed gw_name_ok: nothing in them needs an escape. */
 static void host(struct gw_monitor *m, struct gw_web_reply *r)
 {
-	const struct gw_board *board = gw_node_board(m->core->node);
+	const struct gw_board *board = gw_node_board(m->host->env->node);
 
-	gw_wr_print(&r->body, "{\"name\": \"%s\", \"release\": \"%s\", \"policies\": [", m->core->identity.member.name,
+	gw_wr_print(&r->body, "{\"name\": \"%s\", \"release\": \"%s\", \"policies\": [", m->host->identity->member.name,
 		    PACKAGE_VERSION);
 	for (size_t i = 0, n = 0; i < gw_board_policy_count(board); i++) {
 		struct gw_board_policy p;
@@ -231,9 +232,9 @@ static int not_open(const struct gw_config *cfg, int err, const char *text, stru
 	return 0;
 }
 
-int gw_monitor_new(struct gw_monitor **out, struct gw_core *core, struct gw_diag *why)
+int gw_monitor_new(struct gw_monitor **out, const struct gw_monitored *host, struct gw_diag *why)
 {
-	struct gw_web_config web = {.listen = core->cfg->monitor_listen, .timeout_ns = TIMEOUT_NS, .request = request};
+	struct gw_web_config web = {.listen = host->env->cfg->monitor_listen, .timeout_ns = TIMEOUT_NS, .request = request};
 	struct gw_diag refused = {""};
 	struct gw_monitor *m;
 	int err;
@@ -242,12 +243,12 @@ int gw_monitor_new(struct gw_monitor **out, struct gw_core *core, struct gw_diag
 	if (!web.listen[0])
 		return 0;
 	web.ctx = m = calloc(1, sizeof *m);
-	err = m ? gw_web_new(&m->web, core->loop, &web, &refused) : GW_ENOMEM;
+	err = m ? gw_web_new(&m->web, host->env->loop, &web, &refused) : GW_ENOMEM;
 	if (err) {
 		free(m);
-		return not_open(core->cfg, err, refused.text[0] ? refused.text : gw_err_text(err), why);
+		return not_open(host->env->cfg, err, refused.text[0] ? refused.text : gw_err_text(err), why);
 	}
-	m->core = core;
+	m->host = host;
 	m->started_ns = gw_clock_wall_ns();
 	gw_page_policy(m->page_policy);
 	GW_LOG(monitor_open, "address", web.listen, NULL);
@@ -261,8 +262,8 @@ void gw_monitor_free(struct gw_monitor *m)
 		return;
 	gw_web_free(m->web);
 	for (struct document *d = m->documents; d < m->documents + DOCUMENTS_MAX; d++) {
-		gw_surveys_cancel(m->core->surveys, d);
-		gw_timer_stop(m->core->loop, &d->expiry);
+		gw_surveys_cancel(m->host->surveys, d);
+		gw_timer_stop(m->host->env->loop, &d->expiry);
 		forget(d);
 	}
 	free(m);

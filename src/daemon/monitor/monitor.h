@@ -7,11 +7,11 @@
 
 #include "base/err.h"
 
-struct gw_core;
+struct gw_monitored;
 struct gw_monitor;
 
 /* *out is NULL where there is no port: none is configured, or the default one cannot be had, which is logged. */
-int gw_monitor_new(struct gw_monitor **out, struct gw_core *core, struct gw_diag *why);
+int gw_monitor_new(struct gw_monitor **out, const struct gw_monitored *host, struct gw_diag *why);
 /* Before the core stops. */
 void gw_monitor_free(struct gw_monitor *m);
 

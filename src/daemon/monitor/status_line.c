@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "daemon/core.h"
+#include "daemon/monitor/monitored.h"
 #include "daemon/rollout/island.h"
 #include "io/os/clock.h"
 #include "io/os/notify.h"
@@ -24,26 +24,26 @@ static void add_policy(char line[LINE_BYTES], const struct gw_r_host_status *s)
 
 static void say(void *ctx, uint64_t key)
 {
-	struct gw_core *c = ctx;
-	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(c->node));
+	const struct gw_monitored *host = ctx;
+	const struct gw_roster *roster = gw_mesh_roster(gw_node_mesh(host->env->node));
 	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
 	char line[LINE_BYTES] = "STATUS=";
 	struct gw_arena arena;
 	size_t n;
 
-	gw_island_report(c->island);
+	gw_rollout_report(host->rollout);
 	gw_arena_init(&arena, ARENA_BYTES);
-	n = gw_node_status(c->node, gw_clock_wall_ns(), &arena, own);
+	n = gw_node_status(host->env->node, gw_clock_wall_ns(), &arena, own);
 	APPEND(line, "%zu of %zu members alive", roster->in, roster->count);
 	for (size_t i = 0; i < n; i++)
 		if (own[i].policy.n)
 			add_policy(line, &own[i]);
 	gw_arena_reset(&arena);
 	if (gw_notify(line))
-		(void)gw_loop_at(c->loop, gw_clock_mono_ns() + EVERY_NS, say, c, key);
+		(void)gw_loop_at(host->env->loop, gw_clock_mono_ns() + EVERY_NS, say, ctx, key);
 }
 
-void gw_status_line_begin(struct gw_core *c)
+void gw_status_line_begin(struct gw_monitored *host)
 {
-	say(c, 0);
+	say(host, 0);
 }

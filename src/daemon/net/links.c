@@ -7,7 +7,10 @@
 #include "base/log.h"
 #include "base/map.h"
 #include "base/num.h"
-#include "daemon/core.h"
+#include "daemon/common/env.h"
+#include "daemon/net/verify.h"
+#include "daemon/state/identity.h"
+#include "daemon/state/members.h"
 #include "io/os/clock.h"
 #include "io/os/thread.h"
 #include "io/zmq/join.h"
@@ -33,7 +36,9 @@ struct peer {
 };
 
 struct gw_links {
-	struct gw_core *core;
+	const struct gw_env *env;
+	const struct gw_identity *identity;
+	struct gw_members *members;
 	struct gw_net *net;
 	struct gw_peers *peers;
 	struct gw_join *join;
@@ -43,14 +48,14 @@ struct gw_links {
 
 static struct peer *peer_of(const struct gw_links *l, gw_host host)
 {
-	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(l->core->node)), host);
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(l->env->node)), host);
 
 	return e && e->record ? gw_map_get(&l->by_identity, e->record->identity, 32) : NULL;
 }
 
 static const struct gw_roster_entry *entry_of(const struct gw_links *l, const struct peer *p)
 {
-	return p ? gw_roster_find(gw_mesh_roster(gw_node_mesh(l->core->node)), p->identity) : NULL;
+	return p ? gw_roster_find(gw_mesh_roster(gw_node_mesh(l->env->node)), p->identity) : NULL;
 }
 
 static gw_host host_of(const struct gw_links *l, const uint8_t curve[32])
@@ -63,7 +68,7 @@ static gw_host host_of(const struct gw_links *l, const uint8_t curve[32])
 /* The one place where it is asked what a host may do in the mesh; what one may not say it is not told either. */
 static int may_exchange(const struct gw_links *l, const struct peer *p, enum gw_msg_type type)
 {
-	return gw_role_may_exchange(p->roles, type) && gw_role_may_exchange(l->core->identity.member.roles, type);
+	return gw_role_may_exchange(p->roles, type) && gw_role_may_exchange(l->identity->member.roles, type);
 }
 
 /* --- in --- */
@@ -73,7 +78,7 @@ static void warn(struct gw_links *l, const uint8_t key[GW_NET_KEY], const struct
 		 const char *reason)
 {
 	const struct peer *p = gw_map_get(&l->by_curve, key, 32);
-	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(l->core->node)), host_of(l, key));
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(gw_node_mesh(l->env->node)), host_of(l, key));
 	char id[GW_KEY_ID_CHARS];
 
 	gw_log(event, "host",
@@ -91,7 +96,7 @@ static void malformed(struct gw_links *l, const uint8_t key[GW_NET_KEY], struct 
 		return;
 	}
 	p->malformed = 0;
-	p->muted_until_ns = gw_loop_now_ns(l->core->loop) + MUTE_NS;
+	p->muted_until_ns = gw_loop_now_ns(l->env->loop) + MUTE_NS;
 	warn(l, key, GW_LOGGED(message_flood), gw_err_text(err));
 }
 
@@ -105,13 +110,13 @@ static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel c
 
 	(void)channel;
 	/* Admitted, but the mesh has not heard of it yet: it will say it again. */
-	if (ev.host == GW_HOST_NONE || peer->muted_until_ns > gw_loop_now_ns(l->core->loop))
+	if (ev.host == GW_HOST_NONE || peer->muted_until_ns > gw_loop_now_ns(l->env->loop))
 		return;
 	err = gw_msg_decode(p, n, &l->arena, &m);
 	if (!err && !may_exchange(l, peer, m.type))
 		warn(l, key, GW_LOGGED(message_forbidden), gw_msg_name(m.type));
 	else if (!err)
-		gw_core_put(l->core, &ev);
+		gw_env_post(l->env, &ev);
 	else if (gw_msg_is_fault(err))
 		malformed(l, key, peer, err);
 	else if (err == GW_ELIMIT)
@@ -126,7 +131,7 @@ static void on_link(struct gw_links *l, const uint8_t key[GW_NET_KEY], enum gw_e
 	struct gw_event ev = {.kind = kind, .host = host_of(l, key)};
 
 	if (ev.host != GW_HOST_NONE)
-		gw_core_put(l->core, &ev);
+		gw_env_post(l->env, &ev);
 }
 
 static void on_up(void *ctx, const uint8_t key[GW_NET_KEY])
@@ -170,7 +175,7 @@ static void shut_out(struct gw_links *l, struct peer *p)
 /* The first that has expired, or, `unknown`, that the mesh knows nothing of. */
 static struct peer *one_to_go(struct gw_links *l, int unknown)
 {
-	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->core->node));
+	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->env->node));
 	uint64_t now = gw_clock_wall_ns();
 	const struct gw_map_entry *e;
 	size_t at = 0;
@@ -186,7 +191,7 @@ static struct peer *one_to_go(struct gw_links *l, int unknown)
 
 static void let_in(struct gw_links *l, struct gw_bytes record, uint64_t now)
 {
-	const struct gw_notices *notices = l->core->identity.notices;
+	const struct gw_notices *notices = l->identity->notices;
 	struct gw_standing s;
 	struct gw_member m;
 
@@ -201,7 +206,7 @@ static void let_in(struct gw_links *l, struct gw_bytes record, uint64_t now)
  * on: signatures are verified, and nothing else is done meanwhile. */
 static void let_back_in(struct gw_links *l)
 {
-	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->core->node));
+	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->env->node));
 	uint64_t now = gw_clock_wall_ns();
 	unsigned left = BACK_A_TURN;
 
@@ -225,7 +230,7 @@ void gw_links_expire(struct gw_links *l)
 
 		shut_out(l, p); /* from now on nobody knows whose connection it was that ends */
 		if (down.host != GW_HOST_NONE)
-			gw_core_put(l->core, &down);
+			gw_env_post(l->env, &down);
 	}
 	let_back_in(l);
 }
@@ -236,7 +241,7 @@ static struct peer *one_that_is_out(struct gw_links *l)
 	size_t at = 0;
 
 	while ((e = gw_map_next(&l->by_identity, &at)) != NULL)
-		if (gw_notices_allow(l->core->identity.notices, &((struct peer *)e->value)->standing, NULL))
+		if (gw_notices_allow(l->identity->notices, &((struct peer *)e->value)->standing, NULL))
 			return e->value;
 	return NULL;
 }
@@ -251,7 +256,7 @@ void gw_links_review(struct gw_links *l)
 
 		memcpy(identity, p->identity, sizeof identity);
 		ev.identity = identity;
-		gw_core_put(l->core, &ev);
+		gw_env_post(l->env, &ev);
 		shut_out(l, p);
 	}
 }
@@ -262,8 +267,8 @@ int gw_links_standing(const struct gw_links *l, const uint8_t identity[32], stru
 
 	if (p)
 		*out = p->standing;
-	else if (!memcmp(identity, l->core->identity.member.identity, 32))
-		*out = gw_standing_of(&l->core->identity.member);
+	else if (!memcmp(identity, l->identity->member.identity, 32))
+		*out = gw_standing_of(&l->identity->member);
 	else
 		return 0;
 	return 1;
@@ -272,7 +277,7 @@ int gw_links_standing(const struct gw_links *l, const uint8_t identity[32], stru
 /* Whoever holds a token can make any number of members: there are no more of them here than in the roster. */
 static int make_room(struct gw_links *l)
 {
-	struct peer *p = gw_map_count(&l->by_identity) < GW_MEMBERS_MAX || !l->core->node ? NULL : one_to_go(l, 1);
+	struct peer *p = gw_map_count(&l->by_identity) < GW_MEMBERS_MAX || !l->env->node ? NULL : one_to_go(l, 1);
 
 	if (p)
 		shut_out(l, p);
@@ -295,12 +300,12 @@ static int remember(struct gw_links *l, struct peer *p)
 
 void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 {
-	const struct gw_address *a = gw_member_address(m, l->core->identity.member.region);
+	const struct gw_address *a = gw_member_address(m, l->identity->member.region);
 	struct peer *p = gw_map_get(&l->by_identity, m->identity, 32), *other = gw_map_get(&l->by_curve, m->curve, 32);
 	int fresh = !p;
 
 	/* Its place in the roster is the one that is spare here, for a newcomer until the roster has forgotten somebody. */
-	if (!memcmp(m->identity, l->core->identity.member.identity, 32))
+	if (!memcmp(m->identity, l->identity->member.identity, 32))
 		return;
 	if (other && memcmp(other->identity, m->identity, 32)) {
 		GW_LOG(link_key_taken, "host", m->name, NULL);
@@ -342,8 +347,8 @@ void gw_links_connect(struct gw_links *l, gw_host host)
 	if (p && !entry_of(l, p)->linked && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
 		on_up(l, p->curve);
 	if (p && p->control[0] && !gw_peers_connect(l->peers, p->curve, p->control, p->bulk, &why)) {
-		if (strcmp(p->region, l->core->identity.member.region))
-			gw_peers_allow_lanes(l->peers, p->curve, (unsigned)l->core->cfg->network_border_connections);
+		if (strcmp(p->region, l->identity->member.region))
+			gw_peers_allow_lanes(l->peers, p->curve, (unsigned)l->env->cfg->network_border_connections);
 		return;
 	}
 	/* A host that cannot be dialled is linked by what it opened itself, and it is the one to keep that. */
@@ -351,7 +356,7 @@ void gw_links_connect(struct gw_links *l, gw_host host)
 		return;
 	if (why.text[0])
 		GW_LOG(link_failed, "error", why.text, NULL);
-	gw_core_put(l->core, &down);
+	gw_env_post(l->env, &down);
 }
 
 void gw_links_disconnect(struct gw_links *l, gw_host host)
@@ -400,15 +405,15 @@ static void tell_mesh(struct gw_links *l, const struct gw_member *m, struct gw_b
 	if (gw_verify_record(m, record, &ev.record))
 		return;
 	gw_links_admit(l, m);
-	gw_core_put(l->core, &ev);
+	gw_env_post(l->env, &ev);
 	gw_member_record_unref(ev.record);
 }
 
 /* This host, then members that are in, those of the newcomer's region first. */
 static void list_members(struct gw_links *l, const char *region, struct gw_arena *arena, struct gw_m_join_reply *reply)
 {
-	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->core->node));
-	const struct gw_identity *id = &l->core->identity;
+	const struct gw_roster *r = gw_mesh_roster(gw_node_mesh(l->env->node));
+	const struct gw_identity *id = l->identity;
 
 	reply->members.v = gw_arena_array(arena, REPLY_MEMBERS, sizeof reply->members.v[0]);
 	if (!reply->members.v)
@@ -427,7 +432,7 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 		   struct gw_m_join_reply *reply, struct gw_diag *why)
 {
 	struct gw_links *l = ctx;
-	const struct gw_identity *id = &l->core->identity;
+	const struct gw_identity *id = l->identity;
 	struct gw_bytes roots[ROOTS];
 	struct gw_standing s;
 	struct gw_digest pin;
@@ -456,8 +461,8 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	tell_mesh(l, &m, req->member);
 	/* Before it hears that it is in: should this host start again, it must know the newcomer. Where there are more members
 	 * than the reply lists, others know it by then, and it soon knows others. */
-	if (gw_roster_count(gw_mesh_roster(gw_node_mesh(l->core->node))) <= REPLY_MEMBERS)
-		err = gw_members_keep(l->core, why);
+	if (gw_roster_count(gw_mesh_roster(gw_node_mesh(l->env->node))) <= REPLY_MEMBERS)
+		err = gw_members_keep(l->members, why);
 	if (err)
 		return gw_diag_wrap(why, err, "the newcomer cannot be written down");
 	list_members(l, m.region, arena, reply);
@@ -474,10 +479,10 @@ static unsigned direct_threads(void)
 
 static int bind_all(struct gw_links *l, struct gw_diag *why)
 {
-	const struct gw_config *c = l->core->cfg;
+	const struct gw_config *c = l->env->cfg;
 	struct gw_peers_config peers = {
 		.net = l->net,
-		.loop = l->core->loop,
+		.loop = l->env->loop,
 		.bind = {c->network_control, c->network_bulk},
 		.source = c->network_source,
 		.seed = gw_clock_mono_ns(),
@@ -490,7 +495,7 @@ static int bind_all(struct gw_links *l, struct gw_diag *why)
 		.writable = on_writable,
 		.bad = on_bad,
 	};
-	struct gw_join_config join = {.net = l->net, .loop = l->core->loop, .bind = c->network_join, .seed = gw_clock_mono_ns(),
+	struct gw_join_config join = {.net = l->net, .loop = l->env->loop, .bind = c->network_join, .seed = gw_clock_mono_ns(),
 				      .ctx = l, .answer = on_join};
 	int err = gw_peers_new(&l->peers, &peers, why);
 
@@ -499,7 +504,8 @@ static int bind_all(struct gw_links *l, struct gw_diag *why)
 	return err;
 }
 
-int gw_links_new(struct gw_links **out, struct gw_core *core, struct gw_diag *why)
+int gw_links_new(struct gw_links **out, const struct gw_env *env, const struct gw_identity *identity,
+		 struct gw_members *members, struct gw_diag *why)
 {
 	struct gw_links *l = calloc(1, sizeof *l);
 	struct gw_net_config net = {0};
@@ -507,12 +513,14 @@ int gw_links_new(struct gw_links **out, struct gw_core *core, struct gw_diag *wh
 
 	if (!l)
 		return GW_ENOMEM;
-	l->core = core;
+	l->env = env;
+	l->identity = identity;
+	l->members = members;
 	gw_map_init(&l->by_curve, gw_clock_mono_ns());
 	gw_map_init(&l->by_identity, gw_clock_mono_ns());
 	gw_arena_init(&l->arena, FRAME_ARENA);
-	memcpy(net.curve_pk, core->identity.key->curve_pk, sizeof net.curve_pk);
-	memcpy(net.curve_sk, core->identity.key->curve_sk, sizeof net.curve_sk);
+	memcpy(net.curve_pk, identity->key->curve_pk, sizeof net.curve_pk);
+	memcpy(net.curve_sk, identity->key->curve_sk, sizeof net.curve_sk);
 	err = gw_net_new(&l->net, &net, why);
 	gw_wipe(&net, sizeof net);
 	if (!err)

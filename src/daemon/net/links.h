@@ -9,12 +9,15 @@
 #include "trust/notices.h"
 #include "wire/step.h"
 
-struct gw_core;
+struct gw_env;
+struct gw_identity;
 struct gw_links;
+struct gw_members;
 struct gw_peers_counts;
 
 /* Binds the sockets of the configuration. */
-int gw_links_new(struct gw_links **out, struct gw_core *core, struct gw_diag *why);
+int gw_links_new(struct gw_links **out, const struct gw_env *env, const struct gw_identity *identity,
+		 struct gw_members *members, struct gw_diag *why);
 /* Turns the loop until its workers are done: so before anything on the loop is freed. */
 void gw_links_stop(struct gw_links *l);
 void gw_links_free(struct gw_links *l);

@@ -6,6 +6,7 @@
 
 #include "base/num.h"
 #include "daemon/net/mirror_inside.h"
+#include "daemon/state/identity.h"
 #include "io/os/clock.h"
 #include "trust/member.h"
 
@@ -18,7 +19,7 @@ static void ask_head(struct gw_mirror *m, struct mirror_followed *f, const char 
 {
 	struct mirror_errand *e;
 
-	if (!policy[0] || gw_core_publisher(m->core, policy))
+	if (!policy[0] || m->publishes(m->publishes_ctx, policy))
 		return; /* this host makes its heads */
 	for (e = m->first; e; e = e->next)
 		if (e->followed == f)
@@ -33,8 +34,8 @@ static void ask_head(struct gw_mirror *m, struct mirror_followed *f, const char 
 
 static void ask_heads(struct gw_mirror *m)
 {
-	const struct gw_board *b = gw_node_board(m->core->node);
-	const char *serves = m->core->cfg->serve_policy;
+	const struct gw_board *b = gw_node_board(m->env->node);
+	const char *serves = m->env->cfg->serve_policy;
 	int served_is_known = 0;
 
 	for (size_t i = 0; i < gw_board_policy_count(b); i++) {
@@ -51,13 +52,13 @@ static void ask_heads(struct gw_mirror *m)
 static void poll(void *ctx)
 {
 	struct gw_mirror *m = ctx;
-	uint32_t rank = gw_swarm_rank(gw_node_swarm(m->core->node), m->identity.b, 0, GW_HOST_SELF);
+	uint32_t rank = gw_swarm_rank(gw_node_swarm(m->env->node), m->identity.b, 0, GW_HOST_SELF);
 
 	if (++m->ticks >= 1u << gw_min_u64(rank, RANKS)) {
 		m->ticks = 0;
 		ask_heads(m);
 	}
-	(void)gw_timer_set(m->core->loop, &m->poll_timer, gw_loop_now_ns(m->core->loop) + m->core->cfg->network_mirror_poll);
+	(void)gw_timer_set(m->env->loop, &m->poll_timer, gw_loop_now_ns(m->env->loop) + m->env->cfg->network_mirror_poll);
 }
 
 /* --- life --- */
@@ -68,15 +69,15 @@ void gw_mirror_begin(struct gw_mirror *m)
 			member = {.kind = GW_EV_MEMBER_UP, .host = GW_HOST_MIRROR, .region = GW_REGION_MIRROR, .roles = GW_ROLE_RELAY,
 				  .region_name = {"mirror", 6}, .identity = m->identity.b};
 
-	gw_core_put(m->core, &up);
-	gw_core_put(m->core, &member);
-	(void)gw_timer_set(m->core->loop, &m->poll_timer, gw_loop_now_ns(m->core->loop) + FIRST_POLL_NS);
+	gw_env_post(m->env, &up);
+	gw_env_post(m->env, &member);
+	(void)gw_timer_set(m->env->loop, &m->poll_timer, gw_loop_now_ns(m->env->loop) + FIRST_POLL_NS);
 }
 
 /* The value of the header Authorization: one line. */
-static int read_login(struct gw_core *c, char login[LOGIN_MAX + 1], struct gw_diag *why)
+static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struct gw_diag *why)
 {
-	const char *path = c->cfg->network_mirror_login;
+	const char *path = env->cfg->network_mirror_login;
 	uint8_t *text;
 	size_t n;
 	int err;
@@ -84,7 +85,7 @@ static int read_login(struct gw_core *c, char login[LOGIN_MAX + 1], struct gw_di
 	login[0] = 0;
 	if (!path[0])
 		return 0;
-	err = gw_identity_read_secret(c->fs, path, LOGIN_MAX, &text, &n, why);
+	err = gw_identity_read_secret(env->fs, path, LOGIN_MAX, &text, &n, why);
 	if (err)
 		return err;
 	while (n && (text[n - 1] == '\n' || text[n - 1] == '\r'))
@@ -100,23 +101,26 @@ static int read_login(struct gw_core *c, char login[LOGIN_MAX + 1], struct gw_di
 					   "or Basic and the base64 of USER:PASSWORD", path);
 }
 
-int gw_mirror_new(struct gw_mirror **out, struct gw_core *core, struct gw_diag *why)
+int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_publishes *publishes, void *ctx,
+		  struct gw_diag *why)
 {
 	struct gw_mirror *m = calloc(1, sizeof *m);
 	char login[LOGIN_MAX + 1];
-	struct gw_http_config http = {.loop = core->loop, .base = core->cfg->network_mirror, .login = login,
-				      .ca = core->cfg->network_mirror_ca};
+	struct gw_http_config http = {.loop = env->loop, .base = env->cfg->network_mirror, .login = login,
+				      .ca = env->cfg->network_mirror_ca};
 	int err;
 
 	if (!m)
 		return GW_ENOMEM;
-	m->core = core;
+	m->env = env;
+	m->publishes = publishes;
+	m->publishes_ctx = ctx;
 	m->last = &m->first;
 	m->ticks = 1u << RANKS; /* at the start everybody looks: the others may be gone */
 	m->work_timer = (struct gw_timer){.fire = gw_mirror_work, .ctx = m};
 	m->poll_timer = (struct gw_timer){.fire = poll, .ctx = m};
 	gw_digest_of(http.base, strlen(http.base), &m->identity);
-	err = read_login(core, login, why);
+	err = read_login(env, login, why);
 	if (!err)
 		err = gw_http_new(&m->http, &http, why);
 	gw_wipe(login, sizeof login);
@@ -132,8 +136,8 @@ void gw_mirror_free(struct gw_mirror *m)
 {
 	if (!m)
 		return;
-	gw_timer_stop(m->core->loop, &m->work_timer);
-	gw_timer_stop(m->core->loop, &m->poll_timer);
+	gw_timer_stop(m->env->loop, &m->work_timer);
+	gw_timer_stop(m->env->loop, &m->poll_timer);
 	gw_mirror_drop(m);
 	gw_http_free(m->http);
 	free(m);

@@ -16,11 +16,15 @@
 #include "base/err.h"
 #include "wire/msg.h"
 
-struct gw_core;
+struct gw_env;
 struct gw_mirror;
 
+/* Whether this host publishes the policy itself. The mirror is not asked for the heads of such a policy. */
+typedef int gw_mirror_publishes(void *ctx, const char *policy);
+
 /* That of network.mirror; reads the login. */
-int gw_mirror_new(struct gw_mirror **out, struct gw_core *core, struct gw_diag *why);
+int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_publishes *publishes, void *ctx,
+		  struct gw_diag *why);
 void gw_mirror_free(struct gw_mirror *m);
 /* Makes it known to the node, after START. */
 void gw_mirror_begin(struct gw_mirror *m);

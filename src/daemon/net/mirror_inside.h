@@ -3,7 +3,7 @@
 #define GW_DAEMON_MIRROR_INSIDE_H
 
 #include "board/board.h"
-#include "daemon/core.h"
+#include "daemon/common/env.h"
 #include "daemon/net/mirror.h"
 #include "io/http/http.h"
 
@@ -33,7 +33,9 @@ struct mirror_errand {
 };
 
 struct gw_mirror {
-	struct gw_core *core;
+	const struct gw_env *env;
+	gw_mirror_publishes *publishes;
+	void *publishes_ctx;
 	struct gw_http *http;
 	struct gw_digest identity; /* of its address: ranks are by it */
 	struct mirror_errand *first, **last;

@@ -18,17 +18,17 @@ enum { REFUSE_NOT_HERE = 1, REFUSE_BUSY = 2 };
 
 static uint64_t now_of(const struct gw_mirror *m)
 {
-	return gw_loop_now_ns(m->core->loop);
+	return gw_loop_now_ns(m->env->loop);
 }
 
 static void work_at(struct gw_mirror *m, uint64_t when_ns)
 {
-	(void)gw_timer_set(m->core->loop, &m->work_timer, when_ns);
+	(void)gw_timer_set(m->env->loop, &m->work_timer, when_ns);
 }
 
 static const struct gw_manifest *manifest_of(const struct gw_mirror *m, const struct gw_digest *id)
 {
-	return gw_board_manifest(gw_node_board(m->core->node), id, NULL);
+	return gw_board_manifest(gw_node_board(m->env->node), id, NULL);
 }
 
 /* --- the file of an object --- */
@@ -178,7 +178,7 @@ static void say(struct gw_mirror *m, const struct gw_msg *msg)
 {
 	struct gw_event ev = {.kind = GW_EV_MSG, .host = GW_HOST_MIRROR, .msg = msg};
 
-	gw_core_put(m->core, &ev);
+	gw_env_post(m->env, &ev);
 }
 
 static struct mirror_absent *absent_find(struct gw_mirror *m, const struct gw_digest *id)
@@ -218,7 +218,7 @@ static void refuse(struct mirror_errand *e)
 /* Whether so many bytes may go to the node now; else the work goes on when they may. */
 static int in_pace(struct gw_mirror *m, uint32_t bytes)
 {
-	uint64_t rate = m->core->cfg->limits_mirror_rate, now = now_of(m);
+	uint64_t rate = m->env->cfg->limits_mirror_rate, now = now_of(m);
 
 	if (!rate)
 		return 1;

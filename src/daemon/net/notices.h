@@ -13,10 +13,24 @@
 #include "trust/key.h"
 #include "trust/notice.h"
 
-struct gw_core;
+struct gw_env;
+struct gw_identity;
+struct gw_links;
 
-/* In the core, zero at first. */
+struct gw_told_hooks {
+	void *ctx;
+	/* A new root is in force. The old one stays alive. */
+	void (*root_changed)(void *ctx, const struct gw_root *root);
+	/* The public half of this host's release key, or NULL if it has none. */
+	const uint8_t *(*release_key)(void *ctx);
+};
+
+/* The owner sets the first four members and zeroes the rest. */
 struct gw_told {
+	const struct gw_env *env;
+	struct gw_identity *identity;
+	struct gw_links *links;
+	struct gw_told_hooks hooks;
 	struct gw_timer review; /* who is still a member? A moment later, so that those who are out hear why */
 	struct gw_timer renew;  /* also tries again what could not be written */
 	struct gw_key *admission; /* a secret; NULL without one */
@@ -25,13 +39,13 @@ struct gw_told {
 };
 
 /* Reads trust.admission_key, where there is one. */
-int gw_told_begin(struct gw_core *c, struct gw_diag *why);
-void gw_told_end(struct gw_core *c);
+int gw_told_begin(struct gw_told *t, struct gw_diag *why);
+void gw_told_end(struct gw_told *t);
 
 /* A notice that was verified against the root in force. The caller then tells the mesh. GW_EEXIST, GW_EROLLBACK where it is old
  * news. */
-int gw_told(struct gw_core *c, const struct gw_notice *n, struct gw_bytes signed_bytes, struct gw_diag *why);
+int gw_told(struct gw_told *t, const struct gw_notice *n, struct gw_bytes signed_bytes, struct gw_diag *why);
 /* One that comes from here: verifies it, acts on it, tells the mesh. */
-int gw_tell(struct gw_core *c, struct gw_bytes signed_bytes, struct gw_diag *why);
+int gw_tell(struct gw_told *t, struct gw_bytes signed_bytes, struct gw_diag *why);
 
 #endif

@@ -4,8 +4,7 @@
 #include <stdlib.h>
 
 #include "base/num.h"
-#include "daemon/core.h"
-#include "daemon/control/requests.h"
+#include "daemon/common/env.h"
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
@@ -23,7 +22,7 @@ struct ask {
 };
 
 struct gw_surveys {
-	struct gw_core *core;
+	const struct gw_env *env;
 	struct ask *asks; /* the oldest first */
 	struct gw_timer timer;
 	uint64_t last_key, paid_ns; /* when the queries so far would all have begun, at the steady pace */
@@ -45,7 +44,7 @@ static void begin(struct gw_surveys *s, struct ask *first)
 		if (!a->key && same(a, first))
 			a->key = ev.key;
 	s->running++;
-	gw_core_put(s->core, &ev);
+	gw_env_post(s->env, &ev);
 }
 
 static struct ask **with_key(struct gw_surveys *s, uint64_t key)
@@ -60,12 +59,12 @@ static struct ask **with_key(struct gw_surveys *s, uint64_t key)
 static void go_on(void *surveys)
 {
 	struct gw_surveys *s = surveys;
-	uint64_t pace_ns = gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(s->core->node))));
-	uint64_t now = gw_loop_now_ns(s->core->loop), burst_ns = (GW_NODE_QUERIES_MAX - 1) * pace_ns;
+	uint64_t pace_ns = gw_report_pace_ns(gw_roster_count(gw_mesh_roster(gw_node_mesh(s->env->node))));
+	uint64_t now = gw_loop_now_ns(s->env->loop), burst_ns = (GW_NODE_QUERIES_MAX - 1) * pace_ns;
 
 	for (struct ask *a; s->running < GW_NODE_QUERIES_MAX && (a = *with_key(s, 0));) {
 		if (s->paid_ns > now + burst_ns) {
-			(void)gw_timer_set(s->core->loop, &s->timer, s->paid_ns - burst_ns);
+			(void)gw_timer_set(s->env->loop, &s->timer, s->paid_ns - burst_ns);
 			return;
 		}
 		s->paid_ns = gw_max_u64(s->paid_ns, now) + pace_ns;
@@ -75,7 +74,7 @@ static void go_on(void *surveys)
 
 static int wake(struct gw_surveys *s)
 {
-	return gw_timer_set(s->core->loop, &s->timer, gw_loop_now_ns(s->core->loop));
+	return gw_timer_set(s->env->loop, &s->timer, gw_loop_now_ns(s->env->loop));
 }
 
 static void own(struct gw_text *t, char *room, size_t cap)
@@ -108,15 +107,32 @@ int gw_surveys_ask(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surve
 /* --- documents --- */
 
 /* Without a name: the first. 0 where there is none. */
+void gw_surveys_policy_state(const struct gw_board_policy *b, struct gw_r_policy_state *s)
+{
+	memset(s, 0, sizeof *s);
+	s->policy = gw_text_of(b->policy);
+	memcpy(s->run, b->run, sizeof s->run);
+	s->newest = b->head ? b->head->newest : GW_VERSION_NONE;
+	s->sequence = b->head ? b->head->sequence : 0;
+	s->created_ns = b->head ? b->head->created_ns : 0;
+	s->expires_ns = b->head ? b->head->expires_ns : 0;
+	s->stale = (uint8_t)(b->stale != 0);
+	s->served = b->served;
+	s->fetched = b->fetched;
+	s->steps = b->steps;
+	s->path_bytes = b->path_bytes;
+	s->no_path = (uint8_t)(b->no_path != 0);
+}
+
 static int find_policy(const struct gw_surveys *s, struct gw_text name, struct gw_r_policy_state *out)
 {
-	const struct gw_board *board = gw_node_board(s->core->node);
+	const struct gw_board *board = gw_node_board(s->env->node);
 	struct gw_board_policy p;
 
 	for (size_t i = 0; i < gw_board_policy_count(board); i++) {
 		gw_board_policy(board, i, gw_clock_wall_ns(), &p);
 		if (!name.n || !gw_text_order(name, gw_text_of(p.policy))) {
-			gw_requests_policy(&p, out);
+			gw_surveys_policy_state(&p, out);
 			return 1;
 		}
 	}
@@ -128,7 +144,7 @@ int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_
 	struct ask a = {.q = *q, .json = answer, .ctx = ctx};
 	struct gw_r_policy_state p;
 
-	if ((!q->policy.n && find_policy(s, gw_text_of(s->core->cfg->serve_policy), &p)) ||
+	if ((!q->policy.n && find_policy(s, gw_text_of(s->env->cfg->serve_policy), &p)) ||
 	    find_policy(s, q->policy, &p))
 		a.q.policy = p.policy;
 	else if (q->policy.n)
@@ -200,7 +216,7 @@ static int begin_document(struct gw_surveys *s, struct ask *a, const struct gw_m
 	w->report.last = a->q.last;
 	if (a->q.policy.n && find_policy(s, a->q.policy, &w->report.policy))
 		own(&w->report.policy.policy, w->policy, sizeof w->policy);
-	if ((err = gw_workers_submit(s->core->workers, &w->job)))
+	if ((err = gw_workers_submit(s->env->workers, &w->job)))
 		free(w);
 	return err;
 }
@@ -240,13 +256,13 @@ void gw_surveys_cancel(struct gw_surveys *s, const void *ctx)
 	}
 }
 
-int gw_surveys_new(struct gw_surveys **out, struct gw_core *core)
+int gw_surveys_new(struct gw_surveys **out, const struct gw_env *env)
 {
 	struct gw_surveys *s = malloc(sizeof *s);
 
 	if (!s)
 		return GW_ENOMEM;
-	*s = (struct gw_surveys){.core = core, .timer = {.fire = go_on, .ctx = s}};
+	*s = (struct gw_surveys){.env = env, .timer = {.fire = go_on, .ctx = s}};
 	*out = s;
 	return 0;
 }
@@ -255,7 +271,7 @@ void gw_surveys_free(struct gw_surveys *s)
 {
 	if (!s)
 		return;
-	gw_timer_stop(s->core->loop, &s->timer);
+	gw_timer_stop(s->env->loop, &s->timer);
 	while (s->asks)
 		gw_surveys_cancel(s, s->asks->ctx);
 	free(s);

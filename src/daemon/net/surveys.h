@@ -8,10 +8,10 @@
 
 #include "wire/step.h"
 
-struct gw_core;
+struct gw_env;
 struct gw_surveys;
 
-int gw_surveys_new(struct gw_surveys **out, struct gw_core *core);
+int gw_surveys_new(struct gw_surveys **out, const struct gw_env *env);
 void gw_surveys_free(struct gw_surveys *s);
 
 /* reply: NULL without memory. */
@@ -22,6 +22,10 @@ int gw_surveys_ask(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surve
  * that this host serves, else of the first that it knows. GW_ENOENT: it knows no such policy. */
 typedef void gw_surveys_json(void *ctx, int err, struct gw_bytes json);
 int gw_surveys_document(struct gw_surveys *s, const struct gw_m_ctl_mesh *q, gw_surveys_json *answer, void *ctx);
+
+/* What the board knows of a policy, as tools are told. */
+struct gw_board_policy;
+void gw_surveys_policy_state(const struct gw_board_policy *b, struct gw_r_policy_state *s);
 
 /* Forgets the questions of an asker that is gone. */
 void gw_surveys_cancel(struct gw_surveys *s, const void *ctx);

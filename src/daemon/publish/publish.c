@@ -11,6 +11,7 @@
 #include "daemon/publish/publish_inside.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "report/record.h"
 
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
 enum { SEQUENCE_STRIDE = 1024 };
@@ -224,6 +225,17 @@ void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r
 	gw_sink_written(p->cfg.sink, r->err);
 }
 
+static void tally_result(const char *policy, const struct gw_publish_result *r)
+{
+	if (r->err)
+		gw_tally_publish_failed(policy);
+	if (r->err || r->already)
+		return;
+	gw_tally_published(policy, r->took_ns, r->object_bytes);
+	if (!r->anchor)
+		gw_tally_patch(policy, r->object_bytes, r->changed, r->elements);
+}
+
 static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 {
 	const struct gw_publish_result *r = &j->result;
@@ -307,7 +319,7 @@ static void task_done(struct gw_job *job, int err)
 		t->work.result.version = p->rec.newest;
 	t->work.result.err = err;
 	log_result(p, &t->work);
-	gw_tally_published(p->cfg.policy, &t->work.result);
+	tally_result(p->cfg.policy, &t->work.result);
 	if (!err && t->mirror)
 		write_mirror(p, t);
 	else
@@ -431,7 +443,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 
 void gw_publisher_start(struct gw_publisher *p)
 {
-	gw_tally_published(p->cfg.policy, NULL);
+	gw_tally_publisher(p->cfg.policy);
 	gw_publisher_renew(p);
 	gw_publisher_shorten(p);
 }
@@ -472,4 +484,23 @@ const uint8_t *gw_publisher_run(const struct gw_publisher *p)
 const char *gw_publisher_run_name(const struct gw_publisher *p)
 {
 	return p->rec.run_name;
+}
+
+void gw_publish_result_pack(struct gw_m_ctl_published *p, const char *policy, const struct gw_publish_result *res)
+{
+	p->policy = gw_text_of(policy);
+	memcpy(p->run, res->run, sizeof p->run);
+	p->from = res->from;
+	p->version = res->version;
+	p->anchor = (uint8_t)res->anchor;
+	p->already = (uint8_t)res->already;
+	memcpy(p->manifest, res->manifest.b, sizeof p->manifest);
+	p->patch_bytes = res->patch_bytes;
+	p->object_bytes = res->object_bytes;
+	p->full_bytes = res->full_bytes;
+	p->changed = res->changed;
+	p->elements = res->elements;
+	p->pieces = res->pieces;
+	p->took_ns = res->took_ns;
+	p->note = gw_text_of(res->note);
 }

@@ -126,4 +126,7 @@ const uint8_t *gw_publisher_run(const struct gw_publisher *p);
 /* Empty where it has none. */
 const char *gw_publisher_run_name(const struct gw_publisher *p);
 
+/* The answer to a publication, as tools and ranks are told. */
+void gw_publish_result_pack(struct gw_m_ctl_published *p, const char *policy, const struct gw_publish_result *res);
+
 #endif

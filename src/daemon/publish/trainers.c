@@ -92,7 +92,7 @@ static void rank_ready(void *ctx, uint32_t events)
 
 void gw_rank_resume(struct gw_rank *k)
 {
-	int err = gw_loop_watch(k->all->core->loop, gw_channel_fd(k->channel), EPOLLIN, rank_ready, k, &k->watch);
+	int err = gw_loop_watch(k->all->env->loop, gw_channel_fd(k->channel), EPOLLIN, rank_ready, k, &k->watch);
 
 	if (err)
 		rank_lost(k, err);
@@ -142,7 +142,7 @@ static void listener_ready(void *ctx, uint32_t events)
 	else if (errno != EAGAIN) /* out of descriptors: until the next tick */
 		(void)gw_loop_watch_events(l->watch, 0);
 	if (!t->tick.node)
-		(void)gw_timer_set(t->core->loop, &t->tick, gw_trainers_in(t, TICK_MS));
+		(void)gw_timer_set(t->env->loop, &t->tick, gw_trainers_in(t, TICK_MS));
 }
 
 /* --- from time to time --- */
@@ -159,21 +159,21 @@ static void tick(void *ctx)
 		else if (k->state == GW_RANK_SEEDING)
 			gw_rank_seed(k);
 	}
-	for (uint32_t i = 0; i < t->core->publisher_count; i++) {
+	for (uint32_t i = 0; i < t->publishers->count; i++) {
 		gw_round_drive(&t->rounds[i]);
 		busy |= t->rounds[i].phase != GW_ROUND_NONE;
 	}
 	(void)gw_loop_watch_events(t->local.watch, EPOLLIN);
 	if (t->remote.watch)
 		(void)gw_loop_watch_events(t->remote.watch, EPOLLIN);
-	(void)gw_timer_set(t->core->loop, busy ? &t->tick : &t->idle, gw_trainers_in(t, busy ? TICK_MS : BASE_KEPT_MS));
+	(void)gw_timer_set(t->env->loop, busy ? &t->tick : &t->idle, gw_trainers_in(t, busy ? TICK_MS : BASE_KEPT_MS));
 }
 
 static void drop_bases(void *ctx)
 {
 	struct gw_trainers *t = ctx;
 
-	for (struct gw_round *r = t->rounds; !t->ranks && r < t->rounds + t->core->publisher_count; r++) {
+	for (struct gw_round *r = t->rounds; !t->ranks && r < t->rounds + t->publishers->count; r++) {
 		if (r->phase != GW_ROUND_NONE)
 			continue;
 		r->drop_base = 1;
@@ -186,12 +186,12 @@ static void drop_bases(void *ctx)
 
 static int watch(struct gw_listener *l)
 {
-	return gw_loop_watch(l->all->core->loop, l->fd, EPOLLIN, listener_ready, l, &l->watch);
+	return gw_loop_watch(l->all->env->loop, l->fd, EPOLLIN, listener_ready, l, &l->watch);
 }
 
 static int listen_local(struct gw_trainers *t, struct gw_diag *why)
 {
-	const struct gw_config *c = t->core->cfg;
+	const struct gw_config *c = t->env->cfg;
 	int fd, err;
 
 	t->path = gw_path_join(c->host_run, "publish.sock");
@@ -204,9 +204,9 @@ static int listen_local(struct gw_trainers *t, struct gw_diag *why)
 
 static int listen_remote(struct gw_trainers *t, struct gw_diag *why)
 {
-	const struct gw_config *c = t->core->cfg;
+	const struct gw_config *c = t->env->cfg;
 	struct gw_stream_address at;
-	int err = gw_channel_secret(&t->secret, t->core->fs, c->publish_secret, why);
+	int err = gw_channel_secret(&t->secret, t->env->fs, c->publish_secret, why);
 
 	if (!err)
 		err = gw_stream_address_of(&at, c->publish_listen, why);
@@ -215,25 +215,27 @@ static int listen_remote(struct gw_trainers *t, struct gw_diag *why)
 	return err ? gw_diag_wrap(why, err, "publish.listen %s", c->publish_listen) : watch(&t->remote);
 }
 
-int gw_trainers_new(struct gw_trainers **out, struct gw_core *core, struct gw_diag *why)
+int gw_trainers_new(struct gw_trainers **out, const struct gw_env *env, const struct gw_publishers *publishers,
+		    struct gw_diag *why)
 {
 	struct gw_trainers *t = *out = calloc(1, sizeof *t);
 	int err;
 
 	if (!t)
 		return GW_ENOMEM;
-	t->core = core;
+	t->env = env;
+	t->publishers = publishers;
 	t->local = t->remote = (struct gw_listener){.all = t, .fd = -1};
 	t->tick = (struct gw_timer){.fire = tick, .ctx = t};
 	t->idle = (struct gw_timer){.fire = drop_bases, .ctx = t};
-	for (uint32_t i = 0; i < core->publisher_count; i++)
-		t->rounds[i] = (struct gw_round){.all = t, .publisher = core->publishers[i]};
-	err = gw_workers_new(&t->intake, core->loop, 1, CONNECTIONS_MAX, why);
+	for (uint32_t i = 0; i < publishers->count; i++)
+		t->rounds[i] = (struct gw_round){.all = t, .publisher = publishers->v[i]};
+	err = gw_workers_new(&t->intake, env->loop, 1, CONNECTIONS_MAX, why);
 	if (!err)
-		err = gw_workers_new(&t->work, core->loop, core->publisher_count, 2 * GW_CORE_PUBLISHERS_MAX, why);
+		err = gw_workers_new(&t->work, env->loop, publishers->count, 2 * GW_PUBLISHERS_MAX, why);
 	if (!err)
 		err = listen_local(t, why);
-	return err || !core->cfg->publish_listen[0] ? err : listen_remote(t, why);
+	return err || !env->cfg->publish_listen[0] ? err : listen_remote(t, why);
 }
 
 void gw_trainers_stop(struct gw_trainers *t)
@@ -253,12 +255,12 @@ void gw_trainers_free(struct gw_trainers *t)
 		return;
 	while (t->ranks)
 		rank_free(t->ranks);
-	for (uint32_t i = 0; i < t->core->publisher_count; i++) {
+	for (uint32_t i = 0; i < t->publishers->count; i++) {
 		gw_assembly_free(t->rounds[i].assembly);
 		gw_base_drop(&t->rounds[i].base);
 	}
-	gw_timer_stop(t->core->loop, &t->tick);
-	gw_timer_stop(t->core->loop, &t->idle);
+	gw_timer_stop(t->env->loop, &t->tick);
+	gw_timer_stop(t->env->loop, &t->idle);
 	gw_loop_unwatch(t->local.watch);
 	gw_loop_unwatch(t->remote.watch);
 	if (t->local.fd >= 0)

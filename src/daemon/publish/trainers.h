@@ -9,10 +9,13 @@
 #ifndef GW_DAEMON_TRAINERS_H
 #define GW_DAEMON_TRAINERS_H
 
-#include "daemon/core.h"
+#include "daemon/publish/publishers.h"
 
-/* For the publishers of the core. On error *out is still to be stopped and freed. */
-int gw_trainers_new(struct gw_trainers **out, struct gw_core *core, struct gw_diag *why);
+struct gw_trainers;
+
+/* On error *out is still to be stopped and freed. */
+int gw_trainers_new(struct gw_trainers **out, const struct gw_env *env, const struct gw_publishers *publishers,
+		    struct gw_diag *why);
 /* The one before the core's workers are freed, the other after. NULL does nothing. */
 void gw_trainers_stop(struct gw_trainers *t);
 void gw_trainers_free(struct gw_trainers *t);

@@ -61,7 +61,7 @@ int gw_round_prepare(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (!gw_digest_equal(&r->base.manifest, &j->previous) || gw_shm_check(&r->base.memory)) {
 		gw_base_drop(&r->base);
-		err = read_base(&r->base, j, r->all->core->cfg->publish_base);
+		err = read_base(&r->base, j, r->all->env->cfg->publish_base);
 	}
 	return err ? err
 		   : gw_assembly_new(&r->assembly, r->base.image, r->ranks, j->fs, j->dir, j->pool, &j->result.why);

@@ -85,7 +85,8 @@ struct gw_listener {
 };
 
 struct gw_trainers {
-	struct gw_core *core;
+	const struct gw_env *env;
+	const struct gw_publishers *publishers;
 	char *path;
 	struct gw_listener local, remote;
 	struct gw_channel_secret secret;
@@ -93,13 +94,13 @@ struct gw_trainers {
 	struct gw_timer tick, idle;
 	struct gw_rank *ranks; /* newest first */
 	int stopping;
-	struct gw_round rounds[GW_CORE_PUBLISHERS_MAX];
+	struct gw_round rounds[GW_PUBLISHERS_MAX];
 	uint8_t batch[GW_BATCH_MAX]; /* the intake's */
 };
 
 static inline uint64_t gw_trainers_in(const struct gw_trainers *t, uint64_t ms)
 {
-	return gw_loop_now_ns(t->core->loop) + ms * 1000000;
+	return gw_loop_now_ns(t->env->loop) + ms * 1000000;
 }
 
 /* --- trainers.c --- */

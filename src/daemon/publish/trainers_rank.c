@@ -70,15 +70,15 @@ static int admit(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	int err;
 
 	KEEP(policy, m->policy);
-	for (uint32_t i = 0; i < k->all->core->publisher_count; i++)
-		if (k->all->rounds[i].publisher == gw_core_publisher(k->all->core, policy))
+	for (uint32_t i = 0; i < k->all->publishers->count; i++)
+		if (k->all->rounds[i].publisher == gw_publishers_find(k->all->publishers, policy))
 			k->round = &k->all->rounds[i];
 	if (m->protocol != GW_PUT_PROTOCOL)
 		return gw_diag_set(&k->why, GW_EVERSION, "the daemon speaks protocol %d, not %u", GW_PUT_PROTOCOL,
 				   m->protocol);
 	if (!k->round)
 		return gw_diag_set(&k->why, GW_EINVAL, "name a policy that this host publishes: %s",
-				   k->all->core->cfg->publish_policy);
+				   k->all->env->cfg->publish_policy);
 	if (m->rank >= m->ranks || m->ranks > GW_PUT_RANKS_MAX)
 		return gw_diag_set(&k->why, GW_EINVAL, "rank %u of %u: ranks count from 0, and are at most %d", m->rank,
 				   m->ranks, GW_PUT_RANKS_MAX);

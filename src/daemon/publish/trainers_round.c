@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/control/requests.h"
 #include "daemon/publish/trainers_inside.h"
 #include "io/os/thread.h"
 
@@ -72,7 +71,7 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	struct gw_round *r = ctx;
 	struct gw_msg m = {.type = GW_MSG_ctl_published};
 
-	gw_requests_published(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
+	gw_publish_result_pack(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
 	if (!res->err && !res->already)
 		r->published = res->manifest;
 	r->drop_base = res->err == GW_EBASE;

@@ -33,7 +33,9 @@ struct gw_adapters {
 	struct gw_diag why;
 	int busy;
 
-	struct gw_core *core;
+	const struct gw_env *env;
+	struct gw_objects *objects;
+	const struct gw_slots *slots;
 	char dir[DIR_MAX];
 	int had_some, ticks; /* before this start; the timer runs */
 	unsigned turn;
@@ -58,7 +60,7 @@ static uint32_t place_of(const struct listed *l, const char *label)
 /* One that an earlier start left may be in an engine's use: it stays where it is right. */
 static int write_folder(struct gw_adapters *a, const struct gw_patch *pt, const char *path)
 {
-	struct gw_core *c = a->core;
+	const struct gw_env *env = a->env;
 	struct gw_patch_info info;
 	uint64_t model[2];
 	int err;
@@ -66,11 +68,11 @@ static int write_folder(struct gw_adapters *a, const struct gw_patch *pt, const 
 	gw_patch_info(pt, &info);
 	if (!info.anchor || memcmp(info.to_print, a->print.lane, sizeof model))
 		return gw_diag_set(&a->why, GW_EFINGERPRINT, "it is not what its manifest says");
-	if (!gw_match_path(pt, c->fs, &c->pool, NULL, path, model, NULL))
+	if (!gw_match_path(pt, env->fs, env->pool, NULL, path, model, NULL))
 		return 0;
-	(void)gw_publish_remove(c->fs, path);
-	err = gw_publish_folder(c->fs, a->dir, &a->why);
-	return err ? err : gw_disk_apply(pt, NULL, c->fs, &c->pool, NULL, path, NULL, &a->why);
+	(void)gw_publish_remove(env->fs, path);
+	err = gw_publish_folder(env->fs, a->dir, &a->why);
+	return err ? err : gw_disk_apply(pt, NULL, env->fs, env->pool, NULL, path, NULL, &a->why);
 }
 
 static int work(struct gw_job *job, unsigned worker)
@@ -83,7 +85,7 @@ static int work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	(void)snprintf(path, sizeof path, "%s/%s", a->dir, a->label);
 	if (!a->held)
-		return gw_publish_remove(a->core->fs, path);
+		return gw_publish_remove(a->env->fs, path);
 	err = gw_patch_open(&pt, a->held->patch.p, a->held->patch.n, &a->why);
 	if (err)
 		return err;
@@ -97,17 +99,17 @@ static int work(struct gw_job *job, unsigned worker)
 static void refuse(struct gw_adapters *a, uint32_t i, const char *why)
 {
 	GW_LOG(adapter_refused, "adapter", a->listed.is[i].label, "error", why, NULL);
-	a->listed.retry_ns[i] = gw_loop_now_ns(a->core->loop) + RETRY_NS;
+	a->listed.retry_ns[i] = gw_loop_now_ns(a->env->loop) + RETRY_NS;
 }
 
 static void done(struct gw_job *job, int err)
 {
 	struct gw_adapters *a = (struct gw_adapters *)(void *)job;
-	uint32_t i = a->held && !a->core->stopping ? place_of(&a->listed, a->label) : a->listed.n;
+	uint32_t i = a->held && !a->env->stopping ? place_of(&a->listed, a->label) : a->listed.n;
 
 	if (i < a->listed.n && err) {
 		refuse(a, i, a->why.text[0] ? a->why.text : gw_err_text(err));
-		gw_objects_doubt(a->core->objects, &a->held->id);
+		gw_objects_doubt(a->objects, &a->held->id);
 	} else if (i < a->listed.n) {
 		a->listed.is[i].ready = 1;
 	}
@@ -116,7 +118,7 @@ static void done(struct gw_job *job, int err)
 	a->busy = 0;
 	if (!err) {
 		a->turn = 0;
-		(void)gw_timer_set(a->core->loop, &a->timer, gw_loop_now_ns(a->core->loop));
+		(void)gw_timer_set(a->env->loop, &a->timer, gw_loop_now_ns(a->env->loop));
 	}
 }
 
@@ -128,14 +130,14 @@ static void submit(struct gw_adapters *a, const char *label)
 	a->job = (struct gw_job){.work = work, .done = done};
 	a->why.text[0] = 0;
 	a->busy = 1;
-	err = gw_workers_submit(a->core->workers, &a->job);
+	err = gw_workers_submit(a->env->workers, &a->job);
 	if (err)
 		done(&a->job, err);
 }
 
 static void unpack(struct gw_adapters *a, const struct gw_head *h, uint32_t i)
 {
-	const struct gw_board *b = gw_node_board(a->core->node);
+	const struct gw_board *b = gw_node_board(a->env->node);
 	const struct gw_manifest *m = gw_board_manifest(b, &h->adapters.v[i].manifest, NULL);
 	struct gw_adapter *it = &a->listed.is[i];
 	struct gw_swarm_object o = {0};
@@ -144,8 +146,8 @@ static void unpack(struct gw_adapters *a, const struct gw_head *h, uint32_t i)
 	if (odd)
 		refuse(a, i, odd);
 	else if (m)
-		(void)gw_swarm_object(gw_node_swarm(a->core->node), &m->id, &o);
-	if (!o.whole || !(a->held = gw_held_new(a->core, &m->id)))
+		(void)gw_swarm_object(gw_node_swarm(a->env->node), &m->id, &o);
+	if (!o.whole || !(a->held = gw_held_new(a->env, a->objects, &m->id)))
 		return;
 	memcpy(it->run, m->run, sizeof it->run);
 	it->from = m->from;
@@ -168,9 +170,9 @@ static int sweep(void *ctx, const char *name)
 
 /* --- following the head --- */
 
-static const struct gw_head *head_of(const struct gw_core *c)
+static const struct gw_head *head_of(const struct gw_env *env)
 {
-	return gw_board_head(gw_node_board(c->node), c->cfg->serve_policy);
+	return gw_board_head(gw_node_board(env->node), env->cfg->serve_policy);
 }
 
 static void list_anew(struct listed *l, const struct gw_head_adapters *now)
@@ -194,17 +196,17 @@ static void list_anew(struct listed *l, const struct gw_head_adapters *now)
 static void tick(void *ctx)
 {
 	struct gw_adapters *a = ctx;
-	const struct gw_head *h = head_of(a->core);
-	uint64_t now = gw_loop_now_ns(a->core->loop);
+	const struct gw_head *h = head_of(a->env);
+	uint64_t now = gw_loop_now_ns(a->env->loop);
 
-	a->ticks = !gw_timer_set(a->core->loop, &a->timer, now + TICK_NS);
-	if (!h || !gw_core_heads_durable(a->core))
+	a->ticks = !gw_timer_set(a->env->loop, &a->timer, now + TICK_NS);
+	if (!h || !gw_slots_heads_durable(a->slots))
 		return;
 	list_anew(&a->listed, &h->adapters);
 	for (uint32_t i = 0; i < a->engine_count; i++)
 		gw_adapter_engine_offer(a->engines[i], a->listed.is, a->listed.n);
 	if (!a->busy && a->turn++ % SWEEP_TICKS == 0)
-		(void)gw_fs_list(a->core->fs, a->dir, sweep, a);
+		(void)gw_fs_list(a->env->fs, a->dir, sweep, a);
 	for (uint32_t i = 0; !a->busy && i < a->listed.n; i++)
 		if (!a->listed.is[i].ready && now >= a->listed.retry_ns[i])
 			unpack(a, h, i);
@@ -212,10 +214,10 @@ static void tick(void *ctx)
 
 void gw_adapters_look(struct gw_adapters *a)
 {
-	const struct gw_head *h = a && !a->ticks ? head_of(a->core) : NULL;
+	const struct gw_head *h = a && !a->ticks ? head_of(a->env) : NULL;
 
 	if (h && (a->had_some || h->adapters.count))
-		a->ticks = !gw_timer_set(a->core->loop, &a->timer, gw_loop_now_ns(a->core->loop));
+		a->ticks = !gw_timer_set(a->env->loop, &a->timer, gw_loop_now_ns(a->env->loop));
 }
 
 /* --- for health --- */
@@ -256,7 +258,7 @@ int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w)
 /* Engines have another working directory. */
 static int find_dir(struct gw_adapters *a)
 {
-	const char *state = a->core->cfg->host_state;
+	const char *state = a->env->cfg->host_state;
 	char here[DIR_MAX] = "";
 	struct gw_stat st;
 
@@ -264,11 +266,12 @@ static int find_dir(struct gw_adapters *a)
 		return GW_ELIMIT;
 	if (snprintf(a->dir, sizeof a->dir, "%s%s%s/adapters", here, here[0] ? "/" : "", state) >= DIR_MAX)
 		return GW_ELIMIT;
-	a->had_some = !gw_fs_stat(a->core->fs, a->dir, &st);
+	a->had_some = !gw_fs_stat(a->env->fs, a->dir, &st);
 	return 0;
 }
 
-int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_gates *gates)
+int gw_adapters_new(struct gw_adapters **out, const struct gw_env *env, struct gw_objects *objects,
+		    const struct gw_slots *slots, struct gw_gates *gates)
 {
 	struct gw_adapters *a = calloc(1, sizeof *a);
 	struct gw_gate *gate;
@@ -276,11 +279,13 @@ int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_ga
 
 	if (!a)
 		return GW_ENOMEM;
-	a->core = core;
+	a->env = env;
+	a->objects = objects;
+	a->slots = slots;
 	a->timer = (struct gw_timer){.fire = tick, .ctx = a};
 	err = find_dir(a);
-	while (!err && strcmp(core->cfg->gate_kind, "generic") && (gate = gw_gates_at(gates, a->engine_count)))
-		err = gw_adapter_engine_new(&a->engines[a->engine_count++], core->loop, gate, a->dir);
+	while (!err && strcmp(env->cfg->gate_kind, "generic") && (gate = gw_gates_at(gates, a->engine_count)))
+		err = gw_adapter_engine_new(&a->engines[a->engine_count++], env->loop, gate, a->dir);
 	if (err)
 		gw_adapters_free(a);
 	else
@@ -292,7 +297,7 @@ void gw_adapters_free(struct gw_adapters *a)
 {
 	if (!a)
 		return;
-	gw_timer_stop(a->core->loop, &a->timer);
+	gw_timer_stop(a->env->loop, &a->timer);
 	for (uint32_t i = 0; i < a->engine_count; i++)
 		gw_adapter_engine_free(a->engines[i]);
 	free(a);

@@ -6,13 +6,16 @@
 #ifndef GW_DAEMON_ADAPTERS_H
 #define GW_DAEMON_ADAPTERS_H
 
-#include "daemon/core.h"
+#include "daemon/common/env.h"
 #include "daemon/proxy/gates.h"
+#include "daemon/state/objects.h"
+#include "daemon/state/slots.h"
 
 struct gw_adapters;
 
 /* gates: may be NULL; then there are folders only. */
-int gw_adapters_new(struct gw_adapters **out, struct gw_core *core, struct gw_gates *gates);
+int gw_adapters_new(struct gw_adapters **out, const struct gw_env *env, struct gw_objects *objects,
+		    const struct gw_slots *slots, struct gw_gates *gates);
 /* After the workers and the gates. NULL is fine, here and below. */
 void gw_adapters_free(struct gw_adapters *a);
 /* After each step of the node. Until a head lists an adapter no timer runs, and no engine is asked anything. */

@@ -11,20 +11,20 @@ void gw_held_free(struct gw_held *h)
 		return;
 	if (h->view.object)
 		(void)gw_object_unmap(&h->view);
-	gw_objects_put(h->core->objects, h->object);
+	gw_objects_put(h->objects, h->object);
 	free(h);
 }
 
-struct gw_held *gw_held_new(struct gw_core *core, const struct gw_digest *id)
+struct gw_held *gw_held_new(const struct gw_env *env, struct gw_objects *objects, const struct gw_digest *id)
 {
-	const struct gw_manifest *m = gw_board_manifest(gw_node_board(core->node), id, NULL);
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(env->node), id, NULL);
 	struct gw_held *h = m ? calloc(1, sizeof *h) : NULL;
 
 	if (!h)
 		return NULL;
-	h->core = core;
+	h->objects = objects;
 	h->id = *id;
-	h->object = gw_objects_get(core->objects, id);
+	h->object = gw_objects_get(objects, id);
 	if (!h->object) {
 		free(h);
 		return NULL;

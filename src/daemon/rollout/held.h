@@ -5,11 +5,13 @@
 #define GW_DAEMON_HELD_H
 
 #include "daemon/attach/attach.h"
-#include "daemon/core.h"
+#include "daemon/common/env.h"
+#include "daemon/state/objects.h"
 
 struct gw_held {
 	struct gw_attach_patch patch; /* first: attach gives it back */
-	struct gw_core *core;
+	struct gw_objects *objects;
+	void *user; /* for the callbacks in patch */
 	struct gw_object *object;
 	struct gw_object_view view;
 	struct gw_digest id;
@@ -17,7 +19,7 @@ struct gw_held {
 };
 
 /* NULL where it is not known or not here, or cannot be mapped now. */
-struct gw_held *gw_held_new(struct gw_core *core, const struct gw_digest *id);
+struct gw_held *gw_held_new(const struct gw_env *env, struct gw_objects *objects, const struct gw_digest *id);
 void gw_held_free(struct gw_held *h);
 
 #endif

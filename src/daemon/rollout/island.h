@@ -1,38 +1,47 @@
 /*
- * What this host does with versions that are whole in its store: an anchor becomes a checkpoint folder that an engine can start
- * from, a transition goes into the memory of the attached engines, staged until the island flips to it; and what it says about itself
- * for the health query. The folders: daemon/rollout/upkeep.h. When the hosts of the island commit, and whose engine may compute:
- * island/flip.h, which the node steps.
+ * The rollout connects the island module (island/island.h), which makes all decisions about versions, to this host's
+ * real engines, gates and checkpoint directories. It also reports on the engines for health queries and the ledger.
+ * Call everything on the loop's thread.
  */
 #ifndef GW_DAEMON_ISLAND_H
 #define GW_DAEMON_ISLAND_H
 
-#include "base/err.h"
-#include "wire/step.h"
+#include "daemon/common/env.h"
 
-struct gw_core;
 struct gw_engines;
 struct gw_gates;
-struct gw_island;
+struct gw_rollout;
 
-int gw_island_new(struct gw_island **out, struct gw_core *core, struct gw_diag *why);
-/* Before the node starts: an engine that it does not know yet may compute. */
-void gw_island_begin(struct gw_island *i);
-/* Lets the engine go; before the workers end. */
-void gw_island_stop(struct gw_island *i);
-void gw_island_free(struct gw_island *i);
-struct gw_engines *gw_island_engines(struct gw_island *i);
-/* NULL where none is configured. */
-struct gw_gates *gw_island_gates(struct gw_island *i);
+/* Everything that is pointed to must outlive the rollout. */
+struct gw_rollout_config {
+	const struct gw_env *env;
+	const uint8_t *identity; /* this host's, 32 bytes */
+	struct gw_objects *objects;
+	struct gw_slots *slots;
+	struct gw_history *history;
+	struct gw_links *links;
+	/* A scrub has ended. */
+	void (*scrubbed)(void *ctx, uint32_t engine, int err, const char *text);
+	void *ctx;
+};
 
-/* The action PATH. */
-void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version);
-/* The action FLIP. */
-void gw_island_flip(struct gw_island *i, const struct gw_flip_action *a);
-/* After each step of the node: gates are told of versions that were not known before, and get ready for what is staged once the others of
- * the island have it. */
-void gw_island_newest(struct gw_island *i);
+int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg, struct gw_diag *why);
+/* Call this before the node starts. */
+void gw_rollout_begin(struct gw_rollout *r);
+/* Disconnects the engines. Call this before the workers end. */
+void gw_rollout_stop(struct gw_rollout *r);
+void gw_rollout_free(struct gw_rollout *r);
+struct gw_engines *gw_rollout_engines(struct gw_rollout *r);
+/* Returns NULL if no gate is configured. */
+struct gw_gates *gw_rollout_gates(struct gw_rollout *r);
+
+/* Takes the node's actions PATH, PEER_UP, PEER_DOWN and PEER_MSG. */
+void gw_rollout_act(struct gw_rollout *r, const struct gw_action *act);
+/* Call this after each step of the node, which may have learned of new versions. */
+void gw_rollout_node_stepped(struct gw_rollout *r);
 /* Brings the node's record of this host up to date. */
-void gw_island_report(struct gw_island *i);
+void gw_rollout_report(struct gw_rollout *r);
+/* Says what this host is waiting for in its island, or nothing. */
+void gw_rollout_describe_wait(const struct gw_rollout *r, char *out, size_t cap);
 
 #endif

@@ -39,20 +39,25 @@ static uint64_t error_hash(const struct gw_attach_status *st)
 	return gw_siphash13(0, 0, st->last_error, strlen(st->last_error));
 }
 
-static int is_away(const struct gw_island_engine *e)
+static int must_reload(const struct gw_rollout_engine *e)
 {
-	return gw_loop_now_ns(e->island->core->loop) < e->back_by_ns;
+	return gw_island_engine_view(e->rollout->island, e->index).must_reload;
+}
+
+static int is_away(const struct gw_rollout_engine *e)
+{
+	return gw_loop_now_ns(e->rollout->env->loop) < e->back_by_ns;
 }
 
 /* Any error but the one that says why it loads. */
-static int is_refused(const struct gw_island_engine *e, const struct gw_attach_status *st)
+static int is_refused(const struct gw_rollout_engine *e, const struct gw_attach_status *st)
 {
-	if (!st->last_error[0] || (st->ranks && e->load != GW_VERSION_NONE))
+	if (!st->last_error[0] || (st->ranks && must_reload(e)))
 		return 0;
 	return !is_away(e) || error_hash(st) != e->left_with;
 }
 
-static void add_engine(struct engines *all, const struct gw_island_engine *e)
+static void add_engine(struct engines *all, const struct gw_rollout_engine *e)
 {
 	struct gw_attach_status st;
 
@@ -67,12 +72,12 @@ static void add_engine(struct engines *all, const struct gw_island_engine *e)
 		return;
 	add_name(all->names, sizeof all->names, &st);
 	all->s.ranks += st.workers;
-	if (gw_team_is_front(&e->island->team, e->index) && st.staged != GW_VERSION_NONE)
+	if (gw_island_engine_view(e->rollout->island, e->index).is_up_to_date && st.staged != GW_VERSION_NONE)
 		all->s.staged = (int64_t)st.staged;
 	all->s.last_apply_ns = gw_max_u64(all->s.last_apply_ns, st.last_apply_ns);
 	all->s.last_pause_ns = gw_max_u64(all->s.last_pause_ns, st.last_pause_ns);
 	all->poisoned |= e->poisoned;
-	all->loads |= e->load != GW_VERSION_NONE;
+	all->loads |= must_reload(e);
 }
 
 static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
@@ -89,7 +94,7 @@ static int any_gate(const struct gw_gates *gates, enum gw_admit_down down)
 }
 
 /* The engines' own notice, unless a server that never attached is the more serious matter. */
-static enum gw_engine_notice notice_of(const struct gw_island *i, uint32_t away, const char **text)
+static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away, const char **text)
 {
 	enum gw_engine_notice kind = gw_engines_notice(i->engines, text);
 	uint32_t unattached = 0;
@@ -106,30 +111,30 @@ static enum gw_engine_notice notice_of(const struct gw_island *i, uint32_t away,
 }
 
 /* Where the ledger says that engines were here before the start: one a gate, or as many as at the end. */
-static uint32_t expected_at_start(const struct gw_island *i)
+static uint32_t expected_at_start(const struct gw_rollout *i)
 {
-	const struct gw_ledger *l = gw_node_ledger(i->core->node);
-	uint32_t n = i->engines_before ? i->engines_before : 1;
+	const struct gw_ledger *l = gw_node_ledger(i->env->node);
+	uint32_t before = gw_island_view(i->island).engines_before, n = before ? before : 1;
 
 	while (gw_gates_at(i->gates, n))
 		n++;
 	for (size_t k = 0; k < l->n; k++)
-		if (l->v[k].is.checks_passed && !strcmp(l->v[k].policy, i->core->cfg->serve_policy))
+		if (l->v[k].is.checks_passed && !strcmp(l->v[k].policy, i->env->cfg->serve_policy))
 			return (uint32_t)gw_min_u64(n, gw_engines_count(i->engines));
 	return 0;
 }
 
 /* A drain is how an operator says that fewer are meant. */
-static void expect(struct gw_island *i, uint32_t present)
+static void expect(struct gw_rollout *i, uint32_t present)
 {
 	if (!i->expected)
 		i->expected = expected_at_start(i);
-	if (i->core->draining && present < i->expected)
+	if (i->draining && present < i->expected)
 		i->expected = present ? present : 1;
 }
 
 /* All that is unhealthy comes before what is only worth a note. */
-static enum gw_trouble trouble_of(const struct gw_island *i, const struct engines *all, int adapter_refused)
+static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engines *all, int adapter_refused)
 {
 	if (all->notice == GW_ENGINE_NOTICE_STOPPED)
 		return GW_TROUBLE_ENGINE_STOPPED;
@@ -139,7 +144,7 @@ static enum gw_trouble trouble_of(const struct gw_island *i, const struct engine
 		return GW_TROUBLE_POISONED;
 	if (any_gate(i->gates, GW_DOWN_SILENT))
 		return GW_TROUBLE_ENGINE_SILENT;
-	if (all->present < i->expected && !i->core->draining)
+	if (all->present < i->expected && !i->draining)
 		return GW_TROUBLE_ENGINE_GONE;
 	if (all->refused || (all->error[0] && !all->loads))
 		return GW_TROUBLE_FAILED;
@@ -147,25 +152,25 @@ static enum gw_trouble trouble_of(const struct gw_island *i, const struct engine
 		return GW_TROUBLE_ADAPTER;
 	if (all->loads)
 		return GW_TROUBLE_RELOADS;
-	if (i->core->draining)
+	if (i->draining)
 		return GW_TROUBLE_DRAINING;
 	if (all->notice == GW_ENGINE_NOTICE_FALLBACK)
 		return GW_TROUBLE_RELOADS; /* with a notice, the asker shows it as engine_fallback */
 	return all->s.ranks && !any_gate(i->gates, GW_DOWN_ENGINE) ? GW_TROUBLE_NONE : GW_TROUBLE_NO_ENGINE;
 }
 
-static enum gw_host_state state_of(const struct gw_island *i, const struct engines *all)
+static enum gw_host_state state_of(const struct gw_rollout *i, const struct engines *all)
 {
-	if (i->served != GW_VERSION_NONE)
+	if (gw_island_view(i->island).serves)
 		return GW_HOST_IDLE; /* the node works it out */
-	if (i->held != GW_VERSION_NONE && !i->by_folder)
+	if (gw_island_view(i->island).waits)
 		return GW_HOST_WAITING;
 	return all->poisoned ? GW_HOST_POISONED : GW_HOST_IDLE;
 }
 
-static void report_served(struct gw_island *i)
+static void report_served(struct gw_rollout *i)
 {
-	struct engines all = {.s = {.staged = -1, .for_engines = 1, .draining = i->core->draining != 0}};
+	struct engines all = {.s = {.staged = -1, .for_engines = 1, .draining = i->draining != 0}};
 	char engine[65]; /* the message's limit */
 	struct gw_weight_bytes bytes = gw_engines_bytes(i->engines);
 	struct gw_wr adapters;
@@ -176,7 +181,7 @@ static void report_served(struct gw_island *i)
 	expect(i, all.present);
 	all.notice = notice_of(i, all.away, &notice);
 	if (!all.error[0])
-		(void)gw_utf8_clean(all.error, sizeof all.error, i->error);
+		(void)gw_utf8_clean(all.error, sizeof all.error, gw_island_view(i->island).error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
 	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
 	if (!all.error[0]) /* for askers that do not know the field `notice` */
@@ -186,46 +191,49 @@ static void report_served(struct gw_island *i)
 	all.s.bytes_by_loader = bytes.by_loader;
 	all.s.bytes_unverified = bytes.unverified;
 	all.s.adapters = (struct gw_bytes){adapters.p, adapters.n};
-	all.s.policy = gw_text_of(i->core->cfg->serve_policy);
+	all.s.policy = gw_text_of(i->env->cfg->serve_policy);
 	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};
 	all.s.last_error = gw_text_of(all.error);
 	all.s.state = (uint8_t)state_of(i, &all);
-	(void)gw_node_report(i->core->node, &all.s);
+	(void)gw_node_report(i->env->node, &all.s);
 	gw_wr_free(&adapters);
 }
 
-void gw_island_report(struct gw_island *i)
+void gw_rollout_describe_wait(const struct gw_rollout *i, char *out, size_t cap)
 {
-	gw_node_report_disk(i->core->node, gw_slots_error(&i->core->slots));
-	for (uint32_t k = 0; k < i->core->publisher_count; k++) {
-		struct gw_r_host_status s = {.staged = -1, .state = GW_HOST_SEEDING};
+	(void)gw_island_describe_wait(i->island, out, cap);
+}
 
-		s.policy = gw_text_of(gw_publisher_policy(i->core->publishers[k]));
-		(void)gw_node_report(i->core->node, &s);
-	}
-	if (i->core->cfg->serve_policy[0])
+void gw_rollout_report(struct gw_rollout *i)
+{
+	char wait[GW_NODE_WAIT_TEXT_BYTES];
+
+	gw_rollout_describe_wait(i, wait, sizeof wait);
+	gw_node_report_wait(i->env->node, wait);
+	gw_node_report_disk(i->env->node, gw_slots_error(i->cfg.slots));
+	if (i->env->cfg->serve_policy[0])
 		report_served(i);
 }
 
 /* --- the ledger --- */
 
 /* A version that was in the store at the start may have no entry. */
-static struct gw_ledger_entry *entry_of(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+static struct gw_ledger_entry *entry_of(struct gw_rollout *i, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
-	struct gw_ledger *l = gw_node_ledger(i->core->node);
+	struct gw_ledger *l = gw_node_ledger(i->env->node);
 	struct gw_ledger_entry *it = gw_ledger_find(l, run, version);
-	const struct gw_manifest *m = it ? NULL : gw_board_version(gw_node_board(i->core->node), run, version);
+	const struct gw_manifest *m = it ? NULL : gw_board_version(gw_node_board(i->env->node), run, version);
 
 	return m ? gw_ledger_open(l, m) : it;
 }
 
-static void noted(struct gw_island *i)
+static void noted(struct gw_rollout *i)
 {
-	gw_node_ledger(i->core->node)->changed = 1;
-	gw_history_look(i->core->history);
+	gw_node_ledger(i->env->node)->changed = 1;
+	gw_history_look(i->cfg.history);
 }
 
-void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state)
+void gw_rollout_note_state(struct gw_rollout_engine *e, enum gw_engine_state state)
 {
 	if (state != GW_ENGINE_DETACHED && state != GW_ENGINE_POISONED)
 		return;
@@ -233,7 +241,7 @@ void gw_island_note_state(struct gw_island_engine *e, enum gw_engine_state state
 	e->poisoned = state == GW_ENGINE_POISONED;
 }
 
-void gw_island_note_left(struct gw_island_engine *e, uint64_t back_by_ns)
+void gw_rollout_note_left(struct gw_rollout_engine *e, uint64_t back_by_ns)
 {
 	struct gw_attach_status st;
 
@@ -243,13 +251,13 @@ void gw_island_note_left(struct gw_island_engine *e, uint64_t back_by_ns)
 }
 
 /* One that was away may come back to another place. */
-static void note_present(struct gw_island_engine *e)
+static void note_present(struct gw_rollout_engine *e)
 {
-	struct gw_island *i = e->island;
-	struct gw_island_engine *was = e;
+	struct gw_rollout *i = e->rollout;
+	struct gw_rollout_engine *was = e;
 	uint32_t proven = 1;
 
-	for (struct gw_island_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++) {
+	for (struct gw_rollout_engine *o = i->e; o < i->e + gw_engines_count(i->engines); o++) {
 		proven += o != e && o->proven.holds;
 		if (!e->proven.holds && !e->poisoned && !is_away(was))
 			was = o;
@@ -259,17 +267,17 @@ static void note_present(struct gw_island_engine *e)
 		i->expected = proven;
 }
 
-void gw_island_note_staged(struct gw_island_engine *e, uint64_t version)
+void gw_rollout_note_staged(struct gw_rollout_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
-	struct gw_island *i = e->island;
+	struct gw_rollout *i = e->rollout;
 
-	gw_ledger_reach(gw_node_ledger(i->core->node), entry_of(i, e->run, version), GW_LEDGER_STAGED,
+	gw_ledger_reach(gw_node_ledger(i->env->node), entry_of(i, run, version), GW_LEDGER_STAGED,
 			gw_clock_wall_ns());
 	noted(i);
 }
 
 /* What was known before the first engine served has waited for that engine's start, not for the mesh. */
-static void note_serving(struct gw_island *i, struct gw_ledger_entry *it)
+static void note_serving(struct gw_rollout *i, struct gw_ledger_entry *it)
 {
 	uint64_t wall_ns = gw_clock_wall_ns();
 
@@ -278,15 +286,15 @@ static void note_serving(struct gw_island *i, struct gw_ledger_entry *it)
 	if (it && !it->is.at_ns[GW_LEDGER_SERVING] &&
 	    (it->is.published_here ? it->is.published_ns : it->is.at_ns[GW_LEDGER_HEARD]) > i->first_served_ns)
 		gw_tally_span(GW_TIME_CONVERGENCE, it->is.published_ns, wall_ns);
-	gw_ledger_reach(gw_node_ledger(i->core->node), it, GW_LEDGER_SERVING, wall_ns);
+	gw_ledger_reach(gw_node_ledger(i->env->node), it, GW_LEDGER_SERVING, wall_ns);
 }
 
 /* An engine that has waited is told of again when it computes: that is no second check. */
-void gw_island_note_proven(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes)
+void gw_rollout_note_proven(struct gw_rollout_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version, int computes)
 {
-	struct gw_island *i = e->island;
+	struct gw_rollout *i = e->rollout;
 	struct gw_ledger_entry *it = entry_of(i, run, version);
-	int again = e->proven.holds && e->proven.version == version && gw_island_same_run(e->proven.run, run);
+	int again = e->proven.holds && e->proven.version == version && !memcmp(e->proven.run, run, GW_RUN_BYTES);
 	struct gw_attach_status st;
 
 	gw_attach_status(e->attach, &st);
@@ -310,20 +318,20 @@ static int is_mismatch(int err)
 	return err == GW_EFINGERPRINT || err == GW_EBASE;
 }
 
-void gw_island_note_failed(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
+void gw_rollout_note_failed(struct gw_rollout *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
 			   const char *text)
 {
 	struct gw_ledger_entry *it = entry_of(i, run, version);
 
 	if (it && is_mismatch(err))
 		it->is.checks_failed++;
-	(void)gw_ledger_fail(gw_node_ledger(i->core->node), it, text);
+	(void)gw_ledger_fail(gw_node_ledger(i->env->node), it, text);
 	noted(i);
 }
 
-void gw_island_note_scrub(struct gw_island_engine *e, int err, const char *text)
+void gw_rollout_note_scrub(struct gw_rollout_engine *e, int err, const char *text)
 {
-	struct gw_island *i = e->island;
+	struct gw_rollout *i = e->rollout;
 	struct gw_ledger_entry *it = entry_of(i, e->proven.run, e->proven.version);
 
 	if (!it || (err && !is_mismatch(err))) /* it came to no result */
@@ -331,7 +339,7 @@ void gw_island_note_scrub(struct gw_island_engine *e, int err, const char *text)
 	it->is.scrubs++;
 	it->is.checks_passed += !err;
 	if (err)
-		gw_island_note_failed(i, e->proven.run, e->proven.version, err, text);
+		gw_rollout_note_failed(i, e->proven.run, e->proven.version, err, text);
 	else
 		noted(i);
 }

@@ -13,7 +13,7 @@ enum stage { READING, READ, KEEPING, KNOWN, NOTHING };
 
 struct gw_local {
 	struct gw_job job;
-	struct gw_core *core;
+	const struct gw_env *env;
 	struct gw_versions *versions;
 	void (*changed)(void *ctx);
 	void *ctx;
@@ -25,12 +25,12 @@ struct gw_local {
 
 static void end(struct gw_local *l, enum stage stage)
 {
-	const char *folder = l->core->cfg->serve_checkpoint;
+	const char *folder = l->env->cfg->serve_checkpoint;
 
 	l->stage = stage;
 	if (stage == KNOWN) {
 		GW_LOG(checkpoint_known,
-		       GW_LOG_VERSION(l->core->cfg->serve_policy, gw_table_run(l->table), gw_table_version(l->table)),
+		       GW_LOG_VERSION(l->env->cfg->serve_policy, gw_table_run(l->table), gw_table_version(l->table)),
 		       "folder", folder, NULL);
 	} else {
 		GW_LOG(checkpoint_unknown, "folder", folder, "error", l->why.text, NULL);
@@ -45,7 +45,7 @@ static int read_work(struct gw_job *job, unsigned worker)
 	struct gw_local *l = (struct gw_local *)(void *)job;
 
 	(void)worker;
-	return gw_versions_scan(l->core->fs, l->core->cfg->serve_checkpoint, NULL, 0, &l->core->pool, &l->table, &l->why);
+	return gw_versions_scan(l->env->fs, l->env->cfg->serve_checkpoint, NULL, 0, l->env->pool, &l->table, &l->why);
 }
 
 static void read_done(struct gw_job *job, int err)
@@ -84,7 +84,7 @@ static int submit(struct gw_local *l, enum stage stage, int (*work)(struct gw_jo
 	l->job.work = work;
 	l->job.done = done;
 	l->stage = stage;
-	return gw_workers_submit(l->core->workers, &l->job);
+	return gw_workers_submit(l->env->workers, &l->job);
 }
 
 /* Engines that start from the folder are proven against its table, however many versions later. */
@@ -105,12 +105,12 @@ static void take(struct gw_local *l, const struct gw_manifest *m)
 
 static int has_head(const struct gw_local *l)
 {
-	const struct gw_board *b = gw_node_board(l->core->node);
+	const struct gw_board *b = gw_node_board(l->env->node);
 	struct gw_board_policy p;
 
 	for (size_t i = 0; i < gw_board_policy_count(b); i++) {
 		gw_board_policy(b, i, 0, &p);
-		if (p.head && !strcmp(p.policy, l->core->cfg->serve_policy))
+		if (p.head && !strcmp(p.policy, l->env->cfg->serve_policy))
 			return 1;
 	}
 	return 0;
@@ -125,13 +125,13 @@ void gw_local_look(struct gw_local *l)
 	if (!l || l->stage != READ || !has_head(l))
 		return;
 	gw_table_model(l->table, model);
-	while ((m = gw_board_next(gw_node_board(l->core->node), &at, NULL)))
+	while ((m = gw_board_next(gw_node_board(l->env->node), &at, NULL)))
 		if (m->kind != GW_KIND_ADAPTER && !memcmp(m->after.lane, model, sizeof model) &&
-		    !strcmp(m->policy, l->core->cfg->serve_policy)) {
+		    !strcmp(m->policy, l->env->cfg->serve_policy)) {
 			take(l, m);
 			return;
 		}
-	now = gw_loop_now_ns(l->core->loop);
+	now = gw_loop_now_ns(l->env->loop);
 	if (!l->head_ns)
 		l->head_ns = now;
 	if (now >= l->head_ns + MANIFESTS_NS)
@@ -154,7 +154,7 @@ int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *versio
 	return 1;
 }
 
-int gw_local_new(struct gw_local **out, struct gw_core *core, struct gw_versions *versions, void (*changed)(void *ctx),
+int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, void (*changed)(void *ctx),
 		 void *ctx)
 {
 	struct gw_local *l = calloc(1, sizeof *l);
@@ -162,7 +162,7 @@ int gw_local_new(struct gw_local **out, struct gw_core *core, struct gw_versions
 
 	if (!l)
 		return GW_ENOMEM;
-	l->core = core;
+	l->env = env;
 	l->versions = versions;
 	l->changed = changed;
 	l->ctx = ctx;

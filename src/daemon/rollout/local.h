@@ -8,13 +8,13 @@
 #ifndef GW_DAEMON_LOCAL_H
 #define GW_DAEMON_LOCAL_H
 
-#include "daemon/core.h"
+#include "daemon/common/env.h"
 #include "daemon/attach/versions.h"
 
 struct gw_local;
 
 /* `changed` comes when it is known what the folder is, or that it is nothing known. */
-int gw_local_new(struct gw_local **out, struct gw_core *core, struct gw_versions *versions, void (*changed)(void *ctx),
+int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, void (*changed)(void *ctx),
 		 void *ctx);
 /* The workers are idle by now. */
 void gw_local_free(struct gw_local *l);

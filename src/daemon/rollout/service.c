@@ -1,14 +1,12 @@
 #include "daemon/rollout/service.h"
 
 #include "base/log.h"
-#include "daemon/core.h"
-#include "daemon/proxy/gates.h"
-#include "daemon/rollout/island.h"
+#include "daemon/rollout/island_inside.h"
 #include "gate/refuse.h"
 
-struct gw_service_engines gw_service_engines(struct gw_core *core)
+struct gw_service_engines gw_service_engines(struct gw_rollout *r)
 {
-	struct gw_engines *engines = gw_island_engines(core->island);
+	struct gw_engines *engines = r->engines;
 	struct gw_service_engines n = {0};
 
 	for (uint32_t i = 0; i < gw_engines_count(engines); i++) {
@@ -51,32 +49,37 @@ static int gates_ready(const struct gw_gates *gates, struct gw_wr *reasons)
 	return ready;
 }
 
-int gw_service_ready(struct gw_core *core, struct gw_wr *reasons)
+int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons)
 {
-	struct gw_service_engines n = gw_service_engines(core);
+	struct gw_service_engines n = gw_service_engines(r);
 	enum gw_admit_down down = n.poisoned ? GW_DOWN_POISONED : n.waiting ? GW_DOWN_WAITING : GW_DOWN_ENGINE;
 
-	if (core->draining)
+	if (r->draining)
 		return against(reasons, "host", gw_denial_text(GW_REFUSE_DOWN, GW_DOWN_DRAINED));
-	if (gw_island_gates(core->island))
-		return gates_ready(gw_island_gates(core->island), reasons);
-	if (core->cfg->serve_policy[0] && !n.serving && !n.paused)
+	if (r->gates)
+		return gates_ready(r->gates, reasons);
+	if (r->env->cfg->serve_policy[0] && !n.serving && !n.paused)
 		return against(reasons, "engine", gw_denial_text(GW_REFUSE_DOWN, down));
 	return 1;
 }
 
-uint32_t gw_service_drain(struct gw_core *core, int on)
+uint32_t gw_service_drain(struct gw_rollout *r, int on)
 {
 	uint32_t requests = 0;
 	struct gw_gate *g;
 
-	for (uint32_t i = 0; (g = gw_gates_at(gw_island_gates(core->island), i)); i++)
+	for (uint32_t i = 0; (g = gw_gates_at(r->gates, i)); i++)
 		requests += gw_gate_drain(g, on);
-	if (on && !core->draining)
+	if (on && !r->draining)
 		GW_LOG(drain_begun, "requests", GW_LOG_U64(requests), NULL);
-	else if (!on && core->draining)
+	else if (!on && r->draining)
 		GW_LOG(drain_undone, NULL);
-	core->draining = on;
-	gw_island_report(core->island);
+	r->draining = on;
+	gw_rollout_report(r);
 	return requests;
+}
+
+int gw_service_is_draining(const struct gw_rollout *r)
+{
+	return r->draining;
 }

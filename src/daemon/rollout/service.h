@@ -4,17 +4,18 @@
 
 #include "base/buf.h"
 
-struct gw_core;
+struct gw_rollout;
 
 /* The engines that are attached; paused: in a commit. */
 struct gw_service_engines {
 	unsigned serving, paused, waiting, poisoned;
 };
-struct gw_service_engines gw_service_engines(struct gw_core *core);
+struct gw_service_engines gw_service_engines(struct gw_rollout *r);
 
 /* `reasons` (may be NULL) gets a line for each thing that is against it. */
-int gw_service_ready(struct gw_core *core, struct gw_wr *reasons);
+int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons);
 /* Returns how many requests are under way at all gates. */
-uint32_t gw_service_drain(struct gw_core *core, int on);
+uint32_t gw_service_drain(struct gw_rollout *r, int on);
+int gw_service_is_draining(const struct gw_rollout *r);
 
 #endif

@@ -23,7 +23,8 @@ struct build {
 };
 
 struct gw_upkeep {
-	struct gw_core *core;
+	const struct gw_env *env;
+	struct gw_objects *objects;
 	struct gw_versions *versions;
 	struct gw_upkeep_hooks hooks;
 	struct gw_folders *folders;
@@ -46,7 +47,7 @@ static int submit(struct gw_upkeep *u, struct build *b, int (*work)(struct gw_jo
 	b->job.work = work;
 	b->job.done = done;
 	b->upkeep = u;
-	if (gw_workers_submit(u->core->workers, &b->job))
+	if (gw_workers_submit(u->env->workers, &b->job))
 		return GW_EAGAIN;
 	u->building = b;
 	return 0;
@@ -70,7 +71,7 @@ static int make_work(struct gw_job *job, unsigned worker)
 		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
 	if (!err)
 		err = gw_folders_make(b->upkeep->folders, pt, h->patch.run, h->patch.to, b->anew,
-				      &b->upkeep->core->pool, &b->why);
+				      b->upkeep->env->pool, &b->why);
 	gw_table_free(table);
 	gw_patch_close(pt);
 	if (gw_object_view_check(&h->view) && !err)
@@ -93,7 +94,7 @@ static void make_done(struct gw_job *job, int err)
 		       "error", b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
 	}
 	u->hooks.made(u->hooks.ctx, b->anchor, err, b->why.text[0] ? b->why.text : gw_err_text(err));
-	gw_sink_written(gw_core_sink(u->core), err);
+	gw_sink_written(u->env->sink, err);
 	free(b);
 }
 
@@ -156,7 +157,7 @@ static int follows(const struct gw_upkeep *u, const struct gw_held *h)
 /* A step more. 0 where it is none. */
 static int add(struct gw_upkeep *u, const struct gw_digest *id)
 {
-	struct gw_held *h = gw_held_new(u->core, id);
+	struct gw_held *h = gw_held_new(u->env, u->objects, id);
 
 	if (!h)
 		return 0;
@@ -208,7 +209,7 @@ static int forward_work(struct gw_job *job, unsigned worker)
 		err = keep_table(b, patches);
 	if (!err)
 		err = gw_folders_forward(b->upkeep->folders, (const struct gw_patch *const *)patches, b->trail_n, last->run, last->to,
-					 &b->upkeep->core->pool, &b->why);
+					 b->upkeep->env->pool, &b->why);
 	for (size_t k = 0; k < b->trail_n; k++) {
 		if (patches)
 			gw_patch_close(patches[k]);
@@ -229,7 +230,7 @@ static void forward_done(struct gw_job *job, int err)
 
 	u->building = NULL;
 	if (err)
-		u->not_before_ns = gw_loop_now_ns(u->core->loop) + RETRY_NS;
+		u->not_before_ns = gw_loop_now_ns(u->env->loop) + RETRY_NS;
 	if (!err)
 		GW_LOG(checkpoint_advanced, GW_LOG_VERSION(last->policy, last->patch.run, last->patch.to), NULL);
 	else if (err != GW_EINTR) /* the process ends */
@@ -287,7 +288,7 @@ static int forward(struct gw_upkeep *u, int load)
 
 int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step)
 {
-	const uint64_t every = u->core->cfg->serve_disk_every;
+	const uint64_t every = u->env->cfg->serve_disk_every;
 
 	if (!every)
 		return 1;
@@ -305,7 +306,7 @@ void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t
 	cut_trail(u, 0);
 	while (i < n && add(u, &steps[i]))
 		i++;
-	if (u->trail_n >= u->core->cfg->serve_disk_every && gw_loop_now_ns(u->core->loop) >= u->not_before_ns)
+	if (u->trail_n >= u->env->cfg->serve_disk_every && gw_loop_now_ns(u->env->loop) >= u->not_before_ns)
 		(void)forward(u, 0);
 }
 
@@ -323,7 +324,7 @@ int gw_upkeep_load(struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
 /* --- bits of tensors --- */
 
 struct gw_upkeep_bits {
-	struct gw_core *core;
+	const struct gw_env *env;
 	char *folder;
 	uint8_t run[16];
 	uint64_t version; /* of the folder */
@@ -339,14 +340,14 @@ struct gw_upkeep_bits *gw_upkeep_bits_take(struct gw_upkeep *u)
 	b = calloc(1, sizeof *b + u->trail_n * sizeof(struct gw_held *));
 	if (!b)
 		return NULL;
-	b->core = u->core;
+	b->env = u->env;
 	if (gw_folders_current(u->folders, b->run, &b->version))
 		b->folder = gw_folders_path(u->folders, b->run, b->version);
 	if (!b->folder) {
 		free(b);
 		return NULL;
 	}
-	while (b->n < u->trail_n && (b->steps[b->n] = gw_held_new(u->core, &u->trail[b->n]->id)))
+	while (b->n < u->trail_n && (b->steps[b->n] = gw_held_new(u->env, u->objects, &u->trail[b->n]->id)))
 		b->n++;
 	return b;
 }
@@ -383,7 +384,7 @@ void gw_upkeep_bits(const struct gw_upkeep_bits *b, const uint8_t run[16], uint6
 	const uint8_t *p;
 	uint64_t bytes;
 
-	if (n < 0 || gw_checkpoint_open(&base, b->core->fs, b->folder, NULL))
+	if (n < 0 || gw_checkpoint_open(&base, b->env->fs, b->folder, NULL))
 		return;
 	for (err = 0; !err && opened < n; opened += !err) {
 		struct gw_patch *pt;
@@ -392,7 +393,7 @@ void gw_upkeep_bits(const struct gw_upkeep_bits *b, const uint8_t run[16], uint6
 		patches[opened] = (struct gw_fold_patch){err ? NULL : pt, b->steps[opened]->policy};
 	}
 	if (!err)
-		err = gw_fold_tensor(base, patches, (uint32_t)n, &b->core->pool, tensor, &own, &p, &bytes, &why);
+		err = gw_fold_tensor(base, patches, (uint32_t)n, b->env->pool, tensor, &own, &p, &bytes, &why);
 	if (!err)
 		each(arg, p, bytes);
 	free(own);
@@ -413,18 +414,19 @@ int gw_upkeep_busy(const struct gw_upkeep *u)
 	return u->building != NULL;
 }
 
-int gw_upkeep_new(struct gw_upkeep **out, struct gw_core *core, struct gw_versions *versions, const struct gw_upkeep_hooks *hooks,
-		  struct gw_diag *why)
+int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_objects *objects,
+		  struct gw_versions *versions, const struct gw_upkeep_hooks *hooks, struct gw_diag *why)
 {
 	struct gw_upkeep *u = calloc(1, sizeof *u);
 	int err;
 
 	if (!u)
 		return GW_ENOMEM;
-	u->core = core;
+	u->env = env;
+	u->objects = objects;
 	u->versions = versions;
 	u->hooks = *hooks;
-	err = gw_folders_open(&u->folders, core->fs, core->cfg->host_state, core->cfg->serve_policy, versions, why);
+	err = gw_folders_open(&u->folders, env->fs, env->cfg->host_state, env->cfg->serve_policy, versions, why);
 	if (err) {
 		free(u);
 		return err;

@@ -20,8 +20,8 @@ struct gw_upkeep_hooks {
 	void (*ready)(void *ctx, const struct gw_digest *step, int err, const char *text);
 };
 
-int gw_upkeep_new(struct gw_upkeep **out, struct gw_core *core, struct gw_versions *versions, const struct gw_upkeep_hooks *hooks,
-		  struct gw_diag *why);
+int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_objects *objects,
+		  struct gw_versions *versions, const struct gw_upkeep_hooks *hooks, struct gw_diag *why);
 /* Lets go of what is held; before the workers end. */
 void gw_upkeep_stop(struct gw_upkeep *u);
 void gw_upkeep_free(struct gw_upkeep *u);

@@ -4,7 +4,8 @@
 
 #include "base/log.h"
 #include "base/publish.h"
-#include "daemon/core.h"
+#include "daemon/common/env.h"
+#include "daemon/state/identity.h"
 #include "daemon/common/tally.h"
 #include "report/ledger.h"
 
@@ -14,7 +15,7 @@
 struct gw_history {
 	struct gw_job job; /* writes: */
 	struct gw_wr bytes;
-	struct gw_core *core;
+	const struct gw_env *env;
 	struct gw_ledger *ledger;
 	char *path;
 	struct gw_timer timer;
@@ -25,8 +26,8 @@ struct gw_history {
 
 static void plan(struct gw_history *h, uint64_t after_ns)
 {
-	if (h->dirty && !h->busy && !h->core->stopping)
-		h->busy = !gw_timer_set(h->core->loop, &h->timer, gw_loop_now_ns(h->core->loop) + after_ns);
+	if (h->dirty && !h->busy && !h->env->stopping)
+		h->busy = !gw_timer_set(h->env->loop, &h->timer, gw_loop_now_ns(h->env->loop) + after_ns);
 }
 
 static void snapshot(struct gw_history *h)
@@ -43,7 +44,7 @@ static int work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (h->bytes.err)
 		return h->bytes.err;
-	return gw_publish_bytes(h->core->fs, h->path, GW_PUBLISH_REPLACE, h->bytes.p, h->bytes.n, NULL);
+	return gw_publish_bytes(h->env->fs, h->path, GW_PUBLISH_REPLACE, h->bytes.p, h->bytes.n, NULL);
 }
 
 static void done(struct gw_job *job, int err)
@@ -65,7 +66,7 @@ static void fire(void *history)
 
 	snapshot(h);
 	h->job = (struct gw_job){.work = work, .done = done};
-	if ((err = gw_workers_submit(h->core->workers, &h->job)))
+	if ((err = gw_workers_submit(h->env->workers, &h->job)))
 		done(&h->job, err);
 }
 
@@ -73,7 +74,7 @@ static void load(struct gw_history *h)
 {
 	uint8_t *p;
 	size_t n;
-	int err = gw_identity_read_file(h->core->fs, h->path, GW_LEDGER_FILE_MAX, &p, &n, NULL);
+	int err = gw_identity_read_file(h->env->fs, h->path, GW_LEDGER_FILE_MAX, &p, &n, NULL);
 
 	if (!err) {
 		err = gw_ledger_read(h->ledger, p, n);
@@ -81,7 +82,7 @@ static void load(struct gw_history *h)
 	}
 	if (err && err != GW_ENOENT)
 		GW_LOG(ledger_lost, "error", gw_err_text(err), NULL);
-	(void)gw_publish_sweep_of(h->core->fs, h->path);
+	(void)gw_publish_sweep_of(h->env->fs, h->path);
 }
 
 /* --- the log; publisher and engines tell their own parts --- */
@@ -125,16 +126,16 @@ void gw_history_look(struct gw_history *h)
 
 /* --- life --- */
 
-int gw_history_new(struct gw_history **out, struct gw_core *core)
+int gw_history_new(struct gw_history **out, const struct gw_env *env)
 {
 	struct gw_history *h = calloc(1, sizeof *h);
 
-	if (!h || !(h->path = gw_path_join(core->cfg->host_state, "ledger"))) {
+	if (!h || !(h->path = gw_path_join(env->cfg->host_state, "ledger"))) {
 		free(h);
 		return GW_ENOMEM;
 	}
-	h->core = core;
-	h->ledger = gw_node_ledger(core->node);
+	h->env = env;
+	h->ledger = gw_node_ledger(env->node);
 	h->timer = (struct gw_timer){.fire = fire, .ctx = h};
 	load(h);
 	*out = h;
@@ -145,7 +146,7 @@ void gw_history_free(struct gw_history *h)
 {
 	if (!h)
 		return;
-	gw_timer_stop(h->core->loop, &h->timer);
+	gw_timer_stop(h->env->loop, &h->timer);
 	if (h->dirty) {
 		snapshot(h);
 		done(&h->job, work(&h->job, 0));

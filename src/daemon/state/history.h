@@ -5,11 +5,11 @@
 #ifndef GW_DAEMON_HISTORY_H
 #define GW_DAEMON_HISTORY_H
 
-struct gw_core;
+struct gw_env;
 struct gw_history;
 
 /* Reads the file; before the node starts. */
-int gw_history_new(struct gw_history **out, struct gw_core *core);
+int gw_history_new(struct gw_history **out, const struct gw_env *env);
 /* Writes what is left; after the workers, before the node. NULL is fine, here and below. */
 void gw_history_free(struct gw_history *h);
 /* After the ledger may have changed. */

@@ -12,10 +12,13 @@
 #include "io/os/loop.h"
 #include "wire/step.h"
 
-struct gw_core;
+struct gw_env;
+struct gw_identity;
 
-/* In the core, zero at first. */
+/* The owner sets env and identity, and zeroes the rest. */
 struct gw_inventory {
+	const struct gw_env *env;
+	const struct gw_identity *identity;
 	struct gw_timer timer;
 	struct gw_map untold;	   /* ids */
 	struct gw_digest previous; /* of the manifest told last */
@@ -23,7 +26,7 @@ struct gw_inventory {
 };
 
 /* After the node's START. */
-int gw_inventory_begin(struct gw_core *c, struct gw_diag *why);
-void gw_inventory_end(struct gw_core *c);
+int gw_inventory_begin(struct gw_inventory *v, struct gw_diag *why);
+void gw_inventory_end(struct gw_inventory *v);
 
 #endif

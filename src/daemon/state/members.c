@@ -3,13 +3,14 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "daemon/core.h"
+#include "daemon/common/env.h"
+#include "daemon/state/identity.h"
 
 enum { LONG_FILE = 128, DIGESTS_BYTES = (GW_MEMBERS_KEPT + GW_IDENTITY_STATES) * sizeof(struct gw_digest) };
 
-static const struct gw_roster *roster(const struct gw_core *c)
+static const struct gw_roster *roster(const struct gw_members *m)
 {
-	return gw_mesh_roster(gw_node_mesh(c->node));
+	return gw_mesh_roster(gw_node_mesh(m->env->node));
 }
 
 static int add_digest(void *w, const void *record, size_t n)
@@ -28,7 +29,7 @@ static void digest_of(const struct gw_bytes *v, size_t n, struct gw_wr *w, struc
 	gw_digest_of(w->p, w->n, out);
 }
 
-int gw_members_are_verified(struct gw_core *c)
+int gw_members_are_verified(struct gw_members *m)
 {
 	struct gw_digest all;
 	struct gw_wr w;
@@ -36,10 +37,10 @@ int gw_members_are_verified(struct gw_core *c)
 	size_t n;
 	int same;
 
-	if (gw_store_get(c->store, "members", &kept, &n, NULL))
+	if (gw_store_get(m->env->store, "members", &kept, &n, NULL))
 		return 0;
 	gw_wr_init(&w, DIGESTS_BYTES);
-	same = !gw_identity_members(c->fs, c->cfg, add_digest, &w, NULL) && !w.err;
+	same = !gw_identity_members(m->env->fs, m->env->cfg, add_digest, &w, NULL) && !w.err;
 	gw_digest_of(w.p, w.n, &all);
 	same = same && n == sizeof all.b && !memcmp(kept, all.b, n);
 	gw_wr_free(&w);
@@ -47,7 +48,7 @@ int gw_members_are_verified(struct gw_core *c)
 	return same;
 }
 
-static int keep_these(struct gw_core *c, const struct gw_bytes *v, size_t n, struct gw_diag *why)
+static int keep_these(struct gw_members *m, const struct gw_bytes *v, size_t n, struct gw_diag *why)
 {
 	struct gw_digest all;
 	struct gw_wr w;
@@ -57,14 +58,14 @@ static int keep_these(struct gw_core *c, const struct gw_bytes *v, size_t n, str
 	digest_of(v, n, &w, &all);
 	err = w.err;
 	gw_wr_free(&w);
-	if (!err && gw_digest_equal(&all, &c->members.file))
+	if (!err && gw_digest_equal(&all, &m->file))
 		return 0;
 	if (!err)
-		err = gw_identity_save_members(c->fs, c->cfg, v, n, why);
+		err = gw_identity_save_members(m->env->fs, m->env->cfg, v, n, why);
 	if (!err)
-		c->members.file = all;
+		m->file = all;
 	if (!err && n > LONG_FILE) /* where this fails, the next start takes longer */
-		(void)gw_store_put(c->store, "members", all.b, sizeof all.b, NULL);
+		(void)gw_store_put(m->env->store, "members", all.b, sizeof all.b, NULL);
 	return err;
 }
 
@@ -83,23 +84,23 @@ static size_t with_marks(struct gw_member_record *const *v, struct gw_mesh_kinds
 	return n;
 }
 
-int gw_members_keep(struct gw_core *c, struct gw_diag *why)
+int gw_members_keep(struct gw_members *m, struct gw_diag *why)
 {
 	struct gw_member_record **v = calloc(GW_MEMBERS_KEPT, sizeof *v);
 	struct gw_bytes *raw = calloc(GW_MEMBERS_KEPT + GW_IDENTITY_STATES, sizeof *raw);
-	uint64_t table = roster(c)->digest;
+	uint64_t table = roster(m)->digest;
 	int err = v && raw ? 0 : GW_ENOMEM;
 
 	if (!err) {
-		struct gw_mesh_kinds k = gw_mesh_known(gw_node_mesh(c->node), v, GW_MEMBERS_KEPT);
+		struct gw_mesh_kinds k = gw_mesh_known(gw_node_mesh(m->env->node), v, GW_MEMBERS_KEPT);
 
-		c->members.n = k.in + k.dead + k.left;
-		if (c->members.n)
-			err = keep_these(c, raw, with_marks(v, k, raw), why);
+		m->n = k.in + k.dead + k.left;
+		if (m->n)
+			err = keep_these(m, raw, with_marks(v, k, raw), why);
 	}
-	c->members.kept_ns = gw_loop_now_ns(c->loop);
+	m->kept_ns = gw_loop_now_ns(m->env->loop);
 	if (!err)
-		c->members.table = table;
+		m->table = table;
 	free(v);
 	free(raw);
 	return err;
@@ -107,32 +108,30 @@ int gw_members_keep(struct gw_core *c, struct gw_diag *why)
 
 static void fire(void *ctx)
 {
-	struct gw_core *c = ctx;
+	struct gw_members *m = ctx;
 
-	(void)gw_members_keep(c, NULL);
-	gw_members_look(c);
+	(void)gw_members_keep(m, NULL);
+	gw_members_look(m);
 }
 
-void gw_members_begin(struct gw_core *c)
+void gw_members_begin(struct gw_members *m)
 {
-	c->members.timer.fire = fire;
-	c->members.timer.ctx = c;
+	m->timer.fire = fire;
+	m->timer.ctx = m;
 }
 
-void gw_members_look(struct gw_core *c)
+void gw_members_look(struct gw_members *m)
 {
-	struct gw_members *m = &c->members;
-
 	/* Without memory for the timer the next step sets it. */
-	if (m->timer.fire && !m->timer.node && roster(c)->digest != m->table)
-		(void)gw_timer_set(c->loop, &m->timer, m->kept_ns ? gw_mesh_keep_at(m->kept_ns, m->n) : 0);
+	if (m->timer.fire && !m->timer.node && roster(m)->digest != m->table)
+		(void)gw_timer_set(m->env->loop, &m->timer, m->kept_ns ? gw_mesh_keep_at(m->kept_ns, m->n) : 0);
 }
 
-void gw_members_end(struct gw_core *c)
+void gw_members_end(struct gw_members *m)
 {
-	if (!c->members.timer.fire)
+	if (!m->timer.fire)
 		return;
-	gw_timer_stop(c->loop, &c->members.timer);
-	c->members.timer.fire = NULL;
-	(void)gw_members_keep(c, NULL);
+	gw_timer_stop(m->env->loop, &m->timer);
+	m->timer.fire = NULL;
+	(void)gw_members_keep(m, NULL);
 }

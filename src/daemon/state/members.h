@@ -14,10 +14,11 @@
 
 enum { GW_MEMBERS_KEPT = GW_MEMBERS_MAX };
 
-struct gw_core;
+struct gw_env;
 
-/* In the core, zero at first. */
+/* The owner sets env and zeroes the rest. */
 struct gw_members {
+	const struct gw_env *env;
 	struct gw_timer timer; /* fire is set while members are kept */
 	uint64_t table;        /* the roster's digest when they were last kept */
 	struct gw_digest file; /* of what was written */
@@ -27,14 +28,14 @@ struct gw_members {
 
 /* Whether the file is a long one, and just what this host wrote: then its signatures, three a member, need no second
  * look. The slot "members" has the digest. */
-int gw_members_are_verified(struct gw_core *c);
+int gw_members_are_verified(struct gw_members *m);
 /* When the node is made, before it starts. */
-void gw_members_begin(struct gw_core *c);
+void gw_members_begin(struct gw_members *m);
 /* After every step of the node: has them kept soon where the table has changed. */
-void gw_members_look(struct gw_core *c);
+void gw_members_look(struct gw_members *m);
 /* Keeps them now; what is on the disk already costs no sync. On error they are tried again later. */
-int gw_members_keep(struct gw_core *c, struct gw_diag *why);
+int gw_members_keep(struct gw_members *m, struct gw_diag *why);
 /* Keeps them a last time. */
-void gw_members_end(struct gw_core *c);
+void gw_members_end(struct gw_members *m);
 
 #endif

@@ -32,6 +32,12 @@ void gw_slots_end(struct gw_slots *s);
 /* 0: durable. GW_ENOMEM: nor could it be kept. Other errors: it will be tried again. */
 int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data);
 int gw_slots_late(const struct gw_slots *s, const char *name);
+/* Whether the counters of the accepted heads are on disk. Until they are, the board sends nothing, and no version is
+ * served because of those heads. */
+static inline int gw_slots_heads_durable(const struct gw_slots *s)
+{
+	return !gw_slots_late(s, "board");
+}
 /* Why any is late, or 0. */
 int gw_slots_error(const struct gw_slots *s);
 

@@ -7,7 +7,7 @@
 #include "board/board.h"
 #include "daemon.h"
 #include "daemon/control/control.h"
-#include "daemon/core.h"
+#include "daemon/core_inside.h"
 #include "daemon/net/surveys.h"
 #include "report/report.h"
 #include "daemon_world.h"
@@ -249,7 +249,7 @@ START_TEST(policies_are_told_apart)
 	ck_assert_uint_eq(published()->version, 0);
 	ask_publish("demo", world_path(&w, "v0"));
 	ck_assert_uint_eq(published()->version, 0);
-	ck_assert_uint_eq(gw_board_policy_count(gw_node_board(core->node)), 2);
+	ck_assert_uint_eq(gw_board_policy_count(gw_node_board(core->env.node)), 2);
 }
 END_TEST
 
@@ -322,7 +322,7 @@ START_TEST(stopped_at_any_moment_it_goes_on)
 	must_start();
 	ask_publish("", world_path(&w, "v1"));
 	ck_assert_uint_eq(published()->version, 1);
-	ck_assert_uint_eq(gw_store_count(core->store), 2);
+	ck_assert_uint_eq(gw_store_count(core->env.store), 2);
 }
 END_TEST
 
@@ -409,7 +409,7 @@ START_TEST(a_damaged_manifest_costs_its_object_alone)
 	restart();
 	ask(&m);
 	ck_assert_uint_eq(hear()->u.ctl_object_states.objects.n, 1);
-	ck_assert_uint_eq(gw_store_count(core->store), 1);
+	ck_assert_uint_eq(gw_store_count(core->env.store), 1);
 	ck_assert_uint_eq(policy_state()->newest, 1);
 }
 END_TEST

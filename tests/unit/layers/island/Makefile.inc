@@ -2,5 +2,5 @@ if HAVE_CHECK
 check_PROGRAMS += tests/unit/island
 tests_unit_island_SOURCES = tests/unit/layers/island/island.c tests/unit/support/unit.h
 tests_unit_island_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_island_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+tests_unit_island_LDADD = libgw_island.la libgw_engine.la $(NODE_LIBS) $(SODIUM_LIBS) $(CHECK_LIBS)
 endif

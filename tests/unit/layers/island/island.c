@@ -1,238 +1,226 @@
-/* An engine that may compute has to wait until its gate is ready; meanwhile its island may change its mind. The engine and the gate
- * are written down here; between them is what the daemon does. */
+/* One engine and its gate under the island module, with a peer whose messages are written by hand. Whole islands are in
+ * tests/sim/flip_test.c. */
 #include <string.h>
 
-#include "daemon/rollout/island_inside.h"
+#include "engine/table.h"
+#include "island/island.h"
 #include "tests/unit/support/unit.h"
 
 static struct {
-	struct gw_attach_status engine;
-	int gate_ready, begun, told_to_wait;
-	int alone, commits, overs; /* alone: the island commits at once whatever is staged */
+	struct gw_island_engine_status engine;
+	int gate_ready, gate_questions;
+	int told[GW_IC_RELOAD + 1];
+	uint64_t asks; /* the number of this host's last question to the peer */
 } there;
-static struct gw_gates_hooks gate;
-static struct gw_core core;
-static struct gw_island island;
+static struct gw_island *island;
+static const uint8_t peer[32] = {2};
 
-/* --- the engine --- */
+/* --- the ports --- */
 
-void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
+static uint64_t now_ns(void *ctx)
 {
-	(void)a;
-	*s = there.engine;
+	(void)ctx;
+	return 1000000000;
 }
 
-int gw_attach_go(struct gw_attach *a)
+static void set_timer(void *ctx, uint64_t at_ns)
 {
-	(void)a;
-	there.begun++;
-	return 0;
+	(void)ctx, (void)at_ns;
 }
 
-int gw_attach_wait(struct gw_attach *a)
+static void send_to_peer(void *ctx, const uint8_t identity[32], const struct gw_msg *msg)
 {
-	(void)a;
-	there.told_to_wait++;
-	return 0;
+	(void)ctx;
+	ck_assert_mem_eq(identity, peer, sizeof peer);
+	if (msg->type == GW_MSG_island_state)
+		there.asks = msg->u.island_state.asks;
 }
 
-int gw_attach_commit(struct gw_attach *a, struct gw_diag *why)
+static int is_durable(void *ctx, const char *slot)
 {
-	(void)a;
-	if (there.engine.state != GW_ENGINE_STAGED)
-		return gw_diag_set(why, GW_ESTATE, "nothing is staged, or it is being committed");
-	there.engine.state = GW_ENGINE_PAUSING;
-	there.commits++;
-	return 0;
-}
-
-int gw_attach_commit_held(struct gw_attach *a, const struct gw_attempt *attempt, struct gw_diag *why)
-{
-	(void)attempt;
-	return gw_attach_commit(a, why);
-}
-
-int gw_attach_island(struct gw_attach *a, enum gw_decision d, int err)
-{
-	(void)a;
-	(void)d;
-	return err;
-}
-
-uint32_t gw_engines_count(const struct gw_engines *e)
-{
-	(void)e;
+	(void)ctx, (void)slot;
 	return 1;
 }
 
-/* --- its gate --- */
-
-int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,
-		 struct gw_diag *why)
+static void changed(void *ctx)
 {
-	(void)loop;
-	(void)cfg;
-	(void)why;
-	gate = *hooks;
-	*out = NULL;
+	(void)ctx;
+}
+
+static void status(void *ctx, uint32_t engine, struct gw_island_engine_status *out)
+{
+	(void)ctx, (void)engine;
+	*out = there.engine;
+}
+
+static int command(void *ctx, uint32_t engine, const struct gw_island_command *c)
+{
+	(void)ctx, (void)engine;
+	if (c->kind == GW_IC_COMMIT && there.engine.state != GW_ENGINE_STAGED)
+		return GW_ESTATE;
+	there.told[c->kind]++;
+	if (c->kind == GW_IC_COMMIT)
+		there.engine.state = GW_ENGINE_PAUSING;
+	if (c->kind == GW_IC_GO)
+		there.engine.state = GW_ENGINE_RESUMING;
+	if (c->kind == GW_IC_WAIT) {
+		there.engine.state = GW_ENGINE_WAITING;
+		there.engine.waits = 1;
+	}
 	return 0;
 }
 
-int gw_gates_let(struct gw_gates *g, uint32_t engine, const uint8_t run[16], uint64_t version)
+static void gate_update(void *ctx, uint32_t engine, int switching)
 {
-	(void)g;
-	(void)engine;
-	(void)run;
-	(void)version;
+	(void)ctx, (void)engine, (void)switching;
+}
+
+static int gate_allows(void *ctx, uint32_t engine, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	(void)ctx, (void)engine, (void)run, (void)version;
+	ck_assert_int_lt(++there.gate_questions, 100);
 	return there.gate_ready;
 }
 
-void gw_gates_engine(struct gw_gates *g, uint32_t engine, const struct gw_attach_status *st, int changes)
-{
-	(void)g;
-	(void)engine;
-	(void)st;
-	(void)changes;
-}
+/* --- the stories --- */
 
-void gw_gates_newest(struct gw_gates *g, const uint8_t run[16], uint64_t version, int stale, uint64_t eta_ns)
-{
-	(void)g;
-	(void)run;
-	(void)version;
-	(void)stale;
-	(void)eta_ns;
-}
-
-/* --- the rest of the daemon, which has nothing to do --- */
-
-/* As flip does it where a host is alone: one commit at a time, and again while something is staged. */
-void gw_core_put(struct gw_core *c, const struct gw_event *ev)
-{
-	const struct gw_flip_action commit = {.kind = GW_FA_COMMIT};
-	static struct gw_flip_local local;
-	static int busy;
-
-	(void)c;
-	if (!there.alone || ev->kind != GW_EV_FLIP)
-		return;
-	if (ev->flip->kind == GW_FE_LOCAL)
-		local = ev->flip->local;
-	if (ev->flip->kind == GW_FE_OVER) {
-		busy = 0;
-		ck_assert_int_lt(++there.overs, 100);
-	}
-	if (busy || local.staged == GW_VERSION_NONE)
-		return;
-	busy = 1;
-	gw_island_flip(&island, &commit);
-}
-
-void gw_island_wake(struct gw_island *i, uint64_t after_ns)
-{
-	(void)i;
-	(void)after_ns;
-}
-
-int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_attach_status *st)
-{
-	(void)e;
-	(void)st;
-	return 0;
-}
-
-int gw_island_same_run(const uint8_t a[GW_RUN_BYTES], const uint8_t b[GW_RUN_BYTES])
-{
-	return !memcmp(a, b, GW_RUN_BYTES);
-}
-
-void gw_adapters_look(struct gw_adapters *a)
-{
-	(void)a;
-}
-
-/* --- the story --- */
-
-static void say(enum gw_flip_action_kind kind)
-{
-	const struct gw_flip_action a = {.kind = kind};
-
-	gw_island_flip(&island, &a);
-}
-
-/* An engine waits with version 3, and requests that its gate lets through still need the version before. */
 static void set_up(void)
 {
+	static const struct gw_island_ports ports = {
+		.host = {.now_ns = now_ns, .set_timer = set_timer, .send = send_to_peer, .is_durable = is_durable,
+			 .changed = changed},
+		.engine = {status, command, gate_update, gate_allows},
+	};
+	const struct gw_island_config cfg = {.policy = "", .engines = 1, .has_gates = 1, .flip.self = {1}, .ports = &ports};
+
 	memset(&there, 0, sizeof there);
-	there.engine = (struct gw_attach_status){.state = GW_ENGINE_WAITING, .waits = 1, .served = GW_VERSION_NONE, .holds = 3,
-						 .staged = GW_VERSION_NONE, .ranks = 1, .instance = {1}};
-	memset(&island, 0, sizeof island);
-	island.core = &core;
-	island.last = &island.first;
-	island.e[0] = (struct gw_island_engine){.island = &island, .next = GW_VERSION_NONE, .load = GW_VERSION_NONE};
-	gw_team_init(&island.team);
-	ck_assert_int_eq(gw_island_gates_open(&island, NULL), 0);
-	gw_island_look(&island.e[0]);
+	ck_assert_int_eq(gw_island_new(&island, &cfg, NULL), 0);
+}
+
+static void tear_down(void)
+{
+	gw_island_free(island);
+}
+
+static void engine_is(enum gw_engine_state state, uint64_t holds, uint64_t staged)
+{
+	there.engine = (struct gw_island_engine_status){
+		.state = state, .waits = state == GW_ENGINE_WAITING, .holds = holds, .staged = staged, .instance = {1}};
+}
+
+static void engine_becomes(enum gw_engine_state state, uint64_t holds, uint64_t staged)
+{
+	engine_is(state, holds, staged);
+	gw_island_engine_changed(island, 0);
+}
+
+/* The peer's engine serves that version, and the peer answers this host's last question. */
+static void peer_serves(uint64_t version)
+{
+	static uint64_t order;
+	const struct gw_msg m = {.type = GW_MSG_island_state,
+				 .u.island_state = {.instance = {2}, .served = version, .staged = GW_VERSION_NONE,
+						    .answers = there.asks, .order = ++order}};
+
+	gw_island_act(island, &(struct gw_action){.kind = GW_ACT_PEER_MSG, .data = {peer, 32}, .event.msg = &m});
+}
+
+static void peer_appears(uint64_t version)
+{
+	gw_island_act(island, &(struct gw_action){.kind = GW_ACT_PEER_UP, .data = {peer, 32}});
+	peer_serves(version);
 }
 
 static void gate_drains(void)
 {
 	there.gate_ready = 1;
-	gate.ready(gate.ctx, 0);
+	gw_island_gate_ready(island, 0);
 }
 
 START_TEST(it_begins_when_its_gate_is_ready)
 {
-	say(GW_FA_GO);
-	ck_assert_int_eq(there.begun, 0);
+	engine_becomes(GW_ENGINE_WAITING, 3, GW_VERSION_NONE);
+	ck_assert_int_eq(there.told[GW_IC_GO], 0);
 	gate_drains();
-	ck_assert_int_eq(there.begun, 1);
+	ck_assert_int_eq(there.told[GW_IC_GO], 1);
 }
 END_TEST
 
 START_TEST(it_does_not_begin_when_it_was_told_to_wait_meanwhile)
 {
-	say(GW_FA_GO);
-	say(GW_FA_WAIT);
-	ck_assert_int_eq(there.told_to_wait, 1);
+	engine_becomes(GW_ENGINE_WAITING, 3, GW_VERSION_NONE);
+	peer_appears(4);
+	ck_assert_int_gt(there.told[GW_IC_WAIT], 0);
 	gate_drains();
-	ck_assert_int_eq(there.begun, 0);
-	say(GW_FA_GO);
-	ck_assert_int_eq(there.begun, 1);
+	ck_assert_int_eq(there.told[GW_IC_GO], 0);
+	gw_island_act(island, &(struct gw_action){.kind = GW_ACT_PEER_DOWN, .data = {peer, 32}});
+	ck_assert_int_eq(there.told[GW_IC_GO], 1);
 }
 END_TEST
 
 /* While one version is staged the next cannot be, since the disk is full. That one goes in. */
 START_TEST(a_version_that_cannot_be_staged_ends_no_commit)
 {
-	there.engine = (struct gw_attach_status){
-		.state = GW_ENGINE_STAGED, .served = 3, .holds = 3, .staged = 4, .ranks = 1, .instance = {1}};
-	there.alone = there.gate_ready = 1;
-	gw_island_over(&island.e[0], GW_ENOSPACE);
-	ck_assert_int_eq(there.commits, 1);
-	ck_assert_int_eq(there.overs, 0);
-	/* It is over when the engine says so. */
-	there.engine = (struct gw_attach_status){.state = GW_ENGINE_SERVING,
-						 .served = 4,
-						 .holds = 4,
-						 .staged = GW_VERSION_NONE,
-						 .ranks = 1,
-						 .instance = {1}};
-	gw_island_over(&island.e[0], 0);
-	ck_assert_int_eq(there.overs, 1);
-	ck_assert_int_eq(there.commits, 1);
+	there.gate_ready = 1;
+	engine_is(GW_ENGINE_STAGED, 3, 4);
+	gw_island_engine_failed(island, 0, 5, GW_ENOSPACE, "no space");
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 1);
+	/* It is over when the engine says so, and then the next one can begin. */
+	engine_is(GW_ENGINE_SERVING, 4, GW_VERSION_NONE);
+	gw_island_engine_verified(island, 0);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 1);
+	engine_becomes(GW_ENGINE_STAGED, 4, 5);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 2);
+}
+END_TEST
+
+START_TEST(an_engine_computes_when_its_island_agrees)
+{
+	there.gate_ready = 1;
+	peer_appears(5);
+	engine_becomes(GW_ENGINE_WAITING, 5, GW_VERSION_NONE);
+	for (int round = 0; round < 2; round++) {
+		ck_assert_uint_ne(there.asks, 0);
+		ck_assert_int_eq(there.told[GW_IC_GO], 0);
+		peer_serves(5);
+	}
+	ck_assert_int_eq(there.told[GW_IC_GO], 1);
+}
+END_TEST
+
+START_TEST(what_is_staged_waits_for_the_island)
+{
+	char text[100];
+
+	there.gate_ready = 1;
+	peer_appears(5);
+	engine_becomes(GW_ENGINE_STAGED, 5, 6);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 0);
+	ck_assert_int_eq(there.gate_questions, 0);			     /* too early to drain */
+	ck_assert_uint_eq(gw_island_describe_wait(island, text, sizeof text), 0); /* too early to report */
+}
+END_TEST
+
+START_TEST(an_engine_that_is_behind_is_stopped)
+{
+	engine_becomes(GW_ENGINE_SERVING, 5, GW_VERSION_NONE);
+	peer_appears(6);
+	ck_assert_int_gt(there.told[GW_IC_WAIT], 0);
 }
 END_TEST
 
 static Suite *suite(void)
 {
 	Suite *s = suite_create("island");
-	TCase *t = tcase_create("gate");
+	TCase *t = tcase_create("engine");
 
-	tcase_add_checked_fixture(t, set_up, NULL);
+	tcase_add_checked_fixture(t, set_up, tear_down);
 	tcase_add_test(t, it_begins_when_its_gate_is_ready);
 	tcase_add_test(t, it_does_not_begin_when_it_was_told_to_wait_meanwhile);
 	tcase_add_test(t, a_version_that_cannot_be_staged_ends_no_commit);
+	tcase_add_test(t, an_engine_computes_when_its_island_agrees);
+	tcase_add_test(t, what_is_staged_waits_for_the_island);
+	tcase_add_test(t, an_engine_that_is_behind_is_stopped);
 	suite_add_tcase(s, t);
 	return s;
 }

@@ -349,102 +349,31 @@ END_TEST
 
 /* --- the island: host 2 is of this one's region --- */
 
-static const struct gw_flip_action *told(const struct bench *b, enum gw_flip_action_kind kind)
+static int count_told(const struct bench *b, enum gw_action_kind kind)
 {
+	int n = 0;
+
 	for (size_t i = 0; i < b->out.n; i++)
-		if (b->out.v[i].kind == GW_ACT_FLIP && b->out.v[i].flip->kind == kind)
-			return b->out.v[i].flip;
-	return NULL;
+		if (b->out.v[i].kind == kind) {
+			ck_assert_uint_eq(gw_le32(b->out.v[i].data.p), 2);
+			n++;
+		}
+	return n;
 }
 
-static void engine(struct bench *b, uint64_t served, uint64_t staged, int waits)
-{
-	struct gw_flip_event flip = {.kind = GW_FE_LOCAL, .local = {.instance = {1}, .served = served, .staged = staged}};
-	struct gw_event ev = {.kind = GW_EV_FLIP, .flip = &flip};
-
-	flip.local.waits = (uint8_t)waits;
-	step(b, &ev);
-}
-
-/* The other's engine computes with that version; it answers what it was asked last. */
-static void other_says(struct bench *b, gw_host host, uint64_t served, uint64_t answers)
+/* Hosts 1 and 3 are of another region. Host 4 has no engine by its certificate, and names the island all the same. */
+START_TEST(only_hosts_of_the_island_reach_it)
 {
 	struct gw_msg m = {.type = GW_MSG_island_state};
-	struct gw_event ev = {.kind = GW_EV_MSG, .host = host, .msg = &m};
-	static uint64_t order;
-
-	m.u.island_state.instance[0] = 2;
-	m.u.island_state.served = served;
-	m.u.island_state.staged = GW_VERSION_NONE;
-	m.u.island_state.answers = answers;
-	m.u.island_state.order = ++order;
-	step(b, &ev);
-}
-
-static uint64_t asked(const struct bench *b, gw_host host)
-{
-	const struct gw_msg *m = NULL;
-
-	for (size_t i = 0; i < b->out.n; i++)
-		if (b->out.v[i].kind == GW_ACT_SEND && b->out.v[i].host == host && b->out.v[i].msg->type == GW_MSG_island_state)
-			m = b->out.v[i].msg;
-	return m ? m->u.island_state.asks : 0;
-}
-
-/* So many others: host 4 has no engine by its certificate, and names the island all the same. */
-static void agrees(int others)
-{
 	struct bench b;
-	uint64_t n;
 
-	begin(&b, others);
-	ck_assert_ptr_null(sent(&b, 1, GW_MSG_island_state)); /* of another region */
-	other_says(&b, 2, 5, 0);
-	engine(&b, 5, GW_VERSION_NONE, 1);
-	for (int round = 0; round < 2; round++) {
-		n = asked(&b, 2);
-		ck_assert_uint_ne(n, 0);
-		ck_assert_ptr_null(told(&b, GW_FA_GO));
-		other_says(&b, 2, 5, n);
+	begin(&b, 4);
+	for (gw_host host = 1; host <= 4; host++) {
+		step(&b, &(struct gw_event){.kind = GW_EV_LINK_UP, .host = host});
+		ck_assert_int_eq(count_told(&b, GW_ACT_PEER_UP), host == 2);
+		step(&b, &(struct gw_event){.kind = GW_EV_MSG, .host = host, .msg = &m});
+		ck_assert_int_eq(count_told(&b, GW_ACT_PEER_MSG), host == 2);
 	}
-	ck_assert_ptr_nonnull(told(&b, GW_FA_GO));
-	end(&b);
-}
-
-START_TEST(an_engine_computes_when_its_island_agrees)
-{
-	agrees(3);
-	agrees(4);
-}
-END_TEST
-
-START_TEST(what_is_staged_waits_for_the_island)
-{
-	struct gw_event left = {.kind = GW_EV_LINK_DOWN, .host = 2};
-	char words[100];
-	struct bench b;
-
-	begin(&b, 3);
-	other_says(&b, 2, 5, 0);
-	engine(&b, 5, 6, 0);
-	ck_assert_ptr_null(told(&b, GW_FA_COMMIT));
-	ck_assert_uint_eq(gw_node_island_words(b.n, words, sizeof words), 0); /* not worth a word yet */
-	b.now += 2 * SECOND;
-	step(&b, &left);
-	ck_assert_uint_gt(gw_node_island_words(b.n, words, sizeof words), 0);
-	ck_assert_str_eq(words, "version 6 is staged, and waits for name");
-	end(&b);
-}
-END_TEST
-
-START_TEST(an_engine_that_is_behind_is_stopped)
-{
-	struct bench b;
-
-	begin(&b, 3);
-	engine(&b, 5, GW_VERSION_NONE, 0);
-	other_says(&b, 2, 6, 0);
-	ck_assert_ptr_nonnull(told(&b, GW_FA_WAIT));
 	end(&b);
 }
 END_TEST
@@ -570,9 +499,7 @@ static Suite *suite(void)
 	tcase_add_test(t, the_asker_counts_and_names_who_is_missing);
 	tcase_add_test(t, a_flood_of_questions_leaves_room_for_others);
 	tcase_add_test(t, too_many_questions_are_not_passed_on);
-	tcase_add_test(t, an_engine_computes_when_its_island_agrees);
-	tcase_add_test(t, what_is_staged_waits_for_the_island);
-	tcase_add_test(t, an_engine_that_is_behind_is_stopped);
+	tcase_add_test(t, only_hosts_of_the_island_reach_it);
 	tcase_add_test(t, a_store_over_its_mark_is_emptied_to_seven_eighths);
 	tcase_add_test(t, what_somebody_asks_for_stays_a_minute);
 	tcase_add_test(t, a_full_disk_gives_up_an_eighth);

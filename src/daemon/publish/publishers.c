@@ -1,0 +1,146 @@
+#include "daemon/publish/publishers.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "io/os/clock.h"
+#include "report/record.h"
+
+/* Whether this host has sent at least one full copy of the object. */
+static int object_was_sent(void *ctx, const struct gw_digest *object)
+{
+	const struct gw_node *node = ((const struct gw_publishers *)ctx)->env->node;
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(node), object, NULL);
+	struct gw_swarm_object o;
+
+	return m && !gw_swarm_object(gw_node_swarm(node), object, &o) && o.tx_bytes >= m->object_bytes;
+}
+
+/* Hosts keep the chains from two anchors, and a chain can grow to twice its length while it is being shortened. */
+static uint32_t long_chain_steps(void *ctx)
+{
+	return gw_board_steps_max(gw_node_board(((const struct gw_publishers *)ctx)->env->node)) / 4;
+}
+
+static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_root *root, struct gw_diag *why)
+{
+	const struct gw_env *env = all->env;
+	const struct gw_publisher_config cfg = {
+		.policy = policy,
+		.fs = env->fs,
+		.state = env->cfg->host_state,
+		.loop = env->loop,
+		.workers = env->workers,
+		.pool = env->pool,
+		.store = env->store,
+		.root = root,
+		.release = all->release->signer,
+		.head_expiry_ns = env->cfg->publish_head_expiry,
+		.head_renew_ns = env->cfg->publish_head_renew,
+		.mirror = env->cfg->publish_mirror,
+		.given = object_was_sent,
+		.many = long_chain_steps,
+		.mesh_ctx = all,
+		.sink = env->sink,
+	};
+	struct gw_r_host_status status = {.staged = -1, .state = GW_HOST_SEEDING, .policy = gw_text_of(policy)};
+	int err;
+
+	if (all->count == GW_PUBLISHERS_MAX)
+		return gw_diag_set(why, GW_ECONFIG, "publish.policy: a host can publish at most %d policies",
+				   GW_PUBLISHERS_MAX);
+	if (gw_publishers_find(all, policy)) /* Two publishers of one policy would contradict each other. */
+		return gw_diag_set(why, GW_ECONFIG, "publish.policy: %s is named twice", policy);
+	err = gw_publisher_new(&all->v[all->count], &cfg, why);
+	if (err)
+		return err;
+	all->count++;
+	return gw_node_report(env->node, &status);
+}
+
+int gw_publishers_open(struct gw_publishers *all, const struct gw_env *env, const struct gw_root *root,
+		       struct gw_diag *why)
+{
+	char *names, *save = NULL;
+	int err;
+
+	all->env = env;
+	if (!env->cfg->publish_policy[0])
+		return 0;
+	err = gw_release_open(&all->release, env->fs, env->cfg, why);
+	if (err)
+		return err;
+	names = strdup(env->cfg->publish_policy);
+	if (!names)
+		return GW_ENOMEM;
+	for (char *name = strtok_r(names, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
+		err = add_publisher(all, name, root, why);
+	free(names);
+	return err;
+}
+
+void gw_publishers_start(struct gw_publishers *all)
+{
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_start(all->v[i]);
+}
+
+void gw_publishers_close(struct gw_publishers *all)
+{
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_free(all->v[i]);
+	gw_release_free(all->release);
+	*all = (struct gw_publishers){0};
+}
+
+struct gw_publisher *gw_publishers_find(const struct gw_publishers *all, const char *policy)
+{
+	if (!policy || !policy[0])
+		return all->count == 1 ? all->v[0] : NULL;
+	for (uint32_t i = 0; i < all->count; i++)
+		if (!strcmp(gw_publisher_policy(all->v[i]), policy))
+			return all->v[i];
+	return NULL;
+}
+
+static int check_release_key(const struct gw_publishers *all, const struct gw_root *root, const struct gw_release *key,
+			     struct gw_diag *why)
+{
+	const uint64_t wall_ns = gw_clock_wall_ns();
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < all->count; i++)
+		err = gw_root_allows_release(root, gw_publisher_policy(all->v[i]), key->signer.pk, wall_ns, why);
+	return err;
+}
+
+/* The operator may have put the next key in place before distributing the root that names it. */
+static void reload_release_key(struct gw_publishers *all, const struct gw_root *root)
+{
+	struct gw_diag why = {""};
+	struct gw_release *next = NULL;
+
+	if (gw_release_open(&next, all->env->fs, all->env->cfg, &why) || check_release_key(all, root, next, &why)) {
+		gw_release_free(next);
+		GW_LOG(release_key_lost, "error", why.text, NULL);
+		return;
+	}
+	next->before = all->release;
+	all->release = next;
+	GW_LOG(release_key_changed, NULL);
+}
+
+void gw_publishers_trust(struct gw_publishers *all, const struct gw_root *root)
+{
+	if (check_release_key(all, root, all->release, NULL))
+		reload_release_key(all, root);
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_trust(all->v[i], root, &all->release->signer);
+}
+
+void gw_publishers_reconfigure(struct gw_publishers *all)
+{
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_pace(all->v[i], all->env->cfg->publish_head_expiry, all->env->cfg->publish_head_renew);
+}

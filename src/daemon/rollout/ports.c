@@ -1,0 +1,303 @@
+/* The island's ports (island/ports.h), implemented with real engines, gates, sockets and directories. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "daemon/net/links.h"
+#include "daemon/rollout/island_inside.h"
+#include "io/os/clock.h"
+#include "island/team.h"
+
+_Static_assert((int)GW_ENGINES_MAX <= (int)GW_TEAM_MAX, "the island must have a place for every engine");
+_Static_assert((int)GW_NODE_PEERS_MAX > (int)GW_FLIP_HOSTS_MAX, "the island must notice when it has too many hosts");
+_Static_assert((int)GW_ISLAND_CHAIN_MAX <= (int)GW_UPKEEP_STEPS_MAX, "the directory must take the island's chains");
+
+/* No run of the daemon counts this far from its first number. */
+#define NUMBERS_PER_RUN (1ull << 40)
+
+/* --- The host --- */
+
+static uint64_t host_now_ns(void *ctx)
+{
+	return gw_loop_now_ns(((struct gw_rollout *)ctx)->env->loop);
+}
+
+static void host_out_of_memory(void *ctx)
+{
+	(void)ctx;
+	GW_LOG(commit_out_of_memory, NULL);
+	abort();
+}
+
+static void host_set_timer(void *ctx, uint64_t at_ns)
+{
+	struct gw_rollout *r = ctx;
+
+	if (gw_timer_set(r->env->loop, &r->timer, at_ns))
+		host_out_of_memory(ctx);
+}
+
+static void host_send(void *ctx, const uint8_t identity[32], const struct gw_msg *msg)
+{
+	struct gw_rollout *r = ctx;
+	const struct gw_roster_entry *e = gw_roster_find(gw_mesh_roster(gw_node_mesh(r->env->node)), identity);
+
+	if (e)
+		gw_links_send(r->cfg.links, e->host, msg, 0);
+}
+
+static void host_post(void *ctx, const struct gw_event *ev)
+{
+	struct gw_rollout *r = ctx;
+
+	if (ev->kind == GW_EV_STAGE_FAILED) /* The object may have been damaged on disk. */
+		gw_objects_doubt(r->cfg.objects, &ev->object);
+	gw_env_post(r->env, ev);
+}
+
+static int host_store(void *ctx, const char *slot, struct gw_bytes data)
+{
+	return gw_slots_put(((struct gw_rollout *)ctx)->cfg.slots, slot, data);
+}
+
+static int host_is_durable(void *ctx, const char *slot)
+{
+	return !gw_slots_late(((struct gw_rollout *)ctx)->cfg.slots, slot);
+}
+
+static void host_changed(void *ctx)
+{
+	gw_rollout_report(ctx);
+}
+
+/* --- Engines and gates --- */
+
+static void engine_status(void *ctx, uint32_t engine, struct gw_island_engine_status *out)
+{
+	const struct gw_rollout_engine *e = &((struct gw_rollout *)ctx)->e[engine];
+	struct gw_attach_status st;
+
+	gw_attach_status(e->attach, &st);
+	*out = (struct gw_island_engine_status){.state = st.state,
+						.holds = st.holds,
+						.staged = st.staged,
+						.forgotten = st.forgotten,
+						.let_go_ns = st.let_go_ns,
+						.waits = st.waits,
+						.must_load = st.must_load,
+						.went_on = st.went_on,
+						.may_compute = st.may_compute,
+						.lost_rank = st.ranks < st.ranks_wanted,
+						.reads_patch = e->staging != NULL};
+	memcpy(out->instance, st.instance, sizeof out->instance);
+	memcpy(out->run, st.run, sizeof out->run);
+	memcpy(out->staged_run, st.staged_run, sizeof out->staged_run);
+}
+
+static int check_staged_patch(struct gw_attach_patch *patch)
+{
+	return gw_object_view_check(&((struct gw_held *)(void *)patch)->view);
+}
+
+static void release_staged_patch(struct gw_attach_patch *patch)
+{
+	struct gw_held *h = (struct gw_held *)(void *)patch;
+	struct gw_rollout_engine *e = h->user;
+
+	if (e->staging == h)
+		e->staging = NULL;
+	gw_held_free(h);
+}
+
+static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_step *step, int commit)
+{
+	const struct gw_rollout *r = e->rollout;
+	struct gw_held *h = gw_held_new(r->env, r->cfg.objects, &step->object);
+	struct gw_diag why = {""};
+	int err;
+
+	if (!h)
+		return GW_EAGAIN;
+	h->user = e;
+	h->patch.check = check_staged_patch;
+	h->patch.release = release_staged_patch;
+	e->staging = h;
+	err = gw_attach_stage(e->attach, &h->patch, commit, &why);
+	if (err && err != GW_EAGAIN)
+		GW_LOG(stage_failed, GW_LOG_VERSION(r->env->cfg->serve_policy, step->run, step->to), "error",
+		       why.text[0] ? why.text : gw_err_text(err), NULL);
+	return err;
+}
+
+static int reload_engine(struct gw_rollout_engine *e, const struct gw_island_command *c)
+{
+	char *path = gw_folders_path(gw_upkeep_folders(e->rollout->upkeep), c->run, c->version);
+	int err = path ? gw_attach_reload(e->attach, c->run, c->version, path, c->reason, NULL) : GW_ENOMEM;
+
+	free(path);
+	if (!err)
+		gw_rollout_note_left(e, c->back_by_ns);
+	return err;
+}
+
+static int engine_command(void *ctx, uint32_t engine, const struct gw_island_command *c)
+{
+	struct gw_rollout_engine *e = &((struct gw_rollout *)ctx)->e[engine];
+
+	switch (c->kind) {
+	case GW_IC_STAGE:
+		return stage_patch(e, c->step, c->commit);
+	case GW_IC_UNSTAGE:
+		return gw_attach_unstage(e->attach);
+	case GW_IC_COMMIT:
+		if (c->attempt)
+			return gw_attach_commit_held(e->attach, c->attempt, NULL);
+		return gw_attach_commit(e->attach, NULL);
+	case GW_IC_DECIDE:
+		return gw_attach_island(e->attach, c->decision, c->err);
+	case GW_IC_GO:
+		return gw_attach_go(e->attach);
+	case GW_IC_WAIT:
+		return gw_attach_wait(e->attach);
+	case GW_IC_SCRUB:
+		return gw_attach_scrub(e->attach, NULL);
+	case GW_IC_RELOAD:
+		return reload_engine(e, c);
+	}
+	return GW_EINVAL;
+}
+
+static void gate_update(void *ctx, uint32_t engine, int switching)
+{
+	struct gw_rollout *r = ctx;
+	struct gw_attach_status st;
+
+	gw_attach_status(r->e[engine].attach, &st);
+	gw_gates_engine(r->gates, engine, &st, switching);
+}
+
+static int gate_allows(void *ctx, uint32_t engine, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	return gw_gates_let(((struct gw_rollout *)ctx)->gates, engine, run, version);
+}
+
+/* --- The checkpoint directory --- */
+
+static int checkpoint_current(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version)
+{
+	return gw_folders_current(gw_upkeep_folders(((struct gw_rollout *)ctx)->upkeep), run, version);
+}
+
+static int checkpoint_local(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version)
+{
+	return gw_local_version(((struct gw_rollout *)ctx)->local, run, version);
+}
+
+static int checkpoint_is_busy(void *ctx)
+{
+	return gw_upkeep_busy(((struct gw_rollout *)ctx)->upkeep);
+}
+
+static int checkpoint_write_anchor(void *ctx, const struct gw_digest *anchor, int replace)
+{
+	struct gw_rollout *r = ctx;
+	struct gw_held *h = gw_held_new(r->env, r->cfg.objects, anchor);
+	int err = h ? gw_upkeep_make(r->upkeep, h, replace) : GW_EAGAIN;
+
+	if (err)
+		gw_held_free(h);
+	return err;
+}
+
+static int checkpoint_served(void *ctx, const struct gw_digest *patch)
+{
+	return gw_upkeep_served(((struct gw_rollout *)ctx)->upkeep, patch);
+}
+
+static void checkpoint_follow(void *ctx, const struct gw_digest *patches, size_t n)
+{
+	gw_upkeep_follow(((struct gw_rollout *)ctx)->upkeep, patches, n);
+}
+
+static int checkpoint_advance(void *ctx, const struct gw_digest *patches, size_t n)
+{
+	return gw_upkeep_load(((struct gw_rollout *)ctx)->upkeep, patches, n);
+}
+
+/* --- Creating the island --- */
+
+static const struct gw_island_ports ports = {
+	.host = {host_now_ns, host_set_timer, host_send, host_post, host_store, host_is_durable, host_changed,
+		 host_out_of_memory},
+	.engine = {engine_status, engine_command, gate_update, gate_allows},
+	.checkpoint = {checkpoint_current, checkpoint_local, checkpoint_is_busy, checkpoint_write_anchor,
+		       checkpoint_served, checkpoint_follow, checkpoint_advance},
+};
+
+static void fire_island_timer(void *ctx)
+{
+	gw_island_timer(((struct gw_rollout *)ctx)->island);
+}
+
+/* A missing slot reads as empty. The caller frees *p. */
+static int read_slot(struct gw_store *store, const char *name, uint8_t **p, size_t *n, struct gw_diag *why)
+{
+	int err = gw_store_get(store, name, p, n, why);
+
+	return err == GW_ENOENT ? 0 : err;
+}
+
+/* Chooses a number above all that earlier runs of this daemon have used: the time of day, unless the clock has been set
+ * back since. */
+static int choose_first_number(struct gw_store *store, uint64_t *first, struct gw_diag *why)
+{
+	struct gw_diag refused = {""};
+	uint8_t bytes[8], *last = NULL;
+	size_t n = 0;
+	int err = read_slot(store, "life", &last, &n, why);
+
+	*first = gw_clock_wall_ns();
+	if (!err && n == sizeof bytes)
+		*first = gw_max_u64(*first, gw_le64(last) + NUMBERS_PER_RUN);
+	free(last);
+	if (err)
+		return err;
+	gw_put_le64(bytes, *first);
+	if (gw_store_put(store, "life", bytes, sizeof bytes, &refused))
+		GW_LOG(start_not_recorded, "error", refused.text, NULL);
+	return 0;
+}
+
+int gw_rollout_open_island(struct gw_rollout *r, struct gw_diag *why)
+{
+	const struct gw_env *env = r->env;
+	struct gw_island_config cfg = {
+		.policy = env->cfg->serve_policy,
+		.engines = gw_engines_count(r->engines),
+		.has_gates = r->gates != NULL,
+		.flip = {.report_max_ns = env->cfg->island_report_max, .doubt_max_ns = env->cfg->island_doubt_max},
+		.mesh = gw_node_mesh(env->node),
+		.board = gw_node_board(env->node),
+		.swarm = gw_node_swarm(env->node),
+		.ports = &ports,
+		.ctx = r,
+	};
+	uint8_t *decisions = NULL, *engines = NULL;
+	int err = read_slot(env->store, GW_ISLAND_SLOT_DECISIONS, &decisions, &cfg.flip.stored.n, why);
+
+	/* The number of engines is only a hint, so the daemon starts even if it is unreadable. */
+	if (read_slot(env->store, GW_ISLAND_SLOT_ENGINES, &engines, &cfg.stored_engines.n, NULL))
+		cfg.stored_engines.n = 0;
+	cfg.flip.stored.p = decisions;
+	cfg.stored_engines.p = engines;
+	memcpy(cfg.flip.self, r->cfg.identity, sizeof cfg.flip.self);
+	r->timer = (struct gw_timer){.fire = fire_island_timer, .ctx = r};
+	if (!err)
+		err = choose_first_number(env->store, &cfg.flip.first, why);
+	if (!err)
+		err = gw_island_new(&r->island, &cfg, why);
+	free(decisions);
+	free(engines);
+	return err;
+}

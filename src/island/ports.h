@@ -1,0 +1,121 @@
+/*
+ * Everything that the island module asks of the world around it. The daemon implements these functions with real
+ * engines, gates and directories (daemon/rollout/ports.c), and the simulator with models (tests/sim/islander.c).
+ *
+ * A function may call back into island/island.h before it returns. Arguments are valid only during the call.
+ */
+#ifndef GW_ISLAND_PORTS_H
+#define GW_ISLAND_PORTS_H
+
+#include "engine/engine.h"
+#include "wire/step.h"
+
+/* The store's slots in which the island keeps the coordinator's decisions and the number of attached engines. */
+#define GW_ISLAND_SLOT_DECISIONS "island"
+#define GW_ISLAND_SLOT_ENGINES "engines"
+
+/* The most patches that the checkpoint directory follows at once: serve.disk_every plus those that can be staged. */
+enum { GW_ISLAND_CHAIN_MAX = 256 + 64 };
+
+/* An object of the store that leads to a version. */
+struct gw_island_step {
+	struct gw_digest object;
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t from, to;
+	int anchor; /* It holds the whole version, so `from` does not matter. */
+};
+
+/* A version that does not apply is GW_VERSION_NONE. */
+struct gw_island_engine_status {
+	enum gw_engine_state state;
+	uint8_t instance[16]; /* zero if no engine is attached */
+	uint8_t run[GW_RUN_BYTES], staged_run[GW_RUN_BYTES];
+	uint64_t holds;	    /* the verified version in its memory */
+	uint64_t staged;    /* the version that a commit would lead to */
+	uint64_t forgotten; /* the version that it claims, if this host no longer knows that version */
+	uint64_t let_go_ns; /* when live ranks were last disconnected, or 0 */
+	int waits;	    /* It must not serve until GO. */
+	int must_load;	    /* It is poisoned, and only a reload can repair it. */
+	int went_on;	    /* It served without a daemon before it attached. */
+	int may_compute;    /* The same, and its weights are not verified yet. */
+	int lost_rank;	    /* Some of its ranks are not connected. */
+	int reads_patch;    /* The object of the last STAGE is still in use. */
+};
+
+enum gw_island_command_kind {
+	GW_IC_STAGE,   /* Stage `step`, and commit it at once if `commit` is set. */
+	GW_IC_UNSTAGE, /* Discard what is staged. */
+	GW_IC_COMMIT,  /* Commit what is staged: as part of `attempt`, or alone if that is NULL. */
+	GW_IC_DECIDE,  /* End the attempt with `decision`; `err` is the reason for an abort. */
+	GW_IC_GO,      /* Begin or resume serving. */
+	GW_IC_WAIT,    /* Stop serving until GO. */
+	GW_IC_SCRUB,   /* Verify the resident weights again. */
+	GW_IC_RELOAD,  /* Load `run` and `version` from the checkpoint directory, because of `reason`. */
+};
+
+struct gw_island_command {
+	enum gw_island_command_kind kind;
+	const struct gw_island_step *step;
+	int commit;
+	const struct gw_attempt *attempt;
+	enum gw_decision decision;
+	int err;
+	const uint8_t *run;
+	uint64_t version;
+	uint64_t back_by_ns; /* Until then, an engine that reloads does not count as missing. */
+	const char *reason;
+};
+
+struct gw_island_host_ports {
+	uint64_t (*now_ns)(void *ctx);
+	/* Call gw_island_timer once at that time. This replaces the previous request. */
+	void (*set_timer)(void *ctx, uint64_t at_ns);
+	/* The message may be lost. */
+	void (*send)(void *ctx, const uint8_t identity[32], const struct gw_msg *msg);
+	/* Pass an event to the node: SERVED, HELD, STAGED or STAGE_FAILED. */
+	void (*post)(void *ctx, const struct gw_event *ev);
+	/* Write a slot. After any error but GW_ENOMEM the owner keeps trying, and is_durable is false meanwhile. */
+	int (*store)(void *ctx, const char *slot, struct gw_bytes data);
+	int (*is_durable)(void *ctx, const char *slot);
+	/* What gw_island_view reports has changed. */
+	void (*changed)(void *ctx);
+	/* A decision may have been lost. This must end the process; the engines then ask its successor. */
+	void (*out_of_memory)(void *ctx);
+};
+
+struct gw_island_engine_ports {
+	void (*status)(void *ctx, uint32_t engine, struct gw_island_engine_status *out);
+	/* Returns an error if the command cannot start, and GW_EAGAIN if that is temporary. */
+	int (*command)(void *ctx, uint32_t engine, const struct gw_island_command *command);
+	/* Tell the engine's gate to read its status again. `switching` keeps a drain that gate_allows began. */
+	void (*gate_update)(void *ctx, uint32_t engine, int switching);
+	/* Whether no request in flight would be broken by that version. If one would, the gate begins to drain, and
+	 * the owner calls gw_island_gate_ready when it is done. This is true for an engine without a gate. */
+	int (*gate_allows)(void *ctx, uint32_t engine, const uint8_t run[GW_RUN_BYTES], uint64_t version);
+};
+
+/* The checkpoint directory from which engines start and reload. It runs one job at a time. */
+struct gw_island_checkpoint_ports {
+	/* The version in the directory; returns 0 if there is none. */
+	int (*current)(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version);
+	/* The same for the user's own directory, serve.checkpoint. */
+	int (*local)(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version);
+	int (*is_busy)(void *ctx);
+	/* Write the anchor out, even over a newer version if `replace` is set. If this returns 0, the owner calls
+	 * gw_island_anchor_written later. */
+	int (*write_anchor)(void *ctx, const struct gw_digest *anchor, int replace);
+	/* The engines now serve the result of this patch. Returns 0 if it does not continue the previous ones. */
+	int (*served)(void *ctx, const struct gw_digest *patch);
+	/* These patches lead from the directory towards the served version. The directory follows in its own time. */
+	void (*follow)(void *ctx, const struct gw_digest *patches, size_t n);
+	/* Apply these patches now. If this returns 1, the owner calls gw_island_checkpoint_advanced later. */
+	int (*advance)(void *ctx, const struct gw_digest *patches, size_t n);
+};
+
+struct gw_island_ports {
+	struct gw_island_host_ports host;
+	struct gw_island_engine_ports engine;
+	struct gw_island_checkpoint_ports checkpoint;
+};
+
+#endif
