@@ -64,6 +64,8 @@ AC_ARG_VAR([PANDOC], [pandoc, which converts the manual pages from Markdown])
 AC_PATH_PROG([PANDOC], [pandoc])
 AS_IF([test "$cross_compiling" = yes], [gw_manual="not built, because this is a cross build"],
   [test -z "$PANDOC"], [gw_manual="not built, because pandoc was not found"],
+  [! "$PANDOC" --from=commonmark+definition_lists --lua-filter="$srcdir/tools/man/style.lua" </dev/null >&AS_MESSAGE_LOG_FD 2>&1],
+  [gw_manual="not built, because they need pandoc 2.17 or later"],
   [gw_manual=built])
 AM_CONDITIONAL([BUILD_MANUAL], [test "$gw_manual" = built])
 AC_SUBST([WARN_CFLAGS], ["-Wall -Wextra -Wpedantic -Wconversion -Wshadow -Wstrict-prototypes -Wmissing-prototypes"])

@@ -207,7 +207,7 @@ const struct cmd cmd_mesh_init = {"mesh init", "DIR",
 /* --- mesh invite --- */
 
 static const struct opt invite_opts[] = {
-	{"dir", "DIR", "key directory created by mesh init, with the admission key and root records"},
+	{"dir", "DIR", "key directory created by mesh init (required)"},
 	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
 	{"region", "NAME", "region that new hosts must be in (default: any)"},
 	{"island", "NAME", "island that new hosts must be in (default: any)"},
@@ -385,7 +385,7 @@ const struct cmd cmd_mesh_invite = {"mesh invite", "",
 /* --- mesh admit --- */
 
 static const struct opt admit_opts[] = {
-	{"dir", "DIR", "key directory created by mesh init, with the admission key and root records"},
+	{"dir", "DIR", "key directory created by mesh init (required)"},
 	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
 	{"region", "NAME", "region that the host must be in (default: any)"},
 	{"island", "NAME", "island that the host must be in (default: any)"},
@@ -424,6 +424,6 @@ static int run_admit(struct args *a)
 }
 
 const struct cmd cmd_mesh_admit = {"mesh admit", "KEYFILE",
-				   "create a join token for one host, given its public key file (STATE/host.key.pub)",
+				   "create a join token for one host, given its public key file (host.key.pub)",
 				   1, 1,
 				   admit_opts, run_admit};

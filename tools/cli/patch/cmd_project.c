@@ -71,7 +71,7 @@ static const struct opt opts[] = {
 	{"to", "FORMAT", "bf16, fp8-block128, fp8-channel, nvfp4, mxfp4, int4-g32 or int4-g128 (the format to convert to)"},
 	{"keep-scales", "OLD", "reuse the scales of the previous output OLD where they still fit, for smaller patches"},
 	{"leave", "WORD,WORD",
-	 "keep weights whose names contain one of these words in bf16, like embeddings and routers"},
+	 "do not quantise weights whose names contain one of these words; they stay in bf16"},
 	{"error", NULL, "measure the relative RMS error of the quantised weights (slow)"},
 	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
 	{"json", NULL, "print the result as JSON"},

@@ -188,7 +188,7 @@ const struct cmd cmd_seed_status = {
 
 const struct cmd cmd_seed_gc = {
 	"seed gc", "",
-	"delete old patches and anchors that new hosts do not need from this host's store", 0, 0, gc_opts, run_gc,
+	"free space on this host by deleting old patches and anchors that new hosts do not need", 0, 0, gc_opts, run_gc,
 };
 
 const struct cmd cmd_seed_withdraw = {
