@@ -152,29 +152,30 @@ static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why
 	if (!err)
 		err = gw_cuda_said(&c->driver,
 				   c->driver.stream_new(&c->stream, 1 /* does not wait for the default stream */),
-				   "making a stream", why);
+				   "creating a stream", why);
 	if (!err)
 		err = gw_cuda_said(&c->driver, c->driver.alloc(&c->results, sizeof(struct gw_kernel_found)),
 				   "allocating", why);
-	return err ? err : gw_cuda_said(&c->driver, copy_keys(c), "copying keys", why);
+	return err ? err : gw_cuda_said(&c->driver, copy_keys(c), "copying the fingerprint keys to the device", why);
 }
 
 static int open_device(struct gw_cuda *c, int ordinal, struct gw_diag *why)
 {
-	int n = 0, err = gw_cuda_said(&c->driver, c->driver.init(0), "starting the driver", why);
+	int n = 0, err = gw_cuda_said(&c->driver, c->driver.init(0), "initializing the driver", why);
 
 	if (!err)
 		err = gw_cuda_said(&c->driver, c->driver.device_count(&n), "counting devices", why);
 	if (err)
 		return err;
 	if (!n)
-		return gw_diag_set(why, GW_EUNSUP, "CUDA: the driver sees no device");
+		return gw_diag_set(why, GW_EUNSUP, "CUDA: the driver finds no GPU on this host");
 	if (ordinal < 0 || ordinal >= n)
-		return gw_diag_set(why, GW_EINVAL, "CUDA: device %d of %d", ordinal, n);
+		return gw_diag_set(why, GW_EINVAL, "CUDA: there is no device %d; the driver finds %d", ordinal, n);
 	c->ordinal = ordinal;
 	err = gw_cuda_said(&c->driver, c->driver.device_get(&c->device, ordinal), "opening the device", why);
 	return err ? err
-		   : gw_cuda_said(&c->driver, c->driver.context_retain(&c->context, c->device), "opening its context",
+		   : gw_cuda_said(&c->driver, c->driver.context_retain(&c->context, c->device),
+				  "opening the device's context",
 				  why);
 }
 
@@ -193,7 +194,7 @@ int gw_device_cuda_with(struct gw_device *out, const struct gw_cu_driver *driver
 		goto err0;
 	err = gw_cuda_enter(c);
 	if (err) {
-		(void)gw_diag_set(why, err, "CUDA: the device's context cannot be entered");
+		(void)gw_diag_set(why, err, "CUDA: cannot make the device's context current");
 		goto err1;
 	}
 	err = open_inside(c, image, why);
@@ -229,5 +230,6 @@ int gw_device_cuda(struct gw_device *out, int ordinal, struct gw_diag *why)
 	/* No driver takes the empty image, but for that of tests. */
 	return gw_gpu_image_bytes
 		       ? err
-		       : gw_diag_set(why, GW_EUNSUP, "CUDA: this build has no kernels (configure found no nvcc)");
+		       : gw_diag_set(why, GW_EUNSUP,
+				     "CUDA: this build has no GPU kernels, because configure did not find nvcc");
 }

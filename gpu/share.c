@@ -32,13 +32,15 @@ static int find_uuid(const struct gw_cu_driver *d, const uint8_t uuid[GW_SHARE_U
 			return 0;
 		}
 	return err ? err
-		   : gw_diag_set(why, GW_EIMPORT, "CUDA: none of the %d devices here is the one of that memory", n);
+		   : gw_diag_set(why, GW_EIMPORT,
+				 "CUDA: the shared memory is on a GPU that is not among the %d visible to this "
+				 "process", n);
 }
 
 static int find_address(const struct gw_cu_driver *d, uint64_t address, int *ordinal, struct gw_diag *why)
 {
 	if (d->pointer_attribute(ordinal, GW_CU_ORDINAL_OF, address))
-		return gw_diag_set(why, GW_EINVAL, "CUDA: no device's memory is at 0x%llx",
+		return gw_diag_set(why, GW_EINVAL, "CUDA: address 0x%llx is not in the memory of any GPU",
 				   (unsigned long long)address);
 	return 0;
 }
@@ -51,7 +53,7 @@ static int open_found(struct gw_device *out, const uint8_t *uuid, uint64_t addre
 
 	if (err)
 		return err;
-	err = gw_cuda_said(&d, d.init(0), "starting the driver", why);
+	err = gw_cuda_said(&d, d.init(0), "initializing the driver", why);
 	if (!err)
 		err = uuid ? find_uuid(&d, uuid, &ordinal, why) : find_address(&d, address, &ordinal, why);
 	gw_cu_driver_unload(&d);
@@ -116,7 +118,7 @@ static int give_all(struct gw_cuda *c, uint64_t address, uint64_t end,
 {
 	struct gw_share s = {0};
 	struct gw_cu_uuid uuid;
-	int err = gw_cuda_said(&c->driver, c->driver.device_uuid(&uuid, c->device), "reading its UUID", why);
+	int err = gw_cuda_said(&c->driver, c->driver.device_uuid(&uuid, c->device), "reading the device's UUID", why);
 
 	memcpy(s.device, uuid.b, sizeof s.device);
 	for (uint64_t at = address; !err && at < end; at += s.bytes) {
@@ -124,7 +126,7 @@ static int give_all(struct gw_cuda *c, uint64_t address, uint64_t end,
 		size_t bytes;
 
 		if (!is_here(c, at) || c->driver.address_range(&base, &bytes, at) || at < base || at - base >= bytes)
-			return gw_diag_set(why, GW_EINVAL, "CUDA: 0x%llx is no memory of this device",
+			return gw_diag_set(why, GW_EINVAL, "CUDA: address 0x%llx is not in the memory of this GPU",
 					   (unsigned long long)at);
 		s.offset = at - base;
 		s.allocation = bytes;
@@ -142,7 +144,8 @@ static int share_give(void *dev, uint64_t address, uint64_t bytes, int (*each)(v
 	int err;
 
 	if (!bytes || gw_add_u64(address, bytes, &end))
-		return gw_diag_set(why, GW_EINVAL, "CUDA: %llu bytes at 0x%llx", (unsigned long long)bytes,
+		return gw_diag_set(why, GW_EINVAL, "CUDA: the range of %llu bytes at 0x%llx is empty or overflows",
+				   (unsigned long long)bytes,
 				   (unsigned long long)address);
 	err = gw_cuda_enter(c);
 	if (err)
@@ -166,14 +169,15 @@ static int check_handle(struct gw_cuda *c, const struct gw_share *s, gw_cu_ptr a
 {
 	gw_cu_ptr base;
 	size_t bytes;
-	int err = cannot(c, c->driver.address_range(&base, &bytes, at), "asking for the allocation's size", why);
+	int err = cannot(c, c->driver.address_range(&base, &bytes, at), "querying the allocation's size", why);
 
 	if (err)
 		return err;
 	if (at < base || at - base > bytes || bytes - (at - base) < s->allocation)
-		return gw_diag_set(why, GW_EINVAL, "its allocation has %zu bytes, not %llu", bytes,
+		return gw_diag_set(why, GW_EINVAL, "the GPU allocation has %zu bytes, but %llu were declared", bytes,
 				   (unsigned long long)s->allocation);
-	return is_here(c, at) ? 0 : gw_diag_set(why, GW_EINVAL, "its allocation is on another device than it says");
+	return is_here(c, at) ? 0 : gw_diag_set(why, GW_EINVAL,
+						"the GPU allocation is not on the device that was declared");
 }
 
 static int take_handle(struct gw_cuda *c, const struct gw_share *s, struct gw_taken *out, struct gw_diag *why)
@@ -206,12 +210,13 @@ static int map_descriptor(struct gw_cuda *c, const struct gw_share *s, gw_cu_ptr
 		return err;
 	result = c->driver.memory_properties(&is, m);
 	if (result)
-		err = cannot(c, result, "asking for the allocation's device", why);
+		err = cannot(c, result, "querying the allocation's device", why);
 	else if (is.location.type != GW_CU_IS_DEVICE || is.location.id != c->ordinal)
-		err = gw_diag_set(why, GW_EINVAL, "its allocation is on another device than it says");
+		err = gw_diag_set(why, GW_EINVAL, "the GPU allocation is not on the device that was declared");
 	/* Beyond an allocation's end nothing can be mapped. */
 	else if (c->driver.range_map(at, s->allocation, 0, m, 0))
-		err = gw_diag_set(why, GW_EINVAL, "its allocation has not the %llu bytes that it should",
+		err = gw_diag_set(why, GW_EINVAL,
+				  "the GPU allocation is smaller than the %llu bytes that were declared",
 				  (unsigned long long)s->allocation);
 	(void)c->driver.memory_release(m); /* the mapping keeps it */
 	return err;
@@ -223,7 +228,7 @@ static int take_descriptors(struct gw_cuda *c, const struct gw_share *parts, siz
 	struct gw_cu_access use = {{GW_CU_IS_DEVICE, c->ordinal}, GW_CU_READ_WRITE};
 	uint64_t mapped = 0;
 	gw_cu_ptr at;
-	int err = cannot(c, c->driver.range_reserve(&at, all, 0, 0, 0), "reserving addresses", why);
+	int err = cannot(c, c->driver.range_reserve(&at, all, 0, 0, 0), "reserving an address range", why);
 
 	if (err)
 		return err;
@@ -254,7 +259,9 @@ static int check_parts(const struct gw_share *parts, size_t n, uint64_t *bytes, 
 		if (s->kind != parts[0].kind || (s->kind == GW_SHARE_CUDA_IPC && n > 1) || !s->bytes ||
 		    gw_add_u64(s->offset, s->bytes, &end) || end > s->allocation || (i && s->offset) ||
 		    (i + 1 < n && end != s->allocation) || gw_add_u64(*all, s->allocation, all))
-			return gw_diag_set(why, GW_EINVAL, "%llu bytes at %llu of an allocation of %llu",
+			return gw_diag_set(why, GW_EINVAL,
+					   "invalid part of a segment: %llu bytes at offset %llu in an allocation of "
+					   "%llu bytes",
 					   (unsigned long long)s->bytes, (unsigned long long)s->offset,
 					   (unsigned long long)s->allocation);
 		*bytes += s->bytes;

@@ -48,7 +48,7 @@ v0=$data/bf16/v0
 v1=$data/bf16/v1
 want 2 "-o FILE" "$godwit" diff "$v0" "$v1"
 want 0 "37835 of 1868544 elements changed" "$godwit" diff "$v0" "$v1" -o "$work/p"
-want 1 "exists already" "$godwit" diff "$v0" "$v1" -o "$work/p"
+want 1 "already exists" "$godwit" diff "$v0" "$v1" -o "$work/p"
 want 1 "no such file" "$godwit" diff "$v0" "$work/none" -o "$work/q"
 # What --force may replace: patches and empty files; no checkpoint, no device.
 cp "$v0/model.safetensors" "$work/shard"
@@ -77,7 +77,7 @@ mkdir "$work/.new.tmp-00ff"
 : >"$work/.p2.tmp-00ff"
 want 0 "fingerprint" "$godwit" apply "$work/p" "$v0" -o "$work/new"
 diff -r "$v1" "$work/new" && passed=$((passed + 1))
-want 1 "exists already" "$godwit" apply "$work/p" "$v0" -o "$work/new"
+want 1 "already exists" "$godwit" apply "$work/p" "$v0" -o "$work/new"
 want 6 "tensor model." "$godwit" apply "$work/p" "$v1" -o "$work/wrong"
 want 6 "tensor model." "$godwit" apply "$work/p" "$data/fp8/v0" -o "$work/wrong"
 want 0 "already holds this version" "$godwit" apply "$work/p" "$work/new" --in-place
@@ -98,7 +98,7 @@ for rank in $ranks; do
 done
 [ "$(cat "$work"/rank? | grep -c "written; fingerprint")" = 1 ] && diff -r "$v1" "$work/place" && passed=$((passed + 1)) || failed=$((failed + 1))
 flip "$work/place/model.safetensors" 1000000
-want 6 "other bits" "$godwit" apply "$work/p" "$work/place" --in-place
+want 6 "has different values" "$godwit" apply "$work/p" "$work/place" --in-place
 
 cp "$work/p" "$work/bad"
 flip "$work/bad" 5000
@@ -107,9 +107,9 @@ cp "$work/p" "$work/bad"
 flip "$work/bad" 60
 want 6 "header or tables are damaged" "$godwit" inspect "$work/bad"
 head -c 20000 "$work/p" >"$work/bad"
-want 1 "ends at 20000 of" "$godwit" inspect "$work/bad"
+want 1 "truncated to 20000 of" "$godwit" inspect "$work/bad"
 want 2 "is a directory, not a patch file" "$godwit" apply "$v0" "$work/p" -o "$work/wrong"
-want 1 "no safetensors file" "$godwit" fingerprint "$work/p"
+want 1 "not a safetensors file" "$godwit" fingerprint "$work/p"
 want 1 "not a patch file" "$godwit" inspect "$v0/model.safetensors"
 cp -r --no-preserve=mode "$v0" "$work/base"
 flip "$work/base/model.safetensors" 3000000
@@ -126,11 +126,11 @@ want 2 "too few arguments" "$godwit" fold "$work/p" --base "$v0" -o "$work/folde
 want 2 "needs the base" "$godwit" fold "$work/p" "$work/p2" -o "$work/folded"
 want 0 "elements changed" "$godwit" fold "$work/p" "$work/p2" --base "$v0" -o "$work/folded" --threads 2
 cmp "$work/direct" "$work/folded" && passed=$((passed + 1))
-want 1 "exists already" "$godwit" fold "$work/p" "$work/p2" --base "$v0" -o "$work/folded"
+want 1 "already exists" "$godwit" fold "$work/p" "$work/p2" --base "$v0" -o "$work/folded"
 "$godwit" fold "$work/p" "$work/p2" --base "$v0" -o "$work/folded" --force --json >"$work/json"
 "$godwit" inspect "$work/direct" --json >"$work/json2"
 cmp "$work/json" "$work/json2" && passed=$((passed + 1))
-want 6 "not a chain" "$godwit" fold "$work/p2" "$work/p" --base "$v1" -o "$work/wrong"
+want 6 "do not form a chain" "$godwit" fold "$work/p2" "$work/p" --base "$v1" -o "$work/wrong"
 want 6 "tensor model." "$godwit" fold "$work/p" "$work/p2" --base "$v1" -o "$work/wrong"
 want 1 "not a patch file" "$godwit" fold "$work/p" "$v0/model.safetensors" --base "$v0" -o "$work/wrong"
 want 6 "takes no base" "$godwit" fold "$work/anchor" "$work/p2" --base "$v1" -o "$work/wrong"

@@ -69,10 +69,10 @@ static int name_it(struct gw_publish *p, struct gw_fs *fs, const char *path, str
 	if (!p->path)
 		return GW_ENOMEM;
 	if (!gw_path_is_plain(gw_path_base(p->path)))
-		return gw_diag_set(why, GW_EINVAL, "%s: not a name that can be written", path);
+		return gw_diag_set(why, GW_EINVAL, "cannot write %s: the file name is not valid", path);
 	if (snprintf(leaf, sizeof leaf, ".%s%s%016llx", gw_path_base(p->path), temp_mark,
 		     (unsigned long long)gw_fs_nonce(fs)) > 255)
-		return gw_diag_set(why, GW_EINVAL, "%s: the name is too long", path);
+		return gw_diag_set(why, GW_EINVAL, "cannot write %s: the file name is too long", path);
 	dir = gw_path_dir(p->path);
 	p->temp = dir ? gw_path_join(dir, leaf) : NULL;
 	free(dir);
@@ -87,8 +87,8 @@ static int refuse_existing(struct gw_publish *p, struct gw_diag *why)
 	if (err == GW_ENOENT)
 		return 0;
 	if (err)
-		return gw_diag_set(why, err, "cannot look for %s: %s", p->path, gw_err_text(err));
-	return gw_diag_set(why, GW_EEXIST, "%s exists already; remove it or choose another name", p->path);
+		return gw_diag_set(why, err, "cannot check whether %s exists: %s", p->path, gw_err_text(err));
+	return gw_diag_set(why, GW_EEXIST, "%s already exists; remove it or choose another name", p->path);
 }
 
 int gw_publish_begin(struct gw_publish *p, struct gw_fs *fs, const char *path, unsigned flags, struct gw_diag *why)
@@ -119,7 +119,7 @@ int gw_publish_begin_dir(struct gw_publish *p, struct gw_fs *fs, const char *pat
 	if (!err) {
 		err = gw_fs_mkdir(fs, p->temp);
 		if (err)
-			(void)gw_diag_set(why, err, "cannot make the folder %s: %s", path, gw_err_text(err));
+			(void)gw_diag_set(why, err, "cannot create the directory %s: %s", path, gw_err_text(err));
 	}
 	if (err)
 		clear(p);
@@ -292,7 +292,7 @@ int gw_publish_link(struct gw_fs *fs, const char *target, const char *path, stru
 	if (!err)
 		err = sync_parent(&p);
 	if (err) {
-		(void)gw_diag_set(why, err, "cannot make the link %s: %s", path, gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot create the link %s: %s", path, gw_err_text(err));
 		gw_publish_abort(&p);
 		return err;
 	}
@@ -304,14 +304,14 @@ int gw_publish_sync(struct gw_fs *fs, struct gw_file *f, struct gw_diag *why)
 {
 	int err = gw_fs_sync(fs, f);
 
-	return err ? gw_diag_set(why, err, "cannot make a write durable: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot flush a file to disk: %s", gw_err_text(err)) : 0;
 }
 
 int gw_publish_sync_dir(struct gw_fs *fs, const char *dir, struct gw_diag *why)
 {
 	int err = gw_fs_sync_dir(fs, dir);
 
-	return err ? gw_diag_set(why, err, "cannot make the folder %s durable: %s", dir, gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot flush the directory %s to disk: %s", dir, gw_err_text(err)) : 0;
 }
 
 int gw_publish_folder(struct gw_fs *fs, const char *path, struct gw_diag *why)
@@ -322,5 +322,5 @@ int gw_publish_folder(struct gw_fs *fs, const char *path, struct gw_diag *why)
 	if (!err || err == GW_EEXIST)
 		err = gw_fs_sync_dir(fs, parent);
 	free(parent);
-	return err ? gw_diag_set(why, err, "cannot make the folder %s: %s", path, gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot create the directory %s: %s", path, gw_err_text(err)) : 0;
 }

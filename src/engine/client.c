@@ -161,7 +161,9 @@ static void settled_yet(struct gw_client *c, uint64_t now_ns)
 		resume(c, c->version);
 	} else if (now_ns >= c->settle_by_ns) {
 		drop_list(c);
-		poison_text(c, "the daemon was lost in a pause and another rank did not settle");
+		poison_text(c,
+			    "the connection to the daemon was lost during a commit, and another rank did not finish "
+			    "or undo its write");
 	}
 }
 
@@ -172,7 +174,9 @@ static void follow(struct gw_client *c, enum gw_decision d, uint64_t now_ns)
 
 	if (err) {
 		drop_list(c);
-		poison_text(c, "the daemon was lost in a pause and the weights could not be put back");
+		poison_text(c,
+			    "the connection to the daemon was lost during a commit, and the previous weights could "
+			    "not be restored");
 		return;
 	}
 	c->version = version;
@@ -206,7 +210,7 @@ static void still_in_doubt(struct gw_client *c, uint64_t now_ns)
 	if (d != GW_DECISION_REPORTED) {
 		follow(c, d, now_ns);
 	} else if (c->state == GW_CLIENT_DOUBT && now_ns >= c->doubt_by_ns) {
-		poison_text(c, "what the island decided about the new version is not known");
+		poison_text(c, "this rank did not learn in time whether the island committed the new version");
 		c->doubt = c->in_doubt = 1;
 	}
 }
@@ -386,7 +390,7 @@ static void on_reloaded(struct gw_client *c, int err)
 		return;
 	c->state = GW_CLIENT_POISONED;
 	if (err)
-		poison_text(c, "the engine could not load the folder of the new version");
+		poison_text(c, "the engine could not load the checkpoint directory of the new version");
 }
 
 static void on_msg(struct gw_client *c, const struct gw_client_event *ev)
@@ -464,7 +468,7 @@ static void on_lost(struct gw_client *c, uint64_t now_ns)
 	gw_commit_settle(c->page, c->cfg.rank);
 	if (d == GW_DECISION_REPORTED || (d == GW_DECISION_NEW && !holds_new(c))) {
 		drop_list(c);
-		poison_text(c, "a new version was reported or decided that this rank never paused for");
+		poison_text(c, "a new version was prepared or committed, but this rank never paused to apply it");
 		return;
 	}
 	drop_list(c);
@@ -491,7 +495,7 @@ static void on_resumed(struct gw_client *c)
 
 static void in_doubt(struct gw_client *c)
 {
-	poison_text(c, "the daemon has been silent in a pause for too long");
+	poison_text(c, "the daemon did not respond in time while the engine was paused for a commit");
 	c->doubt = 1;
 }
 

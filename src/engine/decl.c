@@ -71,13 +71,17 @@ int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_d
 	struct gw_decl_info *i = &d->info;
 
 	if (d->hello)
-		return gw_diag_set(why, GW_ESTATE, "the rank said hello twice");
+		return gw_diag_set(why, GW_ESTATE, "the rank sent eng_hello twice");
 	if (m->protocol != 1)
-		return gw_diag_set(why, GW_EVERSION, "attach protocol %u; this daemon speaks 1", m->protocol);
+		return gw_diag_set(why, GW_EVERSION,
+				   "the engine uses attach protocol %u, but this daemon supports only protocol 1",
+				   m->protocol);
 	if (m->ranks == 0 || m->ranks > GW_PLAN_RANKS_MAX || m->rank >= m->ranks)
-		return gw_diag_set(why, GW_EINVAL, "rank %u of %u (at most %d)", m->rank, m->ranks, GW_PLAN_RANKS_MAX);
+		return gw_diag_set(why, GW_EINVAL,
+				   "rank %u of %u is out of range (an engine may have at most %d ranks)",
+				   m->rank, m->ranks, GW_PLAN_RANKS_MAX);
 	if (m->apply != 1 && m->apply != 2)
-		return gw_diag_set(why, GW_EINVAL, "apply way %u; 1 is import, 2 in-process", m->apply);
+		return gw_diag_set(why, GW_EINVAL, "unknown apply mode %u; use 1 (import) or 2 (in-process)", m->apply);
 	take_text(i->engine, sizeof i->engine, m->engine);
 	take_text(i->engine_version, sizeof i->engine_version, m->engine_version);
 	take_text(i->quantisation, sizeof i->quantisation, m->quantisation);
@@ -104,9 +108,9 @@ int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_d
 static int ready(const struct gw_decl *d, struct gw_diag *why)
 {
 	if (!d->hello)
-		return gw_diag_set(why, GW_ESTATE, "the rank did not say hello first");
+		return gw_diag_set(why, GW_ESTATE, "the rank did not send eng_hello first");
 	if (d->info.ended)
-		return gw_diag_set(why, GW_ESTATE, "the rank declares more after eng_attach");
+		return gw_diag_set(why, GW_ESTATE, "the rank sent another declaration after eng_attach");
 	return 0;
 }
 
@@ -127,14 +131,18 @@ static int check_segment(const struct gw_m_eng_segment *m, struct gw_diag *why)
 	uint64_t end;
 
 	if (m->kind < GW_SHARE_MEMFD || m->kind > GW_SHARE_OWN)
-		return gw_diag_set(why, GW_EUNSUP, "segment %u is of kind %u; this daemon knows 1 to 4", m->id, m->kind);
+		return gw_diag_set(why, GW_EUNSUP,
+				   "segment %u has the unknown kind %u; this daemon supports kinds 1 to 4",
+				   m->id, m->kind);
 	if (m->bytes == 0 || m->bytes > segment_max)
-		return gw_diag_set(why, GW_EINVAL, "segment %u has %llu bytes", m->id, (unsigned long long)m->bytes);
+		return gw_diag_set(why, GW_EINVAL, "segment %u has an invalid size of %llu bytes",
+				   m->id, (unsigned long long)m->bytes);
 	if (allocated && (gw_add_u64(m->offset, m->bytes, &end) || end > m->allocation))
-		return gw_diag_set(why, GW_EINVAL, "segment %u leaves its allocation of %llu bytes", m->id,
+		return gw_diag_set(why, GW_EINVAL, "segment %u extends beyond its allocation of %llu bytes", m->id,
 				   (unsigned long long)m->allocation);
 	if (m->handle.n != (m->kind == GW_SHARE_CUDA_IPC ? GW_SHARE_HANDLE : 0))
-		return gw_diag_set(why, GW_EINVAL, "segment %u has a handle of %zu bytes", m->id, m->handle.n);
+		return gw_diag_set(why, GW_EINVAL, "segment %u has a handle of the wrong size (%zu bytes)",
+				   m->id, m->handle.n);
 	return 0;
 }
 
@@ -149,12 +157,16 @@ int gw_decl_segment(struct gw_decl *d, const struct gw_m_eng_segment *m, struct 
 	if (err)
 		return err;
 	if (m->id != i->segments && !more)
-		return gw_diag_set(why, GW_EINVAL, "segment %u where %u comes next", m->id, i->segments);
+		return gw_diag_set(why, GW_EINVAL, "segment %u was declared out of order; expected segment %u",
+				   m->id, i->segments);
 	if (!same_way(i, m))
-		return gw_diag_set(why, GW_EINVAL, "segment %u: a rank's segments lie all in memfds, all on one GPU, or are all the "
-				   "engine side's own, which then writes", m->id);
+		return gw_diag_set(why, GW_EINVAL,
+				   "segment %u differs in kind from the earlier ones: a rank's segments must be all "
+				   "in memfds, all on one GPU, or all private memory that the engine writes itself",
+				   m->id);
 	if (d->allocations++ == GW_PLAN_ALLOCATIONS_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "segments in more than %d allocations", GW_PLAN_ALLOCATIONS_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "the rank's segments span more than %d allocations",
+				   GW_PLAN_ALLOCATIONS_MAX);
 	if (!more) {
 		err = gw_decl_room((void **)&d->segments, m->id, &d->segment_cap, sizeof *d->segments, GW_PLAN_SEGMENTS_MAX);
 		if (err)
@@ -173,7 +185,7 @@ static int take_name(struct gw_decl *d, struct gw_text name, char **out, struct 
 	int err;
 
 	if (name.n == 0 || name.n > GW_TABLE_NAME_MAX || memchr(name.p, 0, name.n))
-		return gw_diag_set(why, GW_EINVAL, "a tensor's name is empty, too long or holds a NUL");
+		return gw_diag_set(why, GW_EINVAL, "a tensor name is empty, is too long or contains a NUL byte");
 	if (gw_map_get(&d->names, name.p, name.n))
 		return gw_diag_set(why, GW_EDUPLICATE, "tensor %.*s is declared twice", (int)name.n, name.p);
 	err = gw_map_put(&d->names, name.p, name.n, d, NULL);
@@ -204,13 +216,13 @@ static int add_tensor(struct gw_decl *d, const struct gw_r_eng_tensor *r, struct
 	if (!err)
 		err = take_name(d, r->name, &t.name, why);
 	if (err)
-		return gw_diag_set(why, err, "tensors: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot store the list of tensors: %s", gw_err_text(err));
 	t.width = gw_dtype_width(t.dtype);
 	/* Owned by the declaration from here on, whatever its shape. */
 	d->tensors[d->tensor_n++] = t;
 	err = t.width ? read_shape(&d->tensors[d->tensor_n - 1], r->shape) : GW_EINVAL;
 	if (err)
-		return gw_diag_set(why, err, "tensor %s: dtype or shape: %s", t.name, gw_err_text(err));
+		return gw_diag_set(why, err, "tensor %s has an invalid dtype or shape: %s", t.name, gw_err_text(err));
 	return 0;
 }
 
@@ -250,19 +262,22 @@ int gw_decl_table(struct gw_decl *d, const struct gw_m_eng_table *m, struct gw_d
 	if (err)
 		return err;
 	if (m->entries.n % 4 || !more || m->id > d->table_n || m->id + 1 < d->table_n)
-		return gw_diag_set(why, GW_EINVAL, "table %u of %zu, %zu bytes", m->id, d->table_n, m->entries.n);
+		return gw_diag_set(why, GW_EINVAL,
+				   "table %u is out of order or has an invalid size (%zu tables so far, %zu bytes in "
+				   "this message)", m->id, d->table_n, m->entries.n);
 	if (more > GW_PLAN_TABLE_ENTRIES_MAX - d->table_entries)
-		return gw_diag_set(why, GW_ELIMIT, "tables of more than %d entries", GW_PLAN_TABLE_ENTRIES_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "the layout tables have more than %d entries in total",
+				   GW_PLAN_TABLE_ENTRIES_MAX);
 	if (m->id == d->table_n) {
 		err = gw_decl_room((void **)&d->tables, d->table_n, &d->table_cap, sizeof *t, GW_PLAN_LAYOUTS_MAX);
 		if (err)
-			return gw_diag_set(why, err, "tables: %s", gw_err_text(err));
+			return gw_diag_set(why, err, "cannot store a layout table: %s", gw_err_text(err));
 		d->tables[d->table_n++] = (struct gw_decl_table){NULL, 0, 0};
 	}
 	t = &d->tables[m->id];
 	err = grow_table(t, more);
 	if (err)
-		return gw_diag_set(why, err, "tables: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot store a layout table: %s", gw_err_text(err));
 	for (size_t i = 0; i < more; i++)
 		t->v[t->n + i] = gw_le32(m->entries.p + 4 * i);
 	t->n += more;
@@ -297,7 +312,7 @@ static int add_layout(struct gw_decl *d, const struct gw_r_eng_layout *r, struct
 	if (!err)
 		err = take_axis(d, &spec, 1, r->col_digits, r->col_table);
 	if (!err && r->values.n != (spec.codec != GW_CODEC_VALUES ? 0 : spec.unit_bits == 4 ? 16 : 256))
-		err = gw_diag_set(&reason, GW_EINVAL, "%zu values", r->values.n);
+		err = gw_diag_set(&reason, GW_EINVAL, "its codec does not take a list of %zu values", r->values.n);
 	if (!err) {
 		if (r->values.n)
 			memcpy(spec.values, r->values.p, r->values.n);
@@ -333,12 +348,16 @@ static int add_map(struct gw_decl *d, const struct gw_r_eng_map *r, struct gw_di
 	int err = gw_decl_room((void **)&d->maps, d->map_n, &d->map_cap, sizeof m, GW_PLAN_MAPS_MAX);
 
 	if (err)
-		return gw_diag_set(why, err, "maps: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot store the list of maps: %s", gw_err_text(err));
 	if (r->tensor >= d->tensor_n || r->segment >= d->info.segments)
-		return gw_diag_set(why, GW_EINVAL, "a map names tensor %u of %zu and segment %u of %u", r->tensor,
+		return gw_diag_set(why, GW_EINVAL,
+				   "a map refers to a tensor or segment that was not declared (tensor %u of %zu, "
+				   "segment %u of %u)", r->tensor,
 				   d->tensor_n, r->segment, d->info.segments);
 	if (r->layout > d->layout_n || (!r->layout && (r->from_row || r->from_col)))
-		return gw_diag_set(why, GW_EINVAL, "a map names layout %u of %zu", r->layout, d->layout_n);
+		return gw_diag_set(why, GW_EINVAL,
+				   "a map refers to an undeclared layout, or sets from_row or from_col without one "
+				   "(layout %u of %zu)", r->layout, d->layout_n);
 	t = &d->tensors[r->tensor];
 	m.w.width = t->width;
 	m.w.layout = r->layout ? d->layouts[r->layout - 1] : NULL;
@@ -364,11 +383,12 @@ static int add_opaque(struct gw_decl *d, const struct gw_r_eng_opaque *r, struct
 	int err = gw_decl_room((void **)&d->opaques, d->opaque_n, &d->opaque_cap, sizeof o, GW_PLAN_TENSORS_MAX);
 
 	if (!err && (r->reason < GW_OPAQUE_VALUES || r->reason > GW_OPAQUE_UNUSED))
-		err = gw_diag_set(why, GW_EINVAL, "tensor %.*s: reason %u", (int)r->name.n, r->name.p, r->reason);
+		err = gw_diag_set(why, GW_EINVAL, "opaque tensor %.*s has the unknown reason code %u",
+				  (int)r->name.n, r->name.p, r->reason);
 	if (!err)
 		err = take_name(d, r->name, &o.name, why);
 	if (err)
-		return gw_diag_set(why, err, "opaque tensors: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot store the list of opaque tensors: %s", gw_err_text(err));
 	d->opaques[d->opaque_n++] = o;
 	return 0;
 }
@@ -391,8 +411,8 @@ int gw_decl_end(struct gw_decl *d, const struct gw_m_eng_attach *m, struct gw_di
 	if (m->segments != d->info.segments || m->tensors != d->tensor_n || m->maps != d->map_n ||
 	    m->opaques != d->opaque_n || m->tables != d->table_n || m->layouts != d->layout_n)
 		return gw_diag_set(why, GW_EINVAL,
-				   "the counts of eng_attach (%u, %u, %u, %u, %u, %u) are not what came (%u, %zu, %zu, %zu, %zu, "
-				   "%zu)",
+				   "the counts in eng_attach (%u, %u, %u, %u, %u, %u) differ from the declarations "
+				   "received (%u, %zu, %zu, %zu, %zu, %zu)",
 				   m->segments, m->tensors, m->maps, m->opaques, m->tables, m->layouts, d->info.segments,
 				   d->tensor_n, d->map_n, d->opaque_n, d->table_n, d->layout_n);
 	d->info.ended = 1;

@@ -38,7 +38,8 @@ static int holds(const char *what, uint64_t from, uint64_t n, uint64_t limit, st
 	uint64_t end;
 
 	if (gw_add_u64(from, n, &end) || end > limit)
-		return gw_diag_set(why, GW_EINVAL, "the window's %s %llu + %llu leave the %llu there are", what,
+		return gw_diag_set(why, GW_EINVAL,
+				   "the window's %s are out of range: start %llu plus count %llu exceeds %llu", what,
 				   (unsigned long long)from, (unsigned long long)n, (unsigned long long)limit);
 	return 0;
 }
@@ -56,15 +57,17 @@ static int check_layout(const struct gw_dev_window *w, uint64_t segment_bytes, s
 
 	counts(w, n);
 	if (w->layout->width != w->width)
-		return gw_diag_set(why, GW_EINVAL, "a layout of elements of %u bytes for a tensor of %u", w->layout->width,
+		return gw_diag_set(why, GW_EINVAL,
+				   "the layout is for elements of %u bytes, but the tensor's elements have %u",
+				   w->layout->width,
 				   w->width);
 	if (w->row_pitch || w->col_pitch)
-		return gw_diag_set(why, GW_EINVAL, "the window has a layout and pitches");
+		return gw_diag_set(why, GW_EINVAL, "a window cannot have both a layout and pitches");
 	err = gw_layout_fits(w->layout, w->from, n, &units, why);
 	if (err)
 		return err;
 	if (gw_mul_u64(units, w->layout->unit_bits, &bits))
-		return gw_diag_set(why, GW_EOVERFLOW, "the window's layout overflows");
+		return gw_diag_set(why, GW_EOVERFLOW, "the size of the window's layout overflows");
 	return holds("bytes", w->base, gw_div_up(bits, 8), segment_bytes, why);
 }
 
@@ -75,11 +78,12 @@ int gw_window_check(const struct gw_dev_window *w, uint64_t tensor_elements, uin
 	int err;
 
 	if (w->width != 1 && w->width != 2 && w->width != 4 && w->width != 8)
-		return gw_diag_set(why, GW_EINVAL, "elements of %u bytes", w->width);
+		return gw_diag_set(why, GW_EINVAL, "an element size of %u bytes is not supported; use 1, 2, 4 or 8",
+				   w->width);
 	if (w->rows == 0 || w->cols == 0 || w->tensor_cols == 0)
 		return gw_diag_set(why, GW_EINVAL, "the window is empty");
 	if (tensor_elements % w->tensor_cols != 0)
-		return gw_diag_set(why, GW_EINVAL, "rows of %llu elements do not divide the tensor's %llu",
+		return gw_diag_set(why, GW_EINVAL, "the row length %llu does not divide the tensor's %llu elements",
 				   (unsigned long long)w->tensor_cols, (unsigned long long)tensor_elements);
 	err = holds("columns", w->col0, w->cols, w->tensor_cols, why);
 	if (!err)
@@ -94,7 +98,7 @@ int gw_window_check(const struct gw_dev_window *w, uint64_t tensor_elements, uin
 	if (err)
 		return err;
 	if (!disjoint(w))
-		return gw_diag_set(why, GW_EINVAL, "the window's pitches lay elements over each other");
+		return gw_diag_set(why, GW_EINVAL, "the window's pitches make elements overlap");
 	return 0;
 }
 

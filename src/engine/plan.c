@@ -25,11 +25,12 @@ const char *gw_opaque_text(enum gw_opaque_reason r)
 {
 	switch (r) {
 	case GW_OPAQUE_NONE: return "mapped";
-	case GW_OPAQUE_VALUES: return "the engine changes its values on load";
-	case GW_OPAQUE_OPERATION: return "the engine's loader does something that is not a map";
-	case GW_OPAQUE_MOVES: return "the engine moves it at run time";
-	case GW_OPAQUE_UNUSED: return "the engine does not use it";
-	case GW_OPAQUE_UNMAPPED: return "no rank mapped it";
+	case GW_OPAQUE_VALUES: return "the engine changes the tensor's values when loading it";
+	case GW_OPAQUE_OPERATION: return
+		"the engine's loader transforms the tensor in a way that Godwit cannot reproduce";
+	case GW_OPAQUE_MOVES: return "the engine moves the tensor at run time";
+	case GW_OPAQUE_UNUSED: return "the engine does not use the tensor";
+	case GW_OPAQUE_UNMAPPED: return "no rank mapped the tensor";
 	}
 	return "unknown reason";
 }
@@ -91,7 +92,8 @@ static int merge_tensor(struct gw_plan *p, const struct gw_decl_tensor *d, uint3
 		return gw_refuse(no, err, d->name, "tensor %s: %s", d->name, gw_err_text(err));
 	if (t->width && (t->dtype != d->dtype || t->dims != d->dims ||
 			 memcmp(t->shape, d->shape, sizeof t->shape) != 0))
-		return gw_refuse(no, GW_EINVAL, d->name, "tensor %s: rank %u declares another dtype or shape than a rank before",
+		return gw_refuse(no, GW_EINVAL, d->name,
+				 "tensor %s: rank %u declares a different dtype or shape than an earlier rank",
 				 d->name, rank);
 	t->dtype = d->dtype;
 	t->width = d->width;
@@ -148,7 +150,7 @@ static int merge(struct gw_plan *p, const struct gw_decl *d, uint32_t rank, stru
 	int err = take_layouts(p, d);
 
 	if (err)
-		return gw_refuse(no, err, NULL, "layouts: %s", gw_err_text(err));
+		return gw_refuse(no, err, NULL, "cannot merge the ranks' layouts: %s", gw_err_text(err));
 
 	for (size_t i = 0; !err && i < d->tensor_n; i++)
 		err = merge_tensor(p, &d->tensors[i], rank, no);
@@ -164,7 +166,7 @@ static int merge(struct gw_plan *p, const struct gw_decl *d, uint32_t rank, stru
 			w.layout = p->layouts[layouts + d->maps[i].layout - 1];
 		err = add_window(t, rank, &w);
 		if (err)
-			gw_refuse(no, err, name, "tensor %s: more than %d windows", name, GW_PLAN_WINDOWS_MAX);
+			gw_refuse(no, err, name, "tensor %s has more than %d windows", name, GW_PLAN_WINDOWS_MAX);
 	}
 	return err;
 }
@@ -306,13 +308,15 @@ static int split_tensor(struct gw_plan_tensor *t, struct gw_refusal *no)
 		int err = split_window(t, &t->windows[i], cols, &counted);
 
 		if (err == GW_EINVAL)
-			return gw_refuse(no, err, t->name, "tensor %s: rank %u cuts it along another axis than a rank before",
+			return gw_refuse(no, err, t->name,
+					 "tensor %s: rank %u shards it along a different axis than an earlier rank",
 					 t->name, t->windows[i].rank);
 		if (err)
 			return gw_refuse(no, err, t->name, "tensor %s: its windows overlap in too many ways", t->name);
 	}
 	if (counted != t->elements)
-		return gw_refuse(no, GW_EINVAL, t->name, "tensor %s: its windows cover %llu of %llu elements", t->name,
+		return gw_refuse(no, GW_EINVAL, t->name, "tensor %s: its windows cover only %llu of %llu elements",
+				 t->name,
 				 (unsigned long long)counted, (unsigned long long)t->elements);
 	return 0;
 }

@@ -115,7 +115,7 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 			prints[2 * (size_t)first->tensor + 1] += own[1];
 		} else if (own[0] != owner[0] || own[1] != owner[1]) {
 			return gw_refuse(no, GW_EFINGERPRINT, t->name,
-					 "tensor %s: the copy on rank %u differs from what rank %u holds", t->name,
+					 "tensor %s: the copy on rank %u differs from the copy on rank %u", t->name,
 					 part->rank, t->parts[part->owner].rank);
 		}
 	}
@@ -135,7 +135,7 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
 	if (!err)
 		err = pool->run(pool, s.n, run_task, &s);
 	if (err)
-		gw_refuse(no, err, NULL, "reading the resident weights: %s", gw_err_text(err));
+		gw_refuse(no, err, NULL, "cannot read the weights in the engine's memory: %s", gw_err_text(err));
 	else
 		err = take_results(p, &s, prints, no);
 	free(s.tasks);
@@ -153,14 +153,16 @@ int gw_proof_compare(const struct gw_plan *p, const struct gw_table *t, const ui
 		if (pt->opaque != GW_OPAQUE_NONE)
 			continue;
 		if (!r)
-			return gw_refuse(no, GW_EINVAL, pt->name, "tensor %s: version %llu has none of that name", pt->name,
+			return gw_refuse(no, GW_EINVAL, pt->name, "tensor %s does not exist in version %llu", pt->name,
 					 version);
 		if (!gw_table_row_is(r, pt->dtype, pt->dims, pt->shape))
-			return gw_refuse(no, GW_EINVAL, pt->name, "tensor %s: version %llu has it in another dtype or shape",
+			return gw_refuse(no, GW_EINVAL, pt->name,
+					 "tensor %s has a different dtype or shape in version %llu",
 					 pt->name, version);
 		if (r->print[0] != prints[2 * (size_t)i] || r->print[1] != prints[2 * (size_t)i + 1])
 			return gw_refuse(no, GW_EFINGERPRINT, pt->name,
-					 "tensor %s: the resident bits are not those of version %llu", pt->name, version);
+					 "tensor %s in the engine's memory does not match version %llu",
+					 pt->name, version);
 	}
 	return 0;
 }
@@ -264,7 +266,8 @@ static void say_where(const struct gw_plan_tensor *t, struct gw_refusal *no)
 {
 	size_t said = strlen(no->why.text);
 
-	(void)snprintf(no->why.text + said, sizeof no->why.text - said, "; element %llu, on rank %u, is %0*llx in place of %0*llx",
+	(void)snprintf(no->why.text + said, sizeof no->why.text - said,
+		       "; element %llu, on rank %u, is %0*llx instead of %0*llx",
 		       (unsigned long long)no->element, no->rank, 2 * (int)t->width, (unsigned long long)no->found,
 		       2 * (int)t->width, (unsigned long long)no->expected);
 }

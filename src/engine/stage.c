@@ -66,8 +66,9 @@ static int check_tied(const struct gw_stage *s, const struct gw_plan_tensor *t, 
 
 		if (other && memcmp(r->print, other->print, sizeof r->print) != 0)
 			return gw_refuse(no, GW_EOPAQUE, t->name,
-					 "tensors %s and %s are tied in rank %u's memory and differ in version %llu; the engine must "
-					 "reload", t->name, twin->tensor->name, twin->rank, (unsigned long long)s->to);
+					 "tensors %s and %s are tied in rank %u's memory but differ in version %llu; "
+					 "the engine must reload",
+					 t->name, twin->tensor->name, twin->rank, (unsigned long long)s->to);
 	}
 	return 0;
 }
@@ -89,7 +90,7 @@ static int check_kept(const struct gw_stage *s, struct gw_refusal *no)
 			continue;
 		}
 		return gw_refuse(no, GW_EOPAQUE, t->name, "tensor %s %s in version %llu; the engine must reload", t->name,
-				 r ? "has another dtype or shape" : "is gone", (unsigned long long)s->to);
+				 r ? "has a different dtype or shape" : "is removed", (unsigned long long)s->to);
 	}
 	return 0;
 }
@@ -155,7 +156,7 @@ static int finished_lane(const struct staging *g, const struct gw_patch_tensor *
 	if (want[0] == lane[0] && want[1] == lane[1])
 		return 0;
 	return gw_refuse(no, GW_EFINGERPRINT, p->name,
-			 "tensor %s: what the patch makes of the resident bits is not what it promises for version %llu",
+			 "tensor %s: patching the weights in memory does not give the fingerprint of version %llu",
 			 p->name, (unsigned long long)g->s->to);
 }
 
@@ -170,7 +171,9 @@ static int refuse_tensor(const struct staging *g, const char *name, int err, str
 {
 	if (err != GW_EDIGEST)
 		return gw_refuse(no, err, name, "tensor %s: %s", name, gw_err_text(err));
-	return gw_refuse(no, GW_EBASE, name, "tensor %s: the patch changes elements whose resident bits are not those of version %llu",
+	return gw_refuse(no, GW_EBASE, name,
+			 "tensor %s: the elements that the patch changes do not match version %llu in the engine's "
+			 "memory",
 			 name, (unsigned long long)g->s->from);
 }
 
@@ -186,7 +189,8 @@ static int hot_of(struct staging *g, const struct gw_patch_tensor *p, struct gw_
 		return 0;
 	if (!t || t->opaque != GW_OPAQUE_NONE)
 		return gw_refuse(no, GW_EOPAQUE, p->name,
-				 "tensor %s cannot be decoded: the engine does not hold %s, on which it depends", p->name,
+				 "tensor %s cannot be decoded: it depends on tensor %s, which the engine does not "
+				 "hold", p->name,
 				 c->name);
 	err = gw_hot_new(hot, c->elements);
 	for (uint32_t i = 0; !err && i < c->tiles; i++) {
@@ -309,7 +313,8 @@ static int make_lists(struct staging *g, struct gw_refusal *no)
 		int err = gw_list_finish(g->builds[i], &g->s->lists[i], &why);
 
 		if (err)
-			return gw_refuse(no, err, NULL, "the list of rank %u: %s", i, why.text[0] ? why.text : gw_err_text(err));
+			return gw_refuse(no, err, NULL, "cannot build the write list for rank %u: %s",
+					 i, why.text[0] ? why.text : gw_err_text(err));
 	}
 	return 0;
 }

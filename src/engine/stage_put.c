@@ -118,7 +118,8 @@ static int refuse_shared(const struct gw_plan_window *pw, uint64_t place, struct
 	if (!other)
 		return 0;
 	return gw_refuse(no, GW_EOPAQUE, pw->tensor->name,
-			 "rank %u maps tensors %s and %s over each other, at byte %llu of segment %u; the engine must reload", pw->rank,
+			 "rank %u maps tensors %s and %s to overlapping memory, at byte %llu of segment %u; the "
+			 "engine must reload", pw->rank,
 			 pw->tensor->name, other->tensor->name,
 			 (unsigned long long)gw_list_byte(gw_window_record(&pw->w), place), pw->w.segment);
 }

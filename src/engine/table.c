@@ -178,13 +178,16 @@ static int same_base(const struct gw_table *from, const struct gw_patch_tensor *
 	const struct gw_table_row *r = gw_table_find(from, pt->name);
 
 	if (!r)
-		return gw_diag_set(why, GW_EBASE, "tensor %s: the patch changes it, version %llu has none of that name",
+		return gw_diag_set(why, GW_EBASE, "the patch changes tensor %s, which does not exist in version %llu",
 				   pt->name, (unsigned long long)from->version);
 	if (!gw_table_row_is(r, pt->dtype, pt->rank, pt->shape))
-		return gw_diag_set(why, GW_EBASE, "tensor %s: dtype or shape differ from version %llu", pt->name,
+		return gw_diag_set(why, GW_EBASE,
+				   "tensor %s has a different dtype or shape in the patch than in version %llu",
+				   pt->name,
 				   (unsigned long long)from->version);
 	if (r->print[0] != pt->print_old[0] || r->print[1] != pt->print_old[1])
-		return gw_diag_set(why, GW_EBASE, "tensor %s: the patch is from other bits than those of version %llu",
+		return gw_diag_set(why, GW_EBASE,
+				   "tensor %s: the patch was made from weights that differ from version %llu",
 				   pt->name, (unsigned long long)from->version);
 	return 0;
 }
@@ -215,7 +218,8 @@ static int patch_rows(const struct gw_table *from, const struct gw_patch *pt, ui
 		if (p->kind == GW_TENSOR_CHANGED)
 			err = same_base(from, p, why);
 		if (!err && p->kind == GW_TENSOR_REMOVED && !gw_table_find(from, p->name))
-			err = gw_diag_set(why, GW_EBASE, "tensor %s: the patch removes it, version %llu has none of that name",
+			err = gw_diag_set(why, GW_EBASE,
+					  "the patch removes tensor %s, which does not exist in version %llu",
 					  p->name, (unsigned long long)from->version);
 		if (!err && p->kind != GW_TENSOR_REMOVED)
 			err = gw_table_add(t, p->name, p->dtype, p->rank, p->shape, p->print_new);
@@ -259,7 +263,7 @@ int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, con
 		gw_table_model(from, model);
 	err = patch_rows(from, pt, info.tensors, t, why);
 	if (!err && !info.anchor && (model[0] != info.from_print[0] || model[1] != info.from_print[1]))
-		err = gw_diag_set(why, GW_EBASE, "the patch is from another model than version %llu",
+		err = gw_diag_set(why, GW_EBASE, "the patch was made from a model that differs from version %llu",
 				  (unsigned long long)from->version);
 	if (!err)
 		err = carry_rows(from, pt, t);
@@ -268,7 +272,7 @@ int gw_table_patched(const struct gw_table *from, const struct gw_patch *pt, con
 	gw_table_model(t, model);
 	if (model[0] != info.to_print[0] || model[1] != info.to_print[1]) {
 		err = gw_diag_set(why, GW_EFINGERPRINT,
-				  "the patch does not end in the whole-model fingerprint that it names");
+				  "the patch does not produce the model fingerprint that it declares");
 		goto out;
 	}
 	*out = t;
@@ -358,7 +362,8 @@ int gw_table_read(const void *p, size_t n, struct gw_table **out, struct gw_diag
 	gw_rd_init(&r, p, n);
 	m = gw_rd_bytes(&r, sizeof magic);
 	if (m && memcmp(m, magic, sizeof magic) != 0)
-		return gw_diag_set(why, GW_EVERSION, "no version table, or one of another release");
+		return gw_diag_set(why, GW_EVERSION,
+				   "the data is not a version table, or was written by a different release of Godwit");
 	run = gw_rd_bytes(&r, 16);
 	version = gw_rd_u64(&r);
 	bytes = gw_rd_u64(&r);
@@ -366,16 +371,16 @@ int gw_table_read(const void *p, size_t n, struct gw_table **out, struct gw_diag
 	gw_rd_copy(&r, want.b, sizeof want.b);
 	err = gw_rd_end(&r);
 	if (err)
-		return gw_diag_set(why, err, "version table: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot read the version table: %s", gw_err_text(err));
 	gw_digest_of(p, n - sizeof want.b, &have);
 	if (memcmp(&want, &have, sizeof want) != 0)
-		return gw_diag_set(why, GW_EDIGEST, "version table: damaged, its digest does not match");
+		return gw_diag_set(why, GW_EDIGEST, "the version table is damaged: its digest does not match");
 	err = gw_table_new(&t, run, version);
 	if (!err)
 		err = read_rows(t, body, (size_t)bytes, why);
 	if (err) {
 		gw_table_free(t);
-		return gw_diag_set(why, err, "version table: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot read the version table: %s", gw_err_text(err));
 	}
 	*out = t;
 	return 0;

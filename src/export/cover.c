@@ -33,7 +33,7 @@ int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why)
 	if (!gw_checkpoint_tensors(next))
 		return gw_diag_set(why, GW_ETRUNC, "%s has no tensors", gw_checkpoint_path(next));
 	if (gw_checkpoint_shards(next) == 1 && !strcmp(gw_checkpoint_shard(next, 0)->name, "adapter_model.safetensors"))
-		return gw_diag_set(why, GW_EINVAL, "%s is a LoRA adapter, not a model: say --adapter NAME",
+		return gw_diag_set(why, GW_EINVAL, "%s is a LoRA adapter, not a model; publish it with --adapter NAME",
 				   gw_checkpoint_path(next));
 	if (gw_checkpoint_is_file(next) || gw_checkpoint_find_other(next, GW_INDEX_NAME))
 		return 0;
@@ -179,7 +179,8 @@ int gw_cover_check(const struct gw_checkpoint *base, const struct gw_checkpoint 
 		   struct gw_diag *why)
 {
 	struct finding f[] = {
-		{.what = "renamed"}, {.what = "missing"}, {.what = "extra"}, {.what = "of another dtype or shape"}};
+		{.what = "renamed"}, {.what = "missing"}, {.what = "extra"}, {.what =
+			"with a different dtype or shape"}};
 	struct gaps missing, extra;
 	char text[sizeof why->text];
 	size_t n = 0;

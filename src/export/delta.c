@@ -43,7 +43,7 @@ static int pull(struct stream *s, ZSTD_outBuffer *out, struct gw_diag *why)
 			return gw_diag_set(why, GW_EMALFORMED, "zstd: %s", ZSTD_getErrorName(more));
 		s->ended = !more;
 		if (more && before == out->pos + s->in.pos)
-			return gw_diag_set(why, GW_ETRUNC, "its zstd frame is cut");
+			return gw_diag_set(why, GW_ETRUNC, "the zstd frame is truncated");
 	}
 	return 0;
 }
@@ -53,7 +53,7 @@ static int take(struct stream *s, void *p, size_t n, struct gw_diag *why)
 	ZSTD_outBuffer out = {p, n, 0};
 	int err = pull(s, &out, why);
 
-	return err || out.pos == n ? err : gw_diag_set(why, GW_ETRUNC, "its delta is too short");
+	return err || out.pos == n ? err : gw_diag_set(why, GW_ETRUNC, "the delta is shorter than the tensor needs");
 }
 
 static int take_end(struct stream *s, struct gw_diag *why)
@@ -63,7 +63,8 @@ static int take_end(struct stream *s, struct gw_diag *why)
 	int err = pull(s, &out, why);
 
 	return err || (!out.pos && s->in.pos == s->in.size) ? err
-							    : gw_diag_set(why, GW_ETRAILING, "its delta is too long");
+							    : gw_diag_set(why, GW_ETRAILING,
+								"the delta is longer than the tensor needs");
 }
 
 static int stream_open(struct stream *s, const struct gw_delta_tensor *t)
@@ -104,7 +105,7 @@ static int overwrite_begin(struct decoder *c)
 		return err;
 	c->left = gw_le32(c->place);
 	if (c->left > c->t->bytes)
-		return gw_diag_set(c->why, GW_EMALFORMED, "it has more places than bytes");
+		return gw_diag_set(c->why, GW_EMALFORMED, "the delta has more offsets than the tensor has bytes");
 	for (uint64_t skip = 4 + 4 * c->left, n; !err && skip; skip -= n) {
 		n = gw_min_u64(skip, sizeof c->place);
 		err = take(&c->values, c->place, n, c->why);
@@ -133,7 +134,8 @@ static int overwrite_chunk(struct decoder *c, uint8_t *p, uint64_t at, size_t n)
 		if (err)
 			return err;
 		if (place < c->floor || place >= c->t->bytes)
-			return gw_diag_set(c->why, GW_EMALFORMED, "place %llu is out of order, or outside it",
+			return gw_diag_set(c->why, GW_EMALFORMED,
+					   "offset %llu in the delta is out of order or beyond the end of the tensor",
 					   (unsigned long long)place);
 		if (place >= at + n)
 			break;
@@ -166,7 +168,8 @@ static int sum_check(const struct decoder *c)
 	}
 	if (strcmp(text, c->t->sum))
 		return gw_diag_set(c->why, GW_EDIGEST,
-				   "its checksum is %s, the trainer's %s: the delta is damaged, or of another base",
+				   "the checksum is %s, but the trainer recorded %s: the delta is damaged or was "
+				   "made from a different base",
 				   text, c->t->sum);
 	return 0;
 }

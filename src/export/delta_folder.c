@@ -80,7 +80,7 @@ static int read_shard(struct expansion *x, struct gw_diag *why)
 	const struct gw_shard *s = gw_checkpoint_shard(x->frames, x->shard);
 
 	if (s->carried_count)
-		return gw_diag_set(why, GW_EMALFORMED, "tensor %.200s is in %s, where the index does not put it",
+		return gw_diag_set(why, GW_EMALFORMED, "tensor %.200s is in %s, but the index does not list it there",
 				   s->carried[0].name, s->name);
 	return gw_safetensors_metadata(s->header, note_sum, x);
 }
@@ -98,7 +98,7 @@ static int plan_row(struct expansion *x, uint32_t i, const struct gw_checkpoint 
 	struct row *r = &x->rows[i];
 
 	if (!old)
-		return gw_diag_set(why, GW_EBASE, "tensor %.200s is extra: the base has none of that name", t->name);
+		return gw_diag_set(why, GW_EBASE, "tensor %.200s is in the delta but not in the base", t->name);
 	if (!r->tensor.sum[0])
 		return gw_diag_set(why, GW_EMALFORMED, "tensor %.200s has no checksum", t->name);
 	r->x = x;

@@ -66,7 +66,7 @@ static int is_number(const char *word, uint64_t *value)
 
 static int unsupported(const struct fields *f, int i, const char *known, struct gw_diag *why)
 {
-	return gw_diag_set(why, GW_EUNSUP, "%s \"%s\" is not supported: have the trainer write %s", keys[i],
+	return gw_diag_set(why, GW_EUNSUP, "%s \"%s\" is not supported; configure the trainer to write %s", keys[i],
 			   f->value[i], known);
 }
 
@@ -76,10 +76,13 @@ static int interpret(struct gw_delta *d, const struct fields *f, struct gw_diag 
 
 	for (int i = 0; i < FIELDS; i++)
 		if (f->seen[i] != 1)
-			return gw_diag_set(why, GW_EMALFORMED, "%s must stand once in a delta's metadata", keys[i]);
+			return gw_diag_set(why, GW_EMALFORMED, "%s must appear exactly once in a delta's metadata",
+					   keys[i]);
 	if (!is_number(f->value[VERSION], &d->version) || !is_number(f->value[BASE_VERSION], &d->base_version) ||
 	    d->base_version >= d->version)
-		return gw_diag_set(why, GW_EMALFORMED, "base_version and version must be strings of digits, and rise");
+		return gw_diag_set(why, GW_EMALFORMED,
+				   "base_version and version must be strings of digits, and version must be the "
+				   "greater");
 	if (!is_xor && strcmp(f->value[ENCODING], "overwrite"))
 		return unsupported(f, ENCODING, "xor or overwrite", why);
 	if (strcmp(f->value[COMPRESSION], "zstd"))

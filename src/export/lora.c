@@ -43,10 +43,11 @@ int gw_lora_check(const struct gw_checkpoint *c, struct gw_diag *why)
 
 	if (gw_checkpoint_shards(c) != 1 || strcmp(gw_checkpoint_shard(c, 0)->name, WEIGHTS) ||
 	    !gw_checkpoint_tensors(c))
-		return gw_diag_set(why, GW_EMALFORMED, "%s is no adapter: that has its tensors in " WEIGHTS " alone",
+		return gw_diag_set(why, GW_EMALFORMED, "%s is not a LoRA adapter: an adapter's tensors must be in " WEIGHTS
+				   " and in no other file",
 				   gw_checkpoint_path(c));
 	if (!config || !is_object(config))
-		return gw_diag_set(why, GW_EMALFORMED, "%s/" CONFIG " is missing or not whole", gw_checkpoint_path(c));
+		return gw_diag_set(why, GW_EMALFORMED, "%s/" CONFIG " is missing or incomplete", gw_checkpoint_path(c));
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
 		for (size_t k = 0; !err && k < sizeof marks / sizeof *marks; k++)
 			err = check_factor(c, gw_checkpoint_tensor(c, i), marks[k], "BA"[k % 2], why);

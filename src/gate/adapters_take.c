@@ -61,15 +61,15 @@ static int refuse(const struct gw_adapter_table *t, const struct word *w, struct
 			continue;
 		if (!is_meant(r, w))
 			return gw_diag_set(why, version > r->is.version ? GW_ENOTREADY : GW_EBASE,
-					   "the newest known of that adapter is %s", r->is.label);
+					   "the newest known version of the adapter is %s", r->is.label);
 		if (r->is.ready && (memcmp(r->is.run, t->run, sizeof t->run) || t->base < r->is.from))
 			return unbound(&r->is, GW_ENOTREADY, why);
 		if (r->is.ready && t->base > r->is.to)
 			return unbound(&r->is, GW_EBASE, why);
 		return gw_diag_set(why, GW_ENOTREADY, "adapter %s %s", r->is.label,
-				   r->retry_ns ? "is refused by the engine" : "is not loaded yet");
+				   r->retry_ns ? "was refused by the engine" : "is not loaded yet");
 	}
-	return gw_diag_set(why, GW_EBASE, "adapter %.*s is withdrawn", (int)w->name_n, w->text);
+	return gw_diag_set(why, GW_EBASE, "adapter %.*s has been withdrawn", (int)w->name_n, w->text);
 }
 
 /* The version rules do the rest: they refuse it under another base, and hold a commit until it has ended. */
@@ -113,7 +113,7 @@ int gw_adapter_table_take(struct gw_adapter_table *t, const struct gw_splice *s,
 	}
 	/* The other engine's spelling would be answered by the base, without a word. */
 	if (names(t, body, sglang ? s->model : s->lora, '"', &w))
-		return gw_diag_set(why, GW_EINVAL, "this engine takes an adapter as %s",
+		return gw_diag_set(why, GW_EINVAL, "this engine expects an adapter to be selected with %s",
 				   sglang ? "\"model\": \"BASE:NAME\" or \"lora_path\": \"NAME\""
 					  : "\"model\": \"NAME\"");
 	return 0;

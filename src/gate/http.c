@@ -76,11 +76,12 @@ static int next_line(struct reader *r, struct gw_http_text *line)
 
 	if (!lf)
 		return end == GW_HTTP_HEAD_MAX
-			       ? gw_diag_set(r->why, GW_ELIMIT, "the head is over %d bytes", GW_HTTP_HEAD_MAX)
+			       ? gw_diag_set(r->why, GW_ELIMIT, "the HTTP header section exceeds %d bytes",
+					     GW_HTTP_HEAD_MAX)
 			       : GW_EAGAIN;
 	r->at = (size_t)(lf - r->p) + 1;
 	if (lf == from || lf[-1] != '\r')
-		return gw_diag_set(r->why, GW_EMALFORMED, "a line of the head does not end in CR LF");
+		return gw_diag_set(r->why, GW_EMALFORMED, "an HTTP header line does not end in CR LF");
 	*line = (struct gw_http_text){from, (size_t)(lf - from) - 1};
 	return 0;
 }
@@ -90,9 +91,9 @@ static int version(struct reader *r, struct gw_http_text t, unsigned *minor)
 {
 	if (t.n < 8 || memcmp(t.p, "HTTP/", 5) || t.p[5] < '0' || t.p[5] > '9' || t.p[6] != '.' || t.p[7] < '0' ||
 	    t.p[7] > '9')
-		return gw_diag_set(r->why, GW_EMALFORMED, "this is not HTTP");
+		return gw_diag_set(r->why, GW_EMALFORMED, "the message is not HTTP");
 	if (t.p[5] != '1' || t.p[7] > '1')
-		return gw_diag_set(r->why, GW_EVERSION, "HTTP/%c.%c is not spoken here, HTTP/1.1 is", t.p[5], t.p[7]);
+		return gw_diag_set(r->why, GW_EVERSION, "HTTP/%c.%c is not supported; use HTTP/1.1", t.p[5], t.p[7]);
 	*minor = t.p[7] == '1';
 	return 0;
 }
@@ -109,7 +110,8 @@ static int request_line(struct reader *r, struct gw_http_head *h)
 	target = method < line.n ? span(line, method + 1, is_target) : 0;
 	if (!method || !target || line.p[method] != ' ' || method + 1 + target == line.n ||
 	    line.p[method + 1 + target] != ' ')
-		return gw_diag_set(r->why, GW_EMALFORMED, "the request line is not METHOD TARGET HTTP/1.1");
+		return gw_diag_set(r->why, GW_EMALFORMED,
+				   "the request line does not have the form METHOD TARGET HTTP/1.1");
 	h->method = (struct gw_http_text){line.p, method};
 	h->target = (struct gw_http_text){line.p + method + 1, target};
 	rest = (struct gw_http_text){line.p + method + target + 2, line.n - method - target - 2};
@@ -130,12 +132,13 @@ static int status_line(struct reader *r, struct gw_http_head *h)
 	for (size_t i = 9; i < 12 && i < line.n && line.p[i] >= '0' && line.p[i] <= '9'; i++)
 		h->status = 10 * h->status + (unsigned)(line.p[i] - '0');
 	if (line.n < 12 || line.p[8] != ' ' || h->status < 100 || h->status > 599 || (line.n > 12 && line.p[12] != ' '))
-		return gw_diag_set(r->why, GW_EMALFORMED, "the status line is not HTTP/1.1 STATUS REASON");
+		return gw_diag_set(r->why, GW_EMALFORMED,
+				   "the status line does not have the form HTTP/1.1 STATUS REASON");
 	/* Some servers leave the blank before an empty reason out. */
 	h->reason = line.n > 13 ? (struct gw_http_text){line.p + 13, line.n - 13}
 				: (struct gw_http_text){line.p + line.n, 0};
 	if (span(h->reason, 0, gw_http_is_text) != h->reason.n)
-		return gw_diag_set(r->why, GW_EMALFORMED, "a control character in the reason");
+		return gw_diag_set(r->why, GW_EMALFORMED, "the status line contains a control character");
 	return 0;
 }
 
@@ -149,12 +152,13 @@ static int fields(struct reader *r, struct gw_http_head *h)
 
 		/* A line that starts with a blank would go on with the one before. */
 		if (!name || name == line.n || line.p[name] != ':')
-			return gw_diag_set(r->why, GW_EMALFORMED, "a line of the head is not NAME: VALUE");
+			return gw_diag_set(r->why, GW_EMALFORMED, "a header line does not have the form NAME: VALUE");
 		if (span(line, name + 1, gw_http_is_text) != line.n - name - 1)
-			return gw_diag_set(r->why, GW_EMALFORMED, "a control character in the field %.*s",
+			return gw_diag_set(r->why, GW_EMALFORMED, "the header %.*s contains a control character",
 					   (int)(name < 64 ? name : 64), line.p);
 		if (h->field_n == GW_HTTP_FIELDS_MAX)
-			return gw_diag_set(r->why, GW_ELIMIT, "more than %d fields in the head", GW_HTTP_FIELDS_MAX);
+			return gw_diag_set(r->why, GW_ELIMIT, "the message has more than %d headers",
+					   GW_HTTP_FIELDS_MAX);
 		h->fields[h->field_n++] =
 			(struct gw_http_field){{line.p, name}, trimmed(line.p + name + 1, line.n - name - 1)};
 	}
@@ -226,17 +230,18 @@ static int framing(struct reader *r, struct gw_http_head *h)
 		    is_length = gw_http_is(f->name, "content-length");
 
 		if ((is_coding && coding) || (is_length && length))
-			return gw_diag_set(r->why, GW_EMALFORMED, "%.*s is given twice", (int)f->name.n, f->name.p);
+			return gw_diag_set(r->why, GW_EMALFORMED, "the header %.*s is given twice",
+					   (int)f->name.n, f->name.p);
 		coding = is_coding ? f : coding;
 		length = is_length ? f : length;
 	}
 	if (coding && (length || !h->minor))
-		return gw_diag_set(r->why, GW_EMALFORMED, "Transfer-Encoding %s",
-				   length ? "with Content-Length" : "in HTTP/1.0");
+		return gw_diag_set(r->why, GW_EMALFORMED, "Transfer-Encoding is not allowed %s",
+				   length ? "together with Content-Length" : "in HTTP/1.0");
 	if (coding && !gw_http_is(coding->value, "chunked"))
-		return gw_diag_set(r->why, GW_EUNSUP, "a transfer coding other than chunked");
+		return gw_diag_set(r->why, GW_EUNSUP, "only the chunked transfer coding is supported");
 	if (length && length_of(length->value, &h->length))
-		return gw_diag_set(r->why, GW_EMALFORMED, "Content-Length is no plain number");
+		return gw_diag_set(r->why, GW_EMALFORMED, "Content-Length is not a valid number");
 	h->body = coding ? GW_BODY_CHUNKED : length ? GW_BODY_LENGTH : GW_BODY_NONE;
 	return 0;
 }
@@ -270,7 +275,7 @@ int gw_http_request(struct gw_http_head *h, const uint8_t *p, size_t n, size_t *
 	for (size_t i = 0; i < h->field_n; i++)
 		hosts += (unsigned)gw_http_is(h->fields[i].name, "host");
 	if (hosts > 1 || (!hosts && h->minor))
-		return gw_diag_set(why, GW_EMALFORMED, hosts ? "Host is given twice" : "Host is missing");
+		return gw_diag_set(why, GW_EMALFORMED, hosts ? "the Host header is given twice" : "the Host header is missing");
 	expect = gw_http_find(h, "expect");
 	h->expect_continue = h->minor && expect && gw_http_is(expect->value, "100-continue");
 	upgrade = gw_http_find(h, "upgrade");

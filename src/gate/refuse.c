@@ -10,7 +10,7 @@
 
 /* When to come again, where nobody knows better. */
 #define SOON_NS 1000000000ull
-static const char ended_text[] = "the version that the request is bound to has ended";
+static const char ended_text[] = "the weight version that the request is bound to is no longer served";
 
 static const char *reason(unsigned status)
 {
@@ -94,15 +94,21 @@ static void write_reply(struct gw_wr *w, const struct reply *r, const struct gw_
 const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close)
 {
 	static const struct reply rows[] = {
-		[GW_ANSWER_MALFORMED] = {400, "BadRequest", "this is no clean HTTP/1.1", 0, 0, 1, ""},
-		[GW_ANSWER_HEAD_MAX] = {431, "BadRequest", "the head of the request is too large", 0, 0, 1, ""},
-		[GW_ANSWER_UNSUPPORTED] = {501, "BadRequest", "upgrades and transfer codings are not supported", 0, 0,
+		[GW_ANSWER_MALFORMED] = {400, "BadRequest", "the request is not valid HTTP/1.1", 0, 0, 1, ""},
+		[GW_ANSWER_HEAD_MAX] = {431, "BadRequest", "the request headers are too large", 0, 0, 1, ""},
+		[GW_ANSWER_UNSUPPORTED] = {501, "BadRequest",
+					   "protocol upgrades and transfer codings other than chunked are not "
+					   "supported", 0, 0,
 					   1, ""},
-		[GW_ANSWER_VERSION] = {505, "BadRequest", "HTTP/1.1 is spoken here", 0, 0, 1, ""},
-		[GW_ANSWER_BODY_MAX] = {413, "BodyTooLarge", "the body is over gate.body_max", 0, 0, 1, ""},
-		[GW_ANSWER_BUDGET] = {429, "QueueFull", "too many bytes of requests are held", SOON_NS, 0, 0, ""},
-		[GW_ANSWER_WORDS] = {400, "BadRequest", "what is asked of the version is not understood", 0, 0, 0, ""},
-		[GW_ANSWER_BLOCKED] = {403, "RouteBlocked", "this route is not open through the gate", 0, 0, 0, ""},
+		[GW_ANSWER_VERSION] = {505, "BadRequest", "this HTTP version is not supported; use HTTP/1.1",
+				       0, 0, 1, ""},
+		[GW_ANSWER_BODY_MAX] = {413, "BodyTooLarge", "the request body is larger than gate.body_max",
+					0, 0, 1, ""},
+		[GW_ANSWER_BUDGET] = {429, "QueueFull", "the gate's buffer for requests is full; retry shortly",
+				      SOON_NS, 0, 0, ""},
+		[GW_ANSWER_WORDS] = {400, "BadRequest", "the version constraint of the request is not valid",
+				     0, 0, 0, ""},
+		[GW_ANSWER_BLOCKED] = {403, "RouteBlocked", "the gate blocks this route", 0, 0, 0, ""},
 		[GW_ANSWER_FAILED] = {502, "EngineFailed", "the engine did not answer", SOON_NS, 0, 0, ""},
 		[GW_ANSWER_TIMEOUT] = {504, "EngineFailed", "the engine did not answer in time", 0, 0, 0, ""},
 		[GW_ANSWER_ENDED] = {503, "WeightVersionEnded", ended_text, SOON_NS, 0, 0, ""},
@@ -128,15 +134,15 @@ static const char *down_text(enum gw_admit_down down)
 {
 	switch (down) {
 	case GW_DOWN_UNPROVEN:
-		return "the engine's weights are not proven yet";
+		return "the engine's weights are not verified yet";
 	case GW_DOWN_WAITING:
 		return "no version has been applied to the engine yet";
 	case GW_DOWN_POISONED:
-		return "what the engine serves cannot be proven: it is poisoned until it is";
+		return "the engine is poisoned: it serves no requests until its weights are verified again";
 	case GW_DOWN_SILENT:
-		return "the engine does not answer, or is paused though no commit is under way";
+		return "the engine does not respond, or is paused although no commit is in progress";
 	case GW_DOWN_DRAINED:
-		return "this host is drained: out of service until godwit drain --undo";
+		return "this host is drained; run `godwit drain --undo` to return it to service";
 	case GW_DOWN_ENGINE:
 		break;
 	}
@@ -154,9 +160,9 @@ const char *gw_denial_text(enum gw_denial why, enum gw_admit_down down)
 {
 	static const char *const texts[] = {
 		[GW_REFUSE_NOT_YET] = "no version that the request accepts is served here yet",
-		[GW_REFUSE_NEVER] = "no version that the request accepts can still come here",
-		[GW_REFUSE_STALE] = "nothing fresh is known of the newest version",
-		[GW_REFUSE_FULL] = "too many requests wait",
+		[GW_REFUSE_NEVER] = "this host will never serve a version that the request accepts",
+		[GW_REFUSE_STALE] = "this host has no recent information about the newest version",
+		[GW_REFUSE_FULL] = "too many requests are waiting",
 	};
 
 	return why == GW_REFUSE_DOWN ? down_text(down) : texts[why];
@@ -179,7 +185,7 @@ static void of_version(struct reply *r, const struct gw_admit_action *refusal, c
 	r->never = refusal->refusal == GW_REFUSE_NEVER;
 	if (!r->never && refusal->target != GW_WANT_ANY && view->newest != GW_WANT_ANY)
 		r->text = refusal->target <= view->newest
-				  ? "a version that the request accepts is on its way"
+				  ? "a version that the request accepts is published, but is not served here yet"
 				  : "no version that the request accepts has been published yet, as far as this host knows";
 	add_version(r, "target_version", refusal->target);
 	add_version(r, "applied", view->low);

@@ -49,7 +49,7 @@ int gw_skim_string(struct gw_skim *r)
 		}
 	}
 	r->at = r->n;
-	return fail(r, "a string does not end");
+	return fail(r, "a string is not terminated");
 }
 
 static int is_scalar_byte(int c)

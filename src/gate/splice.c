@@ -9,7 +9,7 @@
 static int note(struct gw_splice_range *range, size_t from, size_t to, const char *name, struct gw_diag *why)
 {
 	if (range->to)
-		return gw_diag_set(why, GW_EDUPLICATE, "%s stands in the body twice", name);
+		return gw_diag_set(why, GW_EDUPLICATE, "%s appears twice in the request body", name);
 	*range = (struct gw_splice_range){from, to};
 	return 0;
 }
@@ -76,12 +76,14 @@ int gw_splice_scan(struct gw_splice *s, const uint8_t *body, size_t n, const cha
 	if (err)
 		return err;
 	if (!r.what && !gw_skim_take(&r, '}', "a comma or the closing brace is expected") && gw_skim_peek(&r) >= 0)
-		r.what = "nothing more is expected";
+		r.what = "the end of the body is expected";
 	if (r.what)
-		return gw_diag_set(why, GW_EMALFORMED, "the body is no JSON object: at byte %zu %s", r.at, r.what);
+		return gw_diag_set(why, GW_EMALFORMED, "the request body is not a valid JSON object: at byte %zu, %s",
+				   r.at, r.what);
 	if (s->salt.to && body[s->salt.from] != '"' &&
 	    (s->salt.to - s->salt.from != 4 || memcmp(body + s->salt.from, "null", 4) != 0))
-		return gw_diag_set(why, GW_EMALFORMED, "%s must be a string or null: the version is added to it", salt);
+		return gw_diag_set(why, GW_EMALFORMED,
+				   "%s must be a string or null, because the gate adds the weight version to it", salt);
 	return 0;
 }
 

@@ -30,12 +30,14 @@ static int hex_digit(char c)
 static int set_run(struct words *s, const char *p, size_t n)
 {
 	if (n < RUN_DIGITS_MIN || n > RUN_DIGITS_MAX)
-		return gw_diag_set(s->why, GW_EMALFORMED, "run: %d to %d hexadecimal digits", RUN_DIGITS_MIN, RUN_DIGITS_MAX);
+		return gw_diag_set(s->why, GW_EMALFORMED, "run must have %d to %d hexadecimal digits",
+				   RUN_DIGITS_MIN, RUN_DIGITS_MAX);
 	for (size_t i = 0; i < n; i++) {
 		int d = hex_digit(p[i]);
 
 		if (d < 0)
-			return gw_diag_set(s->why, GW_EMALFORMED, "run: %d to %d hexadecimal digits", RUN_DIGITS_MIN, RUN_DIGITS_MAX);
+			return gw_diag_set(s->why, GW_EMALFORMED, "run must have %d to %d hexadecimal digits",
+					   RUN_DIGITS_MIN, RUN_DIGITS_MAX);
 		s->w->run[i / 2] |= (uint8_t)(i % 2 ? d : d << 4);
 	}
 	s->w->run_digits = (uint8_t)n;
@@ -48,12 +50,12 @@ static int finish(struct words *s)
 
 	if (s->exact != GW_WANT_ANY) {
 		if (s->exact < w->min || s->exact > w->max)
-			return gw_diag_set(s->why, GW_EMALFORMED, "exact lies outside of min and max");
+			return gw_diag_set(s->why, GW_EMALFORMED, "exact must be between min and max");
 		w->min = w->max = s->exact;
 		w->single = 1;
 	}
 	if (w->min > w->max)
-		return gw_diag_set(s->why, GW_EMALFORMED, "min is above max");
+		return gw_diag_set(s->why, GW_EMALFORMED, "min must not be greater than max");
 	return 0;
 }
 
@@ -94,12 +96,12 @@ static int find(struct words *s, const char *p, size_t n, int json, enum word *o
 		if (strlen(name) != n || memcmp(name, p, n))
 			continue;
 		if (s->said & 1u << i)
-			return gw_diag_set(s->why, GW_EMALFORMED, "%s: given twice", name);
+			return gw_diag_set(s->why, GW_EMALFORMED, "%s is given twice", name);
 		s->said |= 1u << i;
 		*out = (enum word)i;
 		return 0;
 	}
-	return gw_diag_set(s->why, GW_EMALFORMED, "%.*s: not a word of %s", n < 40 ? (int)n : 40, p,
+	return gw_diag_set(s->why, GW_EMALFORMED, "%.*s is not a known parameter of %s", n < 40 ? (int)n : 40, p,
 			   json ? "weight_version" : "Policy-Version-Accept");
 }
 
@@ -112,13 +114,14 @@ static int header_number(struct words *s, enum word word, const char *p, size_t 
 
 	for (; i < n && p[i] >= '0' && p[i] <= '9'; i++)
 		if (gw_mul_u64(v, 10, &v) || gw_add_u64(v, (uint64_t)(p[i] - '0'), &v))
-			return gw_diag_set(s->why, GW_EMALFORMED, "%s: too large", names[word].header);
+			return gw_diag_set(s->why, GW_EMALFORMED, "%s is too large", names[word].header);
 	if (word == WAIT) {
 		unit = n - i == 2 && !memcmp(p + i, "ms", 2) ? 1000000 : n - i == 1 && p[i] == 's' ? 1000000000 : 0;
 		n = i;
 	}
 	if (!i || i != n || !unit || gw_mul_u64(v, unit, &v) || v == GW_WANT_ANY)
-		return gw_diag_set(s->why, GW_EMALFORMED, word == WAIT ? "%s: a number and ms or s" : "%s: a whole number below 2^64 - 1",
+		return gw_diag_set(s->why, GW_EMALFORMED, word == WAIT ? "%s must be an integer followed by ms or s" :
+				   "%s must be a non-negative integer below 2^64 - 1",
 				   names[word].header);
 	*number_of(s, word) = v;
 	return 0;
@@ -132,7 +135,7 @@ static int header_value(struct words *s, enum word word, const char *p, size_t n
 		return header_number(s, word, p, n);
 	s->w->single = n == 6 && !memcmp(p, "single", 6);
 	if (!s->w->single && (n != 3 || memcmp(p, "any", 3) != 0))
-		return gw_diag_set(s->why, GW_EMALFORMED, "span: any or single");
+		return gw_diag_set(s->why, GW_EMALFORMED, "span must be any or single");
 	return 0;
 }
 
@@ -159,7 +162,8 @@ int gw_want_header(struct gw_want *w, const char *p, size_t n, struct gw_diag *w
 			stop--;
 		equals = p < stop ? memchr(p, '=', (size_t)(stop - p)) : NULL;
 		if (!equals)
-			return gw_diag_set(why, GW_EMALFORMED, "Policy-Version-Accept: word=value, with commas between them");
+			return gw_diag_set(why, GW_EMALFORMED,
+					   "Policy-Version-Accept must be a comma-separated list of name=value pairs");
 		err = find(&s, p, (size_t)(equals - p), 0, &word);
 		if (!err)
 			err = header_value(&s, word, equals + 1, (size_t)(stop - equals - 1));
@@ -188,13 +192,14 @@ static int json_value(struct words *s, enum word word, struct gw_json *j)
 	if (word == SPAN) {
 		s->w->single = c == 't';
 		if (c != 't' && c != 'f')
-			return gw_diag_set(s->why, GW_EMALFORMED, "single: true or false");
+			return gw_diag_set(s->why, GW_EMALFORMED, "single must be true or false");
 		gw_json_skip(j);
 		return 0;
 	}
 	v = gw_json_u64(j);
 	if (j->err || (word == WAIT && gw_mul_u64(v, 1000000, &v)) || v == GW_WANT_ANY)
-		return gw_diag_set(s->why, GW_EMALFORMED, "%s: a whole number below 2^64 - 1", names[word].json);
+		return gw_diag_set(s->why, GW_EMALFORMED, "%s must be a non-negative integer below 2^64 - 1",
+				   names[word].json);
 	*number_of(s, word) = v;
 	return 0;
 }
@@ -226,7 +231,7 @@ int gw_want_json(struct gw_want *w, const uint8_t *p, size_t n, struct gw_diag *
 	if (err)
 		return err;
 	if (j.err || gw_json_peek(&j) != -1)
-		return gw_diag_set(why, GW_EMALFORMED, "weight_version: an object of weight_version's members");
+		return gw_diag_set(why, GW_EMALFORMED, "weight_version must be a valid JSON object");
 	return finish(&s);
 }
 

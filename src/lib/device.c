@@ -38,7 +38,7 @@ static int check_new(struct godwit_engine *e, uint64_t address, uint64_t bytes)
 {
 	for (size_t i = 0; i < e->segment_n; i++)
 		if (address < e->mem[i].addr + e->mem[i].bytes && e->mem[i].addr < address + bytes)
-			return gw_diag_set(&e->why, GW_EDUPLICATE, "%llu bytes at 0x%llx: part of that is segment %zu already",
+			return gw_diag_set(&e->why, GW_EDUPLICATE, "the %llu bytes at 0x%llx overlap segment %zu",
 					   (unsigned long long)bytes, (unsigned long long)address, i);
 	return 0;
 }
@@ -58,7 +58,7 @@ int godwit_engine_add_device_segment(struct godwit_engine *e, uint64_t address, 
 		return gw_diag_wrap(&e->why, err, "segment");
 	err = gw_cuda_share.give(dev.dev, address, bytes, look, &t, &e->why);
 	if (!err && t.handles && t.parts > 1)
-		err = gw_diag_set(&e->why, GW_EINVAL, "%llu bytes at 0x%llx lie in several allocations",
+		err = gw_diag_set(&e->why, GW_EINVAL, "the %llu bytes at 0x%llx span several allocations",
 				  (unsigned long long)bytes, (unsigned long long)address);
 	if (err) {
 		if (!e->segment_n)

@@ -142,9 +142,9 @@ static int room(struct godwit_engine *e, void **v, size_t n, size_t *cap, size_t
 	void *p;
 
 	if (e->client)
-		return gw_diag_set(&e->why, GW_ESTATE, "nothing can be added after attach");
+		return gw_diag_set(&e->why, GW_ESTATE, "nothing can be declared after the engine has attached");
 	if (n >= limit)
-		return gw_diag_set(&e->why, GW_ELIMIT, "more than %zu of a kind", limit);
+		return gw_diag_set(&e->why, GW_ELIMIT, "too many declarations of this kind: the limit is %zu", limit);
 	if (n < *cap)
 		return 0;
 	p = reallocarray(*v, more, size);
@@ -161,7 +161,7 @@ static int add_mapped(struct godwit_engine *e, int fd, uint64_t bytes, void **me
 	int err = gw_shm_map(fd, bytes, 1, &s.shm);
 
 	if (err)
-		return gw_diag_set(&e->why, err, "segment: %s", gw_err_text(err));
+		return gw_diag_set(&e->why, err, "cannot add the segment: %s", gw_err_text(err));
 	e->segments[e->segment_n] = s;
 	e->mem[e->segment_n] = (struct gw_dev_mem){.addr = (uintptr_t)s.shm.p, .bytes = bytes};
 	*memory = s.shm.p;
@@ -175,11 +175,13 @@ int gw_lib_segment_room(struct godwit_engine *e, uint64_t bytes, int on_gpu)
 
 	e->why.text[0] = 0;
 	if (e->segment_n && on_gpu != (e->dev.dev != NULL))
-		return gw_diag_set(&e->why, GW_EINVAL, "a rank's segments lie all in host memory or all on one GPU");
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "a rank's segments must be all in host memory or all on one GPU");
 	if (on_gpu && e->loader_copies)
-		return gw_diag_set(&e->why, GW_EINVAL, "a rank with loader_copies keeps its segments in host memory");
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "a rank with loader_copies must keep its segments in host memory");
 	if (bytes == 0 || bytes > SIZE_MAX / 2)
-		return gw_diag_set(&e->why, GW_EINVAL, "a segment of %llu bytes", (unsigned long long)bytes);
+		return gw_diag_set(&e->why, GW_EINVAL, "a segment cannot have %llu bytes", (unsigned long long)bytes);
 	err = room(e, (void **)&e->segments, e->segment_n, &e->segment_cap, sizeof *e->segments, GW_PLAN_SEGMENTS_MAX);
 	if (!err)
 		err = room(e, (void **)&e->mem, e->segment_n, &e->mem_cap, sizeof *e->mem, GW_PLAN_SEGMENTS_MAX);
@@ -194,7 +196,7 @@ int godwit_engine_add_segment(struct godwit_engine *e, uint64_t bytes, void **me
 		return err;
 	err = gw_memfd_new("godwit-weights", &fd);
 	if (err)
-		return gw_diag_set(&e->why, err, "segment: %s", gw_err_text(err));
+		return gw_diag_set(&e->why, err, "cannot add the segment: %s", gw_err_text(err));
 	err = gw_memfd_resize(fd, bytes);
 	if (!err)
 		err = gw_memfd_seal(fd, GW_SEAL_SIZE);
@@ -204,7 +206,8 @@ int godwit_engine_add_segment(struct godwit_engine *e, uint64_t bytes, void **me
 		gw_shm_fill(&e->segments[*segment].shm);
 	if (err) {
 		close(fd);
-		return gw_diag_set(&e->why, err, "segment of %llu bytes: %s", (unsigned long long)bytes, gw_err_text(err));
+		return gw_diag_set(&e->why, err, "cannot allocate a segment of %llu bytes: %s",
+				   (unsigned long long)bytes, gw_err_text(err));
 	}
 	return 0;
 }
@@ -218,7 +221,8 @@ int godwit_engine_take_segment(struct godwit_engine *e, int fd, uint64_t bytes, 
 		return err;
 	copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
 	if (copy < 0)
-		return gw_diag_set(&e->why, gw_err_from_errno(errno), "segment: descriptor %d: %s", fd, strerror(errno));
+		return gw_diag_set(&e->why, gw_err_from_errno(errno),
+				   "cannot duplicate file descriptor %d for the segment: %s", fd, strerror(errno));
 	/* The seals may be there already, and forbid further ones. */
 	if (gw_memfd_check(copy, GW_SEAL_SIZE, UINT64_MAX, &have, NULL)) {
 		err = gw_memfd_seal(copy, GW_SEAL_SIZE);
@@ -226,13 +230,17 @@ int godwit_engine_take_segment(struct godwit_engine *e, int fd, uint64_t bytes, 
 			err = gw_memfd_check(copy, GW_SEAL_SIZE, UINT64_MAX, &have, &e->why);
 	}
 	if (!err && have < bytes)
-		err = gw_diag_set(&e->why, GW_ETRUNC, "segment: the memfd has %llu bytes, not %llu", (unsigned long long)have,
+		err = gw_diag_set(&e->why, GW_ETRUNC,
+				  "the segment's memfd has only %llu bytes, but %llu were declared",
+				  (unsigned long long)have,
 				  (unsigned long long)bytes);
 	if (!err)
 		err = add_mapped(e, copy, bytes, memory, segment);
 	if (err) {
 		close(copy);
-		return gw_diag_set(&e->why, err, "segment: descriptor %d is no memfd that can be sealed: %s", fd,
+		return gw_diag_set(&e->why, err,
+				   "cannot add the segment: file descriptor %d is not a memfd that can be sealed: %s",
+				   fd,
 				   gw_err_text(err));
 	}
 	return 0;
@@ -250,7 +258,8 @@ int godwit_engine_add_tensor(struct godwit_engine *e, const char *name, const ch
 	if (err)
 		return err;
 	if (!name[0] || strlen(name) > GW_TABLE_NAME_MAX || dims > GW_TABLE_DIMS_MAX)
-		return gw_diag_set(&e->why, GW_EINVAL, "tensor %s: its name is empty or too long, or it has over %d dimensions",
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "tensor %s has an empty or overlong name, or more than %d dimensions",
 				   name, GW_TABLE_DIMS_MAX);
 	t.dtype = (uint16_t)dt;
 	t.width = gw_dtype_width(dt);
@@ -260,7 +269,8 @@ int godwit_engine_add_tensor(struct godwit_engine *e, const char *name, const ch
 	}
 	err = t.width ? gw_table_elements(dt, dims, t.shape, &t.elements) : GW_EUNKNOWN;
 	if (err)
-		return gw_diag_set(&e->why, err, "tensor %s: dtype %s or its shape: %s", name, dtype, gw_err_text(err));
+		return gw_diag_set(&e->why, err, "tensor %s: dtype %s or the shape is invalid: %s",
+				   name, dtype, gw_err_text(err));
 	t.name = strdup(name);
 	if (!t.name)
 		return gw_diag_set(&e->why, GW_ENOMEM, "out of memory");
@@ -279,10 +289,14 @@ int godwit_engine_add_window(struct godwit_engine *e, uint32_t tensor, const str
 	if (err)
 		return err;
 	if (tensor >= e->tensor_n || w->segment >= e->segment_n)
-		return gw_diag_set(&e->why, GW_EINVAL, "a window of tensor %u of %zu in segment %u of %zu", tensor, e->tensor_n,
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "the window refers to a tensor or segment that was not added (tensor %u of %zu, "
+				   "segment %u of %zu)", tensor, e->tensor_n,
 				   w->segment, e->segment_n);
 	if (w->layout > e->layout_n || (!w->layout && (w->from_row || w->from_col)))
-		return gw_diag_set(&e->why, GW_EINVAL, "a window with layout %u of %zu", w->layout, e->layout_n);
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "the window refers to a layout that was not added, or sets from_row or from_col "
+				   "without one (layout %u of %zu)", w->layout, e->layout_n);
 	check = (struct gw_dev_window){.segment = w->segment, .width = e->tensors[tensor].width, .base = w->base,
 				       .row_pitch = w->row_pitch, .col_pitch = w->col_pitch, .rows = w->rows,
 				       .cols = w->cols, .row0 = w->row0, .col0 = w->col0, .tensor_cols = w->tensor_cols,
@@ -324,12 +338,15 @@ int godwit_engine_add_layout(struct godwit_engine *e, const struct godwit_layout
 	if (err)
 		return err;
 	if (l->size < sizeof *l)
-		return gw_diag_set(&e->why, GW_EINVAL, "layout: its size field says %zu bytes", l->size);
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "layout: the size field (%zu bytes) is too small; set it to the size of the struct",
+				   l->size);
 	err = take_axis(&spec, 0, &l->rows);
 	if (!err)
 		err = take_axis(&spec, 1, &l->cols);
 	if (!err && (l->codec == GODWIT_VALUES) != (l->values != NULL))
-		err = gw_diag_set(&why, GW_EINVAL, "values without that codec, or the codec without values");
+		err = gw_diag_set(&why, GW_EINVAL,
+				  "values must be given with the codec GODWIT_VALUES, and with no other codec");
 	if (!err && l->values)
 		memcpy(spec.values, l->values, l->unit_bits == 4 ? 16 : 256);
 	if (!err)
@@ -347,7 +364,8 @@ int godwit_engine_add_whole(struct godwit_engine *e, uint32_t tensor, uint32_t s
 
 	e->why.text[0] = 0;
 	if (tensor >= e->tensor_n)
-		return gw_diag_set(&e->why, GW_EINVAL, "tensor %u of %zu", tensor, e->tensor_n);
+		return gw_diag_set(&e->why, GW_EINVAL, "there is no tensor %u; %zu tensors were added",
+				   tensor, e->tensor_n);
 	t = &e->tensors[tensor];
 	if (t->elements == 0)
 		return 0; /* nothing lies anywhere */
@@ -370,7 +388,9 @@ int godwit_engine_add_opaque(struct godwit_engine *e, const char *name, enum god
 	if (err)
 		return err;
 	if (!name[0] || strlen(name) > GW_TABLE_NAME_MAX || why < GODWIT_VALUES_CHANGE || why > GODWIT_UNUSED)
-		return gw_diag_set(&e->why, GW_EINVAL, "opaque tensor %s: its name, or reason %d", name, (int)why);
+		return gw_diag_set(&e->why, GW_EINVAL,
+				   "opaque tensor %s has an empty or overlong name, or an unknown reason (%d)",
+				   name, (int)why);
 	o.name = strdup(name);
 	if (!o.name)
 		return gw_diag_set(&e->why, GW_ENOMEM, "out of memory");
@@ -454,7 +474,8 @@ static int must_load(struct godwit_engine *e)
 
 	if (!e->event_n || ev->kind != GODWIT_RELOAD)
 		return 0;
-	return gw_diag_set(&e->why, GW_EOPAQUE, "version %llu is to be loaded from %.400s first", (unsigned long long)ev->version,
+	return gw_diag_set(&e->why, GW_EOPAQUE, "the engine must first load version %llu from %.400s",
+			   (unsigned long long)ev->version,
 			   ev->text);
 }
 
@@ -467,7 +488,7 @@ int godwit_engine_attach(struct godwit_engine *e, int timeout_ms)
 	if (e->detached)
 		return gw_diag_set(&e->why, GW_ESTATE, "the engine has detached and cannot attach again; restart it");
 	if (e->attached)
-		return gw_diag_set(&e->why, GW_ESTATE, "attached already");
+		return gw_diag_set(&e->why, GW_ESTATE, "the engine is already attached");
 	err = make_client(e);
 	while (!err) {
 		struct godwit_event ev;
@@ -480,7 +501,8 @@ int godwit_engine_attach(struct godwit_engine *e, int timeout_ms)
 				return 0;
 		}
 		if (!err && ms == 0)
-			return gw_diag_set(&e->why, GW_ETIMEOUT, "no daemon proved the weights in time (%s)", e->path);
+			return gw_diag_set(&e->why, GW_ETIMEOUT, "no daemon verified the weights in time (socket %s)",
+					   e->path);
 		if (!err)
 			sleep_on(e, ms < 0 || ms > 100 ? 100 : ms);
 	}
@@ -493,7 +515,7 @@ int godwit_engine_next(struct godwit_engine *e, struct godwit_event *event, int 
 
 	e->why.text[0] = 0;
 	if (!e->client)
-		return gw_diag_set(&e->why, GW_ESTATE, "attach first");
+		return gw_diag_set(&e->why, GW_ESTATE, "the engine is not attached; call godwit_engine_attach first");
 	for (;;) {
 		int err = gw_lib_link_work(e), ms;
 
@@ -519,7 +541,7 @@ static int tell(struct godwit_engine *e, enum gw_client_event_kind kind)
 
 	e->why.text[0] = 0;
 	if (!e->client)
-		return gw_diag_set(&e->why, GW_ESTATE, "attach first");
+		return gw_diag_set(&e->why, GW_ESTATE, "the engine is not attached; call godwit_engine_attach first");
 	return gw_lib_link_step(e, &ev);
 }
 
@@ -539,7 +561,7 @@ int godwit_engine_reloaded(struct godwit_engine *e, int error)
 
 	e->why.text[0] = 0;
 	if (!e->client)
-		return gw_diag_set(&e->why, GW_ESTATE, "attach first");
+		return gw_diag_set(&e->why, GW_ESTATE, "the engine is not attached; call godwit_engine_attach first");
 	return gw_lib_link_step(e, &ev);
 }
 

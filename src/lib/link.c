@@ -417,7 +417,7 @@ void gw_lib_link_detach(struct godwit_engine *e)
 	if (e->sock >= 0) {
 		struct gw_msg m = {.type = GW_MSG_eng_bye};
 
-		m.u.eng_bye.text = text_of("the engine ends");
+		m.u.eng_bye.text = text_of("the engine is shutting down");
 		(void)gw_lib_link_send(e, &m, NULL, 0);
 	}
 	hang_up(e);

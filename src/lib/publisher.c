@@ -107,8 +107,8 @@ static int reach(struct godwit_publisher *p, enum gw_put_state state)
 	if (err < 0 || p->state == state)
 		return err < 0 ? err : 0;
 	return gw_diag_set(&p->why, GW_ESTATE, "%s",
-			   state == GW_PUT_OPEN ? "no version is open: none was begun, or it was given up"
-						: "the version before was not ended");
+			   state == GW_PUT_OPEN ? "no version is open: none was begun, or it was aborted"
+						: "the previous version is still open; end or abort it first");
 }
 
 int godwit_publisher_connect(struct godwit_publisher *p)
@@ -149,7 +149,7 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 
 	if (!err && (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
 		     !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits)))
-		err = gw_diag_set(&p->why, GW_EINVAL, "a part needs its size, name, dtype, shape and bits");
+		err = gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
 	return outcome(p, err ? err : p->format ? gw_put_projected(p, part) : gw_put_stored(p, part));
 }
 

@@ -20,12 +20,18 @@ static int lost(struct godwit_publisher *p, int err)
 	if (p->state == GW_PUT_END)
 		return gw_diag_set(
 			&p->why, GW_EDOUBT,
-			"the daemon did not say whether version %llu is published (%s): put it again under that number",
+			"the daemon did not confirm that version %llu was published (%s); publish it again with the "
+			"same number",
 			(unsigned long long)p->result.version, gw_err_text(err));
-	return gw_diag_set(&p->why, GW_EUNREACH, "the daemon at %s: %s%s", p->info.daemon, gw_err_text(err),
+	return gw_diag_set(&p->why, GW_EUNREACH, "cannot communicate with the daemon at %s: %s%s",
+			   p->info.daemon, gw_err_text(err),
 			   p->state != GW_PUT_HELLO ? ""
-			   : p->local		    ? "; is godwitd running with publish.policy, and as whom?"
-				      : "; is that its publish.listen, and the secret its publish.secret?");
+			   : p->local		    ?
+				"; check that godwitd is running with publish.policy set, and that this user may use "
+				"its socket"
+				      :
+					"; check that the address matches the daemon's publish.listen, and the "
+					"secret its publish.secret");
 }
 
 /* --- in --- */
@@ -247,7 +253,7 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .first_version = p->info.first_version};
 	if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024)
 		err = gw_diag_set(&p->why, GW_EINVAL,
-				  "names of policy and run have at most 64 bytes, a checkpoint's path 1024");
+				  "policy and run names may have at most 64 bytes, and a checkpoint path at most 1024");
 	else
 		err = send_with(p, &m, ring);
 	free(here);

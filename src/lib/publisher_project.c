@@ -102,7 +102,8 @@ static int find_stored(struct godwit_publisher *p, const char *name, struct weig
 		if (!is_as_format(w, which) || (p->format->packed > 1 && w->whole[1] % p->format->group_cols))
 			return gw_diag_set(
 				&p->why, GW_EINVAL,
-				"the checkpoint has not %s as %s: begin the run with what `godwit project` makes", name,
+				"the checkpoint does not store %s in the format %s; start the run from the output of "
+				"`godwit project`", name,
 				p->format->name);
 	}
 	return 0;
@@ -114,7 +115,9 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 				       p->format->group_cols ? p->format->group_cols : w->whole[1]};
 
 	if (!lies_in(part, 2, w->whole))
-		return gw_diag_set(&p->why, GW_EINVAL, "the masters of %s are [%llu, %llu]; what was put does not fit",
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "the master weights of %s have shape [%llu, %llu], and the tensor or slice that "
+				   "was put does not fit that shape",
 				   part->name, (unsigned long long)w->whole[0], (unsigned long long)w->whole[1]);
 	for (unsigned i = 0; part->bytes && i < 2; i++) {
 		w->start[i] = part->start ? part->start[i] : 0;
@@ -122,8 +125,8 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 		if (w->start[i] % group[i] ||
 		    (part->shape[i] % group[i] && w->start[i] + part->shape[i] != w->whole[i]))
 			return gw_diag_set(&p->why, GW_EINVAL,
-					   "a slice of %s cuts a group of %llu by %llu that has one scale: cut between "
-					   "groups, or gather it first",
+					   "a slice of %s splits a %llu by %llu group that shares one scale; slice "
+					   "at group boundaries, or gather the tensor first",
 					   part->name, group[0], group[1]);
 	}
 	return 0;
@@ -232,7 +235,9 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 
 	for (unsigned i = 0; i < f->n; i++)
 		if (f->globals[i]->turn == p->turn && gw_f32_bits(f->globals[i]->peak) != gw_f32_bits(peak))
-			return gw_diag_set(&p->why, GW_EINVAL, "%s: another peak was given for %s", own->is.name,
+			return gw_diag_set(&p->why, GW_EINVAL,
+					   "%s: a different peak was already given for the shared scale %s",
+					   own->is.name,
 					   f->globals[i]->is.name);
 	own->peak = peak;
 	w->m.global = gw_quantise_global(peak, p->info.keep_scales ? f->globals[0]->is.p : NULL);
@@ -282,12 +287,15 @@ static int put_fused(struct godwit_publisher *p, const struct godwit_part *part,
 	if (w->stored[GW_STORED_GLOBAL]->held)
 		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was put twice", part->name);
 	if (peak && (!isfinite(*peak) || peak_of(w, 0) > *peak))
-		return gw_diag_set(&p->why, GW_EINVAL, "%s: %g is no finite peak of what was put", part->name, *peak);
+		return gw_diag_set(&p->why, GW_EINVAL,
+				   "%s: the peak %g is not finite, or is below the largest magnitude in the values "
+				   "that were put", part->name, *peak);
 	if (peak)
 		return put_under(p, w, &f, *peak);
 	if (memcmp(w->m.size, w->whole, sizeof w->whole))
 		return gw_diag_set(&p->why, GW_EINVAL,
-				   "a slice of %s needs the peak of the whole and of those fused with it", part->name);
+				   "to put a slice of %s, pass as peak the largest magnitude in the full tensor and "
+				   "in the tensors fused with it", part->name);
 	return f.held + 1 < f.n ? hold(w, part->bytes) : put_with_held(p, w, &f);
 }
 
@@ -298,8 +306,8 @@ int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
 	for (struct gw_put_tensor *t = p->tensors; p->listed && t < p->tensors + p->listed; t++) {
 		if (t->held)
 			err = gw_diag_set(why, GW_EINVAL,
-					  "%s shares a scale with weights that this rank did not put: put them too, or "
-					  "give the peak",
+					  "%s shares a scale with weights that this rank did not put; put those too, "
+					  "or pass the peak",
 					  t->held->weight.stored[GW_STORED_VALUES]->is.name);
 		drop(t);
 	}
@@ -342,7 +350,8 @@ int gw_put_check_format(struct godwit_publisher *p)
 		if (strstr(p->tensors[i].is.name, suffix))
 			return 0;
 	return suffix ? gw_diag_set(&p->why, GW_EINVAL,
-				    "the checkpoint has no weight in %s: begin the run with what `godwit project` makes",
+				    "the checkpoint has no weights in the format %s; start the run from the output "
+				    "of `godwit project`",
 				    p->format->name)
 		      : 0;
 }
@@ -351,7 +360,7 @@ int gw_put_choose_format(struct godwit_publisher *p)
 {
 	if (p->info.keep_scales && (!p->local || !p->info.project[0]))
 		return gw_diag_set(&p->why, GW_EINVAL,
-				   "keep_scales is for ranks that project, on the daemon's host: others have no base "
-				   "to read them from");
+				   "keep_scales works only with project and on the daemon's host, because the scales "
+				   "are read from the base checkpoint there");
 	return p->info.project[0] ? gw_format_find(&p->format, p->info.project, &p->why) : 0;
 }

@@ -129,7 +129,9 @@ static int misfit(struct godwit_publisher *p, const struct godwit_part *is, cons
 {
 	char text[3][SHAPE_TEXT];
 
-	return gw_diag_set(&p->why, GW_EINVAL, "%s is %s %s in the checkpoint; %s %s%s%s of %llu bytes does not fit",
+	return gw_diag_set(&p->why, GW_EINVAL,
+			   "%s is %s %s in the checkpoint, which does not match the %s %s%s%s (%llu bytes) that was "
+			   "put",
 			   is->name, is->dtype, shape_text(text[0], is->dims, is->shape), part->dtype,
 			   shape_text(text[1], part->dims, part->shape), part->start ? " at " : "",
 			   part->start ? shape_text(text[2], part->dims, part->start) : "",
@@ -166,7 +168,8 @@ int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (!t)
 		return gw_diag_set(&p->why, GW_ENOENT,
-				   "the checkpoint has no tensor %s; other tensors are published as a folder",
+				   "the checkpoint has no tensor %s; to change the set of tensors, publish a "
+				   "checkpoint directory",
 				   part->name);
 	b.tensor = (uint32_t)(t - p->tensors);
 	b.width = gw_dtype_width((enum gw_dtype)t->is.dtype);

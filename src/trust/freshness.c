@@ -30,8 +30,8 @@ static int order(const struct gw_head *h, const struct gw_counters *c)
 static int rollback(const struct gw_counters *c, const struct gw_head *h, struct gw_diag *why)
 {
 	return gw_diag_set(why, GW_EROLLBACK,
-			   "head of %s refused: root epoch %llu, sequence %llu, version %llu is older than what was already "
-			   "seen (%llu, %llu, %llu)",
+			   "head of %s refused: root epoch %llu, sequence %llu, version %llu is older than the head "
+			   "already seen (epoch %llu, sequence %llu, version %llu)",
 			   h->policy, (unsigned long long)h->root_epoch, (unsigned long long)h->sequence,
 			   (unsigned long long)h->newest, (unsigned long long)c->root_epoch,
 			   (unsigned long long)c->sequence, (unsigned long long)c->newest);
@@ -47,8 +47,8 @@ int gw_head_judge(const struct gw_counters *seen, const struct gw_head *h, uint6
 	if (known && where == 0) {
 		if (!gw_digest_equal(&seen->head, &h->id))
 			return gw_diag_set(why, GW_EEQUIVOCATE,
-					   "head of %s refused: two different heads were signed for root epoch %llu, sequence "
-					   "%llu; its release key is in two places, or stolen",
+					   "head of %s refused: two different heads were signed for root epoch %llu, "
+					   "sequence %llu; the release key is in use on two hosts, or was stolen",
 					   h->policy, (unsigned long long)h->root_epoch, (unsigned long long)h->sequence);
 		*out = GW_HEAD_KNOWN;
 		return 0;
@@ -57,8 +57,9 @@ int gw_head_judge(const struct gw_counters *seen, const struct gw_head *h, uint6
 		return rollback(seen, h, why);
 	if (!known && wall_ns >= h->expires_ns && wall_ns - h->expires_ns > floor_ns)
 		return gw_diag_set(why, GW_EEXPIRED,
-				   "head of %s refused: it expired %llu s ago and this host has seen no other to compare; is "
-				   "the trainer host up, and the clock right? (freshness_floor is %llu s)",
+				   "head of %s refused: it expired %llu s ago, and this host has no earlier head to "
+				   "compare it with; check that the trainer host is up and the clocks are right "
+				   "(freshness_floor is %llu s)",
 				   h->policy, (unsigned long long)((wall_ns - h->expires_ns) / 1000000000),
 				   (unsigned long long)(floor_ns / 1000000000));
 	*out = gw_head_is_fresh(h, wall_ns) ? GW_HEAD_FRESH : GW_HEAD_STALE;
@@ -77,13 +78,18 @@ void gw_counters_advance(struct gw_counters *c, const struct gw_head *h)
 int gw_head_names(const struct gw_head *h, const struct gw_manifest *m, struct gw_diag *why)
 {
 	if (strcmp(h->policy, m->policy))
-		return gw_diag_set(why, GW_EWRONGRUN, "the head is of policy %s, the manifest of %s", h->policy, m->policy);
+		return gw_diag_set(why, GW_EWRONGRUN, "the head is for policy %s, but the manifest is for policy %s",
+				   h->policy, m->policy);
 	if (memcmp(h->run, m->run, sizeof h->run))
-		return gw_diag_set(why, GW_EWRONGRUN, "head and manifest of %s are of different runs", h->policy);
+		return gw_diag_set(why, GW_EWRONGRUN, "the head and the manifest of %s belong to different runs",
+				   h->policy);
 	if (!gw_digest_equal(&h->manifest, &m->id))
-		return gw_diag_set(why, GW_EDIGEST, "the head of %s names another manifest as its newest", h->policy);
+		return gw_diag_set(why, GW_EDIGEST, "the head of %s names a different manifest as the newest",
+				   h->policy);
 	if (h->newest != m->to)
-		return gw_diag_set(why, GW_EMALFORMED, "the head of %s says version %llu, its manifest ends in %llu", h->policy,
+		return gw_diag_set(why, GW_EMALFORMED,
+				   "the head of %s announces version %llu, but its manifest leads to version %llu",
+				   h->policy,
 				   (unsigned long long)h->newest, (unsigned long long)m->to);
 	return 0;
 }

@@ -6,14 +6,14 @@
 static const char *list_odd(const struct gw_head_entry *v, uint32_t n, uint64_t newest, int anchors)
 {
 	if (n > GW_HEAD_LIST_MAX)
-		return "it lists too many anchors or skips";
+		return "it lists too many anchors or cumulative patches";
 	for (uint32_t i = 0; i < n; i++) {
 		if (gw_digest_is_zero(&v[i].manifest))
-			return "an anchor or skip has no manifest";
+			return "an anchor or cumulative patch has no manifest";
 		if (v[i].to > newest)
-			return "an anchor or skip is beyond the newest version";
+			return "an anchor or cumulative patch is newer than the newest version";
 		if (anchors ? v[i].from != v[i].to : v[i].from >= v[i].to)
-			return "an anchor or skip has versions that do not fit";
+			return "an anchor or cumulative patch has an invalid version range";
 	}
 	return NULL;
 }
@@ -24,7 +24,7 @@ static const char *adapters_odd(const struct gw_head_adapters *l)
 		return "it lists too many adapters";
 	for (const struct gw_head_adapter *a = l->v; a < l->v + l->count; a++) {
 		if (gw_digest_is_zero(&a->manifest) || !gw_name_ok(a->name, strnlen(a->name, sizeof a->name), GW_ADAPTER_NAME_MAX))
-			return "an adapter has no manifest, or no good name";
+			return "an adapter has no manifest or an invalid name";
 		for (const struct gw_head_adapter *b = l->v; b < a; b++)
 			if (!strcmp(a->name, b->name))
 				return "it lists an adapter twice";
@@ -37,11 +37,11 @@ static const char *odd(const struct gw_head *h)
 	const char *what;
 
 	if (!gw_name_ok(h->policy, strnlen(h->policy, sizeof h->policy), GW_POLICY_NAME_MAX))
-		return "its policy has no good name";
+		return "its policy name is invalid";
 	if (!h->root_epoch || !h->sequence)
-		return "root epoch and sequence begin with 1";
+		return "its root epoch and sequence must be at least 1";
 	if (h->expires_ns <= h->created_ns || h->expires_ns - h->created_ns > GW_HEAD_LIFE_MAX_NS)
-		return "it must expire after it was made, and within an hour";
+		return "it must expire within an hour after its creation";
 	if (gw_digest_is_zero(&h->manifest))
 		return "it names no manifest";
 	what = list_odd(h->anchors, h->anchor_count, h->newest, 1);
@@ -172,7 +172,7 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 		return err;
 	err = parse(&r, h);
 	if (err)
-		return gw_diag_set(why, err, "head refused, though its signature is good: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "head refused, although its signature is valid: %s", gw_err_text(err));
 	what = odd(h);
 	if (what)
 		return gw_diag_set(why, GW_EMALFORMED, "head %llu of %s refused: %s", (unsigned long long)h->sequence,
@@ -186,6 +186,7 @@ const char *gw_adapter_unbound(const struct gw_manifest *m, const struct gw_head
 	if (m->kind != GW_KIND_ADAPTER || m->encoding != GW_ENCODING_PLAIN)
 		return "its manifest is not that of a plain adapter";
 	if (strcmp(m->policy, h->policy) || memcmp(m->run, h->run, sizeof m->run))
-		return "it is signed for another policy or run";
-	return base && memcmp(&m->before, &base->after, sizeof m->before) ? "it is signed for a base with another fingerprint" : NULL;
+		return "it is signed for a different policy or run";
+	return base && memcmp(&m->before, &base->after, sizeof m->before) ?
+		"it is signed for a base with a different fingerprint" : NULL;
 }

@@ -22,7 +22,7 @@ int gw_join_roots(const struct gw_m_join_reply *reply, const struct gw_digest *p
 	if (have)
 		*out = *have;
 	else if (!reply->roots.n)
-		err = gw_diag_set(why, GW_EMALFORMED, "the answer holds no root record");
+		err = gw_diag_set(why, GW_EMALFORMED, "the reply contains no root record");
 	else
 		err = gw_root_open(reply->roots.v[0].signed_bytes.p, reply->roots.v[0].signed_bytes.n, pin, out, why);
 	for (size_t i = have ? 0 : 1; !err && i < reply->roots.n; i++) {

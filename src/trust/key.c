@@ -72,7 +72,7 @@ int gw_key_make(struct gw_key *k, enum gw_key_kind kind, const char *comment, st
 	uint8_t seed[32];
 
 	if (comment && (strlen(comment) > GW_KEY_COMMENT_MAX || !gw_utf8_printable(comment, strlen(comment))))
-		return gw_diag_set(why, GW_EINVAL, "a key's comment is one printable line of at most %d bytes",
+		return gw_diag_set(why, GW_EINVAL, "a key's comment must be one printable line of at most %d bytes",
 				   GW_KEY_COMMENT_MAX);
 	randombytes_buf(seed, sizeof seed);
 	gw_key_from_seed(k, kind, seed);
@@ -256,14 +256,19 @@ int gw_key_parse(struct gw_key *k, const char *text, size_t n, struct gw_diag *w
 
 	memset(k, 0, sizeof *k);
 	if (n > GW_KEY_FILE_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "not a key file: %zu bytes, at most %d are expected", n, GW_KEY_FILE_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "not a key file: it has %zu bytes, and a key file has at most %d",
+				   n, GW_KEY_FILE_MAX);
 	if (n < sizeof first + 1 || memcmp(text, first, sizeof first - 1))
 		return gw_diag_set(why, GW_EMALFORMED, "not a key file: it does not begin with \"godwit-key-1\"");
 	if (text[sizeof first - 1] != '1' || text[sizeof first] != '\n')
-		return gw_diag_set(why, GW_EVERSION, "key file of an unknown version; a newer Godwit made it");
+		return gw_diag_set(why, GW_EVERSION,
+				   "the key file has an unknown format version; it was created by a newer release of "
+				   "Godwit");
 	err = parse_lines(k, text, text + n);
 	if (!err)
 		return 0;
 	gw_key_wipe(k);
-	return gw_diag_set(why, err, "the key file is damaged or was edited; restore it or make a new one with `godwit keygen`");
+	return gw_diag_set(why, err,
+			   "the key file is damaged or was edited; restore it, or create a new key with `godwit "
+			   "keygen`");
 }

@@ -61,13 +61,13 @@ static const char *kind_odd(const struct gw_manifest *m)
 {
 	switch (m->kind) {
 	case GW_KIND_TRANSITION:
-		return m->from < m->to ? NULL : "a transition must go to a later version";
+		return m->from < m->to ? NULL : "a patch must lead to a later version";
 	case GW_KIND_ANCHOR:
 		if (m->from != m->to)
-			return "an anchor is of one version";
-		return m->before.lane[0] || m->before.lane[1] ? "an anchor has no fingerprint before it" : NULL;
+			return "an anchor must start and end at the same version";
+		return m->before.lane[0] || m->before.lane[1] ? "an anchor must not have a base fingerprint" : NULL;
 	case GW_KIND_ADAPTER:
-		return m->from <= m->to ? NULL : "an adapter's range of versions is reversed";
+		return m->from <= m->to ? NULL : "the adapter's range of base versions is reversed";
 	default:
 		return NULL;
 	}
@@ -80,17 +80,17 @@ static const char *sizes_odd(const struct gw_manifest *m)
 	if (m->piece_bytes < GW_PIECE_MIN || m->piece_bytes > GW_PIECE_MAX || (m->piece_bytes & (m->piece_bytes - 1)))
 		return "its piece size is not a power of two from 64 KiB to 4 MiB";
 	if (!m->tensor_table_bytes || m->tensor_table_bytes >= m->object_bytes)
-		return "the tensor table must be smaller than the object, and neither empty";
+		return "its tensor table must be non-empty and smaller than the object";
 	if (gw_div_up(m->object_bytes, m->piece_bytes) != m->object_pieces)
-		return "its count of pieces does not fit its size";
+		return "its piece count does not match its size";
 	leaves = m->object_pieces <= GW_INLINE_DIGESTS ? 0 : gw_div_up(m->object_pieces, LEAF_DIGESTS);
 	if (m->table_pieces != leaves)
-		return "its count of piece table leaves does not fit";
+		return "its count of piece table leaves is wrong";
 	if (m->digest_count != (leaves ? leaves : m->object_pieces))
-		return "its count of digests does not fit";
+		return "its digest count is wrong";
 	if (m->digest_count > GW_INLINE_DIGESTS)
 		return "it has too many pieces";
-	return m->changed > m->elements ? "it changes more elements than there are" : NULL;
+	return m->changed > m->elements ? "it changes more elements than the model has" : NULL;
 }
 
 static const char *odd(const struct gw_manifest *m)
@@ -98,11 +98,11 @@ static const char *odd(const struct gw_manifest *m)
 	const char *what;
 
 	if (!gw_name_ok(m->policy, strnlen(m->policy, sizeof m->policy), GW_POLICY_NAME_MAX))
-		return "its policy has no good name";
+		return "its policy name is invalid";
 	if (!m->kind || !m->encoding)
-		return "kind or encoding is 0";
+		return "its kind or encoding is not set";
 	if (m->expires_ns <= m->created_ns)
-		return "it expires before it was made";
+		return "it expires before it was created";
 	what = kind_odd(m);
 	return what ? what : sizes_odd(m);
 }
@@ -203,10 +203,11 @@ int gw_manifest_open(const void *p, size_t n, const uint8_t pk[32], struct gw_ma
 		return err;
 	err = parse(&r, m);
 	if (err)
-		return gw_diag_set(why, err, "manifest refused, though its signature is good: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "manifest refused, although its signature is valid: %s", gw_err_text(err));
 	what = odd(m);
 	if (what)
-		return gw_diag_set(why, GW_EMALFORMED, "manifest of %s %llu to %llu refused: %s", m->policy,
+		return gw_diag_set(why, GW_EMALFORMED, "manifest of %s for versions %llu to %llu refused: %s",
+				   m->policy,
 				   (unsigned long long)m->from, (unsigned long long)m->to, what);
 	gw_digest_of(p, n, &m->id);
 	return 0;

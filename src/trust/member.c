@@ -68,13 +68,13 @@ static int text_ok(const char *name, int empty_ok)
 static const char *delegation_odd(const struct gw_delegation *d)
 {
 	if (!text_ok(d->region, 1))
-		return "its region has no good name";
+		return "its region name is invalid";
 	if (!text_ok(d->island, 1))
-		return "its island has no good name";
+		return "its island name is invalid";
 	if (!roles_ok(d->roles))
-		return "it grants no role, or one that is not known";
+		return "it grants no role, or an unknown role";
 	if (d->created_ns >= d->join_until_ns || d->join_until_ns > d->expires_ns)
-		return "its times are out of order";
+		return "its timestamps are out of order";
 	return NULL;
 }
 
@@ -84,7 +84,7 @@ int gw_delegation_sign(struct gw_delegation *d, const uint8_t admission_sk[64], 
 	size_t start = w->n;
 
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a delegation cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create a delegation: %s", what);
 	memcpy(d->signer, admission_sk + 32, sizeof d->signer);
 	gw_wr_bytes(w, GW_MAGIC_DELEGATION, GW_MAGIC_BYTES);
 	gw_wr_bytes(w, d->pk, sizeof d->pk);
@@ -137,17 +137,18 @@ static int delegation_open(open_fn *opener, const struct gw_root *r, uint64_t no
 
 	memset(d, 0, sizeof *d);
 	if (!signer)
-		return gw_diag_set(why, GW_ETRUNC, "delegation refused: only %zu bytes", n);
+		return gw_diag_set(why, GW_ETRUNC, "delegation refused: it is truncated to %zu bytes", n);
 	for (uint32_t i = 0; err && i < r->admission_count; i++)
 		if (!memcmp(r->admissions[i].pk, signer, GW_SIGNER_BYTES))
 			err = 0;
 	if (err)
-		return gw_diag_set(why, err, "delegation refused: signed by a key that the root does not name for admission");
+		return gw_diag_set(why, err,
+				   "delegation refused: it is not signed by an admission key of the root record");
 	err = delegation_read(opener, p, n, d, why);
 	if (!err)
 		err = gw_root_allows_admission(r, signer, d->created_ns, why);
 	if (!err && now_ns >= d->expires_ns)
-		err = gw_diag_set(why, GW_EEXPIRED, "delegation refused: it has expired; a new token is needed");
+		err = gw_diag_set(why, GW_EEXPIRED, "delegation refused: it has expired; get a new join token");
 	if (err)
 		memset(d, 0, sizeof *d);
 	return err;
@@ -171,17 +172,17 @@ static const char *certificate_odd(const struct gw_member *m)
 	const struct gw_delegation *d = &m->delegation;
 
 	if (!text_ok(m->name, 0) || !text_ok(m->region, 0) || !text_ok(m->island, 1))
-		return "host, region or island has no good name";
+		return "its host, region or island name is invalid";
 	if (d->region[0] && strcmp(d->region, m->region))
-		return "its region is not the one that was granted";
+		return "its region is not the one that its join token grants";
 	if (d->island[0] && m->island[0] && strcmp(d->island, m->island))
-		return "its island is not the one that was granted";
+		return "its island is not the one that its join token grants";
 	if (d->own && memcmp(d->pk, m->identity, sizeof d->pk))
-		return "its delegation is for another host alone";
+		return "its join token was issued for a different host";
 	if (!roles_ok(m->roles) || (m->roles & ~d->roles))
-		return "it claims a role that was not granted";
+		return "it claims a role that its join token does not grant";
 	if (m->issued_ns < d->created_ns || m->expires_ns > d->expires_ns || m->issued_ns >= m->expires_ns)
-		return "its times are not within those of its delegation";
+		return "its validity period is outside that of its delegation";
 	return NULL;
 }
 
@@ -231,10 +232,10 @@ static const char *presence_odd(const struct gw_member *m)
 		const struct gw_address *a = &m->addresses[i];
 
 		if (a->scope != GW_SCOPE_REGION && a->scope != GW_SCOPE_ANY)
-			return "an address has no known scope";
+			return "an address has an unknown scope";
 		if (!gw_address_ok(a->control, strnlen(a->control, sizeof a->control)) ||
 		    !gw_address_ok(a->bulk, strnlen(a->bulk, sizeof a->bulk)))
-			return "an address is not host:port";
+			return "an address is not of the form host:port";
 	}
 	return NULL;
 }
@@ -272,7 +273,7 @@ static int presence_read(open_fn *opener, const void *p, size_t n, struct gw_mem
 	what = err ? gw_err_text(err) : presence_odd(m);
 	if (!what)
 		return 0;
-	return gw_diag_set(why, err ? err : GW_EMALFORMED, "presence of host %s refused: %s", m->name, what);
+	return gw_diag_set(why, err ? err : GW_EMALFORMED, "address record of host %s refused: %s", m->name, what);
 }
 
 /* --- the record: three lengths and three signed forms --- */
@@ -286,7 +287,8 @@ static int split(const void *p, size_t n, struct chain *c, struct gw_diag *why)
 	struct gw_rd r;
 
 	if (n > GW_MEMBER_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "member record refused: %zu bytes, at most %d are allowed", n, GW_MEMBER_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "member record refused: it has %zu bytes, but the limit is %d",
+				   n, GW_MEMBER_MAX);
 	gw_rd_init(&r, p, n);
 	for (size_t i = 0; i < 3; i++) {
 		c->part[i].n = gw_rd_u16(&r);
@@ -329,13 +331,13 @@ int gw_member_make(const struct gw_member *m, const void *delegation, size_t n, 
 	if (!what)
 		what = presence_odd(m);
 	if (!what && memcmp(delegated_sk + 32, m->delegation.pk, 32))
-		what = "the key is not the one that was delegated";
+		what = "the signing key is not the delegated key";
 	if (!what && memcmp(identity_sk + 32, m->identity, 32))
-		what = "the key is not the host's";
+		what = "the identity key does not belong to this host";
 	if (!what && n > GW_DELEGATION_MAX)
 		what = "the delegation is too long";
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a member record cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create a member record: %s", what);
 	put_part(w, delegation, n);
 	seal_part(w, m, certificate_write, delegated_sk);
 	seal_part(w, m, presence_write, identity_sk);
@@ -352,9 +354,9 @@ int gw_member_renew(const struct gw_member *m, const void *record, size_t n, con
 	if (err)
 		return err;
 	if (!what && memcmp(identity_sk + 32, m->identity, 32))
-		what = "the key is not the host's";
+		what = "the identity key does not belong to this host";
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a presence cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create the host's address record: %s", what);
 	put_part(w, c.part[0].p, c.part[0].n);
 	put_part(w, c.part[1].p, c.part[1].n);
 	seal_part(w, m, presence_write, identity_sk);
@@ -373,7 +375,8 @@ static int member_open(open_fn *opener, const struct gw_root *r, uint64_t now_ns
 	if (!err)
 		err = certificate_read(opener, c.part[1].p, c.part[1].n, m, why);
 	if (!err && now_ns >= m->expires_ns)
-		err = gw_diag_set(why, GW_EEXPIRED, "certificate of host %s refused: it has expired; a new token is needed",
+		err = gw_diag_set(why, GW_EEXPIRED,
+				  "certificate of host %s refused: it has expired; the host needs a new join token",
 				  m->name);
 	if (!err)
 		err = presence_read(opener, c.part[2].p, c.part[2].n, m, why);
@@ -398,7 +401,8 @@ int gw_member_may_join(const struct gw_member *m, uint64_t now_ns, struct gw_dia
 {
 	if (now_ns < m->delegation.join_until_ns)
 		return 0;
-	return gw_diag_set(why, GW_EEXPIRED, "host %s may not join: its token has ended; ask for a new one", m->name);
+	return gw_diag_set(why, GW_EEXPIRED, "host %s may not join: its join token has expired; ask for a new one",
+			   m->name);
 }
 
 const struct gw_address *gw_member_address(const struct gw_member *m, const char *from_region)

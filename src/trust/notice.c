@@ -7,7 +7,7 @@ static const char *odd(const struct gw_revocation *v)
 	if (v->what < GW_REVOKED_HOST || v->what > GW_REVOKED_ALL)
 		return "it does not say what is revoked";
 	if (v->created_ns >= v->expires_ns)
-		return "its times are out of order";
+		return "its timestamps are out of order";
 	return NULL;
 }
 
@@ -17,7 +17,7 @@ int gw_revocation_sign(struct gw_revocation *v, const uint8_t admission_sk[64], 
 	size_t start = w->n;
 
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a revocation cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create a revocation: %s", what);
 	memcpy(v->signer, admission_sk + 32, sizeof v->signer);
 	gw_wr_bytes(w, GW_MAGIC_REVOCATION, GW_MAGIC_BYTES);
 	gw_wr_u8(w, (uint8_t)v->what);
@@ -68,7 +68,8 @@ static int open_admission(const struct gw_root *r, uint64_t now_ns, const void *
 
 	if (err || d->own)
 		return err;
-	return gw_diag_set(why, GW_EMALFORMED, "a delegation was sent to all hosts that is for none of them");
+	return gw_diag_set(why, GW_EMALFORMED,
+			   "notice refused: it broadcasts a delegation that is not bound to a host's key");
 }
 
 int gw_notice_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_notice *out,
@@ -78,7 +79,7 @@ int gw_notice_open(const struct gw_root *r, uint64_t now_ns, const void *p, size
 
 	memset(out, 0, sizeof *out);
 	if (n < GW_MAGIC_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "notice refused: only %zu bytes", n);
+		return gw_diag_set(why, GW_ETRUNC, "notice refused: it is truncated to %zu bytes", n);
 	if (!memcmp(p, GW_MAGIC_REVOCATION, GW_MAGIC_BYTES)) {
 		out->kind = GW_NOTICE_REVOCATION;
 		err = gw_revocation_open(r, now_ns, p, n, &out->u.revocation, why);

@@ -186,7 +186,7 @@ int gw_notices_add(struct gw_notices *s, const struct gw_notice *notice, struct 
 		err = GW_EROLLBACK;
 	else if (notice->kind == GW_NOTICE_ROOT && !(err = add_root(s, &notice->u.root, b)))
 		(void)keep(s, is_trusted, 0);
-	return err ? gw_diag_set(why, err, "the notice is not taken: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot store the notice: %s", gw_err_text(err)) : 0;
 }
 
 struct gw_standing gw_standing_of(const struct gw_member *m)
@@ -218,7 +218,9 @@ static int allow(const struct gw_notices *s, const struct gw_standing *m, enum v
 	for (size_t i = 0; !err && i < s->count; i++)
 		if (judge(&s->v[i].v, m) >= least)
 			err = gw_diag_set(why, GW_EREVOKED, "%s was revoked", s->v[i].v.what == GW_REVOKED_HOST ? "the host's key"
-												       : "the token by which it came");
+												       :
+													"the host's "
+													"join token");
 	return err;
 }
 
@@ -299,5 +301,6 @@ int gw_notices_read(struct gw_notices *s, uint64_t now_ns, const void *p, size_t
 	}
 	free(notice);
 	err = err ? err : damaged;
-	return err ? gw_diag_set(why, err, "the notices that were kept cannot be read: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot read the stored root records and revocations: %s",
+				 gw_err_text(err)) : 0;
 }

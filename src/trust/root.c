@@ -22,11 +22,11 @@ struct parts {
 static const char *keys_odd(const struct gw_root *r)
 {
 	if (!r->key_count || r->key_count > GW_ROOT_KEYS_MAX || !r->threshold || r->threshold > r->key_count)
-		return "its threshold does not fit its root keys";
+		return "its number of root keys or its signature threshold is out of range";
 	for (uint32_t i = 0; i < r->key_count; i++)
 		for (uint32_t j = 0; j < i; j++)
 			if (!memcmp(r->keys[i], r->keys[j], 32))
-				return "a root key occurs twice, and would count twice";
+				return "it lists a root key twice";
 	return NULL;
 }
 
@@ -38,12 +38,12 @@ static const char *releases_odd(const struct gw_root *r)
 		const struct gw_root_release *a = &r->releases[i];
 
 		if (!gw_name_ok(a->policy, strnlen(a->policy, sizeof a->policy), GW_POLICY_NAME_MAX))
-			return "the policy of a release key has no good name";
+			return "a release key has an invalid policy name";
 		if (a->from_ns >= a->until_ns)
-			return "a release key ends before it begins";
+			return "a release key expires before it becomes valid";
 		for (uint32_t j = 0; j < i; j++)
 			if (!memcmp(a->pk, r->releases[j].pk, 32) && !strcmp(a->policy, r->releases[j].policy))
-				return "a release key occurs twice for a policy";
+				return "it lists a release key twice for one policy";
 	}
 	return NULL;
 }
@@ -54,10 +54,10 @@ static const char *admissions_odd(const struct gw_root *r)
 		return "it has too many admission keys";
 	for (uint32_t i = 0; i < r->admission_count; i++) {
 		if (r->admissions[i].from_ns >= r->admissions[i].until_ns)
-			return "an admission key ends before it begins";
+			return "an admission key expires before it becomes valid";
 		for (uint32_t j = 0; j < i; j++)
 			if (!memcmp(r->admissions[i].pk, r->admissions[j].pk, 32))
-				return "an admission key occurs twice";
+				return "it lists an admission key twice";
 	}
 	return NULL;
 }
@@ -67,9 +67,9 @@ static const char *odd(const struct gw_root *r)
 	const char *what;
 
 	if (!r->version || !r->epoch)
-		return "version and epoch begin with 1";
+		return "its version and epoch must be at least 1";
 	if (r->expires_ns <= r->created_ns)
-		return "it expires before it was made";
+		return "it expires before it was created";
 	what = keys_odd(r);
 	if (!what)
 		what = releases_odd(r);
@@ -112,7 +112,7 @@ int gw_root_write(struct gw_root *r, struct gw_wr *w, struct gw_diag *why)
 	size_t start = w->n;
 
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a root record cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create a root record: %s", what);
 	write_raw(r, w);
 	if (!w->err)
 		gw_digest_of(w->p + start, w->n - start, &r->id);
@@ -180,13 +180,15 @@ static int split(const void *p, size_t n, struct parts *s, struct gw_diag *why)
 	int err;
 
 	if (n > GW_ROOT_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "root record refused: %zu bytes, at most %d are allowed", n, GW_ROOT_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "root record refused: it has %zu bytes, but the limit is %d",
+				   n, GW_ROOT_MAX);
 	err = gw_magic_check(p, n, GW_MAGIC_ROOT, "root record", why);
 	if (err)
 		return err;
 	s->count = b[n - 1];
 	if (s->count > SIGNATURES_MAX || n < GW_MAGIC_BYTES + 1 + s->count * ENTRY_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "root record refused: cut, or its count of signatures is wrong");
+		return gw_diag_set(why, GW_ETRUNC,
+				   "root record refused: it is truncated, or its signature count is wrong");
 	s->raw = b;
 	s->raw_bytes = n - 1 - s->count * ENTRY_BYTES;
 	s->entries = b + s->raw_bytes;
@@ -204,8 +206,9 @@ static int verify_all(const struct parts *s, struct gw_diag *why)
 			if (!memcmp(e, s->entries + j * ENTRY_BYTES, 32))
 				return gw_diag_set(why, GW_EDUPLICATE, "root record refused: one key signed it twice");
 		if (crypto_sign_verify_detached(e + 32, s->raw, s->raw_bytes, e))
-			return gw_diag_set(why, GW_ESIGNATURE, "root record refused: a signature does not verify; the bytes "
-					   "were changed or cut");
+			return gw_diag_set(why, GW_ESIGNATURE,
+					   "root record refused: a signature does not verify; the record was "
+					   "modified or truncated");
 	}
 	return 0;
 }
@@ -226,7 +229,9 @@ static int enough(const struct parts *s, const struct gw_root *r, const char *wh
 
 	if (count >= r->threshold)
 		return 0;
-	return gw_diag_set(why, GW_ESIGNATURE, "root record refused: %u of the %u signatures needed by the %s root keys", count,
+	return gw_diag_set(why, GW_ESIGNATURE,
+			   "root record refused: it has only %u of the %u required signatures from the %s root keys",
+			   count,
 			   r->threshold, whose);
 }
 
@@ -241,7 +246,8 @@ int gw_root_sign(const void *p, size_t n, const uint8_t sk[64], struct gw_wr *ou
 	for (size_t i = 0; i < s.count; i++)
 		again |= !memcmp(s.entries + i * ENTRY_BYTES, sk + 32, 32);
 	if (!again && s.count == SIGNATURES_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "the root record has %d signatures already", SIGNATURES_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "the root record already has the maximum of %d signatures",
+				   SIGNATURES_MAX);
 	gw_wr_bytes(out, p, n - 1);
 	if (!again) {
 		(void)crypto_sign_detached(signature, NULL, s.raw, s.raw_bytes, sk);
@@ -264,12 +270,12 @@ int gw_root_open(const void *p, size_t n, const struct gw_digest *pin, struct gw
 		return err;
 	gw_digest_of(s.raw, s.raw_bytes, &id);
 	if (pin && !gw_digest_equal(pin, &id))
-		return gw_diag_set(why, GW_EDIGEST, "root record refused: it is not the one that is pinned");
+		return gw_diag_set(why, GW_EDIGEST, "root record refused: it does not match the pinned digest");
 	err = verify_all(&s, why);
 	if (!err)
 		err = parse(&s, out, why);
 	if (!err)
-		err = enough(&s, out, "own", why);
+		err = enough(&s, out, "record's own", why);
 	if (err)
 		memset(out, 0, sizeof *out);
 	return err;
@@ -282,10 +288,13 @@ static int follows(const struct gw_root *old, const struct parts *s, struct gw_d
 	uint64_t version = s->raw_bytes < GW_MAGIC_BYTES + 8 ? 0 : gw_le64(s->raw + GW_MAGIC_BYTES);
 
 	if (version <= old->version)
-		return gw_diag_set(why, GW_EROLLBACK, "root record %llu refused: version %llu is in force",
+		return gw_diag_set(why, GW_EROLLBACK,
+				   "root record %llu refused: it is not newer than the current version %llu",
 				   (unsigned long long)version, (unsigned long long)old->version);
 	if (version != old->version + 1)
-		return gw_diag_set(why, GW_EAGAIN, "root record %llu cannot follow %llu: fetch those between first",
+		return gw_diag_set(why, GW_EAGAIN,
+				   "root record %llu cannot follow version %llu; the versions in between must be "
+				   "installed first",
 				   (unsigned long long)version, (unsigned long long)old->version);
 	return 0;
 }
@@ -302,11 +311,12 @@ int gw_root_next(const struct gw_root *old, const void *p, size_t n, struct gw_r
 	if (!err)
 		err = follows(old, &s, why);
 	if (!err)
-		err = enough(&s, old, "present", why);
+		err = enough(&s, old, "current", why);
 	if (!err)
 		err = parse(&s, out, why);
 	if (!err && out->epoch <= old->epoch)
-		err = gw_diag_set(why, GW_EMALFORMED, "root record %llu refused: its epoch does not rise",
+		err = gw_diag_set(why, GW_EMALFORMED,
+				  "root record %llu refused: its epoch is not higher than the current one",
 				  (unsigned long long)out->version);
 	if (!err)
 		err = enough(&s, out, "new", why);
@@ -321,7 +331,8 @@ static int root_current(const struct gw_root *r, uint64_t at_ns, struct gw_diag 
 {
 	if (at_ns < r->expires_ns)
 		return 0;
-	return gw_diag_set(why, GW_EEXPIRED, "root record %llu has expired: its holders must sign the next",
+	return gw_diag_set(why, GW_EEXPIRED,
+			   "root record %llu has expired; the holders of the root keys must sign a new one",
 			   (unsigned long long)r->version);
 }
 
@@ -342,10 +353,12 @@ int gw_root_allows_release(const struct gw_root *r, const char *policy, const ui
 			continue;
 		if (within(a->from_ns, a->until_ns, at_ns))
 			return 0;
-		return gw_diag_set(why, GW_EEXPIRED, "the release key of %s was not valid then: the publisher must start "
-				   "again with a new one that the root names (godwit mesh rotate)", policy);
+		return gw_diag_set(why, GW_EEXPIRED,
+				   "the release key of %s was not valid at the time of signing; add a new release "
+				   "key with `godwit mesh rotate` and restart the publisher with it", policy);
 	}
-	return err ? err : gw_diag_set(why, GW_EUNTRUSTED, "signed by a key that may not release %s", policy);
+	return err ? err : gw_diag_set(why, GW_EUNTRUSTED, "the signing key is not a release key for policy %s",
+				       policy);
 }
 
 int gw_root_allows_admission(const struct gw_root *r, const uint8_t pk[32], uint64_t at_ns, struct gw_diag *why)
@@ -357,9 +370,9 @@ int gw_root_allows_admission(const struct gw_root *r, const uint8_t pk[32], uint
 			continue;
 		if (within(r->admissions[i].from_ns, r->admissions[i].until_ns, at_ns))
 			return 0;
-		return gw_diag_set(why, GW_EEXPIRED, "the admission key was not valid then");
+		return gw_diag_set(why, GW_EEXPIRED, "the admission key was not valid at the time of signing");
 	}
-	return err ? err : gw_diag_set(why, GW_EUNTRUSTED, "signed by a key that may not admit hosts");
+	return err ? err : gw_diag_set(why, GW_EUNTRUSTED, "the signing key is not an admission key");
 }
 
 /* A key that releases any policy: whether it may release this one is asked when the record is parsed. */
@@ -371,7 +384,7 @@ static int known_signer(const struct gw_root *r, const void *p, size_t n, const 
 		if (!memcmp(r->releases[i].pk, pk, 32))
 			return 0;
 	return gw_diag_set(why, pk ? GW_EUNTRUSTED : GW_ETRUNC, "%s refused: %s", what,
-			   pk ? "signed by a key that the root does not name" : "cut");
+			   pk ? "it is signed by a key that the root record does not list" : "it is truncated");
 }
 
 int gw_root_open_manifest(const struct gw_root *r, const void *p, size_t n, struct gw_manifest *m, struct gw_diag *why)
@@ -399,7 +412,9 @@ int gw_root_open_head(const struct gw_root *r, uint64_t now_ns, const void *p, s
 	if (!err)
 		err = gw_root_allows_release(r, h->policy, gw_signed_signer(p, n), now_ns, why);
 	if (!err && h->root_epoch > r->epoch)
-		err = gw_diag_set(why, GW_EAGAIN, "head of %s was made under root epoch %llu, here is %llu: fetch the next root",
+		err = gw_diag_set(why, GW_EAGAIN,
+				  "the head of %s was signed under root epoch %llu, but this host has epoch %llu and "
+				  "needs the newer root record",
 				  h->policy, (unsigned long long)h->root_epoch, (unsigned long long)r->epoch);
 	if (err)
 		memset(h, 0, sizeof *h);

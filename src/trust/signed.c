@@ -21,11 +21,14 @@ int gw_digest_is_zero(const struct gw_digest *d)
 int gw_magic_check(const void *p, size_t n, const char *magic, const char *what, struct gw_diag *why)
 {
 	if (n < GW_MAGIC_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "%s refused: only %zu bytes", what, n);
+		return gw_diag_set(why, GW_ETRUNC, "%s refused: it is truncated to %zu bytes", what, n);
 	if (memcmp(p, magic, GW_MAGIC_BYTES - 1))
-		return gw_diag_set(why, GW_EMALFORMED, "%s refused: the bytes do not begin as one", what);
+		return gw_diag_set(why, GW_EMALFORMED, "%s refused: it does not begin with the expected magic number",
+				   what);
 	if (((const char *)p)[GW_MAGIC_BYTES - 1] != magic[GW_MAGIC_BYTES - 1])
-		return gw_diag_set(why, GW_EVERSION, "%s refused: unknown format version; a newer Godwit made it", what);
+		return gw_diag_set(why, GW_EVERSION,
+				   "%s refused: unknown format version; it was created by a newer release of Godwit",
+				   what);
 	return 0;
 }
 
@@ -75,14 +78,14 @@ int gw_signed_reopen(const void *p, size_t n, size_t max, const char *magic, con
 
 	gw_rd_init(raw, NULL, 0);
 	if (n > max)
-		return gw_diag_set(why, GW_ELIMIT, "%s refused: %zu bytes, at most %zu are allowed", what, n, max);
+		return gw_diag_set(why, GW_ELIMIT, "%s refused: it has %zu bytes, but the limit is %zu", what, n, max);
 	err = gw_magic_check(p, n, magic, what, why);
 	if (err)
 		return err;
 	if (n < GW_MAGIC_BYTES + GW_TRAILER_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "%s refused: only %zu bytes", what, n);
+		return gw_diag_set(why, GW_ETRUNC, "%s refused: it is truncated to %zu bytes", what, n);
 	if (pk && memcmp(pk, trailer, GW_SIGNER_BYTES))
-		return gw_diag_set(why, GW_ESIGNATURE, "%s refused: signed by another key than the one expected", what);
+		return gw_diag_set(why, GW_ESIGNATURE, "%s refused: it is not signed by the expected key", what);
 	gw_rd_init(raw, p, n - GW_TRAILER_BYTES);
 	(void)gw_rd_bytes(raw, GW_MAGIC_BYTES);
 	return 0;
@@ -98,5 +101,5 @@ int gw_signed_open(const void *p, size_t n, size_t max, const char *magic, const
 		return err;
 	gw_rd_init(raw, NULL, 0);
 	return gw_diag_set(why, GW_ESIGNATURE,
-			   "%s refused: its signature does not verify; the bytes were changed or cut", what);
+			   "%s refused: its signature does not verify; the data was modified or truncated", what);
 }

@@ -107,7 +107,7 @@ int gw_tensor_table_open(struct gw_tensor_table *t, const void *p, size_t n, str
 
 	if (n > GW_TENSOR_TABLE_MAX) {
 		memset(t, 0, sizeof *t);
-		return gw_diag_set(why, GW_ELIMIT, "tensor table refused: %zu bytes, at most %d are allowed", n,
+		return gw_diag_set(why, GW_ELIMIT, "tensor table refused: it has %zu bytes, but the limit is %d", n,
 				   GW_TENSOR_TABLE_MAX);
 	}
 	err = walk(t, &r, p, n, why);

@@ -41,12 +41,12 @@ static int seed_fits(const struct gw_token *t, const struct gw_delegation *d)
 static const char *odd(const struct gw_token *t)
 {
 	if (t->bootstrap_count > GW_TOKEN_BOOTSTRAPS_MAX)
-		return "too many bootstrap addresses";
+		return "it has too many bootstrap addresses";
 	for (uint32_t i = 0; i < t->bootstrap_count; i++)
 		if (!gw_address_ok(t->bootstraps[i].address, strnlen(t->bootstraps[i].address, GW_ADDRESS_MAX + 1)))
-			return "a bootstrap address is not host:port";
+			return "a bootstrap address is not of the form host:port";
 	if (!t->root_version || gw_digest_is_zero(&t->root))
-		return "it pins no root";
+		return "it does not pin a root record";
 	return NULL;
 }
 
@@ -59,9 +59,9 @@ int gw_token_format(const struct gw_token *t, char text[GW_TOKEN_TEXT_MAX], stru
 	int err;
 
 	if (!what && (gw_delegation_read(t->delegation, t->delegation_bytes, &d, NULL) || !seed_fits(t, &d)))
-		what = "its key is not the one that was delegated";
+		what = "its key is not the delegated key";
 	if (what)
-		return gw_diag_set(why, GW_EINVAL, "a join token cannot be made: %s", what);
+		return gw_diag_set(why, GW_EINVAL, "cannot create a join token: %s", what);
 	gw_wr_init(&w, BODY_MAX);
 	(void)gw_wr_reserve(&w, BODY_MAX); /* all at once: growing would leave copies of the secret behind */
 	w.n = 0;
@@ -144,12 +144,14 @@ int gw_token_parse(struct gw_token *t, const char *text, size_t n, struct gw_dia
 		n--;
 	}
 	if (n >= GW_TOKEN_TEXT_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "not a join token: longer than %d characters", GW_TOKEN_TEXT_MAX - 1);
+		return gw_diag_set(why, GW_ELIMIT, "not a join token: it is longer than %d characters",
+				   GW_TOKEN_TEXT_MAX - 1);
 	if (n < PREFIX_CHARS || memcmp(text, prefix, PREFIX_CHARS)) {
 		int other = n >= PREFIX_CHARS && !memcmp(text, prefix, PREFIX_CHARS - 2);
 
-		return gw_diag_set(why, other ? GW_EVERSION : GW_EMALFORMED, other ? "join token of an unknown version; a newer "
-				   "Godwit made it" : "not a join token: it does not begin with \"%s\"", prefix);
+		return gw_diag_set(why, other ? GW_EVERSION : GW_EMALFORMED, other ?
+				   "the join token has an unknown format version; it was created by a newer release "
+				   "of Godwit" : "not a join token: it does not begin with \"%s\"", prefix);
 	}
 	err = gw_base64_decode(body, sizeof body, text + PREFIX_CHARS, n - PREFIX_CHARS, VARIANT, &bytes);
 	if (!err)
@@ -162,7 +164,7 @@ int gw_token_parse(struct gw_token *t, const char *text, size_t n, struct gw_dia
 	if (!err)
 		return 0;
 	gw_token_wipe(t);
-	return gw_diag_set(why, err, "the join token is damaged: was all of its one line copied?");
+	return gw_diag_set(why, err, "the join token is damaged; check that the entire line was copied");
 }
 
 int gw_token_join(const struct gw_token *t, const struct gw_root *root, const struct gw_key *host, uint64_t now_ns,
@@ -176,11 +178,12 @@ int gw_token_join(const struct gw_token *t, const struct gw_root *root, const st
 	else
 		m->delegation = t->grant;
 	if (!err && now_ns >= t->grant.join_until_ns)
-		err = gw_diag_set(why, GW_EEXPIRED, "the join token has ended; ask for a new one (godwit mesh invite)");
+		err = gw_diag_set(why, GW_EEXPIRED,
+				  "the join token has expired; ask for a new one (godwit mesh invite)");
 	if (!err && (host->kind != GW_KEY_HOST || !host->secret))
-		err = gw_diag_set(why, GW_EINVAL, "joining needs the secret key of a host");
+		err = gw_diag_set(why, GW_EINVAL, "joining requires a secret host key");
 	if (!err && t->grant.own && memcmp(host->pk, t->grant.pk, sizeof host->pk))
-		err = gw_diag_set(why, GW_EUNTRUSTED, "the join token is for another host's key");
+		err = gw_diag_set(why, GW_EUNTRUSTED, "the join token was issued for a different host key");
 	if (err)
 		return err;
 	memcpy(m->identity, host->pk, sizeof m->identity);

@@ -51,20 +51,25 @@ static int refuse_odd(const char *dir, const char *name, const struct gw_stat *s
 
 	if (!gw_utf8_ok(name, strlen(name))) {
 		(void)gw_utf8_clean(clean, sizeof clean, name);
-		return gw_diag_set(why, GW_EINVAL, "%s/%s: a name that is not UTF-8: give it another", dir, clean);
+		return gw_diag_set(why, GW_EINVAL, "%s/%s: the file name is not UTF-8; rename the file", dir, clean);
 	}
 	if (st->type == GW_FILE_LINK)
 		return gw_diag_set(why, GW_EINVAL,
-				   "%s/%s is a link; a checkpoint folder holds plain files: put a copy there", dir,
+				   "%s/%s is a symbolic link, but a checkpoint directory may hold only regular "
+				   "files; replace it with a copy", dir,
 				   name);
 	if (st->type == GW_FILE_DIR)
-		return gw_diag_set(why, GW_EINVAL, "%s/%s is a folder; a checkpoint folder has none: move it away", dir,
+		return gw_diag_set(why, GW_EINVAL,
+				   "%s/%s is a directory, but a checkpoint may not have subdirectories; move it "
+				   "elsewhere", dir,
 				   name);
 	if (st->type != GW_FILE_REGULAR)
-		return gw_diag_set(why, GW_EINVAL, "%s/%s is not a regular file: move it away", dir, name);
+		return gw_diag_set(why, GW_EINVAL, "%s/%s is not a regular file; move it out of the checkpoint",
+				   dir, name);
 	if (!is_shard_name(name) && st->size > GW_OTHER_FILE_MAX)
 		return gw_diag_set(why, GW_ELIMIT,
-				   "%s/%s has %llu bytes; files beside the weights may have 64 MiB: move it away", dir,
+				   "%s/%s has %llu bytes, but files other than weights are limited to 64 MiB; move "
+				   "it out of the checkpoint", dir,
 				   name, (unsigned long long)st->size);
 	return 0;
 }
@@ -146,7 +151,7 @@ static int map_file(struct gw_checkpoint *c, struct file *f, struct gw_diag *why
 	f->mapped = !err;
 	f->st = st;
 	if (!err && !f->is_shard && f->map.n > GW_OTHER_FILE_MAX)
-		err = gw_diag_set(why, GW_ELIMIT, "%s grew over 64 MiB", path);
+		err = gw_diag_set(why, GW_ELIMIT, "%s grew beyond 64 MiB while it was being read", path);
 err2:
 	gw_fs_close(c->fs, file);
 err1:
@@ -216,7 +221,7 @@ static int read_index(struct gw_checkpoint *c, struct gw_index *x, int *there, s
 			shard->is_shard = 1;
 		else
 			err = gw_diag_set(why, GW_ENOENT, "%s/" GW_INDEX_NAME " names %s, which is not %s", c->path,
-					  x->files[i], shard ? "a file of weights" : "there");
+					  x->files[i], shard ? "a safetensors file" : "in the directory");
 	}
 	return err;
 }
@@ -290,7 +295,8 @@ static int serve_all(struct gw_checkpoint *c, struct gw_diag *why)
 
 		if (!by_name(a, b))
 			return gw_diag_set(why, GW_EDUPLICATE,
-					   "%s: tensor %.200s is in %.60s and in %.60s, and no index says which counts",
+					   "%s: tensor %.200s is in both %.60s and %.60s, and there is no index to "
+					   "say which one to use",
 					   c->path, b->name, c->shards[a->shard].name, c->shards[b->shard].name);
 	}
 	return 0;
@@ -320,7 +326,7 @@ static int serve_indexed(struct gw_checkpoint *c, const struct gw_index *x, stru
 
 		if (!t) {
 			err = gw_diag_set(why, GW_EMALFORMED,
-					  "%s: tensor %.200s is not in %.60s, where the index puts it", c->path,
+					  "%s: tensor %.200s is not in %.60s, where the index lists it", c->path,
 					  x->entries[i].tensor, f->name);
 			break;
 		}
@@ -373,7 +379,7 @@ static int look_at_path(struct gw_checkpoint *c, struct gw_diag *why)
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", c->path, gw_err_text(err));
 	if (st.type != GW_FILE_DIR && st.type != GW_FILE_REGULAR)
-		return gw_diag_set(why, GW_EINVAL, "%s is neither a folder nor a regular file", c->path);
+		return gw_diag_set(why, GW_EINVAL, "%s is neither a directory nor a regular file", c->path);
 	c->is_file = st.type != GW_FILE_DIR;
 	return 0;
 }
@@ -489,7 +495,8 @@ int gw_checkpoint_check_unwritten(const struct gw_checkpoint *c, struct gw_diag 
 			return GW_ENOMEM;
 		if (!gw_fs_stat(c->fs, path, &st) &&
 		    (st.inode != f->st.inode || st.size != f->st.size || st.mtime_ns != f->st.mtime_ns))
-			err = gw_diag_set(why, GW_ETRUNC, "%s is not complete: it was written to while it was read", path);
+			err = gw_diag_set(why, GW_ETRUNC,
+					  "%s is not complete: it was modified while it was being read", path);
 		free(path);
 	}
 	return err;

@@ -46,7 +46,7 @@ int gw_format_find(const struct gw_format **out, const char *name, struct gw_dia
 			return 0;
 		n += sprintf(all + n, " %.14s", (*out)->name);
 	}
-	return gw_diag_set(why, GW_EINVAL, "no format '%s'; there are:%s", name, all);
+	return gw_diag_set(why, GW_EINVAL, "unknown format '%s'; the formats are:%s", name, all);
 }
 
 const char *gw_format_name(const struct gw_format *f, enum gw_stored which, const char *weight,

@@ -82,9 +82,10 @@ static void read_pair(struct parse *s)
 	tensor[n] = 0;
 	file[m > FILE_NAME_MAX ? 0 : m] = 0;
 	if (control || s->j.control)
-		(void)gw_json_fail(&s->j, GW_EMALFORMED, "a name holds a control character");
+		(void)gw_json_fail(&s->j, GW_EMALFORMED, "a name contains a control character");
 	else if (!gw_path_is_plain(file))
-		(void)gw_json_fail(&s->j, GW_EMALFORMED, "a file of weight_map is not a plain base name");
+		(void)gw_json_fail(&s->j, GW_EMALFORMED,
+				   "a file name in weight_map is not a plain name without a directory");
 	if (s->j.err || reserve_entry(s) || add_file(s, file, m, &id))
 		return;
 	s->at[s->x->count] = s->names.n;
@@ -117,7 +118,7 @@ static void read_object(struct parse *s)
 			read_pair(s);
 	}
 	if (gw_json_peek(&s->j) >= 0)
-		(void)gw_json_fail(&s->j, GW_ETRAILING, "something follows the object");
+		(void)gw_json_fail(&s->j, GW_ETRAILING, "extra data follows the JSON object");
 	if (!seen)
 		(void)gw_json_fail(&s->j, GW_EMALFORMED, "weight_map is missing");
 	if (s->names.err)

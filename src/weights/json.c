@@ -27,7 +27,7 @@ static int byte_here(struct gw_json *j)
 	if (j->err)
 		return -1;
 	if (j->at >= j->n) {
-		(void)gw_json_fail(j, GW_ETRUNC, "the text ends too soon");
+		(void)gw_json_fail(j, GW_ETRUNC, "unexpected end of the JSON text");
 		return -1;
 	}
 	return j->p[j->at];
@@ -55,7 +55,7 @@ static int take(struct gw_json *j, char c, const char *what)
 		j->at++;
 		return 1;
 	}
-	(void)gw_json_fail(j, here < 0 ? GW_ETRUNC : GW_EMALFORMED, here < 0 ? "the text ends too soon" : what);
+	(void)gw_json_fail(j, here < 0 ? GW_ETRUNC : GW_EMALFORMED, here < 0 ? "unexpected end of the JSON text" : what);
 	return 0;
 }
 
@@ -77,9 +77,9 @@ int gw_json_more(struct gw_json *j, char bracket)
 	if (!fresh && !take(j, ',', "a comma or the closing bracket is expected"))
 		return 0;
 	if (!fresh && gw_json_peek(j) == bracket)
-		(void)gw_json_fail(j, GW_EMALFORMED, "a comma stands before the closing bracket");
+		(void)gw_json_fail(j, GW_EMALFORMED, "trailing comma before the closing bracket");
 	else if (gw_json_peek(j) < 0)
-		(void)gw_json_fail(j, GW_ETRUNC, "the text ends too soon");
+		(void)gw_json_fail(j, GW_ETRUNC, "unexpected end of the JSON text");
 	return !j->err;
 }
 
@@ -152,16 +152,16 @@ static void unicode_escape(struct gw_json *j, struct sink *s)
 	uint32_t c = hex4(j), low;
 
 	if (c >= 0xdc00 && c <= 0xdfff) {
-		(void)gw_json_fail(j, GW_EMALFORMED, "a low surrogate stands alone");
+		(void)gw_json_fail(j, GW_EMALFORMED, "unpaired low surrogate");
 	} else if (c >= 0xd800 && c <= 0xdbff) {
 		if (j->n - j->at < 2 || j->p[j->at] != '\\' || j->p[j->at + 1] != 'u') {
-			(void)gw_json_fail(j, GW_EMALFORMED, "a high surrogate stands alone");
+			(void)gw_json_fail(j, GW_EMALFORMED, "unpaired high surrogate");
 			return;
 		}
 		j->at += 2;
 		low = hex4(j);
 		if (low < 0xdc00 || low > 0xdfff)
-			(void)gw_json_fail(j, GW_EMALFORMED, "a high surrogate stands alone");
+			(void)gw_json_fail(j, GW_EMALFORMED, "unpaired high surrogate");
 		c = 0x10000 + ((c - 0xd800) << 10) + ((low - 0xdc00) & 0x3ff);
 	}
 	if (j->err)
@@ -187,7 +187,7 @@ static void escape(struct gw_json *j, struct sink *s)
 	at = c ? strchr(from, c) : NULL;
 	if (!at) {
 		j->at--;
-		(void)gw_json_fail(j, GW_EMALFORMED, "no such escape");
+		(void)gw_json_fail(j, GW_EMALFORMED, "invalid escape sequence");
 		return;
 	}
 	j->control |= c != '"' && c != '\\' && c != '/';
@@ -204,7 +204,7 @@ static void multibyte(struct gw_json *j, struct sink *s)
 	memcpy(b, j->p + j->at, left < sizeof b ? left : sizeof b);
 	n = gw_utf8_len(b, left < sizeof b ? left : sizeof b);
 	if (!n) {
-		(void)gw_json_fail(j, GW_EMALFORMED, "not UTF-8");
+		(void)gw_json_fail(j, GW_EMALFORMED, "invalid UTF-8");
 		return;
 	}
 	j->control |= b[0] == 0xc2 && b[1] < 0xa0;
@@ -254,7 +254,7 @@ size_t gw_json_string(struct gw_json *j, char *out, size_t cap)
 			put(&s, (const uint8_t *)"\x7f", 1);
 			j->at++;
 		} else if (c >= 0) {
-			(void)gw_json_fail(j, GW_EMALFORMED, "a control character stands in a string");
+			(void)gw_json_fail(j, GW_EMALFORMED, "a string contains a control character");
 		}
 	}
 	return 0;
@@ -289,11 +289,11 @@ uint64_t gw_json_u64(struct gw_json *j)
 	}
 	if (!digits)
 		(void)gw_json_fail(j, first < 0 ? GW_ETRUNC : GW_EMALFORMED,
-				   "a whole number, not negative, is expected");
+				   "a non-negative integer is expected");
 	else if (first == '0' && digits > 1)
-		(void)gw_json_fail(j, GW_EMALFORMED, "a number begins with a zero");
+		(void)gw_json_fail(j, GW_EMALFORMED, "a number has a leading zero");
 	else if (c == '.' || c == 'e' || c == 'E')
-		(void)gw_json_fail(j, GW_EMALFORMED, "a number has a fraction or an exponent");
+		(void)gw_json_fail(j, GW_EMALFORMED, "an integer is expected, without a fraction or an exponent");
 	return j->err ? 0 : v;
 }
 

@@ -106,7 +106,9 @@ static void replace_value(struct splice *s, const char *text)
 static void replace_null(struct splice *s, int top)
 {
 	if (gw_json_peek(&s->j) != 'n') {
-		(void)gw_json_fail(&s->j, GW_EUNSUP, "it has a quantization_config already, which masters have not");
+		(void)gw_json_fail(&s->j, GW_EUNSUP,
+				   "it already has a quantization_config, but the input must be unquantised master "
+				   "weights");
 	} else if (top && s->unsaid) {
 		replace_value(s, "");
 		quantization_config(s->w, s->unsaid);
@@ -147,7 +149,7 @@ int gw_project_config(const struct gw_projection *p, const struct gw_other_file 
 	s.j.python = 1;
 	members = copy_members(&s, 1);
 	if (gw_json_peek(&s.j) >= 0)
-		(void)gw_json_fail(&s.j, GW_ETRAILING, "bytes behind the object");
+		(void)gw_json_fail(&s.j, GW_ETRAILING, "extra data follows the JSON object");
 	if (s.j.err)
 		return gw_diag_set(p->why, s.j.err, "%s/%s, byte %zu: %s", gw_checkpoint_path(p->masters), old->name,
 				   s.j.at, s.j.what);

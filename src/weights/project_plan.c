@@ -10,19 +10,21 @@ static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t
 
 	*out = t->dtype == GW_DT_F32 && !gw_format_stays_f32(t->name) ? GW_CAST : GW_COPIED;
 	if (!master && (gw_dtype_is_float(t->dtype) || strstr(t->name, ".weight")))
-		return gw_diag_set(p->why, GW_EUNSUP, "%s is %s: masters are F32 or BF16", t->name,
+		return gw_diag_set(p->why, GW_EUNSUP, "%s has dtype %s, but master weights must be F32 or BF16",
+				   t->name,
 				   gw_dtype_name(t->dtype));
 	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || gw_format_leaves(t->name, p->opt->leave))
 		return 0;
 	if (t->rank == 3 && strstr(t->name, "experts"))
-		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts: save each as a matrix of its own",
+		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts; save each expert as a separate matrix",
 				   t->name);
 	if (t->rank != 2 || !gw_format_module(t->name))
 		return 0;
 	if (f->packed > 1 && t->shape[1] % f->group_cols)
 		return gw_diag_set(
 			p->why, GW_EUNSUP,
-			"%s has %llu columns, and %s needs a multiple of %u: take another format, or --leave it",
+			"%s has %llu columns, but %s needs a multiple of %u; choose another format, or exclude the "
+			"tensor with --leave",
 			t->name, (unsigned long long)t->shape[1], f->name, f->group_cols);
 	*out = GW_QUANTISED;
 	return 0;
@@ -35,7 +37,8 @@ static int find_old(const struct gw_projection *p, struct gw_project_output *o)
 	if (!t || t->dtype != o->spec.dtype || t->rank != o->spec.rank ||
 	    (t->rank && memcmp(t->shape, o->shape, t->rank * sizeof *t->shape)))
 		return gw_diag_set(p->why, GW_EBASE,
-				   "%s has no %s as %s has it: is it a projection of this model to that format?",
+				   "%s does not store %s as the format %s requires; check that it is a projection of "
+				   "this model to that format",
 				   gw_checkpoint_path(p->opt->old), o->spec.name, p->opt->format->name);
 	o->old = t->p;
 	return 0;
@@ -48,7 +51,7 @@ static int plan_output(struct gw_projection *p, const struct gw_tensor *t, enum 
 	char name[GW_FORMAT_NAME_MAX];
 
 	if (strcmp(gw_format_name(f, which, t->name, name), t->name) && gw_checkpoint_find(p->masters, name))
-		return gw_diag_set(p->why, GW_EUNSUP, "the masters have a tensor %s already", name);
+		return gw_diag_set(p->why, GW_EUNSUP, "the master weights already have a tensor named %s", name);
 	o->spec = (struct gw_safetensors_spec){gw_arena_copy(&p->arena, name, strlen(name)), o->shape,
 					       gw_format_shape(f, which, t->shape, o->shape), f->stored[which].dtype};
 	o->bytes = gw_format_bytes(f, which, t->shape);
@@ -99,7 +102,8 @@ static int check_fused(const struct gw_projection *p, const struct gw_project_it
 
 	for (unsigned i = 0, n = fused_with(p, item, all); i < n; i++)
 		if (all[i]->treatment != GW_QUANTISED)
-			return gw_diag_set(p->why, GW_EUNSUP, "engines fuse %s with %s: leave both or neither",
+			return gw_diag_set(p->why, GW_EUNSUP,
+					   "engines fuse %s with %s, so --leave must exclude both or neither",
 					   item->master->name, all[i]->master->name);
 	return 0;
 }
@@ -117,7 +121,7 @@ int gw_project_plan(struct gw_projection *p)
 		if (p->items[i].treatment == GW_QUANTISED)
 			err = check_fused(p, &p->items[i]);
 	if (!err && !p->report.quantised && p->opt->format->scheme != GW_SCHEME_BF16)
-		return gw_diag_set(p->why, GW_EUNSUP, "%s has no matrix MODULE.weight to quantise",
+		return gw_diag_set(p->why, GW_EUNSUP, "%s has no matrix named MODULE.weight to quantise",
 				   gw_checkpoint_path(p->masters));
 	return err;
 }

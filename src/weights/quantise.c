@@ -204,7 +204,9 @@ int gw_quantise_explain(struct gw_diag *why, int err, const char *weight)
 {
 	return gw_diag_set(why, err, "%s: %s", weight,
 			   err == GW_EMALFORMED
-				   ? "it holds NaN or infinity, which no scale fits; has the training diverged?"
+				   ?
+					"the tensor contains NaN or infinity and cannot be quantised; check whether "
+					"training has diverged"
 				   : gw_err_text(err));
 }
 

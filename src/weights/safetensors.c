@@ -123,9 +123,9 @@ static void read_offsets(struct pass *p, struct gw_safetensors_tensor *t)
 		n++;
 	}
 	if (n != 2)
-		(void)fail(p, GW_EMALFORMED, "data_offsets are two numbers");
+		(void)fail(p, GW_EMALFORMED, "data_offsets must be two numbers");
 	else if (at[1] < at[0])
-		(void)fail(p, GW_EMALFORMED, "data_offsets end before they begin");
+		(void)fail(p, GW_EMALFORMED, "data_offsets ends before it begins");
 	t->begin = at[0];
 	t->bytes = at[1] - at[0];
 }
@@ -143,7 +143,7 @@ static void check_size(struct pass *p, const struct gw_safetensors_tensor *t, co
 	else if (err)
 		(void)fail(p, err, "4-bit elements do not fill whole bytes");
 	else if (need != t->bytes)
-		(void)fail(p, GW_EMALFORMED, "data_offsets do not agree with dtype and shape");
+		(void)fail(p, GW_EMALFORMED, "data_offsets does not match the dtype and shape");
 }
 
 /* In the second pass: copies the tensor behind those that are there. */
@@ -155,7 +155,7 @@ static void keep(struct pass *p, struct gw_safetensors_tensor *t, const uint64_t
 
 	if (p->used.tensors >= p->room.tensors || t->rank > p->room.dims - p->used.dims ||
 	    (size_t)t->name_len + 1 > p->room.name_bytes - p->used.name_bytes) {
-		(void)fail(p, GW_EMALFORMED, "the header changed while it was read");
+		(void)fail(p, GW_EMALFORMED, "the header changed while it was being read");
 		return;
 	}
 	memcpy(dims, shape, t->rank * sizeof *dims);
@@ -217,7 +217,7 @@ static void read_metadata(struct pass *p)
 		p->used.key_bytes += gw_json_key(&p->j, NULL, 0);
 		(void)gw_json_string(&p->j, NULL, 0);
 		if (++p->used.pairs > GW_SAFETENSORS_TENSORS_MAX)
-			(void)fail(p, GW_ELIMIT, "more than 1048576 pairs of metadata");
+			(void)fail(p, GW_ELIMIT, "more than 1048576 metadata entries");
 	}
 }
 
@@ -228,12 +228,12 @@ static void read_member(struct pass *p)
 	if (!p->j.err && n > GW_SAFETENSORS_NAME_MAX)
 		(void)fail(p, GW_ELIMIT, "a name is longer than 4096 bytes");
 	if (!p->j.err && p->j.control)
-		(void)fail(p, GW_EMALFORMED, "a name holds a control character");
+		(void)fail(p, GW_EMALFORMED, "a name contains a control character");
 	p->name[p->j.err ? 0 : n] = 0;
 	if (p->j.err)
 		return;
 	if (!n)
-		(void)fail(p, GW_EMALFORMED, "a tensor without a name");
+		(void)fail(p, GW_EMALFORMED, "a tensor has an empty name");
 	else if (n == sizeof metadata_key - 1 && !memcmp(p->name, metadata_key, n))
 		read_metadata(p);
 	else
@@ -259,7 +259,7 @@ static int read_header(struct pass *p)
 		if (j->p[j->at] == ' ')
 			j->at++;
 		else
-			(void)gw_json_fail(j, GW_ETRAILING, "only spaces may follow the header's object");
+			(void)gw_json_fail(j, GW_ETRAILING, "only spaces may follow the JSON object in the header");
 	if (!j->err)
 		return 0;
 	return gw_diag_set(p->why, j->err, "header, byte %zu%s%.*s: %s", j->at + LENGTH_BYTES,
@@ -295,17 +295,19 @@ static int sort_by_place(struct gw_safetensors *s, uint64_t data_bytes, struct g
 		if (t->begin != at)
 			return gw_diag_set(
 				why, GW_EMALFORMED,
-				"tensor %.*s %s: it begins at byte %llu of the data, the one before ends at %llu",
-				shown(t->name_len), t->name, t->begin < at ? "overlaps another" : "follows a hole",
+				"tensor %.*s %s: it begins at byte %llu of the data, but the previous tensor ends at "
+				"%llu",
+				shown(t->name_len), t->name, t->begin < at ? "overlaps another" : "follows a gap",
 				(unsigned long long)t->begin, (unsigned long long)at);
 		/* begin + bytes is data_offsets' end, so it cannot overflow. */
 		at += t->bytes;
 	}
 	if (at > data_bytes)
-		return gw_diag_set(why, GW_ETRUNC, "truncated: the tensors need %llu bytes of data, the file has %llu",
+		return gw_diag_set(why, GW_ETRUNC,
+				   "the file is truncated: the tensors need %llu bytes of data, but it has %llu",
 				   (unsigned long long)at, (unsigned long long)data_bytes);
 	if (at < data_bytes)
-		return gw_diag_set(why, GW_ETRAILING, "%llu bytes follow the last tensor",
+		return gw_diag_set(why, GW_ETRAILING, "%llu extra bytes follow the last tensor",
 				   (unsigned long long)(data_bytes - at));
 	return 0;
 }
@@ -386,7 +388,7 @@ static int check_metadata(struct gw_safetensors *s, const struct needs *needs, s
 		return GW_ENOMEM;
 	bytes = (char *)(keys + needs->pairs);
 	if (!collect_keys(s, needs, keys, bytes))
-		err = gw_diag_set(why, GW_EMALFORMED, "the header changed while it was read");
+		err = gw_diag_set(why, GW_EMALFORMED, "the header changed while it was being read");
 	else
 		qsort_r(keys, needs->pairs, sizeof *keys, by_key, bytes);
 	for (size_t i = 1; i < needs->pairs && !err; i++)
@@ -404,13 +406,15 @@ static int find_header(struct gw_safetensors *s, const uint8_t *p, size_t n, uin
 	uint64_t json;
 
 	if (n < LENGTH_BYTES || file_bytes < LENGTH_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "truncated: no room for the header's length");
+		return gw_diag_set(why, GW_ETRUNC, "the file is truncated: it is too short to hold the header length");
 	json = gw_le64(p);
 	if (json > GW_SAFETENSORS_HEADER_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "no safetensors file: its header would have %llu bytes, the limit is %d",
+		return gw_diag_set(why, GW_ELIMIT,
+				   "not a safetensors file: its header would have %llu bytes, but the limit is %d",
 				   (unsigned long long)json, GW_SAFETENSORS_HEADER_MAX);
 	if (json > n - LENGTH_BYTES || json > file_bytes - LENGTH_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "truncated: the header claims %llu bytes, %llu are there",
+		return gw_diag_set(why, GW_ETRUNC,
+				   "the file is truncated: the header declares %llu bytes, but only %llu are present",
 				   (unsigned long long)json,
 				   (unsigned long long)gw_min_u64(n - LENGTH_BYTES, file_bytes - LENGTH_BYTES));
 	s->header = p;
@@ -446,7 +450,7 @@ static int read_passes(struct pass *p, uint64_t data_bytes)
 	if (!err)
 		err = read_header(p);
 	if (!err && memcmp(&p->room, &p->used, sizeof p->room) != 0)
-		err = gw_diag_set(p->why, GW_EMALFORMED, "the header changed while it was read");
+		err = gw_diag_set(p->why, GW_EMALFORMED, "the header changed while it was being read");
 	if (err)
 		return err;
 	s->count = (uint32_t)p->used.tensors;

@@ -128,7 +128,7 @@ static void failures_are_reported(uint64_t seed)
 	struct lists l;
 
 	CHECK(gw_device_cuda_with(&dev, &driver, "image", TEST_DEVICES, &why) == GW_EINVAL);
-	CHECK(strstr(why.text, "device 2 of 2"));
+	CHECK(strstr(why.text, "no device 2; the driver finds 2"));
 	why.text[0] = 0;
 	fake.no_binary = 1;
 	CHECK(gw_device_cuda_with(&dev, &driver, "image", 0, &why) == GW_EUNSUP);
@@ -194,15 +194,15 @@ static void lies_are_refused(const struct parts *p, const struct gw_device *here
 {
 	struct parts q = *p;
 
-	is_refused(other->dev, *p, GW_EINVAL, "another device");
+	is_refused(other->dev, *p, GW_EINVAL, "not on the device that was declared");
 	q.v[p->n - 1].allocation += 4096;
-	is_refused(here->dev, q, GW_EINVAL, "allocation has");
+	is_refused(here->dev, q, GW_EINVAL, "were declared");
 	q = *p;
 	q.v[p->n - 1].bytes = q.v[p->n - 1].allocation - q.v[p->n - 1].offset + 1;
-	is_refused(here->dev, q, GW_EINVAL, "of an allocation of");
+	is_refused(here->dev, q, GW_EINVAL, "in an allocation of");
 	q = *p;
 	q.v[0].offset = UINT64_MAX;
-	is_refused(here->dev, q, GW_EINVAL, "of an allocation of");
+	is_refused(here->dev, q, GW_EINVAL, "in an allocation of");
 	q = *p;
 	q.v[0].handle[0] ^= 0x80;
 	q.v[0].fd = open("/dev/null", O_RDWR);
@@ -267,7 +267,7 @@ static void allocations_have_handles(struct gw_device *dev, const struct gw_cu_d
 	is_refused(dev->dev, p, GW_EIMPORT, "invalid device context"); /* by who gave it */
 	is_usable_elsewhere(&p, (uint8_t *)at + 100, 9000);
 	CHECK(gw_cuda_share.give(dev->dev, at + 100, 9901, keep, &p, &why) == GW_EINVAL &&
-	      strstr(why.text, "no memory"));
+	      strstr(why.text, "not in the memory of this GPU"));
 	CHECK(gw_cuda_share.give(dev->dev, far, 100, keep, &p, &why) == GW_EINVAL);
 	CHECK(gw_cuda_share.give(dev->dev, 4096, 100, keep, &p, &why) == GW_EINVAL);
 	CHECK(!d->context_push((gw_cu_context)11) && !d->release(at) && !d->release(far) && !d->context_pop(nullptr));

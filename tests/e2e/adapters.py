@@ -101,7 +101,7 @@ class Story:
         self.publish(self.math, status=6, says="base first")
         base = write(self.top / "v0", 0)
         seed(self.trainer, "publish", base)
-        self.publish(base, status=1, says="no adapter")
+        self.publish(base, status=1, says="not a LoRA adapter")
         self.publish(adapter(self.top / "half", "A"), status=1, says=f"{MODULE}.lora_B.weight is missing")
         (adapter(self.top / "torn") / "adapter_config.json").write_text('{"r"')
         self.publish(self.top / "torn", status=1, says="adapter_config.json")

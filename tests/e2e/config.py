@@ -132,7 +132,7 @@ class Test:
         self.tools.refused(3, "no daemon", "config", "reload", *self.at)
         state = self.lab.root / "nor/is/this"
         self.write(self.base)
-        for path, says in ((state, "has not joined"), ("/proc/no/state", "host.state: cannot make the folder /proc/no")):
+        for path, says in ((state, "has not joined"), ("/proc/no/state", "host.state: cannot create the directory /proc/no")):
             assert says in run([self.tools.godwitd, "--config", str(self.host.conf), "--state", str(path)]).stderr
         assert state.is_dir()
 

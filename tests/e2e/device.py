@@ -158,14 +158,14 @@ def lies_are_refused() -> None:
         host.start()
         cases: list[tuple[str, int, list[tuple[list[object], list[int]]]]] = [
             ("segment 0: CUDA: opening another process's memory failed", 1, [([0, 2, 4096, gpu, 0, 8192, b"x" * 64], [])]),
-            ("none of the 2 devices", 1, [([0, 2, 4096, other, 0, 8192, b"x" * 64], [])]),
-            ("handle of 0 bytes", 1, [([0, 2, 4096, gpu, 0, 8192], [])]),
-            ("leaves its allocation", 1, [([0, 3, 4096, gpu, 4097, 8192], [memory])]),
+            ("not among the 2 visible", 1, [([0, 2, 4096, other, 0, 8192, b"x" * 64], [])]),
+            ("handle of the wrong size (0 bytes)", 1, [([0, 2, 4096, gpu, 0, 8192], [])]),
+            ("extends beyond its allocation", 1, [([0, 3, 4096, gpu, 4097, 8192], [memory])]),
             ("came with 0 descriptors", 1, [([0, 3, 4096, gpu, 0, 8192], [])]),
-            ("has not the 12288 bytes", 1, [([0, 3, 4096, gpu, 0, 12288], [memory])]),
-            ("on another device", 1, [([0, 3, 4096, bytes([11]) * 16, 0, 8192], [memory])]),
+            ("smaller than the 12288 bytes", 1, [([0, 3, 4096, gpu, 0, 12288], [memory])]),
+            ("not on the device that was declared", 1, [([0, 3, 4096, bytes([11]) * 16, 0, 8192], [memory])]),
             ("part of it is segment 0", 1, [([0, 2, 4096, gpu, 0, 8192, real], []), ([1, 2, 4096, gpu, 4000, 8192, real], [])]),
-            ("of an allocation of 8192", 1, [([0, 3, 4096, gpu, 0, 8192], [memory]), ([0, 3, 4096, gpu, 0, 8192], [memory])]),
+            ("in an allocation of 8192", 1, [([0, 3, 4096, gpu, 0, 8192], [memory]), ([0, 3, 4096, gpu, 0, 8192], [memory])]),
             ("all on one GPU", 1, [([0, 4, 4096, gpu], [])]),
             ("closed by the other side", 2, [([0, 4, 4096, gpu], [])]),
         ]

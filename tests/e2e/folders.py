@@ -105,13 +105,13 @@ class Story:
     def bad_deltas(self, old: Tensors, new: Tensors) -> None:
         for encoding, harm, status, word in (
                 ("xor", lambda raw: raw[:-1] + bytes([raw[-1] ^ 1]), 6, "checksum"),
-                ("xor", lambda raw: raw[:-1], 1, "too short"),
-                ("xor", lambda raw: raw + bytes(1 << 24), 1, "too long"),
-                ("overwrite", lambda raw: b"\xff" * 4 + raw[4:], 1, "more places"),
-                ("overwrite", lambda raw: struct.pack("<IIB", 1, old[UP].nbytes, 0), 1, "outside")):
+                ("xor", lambda raw: raw[:-1], 1, "shorter than"),
+                ("xor", lambda raw: raw + bytes(1 << 24), 1, "longer than"),
+                ("overwrite", lambda raw: b"\xff" * 4 + raw[4:], 1, "more offsets"),
+                ("overwrite", lambda raw: struct.pack("<IIB", 1, old[UP].nbytes, 0), 1, "beyond the end")):
             self.refused(delta(self.place(), 6, old, new, encoding, harm=harm), status, UP, word)
-        self.refused(delta(self.place(), 6, {**old, UP: old[UP] ^ 4}, new), 6, UP, "another base")
-        self.refused(delta(self.place(), 6, {"x": old[UP]}, {"x": new[UP]}), 6, "tensor x is extra")
+        self.refused(delta(self.place(), 6, {**old, UP: old[UP] ^ 4}, new), 6, UP, "a different base")
+        self.refused(delta(self.place(), 6, {"x": old[UP]}, {"x": new[UP]}), 6, "tensor x is in the delta but not in the base")
         self.refused(delta(self.place(), 6, old, new, checksum="blake3"), 1, '"blake3" is not supported')
         self.refused(delta(self.place(), 7, old, new), 6, "on version 6, but the newest is 5")
         self.refused(delta(self.place(), 4, old, new), 6, "on version 3, but the newest is 5")
@@ -119,7 +119,7 @@ class Story:
         folder = delta(self.place(), 6, old, new)
         ends(self.host, 6, ["publish its base first"], "seed", "publish", folder, "--run-name", "without-a-base")
         index = json.loads((folder / INDEX).read_text())
-        for files, word in ((without(index["weight_map"], UP), UP), ({}, "index does not"), ({UP: "../x"}, "plain base name")):
+        for files, word in ((without(index["weight_map"], UP), UP), ({}, "index does not"), ({UP: "../x"}, "not a plain name")):
             (folder / INDEX).write_text(json.dumps({**index, "weight_map": files}))
             self.refused(folder, 1, word)
         self.refused(sharded(self.place(), {UP: new[UP]}, index["metadata"]), 1, UP, "no checksum")

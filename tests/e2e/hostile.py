@@ -116,11 +116,11 @@ class Hostile(Fleet):
         d.mkdir()
         patch, copy = str(d / "patch"), d / "copy"
         godwit.call("diff", str(VERSIONS[0]), str(VERSIONS[1]), "-o", patch)
-        self.say("a wrong base: " + godwit.refused(6, "has other bits", "apply", patch, str(VERSIONS[2]), "-o", str(d / "new")))
+        self.say("a wrong base: " + godwit.refused(6, "has different values", "apply", patch, str(VERSIONS[2]), "-o", str(d / "new")))
         run(["cp", "-r", str(VERSIONS[0]), str(copy)])
         run(["chmod", "-R", "u+w", str(copy)])
         flip(copy / "model.safetensors", (copy / "model.safetensors").stat().st_size - 9)
-        self.say("a bit flipped in a checkpoint: " + godwit.refused(6, "has other bits", "apply", patch, str(copy), "-o", str(d / "new")))
+        self.say("a bit flipped in a checkpoint: " + godwit.refused(6, "has different values", "apply", patch, str(copy), "-o", str(d / "new")))
         flip(Path(patch), Path(patch).stat().st_size // 2)
         done = run([godwit.godwit, "apply", patch, str(VERSIONS[0]), "-o", str(d / "new")])
         if done.returncode not in (1, 6) or "patch" not in done.stderr:
@@ -176,7 +176,7 @@ class Hostile(Fleet):
         for at in range(0, memory.stat().st_size, 1024):
             flip(memory, at)
         self.publish(VERSIONS[3])
-        named = self.lab.wait("the bits are found", 30, lambda: self.us.log_has("resident bits are not those of version 2"))
+        named = self.lab.wait("the bits are found", 30, lambda: self.us.log_has("not match version 2"))
         self.wait_served(3, 60)
         self.prove(3)
         self.say(f"bits flipped under a change: {named}; then cured")

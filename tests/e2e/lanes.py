@@ -60,7 +60,7 @@ def play(lab: Lab) -> None:
 
     lab.forwarder.process.send(signal.SIGUSR2)
     version = publish(trainer, SIZE // 8)
-    lab.wait("a lane ends", 30, lambda: far.log_has("not authentic"))
+    lab.wait("a lane ends", 30, lambda: far.log_has("failed authentication"))
     lab.forwarder.process.send(signal.SIGUSR2)
     arrives(trainer, far, version)
     said = scrape(far)

@@ -228,7 +228,7 @@ class Story:
         self.host.start()
         self.lab.wait("the host has the old head", 10, self.server.unchanged.is_set)
         shutil.copytree(self.lab.root / "next", self.server.root, dirs_exist_ok=True)
-        self.lab.wait("the head is refused", 10, lambda: self.host.log_has("fetch the next root"))
+        self.lab.wait("the head is refused", 10, lambda: self.host.log_has("needs the newer root record"))
         godwit.call(*spread, str(self.host.sockets))
         self.lab.wait("the host has the next version", 10, lambda: self.host.holds(POLICY, 1))
         self.server.unchanged.clear()

@@ -29,12 +29,12 @@ def misfits(host: Host, w: Weights) -> None:
     p = Publisher()
     for words, *part in (("no tensor c", "c", w["a"]), ("F16 [300, 400]", "a", w["a"].view("f2")),
                          ("[400, 300]", "a", w["a"].T), ("480000 bytes", "a", w["a"].astype("u4")),
-                         ("at [1, 0]", "a", w["a"], (1, 0)), ("does not fit", "a", w["a"][:2], (-1, 0))):
+                         ("at [1, 0]", "a", w["a"], (1, 0)), ("does not match", "a", w["a"][:2], (-1, 0))):
         with refused(words), p.version() as v:
             v.put(*part)
-    with refused("given up"), p.version(partial=True) as v, suppress(GodwitError):
+    with refused("aborted"), p.version(partial=True) as v, suppress(GodwitError):
         v.put("c", w["a"])
-    with refused("nobody put a, b"), Publisher() as p, p.version(wait=False):
+    with refused("no rank put a, b"), Publisher() as p, p.version(wait=False):
         pass
     with refused(POLICY):
         Publisher(policy="other")
@@ -53,8 +53,8 @@ def two_ranks(host: Host, w: Weights) -> None:
         together(ranks, put)
 
     both_hear("rank 1 put b twice", lambda v: v.put_all([("b", w["b"])] * 2))
-    both_hear("put b with different bits", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
-    both_hear("slices of a that overlap", lambda v: v.put("a", w["a"][99:], (99, 0)))
+    both_hear("put different values for b", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
+    both_hear("overlapping slices of a", lambda v: v.put("a", w["a"][99:], (99, 0)))
     both_hear("a slice of a is missing", lambda v: v.put("a", w["a"][101:], (101, 0)))
     both_hear("rank 1 gave up: ZeroDivisionError", lambda v: 1 / 0)
     both_hear("rank 1 began another version", lambda v: None, partial=True)
@@ -132,7 +132,7 @@ def liars(host: Host, w: Weights) -> None:
                     part + struct.pack("<BII", 2, 65, 0), part + struct.pack("<BII", 2, 64, 2**32 - 1),
                     part + struct.pack("<B4I", 2, 64, 1, 64, 7), part + struct.pack("<B6I", 2, 64, 2, 5, 5, 7, 7),
                     part + struct.pack("<BI", 3, 64) + bytes(255)):
-        check(b"a batch of rank 0" in Raw(host).begin().batch(records), f"{records.hex()} is taken")
+        check(b"a batch from rank 0" in Raw(host).begin().batch(records), f"{records.hex()} is taken")
     rank = Raw(host).begin()
     base = rank.fds[0]
     harms: List[Callable[[], Any]] = [lambda: os.pwrite(base, b"x", 0), lambda: os.ftruncate(base, 0), lambda: mmap.mmap(base, 0)]
@@ -142,7 +142,7 @@ def liars(host: Host, w: Weights) -> None:
             check(False, "a rank can change the base")
     host.lab.tools.refused(1, "under way", "seed", "publish", str(host.lab.root / "v0"))
     rank.batch(part + struct.pack("<BII", 2, 63, 0))
-    check(b"in the middle of b" in rank.ask(232, 1), "half a part is taken")
+    check(b"before it had sent all of b" in rank.ask(232, 1), "half a part is taken")
 
 
 def strangers(host: Host, w: Weights) -> None:

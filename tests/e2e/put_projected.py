@@ -43,12 +43,12 @@ def refusals(host: Host, w: ref.Tensors, to: str) -> None:
     if to == "bf16":
         with refused("int4-g32"):
             Publisher(project="int3")
-        with refused("no weight in nvfp4"):
+        with refused("no weights in the format nvfp4"):
             Publisher(project="nvfp4").publish(arrays(w))
         with refused("keep_scales"):
             Publisher(project=to, keep_scales=True, **from_afar(host))
         return
-    with refused(name, "cuts a group"), p.version() as v:
+    with refused(name, "group that shares one scale"), p.version() as v:
         v.put(name, q[:, 8:], (0, 8))
     with refused(name, "NaN"):
         p.publish(arrays(w) | {name: q * np.float32("nan")})
@@ -63,7 +63,7 @@ def peaks(p: Publisher, name: str, q: Any) -> None:
         p.publish([(name, q)] * 2)
     with refused(name, "did not put"):
         p.publish({name: q}, partial=True)
-    for peak, words in (None, "needs the peak"), (1e-9, "no finite peak"), (8, "another peak"):
+    for peak, words in (None, "pass as peak"), (1e-9, "is below the largest"), (8, "a different peak"):
         with refused(name, words), p.version() as v:
             v.put(name, q[:1], (0, 0), peak=9)
             v.put(name, q[1:], (1, 0), peak=peak)

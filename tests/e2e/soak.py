@@ -166,7 +166,7 @@ class Soak(Fleet):
                 version: int = self.publish(folder)["version"]
                 return version
             except Failed as e:
-                if "no space left" not in str(e) and "was not valid then" not in str(e):
+                if "no space left" not in str(e) and "was not valid at the time of signing" not in str(e):
                     raise
                 self.mend()
 

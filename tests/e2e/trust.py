@@ -80,7 +80,7 @@ class Story:
         conf.write_text(f"[host]\nname = thief\nregion = us\nisland = ISLAND\nstate = {thief}/state\nrun = {thief}/run\n"
                         "[network]\ncontrol = 127.0.0.1:1\nbulk = 127.0.0.1:2\n")
         text = conf.read_text()
-        for island, words in (("alone", "another host"), ("one", "admits hosts of island alone")):
+        for island, words in (("alone", "a different host"), ("one", "admits hosts of island alone")):
             conf.write_text(text.replace("ISLAND", island))
             done = run([self.lab.tools.godwitd, "--config", str(conf), "--join", str(self.known.token)])
             expect(f"another host of island {island} with it", (done.returncode != 0, words in done.stderr), (True, True))
@@ -119,7 +119,7 @@ class Story:
         expect("its token", (joined.returncode != 0, "revoked" in joined.stderr), (True, True))
         (self.lost.state / "host.key").rename(self.lost.state / "old.key")
         joined = run([godwitd, "--config", str(self.lost.conf), "--join", str(self.lost.token)])
-        expect("its token, as another host", (joined.returncode != 0, "the token by which it came was revoked" in joined.stderr),
+        expect("its token, as another host", (joined.returncode != 0, "the host's join token was revoked" in joined.stderr),
                (True, True))
         (self.lost.state / "old.key").rename(self.lost.state / "host.key")
         self.lost.process.start([godwitd, "--config", str(self.lost.conf)])
@@ -151,7 +151,7 @@ class Story:
         self.trainer.publish(POLICY, VERSIONS[1])
         self.lab.wait("the island holds version 1, by the new key", 20, lambda: self.island.holds(POLICY, 1))
         expect("who may only answer newcomers holds", [o["have"] for o in self.known.objects(POLICY) if o["have"]], [])
-        self.lab.tools.refused(6, "version 2 is in force", "mesh", "spread", str(mesh / "root.v1"), "--run", str(self.trainer.sockets))
+        self.lab.tools.refused(6, "not newer than the current version 2", "mesh", "spread", str(mesh / "root.v1"), "--run", str(self.trainer.sockets))
 
     def signs(self, where: Path, raw: bytes) -> bool:
         """A sign_request (proto/messages.def) made by hand."""

@@ -107,7 +107,7 @@ def main() -> int:
         assert digest(folder / "one") == digest(folder / "many"), "the number of threads changes the bytes"
         assert digest(folder / "one") == SMALL_DIGEST, f"digest {digest(folder / 'one')}"
         again = subprocess.run([BUILD / "tools/lab/synth", folder / "one", *SMALL], capture_output=True, text=True)
-        assert again.returncode == 1 and "v0 exists already" in again.stderr, again.stderr
+        assert again.returncode == 1 and "v0 already exists" in again.stderr, again.stderr
         check_listings([folder / "one" / f"v{v}" for v in range(4)])
         for density in ("0.0005", "0.0035", "0.02"):
             check_density(folder / density, density)

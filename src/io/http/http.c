@@ -117,11 +117,11 @@ static size_t on_bytes(char *p, size_t one, size_t n, void *ctx)
 
 	n *= one;
 	if (!is_the_part(g)) {
-		g->fault = "the server does not honour ranges";
+		g->fault = "the server does not support range requests";
 		return 0;
 	}
 	if (n > g->cap - g->n) {
-		g->fault = "the reply is longer than it may be";
+		g->fault = "the response is longer than expected";
 		return 0;
 	}
 	memcpy(g->p + g->n, p, n);
@@ -327,7 +327,7 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 	struct gw_http *h;
 
 	if (curl_global_init(CURL_GLOBAL_DEFAULT))
-		return gw_diag_set(why, GW_ENOMEM, "libcurl does not start");
+		return gw_diag_set(why, GW_ENOMEM, "cannot initialize libcurl");
 	h = calloc(1, sizeof *h);
 	if (!h) {
 		curl_global_cleanup();

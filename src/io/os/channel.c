@@ -55,9 +55,10 @@ int gw_channel_secret(struct gw_channel_secret *s, struct gw_fs *fs, const char 
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
 	if (!err && !gw_is_private(path, st.mode))
-		err = gw_diag_set(why, GW_EACCESS, "%s can be read by others; chmod 600 it", path);
+		err = gw_diag_set(why, GW_EACCESS, "%s can be read by other users; restrict it with chmod 600", path);
 	if (!err && (st.size < KEY || st.size > SECRET_MAX))
-		err = gw_diag_set(why, GW_ECONFIG, "%s: a secret has %d to %d random bytes", path, KEY, SECRET_MAX);
+		err = gw_diag_set(why, GW_ECONFIG, "%s has the wrong size: a secret must have %d to %d random bytes",
+				  path, KEY, SECRET_MAX);
 	if (!err)
 		err = gw_fs_pread(fs, f, bytes, st.size, 0);
 	if (!err)

@@ -31,7 +31,7 @@ int gw_draft_new(struct gw_draft **out, struct gw_store *s, struct gw_diag *why)
 	free(data);
 	if (err) {
 		gw_draft_abort(d);
-		return gw_diag_set(why, err, "cannot begin an object: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot create an object in the store: %s", gw_err_text(err));
 	}
 	*out = d;
 	return 0;
@@ -66,7 +66,7 @@ static int finish_data(struct gw_draft *d, const struct gw_manifest *m, const ui
 	if (!err)
 		err = gw_fs_fstat(fs, d->data, &st);
 	if (!err && st.size != m->object_bytes)
-		return gw_diag_set(why, GW_ETRUNC, "the object has %llu bytes, its manifest says %llu",
+		return gw_diag_set(why, GW_ETRUNC, "the object has %llu bytes, but its manifest declares %llu",
 				   (unsigned long long)st.size, (unsigned long long)m->object_bytes);
 	if (!err && n)
 		err = gw_fs_pwrite(fs, d->data, table, n, at);
@@ -109,7 +109,7 @@ static int appear(struct gw_draft *d, const struct gw_manifest *m, struct gw_dia
 	err = gw_fs_stat(s->fs, path, &st);
 	if (err != GW_ENOENT) {
 		free(path);
-		return err ? err : gw_diag_set(why, GW_EEXIST, "this object is in the store already");
+		return err ? err : gw_diag_set(why, GW_EEXIST, "this object is already in the store");
 	}
 	free(d->dir.path);
 	d->dir.path = strdup(path);
@@ -143,7 +143,7 @@ int gw_draft_commit(struct gw_draft *d, const struct gw_manifest *m, const void 
 		pthread_mutex_unlock(&d->store->shape);
 	}
 	if (err)
-		(void)gw_diag_set(why, err, "cannot keep the object: %s", gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot save the object in the store: %s", gw_err_text(err));
 	gw_draft_abort(d);
 	return err;
 }

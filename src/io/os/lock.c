@@ -24,8 +24,9 @@ static int refuse(int fd, const char *dir, struct gw_diag *why)
 	ssize_t n = pread(fd, pid, sizeof pid - 1, 0);
 
 	pid[n > 0 ? strcspn(pid, "\n") : 0] = '\0';
-	return gw_diag_set(why, GW_ESTATE, "%s is in use by another process (%s); stop that one, or choose another folder "
-			   "(--state)", dir, pid[0] ? pid : "unknown");
+	return gw_diag_set(why, GW_ESTATE,
+			   "%s is in use by another process (%s); stop that process, or choose another directory "
+			   "with --state", dir, pid[0] ? pid : "unknown");
 }
 
 int gw_lock_folder(const char *dir, int *out, struct gw_diag *why)
@@ -34,7 +35,7 @@ int gw_lock_folder(const char *dir, int *out, struct gw_diag *why)
 	int fd, err;
 
 	if (snprintf(path, sizeof path, "%s/lock", dir) >= (int)sizeof path)
-		return gw_diag_set(why, GW_EINVAL, "%.80s…: too long", dir);
+		return gw_diag_set(why, GW_EINVAL, "the path %.80s… is too long", dir);
 	fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
 	if (fd < 0) {
 		err = gw_err_from_errno(errno);

@@ -477,7 +477,7 @@ int gw_loop_new(struct gw_loop **out, struct gw_diag *why)
 					  : gw_loop_watch(l, l->wake, EPOLLIN, on_wake, l, &l->wake_watch);
 	if (err) {
 		gw_loop_free(l);
-		return gw_diag_set(why, err, "cannot make an event loop: %s", gw_err_text(err));
+		return gw_diag_set(why, err, "cannot create an event loop: %s", gw_err_text(err));
 	}
 	l->now_ns = gw_clock_mono_ns();
 	*out = l;

@@ -57,15 +57,17 @@ int gw_memfd_check(int fd, unsigned seals, uint64_t max_bytes, uint64_t *bytes, 
 	int have;
 
 	if (fstat(fd, &st))
-		return gw_diag_set(why, gw_err_from_errno(errno), "a received descriptor cannot be examined: %s", strerror(errno));
+		return gw_diag_set(why, gw_err_from_errno(errno), "cannot examine a received file descriptor: %s",
+				   strerror(errno));
 	if (!S_ISREG(st.st_mode) || st.st_size < 0)
-		return gw_diag_set(why, GW_EINVAL, "a received descriptor is no memory: pass a memfd");
+		return gw_diag_set(why, GW_EINVAL, "a received file descriptor is not shared memory; pass a memfd");
 	if ((uint64_t)st.st_size > max_bytes)
-		return gw_diag_set(why, GW_ELIMIT, "a received memory has %llu bytes, more than the limit of %llu",
+		return gw_diag_set(why, GW_ELIMIT, "a received memfd has %llu bytes, which exceeds the limit of %llu",
 				   (unsigned long long)st.st_size, (unsigned long long)max_bytes);
 	have = fcntl(fd, F_GET_SEALS);
 	if (seals && (have < 0 || (have & kernel_seals(seals)) != kernel_seals(seals)))
-		return gw_diag_set(why, GW_ESTATE, "a received memory is not sealed: add F_SEAL_SHRINK and F_SEAL_GROW%s",
+		return gw_diag_set(why, GW_ESTATE,
+				   "a received memfd is not sealed; add F_SEAL_SHRINK and F_SEAL_GROW%s",
 				   seals & GW_SEAL_WRITE ? " and F_SEAL_WRITE" : "");
 	*bytes = (uint64_t)st.st_size;
 	return 0;

@@ -554,7 +554,8 @@ static int open_new(struct gw_object **out, struct gw_store *s, struct gw_known 
 	*out = o;
 	return 0;
 err0:
-	(void)gw_diag_set(why, err, "cannot open the object of %s %llu: %s", m->policy, (unsigned long long)m->to,
+	(void)gw_diag_set(why, err, "cannot open the stored object for policy %s, version %llu: %s",
+			  m->policy, (unsigned long long)m->to,
 			  gw_err_text(err));
 	if (o)
 		gw_object_destroy(o);

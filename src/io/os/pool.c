@@ -120,7 +120,8 @@ int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *w
 	if (!width)
 		width = gw_thread_cpus();
 	if (width > GW_POOL_WIDTH_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "%u threads are more than the limit of %d", width, GW_POOL_WIDTH_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "cannot start %u threads: the limit is %d",
+				   width, GW_POOL_WIDTH_MAX);
 	t = calloc(1, sizeof *t + (width - 1) * sizeof t->ids[0]);
 	if (!t)
 		return GW_ENOMEM;

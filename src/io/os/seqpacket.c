@@ -41,7 +41,8 @@ static int address(const char *path, struct sockaddr_un *a, struct gw_diag *why)
 	memset(a, 0, sizeof *a);
 	a->sun_family = AF_UNIX;
 	if (!n || n >= sizeof a->sun_path)
-		return gw_diag_set(why, GW_EINVAL, "%s: a socket's path has 1 to %zu bytes", path, sizeof a->sun_path - 1);
+		return gw_diag_set(why, GW_EINVAL, "%s: a socket path must have 1 to %zu bytes",
+				   path, sizeof a->sun_path - 1);
 	memcpy(a->sun_path, path, n);
 	return 0;
 }
@@ -61,16 +62,18 @@ static int remove_dead(const char *path, const struct sockaddr_un *a, struct gw_
 	if (lstat(path, &st))
 		return errno == ENOENT ? 0 : gw_diag_set(why, error_of(errno), "%s: %s", path, strerror(errno));
 	if (!S_ISSOCK(st.st_mode))
-		return gw_diag_set(why, GW_EEXIST, "%s is in the way and no socket; remove it or choose another path", path);
+		return gw_diag_set(why, GW_EEXIST, "%s exists and is not a socket; remove it or choose another path",
+				   path);
 	err = new_socket(&fd);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	alive = !connect(fd, (const struct sockaddr *)a, sizeof *a) || errno != ECONNREFUSED;
 	(void)close(fd);
 	if (alive)
-		return gw_diag_set(why, GW_EEXIST, "%s is in use: another process answers there", path);
+		return gw_diag_set(why, GW_EEXIST, "%s is in use: another process is listening on it", path);
 	if (unlink(path) && errno != ENOENT)
-		return gw_diag_set(why, error_of(errno), "cannot remove the dead socket %s: %s", path, strerror(errno));
+		return gw_diag_set(why, error_of(errno), "cannot remove the stale socket %s: %s",
+				   path, strerror(errno));
 	return 0;
 }
 

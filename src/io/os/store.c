@@ -34,12 +34,14 @@ int gw_store_check_manifest(const struct gw_manifest *m, const void *signed_byte
 	struct gw_digest id;
 
 	if (n > GW_MANIFEST_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "a manifest of %zu bytes is over the limit of %d", n, GW_MANIFEST_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "the manifest has %zu bytes, which exceeds the limit of %d",
+				   n, GW_MANIFEST_MAX);
 	gw_digest_of(signed_bytes, n, &id);
 	if (memcmp(id.b, m->id.b, sizeof id.b))
-		return gw_diag_set(why, GW_EDIGEST, "the bytes of a manifest do not belong to its id");
+		return gw_diag_set(why, GW_EDIGEST, "the content of a manifest does not match its id");
 	if (!gw_manifest_pieces(m) || gw_manifest_pieces(m) > PIECES_MAX || !m->piece_bytes)
-		return gw_diag_set(why, GW_ELIMIT, "an object of %u pieces: 1 to %d are dealt with", gw_manifest_pieces(m),
+		return gw_diag_set(why, GW_ELIMIT, "the object has %u pieces, but only 1 to %d are supported",
+				   gw_manifest_pieces(m),
 				   PIECES_MAX);
 	return 0;
 }
@@ -88,9 +90,10 @@ int gw_store_fits(struct gw_store *s, uint64_t bytes, struct gw_diag *why)
 	count = gw_map_count(&s->known);
 	pthread_mutex_unlock(&s->lock);
 	if (count >= GW_STORE_OBJECTS_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "the store holds %zu objects already, its limit", count);
+		return gw_diag_set(why, GW_ELIMIT, "the store is full: it has reached its limit of %zu objects", count);
 	if (s->max_bytes && (gw_add_u64(now, bytes, &sum) || sum > s->max_bytes))
-		return gw_diag_set(why, GW_ENOSPACE, "the store holds %llu of at most %llu bytes; %llu more do not fit",
+		return gw_diag_set(why, GW_ENOSPACE,
+				   "the store is full: it uses %llu of %llu bytes, and %llu more are needed",
 				   (unsigned long long)now, (unsigned long long)s->max_bytes, (unsigned long long)bytes);
 	return 0;
 }
@@ -206,7 +209,7 @@ static int make_folder(struct gw_fs *fs, const char *path, struct gw_diag *why)
 		err = gw_fs_mkdir(fs, path);
 	else if (!err)
 		err = GW_EEXIST;
-	return err ? gw_diag_set(why, err, "cannot make the folder %s: %s", path, gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot create the directory %s: %s", path, gw_err_text(err)) : 0;
 }
 
 static int sync_parent(struct gw_fs *fs, const char *dir, struct gw_diag *why)
@@ -459,7 +462,8 @@ int gw_store_put(struct gw_store *s, const char *name, const void *p, size_t n, 
 	int err;
 
 	if (!gw_path_is_plain(name) || name[0] == '.' || n > GW_STORE_SLOT_MAX)
-		return gw_diag_set(why, GW_EINVAL, "a slot has a plain name and at most %d bytes", GW_STORE_SLOT_MAX);
+		return gw_diag_set(why, GW_EINVAL, "a state record must have a plain file name and at most %d bytes",
+				   GW_STORE_SLOT_MAX);
 	err = slot_digest(name, p, n, &check);
 	if (err)
 		return err;
@@ -509,7 +513,9 @@ int gw_store_get(struct gw_store *s, const char *name, uint8_t **p, size_t *n, s
 		memmove(*p, *p + SLOT_HEAD, *n);
 	} else {
 		if (err != GW_ENOENT)
-			(void)gw_diag_set(why, err, "%s: %s; restore it from a backup, or remove it to begin anew", path ? path : name,
+			(void)gw_diag_set(why, err,
+					  "%s: %s; restore the file from a backup, or remove it to reset the state "
+					  "that it holds", path ? path : name,
 					  gw_err_text(err));
 		free(*p);
 		*p = NULL;

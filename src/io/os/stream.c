@@ -16,7 +16,7 @@ static int unix_address(struct gw_stream_address *a, const char *path, struct gw
 	size_t n = strlen(path);
 
 	if (!n || n >= sizeof un->sun_path)
-		return gw_diag_set(why, GW_EINVAL, "a socket's path has 1 to %zu bytes", sizeof un->sun_path - 1);
+		return gw_diag_set(why, GW_EINVAL, "a socket path must have 1 to %zu bytes", sizeof un->sun_path - 1);
 	un->sun_family = AF_UNIX;
 	memcpy(un->sun_path, path, n + 1);
 	a->n = (socklen_t)sizeof *un;
@@ -37,7 +37,7 @@ int gw_stream_address_of(struct gw_stream_address *a, const char *text, struct g
 	if (n > 2 && text[0] == '[' && colon[-1] == ']')
 		text++, n -= 2;
 	if (!n || n >= sizeof host)
-		return gw_diag_set(why, GW_EINVAL, "%s is not host:port", text);
+		return gw_diag_set(why, GW_EINVAL, "%s is not an address of the form host:port", text);
 	memcpy(host, text, n);
 	host[n] = 0;
 	err = getaddrinfo(host, colon + 1, &hints, &found);

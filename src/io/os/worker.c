@@ -119,7 +119,8 @@ int gw_workers_new(struct gw_workers **out, struct gw_loop *l, unsigned threads,
 	struct gw_workers *w;
 
 	if (!threads || threads > 1024 || !max_jobs)
-		return gw_diag_set(why, GW_EINVAL, "%u worker threads: give 1 to 1024", threads);
+		return gw_diag_set(why, GW_EINVAL, "cannot start %u worker threads: the number must be 1 to 1024",
+				   threads);
 	w = calloc(1, sizeof *w + threads * sizeof w->ids[0]);
 	if (!w)
 		return GW_ENOMEM;

@@ -161,7 +161,7 @@ static void release(struct gw_direct *d)
 static void end_on(struct gw_direct *d, int err)
 {
 	if (err && !d->freed)
-		d->c.ended(d->c.ctx, err == GW_ESIGNATURE || err == GW_ELIMIT ? "a record that is not authentic" : NULL);
+		d->c.ended(d->c.ctx, err == GW_ESIGNATURE || err == GW_ELIMIT ? "a record failed authentication" : NULL);
 }
 
 static int submit(struct half *h)

@@ -174,7 +174,7 @@ static void listen_to_monitor(struct gw_guard *g)
 			g->throttle.listener = (int)value;
 	}
 	while (g->strangers && (g->strangers_n > g->max_strangers || g->live > g->c.max_conns))
-		drop(g, any_of_the_crowd(g), "too many strangers");
+		drop(g, any_of_the_crowd(g), "too many unauthenticated connections");
 }
 
 /* --- the thread --- */
@@ -194,10 +194,10 @@ static void sweep(struct gw_guard *g)
 
 		next = c->next;
 		if (g->c.silent_ns && age > g->c.silent_ns)
-			drop(g, c, "said nothing");
+			drop(g, c, "the peer sent no message in time");
 		else if (!gw_tcp_consumed(c->is.fd, &consumed) &&
 			 consumed > gw_undelivered_allowed(g->max_undelivered, age))
-			drop(g, c, "a message without end");
+			drop(g, c, "the peer sent an oversized or unterminated message");
 	}
 }
 
@@ -216,7 +216,7 @@ static void enforce_quota(struct gw_guard *g)
 		if (c->state == DROPPED || gw_tcp_consumed(c->is.fd, &consumed) || consumed <= g->quota)
 			continue;
 		if (c->state == STRANGER)
-			drop(g, c, "sent too much");
+			drop(g, c, "the peer sent too much data before authenticating");
 		else
 			(void)gw_tcp_shutdown(c->is.fd, c->is.socket);
 	}

@@ -124,7 +124,7 @@ static struct gw_inbound_conn *of_another(struct gw_inbound *in, int fd, zmq_msg
 		return NULL; /* it is over already, or was dropped */
 	if (!assigned_id(id, &number)) {
 		memcpy(c->key, key, sizeof c->key);
-		gw_inbound_kick(in, c, "chose a routing id of its own");
+		gw_inbound_kick(in, c, "the peer set its own ZeroMQ routing id");
 		return NULL;
 	}
 	/* Older than the one known: the last words of a connection whose descriptor has been used again. The other way
@@ -173,7 +173,7 @@ void gw_inbound_sweep(struct gw_inbound *in, uint64_t now_ns)
 		else if (!c->kicked && !gw_tcp_consumed(c->is.fd, &consumed) && consumed > c->delivered &&
 			 consumed - c->delivered >
 				 gw_undelivered_allowed(in->max_undelivered, now_ns - c->is.accepted_ns))
-			gw_inbound_kick(in, c, "a message without end");
+			gw_inbound_kick(in, c, "the peer sent an oversized or unterminated message");
 	}
 }
 

@@ -78,13 +78,13 @@ static void take_request(struct gw_join *j, zmq_msg_t *id, zmq_msg_t *payload)
 	if (!c || c->kicked)
 		return;
 	if (c->requests++) {
-		gw_inbound_kick(&j->inbound, c, "more than one request");
+		gw_inbound_kick(&j->inbound, c, "the peer sent more than one join request");
 	} else if (zmq_msg_more(payload) || zmq_msg_size(payload) > GW_JOIN_REQUEST_MAX) {
-		gw_inbound_kick(&j->inbound, c, "too large a request");
+		gw_inbound_kick(&j->inbound, c, "the join request is too large");
 	} else if (gw_msg_decode(zmq_msg_data(payload), zmq_msg_size(payload), &j->arena, &m) ||
 		   m.type != GW_MSG_join_request) {
 		gw_arena_reset(&j->arena);
-		gw_inbound_kick(&j->inbound, c, "no join request");
+		gw_inbound_kick(&j->inbound, c, "the message is not a join request");
 	} else {
 		reply(j, c, &m.u.join_request);
 		c->done_ns = gw_loop_now_ns(j->c.loop);
@@ -172,7 +172,7 @@ int gw_join_new(struct gw_join **out, const struct gw_join_config *c, struct gw_
 	int err;
 
 	if (gw_net_endpoint(endpoint, c->bind))
-		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address: host:port is wanted", c->bind);
+		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address of the form host:port", c->bind);
 	j = calloc(1, sizeof *j);
 	if (!j)
 		return GW_ENOMEM;
@@ -299,12 +299,12 @@ static int read_reply(const uint8_t *frame, size_t n, const char *from, struct g
 	if (!err && m.type != GW_MSG_join_reply)
 		err = GW_EUNKNOWN;
 	if (err)
-		return gw_diag_set(why, err, "%s answers nonsense: %s", from, gw_err_text(err));
+		return gw_diag_set(why, err, "%s sent an invalid reply: %s", from, gw_err_text(err));
 	*reply = m.u.join_reply;
 	if (!reply->status)
 		return 0;
 	err = reply->status < 0 && reply->status > -1000 ? (int)reply->status : GW_EUNKNOWN;
-	return gw_diag_set(why, err, "%s refuses: %.*s", from, (int)reply->reason.n, reply->reason.p);
+	return gw_diag_set(why, err, "%s refused the join request: %.*s", from, (int)reply->reason.n, reply->reason.p);
 }
 
 int gw_join_request(const struct gw_token *t, unsigned first, const char *source, const struct gw_net_config *own,
@@ -336,7 +336,7 @@ int gw_join_request(const struct gw_token *t, unsigned first, const char *source
 		gw_arena_reset(arena);
 		err = ask(context, b, source, own, &w, timeout_ms, frame, &n, why);
 		if (err)
-			(void)gw_diag_set(why, err, "%s does not answer: %s", b->address, gw_err_text(err));
+			(void)gw_diag_set(why, err, "%s did not answer: %s", b->address, gw_err_text(err));
 		else
 			err = read_reply(*frame, n, b->address, arena, reply, why);
 	}
@@ -345,7 +345,7 @@ int gw_join_request(const struct gw_token *t, unsigned first, const char *source
 	if (err) {
 		free(*frame);
 		*frame = NULL;
-		(void)gw_diag_set(why, err, "cannot join: %s", gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot join the mesh: %s", gw_err_text(err));
 	}
 	if (context)
 		(void)zmq_ctx_term(context);

@@ -151,12 +151,13 @@ int gw_net_socket_in(void *context, enum gw_net_use use, const struct gw_net_con
 	int err;
 
 	if (!s)
-		return gw_diag_set(why, gw_net_error(), "cannot make a ZeroMQ socket: %s", zmq_strerror(errno));
+		return gw_diag_set(why, gw_net_error(), "cannot create a ZeroMQ socket: %s", zmq_strerror(errno));
 	err = set_house(s, row);
 	if (!err)
 		err = row->domain ? set_server(s, row, own) : set_client(s, own, server_key);
 	if (err) {
-		(void)gw_diag_set(why, err, "this libzmq does not take an option that is needed: %s", zmq_strerror(errno));
+		(void)gw_diag_set(why, err, "the installed libzmq does not support a required socket option: %s",
+				  zmq_strerror(errno));
 		(void)zmq_close(s);
 		return err;
 	}
@@ -362,7 +363,8 @@ int gw_net_new(struct gw_net **out, const struct gw_net_config *c, struct gw_dia
 	int err, threads = c->bulk_threads ? c->bulk_threads : BULK_THREADS;
 
 	if (threads < 0 || threads > BULK_THREADS_MAX)
-		return gw_diag_set(why, GW_ECONFIG, "%d bulk threads: 1 to %d are possible", threads, BULK_THREADS_MAX);
+		return gw_diag_set(why, GW_ECONFIG, "cannot start %d bulk threads: the number must be 1 to %d",
+				   threads, BULK_THREADS_MAX);
 	n = calloc(1, sizeof *n);
 	if (!n)
 		return GW_ENOMEM;

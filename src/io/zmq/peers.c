@@ -250,7 +250,7 @@ static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, const u
 	unsigned lane = greeting[0];
 
 	if (!lane || lane >= (direct ? LANES : LANES - 1))
-		gw_inbound_kick(&b->inbound, c, "no such lane");
+		gw_inbound_kick(&b->inbound, c, "the peer used an invalid lane number");
 	else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b))
 		gw_inbound_close(&b->inbound, c);
 	else if (direct)
@@ -270,9 +270,9 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 	if (!c)
 		return;
 	if (zmq_msg_more(payload))
-		wrong = "a message of many parts";
+		wrong = "the peer sent a multipart message";
 	else if (!gw_net_admitted(p->c.net, c->key))
-		wrong = "no longer a member";
+		wrong = "the peer is no longer a member";
 	if (wrong)
 		gw_inbound_kick(&b->inbound, c, wrong);
 	/* Its last words before it was dropped are worth nothing either. */
@@ -322,7 +322,7 @@ void gw_peers_expel(struct gw_peers *p, const uint8_t key[GW_NET_KEY])
 
 	for (int ch = 0; peer && ch < CHANNELS; ch++)
 		if (peer->conn[ch])
-			gw_inbound_kick(&p->inbox[ch].inbound, peer->conn[ch], "no longer a member");
+			gw_inbound_kick(&p->inbox[ch].inbound, peer->conn[ch], "the peer is no longer a member");
 	gw_peers_disconnect(p, key);
 }
 
@@ -335,7 +335,8 @@ static int open_inbox(struct gw_peers *p, enum gw_channel channel, struct gw_dia
 	if (!p->c.bind[channel])
 		return 0;
 	if (gw_net_endpoint(endpoint, p->c.bind[channel]))
-		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address: host:port is wanted", p->c.bind[channel]);
+		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address of the form host:port",
+				   p->c.bind[channel]);
 	err = gw_net_socket(p->c.net, use_in[channel], NULL, &b->socket, why);
 	if (err)
 		return err;

@@ -77,7 +77,7 @@ static void accepted_frame(void *ctx, const uint8_t *bytes, size_t n)
 	struct gw_peers *p = peer->peers;
 
 	if (!gw_net_admitted(p->c.net, peer->key))
-		gw_inbound_kick(&p->inbox[GW_CHANNEL_BULK].inbound, first, "no longer a member");
+		gw_inbound_kick(&p->inbox[GW_CHANNEL_BULK].inbound, first, "the peer is no longer a member");
 	if (!first->kicked)
 		pass_on(peer, 0, bytes, n);
 }

@@ -207,7 +207,7 @@ static int link_frame(struct link *l)
 	got = zmq_msg_recv(&m, l->socket, ZMQ_DONTWAIT) >= 0;
 	if (got && zmq_msg_more(&m)) {
 		gw_net_drop_parts(l->socket);
-		drop_link(l, "a message of many parts");
+		drop_link(l, "the peer sent a multipart message");
 		got = 0;
 	} else if (got) {
 		size_t n = zmq_msg_size(&m);
@@ -322,10 +322,10 @@ int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const ch
 
 	for (int i = 0; i < CHANNELS; i++) {
 		if (gw_net_endpoint(endpoint[i], given[i]))
-			return gw_diag_set(why, GW_EINVAL, "%.100s is not an address: host:port is wanted", given[i]);
+			return gw_diag_set(why, GW_EINVAL, "%.100s is not an address of the form host:port", given[i]);
 	}
 	if ((!peer || !peer->wanted) && p->wanted >= GW_PEERS_LINKS_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "links to %d hosts are the limit", GW_PEERS_LINKS_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "cannot connect to more than %d hosts", GW_PEERS_LINKS_MAX);
 	peer = gw_peers_find_or_add(p, key);
 	if (!peer)
 		return GW_ENOMEM;
@@ -386,5 +386,5 @@ void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 	else if (l->state != LINK_OFF && l->state != LINK_UP && now_ns - l->began_ns > STUCK_NS)
 		gw_peers_link_reopen_later(l);
 	else if (has_too_much(l, now_ns))
-		drop_link(l, "a message without end");
+		drop_link(l, "the peer sent an oversized or unterminated message");
 }

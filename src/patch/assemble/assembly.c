@@ -81,7 +81,7 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, uint32_t ra
 		err = open_scratch(a, dir);
 	if (err) {
 		gw_assembly_free(a);
-		return gw_diag_set(why, err, "cannot begin a version in %s: %s", dir, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot start assembling a version in %s: %s", dir, gw_err_text(err));
 	}
 	*out = a;
 	return 0;

@@ -183,7 +183,7 @@ static int code_some(struct gw_assembly *a, unsigned workers, size_t most, struc
 	if (!err)
 		return 0;
 	a->next = a->next_tile = 0;
-	return gw_diag_set(why, err, "cannot code into %s: %s", a->bodies.path, gw_err_text(err));
+	return gw_diag_set(why, err, "cannot write encoded tensors to %s: %s", a->bodies.path, gw_err_text(err));
 }
 
 int gw_assembly_can_code(struct gw_assembly *a)

@@ -36,7 +36,7 @@ static int place_part(struct gw_assembly *a, struct gw_assembly_rank *k, struct 
 		if (is != GW_BOX_APART && o->rank == p->rank)
 			return gw_diag_set(why, GW_EDUPLICATE, "rank %u put %s twice", p->rank, name_of(a, k));
 		if (is == GW_BOX_OVERLAPS)
-			return gw_diag_set(why, GW_EDUPLICATE, "rank %u and rank %u put slices of %s that overlap",
+			return gw_diag_set(why, GW_EDUPLICATE, "rank %u and rank %u put overlapping slices of %s",
 					   o->rank, p->rank, name_of(a, k));
 		if (is == GW_BOX_SAME)
 			p->first = o->first;
@@ -78,7 +78,7 @@ static int end_part(struct gw_assembly *a, struct gw_assembly_rank *k, struct gw
 	struct gw_assembly_tensor *t = &a->tensors[k->tensor];
 
 	if (other && other->sum != p->sum)
-		return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u put %s with different bits", other->rank,
+		return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u put different values for %s", other->rank,
 				   p->rank, name_of(a, k));
 	p->first->ended = p;
 	k->part = NULL;
@@ -188,7 +188,8 @@ int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch,
 	while (!err && gw_rd_left(&r))
 		err = take_record(a, rank, &r, why);
 	if (err)
-		return gw_diag_set(why, err, "a batch of rank %u, before byte %zu: %s", rank, r.at, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot read a batch from rank %u, before byte %zu: %s",
+				   rank, r.at, gw_err_text(err));
 	err = gw_spool_flush(a);
 	if (err)
 		return gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err));
@@ -207,7 +208,7 @@ static int name_missing(const struct gw_assembly *a, uint32_t from, struct gw_di
 		(void)sprintf(names + strlen(names), "%s%.100s", i ? ", " : "",
 			      a->base->tensors[a->complete[from + i]].name);
 	return gw_diag_set(why, GW_ETRUNC,
-			   "nobody put %s%s (%u of %u tensors); where that is meant, begin the version as partial",
+			   "no rank put %s%s (%u of %u tensors); if this is intended, begin the version as partial",
 			   names, n > NAMED_MAX ? " and more" : "", n, a->base->count);
 }
 
@@ -217,14 +218,14 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 
 	for (uint32_t i = 0; i < a->rank_count; i++)
 		if (a->ranks[i].part)
-			return gw_diag_set(why, GW_ETRUNC, "rank %u ended in the middle of %s", i,
+			return gw_diag_set(why, GW_ETRUNC, "rank %u ended the version before it had sent all of %s", i,
 					   name_of(a, &a->ranks[i]));
 	for (uint32_t i = 0; i < a->base->count; i++) {
 		unsigned long long have = a->tensors[i].covered, all = a->diff.rows[i].elements;
 
 		if (have && have < all)
 			return gw_diag_set(why, GW_ETRUNC,
-					   "a slice of %s is missing: %llu of its %llu elements were put",
+					   "a slice of %s is missing: only %llu of its %llu elements were put",
 					   a->base->tensors[i].name, have, all);
 		if (have < all)
 			a->complete[a->complete_count++] = i;

@@ -18,7 +18,7 @@ static int check_digest(const struct gw_patch *pt, uint64_t tables_at, struct gw
 	gw_hash_end(&h, d);
 	if (memcmp(d, pt->p + GW_PATCH_DIGESTED, sizeof d))
 		return gw_diag_set(why, GW_EDIGEST,
-				   "patch file: header or tables are damaged: their digest does not match");
+				   "patch file: the header or tables are damaged (their digest does not match)");
 	return 0;
 }
 
@@ -49,23 +49,25 @@ static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint
 	if (pt->n >= sizeof magic && memcmp(magic, GW_PATCH_MAGIC, sizeof magic))
 		return gw_diag_set(why, GW_EMALFORMED, "not a patch file");
 	if (r.err)
-		return gw_diag_set(why, r.err, "patch file: ends inside its header, at %zu bytes", pt->n);
+		return gw_diag_set(why, r.err, "patch file: truncated inside the header, after %zu bytes", pt->n);
 	if (version != GW_PATCH_VERSION)
-		return gw_diag_set(why, GW_EVERSION, "patch file: format version %u; this program knows %d", version,
+		return gw_diag_set(why, GW_EVERSION,
+				   "patch file: format version %u is not supported; this program reads version %d",
+				   version,
 				   GW_PATCH_VERSION);
 	if (info->file_bytes > pt->n)
-		return gw_diag_set(why, GW_ETRUNC, "patch file: ends at %zu of %llu bytes", pt->n,
+		return gw_diag_set(why, GW_ETRUNC, "patch file: truncated to %zu of %llu bytes", pt->n,
 				   (unsigned long long)info->file_bytes);
 	if (info->file_bytes < pt->n)
-		return gw_diag_set(why, GW_ETRAILING, "patch file: %llu bytes behind its end",
+		return gw_diag_set(why, GW_ETRAILING, "patch file: %llu extra bytes follow the end of the patch",
 				   (unsigned long long)(pt->n - info->file_bytes));
 	if (*tables_at < GW_PATCH_HEADER || *tables_at > pt->n)
-		return gw_diag_set(why, GW_EMALFORMED, "patch file: its tables lie outside the file");
+		return gw_diag_set(why, GW_EMALFORMED, "patch file: the offset of the tables is outside the file");
 	if (pt->n - *tables_at > GW_PATCH_TABLES_MAX)
-		return gw_diag_set(why, GW_ELIMIT, "patch file: tables of more than %d bytes", GW_PATCH_TABLES_MAX);
+		return gw_diag_set(why, GW_ELIMIT, "patch file: the tables exceed %d bytes", GW_PATCH_TABLES_MAX);
 	info->anchor = flags & GW_PATCH_FROM_NOTHING;
 	if (flags & ~GW_PATCH_FROM_NOTHING || (info->anchor && (info->from_print[0] | info->from_print[1])))
-		return gw_diag_set(why, GW_EMALFORMED, "patch file: unknown flags in its header");
+		return gw_diag_set(why, GW_EMALFORMED, "patch file: the header has unknown or inconsistent flags");
 	return check_digest(pt, *tables_at, why);
 }
 

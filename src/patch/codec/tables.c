@@ -30,7 +30,7 @@ static int odd(struct reading *g, int err, const char *what)
 {
 	if (g->name)
 		return gw_diag_set(g->why, err, "patch file: %s %s: %s", g->table, g->name, what);
-	return gw_diag_set(g->why, err, "patch file: its table of %ss: %s", g->table, what);
+	return gw_diag_set(g->why, err, "patch file: %s table: %s", g->table, what);
 }
 
 /* The reader's error, as a message. */
@@ -168,12 +168,12 @@ static int read_shape(struct reading *g, struct gw_patch_tensor *t)
 	t->shape = shape;
 	err = gw_tiling_init(&t->tiling, t->dtype, t->rank, shape, t->axis);
 	if (err)
-		return odd(g, err == GW_EINVAL ? GW_EMALFORMED : err, "an impossible shape or axis");
+		return odd(g, err == GW_EINVAL ? GW_EMALFORMED : err, "invalid shape or axis");
 	t->elements = t->tiling.rows * t->tiling.cols;
 	err = gw_mul_u64(t->elements, t->width, &t->bytes);
 	if (!err && t->bytes > BYTES_MAX)
 		err = GW_EOVERFLOW;
-	return err ? odd(g, err, "more bytes than can be") : 0;
+	return err ? odd(g, err, "the size is too large") : 0;
 }
 
 static int read_tensor(struct reading *g, struct gw_patch_tensor *t, const char *last, uint8_t *rule)
@@ -195,7 +195,7 @@ static int read_tensor(struct reading *g, struct gw_patch_tensor *t, const char 
 		read_print(g, t->print_new);
 		t->changed = gw_rd_varint(&g->r);
 		if (!g->r.err && (!t->changed || t->changed > t->elements))
-			return odd(g, GW_EMALFORMED, "an impossible count of changes");
+			return odd(g, GW_EMALFORMED, "invalid count of changed elements");
 		read_tiles(g, t);
 		break;
 	case GW_TENSOR_WHOLE:
@@ -210,9 +210,9 @@ static int read_tensor(struct reading *g, struct gw_patch_tensor *t, const char 
 		return odd(g, GW_EMALFORMED, "unknown kind");
 	}
 	if (*rule && t->kind != GW_TENSOR_CHANGED)
-		return odd(g, GW_EMALFORMED, "a companion of what is not changed");
+		return odd(g, GW_EMALFORMED, "it has a companion tensor, but is not marked as changed");
 	if (g->pt->info.anchor && t->kind != GW_TENSOR_WHOLE)
-		return odd(g, GW_EMALFORMED, "a change in a patch from nothing");
+		return odd(g, GW_EMALFORMED, "an anchor may contain only complete tensors");
 	t->coded_bytes = g->at - before;
 	return reader_error(g);
 }
@@ -226,7 +226,7 @@ static int read_stored(struct reading *g, int *fresh, uint64_t *bytes, uint64_t 
 	*bytes = gw_rd_varint(&g->r);
 	gw_rd_copy(&g->r, digest, GW_FILE_DIGEST_BYTES);
 	if (!g->r.err && (flag > 1 || *bytes > max || (g->pt->info.anchor && !flag)))
-		return odd(g, GW_EMALFORMED, "an impossible size, or bytes of a base that is none");
+		return odd(g, GW_EMALFORMED, "invalid size, or a reference to a base in an anchor");
 	*fresh = flag;
 	if (flag)
 		read_blob(g, blob, *bytes, 1);
@@ -241,7 +241,7 @@ static int read_carried(struct reading *g, struct gw_patch_file *f)
 
 	f->data_bytes = gw_rd_varint(&g->r);
 	if (f->data_bytes > BYTES_MAX)
-		return odd(g, GW_EOVERFLOW, "more bytes than can be");
+		return odd(g, GW_EOVERFLOW, "the size is too large");
 	count = gw_rd_varint(&g->r);
 	c = rows(g, count, CARRIED_ROW_MIN, sizeof *c);
 	for (uint64_t i = 0; c && !err && i < count; i++) {
@@ -271,7 +271,7 @@ static int read_file(struct reading *g, struct gw_patch_file *f, const char *las
 	if (g->r.err)
 		return reader_error(g);
 	if (!gw_path_is_plain(f->name))
-		return odd(g, GW_EMALFORMED, "not a plain name");
+		return odd(g, GW_EMALFORMED, "the name is not a plain file name");
 	switch (f->kind) {
 	case GW_PATCH_SHARD:
 		err = read_stored(g, &f->fresh, &f->bytes, GW_PATCH_SHARD_HEADER_MAX, f->digest, &f->blob);
@@ -279,7 +279,7 @@ static int read_file(struct reading *g, struct gw_patch_file *f, const char *las
 	case GW_PATCH_OTHER:
 		return read_stored(g, &f->fresh, &f->bytes, GW_PATCH_OTHER_MAX, f->digest, &f->blob);
 	case GW_PATCH_GONE:
-		return g->pt->info.anchor ? odd(g, GW_EMALFORMED, "gone from a base that is none") : 0;
+		return g->pt->info.anchor ? odd(g, GW_EMALFORMED, "an anchor cannot remove a file") : 0;
 	default:
 		return odd(g, GW_EMALFORMED, "unknown kind");
 	}
@@ -296,12 +296,12 @@ static int read_models(struct reading *g, uint32_t count)
 		unsigned dtype = gw_rd_u8(&g->r);
 
 		if (dtype <= last || dtype >= GW_PATCH_DTYPES || !gw_dtype_width((enum gw_dtype)dtype))
-			return odd(g, GW_EMALFORMED, "unknown dtype, or out of order");
+			return odd(g, GW_EMALFORMED, "a dtype is unknown or out of order");
 		err = gw_model_read(&g->pt->model[dtype], (enum gw_dtype)dtype, &g->r);
 		last = dtype;
 	}
 	if (err)
-		return odd(g, err, "no model");
+		return odd(g, err, "the entropy coder's model is invalid");
 	return reader_error(g);
 }
 
@@ -316,7 +316,7 @@ static int find_companion(struct reading *g, struct gw_patch_tensor *t, unsigned
 	g->name = t->name;
 	c = gw_companion_name(rule, t->name, name) ? NULL : gw_patch_find(g->pt, name);
 	if (!c || c->kind != GW_TENSOR_CHANGED || gw_companion_fits(t->dtype, t->elements, c->elements))
-		return odd(g, GW_EMALFORMED, "no such companion");
+		return odd(g, GW_EMALFORMED, "its companion tensor is missing or does not fit");
 	t->companion = c;
 	return 0;
 }
@@ -338,7 +338,7 @@ static int read_tensors(struct reading *g, uint32_t count)
 		if (gw_add_u64(info->changed, t[i].changed, &info->changed) ||
 		    gw_add_u64(info->named_elements, t[i].kind == GW_TENSOR_REMOVED ? 0 : t[i].elements,
 			       &info->named_elements))
-			err = odd(g, GW_EOVERFLOW, "more elements than can be counted");
+			err = odd(g, GW_EOVERFLOW, "the element count overflows");
 		info->tensors = i + 1;
 	}
 	for (uint32_t i = 0; rules && !err && !g->r.err && i < count; i++)
@@ -346,7 +346,7 @@ static int read_tensors(struct reading *g, uint32_t count)
 	/* No companion has one itself: its tiles can be decoded first. */
 	for (uint32_t i = 0; rules && !err && !g->r.err && i < count; i++)
 		if (t[i].companion && t[i].companion->companion)
-			err = odd(g, GW_EMALFORMED, "a companion that has one itself");
+			err = odd(g, GW_EMALFORMED, "its companion tensor has a companion of its own");
 	g->name = NULL;
 	return err ? err : reader_error(g);
 }
@@ -384,8 +384,8 @@ int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *coun
 	if (err)
 		return odd(&g, err, gw_err_text(err));
 	if (g.at != g.bodies_end)
-		return gw_diag_set(why, GW_EMALFORMED, "patch file: bodies that no table names");
+		return gw_diag_set(why, GW_EMALFORMED, "patch file: it contains data that no table refers to");
 	if (pt->info.changed != counts->changed || pt->info.elements < pt->info.named_elements)
-		return gw_diag_set(why, GW_EMALFORMED, "patch file: counts of header and tables differ");
+		return gw_diag_set(why, GW_EMALFORMED, "patch file: the counts in the header and in the tables differ");
 	return 0;
 }

@@ -134,8 +134,8 @@ static int check_nested(const struct gw_layout *l, const uint64_t largest[2], st
 		if (r[i].stride <= below || !r[i].stride)
 			return gw_diag_set(
 				why, GW_EINVAL,
-				"layout: %s: a digit of stride %llu, and those of smaller stride reach %llu: "
-				"units may be the same, or their order is not one of digits",
+				"layout: %s: a digit has stride %llu, but the digits with smaller strides already "
+				"reach %llu, so units may overlap or interleave",
 				axis_name[r[i].axis], (unsigned long long)r[i].stride, (unsigned long long)below);
 		below = sat_add(below, sat_mul(r[i].most, r[i].stride));
 	}
@@ -149,15 +149,16 @@ static int check_range(const struct gw_layout *l, unsigned axis, uint64_t from, 
 	uint64_t end;
 
 	if (gw_add_u64(from, n, &end) || gw_mul_u64(end, parts_along(l, axis), &end))
-		return gw_diag_set(why, GW_EOVERFLOW, "layout: %s: %llu coordinates from %llu overflow",
+		return gw_diag_set(why, GW_EOVERFLOW,
+				   "layout: %s: the range of %llu coordinates starting at %llu overflows",
 				   axis_name[axis], (unsigned long long)n, (unsigned long long)from);
 	*first = from * parts_along(l, axis);
 	*last = end - 1;
 	if (l->table[axis] && *last >= l->table_n[axis])
-		return gw_diag_set(why, GW_EINVAL, "layout: %s: coordinate %llu, and the table has %llu",
+		return gw_diag_set(why, GW_EINVAL, "layout: %s: coordinate %llu is outside the table of %llu entries",
 				   axis_name[axis], (unsigned long long)*last, (unsigned long long)l->table_n[axis]);
 	if (!l->digits[axis] && (*first != *last || (l->table[axis] ? l->table[axis][*first] : *first) != 0))
-		return gw_diag_set(why, GW_EINVAL, "layout: %s: no digits, so that there is coordinate 0 alone",
+		return gw_diag_set(why, GW_EINVAL, "layout: the %s have no digits, so only coordinate 0 is valid",
 				   axis_name[axis]);
 	return 0;
 }
@@ -246,7 +247,7 @@ int gw_layout_fits(const struct gw_layout *l, const uint64_t from[2], const uint
 	for (unsigned a = 0; a < 2; a++)
 		top = sat_add(top, highest(l, a, first[a], last[a]));
 	if (top == UINT64_MAX)
-		return gw_diag_set(why, GW_EOVERFLOW, "layout: the highest unit's number overflows");
+		return gw_diag_set(why, GW_EOVERFLOW, "layout: the index of the last unit overflows");
 	*units = top + 1;
 	return 0;
 }

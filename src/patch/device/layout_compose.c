@@ -49,12 +49,13 @@ static int spread(struct gw_layout *spec, unsigned axis, const struct line *line
 		return gw_diag_set(why, GW_EOVERFLOW, "layout: the loader's window overflows");
 	if (end > limit)
 		return gw_diag_set(why, GW_EUNSUP,
-				   "layout: every %llu-th coordinate up to %llu: a table has %llu at most",
+				   "layout: a step of %llu up to coordinate %llu needs a table larger than the limit "
+				   "of %llu entries",
 				   (unsigned long long)line->step, (unsigned long long)end, (unsigned long long)limit);
 	n = line->n * parts;
 	*out = t = malloc(n * sizeof *t);
 	if (!t)
-		return gw_diag_set(why, GW_ENOMEM, "layout: no memory for a table of %llu coordinates",
+		return gw_diag_set(why, GW_ENOMEM, "layout: out of memory for a table of %llu coordinates",
 				   (unsigned long long)n);
 	for (uint64_t i = 0; i < n; i++) {
 		uint64_t u = (line->first + i / parts * line->step) * parts + i % parts;
@@ -92,11 +93,11 @@ int gw_layout_compose(struct gw_layout **out, uint64_t from[2], const struct gw_
 	if (w->rows && w->cols && !find_lines(w, cols, line, &transposed))
 		return gw_diag_set(
 			why, GW_EUNSUP,
-			"layout: the loader spreads a window with pitches %llu and %llu over a matrix of %llu "
-			"columns: neither its rows nor its columns go along the matrix's",
+			"layout: the loader places a window with pitches %llu and %llu in a matrix of %llu columns, "
+			"so its rows and columns do not line up with the matrix",
 			(unsigned long long)w->row_pitch, (unsigned long long)w->col_pitch, (unsigned long long)cols);
 	if (!line[0].step || !line[1].step)
-		return gw_diag_set(why, GW_EUNSUP, "layout: the loader puts elements of a window on each other");
+		return gw_diag_set(why, GW_EUNSUP, "layout: the loader makes elements of a window overlap");
 	if (transposed) {
 		struct line rows = line[0];
 

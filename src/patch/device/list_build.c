@@ -222,7 +222,8 @@ int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, s
 	if (!b->err)
 		b->err = need(b, b->at + table);
 	if (b->err)
-		return gw_diag_set(why, b->err, "staged list of %llu records: %s (at most %llu bytes)",
+		return gw_diag_set(why, b->err,
+				   "cannot build a write list of %llu records: %s (the limit is %llu bytes)",
 				   (unsigned long long)b->h.records, gw_err_text(b->err), (unsigned long long)b->max);
 	if (table)
 		memcpy(b->p + b->at, b->runs, table);

@@ -110,7 +110,7 @@ static int compare(const struct gw_list_header *h, const struct span *s, size_t 
 	int err = 0;
 
 	if (!heap || !runs || !seen) {
-		err = gw_diag_set(why, GW_ENOMEM, "staged list: no memory to compare %zu runs", n);
+		err = gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %zu runs", n);
 		goto out;
 	}
 	for (size_t i = 0; i < n; i++) {
@@ -126,7 +126,7 @@ static int compare(const struct gw_list_header *h, const struct span *s, size_t 
 		if (c->half / STRETCH != seen->number)
 			move_on(seen, c->half / STRETCH);
 		if (!note(seen, c)) {
-			err = gw_diag_set(why, GW_EDUPLICATE, "staged list: byte %llu of segment %u is named twice",
+			err = gw_diag_set(why, GW_EDUPLICATE, "write list: byte %llu of segment %u is written twice",
 					  (unsigned long long)c->half / 2, segment);
 			break;
 		}
@@ -148,7 +148,7 @@ int gw_list_disjoint(const struct gw_list_header *h, struct gw_diag *why)
 	int err = 0;
 
 	if (!spans)
-		return gw_diag_set(why, GW_ENOMEM, "staged list: no memory to compare %u runs", h->run_count);
+		return gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %u runs", h->run_count);
 	for (i = 0; i < n && !err; i++) {
 		struct gw_list_part part;
 
@@ -197,21 +197,22 @@ static int padded(const uint8_t *column, uint64_t bytes)
 static int check_header(const struct gw_list_header *h, size_t n, uint32_t segments, struct gw_diag *why)
 {
 	if (n < sizeof *h)
-		return gw_diag_set(why, GW_ETRUNC, "staged list: %zu bytes, less than a header", n);
+		return gw_diag_set(why, GW_ETRUNC, "write list: %zu bytes are too few for the header", n);
 	if (memcmp(h->magic, gw_list_magic, 7))
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: wrong magic");
+		return gw_diag_set(why, GW_EMALFORMED, "write list: wrong magic number");
 	if (memcmp(h->magic, gw_list_magic, 8) || h->flags)
-		return gw_diag_set(why, GW_EVERSION, "staged list: made by a newer version");
+		return gw_diag_set(why, GW_EVERSION, "write list: created by a newer release of Godwit");
 	if (gw_list_state(h) == GW_LIST_BUILDING)
-		return gw_diag_set(why, GW_ESTATE, "staged list: was never finished");
+		return gw_diag_set(why, GW_ESTATE, "write list: building it was never finished");
 	if (h->bytes > n)
-		return gw_diag_set(why, GW_ETRUNC, "staged list: %llu bytes, of which %zu are there",
+		return gw_diag_set(why, GW_ETRUNC, "write list: truncated; it declares %llu bytes, but has %zu",
 				   (unsigned long long)h->bytes, n);
 	if (h->runs_at % 8 || h->runs_at < sizeof *h || h->runs_at > h->bytes ||
 	    h->bytes - h->runs_at != (uint64_t)h->run_count * sizeof(struct gw_list_run))
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: its run table does not end it");
+		return gw_diag_set(why, GW_EMALFORMED, "write list: the run table is not at the end of the list");
 	if (h->segment_count > segments)
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: %u segments, but there are %u", h->segment_count,
+		return gw_diag_set(why, GW_EMALFORMED, "write list: it refers to %u segments, but only %u exist",
+				   h->segment_count,
 				   segments);
 	return 0;
 }
@@ -222,18 +223,20 @@ static int check_run(const struct gw_list_header *h, uint32_t i, uint64_t data_a
 	uint64_t column, first, end;
 
 	if (gw_list_part(h, i, part) || gw_list_runs(h)[i].data_at != data_at || part->segment >= h->segment_count)
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has an odd row", i);
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has an invalid table entry", i);
 	column = (uint64_t)part->count * gw_list_unit(part->width);
 	if (!padded(part->gaps, 2ull * part->count) || !padded(part->old_bits, column) ||
 	    !padded(part->new_bits, column))
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has odd padding", i);
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has invalid padding", i);
 	if (!in_nibbles(part))
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: run %u has halves of bytes above 15", i);
+		return gw_diag_set(why, GW_EMALFORMED, "write list: run %u has 4-bit values above 15", i);
 	if (gw_list_part_span(part, &first, &end))
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: the places of run %u do not rise", i);
+		return gw_diag_set(why, GW_EMALFORMED, "write list: the offsets of run %u are not in increasing order",
+				   i);
 	if (end > segment_bytes[part->segment])
 		return gw_diag_set(
-			why, GW_EMALFORMED, "staged list: run %u reaches byte %llu of segment %u, which has %llu", i,
+			why, GW_EMALFORMED,
+			"write list: run %u reaches byte %llu of segment %u, which has only %llu bytes", i,
 			(unsigned long long)end, part->segment, (unsigned long long)segment_bytes[part->segment]);
 	return 0;
 }
@@ -255,7 +258,7 @@ static int check_runs(const struct gw_list_header *h, const uint64_t *segment_by
 			segments = part.segment + 1;
 	}
 	if (records != h->records || data_at != h->runs_at || segments != h->segment_count)
-		return gw_diag_set(why, GW_EMALFORMED, "staged list: its runs and its header disagree");
+		return gw_diag_set(why, GW_EMALFORMED, "write list: the runs do not match the header");
 	return 0;
 }
 
@@ -266,13 +269,13 @@ int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32
 	int err;
 
 	if ((uintptr_t)p % 8)
-		return gw_diag_set(why, GW_EINVAL, "staged list: not at a multiple of 8 bytes");
+		return gw_diag_set(why, GW_EINVAL, "write list: the address is not aligned to 8 bytes");
 	err = check_header(h, n, segments, why);
 	if (err)
 		return err;
 	gw_list_sum(h, sum);
 	if (sum[0] != h->check[0] || sum[1] != h->check[1])
-		return gw_diag_set(why, GW_EDIGEST, "staged list: its check sum does not match");
+		return gw_diag_set(why, GW_EDIGEST, "write list: the checksum does not match");
 	err = check_runs(h, segment_bytes, why);
 	return err ? err : gw_list_disjoint(h, why);
 }

@@ -34,7 +34,7 @@ int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_t
 	r->axis = axis;
 	err = gw_tiling_init(&r->tiling, (enum gw_dtype)t->dtype, t->rank, t->shape, r->axis);
 	if (err)
-		return gw_diag_set(d->why, err, "tensor %s: cannot be cut along axis %u: %s", t->name, r->axis,
+		return gw_diag_set(d->why, err, "tensor %s cannot be split along axis %u: %s", t->name, r->axis,
 				   gw_err_text(err));
 	r->elements = r->tiling.rows * r->tiling.cols;
 	if (r->kind == GW_TENSOR_WHOLE)

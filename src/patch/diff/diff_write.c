@@ -519,7 +519,7 @@ static int write_all(struct writing *w)
 		err = write_pending(w);
 	if (!err && (w->table.err || w->lengths.err))
 		err = w->table.err == GW_ELIMIT || w->lengths.err == GW_ELIMIT
-			      ? gw_diag_set(d->why, GW_ELIMIT, "the patch's tables grow over %d bytes",
+			      ? gw_diag_set(d->why, GW_ELIMIT, "the patch's tables would exceed %d bytes",
 					    GW_PATCH_TABLES_MAX)
 			      : GW_ENOMEM;
 	if (err)

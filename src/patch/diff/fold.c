@@ -127,8 +127,8 @@ static int fold_stored(void *ctx, const struct gw_diff_file *file, const struct 
 	gw_hash_of(*p, bytes == s->bytes ? bytes : 0, digest, sizeof digest);
 	if (bytes == s->bytes && !memcmp(digest, s->digest, sizeof digest))
 		return 0;
-	return gw_diag_set(f->chain.why, GW_EDIGEST, "%s: %s%s is not what the patches say", file->is.name,
-			   carried ? "tensor " : "its bytes", carried ? carried->name : "");
+	return gw_diag_set(f->chain.why, GW_EDIGEST, "%s: %s%s does not match the digest in the patches", file->is.name,
+			   carried ? "tensor " : "the content", carried ? carried->name : "");
 }
 
 /* --- tensors ------------------------------------------------------------------------------------ */
@@ -149,7 +149,9 @@ static int follow(struct fold *f, const char *name, struct gw_tensor *t, int *th
 		if (!s)
 			continue;
 		if (s->kind != GW_TENSOR_WHOLE && (!*there || !same_form(t, s)))
-			return gw_diag_set(c->why, GW_EBASE, "%s changes tensor %s, which is not there in that form",
+			return gw_diag_set(c->why, GW_EBASE,
+					   "%s changes tensor %s, which is missing or has a different dtype or shape "
+					   "in the previous version",
 					   c->patches[k].name, name);
 		*there = s->kind != GW_TENSOR_REMOVED;
 		if (s->kind != GW_TENSOR_WHOLE) {
@@ -370,10 +372,12 @@ static int fold_check(void *ctx, struct gw_diff *d)
 	gw_patch_info(c->patches[c->n - 1].pt, &last);
 	if (memcmp(d->report.from_print, first.from_print, sizeof first.from_print)) {
 		err = blame_base(c);
-		return err ? err : gw_diag_set(c->why, GW_EBASE, "the base is not what %s starts from", c->patches[0].name);
+		return err ? err : gw_diag_set(c->why, GW_EBASE, "the base is not the version that %s was made from",
+					       c->patches[0].name);
 	}
 	if (memcmp(d->report.to_print, last.to_print, sizeof last.to_print) || d->report.elements != last.elements)
-		return gw_diag_set(c->why, GW_EFINGERPRINT, "the patches do not decode to the fingerprint that %s ends in",
+		return gw_diag_set(c->why, GW_EFINGERPRINT,
+				   "the patches do not produce the final fingerprint that %s declares",
 				   c->patches[c->n - 1].name);
 	return 0;
 }
@@ -425,5 +429,5 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
 	gw_arena_reset(&f.arena);
 	free(f.items);
 	free(f.stored);
-	return err ? gw_diag_set(f.chain.why, err, "cannot fold the patches: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(f.chain.why, err, "cannot merge the patches: %s", gw_err_text(err)) : 0;
 }

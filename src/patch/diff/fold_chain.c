@@ -116,7 +116,8 @@ static int make_tile(void *arg, size_t i, unsigned worker)
 
 static int missing(struct gw_chain *c, const char *name, uint32_t k)
 {
-	return gw_diag_set(c->why, GW_EBASE, "tensor %s: not in the version after %u of the %u patches", name, k, c->n);
+	return gw_diag_set(c->why, GW_EBASE,
+			   "tensor %s does not exist in the version reached after %u of the %u patches", name, k, c->n);
 }
 
 int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t, struct gw_hot **out)
@@ -136,7 +137,9 @@ int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t
 		const struct gw_patch_tensor *s = gw_patch_find(c->patches[i].pt, scales->name);
 
 		if (s && s->companion)
-			return gw_diag_set(c->why, GW_ELIMIT, "%s: tensor %s has a companion, and is one in %s: not folded",
+			return gw_diag_set(c->why, GW_ELIMIT,
+					   "cannot merge the patches: in %s, tensor %s depends on a companion "
+					   "tensor, and in %s it is itself a companion",
 					   c->patches[i].name, scales->name, c->patches[k].name);
 	}
 	/* Scales are a small part of a model: they are made as a whole. */
@@ -254,7 +257,8 @@ static int whole_blob(struct gw_chain *c, uint32_t k, const struct gw_patch_blob
 		return err;
 	gw_hash_of(*own, b->bytes, got, sizeof got);
 	return memcmp(got, digest, sizeof got)
-		       ? gw_diag_set(c->why, GW_EDIGEST, "%s: a file does not decode to its digest", c->patches[k].name)
+		       ? gw_diag_set(c->why, GW_EDIGEST, "%s: a decoded file does not match its digest",
+				     c->patches[k].name)
 		       : 0;
 }
 
@@ -286,7 +290,8 @@ int gw_chain_stored(struct gw_chain *c, const char *file, const char *carried, u
 		const struct gw_patch_carried *t = f && carried ? find_carried(f, carried) : NULL;
 
 		if (!f || f->kind == GW_PATCH_GONE)
-			return gw_diag_set(c->why, GW_EBASE, "%s: %s is not in the version before", c->patches[k].name, file);
+			return gw_diag_set(c->why, GW_EBASE, "%s: %s does not exist in the previous version",
+					   c->patches[k].name, file);
 		/* What a patch takes over as carried may have been served in the version before. */
 		if (carried && !t)
 			return gw_chain_tensor(c, carried, k + 1, own, p, bytes);
@@ -309,10 +314,12 @@ static int check_prints(struct gw_chain *c, uint32_t k)
 	if (!b.anchor && a.to_print[0] == b.from_print[0] && a.to_print[1] == b.from_print[1])
 		return 0;
 	if (b.anchor)
-		return gw_diag_set(c->why, GW_EBASE, "%s: a patch from nothing cannot follow another", c->patches[k].name);
+		return gw_diag_set(c->why, GW_EBASE, "%s is an anchor, so it cannot follow another patch",
+				   c->patches[k].name);
 	gw_print_text(to, a.to_print);
 	gw_print_text(from, b.from_print);
-	return gw_diag_set(c->why, GW_EBASE, "%s starts from %s, but %s before it ends in %s: not a chain",
+	return gw_diag_set(c->why, GW_EBASE,
+			   "the patches do not form a chain: %s starts from %s, but the previous patch %s ends at %s",
 			   c->patches[k].name, from, c->patches[k - 1].name, to);
 }
 
@@ -329,7 +336,9 @@ static int check_file(struct gw_chain *c, uint32_t k, const struct gw_patch_file
 	if (k) {
 		if (was && was->kind == f->kind && was->bytes == f->bytes && !memcmp(was->digest, f->digest, sizeof digest))
 			return 0;
-		return gw_diag_set(c->why, GW_EBASE, "%s takes over %s, but %s before it ends in another: not a chain",
+		return gw_diag_set(c->why, GW_EBASE,
+				   "the patches do not form a chain: %s reuses %s, but the previous patch %s gives "
+				   "that file different content",
 				   c->patches[k].name, f->name, c->patches[k - 1].name);
 	}
 	if (base_stored(c, f->name, NULL, &p, &bytes))
@@ -337,7 +346,8 @@ static int check_file(struct gw_chain *c, uint32_t k, const struct gw_patch_file
 	gw_hash_of(p, bytes == f->bytes ? bytes : 0, digest, sizeof digest);
 	if (bytes == f->bytes && !memcmp(digest, f->digest, sizeof digest))
 		return 0;
-	return gw_diag_set(c->why, GW_EBASE, "%s: %s has other bytes than %s says", gw_checkpoint_path(c->base), f->name,
+	return gw_diag_set(c->why, GW_EBASE, "%s: the content of %s differs from what %s expects",
+			   gw_checkpoint_path(c->base), f->name,
 			   c->patches[0].name);
 }
 
@@ -352,7 +362,8 @@ int gw_chain_check(struct gw_chain *c)
 			err = check_prints(c, k);
 		else if (info.anchor != !c->base)
 			err = gw_diag_set(c->why, c->base ? GW_EBASE : GW_EINVAL,
-					  c->base ? "%s is a patch from nothing: it takes no base" : "%s needs the base it changes",
+					  c->base ? "%s is an anchor (a complete version), so it takes no base" :
+						"%s needs the base checkpoint that it was made from",
 					  c->patches[0].name);
 		for (uint32_t i = 0; !err && i < info.files; i++)
 			err = check_file(c, k, gw_patch_file(c->patches[k].pt, i));

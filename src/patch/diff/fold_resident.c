@@ -74,9 +74,9 @@ static int resident_check(void *ctx, struct gw_diff *d)
 	const struct gw_resident *rs = ctx;
 
 	if (memcmp(d->report.to_print, rs->to_print, sizeof rs->to_print))
-		return gw_diag_set(d->why, GW_EFINGERPRINT, "the resident bits are not those of the newest version");
+		return gw_diag_set(d->why, GW_EFINGERPRINT, "the weights in memory do not match the newest version");
 	if (memcmp(d->report.from_print, rs->from_print, sizeof rs->from_print))
-		return gw_diag_set(d->why, GW_EBASE, "the undo lists do not lead back to the old version");
+		return gw_diag_set(d->why, GW_EBASE, "the undo lists do not restore the old version");
 	return 0;
 }
 
@@ -142,5 +142,6 @@ int gw_fold_resident(const struct gw_resident *rs, struct gw_fs *fs, struct gw_p
 	if (!err && report)
 		*report = d.report;
 	gw_diff_free(&d);
-	return err ? gw_diag_set(why, err, "cannot make a patch from resident bits: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(why, err, "cannot create a patch from the weights in memory: %s",
+				 gw_err_text(err)) : 0;
 }

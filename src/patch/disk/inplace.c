@@ -45,11 +45,14 @@ static int place_init(struct place *w, struct gw_fs *fs, const char *path, struc
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	if (st.type != GW_FILE_DIR && st.type != GW_FILE_REGULAR)
 		return gw_diag_set(why, GW_EINVAL,
-				   "%s is neither folder nor file: give the checkpoint itself, not a link to it", path);
+				   "%s is not a directory or a regular file; give the path of the checkpoint itself, "
+				   "not of a link to it", path);
 	while (n > 1 && base[n - 1] == '/')
 		n--;
 	if ((n == 1 && (base[0] == '.' || base[0] == '/')) || (n == 2 && !strncmp(base, "..", 2)))
-		return gw_diag_set(why, GW_EINVAL, "%s: give the checkpoint by its name: its redo log lies beside it",
+		return gw_diag_set(why, GW_EINVAL,
+				   "%s: give a path that ends in the checkpoint's name, because the redo log is "
+				   "stored next to the checkpoint",
 				   path);
 	w->single = st.type == GW_FILE_REGULAR;
 	w->log = log_of(path, base, n);
@@ -124,7 +127,7 @@ static int read_back(const struct place *w, struct gw_fs *fs, struct gw_pool *po
 	if (!err && memcmp(want, report->to_print, sizeof report->to_print))
 		err = gw_diag_set(
 			why, GW_EFINGERPRINT,
-			"%s: does not hold what its redo log says, though all of it was written; the log %s is kept",
+			"%s does not match its redo log, although the log was fully replayed; the log %s was kept",
 			w->path, w->log);
 	return err;
 }
@@ -235,7 +238,7 @@ static int gather_shard(struct gathering *g, const struct gw_patch_file *f)
 	g->shard = gw_match_shard(g->base, f->name);
 	g->named = 0;
 	if (!g->shard || g->shard->bytes != f->bytes + f->data_bytes)
-		return gw_diag_set(g->why, GW_EBASE, "%s: shard %s is missing, or has another size", g->w->path,
+		return gw_diag_set(g->why, GW_EBASE, "%s: shard %s is missing or has the wrong size", g->w->path,
 				   f->name);
 	return gw_rebuild_file(g->rb, f, &sink, g->why);
 }
@@ -280,7 +283,8 @@ static int gather_files(struct gathering *g, const struct gw_patch *pt)
 
 		if (g->w->single && strcmp(f->name, GW_PATCH_SINGLE))
 			return gw_diag_set(g->why, GW_EINVAL,
-					   "%s: a single file cannot become a version with the file %s", g->w->path,
+					   "%s is a single file, but the new version also needs the file %s",
+					   g->w->path,
 					   f->name);
 		if (f->kind == GW_PATCH_GONE)
 			err = gw_redo_remove(g->log, name_of(g, f));
@@ -379,7 +383,8 @@ static int prepare(const struct place *w, const struct gw_patch *pt, struct gw_f
 		memcpy(report->to_print, m.model, sizeof m.model);
 	else if (pt->info.anchor)
 		err = gw_diag_set(why, GW_EINVAL,
-				  "the patch holds a whole version: apply it with -o into a new folder");
+				  "the patch is an anchor (a complete version); apply it with -o to create a new "
+				  "directory");
 	else
 		err = gw_match_base(&m, pt, why);
 	if (!err && !report->already) {

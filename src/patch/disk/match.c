@@ -217,13 +217,15 @@ static int match_tensor(const struct gw_match *m, const struct gw_patch_tensor *
 	if (!t)
 		return gw_diag_set(why, err, "%s: tensor %s is missing", path, r->name);
 	if (!alike(r, t))
-		return gw_diag_set(why, err, "%s: tensor %s has another dtype or shape than the patch says", path,
+		return gw_diag_set(why, err, "%s: tensor %s has a different dtype or shape than the patch expects",
+				   path,
 				   r->name);
 	if (same_print(lane, want))
 		return 0;
 	gw_print_text(is, lane);
 	gw_print_text(wanted, want);
-	return gw_diag_set(why, err, "%s: tensor %s has other bits: its fingerprint is %s, the patch says %s", path,
+	return gw_diag_set(why, err,
+			   "%s: tensor %s has different values: its fingerprint is %s, but the patch expects %s", path,
 			   r->name, is, wanted);
 }
 
@@ -240,7 +242,7 @@ static int match_bytes(const struct gw_match *m, int err, const char *file, cons
 	gw_hash_of(p, bytes == want_bytes ? bytes : 0, digest, sizeof digest);
 	if (bytes == want_bytes && !memcmp(digest, want, sizeof digest))
 		return 0;
-	return gw_diag_set(why, err, "%s: %s%s%s has other bytes than the patch says", path, file,
+	return gw_diag_set(why, err, "%s: %s%s%s has different content than the patch expects", path, file,
 			   tensor ? ", tensor " : "", tensor ? tensor : "");
 }
 
@@ -254,7 +256,8 @@ static int match_file(const struct gw_match *m, const struct gw_patch_file *f, i
 
 	if (f->kind == GW_PATCH_GONE)
 		return all && (o || s)
-			       ? gw_diag_set(why, err, "%s: %s should be gone", gw_checkpoint_path(m->c), f->name)
+			       ? gw_diag_set(why, err, "%s: %s should have been removed",
+					     gw_checkpoint_path(m->c), f->name)
 			       : 0;
 	if (f->kind == GW_PATCH_OTHER)
 		return all || !f->fresh ? match_bytes(m, err, f->name, NULL, o ? o->p : NULL, o ? o->bytes : 0,
@@ -265,7 +268,7 @@ static int match_file(const struct gw_match *m, const struct gw_patch_file *f, i
 
 		bad = match_bytes(m, err, f->name, NULL, p, header, f->bytes, f->digest, why);
 		if (!bad && s->bytes - header != f->data_bytes)
-			bad = gw_diag_set(why, err, "%s: %s has another size", gw_checkpoint_path(m->c), f->name);
+			bad = gw_diag_set(why, err, "%s: %s has the wrong size", gw_checkpoint_path(m->c), f->name);
 	}
 	for (uint32_t i = 0; !bad && i < f->carried_count; i++) {
 		const struct gw_patch_carried *c = &f->carried[i];
@@ -286,7 +289,8 @@ static int match_model(const struct gw_match *m, const uint64_t want[2], int err
 		return 0;
 	gw_print_text(is, m->model);
 	gw_print_text(wanted, want);
-	return gw_diag_set(why, err, "%s: its fingerprint is %s, the patch says %s%s", gw_checkpoint_path(m->c), is,
+	return gw_diag_set(why, err, "%s has the fingerprint %s, but the patch expects %s%s",
+			   gw_checkpoint_path(m->c), is,
 			   wanted, hint);
 }
 
@@ -304,7 +308,8 @@ static int follow_row(const struct gw_match *m, const struct gw_patch_tensor *r,
 
 	if (t && r->kind == GW_TENSOR_WHOLE && alike(r, t))
 		return gw_diag_set(why, GW_EMALFORMED,
-				   "patch file: tensor %s travels whole, though the base has it in that form", r->name);
+				   "patch file: tensor %s is stored in full, although the base has it with the same "
+				   "dtype and shape", r->name);
 	if (t) {
 		gw_model_print_remove(sum->to_print, t->name, gw_dtype_name((enum gw_dtype)t->dtype), t->rank, t->shape, lane);
 		sum->elements -= elements_of(t);
@@ -332,7 +337,7 @@ int gw_match_promise(const struct gw_match *m, const struct gw_patch *pt, struct
 	if (!err && (!same_print(sum.to_print, pt->info.to_print) || sum.elements != pt->info.elements ||
 		     sum.bytes != pt->info.bytes))
 		err = gw_diag_set(why, GW_EMALFORMED,
-				  "patch file: its header promises another version than its tensors make");
+				  "patch file: the header describes a different version than the tensors produce");
 	return err;
 }
 
@@ -350,7 +355,8 @@ int gw_match_base(const struct gw_match *m, const struct gw_patch *pt, struct gw
 		err = match_file(m, &pt->files[i], 0, GW_EBASE, why);
 	if (!err)
 		err = match_model(m, pt->info.from_print, GW_EBASE,
-				  "; what the patch changes matches, another tensor does not", why);
+				  "; the tensors that the patch changes match, so the difference is in another tensor",
+				  why);
 	return err ? err : gw_match_promise(m, pt, why);
 }
 

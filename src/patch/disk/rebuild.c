@@ -177,7 +177,8 @@ static int check_print(const struct gw_patch_tensor *t, const uint64_t lane[2], 
 {
 	if (lane[0] == t->print_new[0] && lane[1] == t->print_new[1])
 		return 0;
-	return gw_diag_set(why, GW_EFINGERPRINT, "patch file: tensor %s does not decode to its fingerprint", t->name);
+	return gw_diag_set(why, GW_EFINGERPRINT, "patch file: decoded tensor %s does not match its fingerprint",
+			   t->name);
 }
 
 /* As many bands from *band on as are made at once. Their range. */
@@ -244,7 +245,9 @@ static int put_bands(struct gw_rebuild *rb, const struct gw_patch_tensor *t, con
 	if (err)
 		return err;
 	if (changed != t->changed)
-		return gw_diag_set(why, GW_EMALFORMED, "patch file: tensor %s has other changes than its row says",
+		return gw_diag_set(why, GW_EMALFORMED,
+				   "patch file: tensor %s has a different number of changes than its table entry "
+				   "declares",
 				   t->name);
 	return check_print(t, lane, why);
 }
@@ -300,7 +303,7 @@ static int put_blob(struct gw_rebuild *rb, const struct gw_patch_blob *blob, con
 		return err ? err : check_print(t, lane, why);
 	gw_hash_end(&h, got);
 	if (memcmp(got, digest, GW_FILE_DIGEST_BYTES))
-		return gw_diag_set(why, GW_EDIGEST, "patch file: %s does not decode to its digest", what);
+		return gw_diag_set(why, GW_EDIGEST, "patch file: %s does not match its digest after decoding", what);
 	return 0;
 }
 
@@ -313,13 +316,14 @@ static int put_carried(struct gw_rebuild *rb, const struct gw_patch_file *f, con
 
 	if (c->bytes != s->bytes)
 		return gw_diag_set(why, GW_EMALFORMED,
-				   "patch file: %s: carried tensor %s has another size in the header", f->name,
+				   "patch file: %s: unindexed tensor %s has a different size in the shard header",
+				   f->name,
 				   c->name);
 	if (c->fresh)
 		return put_blob(rb, &c->blob, NULL, c->digest, c->name, at, sink, why);
 	p = gw_match_in_shard(gw_match_shard(rb->base, f->name), c->name, &row);
 	if (!p || row->bytes != c->bytes)
-		return gw_diag_set(why, GW_EBASE, "%s: %s holds no carried tensor %s of that size",
+		return gw_diag_set(why, GW_EBASE, "%s: %s has no unindexed tensor %s of the expected size",
 				   gw_checkpoint_path(rb->base), f->name, c->name);
 	return give(rb, sink, at, p, c->bytes, 1);
 }
@@ -338,12 +342,14 @@ static int put_served(struct gw_rebuild *rb, const struct gw_patch_file *f, cons
 	rb->served++;
 	if (t && (t->kind == GW_TENSOR_REMOVED || !same_shape(t->rank, t->shape, t->dtype, s)))
 		return gw_diag_set(why, GW_EMALFORMED,
-				   "patch file: %s: its header and the tensor table differ about %s", f->name, s->name);
+				   "patch file: %s: the shard header and the tensor table disagree about %s",
+				   f->name, s->name);
 	if (t && t->kind == GW_TENSOR_WHOLE)
 		return put_blob(rb, &t->blob, t, NULL, t->name, at, sink, why);
 	if (!b || !same_shape(b->rank, b->shape, (enum gw_dtype)b->dtype, s))
 		return gw_diag_set(why, rb->base ? GW_EBASE : GW_EMALFORMED,
-				   "patch file: %s: tensor %s is neither in the patch nor, in that form, in the base",
+				   "patch file: %s: tensor %s is not in the patch, and the base does not have it "
+				   "with this dtype and shape",
 				   f->name, s->name);
 	return t ? put_changed(rb, t, b->p, at, sink, why)
 		 : give(rb, sink, at, b->p, b->bytes, gw_dtype_width((enum gw_dtype)b->dtype));
@@ -381,7 +387,7 @@ static int put_data(struct gw_rebuild *rb, const struct gw_patch_file *f, const 
 		return gw_diag_wrap(why, err, "patch file: %s", f->name);
 	(void)gw_safetensors_header(s, &n);
 	if (n != f->bytes)
-		err = gw_diag_set(why, GW_EMALFORMED, "patch file: %s: bytes behind its header", f->name);
+		err = gw_diag_set(why, GW_EMALFORMED, "patch file: %s: extra bytes follow the shard header", f->name);
 	for (uint32_t i = 0; !err && i < gw_safetensors_count(s); i++) {
 		const struct gw_safetensors_tensor *t = gw_safetensors_at(s, i);
 		const struct gw_patch_carried *c = find_carried(f, t->name);
@@ -391,7 +397,8 @@ static int put_data(struct gw_rebuild *rb, const struct gw_patch_file *f, const 
 			: put_served(rb, f, t, f->bytes + t->begin, sink, why);
 	}
 	if (!err && carried != f->carried_count)
-		err = gw_diag_set(why, GW_EMALFORMED, "patch file: %s: a carried tensor is not in its header", f->name);
+		err = gw_diag_set(why, GW_EMALFORMED,
+				  "patch file: %s: an unindexed tensor is missing from the shard header", f->name);
 	gw_safetensors_free(s);
 	return err;
 }
@@ -439,7 +446,7 @@ int gw_rebuild_file(struct gw_rebuild *rb, const struct gw_patch_file *f, const 
 	if (f->kind == GW_PATCH_OTHER && o)
 		n = o->bytes;
 	if (!p || n != f->bytes)
-		return gw_diag_set(why, GW_EBASE, "the base holds no %s of that size", f->name);
+		return gw_diag_set(why, GW_EBASE, "the base has no file %s of the expected size", f->name);
 	err = give(rb, sink, 0, p, n, 1);
 	return err || f->kind != GW_PATCH_SHARD ? err : put_data(rb, f, p, sink, why);
 }
@@ -456,6 +463,6 @@ int gw_rebuild_check(const struct gw_rebuild *rb, struct gw_diag *why)
 	}
 	return rb->served == want ? 0
 				  : gw_diag_set(why, GW_EMALFORMED,
-						"patch file: its files hold %llu tensors, the version has %llu",
+						"patch file: its shards hold %llu tensors, but the version has %llu",
 						(unsigned long long)rb->served, (unsigned long long)want);
 }

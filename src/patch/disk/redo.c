@@ -287,12 +287,13 @@ static int open_target(struct replay *y, const char *name, struct target *t)
 	if (!err) {
 		err = gw_fs_fstat(y->fs, t->file, &st);
 		if (!err && st.size != t->bytes)
-			err = gw_diag_set(y->why, GW_ESTATE, "%s: another size than when the change began", path);
+			err = gw_diag_set(y->why, GW_ESTATE,
+					  "the size of %s has changed since the in-place update began", path);
 		if (err)
 			gw_fs_close(y->fs, t->file);
 	}
 	if (err)
-		(void)gw_diag_set(y->why, err, "cannot change %s: %s", path ? path : name, gw_err_text(err));
+		(void)gw_diag_set(y->why, err, "cannot modify %s: %s", path ? path : name, gw_err_text(err));
 	free(path);
 	return err;
 }
@@ -314,7 +315,7 @@ static int replay_write(struct replay *y)
 	if (!err)
 		err = end_window(y, &t);
 	if (err)
-		(void)gw_diag_set(y->why, err, "cannot change %s/%s: %s", y->folder, name, gw_err_text(err));
+		(void)gw_diag_set(y->why, err, "cannot modify %s/%s: %s", y->folder, name, gw_err_text(err));
 	else
 		err = gw_publish_sync(y->fs, t.file, y->why);
 	gw_fs_close(y->fs, t.file);

@@ -133,7 +133,7 @@ START_TEST(a_member_that_is_expelled_is_cut_off)
 	TURN_UNTIL(loop, a.downs == 1 && b.downs == 1);
 	ck_assert_uint_eq(b.frames, 0);
 	ck_assert_uint_eq(b.bads, 1);
-	ck_assert_str_eq(b.why, "no longer a member");
+	ck_assert_str_eq(b.why, "the peer is no longer a member");
 }
 END_TEST
 
@@ -414,7 +414,7 @@ START_TEST(a_message_of_many_parts_is_refused)
 	for (int i = 0; i < 10; i++)
 		ck_assert_int_eq(zmq_send(s, "part", 4, i < 9 ? ZMQ_SNDMORE : 0), 4);
 	TURN_UNTIL(loop, b.bads == 1);
-	ck_assert_str_eq(b.why, "a message of many parts");
+	ck_assert_str_eq(b.why, "the peer sent a multipart message");
 	ck_assert_mem_eq(b.from, a.keys.curve_pk, GW_NET_KEY);
 	ck_assert_uint_eq(b.frames, 0);
 	honest_still_works(&c, &b, &b);
@@ -463,7 +463,7 @@ START_TEST(a_message_without_end_is_refused)
 	ck_assert_uint_gt(e.sent, 16u << 20); /* it was not the handshake that failed */
 	ck_assert_uint_lt(e.sent, 400u << 20);
 	ck_assert_uint_eq(b.bads, 1);
-	ck_assert_str_eq(b.why, "a message without end");
+	ck_assert_str_eq(b.why, "the peer sent an oversized or unterminated message");
 	ck_assert_mem_eq(b.from, a.keys.curve_pk, GW_NET_KEY);
 	honest_still_works(&c, &b, &b);
 	(void)close(e.fd);
@@ -580,7 +580,7 @@ START_TEST(lanes_are_few_and_end_with_the_first)
 		fd[i] = greet_as(lanes[i]);
 	TURN_UNTIL(loop, is_closed(fd[EARLY]) && is_closed(fd[REPLACED]) && is_closed(fd[BEYOND]) && inbound(&b) == 2);
 	ck_assert_uint_eq(b.frames, 3);
-	ck_assert_str_eq(b.why, "no such lane");
+	ck_assert_str_eq(b.why, "the peer used an invalid lane number");
 	ck_assert_int_eq(shutdown(fd[FIRST], SHUT_RDWR), 0);
 	TURN_UNTIL(loop, is_closed(fd[LAST]));
 	for (int i = 0; i < ALL; i++)

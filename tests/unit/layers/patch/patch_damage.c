@@ -163,7 +163,7 @@ START_TEST(any_cut_and_any_flipped_bit_is_an_error)
 
 		p[at] ^= 4;
 		ck_assert_int_ne(apply_bytes(&w, p, n, "/a", "/out"), 0);
-		ck_assert_msg(strstr(w.why.text, "patch file") || strstr(w.why.text, "other bytes"), "%s", w.why.text);
+		ck_assert_msg(strstr(w.why.text, "patch file") || strstr(w.why.text, "different content"), "%s", w.why.text);
 		ck_assert_int_eq(gw_fs_stat(w.fs, "/out", &st), GW_ENOENT);
 		settle(&w);
 		p[at] ^= 4;

@@ -433,10 +433,10 @@ START_TEST(what_is_no_chain_is_refused)
 	check_refused(&h, fold(&h, 0, 2, 3, NULL, "/out", NULL), GW_EBASE, "tensor big");
 	ck_assert_int_eq(gw_fs_rename(h.fs, "/p2", "/p9"), 0);
 	ck_assert_int_eq(diff_to(&h, 2, 1, NULL, "/p2"), 0);
-	check_refused(&h, fold(&h, 0, 1, 2, NULL, "/out", NULL), GW_EBASE, "/p2 starts from");
+	check_refused(&h, fold(&h, 0, 1, 2, NULL, "/out", NULL), GW_EBASE, "/p2 was made from");
 	ck_assert_int_eq(gw_publish_remove(h.fs, "/p2"), 0);
 	ck_assert_int_eq(diff_to(&h, -1, 2, NULL, "/p2"), 0);
-	check_refused(&h, fold(&h, 0, 1, 3, NULL, "/out", NULL), GW_EBASE, "from nothing");
+	check_refused(&h, fold(&h, 0, 1, 3, NULL, "/out", NULL), GW_EBASE, "is an anchor");
 	check_refused(&h, fold(&h, 1, 2, 3, NULL, "/out", NULL), GW_EBASE, "takes no base");
 	ck_assert_int_eq(gw_publish_remove(h.fs, "/p2"), 0);
 	ck_assert_int_eq(gw_fs_rename(h.fs, "/p9", "/p2"), 0);
@@ -637,7 +637,7 @@ START_TEST(resident_bits_and_undo_lists)
 	w.undo[0][1].n++;
 	h.why.text[0] = 0;
 	w.m.t[2].p[777] ^= 1;
-	check_refused(&h, gw_fold_resident(&rs, h.fs, &h.pool, NULL, "/out", NULL, &h.why), GW_EFINGERPRINT, "resident");
+	check_refused(&h, gw_fold_resident(&rs, h.fs, &h.pool, NULL, "/out", NULL, &h.why), GW_EFINGERPRINT, "weights in memory");
 	for (unsigned i = 0; i < RESIDENT; i++)
 		for (unsigned s = 0; s < STEPS; s++) {
 			free((void *)(uintptr_t)w.undo[i][s].at);

@@ -329,17 +329,17 @@ START_TEST(what_no_layout_is)
 	REFUSED(s.parts = 8, "at least 4 bits");
 	REFUSED(s.parts_axis = 2, "axis");
 	REFUSED((s.parts = 2, s.unit_bits = 8, s.digits[0] = 0), "no digits");
-	REFUSED(s.unit_bits = 0, "unit of 0 bits");
-	REFUSED(s.unit_bits = 12, "unit of 12 bits");
-	REFUSED(s.unit_bits = 128, "unit of 128 bits");
-	REFUSED(s.unit_bits = 8, "does not take parts of 16 bits to units of 8");
+	REFUSED(s.unit_bits = 0, "unit has 0 bits");
+	REFUSED(s.unit_bits = 12, "unit has 12 bits");
+	REFUSED(s.unit_bits = 128, "unit has 128 bits");
+	REFUSED(s.unit_bits = 8, "cannot convert parts of 16 bits to units of 8");
 	REFUSED(s.codec = GW_CODECS, "codec 7 is unknown");
 	REFUSED(s.xor_bits = 1, "xor");
 	REFUSED((s.codec = GW_CODEC_XOR, s.xor_bits = 0x10000), "xor");
 	REFUSED(s.codec = GW_CODEC_VALUES, "4 or 8");
 	REFUSED((s.codec = GW_CODEC_VALUES, s.width = 1, s.unit_bits = 8), "not a permutation");
 	REFUSED((s.codec = GW_CODEC_VALUES, s.width = 1, s.parts = 2, s.unit_bits = 4, s.values[0] = 16),
-		"cannot hold");
+		"does not fit in a unit");
 	REFUSED(s.codec = GW_CODEC_BF16_F32, "units of 16");
 	REFUSED((s.codec = GW_CODEC_BF16_F32, s.unit_bits = 32, s.parts = 2), "parts of 8");
 	REFUSED((s.codec = GW_CODEC_F16_F32, s.unit_bits = 32, s.width = 4), "parts of 32");
@@ -347,17 +347,17 @@ START_TEST(what_no_layout_is)
 	REFUSED((s.codec = GW_CODEC_F32_E8M0, s.width = 4, s.unit_bits = 32), "units of 32");
 	REFUSED(s.digit[0][0].radix = 0, "rows: digit 1 of 2 has radix 0");
 	REFUSED(s.digit[1][1].radix = 5, "columns: digit 2 of 2 has radix 5");
-	REFUSED(s.digits[1] = GW_LAYOUT_DIGITS_MAX + 1, "at most 24");
+	REFUSED(s.digits[1] = GW_LAYOUT_DIGITS_MAX + 1, "the limit is 24");
 	REFUSED((s.digits[0] = 3, s.digit[0][0].radix = s.digit[0][1].radix = UINT64_C(1) << 32), "overflows");
-	REFUSED(s.table[0] = table, "a table of 0");
-	REFUSED(s.table_n[0] = 4, "a table of 4");
-	REFUSED((s.table[1] = table, s.table_n[1] = GW_LAYOUT_TABLE_MAX + 1), "a table of");
+	REFUSED(s.table[0] = table, "the table has 0");
+	REFUSED(s.table_n[0] = 4, "the table has 4");
+	REFUSED((s.table[1] = table, s.table_n[1] = GW_LAYOUT_TABLE_MAX + 1), "the table has");
 	table[2] = 3;
-	REFUSED((s.table[1] = table, s.table_n[1] = 4), "from 0 and 2 to 3");
+	REFUSED((s.table[1] = table, s.table_n[1] = 4), "both 0 and 2 to 3");
 	table[2] = GW_LAYOUT_TABLE_MAX;
-	REFUSED((s.table[1] = table, s.table_n[1] = 4), "leads to coordinate");
+	REFUSED((s.table[1] = table, s.table_n[1] = 4), "maps to coordinate");
 	table[2] = UINT32_MAX;
-	REFUSED((s.table[0] = table, s.table_n[0] = 4), "leads to coordinate");
+	REFUSED((s.table[0] = table, s.table_n[0] = 4), "maps to coordinate");
 #undef REFUSED
 	table[2] = GW_LAYOUT_TABLE_MAX - 1;
 	s = plain();
@@ -384,13 +384,13 @@ START_TEST(what_does_not_fit)
 	/* Columns nest below rows up to 64 of them. */
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(0, 0, 9, 64), &units, NULL), 0);
 	ck_assert_uint_eq(units, 512 + 64);
-	layout_unfit(l, RANGE(0, 0, 9, 65), GW_EINVAL, "rows: a digit of stride 64");
-	layout_unfit(l, RANGE(0, 60, 9, 5), GW_EINVAL, "rows: a digit of stride 64");
+	layout_unfit(l, RANGE(0, 0, 9, 65), GW_EINVAL, "rows: a digit has stride 64");
+	layout_unfit(l, RANGE(0, 60, 9, 5), GW_EINVAL, "rows: a digit has stride 64");
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(0, 60, 1, 5), &units, NULL), 0);
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(0, 60, 0, 500), &units, NULL), 0);
 	ck_assert_uint_eq(units, 0);
-	layout_unfit(l, RANGE(UINT64_MAX, 0, 1, 1), GW_EOVERFLOW, "rows: 1 coordinates");
-	layout_unfit(l, RANGE(0, UINT64_MAX - 4, 1, 6), GW_EOVERFLOW, "columns: 6 coordinates");
+	layout_unfit(l, RANGE(UINT64_MAX, 0, 1, 1), GW_EOVERFLOW, "rows: the range of 1 coordinates");
+	layout_unfit(l, RANGE(0, UINT64_MAX - 4, 1, 6), GW_EOVERFLOW, "columns: the range of 6 coordinates");
 	gw_layout_free(l);
 
 	s.digit[0][1].stride = 0;
@@ -415,7 +415,7 @@ START_TEST(what_does_not_fit)
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(3, 0, 1, 8), &units, NULL), 0);
 	ck_assert_uint_eq(units, 8);
 	layout_unfit(l, RANGE(2, 0, 1, 1), GW_EINVAL, "no digits");
-	layout_unfit(l, RANGE(3, 0, 2, 1), GW_EINVAL, "coordinate 4, and the table has 4");
+	layout_unfit(l, RANGE(3, 0, 2, 1), GW_EINVAL, "coordinate 4 is outside the table of 4");
 	gw_layout_free(l);
 }
 END_TEST
@@ -486,9 +486,9 @@ START_TEST(the_end_of_64_bits)
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(0, 0, UINT64_C(1) << 33, (UINT64_C(1) << 31) - 1), &units, NULL), 0);
 	ck_assert_uint_eq(units, UINT64_MAX);
 	corners(l, RANGE(0, 0, UINT64_C(1) << 33, (UINT64_C(1) << 31) - 1));
-	layout_unfit(l, RANGE(0, 0, UINT64_C(1) << 33, UINT64_C(1) << 31), GW_EOVERFLOW, "highest unit");
-	layout_unfit(l, RANGE(0, 0, (UINT64_C(1) << 33) + 1, 1), GW_EOVERFLOW, "highest unit");
-	layout_unfit(l, RANGE(0, 0, UINT64_MAX, 1), GW_EOVERFLOW, "highest unit");
+	layout_unfit(l, RANGE(0, 0, UINT64_C(1) << 33, UINT64_C(1) << 31), GW_EOVERFLOW, "last unit");
+	layout_unfit(l, RANGE(0, 0, (UINT64_C(1) << 33) + 1, 1), GW_EOVERFLOW, "last unit");
+	layout_unfit(l, RANGE(0, 0, UINT64_MAX, 1), GW_EOVERFLOW, "last unit");
 	gw_layout_free(l);
 
 	/* Digits whose sum wraps to something small are refused, not wrapped. */
@@ -496,8 +496,8 @@ START_TEST(the_end_of_64_bits)
 	l = layout_make(&s);
 	ck_assert_int_eq(gw_layout_fits(l, RANGE(0, 0, 2, 4), &units, NULL), 0);
 	ck_assert_uint_eq(units, big + 4);
-	layout_unfit(l, RANGE(0, 0, 3, 4), GW_EOVERFLOW, "highest unit");
-	layout_unfit(l, RANGE(0, 0, 9, 4), GW_EOVERFLOW, "highest unit");
+	layout_unfit(l, RANGE(0, 0, 3, 4), GW_EOVERFLOW, "last unit");
+	layout_unfit(l, RANGE(0, 0, 9, 4), GW_EOVERFLOW, "last unit");
 	gw_layout_free(l);
 
 	/* Parts multiply the coordinate. */

@@ -189,7 +189,7 @@ START_TEST(a_byte_named_twice_is_refused)
 		ck_assert_int_eq(gw_list_finish(b, &h, &why), again[i].err);
 		ck_assert_int_eq(gw_list_state((void *)m.p), again[i].err ? GW_LIST_BUILDING : GW_LIST_STAGED);
 		if (again[i].err)
-			ck_assert_ptr_nonnull(strstr(why.text, "named twice"));
+			ck_assert_ptr_nonnull(strstr(why.text, "written twice"));
 		gw_list_build_free(b);
 		free(m.p);
 	}
@@ -256,7 +256,7 @@ START_TEST(a_half_named_twice_is_refused)
 		ck_assert_int_eq(add_at(b, 0, again[i].width, again[i].at), 0);
 		ck_assert_int_eq(gw_list_finish(b, &h, &why), again[i].err);
 		if (again[i].err)
-			ck_assert_ptr_nonnull(strstr(why.text, "named twice"));
+			ck_assert_ptr_nonnull(strstr(why.text, "written twice"));
 		gw_list_build_free(b);
 		free(m.p);
 	}

@@ -43,7 +43,7 @@ static int refused_naming_a_part(const void *p, size_t n, struct gw_diag *why)
 
 	/* Which of the three is wrong is said; the test asks for "refused". */
 	ck_assert(!err || strstr(why->text, "delegation") || strstr(why->text, "certificate") ||
-		  strstr(why->text, "presence") || strstr(why->text, "member record"));
+		  strstr(why->text, "address record") || strstr(why->text, "member record"));
 	return err;
 }
 

@@ -159,10 +159,10 @@ START_TEST(an_index_is_read_strictly)
 		{GW_EMALFORMED, "tensor b", "{\"weight_map\":{\"b\":\"1.safetensors\"}}"},
 		{GW_ENOENT, "2.safetensors", "{\"weight_map\":{\"a\":\"2.safetensors\"}}"},
 		{GW_ENOENT, GW_INDEX_NAME, "{\"weight_map\":{\"a\":\"" GW_INDEX_NAME "\"}}"},
-		{GW_EMALFORMED, "plain base name", "{\"weight_map\":{\"a\":\"../1.safetensors\"}}"},
-		{GW_EMALFORMED, "plain base name", "{\"weight_map\":{\"a\":\"./1.safetensors\"}}"},
-		{GW_EMALFORMED, "plain base name", "{\"weight_map\":{\"a\":\"..\"}}"},
-		{GW_EMALFORMED, "plain base name", "{\"weight_map\":{\"a\":\"\"}}"},
+		{GW_EMALFORMED, "not a plain name", "{\"weight_map\":{\"a\":\"../1.safetensors\"}}"},
+		{GW_EMALFORMED, "not a plain name", "{\"weight_map\":{\"a\":\"./1.safetensors\"}}"},
+		{GW_EMALFORMED, "not a plain name", "{\"weight_map\":{\"a\":\"..\"}}"},
+		{GW_EMALFORMED, "not a plain name", "{\"weight_map\":{\"a\":\"\"}}"},
 		{GW_EMALFORMED, "control", "{\"weight_map\":{\"a\":\"1.safetensors\\u0000x\"}}"},
 		{GW_EMALFORMED, "control", "{\"weight_map\":{\"a\\u0000\":\"1.safetensors\"}}"},
 		{GW_EDUPLICATE, "tensor a", "{\"weight_map\":{\"a\":\"1.safetensors\",\"\\u0061\":\"1.safetensors\"}}"},
@@ -214,9 +214,9 @@ START_TEST(odd_things_in_a_folder_are_refused_by_name)
 		size_t n;
 		int err;
 	} rows[] = {
-		{"dir/link.json", "is a link", GW_FILE_LINK, 0, GW_EINVAL},
-		{"dir/2.safetensors", "is a link", GW_FILE_LINK, 0, GW_EINVAL},
-		{"dir/.cache", "is a folder", GW_FILE_DIR, 0, GW_EINVAL},
+		{"dir/link.json", "is a symbolic link", GW_FILE_LINK, 0, GW_EINVAL},
+		{"dir/2.safetensors", "is a symbolic link", GW_FILE_LINK, 0, GW_EINVAL},
+		{"dir/.cache", "is a directory", GW_FILE_DIR, 0, GW_EINVAL},
 		{"dir/fifo", "not a regular file", GW_FILE_OTHER, 0, GW_EINVAL},
 		{"dir/big.bin", "64 MiB", GW_FILE_REGULAR, (size_t)GW_OTHER_FILE_MAX + 1, GW_ELIMIT},
 		{"dir/2.safetensors", "dir/2.safetensors", GW_FILE_REGULAR, 0, GW_ETRUNC},
@@ -230,7 +230,7 @@ START_TEST(odd_things_in_a_folder_are_refused_by_name)
 		fs.n--;
 	}
 	(void)fake_add(&fs, "dir/\xff.json", GW_FILE_REGULAR, "", 0);
-	refused("dir", GW_EINVAL, "dir/?.json: a name that is not UTF-8");
+	refused("dir", GW_EINVAL, "dir/?.json: the file name is not UTF-8");
 }
 END_TEST
 
