@@ -89,9 +89,9 @@ def main(argv: list[str]) -> int:
     folder = Path(argv[3]).resolve()
     socket = argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock"
     if not reload_is_safe(server):
-        text = (f"The engine's reload failed its test: loading the checkpoint that {argv[1]} was started with again changes its "
-                "log probabilities. It is paused. Restart it from the directory that CURRENT points to. If the test fails "
-                "again, this model cannot be reloaded.")
+        text = (f"The engine failed the reload self-test: reloading the checkpoint that {argv[1]} was started with "
+                "changes its log probabilities. The engine is paused. Restart it from the directory that CURRENT "
+                "points to. If the test fails again, this model cannot be reloaded.")
         Notices(socket).set(godwit.Notice.STOPPED, text)
         with contextlib.suppress(OSError):
             while True:  # the notice lasts for as long as that server does

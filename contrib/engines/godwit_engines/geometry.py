@@ -70,14 +70,14 @@ class Copy:
             return self
         if width < self.width:
             if self.width % width:
-                raise Unclear(f"elements of {width} bytes in {self.width}")
+                raise Unclear(f"its {width}-byte elements do not fit the loader's {self.width}-byte copies")
             return replace(self, width=width, axes=(*self.axes, Axis(self.width // width, width, width))).merged()
         times, rest = divmod(width, self.width)
         for i, a in enumerate(self.axes):
             if rest == 0 and a.source == a.target == self.width and a.n % times == 0 and self.source % width == 0:
                 axes = (*self.axes[:i], Axis(a.n // times, width, width), *self.axes[i + 1:])
                 return replace(self, width=width, axes=axes).merged()
-        raise Unclear("a copy of parts of elements")
+        raise Unclear("the loader copies only parts of its elements")
 
     def boxes(self, keep: Sequence[int]) -> Iterator[Copy]:
         """One copy for each position on the axes that are not kept."""
@@ -97,7 +97,7 @@ class Copy:
             else:
                 rest.append(a)
         if prod(a.n for a in rest) > RUNS_MAX:
-            raise Unclear("more runs than are looked at")
+            raise Unclear("the loader copies it in too many separate runs to analyse")
         return length, sorted(self.target + sum(at) for at in itertools.product(
             *(range(0, a.n * a.target, a.target) if a.target else [0] * a.n for a in rest)))
 
@@ -231,9 +231,9 @@ def windows(copy: Copy, shape: Sequence[int], width: int) -> list[Window]:
     if copy.elements == 0:
         return []
     if any(a.target == 0 for a in copy.axes):
-        raise Unclear("several elements in one place")
+        raise Unclear("the loader copies several of its elements to one address")
     if copy.source % width or any(a.source % width for a in copy.axes):
-        raise Unclear("a copy that begins inside an element")
+        raise Unclear("a copy by the loader begins inside an element")
     inner = next((i for i, a in enumerate(copy.axes) if a.source == width), None)
     col = copy.axes[inner] if inner is not None else Axis(1, width, width)
     best: int | None = None
@@ -246,7 +246,7 @@ def windows(copy: Copy, shape: Sequence[int], width: int) -> list[Window]:
     if len(copy.axes) > len(keep) and (one := _by_layout(copy, shape, width)) is not None:
         return [one]
     if prod(a.n for i, a in enumerate(copy.axes) if i not in keep) > WINDOWS_MAX:
-        raise Unclear(f"more than {WINDOWS_MAX} rectangles")
+        raise Unclear(f"mapping it needs more than {WINDOWS_MAX} windows")
     out = []
     for box in copy.boxes(keep):
         first = box.source // width
@@ -260,7 +260,7 @@ def windows(copy: Copy, shape: Sequence[int], width: int) -> list[Window]:
         n = col.n if best is not None else col.n // rows
         row0, col0 = divmod(first, cols)
         if col0 + n > cols or row0 + rows > elements // cols:
-            raise Unclear("a rectangle over the end of a row")
+            raise Unclear("a copy by the loader crosses the end of a row")
         out.append(Window(box.target, pitch or n * col.target, col.target, rows, n, row0, col0, cols))
     return out
 
@@ -282,7 +282,7 @@ def windows_in_one_view(copies: Sequence[tuple[Copy, int]], shape: Sequence[int]
                                    for some in found for w in some):
             return found
     if len(lengths) > 1:
-        raise Unclear("its copies cut it along different axes")
+        raise Unclear("the loader slices it along more than one axis")
     return found
 
 

@@ -106,7 +106,7 @@ def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: di
         new, result = made[name].get(path), (name, path) in group.results
         if new is None or (new.dtype, new.shape) != (old.dtype, old.shape) or new.is_meta or not key_of(old):
             if result and not group.captured:
-                raise Untrusted(f"the loader did not make {name_of(name, path)} again")
+                raise Untrusted(f"the loader did not recreate {name_of(name, path)}")
         elif key_of(old) != key_of(new) and (result or (old.nbytes <= SMALL_BYTES and may_be_weights(old))):
             view = (key_of(old), old.storage_offset(), old.shape, old.stride())
             if view not in done:
@@ -126,4 +126,5 @@ def _check_numbers(module: str, state: dict[Any, Any], after: dict[Any, Any]) ->
     for name, value in after.items():
         timing = str(name).endswith("_time")  # vLLM notes on each layer how long quantising took
         if isinstance(value, float) and isinstance(state.get(name), float) and repr(state[name]) != repr(value) and not timing:
-            raise Untrusted(f"{module}.{name} changes from {state[name]} to {value}, and the engine's graphs hold the old number")
+            raise Untrusted(f"{module}.{name} changes from {state[name]} to {value}, but the engine's captured "
+                            "graphs keep the old value")

@@ -19,8 +19,8 @@ class Reason(enum.Enum):
     """Why a tensor is not mapped."""
 
     UNUSED = "the loader does not use it"
-    VALUES = "its values are changed or looked at by the loader"
-    OPERATION = "the loader does something with it that is not understood"
+    VALUES = "the loader changes or inspects its values"
+    OPERATION = "the loader applies an operation that Godwit cannot trace"
 
 
 @dataclass
@@ -135,7 +135,7 @@ def _what_is_left(old: Part, written: Copy) -> Part | None:
             return old
         if same_place(old.copy, written):
             return None
-        why = "partly written over"
+        why = "the loader partly overwrites it"
     except Unclear as error:
         why = str(error)
     return Part(old.copy, None, roots_of([old]), why)

@@ -106,7 +106,7 @@ class Model:
             root = self.watched.recorder.roots.get(name)
             if root and plan.reason is not Reason.UNUSED and (
                     name not in checkpoint or (checkpoint[name].dtype, checkpoint[name].shape) != (root.dtype, root.found.shape)):
-                raise Untrusted(f"the new version lacks {name}, or has it in another dtype or shape")
+                raise Untrusted(f"in the new version, {name} is missing or has a different dtype or shape")
         for name, plan in self.plans.items():
             if plan.reason is None:
                 for there, bits in pairs(plan.found, checkpoint[name], self.watched.placement.memory):
@@ -121,7 +121,7 @@ class Model:
         with torch.no_grad():
             self._reload((name, checkpoint[name]) for name in names)
         if moved := shared - self._shared():
-            raise Untrusted(f"the reload moves {min(moved)[0]} to other memory")
+            raise Untrusted(f"the reload moves {min(moved)[0]} to a different address")
         if self.copies:
             self.copies.fill(checkpoint)
             self.copies.take_changes()

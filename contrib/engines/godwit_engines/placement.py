@@ -139,7 +139,7 @@ class Placement:
         self.engine, self.named = engine, list(named)
         devices = {str(t.device) for _, t in self.named}
         if len(devices) > 1:
-            raise Unclear(f"the model lies on {' and '.join(sorted(devices))}")
+            raise Unclear(f"the model is spread over {' and '.join(sorted(devices))}")
         self.in_place = in_place or bool(devices - {"cpu"})
         self.areas: dict[int, _Area] = {}
         """By the key that the recorder has of a storage."""
@@ -208,7 +208,7 @@ class Placement:
             recorder.target(name, t)
         self.take(t for _, t in others)
         self.places += [(name, _Place.of(t)) for name, t in others]
-        return {name: f"{name} was {'exchanged' if name in now else 'removed'} after loading" for name, _ in self.named
+        return {name: f"{name} was {'replaced' if name in now else 'removed'} after loading" for name, _ in self.named
                 if name not in now or not self.holds(now[name])}
 
     def users(self, key: int, copy: Copy) -> list[str]:
@@ -235,7 +235,8 @@ class Placement:
                         area = self.areas[key]
                         (plan.widened if widened else plan.windows).append((area.segment, _shifted(w, area.start)))
                     if hit is not None or ((f.copies or f.widened) and not there):
-                        plan.reason, plan.text = Reason.OPERATION, hit or "what it was loaded into is gone"
+                        plan.reason, plan.text = Reason.OPERATION, hit or ("the memory that it was loaded into has "
+                                                                           "been freed")
                     elif tensors is not None and self.differs(f, tensors[f.name]):
                         plan.reason, plan.text = Reason.VALUES, "its values are changed after loading"
                 except Unclear as e:
@@ -299,5 +300,5 @@ class private_copies:
 
     def modules(self, model: nn.Module, shared: Placement) -> dict[str, str]:
         """Names of those with such tensors that the daemon will not write, and what is there."""
-        return {name: f"{name} keeps a {str(t.dtype).removeprefix('torch.')} copy of shape {list(t.shape)} of its own"
+        return {name: f"{name} keeps its own {str(t.dtype).removeprefix('torch.')} copy of shape {list(t.shape)}"
                 for name, tensors in self.made(model).items() for t in tensors if not shared.holds(t)}

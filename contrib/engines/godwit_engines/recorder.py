@@ -145,7 +145,7 @@ class Recorder(TorchDispatchMode):
         def export(tensor: torch.Tensor, /, *args: Any, **kwargs: Any) -> Any:
             with self._turn:
                 for root in self._roots_of([tensor]):
-                    self._opaque(root, Reason.OPERATION, f"it is read by {call.__name__}()")
+                    self._opaque(root, Reason.OPERATION, f"the loader reads it with {call.__name__}()")
             return call(tensor, *args, **kwargs)
 
         def operation(func: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -203,7 +203,7 @@ class Recorder(TorchDispatchMode):
             if f.reason is None and not f.copies and not f.widened and f.width and 0 not in f.shape:
                 hidden = self.foreign and self.roots[name].seen
                 f.reason = Reason.OPERATION if hidden else Reason.UNUSED
-                f.text = f"{self.foreign[0]} is written from elsewhere" if hidden else ""
+                f.text = f"{self.foreign[0]} is written by an operation that Godwit cannot trace" if hidden else ""
         return list(out.values())
 
     def written_from_elsewhere(self, name: str) -> None:
@@ -214,17 +214,17 @@ class Recorder(TorchDispatchMode):
 
     def _root(self, name: str, tensor: torch.Tensor) -> None:
         if name in self.roots:
-            raise ValueError(f"checkpoint tensor {name} comes twice")
+            raise ValueError(f"the loader received checkpoint tensor {name} twice")
         found = Found(name, DTYPES.get(tensor.dtype, ""), tuple(tensor.shape), tensor.element_size())
         root = self.roots[name] = Root(found, tensor.dtype, _key(tensor) or 0, tensor.nbytes)
         if not found.dtype:
-            self._opaque(root, Reason.OPERATION, f"dtype {tensor.dtype}")
+            self._opaque(root, Reason.OPERATION, f"its dtype {tensor.dtype} is not supported")
         self._at(tensor).root = root
 
     def _at(self, tensor: torch.Tensor) -> Storage:
         key = _key(tensor)
         if key is None:
-            raise ValueError("a tensor without a storage")
+            raise ValueError("the tensor has no storage")
         if key not in self.storages:
             self.storages[key] = Storage(StorageWeakRef(tensor.untyped_storage()))
         return self.storages[key]
@@ -326,7 +326,7 @@ class Recorder(TorchDispatchMode):
     def _constant(self, to: torch.Tensor) -> None:
         """A Python number is written. It may be one that was just read from a checkpoint tensor."""
         roots, self._looked_at = self._looked_at, ()
-        self._put(to, Part(_box(to), None, roots if to.numel() == 1 else (), "written as a number"))
+        self._put(to, Part(_box(to), None, roots if to.numel() == 1 else (), "the loader writes it as a Python number"))
 
     def _record_copy(self, to: torch.Tensor, source: torch.Tensor) -> None:
         source = source.expand(to.shape) if source.shape != to.shape else source
@@ -349,9 +349,9 @@ class Recorder(TorchDispatchMode):
         widens = (source.dtype, to.dtype) == (torch.bfloat16, torch.float32) and all(
             p.root and p.root.dtype == torch.bfloat16 and p.copy.width == 2 for p in parts)
         if (to.dtype != source.dtype and not widens) or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
-            return [Part(everything, None, roots, f"stored as {to.dtype}")]
+            return [Part(everything, None, roots, f"the loader converts it to {to.dtype}")]
         if any(p.root is None or (p.widened and source.dtype != torch.float32) for p in parts):
-            return [Part(everything, None, roots, next((p.why for p in parts if p.why), "put together with others"))]
+            return [Part(everything, None, roots, next((p.why for p in parts if p.why), "the loader combines it with other tensors"))]
         read = _box(to, source)  # in elements of the target's width
         if known.root:
             return [Part(read, known.root, widened=widens)]
@@ -364,7 +364,7 @@ class Recorder(TorchDispatchMode):
             for p in parts:
                 c = compose(back, _flip(p.copy))
                 if c is None:
-                    raise Unclear("read across what was written")
+                    raise Unclear("the loader reads it back in a pattern that Godwit cannot trace")
                 out.append(Part(_flip(c), p.root, widened=p.widened))
             return out
         except Unclear as e:

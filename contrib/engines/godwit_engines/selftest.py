@@ -70,7 +70,7 @@ class SelfTest:
             if not (same and on_cpu and str(cache) in again):  # on a GPU, captured graphs would go on reading the old tensor
                 cache.swap()
                 model.watched.caches.accept([cache.module])
-                why = f"{cache} is made during warm-up and cannot be made again"
+                why = f"{cache} is created during warm-up and cannot be recreated"
                 model.stale |= {root.found.name for root in model.watched.beneath(cache.module)}
         for model in self._models:
             model.watched.caches.drop(weights)
@@ -90,7 +90,7 @@ class SelfTest:
         remembered = self._gather(self._recall().get(way))
         if None not in remembered:
             why = next(filter(None, remembered), "")
-            return f"{why} (remembered in {self._file})" if why else ""
+            return f"{why} (result cached in {self._file})" if why else ""
         self._find_expected()
         # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
         replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
@@ -110,10 +110,10 @@ class SelfTest:
         why, damage = (next(filter(None, texts), "") for texts in zip(*results, strict=True))
         kept = self._remember(way, damage) if damage or not why else True
         if damage:
-            remedy = ("Restart the engine, which will then do without this path." if kept else
+            remedy = ("Restart the engine; it will then avoid this way of updating weights." if kept else
                       "Set GODWIT_CACHE to a writable directory and restart the engine.")
-            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed its test: "
-                          f"{damage}. {remedy}")
+            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed the "
+                          f"self-test: {damage}. {remedy}")
         return why
 
     def _digests(self) -> dict[str, bytes]:
@@ -130,14 +130,14 @@ class SelfTest:
         except Exception as error:  # the engine's dummy run is not part of its interface, and may be anything
             if not self._no_forward:
                 log.warning("godwit: the self-test cannot run a forward pass, and compares tensors only", exc_info=True)
-            self._no_forward = f"no forward pass can be run to test it ({type(error).__name__})"
+            self._no_forward = f"the self-test cannot run a forward pass ({type(error).__name__})"
             return None
         return None if out is None else digest(out) if bool(out.isfinite().all()) else b""
 
     def _find_expected(self, drop: bool = True) -> None:
         first, self._expected = self._forward(), self._forward()
         if not self._no_forward and (first != self._expected or first == b""):
-            self._no_forward = "the engine's dummy forward pass has no repeatable result to test it with"
+            self._no_forward = "the engine's dummy forward pass does not give a repeatable result"
             log.warning("godwit: the self-test compares tensors only, since %s", self._no_forward)
         if drop:
             self._drop_caches()
@@ -168,7 +168,7 @@ class SelfTest:
             return ""
         why = load(zeros=True)
         if self._forward() == self._expected and captured[0][1]:
-            why = why or f"the forward pass does not use what the loader makes of {captured[0][1][0].names[0]}"
+            why = why or f"the forward pass does not use the loader's output for {captured[0][1][0].names[0]}"
         self._drop_caches()
         return load(zeros=False) or why
 
@@ -188,10 +188,10 @@ class SelfTest:
                 _spoil(data, offsets.get(key, [0]))
         try:
             model.load(batch)
-            return next((f"the loader does not make {name} again as it was" for name, t in sorted(results.items())
+            return next((f"loading the same weights again gives different values for {name}" for name, t in sorted(results.items())
                          if digest(t) != wanted[name]), "")
         except Exception as error:
-            log.warning("godwit: the loader failed its test", exc_info=True)
+            log.warning("godwit: the engine's loader failed the self-test", exc_info=True)
             return _explain(error)
         finally:
             for key, data in memory.items():
@@ -208,12 +208,12 @@ class SelfTest:
             for model in self._models:
                 model.reload(model.checkpoint)
         except Exception as error:
-            log.warning("godwit: the reload failed its test", exc_info=True)
+            log.warning("godwit: the reload failed the self-test", exc_info=True)
             return _explain(error)
         for ref, offsets, wanted in spoilt:  # this finds copies that no module shows
             storage = torch.UntypedStorage._new_with_weak_ptr(ref.cdata)
             if storage is not None and not torch.equal(bytes_of(storage)[offsets], wanted):
-                return "it leaves a copy of some weights as it was"
+                return "it leaves a stale copy of some weights"
         return ""
 
     # --- remembering ---
@@ -231,7 +231,7 @@ class SelfTest:
             draft.write_text(json.dumps(self._recall() | {way: why}))
             draft.replace(self._file)
         except OSError as error:
-            log.warning("godwit: cannot remember the result of the self-test: %s", error)
+            log.warning("godwit: cannot cache the result of the self-test: %s", error)
             return False
         return True
 

@@ -92,7 +92,7 @@ class _Connection(Rank):
                 self.turn(False)
             elif error.code != _TIMED_OUT and str(error) != self.text:
                 self.text = str(error)
-                log.error("godwit: the daemon refuses the engine: %s", error)
+                log.error("godwit: the daemon refused to attach the engine: %s", error)
 
     def _report(self, stopped: bool) -> None:
         super()._report(stopped and (self.state != "reload" or self._may_reload))
@@ -182,14 +182,15 @@ class Session:
         if by_disk:
             name, why = min(by_disk.items())
             cause = (f"{self.setup.name} cannot be patched in place with {unsupported}, so each version" if unsupported else
-                     f"{name} ({why}) and {len(by_disk) - 1} more tensors cannot be updated from memory. A version that changes one")
+                     f"{name} ({why}) and {len(by_disk) - 1} more tensors cannot be updated from memory. A version "
+                     "that changes any of them")
             self._notices.set(godwit.Notice.FALLBACK, cause + (
                 f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
                 " is reloaded from disk."))
 
     def refuse_reloads(self, why: str) -> None:
         """The engine itself says that it cannot take new weights. To be called before `finish`."""
-        self.setup.unsupported, self._no_reload = self.setup.unsupported or "its present settings", why
+        self.setup.unsupported, self._no_reload = self.setup.unsupported or "its current settings", why
 
     def _declare(self) -> None:
         own = [[plan for name, plan in model.plans.items() if name not in by_loader]
@@ -201,7 +202,7 @@ class Session:
         log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,
                  len(by_loader))
         for group in [group for model in self.models for group in model.groups][:20]:
-            log.info("godwit: through the loader, with %d more: %s", len(group.names) - 1, group.why)
+            log.info("godwit: a tensor and %d others in its group are updated through the engine's loader: %s", len(group.names) - 1, group.why)
 
     # --- following ---
 
@@ -294,7 +295,7 @@ class Session:
             error = probe.connect_ex(self._socket)
         if error and self._weights.text != (text := f"cannot reach the daemon at {self._socket}: {os.strerror(error)}"):
             self._weights.text = text
-            log.warning("godwit: %s. The engine serves the weights that it has loaded until it can.", text)
+            log.warning("godwit: %s. The engine keeps serving its current weights until the daemon is reachable.", text)
         elif not error:
             self._weights.text = ""
         return not error
@@ -309,7 +310,7 @@ class Session:
                 if not model.by_disk():
                     model.write(checkpoint)
                 elif self._no_reload:
-                    raise Untrusted(f"it needs a reload, which is not safe: {self._no_reload}")
+                    raise Untrusted(f"the version needs a reload, which is not safe: {self._no_reload}")
                 else:
                     model.reload(checkpoint)
             self._reloaded = directory
@@ -321,7 +322,7 @@ class Session:
         if not isinstance(error, Untrusted):
             log.error("godwit: the engine's loader has failed", exc_info=error)
         why = str(error) if isinstance(error, Untrusted) else f"{type(error).__name__}: {error}"
-        self._stop(f"The engine cannot take {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint.")
+        self._stop(f"The engine cannot load {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint.")
 
     def _stop(self, text: str) -> None:
         self._stopped = text

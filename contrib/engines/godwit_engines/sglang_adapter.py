@@ -58,7 +58,7 @@ def refuse_unknown(args: dict[str, Any]) -> str:
     """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
     how = how_known("sglang", sglang.__version__, SGLANG)
     if args["device"] == "cuda" and how != UNTESTED:
-        raise Refused(f"a GPU, unless GODWIT_ENGINES_UNTESTED=sglang=={sglang.__version__} is set")
+        raise Refused(f"GPU support is untested; set GODWIT_ENGINES_UNTESTED=sglang=={sglang.__version__} to allow it")
     if args.get("enable_lora") or args.get("lora_paths"):
         raise Refused("LoRA")
     if setting := _unusual(args, _IN_PLACE | ({} if args["device"] == "cuda" else {"device": "cpu"})):
@@ -74,9 +74,9 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
             "continue_generation", "flush_cache")
     if setting := _unusual(args, _IN_STEP):
-        raise Refused(f"its ranks cannot be stopped at the same step with {setting}")
+        raise Refused(f"its ranks cannot be paused at the same step with {setting}")
     if getattr(type(plain), "load_weights_and_postprocess", None) is not DefaultModelLoader.load_weights_and_postprocess:
-        raise Refused(f"its loader {type(plain).__name__} cannot be watched")
+        raise Refused(f"Godwit cannot trace its loader {type(plain).__name__}")
     try:
         STATE.how = refuse_unknown(args)
     except Refused as e:
@@ -98,8 +98,9 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
 def _cannot_follow(options: dict[str, Any], why: str) -> None:
     STATE.refused, STATE.folder = why, "-"
     Notices(str(options.get("socket", SOCKET))).set(
-        godwit.Notice.NOT_FOLLOWING, f"SGLang cannot follow versions by itself: {why}. Start it without that, or run "
-        "python3 -m godwit_engines.disk beside it, which reloads each version from disk.")
+        godwit.Notice.NOT_FOLLOWING, f"SGLang cannot follow versions by itself: {why}. Restart it with different "
+                                     "settings, or run python3 -m godwit_engines.disk beside it, which reloads each "
+                                     "version from disk.")
 
 
 def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: Any = None) -> Any:
@@ -224,7 +225,7 @@ class Inside:
 
     def version(self, version: int) -> None:
         if self._recompute and not self._scheduler.flush_cache(empty_cache=False):
-            raise RuntimeError("sglang did not drop its prefix cache")
+            raise RuntimeError("SGLang did not clear its prefix cache")
         internals.drop_image_embeddings()
         PREFIXES.begin(self._scheduler.waiting_queue)
         if hasattr(self._scheduler, "record_weight_version_change"):  # in older releases only the gate sets the label
@@ -242,7 +243,7 @@ def _listen(session: Session, recompute: bool) -> None:
     def ready(original: Callable[..., Any], scheduler: Any) -> Any:
         runner = scheduler.tp_worker.model_runner
         if not session.models or session.models[0].module is not runner.model:
-            _cannot_follow(dict(session.setup.options), "it has loaded the model by a way that cannot be watched")
+            _cannot_follow(dict(session.setup.options), "it loaded the model in a way that Godwit cannot trace")
         elif not session.finished:
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)

@@ -90,11 +90,12 @@ class Sorting:
         if first and first <= self._given_up and not root.storages & self._live:
             found.reason, found.text = Reason.UNUSED, ""
         elif root.key in self._owners:
-            found.reason, found.text = Reason.OPERATION, "the model computes with the loader's own tensor"
+            found.reason, found.text = Reason.OPERATION, ("the model uses the tensor that was passed to the loader, "
+                                                          "without copying it")
         elif found.reason is not None or 0 in found.shape:
             return
         elif not any(key in self._live for key, _ in (*found.copies, *found.widened)):
-            found.reason, found.text = Reason.OPERATION, "what it was loaded into is gone"
+            found.reason, found.text = Reason.OPERATION, "the memory that it was loaded into has been freed"
         elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):
             found.reason, found.text = Reason.OPERATION, "the model is on a GPU, and has a copy of it in host memory"
         elif found.name not in checkpoint:
@@ -104,7 +105,7 @@ class Sorting:
         else:
             try:
                 if len(windows_of(found, self._live)) > self._windows_max:
-                    raise Unclear(f"it lies in more than {self._windows_max} rectangles")
+                    raise Unclear(f"mapping it needs more than {self._windows_max} windows")
             except Unclear as error:
                 found.reason, found.text = Reason.OPERATION, str(error)
 
@@ -116,7 +117,7 @@ class Sorting:
     def _suspect(self, module: str, path: Path) -> None:
         for found in (self._found[root] for root in self._roots_beneath(module)):
             if found.reason is None and module in self._tensors:
-                found.reason, found.text = Reason.OPERATION, f"{name_of(module, path)} may be made of it"
+                found.reason, found.text = Reason.OPERATION, f"{name_of(module, path)} may be derived from it"
 
     # --- groups ---
 
@@ -165,7 +166,7 @@ class Sorting:
                       captured=any(root.captured for root in roots), exchanged=any(root.exchanged for root in roots),
                       why=f"{cause.name}: {cause.text}")
         for found in (self._found[root] for root in roots if self._found[root].reason is None):
-            found.reason, found.text = Reason.OPERATION, f"it is processed with {cause.name}"
+            found.reason, found.text = Reason.OPERATION, f"the loader processes it together with {cause.name}"
         for name in (name for name in self._tensors if name in members):
             module, unloaded = group.modules[name] = self._layers.modules[name]
             group.fresh = group.fresh | unloaded.replaced(module)

@@ -72,10 +72,10 @@ class Rank:
             self.state, error = "loaded", 0
             try:
                 if self.reload is None:
-                    raise NotImplementedError("this adapter cannot reload")
+                    raise NotImplementedError("this engine adapter cannot reload from disk")
                 self.reload(self.text)
             except Exception:  # whatever the engine's loader raises: the weights are nothing that is known now
-                log.exception("godwit: %s is not loaded", self.text)
+                log.exception("godwit: cannot load %s", self.text)
                 error = -1
             self.engine.reloaded(error)
 

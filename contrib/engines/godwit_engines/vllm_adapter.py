@@ -77,7 +77,7 @@ def refuse_unknown(config: VllmConfig) -> str:
     how = how_known("vllm", vllm.__version__, VLLM)
     offload = getattr(config, "offload_config", None)
     for what, is_so in {
-        f"a GPU, unless GODWIT_ENGINES_UNTESTED=vllm=={vllm.__version__} is set": current_platform.is_cuda() and how != UNTESTED,
+        f"a GPU (set GODWIT_ENGINES_UNTESTED=vllm=={vllm.__version__} to allow it)": current_platform.is_cuda() and how != UNTESTED,
         f"the platform {current_platform.device_type}": not current_platform.is_cpu() and not current_platform.is_cuda(),
         "sleep mode": config.model_config.enable_sleep_mode,
         "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
@@ -213,7 +213,7 @@ class GodwitLoader(DefaultModelLoader):
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
         if getattr(p, "enable_eplb", False):
-            session.refuse_reloads("it would load the experts into the places that they had before load balancing")
+            session.refuse_reloads("a reload would put the experts back where they were before load balancing")
         STATE.engine = session.engine
         return session
 
@@ -262,7 +262,8 @@ def take_over(worker: Any, bell: bytes) -> None:
         with suppress(OSError):  # from another host the scheduler's regular look has to do
             sender.sendto(b"!", bell)
     _session().ring = ring
-    _session().expect_turns("vLLM's scheduler has not looked for a new version for 20 s. Read vLLM's log, and restart it if it hangs.")
+    _session().expect_turns("vLLM's scheduler has not checked for a new version for 20 s. Read vLLM's log, and "
+                            "restart vLLM if it hangs.")
     DRIVER.settled = _session().status() | {"stopped_ms": 0.0}
 
 
@@ -295,7 +296,7 @@ class GodwitWorker:
         if DRIVER.settled is not None:
             return DRIVER.settled | {"driven": True}
         if not _session().finished:
-            raise Refused("this worker is not attached")
+            raise Refused("this worker is not attached to the daemon")
         return _session().turn(stopped in (True, "true"), float(wait))
 
     def godwit_status(self) -> dict[str, Any]:

@@ -59,7 +59,7 @@ class Inside:
     def version(self, version: int) -> None:
         # In this order: the second way is open to all.
         if not any(self._utility("reset_prefix_cache", running, True) for running in (self.recompute, True)):
-            raise RuntimeError("vllm did not drop its prefix cache")
+            raise RuntimeError("vLLM did not clear its prefix cache")
         if self._engine.model_config.is_multimodal_model:
             self._utility("reset_encoder_cache")
         if hasattr(self._core, "set_weight_version"):
@@ -91,7 +91,7 @@ class Server(Routes):
     def version(self, version: int) -> None:
         if not any(self.post(f"/reset_prefix_cache?reset_running_requests={running}&reset_external=true").get("success")
                    for running in (str(self.recompute).lower(), "true")):
-            raise RuntimeError("vllm did not drop its prefix cache")
+            raise RuntimeError("vLLM did not clear its prefix cache")
         self.post("/reset_encoder_cache")
         try:
             self.post("/update_weight_version", new_version=str(version))
@@ -127,7 +127,7 @@ def _follow(server: Server) -> None:
             print(f"    {name}: {why}")
     follower = Follower(server)
     if ranks[0]["driven"]:
-        print("vLLM follows versions by itself, so this command only reports them.", flush=True)
+        print("vLLM follows versions by itself, so this command only reports its progress.", flush=True)
     else:
         follower.stop()  # this also ends a pause that an earlier run of the command left behind
     follower.run()

@@ -83,7 +83,7 @@ class _Core:
         core = self._core
         # In this order: the second way is open to all.
         if not any(core.reset_prefix_cache(running, True) for running in (self._ranks[0]["recompute"], True)):
-            raise RuntimeError("vLLM did not drop its prefix cache")
+            raise RuntimeError("vLLM did not clear its prefix cache")
         if core.vllm_config.model_config.is_multimodal_model:
             core.reset_encoder_cache()
         if hasattr(core, "set_weight_version"):
@@ -151,7 +151,7 @@ class _Core:
                 self._settle(follower.stop())
                 follower.turns.clear()
         except Exception:
-            log.exception("godwit: vLLM cannot follow versions any more, and is shut down")
+            log.exception("godwit: vLLM can no longer follow versions, and is shutting down")
             os.kill(os.getpid(), signal.SIGTERM)
 
 

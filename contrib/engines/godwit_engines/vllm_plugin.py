@@ -19,4 +19,4 @@ def register() -> None:
         vllm_core.install()
         vllm_adapter.DRIVER.plugin = True
     except Refused as error:
-        log.warning("godwit: %s. It can only follow with godwit_engines.vllm_control.", error)
+        log.warning("godwit: %s. To make vLLM follow versions, run godwit_engines.vllm_control.", error)

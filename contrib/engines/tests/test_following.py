@@ -136,7 +136,7 @@ def reload_is_wrong(work):
             fleet.wait_served(0)
             same_answers(server, checkpoints[0])
             fleet.publish(checkpoints[1])
-            until("the notice", lambda: "cannot take version 1" in trouble(host, "engine_stopped")[1])
+            until("the notice", lambda: "cannot load version 1" in trouble(host, "engine_stopped")[1])
             assert host.served() is None
 
 
@@ -145,7 +145,7 @@ def disk_command_tests_the_reload(work):
     with island(checkpoints[0]) as (fleet, current, socket), Vllm(current.resolve(), env=DEV_MODE) as server, \
             beside("disk", fleet.lab, "vllm", server.url, current, socket):
         code, text = trouble(fleet.islands[0], "engine_stopped")
-        assert code == 4 and "failed its test" in text and fleet.islands[0].served() is None, text
+        assert code == 4 and "failed the self-test" in text and fleet.islands[0].served() is None, text
         assert server.ask("/is_paused")["is_paused"]
 
 

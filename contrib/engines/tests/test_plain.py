@@ -168,7 +168,7 @@ def refused() -> None:
                 check(engine, bad, known, vouched)
                 raise AssertionError(f"{engine} {bad} was taken")
             except Refused as e:
-                assert bad in str(e) and "checkpoint folder" in str(e)
+                assert bad in str(e) and "godwit_engines.disk" in str(e)
     print("  engines that are not known")
 
 

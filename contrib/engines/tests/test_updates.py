@@ -102,7 +102,7 @@ def reload_that_fails(work, kinds, unsupported, named):
             check(engine, versions[0], kinds, 0)
             toy.LOADED.clear()
             fleet.publish(versions[1])
-            until("the notice", lambda: "cannot take version 1" in trouble(host, "engine_stopped"))
+            until("the notice", lambda: "cannot load version 1" in trouble(host, "engine_stopped"))
             assert engine.computing.locked() and not toy.LOADED and host.served() is None
         with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
             check(engine, versions[1], kinds, 1)
@@ -165,7 +165,7 @@ def main():
         "a copy outside the model": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Global], "", "Global"),
         "an unsupported setting": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Lazy], "a setting", "a setting"),
         "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised"),
-        "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed its test"),
+        "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed the self-test"),
         "a tensor that is new": (new_tensor,),
         "an engine that is put to sleep": (asleep,),
         "a whole version, written as patches are": (too_old,),

@@ -299,7 +299,8 @@ class Engine:
                      start: int, stop: int) -> npt.NDArray[Any]:
         """The slice [start, stop) of one axis, packed in C order. `shape` is the whole tensor's."""
         if dtype == "F4":
-            raise ValueError("F4 tensors are mapped whole, or by window() in bytes")
+            raise ValueError("an F4 tensor cannot be mapped as a slice; map it in full, or use window() with sizes "
+                             "in bytes")
         width = np.dtype(_NUMPY[dtype]).itemsize
         rows = int(np.prod(shape[:axis], dtype=np.uint64))
         inner = int(np.prod(shape[axis + 1:], dtype=np.uint64))
@@ -317,7 +318,7 @@ class Engine:
         number = c.c_uint32()
         values = None if layout.values is None else (c.c_uint8 * len(layout.values))(*layout.values)
         if values is not None and len(values) != (16 if layout.unit_bits == 4 else 256):
-            raise ValueError("values: one for each of 16 or 256")
+            raise ValueError("values must have 16 entries for 4-bit units, and 256 entries otherwise")
         raw = _Layout(size=c.sizeof(_Layout), width=layout.width, parts=layout.parts, parts_axis=layout.parts_axis,
                       unit_bits=layout.unit_bits, codec=int(layout.codec), xor_bits=layout.xor_bits,
                       values=values, rows=_axis(layout.rows), cols=_axis(layout.cols))

@@ -76,7 +76,7 @@ def _load() -> c.CDLL:
 
 def _number(version: int) -> int:
     if not 0 <= version < 2**63:
-        raise ValueError(f"{version} is no version number")
+        raise ValueError(f"{version} is not a valid version number")
     return version
 
 
@@ -160,7 +160,7 @@ class Publisher:
     def wait(self) -> Published:
         """Until the version that was ended last is published."""
         if not self._ended:
-            raise ValueError("no version was ended, or it was given up")
+            raise ValueError("there is no result to wait for: no version was ended, or it was aborted")
         self._answer()
         r = self._call("result").contents
         return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))
@@ -221,11 +221,12 @@ class Version:
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
         if self.is_quantised(name):
-            raise ValueError(f"{name} is quantised in groups, which a flat range cuts: put slices")
+            raise ValueError(f"{name} is quantised in groups, which a flat range would split; put slices instead")
         spec, at = self.tensors[name], 0
         shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
         if not 0 <= first <= math.prod(shape) - len(elements):
-            raise ValueError(f"{name} {shape} has no elements {first} to {first + len(elements) - 1}")
+            raise ValueError(f"elements {first} to {first + len(elements) - 1} are outside {name}, which has shape "
+                             f"{shape}")
         for start, size in boxes(shape, first, first + len(elements)):
             self._put(name, elements[at:at + math.prod(size)].reshape(size), start)
             at += math.prod(size)
@@ -238,7 +239,7 @@ class Version:
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
-            raise ValueError(f"version {self.number} has ended")
+            raise ValueError(f"version {self.number} has already ended")
         if self._tied_to and name in (_TIED, self._tied_to):
             self._check_tie(tensor, start)
             if name == _TIED:
@@ -248,7 +249,8 @@ class Version:
         if view.dtype == "U16" and self.is_quantised(name):
             dtype = "BF16"
         if start is not None and len(start) != len(view.shape):
-            raise ValueError(f"{name}: start {tuple(start)} is not of a slice of shape {view.shape}")
+            raise ValueError(f"{name}: start {tuple(start)} must have one entry for each dimension of the shape "
+                             f"{view.shape}")
 
         def counted(numbers: Sequence[int]) -> Any:
             return (c.c_uint64 * len(numbers))(*numbers[:-1], *(n * (2 if dtype == "F4" else 1) for n in numbers[-1:]))

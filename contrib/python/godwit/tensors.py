@@ -79,13 +79,14 @@ def _ranges(mesh: Any, placements: tuple[Any, ...], shape: Shape, dim: int) -> l
 def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
     """What this rank holds of a DTensor, and where that starts."""
     if any(p.is_partial() for p in tensor.placements):
-        raise ValueError("a DTensor with a Partial placement holds no weights: redistribute it")
+        raise ValueError("a DTensor with a Partial placement cannot be published; redistribute it first")
     local = tensor.detach().to_local()
     if not local.numel():
         return
     ranges = [_ranges(tensor.device_mesh, tensor.placements, tuple(tensor.shape), d) for d in range(tensor.ndim)]
     if [r[-1][0].stop if r else 0 for r in ranges] != list(local.shape):
-        raise ValueError(f"a shard {tuple(local.shape)} is not what {tensor.placements} make of {tuple(tensor.shape)}")
+        raise ValueError(f"the local shard has shape {tuple(local.shape)}, which does not match the placements "
+                         f"{tensor.placements} for a tensor of shape {tuple(tensor.shape)}")
     for box in itertools.product(*ranges):
         yield local[tuple(cut for cut, _ in box)], tuple(start for _, start in box)
 

@@ -31,7 +31,7 @@ def _publish(folder: str, version: int) -> None:
         command += ["--policy", policy]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode:
-        raise RuntimeError(f"version {version} in {folder} is not published: {done.stderr.strip()}")
+        raise RuntimeError(f"cannot publish version {version} from {folder}: {done.stderr.strip()}")
     _log.info("%s", done.stdout.strip())
 
 
@@ -44,4 +44,4 @@ def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> No
     elif Path(version_dir) == Path(args.update_weight_disk_dir):
         _publish(args.hf_checkpoint, getattr(args, "update_weight_start_version", None) or 0)
     else:
-        raise ValueError(f"{version_dir} is no folder weight_vN of a version")
+        raise ValueError(f"{version_dir} is not a version directory: its name must have the form weight_vN")
