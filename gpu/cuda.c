@@ -155,7 +155,7 @@ static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why
 				   "creating a stream", why);
 	if (!err)
 		err = gw_cuda_said(&c->driver, c->driver.alloc(&c->results, sizeof(struct gw_kernel_found)),
-				   "allocating", why);
+				   "allocating memory", why);
 	return err ? err : gw_cuda_said(&c->driver, copy_keys(c), "copying the fingerprint keys to the device", why);
 }
 

@@ -55,7 +55,7 @@ int godwit_engine_add_device_segment(struct godwit_engine *e, uint64_t address, 
 	if (!err && !e->segment_n)
 		err = gw_cuda_share.open_at(&dev, address, &e->why);
 	if (err)
-		return gw_diag_wrap(&e->why, err, "segment");
+		return gw_diag_wrap(&e->why, err, "cannot add the segment");
 	err = gw_cuda_share.give(dev.dev, address, bytes, look, &t, &e->why);
 	if (!err && t.handles && t.parts > 1)
 		err = gw_diag_set(&e->why, GW_EINVAL, "the %llu bytes at 0x%llx span several allocations",
@@ -63,7 +63,7 @@ int godwit_engine_add_device_segment(struct godwit_engine *e, uint64_t address, 
 	if (err) {
 		if (!e->segment_n)
 			dev.ops->close(dev.dev);
-		return gw_diag_wrap(&e->why, err, "segment");
+		return gw_diag_wrap(&e->why, err, "cannot add the segment");
 	}
 	e->dev = dev;
 	e->own |= t.own;

@@ -142,7 +142,7 @@ static int room(struct godwit_engine *e, void **v, size_t n, size_t *cap, size_t
 	void *p;
 
 	if (e->client)
-		return gw_diag_set(&e->why, GW_ESTATE, "nothing can be declared after the engine has attached");
+		return gw_diag_set(&e->why, GW_ESTATE, "nothing can be declared after attaching to the daemon");
 	if (n >= limit)
 		return gw_diag_set(&e->why, GW_ELIMIT, "too many declarations of this kind: the limit is %zu", limit);
 	if (n < *cap)

@@ -117,7 +117,7 @@ static int place(struct godwit_publisher *p, const struct godwit_part *part, str
 	if (!lies_in(part, 2, w->whole))
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "the master weights of %s have shape [%llu, %llu], and the tensor or slice that "
-				   "was put does not fit that shape",
+				   "was put does not match that shape",
 				   part->name, (unsigned long long)w->whole[0], (unsigned long long)w->whole[1]);
 	for (unsigned i = 0; part->bytes && i < 2; i++) {
 		w->start[i] = part->start ? part->start[i] : 0;

@@ -256,7 +256,7 @@ static int presence_read(open_fn *opener, const void *p, size_t n, struct gw_mem
 {
 	const char *what;
 	struct gw_rd r;
-	int err = opener(p, n, GW_MEMBER_MAX, GW_MAGIC_PRESENCE, "presence", m->identity, &r, why);
+	int err = opener(p, n, GW_MEMBER_MAX, GW_MAGIC_PRESENCE, "address record", m->identity, &r, why);
 
 	if (err)
 		return err;

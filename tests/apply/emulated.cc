@@ -350,7 +350,7 @@ static void declines_cleanly()
 	why.text[0] = 0;
 	CHECK(gw_cu_driver_load(&d, "libno-such-driver.so.1", &why) == GW_EUNSUP && strstr(why.text, "no driver"));
 	why.text[0] = 0;
-	CHECK(gw_cu_driver_load(&d, "libm.so.6", &why) == GW_EUNSUP && strstr(why.text, "has no cuInit"));
+	CHECK(gw_cu_driver_load(&d, "libm.so.6", &why) == GW_EUNSUP && strstr(why.text, "lacks the function cuInit"));
 }
 
 int main()

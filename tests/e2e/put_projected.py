@@ -38,7 +38,7 @@ def put_share(p: Publisher, rank: int, w: ref.Tensors, to: str) -> Published:
 
 def refusals(host: Host, w: ref.Tensors, to: str) -> None:
     p, name, q = Publisher(project=to), "l.q_proj.weight", w["l.q_proj.weight"].array
-    with refused(name, "does not fit"):
+    with refused(name, "does not match"):
         p.publish({name: q[:128]})
     if to == "bf16":
         with refused("int4-g32"):

@@ -79,7 +79,7 @@ def refusals(work: Path) -> None:
     good, diverged = save(work, masters("F32")), normal(3, 128)
     diverged.array[2, 127] = np.nan
     cases: list[tuple[int, str, list[str | Path]]] = [
-        *((1, "m.weight: it holds NaN", [save(work, {"m.weight": diverged}), "--to", to]) for to in ref.GROUPS),
+        *((1, "m.weight: the tensor contains NaN", [save(work, {"m.weight": diverged}), "--to", to]) for to in ref.GROUPS),
         (2, "int4-g128", [good, "--to", "int3"]),
         (1, "40 columns", [save(work, {"m.weight": normal(2, 40)}), "--to", "nvfp4"]),
         (1, "stacked", [save(work, {"experts.down_proj": normal(2, 2, 32)}), "--to", "mxfp4"]),

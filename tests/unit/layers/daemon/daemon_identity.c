@@ -123,7 +123,7 @@ START_TEST(the_record_of_another_key_is_refused)
 	write_whole(w.fs, world_path(&w, "a/host.key"), text, strlen(text));
 	ck_assert_int_eq(chmod(world_path(&w, "a/host.key"), 0600), 0);
 	ck_assert_int_eq(load(), GW_EUNTRUSTED);
-	ck_assert_ptr_nonnull(strstr(why.text, "a different host key"));
+	ck_assert_ptr_nonnull(strstr(why.text, "another host's key"));
 }
 END_TEST
 

@@ -63,7 +63,7 @@ START_TEST(a_version_that_may_come)
 
 	ck_assert_str_eq(body_of(reply),
 			 "{\"error\": {\"type\": \"WeightVersionNotReady\", \"message\": \"a version that the request "
-			 "accepts is on its way\", \"code\": 409, \"target_version\": 124, \"applied\": 121, "
+			 "accepts is published, but is not served here yet\", \"code\": 409, \"target_version\": 124, \"applied\": 121, "
 			 "\"retryable\": true}}");
 	ck_assert_int_eq(strncmp(reply, "HTTP/1.1 409 Conflict\r\n", 23), 0);
 	ck_assert_ptr_nonnull(strstr(reply, "\r\nRetry-After: 2\r\nRetry-After-Ms: 1500\r\n"));
@@ -172,8 +172,8 @@ START_TEST(a_stream_that_must_end)
 	gw_wr_init(&w, 4096);
 	gw_ended_event(&w, &span);
 	ck_assert_str_eq(taken(&w),
-			 "\n\ndata: {\"error\": {\"type\": \"WeightVersionEnded\", \"message\": \"the version that the "
-			 "request is bound to has ended\", \"code\": 503, \"weight_version_start\": 121, "
+			 "\n\ndata: {\"error\": {\"type\": \"WeightVersionEnded\", \"message\": \"the weight version that the "
+			 "request is bound to is no longer served\", \"code\": 503, \"weight_version_start\": 121, "
 			 "\"weight_version_end\": 122}}\n\n");
 }
 END_TEST

@@ -433,7 +433,7 @@ START_TEST(what_is_no_chain_is_refused)
 	check_refused(&h, fold(&h, 0, 2, 3, NULL, "/out", NULL), GW_EBASE, "tensor big");
 	ck_assert_int_eq(gw_fs_rename(h.fs, "/p2", "/p9"), 0);
 	ck_assert_int_eq(diff_to(&h, 2, 1, NULL, "/p2"), 0);
-	check_refused(&h, fold(&h, 0, 1, 2, NULL, "/out", NULL), GW_EBASE, "/p2 was made from");
+	check_refused(&h, fold(&h, 0, 1, 2, NULL, "/out", NULL), GW_EBASE, "/p2 starts from");
 	ck_assert_int_eq(gw_publish_remove(h.fs, "/p2"), 0);
 	ck_assert_int_eq(diff_to(&h, -1, 2, NULL, "/p2"), 0);
 	check_refused(&h, fold(&h, 0, 1, 3, NULL, "/out", NULL), GW_EBASE, "is an anchor");
