@@ -39,7 +39,8 @@ int gw_config_print(FILE *to)
 	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++) {
 		put_section(&w, k);
 		put_comment(&w, k->help);
-		gw_wr_print(&w, "# (%s; a change needs a %s)\n#", gw_config_range(range, k), k->reload ? "reload" : "restart");
+		gw_wr_print(&w, "# (%s; a change needs a %s)\n#", gw_config_range(range, k),
+			    k->reload ? "reload" : "restart");
 		put_pair(&w, k->name, k->def);
 	}
 	err = w.err ? w.err : fwrite(w.p, 1, w.n, to) == w.n ? 0 : GW_EIO;

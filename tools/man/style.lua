@@ -76,6 +76,12 @@ local function first_paragraphs(blocks)
   return blocks
 end
 
+-- Formatters cannot parse a date whose hyphens are escaped, so the date is passed on as it is.
+local function escape_words(page)
+  page.meta.date = pandoc.Inlines({ pandoc.RawInline("man", pandoc.utils.stringify(page.meta.date or "")) })
+  return pandoc.Pandoc(page.blocks:walk({ Str = word }), page.meta)
+end
+
 return {
   {
     Blocks = first_paragraphs,
@@ -87,5 +93,5 @@ return {
     RawInline = function(tag) return pandoc.Str(tag.text) end, -- a placeholder such as <id> is not HTML
     Table = table_as_list,
   },
-  { Pandoc = function(page) return pandoc.Pandoc(page.blocks:walk({ Str = word }), page.meta) end },
+  { Pandoc = escape_words },
 }
