@@ -120,7 +120,7 @@ static int open_versions(struct gw_alone *a, struct gw_diag *why)
 		if (!err)
 			err = gw_versions_keep(a->versions, t, why);
 		if (err)
-			return gw_diag_wrap(why, err, "base %s", a->cfg.base);
+			return gw_diag_wrap(why, err, "cannot use the base checkpoint %s", a->cfg.base);
 	}
 	gw_table_free(t);
 	return 0;

@@ -84,7 +84,8 @@ static void on_forbidden(int signo, siginfo_t *info, void *context)
 	(void)snprintf(number, sizeof number, "%d", info->si_syscall);
 	(void)snprintf(pid, sizeof pid, "%d", (int)getpid()); /* not the daemon's where a library started it */
 	GW_LOG(seccomp_violated, "number", number, "pid", pid, "remedy",
-	       "if nobody broke in but a library here makes it (ausyscall names it): host.seccomp = no", NULL);
+	       "check for an intrusion; if a system library makes this call (ausyscall gives its name), set "
+	       "host.seccomp = no", NULL);
 	(void)raise(signo); /* comes when this function returns, and then nothing catches it */
 }
 
@@ -99,7 +100,7 @@ int gw_confine(struct gw_diag *why)
 	(void)sigemptyset(&sa.sa_mask);
 	if (sigaction(SIGSYS, &sa, NULL) || prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ||
 	    syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &filter))
-		return gw_diag_set(why, GW_EUNSUP, "the kernel takes no filter: %s", strerror(errno));
+		return gw_diag_set(why, GW_EUNSUP, "the kernel rejected the seccomp filter: %s", strerror(errno));
 	return 0;
 }
 
@@ -108,7 +109,8 @@ int gw_confine(struct gw_diag *why)
 int gw_confine(struct gw_diag *why)
 {
 	return gw_diag_set(why, GW_EUNSUP,
-			   "this build has no filter: it is for another processor, or has a sanitizer in it");
+			   "this build has no seccomp filter, because it is for an unsupported architecture or uses "
+			   "a sanitizer");
 }
 
 #endif

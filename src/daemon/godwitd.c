@@ -103,7 +103,8 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 			break;
 		case 'u':
 			if (gw_unhex(o->base_run, 16, optarg))
-				return gw_diag_set(why, GW_EINVAL, "--base-run %s: not 32 hexadecimal digits", optarg);
+				return gw_diag_set(why, GW_EINVAL, "--base-run %s: expected 32 hexadecimal digits",
+						   optarg);
 			break;
 		case 'k': o->check = 1; break;
 		case 'p': o->print_config = 1; break;
@@ -113,18 +114,21 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 		case 'V':
 			(void)puts("godwitd " PACKAGE_VERSION);
 			exit(0);
-		default: return gw_diag_set(why, GW_EINVAL, "`godwitd --help` lists the options"); /* getopt named the odd one */
+		default: return gw_diag_set(why, GW_EINVAL, "invalid option; see `godwitd --help`"); /* getopt named the odd one */
 		}
 	}
 	if (o->base && o->join)
-		return gw_diag_set(why, GW_EINVAL, "--base is for a host without a mesh, --join for one in it");
-	return optind == argc ? 0 : gw_diag_set(why, GW_EINVAL, "unexpected: %s; `godwitd --help` lists the options", argv[optind]);
+		return gw_diag_set(why, GW_EINVAL,
+				   "--base and --join cannot be combined: --base runs the daemon standalone, without "
+				   "a mesh");
+	return optind == argc ? 0 : gw_diag_set(why, GW_EINVAL, "unexpected argument %s; see `godwitd --help`",
+						argv[optind]);
 }
 
 static int take_path(char *out, size_t cap, const char *option, const char *value, struct gw_diag *why)
 {
 	if (value && strlen(value) >= cap)
-		return gw_diag_set(why, GW_EINVAL, "%s %s: too long", option, value);
+		return gw_diag_set(why, GW_EINVAL, "%s %s: the path is too long", option, value);
 	if (value)
 		(void)snprintf(out, cap, "%s", value);
 	return 0;
@@ -146,7 +150,8 @@ static int load_config(const struct host *h, struct gw_config *cfg, struct gw_di
 	if (!err && !cfg->host_name[0])
 		memcpy(cfg->host_name, h->system_name, sizeof h->system_name);
 	if (!err && !cfg->host_name[0])
-		err = gw_diag_set(why, GW_ECONFIG, "host.name is not set and the system has no name");
+		err = gw_diag_set(why, GW_ECONFIG,
+				  "host.name is not set, and the system has no hostname to use instead");
 	return err;
 }
 
@@ -226,7 +231,7 @@ static int join(const struct host *h, struct gw_diag *why)
 	if (!err)
 		err = gw_identity_join(h->fs, &h->cfg, (char *)text, n, why);
 	gw_wipe(text, sizeof text);
-	return err ? gw_diag_wrap(why, err, "joining") : 0;
+	return err ? gw_diag_wrap(why, err, "cannot join the mesh") : 0;
 }
 
 /* --- signals --- */
@@ -304,7 +309,7 @@ static int tell_config(const struct host *h, uint64_t who, int whole, struct gw_
 	gw_wr_print(&w, "#%s\n", clean);
 	err = whole ? gw_config_write(&h->cfg, &w) : w.err;
 	if (!err && !gw_utf8_ok(w.p, w.n))
-		err = gw_diag_set(why, GW_EUNSUP, "a value of the configuration is not UTF-8");
+		err = gw_diag_set(why, GW_EUNSUP, "a configuration value is not valid UTF-8");
 	m.u.ctl_config_text.text = (struct gw_text){(const char *)w.p, w.n};
 	if (!err)
 		gw_control_send(control_of(h), who, &m);
@@ -413,7 +418,8 @@ static int start(struct host *h, struct gw_diag *why)
 static void check_locking(void)
 {
 	if (gw_private_memory(SECRET_BYTES))
-		GW_LOG(memory_not_locked, "remedy", "LimitMEMLOCK=1M in its unit, or ulimit -l 1024", NULL);
+		GW_LOG(memory_not_locked, "remedy", "set LimitMEMLOCK=1M in the systemd unit, or run ulimit -l 1024",
+		       NULL);
 }
 
 /* From here on; nothing from outside was read yet. */
@@ -462,7 +468,8 @@ int main(int argc, char **argv)
 		return 7;
 	}
 	if (h.opt.check)
-		return printf("%s: good\n", config_file(&h) ? config_file(&h) : "no configuration file, all at its default") < 0;
+		return printf("%s: good\n", config_file(&h) ? config_file(&h) :
+			      "no configuration file, so the defaults apply") < 0;
 	setup_log(&h.cfg);
 	umask(h.cfg.serve_group ? 0027 : 0077);
 	gw_trim_setup();

@@ -31,7 +31,7 @@ static int make_folders(const struct gw_config *c, struct gw_fs *fs, struct gw_d
 	int err = gw_fs_mkdir(fs, c->host_run);
 
 	if (err && err != GW_EEXIST)
-		return gw_diag_set(why, err, "cannot make %s: %s", c->host_run, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot create %s: %s", c->host_run, gw_err_text(err));
 	(void)gw_publish_sweep(fs, c->host_state);
 	return 0;
 }
@@ -220,8 +220,9 @@ static int request(void *ctx, uint64_t who, const struct gw_msg *m)
 	int err = gw_requests_handle(c->requests, who, m);
 
 	if (m->type == GW_MSG_ctl_apply_file) {
-		gw_control_reply(c->control, who, GW_ESTATE, "this host serves what is published: the next version would not fit, and "
-							     "others of its island would not have the patch");
+		gw_control_reply(c->control, who, GW_ESTATE,
+				 "cannot apply a local patch on a host that follows a published policy: the next "
+				 "version would not apply, and the other hosts of the island would not have the patch");
 		return 0;
 	}
 	return err == GW_EUNKNOWN ? gw_engine_requests_handle(c->engine_requests, who, m) : err;
@@ -260,8 +261,10 @@ static int check_roles(const struct gw_core *c, struct gw_diag *why)
 
 	for (size_t i = 0; i < sizeof asked / sizeof asked[0]; i++)
 		if (asked[i].value[0] && !gw_role_may(c->identity.member.roles, asked[i].right))
-			return gw_diag_set(why, GW_ECONFIG, "%s is set, but this host may not %s: that takes the role %s; join again (--join) "
-					   "with a token that has it", asked[i].key, gw_right_does(asked[i].right),
+			return gw_diag_set(why, GW_ECONFIG,
+					   "%s is set, but this host may not %s without the role %s; join again "
+					   "(--join) with a token that grants the role",
+					   asked[i].key, gw_right_does(asked[i].right),
 					   gw_roles_format(roles, gw_right_roles(asked[i].right)));
 	return 0;
 }
@@ -378,7 +381,7 @@ static void name_clock(struct gw_diag *why)
 
 	if (gmtime_r(&now, &tm))
 		(void)strftime(text, sizeof text, "%Y-%m-%d %H:%M", &tm);
-	(void)gw_diag_wrap(why, GW_EEXPIRED, "the clock here says %s UTC; if that is right", text);
+	(void)gw_diag_wrap(why, GW_EEXPIRED, "this host's clock shows %s UTC; if the clock is right", text);
 }
 
 int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, struct gw_config *cfg, struct gw_diag *why)

@@ -36,7 +36,8 @@ static int read_slot(struct gw_flip *f, struct gw_bytes b, struct gw_diag *why)
 		if (f->records[i] < f->below || f->records[i] >= f->next || (i && f->records[i] <= f->records[i - 1]))
 			gw_rd_fail(&r, GW_EMALFORMED);
 	}
-	return gw_rd_end(&r) ? gw_diag_set(why, GW_EMALFORMED, "the record of this island's decisions is damaged") : 0;
+	return gw_rd_end(&r) ? gw_diag_set(why, GW_EMALFORMED,
+					   "the stored record of this island's commit decisions is damaged") : 0;
 }
 
 int gw_flip_new(struct gw_flip **out, const struct gw_flip_config *cfg, struct gw_diag *why)

@@ -98,7 +98,7 @@ class Story:
         ends(self.trainer, status, [says], "seed", "publish", folder, "--adapter", folder.name, *options)
 
     def refusals(self) -> None:
-        self.publish(self.math, status=6, says="base first")
+        self.publish(self.math, status=6, says="base model first")
         base = write(self.top / "v0", 0)
         seed(self.trainer, "publish", base)
         self.publish(base, status=1, says="not a LoRA adapter")
@@ -113,8 +113,8 @@ class Story:
         self.publish(self.math, says="version 0 of adapter math")
         self.publish(self.math, says="nothing was published")
         self.publish(self.code, "--bases", "0-", "--version", 7)
-        self.publish(self.math, "--adapter", "code", "--version", 7, status=2, says="other content")
-        self.publish(self.code, "--version", 6, status=2, says="never rewinds")
+        self.publish(self.math, "--adapter", "code", "--version", 7, status=2, says="different content")
+        self.publish(self.code, "--version", 6, status=2, says="cannot go back")
         self.trainer.kill()
         self.trainer.start()
         self.vllm, self.sglang = self.islands = [Island(self.trainer, kind) for kind in ("vllm", "sglang")]

@@ -190,7 +190,7 @@ def memory_sent_twice(host: Host) -> None:
             socket.send_fds(s, [pack([193, segment, 1, 4096])], [fd])
         answer = s.recv(1 << 17)
     os.close(fd)
-    assert kind_of(answer) == 199 and b"the memfd is that of segment 0" in answer, answer
+    assert kind_of(answer) == 199 and b"the same memfd is already used by segment 0" in answer, answer
 
 
 def main() -> None:

@@ -195,7 +195,7 @@ class Island(Fleet):
         dead.start()
         self.wait_served(version)
         self.prove(version)
-        if "its island serves another version" not in log.read_text()[before:]:
+        if "the engine's island serves a different version" not in log.read_text()[before:]:
             raise Failed(f"{dead.name}'s engine was not stopped before it had the version of its island")
         print("a host was dead for the others, who went on; its engine was stopped and brought forward when it came back")
 

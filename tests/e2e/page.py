@@ -102,7 +102,7 @@ class Story(Monitored):
 
     def empty(self) -> None:
         self.open(port_of(self.trainer), "?policy=nothing")
-        self.browser.wait("#old", "no such policy")
+        self.browser.wait("#old", "does not know the requested policy")
         self.open(port_of(self.trainer))
         self.browser.wait("h1", "Nothing is published")
         self.look("empty", 1)

@@ -102,9 +102,9 @@ def resume(host: Host, p: Publisher, w: Weights, island: Island) -> None:
     last = p.publish(w.step())
     again = Publisher("one", checkpoint=host.lab.root / "v0")
     check(again.newest == last.version and again.publish(w, last.version).already, "asking again is not harmless")
-    with refused("other content"):
+    with refused("different content"):
         again.publish(saved, last.version)
-    with refused("no number is used twice"):
+    with refused("version numbers cannot be reused"):
         again.publish(saved, last.version - 1)
     check(again.publish(saved)[:2] == (last.run, last.version + 1), "rolling back is not the next version")
     island.equals(last.version + 1, saved)
@@ -124,7 +124,7 @@ def resume(host: Host, p: Publisher, w: Weights, island: Island) -> None:
 
 def new_run(host: Host, old: Publisher, island: Island) -> None:
     w = Weights(SPECS, seed=2)
-    with refused("the run is 'one'"):
+    with refused("the current run is 'one'"):
         Publisher("two").publish(w)
     with refused("nowhere"):
         Publisher("two", checkpoint="/nowhere")

@@ -56,8 +56,8 @@ def two_ranks(host: Host, w: Weights) -> None:
     both_hear("put different values for b", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
     both_hear("overlapping slices of a", lambda v: v.put("a", w["a"][99:], (99, 0)))
     both_hear("a slice of a is missing", lambda v: v.put("a", w["a"][101:], (101, 0)))
-    both_hear("rank 1 gave up: ZeroDivisionError", lambda v: 1 / 0)
-    both_hear("rank 1 began another version", lambda v: None, partial=True)
+    both_hear("rank 1 aborted the version: ZeroDivisionError", lambda v: 1 / 0)
+    both_hear("rank 1 and rank 0 disagree", lambda v: None, partial=True)
     with refused("two processes", "rank 0"), Publisher(ranks=2).version(), refused("two processes"):
         Publisher(ranks=2).publish(w)
 
@@ -69,7 +69,7 @@ def late_and_dead(host: Host, w: Weights) -> None:
             p.publish(w)
     with refused("rank 1 has not begun"), first.version(partial=True), refused("rank 0 of 2 has not begun"):
         Publisher(rank=1, ranks=2, timeout=0.5).publish({}, partial=True)  # of another step
-    for sign, words, timeout in ((signal.SIGKILL, "rank 1 is gone", 60), (signal.SIGSTOP, "rank 1 has not ended", 2)):
+    for sign, words, timeout in ((signal.SIGKILL, "rank 1 disconnected", 60), (signal.SIGSTOP, "rank 1 has not ended", 2)):
         child = os.fork()
         if not child:
             try:
@@ -123,10 +123,10 @@ class Raw:
 
 
 def liars(host: Host, w: Weights) -> None:
-    check(b"not sealed" in Raw(host, seals=0).welcome and b"the ring" in Raw(host, size=SLOT).welcome, "a bad ring is taken")
+    check(b"not sealed" in Raw(host, seals=0).welcome and b"shared-memory buffer" in Raw(host, size=SLOT).welcome, "a bad ring is taken")
     check(not Raw(host).ask(230, 0, 1), "a batch outside of a version is answered")
     for lie in ((230, SLOTS, 1), (230, SLOTS - 1, SLOT + 1), (232, 1), (228, 2), (224, 1)):
-        check(b"rank 0 is gone" in Raw(host).begin().ask(*lie), f"{lie} is taken")
+        check(b"rank 0 disconnected" in Raw(host).begin().ask(*lie), f"{lie} is taken")
     part = struct.pack("<BIQQ", 1, 1, 0, 64)
     for records in (struct.pack("<BIQQ", 1, 2, 0, 1), struct.pack("<BIQQ", 1, 1, 2**64 - 1, 2), part + part,
                     part + struct.pack("<BII", 2, 65, 0), part + struct.pack("<BII", 2, 64, 2**32 - 1),
@@ -140,7 +140,7 @@ def liars(host: Host, w: Weights) -> None:
         with suppress(OSError):
             harm()
             check(False, "a rank can change the base")
-    host.lab.tools.refused(1, "under way", "seed", "publish", str(host.lab.root / "v0"))
+    host.lab.tools.refused(1, "is being published", "seed", "publish", str(host.lab.root / "v0"))
     rank.batch(part + struct.pack("<BII", 2, 63, 0))
     check(b"before it had sent all of b" in rank.ask(232, 1), "half a part is taken")
 
@@ -195,7 +195,7 @@ def rotten_base(host: Host, w: Weights) -> None:
     os.chmod(path, 0o600)
     with open(path, "r+b") as f:
         f.write(b"rot")
-    with refused("the base has changed"):
+    with refused("the base checkpoint was modified"):
         Publisher().publish(w)
 
 

@@ -119,7 +119,8 @@ def test() -> None:
                     print(f"- {h.name} {word}: all serve version {mesh.newest} bit for bit, and health says so on every host")
         mesh.fleet.never_back()
         for h in lab.hosts:
-            for trouble in ("does not decode", "did not verify", "cannot decode", "failed verification", "damaged", "do not allow"):
+            for trouble in ("does not decode", "did not verify", "cannot decode", "decoded tensor", "after decoding",
+                            "failed verification", "damaged", "do not allow"):
                 if h.log_has(trouble):
                     raise Failed(f"{h.name}: {h.log_has(trouble)}")
 

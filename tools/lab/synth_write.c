@@ -159,7 +159,7 @@ static int begin_folders(struct writer *w, const char *dir, struct gw_diag *why)
 	int err = gw_fs_mkdir(w->fs, dir);
 
 	if (err && err != GW_EEXIST)
-		return gw_diag_set(why, err, "cannot make the folder %s: %s", dir, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot create the directory %s: %s", dir, gw_err_text(err));
 	err = 0;
 	for (unsigned v = 0; v < w->versions && !err; v++) {
 		char name[16], *path;

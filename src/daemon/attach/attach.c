@@ -50,8 +50,8 @@ void gw_attach_note_found(struct gw_attach_conn *c, enum gw_engine_op op, const 
 		return;
 	memset(&c->group->no, 0, sizeof c->group->no);
 	gw_refuse(&c->group->no, op == GW_OP_CHECK ? GW_EBASE : GW_EDEVICE, NULL,
-		  "rank %u: %s %llu places hold other bits than they should, %llu of them neither old nor new, the first at "
-		  "byte %llu of segment %u",
+		  "rank %u: %s, %llu elements hold unexpected values, of which %llu are neither the old nor the new "
+		  "value; the first is at byte %llu of segment %u",
 		  c->rank, after[op], (unsigned long long)(found->neither_n + (op == GW_OP_WRITE ? found->old_n : found->new_n)),
 		  (unsigned long long)found->neither_n, (unsigned long long)found->bad_at, found->bad_segment);
 }
@@ -107,9 +107,11 @@ static int can_stage(struct gw_attach *a, const struct gw_attach_patch *p, struc
 	uint64_t base = gw_engine_staged(a->engine);
 
 	if (s == GW_ENGINE_DETACHED || (s == GW_ENGINE_PROVING && gw_engine_served(a->engine) == GW_VERSION_NONE))
-		return gw_diag_set(why, GW_ENOTREADY, "no engine is attached and proven; start it, then try again");
+		return gw_diag_set(why, GW_ENOTREADY,
+				   "no engine is attached and verified; start the engine, then try again");
 	if (s == GW_ENGINE_POISONED && !p->anchor)
-		return gw_diag_set(why, GW_EPOISONED, "the engine is poisoned (%s); only an anchor can cure it", a->last_error);
+		return gw_diag_set(why, GW_EPOISONED, "the engine is poisoned (%s); only an anchor can restore it",
+				   a->last_error);
 	if (s != GW_ENGINE_SERVING && s != GW_ENGINE_STAGED && s != GW_ENGINE_POISONED && s != GW_ENGINE_WAITING)
 		return gw_diag_set(why, GW_EAGAIN, "the engine is %s; try again", gw_engine_state_text(s));
 	if (base == GW_VERSION_NONE)
@@ -117,11 +119,11 @@ static int can_stage(struct gw_attach *a, const struct gw_attach_patch *p, struc
 	else
 		base_run = a->group->staged->run;
 	if (!p->anchor && (p->from != base || memcmp(p->run, base_run, sizeof p->run) != 0))
-		return gw_diag_set(why, GW_EBASE, "the patch is from version %llu, the engine %s version %llu",
+		return gw_diag_set(why, GW_EBASE, "the patch applies to version %llu, but the engine %s version %llu",
 				   (unsigned long long)p->from, s == GW_ENGINE_STAGED ? "has staged" : "serves",
 				   (unsigned long long)base);
 	if ((p->to == gw_engine_served(a->engine) && !memcmp(p->run, run, sizeof p->run)) || p->to == GW_VERSION_NONE)
-		return gw_diag_set(why, GW_EINVAL, "version %llu is served already", (unsigned long long)p->to);
+		return gw_diag_set(why, GW_EINVAL, "version %llu is already being served", (unsigned long long)p->to);
 	return 0;
 }
 
@@ -136,7 +138,7 @@ int gw_attach_stage(struct gw_attach *a, struct gw_attach_patch *p, int commit, 
 		memcpy(a->asked_run, p->run, sizeof a->asked_run);
 		err = gw_attach_feed(a, &ev);
 		if (err) /* proving: the machine says no although its state would allow it */
-			gw_diag_set(why, err = GW_EAGAIN, "the engine's weights are being proven; try again");
+			gw_diag_set(why, err = GW_EAGAIN, "the engine's weights are being verified; try again");
 	}
 	if (err) {
 		a->patch = NULL;
@@ -150,7 +152,8 @@ int gw_attach_commit(struct gw_attach *a, struct gw_diag *why)
 {
 	struct gw_engine_event ev = {.kind = GW_EE_COMMIT};
 
-	return gw_attach_feed(a, &ev) ? gw_diag_set(why, GW_EAGAIN, "nothing is staged, or it is being committed") : 0;
+	return gw_attach_feed(a, &ev) ? gw_diag_set(why, GW_EAGAIN,
+						    "no version is staged, or a commit is already in progress") : 0;
 }
 
 int gw_attach_commit_held(struct gw_attach *a, const struct gw_attempt *attempt, struct gw_diag *why)
@@ -158,7 +161,7 @@ int gw_attach_commit_held(struct gw_attach *a, const struct gw_attempt *attempt,
 	struct gw_engine_event ev = {.kind = GW_EE_COMMIT, .hold = 1, .attempt = *attempt};
 
 	if (gw_engine_state(a->engine) != GW_ENGINE_STAGED || gw_attach_feed(a, &ev))
-		return gw_diag_set(why, GW_EAGAIN, "nothing is staged, or it is being committed");
+		return gw_diag_set(why, GW_EAGAIN, "no version is staged, or a commit is already in progress");
 	return 0;
 }
 
@@ -196,7 +199,9 @@ int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t versio
 	struct gw_engine_event ev = {.kind = GW_EE_RELOAD, .version = version};
 
 	if (folder[0] != '/' || strlen(folder) > 511)
-		return gw_diag_set(why, GW_EINVAL, "the engine cannot be told of the folder %s: its path is too long or not absolute",
+		return gw_diag_set(why, GW_EINVAL,
+				   "cannot ask the engine to load the directory %s: the path is too long or not "
+				   "absolute",
 				   folder);
 	memcpy(a->reload.run, run, sizeof a->reload.run);
 	memcpy(a->asked_run, run, sizeof a->asked_run);
@@ -214,7 +219,8 @@ int gw_attach_scrub(struct gw_attach *a, struct gw_diag *why)
 	if (a->scrubbing)
 		return 0;
 	if (gw_attach_feed(a, &ev))
-		return gw_diag_set(why, GW_EAGAIN, "the engine is %s; it can be proven again while serving",
+		return gw_diag_set(why, GW_EAGAIN,
+				   "the engine is %s; its weights can be verified again only while it is serving",
 				   gw_engine_state_text(gw_engine_state(a->engine)));
 	a->scrubbing = 1;
 	return 0;

@@ -250,7 +250,8 @@ static void do_poison(struct gw_attach *a, int err)
 static void do_wait(struct gw_attach *a)
 {
 	struct gw_msg m = {.type = GW_MSG_eng_poison};
-	static const char text[] = "its island serves another version: it waits until it has that too";
+	static const char text[] =
+		"the engine's island serves a different version, so the engine waits until it has that version too";
 
 	memcpy(m.u.eng_poison.plan, gw_plan_digest(a->group->plan)->b, 32);
 	m.u.eng_poison.text = (struct gw_text){.p = text, .n = sizeof text - 1};
@@ -349,7 +350,7 @@ static void act(struct gw_attach *a, const struct gw_engine_action *x)
 	case GW_EA_LET_GO:
 		a->let_go_ns = gw_loop_now_ns(a->loop);
 		if (a->group->conns[x->rank])
-			gw_attach_conn_let_go(a->group->conns[x->rank], "another rank of the engine is gone");
+			gw_attach_conn_let_go(a->group->conns[x->rank], "another rank of the engine has disconnected");
 		break;
 	case GW_EA_TIMER:
 		if (gw_loop_at(a->loop, x->at_ns, timer_fired, a, x->key))
@@ -395,7 +396,7 @@ static void came_to_rest(struct gw_attach *a)
 			struct gw_attach_note *n = note(a, GW_NOTE_SCRUBBED);
 
 			n->err = GW_ECLOSED;
-			snprintf(n->text, sizeof n->text, "the engine went away");
+			snprintf(n->text, sizeof n->text, "the engine disconnected");
 			a->scrubbing = 0;
 		}
 		gw_attach_group_try_free(g);

@@ -103,7 +103,7 @@ void gw_attach_conn_closed(void *ctx)
 
 static void declare_late(void *ctx)
 {
-	refuse(ctx, GW_ETIMEOUT, "the engine did not declare itself in time");
+	refuse(ctx, GW_ETIMEOUT, "the engine did not finish declaring its tensors in time");
 }
 
 /* The process is gone although its socket is not: a child holds it. */
@@ -197,10 +197,10 @@ static int join(struct gw_attach_conn *c)
 	if (d->doubt)
 		ev.version = d->doubt_to;
 	if (!a)
-		return refuse(c, GW_EEXIST, "another engine is attached, and serve.engines allows no more");
+		return refuse(c, GW_EEXIST, "cannot attach another engine: the limit serve.engines is reached");
 	/* What was begun with the last attach is still being ended, or the rank came twice. */
 	if (gw_engine_state(a->engine) != GW_ENGINE_DETACHED)
-		return refuse(c, GW_EAGAIN, "the engine's last attach is not over yet");
+		return refuse(c, GW_EAGAIN, "the engine's previous connection is still being closed; try again");
 	err = gw_attach_memory_ask(c, &dev);
 	if (!err)
 		err = a->group ? 0 : new_group(a, d);
@@ -208,9 +208,9 @@ static int join(struct gw_attach_conn *c)
 		return refuse(c, err, "");
 	g = a->group;
 	if (g->ranks != d->ranks)
-		return refuse(c, GW_EINVAL, "the ranks do not agree on how many they are");
+		return refuse(c, GW_EINVAL, "the ranks disagree about the number of ranks");
 	if (g->conns[d->rank] && g->conns[d->rank]->peer)
-		return refuse(c, GW_EEXIST, "this rank of the engine is attached already");
+		return refuse(c, GW_EEXIST, "this rank of the engine is already attached");
 	gw_attach_conn_free(g->conns[d->rank]); /* of a rank that went while the others had not come yet */
 	g->conns[d->rank] = NULL;
 	if (!d->doubt && names_other_run(g, d))
@@ -247,7 +247,8 @@ static int declare(struct gw_attach_conn *c, const struct gw_msg *m, const int *
 	case GW_MSG_eng_attach:
 		err = gw_decl_end(c->decl, &m->u.eng_attach, &why);
 		return err ? refuse(c, err, why.text) : join(c);
-	default: err = gw_diag_set(&why, GW_EMALFORMED, "a message that has no place before the attach");
+	default: err = gw_diag_set(&why, GW_EMALFORMED,
+				   "the engine sent a message that is not allowed before it has attached");
 	}
 	return err ? refuse(c, err, why.text) : 0;
 }

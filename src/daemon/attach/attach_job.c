@@ -90,14 +90,16 @@ static int check_unambiguous(struct prove_job *j, const uint64_t *prints)
 
 	if (!j->expected && !bytes.in_place && !bytes.by_loader && bytes.unverified)
 		return gw_refuse(&j->no, GW_ENOENT, NULL,
-				 "the engine claims no version and maps no tensor, so its version is unknown; it must load a known one");
+				 "the engine declares no version and maps no tensor, so its version is unknown; it "
+				 "must load a known version");
 	for (size_t i = j->match + 1; i < j->n; i++) {
 		const char *name = gw_proof_compare(plan, j->tables[i], prints, NULL) ? NULL : gw_proof_unseen_difference(plan, t, j->tables[i]);
 
 		if (name)
 			return gw_refuse(&j->no, GW_ENOENT, name,
-					 "the mapped tensors fit both version %llu and version %llu, which differ in tensor %s; the engine "
-					 "does not map it, so it must load a known version",
+					 "the mapped tensors match both version %llu and version %llu, which differ "
+					 "in tensor %s; the engine does not map that tensor, so it must load a known "
+					 "version",
 					 (unsigned long long)gw_table_version(t), (unsigned long long)gw_table_version(j->tables[i]), name);
 	}
 	return 0;
@@ -121,8 +123,8 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 	}
 	if (j->n == 0)
 		return gw_refuse(&j->no, j->forgotten ? GW_ENOENT : GW_ENOTREADY, NULL,
-				 "this daemon does not know the version that the weights are said to be%s",
-				 j->forgotten ? ": another one is to be loaded" : "");
+				 "this daemon does not know the version that the engine claims to hold%s",
+				 j->forgotten ? "; the engine must load another version" : "");
 	if (j->no.err == GW_EFINGERPRINT && j->bits)
 		h->bits(j->bits, j->tables[0], j->no.tensor, find_first, &f);
 	return j->no.err;
@@ -351,7 +353,8 @@ static int stage_work(struct gw_job *job, unsigned worker)
 	if (!err) {
 		gw_patch_info(pt, &info);
 		if (info.anchor != j->patch->anchor)
-			err = gw_diag_set(&why, GW_EINVAL, "the patch is %s", info.anchor ? "an anchor" : "not an anchor");
+			err = gw_diag_set(&why, GW_EINVAL, "the patch is unexpectedly %s", info.anchor ? "an anchor" :
+					  "a set of changes instead of an anchor");
 		else
 			err = make_lists(j, pt);
 		gw_patch_close(pt);

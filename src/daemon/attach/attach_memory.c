@@ -44,7 +44,8 @@ static int check_new(const struct gw_attach_conn *c, int fd, struct gw_attach_se
 	s->inode = st.st_ino;
 	for (const struct gw_attach_segment *o = c->segments; o < s; o++)
 		if (o->shm.p && o->device == s->device && o->inode == s->inode)
-			return gw_diag_set(why, GW_EDUPLICATE, "the memfd is that of segment %zu", (size_t)(o - c->segments));
+			return gw_diag_set(why, GW_EDUPLICATE, "the same memfd is already used by segment %zu",
+					   (size_t)(o - c->segments));
 	return 0;
 }
 
@@ -55,7 +56,8 @@ static int map_memfd(struct gw_attach_conn *c, const struct gw_m_eng_segment *m,
 	int err = gw_memfd_check(fd, GW_SEAL_SIZE, segment_max, &bytes, why);
 
 	if (!err && bytes < m->bytes)
-		err = gw_diag_set(why, GW_ETRUNC, "the memfd has %llu of %llu bytes", (unsigned long long)bytes,
+		err = gw_diag_set(why, GW_ETRUNC, "the memfd has only %llu of the declared %llu bytes",
+				  (unsigned long long)bytes,
 				  (unsigned long long)m->bytes);
 	if (!err)
 		err = check_new(c, fd, s, why);
@@ -105,7 +107,9 @@ int gw_attach_memory_add(struct gw_attach_conn *c, const struct gw_m_eng_segment
 	if (err)
 		return err;
 	if (nfds != (by_descriptor ? 1 : 0))
-		return gw_diag_set(why, GW_EINVAL, "segment %u of kind %u came with %zu descriptors", m->id, m->kind, nfds);
+		return gw_diag_set(why, GW_EINVAL,
+				   "segment %u of kind %u came with the wrong number of file descriptors (%zu)",
+				   m->id, m->kind, nfds);
 	err = room(c);
 	if (err)
 		return err;
@@ -148,7 +152,7 @@ static int check_apart(const struct gw_attach_conn *c, uint32_t i, struct gw_dia
 {
 	for (uint32_t k = 0; k < i; k++)
 		if (c->mem[i].addr < c->mem[k].addr + c->mem[k].bytes && c->mem[k].addr < c->mem[i].addr + c->mem[i].bytes)
-			return gw_diag_set(why, GW_EDUPLICATE, "part of it is segment %u", k);
+			return gw_diag_set(why, GW_EDUPLICATE, "it overlaps segment %u", k);
 	return 0;
 }
 

@@ -60,7 +60,7 @@ static int message(void *ctx, const struct gw_msg *m, const int *fds, size_t nfd
 		err = peer->c->request(peer->c->ctx, peer->who, m);
 	if (err != GW_EUNKNOWN)
 		return err;
-	gw_control_reply(peer->c, peer->who, GW_EUNKNOWN, "this daemon does not answer such a request");
+	gw_control_reply(peer->c, peer->who, GW_EUNKNOWN, "this daemon does not support the request");
 	return 0;
 }
 

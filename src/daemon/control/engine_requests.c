@@ -178,7 +178,7 @@ static int apply_file(struct gw_engine_requests *r, const struct gw_m_ctl_apply_
 	if (m->path.n == 0 || m->path.n >= sizeof path || m->path.p[0] != '/')
 		return gw_diag_set(why, GW_EINVAL, "the path of the patch must be absolute");
 	if (r->applying)
-		return gw_diag_set(why, GW_EAGAIN, "a patch is being applied; try again");
+		return gw_diag_set(why, GW_EAGAIN, "another patch is being applied; try again");
 	memcpy(path, m->path.p, m->path.n);
 	path[m->path.n] = 0;
 	err = map_file(r->fs, path, &f, why);
@@ -202,7 +202,7 @@ static int scrub(struct gw_engine_requests *r, struct gw_diag *why)
 	int err = GW_ENOTREADY;
 
 	if (r->scrubbing)
-		return gw_diag_set(why, GW_EAGAIN, "a scrub is under way");
+		return gw_diag_set(why, GW_EAGAIN, "a scrub is already in progress");
 	r->scrubs = 0;
 	r->scrub_err = r->scrub_skipped = 0;
 	for (uint32_t i = 0; i < gw_engines_count(r->engines); i++) {
@@ -275,7 +275,7 @@ void gw_engine_requests_failed(struct gw_engine_requests *r, uint64_t version, i
 void gw_engine_requests_changed(struct gw_engine_requests *r, enum gw_engine_state state)
 {
 	if (r->applying && state == GW_ENGINE_DETACHED)
-		answer(r, GW_ECLOSED, "the engine went away before it served the version");
+		answer(r, GW_ECLOSED, "the engine disconnected before it served the version");
 }
 
 /* A scrub that found no fault may still have seen only a part of what the engines compute with. */

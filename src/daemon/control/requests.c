@@ -102,8 +102,11 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	}
 	p = gw_publishers_find(r->to.publishers, policy);
 	if (!p) {
-		gw_control_reply(r->control, who, GW_EINVAL, policy[0] ? "this host does not publish that policy (publish.policy)"
-								       : "this host publishes several policies, or none: name one");
+		gw_control_reply(r->control, who, GW_EINVAL, policy[0] ?
+				 "this host does not publish the requested policy; see publish.policy"
+								       :
+									"this host publishes no policy or more than "
+									"one; name one with --policy");
 		return;
 	}
 	a = ask_new(r, who, text(gw_publisher_policy(p)));
@@ -112,7 +115,8 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 		return;
 	if (a)
 		ask_end(a);
-	gw_control_reply(r->control, who, err, err == GW_EAGAIN ? "a publication of this policy is under way" : gw_err_text(err));
+	gw_control_reply(r->control, who, err, err == GW_EAGAIN ?
+			 "another version of this policy is being published; try again" : gw_err_text(err));
 }
 
 /* --- the whole mesh --- */
@@ -169,7 +173,7 @@ static void mesh(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_mesh
 		return;
 	if (a)
 		ask_end(a);
-	gw_control_reply(r->control, who, err, err == GW_EAGAIN ? "too many health queries are under way" : gw_err_text(err));
+	gw_control_reply(r->control, who, err, err == GW_EAGAIN ? "too many health queries are in progress; try again" : gw_err_text(err));
 }
 
 /* --- policies and objects, as this host has them --- */

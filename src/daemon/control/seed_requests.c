@@ -27,8 +27,8 @@ static struct gw_publisher *publisher(const struct gw_seed_requests *c, uint64_t
 	p = gw_publishers_find(c->publishers, name);
 	if (!p)
 		gw_control_reply(c->control, who, GW_EINVAL,
-				 name[0] ? "this host does not publish that policy (publish.policy)"
-					 : "this host publishes several policies, or none: name one");
+				 name[0] ? "this host does not publish the requested policy; see publish.policy"
+					 : "this host publishes no policy or more than one; name one with --policy");
 	return p;
 }
 

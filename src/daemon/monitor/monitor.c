@@ -50,7 +50,7 @@ static void forget(void *document)
 
 static struct gw_web_reply *failure(int err)
 {
-	return err == GW_ENOENT ? gw_web_reply_text(404, "this host knows no such policy")
+	return err == GW_ENOENT ? gw_web_reply_text(404, "this host does not know the requested policy")
 				: gw_web_reply_text(503, gw_err_text(err));
 }
 
@@ -204,7 +204,8 @@ static struct gw_web_reply *local(struct gw_monitor *m, const char *path)
 		return r;
 	}
 	return gw_web_reply_text(404,
-				 "this port has /, /metrics, /livez, /readyz, /health.json, /ledger.json, /host.json");
+				 "not found; this port serves /, /metrics, /livez, /readyz, /health.json, "
+				 "/ledger.json and /host.json");
 }
 
 static void request(void *monitor, struct gw_web_client *c, const char *path, const char *query)
@@ -226,7 +227,9 @@ static int not_open(const struct gw_config *cfg, int err, const char *text, stru
 
 	gw_config_defaults(&defaults);
 	if (strcmp(cfg->monitor_listen, defaults.monitor_listen))
-		return gw_diag_set(why, err, "monitor.listen: cannot listen on %s: %s; name another address, or none",
+		return gw_diag_set(why, err,
+				   "monitor.listen: cannot listen on %s: %s; set another address, or an empty one to "
+				   "disable the port",
 				   cfg->monitor_listen, text);
 	GW_LOG(monitor_missing, "address", cfg->monitor_listen, "error", text, NULL);
 	return 0;

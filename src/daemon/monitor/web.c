@@ -187,7 +187,9 @@ static void request(struct gw_web_client *c, const struct gw_http_head *h)
 	(void)strsep(&query, "?");
 	if (!is_for_us(c->web, h))
 		gw_web_answer(c,
-			      gw_web_reply_text(403, "this port is on loopback: call it localhost, or by its address"));
+			      gw_web_reply_text(403,
+						"this port listens on loopback, so the Host header must be localhost "
+						"or an IP address"));
 	else if (!c->only_head && !gw_http_is(h->method, "GET"))
 		gw_web_answer(c, gw_web_reply_text(405, "this port is read-only"));
 	else if (h->target.n > GW_WEB_TARGET_MAX)
@@ -205,9 +207,9 @@ static void parse(struct gw_web_client *c)
 	if (!err)
 		request(c, &h);
 	else if (err != GW_EAGAIN)
-		gw_web_answer(c, gw_web_reply_text(400, "this is no clean HTTP/1.1"));
+		gw_web_answer(c, gw_web_reply_text(400, "the request is not valid HTTP/1.1"));
 	else if (c->n == sizeof c->head)
-		gw_web_answer(c, gw_web_reply_text(431, "the head of the request is too large"));
+		gw_web_answer(c, gw_web_reply_text(431, "the request headers are too large"));
 }
 
 static void read_some(struct gw_web_client *c)

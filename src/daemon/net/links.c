@@ -444,7 +444,8 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 		err = gw_notices_allow_join(id->notices, &s, why);
 	}
 	if (!err && memcmp(m.curve, curve, sizeof m.curve))
-		err = gw_diag_set(why, GW_EUNTRUSTED, "the member record names another transport key than this connection's");
+		err = gw_diag_set(why, GW_EUNTRUSTED,
+				  "the transport key in the member record is not the key of this connection");
 	if (err)
 		return err;
 	memcpy(pin.b, req->root, sizeof pin.b);
@@ -456,7 +457,9 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	for (size_t i = 0; i < reply->roots.n; i++)
 		reply->roots.v[i].signed_bytes = roots[i];
 	if (!reply->roots.n)
-		return gw_diag_set(why, GW_EUNTRUSTED, "the token pins a root that is not known here: it is of another mesh, or too old");
+		return gw_diag_set(why, GW_EUNTRUSTED,
+				   "the join token pins a root record that this host does not know; the token is for "
+				   "another mesh, or is too old");
 	/* First: what is listed points into records, and a host that joins again has its own replaced here. */
 	tell_mesh(l, &m, req->member);
 	/* Before it hears that it is in: should this host start again, it must know the newcomer. Where there are more members
@@ -464,7 +467,7 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	if (gw_roster_count(gw_mesh_roster(gw_node_mesh(l->env->node))) <= REPLY_MEMBERS)
 		err = gw_members_keep(l->members, why);
 	if (err)
-		return gw_diag_wrap(why, err, "the newcomer cannot be written down");
+		return gw_diag_wrap(why, err, "cannot save the new member's record");
 	list_members(l, m.region, arena, reply);
 	GW_LOG(host_joined, "host", m.name, "region", m.region, NULL);
 	return 0;

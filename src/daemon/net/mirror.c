@@ -97,8 +97,9 @@ static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struc
 	login[n] = 0;
 	gw_wipe(text, n);
 	free(text);
-	return n && !err ? 0 : gw_diag_set(why, GW_ECONFIG, "%s must hold one line, what the header Authorization says: Bearer TOKEN, "
-					   "or Basic and the base64 of USER:PASSWORD", path);
+	return n && !err ? 0 : gw_diag_set(why, GW_ECONFIG,
+					   "%s must hold one line with the value of the Authorization header: Bearer "
+					   "TOKEN, or Basic followed by the base64 of USER:PASSWORD", path);
 }
 
 int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_publishes *publishes, void *ctx,

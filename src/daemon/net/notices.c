@@ -147,7 +147,7 @@ static void warn_of_ends(struct gw_told *t, uint64_t now)
 {
 	const struct gw_root *r = gw_notices_root(t->identity->notices);
 	const uint8_t *release_pk = t->hooks.release_key(t->hooks.ctx);
-	const char *rotate = "godwit mesh rotate, by the holders of the root keys";
+	const char *rotate = "the holders of the root keys must run godwit mesh rotate";
 
 	if (t->warned_ns && now - t->warned_ns < DAY_NS)
 		return;
@@ -158,7 +158,7 @@ static void warn_of_ends(struct gw_told *t, uint64_t now)
 			warn(GW_LOGGED(release_key_expiring), r->releases[i].until_ns, now, rotate);
 	if (t->identity->member.expires_ns - t->identity->member.issued_ns > SOON_NS)
 		warn(GW_LOGGED(certificate_expiring), t->identity->member.expires_ns, now,
-		     "trust.admission_key on one host renews all, or join again");
+		     "set trust.admission_key on one host to renew all certificates, or join again with a new token");
 }
 
 static void renew(void *ctx)

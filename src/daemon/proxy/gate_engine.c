@@ -144,7 +144,7 @@ void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 		gw_gate_request_fail(c, GW_ANSWER_FAILED, text);
 		return;
 	}
-	gw_gate_request_log(c, text && *text ? text : "the engine broke its reply off");
+	gw_gate_request_log(c, text && *text ? text : "the engine's response ended prematurely");
 	gw_gate_engine_release(e, 0);
 	gw_gate_client_cut(c);
 }

@@ -217,7 +217,7 @@ void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 		if (err == GW_EAGAIN && !gw_gate_bytes_add(&e->in, p, n))
 			return;
 		if (err || h->upgrade) {
-			gw_gate_engine_fail(e, "the engine's reply is no clean HTTP/1.1");
+			gw_gate_engine_fail(e, "the engine's response is not valid HTTP/1.1");
 			return;
 		}
 		p += used;

@@ -119,7 +119,7 @@ static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
 		c->route = GW_ROUTE_READYZ;
 	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
-		malformed(c, GW_EUNSUP, "no other protocol is spoken here");
+		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
 	else if (c->route == GW_ROUTE_BLOCKED)
 		gw_gate_request_fail(c, GW_ANSWER_BLOCKED, NULL);
 	else if (accepted(c, h, &why))

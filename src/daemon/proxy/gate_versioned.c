@@ -99,7 +99,7 @@ void gw_gate_versioned_ended(struct gw_gate_client *c)
 		gw_gate_request_fail(c, GW_ANSWER_ENDED, NULL);
 		return;
 	}
-	gw_gate_request_log(c, "its version ended in the middle of the reply");
+	gw_gate_request_log(c, "the request's weight version was replaced before the response was complete");
 	if (c->stamp.kind == GW_STAMP_EVENTS) {
 		struct gw_wr *w = &c->g->text;
 		char size[24];

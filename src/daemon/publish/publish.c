@@ -160,7 +160,7 @@ int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
 	int err = p->in_doubt ? gw_publisher_record(p, &p->rec, why) : 0;
 
 	if (err)
-		return gw_diag_wrap(why, err, "the record of what policy %s published cannot be written", p->cfg.policy);
+		return gw_diag_wrap(why, err, "cannot write the publication record of policy %s", p->cfg.policy);
 	if (p->in_doubt)
 		gw_publisher_discard(p, &p->doubtful.manifest, p->doubtful.to);
 	p->in_doubt = 0;
@@ -410,8 +410,10 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	if (j->same_only)
 		j->anchor = 0;
 	if (j->to == NO_VERSION || (!first && j->to < p->rec.newest))
-		return gw_diag_set(&j->result.why, GW_EINVAL, "version %llu is not above %llu, the newest of policy %s: a "
-				   "run never rewinds; publish an older state as a new version", (unsigned long long)j->to,
+		return gw_diag_set(&j->result.why, GW_EINVAL,
+				   "version %llu is not higher than %llu, the newest version of policy %s; a run "
+				   "never rewinds, so publish older weights under a new version number",
+				   (unsigned long long)j->to,
 				   (unsigned long long)p->rec.newest, p->cfg.policy);
 	return 0;
 }

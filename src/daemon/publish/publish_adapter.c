@@ -58,7 +58,8 @@ static int find_base(struct adapting *t)
 	for (m = (struct gw_manifest){.previous = t->newest, .to = NO_VERSION}; !err && m.to > j->from;)
 		err = read_manifest(j, m.previous, &m, &unused);
 	if (err || m.to != j->from)
-		return gw_diag_set(&j->result.why, GW_EBASE, "base version %llu is not published, or not kept any more",
+		return gw_diag_set(&j->result.why, GW_EBASE,
+				   "base version %llu was not published, or is no longer stored",
 				   (unsigned long long)j->from);
 	j->base_print = m.after;
 	return 0;
@@ -110,7 +111,8 @@ static int compare(struct adapting *t)
 	j->result.version = t->before.version;
 	return j->result.already ? 0
 				 : gw_diag_set(&j->result.why, GW_EINVAL,
-					       "version %llu is published with other content, or for another base",
+					       "version %llu is already published with different content or for a "
+					       "different base",
 					       (unsigned long long)t->before.version);
 }
 
@@ -167,7 +169,8 @@ static int settle(struct gw_publisher *p, struct adapting *t)
 	t->entry.manifest = t->work.result.manifest;
 	if (memcmp(r.run, t->work.run, sizeof r.run)) {
 		gw_publisher_discard(p, &t->entry.manifest, NO_VERSION);
-		return gw_diag_set(&t->work.result.why, GW_EWRONGRUN, "another run has begun meanwhile");
+		return gw_diag_set(&t->work.result.why, GW_EWRONGRUN,
+				   "another run began while the adapter was being published");
 	}
 	r.adapters.v[i] = t->entry;
 	r.adapters.count += i == r.adapters.count;
@@ -200,15 +203,19 @@ static void finish(struct gw_job *job, int err)
 static int check(const struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct gw_diag *why)
 {
 	if (!gw_name_ok(q->adapter.p, q->adapter.n, GW_ADAPTER_NAME_MAX))
-		return gw_diag_set(why, GW_EINVAL, "a name is letters, digits, '.', '_' and '-'");
+		return gw_diag_set(why, GW_EINVAL,
+				   "an adapter name may contain only letters, digits, '.', '_' and '-', and must not "
+				   "be too long");
 	if (q->anchor || q->as_is || q->mirror.n)
 		return gw_diag_set(why, GW_EINVAL,
-				   "--anchor, --as-is and --mirror are for the base (publish.mirror has adapters too)");
+				   "--anchor, --as-is and --mirror cannot be used with an adapter; to mirror "
+				   "adapters, set publish.mirror");
 	if (q->version > INT64_MAX || (q->has_bases && (q->base_from > q->base_to || q->base_to > INT64_MAX)))
-		return gw_diag_set(why, GW_EINVAL, "its base versions are reversed, or a number is too large");
+		return gw_diag_set(why, GW_EINVAL,
+				   "the range of base versions is reversed, or a version number is too large");
 	if (p->rec.newest == NO_VERSION || (q->run_name.n && (q->run_name.n != strlen(p->rec.run_name) ||
 							      memcmp(q->run_name.p, p->rec.run_name, q->run_name.n))))
-		return gw_diag_set(why, GW_EBASE, "the run has not begun: publish its base first");
+		return gw_diag_set(why, GW_EBASE, "the run has not begun; publish its base model first");
 	return gw_root_allows_release(p->cfg.root, p->policy, p->cfg.release.pk, gw_clock_wall_ns(), why);
 }
 
@@ -218,13 +225,15 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 	uint32_t i = place_of(&p->rec.adapters, t->entry.name);
 
 	if (i == GW_HEAD_ADAPTERS_MAX)
-		return gw_diag_set(&j->result.why, GW_ELIMIT, "a run has at most %d: withdraw one (seed withdraw)",
+		return gw_diag_set(&j->result.why, GW_ELIMIT,
+				   "a run may have at most %d adapters; remove one with `godwit seed withdraw`",
 				   GW_HEAD_ADAPTERS_MAX);
 	if (i < p->rec.adapters.count)
 		t->before = p->rec.adapters.v[i];
 	t->entry.version = q->has_version ? q->version : t->before.name[0] ? t->before.version + 1 : 0;
 	if (t->entry.version < t->before.version)
-		return gw_diag_set(&j->result.why, GW_EINVAL, "its newest version is %llu, and it never rewinds",
+		return gw_diag_set(&j->result.why, GW_EINVAL,
+				   "the adapter is already at version %llu, and its version number cannot go back",
 				   (unsigned long long)t->before.version);
 	t->newest = p->rec.manifest;
 	*j = (struct gw_publish_job){.adapter = 1,

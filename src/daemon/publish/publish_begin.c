@@ -22,8 +22,10 @@ static int record_load(struct gw_publisher *p, struct gw_diag *why)
 		return gw_publisher_record(p, &p->rec, why);
 	}
 	if (err)
-		return gw_diag_set(why, err, "the record of what policy %s published is damaged (slot %s): restore the "
-				   "state folder, or remove the slot to begin a new run", p->cfg.policy, p->slot);
+		return gw_diag_set(why, err,
+				   "the publication record of policy %s is damaged (slot %s); restore the state "
+				   "directory from a backup, or remove that slot's file to begin a new run",
+				   p->cfg.policy, p->slot);
 	p->sequence = p->rec.sequence_limit;
 	return 0;
 }
@@ -200,7 +202,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	(void)snprintf(p->slot, sizeof p->slot, "publish-%s", cfg->policy);
 	err = gw_path_is_plain(cfg->policy) && strlen(cfg->policy) <= GW_POLICY_NAME_MAX
 		      ? 0
-		      : gw_diag_set(why, GW_ECONFIG, "publish.policy: %.80s is not a name for a policy", cfg->policy);
+		      : gw_diag_set(why, GW_ECONFIG, "publish.policy: %.80s is not a valid policy name", cfg->policy);
 	if (!err)
 		err = gw_root_allows_release(cfg->root, cfg->policy, cfg->release.pk, gw_clock_wall_ns(), why);
 	if (!err)

@@ -57,7 +57,8 @@ static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag
 		if (t->kind == GW_TENSOR_REMOVED)
 			continue;
 		if (t->rank > GW_TENSOR_RANK_MAX)
-			return gw_diag_set(why, GW_ELIMIT, "tensor %s: %u dimensions, at most %d can be published", t->name,
+			return gw_diag_set(why, GW_ELIMIT, "tensor %s has %u dimensions, but at most %d are supported",
+					   t->name,
 					   t->rank, GW_TENSOR_RANK_MAX);
 		memcpy(row.shape, t->shape, t->rank * sizeof row.shape[0]);
 		err = gw_tensor_table_add(w, &row);
@@ -81,7 +82,8 @@ static int write_object(struct object *o, const struct gw_wr *table, const struc
 	if (!err)
 		err = gw_fs_mapping_check(j->fs, patch);
 	o->bytes = table->n + patch->n;
-	return err ? gw_diag_set(&j->result.why, err, "cannot write the object: %s", gw_err_text(err)) : 0;
+	return err ? gw_diag_set(&j->result.why, err, "cannot write the patch or anchor to the store: %s",
+				 gw_err_text(err)) : 0;
 }
 
 static int hash_piece(void *arg, size_t i, unsigned worker)
@@ -106,15 +108,17 @@ static int hash_pieces(struct object *o)
 	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
 	/* Leaves of the piece table count too: about one in 2048. */
 	if (n + n / (GW_TABLE_LEAF_BYTES / 32) + 1 > GW_SWARM_PIECES_MAX)
-		return gw_diag_set(&j->result.why, GW_ELIMIT, "the object has %llu bytes, more than hosts fetch as one "
-				   "(%d pieces)", (unsigned long long)o->bytes, GW_SWARM_PIECES_MAX);
+		return gw_diag_set(&j->result.why, GW_ELIMIT,
+				   "the patch or anchor is too large: its %llu bytes need more than %d pieces",
+				   (unsigned long long)o->bytes, GW_SWARM_PIECES_MAX);
 	o->pieces = (uint32_t)n;
 	o->digests = malloc(32 * (size_t)n);
 	if (!o->digests)
 		return GW_ENOMEM;
 	err = gw_fs_map(j->fs, gw_draft_file(o->draft), &o->whole);
 	if (err)
-		return gw_diag_set(&j->result.why, err, "cannot read the object that was written: %s", gw_err_text(err));
+		return gw_diag_set(&j->result.why, err, "cannot read the patch or anchor back from the store: %s",
+				   gw_err_text(err));
 	err = j->pool->run(j->pool, n, hash_piece, o);
 	if (gw_fs_unmap(j->fs, &o->whole) && !err)
 		err = GW_ESHRUNK;
@@ -259,9 +263,12 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 		same = !memcmp(m.after.lane, report->from_print, sizeof m.after.lane);
 	free(bytes);
 	if (!same && j->assembly)
-		return gw_diag_set(&j->result.why, GW_EBASE, "the base has changed where it lay; it is read anew: put the version again");
-	return same ? 0 : gw_diag_set(&j->result.why, GW_EBASE, "%s is not version %llu any more as it was published; publish "
-				      "the next one whole (seed publish --anchor)", j->base, (unsigned long long)j->from);
+		return gw_diag_set(&j->result.why, GW_EBASE,
+				   "the base checkpoint was modified and will be reloaded; publish this version again");
+	return same ? 0 : gw_diag_set(&j->result.why, GW_EBASE,
+				      "%s no longer matches version %llu as it was published; publish the next "
+				      "version in full with `godwit seed publish --anchor`",
+				      j->base, (unsigned long long)j->from);
 }
 
 static int write_folder(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_checkpoint *base)
@@ -327,8 +334,9 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 	/* Rollouts wait for the number that ranks were given, also where their step changed nothing. */
 	j->result.already = !j->anchor && is_empty(pt) && (!(j->assembly || j->number_counts) || j->same_only);
 	if (!j->result.already && j->same_only)
-		err = gw_diag_set(&j->result.why, GW_EINVAL, "version %llu is published with other content: a run never "
-				  "rewinds; publish this as a new version", (unsigned long long)j->to);
+		err = gw_diag_set(&j->result.why, GW_EINVAL,
+				  "version %llu is already published with different content; a run never rewinds, so "
+				  "publish these weights under a new version number", (unsigned long long)j->to);
 	else if (!j->result.already)
 		err = advance(j, pt, &patch, base);
 	gw_publish_patch_close(j, &patch, pt);

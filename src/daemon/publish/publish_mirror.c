@@ -74,7 +74,7 @@ static int make_folders(const struct gw_mirror_folder *f, unsigned *mode, struct
 	if (!err) /* or a head could outlive a power cut alone */
 		err = gw_publish_sync_dir(f->fs, f->dir, NULL);
 	if (err)
-		return gw_diag_set(why, err, "cannot make folders in %s: %s", f->dir, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot create directories in %s: %s", f->dir, gw_err_text(err));
 	*mode = st.mode;
 	return 0;
 }
@@ -229,7 +229,8 @@ static int keep_all(struct run *r)
 	for (uint32_t i = 0; !err && i < r->head.adapters.count; i++)
 		err = keep_chain(r, r->head.adapters.v[i].manifest);
 	if (!err && !gw_map_get(&r->reached, r->head.manifest.b, sizeof r->head.manifest.b))
-		err = gw_diag_set(r->why, GW_ENOENT, "the store has not all of version %llu", (unsigned long long)r->head.newest);
+		err = gw_diag_set(r->why, GW_ENOENT, "the store does not have all the data of version %llu",
+				  (unsigned long long)r->head.newest);
 	return err;
 }
 

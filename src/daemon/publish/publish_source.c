@@ -30,13 +30,14 @@ static int open_base(struct source *s)
 	if (err && j->anchor && !s->delta.encoding && j->folder == GW_FOLDER_CHECKED) { /* that is the way out */
 		s->why->text[0] = 0;
 		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "the base cannot be read: coverage was not checked");
+			       "the base cannot be read, so the checkpoint was not checked for missing or extra "
+			       "tensors");
 		return 0;
 	}
 	if (err && err != GW_ENOSPACE)
 		(void)gw_diag_wrap(s->why, err,
-				   "this host's own copy of version %llu is damaged; publish the next one "
-				   "whole (seed publish --anchor)",
+				   "this host's copy of version %llu is damaged; publish the next version in full "
+				   "with `godwit seed publish --anchor`",
 				   (unsigned long long)j->from);
 	return err;
 }
@@ -66,12 +67,14 @@ static int cover(struct source *s)
 
 	if (err)
 		return gw_diag_wrap(s->why, err,
-				    "%s has other tensors than version %llu (if that is meant: seed publish --as-is)",
+				    "%s does not have the same tensors as version %llu (if this is intended, use "
+				    "`godwit seed publish --as-is`)",
 				    gw_path_base(j->source), (unsigned long long)j->from);
 	if (tied) {
 		(void)gw_utf8_clean(name, sizeof name, tied);
 		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "%s is tied: the version keeps the base's names and files", name);
+			       "%s is a tied tensor, so the version keeps the tensor names and files of the base",
+			       name);
 	}
 	return tied || j->folder == GW_FOLDER_EXPORT ? lay_over(s, NULL) : 0;
 }
@@ -99,7 +102,7 @@ static int number_delta(struct source *s)
 	uint64_t steps = s->delta.version - s->delta.base_version;
 
 	if (!j->base)
-		return gw_diag_set(s->why, GW_EBASE, "%s is a delta: publish its base first, as version %llu",
+		return gw_diag_set(s->why, GW_EBASE, "%s is a delta; publish its base first, as version %llu",
 				   j->source, (unsigned long long)s->delta.base_version);
 	if (!j->has_version)
 		j->to = s->delta.version;
@@ -107,7 +110,8 @@ static int number_delta(struct source *s)
 	j->same_only = j->to == j->from;
 	j->anchor &= !j->same_only;
 	if (!j->same_only && j->to != j->from + steps)
-		return gw_diag_set(s->why, GW_EBASE, "%s is a delta on version %lld, but the newest is %llu", j->source,
+		return gw_diag_set(s->why, GW_EBASE,
+				   "%s is a delta against version %lld, but the newest version is %llu", j->source,
 				   (long long)(j->to - steps), (unsigned long long)j->from);
 	return 0;
 }
@@ -164,7 +168,7 @@ static int open_delta(struct source *s)
 	} else if (!err && !j->same_only) {
 		return apply_delta(s);
 	} else if (!err && (err = gw_delta_expand(&s->delta, s->given, s->base, NULL, NULL, j->pool, s->why))) {
-		(void)gw_diag_wrap(s->why, err, "version %llu is published with other content",
+		(void)gw_diag_wrap(s->why, err, "version %llu is already published with different content",
 				   (unsigned long long)j->to);
 	}
 	return err ? err : gw_checkpoint_open(&s->view, j->fs, j->base, s->why);

@@ -103,7 +103,7 @@ static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_c
 	int err = patches ? 0 : GW_ENOMEM;
 
 	for (uint32_t i = 0; !err && i < w->n; i++)
-		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a step in the store"};
+		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a stored patch"};
 	if (!err)
 		err = gw_fold(base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why);
 	free(patches);
@@ -194,7 +194,7 @@ static int restore(struct gw_publish_job *j, uint64_t version, const char *start
 		err = make_folder(j, version, NULL, folder);
 	}
 	if (err && is_missing(j, folder))
-		return gw_diag_wrap(&j->result.why, err, "cannot make %s from the store", folder);
+		return gw_diag_wrap(&j->result.why, err, "cannot rebuild %s from the store", folder);
 	j->result.why.text[0] = 0;
 	return 0;
 }

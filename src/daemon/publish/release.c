@@ -42,15 +42,17 @@ static int ask(const char *path, struct gw_bytes raw, uint8_t pk[32], uint8_t si
 
 	if (err) {
 		free(frame);
-		return gw_diag_set(why, err, "no signer answers at %s (godwit sign): %s", path, gw_err_text(err));
+		return gw_diag_set(why, err, "no signer answers at %s; check that `godwit sign` is running: %s",
+				   path, gw_err_text(err));
 	}
 	gw_arena_init(&arena, 64 * 1024);
 	m.u.sign_request.raw = raw;
 	err = exchange(fd, &m, frame, &arena, &answer);
 	if (err)
-		(void)gw_diag_set(why, err, "the signer at %s: %s", path, gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot get a signature from the signer at %s: %s", path, gw_err_text(err));
 	else if (r->err)
-		err = gw_diag_set(why, GW_EACCESS, "the signer at %s refuses: %.*s", path, (int)r->text.n, r->text.p);
+		err = gw_diag_set(why, GW_EACCESS, "the signer at %s refused the request: %.*s",
+				  path, (int)r->text.n, r->text.p);
 	if (!err) {
 		memcpy(pk, r->key, 32);
 		memcpy(signature, r->signature, 64);
@@ -67,7 +69,7 @@ static int sign(const struct gw_signer *s, const void *raw, size_t n, uint8_t si
 	int err = ask(s->ctx, (struct gw_bytes){raw, n}, pk, signature, why);
 
 	if (!err && memcmp(pk, s->pk, 32))
-		err = gw_diag_set(why, GW_EUNTRUSTED, "the signer has another key now: start godwitd again");
+		err = gw_diag_set(why, GW_EUNTRUSTED, "the signer's key has changed; restart godwitd");
 	return err;
 }
 

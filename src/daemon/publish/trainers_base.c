@@ -22,7 +22,8 @@ static int make_memory(struct gw_base *b, struct gw_publish_job *j, const char *
 	int err = path ? gw_shm_lend(strcmp(where, "file") ? NULL : path, bytes, &b->memory, &b->fd) : GW_ENOMEM;
 
 	free(path);
-	return err ? gw_diag_set(&j->result.why, err, "%llu bytes with publish.base = %s: %s",
+	return err ? gw_diag_set(&j->result.why, err,
+				 "cannot allocate %llu bytes for the base with publish.base = %s: %s",
 				 (unsigned long long)bytes, where, gw_err_text(err))
 		   : 0;
 }
@@ -34,7 +35,9 @@ static int read_base(struct gw_base *b, struct gw_publish_job *j, const char *wh
 	int err = folder ? gw_way_prove(j, j->from) : GW_ENOMEM;
 
 	if (err && err != GW_ENOSPACE)
-		(void)gw_diag_wrap(&j->result.why, err, "if this lasts, publish a folder whole (seed publish --anchor)");
+		(void)gw_diag_wrap(&j->result.why, err,
+				   "if this persists, publish a checkpoint directory in full with `godwit seed "
+				   "publish --anchor`");
 	if (!err)
 		err = gw_checkpoint_open(&c, j->fs, folder, &j->result.why);
 	if (!err)

@@ -54,7 +54,8 @@ void gw_rank_seed(struct gw_rank *k)
 	} else if (!k->local || k->checkpoint[0] != '/') {
 		gw_rank_refuse(
 			k, GW_EINVAL,
-			"a run begins with a checkpoint on the daemon's host: godwit seed publish DIR --run-name NAME");
+			"a run must begin with a checkpoint on the daemon's host; run `godwit seed publish DIR "
+			"--run-name NAME` there");
 	} else if (!r->seeding) {
 		r->seeder = k;
 		r->seeding = 1;
@@ -74,20 +75,23 @@ static int admit(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 		if (k->all->rounds[i].publisher == gw_publishers_find(k->all->publishers, policy))
 			k->round = &k->all->rounds[i];
 	if (m->protocol != GW_PUT_PROTOCOL)
-		return gw_diag_set(&k->why, GW_EVERSION, "the daemon speaks protocol %d, not %u", GW_PUT_PROTOCOL,
+		return gw_diag_set(&k->why, GW_EVERSION,
+				   "the daemon uses publisher protocol %d, but the trainer uses %u", GW_PUT_PROTOCOL,
 				   m->protocol);
 	if (!k->round)
-		return gw_diag_set(&k->why, GW_EINVAL, "name a policy that this host publishes: %s",
+		return gw_diag_set(&k->why, GW_EINVAL, "the policy must be one of those that this host publishes: %s",
 				   k->all->env->cfg->publish_policy);
 	if (m->rank >= m->ranks || m->ranks > GW_PUT_RANKS_MAX)
-		return gw_diag_set(&k->why, GW_EINVAL, "rank %u of %u: ranks count from 0, and are at most %d", m->rank,
+		return gw_diag_set(&k->why, GW_EINVAL,
+				   "rank %u of %u is out of range: ranks are numbered from 0, and there may be at "
+				   "most %d", m->rank,
 				   m->ranks, GW_PUT_RANKS_MAX);
 	if (!k->local)
 		return 0;
 	err = gw_memfd_check(fd, GW_SEAL_SIZE, GW_RING_BYTES, &bytes, &k->why);
 	if (!err)
 		err = gw_shm_map(fd, GW_RING_BYTES, 0, &k->ring);
-	return err ? gw_diag_wrap(&k->why, err, "the ring") : 0;
+	return err ? gw_diag_wrap(&k->why, err, "cannot use the rank's shared-memory buffer") : 0;
 }
 
 static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
@@ -211,7 +215,7 @@ static int give_up(struct gw_rank *k, const struct gw_m_pub_abort *m)
 
 	KEEP(text, m->text);
 	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
-		gw_round_fail(k->round, GW_EINTR, "rank %u gave up: %s", k->rank, text);
+		gw_round_fail(k->round, GW_EINTR, "rank %u aborted the version: %s", k->rank, text);
 	return GW_ECLOSED;
 }
 

@@ -55,7 +55,7 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	va_start(ap, fmt);
 	(void)vsnprintf(why.text, sizeof why.text, fmt, ap);
 	va_end(ap);
-	(void)gw_diag_wrap(&why, err, "version %llu is given up", (unsigned long long)r->version);
+	(void)gw_diag_wrap(&why, err, "version %llu was aborted", (unsigned long long)r->version);
 	GW_LOG(publish_failed,
 	       GW_LOG_VERSION(gw_publisher_policy(r->publisher), gw_publisher_run(r->publisher), r->version), "error",
 	       why.text, NULL);
@@ -113,7 +113,8 @@ static void name_late(struct gw_round *r)
 		if (r->seats[i] != GW_SEAT_ENDED)
 			(void)sprintf(names + strlen(names), "%s rank %u has not %s", n++ ? "," : "", i,
 				      r->seats[i] == GW_SEAT_EMPTY ? "begun" : "ended");
-	gw_round_fail(r, GW_ETIMEOUT, "nothing came for %u ms, and %u of %u receipts are in:%s", r->begin.timeout_ms,
+	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %u ms, and only %u of %u ranks have ended the version:%s",
+		      r->begin.timeout_ms,
 		      r->ended, r->ranks, names);
 }
 
@@ -174,13 +175,14 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 
 	if (gw_publisher_newest(r->publisher) == UINT64_MAX)
 		return gw_diag_set(why, GW_ENOENT,
-				   "no run has begun: give the publisher the checkpoint that the engines load, or "
-				   "publish it (godwit seed publish)");
+				   "no run has begun; give the publisher the checkpoint that the engines load, or "
+				   "publish that checkpoint with `godwit seed publish`");
 	if (!sodium_is_zero(k->begin.run, GW_RUN_BYTES) &&
 	    memcmp(k->begin.run, gw_publisher_run(r->publisher), GW_RUN_BYTES))
-		return gw_diag_set(why, GW_EWRONGRUN, "another run, '%s', has taken the place of this trainer's", name);
+		return gw_diag_set(why, GW_EWRONGRUN, "another run, '%s', has replaced this trainer's run", name);
 	if (k->run_name[0] && name[0] && strcmp(k->run_name, name))
-		return gw_diag_set(why, GW_EWRONGRUN, "the run is '%s', not '%s'; a new one begins with a checkpoint",
+		return gw_diag_set(why, GW_EWRONGRUN,
+				   "the current run is '%s', not '%s'; a new run must begin with a checkpoint",
 				   name, k->run_name);
 	return 0;
 }
@@ -189,10 +191,11 @@ static void join(struct gw_round *r, struct gw_rank *k)
 {
 	k->state = GW_RANK_JOINED;
 	if (r->seats[k->rank] != GW_SEAT_EMPTY)
-		gw_round_fail(r, GW_EDUPLICATE, "two processes say that they are rank %u", k->rank);
+		gw_round_fail(r, GW_EDUPLICATE, "two processes claim to be rank %u", k->rank);
 	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial)
 		gw_round_fail(r, GW_EINVAL,
-			      "rank %u began another version than rank 0, or only one of them a partial one", k->rank);
+			      "rank %u and rank 0 disagree about the version number, or about whether the version is "
+			      "partial", k->rank);
 	r->seats[k->rank] = GW_SEAT_TAKEN;
 }
 
@@ -211,7 +214,8 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	if (r->version < r->newest.from)
 		gw_round_fail(
 			r, GW_EROLLBACK,
-			"the newest is %llu, and no number is used twice: publish an older state as the next version",
+			"the newest version is %llu, and version numbers cannot be reused; publish older weights as "
+			"the next version",
 			(unsigned long long)r->newest.from);
 }
 
@@ -231,9 +235,11 @@ static void seat(struct gw_round *r, struct gw_rank *k)
 		join(r, k);
 	if (!err && k->state == GW_RANK_WAITING && gw_trainers_in(r->all, 0) > k->deadline_ns)
 		err = k->rank ? gw_diag_set(&why, GW_ETIMEOUT,
-					    "rank 0 of %u has not begun this version (turn %llu of rank %u) in %u ms",
+					    "rank 0 of %u has not begun this version (round %llu of rank %u) within "
+					    "%u ms",
 					    k->ranks, (unsigned long long)k->begin.turn, k->rank, k->begin.timeout_ms)
-			      : gw_diag_set(&why, GW_ETIMEOUT, "another publication has been under way for %u ms",
+			      : gw_diag_set(&why, GW_ETIMEOUT,
+					    "timed out after %u ms while waiting for another publication to finish",
 					    k->begin.timeout_ms);
 	if (err)
 		gw_rank_refuse(k, err, why.text);

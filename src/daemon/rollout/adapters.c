@@ -67,7 +67,7 @@ static int write_folder(struct gw_adapters *a, const struct gw_patch *pt, const 
 
 	gw_patch_info(pt, &info);
 	if (!info.anchor || memcmp(info.to_print, a->print.lane, sizeof model))
-		return gw_diag_set(&a->why, GW_EFINGERPRINT, "it is not what its manifest says");
+		return gw_diag_set(&a->why, GW_EFINGERPRINT, "the adapter's content does not match its manifest");
 	if (!gw_match_path(pt, env->fs, env->pool, NULL, path, model, NULL))
 		return 0;
 	(void)gw_publish_remove(env->fs, path);

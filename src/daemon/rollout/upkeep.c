@@ -179,7 +179,7 @@ static int keep_table(struct build *b, struct gw_patch *const *steps)
 	const struct gw_attach_patch *first = &b->trail[0]->patch;
 	struct gw_table *table = gw_versions_find(b->upkeep->versions, first->run, first->from), *next;
 	int err = table ? 0
-			: gw_diag_set(&b->why, GW_ENOTREADY, "version %llu is not known any more",
+			: gw_diag_set(&b->why, GW_ENOTREADY, "version %llu is no longer known",
 				      (unsigned long long)first->from);
 
 	for (size_t k = 0; !err && k < b->trail_n; k++) {

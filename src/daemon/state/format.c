@@ -24,10 +24,12 @@ static int judge(const char *path, const uint8_t *p, size_t n, struct gw_diag *w
 	digits = strspn(number, "0123456789");
 	if (strncmp(line, PREFIX, strlen(PREFIX)) || !digits || number[0] == '0' || number[digits] != '\n')
 		return gw_diag_set(why, GW_ECONFIG,
-				   "%s is damaged: restore it, or remove it if no later release has run here", path);
+				   "%s is damaged; restore it from a backup, or remove it if no newer release of "
+				   "Godwit has run on this host", path);
 	return gw_diag_set(why, GW_ECONFIG,
-			   "%s: a later release left state of format %.*s, and this one reads format " FORMAT
-			   "; nothing was changed. Run that release again, or move the folder away and join anew",
+			   "%s: a newer release of Godwit wrote state in format %.*s, but this release reads format " FORMAT
+			   "; nothing was changed. Run the newer release again, or move the state directory away and "
+			   "join the mesh again",
 			   path, (int)digits, number);
 }
 

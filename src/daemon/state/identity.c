@@ -31,7 +31,7 @@ int gw_identity_read_file(struct gw_fs *fs, const char *path, size_t max, uint8_
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
 	if (!err && st.size > max)
-		err = gw_diag_set(why, GW_ELIMIT, "%s: %llu bytes, at most %zu make sense", path,
+		err = gw_diag_set(why, GW_ELIMIT, "%s is too large: it has %llu bytes, and the limit is %zu", path,
 				  (unsigned long long)st.size, max);
 	if (!err && !(*p = malloc(st.size + 1)))
 		err = GW_ENOMEM;
@@ -83,7 +83,7 @@ int gw_identity_read_secret(struct gw_fs *fs, const char *path, size_t max, uint
 	if (err)
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	if (!gw_is_private(path, st.mode))
-		return gw_diag_set(why, GW_EACCESS, "%s can be read by others; chmod 600 it", path);
+		return gw_diag_set(why, GW_EACCESS, "%s can be read by other users; restrict it with chmod 600", path);
 	return gw_identity_read_file(fs, path, max, p, n, why);
 }
 
@@ -99,7 +99,7 @@ int gw_identity_read_key(struct gw_key *k, struct gw_fs *fs, const char *path, s
 	gw_wipe(text, n);
 	free(text);
 	if (!err && !k->secret)
-		err = gw_diag_set(why, GW_ECONFIG, "no secret key is in it; is it the .pub file?");
+		err = gw_diag_set(why, GW_ECONFIG, "the file holds no secret key; check that it is not the .pub file");
 	return err ? gw_diag_wrap(why, err, "%s", path) : 0;
 }
 
@@ -111,7 +111,9 @@ static int refuse_new_key(struct gw_fs *fs, const struct gw_config *c, const cha
 	int err = member ? gw_fs_stat(fs, member, &st) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_diag_set(why, GW_EUNTRUSTED, "%s is gone, the key that %s is for: restore it, or join again (--join)", path, member);
+		err = gw_diag_set(why, GW_EUNTRUSTED,
+				  "the host key %s is missing, but the member record %s needs it; restore the key, "
+				  "or join again (--join)", path, member);
 	else if (err == GW_ENOENT)
 		err = 0;
 	free(member);
@@ -131,7 +133,7 @@ static int load_key(struct gw_key *k, struct gw_fs *fs, const struct gw_config *
 	} else if (!err) {
 		err = gw_identity_read_key(k, fs, path, why);
 		if (!err && k->kind != GW_KEY_HOST)
-			err = gw_diag_set(why, GW_ECONFIG, "%s does not hold a host's key", path);
+			err = gw_diag_set(why, GW_ECONFIG, "%s does not hold a host key", path);
 		if (err && err != GW_EACCESS && gw_err_whose(err) != GW_WHOSE_HOST)
 			err = gw_diag_wrap(why, err, "this host's key cannot be used (restore it, or remove it and join again)");
 	}
@@ -222,7 +224,7 @@ static int load_notices(struct gw_notices *s, struct gw_fs *fs, const struct gw_
 	if (err == GW_ENOENT)
 		err = 0;
 	if (err)
-		(void)gw_diag_set(why, err, "cannot read %s: %s", path ? path : "the notices", gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot read %s: %s", path ? path : "the trust notices", gw_err_text(err));
 	free(p);
 	free(path);
 	return err;
@@ -314,8 +316,10 @@ static int check_names(const struct gw_identity *id, const struct gw_config *c, 
 
 	for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
 		if (names[i].configured[0] && strcmp(names[i].configured, names[i].certified))
-			return gw_diag_set(why, GW_ECONFIG, "%s is %s, but this host's member certificate says %s: change it back, "
-					   "or join again (--join) with a new token", names[i].key, names[i].configured,
+			return gw_diag_set(why, GW_ECONFIG,
+					   "%s is %s, but this host's member certificate says %s; change the setting "
+					   "back, or join again (--join) with a new token",
+					   names[i].key, names[i].configured,
 					   names[i].certified[0] ? names[i].certified : "none");
 	return 0;
 }
@@ -326,8 +330,9 @@ static int read_record(struct gw_fs *fs, const char *path, size_t max, uint8_t *
 	int err = gw_identity_read_file(fs, path, max, p, n, &said);
 
 	if (err == GW_ENOENT)
-		return gw_diag_set(why, err, "this host has not joined a mesh (no %s): start godwitd with --join FILE, a token from "
-				   "`godwit mesh invite`", path);
+		return gw_diag_set(why, err,
+				   "this host has not joined a mesh (%s does not exist); start godwitd with --join "
+				   "FILE, where FILE holds a token from `godwit mesh invite`", path);
 	return err ? gw_diag_set(why, err, "%s", said.text) : 0;
 }
 
@@ -339,7 +344,7 @@ static int load_root(struct gw_identity *id, struct gw_fs *fs, const struct gw_c
 	int err = root ? gw_root_open(p, n, NULL, root, why) : GW_ENOMEM;
 
 	if (err)
-		(void)gw_diag_wrap(why, err, "%s cannot be used (restore it, or join again: --join)", path);
+		(void)gw_diag_wrap(why, err, "%s cannot be used (restore it, or join again with --join)", path);
 	else
 		err = gw_notices_new(&id->notices, root, (struct gw_bytes){p, n});
 	free(root);
@@ -351,8 +356,8 @@ static int open_member(struct gw_identity *id, const char *path, struct gw_diag 
 	int err = gw_member_open(gw_notices_root(id->notices), gw_clock_wall_ns(), id->member_bytes, id->member_n, &id->member, why);
 
 	if (!err && memcmp(id->member.identity, id->key->pk, 32))
-		err = gw_diag_set(why, GW_EUNTRUSTED, "it is the member record of another host's key");
-	return err ? gw_diag_wrap(why, err, "%s cannot be used (restore it, or join again: --join)", path) : 0;
+		err = gw_diag_set(why, GW_EUNTRUSTED, "the member record belongs to a different host key");
+	return err ? gw_diag_wrap(why, err, "%s cannot be used (restore it, or join again with --join)", path) : 0;
 }
 
 static int check_standing(const struct gw_identity *id, struct gw_diag *why)
@@ -360,8 +365,9 @@ static int check_standing(const struct gw_identity *id, struct gw_diag *why)
 	struct gw_standing s = gw_standing_of(&id->member);
 	int err = gw_notices_allow(id->notices, &s, why);
 
-	return err == GW_EREVOKED ? gw_diag_wrap(why, err, "this host is no longer a member (to come back it needs a new key and a "
-						 "new token)") : err;
+	return err == GW_EREVOKED ? gw_diag_wrap(why, err,
+						 "this host is no longer a member (to rejoin, it needs a new key and "
+						 "a new token)") : err;
 }
 
 static int load_records(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, struct gw_diag *why)
@@ -437,7 +443,9 @@ static int first_host(struct join *j, struct gw_diag *why)
 	if (!err)
 		err = gw_root_open(p, n, &j->token.root, &j->root, why);
 	if (err)
-		(void)gw_diag_wrap(why, err, "the token names no host to ask, so trust.root must be the root record that it pins");
+		(void)gw_diag_wrap(why, err,
+				   "the join token names no host to contact, so trust.root must name the root record "
+				   "that the token pins");
 	else
 		gw_wr_bytes(&j->root_bytes, p, n);
 	free(p);
@@ -454,7 +462,7 @@ static int take_roots(struct join *j, const struct gw_m_join_reply *r, struct gw
 	struct gw_notice *n;
 
 	if (err)
-		return gw_diag_wrap(why, err, "the root records of the host that was asked");
+		return gw_diag_wrap(why, err, "cannot use the root records sent by the contacted host");
 	gw_wr_bytes(&j->root_bytes, r->roots.v[0].signed_bytes.p, r->roots.v[0].signed_bytes.n);
 	n = malloc(sizeof *n);
 	err = n ? j->root_bytes.err : GW_ENOMEM;
@@ -531,7 +539,8 @@ static int check_names_granted(const struct join *j, struct gw_diag *why)
 	if (mine[0] && granted[0] && strcmp(mine, granted))
 		return gw_diag_set(why, GW_ECONFIG, "host.region is %s, but the token admits hosts of region %s", mine, granted);
 	if (!mine[0] && !granted[0])
-		return gw_diag_set(why, GW_ECONFIG, "host.region is not set, and the token is for any region");
+		return gw_diag_set(why, GW_ECONFIG,
+				   "host.region must be set, because the join token does not name a region");
 	if (j->c->host_island[0] && island[0] && strcmp(j->c->host_island, island))
 		return gw_diag_set(why, GW_ECONFIG, "host.island is %s, but the token admits hosts of island %s",
 				   j->c->host_island, island);

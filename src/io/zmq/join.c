@@ -345,7 +345,7 @@ int gw_join_request(const struct gw_token *t, unsigned first, const char *source
 	if (err) {
 		free(*frame);
 		*frame = NULL;
-		(void)gw_diag_set(why, err, "cannot join the mesh: %s", gw_err_text(err));
+		(void)gw_diag_set(why, err, "cannot send the join request: %s", gw_err_text(err));
 	}
 	if (context)
 		(void)zmq_ctx_term(context);

@@ -232,7 +232,7 @@ START_TEST(health_shows_the_host)
 	ck_assert_uint_eq(s->state, GW_HOST_SEEDING);
 	m.type = GW_MSG_ctl_reply; /* no request */
 	ask(&m);
-	refused(GW_EUNKNOWN, "does not answer");
+	refused(GW_EUNKNOWN, "does not support the request");
 }
 END_TEST
 

@@ -116,14 +116,14 @@ START_TEST(the_record_of_another_key_is_refused)
 	ck_assert_int_eq(gw_fs_unlink(w.fs, world_path(&w, "a/host.key")), 0);
 	for (int i = 0; i < 2; i++) { /* none is made in its place */
 		ck_assert_int_eq(load(), GW_EUNTRUSTED);
-		ck_assert_ptr_nonnull(strstr(why.text, "host.key is gone"));
+		ck_assert_ptr_nonnull(strstr(why.text, "host.key is missing"));
 	}
 	fixture_key(&other, GW_KEY_HOST, 0x70);
 	ck_assert_int_eq(gw_key_format(&other, 1, text), 0);
 	write_whole(w.fs, world_path(&w, "a/host.key"), text, strlen(text));
 	ck_assert_int_eq(chmod(world_path(&w, "a/host.key"), 0600), 0);
 	ck_assert_int_eq(load(), GW_EUNTRUSTED);
-	ck_assert_ptr_nonnull(strstr(why.text, "another host's key"));
+	ck_assert_ptr_nonnull(strstr(why.text, "a different host key"));
 }
 END_TEST
 

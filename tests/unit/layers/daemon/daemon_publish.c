@@ -210,7 +210,7 @@ START_TEST(numbers_only_rise)
 	ck_assert_uint_eq(res.from, 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 7);
 	ck_assert_int_eq(publish_as("v0", 1, 3, 0), GW_EINVAL);
-	ck_assert_ptr_nonnull(strstr(res.why.text, "version 3 is not above 7"));
+	ck_assert_ptr_nonnull(strstr(res.why.text, "version 3 is not higher than 7"));
 	ck_assert_int_eq(publish_as("v0", 1, UINT64_MAX, 0), GW_EINVAL);
 	ck_assert_int_eq(publish_as("v0", 0, 0, 0), 0); /* an older state, as a new version */
 	ck_assert_uint_eq(res.version, 8);
@@ -229,7 +229,7 @@ START_TEST(the_same_content_is_published_once)
 	world_step(&model, &rng);
 	model_write(&model, w.fs, world_path(&w, "v1"));
 	ck_assert_int_eq(publish_as("v1", 1, 0, 0), GW_EINVAL);
-	ck_assert_ptr_nonnull(strstr(res.why.text, "version 0 is published with other content"));
+	ck_assert_ptr_nonnull(strstr(res.why.text, "version 0 is already published with different content"));
 	ck_assert_uint_eq(world_count(&w, GW_EV_MANIFEST), 1);
 	ck_assert_uint_eq(gw_store_count(w.store), 1);
 }
@@ -379,7 +379,7 @@ START_TEST(a_damaged_base_is_not_built_upon)
 	ck_assert(res.already);
 	write_whole(w.fs, world_path(&w, "publish/demo/base-0/model-1.safetensors"), "cut", 3);
 	ck_assert_int_ne(publish_as("v1", 0, 0, 0), 0);
-	ck_assert_ptr_nonnull(strstr(res.why.text, "own copy of version 0"));
+	ck_assert_ptr_nonnull(strstr(res.why.text, "host's copy of version 0"));
 	ck_assert_int_eq(publish_as("v1", 0, 0, 1), 0);
 	ck_assert_uint_eq(res.version, 1);
 	ck_assert_int_eq(step_and_publish("v2"), 0);
