@@ -131,7 +131,7 @@ class Story:
             conf.write_text(f"[host]\nname = stranger\nregion = us\nstate = {stranger}/state\nrun = {stranger}/run\n"
                             "[network]\ncontrol = 127.0.0.1:1\nbulk = 127.0.0.1:2\n")
             done = run([self.lab.tools.godwitd, "--config", str(conf), "--join", str(stranger / "token")])
-            if done.returncode == 0 or "joining" not in done.stderr:
+            if done.returncode == 0 or "cannot join the mesh" not in done.stderr:
                 raise Failed(f"a stranger's token: exit status {done.returncode}\n{done.stderr}")
             expect("what it left", [n for n in ("member", "root") if (stranger / "state" / n).exists()], [])
 

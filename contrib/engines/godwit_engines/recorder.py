@@ -351,7 +351,8 @@ class Recorder(TorchDispatchMode):
         if (to.dtype != source.dtype and not widens) or to.is_neg() != source.is_neg() or to.is_conj() != source.is_conj():
             return [Part(everything, None, roots, f"the loader converts it to {to.dtype}")]
         if any(p.root is None or (p.widened and source.dtype != torch.float32) for p in parts):
-            return [Part(everything, None, roots, next((p.why for p in parts if p.why), "the loader combines it with other tensors"))]
+            return [Part(everything, None, roots,
+                         next((p.why for p in parts if p.why), "the loader combines it with other tensors"))]
         read = _box(to, source)  # in elements of the target's width
         if known.root:
             return [Part(read, known.root, widened=widens)]

@@ -202,7 +202,8 @@ class Session:
         log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,
                  len(by_loader))
         for group in [group for model in self.models for group in model.groups][:20]:
-            log.info("godwit: a tensor and %d others in its group are updated through the engine's loader: %s", len(group.names) - 1, group.why)
+            log.info("godwit: a tensor and %d others in its group are updated through the engine's loader: %s",
+                     len(group.names) - 1, group.why)
 
     # --- following ---
 
