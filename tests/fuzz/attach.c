@@ -1,6 +1,6 @@
 /*
  * What the ranks of an engine declare: refused, or a plan in which every element of a mapped tensor has one counted
- * owner, whose place leads back to it, and every further copy repeats such a region. The input is messages, each behind
+ * owner, whose place leads back to it, and every further copy lies within its owner. The input is messages, each behind
  * its length (u16). Those of the engine's second rank follow after an eng_attach; counts there, and who says hello, are
  * put right here.
  */
@@ -150,7 +150,7 @@ static void check_tensor(const struct gw_plan_tensor *t)
 			if (p->owner < 0)
 				assert(!owned[element]++);
 			else
-				assert(element == element_of(&t->parts[p->owner].w, e));
+				check_place(&t->parts[p->owner].w, element);
 		}
 	}
 	assert(!t->elements || memchr(owned, 0, t->elements) == NULL);
