@@ -394,6 +394,8 @@ int gw_publish_job_run(struct gw_publish_job *j)
 
 	if (err != GW_ENOSPACE || !j->spare || gw_publish_remove(j->fs, j->spare))
 		return err;
+	free(j->signed_bytes); /* the first attempt may have signed a manifest already */
+	j->signed_bytes = NULL;
 	j->result = (struct gw_publish_result){.gave_up = 1};
 	return run_once(j);
 }
