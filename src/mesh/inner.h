@@ -86,7 +86,7 @@ struct gw_mesh_pending {
 	uint8_t used;
 	uint8_t answer, more; /* it has come of a comparison; another may bring more */
 	enum gw_member_state state;
-	uint64_t incarnation, deadline_ns;
+	uint64_t incarnation, follows, deadline_ns;
 	gw_host from;
 };
 
@@ -187,6 +187,7 @@ struct gw_statement {
 	uint64_t incarnation;
 	const uint8_t *by; /* 16 bytes, or NULL */
 	int answer;	   /* not flooded: it comes of a comparison */
+	uint64_t follows;  /* wire/follows.h */
 };
 /* What is said of a known member. `from` said it, GW_HOST_SELF for own observations. A comparison's dead are only
  * suspects where we hold them alive. */

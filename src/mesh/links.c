@@ -74,6 +74,7 @@ static void hello(struct gw_mesh *m, const struct gw_mesh_link *l, struct gw_act
 
 	h->standing = l->want;
 	h->incarnation = m->self->incarnation;
+	h->follows = m->self->follows;
 	h->level = GW_WIRE_LEVEL;
 }
 
@@ -349,7 +350,7 @@ void gw_mesh_hello(struct gw_mesh *m, gw_host from, const struct gw_m_link_hello
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, from);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, from);
-	struct gw_statement alive = {.state = GW_MEMBER_ALIVE, .incarnation = h->incarnation};
+	struct gw_statement alive = {.state = GW_MEMBER_ALIVE, .incarnation = h->incarnation, .follows = h->follows};
 	int was = l ? gw_mesh_link_standing(l) : 0, accept;
 
 	gw_mesh_apply(m, e, &alive, from, 0, now, out);

@@ -50,6 +50,7 @@ int gw_mesh_new(const struct gw_mesh_config *config, struct gw_mesh **out)
 	if (err)
 		goto err0;
 	m->self = gw_roster_at(&m->roster, GW_HOST_SELF);
+	m->self->follows = config->follows;
 	err = add_bootstraps(m, config);
 	if (err)
 		goto err0;

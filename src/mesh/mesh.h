@@ -99,6 +99,7 @@ struct gw_mesh_config {
 	struct gw_member_record *const *bootstrap;
 	size_t bootstrap_count, bootstrap_dead, bootstrap_left;
 	struct gw_bytes stored; /* what was persisted in slot "mesh", or empty */
+	uint64_t follows;	/* what this host announces: wire/follows.h */
 	const struct gw_notices *notices; /* alive as long as the mesh; NULL: none are carried */
 };
 

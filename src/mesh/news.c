@@ -223,6 +223,7 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 		   int compared, uint64_t now, struct gw_actions *out)
 {
 	const enum gw_member_state was = e->state;
+	const uint64_t was_incarnation = e->incarnation;
 	struct gw_statement s = *said;
 	int news = 1, early;
 
@@ -238,6 +239,9 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 		return;
 	if (s.incarnation - e->incarnation > INCARNATION_JUMP && (from != e->host || s.state != GW_MEMBER_ALIVE))
 		return; /* the host itself knows best */
+	/* A member's policies change only with its incarnation. Within one, only the member itself can correct them. */
+	if (s.incarnation == e->incarnation && s.follows && (!e->follows || from == e->host))
+		e->follows = s.follows;
 	if (s.incarnation == e->incarnation && s.state < e->state)
 		return;
 	if (gw_roster_is_in(e) && known_better(m, e, &s, from, now)) {
@@ -268,6 +272,8 @@ void gw_mesh_apply(struct gw_mesh *m, struct gw_roster_entry *e, const struct gw
 		now_gone(m, e, &s, now, out);
 		break;
 	}
+	if (e->incarnation != was_incarnation)
+		e->follows = s.follows;
 	if (!news)
 		return;
 	if (s.answer)
@@ -330,6 +336,7 @@ static size_t put_member(const struct gw_roster_entry *e, int record, struct gw_
 		memcpy(to[i].identity, e->record->identity, GW_IDENTITY_BYTES);
 		to[i].incarnation = e->incarnation;
 		to[i].state = (uint8_t)e->state;
+		to[i].follows = e->follows;
 		if (sus)
 			memcpy(to[i].by, sus->by[i], 16);
 	}
@@ -463,7 +470,7 @@ void gw_mesh_news(struct gw_mesh *m, gw_host from, const struct gw_m_member_news
 	for (size_t i = 0; i < n->members.n; i++) {
 		const struct gw_r_member_news *v = &n->members.v[i];
 		struct gw_roster_entry *e = gw_roster_find(&m->roster, v->identity);
-		struct gw_statement s = {(enum gw_member_state)v->state, v->incarnation, v->by, n->answer};
+		struct gw_statement s = {(enum gw_member_state)v->state, v->incarnation, v->by, n->answer, v->follows};
 
 		if (v->state >= GW_MEMBER_STATES)
 			continue;

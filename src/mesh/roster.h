@@ -13,7 +13,7 @@
  * News order: members changed lately form a list in order of their last change (`news_seq`), from which each
  * link is told what it has not heard. So the backlog of a link is one number, bounded by the table.
  *
- * An entry takes 40 bytes and its two places in the indexes about 13, so that a process can hold the tables of ten
+ * An entry takes 48 bytes and its two places in the indexes about 13, so that a process can hold the tables of ten
  * thousand hosts (tests/sim): what is remembered of few members lies in notes of their own.
  */
 #ifndef GW_MESH_ROSTER_H
@@ -67,6 +67,7 @@ _Static_assert(GW_REGIONS_MAX <= 1 << 10 && GW_ROSTER_BUCKETS <= 1 << 6 && GW_ME
 struct gw_roster_entry {
 	struct gw_member_record *record; /* NULL where forgotten */
 	uint64_t incarnation;
+	uint64_t follows; /* what it announced in that incarnation: wire/follows.h */
 
 	/* Mesh's own. */
 	struct gw_roster_notes *notes;

@@ -61,6 +61,7 @@ static void put_line(const struct gw_roster_entry *e, struct gw_r_member_line *t
 	to->incarnation = e->incarnation;
 	to->state = (uint8_t)e->state;
 	to->stamp = e->record->stamp_ns;
+	to->follows = e->follows;
 }
 
 void gw_mesh_sync_buckets(struct gw_mesh *m, gw_host from, const struct gw_m_table_buckets *b, struct gw_actions *out)
@@ -116,7 +117,7 @@ static void compare_line(struct gw_mesh *m, gw_host from, const struct gw_r_memb
 {
 	const uint8_t *by = gw_roster_at(&m->roster, from)->record->identity;
 	struct gw_roster_entry *e = gw_roster_find(&m->roster, l->identity);
-	struct gw_statement s = {(enum gw_member_state)l->state, l->incarnation, by, 1};
+	struct gw_statement s = {(enum gw_member_state)l->state, l->incarnation, by, 1, l->follows};
 
 	if (l->state >= GW_MEMBER_STATES)
 		return;

@@ -47,6 +47,7 @@ void gw_mesh_verify(struct gw_mesh *m, gw_host from, const struct gw_m_member_ne
 	p->generation++;
 	p->state = n->state < GW_MEMBER_STATES ? (enum gw_member_state)n->state : GW_MEMBER_ALIVE;
 	p->incarnation = n->incarnation;
+	p->follows = n->follows;
 	p->from = from;
 	p->deadline_ns = now + PENDING_WAIT;
 	m->pending_count++;
@@ -131,6 +132,7 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 		return;
 	}
 	e->score = gw_mesh_score(m, record->identity);
+	e->follows = p ? p->follows : 0;
 	pass_on(m, e, p, now);
 	if (!gw_roster_is_in(e))
 		return;
@@ -185,6 +187,7 @@ void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 			s.state = p->state;
 			s.incarnation = p->incarnation;
 			s.answer = p->answer;
+			s.follows = p->follows;
 			gw_mesh_apply(m, e, &s, from, 1, ev->now_ns, out);
 		}
 	}

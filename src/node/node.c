@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "node/inner.h"
 #include "trust/role.h"
+#include "wire/follows.h"
 
 enum { MAGIC = 0x6e6f6465, QUEUE_KEPT = 64 };
 
@@ -20,6 +21,13 @@ enum {
 	TO_NODE = 1 << GW_KEY_NODE,
 	TO_MACHINES = TO_MESH | TO_BOARD | TO_SWARM | TO_ISLAND,
 };
+
+static uint64_t announced_follows(void *ctx, gw_host host)
+{
+	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(((struct gw_node *)ctx)->mesh), host);
+
+	return e ? e->follows : GW_FOLLOWS_UNKNOWN;
+}
 
 int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struct gw_diag *why)
 {
@@ -39,6 +47,9 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	memcpy(swarm.identity, mesh.self->identity, sizeof swarm.identity);
 	swarm.region = mesh.self->region;
 	swarm.publishes = config->publishes && config->publishes[0];
+	swarm.follows = announced_follows;
+	swarm.follows_ctx = n;
+	mesh.follows = gw_follows_filter(board.follows);
 	swarm.has_run_before = mesh.stored.n != 0;
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)

@@ -1,6 +1,7 @@
 /*
- * Who has no part in an object: swarm.h, "Bystanders". Holders have places for few, and a region of hundreds may have to be
- * asked one by one; so what they answered is kept here, a bit for each host.
+ * Which hosts take no part in an object: swarm.h, "Bystanders". Members announce the policies that they follow. For
+ * daemons that do not, the answers about earlier objects of the run are kept in their place. A large region has more hosts
+ * than an object has holders, so each object also keeps one bit for every host that has said it does not have it.
  */
 #include "swarm/inner.h"
 
@@ -37,9 +38,60 @@ int gw_swarm_has_no_part(const struct object *o, const struct peer *p)
 	return p->host / 64 < o->no_part_words && bit_get(o->no_part, p->host);
 }
 
+static uint64_t announced(const struct object *o, gw_host host)
+{
+	const struct gw_swarm_config *cfg = &o->swarm->cfg;
+
+	return cfg->follows ? cfg->follows(cfg->follows_ctx, host) : GW_FOLLOWS_UNKNOWN;
+}
+
+/* Followers that are up to date fetch neither later anchors nor cumulative patches, so the custodians must share that work.
+ * For other objects they come later than the followers, who should not wait for them. */
+static int is_for_custodians(const struct gw_manifest *m)
+{
+	return m->kind == GW_KIND_ANCHOR ? !gw_digest_is_zero(&m->previous) : m->to > m->from + 1;
+}
+
+void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
+{
+	uint64_t best[GW_SWARM_CUSTODIANS] = {gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(s->cfg.identity))};
+
+	for (size_t i = 0; i < s->regions[0].n; i++) {
+		uint64_t score = gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(s->regions[0].members[i]->identity));
+
+		for (size_t k = 0; k < GW_SWARM_CUSTODIANS; k++) {
+			const uint64_t lower = gw_min_u64(best[k], score);
+
+			best[k] = gw_max_u64(best[k], score);
+			score = lower;
+		}
+	}
+	o->custodian_score = is_for_custodians(&o->m) ? best[GW_SWARM_CUSTODIANS - 1] : UINT64_MAX;
+}
+
+static int is_custodian(const struct object *o, const struct peer *p)
+{
+	return p->region == 0 &&
+	       gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(p->identity)) >= o->custodian_score;
+}
+
+/* The region's custodians fetch policies that they do not follow. And since announcements are not signed, a host that has
+ * asked for an object of the run counts as a subscriber whatever was announced for it. */
+int gw_swarm_is_non_subscriber(const struct object *o, gw_host host, const struct peer *p)
+{
+	const uint64_t follows = announced(o, host);
+
+	return follows != GW_FOLLOWS_UNKNOWN && !gw_follows_includes(follows, o->policy_filter) &&
+	       !(p && (is_noted(o, p, HAD_PART) || is_custodian(o, p)));
+}
+
 int gw_swarm_is_bystander(const struct object *o, const struct peer *p)
 {
-	return is_noted(o, p, HAD_NONE) || gw_swarm_has_no_part(o, p);
+	if (gw_swarm_has_no_part(o, p))
+		return 1;
+	if (announced(o, p->host) == GW_FOLLOWS_UNKNOWN)
+		return is_noted(o, p, HAD_NONE);
+	return gw_swarm_is_non_subscriber(o, p->host, p);
 }
 
 int gw_swarm_is_follower(const struct object *o, const struct peer *p)

@@ -16,6 +16,7 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "swarm/swarm.h"
+#include "wire/follows.h"
 #include "trust/manifest.h"
 
 enum {
@@ -194,6 +195,9 @@ struct region_bytes {
 };
 
 struct object {
+	const struct gw_swarm *swarm;
+	uint64_t policy_filter;	  /* of m.policy */
+	uint64_t custodian_score; /* the lowest rendezvous score among this region's custodians, if they count */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */
 	struct gw_bytes raw;  /* ours */
@@ -417,6 +421,10 @@ int gw_swarm_listens(const struct holder *h);
 void gw_swarm_look_around(struct gw_swarm *s, struct object *o);
 
 /* --- aside.c: who has no part --- */
+/* Sets custodian_score. Call this when the region's members have changed. */
+void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o);
+/* The host has announced that it does not follow the object's policy, and nothing has shown otherwise. p may be NULL. */
+int gw_swarm_is_non_subscriber(const struct object *o, gw_host host, const struct peer *p);
 /* It has said that it has none in this object, and has no holder any longer; it has one after all. */
 void gw_swarm_no_part(struct gw_swarm *s, struct object *o, const struct peer *p);
 void gw_swarm_has_part(struct object *o, const struct peer *p);

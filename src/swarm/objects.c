@@ -159,6 +159,9 @@ static struct object *object_new(struct gw_swarm *s, const struct gw_event *ev)
 	o->raw.n = ev->raw.n;
 	o->id = ev->object;
 	o->m = *ev->manifest;
+	o->swarm = s;
+	o->policy_filter = gw_follows_filter(o->m.policy);
+	gw_swarm_find_custodians(s, o);
 	o->m.digests = NULL;
 	o->n = gw_manifest_pieces(&o->m);
 	o->leaves = o->m.table_pieces;

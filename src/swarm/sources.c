@@ -123,7 +123,9 @@ static struct candidate best_candidate(const struct gw_swarm *s, const struct ob
 		if (best.host != GW_HOST_NONE && score <= best.score)
 			continue;
 		p = gw_swarm_peer_get(s, i);
-		if (p && stands_aside(s, o, p)) {
+		if (gw_swarm_is_non_subscriber(o, i, p) && !(p && is_proven(s, o, p))) {
+			score >>= 32;
+		} else if (p && stands_aside(s, o, p)) {
 			best.passed_over = gw_max_u64(best.passed_over, score);
 			score >>= 32; /* behind all others */
 		} else if (p && is_idle(s, o, p)) {

@@ -127,6 +127,7 @@ static uint64_t absent_changed(struct gw_swarm *s, struct object *o)
 	uint32_t i;
 
 	if (anew) {
+		gw_swarm_find_custodians(s, o);
 		absent = realloc(o->absent, (r->n / 64 + 1) * sizeof *absent);
 		if (!absent) {
 			s->err = GW_ENOMEM;

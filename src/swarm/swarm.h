@@ -30,12 +30,11 @@
  * Before the region has a piece, two rounds are guessed: at 1 Mb/s for who has sent a block before, else as rounds of
  * blocks at 8 Mb/s. Nobody who owes blocks is waited for longer than two minutes.
  *
- * Bystanders. A member's record does not say which policies it follows, so who has no part is found out by asking, and
- * remembered for four runs. Where more than an eighth of its neighbours have none, a host that may be among the first for a
- * stripe asks those who rank before it at once, one after the other, unless they had a part in the last version. Across a
- * border, where the first in rank has none, any host that is known to have one stands in, after 3 s the publisher too. So
- * the first versions of a policy that few in a large region follow take seconds longer, and its followers open a link to
- * most members of their region once.
+ * Bystanders. Members announce the policies that they follow (wire/follows.h), and the others are left out of the ranks and are
+ * not dialled. Daemons of release 0.1.0 announce nothing and pass no announcement on, so they are asked, and their answers are
+ * remembered for four runs. Where more than an eighth of a host's neighbours take no part, it asks the hosts that rank before
+ * it for a stripe at once. Across a border, if the first in rank takes no part, any host that is known to take part stands in,
+ * and after 3 s the publisher too. Among such daemons, the first versions of a policy that few follow take seconds longer.
  *
  * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
  * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
@@ -151,6 +150,9 @@ struct gw_region_cost {
 	uint32_t cost;
 };
 
+/* So many hosts of each region keep what newcomers need: those that rank first for the stripe GW_SWARM_STRIPES. */
+enum { GW_SWARM_CUSTODIANS = 3 };
+
 /* Zero in a field takes the value named. */
 struct gw_swarm_config {
 	uint64_t seed;
@@ -174,6 +176,9 @@ struct gw_swarm_config {
 	uint64_t settle_ns;	     /* 2 s */
 	uint64_t have_delay_ns;	     /* 10 ms: news of pieces is gathered that long, up to 20 times as long when an object takes long;
 				      * 1 ms where patches are pushed, and for the last pieces */
+	/* What a member has announced (wire/follows.h). NULL if no member announces anything. */
+	uint64_t (*follows)(void *ctx, gw_host host);
+	void *follows_ctx;
 	uint32_t region_links;	     /* 8: links that it keeps inside the region while it fetches */
 };
 

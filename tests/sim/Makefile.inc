@@ -84,6 +84,7 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	SEEDS=200 tests/sim/hostile_test
 	SEEDS=200 tests/sim/store_test
 	HOSTS=1000 STORY=idle SEED=1 tests/sim/sim_test
+	HOSTS=1000 STORY='few of many' SEED=1 FIGURES=1 $(SIM_MALLOC) tests/sim/field_test
 	HOSTS=1000 STORY='half replaced' SEED=1 $(SIM_MALLOC) tests/sim/field_test
 	HOSTS=1000 STORY='all restart' SEED=1 $(SIM_MALLOC) tests/sim/field_test
 	HOSTS=1000 REGIONS=4 ONLY=churn $(SIM_MALLOC) tests/sim/scale

@@ -469,28 +469,57 @@ static void heads_cross_between_large_regions_a_few_times(uint64_t seed)
 	sim_free(s);
 }
 
-/* Of twenty hosts in a region five follow the policy. Once that is known, it is as if there were no others. */
+/* Of twenty hosts in a region five follow the policy. It is as if there were no others. */
 static void policies_that_few_follow_are_quick(uint64_t seed)
 {
 	struct sim *s = world(seed, "few follow", (struct sim_config){.hosts = 60, .followers = 4});
 
 	for (uint64_t v = 0; v <= 5; v++) {
 		publish(s, v, v ? PIECES / 4 : PIECES);
-		served_within(s, v < 3 ? 6 * SECOND : 1500 * MS);
+		served_within(s, v ? 1500 * MS : 2500 * MS);
 		sim_run(s, 10 * SECOND);
 	}
 	sim_free(s);
 }
 
-/* Those who follow are one in ten, and an object has places for fewer hosts than have to be asked. */
-static void so_they_are_in_a_large_region(uint64_t seed)
+/* One host in ten follows the policy. Since members announce that, its first version needs only the handshakes more. */
+static void the_first_version_of_a_rare_policy_is_quick(uint64_t seed)
 {
-	struct sim *s = world(seed, "few of many", (struct sim_config){.hosts = 300, .regions = 2, .followers = 10});
+	const int hosts = getenv("HOSTS") ? fleet().hosts : 300;
+	struct sim *s = world(seed, "few of many", (struct sim_config){.hosts = hosts, .regions = 2, .followers = 10});
+	uint64_t took_ns[6];
+
+	if (sim_run_until(s, 120 * SECOND, sim_digests_agree, NULL))
+		sim_fail(s, NULL, "the hosts have not all heard of each other's start");
+	for (uint64_t v = 0; v <= 5; v++) {
+		struct sim_object *o = publish(s, v, PIECES);
+
+		served_within(s, 2 * SECOND);
+		took_ns[v] = o->last_served_ns - o->published_ns;
+		crossed_at_most(s, o, 115);
+		sim_run(s, 5 * SECOND);
+	}
+	if (getenv("FIGURES"))
+		printf("%d hosts: first version %.2f s, second %.2f s, sixth %.2f s\n", s->config.hosts,
+		       (double)took_ns[0] / 1e9, (double)took_ns[1] / 1e9, (double)took_ns[5] / 1e9);
+	SIM_CHECK(s, NULL, took_ns[0] <= took_ns[5] + 6 * s->delay_ns[0][1] + 200 * MS,
+		  "the first version took %llu ms and a later one %llu", (unsigned long long)(took_ns[0] / MS),
+		  (unsigned long long)(took_ns[5] / MS));
+	sim_free(s);
+}
+
+/* The same where all, or every third, are released daemons. An object has places for fewer hosts than have to be asked. */
+static void released_daemons_are_asked(uint64_t seed)
+{
+	struct sim *s = world(seed, "few of many released",
+			      (struct sim_config){.hosts = 300, .regions = 2, .followers = 10, .unannounced = seed % 2 ? 1 : 3});
 
 	for (uint64_t v = 0; v <= 5; v++) {
 		struct sim_object *o = publish(s, v, PIECES);
 
 		served_within(s, v < 4 ? 15 * SECOND : 4 * SECOND);
+		if (getenv("FIGURES"))
+			printf("version %llu: %.2f s\n", (unsigned long long)v, (double)(o->last_served_ns - o->published_ns) / 1e9);
 		crossed_at_most(s, o, 115);
 		sim_run(s, 5 * SECOND);
 	}
@@ -547,7 +576,8 @@ int main(void)
 		{"few heads", heads_cross_between_large_regions_a_few_times},
 		{"few manifests", a_large_manifest_enters_a_region_a_few_times},
 		{"few follow", policies_that_few_follow_are_quick},
-		{"few of many", so_they_are_in_a_large_region},
+		{"few of many", the_first_version_of_a_rare_policy_is_quick},
+		{"few of many released", released_daemons_are_asked},
 	};
 
 	return stories_main(stories, sizeof stories / sizeof *stories, 2);

@@ -92,6 +92,28 @@ static void newcomers_start_from_their_region(uint64_t seed)
 	sim_free(s);
 }
 
+/* One host in ten follows the policy, so the designated replicas that keep its newest anchor mostly do not. */
+static void newcomers_to_a_rare_policy_start(uint64_t seed)
+{
+	const struct sim_config c = {.hosts = 122, .regions = 2, .followers = 10, .late = 1, .disk_bytes = 200 * PIECE};
+	struct sim *s = world(seed, "rare newcomer", c);
+	const struct sim_object *second;
+
+	publish(s, 0, ANCHOR);
+	served_within(s, 40 * SECOND);
+	publish_steps(s, 6);
+	second = publish_anchor(s);
+	sim_run(s, 30 * SECOND);
+	publish_steps(s, 3);
+	sim_run(s, 90 * SECOND);
+	SIM_CHECK(s, NULL, holders(s, 1, second) >= 3, "%d hosts of the region keep the anchor", holders(s, 1, second));
+	sim_join(s, c.hosts - 1, 1);
+	served_within(s, 20 * SECOND);
+	SIM_CHECK(s, NULL, second->border_rx[1] <= payload(second) * 110 / 100, "the anchor entered the region %.2f times",
+		  (double)second->border_rx[1] / (double)payload(second));
+	sim_free(s);
+}
+
 /* The trainer's region is lost with half of a new anchor given away. It is listed and cheaper, and nobody else will have
  * all of it. */
 static void an_anchor_that_never_spreads_keeps_nobody_out(uint64_t seed)
@@ -240,6 +262,7 @@ int main(void)
 {
 	static const struct story stories[] = {
 		{"newcomers", newcomers_start_from_their_region},
+		{"rare newcomer", newcomers_to_a_rare_policy_start},
 		{"half an anchor", an_anchor_that_never_spreads_keeps_nobody_out},
 		{"slow newcomer", a_slow_newcomer_comes_in},
 		{"skip half way", a_skip_ends_what_it_replaces},

@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "wire/codec.h"
+#include "wire/follows.h"
 
 void sim_fail(const struct sim *s, const struct sim_host *h, const char *fmt, ...)
 {
@@ -328,6 +329,21 @@ static void speak_newer(struct sim *s, const struct sim_host *h, struct sim_fram
 		send_newer(s, h, f->to);
 }
 
+static int drops_follows(const struct sim *s, int host)
+{
+	return s->config.unannounced && host / s->config.regions % s->config.unannounced == 0;
+}
+
+static void drop_follows(struct gw_msg *m)
+{
+	if (m->type == GW_MSG_link_hello)
+		m->u.link_hello.follows = 0;
+	for (size_t i = 0; m->type == GW_MSG_member_news && i < m->u.member_news.members.n; i++)
+		m->u.member_news.members.v[i].follows = 0;
+	for (size_t i = 0; m->type == GW_MSG_table_lines && i < m->u.table_lines.lines.n; i++)
+		m->u.table_lines.lines.v[i].follows = 0;
+}
+
 static void send_message(struct sim *s, struct sim_host *h, const struct gw_action *a)
 {
 	int to = sim_index(h, s, a->host), err;
@@ -342,6 +358,8 @@ static void send_message(struct sim *s, struct sim_host *h, const struct gw_acti
 	gw_wr_init(&w, 256 * 1024);
 	if (h->liar)
 		sim_liar_speaks(h, &m);
+	if (drops_follows(s, h->index) || drops_follows(s, to))
+		drop_follows(&m);
 	err = gw_msg_encode(&m, &w);
 	SIM_CHECK(s, h, !err, "a message of type %s does not encode: %s", gw_msg_name(a->msg->type), gw_err_text(err));
 	gw_wr_take(&w, &bytes, &n);
@@ -468,8 +486,13 @@ static void settle(struct sim *s, struct sim_host *h)
 {
 	struct gw_roster *r = (struct gw_roster *)(uintptr_t)gw_mesh_roster(s->config.ops->mesh(h->machine));
 
-	for (gw_host i = 1; i < r->n; i++)
-		gw_roster_set(r, gw_roster_at(r, i), GW_MEMBER_ALIVE, 1);
+	for (gw_host i = 1; i < r->n; i++) {
+		struct gw_roster_entry *e = gw_roster_at(r, i);
+
+		gw_roster_set(r, e, GW_MEMBER_ALIVE, 1);
+		if (!s->config.followers) /* As the node would have heard. Otherwise the hosts have to find out. */
+			e->follows = GW_FOLLOWS_ALL;
+	}
 	know(h, NULL, (struct gw_mesh_kinds){0, 0, 0});
 }
 
