@@ -10,6 +10,10 @@
  */
 #include "board/inner.h"
 
+#define DAMAGED \
+	"the counters that protect against old versions (slot \"board\" in the state directory) are damaged; " \
+	"move the state directory away and join the mesh again"
+
 static const char magic[] = "GWBOARD1";
 
 enum { MAGIC_BYTES = sizeof magic - 1 };
@@ -69,7 +73,7 @@ static int load_one(struct gw_board *b, struct gw_rd *r, struct gw_diag *why)
 	p->n = gw_rd_u32(r);
 	raw = gw_rd_bytes(r, p->n);
 	if (r->err || n == 0 || n > GW_POLICY_NAME_MAX || p->n > GW_HEAD_MAX + GW_TRAILER_BYTES)
-		return gw_diag_set(why, GW_EMALFORMED, "the stored counters of heads (slot \"board\") are damaged");
+		return gw_diag_set(why, GW_EMALFORMED, DAMAGED);
 	memcpy(p->name, name, n);
 	if (p->n) {
 		p->raw = malloc(p->n);
@@ -93,14 +97,14 @@ int gw_board_load(struct gw_board *b, const struct gw_bytes *slot, struct gw_dia
 	head = gw_rd_bytes(&r, MAGIC_BYTES);
 	n = gw_rd_u32(&r);
 	if (r.err || memcmp(head, magic, MAGIC_BYTES) != 0 || n > GW_BOARD_POLICIES_MAX)
-		return gw_diag_set(why, GW_EMALFORMED, "the stored counters of heads (slot \"board\") are damaged");
+		return gw_diag_set(why, GW_EMALFORMED, DAMAGED);
 	while (n--) {
 		err = load_one(b, &r, why);
 		if (err)
 			return err;
 	}
 	if (gw_rd_end(&r))
-		return gw_diag_set(why, GW_EMALFORMED, "the stored counters of heads (slot \"board\") are damaged");
+		return gw_diag_set(why, GW_EMALFORMED, DAMAGED);
 	return 0;
 }
 

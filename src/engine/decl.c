@@ -423,8 +423,3 @@ const struct gw_decl_info *gw_decl_info(const struct gw_decl *d)
 {
 	return &d->info;
 }
-
-uint64_t gw_decl_segment_bytes(const struct gw_decl *d, uint32_t id)
-{
-	return d->segments[id];
-}

@@ -91,7 +91,6 @@ struct gw_decl_info {
 	int ended;
 };
 const struct gw_decl_info *gw_decl_info(const struct gw_decl *d);
-uint64_t gw_decl_segment_bytes(const struct gw_decl *d, uint32_t id);
 
 /* --- the plan --- */
 struct gw_plan;

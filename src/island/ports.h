@@ -8,6 +8,7 @@
 #define GW_ISLAND_PORTS_H
 
 #include "engine/engine.h"
+#include "trust/manifest.h"
 #include "wire/step.h"
 
 /* The store's slots in which the island keeps the coordinator's decisions and the number of attached engines. */

@@ -39,7 +39,7 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 	if (said == GW_TROUBLE_POISONED || gw_trouble_is_engine_down(said)) /* `wait` goes by these */
 		return said;
 	if (disk_err) {
-		(void)snprintf(words, WORDS, "the disk refuses writes: %s", gw_err_text(disk_err));
+		(void)snprintf(words, WORDS, "cannot write to disk: %s", gw_err_text(disk_err));
 		return GW_TROUBLE_DISK;
 	}
 	if (gw_node_policy_words(p, words, WORDS))

@@ -315,22 +315,3 @@ void gw_print_text(char out[GW_PRINT_TEXT], const uint64_t lane[2])
 		out[i] = digit[lane[i / 16] >> (60 - i % 16 * 4) & 15];
 	out[32] = 0;
 }
-
-int gw_print_parse(const char *text, uint64_t lane[2])
-{
-	uint64_t v[2] = {0, 0};
-
-	for (int i = 0; i < 32; i++) {
-		char c = text[i];
-		int d = c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-
-		if (d < 0)
-			return GW_EMALFORMED;
-		v[i / 16] = v[i / 16] << 4 | (unsigned)d;
-	}
-	if (text[32])
-		return GW_EMALFORMED;
-	lane[0] = v[0];
-	lane[1] = v[1];
-	return 0;
-}

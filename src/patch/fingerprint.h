@@ -61,8 +61,6 @@ void gw_model_print_remove(uint64_t model[2], const char *name, const char *dtyp
 /* Fingerprints as users see them: 32 hex digits, lane 0 first, each lane's most significant digit first. */
 enum { GW_PRINT_TEXT = 33 };
 void gw_print_text(char out[GW_PRINT_TEXT], const uint64_t lane[2]);
-/* GW_EMALFORMED for anything but 32 lower-case hex digits and a NUL. */
-int gw_print_parse(const char *text, uint64_t lane[2]);
 
 /* Which implementation scans use. The first use picks the fastest this machine has; tests and benchmarks choose.
  * GW_EUNSUP where this machine or build lacks it. Not while another thread scans. */

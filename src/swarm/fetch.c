@@ -418,7 +418,6 @@ static void count_block(struct gw_swarm *s, struct object *o, const struct peer 
 	o->count.rx_bytes += n;
 	if (p->region != 0)
 		o->count.border_rx_bytes += n;
-	gw_swarm_count_region(s, o, p->region, n);
 }
 
 /* What was given up fills this host's way like any block, and others wait behind it (is_in_line). To give these up too

@@ -189,11 +189,6 @@ struct flight {
 	uint64_t began_ns, heard_ns;
 };
 
-struct region_bytes {
-	uint32_t region;
-	uint64_t bytes;
-};
-
 struct object {
 	const struct gw_swarm *swarm;
 	uint64_t policy_filter;	  /* of m.policy */
@@ -248,8 +243,6 @@ struct object {
 	uint64_t round_ns;  /* the longest time so far between two turns of a stripe; 0: there was no cap */
 
 	struct gw_swarm_object count;
-	struct region_bytes *by_region;
-	size_t region_count;
 };
 
 struct cost {
@@ -397,7 +390,6 @@ int gw_swarm_object_fetching(const struct object *o);
 /* Objects of its run that are known here and lead to a later version. */
 size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o);
 void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t piece);
-void gw_swarm_count_region(struct gw_swarm *s, struct object *o, uint32_t region, uint64_t bytes);
 
 /* --- holders.c: who has what, news --- */
 struct holder *gw_swarm_holder_get(const struct object *o, const struct peer *p);

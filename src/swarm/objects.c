@@ -92,7 +92,6 @@ void gw_swarm_object_free(void *v)
 	holders_free(o);
 	bitmaps_free(o);
 	tables_free(o);
-	free(o->by_region);
 	free(o->exported);
 	free((void *)o->raw.p);
 	free(o);
@@ -432,27 +431,4 @@ void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t i)
 		become_whole(s, o);
 	else if (!s->news_at)
 		gw_swarm_timer_set(s, TIMER_NEWS, &s->news_at, s->now + news_delay(s, o));
-}
-
-void gw_swarm_count_region(struct gw_swarm *s, struct object *o, uint32_t region, uint64_t bytes)
-{
-	struct region_bytes *v;
-	size_t i;
-
-	for (i = 0; i < o->region_count; i++) {
-		if (o->by_region[i].region != region)
-			continue;
-		o->by_region[i].bytes += bytes;
-		return;
-	}
-	if (o->region_count > GW_SWARM_REGIONS_MAX)
-		return;
-	v = reallocarray(o->by_region, o->region_count + 1, sizeof *v);
-	if (!v) {
-		s->err = GW_ENOMEM;
-		return;
-	}
-	o->by_region = v;
-	v[o->region_count].region = region;
-	v[o->region_count++].bytes = bytes;
 }

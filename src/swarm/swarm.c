@@ -59,7 +59,7 @@ int gw_swarm_new(struct gw_swarm **out, const struct gw_swarm_config *cfg, struc
 	struct gw_swarm *s;
 
 	if (!cfg->region)
-		return gw_diag_set(why, GW_EINVAL, "swarm: this host's region is not named");
+		return gw_diag_set(why, GW_EINVAL, "this host has no region; set host.region");
 	s = calloc(1, sizeof *s);
 	if (!s)
 		return GW_ENOMEM;
@@ -370,17 +370,6 @@ int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, st
 	out->wanted = o->key != 0;
 	for (f = o->flights; f; f = f->next)
 		out->in_flight++;
-	return 0;
-}
-
-uint64_t gw_swarm_region_bytes(const struct gw_swarm *s, const struct gw_digest *object, uint32_t region)
-{
-	const struct object *o = gw_swarm_object_get(s, object->b);
-	size_t i;
-
-	for (i = 0; o && i < o->region_count; i++)
-		if (o->by_region[i].region == region)
-			return o->by_region[i].bytes;
 	return 0;
 }
 

@@ -211,8 +211,6 @@ struct gw_swarm_object {
 };
 /* GW_ENOENT where the object is not known. */
 int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, struct gw_swarm_object *out);
-/* Piece payload of an object received from a region, by its handle. */
-uint64_t gw_swarm_region_bytes(const struct gw_swarm *s, const struct gw_digest *object, uint32_t region);
 
 /* All objects together, forgotten ones included. */
 struct gw_swarm_totals {

@@ -154,13 +154,6 @@ int gw_head_sign_by(struct gw_head *h, const struct gw_signer *s, uint8_t **sign
 	return gw_wr_take(&w, signed_bytes, n);
 }
 
-int gw_head_sign(struct gw_head *h, const uint8_t sk[64], uint8_t **signed_bytes, size_t *n)
-{
-	struct gw_signer s = gw_signer_of(sk);
-
-	return gw_head_sign_by(h, &s, signed_bytes, n, NULL);
-}
-
 int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *h, struct gw_diag *why)
 {
 	const char *what;

@@ -185,13 +185,6 @@ int gw_manifest_sign_by(struct gw_manifest *m, const struct gw_signer *s, uint8_
 	return gw_wr_take(&w, signed_bytes, n);
 }
 
-int gw_manifest_sign(struct gw_manifest *m, const uint8_t sk[64], uint8_t **signed_bytes, size_t *n)
-{
-	struct gw_signer s = gw_signer_of(sk);
-
-	return gw_manifest_sign_by(m, &s, signed_bytes, n, NULL);
-}
-
 int gw_manifest_open(const void *p, size_t n, const uint8_t pk[32], struct gw_manifest *m, struct gw_diag *why)
 {
 	const char *what;

@@ -110,10 +110,8 @@ void gw_head_write(const struct gw_head *h, struct gw_wr *w);
 void gw_head_adapters_write(const struct gw_head_adapters *l, struct gw_wr *w);
 void gw_head_adapters_read(struct gw_head_adapters *l, struct gw_rd *r);
 
-/* raw + trailer. sk: Ed25519 secret key (64 bytes). *signed_bytes is malloced. Sets ->id. GW_EINVAL where open would
+/* raw + trailer. *signed_bytes is malloced. Sets ->id. GW_EINVAL where open would
  * refuse the record. */
-int gw_manifest_sign(struct gw_manifest *m, const uint8_t sk[64], uint8_t **signed_bytes, size_t *n);
-int gw_head_sign(struct gw_head *h, const uint8_t sk[64], uint8_t **signed_bytes, size_t *n);
 int gw_manifest_sign_by(struct gw_manifest *m, const struct gw_signer *s, uint8_t **signed_bytes, size_t *n, struct gw_diag *why);
 int gw_head_sign_by(struct gw_head *h, const struct gw_signer *s, uint8_t **signed_bytes, size_t *n, struct gw_diag *why);
 

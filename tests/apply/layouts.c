@@ -6,6 +6,7 @@
 
 #include "base/num.h"
 #include "lists.h"
+#include "tests/unit/support/layout_units.h"
 
 enum { DIGITS = 4 };
 

@@ -8,6 +8,7 @@
 #include "base/rng.h"
 #include "lists.h"
 #include "patch/codec/coder.h"
+#include "tests/unit/support/scan_tile.h"
 #include "patch/element.h"
 #include "patch/diff/scan.h"
 #include "weights/dtype.h"

@@ -6,6 +6,7 @@
 #include "patch/codec/coder.h"
 #include "patch/codec/tile.h"
 #include "weights/slicing.h"
+#include "tests/unit/support/scan_tile.h"
 
 enum { SAMPLE_ONE_IN = 16, SAMPLE_LEAST = 64 };
 

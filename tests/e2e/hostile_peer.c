@@ -25,6 +25,7 @@
 #include "trust/manifest.h"
 #include "trust/signed.h"
 #include "wire/codec.h"
+#include "tests/unit/support/sign.h"
 
 enum { VICTIMS_MAX = 4, POOL_MAX = 16, FILE_MAX = 64 * 1024, FRAME_BYTES = 512 * 1024 };
 

@@ -118,7 +118,6 @@ static void check_layout(const struct gw_dev_window *w)
 	static uint64_t run[16 * ELEMENTS_MAX];
 	const struct gw_layout *l = w->layout;
 
-	assert(gw_layout_same(l, l));
 	for (unsigned axis = 0; axis < 2; axis++) {
 		unsigned parts = l->parts_axis == axis ? l->parts : 1;
 		uint64_t n = axis ? w->cols : w->rows;

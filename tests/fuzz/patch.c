@@ -124,7 +124,7 @@ static void check_whole(const struct gw_patch *pt, const struct gw_patch_tensor 
 
 	if (t->kind != GW_TENSOR_WHOLE)
 		return;
-	if (!gw_patch_whole(pt, t, count_bytes, &bytes, &why))
+	if (!gw_patch_blob(pt, &t->blob, count_bytes, &bytes, &why))
 		assert(bytes == t->bytes);
 	else
 		assert(why.text[0]);

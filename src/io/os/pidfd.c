@@ -35,10 +35,3 @@ int gw_pidfd_of_peer(int socket, int *fd)
 		return gw_err_from_errno(errno);
 	return cred.pid > 0 ? gw_pidfd_open(cred.pid, fd) : GW_EUNSUP;
 }
-
-int gw_pidfd_ended(int fd)
-{
-	struct pollfd p = {fd, POLLIN, 0};
-
-	return poll(&p, 1, 0) == 1 && p.revents & POLLIN;
-}

@@ -13,7 +13,5 @@ int gw_pidfd_open(pid_t pid, int *fd);
  * reports: then a process that ended and whose PID was taken again in between is mistaken. GW_EUNSUP where the peer
  * is in another PID namespace; the socket's own end (EPOLLHUP) is then the only sign. */
 int gw_pidfd_of_peer(int socket, int *fd);
-/* 1 when the process has ended. */
-int gw_pidfd_ended(int fd);
 
 #endif

@@ -177,12 +177,3 @@ int gw_patch_blob(const struct gw_patch *pt, const struct gw_patch_blob *blob,
 	gw_tile_decoder_free(d);
 	return err;
 }
-
-int gw_patch_whole(const struct gw_patch *pt, const struct gw_patch_tensor *t,
-		   int (*each)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx, struct gw_diag *why)
-{
-	int err = gw_patch_blob(pt, &t->blob, each, ctx, why);
-
-	assert(t->kind == GW_TENSOR_WHOLE);
-	return err && why && why->text[0] ? gw_diag_wrap(why, err, "tensor %s", t->name) : err;
-}

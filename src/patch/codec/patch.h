@@ -164,9 +164,6 @@ int gw_blob_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const st
 int gw_patch_blob(const struct gw_patch *pt, const struct gw_patch_blob *blob,
 		  int (*each)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx, struct gw_diag *why);
 
-/* The same of a WHOLE tensor. */
-int gw_patch_whole(const struct gw_patch *pt, const struct gw_patch_tensor *t,
-		   int (*each)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx, struct gw_diag *why);
 
 /* The tensor table of a manifest (trust/manifest.h) is made from these rows: proto/MANIFEST.md. */
 

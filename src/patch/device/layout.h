@@ -65,8 +65,6 @@ struct gw_layout {
  * that codec. xor_bits is 0 without its codec. GW_EINVAL with the reason, GW_ENOMEM. */
 int gw_layout_new(struct gw_layout **out, const struct gw_layout *spec, struct gw_diag *why);
 void gw_layout_free(struct gw_layout *l);
-/* 1 where both put everything to the same place in the same way, also where their digits are cut differently. */
-int gw_layout_same(const struct gw_layout *a, const struct gw_layout *b);
 
 /* Whether elements from[a] … from[a] + n[a] - 1 of both axes have places, no two units the same one. *units: one more
  * than the highest unit, exactly; 0 without elements. GW_EINVAL or GW_EOVERFLOW with the reason. Goes over that part
@@ -102,24 +100,5 @@ static inline uint64_t gw_layout_cut(const struct gw_layout *l, uint64_t element
 
 	return bits == 64 ? element : element >> p * bits & (((uint64_t)1 << bits) - 1);
 }
-
-/* Units in memory. unit_bits / 8 bytes each, little-endian, at any alignment. */
-uint64_t gw_layout_load(const struct gw_layout *l, const uint8_t *base, uint64_t unit);
-/* Of 4 bits: the byte is read and written. */
-void gw_layout_store(const struct gw_layout *l, uint8_t *base, uint64_t unit, uint64_t bits);
-
-/*
- * Composition: a loader copied a window into a matrix of `cols` columns without gaps (its first element at `base`, both
- * in elements; row_pitch and col_pitch in elements as well), and `l` rearranged that whole matrix. *out and from say
- * where the window lies then. The loader may have copied it transposed, and to every so many rows or columns; what it
- * spread otherwise, or further than a table reaches, is refused (GW_EUNSUP; GW_EINVAL without columns, GW_EOVERFLOW,
- * GW_ENOMEM). The matrix's last row is not known here: gw_layout_fits says whether it all has places.
- */
-struct gw_loaded {
-	uint64_t rows, cols; /* of the window */
-	uint64_t base, row_pitch, col_pitch;
-};
-int gw_layout_compose(struct gw_layout **out, uint64_t from[2], const struct gw_layout *l, uint64_t cols,
-		      const struct gw_loaded *w, struct gw_diag *why);
 
 #endif

@@ -103,20 +103,3 @@ int gw_layout_decode(const struct gw_layout *l, uint64_t unit, uint64_t *part)
 		return 0;
 	}
 }
-
-uint64_t gw_layout_load(const struct gw_layout *l, const uint8_t *base, uint64_t unit)
-{
-	unsigned bytes = l->unit_bits / 8;
-
-	return bytes ? gw_element_load(base + unit * bytes, bytes) : (uint64_t)(base[unit / 2] >> unit % 2 * 4 & 15);
-}
-
-void gw_layout_store(const struct gw_layout *l, uint8_t *base, uint64_t unit, uint64_t bits)
-{
-	unsigned bytes = l->unit_bits / 8, up = (unsigned)(unit % 2 * 4);
-
-	if (bytes)
-		gw_element_store(base + unit * bytes, bytes, bits);
-	else
-		base[unit / 2] = (uint8_t)((base[unit / 2] & 0xf0u >> up) | (bits & 15) << up);
-}

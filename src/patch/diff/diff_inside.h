@@ -1,5 +1,5 @@
 /*
- * What makes patch files, whatever the bits come from: diff.c plans for two checkpoints, fold.c and fold_resident.c for
+ * What makes patch files, whatever the bits come from: diff.c plans for two checkpoints, fold.c for
  * a base and what followed, assembly.c for what ranks put. diff_pair.c finds companions, diff_sample.c learns the models from a sample, diff_write.c goes through all tiles
  * once, codes and writes.
  */

@@ -140,19 +140,6 @@ size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, c
 	return run(b, count, old, new_bits, n, width, base);
 }
 
-void gw_scan_tile(struct gw_changes_buf *b, const uint8_t *old, const uint8_t *new_bits, unsigned width,
-		  const struct gw_tile_rect *r, struct gw_tile_changes *out)
-{
-	size_t n = 0;
-
-	for (uint64_t row = 0; row < r->rows; row++) {
-		uint64_t at = ((r->row0 + row) * r->tensor_cols + r->col0) * width;
-
-		n = gw_scan_run(b, n, old + at, new_bits + at, r->cols, width, (uint32_t)(row * r->cols));
-	}
-	*out = (struct gw_tile_changes){n, b->at, b->old_bits, b->new_bits};
-}
-
 const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struct gw_tile_rect *r, uint8_t *out)
 {
 	const uint8_t *p = tensor + (r->row0 * r->tensor_cols + r->col0) * width;

@@ -24,9 +24,6 @@ void gw_changes_buf_free(struct gw_changes_buf *b);
 size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, uint64_t n,
 		   unsigned width, uint32_t base);
 
-/* The changes of a tile of two tensors, which lie at old and new_bits. */
-void gw_scan_tile(struct gw_changes_buf *b, const uint8_t *old, const uint8_t *new_bits, unsigned width,
-		  const struct gw_tile_rect *r, struct gw_tile_changes *out);
 
 /* Copies a tile's elements out of a tensor, row by row. Returns where they lie: in `out`, or in the tensor where the
  * tile is one stretch of it. */

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/hex.h"
+#include "tests/unit/support/sign.h"
 
 static struct blob take(struct gw_wr *w)
 {

@@ -13,6 +13,7 @@
 #include "tests/unit/support/trust_fixture.h"
 #include "tests/unit/support/unit.h"
 #include "wire/codec.h"
+#include "tests/unit/support/sign.h"
 
 enum { PIECE = 64 * 1024, PIECES = 4, OBJECT = 3 * PIECE + 1000, BLOCK = 16 * 1024, WORKERS = 2 };
 

@@ -7,6 +7,7 @@
 #include "io/os/clock.h"
 #include "tests/unit/support/trust_fixture.h"
 #include "tests/unit/support/unit.h"
+#include "tests/unit/support/sign.h"
 
 static struct daemon_world w;
 static struct gw_verify verify;

@@ -1,6 +1,7 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <sched.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <string.h>
@@ -556,15 +557,15 @@ START_TEST(a_process_that_ends_is_noticed)
 		_exit(0);
 	}
 	ck_assert_int_eq(gw_pidfd_open(child, &fd), 0);
-	ck_assert_int_eq(gw_pidfd_ended(fd), 0);
+	ck_assert_int_eq(poll(&(struct pollfd){fd, POLLIN, 0}, 1, 0), 0);
 	ck_assert_int_eq(kill(child, SIGKILL), 0);
 	ck_assert_int_eq(waitpid(child, NULL, 0), child);
-	ck_assert_int_eq(gw_pidfd_ended(fd), 1);
+	ck_assert_int_eq(poll(&(struct pollfd){fd, POLLIN, 0}, 1, 0), 1);
 	(void)close(fd);
 	ck_assert_int_eq(gw_pidfd_open(child, &fd), GW_ENOENT);
 	ck_assert_int_eq(gw_seq_pair(pair), 0);
 	ck_assert_int_eq(gw_pidfd_of_peer(pair[0], &peer), 0);
-	ck_assert_int_eq(gw_pidfd_ended(peer), 0);
+	ck_assert_int_eq(poll(&(struct pollfd){peer, POLLIN, 0}, 1, 0), 0);
 	ck_assert_int_ne(fcntl(peer, F_GETFD) & FD_CLOEXEC, 0);
 	(void)close(peer);
 	gw_seq_close_fds(pair, 2);

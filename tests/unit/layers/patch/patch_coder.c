@@ -9,6 +9,7 @@
 #include "patch/fingerprint.h"
 #include "patch/diff/scan.h"
 #include "patch_file.h"
+#include "tests/unit/support/scan_tile.h"
 #include "tests/fuzz/meddle.h"
 
 static const enum gw_dtype dtypes[] = {

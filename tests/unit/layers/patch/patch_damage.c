@@ -73,7 +73,7 @@ static int decode_all(const struct gw_patch *pt, const struct model *base, struc
 		}
 		gw_hot_free(hot);
 		if (!err && t->kind == GW_TENSOR_WHOLE)
-			err = gw_patch_whole(pt, t, keep_nothing, NULL, NULL);
+			err = gw_patch_blob(pt, &t->blob, keep_nothing, NULL, NULL);
 	}
 	for (uint32_t i = 0; !err && i < info.files; i++) {
 		const struct gw_patch_file *f = gw_patch_file(pt, i);

@@ -236,7 +236,6 @@ START_TEST(every_part_has_a_unit_of_its_own)
 		ck_assert_msg(!gw_layout_fits(k.l, k.from, k.n, &units, &why), "case %d: %s", i, why.text);
 		walk(&k, units);
 		walk_axes(&k);
-		ck_assert_int_eq(gw_layout_same(k.l, k.l), 1);
 		layout_random_free(&k);
 	}
 }
@@ -420,41 +419,6 @@ START_TEST(what_does_not_fit)
 }
 END_TEST
 
-START_TEST(same_in_other_words)
-{
-	struct gw_layout s = plain(), *a, *b;
-	uint32_t table[2] = {0, 1};
-
-	a = layout_make(&s);
-	layout_digits(&s, 0, DIGITS({2, 64}, {1, 7}, {2, 128}, {0, 256}));
-	layout_digits(&s, 1, DIGITS({0, 1}));
-	s.parts_axis = 1;
-	b = layout_make(&s);
-	ck_assert_int_eq(gw_layout_same(a, b), 1);
-	gw_layout_free(b);
-#define DIFFERS(change)                                                                                                \
-	do {                                                                                                           \
-		s = plain();                                                                                           \
-		change;                                                                                                \
-		b = layout_make(&s);                                                                                   \
-		ck_assert_int_eq(gw_layout_same(a, b), 0);                                                             \
-		ck_assert_int_eq(gw_layout_same(b, a), 0);                                                             \
-		gw_layout_free(b);                                                                                     \
-	} while (0)
-	DIFFERS(s.digit[0][1].stride++);
-	DIFFERS(s.digit[0][0].radix++);
-	DIFFERS(s.digit[1][0].stride++);
-	DIFFERS(s.digits[1] = 0);
-	DIFFERS((s.codec = GW_CODEC_XOR, s.xor_bits = 9));
-	DIFFERS((s.width = 1, s.unit_bits = 8));
-	DIFFERS((s.parts = 2, s.unit_bits = 8));
-	DIFFERS((s.codec = GW_CODEC_BF16_F32, s.unit_bits = 32));
-	DIFFERS((s.table[1] = table, s.table_n[1] = 2));
-#undef DIFFERS
-	gw_layout_free(a);
-}
-END_TEST
-
 /* Place and inverse of a few elements, at the corners. */
 static void corners(const struct gw_layout *l, const uint64_t from[2], const uint64_t n[2])
 {
@@ -553,7 +517,6 @@ static Suite *suite(void)
 	tcase_add_test(c, what_fits_never_collides);
 	tcase_add_test(c, what_no_layout_is);
 	tcase_add_test(c, what_does_not_fit);
-	tcase_add_test(c, same_in_other_words);
 	tcase_add_test(c, the_end_of_64_bits);
 	tcase_add_test(c, more_units_than_memory);
 	suite_add_tcase(s, c);

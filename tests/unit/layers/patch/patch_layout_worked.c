@@ -1,5 +1,6 @@
 /* Layouts against what engines do: the worked ones of proto/MAP.md, codecs value by value, and a loader's step. */
 #include "patch_layout.h"
+#include "tests/unit/support/layout_units.h"
 
 #include <math.h>
 
@@ -304,93 +305,6 @@ START_TEST(units_in_memory)
 }
 END_TEST
 
-/* Both steps one after the other: the window's element (r, c), then the matrix's. */
-static void both_steps(const struct gw_layout *l, uint64_t cols, const struct gw_loaded *w)
-{
-	struct gw_diag why = {""};
-	struct gw_layout *one = NULL;
-	uint64_t from[2], units;
-
-	ck_assert_msg(!gw_layout_compose(&one, from, l, cols, w, &why), "%s", why.text);
-	ck_assert_msg(!gw_layout_fits(one, from, (const uint64_t[2]){w->rows, w->cols}, &units, &why), "%s", why.text);
-	for (uint64_t r = 0; r < w->rows; r++) {
-		for (uint64_t c = 0; c < w->cols; c++) {
-			uint64_t e = w->base + r * w->row_pitch + c * w->col_pitch;
-
-			for (unsigned p = 0; p < l->parts; p++)
-				ck_assert_uint_eq(gw_layout_unit(one, from[0] + r, from[1] + c, p),
-						  layout_naive(l, e / cols, e % cols, p));
-		}
-	}
-	gw_layout_free(one);
-}
-
-/* A line of n coordinates below size: its first, and how far apart. */
-static uint64_t random_line(struct gw_rng *rng, uint64_t size, uint64_t *n, uint64_t *step)
-{
-	*step = gw_rng_below(rng, 2) ? 1 : 1 + gw_rng_below(rng, 4);
-	*n = 1 + gw_rng_below(rng, gw_div_up(size, *step));
-	return gw_rng_below(rng, size - (*n - 1) * *step);
-}
-
-START_TEST(loaded_windows)
-{
-	struct gw_rng rng;
-
-	gw_rng_init(&rng, unit_seed() + 22);
-	for (int i = 0; i < 600; i++) {
-		uint64_t rows, cols, down, right, n[2], y, x;
-		struct gw_loaded w;
-		struct layout_case k;
-
-		layout_random(&k, &rng, 40);
-		rows = k.from[0] + k.n[0];
-		cols = k.from[1] + k.n[1];
-		y = random_line(&rng, rows, &n[0], &down);
-		x = random_line(&rng, cols, &n[1], &right);
-		w = (struct gw_loaded){n[0], n[1], y * cols + x, down * cols, right};
-		if (i % 2)
-			w = (struct gw_loaded){n[1], n[0], y * cols + x, right, down * cols};
-		both_steps(k.l, cols, &w);
-		layout_random_free(&k);
-	}
-}
-END_TEST
-
-START_TEST(loaders_that_are_refused)
-{
-	struct gw_layout s = layout_spec(2, 16, GW_CODEC_SAME), *l, *out = NULL;
-	uint32_t table[8] = {7, 6, 5, 4, 3, 2, 1, 0};
-	struct gw_diag why = {""};
-	uint64_t from[2];
-
-	layout_digits(&s, 0, DIGITS({0, 10}));
-	layout_digits(&s, 1, DIGITS({0, 1}));
-	s.table[0] = table;
-	s.table_n[0] = 8;
-	l = layout_make(&s);
-#define COMPOSE(cols, ...) gw_layout_compose(&out, from, l, cols, &(const struct gw_loaded){__VA_ARGS__}, &why)
-	ck_assert_int_eq(COMPOSE(0, 1, 1, 0, 1, 1), GW_EINVAL);
-	ck_assert_int_eq(COMPOSE(10, 3, 11, 0, 10, 1), GW_EUNSUP); /* past a row's end */
-	ck_assert_int_eq(COMPOSE(10, 3, 3, 8, 10, 1), GW_EUNSUP);
-	ck_assert_int_eq(COMPOSE(10, 3, 3, 0, 11, 1), GW_EUNSUP); /* aslant */
-	ck_assert_int_eq(COMPOSE(10, 3, 3, 0, 3, 1), GW_EUNSUP);
-	ck_assert_int_eq(COMPOSE(10, 3, 3, 0, 0, 1), GW_EUNSUP); /* on each other */
-	ck_assert_int_eq(COMPOSE(10, 3, 3, 0, 10, 0), GW_EUNSUP);
-	ck_assert_int_eq(COMPOSE(10, 5, 3, 0, 20, 1), GW_EUNSUP); /* rows 0, 2, … 8, and the table has 8 */
-	ck_assert_int_eq(COMPOSE(10, UINT64_MAX, 3, 0, 20, 1), GW_EOVERFLOW);
-	ck_assert_int_eq(COMPOSE(10, 3, UINT64_MAX, 0, 10, 2), GW_EUNSUP);
-	ck_assert_ptr_null(out);
-	ck_assert_int_eq(COMPOSE(10, 4, 3, 0, 20, 1), 0);
-	ck_assert_uint_eq(gw_layout_unit(out, from[0] + 3, from[1], 0), 10);
-	gw_layout_free(out);
-	ck_assert_int_eq(COMPOSE(10, 0, 3, 0, 1, 1), 0);
-	gw_layout_free(out);
-#undef COMPOSE
-	gw_layout_free(l);
-}
-END_TEST
-
 TCase *layout_worked_cases(void)
 {
 	TCase *c = tcase_create("worked");
@@ -405,7 +319,5 @@ TCase *layout_worked_cases(void)
 	tcase_add_test(c, codecs_of_floats);
 	tcase_add_test(c, codecs_of_bytes);
 	tcase_add_test(c, units_in_memory);
-	tcase_add_test(c, loaded_windows);
-	tcase_add_test(c, loaders_that_are_refused);
 	return c;
 }

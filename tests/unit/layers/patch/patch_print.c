@@ -35,12 +35,9 @@ static void naive(uint64_t lane[2], unsigned width, uint64_t first, const uint8_
 static void ck_print(const uint64_t lane[2], const char *text)
 {
 	char got[GW_PRINT_TEXT];
-	uint64_t back[2];
 
 	gw_print_text(got, lane);
 	ck_assert_str_eq(got, text);
-	ck_assert_int_eq(gw_print_parse(text, back), 0);
-	ck_assert(back[0] == lane[0] && back[1] == lane[1]);
 }
 
 START_TEST(worked_values_of_the_page)
@@ -76,10 +73,10 @@ END_TEST
 START_TEST(model_is_a_sum_over_tensors)
 {
 	const uint64_t shape[2] = {2, 4}, zero[2] = {0, 0};
-	uint64_t a[2], b[2] = {0, 0}, model[2] = {0, 0}, other[2] = {0, 0};
+	uint64_t a[2] = {0x4a7a4610fa1b316a, 0x670a80e27c39ce0c}, b[2] = {0, 0}, model[2] = {0, 0}, other[2] = {0, 0};
 	uint8_t data[4] = {3, 10, 17, 24};
 
-	ck_assert_int_eq(gw_print_parse("4a7a4610fa1b316a670a80e27c39ce0c", a), 0);
+	ck_print(a, "4a7a4610fa1b316a670a80e27c39ce0c");
 	gw_print_run(b, 4, 0, data, 1);
 	gw_model_print_add(model, "a.weight", "BF16", 2, shape, a);
 	ck_print(model, "5b1eba7e1e469ffb23ebb2febc21f06d");
@@ -91,19 +88,6 @@ START_TEST(model_is_a_sum_over_tensors)
 	gw_model_print_remove(other, "a.weight", "BF16", 2, shape, zero);
 	gw_model_print_add(other, "a.weight", "BF16", 2, shape, a);
 	ck_assert_mem_eq(model, other, sizeof model);
-}
-END_TEST
-
-START_TEST(text_is_strict)
-{
-	uint64_t lane[2] = {7, 7};
-
-	ck_assert_int_eq(gw_print_parse("", lane), GW_EMALFORMED);
-	ck_assert_int_eq(gw_print_parse("4a7a4610fa1b316a670a80e27c39ce0", lane), GW_EMALFORMED);
-	ck_assert_int_eq(gw_print_parse("4a7a4610fa1b316a670a80e27c39ce0c0", lane), GW_EMALFORMED);
-	ck_assert_int_eq(gw_print_parse("4A7a4610fa1b316a670a80e27c39ce0c", lane), GW_EMALFORMED);
-	ck_assert_int_eq(gw_print_parse("4a7a4610fa1b316a670a80e27c39ce g", lane), GW_EMALFORMED);
-	ck_assert(lane[0] == 7 && lane[1] == 7);
 }
 END_TEST
 
@@ -311,7 +295,6 @@ static Suite *suite(void)
 
 	tcase_add_test(c, worked_values_of_the_page);
 	tcase_add_test(c, model_is_a_sum_over_tensors);
-	tcase_add_test(c, text_is_strict);
 	tcase_add_test(c, all_instruction_sets_agree);
 	tcase_add_test(c, windows_add_up);
 	tcase_add_test(c, changes_update_as_a_scan_would);

@@ -6,6 +6,7 @@
 
 #include "base/rng.h"
 #include "patch_file.h"
+#include "tests/unit/support/scan_tile.h"
 
 /* Two stretches of any alignment in memory of their own that ends where they end, so that a sanitizer sees the end. */
 struct sides {

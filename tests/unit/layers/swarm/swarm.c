@@ -52,8 +52,6 @@ START_TEST(owners_pull_once_across_the_border)
 		ck_assert_uint_eq(c.rx_bytes, payload);
 		ck_assert_uint_eq(c.duplicate_bytes, 0);
 		ck_assert_uint_lt(c.border_rx_bytes, payload / 2);
-		ck_assert_uint_eq(c.border_rx_bytes,
-				  gw_swarm_region_bytes(net.hosts[k].swarm, &net.objects[0].m.id, 1));
 		ck_assert_int_eq(net_whole(&net, k, 0), 1);
 	}
 	net_free(&net);

@@ -6,6 +6,7 @@
 #include "base/err.h"
 #include "trust_tests.h"
 #include "tests/unit/support/unit.h"
+#include "tests/unit/support/sign.h"
 
 struct fixture fix;
 

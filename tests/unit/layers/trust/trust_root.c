@@ -3,6 +3,7 @@
 
 #include "base/err.h"
 #include "trust_tests.h"
+#include "tests/unit/support/sign.h"
 
 /* A copy of exactly that size, so that a sanitizer sees a read past its end. */
 static int open_copy(const uint8_t *p, size_t n, int (*open)(const void *p, size_t n, struct gw_diag *why),
