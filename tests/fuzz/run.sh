@@ -30,7 +30,8 @@ build() {
 		mkdir "$into"
 		(cd "$into" && "$source/configure" "$@" >/dev/null && echo "$*" >arguments)
 	fi
-	MAKEFLAGS= make -s -C "$into" -j"$(nproc)" LDFLAGS="$ldflags" $(printf 'tests/fuzz/%s ' $targets) >/dev/null
+	MAKEFLAGS= make -s -C "$into" -j"$(nproc)" AM_LDFLAGS="\$(SANITIZE_FLAGS) $ldflags" \
+		$(printf 'tests/fuzz/%s ' $targets) >/dev/null
 }
 
 # Seeds of a target, each in a file.
