@@ -19,7 +19,6 @@ static void finish_work(struct sim *s, void *ctx)
 	const struct work w = *(struct work *)ctx;
 
 	(void)s;
-	free(ctx);
 	if (w.engine->turn == w.turn)
 		w.finish(w.engine);
 }
@@ -29,9 +28,11 @@ static void begin_work(struct sim_engine *e, uint64_t ns, void (*finish)(struct 
 {
 	struct sim *s = e->host->sim;
 	struct work *w = sim_alloc(sizeof *w);
+	struct sim_later *later = sim_at(s, s->now_ns + ns + gw_rng_below(&s->rng, ns), SIM_CALL, -1);
 
 	*w = (struct work){e, e->turn, finish};
-	sim_call_at(s, s->now_ns + ns + gw_rng_below(&s->rng, ns), finish_work, w);
+	later->call = finish_work;
+	later->ctx = later->owned = w;
 }
 
 static uint64_t as_version(int64_t v)

@@ -277,6 +277,7 @@ struct sim_later {
 	struct sim_frame *frame;
 	void (*call)(struct sim *s, void *ctx);
 	void *ctx;
+	void *owned; /* freed with this event, even if the simulation ends before it happens */
 };
 struct sim_later *sim_at(struct sim *s, uint64_t at_ns, enum sim_kind kind, int host);
 /* Calls back at that time. */

@@ -101,6 +101,7 @@ static void later_free(void *p)
 	}
 	if (l->kind == SIM_FEED && l->ev.record)
 		gw_member_record_unref(l->ev.record);
+	free(l->owned);
 	free(l);
 }
 
@@ -255,7 +256,12 @@ void sim_call_at(struct sim *s, uint64_t at_ns, void (*call)(struct sim *s, void
 
 void sim_feed_later(struct sim *s, int host, uint64_t delay_ns, const struct gw_event *ev)
 {
-	sim_at(s, s->now_ns + delay_ns, SIM_FEED, host)->ev = *ev;
+	struct sim_later *l = sim_at(s, s->now_ns + delay_ns, SIM_FEED, host);
+
+	l->ev = *ev;
+	/* The event gets its own bitmap, because the object may be dropped before the event is delivered. */
+	if (ev->have)
+		l->ev.have = l->owned = memcpy(sim_alloc(ev->piece_count / 8 + 1), ev->have, ev->piece_count / 8 + 1);
 }
 
 /* --- actions --- */
@@ -649,6 +655,7 @@ static void happen(struct sim *s, struct sim_later *l)
 		l->call(s, l->ctx);
 		break;
 	}
+	free(l->owned);
 	free(l);
 }
 

@@ -156,7 +156,6 @@ static int second(uint8_t apply, uint8_t kind, struct gw_m_eng_segment next)
 	ck_assert_int_eq(gw_decl_hello(d, &hello, NULL), 0);
 	ck_assert_int_eq(gw_decl_segment(d, &first, NULL), 0);
 	err = gw_decl_segment(d, &next, NULL);
-	if (!err)
 	gw_decl_free(d);
 	return err;
 }
