@@ -99,7 +99,7 @@ struct warp {
 };
 
 struct fiber {
-	ucontext_t context; /* to begin with, and under a sanitizer always */
+	ucontext_t context; /* to begin with */
 	jmp_buf place;	    /* where it left off: much cheaper, as signal masks stay as they are */
 	bool begun = false;
 	uint8_t *stack = nullptr;
@@ -134,7 +134,6 @@ struct machine {
 	uint64_t block_phase = 0, progress = 0;
 	unsigned live = 0;
 	fiber *current = nullptr;
-	ucontext_t scheduler;
 	jmp_buf scheduler_place;
 	const std::function<void()> *kernel = nullptr;
 	std::unordered_map<uintptr_t, shadow> memory;
@@ -181,8 +180,23 @@ static inline warp &my_warp()
 	return the()->warps[self().thread / WARP];
 }
 
+#ifdef EMU_ASAN
+/* The address sanitizer adds system calls to _longjmp and swapcontext, and they take most of a kernel's time. */
+#define EMU_SAVE(place) __builtin_setjmp((void **)(place))
+[[gnu::noinline, gnu::noipa, gnu::no_sanitize_address]] static void jump(jmp_buf place)
+{
+	__builtin_longjmp((void **)place, 1);
+}
+#else
+#define EMU_SAVE(place) _setjmp(place)
+static inline void jump(jmp_buf place)
+{
+	_longjmp(place, 1);
+}
+#endif
+
 /* Fibers. A sanitizer is told of every change of stack. */
-static inline void to_scheduler(bool last)
+static inline void to_scheduler([[maybe_unused]] bool last)
 {
 	machine &m = *the();
 	fiber &f = self();
@@ -190,13 +204,10 @@ static inline void to_scheduler(bool last)
 #ifdef EMU_ASAN
 	__sanitizer_start_switch_fiber(last ? nullptr : &f.fake_stack, m.scheduler_stack, m.scheduler_bytes);
 #endif
+	if (!EMU_SAVE(f.place))
+		jump(m.scheduler_place);
 #ifdef EMU_ASAN
-	swapcontext(&f.context, &m.scheduler);
 	__sanitizer_finish_switch_fiber(f.fake_stack, &m.scheduler_stack, &m.scheduler_bytes);
-#else
-	(void)last;
-	if (!_setjmp(f.place))
-		_longjmp(m.scheduler_place, 1);
 #endif
 }
 
@@ -208,16 +219,14 @@ static inline void to_fiber(fiber &f)
 #ifdef EMU_ASAN
 	__sanitizer_start_switch_fiber(&m.scheduler_fake, f.stack + GUARD, STACK);
 #endif
+	if (!EMU_SAVE(m.scheduler_place)) {
+		if (f.begun)
+			jump(f.place);
+		f.begun = true;
+		setcontext(&f.context);
+	}
 #ifdef EMU_ASAN
-	swapcontext(&m.scheduler, &f.context);
 	__sanitizer_finish_switch_fiber(m.scheduler_fake, nullptr, nullptr);
-#else
-	if (_setjmp(m.scheduler_place))
-		return;
-	if (f.begun)
-		_longjmp(f.place, 1);
-	f.begun = true;
-	setcontext(&f.context);
 #endif
 }
 

@@ -27,12 +27,17 @@ tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit
 	tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
 tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/config.py \
 	tests/e2e/doctor.py
+# `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
+tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
+	tests/sim/flip_test tests/sim/gate_check tests/sim/island_test tests/sim/mesh_test tests/sim/sim_test \
+	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
+	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py
 # Test scripts run the programs of the ordinary build, so a layer that has scripts builds those first.
-$(LAYERS:%=check-%): check-%:
+$(LAYERS:%=check-%) check-quick: check-%:
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \
 		$(filter $(tests_of_$*),$(TESTS))
 	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
-.PHONY: $(LAYERS:%=check-%)
+.PHONY: $(LAYERS:%=check-%) check-quick
 
 check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
 	check-container check-monitoring
@@ -57,6 +62,17 @@ LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$
 AM_TESTS_ENVIRONMENT = top_srcdir='$(top_srcdir)'; top_builddir='$(top_builddir)'; PYTHON3='$(PYTHON3)'; \
 	CC='$(CC)'; AR='$(AR)'; NM='$(NM)'; PYTHONDONTWRITEBYTECODE=1; CK_DEFAULT_TIMEOUT=60; \
 	export top_srcdir top_builddir PYTHON3 CC AR NM PYTHONDONTWRITEBYTECODE CK_DEFAULT_TIMEOUT;
+
+if SANITIZED
+# exitcode: by default a sanitizer exits with 1, which a test could take for an expected error.
+# quarantine_size_mb: by default 256 MB of freed memory are held back, which breaks the tests' limits on memory.
+# verify_asan_link_order: some tests preload tests/e2e/faults.c, which must come before the sanitizer's runtime.
+# CK_MAX_MSG_SIZE: libcheck moves a buffer of twice this size for each assertion, and the sanitizer's memmove is slow.
+AM_TESTS_ENVIRONMENT += export SANITIZE_FLAGS='$(SANITIZE_FLAGS)' CK_MAX_MSG_SIZE=1024 \
+	ASAN_OPTIONS="exitcode=86:quarantine_size_mb=16:verify_asan_link_order=0:$$ASAN_OPTIONS" \
+	UBSAN_OPTIONS="exitcode=86:print_stacktrace=1:$$UBSAN_OPTIONS";
+SCRIPT_TESTS += tests/check_sanitizers.sh
+endif
 
 SCRIPT_TESTS += tests/check_dist.sh tests/check_lint.sh tests/check_release.sh
 SCRIPT_TESTS += tests/check_kernels.sh tests/check_layers.sh tests/check_messages.sh tests/check_places.sh \

@@ -122,6 +122,9 @@ install_all() {
 	echo 0123456789abcdef0123456789abcdef >"$r/etc/machine-id"
 	mkdir "$units/godwitd.service.d"
 	printf '[Service]\nStandardError=append:/log/daemon\nWatchdogSec=5\n' >"$units/godwitd.service.d/test.conf"
+	# In a build with sanitizers, the leak check at exit calls ptrace, which the units' system call filter forbids.
+	mkdir -p "$units/service.d"
+	printf '[Service]\nEnvironment=ASAN_OPTIONS=detect_leaks=0\n' >"$units/service.d/sanitizer.conf"
 	cat >"$units/engine.service" <<-'END'
 		[Service]
 		User=engine

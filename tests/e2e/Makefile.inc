@@ -5,19 +5,13 @@ tests_e2e_hostile_peer_SOURCES = tests/e2e/hostile_peer.c tests/unit/layers/wire
 tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-# A plain Python cannot load an instrumented library.
-if !SANITIZED
-TESTS += tests/e2e/draft.py tests/e2e/following.py
-TESTS += tests/e2e/put.py tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/full.py
-endif
-
 check-upgrade: $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/upgrade.py
 
 check-long-e2e: all tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
-	[ -n "$(SANITIZE_FLAGS)" ] || { $(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py; }
+	$(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py
 	$(AM_TESTS_ENVIRONMENT) KILLS=1000 $(srcdir)/tests/e2e/engine.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/soak.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/plateau.py
@@ -35,10 +29,11 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 	tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/monitor.py tests/e2e/page.py tests/e2e/policies.py \
 	tests/e2e/readme.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/seed.py tests/e2e/slow.py \
 	tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
-dist_check_SCRIPTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py \
-	tests/e2e/put_bad.py tests/e2e/put_projected.py tests/e2e/upgrade.py
+SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
+	tests/e2e/put_projected.py
+dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \
-	tests/e2e/spans.py tests/e2e/truth.py
+	tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py
 CLEANFILES += screenshots/*.png
 .PHONY: check-long-e2e check-upgrade

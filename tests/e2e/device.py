@@ -15,6 +15,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 sys.dont_write_bytecode = True
+from sanitizer import preload_runtime  # noqa: E402
+
+preload_runtime(Path(os.environ.get("top_builddir", "."), ".libs/libgodwit.so"))
+
 from host import BUILD, SERIES, Engine, Host, digest, godwit, pack, tell, until  # noqa: E402
 
 SEED = int(os.environ.get("SEED", str(random.randrange(1 << 32))))

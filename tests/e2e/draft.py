@@ -19,6 +19,10 @@ sys.path[:0] = [str(TOP / "tests/e2e"), str(TOP / "contrib/python")]
 sys.dont_write_bytecode = True
 os.environ.setdefault("GODWIT_LIBRARY", str(BUILD / ".libs/libgodwit.so"))
 
+from sanitizer import preload_runtime  # noqa: E402
+
+preload_runtime(os.environ["GODWIT_LIBRARY"])
+
 import numpy as np  # noqa: E402
 
 import godwit  # noqa: E402

@@ -15,9 +15,11 @@ from collections.abc import Collection
 from pathlib import Path
 
 from common import BUILD, KEEP, TOP, main, series
+from sanitizer import preload_runtime
 
 sys.path.insert(0, str(TOP / "contrib/python"))
 os.environ.setdefault("GODWIT_LIBRARY", str(BUILD / ".libs/libgodwit.so"))
+preload_runtime(os.environ["GODWIT_LIBRARY"])
 
 import godwit
 from fleet import POLICY, Fleet

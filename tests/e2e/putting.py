@@ -16,8 +16,10 @@ from common import BUILD, KEEP, TOP
 from gated import open_gate
 from mesh import Host, Lab
 from procs import Failed
+from sanitizer import preload_runtime
 
 os.environ.setdefault("GODWIT_LIBRARY", str(BUILD / ".libs/libgodwit.so.0"))
+preload_runtime(os.environ["GODWIT_LIBRARY"])
 sys.path.insert(0, str(TOP / "contrib/python"))
 
 import example  # noqa: E402

@@ -42,6 +42,9 @@ FUZZ_ENVIRONMENT = MINUTES='$(MINUTES)' top_srcdir='$(top_srcdir)' PYTHON3='$(PY
 fuzz:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh run
 
+fuzz-build:
+	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh build
+
 fuzz-coverage:
 	@$(FUZZ_ENVIRONMENT) $(top_srcdir)/tests/fuzz/run.sh coverage
 
@@ -129,4 +132,4 @@ EXTRA_DIST += tests/fuzz/README tests/fuzz/adapters.hex tests/fuzz/attach.hex te
 	tests/fuzz/safetensors.dict tests/fuzz/safetensors.hex tests/fuzz/splice.dict tests/fuzz/splice.hex \
 	tests/fuzz/stamp.dict tests/fuzz/stamp.hex tests/fuzz/state.hex tests/fuzz/targets tests/fuzz/tile.hex \
 	tests/fuzz/token.hex tests/fuzz/channel.hex tests/fuzz/health.hex
-.PHONY: fuzz fuzz-coverage
+.PHONY: fuzz fuzz-build fuzz-coverage

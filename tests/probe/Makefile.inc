@@ -22,6 +22,11 @@ noinst_PROGRAMS += tests/probe/gate
 tests_probe_gate_SOURCES = tests/probe/gate.c
 tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la
 
+# Faults for the sanitizers to find: tests/check_sanitizers.sh.
+noinst_PROGRAMS += tests/probe/planted
+tests_probe_planted_SOURCES = tests/probe/planted.c
+tests_probe_planted_LDADD = libgw_base.la
+
 FAULTY = $(AM_LDFLAGS) -Wl,--wrap=gw_clock_wall_ns,--wrap=adjtimex,--wrap=statfs
 
 noinst_PROGRAMS += tests/probe/godwit tests/probe/godwitd
