@@ -79,8 +79,10 @@ void gw_engines_free(struct gw_engines *e)
 	if (!e)
 		return;
 	gw_server_free(e->server);
-	for (uint32_t i = 0; i < e->n; i++)
+	for (uint32_t i = 0; i < e->n; i++) {
+		gw_scrub_end(&e->scrubs[i]); /* a start that fails frees the engines without stopping them */
 		gw_attach_free(e->v[i]);
+	}
 	free(e);
 }
 
