@@ -108,7 +108,7 @@ def rollouts(gate: str, history: list[Weights]) -> tuple[torch.Tensor, torch.Ten
         stamp = Stamp.of(reply.headers, doc)
     text, sampled = torch.tensor(doc["tokens"]), torch.tensor(doc["logprobs"])
     assert stamp and stamp.start is not None and accept.takes(stamp), stamp
-    assert torch.equal(logprobs(history[stamp.start], text), sampled), f"not computed by version {stamp.start}"
+    assert torch.equal(logprobs(history[stamp.start], text), sampled), f"the reply does not match version {stamp.start}"
     return text, sampled, stamp.start
 
 
@@ -162,8 +162,8 @@ def main(build: Path, steps: int = 20) -> None:
             for host in islands:
                 Engine(host)
             rewards = train(w, publisher, [f"http://{host.address}:{GATE}" for host in islands], steps)
-    print(f"reward {rewards[0]:.2f} -> {rewards[-1]:.2f}; {steps * len(islands) * DIGITS * GROUP} rollouts, every stamp right")
-    assert steps < 20 or rewards[-1] > rewards[0] + 0.5, "it has not learned"
+    print(f"reward {rewards[0]:.2f} -> {rewards[-1]:.2f}; {steps * len(islands) * DIGITS * GROUP} rollouts, all stamps correct")
+    assert steps < 20 or rewards[-1] > rewards[0] + 0.5, "the reward did not improve"
 
 
 if __name__ == "__main__":

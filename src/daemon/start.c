@@ -381,7 +381,7 @@ static void name_clock(struct gw_diag *why)
 
 	if (gmtime_r(&now, &tm))
 		(void)strftime(text, sizeof text, "%Y-%m-%d %H:%M", &tm);
-	(void)gw_diag_wrap(why, GW_EEXPIRED, "this host's clock shows %s UTC; if the clock is right", text);
+	(void)gw_diag_wrap(why, GW_EEXPIRED, "assuming that this host's clock is right (%s UTC)", text);
 }
 
 int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, struct gw_config *cfg, struct gw_diag *why)

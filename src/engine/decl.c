@@ -312,7 +312,7 @@ static int add_layout(struct gw_decl *d, const struct gw_r_eng_layout *r, struct
 	if (!err)
 		err = take_axis(d, &spec, 1, r->col_digits, r->col_table);
 	if (!err && r->values.n != (spec.codec != GW_CODEC_VALUES ? 0 : spec.unit_bits == 4 ? 16 : 256))
-		err = gw_diag_set(&reason, GW_EINVAL, "its codec does not take a list of %zu values", r->values.n);
+		err = gw_diag_set(&reason, GW_EINVAL, "its list of %zu values has the wrong length for its codec", r->values.n);
 	if (!err) {
 		if (r->values.n)
 			memcpy(spec.values, r->values.p, r->values.n);

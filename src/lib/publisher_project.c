@@ -285,7 +285,7 @@ static int put_fused(struct godwit_publisher *p, const struct godwit_part *part,
 	struct fused f = fused_with(p, part->name);
 
 	if (w->stored[GW_STORED_GLOBAL]->held)
-		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was put twice", part->name);
+		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was passed to put() twice", part->name);
 	if (peak && (!isfinite(*peak) || peak_of(w, 0) > *peak))
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "%s: the peak %g is not finite, or is below the largest magnitude in the values "

@@ -131,7 +131,7 @@ static int misfit(struct godwit_publisher *p, const struct godwit_part *is, cons
 
 	return gw_diag_set(&p->why, GW_EINVAL,
 			   "%s is %s %s in the checkpoint, which does not match the %s %s%s%s (%llu bytes) that was "
-			   "put",
+			   "passed to put()",
 			   is->name, is->dtype, shape_text(text[0], is->dims, is->shape), part->dtype,
 			   shape_text(text[1], part->dims, part->shape), part->start ? " at " : "",
 			   part->start ? shape_text(text[2], part->dims, part->start) : "",

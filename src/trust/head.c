@@ -177,7 +177,7 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 const char *gw_adapter_unbound(const struct gw_manifest *m, const struct gw_head *h, const struct gw_manifest *base)
 {
 	if (m->kind != GW_KIND_ADAPTER || m->encoding != GW_ENCODING_PLAIN)
-		return "its manifest is not that of a plain adapter";
+		return "its manifest does not describe a plain LoRA adapter";
 	if (strcmp(m->policy, h->policy) || memcmp(m->run, h->run, sizeof m->run))
 		return "it is signed for a different policy or run";
 	return base && memcmp(&m->before, &base->after, sizeof m->before) ?

@@ -85,7 +85,7 @@ static const char *sizes_odd(const struct gw_manifest *m)
 		return "its piece count does not match its size";
 	leaves = m->object_pieces <= GW_INLINE_DIGESTS ? 0 : gw_div_up(m->object_pieces, LEAF_DIGESTS);
 	if (m->table_pieces != leaves)
-		return "its count of piece table leaves is wrong";
+		return "its piece table has the wrong number of leaves";
 	if (m->digest_count != (leaves ? leaves : m->object_pieces))
 		return "its digest count is wrong";
 	if (m->digest_count > GW_INLINE_DIGESTS)

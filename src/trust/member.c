@@ -174,15 +174,15 @@ static const char *certificate_odd(const struct gw_member *m)
 	if (!text_ok(m->name, 0) || !text_ok(m->region, 0) || !text_ok(m->island, 1))
 		return "its host, region or island name is invalid";
 	if (d->region[0] && strcmp(d->region, m->region))
-		return "its region is not the one that its join token grants";
+		return "its join token is for a different region";
 	if (d->island[0] && m->island[0] && strcmp(d->island, m->island))
-		return "its island is not the one that its join token grants";
+		return "its join token is for a different island";
 	if (d->own && memcmp(d->pk, m->identity, sizeof d->pk))
 		return "its join token was issued for a different host";
 	if (!roles_ok(m->roles) || (m->roles & ~d->roles))
 		return "it claims a role that its join token does not grant";
 	if (m->issued_ns < d->created_ns || m->expires_ns > d->expires_ns || m->issued_ns >= m->expires_ns)
-		return "its validity period is outside that of its delegation";
+		return "it is valid for a period that its join token does not cover";
 	return NULL;
 }
 
@@ -331,7 +331,7 @@ int gw_member_make(const struct gw_member *m, const void *delegation, size_t n, 
 	if (!what)
 		what = presence_odd(m);
 	if (!what && memcmp(delegated_sk + 32, m->delegation.pk, 32))
-		what = "the signing key is not the delegated key";
+		what = "the signing key is not the one that the join token authorises";
 	if (!what && memcmp(identity_sk + 32, m->identity, 32))
 		what = "the identity key does not belong to this host";
 	if (!what && n > GW_DELEGATION_MAX)

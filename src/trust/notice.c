@@ -69,7 +69,7 @@ static int open_admission(const struct gw_root *r, uint64_t now_ns, const void *
 	if (err || d->own)
 		return err;
 	return gw_diag_set(why, GW_EMALFORMED,
-			   "notice refused: it broadcasts a delegation that is not bound to a host's key");
+			   "notice refused: it contains a delegation that is not bound to a host's key");
 }
 
 int gw_notice_open(const struct gw_root *r, uint64_t now_ns, const void *p, size_t n, struct gw_notice *out,

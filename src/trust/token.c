@@ -59,7 +59,7 @@ int gw_token_format(const struct gw_token *t, char text[GW_TOKEN_TEXT_MAX], stru
 	int err;
 
 	if (!what && (gw_delegation_read(t->delegation, t->delegation_bytes, &d, NULL) || !seed_fits(t, &d)))
-		what = "its key is not the delegated key";
+		what = "its secret key does not match its signed part";
 	if (what)
 		return gw_diag_set(why, GW_EINVAL, "cannot create a join token: %s", what);
 	gw_wr_init(&w, BODY_MAX);

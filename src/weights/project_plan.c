@@ -37,8 +37,8 @@ static int find_old(const struct gw_projection *p, struct gw_project_output *o)
 	if (!t || t->dtype != o->spec.dtype || t->rank != o->spec.rank ||
 	    (t->rank && memcmp(t->shape, o->shape, t->rank * sizeof *t->shape)))
 		return gw_diag_set(p->why, GW_EBASE,
-				   "%s does not store %s as the format %s requires; check that it is a projection of "
-				   "this model to that format",
+				   "%s does not store %s as the format %s requires; check that `godwit project` "
+				   "made it from this model in that format",
 				   gw_checkpoint_path(p->opt->old), o->spec.name, p->opt->format->name);
 	o->old = t->p;
 	return 0;

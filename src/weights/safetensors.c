@@ -297,7 +297,7 @@ static int sort_by_place(struct gw_safetensors *s, uint64_t data_bytes, struct g
 				why, GW_EMALFORMED,
 				"tensor %.*s %s: it begins at byte %llu of the data, but the previous tensor ends at "
 				"%llu",
-				shown(t->name_len), t->name, t->begin < at ? "overlaps another" : "follows a gap",
+				shown(t->name_len), t->name, t->begin < at ? "overlaps another" : "has a gap before it",
 				(unsigned long long)t->begin, (unsigned long long)at);
 		/* begin + bytes is data_offsets' end, so it cannot overflow. */
 		at += t->bytes;

@@ -137,7 +137,7 @@ class Test:
             print("not root: keys of another user are not tried")
             return
         os.chown(self.a.state, 65534, -1)
-        self.finds("key_unusable", "publish.release_key and the directory in host.state have different owners")
+        self.finds("key_unusable", "publish.release_key and the state directory have different owners")
         os.chown(self.a.state, 0, -1)
 
     def signer(self) -> None:

@@ -78,7 +78,7 @@ class Story:
         self.begin(w, '{"tie_word_embeddings": false}')
         self.refused(sharded(self.place(), without(w, HEAD)), 6, HEAD)
         self.begin(w)
-        ends(self.host, 0, [f"{HEAD} is a tied tensor"], "seed", "publish", sharded(self.place(), without(w.step(), HEAD)))
+        ends(self.host, 0, [f"{HEAD} is tied to another tensor"], "seed", "publish", sharded(self.place(), without(w.step(), HEAD)))
         seed(self.host, "publish", delta(self.place(), 2, copy(w), without(w.step(), HEAD)))
         self.arrives(2, w)
         self.begin(without(w, HEAD))

@@ -137,7 +137,7 @@ class Story:
         p = self.publish(1)
         manifest = self.trainer.state / "objects" / p["manifest"] / "manifest"
         a = self.attack("twin", p, "--file", str(manifest), "--release", str(self.lab.release_key))
-        words = f"version {p['version']} is refused: two different contents were signed for it"
+        words = f"version {p['version']} is refused: the publisher signed two different manifests for it"
 
         def says(h: Host) -> bool:
             status = h.status()

@@ -90,7 +90,7 @@ def stale_copies(host: Host, w: Weights, island: Island) -> None:
     """What a rank on another host has kept is not the base after a version that was given up, or somebody else's."""
     with Publisher(**from_afar(host)) as far:
         far.publish(w.step())
-        with refused("no rank put scalar"):
+        with refused("no rank sent scalar"):
             far.publish((name, bits) for name, bits in w.step().items() if name != "scalar")
         island.equals(far.publish(w).version, w)
         Publisher().publish(copy.deepcopy(w).step())

@@ -34,7 +34,7 @@ def misfits(host: Host, w: Weights) -> None:
             v.put(*part)
     with refused("aborted"), p.version(partial=True) as v, suppress(GodwitError):
         v.put("c", w["a"])
-    with refused("no rank put a, b"), Publisher() as p, p.version(wait=False):
+    with refused("no rank sent a, b"), Publisher() as p, p.version(wait=False):
         pass
     with refused(POLICY):
         Publisher(policy="other")
@@ -52,8 +52,8 @@ def two_ranks(host: Host, w: Weights) -> None:
 
         together(ranks, put)
 
-    both_hear("rank 1 put b twice", lambda v: v.put_all([("b", w["b"])] * 2))
-    both_hear("put different values for b", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
+    both_hear("rank 1 sent b twice", lambda v: v.put_all([("b", w["b"])] * 2))
+    both_hear("sent different values for b", lambda v: v.put("b", w["b"] ^ (np.arange(64) == 63)))
     both_hear("overlapping slices of a", lambda v: v.put("a", w["a"][99:], (99, 0)))
     both_hear("a slice of a is missing", lambda v: v.put("a", w["a"][101:], (101, 0)))
     both_hear("rank 1 aborted the version: ZeroDivisionError", lambda v: 1 / 0)

@@ -209,7 +209,7 @@ static void wish(struct demo *d, uint32_t i, const struct godwit_event *ev)
 		say(d, i, "attached", text);
 		break;
 	case GODWIT_LOST:
-		say(d, i, "lost the daemon", "");
+		say(d, i, "lost the connection to the daemon", "");
 		break;
 	case GODWIT_REFUSED:
 		say(d, i, "refused:", ev->text);

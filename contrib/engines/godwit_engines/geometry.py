@@ -77,7 +77,7 @@ class Copy:
             if rest == 0 and a.source == a.target == self.width and a.n % times == 0 and self.source % width == 0:
                 axes = (*self.axes[:i], Axis(a.n // times, width, width), *self.axes[i + 1:])
                 return replace(self, width=width, axes=axes).merged()
-        raise Unclear("the loader copies only parts of its elements")
+        raise Unclear("the loader copies only part of each of the tensor's elements")
 
     def boxes(self, keep: Sequence[int]) -> Iterator[Copy]:
         """One copy for each position on the axes that are not kept."""
@@ -231,7 +231,7 @@ def windows(copy: Copy, shape: Sequence[int], width: int) -> list[Window]:
     if copy.elements == 0:
         return []
     if any(a.target == 0 for a in copy.axes):
-        raise Unclear("the loader copies several of its elements to one address")
+        raise Unclear("the loader copies several of the tensor's elements to one address")
     if copy.source % width or any(a.source % width for a in copy.axes):
         raise Unclear("a copy by the loader begins inside an element")
     inner = next((i for i, a in enumerate(copy.axes) if a.source == width), None)

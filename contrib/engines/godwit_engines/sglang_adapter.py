@@ -74,7 +74,7 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
             "continue_generation", "flush_cache")
     if setting := _unusual(args, _IN_STEP):
-        raise Refused(f"its ranks cannot be paused at the same step with {setting}")
+        raise Refused(f"its ranks cannot all be paused at the same step when it uses {setting}")
     if getattr(type(plain), "load_weights_and_postprocess", None) is not DefaultModelLoader.load_weights_and_postprocess:
         raise Refused(f"Godwit cannot trace its loader {type(plain).__name__}")
     try:

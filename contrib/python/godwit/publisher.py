@@ -221,7 +221,7 @@ class Version:
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
         if self.is_quantised(name):
-            raise ValueError(f"{name} is quantised in groups, which a flat range would split; put slices instead")
+            raise ValueError(f"{name} is quantised in groups, which a flat range would split; pass it as slices instead")
         spec, at = self.tensors[name], 0
         shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
         if not 0 <= first <= math.prod(shape) - len(elements):
@@ -235,7 +235,7 @@ class Version:
         sample = self._publisher._viewer.view(tensor[::max(1, len(tensor) // _TIE_ROWS)])
         bits = c.string_at(sample.address, sample.nbytes)
         if self._tie_samples.setdefault((sample.dtype, len(tensor), None if start is None else tuple(start)), bits) != bits:
-            raise ValueError(f"{_TIED} differs from {self._tied_to}, but the checkpoint has them tied")
+            raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:

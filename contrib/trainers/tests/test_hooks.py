@@ -240,7 +240,7 @@ def slime(host: Host) -> None:
         runs.add(host.must_status()["policies"][0]["run"])
     check(len(runs) == 2, "two jobs are one run")
     Island(host).equals(2, bits(served(model.state_dict())))
-    with raises(RuntimeError, "never rewinds"):
+    with raises(RuntimeError, "versions cannot"):
         hook.post_write(args, str(folder / "weight_v000001"), [])
 
 

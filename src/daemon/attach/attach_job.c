@@ -90,7 +90,7 @@ static int check_unambiguous(struct prove_job *j, const uint64_t *prints)
 
 	if (!j->expected && !bytes.in_place && !bytes.by_loader && bytes.unverified)
 		return gw_refuse(&j->no, GW_ENOENT, NULL,
-				 "the engine declares no version and maps no tensor, so its version is unknown; it "
+				 "the engine reports no version and exposes no tensor to check, so its version is unknown; it "
 				 "must load a known version");
 	for (size_t i = j->match + 1; i < j->n; i++) {
 		const char *name = gw_proof_compare(plan, j->tables[i], prints, NULL) ? NULL : gw_proof_unseen_difference(plan, t, j->tables[i]);
@@ -353,8 +353,8 @@ static int stage_work(struct gw_job *job, unsigned worker)
 	if (!err) {
 		gw_patch_info(pt, &info);
 		if (info.anchor != j->patch->anchor)
-			err = gw_diag_set(&why, GW_EINVAL, "the patch is unexpectedly %s", info.anchor ? "an anchor" :
-					  "a set of changes instead of an anchor");
+			err = gw_diag_set(&why, GW_EINVAL, "%s", info.anchor ? "expected a patch, but got an anchor" :
+					  "expected an anchor, but got a patch");
 		else
 			err = make_lists(j, pt);
 		gw_patch_close(pt);

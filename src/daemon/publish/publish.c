@@ -411,8 +411,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 		j->anchor = 0;
 	if (j->to == NO_VERSION || (!first && j->to < p->rec.newest))
 		return gw_diag_set(&j->result.why, GW_EINVAL,
-				   "version %llu is not higher than %llu, the newest version of policy %s; a run "
-				   "never rewinds, so publish older weights under a new version number",
+				   "version %llu is not higher than %llu, the newest version of policy %s; versions "
+				   "cannot go back, so publish older weights under a new version number",
 				   (unsigned long long)j->to,
 				   (unsigned long long)p->rec.newest, p->cfg.policy);
 	return 0;

@@ -335,7 +335,7 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 	j->result.already = !j->anchor && is_empty(pt) && (!(j->assembly || j->number_counts) || j->same_only);
 	if (!j->result.already && j->same_only)
 		err = gw_diag_set(&j->result.why, GW_EINVAL,
-				  "version %llu is already published with different content; a run never rewinds, so "
+				  "version %llu is already published with different content; versions cannot be replaced, so "
 				  "publish these weights under a new version number", (unsigned long long)j->to);
 	else if (!j->result.already)
 		err = advance(j, pt, &patch, base);

@@ -30,7 +30,7 @@ static int open_base(struct source *s)
 	if (err && j->anchor && !s->delta.encoding && j->folder == GW_FOLDER_CHECKED) { /* that is the way out */
 		s->why->text[0] = 0;
 		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "the base cannot be read, so the checkpoint was not checked for missing or extra "
+			       "the previous version cannot be read, so the checkpoint was not checked for missing or extra "
 			       "tensors");
 		return 0;
 	}
@@ -73,7 +73,7 @@ static int cover(struct source *s)
 	if (tied) {
 		(void)gw_utf8_clean(name, sizeof name, tied);
 		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "%s is a tied tensor, so the version keeps the tensor names and files of the base",
+			       "%s is tied to another tensor, so the previous version's tensor names and files were kept",
 			       name);
 	}
 	return tied || j->folder == GW_FOLDER_EXPORT ? lay_over(s, NULL) : 0;

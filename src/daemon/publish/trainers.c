@@ -37,7 +37,7 @@ static void rank_free(struct gw_rank *k)
 static void rank_lost(struct gw_rank *k, int err)
 {
 	if (k->state == GW_RANK_JOINED || k->state == GW_RANK_PUTTING)
-		gw_round_fail(k->round, err, "rank %u disconnected before it had ended the version (%s)",
+		gw_round_fail(k->round, err, "rank %u disconnected before it had finished sending the version (%s)",
 			      k->rank, gw_err_text(err));
 	if (k->round && k->round->seeder == k)
 		k->round->seeder = NULL;

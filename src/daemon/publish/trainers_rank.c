@@ -79,7 +79,7 @@ static int admit(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 				   "the daemon uses publisher protocol %d, but the trainer uses %u", GW_PUT_PROTOCOL,
 				   m->protocol);
 	if (!k->round)
-		return gw_diag_set(&k->why, GW_EINVAL, "the policy must be one of those that this host publishes: %s",
+		return gw_diag_set(&k->why, GW_EINVAL, "name a policy that this host publishes: %s",
 				   k->all->env->cfg->publish_policy);
 	if (m->rank >= m->ranks || m->ranks > GW_PUT_RANKS_MAX)
 		return gw_diag_set(&k->why, GW_EINVAL,

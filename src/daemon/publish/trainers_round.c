@@ -113,7 +113,7 @@ static void name_late(struct gw_round *r)
 		if (r->seats[i] != GW_SEAT_ENDED)
 			(void)sprintf(names + strlen(names), "%s rank %u has not %s", n++ ? "," : "", i,
 				      r->seats[i] == GW_SEAT_EMPTY ? "begun" : "ended");
-	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %u ms, and only %u of %u ranks have ended the version:%s",
+	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %u ms, and only %u of %u ranks have finished the version:%s",
 		      r->begin.timeout_ms,
 		      r->ended, r->ranks, names);
 }
@@ -235,7 +235,7 @@ static void seat(struct gw_round *r, struct gw_rank *k)
 		join(r, k);
 	if (!err && k->state == GW_RANK_WAITING && gw_trainers_in(r->all, 0) > k->deadline_ns)
 		err = k->rank ? gw_diag_set(&why, GW_ETIMEOUT,
-					    "rank 0 of %u has not begun this version (round %llu of rank %u) within "
+					    "rank 0 of %u has not begun this version (publication %llu on rank %u) within "
 					    "%u ms",
 					    k->ranks, (unsigned long long)k->begin.turn, k->rank, k->begin.timeout_ms)
 			      : gw_diag_set(&why, GW_ETIMEOUT,

@@ -34,9 +34,9 @@ static int place_part(struct gw_assembly *a, struct gw_assembly_rank *k, struct 
 		enum gw_box_relation is = gw_box_compare(&k->box, o->ranges);
 
 		if (is != GW_BOX_APART && o->rank == p->rank)
-			return gw_diag_set(why, GW_EDUPLICATE, "rank %u put %s twice", p->rank, name_of(a, k));
+			return gw_diag_set(why, GW_EDUPLICATE, "rank %u sent %s twice", p->rank, name_of(a, k));
 		if (is == GW_BOX_OVERLAPS)
-			return gw_diag_set(why, GW_EDUPLICATE, "rank %u and rank %u put overlapping slices of %s",
+			return gw_diag_set(why, GW_EDUPLICATE, "rank %u and rank %u sent overlapping slices of %s",
 					   o->rank, p->rank, name_of(a, k));
 		if (is == GW_BOX_SAME)
 			p->first = o->first;
@@ -78,7 +78,7 @@ static int end_part(struct gw_assembly *a, struct gw_assembly_rank *k, struct gw
 	struct gw_assembly_tensor *t = &a->tensors[k->tensor];
 
 	if (other && other->sum != p->sum)
-		return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u put different values for %s", other->rank,
+		return gw_diag_set(why, GW_EFINGERPRINT, "rank %u and rank %u sent different values for %s", other->rank,
 				   p->rank, name_of(a, k));
 	p->first->ended = p;
 	k->part = NULL;
@@ -208,7 +208,7 @@ static int name_missing(const struct gw_assembly *a, uint32_t from, struct gw_di
 		(void)sprintf(names + strlen(names), "%s%.100s", i ? ", " : "",
 			      a->base->tensors[a->complete[from + i]].name);
 	return gw_diag_set(why, GW_ETRUNC,
-			   "no rank put %s%s (%u of %u tensors); if this is intended, begin the version as partial",
+			   "no rank sent %s%s (%u of %u tensors); if this is intended, begin the version as partial",
 			   names, n > NAMED_MAX ? " and more" : "", n, a->base->count);
 }
 
@@ -225,7 +225,7 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 
 		if (have && have < all)
 			return gw_diag_set(why, GW_ETRUNC,
-					   "a slice of %s is missing: only %llu of its %llu elements were put",
+					   "a slice of %s is missing: only %llu of its %llu elements were sent",
 					   a->base->tensors[i].name, have, all);
 		if (have < all)
 			a->complete[a->complete_count++] = i;

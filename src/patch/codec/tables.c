@@ -210,7 +210,7 @@ static int read_tensor(struct reading *g, struct gw_patch_tensor *t, const char 
 		return odd(g, GW_EMALFORMED, "unknown kind");
 	}
 	if (*rule && t->kind != GW_TENSOR_CHANGED)
-		return odd(g, GW_EMALFORMED, "it has a companion tensor, but is not marked as changed");
+		return odd(g, GW_EMALFORMED, "it refers to a scale tensor, but is not marked as changed");
 	if (g->pt->info.anchor && t->kind != GW_TENSOR_WHOLE)
 		return odd(g, GW_EMALFORMED, "an anchor may contain only complete tensors");
 	t->coded_bytes = g->at - before;
@@ -226,7 +226,7 @@ static int read_stored(struct reading *g, int *fresh, uint64_t *bytes, uint64_t 
 	*bytes = gw_rd_varint(&g->r);
 	gw_rd_copy(&g->r, digest, GW_FILE_DIGEST_BYTES);
 	if (!g->r.err && (flag > 1 || *bytes > max || (g->pt->info.anchor && !flag)))
-		return odd(g, GW_EMALFORMED, "invalid size, or a reference to a base in an anchor");
+		return odd(g, GW_EMALFORMED, "its size is invalid, or it needs a base that an anchor cannot have");
 	*fresh = flag;
 	if (flag)
 		read_blob(g, blob, *bytes, 1);
@@ -316,7 +316,7 @@ static int find_companion(struct reading *g, struct gw_patch_tensor *t, unsigned
 	g->name = t->name;
 	c = gw_companion_name(rule, t->name, name) ? NULL : gw_patch_find(g->pt, name);
 	if (!c || c->kind != GW_TENSOR_CHANGED || gw_companion_fits(t->dtype, t->elements, c->elements))
-		return odd(g, GW_EMALFORMED, "its companion tensor is missing or does not fit");
+		return odd(g, GW_EMALFORMED, "its scale tensor is missing or has the wrong size");
 	t->companion = c;
 	return 0;
 }
@@ -346,7 +346,7 @@ static int read_tensors(struct reading *g, uint32_t count)
 	/* No companion has one itself: its tiles can be decoded first. */
 	for (uint32_t i = 0; rules && !err && !g->r.err && i < count; i++)
 		if (t[i].companion && t[i].companion->companion)
-			err = odd(g, GW_EMALFORMED, "its companion tensor has a companion of its own");
+			err = odd(g, GW_EMALFORMED, "its scale tensor has a scale tensor of its own");
 	g->name = NULL;
 	return err ? err : reader_error(g);
 }

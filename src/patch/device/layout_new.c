@@ -24,7 +24,7 @@ static int check_element(const struct gw_layout *l, struct gw_diag *why)
 		return gw_diag_set(why, GW_EINVAL, "layout: parts_axis is %u, but must be 0 (rows) or 1 (columns)",
 				   l->parts_axis);
 	if (l->parts > 1 && !l->digits[l->parts_axis])
-		return gw_diag_set(why, GW_EINVAL, "layout: parts are arranged along the %s, which have no digits",
+		return gw_diag_set(why, GW_EINVAL, "layout: parts_axis selects the %s, but that axis has no digits",
 				   axis_name[l->parts_axis]);
 	return 0;
 }

@@ -138,8 +138,8 @@ int gw_chain_hot(struct gw_chain *c, uint32_t k, const struct gw_patch_tensor *t
 
 		if (s && s->companion)
 			return gw_diag_set(c->why, GW_ELIMIT,
-					   "cannot merge the patches: in %s, tensor %s depends on a companion "
-					   "tensor, and in %s it is itself a companion",
+					   "cannot merge the patches: in %s, tensor %s depends on a scale "
+					   "tensor, and in %s it is itself a scale tensor",
 					   c->patches[i].name, scales->name, c->patches[k].name);
 	}
 	/* Scales are a small part of a model: they are made as a whole. */

@@ -316,14 +316,14 @@ static int put_carried(struct gw_rebuild *rb, const struct gw_patch_file *f, con
 
 	if (c->bytes != s->bytes)
 		return gw_diag_set(why, GW_EMALFORMED,
-				   "patch file: %s: unindexed tensor %s has a different size in the shard header",
+				   "patch file: %s: tensor %s has a different size in the shard header",
 				   f->name,
 				   c->name);
 	if (c->fresh)
 		return put_blob(rb, &c->blob, NULL, c->digest, c->name, at, sink, why);
 	p = gw_match_in_shard(gw_match_shard(rb->base, f->name), c->name, &row);
 	if (!p || row->bytes != c->bytes)
-		return gw_diag_set(why, GW_EBASE, "%s: %s has no unindexed tensor %s of the expected size",
+		return gw_diag_set(why, GW_EBASE, "%s: %s has no tensor %s of the expected size",
 				   gw_checkpoint_path(rb->base), f->name, c->name);
 	return give(rb, sink, at, p, c->bytes, 1);
 }
@@ -398,7 +398,7 @@ static int put_data(struct gw_rebuild *rb, const struct gw_patch_file *f, const 
 	}
 	if (!err && carried != f->carried_count)
 		err = gw_diag_set(why, GW_EMALFORMED,
-				  "patch file: %s: an unindexed tensor is missing from the shard header", f->name);
+				  "patch file: %s: the shard header lacks a tensor that the patch lists", f->name);
 	gw_safetensors_free(s);
 	return err;
 }

@@ -125,7 +125,7 @@ static int run_reload(struct args *a)
 
 	if (!err)
 		(void)printf("configuration reloaded\n");
-	return err == GW_ECONFIG ? gw_diag_wrap(&a->why, err, "nothing changed") : err;
+	return err == GW_ECONFIG ? gw_diag_wrap(&a->why, err, "the configuration was not reloaded") : err;
 }
 
 static const struct opt check_opts[] = {{"json", NULL, "print the result as JSON"}, {NULL, NULL, NULL}};

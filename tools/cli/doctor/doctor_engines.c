@@ -120,7 +120,7 @@ static void check_flags(const struct engine *e)
 
 		if (value && !is_usual(s, value))
 			doctor_found(e->d, FINDING_engine_flag_refused,
-				     "%s (process %s) is not patched in place with %s, so %s", e->kind, e->pid, s->flag,
+				     "%s (process %s) cannot be patched in place because of %s, so %s", e->kind, e->pid, s->flag,
 				     s->consequence);
 	}
 }

@@ -118,10 +118,10 @@ static int check_secret(struct doctor *d, const char *key, const char *path, str
 		return 0;
 	}
 	if (S_ISREG(st->st_mode) && !gw_is_private(path, st->st_mode & (credential ? 0707u : 0777u)))
-		doctor_found(d, FINDING_key_exposed, "the file in %s is readable by other users", key);
+		doctor_found(d, FINDING_key_exposed, "the file named by %s is readable by other users", key);
 	else if (!credential && !stat(d->state, &state) && state.st_uid && state.st_uid != st->st_uid)
 		doctor_found(d, FINDING_key_unusable,
-			     "the file in %s and the directory in host.state have different owners", key);
+			     "the file named by %s and the state directory have different owners", key);
 	return 1;
 }
 

@@ -85,7 +85,7 @@ const struct cmd cmd_mesh_members = {"mesh members", "",
 static const struct opt revoke_opts[] = {
 	{"dir", "DIR", "key directory created by mesh init; its admission key signs the revocation"},
 	{"all", NULL, "also revoke every other host that joined with the same token"},
-	{"token", "KEY", "key of the host's join token (see mesh members --json), if no daemon is running here"},
+	{"token", "KEY", "key of the host's join token, from mesh members --json; needed if no daemon runs here"},
 	{"keep-token", NULL, "keep the host's join token valid for other hosts"},
 	{"o", "FILE", "write the revocation to FILE for godwit mesh spread, instead of sending it to the daemon"},
 	CONTROL_OPTION_RUN,

@@ -15,7 +15,7 @@
 /* --- mesh init --- */
 
 static const struct opt init_opts[] = {
-	{"policy", "NAME,…", "policies that the release key may sign for"},
+	{"policy", "NAME,...", "policies that the release key may sign for"},
 	{"keys", "N", "number of root keys (default: 3)"},
 	{"threshold", "K", "number of root keys that must sign a root record (default: 2, or 1 if there is one key)"},
 	{"root-ttl", "TIME", "lifetime of the root record (default: 365d)"},
@@ -170,7 +170,7 @@ static int init_print(struct args *a, const struct init *in, const char *dir)
 					    "keys", json_u64(in->keys), "threshold", json_u64(in->threshold), "expires_ns",
 					    json_u64(in->record.expires_ns)),
 				  &a->why);
-	(void)printf("created %s with the keys of a new mesh for policy %s; root %s\n"
+	(void)printf("created the directory %s with the keys of a new mesh for policy %s; root %s\n"
 		     "  root.v1            signed root record; copy it to the first host (trust.root); other hosts get it when they join\n"
 		     "  root-*.key         %llu root keys, of which %llu must sign the next root record; store them offline and separately\n"
 		     "  %-18s copy it to the trainer's host (publish.release_key)\n"

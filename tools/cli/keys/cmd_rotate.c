@@ -15,15 +15,15 @@
 #define SKEW_NS (300 * 1000000000ull) /* clocks of other hosts may be so much behind this one's */
 
 static const struct opt opts[] = {
-	{"release", "POLICY=FILE,…", "set a policy's new release key; the previous key can no longer sign"},
-	{"admission", "FILE,…", "add an admission key"},
-	{"replace", "ID=FILE,…", "replace the root key that has this ID with the key in FILE"},
-	{"drop", "ID,…", "remove these admission or release keys, and invalidate everything they ever signed"},
+	{"release", "POLICY=FILE,...", "set a policy's new release key; the previous key can no longer sign"},
+	{"admission", "FILE,...", "add an admission key"},
+	{"replace", "ID=FILE,...", "replace the root key that has this ID with the key in FILE"},
+	{"drop", "ID,...", "remove these admission or release keys, and invalidate everything they ever signed"},
 	{"threshold", "K", "number of root keys that must sign from now on"},
 	{"root-ttl", "TIME", "lifetime of the new root record (default: 365d)"},
 	{"release-ttl", "TIME", "new lifetime of the release keys (default: 90d)"},
 	{"admission-ttl", "TIME", "new lifetime of the admission keys (default: 365d)"},
-	{"key", "FILE,…", "secret root keys to sign with (default: the root keys in DIR)"},
+	{"key", "FILE,...", "secret root keys to sign with (default: the root keys in DIR)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

@@ -21,7 +21,7 @@ enum { ASK_MS = 1000 }; /* who connects must say what it wants */
 static const struct opt opts[] = {
 	{"key", "FILE", "secret release key file (mode 0600, or a systemd credential)"},
 	{"socket", "PATH", "socket to listen on (mode 0600); set the daemon's publish.release_key to this path"},
-	{"policy", "NAME,…", "sign only for these policies (default: all)"},
+	{"policy", "NAME,...", "sign only for these policies (default: all)"},
 	{NULL, NULL, NULL},
 };
 
@@ -165,4 +165,4 @@ static int run(struct args *a)
 }
 
 const struct cmd cmd_sign = {"sign", "",
-			     "sign for the daemon, keeping the release key in a separate process", 0, 0, opts, run};
+			     "sign versions on the daemon's behalf, so that the daemon never holds the release key", 0, 0, opts, run};

@@ -14,7 +14,7 @@ static const struct opt opts[] = {
 	{"root", "FILE", "trusted root record (required)"},
 	{"pin", "HEX", "digest that the root record must have"},
 	{"manifest", "FILE", "signed manifest to check a checkpoint directory or a tensor table against"},
-	{"table", "FILE", "the manifest's tensor table or complete object, used to name the tensors that differ"},
+	{"table", "FILE", "tensor table (or the stored patch or anchor that contains it), for listing the tensors that differ"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };
@@ -56,7 +56,7 @@ static int verify_root(struct verify *v, const char *path, const uint8_t *p, siz
 			return err;
 	}
 	v->root = *r;
-	(void)snprintf(text, sizeof text, "root record %llu, epoch %llu, %u of %u keys; good", (unsigned long long)r->version,
+	(void)snprintf(text, sizeof text, "root record %llu, epoch %llu, %u of %u keys; valid", (unsigned long long)r->version,
 		       (unsigned long long)r->epoch, r->threshold, r->key_count);
 	verify_tell(v, path, "root",
 	     json_pack("{s:o, s:o, s:o, s:s}", "version", json_u64(r->version), "epoch", json_u64(r->epoch), "expires_ns",
@@ -74,7 +74,7 @@ static int verify_manifest(struct verify *v, const char *path, const uint8_t *p,
 	if (err)
 		return err;
 	(void)gw_hex(run, m.run, sizeof m.run);
-	(void)snprintf(text, sizeof text, "manifest of policy %s, run %s: %s %llu to %llu, %llu bytes in %u pieces; good", m.policy,
+	(void)snprintf(text, sizeof text, "manifest of policy %s, run %s: %s %llu to %llu, %llu bytes in %u pieces; valid", m.policy,
 		       run, manifest_kind_name(m.kind), (unsigned long long)m.from, (unsigned long long)m.to,
 		       (unsigned long long)m.object_bytes, gw_manifest_pieces(&m));
 	verify_tell(v, path, "manifest", manifest_json(&m), text);
@@ -90,7 +90,7 @@ static int verify_head(struct verify *v, const char *path, const uint8_t *p, siz
 	if (err)
 		return err;
 	fresh = gw_head_is_fresh(&h, v->now_ns);
-	(void)snprintf(text, sizeof text, "head of policy %s: version %llu, root epoch %llu, sequence %llu; good, %s", h.policy,
+	(void)snprintf(text, sizeof text, "head of policy %s: version %llu, root epoch %llu, sequence %llu; valid, %s", h.policy,
 		       (unsigned long long)h.newest, (unsigned long long)h.root_epoch, (unsigned long long)h.sequence,
 		       fresh ? "fresh" : "but not fresh: expired, or the clock is wrong");
 	verify_tell(v, path, "head",
@@ -110,7 +110,7 @@ static int verify_member(struct verify *v, const char *path, const uint8_t *p, s
 	if (err)
 		return err;
 	(void)gw_roles_format(roles, m.roles);
-	(void)snprintf(text, sizeof text, "member %s of region %s, island \"%s\", roles %s; good", m.name, m.region, m.island,
+	(void)snprintf(text, sizeof text, "member %s of region %s, island \"%s\", roles %s; valid", m.name, m.region, m.island,
 		       roles);
 	verify_tell(v, path, "member",
 	     json_pack("{s:s, s:s, s:s, s:s, s:o, s:s}", "name", m.name, "region", m.region, "island", m.island, "roles", roles,
@@ -121,7 +121,7 @@ static int verify_member(struct verify *v, const char *path, const uint8_t *p, s
 
 static int verify_revocation(struct verify *v, const char *path, const uint8_t *p, size_t n)
 {
-	static const char *const what[] = {"", "host", "token", "token and all that came by it"};
+	static const char *const what[] = {"", "host", "token", "all hosts that joined with token"};
 	char text[512], id[GW_KEY_ID_CHARS];
 	struct gw_revocation r;
 	int err = gw_revocation_open(&v->root, v->now_ns, p, n, &r, &v->a->why);
@@ -129,7 +129,7 @@ static int verify_revocation(struct verify *v, const char *path, const uint8_t *
 	if (err)
 		return err;
 	(void)gw_key_id(id, r.key);
-	(void)snprintf(text, sizeof text, "revocation of %s %s; good",
+	(void)snprintf(text, sizeof text, "revocation of %s %s; valid",
 		       r.what == GW_REVOKED_ALL ? "all hosts that joined with token" : what[r.what], id);
 	verify_tell(v, path, "revocation",
 		    json_pack("{s:s, s:s, s:o, s:o}", "revoked", what[r.what], "key", id, "created_ns", json_u64(r.created_ns),
@@ -143,7 +143,7 @@ int verify_need_manifest(struct verify *v, const char *what)
 	if (v->have_manifest)
 		return 0;
 	return gw_diag_set(&v->a->why, GW_EINVAL,
-			   "a %s has no signature of its own; give its manifest with --manifest", what);
+			   "a %s is not signed itself; name its signed manifest with --manifest", what);
 }
 
 int verify_open_table(struct verify *v, const uint8_t *p, size_t n, struct gw_tensor_table *t)
@@ -172,7 +172,7 @@ static int verify_table(struct verify *v, const char *path, const uint8_t *p, si
 		err = verify_open_table(v, p, n, &t);
 	if (err)
 		return err;
-	(void)snprintf(text, sizeof text, "tensor table of version %llu, %u tensors; good", (unsigned long long)v->manifest.to,
+	(void)snprintf(text, sizeof text, "tensor table of version %llu, %u tensors; valid", (unsigned long long)v->manifest.to,
 		       t.rows);
 	verify_tell(v, path, "tensors", json_pack("{s:o, s:o}", "version", json_u64(v->manifest.to), "tensors", json_u64(t.rows)), text);
 	return 0;

@@ -81,7 +81,7 @@ static int compare_model(struct verify *v, const char *path, const uint64_t mode
 				   m->policy, is, should, arg_value(v->a, "table") ? "" : "; add --table FILE to see "
 				   "which tensors differ");
 	(void)snprintf(text, sizeof text,
-		       "matches version %llu of policy %s, fingerprint %s; good", (unsigned long long)m->to,
+		       "matches version %llu of policy %s, fingerprint %s", (unsigned long long)m->to,
 		       m->policy, is);
 	verify_tell(v, path, "checkpoint",
 	     json_pack("{s:s, s:o, s:s}", "policy", m->policy, "version", json_u64(m->to), "fingerprint", is), text);

@@ -69,7 +69,8 @@ static int run(struct args *a)
 static const struct opt opts[] = {
 	{"o", "NEW", "checkpoint to write"},
 	{"to", "FORMAT", "bf16, fp8-block128, fp8-channel, nvfp4, mxfp4, int4-g32 or int4-g128 (the format to convert to)"},
-	{"keep-scales", "OLD", "reuse the scales of the previous output OLD where they still fit, for smaller patches"},
+	{"keep-scales", "OLD",
+	 "reuse the quantisation scales of OLD, the previous output, where possible; this makes patches smaller"},
 	{"leave", "WORD,WORD",
 	 "do not quantise weights whose names contain one of these words; they stay in bf16"},
 	{"error", NULL, "measure the relative RMS error of the quantised weights (slow)"},

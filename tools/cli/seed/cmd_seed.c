@@ -185,7 +185,7 @@ static const struct opt publish_opts[] = {
 	{"version", "N", "version number (default: the next number, or the number stored in a delta directory)"},
 	{"run-name", "NAME", "run name; a different name starts a new run"},
 	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
-	{"export", NULL, "take only the tensors and reuse the previous version's other files; see godwit-folders(5)"},
+	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see godwit-folders(5)"},
 	{"as-is", NULL, "publish even if tensor names, dtypes or shapes differ from the previous version"},
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,

@@ -174,7 +174,7 @@ static const struct opt status_opts[] = {
 
 static const struct opt gc_opts[] = {
 	SEED_OPTION_POLICY,
-	{"keep", "N", "keep the patches of the last N version numbers, for hosts that are behind (default: 16)"},
+	{"keep", "N", "keep the patches of the last N versions, for hosts that are behind (default: 16)"},
 	{"dry-run", NULL, "show what would be deleted, but delete nothing"},
 	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,

@@ -128,7 +128,7 @@ static void review(struct watch *w, struct known *k)
 	k->written_ns = f.written_ns;
 	w->refused = gw_diag_set(
 		&w->a->why, GW_EROLLBACK,
-		"%s was written after version %llu was published, and a run never rewinds; remove the directories of "
+		"%s was written after version %llu was published, and version numbers cannot go back; remove the directories of "
 		"the abandoned steps, then continue with --offset %llu or a new --run-name",
 		k->name, (unsigned long long)w->newest, (unsigned long long)(w->offset + w->newest + 1 - k->version));
 	say(w);
@@ -299,12 +299,13 @@ static const struct opt opts[] = {
 	 "checkpoint that the engines loaded; it is published first, unless the run has already begun"},
 	{"base-version", "N", "version number of the --base checkpoint (default: 0)"},
 	{"run-name", "NAME", "run name; a different name starts a new run"},
-	{"offset", "N", "add N to the directories' numbers; use this after a trainer restarts from an earlier step"},
+	{"offset", "N",
+	 "add N to each directory's number to get its version; use this after a trainer restarts from an earlier step"},
 	{"prefix", "TEXT", "text before the number in a directory's name (default: set by the preset)"},
 	{"renamed", NULL, "treat a directory as complete as soon as it has its final name"},
-	{"settle", "TIME", "treat an unmarked directory as complete once its weights have not changed for this long"},
+	{"settle", "TIME", "treat a directory without a completion marker as complete if its weights are unchanged for TIME"},
 	{"every", "TIME", "polling interval (default: 250ms)"},
-	{"once", NULL, "publish what is complete now and exit; exit code 8 if only some of it was published"},
+	{"once", NULL, "publish the finished versions, then exit (with code 8 if only some were published)"},
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,

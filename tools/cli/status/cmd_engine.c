@@ -153,7 +153,7 @@ const struct cmd cmd_engine_apply = {
 				     {"from", "N", "version that the patch applies to"},
 				     {"to", "N", "version that the patch produces"},
 				     {"stage-only", NULL,
-				      "stage the patch now, and commit it together with the next patch"},
+				      "prepare the patch but do not write it; it is committed together with the next patch"},
 				     {NULL, NULL, NULL}},
 	.run = engine_apply,
 };

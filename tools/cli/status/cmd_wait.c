@@ -106,7 +106,7 @@ static void count(struct waiting *w, const struct gw_map *islands)
 
 		w->serving += !it->behind;
 		if (it->behind && n < sizeof w->behind)
-			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; not yet: ",
+			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; still waiting for: ",
 					      it->name);
 	}
 	gw_report_clean(w->behind);

@@ -41,7 +41,7 @@ static int choose_policy(const struct gw_m_ctl_policy_states *p, const char *ask
 		if (!asked || !gw_text_order(p->policies.v[i].policy, gw_text_of(asked)))
 			*out = p->policies.v[i];
 	if (asked && !out->policy.n)
-		return gw_diag_set(why, GW_ENOENT, "this host knows no policy %s%s%s", asked,
+		return gw_diag_set(why, GW_ENOENT, "this host does not know the policy %s%s%s", asked,
 				   p->policies.n ? "; known policies: " : "", names_of(names, sizeof names, p));
 	if (!asked && p->policies.n > 1)
 		return gw_diag_set(why, GW_EINVAL,

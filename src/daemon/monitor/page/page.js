@@ -33,7 +33,7 @@ function drawFigures({head, summary: s}, versions) {
   const of = words => last && `${words}, ${version(last.version)}`;
   show("figures",
     figure("Newest version", version(head?.version), s.max_lag != null && `largest lag ${count(s.max_lag)}`),
-    figure("Serving it", count(s.serving_head), `of ${plural(s.engines, "engine host")}`),
+    figure("Serving the newest", count(s.serving_head), `of ${plural(s.engines, "engine host")}`),
     figure("Time to serve", duration(last?.serving_ms.max), of(whole ? "slowest host" : "so far")),
     figure("Pause", duration(last?.pause_ms?.max), of("longest")),
     figure("Border bytes", last ? borderRatio(last) : NONE, of("the patch size")),
