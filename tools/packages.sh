@@ -59,6 +59,7 @@ configure_build() {
 	local source=$PWD dir=$1
 	shift
 	[ -x configure ] && [ configure -nt configure.ac ] || autoreconf -fi || return
-	mkdir -p "$dir"
-	[ -f "$dir/config.status" ] || (cd "$dir" && "$source/configure" --quiet ${CONFIGURE_FLAGS:-} "$@")
+	# The .gitignore keeps tools/lint out of a build directory of any name.
+	[ -d "$dir" ] || { mkdir -p "$dir" && echo '*' >"$dir/.gitignore"; }
+	[ -f "$dir/config.status" ] || (cd "$dir" && "$source/configure" --quiet ${CONFIGURE_FLAGS:-} "$@") || return 1
 }
