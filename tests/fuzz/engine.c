@@ -192,6 +192,14 @@ static void execute(const struct gw_engine_action *a)
 		compute(&ranks[a->rank], a->version);
 		break;
 	case GW_EA_POISON:
+		/* As in engine/client.c, a rank in doubt drops its list, since nobody will learn the decision. */
+		for (struct rank *r = ranks; r < ranks + RANKS; r++) {
+			if (r->up && r->doubt) {
+				r->before = r->after = 0;
+				r->doubt = 0;
+			}
+		}
+		/* fall through */
 	case GW_EA_WAIT:
 		for (int i = 0; i < RANKS; i++)
 			ranks[i].computes = ranks[i].computed = 0;
