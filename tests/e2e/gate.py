@@ -6,6 +6,9 @@ from __future__ import annotations
 
 import os
 import random
+import select
+import socket
+import struct
 import sys
 import tempfile
 import time
@@ -161,6 +164,49 @@ def engines_fail() -> None:
         assert ask(p.port, body_of("")).status == 502
 
 
+def sent_once() -> None:
+    """A request that the engine has read is not sent again, even on a connection that was kept alive."""
+    with socket.create_server(("127.0.0.1", 0)) as server, tempfile.TemporaryDirectory(prefix="gw-gate-") as work:
+        server.settimeout(30)
+        gate = Gate(Path(work), server.getsockname()[1], "--kind", "vllm", "--health", "0")
+        gate.tell(f"serves {RUN} 1")
+
+        def received(kept: socket.socket | None, prompt: str) -> tuple[Asked, socket.socket]:
+            asked = Asked(gate.port, body_of(prompt))
+            ready = select.select([server, *([kept] if kept else [])], [], [], 30)[0]
+            engine = server.accept()[0] if server in ready else ready[0]
+            seen = engine.recv(65536) if engine is kept else b""
+            if engine is kept and not seen:  # the gate found it too old
+                engine = server.accept()[0]
+            while not seen.endswith(b"}"):
+                seen += engine.recv(65536)
+            assert prompt.encode() in seen, seen
+            return asked, engine
+
+        def answered(prompt: str) -> socket.socket:
+            asked, engine = received(None, prompt)
+            engine.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+            assert asked.reply().status == 200
+            return engine
+
+        for reset in (0, 1):
+            for _ in range(50):  # until the connection is reused, which a slow machine may prevent
+                kept = answered("first")
+                asked, engine = received(kept, "second")
+                engine.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
+                engine.close()
+                assert server not in select.select([server, asked.http.sock], [], [], 30)[0], "it was sent again"
+                assert asked.reply().status == 502
+                if engine is kept:
+                    break
+                kept.close()
+            assert engine is kept
+        # A connection that the engine closed while it was idle costs no request.
+        for _ in range(20):
+            answered("third").close()
+        gate.end()
+
+
 def looked_after() -> None:
     """What the gate asks and does to engines by itself."""
     with Pair("--health", "100") as p:
@@ -213,7 +259,7 @@ def large_replies() -> None:
 def main() -> None:
     print(f"SEED={SEED}")
     tell([("bound and spanning requests", bound_and_spanning), ("drained no longer", drained_no_longer),
-          ("clients leave", clients_leave), ("engines fail", engines_fail),
+          ("clients leave", clients_leave), ("engines fail", engines_fail), ("requests are sent once", sent_once),
           ("engines are looked after", looked_after), ("labels", labelled), ("large replies", large_replies),
           ("commits under load", under_load)])
 

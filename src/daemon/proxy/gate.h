@@ -22,6 +22,7 @@ struct gw_gate_config {
 	uint64_t body_budget_bytes;/* of all that are held, and of heads that are not whole */
 	uint64_t engine_timeout_ns;/* until the first byte of a reply; 0: none */
 	uint64_t idle_ns;          /* a client's connection without a request */
+	uint64_t reuse_ns;         /* how long a connection to the engine may idle and still be used; 0: the default */
 	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
 	unsigned unmet_status;     /* 409, 429 or 503 */
 	struct gw_admit_config admit;

@@ -1,5 +1,5 @@
-/* Connections to the engine: taken from the idle ones or made, sent the request, and sent it once more where an idle
- * one proves closed. */
+/* Connections to the engine: taken from the idle ones or made. A request is sent once, because a connection that ends
+ * without a reply does not tell whether the engine had begun it. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,6 +7,9 @@
 #include <unistd.h>
 
 #include "daemon/proxy/gate_inside.h"
+
+/* Servers close a connection that is idle for some seconds (uvicorn: 5), and a request that meets that moment is lost. */
+#define REUSE_NS 500000000ull
 
 static void on_engine(void *ctx, uint32_t events);
 
@@ -41,12 +44,26 @@ static void unlink_idle(struct gw_gate_engine *e)
 	e->g->idle_n--;
 }
 
-static int take(struct gw_gate_client *c, int fresh)
+/* The engine may have closed it since the loop last looked. */
+static int is_usable(const struct gw_gate_engine *e)
+{
+	uint64_t reuse_ns = e->g->cfg.reuse_ns ? e->g->cfg.reuse_ns : REUSE_NS;
+	uint8_t byte;
+
+	return gw_loop_now_ns(e->g->loop) - e->idle_ns < reuse_ns && recv(e->fd, &byte, 1, MSG_PEEK) < 0 &&
+	       errno == EAGAIN;
+}
+
+static int take(struct gw_gate_client *c)
 {
 	struct gw_gate *g = c->g;
-	struct gw_gate_engine *e = fresh ? NULL : g->idle;
-	int err = e ? 0 : make(g, &e);
+	struct gw_gate_engine *e;
+	int err;
 
+	while (g->idle && !is_usable(g->idle))
+		gw_gate_engine_free(g->idle);
+	e = g->idle;
+	err = e ? 0 : make(g, &e);
 	if (err)
 		return err;
 	if (e->used)
@@ -78,7 +95,8 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable)
 	}
 	e->client = NULL;
 	e->used = 1;
-	e->heard = e->begun = 0;
+	e->begun = 0;
+	e->idle_ns = gw_loop_now_ns(g->loop);
 	e->next = g->idle;
 	e->link = &g->idle;
 	if (e->next)
@@ -91,19 +109,13 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable)
 
 /* --- sending --- */
 
-/* Only a request that is whole here can be sent again, so no other takes a connection that may prove closed. */
-static int is_whole(const struct gw_gate_client *c)
-{
-	return c->body.done && !c->request.at;
-}
-
 void gw_gate_engine_push(struct gw_gate_client *c)
 {
 	struct gw_gate *g = c->g;
 	struct gw_gate_engine *e;
 	int more;
 
-	if (!c->engine && take(c, !is_whole(c))) {
+	if (!c->engine && take(c)) {
 		gw_gate_count(&g->engine_failures, 1);
 		gw_gate_request_fail(c, GW_ANSWER_FAILED, NULL);
 		return;
@@ -115,8 +127,7 @@ void gw_gate_engine_push(struct gw_gate_client *c)
 	/* An engine that closed may have answered before: what it sent tells. */
 	e->deaf |= gw_gate_bytes_send(&c->request, e->fd) != 0;
 	more = gw_gate_bytes_left(&c->request) && !e->deaf;
-	c->sent_ns = gw_loop_now_ns(g->loop);
-	if (!more && !e->used)
+	if (!more)
 		gw_gate_request_sent(c);
 	if (watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
 		gw_gate_engine_fail(e, NULL);
@@ -129,16 +140,7 @@ void gw_gate_engine_push(struct gw_gate_client *c)
 void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 {
 	struct gw_gate_client *c = e->client;
-	int again = e->used && !e->heard && c->request.n;
 
-	if (again) {
-		gw_gate_engine_release(e, 0);
-		c->request.at = 0;
-		if (!take(c, 1)) {
-			gw_gate_engine_push(c);
-			return;
-		}
-	}
 	gw_gate_count(&c->g->engine_failures, 1);
 	if (!c->begun) {
 		gw_gate_request_fail(c, GW_ANSWER_FAILED, text);
@@ -165,7 +167,6 @@ static void read_some(struct gw_gate_engine *e)
 		gw_gate_reply_end(e);
 		return;
 	}
-	e->heard = 1;
 	if (had) {
 		memcpy(g->from_engine, e->in.p + e->in.at, had);
 		gw_gate_bytes_free(&e->in);

@@ -66,8 +66,7 @@ struct gw_gate_client {
 	char adapter_label[GW_ADAPTER_LABEL_BYTES];
 	struct gw_wr held;
 	uint64_t held_bytes;           /* of the budget */
-	struct gw_gate_bytes request;  /* what the engine is to get, and may have to get again … */
-	uint64_t sent_ns;              /* … soon after that */
+	struct gw_gate_bytes request;  /* what the engine is to get */
 	struct gw_gate_engine *engine;
 	uint64_t asked_ns;
 	uint32_t slot;                 /* of the machine; it is asked, or has admitted the request */
@@ -94,8 +93,8 @@ struct gw_gate_engine {
 	int fd;
 	struct gw_gate_bytes in;       /* a head that is not whole */
 	struct gw_http_body body;
+	uint64_t idle_ns;              /* when its last reply ended */
 	uint8_t used;                  /* it has answered a request before */
-	uint8_t heard;                 /* a byte of this reply */
 	uint8_t begun;                 /* the head of this reply is whole */
 	uint8_t keep_alive;
 	uint8_t deaf;                  /* it takes no more of the request */

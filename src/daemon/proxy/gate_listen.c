@@ -7,9 +7,6 @@
 
 #include "daemon/proxy/gate_inside.h"
 
-/* An idle connection that the engine had closed proves it sooner than this. */
-#define PROOF_NS 1000000000ull
-
 /* Twice as many connections as requests, and some for those who only look: others wait until one closes. */
 static int is_full(const struct gw_gate *g)
 {
@@ -84,8 +81,6 @@ void gw_gate_listen_sweep(struct gw_gate *g, uint64_t now_ns)
 		following = c->next;
 		if (now_ns >= c->deadline_ns)
 			late(c);
-		else if (c->request.n && !gw_gate_bytes_left(&c->request) && now_ns - c->sent_ns > PROOF_NS)
-			gw_gate_request_sent(c);
 	}
 	/* Descriptors may be free again, whoever had them. */
 	if (g->deaf) {

@@ -142,17 +142,28 @@ START_TEST(the_engine_hears_that_a_client_left)
 }
 END_TEST
 
-START_TEST(an_idle_connection_that_proves_closed_costs_nothing)
+START_TEST(a_connection_that_idled_too_long_is_not_used)
+{
+	proxy_config();
+	proxy.cfg.reuse_ns = 1;
+	proxy_start();
+	asked(GET);
+	proxy_say(engine, OK "Content-Length: 0\r\n\r\n");
+	(void)proxy_hear_until(client, "\r\n\r\n");
+	proxy_say(client, GET);
+	proxy_hear_end(engine);
+	proxy_hear(proxy_engine(), GET);
+	proxy_stop();
+}
+END_TEST
+
+START_TEST(a_request_is_never_sent_twice)
 {
 	asked(GET);
 	proxy_say(engine, OK "Content-Length: 0\r\n\r\n");
 	(void)proxy_hear_until(client, "\r\n\r\n");
 	proxy_say(client, "POST /tokenize HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello");
 	(void)proxy_hear_until(engine, "hello");
-	(void)close(engine);
-	engine = proxy_engine();
-	proxy_hear(engine, "POST /tokenize HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello");
-	/* Once: a fresh one that closes has failed. */
 	(void)close(engine);
 	(void)proxy_hear_until(client, "502 Bad Gateway");
 	(void)proxy_hear_until(client, "}}");
@@ -398,7 +409,7 @@ static Suite *suite(void)
 	tcase_add_test(plain, old_clients_get_the_end_by_closing);
 	tcase_add_test(plain, a_reply_to_the_end_has_an_end);
 	tcase_add_test(plain, the_engine_hears_that_a_client_left);
-	tcase_add_test(plain, an_idle_connection_that_proves_closed_costs_nothing);
+	tcase_add_test(plain, a_request_is_never_sent_twice);
 	tcase_add_test(plain, an_engine_that_breaks_off_is_told_from_an_end);
 	tcase_add_test(plain, nobody_reads_what_the_other_does_not_take);
 	tcase_add_test(plain, nor_what_the_engine_does_not);
@@ -417,6 +428,7 @@ static Suite *suite(void)
 	tcase_add_test(small, who_only_connects_keeps_nobody_out);
 	tcase_add_test(small, descriptors_are_left_to_others);
 	suite_add_tcase(s, small);
+	tcase_add_test(path, a_connection_that_idled_too_long_is_not_used);
 	tcase_add_test(path, an_engine_may_listen_on_a_path);
 	suite_add_tcase(s, path);
 	suite_add_tcase(s, proxy_versioned());

@@ -53,6 +53,7 @@ void proxy_config(void)
 		.body_max_bytes = 1 << 20,
 		.body_budget_bytes = 4 << 20,
 		.idle_ns = 60000000000,
+		.reuse_ns = 60000000000,
 		.unmet_status = 409,
 		.ready = on_ready,
 		.wake = on_wake,
