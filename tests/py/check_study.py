@@ -24,6 +24,7 @@ def study(work: Path, *versions: str | Path) -> Any:
         line["name" if by in ("tensor", "dtype") else by] = line.pop("key")
         assert {k: v for k, v in line.items() if v} == {k: str(v) for k, v in row.items()}, (line, row)
     table, plot = godwit("study", *versions), "".join(ElementTree.parse(work / "svg").getroot().itertext())
+    assert table.splitlines()[0].endswith("to version"), "the summary comes first"
     for row in said["tensors"]:
         share = 100 * row["changed"] / max(row["elements"], 1)
         assert any(f" {share:.4f} %" in line and line.endswith(row["name"]) for line in table.splitlines()), row

@@ -53,17 +53,20 @@ static void table_row(enum study_by by, const struct study_row *r)
 	(void)printf("%s%s\n", r->name[0] ? "  " : "", r->name);
 }
 
-/* From the details to the summary, which then stays on the screen. */
+/* The summary comes first, and the list of tensors, which may have thousands of lines, comes last. */
 void study_table(const struct study *s)
 {
-	for (enum study_by by = STUDY_SECTIONS; by-- > 0;) {
+	static const enum study_by order[STUDY_SECTIONS] = {BY_STEP, BY_DISTANCE, BY_DTYPE, BY_EXPONENT, BY_ULPS, BY_TENSOR};
+
+	for (size_t i = 0; i < STUDY_SECTIONS; i++) {
+		enum study_by by = order[i];
 		const struct study_row *r;
 
 		(void)printf("     elements     changed%s  %s\n",
 			     sections[by].sized ? "     patch    of full bits/change  dense" : "", sections[by].title);
 		for (size_t at = 0; (r = study_next(s, by, &at));)
 			table_row(by, r);
-		if (by)
+		if (i + 1 < STUDY_SECTIONS)
 			(void)putchar('\n');
 	}
 }
