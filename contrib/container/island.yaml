@@ -6,9 +6,9 @@ metadata: {name: godwit-island}
 data:
   godwit.conf: |
     [host]
-    name = us-east-@POD_NAME@
-    region = us-east
-    island = us-east-@POD_NAME@
+    name = @NAME@
+    region = @REGION@
+    island = @NAME@
     state = /var/lib/godwit
     run = /run/godwit
     [network]
@@ -68,9 +68,15 @@ spec:
             - -ec
             - |
               rm -f /run/godwit/drained
-              sed "s/@POD_IP@/$POD_IP/; s/@POD_NAME@/$POD_NAME/" /etc/godwit/godwit.conf >/run/godwit/godwit.conf
+              name=$REGION-$POD_NAME
+              # A name has at most 63 bytes. A longer one keeps its start and its end, with a digest of the whole between them.
+              if [ ${#name} -gt 63 ]; then
+                name=`printf '%.40s-%.12s-%s' "$name" "$(echo "$name" | sha256sum)" "$(printf %s "$name" | tail -c 9)"`
+              fi
+              sed "s/@POD_IP@/$POD_IP/; s/@REGION@/$REGION/; s/@NAME@/$name/" /etc/godwit/godwit.conf >/run/godwit/godwit.conf
               exec godwitd --config /run/godwit/godwit.conf
           env:
+            - {name: REGION, value: us-east}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: CREDENTIALS_DIRECTORY, value: /run/credentials}

@@ -23,6 +23,7 @@ from mesh import Host, Json, Lab  # noqa: E402
 from procs import Failed, run  # noqa: E402
 
 POLICY, REGION, IMAGE = "my-model", "us-east", os.environ.get("IMAGE")
+POD_NAME = "rollout-".ljust(249, "x") + "-100"  # the longest that Kubernetes allows
 ENTER = """root=$1 lab=$2; shift 2
 mount -o bind,ro $root $root; mount --rbind /dev $root/dev; mount --rbind /proc $root/proc
 mount -t tmpfs tmpfs $root/tmp; mount --mkdir --bind $lab $root$lab
@@ -49,7 +50,7 @@ class Pod:
             run(["chown", "-R", "7600:7600", str(self.lab.root)])
 
     def command(self, argv: List[str]) -> List[str]:
-        fields = {"status.podIP": self.ip, "metadata.name": "rollout-0"}
+        fields = {"status.podIP": self.ip, "metadata.name": POD_NAME}
         env = [f"{e['name']}={e.get('value') or fields[e['valueFrom']['fieldRef']['fieldPath']]}" for e in self.sidecar["env"]]
         if IMAGE:
             return ["unshare", "--mount", "sh", "-ec", ENTER, "-", IMAGE, str(self.lab.root), "env", "PATH=/usr/sbin:/usr/bin", *env, *argv]
@@ -123,6 +124,8 @@ def test() -> None:
         pod = Pod(host)
         pod.start()
         check(pod.passes("liveness") and not pod.passes("readiness"), "the sidecar joins; without an engine it is alive and not ready")
+        name = lab.tools.json("config", "show", "--run", str(host.sockets))["host"]["name"]
+        check(name.startswith(f"{REGION}-rollout-") and name.endswith("-100"), "its name keeps the region and the pod's ordinal")
         trainer.publish(POLICY, first)
         engine = HeldEngine(host, host.state / "checkpoints" / POLICY / "CURRENT")
         lab.wait("a checkpoint is there", 60, engine.checkpoint.exists)
