@@ -69,3 +69,28 @@ size_t gw_utf8_clean(char *out, size_t cap, const char *text)
 	out[at] = '\0';
 	return at;
 }
+
+size_t gw_utf8_blank(const char *p, size_t n)
+{
+	static const char *const blanks[] = {" ", "\t", "\r", "\n", "\xc2\xa0", "\xe2\x80\xaf", "\xe2\x80\x8b", "\xef\xbb\xbf"};
+
+	for (size_t i = 0; i < sizeof blanks / sizeof blanks[0]; i++)
+		if (n >= strlen(blanks[i]) && !memcmp(p, blanks[i], strlen(blanks[i])))
+			return strlen(blanks[i]);
+	return 0;
+}
+
+void gw_utf8_trim(const char **p, size_t *n)
+{
+	size_t kept = 0, blank;
+
+	while ((blank = gw_utf8_blank(*p, *n)) != 0) {
+		*p += blank;
+		*n -= blank;
+	}
+	for (size_t at = 0; at < *n; at += blank ? blank : 1) {
+		blank = gw_utf8_blank(*p + at, *n - at);
+		kept = blank ? kept : at + 1;
+	}
+	*n = kept;
+}

@@ -13,5 +13,10 @@ int gw_utf8_printable(const void *p, size_t n);
  * UTF-8, or a control character, becomes '?'. For what came from a file name or a message that was cut. Returns its
  * length. */
 size_t gw_utf8_clean(char *out, size_t cap, const char *text);
+/* Returns the length of the invisible character at p, or 0 if there is none in the n bytes. These are what editors and
+ * clipboards add to text: a space, tab, CR or LF, a no-break or zero-width space, and a byte order mark. */
+size_t gw_utf8_blank(const char *p, size_t n);
+/* Removes those characters from both ends of a text. */
+void gw_utf8_trim(const char **p, size_t *n);
 
 #endif

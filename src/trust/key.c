@@ -160,21 +160,53 @@ int gw_key_format(const struct gw_key *k, int secret, char text[GW_KEY_FILE_MAX]
 	return n < GW_KEY_FILE_MAX ? 0 : GW_ELIMIT;
 }
 
-/* Takes the line "name: value\n" at *at into value; 0 or GW_EMALFORMED. */
-static int take_line(const char **at, const char *end, const char *name, char *value, size_t max)
+/*
+ * Takes the field `name` at *at, whose value ends at `stop`, or GW_EMALFORMED if that is NULL. White space is dropped, so
+ * it does not matter how the lines were indented, wrapped or joined.
+ */
+static int take_field(const char **at, const char *stop, const char *name, char *value, size_t max)
 {
-	const char *stop = memchr(*at, '\n', (size_t)(end - *at));
-	size_t n = strlen(name), len;
+	size_t n = 0;
 
-	if (!stop || (size_t)(stop - *at) < n || memcmp(*at, name, n))
+	for (size_t blank; stop && *at < stop; *at += blank ? blank : 1) {
+		blank = gw_utf8_blank(*at, (size_t)(stop - *at));
+		if (blank)
+			continue;
+		if (*name ? **at != *name : !**at || n + 1 == max)
+			return GW_EMALFORMED;
+		if (*name)
+			name++;
+		else
+			value[n++] = **at;
+	}
+	value[n] = 0;
+	return *name ? GW_EMALFORMED : 0;
+}
+
+static const char *find(const char *at, const char *end, const char *name)
+{
+	return memmem(at, (size_t)(end - at), name, strlen(name));
+}
+
+/* The comment is free text, so it ends only at the last "ed25519:". Each run of white space in it becomes one space. */
+static int take_comment(const char **at, const char *end, char comment[GW_KEY_COMMENT_MAX + 1])
+{
+	const char *text = *at + strlen("comment:"), *stop = NULL;
+	size_t n, len = 0;
+
+	for (const char *p = text; (p = find(p, end, "ed25519:")) != NULL; p++)
+		stop = p;
+	if (!stop)
 		return GW_EMALFORMED;
-	len = (size_t)(stop - *at) - n;
-	if (len >= max || memchr(*at, 0, n + len))
-		return GW_EMALFORMED;
-	memcpy(value, *at + n, len);
-	value[len] = 0;
-	*at = stop + 1;
-	return 0;
+	n = (size_t)(stop - text);
+	gw_utf8_trim(&text, &n);
+	for (size_t i = 0, blank; i < n && len <= GW_KEY_COMMENT_MAX; i += blank ? blank : 1) {
+		blank = gw_utf8_blank(text + i, n - i);
+		if (!blank || comment[len - 1] != ' ')
+			comment[len++] = blank ? ' ' : text[i];
+	}
+	*at = stop;
+	return len <= GW_KEY_COMMENT_MAX && gw_utf8_printable(comment, len) ? 0 : GW_EMALFORMED;
 }
 
 static int unbase64(uint8_t key[32], const char *text)
@@ -188,10 +220,10 @@ static int unbase64(uint8_t key[32], const char *text)
 
 static int parse_kind(struct gw_key *k, const char *text)
 {
-	k->secret = !strncmp(text, "secret ", 7);
-	if (!k->secret && strncmp(text, "public ", 7))
+	k->secret = !strncmp(text, "secret", 6);
+	if (!k->secret && strncmp(text, "public", 6))
 		return GW_EMALFORMED;
-	k->kind = gw_key_kind_parse(text + 7);
+	k->kind = gw_key_kind_parse(text + 6);
 	return k->kind ? 0 : GW_EMALFORMED;
 }
 
@@ -220,29 +252,23 @@ static int parse_curve(struct gw_key *k, const char *text)
 static int parse_lines(struct gw_key *k, const char *at, const char *end)
 {
 	char value[GW_KEY_COMMENT_MAX + 1], id[GW_KEY_ID_CHARS], said[GW_KEY_ID_CHARS];
-	int err = take_line(&at, end, "godwit-key-1", value, 1);
+	int err = take_field(&at, find(at, end, "id:"), "kind:", value, sizeof value);
 
-	if (!err)
-		err = take_line(&at, end, "kind: ", value, sizeof value);
 	if (!err)
 		err = parse_kind(k, value);
 	if (!err)
-		err = take_line(&at, end, "id: ", said, sizeof said);
+		err = take_field(&at, find(at, end, "comment:"), "id:", said, sizeof said);
 	if (!err)
-		err = take_line(&at, end, "comment: ", k->comment, sizeof k->comment);
-	if (!err && !gw_utf8_printable(k->comment, strlen(k->comment)))
-		err = GW_EMALFORMED;
+		err = take_comment(&at, end, k->comment);
 	if (!err)
-		err = take_line(&at, end, "ed25519: ", value, sizeof value);
+		err = take_field(&at, k->kind == GW_KEY_HOST ? find(at, end, "curve:") : end, "ed25519:", value, sizeof value);
 	if (!err)
 		err = parse_ed25519(k, value);
 	if (!err && k->kind == GW_KEY_HOST)
-		err = take_line(&at, end, "curve: ", value, sizeof value);
+		err = take_field(&at, end, "curve:", value, sizeof value);
 	if (!err && k->kind == GW_KEY_HOST)
 		err = parse_curve(k, value);
 	gw_wipe(value, sizeof value);
-	if (!err && at != end)
-		err = GW_ETRAILING;
 	/* The id is a check of the key itself: a damaged one would sign what nobody believes. */
 	if (!err && strcmp(said, gw_key_id(id, k->pk)))
 		err = GW_EMALFORMED;
@@ -258,13 +284,16 @@ int gw_key_parse(struct gw_key *k, const char *text, size_t n, struct gw_diag *w
 	if (n > GW_KEY_FILE_MAX)
 		return gw_diag_set(why, GW_ELIMIT, "not a key file: it has %zu bytes, and a key file has at most %d",
 				   n, GW_KEY_FILE_MAX);
+	gw_utf8_trim(&text, &n);
+	if (n && memchr(text, 0, n))
+		return gw_diag_set(why, GW_EMALFORMED, "not a key file: it contains NUL bytes; if it is UTF-16, save it as UTF-8");
 	if (n < sizeof first + 1 || memcmp(text, first, sizeof first - 1))
 		return gw_diag_set(why, GW_EMALFORMED, "not a key file: it does not begin with \"godwit-key-1\"");
-	if (text[sizeof first - 1] != '1' || text[sizeof first] != '\n')
+	if (text[sizeof first - 1] != '1' || !gw_utf8_blank(text + sizeof first, n - sizeof first))
 		return gw_diag_set(why, GW_EVERSION,
 				   "the key file has an unknown format version; it was created by a newer release of "
 				   "Godwit");
-	err = parse_lines(k, text, text + n);
+	err = parse_lines(k, text + sizeof first, text + n);
 	if (!err)
 		return 0;
 	gw_key_wipe(k);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "base/utf8.h"
 
 static const char prefix[] = "godwit-join-1:";
 
@@ -125,24 +126,15 @@ static int read_body(const uint8_t *body, size_t n, struct gw_token *t)
 	return odd(t) ? GW_EMALFORMED : 0;
 }
 
-static int is_space(char c)
-{
-	return c == ' ' || c == '\t' || c == '\r' || c == '\n';
-}
-
-int gw_token_parse(struct gw_token *t, const char *text, size_t n, struct gw_diag *why)
+static int parse(struct gw_token *t, const char *text, size_t n, struct gw_diag *why)
 {
 	uint8_t body[BODY_MAX];
 	size_t bytes = 0;
 	int err;
 
 	memset(t, 0, sizeof *t);
-	while (n && is_space(text[n - 1]))
-		n--;
-	while (n && is_space(*text)) {
-		text++;
-		n--;
-	}
+	if (memchr(text, 0, n))
+		return gw_diag_set(why, GW_EMALFORMED, "not a join token: it contains NUL bytes; if it is UTF-16, save it as UTF-8");
 	if (n >= GW_TOKEN_TEXT_MAX)
 		return gw_diag_set(why, GW_ELIMIT, "not a join token: it is longer than %d characters",
 				   GW_TOKEN_TEXT_MAX - 1);
@@ -165,6 +157,23 @@ int gw_token_parse(struct gw_token *t, const char *text, size_t n, struct gw_dia
 		return 0;
 	gw_token_wipe(t);
 	return gw_diag_set(why, err, "the join token is damaged; check that the entire line was copied");
+}
+
+int gw_token_parse(struct gw_token *t, const char *text, size_t n, struct gw_diag *why)
+{
+	char bare[GW_TOKEN_TEXT_MAX] = "";
+	size_t len = 0;
+	int err;
+
+	/* A token has no white space, quotes or backslashes of its own: they come from wrapping and pasting it. */
+	for (size_t at = 0, blank; at < n && len < sizeof bare; at += blank ? blank : 1) {
+		blank = gw_utf8_blank(text + at, n - at);
+		if (!blank && !memchr("\"'`\\", text[at], 4))
+			bare[len++] = text[at];
+	}
+	err = parse(t, bare, len, why);
+	gw_wipe(bare, sizeof bare);
+	return err;
 }
 
 int gw_token_join(const struct gw_token *t, const struct gw_root *root, const struct gw_key *host, uint64_t now_ns,

@@ -24,18 +24,22 @@ static void check_token(const char *p, size_t n)
 	if (gw_token_parse(&t, p, n, NULL))
 		return;
 	assert(!gw_token_format(&t, again, NULL));
-	p += strspn(p, " \t\r\n"); /* it begins with none of these */
-	assert(!memcmp(again, p, strlen(again)));
+	/* It is spelled as it was given, apart from what a clipboard adds. */
+	for (const char *c = again, *end = p + n; *c; c++, p++) {
+		p = memchr(p, *c, (size_t)(end - p));
+		assert(p);
+	}
 }
 
 static void check_key(const char *p, size_t n)
 {
 	char again[GW_KEY_FILE_MAX];
-	struct gw_key k;
+	struct gw_key k, back;
 
 	if (gw_key_parse(&k, p, n, NULL))
 		return;
-	assert(!gw_key_format(&k, k.secret, again) && strlen(again) == n && !memcmp(again, p, n));
+	assert(!gw_key_format(&k, k.secret, again) && !gw_key_parse(&back, again, strlen(again), NULL));
+	assert(!memcmp(&k, &back, sizeof k));
 }
 
 /* The delegation of a secret is of its own key, unless it is for one host (trust/member.h, `own`). */

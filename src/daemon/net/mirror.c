@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/num.h"
+#include "base/utf8.h"
 #include "daemon/net/mirror_inside.h"
 #include "daemon/state/identity.h"
 #include "io/os/clock.h"
@@ -77,9 +78,9 @@ void gw_mirror_begin(struct gw_mirror *m)
 /* The value of the header Authorization: one line. */
 static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struct gw_diag *why)
 {
-	const char *path = env->cfg->network_mirror_login;
+	const char *path = env->cfg->network_mirror_login, *value;
 	uint8_t *text;
-	size_t n;
+	size_t n, len;
 	int err;
 
 	login[0] = 0;
@@ -88,16 +89,17 @@ static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struc
 	err = gw_identity_read_secret(env->fs, path, LOGIN_MAX, &text, &n, why);
 	if (err)
 		return err;
-	while (n && (text[n - 1] == '\n' || text[n - 1] == '\r'))
-		n--;
-	for (size_t i = 0; i < n; i++)
-		if (text[i] < ' ' || text[i] > '~')
+	value = (const char *)text;
+	len = n;
+	gw_utf8_trim(&value, &len);
+	for (size_t i = 0; i < len; i++)
+		if (value[i] < ' ' || value[i] > '~')
 			err = GW_ECONFIG;
-	memcpy(login, text, n);
-	login[n] = 0;
+	memcpy(login, value, len);
+	login[len] = 0;
 	gw_wipe(text, n);
 	free(text);
-	return n && !err ? 0 : gw_diag_set(why, GW_ECONFIG,
+	return len && !err ? 0 : gw_diag_set(why, GW_ECONFIG,
 					   "%s must hold one line with the value of the Authorization header: Bearer "
 					   "TOKEN, or Basic followed by the base64 of USER:PASSWORD", path);
 }

@@ -83,7 +83,9 @@ int gw_identity_read_secret(struct gw_fs *fs, const char *path, size_t max, uint
 	if (err)
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	if (!gw_is_private(path, st.mode))
-		return gw_diag_set(why, GW_EACCESS, "%s can be read by other users; restrict it with chmod 600", path);
+		return gw_diag_set(why, GW_EACCESS,
+				   "%s can be read by other users (mode %03o); restrict it with chmod 600, or mount it "
+				   "as a read-only secret", path, st.mode & 0777);
 	return gw_identity_read_file(fs, path, max, p, n, why);
 }
 

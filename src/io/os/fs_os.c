@@ -4,12 +4,15 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/magic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/random.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "io/os/clock.h"
@@ -377,11 +380,26 @@ int gw_fs_os_fd(const struct gw_file *f)
 	return f->fd;
 }
 
+/*
+ * Kubernetes mounts a secret as root's files on a read-only tmpfs, with mode 0644 unless told otherwise, and only the
+ * containers that mount it can see it. A read-only mount alone proves less, since systemd's ProtectSystem= makes one of
+ * /etc and /run too: there, only the group that root chose may read the file.
+ */
+static int is_mounted_secret(const char *path, unsigned mode)
+{
+	struct statfs fs;
+	struct stat st, run;
+
+	if (statfs(path, &fs) || !(fs.f_flags & ST_RDONLY) || stat(path, &st) || st.st_uid)
+		return 0;
+	return !(mode & 027) || (fs.f_type == TMPFS_MAGIC && (stat("/run", &run) || run.st_dev != st.st_dev));
+}
+
 int gw_is_private(const char *path, unsigned mode)
 {
 	const char *dir = getenv("CREDENTIALS_DIRECTORY");
 	size_t n = dir ? strlen(dir) : 0;
 	int credential = n && !strncmp(path, dir, n) && path[n] == '/' && !strchr(path + n + 1, '/');
 
-	return !(mode & (credential ? 007 : 077));
+	return !(mode & (credential ? 007 : 077)) || is_mounted_secret(path, mode);
 }

@@ -18,7 +18,8 @@ struct gw_fs *gw_fs_os(void);
 int gw_fs_os_fd(const struct gw_file *f);
 
 /* Whether a secret file with these permission bits is its owner's alone. systemd's LoadCredential= gives files to one service
- * by an access list, which shows as the group's bits: those right in $CREDENTIALS_DIRECTORY are private too. */
+ * by an access list, which shows as the group's bits: those right in $CREDENTIALS_DIRECTORY are private too. So is a secret
+ * that a container runtime has mounted read-only. */
 int gw_is_private(const char *path, unsigned mode);
 
 #endif

@@ -81,7 +81,7 @@ START_TEST(damaged_key_files_are_refused_and_not_shown)
 
 	ck_assert_int_eq(gw_key_format(&fix.host, 1, text), 0);
 	n = strlen(text);
-	for (size_t cut = 0; cut < n; cut++) {
+	for (size_t cut = 0; cut < n - 1; cut++) {
 		struct gw_diag why = {""};
 
 		ck_assert_int_ne(gw_key_parse(&k, text, cut, &why), 0);
@@ -100,11 +100,40 @@ START_TEST(damaged_key_files_are_refused_and_not_shown)
 			ck_assert_msg(i > (size_t)(strstr(text, "curve: ") - text), "byte %zu", i);
 	}
 	memcpy(bad, text, n);
-	bad[n] = '\n';
-	ck_assert_int_eq(gw_key_parse(&k, bad, n + 1, NULL), GW_ETRAILING);
+	bad[n] = 'x';
+	ck_assert_int_eq(gw_key_parse(&k, bad, n + 1, NULL), GW_EMALFORMED);
 	bad[11] = '2';
 	ck_assert_int_eq(gw_key_parse(&k, bad, n, NULL), GW_EVERSION);
 	ck_assert_int_eq(gw_key_make(&k, GW_KEY_ROOT, "two\nlines", NULL), GW_EINVAL);
+}
+END_TEST
+
+START_TEST(key_files_survive_editors_and_clipboards)
+{
+	static const struct {
+		const char *first, *line_end;
+		size_t width;
+	} ways[] = {{"\xef\xbb\xbf", "\r\n", 999}, {"\n    ", " \n    ", 999}, {"", " ", 999}, {"", "\n\n", 40}, {"", "\xc2\xa0\r", 30}};
+	char text[GW_KEY_FILE_MAX], typed[GW_KEY_FILE_MAX], again[GW_KEY_FILE_MAX];
+	struct gw_key k;
+
+	for (size_t i = 0; i < 2 * sizeof ways / sizeof ways[0]; i++) {
+		char *out = stpcpy(typed, ways[i / 2].first);
+		size_t column = 0;
+
+		ck_assert_int_eq(gw_key_format(&fix.host, i % 2, text), 0);
+		for (const char *p = text; p[1]; p++) { /* without the last line's end */
+			if (*p != '\n')
+				*out++ = *p;
+			if (*p == '\n' || ++column == ways[i / 2].width) {
+				out = stpcpy(out, ways[i / 2].line_end);
+				column = 0;
+			}
+		}
+		ck_assert_int_eq(gw_key_parse(&k, typed, (size_t)(out - typed), NULL), 0);
+		ck_assert_int_eq(gw_key_format(&k, i % 2, again), 0);
+		ck_assert_str_eq(again, text);
+	}
 }
 END_TEST
 
@@ -648,6 +677,7 @@ static Suite *suite(void)
 	tcase_add_test(t, names_and_addresses);
 	tcase_add_test(t, key_files_round_trip);
 	tcase_add_test(t, damaged_key_files_are_refused_and_not_shown);
+	tcase_add_test(t, key_files_survive_editors_and_clipboards);
 	tcase_add_test(t, z85_is_that_of_zeromq);
 	tcase_add_test(t, manifests_and_heads_open);
 	tcase_add_test(t, every_flipped_bit_and_every_cut_is_refused);

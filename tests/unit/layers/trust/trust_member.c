@@ -250,6 +250,9 @@ START_TEST(tokens_round_trip_and_say_when_damaged)
 	memcpy(text, "\n ", 2);
 	strcat(text, "\r\n");
 	ck_assert_int_eq(gw_token_parse(&t, text, strlen(text), NULL), 0);
+	(void)snprintf(text, sizeof text, "\xef\xbb\xbf\"%.72s\r\n  %.72s \\\n%.2900s\"\xc2\xa0", fix.token_text, fix.token_text + 72,
+		       fix.token_text + 144);
+	ck_assert_int_eq(gw_token_parse(&t, text, strlen(text), NULL), 0);
 	ck_assert_str_eq(t.bootstraps[0].address, "10.1.2.3:7401");
 	ck_assert_str_eq(t.grant.region, "eu-west");
 	ck_assert(gw_digest_equal(&t.root, &fix.root.id));
