@@ -3,30 +3,50 @@
 #include <string.h>
 
 #include "config/keys.h"
+#include "trust/manifest.h"
 #include "trust/name.h"
 
 #define WRONG(...) gw_diag_set(why, GW_ECONFIG, __VA_ARGS__)
 
-enum { ADDRESS = 128 };
+enum { ADDRESS = 128, SOCKET_PATH = 107 };
 
 static int check_name(const char *key, const char *value, size_t max, struct gw_diag *why)
 {
 	if (!value[0] || gw_name_ok(value, strlen(value), max))
 		return 0;
+	if (strlen(value) > max)
+		return WRONG("%s = %s: a name must not be longer than %zu bytes", key, value, max);
 	return WRONG("%s = %s: a name must consist of letters, digits, '.', '_' and '-', and begin with a letter or "
 		     "digit", key,
 		     value);
 }
 
-static int check_list(const char *key, const char names[GW_CONFIG_TEXT_MAX], struct gw_diag *why)
+static int check_list(const char *key, const char names[GW_CONFIG_TEXT_MAX], size_t max, struct gw_diag *why)
 {
 	char list[GW_CONFIG_TEXT_MAX], *save = NULL;
 	int err = 0;
 
 	memcpy(list, names, sizeof list);
 	for (char *name = strtok_r(list, ", ", &save); !err && name; name = strtok_r(NULL, ", ", &save))
-		err = check_name(key, name, sizeof list, why);
+		err = check_name(key, name, max, why);
 	return err;
+}
+
+/* Each published policy has a publisher and a directory of its own. */
+static int check_published(const char *names, struct gw_diag *why)
+{
+	char list[GW_CONFIG_TEXT_MAX], *save = NULL;
+	int count = 0;
+
+	memcpy(list, names, sizeof list);
+	for (char *name = strtok_r(list, ", ", &save); name; name = strtok_r(NULL, ", ", &save)) {
+		if (gw_name_listed(names + (name - list) + strlen(name), name))
+			return WRONG("publish.policy = %s: %s is listed twice; remove one", names, name);
+		if (++count > GW_CONFIG_PUBLISHED_MAX)
+			return WRONG("publish.policy = %s: a host can publish at most %d policies; publish the others "
+				     "from another host", names, GW_CONFIG_PUBLISHED_MAX);
+	}
+	return check_list("publish.policy", names, GW_POLICY_NAME_MAX, why);
 }
 
 static int check_cost(const struct gw_config *c, const char *key, struct gw_diag *why)
@@ -59,8 +79,8 @@ static int check_names(const struct gw_config *c, struct gw_diag *why)
 	for (uint32_t i = 0; !err && i < c->cost_count; i++)
 		err = check_cost(c, c->costs[i].region, why);
 	if (!err)
-		err = check_list("serve.relay", c->serve_relay, why);
-	return err ? err : check_list("publish.policy", c->publish_policy, why);
+		err = check_list("serve.relay", c->serve_relay, sizeof c->serve_relay, why);
+	return err ? err : check_published(c->publish_policy, why);
 }
 
 /* --- addresses --- */
@@ -102,14 +122,65 @@ static int check_dialled(const char *key, const char *value, struct gw_diag *why
 
 static int check_stream(const char *key, const char *value, struct gw_diag *why)
 {
+	if (!strncmp(value, "unix:", 5) && (!value[5] || strlen(value + 5) > SOCKET_PATH))
+		return WRONG("%s = %s: expected a socket path of 1 to %d bytes after unix:", key, value, SOCKET_PATH);
 	if (!value[0] || !strncmp(value, "unix:", 5) || gw_address_ok(value, strlen(value)))
 		return 0;
-	return WRONG("%s = %s: expected a listen address of the form host:port", key, value);
+	return WRONG("%s = %s: expected a listen address of the form host:port, such as 0.0.0.0:7600", key, value);
 }
 
 static int same_socket(const char *a, const char *b)
 {
 	return !strcmp(a, b) && a[strlen(a) - 1] != '*';
+}
+
+/* Whether a listener at `a` also takes the connections to `b`. Both have a colon. */
+static int covers(const char *a, const char *b)
+{
+	if (same_socket(a, b))
+		return 1;
+	return gw_config_is_wildcard(a) && (a[0] != '0' || b[0] != '[') && same_socket(strrchr(a, ':'), strrchr(b, ':'));
+}
+
+size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX], const struct gw_config *c,
+			   const struct gw_config_gates *gates)
+{
+	/* The daemon starts without its monitoring port if the default one is taken. */
+	int optional = !strcmp(c->monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
+	const struct gw_config_listener all[] = {{"network.control", c->network_control},
+						 {"network.bulk", c->network_bulk},
+						 {"network.join", c->network_join},
+						 {"publish.listen", c->publish_listen},
+						 {"monitor.listen", optional ? "" : c->monitor_listen}};
+	size_t n = 0;
+
+	for (size_t i = 0; i < sizeof all / sizeof all[0]; i++)
+		if (all[i].address[0])
+			out[n++] = all[i];
+	for (uint32_t i = 0; i < gates->n; i++)
+		out[n++] = (struct gw_config_listener){"gate.listen", gates->listen[i]};
+	return n;
+}
+
+static int check_ports(const struct gw_config *c, const struct gw_config_gates *gates, struct gw_diag *why)
+{
+	struct gw_config_listener l[GW_CONFIG_LISTENERS_MAX];
+	size_t n = gw_config_listeners(l, c, gates);
+
+	for (size_t i = 0; i < n; i++)
+		for (size_t j = 0; j < i; j++) {
+			if (same_socket(l[i].address, l[j].address))
+				return WRONG("%s and %s are both %s: each needs a port of its own", l[j].key, l[i].key,
+					     l[i].address);
+			if (covers(l[i].address, l[j].address) || covers(l[j].address, l[i].address))
+				return WRONG("%s = %s and %s = %s overlap: each needs a port of its own", l[j].key,
+					     l[j].address, l[i].key, l[i].address);
+		}
+	for (uint32_t i = 0; i < gates->n; i++)
+		if (same_socket(gates->listen[i], gates->engine[i]))
+			return WRONG("gate.listen and gate.engine are both %s: the gate needs a port of its own",
+				     gates->listen[i]);
+	return 0;
 }
 
 static int check_listeners(const struct gw_config *c, struct gw_diag *why)
@@ -124,17 +195,7 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 		err = check_stream("publish.listen", c->publish_listen, why);
 	if (!err)
 		err = check_stream("monitor.listen", c->monitor_listen, why);
-	if (err)
-		return err;
-	if (same_socket(c->network_control, c->network_bulk))
-		return WRONG("network.control and network.bulk are both %s: each needs a port of its own",
-			     c->network_bulk);
-	if (c->network_join[0] &&
-	    (same_socket(c->network_join, c->network_control) || same_socket(c->network_join, c->network_bulk)))
-		return WRONG("network.join = %s: network.control or network.bulk uses the same address; each needs a "
-			     "port of its own",
-			     c->network_join);
-	return 0;
+	return err;
 }
 
 /* Who knows one socket of a host alone could not take part with it. */
@@ -151,12 +212,23 @@ static const char *or_listener(const char *given, const char *listener)
 	return given[0] ? given : gw_config_is_wildcard(listener) ? "" : listener;
 }
 
+static int check_source(const char *value, struct gw_diag *why)
+{
+	const char *colon = strchr(value, ':');
+
+	if (!strpbrk(value, " /,;") && (!colon || (colon != strrchr(value, ':') && !strstr(value, "]:"))))
+		return 0;
+	return WRONG("network.source = %s: expected one local address without a port, such as 10.0.0.5", value);
+}
+
 static int check_addresses(const struct gw_config *c, struct gw_diag *why)
 {
 	const char *control = or_listener(c->network_control_region, c->network_control);
 	const char *bulk = or_listener(c->network_bulk_region, c->network_bulk);
 	int err = check_listeners(c, why);
 
+	if (!err)
+		err = check_source(c->network_source, why);
 	if (!err)
 		err = check_dialled("control_region", c->network_control_region, why);
 	if (!err)
@@ -223,7 +295,8 @@ int gw_config_gates(struct gw_config_gates *out, const struct gw_config *cfg, st
 				     cfg->gate_engine);
 		if (more != with)
 			return WRONG("gate.listen and gate.engine must list the same number of addresses, because "
-				     "each gate serves one engine");
+				     "each gate serves one engine; they are \"%s\" and \"%s\"",
+				     cfg->gate_listen, cfg->gate_engine);
 		if (!more)
 			return 0;
 		if (out->n == GW_CONFIG_GATES_MAX)
@@ -239,11 +312,12 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 
 	if (c->gate_listen[0] && !c->serve_policy[0])
 		return WRONG("gate.listen is set, so serve.policy must be set too");
-	return gw_config_gates(&gates, c, why);
+	return gw_config_gates(&gates, c, why) ? GW_ECONFIG : check_ports(c, &gates, why);
 }
 
 int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 {
+	char renew[32], expiry[32];
 	int err = check_names(c, why);
 
 	if (!err)
@@ -263,7 +337,8 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 		return WRONG("publish.listen is set, so publish.policy and publish.secret must be set too");
 	if (c->publish_head_renew > c->publish_head_expiry / 2)
 		return WRONG("publish.head_renew must be at most half of publish.head_expiry, or one late renewal "
-			     "makes every host "
-			     "stale");
+			     "makes every host stale; they are %s and %s",
+			     gw_config_get(renew, c, &gw_config_keys[GW_CONFIG_KEY_publish_head_renew]),
+			     gw_config_get(expiry, c, &gw_config_keys[GW_CONFIG_KEY_publish_head_expiry]));
 	return 0;
 }

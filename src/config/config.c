@@ -1,14 +1,15 @@
 #include "config/config.h"
 
+#include <ctype.h>
 #include <ini.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 
+#include "base/num.h"
+#include "base/utf8.h"
 #include "config/keys.h"
-
-/* inih cuts longer lines without a word (ini.h: INI_MAX_LINE 200). */
-enum { LINE_MAX_BYTES = 196 };
 
 void gw_config_defaults(struct gw_config *c)
 {
@@ -21,43 +22,50 @@ void gw_config_defaults(struct gw_config *c)
 struct parse {
 	struct gw_config *c;
 	struct gw_diag *why;
+	const char *at, *end; /* the text that is still to be read */
+	unsigned line;
+	char *value; /* of the current line; it has room for the whole text */
 	uint8_t given[GW_CONFIG_KEYS];
 	int err;
 };
 
+/* Ignores case, and takes '-' for '_'. */
+static int is_key(const char *key, const char *typed)
+{
+	while (*key && *key == (*typed == '-' ? '_' : tolower((unsigned char)*typed)))
+		key++, typed++;
+	return !*key && !*typed;
+}
+
+static int no_such_key(const char *section, const char *name, struct gw_diag *why)
+{
+	if (!section[0])
+		return gw_diag_set(why, GW_ECONFIG, "key %s appears before any [section]; put its section above it", name);
+	for (const struct gw_config_key *k = gw_config_keys; k < gw_config_keys + GW_CONFIG_KEYS; k++)
+		if (is_key(k->name, name))
+			return gw_diag_set(why, GW_ECONFIG, "%s.%s: no such key; [%s] has a key of that name", section,
+					   name, k->section);
+	return gw_diag_set(why, GW_ECONFIG, "%s.%s: no such key (godwitd --print-config lists all keys)", section, name);
+}
+
 /* inih's callback: 1 goes on, 0 is an error of this line. */
-static int on_pair(void *user, const char *section, const char *name, const char *value)
+static int on_pair(void *user, const char *section, const char *name, const char *unused)
 {
 	struct parse *p = user;
 
-	if (p->err)
-		return 1;
+	(void)unused;
 	for (size_t i = 0; i < GW_CONFIG_KEYS; i++) {
 		const struct gw_config_key *k = &gw_config_keys[i];
 		int any = k->type == GW_TYPE_COSTS;
 
-		if (strcmp(k->section, section) || (!any && strcmp(k->name, name)))
+		if (strcmp(k->section, section) || (!any && !is_key(k->name, name)))
 			continue;
-		p->err = !any && p->given[i]++ ? gw_diag_set(p->why, GW_ECONFIG, "%s.%s: given twice", section, name)
-					       : gw_config_set(p->c, k, name, value, p->why);
+		p->err = !any && p->given[i]++
+				 ? gw_diag_set(p->why, GW_ECONFIG, "%s.%s: given twice; remove one of the lines", section, name)
+				 : gw_config_set(p->c, k, any ? name : k->name, p->value, p->why);
 		return !p->err;
 	}
-	p->err = section[0] ? gw_diag_set(p->why, GW_ECONFIG,
-					  "%s.%s: no such key (godwitd --print-config lists all keys)",
-					  section, name)
-			    : gw_diag_set(p->why, GW_ECONFIG, "key %s appears before any [section]", name);
-	return 0;
-}
-
-/* A section's name without its brackets; inih itself is silent about one that holds no key. */
-static int section_known(const char *line, size_t len)
-{
-	const char *end = memchr(line, ']', len);
-	size_t n = end ? (size_t)(end - line) - 1 : 0;
-
-	for (size_t i = 0; i < GW_CONFIG_KEYS; i++)
-		if (strlen(gw_config_keys[i].section) == n && !memcmp(gw_config_keys[i].section, line + 1, n))
-			return 1;
+	p->err = no_such_key(section, name, p->why);
 	return 0;
 }
 
@@ -75,76 +83,145 @@ static const char *section_names(char *buf, size_t cap)
 	return buf;
 }
 
-static int is_blank(const char *line, size_t len)
+static int is_comment_or_empty(const char *text, size_t n)
 {
-	while (len && strchr(" \t\r", line[len - 1]))
-		len--;
-	return !len;
+	gw_utf8_trim(&text, &n);
+	return !n || text[0] == '#' || text[0] == ';';
 }
 
-/* Behind a section's brackets inih passes over all there is: a key on the same line would be lost. */
-static int ends_there(const char *line, size_t len)
+static int bad_line(struct parse *p, const char *line, size_t n, const char *what)
 {
-	const char *end = memchr(line, ']', len);
-	size_t at = (size_t)(end - line) + 1;
-
-	while (at < len && strchr(" \t\r", line[at]))
-		at++;
-	return at == len || line[at] == ';' || line[at] == '#';
+	return gw_diag_set(p->why, GW_ECONFIG, "%s: %.*s", what, gw_config_shown(line, n), line);
 }
 
-/* Refuses what inih would cut, join, misread or pass over. */
-static int check_lines(const char *text, size_t n, const char *name, struct gw_diag *why)
+static int read_section(struct parse *p, const char *line, size_t n, char *out, size_t cap)
 {
-	unsigned number = 1;
+	const char *name = line + 1, *end = memchr(line, ']', n);
+	size_t len = end ? (size_t)(end - name) : 0;
 	char all[256];
 
-	for (size_t at = 0; at < n; number++) {
-		const char *line = text + at, *end = memchr(line, '\n', n - at);
-		size_t len = end ? (size_t)(end - line) : n - at;
-
-		if (memchr(line, 0, len))
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: the line contains a NUL byte", name, number);
-		if (len > LINE_MAX_BYTES)
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: the line is longer than %d bytes", name, number,
-					   LINE_MAX_BYTES);
-		if (len && line[0] == '[' && !section_known(line, len))
-			return gw_diag_set(why, GW_ECONFIG, "%s:%u: no such section; the sections are %s", name, number,
-					   section_names(all, sizeof all));
-		if (len && line[0] == '[' && !ends_there(line, len))
-			return gw_diag_set(why, GW_ECONFIG,
-					   "%s:%u: unexpected text after the section name; put each key on a line of "
-					   "its own", name,
-					   number);
-		if (len && (line[0] == ' ' || line[0] == '\t') && !is_blank(line, len))
-			return gw_diag_set(why, GW_ECONFIG,
-					   "%s:%u: the line starts with a space; indentation and continuation lines "
-					   "are not allowed",
-					   name, number);
-		at += len + 1;
+	gw_utf8_trim(&name, &len);
+	for (const struct gw_config_key *k = gw_config_keys; end && k < gw_config_keys + GW_CONFIG_KEYS; k++) {
+		if (strlen(k->section) != len || strncasecmp(k->section, name, len))
+			continue;
+		if (!is_comment_or_empty(end + 1, (size_t)(line + n - end - 1)))
+			return bad_line(p, line, n, "unexpected text after the section name; put each key on a line of its own");
+		(void)snprintf(out, cap, "[%s]", k->section);
+		return 0;
 	}
+	return gw_diag_set(p->why, GW_ECONFIG, "no such section; the sections are %s, but the line is %.*s",
+			   section_names(all, sizeof all), gw_config_shown(line, n), line);
+}
+
+static int begins(const char *text, size_t n, const char *with)
+{
+	return n >= strlen(with) && !memcmp(text, with, strlen(with));
+}
+
+/* Copies the text up to the closing quote. Returns what is wrong with it, or NULL. */
+static const char *unquote(char *out, const char *text, size_t n, const char *quote)
+{
+	size_t q = strlen(quote);
+
+	for (size_t at = 0; at < n; *out++ = text[at++]) {
+		if (!begins(text + at, n - at, quote))
+			continue;
+		at += q;
+		if (begins(text + at, n - at, quote))
+			continue; /* a doubled quote stands for one */
+		*out = 0;
+		return is_comment_or_empty(text + at, n - at)
+			       ? NULL
+			       : "unexpected text after the closing quote; put one pair of quotes around the whole value";
+	}
+	return "the closing quote is missing";
+}
+
+/* `text` is all that follows the equals sign. Returns what is wrong with it, or NULL. */
+static const char *read_value(char *out, const char *text, size_t n)
+{
+	/* Word processors and chat programs substitute the typographic ones. */
+	static const char *const quotes[][2] = {
+		{"\"", "\""}, {"'", "'"}, {"\xe2\x80\x9c", "\xe2\x80\x9d"}, {"\xe2\x80\x98", "\xe2\x80\x99"}};
+	const char *value = text;
+	size_t len = n;
+
+	gw_utf8_trim(&value, &len);
+	for (size_t i = 0; i < sizeof quotes / sizeof quotes[0]; i++)
+		if (begins(value, len, quotes[i][0]))
+			return unquote(out, value + strlen(quotes[i][0]), len - strlen(quotes[i][0]), quotes[i][1]);
+	for (len = 0; len < n; len++) {
+		size_t next = len + gw_utf8_blank(text + len, n - len);
+
+		if (next > len && next < n && (text[next] == '#' || text[next] == ';'))
+			break;
+	}
+	gw_utf8_trim(&text, &len);
+	memcpy(out, text, len);
+	out[len] = 0;
+	return NULL;
+}
+
+static int read_pair(struct parse *p, const char *line, size_t n, char *out, size_t cap)
+{
+	const char *key = line, *wrong;
+	size_t len = 0;
+
+	while (len < n && !strchr("=:;", line[len]))
+		len++;
+	if (len == n || line[len] == ';')
+		return bad_line(p, line, n, "expected [section] or key = value, all on one line");
+	wrong = read_value(p->value, line + len + 1, n - len - 1);
+	if (wrong)
+		return bad_line(p, line, n, wrong);
+	gw_utf8_trim(&key, &len);
+	(void)snprintf(out, cap, "%.*s=", (int)gw_min_u64(len, cap / 2), key);
 	return 0;
+}
+
+/*
+ * inih's source of lines. inih takes an indented line for a continuation, splits lines of 200 bytes, and knows neither
+ * quotes nor '#' after a value. It therefore gets only "[section]" or "key=", and the value waits in p->value.
+ */
+static char *next_line(char *out, int cap, void *user)
+{
+	struct parse *p = user;
+	const char *line = p->at;
+	size_t n;
+
+	if (p->err || p->at == p->end)
+		return NULL;
+	while (p->at < p->end && *p->at != '\n' && *p->at != '\r')
+		p->at++;
+	n = (size_t)(p->at - line);
+	p->at += begins(p->at, (size_t)(p->end - p->at), "\r\n") ? 2 : p->at < p->end;
+	p->line++;
+	gw_utf8_trim(&line, &n);
+	out[0] = 0;
+	if (memchr(line, 0, n))
+		p->err = gw_diag_set(p->why, GW_ECONFIG,
+				     "the line contains a NUL byte; if the file is UTF-16, save it as UTF-8");
+	else if (!is_comment_or_empty(line, n))
+		p->err = (line[0] == '[' ? read_section : read_pair)(p, line, n, out, (size_t)cap);
+	return p->err ? NULL : out;
 }
 
 int gw_config_parse(struct gw_config *c, const char *text, size_t n, const char *name, struct gw_diag *why)
 {
-	struct parse p = {.c = c, .why = why};
-	char *copy;
-	int err = check_lines(text, n, name, why), line;
+	struct parse p = {.c = c, .why = why, .at = text, .end = n ? text + n : text, .value = malloc(n + 1)};
+	int err, line;
 
-	if (err)
-		return err;
-	copy = strndup(text, n);
-	if (!copy)
+	if (!p.value)
 		return GW_ENOMEM;
 	gw_config_defaults(c);
-	line = ini_parse_string(copy, on_pair, &p);
-	free(copy);
+	line = ini_parse_stream(next_line, &p, on_pair, &p);
+	free(p.value);
 	if (line < 0)
 		return GW_ENOMEM;
+	if (p.err)
+		return gw_diag_wrap(why, p.err, "%s:%u", name, p.line);
 	if (line > 0)
-		return p.err ? gw_diag_wrap(why, p.err, "%s:%d", name, line)
-			     : gw_diag_set(why, GW_ECONFIG, "%s:%d: expected [section] or key = value", name, line);
+		return gw_diag_set(why, GW_ECONFIG, "%s:%d: expected [section] or key = value", name, line);
 	err = gw_config_check(c, why);
 	return err ? gw_diag_wrap(why, err, "%s", name) : 0;
 }

@@ -34,9 +34,22 @@ enum {
 
 extern const struct gw_config_key gw_config_keys[GW_CONFIG_KEYS];
 
+enum { GW_CONFIG_PUBLISHED_MAX = 8 }; /* policies in publish.policy; the daemon has room for GW_PUBLISHERS_MAX */
+
 int gw_config_is_text(const struct gw_config_key *k);
 /* Whether a listener's address stands for all of this host. */
 int gw_config_is_wildcard(const char *address);
+/* How many of the n bytes a message may quote: not too many, and never the login of a URL. */
+int gw_config_shown(const char *text, size_t n);
+
+struct gw_config_listener {
+	const char *key, *address;
+};
+enum { GW_CONFIG_LISTENERS_MAX = 5 + GW_CONFIG_GATES_MAX };
+/* Lists the addresses at which the daemon must listen in order to start, and returns their number. */
+size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX], const struct gw_config *c,
+			   const struct gw_config_gates *gates);
+
 /* `name` is the key's, or the region of a cost. */
 int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char *name, const char *text,
 		  struct gw_diag *why);

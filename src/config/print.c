@@ -1,6 +1,7 @@
 /* A configuration, or the table, as a file. */
 #include <string.h>
 
+#include "base/utf8.h"
 #include "config/keys.h"
 
 enum { COMMENT_COLUMNS = 100 };
@@ -23,10 +24,30 @@ static void put_comment(struct gw_wr *w, const char *text)
 	}
 }
 
-/* After a space, ';' would begin a comment. */
+/* Whether the reader would take a part of the value for quotes, padding or a comment. */
+static int needs_quotes(const char *value)
+{
+	size_t n = strlen(value);
+
+	for (size_t at = 0; at < n; at++) {
+		size_t next = at + gw_utf8_blank(value + at, n - at);
+
+		if (next > at && (!at || strchr("#;", value[next])))
+			return 1;
+	}
+	return n && (strchr("\"'#", value[0]) || !strncmp(value, "\xe2\x80", 2));
+}
+
 static void put_pair(struct gw_wr *w, const char *name, const char *value)
 {
-	gw_wr_print(w, "%s =%s%s\n", name, value[0] && value[0] != ';' ? " " : "", value);
+	if (!needs_quotes(value)) { /* after a space, ';' would begin a comment */
+		gw_wr_print(w, "%s =%s%s\n", name, value[0] && value[0] != ';' ? " " : "", value);
+		return;
+	}
+	gw_wr_print(w, "%s = \"", name);
+	for (; *value; value++)
+		gw_wr_print(w, "%s%c", *value == '"' ? "\"" : "", *value);
+	gw_wr_print(w, "\"\n");
 }
 
 int gw_config_print(FILE *to)

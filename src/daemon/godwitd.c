@@ -458,6 +458,7 @@ int main(int argc, char **argv)
 	if (h.opt.print_config)
 		return gw_config_print(stdout) ? 1 : 0;
 	(void)gethostname(h.system_name, sizeof h.system_name);
+	h.system_name[GW_NAME_MAX] = 0; /* Linux allows one byte more than a member record */
 	err = load_config(&h, &h.cfg, &why);
 	if (!err)
 		err = gw_format_check(h.fs, h.cfg.host_state, &why);

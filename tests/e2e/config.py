@@ -13,7 +13,8 @@ from common import BUILD, TOP, main
 from mesh import Lab
 from procs import run
 
-sys.path.append(str(TOP / "tests/py"))
+sys.path += [str(TOP / "tests/py"), str(TOP / "tests/gate")]
+from parts import free_port  # noqa: E402
 from tables import rows  # noqa: E402
 
 Values = dict[str, str]
@@ -34,7 +35,7 @@ def key_of(row: list[str]) -> Key:
     if kind in ("TEXT", "PATH"):
         return Key(name, reloads, ["other", "127.0.0.9:9", "http://other"], ["x" * (high + 1)])
     if kind == "FLAG":
-        return Key(name, reloads, ["yes", "no"], ["1"])
+        return Key(name, reloads, ["yes", "no"], ["2"])
     scale, unit = (10**6, "ms") if kind == "DURATION" else (1, "")
     low, high = low // scale, high // scale
     return Key(name, reloads, [f"{high}{unit}", f"{low}{unit}"], [f"{high + 1}{unit}", f"{low - 1}{unit}", "1x"])
@@ -125,6 +126,41 @@ class Test:
             assert not s.recv(1)
         self.host.wait_up()
 
+    def names(self) -> None:
+        """The daemon listens at host names, and `config check` says where it could not."""
+        self.host.stop()
+        ports = {key: free_port() for key in ("network.control", "network.bulk", "network.join", "monitor.listen")}
+        assert self.is_good({key: f"localhost:{port}" for key, port in ports.items()})
+        self.host.process.start([self.tools.godwitd, "--config", str(self.host.conf)])
+        self.host.wait_up()
+        for port in ports.values():
+            socket.create_connection(("localhost", port)).close()
+        check = ["config", "check", str(self.host.conf)]
+        self.write(self.base | {"monitor.listen": "a..b:7600"})  # no name server is asked about an empty label
+        self.tools.refused(7, "monitor.listen = a..b:7600: cannot resolve a..b", *check)
+        self.write(self.base | {"monitor.listen": "192.0.2.1:7600", "publish.release_key": "/no/key"})
+        said = run([self.tools.godwit, *check]).stderr
+        assert "192.0.2.1:7600: this host has no such address" in said and "/no/key: this host has no such file" in said, said
+
+    def mounted_secret(self) -> None:
+        """A release key as the kubelet provides it: behind two links, on a read-only tmpfs."""
+        if run(["unshare", "--map-root-user", "--mount", "true"]).returncode:
+            print("NOT RUN: mounted secrets, because no mount namespace can be made here")
+            return
+        at = self.lab.root / "mounted"
+        at.mkdir()
+        self.write(self.base | {"publish.release_key": f"{at}/key"})
+        script = """at=$1; mount $2 $at; mkdir -p $at/..1; install -m $3 $5 $at/..1/key
+            ln -sfn ..1 $at/..data; ln -sf ..data/key $at/key; mount -o remount,bind,$4 $at; shift 5; exec "$@" """
+        tmpfs, disk = "-t tmpfs tmpfs", f"--bind {at}"
+        on_disk = run(["stat", "-fc", "%T", str(at)]).stdout.strip() != "tmpfs"
+        for source, mode, access, good in ((tmpfs, "644", "ro", True), (tmpfs, "440", "ro", True), (disk, "440", "ro", True),
+                                           (tmpfs, "644", "rw", False), (tmpfs, "440", "rw", False),
+                                           (disk, "644", "ro", not on_disk)):
+            r = run(["unshare", "--map-root-user", "--mount", "sh", "-ec", script, "-", str(at), source, mode, access,
+                     self.base["publish.release_key"], self.tools.godwitd, "--check", "--config", str(self.host.conf)])
+            assert r.returncode == (0 if good else 7) and (good or f"(mode {mode})" in r.stderr), (source, mode, access, r)
+
     def without(self) -> None:
         self.host.conf.unlink()
         self.tools.refused(7, "cannot read", "config", "reload", *self.at)
@@ -147,6 +183,8 @@ def test() -> None:
         for key in keys:
             t.walk(key)
         lab.wait("the count of what the flood would have logged", 60, lambda: t.host.log_has("lines_left_out", "local_peer_refused"))
+        t.names()
+        t.mounted_secret()
         t.without()
     print(f"{len(keys)} keys, {sum(k.reloads for k in keys)} of them by reload")
 

@@ -158,8 +158,8 @@ static int listen_at(struct gw_join *j, const char *endpoint, struct gw_diag *wh
 	j->inbound.silent_ns = SILENT_NS;
 	j->inbound.gone = conn_gone;
 	err = gw_inbound_init(&j->inbound, gw_net_context(j->c.net, GW_NET_JOIN_IN), GW_NET_JOIN_IN, j->c.seed);
-	if (!err && zmq_bind(j->socket, endpoint))
-		err = gw_diag_set(why, gw_net_error(), "cannot listen at %s: %s", j->c.bind, zmq_strerror(errno));
+	if (!err)
+		err = gw_net_bind(j->socket, endpoint, why);
 	if (!err)
 		err = gw_pump_add(&j->pump, &j->frames, j->socket, requests, j);
 	return err;

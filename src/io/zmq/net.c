@@ -1,6 +1,7 @@
 #include "io/zmq/net.h"
 
 #include <errno.h>
+#include <netdb.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -258,6 +259,46 @@ int gw_net_endpoint_from(char out[2 * GW_NET_ENDPOINT_MAX], const char *source, 
 	else
 		(void)snprintf(out, 2 * GW_NET_ENDPOINT_MAX, "%s", to);
 	return 0;
+}
+
+/* Binds to the first address of that family that the name has here. Returns 0 or an errno, ENODEV if there is none. */
+static int bind_name(void *socket, const char *name, int family, const char *port)
+{
+	struct addrinfo hints = {.ai_family = family, .ai_socktype = SOCK_STREAM}, *found;
+	char number[80], endpoint[GW_NET_ENDPOINT_MAX];
+	int err = ENODEV;
+
+	if (getaddrinfo(name, NULL, &hints, &found))
+		return err;
+	for (const struct addrinfo *a = found; a && err && err != EADDRINUSE; a = a->ai_next) {
+		if (getnameinfo(a->ai_addr, a->ai_addrlen, number, sizeof number, NULL, 0, NI_NUMERICHOST))
+			continue;
+		(void)snprintf(endpoint, sizeof endpoint, family == AF_INET6 ? "tcp://[%s]%.8s" : "tcp://%s%.8s", number, port);
+		err = zmq_bind(socket, endpoint) ? errno : 0;
+	}
+	freeaddrinfo(found);
+	return err;
+}
+
+int gw_net_bind(void *socket, const char *endpoint, struct gw_diag *why)
+{
+	const char *address = endpoint + strlen("tcp://"), *port = strrchr(address, ':');
+	char name[GW_NET_ENDPOINT_MAX];
+	int err = zmq_bind(socket, endpoint) ? errno : 0;
+
+	/* libzmq resolves names only to connect, and then prefers IPv6. Peers that dial this name must find us there. */
+	if (err == ENODEV && port) {
+		(void)snprintf(name, sizeof name, "%.*s", (int)(port - address), address);
+		err = bind_name(socket, name, AF_INET6, port);
+		if (err && err != EADDRINUSE)
+			err = bind_name(socket, name, AF_INET, port);
+	}
+	if (!err)
+		return 0;
+	errno = err;
+	return gw_diag_set(why, gw_net_error(), "cannot listen at %s: %s%s", address,
+			   err == ENODEV ? "no host or interface has this name" : zmq_strerror(err),
+			   err == ENODEV || err == EADDRNOTAVAIL ? "; use an address of this host, or 0.0.0.0" : "");
 }
 
 int gw_net_bound(void *socket, char out[GW_NET_ENDPOINT_MAX])

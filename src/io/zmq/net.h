@@ -100,6 +100,8 @@ void *gw_net_context(struct gw_net *n, enum gw_net_use use);
 int gw_net_endpoint(char out[GW_NET_ENDPOINT_MAX], const char *address);
 /* The same for connecting from a local address, a number without port; NULL or "": from any. */
 int gw_net_endpoint_from(char out[2 * GW_NET_ENDPOINT_MAX], const char *source, const char *address);
+/* Binds to an endpoint whose host is a number, an interface or a host name. */
+int gw_net_bind(void *socket, const char *endpoint, struct gw_diag *why);
 /* The address a bound socket has got, without "tcp://". */
 int gw_net_bound(void *socket, char out[GW_NET_ENDPOINT_MAX]);
 /* zmq's errno as one of ours. */

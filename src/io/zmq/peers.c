@@ -349,8 +349,8 @@ static int open_inbox(struct gw_peers *p, enum gw_channel channel, struct gw_dia
 	b->inbound.dropped = conn_dropped;
 	b->inbound.ctx = b;
 	err = gw_inbound_init(&b->inbound, gw_net_context(p->c.net, use_in[channel]), use_in[channel], p->c.seed);
-	if (!err && zmq_bind(b->socket, endpoint))
-		err = gw_diag_set(why, gw_net_error(), "cannot listen at %s: %s", p->c.bind[channel], zmq_strerror(errno));
+	if (!err)
+		err = gw_net_bind(b->socket, endpoint, why);
 	if (!err)
 		err = gw_pump_add(&p->pump, &b->frames, b->socket, inbox_frames, b);
 	return err;

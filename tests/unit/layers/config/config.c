@@ -53,7 +53,10 @@ START_TEST(refusals_name_the_line_and_the_key)
 		{"[limits]\nworkers = -1\n", "t.conf:2: limits.workers = -1: expected an integer"},
 		{"[publish]\nhead_renew = 20\n", "t.conf:2: publish.head_renew = 20: expected a duration"},
 		{"[host]\nname\n", "t.conf:2: expected [section]"},
-		{"[host]\n name = a\n", "t.conf:2: the line starts with a space"},
+		{"[host]\nstate = /a\n  /b\n", "t.conf:3: expected [section] or key = value, all on one line: /b"},
+		{"[host]\r\n\r\nstate = \"/a\r\n", "t.conf:3: the closing quote is missing: state = \"/a"},
+		{"[serve]\nrelay = 'a', 'b'\n", "t.conf:2: unexpected text after the closing quote; put one pair"},
+		{"[host]\ndisk = 1G\n", "t.conf:2: host.disk: no such key; [limits] has a key of that name"},
 		{"[publish]\nhead_expiry = 2h\n", "t.conf:2: publish.head_expiry = 2h: out of range; the limits are 1s to 1h"},
 		{"[limits]\nworkers = 999\n", "t.conf:2: limits.workers = 999: out of range; the limits are 0 to 256"},
 		{"[cost]\nus = x\n", "t.conf:2: cost.us = x: expected an integer"},
@@ -71,7 +74,9 @@ START_TEST(refusals_name_the_line_and_the_key)
 	memcpy(line, "[host]\nname = ", 14);
 	line[sizeof line - 1] = 0;
 	ck_assert_int_eq(parse(line), GW_ECONFIG);
-	ck_assert_str_eq(why.text, "t.conf:2: the line is longer than 196 bytes");
+	ck_assert_ptr_nonnull(strstr(why.text, "xxx...: the value is 497 bytes long, but must be 0 to 63 bytes long"));
+	ck_assert_int_eq(parse("[network]\nmirror = 'https://me:word@a/b\n"), GW_ECONFIG);
+	ck_assert_ptr_null(strstr(why.text, "word"));
 	ck_assert_int_eq(gw_config_parse(&c, "[host]\0", 7, "t.conf", NULL), GW_ECONFIG);
 	ck_assert_int_eq(parse("[host] ; here\n \t\nname = a\n "), 0);
 }
@@ -94,7 +99,17 @@ START_TEST(keys_must_fit_together)
 		 "t.conf: network.bulk = 10.0.0.1:99999: expected a listen address"},
 		{"[network]\nbulk = 0.0.0.0:7601\n", "t.conf: network.control and network.bulk are both 0.0.0.0:7601"},
 		{"[network]\njoin = 0.0.0.0:7602\n",
-		 "t.conf: network.join = 0.0.0.0:7602: network.control or network.bulk uses"},
+		 "t.conf: network.bulk and network.join are both 0.0.0.0:7602"},
+		{"[monitor]\nlisten = localhost:7601\n",
+		 "t.conf: network.control = 0.0.0.0:7601 and monitor.listen = localhost:7601 overlap"},
+		{"[host]\nisland = i\n[serve]\npolicy = p\n[gate]\nlisten = a:1, a:1\nengine = a:2, a:3\n",
+		 "t.conf: gate.listen and gate.listen are both a:1"},
+		{"[host]\nisland = i\n[serve]\npolicy = p\n[gate]\nlisten = a:1\nengine = a:1\n",
+		 "t.conf: gate.listen and gate.engine are both a:1"},
+		{"[monitor]\nlisten = unix:\n", "t.conf: monitor.listen = unix:: expected a socket path"},
+		{"[network]\nsource = 10.0.0.1:1\n", "t.conf: network.source = 10.0.0.1:1: expected one local address"},
+		{"[publish]\npolicy = a, b, a\n", "t.conf: publish.policy = a, b, a: a is listed twice"},
+		{"[publish]\npolicy = a b c d e f g h i\n", "t.conf: publish.policy = a b c d e f g h i: a host can publish at most 8"},
 		{"[network]\ncontrol_any = 0.0.0.0:7601\nbulk_any = 1.2.3.4:1\n",
 		 "t.conf: network.control_any = 0.0.0.0:7601: expected an address that other hosts can reach"},
 		{"[network]\nbulk_any = 1.2.3.4:7602\n",
@@ -126,6 +141,95 @@ START_TEST(keys_must_fit_together)
 	}
 	for (size_t i = 0; i < sizeof good / sizeof good[0]; i++)
 		ck_assert_msg(!parse(good[i]), "%s", why.text);
+}
+END_TEST
+
+/* Also checks that the printed configuration reads back equal. */
+static void accept_text(const char *text)
+{
+	static struct gw_config again;
+	struct gw_wr w;
+
+	ck_assert_msg(!parse(text), "%s", why.text);
+	gw_wr_init(&w, GW_CONFIG_FILE_MAX);
+	ck_assert_int_eq(gw_config_write(&c, &w), 0);
+	ck_assert_msg(!gw_config_parse(&again, (const char *)w.p, w.n, "again", &why), "%s", why.text);
+	ck_assert_msg(!memcmp(&c, &again, sizeof c), "%s", text);
+	gw_wr_free(&w);
+}
+
+START_TEST(lines_as_people_type_them)
+{
+	static const char *const rows[][2] = {
+		{"[host]\nstate = /srv/godwit # on the NVMe\n", "/srv/godwit"},
+		{"[host]\nstate = /srv/godwit\t; it's fast\n", "/srv/godwit"},
+		{"[host]\nstate = \"/srv/godwit\"\n", "/srv/godwit"},
+		{"[host]\nstate: '/srv/godwit' # it's fast", "/srv/godwit"},
+		{"[host]\nstate = \xe2\x80\x9c/srv/godwit\xe2\x80\x9d\n", "/srv/godwit"},
+		{"[host]\nstate\xc2\xa0=\xc2\xa0/srv/godwit\xc2\xa0\n", "/srv/godwit"},
+		{"  [ Host ] # this one\n  name = a\n\t# note\n\tState = /srv/godwit\n", "/srv/godwit"},
+		{"\xef\xbb\xbf[host]\r\nstate = /srv/godwit\r\n", "/srv/godwit"},
+		{"# note\r[host]\rstate = /srv/godwit\r", "/srv/godwit"},
+		{"[host]\nstate = /srv/a#1;2\n", "/srv/a#1;2"},
+		{"[host]\nstate =#1\n", "#1"},
+		{"[host]\nstate = /srv/bob's \"disk\"\n", "/srv/bob's \"disk\""},
+		{"[host]\nstate = \"/srv/a #1 ;2 \" # note\n", "/srv/a #1 ;2 "},
+		{"[host]\nstate = '\"it''s\"'\n", "\"it's\""},
+	};
+	char text[4096];
+
+	for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+		accept_text(rows[i][0]);
+		ck_assert_str_eq(c.host_state, rows[i][1]);
+	}
+	(void)snprintf(text, sizeof text, "#%900s\n[host]\n%900s%900s # %900s\n", "name = a", "state =", "/a", "run = /b");
+	accept_text(text);
+	ck_assert_str_eq(c.host_state, "/a");
+	ck_assert_str_eq(c.host_run, "/run/godwit");
+	accept_text("[log]\nlevel = DEBUG\n[serve]\ndisk-every = \"3\"\ncheckpoint = # none\nrelay = \"\"\n");
+	ck_assert_str_eq(c.log_level, "debug");
+	ck_assert_uint_eq(c.serve_disk_every, 3);
+	ck_assert(!c.serve_checkpoint[0] && !c.serve_relay[0]);
+}
+END_TEST
+
+START_TEST(values_as_people_type_them)
+{
+	const uint64_t ms = 1000000, refused = UINT64_MAX;
+	const char *disk = "[limits]\ndisk", *rate = "[limits]\nrate", *stall = "[limits]\nstall", *group = "[serve]\ngroup";
+	const struct {
+		const char *key, *text;
+		uint64_t value;
+	} rows[] = {
+		{disk, "10G", 10ull << 30}, {disk, "10g", 10ull << 30}, {disk, "10GB", 10000000000},
+		{disk, "10 gb", 10000000000}, {disk, "1.5GiB", 3ull << 29}, {disk, "500Gi", 500ull << 30},
+		{disk, "0.1K", 102}, {disk, "64kB", 64000}, {disk, "1PiB", 1ull << 50}, {disk, "512 B", 512},
+		{disk, "10Gb", refused}, {disk, "1,5G", refused}, {disk, "1.000", refused}, {disk, "0.0001K", refused},
+		{disk, "1G/s", refused}, {disk, "G", refused}, {disk, "1G 1M", refused}, {disk, "", refused},
+		{disk, "18446744073709551617", refused},
+		{rate, "100MB/s", 100000000}, {rate, "10Gbit", refused}, {rate, "10Gbps", refused},
+		{stall, "0", 0}, {stall, "30 s", 30000 * ms}, {stall, "1.5s", 1500 * ms}, {stall, ".25s", 250 * ms},
+		{stall, "1m30s", 90000 * ms}, {stall, "1 hour 5 min", 3900000 * ms}, {stall, "0.1h", 360000 * ms},
+		{stall, "30", refused}, {stall, "1m30", refused}, {stall, "1s1m", refused}, {stall, "1M", refused},
+		{stall, "0.5ms", refused}, {stall, "-1s", refused}, {stall, "", refused},
+		{group, "true", 1}, {group, "On", 1}, {group, "YES", 1}, {group, "1", 1}, {group, "False", 0},
+		{group, "off", 0}, {group, "no", 0}, {group, "0", 0}, {group, "maybe", refused}, {group, "", refused},
+	};
+	char text[128];
+
+	for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+		const char *key = rows[i].key;
+
+		(void)snprintf(text, sizeof text, "%s = %s\n", key, rows[i].text);
+		if (rows[i].value == refused) {
+			ck_assert_msg(parse(text) == GW_ECONFIG, "%s", text);
+			ck_assert_msg(strstr(why.text, rows[i].text) && strstr(why.text, "expected"), "%s", why.text);
+			continue;
+		}
+		accept_text(text);
+		ck_assert_uint_eq(key == disk ? c.limits_disk : key == rate ? c.limits_rate :
+				  key == stall ? c.limits_stall : c.serve_group, rows[i].value);
+	}
 }
 END_TEST
 
@@ -179,6 +283,8 @@ static Suite *suite(void)
 	tcase_add_test(t, values_of_each_type);
 	tcase_add_test(t, refusals_name_the_line_and_the_key);
 	tcase_add_test(t, keys_must_fit_together);
+	tcase_add_test(t, lines_as_people_type_them);
+	tcase_add_test(t, values_as_people_type_them);
 	tcase_add_test(t, the_longest_value_survives_the_reader);
 	tcase_add_test(t, reload_is_all_or_nothing);
 	tcase_add_test(t, heads_are_renewed_before_they_expire);
