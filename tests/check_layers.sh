@@ -125,6 +125,7 @@ for layer in $pure; do
 	more='-'
 	case $layer in
 	trust) more='crypto_.*|randombytes_buf|sodium_.*' ;; # keys are made here, by libsodium
+	weights) more='fnmatch' ;;
 	export) more='XXH.*|adler32_z' ;;
 	patch) more='pthread_once' ;;                        # which instructions the processor has
 	esac

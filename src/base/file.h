@@ -33,6 +33,8 @@ struct gw_stat {
 	uint64_t mtime_ns; /* since the epoch */
 	uint64_t inode;
 	unsigned mode;     /* permission bits */
+	uint32_t owner;    /* user id */
+	uint64_t links;    /* how many names the file has */
 };
 
 /* A mapping. `p` is valid for `n` bytes until unmap; n = 0 gives a non-NULL p. */

@@ -56,7 +56,7 @@ static void hook_bits(void *ctx, const struct gw_table *t, const char *tensor,
 	struct gw_checkpoint *c;
 
 	if (gw_table_version(t) != cfg->base_version || memcmp(gw_table_run(t), cfg->base_run, 16) != 0 ||
-	    gw_checkpoint_open(&c, cfg->fs, cfg->base, NULL))
+	    gw_checkpoint_open_model(&c, cfg->fs, cfg->base, NULL))
 		return;
 	found = gw_checkpoint_find(c, tensor);
 	if (found)

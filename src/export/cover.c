@@ -20,12 +20,19 @@ static int ends_with_any(const char *name, const char *const *ends)
 	return *ends != NULL;
 }
 
-int gw_cover_is_of_model(const char *name, const struct gw_stat *st)
+/* ZeRO-3 and FSDP leave tensors without elements in a save for which the parameters were not gathered. */
+int gw_cover_placeholders(const struct gw_checkpoint *c, struct gw_diag *why)
 {
-	static const char *const state[] = {".pt", ".pth", ".bin", ".distcp", ".tmp", "STABLE", "trainer_state.json",
-					    NULL};
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(c, i);
 
-	return st->type != GW_FILE_DIR && name[0] != '.' && !ends_with_any(name, state);
+		if (!t->bytes && (ends_with(t->name, ".weight") || strstr(t->name, "lora_") ||
+				  (t->rank == 1 && gw_dtype_is_float(t->dtype) && strchr(t->name, '.'))))
+			return gw_diag_set(why, GW_EMALFORMED,
+					   "%s: tensor %.200s is empty; gather the parameters from all ranks before saving",
+					   gw_checkpoint_path(c), t->name);
+	}
+	return 0;
 }
 
 int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why)
@@ -35,6 +42,8 @@ int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why)
 	if (gw_checkpoint_shards(next) == 1 && !strcmp(gw_checkpoint_shard(next, 0)->name, "adapter_model.safetensors"))
 		return gw_diag_set(why, GW_EINVAL, "%s is a LoRA adapter, not a model; publish it with --adapter NAME",
 				   gw_checkpoint_path(next));
+	if (gw_cover_placeholders(next, why))
+		return GW_EMALFORMED;
 	if (gw_checkpoint_is_file(next) || gw_checkpoint_find_other(next, GW_INDEX_NAME))
 		return 0;
 	for (uint32_t i = 0; i < gw_checkpoint_shards(next); i++) {
@@ -55,19 +64,11 @@ static int same_form(const struct gw_tensor *a, const struct gw_tensor *b)
 	       (!a->rank || !memcmp(a->shape, b->shape, a->rank * sizeof *a->shape));
 }
 
-/* At any depth: multimodal models say it in their text_config. */
-static int is_untied(const struct gw_checkpoint *base)
+static struct gw_model_config config_of(const struct gw_checkpoint *base)
 {
-	static const char key[] = "\"tie_word_embeddings\"";
 	const struct gw_other_file *f = gw_checkpoint_find_other(base, "config.json");
-	const uint8_t *at = f ? memmem(f->p, f->bytes, key, sizeof key - 1) : NULL;
 
-	if (!at)
-		return 0;
-	for (at += sizeof key - 1; at < f->p + f->bytes; at++)
-		if (!strchr(": \t\r\n", *at))
-			return *at == 'f';
-	return 0;
+	return f ? gw_model_config_read(f->p, f->bytes) : (struct gw_model_config){0};
 }
 
 /* The tensor of `without` whose namesake in `with` is tied to t. Equal bits alone say nothing: all norms begin as ones.
@@ -89,12 +90,25 @@ static const struct gw_tensor *twin(const struct gw_checkpoint *with, const stru
 	return NULL;
 }
 
-const struct gw_tensor *gw_cover_source(const struct gw_checkpoint *base, const struct gw_tensor *t,
-					const struct gw_checkpoint *next)
+void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next)
 {
-	const struct gw_tensor *found = gw_checkpoint_find(next, t->name);
+	*c = (struct gw_cover){.base = base, .next = next, .config = config_of(base), .drops_mtp = 1};
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(next); i++)
+		if (gw_model_config_is_mtp(&c->config, gw_checkpoint_tensor(next, i)->name))
+			c->drops_mtp = 0;
+}
 
-	return found || is_untied(base) ? found : twin(base, t, next);
+/* A trainer that saves part of the MTP layers has loaded them, so the rest is missing and must not be kept. */
+static int is_kept(const struct gw_cover *c, const struct gw_tensor *t)
+{
+	return c->drops_mtp && gw_model_config_is_mtp(&c->config, t->name);
+}
+
+const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t)
+{
+	const struct gw_tensor *found = gw_checkpoint_find(c->next, t->name);
+
+	return found || c->config.untied || is_kept(c, t) ? found : twin(c->base, t, c->next);
 }
 
 /* --- gaps --- */
@@ -110,8 +124,8 @@ struct finding {
 	char names[200];
 };
 
-static void find_gaps(struct gaps *g, const struct gw_checkpoint *with, const struct gw_checkpoint *without, int untied,
-		      const char **tied)
+static void find_gaps(struct gaps *g, struct gw_cover *c, const struct gw_checkpoint *with,
+		      const struct gw_checkpoint *without)
 {
 	g->n = g->beyond = 0;
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(with); i++) {
@@ -119,8 +133,10 @@ static void find_gaps(struct gaps *g, const struct gw_checkpoint *with, const st
 
 		if (gw_checkpoint_find(without, t->name))
 			continue;
-		if (!untied && twin(with, t, without))
-			*tied = t->name;
+		if (is_kept(c, t))
+			c->kept++;
+		else if (!c->config.untied && twin(with, t, without))
+			c->tied = t->name;
 		else if (g->n < GAPS_MAX)
 			g->v[g->n++] = t;
 		else
@@ -175,9 +191,9 @@ static void note_form(struct finding *f, const struct gw_tensor *old, const stru
 	note(f, t->name, form);
 }
 
-int gw_cover_check(const struct gw_checkpoint *base, const struct gw_checkpoint *next, const char **tied,
-		   struct gw_diag *why)
+int gw_cover_check(struct gw_cover *c, struct gw_diag *why)
 {
+	const struct gw_checkpoint *base = c->base, *next = c->next;
 	struct finding f[] = {
 		{.what = "renamed"}, {.what = "missing"}, {.what = "extra"}, {.what =
 			"with a different dtype or shape"}};
@@ -185,9 +201,8 @@ int gw_cover_check(const struct gw_checkpoint *base, const struct gw_checkpoint 
 	char text[sizeof why->text];
 	size_t n = 0;
 
-	*tied = NULL;
-	find_gaps(&missing, base, next, is_untied(base), tied);
-	find_gaps(&extra, next, base, is_untied(base), tied);
+	find_gaps(&missing, c, base, next);
+	find_gaps(&extra, c, next, base);
 	note_renamed(&f[0], &missing, &extra);
 	note_gaps(&f[1], &missing);
 	note_gaps(&f[2], &extra);

@@ -4,12 +4,13 @@
 
 #include "base/publish.h"
 #include "export/delta.h"
+#include "weights/listing.h"
 
 static int read_index(struct gw_delta *out, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
 	struct gw_mapping m;
 	struct gw_file *f;
-	int err = gw_fs_open(fs, path, GW_OPEN_READ | GW_OPEN_NOFOLLOW, &f);
+	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
 
 	if (err)
 		return err;
@@ -25,7 +26,7 @@ int gw_delta_read(struct gw_delta *out, struct gw_fs *fs, const char *path, stru
 {
 	char *index = gw_path_join(path, GW_INDEX_NAME);
 	struct gw_stat st;
-	int err = index ? gw_fs_stat(fs, index, &st) : GW_ENOMEM;
+	int err = index ? gw_listing_stat(fs, index, &st) : GW_ENOMEM;
 
 	*out = (struct gw_delta){0};
 	if (!err && st.type == GW_FILE_REGULAR)

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "export/cover.h"
 #include "weights/json.h"
 
 #define CONFIG "adapter_config.json"
@@ -51,5 +52,5 @@ int gw_lora_check(const struct gw_checkpoint *c, struct gw_diag *why)
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
 		for (size_t k = 0; !err && k < sizeof marks / sizeof *marks; k++)
 			err = check_factor(c, gw_checkpoint_tensor(c, i), marks[k], "BA"[k % 2], why);
-	return err;
+	return err ? err : gw_cover_placeholders(c, why);
 }

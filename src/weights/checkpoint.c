@@ -4,10 +4,12 @@
 #include <string.h>
 
 #include "base/publish.h"
-#include "base/utf8.h"
 #include "weights/index.h"
+#include "weights/listing.h"
 
-static const char shard_suffix[] = ".safetensors";
+#define SINGLE_NAME "model.safetensors"
+
+enum { FILES_MAX = GW_CHECKPOINT_SHARDS_MAX + GW_CHECKPOINT_OTHERS_MAX };
 
 /* A file at the folder's top, mapped. */
 struct file {
@@ -23,10 +25,13 @@ struct file {
 struct gw_checkpoint {
 	struct gw_fs *fs;
 	char *path;
-	gw_checkpoint_filter *wanted;
+	gw_checkpoint_filter *also; /* NULL where every file is read */
+	const void *also_ctx;
+	struct gw_left_out left_out;
+	char *second_copy;
 	int is_file;
 	struct file *files; /* bytewise order of names; shards and others mixed */
-	uint32_t file_count;
+	uint32_t file_count, file_cap;
 	struct gw_shard *shards;
 	struct gw_other_file *others;
 	uint32_t shard_count, other_count;
@@ -37,85 +42,36 @@ struct gw_checkpoint {
 
 /* --- which files there are -------------------------------------------------------------------- */
 
-static int is_shard_name(const char *name)
+static int add_file(void *ctx, const char *name)
 {
-	size_t n = strlen(name), m = sizeof shard_suffix - 1;
+	struct gw_checkpoint *c = ctx;
 
-	return n > m && !strcmp(name + n - m, shard_suffix);
-}
-
-/* What may not lie in a checkpoint folder is refused by name. */
-static int refuse_odd(const char *dir, const char *name, const struct gw_stat *st, struct gw_diag *why)
-{
-	char clean[256];
-
-	if (!gw_utf8_ok(name, strlen(name))) {
-		(void)gw_utf8_clean(clean, sizeof clean, name);
-		return gw_diag_set(why, GW_EINVAL, "%s/%s: the file name is not UTF-8; rename the file", dir, clean);
-	}
-	if (st->type == GW_FILE_LINK)
-		return gw_diag_set(why, GW_EINVAL,
-				   "%s/%s is a symbolic link, but a checkpoint directory may hold only regular "
-				   "files; replace it with a copy", dir,
-				   name);
-	if (st->type == GW_FILE_DIR)
-		return gw_diag_set(why, GW_EINVAL,
-				   "%s/%s is a directory, but a checkpoint may not have subdirectories; move it "
-				   "elsewhere", dir,
-				   name);
-	if (st->type != GW_FILE_REGULAR)
-		return gw_diag_set(why, GW_EINVAL, "%s/%s is not a regular file; move it out of the checkpoint",
-				   dir, name);
-	if (!is_shard_name(name) && st->size > GW_OTHER_FILE_MAX)
-		return gw_diag_set(why, GW_ELIMIT,
-				   "%s/%s has %llu bytes, but files other than weights are limited to 64 MiB; move "
-				   "it out of the checkpoint", dir,
-				   name, (unsigned long long)st->size);
-	return 0;
-}
-
-struct listing {
-	struct gw_checkpoint *c;
-	struct gw_diag *why;
-	uint32_t cap;
-};
-
-static int add_file(struct gw_checkpoint *c, const char *name, uint32_t *cap)
-{
-	if (c->file_count == *cap) {
-		uint32_t more = *cap ? 2 * *cap : 16;
+	if (c->file_count == FILES_MAX)
+		return GW_ELIMIT;
+	if (c->file_count == c->file_cap) {
+		uint32_t more = c->file_cap ? 2 * c->file_cap : 16;
 		struct file *grown = realloc(c->files, more * sizeof *grown);
 
 		if (!grown)
 			return GW_ENOMEM;
 		c->files = grown;
-		*cap = more;
+		c->file_cap = more;
 	}
 	memset(&c->files[c->file_count], 0, sizeof *c->files);
 	c->files[c->file_count].name = strdup(name);
 	if (!c->files[c->file_count].name)
 		return GW_ENOMEM;
-	c->files[c->file_count++].is_shard = is_shard_name(name);
+	c->files[c->file_count++].is_shard = gw_listing_is_shard(name);
 	return 0;
 }
 
-static int list_entry(void *ctx, const char *name)
+static void free_file(struct gw_checkpoint *c, struct file *f)
 {
-	struct listing *l = ctx;
-	struct gw_checkpoint *c = l->c;
-	char *path = gw_path_join(c->path, name);
-	struct gw_stat st;
-	int err = path ? gw_fs_stat(c->fs, path, &st) : GW_ENOMEM;
-
-	free(path);
-	if (err)
-		return gw_diag_set(l->why, err, "%s/%s: %s", c->path, name, gw_err_text(err));
-	if (c->wanted && !c->wanted(name, &st))
-		return 0;
-	err = refuse_odd(c->path, name, &st, l->why);
-	if (!err && c->file_count == GW_CHECKPOINT_SHARDS_MAX + GW_CHECKPOINT_OTHERS_MAX)
-		err = gw_diag_set(l->why, GW_ELIMIT, "%s holds too many files for a checkpoint", c->path);
-	return err ? err : add_file(c, name, &l->cap);
+	gw_safetensors_free(f->header);
+	free(f->served);
+	if (f->mapped)
+		(void)gw_fs_unmap(c->fs, &f->map);
+	free(f->name);
 }
 
 static struct file *find_file(const struct gw_checkpoint *c, const char *name)
@@ -128,6 +84,19 @@ static struct file *find_file(const struct gw_checkpoint *c, const char *name)
 
 /* --- mapping ---------------------------------------------------------------------------------- */
 
+/* Whether the reader may leave the file out. */
+static int is_optional(const struct gw_checkpoint *c, const struct file *f)
+{
+	return c->also && !c->is_file && !c->also(c->also_ctx, f->name);
+}
+
+static int is_lfs_pointer(const struct gw_mapping *m)
+{
+	static const char start[] = "version https://git-lfs.github.com/spec/";
+
+	return m->n >= sizeof start && !memcmp(m->p, start, sizeof start - 1);
+}
+
 static int map_file(struct gw_checkpoint *c, struct file *f, struct gw_diag *why)
 {
 	char *path = c->is_file ? strdup(c->path) : gw_path_join(c->path, f->name);
@@ -137,7 +106,7 @@ static int map_file(struct gw_checkpoint *c, struct file *f, struct gw_diag *why
 
 	if (!path)
 		goto err0;
-	err = gw_fs_open(c->fs, path, GW_OPEN_READ | (c->is_file ? 0U : GW_OPEN_NOFOLLOW), &file);
+	err = gw_fs_open(c->fs, path, GW_OPEN_READ, &file);
 	if (err)
 		goto err1;
 	err = gw_fs_fstat(c->fs, file, &st);
@@ -151,7 +120,13 @@ static int map_file(struct gw_checkpoint *c, struct file *f, struct gw_diag *why
 	f->mapped = !err;
 	f->st = st;
 	if (!err && !f->is_shard && f->map.n > GW_OTHER_FILE_MAX)
-		err = gw_diag_set(why, GW_ELIMIT, "%s grew beyond 64 MiB while it was being read", path);
+		err = gw_diag_set(why, GW_ELIMIT,
+				  "%s has %zu bytes, but files other than weights are limited to 64 MiB; move it out "
+				  "of the checkpoint", path, f->map.n);
+	if (!err && (f->is_shard || is_optional(c, f)) && is_lfs_pointer(&f->map))
+		err = gw_diag_set(why, GW_EMALFORMED,
+				  "%s is a Git LFS pointer, not the file itself; run `git lfs pull` in its repository",
+				  path);
 err2:
 	gw_fs_close(c->fs, file);
 err1:
@@ -197,11 +172,31 @@ static int map_files(struct gw_checkpoint *c, struct gw_diag *why)
 			return gw_diag_set(why, GW_ELIMIT, "%s holds too many files for a checkpoint", c->path);
 	}
 	if (!c->shard_count)
-		return gw_diag_set(why, GW_ENOENT, "%s holds no .safetensors file", c->path);
+		return gw_diag_set(why, GW_ENOENT, "%s holds no .safetensors file%s%s", c->path,
+				   c->left_out.count ? "; " : "", c->left_out.line);
 	return 0;
 }
 
-/* Reads the index, if there is one; the files that it names are shards, whatever their suffix. */
+static int is_indexed(const struct gw_index *x, const char *file)
+{
+	for (uint32_t i = 0; i < x->file_count; i++)
+		if (!strcmp(x->files[i], file))
+			return 1;
+	return 0;
+}
+
+/* transformers would load the single file, but vLLM and SGLang would load the shards. */
+static int refuse_two_models(const struct gw_checkpoint *c, const struct gw_index *x, struct gw_diag *why)
+{
+	const struct file *single = find_file(c, SINGLE_NAME);
+
+	if (!single || !is_optional(c, single) || is_indexed(x, SINGLE_NAME))
+		return 0;
+	return gw_diag_set(why, GW_EINVAL,
+			   "%s is ambiguous: it holds weights both in " SINGLE_NAME " and in the shards that "
+			   GW_INDEX_NAME " lists; remove the set that is out of date", c->path);
+}
+
 static int read_index(struct gw_checkpoint *c, struct gw_index *x, int *there, struct gw_diag *why)
 {
 	struct file *f = c->is_file ? NULL : find_file(c, GW_INDEX_NAME);
@@ -214,16 +209,71 @@ static int read_index(struct gw_checkpoint *c, struct gw_index *x, int *there, s
 	err = map_file(c, f, why);
 	if (!err && (err = gw_index_parse(x, f->map.p, f->map.n, why)))
 		(void)gw_diag_wrap(why, err, "%s/" GW_INDEX_NAME, c->path);
-	for (uint32_t i = 0; i < x->file_count && !err; i++) {
+	return err ? err : refuse_two_models(c, x, why);
+}
+
+/* The files that the index names are shards, whatever their suffix. */
+static int mark_shards(struct gw_checkpoint *c, const struct gw_index *x, struct gw_diag *why)
+{
+	for (uint32_t i = 0; i < x->file_count; i++) {
 		struct file *shard = find_file(c, x->files[i]);
 
-		if (shard && shard != f)
-			shard->is_shard = 1;
-		else
-			err = gw_diag_set(why, GW_ENOENT, "%s/" GW_INDEX_NAME " names %s, which is not %s", c->path,
-					  x->files[i], shard ? "a safetensors file" : "in the directory");
+		if (!shard || !strcmp(shard->name, GW_INDEX_NAME))
+			return gw_diag_set(why, GW_ENOENT, "%s/" GW_INDEX_NAME " names %s, which is not %s", c->path,
+					   x->files[i], shard ? "a safetensors file" : "in the directory");
+		shard->is_shard = 1;
 	}
-	return err;
+	return 0;
+}
+
+/* --- second copies of the weights ------------------------------------------------------------- */
+
+static int by_tensor(const void *name, const void *entry)
+{
+	return strcmp(name, ((const struct gw_index_entry *)entry)->tensor);
+}
+
+/* Whether a shard that the index does not list holds a tensor that it does list. */
+static int repeats_tensors(struct gw_checkpoint *c, struct file *f, const struct gw_index *x)
+{
+	struct gw_safetensors *header;
+	int repeats = 0;
+
+	if (!x->count || map_file(c, f, NULL) || gw_safetensors_open(&header, f->map.p, f->map.n, f->map.n, NULL))
+		return 0; /* Reading the shard will report the fault. */
+	for (uint32_t i = 0; !repeats && i < gw_safetensors_count(header); i++)
+		repeats = bsearch(gw_safetensors_at(header, i)->name, x->entries, x->count, sizeof *x->entries,
+				  by_tensor) != NULL;
+	gw_safetensors_free(header);
+	return repeats;
+}
+
+/* x: NULL where there is no index. */
+static int is_second_copy(struct gw_checkpoint *c, struct file *f, const struct gw_index *x)
+{
+	if (!is_optional(c, f) || (x && is_indexed(x, f->name)))
+		return 0;
+	if (gw_selection_is_consolidated(f->name))
+		return x || find_file(c, SINGLE_NAME);
+	return x && f->is_shard && (gw_selection_is_numbered(f->name) || repeats_tensors(c, f, x));
+}
+
+static int leave_out_second_copies(struct gw_checkpoint *c, const struct gw_index *x)
+{
+	for (uint32_t i = 0; i < c->file_count;) {
+		struct file *f = &c->files[i];
+
+		if (!is_second_copy(c, f, x)) {
+			i++;
+			continue;
+		}
+		if (f->is_shard && !c->second_copy && !(c->second_copy = strdup(f->name)))
+			return GW_ENOMEM;
+		gw_left_out_add(&c->left_out, f->name, 0);
+		free_file(c, f);
+		memmove(f, f + 1, (--c->file_count - i) * sizeof *f);
+	}
+	return 0;
 }
 
 /* --- which tensors are served ----------------------------------------------------------------- */
@@ -358,24 +408,11 @@ static void collect_carried(struct gw_checkpoint *c)
 
 /* --- opening and closing ---------------------------------------------------------------------- */
 
-/* The path may be a link, to a folder too. */
 static int look_at_path(struct gw_checkpoint *c, struct gw_diag *why)
 {
 	struct gw_stat st;
-	int err = gw_fs_stat(c->fs, c->path, &st);
+	int err = gw_listing_stat(c->fs, c->path, &st);
 
-	if (!err && st.type == GW_FILE_LINK) {
-		char *inside = gw_path_join(c->path, ".");
-		struct gw_stat target;
-
-		if (!inside)
-			return GW_ENOMEM;
-		if (!gw_fs_stat(c->fs, inside, &target))
-			st = target;
-		else
-			st.type = GW_FILE_REGULAR; /* or not: map_file looks again once it is open */
-		free(inside);
-	}
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", c->path, gw_err_text(err));
 	if (st.type != GW_FILE_DIR && st.type != GW_FILE_REGULAR)
@@ -384,19 +421,45 @@ static int look_at_path(struct gw_checkpoint *c, struct gw_diag *why)
 	return 0;
 }
 
-static int list_files(struct gw_checkpoint *c, struct gw_diag *why)
+static int list_files(struct gw_checkpoint *c, gw_checkpoint_filter *also, const void *ctx, struct gw_diag *why)
 {
-	struct listing l = {c, why, 0};
-	int err;
+	struct gw_listing l = {c->fs, c->path, also, ctx, &c->left_out, add_file, c, why};
+	int err = c->is_file ? add_file(c, gw_path_base(c->path)) : gw_listing_run(&l);
 
-	if (c->is_file) {
-		err = add_file(c, gw_path_base(c->path), &l.cap);
-		if (!err)
-			c->files[0].is_shard = 1;
-		return err;
-	}
-	err = gw_fs_list(c->fs, c->path, list_entry, &l);
-	return err ? gw_diag_set(why, err, "%s: %s", c->path, gw_err_text(err)) : 0;
+	if (err == GW_ELIMIT)
+		return gw_diag_set(why, err, "%s holds too many files for a checkpoint", c->path);
+	if (!err && c->is_file)
+		c->files[0].is_shard = 1;
+	return err;
+}
+
+struct indexed {
+	const struct gw_checkpoint *c;
+	const struct gw_index *x;
+};
+
+static int is_required(const void *ctx, const char *name)
+{
+	const struct indexed *in = ctx;
+
+	return is_indexed(in->x, name) || in->c->also(in->c->also_ctx, name);
+}
+
+static int names_litter(const struct gw_index *x)
+{
+	for (uint32_t i = 0; i < x->file_count; i++)
+		if (gw_selection_is_litter(x->files[i]))
+			return 1;
+	return 0;
+}
+
+/* The first listing left out a shard because of its name. */
+static int list_again(struct gw_checkpoint *c, const struct gw_index *x, struct gw_diag *why)
+{
+	while (c->file_count)
+		free_file(c, &c->files[--c->file_count]);
+	c->left_out = (struct gw_left_out){0};
+	return list_files(c, is_required, &(struct indexed){c, x}, why);
 }
 
 static int open_all(struct gw_checkpoint *c, struct gw_diag *why)
@@ -405,10 +468,16 @@ static int open_all(struct gw_checkpoint *c, struct gw_diag *why)
 	int indexed, err = look_at_path(c, why);
 
 	if (!err)
-		err = list_files(c, why);
+		err = list_files(c, c->also, c->also_ctx, why);
 	if (err)
 		return err;
 	err = read_index(c, &x, &indexed, why);
+	if (!err && c->also && names_litter(&x))
+		err = list_again(c, &x, why);
+	if (!err)
+		err = mark_shards(c, &x, why);
+	if (!err)
+		err = leave_out_second_copies(c, indexed ? &x : NULL);
 	if (!err)
 		err = map_files(c, why);
 	if (!err)
@@ -424,11 +493,22 @@ static int open_all(struct gw_checkpoint *c, struct gw_diag *why)
 
 int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
-	return gw_checkpoint_open_some(out, fs, path, NULL, why);
+	return gw_checkpoint_open_with(out, fs, path, NULL, NULL, why);
 }
 
-int gw_checkpoint_open_some(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *wanted,
-			    struct gw_diag *why)
+static int nothing_else(const void *ctx, const char *name)
+{
+	(void)ctx, (void)name;
+	return 0;
+}
+
+int gw_checkpoint_open_model(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
+{
+	return gw_checkpoint_open_with(out, fs, path, nothing_else, NULL, why);
+}
+
+int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *also,
+			    const void *ctx, struct gw_diag *why)
 {
 	struct gw_checkpoint *c = calloc(1, sizeof *c);
 	int err = GW_ENOMEM;
@@ -437,7 +517,8 @@ int gw_checkpoint_open_some(struct gw_checkpoint **out, struct gw_fs *fs, const 
 	if (!c)
 		return err;
 	c->fs = fs;
-	c->wanted = wanted;
+	c->also = also;
+	c->also_ctx = ctx;
 	c->path = strdup(path);
 	if (c->path)
 		err = open_all(c, why);
@@ -453,15 +534,9 @@ void gw_checkpoint_close(struct gw_checkpoint *c)
 {
 	if (!c)
 		return;
-	for (uint32_t i = 0; i < c->file_count; i++) {
-		struct file *f = &c->files[i];
-
-		gw_safetensors_free(f->header);
-		free(f->served);
-		if (f->mapped)
-			(void)gw_fs_unmap(c->fs, &f->map);
-		free(f->name);
-	}
+	for (uint32_t i = 0; i < c->file_count; i++)
+		free_file(c, &c->files[i]);
+	free(c->second_copy);
 	free(c->files);
 	free(c->shards);
 	free(c->shard_files);
@@ -493,13 +568,23 @@ int gw_checkpoint_check_unwritten(const struct gw_checkpoint *c, struct gw_diag 
 
 		if (!path)
 			return GW_ENOMEM;
-		if (!gw_fs_stat(c->fs, path, &st) &&
+		if (!gw_listing_stat(c->fs, path, &st) &&
 		    (st.inode != f->st.inode || st.size != f->st.size || st.mtime_ns != f->st.mtime_ns))
 			err = gw_diag_set(why, GW_ETRUNC,
 					  "%s is not complete: it was modified while it was being read", path);
 		free(path);
 	}
 	return err;
+}
+
+const char *gw_checkpoint_left_out(const struct gw_checkpoint *c)
+{
+	return c->left_out.line;
+}
+
+const char *gw_checkpoint_second_copy(const struct gw_checkpoint *c)
+{
+	return c->second_copy;
 }
 
 int gw_checkpoint_is_file(const struct gw_checkpoint *c)

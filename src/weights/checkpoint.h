@@ -8,7 +8,7 @@
  * an error. The index's "total_size" is advisory.
  *
  * Other regular files at the top (config, tokenizer, the index itself), up to 64 MiB each, travel along
- * whole. Links, subfolders and names that are no UTF-8 are refused by name. The path given may itself be a link.
+ * whole. Symbolic links to files are followed, and the path itself may be a link.
  *
  * Everything is mapped, nothing is copied but the headers' tables. A file that shrinks meanwhile reads as
  * zeros: whoever computed something from the bytes calls gw_checkpoint_check before believing it.
@@ -60,11 +60,18 @@ struct gw_other_file {
 
 struct gw_checkpoint;
 
+/* Reads every file, and refuses subdirectories. This is for directories that Godwit wrote, and for --as-is. */
 int gw_checkpoint_open(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why);
-/* Of a folder only the entries that `wanted` says yes to; NULL: all. */
-typedef int gw_checkpoint_filter(const char *name, const struct gw_stat *st);
-int gw_checkpoint_open_some(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *wanted,
-			    struct gw_diag *why);
+/* Reads a user's directory. It leaves out what engines do not need, and refuses ambiguous weights (proto/FOLDERS.md). */
+int gw_checkpoint_open_model(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why);
+/* The same, but the files for which `also` returns true are read in any case. If it is NULL, all are. */
+typedef int gw_checkpoint_filter(const void *ctx, const char *name);
+int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *also,
+			    const void *ctx, struct gw_diag *why);
+/* One line that says what was left out, or "". */
+const char *gw_checkpoint_left_out(const struct gw_checkpoint *c);
+/* The name of a safetensors file that was left out because it holds the weights a second time, or NULL. */
+const char *gw_checkpoint_second_copy(const struct gw_checkpoint *c);
 /* Unmaps all. NULL is fine. */
 void gw_checkpoint_close(struct gw_checkpoint *c);
 

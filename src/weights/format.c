@@ -1,5 +1,6 @@
 #include "weights/format.h"
 
+#include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -17,7 +18,8 @@ static const struct gw_format formats[] = {
 };
 /* clang-format on */
 
-static const char left[] = "embed,wte.,wpe.,head.weight,gate.weight,router,norm,vision,visual,projector,lora_";
+static const char left[] = "embed,wte.,wpe.,head.weight,gate.weight,router,norm,vision,visual,projector,lora_,"
+			   "eh_proj,mtp.fc.,indexer.weights_proj,.in_proj_a.,.in_proj_b.,.in_proj_ba.";
 static const char left_f32[] = "e_score_correction_bias,expert_bias,A_log,inv_freq";
 
 static const struct {
@@ -89,11 +91,24 @@ static size_t before(const char *name, const char *ending)
 	return n > m && !strcmp(name + n - m, ending) ? n - m : 0;
 }
 
-static int holds_any(const char *name, const char *words)
+int gw_format_holds_any(const char *name, const char *words)
 {
 	for (size_t n; words && *words; words += n + (words[n] == ',')) {
 		n = strcspn(words, ",");
 		if (n && memmem(name, strlen(name), words, n))
+			return 1;
+	}
+	return 0;
+}
+
+int gw_format_matches(const char *name, const char *patterns)
+{
+	char pattern[GW_FORMAT_NAME_MAX];
+
+	for (size_t n; patterns && *patterns; patterns += n + (patterns[n] == ',')) {
+		n = strcspn(patterns, ",");
+		if (n && n < sizeof pattern - 2 && snprintf(pattern, sizeof pattern, "*%.*s*", (int)n, patterns) > 0 &&
+		    !fnmatch(pattern, name, 0))
 			return 1;
 	}
 	return 0;
@@ -104,14 +119,14 @@ size_t gw_format_module(const char *name)
 	return before(name, ".weight");
 }
 
-int gw_format_leaves(const char *name, const char *words)
+int gw_format_leaves(const char *name)
 {
-	return holds_any(name, left) || holds_any(name, words);
+	return gw_format_holds_any(name, left);
 }
 
 int gw_format_stays_f32(const char *name)
 {
-	return holds_any(name, left_f32);
+	return gw_format_holds_any(name, left_f32);
 }
 
 static const char *respell(char out[GW_FORMAT_NAME_MAX], const char *name, size_t stem, const char *ending)

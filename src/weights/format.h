@@ -39,8 +39,12 @@ uint64_t gw_format_bytes(const struct gw_format *f, enum gw_stored which, const 
 
 /* The length of MODULE in "MODULE.weight"; 0 for any other name. */
 size_t gw_format_module(const char *name);
-/* Whether it stays unquantised: embeddings, heads and the like, and names that hold a word of "a,b" (may be NULL). */
-int gw_format_leaves(const char *name, const char *words);
+/* Whether it stays unquantised by default: embeddings, heads and the like. */
+int gw_format_leaves(const char *name);
+/* Whether the name contains one of the words, which are separated by commas and may be NULL. */
+int gw_format_holds_any(const char *name, const char *words);
+/* Whether a part of the name matches one of the shell patterns, which are separated by commas and may be NULL. */
+int gw_format_matches(const char *name, const char *patterns);
 /* Whether engines hold it in fp32 in a model of bf16. */
 int gw_format_stays_f32(const char *name);
 /* Name i of the weights that engines fuse with this one, itself among them; NULL behind the last. */

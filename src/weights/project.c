@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "base/publish.h"
+#include "weights/half.h"
 #include "weights/project_inside.h"
 
 enum { BAND_ELEMENTS = 1 << 21, PLAN_BYTES = 1 << 30 };
@@ -36,16 +37,35 @@ static uint8_t *scratch(struct worker *worker, uint64_t bytes)
 	return gw_wr_reserve(&worker->scratch, bytes);
 }
 
+/* Masters in F16 are widened to fp32 first. */
 static int cast_band(void *arg, size_t i, unsigned worker)
 {
 	const struct writing *w = arg;
-	uint64_t first = (uint64_t)i * BAND_ELEMENTS, n = gw_min_u64(BAND_ELEMENTS, w->item->master->bytes / 4 - first);
-	uint8_t *out = scratch(&w->workers[worker], 2 * n);
+	const struct gw_tensor *t = w->item->master;
+	unsigned width = gw_dtype_width(t->dtype);
+	uint64_t first = (uint64_t)i * BAND_ELEMENTS, n = gw_min_u64(BAND_ELEMENTS, t->bytes / width - first);
+	uint8_t *out = scratch(&w->workers[worker], width == 4 ? 2 * n : 6 * n);
+	const uint8_t *single = t->p + width * first;
 
 	if (!out)
 		return GW_ENOMEM;
-	gw_rounding_best()->cast(w->item->master->p + 4 * first, n, out);
+	if (width == 2) {
+		gw_half_widen(single, n, out + 2 * n);
+		single = out + 2 * n;
+	}
+	if (w->item->out->spec.dtype == GW_DT_BF16)
+		gw_rounding_best()->cast(single, n, out);
+	else if (gw_half_round(single, n, out))
+		return GW_ELIMIT;
 	return store(w, GW_STORED_VALUES, 2 * first, out, 2 * n);
+}
+
+static int write_cast(struct writing *w)
+{
+	const struct gw_tensor *t = w->item->master;
+	int err = w->p->pool->run(w->p->pool, gw_div_up(t->bytes / gw_dtype_width(t->dtype), BAND_ELEMENTS), cast_band, w);
+
+	return err == GW_ELIMIT ? gw_diag_set(w->p->why, err, "%s has a value that is too large for F16", t->name) : err;
 }
 
 static int quantise_band(void *arg, size_t i, unsigned worker)
@@ -56,9 +76,18 @@ static int quantise_band(void *arg, size_t i, unsigned worker)
 	struct gw_matrix m = gw_quantise_band(&w->matrix, above[0], w->band_rows);
 	uint64_t values = gw_format_bytes(f, GW_STORED_VALUES, m.size),
 		 scales = gw_format_bytes(f, GW_STORED_SCALES, m.size);
-	uint8_t *out = scratch(&w->workers[worker], values + scales);
-	int err = out ? gw_quantise(gw_rounding_best(), &m, out, out + values) : GW_ENOMEM;
+	uint64_t halves = w->item->master->dtype == GW_DT_F16 ? m.size[0] * m.size[1] : 0;
+	uint8_t *out = scratch(&w->workers[worker], values + scales + 4 * halves);
+	int err;
 
+	if (!out)
+		return GW_ENOMEM;
+	if (halves) {
+		gw_half_widen(m.p, halves, out + values + scales);
+		m.p = out + values + scales;
+		m.width = 4;
+	}
+	err = gw_quantise(gw_rounding_best(), &m, out, out + values);
 	if (err)
 		return err;
 	if (w->p->opt->measure)
@@ -108,7 +137,7 @@ static int write_item(struct writing *w)
 	if (w->item->treatment == GW_QUANTISED)
 		return write_quantised(w);
 	if (w->item->treatment == GW_CAST)
-		return w->p->pool->run(w->p->pool, gw_div_up(t->bytes / 4, BAND_ELEMENTS), cast_band, w);
+		return write_cast(w);
 	return store(w, GW_STORED_VALUES, 0, t->p, t->bytes);
 }
 
@@ -158,6 +187,8 @@ static int write_other(const struct gw_projection *p, const struct gw_other_file
 	struct gw_wr w;
 	int err = 0;
 
+	if (p->opt->weights_only && strcmp(f->name, GW_INDEX_NAME))
+		return 0;
 	gw_wr_init(&w, GW_OTHER_FILE_MAX);
 	if (!strcmp(f->name, "config.json"))
 		err = gw_project_config(p, f, &w);
@@ -222,6 +253,9 @@ int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_
 		err = write_all(&p, path);
 	if (!err)
 		*report = p.report;
+	for (const struct gw_project_item *item = p.items; !err && opt->left && item < p.items + p.count; item++)
+		if (item->treatment != GW_QUANTISED && item->master->rank == 2)
+			opt->left(opt->left_ctx, item->master->name);
 	gw_arena_reset(&p.arena);
 	return err;
 }

@@ -12,7 +12,12 @@
 
 struct gw_project_options {
 	const struct gw_format *format;
-	const char *leave;		 /* see gw_format_leaves */
+	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
+	const char *skip;		 /* shell patterns, separated by commas, for further weights to leave unquantised */
+	const struct gw_checkpoint *like; /* if not NULL, each tensor is stored as this checkpoint stores it */
+	int weights_only;		 /* write no files but the shards and their index */
+	void (*left)(void *ctx, const char *weight); /* if not NULL, called for each matrix that stays unquantised */
+	void *left_ctx;
 	const struct gw_checkpoint *old; /* a projection whose scales stay where they fit, or NULL */
 	int measure;			 /* the distortion */
 	struct gw_progress *watch;	 /* may be NULL */
@@ -28,5 +33,10 @@ struct gw_project_report {
 int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_pool *pool,
 	       const struct gw_project_options *opt, const char *path, struct gw_project_report *report,
 	       struct gw_diag *why);
+
+/* Whether the reference stores the master weight in a narrower dtype, or quantised in a known format. */
+int gw_project_would_convert(const struct gw_checkpoint *reference, const struct gw_tensor *master);
+/* The format in which the reference holds the masters. It is bf16 if none of them is quantised. */
+const struct gw_format *gw_project_format_of(const struct gw_checkpoint *reference, const struct gw_checkpoint *masters);
 
 #endif

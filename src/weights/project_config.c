@@ -84,6 +84,7 @@ struct splice {
 	struct gw_json j;
 	struct gw_wr *w;
 	const struct gw_projection *unsaid; /* its quantization_config has yet to be written */
+	const char *dtype;
 	size_t copied; /* bytes of the old text that are dealt with */
 };
 
@@ -131,7 +132,7 @@ static unsigned copy_members(struct splice *s, int top)
 		if (!strcmp(key, "quantization_config"))
 			replace_null(s, top);
 		else if (!strcmp(key, "dtype") || !strcmp(key, "torch_dtype"))
-			replace_value(s, "\"bfloat16\"");
+			replace_value(s, s->dtype);
 		else if (top && strstr(key, "_config") && gw_json_peek(&s->j) == '{')
 			(void)copy_members(s, 0);
 		else
@@ -140,9 +141,17 @@ static unsigned copy_members(struct splice *s, int top)
 	return members;
 }
 
+static const char *dtype_of(const struct gw_projection *p)
+{
+	for (uint32_t i = 0; p->opt->like && i < p->count; i++)
+		if (p->items[i].out->spec.dtype == GW_DT_F16)
+			return "\"float16\"";
+	return "\"bfloat16\"";
+}
+
 int gw_project_config(const struct gw_projection *p, const struct gw_other_file *old, struct gw_wr *w)
 {
-	struct splice s = {.w = w, .unsaid = p->report.quantised ? p : NULL};
+	struct splice s = {.w = w, .unsaid = p->report.quantised ? p : NULL, .dtype = dtype_of(p)};
 	unsigned members;
 
 	gw_json_init(&s.j, old->p, old->bytes);

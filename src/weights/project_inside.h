@@ -41,6 +41,13 @@ int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w);
 /* Sets `global` of a weight and of those fused with it. */
 void gw_project_global(struct gw_projection *p, const struct gw_project_item *item);
 
+/* --- project_like.c --- */
+int gw_project_is_master(const struct gw_tensor *t);
+/* The format in which the reference holds the weight, or NULL if it does not hold it quantised. */
+const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *reference, const struct gw_tensor *t);
+/* The dtype to which an unquantised tensor is rounded. It is the tensor's own if it is to be copied. */
+enum gw_dtype gw_project_dtype_like(const struct gw_checkpoint *reference, const struct gw_tensor *t);
+
 /* --- project_config.c --- */
 int gw_project_config(const struct gw_projection *p, const struct gw_other_file *old, struct gw_wr *w);
 int gw_project_index(const struct gw_projection *p, struct gw_wr *w);

@@ -1,19 +1,36 @@
 /* What each tensor of the masters becomes; all that can be refused without reading weights is refused here. */
 #include <stdlib.h>
 
+#include "weights/half.h"
 #include "weights/project_inside.h"
+
+static enum gw_dtype unquantised_dtype(const struct gw_projection *p, const struct gw_tensor *t)
+{
+	if (p->opt->like)
+		return gw_project_dtype_like(p->opt->like, t);
+	return gw_project_is_master(t) && !gw_format_stays_f32(t->name) ? GW_DT_BF16 : t->dtype;
+}
+
+static int is_left(const struct gw_projection *p, const struct gw_tensor *t)
+{
+	const struct gw_project_options *o = p->opt;
+
+	if (o->like ? !gw_project_quantised_as(o->like, t) : gw_format_leaves(t->name))
+		return 1;
+	return gw_format_holds_any(t->name, o->leave) || gw_format_matches(t->name, o->skip);
+}
 
 static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t, enum gw_treatment *out)
 {
 	const struct gw_format *f = p->opt->format;
-	int master = t->dtype == GW_DT_F32 || t->dtype == GW_DT_BF16;
+	int master = gw_project_is_master(t);
 
-	*out = t->dtype == GW_DT_F32 && !gw_format_stays_f32(t->name) ? GW_CAST : GW_COPIED;
-	if (!master && (gw_dtype_is_float(t->dtype) || strstr(t->name, ".weight")))
-		return gw_diag_set(p->why, GW_EUNSUP, "%s has dtype %s, but master weights must be F32 or BF16",
+	*out = unquantised_dtype(p, t) != t->dtype ? GW_CAST : GW_COPIED;
+	if (!master && !p->opt->weights_only && (gw_dtype_is_float(t->dtype) || strstr(t->name, ".weight")))
+		return gw_diag_set(p->why, GW_EUNSUP, "%s has dtype %s, but master weights must be F32, BF16 or F16",
 				   t->name,
 				   gw_dtype_name(t->dtype));
-	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || gw_format_leaves(t->name, p->opt->leave))
+	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || is_left(p, t))
 		return 0;
 	if (t->rank == 3 && strstr(t->name, "experts"))
 		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts; save each expert as a separate matrix",
@@ -65,8 +82,8 @@ static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct 
 	int err = treatment_of(p, t, &item->treatment), cast = item->treatment == GW_CAST;
 
 	item->master = t;
-	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? GW_DT_BF16 : t->dtype};
-	item->out->bytes = cast ? t->bytes / 2 : t->bytes;
+	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? unquantised_dtype(p, t) : t->dtype};
+	item->out->bytes = cast ? t->bytes / gw_dtype_width(t->dtype) * 2 : t->bytes;
 	for (enum gw_stored which = 0; !err && which < GW_STORED_COUNT; which++) {
 		if (item->treatment == GW_QUANTISED && p->opt->format->stored[which].suffix)
 			err = plan_output(p, t, which, &item->out[which]);
@@ -103,7 +120,7 @@ static int check_fused(const struct gw_projection *p, const struct gw_project_it
 	for (unsigned i = 0, n = fused_with(p, item, all); i < n; i++)
 		if (all[i]->treatment != GW_QUANTISED)
 			return gw_diag_set(p->why, GW_EUNSUP,
-					   "engines fuse %s with %s, so --leave must exclude both or neither",
+					   "engines fuse %s with %s, so both or neither must be quantised",
 					   item->master->name, all[i]->master->name);
 	return 0;
 }
@@ -126,6 +143,22 @@ int gw_project_plan(struct gw_projection *p)
 	return err;
 }
 
+/* The larger of `peak` and the largest magnitude in the matrix. */
+static float peak_of(const struct gw_tensor *t, float peak)
+{
+	uint64_t n = t->shape[0] * t->shape[1];
+	uint8_t wide[4096];
+
+	if (t->dtype != GW_DT_F16)
+		return gw_quantise_peak(t->p, gw_dtype_width(t->dtype), n, peak);
+	for (uint64_t at = 0, count; at < n; at += count) {
+		count = gw_min_u64(n - at, sizeof wide / 4);
+		gw_half_widen(t->p + 2 * at, count, wide);
+		peak = gw_quantise_peak(wide, 4, count, peak);
+	}
+	return peak;
+}
+
 void gw_project_global(struct gw_projection *p, const struct gw_project_item *item)
 {
 	struct gw_project_item *all[GW_FUSED_MAX];
@@ -135,7 +168,7 @@ void gw_project_global(struct gw_projection *p, const struct gw_project_item *it
 	for (unsigned i = 0; i < n; i++) {
 		const struct gw_tensor *t = all[i]->master;
 
-		peak = gw_quantise_peak(t->p, gw_dtype_width(t->dtype), t->shape[0] * t->shape[1], peak);
+		peak = peak_of(t, peak);
 	}
 	for (unsigned i = 0; i < n; i++)
 		all[i]->global = gw_quantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old);

@@ -46,7 +46,7 @@ class Story:
                 ({**without(w, NORM), "ln_f.weight": w[NORM]}, [f"1 renamed ({NORM} is now ln_f.weight)"]),
                 ({f"module.{k}": v for k, v in without(w, UP).items()}, ["3 renamed", f"now module.{HEAD}", f"missing ({UP})"]),
                 ({**w, EMBED: w[EMBED][:60]}, [f"{EMBED} is now BF16 60x32"]),
-                ({**w, UP: w[UP].astype("u4")}, [f"{UP} is now F32"])):
+                ({**w, NORM: w[NORM].astype("u2")}, [f"{NORM} is now BF16"])):
             self.refused(sharded(self.place(), tensors), 6, *words)
         fewer = sharded(self.place(), without(w, NORM))
         ends(self.host, 6, [NORM], "seed", "publish", fewer, "--anchor")

@@ -24,7 +24,11 @@ class Known(Fleet):
         print(f"- {h.name} serves version {version} after {time.monotonic() - begin:.1f} s, without an anchor")
 
     def from_its_own_files(self, h: Host) -> None:
-        h.set("serve", checkpoint=str(self.folders[0]))
+        snapshot = self.lab.root / "snapshot"
+        (snapshot / ".cache").mkdir(parents=True)
+        for file in self.folders[0].iterdir():
+            (snapshot / file.name).symlink_to(file.resolve())
+        h.set("serve", checkpoint=str(snapshot))
         begin = time.monotonic()
         self.join(h)
         e = self.engines[h.name] = Engine(h, self.folders[0], ranks=1, opaque="")

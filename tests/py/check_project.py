@@ -84,7 +84,7 @@ def refusals(work: Path) -> None:
         (1, "40 columns", [save(work, {"m.weight": normal(2, 40)}), "--to", "nvfp4"]),
         (1, "stacked", [save(work, {"experts.down_proj": normal(2, 2, 32)}), "--to", "mxfp4"]),
         (1, "no matrix", [save(work, {"w": normal(2, 32)}), "--to", "mxfp4"]),
-        (1, "master weights must be F32 or BF16", [project(good, "int4-g32"), "--to", "bf16"]),
+        (1, "master weights must be F32, BF16 or F16", [project(good, "int4-g32"), "--to", "bf16"]),
         (1, "both or neither", [good, "--to", "nvfp4", "--leave", "k_proj"]),
         (6, "weight_scale", [good, "--to", "int4-g32", "--keep-scales", project(good, "int4-g128")]),
         *((1, "config.json", [save(work, masters("F32"), config=text), "--to", "bf16"])

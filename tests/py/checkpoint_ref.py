@@ -32,7 +32,7 @@ def index_of(folder: Path) -> dict[str, str] | None:
 def files_of(folder: Path) -> list[Path]:
     files = sorted(folder.iterdir(), key=lambda path: path.name.encode())
     for path in files:
-        require(path.is_file() and not path.is_symlink(), f"{path} is no plain file")
+        require(path.is_file(), f"{path} is no plain file")
     return files
 
 

@@ -23,7 +23,8 @@ GROUPS = {"fp8-block128": (128, 128), "fp8-channel": (1, 0), "nvfp4": (1, 16), "
           "int4-g128": (1, 128)}
 FORMATS = ["bf16", *GROUPS]
 FITS = {"fp8": (224, 464), "nvfp4": (5.5, 6.5), "mxfp4": (3.25, 7.25), "int4": (7, 7.75)}
-LEFT = r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_"
+LEFT = (r"embed|wte\.|wpe\.|head\.weight|gate\.weight|router|norm|vision|visual|projector|lora_|"
+        r"eh_proj|mtp\.fc\.|indexer\.weights_proj|\.in_proj_(a|b|ba)\.")
 LEFT_F32 = "e_score_correction_bias|expert_bias|A_log|inv_freq"
 FUSED = [("q_proj", "k_proj", "v_proj"), ("gate_proj", "up_proj"), ("w1", "w3"), ("q_a_proj", "kv_a_proj_with_mqa"),
          ("in_proj_qkv", "in_proj_z"), ("in_proj_b", "in_proj_a")]

@@ -56,7 +56,7 @@ int demo_rank_plan(struct demo_rank *r, const char *checkpoint, uint32_t rank, u
 	r->rank = rank;
 	r->ranks = ranks;
 	r->bytes[0] = r->bytes[1] = 64; /* a segment is never empty */
-	err = gw_checkpoint_open(&c, gw_fs_os(), checkpoint, why);
+	err = gw_checkpoint_open_model(&c, gw_fs_os(), checkpoint, why);
 	if (err)
 		return err;
 	r->tensors = calloc(gw_checkpoint_tensors(c) + 1, sizeof *r->tensors);
@@ -76,7 +76,7 @@ int demo_rank_plan(struct demo_rank *r, const char *checkpoint, uint32_t rank, u
 int demo_rank_load(struct demo_rank *r, const char *checkpoint, struct gw_diag *why)
 {
 	struct gw_checkpoint *c;
-	int err = gw_checkpoint_open(&c, gw_fs_os(), checkpoint, why);
+	int err = gw_checkpoint_open_model(&c, gw_fs_os(), checkpoint, why);
 
 	if (err)
 		return err;

@@ -392,7 +392,7 @@ int gw_versions_scan(struct gw_fs *fs, const char *checkpoint, const uint8_t run
 {
 	struct gw_checkpoint *c;
 	struct gw_table *t = NULL;
-	int err = gw_checkpoint_open(&c, fs, checkpoint, why);
+	int err = gw_checkpoint_open_model(&c, fs, checkpoint, why);
 
 	if (err)
 		return err;

@@ -70,7 +70,7 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 	struct gw_diff_options opt = {.replace = 1};
 	struct gw_diff_report report = {0};
 	struct gw_checkpoint *c;
-	int err = gw_checkpoint_open_some(&c, j->fs, source, gw_cover_is_of_model, &j->result.why);
+	int err = gw_checkpoint_open_model(&c, j->fs, source, &j->result.why);
 
 	if (!err)
 		err = gw_lora_check(c, &j->result.why);
@@ -78,6 +78,8 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 		err = gw_diff(NULL, c, j->fs, j->pool, &opt, patch, &report, &j->result.why);
 	if (!err)
 		err = gw_checkpoint_check_unwritten(c, &j->result.why);
+	if (!err)
+		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(c));
 	gw_checkpoint_close(c);
 	if (!err)
 		err = gw_publish_job_object(j, patch);

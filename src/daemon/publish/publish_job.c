@@ -1,10 +1,12 @@
 #include "daemon/publish/publish_job.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/publish.h"
+#include "base/utf8.h"
 #include "daemon/publish/publish_source.h"
 #include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
@@ -323,6 +325,18 @@ void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, 
 	(void)gw_fs_unmap(j->fs, bytes); /* whether it shrank was asked before anything was signed */
 }
 
+void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...)
+{
+	char *note = j->result.note, text[sizeof j->result.note], joined[2 * sizeof text + 2];
+	va_list args;
+
+	va_start(args, format);
+	(void)vsnprintf(text, sizeof text, format, args);
+	va_end(args);
+	(void)snprintf(joined, sizeof joined, "%s%s%s", note, note[0] && text[0] ? "; " : "", text);
+	(void)gw_utf8_clean(note, sizeof text, joined);
+}
+
 static int with_patch(struct gw_publish_job *j, const char *path, const struct gw_checkpoint *base)
 {
 	struct gw_mapping patch;
@@ -339,6 +353,12 @@ static int with_patch(struct gw_publish_job *j, const char *path, const struct g
 				  "publish these weights under a new version number", (unsigned long long)j->to);
 	else if (!j->result.already)
 		err = advance(j, pt, &patch, base);
+	if (!err && !j->result.already) {
+		char remark[sizeof j->result.note];
+
+		gw_patch_remark(pt, remark, sizeof remark);
+		gw_publish_job_note(j, "%s", remark);
+	}
 	gw_publish_patch_close(j, &patch, pt);
 	return err;
 }

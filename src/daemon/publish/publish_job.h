@@ -50,6 +50,9 @@ struct gw_publish_job {
  * not of an assembly or a new run). On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);
 
+/* Adds a remark for the user to the result. An empty one is ignored. */
+void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
 /* The part of it that makes a patch file a signed object in the store: from `from` to `to`, or an anchor as the patch says. */
 int gw_publish_job_object(struct gw_publish_job *j, const char *patch);
 

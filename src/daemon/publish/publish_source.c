@@ -2,19 +2,23 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
 
 #include "base/publish.h"
-#include "base/utf8.h"
 #include "daemon/publish/publish_way.h"
 #include "export/cover.h"
 #include "export/delta.h"
+#include "export/fit.h"
 #include "patch/assemble/assembly.h"
+#include "weights/listing.h"
 
 struct source {
 	struct gw_publish_job *j;
 	struct gw_diag *why;
 	struct gw_delta delta;
 	struct gw_checkpoint *base, *given;
+	struct gw_checkpoint *converted; /* the given tensors in the base's format, or NULL */
 	struct gw_checkpoint *view; /* the base's files with the given bits; NULL: the given folder as it is */
 	struct gw_mapping expanded; /* the new bytes of a delta's tensors */
 };
@@ -29,9 +33,8 @@ static int open_base(struct source *s)
 		err = gw_checkpoint_open(&s->base, j->fs, j->base, s->why);
 	if (err && j->anchor && !s->delta.encoding && j->folder == GW_FOLDER_CHECKED) { /* that is the way out */
 		s->why->text[0] = 0;
-		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "the previous version cannot be read, so the checkpoint was not checked for missing or extra "
-			       "tensors");
+		gw_publish_job_note(j, "the previous version cannot be read, so the checkpoint was not checked for "
+				       "missing or extra tensors");
 		return 0;
 	}
 	if (err && err != GW_ENOSPACE)
@@ -42,41 +45,67 @@ static int open_base(struct source *s)
 	return err;
 }
 
-/* bits: of each given tensor, or NULL for its own. */
-static int lay_over(struct source *s, const uint8_t *const *bits)
+static int is_not_weights(const void *ctx, const char *name)
 {
-	int err = gw_checkpoint_open(&s->view, s->j->fs, s->j->base, s->why);
+	(void)ctx;
+	return !strstr(name, ".safetensors");
+}
+
+/* The base's files, except for second copies of its weights, which would keep their old bits. */
+static int open_view(struct source *s)
+{
+	return gw_checkpoint_open_with(&s->view, s->j->fs, s->j->base, is_not_weights, NULL, s->why);
+}
+
+/* bits: of each given tensor, or NULL for its own. */
+static int lay_over(struct source *s, const struct gw_cover *cover, const uint8_t *const *bits)
+{
+	int err = open_view(s);
 
 	for (uint32_t i = 0; !err && i < gw_checkpoint_tensors(s->view); i++) {
-		const struct gw_tensor *t = gw_cover_source(s->base, gw_checkpoint_tensor(s->view, i), s->given);
+		const struct gw_tensor *t = gw_cover_source(cover, gw_checkpoint_tensor(s->view, i));
 
 		if (t)
-			gw_checkpoint_redirect(s->view, i, bits ? bits[t - gw_checkpoint_tensor(s->given, 0)] : t->p);
+			gw_checkpoint_redirect(s->view, i, bits ? bits[t - gw_checkpoint_tensor(cover->next, 0)] : t->p);
 	}
 	return err;
 }
 
 /* --- full folders --- */
 
+static int convert(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	char *scratch = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "converted");
+	int err = scratch ? gw_fit(&s->converted, s->base, s->given, j->fs, j->pool, scratch, s->why) : GW_ENOMEM;
+
+	free(scratch);
+	if (s->converted)
+		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->from);
+	return err;
+}
+
 static int cover(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	const char *tied;
-	char name[160];
-	int err = gw_cover_check(s->base, s->given, &tied, s->why);
+	struct gw_cover c;
+	int err = convert(s);
 
 	if (err)
+		return err;
+	gw_cover_init(&c, s->base, s->converted ? s->converted : s->given);
+	err = gw_cover_check(&c, s->why);
+	if (err)
 		return gw_diag_wrap(s->why, err,
-				    "%s does not have the same tensors as version %llu (if this is intended, use "
-				    "`godwit seed publish --as-is`)",
+				    "%s does not have the same tensors as version %llu (if it is a different model, start "
+				    "a new run with --run-name)",
 				    gw_path_base(j->source), (unsigned long long)j->from);
-	if (tied) {
-		(void)gw_utf8_clean(name, sizeof name, tied);
-		(void)snprintf(j->result.note, sizeof j->result.note,
-			       "%s is tied to another tensor, so the previous version's tensor names and files were kept",
-			       name);
-	}
-	return tied || j->folder == GW_FOLDER_EXPORT ? lay_over(s, NULL) : 0;
+	if (c.kept)
+		gw_publish_job_note(j, "the multi-token prediction layers were not saved, so they keep their previous weights");
+	if (c.tied)
+		gw_publish_job_note(j, "%.100s is tied to another tensor, so the previous version's tensor names and files "
+				       "were kept", c.tied);
+	return s->converted || c.kept || c.tied || j->folder == GW_FOLDER_EXPORT ? lay_over(s, &c, NULL) : 0;
 }
 
 static int open_full(struct source *s)
@@ -85,12 +114,15 @@ static int open_full(struct source *s)
 	int checked = j->folder != GW_FOLDER_AS_IS, err = j->base && (checked || !j->anchor) ? open_base(s) : 0;
 
 	if (!err)
-		err = gw_checkpoint_open_some(&s->given, j->fs, j->source,
-					      j->folder == GW_FOLDER_EXPORT ? gw_cover_is_of_model : NULL, s->why);
+		err = (checked ? gw_checkpoint_open_model : gw_checkpoint_open)(&s->given, j->fs, j->source, s->why);
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
 	j->number_counts = j->has_version;
-	return !err && checked && s->base ? cover(s) : err;
+	if (!err && checked && s->base)
+		err = cover(s);
+	if (!err)
+		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(s->given));
+	return err;
 }
 
 /* --- deltas --- */
@@ -141,16 +173,25 @@ static int apply_delta(struct source *s)
 	uint32_t n = gw_checkpoint_tensors(s->given);
 	const uint8_t **bits = calloc(n + 1, sizeof *bits);
 	int err = bits ? expand(s) : GW_ENOMEM;
+	struct gw_cover cover;
 	uint64_t at = 0;
 
 	for (uint32_t i = 0; !err && i < n; i++) {
 		bits[i] = s->expanded.p + at;
 		at += gw_checkpoint_find(s->base, gw_checkpoint_tensor(s->given, i)->name)->bytes;
 	}
+	gw_cover_init(&cover, s->base, s->given);
 	if (!err)
-		err = at > s->expanded.n ? GW_ESHRUNK : lay_over(s, bits);
+		err = at > s->expanded.n ? GW_ESHRUNK : lay_over(s, &cover, bits);
 	free(bits);
 	return err;
+}
+
+/* A delta need not have every tensor, so a shard that its index omits must be reported and not left out. */
+static int is_delta_shard(const void *ctx, const char *name)
+{
+	(void)ctx;
+	return name[0] != '.' && gw_listing_is_shard(name);
 }
 
 static int open_delta(struct source *s)
@@ -161,7 +202,7 @@ static int open_delta(struct source *s)
 	if (!err)
 		err = open_base(s);
 	if (!err)
-		err = gw_checkpoint_open_some(&s->given, j->fs, j->source, gw_cover_is_of_model, s->why);
+		err = gw_checkpoint_open_with(&s->given, j->fs, j->source, is_delta_shard, NULL, s->why);
 	if (err == GW_ENOENT && s->base && !s->delta.tensors) { /* a step that changed nothing has no shard */
 		s->why->text[0] = 0;
 		err = 0;
@@ -171,7 +212,7 @@ static int open_delta(struct source *s)
 		(void)gw_diag_wrap(s->why, err, "version %llu is already published with different content",
 				   (unsigned long long)j->to);
 	}
-	return err ? err : gw_checkpoint_open(&s->view, j->fs, j->base, s->why);
+	return err ? err : open_view(s);
 }
 
 int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path,
@@ -183,6 +224,9 @@ int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const 
 
 	if (!err)
 		err = s.delta.encoding ? open_delta(&s) : open_full(&s);
+	if (err == GW_EACCESS)
+		(void)gw_diag_wrap(s.why, err, "the daemon runs as user %u, who needs permission to read the checkpoint",
+				   (unsigned)geteuid());
 	if (!err)
 		err = gw_diff(j->anchor ? NULL : s.base, s.view ? s.view : s.given, j->fs, j->pool, &opt, path, report,
 			      s.why);
@@ -191,6 +235,7 @@ int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const 
 	if (s.expanded.p && gw_fs_unmap(j->fs, &s.expanded) && !err)
 		err = GW_ESHRUNK;
 	gw_checkpoint_close(s.view);
+	gw_checkpoint_close(s.converted);
 	gw_checkpoint_close(s.given);
 	*base = s.base;
 	return err;

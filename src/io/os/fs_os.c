@@ -145,6 +145,8 @@ static void fill_stat(struct gw_stat *out, const struct stat *st)
 	out->mtime_ns = (uint64_t)st->st_mtim.tv_sec * 1000000000u + (uint64_t)st->st_mtim.tv_nsec;
 	out->inode = st->st_ino;
 	out->mode = st->st_mode & 07777;
+	out->owner = st->st_uid;
+	out->links = st->st_nlink;
 }
 
 static int os_fstat(struct gw_fs *fs, struct gw_file *f, struct gw_stat *out)

@@ -110,6 +110,8 @@ const struct gw_patch_tensor *gw_patch_find(const struct gw_patch *pt, const cha
 /* In rising byte order of names. */
 const struct gw_patch_file *gw_patch_file(const struct gw_patch *pt, uint32_t i);
 const struct gw_patch_file *gw_patch_find_file(const struct gw_patch *pt, const char *name);
+/* Writes a line for the user if the patch changes no weight or mostly holds other files, and "" otherwise. */
+void gw_patch_remark(const struct gw_patch *pt, char *out, size_t cap);
 
 /* How a tile or chunk is coded; NONE: a tile without change, which has no body. */
 enum gw_patch_mode {

@@ -10,6 +10,7 @@
 #include "patch/disk/match.h"
 #include "patch/disk/rebuild.h"
 #include "patch/disk/redo.h"
+#include "weights/listing.h"
 
 /* Where things are. A checkpoint that is a single file lies in its parent, among strangers. */
 struct place {
@@ -37,10 +38,12 @@ static int place_init(struct place *w, struct gw_fs *fs, const char *path, struc
 {
 	const char *base = gw_path_base(path);
 	size_t n = strlen(base);
-	struct gw_stat st;
+	struct gw_stat st, target;
 	int err = gw_fs_stat(fs, path, &st);
 
 	*w = (struct place){.path = path};
+	if (!err && st.type == GW_FILE_LINK && !gw_listing_stat(fs, path, &target) && target.type == GW_FILE_REGULAR)
+		st = target; /* The link will be replaced by a file. */
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	if (st.type != GW_FILE_DIR && st.type != GW_FILE_REGULAR)
@@ -113,16 +116,27 @@ static int drop_log(const struct place *w, struct gw_fs *fs, struct gw_diag *why
 	return err ? gw_diag_set(why, err, "cannot remove the redo log %s: %s", w->log, gw_err_text(err)) : 0;
 }
 
-/* Reads the model back. */
+static int every_file(const void *ctx, const char *name)
+{
+	(void)ctx, (void)name;
+	return 1;
+}
+
+/* Reads the model back. The log does not say which files the patch listed, so a second attempt reads them all. */
 static int read_back(const struct place *w, struct gw_fs *fs, struct gw_pool *pool, const uint64_t want[2],
 		     struct gw_disk_report *report, struct gw_diag *why)
 {
 	struct gw_checkpoint *c;
-	int err = gw_checkpoint_open(&c, fs, w->path, why);
+	int err = gw_checkpoint_open_model(&c, fs, w->path, NULL);
 
-	if (err)
-		return err;
-	err = gw_disk_prints(c, pool, NULL, NULL, report->to_print, why);
+	if (!err)
+		err = gw_disk_prints(c, pool, NULL, NULL, report->to_print, NULL);
+	gw_checkpoint_close(c);
+	if (!err && !memcmp(want, report->to_print, sizeof report->to_print))
+		return 0;
+	err = gw_checkpoint_open_with(&c, fs, w->path, every_file, NULL, why);
+	if (!err)
+		err = gw_disk_prints(c, pool, NULL, NULL, report->to_print, why);
 	gw_checkpoint_close(c);
 	if (!err && memcmp(want, report->to_print, sizeof report->to_print))
 		err = gw_diag_set(
@@ -274,6 +288,17 @@ static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 	return gw_redo_move(g->log, gw_path_base(*temp), name_of(g, f));
 }
 
+/* Whether another path has the same bytes, through a hard link or because this one is a symbolic link. */
+static int is_shared(const struct gathering *g, const struct gw_patch_file *f)
+{
+	char *path = gw_path_join(g->w->folder, name_of(g, f));
+	struct gw_stat st;
+	int shared = !path || gw_fs_stat(g->fs, path, &st) || st.type == GW_FILE_LINK || st.links > 1;
+
+	free(path);
+	return shared;
+}
+
 static int gather_files(struct gathering *g, const struct gw_patch *pt)
 {
 	int err = 0;
@@ -288,7 +313,7 @@ static int gather_files(struct gathering *g, const struct gw_patch *pt)
 					   f->name);
 		if (f->kind == GW_PATCH_GONE)
 			err = gw_redo_remove(g->log, name_of(g, f));
-		else if (f->fresh)
+		else if (f->fresh || (f->kind == GW_PATCH_SHARD && is_shared(g, f)))
 			err = gather_fresh(g, f);
 		else if (f->kind == GW_PATCH_SHARD)
 			err = gather_shard(g, f);
@@ -370,7 +395,7 @@ static int prepare(const struct place *w, const struct gw_patch *pt, struct gw_f
 {
 	struct gw_checkpoint *c;
 	struct gw_match m;
-	int err = gw_checkpoint_open(&c, fs, w->path, why);
+	int err = gw_match_open(&c, pt, fs, w->path, why);
 
 	if (err)
 		return err;
@@ -385,6 +410,10 @@ static int prepare(const struct place *w, const struct gw_patch *pt, struct gw_f
 		err = gw_diag_set(why, GW_EINVAL,
 				  "the patch is an anchor (a complete version); apply it with -o to create a new "
 				  "directory");
+	else if (gw_checkpoint_second_copy(c))
+		err = gw_diag_set(why, GW_EINVAL,
+				  "%s also holds the weights in %s, which would keep the old version; move that file "
+				  "away, or write a new directory with -o", w->path, gw_checkpoint_second_copy(c));
 	else
 		err = gw_match_base(&m, pt, why);
 	if (!err && !report->already) {

@@ -47,6 +47,17 @@ const uint8_t *gw_match_in_shard(const struct gw_shard *s, const char *name, con
 	return s->p + header + t->begin;
 }
 
+static int is_listed(const void *pt, const char *name)
+{
+	return gw_patch_find_file(pt, name) != NULL;
+}
+
+int gw_match_open(struct gw_checkpoint **out, const struct gw_patch *pt, struct gw_fs *fs, const char *path,
+		  struct gw_diag *why)
+{
+	return gw_checkpoint_open_with(out, fs, path, is_listed, pt, why);
+}
+
 /* --- fingerprints of a checkpoint ------------------------------------------------------------- */
 
 struct stretch {
@@ -380,7 +391,7 @@ int gw_match_path(const struct gw_patch *pt, struct gw_fs *fs, struct gw_pool *p
 {
 	struct gw_checkpoint *c;
 	struct gw_match m;
-	int err = gw_checkpoint_open(&c, fs, path, why);
+	int err = gw_match_open(&c, pt, fs, path, why);
 
 	if (err)
 		return err;

@@ -20,6 +20,10 @@ const struct gw_other_file *gw_match_other(const struct gw_checkpoint *c, const 
 /* Any tensor of a shard, served or carried: where it lies and its row in the header; or NULL. */
 const uint8_t *gw_match_in_shard(const struct gw_shard *s, const char *name, const struct gw_safetensors_tensor **row);
 
+/* Opens a user's directory together with every file that the patch lists, even those that are usually left out. */
+int gw_match_open(struct gw_checkpoint **out, const struct gw_patch *pt, struct gw_fs *fs, const char *path,
+		  struct gw_diag *why);
+
 /* A checkpoint and the fingerprints of all its served tensors, once for several questions. */
 struct gw_match {
 	const struct gw_checkpoint *c;

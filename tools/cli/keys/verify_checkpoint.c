@@ -6,6 +6,7 @@
 #include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
 #include "tools/cli/keys/verify.h"
+#include "tools/cli/patch/patch_report.h"
 
 /* Which tensors differ from the table, to stderr; the first goes into the message too. */
 static int compare_tensors(struct verify *v, const struct gw_checkpoint *c, uint64_t (*lanes)[2], struct gw_tensor_table *t)
@@ -97,7 +98,7 @@ int verify_checkpoint(struct verify *v, const char *path)
 	int err = verify_need_manifest(v, "checkpoint");
 
 	if (!err)
-		err = gw_checkpoint_open(&c, v->a->fs, path, &v->a->why);
+		err = patch_open_model(v->a, path, &c);
 	if (err)
 		return err;
 	pool = cmd_pool(v->a, 0);

@@ -4,11 +4,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/publish.h"
 #include "io/os/lock.h"
 #include "patch/disk/disk.h"
+#include "patch/disk/match.h"
 #include "patch/fingerprint.h"
 #include "tools/cli/patch/patch_report.h"
 
@@ -36,8 +38,9 @@ static int to_new(struct args *a, const struct gw_patch *pt, struct gw_pool *poo
 		  struct gw_disk_report *r)
 {
 	struct gw_checkpoint *base = NULL;
-	int err = a->count > 1 ? gw_checkpoint_open(&base, a->fs, a->pos[1], &a->why) : 0;
+	int err = a->count > 1 ? gw_match_open(&base, pt, a->fs, a->pos[1], &a->why) : 0;
 
+	patch_tell_left_out(a, base);
 	/* A run that was stopped may have left as much as a model. */
 	(void)gw_publish_sweep_of(a->fs, out);
 	if (!err)
@@ -60,12 +63,14 @@ static int wait_for_others(const char *dir, int *lock, struct gw_diag *why)
 /* The log of a change in place lies beside the folder under its name: "." and links have none of their own. */
 static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *pool, struct gw_disk_report *r)
 {
+	struct stat st;
 	int err, lock;
 	char *dir;
 
 	if (a->count < 2)
 		return gw_diag_set(&a->why, GW_EINVAL, "--in-place needs BASE, the checkpoint to change");
-	dir = realpath(a->pos[1], NULL);
+	/* A link to a file is replaced, not followed, because other links may share that file. */
+	dir = !stat(a->pos[1], &st) && S_ISREG(st.st_mode) ? strdup(a->pos[1]) : realpath(a->pos[1], NULL);
 	if (!dir) {
 		err = gw_err_from_errno(errno);
 		return gw_diag_set(&a->why, err, "%s: %s", a->pos[1], gw_err_text(err));

@@ -3,6 +3,11 @@
 #include "patch/diff/diff.h"
 #include "tools/cli/patch/patch_report.h"
 
+static int open_checkpoint(struct args *a, const char *path, struct gw_checkpoint **out)
+{
+	return arg_flag(a, "as-is") ? gw_checkpoint_open(out, a->fs, path, &a->why) : patch_open_model(a, path, out);
+}
+
 static int run(struct args *a)
 {
 	struct gw_diff_options opt = {.replace = arg_flag(a, "force"), .watch = progress_bar("diff")};
@@ -21,9 +26,9 @@ static int run(struct args *a)
 	pool = patch_pool(a);
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
-	err = nothing ? 0 : gw_checkpoint_open(&old, a->fs, a->pos[0], &a->why);
+	err = nothing ? 0 : open_checkpoint(a, a->pos[0], &old);
 	if (!err)
-		err = gw_checkpoint_open(&new_, a->fs, a->pos[nothing ? 0 : 1], &a->why);
+		err = open_checkpoint(a, a->pos[nothing ? 0 : 1], &new_);
 	if (!err)
 		err = gw_diff(old, new_, a->fs, pool, &opt, out, NULL, &a->why);
 	progress_end();
@@ -35,6 +40,7 @@ static int run(struct args *a)
 static const struct opt opts[] = {
 	{"o", "FILE", "patch file to write"},
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
+	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
 	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
 	{"json", NULL, "print the result as JSON"},

@@ -60,7 +60,7 @@ static int run(struct args *a)
 
 	if (!pool)
 		return a->why.text[0] ? GW_EINVAL : GW_ENOMEM;
-	err = gw_checkpoint_open(&c, a->fs, a->pos[0], &a->why);
+	err = patch_open_model(a, a->pos[0], &c);
 	if (err)
 		return err;
 	lanes = calloc((size_t)gw_checkpoint_tensors(c) + 1, sizeof *lanes);

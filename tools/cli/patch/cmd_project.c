@@ -1,6 +1,8 @@
 #include "tools/cli/cmd.h"
 
 #include <math.h>
+#include <stdio.h>
+#include <string.h>
 
 #include "base/publish.h"
 #include "export/cover.h"
@@ -28,15 +30,73 @@ static int tell(struct args *a, const struct gw_project_options *opt, const stru
 	return 0;
 }
 
+/* The matrices that stay unquantised. Numbers in their names are replaced by '*', so that all layers share an entry. */
+static void note_left(void *ctx, const char *weight)
+{
+	char pattern[GW_FORMAT_NAME_MAX];
+	size_t n = 0;
+
+	for (const char *at = weight; *at; at++) {
+		size_t digits = at > weight && at[-1] == '.' ? strspn(at, "0123456789") : 0;
+
+		pattern[n++] = *at;
+		if (digits && at[digits] == '.') {
+			pattern[n - 1] = '*';
+			at += digits - 1;
+		}
+	}
+	(void)json_object_setn_new(ctx, pattern, n, json_integer(json_integer_value(json_object_getn(ctx, pattern, n)) + 1));
+}
+
+static void tell_left(json_t *left)
+{
+	const char *pattern, *before = "godwit project: left unquantised: ";
+	json_t *count;
+
+	json_object_foreach (left, pattern, count) {
+		(void)fprintf(stderr, "%s%s", before, pattern);
+		if (json_integer_value(count) > 1)
+			(void)fprintf(stderr, " (%lld)", (long long)json_integer_value(count));
+		before = ", ";
+	}
+	if (json_object_size(left))
+		(void)fputc('\n', stderr);
+}
+
+/* A pattern that matches nothing is probably mistyped, and would leave the weights quantised. */
+static int check_skip(struct args *a, const struct gw_checkpoint *masters, const char *patterns)
+{
+	char pattern[GW_FORMAT_NAME_MAX];
+
+	for (size_t n; patterns && *patterns; patterns += n + (patterns[n] == ',')) {
+		uint32_t i = 0;
+
+		n = strcspn(patterns, ",");
+		(void)snprintf(pattern, sizeof pattern, "%.*s", (int)n, patterns);
+		while (i < gw_checkpoint_tensors(masters) && !gw_format_matches(gw_checkpoint_tensor(masters, i)->name, pattern))
+			i++;
+		if (i == gw_checkpoint_tensors(masters))
+			return gw_diag_set(&a->why, GW_EINVAL, "--skip: no tensor matches the shell pattern '%s'", pattern);
+	}
+	return 0;
+}
+
 static int project(struct args *a, struct gw_pool *pool, struct gw_project_options *opt)
 {
 	const char *keep = arg_value(a, "keep-scales"), *out = arg_value(a, "o");
-	struct gw_checkpoint *masters = NULL, *old = NULL;
+	struct gw_checkpoint *masters = NULL, *old = NULL, *like = NULL;
+	json_t *left = json_object();
 	struct gw_project_report report;
-	int err = gw_checkpoint_open_some(&masters, a->fs, a->pos[0], gw_cover_is_of_model, &a->why);
+	int err = patch_open_model(a, a->pos[0], &masters);
 
+	if (!err)
+		err = check_skip(a, masters, opt->skip);
+	if (!err && arg_value(a, "like"))
+		err = gw_checkpoint_open_model(&like, a->fs, arg_value(a, "like"), &a->why);
+	if (!err && !opt->format)
+		opt->format = gw_project_format_of(like, masters);
 	if (!err && keep)
-		err = gw_checkpoint_open_some(&old, a->fs, keep, gw_cover_is_of_model, &a->why);
+		err = gw_checkpoint_open_model(&old, a->fs, keep, &a->why);
 	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&
 	    !gw_checkpoint_find_other(masters, "config.json"))
 		(void)fprintf(stderr,
@@ -44,10 +104,17 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 			      "output\n",
 			      a->pos[0]);
 	opt->old = old;
+	opt->like = like;
+	opt->left = note_left;
+	opt->left_ctx = left;
 	(void)gw_publish_sweep_of(a->fs, out);
 	if (!err)
 		err = gw_project(masters, a->fs, pool, opt, out, &report, &a->why);
 	progress_end();
+	if (!err && report.quantised)
+		tell_left(left);
+	json_decref(left);
+	gw_checkpoint_close(like);
 	gw_checkpoint_close(masters);
 	gw_checkpoint_close(old);
 	return err ? err : tell(a, opt, &report);
@@ -56,12 +123,13 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 static int run(struct args *a)
 {
 	struct gw_project_options opt = {
-		.leave = arg_value(a, "leave"), .measure = arg_flag(a, "error"), .watch = progress_bar("project")};
+		.leave = arg_value(a, "leave"), .skip = arg_value(a, "skip"),
+		.measure = arg_flag(a, "error"), .watch = progress_bar("project")};
 	struct gw_pool *pool;
 
-	if (!arg_value(a, "o") || !arg_value(a, "to"))
-		return gw_diag_set(&a->why, GW_EINVAL, "give -o NEW and --to FORMAT");
-	if (gw_format_find(&opt.format, arg_value(a, "to"), &a->why) || !(pool = patch_pool(a)))
+	if (!arg_value(a, "o") || (!arg_value(a, "to") && !arg_value(a, "like")))
+		return gw_diag_set(&a->why, GW_EINVAL, "give -o NEW, and --to FORMAT or --like REFERENCE");
+	if ((arg_value(a, "to") && gw_format_find(&opt.format, arg_value(a, "to"), &a->why)) || !(pool = patch_pool(a)))
 		return GW_EINVAL;
 	return project(a, pool, &opt);
 }
@@ -73,6 +141,8 @@ static const struct opt opts[] = {
 	 "reuse the quantisation scales of OLD, the previous output, where possible; this makes patches smaller"},
 	{"leave", "WORD,WORD",
 	 "do not quantise weights whose names contain one of these words; they stay in bf16"},
+	{"skip", "PATTERN,PATTERN", "do not quantise weights whose names contain a match of one of these shell patterns"},
+	{"like", "REFERENCE", "quantise the weights that this checkpoint has quantised, by default in its format"},
 	{"error", NULL, "measure the relative RMS error of the quantised weights (slow)"},
 	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
 	{"json", NULL, "print the result as JSON"},
@@ -80,5 +150,5 @@ static const struct opt opts[] = {
 };
 
 const struct cmd cmd_project = {"project", "DIR",
-				"convert an fp32 or bf16 training checkpoint to the format that engines serve", 1, 1,
+				"convert a training checkpoint to the format that engines serve", 1, 1,
 				opts,	   run};

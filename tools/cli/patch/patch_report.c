@@ -261,9 +261,24 @@ void patch_summary(const struct gw_patch *pt)
 			     info.bytes ? 100.0 * (double)info.file_bytes / (double)info.bytes : 0.0, raw);
 }
 
+void patch_tell_left_out(const struct args *a, const struct gw_checkpoint *c)
+{
+	if (c && gw_checkpoint_left_out(c)[0])
+		(void)fprintf(stderr, "godwit %s: %s: %s\n", a->cmd->verb, gw_checkpoint_path(c), gw_checkpoint_left_out(c));
+}
+
+int patch_open_model(struct args *a, const char *path, struct gw_checkpoint **out)
+{
+	int err = gw_checkpoint_open_model(out, a->fs, path, &a->why);
+
+	patch_tell_left_out(a, *out);
+	return err;
+}
+
 int patch_told(struct args *a, const char *path)
 {
 	struct patch_file f;
+	char remark[256];
 	int err = patch_file_open(&f, a->fs, path, &a->why), closed;
 
 	if (err)
@@ -272,6 +287,9 @@ int patch_told(struct args *a, const char *path)
 		err = print_json(patch_json(f.pt), &a->why);
 	else
 		patch_summary(f.pt);
+	gw_patch_remark(f.pt, remark, sizeof remark);
+	if (remark[0])
+		(void)fprintf(stderr, "godwit %s: %s\n", a->cmd->verb, remark);
 	closed = patch_file_close(&f, path, &a->why);
 	return err ? err : closed;
 }

@@ -4,6 +4,7 @@
 
 #include "patch/codec/patch.h"
 #include "tools/cli/cmd.h"
+#include "weights/checkpoint.h"
 
 /* An open patch file. */
 struct patch_file {
@@ -16,6 +17,11 @@ struct patch_file {
 int patch_file_open(struct patch_file *f, struct gw_fs *fs, const char *path, struct gw_diag *why);
 /* GW_ESHRUNK where the file was cut meanwhile; f is closed either way. */
 int patch_file_close(struct patch_file *f, const char *path, struct gw_diag *why);
+
+/* Prints on standard error what the reader left out of the directory, if anything. */
+void patch_tell_left_out(const struct args *a, const struct gw_checkpoint *c);
+/* Opens a user's checkpoint, and says what was left out. */
+int patch_open_model(struct args *a, const char *path, struct gw_checkpoint **out);
 
 /* Threads for the verbs that walk over checkpoints: --threads, which the verb declares, or one a core, at most 16, since
  * each has a few MiB of scratch. NULL with a message. */

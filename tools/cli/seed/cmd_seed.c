@@ -186,7 +186,7 @@ static const struct opt publish_opts[] = {
 	{"run-name", "NAME", "run name; a different name starts a new run"},
 	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
 	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see godwit-folders(5)"},
-	{"as-is", NULL, "publish even if tensor names, dtypes or shapes differ from the previous version"},
+	{"as-is", NULL, "publish every file unchanged, without converting the tensors or checking them against the previous version"},
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
 	{"mirror", "DIR", "also write the version to this mirror directory; see godwit-mirror(5)"},

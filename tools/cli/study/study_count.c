@@ -102,11 +102,11 @@ static int add_pair(struct counting *c)
 	struct gw_diff_options opt = {.watch = progress_bar(title)};
 	struct gw_checkpoint *old = NULL, *new_ = NULL;
 	struct gw_diff_report report;
-	int err = gw_checkpoint_open_some(&old, a->fs, a->pos[c->newer - c->distance], gw_cover_is_of_model, &a->why);
+	int err = gw_checkpoint_open_model(&old, a->fs, a->pos[c->newer - c->distance], &a->why);
 
 	(void)snprintf(title, sizeof title, "%u to %u", c->newer - c->distance, c->newer);
 	if (!err)
-		err = gw_checkpoint_open_some(&new_, a->fs, a->pos[c->newer], gw_cover_is_of_model, &a->why);
+		err = gw_checkpoint_open_model(&new_, a->fs, a->pos[c->newer], &a->why);
 	if (!err && c->distance == 1) /* first: the diff then tells if a file shrank */
 		err = study_tally(c->tallies, c->pool, old, new_);
 	if (!err)

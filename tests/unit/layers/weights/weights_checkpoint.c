@@ -214,8 +214,6 @@ START_TEST(odd_things_in_a_folder_are_refused_by_name)
 		size_t n;
 		int err;
 	} rows[] = {
-		{"dir/link.json", "is a symbolic link", GW_FILE_LINK, 0, GW_EINVAL},
-		{"dir/2.safetensors", "is a symbolic link", GW_FILE_LINK, 0, GW_EINVAL},
 		{"dir/.cache", "is a directory", GW_FILE_DIR, 0, GW_EINVAL},
 		{"dir/fifo", "not a regular file", GW_FILE_OTHER, 0, GW_EINVAL},
 		{"dir/big.bin", "64 MiB", GW_FILE_REGULAR, (size_t)GW_OTHER_FILE_MAX + 1, GW_ELIMIT},

@@ -1,0 +1,122 @@
+#include "export/model_config.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "weights/json.h"
+
+enum setting { TIED, LAYERS, PREDICTION_LAYERS, SETTINGS };
+
+static const struct {
+	const char *key;
+	enum setting setting;
+} keys[] = {
+	{"tie_word_embeddings", TIED},
+	{"num_hidden_layers", LAYERS},
+	{"num_nextn_predict_layers", PREDICTION_LAYERS},
+	{"mtp_num_hidden_layers", PREDICTION_LAYERS},
+	{"num_mtp_layers", PREDICTION_LAYERS},
+};
+
+/* The settings of one JSON object. */
+struct level {
+	int present[SETTINGS];
+	uint64_t value[SETTINGS];
+};
+
+/* Reads a count or a truth value. As in Python, true is 1 and false is 0. */
+static void read_setting(struct gw_json *j, struct level *l, enum setting s)
+{
+	int first = gw_json_peek(j);
+	struct gw_json number = *j;
+
+	l->value[s] = gw_json_u64(&number);
+	l->present[s] = !number.err || first == 't' || first == 'f';
+	if (number.err)
+		l->value[s] = first == 't';
+	gw_json_skip(j);
+}
+
+static void read_member(struct gw_json *j, const char *key, struct level *l)
+{
+	for (size_t i = 0; i < sizeof keys / sizeof *keys; i++)
+		if (!strcmp(key, keys[i].key)) {
+			read_setting(j, l, keys[i].setting);
+			return;
+		}
+	gw_json_skip(j);
+}
+
+enum { KEY_BYTES = 32 };
+
+static void read_key(struct gw_json *j, char key[KEY_BYTES])
+{
+	size_t n = gw_json_key(j, key, KEY_BYTES - 1);
+
+	key[n < KEY_BYTES && !j->control ? n : 0] = 0;
+}
+
+static struct level read_text_config(struct gw_json *j)
+{
+	struct level text = {0};
+	char key[KEY_BYTES];
+
+	gw_json_open(j, '{');
+	while (gw_json_more(j, '}')) {
+		read_key(j, key);
+		read_member(j, key, &text);
+	}
+	return text;
+}
+
+struct gw_model_config gw_model_config_read(const void *text, size_t n)
+{
+	struct level top = {0}, inner = {0};
+	char key[KEY_BYTES];
+	struct gw_json j;
+
+	gw_json_init(&j, text, n);
+	j.python = 1;
+	gw_json_open(&j, '{');
+	while (gw_json_more(&j, '}')) {
+		read_key(&j, key);
+		if (!strcmp(key, "text_config") && gw_json_peek(&j) == '{')
+			inner = read_text_config(&j);
+		else
+			read_member(&j, key, &top);
+	}
+	if (j.err)
+		return (struct gw_model_config){0};
+	for (int s = 0; s < SETTINGS; s++)
+		if (!top.present[s]) {
+			top.present[s] = inner.present[s];
+			top.value[s] = inner.value[s];
+		}
+	return (struct gw_model_config){.untied = top.present[TIED] && !top.value[TIED],
+					.layers = top.value[LAYERS],
+					.prediction_layers = top.value[PREDICTION_LAYERS]};
+}
+
+/* Returns what follows `prefix` in `name`, or NULL if the name does not begin with it. */
+static const char *after(const char *name, const char *prefix)
+{
+	return strncmp(name, prefix, strlen(prefix)) ? NULL : name + strlen(prefix);
+}
+
+/* DeepSeek and GLM number these layers after the ordinary ones. Qwen3-Next and MiMo give them a module of their own,
+ * and Qwen3-Next does not count them in its configuration. */
+int gw_model_config_is_mtp(const struct gw_model_config *c, const char *tensor)
+{
+	const char *number = after(tensor, "model.layers.");
+	unsigned long long layer;
+	char *end;
+
+	if (after(tensor, "mtp.") || after(tensor, "model.mtp.") || after(tensor, "model.mtp_layers."))
+		return 1;
+	if (!number)
+		number = after(tensor, "model.language_model.layers.");
+	if (!number || !c->layers || *number < '0' || *number > '9')
+		return 0;
+	layer = strtoull(number, &end, 10);
+	return *end == '.' && layer >= c->layers && layer - c->layers < c->prediction_layers;
+}
