@@ -145,7 +145,7 @@ def disk_command_tests_the_reload(work):
     with island(checkpoints[0]) as (fleet, current, socket), Vllm(current.resolve(), env=DEV_MODE) as server, \
             beside("disk", fleet.lab, "vllm", server.url, current, socket):
         code, text = trouble(fleet.islands[0], "engine_stopped")
-        assert code == 4 and "failed the self-test" in text and fleet.islands[0].served() is None, text
+        assert code == 4 and "failed the reload self-test" in text and fleet.islands[0].served() is None, text
         assert server.ask("/is_paused")["is_paused"]
 
 
