@@ -37,6 +37,7 @@ struct gw_checkpoint {
 	uint32_t shard_count, other_count;
 	uint32_t *shard_files;	   /* which file a shard is */
 	struct gw_tensor *tensors; /* served first, in order of names; behind them the carried ones by shard */
+	struct gw_tensor *served;  /* the same, unless they were restated */
 	uint32_t tensor_count, served_count;
 };
 
@@ -305,7 +306,7 @@ static int make_tables(struct gw_checkpoint *c)
 	c->shards = calloc(c->shard_count, sizeof *c->shards);
 	c->shard_files = calloc(c->shard_count, sizeof *c->shard_files);
 	c->others = calloc(c->other_count + 1, sizeof *c->others);
-	c->tensors = calloc((size_t)c->tensor_count + 1, sizeof *c->tensors);
+	c->served = c->tensors = calloc((size_t)c->tensor_count + 1, sizeof *c->tensors);
 	if (!c->shards || !c->shard_files || !c->others || !c->tensors)
 		return GW_ENOMEM;
 	for (uint32_t i = 0; i < c->file_count; i++) {
@@ -604,19 +605,25 @@ uint32_t gw_checkpoint_tensors(const struct gw_checkpoint *c)
 
 const struct gw_tensor *gw_checkpoint_tensor(const struct gw_checkpoint *c, uint32_t i)
 {
-	return i < c->served_count ? &c->tensors[i] : NULL;
+	return i < c->served_count ? &c->served[i] : NULL;
 }
 
 const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const char *name)
 {
 	const struct gw_tensor key = {.name = name};
 
-	return c->served_count ? bsearch(&key, c->tensors, c->served_count, sizeof key, by_name) : NULL;
+	return c->served_count ? bsearch(&key, c->served, c->served_count, sizeof key, by_name) : NULL;
 }
 
 void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p)
 {
-	c->tensors[i].p = p;
+	c->served[i].p = p;
+}
+
+void gw_checkpoint_restate(struct gw_checkpoint *c, struct gw_tensor *tensors, uint32_t n)
+{
+	c->served = tensors;
+	c->served_count = n;
 }
 
 uint32_t gw_checkpoint_shards(const struct gw_checkpoint *c)

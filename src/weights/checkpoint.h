@@ -93,6 +93,10 @@ const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const 
 /* From now on the bytes of served tensor i are those at p, which stay the caller's. Its shard's are as they were. */
 void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p);
 
+/* Replaces the table of served tensors with the caller's, which is in order of names and must outlive its use. The
+ * shards' headers do not describe these tensors, so the checkpoint can be read and projected, but not compared. */
+void gw_checkpoint_restate(struct gw_checkpoint *c, struct gw_tensor *tensors, uint32_t n);
+
 /* Shards and other files, each in bytewise order of their names. */
 uint32_t gw_checkpoint_shards(const struct gw_checkpoint *c);
 const struct gw_shard *gw_checkpoint_shard(const struct gw_checkpoint *c, uint32_t i);
