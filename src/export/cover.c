@@ -64,13 +64,6 @@ static int same_form(const struct gw_tensor *a, const struct gw_tensor *b)
 	       (!a->rank || !memcmp(a->shape, b->shape, a->rank * sizeof *a->shape));
 }
 
-static struct gw_model_config config_of(const struct gw_checkpoint *base)
-{
-	const struct gw_other_file *f = gw_checkpoint_find_other(base, "config.json");
-
-	return f ? gw_model_config_read(f->p, f->bytes) : (struct gw_model_config){0};
-}
-
 /* The tensor of `without` whose namesake in `with` is tied to t. Equal bits alone say nothing: all norms begin as ones.
  */
 static const struct gw_tensor *twin(const struct gw_checkpoint *with, const struct gw_tensor *t,
@@ -90,25 +83,28 @@ static const struct gw_tensor *twin(const struct gw_checkpoint *with, const stru
 	return NULL;
 }
 
-void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next)
+void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next,
+		   const char *keep)
 {
-	*c = (struct gw_cover){.base = base, .next = next, .config = config_of(base), .drops_mtp = 1};
+	*c = (struct gw_cover){.base = base, .next = next, .keep = {.config = gw_model_config_of(base), .patterns = keep}};
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(next); i++)
-		if (gw_model_config_is_mtp(&c->config, gw_checkpoint_tensor(next, i)->name))
-			c->drops_mtp = 0;
+		gw_keep_supplied(&c->keep, gw_checkpoint_tensor(next, i)->name);
 }
 
-/* A trainer that saves part of the MTP layers has loaded them, so the rest is missing and must not be kept. */
-static int is_kept(const struct gw_cover *c, const struct gw_tensor *t)
+/* A tensor of a part that was not loaded is never tied, although it may have begun as a copy of the embeddings. */
+static const struct gw_tensor *tied_to(const struct gw_cover *c, const struct gw_checkpoint *with,
+				       const struct gw_tensor *t, const struct gw_checkpoint *without)
 {
-	return c->drops_mtp && gw_model_config_is_mtp(&c->config, t->name);
+	if (c->keep.config.untied || gw_model_config_part(&c->keep.config, t->name) != GW_PART_MAIN)
+		return NULL;
+	return twin(with, t, without);
 }
 
 const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t)
 {
 	const struct gw_tensor *found = gw_checkpoint_find(c->next, t->name);
 
-	return found || c->config.untied || is_kept(c, t) ? found : twin(c->base, t, c->next);
+	return found ? found : tied_to(c, c->base, t, c->next);
 }
 
 /* --- gaps --- */
@@ -133,10 +129,10 @@ static void find_gaps(struct gaps *g, struct gw_cover *c, const struct gw_checkp
 
 		if (gw_checkpoint_find(without, t->name))
 			continue;
-		if (is_kept(c, t))
-			c->kept++;
-		else if (!c->config.untied && twin(with, t, without))
+		if (tied_to(c, with, t, without))
 			c->tied = t->name;
+		else if (with == c->base && gw_keep_tensor(&c->keep, t->name))
+			continue;
 		else if (g->n < GAPS_MAX)
 			g->v[g->n++] = t;
 		else
@@ -206,6 +202,7 @@ int gw_cover_check(struct gw_cover *c, struct gw_diag *why)
 	note_renamed(&f[0], &missing, &extra);
 	note_gaps(&f[1], &missing);
 	note_gaps(&f[2], &extra);
+	c->missing = f[1].count;
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(base); i++)
 		note_form(&f[3], gw_checkpoint_tensor(base, i),
 			  gw_checkpoint_find(next, gw_checkpoint_tensor(base, i)->name));

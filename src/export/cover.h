@@ -4,7 +4,7 @@
 #ifndef GW_EXPORT_COVER_H
 #define GW_EXPORT_COVER_H
 
-#include "export/model_config.h"
+#include "export/keep.h"
 #include "weights/checkpoint.h"
 
 /* Returns GW_EMALFORMED if a parameter has no elements. */
@@ -17,14 +17,15 @@ int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why);
 /* A comparison of a directory with the base. */
 struct gw_cover {
 	const struct gw_checkpoint *base, *next;
-	struct gw_model_config config; /* the base's */
-	int drops_mtp;		       /* `next` has no tensor of a multi-token prediction layer */
-	/* gw_cover_check sets these. */
+	/* gw_cover_check counts what is kept, and sets `tied`. */
+	struct gw_keep keep;
 	const char *tied; /* the name of a tied tensor that only one of the two has, or NULL */
-	uint32_t kept;	  /* how many of the base's tensors keep their bits */
+	uint32_t missing; /* how many of the base's tensors are neither supplied nor kept */
 };
 
-void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next);
+/* keep: the user's patterns, or NULL. */
+void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next,
+		   const char *keep);
 
 /* GW_EBASE counts and names what is missing, extra, renamed, or of another dtype or shape. */
 int gw_cover_check(struct gw_cover *c, struct gw_diag *why);

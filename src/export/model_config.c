@@ -69,8 +69,27 @@ static struct level read_text_config(struct gw_json *j)
 	return text;
 }
 
+static int is_one_of(const char *word, const char *const *words)
+{
+	while (*words && strcmp(word, *words))
+		words++;
+	return *words != NULL;
+}
+
+static void read_model_type(struct gw_json *j, struct gw_model_config *c)
+{
+	static const char *const sparse_moe[] = {"mixtral", "phimoe", "minimax", "minimax_m2", NULL};
+	char type[KEY_BYTES];
+	size_t n = gw_json_string(j, type, sizeof type - 1);
+
+	type[n < sizeof type && !j->control ? n : 0] = 0;
+	c->sparse_moe = is_one_of(type, sparse_moe);
+	c->numbered_experts = c->sparse_moe || !strcmp(type, "lfm2_moe");
+}
+
 struct gw_model_config gw_model_config_read(const void *text, size_t n)
 {
+	struct gw_model_config c = {0};
 	struct level top = {0}, inner = {0};
 	char key[KEY_BYTES];
 	struct gw_json j;
@@ -80,8 +99,12 @@ struct gw_model_config gw_model_config_read(const void *text, size_t n)
 	gw_json_open(&j, '{');
 	while (gw_json_more(&j, '}')) {
 		read_key(&j, key);
+		c.vision |= !strcmp(key, "vision_config") && gw_json_peek(&j) == '{';
+		c.audio |= !strcmp(key, "audio_config") && gw_json_peek(&j) == '{';
 		if (!strcmp(key, "text_config") && gw_json_peek(&j) == '{')
 			inner = read_text_config(&j);
+		else if (!strcmp(key, "model_type") && gw_json_peek(&j) == '"')
+			read_model_type(&j, &c);
 		else
 			read_member(&j, key, &top);
 	}
@@ -92,9 +115,17 @@ struct gw_model_config gw_model_config_read(const void *text, size_t n)
 			top.present[s] = inner.present[s];
 			top.value[s] = inner.value[s];
 		}
-	return (struct gw_model_config){.untied = top.present[TIED] && !top.value[TIED],
-					.layers = top.value[LAYERS],
-					.prediction_layers = top.value[PREDICTION_LAYERS]};
+	c.untied = top.present[TIED] && !top.value[TIED];
+	c.layers = top.value[LAYERS];
+	c.prediction_layers = top.value[PREDICTION_LAYERS];
+	return c;
+}
+
+struct gw_model_config gw_model_config_of(const struct gw_checkpoint *c)
+{
+	const struct gw_other_file *f = gw_checkpoint_find_other(c, "config.json");
+
+	return f ? gw_model_config_read(f->p, f->bytes) : (struct gw_model_config){0};
 }
 
 /* Returns what follows `prefix` in `name`, or NULL if the name does not begin with it. */
@@ -105,7 +136,7 @@ static const char *after(const char *name, const char *prefix)
 
 /* DeepSeek and GLM number these layers after the ordinary ones. Qwen3-Next and MiMo give them a module of their own,
  * and Qwen3-Next does not count them in its configuration. */
-int gw_model_config_is_mtp(const struct gw_model_config *c, const char *tensor)
+static int is_mtp(const struct gw_model_config *c, const char *tensor)
 {
 	const char *number = after(tensor, "model.layers.");
 	unsigned long long layer;
@@ -119,4 +150,30 @@ int gw_model_config_is_mtp(const struct gw_model_config *c, const char *tensor)
 		return 0;
 	layer = strtoull(number, &end, 10);
 	return *end == '.' && layer >= c->layers && layer - c->layers < c->prediction_layers;
+}
+
+/* Whether the tensor lies in one of these modules, at the top of the model or directly below "model". */
+static int is_below(const char *tensor, const char *const *modules)
+{
+	const char *inner = after(tensor, "model.");
+
+	while (*modules && !after(inner ? inner : tensor, *modules))
+		modules++;
+	return *modules != NULL;
+}
+
+enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const char *tensor)
+{
+	static const char *const vision[] = {"visual.", "vision_tower.", "vision_model.", "vision_encoder.", NULL};
+	static const char *const projector[] = {"multi_modal_projector.", "mm_projector.", "embed_vision.", "mlp1.",
+						NULL};
+	static const char *const audio[] = {"audio_tower.", "embed_audio.", NULL};
+
+	if (is_mtp(c, tensor))
+		return GW_PART_MTP;
+	if (c->vision && is_below(tensor, vision))
+		return GW_PART_VISION;
+	if (c->vision && is_below(tensor, projector))
+		return GW_PART_PROJECTOR;
+	return c->audio && is_below(tensor, audio) ? GW_PART_AUDIO : GW_PART_MAIN;
 }

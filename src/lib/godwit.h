@@ -219,12 +219,13 @@ struct godwit_publisher_info {
 	uint64_t first_version; /* the number of that */
 	uint32_t rank, ranks;   /* ranks 0 means 1 */
 	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
-	const char *project;    /* the format of `godwit project` that the checkpoint has: masters may be put. NULL: none */
+	const char *project;    /* the format of `godwit project` that the checkpoint must have. NULL: whichever it has */
 	int keep_scales;        /* scales stay while they fit; only on the daemon's host */
+	const char *keep;       /* shell patterns, separated by commas: matching tensors that no rank puts keep their bits */
 };
 
-/* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. With `project` also its masters,
- * F32 or BF16, by their own name and shape (proto/PROJECT.md, "In a publisher"). */
+/* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. Master weights in F32, BF16 or
+ * F16 are converted to the checkpoint's format (proto/PROJECT.md, "In a publisher"), and experts may be stacked or apart. */
 struct godwit_part {
 	size_t size; /* sizeof (struct godwit_part) */
 	const char *name, *dtype;
@@ -268,6 +269,8 @@ uint64_t godwit_publisher_newest(const struct godwit_publisher *p);
 const struct godwit_published *godwit_publisher_result(const struct godwit_publisher *p);
 /* Of the last failed call; never NULL. */
 const char *godwit_publisher_error(const struct godwit_publisher *p);
+/* The daemon's remark on the last publication, such as what it left out or kept. It may be empty, but is never NULL. */
+const char *godwit_publisher_note(const struct godwit_publisher *p);
 
 const char *godwit_strerror(int err);
 /* "0.1.0" */

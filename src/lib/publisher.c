@@ -13,7 +13,8 @@ enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
 static int keep_texts(struct godwit_publisher *p)
 {
 	const char **texts[] = {&p->info.daemon,   &p->info.secret,	&p->info.policy,
-				&p->info.run_name, &p->info.checkpoint, &p->info.project};
+				&p->info.run_name, &p->info.checkpoint, &p->info.project,
+				&p->info.keep};
 	const char *run = getenv("GODWIT_RUN");
 
 	if (!p->info.daemon)
@@ -150,7 +151,7 @@ int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *p
 	if (!err && (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
 		     !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits)))
 		err = gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
-	return outcome(p, err ? err : p->format ? gw_put_projected(p, part) : gw_put_stored(p, part));
+	return outcome(p, err ? err : gw_put_renamed(p, part));
 }
 
 int godwit_publisher_end(struct godwit_publisher *p)
@@ -187,4 +188,9 @@ const struct godwit_published *godwit_publisher_result(const struct godwit_publi
 const char *godwit_publisher_error(const struct godwit_publisher *p)
 {
 	return p->why.text;
+}
+
+const char *godwit_publisher_note(const struct godwit_publisher *p)
+{
+	return p->note;
 }

@@ -1,5 +1,5 @@
 /* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors,
- * publisher_project.c masters. */
+ * publisher_project.c masters, publisher_rename.c experts and other names. */
 #ifndef GW_LIB_PUBLISHER_H
 #define GW_LIB_PUBLISHER_H
 
@@ -63,8 +63,9 @@ struct godwit_publisher {
 	uint64_t turn, published_turn;
 	uint8_t manifest[32]; /* that was published in that turn */
 	struct godwit_published result;
+	char note[256];
 	/* projection */
-	const struct gw_format *format; /* NULL: none */
+	const struct gw_format *format; /* info.project, or else that of the weight that is being put, or NULL */
 	struct gw_wr projected;		/* one band */
 };
 
@@ -90,7 +91,13 @@ int gw_put_choose_format(struct godwit_publisher *p);
 int gw_put_check_format(struct godwit_publisher *p);
 /* Masters, or a part as it is stored. */
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
+/* Whether masters of that name would be quantised. */
+int gw_put_is_quantised(struct godwit_publisher *p, const char *name);
 /* An error that names them, if there were any. */
 int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why);
+
+/* --- publisher_rename.c --- */
+/* A part as the trainer holds it. */
+int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part);
 
 #endif

@@ -1,4 +1,5 @@
 /* A publisher's connection: making it, batches out, answers in. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -48,6 +49,7 @@ static int welcomed(struct godwit_publisher *p, const struct gw_m_pub_welcome *m
 {
 	p->newest = m->newest;
 	p->welcomed = 1;
+	(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
 	p->state = GW_PUT_IDLE;
 	return 0;
 }
@@ -70,6 +72,7 @@ static int published(struct godwit_publisher *p, const struct gw_m_ctl_published
 	p->result.elements = m->elements;
 	p->result.patch_bytes = m->patch_bytes;
 	p->result.already = m->already;
+	(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
 	p->newest = m->version;
 	p->published_turn = p->turn;
 	memcpy(p->manifest, m->manifest, sizeof p->manifest);
@@ -250,10 +253,12 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .rank = p->info.rank,
 				     .ranks = p->info.ranks,
 				     .checkpoint = text(path ? path : given),
-				     .first_version = p->info.first_version};
-	if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024)
+				     .first_version = p->info.first_version,
+				     .keep = text(p->info.keep)};
+	if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024 || h->keep.n > 1024)
 		err = gw_diag_set(&p->why, GW_EINVAL,
-				  "policy and run names may have at most 64 bytes, and a checkpoint path at most 1024");
+				  "policy and run names may have at most 64 bytes, and a checkpoint path "
+				  "and the keep patterns at most 1024");
 	else
 		err = send_with(p, &m, ring);
 	free(here);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "lib/publisher.h"
+#include "weights/half.h"
 #include "weights/quantise.h"
 
 enum { BAND_ELEMENTS = 1 << 21 };
@@ -40,14 +41,14 @@ static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t
 	       bytes == part->bytes;
 }
 
-/* --- bf16 --- */
+/* --- 16-bit floats --- */
 
-/* Also masters of bf16 go in these bands, so that replicas are the same parts whatever their dtypes. */
-static int put_bf16(struct godwit_publisher *p, const struct godwit_part *part, unsigned width)
+/* Also masters that need no rounding go in these bands, so that replicas are the same parts whatever their dtypes. */
+static int put_rounded(struct godwit_publisher *p, const struct godwit_part *part, unsigned width, enum gw_dtype to)
 {
 	uint64_t shape[GW_RANK_MAX] = {0}, start[GW_RANK_MAX] = {0}, rows = part->dims ? part->shape[0] : 1;
 	uint64_t inner = rows ? part->bytes / width / rows : 0;
-	struct godwit_part band = {sizeof band, part->name, "BF16", part->dims, shape, start, NULL, 0, NULL};
+	struct godwit_part band = {sizeof band, part->name, gw_dtype_name(to), part->dims, shape, start, NULL, 0, NULL};
 	int err = 0;
 
 	for (unsigned i = 0; i < part->dims; i++) {
@@ -61,7 +62,10 @@ static int put_bf16(struct godwit_publisher *p, const struct godwit_part *part, 
 		if (width == 4) {
 			if (!scratch(p, band.bytes))
 				return GW_ENOMEM;
-			gw_rounding_best()->cast(band.bits, band.bytes / 2, p->projected.p);
+			if (to == GW_DT_BF16)
+				gw_rounding_best()->cast(band.bits, band.bytes / 2, p->projected.p);
+			else if (gw_half_round(band.bits, band.bytes / 2, p->projected.p))
+				return gw_diag_set(&p->why, GW_ELIMIT, "%s has a value that is too large for F16", part->name);
 			band.bits = p->projected.p;
 		}
 		err = gw_put_stored(p, &band);
@@ -90,7 +94,7 @@ static int is_as_format(const struct weight *w, enum gw_stored which)
 	       !memcmp(t->is.shape, shape, t->is.rank * sizeof *shape);
 }
 
-static int find_stored(struct godwit_publisher *p, const char *name, struct weight *w)
+static int is_stored(const struct godwit_publisher *p, const char *name, struct weight *w)
 {
 	for (enum gw_stored which = 0; which < GW_STORED_COUNT; which++) {
 		const struct gw_put_tensor *t = w->stored[which] = stored_of(p, name, which);
@@ -100,13 +104,18 @@ static int find_stored(struct godwit_publisher *p, const char *name, struct weig
 			w->whole[1] = t->is.shape[1] * p->format->packed;
 		}
 		if (!is_as_format(w, which) || (p->format->packed > 1 && w->whole[1] % p->format->group_cols))
-			return gw_diag_set(
-				&p->why, GW_EINVAL,
-				"the checkpoint does not store %s in the format %s; start the run from the output of "
-				"`godwit project`", name,
-				p->format->name);
+			return 0;
 	}
-	return 0;
+	return 1;
+}
+
+static int find_stored(struct godwit_publisher *p, const char *name, struct weight *w)
+{
+	if (is_stored(p, name, w))
+		return 0;
+	return gw_diag_set(&p->why, GW_EINVAL,
+			   "the checkpoint does not store %s in the format %s; start the run from the output of "
+			   "`godwit project`", name, p->format->name);
 }
 
 static int place(struct godwit_publisher *p, const struct godwit_part *part, struct weight *w)
@@ -330,21 +339,56 @@ static int put_quantised(struct godwit_publisher *p, const struct godwit_part *p
 	return w.stored[GW_STORED_GLOBAL] ? put_fused(p, part, &w) : put_weight(p, &w);
 }
 
+/* Unless the caller named a format, each weight has the one in which the checkpoint stores it. */
+int gw_put_is_quantised(struct godwit_publisher *p, const char *name)
+{
+	if (!gw_format_module(name) || strlen(name) > GW_SAFETENSORS_NAME_MAX)
+		return 0;
+	if (p->info.project[0])
+		return stored_of(p, name, GW_STORED_SCALES) != NULL;
+	for (unsigned i = 0; (p->format = gw_format_at(i)); i++)
+		if (stored_of(p, name, GW_STORED_SCALES) && is_stored(p, name, &(struct weight){.m.format = p->format}))
+			return 1;
+	return 0;
+}
+
+static int put_widened(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	struct godwit_part wide = {.size = gw_min_u64(part->size, sizeof wide)};
+	uint8_t *bits = malloc(2 * part->bytes + 1);
+	int err;
+
+	if (!bits)
+		return GW_ENOMEM;
+	memcpy((uint8_t *)&wide + sizeof wide.size, (const uint8_t *)part + sizeof wide.size, wide.size - sizeof wide.size);
+	gw_half_widen(part->bits, part->bytes / 2, bits);
+	wide.dtype = "F32";
+	wide.bits = bits;
+	wide.bytes *= 2;
+	err = gw_put_projected(p, &wide);
+	free(bits);
+	return err;
+}
+
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 {
-	unsigned width = !strcmp(part->dtype, "F32") ? 4 : !strcmp(part->dtype, "BF16") ? 2 : 0;
+	enum gw_dtype from = gw_dtype_parse(part->dtype, strlen(part->dtype));
 	const struct gw_put_tensor *t = gw_put_find(p, part->name);
+	enum gw_dtype to = t ? (enum gw_dtype)t->is.dtype : from;
 
-	if (width && stored_of(p, part->name, GW_STORED_SCALES) && gw_format_module(part->name))
-		return put_quantised(p, part, width);
-	if (width && t && t->is.dtype == GW_DT_BF16 && lies_in(part, t->is.rank, t->is.shape))
-		return put_bf16(p, part, width);
-	return gw_put_stored(p, part);
+	if (from != GW_DT_F32 && from != GW_DT_BF16 && from != GW_DT_F16)
+		return gw_put_stored(p, part);
+	if (gw_put_is_quantised(p, part->name))
+		return from == GW_DT_F16 ? put_widened(p, part) : put_quantised(p, part, gw_dtype_width(from));
+	if (!t || (to != GW_DT_BF16 && to != GW_DT_F16) || (from == GW_DT_BF16 && to == GW_DT_F16) ||
+	    !lies_in(part, t->is.rank, t->is.shape))
+		return gw_put_stored(p, part);
+	return from == GW_DT_F16 && to != from ? put_widened(p, part) : put_rounded(p, part, gw_dtype_width(from), to);
 }
 
 int gw_put_check_format(struct godwit_publisher *p)
 {
-	const char *suffix = p->format ? p->format->stored[GW_STORED_SCALES].suffix : NULL;
+	const char *suffix = p->info.project[0] ? p->format->stored[GW_STORED_SCALES].suffix : NULL;
 
 	for (uint32_t i = 0; suffix && i < p->listed; i++)
 		if (strstr(p->tensors[i].is.name, suffix))

@@ -4,8 +4,9 @@ libgw_weights_la_SOURCES = src/weights/checkpoint.c src/weights/checkpoint.h src
 	src/weights/index.c src/weights/index.h src/weights/json.c src/weights/json.h src/weights/listing.c \
 	src/weights/listing.h src/weights/project.c src/weights/project.h src/weights/project_config.c \
 	src/weights/project_inside.h src/weights/project_like.c src/weights/project_plan.c src/weights/quantise.c \
-	src/weights/quantise.h src/weights/rounding.c src/weights/rounding.h src/weights/rounding_x86.c \
-	src/weights/safetensors.c src/weights/safetensors.h src/weights/safetensors_write.c src/weights/selection.c \
-	src/weights/selection.h src/weights/slicing.c src/weights/slicing.h
+	src/weights/quantise.h src/weights/renaming.c src/weights/renaming.h src/weights/rounding.c \
+	src/weights/rounding.h src/weights/rounding_x86.c src/weights/safetensors.c src/weights/safetensors.h \
+	src/weights/safetensors_write.c src/weights/selection.c src/weights/selection.h src/weights/slicing.c \
+	src/weights/slicing.h
 
 EXTRA_DIST += src/weights/README

@@ -33,7 +33,7 @@ static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t
 	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || is_left(p, t))
 		return 0;
 	if (t->rank == 3 && strstr(t->name, "experts"))
-		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts; save each expert as a separate matrix",
+		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts in an unknown layout; leave them in bf16 with --skip",
 				   t->name);
 	if (t->rank != 2 || !gw_format_module(t->name))
 		return 0;
@@ -197,8 +197,7 @@ static size_t place(struct gw_projection *p, uint32_t shard, struct gw_safetenso
 int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w)
 {
 	static const struct gw_safetensors_pair metadata = {"format", "pt"};
-	size_t masters = gw_safetensors_count(gw_checkpoint_shard(p->masters, shard)->header);
-	struct gw_safetensors_spec *specs = calloc(masters * GW_STORED_COUNT + 1, sizeof *specs);
+	struct gw_safetensors_spec *specs = calloc((size_t)p->count * GW_STORED_COUNT + 1, sizeof *specs);
 	int err = specs ? gw_safetensors_write(w, specs, place(p, shard, specs), &metadata, 1, p->why) : GW_ENOMEM;
 
 	free(specs);

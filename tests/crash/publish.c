@@ -170,7 +170,7 @@ static struct gw_publish_result put(struct life *l, int model)
 	if (!res.err)
 		res.err = gw_checkpoint_open(&c, j.fs, folder, NULL);
 	if (!res.err)
-		res.err = gw_image_new(&im, c, j.fs, j.pool, memory);
+		res.err = gw_image_new(&im, c, c, j.fs, j.pool, memory);
 	gw_checkpoint_close(c);
 	if (!res.err)
 		res.err = gw_assembly_new(&req.assembly, im, 1, j.fs, j.dir, j.pool, NULL);

@@ -72,12 +72,12 @@ def littered(folder):
 
 
 class Story:
-    def __init__(self, host):
-        self.host, self.count = host, 0
+    def __init__(self, host, prefix="place"):
+        self.host, self.prefix, self.count = host, prefix, 0
 
     def place(self):
         self.count += 1
-        return self.host.lab.root / f"place-{self.count}"
+        return self.host.lab.root / f"{self.prefix}-{self.count}"
 
     def save(self, tensors, shards=0, **config):
         folder = self.place()
@@ -292,4 +292,5 @@ def test():
             print(f"- {part.__name__}")
 
 
-main(test)
+if __name__ == "__main__":
+    main(test)

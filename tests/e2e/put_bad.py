@@ -27,7 +27,7 @@ SLOT, SLOTS = 245760, 32
 
 def misfits(host: Host, w: Weights) -> None:
     p = Publisher()
-    for words, *part in (("no tensor c", "c", w["a"]), ("F16 [300, 400]", "a", w["a"].view("f2")),
+    for words, *part in (("no tensor c", "c", w["a"]), ("I16 [300, 400]", "a", w["a"].view("i2")),
                          ("[400, 300]", "a", w["a"].T), ("480000 bytes", "a", w["a"].astype("u4")),
                          ("at [1, 0]", "a", w["a"], (1, 0)), ("does not match", "a", w["a"][:2], (-1, 0))):
         with refused(words), p.version() as v:

@@ -201,7 +201,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	struct gw_rd r, batch;
 	int err = 0;
 
-	assert(!gw_image_new(&im, checkpoint(), &disk, &pool, memory) &&
+	assert(!gw_image_new(&im, checkpoint(), checkpoint(), &disk, &pool, memory) &&
 	       !gw_assembly_new(&a, im, RANKS, &disk, "d", &pool, NULL));
 	for (gw_rd_init(&r, p, n); !err && gw_rd_left(&r);) {
 		unsigned head = gw_rd_u8(&r);

@@ -26,7 +26,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	char *wrapped = malloc(sizeof before + n);
 
 	assert(wrapped);
-	assert(!gw_model_config_is_mtp(&c, "model.layers.0.mlp.up_proj.weight"));
+	assert(gw_model_config_part(&c, "model.layers.0.mlp.up_proj.weight") == GW_PART_MAIN);
 	memcpy(wrapped, before, sizeof before - 1);
 	memcpy(wrapped + sizeof before - 1, p, n);
 	wrapped[sizeof before - 1 + n] = '}';

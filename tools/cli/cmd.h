@@ -38,6 +38,8 @@ extern const struct cmd *const commands[];
 struct args {
 	const struct cmd *cmd;
 	const char *value[CMD_OPTIONS_MAX]; /* by position in cmd->opts; "" for a flag that was given */
+	char lists[4096];                   /* the joined values of list options that were given several times */
+	size_t lists_used;
 	char **pos;
 	unsigned count;
 	struct gw_fs *fs;

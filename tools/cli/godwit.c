@@ -95,6 +95,24 @@ static int option_index(const struct cmd *c, const char *name, size_t n)
 }
 
 /* One option at argv[*i]: "--name value", "--name=value", "-x value", "-xvalue". */
+/* An option whose argument is shown with a comma takes a list, and repeating it extends the list. */
+static int set_value(struct args *a, int at, const char *value)
+{
+	size_t room = sizeof a->lists - a->lists_used;
+	char *list = a->lists + a->lists_used;
+
+	if (!a->value[at] || !strchr(a->cmd->opts[at].arg, ',')) {
+		a->value[at] = value;
+		return 0;
+	}
+	if (strlen(a->value[at]) + strlen(value) + 2 > room)
+		return gw_diag_set(&a->why, GW_EINVAL, "--%s is given too often; separate the values with commas instead",
+				   a->cmd->opts[at].name);
+	a->value[at] = strcat(strcat(memmove(list, a->value[at], strlen(a->value[at]) + 1), ","), value);
+	a->lists_used += strlen(list) + 1;
+	return 0;
+}
+
 static int parse_option(struct args *a, int argc, char **argv, int *i)
 {
 	const char *text = argv[*i], *name = text + (text[1] == '-' ? 2 : 1), *value = NULL;
@@ -113,8 +131,7 @@ static int parse_option(struct args *a, int argc, char **argv, int *i)
 	}
 	if (!value && *i + 1 >= argc)
 		return gw_diag_set(&a->why, GW_EINVAL, "option %s needs a value: %s", text, a->cmd->opts[at].arg);
-	a->value[at] = value ? value : argv[++*i];
-	return 0;
+	return set_value(a, at, value ? value : argv[++*i]);
 }
 
 /* Options may stand anywhere before "--"; what is left moves to the front of argv. */

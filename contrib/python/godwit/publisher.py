@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes as c
 import itertools
+import logging
 import math
 import os
 import weakref
@@ -46,7 +47,7 @@ class _Info(c.Structure):
     _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
                 ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
                 ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32), ("project", c.c_char_p),
-                ("keep_scales", c.c_int)]
+                ("keep_scales", c.c_int), ("keep", c.c_char_p)]
 
 
 class _Part(c.Structure):
@@ -67,6 +68,7 @@ def _load() -> c.CDLL:
         "begin": (c.c_int, [c.c_uint64, c.c_uint]), "put": (c.c_int, [c.POINTER(_Part)]), "end": (c.c_int, []),
         "wait": (c.c_int, [c.c_int]), "abort": (None, [c.c_char_p]), "tensor": (c.POINTER(_Part), [c.c_uint32]),
         "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
+        "note": (c.c_char_p, []),
     }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
@@ -87,19 +89,21 @@ class Publisher:
     checkpoint  what the engines loaded; the run begins with it as `first_version`, unless it has begun
     daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
-    project     the format of `godwit project` that the checkpoint has: masters in fp32 or bf16 may be put
+    project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
     keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host
+    keep        shell patterns for tensors that the trainer never loads; they keep the checkpoint's bits
     """
 
     def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
-                 keep_scales: bool = False) -> None:
+                 keep_scales: bool = False, keep: str | Iterable[str] = ()) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
-        self._ended, self._begun, self.project = False, 0, project
+        self._ended, self._begun, self.project, self._note = False, 0, project, b""
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, checkpoint))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
-                     project.encode() if project else None, keep_scales)
+                     project.encode() if project else None, keep_scales,
+                     (keep if isinstance(keep, str) else ",".join(keep)).encode())
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
@@ -121,6 +125,9 @@ class Publisher:
     def _answer(self) -> None:
         while not self._do("wait", 200):  # in between, signals are handled
             pass
+        note, self._note = self._note, self._call("note")
+        if self._note not in (note, b""):  # The same remark at every step is logged once.
+            logging.getLogger("godwit").warning("godwit: %s", self._note.decode(errors="replace"))
 
     @property
     def newest(self) -> int | None:
@@ -198,14 +205,19 @@ class Version:
 
     def is_quantised(self, name: str) -> bool:
         """Whether masters of that name become values and scales."""
-        return bool(self._publisher.project) and (f"{name}_scale" in self.tensors or f"{name}_scale_inv" in self.tensors)
+        return f"{name}_scale" in self.tensors or f"{name}_scale_inv" in self.tensors
+
+    def _takes_masters(self, name: str, dtype: str) -> bool:
+        """Whether values of that dtype have to be quantised. uint16 stands for bf16."""
+        stored = self.tensors[name].dtype if name in self.tensors else None
+        return self.is_quantised(name) and dtype in ("F32", "BF16", "F16", "U16") and stored not in ("F32", "BF16", "F16")
 
     def put(self, name: str, tensor: Any, start: Sequence[int] | None = None, *, peak: float | None = None) -> None:
         """A tensor; or a slice of it, with where it starts in each dimension; of a DTensor what this rank holds.
 
         Unsigned integers stand for the bits of any dtype of their width. F4 is counted in bytes here, as PyTorch does.
         The tensor may be changed as soon as this returns.
-        Masters that are projected go by their own name and shape, and uint16 is bf16. Slices for nvfp4 need `peak`, the
+        Masters are converted, and experts may be stacked or apart (proto/FOLDERS.md); uint16 is bf16 there. Slices for nvfp4 need `peak`, the
         largest magnitude in the whole weight and those fused with it (proto/PROJECT.md).
         """
         if is_distributed(tensor):
@@ -220,7 +232,7 @@ class Version:
 
     def put_flat(self, name: str, elements: Any, first: int) -> None:
         """Elements from `first` on in C order, as flat parameters and distributed optimizers hold them."""
-        if self.is_quantised(name):
+        if self._takes_masters(name, self._publisher._viewer.view(elements[:0]).dtype):
             raise ValueError(f"{name} is quantised in groups, which a flat range would split; pass it as slices instead")
         spec, at = self.tensors[name], 0
         shape = (*spec.shape[:-1], spec.shape[-1] // 2) if spec.dtype == "F4" else spec.shape
@@ -246,7 +258,7 @@ class Version:
                 return
         view, spec = self._publisher._viewer.view(tensor), self.tensors.get(name)
         dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
-        if view.dtype == "U16" and self.is_quantised(name):
+        if view.dtype == "U16" and self._takes_masters(name, view.dtype):
             dtype = "BF16"
         if start is not None and len(start) != len(view.shape):
             raise ValueError(f"{name}: start {tuple(start)} must have one entry for each dimension of the shape "

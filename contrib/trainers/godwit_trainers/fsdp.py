@@ -1,5 +1,5 @@
 """Plain PyTorch: FSDP2, tensor and expert parallelism by DTensor, DDP, or one process. Nothing is gathered, but for
-weights to quantise (project=) whose shards share a scale.
+weights to quantise whose shards may share a scale. With project=, fewer of them may.
 
     publisher = fsdp.publisher("my-run", checkpoint=folder)      # on every rank
     optimizer.step()
@@ -39,7 +39,7 @@ def _is_mine(tensor: torch.Tensor) -> bool:
 def _shares_scales(tensor: DTensor, project: str | None) -> bool:
     """Whether its shards may; all ranks give the same answer."""
     by_rows = all(p.is_replicate() or (type(p) is Shard and p.dim == 0) for p in tensor.placements)
-    return not by_rows or project == "nvfp4" or (project == "fp8-block128" and len(tensor) % (128 * tensor.device_mesh.size()) != 0)
+    return not by_rows or project in (None, "nvfp4") or (project == "fp8-block128" and len(tensor) % (128 * tensor.device_mesh.size()) != 0)
 
 
 def _share(version: Version, project: str | None, tensors: Tensors) -> Tensors:

@@ -84,9 +84,9 @@ static void published(void *ctx, const struct gw_publish_result *res)
 
 static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_publish *m)
 {
-	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65];
+	char policy[GW_POLICY_NAME_MAX + 1], path[1025], mirror[1025], run_name[65], keep[1025];
 	struct gw_publish_request req = {.path = path, .has_version = m->has_version, .version = m->version,
-					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name};
+					 .anchor = m->anchor, .mirror = mirror, .run_name = run_name, .keep = keep};
 	struct gw_publisher *p;
 	struct ask *a;
 	int err;
@@ -95,6 +95,7 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(path, sizeof path, "%.*s", (int)m->path.n, m->path.p);
 	(void)snprintf(mirror, sizeof mirror, "%.*s", (int)m->mirror.n, m->mirror.p);
 	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
+	(void)snprintf(keep, sizeof keep, "%.*s", (int)m->keep.n, m->keep.p);
 	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
 	if (path[0] != '/' || (mirror[0] && mirror[0] != '/')) { /* this process has another working directory than who asks */
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");

@@ -394,6 +394,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
 	j->assembly = req->assembly;
 	j->folder = req->folder;
+	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
+	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;
 	t->source = strdup(req->assembly ? "" : req->path);
 	t->base = first ? NULL : gw_publish_base_path(p->dir, p->rec.newest);

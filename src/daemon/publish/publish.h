@@ -76,6 +76,8 @@ struct gw_publish_request {
 	int anchor;         /* publish it whole even though a base is there */
 	const char *mirror; /* folder that is written before done comes, or empty */
 	enum gw_publish_folder folder;
+	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
+	const char *note;   /* a remark with which the result's note begins, or NULL */
 };
 
 struct gw_publish_result {

@@ -24,6 +24,7 @@ struct gw_publish_job {
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
 	enum gw_publish_folder folder;
+	char keep[1025];          /* as in the request */
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* the folders that are there are of another */
 	int same_only;            /* `to` is published: nothing but its very content is right */

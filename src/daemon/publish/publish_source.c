@@ -10,6 +10,7 @@
 #include "export/cover.h"
 #include "export/delta.h"
 #include "export/fit.h"
+#include "export/restate.h"
 #include "patch/assemble/assembly.h"
 #include "weights/listing.h"
 
@@ -18,6 +19,7 @@ struct source {
 	struct gw_diag *why;
 	struct gw_delta delta;
 	struct gw_checkpoint *base, *given;
+	struct gw_restated restated; /* the given tensors under the base's names */
 	struct gw_checkpoint *converted; /* the given tensors in the base's format, or NULL */
 	struct gw_checkpoint *view; /* the base's files with the given bits; NULL: the given folder as it is */
 	struct gw_mapping expanded; /* the new bytes of a delta's tensors */
@@ -51,10 +53,14 @@ static int is_not_weights(const void *ctx, const char *name)
 	return !strstr(name, ".safetensors");
 }
 
-/* The base's files, except for second copies of its weights, which would keep their old bits. */
+int gw_source_open_base(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
+{
+	return gw_checkpoint_open_with(out, fs, path, is_not_weights, NULL, why);
+}
+
 static int open_view(struct source *s)
 {
-	return gw_checkpoint_open_with(&s->view, s->j->fs, s->j->base, is_not_weights, NULL, s->why);
+	return gw_source_open_base(&s->view, s->j->fs, s->j->base, s->why);
 }
 
 /* bits: of each given tensor, or NULL for its own. */
@@ -77,10 +83,12 @@ static int convert(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	char *scratch = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "converted");
-	int err = scratch ? gw_fit(&s->converted, s->base, s->given, j->fs, j->pool, scratch, s->why) : GW_ENOMEM;
+	int err = scratch ? gw_restate_like(&s->restated, s->given, s->base, j->fs, scratch, s->why) : GW_ENOMEM;
 
+	if (!err)
+		err = gw_fit(&s->converted, s->base, s->given, j->fs, j->pool, scratch, s->why);
 	free(scratch);
-	if (s->converted)
+	if (s->converted || s->restated.changed)
 		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->from);
 	return err;
 }
@@ -88,24 +96,28 @@ static int convert(struct source *s)
 static int cover(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
+	char remark[sizeof j->result.note];
 	struct gw_cover c;
 	int err = convert(s);
 
 	if (err)
 		return err;
-	gw_cover_init(&c, s->base, s->converted ? s->converted : s->given);
+	gw_cover_init(&c, s->base, s->converted ? s->converted : s->given, j->keep);
 	err = gw_cover_check(&c, s->why);
 	if (err)
 		return gw_diag_wrap(s->why, err,
-				    "%s does not have the same tensors as version %llu (if it is a different model, start "
+				    "%s does not have the same tensors as version %llu (%sif it is a different model, start "
 				    "a new run with --run-name)",
-				    gw_path_base(j->source), (unsigned long long)j->from);
-	if (c.kept)
-		gw_publish_job_note(j, "the multi-token prediction layers were not saved, so they keep their previous weights");
+				    gw_path_base(j->source), (unsigned long long)j->from,
+				    c.missing ? "name layers that the trainer never loads with --keep; " : "");
+	gw_keep_remark(&c.keep, remark, sizeof remark);
+	gw_publish_job_note(j, "%s", remark);
 	if (c.tied)
 		gw_publish_job_note(j, "%.100s is tied to another tensor, so the previous version's tensor names and files "
 				       "were kept", c.tied);
-	return s->converted || c.kept || c.tied || j->folder == GW_FOLDER_EXPORT ? lay_over(s, &c, NULL) : 0;
+	if (s->converted || s->restated.changed || c.keep.count || c.tied || j->folder == GW_FOLDER_EXPORT)
+		return lay_over(s, &c, NULL);
+	return 0;
 }
 
 static int open_full(struct source *s)
@@ -180,7 +192,7 @@ static int apply_delta(struct source *s)
 		bits[i] = s->expanded.p + at;
 		at += gw_checkpoint_find(s->base, gw_checkpoint_tensor(s->given, i)->name)->bytes;
 	}
-	gw_cover_init(&cover, s->base, s->given);
+	gw_cover_init(&cover, s->base, s->given, NULL);
 	if (!err)
 		err = at > s->expanded.n ? GW_ESHRUNK : lay_over(s, &cover, bits);
 	free(bits);
@@ -237,6 +249,7 @@ int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const 
 	gw_checkpoint_close(s.view);
 	gw_checkpoint_close(s.converted);
 	gw_checkpoint_close(s.given);
+	gw_restated_free(&s.restated);
 	*base = s.base;
 	return err;
 }

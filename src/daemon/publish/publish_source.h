@@ -13,4 +13,7 @@
 int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path,
 		   struct gw_diff_report *report);
 
+/* Opens the base's files, except for second copies of its weights, which would keep their old bits. */
+int gw_source_open_base(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why);
+
 #endif

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/publish.h"
+#include "daemon/publish/publish_source.h"
 #include "daemon/publish/publish_way.h"
 #include "daemon/publish/trainers_inside.h"
 
@@ -28,6 +29,20 @@ static int make_memory(struct gw_base *b, struct gw_publish_job *j, const char *
 		   : 0;
 }
 
+/* Ranks put only the served tensors, so a second copy of the weights has to go. */
+static int read_image(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+{
+	struct gw_checkpoint *next = NULL;
+	int err;
+
+	b->config = gw_model_config_of(c);
+	b->drops_files = !gw_source_open_base(&next, j->fs, gw_checkpoint_path(c), NULL) && gw_checkpoint_second_copy(next) &&
+			 gw_checkpoint_tensors(next) == gw_checkpoint_tensors(c);
+	err = gw_image_new(&b->image, c, b->drops_files ? next : c, j->fs, j->pool, b->memory.p);
+	gw_checkpoint_close(next);
+	return err;
+}
+
 static int read_base(struct gw_base *b, struct gw_publish_job *j, const char *where)
 {
 	char *folder = gw_publish_base_path(j->dir, j->from);
@@ -43,7 +58,7 @@ static int read_base(struct gw_base *b, struct gw_publish_job *j, const char *wh
 	if (!err)
 		err = make_memory(b, j, where, gw_image_bytes(c));
 	if (!err)
-		err = gw_image_new(&b->image, c, j->fs, j->pool, b->memory.p);
+		err = read_image(b, j, c);
 	gw_checkpoint_close(c);
 	free(folder);
 	b->id = gw_fs_nonce(j->fs) | 1;
@@ -85,7 +100,7 @@ int gw_round_clear(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (!gw_digest_is_zero(&r->published)) {
 		r->base.manifest = r->published;
-		r->drop_base = gw_assembly_advance(r->assembly) != 0;
+		r->drop_base = r->base.drops_files || gw_assembly_advance(r->assembly) != 0;
 	}
 	gw_assembly_free(r->assembly);
 	if (r->drop_base)

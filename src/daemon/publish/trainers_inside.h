@@ -6,6 +6,7 @@
 #include "daemon/publish/publish_job.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/trainers.h"
+#include "export/keep.h"
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "patch/assemble/assembly.h"
@@ -33,7 +34,7 @@ struct gw_rank {
 	enum gw_rank_state state;
 	int local;
 	uint32_t rank, ranks;
-	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025];
+	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025], keep[1025];
 	uint64_t first_version;
 	struct gw_m_pub_begin begin;
 	uint64_t deadline_ns; /* while NEW or WAITING */
@@ -50,6 +51,8 @@ struct gw_base {
 	struct gw_shm memory;
 	int fd;
 	uint64_t id;
+	struct gw_model_config config;
+	int drops_files;	   /* the next version leaves out a second copy of the weights */
 	struct gw_digest manifest; /* that ends in the version it holds */
 };
 
@@ -65,6 +68,7 @@ struct gw_round {
 	struct gw_base base;
 	enum gw_round_phase phase;
 	struct gw_m_pub_begin begin; /* of rank 0 */
+	char keep[1025];	     /* the same */
 	uint64_t version, deadline_ns;
 	uint32_t ranks, ended;
 	uint8_t seats[GW_PUT_RANKS_MAX];

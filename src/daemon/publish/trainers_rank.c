@@ -19,11 +19,12 @@ static int has_begun(const struct gw_rank *k)
 	       (!k->run_name[0] || !strcmp(k->run_name, name) || (!name[0] && !k->checkpoint[0]));
 }
 
-static void welcome(struct gw_rank *k)
+static void welcome(struct gw_rank *k, const char *note)
 {
 	struct gw_msg m = {.type = GW_MSG_pub_welcome};
 
 	m.u.pub_welcome.newest = has_begun(k) ? gw_publisher_newest(k->round->publisher) : UINT64_MAX;
+	m.u.pub_welcome.note = (struct gw_text){note, strlen(note)};
 	k->state = GW_RANK_IDLE;
 	gw_rank_send(k, &m, -1);
 }
@@ -35,7 +36,7 @@ static void seeded(void *ctx, const struct gw_publish_result *res)
 	if (r->seeder && res->err)
 		gw_rank_refuse(r->seeder, res->err, res->why.text);
 	else if (r->seeder)
-		welcome(r->seeder);
+		welcome(r->seeder, res->note);
 	r->seeder = NULL;
 	r->seeding = 0;
 }
@@ -50,7 +51,7 @@ void gw_rank_seed(struct gw_rank *k)
 	struct gw_round *r = k->round;
 
 	if (has_begun(k) || k->rank || !k->checkpoint[0]) {
-		welcome(k);
+		welcome(k, "");
 	} else if (!k->local || k->checkpoint[0] != '/') {
 		gw_rank_refuse(
 			k, GW_EINVAL,
@@ -100,6 +101,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 
 	KEEP(k->run_name, m->run_name);
 	KEEP(k->checkpoint, m->checkpoint);
+	KEEP(k->keep, m->keep);
 	k->rank = m->rank;
 	k->ranks = m->ranks;
 	k->first_version = m->first_version;

@@ -87,12 +87,30 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	gw_round_drive(r);
 }
 
+static void keep_missing(struct gw_round *r, char *remark, size_t size)
+{
+	struct gw_keep keep = {.config = r->base.config, .patterns = r->keep};
+	const struct gw_image *im = r->base.image;
+
+	for (uint32_t i = 0; i < gw_image_tensors(im); i++)
+		if (gw_assembly_has(r->assembly, i))
+			gw_keep_supplied(&keep, gw_image_tensor(im, i)->name);
+	for (uint32_t i = 0; i < gw_image_tensors(im); i++)
+		if (!gw_assembly_has(r->assembly, i) && gw_keep_tensor(&keep, gw_image_tensor(im, i)->name))
+			gw_assembly_keep(r->assembly, i);
+	gw_keep_remark(&keep, remark, size);
+}
+
 static void seal(struct gw_round *r)
 {
-	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version};
+	char remark[256] = "";
+	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = remark};
 	struct gw_diag why = {""};
-	int err = gw_assembly_check(r->assembly, r->begin.partial, &why);
+	int err;
 
+	if (!r->begin.partial)
+		keep_missing(r, remark, sizeof remark);
+	err = gw_assembly_check(r->assembly, r->begin.partial, &why);
 	if (err) {
 		gw_round_fail(r, err, "%s", why.text);
 		return;
@@ -205,6 +223,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 		return;
 	r->phase = GW_ROUND_PREPARING;
 	r->begin = k->begin;
+	memcpy(r->keep, k->keep, sizeof r->keep);
 	r->version = k->begin.version == UINT64_MAX ? r->newest.from + 1 : k->begin.version;
 	r->ranks = k->ranks;
 	r->ended = 0;

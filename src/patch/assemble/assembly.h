@@ -39,6 +39,10 @@ int gw_assembly_can_code(struct gw_assembly *a);
 /* Some milliseconds' worth of tiles, on at most so many of the pool's workers. */
 int gw_assembly_code(struct gw_assembly *a, unsigned workers, struct gw_diag *why);
 
+/* Whether any element of the image's tensor i was put. */
+int gw_assembly_has(const struct gw_assembly *a, uint32_t i);
+/* Tensor i, of which nothing was put, keeps its bits. */
+void gw_assembly_keep(struct gw_assembly *a, uint32_t i);
 /* GW_ETRUNC unless every element of every tensor was put. partial: or none of a tensor. */
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
 /* The patch, as a scratch file that is not synced. from_print is that of the image as it lies. May be tried again.

@@ -208,8 +208,21 @@ static int name_missing(const struct gw_assembly *a, uint32_t from, struct gw_di
 		(void)sprintf(names + strlen(names), "%s%.100s", i ? ", " : "",
 			      a->base->tensors[a->complete[from + i]].name);
 	return gw_diag_set(why, GW_ETRUNC,
-			   "no rank sent %s%s (%u of %u tensors); if this is intended, begin the version as partial",
+			   "no rank sent %s%s (%u of %u tensors); name layers that the trainer never loads in `keep`, "
+			   "or begin the version as partial",
 			   names, n > NAMED_MAX ? " and more" : "", n, a->base->count);
+}
+
+int gw_assembly_has(const struct gw_assembly *a, uint32_t i)
+{
+	return a->tensors[i].covered != 0;
+}
+
+void gw_assembly_keep(struct gw_assembly *a, uint32_t i)
+{
+	if (a->tensors[i].covered < a->diff.rows[i].elements)
+		a->complete[a->complete_count++] = i;
+	a->tensors[i].covered = a->diff.rows[i].elements;
 }
 
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)

@@ -48,9 +48,9 @@ static int keep_tensors(struct gw_image *im, const struct gw_checkpoint *c)
 }
 
 /* No file is ever fresh, so that none of their bytes are needed. */
-static int keep_files(struct gw_image *im, const struct gw_checkpoint *c)
+static int keep_files(struct gw_image *im, const struct gw_checkpoint *c, const struct gw_checkpoint *next)
 {
-	int err = gw_diff_plan_files(&im->kept, c, c);
+	int err = gw_diff_plan_files(&im->kept, c, next);
 
 	for (uint32_t i = 0; !err && i < im->kept.file_count; i++) {
 		struct gw_diff_file *f = &im->kept.files[i];
@@ -87,8 +87,8 @@ static int read_tensor(void *arg, size_t i, unsigned worker)
 	return err;
 }
 
-int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, struct gw_fs *fs, struct gw_pool *pool,
-		 uint8_t *memory)
+int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, const struct gw_checkpoint *next,
+		 struct gw_fs *fs, struct gw_pool *pool, uint8_t *memory)
 {
 	struct gw_image *im = calloc(1, sizeof *im);
 	int err;
@@ -99,7 +99,7 @@ int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, struct gw
 	gw_arena_init(&im->arena, SIZE_MAX / 2);
 	err = keep_tensors(im, c);
 	if (!err)
-		err = keep_files(im, c);
+		err = keep_files(im, c, next);
 	if (!err)
 		err = pool->run(pool, im->count, read_tensor, &(struct reading){im, c, fs});
 	if (!err)

@@ -13,9 +13,10 @@ struct gw_image;
 
 /* Of memory that it takes; never 0. */
 uint64_t gw_image_bytes(const struct gw_checkpoint *c);
-/* Reads a checkpoint folder into `memory`, which outlives the image. */
-int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, struct gw_fs *fs, struct gw_pool *pool,
-		 uint8_t *memory);
+/* Reads a checkpoint folder into `memory`, which outlives the image. `next` has the files of the next version: it is
+ * `c`, or the same folder without some files, and then the image is good for only one version. */
+int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, const struct gw_checkpoint *next,
+		 struct gw_fs *fs, struct gw_pool *pool, uint8_t *memory);
 void gw_image_free(struct gw_image *im);
 
 uint32_t gw_image_tensors(const struct gw_image *im);

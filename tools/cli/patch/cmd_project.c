@@ -1,11 +1,12 @@
 #include "tools/cli/cmd.h"
 
+#include <limits.h>
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/publish.h"
-#include "export/cover.h"
+#include "export/restate.h"
 #include "tools/cli/patch/patch_report.h"
 #include "weights/project.h"
 
@@ -81,18 +82,37 @@ static int check_skip(struct args *a, const struct gw_checkpoint *masters, const
 	return 0;
 }
 
+/* Experts are quantised one by one, so stacked ones are taken apart, unless a reference has them stacked. */
+static int restate(struct args *a, struct gw_restated *r, struct gw_checkpoint *masters, const struct gw_project_options *opt)
+{
+	const char *out = arg_value(a, "o");
+	char scratch[PATH_MAX + 32];
+	size_t n = strlen(out);
+
+	while (n && out[n - 1] == '/')
+		n--;
+	if (!opt->like)
+		return opt->format->scheme == GW_SCHEME_BF16 ? 0 : gw_restate_apart(r, masters, opt, &a->why);
+	(void)snprintf(scratch, sizeof scratch, "%.*s.experts-%llx", (int)n, out, (unsigned long long)gw_fs_nonce(a->fs));
+	return gw_restate_like(r, masters, opt->like, a->fs, scratch, &a->why);
+}
+
 static int project(struct args *a, struct gw_pool *pool, struct gw_project_options *opt)
 {
 	const char *keep = arg_value(a, "keep-scales"), *out = arg_value(a, "o");
 	struct gw_checkpoint *masters = NULL, *old = NULL, *like = NULL;
 	json_t *left = json_object();
+	struct gw_restated restated = {0};
 	struct gw_project_report report;
 	int err = patch_open_model(a, a->pos[0], &masters);
 
-	if (!err)
-		err = check_skip(a, masters, opt->skip);
 	if (!err && arg_value(a, "like"))
 		err = gw_checkpoint_open_model(&like, a->fs, arg_value(a, "like"), &a->why);
+	opt->like = like;
+	if (!err)
+		err = restate(a, &restated, masters, opt);
+	if (!err)
+		err = check_skip(a, masters, opt->skip);
 	if (!err && !opt->format)
 		opt->format = gw_project_format_of(like, masters);
 	if (!err && keep)
@@ -104,7 +124,6 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 			      "output\n",
 			      a->pos[0]);
 	opt->old = old;
-	opt->like = like;
 	opt->left = note_left;
 	opt->left_ctx = left;
 	(void)gw_publish_sweep_of(a->fs, out);
@@ -117,6 +136,7 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 	gw_checkpoint_close(like);
 	gw_checkpoint_close(masters);
 	gw_checkpoint_close(old);
+	gw_restated_free(&restated);
 	return err ? err : tell(a, opt, &report);
 }
 

@@ -39,6 +39,11 @@ static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *
 	p->run_name = seed_text(arg_value(a, "run-name"));
 	if (p->run_name.n > 64)
 		return gw_diag_set(&a->why, GW_EINVAL, "--run-name is longer than 64 characters");
+	p->keep = seed_text(arg_value(a, "keep"));
+	if (p->keep.n > 1024)
+		return gw_diag_set(&a->why, GW_EINVAL, "the patterns of --keep are longer than 1024 characters");
+	if (p->keep.n && (p->as_is || p->adapter.n))
+		return gw_diag_set(&a->why, GW_EINVAL, "--keep cannot be combined with --as-is or --adapter");
 	/* The daemon has another working directory. */
 	*path = realpath(folder, NULL);
 	if (!*path)
@@ -187,6 +192,7 @@ static const struct opt publish_opts[] = {
 	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
 	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see godwit-folders(5)"},
 	{"as-is", NULL, "publish every file unchanged, without converting the tensors or checking them against the previous version"},
+	SEED_OPTION_KEEP,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
 	{"mirror", "DIR", "also write the version to this mirror directory; see godwit-mirror(5)"},

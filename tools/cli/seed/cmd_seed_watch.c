@@ -306,6 +306,7 @@ static const struct opt opts[] = {
 	{"settle", "TIME", "treat a directory without a completion marker as complete if its weights are unchanged for TIME"},
 	{"every", "TIME", "polling interval (default: 250ms)"},
 	{"once", NULL, "publish the finished versions, then exit (with code 8 if only some were published)"},
+	SEED_OPTION_KEEP,
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,

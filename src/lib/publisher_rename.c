@@ -1,0 +1,76 @@
+/* Parts that the trainer names or stacks in its own way become parts of the checkpoint's tensors. */
+#include <string.h>
+
+#include "lib/publisher.h"
+#include "weights/renaming.h"
+
+struct putting {
+	struct godwit_publisher *p;
+	const struct godwit_part *part;
+};
+
+static const struct gw_tensor *find(void *ctx, const char *name)
+{
+	const struct gw_put_tensor *t = gw_put_find(((const struct putting *)ctx)->p, name);
+
+	return t ? &t->is : NULL;
+}
+
+/* NumPy has no bf16, so unsigned integers stand for the bits of the dtype that the tensor has under its new name. */
+static const char *dtype_of(struct putting *put, const struct gw_slice *piece)
+{
+	const struct gw_tensor *t = find(put, piece->name);
+
+	if (put->part->dtype[0] != 'U' || !strcmp(piece->name, put->part->name))
+		return put->part->dtype;
+	if (piece->dtype == GW_DT_U16 && gw_put_is_quantised(put->p, piece->name))
+		return "BF16";
+	return t && gw_dtype_width(t->dtype) == gw_dtype_width(piece->dtype) ? gw_dtype_name(t->dtype)
+									     : put->part->dtype;
+}
+
+static int take(void *ctx, const struct gw_slice *piece)
+{
+	struct putting *put = ctx;
+	struct godwit_part part = {.size = sizeof part,
+				   .name = piece->name,
+				   .dtype = dtype_of(put, piece),
+				   .dims = piece->rank,
+				   .shape = piece->shape,
+				   .start = piece->start,
+				   .bits = piece->p,
+				   .bytes = piece->bytes};
+
+	if (put->part->size >= offsetof(struct godwit_part, peak) + sizeof part.peak)
+		part.peak = put->part->peak;
+	if (part.peak && piece->rank < put->part->dims)
+		return gw_diag_set(&put->p->why, GW_EINVAL,
+				   "%s holds several experts, so one peak cannot describe it; put whole experts",
+				   put->part->name);
+	return gw_put_projected(put->p, &part);
+}
+
+static int is_consistent(const struct gw_slice *s)
+{
+	uint64_t bytes;
+
+	for (unsigned i = 0; s->start && i < s->rank; i++)
+		if (s->start[i] > UINT64_MAX - s->shape[i])
+			return 0;
+	return gw_dtype_name(s->dtype) && !gw_tensor_bytes(s->dtype, s->rank, s->shape, &bytes) && bytes == s->bytes;
+}
+
+int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	const struct gw_slice s = {.name = part->name,
+				   .dtype = gw_dtype_parse(part->dtype, strlen(part->dtype)),
+				   .rank = part->dims,
+				   .shape = part->shape,
+				   .start = part->start,
+				   .p = part->bits,
+				   .bytes = part->bytes};
+
+	if (s.rank > GW_RANK_MAX || s.dtype == GW_DT_F4 || !is_consistent(&s))
+		return gw_put_stored(p, part); /* It reports what is wrong. */
+	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}}, &s);
+}

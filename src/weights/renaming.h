@@ -1,0 +1,36 @@
+/*
+ * Maps tensors as transformers holds them in memory to the tensors of a released checkpoint, and the reverse. Experts
+ * may be stacked in three dimensions or stored apart, and some modules have two names (proto/FOLDERS.md, "Experts").
+ */
+#ifndef GW_WEIGHTS_RENAMING_H
+#define GW_WEIGHTS_RENAMING_H
+
+#include "weights/checkpoint.h"
+
+/* A tensor or a slice of one, in C order. `bytes` must agree with the dtype and the shape. */
+struct gw_slice {
+	const char *name;
+	enum gw_dtype dtype;
+	unsigned rank;
+	const uint64_t *shape;
+	const uint64_t *start; /* NULL for a whole tensor */
+	const uint8_t *p;
+	uint64_t bytes;
+};
+
+struct gw_renaming {
+	/* Returns the checkpoint's tensor of that name, or NULL. */
+	const struct gw_tensor *(*find)(void *ctx, const char *name);
+	/* Takes one piece under the checkpoint's name. The bits of a piece that has a start may last only for this
+	 * call. */
+	int (*take)(void *ctx, const struct gw_slice *piece);
+	void *ctx;
+};
+
+/* Calls `take` for each piece of the slice. A slice that needs no mapping, or has none, is passed on unchanged. */
+int gw_rename(const struct gw_renaming *r, const struct gw_slice *s);
+
+/* Whether the tensor holds one projection of all experts of a layer. */
+int gw_is_stacked(const char *name, unsigned rank);
+
+#endif

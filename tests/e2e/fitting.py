@@ -1,0 +1,168 @@
+#!/usr/bin/python3
+"""Trainers' saves fit the base (proto/FOLDERS.md), whether they come as a directory, through the watcher or from a
+Publisher: master weights, stacked experts, and layers that the trainer never loads."""
+
+import logging
+import re
+import shutil
+from unittest import TestCase
+
+import numpy as np
+from common import main
+from directories import FORMATS, Story, bf16, f16, masters, stored, tensors_in
+from exports import UP, ends, seed
+from putting import check, godwit, refused, together, trainer_host
+
+MLP, EXPERTS, ROWS, COLUMNS = "model.layers.0.mlp", 3, 128, 256
+GATE_UP, DOWN = f"{MLP}.experts.gate_up_proj", f"{MLP}.experts.down_proj"
+QWEN, MIXTRAL = ("mlp", "gate_proj", "up_proj", "down_proj"), ("block_sparse_moe", "w1", "w3", "w2")
+
+
+def stacked(number, columns=COLUMNS):
+    rng = np.random.default_rng(number)
+    shapes = {GATE_UP: (EXPERTS, 2 * ROWS, columns), DOWN: (EXPERTS, columns, ROWS), f"{MLP}.gate.weight": (EXPERTS, columns)}
+    return {**masters(number), **{name: rng.normal(0, 0.02, shape).astype("f4") for name, shape in shapes.items()}}
+
+
+def apart(tensors, names=QWEN):
+    block, *parts = names
+    out = {name: x for name, x in tensors.items() if name not in (GATE_UP, DOWN)}
+    for i in range(EXPERTS):
+        for part, x in zip(parts, (*np.split(tensors[GATE_UP][i], 2), tensors[DOWN][i])):
+            out[f"{MLP}.experts.{i}.{part}.weight"] = x
+    return {name.replace(".mlp.", f".{block}."): x for name, x in out.items()}
+
+
+def transposed(tensors):
+    return {name: x.transpose(0, 2, 1) if x.ndim == 3 else x for name, x in tensors.items()}
+
+
+class Fitting(Story):
+    def version(self):
+        return seed(self.host, "status")["version"]
+
+    def is_newest(self, expected):
+        """Publishing the newest version's content under its own number succeeds only if every bit is the same."""
+        self.publish(expected, "--export", "--version", self.version(), says=["already has exactly this content"])
+
+    def watch(self, folder, *options):
+        parent = self.place()
+        shutil.copytree(folder, parent / f"checkpoint-{self.version() + 1}")
+        (next(parent.iterdir()) / ".complete").touch()
+        ends(self.host, 0, ["published"], "seed", "watch", parent, "--preset", "hf", "--once", *options)
+
+    def every_way(self, base, given, expected, keep=()):
+        """Each way starts from the base, and must arrive at the expected checkpoint."""
+        options, folder = [word for pattern in keep for word in ("--keep", pattern)], self.save(given, 2)
+        self.begin(base)
+        for way in (lambda: self.publish(folder, *options), lambda: self.watch(folder, *options),
+                    lambda: godwit.Publisher(keep=keep).publish(given)):
+            self.publish(base, "--export")
+            way()
+            self.is_newest(expected)
+
+    def master_weights(self):
+        old, new = masters(0), masters(1)
+        for base, given, served in ((bf16(old), new, bf16(new)), (bf16(old), f16(new), bf16(f16(new))),
+                                    (f16(old), new, f16(new))):
+            self.every_way(self.save(base), given, self.save(served))
+        with refused(UP, "too large"):
+            godwit.Publisher().publish({**new, UP: new[UP] * 1e9})
+        self.begin(self.save(old))
+        with refused(UP, "F32", "F16"):
+            godwit.Publisher().publish({**new, UP: f16(new)[UP]})
+
+    def experts(self):
+        old, new = stacked(0, 384), stacked(1, 384)
+        for names in (QWEN, MIXTRAL):
+            self.every_way(self.save(bf16(apart(old, names))), new, self.save(bf16(apart(new, names))))
+            self.every_way(self.save(bf16(old)), bf16(apart(new, names)), self.save(bf16(new)))
+        self.publish(self.save({k: x for k, x in apart(new).items() if ".1.up_proj" not in k}), status=6,
+                     says=["expert 1", GATE_UP])
+        self.publish(self.save({**new, **apart(new)}), status=1, says=["ambiguous", "twice"])
+        self.every_way(self.save(bf16(transposed(old))), new, self.save(bf16(transposed(new))))
+        self.publish(self.save(apart(new)), status=6, says=["missing"])
+        self.begin(self.save(bf16(apart(old))))
+        for wrong in (transposed(new), {**new, GATE_UP: new[GATE_UP][:2]}, {**new, DOWN: np.tile(new[DOWN], (2, 1, 1))}):
+            self.publish(self.save(wrong), status=6, says=["experts"])
+            with refused("experts"):
+                godwit.Publisher().publish(wrong)
+
+    def sharded_experts(self):
+        old, new = bf16(stacked(0)), stacked(1)
+        for axis, cut in ((0, 3), (0, 1), (1, 100), (1, 200), (2, 50)):
+            def put(rank, publisher, axis=axis, cut=cut):
+                with publisher.version() as v:
+                    for name, x in new.items():
+                        if x.ndim == 3:
+                            v.put(name, np.split(x, [cut], axis)[rank], [cut * rank * (d == axis) for d in range(3)])
+                        elif rank:
+                            v.put(name, x)
+
+            self.begin(self.save(apart(old)))
+            together([godwit.Publisher(rank=rank, ranks=2) for rank in range(2)], put)
+            self.is_newest(self.save(bf16(apart(new))))
+
+    def quantised_experts(self):
+        old, new = stacked(0), stacked(1)
+        for name in FORMATS:
+            base, expected = (self.project(self.save(apart(w)), "--to", name) for w in (old, new))
+            check(tensors_in(self.project(self.save(new, 2), "--to", name)) == tensors_in(expected), f"{name} differs")
+            self.every_way(base, new, expected)
+        godwit.Publisher().publish(f16(new))
+        self.is_newest(self.project(self.save(f16(new)), "--like", base))
+        mixtral = [self.project(self.save(w, model_type="mixtral"), "--to", "nvfp4") for w in (new, apart(new, MIXTRAL))]
+        check(tensors_in(mixtral[0]) == tensors_in(mixtral[1]), "Mixtral's experts do not have its names")
+        like = self.project(self.save(apart(new)), "--like", self.save(bf16(old)))
+        check(tensors_in(like) == stored(bf16(new)), "the experts were not stacked like those of the reference")
+        self.tool("project", self.save(transposed(new)), "--to", "nvfp4", "-o", self.place(), status=1, says=[GATE_UP])
+
+    def frozen_layers(self):
+        old, new = bf16(masters(0)), bf16(masters(1))
+        tower = {f"model.visual.blocks.{i}.weight": old[UP] for i in range(2)}
+        extra = {**tower, "mtp.fc.weight": old[UP], "model.multi_modal_projector.weight": old[UP]}
+        self.every_way(self.save({**old, **extra}, vision_config={}), new, self.save({**new, **extra}))
+        half = {**new, "model.visual.blocks.0.weight": new[UP]}
+        self.publish(self.save(half), status=6, says=["visual.blocks.1", "--keep"])
+        with refused("visual.blocks.1", "keep"):
+            godwit.Publisher().publish(half)
+        with TestCase().assertLogs("godwit", logging.WARNING) as logs, godwit.Publisher() as publisher:
+            for number in (2, 3):
+                publisher.publish(masters(number))
+        check(len(logs.output) == 1 and "vision tower" in logs.output[0], f"remarks: {logs.output}")
+
+        extra = {**tower, "draft.weight": old[UP]}
+        self.every_way(self.save({**old, **extra}), new, self.save({**new, **extra}), keep=["visual.*.weight", "draft"])
+        self.publish(self.save(new), "--keep", "visual", status=6, says=["1 missing (draft.weight)"])
+        lost = self.save(new, 2)
+        next(lost.glob("*00002-of*")).unlink()
+        self.publish(lost, "--keep", "*", status=1, says=["model-00002-of-00002.safetensors"])
+
+    def language_model_only(self):
+        def nested(tensors):
+            return {re.sub(r"^model\.", "model.language_model.", name): x for name, x in bf16(apart(tensors)).items()}
+
+        tower = {"model.visual.weight": bf16(masters(0))[UP]}
+        self.every_way(self.save({**nested(stacked(0)), **tower}, vision_config={}), stacked(1),
+                       self.save({**nested(stacked(1)), **tower}))
+
+    def second_copy_under_a_publisher(self):
+        self.begin(self.save_twice(bf16(masters(0))), "--as-is")
+        with godwit.Publisher() as publisher:
+            for number in (1, 2):
+                publisher.publish(masters(number))
+        self.is_newest(self.save(bf16(masters(2))))
+        check(tensors_in(self.newest()) == stored(bf16(masters(2))), "the version still has an old copy of the weights")
+
+
+def test():
+    with trainer_host() as host:
+        s = Fitting(host)
+        for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.frozen_layers,
+                     s.language_model_only, s.second_copy_under_a_publisher):
+            part()
+            print(f"- {part.__name__}")
+
+
+if __name__ == "__main__":
+    main(test)
