@@ -4,6 +4,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/refusal.h"
+
 enum { US = GW_WHOSE_US, PEER = GW_WHOSE_PEER, HOST = GW_WHOSE_HOST, USER = GW_WHOSE_USER };
 
 static const struct row {
@@ -144,6 +146,8 @@ int gw_diag_set(struct gw_diag *why, int err, const char *fmt, ...)
 	va_start(ap, fmt);
 	(void)vsnprintf(why->text, sizeof why->text, fmt, ap);
 	va_end(ap);
+	if (err == GW_EACCESS)
+		gw_diag_name_user(why);
 	return err;
 }
 
@@ -162,5 +166,7 @@ int gw_diag_wrap(struct gw_diag *why, int err, const char *fmt, ...)
 	(void)snprintf(why->text, sizeof why->text, "%s", head);
 	n = strlen(why->text);
 	(void)snprintf(why->text + n, sizeof why->text - n, ": %s", rest);
+	if (err == GW_EACCESS)
+		gw_diag_name_user(why);
 	return err;
 }

@@ -88,7 +88,8 @@ static int refuse_existing(struct gw_publish *p, struct gw_diag *why)
 		return 0;
 	if (err)
 		return gw_diag_set(why, err, "cannot check whether %s exists: %s", p->path, gw_err_text(err));
-	return gw_diag_set(why, GW_EEXIST, "%s already exists; remove it or choose another name", p->path);
+	return gw_diag_set(why, GW_EEXIST, "%s already exists; choose another name, or remove it if it is not needed",
+			   p->path);
 }
 
 int gw_publish_begin(struct gw_publish *p, struct gw_fs *fs, const char *path, unsigned flags, struct gw_diag *why)

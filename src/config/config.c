@@ -8,6 +8,7 @@
 #include <strings.h>
 
 #include "base/num.h"
+#include "base/refusal.h"
 #include "base/utf8.h"
 #include "config/keys.h"
 
@@ -226,6 +227,12 @@ int gw_config_parse(struct gw_config *c, const char *text, size_t n, const char 
 	return err ? gw_diag_wrap(why, err, "%s", name) : 0;
 }
 
+static int unreadable(const char *path, int err, struct gw_diag *why)
+{
+	(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
+	return GW_ECONFIG;
+}
+
 static int load(struct gw_config *c, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
 	struct gw_file *f;
@@ -234,8 +241,10 @@ static int load(struct gw_config *c, struct gw_fs *fs, const char *path, struct 
 	int err = gw_fs_open(fs, path, GW_OPEN_READ, &f);
 
 	if (err)
-		return gw_diag_set(why, GW_ECONFIG, "cannot read %s: %s", path, gw_err_text(err));
+		return unreadable(path, err, why);
 	err = gw_fs_fstat(fs, f, &st);
+	if (!err && st.type == GW_FILE_DIR)
+		err = gw_diag_set(why, GW_ECONFIG, "%s is a directory; name the configuration file itself", path);
 	if (!err && st.size > GW_CONFIG_FILE_MAX)
 		err = gw_diag_set(why, GW_ECONFIG, "%s: the file is larger than %d bytes", path, GW_CONFIG_FILE_MAX);
 	if (!err && !(text = malloc(st.size + 1)))
@@ -243,8 +252,10 @@ static int load(struct gw_config *c, struct gw_fs *fs, const char *path, struct 
 	if (!err)
 		err = gw_fs_pread(fs, f, text, st.size, 0);
 	gw_fs_close(fs, f);
+	if (!err)
+		err = gw_refuse_pointer(why, GW_ECONFIG, path, text, st.size);
 	if (err)
-		err = gw_diag_set(why, GW_ECONFIG, "cannot read %s: %s", path, gw_err_text(err));
+		err = unreadable(path, err, why);
 	else
 		err = gw_config_parse(c, text, st.size, path, why);
 	free(text);

@@ -1,5 +1,6 @@
 noinst_LTLIBRARIES += libgw_weights.la
-libgw_weights_la_SOURCES = src/weights/checkpoint.c src/weights/checkpoint.h src/weights/dtype.c src/weights/dtype.def \
+libgw_weights_la_SOURCES = src/weights/checkpoint.c src/weights/checkpoint.h \
+	src/weights/checkpoint_files.c src/weights/checkpoint_inside.h src/weights/dtype.c src/weights/dtype.def \
 	src/weights/dtype.h src/weights/format.c src/weights/format.h src/weights/half.c src/weights/half.h \
 	src/weights/index.c src/weights/index.h src/weights/json.c src/weights/json.h src/weights/listing.c \
 	src/weights/listing.h src/weights/project.c src/weights/project.h src/weights/project_config.c \

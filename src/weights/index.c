@@ -18,6 +18,7 @@ struct parse {
 	struct gw_wr names; /* of tensors, each with its NUL */
 	size_t *at;	    /* entry i's name in names, which moves while it grows */
 	size_t cap;
+	struct gw_diag *why;
 };
 
 static int add_file(struct parse *s, const char *file, size_t n, uint32_t *id)
@@ -84,8 +85,10 @@ static void read_pair(struct parse *s)
 	if (control || s->j.control)
 		(void)gw_json_fail(&s->j, GW_EMALFORMED, "a name contains a control character");
 	else if (!gw_path_is_plain(file))
-		(void)gw_json_fail(&s->j, GW_EMALFORMED,
-				   "a file name in weight_map is not a plain name without a directory");
+		(void)gw_json_fail(&s->j, gw_diag_set(s->why, GW_EMALFORMED,
+						      "the file name \"%s\" in weight_map is not a plain name without a "
+						      "directory; keep the shards next to the index, and list only "
+						      "their names", file), "");
 	if (s->j.err || reserve_entry(s) || add_file(s, file, m, &id))
 		return;
 	s->at[s->x->count] = s->names.n;
@@ -154,16 +157,22 @@ static int finish(struct parse *s, struct gw_diag *why)
 
 int gw_index_parse(struct gw_index *out, const void *p, size_t n, struct gw_diag *why)
 {
-	struct parse s = {.x = out};
+	struct parse s = {.x = out, .why = why};
 	int err;
 
 	memset(out, 0, sizeof *out);
+	if (n >= 3 && (!memcmp(p, "\xef\xbb\xbf", 3) || !memcmp(p, "\xff\xfe", 2) || !memcmp(p, "\xfe\xff", 2)))
+		return gw_diag_set(why, GW_EMALFORMED,
+				   "the file begins with a byte order mark, which the engines cannot read either; save "
+				   "it as UTF-8 without one");
 	gw_json_init(&s.j, p, n);
 	/* Seeded by where it lies: who crafts names does not know that. */
 	gw_map_init(&s.ids, (uintptr_t)&s ^ (uintptr_t)p);
 	gw_wr_init(&s.names, n + 1);
 	read_object(&s);
-	err = s.j.err ? gw_diag_set(why, s.j.err, "byte %zu: %s", s.j.at, s.j.what) : finish(&s, why);
+	err = s.j.err ? gw_diag_set(why, s.j.err, "byte %zu: %s; restore the index that was saved with the shards", s.j.at,
+				    s.j.what)
+		      : finish(&s, why);
 	gw_map_free(&s.ids, NULL);
 	gw_wr_free(&s.names);
 	free(s.at);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "base/refusal.h"
 #include "base/utf8.h"
 
 enum { READABLE_BY_ALL = 0004 };
@@ -45,15 +46,22 @@ static int follow(const struct gw_listing *l, const char *path, struct gw_stat *
 {
 	uint32_t author = st->owner;
 	int err = stat_target(l->fs, path, st);
+	char from[GW_USER_TEXT], to[GW_USER_TEXT];
 
+	if (err == GW_ENOENT)
+		return gw_diag_set(
+			l->why, err,
+			"%s is a symbolic link whose target does not exist; download the file again, or copy or "
+			"mount the target too (for the Hugging Face cache, the blobs directory)",
+			path);
 	if (err)
 		return gw_diag_set(l->why, err, "%s is a symbolic link whose target cannot be read: %s", path,
 				   gw_err_text(err));
 	if (st->type == GW_FILE_REGULAR && author && author != st->owner && !(st->mode & READABLE_BY_ALL))
 		return gw_diag_set(l->why, GW_EINVAL,
-				   "%s is a symbolic link from user %u to a private file of user %u; replace the link "
+				   "%s is a symbolic link from %s to a private file of %s; replace the link "
 				   "with a copy",
-				   path, (unsigned)author, (unsigned)st->owner);
+				   path, gw_user_text(from, author), gw_user_text(to, st->owner));
 	return 0;
 }
 

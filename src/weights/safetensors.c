@@ -5,6 +5,7 @@
 
 #include "base/num.h"
 #include "weights/json.h"
+#include "weights/selection.h"
 
 enum { LENGTH_BYTES = 8, MESSAGE_NAME_MAX = 200 };
 
@@ -304,10 +305,11 @@ static int sort_by_place(struct gw_safetensors *s, uint64_t data_bytes, struct g
 	}
 	if (at > data_bytes)
 		return gw_diag_set(why, GW_ETRUNC,
-				   "the file is truncated: the tensors need %llu bytes of data, but it has %llu",
+				   "the file is truncated: the tensors need %llu bytes of data, but it has %llu; "
+				   GW_FETCH_AGAIN,
 				   (unsigned long long)at, (unsigned long long)data_bytes);
 	if (at < data_bytes)
-		return gw_diag_set(why, GW_ETRAILING, "%llu extra bytes follow the last tensor",
+		return gw_diag_set(why, GW_ETRAILING, "%llu extra bytes follow the last tensor; save or download the file again",
 				   (unsigned long long)(data_bytes - at));
 	return 0;
 }
@@ -400,21 +402,44 @@ static int check_metadata(struct gw_safetensors *s, const struct needs *needs, s
 
 /* --- opening ---------------------------------------------------------------------------------- */
 
+/* What is found under the name of a shard after a failed download, or a save in another format. */
+static int refuse_other_format(const uint8_t *p, size_t n, struct gw_diag *why)
+{
+	const char *text = (const char *)p;
+	size_t line = 0;
+
+	if (!memcmp(p, "PK\3\4", 4) || !memcmp(p, "GGUF", 4))
+		return gw_diag_set(why, GW_ELIMIT, "not a safetensors file, but %s; convert the weights to safetensors",
+				   p[0] == 'G' ? "a GGUF file" : "a zip archive, as torch.save writes");
+	while (line < n && text[line] >= ' ' && text[line] <= '~')
+		line++;
+	if (line >= LENGTH_BYTES || (line && (text[0] == '<' || text[0] == '{')))
+		return gw_diag_set(why, GW_ELIMIT,
+				   "not a safetensors file, but text, such as a server's error page or the target of a "
+				   "link; check the path, or download the file again");
+	return gw_diag_set(why, GW_ELIMIT,
+			   "not a safetensors file: its header would have %llu bytes, but the limit is %d; check the "
+			   "path, or download the file again",
+			   (unsigned long long)gw_le64(p), GW_SAFETENSORS_HEADER_MAX);
+}
+
 /* The length in front; header and header_bytes are set on success. */
 static int find_header(struct gw_safetensors *s, const uint8_t *p, size_t n, uint64_t file_bytes, struct gw_diag *why)
 {
 	uint64_t json;
 
 	if (n < LENGTH_BYTES || file_bytes < LENGTH_BYTES)
-		return gw_diag_set(why, GW_ETRUNC, "the file is truncated: it is too short to hold the header length");
+		return gw_diag_set(why, GW_ETRUNC,
+				   "the file is truncated: it is too short to hold the header length; " GW_FETCH_AGAIN);
 	json = gw_le64(p);
 	if (json > GW_SAFETENSORS_HEADER_MAX)
-		return gw_diag_set(why, GW_ELIMIT,
-				   "not a safetensors file: its header would have %llu bytes, but the limit is %d",
-				   (unsigned long long)json, GW_SAFETENSORS_HEADER_MAX);
+		return refuse_other_format(p, n, why);
+	if (!json)
+		return gw_diag_set(why, GW_ETRUNC, "the file begins with zeros instead of a header; " GW_FETCH_AGAIN);
 	if (json > n - LENGTH_BYTES || json > file_bytes - LENGTH_BYTES)
 		return gw_diag_set(why, GW_ETRUNC,
-				   "the file is truncated: the header declares %llu bytes, but only %llu are present",
+				   "the file is truncated: the header declares %llu bytes, but only %llu are present; "
+				   GW_FETCH_AGAIN,
 				   (unsigned long long)json,
 				   (unsigned long long)gw_min_u64(n - LENGTH_BYTES, file_bytes - LENGTH_BYTES));
 	s->header = p;

@@ -38,12 +38,25 @@ int gw_selection_is_numbered(const char *name)
 	return !fnmatch("*[0-9]-of-[0-9]*", name, 0);
 }
 
+static int is_other_format(const char *name)
+{
+	static const char *const weights[] = {"*model*.bin", "*model*.pt", "*.pth",	"*.distcp",
+					      "*.gguf",	     "*.h5",	   "*.msgpack", "*.onnx"};
+
+	for (size_t i = 0; i < sizeof weights / sizeof *weights; i++)
+		if (!fnmatch(weights[i], name, 0) && fnmatch("rng_state*", name, 0))
+			return 1;
+	return 0;
+}
+
 void gw_left_out_add(struct gw_left_out *l, const char *name, int is_directory)
 {
 	char clean[sizeof l->names / 2];
 	size_t used = strlen(l->names), n = gw_utf8_clean(clean, sizeof clean, name);
 
 	l->count++;
+	l->directories |= is_directory && name[0] != '.';
+	l->other_format |= is_other_format(name);
 	if (used + n + sizeof ", /" <= sizeof l->names) {
 		(void)snprintf(l->names + used, sizeof l->names - used, "%s%s%s", used ? ", " : "", clean,
 			       is_directory ? "/" : "");

@@ -6,6 +6,9 @@
 
 #include <stddef.h>
 
+/* The remedy for a file or checkpoint that is incomplete. */
+#define GW_FETCH_AGAIN "wait until the save or download has finished, or repeat it"
+
 /* Whether it is trainer state, weights in a format other than safetensors, a hidden file or a temporary file. */
 int gw_selection_is_litter(const char *name);
 
@@ -18,6 +21,7 @@ int gw_selection_is_numbered(const char *name);
 /* The names that were left out, collected for one line of text. A zeroed structure is empty. */
 struct gw_left_out {
 	unsigned count, named;
+	int other_format, directories; /* whether weights in another format, or visible directories, are among them */
 	char names[96];
 	char line[128]; /* "left out a, b/ and 3 more", or empty */
 };

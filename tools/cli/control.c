@@ -3,10 +3,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/buf.h"
 #include "base/publish.h"
+#include "base/refusal.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 
@@ -20,8 +22,22 @@ int control_open(struct control *c, const char *run, struct gw_diag *why)
 	return err;
 }
 
+/* If the socket's directory is closed to this user, its owner stands for the socket's. */
+static int refuse_user(const char *path, struct gw_diag *why)
+{
+	char me[GW_USER_TEXT], owner[GW_USER_TEXT] = "the daemon's user", *dir = gw_path_dir(path);
+	struct stat st;
+
+	if (!stat(path, &st) || (dir && !stat(dir, &st)))
+		(void)gw_user_text(owner, st.st_uid);
+	free(dir);
+	return gw_diag_set(why, GW_EACCESS, "%s has no permission to connect to %s; run the command as %s, for example with sudo",
+			   gw_user_text(me, geteuid()), path, owner);
+}
+
 int control_open_at(struct control *c, const char *path, struct gw_diag *why)
 {
+	struct gw_diag cause = {""};
 	int err;
 
 	memset(c, 0, sizeof *c);
@@ -29,15 +45,17 @@ int control_open_at(struct control *c, const char *path, struct gw_diag *why)
 	c->frame = malloc(GW_SEQ_MESSAGE_MAX);
 	if (!c->frame)
 		return GW_ENOMEM;
-	err = gw_seq_connect(path, &c->fd, NULL);
-	if (err) {
-		gw_diag_set(why, err = err == GW_EACCESS ? err : GW_EUNREACH,
-			    "no daemon answers at %s; check that godwitd is running and that you are root or its "
-			    "user, and use --run if its host.run is another directory",
-			    path);
+	err = gw_seq_connect(path, &c->fd, &cause);
+	if (err)
 		free(c->frame);
-	}
-	return err;
+	if (err == GW_EACCESS)
+		return refuse_user(path, why);
+	if (err == GW_EINVAL)
+		return gw_diag_set(why, GW_EUNREACH, "%s", cause.text);
+	return err ? gw_diag_set(why, GW_EUNREACH,
+				 "no daemon answers at %s; check that godwitd is running, and use --run if its host.run is "
+				 "another directory", path)
+		   : 0;
 }
 
 int control_send(struct control *c, const struct gw_msg *m, struct gw_diag *why)

@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "base/refusal.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/zmq/join.h"
@@ -37,6 +38,8 @@ int gw_identity_read_file(struct gw_fs *fs, const char *path, size_t max, uint8_
 		err = GW_ENOMEM;
 	if (!err)
 		err = gw_fs_pread(fs, f, *p, st.size, 0);
+	if (!err)
+		err = gw_refuse_pointer(why, GW_EMALFORMED, path, *p, st.size);
 	gw_fs_close(fs, f);
 	if (err) {
 		if (*p)

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/magic.h>
+#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +16,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "base/refusal.h"
 #include "io/os/clock.h"
 #include "io/os/guard.h"
 
@@ -404,4 +406,27 @@ int gw_is_private(const char *path, unsigned mode)
 	int credential = n && !strncmp(path, dir, n) && path[n] == '/' && !strchr(path + n + 1, '/');
 
 	return !(mode & (credential ? 007 : 077)) || is_mounted_secret(path, mode);
+}
+
+/* getpwuid would load name service modules, whose system calls the daemon's seccomp filter may not allow. */
+static int user_name(char *out, size_t cap, uint32_t uid)
+{
+	FILE *users = fopen("/etc/passwd", "re");
+	struct passwd entry, *next;
+	char line[1024];
+	int found = 0;
+
+	if (!users)
+		return 0;
+	while (!found && !fgetpwent_r(users, &entry, line, sizeof line, &next))
+		found = entry.pw_uid == uid;
+	if (found)
+		(void)snprintf(out, cap, "%s", entry.pw_name);
+	(void)fclose(users);
+	return found;
+}
+
+__attribute__((constructor)) static void provide_user_names(void)
+{
+	gw_user_name = user_name;
 }

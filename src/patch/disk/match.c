@@ -5,6 +5,7 @@
 
 #include "base/err.h"
 #include "base/num.h"
+#include "base/refusal.h"
 #include "patch/disk/disk.h"
 #include "patch/fingerprint.h"
 #include "patch/codec/inside.h"
@@ -253,6 +254,8 @@ static int match_bytes(const struct gw_match *m, int err, const char *file, cons
 	gw_hash_of(p, bytes == want_bytes ? bytes : 0, digest, sizeof digest);
 	if (bytes == want_bytes && !memcmp(digest, want, sizeof digest))
 		return 0;
+	if (!tensor && gw_refuse_pointer(why, err, file, p, bytes))
+		return gw_diag_wrap(why, err, "%s", path);
 	return gw_diag_set(why, err, "%s: %s%s%s has different content than the patch expects", path, file,
 			   tensor ? ", tensor " : "", tensor ? tensor : "");
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "base/refusal.h"
 #include "io/os/fs_os.h"
 #include "io/os/private.h"
 
@@ -30,6 +31,8 @@ static int read_file(struct args *a, const char *path, size_t max, uint8_t **p, 
 		*n = (size_t)st.size;
 		*mode = st.mode;
 	}
+	if (!err)
+		err = gw_refuse_pointer(&a->why, GW_EMALFORMED, path, *p, *n);
 	gw_fs_close(a->fs, f);
 	if (!err)
 		return 0;

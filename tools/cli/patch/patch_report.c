@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/publish.h"
+#include "base/refusal.h"
 #include "patch/fingerprint.h"
 #include "trust/signed.h"
 #include "trust/tensor_table.h"
@@ -34,6 +35,10 @@ int patch_file_open(struct patch_file *f, struct gw_fs *fs, const char *path, st
 	}
 	if (err)
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
+	if (gw_refuse_pointer(why, GW_EMALFORMED, path, f->map.p, f->map.n)) {
+		(void)gw_fs_unmap(fs, &f->map);
+		return GW_EMALFORMED;
+	}
 	if (starts_with(&f->map, GW_MAGIC_TENSORS))
 		err = gw_tensor_table_measure(f->map.p, f->map.n, &skip, why);
 	if (!err)
