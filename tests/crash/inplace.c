@@ -142,12 +142,32 @@ static void recover(void *ctx, struct crash_fs *left, int power_cut)
 	check_clean(&w);
 }
 
-static void all_cuts(const struct model *a, const struct model *b)
+/* The first shard becomes a link to .blob. Both versions get a copy of that file, so comparing shows that it is unchanged. */
+static void share_shard(struct world *w, const struct model *a)
+{
+	static const char *const blobs[] = {"/a/.blob", "/b/.blob", "/w/m/.blob"};
+	char *shard = gw_path_join("/w/m", a->shard[0]);
+	size_t n;
+	uint8_t *p = read_whole(w->fs, shard, &n);
+
+	for (size_t i = 0; i < sizeof blobs / sizeof blobs[0]; i++)
+		ck_assert_int_eq(gw_publish_bytes(w->fs, blobs[i], 0, p, n, NULL), 0);
+	ck_assert_int_eq(gw_fs_unlink(w->fs, shard), 0);
+	ck_assert_int_eq(gw_fs_symlink(w->fs, ".blob", shard), 0);
+	ck_assert_int_eq(gw_fs_sync_dir(w->fs, "/w/m"), 0);
+	crash_fs_reboot(w->c, 1);
+	free(p);
+	free(shard);
+}
+
+static void all_cuts(const struct model *a, const struct model *b, int shared)
 {
 	struct world w;
 	int err;
 
 	world_init(&w, a, b, unit_seed());
+	if (shared)
+		share_shard(&w, a);
 	crash_fs_watch(w.c, crash_fs_most(256), recover, &w);
 	err = apply(&w);
 	ck_assert_msg(!err, "%s", w.why.text);
@@ -164,7 +184,7 @@ START_TEST(folders)
 
 	gw_rng_init(&rng, 1);
 	make_folders(&a, &b, &rng);
-	all_cuts(&a, &b);
+	all_cuts(&a, &b, _i);
 	model_free(&a);
 	model_free(&b);
 }
@@ -177,7 +197,7 @@ START_TEST(single_files)
 
 	gw_rng_init(&rng, 2);
 	make_files(&a, &b, &rng, _i);
-	all_cuts(&a, &b);
+	all_cuts(&a, &b, 0);
 	model_free(&a);
 	model_free(&b);
 }
@@ -198,6 +218,8 @@ START_TEST(failing_disks)
 		int err;
 
 		world_init(&w, &a, &b, at);
+		if (_i)
+			share_shard(&w, &a);
 		crash_fs_fail_at(w.c, at, errs[at % 2]);
 		err = apply(&w);
 		if (!err)
@@ -254,9 +276,9 @@ static Suite *suite(void)
 	TCase *t = tcase_create("all");
 
 	tcase_set_timeout(t, 600);
-	tcase_add_test(t, folders);
+	tcase_add_loop_test(t, folders, 0, 2);
 	tcase_add_loop_test(t, single_files, 0, 2);
-	tcase_add_test(t, failing_disks);
+	tcase_add_loop_test(t, failing_disks, 0, 2);
 	tcase_add_test(t, damaged_logs);
 	suite_add_tcase(s, t);
 	return s;

@@ -28,6 +28,7 @@ struct gw_disk_report {
 	uint64_t to_print[2];     /* whole model, as read back */
 	uint64_t written_bytes;
 	uint32_t files;           /* written or changed */
+	char left_out[128];       /* in place: the line about the files that were not read, and stay as they are */
 };
 
 /* base: NULL for a patch from nothing. out must not exist. It becomes a file where base is a single file and the

@@ -214,6 +214,19 @@ static const char *name_of(const struct gathering *g, const struct gw_patch_file
 	return g->w->single ? gw_path_base(g->w->path) : f->name;
 }
 
+/* A log that cannot be replayed would leave the checkpoint between two versions. */
+static int check_writable(const struct gathering *g)
+{
+	char *path = gw_path_join(g->w->folder, g->name);
+	struct gw_file *file;
+	int err = path ? gw_fs_open(g->fs, path, GW_OPEN_WRITE, &file) : GW_ENOMEM;
+
+	if (!err)
+		gw_fs_close(g->fs, file);
+	free(path);
+	return err ? gw_diag_set(g->why, err, "cannot modify %s/%s: %s", g->w->folder, g->name, gw_err_text(err)) : 0;
+}
+
 static int log_run(struct gathering *g, uint64_t at, const uint8_t *p, uint64_t elements, unsigned width)
 {
 	struct gw_tile_changes c = {0, g->changes.at, g->changes.old_bits, g->changes.new_bits};
@@ -222,7 +235,7 @@ static int log_run(struct gathering *g, uint64_t at, const uint8_t *p, uint64_t 
 	c.n = gw_scan_run(&g->changes, 0, g->shard->p + at, p, elements, width, 0);
 	if (!c.n)
 		return 0;
-	if (!g->named)
+	if (!g->named && !(err = check_writable(g)))
 		err = gw_redo_write(g->log, g->name, g->shard->bytes);
 	g->named = 1;
 	if (err)
@@ -265,6 +278,17 @@ static int put(void *ctx, uint64_t at, const uint8_t *p, uint64_t n, unsigned wi
 	return n ? gw_fs_pwrite(o->fs, o->file, p, n, at) : 0;
 }
 
+/* A private file stays private. Its mode would lock its owner out of a new file that belongs to someone else. */
+static int keep_mode(const struct gw_publish *o)
+{
+	struct gw_stat old, new_;
+	int err = gw_fs_fstat(o->fs, o->file, &new_);
+
+	if (err || gw_listing_stat(o->fs, o->path, &old) || old.owner != new_.owner || (old.mode | 0200) == new_.mode)
+		return err;
+	return gw_fs_chmod(o->fs, o->temp, (old.mode & 0777) | 0200);
+}
+
 /* A file that is replaced: written beside, sealed, and named in the log. */
 static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 {
@@ -276,10 +300,13 @@ static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 	free(path);
 	if (err)
 		return err;
-	err = gw_rebuild_file(g->rb, f, &sink, g->why);
+	err = keep_mode(&o);
+	if (!err)
+		err = gw_rebuild_file(g->rb, f, &sink, g->why);
 	if (err) {
 		gw_publish_abort(&o);
-		return gw_diag_set(g->why, err, "cannot write %s: %s", f->name, gw_err_text(err));
+		return gw_diag_set(g->why, err, "cannot write a new %s in %s: %s", name_of(g, f), g->w->folder,
+				   gw_err_text(err));
 	}
 	err = gw_publish_seal(&o, temp, g->why);
 	if (err)
@@ -399,6 +426,7 @@ static int prepare(const struct place *w, const struct gw_patch *pt, struct gw_f
 
 	if (err)
 		return err;
+	(void)snprintf(report->left_out, sizeof report->left_out, "%s", gw_checkpoint_left_out(c));
 	gw_progress_expect(watch, gw_disk_bytes(c));
 	err = gw_match_init(&m, c, pool, watch, why);
 	if (err)

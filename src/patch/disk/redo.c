@@ -289,6 +289,10 @@ static int open_target(struct replay *y, const char *name, struct target *t)
 		if (!err && st.size != t->bytes)
 			err = gw_diag_set(y->why, GW_ESTATE,
 					  "the size of %s has changed since the in-place update began", path);
+		if (!err && st.links > 1)
+			err = gw_diag_set(y->why, GW_ESTATE,
+					  "%s has been hard-linked since the in-place update began, so the other path would "
+					  "change too; replace the file with a copy, and run the command again", path);
 		if (err)
 			gw_fs_close(y->fs, t->file);
 	}
@@ -334,6 +338,8 @@ static int replay_move(struct replay *y)
 		return y->r.err;
 	from = gw_path_join(y->folder, temp);
 	to = gw_path_join(y->folder, name);
+	if (from && !gw_fs_stat(y->fs, from, &st))
+		y->info->written_bytes += st.size;
 	err = from && to ? gw_publish_move(y->fs, from, to, y->why) : GW_ENOMEM;
 	/* An earlier run moved it. */
 	if (err == GW_ENOENT && to)

@@ -80,6 +80,8 @@ static int in_place(struct args *a, const struct gw_patch *pt, struct gw_pool *p
 		err = gw_disk_apply_in_place(pt, a->fs, pool, progress_bar("apply"), dir, r, &a->why);
 		(void)close(lock);
 	}
+	if (!err && r->left_out[0])
+		(void)fprintf(stderr, "godwit apply: %s: %s\n", a->pos[1], r->left_out);
 	free(dir);
 	return err;
 }
