@@ -233,7 +233,7 @@ static void exchange_greetings(int receiver_is_daemon, const struct gw_channel_s
 
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 {
-	static const struct gw_channel_secret secret = {{3}}, other_secret = {{4}};
+	static const struct gw_channel_secret secret = {.b = {3}}, other_secret = {.b = {4}};
 	struct gw_rd input;
 
 	gw_rd_init(&input, p, n);

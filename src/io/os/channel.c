@@ -8,6 +8,8 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "base/refusal.h"
+#include "base/utf8.h"
 #include "io/os/fs_os.h"
 #include "io/os/seqpacket.h"
 #include "trust/key.h"
@@ -36,11 +38,49 @@ struct gw_channel {
 	struct gw_channel_secret secret;
 	uint8_t pk[KEY], sk[KEY];
 	struct direction rx, tx;
+	uint8_t session[2][KEY]; /* for rx and tx, until the first frame shows which spelling the other side has */
 	uint8_t *in;
 	size_t in_n, out_at;
 	struct gw_wr out;
 	struct gw_arena arena;
 };
+
+/* Hashes the secret with the given line breaks, between a beginning and an end. */
+static void hash_spelling(uint8_t out[KEY], const char *begin, const char *text, size_t n, const char *eol, const char *end)
+{
+	int is_text = gw_utf8_ok(text, n);
+	crypto_generichash_state h;
+
+	(void)crypto_generichash_init(&h, NULL, 0, KEY);
+	(void)crypto_generichash_update(&h, (const uint8_t *)begin, strlen(begin));
+	for (size_t i = 0; i < n; i++) {
+		if (is_text && text[i] == '\n')
+			(void)crypto_generichash_update(&h, (const uint8_t *)eol, strlen(eol));
+		else if (!is_text || text[i] != '\r')
+			(void)crypto_generichash_update(&h, (const uint8_t *)text + i, 1);
+	}
+	(void)crypto_generichash_update(&h, (const uint8_t *)end, strlen(end));
+	(void)crypto_generichash_final(&h, out, KEY);
+	gw_wipe(&h, sizeof h);
+}
+
+/* Trimming the file on both sides would lock out the ranks and daemons of earlier releases, which hash every byte. */
+static void add_spellings(struct gw_channel_secret *s, const char *file, size_t bytes)
+{
+	static const char *const begins[] = {"", "\xef\xbb\xbf"}, *const eols[] = {"\n", "\r\n"};
+	static const char *const ends[][5] = {{"", " ", "\n", " \n", "\n\n"}, {"", " ", "\r\n", " \r\n", "\r\n\r\n"}};
+	const char *text = file;
+	size_t n = bytes;
+
+	gw_utf8_trim(&text, &n);
+	s->spelling_count = 0;
+	if (n < KEY) /* No spelling may be easier to guess than the shortest secret. */
+		return;
+	for (size_t i = 0; i < 2; i++)
+		for (size_t j = 0; j < 2; j++)
+			for (size_t k = 0; k < 5; k++)
+				hash_spelling(s->spellings[s->spelling_count++], begins[i], text, n, eols[j], ends[j][k]);
+}
 
 int gw_channel_secret(struct gw_channel_secret *s, struct gw_fs *fs, const char *path, struct gw_diag *why)
 {
@@ -55,14 +95,22 @@ int gw_channel_secret(struct gw_channel_secret *s, struct gw_fs *fs, const char 
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
 	if (!err && !gw_is_private(path, st.mode))
-		err = gw_diag_set(why, GW_EACCESS, "%s can be read by other users; restrict it with chmod 600", path);
+		err = gw_diag_set(why, GW_EACCESS,
+				  "%s can be read by other users (mode %03o); restrict it with chmod 600, or mount it "
+				  "as a read-only secret", path, st.mode & 0777);
 	if (!err && (st.size < KEY || st.size > SECRET_MAX))
-		err = gw_diag_set(why, GW_ECONFIG, "%s has the wrong size: a secret must have %d to %d random bytes",
-				  path, KEY, SECRET_MAX);
+		err = gw_diag_set(why, GW_ECONFIG,
+				  "%s has the wrong size: it has %llu bytes, but a secret must have %d to %d random bytes; "
+				  "make one with `umask 077; openssl rand -hex 32 >FILE`",
+				  path, (unsigned long long)st.size, KEY, SECRET_MAX);
 	if (!err)
 		err = gw_fs_pread(fs, f, bytes, st.size, 0);
-	if (!err)
+	if (!err) /* Anyone who can read the repository would know such a secret. */
+		err = gw_refuse_pointer(why, GW_ECONFIG, path, bytes, st.size);
+	if (!err) {
 		(void)crypto_generichash(s->b, sizeof s->b, bytes, st.size, NULL, 0);
+		add_spellings(s, (const char *)bytes, st.size);
+	}
 	gw_wipe(bytes, sizeof bytes);
 	gw_fs_close(fs, f);
 	return err ? gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err)) : 0;
@@ -177,20 +225,36 @@ static int fill(struct gw_channel *c, size_t bytes)
 	return 0;
 }
 
+static void derive_keys(struct gw_channel *c, const uint8_t secret[KEY])
+{
+	(void)crypto_generichash(c->rx.key, KEY, c->session[0], KEY, secret, KEY);
+	(void)crypto_generichash(c->tx.key, KEY, c->session[1], KEY, secret, KEY);
+}
+
+/* The daemon says nothing before the rank's first frame, so it can still choose the keys that open that frame. */
+static void choose_spelling(struct gw_channel *c, const uint8_t *frame, size_t n)
+{
+	uint8_t nonce[NONCE] = {0}, plain[FIRST_MAX];
+
+	for (unsigned i = 0; c->is_daemon && !c->tx.frames && i < c->secret.spelling_count; i++) {
+		if (!crypto_aead_chacha20poly1305_ietf_decrypt(plain, NULL, NULL, frame, n + TAG, NULL, 0, nonce, c->rx.key))
+			break;
+		derive_keys(c, c->secret.spellings[i]);
+	}
+	gw_wipe(c->session, sizeof c->session);
+}
+
 int gw_channel_greet(struct gw_channel *c)
 {
-	uint8_t keys[2][KEY];
 	int err = c->greeted ? 0 : fill(c, MAGIC + KEY);
 
 	if (err || c->greeted)
 		return err;
 	if (memcmp(c->in, magic, MAGIC) ||
-	    (c->is_daemon ? crypto_kx_server_session_keys : crypto_kx_client_session_keys)(keys[0], keys[1], c->pk,
-											   c->sk, c->in + MAGIC))
+	    (c->is_daemon ? crypto_kx_server_session_keys : crypto_kx_client_session_keys)(c->session[0], c->session[1],
+											   c->pk, c->sk, c->in + MAGIC))
 		return GW_EMALFORMED;
-	(void)crypto_generichash(c->rx.key, KEY, keys[0], KEY, c->secret.b, sizeof c->secret.b);
-	(void)crypto_generichash(c->tx.key, KEY, keys[1], KEY, c->secret.b, sizeof c->secret.b);
-	gw_wipe(keys, sizeof keys);
+	derive_keys(c, c->secret.b);
 	gw_wipe(c->sk, KEY);
 	c->greeted = 1;
 	c->in_n = 0;
@@ -211,6 +275,8 @@ static int receive_sealed(struct gw_channel *c, uint8_t *frame, size_t *n)
 	if (err)
 		return err;
 	c->in_n = 0;
+	if (!c->rx.frames)
+		choose_spelling(c, frame, *n);
 	gw_put_le64(nonce, c->rx.frames++);
 	if (crypto_aead_chacha20poly1305_ietf_decrypt(frame, NULL, NULL, frame, *n + TAG, NULL, 0, nonce, c->rx.key))
 		return GW_ESIGNATURE;

@@ -14,8 +14,13 @@
 
 struct gw_channel;
 
+enum { GW_CHANNEL_SPELLINGS = 20 };
+
 struct gw_channel_secret {
-	uint8_t b[32];
+	uint8_t b[32]; /* the digest of the file, byte for byte */
+	/* The digests of the file as editors may have saved it. The daemon also accepts a rank that has one of these. */
+	uint8_t spellings[GW_CHANNEL_SPELLINGS][32];
+	unsigned spelling_count;
 };
 
 /* From a file of 32 to 4096 bytes that others cannot read. */
