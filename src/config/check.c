@@ -134,6 +134,11 @@ static int same_socket(const char *a, const char *b)
 	return !strcmp(a, b) && a[strlen(a) - 1] != '*';
 }
 
+static int check_apart(const char *key_a, const char *a, const char *key_b, const char *b, struct gw_diag *why)
+{
+	return same_socket(a, b) ? WRONG("%s and %s are both %s: each needs a port of its own", key_a, key_b, a) : 0;
+}
+
 /* Whether a listener at `a` also takes the connections to `b`. Both have a colon. */
 static int covers(const char *a, const char *b)
 {
@@ -169,9 +174,8 @@ static int check_ports(const struct gw_config *c, const struct gw_config_gates *
 
 	for (size_t i = 0; i < n; i++)
 		for (size_t j = 0; j < i; j++) {
-			if (same_socket(l[i].address, l[j].address))
-				return WRONG("%s and %s are both %s: each needs a port of its own", l[j].key, l[i].key,
-					     l[i].address);
+			if (check_apart(l[j].key, l[j].address, l[i].key, l[i].address, why))
+				return GW_ECONFIG;
 			if (covers(l[i].address, l[j].address) || covers(l[j].address, l[i].address))
 				return WRONG("%s = %s and %s = %s overlap: each needs a port of its own", l[j].key,
 					     l[j].address, l[i].key, l[i].address);
@@ -195,7 +199,11 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 		err = check_stream("publish.listen", c->publish_listen, why);
 	if (!err)
 		err = check_stream("monitor.listen", c->monitor_listen, why);
-	return err;
+	if (!err)
+		err = check_apart("network.control", c->network_control, "network.bulk", c->network_bulk, why);
+	if (!err)
+		err = check_apart("network.control", c->network_control, "network.join", c->network_join, why);
+	return err ? err : check_apart("network.bulk", c->network_bulk, "network.join", c->network_join, why);
 }
 
 /* Who knows one socket of a host alone could not take part with it. */
@@ -227,8 +235,6 @@ static int check_addresses(const struct gw_config *c, struct gw_diag *why)
 	const char *bulk = or_listener(c->network_bulk_region, c->network_bulk);
 	int err = check_listeners(c, why);
 
-	if (!err)
-		err = check_source(c->network_source, why);
 	if (!err)
 		err = check_dialled("control_region", c->network_control_region, why);
 	if (!err)
@@ -312,7 +318,17 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 
 	if (c->gate_listen[0] && !c->serve_policy[0])
 		return WRONG("gate.listen is set, so serve.policy must be set too");
-	return gw_config_gates(&gates, c, why) ? GW_ECONFIG : check_ports(c, &gates, why);
+	return gw_config_gates(&gates, c, why);
+}
+
+int gw_config_check_sockets(const struct gw_config *c, struct gw_diag *why)
+{
+	struct gw_config_gates gates;
+	int err = gw_config_gates(&gates, c, why);
+
+	if (!err)
+		err = check_ports(c, &gates, why);
+	return err ? err : check_source(c->network_source, why);
 }
 
 int gw_config_check(const struct gw_config *c, struct gw_diag *why)

@@ -130,6 +130,11 @@ static int parse_value(const struct gw_config_key *k, const char *text, uint64_t
 	return !*text || (strstr(k->name, "rate") && !strcmp(text, "/s")) ? 0 : GW_ECONFIG;
 }
 
+int gw_config_number(enum gw_config_type type, const char *text, uint64_t *v)
+{
+	return parse_value(&(struct gw_config_key){.name = "", .type = type}, text, v);
+}
+
 /* As it would be written: in the largest unit that divides it. */
 static const char *format_value(char *buf, size_t cap, enum gw_config_type t, uint64_t v)
 {

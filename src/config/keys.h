@@ -50,6 +50,12 @@ enum { GW_CONFIG_LISTENERS_MAX = 5 + GW_CONFIG_GATES_MAX };
 size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX], const struct gw_config *c,
 			   const struct gw_config_gates *gates);
 
+/* Refuses listeners that overlap, and a malformed network.source. Loading a file does not, because `godwit doctor` reports
+ * these as faults of the ports, and a standalone daemon opens none of them. */
+int gw_config_check_sockets(const struct gw_config *c, struct gw_diag *why);
+
+/* Reads a size or a duration as the configuration spells it. */
+int gw_config_number(enum gw_config_type type, const char *text, uint64_t *v);
 /* `name` is the key's, or the region of a cost. */
 int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char *name, const char *text,
 		  struct gw_diag *why);

@@ -18,6 +18,7 @@
 #include "base/publish.h"
 #include "base/quiet.h"
 #include "base/utf8.h"
+#include "config/keys.h"
 #include "daemon/alone.h"
 #include "daemon/confine.h"
 #include "daemon/control/control.h"
@@ -99,7 +100,8 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 		case 'b': o->base = optarg; break;
 		case 'v':
 			if (read_u64(optarg, &o->base_version))
-				return gw_diag_set(why, GW_EINVAL, "--base-version %s: not a number", optarg);
+				return gw_diag_set(why, GW_EINVAL, "--base-version %s: expected a whole number, such as 0",
+						   optarg);
 			break;
 		case 'u':
 			if (gw_unhex(o->base_run, 16, optarg))
@@ -128,7 +130,8 @@ static int parse_options(int argc, char **argv, struct options *o, struct gw_dia
 static int take_path(char *out, size_t cap, const char *option, const char *value, struct gw_diag *why)
 {
 	if (value && strlen(value) >= cap)
-		return gw_diag_set(why, GW_EINVAL, "%s %s: the path is too long", option, value);
+		return gw_diag_set(why, GW_EINVAL, "%s %s: the path is too long; use one of at most %zu bytes", option,
+				   value, cap - 1);
 	if (value)
 		(void)snprintf(out, cap, "%s", value);
 	return 0;
@@ -143,6 +146,8 @@ static int load_config(const struct host *h, struct gw_config *cfg, struct gw_di
 {
 	int err = gw_config_load(cfg, h->fs, config_file(h), why);
 
+	if (!err && !h->opt.base && gw_config_check_sockets(cfg, why))
+		err = gw_diag_wrap(why, GW_ECONFIG, "%s", config_file(h));
 	if (!err)
 		err = take_path(cfg->host_state, sizeof cfg->host_state, "--state", h->opt.state, why);
 	if (!err)

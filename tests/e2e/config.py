@@ -69,7 +69,7 @@ class Test:
 
     def is_good(self, changes: Values) -> bool:
         self.write(self.base | changes)
-        return bool(self.tools.json("config", "check", str(self.host.conf), ok=(0, 7))["good"])
+        return bool(self.tools.json("config", "check", "--other-host", str(self.host.conf), ok=(0, 7))["good"])
 
     def file(self) -> Values:
         return parse(self.tools.call("config", "show", str(self.host.conf)))
@@ -138,9 +138,6 @@ class Test:
         check = ["config", "check", str(self.host.conf)]
         self.write(self.base | {"monitor.listen": "a..b:7600"})  # no name server is asked about an empty label
         self.tools.refused(7, "monitor.listen = a..b:7600: cannot resolve a..b", *check)
-        self.write(self.base | {"monitor.listen": "192.0.2.1:7600", "publish.release_key": "/no/key"})
-        said = run([self.tools.godwit, *check]).stderr
-        assert "192.0.2.1:7600: this host has no such address" in said and "/no/key: this host has no such file" in said, said
 
     def mounted_secret(self) -> None:
         """A release key as the kubelet provides it: behind two links, on a read-only tmpfs."""

@@ -1,7 +1,6 @@
 #include "tools/cli/cmd.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/utf8.h"
+#include "config/keys.h"
 #include "io/os/pool.h"
 
 const char *arg_value(const struct args *a, const char *name)
@@ -25,62 +25,34 @@ int arg_flag(const struct args *a, const char *name)
 	return arg_value(a, name) != NULL;
 }
 
-static int parse_u64(const char *text, uint64_t *v, const char **end)
-{
-	char *e;
-
-	errno = 0;
-	if (text[0] < '0' || text[0] > '9')
-		return GW_EINVAL;
-	*v = strtoull(text, &e, 10);
-	*end = e;
-	return errno ? GW_EINVAL : 0;
-}
-
 int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64_t *out)
 {
-	static const char suffix[] = "KMGT";
-	const char *text = arg_value(a, name), *end = NULL, *s;
+	const char *text = arg_value(a, name);
 	uint64_t v = 0;
-	int err;
 
 	if (!text)
 		return 0;
-	err = parse_u64(text, &v, &end);
-	if (!err && *end && (s = strchr(suffix, *end)) && !end[1]) {
-		uint64_t unit = (uint64_t)1 << (10 * (s - suffix + 1));
-
-		if (__builtin_mul_overflow(v, unit, &v))
-			err = GW_EINVAL;
-		end++;
-	}
-	if (err || *end || v < min || v > max)
-		return gw_diag_set(&a->why, GW_EINVAL,
-				   "--%s %s: expected an integer from %llu to %llu (suffixes K, M, G and T are "
-				   "allowed)",
-				   name, text, (unsigned long long)min, (unsigned long long)max);
+	if (gw_config_number(GW_TYPE_BYTES, text, &v) || v < min || v > max)
+		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: expected an integer from %llu to %llu%s", name, text,
+				   (unsigned long long)min, (unsigned long long)max,
+				   max < 1024 ? "" : " (units such as K, MB and GiB are allowed)");
 	*out = v;
 	return 0;
 }
 
 int arg_duration(struct args *a, const char *name, uint64_t *ns)
 {
-	static const struct {
-		const char *unit;
-		uint64_t ns;
-	} units[] = {{"", 1000000000}, {"ms", 1000000}, {"s", 1000000000}, {"m", 60000000000},
-		     {"h", 3600000000000}, {"d", 86400000000000}};
-	const char *text = arg_value(a, name), *end = NULL;
-	uint64_t v;
+	const char *text = arg_value(a, name);
+	char seconds[64];
 
-	if (!text)
+	if (!text || !gw_config_number(GW_TYPE_DURATION, text, ns))
 		return 0;
-	if (!parse_u64(text, &v, &end))
-		for (size_t i = 0; i < sizeof units / sizeof units[0]; i++)
-			if (!strcmp(end, units[i].unit) && !__builtin_mul_overflow(v, units[i].ns, ns))
-				return 0;
+	/* On the command line, a number without a unit means seconds. */
+	if (!text[strspn(text, "0123456789.")] && (size_t)snprintf(seconds, sizeof seconds, "%ss", text) < sizeof seconds &&
+	    !gw_config_number(GW_TYPE_DURATION, seconds, ns))
+		return 0;
 	return gw_diag_set(&a->why, GW_EINVAL,
-			   "--%s %s: expected a duration such as 250ms, 90s, 15m, 12h or 7d", name, text);
+			   "--%s %s: expected a duration such as 250ms, 90s, 1m30s, 12h or 7d", name, text);
 }
 
 int print_json(json_t *doc, struct gw_diag *why)

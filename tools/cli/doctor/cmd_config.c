@@ -1,10 +1,6 @@
 /* `godwit config check`, `show` and `reload`. */
-#include <errno.h>
-#include <net/if.h>
-#include <netdb.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "tools/cli/doctor/settings.h"
 
@@ -84,93 +80,21 @@ static int ask(struct args *a, int reload, struct gw_config *out)
 	return err;
 }
 
-/* Splits off the host of "host:port", without brackets. */
-static void host_of(char host[GW_CONFIG_TEXT_MAX], const char *address)
-{
-	int bracket = address[0] == '[';
-
-	(void)snprintf(host, GW_CONFIG_TEXT_MAX, "%.*s", (int)(strrchr(address, ':') - address) - 2 * bracket, address + bracket);
-}
-
-static int is_here(const struct addrinfo *a)
-{
-	int here = 0;
-
-	for (; a && !here; a = a->ai_next) {
-		int fd = socket(a->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-
-		here = fd >= 0 && !bind(fd, a->ai_addr, a->ai_addrlen);
-		if (fd >= 0)
-			(void)close(fd);
-	}
-	return here;
-}
-
-/* A name that does not resolve is an error. An address of another host is not, since the file may be meant for that host. */
-static int check_host(const char *key, const char *address, int listens, struct gw_diag *why)
-{
-	struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
-	char host[GW_CONFIG_TEXT_MAX];
-	int err;
-
-	if (!strncmp(address, "unix:", 5) || gw_config_is_wildcard(address))
-		return 0;
-	host_of(host, address);
-	if (!strncmp(key, "network.", 8) && if_nametoindex(host))
-		return 0;
-	err = getaddrinfo(host, NULL, &hints, &found);
-	if (err)
-		return gw_diag_set(why, GW_ECONFIG, "%s = %s: cannot resolve %s (%s); correct the name, or use an IP address",
-				   key, address, host, gai_strerror(err));
-	if (listens && !is_here(found))
-		(void)fprintf(stderr, "godwit: warning: %s = %s: this host has no such address, so godwitd cannot start here; "
-			      "use one of its addresses, or 0.0.0.0\n", key, address);
-	freeaddrinfo(found);
-	return 0;
-}
-
-/* A systemd credential exists only for the running service. */
-static void check_file(const char *key, const char *path)
-{
-	if (path[0] && strncmp(path, "/run/credentials/", 17) && access(path, F_OK) && errno == ENOENT)
-		(void)fprintf(stderr, "godwit: warning: %s = %s: this host has no such file; copy it there before you start "
-			      "godwitd\n", key, path);
-}
-
-/* What the daemon needs of the host in order to start. */
-static int check_start(const struct gw_config *c, struct gw_diag *why)
-{
-	struct gw_config_listener l[GW_CONFIG_LISTENERS_MAX];
-	struct gw_config_gates gates;
-	int err = gw_config_gates(&gates, c, why);
-	size_t n = gw_config_listeners(l, c, &gates);
-
-	for (size_t i = 0; !err && i < n; i++)
-		err = check_host(l[i].key, l[i].address, 1, why);
-	for (uint32_t i = 0; !err && i < gates.n; i++)
-		err = check_host("gate.engine", gates.engine[i], 0, why);
-	check_file("trust.admission_key", c->trust_admission_key);
-	check_file("network.mirror_login", c->network_mirror_login);
-	check_file("network.mirror_ca", c->network_mirror_ca);
-	check_file("publish.release_key", c->publish_release_key);
-	check_file("publish.secret", c->publish_secret);
-	return err;
-}
-
 static int run_check(struct args *a)
 {
 	const char *file = file_of(a);
 	struct gw_config c;
-	int err = gw_config_load(&c, a->fs, file, &a->why), unsaid = 0;
+	int err = gw_config_load(&c, a->fs, file, &a->why), unsaid = 0, warned = 0;
 
-	if (!err && check_start(&c, &a->why))
+	if (!err && settings_check_start(a, file, &c, &warned))
 		err = gw_diag_wrap(&a->why, GW_ECONFIG, "%s", file ? file : "the defaults");
 	if (arg_flag(a, "json"))
 		unsaid = print_json(json_pack("{s:o?, s:b, s:o?}", "file", file ? json_clean(file) : NULL, "good", !err,
 					      "error", err ? json_clean(a->why.text) : NULL),
 				    &a->why);
 	else if (!err)
-		(void)printf("%s: good\n", file ? file : "no configuration file, so the defaults apply");
+		(void)printf("%s: good%s\n", file ? file : "no configuration file, so the defaults apply",
+			     warned ? " for another host, but godwitd cannot start with it here" : "");
 	return err ? GW_ECONFIG : unsaid;
 }
 
@@ -207,7 +131,11 @@ static int run_reload(struct args *a)
 	return err == GW_ECONFIG ? gw_diag_wrap(&a->why, err, "the configuration was not reloaded") : err;
 }
 
-static const struct opt check_opts[] = {{"json", NULL, "print the result as JSON"}, {NULL, NULL, NULL}};
+static const struct opt check_opts[] = {
+	{"other-host", NULL, "the file is for another host: only warn about addresses and files that this one lacks"},
+	{"json", NULL, "print the result as JSON"},
+	{NULL, NULL, NULL},
+};
 static const struct opt reload_opts[] = {CONTROL_OPTION_RUN, {NULL, NULL, NULL}};
 static const struct opt show_opts[] = {
 	{"running", NULL, "show the running daemon's configuration instead of a file (implied by --run)"},

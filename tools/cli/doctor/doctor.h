@@ -60,6 +60,8 @@ enum { KNOCKS_MAX = 512 };
 /* All at once, from that local address unless it is empty, within three seconds. */
 void doctor_knock(struct knock *v, size_t n, const char *source);
 
+/* The part of doctor_keys that checks the root record, this host's certificate and its key. */
+void doctor_membership(struct doctor *d);
 void doctor_keys(struct doctor *d);
 void doctor_ports(struct doctor *d);
 void doctor_clock(struct doctor *d);

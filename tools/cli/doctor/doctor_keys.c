@@ -233,10 +233,9 @@ static void check_admission(struct doctor *d)
 	doctor_found(d, FINDING_key_unknown, "the root record does not list the key in trust.admission_key");
 }
 
-void doctor_keys(struct doctor *d)
+void doctor_membership(struct doctor *d)
 {
 	struct gw_notices *notices;
-	struct stat st;
 	int err = load_root(d, &notices);
 
 	if (err) {
@@ -248,6 +247,13 @@ void doctor_keys(struct doctor *d)
 	}
 	if (d->member.name[0])
 		check_host_key(d);
+}
+
+void doctor_keys(struct doctor *d)
+{
+	struct stat st;
+
+	doctor_membership(d);
 	check_releases(d);
 	check_admission(d);
 	(void)check_secret(d, "publish.secret", d->cfg.publish_secret, &st);

@@ -1,4 +1,5 @@
 #include "config/config.h"
+#include "config/keys.h"
 
 #include <string.h>
 
@@ -136,7 +137,11 @@ START_TEST(keys_must_fit_together)
 	};
 
 	for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-		ck_assert_int_eq(parse(bad[i].text), GW_ECONFIG);
+		int err = parse(bad[i].text);
+
+		if (!err && (err = gw_config_check_sockets(&c, &why)))
+			(void)gw_diag_wrap(&why, err, "t.conf");
+		ck_assert_int_eq(err, GW_ECONFIG);
 		ck_assert_msg(!strncmp(why.text, bad[i].says, strlen(bad[i].says)), "%s", why.text);
 	}
 	for (size_t i = 0; i < sizeof good / sizeof good[0]; i++)
