@@ -229,12 +229,29 @@ static int check_source(const char *value, struct gw_diag *why)
 	return WRONG("network.source = %s: expected one local address without a port, such as 10.0.0.5", value);
 }
 
+static int check_bootstraps(const char *list, struct gw_diag *why)
+{
+	enum { KEY_CHARS = 40 };
+
+	for (const char *at = list + strspn(list, ", "); *at; at += strspn(at, ", ")) {
+		const size_t n = strcspn(at, ", "), address = strcspn(at, ", =");
+
+		if (!gw_address_ok(at, address) || (n != address && n != address + 1 + KEY_CHARS))
+			return WRONG("network.bootstrap: %.*s is not of the form HOST:PORT or HOST:PORT=KEY, where KEY "
+				     "is the 40 characters that the other host logs with join_open", (int)n, at);
+		at += n;
+	}
+	return 0;
+}
+
 static int check_addresses(const struct gw_config *c, struct gw_diag *why)
 {
 	const char *control = or_listener(c->network_control_region, c->network_control);
 	const char *bulk = or_listener(c->network_bulk_region, c->network_bulk);
 	int err = check_listeners(c, why);
 
+	if (!err)
+		err = check_bootstraps(c->network_bootstrap, why);
 	if (!err)
 		err = check_dialled("control_region", c->network_control_region, why);
 	if (!err)

@@ -25,6 +25,7 @@
 #include "daemon/core.h"
 #include "daemon/publish/release.h"
 #include "daemon/state/identity.h"
+#include "daemon/state/bootstraps.h"
 #include "daemon/state/format.h"
 #include "daemon/monitor/monitor.h"
 #include "daemon/monitor/status_line.h"
@@ -205,7 +206,7 @@ static const char *brought_token(const struct host *h, char *path, size_t cap)
 
 	if (!dir || h->opt.base || (size_t)snprintf(path, cap, "%s/godwit.token", dir) >= cap || gw_fs_stat(h->fs, path, &st))
 		return NULL;
-	return gw_identity_has_joined(h->fs, &h->cfg) ? NULL : path;
+	return path;
 }
 
 static int read_token(const struct host *h, uint8_t text[GW_TOKEN_TEXT_MAX + 2], size_t *n, struct gw_diag *why)
@@ -227,14 +228,41 @@ static int read_token(const struct host *h, uint8_t text[GW_TOKEN_TEXT_MAX + 2],
 	return 0;
 }
 
-static int join(const struct host *h, struct gw_diag *why)
+/* A service keeps its command line, so a member may be started with a token that is gone or has ended, or while the hosts
+ * that the token names are down. */
+static int can_do_without(const struct host *h, int err, const char *token, size_t n)
+{
+	struct gw_identity id;
+	int is_member;
+
+	if (err != GW_EEXPIRED && err != GW_EREVOKED && err != GW_EUNREACH && n)
+		return 0;
+	if (!gw_identity_has_joined(h->fs, &h->cfg) || gw_identity_load(&id, h->fs, &h->cfg, NULL))
+		return 0;
+	/* A revocation may have ended only the token, or this host as well. */
+	is_member = err != GW_EREVOKED || !gw_identity_confirm(&id, &h->cfg, token, n);
+	gw_identity_free(&id);
+	return is_member;
+}
+
+/* `brought`: the token is one that the service manager brings at every start, and a member takes only its addresses. */
+static int join(const struct host *h, int brought, struct gw_diag *why)
 {
 	uint8_t text[GW_TOKEN_TEXT_MAX + 2];
+	const int skip = brought && gw_identity_has_joined(h->fs, &h->cfg);
 	size_t n = 0;
 	int err = read_token(h, text, &n, why);
 
-	if (!err)
+	if (!err && !skip)
 		err = gw_identity_join(h->fs, &h->cfg, (char *)text, n, why);
+	if (err && (skip || can_do_without(h, err, (char *)text, n))) {
+		if (!skip)
+			GW_LOG(join_skipped, "error", why->text[0] ? why->text : gw_err_text(err), NULL);
+		why->text[0] = '\0';
+		err = 0;
+	}
+	if (!err)
+		gw_bootstraps_remember(h->fs, &h->cfg, (char *)text, n);
 	gw_wipe(text, sizeof text);
 	return err ? gw_diag_wrap(why, err, "cannot join the mesh") : 0;
 }
@@ -397,7 +425,7 @@ static int start(struct host *h, struct gw_diag *why)
 	if (!err && !h->opt.join)
 		h->opt.join = brought_token(h, path, sizeof path);
 	if (!err && h->opt.join)
-		err = join(h, why);
+		err = join(h, h->opt.join == path, why);
 	if (!err)
 		err = gw_loop_new(&h->loop, why);
 	if (!err)

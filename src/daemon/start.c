@@ -367,6 +367,9 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 	err = gw_told_begin(&c->told, why);
 	if (err)
 		return err;
+	err = gw_rejoin_new(&c->rejoin, &c->env, &c->identity, c->links);
+	if (err)
+		return err;
 	c->expire_timer.fire = expire;
 	c->expire_timer.ctx = c;
 	return gw_timer_set(c->env.loop, &c->expire_timer, gw_loop_now_ns(c->env.loop) + EXPIRE_NS);
@@ -420,6 +423,7 @@ void gw_core_stop(struct gw_core *c)
 	if (!c)
 		return;
 	c->env.stopping = 1;
+	gw_rejoin_free(c->rejoin);
 	gw_members_end(&c->members);
 	gw_told_end(&c->told);
 	gw_inventory_end(&c->inventory);

@@ -6,6 +6,7 @@
 void gw_mesh_forget(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_actions *out)
 {
 	gw_actions_add(out, GW_ACT_MEMBER)->event = (struct gw_event){.kind = GW_EV_MEMBER_FORGOTTEN, .host = e->host};
+	gw_mesh_clones_forget(m, e->host);
 	gw_roster_forget(&m->roster, e);
 }
 

@@ -116,6 +116,9 @@ struct gw_mesh {
 	const struct gw_notices *notices;
 	size_t notices_at;
 	size_t out_count; /* members that are out and not forgotten */
+	uint32_t instance;		/* tells this process from others with the same identity */
+	struct gw_clone_case *cases;	/* clones.c */
+	uint64_t rival_stamp, rival_ns; /* the newest record of this host that others sent, and when */
 	gw_host *suspects; /* hosts in state suspect */
 	size_t suspect_count, suspect_cap;
 	/* Tables last: what each step reads takes few lines of the cache. */
@@ -139,6 +142,8 @@ int gw_mesh_link_standing(const struct gw_mesh_link *l);
 int gw_mesh_link_watched(const struct gw_mesh_link *l, uint64_t now);
 /* Dials for an errand; the link is let go by itself. Returns it, or NULL where that cannot be. */
 struct gw_mesh_link *gw_mesh_link_borrow(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
+/* The same, but dials even if the member has a standing link to this host. */
+struct gw_mesh_link *gw_mesh_link_dial(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 void gw_mesh_link_up(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now);
@@ -155,6 +160,19 @@ void gw_mesh_link_end(struct gw_mesh *m, struct gw_roster_entry *e);
 /* The member is new, back, or has another record: it may have to be picked. */
 void gw_mesh_consider(struct gw_mesh *m, const struct gw_roster_entry *e);
 uint32_t gw_mesh_score(const struct gw_mesh *m, const uint8_t identity[GW_IDENTITY_BYTES]);
+
+/* --- clones.c --- */
+/* A message from that host named the instance of its daemon. */
+void gw_mesh_instance_seen(struct gw_mesh *m, gw_host from, uint32_t instance, uint64_t now, struct gw_actions *out);
+void gw_mesh_instance_reply(struct gw_mesh *m, gw_host from, const struct gw_m_instance_reply *r, uint64_t now,
+			    struct gw_actions *out);
+void gw_mesh_clone_report(struct gw_mesh *m, gw_host from, const struct gw_m_clone_report *r, uint64_t now,
+			  struct gw_actions *out);
+/* A linked member has a record for another region. The daemon at the end of the link may not be the one that signed it. */
+void gw_mesh_clone_suspect(struct gw_mesh *m, gw_host host, uint64_t now);
+void gw_mesh_clones_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
+/* Drops what is known about that host, or about all if it is GW_HOST_NONE. */
+void gw_mesh_clones_forget(struct gw_mesh *m, gw_host host);
 
 /* --- borders.c --- */
 /* Whether this host can count on hearing the news from its neighbours in the region. */

@@ -76,6 +76,7 @@ static void hello(struct gw_mesh *m, const struct gw_mesh_link *l, struct gw_act
 	h->incarnation = m->self->incarnation;
 	h->follows = m->self->follows;
 	h->level = GW_WIRE_LEVEL;
+	h->instance = m->instance;
 }
 
 /* Asks for the link unless it is there or asked for. A host that is up through its own dial is asked for too, so that
@@ -119,11 +120,16 @@ static void backoff(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now)
 
 struct gw_mesh_link *gw_mesh_link_borrow(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
 {
+	struct gw_mesh_link *l = gw_mesh_link_of(m, host);
+
+	return l && l->up && (l->want || l->theirs) ? l : gw_mesh_link_dial(m, host, now, out);
+}
+
+struct gw_mesh_link *gw_mesh_link_dial(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
+{
 	const struct gw_roster_entry *e = gw_roster_at(&m->roster, host);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, host);
 
-	if (l && l->up && (l->want || l->theirs))
-		return l;
 	if (!e || host == GW_HOST_SELF || ((!l || !l->up) && !gw_roster_dialable(e)))
 		return NULL;
 	l = gw_mesh_link_get(m, host);

@@ -4,6 +4,7 @@
 
 #include "base/err.h"
 #include "base/log.h"
+#include "base/map.h"
 #include "base/num.h"
 #include "mesh/inner.h"
 
@@ -42,6 +43,7 @@ int gw_mesh_new(const struct gw_mesh_config *config, struct gw_mesh **out)
 	gw_rng_init(&m->rng, config->seed);
 	m->sync_again = m->sync_afar = GW_HOST_NONE;
 	m->notices = config->notices;
+	m->instance = (uint32_t)gw_siphash13(config->seed, 0, "instance", strlen("instance")) | 1;
 	for (size_t i = 0; i < GW_MESH_LINKS_MAX; i++)
 		m->links[i].host = GW_HOST_NONE;
 	for (size_t i = 0; i < GW_MESH_ERRANDS_MAX; i++)
@@ -68,6 +70,7 @@ void gw_mesh_free(struct gw_mesh *m)
 {
 	if (!m)
 		return;
+	gw_mesh_clones_forget(m, GW_HOST_NONE);
 	gw_roster_free(&m->roster);
 	free(m->suspects);
 	free(m);
@@ -184,6 +187,7 @@ static void tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	gw_mesh_suspicion_tick(m, now, out);
 	expire(m, now, out);
 	gw_mesh_links_tick(m, now, out);
+	gw_mesh_clones_tick(m, now, out);
 	gw_mesh_verify_tick(m, now);
 	gw_mesh_sync_tick(m, now, out);
 	gw_mesh_timer(out, now + GW_MESH_TICK, TICK_KEY);
@@ -205,7 +209,21 @@ static void message(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 	gw_mesh_heard(m, ev->host, now, out);
 	switch ((int)msg->type) {
 	case GW_MSG_ping:
-		gw_actions_send(out, ev->host, GW_MSG_ack)->u.ack.seq = msg->u.ping.seq;
+		gw_actions_send(out, ev->host, GW_MSG_ack)->u.ack = (struct gw_m_ack){msg->u.ping.seq, m->instance};
+		gw_mesh_instance_seen(m, ev->host, msg->u.ping.instance, now, out);
+		break;
+	case GW_MSG_ack:
+		gw_mesh_instance_seen(m, ev->host, msg->u.ack.instance, now, out);
+		break;
+	case GW_MSG_instance_check: /* the owner fills in the address */
+		gw_actions_send(out, ev->host, GW_MSG_instance_reply)->u.instance_reply =
+			(struct gw_m_instance_reply){msg->u.instance_check.asked_ns, m->instance, {"", 0}};
+		break;
+	case GW_MSG_instance_reply:
+		gw_mesh_instance_reply(m, ev->host, &msg->u.instance_reply, now, out);
+		break;
+	case GW_MSG_clone_report:
+		gw_mesh_clone_report(m, ev->host, &msg->u.clone_report, now, out);
 		break;
 	case GW_MSG_probe_request:
 		gw_mesh_probe_request(m, ev->host, &msg->u.probe_request, now, out);
@@ -215,6 +233,7 @@ static void message(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 		break;
 	case GW_MSG_link_hello:
 		gw_mesh_hello(m, ev->host, &msg->u.link_hello, now, out);
+		gw_mesh_instance_seen(m, ev->host, msg->u.link_hello.instance, now, out);
 		break;
 	case GW_MSG_link_answer:
 		gw_mesh_answer(m, ev->host, msg->u.link_answer.accepted, now, out);
@@ -243,7 +262,7 @@ static void message(struct gw_mesh *m, const struct gw_event *ev, struct gw_acti
 	case GW_MSG_notice_list:
 		gw_mesh_notices_listed(m, ev->host, &msg->u.notice_list, out);
 		break;
-	default: /* an ack has done its work by being heard; the rest is not ours */
+	default: /* the rest is not ours */
 		break;
 	}
 }

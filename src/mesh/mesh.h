@@ -55,6 +55,8 @@
  * Notices (trust/notices.h) are flooded and compared in the same way. Mesh only carries them: the owner verifies and
  * keeps them, and says by MEMBER_OUT whom they put out. Such a host is forgotten, and nobody's word brings it back.
  *
+ * Clones. Two daemons that run under one identity are told from a restart, and reported to all hosts: see clones.c.
+ *
  * Limits: GW_MEMBERS_MAX members; GW_MESH_LINKS_MAX links known to mesh; GW_MESH_PENDING_MAX records being
  * verified; GW_MESH_ERRANDS_MAX probes on behalf of others or by them. Beyond them news is dropped and anti-entropy
  * brings it again. Persistent: one slot "mesh" of 8 bytes, this host's incarnation; and the members that it knows,
@@ -129,5 +131,21 @@ struct gw_mesh_kinds gw_mesh_known(const struct gw_mesh *m, struct gw_member_rec
 uint64_t gw_mesh_keep_at(uint64_t kept_ns, size_t n);
 /* How much this host distrusts its own sense of time: 0 (well) to 2. */
 unsigned gw_mesh_local_health(const struct gw_mesh *m);
+
+enum { GW_CLONE_ADDRESS_MAX = 100 }; /* of proto/messages.def */
+struct gw_clone {
+	char address[2][GW_CLONE_ADDRESS_MAX + 1];
+};
+/* Where two daemons run under that member's identity, or NULL if there is no such report. Valid until the next step. */
+const struct gw_clone *gw_mesh_clone(const struct gw_mesh *m, gw_host host);
+size_t gw_mesh_clone_count(const struct gw_mesh *m);
+/* The newest stamp among the records of this host that others hold. If the owner did not sign that record, a copy of the
+ * host did, and the owner must sign a newer one to be dialled again. Returns 0 while the copy may still be running. */
+uint64_t gw_mesh_rival_stamp(const struct gw_mesh *m);
+
+/* Whether to ask at a join address for current member records. `curve` is the key that answered there last, or NULL. */
+int gw_mesh_should_rejoin(const struct gw_mesh *m, const uint8_t *curve);
+/* How long to wait after asking that many times in a row. */
+uint64_t gw_mesh_rejoin_pause(const struct gw_mesh *m, unsigned attempts);
 
 #endif

@@ -48,7 +48,8 @@ static void about_self(struct gw_mesh *m, const struct gw_statement *s, uint64_t
 
 	if (m->leaving || s->incarnation < m->self->incarnation)
 		return;
-	if (s->state == GW_MEMBER_ALIVE && s->incarnation == m->self->incarnation)
+	/* Two clones would outbid each other without end. */
+	if (s->state == GW_MEMBER_ALIVE && (s->incarnation == m->self->incarnation || gw_mesh_clone(m, GW_HOST_SELF)))
 		return;
 	if (s->state == GW_MEMBER_SUSPECT || s->state == GW_MEMBER_DEAD)
 		gw_mesh_health(m, 1);

@@ -42,8 +42,7 @@ void gw_mesh_forgive(struct gw_mesh *m, uint64_t gap)
 
 void gw_mesh_ping(struct gw_mesh *m, gw_host host, uint32_t seq, struct gw_actions *out)
 {
-	(void)m;
-	gw_actions_send(out, host, GW_MSG_ping)->u.ping.seq = seq;
+	gw_actions_send(out, host, GW_MSG_ping)->u.ping = (struct gw_m_ping){seq, m->instance};
 }
 
 /* --- errands --- */

@@ -49,6 +49,7 @@ struct gw_roster_notes {
 	uint64_t heard_ns;	/* the last word of its own */
 	uint64_t told_ns;	/* when it was last told what is said of it */
 	uint64_t deaf_ns;	/* records from it are not looked at before */
+	uint32_t instance;	/* of the daemon that last spoke under this identity; 0: unknown */
 	uint8_t fails;		/* dials in a row that failed */
 	uint8_t slanders;	/* deaths that it has made up */
 	uint8_t refusals;	/* records that it passed on and that did not verify */

@@ -144,10 +144,15 @@ static void newcomer(struct gw_mesh *m, struct gw_member_record *record, const s
 static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw_member_record *record,
 			 const struct gw_mesh_pending *p, uint64_t now, struct gw_actions *out)
 {
+	const unsigned region = e->region;
 	int err;
 
 	if (record->stamp_ns <= e->record->stamp_ns)
 		return;
+	if (e->host == GW_HOST_SELF && p && record->stamp_ns > m->rival_stamp) {
+		m->rival_stamp = record->stamp_ns;
+		m->rival_ns = now;
+	}
 	err = gw_roster_set_record(&m->roster, e, record);
 	if (err) {
 		gw_mesh_note(out, GW_LOGGED(member_not_updated), e->host);
@@ -159,6 +164,11 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 	gw_mesh_consider(m, e);
 	if (e->host != GW_HOST_SELF && gw_roster_is_in(e))
 		gw_mesh_tell(m, out, GW_EV_MEMBER_UP, e);
+	if (e->region != region && e->linked)
+		gw_mesh_clone_suspect(m, e->host, now);
+	/* The record came through a join socket. The member may be back at a new address, and no link would tell. */
+	if (!p && !gw_roster_is_in(e))
+		(void)gw_mesh_link_borrow(m, e->host, now, out);
 }
 
 void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out)

@@ -129,11 +129,13 @@ static void answered(struct gw_node *n, struct gw_query *q, const struct gw_even
 }
 
 /* Names are those of the signed member record, whatever the answer says. */
-static void list(const struct gw_query *q, const struct gw_roster_entry *e, struct gw_r_host_status r,
-		 struct gw_m_status_reply *reply, struct gw_actions *out)
+static void list(const struct gw_node *n, const struct gw_query *q, const struct gw_roster_entry *e,
+		 struct gw_r_host_status r, struct gw_m_status_reply *reply, struct gw_actions *out)
 {
 	const struct gw_gatherer *g = as_gatherer(q, e->host, e->region);
+	char words[GW_RECORD_ERROR_MAX + 1];
 
+	gw_trouble_mark_clone(n, e->host, &r, words);
 	gw_status_name(&r, e->record);
 	r.linked = e->linked;
 	r.rtt_ns = g ? g->rtt_ns : 0;
@@ -178,12 +180,12 @@ static void deliver(const struct gw_node *n, const struct gw_query *q, struct gw
 		const struct gw_roster_entry *e = subject(n, q, h);
 
 		if (e && !q->of[h])
-			list(q, e, absent(e), &a->msg->u.status_reply, out);
+			list(n, q, e, absent(e), &a->msg->u.status_reply, out);
 		else if (e && q->policy[0])
-			list(q, e, about_policy(q, q->of[h]), &a->msg->u.status_reply, out);
+			list(n, q, e, about_policy(q, q->of[h]), &a->msg->u.status_reply, out);
 		else
 			for (const struct gw_kept_status *k = q->of[h]; e && k; k = k->next)
-				list(q, e, k->r, &a->msg->u.status_reply, out);
+				list(n, q, e, k->r, &a->msg->u.status_reply, out);
 	}
 }
 

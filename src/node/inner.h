@@ -131,6 +131,9 @@ int gw_progress_fetches(const struct gw_board_policy *p);
 struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p);
 
 /* --- trouble.c --- */
+/* Overrides the record's trouble if two daemons run under that host's identity. */
+void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_host_status *r,
+			   char room[GW_RECORD_ERROR_MAX + 1]);
 /* Sets trouble and last_error, which may then point into room. */
 void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r,
 		     char room[GW_RECORD_ERROR_MAX + 1]);

@@ -3,6 +3,7 @@
 
 #include "base/utf8.h"
 #include "node/inner.h"
+#include "trust/role.h"
 
 enum { WORDS = 2 * GW_RECORD_ERROR_MAX };
 
@@ -61,6 +62,26 @@ void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_po
 	r->trouble = (uint8_t)find(n, i, p, r, words);
 	if (words[0])
 		r->last_error = (struct gw_text){room, gw_utf8_clean(room, GW_RECORD_ERROR_MAX + 1, words)};
+	gw_trouble_mark_clone(n, GW_HOST_SELF, r, room);
+}
+
+void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_host_status *r,
+			   char room[GW_RECORD_ERROR_MAX + 1])
+{
+	const struct gw_clone *clone = gw_mesh_clone(n->mesh, host);
+
+	if (!clone)
+		return;
+	(void)snprintf(room, GW_RECORD_ERROR_MAX + 1, "one identity is in use at %s and at %s", clone->address[0],
+		       clone->address[1]);
+	r->trouble = GW_TROUBLE_CLONED;
+	r->last_error = gw_text_of(room);
+	/* An older `wait` does not know the trouble, but does not count a host in this state. */
+	if (r->ranks && r->state != GW_HOST_POISONED)
+		r->state = GW_HOST_WAITING;
+	/* Clones take each other's connections, so an answer may get lost. `wait` must not overlook the host then. */
+	if (!gw_record_answered(r))
+		r->for_engines = gw_role_may(gw_roster_at(gw_mesh_roster(n->mesh), host)->record->roles, GW_RIGHT_SERVE) != 0;
 }
 
 void gw_node_report_wait(struct gw_node *n, const char *text)

@@ -28,10 +28,12 @@ int gw_record_answered(const struct gw_r_host_status *r)
 
 void gw_record_drop_policy(struct gw_r_host_status *h)
 {
-	h->policy.n = h->island.n = h->engine.n = h->last_error.n = h->adapters.n = h->notice.n = 0;
+	if (h->trouble != GW_TROUBLE_CLONED)
+		h->last_error.n = h->trouble = 0;
+	h->policy.n = h->island.n = h->engine.n = h->adapters.n = h->notice.n = 0;
 	h->bytes_in_place = h->bytes_by_loader = h->bytes_unverified = 0;
 	h->head = h->served = h->staged = h->fetched = -1;
-	h->last_apply_ns = h->last_pause_ns = h->ranks = h->for_engines = h->trouble = 0;
+	h->last_apply_ns = h->last_pause_ns = h->ranks = h->for_engines = 0;
 	h->state = GW_HOST_IDLE;
 }
 

@@ -33,7 +33,8 @@ int gw_trouble_is_unhealthy(enum gw_trouble t);
 /* Whether an engine of the host may be out of service although the record names a served version. */
 static inline int gw_trouble_is_engine_down(enum gw_trouble t)
 {
-	return t == GW_TROUBLE_ENGINE_SILENT || t == GW_TROUBLE_ENGINE_NOT_FOLLOWING || t == GW_TROUBLE_ENGINE_STOPPED;
+	return t == GW_TROUBLE_ENGINE_SILENT || t == GW_TROUBLE_ENGINE_NOT_FOLLOWING || t == GW_TROUBLE_ENGINE_STOPPED ||
+	       t == GW_TROUBLE_CLONED;
 }
 
 enum gw_adapter_state { GW_ADAPTER_FETCHING, GW_ADAPTER_REFUSED, GW_ADAPTER_VERIFIED, GW_ADAPTER_LOADED };

@@ -2,6 +2,7 @@
 import os
 import sys
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Callable
 
@@ -16,6 +17,17 @@ from procs import Failed, end_on_signals  # noqa: E402
 
 def series(name: str, versions: int) -> "list[Path]":
     return [DATA / name / f"v{i}" for i in range(versions)]
+
+
+def together(*stories: Callable[[], None]) -> None:
+    """Runs stories that mostly wait at the same time. Names given on the command line select some of them."""
+    chosen = [s for s in stories if s.__name__ in sys.argv[1:]] or stories
+    with ThreadPoolExecutor(len(chosen)) as pool:
+        runs = [pool.submit(s) for s in chosen]
+    for story, done in zip(chosen, runs):
+        print(f"- {story.__name__.replace('_', ' ')}{': FAILED' if done.exception() else ''}")
+    for done in runs:
+        done.result()
 
 
 def main(test: Callable[[], None]) -> None:

@@ -83,6 +83,7 @@ class Story(Monitored):
             f"godwit_policy_stale{{{P}}}": 0,
             'godwit_members{state="alive"}': 2,
             "godwit_banned_peers": 0,
+            "godwit_cloned_members": 0,
             **of_machine(h),
         }
 

@@ -142,6 +142,7 @@ static void mesh(const struct gw_node *node, struct gw_scrape *s)
 	struct gw_swarm_totals t;
 
 	members(roster, s);
+	plain(s, GW_M_godwit_cloned_members, gw_mesh_clone_count(gw_node_mesh(node)));
 	regions(node, roster, s);
 	gw_swarm_totals(gw_node_swarm(node), &t);
 	gw_scrape_u64(s, GW_M_godwit_border_bytes_total, GW_LABELS("received"), border.rx_bytes);

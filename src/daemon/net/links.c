@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/map.h"
 #include "base/num.h"
+#include "base/utf8.h"
 #include "daemon/common/env.h"
 #include "daemon/net/verify.h"
 #include "daemon/state/identity.h"
@@ -367,6 +368,30 @@ void gw_links_disconnect(struct gw_links *l, gw_host host)
 		gw_peers_disconnect(l->peers, p->curve);
 }
 
+static int is_clone_report_about(const struct gw_msg *msg, const struct peer *p)
+{
+	return msg->type == GW_MSG_clone_report && !memcmp(msg->u.clone_report.identity, p->identity, sizeof p->identity);
+}
+
+/* Where this daemon runs. Clones often have the same configuration, so the address of its end of the connection is shown
+ * too, unless that is what it advertises. */
+static struct gw_text describe_address(struct gw_links *l, const struct peer *to, char out[GW_CLONE_ADDRESS_MAX + 1])
+{
+	const struct gw_address *a = gw_member_address(&l->identity->member, l->identity->member.region);
+	const char *shown = a ? a->control : l->env->cfg->network_control, *port = strrchr(shown, ':');
+	char own[46] = "", text[2 * GW_CONFIG_TEXT_MAX];
+
+	if (!to || !port || gw_peers_own_address(l->peers, to->curve, own))
+		own[0] = '\0';
+	else
+		(void)snprintf(text, sizeof text, strchr(own, ':') ? "[%s]%s" : "%s%s", own, port);
+	if (!own[0])
+		(void)snprintf(text, sizeof text, "%s", shown);
+	else if (a && strcmp(text, shown))
+		(void)snprintf(text, sizeof text, "%s (on %s)", shown, own);
+	return (struct gw_text){out, gw_utf8_clean(out, GW_CLONE_ADDRESS_MAX + 1, text)};
+}
+
 static int send_msg(struct gw_links *l, gw_host host, const struct gw_msg *msg, enum gw_channel channel)
 {
 	const struct peer *p = peer_of(l, host);
@@ -378,7 +403,9 @@ static int send_msg(struct gw_links *l, gw_host host, const struct gw_msg *msg, 
 	gw_wr_init(&w, 512 * 1024);
 	err = gw_msg_encode(msg, &w);
 	assert(err != GW_EUNKNOWN && err != GW_EINVAL);
-	if (!err)
+	if (!err && (msg->type == GW_MSG_instance_check || is_clone_report_about(msg, p)))
+		err = gw_peers_send_both(l->peers, p->curve, w.p, w.n);
+	else if (!err)
 		err = gw_peers_send(l->peers, p->curve, channel, w.p, w.n);
 	gw_wr_free(&w);
 	return err;
@@ -386,6 +413,14 @@ static int send_msg(struct gw_links *l, gw_host host, const struct gw_msg *msg, 
 
 void gw_links_send(struct gw_links *l, gw_host host, const struct gw_msg *msg, int bulk)
 {
+	char address[GW_CLONE_ADDRESS_MAX + 1];
+	struct gw_msg reply;
+
+	if (msg->type == GW_MSG_instance_reply) {
+		reply = *msg;
+		reply.u.instance_reply.address = describe_address(l, peer_of(l, host), address);
+		msg = &reply;
+	}
 	(void)send_msg(l, host, msg, bulk ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL);
 }
 
@@ -409,6 +444,28 @@ static void tell_mesh(struct gw_links *l, const struct gw_member *m, struct gw_b
 	gw_member_record_unref(ev.record);
 }
 
+int gw_links_learn(struct gw_links *l, struct gw_bytes record, struct gw_member *m)
+{
+	const struct gw_notices *notices = l->identity->notices;
+	int err = gw_member_open(gw_notices_root(notices), gw_clock_wall_ns(), record.p, record.n, m, NULL);
+	struct gw_standing s;
+
+	if (err)
+		return err;
+	s = gw_standing_of(m);
+	err = gw_notices_allow(notices, &s, NULL);
+	if (!err && memcmp(m->identity, l->identity->member.identity, sizeof m->identity))
+		tell_mesh(l, m, record);
+	return err;
+}
+
+/* A member that this host knows already needs no token: it could send the same record over any link. */
+static int is_returning(const struct gw_links *l, const struct gw_m_join_request *req, const uint8_t curve[GW_NET_KEY])
+{
+	return req->root_version &&
+	       (gw_map_get(&l->by_curve, curve, GW_NET_KEY) || !memcmp(curve, l->identity->member.curve, GW_NET_KEY));
+}
+
 /* This host, then members that are in, those of the newcomer's region first. */
 static void list_members(struct gw_links *l, const char *region, struct gw_arena *arena, struct gw_m_join_reply *reply)
 {
@@ -428,6 +485,23 @@ static void list_members(struct gw_links *l, const char *region, struct gw_arena
 		}
 }
 
+static int on_rejoin(struct gw_links *l, const uint8_t curve[GW_NET_KEY], const struct gw_m_join_request *req,
+		     struct gw_arena *arena, struct gw_m_join_reply *reply, struct gw_diag *why)
+{
+	const struct peer *p = gw_map_get(&l->by_curve, curve, GW_NET_KEY);
+	const uint8_t *known = p ? p->identity : l->identity->member.identity;
+	struct gw_member m;
+	int err = gw_member_open(gw_notices_root(l->identity->notices), gw_clock_wall_ns(), req->member.p, req->member.n, &m, why);
+
+	if (!err && (memcmp(m.identity, known, sizeof m.identity) || memcmp(m.curve, curve, sizeof m.curve)))
+		err = gw_diag_set(why, GW_EUNTRUSTED, "the member record is not that of the host with this connection's key");
+	if (!err)
+		err = gw_links_learn(l, req->member, &m);
+	if (!err)
+		list_members(l, m.region, arena, reply);
+	return err;
+}
+
 static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m_join_request *req, struct gw_arena *arena,
 		   struct gw_m_join_reply *reply, struct gw_diag *why)
 {
@@ -437,8 +511,11 @@ static int on_join(void *ctx, const uint8_t curve[GW_NET_KEY], const struct gw_m
 	struct gw_standing s;
 	struct gw_digest pin;
 	struct gw_member m;
-	int err = gw_join_check(gw_notices_root(id->notices), gw_clock_wall_ns(), req, &m, why);
+	int err;
 
+	if (is_returning(l, req, curve))
+		return on_rejoin(l, curve, req, arena, reply, why);
+	err = gw_join_check(gw_notices_root(id->notices), gw_clock_wall_ns(), req, &m, why);
 	if (!err) {
 		s = gw_standing_of(&m);
 		err = gw_notices_allow_join(id->notices, &s, why);

@@ -26,6 +26,8 @@ void gw_links_counts(struct gw_links *l, struct gw_peers_counts *out);
 /* A member record that verified: its CURVE key is admitted, its addresses are remembered. Called before the node
  * hears of it, and for every record given to it at its start. */
 void gw_links_admit(struct gw_links *n, const struct gw_member *m);
+/* Verifies another member's record that came through a join socket, admits the member and tells the node. */
+int gw_links_learn(struct gw_links *l, struct gw_bytes record, struct gw_member *m);
 /* Shuts out those whom the notices put out, and tells the node. */
 void gw_links_review(struct gw_links *n);
 /* What the membership of a host, or of this one, rests on; 0 where it is not known. */

@@ -60,6 +60,8 @@ static void tell(struct gw_adapter_engine *e, unsigned status, struct gw_bytes b
 static void answered(struct gw_adapter_engine *e, unsigned status, struct gw_bytes body)
 {
 	hang_up(e);
+	if (!status)
+		gw_upstream_failed(e->g->engine);
 	pthread_mutex_lock(&e->g->lock);
 	gw_adapter_table_reply(&e->g->adapters, gw_loop_now_ns(e->loop), &e->ask, status, body);
 	pthread_mutex_unlock(&e->g->lock);
@@ -98,7 +100,7 @@ static int send_ask(struct gw_adapter_engine *e)
 
 	gw_wr_init(&e->in, ANSWER_MAX);
 	if (!err)
-		err = gw_stream_connect(&fd, &e->g->engine);
+		err = gw_upstream_connect(e->g->engine, &fd);
 	if (err)
 		return err;
 	e->fd = fd;

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/log.h"
 #include "base/num.h"
 #include "daemon/proxy/gate_inside.h"
 #include "io/os/thread.h"
@@ -95,10 +96,22 @@ static void release(struct gw_gate *g)
 	gw_loop_free(g->loop);
 	if (g->listen_fd >= 0)
 		(void)close(g->listen_fd);
+	gw_upstream_free(g->engine);
 	gw_gate_rules_free(g);
 	gw_wr_free(&g->text);
 	(void)pthread_mutex_destroy(&g->lock);
 	free(g);
+}
+
+/* A cluster may create the engine's name only when the engine starts. */
+static int find_engine(struct gw_gate *g, struct gw_diag *why)
+{
+	struct gw_diag said = {""};
+	int err = gw_upstream_new(&g->engine, g->cfg.engine, &said);
+
+	if (!err && said.text[0])
+		GW_LOG(engine_unresolved, "error", said.text, NULL);
+	return err && said.text[0] ? gw_diag_set(why, err, "%s", said.text) : err;
 }
 
 int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct gw_diag *why)
@@ -120,7 +133,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 	if (!err)
 		err = gw_gate_rules_new(g);
 	if (!err)
-		err = gw_stream_address_of(&g->engine, cfg->engine, why);
+		err = find_engine(g, why);
 	if (!err)
 		err = gw_gate_listen(g, why);
 	if (!err)

@@ -46,6 +46,8 @@ static void hang_up(struct gw_gate_control *c)
 static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
 {
 	hang_up(&g->control);
+	if (!status)
+		gw_upstream_failed(g->engine);
 	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->loop), status, body, n);
 	tell(g);
 	go_on(g);
@@ -126,7 +128,7 @@ static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 	gw_gate_bytes_free(&c->out);
 	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body);
 	if (!err)
-		err = gw_stream_connect(&c->fd, &g->engine);
+		err = gw_upstream_connect(g->engine, &c->fd);
 	if (err) {
 		c->fd = -1;
 		return err;

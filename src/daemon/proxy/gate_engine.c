@@ -24,7 +24,7 @@ static int watch(struct gw_gate_engine *e, uint32_t events)
 static int make(struct gw_gate *g, struct gw_gate_engine **out)
 {
 	struct gw_gate_engine *e = calloc(1, sizeof *e);
-	int err = e ? gw_stream_connect(&e->fd, &g->engine) : GW_ENOMEM;
+	int err = e ? gw_upstream_connect(g->engine, &e->fd) : GW_ENOMEM;
 
 	if (err) {
 		free(e);
@@ -142,6 +142,7 @@ void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 	struct gw_gate_client *c = e->client;
 
 	gw_gate_count(&c->g->engine_failures, 1);
+	gw_upstream_failed(c->g->engine);
 	if (!c->begun) {
 		gw_gate_request_fail(c, GW_ANSWER_FAILED, text);
 		return;

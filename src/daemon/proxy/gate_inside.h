@@ -27,6 +27,7 @@
 #include "gate/stamp.h"
 #include "gate/trace.h"
 #include "io/os/loop.h"
+#include "io/os/upstream.h"
 
 enum {
 	GW_GATE_READ_MAX = GW_HTTP_HEAD_MAX, /* bytes taken from a connection at a time */
@@ -134,7 +135,7 @@ struct gw_gate {
 	uint32_t *slots;               /* free ones first, then those that rest until what was said of them is past */
 	uint32_t slot_n, resting_n;
 
-	struct gw_stream_address engine;
+	struct gw_upstream *engine;
 	int listen_fd, deaf;           /* deaf: no client more for now */
 	struct gw_watch *listen;
 	struct gw_gate_client *clients, *going_on, *dead;

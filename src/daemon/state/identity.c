@@ -269,17 +269,17 @@ static int take_member(struct gw_identity *id, struct gw_fs *fs, const struct gw
 	return gw_wr_take(w, &id->member_bytes, &id->member_n); /* no error is left in w */
 }
 
-/* Signs the presence again where the configuration moved the host. */
-static int refresh_member(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, struct gw_diag *why)
+int gw_identity_refresh(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, uint64_t above_ns,
+			struct gw_diag *why)
 {
 	struct gw_member want = id->member;
 	struct gw_wr w;
 	int err;
 
 	addresses(c, &want);
-	if (same_addresses(&want, &id->member))
+	if (same_addresses(&want, &id->member) && id->member.stamp_ns >= above_ns)
 		return 0;
-	want.stamp_ns = next_stamp(id);
+	want.stamp_ns = gw_max_u64(next_stamp(id), above_ns + 1);
 	gw_wr_init(&w, GW_MEMBER_MAX);
 	err = gw_member_renew(&want, id->member_bytes, id->member_n, id->key->sk, &w, why);
 	if (!err)
@@ -410,7 +410,7 @@ int gw_identity_load(struct gw_identity *id, struct gw_fs *fs, const struct gw_c
 	if (!err)
 		err = check_names(id, c, why);
 	if (!err)
-		err = refresh_member(id, fs, c, why);
+		err = gw_identity_refresh(id, fs, c, 0, why);
 	if (err)
 		gw_identity_free(id);
 	return err;
@@ -607,6 +607,30 @@ int gw_identity_join(struct gw_fs *fs, const struct gw_config *c, const char *to
 	gw_wr_free(&j->record);
 	gw_wr_free(&j->root_bytes);
 	gw_secret_free(j);
+	return err;
+}
+
+int gw_identity_confirm(const struct gw_identity *id, const struct gw_config *c, const char *token, size_t n)
+{
+	const struct gw_root *root = gw_notices_root(id->notices);
+	struct gw_m_join_request req = {.member = {id->member_bytes, id->member_n}, .root_version = root->version};
+	struct gw_token *t = gw_secret_new(sizeof *t);
+	struct gw_m_join_reply reply;
+	struct gw_net_config own = {0};
+	struct gw_arena arena;
+	uint8_t *frame = NULL;
+	int err = t ? gw_token_parse(t, token, n, NULL) : GW_ENOMEM;
+
+	memcpy(req.root, root->id.b, sizeof req.root);
+	memcpy(own.curve_pk, id->key->curve_pk, sizeof own.curve_pk);
+	memcpy(own.curve_sk, id->key->curve_sk, sizeof own.curve_sk);
+	gw_arena_init(&arena, REPLY_ARENA);
+	if (!err)
+		err = gw_join_request(t, 0, c->network_source, &own, &req, JOIN_TIMEOUT_MS, &arena, &frame, &reply, NULL);
+	gw_wipe(&own, sizeof own);
+	gw_secret_free(t);
+	gw_arena_reset(&arena);
+	free(frame);
 	return err;
 }
 

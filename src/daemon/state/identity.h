@@ -6,6 +6,7 @@
  *     STATE/member     this host's signed member record (or where trust.certificate says)
  *     STATE/notices    what the mesh was told since: later roots, revocations (trust/notices.h)
  *     STATE/members    records of members known when the daemon last looked: whom to dial first
+ *     STATE/bootstraps join addresses (bootstraps.h)
  *
  * All files appear whole or not at all. Blocks; call before the loop runs, or on a worker.
  */
@@ -32,6 +33,9 @@ struct gw_identity {
  * configuration says others. */
 int gw_identity_load(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, struct gw_diag *why);
 int gw_identity_save_notices(struct gw_fs *fs, const struct gw_config *c, const struct gw_notices *s, struct gw_diag *why);
+/* Signs and stores the presence again if the configuration moved the host, or if its stamp is below above_ns. */
+int gw_identity_refresh(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, uint64_t above_ns,
+			struct gw_diag *why);
 /* Certifies this host anew by an `own` delegation that was verified, and stores the record. GW_EEXIST where it does not last
  * longer than what is there. */
 int gw_identity_renew(struct gw_identity *id, struct gw_fs *fs, const struct gw_config *c, const struct gw_delegation *d,
@@ -45,6 +49,8 @@ int gw_identity_has_joined(struct gw_fs *fs, const struct gw_config *c);
  * (unless the token names none: then this is the mesh's first host, and trust.root must be the token's), and stores
  * what came back, checked against the pinned root. */
 int gw_identity_join(struct gw_fs *fs, const struct gw_config *c, const char *token, size_t n, struct gw_diag *why);
+/* Asks the hosts that the token names whether they still accept this host's member record. Returns 0 if one does. */
+int gw_identity_confirm(const struct gw_identity *id, const struct gw_config *c, const char *token, size_t n);
 
 /* Members known before: those that were in; after an empty record (n 0) those that were dead; after another those that had
  * left. The last two must be let in too: should every other host have started again, nobody else would know them. */

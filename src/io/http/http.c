@@ -275,6 +275,7 @@ static int set_request(struct gw_http_get *g)
 	SET(CURLOPT_ERRORBUFFER, g->words);
 	SET(CURLOPT_FAILONERROR, 1L);
 	SET(CURLOPT_NOSIGNAL, 1L);
+	SET(CURLOPT_DNS_CACHE_TIMEOUT, 0L); /* every new connection resolves the name again */
 	SET(CURLOPT_NOBODY, (long)(g->p == NULL));
 	SET(CURLOPT_CONNECTTIMEOUT_MS, (long)CONNECT_MS);
 	SET(CURLOPT_LOW_SPEED_LIMIT, (long)SLOW_BYTES_PER_S);

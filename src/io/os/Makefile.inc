@@ -5,6 +5,6 @@ libgw_os_la_SOURCES = src/io/os/channel.c src/io/os/channel.h src/io/os/clock.c 
 	src/io/os/notify.h src/io/os/object.c src/io/os/pidfd.c src/io/os/pidfd.h src/io/os/pool.c src/io/os/pool.h \
 	src/io/os/private.c src/io/os/private.h src/io/os/seqpacket.c src/io/os/seqpacket.h src/io/os/store.c \
 	src/io/os/store.h src/io/os/store_impl.h src/io/os/stream.c src/io/os/stream.h src/io/os/thread.c \
-	src/io/os/thread.h src/io/os/worker.c src/io/os/worker.h
+	src/io/os/thread.h src/io/os/upstream.c src/io/os/upstream.h src/io/os/worker.c src/io/os/worker.h
 
 EXTRA_DIST += src/io/os/README

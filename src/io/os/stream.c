@@ -23,7 +23,7 @@ static int unix_address(struct gw_stream_address *a, const char *path, struct gw
 	return 0;
 }
 
-int gw_stream_address_of(struct gw_stream_address *a, const char *text, struct gw_diag *why)
+int gw_stream_addresses_of(struct gw_stream_address *a, size_t max, size_t *count, const char *text, struct gw_diag *why)
 {
 	struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV}, *found;
 	const char *colon = strrchr(text, ':');
@@ -31,7 +31,8 @@ int gw_stream_address_of(struct gw_stream_address *a, const char *text, struct g
 	size_t n = colon ? (size_t)(colon - text) : 0;
 	int err;
 
-	memset(a, 0, sizeof *a);
+	memset(a, 0, max * sizeof *a);
+	*count = 1;
 	if (!strncmp(text, "unix:", 5))
 		return unix_address(a, text + 5, why);
 	if (n > 2 && text[0] == '[' && colon[-1] == ']')
@@ -42,11 +43,22 @@ int gw_stream_address_of(struct gw_stream_address *a, const char *text, struct g
 	host[n] = 0;
 	err = getaddrinfo(host, colon + 1, &hints, &found);
 	if (err)
-		return gw_diag_set(why, GW_EINVAL, "%s: %s", text, gai_strerror(err));
-	memcpy(&a->at, found->ai_addr, found->ai_addrlen);
-	a->n = found->ai_addrlen;
+		return gw_diag_set(why, GW_EUNREACH, "%s: %s", text, gai_strerror(err));
+	*count = 0;
+	for (const struct addrinfo *f = found; f && *count < max; f = f->ai_next, ++*count) {
+		memcpy(&a[*count].at, f->ai_addr, f->ai_addrlen);
+		a[*count].n = f->ai_addrlen;
+	}
 	freeaddrinfo(found);
 	return 0;
+}
+
+int gw_stream_address_of(struct gw_stream_address *a, const char *text, struct gw_diag *why)
+{
+	size_t count;
+	int err = gw_stream_addresses_of(a, 1, &count, text, why);
+
+	return err == GW_EUNREACH ? GW_EINVAL : err;
 }
 
 /* --- sockets --- */

@@ -6,12 +6,13 @@
 #include <zmq.h>
 
 #include "base/buf.h"
+#include "base/num.h"
 #include "io/os/clock.h"
 #include "io/zmq/inbound.h"
 #include "io/zmq/pump.h"
 #include "wire/codec.h"
 
-enum { REQUESTS_A_TURN = 16, ARENA_BYTES = 512 * 1024 };
+enum { REQUESTS_A_TURN = 16, ARENA_BYTES = 512 * 1024, CANCEL_MS = 50 };
 
 #define SECOND_NS 1000000000ull
 #define SILENT_NS (GW_JOIN_SILENT_S * SECOND_NS)
@@ -204,7 +205,7 @@ int gw_join_bound(struct gw_join *j, char out[GW_NET_ENDPOINT_MAX])
 
 /* Waits for room, or for a message; GW_ETIMEOUT at the end of the time. GW_EAGAIN: the handshake was refused, as it is
  * when too many strangers come at once. */
-static int wait_for(void *socket, void *monitor, short what, uint64_t end_ns)
+static int wait_for(void *socket, void *monitor, short what, uint64_t end_ns, const atomic_int *cancel)
 {
 	char address[GW_NET_ENDPOINT_MAX];
 	uint16_t event;
@@ -216,24 +217,31 @@ static int wait_for(void *socket, void *monitor, short what, uint64_t end_ns)
 
 		if (now >= end_ns)
 			return GW_ETIMEOUT;
-		if (zmq_poll(items, 2, (long)((end_ns - now + 999999) / 1000000)) < 0 && errno != EINTR)
+		if (cancel && atomic_load(cancel))
+			return GW_EINTR;
+		if (zmq_poll(items, 2, (long)gw_min_u64((end_ns - now + 999999) / 1000000, CANCEL_MS)) < 0 && errno != EINTR)
 			return gw_net_error();
+		if (items[0].revents & ZMQ_POLLIN)
+			return 0;
 		if (items[1].revents && gw_net_monitor_next(monitor, &event, &value, address))
-			return GW_EAGAIN;
+			return event == ZMQ_EVENT_HANDSHAKE_FAILED_AUTH ? GW_EAGAIN
+			       : event == ZMQ_EVENT_DISCONNECTED	? GW_ECLOSED
+									: GW_EUNREACH;
 		if (items[0].revents)
 			return 0;
 	}
 }
 
-static int exchange(void *socket, void *monitor, const struct gw_wr *request, uint64_t end_ns, uint8_t **frame, size_t *n)
+static int exchange(void *socket, void *monitor, const struct gw_wr *request, uint64_t end_ns, const atomic_int *cancel,
+		    uint8_t **frame, size_t *n)
 {
 	zmq_msg_t m;
-	int err = wait_for(socket, monitor, ZMQ_POLLOUT, end_ns);
+	int err = wait_for(socket, monitor, ZMQ_POLLOUT, end_ns, cancel);
 
 	if (!err && zmq_send(socket, request->p, request->n, ZMQ_DONTWAIT) < 0)
 		err = gw_net_error();
 	if (!err)
-		err = wait_for(socket, monitor, ZMQ_POLLIN, end_ns);
+		err = wait_for(socket, monitor, ZMQ_POLLIN, end_ns, cancel);
 	if (err)
 		return err;
 	(void)zmq_msg_init(&m);
@@ -253,20 +261,22 @@ static int exchange(void *socket, void *monitor, const struct gw_wr *request, ui
 	return err;
 }
 
-/* One connection. */
+/* One connection. With `cancel` it ends at the first failure; otherwise libzmq connects again until end_ns. */
 static int ask_once(void *context, const char *endpoint, const struct gw_bootstrap *b, const struct gw_net_config *own,
-		    const struct gw_wr *request, uint64_t end_ns, uint8_t **frame, size_t *n, struct gw_diag *why)
+		    const struct gw_wr *request, uint64_t end_ns, const atomic_int *cancel, uint8_t **frame, size_t *n,
+		    struct gw_diag *why)
 {
+	const int events = ZMQ_EVENT_HANDSHAKE_FAILED_AUTH | (cancel ? ZMQ_EVENT_DISCONNECTED | ZMQ_EVENT_CONNECT_RETRIED : 0);
 	void *socket, *monitor = NULL;
 	int err = gw_net_socket_in(context, GW_NET_JOIN_OUT, own, b->curve, &socket, why);
 
 	if (err)
 		return err;
-	err = gw_net_monitor(context, socket, ZMQ_EVENT_HANDSHAKE_FAILED_AUTH, &monitor);
+	err = gw_net_monitor(context, socket, events, &monitor);
 	if (!err && zmq_connect(socket, endpoint))
 		err = gw_net_error();
 	if (!err)
-		err = exchange(socket, monitor, request, end_ns, frame, n);
+		err = exchange(socket, monitor, request, end_ns, cancel, frame, n);
 	gw_net_monitor_close(socket, monitor);
 	(void)zmq_close(socket);
 	return err;
@@ -281,10 +291,10 @@ static int ask(void *context, const struct gw_bootstrap *b, const char *source, 
 	int err = gw_net_endpoint_from(endpoint, source, b->address);
 
 	if (!err)
-		err = ask_once(context, endpoint, b, own, request, end, frame, n, why);
+		err = ask_once(context, endpoint, b, own, request, end, NULL, frame, n, why);
 	while (err == GW_EAGAIN && gw_clock_mono_ns() + SECOND_NS < end) {
 		(void)zmq_poll(NULL, 0, 1000);
-		err = ask_once(context, endpoint, b, own, request, end, frame, n, why);
+		err = ask_once(context, endpoint, b, own, request, end, NULL, frame, n, why);
 	}
 	return err;
 }
@@ -346,6 +356,36 @@ int gw_join_request(const struct gw_token *t, unsigned first, const char *source
 		free(*frame);
 		*frame = NULL;
 		(void)gw_diag_set(why, err, "cannot send the join request: %s", gw_err_text(err));
+	}
+	if (context)
+		(void)zmq_ctx_term(context);
+	gw_wr_free(&w);
+	return err;
+}
+
+int gw_join_try(const struct gw_bootstrap *b, const char *source, const struct gw_net_config *own,
+		const struct gw_m_join_request *request, int timeout_ms, const atomic_int *cancel, struct gw_arena *arena,
+		uint8_t **frame, struct gw_m_join_reply *reply, struct gw_diag *why)
+{
+	const struct gw_msg m = {.type = GW_MSG_join_request, .u.join_request = *request};
+	const uint64_t end_ns = gw_clock_mono_ns() + (uint64_t)timeout_ms * 1000000;
+	char endpoint[2 * GW_NET_ENDPOINT_MAX];
+	void *context = zmq_ctx_new();
+	int err = context ? gw_net_endpoint_from(endpoint, source, b->address) : gw_net_error();
+	struct gw_wr w;
+	size_t n = 0;
+
+	*frame = NULL;
+	gw_wr_init(&w, GW_JOIN_REQUEST_MAX);
+	if (!err)
+		err = gw_msg_encode(&m, &w);
+	if (!err)
+		err = ask_once(context, endpoint, b, own, &w, end_ns, cancel, frame, &n, why);
+	if (!err)
+		err = read_reply(*frame, n, b->address, arena, reply, why);
+	if (err) {
+		free(*frame);
+		*frame = NULL;
 	}
 	if (context)
 		(void)zmq_ctx_term(context);

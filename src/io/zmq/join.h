@@ -9,6 +9,8 @@
 #ifndef GW_IO_ZMQ_JOIN_H
 #define GW_IO_ZMQ_JOIN_H
 
+#include <stdatomic.h>
+
 #include "base/arena.h"
 #include "io/os/loop.h"
 #include "io/zmq/net.h"
@@ -46,5 +48,12 @@ int gw_join_bound(struct gw_join *j, char out[GW_NET_ENDPOINT_MAX]);
 int gw_join_request(const struct gw_token *t, unsigned first, const char *source, const struct gw_net_config *own,
 		    const struct gw_m_join_request *request, int timeout_ms, struct gw_arena *arena, uint8_t **frame,
 		    struct gw_m_join_reply *reply, struct gw_diag *why);
+
+/* One connection to one join socket, which ends at the first failure or when *cancel is set. Waits, and otherwise
+ * behaves like gw_join_request. GW_EUNREACH: nothing listens there. GW_ECLOSED: the handshake failed, as it does if the
+ * socket has another key. */
+int gw_join_try(const struct gw_bootstrap *b, const char *source, const struct gw_net_config *own,
+		const struct gw_m_join_request *request, int timeout_ms, const atomic_int *cancel, struct gw_arena *arena,
+		uint8_t **frame, struct gw_m_join_reply *reply, struct gw_diag *why);
 
 #endif

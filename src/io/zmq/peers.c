@@ -5,6 +5,8 @@
 #include <string.h>
 #include <zmq.h>
 
+#include "io/zmq/tcp.h"
+
 #define SWEEP_NS (1000 * MS)
 #define SHAKE_NS (5000 * MS) /* within this the second channel of a link comes up, or does not: ZMQ_HANDSHAKE_IVL */
 #define FULL_NS (10 * MS)    /* a full queue is tried again after this */
@@ -527,6 +529,32 @@ int gw_peers_send(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_cha
 	if (err)
 		free(copy);
 	return err;
+}
+
+int gw_peers_send_both(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const void *bytes, size_t n)
+{
+	int err = gw_peers_send(p, key, GW_CHANNEL_CONTROL, bytes, n);
+	struct peer *peer = gw_peers_find(p, key);
+	struct gw_inbound_conn *c = peer ? peer->conn[GW_CHANNEL_CONTROL] : NULL;
+	zmq_msg_t frame;
+
+	if (!c || c->kicked || !uses_own(peer, GW_CHANNEL_CONTROL) || zmq_msg_init_size(&frame, n))
+		return err;
+	memcpy(zmq_msg_data(&frame), bytes, n);
+	if (!send_by_conn(&p->inbox[GW_CHANNEL_CONTROL], c, &frame))
+		err = 0;
+	(void)zmq_msg_close(&frame);
+	return err;
+}
+
+int gw_peers_own_address(struct gw_peers *p, const uint8_t key[GW_NET_KEY], char out[46])
+{
+	const struct peer *peer = gw_peers_find(p, key);
+
+	if (!peer || !has_link(peer, GW_CHANNEL_CONTROL))
+		return GW_ECLOSED;
+	return gw_tcp_own_address(uses_own(peer, GW_CHANNEL_CONTROL) ? peer->link[GW_CHANNEL_CONTROL].fd
+								     : peer->conn[GW_CHANNEL_CONTROL]->is.fd, out);
 }
 
 int gw_peers_linked(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel)

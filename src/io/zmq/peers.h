@@ -82,6 +82,11 @@ void gw_peers_expel(struct gw_peers *p, const uint8_t key[GW_NET_KEY]);
 int gw_peers_send(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const void *bytes, size_t n);
 /* The same without the copy: bytes, malloced, are its own where it returns 0. */
 int gw_peers_give(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, void *bytes, size_t n);
+/* Sends a control frame over both the link to the host and the connection that it opened. If two daemons use one key,
+ * these may lead to different ones. Returns 0 if either took the frame. */
+int gw_peers_send_both(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const void *bytes, size_t n);
+/* This host's numeric address on its control connection with that host; GW_ECLOSED if there is none. */
+int gw_peers_own_address(struct gw_peers *p, const uint8_t key[GW_NET_KEY], char out[46]);
 /* Whether a frame would find a link now. */
 int gw_peers_linked(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel);
 

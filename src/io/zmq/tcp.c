@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/tcp.h>
+#include <netdb.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/random.h>
@@ -143,4 +144,18 @@ uint64_t gw_undelivered_max(const struct gw_net_limits *l)
 uint64_t gw_undelivered_allowed(uint64_t max, uint64_t age_ns)
 {
 	return max + (1 << 20) + age_ns / 1000000000 * 64;
+}
+
+int gw_tcp_own_address(int fd, char out[46])
+{
+	static const char mapped[] = "::ffff:";
+	struct sockaddr_storage at;
+	socklen_t n = sizeof at;
+
+	if (getsockname(fd, (struct sockaddr *)&at, &n) ||
+	    getnameinfo((struct sockaddr *)&at, n, out, 46, NULL, 0, NI_NUMERICHOST))
+		return GW_ECLOSED;
+	if (!strncmp(out, mapped, strlen(mapped)) && strchr(out, '.'))
+		memmove(out, out + strlen(mapped), strlen(out) - strlen(mapped) + 1);
+	return 0;
 }

@@ -21,6 +21,8 @@ struct gw_tcp_end {
 
 /* GW_ECLOSED where the descriptor is no connection any more. */
 int gw_tcp_other_end(int fd, struct gw_tcp_end *out);
+/* The numeric address of this end; GW_ECLOSED as above. */
+int gw_tcp_own_address(int fd, char out[46]);
 /* The kernel's number for the socket; 0 where it is none. */
 uint64_t gw_tcp_number(int fd);
 /* A descriptor of the caller's own for that socket; -1 where fd is by now another one's. */

@@ -76,7 +76,7 @@ static int add_host(const struct waiting *w, struct gw_map *islands, const struc
 	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
 	struct island fresh = {0}, *it;
 
-	if (silent ? !h->island.n : !h->for_engines || h->draining)
+	if (silent ? !h->island.n && !h->for_engines : !h->for_engines || h->draining)
 		return 0;
 	(void)snprintf(fresh.name, sizeof fresh.name, "%.*s/%.*s", (int)h->region.n, h->region.p, (int)name->n,
 		       name->p);

@@ -712,6 +712,7 @@ static Suite *suite(void)
 	tcase_add_test(t, noise);
 	suite_add_tcase(s, t);
 	suite_add_tcase(s, mesh_churn_case());
+	suite_add_tcase(s, mesh_clones_case());
 	suite_add_tcase(s, mesh_many_case());
 	suite_add_tcase(s, mesh_notices_case());
 	return s;

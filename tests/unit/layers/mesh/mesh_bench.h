@@ -28,6 +28,7 @@ void bench_end(struct bench *b);
 struct gw_msg bench_say(struct gw_r_member_news *n, int about, enum gw_member_state state, uint64_t incarnation);
 
 TCase *mesh_churn_case(void);
+TCase *mesh_clones_case(void);
 TCase *mesh_many_case(void);
 TCase *mesh_notices_case(void);
 

@@ -1,0 +1,212 @@
+#include "daemon/net/rejoin.h"
+
+#include <sodium.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "daemon/common/env.h"
+#include "daemon/net/links.h"
+#include "daemon/net/verify.h"
+#include "daemon/state/bootstraps.h"
+#include "daemon/state/identity.h"
+#include "io/zmq/join.h"
+#include "trust/role.h"
+
+enum { KEYS_A_TRY = 8, TIMEOUT_MS = 3000, REPLY_ARENA = 1 << 20 };
+
+#define LOOK_EVERY (2 * GW_MESH_SECOND) /* after an ordinary restart the links are up by then */
+#define LOOK_SOON (GW_MESH_SECOND / 2)	/* while there are addresses to ask */
+
+struct target {
+	struct gw_bootstrap at; /* with the key that answered last */
+	uint64_t next_ns;
+	unsigned attempts;
+	gw_host next_guess;
+};
+
+/* One try at one address. The worker owns it while `target` is set. */
+struct request {
+	struct gw_job job;
+	struct target *target;
+	uint8_t keys[KEYS_A_TRY][GW_NET_KEY];
+	size_t key_count;
+	struct gw_bootstrap at;
+	uint8_t record[GW_MEMBER_MAX];
+	struct gw_m_join_request message;
+	struct gw_arena arena;
+	uint8_t *frame;
+	struct gw_m_join_reply reply;
+	struct gw_diag why;
+};
+
+struct gw_rejoin {
+	struct request request; /* first, so that a job leads back here */
+	const struct gw_env *env;
+	struct gw_identity *identity;
+	struct gw_links *links;
+	struct gw_workers *worker; /* its own, since a request waits for the network; made when first needed */
+	atomic_int stopping;
+	struct gw_timer timer;
+	size_t count;
+	struct target targets[GW_BOOTSTRAPS_MAX];
+};
+
+static int ask(struct gw_job *job, unsigned worker)
+{
+	struct gw_rejoin *r = (struct gw_rejoin *)(void *)job;
+	struct request *q = &r->request;
+	struct gw_net_config own = {0};
+	int err = GW_ECLOSED;
+
+	(void)worker;
+	memcpy(own.curve_pk, r->identity->key->curve_pk, sizeof own.curve_pk);
+	memcpy(own.curve_sk, r->identity->key->curve_sk, sizeof own.curve_sk);
+	for (size_t i = 0; i < q->key_count && err == GW_ECLOSED; i++) {
+		memcpy(q->at.curve, q->keys[i], GW_NET_KEY);
+		err = gw_join_try(&q->at, r->env->cfg->network_source, &own, &q->message, TIMEOUT_MS, &r->stopping,
+				  &q->arena, &q->frame, &q->reply, &q->why);
+	}
+	gw_wipe(&own, sizeof own);
+	return err;
+}
+
+static void learn_members(struct gw_rejoin *r)
+{
+	const struct request *q = &r->request;
+
+	for (size_t i = 0; i < q->reply.members.n; i++) {
+		struct gw_member m;
+
+		if (!gw_links_learn(r->links, q->reply.members.v[i].signed_bytes, &m) &&
+		    !memcmp(m.curve, q->at.curve, GW_NET_KEY) &&
+		    memcmp(m.curve, r->identity->member.curve, GW_NET_KEY) != 0)
+			GW_LOG(rejoined, "address", q->at.address, "host", m.name, NULL);
+	}
+}
+
+static void answered(struct gw_job *job, int err)
+{
+	struct gw_rejoin *r = (struct gw_rejoin *)(void *)job;
+	struct request *q = &r->request;
+	struct target *t = q->target;
+	const uint64_t pause = gw_mesh_rejoin_pause(gw_node_mesh(r->env->node), t->attempts++);
+
+	t->next_ns = gw_loop_now_ns(r->env->loop) + pause - pause / 4096 * randombytes_uniform(1024);
+	if (!err || err == GW_EAGAIN) /* a busy socket refuses only after the key has proved right */
+		t->at = q->at;
+	if (!err) {
+		learn_members(r);
+	} else if (err != GW_EINTR && !(t->attempts & (t->attempts - 1))) { /* ever more seldom */
+		GW_LOG(rejoin_failed, "address", q->at.address, "error",
+		       err == GW_ECLOSED ? "the host there has none of the keys that were tried"
+		       : q->why.text[0]	 ? q->why.text
+					 : gw_err_text(err),
+		       NULL);
+	}
+	free(q->frame);
+	q->frame = NULL;
+	gw_arena_reset(&q->arena);
+	q->target = NULL;
+}
+
+/* The address may lead to another member by now, and a handshake needs its key. So after the last key that worked,
+ * those of the members that may have a join socket are tried in turn. */
+static void choose_keys(const struct gw_roster *roster, struct target *t, struct request *q)
+{
+	q->key_count = 0;
+	if (!sodium_is_zero(t->at.curve, GW_NET_KEY))
+		memcpy(q->keys[q->key_count++], t->at.curve, GW_NET_KEY);
+	for (gw_host left = roster->n; left && q->key_count < KEYS_A_TRY; left--) {
+		const struct gw_roster_entry *e = gw_roster_at(roster, t->next_guess++ % roster->n);
+
+		if (e && !e->out && gw_role_may(e->record->roles, GW_RIGHT_ANSWER) &&
+		    memcmp(e->record->curve, t->at.curve, GW_NET_KEY) != 0)
+			memcpy(q->keys[q->key_count++], e->record->curve, GW_NET_KEY);
+	}
+}
+
+static void begin_request(struct gw_rejoin *r, struct target *t)
+{
+	const struct gw_root *root = gw_notices_root(r->identity->notices);
+	struct request *q = &r->request;
+
+	if (!r->worker && gw_workers_new(&r->worker, r->env->loop, 1, 1, NULL))
+		return;
+	choose_keys(gw_mesh_roster(gw_node_mesh(r->env->node)), t, q);
+	q->at = t->at;
+	q->why.text[0] = '\0';
+	memcpy(q->record, r->identity->member_bytes, r->identity->member_n);
+	q->message.member = (struct gw_bytes){q->record, r->identity->member_n};
+	memcpy(q->message.root, root->id.b, sizeof q->message.root);
+	q->message.root_version = root->version;
+	q->job = (struct gw_job){.work = ask, .done = answered};
+	if (!gw_workers_submit(r->worker, &q->job))
+		q->target = t;
+}
+
+/* Otherwise the other hosts would dial the clone's address for good. */
+static void reclaim_address(struct gw_rejoin *r)
+{
+	const uint64_t rival_ns = gw_mesh_rival_stamp(gw_node_mesh(r->env->node));
+	struct gw_event ev = {.kind = GW_EV_MEMBER_RECORD, .host = GW_HOST_NONE};
+	struct gw_identity *id = r->identity;
+
+	if (rival_ns <= id->member.stamp_ns || rival_ns == UINT64_MAX ||
+	    gw_identity_refresh(id, r->env->fs, r->env->cfg, rival_ns, NULL) ||
+	    gw_verify_record(&id->member, (struct gw_bytes){id->member_bytes, id->member_n}, &ev.record))
+		return;
+	GW_LOG(address_reclaimed, NULL);
+	ev.raw = ev.record->raw;
+	gw_env_post(r->env, &ev);
+	gw_member_record_unref(ev.record);
+}
+
+static void look(void *ctx)
+{
+	struct gw_rejoin *r = ctx;
+	const uint64_t now = gw_loop_now_ns(r->env->loop);
+	struct target *due = NULL;
+
+	reclaim_address(r);
+	for (struct target *t = r->targets; t < r->targets + r->count; t++) {
+		if (!gw_mesh_should_rejoin(gw_node_mesh(r->env->node), t->at.curve))
+			t->attempts = 0;
+		else if (t->next_ns <= now && (!due || t->next_ns < due->next_ns))
+			due = t;
+	}
+	if (due && !r->request.target)
+		begin_request(r, due);
+	(void)gw_timer_set(r->env->loop, &r->timer, now + (due ? LOOK_SOON : LOOK_EVERY));
+}
+
+int gw_rejoin_new(struct gw_rejoin **out, const struct gw_env *env, struct gw_identity *identity,
+		  struct gw_links *links)
+{
+	struct gw_rejoin *r = calloc(1, sizeof *r);
+	struct gw_bootstraps known;
+
+	if (!r)
+		return GW_ENOMEM;
+	r->env = env;
+	r->identity = identity;
+	r->links = links;
+	r->timer = (struct gw_timer){.fire = look, .ctx = r};
+	gw_arena_init(&r->request.arena, REPLY_ARENA);
+	gw_bootstraps_load(&known, env->fs, env->cfg);
+	for (r->count = 0; r->count < known.count; r->count++)
+		r->targets[r->count].at = known.v[r->count];
+	*out = r;
+	return gw_timer_set(env->loop, &r->timer, gw_loop_now_ns(env->loop) + LOOK_EVERY);
+}
+
+void gw_rejoin_free(struct gw_rejoin *r)
+{
+	if (!r)
+		return;
+	atomic_store(&r->stopping, 1);
+	gw_timer_stop(r->env->loop, &r->timer);
+	if (r->worker)
+		gw_workers_free(r->worker);
+	free(r);
+}
