@@ -23,7 +23,6 @@ int gw_fit(struct gw_checkpoint **converted, const struct gw_checkpoint *base, c
 	*converted = NULL;
 	if (!needs_converting(base, given))
 		return 0;
-	options.format = gw_project_format_of(base, given);
 	(void)gw_publish_remove(fs, scratch);
 	err = gw_project(given, fs, pool, &options, scratch, &report, why);
 	if (!err)

@@ -111,6 +111,14 @@ static int is_stored(const struct godwit_publisher *p, const char *name, struct 
 
 static int find_stored(struct godwit_publisher *p, const char *name, struct weight *w)
 {
+	char other[GW_FORMAT_NAME_MAX];
+
+	for (unsigned i = 0; gw_format_calibration(name, i, other); i++)
+		if (gw_put_find(p, other))
+			return gw_diag_set(&p->why, GW_EINVAL,
+					   "the checkpoint has %s, so Godwit cannot quantise %s in its format; put the "
+					   "quantised tensors, or start the run from the output of `godwit project`",
+					   other, name);
 	if (is_stored(p, name, w))
 		return 0;
 	return gw_diag_set(&p->why, GW_EINVAL,

@@ -119,6 +119,16 @@ size_t gw_format_module(const char *name)
 	return before(name, ".weight");
 }
 
+const char *gw_format_calibration(const char *weight, unsigned i, char out[GW_FORMAT_NAME_MAX])
+{
+	static const char *const endings[] = {".weight_zero_point", ".weight_g_idx", ".pre_quant_scale"};
+
+	if (i >= sizeof endings / sizeof *endings)
+		return NULL;
+	(void)snprintf(out, GW_FORMAT_NAME_MAX, "%.*s%s", (int)gw_format_module(weight), weight, endings[i]);
+	return out;
+}
+
 int gw_format_leaves(const char *name)
 {
 	return gw_format_holds_any(name, left);

@@ -52,4 +52,8 @@ const char *gw_format_fused(const char *weight, unsigned i, char out[GW_FORMAT_N
 /* For the first of them the module that they become, else NULL. */
 const char *gw_format_fusion(const char *weight, char out[GW_FORMAT_NAME_MAX]);
 
+/* Names the i-th tensor with which other quantisers change the meaning of a weight's codes, or returns NULL after the
+ * last. A weight that has such a tensor is in none of these formats. */
+const char *gw_format_calibration(const char *weight, unsigned i, char out[GW_FORMAT_NAME_MAX]);
+
 #endif

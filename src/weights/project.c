@@ -117,7 +117,7 @@ static int write_quantised(struct writing *w)
 
 	if (w->item->out[GW_STORED_GLOBAL].bytes && w->item->global == 0)
 		gw_project_global(w->p, w->item);
-	w->matrix = (struct gw_matrix){.format = w->p->opt->format,
+	w->matrix = (struct gw_matrix){.format = w->item->format,
 				       .p = t->p,
 				       .width = gw_dtype_width(t->dtype),
 				       .size = {t->shape[0], t->shape[1]},
@@ -254,7 +254,7 @@ int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_
 	if (!err)
 		*report = p.report;
 	for (const struct gw_project_item *item = p.items; !err && opt->left && item < p.items + p.count; item++)
-		if (item->treatment != GW_QUANTISED && item->master->rank == 2)
+		if (item->treatment != GW_QUANTISED && (item->master->rank == 2 || gw_project_stacked_in(item->master)))
 			opt->left(opt->left_ctx, item->master->name);
 	gw_arena_reset(&p.arena);
 	return err;

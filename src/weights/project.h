@@ -11,7 +11,7 @@
 #include "weights/quantise.h"
 
 struct gw_project_options {
-	const struct gw_format *format;
+	const struct gw_format *format;	 /* NULL, with `like` and `weights_only`, gives each weight its own */
 	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
 	const char *skip;		 /* shell patterns, separated by commas, for further weights to leave unquantised */
 	const struct gw_checkpoint *like; /* if not NULL, each tensor is stored as this checkpoint stores it */
@@ -34,9 +34,10 @@ int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_
 	       const struct gw_project_options *opt, const char *path, struct gw_project_report *report,
 	       struct gw_diag *why);
 
-/* Whether the reference stores the master weight in a narrower dtype, or quantised in a known format. */
+/* Whether the reference stores the master weight in a narrower dtype, or quantised. */
 int gw_project_would_convert(const struct gw_checkpoint *reference, const struct gw_tensor *master);
-/* The format in which the reference holds the masters. It is bf16 if none of them is quantised. */
-const struct gw_format *gw_project_format_of(const struct gw_checkpoint *reference, const struct gw_checkpoint *masters);
+/* The one format in which the reference holds the masters. It is bf16 if none of them is quantised. */
+int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoint *reference,
+			 const struct gw_checkpoint *masters, struct gw_diag *why);
 
 #endif

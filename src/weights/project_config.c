@@ -1,4 +1,6 @@
 /* config.json and the index of a projection. The first is spliced: what is not ours to change keeps its spelling. */
+#include <stdio.h>
+
 #include "weights/json.h"
 #include "weights/project_inside.h"
 
@@ -45,6 +47,19 @@ static void list_module(struct gw_wr *w, const char *weight)
 	}
 }
 
+/* Engines look for the module of all experts or for the matrices of the first, even if the experts are stacked. */
+static void list_stacked(struct gw_wr *w, const struct gw_tensor *t)
+{
+	static const char *const endings[] = {"", ".0.gate_proj", ".0.up_proj", ".0.down_proj"};
+	char name[GW_FORMAT_NAME_MAX];
+
+	for (size_t i = 0; i < sizeof endings / sizeof *endings; i++) {
+		(void)snprintf(name, sizeof name, "%.*s.experts%s", (int)gw_project_stacked_in(t), t->name, endings[i]);
+		gw_wr_print(w, i ? ", " : ",\n      ");
+		gw_json_write_string(w, name, strlen(name));
+	}
+}
+
 /* Engines have an lm_head also where it is tied, and not in the checkpoint. */
 static void unquantised(struct gw_wr *w, const struct gw_projection *p, const char *key)
 {
@@ -52,6 +67,9 @@ static void unquantised(struct gw_wr *w, const struct gw_projection *p, const ch
 	for (const struct gw_project_item *item = p->items; item < p->items + p->count; item++) {
 		const char *name = item->master->name;
 
+		if (gw_project_stacked_in(item->master) &&
+		    (strstr(name, ".down_proj") || strstr(name, ".output_linear.")))
+			list_stacked(w, item->master);
 		if (item->treatment == GW_QUANTISED || item->master->rank != 2 || !gw_format_module(name) ||
 		    !strcmp(name, "lm_head.weight"))
 			continue;

@@ -18,6 +18,7 @@ struct gw_project_output {
 struct gw_project_item {
 	const struct gw_tensor *master;
 	enum gw_treatment treatment;
+	const struct gw_format *format; /* if it is quantised */
 	float global; /* 0 until it is known */
 	struct gw_project_output out[GW_STORED_COUNT];
 };
@@ -36,6 +37,8 @@ struct gw_projection {
 
 /* --- project_plan.c --- */
 int gw_project_plan(struct gw_projection *p);
+/* If the tensor holds stacked experts, returns the length of the name of their block, and otherwise 0. */
+size_t gw_project_stacked_in(const struct gw_tensor *t);
 /* Gives the outputs of a shard their places, and appends its header. */
 int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w);
 /* Sets `global` of a weight and of those fused with it. */
@@ -45,6 +48,8 @@ void gw_project_global(struct gw_projection *p, const struct gw_project_item *it
 int gw_project_is_master(const struct gw_tensor *t);
 /* The format in which the reference holds the weight, or NULL if it does not hold it quantised. */
 const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *reference, const struct gw_tensor *t);
+/* If the reference holds the weight quantised in none of the formats, returns a tensor of it that shows this. */
+const struct gw_tensor *gw_project_foreign(const struct gw_checkpoint *reference, const struct gw_tensor *t);
 /* The dtype to which an unquantised tensor is rounded. It is the tensor's own if it is to be copied. */
 enum gw_dtype gw_project_dtype_like(const struct gw_checkpoint *reference, const struct gw_tensor *t);
 

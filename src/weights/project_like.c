@@ -1,4 +1,7 @@
 /* Reads from a reference checkpoint how each master weight is served. */
+#include <stdio.h>
+#include <string.h>
+
 #include "weights/project_inside.h"
 
 int gw_project_is_master(const struct gw_tensor *t)
@@ -15,6 +18,16 @@ static int has_part(const struct gw_checkpoint *reference, const struct gw_forma
 	return part && part->dtype == f->stored[which].dtype && part->bytes == gw_format_bytes(f, which, t->shape);
 }
 
+static const struct gw_tensor *find_calibration(const struct gw_checkpoint *reference, const char *weight)
+{
+	const struct gw_tensor *found = NULL;
+	char name[GW_FORMAT_NAME_MAX];
+
+	for (unsigned i = 0; !found && gw_format_calibration(weight, i, name); i++)
+		found = gw_checkpoint_find(reference, name);
+	return found;
+}
+
 const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *reference, const struct gw_tensor *t)
 {
 	const struct gw_format *f;
@@ -24,8 +37,28 @@ const struct gw_format *gw_project_quantised_as(const struct gw_checkpoint *refe
 	for (unsigned i = 0; (f = gw_format_at(i)); i++)
 		if (f->scheme != GW_SCHEME_BF16 && has_part(reference, f, GW_STORED_VALUES, t) &&
 		    has_part(reference, f, GW_STORED_SCALES, t))
-			return f;
+			return find_calibration(reference, t->name) ? NULL : f;
 	return NULL;
+}
+
+const struct gw_tensor *gw_project_foreign(const struct gw_checkpoint *reference, const struct gw_tensor *t)
+{
+	static const char *const packed[] = {".qweight", ".weight_packed", "_blocks"};
+	const struct gw_tensor *found = gw_checkpoint_find(reference, t->name), *calibration;
+	size_t module = gw_format_module(t->name);
+	char name[GW_FORMAT_NAME_MAX];
+
+	if (!gw_project_is_master(t) || t->rank < 2 || !t->bytes || gw_project_quantised_as(reference, t))
+		return NULL;
+	if (found && gw_dtype_width(found->dtype) > 1)
+		return NULL;
+	for (size_t i = 0; !found && i < sizeof packed / sizeof *packed; i++) {
+		(void)snprintf(name, sizeof name, "%.*s%s", (int)(module ? module : strlen(t->name)), t->name,
+			       packed[i]);
+		found = gw_checkpoint_find(reference, name);
+	}
+	calibration = found ? find_calibration(reference, t->name) : NULL;
+	return calibration ? calibration : found;
 }
 
 /* The 16-bit dtype of the reference's first tensor that has one. */
@@ -60,16 +93,33 @@ int gw_project_would_convert(const struct gw_checkpoint *reference, const struct
 
 	if (served && served->dtype == t->dtype)
 		return 0;
-	return (served && can_round(t->dtype, served->dtype)) || gw_project_quantised_as(reference, t);
+	return (served && can_round(t->dtype, served->dtype)) || gw_project_quantised_as(reference, t) ||
+	       gw_project_foreign(reference, t);
 }
 
-const struct gw_format *gw_project_format_of(const struct gw_checkpoint *reference, const struct gw_checkpoint *masters)
+int gw_project_format_of(const struct gw_format **out, const struct gw_checkpoint *reference,
+			 const struct gw_checkpoint *masters, struct gw_diag *why)
 {
-	for (uint32_t i = 0; i < gw_checkpoint_tensors(masters); i++) {
-		const struct gw_format *f = gw_project_quantised_as(reference, gw_checkpoint_tensor(masters, i));
+	const char *first = NULL;
+	int shared = 0;
 
-		if (f)
-			return f;
+	*out = gw_format_at(0);
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(masters); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(masters, i);
+		const struct gw_format *f = gw_project_quantised_as(reference, t);
+
+		shared |= f || gw_checkpoint_find(reference, t->name);
+		if (f && first && f != *out)
+			return gw_diag_set(why, GW_EUNSUP,
+					   "%s has %s in %s but %s in %s; choose one format for all weights with --to",
+					   gw_checkpoint_path(reference), first, (*out)->name, t->name, f->name);
+		if (f && !first) {
+			*out = f;
+			first = t->name;
+		}
 	}
-	return gw_format_at(0);
+	return shared ? 0
+		      : gw_diag_set(why, GW_EBASE,
+				    "%s has none of the tensors of %s; give --like a checkpoint of the same model",
+				    gw_checkpoint_path(reference), gw_checkpoint_path(masters));
 }

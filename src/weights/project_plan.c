@@ -20,9 +20,20 @@ static int is_left(const struct gw_projection *p, const struct gw_tensor *t)
 	return gw_format_holds_any(t->name, o->leave) || gw_format_matches(t->name, o->skip);
 }
 
-static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t, enum gw_treatment *out)
+size_t gw_project_stacked_in(const struct gw_tensor *t)
 {
-	const struct gw_format *f = p->opt->format;
+	static const char *const modules[] = {".experts.", ".input_linear.weight", ".output_linear.weight"};
+	const char *at = NULL;
+
+	for (size_t i = 0; !at && t->rank == 3 && i < sizeof modules / sizeof *modules; i++)
+		at = strstr(t->name, modules[i]);
+	return at ? (size_t)(at - t->name) : 0;
+}
+
+static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t, const struct gw_format *f,
+			enum gw_treatment *out)
+{
+	const struct gw_tensor *foreign = p->opt->like ? gw_project_foreign(p->opt->like, t) : NULL;
 	int master = gw_project_is_master(t);
 
 	*out = unquantised_dtype(p, t) != t->dtype ? GW_CAST : GW_COPIED;
@@ -30,7 +41,14 @@ static int treatment_of(const struct gw_projection *p, const struct gw_tensor *t
 		return gw_diag_set(p->why, GW_EUNSUP, "%s has dtype %s, but master weights must be F32, BF16 or F16",
 				   t->name,
 				   gw_dtype_name(t->dtype));
-	if (!master || !t->bytes || f->scheme == GW_SCHEME_BF16 || is_left(p, t))
+	if (foreign)
+		return gw_diag_set(p->why, GW_EBASE,
+				   "%s holds %s quantised in a format or shape that Godwit cannot make from these "
+				   "weights (see its %s tensor %s); use the tool that quantised it, or begin with the "
+				   "output of `godwit project --to FORMAT`",
+				   p->opt->weights_only ? "the published model" : gw_checkpoint_path(p->opt->like),
+				   t->name, gw_dtype_name(foreign->dtype), foreign->name);
+	if (!master || !t->bytes || !f || f->scheme == GW_SCHEME_BF16 || is_left(p, t))
 		return 0;
 	if (t->rank == 3 && strstr(t->name, "experts"))
 		return gw_diag_set(p->why, GW_EUNSUP, "%s holds stacked experts in an unknown layout; leave them in bf16 with --skip",
@@ -61,10 +79,9 @@ static int find_old(const struct gw_projection *p, struct gw_project_output *o)
 	return 0;
 }
 
-static int plan_output(struct gw_projection *p, const struct gw_tensor *t, enum gw_stored which,
-		       struct gw_project_output *o)
+static int plan_output(struct gw_projection *p, const struct gw_tensor *t, const struct gw_format *f,
+		       enum gw_stored which, struct gw_project_output *o)
 {
-	const struct gw_format *f = p->opt->format;
 	char name[GW_FORMAT_NAME_MAX];
 
 	if (strcmp(gw_format_name(f, which, t->name, name), t->name) && gw_checkpoint_find(p->masters, name))
@@ -79,14 +96,16 @@ static int plan_output(struct gw_projection *p, const struct gw_tensor *t, enum 
 
 static int plan_item(struct gw_projection *p, const struct gw_tensor *t, struct gw_project_item *item)
 {
-	int err = treatment_of(p, t, &item->treatment), cast = item->treatment == GW_CAST;
+	const struct gw_format *f = p->opt->format ? p->opt->format : gw_project_quantised_as(p->opt->like, t);
+	int err = treatment_of(p, t, f, &item->treatment), cast = item->treatment == GW_CAST;
 
 	item->master = t;
+	item->format = f;
 	item->out->spec = (struct gw_safetensors_spec){t->name, t->shape, t->rank, cast ? unquantised_dtype(p, t) : t->dtype};
 	item->out->bytes = cast ? t->bytes / gw_dtype_width(t->dtype) * 2 : t->bytes;
 	for (enum gw_stored which = 0; !err && which < GW_STORED_COUNT; which++) {
-		if (item->treatment == GW_QUANTISED && p->opt->format->stored[which].suffix)
-			err = plan_output(p, t, which, &item->out[which]);
+		if (item->treatment == GW_QUANTISED && f && f->stored[which].suffix)
+			err = plan_output(p, t, f, which, &item->out[which]);
 		p->report.bytes += item->out[which].bytes;
 	}
 	p->report.master_bytes += t->bytes;
@@ -125,6 +144,28 @@ static int check_fused(const struct gw_projection *p, const struct gw_project_it
 	return 0;
 }
 
+/* Engines hold all experts of a layer in one module with one format. The items of such a module are adjacent. */
+static int check_experts(const struct gw_projection *p)
+{
+	const struct gw_project_item *last = NULL;
+
+	for (const struct gw_project_item *item = p->items; item < p->items + p->count; item++) {
+		const struct gw_tensor *t = item->master;
+		const char *at = strstr(t->name, ".experts.");
+
+		if (!at || (t->rank != 3 && (t->rank != 2 || !gw_format_module(t->name))))
+			continue;
+		if (last && !strncmp(last->master->name, t->name, (size_t)(at - t->name) + strlen(".experts.")) &&
+		    (last->treatment == GW_QUANTISED) != (item->treatment == GW_QUANTISED))
+			return gw_diag_set(
+				p->why, GW_EUNSUP,
+				"engines hold %s and %s in one format, so skip all experts of a layer or none",
+				last->master->name, t->name);
+		last = item;
+	}
+	return 0;
+}
+
 int gw_project_plan(struct gw_projection *p)
 {
 	int err;
@@ -137,7 +178,9 @@ int gw_project_plan(struct gw_projection *p)
 	for (uint32_t i = 0; !err && i < p->count; i++)
 		if (p->items[i].treatment == GW_QUANTISED)
 			err = check_fused(p, &p->items[i]);
-	if (!err && !p->report.quantised && p->opt->format->scheme != GW_SCHEME_BF16)
+	if (!err && p->opt->skip)
+		err = check_experts(p);
+	if (!err && !p->report.quantised && p->opt->format && p->opt->format->scheme != GW_SCHEME_BF16)
 		return gw_diag_set(p->why, GW_EUNSUP, "%s has no matrix named MODULE.weight to quantise",
 				   gw_checkpoint_path(p->masters));
 	return err;

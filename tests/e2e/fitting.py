@@ -2,6 +2,7 @@
 """Trainers' saves fit the base (proto/FOLDERS.md), whether they come as a directory, through the watcher or from a
 Publisher: master weights, stacked experts, and layers that the trainer never loads."""
 
+import json
 import logging
 import re
 import shutil
@@ -117,6 +118,45 @@ class Fitting(Story):
         check(tensors_in(like) == stored(bf16(new)), "the experts were not stacked like those of the reference")
         self.tool("project", self.save(transposed(new)), "--to", "nvfp4", "-o", self.place(), status=1, says=[GATE_UP])
 
+    def skipped_experts(self):
+        """Engines would cast unlisted bf16 experts to the quantised dtype, and use them without scales."""
+        given = self.save(stacked(0))
+        out = self.project(given, "--to", "fp8-channel", "--skip", "experts", says=["experts.gate_up_proj"])
+        ignored = json.loads((out / "config.json").read_text())["quantization_config"]["ignore"]
+        check({f"{MLP}.experts", f"{MLP}.experts.0.down_proj"} <= set(ignored), f"only {ignored} are ignored")
+        for some in ("gate_up_proj", "experts.1."):
+            self.tool("project", given, "--to", "nvfp4", "--skip", some, "-o", self.place(), status=1,
+                      says=["all experts of a layer"])
+
+    def spliced(self, *folders):
+        """A checkpoint with the tensors of all these, which hold one file each."""
+        out, files = self.save({}), {}
+        for i, folder in enumerate(folders):
+            shutil.copy(folder / "model.safetensors", out / f"part{i}.safetensors")
+            files.update(dict.fromkeys(tensors_in(folder), f"part{i}.safetensors"))
+        (out / "model.safetensors.index.json").write_text(json.dumps({"weight_map": files}))
+        return out
+
+    def other_quantisers(self):
+        def mixed(tensors):
+            rest = {name: x for name, x in tensors.items() if name != UP}
+            return self.spliced(self.project(self.save({UP: tensors[UP]}), "--to", "int4-g32"),
+                                self.project(self.save(rest), "--to", "fp8-block128"))
+
+        old, new = masters(0), masters(1)
+        base, given, zeros = mixed(old), self.save(new), np.ones((16, 8), "u2")
+        self.every_way(base, new, mixed(new))
+        self.tool("project", given, "--like", base, "-o", self.place(), status=1, says=["int4-g32", "--to"])
+        self.tool("project", given, "--like", self.save({"x": zeros}), "-o", self.place(), status=6, says=["none of"])
+        awq = self.save({name.replace("up.weight", "up.qweight"): x for name, x in bf16(old).items()})
+        asymmetric = self.spliced(self.project(self.save(old), "--to", "int4-g32"), self.save({f"{UP}_zero_point": zeros}))
+        for base, word in ((awq, "qweight"), (asymmetric, "zero_point")):
+            self.begin(base)
+            self.publish(given, "--keep", word, status=6, says=["cannot make", word])
+            self.tool("project", given, "--like", base, "-o", self.place(), status=6, says=["cannot make", word])
+        with refused("zero_point", "cannot quantise"):
+            godwit.Publisher(keep=["zero_point"]).publish(new)
+
     def frozen_layers(self):
         old, new = bf16(masters(0)), bf16(masters(1))
         tower = {f"model.visual.blocks.{i}.weight": old[UP] for i in range(2)}
@@ -158,8 +198,8 @@ class Fitting(Story):
 def test():
     with trainer_host() as host:
         s = Fitting(host)
-        for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.frozen_layers,
-                     s.language_model_only, s.second_copy_under_a_publisher):
+        for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.skipped_experts,
+                     s.other_quantisers, s.frozen_layers, s.language_model_only, s.second_copy_under_a_publisher):
             part()
             print(f"- {part.__name__}")
 

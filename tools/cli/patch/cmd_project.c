@@ -114,7 +114,7 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 	if (!err)
 		err = check_skip(a, masters, opt->skip);
 	if (!err && !opt->format)
-		opt->format = gw_project_format_of(like, masters);
+		err = gw_project_format_of(&opt->format, like, masters, &a->why);
 	if (!err && keep)
 		err = gw_checkpoint_open_model(&old, a->fs, keep, &a->why);
 	if (!err && opt->format->stored[GW_STORED_SCALES].suffix && !gw_checkpoint_is_file(masters) &&
