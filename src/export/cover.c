@@ -175,7 +175,7 @@ static void note_gaps(struct finding *f, const struct gaps *g)
 
 static void note_form(struct finding *f, const struct gw_tensor *old, const struct gw_tensor *t)
 {
-	char form[80];
+	char form[160];
 	size_t n;
 
 	if (!t || same_form(old, t))
@@ -184,6 +184,11 @@ static void note_form(struct finding *f, const struct gw_tensor *old, const stru
 	for (unsigned i = 0; i < t->rank && n < sizeof form; i++)
 		n += (size_t)snprintf(form + n, sizeof form - n, "%c%llu", i ? 'x' : ' ',
 				      (unsigned long long)t->shape[i]);
+	if (n < sizeof form && ((old->dtype == GW_DT_F32 && (t->dtype == GW_DT_BF16 || t->dtype == GW_DT_F16)) ||
+				(old->dtype == GW_DT_F16 && t->dtype == GW_DT_BF16)))
+		(void)snprintf(form + n, sizeof form - n,
+			       ", which is less precise than the published %s; save it in F32",
+			       gw_dtype_name(old->dtype));
 	note(f, t->name, form);
 }
 

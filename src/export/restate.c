@@ -203,7 +203,10 @@ static const struct gw_tensor *find_released(void *ctx, const char *name)
 
 	if (s->config.sparse_moe && (strstr(name, ".mlp.") || strstr(name, ".block_sparse_moe.router.")))
 		return NULL;
-	return !split || (gw_format_module(name) && numbered == s->config.numbered_experts) ? &matrix : NULL;
+	if (!split)
+		return &matrix;
+	return strstr(name, ".experts.") && gw_format_module(name) && numbered == s->config.numbered_experts ? &matrix
+													     : NULL;
 }
 
 /* gpt-oss and Llama 4 hold each expert transposed, and engines do not load their experts apart. */

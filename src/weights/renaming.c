@@ -30,6 +30,23 @@ static const char *const synonyms[][2] = {
 	{".experts.gate_up_proj", ".input_linear.weight"},
 	{".experts.down_proj", ".output_linear.weight"},
 	{".router.weight", ".router.layer.weight"},
+	{".mlp.gate.moe_statics.", ".mlp.moe_statics."},
+};
+
+/* How a name begins in a loaded model, and how it may begin in the released checkpoint. The first two are for trainers
+ * that load only the language model of a multimodal checkpoint. */
+static const char *const prefixes[][2] = {
+	{"model.", "model.language_model."},
+	{"model.", "language_model.model."},
+	{"model.", "backbone."},
+	{"lm_head.", "language_model.lm_head."},
+	{"model.language_model.", "language_model.model."},
+	{"model.language_model.", "model."},
+	{"model.visual.", "visual."},
+	{"model.vision_tower.", "vision_tower."},
+	{"model.vision_tower.", "vision_tower.vision_model."},
+	{"vision_tower.", "vision_tower.vision_model."},
+	{"model.multi_modal_projector.", "multi_modal_projector."},
 };
 
 static int replace(char out[GW_FORMAT_NAME_MAX], const char *name, const char *from, const char *to)
@@ -63,16 +80,17 @@ static const struct gw_tensor *find_synonym(const struct gw_renaming *r, const c
 	return t;
 }
 
-/* Finds a tensor under any of its names, and writes that name to `out`. A trainer that loads only the language model
- * of a multimodal checkpoint leaves one level out of the names. */
+/* Finds a tensor under any of its names, and writes that name to `out`. */
 static const struct gw_tensor *find_named(const struct gw_renaming *r, const char *name, char out[GW_FORMAT_NAME_MAX])
 {
 	const struct gw_tensor *t = find_synonym(r, name, out);
-	char nested[GW_FORMAT_NAME_MAX];
+	char moved[GW_FORMAT_NAME_MAX];
 
-	if (t || strncmp(name, "model.", strlen("model.")) || !replace(nested, name, "model.", "model.language_model."))
-		return t;
-	return find_synonym(r, nested, out);
+	for (size_t i = 0; !t && i < COUNT(prefixes); i++)
+		if (!strncmp(name, prefixes[i][0], strlen(prefixes[i][0])) &&
+		    replace(moved, name, prefixes[i][0], prefixes[i][1]))
+			t = find_synonym(r, moved, out);
+	return t;
 }
 
 static const struct stacking *stacking_of(const char *name, unsigned rank)

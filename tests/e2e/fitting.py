@@ -31,7 +31,11 @@ def apart(tensors, names=QWEN):
     for i in range(EXPERTS):
         for part, x in zip(parts, (*np.split(tensors[GATE_UP][i], 2), tensors[DOWN][i])):
             out[f"{MLP}.experts.{i}.{part}.weight"] = x
-    return {name.replace(".mlp.", f".{block}."): x for name, x in out.items()}
+    return named_block(out, block)
+
+
+def named_block(tensors, block):
+    return {name.replace(".mlp.", f".{block}."): x for name, x in tensors.items()}
 
 
 def transposed(tensors):
@@ -70,6 +74,7 @@ class Fitting(Story):
         with refused(UP, "too large"):
             godwit.Publisher().publish({**new, UP: new[UP] * 1e9})
         self.begin(self.save(old))
+        self.publish(self.save(f16(new)), status=6, says=["less precise than the published F32"])
         with refused(UP, "F32", "F16"):
             godwit.Publisher().publish({**new, UP: f16(new)[UP]})
 
@@ -112,6 +117,8 @@ class Fitting(Story):
             self.every_way(base, new, expected)
         godwit.Publisher().publish(f16(new))
         self.is_newest(self.project(self.save(f16(new)), "--like", base))
+        lfm = self.project(self.save(named_block(new, "feed_forward"), model_type="lfm2_moe"), "--to", "fp8-channel")
+        check("model.layers.0.feed_forward.experts.2.w3.weight_scale" in tensors_in(lfm), "LFM2's experts are not quantised")
         mixtral = [self.project(self.save(w, model_type="mixtral"), "--to", "nvfp4") for w in (new, apart(new, MIXTRAL))]
         check(tensors_in(mixtral[0]) == tensors_in(mixtral[1]), "Mixtral's experts do not have its names")
         like = self.project(self.save(apart(new)), "--like", self.save(bf16(old)))
@@ -186,6 +193,22 @@ class Fitting(Story):
         self.every_way(self.save({**nested(stacked(0)), **tower}, vision_config={}), stacked(1),
                        self.save({**nested(stacked(1)), **tower}))
 
+    def released_names(self):
+        def named(tensors, *pairs):
+            for pair in pairs:
+                tensors = {re.sub(*pair, name): x for name, x in tensors.items()}
+            return tensors
+
+        old, new = ({**masters(n), "model.vision_tower.fc.weight": masters(n + 2)[UP]} for n in range(2))
+        text = r"^model\.(?!vision)"
+        llava = (text, "language_model.model."), ("^lm_", "language_model.lm_"), (r"^model\.vision_tower", "vision_tower.vision_model")
+        loaded = named(new, (text, "model.language_model."))
+        for released in (llava, [(r"^model\.vision", "vision")]):
+            self.every_way(self.save(bf16(named(old, *released))), loaded, self.save(bf16(named(new, *released))))
+        self.begin(self.save({name: x for name, x in bf16(named(old, *llava)).items() if "lm_head" not in name}))
+        with TestCase().assertRaisesRegex(ValueError, "tied"):
+            godwit.Publisher().publish(loaded)
+
     def second_copy_under_a_publisher(self):
         self.begin(self.save_twice(bf16(masters(0))), "--as-is")
         with godwit.Publisher() as publisher:
@@ -199,7 +222,8 @@ def test():
     with trainer_host() as host:
         s = Fitting(host)
         for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.skipped_experts,
-                     s.other_quantisers, s.frozen_layers, s.language_model_only, s.second_copy_under_a_publisher):
+                     s.other_quantisers, s.frozen_layers, s.language_model_only, s.released_names,
+                     s.second_copy_under_a_publisher):
             part()
             print(f"- {part.__name__}")
 

@@ -196,7 +196,8 @@ class Version:
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
-        self._tied_to = min(embeddings, key=len) if embeddings and _TIED not in self.tensors else None
+        has_head = _TIED in self.tensors or f"language_model.{_TIED}" in self.tensors
+        self._tied_to = min(embeddings, key=len) if embeddings and not has_head else None
         self._tie_samples: dict[object, bytes] = {}
 
     def spec(self, name: str) -> Spec | None:
@@ -252,7 +253,8 @@ class Version:
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
             raise ValueError(f"version {self.number} has already ended")
-        if self._tied_to and name in (_TIED, self._tied_to):
+        renamed_embeddings = name not in self.tensors and name.endswith(_EMBEDDINGS)
+        if self._tied_to and (name in (_TIED, self._tied_to) or renamed_embeddings):
             self._check_tie(tensor, start)
             if name == _TIED:
                 return

@@ -19,7 +19,8 @@ def put_served(version: Version, tensors: Tensors) -> None:
     """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
     for name, tensor in tensors:
         spec = version.spec(name)
-        if spec and spec.dtype in _FLOATS and tensor.dtype in _FLOATS.values():
+        may_overflow = spec and spec.dtype == "F16" and tensor.dtype == torch.float32  # The library checks for it.
+        if spec and spec.dtype in _FLOATS and tensor.dtype in _FLOATS.values() and not may_overflow:
             tensor = tensor.detach().to(_FLOATS[spec.dtype])
         version.put(name, tensor)
 

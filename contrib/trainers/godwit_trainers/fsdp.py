@@ -39,12 +39,17 @@ def _is_mine(tensor: torch.Tensor) -> bool:
 def _shares_scales(tensor: DTensor, project: str | None) -> bool:
     """Whether its shards may; all ranks give the same answer."""
     by_rows = all(p.is_replicate() or (type(p) is Shard and p.dim == 0) for p in tensor.placements)
+    if tensor.ndim == 3:  # Stacked experts share no scale with each other.
+        return not by_rows
     return not by_rows or project in (None, "nvfp4") or (project == "fp8-block128" and len(tensor) % (128 * tensor.device_mesh.size()) != 0)
 
 
 def _share(version: Version, project: str | None, tensors: Tensors) -> Tensors:
+    any_scales = any(name.endswith(("weight_scale", "weight_scale_inv")) for name in version.tensors)
     for name, tensor in tensors:
-        if isinstance(tensor, DTensor) and version.is_quantised(name) and _shares_scales(tensor, project):
+        # A matrix that the checkpoint has under another name may be quantised there.
+        quantised = version.is_quantised(name) or (any_scales and tensor.ndim > 1 and not version.spec(name))
+        if isinstance(tensor, DTensor) and quantised and _shares_scales(tensor, project):
             tensor = tensor.redistribute(placements=[Replicate()] * tensor.device_mesh.ndim)
         if _is_mine(tensor):
             yield name, tensor
