@@ -25,6 +25,10 @@ int gw_mesh_should_rejoin(const struct gw_mesh *m, const uint8_t *curve)
 
 	if (m->leaving)
 		return 0;
+	/* The address may lead to several hosts in turn, so that a fleet that has just started forms a group around
+	 * each. */
+	if (m->last_ns < m->young_ns && 2 * m->roster.in <= m->roster.count)
+		return 1;
 	/* A group of hosts that found each other may still be apart from the rest. Incarnation 0 means that nothing has
 	 * been heard of the member since this host started. */
 	return is_alone(m) || !e || e->state != GW_MEMBER_ALIVE || !e->incarnation;

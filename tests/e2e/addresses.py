@@ -125,7 +125,7 @@ def the_join_name_moves() -> None:
         for h in hosts:
             h.start()
         lab.wait("a host has tried the old address", 30, lambda: hosts[1].log_has("cannot find a member", "join.test"))
-        set_names(lab, join=hosts[0].address)
+        set_names(lab, join=f"{lab.address('eu', 1)} {hosts[0].address}")  # the old address is still listed first
         wait_whole(hosts)
 
 

@@ -1,6 +1,8 @@
 #include "daemon/net/rejoin.h"
 
+#include <netdb.h>
 #include <sodium.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,10 +12,11 @@
 #include "daemon/net/verify.h"
 #include "daemon/state/bootstraps.h"
 #include "daemon/state/identity.h"
+#include "io/os/stream.h"
 #include "io/zmq/join.h"
 #include "trust/role.h"
 
-enum { KEYS_A_TRY = 8, TIMEOUT_MS = 3000, REPLY_ARENA = 1 << 20 };
+enum { KEYS_A_TRY = 8, ADDRESSES_MAX = 8, NUMERIC_HOST_MAX = 64, TIMEOUT_MS = 3000, REPLY_ARENA = 1 << 20 };
 
 #define LOOK_EVERY (2 * GW_MESH_SECOND) /* after an ordinary restart the links are up by then */
 #define LOOK_SOON (GW_MESH_SECOND / 2)	/* while there are addresses to ask */
@@ -22,6 +25,7 @@ struct target {
 	struct gw_bootstrap at; /* with the key that answered last */
 	uint64_t next_ns;
 	unsigned attempts;
+	unsigned found; /* by the last of these attempts */
 	gw_host next_guess;
 };
 
@@ -52,21 +56,45 @@ struct gw_rejoin {
 	struct target targets[GW_BOOTSTRAPS_MAX];
 };
 
+static int ask_at(struct gw_rejoin *r, const struct gw_stream_address *address, const struct gw_net_config *own)
+{
+	struct request *q = &r->request;
+	char host[NUMERIC_HOST_MAX], port[sizeof "65535"];
+	struct gw_bootstrap at;
+	int err = GW_ECLOSED;
+
+	if (getnameinfo((const struct sockaddr *)&address->at, address->n, host, sizeof host, port, sizeof port,
+			NI_NUMERICHOST | NI_NUMERICSERV))
+		return GW_EUNREACH;
+	(void)snprintf(at.address, sizeof at.address, strchr(host, ':') ? "[%s]:%s" : "%s:%s", host, port);
+	for (size_t i = 0; i < q->key_count && err == GW_ECLOSED; i++) {
+		memcpy(at.curve, q->keys[i], GW_NET_KEY);
+		memcpy(q->at.curve, q->keys[i], GW_NET_KEY);
+		err = gw_join_try(&at, r->env->cfg->network_source, own, &q->message, TIMEOUT_MS, &r->stopping,
+				  &q->arena, &q->frame, &q->reply, &q->why);
+	}
+	return err;
+}
+
+/* A name may stand for several hosts, of which libzmq would only try the first. This host may be one of them, so they
+ * are tried from a random one on. */
 static int ask(struct gw_job *job, unsigned worker)
 {
 	struct gw_rejoin *r = (struct gw_rejoin *)(void *)job;
-	struct request *q = &r->request;
+	struct gw_stream_address found[ADDRESSES_MAX];
 	struct gw_net_config own = {0};
-	int err = GW_ECLOSED;
+	size_t count, first;
+	int err = gw_stream_addresses_of(found, ADDRESSES_MAX, &count, r->request.at.address, &r->request.why);
 
 	(void)worker;
+	if (err)
+		return err;
 	memcpy(own.curve_pk, r->identity->key->curve_pk, sizeof own.curve_pk);
 	memcpy(own.curve_sk, r->identity->key->curve_sk, sizeof own.curve_sk);
-	for (size_t i = 0; i < q->key_count && err == GW_ECLOSED; i++) {
-		memcpy(q->at.curve, q->keys[i], GW_NET_KEY);
-		err = gw_join_try(&q->at, r->env->cfg->network_source, &own, &q->message, TIMEOUT_MS, &r->stopping,
-				  &q->arena, &q->frame, &q->reply, &q->why);
-	}
+	first = randombytes_uniform((uint32_t)count);
+	err = GW_EUNREACH;
+	for (size_t i = 0; i < count && err && !atomic_load(&r->stopping); i++)
+		err = ask_at(r, &found[(first + i) % count], &own);
 	gw_wipe(&own, sizeof own);
 	return err;
 }
@@ -78,7 +106,7 @@ static void learn_members(struct gw_rejoin *r)
 	for (size_t i = 0; i < q->reply.members.n; i++) {
 		struct gw_member m;
 
-		if (!gw_links_learn(r->links, q->reply.members.v[i].signed_bytes, &m) &&
+		if (!gw_links_learn(r->links, q->reply.members.v[i].signed_bytes, &m) && !q->target->found &&
 		    !memcmp(m.curve, q->at.curve, GW_NET_KEY) &&
 		    memcmp(m.curve, r->identity->member.curve, GW_NET_KEY) != 0)
 			GW_LOG(rejoined, "address", q->at.address, "host", m.name, NULL);
@@ -104,6 +132,7 @@ static void answered(struct gw_job *job, int err)
 					 : gw_err_text(err),
 		       NULL);
 	}
+	t->found = !err;
 	free(q->frame);
 	q->frame = NULL;
 	gw_arena_reset(&q->arena);
@@ -171,7 +200,7 @@ static void look(void *ctx)
 	reclaim_address(r);
 	for (struct target *t = r->targets; t < r->targets + r->count; t++) {
 		if (!gw_mesh_should_rejoin(gw_node_mesh(r->env->node), t->at.curve))
-			t->attempts = 0;
+			t->attempts = t->found = 0;
 		else if (t->next_ns <= now && (!due || t->next_ns < due->next_ns))
 			due = t;
 	}

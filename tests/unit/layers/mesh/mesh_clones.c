@@ -133,6 +133,28 @@ START_TEST(a_join_address_is_asked_until_its_host_is_heard)
 }
 END_TEST
 
+START_TEST(a_minority_keeps_asking_after_its_start)
+{
+	struct gw_r_member_news n;
+	const uint8_t curve[32] = {1};
+	struct bench b;
+
+	bench_begin(&b, 3);
+	greet(&b, 1, FIRST);
+	for (int gone = 2; gone <= 3; gone++) {
+		const struct gw_msg left = bench_say(&n, gone, GW_MEMBER_LEFT, 1);
+
+		ck_assert(!gw_mesh_should_rejoin(b.m, curve));
+		bench_hear(&b, (gw_host)gone, &left);
+	}
+	ck_assert(gw_mesh_should_rejoin(b.m, curve));
+	b.now += GW_MESH_YOUNG;
+	greet(&b, 1, FIRST);
+	ck_assert(!gw_mesh_should_rejoin(b.m, curve));
+	bench_end(&b);
+}
+END_TEST
+
 TCase *mesh_clones_case(void)
 {
 	TCase *t = tcase_create("clones");
@@ -142,5 +164,6 @@ TCase *mesh_clones_case(void)
 	tcase_add_test(t, an_older_daemon_is_sent_no_checks);
 	tcase_add_test(t, a_report_is_passed_on_once_and_ends_the_bidding);
 	tcase_add_test(t, a_join_address_is_asked_until_its_host_is_heard);
+	tcase_add_test(t, a_minority_keeps_asking_after_its_start);
 	return t;
 }
