@@ -229,7 +229,8 @@ int gw_config_parse(struct gw_config *c, const char *text, size_t n, const char 
 
 static int unreadable(const char *path, int err, struct gw_diag *why)
 {
-	(void)gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
+	(void)gw_diag_set(why, err, "cannot read %s: %s%s", path, gw_err_text(err),
+			  err == GW_ENOENT ? "; `godwitd --print-config` prints a file to start from" : "");
 	return GW_ECONFIG;
 }
 

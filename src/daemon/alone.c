@@ -165,7 +165,9 @@ int gw_alone_start(struct gw_alone **out, const struct gw_alone_config *c, struc
 	if (!a)
 		return GW_ENOMEM;
 	a->cfg = *c;
-	err = gw_pool_threads_init(&a->pool, (unsigned)c->cfg->limits_workers, why);
+	err = gw_publish_folder(c->fs, c->cfg->host_run, why);
+	if (!err)
+		err = gw_pool_threads_init(&a->pool, (unsigned)c->cfg->limits_workers, why);
 	if (!err)
 		err = gw_workers_new(&a->workers, c->loop, a->pool.width, JOBS_MAX, why);
 	if (!err)

@@ -3,16 +3,16 @@
 
 import json
 import os
+import re
 import resource
 import shutil
 import signal
 import subprocess
-import sys
 
 import numpy as np
 from common import main
 from exports import INDEX, ends, seed, sharded, write_shard
-from procs import run, tail, wait_for
+from procs import Process, run, tail, wait_for
 from putting import POLICY, check, from_afar, godwit, refused, trainer_host
 
 POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'0' * 64}\nsize 12345\n".encode()
@@ -27,6 +27,11 @@ def weights(number):
 
 def files_in(folder):
     return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def as_stranger(*argv):
+    return subprocess.run(list(map(str, argv)), user=STRANGER, group=STRANGER, extra_groups=[], capture_output=True,
+                          text=True, check=False, timeout=120)
 
 
 class Refusals:
@@ -98,6 +103,24 @@ class Refusals:
         min(folder.glob("model-*")).unlink()
         self.tool("fingerprint", folder, status=1, says=["not complete", "model-00001-of"])
 
+    def odd_saves(self):
+        old, new, name = self.save(0), self.save(1), "layers.0.weight"
+        (old / "optimizer.pt").touch()
+        self.tool("study", old, new, says=["left out optimizer.pt"])
+        write_shard(new / SINGLE, {**weights(1), name: np.zeros((64, 64), "u4")})
+        self.tool("diff", old, new, "-o", self.place(), says=[f"{name} was BF16 and becomes F32"])
+        write_shard(new / SINGLE, {**weights(1), name: np.zeros(0, "u2")})
+        self.tool("diff", old, new, "-o", self.place(), status=1, says=[f"{name} is empty"])
+
+    def standalone(self):
+        """The daemon makes the directory of its sockets, and says if the state is not a directory."""
+        sockets, plain, daemon = self.place(), self.file(b""), Process("alone", self.place())
+        argv = [self.host.lab.tools.godwitd, "--config", str(plain), "--base", str(self.save(0)), "--run", str(sockets)]
+        check(f"{plain} is not a directory" in run([*argv, "--state", str(plain)]).stderr, "the state was not named")
+        daemon.start([*argv, "--state", str(self.place())])
+        wait_for("the daemon listens", 30, (sockets / "control.sock").exists, [daemon])
+        daemon.kill()
+
     def pointers(self):
         (old, _, patch), pointer = self.pair(), self.file(POINTER)
         for status, *args in ((1, "inspect", pointer), (1, "apply", pointer, old, "--in-place"),
@@ -114,6 +137,8 @@ class Refusals:
             self.tool("wait", "--version", 0, "--timeout", bad, *at, status=2, says=[f"--timeout {bad}: expected"])
         for bad in ("0", "1.5", "2x", "-1"):
             self.tool("fingerprint", "x", "--threads", bad, status=2, says=[f"--threads {bad}: expected"])
+        self.tool("fingerprint", "my", "model", status=2, says=['"model"'])
+        self.tool("mesh", "init", self.place(), "--policy", "good,not good", status=2, says=['"not good"'])
         self.tool("status", "--run", self.place() / ("x" * 120), status=3, says=["socket path must have"])
 
     def permissions(self):
@@ -125,12 +150,16 @@ class Refusals:
         self.host.lab.root.chmod(0o777)
         private = self.save(0)
         (private / SINGLE).chmod(0o600)
+        daemon = shutil.copy(self.host.lab.tools.godwitd, self.place())
+        self.host.sockets.chmod(0o755)
+        done = as_stranger(daemon, "--config", self.file(b"", 0o644), "--base", new, "--state", self.place(), "--run",
+                           self.host.sockets)
+        check(re.search(rf"belongs to .*\(uid 0\), and .*uid {STRANGER}", done.stderr), done.stderr)
         before = files_in(old)
         for named, *args in ((SINGLE, "fingerprint", private), ("out", "diff", old, new, "-o", old / "out"),
                              ("key", "keygen", "-o", old / "key"), ("model-0", "apply", patch, old, "--in-place"),
                              ("place", "config", "check", self.file(b"")), ("(uid 0)", "status", "--run", self.host.sockets)):
-            done = subprocess.run([program, *map(str, args)], user=STRANGER, group=STRANGER, extra_groups=[],
-                                  capture_output=True, text=True, check=False)
+            done = as_stranger(program, *args)
             check(done.returncode and named in done.stderr and f"uid {STRANGER}" in done.stderr, f"{args}: {done.stderr}")
         check(files_in(old) == before and not list(old.parent.glob(".*redo*")), "a refused update left something behind")
         self.host.lab.root.chmod(0o700)
@@ -264,11 +293,10 @@ class Refusals:
 def test():
     with trainer_host() as host:
         r = Refusals(host)
-        for part in (r.damaged_shards, r.damaged_indexes, r.pointers, r.permissions, r.unsharing, r.edited_secrets, r.flags,
-                     r.other_hosts, r.agreement):
-            if len(sys.argv) == 1 or part.__name__ in sys.argv:
-                part()
-                print(f"- {part.__name__}")
+        for part in (r.damaged_shards, r.damaged_indexes, r.odd_saves, r.standalone, r.pointers, r.permissions, r.unsharing,
+                     r.edited_secrets, r.flags, r.other_hosts, r.agreement):
+            part()
+            print(f"- {part.__name__}")
 
 
 main(test)

@@ -33,9 +33,8 @@ int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64
 	if (!text)
 		return 0;
 	if (gw_config_number(GW_TYPE_BYTES, text, &v) || v < min || v > max)
-		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: expected an integer from %llu to %llu%s", name, text,
-				   (unsigned long long)min, (unsigned long long)max,
-				   max < 1024 ? "" : " (units such as K, MB and GiB are allowed)");
+		return gw_diag_set(&a->why, GW_EINVAL, "--%s %s: expected an integer from %llu to %llu", name, text,
+				   (unsigned long long)min, (unsigned long long)max);
 	*out = v;
 	return 0;
 }

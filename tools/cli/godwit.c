@@ -158,7 +158,7 @@ static int parse(struct args *a, int argc, char **argv)
 	if (a->count < a->cmd->min)
 		return gw_diag_set(&a->why, GW_EINVAL, "too few arguments; expected %s", a->cmd->args);
 	if (a->count > a->cmd->max && (a->cmd->max || !a->cmd->min))
-		return gw_diag_set(&a->why, GW_EINVAL, "too many arguments; expected %s",
+		return gw_diag_set(&a->why, GW_EINVAL, "too many arguments, beginning with \"%s\"; expected %s", argv[a->cmd->max],
 				   a->cmd->args[0] ? a->cmd->args : "none");
 	return 0;
 }

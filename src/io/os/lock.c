@@ -37,6 +37,8 @@ int gw_lock_folder(const char *dir, int *out, struct gw_diag *why)
 	if (snprintf(path, sizeof path, "%s/lock", dir) >= (int)sizeof path)
 		return gw_diag_set(why, GW_EINVAL, "the path %.80s… is too long", dir);
 	fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+	if (fd < 0 && errno == ENOTDIR)
+		return gw_diag_set(why, GW_ENOENT, "%s is not a directory; choose another path", dir);
 	if (fd < 0) {
 		err = gw_err_from_errno(errno);
 		return gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err));

@@ -9,6 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/refusal.h"
 #include "io/os/clock.h"
 
 enum { BACKLOG = 128, KERNEL_FDS_MAX = 253 /* SCM_MAX_FD */ };
@@ -57,7 +58,8 @@ static int new_socket(int *fd)
 static int remove_dead(const char *path, const struct sockaddr_un *a, struct gw_diag *why)
 {
 	struct stat st;
-	int fd, err, alive;
+	char owner[GW_USER_TEXT], me[GW_USER_TEXT];
+	int fd, err, refusal;
 
 	if (lstat(path, &st))
 		return errno == ENOENT ? 0 : gw_diag_set(why, error_of(errno), "%s: %s", path, strerror(errno));
@@ -67,10 +69,16 @@ static int remove_dead(const char *path, const struct sockaddr_un *a, struct gw_
 	err = new_socket(&fd);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
-	alive = !connect(fd, (const struct sockaddr *)a, sizeof *a) || errno != ECONNREFUSED;
+	refusal = connect(fd, (const struct sockaddr *)a, sizeof *a) ? errno : 0;
 	(void)close(fd);
-	if (alive)
-		return gw_diag_set(why, GW_EEXIST, "%s is in use: another process is listening on it", path);
+	if (refusal == EACCES)
+		return gw_diag_set(why, GW_EEXIST,
+				   "%s belongs to %s, and %s may not check whether it is still in use; run as its owner, "
+				   "or choose another path", path, gw_user_text(owner, st.st_uid), gw_user_text(me, geteuid()));
+	if (refusal != ECONNREFUSED)
+		return gw_diag_set(why, GW_EEXIST,
+				   "%s is in use: another process is listening on it; stop that process, or choose "
+				   "another path", path);
 	if (unlink(path) && errno != ENOENT)
 		return gw_diag_set(why, error_of(errno), "cannot remove the stale socket %s: %s",
 				   path, strerror(errno));

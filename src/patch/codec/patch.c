@@ -18,7 +18,7 @@ static int check_digest(const struct gw_patch *pt, uint64_t tables_at, struct gw
 	gw_hash_end(&h, d);
 	if (memcmp(d, pt->p + GW_PATCH_DIGESTED, sizeof d))
 		return gw_diag_set(why, GW_EDIGEST,
-				   "patch file: the header or tables are damaged (their digest does not match)");
+				   "patch file: the header or tables are damaged (their digest does not match); copy it again");
 	return 0;
 }
 
@@ -49,14 +49,15 @@ static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint
 	if (pt->n >= sizeof magic && memcmp(magic, GW_PATCH_MAGIC, sizeof magic))
 		return gw_diag_set(why, GW_EMALFORMED, "not a patch file");
 	if (r.err)
-		return gw_diag_set(why, r.err, "patch file: truncated inside the header, after %zu bytes", pt->n);
+		return gw_diag_set(why, r.err, "patch file: truncated inside the header, after %zu bytes; copy it again",
+				   pt->n);
 	if (version != GW_PATCH_VERSION)
 		return gw_diag_set(why, GW_EVERSION,
 				   "patch file: format version %u is not supported; this program reads version %d",
 				   version,
 				   GW_PATCH_VERSION);
 	if (info->file_bytes > pt->n)
-		return gw_diag_set(why, GW_ETRUNC, "patch file: truncated to %zu of %llu bytes", pt->n,
+		return gw_diag_set(why, GW_ETRUNC, "patch file: truncated to %zu of %llu bytes; copy it again", pt->n,
 				   (unsigned long long)info->file_bytes);
 	if (info->file_bytes < pt->n)
 		return gw_diag_set(why, GW_ETRAILING, "patch file: %llu extra bytes follow the end of the patch",

@@ -1,5 +1,6 @@
 #include "patch/disk/match.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -371,6 +372,9 @@ int gw_match_base(const struct gw_match *m, const struct gw_patch *pt, struct gw
 		err = match_model(m, pt->info.from_print, GW_EBASE,
 				  "; the tensors that the patch changes match, so the difference is in another tensor",
 				  why);
+	if (err && why)
+		(void)snprintf(why->text + strlen(why->text), sizeof why->text - strlen(why->text),
+			       "; the patch applies only to the checkpoint that it was made from");
 	return err ? err : gw_match_promise(m, pt, why);
 }
 

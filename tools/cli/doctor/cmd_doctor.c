@@ -1,7 +1,9 @@
 /* `godwit doctor`: configuration and daemon first, since the other checks go by them. */
 #include <stdarg.h>
 #include <string.h>
+#include <unistd.h>
 
+#include "base/refusal.h"
 #include "io/os/clock.h"
 #include "io/os/seqpacket.h"
 #include "tools/cli/doctor/doctor.h"
@@ -71,6 +73,7 @@ static void ask_trouble(struct doctor *d)
 static void ask_daemon(struct doctor *d, const char *run, char file[PATH_MAX])
 {
 	struct gw_seq_peer peer = {0};
+	char user[GW_USER_TEXT];
 	int err = control_open(&d->control, run, NULL);
 
 	d->runs = err != GW_EUNREACH;
@@ -85,6 +88,9 @@ static void ask_daemon(struct doctor *d, const char *run, char file[PATH_MAX])
 	}
 	if (!d->runs)
 		doctor_found(d, FINDING_daemon_down, "no daemon is listening on control.sock");
+	else if (!d->answers && err == GW_EACCESS)
+		doctor_found(d, FINDING_daemon_silent, "%s has no permission to connect to control.sock",
+			     gw_user_text(user, geteuid()));
 	else if (!d->answers)
 		doctor_found(d, FINDING_daemon_silent, "the daemon does not answer: %s", gw_err_text(err));
 	else if (err)

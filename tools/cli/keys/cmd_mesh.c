@@ -43,8 +43,9 @@ static int init_policies(struct args *a, struct init *in)
 
 		if (!gw_name_ok(text, n, GW_POLICY_NAME_MAX))
 			return gw_diag_set(&a->why, GW_EINVAL,
-					   "give --policy NAME, or several names separated by commas; a name has 1 "
+					   "%s%.*s%sgive --policy NAME, or several names separated by commas; a name has 1 "
 					   "to %d letters, digits, '.', '_' or '-', and begins with a letter or digit",
+					   text ? "\"" : "", (int)n, text ? text : "", text ? "\" is not a valid name; " : "",
 					   GW_POLICY_NAME_MAX);
 		if (r->release_count == GW_ROOT_RELEASES_MAX)
 			return gw_diag_set(&a->why, GW_EINVAL,
@@ -288,7 +289,9 @@ static int fill_delegation(struct args *a, struct gw_delegation *d)
 				   "--roles %s: expected a comma-separated list of island, seed, relay and join",
 				   roles);
 	if (!ttl || member_ttl < ttl)
-		return gw_diag_set(&a->why, GW_EINVAL, "--member-ttl must be at least --ttl, and neither may be 0");
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--member-ttl must be at least --ttl, and neither may be 0, but they are %.0f s and %.0f s",
+				   (double)member_ttl / 1e9, (double)ttl / 1e9);
 	d->created_ns = gw_clock_wall_ns();
 	d->join_until_ns = d->created_ns + ttl;
 	d->expires_ns = d->created_ns + member_ttl;

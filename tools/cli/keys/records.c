@@ -104,7 +104,7 @@ int record_write_key(struct args *a, const char *path, const struct gw_key *k)
 	int err;
 
 	if (snprintf(pub, sizeof pub, "%s.pub", path) >= (int)sizeof pub)
-		return gw_diag_set(&a->why, GW_EINVAL, "the path is too long");
+		return gw_diag_set(&a->why, GW_EINVAL, "the path %.80s… is too long", path);
 	err = gw_key_format(k, 1, text);
 	if (!err)
 		err = gw_publish_bytes(a->fs, path, GW_PUBLISH_PRIVATE, text, strlen(text), &a->why);
@@ -128,7 +128,7 @@ static int open_root(struct args *a, const char *dir, unsigned version, const st
 	int err;
 
 	if (snprintf(path, sizeof path, "%s/root.v%u", dir, version) >= (int)sizeof path)
-		return gw_diag_set(&a->why, GW_EINVAL, "the path is too long");
+		return gw_diag_set(&a->why, GW_EINVAL, "the path %.80s… is too long", dir);
 	if (before && gw_fs_stat(a->fs, path, &st) == GW_ENOENT)
 		return GW_ENOENT; /* the chain ends: no message */
 	err = record_read(a, path, GW_ROOT_MAX, &p, &n);

@@ -1,11 +1,30 @@
 #include "tools/cli/cmd.h"
 
+#include <stdio.h>
+
+#include "export/cover.h"
 #include "patch/diff/diff.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int open_checkpoint(struct args *a, const char *path, struct gw_checkpoint **out)
 {
 	return arg_flag(a, "as-is") ? gw_checkpoint_open(out, a->fs, path, &a->why) : patch_open_model(a, path, out);
+}
+
+/* Master weights make a valid patch, but one that also turns the receiver's checkpoint into master weights. */
+static void tell_other_dtype(const struct gw_checkpoint *old, const struct gw_checkpoint *new_)
+{
+	for (uint32_t i = 0; old && i < gw_checkpoint_tensors(new_); i++) {
+		const struct gw_tensor *t = gw_checkpoint_tensor(new_, i), *before = gw_checkpoint_find(old, t->name);
+
+		if (!before || before->dtype == t->dtype)
+			continue;
+		(void)fprintf(stderr,
+			      "godwit diff: the patch changes dtypes (%s was %s and becomes %s); if NEW holds master weights, "
+			      "convert them first with `godwit project --like OLD`\n",
+			      t->name, gw_dtype_name((enum gw_dtype)before->dtype), gw_dtype_name((enum gw_dtype)t->dtype));
+		return;
+	}
 }
 
 static int run(struct args *a)
@@ -29,6 +48,10 @@ static int run(struct args *a)
 	err = nothing ? 0 : open_checkpoint(a, a->pos[0], &old);
 	if (!err)
 		err = open_checkpoint(a, a->pos[nothing ? 0 : 1], &new_);
+	if (!err && !arg_flag(a, "as-is"))
+		err = gw_cover_placeholders(new_, &a->why);
+	if (!err)
+		tell_other_dtype(old, new_);
 	if (!err)
 		err = gw_diff(old, new_, a->fs, pool, &opt, out, NULL, &a->why);
 	progress_end();

@@ -1,4 +1,5 @@
 /* `godwit engine …`: the engine of this host, through its daemon. */
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -121,6 +122,8 @@ static int engine_apply(struct args *a)
 	struct control c;
 	int err;
 
+	if (!path && errno == EACCES)
+		return gw_diag_set(&a->why, GW_EACCESS, "cannot read %s: %s", a->pos[0], gw_err_text(GW_EACCESS));
 	if (!path)
 		return gw_diag_set(&a->why, GW_ENOENT, "%s: no such file", a->pos[0]);
 	f->path = (struct gw_text){.p = path, .n = strlen(path)};

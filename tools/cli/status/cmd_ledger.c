@@ -154,7 +154,8 @@ static int question(struct args *a, struct gw_m_ctl_mesh *q)
 	q->has_version = arg_flag(a, "version") != 0;
 	q->host = gw_text_of(arg_flag(a, "host") ? arg_value(a, "host") : "");
 	if (q->host.n > HOST_NAME_BYTES)
-		return gw_diag_set(&a->why, GW_EINVAL, "--host: a host name has at most %d bytes", HOST_NAME_BYTES);
+		return gw_diag_set(&a->why, GW_EINVAL, "--host %s: a host name has at most %d bytes", arg_value(a, "host"),
+				   HOST_NAME_BYTES);
 	return err ? err : arg_u64(a, "version", 0, INT64_MAX, &q->version);
 }
 

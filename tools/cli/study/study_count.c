@@ -107,6 +107,10 @@ static int add_pair(struct counting *c)
 	(void)snprintf(title, sizeof title, "%u to %u", c->newer - c->distance, c->newer);
 	if (!err)
 		err = gw_checkpoint_open_model(&new_, a->fs, a->pos[c->newer], &a->why);
+	if (!err && c->distance == 1) {
+		patch_tell_left_out(a, c->newer == 1 ? old : NULL);
+		patch_tell_left_out(a, new_);
+	}
 	if (!err && c->distance == 1) /* first: the diff then tells if a file shrank */
 		err = study_tally(c->tallies, c->pool, old, new_);
 	if (!err)
