@@ -219,6 +219,10 @@ static int read_token(const struct host *h, uint8_t text[GW_TOKEN_TEXT_MAX + 2],
 		*n = fread(text, 1, GW_TOKEN_TEXT_MAX + 1, stdin);
 		return ferror(stdin) ? gw_diag_set(why, GW_EIO, "cannot read the token from standard input") : 0;
 	}
+	if (strstr(h->opt.join, "godwit-join-1:")) /* The message must not repeat it: a token is a secret. */
+		return gw_diag_set(why, GW_EINVAL,
+				   "--join was given the token itself, but takes a file; save the token in a file, or "
+				   "pipe it to --join -");
 	err = gw_identity_read_file(h->fs, h->opt.join, GW_TOKEN_TEXT_MAX + 1, &p, n, why);
 	if (err)
 		return err;

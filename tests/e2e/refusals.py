@@ -113,10 +113,13 @@ class Refusals:
         self.tool("diff", old, new, "-o", self.place(), status=1, says=[f"{name} is empty"])
 
     def standalone(self):
-        """The daemon makes the directory of its sockets, and says if the state is not a directory."""
+        """The daemon makes the directory of its sockets, and says if its state or token is the wrong kind of thing."""
         sockets, plain, daemon = self.place(), self.file(b""), Process("alone", self.place())
         argv = [self.host.lab.tools.godwitd, "--config", str(plain), "--base", str(self.save(0)), "--run", str(sockets)]
         check(f"{plain} is not a directory" in run([*argv, "--state", str(plain)]).stderr, "the state was not named")
+        for token, says in (("godwit-join-1:SECRET", "the token itself"), (str(self.host.dir), "is a directory")):
+            said = run([*argv[:3], "--run", str(sockets), "--state", str(self.place()), "--join", token]).stderr
+            check(says in said and "SECRET" not in said, said)
         daemon.start([*argv, "--state", str(self.place())])
         wait_for("the daemon listens", 30, (sockets / "control.sock").exists, [daemon])
         daemon.kill()

@@ -31,6 +31,8 @@ int gw_identity_read_file(struct gw_fs *fs, const char *path, size_t max, uint8_
 	if (err)
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
+	if (!err && st.type == GW_FILE_DIR)
+		err = gw_diag_set(why, GW_EINVAL, "%s is a directory; name the file itself", path);
 	if (!err && st.size > max)
 		err = gw_diag_set(why, GW_ELIMIT, "%s is too large: it has %llu bytes, and the limit is %zu", path,
 				  (unsigned long long)st.size, max);

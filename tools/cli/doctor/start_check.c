@@ -137,8 +137,8 @@ static int is_here(const struct addrinfo *a)
 	return here;
 }
 
-/* The host is the first n bytes of the address. A name that does not resolve is a mistake, unless --other-host is
- * given. */
+/* The host is the first n bytes of the address. A listener's name that does not resolve is a mistake, unless
+ * --other-host is given. */
 static int check_host(struct start *s, const char *key, const char *address, size_t n, int local)
 {
 	struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
@@ -149,6 +149,10 @@ static int check_host(struct start *s, const char *key, const char *address, siz
 	if (!strncmp(key, "network.", 8) && if_nametoindex(host))
 		return 0;
 	err = getaddrinfo(host, NULL, &hints, &found);
+	if (err && !local) { /* The gate resolves the name again for as long as it cannot connect. */
+		(void)fprintf(stderr, "godwit: warning: %s = %s: cannot resolve %s yet\n", key, address, host);
+		return 0;
+	}
 	if (err) {
 		err = WRONG("cannot resolve %s (%s); correct the name, or use an IP address", host, gai_strerror(err));
 		return arg_flag(s->a, "other-host") ? judge(s, err, key, address)
