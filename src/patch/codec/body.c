@@ -8,9 +8,10 @@
 
 #include "base/err.h"
 #include "base/num.h"
+#include "patch/codec/planes.h"
 #include "patch/fingerprint.h"
 
-enum { CHECK_BYTES = 4, RAW_MAX = GW_TILE_ELEMENTS_MAX * 8, LEVEL = 3, SPARSE = 16 };
+enum { CHECK_BYTES = 4, RAW_MAX = GW_TILE_ELEMENTS_MAX * 8, SPARSE = 16 };
 
 _Static_assert(sizeof(struct gw_hash) >= sizeof(crypto_generichash_state), "room for libsodium's state");
 
@@ -42,7 +43,7 @@ void gw_hash_of(const void *p, size_t bytes, uint8_t *out, size_t n)
 struct gw_packer {
 	struct gw_coder *coder;
 	ZSTD_CCtx *zstd;
-	uint8_t *planes; /* RAW_MAX, made when first needed */
+	uint8_t *planes; /* RAW_MAX for the planes and RAW_MAX for a second frame, made when first needed */
 };
 
 int gw_packer_new(struct gw_packer **out)
@@ -77,20 +78,6 @@ struct gw_coder *gw_packer_coder(struct gw_packer *k)
 	return k->coder;
 }
 
-static void to_planes(const uint8_t *p, size_t n, unsigned width, uint8_t *out)
-{
-	for (unsigned b = 0; b < width; b++)
-		for (size_t i = b; i < n; i += width)
-			*out++ = p[i];
-}
-
-static void from_planes(const uint8_t *p, size_t n, unsigned width, uint8_t *out)
-{
-	for (unsigned b = 0; b < width; b++)
-		for (size_t i = b; i < n; i += width)
-			out[i] = *p++;
-}
-
 uint32_t gw_body_base(const struct gw_tile_changes *c, unsigned width)
 {
 	uint64_t bits[2] = {0, 0}, places[2] = {0, 0};
@@ -119,19 +106,29 @@ static size_t finish(uint8_t *out, enum gw_patch_mode mode, size_t payload_bytes
 int gw_body_pack(struct gw_packer *k, const uint8_t *p, size_t n, unsigned width, uint8_t *out, size_t *size)
 {
 	enum gw_patch_mode mode = width > 1 ? GW_MODE_PLANES : GW_MODE_ZSTD;
+	const uint8_t *planes = p;
 	size_t got;
 
 	assert(n && n <= RAW_MAX && n % width == 0);
+	if (!k->planes)
+		k->planes = malloc((size_t)2 * RAW_MAX);
+	if (!k->planes)
+		return GW_ENOMEM;
 	if (mode == GW_MODE_PLANES) {
-		if (!k->planes)
-			k->planes = malloc(RAW_MAX);
-		if (!k->planes)
-			return GW_ENOMEM;
-		to_planes(p, n, width, k->planes);
+		gw_planes_split(p, n, width, k->planes);
+		planes = k->planes;
 	}
 	/* It must save something: room for n - 1 bytes. */
-	got = ZSTD_compressCCtx(k->zstd, out + 1, n - 1, mode == GW_MODE_PLANES ? k->planes : p, n, LEVEL);
-	if (ZSTD_isError(got)) {
+	got = gw_planes_code_entropy(k->zstd, planes, n, width, out + 1, n - 1);
+	if (gw_planes_may_repeat(p, n, width)) {
+		size_t searched = gw_planes_code_repeats(k->zstd, planes, n, k->planes + RAW_MAX, n - 1);
+
+		if (searched && (!got || searched <= got)) {
+			memcpy(out + 1, k->planes + RAW_MAX, searched);
+			got = searched;
+		}
+	}
+	if (!got) {
 		mode = GW_MODE_RAW;
 		memcpy(out + 1, p, n);
 		got = n;
@@ -247,7 +244,7 @@ int gw_body_unpack(struct gw_unpacker *u, enum gw_patch_mode mode, const uint8_t
 			return GW_ENOMEM;
 		err = unzstd(u, payload, payload_bytes, n, u->planes);
 		if (!err)
-			from_planes(u->planes, n, width, out);
+			gw_planes_join(u->planes, n, width, out);
 		*raw = out;
 		return err;
 	default:

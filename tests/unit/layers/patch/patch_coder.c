@@ -619,6 +619,70 @@ START_TEST(regular_new_bits_are_short)
 }
 END_TEST
 
+/* A bf16 value from a bell curve, as in a trained tensor. */
+static uint16_t bell_bf16(struct gw_rng *rng)
+{
+	float sum = 0;
+	uint32_t bits;
+
+	for (int i = 0; i < 4; i++)
+		sum += ((float)gw_rng_below(rng, 1 << 20) / (1 << 20) - 0.5F) * 0.1F;
+	memcpy(&bits, &sum, sizeof bits);
+	return (uint16_t)(bits >> 16);
+}
+
+START_TEST(whole_tensors_are_small)
+{
+	/* The bf16 values fill the top of each element and repeat after `period` elements. */
+	static const struct {
+		unsigned width;
+		size_t count, period;
+		double share;
+	} cases[] = {
+		{2, 524288, 524288, 0.68}, {2, 110591, 110591, 0.68}, {4, 200003, 200003, 0.34},
+		{8, 70001, 70001, 0.17},   {2, 524288, 262143, 0.37}, {2, 524288, 577, 0.002},
+		{2, 524288, 1, 0.001},	   {2, 577, 577, 0.8},
+	};
+	const unsigned width = cases[_i].width;
+	const size_t n = cases[_i].count * width;
+	uint8_t *in = calloc(1, n), *out = malloc(n);
+	uint8_t *body = malloc(n + GW_BODY_EXTRA), *again = malloc(n + GW_BODY_EXTRA);
+	const uint8_t *payload, *raw;
+	struct gw_packer *k;
+	struct gw_unpacker *u;
+	struct gw_rng rng;
+	enum gw_patch_mode mode;
+	size_t size, size_again, bytes;
+	uint32_t base;
+
+	for (size_t i = 0; i < cases[_i].count; i++) {
+		if (i % cases[_i].period == 0)
+			gw_rng_init(&rng, 1);
+		gw_put_le16(in + (i + 1) * width - 2, bell_bf16(&rng));
+	}
+	ck_assert_int_eq(gw_packer_new(&k), 0);
+	ck_assert_int_eq(gw_unpacker_new(&u), 0);
+	ck_assert_int_eq(gw_body_pack(k, in, n, width, body, &size), 0);
+	ck_assert_double_le((double)size / (double)n, cases[_i].share);
+	ck_assert_int_eq(gw_body_open(body, size, &mode, &payload, &bytes, &base), 0);
+	ck_assert_int_eq(gw_body_unpack(u, mode, payload, bytes, n, width, out, &raw), 0);
+	ck_assert_mem_eq(raw, in, n);
+	/* What a packer did before, including a frame that it abandoned, does not affect the bytes. */
+	for (size_t i = 0; i < n; i++)
+		out[i] = (uint8_t)gw_rng_below(&rng, 256);
+	ck_assert_int_eq(gw_body_pack(k, out, n, 1, again, &size_again), 0);
+	ck_assert_int_eq(gw_body_pack(k, in, n, width, again, &size_again), 0);
+	ck_assert_uint_eq(size_again, size);
+	ck_assert_mem_eq(again, body, size);
+	gw_packer_free(k);
+	gw_unpacker_free(u);
+	free(in);
+	free(out);
+	free(body);
+	free(again);
+}
+END_TEST
+
 TCase *patch_coder_case(void)
 {
 	TCase *t = tcase_create("coder");
@@ -633,6 +697,7 @@ TCase *patch_coder_case(void)
 	tcase_add_test(t, samples_add_up);
 	tcase_add_test(t, coder_takes_any_bytes);
 	tcase_add_test(t, bodies_take_the_shortest_form);
+	tcase_add_loop_test(t, whole_tensors_are_small, 0, 8);
 	tcase_add_test(t, any_wrong_bit_under_a_change_shows);
 	tcase_add_test(t, regular_new_bits_are_short);
 	return t;
