@@ -5,6 +5,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include "io/os/thread.h"
 
@@ -14,6 +15,7 @@ struct round {
 	void *arg;
 	size_t failed; /* lowest index that failed */
 	int err;
+	uint64_t core_ns[GW_POOL_MODEL_WIDTH]; /* processor time of the tasks that each modelled core has taken */
 };
 
 struct threads {
@@ -31,6 +33,60 @@ struct threads {
 /* The pool that this thread is running a task of. */
 static __thread const struct threads *inside;
 
+static pthread_mutex_t usage_lock = PTHREAD_MUTEX_INITIALIZER;
+static struct gw_pool_usage usage;
+
+static uint64_t read_clock_ns(clockid_t clock)
+{
+	struct timespec now = {0, 0};
+
+	(void)clock_gettime(clock, &now);
+	return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
+}
+
+/* Gives the task to the modelled core that is free first. */
+static void count_task(struct round *r, uint64_t ns)
+{
+	unsigned first = 0;
+
+	for (unsigned i = 1; i < GW_POOL_MODEL_WIDTH; i++)
+		if (r->core_ns[i] < r->core_ns[first])
+			first = i;
+	r->core_ns[first] += ns;
+}
+
+static void count_round(const struct round *r)
+{
+	uint64_t sum = 0, longest = 0;
+
+	for (unsigned i = 0; i < GW_POOL_MODEL_WIDTH; i++) {
+		sum += r->core_ns[i];
+		if (r->core_ns[i] > longest)
+			longest = r->core_ns[i];
+	}
+	pthread_mutex_lock(&usage_lock);
+	usage.task_ns += sum;
+	usage.span_ns += longest;
+	usage.rounds++;
+	pthread_mutex_unlock(&usage_lock);
+}
+
+void gw_pool_usage_read(struct gw_pool_usage *out)
+{
+	pthread_mutex_lock(&usage_lock);
+	*out = usage;
+	pthread_mutex_unlock(&usage_lock);
+	out->process_ns = read_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
+}
+
+double gw_pool_serial_share(const struct gw_pool_usage *before, const struct gw_pool_usage *after)
+{
+	const double all = (double)(after->process_ns - before->process_ns), ideal = all / GW_POOL_MODEL_WIDTH;
+	const double lasts = all - (double)(after->task_ns - before->task_ns) + (double)(after->span_ns - before->span_ns);
+
+	return lasts > ideal && all > 0 ? (lasts - ideal) / (all - ideal) : 0;
+}
+
 /* Takes tasks until none is left or one failed. Called and left with the lock held. */
 static void work(struct threads *t, struct round *r, unsigned worker)
 {
@@ -39,11 +95,15 @@ static void work(struct threads *t, struct round *r, unsigned worker)
 	inside = t;
 	while (r->next < r->n && !r->err) {
 		size_t i = r->next++;
+		uint64_t ns;
 		int err;
 
 		pthread_mutex_unlock(&t->lock);
+		ns = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
 		err = r->task(r->arg, i, worker);
+		ns = read_clock_ns(CLOCK_THREAD_CPUTIME_ID) - ns;
 		pthread_mutex_lock(&t->lock);
+		count_task(r, ns);
 		if (err && (!r->err || i < r->failed)) {
 			r->err = err;
 			r->failed = i;
@@ -78,7 +138,7 @@ static void *run_thread(void *arg)
 static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct threads *t = pool->ctx;
-	struct round r = {n, 0, task, arg, SIZE_MAX, 0};
+	struct round r = {n, 0, task, arg, SIZE_MAX, 0, {0}};
 
 	assert(inside != t);
 	pthread_mutex_lock(&t->turn);
@@ -94,6 +154,8 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 		pthread_cond_wait(&t->end, &t->lock);
 	pthread_mutex_unlock(&t->lock);
 	pthread_mutex_unlock(&t->turn);
+	if (!inside) /* a round inside another pool's task is already part of that task */
+		count_round(&r);
 	return r.err;
 }
 

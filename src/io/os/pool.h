@@ -8,6 +8,8 @@
 #ifndef GW_IO_OS_POOL_H
 #define GW_IO_OS_POOL_H
 
+#include <stdint.h>
+
 #include "base/err.h"
 #include "base/pool.h"
 
@@ -17,5 +19,27 @@ enum { GW_POOL_WIDTH_MAX = 1024 };
 int gw_pool_threads_init(struct gw_pool *pool, unsigned width, struct gw_diag *why);
 /* No run may be under way. Does nothing on a zeroed pool. */
 void gw_pool_threads_free(struct gw_pool *pool);
+
+/*
+ * Counters for all thread pools of this process since it started, in processor time, so that they mean the same on a
+ * busy or small machine. To measure a piece of work, read them before and after it and subtract. Callers size their
+ * rounds by the pool's width, so the pool should have GW_POOL_MODEL_WIDTH workers, however many cores there are.
+ */
+enum { GW_POOL_MODEL_WIDTH = 64 };
+struct gw_pool_usage {
+	uint64_t process_ns; /* of all threads, inside and outside tasks */
+	uint64_t task_ns;    /* inside the tasks of finished rounds; a round is one call of `run` */
+	uint64_t span_ns;    /* how long those rounds would last if GW_POOL_MODEL_WIDTH cores took the tasks in turn */
+	uint64_t rounds;
+};
+void gw_pool_usage_read(struct gw_pool_usage *out);
+
+/*
+ * The serial share of the work between two readings, from 0 to 1. On W = GW_POOL_MODEL_WIDTH cores, the work lasts
+ * T = process_ns - task_ns + span_ns. The result is the s for which Amdahl's law gives that time:
+ * T = process_ns * (s + (1 - s) / W). It counts both the time outside tasks and the cores that idle at the end of a
+ * round. It does not count waiting for disks, or limits of memory bandwidth.
+ */
+double gw_pool_serial_share(const struct gw_pool_usage *before, const struct gw_pool_usage *after);
 
 #endif
