@@ -1,0 +1,107 @@
+"""Takes one mesh through the first version, the steps of each way and a newcomer."""
+from dataclasses import dataclass
+
+import phases
+from meter import Meter
+from model import PATIENCE, Model
+from phases import Moments, Passage
+from putting import POLICY, check
+from serving import Island, pid_of, use_defaults
+from ways import WAYS, Directory
+
+from mesh import Json, Lab
+
+
+@dataclass(frozen=True)
+class Steps:
+    """The averages are for each step, and cover everything from the restart to the end of the last step."""
+
+    restart: Passage
+    steady: list[Passage]
+    average: phases.Phases
+
+
+@dataclass(frozen=True)
+class Outcome:
+    first: Passage
+    steps: dict[str, Steps]
+    newcomer: Passage
+
+
+class Course:
+    def __init__(self, lab: Lab, meter: Meter, model: Model) -> None:
+        self.lab, self.meter, self.model, self.version = lab, meter, model, 0
+        self.trainer = lab.add_host("trainer", "eu", publishes=[POLICY])
+        use_defaults(self.trainer)
+        lab.start_first(self.trainer)
+        meter.trainer.watch(pid_of(self.trainer.process))
+        self.island = Island("island", self.trainer, meter.island)
+        self.island.join()
+        self.wait_for_contact()
+
+    def ledger(self, *options: str) -> Json:
+        return self.lab.tools.json("ledger", *options, "--run", str(self.trainer.sockets), ok=(0, 4, 8))
+
+    def entry(self) -> Json:
+        entry: Json = self.ledger("--version", str(self.version))["versions"][0]
+        return entry
+
+    def wait_for_contact(self) -> None:
+        self.lab.wait("the island answers the trainer's host", 60, lambda: self.ledger()["summary"]["answered"] == 2, 0.2)
+
+    def idle(self) -> float:
+        return float(self.lab.wait("both hosts are idle", PATIENCE, self.meter.idle_since, 0))
+
+    def publish(self, way: Directory, restarted: float | None = None) -> Passage:
+        way.prepare(self.version)
+        handed = self.meter.now()
+        way.hand_over(self.version)
+        unpacked = None if self.version else self.island.load()
+        seen = Moments(handed, self.island.wait_for(self.version), self.idle(), unpacked, restarted)
+        return phases.of_version(self.meter, seen, self.entry(), self.island.host.name)
+
+    def restart(self) -> None:
+        with self.meter.trainer.reaping(pid_of(self.trainer.process)):
+            check(self.trainer.process.stop(PATIENCE) == 0, "the trainer's daemon did not stop cleanly")
+        self.trainer.start()
+        self.meter.trainer.watch(pid_of(self.trainer.process))
+        self.wait_for_contact()
+        self.idle()
+
+    def steps(self, way: Directory, steady: int) -> Steps:
+        start, passages = self.meter.now(), []
+        self.restart()
+        for i in range(1 + steady):
+            self.version += 1
+            passages.append(self.publish(way, None if i else start))
+            if i == steady - steady % 2:  # After an even number of steps, an engine that ignored them would pass.
+                self.island.verify(self.model, self.version)
+        end = self.meter.now()
+        average = {host: account.between(start, end).per(len(passages))
+                   for host, account in (("trainer", self.meter.trainer), ("island", self.meter.island))}
+        return Steps(passages[0], passages[1:], average)
+
+    def newcomer(self) -> Passage:
+        """It takes the place of the island, so that the machine holds only one engine."""
+        self.island.remove()
+        self.island = Island("newcomer", self.trainer, self.meter.island)
+        started = self.meter.now()
+        self.island.join()
+        unpacked = self.island.load()
+        seen = Moments(started, self.island.wait_for(self.version), self.idle(), unpacked)
+        self.island.verify(self.model, self.version)
+        return phases.of_newcomer(self.meter, seen, self.entry(), self.island.host.name)
+
+
+def run(model: Model, names: list[str], steady: int, keep: bool) -> Outcome:
+    """The first of the ways publishes the first version."""
+    with Lab(model.tools.build, ["eu"], [POLICY], keep) as lab, Meter() as meter:
+        course, steps = Course(lab, meter, model), {}
+        opener = WAYS[names[0]](model, course.trainer, meter.trainer)
+        first = course.publish(opener)
+        opener.close()
+        for name in names:
+            way = WAYS[name](model, course.trainer, meter.trainer)
+            steps[name] = course.steps(way, steady)
+            way.close()
+        return Outcome(first, steps, course.newcomer())

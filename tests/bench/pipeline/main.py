@@ -1,0 +1,48 @@
+#!/usr/bin/python3
+"""The whole way from a trainer to an engine, through real daemons. tests/bench/README describes the method and the variables."""
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
+from common import BUILD, KEEP, main  # isort: skip
+
+import baselines
+import course
+import report
+from model import GB, Model
+from putting import check
+from ways import WAYS
+
+from mesh import Tools
+from procs import short_temp_dir
+
+
+def setting(name: str, default: str) -> list[str]:
+    return (os.environ.get(name) or default).replace(",", " ").split()
+
+
+def measure(tools: Tools, size: float, ways: list[str], steps: int) -> report.Size:
+    with tempfile.TemporaryDirectory(prefix="godwit-", dir=short_temp_dir()) as root:
+        model = Model(tools, Path(root), size)
+        measured = report.Size(model.bytes, baselines.measure(model))
+        report.baselines(measured)
+        for group in [ways] if size >= float(setting("SHARE_FROM", "1")[0]) * GB else [[way] for way in ways]:
+            report.outcome(measured, course.run(model, group, steps, KEEP))
+    return measured
+
+
+def bench() -> None:
+    ways, steps = setting("WAYS", " ".join(WAYS)), int(setting("STEPS", "4")[0])
+    check(set(ways) <= set(WAYS) and len(set(ways)) == len(ways), f"WAYS must name some of {', '.join(WAYS)}, each once")
+    check(steps > 0, "STEPS must be at least 1")
+    tools = Tools(Path(os.environ.get("OLD") or BUILD))
+    sizes = [measure(tools, gb * GB, ways, steps) for gb in sorted(map(float, setting("SIZES", "0.4 4")))]
+    if len(sizes) > 1:
+        report.growth(sizes[0], sizes[-1])
+    report.budget(sizes[-1])
+
+
+if __name__ == "__main__":
+    main(bench)

@@ -1,0 +1,31 @@
+"""A trainer's rank, in a process of its own: rank.py SOCKETS V0 V1.
+
+For each version number on standard input, it publishes that version and prints the number. Its weights are the mapped files.
+"""
+import os
+import sys
+from pathlib import Path
+
+from sanitizer import preload_runtime
+
+import example
+from godwit import Publisher
+
+
+def main(sockets: str, *folders: str) -> None:
+    sides = [{name: bits.view("u2").reshape(shape) for name, _, shape, bits in example.checkpoint(Path(f))} for f in folders]
+    for side in sides:
+        for bits in side.values():
+            bits.reshape(-1)[::2048].max()  # A trainer's weights cause no page faults.
+    publisher = None
+    print("ready", flush=True)
+    for line in sys.stdin:
+        publisher = publisher or Publisher(checkpoint=folders[0], daemon=sockets, timeout=1800)
+        if version := int(line):
+            publisher.publish(sides[version % 2], version)
+        print(version, flush=True)
+
+
+if __name__ == "__main__":
+    preload_runtime(os.environ["GODWIT_LIBRARY"])
+    main(*sys.argv[1:])

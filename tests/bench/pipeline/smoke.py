@@ -1,0 +1,37 @@
+#!/usr/bin/python3
+"""The pipeline benchmark runs with a tiny model, and prints every case and every aim. Nothing here depends on a time."""
+import os
+import re
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
+from common import main, together  # isort: skip
+
+from putting import check
+
+from procs import run
+
+
+def prints(patterns: list[str], **settings: str) -> None:
+    done = run([sys.executable, str(Path(__file__).with_name("main.py"))], 240, {**os.environ, "OLD": "", "STEPS": "1", **settings})
+    missing = [p for p in patterns if not re.search(p, done.stdout)]
+    check(not done.returncode and not missing,
+          f"the benchmark ended with status {done.returncode} and did not print {missing}:\n{done.stdout}{done.stderr}")
+
+
+def all_ways() -> None:
+    ways = ("directory", "watcher", "slime", "publisher")
+    prints([*(rf"{way}, {case}: serving after" for way in ways for case in ("restart", "steady")),
+            *(rf"pipeline\.{way}\.{figure} \S+ \S+ aim=" for way in ways for figure in ("step.cpu", "step.wall", "average.written")),
+            r"directory\.anchor\.size 0\.[67]", "publisher, newcomer: serving after", "Budget: computed", r"500 GB +slime +steady"],
+           SIZES="0.004", WAYS=" ".join(ways), SHARE_FROM="0")
+
+
+def two_sizes() -> None:
+    prints([rf"publisher\.{case}\.growth " for case in ("first", "restart", "steady", "newcomer")],
+           SIZES="0.002 0.004", WAYS="publisher")
+
+
+if __name__ == "__main__":
+    main(lambda: together(all_ways, two_sizes))
