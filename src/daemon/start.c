@@ -11,19 +11,16 @@
 #include "daemon/core_inside.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
+#include "io/os/thread.h"
 #include "trust/role.h"
 
-enum { JOBS_MAX = 8192, WORKERS_DEFAULT_MAX = 8 };
+enum { JOBS_MAX = 8192, WORKERS_MAX = 256 };
 
 #define EXPIRE_NS 30000000000ull
 
 static unsigned worker_count(const struct gw_config *c)
 {
-	long cores = sysconf(_SC_NPROCESSORS_ONLN);
-
-	if (c->limits_workers)
-		return (unsigned)c->limits_workers;
-	return cores < 1 ? 1 : cores > WORKERS_DEFAULT_MAX ? WORKERS_DEFAULT_MAX : (unsigned)cores;
+	return (unsigned)(c->limits_workers ? c->limits_workers : gw_min_u64(gw_thread_cpus(), WORKERS_MAX));
 }
 
 static int make_folders(const struct gw_config *c, struct gw_fs *fs, struct gw_diag *why)

@@ -83,12 +83,10 @@ static const struct gw_tensor *twin(const struct gw_checkpoint *with, const stru
 	return NULL;
 }
 
-void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next,
-		   const char *keep)
+void gw_cover_init(struct gw_cover *c)
 {
-	*c = (struct gw_cover){.base = base, .next = next, .keep = {.config = gw_model_config_of(base), .patterns = keep}};
-	for (uint32_t i = 0; i < gw_checkpoint_tensors(next); i++)
-		gw_keep_supplied(&c->keep, gw_checkpoint_tensor(next, i)->name);
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c->next); i++)
+		gw_keep_supplied(&c->keep, gw_checkpoint_tensor(c->next, i)->name);
 }
 
 /* A tensor of a part that was not loaded is never tied, although it may have begun as a copy of the embeddings. */
@@ -97,7 +95,11 @@ static const struct gw_tensor *tied_to(const struct gw_cover *c, const struct gw
 {
 	if (c->keep.config.untied || gw_model_config_part(&c->keep.config, t->name) != GW_PART_MAIN)
 		return NULL;
-	return twin(with, t, without);
+	if (with == c->next) {
+		with = c->saved;
+		t = gw_checkpoint_find(with, t->name);
+	}
+	return t ? twin(with, t, without) : NULL;
 }
 
 const struct gw_tensor *gw_cover_source(const struct gw_cover *c, const struct gw_tensor *t)
@@ -207,10 +209,10 @@ int gw_cover_check(struct gw_cover *c, struct gw_diag *why)
 	note_renamed(&f[0], &missing, &extra);
 	note_gaps(&f[1], &missing);
 	note_gaps(&f[2], &extra);
-	c->missing = f[1].count;
 	for (uint32_t i = 0; i < gw_checkpoint_tensors(base); i++)
 		note_form(&f[3], gw_checkpoint_tensor(base, i),
 			  gw_checkpoint_find(next, gw_checkpoint_tensor(base, i)->name));
+	c->only_missing = !f[0].count && !f[2].count && !f[3].count;
 	for (size_t i = 0; i < sizeof f / sizeof *f && n < sizeof text; i++)
 		if (f[i].count)
 			n += (size_t)snprintf(text + n, sizeof text - n, "%s%u %s (%s)", n ? "; " : "", f[i].count,

@@ -17,15 +17,15 @@ int gw_cover_shards(const struct gw_checkpoint *next, struct gw_diag *why);
 /* A comparison of a directory with the base. */
 struct gw_cover {
 	const struct gw_checkpoint *base, *next;
+	const struct gw_checkpoint *saved; /* `next` before it was converted, where its bits are compared */
 	/* gw_cover_check counts what is kept, and sets `tied`. */
 	struct gw_keep keep;
 	const char *tied; /* the name of a tied tensor that only one of the two has, or NULL */
-	uint32_t missing; /* how many of the base's tensors are neither supplied nor kept */
+	int only_missing; /* the directory's only fault is that it lacks tensors */
 };
 
-/* keep: the user's patterns, or NULL. */
-void gw_cover_init(struct gw_cover *c, const struct gw_checkpoint *base, const struct gw_checkpoint *next,
-		   const char *keep);
+/* The caller sets the three checkpoints, keep.config and keep.patterns, zeroes the rest, and then calls this. */
+void gw_cover_init(struct gw_cover *c);
 
 /* GW_EBASE counts and names what is missing, extra, renamed, or of another dtype or shape. */
 int gw_cover_check(struct gw_cover *c, struct gw_diag *why);

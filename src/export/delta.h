@@ -44,9 +44,9 @@ int gw_delta_decode(const struct gw_delta *d, const struct gw_delta_tensor *t, s
 /* Reads the index at path. A file, and a folder without an index, are GW_DELTA_NONE. */
 int gw_delta_read(struct gw_delta *out, struct gw_fs *fs, const char *path, struct gw_diag *why);
 
-/* Writes the new bytes of all tensors of `frames`, in its order and without gaps, to the file. Without a file: checks
- * that `base` holds them already. Errors name the tensor. */
+/* Gives the sink the new bytes of all tensors of `frames`. Without a sink: checks that `base` holds them already. Errors
+ * name the tensor. */
 int gw_delta_expand(const struct gw_delta *d, const struct gw_checkpoint *frames, const struct gw_checkpoint *base,
-		    struct gw_fs *fs, struct gw_file *file, struct gw_pool *pool, struct gw_diag *why);
+		    const struct gw_tensor_sink *sink, struct gw_pool *pool, struct gw_diag *why);
 
 #endif

@@ -40,8 +40,7 @@ int gw_delta_read(struct gw_delta *out, struct gw_fs *fs, const char *path, stru
 struct expansion {
 	const struct gw_delta *d;
 	const struct gw_checkpoint *frames;
-	struct gw_fs *fs;
-	struct gw_file *file;
+	const struct gw_tensor_sink *sink;
 	struct row *rows;	/* one a tensor of frames */
 	struct failure *failed; /* one a worker */
 	uint32_t shard;		/* whose checksums are being read */
@@ -50,7 +49,8 @@ struct expansion {
 struct row {
 	struct gw_delta_tensor tensor;
 	const struct expansion *x;
-	uint64_t offset; /* in the file */
+	const char *name;
+	unsigned worker;
 };
 
 struct failure {
@@ -90,7 +90,7 @@ static int put(void *ctx, uint64_t at, const uint8_t *p, size_t n)
 {
 	const struct row *r = ctx;
 
-	return gw_fs_pwrite(r->x->fs, r->x->file, p, n, r->offset + at);
+	return r->x->sink->put(r->x->sink->ctx, r->name, at, p, n, r->worker);
 }
 
 static int plan_row(struct expansion *x, uint32_t i, const struct gw_checkpoint *base, struct gw_diag *why)
@@ -103,8 +103,8 @@ static int plan_row(struct expansion *x, uint32_t i, const struct gw_checkpoint 
 	if (!r->tensor.sum[0])
 		return gw_diag_set(why, GW_EMALFORMED, "tensor %.200s has no checksum", t->name);
 	r->x = x;
-	r->offset = i ? r[-1].offset + r[-1].tensor.bytes : 0;
-	r->tensor.frame = x->file ? t->p : NULL;
+	r->name = t->name;
+	r->tensor.frame = x->sink ? t->p : NULL;
 	r->tensor.frame_bytes = t->bytes;
 	r->tensor.old = old->p;
 	r->tensor.bytes = old->bytes;
@@ -118,6 +118,7 @@ static int decode_row(void *ctx, size_t i, unsigned worker)
 	struct expansion *x = ctx;
 	struct failure *f = &x->failed[worker];
 
+	x->rows[i].worker = worker;
 	if (!f->err && (f->err = gw_delta_decode(x->d, &x->rows[i].tensor, &f->why)))
 		(void)gw_diag_wrap(&f->why, f->err, "tensor %.200s",
 				   gw_checkpoint_tensor(x->frames, (uint32_t)i)->name);
@@ -125,11 +126,10 @@ static int decode_row(void *ctx, size_t i, unsigned worker)
 }
 
 int gw_delta_expand(const struct gw_delta *d, const struct gw_checkpoint *frames, const struct gw_checkpoint *base,
-		    struct gw_fs *fs, struct gw_file *file, struct gw_pool *pool, struct gw_diag *why)
+		    const struct gw_tensor_sink *sink, struct gw_pool *pool, struct gw_diag *why)
 {
 	uint32_t n = gw_checkpoint_tensors(frames);
-	struct expansion x = {d, frames, fs, file, calloc(n + 1, sizeof *x.rows), calloc(pool->width, sizeof *x.failed),
-			      0};
+	struct expansion x = {d, frames, sink, calloc(n + 1, sizeof *x.rows), calloc(pool->width, sizeof *x.failed), 0};
 	int err = x.rows && x.failed ? 0 : GW_ENOMEM;
 
 	for (; !err && x.shard < gw_checkpoint_shards(frames); x.shard++)

@@ -121,6 +121,18 @@ struct gw_model_config gw_model_config_read(const void *text, size_t n)
 	return c;
 }
 
+int gw_model_config_is_json(const void *text, size_t n)
+{
+	struct gw_json j;
+	int first;
+
+	gw_json_init(&j, text, n);
+	j.python = 1;
+	first = gw_json_peek(&j);
+	gw_json_skip(&j);
+	return first == '{' && gw_json_peek(&j) < 0 && !j.err;
+}
+
 struct gw_model_config gw_model_config_of(const struct gw_checkpoint *c)
 {
 	const struct gw_other_file *f = gw_checkpoint_find_other(c, "config.json");

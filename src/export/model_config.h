@@ -24,6 +24,8 @@ enum gw_model_part { GW_PART_MAIN, GW_PART_MTP, GW_PART_VISION, GW_PART_PROJECTO
 /* A key counts at the top level or, if it is absent there, in text_config. Keys of other parts of the model, such as
  * vision_config, do not count. Text that is not a JSON object gives the defaults, which are all zero. */
 struct gw_model_config gw_model_config_read(const void *text, size_t n);
+/* Whether Python could read the text as a JSON object. */
+int gw_model_config_is_json(const void *text, size_t n);
 struct gw_model_config gw_model_config_of(const struct gw_checkpoint *c);
 
 enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const char *tensor);

@@ -67,14 +67,32 @@ static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 	return o->wanted && !o->whole && o->here_ns && now >= o->here_ns + NOWHERE_NS;
 }
 
+/* From the newest anchor, over its skip, to the newest version. */
+static int is_on_newest_way(const struct gw_head *h, const struct gw_manifest *m)
+{
+	const struct gw_head_entry *anchor = h->anchor_count ? &h->anchors[h->anchor_count - 1] : NULL;
+	uint64_t start = anchor ? anchor->to : 0;
+
+	if (!anchor || memcmp(m->run, h->run, sizeof m->run))
+		return 0;
+	for (const struct gw_head_entry *skip = h->skips; skip < h->skips + h->skip_count; skip++) {
+		if (skip->from == anchor->to && gw_digest_equal(&m->id, &skip->manifest))
+			return 1;
+		if (skip->from == anchor->to)
+			start = skip->to;
+	}
+	return gw_digest_equal(&m->id, &anchor->manifest) || (m->kind == GW_KIND_TRANSITION && m->from >= start);
+}
+
 /* Published here, and the head's own or newer: on a full disk none may be signed. Perhaps nobody else has it, and those who are
- * a step behind would have to take an anchor. */
+ * a step behind would have to take an anchor. The way to it stays too, even where this host's own engine could not take it,
+ * because the publisher loads its base from there. */
 static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 {
 	const struct gw_head *h = gw_board_head(n->board, m->policy);
 
 	return gw_name_listed(n->publishes, m->policy) &&
-	       (!h || m->created_ns > h->created_ns || gw_digest_equal(&m->id, &h->manifest));
+	       (!h || m->created_ns > h->created_ns || gw_digest_equal(&m->id, &h->manifest) || is_on_newest_way(h, m));
 }
 
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)

@@ -20,6 +20,11 @@ static int row_ok(const struct gw_tensor_row *row)
 	return 1;
 }
 
+uint64_t gw_tensor_row_bytes(const char *name, unsigned rank)
+{
+	return 2 + strlen(name) + 2 + 1 + 1 + 8 * (uint64_t)rank + 16;
+}
+
 void gw_tensor_table_begin(struct gw_wr *w, uint32_t rows)
 {
 	gw_wr_bytes(w, GW_MAGIC_TENSORS, GW_MAGIC_BYTES);

@@ -26,6 +26,10 @@ struct gw_tensor_row {
 	uint64_t print[2]; /* fingerprint after, patch/fingerprint.h */
 };
 
+/* The bytes of a table before its first row, and those of a row. */
+enum { GW_TENSOR_TABLE_HEADER = 20 };
+uint64_t gw_tensor_row_bytes(const char *name, unsigned rank);
+
 /* Writing: the count first, then that many rows in order. GW_EINVAL for a row that the reader would refuse. */
 void gw_tensor_table_begin(struct gw_wr *w, uint32_t rows);
 int gw_tensor_table_add(struct gw_wr *w, const struct gw_tensor_row *row);

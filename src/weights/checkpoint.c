@@ -195,6 +195,20 @@ int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const 
 	return 0;
 }
 
+int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struct gw_tensor *tensors, uint32_t n)
+{
+	struct gw_checkpoint *c = calloc(1, sizeof *c);
+
+	*out = NULL;
+	if (!c || !(c->path = strdup(name))) {
+		free(c);
+		return GW_ENOMEM;
+	}
+	gw_checkpoint_restate(c, tensors, n);
+	*out = c;
+	return 0;
+}
+
 void gw_checkpoint_close(struct gw_checkpoint *c)
 {
 	if (!c)

@@ -58,6 +58,12 @@ struct gw_other_file {
 	uint64_t bytes;
 };
 
+/* Takes bytes `at` to `at + n` of a tensor. Several workers may call it at once. */
+struct gw_tensor_sink {
+	int (*put)(void *ctx, const char *tensor, uint64_t at, const uint8_t *p, uint64_t n, unsigned worker);
+	void *ctx;
+};
+
 struct gw_checkpoint;
 
 /* Reads every file, and refuses subdirectories. This is for directories that Godwit wrote, and for --as-is. */
@@ -68,6 +74,8 @@ int gw_checkpoint_open_model(struct gw_checkpoint **out, struct gw_fs *fs, const
 typedef int gw_checkpoint_filter(const void *ctx, const char *name);
 int gw_checkpoint_open_with(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, gw_checkpoint_filter *also,
 			    const void *ctx, struct gw_diag *why);
+/* A checkpoint without files. The tensors are in order of names, and stay the caller's. `name` stands for its path. */
+int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struct gw_tensor *tensors, uint32_t n);
 /* One line that says what was left out, or "". */
 const char *gw_checkpoint_left_out(const struct gw_checkpoint *c);
 /* The name of a safetensors file that was left out because it holds the weights a second time, or NULL. */

@@ -15,7 +15,7 @@ struct gw_project_options {
 	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
 	const char *skip;		 /* shell patterns, separated by commas, for further weights to leave unquantised */
 	const struct gw_checkpoint *like; /* if not NULL, each tensor is stored as this checkpoint stores it */
-	int weights_only;		 /* write no files but the shards and their index */
+	int weights_only;		 /* for a stream, which also passes on tensors that are quantised already */
 	void (*left)(void *ctx, const char *weight); /* if not NULL, called for each matrix that stays unquantised */
 	void *left_ctx;
 	const struct gw_checkpoint *old; /* a projection whose scales stay where they fit, or NULL */
@@ -33,6 +33,17 @@ struct gw_project_report {
 int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_pool *pool,
 	       const struct gw_project_options *opt, const char *path, struct gw_project_report *report,
 	       struct gw_diag *why);
+
+/* A projection like a reference, without files. *out is NULL if no tensor needs converting, and is otherwise to be
+ * freed after an error too. Errors of all these calls go to `why`. */
+struct gw_project_stream;
+int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
+			  const struct gw_checkpoint *like, struct gw_pool *pool, struct gw_diag *why);
+/* The tensors that it makes. Those that are copied have the masters' bits, and for the others `p` is NULL. */
+const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_stream *s);
+/* Gives the sink the bits of the others. */
+int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink);
+void gw_project_stream_free(struct gw_project_stream *s);
 
 /* Whether the reference stores the master weight in a narrower dtype, or quantised. */
 int gw_project_would_convert(const struct gw_checkpoint *reference, const struct gw_tensor *master);

@@ -178,7 +178,8 @@ int gw_project_config(const struct gw_projection *p, const struct gw_other_file 
 	if (gw_json_peek(&s.j) >= 0)
 		(void)gw_json_fail(&s.j, GW_ETRAILING, "extra data follows the JSON object");
 	if (s.j.err)
-		return gw_diag_set(p->why, s.j.err, "%s/%s, byte %zu: %s", gw_checkpoint_path(p->masters), old->name,
+		return gw_diag_set(p->why, s.j.err, "%s/%s, byte %zu: %s; use the config.json of the unquantised model",
+				   gw_checkpoint_path(p->masters), old->name,
 				   s.j.at, s.j.what);
 	if (s.unsaid) {
 		gw_wr_print(w, "%s\n  \"quantization_config\": ", members ? "," : "");

@@ -1,9 +1,12 @@
-/* Inside a projection: project_plan.c decides, project.c writes tensors, project_config.c the JSON beside them. */
+/* Inside a projection: project_plan.c decides, project_bands.c converts tensors, project.c writes them,
+ * project_config.c the JSON beside them, and project_stream.c passes them on instead. */
 #ifndef GW_WEIGHTS_PROJECT_INSIDE_H
 #define GW_WEIGHTS_PROJECT_INSIDE_H
 
 #include "base/arena.h"
 #include "weights/project.h"
+
+enum { GW_PROJECT_PLAN_BYTES = 1 << 30 };
 
 enum gw_treatment { GW_COPIED, GW_CAST, GW_QUANTISED };
 
@@ -19,7 +22,8 @@ struct gw_project_item {
 	const struct gw_tensor *master;
 	enum gw_treatment treatment;
 	const struct gw_format *format; /* if it is quantised */
-	float global; /* 0 until it is known */
+	int measured;			/* `peak` and `global` are known, or about to be */
+	float peak, global;
 	struct gw_project_output out[GW_STORED_COUNT];
 };
 
@@ -41,8 +45,18 @@ int gw_project_plan(struct gw_projection *p);
 size_t gw_project_stacked_in(const struct gw_tensor *t);
 /* Gives the outputs of a shard their places, and appends its header. */
 int gw_project_header(struct gw_projection *p, uint32_t shard, struct gw_wr *w);
-/* Sets `global` of a weight and of those fused with it. */
-void gw_project_global(struct gw_projection *p, const struct gw_project_item *item);
+/* Lists a weight and those that are fused with it, and returns their number. */
+unsigned gw_project_fused(const struct gw_projection *p, const struct gw_project_item *item,
+			  struct gw_project_item *out[GW_FUSED_MAX]);
+
+/* --- project_bands.c --- */
+struct gw_project_store {
+	int (*wants)(void *ctx, const struct gw_project_item *item);
+	/* Takes bytes `at` to `at + n` of an output, on a worker. */
+	int (*put)(void *ctx, const struct gw_project_output *o, uint64_t at, const uint8_t *p, uint64_t n, unsigned worker);
+	void *ctx;
+};
+int gw_project_convert(struct gw_projection *p, const struct gw_project_store *to);
 
 /* --- project_like.c --- */
 int gw_project_is_master(const struct gw_tensor *t);

@@ -1,7 +1,6 @@
 /* What each tensor of the masters becomes; all that can be refused without reading weights is refused here. */
 #include <stdlib.h>
 
-#include "weights/half.h"
 #include "weights/project_inside.h"
 
 static enum gw_dtype unquantised_dtype(const struct gw_projection *p, const struct gw_tensor *t)
@@ -120,7 +119,7 @@ static int by_name(const void *name, const void *item)
 	return strcmp(name, ((const struct gw_project_item *)item)->master->name);
 }
 
-static unsigned fused_with(const struct gw_projection *p, const struct gw_project_item *item,
+unsigned gw_project_fused(const struct gw_projection *p, const struct gw_project_item *item,
 			   struct gw_project_item *out[GW_FUSED_MAX])
 {
 	char name[GW_FORMAT_NAME_MAX];
@@ -136,7 +135,7 @@ static int check_fused(const struct gw_projection *p, const struct gw_project_it
 {
 	struct gw_project_item *all[GW_FUSED_MAX];
 
-	for (unsigned i = 0, n = fused_with(p, item, all); i < n; i++)
+	for (unsigned i = 0, n = gw_project_fused(p, item, all); i < n; i++)
 		if (all[i]->treatment != GW_QUANTISED)
 			return gw_diag_set(p->why, GW_EUNSUP,
 					   "engines fuse %s with %s, so both or neither must be quantised",
@@ -184,37 +183,6 @@ int gw_project_plan(struct gw_projection *p)
 		return gw_diag_set(p->why, GW_EUNSUP, "%s has no matrix named MODULE.weight to quantise",
 				   gw_checkpoint_path(p->masters));
 	return err;
-}
-
-/* The larger of `peak` and the largest magnitude in the matrix. */
-static float peak_of(const struct gw_tensor *t, float peak)
-{
-	uint64_t n = t->shape[0] * t->shape[1];
-	uint8_t wide[4096];
-
-	if (t->dtype != GW_DT_F16)
-		return gw_quantise_peak(t->p, gw_dtype_width(t->dtype), n, peak);
-	for (uint64_t at = 0, count; at < n; at += count) {
-		count = gw_min_u64(n - at, sizeof wide / 4);
-		gw_half_widen(t->p + 2 * at, count, wide);
-		peak = gw_quantise_peak(wide, 4, count, peak);
-	}
-	return peak;
-}
-
-void gw_project_global(struct gw_projection *p, const struct gw_project_item *item)
-{
-	struct gw_project_item *all[GW_FUSED_MAX];
-	unsigned n = fused_with(p, item, all);
-	float peak = 0;
-
-	for (unsigned i = 0; i < n; i++) {
-		const struct gw_tensor *t = all[i]->master;
-
-		peak = peak_of(t, peak);
-	}
-	for (unsigned i = 0; i < n; i++)
-		all[i]->global = gw_quantise_global(peak, all[0]->out[GW_STORED_GLOBAL].old);
 }
 
 /* The widest first, so that every element is aligned. */

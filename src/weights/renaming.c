@@ -31,6 +31,7 @@ static const char *const synonyms[][2] = {
 	{".experts.down_proj", ".output_linear.weight"},
 	{".router.weight", ".router.layer.weight"},
 	{".mlp.gate.moe_statics.", ".mlp.moe_statics."},
+	{"lm_head.weight", "embed_out.weight"},
 };
 
 /* How a name begins in a loaded model, and how it may begin in the released checkpoint. The first two are for trainers

@@ -13,6 +13,7 @@
 #include "tests/unit/support/unit.h"
 #include "board/board.h"
 #include "clock.h"
+#include "daemon/publish/publish_way.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/net/links.h"
 #include "io/os/clock.h"
@@ -377,6 +378,7 @@ static int check_object(void *ctx, const struct gw_digest *id)
 static void check_published(struct host *h, const struct host_told *told)
 {
 	uint64_t newest = gw_publisher_newest(h->core->publishers.v[0]), published = atomic_load(&told->published);
+	struct gw_publish_job j;
 	char base[64], source[16];
 
 	if (published)
@@ -387,6 +389,9 @@ static void check_published(struct host *h, const struct host_told *told)
 	ck_assert_uint_le(newest, published);
 	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)newest);
+	ck_assert_int_eq(gw_publisher_hold(h->core->publishers.v[0], &j), 0);
+	ck_assert_msg(!gw_way_restore(&j, newest), "%s", j.result.why.text);
+	gw_publisher_let_go(h->core->publishers.v[0]);
 	ck_assert(same_tree(h->fs, base, source));
 	ck_assert(host_announces(h));
 	ck_assert_uint_gt(head_of(h)->sequence, atomic_load(&told->sequence));

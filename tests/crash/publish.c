@@ -12,6 +12,7 @@
 #include "base/publish.h"
 #include "crash_fs.h"
 #include "daemon/state/identity.h"
+#include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
@@ -160,26 +161,19 @@ static int put_tensors(struct gw_assembly *a, const struct gw_image *im, const s
 static struct gw_publish_result put(struct life *l, int model)
 {
 	struct gw_publish_request req = {.has_version = 1, .version = (uint64_t)model};
-	static uint8_t memory[1 << 16];
-	struct gw_checkpoint *c = NULL;
-	struct gw_image *im = NULL;
+	struct gw_publish_result res;
 	struct gw_publish_job j;
-	char folder[64];
-	struct gw_publish_result res = {.err = restore(l, &j, folder)};
 
+	ck_assert_int_eq(gw_publisher_hold(l->pub, &j), 0);
+	res.err = gw_base_load(j.resident, &j);
 	if (!res.err)
-		res.err = gw_checkpoint_open(&c, j.fs, folder, NULL);
+		res.err = gw_base_assemble(j.resident, &j, 1, NULL, &req.assembly);
 	if (!res.err)
-		res.err = gw_image_new(&im, c, c, j.fs, j.pool, memory);
-	gw_checkpoint_close(c);
-	if (!res.err)
-		res.err = gw_assembly_new(&req.assembly, im, 1, j.fs, j.dir, j.pool, NULL);
-	if (!res.err)
-		res.err = put_tensors(req.assembly, im, &models[model]);
+		res.err = put_tensors(req.assembly, j.resident->image, &models[model]);
+	gw_publisher_let_go(l->pub);
 	if (!res.err)
 		res = ask(l, &req);
 	gw_assembly_free(req.assembly);
-	gw_image_free(im);
 	return res;
 }
 
@@ -244,8 +238,7 @@ static void check(struct life *l, const struct mesh *m)
 	ck_assert_uint_eq(gw_publisher_newest(l->pub), m->newest);
 	(void)snprintf(base, sizeof base, "/state/publish/demo/base-%llu", (unsigned long long)m->newest);
 	(void)snprintf(source, sizeof source, "/v%llu", (unsigned long long)m->newest);
-	if (door != FOLDER)
-		ck_assert_int_eq(restore(l, &(struct gw_publish_job){0}, base), 0);
+	ck_assert_int_eq(restore(l, &(struct gw_publish_job){0}, base), 0);
 	ck_assert(same_tree(l->w.fs, base, source));
 }
 

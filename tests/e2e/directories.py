@@ -126,8 +126,21 @@ class Story:
         ends(self.host, status, says, "seed", "publish", *args)
 
     def newest(self):
-        """The trainer host's copy of the newest version, which it makes by applying the published patch."""
-        return next(self.host.state.rglob(f"base-{seed(self.host, 'status')['version']}"))
+        """The newest version, made by applying the patches in the trainer host's store to its anchor."""
+        status, steps = seed(self.host, "status"), {}
+        for path in self.host.state.glob("objects/*/manifest"):
+            m = path.read_bytes()
+            old, new, size, table = *struct.unpack_from("<QQ", m, 40), *struct.unpack_from("<QQ", m, 136)
+            if m[16] in (1, 2) and m[24:40].hex() == status["run"] and (new not in steps or old > steps[new][0]):
+                steps[new] = old, path.with_name("data").read_bytes()[table:size]
+
+        def make(version):
+            old, patch, out = steps[version][0], self.place(), self.place()
+            patch.write_bytes(steps[version][1])
+            self.tool("apply", patch, *([] if old == version else [make(old)]), "-o", out)
+            return out
+
+        return make(status["version"])
 
     def reading(self):
         old, new = self.save(bf16(masters(0)), 2), self.save(bf16(masters(1)), 2)
@@ -160,6 +173,9 @@ class Story:
             (folder / name).unlink()
             (folder / name).symlink_to("nowhere")
             self.tool("fingerprint", folder, status=1, says=[name, "symbolic link"])
+        cut = self.save(bf16(masters(0)))
+        (cut / "config.json").write_text('{"hidden_size": 2')
+        self.publish(cut, "--run-name", "cut", says=["config.json is not valid JSON"])
         empty = np.zeros(0, "u2")
         self.publish(self.save({**bf16(masters(0)), UP: empty}), "--run-name", "empty", status=1, says=[UP, "is empty"])
         self.begin(self.save(bf16(masters(0))))

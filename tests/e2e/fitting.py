@@ -11,7 +11,7 @@ from unittest import TestCase
 import numpy as np
 from common import main
 from directories import FORMATS, Story, bf16, f16, masters, stored, tensors_in
-from exports import UP, ends, seed
+from exports import EMBED, HEAD, UP, ends, seed
 from putting import check, godwit, refused, together, trainer_host
 
 MLP, EXPERTS, ROWS, COLUMNS = "model.layers.0.mlp", 3, 128, 256
@@ -185,6 +185,11 @@ class Fitting(Story):
         next(lost.glob("*00002-of*")).unlink()
         self.publish(lost, "--keep", "*", status=1, says=["model-00002-of-00002.safetensors"])
 
+    def tied_and_stored_twice(self):
+        old, new = bf16(masters(0)), bf16(masters(1))
+        given = {name: x for name, x in new.items() if name != HEAD}
+        self.every_way(self.save({**old, HEAD: old[EMBED]}), given, self.save({**new, HEAD: new[EMBED]}), keep=["lm_head"])
+
     def language_model_only(self):
         def nested(tensors):
             return {re.sub(r"^model\.", "model.language_model.", name): x for name, x in bf16(apart(tensors)).items()}
@@ -222,7 +227,7 @@ def test():
     with trainer_host() as host:
         s = Fitting(host)
         for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.skipped_experts,
-                     s.other_quantisers, s.frozen_layers, s.language_model_only, s.released_names,
+                     s.other_quantisers, s.frozen_layers, s.tied_and_stored_twice, s.language_model_only, s.released_names,
                      s.second_copy_under_a_publisher):
             part()
             print(f"- {part.__name__}")

@@ -201,8 +201,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 	struct gw_rd r, batch;
 	int err = 0;
 
-	assert(!gw_image_new(&im, checkpoint(), checkpoint(), &disk, &pool, memory) &&
-	       !gw_assembly_new(&a, im, RANKS, &disk, "d", &pool, NULL));
+	assert(!gw_image_new(&im, &(struct gw_image_source){.base = checkpoint()}, "base") &&
+	       !gw_image_fill(im, &(struct gw_image_source){.base = checkpoint()}, memory, &pool, NULL) &&
+	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool}, NULL));
 	for (gw_rd_init(&r, p, n); !err && gw_rd_left(&r);) {
 		unsigned head = gw_rd_u8(&r);
 

@@ -1,10 +1,11 @@
 libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publish.h \
-	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h src/daemon/publish/publish_begin.c \
-	src/daemon/publish/publish_inside.h src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h \
-	src/daemon/publish/publish_mirror.c src/daemon/publish/publish_mirror.h src/daemon/publish/publish_record.c \
+	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h src/daemon/publish/publish_base.c \
+	src/daemon/publish/publish_base.h src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h \
+	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h src/daemon/publish/publish_mirror.c \
+	src/daemon/publish/publish_mirror.h src/daemon/publish/publish_object.c src/daemon/publish/publish_record.c \
 	src/daemon/publish/publish_record.h src/daemon/publish/publish_shorten.c src/daemon/publish/publish_source.c \
 	src/daemon/publish/publish_source.h src/daemon/publish/publish_way.c src/daemon/publish/publish_way.h \
 	src/daemon/publish/publishers.c src/daemon/publish/publishers.h src/daemon/publish/release.c \
 	src/daemon/publish/release.h src/daemon/publish/shortcuts.c src/daemon/publish/shortcuts.h \
-	src/daemon/publish/trainers.c src/daemon/publish/trainers.h src/daemon/publish/trainers_base.c \
-	src/daemon/publish/trainers_inside.h src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c
+	src/daemon/publish/trainers.c src/daemon/publish/trainers.h src/daemon/publish/trainers_inside.h \
+	src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c

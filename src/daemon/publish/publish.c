@@ -16,11 +16,13 @@
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
 enum { SEQUENCE_STRIDE = 1024 };
 
+#define BASE_KEPT_NS 3600000000000ull /* after its last use */
+
 struct task {
 	struct gw_job job;
 	struct gw_publisher *p;
 	struct gw_publish_job work;
-	char *source, *base, *spare, *mirror;
+	char *source, *spare, *mirror;
 	char run_name[GW_RUN_NAME_MAX + 1];
 	uint64_t spare_version;
 	uint8_t *head;       /* for the mirror */
@@ -252,7 +254,6 @@ static void task_end(struct task *t, int err)
 	t->done(t->ctx, &t->work.result);
 	free(t->work.signed_bytes);
 	free(t->source);
-	free(t->base);
 	free(t->spare);
 	free(t->mirror);
 	free(t->head);
@@ -299,12 +300,72 @@ static void write_mirror(struct gw_publisher *p, struct task *t)
 		mirror_done(&t->job, err);
 }
 
+static void keep_base(struct gw_publisher *p)
+{
+	(void)gw_timer_set(p->cfg.loop, &p->idle, gw_loop_now_ns(p->cfg.loop) + BASE_KEPT_NS);
+}
+
+/* Giving back a model's memory takes too long for the loop. */
+struct release {
+	struct gw_job job;
+	struct gw_base base;
+};
+
+static int release_work(struct gw_job *job, unsigned worker)
+{
+	(void)worker;
+	gw_base_drop(&((struct release *)(void *)job)->base);
+	return 0;
+}
+
+static void release_done(struct gw_job *job, int err)
+{
+	(void)err;
+	(void)release_work(job, 0); /* in case it did not run */
+	free(job);
+}
+
+void gw_publisher_rest(void *ctx)
+{
+	struct gw_publisher *p = ctx;
+	struct release *r = p->task || p->held ? NULL : malloc(sizeof *r);
+
+	if (!r)
+		return;
+	*r = (struct release){{.work = release_work, .done = release_done}, p->base};
+	p->base = (struct gw_base){0};
+	if (gw_workers_submit(p->cfg.workers, &r->job))
+		release_done(&r->job, 0);
+}
+
+static int finish_work(struct gw_job *job, unsigned worker)
+{
+	struct task *t = (struct task *)(void *)job;
+
+	(void)worker;
+	gw_publish_job_finish(&t->work, !t->work.result.err && !t->work.result.already);
+	return 0;
+}
+
+static void finish_done(struct gw_job *job, int err)
+{
+	struct task *t = (struct task *)(void *)job;
+
+	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
+		gw_publish_job_finish(&t->work, 0);
+	t->p->task = NULL;
+	keep_base(t->p);
+	if (!t->work.result.err && t->mirror)
+		write_mirror(t->p, t);
+	else
+		task_end(t, t->work.result.err);
+}
+
 static void task_done(struct gw_job *job, int err)
 {
 	struct task *t = (struct task *)(void *)job;
 	struct gw_publisher *p = t->p;
 
-	p->task = NULL;
 	if (t->work.cleared) {
 		p->base_count = 0;
 		gw_publisher_tidy(p);
@@ -320,10 +381,10 @@ static void task_done(struct gw_job *job, int err)
 	t->work.result.err = err;
 	log_result(p, &t->work);
 	tally_result(p->cfg.policy, &t->work.result);
-	if (!err && t->mirror)
-		write_mirror(p, t);
-	else
-		task_end(t, err);
+	t->job = (struct gw_job){.work = finish_work, .done = finish_done};
+	err = gw_workers_submit(p->cfg.workers, &t->job);
+	if (err)
+		finish_done(&t->job, err);
 }
 
 void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
@@ -340,6 +401,7 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 	j->store = p->cfg.store;
 	j->root = p->cfg.root;
 	j->release = p->cfg.release;
+	j->base_in_file = p->cfg.base_in_file;
 	memcpy(j->run, p->rec.run, sizeof j->run);
 }
 
@@ -348,7 +410,8 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 	if (p->task || p->held)
 		return GW_EAGAIN;
 	p->held = 1;
-	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest};
+	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest,
+				     .resident = &p->base};
 	gw_publisher_equip(p, j);
 	return 0;
 }
@@ -356,6 +419,7 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 void gw_publisher_let_go(struct gw_publisher *p)
 {
 	p->held = 0;
+	keep_base(p);
 }
 
 static int begins_anew(const struct gw_publisher *p, const char *run_name)
@@ -393,20 +457,20 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->from = first ? 0 : p->rec.newest;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
 	j->assembly = req->assembly;
+	j->number_counts = req->assembly != NULL;
+	j->has_base = !first;
 	j->folder = req->folder;
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;
 	t->source = strdup(req->assembly ? "" : req->path);
-	t->base = first ? NULL : gw_publish_base_path(p->dir, p->rec.newest);
 	t->spare_version = gw_publish_record_start(&p->rec);
-	if (!p->way.unfoldable && t->spare_version != p->rec.newest)
+	if (!p->way.unfoldable)
 		t->spare = gw_publish_base_path(p->dir, t->spare_version);
 	t->mirror = req->mirror && req->mirror[0] ? strdup(req->mirror) : NULL;
-	if (!t->source || (!first && !t->base) || (req->mirror && req->mirror[0] && !t->mirror))
+	if (!t->source || (req->mirror && req->mirror[0] && !t->mirror))
 		return GW_ENOMEM;
-	j->source = t->source;
-	j->base = t->base;
+	j->source = req->assembly ? NULL : t->source;
 	j->spare = t->spare;
 	j->same_only = !first && j->to == p->rec.newest;
 	if (j->same_only)
@@ -434,6 +498,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->job.work = task_work;
 	t->job.done = task_done;
 	t->p = p;
+	t->work.resident = &p->base;
 	t->done = done;
 	t->ctx = ctx;
 	p->task = t;

@@ -2,21 +2,21 @@
  * The trainer's side: turns a checkpoint folder into a signed version of a policy, and keeps its head fresh.
  *
  * One publication at a time and policy, on a worker: diff against the base, tensor table, pieces, manifest, all into
- * the store; then the base moves on; then the record of what is published (slot "publish-POLICY"); only then
- * the node hears of it. Killed before that, the version was never published: what is left of it is swept at the next
+ * the store; then the record of what is published (slot "publish-POLICY"); only then the node hears of it, and the base
+ * moves on. Killed before that, the version was never published: what is left of it is swept at the next
  * start, and publishing it again is safe. A record that the disk refuses leaves the version before as the newest; where
  * even that one cannot be written again the disk may hold either, and nothing is published or removed until it can.
  *
- * The base is this host's own copy of the newest version, STATE/publish/POLICY/base-VERSION: the trainer's folders
- * may go away at any time. It is held against the signed fingerprint before anything is made of it. Versions that ranks
- * put (daemon/publish/trainers.h) write no folder; it is made from the store when it is needed (daemon/publish/publish_way.h).
+ * The base is this host's own copy of the newest version (daemon/publish/publish_base.h), since the trainer's folders may
+ * go away at any time. It is held against the signed fingerprint before anything that is made of it is published. No
+ * version is written to the disk; a folder is made from the store when it is needed (daemon/publish/publish_way.h).
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
  * name begins a new run; until its record is written the old one goes on.
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
- * the next versions (daemon/publish/shortcuts.h). So the folder of the newest anchor's version stays as well; it gives way where
+ * the next versions (daemon/publish/shortcuts.h). The first skip makes the folder of the newest anchor's version; it gives way where
  * the disk is full, and only anchors are made until the next one.
  *
  * A head lists the newest anchor and one skip from there; the anchor before and its skip as well until the newest is spread:
@@ -54,6 +54,7 @@ struct gw_publisher_config {
 	struct gw_signer release;    /* thread-safe; the root must allow it */
 	uint64_t head_expiry_ns, head_renew_ns;
 	const char *mirror;           /* folder that is kept up, or empty */
+	int base_in_file;             /* publish.base */
 	uint64_t shortcut_least_bytes; /* of board/shortcut.h */
 	/* Whether as much as a whole copy of an object has left this host. NULL: never. */
 	int (*given)(void *ctx, const struct gw_digest *object);
@@ -114,7 +115,7 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 
-/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, for daemon/publish/publish_way.h.
+/* Nothing is published until the hold ends. *j says where the newest version (`from`) is, and has the base.
  * GW_EAGAIN while a publication is under way. */
 int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
 void gw_publisher_let_go(struct gw_publisher *p);

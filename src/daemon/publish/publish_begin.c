@@ -194,6 +194,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	p->cfg = *cfg;
 	p->renew.fire = gw_publisher_renew;
 	p->renew.ctx = p;
+	p->idle = (struct gw_timer){.fire = gw_publisher_rest, .ctx = p};
 	p->cfg.policy = p->policy = strdup(cfg->policy);
 	if (!p->policy) {
 		gw_publisher_free(p);
@@ -218,8 +219,10 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (err)
 		(void)gw_diag_set(why, err, "cannot read %s: %s", p->dir ? p->dir : cfg->state, gw_err_text(err));
 	if (!err) {
-		if (p->rec.newest != NO_VERSION)
+		if (p->rec.newest != NO_VERSION) {
 			gw_publisher_add_base(p, p->rec.newest);
+			gw_publisher_add_base(p, gw_publish_record_start(&p->rec));
+		}
 		measure(p);
 		gw_publisher_tidy(p);
 	}
@@ -238,6 +241,8 @@ void gw_publisher_free(struct gw_publisher *p)
 	if (!p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
+	gw_timer_stop(p->cfg.loop, &p->idle);
+	gw_base_drop(&p->base);
 	gw_shortcuts_free(p->shortcuts);
 	gw_mirror_keeper_free(p->mirror);
 	free(p->head);

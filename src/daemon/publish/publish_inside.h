@@ -4,7 +4,7 @@
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
 #include "daemon/publish/publish.h"
-#include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/shortcuts.h"
@@ -21,7 +21,8 @@ struct gw_publisher {
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
 	uint64_t sequence;        /* of the last head */
-	struct gw_timer renew;
+	struct gw_timer renew, idle;
+	struct gw_base base;      /* belongs to the task, or to the ranks that hold the publisher */
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
 	int adapting;             /* an adapter is under way */
@@ -33,7 +34,7 @@ struct gw_publisher {
 	struct gw_head_entry doubtful; /* … with this as the newest */
 	struct gw_shortcuts *shortcuts;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
-	uint64_t bases[BASES_MAX];  /* versions whose folders are there; the newest's may be yet to be made */
+	uint64_t bases[BASES_MAX];  /* versions whose folders may be there, or be made */
 	uint32_t base_count;
 	uint64_t anchored_ns, given_ns; /* since when the newest anchor is known; and had left as a whole copy, 0 not yet */
 };
@@ -54,8 +55,9 @@ void gw_publisher_take_back(struct gw_publisher *p, const struct gw_digest *obje
 int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why);
 /* How a publication ended, for the log, `seed status` and the node, which makes room. */
 void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r, const uint8_t *run, uint64_t version);
-/* Of the timer. */
+/* Of the timers. */
 void gw_publisher_renew(void *p);
+void gw_publisher_rest(void *p);
 
 /* --- publish_shorten.c --- */
 void gw_publisher_add_base(struct gw_publisher *p, uint64_t version);

@@ -7,8 +7,12 @@
 
 #include "base/pool.h"
 #include "daemon/publish/publish.h"
+#include "export/model_config.h"
 #include "io/os/store.h"
+#include "patch/diff/diff.h"
 #include "patch/codec/patch.h"
+
+struct gw_base;
 
 struct gw_publish_job {
 	/* given */
@@ -20,7 +24,9 @@ struct gw_publish_job {
 	struct gw_signer release;
 	const char *source;       /* the checkpoint to publish, */
 	struct gw_assembly *assembly; /* or what ranks put */
-	const char *base;         /* the base's folder, or NULL for the first version */
+	struct gw_base *resident; /* the publisher's, for publications of versions */
+	int base_in_file;         /* publish.base */
+	int has_base;             /* this is not the first version of its run */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
 	enum gw_publish_folder folder;
@@ -36,6 +42,10 @@ struct gw_publish_job {
 	int adapter;              /* the object is one, for the base versions `from` to `to`, */
 	struct gw_model_print base_print; /* the first of which has this fingerprint */
 	/* made */
+	int owns_assembly;        /* it was made from `source` */
+	struct gw_model_config next_config; /* of the version that it leads to */
+	struct gw_draft *draft;   /* holds an anchor, at draft_offset, and lacks the tensor table before it */
+	uint64_t draft_offset;
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
@@ -47,17 +57,29 @@ struct gw_publish_job {
 #define GW_PUBLISH_PATCH_NAME "patch"
 #define GW_SHORTCUT_PATCH_NAME "shortcut" /* daemon/publish/shortcuts.h */
 
-/* Fills `made`. On 0, and result.already 0: the object is durable, and the folder base-TO holds the new version (but
- * not of an assembly or a new run). On error nothing of it is left. */
+/* Fills `made`. On 0, and result.already 0, the object is durable. On error nothing of it is left. */
 int gw_publish_job_run(struct gw_publish_job *j);
+/* Must follow it, once it is known whether the version is published. If it is, the base moves on to it. */
+void gw_publish_job_finish(struct gw_publish_job *j, int published);
 
 /* Adds a remark for the user to the result. An empty one is ignored. */
 void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* The part of it that makes a patch file a signed object in the store: from `from` to `to`, or an anchor as the patch says. */
-int gw_publish_job_object(struct gw_publish_job *j, const char *patch);
+/* --- publish_object.c --- */
 
-/* A patch file, mapped. */
+/* Begins j->draft. A diff that has these options writes its anchor there, and its report's offset is j->draft_offset. */
+int gw_publish_job_target(struct gw_publish_job *j, struct gw_diff_target *target, struct gw_diff_options *opt);
+/* Writes the anchor of a checkpoint to j->draft. */
+int gw_publish_job_draft(struct gw_publish_job *j, const struct gw_checkpoint *c, struct gw_diff_report *report);
+/* Makes j->draft, or else the patch file, a signed object in the store: from `from` to `to`, or an anchor as the patch
+ * says. The draft is gone afterwards. */
+int gw_publish_job_object(struct gw_publish_job *j, const char *patch);
+/* The same for a patch that gw_publish_patch_open has opened. */
+int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *bytes);
+/* Gives up j->draft, if there is one. */
+void gw_publish_job_abandon(struct gw_publish_job *j);
+
+/* The patch in j->draft, or else a patch file, mapped. */
 int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt);
 void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt);
 

@@ -136,19 +136,13 @@ static void order(struct gw_publisher *p, struct gw_shortcut_order *o)
 void gw_publisher_shorten(struct gw_publisher *p)
 {
 	struct gw_shortcut_order o = {0};
-	char *folder;
 
 	p->way.many = p->cfg.many ? p->cfg.many(p->cfg.mesh_ctx) : 0;
 	o.kind = gw_shortcut_next(&p->way);
 	if (o.kind == GW_SHORTCUT_NONE)
 		return;
 	order(p, &o);
-	folder = gw_publish_base_path(p->dir, o.kind == GW_SHORTCUT_SKIP ? o.work.from : o.work.to);
-	if (folder) {
-		o.work.base = o.work.source = folder;
-		(void)gw_shortcuts_make(p->shortcuts, &o); /* while one is under way its end comes here again */
-	}
-	free(folder);
+	(void)gw_shortcuts_make(p->shortcuts, &o); /* while one is under way its end comes here again */
 }
 
 static int settle_shortcut(struct gw_publisher *p, const struct gw_shortcut_order *o)
@@ -200,7 +194,10 @@ void gw_publisher_shortcut_done(void *ctx, const struct gw_shortcut_order *o)
 	else if (err && err != GW_EAGAIN)
 		GW_LOG(shortcut_failed, GW_LOG_VERSION(p->cfg.policy, p->rec.run, o->work.to), "error",
 		       made->why.text[0] ? made->why.text : gw_err_text(err), NULL);
-	gw_sink_written(p->cfg.sink, err);
+	if (err == GW_ENOSPACE && o->kind == GW_SHORTCUT_SKIP) /* The anchor's folder may be what does not fit. */
+		gw_publisher_make_room(p);
+	else
+		gw_sink_written(p->cfg.sink, err);
 	gw_publisher_tidy(p);
 	if (!err || err == GW_EAGAIN) /* else with the next version */
 		gw_publisher_shorten(p);

@@ -1,137 +1,236 @@
 #include "daemon/publish/publish_source.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "base/publish.h"
+#include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_way.h"
 #include "export/cover.h"
 #include "export/delta.h"
-#include "export/fit.h"
 #include "export/restate.h"
-#include "patch/assemble/assembly.h"
 #include "weights/listing.h"
+
+#define NONE UINT32_MAX
 
 struct source {
 	struct gw_publish_job *j;
 	struct gw_diag *why;
+	const char *path; /* of the step */
+	struct gw_diff_report *report;
 	struct gw_delta delta;
-	struct gw_checkpoint *base, *given;
-	struct gw_restated restated; /* the given tensors under the base's names */
-	struct gw_checkpoint *converted; /* the given tensors in the base's format, or NULL */
-	struct gw_checkpoint *view; /* the base's files with the given bits; NULL: the given folder as it is */
-	struct gw_mapping expanded; /* the new bytes of a delta's tensors */
+	struct gw_checkpoint *given;
+	struct gw_restated restated;	     /* the given tensors under the base's names */
+	struct gw_project_stream *converter; /* NULL where they are in the base's format */
+	struct gw_cover cover;
+	/* For each tensor of cover.next, the first of the base's that gets its bits; and for each of those, another. */
+	uint32_t *first, *another;
 };
 
-static int open_base(struct source *s)
+/* --- into the assembly --- */
+
+static void begin_cover(struct source *s)
+{
+	const struct gw_base *b = s->j->resident;
+
+	s->cover = (struct gw_cover){.base = gw_image_checkpoint(b->image),
+				     .next = s->converter ? gw_project_stream_result(s->converter) : s->given,
+				     .saved = s->given,
+				     .keep = {.config = b->config, .patterns = s->j->keep}};
+	gw_cover_init(&s->cover);
+}
+
+static uint32_t number_in(const struct gw_checkpoint *c, const struct gw_tensor *t)
+{
+	return (uint32_t)(t - gw_checkpoint_tensor(c, 0));
+}
+
+static int put(void *ctx, const char *tensor, uint64_t at, const uint8_t *p, uint64_t n, unsigned worker)
+{
+	const struct source *s = ctx;
+	uint32_t i = s->first[number_in(s->cover.next, gw_checkpoint_find(s->cover.next, tensor))];
+	int err = 0;
+
+	for (; !err && i != NONE; i = s->another[i])
+		err = gw_assembly_put(s->j->assembly, i, at, p, n, worker);
+	return err;
+}
+
+/* Notes which tensor gives each of the base's its bits, and where they lie if they are at hand. */
+static void find_sources(struct source *s, const uint8_t **bits)
+{
+	const struct gw_cover *c = &s->cover;
+
+	memset(s->first, 0xff, gw_checkpoint_tensors(c->next) * sizeof *s->first);
+	for (uint32_t i = 0; i < gw_checkpoint_tensors(c->base); i++) {
+		const struct gw_tensor *t = gw_cover_source(c, gw_checkpoint_tensor(c->base, i));
+
+		if (!t)
+			continue;
+		bits[i] = t->p;
+		s->another[i] = s->first[number_in(c->next, t)];
+		s->first[number_in(c->next, t)] = i;
+	}
+}
+
+static int put_tensors(struct source *s)
+{
+	const struct gw_tensor_sink sink = {put, s};
+	size_t count = gw_checkpoint_tensors(s->cover.base);
+	const uint8_t **bits = calloc(count + 1, sizeof *bits);
+	int err;
+
+	s->first = calloc((size_t)gw_checkpoint_tensors(s->cover.next) + 1, sizeof *s->first);
+	s->another = calloc(count + 1, sizeof *s->another);
+	err = bits && s->first && s->another ? 0 : GW_ENOMEM;
+	if (!err)
+		find_sources(s, bits);
+	if (!err && s->delta.encoding)
+		err = gw_delta_expand(&s->delta, s->given, s->cover.base, &sink, s->j->pool, s->why);
+	else if (!err)
+		err = gw_assembly_put_all(s->j->assembly, bits);
+	if (!err && s->converter)
+		err = gw_project_stream_run(s->converter, &sink);
+	free(bits);
+	return err;
+}
+
+/* files: the checkpoint whose files the version has, or NULL for the base's. Without a cover, nothing changes. */
+static int assemble(struct source *s, const struct gw_checkpoint *files)
 {
 	struct gw_publish_job *j = s->j;
-	/* An anchor's diff does not prove the base, yet what a delta leaves alone comes from there. */
-	int err = j->anchor && s->delta.encoding ? gw_way_prove(j, j->from) : gw_way_restore(j, j->from);
+	int err = gw_base_assemble(j->resident, j, 0, files, &j->assembly);
+
+	j->owns_assembly = 1;
+	j->next_config = files ? gw_model_config_of(files) : j->resident->config;
+	if (!err && s->cover.next)
+		err = put_tensors(s);
+	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
+		return gw_diag_set(s->why, err, "cannot keep the changes in %s: %s", j->dir, gw_err_text(err));
+	return err ? err : gw_assembly_write(j->assembly, s->path, s->report, s->why);
+}
+
+/* --- checkpoints that replace the base --- */
+
+static int diff_from_folder(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	char *folder = gw_publish_base_path(j->dir, j->from);
+	struct gw_checkpoint *base = NULL;
+	int err = folder ? gw_way_prove(j, j->from) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_checkpoint_open(&s->base, j->fs, j->base, s->why);
-	if (err && j->anchor && !s->delta.encoding && j->folder == GW_FOLDER_CHECKED) { /* that is the way out */
-		s->why->text[0] = 0;
-		gw_publish_job_note(j, "the previous version cannot be read, so the checkpoint was not checked for "
-				       "missing or extra tensors");
-		return 0;
-	}
-	if (err && err != GW_ENOSPACE)
-		(void)gw_diag_wrap(s->why, err,
-				   "this host's copy of version %llu is damaged; publish the next version in full "
-				   "with `godwit seed publish --anchor`",
-				   (unsigned long long)j->from);
+		err = gw_checkpoint_open(&base, j->fs, folder, s->why);
+	if (!err)
+		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1}, s->path, s->report,
+			      s->why);
+	gw_checkpoint_close(base);
+	free(folder);
 	return err;
 }
 
-static int is_not_weights(const void *ctx, const char *name)
+/* Engines read this file before any weights. */
+static void remark_on_config(struct source *s)
 {
-	(void)ctx;
-	return !strstr(name, ".safetensors");
+	const struct gw_other_file *f = gw_checkpoint_find_other(s->given, "config.json");
+
+	if (f && !gw_model_config_is_json(f->p, f->bytes))
+		gw_publish_job_note(s->j, "config.json is not valid JSON, so engines cannot load this version");
 }
 
-int gw_source_open_base(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why)
+static int replace_base(struct source *s)
 {
-	return gw_checkpoint_open_with(out, fs, path, is_not_weights, NULL, why);
-}
+	struct gw_publish_job *j = s->j;
+	int err = j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
 
-static int open_view(struct source *s)
-{
-	return gw_source_open_base(&s->view, s->j->fs, s->j->base, s->why);
-}
-
-/* bits: of each given tensor, or NULL for its own. */
-static int lay_over(struct source *s, const struct gw_cover *cover, const uint8_t *const *bits)
-{
-	int err = open_view(s);
-
-	for (uint32_t i = 0; !err && i < gw_checkpoint_tensors(s->view); i++) {
-		const struct gw_tensor *t = gw_cover_source(cover, gw_checkpoint_tensor(s->view, i));
-
-		if (t)
-			gw_checkpoint_redirect(s->view, i, bits ? bits[t - gw_checkpoint_tensor(cover->next, 0)] : t->p);
-	}
+	if (!err && !j->same_only)
+		gw_base_take(j->resident, j, s->given);
 	return err;
 }
 
-/* --- full folders --- */
+/* --- full directories --- */
 
 static int convert(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	char *scratch = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "converted");
-	int err = scratch ? gw_restate_like(&s->restated, s->given, s->base, j->fs, scratch, s->why) : GW_ENOMEM;
+	const struct gw_checkpoint *base = gw_image_checkpoint(j->resident->image);
+	char *scratch = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "stacks");
+	int err = scratch ? gw_restate_like(&s->restated, s->given, base, j->fs, scratch, s->why) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_fit(&s->converted, s->base, s->given, j->fs, j->pool, scratch, s->why);
+		err = gw_project_stream_new(&s->converter, s->given, base, j->pool, s->why);
 	free(scratch);
-	if (s->converted || s->restated.changed)
+	if (s->converter || s->restated.changed)
 		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->from);
 	return err;
 }
 
-static int cover(struct source *s)
+static int check_cover(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	char remark[sizeof j->result.note];
-	struct gw_cover c;
+	int err = gw_cover_check(&s->cover, s->why);
+
+	if (err)
+		return gw_diag_wrap(s->why, err,
+				    "%s does not have the same tensors as version %llu (%s)", gw_path_base(j->source),
+				    (unsigned long long)j->from,
+				    s->cover.only_missing
+					    ? "save the whole model, or name layers that the trainer never loads with --keep"
+					    : "if it is a different model, start a new run with --run-name");
+	gw_keep_remark(&s->cover.keep, remark, sizeof remark);
+	gw_publish_job_note(j, "%s", remark);
+	if (s->cover.tied)
+		gw_publish_job_note(j, "%.100s is tied to another tensor, so the previous version's tensor names and files "
+				       "were kept", s->cover.tied);
+	return 0;
+}
+
+static int diff_checked(struct source *s)
+{
 	int err = convert(s);
 
 	if (err)
 		return err;
-	gw_cover_init(&c, s->base, s->converted ? s->converted : s->given, j->keep);
-	err = gw_cover_check(&c, s->why);
+	begin_cover(s);
+	err = check_cover(s);
 	if (err)
-		return gw_diag_wrap(s->why, err,
-				    "%s does not have the same tensors as version %llu (%sif it is a different model, start "
-				    "a new run with --run-name)",
-				    gw_path_base(j->source), (unsigned long long)j->from,
-				    c.missing ? "name layers that the trainer never loads with --keep; " : "");
-	gw_keep_remark(&c.keep, remark, sizeof remark);
-	gw_publish_job_note(j, "%s", remark);
-	if (c.tied)
-		gw_publish_job_note(j, "%.100s is tied to another tensor, so the previous version's tensor names and files "
-				       "were kept", c.tied);
-	if (s->converted || s->restated.changed || c.keep.count || c.tied || j->folder == GW_FOLDER_EXPORT)
-		return lay_over(s, &c, NULL);
-	return 0;
+		return err;
+	if (s->converter || s->restated.changed || s->cover.keep.count || s->cover.tied || s->j->folder == GW_FOLDER_EXPORT)
+		return assemble(s, NULL);
+	return s->j->anchor ? replace_base(s) : assemble(s, s->given);
 }
 
-static int open_full(struct source *s)
+static int diff_as_is(struct source *s)
+{
+	begin_cover(s);
+	if (gw_cover_check(&s->cover, NULL) || s->cover.keep.count || s->cover.tied)
+		return replace_base(s);
+	return assemble(s, s->given);
+}
+
+static int diff_full(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	int checked = j->folder != GW_FOLDER_AS_IS, err = j->base && (checked || !j->anchor) ? open_base(s) : 0;
+	int checked = j->folder != GW_FOLDER_AS_IS, compared = j->has_base && (checked || !j->anchor);
+	int err = (checked ? gw_checkpoint_open_model : gw_checkpoint_open)(&s->given, j->fs, j->source, s->why);
 
-	if (!err)
-		err = (checked ? gw_checkpoint_open_model : gw_checkpoint_open)(&s->given, j->fs, j->source, s->why);
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
+	if (err)
+		return err;
 	j->number_counts = j->has_version;
-	if (!err && checked && s->base)
-		err = cover(s);
+	err = compared ? gw_base_load(j->resident, j) : 0;
+	if (err && j->anchor && j->folder == GW_FOLDER_CHECKED) { /* That is the way out. */
+		s->why->text[0] = 0;
+		gw_publish_job_note(j, "the previous version cannot be read, so the checkpoint was not checked for "
+				       "missing or extra tensors");
+		err = compared = 0;
+	}
+	if (!err)
+		err = !compared ? replace_base(s) : checked ? diff_checked(s) : diff_as_is(s);
+	if (!err && (!compared || j->folder != GW_FOLDER_EXPORT) && !s->converter)
+		remark_on_config(s);
 	if (!err)
 		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(s->given));
 	return err;
@@ -145,7 +244,7 @@ static int number_delta(struct source *s)
 	struct gw_publish_job *j = s->j;
 	uint64_t steps = s->delta.version - s->delta.base_version;
 
-	if (!j->base)
+	if (!j->has_base)
 		return gw_diag_set(s->why, GW_EBASE, "%s is a delta; publish its base first, as version %llu",
 				   j->source, (unsigned long long)s->delta.base_version);
 	if (!j->has_version)
@@ -160,45 +259,6 @@ static int number_delta(struct source *s)
 	return 0;
 }
 
-/* Into a file, since a model may be larger than memory. */
-static int expand(struct source *s)
-{
-	struct gw_publish_job *j = s->j;
-	char *path = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "delta");
-	struct gw_file *f;
-	int err = path ? gw_fs_open(j->fs, path, GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_PRIVATE, &f)
-		       : GW_ENOMEM;
-
-	if (!err) {
-		err = gw_delta_expand(&s->delta, s->given, s->base, j->fs, f, j->pool, s->why);
-		if (!err)
-			err = gw_fs_map(j->fs, f, &s->expanded);
-		gw_fs_close(j->fs, f);
-		(void)gw_fs_unlink(j->fs, path);
-	}
-	free(path);
-	return err;
-}
-
-static int apply_delta(struct source *s)
-{
-	uint32_t n = gw_checkpoint_tensors(s->given);
-	const uint8_t **bits = calloc(n + 1, sizeof *bits);
-	int err = bits ? expand(s) : GW_ENOMEM;
-	struct gw_cover cover;
-	uint64_t at = 0;
-
-	for (uint32_t i = 0; !err && i < n; i++) {
-		bits[i] = s->expanded.p + at;
-		at += gw_checkpoint_find(s->base, gw_checkpoint_tensor(s->given, i)->name)->bytes;
-	}
-	gw_cover_init(&cover, s->base, s->given, NULL);
-	if (!err)
-		err = at > s->expanded.n ? GW_ESHRUNK : lay_over(s, &cover, bits);
-	free(bits);
-	return err;
-}
-
 /* A delta need not have every tensor, so a shard that its index omits must be reported and not left out. */
 static int is_delta_shard(const void *ctx, const char *name)
 {
@@ -206,50 +266,57 @@ static int is_delta_shard(const void *ctx, const char *name)
 	return name[0] != '.' && gw_listing_is_shard(name);
 }
 
-static int open_delta(struct source *s)
+/* Without an index, the tensors of both files are served, so neither file can be left out. */
+static int check_single_copy(const struct source *s)
+{
+	const struct gw_image *im = s->j->resident->image;
+
+	if (!gw_image_has_file(im, "consolidated.safetensors", NULL, 0) || !gw_image_has_file(im, "model.safetensors", NULL, 0) ||
+	    gw_image_has_file(im, GW_INDEX_NAME, NULL, 0))
+		return 0;
+	return gw_diag_set(s->why, GW_EBASE,
+			   "the base has its weights in both model.safetensors and consolidated.safetensors, and a delta "
+			   "would update only one; publish the base again under a new --run-name");
+}
+
+static int diff_delta(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	int err = number_delta(s);
 
 	if (!err)
-		err = open_base(s);
+		err = gw_base_load(j->resident, j);
 	if (!err)
-		err = gw_checkpoint_open_with(&s->given, j->fs, j->source, is_delta_shard, NULL, s->why);
-	if (err == GW_ENOENT && s->base && !s->delta.tensors) { /* a step that changed nothing has no shard */
+		err = check_single_copy(s);
+	if (err)
+		return err;
+	err = gw_checkpoint_open_with(&s->given, j->fs, j->source, is_delta_shard, NULL, s->why);
+	if (err == GW_ENOENT && !s->delta.tensors) { /* A step that changed nothing has no shard. */
 		s->why->text[0] = 0;
 		err = 0;
 	} else if (!err && !j->same_only) {
-		return apply_delta(s);
-	} else if (!err && (err = gw_delta_expand(&s->delta, s->given, s->base, NULL, NULL, j->pool, s->why))) {
+		begin_cover(s);
+	} else if (!err && (err = gw_delta_expand(&s->delta, s->given, gw_image_checkpoint(j->resident->image), NULL,
+						  j->pool, s->why))) {
 		(void)gw_diag_wrap(s->why, err, "version %llu is already published with different content",
 				   (unsigned long long)j->to);
 	}
-	return err ? err : open_view(s);
+	return err ? err : assemble(s, NULL);
 }
 
-int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path,
-		   struct gw_diff_report *report)
+int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
-	struct gw_diff_options opt = {.replace = 1};
-	struct source s = {.j = j, .why = &j->result.why};
+	struct source s = {.j = j, .why = &j->result.why, .path = path, .report = report};
 	int err = gw_delta_read(&s.delta, j->fs, j->source, s.why);
 
 	if (!err)
-		err = s.delta.encoding ? open_delta(&s) : open_full(&s);
-	if (err == GW_EACCESS)
-		(void)gw_diag_wrap(s.why, err, "the daemon runs as user %u, who needs permission to read the checkpoint",
-				   (unsigned)geteuid());
-	if (!err)
-		err = gw_diff(j->anchor ? NULL : s.base, s.view ? s.view : s.given, j->fs, j->pool, &opt, path, report,
-			      s.why);
+		err = s.delta.encoding ? diff_delta(&s) : diff_full(&s);
 	if (!err && s.given)
 		err = gw_checkpoint_check_unwritten(s.given, s.why);
-	if (s.expanded.p && gw_fs_unmap(j->fs, &s.expanded) && !err)
-		err = GW_ESHRUNK;
-	gw_checkpoint_close(s.view);
-	gw_checkpoint_close(s.converted);
+	free(s.first);
+	free(s.another);
+	gw_project_stream_free(s.converter);
 	gw_checkpoint_close(s.given);
 	gw_restated_free(&s.restated);
-	*base = s.base;
 	return err;
 }

@@ -1,6 +1,5 @@
 /*
- * From the folder that a publication names to its patch: proto/FOLDERS.md. Exports and deltas are laid over the base,
- * so that the version keeps the base's files. On a worker; messages go to result.why.
+ * Reads the directory that a publication names (proto/FOLDERS.md). On a worker; messages go to result.why.
  */
 #ifndef GW_DAEMON_PUBLISH_SOURCE_H
 #define GW_DAEMON_PUBLISH_SOURCE_H
@@ -8,12 +7,9 @@
 #include "daemon/publish/publish_job.h"
 #include "patch/diff/diff.h"
 
-/* Writes the patch to path. *base, if set, is the caller's to close, after an error too. A delta that was given no
- * number sets j->to. */
-int gw_source_diff(struct gw_publish_job *j, struct gw_checkpoint **base, const char *path,
-		   struct gw_diff_report *report);
-
-/* Opens the base's files, except for second copies of its weights, which would keep their old bits. */
-int gw_source_open_base(struct gw_checkpoint **out, struct gw_fs *fs, const char *path, struct gw_diag *why);
+/* Usually this writes the step from the base to `path`, and sets j->assembly, by which the base can move on. A whole
+ * checkpoint that becomes an anchor is written to j->draft instead. Such a checkpoint, and one with other tensors than
+ * the base has, replaces the base at once. A delta that was given no number sets j->to. */
+int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
 
 #endif

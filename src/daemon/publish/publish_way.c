@@ -95,32 +95,85 @@ static int way_check(const struct way *w)
 	return err;
 }
 
+/* The way's patches, oldest first, with room for one more; malloced. */
+static struct gw_fold_patch *patches_of(const struct way *w)
+{
+	struct gw_fold_patch *patches = calloc(w->n + 1, sizeof *patches);
+
+	for (uint32_t i = 0; patches && i < w->n; i++)
+		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a stored patch"};
+	return patches;
+}
+
+/* The way from the anchor itself, which becomes its oldest patch. */
+static int way_open_whole(struct way *w, struct gw_publish_job *j, uint64_t version)
+{
+	struct gw_digest none;
+	int err = w ? way_open(w, j, version) : GW_ENOMEM;
+
+	return err ? err : way_add(w, j, &j->start.manifest, &version, &none);
+}
+
 static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base, const char *path,
 		struct gw_diff_report *report)
 {
-	struct gw_fold_patch *patches = calloc(w->n, sizeof *patches);
+	struct gw_fold_patch *patches = patches_of(w);
 	struct gw_diff_options opt = {.replace = 1};
-	int err = patches ? 0 : GW_ENOMEM;
+	int err = patches ? gw_fold(base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why) : GW_ENOMEM;
 
-	for (uint32_t i = 0; !err && i < w->n; i++)
-		patches[i] = (struct gw_fold_patch){w->v[w->n - 1 - i].patch, "a stored patch"};
-	if (!err)
-		err = gw_fold(base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why);
 	free(patches);
 	return err ? err : way_check(w);
 }
 
 int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
+	char *folder = gw_publish_base_path(j->dir, j->start.to);
 	struct way *w = calloc(1, sizeof *w);
 	struct gw_checkpoint *base = NULL;
-	int err = w ? way_open(w, j, j->to) : GW_ENOMEM;
+	int err = w && folder ? gw_way_restore(j, j->start.to) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_checkpoint_open(&base, j->fs, j->base, &j->result.why);
+		err = way_open(w, j, j->to);
+	if (!err)
+		err = gw_checkpoint_open(&base, j->fs, folder, &j->result.why);
 	if (!err)
 		err = fold(j, w, base, path, report);
 	gw_checkpoint_close(base);
+	way_close(w);
+	free(folder);
+	return err;
+}
+
+static int fold_to_draft(struct gw_publish_job *j, const struct way *w, const struct gw_patch *step,
+			 struct gw_diff_report *report)
+{
+	struct gw_fold_patch *patches = patches_of(w);
+	struct gw_diff_target target;
+	struct gw_diff_options opt;
+	int err = patches ? gw_publish_job_target(j, &target, &opt) : GW_ENOMEM;
+
+	if (!err) {
+		patches[w->n] = (struct gw_fold_patch){step, "the new patch"};
+		err = gw_fold(NULL, patches, w->n + 1, j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
+	}
+	j->draft_offset = err ? 0 : report->offset;
+	free(patches);
+	return err ? err : way_check(w);
+}
+
+int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report)
+{
+	struct way *w = calloc(1, sizeof *w);
+	struct gw_mapping bytes;
+	struct gw_patch *pt;
+	int err = way_open_whole(w, j, j->from);
+
+	if (!err)
+		err = gw_publish_patch_open(j, step, &bytes, &pt);
+	if (!err) {
+		err = fold_to_draft(j, w, pt, report);
+		gw_publish_patch_close(j, &bytes, pt);
+	}
 	way_close(w);
 	return err;
 }
@@ -236,6 +289,40 @@ int gw_way_prove(struct gw_publish_job *j, uint64_t version)
 	way_close(w);
 	free(folder);
 	return err ? err : gw_way_restore(j, version);
+}
+
+int gw_way_read(struct gw_publish_job *j, uint64_t version,
+		int (*read)(void *ctx, struct gw_publish_job *j, const struct gw_image_source *from), void *ctx)
+{
+	struct way *w = calloc(1, sizeof *w);
+	int err = way_open_whole(w, j, version);
+	struct gw_fold_patch *patches = err ? NULL : patches_of(w);
+	uint32_t n = patches ? w->n : 0;
+
+	if (!err)
+		err = patches ? GW_ENOENT : GW_ENOMEM;
+	for (int i = 0; patches && i < 2 && err && gw_err_whose(err) != GW_WHOSE_HOST; i++) {
+		char *folder = gw_publish_base_path(j->dir, i ? j->start.to : version);
+		struct gw_checkpoint *c = NULL;
+
+		j->result.why.text[0] = 0;
+		err = folder ? gw_checkpoint_open(&c, j->fs, folder, NULL) : GW_ENOMEM;
+		if (!err)
+			err = read(ctx, j, &(struct gw_image_source){c, patches + 1, i ? n - 1 : 0, patches[n - 1].pt});
+		gw_checkpoint_close(c);
+		if (err && gw_err_whose(err) != GW_WHOSE_HOST && !is_missing(j, folder))
+			(void)remove_folder(j, folder);
+		free(folder);
+	}
+	if (patches && err && err != GW_ENOSPACE && err != GW_ENOMEM) {
+		j->result.why.text[0] = 0;
+		err = read(ctx, j, &(struct gw_image_source){NULL, patches, n, patches[n - 1].pt});
+	}
+	if (!err)
+		err = way_check(w);
+	free(patches);
+	way_close(w);
+	return err ? gw_diag_set(&j->result.why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
 }
 
 static int clear_one(void *ctx, const char *name)

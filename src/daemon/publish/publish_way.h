@@ -1,17 +1,24 @@
 /*
  * What a publisher makes of the way from its newest anchor to a version, which its store always holds: one patch for
- * all of it, or the version's folder. So folders base-VERSION are a cache, and a version that ranks put has none until
- * somebody needs it. Of the job, `previous` is the manifest that ends in the version. On workers; messages go to
+ * all of it, or the version's folder. So folders base-VERSION are a cache, and a version has none until somebody needs
+ * it. Of the job, `previous` is the manifest that ends in the version. On workers; messages go to
  * result.why.
  */
 #ifndef GW_DAEMON_PUBLISH_WAY_H
 #define GW_DAEMON_PUBLISH_WAY_H
 
 #include "daemon/publish/publish_job.h"
-#include "patch/diff/diff.h"
+#include "patch/assemble/image.h"
 
-/* The patch from the anchor's version, whose folder is j->base, to j->to. */
+/* The patch from the anchor's version to j->to. The anchor's folder is made if it is not there. */
 int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
+/* Writes to j->draft the anchor of the version to which the patch file `step` leads from j->from. */
+int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report);
+
+/* Calls `read` with the sources of the version, the cheapest first, until it succeeds: the version's folder, the
+ * anchor's folder and the patches since, and the anchor itself with those. A folder that is damaged is removed. */
+int gw_way_read(struct gw_publish_job *j, uint64_t version,
+		int (*read)(void *ctx, struct gw_publish_job *j, const struct gw_image_source *from), void *ctx);
 
 /* Makes the version's folder, unless it is there: from the anchor's folder, or without that from the anchor itself. */
 int gw_way_restore(struct gw_publish_job *j, uint64_t version);

@@ -13,7 +13,6 @@ struct gw_shortcuts {
 	struct gw_loop *loop;
 	struct gw_workers *thread; /* NULL until it is needed */
 	struct gw_shortcut_order order;
-	char *folder; /* what the order's points to */
 	gw_shortcut_done *done;
 	void *ctx;
 	atomic_int stop;
@@ -46,16 +45,20 @@ static int make_skip(struct gw_shortcut_order *o, const char *path)
 
 static int make_anchor(struct gw_shortcut_order *o, const char *path)
 {
-	struct gw_diff_options opt = {.replace = 1};
-	struct gw_checkpoint *whole;
-	int err = gw_way_prove(&o->work, o->work.to); /* else a damaged folder gives a version two contents */
+	char *folder = gw_publish_base_path(o->work.dir, o->work.to);
+	struct gw_checkpoint *whole = NULL;
+	struct gw_diff_report report;
+	/* A damaged folder would give a version two contents. */
+	int err = folder ? gw_way_prove(&o->work, o->work.to) : GW_ENOMEM;
 
 	if (!err)
-		err = gw_checkpoint_open(&whole, o->work.fs, o->work.source, &o->work.result.why);
-	if (err)
-		return err;
-	err = gw_diff(NULL, whole, o->work.fs, o->work.pool, &opt, path, NULL, &o->work.result.why);
+		err = gw_checkpoint_open(&whole, o->work.fs, folder, &o->work.result.why);
+	if (!err)
+		err = gw_publish_job_draft(&o->work, whole, &report);
 	gw_checkpoint_close(whole);
+	free(folder);
+	if (err)
+		gw_publish_job_abandon(&o->work);
 	return err ? err : gw_publish_job_object(&o->work, path);
 }
 
@@ -83,16 +86,13 @@ static int work(struct gw_job *job, unsigned worker)
 static void done(struct gw_job *job, int err)
 {
 	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
-	char *folder = s->folder; /* `done` may order the next one */
-	uint8_t *bytes = s->order.work.signed_bytes;
+	uint8_t *bytes = s->order.work.signed_bytes; /* `done` may order the next one */
 
 	s->busy = 0;
-	s->folder = NULL;
 	s->order.work.result.err = err;
 	if (!atomic_exchange(&s->stop, 0))
 		s->done(s->ctx, &s->order);
 	free(bytes);
-	free(folder);
 }
 
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
@@ -104,16 +104,10 @@ int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
 	if (err)
 		return err;
 	s->order = *o;
-	s->folder = strdup(o->kind == GW_SHORTCUT_SKIP ? o->work.base : o->work.source);
-	s->order.work.base = s->order.work.source = s->folder;
 	s->job.work = work;
 	s->job.done = done;
-	err = s->folder ? gw_workers_submit(s->thread, &s->job) : GW_ENOMEM;
+	err = gw_workers_submit(s->thread, &s->job);
 	s->busy = !err;
-	if (err) {
-		free(s->folder);
-		s->folder = NULL;
-	}
 	return err;
 }
 

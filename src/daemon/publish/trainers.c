@@ -16,7 +16,6 @@ enum {
 	STRANGERS_MAX = 256, /* connections from other hosts that have not shown the secret; then the oldest goes */
 	HELLO_MS = 10000,
 	TICK_MS = 100,
-	BASE_KEPT_MS = 3600 * 1000, /* after the last rank has left */
 };
 
 /* --- connections --- */
@@ -167,20 +166,8 @@ static void tick(void *ctx)
 	(void)gw_loop_watch_events(t->local.watch, EPOLLIN);
 	if (t->remote.watch)
 		(void)gw_loop_watch_events(t->remote.watch, EPOLLIN);
-	(void)gw_timer_set(t->env->loop, busy ? &t->tick : &t->idle, gw_trainers_in(t, busy ? TICK_MS : BASE_KEPT_MS));
-}
-
-static void drop_bases(void *ctx)
-{
-	struct gw_trainers *t = ctx;
-
-	for (struct gw_round *r = t->rounds; !t->ranks && r < t->rounds + t->publishers->count; r++) {
-		if (r->phase != GW_ROUND_NONE)
-			continue;
-		r->drop_base = 1;
-		r->phase = GW_ROUND_OVER;
-		gw_round_drive(r);
-	}
+	if (busy)
+		(void)gw_timer_set(t->env->loop, &t->tick, gw_trainers_in(t, TICK_MS));
 }
 
 /* --- life --- */
@@ -228,7 +215,6 @@ int gw_trainers_new(struct gw_trainers **out, const struct gw_env *env, const st
 	t->publishers = publishers;
 	t->local = t->remote = (struct gw_listener){.all = t, .fd = -1};
 	t->tick = (struct gw_timer){.fire = tick, .ctx = t};
-	t->idle = (struct gw_timer){.fire = drop_bases, .ctx = t};
 	for (uint32_t i = 0; i < publishers->count; i++)
 		t->rounds[i] = (struct gw_round){.all = t, .publisher = publishers->v[i]};
 	err = gw_workers_new(&t->intake, env->loop, 1, CONNECTIONS_MAX, why);
@@ -256,12 +242,9 @@ void gw_trainers_free(struct gw_trainers *t)
 		return;
 	while (t->ranks)
 		rank_free(t->ranks);
-	for (uint32_t i = 0; i < t->publishers->count; i++) {
+	for (uint32_t i = 0; i < t->publishers->count; i++)
 		gw_assembly_free(t->rounds[i].assembly);
-		gw_base_drop(&t->rounds[i].base);
-	}
 	gw_timer_stop(t->env->loop, &t->tick);
-	gw_timer_stop(t->env->loop, &t->idle);
 	gw_loop_unwatch(t->local.watch);
 	gw_loop_unwatch(t->remote.watch);
 	if (t->local.fd >= 0)

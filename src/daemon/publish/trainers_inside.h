@@ -1,12 +1,11 @@
 /* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _round.c leads all of them through a
- * version, _base.c is that round's work on threads. */
+ * version. */
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
-#include "daemon/publish/publish_job.h"
+#include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/trainers.h"
-#include "export/keep.h"
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "patch/assemble/assembly.h"
@@ -46,16 +45,6 @@ struct gw_rank {
 	struct gw_diag why; /* and why; or why its batch did */
 };
 
-struct gw_base {
-	struct gw_image *image; /* NULL: there is none */
-	struct gw_shm memory;
-	int fd;
-	uint64_t id;
-	struct gw_model_config config;
-	int drops_files;	   /* the next version leaves out a second copy of the weights */
-	struct gw_digest manifest; /* that ends in the version it holds */
-};
-
 enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
 enum gw_seat { GW_SEAT_EMPTY, GW_SEAT_TAKEN, GW_SEAT_ENDED };
 
@@ -65,21 +54,18 @@ struct gw_round {
 	struct gw_publisher *publisher;
 	struct gw_rank *seeder; /* whose checkpoint is being published; NULL also where it is gone */
 	int seeding;
-	struct gw_base base;
 	enum gw_round_phase phase;
 	struct gw_m_pub_begin begin; /* of rank 0 */
 	char keep[1025];	     /* the same */
+	char remark[256];	     /* about the tensors that nobody put */
 	uint64_t version, deadline_ns;
 	uint32_t ranks, ended;
 	uint8_t seats[GW_PUT_RANKS_MAX];
-	struct gw_publish_job newest; /* its result.why is the job's */
+	struct gw_publish_job newest; /* its result.why is the job's, and it has the base */
 	struct gw_assembly *assembly;
 	int working;	 /* the job is under way */
 	unsigned taking; /* batches are */
 	int spoilt;	 /* the intake's: it has refused one */
-	unsigned coders;
-	int drop_base;
-	struct gw_digest published; /* what the base moves on to, or zero */
 };
 
 struct gw_listener {
@@ -95,7 +81,7 @@ struct gw_trainers {
 	struct gw_listener local, remote;
 	struct gw_channel_secret secret;
 	struct gw_workers *intake, *work;
-	struct gw_timer tick, idle;
+	struct gw_timer tick;
 	struct gw_rank *ranks; /* newest first */
 	int stopping;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
@@ -125,11 +111,5 @@ void gw_rank_seed(struct gw_rank *k);
 void gw_round_drive(struct gw_round *r);
 /* Unless it is being sealed, or over: tells all its ranks. */
 void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
-
-/* --- trainers_base.c: jobs of a round --- */
-int gw_round_prepare(struct gw_job *job, unsigned worker);
-int gw_round_code(struct gw_job *job, unsigned worker);
-int gw_round_clear(struct gw_job *job, unsigned worker);
-void gw_base_drop(struct gw_base *b);
 
 #endif

@@ -130,7 +130,7 @@ static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
 
 static int list(struct gw_rank *k, uint32_t first)
 {
-	const struct gw_image *im = k->round->base.image;
+	const struct gw_image *im = k->round->newest.resident->image;
 	struct gw_msg m = {.type = GW_MSG_pub_tensors};
 	struct gw_r_pub_tensor rows[ROWS_MAX];
 	uint8_t shapes[ROWS_MAX][8 * GW_RANK_MAX];

@@ -1,14 +1,15 @@
 /*
  * A round: rank 0 opens it, the others join, all put; when all receipts are in it is sealed. The publisher is held from
- * the opening until the sealing, or until the work of a round that failed has ended.
+ * the opening until the sealing, or until a round that failed is cleared away.
  */
 #include <sodium.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "daemon/publish/trainers_inside.h"
-#include "io/os/thread.h"
+#include "export/cover.h"
 
 enum { NAMED_MAX = 8 }; /* late ranks in a message */
 
@@ -59,8 +60,6 @@ void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...)
 	GW_LOG(publish_failed,
 	       GW_LOG_VERSION(gw_publisher_policy(r->publisher), gw_publisher_run(r->publisher), r->version), "error",
 	       why.text, NULL);
-	if (!r->working || r->phase == GW_ROUND_OPEN) /* nobody reads its folders */
-		gw_publisher_let_go(r->publisher);
 	if (err == GW_ENOSPACE)
 		gw_publisher_make_room(r->publisher);
 	refuse_all(r, err, &why);
@@ -72,9 +71,6 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	struct gw_msg m = {.type = GW_MSG_ctl_published};
 
 	gw_publish_result_pack(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
-	if (!res->err && !res->already)
-		r->published = res->manifest;
-	r->drop_base = res->err == GW_EBASE;
 	r->phase = GW_ROUND_OVER;
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (is_in(r, k) && res->err) {
@@ -87,34 +83,53 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	gw_round_drive(r);
 }
 
-static void keep_missing(struct gw_round *r, char *remark, size_t size)
+/* Tensors that nobody put follow the rules for directories: they may be tied to another one, or be kept. */
+static int fill_gaps(struct gw_round *r)
 {
-	struct gw_keep keep = {.config = r->base.config, .patterns = r->keep};
-	const struct gw_image *im = r->base.image;
+	const struct gw_base *b = r->newest.resident;
+	struct gw_cover c = {.base = gw_image_checkpoint(b->image), .keep = {.config = b->config, .patterns = r->keep}};
+	uint32_t count = gw_checkpoint_tensors(c.base), n = 0;
+	struct gw_tensor *put = calloc((size_t)count + 1, sizeof *put);
+	struct gw_checkpoint *supplied;
 
-	for (uint32_t i = 0; i < gw_image_tensors(im); i++)
+	for (uint32_t i = 0; put && i < count; i++)
 		if (gw_assembly_has(r->assembly, i))
-			gw_keep_supplied(&keep, gw_image_tensor(im, i)->name);
-	for (uint32_t i = 0; i < gw_image_tensors(im); i++)
-		if (!gw_assembly_has(r->assembly, i) && gw_keep_tensor(&keep, gw_image_tensor(im, i)->name))
-			gw_assembly_keep(r->assembly, i);
-	gw_keep_remark(&keep, remark, size);
+			put[n++] = *gw_checkpoint_tensor(c.base, i);
+	if (!put || gw_checkpoint_of_tensors(&supplied, "the version", put, n)) {
+		free(put);
+		return GW_ENOMEM;
+	}
+	c.next = c.saved = supplied;
+	gw_cover_init(&c);
+	for (const struct gw_tensor *first = gw_checkpoint_tensor(c.base, 0), *t = first; t < first + count; t++) {
+		const struct gw_tensor *source = gw_cover_source(&c, t);
+
+		if (source && source->name != t->name)
+			gw_assembly_tie(r->assembly, (uint32_t)(t - first), (uint32_t)(gw_checkpoint_find(c.base, source->name) - first));
+		else if (!source && gw_keep_tensor(&c.keep, t->name))
+			gw_assembly_keep(r->assembly, (uint32_t)(t - first));
+	}
+	gw_keep_remark(&c.keep, r->remark, sizeof r->remark);
+	gw_checkpoint_close(supplied);
+	free(put);
+	return 0;
+}
+
+static int complete(struct gw_job *job, unsigned worker)
+{
+	struct gw_round *r = (struct gw_round *)(void *)job;
+	int err = r->begin.partial ? 0 : fill_gaps(r);
+
+	(void)worker;
+	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
 }
 
 static void seal(struct gw_round *r)
 {
-	char remark[256] = "";
-	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = remark};
+	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark};
 	struct gw_diag why = {""};
 	int err;
 
-	if (!r->begin.partial)
-		keep_missing(r, remark, sizeof remark);
-	err = gw_assembly_check(r->assembly, r->begin.partial, &why);
-	if (err) {
-		gw_round_fail(r, err, "%s", why.text);
-		return;
-	}
 	r->phase = GW_ROUND_SEALING;
 	gw_publisher_let_go(r->publisher);
 	err = gw_publisher_publish(r->publisher, &req, sealed, r);
@@ -138,18 +153,40 @@ static void name_late(struct gw_round *r)
 
 /* --- work --- */
 
+static int prepare(struct gw_job *job, unsigned worker)
+{
+	struct gw_round *r = (struct gw_round *)(void *)job;
+	struct gw_publish_job *j = &r->newest;
+	int err = gw_base_load(j->resident, j);
+
+	(void)worker;
+	return err ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
+}
+
+static int clear(struct gw_job *job, unsigned worker)
+{
+	struct gw_round *r = (struct gw_round *)(void *)job;
+
+	(void)worker;
+	gw_assembly_free(r->assembly);
+	r->assembly = NULL;
+	return 0;
+}
+
 static void work_done(struct gw_job *job, int err)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
 
 	r->working = 0;
-	if (job->work == gw_round_clear) {
+	if (job->work == clear) {
 		r->phase = GW_ROUND_NONE;
 		gw_publisher_let_go(r->publisher);
 	} else if (err) {
 		gw_round_fail(r, err, "%s", r->newest.result.why.text);
 	} else if (r->phase == GW_ROUND_PREPARING) {
 		r->phase = GW_ROUND_OPEN;
+	} else if (r->phase == GW_ROUND_OPEN && !r->all->stopping) {
+		seal(r);
 	}
 	gw_round_drive(r);
 }
@@ -160,28 +197,14 @@ static void work(struct gw_round *r, int (*what)(struct gw_job *job, unsigned wo
 	r->working = !gw_workers_submit(r->all->work, &r->job);
 }
 
-/* The training loop comes first: each rank that compares on this host keeps a core. */
-static unsigned spare_cores(const struct gw_round *r)
-{
-	unsigned cores = gw_thread_cpus();
-
-	for (const struct gw_rank *k = r->all->ranks; k && cores > 1; k = k->next)
-		cores -= k->local && k->state == GW_RANK_PUTTING;
-	return cores < r->newest.pool->width ? cores : r->newest.pool->width;
-}
-
 static void next_work(struct gw_round *r)
 {
-	if (r->phase == GW_ROUND_PREPARING) {
-		work(r, gw_round_prepare);
-	} else if (r->phase == GW_ROUND_OPEN && r->ended == r->ranks) {
-		seal(r);
-	} else if (r->phase == GW_ROUND_OPEN && gw_assembly_can_code(r->assembly)) {
-		r->coders = spare_cores(r);
-		work(r, gw_round_code);
-	}
+	if (r->phase == GW_ROUND_PREPARING)
+		work(r, prepare);
+	else if (r->phase == GW_ROUND_OPEN && r->ended == r->ranks)
+		work(r, complete);
 	if (r->phase == GW_ROUND_OVER && !r->working && !r->taking)
-		work(r, gw_round_clear);
+		work(r, clear);
 }
 
 /* --- who takes part --- */
@@ -227,6 +250,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->version = k->begin.version == UINT64_MAX ? r->newest.from + 1 : k->begin.version;
 	r->ranks = k->ranks;
 	r->ended = 0;
+	r->remark[0] = 0;
 	r->spoilt = 0;
 	memset(r->seats, GW_SEAT_EMPTY, sizeof r->seats);
 	join(r, k);
@@ -271,14 +295,14 @@ static void let_put(struct gw_round *r, struct gw_rank *k)
 
 	*b = (struct gw_m_pub_begun){.from = r->newest.from,
 				     .version = r->version,
-				     .base = r->base.id,
-				     .base_bytes = r->base.memory.n,
-				     .tensors = gw_image_tensors(r->base.image)};
+				     .base = r->newest.resident->id,
+				     .base_bytes = r->newest.resident->memory.n,
+				     .tensors = gw_image_tensors(r->newest.resident->image)};
 	memcpy(b->run, r->newest.run, sizeof b->run);
-	memcpy(b->manifest, r->base.manifest.b, sizeof b->manifest);
+	memcpy(b->manifest, r->newest.resident->manifest.b, sizeof b->manifest);
 	k->state = GW_RANK_PUTTING;
 	r->deadline_ns = gw_trainers_in(r->all, r->begin.timeout_ms);
-	gw_rank_send(k, &m, r->base.fd);
+	gw_rank_send(k, &m, r->newest.resident->fd);
 }
 
 void gw_round_drive(struct gw_round *r)

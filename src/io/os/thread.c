@@ -4,6 +4,8 @@
 #include <signal.h>
 
 #include "base/err.h"
+#include "base/num.h"
+#include "io/os/resources.h"
 
 int gw_thread_start(pthread_t *t, const char *name, void *(*run)(void *arg), void *arg)
 {
@@ -30,5 +32,5 @@ unsigned gw_thread_cpus(void)
 
 	if (sched_getaffinity(0, sizeof set, &set) || CPU_COUNT(&set) < 1)
 		return 1;
-	return (unsigned)CPU_COUNT(&set);
+	return (unsigned)gw_min_u64((unsigned)CPU_COUNT(&set), gw_resources_read("").cpus);
 }

@@ -8,15 +8,23 @@
 /* Bytes for remembering who put what: some millions of parts. */
 enum { PARTS_BYTES = 512 << 20 };
 
-/* Changes stay in memory up to that share of the model (0.8 % of the elements of bf16), and up to so many bytes. */
-enum { SPOOL_SHARE = 64, SPOOL_MAX = 64 << 20 };
+/* Changes stay in memory up to that share of the model, which is over 6 % of the elements of bf16. */
+enum { SPOOL_SHARE = 8 };
 
-static int open_scratch(struct gw_assembly *a, const char *dir)
+static int equip_spoolers(struct gw_assembly *a)
 {
-	size_t bytes = gw_min_u64(a->diff.report.bytes / SPOOL_SHARE, SPOOL_MAX);
-	int err = gw_scratch_open(&a->spool, a->fs, dir, GW_ASSEMBLY_SCRATCH "changes", bytes);
+	a->spoolers = gw_arena_array(&a->arena, a->diff.pool->width, sizeof *a->spoolers);
+	for (unsigned i = 0; a->spoolers && i < a->diff.pool->width; i++) {
+		struct gw_spooler *s = &a->spoolers[i];
 
-	return err ? err : gw_scratch_open(&a->bodies, a->fs, dir, GW_ASSEMBLY_SCRATCH "bodies", bytes / 4);
+		gw_wr_init(&s->pending, SIZE_MAX / 2);
+		s->elements = malloc(GW_BATCH_STRETCH * sizeof *s->elements);
+		s->places = malloc(GW_BATCH_STRETCH * sizeof *s->places);
+		s->order = malloc(GW_BATCH_STRETCH * sizeof *s->order);
+		if (!s->elements || !s->places || !s->order)
+			return GW_ENOMEM;
+	}
+	return a->spoolers ? 0 : GW_ENOMEM;
 }
 
 static int make_room(struct gw_assembly *a)
@@ -25,10 +33,7 @@ static int make_room(struct gw_assembly *a)
 	a->tensors = gw_arena_array(&a->arena, a->base->count, sizeof *a->tensors);
 	a->complete = gw_arena_array(&a->arena, a->base->count, sizeof *a->complete);
 	a->ranks = gw_arena_array(&a->arena, a->rank_count, sizeof *a->ranks);
-	a->elements = malloc(GW_BATCH_STRETCH * sizeof *a->elements);
-	a->places = malloc(GW_BATCH_STRETCH * sizeof *a->places);
-	a->order = malloc(GW_BATCH_STRETCH * sizeof *a->order);
-	if (!a->diff.rows || !a->tensors || !a->complete || !a->ranks || !a->elements || !a->places || !a->order)
+	if (!a->diff.rows || !a->tensors || !a->complete || !a->ranks || equip_spoolers(a))
 		return GW_ENOMEM;
 	return gw_changes_buf_init(&a->record);
 }
@@ -53,15 +58,12 @@ static int plan(struct gw_assembly *a)
 	for (size_t i = 0, at = 0; i < d->row_count; at += d->rows[i++].tiling.count)
 		a->tensors[i].tiles = a->tiles + at;
 	a->arena.max = a->arena.used + PARTS_BYTES;
-	d->files = a->base->kept.files;
-	d->file_count = a->base->kept.file_count;
-	memcpy(d->model, a->base->kept.model, sizeof d->model);
 	gw_assembly_join(a);
 	return gw_diff_equip(d);
 }
 
-int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, uint32_t ranks, struct gw_fs *fs, const char *dir,
-		    struct gw_pool *pool, struct gw_diag *why)
+int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struct gw_assembly_options *opt,
+		    struct gw_diag *why)
 {
 	struct gw_assembly *a = calloc(1, sizeof *a);
 	int err;
@@ -69,19 +71,24 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, uint32_t ra
 	if (!a)
 		return GW_ENOMEM;
 	a->base = base;
-	a->fs = fs;
-	a->rank_count = ranks;
-	a->diff.pool = pool;
+	a->fs = opt->fs;
+	a->rank_count = opt->ranks;
+	a->diff.pool = opt->pool;
 	gw_arena_init(&a->arena, SIZE_MAX / 2);
-	gw_wr_init(&a->pending, SIZE_MAX / 2);
 	err = make_room(a);
 	if (!err)
 		err = plan(a);
 	if (!err)
-		err = open_scratch(a, dir);
+		err = opt->files ? gw_file_list_of_checkpoint(&a->files, &base->files, opt->files)
+				 : gw_file_list_unchanged(&a->files, &base->files, base->checkpoint);
+	a->diff.files = a->files.files;
+	a->diff.file_count = a->files.count;
+	if (!err)
+		err = gw_scratch_open(&a->spool, a->fs, opt->dir, GW_ASSEMBLY_SCRATCH "changes",
+				      gw_min_u64(base->bytes / SPOOL_SHARE, opt->memory_bytes));
 	if (err) {
 		gw_assembly_free(a);
-		return gw_diag_set(why, err, "cannot start assembling a version in %s: %s", dir, gw_err_text(err));
+		return gw_diag_set(why, err, "cannot start assembling a version in %s: %s", opt->dir, gw_err_text(err));
 	}
 	*out = a;
 	return 0;
@@ -92,17 +99,18 @@ void gw_assembly_free(struct gw_assembly *a)
 	if (!a)
 		return;
 	gw_scratch_close(&a->spool);
-	gw_scratch_close(&a->bodies);
+	gw_file_list_free(&a->files);
 	a->diff.files = NULL;
 	a->diff.file_count = 0;
-	memset(a->diff.model, 0, sizeof a->diff.model);
 	gw_diff_free(&a->diff);
 	gw_changes_buf_free(&a->record);
-	gw_wr_free(&a->pending);
+	for (unsigned i = 0; a->spoolers && i < a->diff.pool->width; i++) {
+		gw_wr_free(&a->spoolers[i].pending);
+		free(a->spoolers[i].elements);
+		free(a->spoolers[i].places);
+		free(a->spoolers[i].order);
+	}
 	gw_arena_reset(&a->arena);
 	free(a->tiles);
-	free(a->elements);
-	free(a->places);
-	free(a->order);
 	free(a);
 }

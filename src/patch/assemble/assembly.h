@@ -1,18 +1,14 @@
 /*
- * The next version of an image, put together from the batches of its ranks (patch/assemble/batch.h), and the patch that leads to
- * it.
+ * The next version of an image, and the patch that leads to it. The version comes either in the batches of a trainer's
+ * ranks (patch/assemble/batch.h), or as tensors that this process has at hand:
  *
- *     new;  take, take, … and beside that code, code, …;  check;  write;  when that is durable: advance;  free
+ *     new;  take, take, …, check;  write;  when that is durable: advance;  free
+ *     new;  put, put, …;           write;  when that is durable: advance;  free
  *
- * Changes are sorted by tile as they come, however the ranks cut the tensors, and wait in patch/assemble/scratch.h: memory is
- * that of a diff, 80 MiB and 144 bytes a tile, at any density. The image is not written before `advance`.
+ * Changes are sorted by tile as they come, however the tensors were cut, and wait in patch/assemble/scratch.h. The image
+ * is not written before `advance`. The patch has the same bytes as that of gw_diff for the two versions.
  *
- * A tensor that is complete is coded while others still come, with the models that were learned from the version
- * before. Where there are none, or the number of changes turns out to differ from that version's by over a quarter,
- * `write` learns anew and codes all. So, unlike gw_diff's, the patch's bytes depend on what came before.
- *
- * One `take` and one `code` may run at the same time; all else runs alone. After an error of take, code or check only
- * free is left.
+ * Several workers may `put` at the same time; all else runs alone. After an error of take, put or check only free is left.
  */
 #ifndef GW_PATCH_ASSEMBLY_H
 #define GW_PATCH_ASSEMBLY_H
@@ -25,24 +21,35 @@
 
 struct gw_assembly;
 
+struct gw_assembly_options {
+	uint32_t ranks;
+	const struct gw_checkpoint *files; /* that the version has, until `write` is done; NULL: those of the image */
+	uint64_t memory_bytes;		   /* beyond these, changes wait in a file in `dir` */
+	struct gw_fs *fs;
+	const char *dir;
+	struct gw_pool *pool;
+};
+
 /* One at a time for an image and a folder. */
-int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, uint32_t ranks, struct gw_fs *fs, const char *dir,
-		    struct gw_pool *pool, struct gw_diag *why);
+int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struct gw_assembly_options *opt,
+		    struct gw_diag *why);
 void gw_assembly_free(struct gw_assembly *a);
 
 /* A rank's next batch: hostile bytes, but nobody changes them meanwhile. Messages name ranks and tensor. GW_EDUPLICATE:
  * put twice, or parts overlap; GW_EFINGERPRINT: two ranks put the same part with different bits. */
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
 
-/* Whether `code` has anything to do; not while that runs. */
-int gw_assembly_can_code(struct gw_assembly *a);
-/* Some milliseconds' worth of tiles, on at most so many of the pool's workers. */
-int gw_assembly_code(struct gw_assembly *a, unsigned workers, struct gw_diag *why);
+/* New bytes `at` to `at + n` of the image's tensor, on a worker of the pool. No byte may be put twice. */
+int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n, unsigned worker);
+/* Puts each tensor of the image whose entry is not NULL. */
+int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits);
 
 /* Whether any element of the image's tensor i was put. */
 int gw_assembly_has(const struct gw_assembly *a, uint32_t i);
 /* Tensor i, of which nothing was put, keeps its bits. */
 void gw_assembly_keep(struct gw_assembly *a, uint32_t i);
+/* The same, but it gets the new bits of tensor `twin`, whose old bits equal its own. */
+void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin);
 /* GW_ETRUNC unless every element of every tensor was put. partial: or none of a tensor. */
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why);
 /* The patch, as a scratch file that is not synced. from_print is that of the image as it lies. May be tried again.

@@ -10,6 +10,7 @@
 
 /* A place holds its slice above these bits. */
 enum { SLICES_MAX = 16, PLACE_BITS = 24, PLACE_MASK = (1 << PLACE_BITS) - 1 };
+enum { EXTENT = 64 * 1024 }; /* bytes of the spool that a thread reserves at once */
 
 struct fragment {
 	uint64_t before_at, before_sum;
@@ -18,31 +19,70 @@ struct fragment {
 
 _Static_assert(sizeof(struct fragment) + 5 * GW_BATCH_STRETCH <= 8 * GW_TILE_ELEMENTS_MAX, "fits a worker's body");
 
-/* n > 0 changes, whose numbers stand in `order`. */
-static int add_fragment(struct gw_assembly *a, struct gw_assembly_tile *t, const uint32_t *order, uint32_t n,
-			const uint8_t *bits, unsigned width)
+int gw_spool_flush(struct gw_assembly *a, struct gw_spooler *s)
 {
-	const uint32_t *places = a->places;
-	uint32_t last = places[order[0]], gaps = 0;
-	struct fragment f = {t->last_at, t->last_sum, t->last_bytes, n, last & PLACE_MASK, 1};
+	int err = gw_scratch_write(&a->spool, s->pending.p, s->pending.n, s->at);
+
+	if (err)
+		return err;
+	s->at += s->pending.n;
+	s->room -= s->pending.n;
+	s->pending.n = 0;
+	return 0;
+}
+
+static int make_room(struct gw_assembly *a, struct gw_spooler *s, size_t bytes)
+{
+	int err = s->pending.n + bytes > s->room ? gw_spool_flush(a, s) : 0;
+
+	if (!err && s->pending.n + bytes > s->room) {
+		s->room = gw_max_u64(EXTENT, bytes);
+		s->at = gw_scratch_reserve(&a->spool, s->room);
+	}
+	return err;
+}
+
+/* Makes the fragment at p, which goes to `at` in the spool, the newest of its tile. */
+static void link_fragment(const struct gw_assembly *a, struct gw_assembly_tile *t, struct fragment f, uint8_t *p,
+			  uint32_t bytes, uint64_t at)
+{
+	while (atomic_exchange_explicit(&t->locked, 1, memory_order_acquire))
+		continue;
+	f.before_at = t->last_at;
+	f.before_sum = t->last_sum;
+	f.before_bytes = t->last_bytes;
+	memcpy(p, &f, sizeof f);
+	t->last_at = at;
+	t->last_sum = gw_scratch_sum(&a->spool, p, bytes, at);
+	t->last_bytes = bytes;
+	t->changes += f.changes;
+	atomic_store_explicit(&t->locked, 0, memory_order_release);
+}
+
+/* n > 0 changes, whose numbers stand in `order`. */
+static int add_fragment(struct gw_assembly *a, struct gw_spooler *s, struct gw_assembly_tile *t, const uint32_t *order,
+			uint32_t n, const uint8_t *bits, unsigned width)
+{
+	const uint32_t *places = s->places;
+	uint32_t last = places[order[0]], gaps = 0, bytes;
+	struct fragment f = {.changes = n, .first = last & PLACE_MASK};
 	uint8_t *p;
+	int err;
 
 	for (uint32_t i = 1; i < n; i++)
 		gaps |= places[order[i]] - places[order[i - 1]];
 	f.gap_bytes = gaps > UINT16_MAX ? 4 : gaps > UINT8_MAX ? 2 : 1;
-	t->last_at = a->spool.end + a->pending.n;
-	t->last_bytes = (uint32_t)sizeof f + n * (f.gap_bytes + width);
-	t->changes += n;
-	p = gw_wr_reserve(&a->pending, t->last_bytes);
+	bytes = (uint32_t)sizeof f + n * (f.gap_bytes + width);
+	err = make_room(a, s, bytes);
+	p = err ? NULL : gw_wr_reserve(&s->pending, bytes);
 	if (!p)
-		return GW_ENOMEM;
-	memcpy(p, &f, sizeof f);
+		return err ? err : GW_ENOMEM;
 	p += sizeof f;
 	for (size_t i = 0; i < n; last = places[order[i++]], p += f.gap_bytes)
 		gw_element_store(p, f.gap_bytes, places[order[i]] - last);
 	for (size_t i = 0; i < n; i++, p += width)
 		gw_element_store(p, width, gw_element_load(bits + (size_t)order[i] * width, width));
-	t->last_sum = gw_scratch_sum(&a->spool, p - t->last_bytes, t->last_bytes, t->last_at);
+	link_fragment(a, t, f, p - bytes, bytes, s->at + s->pending.n - bytes);
 	return 0;
 }
 
@@ -70,48 +110,39 @@ static uint32_t place_of(const struct gw_tiling *t, uint32_t in_band)
 }
 
 /* The changes from *at on that lie in one band, sorted into its tiles by counting. */
-static int add_band(struct gw_assembly *a, const struct gw_diff_row *r, const uint8_t *bits, size_t n, uint32_t *at)
+static int add_band(struct gw_assembly *a, struct gw_spooler *s, const struct gw_diff_row *r, const uint8_t *bits,
+		    size_t n, uint32_t *at)
 {
 	uint32_t count[SLICES_MAX] = {0}, next[SLICES_MAX] = {0}, end = *at;
 	struct gw_tile_band band;
 	int err = 0;
 
-	find_band(&r->tiling, a->elements[*at], &band);
-	for (; end < n && a->elements[end] - band.first < band.elements; end++) {
-		uint32_t in_band = (uint32_t)(a->elements[end] - band.first);
+	find_band(&r->tiling, s->elements[*at], &band);
+	for (; end < n && s->elements[end] - band.first < band.elements; end++) {
+		uint32_t in_band = (uint32_t)(s->elements[end] - band.first);
 
-		a->places[end] = band.tiles > 1 ? place_of(&r->tiling, in_band) : in_band;
-		count[a->places[end] >> PLACE_BITS]++;
+		s->places[end] = band.tiles > 1 ? place_of(&r->tiling, in_band) : in_band;
+		count[s->places[end] >> PLACE_BITS]++;
 	}
 	for (uint32_t k = 1; k < band.tiles; k++)
 		next[k] = next[k - 1] + count[k - 1];
 	for (uint32_t i = *at; i < end; i++)
-		a->order[next[a->places[i] >> PLACE_BITS]++] = i;
+		s->order[next[s->places[i] >> PLACE_BITS]++] = i;
 	for (uint32_t k = 0; !err && k < band.tiles; k++)
 		if (count[k])
-			err = add_fragment(a, &a->tensors[r->item].tiles[band.tile + k * band.tile_step],
-					   a->order + next[k] - count[k], count[k], bits, gw_tensor_width(r->new_));
+			err = add_fragment(a, s, &a->tensors[r->item].tiles[band.tile + k * band.tile_step],
+					   s->order + next[k] - count[k], count[k], bits, gw_tensor_width(r->new_));
 	*at = end;
 	return err;
 }
 
-int gw_spool_add(struct gw_assembly *a, uint32_t tensor, const uint8_t *bits, size_t n)
+int gw_spool_add(struct gw_assembly *a, struct gw_spooler *s, uint32_t tensor, const uint8_t *bits, size_t n)
 {
 	int err = 0;
 
-	a->changes[a->base->tensors[tensor].dtype] += n;
 	for (uint32_t at = 0; !err && at < n;)
-		err = add_band(a, &a->diff.rows[tensor], bits, n, &at);
+		err = add_band(a, s, &a->diff.rows[tensor], bits, n, &at);
 	return err;
-}
-
-int gw_spool_flush(struct gw_assembly *a)
-{
-	size_t n = a->pending.n;
-	uint64_t at;
-
-	a->pending.n = 0;
-	return gw_scratch_append(&a->spool, a->pending.p, n, &at);
 }
 
 /* Reads the fragment before *f in its place. What a disk gives back leads nowhere out of bounds. */

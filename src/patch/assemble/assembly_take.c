@@ -159,10 +159,10 @@ static int take_stretch(struct gw_assembly *a, struct gw_assembly_rank *k, unsig
 	bits = kind == GW_BATCH_BITS ? read_bits(a, k, r, n, &count) : read_changes(r, n, width, a->record.at, &count);
 	if (!bits)
 		return GW_EMALFORMED;
-	find_elements(k, a->record.at, count, a->elements);
+	find_elements(k, a->record.at, count, a->spoolers->elements);
 	if (a->rank_count > 1)
-		k->part->sum += sum_of(a->elements, bits, count, width);
-	err = k->part->first == k->part ? gw_spool_add(a, k->tensor, bits, count) : 0;
+		k->part->sum += sum_of(a->spoolers->elements, bits, count, width);
+	err = k->part->first == k->part ? gw_spool_add(a, a->spoolers, k->tensor, bits, count) : 0;
 	k->done += n;
 	return err || k->done < k->box.elements ? err : end_part(a, k, why);
 }
@@ -187,13 +187,13 @@ int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch,
 	gw_rd_init(&r, batch, n);
 	while (!err && gw_rd_left(&r))
 		err = take_record(a, rank, &r, why);
+	if (!err)
+		err = gw_spool_flush(a, a->spoolers);
+	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
+		return gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err));
 	if (err)
 		return gw_diag_set(why, err, "cannot read a batch from rank %u, before byte %zu: %s",
 				   rank, r.at, gw_err_text(err));
-	err = gw_spool_flush(a);
-	if (err)
-		return gw_diag_set(why, err, "cannot write %s: %s", a->spool.path, gw_err_text(err));
-	atomic_store(&a->ready, a->complete_count);
 	return 0;
 }
 
@@ -225,6 +225,15 @@ void gw_assembly_keep(struct gw_assembly *a, uint32_t i)
 	a->tensors[i].covered = a->diff.rows[i].elements;
 }
 
+/* Tensors that are tiled in different ways cannot share their changes, and the tensor then counts as missing. */
+void gw_assembly_tie(struct gw_assembly *a, uint32_t i, uint32_t twin)
+{
+	if (a->diff.rows[i].axis != a->diff.rows[twin].axis)
+		return;
+	memcpy(a->tensors[i].tiles, a->tensors[twin].tiles, a->diff.rows[i].tiling.count * sizeof *a->tiles);
+	gw_assembly_keep(a, i);
+}
+
 int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 {
 	uint32_t put = a->complete_count;
@@ -243,6 +252,5 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 		if (have < all)
 			a->complete[a->complete_count++] = i;
 	}
-	atomic_store(&a->ready, a->complete_count);
 	return partial || put == a->complete_count ? 0 : name_missing(a, put, why);
 }

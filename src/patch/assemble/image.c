@@ -4,106 +4,80 @@
 #include <string.h>
 
 #include "patch/assemble/assembly_inside.h"
+#include "patch/diff/fold_inside.h"
+#include "patch/disk/disk.h"
 
 enum { LINE = 64 };
 
-static uint64_t room_of(const struct gw_tensor *t)
+/* --- which tensors there are --- */
+
+static struct gw_tensor tensor_of(const struct gw_patch_tensor *t)
 {
-	return gw_div_up(t->bytes, LINE) * LINE;
+	return (struct gw_tensor){
+		.name = t->name, .shape = t->shape, .bytes = t->bytes, .rank = (uint8_t)t->rank, .dtype = (uint8_t)t->dtype};
 }
 
-uint64_t gw_image_bytes(const struct gw_checkpoint *c)
+/* Both lists are in order of names. */
+static int follow_patch(struct gw_image *im, const struct gw_patch *pt)
 {
-	uint64_t sum = LINE;
+	struct gw_tensor *after = calloc((size_t)im->count + pt->info.tensors + 1, sizeof *after);
+	uint32_t n = 0;
 
-	for (uint32_t i = 0; i < gw_checkpoint_tensors(c); i++)
-		sum += room_of(gw_checkpoint_tensor(c, i));
-	return sum;
+	if (!after)
+		return GW_ENOMEM;
+	for (uint32_t i = 0, k = 0; i < im->count || k < pt->info.tensors;) {
+		int order = i == im->count ? 1 : k == pt->info.tensors ? -1 : strcmp(im->tensors[i].name, pt->tensors[k].name);
+
+		if (order < 0)
+			after[n++] = im->tensors[i];
+		else if (pt->tensors[k].kind != GW_TENSOR_REMOVED)
+			after[n++] = tensor_of(&pt->tensors[k]);
+		i += order <= 0;
+		k += order >= 0;
+	}
+	free(im->tensors);
+	im->tensors = after;
+	im->count = n;
+	return 0;
 }
 
-static int keep_name(struct gw_image *im, const char **name)
+static int lay_out(struct gw_image *im)
 {
-	*name = gw_arena_copy(&im->arena, *name, strlen(*name));
-	return *name ? 0 : GW_ENOMEM;
-}
-
-static int keep_tensors(struct gw_image *im, const struct gw_checkpoint *c)
-{
-	uint64_t at = 0;
-
-	im->count = gw_checkpoint_tensors(c);
-	im->tensors = gw_arena_array(&im->arena, im->count, sizeof *im->tensors);
-	for (uint32_t i = 0; im->tensors && i < im->count; i++) {
-		struct gw_tensor *t = &im->tensors[i];
-
-		*t = *gw_checkpoint_tensor(c, i);
-		t->shape = gw_arena_copy(&im->arena, t->shape, t->rank * sizeof *t->shape);
-		t->offset = at;
-		t->p = im->memory + at;
-		at += room_of(t);
-		if (!t->shape || keep_name(im, &t->name))
+	for (struct gw_tensor *t = im->tensors; t < im->tensors + im->count; t++) {
+		t->name = gw_arena_copy(&im->arena, t->name, strlen(t->name));
+		t->shape = t->rank ? gw_arena_copy(&im->arena, t->shape, t->rank * sizeof *t->shape) : &t->bytes;
+		t->offset = im->bytes;
+		t->p = NULL;
+		im->bytes += gw_div_up(t->bytes, LINE) * LINE;
+		if (!t->name || !t->shape)
 			return GW_ENOMEM;
 	}
-	return im->tensors ? 0 : GW_ENOMEM;
+	im->bytes += LINE;
+	return 0;
 }
 
-/* No file is ever fresh, so that none of their bytes are needed. */
-static int keep_files(struct gw_image *im, const struct gw_checkpoint *c, const struct gw_checkpoint *next)
-{
-	int err = gw_diff_plan_files(&im->kept, c, next);
-
-	for (uint32_t i = 0; !err && i < im->kept.file_count; i++) {
-		struct gw_diff_file *f = &im->kept.files[i];
-
-		err = keep_name(im, &f->is.name);
-		for (uint32_t k = 0; !err && k < f->carried_count; k++)
-			err = keep_name(im, &f->carried[k].name);
-	}
-	return err;
-}
-
-struct reading {
-	struct gw_image *im;
-	const struct gw_checkpoint *c;
-	struct gw_fs *fs;
-};
-
-/* Not through the checkpoint's mapping, which would make this process hold the model twice. */
-static int read_tensor(void *arg, size_t i, unsigned worker)
-{
-	struct reading *r = arg;
-	const struct gw_tensor *t = gw_checkpoint_tensor(r->c, (uint32_t)i);
-	char *path = gw_path_join(gw_checkpoint_path(r->c), gw_checkpoint_shard(r->c, t->shard)->name);
-	uint8_t *to = r->im->memory + r->im->tensors[i].offset;
-	struct gw_file *f;
-	int err = path ? gw_fs_open(r->fs, path, GW_OPEN_READ, &f) : GW_ENOMEM;
-
-	(void)worker;
-	free(path);
-	if (err)
-		return err;
-	err = gw_fs_pread(r->fs, f, to, t->bytes, t->offset);
-	gw_fs_close(r->fs, f);
-	return err;
-}
-
-int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, const struct gw_checkpoint *next,
-		 struct gw_fs *fs, struct gw_pool *pool, uint8_t *memory)
+int gw_image_new(struct gw_image **out, const struct gw_image_source *from, const char *name)
 {
 	struct gw_image *im = calloc(1, sizeof *im);
 	int err;
 
 	if (!im)
 		return GW_ENOMEM;
-	im->memory = memory;
 	gw_arena_init(&im->arena, SIZE_MAX / 2);
-	err = keep_tensors(im, c);
+	im->count = from->base ? gw_checkpoint_tensors(from->base) : 0;
+	im->tensors = calloc((size_t)im->count + 1, sizeof *im->tensors);
+	err = im->tensors ? 0 : GW_ENOMEM;
+	for (uint32_t i = 0; !err && i < im->count; i++)
+		im->tensors[i] = *gw_checkpoint_tensor(from->base, i);
+	for (uint32_t i = 0; !err && i < from->count; i++)
+		err = follow_patch(im, from->patches[i].pt);
 	if (!err)
-		err = keep_files(im, c, next);
+		err = lay_out(im);
 	if (!err)
-		err = pool->run(pool, im->count, read_tensor, &(struct reading){im, c, fs});
+		err = gw_checkpoint_of_tensors(&im->checkpoint, name, im->tensors, im->count);
 	if (!err)
-		err = gw_checkpoint_check(c, NULL);
+		err = from->last ? gw_file_list_of_patch(&im->files, from->last)
+				 : gw_file_list_of_checkpoint(&im->files, &(struct gw_file_list){0}, from->base);
 	if (err)
 		gw_image_free(im);
 	else
@@ -111,14 +85,92 @@ int gw_image_new(struct gw_image **out, const struct gw_checkpoint *c, const str
 	return err;
 }
 
+/* --- their bits --- */
+
+/* Each worker makes whole tensors by itself, because most of a model's tensors are too small to share. */
+struct filler {
+	struct gw_chain chain;
+	struct gw_diag why;
+	int err;
+};
+
+struct filling {
+	struct gw_image *im;
+	struct filler *fillers;
+};
+
+static int fill_tensor(void *arg, size_t i, unsigned worker)
+{
+	const struct filling *f = arg;
+	const struct gw_tensor *t = &f->im->tensors[i];
+	struct filler *w = &f->fillers[worker];
+
+	if (!w->err)
+		w->err = gw_chain_tensor_into(&w->chain, t->name, f->im->memory + t->offset, t->bytes);
+	return w->err;
+}
+
+static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool, struct gw_diag *why)
+{
+	struct filling f = {im, calloc(pool->width, sizeof *f.fillers)};
+	struct gw_pool serial = gw_pool_serial();
+	int err = f.fillers ? 0 : GW_ENOMEM;
+
+	for (unsigned i = 0; !err && i < pool->width; i++) {
+		f.fillers[i].chain = (struct gw_chain){from->base, from->patches, from->count, &serial, NULL, &f.fillers[i].why};
+		err = gw_chain_init(&f.fillers[i].chain);
+	}
+	if (!err)
+		err = pool->run(pool, im->count, fill_tensor, &f);
+	for (unsigned i = 0; f.fillers && i < pool->width; i++) {
+		if (err && f.fillers[i].err == err && f.fillers[i].why.text[0])
+			(void)gw_diag_set(why, err, "%s", f.fillers[i].why.text);
+		gw_chain_free(&f.fillers[i].chain);
+	}
+	free(f.fillers);
+	return err;
+}
+
+int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8_t *memory, struct gw_pool *pool,
+		  struct gw_diag *why)
+{
+	uint64_t print[2];
+	int err;
+
+	im->memory = memory;
+	for (uint32_t i = 0; i < im->count; i++)
+		im->tensors[i].p = memory + im->tensors[i].offset;
+	err = fill_tensors(im, from, pool, why);
+	if (!err && from->base)
+		err = gw_checkpoint_check(from->base, why);
+	if (err || !from->last)
+		return err;
+	err = gw_disk_prints(im->checkpoint, pool, NULL, NULL, print, why);
+	if (!err && memcmp(print, from->last->info.to_print, sizeof print))
+		return gw_diag_set(why, GW_EFINGERPRINT, "the weights do not have the published fingerprint");
+	return err;
+}
+
 void gw_image_free(struct gw_image *im)
 {
 	if (!im)
 		return;
-	gw_diff_free(&im->kept);
+	gw_checkpoint_close(im->checkpoint);
+	gw_file_list_free(&im->files);
 	gw_arena_reset(&im->arena);
+	free(im->tensors);
 	free(im->tiles);
 	free(im);
+}
+
+uint64_t gw_image_bytes(const struct gw_image *im)
+{
+	return im->bytes;
+}
+
+const struct gw_checkpoint *gw_image_checkpoint(const struct gw_image *im)
+{
+	return im->checkpoint;
 }
 
 uint32_t gw_image_tensors(const struct gw_image *im)
@@ -129,4 +181,15 @@ uint32_t gw_image_tensors(const struct gw_image *im)
 const struct gw_tensor *gw_image_tensor(const struct gw_image *im, uint32_t i)
 {
 	return &im->tensors[i];
+}
+
+int gw_image_has_file(const struct gw_image *im, const char *name, const uint8_t *p, uint64_t bytes)
+{
+	const struct gw_diff_file *f = gw_file_list_find(&im->files, name);
+	uint8_t digest[GW_FILE_DIGEST_BYTES];
+
+	if (!f || !p)
+		return f != NULL;
+	gw_hash_of(p, bytes, digest, sizeof digest);
+	return !memcmp(digest, f->is.digest, sizeof digest);
 }

@@ -33,13 +33,18 @@ static size_t in_memory(const struct gw_scratch *s, size_t n, uint64_t at)
 	return at < s->memory_bytes ? gw_min_u64(n, s->memory_bytes - at) : 0;
 }
 
-int gw_scratch_append(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t *at)
+uint64_t gw_scratch_reserve(struct gw_scratch *s, size_t n)
 {
-	size_t front = in_memory(s, n, *at = atomic_fetch_add(&s->end, n));
+	return atomic_fetch_add(&s->end, n);
+}
+
+int gw_scratch_write(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at)
+{
+	size_t front = in_memory(s, n, at);
 
 	if (front)
-		memcpy(s->memory + *at, p, front);
-	return front < n ? gw_fs_pwrite(s->fs, s->file, p + front, n - front, *at + front - s->memory_bytes) : 0;
+		memcpy(s->memory + at, p, front);
+	return front < n ? gw_fs_pwrite(s->fs, s->file, p + front, n - front, at + front - s->memory_bytes) : 0;
 }
 
 uint64_t gw_scratch_sum(const struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at)

@@ -15,14 +15,16 @@ struct gw_scratch {
 	struct gw_file *file;
 	uint8_t *memory;
 	size_t memory_bytes;
-	_Atomic uint64_t end; /* may be set back */
+	_Atomic uint64_t end;
 };
 
 /* s is zeroed before, and closed also after an error. */
 int gw_scratch_open(struct gw_scratch *s, struct gw_fs *fs, const char *dir, const char *name, size_t memory_bytes);
 void gw_scratch_close(struct gw_scratch *s);
 
-int gw_scratch_append(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t *at);
+/* Returns where the next n bytes go. They need not all be written. */
+uint64_t gw_scratch_reserve(struct gw_scratch *s, size_t n);
+int gw_scratch_write(struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at);
 /* What the caller keeps of bytes that go to `at`, to read them again: what a disk gives back would be signed. */
 uint64_t gw_scratch_sum(const struct gw_scratch *s, const uint8_t *p, size_t n, uint64_t at);
 /* GW_EIO where they have another sum. */

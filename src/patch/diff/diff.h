@@ -21,6 +21,13 @@
 #include "base/progress.h"
 #include "weights/checkpoint.h"
 
+/* An open file in which the patch follows a table of its tensors, which the caller writes afterwards. */
+struct gw_diff_target {
+	struct gw_file *file;
+	uint64_t header_bytes;
+	uint64_t (*row_bytes)(const char *name, unsigned rank);
+};
+
 struct gw_diff_options {
 	/* The slicing axis of a tensor, less than rank (0 for rank 0); NULL: gw_slicing_axis (for a fold: as the
 	 * patches have it). */
@@ -28,6 +35,7 @@ struct gw_diff_options {
 	void *ctx;
 	int replace; /* an existing output is replaced; else GW_EEXIST */
 	struct gw_progress *watch; /* may be NULL */
+	const struct gw_diff_target *target; /* for an anchor only: it is written there, and not to the path */
 };
 
 struct gw_diff_report {
@@ -36,6 +44,7 @@ struct gw_diff_report {
 	uint64_t changed;         /* elements, whole tensors included */
 	uint64_t elements, bytes; /* of the new version */
 	uint64_t patch_bytes;
+	uint64_t offset;          /* of the patch in the target */
 };
 
 /* old == NULL: a patch from nothing (an anchor). opt and report may be NULL. GW_ESHRUNK where a checkpoint's

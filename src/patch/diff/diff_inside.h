@@ -99,9 +99,9 @@ struct gw_diff {
 	uint32_t file_count;
 	struct gw_diff_worker *workers; /* pool->width */
 	struct gw_model *model[GW_PATCH_DTYPES];
-	/* Where models and the tiles of rows without a companion were made before: gives such a tile, on a worker. ctx is
-	 * the source's. */
-	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, uint8_t *body, struct gw_diff_coded *out);
+	/* For a source that knows the changes already: codes a tile of a row without a companion into the worker's body. ctx
+	 * is the source's. */
+	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_coded *out);
 	struct gw_diff_report report;
 	struct gw_diag *why;
 };

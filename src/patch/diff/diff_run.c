@@ -87,21 +87,36 @@ static uint64_t pass_bytes(const struct gw_diff *d)
 	return sum;
 }
 
+static int write_checked(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f)
+{
+	int err = gw_diff_learn(d);
+
+	if (!err)
+		err = gw_diff_write(d, fs, f);
+	return err ? err : d->source->check(d->source->ctx, d);
+}
+
+static int write_to_target(struct gw_diff *d, struct gw_fs *fs, const struct gw_diff_target *target)
+{
+	d->report.offset = target->header_bytes;
+	for (const struct gw_diff_row *r = d->rows; r < d->rows + d->row_count; r++)
+		d->report.offset += r->new_ ? target->row_bytes(r->new_->name, r->new_->rank) : 0;
+	return write_checked(d, fs, target->file);
+}
+
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path)
 {
 	struct gw_publish out;
 	int err = gw_diff_equip(d);
 
 	gw_progress_expect(gw_diff_watch(d), pass_bytes(d));
+	if (!err && d->opt && d->opt->target)
+		return write_to_target(d, fs, d->opt->target);
 	if (!err)
 		err = gw_publish_begin(&out, fs, path, d->opt && d->opt->replace ? GW_PUBLISH_REPLACE : 0, d->why);
 	if (err)
 		return err;
-	err = gw_diff_learn(d);
-	if (!err)
-		err = gw_diff_write(d, fs, out.file);
-	if (!err)
-		err = d->source->check(d->source->ctx, d);
+	err = write_checked(d, fs, out.file);
 	if (err) {
 		gw_publish_abort(&out);
 		return err;

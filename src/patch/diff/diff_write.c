@@ -114,7 +114,7 @@ static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 static int do_coded(struct gw_diff *d, struct slot *s, unsigned worker)
 {
 	struct gw_diff_coded c = {0};
-	int err = d->coded(d->source->ctx, s->row, (uint32_t)s->index, d->workers[worker].body, &c);
+	int err = d->coded(d->source->ctx, s->row, (uint32_t)s->index, worker, &c);
 
 	s->size = c.size;
 	s->changed = c.changed;
@@ -193,7 +193,7 @@ static int do_slot(void *arg, size_t i, unsigned worker)
 
 static int write_at(struct writing *w, const void *p, size_t n, uint64_t at)
 {
-	int err = n ? gw_fs_pwrite(w->fs, w->file, p, n, at) : 0;
+	int err = n ? gw_fs_pwrite(w->fs, w->file, p, n, w->d->report.offset + at) : 0;
 
 	return err ? gw_diag_set(w->d->why, err, "cannot write the patch: %s", gw_err_text(err)) : 0;
 }

@@ -29,5 +29,8 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
  * *p lasts as long as that. The chain is not checked: compare fingerprints. */
 int gw_fold_tensor(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, struct gw_pool *pool,
 		   const char *tensor, uint8_t **own, const uint8_t **p, uint64_t *bytes, struct gw_diag *why);
+/* The same for a file that is not a shard. */
+int gw_fold_file(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, const char *file,
+		 uint8_t **own, const uint8_t **p, uint64_t *bytes, struct gw_diag *why);
 
 #endif

@@ -75,8 +75,8 @@ int gw_chain_chunk(struct gw_chain *c, unsigned worker, uint32_t k, const struct
 /* A step of making a tensor: its chunks from a patch, or its tiles from one state to the next, in place. */
 struct making {
 	struct gw_chain *c;
-	uint32_t k;
-	const struct gw_patch_tensor *t;
+	uint32_t k, end; /* the patches before `end` go over each tile together, while it is in the cache */
+	const struct gw_patch_tensor *t, **rows; /* the tensor in patch k, and in each patch (or NULL) */
 	struct gw_hot *hot; /* what patch k changes of its companion */
 	uint8_t *p;
 };
@@ -99,15 +99,15 @@ static int make_tile(void *arg, size_t i, unsigned worker)
 	unsigned width = m->t->width;
 	struct gw_tile_rect r;
 	const uint8_t *old;
-	int err;
+	int err = 0;
 
-	if (m->t->tile_at[i] == m->t->tile_at[i + 1])
-		return 0;
 	gw_tiling_rect(&m->t->tiling, (uint32_t)i, &r);
 	old = gw_tile_gather(m->p, width, &r, room);
 	if (old != room)
 		memcpy(room, old, r.rows * r.cols * width);
-	err = gw_chain_tile(m->c, worker, m->k, m->t, (uint32_t)i, m->hot, room);
+	for (uint32_t k = m->k; !err && k < m->end; k++)
+		if (m->rows[k] && m->rows[k]->tile_at[i] != m->rows[k]->tile_at[i + 1])
+			err = gw_chain_tile(m->c, worker, k, m->rows[k], (uint32_t)i, m->hot, room);
 	for (uint64_t row = 0; !err && row < r.rows; row++)
 		memcpy(m->p + ((r.row0 + row) * r.tensor_cols + r.col0) * width, room + row * r.cols * width,
 		       r.cols * width);
@@ -166,18 +166,45 @@ static int make_step(struct making *m)
 	return err;
 }
 
-int gw_chain_tensor(struct gw_chain *c, const char *name, uint32_t k, uint8_t **own, const uint8_t **p, uint64_t *bytes)
+static int goes_together(const struct gw_patch_tensor *a, const struct gw_patch_tensor *b)
+{
+	return !b || (a->kind == GW_TENSOR_CHANGED && b->kind == a->kind && !a->companion && !b->companion &&
+		      a->dtype == b->dtype && a->axis == b->axis && a->rank == b->rank &&
+		      !memcmp(a->shape, b->shape, a->rank * sizeof *a->shape));
+}
+
+/* Applies the patches from `first` to k - 1 to the tensor at p. */
+static int make_steps(struct gw_chain *c, const char *name, uint32_t first, uint32_t k, uint8_t *p, uint64_t bytes)
+{
+	struct making m = {.c = c, .p = p, .rows = calloc((size_t)k + 1, sizeof(struct gw_patch_tensor *))};
+	int err = m.rows ? 0 : GW_ENOMEM;
+
+	for (uint32_t i = first; !err && i < k; i++)
+		m.rows[i] = gw_patch_find(c->patches[i].pt, name);
+	for (m.k = first; !err && m.k < k; m.k = m.end) {
+		m.t = m.rows[m.k];
+		for (m.end = m.k + 1; m.t && m.end < k && goes_together(m.t, m.rows[m.end]);)
+			m.end++;
+		if (m.t)
+			err = m.t->bytes == bytes ? make_step(&m) : missing(c, name, m.k);
+	}
+	free(m.rows);
+	return err;
+}
+
+/* Where a tensor after k patches begins: in the base (*from), or else whole in patch *first. Returns how many patches
+ * from there on name it, or an error. */
+static int find_start(struct gw_chain *c, const char *name, uint32_t k, const struct gw_tensor **from, uint32_t *first,
+		      uint64_t *bytes)
 {
 	const struct gw_tensor *b = c->base ? gw_checkpoint_find(c->base, name) : NULL;
-	struct making m = {.c = c};
-	uint32_t first = 0, steps = 0;
-	int err = 0, whole = 0;
+	int steps = 0, whole = 0;
 
 	for (uint32_t i = 0; i < k; i++) {
 		const struct gw_patch_tensor *t = gw_patch_find(c->patches[i].pt, name);
 
 		if (t && t->kind != GW_TENSOR_CHANGED) {
-			first = i;
+			*first = i;
 			whole = t->kind == GW_TENSOR_WHOLE;
 			b = NULL;
 			steps = 0;
@@ -185,26 +212,42 @@ int gw_chain_tensor(struct gw_chain *c, const char *name, uint32_t k, uint8_t **
 		}
 		steps += t != NULL;
 	}
+	*from = b;
+	if (b)
+		*bytes = b->bytes;
+	return b || whole ? steps : missing(c, name, k);
+}
+
+int gw_chain_tensor_into(struct gw_chain *c, const char *name, uint8_t *into, uint64_t bytes)
+{
+	const struct gw_tensor *b;
+	uint32_t first = 0;
+	uint64_t has = 0;
+	int steps = find_start(c, name, c->n, &b, &first, &has);
+
+	if (steps < 0 || has != bytes)
+		return missing(c, name, c->n);
+	if (b)
+		memcpy(into, b->p, bytes);
+	return make_steps(c, name, first, c->n, into, bytes);
+}
+
+int gw_chain_tensor(struct gw_chain *c, const char *name, uint32_t k, uint8_t **own, const uint8_t **p, uint64_t *bytes)
+{
+	const struct gw_tensor *b;
+	uint32_t first = 0;
+	int steps = find_start(c, name, k, &b, &first, bytes), err;
+
 	*own = NULL;
-	if (!b && !whole)
-		return missing(c, name, k);
-	*bytes = b ? b->bytes : *bytes;
 	*p = b ? b->p : NULL;
-	if (!steps)
-		return 0;
-	m.p = *own = malloc(*bytes + 1);
-	if (!m.p)
+	if (steps <= 0)
+		return steps;
+	*own = malloc(*bytes + 1);
+	if (!*own)
 		return GW_ENOMEM;
 	if (b)
-		memcpy(m.p, b->p, *bytes);
-	for (uint32_t i = first; !err && i < k; i++) {
-		m.k = i;
-		m.t = gw_patch_find(c->patches[i].pt, name);
-		if (m.t && m.t->bytes != *bytes)
-			err = missing(c, name, i);
-		else if (m.t)
-			err = make_step(&m);
-	}
+		memcpy(*own, b->p, *bytes);
+	err = make_steps(c, name, first, k, *own, *bytes);
 	if (err) {
 		free(*own);
 		*own = NULL;
@@ -300,6 +343,13 @@ int gw_chain_stored(struct gw_chain *c, const char *file, const char *carried, u
 			return whole_blob(c, k, t ? &t->blob : &f->blob, t ? t->digest : f->digest, own, p);
 	}
 	return base_stored(c, file, carried, p, bytes);
+}
+
+int gw_fold_file(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, const char *file,
+		 uint8_t **own, const uint8_t **p, uint64_t *bytes, struct gw_diag *why)
+{
+	return gw_chain_stored(&(struct gw_chain){.base = base, .patches = patches, .n = n, .why = why}, file, NULL, own, p,
+			       bytes);
 }
 
 /* --- whether it is a chain ---------------------------------------------------------------------- */

@@ -38,6 +38,8 @@ int gw_chain_chunk(struct gw_chain *c, unsigned worker, uint32_t k, const struct
 /* A served tensor after the first k patches, as a whole: malloced, or the base's own bytes, and then *own is NULL. */
 int gw_chain_tensor(struct gw_chain *c, const char *name, uint32_t k, uint8_t **own, const uint8_t **p,
 		    uint64_t *bytes);
+/* The same after all patches, into the caller's memory, which has the tensor's size. */
+int gw_chain_tensor_into(struct gw_chain *c, const char *name, uint8_t *into, uint64_t bytes);
 /* The same of a file's bytes (a shard's header), or of a tensor it carries, after all patches. */
 int gw_chain_stored(struct gw_chain *c, const char *file, const char *carried, uint8_t **own, const uint8_t **p,
 		    uint64_t *bytes);

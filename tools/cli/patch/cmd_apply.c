@@ -113,7 +113,7 @@ static int run(struct args *a)
 static const struct opt opts[] = {
 	{"o", "NEW", "checkpoint to write; it appears only when complete"},
 	{"in-place", NULL, "change BASE itself; if interrupted, run the command again to finish"},
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

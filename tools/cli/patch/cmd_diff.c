@@ -65,7 +65,7 @@ static const struct opt opts[] = {
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
 	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

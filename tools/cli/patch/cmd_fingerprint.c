@@ -78,7 +78,7 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

@@ -66,7 +66,7 @@ static const struct opt opts[] = {
 	{"o", "FILE", "patch file to write"},
 	{"base", "DIR", "checkpoint that the first patch applies to (omit if that patch is a full version)"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

@@ -164,7 +164,7 @@ static const struct opt opts[] = {
 	{"skip", "PATTERN,PATTERN", "do not quantise weights whose names contain a match of one of these shell patterns"},
 	{"like", "REFERENCE", "quantise the weights that this checkpoint has quantised, by default in its format"},
 	{"error", NULL, "measure the relative RMS error of the quantised weights (slow)"},
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
 };

@@ -5,8 +5,10 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/num.h"
 #include "base/publish.h"
 #include "base/refusal.h"
+#include "io/os/thread.h"
 #include "patch/fingerprint.h"
 #include "trust/signed.h"
 #include "trust/tensor_table.h"
@@ -92,11 +94,10 @@ int patch_out(struct args *a, const char **out)
 
 struct gw_pool *patch_pool(struct args *a)
 {
-	enum { MOST = 16, MOST_ASKED = 256 };
-	long cores = sysconf(_SC_NPROCESSORS_ONLN);
-	uint64_t threads = cores < 1 ? 1 : cores > MOST ? MOST : (uint64_t)cores;
+	enum { MOST = 256 };
+	uint64_t threads = gw_min_u64(gw_thread_cpus(), MOST);
 
-	return arg_u64(a, "threads", 1, MOST_ASKED, &threads) ? NULL : cmd_pool(a, (unsigned)threads);
+	return arg_u64(a, "threads", 1, MOST, &threads) ? NULL : cmd_pool(a, (unsigned)threads);
 }
 
 static const char *kind_name(enum gw_patch_tensor_kind kind)

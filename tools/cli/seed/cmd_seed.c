@@ -1,4 +1,5 @@
 /* `godwit seed publish`: hands a checkpoint to this host's daemon, which encodes, signs and seeds it. */
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,6 +47,8 @@ static int request(struct args *a, const char *folder, struct gw_m_ctl_publish *
 		return gw_diag_set(&a->why, GW_EINVAL, "--keep cannot be combined with --as-is or --adapter");
 	/* The daemon has another working directory. */
 	*path = realpath(folder, NULL);
+	if (!*path && errno == EACCES)
+		return gw_diag_set(&a->why, GW_EACCESS, "%s: %s", folder, gw_err_text(GW_EACCESS));
 	if (!*path)
 		return gw_diag_set(&a->why, GW_ENOENT, "%s: no such checkpoint", folder);
 	if (strlen(*path) > 1024)

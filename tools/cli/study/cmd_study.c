@@ -85,7 +85,7 @@ static const struct opt opts[] = {
 	{"max-distance", "N", "compare versions that are 1, 2, 4 and so on up to N steps apart (default: 8)"},
 	{"csv", "FILE", "write all rows to a CSV file"},
 	{"svg", "FILE", "write plots to an SVG file"},
-	{"threads", "N", "maximum number of threads (default: one per core, up to 16)"},
+	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print JSON instead of tables"},
 	{NULL, NULL, NULL},
 };

@@ -4,6 +4,7 @@
 #include "base/publish.h"
 #include "daemon.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/publish/publish_way.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "patch/disk/disk.h"
@@ -137,6 +138,19 @@ static int is_there(const char *name)
 	return !gw_fs_stat(w.fs, world_path(&w, name), &st);
 }
 
+/* Has the newest version's folder made from the store. */
+static const char *newest_folder(void)
+{
+	struct gw_publish_job j;
+	char name[64];
+
+	ck_assert_int_eq(gw_publisher_hold(pub, &j), 0);
+	ck_assert_int_eq(gw_way_restore(&j, j.from), 0);
+	gw_publisher_let_go(pub);
+	(void)snprintf(name, sizeof name, "publish/demo/base-%d", (int)j.from);
+	return world_path(&w, name);
+}
+
 /* --- stories --- */
 
 START_TEST(the_first_version_is_an_anchor)
@@ -167,7 +181,8 @@ START_TEST(the_first_version_is_an_anchor)
 	o = open_object(&res.manifest);
 	ck_assert(gw_object_complete(o));
 	gw_object_close(o);
-	ck_assert(same_tree(w.fs, world_path(&w, "v0"), world_path(&w, "publish/demo/base-0")));
+	ck_assert(!is_there("publish/demo/base-0"));
+	ck_assert(same_tree(w.fs, world_path(&w, "v0"), newest_folder()));
 	ck_assert(!is_there("publish/demo/patch"));
 }
 END_TEST
@@ -193,8 +208,8 @@ START_TEST(versions_follow_each_other)
 	ck_assert_uint_gt(world_last(&w, GW_EV_HEAD)->head.sequence, sequence);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 1);
 	ck_assert_uint_eq(m->manifest.changed, res.changed);
-	ck_assert(same_tree(w.fs, world_path(&w, "v1"), world_path(&w, "publish/demo/base-1")));
-	ck_assert(is_there("publish/demo/base-0")); /* of the newest anchor: skips are made from it */
+	ck_assert(!is_there("publish/demo/base-0") && !is_there("publish/demo/base-1"));
+	ck_assert(same_tree(w.fs, world_path(&w, "v1"), newest_folder()));
 	ck_assert_int_eq(step_and_publish("v2"), 0);
 	ck_assert(!is_there("publish/demo/base-1"));
 	ck_assert_uint_eq(gw_store_count(w.store), 3);
@@ -325,7 +340,9 @@ START_TEST(leftovers_of_a_kill_are_swept)
 
 	ck_assert_int_eq(publish("v0"), 0);
 	record = read_whole(w.fs, world_path(&w, "slots/publish-demo"), &n);
+	(void)newest_folder();
 	ck_assert_int_eq(step_and_publish("v1"), 0);
+	(void)newest_folder();
 	/* As if it had died before the record of version 1: the object and the new base are there. */
 	write_whole(w.fs, world_path(&w, "slots/publish-demo"), record, n);
 	free(record);
@@ -362,27 +379,33 @@ END_TEST
 START_TEST(a_damaged_base_is_not_built_upon)
 {
 	const char *shard = world_path(&w, "publish/demo/base-0/model-1.safetensors");
+	struct gw_digest anchor;
 	uint8_t *p;
 	size_t n;
 
 	ck_assert_int_eq(publish("v0"), 0);
+	anchor = res.manifest;
+	(void)newest_folder();
 	p = read_whole(w.fs, shard, &n);
 	p[n - 5] ^= 0x40;
 	write_whole(w.fs, shard, p, n);
 	free(p);
-	ck_assert_int_eq(step_and_publish("v1"), GW_EBASE);
-	ck_assert_ptr_nonnull(strstr(res.why.text, "base-0"));
-	ck_assert_ptr_nonnull(strstr(res.why.text, "--anchor"));
-	ck_assert_uint_eq(world_count(&w, GW_EV_MANIFEST), 1);
-	ck_assert_int_eq(gw_publish_remove(w.fs, world_path(&w, "publish/demo/base-0")), 0);
-	ck_assert_int_eq(publish_as("v0", 0, 0, 0), 0); /* one that is gone is made from the store */
-	ck_assert(res.already);
-	write_whole(w.fs, world_path(&w, "publish/demo/base-0/model-1.safetensors"), "cut", 3);
-	ck_assert_int_ne(publish_as("v1", 0, 0, 0), 0);
-	ck_assert_ptr_nonnull(strstr(res.why.text, "host's copy of version 0"));
-	ck_assert_int_eq(publish_as("v1", 0, 0, 1), 0);
-	ck_assert_uint_eq(res.version, 1);
+	restart();
+	ck_assert_int_eq(step_and_publish("v1"), 0);
+	ck_assert(!is_there("publish/demo/base-0"));
+	pub->base.memory.p[5] ^= 0x40;
 	ck_assert_int_eq(step_and_publish("v2"), 0);
+	ck_assert(same_tree(w.fs, world_path(&w, "v2"), newest_folder()));
+
+	/* Without the store, only a full version helps. */
+	ck_assert_int_eq(gw_store_drop(w.store, &anchor, NULL), 0);
+	restart();
+	ck_assert_int_ne(step_and_publish("v3"), 0);
+	ck_assert_ptr_nonnull(strstr(res.why.text, "host's copy of version 2"));
+	ck_assert_ptr_nonnull(strstr(res.why.text, "--anchor"));
+	ck_assert_int_eq(publish_as("v3", 0, 0, 1), 0);
+	ck_assert_uint_eq(res.version, 3);
+	ck_assert_int_eq(step_and_publish("v4"), 0);
 	ck_assert(!res.anchor);
 }
 END_TEST
@@ -504,7 +527,6 @@ START_TEST(newcomers_get_a_skip_over_many_steps)
 {
 	const struct gw_head *h;
 	struct gw_head_entry skip;
-	char version[24];
 
 	grow_and_restart();
 	ck_assert_int_eq(publish("v0"), 0);
@@ -514,9 +536,9 @@ START_TEST(newcomers_get_a_skip_over_many_steps)
 	ck_assert_uint_gt(skip.to, 1);
 	ck_assert_uint_eq(h->anchor_count, 1);
 	if (skip.to == h->newest) {
-		(void)snprintf(version, sizeof version, "publish/demo/base-%d", (int)h->newest);
 		apply(&skip.manifest, "v0", "skipped");
-		ck_assert(same_tree(w.fs, world_path(&w, "skipped"), world_path(&w, version)));
+		model_write(&model, w.fs, world_path(&w, "expected"));
+		ck_assert(same_tree(w.fs, world_path(&w, "skipped"), world_path(&w, "expected")));
 	}
 	/* The next one begins with it, takes its place, and is listed after a restart. */
 	for (int i = 0; i < 60 && gw_digest_equal(&world_last(&w, GW_EV_HEAD)->head.skips[0].manifest, &skip.manifest); i++)
@@ -608,7 +630,7 @@ START_TEST(no_anchor_is_signed_of_a_damaged_folder)
 			newest = w.seen[i].manifest; /* a skip came after it */
 	gw_publisher_free(pub);
 	pub = NULL;
-	ck_assert_int_eq(gw_publish_remove(w.fs, world_path(&w, name)), 0);
+	(void)gw_publish_remove(w.fs, world_path(&w, name));
 	world_step(&model, &rng);
 	model_write(&model, w.fs, world_path(&w, name));
 	restart();
@@ -621,10 +643,10 @@ END_TEST
 static struct gw_fs_ops narrow_ops;
 static int (*wide_pwrite)(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at);
 
-/* A disk with no room for a third copy of the model. */
+/* A disk with no room beside the anchor's folder. */
 static int narrow_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
 {
-	return is_there("publish/demo/base-0") && is_there("publish/demo/base-1") ? GW_ENOSPACE : wide_pwrite(fs, f, p, n, at);
+	return is_there("publish/demo/base-0") ? GW_ENOSPACE : wide_pwrite(fs, f, p, n, at);
 }
 
 START_TEST(versions_come_before_skips_when_the_disk_is_full)
@@ -632,6 +654,7 @@ START_TEST(versions_come_before_skips_when_the_disk_is_full)
 	const struct gw_fs_ops *wide = w.fs->ops;
 
 	ck_assert_int_eq(publish("v0"), 0);
+	(void)newest_folder();
 	ck_assert_int_eq(step_and_publish("v1"), 0);
 	world_step(&model, &rng);
 	model_write(&model, w.fs, world_path(&w, "v2"));
@@ -643,7 +666,7 @@ START_TEST(versions_come_before_skips_when_the_disk_is_full)
 	w.fs->ops = wide;
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 2);
 	ck_assert(!is_there("publish/demo/base-0"));
-	ck_assert(same_tree(w.fs, world_path(&w, "v2"), world_path(&w, "publish/demo/base-2")));
+	ck_assert(same_tree(w.fs, world_path(&w, "v2"), newest_folder()));
 }
 END_TEST
 
@@ -739,7 +762,13 @@ START_TEST(objects_hold_what_their_manifests_say)
 	(void)strcpy(model.other[0].text, "{}\n");
 	ck_assert_int_eq(step_and_publish("v1"), 0);
 	check_object(&res.manifest, 0);
-	ck_assert(same_tree(w.fs, world_path(&w, "v1"), world_path(&w, "publish/demo/base-1")));
+	ck_assert(same_tree(w.fs, world_path(&w, "v1"), newest_folder()));
+	/* Only a file changes, and the next version follows after a restart. */
+	(void)strcpy(model.other[0].text, "{ }\n");
+	ck_assert_int_eq(step_and_publish("v2"), 0);
+	restart();
+	ck_assert_int_eq(step_and_publish("v3"), 0);
+	ck_assert(same_tree(w.fs, world_path(&w, "v3"), newest_folder()));
 }
 END_TEST
 

@@ -21,6 +21,7 @@
 #include "io/os/notify.h"
 #include "io/os/pidfd.h"
 #include "io/os/pool.h"
+#include "io/os/resources.h"
 #include "io/os/seqpacket.h"
 #include "io/os/thread.h"
 #include "tests/unit/support/os.h"
@@ -572,6 +573,42 @@ START_TEST(a_process_that_ends_is_noticed)
 }
 END_TEST
 
+static void write_below_dir(const char *name, const char *text)
+{
+	char path[256];
+
+	(void)snprintf(path, sizeof path, "%s/%s", dir, name);
+	for (char *slash = path + strlen(dir); (slash = strchr(slash + 1, '/')); *slash = '/') {
+		*slash = 0;
+		(void)mkdir(path, 0700);
+	}
+	ck_assert_int_eq(gw_publish_bytes(gw_fs_os(), path, GW_PUBLISH_REPLACE, text, strlen(text), NULL), 0);
+}
+
+START_TEST(limits_of_control_groups_count)
+{
+	struct gw_resources r = gw_resources_read(dir);
+
+	ck_assert(r.cpus > 1024 && r.memory > 1 << 20 && r.available == UINT64_MAX);
+	write_below_dir("proc/meminfo", "MemTotal:  900 kB\nMemAvailable:     700 kB\n");
+	write_below_dir("proc/self/cgroup", "0::/pod/app\n");
+	write_below_dir("sys/fs/cgroup/pod/app/cpu.max", "max 100000\n");
+	write_below_dir("sys/fs/cgroup/pod/app/memory.max", "8192\n");
+	write_below_dir("sys/fs/cgroup/pod/cpu.max", "1250000 100000\n");
+	write_below_dir("sys/fs/cgroup/memory.max", "max\n");
+	r = gw_resources_read(dir);
+	ck_assert(r.cpus == 13 && r.memory == 8192 && r.available == 700 * 1024);
+	/* In a container of version 1, the group is mounted at the top although its path is that of the host. */
+	write_below_dir("proc/self/cgroup", "5:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n3:cpu:/\n");
+	write_below_dir("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", "200000\n");
+	write_below_dir("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_period_us", "100000\n");
+	write_below_dir("sys/fs/cgroup/cpu/cpu.cfs_quota_us", "-1\n");
+	write_below_dir("sys/fs/cgroup/memory/memory.limit_in_bytes", "4096\n");
+	r = gw_resources_read(dir);
+	ck_assert(r.cpus == 2 && r.memory == 4096);
+}
+END_TEST
+
 START_TEST(the_supervisor_is_told)
 {
 	struct sockaddr_un a = {.sun_family = AF_UNIX};
@@ -623,6 +660,7 @@ static Suite *suite(void)
 	tcase_add_test(t, large_memory_lies_at_a_huge_page);
 	tcase_add_test(t, list_memory_grows_and_is_sealed);
 	tcase_add_test(t, a_process_that_ends_is_noticed);
+	tcase_add_test(t, limits_of_control_groups_count);
 	tcase_add_test(t, the_supervisor_is_told);
 	suite_add_tcase(s, t);
 	suite_add_tcase(s, os_loop_case());

@@ -1,0 +1,122 @@
+#include "daemon/publish/publish_base.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/publish.h"
+#include "daemon/publish/publish_way.h"
+#include "io/os/resources.h"
+
+enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model itself does not fit */
+
+void gw_base_drop(struct gw_base *b)
+{
+	gw_image_free(b->image);
+	if (b->memory.p)
+		close(b->fd);
+	(void)gw_shm_unmap(&b->memory);
+	*b = (struct gw_base){0};
+}
+
+/* The trainer needs memory too, and the kernel would end some process instead of refusing. */
+static int fits_in_memory(uint64_t bytes)
+{
+	struct gw_resources r = gw_resources_read("");
+
+	return bytes <= r.memory / 2 && bytes <= r.available / 4 * 3;
+}
+
+static int make_memory(struct gw_base *b, struct gw_publish_job *j)
+{
+	char *path = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "base");
+	uint64_t bytes = gw_image_bytes(b->image);
+	int err;
+
+	b->in_file = j->base_in_file || !fits_in_memory(bytes);
+	if (b->in_file && !j->base_in_file)
+		GW_LOG(base_in_file, "policy", j->policy, "bytes", GW_LOG_U64(bytes), NULL);
+	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, &b->memory, &b->fd) : GW_ENOMEM;
+	free(path);
+	return err ? gw_diag_set(&j->result.why, err, "cannot allocate %llu bytes for the base in %s: %s",
+				 (unsigned long long)bytes, b->in_file ? j->dir : "memory", gw_err_text(err))
+		   : 0;
+}
+
+static int read_config(struct gw_base *b, const struct gw_image_source *from, struct gw_diag *why)
+{
+	static const char name[] = "config.json";
+	uint8_t *own = NULL;
+	const uint8_t *p;
+	uint64_t bytes;
+	int err;
+
+	if (!gw_image_has_file(b->image, name, NULL, 0))
+		return 0;
+	err = gw_fold_file(from->base, from->patches, from->count, name, &own, &p, &bytes, why);
+	if (!err && !gw_image_has_file(b->image, name, p, bytes))
+		err = gw_diag_set(why, GW_EDIGEST, "%s is not as it was published", name);
+	if (!err)
+		b->config = gw_model_config_read(p, bytes);
+	free(own);
+	return err;
+}
+
+static int read_image(void *ctx, struct gw_publish_job *j, const struct gw_image_source *from)
+{
+	struct gw_base *b = ctx;
+	int err;
+
+	gw_base_drop(b);
+	err = gw_image_new(&b->image, from, "the base");
+	if (!err)
+		err = read_config(b, from, &j->result.why);
+	if (!err)
+		err = make_memory(b, j);
+	if (!err)
+		err = gw_image_fill(b->image, from, b->memory.p, j->pool, &j->result.why);
+	b->id = gw_fs_nonce(j->fs) | 1;
+	if (err)
+		gw_base_drop(b);
+	return err;
+}
+
+int gw_base_load(struct gw_base *b, struct gw_publish_job *j)
+{
+	int err;
+
+	if (b->image && gw_digest_equal(&b->manifest, &j->previous) && !gw_shm_check(&b->memory))
+		return 0;
+	err = gw_way_read(j, j->from, read_image, b);
+	if (!err)
+		b->manifest = j->previous;
+	else if (err == GW_EACCESS || gw_err_whose(err) == GW_WHOSE_HOST)
+		(void)gw_diag_wrap(&j->result.why, err, "cannot load version %llu into %s", (unsigned long long)j->from,
+				   j->dir);
+	else
+		(void)gw_diag_wrap(&j->result.why, err,
+				   "this host's copy of version %llu is damaged; publish the next version in full, "
+				   "with `godwit seed publish DIR --anchor`",
+				   (unsigned long long)j->from);
+	return err;
+}
+
+void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+{
+	if (read_image(b, j, &(struct gw_image_source){.base = c}))
+		j->result.why.text[0] = 0;
+}
+
+int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
+		     struct gw_assembly **out)
+{
+	const struct gw_assembly_options opt = {.ranks = ranks,
+						.files = files,
+						.memory_bytes = b->in_file ? CHANGES_BESIDE_A_FILE : UINT64_MAX,
+						.fs = j->fs,
+						.dir = j->dir,
+						.pool = j->pool};
+
+	return gw_assembly_new(out, b->image, &opt, &j->result.why);
+}

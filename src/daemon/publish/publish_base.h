@@ -1,0 +1,34 @@
+/*
+ * The base: a publisher's copy of the newest version, which every new version is compared with. It lies in memory that
+ * a trainer's ranks can map, and moves on in place. It is only a cache, because the store holds the way to the version.
+ * One job at a time uses it, on a worker.
+ */
+#ifndef GW_DAEMON_PUBLISH_BASE_H
+#define GW_DAEMON_PUBLISH_BASE_H
+
+#include "daemon/publish/publish_job.h"
+#include "export/model_config.h"
+#include "io/os/memfd.h"
+#include "patch/assemble/assembly.h"
+
+/* A zeroed one is empty. */
+struct gw_base {
+	struct gw_image *image;
+	struct gw_shm memory;
+	int fd;
+	int in_file; /* the memory is that of a file */
+	uint64_t id; /* differs from that of every earlier image */
+	struct gw_model_config config;
+	struct gw_digest manifest; /* that ends in the version it holds; zero while that is not published */
+};
+
+/* Makes the base hold version j->from, unless it does already. Messages go to j->result.why. */
+int gw_base_load(struct gw_base *b, struct gw_publish_job *j);
+/* Makes it hold a checkpoint that is being published. It is left empty if that fails, and loaded when it is needed. */
+void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
+/* Begins the next version. `files` is as in gw_assembly_options. */
+int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
+		     struct gw_assembly **out);
+void gw_base_drop(struct gw_base *b);
+
+#endif

@@ -1,0 +1,283 @@
+/* Turns a patch into a signed object in the store: the tensor table, the digests of its pieces, and the manifest. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "daemon/publish/publish_job.h"
+#include "io/os/clock.h"
+#include "swarm/swarm.h"
+#include "trust/tensor_table.h"
+
+/* A manifest is good for as long as anybody may want to start from it; freshness is the head's business. */
+#define MANIFEST_LIFE_NS (10ull * 365 * 24 * 3600 * 1000000000)
+
+enum { COPY_BYTES = 1 << 20 };
+
+struct object {
+	struct gw_publish_job *job;
+	struct gw_mapping whole; /* of the draft, for hashing */
+	uint8_t *digests;	 /* 32 bytes a piece */
+	uint32_t piece_bytes, pieces;
+	uint64_t bytes;
+};
+
+static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag *why)
+{
+	struct gw_patch_info info;
+	uint32_t rows = 0;
+
+	gw_patch_info(pt, &info);
+	for (uint32_t i = 0; i < info.tensors; i++)
+		rows += gw_patch_tensor(pt, i)->kind != GW_TENSOR_REMOVED;
+	gw_tensor_table_begin(w, rows);
+	for (uint32_t i = 0; i < info.tensors; i++) {
+		const struct gw_patch_tensor *t = gw_patch_tensor(pt, i);
+		struct gw_tensor_row row = {.name = t->name,
+					    .name_bytes = strlen(t->name),
+					    .dtype = (uint16_t)t->dtype,
+					    .rank = (uint8_t)t->rank,
+					    .axis = (uint8_t)t->axis,
+					    .print = {t->print_new[0], t->print_new[1]}};
+		int err;
+
+		if (t->kind == GW_TENSOR_REMOVED)
+			continue;
+		if (t->rank > GW_TENSOR_RANK_MAX)
+			return gw_diag_set(why, GW_ELIMIT, "tensor %s has %u dimensions, but at most %d are supported",
+					   t->name, t->rank, GW_TENSOR_RANK_MAX);
+		memcpy(row.shape, t->shape, t->rank * sizeof row.shape[0]);
+		err = gw_tensor_table_add(w, &row);
+		if (err)
+			return gw_diag_set(why, err, "tensor %s: %s", t->name, gw_err_text(err));
+	}
+	return w->err;
+}
+
+static int write_object(struct object *o, const struct gw_wr *table, const struct gw_mapping *patch)
+{
+	struct gw_publish_job *j = o->job;
+	struct gw_file *f = gw_draft_file(j->draft);
+	int in_place = j->draft_offset != 0;
+	int err = in_place && j->draft_offset != table->n ? GW_ESTATE : gw_fs_pwrite(j->fs, f, table->p, table->n, 0);
+
+	for (size_t at = 0; !err && !in_place && at < patch->n; at += COPY_BYTES) {
+		size_t n = patch->n - at < COPY_BYTES ? patch->n - at : COPY_BYTES;
+
+		err = gw_fs_pwrite(j->fs, f, patch->p + at, n, table->n + at);
+	}
+	if (!err)
+		err = gw_fs_mapping_check(j->fs, patch);
+	o->bytes = in_place ? patch->n : table->n + patch->n;
+	return err ? gw_diag_set(&j->result.why, err, "cannot write the patch or anchor to the store: %s",
+				 gw_err_text(err))
+		   : 0;
+}
+
+static int hash_piece(void *arg, size_t i, unsigned worker)
+{
+	struct object *o = arg;
+	uint64_t at = (uint64_t)i * o->piece_bytes, left = o->bytes - at;
+	struct gw_digest d;
+
+	(void)worker;
+	gw_digest_of(o->whole.p + at, left < o->piece_bytes ? left : o->piece_bytes, &d);
+	memcpy(o->digests + 32 * i, d.b, 32);
+	return 0;
+}
+
+static int hash_pieces(struct object *o)
+{
+	struct gw_publish_job *j = o->job;
+	uint64_t n;
+	int err;
+
+	o->piece_bytes = gw_piece_bytes_for(o->bytes);
+	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
+	/* Leaves of the piece table count too: about one in 2048. */
+	if (n + n / (GW_TABLE_LEAF_BYTES / 32) + 1 > GW_SWARM_PIECES_MAX)
+		return gw_diag_set(&j->result.why, GW_ELIMIT,
+				   "the patch or anchor is too large: its %llu bytes need more than %d pieces",
+				   (unsigned long long)o->bytes, GW_SWARM_PIECES_MAX);
+	o->pieces = (uint32_t)n;
+	o->digests = malloc(32 * (size_t)n);
+	if (!o->digests)
+		return GW_ENOMEM;
+	err = gw_fs_map(j->fs, gw_draft_file(j->draft), &o->whole);
+	if (err)
+		return gw_diag_set(&j->result.why, err, "cannot read the patch or anchor back from the store: %s",
+				   gw_err_text(err));
+	err = j->pool->run(j->pool, n, hash_piece, o);
+	if (gw_fs_unmap(j->fs, &o->whole) && !err)
+		err = GW_ESHRUNK;
+	return err;
+}
+
+/* Leaves of the piece table: their digests go into the manifest. */
+static int hash_leaves(const struct object *o, struct gw_manifest *m, uint8_t *leaf_digests)
+{
+	size_t bytes = 32 * (size_t)o->pieces;
+
+	m->table_pieces = 0;
+	m->digest_count = o->pieces;
+	m->digests = o->digests;
+	if (o->pieces <= GW_INLINE_DIGESTS)
+		return 0;
+	m->table_pieces = (uint32_t)((bytes + GW_TABLE_LEAF_BYTES - 1) / GW_TABLE_LEAF_BYTES);
+	m->digest_count = m->table_pieces;
+	m->digests = leaf_digests;
+	for (uint32_t i = 0; i < m->table_pieces; i++) {
+		size_t at = (size_t)i * GW_TABLE_LEAF_BYTES, n = bytes - at;
+		struct gw_digest d;
+
+		gw_digest_of(o->digests + at, n < GW_TABLE_LEAF_BYTES ? n : GW_TABLE_LEAF_BYTES, &d);
+		memcpy(leaf_digests + 32 * i, d.b, 32);
+	}
+	return 0;
+}
+
+static void fill_manifest(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table,
+			  struct gw_manifest *m)
+{
+	struct gw_publish_job *j = o->job;
+
+	memset(m, 0, sizeof *m);
+	m->kind = info->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION;
+	m->encoding = GW_ENCODING_PLAIN;
+	(void)snprintf(m->policy, sizeof m->policy, "%s", j->policy);
+	memcpy(m->run, j->run, sizeof m->run);
+	m->from = info->anchor ? j->to : j->from;
+	m->to = j->to;
+	m->created_ns = gw_clock_wall_ns();
+	m->expires_ns = m->created_ns + MANIFEST_LIFE_NS;
+	if (!info->anchor)
+		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
+	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
+	m->previous = j->previous;
+	m->object_bytes = o->bytes;
+	m->tensor_table_bytes = table->n;
+	m->changed = info->changed;
+	m->elements = info->named_elements;
+	m->piece_bytes = o->piece_bytes;
+	m->object_pieces = o->pieces;
+	gw_digest_of(table->p, table->n, &m->tensor_table);
+	if (j->adapter) {
+		m->kind = GW_KIND_ADAPTER;
+		m->from = j->from;
+		m->before = j->base_print;
+	}
+}
+
+static int sign_and_store(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table)
+{
+	struct gw_publish_job *j = o->job;
+	uint8_t leaf_digests[32 * GW_INLINE_DIGESTS];
+	struct gw_manifest m;
+	int err;
+
+	fill_manifest(o, info, table, &m);
+	err = hash_leaves(o, &m, leaf_digests);
+	if (!err)
+		err = gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
+	if (err)
+		return gw_diag_set(&j->result.why, err, "cannot sign the manifest: %s", gw_err_text(err));
+	err = gw_draft_commit(j->draft, &m, j->signed_bytes, j->signed_n, m.table_pieces ? o->digests : NULL,
+			      m.table_pieces ? 32 * (size_t)o->pieces : 0, &j->result.why);
+	j->draft = NULL;
+	j->result.manifest = m.id;
+	j->result.object_bytes = o->bytes;
+	j->result.pieces = o->pieces;
+	return err;
+}
+
+int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
+{
+	struct object o = {.job = j};
+	struct gw_patch_info info;
+	struct gw_wr table;
+	int err;
+
+	gw_patch_info(pt, &info);
+	gw_wr_init(&table, GW_TENSOR_TABLE_MAX);
+	err = make_table(pt, &table, &j->result.why);
+	if (!err && !j->draft)
+		err = gw_draft_new(&j->draft, j->store, &j->result.why);
+	if (!err)
+		err = write_object(&o, &table, patch);
+	if (!err)
+		err = hash_pieces(&o);
+	if (!err)
+		err = sign_and_store(&o, &info, &table);
+	gw_publish_job_abandon(j);
+	free(o.digests);
+	gw_wr_free(&table);
+	return err;
+}
+
+int gw_publish_job_target(struct gw_publish_job *j, struct gw_diff_target *target, struct gw_diff_options *opt)
+{
+	int err = gw_draft_new(&j->draft, j->store, &j->result.why);
+
+	if (!err)
+		*target = (struct gw_diff_target){gw_draft_file(j->draft), GW_TENSOR_TABLE_HEADER, gw_tensor_row_bytes};
+	*opt = (struct gw_diff_options){.target = target};
+	return err;
+}
+
+int gw_publish_job_draft(struct gw_publish_job *j, const struct gw_checkpoint *c, struct gw_diff_report *report)
+{
+	struct gw_diff_target target;
+	struct gw_diff_options opt;
+	int err = gw_publish_job_target(j, &target, &opt);
+
+	if (!err)
+		err = gw_diff(NULL, c, j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
+	j->draft_offset = err ? 0 : report->offset;
+	return err;
+}
+
+void gw_publish_job_abandon(struct gw_publish_job *j)
+{
+	gw_draft_abort(j->draft);
+	j->draft = NULL;
+	j->draft_offset = 0;
+}
+
+int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_mapping *bytes, struct gw_patch **pt)
+{
+	struct gw_file *f;
+	int err =
+		j->draft ? gw_fs_map(j->fs, gw_draft_file(j->draft), bytes) : gw_fs_open(j->fs, path, GW_OPEN_READ, &f);
+
+	if (!err && !j->draft) {
+		err = gw_fs_map(j->fs, f, bytes);
+		gw_fs_close(j->fs, f);
+	}
+	if (err)
+		return gw_diag_set(&j->result.why, err, "cannot read %s: %s", path, gw_err_text(err));
+	err = bytes->n < j->draft_offset
+		      ? GW_ETRUNC
+		      : gw_patch_open(pt, bytes->p + j->draft_offset, bytes->n - j->draft_offset, &j->result.why);
+	if (err)
+		(void)gw_fs_unmap(j->fs, bytes);
+	return err;
+}
+
+void gw_publish_patch_close(struct gw_publish_job *j, struct gw_mapping *bytes, struct gw_patch *pt)
+{
+	gw_patch_close(pt);
+	(void)gw_fs_unmap(j->fs, bytes); /* whether it shrank was asked before anything was signed */
+}
+
+int gw_publish_job_object(struct gw_publish_job *j, const char *path)
+{
+	struct gw_mapping patch;
+	struct gw_patch *pt;
+	int err = gw_publish_patch_open(j, path, &patch, &pt);
+
+	if (!err) {
+		err = gw_publish_job_store(j, pt, &patch);
+		gw_publish_patch_close(j, &patch, pt);
+	}
+	gw_publish_job_abandon(j);
+	return err;
+}

@@ -1,0 +1,131 @@
+/* Tensors that this process has at hand are compared with the image on all workers, and the image moves on. */
+#include <stdlib.h>
+
+#include "patch/assemble/assembly_inside.h"
+#include "patch/element.h"
+
+int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n,
+		    unsigned worker)
+{
+	const struct gw_tensor *t = &a->base->tensors[tensor];
+	struct gw_changes_buf *changes = &a->diff.workers[worker].changes;
+	struct gw_spooler *s = &a->spoolers[worker];
+	unsigned width = gw_tensor_width(t);
+	int err = at % width || n % width || at > t->bytes || n > t->bytes - at ? GW_EINVAL : 0;
+
+	for (uint64_t done = 0; !err && done < n; done += GW_BATCH_STRETCH) {
+		uint64_t elements = gw_min_u64(GW_BATCH_STRETCH, n - done) / width, first = (at + done) / width;
+		size_t count = gw_scan_run(changes, 0, t->p + at + done, bits + done, elements, width, 0);
+
+		for (size_t i = 0; i < count; i++)
+			s->elements[i] = first + changes->at[i];
+		err = gw_spool_add(a, s, tensor, changes->new_bits, count);
+	}
+	return err;
+}
+
+/* --- work on every band --- */
+
+struct banding {
+	struct gw_assembly *a;
+	uint64_t *ends; /* for each tensor, the number of bands up to and including its own */
+	int (*each)(const struct banding *b, uint32_t tensor, const struct gw_tile_band *band, unsigned worker);
+	const uint8_t *const *bits;
+};
+
+static int do_band(void *arg, size_t i, unsigned worker)
+{
+	const struct banding *b = arg;
+	uint32_t low = 0, high = b->a->base->count - 1;
+	struct gw_tile_band band;
+
+	while (low < high) {
+		uint32_t middle = low + (high - low) / 2;
+
+		if (b->ends[middle] > i)
+			high = middle;
+		else
+			low = middle + 1;
+	}
+	gw_tiling_band(&b->a->diff.rows[low].tiling, (uint32_t)(i - (low ? b->ends[low - 1] : 0)), &band);
+	return b->each(b, low, &band, worker);
+}
+
+/* A band is a range of whole tiles, so each tile is touched by only one worker, in the order of its elements. */
+static int each_band(struct banding *b)
+{
+	const struct gw_diff *d = &b->a->diff;
+	uint64_t bands = 0;
+	int err;
+
+	b->ends = calloc((size_t)d->row_count + 1, sizeof *b->ends);
+	if (!b->ends)
+		return GW_ENOMEM;
+	for (uint32_t i = 0; i < d->row_count; i++)
+		b->ends[i] = bands += d->rows[i].tiling.count ? gw_tiling_bands(&d->rows[i].tiling) : 0;
+	err = d->pool->run(d->pool, bands, do_band, b);
+	free(b->ends);
+	return err;
+}
+
+static int put_band(const struct banding *b, uint32_t tensor, const struct gw_tile_band *band, unsigned worker)
+{
+	unsigned width = gw_tensor_width(&b->a->base->tensors[tensor]);
+	uint64_t at = band->first * width;
+
+	return b->bits[tensor] ? gw_assembly_put(b->a, tensor, at, b->bits[tensor] + at, band->elements * width, worker)
+			       : 0;
+}
+
+int gw_assembly_put_all(struct gw_assembly *a, const uint8_t *const *bits)
+{
+	return each_band(&(struct banding){.a = a, .each = put_band, .bits = bits});
+}
+
+static int advance_tile(struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w)
+{
+	enum { STEP = 256 };
+	uint8_t *bits = a->base->memory + r->old->offset;
+	unsigned width = gw_tensor_width(r->old);
+	uint64_t elements[STEP];
+	struct gw_tile_rect rect;
+	size_t n;
+	int err = gw_spool_read(a, r, tile, w, &n);
+
+	gw_tiling_rect(&r->tiling, tile, &rect);
+	for (size_t first = 0; !err && first < n; first += STEP) {
+		size_t count = gw_min_u64(STEP, n - first);
+
+		for (size_t i = 0; i < count; i++) {
+			elements[i] = gw_tile_element(&rect, w->changes.at[first + i]);
+			__builtin_prefetch(bits + elements[i] * width, 1);
+		}
+		for (size_t i = 0; i < count; i++)
+			gw_element_store(bits + elements[i] * width, width,
+					 gw_element_load(w->changes.new_bits + (first + i) * width, width));
+	}
+	return err;
+}
+
+static int advance_band(const struct banding *b, uint32_t tensor, const struct gw_tile_band *band, unsigned worker)
+{
+	struct gw_diff *d = &b->a->diff;
+	int err = 0;
+
+	for (uint32_t i = 0; !err && i < band->tiles; i++)
+		err = advance_tile(b->a, &d->rows[tensor], band->tile + i * band->tile_step, &d->workers[worker]);
+	return err;
+}
+
+int gw_assembly_advance(struct gw_assembly *a)
+{
+	struct gw_image *im = a->base;
+
+	free(im->tiles);
+	im->tiles = a->tiles;
+	a->tiles = NULL;
+	gw_file_list_free(&im->files);
+	im->files = a->files;
+	a->files = (struct gw_file_list){0};
+	return each_band(&(struct banding){.a = a, .each = advance_band});
+}
