@@ -287,13 +287,14 @@ static uint8_t late_rounds(const struct object *o, uint32_t piece)
 	return (uint8_t)(all > own ? gw_min_u64(all - own, LATE_ROUNDS_MAX) : 0);
 }
 
-/* By more than the region has on its way anyhow, and blocks have to wait for room. */
-static int leads(const struct gw_swarm *s, const struct object *o, const struct peer *p, uint32_t piece)
+/* By more than the region has on its way anyhow, and blocks have to wait for room. A source of all stripes leads no other. */
+static int leads(const struct gw_swarm *s, const struct object *o, const struct holder *h, uint32_t piece)
 {
 	const uint32_t stripe = piece % GW_SWARM_STRIPES, all = (o->came + o->had) / GW_SWARM_STRIPES;
+	const struct peer *p = h->peer;
 
-	if (p->region == 0 || !gw_swarm_tree_has(s, stripe, p->region) || o->astray >> stripe & 1 ||
-	    p->took_ns < p->rtt_ns * 3 / 2 + YIELD_SLACK_NS)
+	if (p->region == 0 || h->source == ~0ull || !gw_swarm_tree_has(s, stripe, p->region) ||
+	    o->astray >> stripe & 1 || p->took_ns < p->rtt_ns * 3 / 2 + YIELD_SLACK_NS)
 		return 0;
 	return piece / GW_SWARM_STRIPES >= all + LEAD_ROUNDS + LEAD_TRIPS * p->rtt_ns / (gw_swarm_pace_ns(o) + 1);
 }
@@ -323,7 +324,7 @@ static void object_pump(struct gw_swarm *s, struct object *o)
 		}
 		f->ahead = (uint8_t)ahead;
 		h->late_rounds = late_rounds(o, piece);
-		h->leads = (uint8_t)leads(s, o, h->peer, piece);
+		h->leads = (uint8_t)leads(s, o, h, piece);
 		gw_swarm_turn_take(s, o, f);
 		ask_more(s, o, f);
 		if (!f->asked) { /* a short piece's room is not a block's */
@@ -367,12 +368,34 @@ static uint64_t round_trip_ns(const struct gw_swarm *s, const struct object *o, 
 	return h && h->answered ? gw_min_u64(took, h->answer_ns + YIELD_SLACK_NS) : took;
 }
 
+/* Whether a first block may have left on an advance, before it was asked for. If it took as long as the peer's first answer,
+ * it counts like any other. */
+static int is_early(const struct gw_swarm *s, const struct object *o, const struct flight *f)
+{
+	const struct holder *h;
+
+	if (!gw_swarm_may_come_early(f->peer, f->piece, 0))
+		return 0;
+	h = gw_swarm_holder_get(o, f->peer);
+	return !h || !h->answered || s->now - f->began_ns < h->answer_ns;
+}
+
+/* A peer that was given advances may never be asked while it owes nothing, so there is no probe. The guess must not stand,
+ * because on a path twice as long the window could never grow. Any block will do, since the first answer bounds its time. */
+static int is_first_sample(const struct gw_swarm *s, const struct object *o, const struct flight *f)
+{
+	const struct peer *p = f->peer;
+	const struct holder *h = !p->rtt_measured && p->advanced ? gw_swarm_holder_get(o, p) : NULL;
+
+	return h && h->answered && !f->was_ahead && !is_early(s, o, f);
+}
+
 static void measure(struct gw_swarm *s, const struct object *o, struct flight *f, uint64_t bytes)
 {
 	struct peer *p = f->peer;
 	uint64_t took = s->now - p->window_from_ns;
 
-	if (f->blocks == 0 && f->probe) {
+	if (f->blocks == 0 && (f->probe || is_first_sample(s, o, f))) {
 		uint64_t rtt = round_trip_ns(s, o, f);
 
 		if (!p->rtt_measured || rtt < p->rtt_ns)
@@ -393,7 +416,7 @@ static void measure(struct gw_swarm *s, const struct object *o, struct flight *f
 	s->block_ns = p->heard_ns = f->heard_ns = s->now;
 	p->refusals = 0;
 	p->may_lose = 1;
-	if (f->blocks == 0 && gw_swarm_may_come_early(p, f->piece, 0))
+	if (f->blocks == 0 && is_early(s, o, f))
 		return; /* nobody knows how long it took */
 	p->window_bytes += bytes;
 	/* Over a round trip, since what waited at a border comes in bursts. */

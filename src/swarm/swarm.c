@@ -14,7 +14,7 @@ static void defaults(struct gw_swarm_config *c)
 	c->field = (value)
 	DEFAULT(mirror_cost, 1000);
 	DEFAULT(budget_bytes, 64 << 20);
-	DEFAULT(window_max_bytes, 16 << 20);
+	DEFAULT(window_max_bytes, gw_max_u64(c->budget_bytes / 2, 16 << 20));
 	DEFAULT(silence_ns, SECOND);
 	DEFAULT(ask_timeout_ns, 500 * MS);
 	DEFAULT(settle_ns, 2 * SECOND);

@@ -163,7 +163,7 @@ struct gw_swarm_config {
 	uint32_t mirror_cost;	     /* 1000 */
 	uint64_t budget_bytes;	     /* 64 MiB: nothing is asked for beyond so much that is on its way, or complete and
 				      * not verified. Blocks of incomplete pieces come on top: daemon/state/objects.h */
-	uint64_t window_max_bytes;   /* 16 MiB: the same of one peer */
+	uint64_t window_max_bytes;   /* half of that, at least 16 MiB: the same of one peer */
 	uint64_t eager_max_bytes;    /* 0: no pushes */
 	uint64_t upload_bytes_per_s; /* 0: no cap */
 	uint64_t border_bytes_per_s; /* 0: no cap; of what leaves the region */

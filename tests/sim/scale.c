@@ -208,7 +208,7 @@ static void big_patch(void)
 						  .border_bytes_per_s = 1000 * MBIT / GRAIN,
 						  .piece_bytes = GW_PIECE_MAX / GRAIN,
 						  .budget_bytes = (64 << 20) / GRAIN,
-						  .window_max_bytes = (16 << 20) / GRAIN});
+						  .window_max_bytes = (32 << 20) / GRAIN});
 
 	spread(s, "first", 0, 1, 5e5);
 	sim_run(s, 2 * SECOND);

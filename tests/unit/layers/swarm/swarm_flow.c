@@ -207,6 +207,22 @@ START_TEST(the_next_transition_crosses_beside_its_head)
 }
 END_TEST
 
+/* After the first version, the source holds an advance for every stripe, so no request can serve as a probe. The border takes
+ * 300 ms there and back. Doubling from two blocks, the window is open after eight round trips, and the rest takes eight more. */
+START_TEST(one_long_border_is_filled)
+{
+	next_is_made(1024, 1, 256 * KIB);
+	net.far_ns = 150 * NET_MS;
+	net.objects[1].m.kind = _i ? GW_KIND_ANCHOR : GW_KIND_TRANSITION;
+	net_want(&net, 0, 1, 2);
+	net_want(&net, 1, 1, 2);
+	ck_assert(net_run(&net, 1, net.now + 24 * 2 * net.far_ns));
+	ck_assert_uint_gt(net.hosts[1].most_in_flight, 30 * MIB);
+	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
+	net_free(&net);
+}
+END_TEST
+
 /* First blocks come early, a twentieth of the object; behind a piece table, only that. */
 START_TEST(what_came_early_does_not_cross_again)
 {
@@ -383,6 +399,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, hosts_that_count_out_of_step_hold_the_cap);
 	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
 	tcase_add_loop_test(t, the_next_transition_crosses_beside_its_head, 0, 2);
+	tcase_add_loop_test(t, one_long_border_is_filled, 0, 2);
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
