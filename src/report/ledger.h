@@ -6,6 +6,7 @@
 #define GW_REPORT_LEDGER_H
 
 #include "base/buf.h"
+#include "report/phases.h"
 #include "trust/manifest.h"
 #include "wire/msg.h"
 
@@ -22,12 +23,15 @@ struct gw_ledger_facts {
 	uint64_t patch_bytes, border_bytes, catch_up_bytes;
 	uint32_t checks_passed, checks_failed, scrubs;
 	uint8_t published_here, anchor;
+	uint64_t handed_ns; /* when the trainer handed the version to this host, or 0 */
+	struct gw_phase_cost phases[GW_PHASES];
 };
 
 struct gw_ledger_entry {
 	struct gw_ledger_facts is;
 	char policy[GW_POLICY_NAME_MAX + 1], error[GW_LEDGER_ERROR_MAX + 1];
 	uint8_t news; /* a bit for each step that the owner has not logged yet, and GW_LEDGER_UNSTORED */
+	struct gw_usage since; /* the reading at the end of the last phase; it is not stored */
 };
 enum { GW_LEDGER_UNSTORED = 1 << GW_LEDGER_STEPS };
 
@@ -50,7 +54,8 @@ void gw_ledger_reach(struct gw_ledger *l, struct gw_ledger_entry *e, enum gw_led
 /* Returns whether that is new. */
 int gw_ledger_fail(struct gw_ledger *l, struct gw_ledger_entry *e, const char *error);
 
-/* The entries that q asks for, as many as w has room for; run: of the record that carries them. */
+/* The entries that q asks for, as many as w has room for; run: of the record that carries them. They have
+ * their phases only if q asks for one version. */
 void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *q, const uint8_t run[GW_RUN_BYTES],
 		    struct gw_wr *w);
 /* The next of them, after the first byte: 1, or 0 at the end. The error is any bytes. */

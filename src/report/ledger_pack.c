@@ -4,7 +4,8 @@
 #include "report/ledger.h"
 #include "report/record.h"
 
-enum { HERE = 1, ANCHOR = 2, HAS_RUN = 4, ENTRY_MAX = 512, SUM_BYTES = 8 };
+enum { HERE = 1, ANCHOR = 2, HAS_RUN = 4, SUM_BYTES = 8 };
+enum { ENTRY_MAX = 512, PHASES_MAX = 51 * GW_PHASES }; /* bytes without the phases, and of all phases */
 static const char magic[] = "GWLEDG1\n";
 static const uint8_t no_run[GW_RUN_BYTES];
 
@@ -44,12 +45,32 @@ static void pack_fields(const struct gw_ledger_entry *e, const uint8_t run[GW_RU
 	gw_text_pack(w, gw_text_of(e->error));
 }
 
-static void pack(const struct gw_ledger_entry *e, const uint8_t run[GW_RUN_BYTES], struct gw_wr *w)
+static void pack_phases(const struct gw_ledger_facts *f, struct gw_wr *w)
+{
+	for (unsigned phase = 0; phase < GW_PHASES; phase++) {
+		const struct gw_phase_cost *c = &f->phases[phase];
+
+		if (!c->began_ns)
+			continue;
+		gw_wr_varint(w, phase);
+		gw_wr_varint(w, code_of(c->began_ns, f->published_ns));
+		gw_wr_varint(w, c->used.wall_ns / 1000);
+		gw_wr_varint(w, c->used.cpu_ns / 1000);
+		gw_wr_varint(w, c->used.serial_ns / 1000);
+		gw_wr_varint(w, c->used.written_bytes);
+	}
+}
+
+static void pack(const struct gw_ledger_entry *e, const uint8_t run[GW_RUN_BYTES], int with_phases, struct gw_wr *w)
 {
 	struct gw_wr one;
 
-	gw_wr_init(&one, ENTRY_MAX);
+	gw_wr_init(&one, ENTRY_MAX + PHASES_MAX);
 	pack_fields(e, run, &one);
+	if (e->is.handed_ns || with_phases)
+		gw_wr_varint(&one, code_of(e->is.handed_ns, e->is.published_ns));
+	if (with_phases)
+		pack_phases(&e->is, &one);
 	if (one.err)
 		w->err = one.err;
 	gw_text_pack(w, (struct gw_text){(const char *)one.p, one.n});
@@ -67,12 +88,30 @@ void gw_ledger_pack(const struct gw_ledger *l, const struct gw_m_status_gather *
 
 		if (gw_text_order(gw_text_of(e->policy), q->policy) || (q->has_version && e->is.version != q->version))
 			continue;
-		if (w->max - w->n < ENTRY_MAX) {
+		if (w->max - w->n < (q->has_version ? ENTRY_MAX + PHASES_MAX : ENTRY_MAX)) {
 			w->p[mark] = 1;
 			return;
 		}
-		pack(e, run, w);
+		pack(e, run, q->has_version, w);
 		left--;
+	}
+}
+
+/* An older daemon's entry ends before this part. A later daemon's may have other phases. */
+static void unpack_phases(struct gw_rd r, struct gw_ledger_facts *f)
+{
+	f->handed_ns = instant_of(gw_rd_varint(&r), f->published_ns);
+	while (!r.err && gw_rd_left(&r)) {
+		uint64_t phase = gw_rd_varint(&r);
+		struct gw_phase_cost c;
+
+		c.began_ns = instant_of(gw_rd_varint(&r), f->published_ns);
+		c.used.wall_ns = gw_rd_varint(&r) * 1000;
+		c.used.cpu_ns = gw_rd_varint(&r) * 1000;
+		c.used.serial_ns = gw_rd_varint(&r) * 1000;
+		c.used.written_bytes = gw_rd_varint(&r);
+		if (!r.err && phase < GW_PHASES)
+			f->phases[phase] = c;
 	}
 }
 
@@ -100,6 +139,7 @@ int gw_ledger_unpack(struct gw_rd *from, const uint8_t run[GW_RUN_BYTES], struct
 	f->checks_failed = (uint32_t)gw_rd_varint(&r);
 	f->scrubs = (uint32_t)gw_rd_varint(&r);
 	*error = gw_text_unpack(&r);
+	unpack_phases(r, f);
 	return !r.err && error->n <= GW_LEDGER_ERROR_MAX;
 }
 
@@ -110,7 +150,7 @@ void gw_ledger_write(const struct gw_ledger *l, struct gw_wr *w)
 	gw_wr_bytes(w, magic, strlen(magic));
 	for (size_t i = 0; i < l->n; i++) {
 		gw_text_pack(w, gw_text_of(l->v[i].policy));
-		pack(&l->v[i], no_run, w);
+		pack(&l->v[i], no_run, 1, w);
 	}
 	if (!w->err)
 		gw_wr_u64(w, gw_siphash13(0, 0, w->p, w->n));

@@ -11,8 +11,8 @@ enum outcome { FAILED, UNKNOWN, UNHEARD, HEARD, FETCHED, STAGED, SKIPPED, SERVED
 static const char *const outcomes[] = {"failed", "unknown", "unheard", "heard",	  "fetched",
 				       "staged", "skipped", "served",  "relayed", "published"};
 
-enum { PAUSE = GW_LEDGER_STEPS, TIMES };
-static const char *const times[TIMES] = {"heard_ms", "fetched_ms", "staged_ms", "serving_ms", "pause_ms"};
+enum { PAUSE = GW_LEDGER_STEPS, ROW_TIMES, TOTAL = ROW_TIMES, TIMES };
+static const char *const times[TIMES] = {"heard_ms", "fetched_ms", "staged_ms", "serving_ms", "pause_ms", "total_ms"};
 
 struct row {
 	const struct gw_r_host_status *host;
@@ -66,6 +66,8 @@ static void take_version(struct merge *m, const struct gw_claimed *v)
 	}
 	m->version = m->rows[v->believed->host].is;
 	for (struct row *r = m->rows; r < m->rows + m->n; r++) {
+		if (!m->version.handed_ns && r->is.published_here && r->is.published_ns == m->version.published_ns)
+			m->version.handed_ns = r->is.handed_ns;
 		r->outcome = outcome_of(r, &m->version);
 		r->went_on |= r->outcome == SERVED;
 	}
@@ -76,10 +78,11 @@ static void take_version(struct merge *m, const struct gw_claimed *v)
 /* 0 where it did not happen. */
 static int time_of(const struct merge *m, const struct row *r, int which, int64_t *ns)
 {
-	uint64_t at = which == PAUSE ? r->is.pause_ns : r->is.at_ns[which];
+	uint64_t at = which == PAUSE ? r->is.pause_ns : r->is.at_ns[which == TOTAL ? GW_LEDGER_SERVING : which];
+	uint64_t from = which == PAUSE ? 0 : which == TOTAL ? m->version.handed_ns : m->version.published_ns;
 
-	*ns = (int64_t)(which == PAUSE ? at : at - m->version.published_ns);
-	return at != 0;
+	*ns = (int64_t)(at - from);
+	return at && (from || which != TOTAL);
 }
 
 static int by_size(const void *x, const void *y)
@@ -152,7 +155,7 @@ static void put_row(struct merge *m, const struct row *r)
 	gw_out_text(m->w, "region", r->host->region);
 	gw_out_text(m->w, "island", r->host->island);
 	gw_out_word(m->w, "outcome", outcomes[r->outcome]);
-	for (int which = 0; which < TIMES; which++)
+	for (int which = 0; which < ROW_TIMES; which++)
 		if (time_of(m, r, which, &ns))
 			gw_out_ms(m->w, times[which], ns);
 		else
@@ -193,6 +196,59 @@ static void put_regions(struct merge *m)
 	gw_out_end(m->w, "]");
 }
 
+static void put_phase(struct merge *m, const struct row *r, enum gw_phase phase)
+{
+	const struct gw_phase_cost *c = &r->is.phases[phase];
+	uint64_t from = m->version.handed_ns ? m->version.handed_ns : m->version.published_ns;
+
+	gw_out(m->w, NULL, "{");
+	gw_out_text(m->w, "host", r->host->name);
+	gw_out_word(m->w, "name", gw_phase_name(phase));
+	gw_out_ms(m->w, "start_ms", (int64_t)(c->began_ns - from));
+	gw_out_ms(m->w, "wall_ms", (int64_t)c->used.wall_ns);
+	gw_out_ms(m->w, "cpu_ms", (int64_t)c->used.cpu_ns);
+	gw_out_ms(m->w, "serial_ms", (int64_t)c->used.serial_ns);
+	gw_out_u64(m->w, "written_bytes", c->used.written_bytes);
+	gw_out_end(m->w, "}");
+}
+
+/* In the order in which they began. */
+static void put_phases_of(struct merge *m, const struct row *r)
+{
+	const struct gw_phase_cost *costs = r->is.phases;
+	enum gw_phase order[GW_PHASES];
+	size_t n = 0;
+
+	for (enum gw_phase phase = 0; phase < GW_PHASES; phase++) {
+		size_t at = n;
+
+		if (!costs[phase].began_ns)
+			continue;
+		for (n++; at && costs[order[at - 1]].began_ns > costs[phase].began_ns; at--)
+			order[at] = order[at - 1];
+		order[at] = phase;
+	}
+	for (size_t i = 0; i < n; i++)
+		put_phase(m, r, order[i]);
+}
+
+/* The publisher comes first, even if it is not among the hosts that are listed. */
+static void put_phases(struct merge *m)
+{
+	const struct row *publisher = NULL;
+
+	for (const struct row *r = m->rows; !publisher && r < m->rows + m->n; r++)
+		if (m->version.handed_ns && r->is.handed_ns == m->version.handed_ns)
+			publisher = r;
+	gw_out(m->w, "phases", "[");
+	if (publisher)
+		put_phases_of(m, publisher);
+	for (size_t i = 0; i < m->named; i++)
+		if (m->worst[i] != publisher)
+			put_phases_of(m, m->worst[i]);
+	gw_out_end(m->w, "]");
+}
+
 static void put_version(struct merge *m)
 {
 	gw_out(m->w, NULL, "{");
@@ -200,6 +256,7 @@ static void put_version(struct merge *m)
 	gw_out_u64(m->w, "version", m->version.version);
 	gw_out_word(m->w, "kind", m->version.anchor ? "anchor" : "transition");
 	gw_out_u64(m->w, "published_ns", m->version.published_ns);
+	gw_out_count(m->w, "handed_over_ns", m->version.handed_ns ? (int64_t)m->version.handed_ns : -1);
 	gw_out_u64(m->w, "patch_bytes", m->version.patch_bytes);
 	put_totals(m, m->rows, m->n);
 	put_regions(m);
@@ -209,6 +266,7 @@ static void put_version(struct merge *m)
 		put_row(m, m->worst[i]);
 	gw_out_end(m->w, "]");
 	gw_out_u64(m->w, "hosts_omitted", m->n - m->named);
+	put_phases(m);
 	gw_out_end(m->w, "}");
 }
 

@@ -153,6 +153,26 @@ class Story(Fleet):
         self.godwit(self.a, "ledger", "--version", "9", status=5)
         self.godwit(self.a, "ledger", "--host", "nobody", status=1)
 
+    def phases_follow_each_other(self) -> None:
+        told = self.ledger(self.a, "--version", "1")[0]
+        handed_ns, phases = told["handed_over_ns"], told["phases"]
+        same("handed over", handed_ns, Within(self.began_ns, told["published_ns"]))
+        signed_ms = (told["published_ns"] - handed_ns) / 1e6
+        last_ms = signed_ms + told["serving_ms"]["max"]
+        same("the total", told["total_ms"]["max"], Within(last_ms - 0.005, last_ms + 0.005))
+        for h in (self.trainer, *self.islands):
+            own = [p for p in phases if p["host"] == h.name]
+            same(f"{h.name}'s phases", [p["name"] for p in own], ["fetching", "staging", "committing"] if h in self.islands else
+                 ["waiting", "loading", "comparing", "encoding", "storing", "announcing", "advancing"])
+            for p, after in zip(own, own[1:]):
+                same(f"the end of {p}", p["start_ms"] + p["wall_ms"], Within(after["start_ms"] - 0.005, after["start_ms"] + 0.005))
+        storing = phases[4]
+        same("the first start", phases[0]["start_ms"], 0.0)
+        same("the signature", signed_ms, Within(storing["start_ms"], storing["start_ms"] + storing["wall_ms"]))
+        same("storing takes processor time", 0 < storing["cpu_ms"] >= storing["serial_ms"], True)
+        text = self.godwit(self.a, "ledger", "--version", "1")
+        same("the table", [words in text for words in ("TOTAL-MAX", "handed the version over", "announcing")], [True] * 3)
+
     def weights_are_damaged(self) -> None:
         """The engine is stopped meanwhile, or it would be cured before anybody has asked."""
         engine = self.engines["c"]
@@ -236,6 +256,7 @@ class Story(Fleet):
 
     def play(self) -> None:
         for step in (self.all_is_well, self.flows_are_what_the_forwarder_saw, self.ledger_and_logs_tell_one_story,
+                     self.phases_follow_each_other,
                      self.weights_are_damaged, self.an_engine_dies_is_refused_and_comes_back,
                      self.a_host_is_killed, self.the_trainer_is_paused_and_all_go_stale, self.regions_are_cut_off,
                      self.a_disk_is_full_and_an_island_stalls, self.a_clock_is_wrong):

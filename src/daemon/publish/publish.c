@@ -171,6 +171,15 @@ int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
 
 /* --- versions --- */
 
+static void tell_phases(struct task *t)
+{
+	const struct gw_publisher_config *c = &t->p->cfg;
+
+	gw_stopwatch_enter(&t->work.watch, GW_PHASE_ADVANCING);
+	if (c->timed)
+		c->timed(c->mesh_ctx, t->work.run, t->work.to, &t->work.watch);
+}
+
 /* The record makes the version published; folders that it replaces go after it. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
@@ -178,6 +187,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 	struct gw_publish_record r = p->rec;
 	int err;
 
+	gw_stopwatch_enter(&t->work.watch, GW_PHASE_ANNOUNCING);
 	if (t->work.new_run) {
 		r = (struct gw_publish_record){.sequence_limit = r.sequence_limit};
 		memcpy(r.run, t->work.run, sizeof r.run);
@@ -204,6 +214,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 	gw_publisher_add_base(p, r.newest);
 	gw_publisher_tidy(p);
 	gw_publisher_tell(p, &t->work);
+	tell_phases(t);
 	gw_publisher_shorten(p);
 	return 0;
 }
@@ -353,6 +364,8 @@ static void finish_done(struct gw_job *job, int err)
 
 	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
 		gw_publish_job_finish(&t->work, 0);
+	if (!t->work.result.err && !t->work.result.already)
+		tell_phases(t);
 	t->p->task = NULL;
 	keep_base(t->p);
 	if (!t->work.result.err && t->mirror)
@@ -499,6 +512,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->job.done = task_done;
 	t->p = p;
 	t->work.resident = &p->base;
+	t->work.watch = req->watch ? *req->watch : (struct gw_stopwatch){.since = gw_usage_now()};
 	t->done = done;
 	t->ctx = ctx;
 	p->task = t;

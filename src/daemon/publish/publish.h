@@ -33,6 +33,7 @@
 
 #include "base/pool.h"
 #include "daemon/common/sink.h"
+#include "daemon/common/stopwatch.h"
 #include "io/os/store.h"
 #include "io/os/worker.h"
 #include "trust/key.h"
@@ -60,7 +61,9 @@ struct gw_publisher_config {
 	int (*given)(void *ctx, const struct gw_digest *object);
 	/* How many steps are many (board/shortcut.h). NULL: as many as may be. */
 	uint32_t (*many)(void *ctx);
-	void *mesh_ctx; /* of these two */
+	/* Is told of a version's phases once it is announced, and again when the base has moved on. May be NULL. */
+	void (*timed)(void *ctx, const uint8_t *run, uint64_t version, const struct gw_stopwatch *s);
+	void *mesh_ctx; /* of these three */
 	uint64_t spread_ns;           /* 10 min: an anchor is spread no sooner */
 	struct gw_sink sink;
 };
@@ -79,6 +82,7 @@ struct gw_publish_request {
 	enum gw_publish_folder folder;
 	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
 	const char *note;   /* a remark with which the result's note begins, or NULL */
+	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
 };
 
 struct gw_publish_result {

@@ -116,8 +116,10 @@ static int with_patch(struct gw_publish_job *j, const char *path)
 
 static int write_patch(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
-	int err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
+	int err;
 
+	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
+	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
 	if (err || j->draft)
 		return err;
 	err = check_base(j, report);
@@ -146,6 +148,7 @@ static int run_once(struct gw_publish_job *j)
 		j->result.full_bytes = report.bytes;
 		j->result.changed = report.changed;
 		j->result.elements = report.elements;
+		gw_stopwatch_enter(&j->watch, GW_PHASE_STORING);
 		err = with_patch(j, path);
 	}
 	gw_publish_job_abandon(j);

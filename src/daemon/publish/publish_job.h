@@ -42,6 +42,7 @@ struct gw_publish_job {
 	int adapter;              /* the object is one, for the base versions `from` to `to`, */
 	struct gw_model_print base_print; /* the first of which has this fingerprint */
 	/* made */
+	struct gw_stopwatch watch;
 	int owns_assembly;        /* it was made from `source` */
 	struct gw_model_config next_config; /* of the version that it leads to */
 	struct gw_draft *draft;   /* holds an anchor, at draft_offset, and lacks the tensor table before it */

@@ -101,12 +101,14 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 	struct gw_publish_job *j = s->j;
 	int err = gw_base_assemble(j->resident, j, 0, files, &j->assembly);
 
+	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	j->owns_assembly = 1;
 	j->next_config = files ? gw_model_config_of(files) : j->resident->config;
 	if (!err && s->cover.next)
 		err = put_tensors(s);
 	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
 		return gw_diag_set(s->why, err, "cannot keep the changes in %s: %s", j->dir, gw_err_text(err));
+	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
 	return err ? err : gw_assembly_write(j->assembly, s->path, s->report, s->why);
 }
 
@@ -141,8 +143,11 @@ static void remark_on_config(struct source *s)
 static int replace_base(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	int err = j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
+	int err;
 
+	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
+	err = j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
+	gw_stopwatch_enter(&j->watch, GW_PHASE_ADVANCING);
 	if (!err && !j->same_only)
 		gw_base_take(j->resident, j, s->given);
 	return err;

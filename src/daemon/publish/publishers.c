@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/state/history.h"
 #include "io/os/clock.h"
 #include "report/record.h"
 
@@ -21,6 +22,13 @@ static int object_was_sent(void *ctx, const struct gw_digest *object)
 static uint32_t long_chain_steps(void *ctx)
 {
 	return gw_board_steps_max(gw_node_board(((const struct gw_publishers *)ctx)->env->node)) / 4;
+}
+
+static void record_phases(void *ctx, const uint8_t *run, uint64_t version, const struct gw_stopwatch *s)
+{
+	const struct gw_publishers *all = ctx;
+
+	gw_history_published(all->env, run, version, s);
 }
 
 static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_root *root, struct gw_diag *why)
@@ -42,6 +50,7 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.base_in_file = !strcmp(env->cfg->publish_base, "file"),
 		.given = object_was_sent,
 		.many = long_chain_steps,
+		.timed = record_phases,
 		.mesh_ctx = all,
 		.sink = env->sink,
 	};

@@ -36,6 +36,7 @@ struct gw_rank {
 	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025], keep[1025];
 	uint64_t first_version;
 	struct gw_m_pub_begin begin;
+	struct gw_usage begun; /* when that arrived */
 	uint64_t deadline_ns; /* while NEW or WAITING */
 	struct gw_shm ring;
 	struct gw_bytes batch;

@@ -118,6 +118,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
 {
 	k->begin = *m;
+	k->begun = gw_usage_now();
 	k->batches = 0;
 	k->deadline_ns = gw_trainers_in(k->all, m->timeout_ms);
 	k->state = GW_RANK_WAITING;

@@ -126,7 +126,8 @@ static int complete(struct gw_job *job, unsigned worker)
 
 static void seal(struct gw_round *r)
 {
-	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark};
+	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark,
+					 .watch = &r->newest.watch};
 	struct gw_diag why = {""};
 	int err;
 
@@ -157,9 +158,12 @@ static int prepare(struct gw_job *job, unsigned worker)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
 	struct gw_publish_job *j = &r->newest;
-	int err = gw_base_load(j->resident, j);
+	int err;
 
 	(void)worker;
+	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
+	err = gw_base_load(j->resident, j);
+	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	return err ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }
 
@@ -245,6 +249,7 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	if (gw_publisher_hold(r->publisher, &r->newest))
 		return;
 	r->phase = GW_ROUND_PREPARING;
+	r->newest.watch.since = k->begun;
 	r->begin = k->begin;
 	memcpy(r->keep, k->keep, sizeof r->keep);
 	r->version = k->begin.version == UINT64_MAX ? r->newest.from + 1 : k->begin.version;

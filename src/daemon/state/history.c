@@ -1,10 +1,12 @@
 #include "daemon/state/history.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/common/env.h"
+#include "daemon/common/stopwatch.h"
 #include "daemon/state/identity.h"
 #include "daemon/common/tally.h"
 #include "report/ledger.h"
@@ -85,6 +87,44 @@ static void load(struct gw_history *h)
 	(void)gw_publish_sweep_of(h->env->fs, h->path);
 }
 
+/* --- phases --- */
+
+/* The phase lasted from the version's last step on this host until now. Nothing is known of steps before a restart. */
+static void end_phase(struct gw_ledger_entry *e, enum gw_phase phase)
+{
+	struct gw_usage now = gw_usage_now();
+
+	if (e->since.wall_ns)
+		gw_phase_add(&e->is.phases[phase], &e->since, &now);
+	e->since = now;
+}
+
+static void end_phases(struct gw_ledger_entry *e)
+{
+	if (e->news & 1 << GW_LEDGER_HEARD)
+		e->since = gw_usage_now();
+	if (e->news & 1 << GW_LEDGER_FETCHED)
+		end_phase(e, GW_PHASE_FETCHING);
+	if (e->news & 1 << GW_LEDGER_STAGED)
+		end_phase(e, GW_PHASE_STAGING);
+	if (e->news & 1 << GW_LEDGER_SERVING)
+		end_phase(e, e->is.at_ns[GW_LEDGER_STAGED] ? GW_PHASE_COMMITTING : GW_PHASE_ATTACHING);
+}
+
+void gw_history_published(const struct gw_env *env, const uint8_t run[16], uint64_t version, const struct gw_stopwatch *s)
+{
+	struct gw_ledger *l = gw_node_ledger(env->node);
+	struct gw_ledger_entry *e = gw_ledger_find(l, run, version);
+
+	if (!e)
+		return;
+	e->is.handed_ns = s->costs[GW_PHASE_WAITING].began_ns;
+	memcpy(e->is.phases, s->costs, GW_PHASE_FETCHING * sizeof *s->costs);
+	if (!e->since.wall_ns) /* An engine on this host begins to stage the version now. */
+		e->since = s->since;
+	l->changed = 1;
+}
+
 /* --- the log; publisher and engines tell their own parts --- */
 
 static uint64_t after_ms(const struct gw_ledger_facts *f, enum gw_ledger_step step)
@@ -117,8 +157,10 @@ void gw_history_look(struct gw_history *h)
 {
 	if (!h || !h->ledger->changed)
 		return;
-	for (size_t i = 0; i < h->ledger->n; i++)
+	for (size_t i = 0; i < h->ledger->n; i++) {
+		end_phases(&h->ledger->v[i]);
 		tell(&h->ledger->v[i]);
+	}
 	h->ledger->changed = 0;
 	h->dirty = 1;
 	plan(h, SOON_NS);
@@ -147,7 +189,7 @@ void gw_history_free(struct gw_history *h)
 	if (!h)
 		return;
 	gw_timer_stop(h->env->loop, &h->timer);
-	if (h->dirty) {
+	if (h->dirty || h->ledger->changed) {
 		snapshot(h);
 		done(&h->job, work(&h->job, 0));
 	}

@@ -5,8 +5,11 @@
 #ifndef GW_DAEMON_HISTORY_H
 #define GW_DAEMON_HISTORY_H
 
+#include <stdint.h>
+
 struct gw_env;
 struct gw_history;
+struct gw_stopwatch;
 
 /* Reads the file; before the node starts. */
 int gw_history_new(struct gw_history **out, const struct gw_env *env);
@@ -14,5 +17,8 @@ int gw_history_new(struct gw_history **out, const struct gw_env *env);
 void gw_history_free(struct gw_history *h);
 /* After the ledger may have changed. */
 void gw_history_look(struct gw_history *h);
+
+/* Records the phases that this host's publication of a version has completed so far. */
+void gw_history_published(const struct gw_env *env, const uint8_t run[16], uint64_t version, const struct gw_stopwatch *s);
 
 #endif

@@ -1,15 +1,19 @@
-"""Takes one mesh through the first version, the steps of each way and a newcomer."""
+"""Takes one mesh through the first version, the steps of each way, a newcomer, and steps with many workers."""
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
 import phases
 from meter import Meter
 from model import PATIENCE, Model
-from phases import Moments, Passage
-from putting import POLICY, check
-from serving import Island, pid_of, use_defaults
+from phases import TRAINER, Moments, Passage
+from putting import POLICY
+from serving import Island, pid_of, restart, use_defaults
 from ways import WAYS, Directory
 
 from mesh import Json, Lab
+
+MANY_WORKERS = "64"
 
 
 @dataclass(frozen=True)
@@ -26,12 +30,13 @@ class Outcome:
     first: Passage
     steps: dict[str, Steps]
     newcomer: Passage
+    wide: dict[str, Passage]
 
 
 class Course:
     def __init__(self, lab: Lab, meter: Meter, model: Model) -> None:
         self.lab, self.meter, self.model, self.version = lab, meter, model, 0
-        self.trainer = lab.add_host("trainer", "eu", publishes=[POLICY])
+        self.trainer = lab.add_host(TRAINER, "eu", publishes=[POLICY])
         use_defaults(self.trainer)
         lab.start_first(self.trainer)
         meter.trainer.watch(pid_of(self.trainer.process))
@@ -42,8 +47,8 @@ class Course:
     def ledger(self, *options: str) -> Json:
         return self.lab.tools.json("ledger", *options, "--run", str(self.trainer.sockets), ok=(0, 4, 8))
 
-    def entry(self) -> Json:
-        entry: Json = self.ledger("--version", str(self.version))["versions"][0]
+    def entry(self, version: int) -> Json:
+        entry: Json = self.ledger("--version", str(version))["versions"][0]
         return entry
 
     def wait_for_contact(self) -> None:
@@ -58,13 +63,10 @@ class Course:
         way.hand_over(self.version)
         unpacked = None if self.version else self.island.load()
         seen = Moments(handed, self.island.wait_for(self.version), self.idle(), unpacked, restarted)
-        return phases.of_version(self.meter, seen, self.entry(), self.island.host.name)
+        return phases.of_version(self.meter, seen, self.entry(self.version), self.island.host.name)
 
     def restart(self) -> None:
-        with self.meter.trainer.reaping(pid_of(self.trainer.process)):
-            check(self.trainer.process.stop(PATIENCE) == 0, "the trainer's daemon did not stop cleanly")
-        self.trainer.start()
-        self.meter.trainer.watch(pid_of(self.trainer.process))
+        restart(self.trainer, self.meter.trainer)
         self.wait_for_contact()
         self.idle()
 
@@ -90,18 +92,34 @@ class Course:
         unpacked = self.island.load()
         seen = Moments(started, self.island.wait_for(self.version), self.idle(), unpacked)
         self.island.verify(self.model, self.version)
-        return phases.of_newcomer(self.meter, seen, self.entry(), self.island.host.name)
+        return phases.of_newcomer(self.meter, seen, self.entry(self.island.loaded), self.island.host.name)
+
+    @contextmanager
+    def way(self, name: str) -> Iterator[Directory]:
+        with closing(WAYS[name](self.model, self.trainer, self.meter.trainer)) as way:
+            yield way
+
+    def wide(self, names: list[str]) -> dict[str, Passage]:
+        """A step of each way with the workers of a large host, which the serial share needs. An earlier step loads the base."""
+        for host in (self.trainer, self.island.host):
+            host.set("limits", workers=MANY_WORKERS)
+        restart(self.island.host, self.meter.island)
+        self.restart()
+        passages = {}
+        for name in [names[0], *names]:
+            self.version += 1
+            with self.way(name) as way:
+                passages[name] = self.publish(way)
+        return passages
 
 
 def run(model: Model, names: list[str], steady: int, keep: bool) -> Outcome:
     """The first of the ways publishes the first version."""
     with Lab(model.tools.build, ["eu"], [POLICY], keep) as lab, Meter() as meter:
         course, steps = Course(lab, meter, model), {}
-        opener = WAYS[names[0]](model, course.trainer, meter.trainer)
-        first = course.publish(opener)
-        opener.close()
+        with course.way(names[0]) as way:
+            first = course.publish(way)
         for name in names:
-            way = WAYS[name](model, course.trainer, meter.trainer)
-            steps[name] = course.steps(way, steady)
-            way.close()
-        return Outcome(first, steps, course.newcomer())
+            with course.way(name) as way:
+                steps[name] = course.steps(way, steady)
+        return Outcome(first, steps, course.newcomer(), course.wide(names) if first.serial else {})

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 
 from baselines import CORES, Baselines
 from course import Outcome, Steps
+from meter import Cost
 from model import GB
 from phases import Passage
 
@@ -81,6 +82,10 @@ def outcome(size: Size, o: Outcome) -> None:
     for way, s in o.steps.items():
         steps(size, way, s)
     table(size, names[-1], "newcomer", o.newcomer)
+    print("" if o.wide else "\nThis build's ledger has no phases, so the serial share is not reported.")
+    for way, passage in o.wide.items():
+        for work, share in passage.serial.items():
+            aim(f"{way}.serial.{work}", 100 * share, 2, "percent", size)
 
 
 def growth(small: Size, large: Size) -> None:
@@ -100,5 +105,6 @@ def budget(size: Size) -> None:
     for gb in BUDGET_GB:
         scale = gb * GB / size.bytes
         for (way, case), p in size.cases.items():
-            print(f"{f'{gb} GB':8}{way:13}{case:10}{p.wall * scale:11.0f}"
+            fixed = p.trainer.get("handing over", Cost()).wall
+            print(f"{f'{gb} GB':8}{way:13}{case:10}{fixed + (p.wall - fixed) * scale:11.0f}"
                   + "".join(f"{c.cpu * scale:10.0f}{c.written * scale / GB:12.1f}" for c in (p.trainer["total"], p.island["total"])))

@@ -21,6 +21,13 @@ def pid_of(process: Process) -> int:
     return process.popen.pid
 
 
+def restart(host: Host, account: Account) -> None:
+    with account.reaping(pid_of(host.process)):
+        check(host.process.stop(PATIENCE) == 0, f"the daemon of {host.name} did not stop cleanly")
+    host.start()
+    account.watch(pid_of(host.process))
+
+
 class Island:
     def __init__(self, name: str, trainer: Host, account: Account) -> None:
         self.lab, self.account = trainer.lab, account
@@ -28,6 +35,7 @@ class Island:
         self.engine, self.listen = Process(f"{name}'s engine", self.lab.logs / f"{name}.engine.log"), self.lab.root / f"{name}.engine"
         self.lab.others.append(self.engine)
         self.lab.at_end.callback(self.engine.kill)
+        self.loaded = -1  # The version from which the engine started.
         use_defaults(self.host)
         self.lab.invite(self.host, trainer)
 
@@ -39,8 +47,9 @@ class Island:
         """Starts the engine as soon as there is a checkpoint, and returns when that was."""
         current = self.host.state / "checkpoints" / POLICY / "CURRENT"
         self.lab.wait(f"{self.host.name} has a checkpoint", PATIENCE, current.exists, 0.01)
-        unpacked = self.account.sample()
-        self.engine.start([self.lab.tools.engine, "--checkpoint", str(current.resolve()), "--socket",
+        unpacked, folder = self.account.sample(), current.resolve()
+        self.loaded = int(folder.name.split("-")[0])
+        self.engine.start([self.lab.tools.engine, "--checkpoint", str(folder), "--socket",
                            str(self.host.sockets / "godwitd.sock"), "--listen", str(self.listen)])
         return unpacked
 

@@ -40,7 +40,7 @@ static const struct column total_columns[] = {
 	{"RUN", 0, 9},	       {"VERSION", 1, 0},   {"PUBLISHED-UTC", 0, 3}, {"PATCH", 1, 5},
 	{"REGION", 0, 0},      {"SERVED", 1, 0},    {"FETCHED-P50", 1, 8},   {"SERVING-P50", 1, 4},
 	{"SERVING-MAX", 1, 0}, {"PAUSE-MAX", 1, 2}, {"BORDER", 1, 6},	     {"CHECKS", 0, 1},
-	{NULL, 0, 0},
+	{"TOTAL-MAX", 1, 7},   {NULL, 0, 0},
 };
 
 /* of: the version itself, or one of its regions. */
@@ -58,6 +58,7 @@ static void total_row(struct sheet *s, const json_t *v, const json_t *of)
 	sheet_number(s, serving, "max");
 	sheet_number(s, json_object_get(of, "pause_ms"), "max");
 	last_cells(s, of);
+	sheet_number(s, json_object_get(of, "total_ms"), "max");
 }
 
 static void totals(struct sheet *s, const json_t *versions, int regions)
@@ -109,6 +110,33 @@ static void hosts(struct sheet *s, const json_t *versions)
 		sheet_say(s, INK_PLAIN, 0, "only the worst hosts are listed; --all lists the other %lld", omitted);
 }
 
+static const struct column phase_columns[] = {
+	{"HOST", 0, 0}, {"PHASE", 0, 0},  {"START", 1, 0},   {"WALL", 1, 0},
+	{"CPU", 1, 1},	{"SERIAL", 1, 3}, {"WRITTEN", 1, 2}, {NULL, 0, 0},
+};
+
+static void phases(struct sheet *s, const json_t *v)
+{
+	static const char *const times[] = {"start_ms", "wall_ms", "cpu_ms", "serial_ms"};
+	const json_t *all = json_object_get(v, "phases"), *phase;
+	size_t i;
+
+	if (!json_array_size(all))
+		return;
+	sheet_gap(s);
+	sheet_say(s, INK_PLAIN, 0, "phases in run %.8s; START is in ms since %s", doc_text(v, "run"),
+		  doc_int(v, "handed_over_ns") ? "the trainer handed the version over" : "publication");
+	json_array_foreach(all, i, phase) {
+		sheet_text(s, phase, "host");
+		sheet_text(s, phase, "name");
+		for (size_t k = 0; k < sizeof times / sizeof *times; k++)
+			sheet_number(s, phase, times[k]);
+		sheet_bytes(s, phase, "written_bytes");
+	}
+	sheet_gap(s);
+	sheet_table(s, phase_columns);
+}
+
 /* Rows with errors come first. */
 static void reasons(struct sheet *s, const json_t *versions, size_t most)
 {
@@ -142,6 +170,8 @@ static void show(struct sheet *s, const struct args *a, const json_t *doc)
 		totals(s, versions, arg_flag(a, "version"));
 	if (n && by_host)
 		hosts(s, versions);
+	for (size_t i = 0; i < n; i++)
+		phases(s, json_array_get(versions, i));
 	reasons(s, versions, by_host ? SIZE_MAX : REASONS_SHOWN);
 }
 
@@ -195,7 +225,7 @@ static int run(struct args *a)
 }
 
 static const struct opt opts[] = {
-	{"version", "N", "show only this version, by region and host"},
+	{"version", "N", "show only this version, by region, host and phase"},
 	{"host", "NAME", "show only this host"},
 	{"last", "N", "show the last N versions (default: 10; limited to 100,000 entries over all hosts)"},
 	{"all", NULL, "list every host (default: the 16 worst hosts of each version)"},

@@ -87,6 +87,49 @@ START_TEST(a_file_is_whole_or_refused)
 }
 END_TEST
 
+static struct gw_ledger_facts sent(const struct gw_ledger *l, uint8_t has_version, size_t cut)
+{
+	const struct gw_m_status_gather q = {.policy = {"a", 1}, .last = 1, .has_version = has_version, .version = 1};
+	struct gw_ledger_facts f;
+	struct gw_text error;
+	struct gw_wr w;
+	struct gw_rd r;
+
+	gw_wr_init(&w, GW_RECORD_LEDGER_MAX);
+	gw_ledger_pack(l, &q, l->v->is.run, &w);
+	w.p[1] -= (uint8_t)cut; /* the entry's length */
+	gw_rd_init(&r, w.p + 1, w.n - 1 - cut);
+	ck_assert(gw_ledger_unpack(&r, l->v->is.run, &f, &error));
+	gw_wr_free(&w);
+	return f;
+}
+
+START_TEST(phases_are_stored_and_sent_for_one_version)
+{
+	const struct gw_usage at[] = {{4000, 1000, 1000, 0}, {7000, 9000, 3000, 512}, {5000, 10000, 2000, 1024}};
+	const struct gw_phase_cost twice = {4000, {3000, 9000, 2000, 1024}};
+	struct gw_ledger l = {0}, back = {0};
+	struct gw_ledger_entry *e = open_at(&l, 'a', 1, 9000);
+	struct gw_wr w;
+
+	e->is.handed_ns = 2000;
+	for (size_t i = 0; i < 2; i++) /* The second time, the clock was set back. */
+		gw_phase_add(&e->is.phases[GW_PHASE_ENCODING], &at[i], &at[i + 1]);
+	gw_wr_init(&w, GW_LEDGER_FILE_MAX);
+	gw_ledger_write(&l, &w);
+	ck_assert_int_eq(gw_ledger_read(&back, w.p, w.n), 0);
+	ck_assert_mem_eq(&back.v->is.phases[GW_PHASE_ENCODING], &twice, sizeof twice);
+	ck_assert_uint_eq(sent(&back, 1, 0).phases[GW_PHASE_ENCODING].used.cpu_ns, 9000);
+	ck_assert_uint_eq(sent(&back, 1, 1).phases[GW_PHASE_ENCODING].began_ns, 0);
+	ck_assert_uint_eq(sent(&back, 0, 0).phases[GW_PHASE_ENCODING].began_ns, 0);
+	ck_assert_uint_eq(sent(&back, 0, 0).handed_ns, 2000);
+	ck_assert_uint_eq(sent(&back, 0, 1).handed_ns, 0); /* This is what an older daemon sends. */
+	gw_ledger_free(&back);
+	gw_ledger_free(&l);
+	gw_wr_free(&w);
+}
+END_TEST
+
 static void pack(uint64_t versions, const char *error, struct gw_wr *w)
 {
 	struct gw_m_status_gather q = {.policy = {"a", 1}, .last = UINT16_MAX};
@@ -253,6 +296,7 @@ static Suite *suite(void)
 	TCase *t = tcase_create("report");
 
 	tcase_add_test(t, a_ledger_is_bounded);
+	tcase_add_test(t, phases_are_stored_and_sent_for_one_version);
 	tcase_add_test(t, the_first_counts);
 	tcase_add_test(t, a_file_is_whole_or_refused);
 	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
