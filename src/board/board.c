@@ -648,6 +648,13 @@ const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const stru
 	return e ? &e->m : NULL;
 }
 
+int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id)
+{
+	const struct entry *e = gw_board_entry(b, id);
+
+	return e && e->on_way;
+}
+
 const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
 	const struct gw_manifest *best = NULL, *m;

@@ -3,7 +3,7 @@
  */
 #include "swarm/inner.h"
 
-enum { SAMPLE = 256 };
+enum { SAMPLE = 256, TAIL_SHARE = 1024, TAIL_BYTES = 16 << 20 };
 #define PATIENCE_NS (100 * MS)
 
 /* Nanoseconds until a piece asked of it now would be here. */
@@ -124,6 +124,31 @@ static uint32_t choose(struct gw_swarm *s, const struct object *o, const struct 
 	return best;
 }
 
+static uint32_t first_between(const struct gw_swarm *s, const struct object *o, const struct holder *h,
+			      const struct choice *c, uint32_t from, uint32_t end)
+{
+	for (uint32_t at = from; at < end; at = (at / 64 + 1) * 64) {
+		uint64_t bits = choice_word(s, o, h, c, at / 64) >> at % 64;
+
+		if (bits && at + (uint32_t)__builtin_ctzll(bits) < end)
+			return at + (uint32_t)__builtin_ctzll(bits);
+	}
+	return NO_PIECE;
+}
+
+/* An anchor can be unpacked while it arrives, once its header is here, and the tables and small files at its end. */
+static uint32_t needed_to_unpack(const struct gw_swarm *s, const struct object *o, const struct holder *h,
+				 const struct choice *c)
+{
+	uint64_t tail_bytes = gw_max_u64(o->m.object_bytes / TAIL_SHARE, gw_min_u64(TAIL_BYTES, o->m.object_bytes / 16));
+	uint32_t header = o->leaves + (uint32_t)(o->m.tensor_table_bytes / o->m.piece_bytes), piece;
+
+	if (o->m.kind != GW_KIND_ANCHOR || !o->leaves)
+		return NO_PIECE;
+	piece = first_between(s, o, h, c, header, (uint32_t)gw_min_u64(header + 2, o->n));
+	return piece != NO_PIECE ? piece : first_between(s, o, h, c, o->n - 1 - (uint32_t)(tail_bytes / o->m.piece_bytes), o->n);
+}
+
 /* A neighbour that pushes what it has brought into the region: the owner of a stripe, or who published it here. */
 static int pushes(const struct gw_swarm *s, const struct object *o, const struct holder *h, uint32_t stripe)
 {
@@ -162,7 +187,9 @@ uint32_t gw_swarm_pick(struct gw_swarm *s, struct object *o, const struct holder
 		c.stripes &= ~gw_swarm_turns_awaited(s, o, c.stripes);
 	if (!c.stripes && !c.near)
 		return NO_PIECE;
-	best = c.tree ? first(s, o, h, &c) : choose(s, o, h, &c);
+	best = needed_to_unpack(s, o, h, &c);
+	if (best == NO_PIECE)
+		best = c.tree ? first(s, o, h, &c) : choose(s, o, h, &c);
 	if (best != NO_PIECE || c.near || !(c.ahead = gw_swarm_sources_ahead(s, o, h) & c.stripes))
 		return best;
 	c.asks_ahead = 1;

@@ -204,13 +204,21 @@ int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const u
 		return 0;
 	name_of(name, run, version);
 	gw_versions_pin(f->versions, run, version);
-	err = write_folder(f, anchor, name, pool, why);
+	err = anchor ? write_folder(f, anchor, name, pool, why) : 0;
 	if (!err)
 		err = set_current(f, name, why);
 	if (err)
 		return err;
 	(void)gw_fs_list(f->fs, f->dir, remove_one, f);
 	return 0;
+}
+
+char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew)
+{
+	if ((!anew && is_older(f, run, version)) || gw_publish_folder(f->fs, f->all, NULL) ||
+	    gw_publish_folder(f->fs, f->dir, NULL))
+		return NULL;
+	return gw_folders_path(f, run, version);
 }
 
 int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *version)

@@ -29,9 +29,12 @@ void gw_folders_free(struct gw_folders *f);
 /* The folder of a version, malloced, whether it is there or not. */
 char *gw_folders_path(const struct gw_folders *f, const uint8_t run[16], uint64_t version);
 /* Writes the folder of an anchor unless it is there, and sound, and sets CURRENT. Takes as long as writing a model. Does nothing
- * where CURRENT names a newer version of the run, unless that is to give way (`anew`). */
+ * where CURRENT names a newer version of the run, unless that is to give way (`anew`). With `anchor` NULL, the folder is there
+ * and has just been verified. */
 int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const uint8_t run[16], uint64_t version, int anew,
 		    struct gw_pool *pool, struct gw_diag *why);
+/* The path to which a complete folder of the anchor may be moved before that, malloced. NULL where it is not needed. */
+char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew);
 /* What CURRENT names; 0 where there is none. */
 int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *version);
 /* Makes the folder of a later version out of CURRENT's, which patches[0] is from, through n >= 1 patches that follow each

@@ -212,7 +212,10 @@ void gw_rollout_begin(struct gw_rollout *i)
 
 void gw_rollout_act(struct gw_rollout *i, const struct gw_action *act)
 {
-	gw_island_act(i->island, act);
+	if (act->kind != GW_ACT_PIECE_CHECK)
+		gw_island_act(i->island, act);
+	else if (i->upkeep)
+		gw_upkeep_piece(i->upkeep, &act->object);
 }
 
 void gw_rollout_stop(struct gw_rollout *i)

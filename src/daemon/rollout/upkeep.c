@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/rollout/arrival.h"
 #include "patch/diff/fold.h"
 #include "weights/checkpoint.h"
 
@@ -28,7 +29,9 @@ struct gw_upkeep {
 	struct gw_versions *versions;
 	struct gw_upkeep_hooks hooks;
 	struct gw_folders *folders;
+	struct gw_arrival *arrival;
 	struct build *building;
+	int waits; /* `building` is an anchor's, and waits for a job of the arrival to end */
 	struct gw_held
 		*trail[GW_UPKEEP_STEPS_MAX]; /* the steps from the folder's version to the served one, without a gap */
 	size_t trail_n;
@@ -55,6 +58,16 @@ static int submit(struct gw_upkeep *u, struct build *b, int (*work)(struct gw_jo
 
 /* --- anchors --- */
 
+static int finish_arrival(struct build *b)
+{
+	const struct gw_held *h = b->anchor;
+	char *path = gw_folders_place(b->upkeep->folders, h->patch.run, h->patch.to, b->anew);
+	int err = path ? gw_arrival_finish(b->upkeep->arrival, h, path) : GW_ENOENT;
+
+	free(path);
+	return err;
+}
+
 static int make_work(struct gw_job *job, unsigned worker)
 {
 	struct build *b = (struct build *)(void *)job;
@@ -70,8 +83,8 @@ static int make_work(struct gw_job *job, unsigned worker)
 	if (!err)
 		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
 	if (!err)
-		err = gw_folders_make(b->upkeep->folders, pt, h->patch.run, h->patch.to, b->anew,
-				      b->upkeep->env->pool, &b->why);
+		err = gw_folders_make(b->upkeep->folders, finish_arrival(b) ? pt : NULL, h->patch.run, h->patch.to,
+				      b->anew, b->upkeep->env->pool, &b->why);
 	gw_table_free(table);
 	gw_patch_close(pt);
 	if (gw_object_view_check(&h->view) && !err)
@@ -85,6 +98,7 @@ static void make_done(struct gw_job *job, int err)
 	struct gw_upkeep *u = b->upkeep;
 
 	u->building = NULL;
+	gw_arrival_release(u->arrival);
 	if (!err) {
 		GW_LOG(checkpoint_ready, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
 		       NULL);
@@ -106,11 +120,32 @@ int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew)
 		return GW_EAGAIN;
 	b->anchor = anchor;
 	b->anew = anew;
-	if (submit(u, b, make_work, make_done)) {
+	b->upkeep = u;
+	u->waits = !gw_arrival_claim(u->arrival);
+	if (u->waits) {
+		u->building = b;
+	} else if (submit(u, b, make_work, make_done)) {
+		gw_arrival_release(u->arrival);
 		free(b);
 		return GW_EAGAIN;
 	}
 	return 0;
+}
+
+static void arrival_idle(void *ctx)
+{
+	struct gw_upkeep *u = ctx;
+
+	if (!u->waits || !gw_arrival_claim(u->arrival))
+		return;
+	u->waits = 0;
+	if (submit(u, u->building, make_work, make_done))
+		make_done(&u->building->job, GW_EINTR);
+}
+
+void gw_upkeep_piece(struct gw_upkeep *u, const struct gw_digest *object)
+{
+	gw_arrival_piece(u->arrival, object);
 }
 
 /* --- older folders --- */
@@ -427,8 +462,10 @@ int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_ob
 	u->versions = versions;
 	u->hooks = *hooks;
 	err = gw_folders_open(&u->folders, env->fs, env->cfg->host_state, env->cfg->serve_policy, versions, why);
+	if (!err)
+		err = gw_arrival_new(&u->arrival, env, objects, arrival_idle, u);
 	if (err) {
-		free(u);
+		gw_upkeep_free(u);
 		return err;
 	}
 	*out = u;
@@ -437,14 +474,17 @@ int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_ob
 
 void gw_upkeep_stop(struct gw_upkeep *u)
 {
-	if (u)
-		cut_trail(u, 0);
+	if (!u)
+		return;
+	gw_arrival_stop(u->arrival);
+	cut_trail(u, 0);
 }
 
 void gw_upkeep_free(struct gw_upkeep *u)
 {
 	if (!u)
 		return;
+	gw_arrival_free(u->arrival);
 	gw_folders_free(u->folders);
 	free(u);
 }

@@ -28,6 +28,8 @@ void gw_upkeep_free(struct gw_upkeep *u);
 const struct gw_folders *gw_upkeep_folders(const struct gw_upkeep *u);
 int gw_upkeep_busy(const struct gw_upkeep *u);
 
+/* A piece of some object has come. An anchor is unpacked while it arrives (daemon/rollout/arrival.h). */
+void gw_upkeep_piece(struct gw_upkeep *u, const struct gw_digest *object);
 /* On success the anchor is its own until `made`. anew: also where CURRENT names a newer version. */
 int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew);
 /* The engine serves what this step leads to. After serve.disk_every of them the folder follows. 0 where the step does not lead on

@@ -713,12 +713,16 @@ void gw_object_have(struct gw_object *o, uint8_t *bitmap)
 
 int gw_object_map(struct gw_object *o, struct gw_object_view *v)
 {
+	memset(v, 0, sizeof *v);
+	return gw_object_complete(o) ? gw_object_map_incomplete(o, v) : GW_ESTATE;
+}
+
+int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *v)
+{
 	struct gw_fs *fs = o->store->fs;
 	int err;
 
 	memset(v, 0, sizeof *v);
-	if (!gw_object_complete(o))
-		return GW_ESTATE;
 	err = gw_fs_map(fs, o->data, &v->mapping);
 	if (err)
 		return err;

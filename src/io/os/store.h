@@ -106,6 +106,8 @@ struct gw_object_view {
 	struct gw_object *object;
 };
 int gw_object_map(struct gw_object *o, struct gw_object_view *out);
+/* The same for an object that is still arriving. Only the bytes of verified pieces mean anything. */
+int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *out);
 int gw_object_view_check(const struct gw_object_view *v);
 int gw_object_unmap(struct gw_object_view *v);
 

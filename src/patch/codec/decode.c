@@ -155,6 +155,19 @@ int gw_blob_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const st
 	return gw_body_unpack(d->unpacker, mode, payload, payload_bytes, *n, blob->width, d->raw, p);
 }
 
+int gw_blob_verified_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_blob *blob,
+			   uint32_t i, const uint8_t **p, size_t *n)
+{
+	const uint8_t *body = pt->p + blob->at[i];
+	uint64_t bytes = blob->at[i + 1] - blob->at[i];
+
+	*n = gw_patch_chunk_bytes(blob->bytes, i);
+	if (bytes < GW_BODY_EXTRA)
+		return GW_ETRUNC;
+	return gw_body_unpack(d->unpacker, (enum gw_patch_mode)body[0], body + 1, bytes - GW_BODY_EXTRA, *n, blob->width,
+			      d->raw, p);
+}
+
 int gw_patch_blob(const struct gw_patch *pt, const struct gw_patch_blob *blob,
 		  int (*each)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx, struct gw_diag *why)
 {

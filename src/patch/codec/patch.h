@@ -162,6 +162,10 @@ int gw_patch_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const str
 int gw_blob_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_blob *blob, uint32_t i,
 		  const uint8_t **p, size_t *n);
 
+/* The same without the body's check word, for a caller that has verified these bytes against a stronger digest. */
+int gw_blob_verified_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_blob *blob,
+			   uint32_t i, const uint8_t **p, size_t *n);
+
 /* The bytes of a blob, in order, in chunks; stops at the first non-zero of `each` and returns it. */
 int gw_patch_blob(const struct gw_patch *pt, const struct gw_patch_blob *blob,
 		  int (*each)(void *ctx, uint64_t at, const void *p, size_t n), void *ctx, struct gw_diag *why);

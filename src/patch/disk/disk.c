@@ -8,6 +8,7 @@
 #include "patch/codec/inside.h"
 #include "patch/disk/match.h"
 #include "patch/disk/rebuild.h"
+#include "patch/disk/unpack.h"
 
 struct output {
 	struct gw_fs *fs;
@@ -29,7 +30,7 @@ static int write_file(struct gw_rebuild *rb, const struct gw_patch_file *f, stru
 		      struct gw_disk_report *report, struct gw_diag *why)
 {
 	struct output o = {fs, file, &report->written_bytes};
-	struct gw_sink sink = {put, &o};
+	struct gw_sink sink = {put, &o, NULL};
 	int err = gw_rebuild_file(rb, f, &sink, why);
 
 	report->files++;
@@ -58,6 +59,19 @@ static int write_folder(struct gw_rebuild *rb, const struct gw_patch *pt, struct
 			err = gw_publish_sync(fs, file, why);
 		gw_fs_close(fs, file);
 	}
+	return err;
+}
+
+static int unpack(const struct gw_patch *pt, const struct gw_unpack_options *opt, const char *dir,
+		  struct gw_disk_report *report, struct gw_diag *why)
+{
+	struct gw_unpack *u;
+	int err = gw_unpack_new(&u, pt, dir, opt, why);
+
+	if (err)
+		return err;
+	err = gw_unpack_finish(u, report, why);
+	gw_unpack_free(u);
 	return err;
 }
 
@@ -103,7 +117,7 @@ int gw_disk_apply(const struct gw_patch *pt, const struct gw_checkpoint *base, s
 {
 	const struct gw_patch_file *single = base && gw_checkpoint_is_file(base) ? single_file(pt) : NULL;
 	struct gw_disk_report own;
-	struct gw_rebuild *rb;
+	struct gw_rebuild *rb = NULL;
 	struct gw_publish p;
 	int err;
 
@@ -117,10 +131,10 @@ int gw_disk_apply(const struct gw_patch *pt, const struct gw_checkpoint *base, s
 	err = prove_base(pt, base, pool, watch, why);
 	if (err)
 		goto err1;
-	err = gw_rebuild_new(&rb, pt, base, pool, watch);
-	if (err)
-		goto err1;
-	err = single ? write_file(rb, single, fs, p.file, report, why) : write_folder(rb, pt, fs, p.temp, report, why);
+	if (!base)
+		err = unpack(pt, &(struct gw_unpack_options){.fs = fs, .pool = pool, .watch = watch}, p.temp, report, why);
+	else if (!(err = gw_rebuild_new(&rb, pt, base, pool, watch)))
+		err = single ? write_file(rb, single, fs, p.file, report, why) : write_folder(rb, pt, fs, p.temp, report, why);
 	gw_rebuild_free(rb);
 	/* What shrank meanwhile was read as zeros: name it, rather than what came of it. */
 	if (base && gw_checkpoint_check(base, NULL)) {

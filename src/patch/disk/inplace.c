@@ -259,7 +259,7 @@ static int compare(void *ctx, uint64_t at, const uint8_t *p, uint64_t n, unsigne
 
 static int gather_shard(struct gathering *g, const struct gw_patch_file *f)
 {
-	struct gw_sink sink = {compare, g};
+	struct gw_sink sink = {compare, g, NULL};
 
 	g->name = name_of(g, f);
 	g->shard = gw_match_shard(g->base, f->name);
@@ -294,7 +294,7 @@ static int gather_fresh(struct gathering *g, const struct gw_patch_file *f)
 {
 	char *path = gw_path_join(g->w->folder, name_of(g, f)), **temp = &g->temps[g->temp_count];
 	struct gw_publish o;
-	struct gw_sink sink = {put, &o};
+	struct gw_sink sink = {put, &o, NULL};
 	int err = path ? gw_publish_begin(&o, g->fs, path, GW_PUBLISH_REPLACE, g->why) : GW_ENOMEM;
 
 	free(path);

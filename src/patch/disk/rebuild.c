@@ -345,7 +345,7 @@ static int put_served(struct gw_rebuild *rb, const struct gw_patch_file *f, cons
 				   "patch file: %s: the shard header and the tensor table disagree about %s",
 				   f->name, s->name);
 	if (t && t->kind == GW_TENSOR_WHOLE)
-		return put_blob(rb, &t->blob, t, NULL, t->name, at, sink, why);
+		return sink->whole ? sink->whole(sink->ctx, at, t) : put_blob(rb, &t->blob, t, NULL, t->name, at, sink, why);
 	if (!b || !same_shape(b->rank, b->shape, (enum gw_dtype)b->dtype, s))
 		return gw_diag_set(why, rb->base ? GW_EBASE : GW_EMALFORMED,
 				   "patch file: %s: tensor %s is not in the patch, and the base does not have it "
@@ -421,7 +421,7 @@ static int put_fresh_shard(struct gw_rebuild *rb, const struct gw_patch_file *f,
 			   struct gw_diag *why)
 {
 	struct keep keep = {malloc(f->bytes + 1), sink};
-	struct gw_sink keeper = {put_kept, &keep};
+	struct gw_sink keeper = {put_kept, &keep, NULL};
 	int err = keep.p ? put_blob(rb, &f->blob, NULL, f->digest, f->name, 0, &keeper, why) : GW_ENOMEM;
 
 	if (!err)

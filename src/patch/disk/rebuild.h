@@ -28,6 +28,8 @@ void gw_rebuild_free(struct gw_rebuild *rb);
 struct gw_sink {
 	int (*put)(void *ctx, uint64_t at, const uint8_t *p, uint64_t n, unsigned width);
 	void *ctx;
+	/* If it is set, a tensor that travels whole is not decoded, and this is told where it belongs instead. */
+	int (*whole)(void *ctx, uint64_t at, const struct gw_patch_tensor *t);
 };
 
 /* A file that is not GONE: all of its bytes. */

@@ -1,0 +1,237 @@
+#include "daemon/rollout/arrival.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "base/publish.h"
+#include "board/board.h"
+#include "patch/disk/match.h"
+#include "patch/disk/unpack.h"
+
+/* Looking for new chunks takes longer for a larger anchor, so it is done less often. */
+enum { PAUSE_NS = 20 * 1000 * 1000, BYTES_PER_NS_OF_PAUSE = 4096 };
+
+struct gw_arrival {
+	struct gw_job job;
+	const struct gw_env *env;
+	struct gw_objects *objects;
+	void (*idle)(void *ctx);
+	void *ctx;
+	struct gw_timer timer;
+	char *dir;
+	int running, claimed, stopped;
+	struct gw_digest id; /* of the anchor that is followed, or that was given up last */
+	/* The rest belongs to the job while one runs. */
+	struct gw_object_view view; /* without an object: no anchor is followed */
+	uint8_t *have;
+	struct gw_patch *patch;
+	struct gw_unpack *unpack;
+	int advanced;
+};
+
+/* --- on a worker --- */
+
+static int is_verified(void *ctx, uint64_t at, uint64_t n)
+{
+	const struct gw_arrival *a = ctx;
+	const struct gw_manifest *m = gw_object_manifest(a->view.object);
+	uint64_t first = m->tensor_table_bytes + at;
+
+	if (at > a->view.payload_bytes || n > a->view.payload_bytes - at)
+		return 0;
+	for (uint64_t i = first / m->piece_bytes; i * m->piece_bytes < first + n; i++)
+		if (!(a->have[(m->table_pieces + i) / 8] >> (m->table_pieces + i) % 8 & 1))
+			return 0;
+	return 1;
+}
+
+static int has_all_from(struct gw_arrival *a, uint64_t at)
+{
+	return is_verified(a, at, a->view.payload_bytes - at);
+}
+
+static int begin_directory(struct gw_arrival *a)
+{
+	const struct gw_unpack_options opt = {a->env->fs, a->env->pool, NULL, is_verified, a};
+	char *parent = gw_path_dir(a->dir);
+	struct gw_patch_info info;
+	int err = parent ? gw_publish_folder(opt.fs, parent, NULL) : GW_ENOMEM;
+
+	free(parent);
+	gw_patch_info(a->patch, &info);
+	if (!err)
+		err = info.anchor ? gw_match_promise(NULL, a->patch, NULL) : GW_EMALFORMED;
+	if (!err)
+		err = gw_fs_mkdir(opt.fs, a->dir);
+	return err ? err : gw_unpack_new(&a->unpack, a->patch, a->dir, &opt, NULL);
+}
+
+static int advance(struct gw_job *job, unsigned worker)
+{
+	struct gw_arrival *a = (struct gw_arrival *)(void *)job;
+	int err = 0;
+
+	(void)worker;
+	gw_object_have(a->view.object, a->have);
+	if (!a->patch && is_verified(a, 0, GW_UNPACK_HEADER_BYTES) &&
+	    has_all_from(a, gw_unpack_tables_at(a->view.payload)))
+		err = gw_patch_open(&a->patch, a->view.payload, a->view.payload_bytes, NULL);
+	if (!err && a->patch && !a->unpack && has_all_from(a, gw_unpack_files_at(a->patch)))
+		err = begin_directory(a);
+	if (!err && a->unpack)
+		err = gw_unpack_some(a->unpack, NULL);
+	a->advanced = err > 0;
+	return err > 0 ? 0 : err;
+}
+
+static void let_go(struct gw_arrival *a)
+{
+	gw_unpack_free(a->unpack);
+	gw_patch_close(a->patch);
+	if (a->view.object)
+		(void)gw_object_unmap(&a->view);
+	free(a->have);
+	a->unpack = NULL;
+	a->patch = NULL;
+	a->view.object = NULL;
+	a->have = NULL;
+}
+
+static int give_up(struct gw_job *job, unsigned worker)
+{
+	struct gw_arrival *a = (struct gw_arrival *)(void *)job;
+
+	(void)worker;
+	let_go(a);
+	(void)gw_publish_remove(a->env->fs, a->dir);
+	return 0;
+}
+
+int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path)
+{
+	struct gw_fs *fs = a->env->fs;
+	int err = a->view.object == anchor->view.object ? advance(&a->job, 0) : GW_ENOENT;
+	uint64_t print[2];
+
+	if (!err)
+		err = a->unpack ? gw_unpack_finish(a->unpack, NULL, NULL) : GW_ENOENT;
+	if (!err)
+		err = gw_match_path(a->patch, fs, a->env->pool, NULL, a->dir, print, NULL);
+	if (!err)
+		err = gw_publish_sync_dir(fs, a->dir, NULL);
+	if (!err)
+		err = gw_publish_move(fs, a->dir, path, NULL);
+	if (a->view.object)
+		(void)give_up(&a->job, 0);
+	return err ? GW_ENOENT : 0;
+}
+
+/* --- on the loop --- */
+
+static void job_done(struct gw_job *job, int err);
+
+static void look_again(struct gw_arrival *a)
+{
+	uint64_t pause = PAUSE_NS + a->view.payload_bytes / BYTES_PER_NS_OF_PAUSE;
+
+	if (a->view.object && !a->stopped)
+		(void)gw_timer_set(a->env->loop, &a->timer, gw_loop_now_ns(a->env->loop) + (a->advanced ? 0 : pause));
+}
+
+static void submit(struct gw_arrival *a, int (*work)(struct gw_job *job, unsigned worker))
+{
+	a->job = (struct gw_job){.work = work, .done = job_done};
+	a->advanced = 0;
+	a->running = !gw_workers_submit(a->env->workers, &a->job);
+	if (!a->running)
+		look_again(a);
+}
+
+static void job_done(struct gw_job *job, int err)
+{
+	struct gw_arrival *a = (struct gw_arrival *)(void *)job;
+
+	a->running = 0;
+	if (err && !a->stopped)
+		submit(a, give_up);
+	else
+		look_again(a);
+	a->idle(a->ctx);
+}
+
+static void tick(void *ctx)
+{
+	struct gw_arrival *a = ctx;
+
+	if (!a->running && !a->claimed && a->view.object)
+		submit(a, gw_board_is_on_way(gw_node_board(a->env->node), &a->id) ? advance : give_up);
+}
+
+void gw_arrival_piece(struct gw_arrival *a, const struct gw_digest *object)
+{
+	const struct gw_board *board = gw_node_board(a->env->node);
+	const struct gw_manifest *m = gw_board_manifest(board, object, NULL);
+	struct gw_object *o;
+
+	if (a->running || a->claimed || a->stopped || a->view.object || gw_digest_equal(object, &a->id))
+		return;
+	/* An anchor without a piece table has at most 32 MiB, and is unpacked in a moment. */
+	if (!m || m->kind != GW_KIND_ANCHOR || !m->table_pieces || strcmp(m->policy, a->env->cfg->serve_policy) ||
+	    !gw_board_is_on_way(board, object) || !(o = gw_objects_get(a->objects, object)))
+		return;
+	a->id = *object;
+	a->have = malloc(gw_div_up(gw_object_pieces(o), 8));
+	if (!a->have || gw_object_map_incomplete(o, &a->view))
+		let_go(a);
+	gw_objects_put(a->objects, o);
+	look_again(a);
+}
+
+int gw_arrival_claim(struct gw_arrival *a)
+{
+	a->claimed = 1;
+	return !a->running;
+}
+
+void gw_arrival_release(struct gw_arrival *a)
+{
+	a->claimed = 0;
+	if (!a->running)
+		look_again(a);
+}
+
+int gw_arrival_new(struct gw_arrival **out, const struct gw_env *env, struct gw_objects *objects,
+		   void (*idle)(void *ctx), void *ctx)
+{
+	struct gw_arrival *a = calloc(1, sizeof *a);
+
+	if (!a || !(a->dir = gw_path_join(env->cfg->host_state, "checkpoints/.arriving"))) {
+		free(a);
+		return GW_ENOMEM;
+	}
+	a->env = env;
+	a->objects = objects;
+	a->idle = idle;
+	a->ctx = ctx;
+	a->timer = (struct gw_timer){.fire = tick, .ctx = a};
+	(void)gw_publish_remove(env->fs, a->dir);
+	*out = a;
+	return 0;
+}
+
+void gw_arrival_stop(struct gw_arrival *a)
+{
+	a->stopped = 1;
+	gw_timer_stop(a->env->loop, &a->timer);
+}
+
+void gw_arrival_free(struct gw_arrival *a)
+{
+	if (!a)
+		return;
+	gw_arrival_stop(a);
+	let_go(a);
+	free(a->dir);
+	free(a);
+}

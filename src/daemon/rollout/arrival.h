@@ -1,0 +1,31 @@
+/*
+ * Unpacks the anchor that this host's engines are waiting for while its pieces arrive, into
+ * STATE/checkpoints/.arriving. That only saves time: if anything goes wrong, the directory is removed and the anchor is
+ * unpacked when it is whole.
+ */
+#ifndef GW_DAEMON_ARRIVAL_H
+#define GW_DAEMON_ARRIVAL_H
+
+#include "daemon/rollout/held.h"
+
+struct gw_arrival;
+
+/* `idle` is called on the loop's thread whenever a job has ended. */
+int gw_arrival_new(struct gw_arrival **out, const struct gw_env *env, struct gw_objects *objects,
+		   void (*idle)(void *ctx), void *ctx);
+/* Begins no further jobs. */
+void gw_arrival_stop(struct gw_arrival *a);
+/* The workers have ended. */
+void gw_arrival_free(struct gw_arrival *a);
+
+/* A piece of some object is being verified. */
+void gw_arrival_piece(struct gw_arrival *a, const struct gw_digest *object);
+
+/* An anchor is whole. No further jobs begin until gw_arrival_release, and this returns 0 while one is still running. */
+int gw_arrival_claim(struct gw_arrival *a);
+/* Between those two, on a worker: if this is the anchor that was being unpacked, finishes its directory, verifies it
+ * and moves it to `path`. Otherwise, or if that fails, it removes what there is and returns GW_ENOENT. */
+int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path);
+void gw_arrival_release(struct gw_arrival *a);
+
+#endif

@@ -1,0 +1,58 @@
+#!/usr/bin/python3
+"""An island unpacks an anchor while its pieces arrive. A kill, or damage to what it has unpacked, costs only time."""
+
+import filecmp
+import shutil
+
+from common import main
+from procs import run
+from putting import POLICY, check, trainer_host
+
+
+def written(folder):
+    return sum(512 * path.stat().st_blocks for path in folder.glob("*.safetensors"))
+
+
+def kill(island, arriving):
+    island.kill()
+    island.start()
+
+
+def damage(island, arriving):
+    with min(arriving.glob("*.safetensors")).open("r+b") as f:
+        f.write(b"rot")
+
+
+def remove(island, arriving):
+    shutil.rmtree(arriving, ignore_errors=True)
+
+
+def test():
+    with trainer_host() as trainer:
+        lab = trainer.lab
+        made = run([lab.tools.synth, str(lab.root / "s"), "--bytes", "56M", "--steps", "0", "--shards", "2"])
+        check(not made.returncode, made.stderr)
+        trainer.stop()
+        trainer.set("limits", rate="24M")
+        trainer.start()
+        source = lab.root / "s" / "v0"
+        trainer.publish(POLICY, source)
+        for harm in (None, kill, damage, remove):
+            name = harm.__name__ if harm else "plain"
+            island = lab.add_host(name, "eu", name, POLICY)
+            arriving, current = island.state / "checkpoints/.arriving", island.state / "checkpoints" / POLICY / "CURRENT"
+            lab.join(island, trainer)
+            lab.wait("weights are unpacked", 60, lambda d=arriving: written(d) > 4 << 20, 0.01)
+            check(not island.log_has("event=version_fetched"), "unpacking began only when the anchor was whole")
+            inode = arriving.stat().st_ino
+            if harm:
+                harm(island, arriving)
+            lab.wait(f"{name} has a checkpoint", 60, current.exists)
+            names = sorted(path.name for path in source.iterdir())
+            check(filecmp.cmpfiles(source, current, names, shallow=False)[0] == names, f"{name}: the checkpoint differs")
+            check(not arriving.exists(), f"{name}: the partial directory is left")
+            check(harm or current.stat().st_ino == inode, "the anchor was unpacked a second time")
+            island.stop()
+
+
+main(test)
