@@ -23,6 +23,7 @@ enum gw_open {
 	GW_OPEN_EXCL = 8,      /* with CREATE: refuse if it is there */
 	GW_OPEN_PRIVATE = 16,  /* with CREATE: mode 0600 */
 	GW_OPEN_NOFOLLOW = 32, /* refuse a symbolic link at the last component */
+	GW_OPEN_CROWDED = 64,  /* a hint that several threads will write large blocks to the file at once */
 };
 
 enum gw_file_type { GW_FILE_REGULAR, GW_FILE_DIR, GW_FILE_LINK, GW_FILE_OTHER };
@@ -70,6 +71,9 @@ struct gw_fs_ops {
 	int (*chmod)(struct gw_fs *fs, const char *path, unsigned mode); /* the umask does not count */
 	/* The folder's entries on stable storage. */
 	int (*sync_dir)(struct gw_fs *fs, const char *dir);
+	/* May be NULL. Takes bytes `at` to `at + n` of a mapping out of this process's page tables, which unmap would do
+	 * on one thread. They can still be read. */
+	void (*shed)(struct gw_fs *fs, const struct gw_mapping *m, size_t at, size_t n);
 	/* Fresh random bytes for temporary names. */
 	uint64_t (*nonce)(struct gw_fs *fs);
 };

@@ -7,10 +7,18 @@
 #include <zlib.h>
 #include <zstd.h>
 
+#if defined(__x86_64__) && __has_include(<xxh_x86dispatch.h>)
+#include <xxh_x86dispatch.h> /* It redirects the calls to the widest vectors that the processor has. */
+#endif
+
 #include "base/hex.h"
 #include "base/num.h"
 
 enum { CHUNK = 128 * 1024, PLACES = 4096 }; /* bytes that stay in the cache; places read at a time */
+
+enum { LINE = 64, AHEAD = 2048 };
+
+typedef uint64_t vector __attribute__((vector_size(16)));
 
 struct stream {
 	ZSTD_DCtx *z;
@@ -84,11 +92,17 @@ static int xor_chunk(struct decoder *c, uint8_t *p, uint64_t at, size_t n)
 
 	if (err)
 		return err;
-	for (uint64_t a, b; i + sizeof a <= n; i += sizeof a) {
-		memcpy(&a, p + i, sizeof a);
-		memcpy(&b, old + i, sizeof b);
-		a ^= b;
-		memcpy(p + i, &a, sizeof a);
+	for (; i + LINE <= n; i += LINE) {
+		__builtin_prefetch(old + i + AHEAD);
+#pragma GCC unroll 4
+		for (size_t k = i; k < i + LINE; k += sizeof(vector)) {
+			vector a, b;
+
+			memcpy(&a, p + k, sizeof a);
+			memcpy(&b, old + k, sizeof b);
+			a ^= b;
+			memcpy(p + k, &a, sizeof a);
+		}
 	}
 	for (; i < n; i++)
 		p[i] ^= old[i];

@@ -209,6 +209,36 @@ int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struc
 	return 0;
 }
 
+enum { SHED_BYTES = 32 << 20 };
+
+struct shedding {
+	const struct gw_checkpoint *c;
+	size_t parts; /* of the largest file */
+};
+
+static int shed_part(void *arg, size_t i, unsigned worker)
+{
+	const struct shedding *s = arg;
+	const struct file *f = &s->c->files[i / s->parts];
+	size_t at = i % s->parts * SHED_BYTES;
+
+	(void)worker;
+	if (f->mapped && at < f->map.n)
+		s->c->fs->ops->shed(s->c->fs, &f->map, at, f->map.n - at < SHED_BYTES ? f->map.n - at : SHED_BYTES);
+	return 0;
+}
+
+void gw_checkpoint_shed(const struct gw_checkpoint *c, struct gw_pool *pool)
+{
+	struct shedding s = {c, 0};
+
+	for (uint32_t i = 0; i < c->file_count; i++)
+		if (c->files[i].mapped && c->files[i].map.n / SHED_BYTES >= s.parts)
+			s.parts = c->files[i].map.n / SHED_BYTES + 1;
+	if (s.parts > 1 && c->fs->ops->shed)
+		(void)pool->run(pool, c->file_count * s.parts, shed_part, &s);
+}
+
 void gw_checkpoint_close(struct gw_checkpoint *c)
 {
 	if (!c)

@@ -20,6 +20,7 @@
 #include <stdint.h>
 
 #include "base/file.h"
+#include "base/pool.h"
 #include "weights/dtype.h"
 #include "weights/safetensors.h"
 
@@ -80,6 +81,8 @@ int gw_checkpoint_of_tensors(struct gw_checkpoint **out, const char *name, struc
 const char *gw_checkpoint_left_out(const struct gw_checkpoint *c);
 /* The name of a safetensors file that was left out because it holds the weights a second time, or NULL. */
 const char *gw_checkpoint_second_copy(const struct gw_checkpoint *c);
+/* Does on all workers most of the work of unmapping a checkpoint that has been read. It stays usable. */
+void gw_checkpoint_shed(const struct gw_checkpoint *c, struct gw_pool *pool);
 /* Unmaps all. NULL is fine. */
 void gw_checkpoint_close(struct gw_checkpoint *c);
 

@@ -318,6 +318,8 @@ int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_re
 		err = s.delta.encoding ? diff_delta(&s) : diff_full(&s);
 	if (!err && s.given)
 		err = gw_checkpoint_check_unwritten(s.given, s.why);
+	if (s.given)
+		gw_checkpoint_shed(s.given, j->pool);
 	free(s.first);
 	free(s.another);
 	gw_project_stream_free(s.converter);

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/magic.h>
+#include <pthread.h>
 #include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,7 +23,18 @@
 
 struct gw_file {
 	int fd;
+	pthread_mutex_t *turn; /* for writing, or NULL */
 };
+
+/* The kernel lets one thread at a time write to a file, and the others spin meanwhile. Here they sleep. */
+static pthread_mutex_t *turn_of(int fd)
+{
+	enum { TURNS = 61 };
+	__extension__ static pthread_mutex_t turns[TURNS] = {[0 ... TURNS - 1] = PTHREAD_MUTEX_INITIALIZER};
+	struct stat st;
+
+	return fstat(fd, &st) ? NULL : &turns[st.st_ino % TURNS];
+}
 
 static int last_error(void)
 {
@@ -51,6 +63,7 @@ static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw
 		return errno == ELOOP ? GW_EACCESS : last_error();
 	}
 	f->fd = fd;
+	f->turn = flags & GW_OPEN_CROWDED ? turn_of(fd) : NULL;
 	*out = f;
 	return 0;
 }
@@ -94,11 +107,8 @@ static int os_pread(struct gw_fs *fs, struct gw_file *f, void *p, size_t n, uint
 	return 0;
 }
 
-static int os_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
+static int write_all(struct gw_file *f, const uint8_t *b, size_t n, uint64_t at)
 {
-	const uint8_t *b = p;
-
-	(void)fs;
 	if (at > INT64_MAX || n > INT64_MAX - at)
 		return GW_EOVERFLOW;
 	while (n) {
@@ -113,6 +123,25 @@ static int os_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t 
 		at += (uint64_t)put;
 	}
 	return 0;
+}
+
+static int os_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
+{
+	int err;
+
+	(void)fs;
+	if (f->turn)
+		pthread_mutex_lock(f->turn);
+	err = write_all(f, p, n, at);
+	if (f->turn)
+		pthread_mutex_unlock(f->turn);
+	return err;
+}
+
+static void os_shed(struct gw_fs *fs, const struct gw_mapping *m, size_t at, size_t n)
+{
+	(void)fs;
+	(void)madvise((void *)(uintptr_t)(m->p + at), n, MADV_DONTNEED);
 }
 
 static int os_resize(struct gw_fs *fs, struct gw_file *f, uint64_t size)
@@ -372,6 +401,7 @@ struct gw_fs *gw_fs_os(void)
 		.symlink = os_symlink,
 		.chmod = os_chmod,
 		.sync_dir = os_sync_dir,
+		.shed = os_shed,
 		.nonce = os_nonce,
 	};
 	static struct gw_fs fs = {&ops};

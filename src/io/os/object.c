@@ -380,7 +380,7 @@ static int open_in(struct gw_object *o, const char *name, struct gw_file **f)
 {
 	char *path = gw_path_join(o->path, name);
 	int err = path ? gw_fs_open(o->store->fs, path,
-				    GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW, f)
+				    GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_NOFOLLOW | GW_OPEN_CROWDED, f)
 		       : GW_ENOMEM;
 
 	free(path);

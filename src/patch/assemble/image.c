@@ -13,8 +13,11 @@ enum { LINE = 64 };
 
 static struct gw_tensor tensor_of(const struct gw_patch_tensor *t)
 {
-	return (struct gw_tensor){
-		.name = t->name, .shape = t->shape, .bytes = t->bytes, .rank = (uint8_t)t->rank, .dtype = (uint8_t)t->dtype};
+	return (struct gw_tensor){.name = t->name,
+				  .shape = t->shape,
+				  .bytes = t->bytes,
+				  .rank = (uint8_t)t->rank,
+				  .dtype = (uint8_t)t->dtype};
 }
 
 /* Both lists are in order of names. */
@@ -26,7 +29,9 @@ static int follow_patch(struct gw_image *im, const struct gw_patch *pt)
 	if (!after)
 		return GW_ENOMEM;
 	for (uint32_t i = 0, k = 0; i < im->count || k < pt->info.tensors;) {
-		int order = i == im->count ? 1 : k == pt->info.tensors ? -1 : strcmp(im->tensors[i].name, pt->tensors[k].name);
+		int order = i == im->count	    ? 1
+			    : k == pt->info.tensors ? -1
+						    : strcmp(im->tensors[i].name, pt->tensors[k].name);
 
 		if (order < 0)
 			after[n++] = im->tensors[i];
@@ -110,14 +115,16 @@ static int fill_tensor(void *arg, size_t i, unsigned worker)
 	return w->err;
 }
 
-static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool, struct gw_diag *why)
+static int fill_tensors(struct gw_image *im, const struct gw_image_source *from, struct gw_pool *pool,
+			struct gw_diag *why)
 {
 	struct filling f = {im, calloc(pool->width, sizeof *f.fillers)};
 	struct gw_pool serial = gw_pool_serial();
 	int err = f.fillers ? 0 : GW_ENOMEM;
 
 	for (unsigned i = 0; !err && i < pool->width; i++) {
-		f.fillers[i].chain = (struct gw_chain){from->base, from->patches, from->count, &serial, NULL, &f.fillers[i].why};
+		f.fillers[i].chain = (struct gw_chain){from->base, from->patches,     from->count,	 &serial,
+						       NULL,	   &f.fillers[i].why, from->last != NULL};
 		err = gw_chain_init(&f.fillers[i].chain);
 	}
 	if (!err)

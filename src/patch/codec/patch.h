@@ -162,7 +162,7 @@ int gw_patch_hot(struct gw_tile_decoder *d, const struct gw_patch *pt, const str
 int gw_blob_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_blob *blob, uint32_t i,
 		  const uint8_t **p, size_t *n);
 
-/* The same without the body's check word, for a caller that has verified these bytes against a stronger digest. */
+/* The same without the body's check word, for a caller that verifies these bytes or the result in another way. */
 int gw_blob_verified_chunk(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_blob *blob,
 			   uint32_t i, const uint8_t **p, size_t *n);
 

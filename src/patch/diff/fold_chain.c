@@ -67,7 +67,8 @@ int gw_chain_chunk(struct gw_chain *c, unsigned worker, uint32_t k, const struct
 	size_t n;
 
 	return note(c, worker, k, t, chunk,
-		    gw_blob_chunk(c->workers[worker].decoder, c->patches[k].pt, &t->blob, chunk, p, &n));
+		    (c->verified_later ? gw_blob_verified_chunk : gw_blob_chunk)(c->workers[worker].decoder,
+										 c->patches[k].pt, &t->blob, chunk, p, &n));
 }
 
 /* --- whole tensors ------------------------------------------------------------------------------ */

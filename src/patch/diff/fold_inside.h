@@ -22,6 +22,7 @@ struct gw_chain {
 	struct gw_pool *pool;
 	struct gw_chain_worker *workers; /* pool->width */
 	struct gw_diag *why;
+	int verified_later; /* the caller checks the fingerprint of what comes out, so chunks' check words are skipped */
 };
 
 int gw_chain_init(struct gw_chain *c);

@@ -151,7 +151,7 @@ static int write_chunk(void *arg, size_t i, unsigned worker)
 									       &c->tensor->blob, c->index, &p, &n);
 	c->undecodable = c->err != 0;
 	if (!c->err)
-		c->err = open_file(u, c->file, 0, &f);
+		c->err = open_file(u, c->file, GW_OPEN_CROWDED, &f);
 	if (c->err)
 		return c->err;
 	c->err = gw_fs_pwrite(u->opt.fs, f, p, n, c->at);
