@@ -9,7 +9,12 @@
 enum {
 	EXPONENTS = 2048,
 	OFTEN = 8, /* where more than one in so many changes, elements are listed */
-	FRACTION = 4, /* bits of binary logarithms behind the point */
+	FRACTION = 12, /* bits of binary logarithms behind the point */
+	ONE = 1 << FRACTION,
+	LOG2_E = 5909,
+	OFFSET_MAX = (GW_WEIGHT_LOG + 40) * ONE, /* lifts a chance of 2^-40 to the highest weight */
+	LISTING_PRICE = ONE / 100, /* about what timing loses per element where one in OFTEN changes */
+	TABLE_BITS = 100, /* a typical table of a listed class */
 };
 
 struct counts {
@@ -177,43 +182,76 @@ static unsigned edge_of(const struct counts *c)
 	return edge;
 }
 
-/* Weights are powers of two, since what a change puts back is then whole bits. A step of training is small beside the
- * distance of representable numbers, so chances double from each exponent to the one below, and one rounding serves
- * all; where they do not, the offset is taken that errs least, changes weighted by their number. */
-static void weigh(struct gw_plan *p, const struct counts *c)
+/*
+ * Chooses the weights for p->edge, and returns the bits that the places of the timed changes will take, in fixed point.
+ *
+ * Weights are powers of two, since what a change puts back is then whole bits. Each class gets the logarithm of its
+ * chance of a change plus a common offset, rounded and clamped. The offset is the one that gives the shortest code: one
+ * of k changes in a total time T costs log2(e * T / k / w) bits in an element of weight w. The likeliest class cannot
+ * simply get the highest weight, because it is often a class of a few elements.
+ */
+static uint64_t weigh(struct gw_plan *p, const struct counts *c)
 {
-	enum { ONE = 1 << FRACTION };
-	uint64_t elements[GW_CLASSES] = {0}, changed[GW_CLASSES] = {0}, least = UINT64_MAX;
-	int chance[GW_CLASSES], top = -100 * ONE, best = 0;
+	uint64_t elements[GW_CLASSES] = {0}, halves[GW_CLASSES] = {0}, all_halves = 0, least = UINT64_MAX;
+	int chance[GW_CLASSES];
 
 	for (unsigned e = p->edge; e < EXPONENTS; e++) {
 		elements[gw_timed_class(p, e)] += c->elements[e];
-		changed[gw_timed_class(p, e)] += c->changed[e];
+		halves[gw_timed_class(p, e)] += 2 * c->changed[e];
 	}
 	for (unsigned i = 0; i < GW_CLASSES; i++) {
 		/* Half a change is given to all: a class without any is not impossible. */
-		chance[i] = log2_fixed(2 * changed[i] + 1) - log2_fixed(2 * elements[i] + 2);
-		if (elements[i] && chance[i] > top)
-			top = chance[i];
+		halves[i] += elements[i] != 0;
+		all_halves += halves[i];
+		chance[i] = elements[i] ? log2_fixed(halves[i]) - log2_fixed(2 * elements[i] + 2) : -OFFSET_MAX;
 	}
-	for (int offset = 0; offset < ONE; offset++) {
-		uint64_t off = 0;
+	memset(p->weight_log, 0, sizeof p->weight_log);
+	if (!all_halves)
+		return 0;
+	for (int offset = 0; offset < OFFSET_MAX; offset += ONE / 8) {
+		uint8_t log[GW_CLASSES] = {0};
+		uint64_t time = 0, put_back = 0, cost;
 
 		for (unsigned i = 0; i < GW_CLASSES; i++) {
-			int x = chance[i] - top + GW_WEIGHT_LOG * ONE + offset,
-			    far = x < 0 ? -x : x % ONE < ONE / 2 ? x % ONE : ONE - x % ONE;
-
-			off += changed[i] * (uint64_t)(far * far);
+			if (chance[i] + offset > 0)
+				log[i] = (uint8_t)gw_min_u64(GW_WEIGHT_LOG, (uint64_t)(chance[i] + offset) / ONE);
+			time += elements[i] << log[i];
+			put_back += halves[i] * log[i] * ONE;
 		}
-		if (off < least) {
-			least = off;
-			best = offset;
-		}
+		cost = all_halves * (uint64_t)(log2_fixed(2 * time) - log2_fixed(all_halves) + LOG2_E) - put_back;
+		least = gw_min_u64(least, cost);
+		/* Less than a bit is no evidence. The higher offset then wins, which makes the weights more alike. */
+		if (cost < least + 2 * ONE)
+			memcpy(p->weight_log, log, sizeof log);
 	}
-	for (unsigned i = 0; i < GW_CLASSES; i++) {
-		int x = chance[i] - top + GW_WEIGHT_LOG * ONE + best + ONE / 2, log = x < 0 ? 0 : x / ONE;
+	return least / 2;
+}
 
-		p->weight_log[i] = (uint8_t)(!elements[i] ? 0 : log > GW_WEIGHT_LOG ? GW_WEIGHT_LOG : log);
+/*
+ * Weights span only 10 bits. Where an optimizer's step has a hard limit, elements above some exponent never change, and
+ * yet take much of the time. It then pays to list the few exponents below that limit. Listing is slow, so each listed
+ * element is charged LISTING_PRICE on top of its entropy.
+ */
+static void raise_edge(struct gw_plan *best, const struct counts *c)
+{
+	struct gw_plan p = *best;
+	uint64_t least = weigh(best, c), listed = 0;
+
+	for (unsigned e = p.edge; e < EXPONENTS && listed < least; e++) {
+		const uint64_t outcomes[GW_SYMBOLS] = {c->elements[e] - c->changed[e], c->changed[e]};
+		uint64_t cost;
+
+		if (!c->elements[e])
+			continue;
+		listed += entropy(outcomes) + c->elements[e] * LISTING_PRICE + (c->changed[e] ? TABLE_BITS * ONE : 0);
+		if (!c->changed[e] || listed >= least)
+			continue;
+		p.edge = e + 1;
+		cost = listed + weigh(&p, c);
+		if (cost < least) {
+			least = cost;
+			*best = p;
+		}
 	}
 }
 
@@ -233,7 +271,7 @@ void gw_model_plan(struct gw_sample *s)
 	p->edge = edge_of(&s->c);
 	memset(p->weight_log, 0, sizeof p->weight_log);
 	if (p->shape.is_float)
-		weigh(p, &s->c);
+		raise_edge(p, &s->c);
 	memset(&s->c, 0, sizeof s->c);
 }
 

@@ -631,6 +631,37 @@ static uint16_t bell_bf16(struct gw_rng *rng)
 	return (uint16_t)(bits >> 16);
 }
 
+/* Adam's steps have a hard limit, so elements above some exponent never change. They should cost next to nothing, even
+ * if a few elements have an exponent of their own. */
+START_TEST(elements_that_never_change_cost_little)
+{
+	enum { N = GW_TILE_ELEMENTS_MAX };
+	struct gw_tile_rect r = {0, 1, 0, N, N};
+	struct gw_model *m;
+	struct gw_rng rng;
+	struct tile t;
+
+	gw_rng_init(&rng, 1);
+	tile_init(&t, N);
+	t.width = 2;
+	for (size_t i = 0; i < N; i++) {
+		unsigned exponent = i == 0 ? 129 : i % 32 ? 124 : i % 256 ? 118 : 110;
+		uint16_t bits = (uint16_t)(exponent << 7);
+		int changes = exponent == 110 || (exponent == 118 && gw_rng_below(&rng, 64) == 0);
+
+		gw_put_le16(t.old + 2 * i, bits);
+		gw_put_le16(t.new_bits + 2 * i, (uint16_t)(bits + changes));
+	}
+	gw_scan_tile(&t.changes, t.old, t.new_bits, t.width, &r, &t.c);
+	m = learned(&t, GW_DT_BF16);
+	ck_assert_uint_eq(m->plan.edge, 111);
+	ck_assert_uint_eq(m->plan.weight_log[118 - 111], GW_WEIGHT_LOG);
+	ck_assert_uint_eq(m->plan.weight_log[124 - 111], 0);
+	gw_model_free(m);
+	tile_free(&t);
+}
+END_TEST
+
 START_TEST(whole_tensors_are_small)
 {
 	/* The bf16 values fill the top of each element and repeat after `period` elements. */
@@ -697,6 +728,7 @@ TCase *patch_coder_case(void)
 	tcase_add_test(t, samples_add_up);
 	tcase_add_test(t, coder_takes_any_bytes);
 	tcase_add_test(t, bodies_take_the_shortest_form);
+	tcase_add_test(t, elements_that_never_change_cost_little);
 	tcase_add_loop_test(t, whole_tensors_are_small, 0, 8);
 	tcase_add_test(t, any_wrong_bit_under_a_change_shows);
 	tcase_add_test(t, regular_new_bits_are_short);
