@@ -20,11 +20,14 @@ static const uint64_t block_seed[2] = {SEED('A', '0'), SEED('A', '1')};
 static const uint64_t offset_seed[2] = {SEED('B', '0'), SEED('B', '1')};
 _Alignas(64) uint64_t gw_print_offset_table[2][GW_PRINT_BLOCK];
 
-static uint64_t key(uint64_t seed, uint64_t n)
+/* gw_splitmix64, written out so that it is inlined: sparse updates need two keys for nearly every change. */
+static inline uint64_t key(uint64_t seed, uint64_t n)
 {
-	uint64_t state = seed + n * GW_SPLITMIX_STEP;
+	uint64_t z = seed + (n + 1) * GW_SPLITMIX_STEP;
 
-	return gw_splitmix64(&state) | 1;
+	z = (z ^ z >> 30) * GW_SPLITMIX_MIX1;
+	z = (z ^ z >> 27) * GW_SPLITMIX_MIX2;
+	return (z ^ z >> 31) | 1;
 }
 
 uint64_t gw_print_block_seed(unsigned lane)
@@ -147,8 +150,8 @@ static void add_part(uint64_t lane[2], unsigned width, uint64_t first, const uin
 
 	/* A handful of units is not worth the vector set-up. */
 	(n < 16 ? scalar_part : ops->part)(s, width, (unsigned)(first % GW_PRINT_BLOCK), p, n);
-	lane[0] += gw_print_block_key(0, first / GW_PRINT_BLOCK) * s[0];
-	lane[1] += gw_print_block_key(1, first / GW_PRINT_BLOCK) * s[1];
+	lane[0] += key(block_seed[0], first / GW_PRINT_BLOCK) * s[0];
+	lane[1] += key(block_seed[1], first / GW_PRINT_BLOCK) * s[1];
 }
 
 /* Units of 1, 2 or 4 bytes. */
@@ -210,21 +213,19 @@ static inline __attribute__((always_inline)) void update(uint64_t lane[2], unsig
 							  const uint64_t *index, const uint8_t *old,
 							  const uint8_t *new_bits, size_t n)
 {
-	uint64_t block = 0, a[2] = {gw_print_block_key(0, 0), gw_print_block_key(1, 0)};
+	uint64_t sum0 = 0, sum1 = 0;
 
+	/* Computing the block's keys every time costs less than a branch on whether they still hold. */
 	for (size_t i = 0; i < n * units; i++) {
 		uint64_t unit = index[i / units] * units + i % units, offset = unit % GW_PRINT_BLOCK;
 		uint64_t change = (new_bits ? unit_bits(uw, new_bits + i * uw) : 0) -
 				  (uint64_t)(old ? unit_bits(uw, old + i * uw) : 0);
 
-		if (unit / GW_PRINT_BLOCK != block) {
-			block = unit / GW_PRINT_BLOCK;
-			a[0] = gw_print_block_key(0, block);
-			a[1] = gw_print_block_key(1, block);
-		}
-		lane[0] += a[0] * gw_print_offset_table[0][offset] * change;
-		lane[1] += a[1] * gw_print_offset_table[1][offset] * change;
+		sum0 += key(block_seed[0], unit / GW_PRINT_BLOCK) * gw_print_offset_table[0][offset] * change;
+		sum1 += key(block_seed[1], unit / GW_PRINT_BLOCK) * gw_print_offset_table[1][offset] * change;
 	}
+	lane[0] += sum0;
+	lane[1] += sum1;
 }
 
 /* One copy for each width, so that the compiler sees it as a constant. */

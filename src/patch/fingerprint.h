@@ -36,7 +36,7 @@ void gw_print_window(uint64_t lane[2], const struct gw_print_window *w, const vo
 
 /* Takes n elements from their old bits to new ones: adds key * (new - old) for element index[i], whose bits are the
  * i-th `width` bytes of old_bits and new_bits. Either may be NULL, which stands for zeros: then the elements are
- * added, or taken away. Indices may come in any order; rising ones are faster. */
+ * added, or taken away. Indices may come in any order. */
 void gw_print_update(uint64_t lane[2], unsigned width, const uint64_t *index, const void *old_bits,
 		     const void *new_bits, size_t n);
 

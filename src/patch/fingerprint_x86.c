@@ -4,8 +4,8 @@
  * By products: a 64-bit key times a unit of at most 32 bits is two 32 by 32 products; low and high are summed apart
  * and the high sum is shifted once at the end.
  *
- * By digits, for whole blocks with AVX-512 VNNI: a block is a row of words times a matrix of the keys' signed digits,
- * and vpdpwssd sums 32 products of word and digit. A byte is a word, a unit of 4 bytes two of them. Words
+ * By digits: a block is a row of words times a matrix of the keys' signed digits. vpdpwssd (AVX-512 VNNI) sums 32
+ * products of word and digit, and vpmaddwd (AVX2) 16. A byte is a word, a unit of 4 bytes two of them. Words
  * are taken as signed, so 2^15 is taken from each, and 2^15 times the sum of all keys of a block is given back.
  */
 #include "patch/fingerprint_impl.h"
@@ -34,34 +34,130 @@ static void tail_sum(uint64_t s[2], unsigned width, unsigned offset, const uint8
 	}
 }
 
-static AVX2 INLINE __m256i load4(unsigned width, const uint8_t *p)
-{
-	int four;
+/* The key of a word is the sum of its digits, shifted by 0, 11, 22, 33 and 49. Sums of 32 bits hold those of the first
+ * three without overflow; those of the last two may wrap, since they are wanted modulo 2^31 and 2^15 only. The key of a
+ * byte has four digits of 16 bits, and sums of them all fit. */
+enum { WORDS = 32, DIGITS = 5, EXACT = 3 };
 
-	if (width == 4)
-		return _mm256_cvtepu32_epi64(_mm_loadu_si128((const void *)p));
-	if (width == 2)
-		return _mm256_cvtepu16_epi64(_mm_loadl_epi64((const void *)p));
-	memcpy(&four, p, sizeof four);
-	return _mm256_cvtepu8_epi64(_mm_cvtsi32_si128(four));
+static const unsigned word_bits[DIGITS] = {11, 11, 11, 16, 16}, byte_bits[DIGITS - 1] = {16, 16, 16, 16};
+
+/* Modulo 2^64 there is nothing above the last digit. */
+static void split_key(uint64_t key, const unsigned *bits, unsigned count, int16_t *digits, size_t pitch)
+{
+	for (unsigned d = 0; d < count; d++) {
+		uint64_t half = (uint64_t)1 << (bits[d] - 1);
+		int digit = (int)((key + half) & (2 * half - 1)) - (int)half;
+
+		digits[d * pitch] = (int16_t)digit;
+		key = (key - (uint64_t)(int64_t)digit) >> bits[d];
+	}
 }
 
-static AVX2 uint64_t total4(__m256i low, __m256i high)
+/* The AVX2 loop may begin at any offset, so each digit has a row of its own. The padding keeps the rows out of each
+ * other's cache sets. The loop folds its sums every STRETCH units, when each holds 64 products. */
+enum { ROW = GW_PRINT_BLOCK + 32, STRETCH = 512 };
+
+static _Alignas(64) int16_t word_rows[2][DIGITS][ROW], byte_rows[2][DIGITS - 1][ROW];
+static uint64_t bias_before[2][GW_PRINT_BLOCK + 1]; /* 2^15 times the sum of the keys before an offset */
+
+static void avx2_init(void)
 {
-	__m256i v = _mm256_add_epi64(low, _mm256_slli_epi64(high, 32));
+	for (unsigned l = 0; l < 2; l++)
+		for (unsigned i = 0; i < GW_PRINT_BLOCK; i++) {
+			uint64_t key = gw_print_offset_table[l][i];
+
+			bias_before[l][i + 1] = bias_before[l][i] + (key << 15);
+			split_key(key, word_bits, DIGITS, (int16_t *)word_rows[l] + i, ROW);
+			split_key(key, byte_bits, DIGITS - 1, (int16_t *)byte_rows[l] + i, ROW);
+		}
+}
+
+static AVX2 INLINE uint64_t total4(__m256i v)
+{
 	__m128i s = _mm_add_epi64(_mm256_castsi256_si128(v), _mm256_extracti128_si256(v, 1));
 
 	return (uint64_t)_mm_cvtsi128_si64(s) + (uint64_t)_mm_extract_epi64(s, 1);
 }
 
-static AVX2 INLINE void avx2_sum(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
+/* Eight sums of 32 bits as four of 64, shifted left by less than 31. */
+static AVX2 INLINE __m256i widen4(__m256i s, unsigned shift)
+{
+	const __m256i by = _mm256_set1_epi64x(1 << shift);
+
+	return _mm256_add_epi64(_mm256_mul_epi32(s, by), _mm256_mul_epi32(_mm256_srli_epi64(s, 32), by));
+}
+
+static AVX2 INLINE __m256i fold4(unsigned width, const __m256i s[DIGITS])
+{
+	const int top = width == 1 ? 2 : 3; /* the first of the two digits whose sums may wrap */
+	__m256i high = _mm256_add_epi32(s[top], _mm256_slli_epi32(s[top + 1], 16));
+	__m256i low = _mm256_add_epi64(widen4(s[0], 0), widen4(s[1], width == 1 ? 16 : 11));
+
+	if (width == 2)
+		low = _mm256_add_epi64(low, widen4(s[2], 22));
+	high = _mm256_add_epi64(high, _mm256_srli_epi64(high, 32));
+	return _mm256_add_epi64(low, _mm256_slli_epi64(high, width == 1 ? 32 : 33));
+}
+
+static AVX2 INLINE __m256i load_words16(unsigned width, const uint8_t *p)
+{
+	return width == 1 ? _mm256_cvtepu8_epi16(_mm_loadu_si128((const void *)p))
+			  : _mm256_xor_si256(_mm256_loadu_si256((const void *)p), _mm256_set1_epi16((short)0x8000));
+}
+
+static AVX2 INLINE __m256i load_digits16(unsigned width, unsigned lane, int digit, size_t offset)
+{
+	return _mm256_loadu_si256((const void *)((width == 1 ? byte_rows[lane][digit] : word_rows[lane][digit]) + offset));
+}
+
+/* In assembly, because gcc 12 copies and spills the accumulators of the intrinsic. */
+#define ADD_PRODUCTS(acc, words, digits) __asm__("vpaddd %1, %0, %0" : "+x"(acc) : "x"(_mm256_madd_epi16(words, digits)))
+
+/* Units of 1 or 2 bytes, by digits. If `run` is not NULL, p lies in a long run that begins there, and is prefetched. */
+static AVX2 INLINE void sum_digits(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n,
+				   const uint8_t *run)
+{
+	const int count = width == 1 ? DIGITS - 1 : DIGITS;
+	const size_t most = n / 16 * 16;
+	__m256i total[2] = {_mm256_setzero_si256(), _mm256_setzero_si256()};
+
+	for (size_t i = 0; i < most;) {
+		const size_t end = most - i < STRETCH ? most : i + STRETCH;
+		__m256i acc[2][DIGITS];
+
+#pragma GCC unroll 5
+		for (int d = 0; d < count; d++)
+			acc[0][d] = acc[1][d] = _mm256_setzero_si256();
+		for (; i < end; i += 16) {
+			__m256i x = load_words16(width, p + i * width);
+
+			if (run && i * width % 64 == 0)
+				gw_ask_ahead(run, ((size_t)(p - run) + i * width) / 64);
+#pragma GCC unroll 2
+			for (unsigned l = 0; l < 2; l++)
+#pragma GCC unroll 5
+				for (int d = 0; d < count; d++)
+					ADD_PRODUCTS(acc[l][d], x, load_digits16(width, l, d, offset + i));
+		}
+#pragma GCC unroll 2
+		for (int l = 0; l < 2; l++)
+			total[l] = _mm256_add_epi64(total[l], fold4(width, acc[l]));
+	}
+#pragma GCC unroll 2
+	for (int l = 0; l < 2; l++)
+		s[l] += total4(total[l]) + (width == 2 ? bias_before[l][offset + most] - bias_before[l][offset] : 0);
+	tail_sum(s, width, offset + (unsigned)most, p + most * width, n - most);
+}
+
+/* Units of 4 bytes, by products. */
+static AVX2 void sum_products(uint64_t s[2], unsigned offset, const uint8_t *p, size_t n)
 {
 	const uint64_t *k0 = gw_print_offset_table[0] + offset, *k1 = gw_print_offset_table[1] + offset;
 	__m256i low0 = _mm256_setzero_si256(), low1 = low0, high0 = low0, high1 = low0;
 	size_t i = 0;
 
 	for (; i + 4 <= n; i += 4) {
-		__m256i d = load4(width, p + i * width);
+		__m256i d = _mm256_cvtepu32_epi64(_mm_loadu_si128((const void *)(p + i * 4)));
 		__m256i b0 = _mm256_loadu_si256((const void *)(k0 + i)),
 			b1 = _mm256_loadu_si256((const void *)(k1 + i));
 
@@ -70,27 +166,40 @@ static AVX2 INLINE void avx2_sum(uint64_t s[2], unsigned width, unsigned offset,
 		high0 = _mm256_add_epi64(high0, _mm256_mul_epu32(_mm256_srli_epi64(b0, 32), d));
 		high1 = _mm256_add_epi64(high1, _mm256_mul_epu32(_mm256_srli_epi64(b1, 32), d));
 	}
-	s[0] += total4(low0, high0);
-	s[1] += total4(low1, high1);
-	tail_sum(s, width, offset + (unsigned)i, p + i * width, n - i);
+	s[0] += total4(low0) + (total4(high0) << 32);
+	s[1] += total4(low1) + (total4(high1) << 32);
+	tail_sum(s, 4, offset + (unsigned)i, p + i * 4, n - i);
 }
 
 static AVX2 void avx2_part(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
 {
 	if (width == 1)
-		avx2_sum(s, 1, offset, p, n);
+		sum_digits(s, 1, offset, p, n, NULL);
 	else if (width == 2)
-		avx2_sum(s, 2, offset, p, n);
+		sum_digits(s, 2, offset, p, n, NULL);
 	else
-		avx2_sum(s, 4, offset, p, n);
+		sum_products(s, offset, p, n);
 }
 
-static void avx2_blocks(uint64_t lane[2], unsigned width, uint64_t block, const uint8_t *p, uint64_t count)
+static AVX2 void avx2_blocks(uint64_t lane[2], unsigned width, uint64_t block, const uint8_t *p, uint64_t count)
 {
-	gw_print_blocks_by(avx2_part, lane, width, block, p, count);
+	if (width == 4) {
+		gw_print_blocks_by(avx2_part, lane, width, block, p, count);
+		return;
+	}
+	for (uint64_t i = 0; i < count; i++) {
+		uint64_t s[2] = {0, 0};
+
+		if (width == 1)
+			sum_digits(s, 1, 0, p + i * GW_PRINT_BLOCK, GW_PRINT_BLOCK, p);
+		else
+			sum_digits(s, 2, 0, p + i * GW_PRINT_BLOCK * 2, GW_PRINT_BLOCK, p);
+		lane[0] += gw_print_block_key(0, block + i) * s[0];
+		lane[1] += gw_print_block_key(1, block + i) * s[1];
+	}
 }
 
-static const struct gw_print_ops avx2_ops = {avx2_part, avx2_blocks, NULL, NULL};
+static const struct gw_print_ops avx2_ops = {avx2_part, avx2_blocks, avx2_init, NULL};
 
 const struct gw_print_ops *gw_print_avx2(void)
 {
@@ -106,16 +215,15 @@ static AVX512 uint64_t total8(__m512i v)
 	return x[0] + x[1] + x[2] + x[3] + x[4] + x[5] + x[6] + x[7];
 }
 
-/* width 2 or 4 */
-static AVX512 INLINE void avx512_sum(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
+/* Units of 4 bytes, by products. */
+static AVX512 INLINE void avx512_sum(uint64_t s[2], unsigned offset, const uint8_t *p, size_t n)
 {
 	const uint64_t *k0 = gw_print_offset_table[0] + offset, *k1 = gw_print_offset_table[1] + offset;
 	__m512i low0 = _mm512_setzero_si512(), low1 = low0, high0 = low0, high1 = low0;
 	size_t i = 0;
 
 	for (; i + 8 <= n; i += 8) {
-		__m512i d = width == 2 ? _mm512_cvtepu16_epi64(_mm_loadu_si128((const void *)(p + i * width)))
-				       : _mm512_cvtepu32_epi64(_mm256_loadu_si256((const void *)(p + i * width)));
+		__m512i d = _mm512_cvtepu32_epi64(_mm256_loadu_si256((const void *)(p + i * 4)));
 		__m512i b0 = _mm512_loadu_si512(k0 + i), b1 = _mm512_loadu_si512(k1 + i);
 
 		low0 = _mm512_add_epi64(low0, _mm512_mul_epu32(b0, d));
@@ -125,52 +233,29 @@ static AVX512 INLINE void avx512_sum(uint64_t s[2], unsigned width, unsigned off
 	}
 	s[0] += total8(_mm512_add_epi64(low0, _mm512_slli_epi64(high0, 32)));
 	s[1] += total8(_mm512_add_epi64(low1, _mm512_slli_epi64(high1, 32)));
-	tail_sum(s, width, offset + (unsigned)i, p + i * width, n - i);
+	tail_sum(s, 4, offset + (unsigned)i, p + i * 4, n - i);
 }
 
 static AVX512 void avx512_part(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
 {
-	if (width == 1)
-		avx2_part(s, width, offset, p, n);
-	else if (width == 2)
-		avx512_sum(s, 2, offset, p, n);
+	if (width == 4)
+		avx512_sum(s, offset, p, n);
 	else
-		avx512_sum(s, 4, offset, p, n);
+		avx2_part(s, width, offset, p, n);
 }
 
-/* The key of a word is the sum of its digits, shifted by 0, 11, 22, 33 and 49. Sums of 32 bits hold those of the first
- * three without overflow; those of the last two may wrap, since they are wanted modulo 2^31 and 2^15 only. The key of a
- * byte has four digits of 16 bits, and sums of them all fit. */
-enum { WORDS = 32, DIGITS = 5, EXACT = 3 };
-
-static const unsigned word_bits[DIGITS] = {11, 11, 11, 16, 16}, byte_bits[DIGITS - 1] = {16, 16, 16, 16};
 static _Alignas(64) int16_t word_digits[GW_PRINT_BLOCK / WORDS][2][DIGITS][WORDS]; /* in the order of use */
 static _Alignas(64) int16_t byte_digits[GW_PRINT_BLOCK / WORDS][2][DIGITS - 1][WORDS];
-static uint64_t bias[2]; /* 2^15 times the sum of a block's keys */
-
-/* Modulo 2^64 there is nothing above the last digit. */
-static void split_key(uint64_t key, const unsigned *bits, unsigned count, int16_t (*digits)[WORDS], unsigned word)
-{
-	for (unsigned d = 0; d < count; d++) {
-		uint64_t half = (uint64_t)1 << (bits[d] - 1);
-		int digit = (int)((key + half) & (2 * half - 1)) - (int)half;
-
-		digits[d][word] = (int16_t)digit;
-		key = (key - (uint64_t)(int64_t)digit) >> bits[d];
-	}
-}
 
 static void init_lane(unsigned lane)
 {
 	uint32_t size[EXACT][16] = {{0}};
 
-	bias[lane] = 0;
 	for (unsigned i = 0; i < GW_PRINT_BLOCK; i++) {
 		uint64_t key = gw_print_offset_table[lane][i];
 
-		bias[lane] += key << 15;
-		split_key(key, word_bits, DIGITS, word_digits[i / WORDS][lane], i % WORDS);
-		split_key(key, byte_bits, DIGITS - 1, byte_digits[i / WORDS][lane], i % WORDS);
+		split_key(key, word_bits, DIGITS, (int16_t *)word_digits[i / WORDS][lane] + i % WORDS, WORDS);
+		split_key(key, byte_bits, DIGITS - 1, (int16_t *)byte_digits[i / WORDS][lane] + i % WORDS, WORDS);
 		for (unsigned d = 0; d < EXACT; d++)
 			size[d][i / 2 % 16] += (uint32_t)abs(word_digits[i / WORDS][lane][d][i % WORDS]);
 	}
@@ -182,6 +267,7 @@ static void init_lane(unsigned lane)
 
 static void avx512_init(void)
 {
+	avx2_init();
 	init_lane(0);
 	init_lane(1);
 }
@@ -293,7 +379,7 @@ static AVX512 INLINE void sum_blocks(uint64_t lane[2], unsigned width, uint64_t 
 		}
 	}
 	for (unsigned l = 0; l < 2; l++)
-		lane[l] += total8(total[l]) + keys[l] * bias[l] * biases;
+		lane[l] += total8(total[l]) + keys[l] * bias_before[l][GW_PRINT_BLOCK] * biases;
 }
 
 static AVX512 void avx512_blocks(uint64_t lane[2], unsigned width, uint64_t block, const uint8_t *p, uint64_t count)

@@ -48,7 +48,9 @@ tests_bench_commit_CPPFLAGS = $(AM_CPPFLAGS) -I$(top_srcdir)/tests
 tests_bench_commit_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 tests_bench_stage_SOURCES = tests/bench/stage.c tests/bench/clock.c tests/bench/clock.h tests/bench/godwit.c \
-	tests/bench/godwit.h tests/bench/memfs.c tests/bench/memfs.h tests/bench/pair.c tests/bench/pair.h
+	tests/bench/godwit.h tests/bench/memfs.c tests/bench/memfs.h tests/bench/pair.c tests/bench/pair.h \
+	tests/bench/ceiling.c tests/bench/ceiling.h tests/bench/kernels.c tests/bench/kernels.h
+tests_bench_stage_CFLAGS = $(AM_CFLAGS) -O3
 tests_bench_stage_LDADD = $(tests_bench_commit_LDADD)
 
 bench-engine: tests/bench/commit$(EXEEXT) tests/bench/stage$(EXEEXT) tools/lab/synth$(EXEEXT) tools/godwit$(EXEEXT) \

@@ -1,6 +1,6 @@
 /*
  * How fast a patch becomes a staged list on the CPU, beside the codec's decoding of the same patch in the same run. One rank
- * that holds each tensor whole.
+ * that holds each tensor whole. It also measures each instruction set, and the serial share of diffing and staging.
  *   stage OLD NEW [ROUNDS]
  */
 #include <stdio.h>
@@ -10,6 +10,9 @@
 #include "base/num.h"
 #include "engine/stage.h"
 #include "godwit.h"
+#include "io/os/pool.h"
+#include "kernels.h"
+#include "patch/codec/coder_inside.h"
 #include "patch/fingerprint.h"
 
 struct scene {
@@ -110,6 +113,71 @@ static int stage(void *ctx)
 	return 0;
 }
 
+/* One core's speed with each instruction set that the machine has. The best comes last, and stays in use. */
+static void measure_instruction_sets(struct scene *s, int runs)
+{
+	static const struct {
+		const char *name;
+		enum gw_print_impl print;
+		enum gw_scan_impl scan;
+		enum gw_survey_impl survey;
+	} sets[] = {{"avx2", GW_PRINT_AVX2, GW_SCAN_AVX2, GW_SURVEY_AVX2},
+		    {"avx512", GW_PRINT_AVX512, GW_SCAN_AVX512, GW_SURVEY_AVX512}};
+	const double gb = 1e-9 * (double)s->pair.bytes;
+
+	for (size_t i = 0; i < sizeof sets / sizeof sets[0]; i++) {
+		struct bench_time kernels[KERNEL_COUNT], encode, decode;
+
+		if (gw_scan_use(sets[i].scan) || gw_print_use(sets[i].print) || gw_survey_use(sets[i].survey))
+			continue;
+		must(kernel_measure(&s->pair, runs, s->memory, kernels), "reading");
+		must(godwit_encode(&s->codec, &s->pool, runs, &encode), "gw_diff");
+		must(godwit_open(&s->codec), "gw_patch_open");
+		must(godwit_decode(&s->codec, &s->pool, GODWIT_IN_PLACE, runs, s->memory, &decode), "gw_tile_decode");
+		printf("RESULT codec.%s.encode %.2f GB/s of_read=%.3f\n", sets[i].name, gb / encode.cpu_s,
+		       kernels[KERNEL_READ_TWO].cpu_s / encode.cpu_s);
+		printf("RESULT codec.%s.decode %.2f GB/s of_read=%.3f\n", sets[i].name, gb / decode.cpu_s,
+		       kernels[KERNEL_READ].cpu_s / decode.cpu_s);
+		printf("RESULT codec.%s.fingerprint %.2f GB/s of_read=%.3f\n", sets[i].name,
+		       gb / kernels[KERNEL_PRINT].cpu_s, kernels[KERNEL_READ].cpu_s / kernels[KERNEL_PRINT].cpu_s);
+	}
+	bench_pair_old(&s->pair, s->memory);
+}
+
+static int diff(void *ctx)
+{
+	struct scene *s = ctx;
+	struct bench_time t;
+
+	return godwit_encode(&s->codec, &s->pool, 1, &t);
+}
+
+/* Prints the run with the median share. */
+static void measure_serial_share(struct scene *s, const char *figure, int (*job)(void *ctx), int runs)
+{
+	struct gw_pool_usage at[BENCH_RUNS_MAX + 1];
+	double share[BENCH_RUNS_MAX];
+
+	gw_pool_usage_read(&at[0]);
+	for (int i = 0; i < runs; i++) {
+		must(job(s), figure);
+		gw_pool_usage_read(&at[i + 1]);
+		share[i] = gw_pool_serial_share(&at[i], &at[i + 1]);
+	}
+	for (int i = 0; i < runs; i++) {
+		const double all = (double)(at[i + 1].process_ns - at[i].process_ns);
+		int below = 0;
+
+		for (int k = 0; k < runs; k++)
+			below += share[k] < share[i] || (!(share[k] > share[i]) && k < i);
+		if (below == runs / 2)
+			printf("RESULT %s %.2f %% outside_tasks=%.2f%% rounds=%llu cpu_s=%.3f bytes=%llu\n", figure,
+			       100 * share[i], 100 - 100 * (double)(at[i + 1].task_ns - at[i].task_ns) / all,
+			       (unsigned long long)(at[i + 1].rounds - at[i].rounds), all * 1e-9,
+			       (unsigned long long)s->pair.bytes);
+	}
+}
+
 int main(int argc, char **argv)
 {
 	struct scene s = {.pool = gw_pool_serial()};
@@ -138,6 +206,11 @@ int main(int argc, char **argv)
 	       (unsigned long long)s.pair.bytes, (unsigned long long)s.records, (unsigned long long)s.list_bytes,
 	       1e-9 * (double)s.pair.bytes / decode.cpu_s, 1e-9 * (double)s.pair.bytes / prints.cpu_s,
 	       decode.cpu_s / staged.cpu_s);
+	measure_instruction_sets(&s, runs);
+	must(gw_pool_threads_init(&s.pool, GW_POOL_MODEL_WIDTH, &why), why.text);
+	measure_serial_share(&s, "engine.stage.serial", stage, runs);
+	measure_serial_share(&s, "codec.encode.serial", diff, runs);
+	gw_pool_threads_free(&s.pool);
 	godwit_free(&s.codec);
 	gw_plan_free(s.plan);
 	gw_table_free(s.base);

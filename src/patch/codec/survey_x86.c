@@ -328,35 +328,64 @@ static AVX2 INLINE uint32_t group256(const struct lut256 *t, unsigned width, con
 	return time256(t, classes);
 }
 
+/* The times of four groups. No sum of a group's low or high bytes exceeds 16 bits, so they are packed before they are
+ * added up. */
+static AVX2 INLINE __m128i times256(const struct lut256 *t, const __m256i classes[4])
+{
+	const __m256i zero = _mm256_setzero_si256();
+	__m256i low[4], high[4], l, h, s;
+
+#pragma GCC unroll 4
+	for (unsigned k = 0; k < 4; k++) {
+		low[k] = _mm256_sad_epu8(_mm256_shuffle_epi8(t->low, classes[k]), zero);
+		high[k] = _mm256_sad_epu8(_mm256_shuffle_epi8(t->high, classes[k]), zero);
+	}
+	l = _mm256_packus_epi32(_mm256_packus_epi32(low[0], low[1]), _mm256_packus_epi32(low[2], low[3]));
+	h = _mm256_packus_epi32(_mm256_packus_epi32(high[0], high[1]), _mm256_packus_epi32(high[2], high[3]));
+	s = _mm256_madd_epi16(_mm256_add_epi16(l, _mm256_slli_epi16(h, 8)), _mm256_set1_epi16(1));
+	return _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1));
+}
+
 static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 				      unsigned width)
 {
 	struct lut256 t = lut256(p);
-	uint32_t i, time = 0, m[2], *before = v->before;
-	uint64_t *listed = v->listed;
+	uint32_t *before = v->before, time, m;
+	uint8_t *listed = (uint8_t *)v->listed;
+	__m128i so_far = _mm_setzero_si128();
+	size_t i = 0;
 
-	for (size_t pair = 0; pair < n / 64; pair++) {
-#pragma GCC unroll 8
-		for (unsigned line = 0; line < width; line++)
-			gw_ask_ahead(old, pair * width + line);
-#pragma GCC unroll 2
-		for (size_t k = 0; k < 2; k++) {
-			*before++ = time;
-			time += group256(&t, width, old + (2 * pair + k) * 32 * width, &m[k]);
+	before[0] = 0;
+	for (; i + 128 <= n; i += 128) {
+		__m256i classes[4];
+		__m128i s;
+
+#pragma GCC unroll 16
+		for (unsigned line = 0; line < 2 * width; line++)
+			gw_ask_ahead(old, i / 128 * 2 * width + line);
+#pragma GCC unroll 4
+		for (size_t k = 0; k < 4; k++) {
+			classes[k] = classes256(&t, width, old + (i + 32 * k) * width);
+			gw_put_le32(listed + i / 8 + 4 * k, (uint32_t)_mm256_movemask_epi8(classes[k]));
 		}
-		*listed++ = m[0] | (uint64_t)m[1] << 32;
+		s = times256(&t, classes);
+		s = _mm_add_epi32(s, _mm_slli_si128(s, 4));
+		s = _mm_add_epi32(s, _mm_slli_si128(s, 8));
+		s = _mm_add_epi32(s, so_far);
+		_mm_storeu_si128((void *)(before + i / 32 + 1), s);
+		so_far = _mm_shuffle_epi32(s, 0xff);
 	}
-	i = n / 32 * 32;
-	if (i % 64) {
-		*before = time;
-		time += group256(&t, width, old + (size_t)(i - 32) * width, &m[0]);
-		*listed = m[0];
+	time = (uint32_t)_mm_cvtsi128_si32(so_far);
+	for (; i + 32 <= n; i += 32) {
+		before[i / 32] = time;
+		time += group256(&t, width, old + i * width, &m);
+		v->listed[i / 64] = i % 64 ? v->listed[i / 64] | (uint64_t)m << 32 : m;
 	}
 	v->before[i / 32] = time;
 	if (i < n) {
 		uint64_t last = i % 64 ? v->listed[i / 64] : 0;
 
-		for (uint32_t k = i; k < n; k++) {
+		for (size_t k = i; k < n; k++) {
 			unsigned e = gw_exponent(&p->shape, gw_element_load(old + (size_t)k * width, width));
 
 			if (e < p->edge)
@@ -411,11 +440,80 @@ static AVX2 uint32_t listed256(const struct gw_survey *v, uint32_t n, uint32_t *
 	return k;
 }
 
-/* Finding is a walk in a group of 32: as the reference does it. */
-static void find256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-		    const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place)
+/* How many of the 16 groups after g begin at or before the time. */
+static AVX2 INLINE unsigned groups_passed256(const uint32_t *before, uint32_t g, uint32_t time)
 {
-	gw_survey_scalar.find(v, p, old, n, time, count, group, place);
+	const __m256i t = _mm256_set1_epi32((int)time);
+	__m256i a = _mm256_loadu_si256((const void *)(before + g + 1)), b = _mm256_loadu_si256((const void *)(before + g + 9));
+
+	a = _mm256_cmpeq_epi32(_mm256_max_epu32(a, t), t);
+	b = _mm256_cmpeq_epi32(_mm256_max_epu32(b, t), t);
+	return (unsigned)_mm_popcnt_u32((unsigned)_mm256_movemask_epi8(_mm256_packs_epi32(a, b))) / 2;
+}
+
+/* Sums up to and with each of 8 weights, in each half. */
+static AVX2 INLINE __m256i running256(__m256i w)
+{
+	w = _mm256_add_epi16(w, _mm256_bslli_epi128(w, 2));
+	w = _mm256_add_epi16(w, _mm256_bslli_epi128(w, 4));
+	return _mm256_add_epi16(w, _mm256_bslli_epi128(w, 8));
+}
+
+/* All groups are found first, so that a wrongly guessed branch of that search does not hold up the work inside them. A
+ * group that the tile cuts off comes last, and is left to the reference. */
+static AVX2 INLINE void find256_width(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
+				      const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place,
+				      unsigned width)
+{
+	const __m256i last = _mm256_set1_epi16(0x0f0e);
+	struct lut256 t = lut256(p);
+	uint32_t g = *group;
+	unsigned k, passed;
+
+	for (k = 0; k < count; k++) {
+		do {
+			passed = groups_passed256(v->before, g, time[k]);
+			g += passed;
+		} while (passed == 16);
+		place[k].at = g;
+		__builtin_prefetch(old + (size_t)g * 32 * width);
+	}
+	*group = g;
+	for (k = 0; k < count && place[k].at < n / 32; k++) {
+		const uint32_t here = place[k].at, before = v->before[here];
+		const __m256i target = _mm256_set1_epi16((short)(time[k] - before));
+		__m256i classes = classes256(&t, width, old + (size_t)here * 32 * width);
+		__m256i low = _mm256_shuffle_epi8(t.low, classes), high = _mm256_shuffle_epi8(t.high, classes);
+		/* a has elements 0 to 7 and 16 to 23, b the others. */
+		__m256i a = running256(_mm256_unpacklo_epi8(low, high));
+		__m256i b = _mm256_add_epi16(running256(_mm256_unpackhi_epi8(low, high)), _mm256_shuffle_epi8(a, last));
+		__m256i half = _mm256_shuffle_epi8(_mm256_permute2x128_si256(b, b, 0x08), last);
+		uint16_t sums[34];
+		unsigned i;
+
+		a = _mm256_add_epi16(a, half);
+		b = _mm256_add_epi16(b, half);
+		sums[0] = sums[33] = 0;
+		_mm256_storeu_si256((void *)(sums + 1), _mm256_permute2x128_si256(a, b, 0x20));
+		_mm256_storeu_si256((void *)(sums + 17), _mm256_permute2x128_si256(a, b, 0x31));
+		a = _mm256_cmpeq_epi16(_mm256_max_epu16(a, target), target);
+		b = _mm256_cmpeq_epi16(_mm256_max_epu16(b, target), target);
+		i = (unsigned)_mm_popcnt_u32((unsigned)_mm256_movemask_epi8(_mm256_packs_epi16(a, b)));
+		/* Where old bits changed meanwhile, i may be 32 and what lies behind it no weight. */
+		place[k] = (struct gw_place){here * 32 + i, before + sums[i],
+					     (unsigned)__builtin_ctz(((unsigned)sums[i + 1] - sums[i]) |
+								     1u << GW_WEIGHT_LOG)};
+	}
+	gw_survey_scalar.find(v, p, old, n, time + k, count - k, group, place + k);
+}
+
+static AVX2 void find256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
+			 const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place)
+{
+	if (p->shape.width == 2)
+		find256_width(v, p, old, n, time, count, group, place, 2);
+	else
+		find256_width(v, p, old, n, time, count, group, place, p->shape.width);
 }
 
 /* Places rise, so those in a group that the tile cuts off come last: they are left to the reference. */
