@@ -316,6 +316,30 @@ START_TEST(a_pool_runs_each_task_once)
 }
 END_TEST
 
+START_TEST(a_pool_counts_its_rounds)
+{
+	static struct count c = {.fail_from = SIZE_MAX};
+	const struct gw_pool_usage none = {0}, spread = {6400, 6400, 100, 1}, half = {6400, 3200, 50, 1},
+				   one_task = {6400, 6400, 6400, 1};
+	struct gw_pool_usage before, after;
+	struct gw_pool pool;
+
+	ck_assert_double_eq_tol(gw_pool_serial_share(&none, &spread), 0, 1e-9);
+	ck_assert_double_eq_tol(gw_pool_serial_share(&none, &half), 0.5, 1e-9);
+	ck_assert_double_eq_tol(gw_pool_serial_share(&none, &one_task), 1, 1e-9);
+	ck_assert_int_eq(gw_pool_threads_init(&pool, 4, NULL), 0);
+	gw_pool_usage_read(&before);
+	ck_assert_int_eq(pool.run(&pool, 1, count_task, &c), 0);
+	gw_pool_usage_read(&after);
+	ck_assert_uint_eq(after.rounds - before.rounds, 1);
+	ck_assert_uint_eq(after.span_ns - before.span_ns, after.task_ns - before.task_ns);
+	ck_assert_int_eq(pool.run(&pool, 1000, count_task, &c), 0);
+	gw_pool_usage_read(&after);
+	ck_assert_uint_lt(after.span_ns - before.span_ns, after.task_ns - before.task_ns);
+	gw_pool_threads_free(&pool);
+}
+END_TEST
+
 START_TEST(a_pool_reports_the_lowest_failure)
 {
 	static struct count c;
@@ -651,6 +675,7 @@ static Suite *suite(void)
 	tcase_add_test(t, guards_are_bounded);
 	tcase_add_test(t, publishing_works_on_a_real_disk);
 	tcase_add_test(t, a_pool_runs_each_task_once);
+	tcase_add_test(t, a_pool_counts_its_rounds);
 	tcase_add_test(t, a_pool_reports_the_lowest_failure);
 	tcase_add_test(t, two_callers_take_turns);
 	tcase_add_test(t, messages_keep_their_bounds_and_bring_descriptors);
