@@ -489,11 +489,26 @@ static void on_stage_failed(struct gw_board *b, const struct gw_event *ev)
 static void on_keep(struct gw_board *b, const struct gw_event *ev)
 {
 	struct policy *p = gw_board_policy_of_run(b, ev->run);
-	uint8_t keeps = ev->key != 0;
+	uint8_t keeps = (ev->key & GW_KEEP_FOR_NEWCOMERS) != 0, rebuilds = (ev->key & GW_KEEP_BY_REBUILDING) != 0;
 
-	if (!p || p->keeps == keeps)
+	if (!p || (p->keeps == keeps && p->rebuilds == rebuilds))
 		return;
 	p->keeps = keeps;
+	p->rebuilds = rebuilds;
+	b->reconsider = 1;
+}
+
+/* A publisher whose encoder writes other bytes than this host's will do so next time too. */
+static void on_rebuilt(struct gw_board *b, const struct gw_event *ev)
+{
+	struct entry *e = gw_board_entry(b, &ev->object);
+	struct policy *p = e ? gw_board_policy_of_run(b, e->m.run) : NULL;
+
+	b->is_rebuilding = 0;
+	if (e && ev->err)
+		e->rebuilt = REBUILD_FAILED;
+	if (p && ev->err == GW_EDIGEST)
+		p->differs_until_ns = b->now + DIFFERS_NS;
 	b->reconsider = 1;
 }
 
@@ -582,6 +597,9 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_KEEP:
 		on_keep(b, ev);
+		break;
+	case GW_EV_REBUILT:
+		on_rebuilt(b, ev);
 		break;
 	case GW_EV_COLLECT:
 		e = gw_board_entry(b, &ev->object);
@@ -724,7 +742,7 @@ int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored
 			continue;
 		out->manifest = &e->m;
 		out->whole = e->whole;
-		out->needed = e->key != 0 || e->kept || may_be_at(b, e);
+		out->needed = e->key != 0 || e->kept || e->source || may_be_at(b, e);
 		return 1;
 	}
 	return 0;

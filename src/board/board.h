@@ -44,6 +44,10 @@
  * wanted too, after all else, and until it is whole here the way that is stays as well. gw_board_stored tells what nothing
  * needs here; COLLECT takes it away, and its manifest stays known.
  *
+ * Rebuilding (proto/STORE.md): where KEEP allows it, a listed anchor or skip that can be built from stored objects is left out of
+ * all ways and is not wanted. REBUILD orders one at a time, and what it is built from stays. If REBUILT reports an error, the
+ * object is fetched.
+ *
  * START: feed it after new(). Feed MANIFEST with host GW_HOST_SELF for every object in the store, then, as always,
  * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF. With more
  * objects than GW_BOARD_LOOSE_MAX wait for those heads, and feed what is missing first.
@@ -99,8 +103,8 @@ void gw_board_free(struct gw_board *b);
 
 /* Takes START, TIMER, MSG (piece_get too), LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_FORGOTTEN,
  * HEAD, MANIFEST, REFUSED, OBJECT_OPEN,
- * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, SOUGHT, KEEP, COLLECT, NOWHERE; ignores the rest. GW_ENOMEM: the
- * actions must be dropped and the process should restart. */
+ * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, SOUGHT, KEEP, COLLECT, NOWHERE, REBUILT; ignores the rest.
+ * GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actions *out);
 
 struct gw_board_policy {

@@ -30,6 +30,7 @@ enum {
 
 #define MS 1000000ull
 #define SECOND 1000000000ull
+#define DIFFERS_NS (3600 * SECOND)
 #define FETCHED_NS (60 * SECOND) /* since somebody asked for a piece */
 
 /* Another host's end of a link. */
@@ -45,6 +46,8 @@ struct link {
 	uint64_t muted_until_ns;
 };
 
+enum rebuilt { REBUILD_NOT_TRIED, REBUILD_ORDERED, REBUILD_FAILED };
+
 /* A manifest and what is known about its object. */
 struct entry {
 	struct gw_manifest m;
@@ -57,6 +60,9 @@ struct entry {
 	uint8_t kept; /* newcomers need it, and this host keeps it for them */
 	uint8_t refuted; /* another signed one contradicts it: no way goes over either */
 	uint8_t on_way; /* of this host */
+	uint8_t deferred; /* not fetched, because this host is going to rebuild it */
+	uint8_t source;	  /* the next anchor or skip will be rebuilt from it */
+	uint8_t rebuilt;  /* enum rebuilt */
 	uint32_t pieces, here; /* of its object; 0: not opened yet */
 	uint64_t key; /* as the swarm was told */
 	uint64_t asked_ns; /* when another host last asked for a piece of it; 0: none has */
@@ -85,6 +91,8 @@ struct policy {
 	uint8_t chain_known; /* all that the head reaches is here: what it does not reach is over */
 	uint64_t lowest;     /* version that it reaches */
 	uint8_t keeps;	     /* this host keeps what newcomers need */
+	uint8_t rebuilds;    /* it may build anchors and skips instead of fetching them, */
+	uint64_t differs_until_ns; /* but not before this time, because the last one differed from the publisher's */
 	uint8_t heard;	     /* that it is followed in this region, at: */
 	uint64_t followed_ns; /* may lie before the clock began: only its distance from now counts */
 };
@@ -137,6 +145,8 @@ struct gw_board {
 	size_t served_count;
 	uint64_t digest_at, ask_at; /* timers set; 0 none */
 	uint64_t sought_ns;         /* when somebody was asked out of turn */
+	struct gw_digest last_rebuilt; /* the object of the last REBUILD, */
+	int is_rebuilding;	       /* which has not been answered yet */
 	struct gw_board_counts counts;
 
 	/* of the step under way */

@@ -8,7 +8,7 @@
 
 enum { WAY_MAX = 2 * GW_BOARD_STEPS_MAX, HELD_SHARE = 16, STEP_COST = 4096 };
 #define FAR UINT64_MAX
-#define NOWHERE_COST (FAR / (2 * WAY_MAX))
+#define NOWHERE_COST (2 * WAY_MAX * GW_OBJECT_MAX_BYTES)
 #define DEAD_END_NS (60 * SECOND) /* what nobody has sent for so long, nobody has */
 #define NOTHING GW_VERSION_NONE /* where a host is that has nothing: it comes first */
 
@@ -85,7 +85,7 @@ static uint64_t start_of(const struct entry *e)
 	return e->m.kind == GW_KIND_ANCHOR ? NOTHING : e->m.from;
 }
 
-/* An object has at most 2^40 bytes and 2^19 pieces. */
+/* An object has at most 2^42 bytes and fewer than 2^21 pieces. */
 static uint64_t bytes_here(const struct entry *e)
 {
 	return e->whole ? e->m.object_bytes : e->pieces ? e->m.object_bytes * e->here / e->pieces : 0;
@@ -102,7 +102,7 @@ static uint64_t edge_cost(const struct gw_board *b, const struct entry *e, uint6
 		return NOWHERE_COST;
 	if (base == GW_VERSION_NONE || e->m.kind != GW_KIND_ANCHOR)
 		bytes -= here - here / HELD_SHARE;
-	return gw_min_u64(bytes, NOWHERE_COST / (2 * WAY_MAX)) + STEP_COST;
+	return gw_min_u64(bytes, GW_OBJECT_MAX_BYTES) + STEP_COST;
 }
 
 static int is_step(const struct gw_board *b, const struct policy *p, const struct entry *e)
@@ -167,11 +167,12 @@ static void shortest(struct graph *g, uint64_t base, int held, const struct entr
 	}
 	for (size_t i = 0; i < g->edge_count; i++) {
 		const struct edge *e = &g->edges[i];
+		const uint64_t dist = gw_min_u64(e->from->dist, FAR / 2) + e->cost;
 
-		if (e->from->dist == FAR || (held && !e->entry->whole) || e->from->dist + e->cost >= e->to->dist ||
+		if (e->from->dist == FAR || e->entry->deferred || (held && !e->entry->whole) || dist >= e->to->dist ||
 		    (e->from->version == NOTHING && !begins(e->entry, base, anchor)))
 			continue;
-		e->to->dist = e->from->dist + e->cost;
+		e->to->dist = dist;
 		e->to->via = e->entry;
 	}
 }
@@ -183,6 +184,141 @@ static const struct node *farthest(const struct graph *g, uint64_t base)
 		if (g->nodes[i].dist != FAR)
 			return g->nodes[i].version != base ? &g->nodes[i] : NULL;
 	return NULL;
+}
+
+/* --- rebuilding --- */
+
+/* The entry of the newest anchor that the head lists, or NULL if its manifest is not here yet. */
+static struct entry *newest_anchor(const struct gw_board *b, const struct gw_head *h)
+{
+	const struct gw_head_entry *best = NULL;
+
+	for (uint32_t i = 0; i < h->anchor_count; i++)
+		if (!best || h->anchors[i].to > best->to)
+			best = &h->anchors[i];
+	return best ? gw_board_entry(b, &best->manifest) : NULL;
+}
+
+static struct entry *skip_after(const struct gw_board *b, const struct gw_head *h, const struct entry *anchor)
+{
+	for (uint32_t i = 0; anchor && i < h->skip_count; i++)
+		if (h->skips[i].from == anchor->m.to)
+			return gw_board_entry(b, &h->skips[i].manifest);
+	return NULL;
+}
+
+/* The head's anchors, and then its skips. */
+static struct entry *listed(const struct gw_board *b, const struct gw_head *h, uint32_t i)
+{
+	return gw_board_entry(b, i < h->anchor_count ? &h->anchors[i].manifest : &h->skips[i - h->anchor_count].manifest);
+}
+
+/* A host whose engines are served needs no anchors or skips, unless it keeps them for newcomers. */
+static int may_rebuild(const struct gw_board *b, const struct policy *p)
+{
+	return p->rebuilds && b->now >= p->differs_until_ns &&
+	       (p->keeps || (gw_board_follows(b, p->name) && gw_board_served_version(b, p->head->run) == GW_VERSION_NONE));
+}
+
+/* It is being built, or it is built and the store has yet to open it. */
+static int is_in_the_making(const struct entry *e)
+{
+	return e->rebuilt == REBUILD_ORDERED && !e->whole && e->here == e->pieces;
+}
+
+/* After shortest(): whether the way to e's version starts at a stored anchor and lacks fewer bytes than e has. */
+static int is_cheaper_to_rebuild(const struct graph *g, const struct entry *e)
+{
+	const struct entry *step, *anchor = NULL;
+	uint64_t lacks = 0;
+
+	for (const struct node *at = node_find(g, e->m.to); at && (step = at->via); at = node_find(g, start_of(step))) {
+		if (at->dist >= NOWHERE_COST)
+			return 0;
+		lacks += step->m.object_bytes - bytes_here(step);
+		anchor = step;
+	}
+	return anchor && anchor->whole && lacks <= e->m.object_bytes;
+}
+
+/* Takes the listed anchors and skips that this host can rebuild out of the graph. Returns how many these are. */
+static uint32_t defer(const struct gw_board *b, const struct policy *p, struct graph *g)
+{
+	const uint32_t n = p->head->anchor_count + p->head->skip_count;
+	uint32_t count = 0;
+	struct entry *e;
+
+	for (uint32_t i = 0; i < n; i++) {
+		if (!(e = listed(b, p->head, i)) || !is_step(b, p, e))
+			continue;
+		e->deferred = is_in_the_making(e) || (e->rebuilt == REBUILD_NOT_TRIED && !e->mine && !e->told);
+		count += e->deferred;
+	}
+	if (count)
+		shortest(g, GW_VERSION_NONE, 0, NULL);
+	for (uint32_t i = 0; count && i < n; i++) {
+		if (!(e = listed(b, p->head, i)) || !e->deferred || is_in_the_making(e) || is_cheaper_to_rebuild(g, e))
+			continue;
+		e->deferred = 0;
+		count--;
+	}
+	return count;
+}
+
+/* Orders e if all that it is built from is whole. anchor: where a skip starts, or NULL for an anchor. */
+static void order_rebuild(struct gw_board *b, struct graph *g, struct entry *e, const struct entry *anchor)
+{
+	struct gw_rebuild_from from = {0};
+	const struct entry *step, *last = gw_board_entry(b, &b->last_rebuilt);
+	struct gw_action *a;
+
+	/* The last one replaces what it was built from, as soon as the store has opened it. */
+	if (e->rebuilt != REBUILD_NOT_TRIED || b->is_rebuilding || (last && is_in_the_making(last)))
+		return;
+	shortest(g, GW_VERSION_NONE, 1, anchor);
+	for (const struct node *at = node_find(g, e->m.to); at && (step = at->via); at = node_find(g, start_of(step))) {
+		if (gw_board_is_zero(&from.last))
+			from.last = step->m.id;
+		from.first = from.anchor;
+		from.anchor = step->m.id;
+	}
+	if (gw_board_is_zero(&from.anchor))
+		return;
+	a = gw_actions_add(b->out, GW_ACT_REBUILD);
+	a->object = b->last_rebuilt = e->m.id;
+	b->is_rebuilding = 1;
+	a->data = (struct gw_bytes){gw_arena_copy(&b->out->arena, &from, sizeof from), sizeof from};
+	if (!a->data.p)
+		b->err = GW_ENOMEM;
+	e->rebuilt = REBUILD_ORDERED;
+	e->source = 1;
+}
+
+static int is_fetched_instead(const struct entry *e)
+{
+	return e && !e->whole && !e->deferred;
+}
+
+/* Runs before any way is chosen, so that none leads over what is going to be rebuilt. */
+static void rebuild(struct gw_board *b, const struct policy *p, struct graph *g)
+{
+	struct entry *anchor = newest_anchor(b, p->head), *skip = skip_after(b, p->head, anchor), *e;
+	uint32_t deferred;
+
+	if (!may_rebuild(b, p))
+		return;
+	deferred = defer(b, p, g);
+	if (is_fetched_instead(anchor) || is_fetched_instead(skip))
+		return;
+	shortest(g, GW_VERSION_NONE, 0, anchor && anchor->whole ? anchor : NULL);
+	for (const struct node *at = farthest(g, GW_VERSION_NONE); at && (e = at->via); at = node_find(g, start_of(e))) {
+		e->source = e->whole || deferred;
+		e->kept |= deferred != 0;
+	}
+	if (anchor && anchor->deferred)
+		order_rebuild(b, g, anchor, NULL);
+	else if (skip && skip->deferred)
+		order_rebuild(b, g, skip, anchor);
 }
 
 /* --- telling --- */
@@ -273,6 +409,7 @@ static void path_one(struct gw_board *b, struct policy *p, struct graph *g, stru
 	if (!p->head || p->refuted)
 		return;
 	graph_make(b, p, g);
+	rebuild(b, p, g);
 	base = way_from(b, p, g);
 	shortest(g, base, 1, NULL);
 	at = farthest(g, GW_VERSION_NONE);
@@ -393,8 +530,12 @@ void gw_board_paths(struct gw_board *b)
 		return;
 	}
 	gw_map_init(&on_path, 0);
-	while ((me = gw_map_next(&b->entries, &at)))
-		((struct entry *)me->value)->kept = 0;
+	while ((me = gw_map_next(&b->entries, &at))) {
+		struct entry *e = me->value;
+
+		e->kept = e->deferred = 0;
+		e->source = (uint8_t)is_in_the_making(e);
+	}
 	for (i = 0; i < b->policy_count; i++) {
 		path_one(b, b->policies[i], &graph, &on_path);
 		keep(b, b->policies[i], &graph);

@@ -127,6 +127,22 @@ static void reach_fetched(struct gw_board *b, const struct policy *p, struct wal
 	}
 }
 
+/* A head stops listing a skip as soon as the next one exists, but the next one is rebuilt from it. */
+static void reach_sources(struct gw_board *b, const struct policy *p, struct walk *w)
+{
+	const struct gw_map_entry *me;
+	size_t at = 0;
+
+	while (w->left && (me = gw_map_next(&b->entries, &at))) {
+		struct entry *e = me->value;
+
+		if (e->reachable || !e->source || memcmp(e->m.run, p->head->run, GW_RUN_BYTES) != 0)
+			continue;
+		e->reachable = 1;
+		w->left--;
+	}
+}
+
 /* The listed anchor of the lowest version above that one, or of the highest of all (NULL); NULL: none. */
 static const struct gw_head_entry *anchor_after(const struct gw_head *h, const struct gw_head_entry *a)
 {
@@ -207,5 +223,6 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 		reach_own(b, p, &w);
 	for (i = 0; i < p->head->anchor_count; i++)
 		p->chain_known &= (uint8_t)reach_between(b, p, &p->head->anchors[i], &w);
+	reach_sources(b, p, &w);
 	reach_fetched(b, p, &w);
 }

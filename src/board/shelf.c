@@ -359,6 +359,7 @@ void gw_board_collect(struct gw_board *b, struct entry *e)
 		tell(b, e, GW_EV_FORGET);
 	gw_actions_add(b->out, GW_ACT_OBJECT_DROP)->object = e->m.id;
 	e->mine = e->told = e->whole = e->kept = 0;
+	e->rebuilt = REBUILD_NOT_TRIED;
 	e->pieces = e->here = 0;
 	e->key = 0;
 }

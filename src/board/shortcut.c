@@ -7,7 +7,7 @@ static uint64_t cost(const struct gw_shortcut_way *w)
 	return w->skip_bytes + w->steps_bytes;
 }
 
-/* a > tenths / 10 * b. An object has at most 2^40 bytes. */
+/* a > tenths / 10 * b. An object has at most 2^42 bytes, and a way at most 2^10 of them. */
 static int over(uint64_t a, unsigned tenths, uint64_t b)
 {
 	return a * 10 > b * tenths;

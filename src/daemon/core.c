@@ -115,8 +115,14 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 	case GW_ACT_VERIFY_NOTICE:
 		gw_verify_act(&c->verify, act);
 		break;
-	case GW_ACT_OBJECT_OPEN:
+	case GW_ACT_REBUILD:
+		gw_rebuilder_order(c->rebuilder, act, gw_notices_root(c->identity.notices));
+		break;
 	case GW_ACT_OBJECT_DROP:
+		gw_rebuilder_dropped(c->rebuilder, &act->object);
+		gw_objects_act(c->objects, act);
+		break;
+	case GW_ACT_OBJECT_OPEN:
 	case GW_ACT_BLOCK_SEND:
 	case GW_ACT_BLOCK_STORE:
 		gw_objects_act(c->objects, act);
@@ -235,7 +241,8 @@ struct gw_monitored gw_core_monitored(struct gw_core *c)
 struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
 {
 	return (struct gw_node_limits){cfg->limits_rate, cfg->limits_border_rate, cfg->limits_disk,
-				       cfg->limits_fallback_rate, cfg->limits_stall, cfg->limits_region_rate};
+				       cfg->limits_fallback_rate, cfg->limits_stall, cfg->limits_region_rate,
+				       cfg->limits_rebuild != 0};
 }
 
 void gw_core_reconfigured(struct gw_core *c)

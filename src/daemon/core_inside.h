@@ -14,6 +14,7 @@
 #include "daemon/net/surveys.h"
 #include "daemon/net/verify.h"
 #include "daemon/publish/publishers.h"
+#include "daemon/publish/rebuilder.h"
 #include "daemon/publish/trainers.h"
 #include "daemon/rollout/island.h"
 #include "daemon/state/history.h"
@@ -50,6 +51,7 @@ struct gw_core {
 	/* publish and rollout */
 	struct gw_publishers publishers;
 	struct gw_trainers *trainers; /* NULL if this host publishes nothing */
+	struct gw_rebuilder *rebuilder;
 	struct gw_rollout *rollout;
 
 	/* control */

@@ -319,6 +319,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = gw_objects_new(&c->objects, &objects);
 	if (!err)
+		err = gw_rebuilder_new(&c->rebuilder, &c->env);
+	if (!err)
 		err = gw_engine_requests_new(&c->engine_requests, c->env.fs);
 	if (!err)
 		err = gw_history_new(&c->history, &c->env);
@@ -430,6 +432,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_mirror_free(c->mirror);
 	gw_links_stop(c->links);
 	gw_trainers_stop(c->trainers);
+	gw_rebuilder_free(c->rebuilder);
 	if (c->env.workers)
 		gw_workers_free(c->env.workers);
 	gw_trainers_free(c->trainers);

@@ -93,6 +93,7 @@ struct gw_node {
 	struct gw_wave *waves;
 	size_t wave_count;
 	int health_timer;
+	int rebuilds;
 	char publishes[256]; /* with commas */
 	uint64_t disk_bytes, keep_ns; /* keep_ns: when the store is looked at next */
 	uint64_t told_ns;	      /* until when the board may still be told what is there */

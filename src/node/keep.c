@@ -142,6 +142,12 @@ static int is_custodian(const struct gw_node *n, const struct gw_board_policy *p
 	       (p->followed && gw_swarm_rank(n->swarm, p->run, GW_SWARM_STRIPES, GW_HOST_SELF) < GW_NODE_CUSTODIANS);
 }
 
+/* In the publisher's region, fetching crosses no border and is cheaper than rebuilding. */
+static int rebuilds(const struct gw_node *n, const struct gw_board_policy *p)
+{
+	return n->rebuilds && !gw_name_listed(n->publishes, p->policy) && !gw_swarm_has_publisher(n->swarm, p->policy);
+}
+
 /* DISK_FULL may come at a start, before the board knows what is needed. It comes again. */
 static int is_full(const struct gw_node *n, const struct gw_event *ev)
 {
@@ -171,7 +177,7 @@ int gw_node_keep_choose(struct gw_node *n, const struct gw_event *ev)
 
 		gw_board_policy(n->board, i, ev->wall_ns, &p);
 		keep.run = p.run;
-		keep.key = (uint64_t)is_custodian(n, &p);
+		keep.key = (is_custodian(n, &p) ? GW_KEEP_FOR_NEWCOMERS : 0) | (rebuilds(n, &p) ? GW_KEEP_BY_REBUILDING : 0);
 		err = gw_node_tell(n, &keep, GW_KEY_NODE);
 	}
 	return err;

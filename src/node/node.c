@@ -73,6 +73,7 @@ void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l)
 	gw_swarm_cap_region(n->swarm, l->region_bytes_per_s);
 	n->stall_ns = l->stall_ns;
 	n->disk_bytes = l->disk_bytes;
+	n->rebuilds = l->rebuilds;
 	n->keep_ns = 0;
 }
 
@@ -159,6 +160,7 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_STAGE_FAILED:
 	case GW_EV_SOUGHT:
 	case GW_EV_KEEP:
+	case GW_EV_REBUILT:
 	case GW_EV_COLLECT:
 	case GW_EV_NOWHERE:
 		return TO_BOARD;

@@ -49,6 +49,7 @@ struct gw_node_limits {
 	uint64_t upload_bytes_per_s, border_bytes_per_s, disk_bytes, fallback_bytes_per_s;
 	uint64_t stall_ns; /* without progress, after which health calls it stalled */
 	uint64_t region_bytes_per_s;
+	int rebuilds; /* the owner carries out REBUILD */
 };
 
 struct gw_node_config {

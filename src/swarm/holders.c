@@ -4,7 +4,7 @@
 #include "base/log.h"
 #include "swarm/inner.h"
 
-enum { NEAR_MAX = 64, REPEATS = 4 /* an answer, and the news that was due then: two messages each */ };
+enum { NEAR_MAX = 64 };
 #define ASK_AGAIN_NS (3 * SECOND)
 
 struct holder *gw_swarm_holder_get(const struct object *o, const struct peer *p)
@@ -141,7 +141,8 @@ void gw_swarm_have_ask(struct gw_swarm *s, struct object *o, struct holder *h)
 	if (!h || !h->peer->linked)
 		return;
 	h->asked_ns = s->now;
-	h->may_repeat += REPEATS;
+	/* An answer, and the news that was due then, may each take several messages. */
+	h->may_repeat += 2 * (uint32_t)gw_max_u64(2, gw_div_up(o->words, HAVE_BITS_MAX / 8));
 	memcpy(gw_swarm_send_about(s, h->peer, GW_MSG_have_ask)->u.have_ask.object, o->id.b, 32);
 }
 

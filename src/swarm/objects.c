@@ -192,7 +192,7 @@ static int sizes_ok(const struct gw_manifest *m)
 {
 	uint64_t pieces = (uint64_t)m->object_pieces + m->table_pieces;
 
-	return m->object_bytes > 0 && pieces > 0 && pieces <= GW_SWARM_PIECES_MAX && m->piece_bytes >= 1 &&
+	return m->object_bytes > 0 && pieces > 0 && pieces <= GW_OBJECT_PIECES_MAX && m->piece_bytes >= 1 &&
 	       m->piece_bytes <= GW_PIECE_MAX;
 }
 

@@ -402,6 +402,23 @@ uint32_t gw_swarm_rank(const struct gw_swarm *s, const uint8_t run[16], uint32_t
 	return rank + (mine > score);
 }
 
+int gw_swarm_has_publisher(const struct gw_swarm *s, const char *policy)
+{
+	const struct region *r = &s->regions[0];
+
+	for (size_t i = 0; r->publishers && i < r->n; i++) {
+		const struct peer *p = r->members[i];
+		uint64_t follows;
+
+		if (!p->publishes)
+			continue;
+		follows = s->cfg.follows ? s->cfg.follows(s->cfg.follows_ctx, p->host) : GW_FOLLOWS_UNKNOWN;
+		if (follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, gw_follows_filter(policy)))
+			return 1;
+	}
+	return 0;
+}
+
 int gw_swarm_banned(const struct gw_swarm *s, gw_host host)
 {
 	const struct peer *p = gw_swarm_peer_get(s, host);

@@ -111,8 +111,8 @@
  * So a neighbour is not banned for unasked blocks of an object that is unknown, or of at most GW_SWARM_EAGER_MAX bytes. Nor is
  * anybody for a budget of them that begins within a minute of a restart.
  *
- * Limits: 4096 requests for what is not here yet; 4096 objects; 2^18 pieces an object; bitmaps of 128 peers an object
- * while it is incomplete (4 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the
+ * Limits: 4096 requests for what is not here yet; 4096 objects; 2^20 pieces an object; bitmaps of 128 peers an object
+ * while it is incomplete (16 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the
  * mirror's; 4096 links; 256 advances, and 128 blocks that came on them.
  */
 #ifndef GW_SWARM_SWARM_H
@@ -127,7 +127,6 @@
 enum {
 	GW_SWARM_STRIPES = 64,
 	GW_SWARM_OBJECTS_MAX = 4096,
-	GW_SWARM_PIECES_MAX = 1 << 18,
 	GW_SWARM_PEERS_MAX = 128, /* an object */
 	GW_SWARM_ASKERS_MAX = 64, /* of other regions, an object */
 	GW_SWARM_FLIGHTS_MAX = 2048,
@@ -224,6 +223,8 @@ void gw_swarm_totals(const struct gw_swarm *s, struct gw_swarm_totals *out);
 /* The rank of a host for a stripe of that run among the members of its region, itself included: 0 owns it. UINT32_MAX where the
  * host is no live member. For status and tests. */
 uint32_t gw_swarm_rank(const struct gw_swarm *s, const uint8_t run[16], uint32_t stripe, gw_host host);
+/* Whether another live member of this region has the role of a publisher and may follow the policy. */
+int gw_swarm_has_publisher(const struct gw_swarm *s, const char *policy);
 int gw_swarm_banned(const struct gw_swarm *s, gw_host host);
 
 #endif

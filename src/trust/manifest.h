@@ -32,6 +32,9 @@ enum {
 	GW_HEAD_ADAPTERS_MAX = 48, /* with the longest names they fit a head of two anchors and two skips */
 	GW_ADAPTER_NAME_MAX = 32,
 };
+/* The most that a manifest can describe: 4 TiB in 2^20 pieces, and the leaves of their table. */
+#define GW_OBJECT_MAX_BYTES (1ull * GW_INLINE_DIGESTS * (GW_TABLE_LEAF_BYTES / 32) * GW_PIECE_MAX)
+enum { GW_OBJECT_PIECES_MAX = GW_INLINE_DIGESTS + GW_INLINE_DIGESTS * (GW_TABLE_LEAF_BYTES / 32) };
 #define GW_HEAD_LIFE_MAX_NS (3600ull * 1000000000) /* from created to expires; usual are 2 to 5 minutes */
 
 enum gw_manifest_kind { GW_KIND_TRANSITION = 1, GW_KIND_ANCHOR = 2, GW_KIND_ADAPTER = 3 };

@@ -134,6 +134,12 @@ static int refuse_no_weights(const struct gw_checkpoint *c, struct gw_diag *why)
 			   l->line, remedy);
 }
 
+static int refuse_file_count(const struct gw_checkpoint *c, struct gw_diag *why)
+{
+	return gw_diag_set(why, GW_ELIMIT, "%s holds too many files for a checkpoint: the limits are %d shards and %d others",
+			   c->path, GW_CHECKPOINT_SHARDS_MAX, GW_CHECKPOINT_OTHERS_MAX);
+}
+
 static int map_files(struct gw_checkpoint *c, struct gw_diag *why)
 {
 	uint32_t others = 0;
@@ -148,7 +154,7 @@ static int map_files(struct gw_checkpoint *c, struct gw_diag *why)
 			return err;
 		others += !f->is_shard;
 		if (c->shard_count > GW_CHECKPOINT_SHARDS_MAX || others > GW_CHECKPOINT_OTHERS_MAX)
-			return gw_diag_set(why, GW_ELIMIT, "%s holds too many files for a checkpoint", c->path);
+			return refuse_file_count(c, why);
 	}
 	return c->shard_count ? 0 : refuse_no_weights(c, why);
 }
@@ -322,7 +328,7 @@ static int list_files(struct gw_checkpoint *c, gw_checkpoint_filter *also, const
 	int err = c->is_file ? add_file(c, gw_path_base(c->path)) : gw_listing_run(&l);
 
 	if (err == GW_ELIMIT)
-		return gw_diag_set(why, err, "%s holds too many files for a checkpoint", c->path);
+		return refuse_file_count(c, why);
 	if (!err && c->is_file)
 		c->files[0].is_shard = 1;
 	return err;

@@ -72,6 +72,7 @@ enum gw_event_kind {
 	GW_EV_OBJECT_FAILED,/* object, err: the disk refused; may be retried */
 	GW_EV_DISK_FULL,    /* there was no room for something that is not fetched: a publication, a folder, a slot */
 	GW_EV_BLOCK_SENT,   /* host, object, piece, bytes: an earlier BLOCK_SEND left this host, or was given up (err) */
+	GW_EV_REBUILT,      /* object, err: answers REBUILD; on success it follows the object's MANIFEST event */
 	/* from trust and the publisher */
 	GW_EV_HEAD,         /* head: verified by a worker; counters not yet checked */
 	GW_EV_MANIFEST,     /* manifest: verified by a worker; host GW_HOST_SELF: its object is in this host's store
@@ -84,7 +85,7 @@ enum gw_event_kind {
 	GW_EV_STAGE_FAILED, /* object, err */
 	GW_EV_SOUGHT,       /* a request waits for a version that is not known here: somebody may know it */
 	/* from the node, which knows members and disk */
-	GW_EV_KEEP,         /* run, key: 1 where this host keeps what newcomers to it need, 0 where others do */
+	GW_EV_KEEP,         /* run, key: a set of enum gw_keeping */
 	GW_EV_COLLECT,      /* object: nothing needs it here, and room does: it leaves the store */
 	GW_EV_NOWHERE,      /* object: nobody sends any of it: another way would do */
 	/* between board and swarm, by the action TELL */
@@ -92,6 +93,17 @@ enum gw_event_kind {
 	GW_EV_UNWANT,       /* object: stop fetching, go on serving */
 	GW_EV_FORGET,       /* object: it is leaving the store */
 	GW_EV_OBJECT_WHOLE, /* object: all its pieces are here */
+};
+
+enum gw_keeping {
+	GW_KEEP_FOR_NEWCOMERS = 1, /* this host keeps what newcomers to the run need */
+	GW_KEEP_BY_REBUILDING = 2, /* anchors and skips would cross a border, and this host can build them instead */
+};
+
+/* The data of the action REBUILD: the stored objects that lead from nothing to the version in which the object ends. */
+struct gw_rebuild_from {
+	struct gw_digest anchor;
+	struct gw_digest first, last; /* the patches after it; those in between are linked by `previous` */
 };
 
 struct gw_head;
@@ -138,6 +150,7 @@ enum gw_action_kind {
 	GW_ACT_OBJECT_OPEN, /* object, data (its signed manifest): make or open it in the store; answers OBJECT_OPEN or
 			       OBJECT_FAILED */
 	GW_ACT_OBJECT_DROP, /* object: no longer wanted */
+	GW_ACT_REBUILD,	    /* object, data (a struct gw_rebuild_from): build it from stored objects; answers REBUILT */
 	GW_ACT_BLOCK_SEND,  /* host, object, piece, offset, bytes: read from the store and send on bulk */
 	GW_ACT_BLOCK_STORE, /* host, object, piece, offset, data (in the event): write into the store; before any
 			     * later PIECE_CHECK of that piece */

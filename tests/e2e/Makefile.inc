@@ -8,6 +8,9 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wir
 check-upgrade: $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/upgrade.py
 
+bench-run: all
+	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py
+
 check-long-e2e: all tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
@@ -32,10 +35,10 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 	tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
 SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/put_projected.py
-SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py
+SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/whole_run.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \
 	tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py
 CLEANFILES += screenshots/*.png
-.PHONY: check-long-e2e check-upgrade
+.PHONY: bench-run check-long-e2e check-upgrade

@@ -41,6 +41,7 @@ struct gw_publish_job {
 	struct gw_digest skip;     /* from there, or zero */
 	int adapter;              /* the object is one, for the base versions `from` to `to`, */
 	struct gw_model_print base_print; /* the first of which has this fingerprint */
+	int rebuilds;             /* signed_bytes is given, and the object must be the one that it describes */
 	/* made */
 	struct gw_stopwatch watch;
 	int owns_assembly;        /* it was made from `source` */

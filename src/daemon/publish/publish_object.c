@@ -5,7 +5,6 @@
 
 #include "daemon/publish/publish_job.h"
 #include "io/os/clock.h"
-#include "swarm/swarm.h"
 #include "trust/tensor_table.h"
 
 /* A manifest is good for as long as anybody may want to start from it; freshness is the head's business. */
@@ -93,11 +92,9 @@ static int hash_pieces(struct object *o)
 
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
 	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
-	/* Leaves of the piece table count too: about one in 2048. */
-	if (n + n / (GW_TABLE_LEAF_BYTES / 32) + 1 > GW_SWARM_PIECES_MAX)
-		return gw_diag_set(&j->result.why, GW_ELIMIT,
-				   "the patch or anchor is too large: its %llu bytes need more than %d pieces",
-				   (unsigned long long)o->bytes, GW_SWARM_PIECES_MAX);
+	if (o->bytes > GW_OBJECT_MAX_BYTES)
+		return gw_diag_set(&j->result.why, GW_ELIMIT, "the patch or anchor has %llu bytes, but the limit is %llu",
+				   (unsigned long long)o->bytes, GW_OBJECT_MAX_BYTES);
 	o->pieces = (uint32_t)n;
 	o->digests = malloc(32 * (size_t)n);
 	if (!o->digests)
@@ -167,6 +164,19 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	}
 }
 
+/* Replaces m, which describes what was built, with the given manifest if that describes the same bytes. */
+static int adopt(struct gw_publish_job *j, struct gw_manifest *m)
+{
+	const struct gw_manifest built = *m;
+	int err = gw_root_open_manifest(j->root, j->signed_bytes, j->signed_n, m, &j->result.why);
+
+	if (err || (m->object_bytes == built.object_bytes && m->piece_bytes == built.piece_bytes &&
+		    m->digest_count == built.digest_count && !memcmp(m->digests, built.digests, 32 * (size_t)m->digest_count)))
+		return err;
+	return gw_diag_set(&j->result.why, GW_EDIGEST,
+			   "this host encodes it differently; the publisher may run another release of Godwit or libzstd");
+}
+
 static int sign_and_store(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table)
 {
 	struct gw_publish_job *j = o->job;
@@ -177,7 +187,8 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info, co
 	fill_manifest(o, info, table, &m);
 	err = hash_leaves(o, &m, leaf_digests);
 	if (!err)
-		err = gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
+		err = j->rebuilds ? adopt(j, &m)
+				  : gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
 	if (err)
 		return gw_diag_set(&j->result.why, err, "cannot sign the manifest: %s", gw_err_text(err));
 	err = gw_draft_commit(j->draft, &m, j->signed_bytes, j->signed_n, m.table_pieces ? o->digests : NULL,

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_way.h"
 #include "export/cover.h"
@@ -222,6 +223,9 @@ static int diff_full(struct source *s)
 
 	if (!err && checked)
 		err = gw_cover_shards(s->given, s->why);
+	/* Otherwise the version gets the form of the base, which has passed this check. */
+	if (!err && !(j->has_base && checked))
+		err = gw_model_limits_check(s->given, s->why);
 	if (err)
 		return err;
 	j->number_counts = j->has_version;

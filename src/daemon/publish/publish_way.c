@@ -154,7 +154,7 @@ static int fold_to_draft(struct gw_publish_job *j, const struct way *w, const st
 
 	if (!err) {
 		patches[w->n] = (struct gw_fold_patch){step, "the new patch"};
-		err = gw_fold(NULL, patches, w->n + 1, j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
+		err = gw_fold(NULL, patches, w->n + (step != NULL), j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
 	}
 	j->draft_offset = err ? 0 : report->offset;
 	free(patches);
@@ -166,11 +166,11 @@ int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_rep
 	struct way *w = calloc(1, sizeof *w);
 	struct gw_mapping bytes;
 	struct gw_patch *pt;
-	int err = way_open_whole(w, j, j->from);
+	int err = way_open_whole(w, j, step ? j->from : j->to);
 
 	if (!err)
-		err = gw_publish_patch_open(j, step, &bytes, &pt);
-	if (!err) {
+		err = step ? gw_publish_patch_open(j, step, &bytes, &pt) : fold_to_draft(j, w, NULL, report);
+	if (!err && step) {
 		err = fold_to_draft(j, w, pt, report);
 		gw_publish_patch_close(j, &bytes, pt);
 	}

@@ -12,7 +12,8 @@
 
 /* The patch from the anchor's version to j->to. The anchor's folder is made if it is not there. */
 int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
-/* Writes to j->draft the anchor of the version to which the patch file `step` leads from j->from. */
+/* Writes to j->draft the anchor of the version to which the patch file `step` leads from j->from, or
+ * of j->to if step is NULL. */
 int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report);
 
 /* Calls `read` with the sources of the version, the cheapest first, until it succeeds: the version's folder, the

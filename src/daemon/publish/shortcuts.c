@@ -39,24 +39,15 @@ static int make_skip(struct gw_shortcut_order *o, const char *path)
 	if (err)
 		return err;
 	o->work.result.object_bytes = report.patch_bytes;
-	o->work.result.already = !gw_shortcut_pays(&o->way, report.patch_bytes);
+	o->work.result.already = !o->work.rebuilds && !gw_shortcut_pays(&o->way, report.patch_bytes);
 	return o->work.result.already ? 0 : gw_publish_job_object(&o->work, path);
 }
 
 static int make_anchor(struct gw_shortcut_order *o, const char *path)
 {
-	char *folder = gw_publish_base_path(o->work.dir, o->work.to);
-	struct gw_checkpoint *whole = NULL;
 	struct gw_diff_report report;
-	/* A damaged folder would give a version two contents. */
-	int err = folder ? gw_way_prove(&o->work, o->work.to) : GW_ENOMEM;
+	int err = gw_way_anchor(&o->work, NULL, &report);
 
-	if (!err)
-		err = gw_checkpoint_open(&whole, o->work.fs, folder, &o->work.result.why);
-	if (!err)
-		err = gw_publish_job_draft(&o->work, whole, &report);
-	gw_checkpoint_close(whole);
-	free(folder);
 	if (err)
 		gw_publish_job_abandon(&o->work);
 	return err ? err : gw_publish_job_object(&o->work, path);

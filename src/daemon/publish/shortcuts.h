@@ -1,8 +1,9 @@
 /*
  * Skips and anchors that a publisher makes by itself (board/shortcut.h says when), on a thread of its own and one core:
  * neither the next version nor the mesh waits for them. A skip is folded from the folder of the anchor's version and the
- * patches since, which are in the store; an anchor is made of the newest version's folder. Both are mapped files, so that
- * no second model is held in memory. One at a time; it ends with the tile under way when the process does.
+ * patches since, which are in the store; an anchor is folded from the stored anchor and those patches. All are mapped files,
+ * so that no second model is held in memory. One at a time; it ends with the tile under way when the process does. Other
+ * hosts run the same code to get the same bytes (rebuilder.h).
  */
 #ifndef GW_DAEMON_SHORTCUTS_H
 #define GW_DAEMON_SHORTCUTS_H

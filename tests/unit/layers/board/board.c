@@ -627,6 +627,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, board_long_case());
 	suite_add_tcase(s, board_path_case());
 	suite_add_tcase(s, board_policies_case());
+	suite_add_tcase(s, board_rebuild_case());
 	suite_add_tcase(s, board_shortcut_case());
 	suite_add_tcase(s, board_start_case());
 	return s;

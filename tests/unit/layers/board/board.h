@@ -21,6 +21,7 @@ int knows(int host, int manifest);
 TCase *board_long_case(void);
 TCase *board_path_case(void);
 TCase *board_policies_case(void);
+TCase *board_rebuild_case(void);
 TCase *board_shortcut_case(void);
 TCase *board_start_case(void);
 

@@ -161,6 +161,10 @@ static void act(struct board_net *n, int host, const struct gw_action *a)
 		h->dropped = a->object;
 		h->drops++;
 		break;
+	case GW_ACT_REBUILD:
+		h->rebuilds = a->object;
+		memcpy(&h->rebuilds_from, a->data.p, sizeof h->rebuilds_from);
+		break;
 	case GW_ACT_PERSIST:
 		ck_assert_str_eq(a->slot, "board");
 		ck_assert_uint_le(a->data.n, BN_SLOT);

@@ -39,6 +39,8 @@ struct bn_host {
 	size_t tell_count, tell_cap;
 	struct gw_digest path, dropped;
 	uint64_t path_version, paths, drops;
+	struct gw_digest rebuilds; /* the last order */
+	struct gw_rebuild_from rebuilds_from;
 	uint8_t slot[BN_SLOT];
 	size_t slot_bytes;
 	uint64_t persists;

@@ -13,6 +13,7 @@ DAEMON_WORLD = tests/unit/layers/daemon/daemon_world.c tests/unit/layers/daemon/
 check_PROGRAMS += tests/unit/daemon
 tests_unit_daemon_SOURCES = tests/unit/layers/daemon/daemon.c tests/unit/layers/daemon/daemon.h \
 	tests/unit/layers/daemon/daemon_core.c tests/unit/layers/daemon/daemon_identity.c \
+	tests/unit/layers/daemon/daemon_large.c \
 	tests/unit/layers/daemon/daemon_objects.c tests/unit/layers/daemon/daemon_publish.c \
 	tests/unit/layers/daemon/daemon_verify.c tests/unit/layers/daemon/daemon_versions.c $(DAEMON_WORLD)
 tests_unit_daemon_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)

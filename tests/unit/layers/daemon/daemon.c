@@ -13,6 +13,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, daemon_identity_tests());
 	suite_add_tcase(s, daemon_versions_tests());
 	suite_add_tcase(s, daemon_core_tests());
+	suite_add_tcase(s, daemon_large_tests());
 	return s;
 }
 

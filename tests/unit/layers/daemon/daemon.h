@@ -6,6 +6,7 @@
 
 TCase *daemon_core_tests(void);
 TCase *daemon_identity_tests(void);
+TCase *daemon_large_tests(void);
 TCase *daemon_objects_tests(void);
 TCase *daemon_publish_tests(void);
 TCase *daemon_verify_tests(void);

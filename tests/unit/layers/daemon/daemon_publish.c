@@ -568,7 +568,7 @@ START_TEST(newcomers_get_an_anchor_when_the_way_is_long)
 	h = publish_until(lists_a_later_anchor, 60, 20);
 	anchor = h->anchors[h->anchor_count - 1];
 	ck_assert_uint_eq(h->anchor_count, 2);
-	(void)snprintf(version, sizeof version, "publish/demo/base-%d", (int)anchor.to);
+	(void)snprintf(version, sizeof version, "after-%d", (int)anchor.to - 1);
 	apply(&anchor.manifest, NULL, "anchored");
 	ck_assert(same_tree(w.fs, world_path(&w, "anchored"), world_path(&w, version)));
 	ck_assert_int_eq(step_and_publish("after"), 0);

@@ -223,6 +223,28 @@ START_TEST(one_long_border_is_filled)
 }
 END_TEST
 
+/* Two hosts of a region each lack other pieces of 4 TiB, in all nine messages that a bitmap takes, and both lack the last. */
+START_TEST(the_largest_object_is_completed)
+{
+	const uint32_t n = GW_OBJECT_PIECES_MAX;
+
+	net_trainer_and(&net, 2, 1);
+	net_object(&net, 1, n - GW_INLINE_DIGESTS, GW_INLINE_DIGESTS, GW_PIECE_MAX);
+	for (int host = 0; host < 3; host++)
+		net_give(&net, host, 1, host ? n - 1 : n);
+	for (uint32_t i = 0; i < 18; i++) {
+		const uint32_t piece = i / 2 * (1u << 17) + (i < 16 ? 1000 : 0) + i;
+
+		net.hosts[1 + i % 2].store[1].have[piece / 8] &= (uint8_t)~(1u << piece % 8);
+	}
+	net_want_all(&net, 1);
+	ck_assert(net_run(&net, 1, net.now + 30 * NET_S));
+	ck_assert_uint_eq(net_into(&net, 1, 1), GW_PIECE_MAX / 2);
+	ck_assert_uint_eq(net.hosts[1].log_count + net.hosts[2].log_count, 0);
+	net_free(&net);
+}
+END_TEST
+
 /* First blocks come early, a twentieth of the object; behind a piece table, only that. */
 START_TEST(what_came_early_does_not_cross_again)
 {
@@ -400,6 +422,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
 	tcase_add_loop_test(t, the_next_transition_crosses_beside_its_head, 0, 2);
 	tcase_add_loop_test(t, one_long_border_is_filled, 0, 2);
+	tcase_add_test(t, the_largest_object_is_completed);
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);

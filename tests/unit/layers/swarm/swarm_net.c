@@ -133,9 +133,9 @@ static void count_crossing(struct net *n, int object, int from, int to, const st
 		return;
 	n->border_bytes[object][rf][rt] += a->bytes;
 	if (a->offset == 0) {
-		n->crossings[object][a->piece][rt]++;
-		if (!n->crossed_by[object][a->piece])
-			n->crossed_by[object][a->piece] = to + 1;
+		n->crossings[object][a->piece % NET_PIECES][rt]++;
+		if (!n->crossed_by[object][a->piece % NET_PIECES])
+			n->crossed_by[object][a->piece % NET_PIECES] = to + 1;
 	}
 }
 
@@ -185,9 +185,9 @@ static void store_block(struct net *n, int host, const struct gw_action *a)
 	struct net_store *st = &n->hosts[host].store[object_index(n, a->object.b)];
 
 	if (a->offset == 0)
-		st->got[a->piece] = st->bad[a->piece] = 0;
-	st->got[a->piece] += (uint32_t)a->bytes;
-	st->bad[a->piece] |= a->data.p[0] != 0;
+		st->got[a->piece % NET_PIECES] = st->bad[a->piece % NET_PIECES] = 0;
+	st->got[a->piece % NET_PIECES] += (uint32_t)a->bytes;
+	st->bad[a->piece % NET_PIECES] |= a->data.p[0] != 0;
 }
 
 static void check_piece(struct net *n, int host, const struct gw_action *a)
@@ -196,8 +196,8 @@ static void check_piece(struct net *n, int host, const struct gw_action *a)
 	struct net_store *st = &n->hosts[host].store[object];
 	struct gw_event ev = {.kind = GW_EV_PIECE_OK, .object = a->object, .piece = a->piece, .host = a->host};
 
-	ck_assert_uint_eq(st->got[a->piece], gw_manifest_piece_size(&n->objects[object].m, a->piece));
-	if (st->bad[a->piece])
+	ck_assert_uint_eq(st->got[a->piece % NET_PIECES], gw_manifest_piece_size(&n->objects[object].m, a->piece));
+	if (st->bad[a->piece % NET_PIECES])
 		ev.kind = GW_EV_PIECE_BAD;
 	else
 		st->have[a->piece / 8] |= (uint8_t)(1u << (a->piece % 8));

@@ -23,7 +23,8 @@ struct net_object {
 };
 
 struct net_store {
-	uint8_t have[NET_PIECES / 8];
+	uint8_t have[GW_OBJECT_PIECES_MAX / 8];
+	/* Pieces that are NET_PIECES apart share their places here and in the counts of crossings. */
 	uint32_t got[NET_PIECES]; /* bytes stored of a piece that is not checked yet */
 	uint8_t bad[NET_PIECES];
 	int open, whole;

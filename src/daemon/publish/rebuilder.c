@@ -1,0 +1,230 @@
+#include "daemon/publish/rebuilder.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/publish.h"
+#include "daemon/publish/shortcuts.h"
+
+/* The directory for the work that starts from one anchor. Its name is never used again, so it can be removed at
+ * leisure. */
+struct place {
+	struct gw_job removal;
+	struct place *next;
+	struct gw_fs *fs;
+	struct gw_digest anchor;
+	char *path;
+	int unwanted; /* remove it when the work that uses it ends */
+};
+
+struct gw_rebuilder {
+	const struct gw_env *env;
+	struct gw_shortcuts *shortcuts;
+	char *dir;
+	struct place *places;
+	struct place *in_use;	    /* NULL while idle */
+	struct gw_manifest ordered; /* without its digests */
+};
+
+/* --- directories --- */
+
+static void place_free(struct place *p)
+{
+	free(p->path);
+	free(p);
+}
+
+static int removal_work(struct gw_job *job, unsigned worker)
+{
+	const struct place *p = (struct place *)(void *)job;
+
+	(void)worker;
+	return gw_publish_remove(p->fs, p->path);
+}
+
+static void removal_done(struct gw_job *job, int err)
+{
+	(void)err; /* the next start removes it */
+	place_free((struct place *)(void *)job);
+}
+
+static struct place **place_of(struct gw_rebuilder *r, const struct gw_digest *anchor)
+{
+	struct place **at = &r->places;
+
+	while (*at && !gw_digest_equal(&(*at)->anchor, anchor))
+		at = &(*at)->next;
+	return at;
+}
+
+void gw_rebuilder_dropped(struct gw_rebuilder *r, const struct gw_digest *object)
+{
+	struct place **at = place_of(r, object), *p = *at;
+
+	if (!p)
+		return;
+	p->unwanted = 1;
+	if (p == r->in_use)
+		return;
+	*at = p->next;
+	p->removal = (struct gw_job){.work = removal_work, .done = removal_done};
+	if (gw_workers_submit(r->env->workers, &p->removal))
+		place_free(p);
+}
+
+static int place_make(struct gw_rebuilder *r, const struct gw_digest *anchor, struct place **out)
+{
+	struct gw_fs *fs = r->env->fs;
+	struct place *p = calloc(1, sizeof *p);
+	char name[20];
+	int err;
+
+	if (!p)
+		return GW_ENOMEM;
+	(void)snprintf(name, sizeof name, "%llx", (unsigned long long)gw_fs_nonce(fs));
+	*p = (struct place){.fs = fs, .anchor = *anchor, .path = gw_path_join(r->dir, name)};
+	err = p->path ? gw_fs_mkdir(fs, r->dir) : GW_ENOMEM;
+	if (!err || err == GW_EEXIST)
+		err = gw_fs_mkdir(fs, p->path);
+	if (err)
+		place_free(p);
+	else
+		*out = p;
+	return err;
+}
+
+static int remove_left_over(void *ctx, const char *name)
+{
+	const struct gw_rebuilder *r = ctx;
+	char *path = gw_path_join(r->dir, name);
+
+	if (path)
+		(void)gw_publish_remove(r->env->fs, path);
+	free(path);
+	return 0;
+}
+
+/* --- orders --- */
+
+static void answer(struct gw_rebuilder *r, int err, const char *text)
+{
+	const struct gw_manifest *m = &r->ordered;
+
+	if (err)
+		GW_LOG(rebuild_failed, GW_LOG_VERSION(m->policy, m->run, m->to), "error",
+		       text[0] ? text : gw_err_text(err), NULL);
+	else
+		gw_log(m->kind == GW_KIND_ANCHOR ? GW_LOGGED(anchor_rebuilt) : GW_LOGGED(skip_rebuilt),
+		       GW_LOG_VERSION(m->policy, m->run, m->to), "bytes", GW_LOG_U64(m->object_bytes), NULL);
+	gw_env_post(r->env, &(struct gw_event){.kind = GW_EV_REBUILT, .object = m->id, .err = err});
+}
+
+static void done(void *ctx, const struct gw_shortcut_order *o)
+{
+	const struct gw_publish_job *j = &o->work;
+	struct gw_rebuilder *r = ctx;
+	struct place *p = r->in_use;
+	struct gw_manifest m;
+	int err =
+		j->result.err ? j->result.err : gw_root_open_manifest(j->root, j->signed_bytes, j->signed_n, &m, NULL);
+
+	r->in_use = NULL;
+	if (err || p->unwanted || o->kind == GW_SHORTCUT_ANCHOR)
+		gw_rebuilder_dropped(r, &p->anchor);
+	if (!err)
+		gw_env_post(r->env, &(struct gw_event){.kind = GW_EV_MANIFEST,
+						       .host = GW_HOST_SELF,
+						       .manifest = &m,
+						       .raw = {j->signed_bytes, j->signed_n}});
+	answer(r, err, j->result.why.text);
+}
+
+static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, struct gw_bytes signed_bytes,
+		 const struct gw_root *root)
+{
+	const struct gw_manifest *m = &r->ordered,
+				 *anchor = gw_board_manifest(gw_node_board(r->env->node), &from->anchor, NULL);
+	struct gw_shortcut_order o = {.kind = m->kind == GW_KIND_ANCHOR ? GW_SHORTCUT_ANCHOR : GW_SHORTCUT_SKIP};
+	struct place **place = place_of(r, &from->anchor);
+	int err = anchor ? 0 : GW_ENOENT;
+
+	if (!err && !*place)
+		err = place_make(r, &from->anchor, place);
+	if (err)
+		return err;
+	o.work = (struct gw_publish_job){.policy = m->policy,
+					 .dir = (*place)->path,
+					 .fs = r->env->fs,
+					 .store = r->env->store,
+					 .root = root,
+					 .from = anchor->to,
+					 .to = m->to,
+					 .previous = from->last,
+					 .start = {anchor->id, anchor->to, anchor->to},
+					 .skip = from->first,
+					 .rebuilds = 1,
+					 .signed_bytes = malloc(signed_bytes.n),
+					 .signed_n = signed_bytes.n};
+	if (!o.work.signed_bytes)
+		return GW_ENOMEM;
+	memcpy(o.work.signed_bytes, signed_bytes.p, signed_bytes.n);
+	err = gw_shortcuts_make(r->shortcuts, &o);
+	if (err)
+		free(o.work.signed_bytes);
+	else
+		r->in_use = *place;
+	return err;
+}
+
+void gw_rebuilder_order(struct gw_rebuilder *r, const struct gw_action *act, const struct gw_root *root)
+{
+	struct gw_bytes signed_bytes;
+	const struct gw_manifest *m = gw_board_manifest(gw_node_board(r->env->node), &act->object, &signed_bytes);
+	struct gw_rebuild_from from;
+	int err;
+
+	memcpy(&from, act->data.p, sizeof from);
+	r->ordered = m ? *m : (struct gw_manifest){.id = act->object};
+	r->ordered.digests = NULL;
+	err = m ? start(r, &from, signed_bytes, root) : GW_ENOENT;
+	if (err)
+		answer(r, err, "");
+}
+
+/* --- life --- */
+
+int gw_rebuilder_new(struct gw_rebuilder **out, const struct gw_env *env)
+{
+	struct gw_rebuilder *r = calloc(1, sizeof *r);
+	int err;
+
+	if (!r)
+		return GW_ENOMEM;
+	r->env = env;
+	r->dir = gw_path_join(env->cfg->host_state, "rebuild");
+	err = r->dir ? gw_shortcuts_new(&r->shortcuts, env->loop, done, r) : GW_ENOMEM;
+	if (err) {
+		gw_rebuilder_free(r);
+		return err;
+	}
+	(void)gw_fs_list(env->fs, r->dir, remove_left_over, r);
+	*out = r;
+	return 0;
+}
+
+void gw_rebuilder_free(struct gw_rebuilder *r)
+{
+	if (!r)
+		return;
+	gw_shortcuts_free(r->shortcuts);
+	while (r->places) {
+		struct place *p = r->places;
+
+		r->places = p->next;
+		place_free(p);
+	}
+	free(r->dir);
+	free(r);
+}
