@@ -104,8 +104,9 @@ int gw_base_load(struct gw_base *b, struct gw_publish_job *j)
 
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
-	if (read_image(b, j, &(struct gw_image_source){.base = c}))
-		j->result.why.text[0] = 0;
+	if (read_image(b, j, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
+		gw_base_drop(b);
+	j->result.why.text[0] = 0;
 }
 
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

@@ -24,7 +24,7 @@ struct gw_base {
 
 /* Makes the base hold version j->from, unless it does already. Messages go to j->result.why. */
 int gw_base_load(struct gw_base *b, struct gw_publish_job *j);
-/* Makes it hold a checkpoint that is being published. It is left empty if that fails, and loaded when it is needed. */
+/* Makes it hold a checkpoint that was just published. It is left empty if that fails, and loaded when it is needed. */
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* Begins the next version. `files` is as in gw_assembly_options. */
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

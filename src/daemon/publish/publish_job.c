@@ -127,8 +127,12 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	return !err && j->anchor ? gw_way_anchor(j, path, report) : err;
 }
 
-static void forget_assembly(struct gw_publish_job *j)
+static void forget_source(struct gw_publish_job *j)
 {
+	if (j->given)
+		gw_checkpoint_shed(j->given, j->pool);
+	gw_checkpoint_close(j->given);
+	j->given = NULL;
 	if (!j->owns_assembly)
 		return;
 	gw_assembly_free(j->assembly);
@@ -172,7 +176,7 @@ int gw_publish_job_run(struct gw_publish_job *j)
 
 	if (!gives_up && !reloads)
 		return err;
-	forget_assembly(j);
+	forget_source(j);
 	free(j->signed_bytes); /* the first attempt may have signed a manifest already */
 	j->signed_bytes = NULL;
 	j->result = (struct gw_publish_result){.gave_up = gives_up};
@@ -184,11 +188,13 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 	struct gw_base *b = j->resident;
 	int err = published && j->assembly ? gw_assembly_advance(j->assembly) : 0;
 
+	if (published && !j->assembly)
+		gw_base_take(b, j, j->given);
 	if (published && j->owns_assembly)
 		b->config = j->next_config;
 	if (published)
 		b->manifest = j->result.manifest;
-	forget_assembly(j);
-	if (err || gw_digest_is_zero(&b->manifest))
+	forget_source(j);
+	if (err || !b->image || gw_digest_is_zero(&b->manifest))
 		gw_base_drop(b);
 }

@@ -44,6 +44,7 @@ struct gw_publish_job {
 	int rebuilds;             /* signed_bytes is given, and the object must be the one that it describes */
 	/* made */
 	struct gw_stopwatch watch;
+	struct gw_checkpoint *given; /* what `source` names; it stays open until the head is announced */
 	int owns_assembly;        /* it was made from `source` */
 	struct gw_model_config next_config; /* of the version that it leads to */
 	struct gw_draft *draft;   /* holds an anchor, at draft_offset, and lacks the tensor table before it */

@@ -144,14 +144,9 @@ static void remark_on_config(struct source *s)
 static int replace_base(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
-	int err;
 
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
-	err = j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
-	gw_stopwatch_enter(&j->watch, GW_PHASE_ADVANCING);
-	if (!err && !j->same_only)
-		gw_base_take(j->resident, j, s->given);
-	return err;
+	return j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
 }
 
 /* --- full directories --- */
@@ -322,12 +317,10 @@ int gw_source_diff(struct gw_publish_job *j, const char *path, struct gw_diff_re
 		err = s.delta.encoding ? diff_delta(&s) : diff_full(&s);
 	if (!err && s.given)
 		err = gw_checkpoint_check_unwritten(s.given, s.why);
-	if (s.given)
-		gw_checkpoint_shed(s.given, j->pool);
 	free(s.first);
 	free(s.another);
 	gw_project_stream_free(s.converter);
-	gw_checkpoint_close(s.given);
+	j->given = s.given;
 	gw_restated_free(&s.restated);
 	return err;
 }
