@@ -50,6 +50,8 @@ void gw_rank_seed(struct gw_rank *k)
 					 .version = k->first_version};
 	struct gw_round *r = k->round;
 
+	if (r->seeder == k) /* The run may have begun already, but the answer comes when the base is filled. */
+		return;
 	if (has_begun(k) || k->rank || !k->checkpoint[0]) {
 		welcome(k, "");
 	} else if (!k->local || k->checkpoint[0] != '/') {
