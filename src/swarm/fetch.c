@@ -47,6 +47,14 @@ static uint64_t room_for(const struct gw_swarm *s, const struct object *o, const
 	return gw_min_u64(window > owed + least ? window - owed : least, room_in_budget(s));
 }
 
+/* An anchor or a skip to a version for which this host also has, or fetches, the step. */
+static int is_beside_a_step(const struct gw_swarm *s, const struct object *o)
+{
+	const struct object *before = gw_swarm_object_get(s, o->m.previous.b);
+
+	return before && before->m.to == o->m.to;
+}
+
 /* What is asked for ahead waits for others: half of the budget is left to what could come now. It is one piece of each
  * stripe, so that the first of all stripes cross before the second of any, and every region soon has something to pass
  * on. */
@@ -55,7 +63,8 @@ static uint64_t room_ahead(const struct gw_swarm *s, const struct object *o, con
 	const struct holder *h = gw_swarm_holder_get(o, p);
 	uint64_t most = h ? (uint64_t)__builtin_popcountll(h->source) * o->m.piece_bytes : 0;
 
-	if (p->ahead >= most)
+	/* A peer that has all would send that much at once, whatever the window, and the next step would wait behind it. */
+	if (p->ahead >= most || (!h->answered && is_beside_a_step(s, o)))
 		return 0;
 	return gw_min_u64(s->cfg.budget_bytes / 2 > s->ahead_bytes ? s->cfg.budget_bytes / 2 - s->ahead_bytes : 0,
 			  room_in_budget(s));

@@ -48,7 +48,7 @@ def test() -> None:
         for version in range(2 * ROUNDS + 1):
             crowded = version % 2 == 0
             b.stop()
-            size = a.publish(POLICY, lab.root / "model" / f"v{version % 2}", anchor=True)["object_bytes"]
+            size = a.publish(POLICY, lab.root / "model" / f"v{version % 2}", anchor=True, as_is=True)["object_bytes"]
             crowd = Process("crowd", lab.logs / f"crowd-{version}.log")
             peak_mib(a)
             if crowded and version:

@@ -2,8 +2,8 @@
  * The publisher under every cut. A trainer publishes three versions; the process dies, or the power fails, or one operation
  * of the disk is refused, in every single operation of the second publication in turn. In the lives that follow nothing is
  * announced twice with different content, heads only rise, the store holds what was announced and nothing else, the mirror
- * folder has all that its head reaches at every moment, and publishing goes on. The same where a rank puts the versions, and where
- * the publication begins a new run.
+ * folder has all that its head reaches at every moment, and publishing goes on. The same where a rank puts the versions, where
+ * the publication begins a new run, and where it makes an anchor beside the patch.
  */
 #include <string.h>
 
@@ -23,22 +23,22 @@
 
 enum { VERSIONS = 4 };
 
-static enum door { FOLDER, PUT, NEW_RUN } door;
+static enum door { FOLDER, PUT, NEW_RUN, ANCHOR } door;
 
 /* --- what the mesh has heard --- */
 
 struct mesh {
-	struct gw_digest manifest[VERSIONS]; /* by version; zero: never announced */
+	struct gw_digest manifest[2][VERSIONS]; /* patches and anchors, by version; zero: never announced */
 	uint64_t sequence, newest;
 	int any;
 };
 
-static void hear_version(struct mesh *m, uint64_t version, const struct gw_digest *id)
+static void hear_version(struct mesh *m, int anchor, uint64_t version, const struct gw_digest *id)
 {
 	ck_assert_uint_lt(version, VERSIONS);
-	if (gw_digest_is_zero(&m->manifest[version]))
-		m->manifest[version] = *id;
-	ck_assert_msg(gw_digest_equal(&m->manifest[version], id), "version %llu was announced with other content",
+	if (gw_digest_is_zero(&m->manifest[anchor][version]))
+		m->manifest[anchor][version] = *id;
+	ck_assert_msg(gw_digest_equal(&m->manifest[anchor][version], id), "version %llu was announced with other content",
 		      (unsigned long long)version);
 }
 
@@ -50,7 +50,7 @@ static void hear(struct mesh *m, const struct daemon_world *w, size_t *heard)
 		if (s->kind == GW_EV_DISK_FULL)
 			continue;
 		if (s->kind == GW_EV_MANIFEST) {
-			hear_version(m, s->manifest.to, &s->manifest.id);
+			hear_version(m, s->manifest.kind == GW_KIND_ANCHOR, s->manifest.to, &s->manifest.id);
 			continue;
 		}
 		ck_assert_int_eq(s->kind, GW_EV_HEAD);
@@ -59,9 +59,10 @@ static void hear(struct mesh *m, const struct daemon_world *w, size_t *heard)
 		m->sequence = s->head.sequence;
 		m->newest = s->head.newest;
 		m->any = 1;
-		hear_version(m, s->head.newest, &s->head.manifest);
+		hear_version(m, gw_digest_equal(&s->head.manifest, &s->head.anchors[s->head.anchor_count - 1].manifest),
+			     s->head.newest, &s->head.manifest);
 		for (uint32_t i = 0; i < s->head.anchor_count; i++)
-			hear_version(m, s->head.anchors[i].to, &s->head.anchors[i].manifest);
+			hear_version(m, 1, s->head.anchors[i].to, &s->head.anchors[i].manifest);
 	}
 }
 
@@ -186,6 +187,8 @@ static struct gw_publish_result publish(struct life *l, struct mesh *m, int mode
 	(void)snprintf(path, sizeof path, "/v%d", model);
 	if (door == NEW_RUN && model >= 2)
 		req = (struct gw_publish_request){.path = path, .run_name = "new", .has_version = 1, .version = (uint64_t)model};
+	if (door == ANCHOR && model == 1)
+		req = (struct gw_publish_request){.path = path, .anchor = 1, .has_version = 1, .version = 1};
 	res = door == PUT && model ? put(l, model) : ask(l, &req);
 	if (!crash_fs_dead(l->disk))
 		hear(m, &l->w, &l->heard);
@@ -211,7 +214,7 @@ static int check_object(void *ctx, const struct gw_digest *id)
 	ck_assert_int_eq(gw_store_manifest(c->l->w.store, id, &p, &n), 0);
 	ck_assert_int_eq(gw_root_open_manifest(&c->l->w.root, p, n, &m, NULL), 0);
 	ck_assert_uint_lt(m.to, VERSIONS);
-	ck_assert(gw_digest_equal(&c->m->manifest[m.to], id)); /* nothing that was not announced */
+	ck_assert(gw_digest_equal(&c->m->manifest[m.kind == GW_KIND_ANCHOR][m.to], id)); /* nothing that was not announced */
 	ck_assert_int_eq(gw_object_open(&o, c->l->w.store, &m, p, n, NULL), 0);
 	for (uint32_t i = 0; i < gw_object_pieces(o); i++)
 		ck_assert_int_eq(gw_object_check(o, i, 1), 0);
@@ -231,7 +234,7 @@ static void check(struct life *l, const struct mesh *m)
 
 	ck_assert_int_eq(gw_store_list(l->w.store, check_object, &c), 0);
 	for (int v = 0; v < VERSIONS; v++)
-		announced += !gw_digest_is_zero(&m->manifest[v]);
+		announced += (size_t)(!gw_digest_is_zero(&m->manifest[0][v]) + !gw_digest_is_zero(&m->manifest[1][v]));
 	ck_assert_uint_eq(c.n, announced);
 	if (!m->any)
 		return;
@@ -334,7 +337,7 @@ static void every_operation(enum harm harm)
 	static const struct {
 		enum door door;
 		int last;
-	} cases[] = {{FOLDER, 0}, {FOLDER, 1}, {PUT, 2}, {NEW_RUN, 2}};
+	} cases[] = {{FOLDER, 0}, {FOLDER, 1}, {PUT, 2}, {NEW_RUN, 2}, {ANCHOR, 1}};
 
 	for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
 		/* Of the longer stories one operation in some, unless all are asked for. */

@@ -17,7 +17,7 @@ def expect_passed_on(costs: dict[str, str], want: list[bool]) -> None:
         fleet.start_mesh()
         for version, folder in enumerate(versions):  # the first has links made
             before = lab.forwarder.settled()
-            size = fleet.trainer.publish(POLICY, folder, anchor=True)["object_bytes"]
+            size = fleet.trainer.publish(POLICY, folder, anchor=True, as_is=True)["object_bytes"]
             lab.wait("all have it", 60, lambda: all(h.holds(POLICY, version) for h in fleet.islands))
         crossed = {way: n - before.get(way, 0) for way, n in lab.forwarder.settled().items()}
         eu, us, ap = (sum(n for (source, _), n in crossed.items() if source == r) / size for r in lab.regions)

@@ -83,7 +83,7 @@ class Story:
         self.liar = h
 
     def publish(self, n: int) -> Json:
-        self.newest = self.trainer.publish(POLICY, self.lab.root / "series" / f"v{n % 2}", anchor=True)
+        self.newest = self.trainer.publish(POLICY, self.lab.root / "series" / f"v{n % 2}", anchor=True, as_is=True)
         return self.newest
 
     def identity(self, h: Host) -> str:

@@ -155,7 +155,7 @@ class Kills(Fleet):
     def large_round(self, number: int, version: int) -> None:
         victim = self.rng.choice(self.there)
         start = time.monotonic()
-        p = self.trainer.publish(BIG, self.lab.root / "large" / f"v{version % 2}", anchor=True)
+        p = self.trainer.publish(BIG, self.lab.root / "large" / f"v{version % 2}", anchor=True, as_is=True)
         m = self.strike(victim, BIG, p["version"], self.rng.uniform(0, 1.6))
         for h in self.there:
             self.lab.wait(f"{h.name} holds large version {p['version']}", 60, lambda: h.holds(BIG, p["version"]))

@@ -193,7 +193,7 @@ class Story:
         before = self.nginx.sent()
         self.trainer.publish(POLICY, VERSIONS[2], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 3)
-        self.trainer.publish(POLICY, VERSIONS[3], anchor=True)
+        self.trainer.publish(POLICY, VERSIONS[3], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 4)
         expect("bytes that the server sent meanwhile", self.nginx.sent(), before)
         reached = self.wait_folder(4)

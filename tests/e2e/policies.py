@@ -58,7 +58,7 @@ class Shared:
         self.cap(hosts, key, "200K")
         time.sleep(1)
         begin = time.monotonic()
-        version = trainer.publish(ONE, self.lab.root / "s" / folder, anchor=True)["version"]
+        version = trainer.publish(ONE, self.lab.root / "s" / folder, anchor=True, as_is=True)["version"]
         time.sleep(5)
         if any(h.holds(ONE, version) for h in self.both + self.one):
             raise Failed("4 MB crossed a border of 200 KB a second within 5 s")

@@ -77,7 +77,7 @@ def test() -> None:
         for e in fleet.engines.values():
             e.kill()
         fleet.folders[4] = versions[0]
-        fleet.trainer.publish(POLICY, versions[0], anchor=True)
+        fleet.trainer.publish(POLICY, versions[0], anchor=True, as_is=True)
         for h in fleet.islands:
             lab.wait(f"{h.name} has a checkpoint of version 4", 20, lambda: folder_version(h) == 4)
             fleet.engines[h.name].checkpoint = old[h.name]

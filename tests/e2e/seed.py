@@ -15,7 +15,7 @@ def collects(host: Host, w: Weights) -> None:
 
     check(seed(host, "status")["version"] is None and not seed(host, "gc")["objects"], "something before the first version")
     for n in range(8):
-        seed(host, "publish", w.step().save(host.lab.root / "w"), "--run-name", "first", *(["--anchor"] if n in (3, 5) else []))
+        seed(host, "publish", w.step().save(host.lab.root / "w"), "--run-name", "first", *(["--anchor", "--as-is"] if n in (3, 5) else []))
     s = seed(host, "status")
     check((s["version"], s["run_name"], s["objects"], [a["to"] for a in s["anchors"]]) == (7, "first", 8, [3, 5]), f"status: {s}")
     ends(host, 0, ["version  7", "anchor   5", "8 objects"], "seed", "status")

@@ -38,7 +38,7 @@ class Story:
 
     def stop_for(self, seconds: float, number: int, removed: bool) -> None:
         stopped, others = self.relays[0], self.relays[1:]
-        version = self.trainer.publish(POLICY, self.lab.root / "s" / f"v{number}", anchor=True)["version"]
+        version = self.trainer.publish(POLICY, self.lab.root / "s" / f"v{number}", anchor=True, as_is=True)["version"]
         time.sleep(1)
         stopped.process.send(signal.SIGSTOP)
         start = time.monotonic()

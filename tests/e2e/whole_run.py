@@ -80,13 +80,13 @@ def play(lab: WanLab) -> None:
     lab.wait("the region has the newest anchor and cumulative patch", 180,
              lambda: sum(shortcuts(h) == shortcuts(trainer) for h in hosts) >= (1 if OLD_TRAINER or REBUILD else 3))
     after = lab.far.crossed()["us"]
-    made = logged(trainer, "anchor published") - 1, logged(trainer, "cumulative patch published")
+    anchors, skips = max(0, logged(trainer, "event=anchor_published") - 1), logged(trainer, "event=skip_published")
     stored = max(sum(o["bytes"] for o in h.objects(POLICY)) for h in hosts)
     print(f"RESULT run.border {(after.into - before.into) / sent:.3f} of_steps out={(after.out - before.out) / sent:.3f} "
-          f"steps={STEPS} step_bytes={sent // STEPS} anchor_bytes={anchor_bytes} anchors={made[0]} skips={made[1]} "
+          f"steps={STEPS} step_bytes={sent // STEPS} anchor_bytes={anchor_bytes} anchors={anchors} skips={skips} "
           f"rebuilt={max(logged(h, ' rebuilt') for h in hosts)} failed={sum(logged(h, 'cannot rebuild') for h in hosts)} "
           f"stored_bytes={stored}")
-    if not sum(made):
+    if shortcuts(trainer) == {(0, 0)}:
         raise Failed("the run was too short for an anchor or a cumulative patch")
     if stored > 3 * anchor_bytes + 330 * sent // STEPS:
         raise Failed(f"a host stores {stored} bytes, which is more than three anchors and the patches that all hosts keep")

@@ -1,6 +1,6 @@
 libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publish.h \
 	src/daemon/publish/model_limits.c src/daemon/publish/model_limits.h src/daemon/publish/rebuilder.c \
-	src/daemon/publish/rebuilder.h \
+	src/daemon/publish/rebuilder.h src/daemon/publish/publish_anchor.c src/daemon/publish/publish_anchor.h \
 	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h src/daemon/publish/publish_base.c \
 	src/daemon/publish/publish_base.h src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h \
 	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h src/daemon/publish/publish_mirror.c \

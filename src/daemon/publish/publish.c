@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "daemon/publish/publish_anchor.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
@@ -22,6 +23,7 @@ struct task {
 	struct gw_job job;
 	struct gw_publisher *p;
 	struct gw_publish_job work;
+	struct gw_publish_job anchor; /* has signed_bytes if it accompanies the patch that `work` made */
 	char *source, *spare, *mirror;
 	char run_name[GW_RUN_NAME_MAX + 1];
 	uint64_t spare_version;
@@ -117,7 +119,7 @@ void gw_publisher_renew(void *ctx)
 
 /* --- publishing --- */
 
-void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
+static void post_manifest(struct gw_publisher *p, const struct gw_publish_job *j)
 {
 	struct gw_manifest m;
 	struct gw_event ev = {.kind = GW_EV_MANIFEST, .host = GW_HOST_SELF, .manifest = &m,
@@ -126,6 +128,11 @@ void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
 	if (gw_root_open_manifest(p->cfg.root, j->signed_bytes, j->signed_n, &m, NULL))
 		return; /* new() refuses a release key that the root does not allow */
 	p->cfg.sink.put(p->cfg.sink.ctx, &ev);
+}
+
+void gw_publisher_tell(struct gw_publisher *p, const struct gw_publish_job *j)
+{
+	post_manifest(p, j);
 	announce(p);
 }
 
@@ -165,6 +172,9 @@ int gw_publisher_end_doubt(struct gw_publisher *p, struct gw_diag *why)
 		return gw_diag_wrap(why, err, "cannot write the publication record of policy %s", p->cfg.policy);
 	if (p->in_doubt)
 		gw_publisher_discard(p, &p->doubtful.manifest, p->doubtful.to);
+	if (!gw_digest_is_zero(&p->doubtful_anchor))
+		(void)gw_store_drop(p->cfg.store, &p->doubtful_anchor, NULL);
+	p->doubtful_anchor = (struct gw_digest){0};
 	p->in_doubt = 0;
 	return 0;
 }
@@ -183,7 +193,8 @@ static void tell_phases(struct task *t)
 /* The record makes the version published; folders that it replaces go after it. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
-	const struct gw_publish_result *made = &t->work.result;
+	const struct gw_publish_result *made = &t->work.result, *beside = t->anchor.signed_bytes ? &t->anchor.result : NULL;
+	const struct gw_publish_result *anchor = t->work.anchor ? made : beside;
 	struct gw_publish_record r = p->rec;
 	int err;
 
@@ -196,24 +207,32 @@ static int settle(struct gw_publisher *p, struct task *t)
 		memcpy(r.run_name, t->run_name, sizeof r.run_name);
 	r.newest = t->work.to;
 	r.manifest = made->manifest;
-	if (t->work.anchor)
-		gw_publish_record_anchor(&r, &r.manifest, r.newest);
+	if (anchor)
+		gw_publish_record_anchor(&r, &anchor->manifest, r.newest);
 	err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
 		gw_publisher_take_back(p, &made->manifest, t->work.new_run ? NO_VERSION : t->work.to);
+		if (beside && p->in_doubt)
+			p->doubtful_anchor = beside->manifest;
+		else if (beside)
+			(void)gw_store_drop(p->cfg.store, &beside->manifest, NULL);
 		t->work.result.in_doubt = p->in_doubt;
 		return err;
 	}
 	p->rec = r;
-	if (t->work.anchor) {
-		p->way = (struct gw_shortcut_way){.anchor_bytes = made->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
+	if (anchor) {
+		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
 		p->anchored_ns = p->given_ns = 0;
 	} else {
 		gw_shortcut_step(&p->way, made->object_bytes);
 	}
 	gw_publisher_add_base(p, r.newest);
 	gw_publisher_tidy(p);
-	gw_publisher_tell(p, &t->work);
+	if (beside) {
+		post_manifest(p, &t->work);
+		gw_publisher_log(p, GW_LOGGED(anchor_published), r.newest, beside->object_bytes);
+	}
+	gw_publisher_tell(p, beside ? &t->anchor : &t->work);
 	tell_phases(t);
 	gw_publisher_shorten(p);
 	return 0;
@@ -224,7 +243,7 @@ static int task_work(struct gw_job *job, unsigned worker)
 	struct task *t = (struct task *)(void *)job;
 
 	(void)worker;
-	return gw_publish_job_run(&t->work);
+	return gw_publish_with_anchor(&t->work, &t->anchor);
 }
 
 /* Who asked is told too; this is for whoever reads the log later. */
@@ -262,8 +281,11 @@ static void log_result(struct gw_publisher *p, const struct gw_publish_job *j)
 static void task_end(struct task *t, int err)
 {
 	t->work.result.err = err;
+	if (t->anchor.signed_bytes)
+		gw_publish_answer_with_anchor(&t->work.result, &t->anchor.result);
 	t->done(t->ctx, &t->work.result);
 	free(t->work.signed_bytes);
+	free(t->anchor.signed_bytes);
 	free(t->source);
 	free(t->spare);
 	free(t->mirror);

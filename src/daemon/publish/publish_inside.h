@@ -32,6 +32,7 @@ struct gw_publisher {
 	size_t head_n;
 	int in_doubt;             /* the disk may hold another record than `rec`: */
 	struct gw_head_entry doubtful; /* … with this as the newest */
+	struct gw_digest doubtful_anchor; /* that was made beside it, or zero */
 	struct gw_shortcuts *shortcuts;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
 	uint64_t bases[BASES_MAX];  /* versions whose folders may be there, or be made */

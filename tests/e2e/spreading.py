@@ -1,0 +1,96 @@
+#!/usr/bin/python3
+"""Steps do not wait for an anchor. The border is so slow that each anchor is replaced before it has crossed. The island
+beyond it starts from its own copy of the model. It must serve each step while the first anchor, a requested one and one that
+was made in the background are on their way. The test is skipped, saying why, where the kernel lets nobody make networks.
+"""
+import shutil
+import sys
+import time
+
+from common import BUILD, KEEP, main
+
+from demo import Engine
+from drift import Drift
+from fleet import POLICY, Fleet
+from mesh import Json
+from procs import Failed
+from wan.lab import WanLab
+from wan.regions import Missing, enter_own_network
+
+MBIT = 8  # an anchor would take 11 s if it had the border to itself
+
+
+class Story:
+    def __init__(self, lab: WanLab) -> None:
+        self.lab, self.fleet = lab, Fleet(lab, {"us": 1})
+        self.model = Drift(lab.tools, lab.root / "model", "16M", 0.002)
+        self.trainer, self.island = self.fleet.trainer, self.fleet.islands[0]
+        self.version = 0
+
+    def begin(self) -> None:
+        copy = shutil.copytree(self.model.folder, self.lab.root / "copy")
+        self.island.set("serve", checkpoint=str(copy))
+        self.island.set("limits", rebuild="no")
+        self.lab.start_first(self.trainer)
+        self.fleet.join(self.island)
+        self.fleet.publish(self.model.folder)
+        e = self.fleet.engines[self.island.name] = Engine(self.island, copy, ranks=1, opaque="")
+        self.lab.at_end.callback(e.kill)
+        e.start()
+        self.fleet.wait_served(0)
+
+    def publish(self, anchor: bool = False, changed: bool = True) -> Json:
+        said = self.trainer.publish(POLICY, self.model.step() if changed else self.model.folder, anchor=anchor)
+        self.version = said["version"]
+        self.fleet.folders[self.version] = self.model.folder
+        self.fleet.digests.clear()  # the directory has new content
+        return said
+
+    def anchors(self) -> list:
+        return [o for o in self.island.objects(POLICY) if o["from"] == o["to"]]
+
+    def steps_overtake(self, what: str, version: int) -> None:
+        self.lab.wait(f"{what} is on its way", 60, lambda: any(o["to"] == version and o["have"] for o in self.anchors()))
+        took = []
+        for _ in range(2):
+            self.fleet.wait_served(self.version)
+            began = time.monotonic()
+            self.publish()
+            self.fleet.wait_served(self.version)
+            took.append(time.monotonic() - began)
+        self.fleet.prove(self.version)
+        if any(o["to"] == version and o["have"] == o["pieces"] for o in self.anchors()):
+            raise Failed(f"version {self.version} was served only after {what} had arrived")
+        print(f"- steps were served within {max(took):.1f} s while {what} was spreading")
+
+    def newest_anchor(self) -> int:
+        said = self.lab.tools.json("seed", "status", "--policy", POLICY, "--run", str(self.trainer.sockets))
+        return int(said["anchors"][-1]["to"])
+
+    def play(self) -> None:
+        self.begin()
+        self.steps_overtake("the first anchor", 0)
+        for changed, what in ((True, "a requested anchor"), (False, "a requested anchor of unchanged weights")):
+            said = self.publish(anchor=True, changed=changed)
+            if not said["anchor"] or self.newest_anchor() != self.version:
+                raise Failed(f"an anchor was requested, but the answer is {said}")
+            self.steps_overtake(what, self.version)
+        requested, self.model.density = self.newest_anchor(), 0.1
+        while self.newest_anchor() == requested:
+            self.publish()
+        self.model.density = 0.002
+        self.steps_overtake("an anchor made in the background", self.newest_anchor())
+
+
+def test() -> None:
+    try:
+        enter_own_network()
+        with WanLab(BUILD, ["eu", "us"], [POLICY], mbit=MBIT, round_trip_ms=20, keep=KEEP) as lab:
+            Story(lab).play()
+    except Missing as e:
+        print(f"SKIP: no networks can be made here: {e}")
+        sys.exit(77)
+
+
+if __name__ == "__main__":
+    main(test)
