@@ -56,6 +56,16 @@ class Story:
         ends(self.host, 0, ["published version 7"], "seed", "publish", fewer, "--version", "7")
         self.arrives(7, without(w, NORM))
 
+    def too_large(self) -> None:
+        """The file is sparse, and encoding it would take hours."""
+        size, folder = 4_400_000_000_000, self.place()
+        header = json.dumps({"w": {"dtype": "U8", "shape": [size], "data_offsets": [0, size]}}).encode()
+        folder.mkdir()
+        (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(header)) + header)
+        os.truncate(folder / "model.safetensors", 8 + len(header) + size)
+        for options in (["--run-name", "large"], ["--as-is"], ["--as-is", "--anchor"]):
+            ends(self.host, 1, ["the limit is 4398046511104"], "seed", "publish", folder, *options)
+
     def torn(self) -> None:
         w = Weights(SPECS)
         self.begin(w)
@@ -129,7 +139,7 @@ class Story:
 def test() -> None:
     with trainer_host() as host:
         s = Story(host)
-        for part in (s.coverage, s.torn, s.tied, s.deltas):
+        for part in (s.coverage, s.too_large, s.torn, s.tied, s.deltas):
             part()
             print(f"- {part.__name__}")
 

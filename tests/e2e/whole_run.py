@@ -13,6 +13,7 @@ With any of the last three, the figure is printed but not judged.
 """
 import os
 import sys
+from functools import partial
 from pathlib import Path
 
 from common import BUILD, KEEP, main
@@ -74,9 +75,9 @@ def play(lab: WanLab) -> None:
     before, sent = lab.far.crossed()["us"], 0
     for version in range(1, STEPS + 1):
         sent += fleet.publish(model.step())["object_bytes"]
-        lab.wait(f"version {version} has crossed", 60, lambda: hosts[0].holds(POLICY, version), every=0.02)
-    for h in serving:
-        lab.wait(f"{h.name} serves the newest version", 60, lambda: h.served() == STEPS)
+        lab.wait(f"version {version} has crossed", 60, partial(hosts[0].holds, POLICY, version), every=0.02)
+    fleet.there = serving
+    fleet.wait_served(STEPS)
     lab.wait("the region has the newest anchor and cumulative patch", 180,
              lambda: sum(shortcuts(h) == shortcuts(trainer) for h in hosts) >= (1 if OLD_TRAINER or REBUILD else 3))
     after = lab.far.crossed()["us"]

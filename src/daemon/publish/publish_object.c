@@ -93,7 +93,8 @@ static int hash_pieces(struct object *o)
 	o->piece_bytes = gw_piece_bytes_for(o->bytes);
 	n = (o->bytes + o->piece_bytes - 1) / o->piece_bytes;
 	if (o->bytes > GW_OBJECT_MAX_BYTES)
-		return gw_diag_set(&j->result.why, GW_ELIMIT, "the patch or anchor has %llu bytes, but the limit is %llu",
+		return gw_diag_set(&j->result.why, GW_ELIMIT,
+				   "the patch or anchor has %llu bytes, but the limit is %llu",
 				   (unsigned long long)o->bytes, GW_OBJECT_MAX_BYTES);
 	o->pieces = (uint32_t)n;
 	o->digests = malloc(32 * (size_t)n);
@@ -164,17 +165,23 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	}
 }
 
+static int has_same_bytes(const struct gw_manifest *a, const struct gw_manifest *b)
+{
+	return a->object_bytes == b->object_bytes && a->piece_bytes == b->piece_bytes && a->digests && b->digests &&
+	       a->digest_count == b->digest_count && !memcmp(a->digests, b->digests, 32 * (size_t)a->digest_count);
+}
+
 /* Replaces m, which describes what was built, with the given manifest if that describes the same bytes. */
 static int adopt(struct gw_publish_job *j, struct gw_manifest *m)
 {
 	const struct gw_manifest built = *m;
 	int err = gw_root_open_manifest(j->root, j->signed_bytes, j->signed_n, m, &j->result.why);
 
-	if (err || (m->object_bytes == built.object_bytes && m->piece_bytes == built.piece_bytes &&
-		    m->digest_count == built.digest_count && !memcmp(m->digests, built.digests, 32 * (size_t)m->digest_count)))
+	if (err || has_same_bytes(m, &built))
 		return err;
-	return gw_diag_set(&j->result.why, GW_EDIGEST,
-			   "this host encodes it differently; the publisher may run another release of Godwit or libzstd");
+	return gw_diag_set(
+		&j->result.why, GW_EDIGEST,
+		"this host encodes it differently; the publisher may run another release of Godwit or libzstd");
 }
 
 static int sign_and_store(struct object *o, const struct gw_patch_info *info, const struct gw_wr *table)
@@ -187,8 +194,9 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info, co
 	fill_manifest(o, info, table, &m);
 	err = hash_leaves(o, &m, leaf_digests);
 	if (!err)
-		err = j->rebuilds ? adopt(j, &m)
-				  : gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
+		err = j->rebuilds
+			      ? adopt(j, &m)
+			      : gw_manifest_sign_by(&m, &j->release, &j->signed_bytes, &j->signed_n, &j->result.why);
 	if (err)
 		return gw_diag_set(&j->result.why, err, "cannot sign the manifest: %s", gw_err_text(err));
 	err = gw_draft_commit(j->draft, &m, j->signed_bytes, j->signed_n, m.table_pieces ? o->digests : NULL,
@@ -263,8 +271,10 @@ int gw_publish_patch_open(struct gw_publish_job *j, const char *path, struct gw_
 		err = gw_fs_map(j->fs, f, bytes);
 		gw_fs_close(j->fs, f);
 	}
-	if (err)
-		return gw_diag_set(&j->result.why, err, "cannot read %s: %s", path, gw_err_text(err));
+	if (err) {
+		(void)gw_diag_set(&j->result.why, err, "cannot read %s: %s", path, gw_err_text(err));
+		return err;
+	}
 	err = bytes->n < j->draft_offset
 		      ? GW_ETRUNC
 		      : gw_patch_open(pt, bytes->p + j->draft_offset, bytes->n - j->draft_offset, &j->result.why);

@@ -1,4 +1,5 @@
 /* Declarations and plans: limits, owners and copies, cover, digest. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -334,6 +335,38 @@ START_TEST(plans_that_are_refused)
 }
 END_TEST
 
+/* Each of two ranks has half of the rows of every tensor, in one segment of 2 TB. */
+START_TEST(a_model_of_four_terabytes_has_a_plan)
+{
+	const uint32_t tensors = _i ? 40000 : 1;
+	const uint64_t cols = 10000, rows = 200000000 / tensors, half = rows / 2 * cols * 2;
+	const struct gw_plan_tensor *last;
+	struct gw_refusal no;
+	struct gw_decl *d[2];
+	struct gw_plan *p;
+	char name[16];
+	int err = 0;
+
+	for (uint32_t r = 0; r < 2; r++) {
+		d[r] = begin(r, 2, tensors * half);
+		for (uint32_t i = 0; i < tensors; i++) {
+			(void)snprintf(name, sizeof name, "%u", i);
+			err |= tensor(d[r], name, GW_DT_BF16, rows, cols);
+		}
+		for (uint32_t i = 0; i < tensors; i++)
+			err |= map(d[r], i, cols, i * half, r * rows / 2, (r + 1) * rows / 2, 0, cols);
+		ck_assert_int_eq(err, 0);
+		end(d[r], tensors, tensors, 0);
+	}
+	ck_assert_int_eq(plan_of_two(d[0], d[1], &p, &no), 0);
+	last = gw_plan_find(p, name);
+	ck_assert_uint_eq(last->elements * 2 * tensors, 4000000000000);
+	ck_assert_int_eq(last->opaque, GW_OPAQUE_NONE);
+	ck_assert_uint_eq(last->part_n, 2);
+	gw_plan_free(p);
+}
+END_TEST
+
 START_TEST(opaque_and_unused)
 {
 	struct gw_decl *a = begin(0, 2, 4096), *b = begin(1, 2, 4096);
@@ -444,7 +477,9 @@ TCase *engine_plan_tests(void)
 	tcase_add_test(t, layouts_are_strict);
 	tcase_add_loop_test(t, each_element_has_one_owner, 0, 3);
 	tcase_add_test(t, plans_that_are_refused);
+	tcase_add_loop_test(t, a_model_of_four_terabytes_has_a_plan, 0, 2);
 	tcase_add_test(t, opaque_and_unused);
 	tcase_add_test(t, the_digest_is_the_pages);
+	tcase_set_timeout(t, 60);
 	return t;
 }
