@@ -88,12 +88,19 @@ class Mixed:
         summary = h.health(POLICY)["summary"]
         return [summary[k] for k in ("hosts", "serving_head", "poisoned", "unreachable")] == [5, 3, 0, 0]
 
+    def remembers(self, h: Host) -> bool:
+        """Version 1 was served before the first restart, so its entries have passed through the files of both builds."""
+        answers = [self.lab.tools.json("ledger", "--version", str(v), "--run", str(h.sockets), ok=(0, 8)) for v in (1, self.newest)]
+        return all(not a["partial"] and a["versions"][0]["serving_ms"]["hosts"] == 3 for a in answers)
+
     def settle(self) -> None:
         self.publish()
         self.fleet.wait_served(self.newest)
         self.fleet.prove(self.newest)
         for h in self.lab.hosts:
             self.lab.wait(f"health on {h.name} shows all serving version {self.newest}", 60, lambda: self.sees_all(h), every=0.3)
+        for h in (self.trainer, self.islands[0]):
+            self.lab.wait(f"the ledger on {h.name} has the entries of all islands", 60, lambda: self.remembers(h), every=0.3)
 
     def install(self, h: Installed, tools: Tools) -> None:
         h.stop()
