@@ -28,7 +28,8 @@ class Model:
         must_run(tools.synth, root / "series", "--bytes", int(size), "--steps", 1, "--density", DENSITY)
         self.tools, self.root = tools, root
         self.bytes: int = sum(bits.nbytes for bits in tensors(self.folder(0)).values())
-        self.digests: dict[Path, str] = {}
+        # These are the hashes of the weights in an engine that loads each version without Godwit.
+        self.digests = [json.loads(must_run(tools.engine, "--checkpoint", self.folder(v), "--digest"))["digest"] for v in (0, 1)]
 
     def folder(self, version: int) -> Path:
         return self.root / "series" / f"v{version % 2}"
@@ -47,10 +48,3 @@ class Model:
         """Reads the version into the page cache, where it would be if a trainer had just written it."""
         for bits in tensors(self.folder(version)).values():
             bits[::4096].max()
-
-    def digest(self, version: int) -> str:
-        """The hash of the weights in an engine that loads this version without Godwit."""
-        folder = self.folder(version)
-        if folder not in self.digests:
-            self.digests[folder] = json.loads(must_run(self.tools.engine, "--checkpoint", folder, "--digest"))["digest"]
-        return self.digests[folder]

@@ -74,7 +74,7 @@ class Island:
 
     def verify(self, model: Model, version: int) -> None:
         answer = self.ask("gen 0")
-        check((answer["version"], answer["digest"]) == (version, model.digest(version)),
+        check((answer["version"], answer["digest"]) == (version, model.digests[version % 2]),
               f"the weights of {self.host.name} are not those of version {version}: {answer}")
 
     def remove(self) -> None:
