@@ -6,10 +6,7 @@
 #include "base/num.h"
 #include "engine/map.h"
 #include "engine/stage_ahead.h"
-#include "engine/stage_put.h"
-#include "engine/stage_tile.h"
-
-enum { BATCH_PER_WORKER = 4 };
+#include "engine/stage_batch.h"
 
 struct staging {
 	struct gw_stage *s;
@@ -18,13 +15,8 @@ struct staging {
 	struct gw_list_build **builds; /* one a rank */
 	struct gw_overlay *over;       /* one a rank, or NULL */
 	struct gw_ahead *ahead;        /* what devices decode themselves */
-	struct gw_stage_worker *workers;
 	const struct gw_plan_window *only; /* the window that is staged by itself, or NULL: all that hold a change */
-	/* the batch at hand */
-	struct gw_stage_tile *tiles;
-	struct gw_stage_result *results;
-	size_t batch_max;
-	struct gw_stage_put put;
+	struct gw_stage_batch *batch;
 };
 
 /* --- what may not be patched in place --- */
@@ -97,41 +89,6 @@ static int check_kept(const struct gw_stage *s, struct gw_refusal *no)
 
 /* --- tensors --- */
 
-static int put_result(struct staging *g, const struct gw_plan_tensor *t, const struct gw_stage_result *r)
-{
-	int err = 0;
-
-	if (g->only)
-		return gw_stage_put(&g->put, g->only, r, g->builds[g->only->rank], &g->s->records, g->no);
-	for (size_t i = 0; !err && i < t->window_n; i++)
-		err = gw_stage_put(&g->put, &t->windows[i], r, g->builds[t->windows[i].rank], &g->s->records, g->no);
-	return err;
-}
-
-static int run_tile(void *arg, size_t i, unsigned worker)
-{
-	struct staging *g = arg;
-
-	return gw_stage_tile_run(&g->tiles[i], &g->workers[worker], &g->results[i]);
-}
-
-/* n tiles side by side, then their changes into the lists, in order. */
-static int run_batch(struct staging *g, const struct gw_plan_tensor *t, size_t n, uint64_t lane[2])
-{
-	int err;
-
-	memset(g->results, 0, n * sizeof *g->results);
-	err = g->s->pool->run(g->s->pool, n, run_tile, g);
-	for (size_t i = 0; i < n; i++) {
-		if (!err)
-			err = put_result(g, t, &g->results[i]);
-		lane[0] += g->results[i].lane[0];
-		lane[1] += g->results[i].lane[1];
-		free(g->results[i].block);
-	}
-	return err;
-}
-
 /* Chunk i of a WHOLE tensor as a rectangle: rows of the parts' length where it is cut so, else one long row. */
 static void chunk_rect(const struct gw_plan_tensor *t, uint32_t i, struct gw_tile_rect *r)
 {
@@ -144,78 +101,42 @@ static void chunk_rect(const struct gw_plan_tensor *t, uint32_t i, struct gw_til
 		*r = (struct gw_tile_rect){.rows = 1, .col0 = first, .cols = n, .tensor_cols = t->elements};
 }
 
-static int finished_lane(const struct staging *g, const struct gw_patch_tensor *p, const uint64_t lane[2],
-			 struct gw_refusal *no)
-{
-	uint64_t want[2] = {p->print_new[0], p->print_new[1]};
-
-	if (p->kind == GW_TENSOR_CHANGED) { /* the tiles say what is added to the old one */
-		want[0] -= p->print_old[0];
-		want[1] -= p->print_old[1];
-	}
-	if (want[0] == lane[0] && want[1] == lane[1])
-		return 0;
-	return gw_refuse(no, GW_EFINGERPRINT, p->name,
-			 "tensor %s: patching the weights in memory does not give the fingerprint of version %llu",
-			 p->name, (unsigned long long)g->s->to);
-}
-
 /* A tile that neither the patch nor a staged list changes needs no reading. */
 static int left_alone(const struct staging *g, const struct gw_patch_tensor *p, uint32_t tile)
 {
 	return p && !g->over && gw_tile_mode(g->s->patch, p, tile) == GW_MODE_NONE;
 }
 
-/* Why a tensor came to nothing. The patch's bytes were verified: what does not decode has another base. */
-static int refuse_tensor(const struct staging *g, const char *name, int err, struct gw_refusal *no)
-{
-	if (err != GW_EDIGEST)
-		return gw_refuse(no, err, name, "tensor %s: %s", name, gw_err_text(err));
-	return gw_refuse(no, GW_EBASE, name,
-			 "tensor %s: the elements that the patch changes do not match version %llu in the engine's "
-			 "memory",
-			 name, (unsigned long long)g->s->from);
-}
-
-/* What the patch changes of p's companion, which is held as the tensor itself is. */
-static int hot_of(struct staging *g, const struct gw_patch_tensor *p, struct gw_hot **hot, struct gw_refusal *no)
+/* The plan's tensor of p's companion, which is held as the tensor itself is. */
+static int find_companion(struct staging *g, const struct gw_patch_tensor *p, const struct gw_plan_tensor **out,
+			  struct gw_refusal *no)
 {
 	const struct gw_patch_tensor *c = p ? p->companion : NULL;
-	const struct gw_plan_tensor *t = c ? gw_plan_find(g->s->plan, c->name) : NULL;
 	int err;
 
-	*hot = NULL;
-	if (!c)
+	*out = c ? gw_plan_find(g->s->plan, c->name) : NULL;
+	if (!c || (*out && (*out)->opaque == GW_OPAQUE_NONE))
 		return 0;
-	if (!t || t->opaque != GW_OPAQUE_NONE)
-		return gw_refuse(no, GW_EOPAQUE, p->name,
-				 "tensor %s cannot be decoded: it depends on tensor %s, which the engine does not "
-				 "hold", p->name,
-				 c->name);
-	err = gw_hot_new(hot, c->elements);
-	for (uint32_t i = 0; !err && i < c->tiles; i++) {
-		struct gw_stage_tile tile = {.stage = g->s, .over = g->over, .tensor = t, .patch = c, .tile = i};
-
-		if (gw_tile_mode(g->s->patch, c, i) == GW_MODE_NONE)
-			continue;
-		gw_tiling_rect(&c->tiling, i, &tile.rect);
-		err = gw_stage_tile_hot(&tile, &g->workers[0], *hot);
-	}
-	return err ? refuse_tensor(g, c->name, err, no) : 0;
+	err = gw_stage_batch_flush(g->batch); /* what is wrong with an earlier tensor comes first */
+	if (err)
+		return err;
+	return gw_refuse(no, GW_EOPAQUE, p->name,
+			 "tensor %s cannot be decoded: it depends on tensor %s, which the engine does not hold", p->name,
+			 c->name);
 }
 
-static int run_tiles(struct staging *g, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p,
-		     const struct gw_hot *hot, struct gw_refusal *no)
+static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p,
+		      struct gw_refusal *no)
 {
+	struct gw_stage_tile tile = {.stage = g->s, .over = g->over, .tensor = t, .only = g->only, .patch = p};
 	int whole = p && p->kind == GW_TENSOR_WHOLE;
+	const struct gw_plan_tensor *companion;
 	struct gw_tiling tiling;
 	uint32_t tiles;
-	uint64_t lane[2] = {0, 0};
-	size_t n = 0;
-	int err = 0;
+	int err = find_companion(g, p, &companion, no);
 
-	if (t->elements == 0)
-		return 0;
+	if (err || t->elements == 0)
+		return err;
 	if (p && !whole)
 		tiling = p->tiling;
 	else if (!whole)
@@ -223,37 +144,23 @@ static int run_tiles(struct staging *g, const struct gw_plan_tensor *t, const st
 	if (err)
 		return gw_refuse(no, err, t->name, "tensor %s: %s", t->name, gw_err_text(err));
 	tiles = whole ? p->blob.chunks : tiling.count;
-	for (uint32_t i = 0; !err && i < tiles; i++) {
-		if (whole || !left_alone(g, p, i)) {
-			struct gw_stage_tile *tile = &g->tiles[n++];
-
-			*tile = (struct gw_stage_tile){.stage = g->s, .over = g->over, .tensor = t,
-						       .only = g->only, .patch = p, .hot = hot, .tile = i,
-						       .ready = gw_ahead_tile(g->ahead, t, i)};
-			if (whole)
-				chunk_rect(t, i, &tile->rect);
-			else
-				gw_tiling_rect(&tiling, i, &tile->rect);
-		}
-		if (n == g->batch_max || (n > 0 && i + 1 == tiles)) {
-			err = run_batch(g, t, n, lane);
-			n = 0;
-		}
-	}
-	if (err)
-		return refuse_tensor(g, t->name, err, no);
-	return p ? finished_lane(g, p, lane, no) : 0;
-}
-
-static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p,
-		      struct gw_refusal *no)
-{
-	struct gw_hot *hot;
-	int err = hot_of(g, p, &hot, no);
-
+	if (gw_ahead_replaces(g->ahead, t))
+		err = gw_stage_batch_flush(g->batch);
 	if (!err)
-		err = run_tiles(g, t, p, hot, no);
-	gw_hot_free(hot);
+		err = gw_stage_batch_begin_tensor(g->batch, &tile, companion);
+	for (uint32_t i = 0; !err && i < tiles; i++) {
+		if (!whole && left_alone(g, p, i))
+			continue;
+		tile.tile = i;
+		tile.ready = gw_ahead_tile(g->ahead, t, i);
+		if (whole)
+			chunk_rect(t, i, &tile.rect);
+		else
+			gw_tiling_rect(&tiling, i, &tile.rect);
+		err = gw_stage_batch_add(g->batch, &tile);
+	}
+	if (!err)
+		gw_stage_batch_end_tensor(g->batch);
 	return err;
 }
 
@@ -301,7 +208,7 @@ static int run_tensors(struct staging *g, struct gw_refusal *no)
 		if (err)
 			return err;
 	}
-	return 0;
+	return gw_stage_batch_flush(g->batch);
 }
 
 /* --- all of it --- */
@@ -310,7 +217,7 @@ static int make_lists(struct staging *g, struct gw_refusal *no)
 {
 	for (uint32_t i = 0; i < g->ranks; i++) {
 		struct gw_diag why = {""};
-		int err = gw_list_finish(g->builds[i], &g->s->lists[i], &why);
+		int err = gw_list_finish_on(g->builds[i], g->s->pool, &g->s->lists[i], &why);
 
 		if (err)
 			return gw_refuse(no, err, NULL, "cannot build the write list for rank %u: %s",
@@ -325,22 +232,18 @@ static int init(struct staging *g)
 	int err = 0;
 
 	g->ranks = gw_plan_ranks(s->plan);
-	g->batch_max = (size_t)g->s->pool->width * BATCH_PER_WORKER;
 	g->builds = calloc(g->ranks, sizeof *g->builds);
-	g->workers = calloc(g->s->pool->width, sizeof *g->workers);
-	g->tiles = calloc(g->batch_max, sizeof *g->tiles);
-	g->results = calloc(g->batch_max, sizeof *g->results);
 	if (s->over)
 		g->over = calloc(g->ranks, sizeof *g->over);
-	if (!g->builds || !g->workers || !g->tiles || !g->results || (s->over && !g->over))
+	if (!g->builds || (s->over && !g->over))
 		return GW_ENOMEM;
 	for (uint32_t i = 0; !err && i < g->ranks; i++) {
 		err = gw_list_build_new(&g->builds[i], s->mem[i], s->run, s->from, s->to, s->list_max_bytes);
 		if (!err && s->over)
 			err = gw_overlay_init(&g->over[i], s->over[i]);
 	}
-	for (unsigned i = 0; !err && i < g->s->pool->width; i++)
-		err = gw_stage_worker_init(&g->workers[i]);
+	if (!err)
+		err = gw_stage_batch_new(&g->batch, s, g->builds, g->no);
 	return err ? err : gw_ahead_new(&g->ahead, s, g->over);
 }
 
@@ -352,15 +255,10 @@ static void fini(struct staging *g)
 		if (g->over)
 			gw_overlay_free(&g->over[i]);
 	}
-	for (unsigned i = 0; g->workers && i < g->s->pool->width; i++)
-		gw_stage_worker_free(&g->workers[i]);
+	gw_stage_batch_free(g->batch);
 	gw_ahead_free(g->ahead);
 	free(g->builds);
 	free(g->over);
-	free(g->workers);
-	free(g->tiles);
-	free(g->results);
-	gw_stage_put_free(&g->put);
 }
 
 int gw_stage_run(struct gw_stage *s, struct gw_refusal *no)

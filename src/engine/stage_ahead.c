@@ -294,6 +294,11 @@ static void look_ahead(struct gw_ahead *a)
 	(void)a->s->pool->run(a->s->pool, gw_plan_ranks(plan), ask, a);
 }
 
+int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t)
+{
+	return a && a->to < gw_plan_tensors(a->s->plan) && t >= gw_plan_tensor(a->s->plan, a->to);
+}
+
 const struct gw_tile_changes *gw_ahead_tile(struct gw_ahead *a, const struct gw_plan_tensor *t, uint32_t tile)
 {
 	const struct gw_tile_changes *c;
@@ -301,7 +306,7 @@ const struct gw_tile_changes *gw_ahead_tile(struct gw_ahead *a, const struct gw_
 
 	if (!a)
 		return NULL;
-	if (a->to < gw_plan_tensors(a->s->plan) && t >= gw_plan_tensor(a->s->plan, a->to))
+	if (gw_ahead_replaces(a, t))
 		look_ahead(a);
 	while (a->next < a->n && (a->entries[a->next].tensor < t ||
 				  (a->entries[a->next].tensor == t && a->entries[a->next].tile < tile)))

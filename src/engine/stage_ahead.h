@@ -16,8 +16,9 @@ struct gw_ahead;
 /* *out is NULL where no device of the ranks decodes. over: one a rank, or NULL. */
 int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over);
 void gw_ahead_free(struct gw_ahead *a);
-/* The changes of a tile, until the next tensor is asked for; or NULL, as where a is. Tensors of the plan are asked for in
- * order, and tiles rising. */
+/* Whether asking for a tile of t would decode the next tensors, which frees all changes that were returned before. */
+int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t);
+/* The changes of a tile; or NULL, as where a is. Tensors of the plan are asked for in order, and tiles rising. */
 const struct gw_tile_changes *gw_ahead_tile(struct gw_ahead *a, const struct gw_plan_tensor *t, uint32_t tile);
 
 #endif

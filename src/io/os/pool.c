@@ -145,8 +145,11 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 	pthread_mutex_lock(&t->lock);
 	t->round = &r;
 	t->number++;
-	if (n > 1)
+	if (n > t->count)
 		pthread_cond_broadcast(&t->begin);
+	else
+		for (size_t i = 1; i < n; i++)
+			pthread_cond_signal(&t->begin);
 	work(t, &r, 0);
 	/* Whoever has not joined by now would find nothing to do: it is not waited for. */
 	t->round = NULL;

@@ -58,7 +58,7 @@ void gw_hot_free(struct gw_hot *h)
 void gw_hot_add(struct gw_hot *h, uint64_t element)
 {
 	assert(element < h->elements);
-	h->bits[element / 64] |= 1ull << element % 64;
+	(void)__atomic_fetch_or(&h->bits[element / 64], 1ull << element % 64, __ATOMIC_RELAXED);
 }
 
 /* Marks elements from … to - 1 of the tile. */

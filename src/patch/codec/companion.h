@@ -29,6 +29,7 @@ int gw_companion_fits(enum gw_dtype packed, uint64_t packed_elements, uint64_t c
 struct gw_hot;
 int gw_hot_new(struct gw_hot **out, uint64_t companion_elements);
 void gw_hot_free(struct gw_hot *h);
+/* Several threads may add at once. */
 void gw_hot_add(struct gw_hot *h, uint64_t element);
 
 /* The hot elements of a tile of the packed tensor: a bit each, in words of 64, the last word's rest 0. Returns bits, or

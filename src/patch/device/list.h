@@ -22,6 +22,7 @@
 #include <stdint.h>
 
 #include "base/err.h"
+#include "base/pool.h"
 
 enum { GW_LIST_RUN_MAX = 4096, GW_LIST_NIBBLE = 0 };
 #define GW_LIST_REACH ((uint64_t)1 << 62) /* no place ends behind this byte of a segment, so halves can be counted */
@@ -91,6 +92,21 @@ int gw_list_add(struct gw_list_build *b, uint32_t segment, unsigned width, const
 /* Writes the run table and header, last of all the state STAGED; *out is the memory given. GW_EDUPLICATE, and
  * the state stays BUILDING, where a byte is named twice. An empty list is fine. */
 int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, struct gw_diag *why);
+/* The same, with the checks and the checksum spread over a pool. */
+int gw_list_finish_on(struct gw_list_build *b, struct gw_pool *pool, const struct gw_list_header **out,
+		      struct gw_diag *why);
+
+/*
+ * Building one list on several threads. Each thread adds records to a draft, which is a builder with memory of its own,
+ * and cuts them off as a fragment, which leaves the draft empty. One thread then reserves room in the list for each
+ * fragment, in order. After that, any threads may fill in different fragments, but none may add or reserve meanwhile.
+ * All must be filled in before the list is finished. A fragment is released with free; it is NULL if it has no records.
+ */
+struct gw_list_fragment;
+int gw_list_draft_new(struct gw_list_build **out);
+int gw_list_cut(struct gw_list_build *draft, struct gw_list_fragment **out);
+int gw_list_reserve(struct gw_list_build *b, struct gw_list_fragment *f);
+void gw_list_fill(const struct gw_list_build *b, const struct gw_list_fragment *f);
 
 /* Checks everything that later code relies on: sizes, offsets, order inside runs, that every place lies in
  * its segment (sizes given), the check sum, and that no byte is named twice. For a list that came from

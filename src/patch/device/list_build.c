@@ -66,8 +66,29 @@ int gw_list_build_new(struct gw_list_build **out, struct gw_list_mem mem, const 
 	return 0;
 }
 
+static void *grow_draft(void *ctx, size_t n)
+{
+	const struct gw_list_build *b = ctx;
+
+	return realloc(b->p, n);
+}
+
+int gw_list_draft_new(struct gw_list_build **out)
+{
+	struct gw_list_build *b = calloc(1, sizeof *b);
+
+	if (!b)
+		return GW_ENOMEM;
+	b->mem = (struct gw_list_mem){b, grow_draft};
+	b->max = SIZE_MAX / 4;
+	*out = b;
+	return 0;
+}
+
 void gw_list_build_free(struct gw_list_build *b)
 {
+	if (b && b->mem.grow == grow_draft)
+		free(b->p);
 	if (b)
 		free(b->runs);
 	free(b);
@@ -87,6 +108,9 @@ static int push_run(struct gw_list_build *b, const struct gw_list_run *r)
 		b->run_cap = cap;
 	}
 	b->runs[b->h.run_count++] = *r;
+	b->h.records += r->count;
+	if (r->segment >= b->h.segment_count)
+		b->h.segment_count = r->segment + 1;
 	return 0;
 }
 
@@ -118,9 +142,6 @@ static int close_run(struct gw_list_build *b)
 	put_column(b, b->gaps, 2ull * r->count);
 	put_column(b, b->old_bits, (uint64_t)r->count * gw_list_unit(r->width));
 	put_column(b, b->new_bits, (uint64_t)r->count * gw_list_unit(r->width));
-	b->h.records += r->count;
-	if (r->segment >= b->h.segment_count)
-		b->h.segment_count = r->segment + 1;
 	r->count = 0;
 	return 0;
 }
@@ -211,7 +232,78 @@ int gw_list_add(struct gw_list_build *b, uint32_t segment, unsigned width, const
 	return b->err;
 }
 
+/* The runs' data follows the runs, and their data_at counts from its start. */
+struct gw_list_fragment {
+	uint64_t at, bytes; /* of the data in the list */
+	uint32_t run_count;
+	struct gw_list_run runs[];
+};
+
+int gw_list_cut(struct gw_list_build *draft, struct gw_list_fragment **out)
+{
+	struct gw_list_fragment *f;
+	size_t table;
+
+	*out = NULL;
+	if (!draft->err)
+		draft->err = close_run(draft);
+	if (draft->err || !draft->h.run_count)
+		return draft->err;
+	table = draft->h.run_count * sizeof *draft->runs;
+	f = malloc(sizeof *f + table + draft->at);
+	if (!f)
+		return draft->err = GW_ENOMEM;
+	*f = (struct gw_list_fragment){.bytes = draft->at, .run_count = draft->h.run_count};
+	memcpy(f->runs, draft->runs, table);
+	memcpy(f->runs + f->run_count, draft->p, f->bytes);
+	draft->at = 0;
+	draft->h.run_count = 0;
+	*out = f;
+	return 0;
+}
+
+static int reserve(struct gw_list_build *b, struct gw_list_fragment *f)
+{
+	int err = close_run(b);
+	uint64_t end = b->at + f->bytes;
+
+	if (err)
+		return err;
+	if (end > b->max || ((uint64_t)b->h.run_count + f->run_count) * sizeof *f->runs > b->max - end)
+		return GW_ELIMIT;
+	err = need(b, end);
+	f->at = b->at;
+	b->at = end;
+	for (uint32_t i = 0; !err && i < f->run_count; i++) {
+		struct gw_list_run r = f->runs[i];
+
+		r.data_at += f->at;
+		err = push_run(b, &r);
+	}
+	return err;
+}
+
+int gw_list_reserve(struct gw_list_build *b, struct gw_list_fragment *f)
+{
+	if (!b->err)
+		b->err = reserve(b, f);
+	return b->err;
+}
+
+void gw_list_fill(const struct gw_list_build *b, const struct gw_list_fragment *f)
+{
+	memcpy(b->p + f->at, f->runs + f->run_count, f->bytes);
+}
+
 int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, struct gw_diag *why)
+{
+	struct gw_pool serial = gw_pool_serial();
+
+	return gw_list_finish_on(b, &serial, out, why);
+}
+
+int gw_list_finish_on(struct gw_list_build *b, struct gw_pool *pool, const struct gw_list_header **out,
+		      struct gw_diag *why)
 {
 	struct gw_list_header *h;
 	uint64_t table;
@@ -231,10 +323,10 @@ int gw_list_finish(struct gw_list_build *b, const struct gw_list_header **out, s
 	b->h.bytes = b->at + table;
 	memcpy(b->p, &b->h, sizeof b->h);
 	h = (struct gw_list_header *)b->p;
-	b->err = gw_list_disjoint(h, why);
+	b->err = gw_list_disjoint(h, pool, why);
 	if (b->err)
 		return b->err;
-	gw_list_sum(h, h->check);
+	gw_list_sum_on(h, pool, h->check);
 	__atomic_store_n(&h->state, (uint32_t)GW_LIST_STAGED, __ATOMIC_RELEASE);
 	b->err = GW_ESTATE; /* finished: nothing more can be added */
 	*out = h;

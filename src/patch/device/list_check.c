@@ -141,34 +141,78 @@ out:
 	return err;
 }
 
-int gw_list_disjoint(const struct gw_list_header *h, struct gw_diag *why)
+enum { SPANS_PER_TASK = 64 };
+
+struct comparing {
+	const struct gw_list_header *h;
+	struct span *spans;
+	struct cluster {
+		size_t first, n; /* spans that interleave */
+		int err;
+	} *clusters;
+};
+
+static int find_spans(void *arg, size_t task, unsigned worker)
 {
-	struct span *spans = calloc(h->run_count ? h->run_count : 1, sizeof *spans);
-	size_t n = h->run_count, i, k;
+	const struct comparing *c = arg;
+	const size_t end = gw_min_u64((task + 1) * SPANS_PER_TASK, c->h->run_count);
 	int err = 0;
 
-	if (!spans)
-		return gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %u runs", h->run_count);
-	for (i = 0; i < n && !err; i++) {
+	(void)worker;
+	for (size_t i = task * SPANS_PER_TASK; i < end && !err; i++) {
+		struct span *s = &c->spans[i];
 		struct gw_list_part part;
 
-		spans[i].run = (uint32_t)i;
-		err = gw_list_part(h, (uint32_t)i, &part);
+		s->run = (uint32_t)i;
+		err = gw_list_part(c->h, (uint32_t)i, &part);
 		if (!err)
-			err = gw_list_part_span(&part, &spans[i].first, &spans[i].end);
+			err = gw_list_part_span(&part, &s->first, &s->end);
 		if (!err)
-			spans[i].segment = part.segment;
+			s->segment = part.segment;
 	}
+	return err;
+}
+
+static int compare_cluster(void *arg, size_t i, unsigned worker)
+{
+	const struct comparing *c = arg;
+
+	(void)worker;
+	return c->clusters[i].err = compare(c->h, c->spans + c->clusters[i].first, c->clusters[i].n, NULL);
+}
+
+int gw_list_disjoint(const struct gw_list_header *h, struct gw_pool *pool, struct gw_diag *why)
+{
+	const size_t n = h->run_count;
+	struct span *spans = calloc(n + 1, sizeof *spans);
+	struct comparing c = {h, spans, calloc(n / 2 + 1, sizeof *c.clusters)};
+	size_t clusters = 0;
+	int err;
+
+	if (!spans || !c.clusters) {
+		err = gw_diag_set(why, GW_ENOMEM, "write list: out of memory while comparing %u runs", h->run_count);
+		goto out;
+	}
+	err = pool->run(pool, gw_div_up(n, SPANS_PER_TASK), find_spans, &c);
+	if (err)
+		goto out;
 	qsort(spans, n, sizeof *spans, by_place);
 	/* Only runs that interleave can name a byte twice. */
-	for (i = 0; i < n && !err; i = k) {
+	for (size_t i = 0, k; i < n; i = k) {
 		uint64_t end = spans[i].end;
 
 		for (k = i + 1; k < n && spans[k].segment == spans[i].segment && spans[k].first < end; k++)
 			end = gw_max_u64(end, spans[k].end);
 		if (k - i > 1)
-			err = compare(h, spans + i, k - i, why);
+			c.clusters[clusters++] = (struct cluster){i, k - i, 0};
 	}
+	err = pool->run(pool, clusters, compare_cluster, &c);
+	/* The first cluster that failed is compared again, for the message. */
+	for (size_t i = 0; err && i < clusters; i++)
+		if (c.clusters[i].err && compare(h, spans + c.clusters[i].first, c.clusters[i].n, why))
+			break;
+out:
+	free(c.clusters);
 	free(spans);
 	return err;
 }
@@ -265,6 +309,7 @@ static int check_runs(const struct gw_list_header *h, const uint64_t *segment_by
 int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32_t segments, struct gw_diag *why)
 {
 	const struct gw_list_header *h = p;
+	struct gw_pool serial = gw_pool_serial();
 	uint64_t sum[2];
 	int err;
 
@@ -277,5 +322,5 @@ int gw_list_check(const void *p, size_t n, const uint64_t *segment_bytes, uint32
 	if (sum[0] != h->check[0] || sum[1] != h->check[1])
 		return gw_diag_set(why, GW_EDIGEST, "write list: the checksum does not match");
 	err = check_runs(h, segment_bytes, why);
-	return err ? err : gw_list_disjoint(h, why);
+	return err ? err : gw_list_disjoint(h, &serial, why);
 }

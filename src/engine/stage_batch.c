@@ -1,0 +1,377 @@
+#include "engine/stage_batch.h"
+
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "engine/stage_put.h"
+
+enum {
+	TASKS_PER_WORKER = 8,
+	/* A task takes tiles until it reaches one of these. The number of records is an estimate that bounds memory. */
+	TASK_TILES = 32,
+	TASK_ELEMENTS = 1024 * 1024,
+	TASK_RECORDS = 64 * 1024,
+	COMPANION_TASKS = 8, /* that share the tiles of one companion */
+};
+
+struct tensor {
+	struct tensor *next;
+	struct gw_stage_tile common;
+	const struct gw_plan_tensor *companion;
+	struct gw_hot *hot; /* what the patch changes of the companion */
+	uint64_t lane[2];
+	int ended;
+	atomic_int companion_err;
+};
+
+struct task {
+	struct {
+		struct tensor *tensor;
+		uint32_t index;
+		const struct gw_tile_changes *ready;
+		struct gw_tile_rect rect;
+		uint64_t lane[2];
+	} tiles[TASK_TILES];
+	unsigned count, done; /* if done < count, that tile failed */
+	uint64_t elements, expected_records, records;
+	const struct gw_refusal *refusal; /* of the worker that ran it */
+	int err;
+};
+
+struct worker {
+	struct gw_stage_worker tile;
+	struct gw_stage_put put;
+	struct gw_refusal refusal;
+	struct gw_list_build *drafts[]; /* one for each rank, made when first needed */
+};
+
+struct gw_stage_batch {
+	struct gw_stage *stage;
+	struct gw_list_build *const *lists;
+	struct gw_refusal *no;
+	uint32_t ranks;
+	struct worker **workers;     /* each made by its first task */
+	struct tensor *first, *last; /* whose fingerprints are not checked yet */
+	struct tensor **to_heat;     /* whose companions are not decoded yet */
+	size_t to_heat_count;
+	struct task *tasks;
+	struct gw_list_fragment **fragments; /* by task and rank */
+	size_t task_count, task_max;
+};
+
+/* --- on the workers --- */
+
+static int get_worker(struct gw_stage_batch *b, unsigned number, struct worker **out)
+{
+	struct worker *w = b->workers[number];
+
+	if (!w) {
+		w = calloc(1, sizeof *w + b->ranks * sizeof(struct gw_list_build *));
+		if (!w || gw_stage_worker_init(&w->tile)) {
+			free(w);
+			return GW_ENOMEM;
+		}
+		b->workers[number] = w;
+	}
+	*out = w;
+	return 0;
+}
+
+static int free_worker(void *arg, size_t i, unsigned worker)
+{
+	const struct gw_stage_batch *b = arg;
+	struct worker *w = b->workers[i];
+
+	(void)worker;
+	if (!w)
+		return 0;
+	for (uint32_t rank = 0; rank < b->ranks; rank++)
+		gw_list_build_free(w->drafts[rank]);
+	gw_stage_worker_free(&w->tile);
+	gw_stage_put_free(&w->put);
+	free(w);
+	return 0;
+}
+
+static int decode_companion(void *arg, size_t i, unsigned worker)
+{
+	struct gw_stage_batch *b = arg;
+	struct tensor *t = b->to_heat[i / COMPANION_TASKS];
+	const struct gw_patch_tensor *c = t->common.patch->companion;
+	struct gw_stage_tile tile = {.stage = b->stage, .over = t->common.over, .tensor = t->companion, .patch = c};
+	struct worker *w;
+	int err = get_worker(b, worker, &w);
+
+	for (tile.tile = i % COMPANION_TASKS; !err && tile.tile < c->tiles; tile.tile += COMPANION_TASKS) {
+		if (gw_tile_mode(b->stage->patch, c, tile.tile) == GW_MODE_NONE)
+			continue;
+		gw_tiling_rect(&c->tiling, tile.tile, &tile.rect);
+		err = gw_stage_tile_hot(&tile, &w->tile, t->hot);
+	}
+	if (err)
+		t->companion_err = err;
+	return err;
+}
+
+static int stage_tile(struct worker *w, struct task *task, unsigned i)
+{
+	struct gw_stage_tile tile = task->tiles[i].tensor->common;
+	const struct gw_plan_window *windows = tile.only ? tile.only : tile.tensor->windows;
+	const size_t window_count = tile.only ? 1 : tile.tensor->window_n;
+	struct gw_stage_result result;
+	int err;
+
+	tile.hot = task->tiles[i].tensor->hot;
+	tile.tile = task->tiles[i].index;
+	tile.ready = task->tiles[i].ready;
+	tile.rect = task->tiles[i].rect;
+	err = gw_stage_tile_run(&tile, &w->tile, &result);
+	memcpy(task->tiles[i].lane, result.lane, sizeof result.lane);
+	for (size_t k = 0; !err && result.n && k < window_count; k++) {
+		struct gw_list_build **draft = &w->drafts[windows[k].rank];
+
+		err = *draft ? 0 : gw_list_draft_new(draft);
+		if (!err)
+			err = gw_stage_put(&w->put, &windows[k], &result, *draft, &task->records, &w->refusal);
+	}
+	free(result.block);
+	return err;
+}
+
+static int run_task(void *arg, size_t i, unsigned worker)
+{
+	struct gw_stage_batch *b = arg;
+	struct task *task = &b->tasks[i];
+	struct worker *w;
+
+	task->err = get_worker(b, worker, &w);
+	if (task->err)
+		return task->err;
+	task->refusal = &w->refusal;
+	while (!task->err && task->done < task->count) {
+		task->err = stage_tile(w, task, task->done);
+		task->done += !task->err;
+	}
+	for (uint32_t rank = 0; !task->err && rank < b->ranks; rank++)
+		if (w->drafts[rank])
+			task->err = gw_list_cut(w->drafts[rank], &b->fragments[i * b->ranks + rank]);
+	return task->err;
+}
+
+static int fill_lists(void *arg, size_t i, unsigned worker)
+{
+	const struct gw_stage_batch *b = arg;
+	struct gw_list_fragment **fragments = &b->fragments[i * b->ranks];
+
+	(void)worker;
+	for (uint32_t rank = 0; rank < b->ranks; rank++) {
+		if (fragments[rank])
+			gw_list_fill(b->lists[rank], fragments[rank]);
+		free(fragments[rank]);
+		fragments[rank] = NULL;
+	}
+	return 0;
+}
+
+/* --- on the caller --- */
+
+/* The patch's bytes were verified, so a tile that does not decode has another base. */
+static int refuse_tensor(const struct gw_stage_batch *b, const char *name, int err)
+{
+	if (err != GW_EDIGEST)
+		return gw_refuse(b->no, err, name, "tensor %s: %s", name, gw_err_text(err));
+	return gw_refuse(b->no, GW_EBASE, name,
+			 "tensor %s: the elements that the patch changes do not match version %llu in the engine's "
+			 "memory",
+			 name, (unsigned long long)b->stage->from);
+}
+
+static int check_fingerprint(const struct gw_stage_batch *b, const struct tensor *t)
+{
+	const struct gw_patch_tensor *p = t->common.patch;
+
+	/* The tiles of a changed tensor say what is added to the old fingerprint. */
+	for (int k = 0; p && k < 2; k++)
+		if (t->lane[k] + (p->kind == GW_TENSOR_CHANGED ? p->print_old[k] : 0) != p->print_new[k])
+			return gw_refuse(b->no, GW_EFINGERPRINT, p->name,
+					 "tensor %s: patching the weights in memory does not give the fingerprint of "
+					 "version %llu",
+					 p->name, (unsigned long long)b->stage->to);
+	return 0;
+}
+
+static void drop_first_tensor(struct gw_stage_batch *b)
+{
+	struct tensor *t = b->first;
+
+	b->first = t->next;
+	gw_hot_free(t->hot);
+	free(t);
+}
+
+/* Checks and drops the tensors that have ended, up to `end`, which may be NULL. */
+static int finish_tensors(struct gw_stage_batch *b, const struct tensor *end)
+{
+	int err = 0;
+
+	while (!err && b->first && b->first != end && b->first->ended) {
+		err = check_fingerprint(b, b->first);
+		drop_first_tensor(b);
+	}
+	return err;
+}
+
+static int decode_companions(struct gw_stage_batch *b)
+{
+	struct gw_pool *pool = b->stage->pool;
+	const size_t count = b->to_heat_count;
+	int err = pool->run(pool, count * COMPANION_TASKS, decode_companion, b);
+
+	b->to_heat_count = 0;
+	for (size_t i = 0; err && i < count; i++)
+		if (b->to_heat[i]->companion_err)
+			return refuse_tensor(b, b->to_heat[i]->companion->name, b->to_heat[i]->companion_err);
+	return err;
+}
+
+/* Adds up what a task found, and reserves room for its fragments. */
+static int take_task(struct gw_stage_batch *b, size_t i)
+{
+	const struct task *task = &b->tasks[i];
+	struct tensor *t = task->tiles[0].tensor;
+	int err;
+
+	for (unsigned k = 0; k < task->count && k <= task->done; k++) {
+		t = task->tiles[k].tensor;
+		err = finish_tensors(b, t);
+		if (err)
+			return err;
+		t->lane[0] += task->tiles[k].lane[0];
+		t->lane[1] += task->tiles[k].lane[1];
+	}
+	err = task->err;
+	if (err && task->refusal && task->refusal->err)
+		*b->no = *task->refusal;
+	for (uint32_t rank = 0; !err && rank < b->ranks; rank++)
+		if (b->fragments[i * b->ranks + rank])
+			err = gw_list_reserve(b->lists[rank], b->fragments[i * b->ranks + rank]);
+	b->stage->records += task->records;
+	return err ? refuse_tensor(b, t->common.tensor->name, err) : 0;
+}
+
+int gw_stage_batch_flush(struct gw_stage_batch *b)
+{
+	struct gw_pool *pool = b->stage->pool;
+	int err = b->to_heat_count ? decode_companions(b) : 0;
+
+	if (err)
+		return err;
+	/* Every task before the first that failed has run, so take_task meets that one first. */
+	(void)pool->run(pool, b->task_count, run_task, b);
+	for (size_t i = 0; !err && i < b->task_count; i++)
+		err = take_task(b, i);
+	if (err)
+		return err;
+	(void)pool->run(pool, b->task_count, fill_lists, b);
+	b->task_count = 0;
+	return finish_tensors(b, NULL);
+}
+
+static int is_full(const struct task *task)
+{
+	return task->count == TASK_TILES || task->elements >= TASK_ELEMENTS || task->expected_records >= TASK_RECORDS;
+}
+
+int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *tile)
+{
+	const uint64_t elements = tile->rect.rows * tile->rect.cols;
+	const struct gw_patch_tensor *p = tile->patch;
+	struct task *task;
+
+	if (!b->task_count || is_full(&b->tasks[b->task_count - 1])) {
+		int err = b->task_count == b->task_max ? gw_stage_batch_flush(b) : 0;
+
+		if (err)
+			return err;
+		memset(&b->tasks[b->task_count++], 0, sizeof *b->tasks);
+	}
+	task = &b->tasks[b->task_count - 1];
+	task->tiles[task->count].tensor = b->last;
+	task->tiles[task->count].index = tile->tile;
+	task->tiles[task->count].ready = tile->ready;
+	task->tiles[task->count++].rect = tile->rect;
+	task->elements += elements;
+	task->expected_records += p && p->changed ? elements / gw_max_u64(p->elements / p->changed, 1) : 0;
+	return 0;
+}
+
+int gw_stage_batch_begin_tensor(struct gw_stage_batch *b, const struct gw_stage_tile *common,
+				const struct gw_plan_tensor *companion)
+{
+	struct tensor *t;
+	int err = b->to_heat_count == b->task_max ? decode_companions(b) : 0;
+
+	if (err)
+		return err;
+	t = calloc(1, sizeof *t);
+	if (!t || (companion && gw_hot_new(&t->hot, common->patch->companion->elements))) {
+		free(t);
+		return refuse_tensor(b, common->tensor->name, GW_ENOMEM);
+	}
+	t->common = *common;
+	t->companion = companion;
+	if (companion)
+		b->to_heat[b->to_heat_count++] = t;
+	if (b->first)
+		b->last->next = t;
+	else
+		b->first = t;
+	b->last = t;
+	return 0;
+}
+
+void gw_stage_batch_end_tensor(struct gw_stage_batch *b)
+{
+	b->last->ended = 1;
+}
+
+int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct gw_list_build *const *lists,
+		       struct gw_refusal *no)
+{
+	struct gw_stage_batch *b = calloc(1, sizeof *b);
+
+	if (!b)
+		return GW_ENOMEM;
+	*b = (struct gw_stage_batch){.stage = s, .lists = lists, .no = no, .ranks = gw_plan_ranks(s->plan)};
+	b->task_max = (size_t)s->pool->width * TASKS_PER_WORKER;
+	b->workers = calloc(s->pool->width, sizeof(struct worker *));
+	b->to_heat = calloc(b->task_max, sizeof(struct tensor *));
+	b->tasks = calloc(b->task_max, sizeof *b->tasks);
+	b->fragments = calloc(b->task_max * b->ranks, sizeof(struct gw_list_fragment *));
+	if (!b->workers || !b->to_heat || !b->tasks || !b->fragments) {
+		gw_stage_batch_free(b);
+		return GW_ENOMEM;
+	}
+	*out = b;
+	return 0;
+}
+
+void gw_stage_batch_free(struct gw_stage_batch *b)
+{
+	if (!b)
+		return;
+	/* Unmapping the scratch memory of many workers takes milliseconds. */
+	if (b->workers)
+		(void)b->stage->pool->run(b->stage->pool, b->stage->pool->width, free_worker, b);
+	for (size_t i = 0; i < b->task_count * b->ranks; i++)
+		free(b->fragments[i]);
+	while (b->first)
+		drop_first_tensor(b);
+	free(b->workers);
+	free(b->to_heat);
+	free(b->tasks);
+	free(b->fragments);
+	free(b);
+}
