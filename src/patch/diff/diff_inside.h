@@ -26,6 +26,7 @@ struct gw_diff_row {
 	struct gw_diff_row *companion; /* patch/codec/companion.h, or NULL */
 	unsigned rule;                 /* by which it is */
 	int heated;
+	struct gw_diff_row *next_cold; /* in the diff's queue */
 	struct gw_hot *hot; /* what changes of the companion, while the row is at hand; NULL: nothing does */
 };
 
@@ -99,6 +100,7 @@ struct gw_diff {
 	uint32_t file_count;
 	struct gw_diff_worker *workers; /* pool->width */
 	struct gw_model *model[GW_PATCH_DTYPES];
+	struct gw_diff_row *cold; /* rows that wait for gw_diff_heat_queued */
 	/* For a source that knows the changes already: codes a tile of a row without a companion into the worker's body. ctx
 	 * is the source's. */
 	int (*coded)(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsigned worker, struct gw_diff_coded *out);
@@ -130,7 +132,10 @@ struct gw_diff_tile {
 	const uint64_t *hot;
 	struct gw_tile_changes changes;
 };
-/* Gets a tile's bits from the source and compares them. */
+/* Gets a tile's bits from the source and compares them. gw_diff_look does both. */
+int gw_diff_fetch(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+		  struct gw_diff_tile *out);
+void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t);
 int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
 		 struct gw_diff_tile *out);
 /* Its parts of the tensor's fingerprints: from the old bits; from that and the changes. */
@@ -139,8 +144,11 @@ void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], 
 
 /* Finds companions, when all rows are planned. */
 void gw_diff_pair(struct gw_diff *d);
-/* Makes row->hot, on the caller, before its tiles are looked at, and lets it go. No source may be open. */
+/* gw_diff_heat queues a row, and gw_diff_heat_queued makes row->hot of all queued rows in one round of the pool. Both run
+ * on the caller, before the rows' tiles are looked at. gw_diff_heat needs every source closed. If the row or its
+ * companion is `alone`, it makes row->hot at once. */
 int gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r);
+int gw_diff_heat_queued(struct gw_diff *d);
 void gw_diff_cool(struct gw_diff_row *r);
 
 /* The models, from a sample of the tiles. */

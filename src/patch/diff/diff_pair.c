@@ -1,4 +1,5 @@
 /* Companions of a diff's rows: which tensors are packed and where their scales are, and what changes of those. */
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -45,15 +46,54 @@ void gw_diff_pair(struct gw_diff *d)
 			d->rows[i].companion->companion = NULL;
 }
 
-static int add_tile(struct gw_diff *d, const struct gw_diff_row *c, uint32_t tile, struct gw_hot **hot)
-{
-	struct gw_diff_tile t;
-	int err = gw_diff_look(d, c, tile, 0, &t);
+enum { TASKS_PER_ROW = 8, ROWS_PER_ROUND = 256 };
 
-	if (!err && t.changes.n && !*hot)
-		err = gw_hot_new(hot, c->elements);
-	for (size_t i = 0; !err && i < t.changes.n; i++)
-		gw_hot_add(*hot, gw_tile_element(&t.rect, t.changes.at[i]));
+struct heating {
+	struct gw_diff *d;
+	struct gw_diff_row *rows[ROWS_PER_ROUND];
+	atomic_int changes[ROWS_PER_ROUND]; /* whether the companion changes at all */
+};
+
+static int compare_companion(void *arg, size_t task, unsigned worker)
+{
+	struct heating *h = arg;
+	const struct gw_diff_row *r = h->rows[task / TASKS_PER_ROW];
+
+	for (uint32_t tile = task % TASKS_PER_ROW; tile < r->companion->tiling.count; tile += TASKS_PER_ROW) {
+		struct gw_diff_tile t;
+		int err = gw_diff_look(h->d, r->companion, tile, worker, &t);
+
+		if (err)
+			return err;
+		if (t.changes.n)
+			h->changes[task / TASKS_PER_ROW] = 1;
+		for (size_t i = 0; i < t.changes.n; i++)
+			gw_hot_add(r->hot, gw_tile_element(&t.rect, t.changes.at[i]));
+	}
+	return 0;
+}
+
+int gw_diff_heat_queued(struct gw_diff *d)
+{
+	int err = 0;
+
+	while (d->cold) {
+		struct heating h = {.d = d};
+		size_t n = 0;
+
+		for (; d->cold && n < ROWS_PER_ROUND; d->cold = d->cold->next_cold) {
+			h.rows[n++] = d->cold;
+			if (!err)
+				err = gw_hot_new(&d->cold->hot, d->cold->companion->elements);
+		}
+		if (!err)
+			err = d->pool->run(d->pool, n * TASKS_PER_ROW, compare_companion, &h);
+		for (size_t i = 0; i < n; i++)
+			if (err || !h.changes[i]) {
+				gw_diff_cool(h.rows[i]);
+				h.rows[i]->heated = !err;
+			}
+	}
 	return err;
 }
 
@@ -61,17 +101,18 @@ int gw_diff_heat(struct gw_diff *d, struct gw_diff_row *r)
 {
 	const struct gw_diff_source *src = d->source;
 	struct gw_diff_row *c = r->companion;
-	int err = 0;
+	int err;
 
 	if (!c || r->heated)
 		return 0;
-	r->heated = 1;
-	if (c->alone)
-		err = src->open(src->ctx, c);
+	err = c->alone ? src->open(src->ctx, c) : 0;
 	if (err)
 		return err;
-	for (uint32_t i = 0; !err && i < c->tiling.count; i++)
-		err = add_tile(d, c, i, &r->hot);
+	r->heated = 1;
+	r->next_cold = d->cold;
+	d->cold = r;
+	if (r->alone || c->alone)
+		err = gw_diff_heat_queued(d);
 	if (c->alone)
 		src->close(src->ctx, c);
 	return err;

@@ -5,72 +5,100 @@
 #include "base/err.h"
 #include "patch/diff/diff_inside.h"
 
-static int make_workers(struct gw_diff *d)
+static int make_worker(void *arg, size_t i, unsigned worker)
 {
-	int err = 0;
+	struct gw_diff_worker *w = (struct gw_diff_worker *)arg + i;
+	int err = gw_packer_new(&w->packer);
 
-	d->workers = calloc(d->pool->width, sizeof *d->workers);
-	if (!d->workers)
-		return GW_ENOMEM;
-	for (unsigned i = 0; !err && i < d->pool->width; i++) {
-		struct gw_diff_worker *w = &d->workers[i];
-
-		err = gw_packer_new(&w->packer);
-		if (!err)
-			err = gw_changes_buf_init(&w->changes);
-		w->room.old = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
-		w->room.new_bits = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
-		w->body = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8 + GW_BODY_EXTRA);
-		if (!w->room.old || !w->room.new_bits || !w->body)
-			err = GW_ENOMEM;
-	}
-	return err;
+	(void)worker;
+	if (!err)
+		err = gw_changes_buf_init(&w->changes);
+	w->room.old = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
+	w->room.new_bits = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8);
+	w->body = malloc((size_t)GW_TILE_ELEMENTS_MAX * 8 + GW_BODY_EXTRA);
+	return w->room.old && w->room.new_bits && w->body ? err : GW_ENOMEM;
 }
 
+static int free_worker(void *arg, size_t i, unsigned worker)
+{
+	struct gw_diff_worker *w = (struct gw_diff_worker *)arg + i;
+
+	(void)worker;
+	gw_packer_free(w->packer);
+	gw_changes_buf_free(&w->changes);
+	free(w->room.old);
+	free(w->room.new_bits);
+	free(w->body);
+	for (unsigned k = 0; k < GW_PATCH_DTYPES; k++)
+		gw_sample_free(w->sample[k]);
+	return 0;
+}
+
+static int make_workers(struct gw_diff *d, struct gw_pool *on)
+{
+	d->workers = calloc(d->pool->width, sizeof *d->workers);
+	return d->workers ? on->run(on, d->pool->width, make_worker, d->workers) : GW_ENOMEM;
+}
+
+static void free_workers(struct gw_diff *d, struct gw_pool *on)
+{
+	if (d->workers)
+		(void)on->run(on, d->pool->width, free_worker, d->workers);
+	free(d->workers);
+	d->workers = NULL;
+}
+
+/* Neither this nor gw_diff_free uses the diff's pool, so they never wait for a round of another job. */
 int gw_diff_equip(struct gw_diff *d)
 {
+	struct gw_pool serial = gw_pool_serial();
+
 	gw_diff_pair(d);
-	return make_workers(d);
+	return make_workers(d, &serial);
 }
 
 void gw_diff_free(struct gw_diff *d)
 {
-	for (unsigned i = 0; d->workers && i < d->pool->width; i++) {
-		struct gw_diff_worker *w = &d->workers[i];
+	struct gw_pool serial = gw_pool_serial();
 
-		gw_packer_free(w->packer);
-		gw_changes_buf_free(&w->changes);
-		free(w->room.old);
-		free(w->room.new_bits);
-		free(w->body);
-		for (unsigned k = 0; k < GW_PATCH_DTYPES; k++)
-			gw_sample_free(w->sample[k]);
-	}
+	free_workers(d, &serial);
 	for (unsigned i = 0; i < GW_PATCH_DTYPES; i++)
 		gw_model_free(d->model[i]);
 	for (uint32_t i = 0; i < d->row_count; i++)
 		gw_diff_cool(&d->rows[i]);
 	for (uint32_t i = 0; i < d->file_count; i++)
 		free(d->files[i].carried);
-	free(d->workers);
 	free(d->rows);
 	free(d->files);
 }
 
-int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
-		 struct gw_diff_tile *out)
+int gw_diff_fetch(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+		  struct gw_diff_tile *out)
 {
 	struct gw_diff_worker *w = &d->workers[worker];
 	struct gw_changes_buf *b = &w->changes;
-	int err;
 
 	gw_tiling_rect(&r->tiling, tile, &out->rect);
 	out->width = gw_dtype_width((enum gw_dtype)r->new_->dtype);
 	out->changes = (struct gw_tile_changes){0, b->at, b->old_bits, b->new_bits};
 	out->hot = gw_hot_tile(r->hot, r->elements, &out->rect, w->hot);
-	err = d->source->tile(d->source->ctx, r, tile, worker, &w->room, &out->old, &out->new_bits);
-	if (!err && out->old != out->new_bits)
-		out->changes.n = gw_scan_run(b, 0, out->old, out->new_bits, out->rect.rows * out->rect.cols, out->width, 0);
+	return d->source->tile(d->source->ctx, r, tile, worker, &w->room, &out->old, &out->new_bits);
+}
+
+void gw_diff_compare(struct gw_diff *d, unsigned worker, struct gw_diff_tile *t)
+{
+	if (t->old != t->new_bits)
+		t->changes.n = gw_scan_run(&d->workers[worker].changes, 0, t->old, t->new_bits,
+					   t->rect.rows * t->rect.cols, t->width, 0);
+}
+
+int gw_diff_look(struct gw_diff *d, const struct gw_diff_row *r, uint32_t tile, unsigned worker,
+		 struct gw_diff_tile *out)
+{
+	int err = gw_diff_fetch(d, r, tile, worker, out);
+
+	if (!err)
+		gw_diff_compare(d, worker, out);
 	return err;
 }
 
@@ -89,10 +117,13 @@ static uint64_t pass_bytes(const struct gw_diff *d)
 
 static int write_checked(struct gw_diff *d, struct gw_fs *fs, struct gw_file *f)
 {
-	int err = gw_diff_learn(d);
+	int err = make_workers(d, d->pool);
 
 	if (!err)
+		err = gw_diff_learn(d);
+	if (!err)
 		err = gw_diff_write(d, fs, f);
+	free_workers(d, d->pool); /* unmapping the scratch memory of many workers takes milliseconds */
 	return err ? err : d->source->check(d->source->ctx, d);
 }
 
@@ -107,13 +138,13 @@ static int write_to_target(struct gw_diff *d, struct gw_fs *fs, const struct gw_
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path)
 {
 	struct gw_publish out;
-	int err = gw_diff_equip(d);
+	int err;
 
+	gw_diff_pair(d);
 	gw_progress_expect(gw_diff_watch(d), pass_bytes(d));
-	if (!err && d->opt && d->opt->target)
+	if (d->opt && d->opt->target)
 		return write_to_target(d, fs, d->opt->target);
-	if (!err)
-		err = gw_publish_begin(&out, fs, path, d->opt && d->opt->replace ? GW_PUBLISH_REPLACE : 0, d->why);
+	err = gw_publish_begin(&out, fs, path, d->opt && d->opt->replace ? GW_PUBLISH_REPLACE : 0, d->why);
 	if (err)
 		return err;
 	err = write_checked(d, fs, out.file);

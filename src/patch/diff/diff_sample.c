@@ -15,6 +15,7 @@ enum {
 	STRIDE_MAX = 16,
 	SEEN = 4, /* where not all tiles are in the sample, one in so many of it is seen first */
 	CHANGES_MIN = 4096 / SEEN,
+	GROUP = 8, /* workers whose samples one task sums */
 	JOBS = 1024, /* given to the pool at once */
 };
 
@@ -91,8 +92,10 @@ static int look(void *arg, size_t i, unsigned worker)
 static int flush(struct sampling *s)
 {
 	struct gw_diff *d = s->d;
-	int err = d->pool->run(d->pool, s->n, look, s);
+	int err = gw_diff_heat_queued(d);
 
+	if (!err)
+		err = d->pool->run(d->pool, s->n, look, s);
 	for (size_t i = 0; i < s->n; i++)
 		if (s->jobs[i].row != s->current)
 			gw_diff_cool(&d->rows[s->jobs[i].row]);
@@ -166,19 +169,60 @@ static int look_at_all(struct sampling *s)
 	return err ? err : flush(s);
 }
 
-/* What all workers counted of a dtype, in the first one's sample; NULL where there is none. */
-static int sum_samples(struct gw_diff *d, unsigned dtype, struct gw_sample **out)
-{
-	int err = 0;
+/* The samples of one dtype. They are summed in groups, and then the groups' sums. */
+struct summing {
+	struct gw_diff *d;
+	unsigned dtype;
+	struct gw_sample *sum;
+};
 
-	*out = d->workers[0].sample[dtype];
-	for (unsigned i = 1; !err && i < d->pool->width; i++) {
-		if (!d->workers[i].sample[dtype])
+/* Adds the samples of the workers first + step, first + 2 * step and so on, up to end, to that of `first`. */
+static int add_samples(const struct summing *s, size_t first, size_t step, size_t end)
+{
+	struct gw_diff_worker *workers = s->d->workers;
+	struct gw_sample *sum;
+
+	for (size_t i = first + step; i < end && i < s->d->pool->width; i += step) {
+		if (!workers[i].sample[s->dtype])
 			continue;
-		err = sample_of(&d->workers[0], dtype, out);
-		if (!err)
-			gw_sample_add(*out, d->workers[i].sample[dtype]);
+		if (sample_of(&workers[first], s->dtype, &sum))
+			return GW_ENOMEM;
+		gw_sample_add(sum, workers[i].sample[s->dtype]);
 	}
+	return 0;
+}
+
+static int sum_group(void *arg, size_t i, unsigned worker)
+{
+	(void)worker;
+	return add_samples(arg, i * GROUP, 1, (i + 1) * GROUP);
+}
+
+/* What all workers counted of the dtype, in the first one's sample; NULL where there is none. */
+static int sum_samples(struct summing *s)
+{
+	struct gw_pool *pool = s->d->pool;
+	int any = 0, err;
+
+	for (unsigned i = 0; i < pool->width; i++)
+		any |= s->d->workers[i].sample[s->dtype] != NULL;
+	err = any ? pool->run(pool, gw_div_up(pool->width, GROUP), sum_group, s) : 0;
+	if (!err)
+		err = add_samples(s, 0, GROUP, pool->width);
+	s->sum = s->d->workers[0].sample[s->dtype];
+	return err;
+}
+
+/* Gives worker i + 1 the plan of the first. */
+static int share_plan(void *arg, size_t i, unsigned worker)
+{
+	const struct summing *s = arg;
+	struct gw_sample *sample;
+	int err = sample_of(&s->d->workers[i + 1], s->dtype, &sample);
+
+	(void)worker;
+	if (!err)
+		gw_sample_take_plan(sample, s->sum);
 	return err;
 }
 
@@ -186,18 +230,12 @@ static int plan_models(struct gw_diff *d)
 {
 	int err = 0;
 
-	for (unsigned dtype = 0; !err && dtype < GW_PATCH_DTYPES; dtype++) {
-		struct gw_sample *sum, *s;
-
-		err = sum_samples(d, dtype, &sum);
-		if (err || !sum)
+	for (struct summing s = {d, 0, NULL}; !err && s.dtype < GW_PATCH_DTYPES; s.dtype++) {
+		err = sum_samples(&s);
+		if (err || !s.sum)
 			continue;
-		gw_model_plan(sum);
-		for (unsigned i = 1; !err && i < d->pool->width; i++) {
-			err = sample_of(&d->workers[i], dtype, &s);
-			if (!err)
-				gw_sample_take_plan(s, sum);
-		}
+		gw_model_plan(s.sum);
+		err = d->pool->run(d->pool, d->pool->width - 1, share_plan, &s);
 	}
 	return err;
 }
@@ -206,12 +244,10 @@ static int make_models(struct gw_diff *d)
 {
 	int err = 0;
 
-	for (unsigned dtype = 0; !err && dtype < GW_PATCH_DTYPES; dtype++) {
-		struct gw_sample *sum;
-
-		err = sum_samples(d, dtype, &sum);
-		if (!err && sum)
-			err = gw_model_make(&d->model[dtype], sum);
+	for (struct summing s = {d, 0, NULL}; !err && s.dtype < GW_PATCH_DTYPES; s.dtype++) {
+		err = sum_samples(&s);
+		if (!err && s.sum)
+			err = gw_model_make(&d->model[s.dtype], s.sum);
 	}
 	return err;
 }

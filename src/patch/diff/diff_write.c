@@ -11,7 +11,7 @@
 #include "patch/fingerprint.h"
 
 enum {
-	SLOTS_PER_WORKER = 16,
+	SLOTS_PER_WORKER = 32,
 	BATCH_PER_WORKER = 4 * 1024 * 1024, /* bytes of bodies that slots may come to hold, as a rule */
 	RUN_ELEMENTS = 512 * 1024,          /* of a tensor that is only summed */
 	PENDING = 256 * 1024,               /* bytes of bodies that go to the file together */
@@ -98,11 +98,13 @@ static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 {
 	struct gw_diff_worker *w = &d->workers[worker];
 	struct gw_diff_tile t;
-	int err = gw_diff_look(d, s->row, (uint32_t)s->index, worker, &t);
+	int err = gw_diff_fetch(d, s->row, (uint32_t)s->index, worker, &t);
 
 	if (err)
 		return err;
+	/* The sum comes first, because its arithmetic hides the wait for the old bits. */
 	gw_diff_sum_old(&t, s->print_old);
+	gw_diff_compare(d, worker, &t);
 	gw_diff_sum_new(&t, s->print_old, s->print_new);
 	s->changed = t.changes.n;
 	if (!t.changes.n)
@@ -312,8 +314,10 @@ static int take_slot(struct writing *w, struct slot *s)
 static int flush(struct writing *w)
 {
 	uint64_t raw = 0;
-	int err = w->d->pool->run(w->d->pool, w->used, do_slot, w);
+	int err = gw_diff_heat_queued(w->d);
 
+	if (!err)
+		err = w->d->pool->run(w->d->pool, w->used, do_slot, w);
 	for (size_t i = 0; !err && i < w->used; i++) {
 		raw += w->slots[i].kind == SLOT_BYTES ? 0 : w->slots[i].raw;
 		err = take_slot(w, &w->slots[i]);
