@@ -25,7 +25,7 @@ struct scene {
 	struct gw_plan *plan;
 	struct gw_table *base;
 	void *list;
-	uint64_t records, list_bytes;
+	uint64_t records, list_bytes, list_check;
 };
 
 static void must(int err, const char *what)
@@ -109,6 +109,8 @@ static int stage(void *ctx)
 	}
 	s->records = job.records;
 	s->list_bytes = list->bytes;
+	must(s->list_check && s->list_check != list->check[0] ? GW_EDIGEST : 0, "getting the same list from every pool");
+	s->list_check = list->check[0];
 	gw_table_free(job.table);
 	return 0;
 }

@@ -14,6 +14,7 @@
 #include "engine/op.h"
 #include "engine/stage.h"
 #include "io/os/fs_os.h"
+#include "io/os/pool.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
 #include "random_layout.h"
@@ -355,7 +356,7 @@ static int stage(struct engine *e, const struct model *m, const struct gw_table 
 {
 	static const uint8_t run[16];
 	struct gw_list_mem mem[RANKS];
-	struct gw_pool pool = gw_pool_serial();
+	struct gw_pool pool;
 	struct gw_stage st = {.plan = e->plan, .ranks = e->ranks, .pool = &pool, .base = base, .unknown = unknown,
 			      .over = over ? over->lists : NULL, .run = run, .from = 0, .to = (uint64_t)to,
 			      .list_max_bytes = 1 << 24, .mem = mem, .lists = s->lists};
@@ -375,7 +376,9 @@ static int stage(struct engine *e, const struct model *m, const struct gw_table 
 	gw_fs_close(gw_fs_os(), f);
 	ck_assert_int_eq(gw_patch_open(&s->patch, s->map.p, s->map.n, NULL), 0);
 	st.patch = s->patch;
+	ck_assert_int_eq(gw_pool_threads_init(&pool, 1 + 2 * (unsigned)(to % 2), NULL), 0); /* 1 or 3 workers */
 	err = gw_stage_run(&st, &s->no);
+	gw_pool_threads_free(&pool);
 	s->table = st.table;
 	return err;
 }

@@ -367,6 +367,42 @@ START_TEST(runs_are_cut_where_they_must_be)
 }
 END_TEST
 
+/* Fragments may be filled in in any order, and a byte that two of them name is found. */
+START_TEST(fragments_make_one_list)
+{
+	for (int twice = 0; twice < 2; twice++) {
+		struct lists_memory m = {0};
+		struct gw_list_build *b, *draft;
+		struct gw_list_fragment *f[3];
+		const struct gw_list_header *h;
+		const uint64_t bytes = 40000;
+
+		ck_assert_int_eq(gw_list_build_new(&b, lists_mem(&m), (uint8_t[16]){0}, 1, 2, 1 << 20), 0);
+		ck_assert_int_eq(gw_list_draft_new(&draft), 0);
+		for (unsigned i = 0; i < 2; i++) {
+			for (uint64_t at = twice ? 0 : 2 * i; at < bytes; at += 4)
+				ck_assert_int_eq(add_at(draft, 0, 2, at), 0);
+			ck_assert_int_eq(gw_list_cut(draft, &f[i]), 0);
+			ck_assert_int_eq(gw_list_reserve(b, f[i]), 0);
+		}
+		ck_assert_int_eq(gw_list_cut(draft, &f[2]), 0);
+		ck_assert_ptr_null(f[2]);
+		gw_list_fill(b, f[1]);
+		gw_list_fill(b, f[0]);
+		ck_assert_int_eq(gw_list_finish(b, &h, NULL), twice ? GW_EDUPLICATE : 0);
+		if (!twice) {
+			ck_assert_uint_eq(h->records, bytes / 2);
+			ck_assert_int_eq(gw_list_check(h, h->bytes, &bytes, 1, NULL), 0);
+		}
+		free(f[0]);
+		free(f[1]);
+		gw_list_build_free(draft);
+		gw_list_build_free(b);
+		free(m.p);
+	}
+}
+END_TEST
+
 START_TEST(full_runs_are_closed)
 {
 	struct lists_memory m = {0};
@@ -464,6 +500,7 @@ static Suite *suite(void)
 	tcase_add_test(c, half_bytes_are_below_16);
 	tcase_add_test(c, the_builder_refuses_what_it_must);
 	tcase_add_test(c, runs_are_cut_where_they_must_be);
+	tcase_add_test(c, fragments_make_one_list);
 	tcase_add_test(c, full_runs_are_closed);
 	tcase_add_test(c, states_move_as_the_header_says);
 	tcase_add_test(c, worked_bytes_of_the_page);
