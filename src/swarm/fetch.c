@@ -10,6 +10,7 @@ enum {
 	LATE_TIMES = 4,
 	LEAD_ROUNDS = 2,
 	LEAD_TRIPS = 4,
+	MANY_STRIPES = GW_SWARM_STRIPES / 4,
 	REFUSALS_MAX = 8,
 	YIELDS_MAX = 6,
 };
@@ -377,8 +378,15 @@ static uint64_t round_trip_ns(const struct gw_swarm *s, const struct object *o, 
 	return h && h->answered ? gw_min_u64(took, h->answer_ns + YIELD_SLACK_NS) : took;
 }
 
+/* Few hosts share the border, so each window must open at once. Where many do, their first windows fill it, and wider ones
+ * would only delay the other stripes. */
+static int gives_many_stripes(const struct holder *h)
+{
+	return h && h->answered && __builtin_popcountll(h->source) >= MANY_STRIPES;
+}
+
 /* Whether a first block may have left on an advance, before it was asked for. If it took as long as the peer's first answer,
- * it counts like any other. */
+ * it can count like any other. */
 static int is_early(const struct gw_swarm *s, const struct object *o, const struct flight *f)
 {
 	const struct holder *h;
@@ -386,7 +394,7 @@ static int is_early(const struct gw_swarm *s, const struct object *o, const stru
 	if (!gw_swarm_may_come_early(f->peer, f->piece, 0))
 		return 0;
 	h = gw_swarm_holder_get(o, f->peer);
-	return !h || !h->answered || s->now - f->began_ns < h->answer_ns;
+	return !gives_many_stripes(h) || s->now - f->began_ns < h->answer_ns;
 }
 
 /* A peer that was given advances may never be asked while it owes nothing, so there is no probe. The guess must not stand,

@@ -223,6 +223,29 @@ START_TEST(one_long_border_is_filled)
 }
 END_TEST
 
+/* Each of twelve hosts has a few stripes. If the guess of their round trips stood, the object would take over 60. */
+START_TEST(many_hosts_fill_a_long_border_too)
+{
+	net_init(&net, 5);
+	net.far_ns = 150 * NET_MS;
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	for (int i = 0; i < 12; i++)
+		net_add(&net, 1);
+	net_meet(&net);
+	for (int k = 0; k < 2; k++) {
+		net_object(&net, k, k ? 1024 : 2, (uint32_t)k, 256 * KIB);
+		net.objects[k].m.kind = k ? GW_KIND_TRANSITION : GW_KIND_ANCHOR;
+		net.objects[k].m.encoding = GW_ENCODING_PLAIN;
+		net.objects[k].m.to = (uint64_t)k;
+		net_give(&net, 0, k, net.objects[k].pieces);
+		net_want_all(&net, k);
+		ck_assert(net_run(&net, k, net.now + 50 * 2 * net.far_ns));
+		net_run(&net, -1, net.now + 5 * NET_S);
+	}
+	net_free(&net);
+}
+END_TEST
+
 /* Two hosts of a region each lack other pieces of 4 TiB, in all nine messages that a bitmap takes, and both lack the last. */
 START_TEST(the_largest_object_is_completed)
 {
@@ -422,6 +445,7 @@ TCase *swarm_flow_case(void)
 	tcase_add_test(t, who_repeats_itself_gets_nothing_across_a_border_until_it_stops);
 	tcase_add_loop_test(t, the_next_transition_crosses_beside_its_head, 0, 2);
 	tcase_add_loop_test(t, one_long_border_is_filled, 0, 2);
+	tcase_add_test(t, many_hosts_fill_a_long_border_too);
 	tcase_add_test(t, the_largest_object_is_completed);
 	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
