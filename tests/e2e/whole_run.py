@@ -41,8 +41,13 @@ def logged(h: Host, text: str) -> int:
 def shortcuts(h: Host) -> set:
     """The newest anchor that the host has, and the newest cumulative patch from there."""
     whole = [(o["from"], o["to"]) for o in h.objects(POLICY) if o["have"] == o["pieces"]]
-    anchor = max(to for since, to in whole if since == to)
+    anchor = max((to for since, to in whole if since == to), default=-1)
     return {(anchor, anchor), *sorted(pair for pair in whole if pair[0] == anchor and pair[1] > anchor + 1)[-1:]}
+
+
+def payload(h: Host) -> int:
+    """The bytes of pieces that came across the border, as the daemons count them."""
+    return next(r["summary"]["border_rx_bytes"] for r in h.health(POLICY)["regions"] if r["name"] == "us")
 
 
 def use_build(h: Host, build: str) -> None:
@@ -72,7 +77,7 @@ def play(lab: WanLab) -> None:
     for h in serving:
         fleet.start_engine(h)
     lab.wait("all have the first version", 120, lambda: all(is_settled(h, 0) for h in hosts))
-    before, sent = lab.far.crossed()["us"], 0
+    before, first, sent = lab.far.crossed()["us"], payload(hosts[0]), 0
     for version in range(1, STEPS + 1):
         sent += fleet.publish(model.step())["object_bytes"]
         lab.wait(f"version {version} has crossed", 60, partial(hosts[0].holds, POLICY, version), every=0.02)
@@ -86,7 +91,7 @@ def play(lab: WanLab) -> None:
     print(f"RESULT run.border {(after.into - before.into) / sent:.3f} of_steps out={(after.out - before.out) / sent:.3f} "
           f"steps={STEPS} step_bytes={sent // STEPS} anchor_bytes={anchor_bytes} anchors={anchors} skips={skips} "
           f"rebuilt={max(logged(h, ' rebuilt') for h in hosts)} failed={sum(logged(h, 'cannot rebuild') for h in hosts)} "
-          f"stored_bytes={stored}")
+          f"stored_bytes={stored} payload={(payload(hosts[0]) - first) / sent:.3f}")
     if shortcuts(trainer) == {(0, 0)}:
         raise Failed("the run was too short for an anchor or a cumulative patch")
     if stored > 3 * anchor_bytes + 330 * sent // STEPS:
