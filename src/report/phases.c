@@ -6,7 +6,7 @@ const char *gw_phase_name(enum gw_phase phase)
 {
 	static const char *const names[GW_PHASES] = {"waiting", "loading",    "comparing", "encoding",
 						     "storing", "announcing", "advancing", "fetching",
-						     "staging", "committing", "attaching"};
+						     "staging", "committing", "attaching", "unpacking"};
 
 	return names[phase];
 }

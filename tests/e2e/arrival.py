@@ -52,6 +52,9 @@ def test():
             check(filecmp.cmpfiles(source, current, names, shallow=False)[0] == names, f"{name}: the checkpoint differs")
             check(not arriving.exists(), f"{name}: the partial directory is left")
             check(harm or current.stat().st_ino == inode, "the anchor was unpacked a second time")
+            if not harm:
+                told = lab.tools.json("ledger", "--version", "0", "--run", str(island.sockets))["versions"][0]["phases"]
+                check([p["name"] for p in told if p["host"] == name] == ["fetching", "unpacking"], f"phases: {told}")
             island.stop()
 
 

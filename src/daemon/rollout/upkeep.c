@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "daemon/rollout/arrival.h"
+#include "daemon/state/history.h"
 #include "patch/diff/fold.h"
 #include "weights/checkpoint.h"
 
@@ -102,6 +103,7 @@ static void make_done(struct gw_job *job, int err)
 	if (!err) {
 		GW_LOG(checkpoint_ready, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
 		       NULL);
+		gw_history_unpacked(u->env, b->anchor->patch.run, b->anchor->patch.to);
 		cut_trail(u, 0);
 	} else if (err != GW_EINTR) { /* the process ends */
 		GW_LOG(checkpoint_failed, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),

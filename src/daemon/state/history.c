@@ -111,6 +111,17 @@ static void end_phases(struct gw_ledger_entry *e)
 		end_phase(e, e->is.at_ns[GW_LEDGER_STAGED] ? GW_PHASE_COMMITTING : GW_PHASE_ATTACHING);
 }
 
+void gw_history_unpacked(const struct gw_env *env, const uint8_t run[16], uint64_t version)
+{
+	struct gw_ledger *l = gw_node_ledger(env->node);
+	struct gw_ledger_entry *e = gw_ledger_find(l, run, version);
+
+	if (!e || e->is.at_ns[GW_LEDGER_SERVING] || e->is.phases[GW_PHASE_UNPACKING].began_ns)
+		return;
+	end_phase(e, GW_PHASE_UNPACKING);
+	l->changed = 1;
+}
+
 void gw_history_published(const struct gw_env *env, const uint8_t run[16], uint64_t version, const struct gw_stopwatch *s)
 {
 	struct gw_ledger *l = gw_node_ledger(env->node);

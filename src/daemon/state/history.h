@@ -20,5 +20,7 @@ void gw_history_look(struct gw_history *h);
 
 /* Records the phases that this host's publication of a version has completed so far. */
 void gw_history_published(const struct gw_env *env, const uint8_t run[16], uint64_t version, const struct gw_stopwatch *s);
+/* The checkpoint of an anchor is written, so engines can load it. */
+void gw_history_unpacked(const struct gw_env *env, const uint8_t run[16], uint64_t version);
 
 #endif
