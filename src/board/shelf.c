@@ -219,7 +219,16 @@ void gw_board_asked_done(struct gw_board *b, const struct gw_digest *id)
 	}
 }
 
-/* That of a newest version, where the one before is known. */
+static int ends_in_a_known_version(const struct gw_board *b, const struct gw_head *h, const struct gw_head_entry *v,
+				   uint32_t n, const struct gw_digest *id)
+{
+	for (uint32_t i = 0; i < n; i++)
+		if (gw_digest_equal(&v[i].manifest, id))
+			return gw_board_version(b, h->run, v[i].to) != NULL;
+	return 0;
+}
+
+/* That of a newest version, where the one before is known; or an anchor or a skip to a version that is known. */
 static int is_next(const struct gw_board *b, const struct gw_digest *id)
 {
 	for (size_t i = 0; i < b->policy_count; i++) {
@@ -227,6 +236,9 @@ static int is_next(const struct gw_board *b, const struct gw_digest *id)
 
 		if (h && gw_digest_equal(&h->manifest, id))
 			return gw_board_version(b, h->run, h->newest - 1) != NULL;
+		if (h && (ends_in_a_known_version(b, h, h->anchors, h->anchor_count, id) ||
+			  ends_in_a_known_version(b, h, h->skips, h->skip_count, id)))
+			return 1;
 	}
 	return 0;
 }
