@@ -89,7 +89,8 @@ static void measure_step(const struct bench_pair *pair, const char *name)
 		for (uint32_t tile = 0; tile < t->tiles; tile++)
 			framing += gw_tile_mode(codec.patch, t, tile) == GW_MODE_NONE ? 0 : GW_BODY_EXTRA;
 	}
-	printf("RESULT series.step %.3f of_bound version=%s changed=%llu bytes=%llu bound=%.0f payloads=%llu framing=%llu "
+	printf("RESULT series.step %.3f of_bound version=%s changed=%llu bytes=%llu bound=%.0f payloads=%llu "
+	       "framing=%llu "
 	       "tables=%llu payloads_of_bound=%.3f\n",
 	       (double)info.file_bytes / bound_bytes, name, (unsigned long long)bound.changed,
 	       (unsigned long long)info.file_bytes, bound_bytes, (unsigned long long)(bodies - framing),

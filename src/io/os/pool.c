@@ -91,19 +91,20 @@ double gw_pool_serial_share(const struct gw_pool_usage *before, const struct gw_
 static void work(struct threads *t, struct round *r, unsigned worker)
 {
 	const struct threads *outer = inside;
+	uint64_t began = 0, ended = 0;
 
 	inside = t;
 	while (r->next < r->n && !r->err) {
 		size_t i = r->next++;
-		uint64_t ns;
 		int err;
 
 		pthread_mutex_unlock(&t->lock);
-		ns = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
+		/* The clock is a system call, so the end of one task serves as the start of the next. */
+		began = ended ? ended : read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
 		err = r->task(r->arg, i, worker);
-		ns = read_clock_ns(CLOCK_THREAD_CPUTIME_ID) - ns;
+		ended = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
 		pthread_mutex_lock(&t->lock);
-		count_task(r, ns);
+		count_task(r, ended - began);
 		if (err && (!r->err || i < r->failed)) {
 			r->err = err;
 			r->failed = i;
