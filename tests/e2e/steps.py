@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """Every way of publishing makes the patch that `godwit diff` makes, also when the share of changes jumps, and writes no
-copy of the model. An anchor that is asked for has the base's files, even if its weights had to be converted."""
+copy of the model. An anchor that is asked for has the base's files, even if its weights had to be converted. If the
+store is damaged, the refusals name a remedy that works."""
 
 import re
 from pathlib import Path
@@ -49,6 +50,19 @@ def test():
         check(tensors_in(newest) == stored(bf16(versions[1])), "the anchor has other weights")
         check(files_in(newest) == files_in(served[1]), "the anchor does not have the base's files")
         check(seed(host, "publish", served[2])["patch_bytes"] == sizes[1], "the base did not follow the anchor")
+
+        stored_before = set(host.state.glob("objects/*/data"))
+        s.begin(served[0])
+        anchor, = set(host.state.glob("objects/*/data")) - stored_before
+        with anchor.open("r+b") as f:
+            f.seek(anchor.stat().st_size // 2)
+            f.write(bytes(64))
+        s.publish(s.save(versions[1]), "--anchor", status=6, says=["stored copy of version 0", "served format"])
+        host.kill()
+        host.start()
+        s.publish(s.save(versions[1]), status=6, says=["damaged", "served format"])
+        s.publish(served[1], "--anchor", says=["format in which it was saved"])
+        check(tensors_in(s.newest()) == stored(bf16(versions[1])), "the anchor after the damage has other weights")
 
 
 main(test)

@@ -96,7 +96,8 @@ int gw_base_load(struct gw_base *b, struct gw_publish_job *j)
 				   j->dir);
 	else
 		(void)gw_diag_wrap(&j->result.why, err,
-				   "this host's copy of version %llu is damaged; publish the next version in full, "
+				   "this host's copy of version %llu is damaged; publish the next version in full "
+				   "and in the served format (`godwit project` converts master weights), "
 				   "with `godwit seed publish DIR --anchor`",
 				   (unsigned long long)j->from);
 	return err;

@@ -114,6 +114,20 @@ static int with_patch(struct gw_publish_job *j, const char *path)
 	return err;
 }
 
+/* The version has the base's files, which only the store holds. */
+static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+{
+	int err = gw_way_anchor(j, path, report);
+
+	if (!err || err == GW_EACCESS || gw_err_whose(err) == GW_WHOSE_HOST)
+		return err;
+	return gw_diag_wrap(&j->result.why, err,
+			    "cannot make an anchor from this host's stored copy of version %llu; publish a complete "
+			    "checkpoint in the served format (`godwit project` converts master weights) with --anchor "
+			    "and without --export",
+			    (unsigned long long)j->from);
+}
+
 static int write_patch(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	int err;
@@ -123,8 +137,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (err || j->draft)
 		return err;
 	err = check_base(j, report);
-	/* The version has the base's files, which only the store holds. */
-	return !err && j->anchor ? gw_way_anchor(j, path, report) : err;
+	return !err && j->anchor ? fold_into_anchor(j, path, report) : err;
 }
 
 static void forget_source(struct gw_publish_job *j)

@@ -228,7 +228,7 @@ static int diff_full(struct source *s)
 	if (err && j->anchor && j->folder == GW_FOLDER_CHECKED) { /* That is the way out. */
 		s->why->text[0] = 0;
 		gw_publish_job_note(j, "the previous version cannot be read, so the checkpoint was not checked for "
-				       "missing or extra tensors");
+				       "missing or extra tensors, and is served in the format in which it was saved");
 		err = compared = 0;
 	}
 	if (!err)
