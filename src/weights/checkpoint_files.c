@@ -136,8 +136,9 @@ static int refuse_no_weights(const struct gw_checkpoint *c, struct gw_diag *why)
 
 static int refuse_file_count(const struct gw_checkpoint *c, struct gw_diag *why)
 {
-	return gw_diag_set(why, GW_ELIMIT, "%s holds too many files for a checkpoint: the limits are %d shards and %d others",
-			   c->path, GW_CHECKPOINT_SHARDS_MAX, GW_CHECKPOINT_OTHERS_MAX);
+	return gw_diag_set(why, GW_ELIMIT,
+			   "%s holds too many files for a checkpoint: the limits are %d shards and %d others", c->path,
+			   GW_CHECKPOINT_SHARDS_MAX, GW_CHECKPOINT_OTHERS_MAX);
 }
 
 static int map_files(struct gw_checkpoint *c, struct gw_diag *why)

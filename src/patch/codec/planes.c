@@ -22,10 +22,11 @@ static inline __attribute__((always_inline)) void split(const uint8_t *restrict 
 	for (; i + GROUP <= count; i += GROUP) {
 		uint8_t group[8][GROUP]; /* the compiler cannot tell that the planes in `out` do not overlap */
 
-		for (size_t j = 0; j < GROUP; j++)
+		for (size_t j = 0; j < GROUP; j++) {
 #pragma GCC unroll 8
 			for (unsigned b = 0; b < width; b++)
 				group[b][j] = in[(i + j) * width + b];
+		}
 #pragma GCC unroll 8
 		for (unsigned b = 0; b < width; b++)
 			memcpy(out + b * count + i, group[b], GROUP);
