@@ -1,4 +1,5 @@
 """What the pipeline is compared with: b2sum, godwit diff and slime's method."""
+import mmap
 import os
 import shutil
 import time
@@ -27,6 +28,8 @@ class Baselines:
     slime: Cost
     diff_bytes: int
     slime_bytes: int
+    fresh_memory: Cost
+    reused_memory: Cost
 
 
 def timed(work: Callable[[], object]) -> Cost:
@@ -85,13 +88,19 @@ class Slime:
         on_all_cores(self.apply, self.names)
 
 
+def touch_memory(size: int) -> None:
+    """A virtual machine may hand its free memory back to the host, and must then pay for each page that it uses again."""
+    mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE).close()
+
+
 def measure(model: Model) -> Baselines:
     patch, local = model.root / "step.patch", model.root / "local"
     os.sync()
     model.warm(0)
     model.warm(1)
+    fresh, reused = (timed(lambda: touch_memory(model.bytes)) for _ in range(2))
     b2sum = timed(lambda: must_run("b2sum", *model.folder(0).glob("*.safetensors")))
     diff = best_of_two(lambda: must_run(model.tools.godwit, "diff", model.folder(0), model.folder(1), "-o", patch, "--force"))
     slime = best_of_two(Slime(model, local).step)
     shutil.rmtree(local)
-    return Baselines(b2sum, diff, slime, patch.stat().st_size, model.delta(1).stat().st_size)
+    return Baselines(b2sum, diff, slime, patch.stat().st_size, model.delta(1).stat().st_size, fresh, reused)

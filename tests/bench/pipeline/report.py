@@ -35,7 +35,8 @@ def aim(figure: str, ratio: float, most: float, unit: str, size: Size) -> None:
 def baselines(size: Size) -> None:
     b = size.baselines
     print(f"\n== A model of {size.bytes / GB:.3g} GB on {CORES} cores ==\n")
-    for name, cost, count in (("b2sum", b.b2sum, size.bytes), ("diff", b.diff, b.diff_bytes), ("slime", b.slime, b.slime_bytes)):
+    for name, cost, count in (("b2sum", b.b2sum, size.bytes), ("diff", b.diff, b.diff_bytes), ("slime", b.slime, b.slime_bytes),
+                              ("fresh_memory", b.fresh_memory, size.bytes), ("reused_memory", b.reused_memory, size.bytes)):
         result(f"baseline.{name}", cost.wall, "s", core_s_per_GB=cost.cpu / size.bytes * GB, bytes=count, size=size)
 
 
@@ -67,9 +68,7 @@ def steps(size: Size, way: str, s: Steps) -> None:
     for host, c in s.average.items():
         result(f"{way}.average.{host}", c.cpu / size.bytes * GB, "core_s_per_GB", written_MB=c.written / MB,
                private_MiB=c.private / MIB, wall_s=statistics.mean(p.wall for p in every), steps=len(every), size=size)
-    aim(f"{way}.step.cpu", statistics.mean(p.trainer["total"].cpu for p in s.steady) / b.diff.cpu, 1.5, "of_diff", size)
-    aim(f"{way}.average.cpu", s.average["trainer"].cpu / b.diff.cpu, 1.5, "of_diff", size)
-    aim(f"{way}.average.written", s.average["trainer"].written / size.bytes, 0.1, "models", size)
+    aim(f"{way}.step.cpu", typical.trainer["total"].cpu / b.diff.cpu, 1.5, "of_diff", size)
     aim(f"{way}.step.wall", typical.wall / b.slime.wall, 1, "of_slime", size)
     before = max(p.before_head for p in s.steady)
     result(f"{way}.step.before_head", before / MB, "MB", of_patch=before / typical.object_bytes, of_model=before / size.bytes,
@@ -81,6 +80,11 @@ def outcome(size: Size, o: Outcome) -> None:
     first_version(size, names[0], o.first)
     for way, s in o.steps.items():
         steps(size, way, s)
+    # A cumulative patch is made for the steps of all ways, and is charged to the one during which it falls due.
+    run, cpu = "+".join(names), statistics.mean(p.trainer["total"].cpu for s in o.steps.values() for p in s.steady)
+    aim(f"{run}.average.cpu", cpu / size.baselines.diff.cpu, 1.5, "of_diff", size)
+    aim(f"{run}.average.written", statistics.mean(s.average["trainer"].written for s in o.steps.values()) / size.bytes, 0.1,
+        "models", size)
     table(size, names[-1], "newcomer", o.newcomer)
     print("" if o.wide else "\nThis build's ledger has no phases, so the serial share is not reported.")
     for way, passage in o.wide.items():

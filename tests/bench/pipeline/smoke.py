@@ -23,7 +23,8 @@ def prints(patterns: list[str], **settings: str) -> None:
 def all_ways() -> None:
     ways = ("directory", "watcher", "slime", "publisher")
     prints([*(rf"{way}, {case}: serving after" for way in ways for case in ("restart", "steady")),
-            *(rf"pipeline\.{way}\.{figure} \S+ \S+ aim=" for way in ways for figure in ("step.cpu", "step.wall", "average.written")),
+            *(rf"pipeline\.{way}\.{figure} \S+ \S+ aim=" for way in ways for figure in ("step.cpu", "step.wall")),
+            r"directory\+watcher\+slime\+publisher\.average\.written \S+ models aim=",
             *(rf"pipeline\.{way}\.serial\.{work} " for way in ways for work in ("publishing", "staging")), r"trainer +comparing",
             r"directory\.anchor\.size 0\.[67]", "publisher, newcomer: serving after", "Budget: computed", r"500 GB +slime +steady"],
            SIZES="0.004", WAYS=" ".join(ways), SHARE_FROM="0")
