@@ -31,6 +31,7 @@ static int free_worker(void *arg, size_t i, unsigned worker)
 	free(w->body);
 	for (unsigned k = 0; k < GW_PATCH_DTYPES; k++)
 		gw_sample_free(w->sample[k]);
+	memset(w, 0, sizeof *w);
 	return 0;
 }
 
@@ -42,8 +43,10 @@ static int make_workers(struct gw_diff *d, struct gw_pool *on)
 
 static void free_workers(struct gw_diff *d, struct gw_pool *on)
 {
-	if (d->workers)
-		(void)on->run(on, d->pool->width, free_worker, d->workers);
+	/* A pool that has been stopped leaves tasks out. */
+	if (d->workers && on->run(on, d->pool->width, free_worker, d->workers))
+		for (unsigned i = 0; i < d->pool->width; i++)
+			(void)free_worker(d->workers, i, 0);
 	free(d->workers);
 	d->workers = NULL;
 }
