@@ -91,7 +91,7 @@ def publish(p: Publisher, t: Trainer, hearer: Host) -> Figures:
     hearer.lab.wait("the head is heard", 60, lambda: any(s["newest"] == v.number for s in hearer.must_status()["policies"]), 0.002)
     heard = time.perf_counter()
     check(done.changed == sum(len(at) for at, _ in t.steps.values()), f"other changes than were made: {done}")
-    scratch = hearer.lab.hosts[0].state / "publish" / POLICY / "scratch-bodies"
+    scratch = hearer.lab.hosts[0].state / "publish" / POLICY / "scratch-changes"
     hearer.lab.wait("the base has moved on", 60, lambda: not scratch.exists(), 0.01)
     return {"begin": opened - began, "blocked": ended - began, "head": heard - put, "whole": heard - began,
             "advance": time.perf_counter() - heard, "patch": done.patch_bytes, "share": done.changed / done.elements}
