@@ -125,6 +125,30 @@ def resumes(host: Host) -> None:
     says("another run")
 
 
+def wakes_without_polling(host: Host) -> None:
+    """The next poll is an hour away, so only a notification can bring these versions."""
+    lab, w, top = host.lab, Weights(SPECS, 4), host.lab.root / "notified"
+    seed(host, "publish", w.save(lab.root / "notified-base"), "--run-name", "notified")
+    watcher = Process("watcher", lab.logs / "notified.log")
+    lab.at_end.callback(watcher.kill)
+    sharded(top / "step_1", w.step())
+    watcher.start([lab.tools.godwit, "seed", "watch", str(top), "--preset", "prime-rl", "--every", "1h", "--run", str(host.sockets)])
+
+    def completes(n: int) -> None:
+        lab.wait(f"the watcher has seen step_{n}", 30, lambda: f"step_{n} is not complete" in watcher.log.read_text())
+        (top / f"step_{n}/STABLE").touch()
+        lab.wait(f"version {n} is published", 30, lambda: seed(host, "status")["version"] == n)
+
+    completes(1)
+    sharded(top / "step_2", w.step())
+    completes(2)
+    sharded(top / "hidden", w.step())
+    (top / "hidden/STABLE").touch()
+    (top / "hidden").rename(top / "step_3")
+    lab.wait("version 3 is published", 30, lambda: seed(host, "status")["version"] == 3)
+    watcher.kill()
+
+
 def mirror_fails(host: Host) -> None:
     """What the mesh has is not refused, and the next version follows."""
     said = host.lab.tools.refused(8, "version 0 is published, but the mirror", "seed", "watch", str(DATA / "lr1e-6/bf16"),
@@ -137,7 +161,7 @@ def test() -> None:
     with trainer_host() as host:
         mirror_fails(host)
     with trainer_host() as host:
-        for part in (presets, goes_past_and_back, resumes):
+        for part in (presets, goes_past_and_back, resumes, wakes_without_polling):
             part(host)
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -5,6 +5,8 @@
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/inotify.h>
+#include <unistd.h>
 
 #include "base/map.h"
 #include "base/num.h"
@@ -23,6 +25,7 @@ struct known {
 	uint64_t stamp, newest, retry_ns; /* as they were when it was last refused */
 	uint64_t written_ns;		  /* of its weights, when that was last spoken of */
 	int incomplete;			  /* that was said */
+	int watched;			  /* its inotify watch, if positive */
 };
 
 struct watch {
@@ -39,6 +42,7 @@ struct watch {
 	uint64_t review_ns;		 /* when those that are published are looked at again */
 	int reviews, published, refused; /* refused: the last such error */
 	struct gw_diag said;
+	int inotify; /* negative if there is none */
 };
 
 /* What is in a->why, unless it was the last thing said. */
@@ -101,6 +105,59 @@ static int ask(struct watch *w)
 	return err;
 }
 
+/* --- waiting --- */
+
+/* Polling finds whatever this misses, so a failure only costs time. */
+static int notice_changes(const struct watch *w, const char *dir)
+{
+	return inotify_add_watch(w->inotify, dir, IN_ONLYDIR | IN_CREATE | IN_MOVED_TO | IN_CLOSE_WRITE);
+}
+
+static void stop_noticing(const struct watch *w, struct known *k)
+{
+	if (k->watched > 0)
+		(void)inotify_rm_watch(w->inotify, k->watched);
+	k->watched = 0;
+}
+
+/* Other events are ignored, because a look just after the last shard is closed could find a half-written index. */
+static int is_news(const struct watch *w, const struct inotify_event *e)
+{
+	uint64_t number;
+
+	if (!e->len)
+		return (e->mask & IN_Q_OVERFLOW) != 0;
+	if (preset_number(&w->preset, e->name, &number))
+		return e->mask & IN_MOVED_TO || !w->preset.renamed;
+	return !(e->mask & IN_CREATE) && preset_is_sign(&w->preset, e->name);
+}
+
+static int read_news(const struct watch *w)
+{
+	_Alignas(struct inotify_event) char events[4096];
+	ssize_t n = read(w->inotify, events, sizeof events);
+	int news = 0;
+
+	for (ssize_t at = 0; at < n;) {
+		const struct inotify_event *e = (const void *)(events + at);
+
+		news |= is_news(w, e);
+		at += (ssize_t)(sizeof *e + e->len);
+	}
+	return news;
+}
+
+/* A run's first version also supplies the other files, which may follow the marker, so only the poll finds it. */
+static void wait_for_news(const struct watch *w)
+{
+	struct pollfd p = {w->has_run ? w->inotify : -1, POLLIN, 0};
+	uint64_t began = gw_clock_mono_ns(), waited = 0;
+
+	while (poll(&p, 1, (int)gw_min_u64((w->every_ns - waited) / 1000000 + 1, INT_MAX)) > 0 && !read_news(w) &&
+	       (waited = gw_clock_mono_ns() - began) < w->every_ns)
+		continue;
+}
+
 /* --- which folder is next --- */
 
 static struct known *know(struct watch *w, const char *name, uint64_t version)
@@ -139,6 +196,8 @@ static void consider(struct watch *w, struct known *k)
 	struct preset_folder f;
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	if (!f.complete && k->watched <= 0 && (k->watched = notice_changes(w, f.path)) > 0)
+		preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f); /* It may have been completed just now. */
 	if (!f.complete && !k->incomplete) {
 		(void)fprintf(stderr,
 			      "godwit seed watch: %s is not complete yet; waiting for a file %s or .complete that is "
@@ -164,6 +223,7 @@ static int look_at(void *ctx, const char *name)
 	if (!k)
 		return GW_ENOMEM;
 	if (w->newest != NONE && k->version <= w->newest) {
+		stop_noticing(w, k);
 		if (w->reviews)
 			review(w, k);
 	} else if (!w->next || k->version < w->next->version) {
@@ -177,6 +237,7 @@ static int find_next(struct watch *w)
 	const char *top = w->a->pos[0];
 	int err;
 
+	(void)notice_changes(w, top);
 	w->next = NULL;
 	w->reviews = gw_clock_mono_ns() >= w->review_ns;
 	if (w->reviews)
@@ -256,7 +317,7 @@ static int follow(struct watch *w)
 			return err;
 		if (err)
 			say(w);
-		(void)poll(NULL, 0, (int)gw_min_u64(w->every_ns / 1000000 + 1, INT_MAX));
+		wait_for_news(w);
 	}
 }
 
@@ -285,8 +346,11 @@ static int run(struct args *a)
 	int err = options(&w, a);
 
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
+	w.inotify = arg_flag(a, "once") ? -1 : inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
 	if (!err)
 		err = follow(&w);
+	if (w.inotify >= 0)
+		close(w.inotify);
 	gw_map_free(&w.known, free);
 	if (!err && w.refused)
 		a->exit_code = w.published ? 8 : gw_err_exit_code(w.refused);
@@ -304,7 +368,7 @@ static const struct opt opts[] = {
 	{"prefix", "TEXT", "text before the number in a directory's name (default: set by the preset)"},
 	{"renamed", NULL, "treat a directory as complete as soon as it has its final name"},
 	{"settle", "TIME", "treat a directory without a completion marker as complete if its weights are unchanged for TIME"},
-	{"every", "TIME", "polling interval (default: 250ms)"},
+	{"every", "TIME", "polling interval, for changes that the file system does not report (default: 250ms)"},
 	{"once", NULL, "publish the finished versions, then exit (with code 8 if only some were published)"},
 	SEED_OPTION_KEEP,
 	SEED_OPTION_POLICY,

@@ -88,9 +88,21 @@ static int look_at_file(void *ctx, const char *name)
 	return 0;
 }
 
+#define MARKERS(p) {"STABLE", ".complete", (p)->markers[0], (p)->markers[1]}
+
+int preset_is_sign(const struct preset *p, const char *name)
+{
+	const char *markers[] = MARKERS(p);
+
+	for (size_t i = 0; i < sizeof markers / sizeof *markers; i++)
+		if (markers[i] && !strcmp(name, markers[i]))
+			return 1;
+	return p->tracker && !strcmp(name, p->tracker);
+}
+
 void preset_look(const struct preset *p, struct gw_fs *fs, const char *top, const char *name, struct preset_folder *out)
 {
-	const char *markers[] = {"STABLE", ".complete", p->markers[0], p->markers[1]};
+	const char *markers[] = MARKERS(p);
 	struct look l = {fs, out};
 	struct gw_stat st;
 

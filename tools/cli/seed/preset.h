@@ -31,6 +31,8 @@ struct preset_folder {
 const struct preset *preset_find(const char *name);
 /* Whether that is the name of a version's folder. */
 int preset_number(const struct preset *p, const char *name, uint64_t *number);
+/* Whether a file of that name can say that a version is complete. */
+int preset_is_sign(const struct preset *p, const char *name);
 /* What cannot be read is not complete. */
 void preset_look(const struct preset *p, struct gw_fs *fs, const char *top, const char *name,
 		 struct preset_folder *out);
