@@ -234,7 +234,6 @@ static int settle(struct gw_publisher *p, struct task *t)
 	}
 	gw_publisher_tell(p, beside ? &t->anchor : &t->work);
 	tell_phases(t);
-	gw_publisher_shorten(p);
 	return 0;
 }
 
@@ -365,6 +364,7 @@ void gw_publisher_rest(void *ctx)
 
 	if (!r)
 		return;
+	gw_shortcuts_recall(p->shortcuts);
 	*r = (struct release){{.work = release_work, .done = release_done}, p->base};
 	p->base = (struct gw_base){0};
 	if (gw_workers_submit(p->cfg.workers, &r->job))
@@ -386,9 +386,11 @@ static void finish_done(struct gw_job *job, int err)
 
 	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
 		gw_publish_job_finish(&t->work, 0);
-	if (!t->work.result.err && !t->work.result.already)
-		tell_phases(t);
 	t->p->task = NULL;
+	if (!t->work.result.err && !t->work.result.already) {
+		tell_phases(t);
+		gw_publisher_shorten(t->p);
+	}
 	keep_base(t->p);
 	if (!t->work.result.err && t->mirror)
 		write_mirror(t->p, t);
@@ -445,6 +447,7 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 	if (p->task || p->held)
 		return GW_EAGAIN;
 	p->held = 1;
+	gw_shortcuts_recall(p->shortcuts);
 	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest,
 				     .resident = &p->base};
 	gw_publisher_equip(p, j);
@@ -538,6 +541,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->done = done;
 	t->ctx = ctx;
 	p->task = t;
+	gw_shortcuts_recall(p->shortcuts);
 	err = plan(p, req, t);
 	if (!err)
 		err = gw_workers_submit(p->cfg.workers, &t->job);

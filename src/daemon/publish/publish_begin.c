@@ -242,8 +242,8 @@ void gw_publisher_free(struct gw_publisher *p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
 	gw_timer_stop(p->cfg.loop, &p->idle);
+	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
 	gw_base_drop(&p->base);
-	gw_shortcuts_free(p->shortcuts);
 	gw_mirror_keeper_free(p->mirror);
 	free(p->head);
 	free(p->policy);

@@ -114,18 +114,20 @@ static int way_open_whole(struct way *w, struct gw_publish_job *j, uint64_t vers
 	return err ? err : way_add(w, j, &j->start.manifest, &version, &none);
 }
 
-static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base, const char *path,
-		struct gw_diff_report *report)
+static int fold(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base,
+		const struct gw_fold_newest *newest, const char *path, struct gw_diff_report *report)
 {
 	struct gw_fold_patch *patches = patches_of(w);
 	struct gw_diff_options opt = {.replace = 1};
-	int err = patches ? gw_fold(base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why) : GW_ENOMEM;
+	int err = patches ? gw_fold_with(newest, base, patches, w->n, j->fs, j->pool, &opt, path, report, &j->result.why)
+			  : GW_ENOMEM;
 
 	free(patches);
 	return err ? err : way_check(w);
 }
 
-int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
+int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, const char *path,
+		struct gw_diff_report *report)
 {
 	char *folder = gw_publish_base_path(j->dir, j->start.to);
 	struct way *w = calloc(1, sizeof *w);
@@ -137,7 +139,7 @@ int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_repor
 	if (!err)
 		err = gw_checkpoint_open(&base, j->fs, folder, &j->result.why);
 	if (!err)
-		err = fold(j, w, base, path, report);
+		err = fold(j, w, base, newest, path, report);
 	gw_checkpoint_close(base);
 	way_close(w);
 	free(folder);
@@ -194,7 +196,7 @@ static int apply_folded(struct gw_publish_job *j, const struct way *w, const str
 	char *path = scratch_path(j);
 	struct gw_mapping bytes;
 	struct gw_patch *pt;
-	int err = path ? fold(j, w, base, path, NULL) : GW_ENOMEM;
+	int err = path ? fold(j, w, base, NULL, path, NULL) : GW_ENOMEM;
 
 	if (!err)
 		err = gw_publish_patch_open(j, path, &bytes, &pt);
@@ -220,7 +222,7 @@ static int make_folder(struct gw_publish_job *j, uint64_t version, const char *s
 		err = start ? gw_checkpoint_open(&base, j->fs, start, &j->result.why)
 			    : way_add(w, j, &j->start.manifest, &version, &none);
 	if (!err && w->n == 1)
-		err = gw_disk_apply(w->v[0].patch, base, j->fs, j->pool, NULL, folder, NULL, &j->result.why);
+		err = gw_disk_apply_stored(w->v[0].patch, base, j->fs, j->pool, folder, &j->result.why);
 	else if (!err)
 		err = apply_folded(j, w, base, folder);
 	gw_checkpoint_close(base);

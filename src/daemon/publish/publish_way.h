@@ -10,8 +10,10 @@
 #include "daemon/publish/publish_job.h"
 #include "patch/assemble/image.h"
 
-/* The patch from the anchor's version to j->to. The anchor's folder is made if it is not there. */
-int gw_way_fold(struct gw_publish_job *j, const char *path, struct gw_diff_report *report);
+/* The patch from the anchor's version to j->to. The anchor's folder is made if it is not there. `newest` is as
+ * for gw_fold_with. */
+int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, const char *path,
+		struct gw_diff_report *report);
 /* Writes to j->draft the anchor of the version to which the patch file `step` leads from j->from, or
  * of j->to if step is NULL. */
 int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report);

@@ -1,5 +1,6 @@
 #include "daemon/publish/shortcuts.h"
 
+#include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,12 +8,14 @@
 #include "base/publish.h"
 #include "daemon/publish/publish_way.h"
 #include "io/os/clock.h"
+#include "patch/diff/scan.h"
 
 struct gw_shortcuts {
 	struct gw_job job;
 	struct gw_loop *loop;
 	struct gw_workers *thread; /* NULL until it is needed */
 	struct gw_shortcut_order order;
+	pthread_mutex_t lock; /* over order.newest and its memory */
 	gw_shortcut_done *done;
 	void *ctx;
 	atomic_int stop;
@@ -31,11 +34,33 @@ static int run_until_stopped(struct gw_pool *pool, size_t n, int (*task)(void *a
 	return err;
 }
 
-static int make_skip(struct gw_shortcut_order *o, const char *path)
+static int copy_newest_tile(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *rect, uint8_t *room)
 {
-	struct gw_diff_report report = {0};
-	int err = gw_way_fold(&o->work, path, &report);
+	struct gw_shortcuts *s = ctx;
+	unsigned width = gw_dtype_width((enum gw_dtype)t->dtype);
+	const struct gw_tensor *held;
+	const uint8_t *p = NULL;
 
+	pthread_mutex_lock(&s->lock);
+	held = s->order.newest ? gw_checkpoint_find(s->order.newest, t->name) : NULL;
+	if (held && held->bytes == t->bytes)
+		p = gw_tile_gather(held->p, width, rect, room);
+	if (p && p != room)
+		memcpy(room, p, rect->rows * rect->cols * width);
+	pthread_mutex_unlock(&s->lock);
+	return p != NULL;
+}
+
+static int make_skip(struct gw_shortcuts *s, const char *path)
+{
+	struct gw_shortcut_order *o = &s->order;
+	struct gw_diff_report report = {0};
+	int err = gw_way_fold(&o->work, &(struct gw_fold_newest){copy_newest_tile, s}, path, &report);
+
+	if (err == GW_EFINGERPRINT) { /* The copy in memory may be damaged, and the patches sound. */
+		o->work.result.why.text[0] = 0;
+		err = gw_way_fold(&o->work, NULL, path, &report);
+	}
 	if (err)
 		return err;
 	o->work.result.object_bytes = report.patch_bytes;
@@ -64,7 +89,7 @@ static int work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	s->order.work.pool = &alone;
 	if (!err)
-		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(&s->order, path) : make_anchor(&s->order, path);
+		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(s, path) : make_anchor(&s->order, path);
 	if (path)
 		(void)gw_fs_unlink(s->order.work.fs, path);
 	free(path);
@@ -102,6 +127,13 @@ int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o)
 	return err;
 }
 
+void gw_shortcuts_recall(struct gw_shortcuts *s)
+{
+	pthread_mutex_lock(&s->lock);
+	s->order.newest = NULL;
+	pthread_mutex_unlock(&s->lock);
+}
+
 uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s)
 {
 	return s->busy && s->order.kind == GW_SHORTCUT_ANCHOR ? s->order.work.to : UINT64_MAX;
@@ -113,6 +145,7 @@ int gw_shortcuts_new(struct gw_shortcuts **out, struct gw_loop *loop, gw_shortcu
 
 	if (!s)
 		return GW_ENOMEM;
+	(void)pthread_mutex_init(&s->lock, NULL);
 	s->loop = loop;
 	s->done = done_;
 	s->ctx = ctx;
@@ -133,5 +166,6 @@ void gw_shortcuts_free(struct gw_shortcuts *s)
 	(void)gw_shortcuts_stop(s);
 	if (s->thread)
 		gw_workers_free(s->thread);
+	pthread_mutex_destroy(&s->lock);
 	free(s);
 }

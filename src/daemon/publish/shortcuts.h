@@ -20,6 +20,8 @@ struct gw_shortcut_order {
 	 * folder of that version. A skip: from, the anchor's version, and base, its folder. */
 	struct gw_publish_job work;
 	struct gw_shortcut_way way;
+	/* The tensors of version `to`, or NULL. Until they are recalled, a skip reads them instead of decoding every step. */
+	const struct gw_checkpoint *newest;
 };
 
 /* On the loop's thread. result.already: the fold does not pay, and nothing was published; object_bytes says what it came to. */
@@ -33,6 +35,8 @@ void gw_shortcuts_free(struct gw_shortcuts *s);
 
 /* What the texts of the order point to is copied. GW_EAGAIN while one is being made. */
 int gw_shortcuts_make(struct gw_shortcuts *s, const struct gw_shortcut_order *o);
+/* Ends the use of the order's `newest`. It waits for at most the tile that is being copied. */
+void gw_shortcuts_recall(struct gw_shortcuts *s);
 /* The version whose folder is being read besides the newest anchor's; UINT64_MAX: none. */
 uint64_t gw_shortcuts_reads(const struct gw_shortcuts *s);
 

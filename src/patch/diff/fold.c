@@ -28,6 +28,7 @@ struct fold_item {
 
 struct fold {
 	struct gw_chain chain;
+	const struct gw_fold_newest *newest;
 	struct gw_arena arena;
 	struct fold_item *items;
 	uint8_t *stored; /* the bytes given last */
@@ -48,6 +49,10 @@ static int fold_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsi
 	*old = *new_bits = gw_tile_gather(r->old->p, width, &t, room->old);
 	if (it->kind == FOLD_MADE)
 		*new_bits = gw_tile_gather(it->p, width, &t, room->new_bits);
+	if (it->kind == FOLD_TILES && f->newest && f->newest->tile(f->newest->ctx, r->new_, &t, room->new_bits)) {
+		*new_bits = room->new_bits;
+		return 0;
+	}
 	for (uint32_t k = 0; !err && it->kind == FOLD_TILES && k < f->chain.n; k++) {
 		const struct gw_patch_tensor *s = it->steps[k];
 
@@ -404,8 +409,16 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
 	    struct gw_pool *pool, const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report,
 	    struct gw_diag *why)
 {
+	return gw_fold_with(NULL, base, patches, n, fs, pool, opt, path, report, why);
+}
+
+int gw_fold_with(const struct gw_fold_newest *newest, const struct gw_checkpoint *base,
+		 const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs, struct gw_pool *pool,
+		 const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
+{
 	struct gw_diag own = {""};
-	struct fold f = {.chain = {.base = base, .patches = patches, .n = n, .pool = pool, .why = why ? why : &own}};
+	struct fold f = {.chain = {.base = base, .patches = patches, .n = n, .pool = pool, .why = why ? why : &own},
+			 .newest = newest};
 	const struct gw_diff_source source = {&f, fold_tile, fold_chunk, fold_open, fold_close, fold_stored, fold_check};
 	struct gw_diff d = {.source = &source, .pool = pool, .opt = opt, .anchor = !base, .why = f.chain.why};
 	int err = n ? gw_chain_init(&f.chain) : GW_EINVAL;

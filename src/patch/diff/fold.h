@@ -25,6 +25,18 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
 	    struct gw_pool *pool, const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report,
 	    struct gw_diag *why);
 
+/* Someone who holds the last version, for as long as they do. */
+struct gw_fold_newest {
+	/* Copies a tile of the tensor into `room`, row by row, on any worker. Returns 0 if it cannot. */
+	int (*tile)(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *rect, uint8_t *room);
+	void *ctx;
+};
+
+/* The same, with the same result, but the patches are decoded only for tiles that `newest` (or NULL) does not supply. */
+int gw_fold_with(const struct gw_fold_newest *newest, const struct gw_checkpoint *base,
+		 const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs, struct gw_pool *pool,
+		 const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why);
+
 /* All bits of one served tensor after the patches (n may be 0): *own is malloced, or NULL where the base holds them; then
  * *p lasts as long as that. The chain is not checked: compare fingerprints. */
 int gw_fold_tensor(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, struct gw_pool *pool,

@@ -149,6 +149,52 @@ static void check_same(struct chain *h, const char *a, const char *b)
 	free(bp);
 }
 
+/* Holds the newest version, but refuses every third tile unless it damages them all. */
+struct lender {
+	struct gw_checkpoint *newest;
+	unsigned asked;
+	uint8_t damage;
+};
+
+static int lend_tile(void *ctx, const struct gw_tensor *t, const struct gw_tile_rect *r, uint8_t *room)
+{
+	struct lender *l = ctx;
+	size_t width = gw_dtype_width((enum gw_dtype)t->dtype);
+	const uint8_t *p = gw_checkpoint_find(l->newest, t->name)->p;
+
+	if (++l->asked % 3 == 0 && !l->damage)
+		return 0;
+	for (uint64_t i = 0; i < r->rows; i++)
+		memcpy(room + i * r->cols * width, p + ((r->row0 + i) * r->tensor_cols + r->col0) * width, r->cols * width);
+	room[0] ^= l->damage;
+	return 1;
+}
+
+/* Tiles that are lent give the same bytes as tiles that are decoded, and wrong ones are noticed. */
+static void check_lending(struct chain *h, const struct gw_diff_options *opt)
+{
+	struct lender l = {0};
+	const struct gw_fold_newest newest = {lend_tile, &l};
+	struct gw_checkpoint *base;
+	struct opened o;
+	char buf[16];
+	int err;
+
+	open_patches(h, 1, h->versions - 1, &o);
+	ck_assert_int_eq(gw_checkpoint_open(&base, h->fs, "/v0", &h->why), 0);
+	ck_assert_int_eq(gw_checkpoint_open(&l.newest, h->fs, name_of(buf, 'v', h->versions - 1), &h->why), 0);
+	ck_assert_int_eq(diff_to(h, 0, h->versions - 1, opt, "/direct"), 0);
+	ck_assert_int_eq(gw_fold_with(&newest, base, o.v, o.n, h->fs, &h->pool, opt, "/folded", NULL, NULL), 0);
+	check_same(h, "/direct", "/folded");
+	l.damage = 1;
+	l.asked = 0;
+	err = gw_fold_with(&newest, base, o.v, o.n, h->fs, &h->pool, opt, "/folded", NULL, NULL);
+	ck_assert_int_eq(err, l.asked ? GW_EFINGERPRINT : 0);
+	gw_checkpoint_close(base);
+	gw_checkpoint_close(l.newest);
+	close_patches(&o);
+}
+
 /* All of the chain, its parts, and the chain from nothing; with several workers too. */
 static void check_chain(struct chain *h, const struct gw_diff_options *opt)
 {
@@ -158,6 +204,7 @@ static void check_chain(struct chain *h, const struct gw_diff_options *opt)
 
 	replace.replace = 1;
 	check_tensors(h);
+	check_lending(h, &replace);
 	for (unsigned first = 0; first < last; first++) {
 		ck_assert_int_eq(diff_to(h, (int)first, last, &replace, "/direct"), 0);
 		h->pool = first % 2 ? gw_pool_serial() : backwards;
