@@ -39,7 +39,7 @@ noinst_PROGRAMS += tests/bench/series
 tests_bench_series_SOURCES = tests/bench/series.c tests/bench/bound.c tests/bench/bound.h tests/bench/clock.c \
 	tests/bench/clock.h tests/bench/godwit.c tests/bench/godwit.h tests/bench/memfs.c tests/bench/memfs.h \
 	tests/bench/pair.c tests/bench/pair.h
-tests_bench_series_LDADD = $(tests_bench_codec_LDADD)
+tests_bench_series_LDADD = libgw_trust.la $(tests_bench_codec_LDADD)
 
 noinst_PROGRAMS += tests/bench/commit tests/bench/stage
 tests_bench_commit_SOURCES = tests/bench/commit.c tests/bench/clock.c tests/bench/clock.h tests/apply/lists.c \

@@ -9,6 +9,7 @@
 #include "bound.h"
 #include "godwit.h"
 #include "patch/codec/body.h"
+#include "trust/tensor_table.h"
 
 static void must(int err, const char *what)
 {
@@ -64,6 +65,19 @@ static void measure_anchor(const struct bench_pair *pair, const char *name)
 	bench_memfs_free(&file);
 }
 
+static uint64_t compact_bytes(const struct bench_pair *pair)
+{
+	static const struct gw_diff_options options = {.replace = 1, .compact = 1};
+	struct gw_pool pool = gw_pool_serial();
+	struct gw_diff_report report;
+	struct bench_memfs file;
+
+	bench_memfs_init(&file);
+	must(gw_diff(pair->a, pair->b, &file.fs, &pool, &options, "patch", &report, NULL), "making the compact patch");
+	bench_memfs_free(&file);
+	return report.patch_bytes;
+}
+
 static void measure_step(const struct bench_pair *pair, const char *name)
 {
 	struct gw_pool pool = gw_pool_serial();
@@ -71,7 +85,7 @@ static void measure_step(const struct bench_pair *pair, const char *name)
 	struct bench_bound bound;
 	struct bench_time time;
 	struct godwit codec;
-	uint64_t bodies = 0, framing = 0;
+	uint64_t bodies = 0, framing = 0, checks = 0, listing = GW_TENSOR_TABLE_HEADER;
 	double bound_bytes;
 
 	must(bench_bound(pair, &bound), "computing the bound");
@@ -86,16 +100,20 @@ static void measure_step(const struct bench_pair *pair, const char *name)
 		const struct gw_patch_tensor *t = gw_patch_tensor(codec.patch, i);
 
 		bodies += t->coded_bytes;
+		checks += sizeof t->print_old + sizeof t->print_new;
+		listing += gw_tensor_row_bytes(t->name, t->rank);
 		for (uint32_t tile = 0; tile < t->tiles; tile++)
 			framing += gw_tile_mode(codec.patch, t, tile) == GW_MODE_NONE ? 0 : GW_BODY_EXTRA;
 	}
+	checks += framing / GW_BODY_EXTRA * sizeof(uint32_t);
 	printf("RESULT series.step %.3f of_bound version=%s changed=%llu bytes=%llu bound=%.0f payloads=%llu "
 	       "framing=%llu "
-	       "tables=%llu payloads_of_bound=%.3f\n",
+	       "tables=%llu payloads_of_bound=%.3f checks_of_bound=%.3f object_of_bound=%.3f compact_of_bound=%.3f\n",
 	       (double)info.file_bytes / bound_bytes, name, (unsigned long long)bound.changed,
 	       (unsigned long long)info.file_bytes, bound_bytes, (unsigned long long)(bodies - framing),
 	       (unsigned long long)framing, (unsigned long long)(info.file_bytes - bodies),
-	       (double)(bodies - framing) / bound_bytes);
+	       (double)(bodies - framing) / bound_bytes, (double)checks / bound_bytes,
+	       (double)(info.file_bytes + listing) / bound_bytes, (double)compact_bytes(pair) / bound_bytes);
 	godwit_free(&codec);
 }
 

@@ -25,7 +25,7 @@ tests_e2e_faults_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-versi
 
 SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py tests/e2e/bugreport.py \
 	tests/e2e/churn.py tests/e2e/config.py tests/e2e/costs.py tests/e2e/daemons.py tests/e2e/device.py \
-	tests/e2e/arrival.py tests/e2e/steps.py tests/e2e/directories.py tests/e2e/fitting.py \
+	tests/e2e/arrival.py tests/e2e/compact.py tests/e2e/steps.py tests/e2e/directories.py tests/e2e/fitting.py \
 	tests/e2e/doctor.py tests/e2e/drills.py tests/e2e/engine.py tests/e2e/engine_lies.py tests/e2e/folders.py \
 	tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py tests/e2e/gates.py tests/e2e/health.py \
 	tests/e2e/health_screen.py tests/e2e/history.py tests/e2e/hostile.py tests/e2e/hostile_peer.py \

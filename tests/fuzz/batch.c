@@ -32,8 +32,7 @@ static struct gw_file {
 	size_t n;
 } files[] = {{.path = "d/model.safetensors"},
 	     {.path = "patch"},
-	     {.path = "d/scratch-changes"},
-	     {.path = "d/scratch-bodies"}};
+	     {.path = "d/scratch-changes"}};
 
 static int f_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw_file **out)
 {
@@ -203,7 +202,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 
 	assert(!gw_image_new(&im, &(struct gw_image_source){.base = checkpoint()}, "base") &&
 	       !gw_image_fill(im, &(struct gw_image_source){.base = checkpoint()}, memory, &pool, NULL) &&
-	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool}, NULL));
+	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0}, NULL));
 	for (gw_rd_init(&r, p, n); !err && gw_rd_left(&r);) {
 		unsigned head = gw_rd_u8(&r);
 

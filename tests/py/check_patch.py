@@ -39,6 +39,10 @@ def check_pairs(work: Path, pairs: list[tuple[Path, Path]]) -> None:
         p = ref.Patch((work / "p").read_bytes())
         same(ref.rebuild(p, ref.read_folder(old)), new)
         print(f"{new}: {sum(t.changed for t in p.tensors.values())} changes in {len(p.data)} bytes")
+    godwit("diff", *pairs[0], "--compact", "-o", work / "compact", "--force")
+    p = ref.Patch((work / "compact").read_bytes())
+    assert p.data[8] == 2, "the patch is not compact"
+    same(ref.rebuild(p, ref.read_folder(pairs[0][0])), pairs[0][1])
     godwit("diff", "--from-nothing", pairs[-1][1], "-o", work / "p", "--force")
     same(ref.rebuild(ref.Patch((work / "p").read_bytes()), ref.Folder({}, {}, {})), pairs[-1][1])
 

@@ -359,7 +359,8 @@ class Patch:
     def __init__(self, data: bytes) -> None:
         self.data = data
         h = Reader(data[:128])
-        need(h.take(8) == b"GWPATCH\0" and h.number(2) == 1, "no patch of version 1")
+        magic, version = h.take(8), h.number(2)
+        need(magic == b"GWPATCH\0" and version in (1, 2), "no patch of version 1 or 2")
         flags, tensors, files, models = h.number(2), h.number(4), h.number(4), h.number(4)
         need(h.number(8) == len(data), "another size than the header says")
         tables = h.number(8)
@@ -371,7 +372,9 @@ class Patch:
         need(digest(data[:96] + data[tables:]) == h.take(32), "digest of header and tables")
         self.nothing = flags == 1
         self.body_at = 128
-        self.r = Reader(data[tables:])
+        stored = data[tables:]
+        self.r = Reader(zstandard.ZstdDecompressor().decompress(stored) if version == 2 else stored)
+        need(version == 1 or len(stored) < len(self.r.data) <= 16 * len(stored), "size of compact tables")
         self.models: dict[int, Model] = {}
         for _ in range(models):
             dtype = self.r.number(1)

@@ -439,6 +439,7 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 	j->root = p->cfg.root;
 	j->release = p->cfg.release;
 	j->base_in_file = p->cfg.base_in_file;
+	j->compact = p->cfg.compact;
 	memcpy(j->run, p->rec.run, sizeof j->run);
 }
 

@@ -56,6 +56,7 @@ struct gw_publisher_config {
 	uint64_t head_expiry_ns, head_renew_ns;
 	const char *mirror;           /* folder that is kept up, or empty */
 	int base_in_file;             /* publish.base */
+	int compact;                  /* publish.compact */
 	uint64_t shortcut_least_bytes; /* of board/shortcut.h */
 	/* Whether as much as a whole copy of an object has left this host. NULL: never. */
 	int (*given)(void *ctx, const struct gw_digest *object);

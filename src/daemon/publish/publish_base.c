@@ -118,7 +118,8 @@ int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks
 						.memory_bytes = b->in_file ? CHANGES_BESIDE_A_FILE : UINT64_MAX,
 						.fs = j->fs,
 						.dir = j->dir,
-						.pool = j->pool};
+						.pool = j->pool,
+						.compact = j->compact};
 
 	return gw_assembly_new(out, b->image, &opt, &j->result.why);
 }

@@ -26,6 +26,7 @@ struct gw_publish_job {
 	struct gw_assembly *assembly; /* or what ranks put */
 	struct gw_base *resident; /* the publisher's, for publications of versions */
 	int base_in_file;         /* publish.base */
+	int compact;              /* publish.compact */
 	int has_base;             /* this is not the first version of its run */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;

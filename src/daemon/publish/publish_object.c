@@ -26,6 +26,10 @@ static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag
 	uint32_t rows = 0;
 
 	gw_patch_info(pt, &info);
+	if (info.compact) { /* The patch has all that the rows would say. */
+		gw_tensor_table_begin(w, 0);
+		return w->err;
+	}
 	for (uint32_t i = 0; i < info.tensors; i++)
 		rows += gw_patch_tensor(pt, i)->kind != GW_TENSOR_REMOVED;
 	gw_tensor_table_begin(w, rows);

@@ -125,8 +125,8 @@ static int diff_from_folder(struct source *s)
 	if (!err)
 		err = gw_checkpoint_open(&base, j->fs, folder, s->why);
 	if (!err)
-		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1}, s->path, s->report,
-			      s->why);
+		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1, .compact = j->compact},
+			      s->path, s->report, s->why);
 	gw_checkpoint_close(base);
 	free(folder);
 	return err;

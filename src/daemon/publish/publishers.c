@@ -48,6 +48,7 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.head_renew_ns = env->cfg->publish_head_renew,
 		.mirror = env->cfg->publish_mirror,
 		.base_in_file = !strcmp(env->cfg->publish_base, "file"),
+		.compact = env->cfg->publish_compact != 0,
 		.given = object_was_sent,
 		.many = long_chain_steps,
 		.timed = record_phases,

@@ -28,6 +28,7 @@ struct gw_assembly_options {
 	struct gw_fs *fs;
 	const char *dir;
 	struct gw_pool *pool;
+	int compact; /* as in gw_diff_options */
 };
 
 /* One at a time for an image and a folder. */

@@ -14,6 +14,7 @@
 
 enum {
 	GW_PATCH_VERSION = 1,
+	GW_PATCH_VERSION_COMPACT = 2,
 	GW_PATCH_FROM_NOTHING = 1, /* flag */
 	GW_PATCH_HEADER = 128,     /* bytes */
 	GW_PATCH_DIGESTED = 96,    /* bytes of the header that are under the digest, which follows them */
@@ -43,9 +44,9 @@ struct gw_patch_counts {
 	uint64_t changed;
 };
 
-/* Fills models, tensors and files from the tables at tables_at to the file's end. */
+/* Fills models, tensors and files from the n bytes of the tables, which it does not keep. The bodies end at tables_at. */
 int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
-			 struct gw_diag *why);
+			 const uint8_t *tables, size_t n, struct gw_diag *why);
 
 /* Chunks of a blob of so many bytes. */
 static inline uint64_t gw_patch_chunks(uint64_t bytes)

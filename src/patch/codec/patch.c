@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "patch/codec/compact.h"
 #include "patch/codec/inside.h"
 
 static int check_digest(const struct gw_patch *pt, uint64_t tables_at, struct gw_diag *why)
@@ -51,11 +52,11 @@ static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint
 	if (r.err)
 		return gw_diag_set(why, r.err, "patch file: truncated inside the header, after %zu bytes; copy it again",
 				   pt->n);
-	if (version != GW_PATCH_VERSION)
+	info->compact = version == GW_PATCH_VERSION_COMPACT;
+	if (version != GW_PATCH_VERSION && !info->compact)
 		return gw_diag_set(why, GW_EVERSION,
-				   "patch file: format version %u is not supported; this program reads version %d",
-				   version,
-				   GW_PATCH_VERSION);
+				   "patch file: format version %u is not supported; this program reads versions %d and %d",
+				   version, GW_PATCH_VERSION, GW_PATCH_VERSION_COMPACT);
 	if (info->file_bytes > pt->n)
 		return gw_diag_set(why, GW_ETRUNC, "patch file: truncated to %zu of %llu bytes; copy it again", pt->n,
 				   (unsigned long long)info->file_bytes);
@@ -72,6 +73,18 @@ static int read_header(struct gw_patch *pt, struct gw_patch_counts *counts, uint
 	return check_digest(pt, *tables_at, why);
 }
 
+static int read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t at, struct gw_diag *why)
+{
+	uint8_t *expanded = NULL;
+	size_t n = pt->n - (size_t)at;
+	int err = pt->info.compact ? gw_compact_unpack(pt->p + at, n, &expanded, &n) : 0;
+
+	if (!err)
+		err = gw_patch_read_tables(pt, counts, at, expanded ? expanded : pt->p + at, n, why);
+	free(expanded);
+	return err;
+}
+
 int gw_patch_open(struct gw_patch **out, const void *p, size_t n, struct gw_diag *why)
 {
 	struct gw_patch_counts counts;
@@ -84,11 +97,8 @@ int gw_patch_open(struct gw_patch **out, const void *p, size_t n, struct gw_diag
 	pt->p = p;
 	pt->n = n;
 	err = read_header(pt, &counts, &tables_at, why);
-	if (!err) {
-		/* The largest growth is that of the smallest rows; nothing here multiplies further. */
-		gw_arena_init(&pt->arena, (n - (size_t)tables_at) * 64 + (1024 * 1024));
-		err = gw_patch_read_tables(pt, &counts, tables_at, why);
-	}
+	if (!err)
+		err = read_tables(pt, &counts, tables_at, why);
 	if (err) {
 		gw_patch_close(pt);
 		return gw_diag_set(why, err, "patch file: %s", gw_err_text(err));

@@ -91,6 +91,7 @@ struct gw_patch_file {
 struct gw_patch_info {
 	uint64_t from_print[2], to_print[2]; /* whole model; from is 0 for an anchor */
 	int anchor;                /* from nothing */
+	int compact;               /* format 2 */
 	uint32_t tensors, files;   /* rows of the tables */
 	uint64_t changed;          /* elements, over the tensors named */
 	uint64_t named_elements;   /* elements of the tensors named, removed ones aside */

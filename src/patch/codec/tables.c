@@ -367,12 +367,14 @@ static int read_files(struct reading *g, uint32_t count)
 }
 
 int gw_patch_read_tables(struct gw_patch *pt, const struct gw_patch_counts *counts, uint64_t tables_at,
-			 struct gw_diag *why)
+			 const uint8_t *tables, size_t n, struct gw_diag *why)
 {
 	struct reading g = {.pt = pt, .at = GW_PATCH_HEADER, .bodies_end = tables_at, .why = why};
 	int err;
 
-	gw_rd_init(&g.r, pt->p + tables_at, pt->n - tables_at);
+	/* The largest growth is that of the smallest rows; nothing here multiplies further. */
+	gw_arena_init(&pt->arena, n * 64 + (1024 * 1024));
+	gw_rd_init(&g.r, tables, n);
 	err = read_models(&g, counts->models);
 	if (!err)
 		err = read_tensors(&g, counts->tensors);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "patch/codec/compact.h"
 #include "patch/diff/diff_inside.h"
 #include "patch/fingerprint.h"
 
@@ -476,14 +477,14 @@ static uint32_t write_models(struct writing *w)
 	return n;
 }
 
-static void put_header(struct writing *w, uint8_t out[GW_PATCH_HEADER], uint32_t models)
+static void put_header(struct writing *w, uint8_t out[GW_PATCH_HEADER], uint32_t models, int compact)
 {
 	const struct gw_diff_report *p = &w->d->report;
 	struct gw_hash h;
 
 	memset(out, 0, GW_PATCH_HEADER);
 	memcpy(out, GW_PATCH_MAGIC, sizeof GW_PATCH_MAGIC);
-	gw_put_le16(out + 8, GW_PATCH_VERSION);
+	gw_put_le16(out + 8, compact ? GW_PATCH_VERSION_COMPACT : GW_PATCH_VERSION);
 	gw_put_le16(out + 10, w->d->anchor ? GW_PATCH_FROM_NOTHING : 0);
 	gw_put_le32(out + 12, w->tensors);
 	gw_put_le32(out + 16, w->d->file_count);
@@ -508,7 +509,7 @@ static int write_all(struct writing *w)
 	struct gw_diff *d = w->d;
 	uint8_t header[GW_PATCH_HEADER];
 	uint32_t models = write_models(w);
-	int err = 0;
+	int err = 0, compact;
 
 	w->into = &w->lengths;
 	for (uint32_t i = 0; !err && i < d->row_count; i++)
@@ -528,8 +529,11 @@ static int write_all(struct writing *w)
 			      : GW_ENOMEM;
 	if (err)
 		return err;
+	compact = d->opt && d->opt->compact ? gw_compact_pack(w->table.p, &w->table.n) : 0;
+	if (compact < 0)
+		return compact;
 	d->report.patch_bytes = w->at + w->table.n;
-	put_header(w, header, models);
+	put_header(w, header, models, compact);
 	err = write_at(w, w->table.p, w->table.n, w->at);
 	return err ? err : write_at(w, header, sizeof header, 0);
 }

@@ -29,7 +29,8 @@ static void tell_other_dtype(const struct gw_checkpoint *old, const struct gw_ch
 
 static int run(struct args *a)
 {
-	struct gw_diff_options opt = {.replace = arg_flag(a, "force"), .watch = progress_bar("diff")};
+	struct gw_diff_options opt = {
+		.replace = arg_flag(a, "force"), .compact = arg_flag(a, "compact"), .watch = progress_bar("diff")};
 	struct gw_checkpoint *old = NULL, *new_ = NULL;
 	const char *out;
 	struct gw_pool *pool;
@@ -64,6 +65,7 @@ static const struct opt opts[] = {
 	{"o", "FILE", "patch file to write"},
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
 	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
+	{"compact", NULL, "compress the patch's tables; release 0.1.0 cannot read the result"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
 	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},

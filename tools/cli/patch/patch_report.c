@@ -179,6 +179,7 @@ json_t *patch_json(const struct gw_patch *pt)
 		bad |= json_array_append_new(files, file_json(gw_patch_file(pt, i)));
 	bad |= json_object_set_new(o, "format", json_string("patch")) |
 	       json_object_set_new(o, "from_nothing", json_boolean(info.anchor)) |
+	       json_object_set_new(o, "compact", json_boolean(info.compact)) |
 	       json_object_set_new(o, "before", info.anchor ? json_null() : print_json_of(info.from_print)) |
 	       json_object_set_new(o, "after", print_json_of(info.to_print)) |
 	       json_object_set_new(o, "elements", json_u64(info.elements)) |

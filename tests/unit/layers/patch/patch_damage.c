@@ -264,8 +264,10 @@ START_TEST(forged_tables_never_apply_wrongly)
 		world_init(&w);
 		model_write(&a, w.fs, "/a");
 		model_write(&b, w.fs, "/b");
+		w.compact = round % 2;
 		OK(make_patch(&w, "/a", "/b", "/p"));
 		p = read_whole(w.fs, "/p", &n);
+		ck_assert_int_eq(p[8], w.compact ? GW_PATCH_VERSION_COMPACT : GW_PATCH_VERSION);
 		forged = malloc(n);
 		for (int k = 0; k < 20; k++) {
 			forge(forged, p, n, &rng);

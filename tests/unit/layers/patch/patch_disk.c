@@ -384,7 +384,7 @@ START_TEST(wrong_bases_are_refused_by_name)
 	OK(apply_in_place(&w, "/nb", "/b"));
 	ck_assert(w.report.already);
 	p = read_whole(w.fs, "/p", &n);
-	p[8]++; /* version */
+	p[8] = 3; /* version */
 	ck_assert_int_eq(apply_bytes(&w, p, n, "/a", "/out"), GW_EVERSION);
 	free(p);
 	world_free(&w);

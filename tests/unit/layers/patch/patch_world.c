@@ -37,7 +37,7 @@ void world_free(struct world *w)
 /* old NULL: from nothing. */
 int make_patch(struct world *w, const char *old, const char *new_, const char *path)
 {
-	struct gw_diff_options opt = {.replace = 1};
+	struct gw_diff_options opt = {.replace = 1, .compact = w->compact};
 	struct gw_checkpoint *a = NULL, *b;
 	int err;
 

@@ -20,6 +20,7 @@ struct world {
 	struct gw_diag why;
 	struct gw_disk_report report;
 	struct gw_progress *watch;
+	int compact; /* for make_patch */
 };
 
 void world_init(struct world *w);
