@@ -6,17 +6,17 @@
 #include <stdint.h>
 
 /*
- * To be called once for each line of 64 bytes that a scan goes through, counted from p, as it does. Memory gives one core
- * what it has asked for in time, and most where several pages are asked for side by side: so while a stretch of pages is
- * gone through, the lines of all pages of the next one are asked for in turn. Never a fault, also where addresses are
- * nobody's. Always inline: gcc takes away calls of a function that does nothing else.
+ * To be called once for each line of 64 bytes that a scan goes through, counted from p, as it does. A line is asked for twice:
+ * far ahead from memory into the second-level cache, which can wait for more lines at once, and shortly before its use into the
+ * first. Never a fault, also where addresses are nobody's. Always inline: gcc takes away calls of a function that does nothing
+ * else.
  */
 static inline __attribute__((always_inline)) void gw_ask_ahead(const uint8_t *p, size_t line)
 {
-	enum { LINE = 64, PAGE = 4096, PAGES = 8, LINES = PAGES * PAGE / LINE };
-	size_t stretch = line / LINES + 1, k = line % LINES;
+	enum { LINE = 64, FAR = 8192, NEAR = 512 };
 
-	__builtin_prefetch((const void *)((uintptr_t)p + stretch * PAGES * PAGE + k % PAGES * PAGE + k / PAGES * LINE));
+	__builtin_prefetch((const void *)((uintptr_t)p + line * LINE + FAR), 0, 2);
+	__builtin_prefetch((const void *)((uintptr_t)p + line * LINE + NEAR), 0, 3);
 }
 
 #endif

@@ -113,9 +113,8 @@ static AVX2 INLINE __m256i load_digits16(unsigned width, unsigned lane, int digi
 /* In assembly, because gcc 12 copies and spills the accumulators of the intrinsic. */
 #define ADD_PRODUCTS(acc, words, digits) __asm__("vpaddd %1, %0, %0" : "+x"(acc) : "x"(_mm256_madd_epi16(words, digits)))
 
-/* Units of 1 or 2 bytes, by digits. If `run` is not NULL, p lies in a long run that begins there, and is prefetched. */
-static AVX2 INLINE void sum_digits(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n,
-				   const uint8_t *run)
+/* Units of 1 or 2 bytes, by digits. */
+static AVX2 INLINE void sum_digits(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
 {
 	const int count = width == 1 ? DIGITS - 1 : DIGITS;
 	const size_t most = n / 16 * 16;
@@ -131,8 +130,6 @@ static AVX2 INLINE void sum_digits(uint64_t s[2], unsigned width, unsigned offse
 		for (; i < end; i += 16) {
 			__m256i x = load_words16(width, p + i * width);
 
-			if (run && i * width % 64 == 0)
-				gw_ask_ahead(run, ((size_t)(p - run) + i * width) / 64);
 #pragma GCC unroll 2
 			for (unsigned l = 0; l < 2; l++)
 #pragma GCC unroll 5
@@ -174,29 +171,68 @@ static AVX2 void sum_products(uint64_t s[2], unsigned offset, const uint8_t *p, 
 static AVX2 void avx2_part(uint64_t s[2], unsigned width, unsigned offset, const uint8_t *p, size_t n)
 {
 	if (width == 1)
-		sum_digits(s, 1, offset, p, n, NULL);
+		sum_digits(s, 1, offset, p, n);
 	else if (width == 2)
-		sum_digits(s, 2, offset, p, n, NULL);
+		sum_digits(s, 2, offset, p, n);
 	else
 		sum_products(s, offset, p, n);
 }
 
+/* One lane of the two blocks at p + at, without block keys. The loop is bound by its loads, so two blocks share each
+ * vector of digits, and the registers then hold the sums of only one lane. Each lane prefetches half of what follows. */
+static AVX2 INLINE void sum_two_blocks(uint64_t s[2], unsigned width, unsigned lane, const uint8_t *p, size_t at)
+{
+	const int count = width == 1 ? DIGITS - 1 : DIGITS;
+	const size_t bytes = (size_t)GW_PRINT_BLOCK * width;
+	__m256i total[2] = {_mm256_setzero_si256(), _mm256_setzero_si256()};
+
+	for (size_t i = 0; i < GW_PRINT_BLOCK;) {
+		__m256i acc[2][DIGITS];
+
+#pragma GCC unroll 5
+		for (int d = 0; d < count; d++)
+			acc[0][d] = acc[1][d] = _mm256_setzero_si256();
+		do {
+			gw_ask_ahead(p + at + lane * bytes + i * width, 0);
+#pragma GCC unroll 4
+			for (unsigned k = 0; k < 4 / width; k++, i += 16) {
+				__m256i x = load_words16(width, p + at + i * width);
+				__m256i y = load_words16(width, p + at + bytes + i * width);
+
+#pragma GCC unroll 5
+				for (int d = 0; d < count; d++) {
+					__m256i digits = load_digits16(width, lane, d, i);
+
+					__asm__("" : "+x"(digits)); /* or gcc loads them twice */
+					ADD_PRODUCTS(acc[0][d], x, digits);
+					ADD_PRODUCTS(acc[1][d], y, digits);
+				}
+			}
+		} while (i % STRETCH);
+#pragma GCC unroll 2
+		for (int k = 0; k < 2; k++)
+			total[k] = _mm256_add_epi64(total[k], fold4(width, acc[k]));
+	}
+#pragma GCC unroll 2
+	for (int k = 0; k < 2; k++)
+		s[k] = total4(total[k]) + (width == 2 ? bias_before[lane][GW_PRINT_BLOCK] : 0);
+}
+
 static AVX2 void avx2_blocks(uint64_t lane[2], unsigned width, uint64_t block, const uint8_t *p, uint64_t count)
 {
-	if (width == 4) {
-		gw_print_blocks_by(avx2_part, lane, width, block, p, count);
-		return;
-	}
-	for (uint64_t i = 0; i < count; i++) {
-		uint64_t s[2] = {0, 0};
+	const uint64_t most = width == 4 ? 0 : count & ~(uint64_t)1;
 
-		if (width == 1)
-			sum_digits(s, 1, 0, p + i * GW_PRINT_BLOCK, GW_PRINT_BLOCK, p);
-		else
-			sum_digits(s, 2, 0, p + i * GW_PRINT_BLOCK * 2, GW_PRINT_BLOCK, p);
-		lane[0] += gw_print_block_key(0, block + i) * s[0];
-		lane[1] += gw_print_block_key(1, block + i) * s[1];
-	}
+	for (uint64_t i = 0; i < most; i += 2)
+		for (unsigned l = 0; l < 2; l++) {
+			uint64_t s[2];
+
+			if (width == 1)
+				sum_two_blocks(s, 1, l, p, i * GW_PRINT_BLOCK);
+			else
+				sum_two_blocks(s, 2, l, p, i * GW_PRINT_BLOCK * 2);
+			lane[l] += gw_print_block_key(l, block + i) * s[0] + gw_print_block_key(l, block + i + 1) * s[1];
+		}
+	gw_print_blocks_by(avx2_part, lane, width, block + most, p + most * width * GW_PRINT_BLOCK, count - most);
 }
 
 static const struct gw_print_ops avx2_ops = {avx2_part, avx2_blocks, avx2_init, NULL};

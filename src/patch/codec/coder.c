@@ -18,6 +18,7 @@ enum {
 	GROUPS_MAX = GW_TILE_ELEMENTS_MAX / GW_GROUP,
 	/* Words that putting back may need beyond those that the payload has. */
 	BACK_WORDS = GW_TILE_ELEMENTS_MAX / 32 * GW_WEIGHT_LOG + GW_BATCH,
+	LINE = 64, /* bytes, of the cache */
 	PAYLOAD_MAX = GW_TILE_ELEMENTS_MAX * 8,
 	WORDS_MAX = BACK_WORDS + PAYLOAD_MAX / 4,
 };
@@ -26,7 +27,9 @@ struct gw_coder {
 	struct gw_survey survey;
 	struct gw_parts parts;
 	const uint64_t *hot;  /* of the tile at hand */
-	uint64_t *listed_new; /* decoding: new bits of the listed elements that changed, which listed_at then holds */
+	uint64_t *listed_bits; /* old bits of the listed elements; after decoding, new bits of those that changed, which
+				* listed_at then holds */
+	uint32_t *listed_steps; /* coding: place << 8 | symbol of each listed change, after one entry that is none */
 	uint32_t *words;
 };
 
@@ -45,10 +48,11 @@ int gw_coder_new(struct gw_coder **out)
 	p->timed_change = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->timed_change);
 	p->listed_change = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->listed_change);
 	p->begin = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->begin);
-	k->listed_new = malloc(GW_TILE_ELEMENTS_MAX * sizeof *k->listed_new);
+	k->listed_bits = malloc(GW_TILE_ELEMENTS_MAX * sizeof *k->listed_bits);
+	k->listed_steps = malloc((GW_TILE_ELEMENTS_MAX + 1) * sizeof *k->listed_steps);
 	k->words = malloc((WORDS_MAX + 1) * sizeof *k->words);
 	if (!k->survey.before || !k->survey.listed || !p->listed_at || !p->timed_at || !p->timed_change ||
-	    !p->listed_change || !p->begin || !k->listed_new || !k->words) {
+	    !p->listed_change || !p->begin || !k->listed_bits || !k->listed_steps || !k->words) {
 		gw_coder_free(k);
 		return GW_ENOMEM;
 	}
@@ -67,7 +71,8 @@ void gw_coder_free(struct gw_coder *k)
 	free(k->parts.timed_change);
 	free(k->parts.listed_change);
 	free(k->parts.begin);
-	free(k->listed_new);
+	free(k->listed_bits);
+	free(k->listed_steps);
 	free(k->words);
 	free(k);
 }
@@ -127,53 +132,58 @@ struct pushing {
 	int full;
 };
 
-static inline void push_word(struct pushing *s)
+/* Moves the low half of x to the words if `spill` is 1. Without a branch, because nobody can guess when. */
+static INLINE void push_word_if(struct pushing *s, uint64_t spill)
 {
-	if (s->p == s->end) {
+	*s->p = (uint32_t)s->x;
+	s->p += spill;
+	s->x >>= 32 * spill;
+	if (__builtin_expect(s->p > s->end, 0)) {
 		s->full = 1;
-		return;
+		s->p = s->end;
 	}
-	*s->p++ = (uint32_t)s->x;
-	s->x >>= 32;
 }
 
 /* bits <= 32 */
-static inline void push_bits(struct pushing *s, uint32_t v, unsigned bits)
+static INLINE void push_bits(struct pushing *s, uint32_t v, unsigned bits)
 {
-	if (bits && s->x >> (64 - bits))
-		push_word(s);
+	push_word_if(s, s->x > UINT64_MAX >> bits);
 	s->x = s->x << bits | v;
 }
 
-static inline void push_long(struct pushing *s, uint64_t v, unsigned bits)
+static INLINE void push_long(struct pushing *s, uint64_t v, unsigned bits)
 {
 	if (bits > 32)
 		push_bits(s, (uint32_t)(v >> 32), bits - 32);
 	push_bits(s, (uint32_t)v, bits > 32 ? 32 : bits);
 }
 
-/* What the decoder will put back. */
-static inline uint32_t pull_bits(struct pushing *s, unsigned bits)
+/* What the decoder will put back. The word at p is read, and used only if it was on the stack. */
+static INLINE uint32_t pull_bits(struct pushing *s, unsigned bits)
 {
 	uint32_t v = (uint32_t)(s->x & ((1u << bits) - 1));
+	uint64_t low;
 
 	s->x >>= bits;
-	if (s->x >> 32 == 0 && s->p > s->base)
-		s->x = s->x << 32 | *--s->p;
+	low = (uint64_t)(s->x >> 32 == 0) & (s->p > s->base);
+	s->p -= low;
+	s->x = s->x << 32 * low | (*s->p & -low);
 	return v;
 }
 
-static inline void push_symbol(struct pushing *s, const struct gw_table *t, unsigned symbol)
+static INLINE void push_symbol(struct pushing *s, const struct gw_table *t, unsigned symbol, int often)
 {
 	uint64_t slots = t->slots[symbol];
 
-	if (!slots) {
+	if (__builtin_expect(!slots, 0)) {
 		push_bits(s, symbol, 8);
 		symbol = GW_ESCAPE;
 		slots = t->slots[symbol];
 	}
-	if (s->x >> (64 - GW_TABLE_BITS) >= slots)
-		push_word(s);
+	if (often)
+		push_word_if(s, s->x >> (64 - GW_TABLE_BITS) >= slots);
+	else if (__builtin_expect(s->x >> (64 - GW_TABLE_BITS) >= slots, 0))
+		push_word_if(s, 1);
 	s->x = (s->x / slots << GW_TABLE_BITS) + s->x % slots + t->first[symbol];
 }
 
@@ -199,34 +209,55 @@ static inline uint64_t load_once(const struct gw_shape *s, const uint8_t *old, s
 	return gw_element_load_once(old + i * s->width, s->width);
 }
 
+/* The old bits of the listed elements. They have left the nearest cache, and a loop of their own waits for many at once. */
+static INLINE void load_listed(struct gw_coder *k, const uint8_t *old, const struct gw_shape *sh)
+{
+	const uint32_t *at = k->parts.listed_at, count = k->parts.listed;
+	uint64_t *bits = k->listed_bits;
+
+	for (uint32_t i = 0; i < count; i++)
+		bits[i] = load_once(sh, old, at[i]);
+}
+
 /* Where speed counts, loops are compiled once for each of the frequent dtypes and once for all others. */
 #define BY_SHAPE(function, plan, ...) \
 	((plan)->shape.dtype == GW_DT_BF16	? function(__VA_ARGS__, gw_shape_make(GW_DT_BF16, 2, 1)) \
 	 : (plan)->shape.dtype == GW_DT_F8_E4M3 ? function(__VA_ARGS__, gw_shape_make(GW_DT_F8_E4M3, 1, 1)) \
 						: function(__VA_ARGS__, (plan)->shape))
 
+/* The steps of those that changed are worked out first, so that the loop over all has no branch on whether one did. */
 static INLINE int push_listed(struct gw_coder *k, struct pushing *s, const struct gw_model *m, const void *old,
 			      const struct gw_tile_changes *c, const struct gw_shape sh)
 {
-	const uint32_t *change = k->parts.listed_change;
-	uint32_t count = k->parts.listed, left = k->parts.listed_changes;
+	const uint32_t *change = k->parts.listed_change, *places = k->parts.listed_at;
+	uint32_t *steps = k->listed_steps;
+	size_t count = k->parts.listed, left = k->parts.listed_changes;
 
+	load_listed(k, old, &sh);
+	steps[0] = UINT32_MAX;
+	for (size_t i = 0; i < left; i++) {
+		uint32_t at = c->at[change[i]];
+
+		steps[i + 1] =
+			at << 8 | gw_step_of(&sh, m->plan.kind, load(&sh, old, at), load(&sh, c->new_bits, change[i])).symbol;
+	}
 	while (count--) {
-		uint32_t at = k->parts.listed_at[count], next = left ? change[left - 1] : 0;
-		uint64_t was = load(&sh, old, at), now = load(&sh, c->new_bits, next);
-		int changed = left && c->at[next] == at;
-		struct gw_step y = gw_step_of(&sh, m->plan.kind, was, changed ? now : was);
+		uint32_t at = places[count], changed = steps[left] >> 8 == at, symbol = steps[left] & 255 & -changed;
+		uint64_t was = k->listed_bits[count];
 
-		left -= (uint32_t)changed;
-		if (__builtin_expect(y.extra_bits != 0, 0))
+		left -= changed;
+		if (__builtin_expect(m->extra_bits[symbol] > 0, 0)) {
+			struct gw_step y = gw_step_of(&sh, m->plan.kind, was, load(&sh, c->new_bits, change[left]));
+
 			push_long(s, y.extra, y.extra_bits);
-		push_symbol(s, listed_table(k, m, at, was, &sh), y.symbol);
+		}
+		push_symbol(s, listed_table(k, m, at, was, &sh), symbol, 0);
 	}
 	return 0;
 }
 
 /* One timed change: gap, sign or step. */
-static void push_timed(struct pushing *s, const struct gw_model *m, const struct gw_step *y, uint32_t gap)
+static INLINE void push_timed(struct pushing *s, const struct gw_model *m, const struct gw_step *y, uint32_t gap)
 {
 	unsigned extra_bits, symbol;
 	uint32_t extra;
@@ -237,10 +268,10 @@ static void push_timed(struct pushing *s, const struct gw_model *m, const struct
 	} else {
 		symbol++;
 		push_long(s, y->extra, y->extra_bits);
-		push_symbol(s, &m->step, y->symbol);
+		push_symbol(s, &m->step, y->symbol, 0);
 		push_bits(s, extra, extra_bits);
 	}
-	push_symbol(s, &m->gap, symbol);
+	push_symbol(s, &m->gap, symbol, 1);
 }
 
 /* Batches from the last to the first. */
@@ -289,7 +320,7 @@ static size_t put_count(uint8_t *out, size_t cap, uint32_t v)
 }
 
 /* The stack as bytes: x, then the words from the top. */
-static size_t put_stack(const struct pushing *s, uint8_t *out, size_t cap)
+static INLINE size_t put_stack(const struct pushing *s, uint8_t *out, size_t cap)
 {
 	unsigned top = s->x ? gw_log2(s->x) / 8 + 1 : 0;
 	size_t words = (size_t)(s->p - s->base);
@@ -310,6 +341,7 @@ size_t gw_tile_code(struct gw_coder *k, const struct gw_model *m, const void *ol
 	size_t head, body;
 
 	assert(c->n && n <= GW_TILE_ELEMENTS_MAX);
+	*s.p = 0; /* may be read, is never used */
 	split(k, &m->plan, old, n, hot, c);
 	(void)BY_SHAPE(push_listed, &m->plan, k, &s, m, old, c);
 	(void)BY_SHAPE(push_all_timed, &m->plan, k, &s, m, old, c);
@@ -345,9 +377,9 @@ static INLINE void refill(struct popping *s)
 /* Where nobody can guess: without a branch. The word behind the last may be read. */
 static INLINE void refill_often(struct popping *s)
 {
-	uint64_t low = s->x >> 32 == 0 && s->p < s->end, word = *s->p;
+	uint64_t low = (uint64_t)(s->x >> 32 == 0) & (s->p < s->end);
 
-	s->x = low ? s->x << 32 | word : s->x;
+	s->x = s->x << 32 * low | (*s->p & -low);
 	s->p += low;
 }
 
@@ -361,24 +393,25 @@ static INLINE uint32_t pop_bits(struct popping *s, unsigned bits)
 	return v;
 }
 
-static inline uint64_t pop_long(struct popping *s, unsigned bits)
+static INLINE uint64_t pop_long(struct popping *s, unsigned bits)
 {
 	uint64_t v = pop_bits(s, bits > 32 ? 32 : bits);
 
 	return bits > 32 ? v | (uint64_t)pop_bits(s, bits - 32) << 32 : v;
 }
 
-static inline void put_back(struct popping *s, uint32_t v, unsigned bits)
+/* Without a branch on whether a word goes back: the one below p is written in any case. */
+static INLINE void put_back(struct popping *s, uint32_t v, unsigned bits)
 {
-	if (bits && s->x >> (64 - bits)) {
-		if (s->p == s->base) {
-			s->err = 1;
-			return;
-		}
-		*--s->p = (uint32_t)s->x;
-		s->x >>= 32;
+	const uint64_t spill = s->x > UINT64_MAX >> bits;
+
+	if (__builtin_expect(s->p == s->base, 0)) {
+		s->err = 1;
+		return;
 	}
-	s->x = s->x << bits | v;
+	s->p[-1] = (uint32_t)s->x;
+	s->p -= spill;
+	s->x = s->x >> 32 * spill << bits | v;
 }
 
 static INLINE unsigned escaped(struct popping *s, const struct gw_table *t)
@@ -401,8 +434,18 @@ static INLINE unsigned pop_symbol(struct popping *s, const struct gw_table *t, i
 	return __builtin_expect(symbol == GW_ESCAPE, 0) ? escaped(s, t) : symbol;
 }
 
+/* The survey has pushed the tables out of the cache, and each symbol would wait for its own line. */
+static INLINE void ask_for_table(const struct gw_table *t)
+{
+	__builtin_prefetch(t->slots);
+	__builtin_prefetch(t->first);
+#pragma GCC unroll 8
+	for (size_t i = 0; i < GW_TABLE_SIZE; i += LINE)
+		__builtin_prefetch(t->at + i);
+}
+
 /* Lays the words so that there is room below them. */
-static int open_stack(struct gw_coder *k, struct popping *s, const uint8_t *p, size_t bytes)
+static INLINE int open_stack(struct gw_coder *k, struct popping *s, const uint8_t *p, size_t bytes)
 {
 	size_t words = bytes > 8 ? (bytes - 5) / 4 : 0, top = bytes - 4 * words;
 
@@ -425,7 +468,7 @@ struct timed {
 };
 
 /* The step, other than the near ones that a gap's symbol holds. */
-static int pop_step(struct popping *s, const struct gw_model *m, struct timed *y)
+static INLINE int pop_step(struct popping *s, const struct gw_model *m, struct timed *y)
 {
 	int bits;
 
@@ -438,8 +481,8 @@ static int pop_step(struct popping *s, const struct gw_model *m, struct timed *y
 }
 
 /* A batch of times and steps; base is the first time that may be. */
-static int pop_batch(struct popping *s, const struct gw_model *m, uint32_t base, uint32_t end, uint32_t *time,
-		     struct timed *y, uint32_t size)
+static INLINE int pop_batch(struct popping *s, const struct gw_model *m, uint32_t base, uint32_t end, uint32_t *time,
+			    struct timed *y, uint32_t size)
 {
 	for (uint32_t i = 0; i < size; i++) {
 		unsigned symbol = pop_symbol(s, &m->gap, 1), b = symbol / 8;
@@ -478,6 +521,7 @@ static INLINE int pop_all_timed(struct gw_coder *k, struct popping *s, const str
 	struct timed y[GW_BATCH];
 	struct gw_place place[GW_BATCH];
 
+	ask_for_table(&m->gap);
 	for (uint32_t done = 0; done < count;) {
 		uint32_t size = batch_of(count - done);
 
@@ -516,7 +560,7 @@ static NOINLINE int pop_far(struct popping *s, const struct gw_model *m, uint64_
 	return *now == was && symbol ? GW_EMALFORMED : 0;
 }
 
-/* Listed elements that changed, into listed_at and listed_new. Whether one did cannot be guessed: all are written, and
+/* Listed elements that changed, into listed_at and listed_bits. Whether one did cannot be guessed: all are written, and
  * those that did not are written over. */
 static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const struct gw_model *m, const uint8_t *old,
 			     uint32_t *changes, const struct gw_shape sh)
@@ -524,9 +568,13 @@ static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const st
 	uint32_t count = k->parts.listed, found = 0, *places = k->parts.listed_at;
 	struct popping s = *stack;
 
+	load_listed(k, old, &sh);
+	/* Most listed elements are in the first classes, since each has about half as many as the one before. */
+	for (unsigned c = 0; c < GW_CLASSES && count >> c >= GW_TABLE_SIZE / LINE; c++)
+		ask_for_table(&m->listed[c]);
 	for (uint32_t i = 0; i < count; i++) {
 		uint32_t at = places[i];
-		uint64_t was = load_once(&sh, old, at), now;
+		uint64_t was = k->listed_bits[i], now;
 		unsigned symbol = pop_symbol(&s, listed_table(k, m, at, was, &sh), 0);
 
 		if (__builtin_expect(sh.is_float && symbol < GW_STEP_FAR, 1)) {
@@ -544,7 +592,7 @@ static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const st
 			now = got;
 		}
 		places[found] = at;
-		k->listed_new[found] = now;
+		k->listed_bits[found] = now;
 		found += symbol != 0;
 	}
 	*changes = found;
@@ -562,7 +610,7 @@ static INLINE int merge(const struct gw_coder *k, uint32_t timed, uint32_t liste
 
 	while (timed && listed) {
 		uint32_t a = at[timed - 1], b = places[listed - 1], which = b > a, place = which ? b : a;
-		uint64_t x = gw_element_load(new_bits + (timed - 1) * width, sh.width), y = k->listed_new[listed - 1];
+		uint64_t x = gw_element_load(new_bits + (timed - 1) * width, sh.width), y = k->listed_bits[listed - 1];
 		size_t to = timed + listed - 1;
 
 		at[to] = place;
@@ -572,7 +620,7 @@ static INLINE int merge(const struct gw_coder *k, uint32_t timed, uint32_t liste
 	}
 	for (; listed; listed--) {
 		at[listed - 1] = places[listed - 1];
-		gw_element_store(new_bits + (listed - 1) * width, sh.width, k->listed_new[listed - 1]);
+		gw_element_store(new_bits + (listed - 1) * width, sh.width, k->listed_bits[listed - 1]);
 	}
 	return 0;
 }

@@ -41,7 +41,7 @@ void gw_sample_add(struct gw_sample *to, const struct gw_sample *from);
 /* Takes over the plan of `from`: what workers need between the two rounds. */
 void gw_sample_take_plan(struct gw_sample *to, const struct gw_sample *from);
 
-/* Scratch of one thread that codes and decodes. About 9 MiB, of which sparse tiles touch little. */
+/* Scratch of one thread that codes and decodes. About 10 MiB, of which sparse tiles touch little. */
 struct gw_coder;
 int gw_coder_new(struct gw_coder **out);
 void gw_coder_free(struct gw_coder *k);

@@ -22,7 +22,7 @@ enum {
 	GW_STEP_XOR = 254,   /* nibbles: more than one changed */
 	GW_GROUP = 32,       /* elements that share an entry of the survey */
 	GW_BATCH = 32,
-	GW_SURVEY_SLACK = 16, /* entries behind a survey's last that no time reaches */
+	GW_SURVEY_SLACK = 64, /* entries behind a survey's last that no time reaches */
 };
 
 enum gw_step_kind { GW_STEPS_VALUE, GW_STEPS_NIBBLE, GW_STEP_KINDS };
@@ -217,8 +217,9 @@ struct gw_survey_ops {
 	void (*take)(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n);
 	/* The listed elements, rising; `at` has room for n + 8. Returns how many. */
 	uint32_t (*listed)(const struct gw_survey *v, uint32_t n, uint32_t *at);
-	/* Whose times they are, which rise and are below before[groups]. *group is at or before the first one's group,
-	 * and is left at the last one's. Where old bits are others than they were at `take`, places may be any up to
+	/* Whose times they are, which are at most GW_BATCH, rise and are below before[groups]. *group is at or before the
+	 * first one's group, and is left at the last one's.
+	 * Where old bits are others than they were at `take`, places may be any up to
 	 * and with n; weights are such as there are. */
 	void (*find)(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
 		     const uint32_t *time, unsigned count, uint32_t *group, struct gw_place *place);

@@ -11,6 +11,40 @@
 #define AVX512 __attribute__((target("avx512f,avx512bw,avx512dq,avx512vl,bmi,popcnt")))
 #define INLINE inline __attribute__((always_inline))
 
+/* The search for the groups of times has two steps, because each search has to wait for the one before it only in the first.
+ * This is the first: place[k].at becomes a group that is less than NEAR before that of time[k]. */
+enum { NEAR = 16 };
+
+static INLINE void approach(const uint32_t *before, size_t g, const uint32_t *time, unsigned count, struct gw_place *place)
+{
+	for (unsigned k = 0; k < count; k++) {
+		size_t steps;
+
+		do {
+			steps = 0;
+#pragma GCC unroll 4
+			for (size_t i = NEAR; i <= GW_SURVEY_SLACK; i += NEAR)
+				steps += before[g + i] <= time[k];
+			g += steps * NEAR;
+		} while (steps == GW_SURVEY_SLACK / NEAR);
+		place[k].at = (uint32_t)g;
+	}
+}
+
+static INLINE void ask_for_group(const uint8_t *old, size_t group, unsigned width)
+{
+	__builtin_prefetch(old + group * 32 * width);
+	__builtin_prefetch((const void *)((uintptr_t)old + (group + 1) * 32 * width - 1));
+}
+
+/* The element i of a group, from the running sums of the group's weights, of which sums[0] is zero. Where old bits changed
+ * meanwhile, i may be 32 and what lies behind it no weight. */
+static INLINE struct gw_place place_of(const struct gw_survey *v, uint32_t group, const uint16_t *sums, unsigned i)
+{
+	return (struct gw_place){group * 32 + i, v->before[group] + sums[i],
+				 (unsigned)__builtin_ctz(((unsigned)sums[i + 1] - sums[i]) | 1u << GW_WEIGHT_LOG)};
+}
+
 /* --- AVX-512 ---------------------------------------------------------------------------------- */
 
 struct lut512 {
@@ -87,7 +121,7 @@ static AVX512 INLINE void take512_width(struct gw_survey *v, const struct gw_pla
 
 #pragma GCC unroll 16
 		for (unsigned line = 0; line < 2 * width; line++)
-			gw_ask_ahead(old, i / 64 * width + line);
+			gw_ask_ahead(old + (size_t)i * width, line);
 #pragma GCC unroll 4
 		for (unsigned k = 0; k < 4; k++) {
 			const uint8_t *at = old + (size_t)(i + 32 * k) * width;
@@ -178,29 +212,27 @@ static AVX512 INLINE void find512_width(const struct gw_survey *v, const struct 
 					struct gw_place *place, unsigned width)
 {
 	struct lut512 t = lut512(p);
-	uint32_t g = *group;
+	uint16_t sums[GW_BATCH][34];
+	unsigned within[GW_BATCH];
 
+	approach(v->before, *group, time, count, place);
 	for (unsigned k = 0; k < count; k++) {
-		uint16_t sums[40] = {0};
-		__mmask16 m;
-		__m512i s;
-		uint32_t i;
-
-		do {
-			m = _mm512_cmple_epu32_mask(_mm512_loadu_si512(v->before + g + 1),
-						    _mm512_set1_epi32((int)time[k]));
-			g += (unsigned)_mm_popcnt_u32(m);
-		} while (m == 0xffff);
-		s = running512(group512(&t, width, old, n, g));
-		_mm512_storeu_si512(sums + 1, s);
-		i = (unsigned)_mm_popcnt_u32(
-			_mm512_cmple_epu16_mask(s, _mm512_set1_epi16((short)(time[k] - v->before[g]))));
-		/* Where old bits changed meanwhile, i may be 32 and what lies behind it no weight. */
-		place[k] = (struct gw_place){g * 32 + i, v->before[g] + sums[i],
-					     (unsigned)__builtin_ctz(((unsigned)sums[i + 1] - sums[i]) |
-								     1u << GW_WEIGHT_LOG)};
+		place[k].at += (unsigned)_mm_popcnt_u32(_mm512_cmple_epu32_mask(
+			_mm512_loadu_si512(v->before + place[k].at + 1), _mm512_set1_epi32((int)time[k])));
+		ask_for_group(old, place[k].at, width);
 	}
-	*group = g;
+	if (count)
+		*group = place[count - 1].at;
+	for (unsigned k = 0; k < count; k++) {
+		const __m512i s = running512(group512(&t, width, old, n, place[k].at));
+
+		sums[k][0] = sums[k][33] = 0;
+		_mm512_storeu_si512(sums[k] + 1, s);
+		within[k] = (unsigned)_mm_popcnt_u32(
+			_mm512_cmple_epu16_mask(s, _mm512_set1_epi16((short)(time[k] - v->before[place[k].at]))));
+	}
+	for (unsigned k = 0; k < count; k++)
+		place[k] = place_of(v, place[k].at, sums[k], within[k]);
 }
 
 static AVX512 void find512(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
@@ -362,7 +394,7 @@ static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan 
 
 #pragma GCC unroll 16
 		for (unsigned line = 0; line < 2 * width; line++)
-			gw_ask_ahead(old, i / 128 * 2 * width + line);
+			gw_ask_ahead(old + (size_t)i * width, line);
 #pragma GCC unroll 4
 		for (size_t k = 0; k < 4; k++) {
 			classes[k] = classes256(&t, width, old + (i + 32 * k) * width);
@@ -421,17 +453,20 @@ static AVX2 void take256(struct gw_survey *v, const struct gw_plan *p, const uin
 static AVX2 uint32_t listed256(const struct gw_survey *v, uint32_t n, uint32_t *at)
 {
 	uint16_t words[GW_TILE_ELEMENTS_MAX / 64];
-	uint32_t count = 0, k = 0;
+	size_t count = 0;
+	uint32_t k = 0;
 
-	for (uint32_t i = 0; i < (n + 63) / 64; i++) {
+#pragma GCC unroll 4
+	for (size_t i = 0; i < (n + 63) / 64; i++) {
 		words[count] = (uint16_t)i;
 		count += v->listed[i] != 0;
 	}
-	for (uint32_t i = 0; i < count; i++) {
+	for (size_t i = 0; i < count; i++) {
 		uint64_t m = v->listed[words[i]];
 		uint32_t first = words[i] * 64u, c = (uint32_t)_mm_popcnt_u64(m);
 
-		for (unsigned j = 0; j < 4; j++, m &= m - 1)
+#pragma GCC unroll 4
+		for (size_t j = 0; j < 4; j++, m &= m - 1)
 			at[k + j] = first + (unsigned)_tzcnt_u64(m);
 		for (unsigned j = 4; j < c; j++, m &= m - 1)
 			at[k + j] = first + (unsigned)_tzcnt_u64(m);
@@ -467,18 +502,16 @@ static AVX2 INLINE void find256_width(const struct gw_survey *v, const struct gw
 {
 	const __m256i last = _mm256_set1_epi16(0x0f0e);
 	struct lut256 t = lut256(p);
-	uint32_t g = *group;
-	unsigned k, passed;
+	uint16_t sums[GW_BATCH][34];
+	unsigned k, within[GW_BATCH];
 
+	approach(v->before, *group, time, count, place);
 	for (k = 0; k < count; k++) {
-		do {
-			passed = groups_passed256(v->before, g, time[k]);
-			g += passed;
-		} while (passed == 16);
-		place[k].at = g;
-		__builtin_prefetch(old + (size_t)g * 32 * width);
+		place[k].at += groups_passed256(v->before, place[k].at, time[k]);
+		ask_for_group(old, place[k].at, width);
 	}
-	*group = g;
+	if (count)
+		*group = place[count - 1].at;
 	for (k = 0; k < count && place[k].at < n / 32; k++) {
 		const uint32_t here = place[k].at, before = v->before[here];
 		const __m256i target = _mm256_set1_epi16((short)(time[k] - before));
@@ -488,22 +521,18 @@ static AVX2 INLINE void find256_width(const struct gw_survey *v, const struct gw
 		__m256i a = running256(_mm256_unpacklo_epi8(low, high));
 		__m256i b = _mm256_add_epi16(running256(_mm256_unpackhi_epi8(low, high)), _mm256_shuffle_epi8(a, last));
 		__m256i half = _mm256_shuffle_epi8(_mm256_permute2x128_si256(b, b, 0x08), last);
-		uint16_t sums[34];
-		unsigned i;
 
 		a = _mm256_add_epi16(a, half);
 		b = _mm256_add_epi16(b, half);
-		sums[0] = sums[33] = 0;
-		_mm256_storeu_si256((void *)(sums + 1), _mm256_permute2x128_si256(a, b, 0x20));
-		_mm256_storeu_si256((void *)(sums + 17), _mm256_permute2x128_si256(a, b, 0x31));
+		sums[k][0] = sums[k][33] = 0;
+		_mm256_storeu_si256((void *)(sums[k] + 1), _mm256_permute2x128_si256(a, b, 0x20));
+		_mm256_storeu_si256((void *)(sums[k] + 17), _mm256_permute2x128_si256(a, b, 0x31));
 		a = _mm256_cmpeq_epi16(_mm256_max_epu16(a, target), target);
 		b = _mm256_cmpeq_epi16(_mm256_max_epu16(b, target), target);
-		i = (unsigned)_mm_popcnt_u32((unsigned)_mm256_movemask_epi8(_mm256_packs_epi16(a, b)));
-		/* Where old bits changed meanwhile, i may be 32 and what lies behind it no weight. */
-		place[k] = (struct gw_place){here * 32 + i, before + sums[i],
-					     (unsigned)__builtin_ctz(((unsigned)sums[i + 1] - sums[i]) |
-								     1u << GW_WEIGHT_LOG)};
+		within[k] = (unsigned)_mm_popcnt_u32((unsigned)_mm256_movemask_epi8(_mm256_packs_epi16(a, b)));
 	}
+	for (unsigned i = 0; i < k; i++)
+		place[i] = place_of(v, place[i].at, sums[i], within[i]);
 	gw_survey_scalar.find(v, p, old, n, time + k, count - k, group, place + k);
 }
 

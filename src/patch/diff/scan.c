@@ -11,7 +11,8 @@
 #include "patch/diff/scan_impl.h"
 
 enum { BLOCK = 64 }; /* bytes compared at once */
-enum { ROWS_AHEAD = 4, ROW_AHEAD = 1024 }; /* of a gather: which row is asked for, and how many bytes of it */
+/* A gather asks for ROWS_ASKED rows at a time, ROWS_AHEAD rows ahead, and for up to ROW_ASKED bytes of each. */
+enum { ROWS_ASKED = 8, ROWS_AHEAD = 16, ROW_ASKED = 1024 };
 
 int gw_changes_buf_init(struct gw_changes_buf *b)
 {
@@ -140,17 +141,28 @@ size_t gw_scan_run(struct gw_changes_buf *b, size_t count, const uint8_t *old, c
 	return run(b, count, old, new_bits, n, width, base);
 }
 
+/* Memory serves the lines of several rows faster side by side than row by row. Always inline, as gw_ask_ahead is. */
+static inline __attribute__((always_inline)) void ask_for_rows(const uint8_t *p, size_t pitch, size_t bytes)
+{
+	for (size_t at = 0; at < bytes + BLOCK - 1; at += BLOCK)
+		for (size_t row = 0; row < ROWS_ASKED; row++)
+			__builtin_prefetch(p + row * pitch + gw_min_u64(at, bytes - 1), 0, 2);
+}
+
 const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struct gw_tile_rect *r, uint8_t *out)
 {
 	const uint8_t *p = tensor + (r->row0 * r->tensor_cols + r->col0) * width;
+	const size_t bytes = r->cols * width, pitch = r->tensor_cols * width, asked = gw_min_u64(bytes, ROW_ASKED);
 
 	if (r->rows == 1 || r->cols == r->tensor_cols)
 		return p;
-	for (uint64_t row = 0; row < r->rows; row++) {
+	for (size_t row = 0; row < r->rows; row++) {
 		/* Rows are too short for the processor to see what comes. */
-		for (size_t at = 0; row + ROWS_AHEAD < r->rows && at < gw_min_u64(r->cols * width, ROW_AHEAD); at += BLOCK)
-			__builtin_prefetch(p + (row + ROWS_AHEAD) * r->tensor_cols * width + at);
-		memcpy(out + row * r->cols * width, p + row * r->tensor_cols * width, r->cols * width);
+		if (row % ROWS_ASKED == 0 && row + ROWS_AHEAD + ROWS_ASKED <= r->rows)
+			ask_for_rows(p + (row + ROWS_AHEAD) * pitch, pitch, asked);
+		for (size_t at = 0; row + 2 < r->rows && at < asked; at += BLOCK)
+			__builtin_prefetch(out + (row + 2) * bytes + at, 1);
+		memcpy(out + row * bytes, p + row * pitch, bytes);
 	}
 	return out;
 }

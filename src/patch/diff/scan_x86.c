@@ -1,7 +1,6 @@
 /*
- * Vector loops of the scan. Memory gives one core what it has asked for in time. So the parts of a run are gone through
- * side by side, each line is asked for well before it is needed, and no load waits for a branch that was guessed wrong:
- * a vector's first changes are appended whether it has any or not.
+ * Vector loops of the scan. Few vectors hold a change, and a branch on which do would be guessed wrong. So a first loop
+ * without branches lists the vectors that differ, and a second one takes the changes from those while they are in the cache.
  */
 #include "patch/diff/scan_impl.h"
 
@@ -10,75 +9,62 @@
 #include <immintrin.h>
 #include <string.h>
 
+#include "patch/ahead.h"
+
 #define AVX2 __attribute__((target("avx2,bmi")))
 #define AVX512 __attribute__((target("avx512f,avx512bw,avx512vl,avx512vbmi2,popcnt")))
 #define INLINE inline __attribute__((always_inline))
 
 enum {
 	VECTOR = 64,  /* bytes of each side looked at together */
-	AHEAD = 2048, /* so many bytes ahead are asked for */
-	PARTS = 3,    /* of a run; two or four of a tile begin in the same set of the cache and push each other out */
+	PIECE = 8192, /* bytes of each side that both loops take in turn */
 };
+
+/* Whether a vector of each side differs. */
+typedef int differs_fn(const uint8_t *old, const uint8_t *new_bits);
 
 /* Appends the changes of a vector of each side behind the `count` that are in b; returns the new count. */
 typedef size_t append_fn(const struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
 			 unsigned width, uint32_t base);
 
-/* Never a fault, also where addresses are nobody's. */
-static INLINE void ask(const uint8_t *p)
+static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
+			  const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
 {
-	_mm_prefetch((const char *)((uintptr_t)p + AHEAD), _MM_HINT_T0);
-}
+	const size_t bytes = n * width / VECTOR * VECTOR;
+	const struct gw_changes_buf to = *b; /* a copy, which no store can change */
 
-static INLINE struct gw_changes_buf behind(const struct gw_changes_buf *b, size_t count, unsigned width)
-{
-	return (struct gw_changes_buf){b->at + count, b->old_bits + count * width, b->new_bits + count * width};
-}
+	for (size_t at = 0; at < bytes;) {
+		const size_t end = bytes - at < PIECE ? bytes : at + PIECE;
+		uint32_t found[PIECE / VECTOR];
+		size_t vectors = 0;
 
-static INLINE size_t scan(append_fn *append, struct gw_changes_buf *b, size_t count, const uint8_t *old,
-			  const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
-{
-	const size_t each = VECTOR / width, part = n / (PARTS * each) * each, bytes = part * width;
-	struct gw_changes_buf to[PARTS];
-	size_t found[PARTS] = {0};
-
-	/* Each part's changes begin where those of the part before cannot reach, and are moved together at the end. */
-	for (size_t k = 0; k < PARTS; k++)
-		to[k] = behind(b, count + k * (part + VECTOR), width);
-	for (size_t i = 0; i < part; i += each)
-#pragma GCC unroll 3
-		for (size_t k = 0; k < PARTS; k++) {
-			const uint8_t *o = old + k * bytes + i * width, *v = new_bits + k * bytes + i * width;
-
-			ask(o);
-			ask(v);
-			found[k] = append(&to[k], found[k], o, v, width, base + (uint32_t)(k * part + i));
+#pragma GCC unroll 2
+		for (; at < end; at += VECTOR) {
+			gw_ask_ahead(old + at, 0);
+			gw_ask_ahead(new_bits + at, 0);
+			found[vectors] = (uint32_t)at;
+			vectors += (size_t)differs(old + at, new_bits + at);
 		}
-	count += found[0]; /* they are where they belong */
-	for (size_t k = 1; k < PARTS; count += found[k++]) {
-		struct gw_changes_buf end = behind(b, count, width);
-
-		memmove(end.at, to[k].at, found[k] * sizeof *end.at);
-		memmove(end.old_bits, to[k].old_bits, found[k] * width);
-		memmove(end.new_bits, to[k].new_bits, found[k] * width);
+		for (size_t i = 0; i < vectors; i++)
+			count = append(&to, count, old + found[i], new_bits + found[i], width, base + found[i] / width);
 	}
-	return gw_scan_scalar(b, count, old + PARTS * bytes, new_bits + PARTS * bytes, n - PARTS * part, width,
-			      base + (uint32_t)(PARTS * part));
+	return gw_scan_scalar(b, count, old + bytes, new_bits + bytes, n - bytes / width, width,
+			      base + (uint32_t)(bytes / width));
 }
 
 /* One copy for each width, so that the compiler sees it as a constant. */
-static INLINE size_t by_width(append_fn *append, struct gw_changes_buf *b, size_t count, const uint8_t *old,
-			      const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+static INLINE size_t by_width(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
+			      const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
 {
 	switch (width) {
 	case 1:
-		return scan(append, b, count, old, new_bits, n, 1, base);
+		return scan(differs, append, b, count, old, new_bits, n, 1, base);
 	case 2:
-		return scan(append, b, count, old, new_bits, n, 2, base);
+		return scan(differs, append, b, count, old, new_bits, n, 2, base);
 	case 4:
-		return scan(append, b, count, old, new_bits, n, 4, base);
+		return scan(differs, append, b, count, old, new_bits, n, 4, base);
 	default:
-		return scan(append, b, count, old, new_bits, n, 8, base);
+		return scan(differs, append, b, count, old, new_bits, n, 8, base);
 	}
 }
 
@@ -93,6 +79,15 @@ static AVX2 INLINE uint64_t equal32(unsigned width, const uint8_t *p, const uint
 					      : width == 2 ? _mm256_cmpeq_epi16(a, b)
 					      : width == 4 ? _mm256_cmpeq_epi32(a, b)
 							   : _mm256_cmpeq_epi64(a, b));
+}
+
+static AVX2 INLINE int differs256(const uint8_t *old, const uint8_t *new_bits)
+{
+	__m256i low = _mm256_cmpeq_epi8(_mm256_loadu_si256((const void *)old), _mm256_loadu_si256((const void *)new_bits));
+	__m256i high = _mm256_cmpeq_epi8(_mm256_loadu_si256((const void *)(old + 32)),
+					 _mm256_loadu_si256((const void *)(new_bits + 32)));
+
+	return (uint32_t)_mm256_movemask_epi8(_mm256_and_si256(low, high)) < UINT32_MAX;
 }
 
 /* The first of the elements that differ; where none does the last one, which then does not count. */
@@ -124,7 +119,7 @@ static AVX2 INLINE size_t append256(const struct gw_changes_buf *b, size_t count
 static AVX2 size_t run256(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits, size_t n,
 			  unsigned width, uint32_t base)
 {
-	return by_width(append256, b, count, old, new_bits, n, width, base);
+	return by_width(differs256, append256, b, count, old, new_bits, n, width, base);
 }
 
 gw_scan_fn *gw_scan_avx2(void)
@@ -133,6 +128,11 @@ gw_scan_fn *gw_scan_avx2(void)
 }
 
 /* --- AVX-512 ---------------------------------------------------------------------------------- */
+
+static AVX512 INLINE int differs512(const uint8_t *old, const uint8_t *new_bits)
+{
+	return _mm512_cmpneq_epi32_mask(_mm512_loadu_si512(old), _mm512_loadu_si512(new_bits)) != 0;
+}
 
 /* One bit an element. */
 static AVX512 INLINE uint64_t differ512(unsigned width, __m512i a, __m512i b)
@@ -179,7 +179,7 @@ static AVX512 INLINE size_t append512(const struct gw_changes_buf *b, size_t cou
 static AVX512 size_t run512(struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
 			    size_t n, unsigned width, uint32_t base)
 {
-	return by_width(append512, b, count, old, new_bits, n, width, base);
+	return by_width(differs512, append512, b, count, old, new_bits, n, width, base);
 }
 
 gw_scan_fn *gw_scan_avx512(void)

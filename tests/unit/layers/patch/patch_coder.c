@@ -350,7 +350,7 @@ START_TEST(surveys_agree)
 	enum { N = 3000 };
 	static const enum gw_dtype floats[] = {GW_DT_BF16, GW_DT_F16, GW_DT_F32, GW_DT_F64, GW_DT_F8_E4M3, GW_DT_F8_E5M2};
 	const struct gw_survey_ops *ops[] = {gw_survey_avx2(), gw_survey_avx512()};
-	static uint32_t before[2][N / 32 + 32], at[2][N + 8], begin[2][N], order[N];
+	static uint32_t before[2][N / 32 + 2 + GW_SURVEY_SLACK], at[2][N + 8], begin[2][N], order[N];
 	static uint64_t listed[2][N / 64 + 1];
 	struct gw_survey v[2] = {{before[0], listed[0]}, {before[1], listed[1]}};
 	struct gw_rng rng;
