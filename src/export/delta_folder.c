@@ -109,7 +109,6 @@ static int plan_row(struct expansion *x, uint32_t i, const struct gw_checkpoint 
 	r->tensor.old = old->p;
 	r->tensor.bytes = old->bytes;
 	r->tensor.put = put;
-	r->tensor.ctx = r;
 	return 0;
 }
 
@@ -119,10 +118,18 @@ static int decode_row(void *ctx, size_t i, unsigned worker)
 	struct failure *f = &x->failed[worker];
 
 	x->rows[i].worker = worker;
+	x->rows[i].tensor.ctx = &x->rows[i];
 	if (!f->err && (f->err = gw_delta_decode(x->d, &x->rows[i].tensor, &f->why)))
-		(void)gw_diag_wrap(&f->why, f->err, "tensor %.200s",
-				   gw_checkpoint_tensor(x->frames, (uint32_t)i)->name);
+		(void)gw_diag_wrap(&f->why, f->err, "tensor %.200s", x->rows[i].name);
 	return f->err;
+}
+
+/* A frame cannot be shared among workers, so a large one must not begin last. */
+static int largest_first(const void *a, const void *b)
+{
+	const struct row *x = a, *y = b;
+
+	return x->tensor.bytes == y->tensor.bytes ? strcmp(x->name, y->name) : x->tensor.bytes > y->tensor.bytes ? -1 : 1;
 }
 
 int gw_delta_expand(const struct gw_delta *d, const struct gw_checkpoint *frames, const struct gw_checkpoint *base,
@@ -136,8 +143,10 @@ int gw_delta_expand(const struct gw_delta *d, const struct gw_checkpoint *frames
 		err = read_shard(&x, why);
 	for (uint32_t i = 0; !err && i < n; i++)
 		err = plan_row(&x, i, base, why);
-	if (!err)
+	if (!err) {
+		qsort(x.rows, n, sizeof *x.rows, largest_first);
 		err = pool->run(pool, n, decode_row, &x);
+	}
 	for (unsigned w = 0; err && x.failed && w < pool->width; w++)
 		if (x.failed[w].err == err)
 			(void)gw_diag_set(why, err, "%s", x.failed[w].why.text);

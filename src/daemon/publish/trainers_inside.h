@@ -86,7 +86,6 @@ struct gw_trainers {
 	struct gw_rank *ranks; /* newest first */
 	int stopping;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
-	uint8_t batch[GW_BATCH_MAX]; /* the intake's */
 };
 
 static inline uint64_t gw_trainers_in(const struct gw_trainers *t, uint64_t ms)

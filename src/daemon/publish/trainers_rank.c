@@ -156,7 +156,7 @@ static int list(struct gw_rank *k, uint32_t first)
 	return 0;
 }
 
-/* From a copy, since the rank can still write its ring. After one batch is refused the assembly takes no more. */
+/* After one batch is refused the assembly takes no more. */
 static int take_work(struct gw_job *job, unsigned worker)
 {
 	struct gw_rank *k = (struct gw_rank *)(void *)job;
@@ -165,8 +165,7 @@ static int take_work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (k->round->spoilt)
 		return 0;
-	memcpy(k->all->batch, k->batch.p, k->batch.n);
-	err = gw_assembly_take(k->round->assembly, k->rank, k->all->batch, k->batch.n, &k->why);
+	err = gw_assembly_take(k->round->assembly, k->rank, k->batch.p, k->batch.n, &k->why);
 	k->round->spoilt = err != 0;
 	return err;
 }

@@ -118,9 +118,11 @@ static int fill_gaps(struct gw_round *r)
 static int complete(struct gw_job *job, unsigned worker)
 {
 	struct gw_round *r = (struct gw_round *)(void *)job;
-	int err = r->begin.partial ? 0 : fill_gaps(r);
+	int err = gw_assembly_drain(r->assembly, &r->newest.result.why);
 
 	(void)worker;
+	if (!err && !r->begin.partial)
+		err = fill_gaps(r);
 	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
 }
 

@@ -33,9 +33,7 @@ static int make_room(struct gw_assembly *a)
 	a->tensors = gw_arena_array(&a->arena, a->base->count, sizeof *a->tensors);
 	a->complete = gw_arena_array(&a->arena, a->base->count, sizeof *a->complete);
 	a->ranks = gw_arena_array(&a->arena, a->rank_count, sizeof *a->ranks);
-	if (!a->diff.rows || !a->tensors || !a->complete || !a->ranks || equip_spoolers(a))
-		return GW_ENOMEM;
-	return gw_changes_buf_init(&a->record);
+	return a->diff.rows && a->tensors && a->complete && a->ranks ? equip_spoolers(a) : GW_ENOMEM;
 }
 
 static int plan(struct gw_assembly *a)
@@ -105,7 +103,8 @@ void gw_assembly_free(struct gw_assembly *a)
 	a->diff.files = NULL;
 	a->diff.file_count = 0;
 	gw_diff_free(&a->diff);
-	gw_changes_buf_free(&a->record);
+	free(a->queue.batches);
+	free(a->queue.stretches);
 	for (unsigned i = 0; a->spoolers && i < a->diff.pool->width; i++) {
 		gw_wr_free(&a->spoolers[i].pending);
 		free(a->spoolers[i].elements);

@@ -36,9 +36,12 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 		    struct gw_diag *why);
 void gw_assembly_free(struct gw_assembly *a);
 
-/* A rank's next batch: hostile bytes, but nobody changes them meanwhile. Messages name ranks and tensor. GW_EDUPLICATE:
- * put twice, or parts overlap; GW_EFINGERPRINT: two ranks put the same part with different bits. */
+/* A rank's next batch: hostile bytes, which are copied first. Messages name ranks and tensor. GW_EDUPLICATE: put twice,
+ * or parts overlap; GW_EFINGERPRINT: two ranks put the same part with different bits. The pool sorts the changes of several
+ * batches at once, so the last error and those of the disk may come with a later call. */
 int gw_assembly_take(struct gw_assembly *a, uint32_t rank, const uint8_t *batch, size_t n, struct gw_diag *why);
+/* Finishes the batches that were taken. It must precede `tie`, and `check` includes it. */
+int gw_assembly_drain(struct gw_assembly *a, struct gw_diag *why);
 
 /* New bytes `at` to `at + n` of the image's tensor, on a worker of the pool. No byte may be put twice. */
 int gw_assembly_put(struct gw_assembly *a, uint32_t tensor, uint64_t at, const uint8_t *bits, uint64_t n, unsigned worker);

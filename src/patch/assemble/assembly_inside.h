@@ -43,6 +43,16 @@ struct gw_spooler {
 };
 
 struct gw_assembly_part;
+struct gw_assembly_stretch;
+
+/* Batches that have been read, and whose stretches wait until there are enough for all workers. */
+struct gw_assembly_queue {
+	uint8_t *batches;
+	size_t bytes, room;
+	struct gw_assembly_stretch *stretches;
+	size_t count, most;
+	struct gw_assembly_part *copies; /* that have ended, and are still to be compared with their twins */
+};
 
 struct gw_assembly_tensor {
 	struct gw_assembly_tile *tiles;
@@ -68,11 +78,11 @@ struct gw_assembly {
 	struct gw_assembly_tensor *tensors;
 	struct gw_assembly_tile *tiles; /* of all tensors */
 	struct gw_scratch spool;
-	struct gw_spooler *spoolers; /* one for each worker; take uses the first */
+	struct gw_spooler *spoolers; /* one for each worker */
 	/* of take */
 	struct gw_assembly_rank *ranks;
 	uint32_t rank_count;
-	struct gw_changes_buf record;
+	struct gw_assembly_queue queue;
 	uint32_t *complete, complete_count; /* tensors, as they became so */
 	int has_learned;		    /* the models, by an earlier attempt to write */
 };
@@ -81,7 +91,8 @@ struct gw_assembly {
 /* n changes of a tensor, at s->elements, which rise. */
 int gw_spool_add(struct gw_assembly *a, struct gw_spooler *s, uint32_t tensor, const uint8_t *bits, size_t n);
 int gw_spool_flush(struct gw_assembly *a, struct gw_spooler *s);
-/* Places and new bits of a tile's changes, in the order in which they came, into w->changes; uses w->body. */
+/* Places and new bits of a tile's changes, into w->changes; uses w->body. Places rise, unless fragments interleave or are
+ * very many. */
 int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w,
 		  size_t *n);
 

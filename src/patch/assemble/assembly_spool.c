@@ -11,6 +11,7 @@
 /* A place holds its slice above these bits. */
 enum { SLICES_MAX = 16, PLACE_BITS = 24, PLACE_MASK = (1 << PLACE_BITS) - 1 };
 enum { EXTENT = 64 * 1024 }; /* bytes of the spool that a thread reserves at once */
+enum { RUNS_MAX = 256 };     /* fragments of a tile that are put in order */
 
 struct fragment {
 	uint64_t before_at, before_sum;
@@ -161,16 +162,51 @@ static int read_before(const struct gw_assembly *a, struct fragment *f, size_t m
 	return bytes == sizeof *f + (size_t)f->changes * (f->gap_bytes + width) ? 0 : GW_EIO;
 }
 
+/* Where a fragment's changes lie among those of its tile. */
+struct run {
+	uint32_t first, at, changes;
+};
+
+static void reorder(uint8_t *p, size_t width, const struct run *runs, size_t count, uint8_t *room)
+{
+	size_t bytes = 0;
+
+	for (const struct run *r = runs + count; r-- > runs; bytes += r->changes * width)
+		memcpy(room + bytes, p + r->at * width, r->changes * width);
+	memcpy(p, room, bytes);
+}
+
+/* Workers add neighbouring fragments in any order. The runs come last first, and are sorted likewise. */
+static void sort_runs(struct run *runs, size_t count, unsigned width, struct gw_diff_worker *w)
+{
+	int moved = 0;
+
+	for (size_t i = 1; i < count; i++) {
+		struct run r = runs[i];
+		size_t k = i;
+
+		for (; k && runs[k - 1].first < r.first; k--, moved = 1)
+			runs[k] = runs[k - 1];
+		runs[k] = r;
+	}
+	if (!moved)
+		return;
+	reorder((uint8_t *)w->changes.at, sizeof *w->changes.at, runs, count, w->body);
+	reorder(w->changes.new_bits, width, runs, count, w->body);
+}
+
 int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint32_t tile, struct gw_diff_worker *w,
 		  size_t *n)
 {
 	const struct gw_assembly_tile *t = &a->tensors[r->item].tiles[tile];
 	struct fragment f = {.before_at = t->last_at, .before_sum = t->last_sum, .before_bytes = t->last_bytes};
 	unsigned width = gw_tensor_width(r->new_);
+	struct run runs[RUNS_MAX];
 	struct gw_tile_rect rect;
+	size_t count = 0;
 
 	gw_tiling_rect(&r->tiling, tile, &rect);
-	for (size_t left = *n = t->changes; left;) {
+	for (size_t left = *n = t->changes; left; count++) {
 		const uint8_t *p = w->body + sizeof f;
 		int err = read_before(a, &f, left, width, w->body);
 		uint64_t place = f.first;
@@ -183,6 +219,10 @@ int gw_spool_read(const struct gw_assembly *a, const struct gw_diff_row *r, uint
 		if (place >= rect.rows * rect.cols)
 			return GW_EIO;
 		memcpy(w->changes.new_bits + left * width, p, (size_t)f.changes * width);
+		if (count < RUNS_MAX)
+			runs[count] = (struct run){f.first, (uint32_t)left, f.changes};
 	}
+	if (count <= RUNS_MAX)
+		sort_runs(runs, count, width, w);
 	return 0;
 }

@@ -55,6 +55,16 @@ void gw_box_ranges(const struct gw_box *b, uint64_t *ranges)
 	}
 }
 
+void gw_box_of_ranges(struct gw_box *b, const struct gw_tensor *t, const uint64_t *ranges)
+{
+	gw_box_whole(b, t);
+	for (size_t i = 0; i < b->dims; i++) {
+		b->start[i] = ranges[2 * i];
+		b->size[i] = ranges[2 * i + 1];
+	}
+	(void)gw_box_settle(b);
+}
+
 enum gw_box_relation gw_box_compare(const struct gw_box *b, const uint64_t *ranges)
 {
 	enum gw_box_relation is = GW_BOX_SAME;

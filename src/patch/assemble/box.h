@@ -24,6 +24,8 @@ uint64_t gw_box_element(const struct gw_box *b, uint64_t i, uint64_t *left);
 
 /* A box in short, for who keeps many: start and size of each dimension, 2 * dims numbers. */
 void gw_box_ranges(const struct gw_box *b, uint64_t *ranges);
+/* The reverse, for a box of that tensor. */
+void gw_box_of_ranges(struct gw_box *b, const struct gw_tensor *t, const uint64_t *ranges);
 enum gw_box_relation { GW_BOX_APART, GW_BOX_SAME, GW_BOX_OVERLAPS };
 /* Neither is empty. */
 enum gw_box_relation gw_box_compare(const struct gw_box *b, const uint64_t *ranges);
