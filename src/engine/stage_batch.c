@@ -8,7 +8,10 @@
 #include "engine/stage_put.h"
 
 enum {
-	TASKS_PER_WORKER = 8,
+	/* A batch is flushed when it reaches one of these for each worker. Every flush wakes all workers twice. */
+	TASKS_PER_WORKER = 32,
+	TILES_PER_WORKER = 256,
+	RECORDS_PER_WORKER = 512 * 1024,
 	/* A task takes tiles until it reaches one of these. The number of records is an estimate that bounds memory. */
 	TASK_TILES = 32,
 	TASK_ELEMENTS = 1024 * 1024,
@@ -26,14 +29,16 @@ struct tensor {
 	atomic_int companion_err;
 };
 
+struct tile {
+	struct tensor *tensor;
+	uint32_t index;
+	const struct gw_tile_changes *ready;
+	struct gw_tile_rect rect;
+	uint64_t lane[2];
+};
+
 struct task {
-	struct {
-		struct tensor *tensor;
-		uint32_t index;
-		const struct gw_tile_changes *ready;
-		struct gw_tile_rect rect;
-		uint64_t lane[2];
-	} tiles[TASK_TILES];
+	struct tile *tiles;   /* among the batch's */
 	unsigned count, done; /* if done < count, that tile failed */
 	uint64_t elements, expected_records, records;
 	const struct gw_refusal *refusal; /* of the worker that ran it */
@@ -59,6 +64,9 @@ struct gw_stage_batch {
 	struct task *tasks;
 	struct gw_list_fragment **fragments; /* by task and rank */
 	size_t task_count, task_max;
+	struct tile *tiles;
+	size_t tile_count, tile_max;
+	uint64_t expected_records;
 };
 
 /* --- on the workers --- */
@@ -275,7 +283,8 @@ int gw_stage_batch_flush(struct gw_stage_batch *b)
 	if (err)
 		return err;
 	(void)pool->run(pool, b->task_count, fill_lists, b);
-	b->task_count = 0;
+	b->task_count = b->tile_count = 0;
+	b->expected_records = 0;
 	return finish_tensors(b, NULL);
 }
 
@@ -284,26 +293,32 @@ static int is_full(const struct task *task)
 	return task->count == TASK_TILES || task->elements >= TASK_ELEMENTS || task->expected_records >= TASK_RECORDS;
 }
 
+static int has_room_for_task(const struct gw_stage_batch *b)
+{
+	return b->task_count < b->task_max && b->tile_count + TASK_TILES <= b->tile_max &&
+	       b->expected_records < (uint64_t)b->stage->pool->width * RECORDS_PER_WORKER;
+}
+
 int gw_stage_batch_add(struct gw_stage_batch *b, const struct gw_stage_tile *tile)
 {
 	const uint64_t elements = tile->rect.rows * tile->rect.cols;
 	const struct gw_patch_tensor *p = tile->patch;
+	const uint64_t records = p && p->changed ? elements / gw_max_u64(p->elements / p->changed, 1) : 0;
 	struct task *task;
 
 	if (!b->task_count || is_full(&b->tasks[b->task_count - 1])) {
-		int err = b->task_count == b->task_max ? gw_stage_batch_flush(b) : 0;
+		int err = has_room_for_task(b) ? 0 : gw_stage_batch_flush(b);
 
 		if (err)
 			return err;
-		memset(&b->tasks[b->task_count++], 0, sizeof *b->tasks);
+		b->tasks[b->task_count++] = (struct task){.tiles = b->tiles + b->tile_count};
 	}
 	task = &b->tasks[b->task_count - 1];
-	task->tiles[task->count].tensor = b->last;
-	task->tiles[task->count].index = tile->tile;
-	task->tiles[task->count].ready = tile->ready;
-	task->tiles[task->count++].rect = tile->rect;
+	b->tiles[b->tile_count++] = (struct tile){b->last, tile->tile, tile->ready, tile->rect, {0, 0}};
+	b->expected_records += records;
+	task->count++;
 	task->elements += elements;
-	task->expected_records += p && p->changed ? elements / gw_max_u64(p->elements / p->changed, 1) : 0;
+	task->expected_records += records;
 	return 0;
 }
 
@@ -346,11 +361,13 @@ int gw_stage_batch_new(struct gw_stage_batch **out, struct gw_stage *s, struct g
 		return GW_ENOMEM;
 	*b = (struct gw_stage_batch){.stage = s, .lists = lists, .no = no, .ranks = gw_plan_ranks(s->plan)};
 	b->task_max = (size_t)s->pool->width * TASKS_PER_WORKER;
+	b->tile_max = (size_t)s->pool->width * TILES_PER_WORKER;
 	b->workers = calloc(s->pool->width, sizeof(struct worker *));
 	b->to_heat = calloc(b->task_max, sizeof(struct tensor *));
-	b->tasks = calloc(b->task_max, sizeof *b->tasks);
+	b->tasks = reallocarray(NULL, b->task_max, sizeof *b->tasks);
+	b->tiles = reallocarray(NULL, b->tile_max, sizeof *b->tiles);
 	b->fragments = calloc(b->task_max * b->ranks, sizeof(struct gw_list_fragment *));
-	if (!b->workers || !b->to_heat || !b->tasks || !b->fragments) {
+	if (!b->workers || !b->to_heat || !b->tasks || !b->tiles || !b->fragments) {
 		gw_stage_batch_free(b);
 		return GW_ENOMEM;
 	}
@@ -372,6 +389,7 @@ void gw_stage_batch_free(struct gw_stage_batch *b)
 	free(b->workers);
 	free(b->to_heat);
 	free(b->tasks);
+	free(b->tiles);
 	free(b->fragments);
 	free(b);
 }

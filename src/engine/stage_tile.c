@@ -6,6 +6,7 @@
 
 #include "base/num.h"
 #include "engine/map.h"
+#include "patch/diff/scan.h"
 #include "patch/fingerprint.h"
 
 /* A position of the tile whose element, or part of it, a staged list names, and what memory holds there. */
@@ -101,6 +102,22 @@ static int note_place(void *ctx, unsigned record, uint64_t at, const uint8_t *ol
 	return add_place(g->w, &p);
 }
 
+/* Copies a piece out of a rank's memory. Rows that lie apart in the CPU's memory are copied as the codec does it, which asks
+ * for them ahead. */
+static int copy_piece(const struct gw_rank_mem *m, const struct gw_dev_window *w, uint8_t *out)
+{
+	const struct gw_tile_rect rect = {.rows = w->rows, .cols = w->cols, .tensor_cols = w->row_pitch / w->width};
+	int err;
+
+	if (m->dev.ops != gw_device_cpu().ops || w->layout || w->col_pitch != w->width || w->row_pitch % w->width ||
+	    rect.rows < 2 || rect.cols >= rect.tensor_cols)
+		return m->dev.ops->gather(m->dev.dev, w, m->mem, m->segments, out);
+	err = gw_dev_window_check(w, m->mem, m->segments);
+	if (!err)
+		(void)gw_tile_gather((const uint8_t *)(uintptr_t)m->mem[w->segment].addr + w->base, w->width, &rect, out);
+	return err;
+}
+
 static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t tile_at)
 {
 	struct gathering *g = ctx;
@@ -110,7 +127,7 @@ static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t t
 	int straight = piece->rows == 1 || piece->cols == g->t->rect.cols;
 	uint8_t *got = straight ? to : g->w->gather;
 	uint64_t first, last;
-	int err = m->dev.ops->gather(m->dev.dev, piece, m->mem, m->segments, got);
+	int err = copy_piece(m, piece, got);
 
 	if (err)
 		return err;
