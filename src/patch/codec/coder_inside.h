@@ -98,7 +98,8 @@ struct gw_step {
 
 enum { GW_STEP_NEAR = 8, GW_STEP_FAR = 17 }; /* steps up to 8 have a symbol of their own; the first of the others */
 
-static inline struct gw_step gw_value_step(const struct gw_shape *s, uint64_t old, uint64_t new_bits)
+static inline __attribute__((always_inline)) struct gw_step gw_value_step(const struct gw_shape *s, uint64_t old,
+									  uint64_t new_bits)
 {
 	uint64_t d = (gw_order(s, new_bits) - gw_order(s, old)) & s->mask, m = d & s->sign ? -d & s->mask : d;
 	unsigned down = d & s->sign ? 1 : 0, l;
@@ -134,17 +135,24 @@ static inline uint64_t gw_value_apply(const struct gw_shape *s, uint64_t old, un
 struct gw_step gw_nibble_step(const struct gw_shape *s, uint64_t old, uint64_t new_bits);
 uint64_t gw_nibble_apply(uint64_t old, unsigned symbol, uint64_t extra);
 
-static inline struct gw_step gw_step_of(const struct gw_shape *s, enum gw_step_kind kind, uint64_t old,
-					uint64_t new_bits)
+static inline __attribute__((always_inline)) struct gw_step gw_step_of(const struct gw_shape *s, enum gw_step_kind kind,
+								       uint64_t old, uint64_t new_bits)
 {
-	return kind == GW_STEPS_VALUE ? gw_value_step(s, old, new_bits) : gw_nibble_step(s, old, new_bits);
+	struct gw_shape copy;
+
+	if (s->is_float || kind == GW_STEPS_VALUE)
+		return gw_value_step(s, old, new_bits);
+	/* If the address of a caller's constant shape left it, the compiler would no longer take that shape as constant. */
+	copy = *s;
+	return gw_nibble_step(&copy, old, new_bits);
 }
 
 /* The new bits; equal to the old ones where the step is none that gw_step_of gives. */
 static inline uint64_t gw_step_apply(const struct gw_shape *s, enum gw_step_kind kind, uint64_t old, unsigned symbol,
 				     uint64_t extra)
 {
-	return kind == GW_STEPS_VALUE ? gw_value_apply(s, old, symbol, extra) : gw_nibble_apply(old, symbol, extra);
+	return s->is_float || kind == GW_STEPS_VALUE ? gw_value_apply(s, old, symbol, extra)
+						     : gw_nibble_apply(old, symbol, extra);
 }
 
 /* Extra bits of a symbol; -1 where the kind has no such symbol. 0 is no step. */

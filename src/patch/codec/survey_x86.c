@@ -54,11 +54,9 @@ struct lut512 {
 
 static AVX512 INLINE struct lut512 lut512(const struct gw_plan *p)
 {
-	uint16_t w[32];
+	const __m512i logs = _mm512_cvtepu8_epi16(_mm256_broadcastsi128_si256(_mm_loadu_si128((const void *)p->weight_log)));
 
-	for (unsigned i = 0; i < 32; i++)
-		w[i] = (uint16_t)(1u << p->weight_log[i % GW_CLASSES]);
-	return (struct lut512){_mm512_loadu_si512(w), _mm512_set1_epi16((short)p->edge),
+	return (struct lut512){_mm512_sllv_epi16(_mm512_set1_epi16(1), logs), _mm512_set1_epi16((short)p->edge),
 			       _mm_cvtsi32_si128((int)p->shape.shift)};
 }
 
@@ -287,23 +285,35 @@ static AVX512 void begin512(const struct gw_survey *v, const struct gw_plan *p, 
 
 /* --- AVX2 ------------------------------------------------------------------------------------- */
 
+enum { LARGE_LOG = 6 };
+
 struct lut256 {
-	__m256i low, high; /* of the 16 weights, in both halves */
+	__m256i low, high;    /* the bytes of the 16 weights, in both halves */
+	__m256i small, large; /* the same, but split at bit LARGE_LOG, so that the sum of two fits in a byte */
 	__m256i edge;
 	__m128i shift;
 };
 
+/* 2^(log - from) for each weight whose log is at least `from` and below `to`, and zero for the others. */
+static AVX2 INLINE __m256i powers256(const struct gw_plan *p, unsigned from, unsigned to)
+{
+	uint8_t power[16];
+
+#pragma GCC unroll 16
+	for (unsigned log = 0; log < 16; log++)
+		power[log] = (uint8_t)(log >= from && log < to ? 1u << (log - from) : 0);
+	return _mm256_broadcastsi128_si256(
+		_mm_shuffle_epi8(_mm_loadu_si128((const void *)power), _mm_loadu_si128((const void *)p->weight_log)));
+}
+
 static AVX2 INLINE struct lut256 lut256(const struct gw_plan *p)
 {
-	uint8_t low[16], high[16];
-
-	for (unsigned i = 0; i < 16; i++) {
-		low[i] = (uint8_t)(1u << p->weight_log[i]);
-		high[i] = (uint8_t)((1u << p->weight_log[i]) >> 8);
-	}
-	return (struct lut256){_mm256_broadcastsi128_si256(_mm_loadu_si128((const void *)low)),
-			       _mm256_broadcastsi128_si256(_mm_loadu_si128((const void *)high)),
-			       _mm256_set1_epi16((short)p->edge), _mm_cvtsi32_si128((int)p->shape.shift)};
+	return (struct lut256){powers256(p, 0, 8),
+			       powers256(p, 8, GW_WEIGHT_LOG + 1),
+			       powers256(p, 0, LARGE_LOG),
+			       powers256(p, LARGE_LOG, GW_WEIGHT_LOG + 1),
+			       _mm256_set1_epi16((short)p->edge),
+			       _mm_cvtsi32_si128((int)p->shape.shift)};
 }
 
 /* The highest 16 bits of 16 elements. */
@@ -330,15 +340,22 @@ static AVX2 INLINE __m256i heads256(unsigned width, const uint8_t *p)
 	}
 }
 
-/* The classes of 32 elements, a byte each; negative where listed. Exponents are below 2^15, so signed arithmetic serves. */
-static AVX2 INLINE __m256i classes256(const struct lut256 *t, unsigned width, const uint8_t *p)
+/* The classes of the 16 elements at p and the 16 at q, a byte each; negative where listed. They come in eights: from p, q, p
+ * and q. Exponents are below 2^15, so signed arithmetic serves. */
+static AVX2 INLINE __m256i mixed_classes256(const struct lut256 *t, unsigned width, const uint8_t *p, const uint8_t *q)
 {
 	const __m256i magnitude = _mm256_set1_epi16(0x7fff);
 	__m256i a = _mm256_srl_epi16(_mm256_and_si256(heads256(width, p), magnitude), t->shift);
-	__m256i b = _mm256_srl_epi16(_mm256_and_si256(heads256(width, p + 16 * (size_t)width), magnitude), t->shift);
+	__m256i b = _mm256_srl_epi16(_mm256_and_si256(heads256(width, q), magnitude), t->shift);
 	__m256i c = _mm256_packs_epi16(_mm256_sub_epi16(a, t->edge), _mm256_sub_epi16(b, t->edge));
 
-	return _mm256_min_epi8(_mm256_permute4x64_epi64(c, 0xd8), _mm256_set1_epi8(GW_CLASSES - 1));
+	return _mm256_min_epi8(c, _mm256_set1_epi8(GW_CLASSES - 1));
+}
+
+/* The classes of 32 elements in order. */
+static AVX2 INLINE __m256i classes256(const struct lut256 *t, unsigned width, const uint8_t *p)
+{
+	return _mm256_permute4x64_epi64(mixed_classes256(t, width, p, p + 16 * (size_t)width), 0xd8);
 }
 
 /* The sum of their weights: a negative class finds zero. */
@@ -360,22 +377,39 @@ static AVX2 INLINE uint32_t group256(const struct lut256 *t, unsigned width, con
 	return time256(t, classes);
 }
 
-/* The times of four groups. No sum of a group's low or high bytes exceeds 16 bits, so they are packed before they are
- * added up. */
-static AVX2 INLINE __m128i times256(const struct lut256 *t, const __m256i classes[4])
+/* The times of the two groups at p, as four sums of 64 bits that belong to the first and the second in turn. The eight bytes
+ * of `listed` belong to them in turn too. */
+static AVX2 INLINE __m256i two_groups256(const struct lut256 *t, unsigned width, const uint8_t *p, uint8_t *listed)
 {
-	const __m256i zero = _mm256_setzero_si256();
-	__m256i low[4], high[4], l, h, s;
+	const size_t half = 16 * (size_t)width;
+	const __m256i a = mixed_classes256(t, width, p, p + 2 * half), b = mixed_classes256(t, width, p + half, p + 3 * half);
+	const __m256i small = _mm256_add_epi8(_mm256_shuffle_epi8(t->small, a), _mm256_shuffle_epi8(t->small, b));
+	const __m256i large = _mm256_add_epi8(_mm256_shuffle_epi8(t->large, a), _mm256_shuffle_epi8(t->large, b));
 
-#pragma GCC unroll 4
-	for (unsigned k = 0; k < 4; k++) {
-		low[k] = _mm256_sad_epu8(_mm256_shuffle_epi8(t->low, classes[k]), zero);
-		high[k] = _mm256_sad_epu8(_mm256_shuffle_epi8(t->high, classes[k]), zero);
+	gw_put_le32(listed, (uint32_t)_mm256_movemask_epi8(a));
+	gw_put_le32(listed + 4, (uint32_t)_mm256_movemask_epi8(b));
+	return _mm256_add_epi64(_mm256_sad_epu8(small, _mm256_setzero_si256()),
+				_mm256_slli_epi64(_mm256_sad_epu8(large, _mm256_setzero_si256()), LARGE_LOG));
+}
+
+/* Turns the times of groups into the times before groups, and puts the bytes of `listed` in order. Returns the whole time. */
+static AVX2 INLINE uint32_t sum_up256(uint32_t *times, uint8_t *listed, size_t groups)
+{
+	const __m256i order = _mm256_broadcastsi128_si256(_mm_setr_epi8(0, 2, 4, 6, 1, 3, 5, 7, 8, 10, 12, 14, 9, 11, 13, 15));
+	__m256i so_far = _mm256_setzero_si256();
+
+	for (size_t g = 0; g < groups; g += 8) {
+		__m256i s = _mm256_loadu_si256((const void *)(times + g));
+
+		s = _mm256_add_epi32(s, _mm256_bslli_epi128(s, 4));
+		s = _mm256_add_epi32(s, _mm256_bslli_epi128(s, 8));
+		s = _mm256_add_epi32(s, _mm256_shuffle_epi32(_mm256_permute2x128_si256(s, s, 0x08), 0xff));
+		_mm256_storeu_si256((void *)(times + g), _mm256_add_epi32(s, so_far));
+		so_far = _mm256_add_epi32(so_far, _mm256_permutevar8x32_epi32(s, _mm256_set1_epi32(7)));
+		_mm256_storeu_si256((void *)(listed + 4 * g),
+				    _mm256_shuffle_epi8(_mm256_loadu_si256((const void *)(listed + 4 * g)), order));
 	}
-	l = _mm256_packus_epi32(_mm256_packus_epi32(low[0], low[1]), _mm256_packus_epi32(low[2], low[3]));
-	h = _mm256_packus_epi32(_mm256_packus_epi32(high[0], high[1]), _mm256_packus_epi32(high[2], high[3]));
-	s = _mm256_madd_epi16(_mm256_add_epi16(l, _mm256_slli_epi16(h, 8)), _mm256_set1_epi16(1));
-	return _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1));
+	return (uint32_t)_mm256_cvtsi256_si32(so_far);
 }
 
 static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
@@ -384,30 +418,23 @@ static AVX2 INLINE void take256_width(struct gw_survey *v, const struct gw_plan 
 	struct lut256 t = lut256(p);
 	uint32_t *before = v->before, time, m;
 	uint8_t *listed = (uint8_t *)v->listed;
-	__m128i so_far = _mm_setzero_si128();
 	size_t i = 0;
 
 	before[0] = 0;
-	for (; i + 128 <= n; i += 128) {
-		__m256i classes[4];
-		__m128i s;
+	for (; i < n / 256 * 256; i += 128) {
+		const uint8_t *at = old + i * width;
+		__m256i s;
 
 #pragma GCC unroll 16
 		for (unsigned line = 0; line < 2 * width; line++)
-			gw_ask_ahead(old + (size_t)i * width, line);
-#pragma GCC unroll 4
-		for (size_t k = 0; k < 4; k++) {
-			classes[k] = classes256(&t, width, old + (i + 32 * k) * width);
-			gw_put_le32(listed + i / 8 + 4 * k, (uint32_t)_mm256_movemask_epi8(classes[k]));
-		}
-		s = times256(&t, classes);
-		s = _mm_add_epi32(s, _mm_slli_si128(s, 4));
-		s = _mm_add_epi32(s, _mm_slli_si128(s, 8));
-		s = _mm_add_epi32(s, so_far);
-		_mm_storeu_si128((void *)(before + i / 32 + 1), s);
-		so_far = _mm_shuffle_epi32(s, 0xff);
+			gw_ask_ahead(at, line);
+		/* No sum exceeds 16 bits. */
+		s = _mm256_packus_epi32(two_groups256(&t, width, at, listed + i / 8),
+					two_groups256(&t, width, at + 64 * (size_t)width, listed + i / 8 + 8));
+		_mm_storeu_si128((void *)(before + i / 32 + 1),
+				 _mm_add_epi32(_mm256_castsi256_si128(s), _mm256_extracti128_si256(s, 1)));
 	}
-	time = (uint32_t)_mm_cvtsi128_si32(so_far);
+	time = sum_up256(before + 1, listed, i / 32);
 	for (; i + 32 <= n; i += 32) {
 		before[i / 32] = time;
 		time += group256(&t, width, old + i * width, &m);
@@ -546,13 +573,12 @@ static AVX2 void find256(const struct gw_survey *v, const struct gw_plan *p, con
 }
 
 /* Places rise, so those in a group that the tile cuts off come last: they are left to the reference. */
-static AVX2 void begin256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
-			  const uint32_t *at, size_t count, uint32_t *begin)
+static AVX2 INLINE void begin256_width(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
+				       const uint32_t *at, size_t count, uint32_t *begin, unsigned width)
 {
 	const __m256i from_one = _mm256_setr_epi8(1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20,
 						  21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32);
 	struct lut256 t = lut256(p);
-	unsigned width = p->shape.width;
 	size_t k = 0;
 
 	for (; k < count && at[k] / 32 < n / 32; k++) {
@@ -562,6 +588,15 @@ static AVX2 void begin256(const struct gw_survey *v, const struct gw_plan *p, co
 		begin[k] = v->before[at[k] / 32] + time256(&t, _mm256_or_si256(classes, not_before));
 	}
 	gw_survey_scalar.begin(v, p, old, n, at + k, count - k, begin + k);
+}
+
+static AVX2 void begin256(const struct gw_survey *v, const struct gw_plan *p, const uint8_t *old, uint32_t n,
+			  const uint32_t *at, size_t count, uint32_t *begin)
+{
+	if (p->shape.width == 2)
+		begin256_width(v, p, old, n, at, count, begin, 2);
+	else
+		begin256_width(v, p, old, n, at, count, begin, p->shape.width);
 }
 
 static const struct gw_survey_ops ops256 = {take256, listed256, find256, begin256},

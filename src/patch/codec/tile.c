@@ -164,13 +164,15 @@ void gw_tiling_band(const struct gw_tiling *t, uint32_t band, struct gw_tile_ban
 
 void gw_tile_elements(const struct gw_tile_rect *r, const uint32_t *at, size_t n, uint64_t *elements)
 {
-	uint64_t end = r->cols, row = r->row0 * r->tensor_cols + r->col0; /* of the row at hand */
+	const uint64_t first = r->row0 * r->tensor_cols + r->col0, between_rows = r->tensor_cols - r->cols;
+	const uint32_t cols = (uint32_t)r->cols;
 
-	for (size_t i = 0; i < n; i++) {
-		if (at[i] >= end) {
-			end = (at[i] / r->cols + 1) * r->cols;
-			row = gw_tile_element(r, (uint32_t)(end - r->cols));
-		}
-		elements[i] = row + at[i] - (end - r->cols);
+	if (r->rows == 1 || !between_rows) {
+		for (size_t i = 0; i < n; i++)
+			elements[i] = first + at[i];
+		return;
 	}
+	/* Dividing every time costs less than a branch on whether a new row has begun. */
+	for (size_t i = 0; i < n; i++)
+		elements[i] = first + at[i] + at[i] / cols * between_rows;
 }
