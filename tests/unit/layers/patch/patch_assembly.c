@@ -1,0 +1,131 @@
+/* Batches whose records the workers finish in any order give the patch of a diff. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "patch/assemble/assembly.h"
+#include "patch/assemble/batch.h"
+#include "patch_file.h"
+#include "patch_world.h"
+
+struct round {
+	struct crash_fs *disk;
+	struct gw_fs *fs;
+	struct model next;
+	struct gw_checkpoint *old, *new_;
+	struct gw_pool pool;
+	struct gw_image *image;
+	uint8_t *memory;
+	struct gw_assembly *assembly;
+	uint32_t rank;
+	struct gw_diag why;
+};
+
+/* The tensor's tiles are slices of its columns, so each of them gets changes from every record. */
+static void begin(struct round *r, uint64_t memory_bytes)
+{
+	struct gw_rng rng;
+
+	*r = (struct round){.disk = crash_fs_new(test_seed()), .pool = {NULL, 3, run_backwards}, .next = {.shards = 1}};
+	r->fs = crash_fs_table(r->disk);
+	gw_rng_init(&rng, test_seed());
+	(void)model_add(&r->next, &rng, 0, "mlp.down_proj.weight", GW_DT_BF16, 2, (const uint64_t[]){600, 2048});
+	model_write(&r->next, r->fs, "/old");
+	model_change(r->next.t, &rng, 100, 0);
+	model_write(&r->next, r->fs, "/new");
+	ck_assert_int_eq(gw_checkpoint_open(&r->old, r->fs, "/old", NULL), 0);
+	ck_assert_int_eq(gw_checkpoint_open(&r->new_, r->fs, "/new", NULL), 0);
+	ck_assert_int_eq(gw_image_new(&r->image, &(struct gw_image_source){.base = r->old}, "base"), 0);
+	r->memory = malloc(gw_image_bytes(r->image));
+	ck_assert_int_eq(gw_image_fill(r->image, &(struct gw_image_source){.base = r->old}, r->memory, &r->pool, NULL),
+			 0);
+	ck_assert_int_eq(
+		gw_assembly_new(
+			&r->assembly, r->image,
+			&(struct gw_assembly_options){
+				.ranks = 2, .memory_bytes = memory_bytes, .fs = r->fs, .dir = "/", .pool = &r->pool},
+			NULL),
+		0);
+}
+
+static void end(struct round *r)
+{
+	gw_assembly_free(r->assembly);
+	gw_image_free(r->image);
+	free(r->memory);
+	gw_checkpoint_close(r->old);
+	gw_checkpoint_close(r->new_);
+	model_free(&r->next);
+	crash_fs_free(r->disk);
+}
+
+static int take(void *ctx, struct gw_batch_writer *w)
+{
+	struct round *r = ctx;
+	int err = gw_assembly_take(r->assembly, r->rank, w->p, w->n, &r->why);
+
+	memset(w->p, 0xff, w->n); /* A rank uses the memory again at once. */
+	return err;
+}
+
+/* A rank without the base sends all its bits. */
+static int put(struct round *r, uint32_t rank, int has_base)
+{
+	static uint8_t room[GW_BATCH_MAX];
+	const struct gw_tensor *t = gw_image_tensor(r->image, 0);
+	struct gw_batch_writer w = {.p = room, .send = take, .ctx = r};
+	struct gw_box box;
+	int err;
+
+	r->rank = rank;
+	gw_box_whole(&box, t);
+	ck_assert_int_eq(gw_changes_buf_init(&w.changes), 0);
+	err = gw_batch_put(&w, &(struct gw_batch_part){
+				       .width = 2, .box = &box, .bits = r->next.t->p, .base = has_base ? t->p : NULL});
+	if (!err)
+		err = gw_batch_flush(&w);
+	gw_changes_buf_free(&w.changes);
+	return err;
+}
+
+START_TEST(records_in_any_order_give_the_patch_of_a_diff)
+{
+	struct gw_diff_report report;
+	struct round r;
+
+	begin(&r, _i / 2 ? 0 : UINT64_MAX);
+	ck_assert_int_eq(put(&r, 0, _i % 2), 0);
+	ck_assert_int_eq(put(&r, 1, !(_i % 2)), 0);
+	ck_assert_int_eq(gw_assembly_check(r.assembly, 0, NULL), 0);
+	ck_assert_int_eq(gw_assembly_write(r.assembly, "/assembled", &report, NULL), 0);
+	ck_assert_int_eq(gw_diff(r.old, r.new_, r.fs, &r.pool, NULL, "/direct", NULL, NULL), 0);
+	ck_assert(same_tree(r.fs, "/assembled", "/direct"));
+	ck_assert_int_eq(gw_assembly_advance(r.assembly), 0);
+	ck_assert_int_eq(memcmp(r.memory, r.next.t->p, r.next.t->bytes), 0);
+	end(&r);
+}
+END_TEST
+
+START_TEST(copies_that_differ_are_refused_at_the_latest_by_the_check)
+{
+	struct round r;
+	int err;
+
+	begin(&r, UINT64_MAX);
+	ck_assert_int_eq(put(&r, 0, 1), 0);
+	r.next.t->p[r.next.t->bytes - 1] ^= 0x40;
+	err = put(&r, 1, 1);
+	ck_assert_int_eq(err ? err : gw_assembly_check(r.assembly, 0, &r.why), GW_EFINGERPRINT);
+	ck_assert_str_eq(r.why.text, "rank 0 and rank 1 sent different values for mlp.down_proj.weight");
+	end(&r);
+}
+END_TEST
+
+TCase *patch_assembly_case(void)
+{
+	TCase *t = tcase_create("assembly");
+
+	tcase_set_timeout(t, 240);
+	tcase_add_loop_test(t, records_in_any_order_give_the_patch_of_a_diff, 0, 4);
+	tcase_add_test(t, copies_that_differ_are_refused_at_the_latest_by_the_check);
+	return t;
+}
