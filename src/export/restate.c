@@ -4,14 +4,22 @@
 #include <string.h>
 
 #include "base/map.h"
+#include "base/num.h"
 #include "export/model_config.h"
 #include "weights/renaming.h"
 
-/* A tensor of the result. Until it is complete, one that is put together has an offset in the scratch file. */
+/* Where the bits of one expert of a stack lie. The second part is used only if the first does not hold them all. */
+struct expert {
+	const uint8_t *first, *second;
+	uint64_t first_bytes;
+	int transposed;
+};
+
+/* A tensor of the result. The offset of one that is put together is the number of its row. */
 struct row {
 	struct gw_tensor t;
 	const char *source; /* the first given tensor that went into it */
-	int gathered;
+	struct expert *experts; /* NULL unless it is put together */
 	uint64_t filled; /* bytes */
 	uint8_t *seen;	 /* for each expert, one bit for each half of its rows */
 };
@@ -25,9 +33,6 @@ struct restating {
 	const struct gw_tensor *current;
 	struct gw_map rows;
 	struct gw_wr list; /* pointers to the rows */
-	const char *scratch;
-	struct gw_file *file;
-	uint64_t file_bytes;
 	struct gw_diag *why;
 };
 
@@ -66,34 +71,69 @@ static int begin_stack(struct restating *s, const struct gw_slice *piece, struct
 {
 	const struct gw_tensor *whole = gw_checkpoint_find(s->like, piece->name);
 	struct row *row = *out = add_row(s, piece, whole->shape);
-	int flags = GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_PRIVATE, err;
 
-	if (!row || !(row->seen = gw_arena_alloc(&s->r->arena, whole->shape[0])))
+	if (!row || !(row->seen = gw_arena_alloc(&s->r->arena, whole->shape[0])) ||
+	    !(row->experts = gw_arena_array(&s->r->arena, whole->shape[0], sizeof *row->experts)))
 		return GW_ENOMEM;
-	row->gathered = 1;
-	row->t.offset = s->file_bytes;
-	err = gw_tensor_bytes(piece->dtype, whole->rank, whole->shape, &row->t.bytes);
-	s->file_bytes += row->t.bytes;
-	return err || s->file ? err : gw_fs_open(s->r->fs, s->scratch, (unsigned)flags, &s->file);
+	row->t.p = NULL;
+	row->t.offset = gw_map_count(&s->rows) - 1;
+	return gw_tensor_bytes(piece->dtype, whole->rank, whole->shape, &row->t.bytes);
 }
 
-/* A piece of a whole tensor consists of whole rows of one expert. */
+/* A piece of a whole tensor consists of whole rows of one expert. One that comes from a stack is still to be transposed. */
 static int gather(struct restating *s, struct row *row, const struct gw_slice *piece)
 {
 	uint8_t halves = piece->shape[1] == row->t.shape[1] ? 3 : piece->start[1] ? 2 : 1;
-	uint64_t rows_before = piece->start[0] * row->t.shape[1] + piece->start[1];
+	struct expert *e;
 
-	if (!row->gathered || row->seen[piece->start[0]] & halves)
+	if (!row->experts || row->seen[piece->start[0]] & halves)
 		return refuse_twice(s, row);
 	if (piece->dtype != row->t.dtype)
 		return gw_diag_set(s->why, GW_EBASE, "%s is %s but %s is %s, so they cannot be stacked", row->source,
 				   gw_dtype_name(row->t.dtype), s->current->name, gw_dtype_name(piece->dtype));
 	row->seen[piece->start[0]] |= halves;
 	row->filled += piece->bytes;
-	if (!piece->bytes)
-		return 0;
-	return gw_fs_pwrite(s->r->fs, s->file, piece->p, piece->bytes,
-			    row->t.offset + rows_before * (piece->bytes / piece->shape[1]));
+	e = &row->experts[piece->start[0]];
+	if (halves == 2)
+		e->second = piece->p;
+	else
+		*e = (struct expert){piece->p, e->second, piece->bytes, s->current->rank == 3};
+	return 0;
+}
+
+/* Elements `from` to `to` of a matrix whose transpose lies at `in`. Blocks of columns keep the reads in the cache. */
+static inline void read_transposed(uint8_t *out, const uint8_t *in, const uint64_t *size, uint64_t from, uint64_t to,
+				   size_t width)
+{
+	enum { BLOCK = 16 };
+
+	for (uint64_t left = 0; left < size[1]; left += BLOCK)
+		for (uint64_t row = from / size[1], start = row * size[1]; start < to; row++, start += size[1]) {
+			uint64_t end = gw_min_u64(start + gw_min_u64(left + BLOCK, size[1]), to);
+
+			for (uint64_t i = gw_max_u64(start + left, from); i < end; i++)
+				memcpy(out + (i - from) * width, in + ((i - start) * size[0] + row) * width, width);
+		}
+}
+
+static void read_stack(const void *rows, const struct gw_tensor *t, uint64_t at, uint64_t n, uint8_t *out)
+{
+	const struct expert *experts = ((const struct row *const *)rows)[t->offset]->experts;
+	uint64_t each = t->bytes / t->shape[0], width = gw_dtype_width((enum gw_dtype)t->dtype);
+
+	for (uint64_t part; n; at += part, out += part, n -= part) {
+		const struct expert *e = &experts[at / each];
+		uint64_t from = at % each;
+		int in_first = from < e->first_bytes;
+
+		part = gw_min_u64(n, (in_first ? e->first_bytes : each) - from);
+		if (!e->transposed)
+			memcpy(out, in_first ? e->first + from : e->second + (from - e->first_bytes), part);
+		else if (width == 2) /* The usual width is given as a constant, so that the copies are inlined. */
+			read_transposed(out, e->first, t->shape + 1, from / 2, (from + part) / 2, 2);
+		else
+			read_transposed(out, e->first, t->shape + 1, from / width, (from + part) / width, width);
+	}
 }
 
 static int take(void *ctx, const struct gw_slice *piece)
@@ -117,7 +157,7 @@ static int check_stack(const struct restating *s, const struct row *row)
 {
 	uint64_t expert = 0;
 
-	if (!row->gathered || row->filled == row->t.bytes)
+	if (!row->experts || row->filled == row->t.bytes)
 		return 0;
 	while (expert + 1 < row->t.shape[0] && row->seen[expert] == 3)
 		expert++;
@@ -129,18 +169,17 @@ static int finish(struct restating *s)
 {
 	uint32_t count = (uint32_t)gw_map_count(&s->rows);
 	struct gw_tensor *tensors = gw_arena_array(&s->r->arena, count, sizeof *tensors);
-	int err = !tensors ? GW_ENOMEM : s->file ? gw_fs_map(s->r->fs, s->file, &s->r->stacks) : 0;
+	const struct row **rows = (const struct row **)gw_arena_array(&s->r->arena, count, sizeof(struct row *));
+	int err = tensors && rows ? 0 : GW_ENOMEM;
 
 	for (uint32_t i = 0; !err && i < count; i++) {
-		const struct row *row = ((struct row **)(void *)s->list.p)[i];
-
-		err = check_stack(s, row);
-		tensors[i] = row->t;
-		if (!err && row->gathered && row->t.bytes)
-			tensors[i].p = s->r->stacks.p + row->t.offset;
+		rows[i] = ((struct row **)(void *)s->list.p)[i];
+		err = check_stack(s, rows[i]);
+		tensors[i] = rows[i]->t;
 	}
 	if (err)
 		return err;
+	s->r->reader = (struct gw_project_reader){read_stack, (const void *)rows};
 	qsort(tensors, count, sizeof *tensors, by_name);
 	gw_checkpoint_restate(s->given, tensors, count);
 	return 0;
@@ -148,7 +187,7 @@ static int finish(struct restating *s)
 
 static int restate(struct restating *s, const struct gw_tensor *(*find)(void *ctx, const char *name))
 {
-	const struct gw_renaming renaming = {find, take, s};
+	const struct gw_renaming renaming = {find, take, s, 1};
 	int err = 0;
 
 	gw_arena_init(&s->r->arena, SIZE_MAX / 2);
@@ -162,10 +201,6 @@ static int restate(struct restating *s, const struct gw_tensor *(*find)(void *ct
 	}
 	if (!err && s->r->changed)
 		err = finish(s);
-	if (s->file) {
-		gw_fs_close(s->r->fs, s->file);
-		(void)gw_fs_unlink(s->r->fs, s->scratch);
-	}
 	gw_map_free(&s->rows, NULL);
 	gw_wr_free(&s->list);
 	return err ? gw_diag_set(s->why, err, "cannot rearrange the experts of %s: %s", gw_checkpoint_path(s->given),
@@ -179,11 +214,9 @@ static const struct gw_tensor *find_like(void *ctx, const char *name)
 }
 
 int gw_restate_like(struct gw_restated *r, struct gw_checkpoint *given, const struct gw_checkpoint *like,
-		    struct gw_fs *fs, const char *scratch, struct gw_diag *why)
+		    struct gw_diag *why)
 {
-	r->fs = fs;
-	return restate(&(struct restating){.r = r, .given = given, .like = like, .scratch = scratch, .why = why},
-		       find_like);
+	return restate(&(struct restating){.r = r, .given = given, .like = like, .why = why}, find_like);
 }
 
 /* --- without a reference --- */
@@ -249,7 +282,5 @@ int gw_restate_apart(struct gw_restated *r, struct gw_checkpoint *given, const s
 
 void gw_restated_free(struct gw_restated *r)
 {
-	if (r->stacks.p)
-		(void)gw_fs_unmap(r->fs, &r->stacks);
 	gw_arena_reset(&r->arena);
 }

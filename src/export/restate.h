@@ -10,14 +10,13 @@
 /* It must be zero at first, and it owns the new tensors. */
 struct gw_restated {
 	struct gw_arena arena;
-	struct gw_fs *fs;
-	struct gw_mapping stacks; /* of the tensors that were put together */
-	uint32_t changed;	  /* how many tensors have a new name or layout */
+	struct gw_project_reader reader; /* of the tensors that are put together */
+	uint32_t changed;		 /* how many tensors have a new name or layout */
 };
 
-/* Tensors that have to be put together are written to the file `scratch`, which is deleted before this returns. */
+/* Tensors that have to be put together are not copied: their `p` is NULL, and r->reader gives their bits. */
 int gw_restate_like(struct gw_restated *r, struct gw_checkpoint *given, const struct gw_checkpoint *like,
-		    struct gw_fs *fs, const char *scratch, struct gw_diag *why);
+		    struct gw_diag *why);
 
 /* Takes apart the stacked experts that `opt` would quantise, under the names that engines expect for the model. */
 int gw_restate_apart(struct gw_restated *r, struct gw_checkpoint *given, const struct gw_project_options *opt,

@@ -72,5 +72,5 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (s.rank > GW_RANK_MAX || s.dtype == GW_DT_F4 || !is_consistent(&s))
 		return gw_put_stored(p, part); /* It reports what is wrong. */
-	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}}, &s);
+	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}, 0}, &s);
 }

@@ -10,6 +10,13 @@
 #include "weights/checkpoint.h"
 #include "weights/quantise.h"
 
+/* Supplies the masters that are not in one piece, whose `p` is NULL. They have rank 3, so they are never quantised. */
+struct gw_project_reader {
+	/* Copies n bytes of whole elements, from `at` on. It is called on any worker. */
+	void (*read)(const void *ctx, const struct gw_tensor *t, uint64_t at, uint64_t n, uint8_t *out);
+	const void *ctx;
+};
+
 struct gw_project_options {
 	const struct gw_format *format;	 /* NULL, with `like` and `weights_only`, gives each weight its own */
 	const char *leave;		 /* words, separated by commas, in the names of weights to leave unquantised */
@@ -19,6 +26,7 @@ struct gw_project_options {
 	void (*left)(void *ctx, const char *weight); /* if not NULL, called for each matrix that stays unquantised */
 	void *left_ctx;
 	const struct gw_checkpoint *old; /* a projection whose scales stay where they fit, or NULL */
+	struct gw_project_reader reader;
 	int measure;			 /* the distortion */
 	struct gw_progress *watch;	 /* may be NULL */
 };
@@ -38,10 +46,11 @@ int gw_project(const struct gw_checkpoint *masters, struct gw_fs *fs, struct gw_
  * freed after an error too. Errors of all these calls go to `why`. */
 struct gw_project_stream;
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  const struct gw_checkpoint *like, struct gw_pool *pool, struct gw_diag *why);
-/* The tensors that it makes. Those that are copied have the masters' bits, and for the others `p` is NULL. */
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, struct gw_pool *pool,
+			  struct gw_diag *why);
+/* The tensors that it makes. Those that are copied have the masters' `p`, and for the others it is NULL. */
 const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_stream *s);
-/* Gives the sink the bits of the others. */
+/* Gives the sink the bits of those whose `p` is NULL. */
 int gw_project_stream_run(struct gw_project_stream *s, const struct gw_tensor_sink *sink);
 void gw_project_stream_free(struct gw_project_stream *s);
 

@@ -8,7 +8,7 @@
 enum { BAND_ELEMENTS = 1 << 21, BANDS_PER_WORKER = 64 };
 
 struct worker {
-	struct gw_wr scratch;
+	struct gw_wr scratch, gathered;
 	struct gw_distortion distortion;
 };
 
@@ -40,15 +40,33 @@ static uint8_t *scratch(struct worker *worker, uint64_t bytes)
 	return gw_wr_reserve(&worker->scratch, bytes);
 }
 
+/* NULL if there is no memory for gathering them. */
+static const uint8_t *master_bits(const struct converting *c, const struct gw_tensor *t, uint64_t at, uint64_t n,
+				  unsigned worker)
+{
+	const struct gw_project_reader *reader = &c->p->opt->reader;
+	uint8_t *room;
+
+	if (t->p)
+		return t->p + at;
+	c->workers[worker].gathered.n = 0;
+	room = gw_wr_reserve(&c->workers[worker].gathered, n);
+	if (room)
+		reader->read(reader->ctx, t, at, n, room);
+	return room;
+}
+
 /* Masters in F16 are widened to fp32 first. */
 static int cast_band(const struct converting *c, const struct band *b, unsigned worker)
 {
 	const struct gw_tensor *t = b->item->master;
 	unsigned width = gw_dtype_width(t->dtype);
 	uint64_t first = b->index * BAND_ELEMENTS, n = gw_min_u64(BAND_ELEMENTS, t->bytes / width - first);
-	const uint8_t *single = t->p + width * first;
+	const uint8_t *single = master_bits(c, t, width * first, width * n, worker);
 	uint8_t *out;
 
+	if (!single)
+		return GW_ENOMEM;
 	if (b->item->treatment == GW_COPIED)
 		return store(c, b->item->out, width * first, single, width * n, worker);
 	out = scratch(&c->workers[worker], width == 4 ? 2 * n : 6 * n);
@@ -233,8 +251,10 @@ int gw_project_convert(struct gw_projection *p, const struct gw_project_store *t
 			       .unmeasured = calloc(most * GW_FUSED_MAX, sizeof(struct gw_project_item *))};
 	int err = c.workers && c.bands && c.unmeasured ? 0 : GW_ENOMEM;
 
-	for (unsigned i = 0; !err && i < p->pool->width; i++)
+	for (unsigned i = 0; !err && i < p->pool->width; i++) {
 		gw_wr_init(&c.workers[i].scratch, PTRDIFF_MAX);
+		gw_wr_init(&c.workers[i].gathered, PTRDIFF_MAX);
+	}
 	for (struct gw_project_item *item = p->items; !err && item < p->items + p->count; item++)
 		if (to->wants(to->ctx, item))
 			err = add_item(&c, item);
@@ -244,6 +264,7 @@ int gw_project_convert(struct gw_projection *p, const struct gw_project_store *t
 		p->report.distortion.signal += c.workers[i].distortion.signal;
 		p->report.distortion.noise += c.workers[i].distortion.noise;
 		gw_wr_free(&c.workers[i].scratch);
+		gw_wr_free(&c.workers[i].gathered);
 	}
 	free(c.workers);
 	free(c.bands);

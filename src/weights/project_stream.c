@@ -37,22 +37,28 @@ static int list_outputs(struct gw_project_stream *s)
 	return gw_checkpoint_of_tensors(&s->result, gw_checkpoint_path(p->masters), tensors, n);
 }
 
+static int is_at_hand(const struct gw_checkpoint *like, const struct gw_tensor *t)
+{
+	return (t->p || !t->bytes) && !gw_project_would_convert(like, t);
+}
+
 int gw_project_stream_new(struct gw_project_stream **out, const struct gw_checkpoint *masters,
-			  const struct gw_checkpoint *like, struct gw_pool *pool, struct gw_diag *why)
+			  struct gw_project_reader reader, const struct gw_checkpoint *like, struct gw_pool *pool,
+			  struct gw_diag *why)
 {
 	struct gw_project_stream *s;
 	uint32_t i = 0;
 	int err;
 
 	*out = NULL;
-	while (i < gw_checkpoint_tensors(masters) && !gw_project_would_convert(like, gw_checkpoint_tensor(masters, i)))
+	while (i < gw_checkpoint_tensors(masters) && is_at_hand(like, gw_checkpoint_tensor(masters, i)))
 		i++;
 	if (i == gw_checkpoint_tensors(masters))
 		return 0;
 	s = *out = calloc(1, sizeof *s);
 	if (!s)
 		return GW_ENOMEM;
-	s->opt = (struct gw_project_options){.like = like, .weights_only = 1};
+	s->opt = (struct gw_project_options){.like = like, .weights_only = 1, .reader = reader};
 	s->p = (struct gw_projection){.masters = masters, .opt = &s->opt, .pool = pool, .why = why};
 	gw_arena_init(&s->p.arena, GW_PROJECT_PLAN_BYTES);
 	err = gw_project_plan(&s->p);
@@ -67,7 +73,7 @@ const struct gw_checkpoint *gw_project_stream_result(const struct gw_project_str
 static int is_converted(void *ctx, const struct gw_project_item *item)
 {
 	(void)ctx;
-	return item->treatment != GW_COPIED;
+	return item->treatment != GW_COPIED || !item->master->p;
 }
 
 static int put(void *ctx, const struct gw_project_output *o, uint64_t at, const uint8_t *p, uint64_t n, unsigned worker)

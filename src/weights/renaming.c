@@ -243,13 +243,16 @@ static void transpose(uint8_t *out, const uint8_t *in, uint64_t rows, uint64_t c
 static int take_transposed(const struct gw_renaming *r, const struct gw_slice *s, const char *name)
 {
 	uint64_t bytes = s->bytes / s->shape[0], shape[3] = {1, s->shape[2], s->shape[1]}, start[3] = {0};
-	uint8_t *bits = malloc(bytes);
-	int err = bits ? 0 : GW_ENOMEM;
+	uint8_t *bits = r->take_transposes ? NULL : malloc(bytes);
+	int err = bits || r->take_transposes ? 0 : GW_ENOMEM;
 
 	for (uint64_t i = 0; !err && i < s->shape[0]; i++) {
+		const uint8_t *given = s->p + i * bytes;
+
 		start[0] = i + (s->start ? s->start[0] : 0);
-		transpose(bits, s->p + i * bytes, s->shape[1], s->shape[2], gw_dtype_width(s->dtype));
-		err = r->take(r->ctx, &(struct gw_slice){name, s->dtype, 3, shape, start, bits, bytes});
+		if (bits)
+			transpose(bits, given, s->shape[1], s->shape[2], gw_dtype_width(s->dtype));
+		err = r->take(r->ctx, &(struct gw_slice){name, s->dtype, 3, shape, start, bits ? bits : given, bytes});
 	}
 	free(bits);
 	return err;

@@ -25,6 +25,8 @@ struct gw_renaming {
 	 * call. */
 	int (*take)(void *ctx, const struct gw_slice *piece);
 	void *ctx;
+	/* `take` transposes experts itself: it gets their new shape, but their bits where and as they lie. */
+	int take_transposes;
 };
 
 /* Calls `take` for each piece of the slice. A slice that needs no mapping, or has none, is passed on unchanged. */

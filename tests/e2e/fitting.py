@@ -94,6 +94,15 @@ class Fitting(Story):
             with refused("experts"):
                 godwit.Publisher().publish(wrong)
 
+    def large_stacks(self):
+        """Stacks are put together in bands of 2 Mi elements, and here a band ends in the middle of a row."""
+        old, new = stacked(0, 3000), stacked(1, 3000)
+        for base, given, expected in ((old, bf16(apart(new)), new), (transposed(old), bf16(new), transposed(new)),
+                                      (transposed(old), new, transposed(new))):
+            self.begin(self.save(bf16(base)))
+            self.publish(self.save(given))
+            self.is_newest(self.save(bf16(expected)))
+
     def sharded_experts(self):
         old, new = bf16(stacked(0)), stacked(1)
         for axis, cut in ((0, 3), (0, 1), (1, 100), (1, 200), (2, 50)):
@@ -226,7 +235,7 @@ class Fitting(Story):
 def test():
     with trainer_host() as host:
         s = Fitting(host)
-        for part in (s.master_weights, s.experts, s.sharded_experts, s.quantised_experts, s.skipped_experts,
+        for part in (s.master_weights, s.experts, s.large_stacks, s.sharded_experts, s.quantised_experts, s.skipped_experts,
                      s.other_quantisers, s.frozen_layers, s.tied_and_stored_twice, s.language_model_only, s.released_names,
                      s.second_copy_under_a_publisher):
             part()

@@ -155,12 +155,10 @@ static int convert(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
 	const struct gw_checkpoint *base = gw_image_checkpoint(j->resident->image);
-	char *scratch = gw_path_join(j->dir, GW_ASSEMBLY_SCRATCH "stacks");
-	int err = scratch ? gw_restate_like(&s->restated, s->given, base, j->fs, scratch, s->why) : GW_ENOMEM;
+	int err = gw_restate_like(&s->restated, s->given, base, s->why);
 
 	if (!err)
-		err = gw_project_stream_new(&s->converter, s->given, base, j->pool, s->why);
-	free(scratch);
+		err = gw_project_stream_new(&s->converter, s->given, s->restated.reader, base, j->pool, s->why);
 	if (s->converter || s->restated.changed)
 		gw_publish_job_note(j, "converted the weights to the format of version %llu", (unsigned long long)j->from);
 	return err;

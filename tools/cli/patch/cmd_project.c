@@ -85,16 +85,9 @@ static int check_skip(struct args *a, const struct gw_checkpoint *masters, const
 /* Experts are quantised one by one, so stacked ones are taken apart, unless a reference has them stacked. */
 static int restate(struct args *a, struct gw_restated *r, struct gw_checkpoint *masters, const struct gw_project_options *opt)
 {
-	const char *out = arg_value(a, "o");
-	char scratch[PATH_MAX + 32];
-	size_t n = strlen(out);
-
-	while (n && out[n - 1] == '/')
-		n--;
 	if (!opt->like)
 		return opt->format->scheme == GW_SCHEME_BF16 ? 0 : gw_restate_apart(r, masters, opt, &a->why);
-	(void)snprintf(scratch, sizeof scratch, "%.*s.experts-%llx", (int)n, out, (unsigned long long)gw_fs_nonce(a->fs));
-	return gw_restate_like(r, masters, opt->like, a->fs, scratch, &a->why);
+	return gw_restate_like(r, masters, opt->like, &a->why);
 }
 
 static int project(struct args *a, struct gw_pool *pool, struct gw_project_options *opt)
@@ -124,6 +117,7 @@ static int project(struct args *a, struct gw_pool *pool, struct gw_project_optio
 			      "output\n",
 			      a->pos[0]);
 	opt->old = old;
+	opt->reader = restated.reader;
 	opt->left = note_left;
 	opt->left_ctx = left;
 	(void)gw_publish_sweep_of(a->fs, out);
