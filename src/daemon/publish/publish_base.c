@@ -37,7 +37,7 @@ static int make_memory(struct gw_base *b, struct gw_publish_job *j)
 	b->in_file = j->base_in_file || !fits_in_memory(bytes);
 	if (b->in_file && !j->base_in_file)
 		GW_LOG(base_in_file, "policy", j->policy, "bytes", GW_LOG_U64(bytes), NULL);
-	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, &b->memory, &b->fd) : GW_ENOMEM;
+	err = path ? gw_shm_lend(b->in_file ? path : NULL, bytes, j->pool, &b->memory, &b->fd) : GW_ENOMEM;
 	free(path);
 	return err ? gw_diag_set(&j->result.why, err, "cannot allocate %llu bytes for the base in %s: %s",
 				 (unsigned long long)bytes, b->in_file ? j->dir : "memory", gw_err_text(err))

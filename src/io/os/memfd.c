@@ -7,6 +7,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/num.h"
+#include "base/pool.h"
 #include "io/os/guard.h"
 
 #ifndef MFD_NOEXEC_SEAL
@@ -141,17 +143,30 @@ int gw_shm_map(int fd, size_t bytes, int writable, struct gw_shm *out)
 	return 0;
 }
 
-void gw_shm_fill(const struct gw_shm *m)
+static void fill(uint8_t *p, size_t n)
 {
-	if (m->n < HUGE_FROM)
-		return;
 	/* The kernel refuses a stretch of which nothing is there yet. */
-	for (size_t at = 0; at < m->n; at += HUGE_PAGE)
-		(void)*(volatile const uint8_t *)(m->p + at);
-	(void)madvise(m->p, m->n, MADV_COLLAPSE);
+	for (size_t at = 0; at < n; at += HUGE_PAGE)
+		(void)*(volatile const uint8_t *)(p + at);
+	(void)madvise(p, n, MADV_COLLAPSE);
 }
 
-static int lend_memory(size_t bytes, struct gw_shm *out, int *fd)
+void gw_shm_fill(const struct gw_shm *m)
+{
+	if (m->n >= HUGE_FROM)
+		fill(m->p, m->n);
+}
+
+static int fill_part(void *arg, size_t i, unsigned worker)
+{
+	const struct gw_shm *m = arg;
+
+	(void)worker;
+	fill(m->p + i * HUGE_FROM, gw_min_u64(HUGE_FROM, m->n - i * HUGE_FROM));
+	return 0;
+}
+
+static int lend_memory(size_t bytes, struct gw_pool *pool, struct gw_shm *out, int *fd)
 {
 	int err = gw_memfd_new("godwit-base", fd);
 
@@ -162,8 +177,8 @@ static int lend_memory(size_t bytes, struct gw_shm *out, int *fd)
 		err = gw_memfd_resize(*fd, bytes);
 	if (!err)
 		err = gw_shm_map(*fd, bytes, 1, out);
-	if (!err)
-		gw_shm_fill(out);
+	if (!err && bytes >= HUGE_FROM) /* The kernel clears each page on the thread that asks for it. */
+		err = pool->run(pool, gw_div_up(bytes, HUGE_FROM), fill_part, out);
 	if (!err && fcntl(*fd, F_ADD_SEALS, kernel_seals(GW_SEAL_SIZE) | F_SEAL_FUTURE_WRITE | F_SEAL_SEAL))
 		err = gw_err_from_errno(errno);
 	return err;
@@ -185,13 +200,13 @@ static int lend_file(const char *path, size_t bytes, struct gw_shm *out, int *fd
 	return failed;
 }
 
-int gw_shm_lend(const char *path, size_t bytes, struct gw_shm *out, int *fd)
+int gw_shm_lend(const char *path, size_t bytes, struct gw_pool *pool, struct gw_shm *out, int *fd)
 {
 	int err;
 
 	*out = (struct gw_shm){0};
 	*fd = -1;
-	err = path ? lend_file(path, bytes, out, fd) : lend_memory(bytes, out, fd);
+	err = path ? lend_file(path, bytes, out, fd) : lend_memory(bytes, pool, out, fd);
 	if (err && *fd >= 0) {
 		(void)gw_shm_unmap(out);
 		close(*fd);

@@ -47,7 +47,8 @@ int gw_shm_unmap(struct gw_shm *m);
 
 /* Memory that this process writes, through *out, and that who is given *fd can only read. With a path it is a file there,
  * which has all its blocks and loses its name at once; with NULL a memfd, and GW_ENOMEM where the machine has not so much. */
-int gw_shm_lend(const char *path, size_t bytes, struct gw_shm *out, int *fd);
+struct gw_pool;
+int gw_shm_lend(const char *path, size_t bytes, struct gw_pool *pool, struct gw_shm *out, int *fd);
 
 /* Memory for a staged list: a memfd with its writable mapping, growing up to max bytes. Give gw_list_build_new what
  * gw_memfd_list_mem returns; after gw_list_finish call gw_memfd_grow_seal, and the descriptor can be passed on. */

@@ -120,6 +120,7 @@ static int advance_band(const struct banding *b, uint32_t tensor, const struct g
 int gw_assembly_advance(struct gw_assembly *a)
 {
 	struct gw_image *im = a->base;
+	int err;
 
 	free(im->tiles);
 	im->tiles = a->tiles;
@@ -127,5 +128,7 @@ int gw_assembly_advance(struct gw_assembly *a)
 	gw_file_list_free(&im->files);
 	im->files = a->files;
 	a->files = (struct gw_file_list){0};
-	return each_band(&(struct banding){.a = a, .each = advance_band});
+	err = each_band(&(struct banding){.a = a, .each = advance_band});
+	gw_diff_dismiss(&a->diff);
+	return err;
 }

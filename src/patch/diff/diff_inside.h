@@ -122,6 +122,8 @@ void gw_diff_sort_files(struct gw_diff *d);
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path);
 /* Its first step, for who takes the others one by one: workers and companions. */
 int gw_diff_equip(struct gw_diff *d);
+/* Frees the workers' memory on the pool, which is quicker than leaving it to gw_diff_free. */
+void gw_diff_dismiss(struct gw_diff *d);
 void gw_diff_free(struct gw_diff *d);
 
 /* What came of a tile. */

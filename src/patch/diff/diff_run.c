@@ -60,6 +60,11 @@ int gw_diff_equip(struct gw_diff *d)
 	return make_workers(d, &serial);
 }
 
+void gw_diff_dismiss(struct gw_diff *d)
+{
+	free_workers(d, d->pool);
+}
+
 void gw_diff_free(struct gw_diff *d)
 {
 	struct gw_pool serial = gw_pool_serial();
