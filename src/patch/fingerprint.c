@@ -213,19 +213,37 @@ static inline __attribute__((always_inline)) void update(uint64_t lane[2], unsig
 							  const uint64_t *index, const uint8_t *old,
 							  const uint8_t *new_bits, size_t n)
 {
-	uint64_t sum0 = 0, sum1 = 0;
+	enum { STEP = 128 };
 
-	/* Computing the block's keys every time costs less than a branch on whether they still hold. */
-	for (size_t i = 0; i < n * units; i++) {
-		uint64_t unit = index[i / units] * units + i % units, offset = unit % GW_PRINT_BLOCK;
-		uint64_t change = (new_bits ? unit_bits(uw, new_bits + i * uw) : 0) -
-				  (uint64_t)(old ? unit_bits(uw, old + i * uw) : 0);
+	/* Neighbours often share a block, whose keys are then computed once. A branch on whether they do would be guessed
+	 * wrong, so every unit writes the running sums to the entry of its block. */
+	for (size_t i = 0; i < n * units;) {
+		const size_t end = gw_min_u64(n * units, i + STEP);
+		struct {
+			uint64_t block, sum[2];
+		} so_far[STEP + 1];
+		uint64_t block = UINT64_MAX, sum0 = 0, sum1 = 0;
+		size_t blocks = 0;
 
-		sum0 += key(block_seed[0], unit / GW_PRINT_BLOCK) * gw_print_offset_table[0][offset] * change;
-		sum1 += key(block_seed[1], unit / GW_PRINT_BLOCK) * gw_print_offset_table[1][offset] * change;
+		so_far[0].sum[0] = so_far[0].sum[1] = 0;
+		for (; i < end; i++) {
+			uint64_t unit = index[i / units] * units + i % units, offset = unit % GW_PRINT_BLOCK;
+			uint64_t change = (new_bits ? unit_bits(uw, new_bits + i * uw) : 0) -
+					  (uint64_t)(old ? unit_bits(uw, old + i * uw) : 0);
+
+			blocks += unit / GW_PRINT_BLOCK != block;
+			so_far[blocks].block = block = unit / GW_PRINT_BLOCK;
+			so_far[blocks].sum[0] = sum0 += gw_print_offset_table[0][offset] * change;
+			so_far[blocks].sum[1] = sum1 += gw_print_offset_table[1][offset] * change;
+		}
+		sum0 = sum1 = 0;
+		for (size_t k = 1; k <= blocks; k++) {
+			sum0 += key(block_seed[0], so_far[k].block) * (so_far[k].sum[0] - so_far[k - 1].sum[0]);
+			sum1 += key(block_seed[1], so_far[k].block) * (so_far[k].sum[1] - so_far[k - 1].sum[1]);
+		}
+		lane[0] += sum0;
+		lane[1] += sum1;
 	}
-	lane[0] += sum0;
-	lane[1] += sum1;
 }
 
 /* One copy for each width, so that the compiler sees it as a constant. */

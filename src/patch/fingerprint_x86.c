@@ -183,7 +183,7 @@ static AVX2 void avx2_part(uint64_t s[2], unsigned width, unsigned offset, const
 static AVX2 INLINE void sum_two_blocks(uint64_t s[2], unsigned width, unsigned lane, const uint8_t *p, size_t at)
 {
 	const int count = width == 1 ? DIGITS - 1 : DIGITS;
-	const size_t bytes = (size_t)GW_PRINT_BLOCK * width;
+	const size_t bytes = (size_t)GW_PRINT_BLOCK * width, per_line = 4 / width; /* vectors of words */
 	__m256i total[2] = {_mm256_setzero_si256(), _mm256_setzero_si256()};
 
 	for (size_t i = 0; i < GW_PRINT_BLOCK;) {
@@ -195,7 +195,7 @@ static AVX2 INLINE void sum_two_blocks(uint64_t s[2], unsigned width, unsigned l
 		do {
 			gw_ask_ahead(p + at + lane * bytes + i * width, 0);
 #pragma GCC unroll 4
-			for (unsigned k = 0; k < 4 / width; k++, i += 16) {
+			for (unsigned k = 0; k < per_line; k++, i += 16) {
 				__m256i x = load_words16(width, p + at + i * width);
 				__m256i y = load_words16(width, p + at + bytes + i * width);
 

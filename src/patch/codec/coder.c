@@ -27,8 +27,8 @@ struct gw_coder {
 	struct gw_survey survey;
 	struct gw_parts parts;
 	const uint64_t *hot;  /* of the tile at hand */
-	uint64_t *listed_bits; /* old bits of the listed elements; after decoding, new bits of those that changed, which
-				* listed_at then holds */
+	/* Old bits of the listed elements. After decoding, new bits of those that changed, which listed_at then holds. */
+	uint8_t *listed_bits;
 	uint32_t *listed_steps; /* coding: place << 8 | symbol of each listed change, after one entry that is none */
 	uint32_t *words;
 };
@@ -48,7 +48,7 @@ int gw_coder_new(struct gw_coder **out)
 	p->timed_change = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->timed_change);
 	p->listed_change = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->listed_change);
 	p->begin = malloc(GW_TILE_ELEMENTS_MAX * sizeof *p->begin);
-	k->listed_bits = malloc(GW_TILE_ELEMENTS_MAX * sizeof *k->listed_bits);
+	k->listed_bits = malloc(GW_TILE_ELEMENTS_MAX * sizeof(uint64_t));
 	k->listed_steps = malloc((GW_TILE_ELEMENTS_MAX + 1) * sizeof *k->listed_steps);
 	k->words = malloc((WORDS_MAX + 1) * sizeof *k->words);
 	if (!k->survey.before || !k->survey.listed || !p->listed_at || !p->timed_at || !p->timed_change ||
@@ -213,10 +213,10 @@ static inline uint64_t load_once(const struct gw_shape *s, const uint8_t *old, s
 static INLINE void load_listed(struct gw_coder *k, const uint8_t *old, const struct gw_shape *sh)
 {
 	const uint32_t *at = k->parts.listed_at, count = k->parts.listed;
-	uint64_t *bits = k->listed_bits;
+	uint8_t *bits = k->listed_bits;
 
-	for (uint32_t i = 0; i < count; i++)
-		bits[i] = load_once(sh, old, at[i]);
+	for (size_t i = 0; i < count; i++)
+		gw_element_store(bits + i * sh->width, sh->width, load_once(sh, old, at[i]));
 }
 
 /* Where speed counts, loops are compiled once for each of the frequent dtypes and once for all others. */
@@ -243,7 +243,7 @@ static INLINE int push_listed(struct gw_coder *k, struct pushing *s, const struc
 	}
 	while (count--) {
 		uint32_t at = places[count], changed = steps[left] >> 8 == at, symbol = steps[left] & 255 & -changed;
-		uint64_t was = k->listed_bits[count];
+		uint64_t was = load(&sh, k->listed_bits, count);
 
 		left -= changed;
 		if (__builtin_expect(m->extra_bits[symbol] > 0, 0)) {
@@ -566,6 +566,7 @@ static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const st
 			     uint32_t *changes, const struct gw_shape sh)
 {
 	uint32_t count = k->parts.listed, found = 0, *places = k->parts.listed_at;
+	uint8_t *bits = k->listed_bits;
 	struct popping s = *stack;
 
 	load_listed(k, old, &sh);
@@ -574,7 +575,7 @@ static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const st
 		ask_for_table(&m->listed[c]);
 	for (uint32_t i = 0; i < count; i++) {
 		uint32_t at = places[i];
-		uint64_t was = k->listed_bits[i], now;
+		uint64_t was = load(&sh, bits, i), now;
 		unsigned symbol = pop_symbol(&s, listed_table(k, m, at, was, &sh), 0);
 
 		if (__builtin_expect(sh.is_float && symbol < GW_STEP_FAR, 1)) {
@@ -592,7 +593,7 @@ static INLINE int pop_listed(struct gw_coder *k, struct popping *stack, const st
 			now = got;
 		}
 		places[found] = at;
-		k->listed_bits[found] = now;
+		gw_element_store(bits + (size_t)found * sh.width, sh.width, now);
 		found += symbol != 0;
 	}
 	*changes = found;
@@ -606,11 +607,12 @@ static INLINE int merge(const struct gw_coder *k, uint32_t timed, uint32_t liste
 			const struct gw_shape sh)
 {
 	const uint32_t *places = k->parts.listed_at;
+	const uint8_t *bits = k->listed_bits;
 	size_t width = sh.width;
 
 	while (timed && listed) {
 		uint32_t a = at[timed - 1], b = places[listed - 1], which = b > a, place = which ? b : a;
-		uint64_t x = gw_element_load(new_bits + (timed - 1) * width, sh.width), y = k->listed_bits[listed - 1];
+		uint64_t x = gw_element_load(new_bits + (timed - 1) * width, sh.width), y = load(&sh, bits, listed - 1);
 		size_t to = timed + listed - 1;
 
 		at[to] = place;
@@ -620,7 +622,7 @@ static INLINE int merge(const struct gw_coder *k, uint32_t timed, uint32_t liste
 	}
 	for (; listed; listed--) {
 		at[listed - 1] = places[listed - 1];
-		gw_element_store(new_bits + (listed - 1) * width, sh.width, k->listed_bits[listed - 1]);
+		gw_element_store(new_bits + (listed - 1) * width, sh.width, load(&sh, bits, listed - 1));
 	}
 	return 0;
 }
