@@ -190,6 +190,50 @@ START_TEST(folders_cut_anywhere)
 }
 END_TEST
 
+static const struct gw_fs_ops *plain;
+static uint64_t written;
+static int merged_patch_fits;
+
+static int open_if_it_fits(struct gw_fs *fs, const char *path, unsigned flags, struct gw_file **out)
+{
+	return !merged_patch_fits && strstr(path, "next.patch") ? GW_ENOSPACE : plain->open(fs, path, flags, out);
+}
+
+static int count_and_write(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
+{
+	written += n;
+	return plain->pwrite(fs, f, p, n, at);
+}
+
+static uint64_t written_for_all_steps(int fits)
+{
+	struct crash_fs *copy = crash_fs_copy(disk, unit_seed());
+	struct folders_life l;
+	struct gw_fs_ops ops;
+
+	begin(&l, copy);
+	go_to(&l, 0);
+	plain = l.fs->ops;
+	ops = *plain;
+	ops.open = open_if_it_fits;
+	ops.pwrite = count_and_write;
+	l.fs->ops = &ops;
+	merged_patch_fits = fits;
+	written = 0;
+	go_to(&l, VERSIONS - 1);
+	l.fs->ops = plain;
+	(void)check_current(&l, &(struct promise){1, VERSIONS - 1});
+	end(&l);
+	crash_fs_free(copy);
+	return written;
+}
+
+START_TEST(steps_are_merged_unless_that_does_not_fit)
+{
+	ck_assert_uint_lt(written_for_all_steps(1), written_for_all_steps(0));
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("crash/folders");
@@ -198,6 +242,7 @@ static Suite *suite(void)
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_set_timeout(t, 600);
 	tcase_add_test(t, folders_cut_anywhere);
+	tcase_add_test(t, steps_are_merged_unless_that_does_not_fit);
 	suite_add_tcase(s, t);
 	return s;
 }

@@ -7,6 +7,7 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
+#include "patch/diff/fold.h"
 #include "patch/disk/disk.h"
 #include "patch/disk/match.h"
 
@@ -226,7 +227,63 @@ int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *ve
 	return parse(f->current, run, version);
 }
 
-/* The first into a folder of its own, the others in place there: what is cut short is begun anew. */
+static int apply_file(struct gw_folders *f, const char *path, const struct gw_checkpoint *base, const char *next,
+		      struct gw_pool *pool, struct gw_diag *why)
+{
+	struct gw_patch *pt = NULL;
+	struct gw_mapping bytes;
+	struct gw_file *file;
+	int err = gw_fs_open(f->fs, path, GW_OPEN_READ, &file);
+
+	if (!err) {
+		err = gw_fs_map(f->fs, file, &bytes);
+		gw_fs_close(f->fs, file);
+	}
+	if (err)
+		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
+	err = gw_patch_open(&pt, bytes.p, bytes.n, why);
+	if (!err)
+		err = gw_disk_apply(pt, base, f->fs, pool, NULL, next, NULL, why);
+	gw_patch_close(pt);
+	(void)gw_fs_unmap(f->fs, &bytes); /* The result has been verified. */
+	return err;
+}
+
+/* A step touches nearly every page of a model, so the steps are merged first, and the model is written once. */
+static int apply_merged(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
+			const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
+{
+	struct gw_fold_patch *steps = calloc(n, sizeof *steps);
+	char *path = gw_path_join(f->dir, "next.patch");
+	int err = steps && path ? 0 : GW_ENOMEM;
+
+	for (size_t i = 0; !err && i < n; i++)
+		steps[i] = (struct gw_fold_patch){patches[i], "a stored patch"};
+	if (!err)
+		err = gw_fold(base, steps, (uint32_t)n, f->fs, pool, &(struct gw_diff_options){.replace = 1}, path, NULL,
+			      why);
+	if (!err) {
+		err = apply_file(f, path, base, next, pool, why);
+		(void)gw_fs_unlink(f->fs, path);
+	}
+	free(steps);
+	free(path);
+	return err;
+}
+
+/* The first into a folder of its own, the others in place there. */
+static int apply_each(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
+		      const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
+{
+	struct gw_disk_report report;
+	int err = gw_disk_apply(patches[0], base, f->fs, pool, NULL, next, NULL, why);
+
+	for (size_t i = 1; !err && i < n; i++)
+		err = gw_disk_apply_in_place(patches[i], f->fs, pool, NULL, next, &report, why);
+	return err;
+}
+
+/* What is cut short is begun anew. Some chains cannot be merged, and the merged patch may not fit beside the model. */
 static int write_forward(struct gw_folders *f, const struct gw_patch *const *patches, size_t n, const char *next,
 			 struct gw_pool *pool, struct gw_diag *why)
 {
@@ -236,14 +293,14 @@ static int write_forward(struct gw_folders *f, const struct gw_patch *const *pat
 
 	if (!err)
 		err = gw_checkpoint_open(&base, f->fs, from, why);
-	if (!err)
-		err = gw_disk_apply(patches[0], base, f->fs, pool, NULL, next, NULL, why);
-	gw_checkpoint_close(base);
-	for (size_t i = 1; !err && i < n; i++) {
-		struct gw_disk_report report;
-
-		err = gw_disk_apply_in_place(patches[i], f->fs, pool, NULL, next, &report, why);
+	if (!err && n > 1)
+		err = apply_merged(f, patches, n, base, next, pool, why);
+	if (base && (n == 1 || err == GW_ELIMIT || err == GW_ENOSPACE)) {
+		if (why)
+			why->text[0] = 0;
+		err = apply_each(f, patches, n, base, next, pool, why);
 	}
+	gw_checkpoint_close(base);
 	free(from);
 	return err;
 }
