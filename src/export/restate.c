@@ -18,10 +18,10 @@ struct expert {
 /* A tensor of the result. The offset of one that is put together is the number of its row. */
 struct row {
 	struct gw_tensor t;
-	const char *source; /* the first given tensor that went into it */
+	const char *source;	/* the first given tensor that went into it */
 	struct expert *experts; /* NULL unless it is put together */
-	uint64_t filled; /* bytes */
-	uint8_t *seen;	 /* for each expert, one bit for each half of its rows */
+	uint64_t filled;	/* bytes */
+	uint8_t *seen;		/* for each expert, one bit for each half of its rows */
 };
 
 struct restating {
@@ -80,7 +80,8 @@ static int begin_stack(struct restating *s, const struct gw_slice *piece, struct
 	return gw_tensor_bytes(piece->dtype, whole->rank, whole->shape, &row->t.bytes);
 }
 
-/* A piece of a whole tensor consists of whole rows of one expert. One that comes from a stack is still to be transposed. */
+/* A piece of a whole tensor consists of whole rows of one expert. One that comes from a stack is still to be
+ * transposed. */
 static int gather(struct restating *s, struct row *row, const struct gw_slice *piece)
 {
 	uint8_t halves = piece->shape[1] == row->t.shape[1] ? 3 : piece->start[1] ? 2 : 1;
