@@ -3,6 +3,8 @@
 #include <stddef.h>
 #include <string.h>
 
+#include "weights/checkpoint.h"
+
 /* Modules whose input is cut, so that their outputs are summed over ranks ("row-parallel"). */
 static const char *const input_parallel[] = {
 	"o_proj",
@@ -103,4 +105,28 @@ unsigned gw_slicing_axis(const char *name, unsigned rank, const uint64_t *shape)
 
 	/* A scale of one column per row has nothing to cut there. */
 	return axis < rank && shape[axis] > 1 ? axis : 0;
+}
+
+/* [E, out, in] and [E, 2 in, out] of one layer. */
+static int are_untransposed(const struct gw_tensor *down, const struct gw_tensor *gate_up)
+{
+	const size_t n = strlen(down->name), prefix = n - strlen("down_proj");
+
+	return ends_in(down->name, n, "experts.down_proj") && !strncmp(down->name, gate_up->name, prefix) &&
+	       !strcmp(gate_up->name + prefix, "gate_up_proj") && down->rank == 3 && gate_up->rank == 3 &&
+	       down->shape[2] > 1 && gate_up->shape[1] == 2 * down->shape[2] && gate_up->shape[2] == down->shape[1];
+}
+
+unsigned gw_slicing_axis_among(const struct gw_tensor *tensors, uint32_t count, uint32_t i)
+{
+	enum { NEAR = 8 }; /* Only biases and scales sort between the two. */
+	const struct gw_tensor *t = &tensors[i];
+
+	for (uint32_t k = 1; t->rank == 3 && k <= NEAR; k++) {
+		if (i + k < count && are_untransposed(t, t + k))
+			return 2;
+		if (k <= i && are_untransposed(t - k, t))
+			return 1;
+	}
+	return gw_slicing_axis(t->name, t->rank, t->shape);
 }

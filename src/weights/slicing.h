@@ -15,4 +15,9 @@
 /* Less than rank; 0 for rank 0. */
 unsigned gw_slicing_axis(const char *name, unsigned rank, const uint64_t *shape);
 
+/* The same for tensors[i] of a model whose names rise. Only the two stacks of experts together tell whether they are
+ * transposed, as in Llama 4, or not, as in Qwen3.5. */
+struct gw_tensor;
+unsigned gw_slicing_axis_among(const struct gw_tensor *tensors, uint32_t count, uint32_t i);
+
 #endif

@@ -43,7 +43,8 @@ static int plan(struct gw_assembly *a)
 
 	for (uint32_t i = 0; i < a->base->count; i++) {
 		const struct gw_tensor *t = &a->base->tensors[i];
-		int err = gw_diff_plan_row(d, &d->rows[d->row_count++], t, t, gw_diff_axis(d, t));
+		int err = gw_diff_plan_row(d, &d->rows[d->row_count++], t, t,
+					   gw_diff_axis(d, a->base->tensors, a->base->count, i));
 
 		if (err)
 			return err;

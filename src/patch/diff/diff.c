@@ -14,12 +14,12 @@ static int same_shape(const struct gw_tensor *a, const struct gw_tensor *b)
 	return a->dtype == b->dtype && a->rank == b->rank && !memcmp(a->shape, b->shape, a->rank * sizeof *a->shape);
 }
 
-unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *t)
+unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *tensors, uint32_t count, uint32_t i)
 {
+	const struct gw_tensor *t = &tensors[i];
 	const struct gw_diff_options *o = d->opt;
 
-	return o && o->axis ? o->axis(o->ctx, t->name, t->rank, t->shape)
-			    : gw_slicing_axis(t->name, t->rank, t->shape);
+	return o && o->axis ? o->axis(o->ctx, t->name, t->rank, t->shape) : gw_slicing_axis_among(tensors, count, i);
 }
 
 int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_tensor *old, const struct gw_tensor *new_,
@@ -125,7 +125,8 @@ static int plan_rows(struct gw_diff *d, const struct two *two)
 
 		old = order <= 0 ? old : NULL;
 		new_ = order >= 0 ? new_ : NULL;
-		err = gw_diff_plan_row(d, &d->rows[d->row_count++], old, new_, gw_diff_axis(d, new_ ? new_ : old));
+		err = gw_diff_plan_row(d, &d->rows[d->row_count++], old, new_,
+				       new_ ? gw_diff_axis(d, new_ - k, b, k) : gw_diff_axis(d, old - i, a, i));
 		i += order <= 0;
 		k += order >= 0;
 	}

@@ -112,7 +112,7 @@ struct gw_diff {
 int gw_diff_plan_row(struct gw_diff *d, struct gw_diff_row *r, const struct gw_tensor *old, const struct gw_tensor *new_,
 		     unsigned axis);
 /* The axis that the options name, or that names give. */
-unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *t);
+unsigned gw_diff_axis(const struct gw_diff *d, const struct gw_tensor *tensors, uint32_t count, uint32_t i);
 /* The files of two checkpoints; they point into them. */
 int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const struct gw_checkpoint *new_);
 /* Sorts the files and what they carry. */

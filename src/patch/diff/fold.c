@@ -184,7 +184,7 @@ static unsigned fold_axis(const struct gw_diff *d, const struct gw_chain *c, con
 	for (uint32_t k = c->n; !(d->opt && d->opt->axis) && k-- > 0;)
 		if (it->steps[k] && same_form(t, it->steps[k]))
 			return it->steps[k]->axis;
-	return gw_diff_axis(d, t);
+	return gw_diff_axis(d, t, 1, 0);
 }
 
 static int plan_row(struct gw_diff *d, struct fold *f, const char *name)
