@@ -8,10 +8,7 @@
 #include "gpu/kernels.h"
 #include "patch/fingerprint.h"
 
-enum {
-	BLOCKS_MAX = 4096, /* of a launch; kernels stride over the rest */
-	ROOM_STEP = 1024,  /* room is made in steps of so many bytes */
-};
+enum { BLOCKS_MAX = 4096 }; /* of a launch; kernels stride over the rest */
 
 static const char *const kernel_names[GW_CUDA_KERNELS] = {
 	[GW_CUDA_WRITE] = "gw_kernel_write",
@@ -35,22 +32,40 @@ int gw_cuda_enter(struct gw_cuda *c)
 
 	pthread_mutex_lock(&c->turn);
 	err = gw_cuda_error(c->driver.context_push(c->context));
-	if (err)
+	if (err) {
 		pthread_mutex_unlock(&c->turn);
-	return err;
+		return err;
+	}
+	/* In the default mode, an allocation here would spoil a graph that the engine is capturing in another thread. */
+	c->capture_mode = GW_CU_CAPTURE_RELAXED;
+	(void)c->driver.capture_mode_swap(&c->capture_mode);
+	return 0;
 }
 
 void gw_cuda_leave(struct gw_cuda *c)
 {
 	gw_cu_context was;
 
+	(void)c->driver.capture_mode_swap(&c->capture_mode);
 	(void)c->driver.context_pop(&was);
 	pthread_mutex_unlock(&c->turn);
 }
 
-int gw_cuda_wait(struct gw_cuda *c)
+int gw_cuda_to_device(struct gw_cuda *c, gw_cu_ptr to, const void *from, uint64_t bytes)
 {
-	return gw_cuda_error(c->driver.stream_wait(c->stream));
+	return bytes ? gw_cuda_error(c->driver.to_device(to, from, bytes, c->stream)) : 0;
+}
+
+int gw_cuda_to_host(struct gw_cuda *c, void *to, gw_cu_ptr from, uint64_t bytes)
+{
+	return bytes ? gw_cuda_error(c->driver.to_host(to, from, bytes, c->stream)) : 0;
+}
+
+int gw_cuda_finish(struct gw_cuda *c, int err)
+{
+	int result = c->driver.stream_wait(c->stream);
+
+	return err ? err : gw_cuda_error(result);
 }
 
 int gw_cuda_launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, uint64_t warps, void **arguments)
@@ -63,34 +78,10 @@ int gw_cuda_launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, uint64_t warps
 					      GW_KERNEL_THREADS, 1, 1, 0, c->stream, arguments, NULL));
 }
 
-int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t bytes)
-{
-	uint64_t room = (bytes + ROOM_STEP - 1) / ROOM_STEP * ROOM_STEP;
-	int err;
-
-	if (r->bytes >= bytes)
-		return 0;
-	gw_cuda_room_free(c, r);
-	err = gw_cuda_error(c->driver.alloc(&r->at, room));
-	if (!err)
-		r->bytes = room;
-	return err;
-}
-
-void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r)
-{
-	if (r->bytes)
-		(void)c->driver.release(r->at);
-	*r = (struct gw_cuda_room){0, 0};
-}
-
 /* Frees what open_inside made, in whatever state. The context is current. */
 static void close_inside(struct gw_cuda *c)
 {
 	gw_cuda_lists_free(c);
-	for (int a = 0; a < 2; a++)
-		gw_cuda_room_free(c, &c->tables[a]);
-	gw_cuda_room_free(c, &c->tiles);
 	gw_cuda_room_free(c, &c->work);
 	if (c->results)
 		(void)c->driver.release(c->results);
@@ -116,8 +107,8 @@ static void cuda_close(void *dev)
 	free(c);
 }
 
-static const struct gw_device_ops cuda_ops = {"cuda",	      gw_cuda_check,  gw_cuda_write, gw_cuda_print,
-					      gw_cuda_gather, gw_cuda_decode, cuda_close};
+static const struct gw_device_ops cuda_ops = {"cuda",	      gw_cuda_check, gw_cuda_write, gw_cuda_print, gw_cuda_gather,
+					      gw_cuda_decode, cuda_close,    gw_cuda_read,  gw_cuda_rest};
 
 int gw_cuda_said(const struct gw_cu_driver *d, int result, const char *what, struct gw_diag *why)
 {
@@ -135,11 +126,12 @@ int gw_cuda_said(const struct gw_cu_driver *d, int result, const char *what, str
 static int copy_keys(struct gw_cuda *c)
 {
 	size_t bytes = GW_PRINT_BLOCK * sizeof(uint64_t);
-	int result = c->driver.alloc(&c->keys, 2 * bytes);
+	int waited, result = c->driver.alloc(&c->keys, 2 * bytes);
 
 	for (unsigned l = 0; l < 2 && !result; l++)
 		result = c->driver.to_device(c->keys + l * bytes, gw_print_offset_keys(l), bytes, c->stream);
-	return result ? result : c->driver.stream_wait(c->stream);
+	waited = c->driver.stream_wait(c->stream);
+	return result ? result : waited;
 }
 
 static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why)
@@ -188,6 +180,7 @@ int gw_device_cuda_with(struct gw_device *out, const struct gw_cu_driver *driver
 	if (!c)
 		return GW_ENOMEM;
 	c->driver = *driver;
+	c->limit = GW_CUDA_LIMIT;
 	(void)pthread_mutex_init(&c->turn, NULL);
 	err = open_device(c, ordinal, why);
 	if (err)

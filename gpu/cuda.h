@@ -6,8 +6,8 @@
  * current stays current. Segment addresses are device pointers valid in that context.
  *
  * A list lies in host memory. The first operation on it checks its bounds and copies it to the device, where it stays until
- * another list comes: so a check while staging leaves nothing to copy or to allocate for the pause. Where device memory does not
- * suffice, it is streamed each time. It must not change as long as it is used.
+ * `rest` or another list: so a check while staging leaves nothing to copy or to allocate for the pause. A list beyond the limit
+ * on device memory is streamed each time. It must not change as long as it is used.
  */
 #ifndef GW_GPU_CUDA_H
 #define GW_GPU_CUDA_H
@@ -27,6 +27,10 @@ int gw_device_cuda(struct gw_device *out, int ordinal, struct gw_diag *why);
  * image. */
 int gw_device_cuda_with(struct gw_device *out, const struct gw_cu_driver *driver, const void *image, int ordinal,
 			struct gw_diag *why);
+
+/* Sets how much device memory the device may allocate from now on. 0 stands for the default. */
+enum { GW_CUDA_LIMIT = 256 << 20 };
+void gw_cuda_limit(struct gw_device dev, uint64_t bytes);
 
 /* Memory of other processes, for devices opened here. */
 extern const struct gw_share_ops gw_cuda_share;

@@ -63,6 +63,24 @@ GW_DEVICE uint32_t groups_of(const gw_kernel_tile &t)
 	return (t.n + WARP - 1) / WARP;
 }
 
+/* Which of a group's elements are hot. */
+GW_DEVICE uint32_t hot_in(const gw_kernel_tile &t, uint32_t group)
+{
+	return t.hot ? gw_ld((const uint32_t *)t.hot + group) : 0;
+}
+
+/* Makes the copy of a tile what a staged list would make of it. */
+template <class T> GW_DEVICE void flip(const gw_kernel_tile &t)
+{
+	for (uint32_t i = lane_id(); t.copy && i < t.flips; i += WARP) {
+		uint32_t at = gw_ld((const uint32_t *)t.flip_at + i);
+
+		if (at < t.n)
+			gw_st((T *)t.copy + at, (T)(gw_ld((T *)t.copy + at) ^ gw_ld((const T *)t.flip_bits + i)));
+	}
+	__syncwarp();
+}
+
 /* Time before each group of 32 elements, and which of them are listed. Returns the end of time. */
 template <class T> GW_DEVICE uint32_t survey(const gw_kernel_tile &t, const gw_kernel_plan &p, gw_kernel_scratch *s)
 {
@@ -74,7 +92,7 @@ template <class T> GW_DEVICE uint32_t survey(const gw_kernel_tile &t, const gw_k
 		for (uint32_t k = 0; k < many; k++) {
 			uint32_t i = (first + k) * WARP + lane_id();
 			uint32_t lasts = i < t.n ? weight(p, element_at<T>(t, i), &log) : 0;
-			uint32_t mask = __ballot_sync(FULL, i < t.n && !lasts);
+			uint32_t mask = __ballot_sync(FULL, i < t.n && (!lasts || hot_in(t, first + k) >> lane_id() & 1));
 
 			if (lane_id() == k) {
 				before = time;
@@ -291,7 +309,7 @@ GW_DEVICE bool take_timed(stack &s, const gw_kernel_model *m, const gw_kernel_pl
 		}
 		if (lane < size && !odd) {
 			T was = element_at<T>(t, at), now = step(p, was, c.symbol, c.extra);
-			odd = now == was;
+			odd = now == was || hot_in(t, at / WARP) >> at % WARP & 1;
 			gw_st(now_bits<T>(scratch) + done + lane, now);
 			atomicXor(&scratch->timed[at / WARP], 1u << at % WARP);
 		}
@@ -425,7 +443,7 @@ GW_DEVICE bool take_rest(stack &s, const gw_kernel_model *m, const gw_kernel_pla
 			uint32_t k = __ffs(some) - 1, list = __shfl_sync(FULL, listed, k),
 				 hits = __shfl_sync(FULL, timed, k), i = (first + k) * WARP + lane;
 			T was = i < t.n ? element_at<T>(t, i) : 0, now = was;
-			uint32_t below = p.edge - 1 - exponent(p, was);
+			uint32_t below = hot_in(t, first + k) >> lane & 1 ? 15 : p.edge - 1 - exponent(p, was);
 			change c = {0, 0, 0};
 
 			if (!take_listed(s, m, list, GW_KERNEL_LISTED + (below < 15 ? below : 15), &c))
@@ -450,6 +468,8 @@ GW_DEVICE bool decode(const gw_kernel_tile &t, uint32_t tile, const gw_kernel_mo
 		      const uint32_t *words, gw_kernel_scratch *scratch, const gw_kernel_out &out)
 {
 	stack s = {t.x, words + t.word, words + t.word + t.words, 0, 0, false};
+
+	flip<T>(t);
 	uint32_t end = survey<T>(t, p, scratch);
 
 	return take_timed<T>(s, m, p, t, end, scratch) && take_rest<T>(s, m, p, t, tile, scratch, out);

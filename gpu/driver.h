@@ -14,11 +14,13 @@ typedef void *gw_cu_context;
 typedef void *gw_cu_module;
 typedef void *gw_cu_function;
 typedef void *gw_cu_stream;
+typedef void *gw_cu_event;
 typedef uint64_t gw_cu_ptr;    /* CUdeviceptr */
 typedef uint64_t gw_cu_memory; /* CUmemGenericAllocationHandle */
 
 enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209, GW_CU_UNSUPPORTED_PTX = 222 };
 enum { GW_CU_LAZY_PEERS = 1, GW_CU_BY_DESCRIPTOR = 1, GW_CU_READ_WRITE = 3 };
+enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2 };
 enum { GW_CU_IS_DEVICE = 1 };				  /* CUmemLocation.type */
 enum { GW_CU_ORDINAL_OF = 9, GW_CU_HAS_IPC_HANDLE = 10 }; /* attributes of a pointer, int each */
 
@@ -85,6 +87,12 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(stream_new, "cuStreamCreate", (gw_cu_stream * stream, unsigned flags))                                       \
 	X(stream_free, "cuStreamDestroy_v2", (gw_cu_stream stream))                                                    \
 	X(stream_wait, "cuStreamSynchronize", (gw_cu_stream stream))                                                   \
+	X(event_new, "cuEventCreate", (gw_cu_event * event, unsigned flags))                                           \
+	X(event_free, "cuEventDestroy_v2", (gw_cu_event event))                                                        \
+	X(event_record, "cuEventRecord", (gw_cu_event event, gw_cu_stream stream))                                     \
+	X(event_wait, "cuEventSynchronize", (gw_cu_event event))                                                       \
+	X(memory_left, "cuMemGetInfo_v2", (size_t * left, size_t * all))                                               \
+	X(capture_mode_swap, "cuThreadExchangeStreamCaptureMode", (int *mode))                                         \
 	X(launch, "cuLaunchKernel",                                                                                    \
 	  (gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsigned bx, unsigned by, unsigned bz,             \
 	   unsigned shared_bytes, gw_cu_stream stream, void **arguments, void **extra))

@@ -1,10 +1,11 @@
-/* What the files of the CUDA row share: cuda.c (opening it, and the driver), lists.c, windows.c, tiles.c, share.c. */
+/* What the files of the CUDA row share. gpu/README lists them. */
 #ifndef GW_GPU_INSIDE_H
 #define GW_GPU_INSIDE_H
 
 #include <pthread.h>
 
 #include "gpu/driver.h"
+#include "gpu/kernels.h"
 #include "patch/device/apply.h"
 
 enum gw_cuda_kernel {
@@ -28,28 +29,29 @@ struct gw_cuda_room {
 /* The list that was used last. */
 struct gw_cuda_lists {
 	const struct gw_list_header *list; /* NULL for none */
-	uint64_t bytes, check[2];
-	struct gw_dev_mem *mem; /* the segments it was checked against */
+	struct gw_list_header header;	   /* as it was checked; the list may be in another process's reach */
+	struct gw_dev_mem *mem;		   /* the segments it was checked against */
 	uint32_t segments;
-	int nibbles;  /* it has runs of half bytes */
-	int streamed; /* there is no room for it on the device */
-	struct gw_cuda_room on_device, mem_at, lots;
-	uint8_t *pinned;  /* the host's side of lots, … */
-	size_t lot_bytes; /* … which are two of so many bytes */
+	int nibbles; /* it has runs of half bytes */
+	struct gw_cuda_room on_device, mem_at;
+	/* A list that does not fit is streamed through on_device, from two buffers of that size in pinned memory. */
+	uint8_t *pinned;
+	gw_cu_event copied[2];
 };
 
 struct gw_cuda {
 	struct gw_cu_driver driver;
 	int owns_driver, ordinal, device;
 	pthread_mutex_t turn; /* held while the context is current: threads wait for each other */
+	int capture_mode;     /* that the thread had which holds it */
 	gw_cu_context context;
 	gw_cu_module module;
 	gw_cu_function kernels[GW_CUDA_KERNELS];
 	gw_cu_stream stream;
-	gw_cu_ptr keys;			 /* offset keys of both lanes */
-	gw_cu_ptr results;		 /* struct gw_kernel_found, or two lanes and a count */
-	struct gw_cuda_room tables[2];	 /* parts of a layout's tables */
-	struct gw_cuda_room tiles, work; /* decode */
+	gw_cu_ptr keys;		  /* offset keys of both lanes */
+	gw_cu_ptr results;	  /* struct gw_kernel_found */
+	uint64_t limit, held;	  /* bytes of all rooms */
+	struct gw_cuda_room work; /* for reading and decoding */
 	struct gw_cuda_lists lists;
 };
 
@@ -59,12 +61,41 @@ void gw_cuda_leave(struct gw_cuda *c);
 
 /* All of these with the context current. Enough blocks for `warps` warps, or for that many times 32 threads. */
 int gw_cuda_launch(struct gw_cuda *c, enum gw_cuda_kernel kernel, uint64_t warps, void **arguments);
-int gw_cuda_wait(struct gw_cuda *c);
-/* At least so many bytes. */
-int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t bytes);
-void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r);
+/* The host's memory must stay as it is until gw_cuda_finish. */
+int gw_cuda_to_device(struct gw_cuda *c, gw_cu_ptr to, const void *from, uint64_t bytes);
+int gw_cuda_to_host(struct gw_cuda *c, void *to, gw_cu_ptr from, uint64_t bytes);
+/* Waits for all copies and launches, even if `err` is an error. Returns the first error. */
+int gw_cuda_finish(struct gw_cuda *c, int err);
 
-/* Functions of the row: lists.c, windows.c, tiles.c. */
+static inline uint64_t gw_cuda_aligned(uint64_t bytes)
+{
+	return (bytes + 7) / 8 * 8;
+}
+
+/* --- memory.c. No copy or launch may be pending on a room that grows or is freed. --- */
+
+/* How many more bytes Godwit may allocate. */
+int gw_cuda_spare(struct gw_cuda *c, uint64_t *bytes);
+/* Gives the room as near to `wanted` bytes as it may have. GW_ENOMEM if that is less than `least`. */
+int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t least, uint64_t wanted);
+void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r);
+/* The same for c->work. A list that is in the way is freed, and copied again when it is next used. */
+int gw_cuda_work(struct gw_cuda *c, uint64_t least, uint64_t wanted);
+void gw_cuda_work_done(struct gw_cuda *c);
+
+/* --- windows.c. Windows are checked and not empty. `tables` is a device copy of what gw_cuda_table_copy wrote. --- */
+
+uint64_t gw_cuda_table_bytes(const struct gw_dev_window *w);
+void gw_cuda_table_copy(const struct gw_dev_window *w, uint8_t *to);
+/* Adds to three words at `sum`: two lanes, and a count like that of gw_kernel_target.odd. */
+int gw_cuda_print_window(struct gw_cuda *c, const struct gw_dev_window *w, const struct gw_dev_mem *mem,
+			 gw_cu_ptr tables, gw_cu_ptr sum);
+int gw_cuda_gather_window(struct gw_cuda *c, const struct gw_dev_window *w, const struct gw_dev_mem *mem,
+			  gw_cu_ptr tables, struct gw_kernel_target to);
+
+/* Functions of the row: lists.c, reads.c, tiles.c, memory.c. */
+int gw_cuda_read(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments);
+void gw_cuda_rest(void *dev);
 int gw_cuda_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  struct gw_list_found *found);
 int gw_cuda_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,

@@ -25,6 +25,19 @@ struct gw_kernel_found {
 	unsigned long long bad; /* the lowest of run << 16 | record */
 };
 
+/* A list, or a part of one. Its rows and their data lie at `list` plus their offsets; the data within [data_at, runs_at). */
+struct gw_kernel_list {
+	uint64_t list, data_at, runs_at;
+	uint64_t mem; /* address of `segments` times struct gw_dev_mem */
+	uint32_t first, runs, segments, zero; /* first: the number of its first run in the whole list */
+};
+
+/* Where a gather puts the elements [from, from + n) of a window: (r, c) is element r * pitch + c - from at `out`. */
+struct gw_kernel_target {
+	uint64_t out, from, n, pitch;
+	uint64_t odd; /* address of a count that goes up where a unit holds what the layout's codec never writes */
+};
+
 /* A window as kernels see it: in units of at most 4 bytes, `units` an element. */
 struct gw_kernel_window {
 	uint64_t addr; /* of element (0, 0) */
@@ -96,7 +109,10 @@ struct gw_kernel_tile {
 	uint64_t x;
 	uint32_t cols, n;     /* of a row; elements */
 	uint32_t word, words; /* of the stack, among those of all tiles */
-	uint32_t timed, zero;
+	uint32_t timed, flips;
+	uint64_t hot;		    /* address of a bit for each element, or 0 */
+	uint64_t copy;		    /* equal to addr if the tile was gathered into work memory, else 0 */
+	uint64_t flip_at, flip_bits; /* addresses of the positions and the bits that are xored into that copy */
 };
 
 /* What a warp works in. Behind it lie, as elements of the tile's width: the new bits of timed changes, and the two

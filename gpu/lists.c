@@ -1,7 +1,7 @@
 /*
- * Staged lists on the device. A list is copied there when it is first used, and stays until another comes: who stages
- * it checks it then, so that the pause copies and allocates nothing. Where it does not fit, each operation streams it
- * through two buffers of pinned memory, in lots of whole runs: while the device works on one, the next is filled.
+ * Staged lists on the device. A list is copied there when it is first used, and stays until it is freed or another comes:
+ * who stages it checks it then, so that the pause copies and allocates nothing. Where it does not fit, each operation
+ * streams it once, in lots of whole runs. The host fills one pinned buffer while the other is being copied.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -10,14 +10,9 @@
 #include "gpu/inside.h"
 #include "gpu/kernels.h"
 
-enum { LOT_MAX = 8 << 20, LOT_MIN = 128 << 10 /* any run fits */, PAGE = 4096 };
+enum { LOT_MAX = 32 << 20, LOT_MIN = 128 << 10 /* any run fits */, PAGE = 4096 };
 
-/* Part of a list on the device, as kernels take it: `list` is where the whole one would begin. */
-struct lot {
-	gw_cu_ptr list;
-	uint64_t runs_at;
-	uint32_t first, runs;
-};
+enum pass { CHECK, WRITE_OLD, WRITE_NEW };
 
 void gw_cuda_lists_free(struct gw_cuda *c)
 {
@@ -25,7 +20,9 @@ void gw_cuda_lists_free(struct gw_cuda *c)
 
 	gw_cuda_room_free(c, &l->on_device);
 	gw_cuda_room_free(c, &l->mem_at);
-	gw_cuda_room_free(c, &l->lots);
+	for (int i = 0; i < 2; i++)
+		if (l->copied[i])
+			(void)c->driver.event_free(l->copied[i]);
 	if (l->pinned)
 		(void)c->driver.host_unregister(l->pinned);
 	free(l->pinned);
@@ -36,8 +33,9 @@ void gw_cuda_lists_free(struct gw_cuda *c)
 static int is_known(const struct gw_cuda_lists *l, const struct gw_list_header *list, const struct gw_dev_mem *mem,
 		    uint32_t segments)
 {
-	return l->list == list && l->bytes == list->bytes && !memcmp(l->check, list->check, sizeof l->check) &&
-	       l->segments == segments && !memcmp(l->mem, mem, segments * sizeof *mem);
+	return l->list == list && l->header.bytes == list->bytes &&
+	       !memcmp(l->header.check, list->check, sizeof list->check) && l->segments == segments &&
+	       !memcmp(l->mem, mem, segments * sizeof *mem);
 }
 
 static int has_nibbles(const struct gw_list_header *list)
@@ -50,45 +48,43 @@ static int has_nibbles(const struct gw_list_header *list)
 	return 0;
 }
 
+static uint64_t lot_bytes(const struct gw_cuda_lists *l)
+{
+	return l->on_device.bytes / PAGE * PAGE;
+}
+
 static int make_lots(struct gw_cuda *c)
 {
 	struct gw_cuda_lists *l = &c->lists;
-	int err;
+	uint8_t *buffers;
+	int err = gw_cuda_room(c, &l->on_device, LOT_MIN, gw_min_u64(LOT_MAX, l->header.bytes));
 
-	if (l->pinned)
-		return 0;
-	for (l->lot_bytes = LOT_MAX;; l->lot_bytes /= 2) {
-		err = gw_cuda_room(c, &l->lots, 2 * l->lot_bytes);
-		if (err != GW_ENOMEM || l->lot_bytes == LOT_MIN)
-			break;
-	}
+	for (int i = 0; !err && i < 2; i++)
+		err = gw_cuda_error(c->driver.event_new(&l->copied[i], GW_CU_NO_TIMING));
 	if (err)
 		return err;
-	l->pinned = aligned_alloc(PAGE, 2 * l->lot_bytes);
-	if (!l->pinned)
-		return GW_ENOMEM;
-	err = gw_cuda_error(c->driver.host_register(l->pinned, 2 * l->lot_bytes, 0));
-	if (err) {
-		free(l->pinned);
-		l->pinned = NULL;
-	}
+	buffers = aligned_alloc(PAGE, 2 * lot_bytes(l));
+	err = buffers ? gw_cuda_error(c->driver.host_register(buffers, 2 * lot_bytes(l), 0)) : GW_ENOMEM;
+	if (err)
+		free(buffers);
+	else
+		l->pinned = buffers;
 	return err;
 }
 
-static int place_segments(struct gw_cuda *c, const struct gw_dev_mem *mem, uint32_t segments)
+static int make_room(struct gw_cuda *c)
 {
-	size_t bytes = segments * sizeof *mem;
-	struct gw_dev_mem *copy = malloc(bytes ? bytes : 1);
-	int err = copy ? gw_cuda_room(c, &c->lists.mem_at, bytes) : GW_ENOMEM;
+	struct gw_cuda_lists *l = &c->lists;
+	uint64_t spare, segment_bytes = l->segments * sizeof *l->mem;
+	int err = gw_cuda_room(c, &l->mem_at, segment_bytes, segment_bytes);
 
-	if (err) {
-		free(copy);
+	if (!err)
+		err = gw_cuda_spare(c, &spare);
+	if (err)
 		return err;
-	}
-	memcpy(copy, mem, bytes);
-	free(c->lists.mem);
-	c->lists.mem = copy;
-	return gw_cuda_error(c->driver.to_device(c->lists.mem_at.at, copy, bytes, c->stream));
+	/* An eighth is left for a verification that comes while the list waits. */
+	err = l->header.bytes <= spare - spare / 8 ? gw_cuda_room(c, &l->on_device, l->header.bytes, 0) : GW_ENOMEM;
+	return err == GW_ENOMEM ? make_lots(c) : err;
 }
 
 /* Ready for the kernels. Nothing to do for the list that was used last. */
@@ -99,95 +95,100 @@ static int place(struct gw_cuda *c, const struct gw_list_header *list, const str
 
 	if (l->list && is_known(l, list, mem, segments))
 		return 0;
-	l->list = NULL;
+	gw_cuda_lists_free(c);
+	gw_cuda_room_free(c, &c->work);
 	err = gw_list_bounds(list, mem, segments);
-	if (!err)
-		err = place_segments(c, mem, segments);
 	if (err)
 		return err;
-	err = gw_cuda_room(c, &l->on_device, list->bytes);
-	l->streamed = err == GW_ENOMEM;
-	if (!err)
-		err = gw_cuda_error(c->driver.to_device(l->on_device.at, list, list->bytes, c->stream));
-	else if (l->streamed)
-		err = make_lots(c);
+	*l = (struct gw_cuda_lists){.list = list,
+				    .header = {.bytes = list->bytes,
+					       .run_count = list->run_count,
+					       .runs_at = list->runs_at,
+					       .check = {list->check[0], list->check[1]}},
+				    .mem = calloc(segments + 1, sizeof *mem),
+				    .segments = segments,
+				    .nibbles = has_nibbles(list)};
+	err = l->mem ? make_room(c) : GW_ENOMEM;
+	if (!err) {
+		memcpy(l->mem, mem, segments * sizeof *mem);
+		err = gw_cuda_to_device(c, l->mem_at.at, l->mem, segments * sizeof *mem);
+	}
+	if (!err && !l->pinned)
+		err = gw_cuda_to_device(c, l->on_device.at, list, l->header.bytes);
+	err = gw_cuda_finish(c, err);
 	if (err)
-		return err;
-	l->bytes = list->bytes;
-	memcpy(l->check, list->check, sizeof l->check);
-	l->segments = segments;
-	l->nibbles = has_nibbles(list);
-	l->list = list;
-	return 0;
+		gw_cuda_lists_free(c);
+	return err;
 }
 
 /* --- one lot after the other --- */
 
-/* As many runs from `first` on as a buffer takes, data and rows; the data of runs follow each other. */
-static int fill_lot(const struct gw_list_header *list, uint32_t first, uint64_t room, uint8_t *to, gw_cu_ptr at,
-		    struct lot *lot, uint64_t *bytes)
+/* A write is followed by a check, for which the stream keeps the order. */
+static int run_lot(struct gw_cuda *c, struct gw_kernel_list lot, enum pass pass)
 {
-	const struct gw_list_run *r = gw_list_runs(list);
+	int to_new = pass == WRITE_NEW, second = 0, err = 0;
+	void *write[] = {&lot, &to_new, &second}, *check[] = {&lot, &c->results};
+
+	lot.mem = c->lists.mem_at.at;
+	lot.segments = c->lists.segments;
+	for (; !err && pass != CHECK && second <= c->lists.nibbles; second++)
+		err = gw_cuda_launch(c, GW_CUDA_WRITE, lot.runs, write);
+	return err ? err : gw_cuda_launch(c, GW_CUDA_CHECK, lot.runs, check);
+}
+
+/* As many runs from `first` on as a buffer takes, data and rows; the data of runs follow each other. */
+static int fill_lot(const struct gw_cuda_lists *l, uint32_t first, uint8_t *to, struct gw_kernel_list *lot,
+		    uint64_t *bytes)
+{
+	const struct gw_list_header *h = &l->header;
+	const uint8_t *list = (const uint8_t *)l->list;
+	const struct gw_list_run *r = (const struct gw_list_run *)(list + h->runs_at);
 	uint64_t from = r[first].data_at, end = from, rows;
 	uint32_t n = 0;
 
-	for (; first + n < list->run_count; n++) {
-		uint64_t next = first + n + 1 < list->run_count ? r[first + n + 1].data_at : list->runs_at;
+	for (; first + n < h->run_count; n++) {
+		uint64_t next = first + n + 1 < h->run_count ? r[first + n + 1].data_at : h->runs_at;
 
-		if (next < end || next > list->runs_at || r[first + n].data_at != end)
+		if (next < end || next > h->runs_at || (next | end) % 8)
 			return GW_EMALFORMED;
-		if (next - from + (n + 1) * sizeof *r > room)
+		if (next - from + (n + 1) * sizeof *r > lot_bytes(l))
 			break;
 		end = next;
 	}
 	if (!n)
 		return GW_EMALFORMED; /* no run is as long as that */
 	rows = n * sizeof *r;
-	memcpy(to, (const uint8_t *)list + from, end - from);
+	memcpy(to, list + from, end - from);
 	memcpy(to + (end - from), r + first, rows);
 	*bytes = end - from + rows;
-	*lot = (struct lot){at - from, end, first, n};
+	*lot = (struct gw_kernel_list){
+		.list = l->on_device.at - from, .data_at = from, .runs_at = end, .first = first, .runs = n};
 	return 0;
 }
 
-static int stream(struct gw_cuda *c, const struct gw_list_header *list,
-		  int (*each)(struct gw_cuda *c, struct lot *lot, void *ctx), void *ctx)
+/* Every operation ends with a wait, so both buffers are free at the start. */
+static int stream(struct gw_cuda *c, enum pass pass)
 {
 	struct gw_cuda_lists *l = &c->lists;
-	struct lot lot = {.runs = 0};
+	struct gw_kernel_list lot = {.runs = 0};
 	int err = 0;
 
-	for (uint32_t i = 0, turn = 0; !err && i < list->run_count; i += lot.runs, turn++) {
-		uint64_t bytes, at = turn % 2 * l->lot_bytes;
+	for (uint32_t i = 0, turn = 0; !err && i < l->header.run_count; i += lot.runs, turn++) {
+		uint8_t *buffer = l->pinned + turn % 2 * lot_bytes(l);
+		uint64_t bytes;
 
-		if (turn > 1) /* the buffer's last lot, and then also the one before this, is done */
-			err = gw_cuda_wait(c);
+		if (turn > 1)
+			err = gw_cuda_error(c->driver.event_wait(l->copied[turn % 2]));
 		if (!err)
-			err = fill_lot(list, i, l->lot_bytes, l->pinned + at, l->lots.at + at, &lot, &bytes);
+			err = fill_lot(l, i, buffer, &lot, &bytes);
 		if (!err)
-			err = gw_cuda_error(c->driver.to_device(l->lots.at + at, l->pinned + at, bytes, c->stream));
+			err = gw_cuda_to_device(c, l->on_device.at, buffer, bytes);
 		if (!err)
-			err = each(c, &lot, ctx);
+			err = gw_cuda_error(c->driver.event_record(l->copied[turn % 2], c->stream));
+		if (!err)
+			err = run_lot(c, lot, pass);
 	}
 	return err;
-}
-
-static int each_lot(struct gw_cuda *c, const struct gw_list_header *list,
-		    int (*each)(struct gw_cuda *c, struct lot *lot, void *ctx), void *ctx)
-{
-	struct lot all = {c->lists.on_device.at, list->runs_at, 0, list->run_count};
-
-	return c->lists.streamed ? stream(c, list, each, ctx) : each(c, &all, ctx);
-}
-
-/* --- check --- */
-
-static int check_lot(struct gw_cuda *c, struct lot *lot, void *ctx)
-{
-	void *arguments[] = {&lot->list, &lot->runs_at, &lot->runs, &c->lists.mem_at.at, &lot->first, &c->results};
-
-	(void)ctx;
-	return gw_cuda_launch(c, GW_CUDA_CHECK, lot->runs, arguments);
 }
 
 /* Where the record is that the kernel found: run << 16 | index. */
@@ -205,68 +206,52 @@ static void name_bad(const struct gw_list_header *list, uint64_t bad, struct gw_
 	found->bad_at = gw_list_byte(part.width, place);
 }
 
-static int look(struct gw_cuda *c, const struct gw_list_header *list, struct gw_list_found *found)
+static int run_placed(struct gw_cuda *c, enum pass pass, struct gw_list_found *found)
 {
-	struct gw_kernel_found k = {.bad = ~0ull};
-	int err = gw_cuda_error(c->driver.to_device(c->results, &k, sizeof k, c->stream));
+	static const struct gw_kernel_found nothing = {.bad = ~0ull};
+	const struct gw_cuda_lists *l = &c->lists;
+	const struct gw_kernel_list all = {.list = l->on_device.at,
+					   .data_at = sizeof l->header,
+					   .runs_at = l->header.runs_at,
+					   .runs = l->header.run_count};
+	struct gw_kernel_found k = nothing;
+	int err = gw_cuda_to_device(c, c->results, &nothing, sizeof nothing);
 
 	if (!err)
-		err = each_lot(c, list, check_lot, NULL);
+		err = l->pinned ? stream(c, pass) : run_lot(c, all, pass);
 	if (!err)
-		err = gw_cuda_error(c->driver.to_host(&k, c->results, sizeof k, c->stream));
-	if (!err)
-		err = gw_cuda_wait(c);
+		err = gw_cuda_to_host(c, &k, c->results, sizeof k);
+	err = gw_cuda_finish(c, err);
 	if (err)
 		return err;
 	*found = (struct gw_list_found){.old_n = k.old_n, .new_n = k.new_n, .neither_n = k.neither_n};
 	if (k.neither_n)
-		name_bad(list, k.bad, found);
+		name_bad(l->list, k.bad, found);
 	return 0;
+}
+
+static int run(struct gw_cuda *c, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
+	       enum pass pass, struct gw_list_found *found)
+{
+	int err = gw_cuda_enter(c);
+
+	if (err)
+		return err;
+	err = place(c, list, mem, segments);
+	if (!err)
+		err = run_placed(c, pass, found);
+	gw_cuda_leave(c);
+	return err;
 }
 
 int gw_cuda_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  struct gw_list_found *found)
 {
-	struct gw_cuda *c = dev;
-	int err = gw_cuda_enter(c);
-
-	if (err)
-		return err;
-	err = place(c, list, mem, segments);
-	if (!err)
-		err = look(c, list, found);
-	gw_cuda_leave(c);
-	return err;
-}
-
-/* --- write --- */
-
-struct writing {
-	int to_new, second;
-};
-
-static int write_lot(struct gw_cuda *c, struct lot *lot, void *ctx)
-{
-	struct writing *w = ctx;
-	void *arguments[] = {&lot->list, &lot->runs_at, &lot->runs, &c->lists.mem_at.at, &w->to_new, &w->second};
-
-	return gw_cuda_launch(c, GW_CUDA_WRITE, lot->runs, arguments);
+	return run(dev, list, mem, segments, CHECK, found);
 }
 
 int gw_cuda_write(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 		  int to_new, struct gw_list_found *found)
 {
-	struct gw_cuda *c = dev;
-	struct writing w = {.to_new = to_new};
-	int err = gw_cuda_enter(c);
-
-	if (err)
-		return err;
-	err = place(c, list, mem, segments);
-	for (; !err && w.second <= c->lists.nibbles; w.second++)
-		err = each_lot(c, list, write_lot, &w);
-	if (!err) /* the stream keeps to the order */
-		err = look(c, list, found);
-	gw_cuda_leave(c);
-	return err;
+	return run(dev, list, mem, segments, to_new ? WRITE_NEW : WRITE_OLD, found);
 }

@@ -1,7 +1,8 @@
 /*
  * The CUDA row's kernels: a staged list against memory (check, write), and a window of elements (print, gather; both
- * with a layout or without). Arguments are device addresses; gpu/cuda.c makes sure beforehand that lists are sound and
- * that everything lies inside.
+ * with a layout or without). Arguments are device addresses; the host makes sure beforehand that windows lie inside
+ * their segments. Lists are not trusted, although the host has checked them: a run that is not sound and a place outside
+ * its segment are never touched, and a check counts them as holding neither the old nor the new bits.
  *
  * Lists: one warp a run at a time. A lane takes four neighbouring gaps with one load and adds them up; a prefix sum
  * over the warp by shuffles gives it its places, so places are never stored. 128 records a step, at rising addresses.
@@ -32,20 +33,39 @@ struct columns {
 	uint32_t count;
 };
 
-GW_DEVICE columns columns_of(const uint8_t *list, const gw_list_run *r, const gw_dev_mem *mem)
+/* `count` is 0 for a run that is not sound. Each field of the row is read once. */
+GW_DEVICE columns columns_of(const gw_kernel_list &l, const gw_list_run *r, uint64_t width)
 {
-	uint64_t count = gw_ld(&r->count), width = gw_ld(&r->width), column = (width + !width) * count;
-	const gw_dev_mem *segment = &mem[gw_ld(&r->segment)];
-	columns c;
+	uint64_t count = gw_ld(&r->count), data_at = gw_ld(&r->data_at), base = gw_ld(&r->base);
+	uint64_t gaps = (2 * count + 7) / 8 * 8, column = ((width + !width) * count + 7) / 8 * 8;
+	uint32_t number = gw_ld(&r->segment);
+	columns c = {};
 
-	c.gaps = list + gw_ld(&r->data_at);
-	c.old_bits = c.gaps + (2 * count + 7) / 8 * 8;
-	c.new_bits = c.old_bits + (column + 7) / 8 * 8;
+	if (number >= l.segments || count > GW_LIST_RUN_MAX || width > 8 || (width & (width - 1)) || data_at % 8 ||
+	    data_at < l.data_at || data_at > l.runs_at || gaps + 2 * column > l.runs_at - data_at)
+		return c;
+	const gw_dev_mem *segment = (const gw_dev_mem *)l.mem + number;
+	uint64_t bytes = gw_ld(&segment->bytes);
+
+	c.gaps = (const uint8_t *)(l.list + data_at);
+	c.old_bits = c.gaps + gaps;
+	c.new_bits = c.old_bits + column;
 	c.from = gw_ld(&segment->addr);
-	c.to = c.from + gw_ld(&segment->bytes);
-	c.base = (c.from + gw_ld(&r->base)) << !width;
-	c.count = (uint32_t)count;
+	c.to = c.from + bytes;
+	c.base = (c.from + base) << !width;
+	c.count = base < bytes ? (uint32_t)count : 0;
 	return c;
+}
+
+/* Places begin inside the segment and rise by less than 2^32 in all, so they cannot wrap around to below it. */
+template <class T> GW_DEVICE bool is_inside(const columns &c, uint64_t place, T)
+{
+	return place + sizeof(T) <= c.to;
+}
+
+GW_DEVICE bool is_inside(const columns &c, uint64_t place, nibble)
+{
+	return place / 2 < c.to;
 }
 
 /* Calls each(first, n, places) for all records of a run, up to four neighbours at a time, of which `first` is a
@@ -134,7 +154,8 @@ GW_DEVICE void write_run(const columns &c, int to_new, int second, nibble)
 
 		load_four(column, first, n, bits);
 		for (uint32_t k = 0; k < n; k++)
-			write_half(c, places[k], bits[k] & 15u, second);
+			if (is_inside(c, places[k], nibble()))
+				write_half(c, places[k], bits[k] & 15u, second);
 	});
 }
 
@@ -149,13 +170,14 @@ template <class T> GW_DEVICE void write_run(const columns &c, int to_new, int se
 
 		load_four(column, first, n, bits);
 		for (uint32_t k = 0; k < n; k++)
-			store_any<T>(places[k], bits[k]);
+			if (is_inside(c, places[k], T()))
+				store_any<T>(places[k], bits[k]);
 	});
 }
 
 template <class T> GW_DEVICE void check_run(const columns &c, uint64_t run, gw_kernel_found *found)
 {
-	uint64_t old_n = 0, new_n = 0, neither_n = 0, bad = ~0ull;
+	uint64_t old_n = 0, new_n = 0, neither_n = !c.count && !lane_id(), bad = neither_n ? run << 16 : ~0ull;
 
 	each_four<T>(c, [&](uint32_t first, uint32_t n, const uint64_t *places) {
 		decltype(bits_at(0, T())) old_bits[PER_LANE], new_bits[PER_LANE];
@@ -163,8 +185,9 @@ template <class T> GW_DEVICE void check_run(const columns &c, uint64_t run, gw_k
 		load_four(c.old_bits, first, n, old_bits);
 		load_four(c.new_bits, first, n, new_bits);
 		for (uint32_t k = 0; k < n; k++) {
-			auto bits = bits_at(places[k], T());
-			bool is_old = bits == old_bits[k], is_new = bits == new_bits[k];
+			bool inside = is_inside(c, places[k], T());
+			uint64_t bits = inside ? bits_at(places[k], T()) : 0;
+			bool is_old = inside && bits == old_bits[k], is_new = inside && bits == new_bits[k];
 
 			old_n += is_old;
 			new_n += is_new;
@@ -188,14 +211,14 @@ template <class T> GW_DEVICE void check_run(const columns &c, uint64_t run, gw_k
 }
 
 /* Calls body(columns, run, a value of the element's type) for all runs, a warp each. */
-template <class Body>
-GW_DEVICE void each_run(const uint8_t *list, uint64_t runs_at, uint32_t runs, const gw_dev_mem *mem, Body body)
+template <class Body> GW_DEVICE void each_run(const gw_kernel_list &l, Body body)
 {
-	for (uint64_t i = warp_id(); i < runs; i += warp_count()) {
-		const gw_list_run *r = (const gw_list_run *)(list + runs_at) + i;
-		columns c = columns_of(list, r, mem);
+	for (uint64_t i = warp_id(); i < l.runs; i += warp_count()) {
+		const gw_list_run *r = (const gw_list_run *)(l.list + l.runs_at) + i;
+		uint8_t width = gw_ld(&r->width);
+		columns c = columns_of(l, r, width);
 
-		switch (gw_ld(&r->width)) {
+		switch (width) {
 		case GW_LIST_NIBBLE:
 			body(c, i, nibble());
 			break;
@@ -214,20 +237,16 @@ GW_DEVICE void each_run(const uint8_t *list, uint64_t runs_at, uint32_t runs, co
 	}
 }
 
-/* Both take a list or a part of one, whose runs lie at list + runs_at and whose data lie where these say, counted from
- * `list`. second: of a list with half bytes, as said above; once the first is done. */
-extern "C" __global__ void gw_kernel_write(const uint8_t *list, uint64_t runs_at, uint32_t runs, const gw_dev_mem *mem,
-					   int to_new, int second)
+/* second: of a list with half bytes, as said above; once the first is done. */
+extern "C" __global__ void gw_kernel_write(gw_kernel_list l, int to_new, int second)
 {
-	each_run(list, runs_at, runs, mem,
-		 [=](const columns &c, uint64_t, auto element) { write_run(c, to_new, second, element); });
+	each_run(l, [=](const columns &c, uint64_t, auto element) { write_run(c, to_new, second, element); });
 }
 
-extern "C" __global__ void gw_kernel_check(const uint8_t *list, uint64_t runs_at, uint32_t runs, const gw_dev_mem *mem,
-					   uint32_t before, gw_kernel_found *found)
+extern "C" __global__ void gw_kernel_check(gw_kernel_list l, gw_kernel_found *found)
 {
-	each_run(list, runs_at, runs, mem, [=](const columns &c, uint64_t run, auto element) {
-		check_run<decltype(element)>(c, before + run, found);
+	each_run(l, [=](const columns &c, uint64_t run, auto element) {
+		check_run<decltype(element)>(c, l.first + run, found);
 	});
 }
 
@@ -380,59 +399,60 @@ extern "C" __global__ void gw_kernel_print_layout(gw_kernel_window w, const __gr
 
 /* at(row, col) are an element's bits. */
 template <class T, class At>
-GW_DEVICE void gather_by(const gw_kernel_window &w, uint64_t from, uint64_t n, uint8_t *out, At at)
+GW_DEVICE void gather_by(const gw_kernel_window &w, const gw_kernel_target &to, At at)
 {
 	uint64_t stride = (uint64_t)gridDim.x * blockDim.x;
 
-	for (uint64_t i = (uint64_t)blockIdx.x * blockDim.x + threadIdx.x; i < n; i += stride)
-		gw_st((T *)out + i, (T)at((from + i) / w.cols, (from + i) % w.cols));
+	for (uint64_t i = (uint64_t)blockIdx.x * blockDim.x + threadIdx.x; i < to.n; i += stride) {
+		uint64_t row = (to.from + i) / w.cols, col = (to.from + i) % w.cols;
+
+		gw_st((T *)to.out + (row * to.pitch + col - to.from), (T)at(row, col));
+	}
 }
 
-template <class T> GW_DEVICE void gather_elements(const gw_kernel_window &w, uint64_t from, uint64_t n, uint8_t *out)
+template <class T> GW_DEVICE void gather_elements(const gw_kernel_window &w, const gw_kernel_target &to)
 {
-	gather_by<T>(w, from, n, out, [&](uint64_t row, uint64_t col) {
+	gather_by<T>(w, to, [&](uint64_t row, uint64_t col) {
 		return load_any<T>(w.addr + row * w.row_pitch + col * w.col_pitch);
 	});
 }
 
-/* Elements from … from + n - 1 of the window, counted row by row. */
-extern "C" __global__ void gw_kernel_gather(gw_kernel_window w, uint64_t from, uint64_t n, uint8_t *out)
+extern "C" __global__ void gw_kernel_gather(gw_kernel_window w, gw_kernel_target to)
 {
 	switch (w.unit_width * w.units) {
 	case 1:
-		gather_elements<uint8_t>(w, from, n, out);
+		gather_elements<uint8_t>(w, to);
 		break;
 	case 2:
-		gather_elements<uint16_t>(w, from, n, out);
+		gather_elements<uint16_t>(w, to);
 		break;
 	case 4:
-		gather_elements<uint32_t>(w, from, n, out);
+		gather_elements<uint32_t>(w, to);
 		break;
 	default:
-		gather_elements<uint64_t>(w, from, n, out);
+		gather_elements<uint64_t>(w, to);
 	}
 }
 
-/* *odd goes up where a unit holds what the layout's codec never writes. */
 extern "C" __global__ void gw_kernel_gather_layout(gw_kernel_window w, const __grid_constant__ gw_kernel_layout l,
-						   uint64_t from, uint64_t n, uint8_t *out, unsigned long long *odd)
+						   gw_kernel_target to)
 {
 	uint32_t met = 0;
 	auto at = [&](uint64_t row, uint64_t col) { return element_by(l, w.addr, row, col, &met); };
 
 	switch (w.unit_width * w.units) {
 	case 1:
-		gather_by<uint8_t>(w, from, n, out, at);
+		gather_by<uint8_t>(w, to, at);
 		break;
 	case 2:
-		gather_by<uint16_t>(w, from, n, out, at);
+		gather_by<uint16_t>(w, to, at);
 		break;
 	case 4:
-		gather_by<uint32_t>(w, from, n, out, at);
+		gather_by<uint32_t>(w, to, at);
 		break;
 	default:
-		gather_by<uint64_t>(w, from, n, out, at);
+		gather_by<uint64_t>(w, to, at);
 	}
 	if (met)
-		atomicAdd(odd, 1ull);
+		atomicAdd((unsigned long long *)to.odd, 1ull);
 }

@@ -21,6 +21,7 @@ struct task {
 
 struct sum {
 	const struct gw_rank_mem *ranks;
+	uint32_t rank_count;
 	struct task *tasks;
 	size_t n, cap;
 };
@@ -83,14 +84,40 @@ static int add_tensor(struct sum *s, const struct gw_plan_tensor *t, uint32_t in
 	return 0;
 }
 
+/* All tasks of a rank whose device takes many at once. */
+static int run_rank(struct sum *s, uint32_t rank)
+{
+	const struct gw_rank_mem *m = &s->ranks[rank];
+	const size_t cap = gw_min_u64(s->n, GW_DEV_BATCH_BYTES / sizeof(struct gw_dev_read));
+	struct gw_dev_read *reads = calloc(cap + 1, sizeof *reads);
+	int err = reads ? 0 : GW_ENOMEM;
+
+	for (size_t from = 0, to = 0; !err && to < s->n; from = to) {
+		size_t n = 0;
+
+		for (; to < s->n && n < cap; to++)
+			if (s->tasks[to].rank == rank)
+				reads[n++].w = s->tasks[to].w;
+		err = m->dev.ops->read(m->dev.dev, reads, n, m->mem, m->segments);
+		for (n = 0; from < to; from++)
+			if (s->tasks[from].rank == rank)
+				memcpy(s->tasks[from].lane, reads[n++].lane, sizeof reads->lane);
+	}
+	free(reads);
+	return err;
+}
+
+/* The ranks come first, and then the tasks. */
 static int run_task(void *arg, size_t i, unsigned worker)
 {
 	struct sum *s = arg;
-	struct task *t = &s->tasks[i];
-	const struct gw_rank_mem *m = &s->ranks[t->rank];
+	struct task *t = i < s->rank_count ? NULL : &s->tasks[i - s->rank_count];
+	const struct gw_rank_mem *m = &s->ranks[t ? t->rank : i];
 
 	(void)worker;
-	return m->dev.ops->print(m->dev.dev, &t->w, m->mem, m->segments, t->lane);
+	if (m->dev.ops->read)
+		return t ? 0 : run_rank(s, (uint32_t)i);
+	return t ? m->dev.ops->print(m->dev.dev, &t->w, m->mem, m->segments, t->lane) : 0;
 }
 
 /* Tasks of one copy follow each other: first its own pieces, then those of its owner's region. */
@@ -125,7 +152,7 @@ static int take_results(const struct gw_plan *p, const struct sum *s, uint64_t *
 int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struct gw_pool *pool, uint64_t *prints,
 		 struct gw_refusal *no)
 {
-	struct sum s = {.ranks = ranks};
+	struct sum s = {.ranks = ranks, .rank_count = gw_plan_ranks(p)};
 	int err = 0;
 
 	memset(prints, 0, sizeof *prints * 2 * gw_plan_tensors(p));
@@ -133,7 +160,7 @@ int gw_proof_sum(const struct gw_plan *p, const struct gw_rank_mem *ranks, struc
 		if (gw_plan_tensor(p, i)->opaque == GW_OPAQUE_NONE)
 			err = add_tensor(&s, gw_plan_tensor(p, i), i);
 	if (!err)
-		err = pool->run(pool, s.n, run_task, &s);
+		err = pool->run(pool, s.rank_count + s.n, run_task, &s);
 	if (err)
 		gw_refuse(no, err, NULL, "cannot read the weights in the engine's memory: %s", gw_err_text(err));
 	else

@@ -147,12 +147,12 @@ static int run_tensor(struct staging *g, const struct gw_plan_tensor *t, const s
 	if (gw_ahead_replaces(g->ahead, t))
 		err = gw_stage_batch_flush(g->batch);
 	if (!err)
-		err = gw_stage_batch_begin_tensor(g->batch, &tile, companion);
+		err = gw_stage_batch_begin_tensor(g->batch, &tile, gw_ahead_enter(g->ahead, t) ? NULL : companion);
 	for (uint32_t i = 0; !err && i < tiles; i++) {
 		if (!whole && left_alone(g, p, i))
 			continue;
 		tile.tile = i;
-		tile.ready = gw_ahead_tile(g->ahead, t, i);
+		tile.ready = gw_ahead_tile(g->ahead, i);
 		if (whole)
 			chunk_rect(t, i, &tile.rect);
 		else

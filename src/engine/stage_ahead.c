@@ -1,37 +1,29 @@
 #include "engine/stage_ahead.h"
 
 #include <stdlib.h>
-#include <string.h>
 
-#include "base/num.h"
-#include "engine/map.h"
-#include "patch/codec/body.h"
+#include "engine/stage_lot.h"
 
-enum { TILES = 4096 }; /* at a time, or a tensor's */
+enum { TILE_OVERHEAD = 1024 }; /* about the bytes that describe a tile while it is decoded */
 
-struct entry {
-	const struct gw_plan_tensor *tensor;
-	uint32_t tile, rank, index; /* of those that the rank's device is asked for */
-	uint32_t base;              /* gw_body_base of what it is made from */
-};
-
-/* What one rank's device is asked for, and its answer. */
-struct request {
-	struct gw_dev_tile *tiles;
-	struct gw_tile_changes *changes; /* of each */
-	uint32_t n, cap;
-	void *memory, *block; /* the device's list; where the changes lie */
-	const struct gw_list_header *list;
+struct tensor {
+	struct tensor *next; /* of the lot */
+	const struct gw_patch_tensor *patch;
+	struct tensor *companion;
+	struct gw_hot *hot;
+	struct gw_lot_tile *tiles; /* NULL if the tensor is not in the lot */
 };
 
 struct gw_ahead {
 	const struct gw_stage *s;
 	const struct gw_overlay *over;
-	const struct gw_model *model; /* of the tiles at hand */
-	struct request *ranks;
-	struct entry *entries; /* by tensor and tile */
-	size_t n, cap, next;
+	struct tensor *tensors; /* as in the plan */
+	struct tensor *lot;
+	size_t tile_count;
+	uint64_t bytes;
 	uint32_t to; /* the first tensor of the plan that was not looked at */
+	const struct tensor *entered;
+	int is_unchanged; /* the tensor that was entered is not in the patch, and need not be read */
 };
 
 int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over)
@@ -49,8 +41,8 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct g
 		return GW_ENOMEM;
 	a->s = s;
 	a->over = over;
-	a->ranks = calloc(ranks, sizeof *a->ranks);
-	if (!a->ranks) {
+	a->tensors = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *a->tensors);
+	if (!a->tensors) {
 		free(a);
 		return GW_ENOMEM;
 	}
@@ -60,16 +52,17 @@ int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct g
 
 static void forget(struct gw_ahead *a)
 {
-	for (uint32_t i = 0; i < gw_plan_ranks(a->s->plan); i++) {
-		struct request *r = &a->ranks[i];
+	while (a->lot) {
+		struct tensor *t = a->lot;
 
-		free(r->memory);
-		free(r->block);
-		r->memory = r->block = NULL;
-		r->n = 0;
+		a->lot = t->next;
+		for (uint32_t i = 0; i < t->patch->tiles; i++)
+			free(t->tiles[i].block);
+		free(t->tiles);
+		gw_hot_free(t->hot);
+		*t = (struct tensor){0};
 	}
-	a->n = a->next = 0;
-	a->model = NULL;
+	a->tile_count = a->bytes = 0;
 }
 
 void gw_ahead_free(struct gw_ahead *a)
@@ -77,245 +70,125 @@ void gw_ahead_free(struct gw_ahead *a)
 	if (!a)
 		return;
 	forget(a);
-	for (uint32_t i = 0; i < gw_plan_ranks(a->s->plan); i++) {
-		free(a->ranks[i].tiles);
-		free(a->ranks[i].changes);
-	}
-	free(a->ranks);
-	free(a->entries);
+	free(a->tensors);
 	free(a);
 }
 
-/* --- what to ask for --- */
-
-/* A tile's pieces as one window: one rectangle, or lines that follow each other in memory. */
-struct joining {
-	struct gw_dev_window w;
-	uint64_t elements; /* joined so far */
-};
-
-static int join(void *ctx, const struct gw_dev_window *piece, uint64_t tile_at)
+static struct tensor *tensor_of(const struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	struct joining *j = ctx;
-	int follows = j->elements == tile_at && piece->rows == 1 && j->w.rows == 1 && piece->col_pitch == j->w.width &&
-		      piece->base == j->w.base + j->w.cols * j->w.width;
-
-	if (!j->elements)
-		j->w = *piece;
-	else if (follows)
-		j->w.cols += piece->cols;
-	else
-		return 1;
-	j->elements += piece->rows * piece->cols;
-	return 0;
+	return &a->tensors[t - gw_plan_tensor(a->s->plan, 0)];
 }
 
-/* Whether one rank holds the tile whole, as one window that no staged list touches. */
-static int whole_somewhere(const struct gw_ahead *a, const struct gw_plan_tensor *t, const struct gw_tile_rect *rect,
-			   uint32_t *rank, struct gw_dev_window *w)
+static int may_be_unread(const struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	for (size_t i = 0; i < t->part_n; i++) {
-		const struct gw_plan_part *p = &t->parts[i];
-		struct joining j = {.elements = 0};
-		uint64_t first, last;
-
-		if (p->owner >= 0 || p->w.layout || !a->s->ranks[p->rank].dev.ops->decode ||
-		    gw_window_in_tile(&p->w, rect, join, &j) || j.elements != rect->rows * rect->cols)
-			continue;
-		gw_window_bytes(&j.w, &first, &last);
-		*rank = p->rank;
-		*w = j.w;
-		return !a->over || !gw_overlay_touches(&a->over[p->rank], j.w.segment, first, last);
-	}
-	return 0;
+	return t->opaque == GW_OPAQUE_NONE && (!a->over || gw_stage_places_are_whole(t));
 }
 
-static int room(struct gw_ahead *a, struct request *r)
+/* Returns the tensor in the lot, or NULL if it is left out. */
+static struct tensor *add_tensor(struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	uint32_t cap = r->cap ? r->cap * 2 : 256;
-	struct gw_tile_changes *c;
-	struct gw_dev_tile *t;
+	const struct gw_patch_tensor *p = t ? gw_patch_find(a->s->patch, t->name) : NULL;
+	struct tensor *added = t ? tensor_of(a, t) : NULL;
 
-	if (a->n == a->cap) {
-		size_t more = a->cap ? a->cap * 2 : 256;
-		struct entry *v = reallocarray(a->entries, more, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		a->entries = v;
-		a->cap = more;
-	}
-	if (r->n < r->cap)
-		return 0;
-	t = reallocarray(r->tiles, cap, sizeof *t);
-	if (t)
-		r->tiles = t;
-	c = reallocarray(r->changes, cap, sizeof *c);
-	if (c)
-		r->changes = c;
-	if (!t || !c)
-		return GW_ENOMEM;
-	r->cap = cap;
-	return 0;
-}
-
-/* The tiles of a tensor that a device can take. GW_ENOMEM; 1 where its dtype is another than that of those
- * before: then it begins the next lot. */
-static int collect(struct gw_ahead *a, const struct gw_plan_tensor *t, const struct gw_patch_tensor *p)
-{
+	if (!p || p->kind != GW_TENSOR_CHANGED || !may_be_unread(a, t))
+		return NULL;
+	if (added->tiles)
+		return added;
+	added->tiles = calloc(p->tiles, sizeof *added->tiles);
+	if (!added->tiles)
+		return NULL;
+	added->patch = p;
+	added->next = a->lot;
+	a->lot = added;
 	for (uint32_t i = 0; i < p->tiles; i++) {
-		struct gw_dev_tile tile = {.failed = 0};
-		uint32_t rank, base;
-		const struct gw_model *m = gw_tile_coded(a->s->patch, p, i, &tile.payload, &tile.bytes, &base);
-		struct gw_tile_rect rect;
-		struct request *r;
-		int err;
+		struct gw_lot_tile *l = &added->tiles[i];
 
-		if (!m)
-			continue;
-		if (a->model && a->model != m)
-			return 1;
-		gw_tiling_rect(&p->tiling, i, &rect);
-		if (!whole_somewhere(a, t, &rect, &rank, &tile.w))
-			continue;
-		a->model = m;
-		r = &a->ranks[rank];
-		err = room(a, r);
-		if (err)
-			return err;
-		a->entries[a->n++] = (struct entry){t, i, rank, r->n, base};
-		r->changes[r->n] = (struct gw_tile_changes){.n = 0};
-		r->tiles[r->n++] = tile;
+		l->tile = (struct gw_stage_tile){.stage = a->s, .over = a->over, .tensor = t, .patch = p, .tile = i};
+		gw_tiling_rect(&p->tiling, i, &l->tile.rect);
+		l->is_decoded = gw_tile_mode(a->s->patch, p, i) == GW_MODE_NONE;
 	}
-	return 0;
+	a->tile_count += p->tiles;
+	a->bytes += (uint64_t)p->tiles * (TILE_OVERHEAD + (p->companion ? GW_TILE_ELEMENTS_MAX / 8u : 0u)) +
+		    p->changed * (4 + 2 * p->width) * (a->over ? 2 : 1);
+	return added;
 }
 
-/* --- the answers --- */
-
-static void *grow(void *ctx, size_t n)
+static int is_decoded(const struct tensor *t)
 {
-	struct request *r = ctx;
-	void *p = realloc(r->memory, n);
-
-	if (p)
-		r->memory = p;
-	return p;
+	for (uint32_t i = 0; t->tiles && i < t->patch->tiles; i++)
+		if (!t->tiles[i].is_decoded)
+			return 0;
+	return t->tiles != NULL;
 }
 
-static void count(struct gw_tile_changes *c, const struct gw_list_part *run)
+/* Returns whether the tensor's tiles now know which of their elements are hot. */
+static int heat(struct tensor *t)
 {
-	c->n += run->count;
-}
+	const struct tensor *c = t->companion;
 
-/* Behind what is there of the tile. */
-static void take(struct gw_tile_changes *c, const struct gw_list_part *run)
-{
-	uint32_t *at = (uint32_t *)(uintptr_t)c->at + c->n;
-	size_t before = c->n * run->width, bytes = (size_t)run->count * run->width;
-	uint64_t place = run->base / run->width;
-
-	for (unsigned i = 0; i < run->count; i++)
-		at[i] = (uint32_t)(place += gw_le16(run->gaps + 2 * i));
-	memcpy((uint8_t *)(uintptr_t)c->old_bits + before, run->old_bits, bytes);
-	memcpy((uint8_t *)(uintptr_t)c->new_bits + before, run->new_bits, bytes);
-	c->n += run->count;
-}
-
-/* Runs of tiles that failed mean nothing. */
-static void each_run(struct request *r, void (*each)(struct gw_tile_changes *c, const struct gw_list_part *run))
-{
-	for (uint32_t i = 0; i < r->list->run_count; i++) {
-		struct gw_list_part run;
-
-		if (!gw_list_part(r->list, i, &run) && run.segment < r->n && !r->tiles[run.segment].failed)
-			each(&r->changes[run.segment], &run);
-	}
-}
-
-/* The changes of each tile in one piece, as the coder gives them. */
-static int spread(struct request *r)
-{
-	size_t all = 0, before = 0, width = r->tiles[0].w.width;
-	uint8_t *old_bits;
-
-	each_run(r, count);
-	for (uint32_t i = 0; i < r->n; i++)
-		all += r->changes[i].n;
-	r->block = malloc(all * (sizeof(uint32_t) + 2 * width) + 1);
-	if (!r->block)
-		return GW_ENOMEM;
-	old_bits = (uint8_t *)r->block + all * sizeof(uint32_t);
-	for (uint32_t i = 0; i < r->n; i++) {
-		size_t n = r->changes[i].n;
-
-		r->changes[i] = (struct gw_tile_changes){.at = (uint32_t *)r->block + before,
-							 .old_bits = old_bits + before * width,
-							 .new_bits = old_bits + (all + before) * width};
-		before += n;
-	}
-	each_run(r, take);
-	return 0;
-}
-
-static int ask(void *arg, size_t rank, unsigned worker)
-{
-	struct gw_ahead *a = arg;
-	struct request *r = &a->ranks[rank];
-	const struct gw_rank_mem *m = &a->s->ranks[rank];
-	int err;
-
-	(void)worker;
-	if (!r->n)
+	if (!c || !is_decoded(c) || gw_hot_new(&t->hot, c->patch->elements))
 		return 0;
-	err = m->dev.ops->decode(m->dev.dev, a->model, r->tiles, r->n, m->mem, m->segments,
-				 (struct gw_list_mem){r, grow}, &r->list);
-	if (!err)
-		err = spread(r);
-	for (uint32_t i = 0; err && i < r->n; i++)
-		r->tiles[i].failed = 1; /* it costs time, nothing else */
-	return 0;
+	for (const struct gw_lot_tile *l = c->tiles; l < c->tiles + c->patch->tiles; l++)
+		for (size_t i = 0; i < l->changes.n; i++)
+			gw_hot_add(t->hot, gw_tile_element(&l->tile.rect, l->changes.at[i]));
+	for (uint32_t i = 0; i < t->patch->tiles; i++)
+		t->tiles[i].tile.hot = t->hot;
+	return 1;
 }
 
-/* The next tensors' tiles, all ranks side by side. */
-static void look_ahead(struct gw_ahead *a)
+static void decode(struct gw_ahead *a, int with_companions)
+{
+	struct gw_lot_tile **tiles = calloc(a->tile_count + 1, sizeof(struct gw_lot_tile *));
+	size_t n = 0;
+
+	for (struct tensor *t = a->lot; tiles && t; t = t->next) {
+		if (with_companions ? !heat(t) : t->patch->companion != NULL)
+			continue;
+		for (uint32_t i = 0; i < t->patch->tiles; i++)
+			if (!t->tiles[i].is_decoded)
+				tiles[n++] = &t->tiles[i];
+	}
+	gw_lot_decode(a->s, tiles, n);
+	free(tiles);
+}
+
+static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 {
 	const struct gw_plan *plan = a->s->plan;
-	int full = 0;
+	const uint64_t most = (uint64_t)GW_DEV_BATCH_BYTES * gw_plan_ranks(plan);
 
 	forget(a);
-	while (!full && a->to < gw_plan_tensors(plan) && a->n < TILES) {
-		const struct gw_plan_tensor *t = gw_plan_tensor(plan, a->to);
-		const struct gw_patch_tensor *p = gw_patch_find(a->s->patch, t->name);
+	for (a->to = (uint32_t)(tensor_of(a, from) - a->tensors); a->to < gw_plan_tensors(plan) && a->bytes < most;) {
+		struct tensor *t = add_tensor(a, gw_plan_tensor(plan, a->to++));
 
-		if (p && p->kind == GW_TENSOR_CHANGED && t->opaque == GW_OPAQUE_NONE)
-			full = collect(a, t, p);
-		a->to += full <= 0; /* without memory for all of it the rest is decoded otherwise */
+		if (t && t->patch->companion)
+			t->companion = add_tensor(a, gw_plan_find(plan, t->patch->companion->name));
 	}
-	(void)a->s->pool->run(a->s->pool, gw_plan_ranks(plan), ask, a);
+	decode(a, 0);
+	decode(a, 1);
 }
 
 int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	return a && a->to < gw_plan_tensors(a->s->plan) && t >= gw_plan_tensor(a->s->plan, a->to);
+	return a && tensor_of(a, t) >= a->tensors + a->to;
 }
 
-const struct gw_tile_changes *gw_ahead_tile(struct gw_ahead *a, const struct gw_plan_tensor *t, uint32_t tile)
+int gw_ahead_enter(struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	const struct gw_tile_changes *c;
-	const struct entry *e;
-
 	if (!a)
-		return NULL;
+		return 0;
 	if (gw_ahead_replaces(a, t))
-		look_ahead(a);
-	while (a->next < a->n && (a->entries[a->next].tensor < t ||
-				  (a->entries[a->next].tensor == t && a->entries[a->next].tile < tile)))
-		a->next++;
-	if (a->next == a->n)
-		return NULL;
-	e = &a->entries[a->next];
-	if (e->tensor != t || e->tile != tile || a->ranks[e->rank].tiles[e->index].failed)
-		return NULL;
-	c = &a->ranks[e->rank].changes[e->index];
-	return gw_body_base(c, t->width) == e->base ? c : NULL;
+		look_ahead(a, t);
+	a->entered = tensor_of(a, t);
+	a->is_unchanged = !gw_patch_find(a->s->patch, t->name) && may_be_unread(a, t);
+	return a->is_unchanged || is_decoded(a->entered);
+}
+
+const struct gw_tile_changes *gw_ahead_tile(const struct gw_ahead *a, uint32_t tile)
+{
+	static const struct gw_tile_changes none;
+
+	if (!a || !a->entered->tiles)
+		return a && a->is_unchanged ? &none : NULL;
+	return a->entered->tiles[tile].is_decoded ? &a->entered->tiles[tile].changes : NULL;
 }

@@ -9,12 +9,6 @@
 #include "patch/diff/scan.h"
 #include "patch/fingerprint.h"
 
-/* A position of the tile whose element, or part of it, a staged list names, and what memory holds there. */
-struct gw_staged_place {
-	uint32_t at;
-	uint64_t old_bits, mask; /* which bits of the element these are */
-};
-
 static_assert((int)GW_PATCH_CHUNK >= (int)GW_TILE_ELEMENTS_MAX, "scratch for chunks is enough for tiles");
 
 int gw_stage_worker_init(struct gw_stage_worker *w)
@@ -54,6 +48,7 @@ struct gathering {
 	struct gw_stage_worker *w;
 	uint32_t rank;
 	struct gw_dev_window piece;
+	int unread; /* The view is not gathered. The commit will check the old bits. */
 };
 
 static int add_place(struct gw_stage_worker *w, const struct gw_staged_place *p)
@@ -95,7 +90,7 @@ static int note_place(void *ctx, unsigned record, uint64_t at, const uint8_t *ol
 			  rect->col0);
 	view = g->w->view + (size_t)p.at * width;
 	memcpy(&here, view, width);
-	if ((here & p.mask) != p.old_bits)
+	if (!g->unread && (here & p.mask) != p.old_bits)
 		return GW_EBASE;
 	here = (here & ~p.mask) | now;
 	memcpy(view, &here, width);
@@ -127,11 +122,11 @@ static int gather_piece(void *ctx, const struct gw_dev_window *piece, uint64_t t
 	int straight = piece->rows == 1 || piece->cols == g->t->rect.cols;
 	uint8_t *got = straight ? to : g->w->gather;
 	uint64_t first, last;
-	int err = copy_piece(m, piece, got);
+	int err = g->unread ? 0 : copy_piece(m, piece, got);
 
 	if (err)
 		return err;
-	if (!straight)
+	if (!straight && !g->unread)
 		for (uint64_t r = 0; r < piece->rows; r++)
 			memcpy(to + r * g->t->rect.cols * width, got + r * piece->cols * width, piece->cols * width);
 	if (!g->t->over)
@@ -193,6 +188,25 @@ static const uint8_t *find_tile(const struct gw_stage_tile *t)
 	return p;
 }
 
+static int gather_parts(struct gathering *g)
+{
+	const struct gw_stage_tile *t = g->t;
+
+	for (size_t i = 0; i < t->tensor->part_n; i++) {
+		const struct gw_plan_part *p = &t->tensor->parts[i];
+		int err;
+
+		if (p->owner >= 0)
+			continue;
+		g->rank = p->rank;
+		err = gw_window_in_tile(&p->w, &t->rect, gather_piece, g);
+		if (err)
+			return err;
+	}
+	order_places(g->w);
+	return 0;
+}
+
 /* The tile as the base of the patch has it, from the counted parts, and the staged places in it. */
 static int gather_tile(const struct gw_stage_tile *t, struct gw_stage_worker *w)
 {
@@ -212,19 +226,23 @@ static int gather_tile(const struct gw_stage_tile *t, struct gw_stage_worker *w)
 		order_places(w);
 		return err;
 	}
-	for (size_t i = 0; i < t->tensor->part_n; i++) {
-		const struct gw_plan_part *p = &t->tensor->parts[i];
-		int err;
+	return gather_parts(&g);
+}
 
-		if (p->owner >= 0)
-			continue;
-		g.rank = p->rank;
-		err = gw_window_in_tile(&p->w, &t->rect, gather_piece, &g);
-		if (err)
-			return err;
-	}
-	order_places(w);
-	return 0;
+int gw_stage_places_are_whole(const struct gw_plan_tensor *t)
+{
+	for (size_t i = 0; i < t->part_n; i++)
+		if (t->parts[i].owner < 0 && gw_window_parts(&t->parts[i].w) > 1)
+			return 0;
+	return 1;
+}
+
+int gw_stage_tile_places(const struct gw_stage_tile *t, struct gw_stage_worker *w)
+{
+	struct gathering g = {.t = t, .w = w, .unread = 1};
+
+	w->place_n = 0;
+	return t->over ? gather_parts(&g) : 0;
 }
 
 /* A chunk of a WHOLE tensor: whatever differs from the base changes. */
@@ -349,10 +367,10 @@ int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, 
 
 	memset(out, 0, sizeof *out);
 	if (t->ready) {
-		w->place_n = 0; /* no staged list names any of it */
 		c = *t->ready;
-		add_changes(t, w, &c, out->lane);
-		err = 0;
+		if (c.n)
+			add_changes(t, w, &c, out->lane);
+		err = gw_stage_tile_places(t, w);
 	} else {
 		err = gather_tile(t, w);
 		if (!err)

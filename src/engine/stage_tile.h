@@ -14,6 +14,12 @@
 
 enum { GW_STAGE_TILE_BYTES = GW_TILE_ELEMENTS_MAX * 8 };
 
+/* A position of the tile whose element, or part of it, a staged list names, and what memory holds there. */
+struct gw_staged_place {
+	uint32_t at;
+	uint64_t old_bits, mask; /* which bits of the element these are */
+};
+
 /* Scratch of one worker. */
 struct gw_stage_worker {
 	struct gw_tile_decoder *decoder;
@@ -53,6 +59,11 @@ struct gw_stage_tile {
 
 /* The caller frees out->block, also of an empty result (NULL). */
 int gw_stage_tile_run(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_stage_result *out);
+
+/* Whether staged lists name the tensor's elements whole, so that they tell all about them without a look at memory. */
+int gw_stage_places_are_whole(const struct gw_plan_tensor *t);
+/* For a tile of such a tensor: finds w->places, and sets w->view at those positions to the staged bits. */
+int gw_stage_tile_places(const struct gw_stage_tile *t, struct gw_stage_worker *w);
 
 /* Adds what the patch changes of a CHANGED tensor's tile. */
 int gw_stage_tile_hot(const struct gw_stage_tile *t, struct gw_stage_worker *w, struct gw_hot *hot);

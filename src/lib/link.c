@@ -183,6 +183,7 @@ static int send_hello(struct godwit_engine *e)
 	h->device = text_of(e->device);
 	h->address = text_of(e->address);
 	h->loader_copies = e->loader_copies != 0;
+	h->batches = e->dev.ops->read != NULL;
 	h->pid = (uint32_t)getpid();
 	h->start_ticks = start_ticks();
 	memcpy(h->instance, e->instance, sizeof h->instance);
@@ -479,6 +480,8 @@ static void show_list(struct godwit_engine *e, const void *list)
 
 static void unmap_pair(struct godwit_engine *e, const void *list)
 {
+	if (e->dev.ops->rest)
+		e->dev.ops->rest(e->dev.dev);
 	for (int i = 0; i < GW_LIB_PAIRS; i++)
 		if (e->pairs[i].list.p && e->pairs[i].list.p == list) {
 			gw_shm_unmap(&e->pairs[i].list);
@@ -594,7 +597,7 @@ static int receive(struct godwit_engine *e)
 			ev.msg = &m;
 			if (m.type != GW_MSG_eng_reader)
 				err = gw_lib_link_step(e, &ev);
-			else if (nfds != 2 || gw_lib_reader_start(e, fds))
+			else if (nfds != 2 || gw_lib_reader_start(e, &m.u.eng_reader, fds))
 				err = lost(e);
 			show_list(e, ev.list);
 		}

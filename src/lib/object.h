@@ -89,7 +89,7 @@ int gw_lib_device_tell(struct godwit_engine *e, uint32_t id);
 int gw_lib_reads_itself(const struct godwit_engine *e);
 
 /* reader.c: answers eng_read from here on, until stop. fds as eng_reader brings them; what is kept becomes -1. */
-int gw_lib_reader_start(struct godwit_engine *e, int fds[2]);
+int gw_lib_reader_start(struct godwit_engine *e, const struct gw_m_eng_reader *m, int fds[2]);
 void gw_lib_reader_stop(struct godwit_engine *e);
 
 /* link.c */

@@ -6,6 +6,8 @@
 #include <unistd.h>
 
 #include "base/buf.h"
+#include "engine/remote.h"
+#include "gpu/cuda.h"
 #include "io/os/seqpacket.h"
 #include "io/os/thread.h"
 #include "lib/object.h"
@@ -58,12 +60,19 @@ static int read_window(const struct godwit_engine *e, const struct gw_m_eng_read
 static int answer(const struct godwit_engine *e, const struct gw_msg *m)
 {
 	struct gw_msg a = {.type = GW_MSG_eng_was_read};
+	const struct gw_remote_device d = {e->dev, e->mem, (uint32_t)e->segment_n, e->layouts, e->layout_n};
+	struct gw_m_eng_was_read *out = &a.u.eng_was_read;
 	struct gw_wr w;
 	int err;
 
-	if (m->type != GW_MSG_eng_read)
+	if (m->type == GW_MSG_eng_batch) {
+		out->bytes = m->u.eng_batch.bytes;
+		out->err = gw_remote_answer(&d, e->reader.room.p, e->reader.room.n, &out->bytes);
+	} else if (m->type == GW_MSG_eng_read) {
+		out->err = read_window(e, &m->u.eng_read, out);
+	} else {
 		return GW_EMALFORMED;
-	a.u.eng_was_read.err = read_window(e, &m->u.eng_read, &a.u.eng_was_read);
+	}
 	gw_wr_init(&w, FRAME_BYTES);
 	err = gw_msg_encode(&a, &w);
 	if (!err)
@@ -111,7 +120,7 @@ void gw_lib_reader_stop(struct godwit_engine *e)
 	memset(r, 0, sizeof *r);
 }
 
-int gw_lib_reader_start(struct godwit_engine *e, int fds[2])
+int gw_lib_reader_start(struct godwit_engine *e, const struct gw_m_eng_reader *m, int fds[2])
 {
 	struct gw_lib_reader *r = &e->reader;
 	uint64_t bytes;
@@ -122,6 +131,8 @@ int gw_lib_reader_start(struct godwit_engine *e, int fds[2])
 		err = gw_shm_map(fds[1], bytes, 1, &r->room);
 	if (err)
 		return err;
+	if (e->dev.dev)
+		gw_cuda_limit(e->dev, m->gpu_memory);
 	r->fd = fds[0];
 	err = gw_thread_start(&r->thread, "godwit-reads", serve, e);
 	if (err) {

@@ -3,8 +3,30 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "engine/map.h"
 #include "patch/codec/coder.h"
 #include "patch/diff/scan.h"
+
+/* The bits that the tile was coded against. */
+static int gather_tile(const struct gw_dev_tile *t, const struct gw_dev_mem *mem, uint32_t segments, uint8_t *old)
+{
+	const unsigned width = t->w.width;
+	int err = gw_dev_tile_check(t, mem, segments);
+
+	assert(!err);
+	if (!t->part_count)
+		err = gw_device_cpu().ops->gather(NULL, &t->w, mem, segments, old);
+	for (uint32_t i = 0; i < t->part_count; i++)
+		for (uint64_t row = 0; !err && row < t->parts[i].w.rows; row++) {
+			const struct gw_dev_part *p = &t->parts[i];
+			const struct gw_dev_window line = gw_window_part(&p->w, row, 1, 0, p->w.cols);
+
+			err = gw_device_cpu().ops->gather(NULL, &line, mem, segments, old + (p->at + row * p->pitch) * width);
+		}
+	for (size_t i = 0; i < (size_t)t->flip_count * width; i++)
+		old[(size_t)t->flip_at[i / width] * width + i % width] ^= t->flips[i];
+	return err;
+}
 
 static int decode_tile(const struct gw_model *model, struct gw_dev_tile *t, const struct gw_dev_mem *mem,
 		       uint32_t segments, struct gw_list_build *list, uint32_t tile)
@@ -18,9 +40,9 @@ static int decode_tile(const struct gw_model *model, struct gw_dev_tile *t, cons
 	int err;
 
 	assert(old && !gw_coder_new(&coder) && !gw_changes_buf_init(&b));
-	err = gw_device_cpu().ops->gather(NULL, &t->w, mem, segments, old);
+	err = gather_tile(t, mem, segments, old);
 	if (!err)
-		err = gw_tile_uncode(coder, model, t->payload, t->bytes, old, n, NULL, b.at, b.old_bits, b.new_bits,
+		err = gw_tile_uncode(coder, model, t->payload, t->bytes, old, n, t->hot, b.at, b.old_bits, b.new_bits,
 				     &changes);
 	at = err ? NULL : calloc(changes, sizeof *at);
 	for (size_t i = 0; at && i < changes; i++)
@@ -66,6 +88,19 @@ static int write(void *dev, const struct gw_list_header *list, const struct gw_d
 	return gw_device_cpu().ops->write(NULL, list, mem, segments, to_new, found);
 }
 
+static int read_many(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments)
+{
+	int err = 0;
+
+	(void)dev;
+	for (struct gw_dev_read *r = reads; !err && r < reads + n; r++) {
+		r->lane[0] = r->lane[1] = 0;
+		err = r->bits ? gw_device_cpu().ops->gather(NULL, &r->w, mem, segments, r->bits)
+			      : gw_device_cpu().ops->print(NULL, &r->w, mem, segments, r->lane);
+	}
+	return err;
+}
+
 static int print(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments,
 		 uint64_t lane[2])
 {
@@ -75,11 +110,11 @@ static int print(void *dev, const struct gw_dev_window *w, const struct gw_dev_m
 
 static int gather(void *dev, const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments, void *out)
 {
-	(void)dev;
+	__atomic_fetch_add((uint64_t *)dev + 1, 1, __ATOMIC_RELAXED);
 	return gw_device_cpu().ops->gather(NULL, w, mem, segments, out);
 }
 
-static const struct gw_device_ops ops = {"decoder", check, write, print, gather, decode, NULL};
+static const struct gw_device_ops ops = {"decoder", check, write, print, gather, decode, NULL, read_many, NULL};
 
 struct gw_device decoder_device(uint64_t *decoded)
 {

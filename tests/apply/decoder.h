@@ -4,7 +4,7 @@
 
 #include "patch/device/apply.h"
 
-/* decoded: counts tiles; every eighth is left to the caller. */
+/* decoded[0] counts tiles; every eighth is left to the caller. decoded[1] counts calls of `gather`. */
 struct gw_device decoder_device(uint64_t *decoded);
 
 #endif

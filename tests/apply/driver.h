@@ -1,6 +1,6 @@
 /*
  * A CUDA driver without CUDA, for tests: device memory is host memory that ends at a page that faults, and kernels run
- * through gpu/emu.h. Memory can be given to other processes of the same user, as the real driver gives it. Included
+ * through gpu/emu.h, as late as possible (streams.h). Memory can be given to other processes of the same user, as the real driver gives it. Included
  * once a program: by emulated.cc, and by libcuda.cc, which makes a libcuda.so.1 of it that real processes load.
  */
 #ifndef GW_TESTS_DRIVER_H
@@ -8,6 +8,8 @@
 
 #include "gpu/kernels.cu"
 
+#include <algorithm>
+#include <atomic>
 #include <cstring>
 #include <map>
 #include <mutex>
@@ -27,15 +29,51 @@ enum { TEST_DEVICES = 2 };
 
 /* What the driver holds, and how it is made to fail. */
 static struct {
-	int contexts = 0, modules = 0, streams = 0;
+	int contexts = 0, modules = 0;
 	uint64_t seed = 0;
 	std::map<void *, size_t> pinned;
-	int no_binary = 0;	       /* in the image, for these devices */
-	int fail_launch = 0;	       /* 1: launches fail; 2: what waits for them does */
-	size_t no_room_for = SIZE_MAX; /* allocations from that size on */
+	size_t used = 0, most_used = 0; /* bytes of cuMemAlloc */
+	uint64_t overlaps = 0;		/* waits for an event after which the stream still had work */
+	int sticky = 0;			/* All calls return this until the last context is released. */
+	const char *misuse = nullptr;	/* the last one */
+
+	bool is_eager = false, bears_misuse = false;
+	bool is_capturing = false;	 /* Another thread captures a graph in the global mode. */
+	int no_binary = 0;		 /* in the image, for these devices */
+	int fail_launch = 0;		 /* Launches are refused. */
+	int faulting_kernel = 0;	 /* The nth kernel from now faults while it runs. */
+	int failing_allocation = 0;	 /* The nth allocation from now fails, whatever it allocates. */
+	size_t no_room_for = SIZE_MAX;	 /* allocations from that size on */
+	size_t memory_bytes = 80ull << 30; /* of a device */
 } fake;
 
 enum { INVALID = 1, NOT_FOUND = 500, INVALID_CONTEXT = 201, OPERATING_SYSTEM = 304, LAUNCH_FAILED = 719, PAGE = 4096 };
+enum { ILLEGAL_ADDRESS = 700, CAPTURE_UNSUPPORTED = 900 };
+
+/* The processes of a test share these, in the file that FAKE_CUDA_COUNTS names. */
+struct counts {
+	std::atomic<uint64_t> waits, launches, to_host, to_device, used, most_used;
+};
+
+static counts *counted()
+{
+	static counts own, *all = [] {
+		const char *path = getenv("FAKE_CUDA_COUNTS");
+		int fd = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
+		void *p = path ? mmap(nullptr, sizeof own, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0) : &own;
+
+		if (p == MAP_FAILED || (path && close(fd)))
+			abort();
+		return (counts *)p;
+	}();
+
+	return all;
+}
+
+static uint64_t count(std::atomic<uint64_t> counts::*what, uint64_t n)
+{
+	return (counted()->*what) += n;
+}
 
 /* Memory of cuMemCreate. Its device is the descriptor's offset, which all copies of a descriptor share. */
 struct memory {
@@ -67,6 +105,7 @@ static std::map<uint64_t, mapping> mappings; /* by first address */
 static std::map<uint64_t, size_t> reserved;
 static std::map<gw_cu_memory, memory> memories;
 static thread_local int depth, current; /* contexts pushed; the device of the last */
+static thread_local int capture_mode;
 
 #define TURN std::lock_guard<std::recursive_mutex> turn(lock)
 
@@ -112,10 +151,20 @@ static std::map<uint64_t, mapping>::iterator find(uint64_t p)
 	return p - it->first < it->second.bytes ? it : mappings.end();
 }
 
-/* Allocations and mappings that are left. */
+/* What a call that allocates anything returns, unless it is wrong in itself. */
+static int allocation()
+{
+	if (fake.sticky)
+		return fake.sticky;
+	return fake.failing_allocation && !--fake.failing_allocation ? GW_CU_OUT_OF_MEMORY : 0;
+}
+
+#include "streams.h"
+
+/* Allocations, mappings, streams and events that are left. */
 static inline size_t fake_memory()
 {
-	return mappings.size() + reserved.size() + memories.size();
+	return mappings.size() + reserved.size() + memories.size() + streams.size() + events.size();
 }
 
 extern "C" {
@@ -174,7 +223,8 @@ static int fake_context_retain(gw_cu_context *context, int device)
 static int fake_context_release(int)
 {
 	TURN;
-	fake.contexts--;
+	if (!--fake.contexts)
+		fake.sticky = 0;
 	return 0;
 }
 
@@ -197,6 +247,8 @@ static int fake_module_load(gw_cu_module *module, const void *)
 	TURN;
 	if (fake.no_binary)
 		return GW_CU_NO_BINARY;
+	if (int err = allocation())
+		return err;
 	fake.modules++;
 	*module = (gw_cu_module)&fake;
 	return !depth;
@@ -224,14 +276,22 @@ static int fake_alloc(gw_cu_ptr *p, size_t bytes)
 	TURN;
 	if (!depth || !bytes)
 		return INVALID;
-	if (bytes >= fake.no_room_for)
+	if (fake.is_capturing && capture_mode != GW_CU_CAPTURE_RELAXED)
+		return CAPTURE_UNSUPPORTED;
+	if (int err = allocation())
+		return err;
+	if (bytes >= fake.no_room_for || fake.used + n > fake.memory_bytes)
 		return GW_CU_OUT_OF_MEMORY;
+	fake.most_used = std::max(fake.most_used, fake.used += n);
+	counted()->most_used = std::max(counted()->most_used.load(), count(&counts::used, n));
 	fd = new_memfd(n);
 	*p = map_guarded(fd, n);
+	memset((void *)*p, 0xcd, n);
 	mappings[*p] = {n, current, fd, 0, 0, 0};
 	return 0;
 }
 
+/* It may wait for the device, so it counts as a wait. Here it does not, and work that is pending on the memory faults. */
 static int fake_release(gw_cu_ptr p)
 {
 	TURN;
@@ -239,35 +299,27 @@ static int fake_release(gw_cu_ptr p)
 
 	if (!depth || it == mappings.end() || it->second.fd < 0)
 		return INVALID;
+	count(&counts::waits, 1);
+	count(&counts::used, -it->second.bytes);
+	fake.used -= it->second.bytes;
 	unmap_guarded(p, it->second.bytes);
 	close(it->second.fd);
 	mappings.erase(it);
-	return 0;
+	return fake.sticky;
 }
 
-static int fake_to_device(gw_cu_ptr to, const void *from, size_t bytes, gw_cu_stream)
-{
-	memcpy((void *)to, from, bytes);
-	return 0;
-}
-
-static int fake_to_host(void *to, gw_cu_ptr from, size_t bytes, gw_cu_stream)
-{
-	memcpy(to, (const void *)from, bytes);
-	return 0;
-}
-
-static int fake_host_register(void *p, size_t bytes, unsigned flags)
+static int fake_memory_left(size_t *left, size_t *all)
 {
 	TURN;
-	fake.pinned[p] = bytes;
-	return flags != 0;
+	*all = fake.memory_bytes;
+	*left = fake.memory_bytes - std::min(fake.used, fake.memory_bytes);
+	return depth ? fake.sticky : INVALID_CONTEXT;
 }
 
-static int fake_host_unregister(void *p)
+static int fake_capture_mode_swap(int *mode)
 {
-	TURN;
-	return fake.pinned.erase(p) != 1;
+	std::swap(*mode, capture_mode);
+	return 0;
 }
 
 /* --- memory of other processes --- */
@@ -488,31 +540,11 @@ static int fake_range_access(gw_cu_ptr p, size_t bytes, const struct gw_cu_acces
 	return n != 1 || a->how != GW_CU_READ_WRITE || mprotect((void *)p, bytes, PROT_READ | PROT_WRITE);
 }
 
-/* --- work --- */
-
-static int fake_stream_new(gw_cu_stream *stream, unsigned)
-{
-	TURN;
-	fake.streams++;
-	*stream = (gw_cu_stream)&fake;
-	return 0;
-}
-
-static int fake_stream_free(gw_cu_stream)
-{
-	TURN;
-	fake.streams--;
-	return 0;
-}
-
-static int fake_stream_wait(gw_cu_stream)
-{
-	return fake.fail_launch > 1 ? LAUNCH_FAILED : 0;
-}
-
 } // extern "C"
 
-template <class T> static T argument(void **arguments, int i)
+/* --- kernels --- */
+
+template <class T> static T argument(void **arguments, size_t i)
 {
 	T v;
 
@@ -520,24 +552,23 @@ template <class T> static T argument(void **arguments, int i)
 	return v;
 }
 
-/* Calls a kernel with arguments as the driver gets them. */
-template <class... T> struct call {
-	template <size_t... I> static void with(void (*kernel)(T...), void **arguments, std::index_sequence<I...>)
-	{
-		kernel(argument<T>(arguments, I)...);
-	}
-};
-
-template <class... T> static void run(void (*kernel)(T...), void **arguments)
+/* The driver copies a kernel's arguments at the launch. */
+template <class... T, size_t... I>
+static std::function<void()> bound(void (*kernel)(T...), void **arguments, std::index_sequence<I...>)
 {
-	call<T...>::with(kernel, arguments, std::index_sequence_for<T...>());
+	return std::bind(kernel, argument<T>(arguments, I)...);
 }
 
-static void run_named(const std::string &name, void **arguments)
+template <class... T> static std::function<void()> bound(void (*kernel)(T...), void **arguments)
+{
+	return bound(kernel, arguments, std::index_sequence_for<T...>());
+}
+
+static std::function<void()> bound_by_name(const std::string &name, void **arguments)
 {
 #define KERNEL(k)                                                                                                      \
 	if (name == #k)                                                                                                \
-		return run(k, arguments);
+		return bound(k, arguments);
 	KERNEL(gw_kernel_write)
 	KERNEL(gw_kernel_check)
 	KERNEL(gw_kernel_print)
@@ -553,16 +584,21 @@ static void run_named(const std::string &name, void **arguments)
 extern "C" {
 
 static int fake_launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, unsigned bx, unsigned by, unsigned bz,
-		       unsigned shared, gw_cu_stream, void **arguments, void **extra)
+		       unsigned shared, gw_cu_stream on, void **arguments, void **extra)
 {
+	std::function<void()> kernel = bound_by_name((const char *)f, arguments);
+	auto run = [=] {
+		if (fake.faulting_kernel && !--fake.faulting_kernel)
+			fake.sticky = ILLEGAL_ADDRESS;
+		else /* Kernels stride over what the grid does not cover. */
+			emu::launch(gx < 3 ? gx : 3, bx, ++fake.seed, kernel);
+	};
+
 	TURN;
-	if (!depth || gy != 1 || gz != 1 || by != 1 || bz != 1 || shared || extra)
+	if (!gx || gy != 1 || gz != 1 || by != 1 || bz != 1 || shared || extra)
 		return INVALID;
-	if (fake.fail_launch)
-		return fake.fail_launch == 1 ? LAUNCH_FAILED : 0;
-	/* Kernels stride over what the grid does not cover. */
-	emu::launch(gx < 3 ? gx : 3, bx, ++fake.seed, [&] { run_named((const char *)f, arguments); });
-	return 0;
+	count(&counts::launches, 1);
+	return fake.fail_launch ? LAUNCH_FAILED : enqueue(on, {run, nullptr, 0});
 }
 
 } // extern "C"

@@ -66,7 +66,7 @@ static const struct compare_memory memory = {nullptr, put, get, drop};
 static void ck_nothing_left()
 {
 	CHECK(!fake_memory() && fake.pinned.empty() && !depth);
-	CHECK(!fake.contexts && !fake.modules && !fake.streams);
+	CHECK(!fake.contexts && !fake.modules);
 }
 
 static void agrees_with_row0(uint64_t seed)
@@ -77,6 +77,7 @@ static void agrees_with_row0(uint64_t seed)
 	for (int i = 0; i < 4; i++) {
 		CHECK(!gw_device_cuda_with(&dev, &driver, "image", i % TEST_DEVICES, nullptr));
 		CHECK(!strcmp(dev.ops->name, "cuda"));
+		fake.is_eager = i == 2;
 		/* The last round has room for small things only: the list comes in lots, windows in pieces. */
 		fake.no_room_for = i == 3 ? 300000 : SIZE_MAX;
 		compare_with_row0(dev, &memory, seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20);
@@ -93,7 +94,9 @@ static void tiles_are_decoded(uint64_t seed)
 	struct gw_device dev;
 
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
-	tiles_compare(dev, &memory, seed, 2, 20000);
+	tiles_compare(dev, &memory, seed, 1, 20000);
+	gw_cuda_limit(dev, 1 << 20); /* A few tiles make a batch. */
+	tiles_compare(dev, &memory, seed + 1, 1, 20000);
 	dev.ops->close(dev.dev);
 	ck_nothing_left();
 }
@@ -141,10 +144,8 @@ static void failures_are_reported(uint64_t seed)
 
 	lists_make(&l, seed, 50);
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
-	fake.fail_launch = 1; /* at once */
+	fake.fail_launch = 1;
 	CHECK(dev.ops->check(dev.dev, l.h, l.mem, LISTS_SEGMENTS, &found) == GW_EDEVICE);
-	CHECK(dev.ops->write(dev.dev, l.h, l.mem, LISTS_SEGMENTS, 1, &found) == GW_EDEVICE);
-	fake.fail_launch = 2; /* later, seen by who waits */
 	CHECK(dev.ops->write(dev.dev, l.h, l.mem, LISTS_SEGMENTS, 1, &found) == GW_EDEVICE);
 	fake.fail_launch = 0;
 	CHECK(!dev.ops->check(dev.dev, l.h, l.mem, LISTS_SEGMENTS, &found) && found.old_n == l.n);
@@ -239,7 +240,7 @@ static void is_usable_elsewhere(const struct parts *p, uint8_t *here, size_t byt
 		gw_cuda_share.drop(dev[1].dev, &t);
 		for (int i = 0; i < 2; i++)
 			dev[i].ops->close(dev[i].dev);
-		CHECK(fake.contexts == 1 && fake.streams == 1); /* the parent's */
+		CHECK(fake.contexts == 1 && streams.size() == 1); /* the parent's */
 		_exit(0);
 	}
 	CHECK(waitpid(pid, &status, 0) == pid && !status);

@@ -391,7 +391,7 @@ static struct gw_decl *declare(const struct engine *e, const struct gw_checkpoin
 	return d;
 }
 
-static uint64_t decoded; /* tiles, by devices */
+static uint64_t decoded[2]; /* tiles, by devices; and windows that were gathered one at a time */
 
 static void start(struct engine *e, const struct gw_checkpoint *c, uint32_t ranks, unsigned turn)
 {
@@ -408,7 +408,7 @@ static void start(struct engine *e, const struct gw_checkpoint *c, uint32_t rank
 		e->fresh[k] = malloc(e->bytes[k]);
 		e->mem[k] = (struct gw_dev_mem){(uintptr_t)e->memory[k], e->bytes[k]};
 		/* Some hosts' devices decode tiles themselves. */
-		e->rank_mem[k] = (struct gw_rank_mem){(turn + ranks / 2) % 2 ? decoder_device(&decoded) : gw_device_cpu(), &e->mem[k], 1};
+		e->rank_mem[k] = (struct gw_rank_mem){(turn + ranks / 2) % 2 ? decoder_device(decoded) : gw_device_cpu(), &e->mem[k], 1};
 		decls[k] = declare(e, c, k);
 	}
 	if (gw_plan_new(&e->plan, (const struct gw_decl *const *)decls, ranks, &no))
@@ -528,6 +528,7 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	struct gw_list_mem mem[RANKS];
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_refusal no;
+	const uint64_t gathered = decoded[1];
 	struct gw_stage job = {.plan = e->plan, .ranks = e->rank_mem, .pool = &pool,
 			       .base = over ? over->table : s->table[from], .over = over ? over->lists : NULL, .run = run,
 			       .to = (uint64_t)to, .list_max_bytes = 1 << 28, .mem = mem, .lists = st->lists};
@@ -539,6 +540,8 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	job.patch = st->patch;
 	if (gw_stage_run(&job, &no))
 		FAIL("stage %d to %d: %s", from, to, no.why.text);
+	if (!over && decoded[1] != gathered)
+		FAIL("stage %d to %d: a device was asked for a single window", from, to);
 	st->table = job.table;
 }
 
@@ -716,8 +719,8 @@ int main(int argc, char **argv)
 		FAIL("mkdtemp");
 	make_model(dir);
 	run_series(dir, 16, WAYS);
-	printf("%llu tiles decoded by devices\n", (unsigned long long)decoded);
-	if (!decoded)
+	printf("%llu tiles decoded by devices\n", (unsigned long long)decoded[0]);
+	if (!decoded[0])
 		FAIL("no device decoded any");
 	(void)snprintf(command, sizeof command, "rm -r %s", dir);
 	return system(command) != 0;

@@ -13,7 +13,7 @@
 #include "patch/diff/scan.h"
 #include "weights/dtype.h"
 
-enum { BATCH = 6 };
+enum { BATCH = 6, FLIPS = 40 };
 
 static const enum gw_dtype dtypes[] = {
 #define GW_DTYPE(name, number, bits, class) GW_DT_##name,
@@ -30,6 +30,10 @@ struct tile {
 	struct gw_tile_changes c;
 	struct gw_dev_window w;
 	struct gw_dev_mem mem;
+	uint64_t *hot; /* or NULL */
+	struct gw_dev_part parts[2];
+	uint32_t part_count, flip_count, flip_at[FLIPS];
+	uint8_t flips[8 * FLIPS];
 };
 
 struct scene {
@@ -84,6 +88,30 @@ static void fill(struct scene *s, struct tile *t, uint64_t every)
 	gw_scan_tile(&t->changes, t->old, t->new_bits, s->width, &rect, &t->c);
 }
 
+/* Sometimes the tile comes as its left and right part, has hot elements, or lies in memory with other bits. */
+static void complicate(struct scene *s, struct tile *t, uint8_t *memory)
+{
+	const struct gw_dev_window *w = &t->w;
+	const uint32_t cols = (uint32_t)w->cols, left = (uint32_t)gw_rng_below(&s->r, cols);
+
+	t->part_count = left && gw_rng_below(&s->r, 2) ? 2 : 0;
+	t->parts[0] = (struct gw_dev_part){*w, 0, cols};
+	t->parts[1] = (struct gw_dev_part){*w, left, cols};
+	t->parts[0].w.cols = left;
+	t->parts[1].w.cols -= left;
+	t->parts[1].w.base += left * w->col_pitch;
+	t->hot = !gw_dtype_is_float(s->dtype) && gw_rng_below(&s->r, 2) ? calloc(t->n / 64 + 1, sizeof *t->hot) : NULL;
+	for (uint32_t i = 0; t->hot && i < t->n; i++)
+		t->hot[i / 64] |= (uint64_t)(i / 16 % 5 == 1) << i % 64;
+	t->flip_count = 0;
+	for (uint64_t at = gw_rng_below(&s->r, 2) * t->n; at < t->n && t->flip_count < FLIPS; at += 1 + gw_rng_below(&s->r, 9)) {
+		for (unsigned k = 0; k < s->width; k++)
+			memory[w->base + at / cols * w->row_pitch + at % cols * w->col_pitch + k] ^=
+				t->flips[t->flip_count * s->width + k] = (uint8_t)gw_rng_u64(&s->r);
+		t->flip_at[t->flip_count++] = (uint32_t)at;
+	}
+}
+
 /* Lays the tile out by pitches: packed, rows apart, or columns apart. */
 static void place(struct scene *s, struct tile *t)
 {
@@ -110,6 +138,7 @@ static void place(struct scene *s, struct tile *t)
 	for (uint32_t i = 0; i < t->n; i++)
 		memcpy(p + w.base + i / cols * w.row_pitch + i % cols * w.col_pitch, t->old + (size_t)i * s->width,
 		       s->width);
+	complicate(s, t, p);
 	t->mem.addr = s->memory->put(s->memory->ctx, p, t->mem.bytes);
 	free(p);
 }
@@ -121,10 +150,10 @@ static struct gw_model *learn(struct scene *s)
 
 	OK(s, !gw_sample_new(&sample, s->dtype));
 	for (int i = 0; i < BATCH; i++)
-		gw_model_see(sample, s->t[i].old, s->t[i].n, NULL, &s->t[i].c);
+		gw_model_see(sample, s->t[i].old, s->t[i].n, s->t[i].hot, &s->t[i].c);
 	gw_model_plan(sample);
 	for (int i = 0; i < BATCH; i++)
-		gw_model_learn(s->coder, sample, s->t[i].old, s->t[i].n, NULL, &s->t[i].c);
+		gw_model_learn(s->coder, sample, s->t[i].old, s->t[i].n, s->t[i].hot, &s->t[i].c);
 	OK(s, !gw_model_make(&m, sample));
 	gw_sample_free(sample);
 	return m;
@@ -180,8 +209,10 @@ static void decode_both(struct scene *s, const struct gw_model *m, int honest)
 	for (uint32_t i = 0; i < BATCH; i++) {
 		mem[i] = s->t[i].mem;
 		tiles[i] = (struct gw_dev_tile){
-			.w = s->t[i].w, .payload = s->t[i].payload, .bytes = s->t[i].size, .failed = 7};
-		tiles[i].w.segment = i;
+			.w = s->t[i].w, .payload = s->t[i].payload, .bytes = s->t[i].size, .failed = 7,
+			.parts = s->t[i].parts, .part_count = s->t[i].part_count, .hot = s->t[i].hot,
+			.flip_count = s->t[i].flip_count, .flip_at = s->t[i].flip_at, .flips = s->t[i].flips};
+		tiles[i].w.segment = s->t[i].parts[0].w.segment = s->t[i].parts[1].w.segment = i;
 	}
 	OK(s, !s->dev.ops->decode(s->dev.dev, m, tiles, BATCH, mem, BATCH, lists_mem(&room), &h));
 	if (s->others_write)
@@ -189,7 +220,7 @@ static void decode_both(struct scene *s, const struct gw_model *m, int honest)
 	for (uint32_t i = 0; i < BATCH && !s->others_write; i++) {
 		const struct tile *t = &s->t[i];
 		size_t n = 0;
-		int err = gw_tile_uncode(s->coder, m, t->payload, t->size, t->old, t->n, NULL, s->decoded.at,
+		int err = gw_tile_uncode(s->coder, m, t->payload, t->size, t->old, t->n, t->hot, s->decoded.at,
 					 s->decoded.old_bits, s->decoded.new_bits, &n);
 
 		OK(s, !honest || (!err && n == t->c.n));
@@ -228,7 +259,7 @@ static void one_round(struct scene *s, uint32_t most)
 	}
 	m = learn(s);
 	for (int i = 0; m && i < BATCH; i++) {
-		s->t[i].size = gw_tile_code(s->coder, m, s->t[i].old, s->t[i].n, NULL, &s->t[i].c, s->t[i].payload,
+		s->t[i].size = gw_tile_code(s->coder, m, s->t[i].old, s->t[i].n, s->t[i].hot, &s->t[i].c, s->t[i].payload,
 					    (size_t)most * 16 + 64);
 		OK(s, s->t[i].size);
 	}
@@ -239,8 +270,10 @@ static void one_round(struct scene *s, uint32_t most)
 			damage(s, &s->t[i]);
 		decode_both(s, m, 0);
 	}
-	for (int i = 0; i < BATCH; i++)
+	for (int i = 0; i < BATCH; i++) {
 		s->memory->drop(s->memory->ctx, s->t[i].mem.addr, s->t[i].mem.bytes);
+		free(s->t[i].hot);
+	}
 	gw_model_free(m);
 }
 
@@ -269,6 +302,7 @@ static void run(struct scene s, int rounds, uint32_t most)
 	}
 	gw_changes_buf_free(&s.decoded);
 	gw_coder_free(s.coder);
+	OK(&s, s.left * 50 <= s.coded);
 	if (!s.others_write)
 		printf("%llu tiles decoded, %llu of them left to the host\n", (unsigned long long)s.coded,
 		       (unsigned long long)s.left);

@@ -67,6 +67,10 @@ tests_bench_gpu_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.
 bench-gpu: tests/bench/gpu$(EXEEXT)
 	tests/bench/gpu$(EXEEXT)
 
+EXTRA_DIST += tests/bench/gpu_traffic.py
+bench-gpu-traffic: all tests/apply/libcuda.la
+	@top_builddir='$(top_builddir)' EXPERTS="$${EXPERTS:-2 16}" $(top_srcdir)/tests/bench/gpu_traffic.py
+
 noinst_PROGRAMS += tests/bench/fingerprint
 tests_bench_fingerprint_SOURCES = tests/bench/fingerprint.c tests/bench/ceiling.c tests/bench/ceiling.h \
 	tests/bench/clock.c tests/bench/clock.h
@@ -129,4 +133,4 @@ EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tes
 	tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
 CLEANFILES += tests/bench/codec.lines
 .PHONY: bench bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
-	bench-gate bench-gpu bench-project bench-publish bench-scan bench-swarm
+	bench-gate bench-gpu bench-gpu-traffic bench-project bench-publish bench-scan bench-swarm

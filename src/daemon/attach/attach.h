@@ -58,6 +58,7 @@ struct gw_attach_config {
 	const char *policy;	   /* for the log; may be NULL */
 	int group;                 /* this process's group is admitted besides root and its user */
 	uint64_t list_max_bytes;   /* of one rank's staged list */
+	uint64_t gpu_memory;       /* serve.gpu_memory; 0 for the default */
 	uint64_t scrub_every_ns;   /* of every engine; 0: only when asked */
 	struct gw_engine_limits limits;
 	struct gw_attach_hooks hooks;

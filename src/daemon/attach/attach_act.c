@@ -170,6 +170,7 @@ static void do_unstage(struct gw_attach *a)
 	send_all(a, &m);
 	gw_attach_staged_free(a->group->staged);
 	a->group->staged = NULL;
+	gw_attach_job_rest(a->group);
 }
 
 static void do_op(struct gw_attach *a, uint32_t rank, enum gw_engine_op op)

@@ -159,6 +159,8 @@ void gw_attach_memory_free(struct gw_attach_conn *c);
 /* attach_job.c: work on threads. Errors mean that nothing was begun. */
 int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t version, int staged);
 int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attach_patch *patch);
+/* Frees what the GPUs that the daemon has opened keep of the last list. */
+void gw_attach_job_rest(struct gw_attach_group *g);
 int gw_attach_job_op(struct gw_attach_conn *c, enum gw_engine_op op);
 
 #endif

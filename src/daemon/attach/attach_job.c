@@ -425,6 +425,49 @@ err0:
 	return err;
 }
 
+/* --- freeing GPU memory, which waits for the device --- */
+
+struct rest_job {
+	struct gw_job job;
+	struct gw_attach_group *g;
+};
+
+static int rest_work(struct gw_job *job, unsigned worker)
+{
+	const struct gw_attach_group *g = ((struct rest_job *)job)->g;
+
+	(void)worker;
+	for (uint32_t i = 0; i < g->ranks; i++)
+		if (g->mem[i].dev.ops->rest)
+			g->mem[i].dev.ops->rest(g->mem[i].dev.dev);
+	return 0;
+}
+
+static void rest_done(struct gw_job *job, int err)
+{
+	struct gw_attach_group *g = ((struct rest_job *)job)->g;
+
+	(void)err;
+	free(job);
+	job_over(g);
+}
+
+void gw_attach_job_rest(struct gw_attach_group *g)
+{
+	struct rest_job *j = NULL;
+
+	for (uint32_t i = 0; !j && i < g->ranks; i++)
+		if (g->mem[i].dev.ops->rest)
+			j = calloc(1, sizeof *j);
+	if (!j)
+		return;
+	*j = (struct rest_job){.job = {.work = rest_work, .done = rest_done}, .g = g};
+	if (gw_workers_submit(g->a->workers, &j->job))
+		free(j);
+	else
+		g->jobs++;
+}
+
 /* --- check, write, undo --- */
 
 struct op_job {

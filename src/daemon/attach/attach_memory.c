@@ -131,13 +131,13 @@ int gw_attach_memory_add(struct gw_attach_conn *c, const struct gw_m_eng_segment
 
 int gw_attach_memory_ask(struct gw_attach_conn *c, struct gw_device *dev)
 {
-	struct gw_msg m = {.type = GW_MSG_eng_reader};
+	struct gw_msg m = {.type = GW_MSG_eng_reader, .u.eng_reader.gpu_memory = c->a->cfg.gpu_memory};
 	int fds[2], err;
 
 	*dev = gw_device_cpu();
 	if (gw_decl_info(c->decl)->kind != GW_SHARE_OWN)
 		return 0;
-	err = gw_reader_new(&c->dev, fds, &m.u.eng_reader.bytes);
+	err = gw_reader_new(&c->dev, gw_decl_info(c->decl)->batches, fds, &m.u.eng_reader.bytes);
 	if (err)
 		return err;
 	*dev = c->dev;
@@ -163,6 +163,7 @@ static int open_all(struct gw_attach_conn *c, struct gw_diag *why)
 
 	if (err)
 		return err == GW_EUNSUP ? GW_EIMPORT : err;
+	gw_cuda_limit(c->dev, c->a->cfg.gpu_memory);
 	for (uint32_t i = 0; !err && i < c->segment_n; i++) {
 		struct gw_attach_segment *s = &c->segments[i];
 

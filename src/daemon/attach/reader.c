@@ -3,6 +3,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -10,6 +11,7 @@
 #include "base/buf.h"
 #include "base/num.h"
 #include "engine/map.h"
+#include "engine/remote.h"
 #include "io/os/memfd.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
@@ -70,6 +72,17 @@ static int error_of(int64_t err)
 	return err == GW_EUNPROVEN || err == GW_EINVAL || err == GW_ENOMEM ? (int)err : err ? GW_EDEVICE : 0;
 }
 
+/* The caller has the turn. */
+static int exchange(struct reader *r, const struct gw_msg *m, struct gw_m_eng_was_read *answer)
+{
+	int err = r->lost ? GW_ECLOSED : say(r, m);
+
+	if (!err)
+		err = hear(r, answer);
+	r->lost = err != 0;
+	return err ? err : error_of(answer->err);
+}
+
 /* Bits go to `out`, where it is not NULL, before another thread's turn. */
 static int ask(struct reader *r, const struct gw_dev_window *w, uint8_t *out, struct gw_m_eng_was_read *answer)
 {
@@ -93,13 +106,7 @@ static int ask(struct reader *r, const struct gw_dev_window *w, uint8_t *out, st
 		.from_col = w->from[1],
 	};
 	pthread_mutex_lock(&r->turn);
-	err = r->lost ? GW_ECLOSED : say(r, &m);
-	if (!err)
-		err = hear(r, answer);
-	if (err)
-		r->lost = 1;
-	else
-		err = error_of(answer->err);
+	err = exchange(r, &m, answer);
 	if (!err && out)
 		memcpy(out, r->room.p, w->rows * w->cols * w->width);
 	pthread_mutex_unlock(&r->turn);
@@ -141,6 +148,60 @@ static int reader_gather(void *dev, const struct gw_dev_window *w, const struct 
 	return err;
 }
 
+/* Takes the turn, sends the request and frees it. The answer is in the room until end_batch, which must follow. */
+static int begin_batch(struct reader *r, struct gw_wr *request, size_t *bytes)
+{
+	const struct gw_msg m = {.type = GW_MSG_eng_batch, .u.eng_batch.bytes = request->n};
+	struct gw_m_eng_was_read answer = {0};
+	int err = request->err;
+
+	pthread_mutex_lock(&r->turn);
+	if (!err) {
+		memcpy(r->room.p, request->p, request->n);
+		err = exchange(r, &m, &answer);
+	}
+	gw_wr_free(request);
+	*bytes = answer.bytes;
+	return !err && answer.bytes > r->room.n ? GW_EMALFORMED : err;
+}
+
+static int end_batch(struct reader *r, int err)
+{
+	(void)madvise(r->room.p, r->room.n, MADV_REMOVE);
+	pthread_mutex_unlock(&r->turn);
+	return err;
+}
+
+static int reader_read(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments)
+{
+	struct reader *r = dev;
+	struct gw_wr request;
+	size_t bytes;
+	int err;
+
+	(void)mem, (void)segments;
+	gw_wr_init(&request, r->room.n);
+	gw_remote_ask_read(&request, reads, n);
+	err = begin_batch(r, &request, &bytes);
+	return end_batch(r, err ? err : gw_remote_take_read(r->room.p, bytes, reads, n));
+}
+
+static int reader_decode(void *dev, const struct gw_model *model, struct gw_dev_tile *tiles, uint32_t n,
+			 const struct gw_dev_mem *mem, uint32_t segments, struct gw_list_mem out,
+			 const struct gw_list_header **changes)
+{
+	struct reader *r = dev;
+	struct gw_wr request;
+	size_t bytes;
+	int err;
+
+	(void)mem, (void)segments;
+	gw_wr_init(&request, r->room.n);
+	gw_remote_ask_decode(&request, model, tiles, n);
+	err = begin_batch(r, &request, &bytes);
+	return end_batch(r, err ? err : gw_remote_take_decode(r->room.p, bytes, tiles, n, out, changes));
+}
+
 static int reader_check(void *dev, const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments,
 			struct gw_list_found *found)
 {
@@ -166,7 +227,9 @@ static void reader_close(void *dev)
 }
 
 static const struct gw_device_ops reader_ops = {"engine",      reader_check, reader_write, reader_print,
-						reader_gather, NULL,         reader_close};
+						reader_gather, NULL,         reader_close, NULL,         NULL};
+static const struct gw_device_ops batch_ops = {"engine",      reader_check, reader_write, reader_print, reader_gather,
+					       reader_decode, reader_close, reader_read,  NULL};
 
 void gw_reader_end(const struct gw_device *reader)
 {
@@ -174,30 +237,31 @@ void gw_reader_end(const struct gw_device *reader)
 }
 
 /* The memory that bits come in. */
-static int make_room(struct reader *r, int *fd)
+static int make_room(struct reader *r, uint64_t bytes, int *fd)
 {
 	int err = gw_memfd_new("godwit-read", fd);
 
 	if (err)
 		return err;
-	err = gw_memfd_resize(*fd, ROOM_BYTES);
+	err = gw_memfd_resize(*fd, bytes);
 	if (!err)
 		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
 	if (!err)
-		err = gw_shm_map(*fd, ROOM_BYTES, 0, &r->room);
+		err = gw_shm_map(*fd, bytes, 1, &r->room);
 	if (err)
 		(void)close(*fd);
 	return err;
 }
 
-int gw_reader_new(struct gw_device *out, int fds[2], uint64_t *bytes)
+int gw_reader_new(struct gw_device *out, int batches, int fds[2], uint64_t *bytes)
 {
 	struct reader *r = calloc(1, sizeof *r);
 	int pair[2], err;
 
 	if (!r)
 		return GW_ENOMEM;
-	err = make_room(r, &fds[1]);
+	*bytes = batches ? GW_REMOTE_ROOM_BYTES : ROOM_BYTES;
+	err = make_room(r, *bytes, &fds[1]);
 	if (err)
 		goto err0;
 	err = gw_seq_pair(pair);
@@ -206,8 +270,7 @@ int gw_reader_new(struct gw_device *out, int fds[2], uint64_t *bytes)
 	(void)pthread_mutex_init(&r->turn, NULL);
 	r->fd = pair[0];
 	fds[0] = pair[1];
-	*bytes = ROOM_BYTES;
-	*out = (struct gw_device){&reader_ops, r};
+	*out = (struct gw_device){batches ? &batch_ops : &reader_ops, r};
 	return 0;
 err1:
 	gw_shm_unmap(&r->room);

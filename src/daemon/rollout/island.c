@@ -155,6 +155,7 @@ static int engines_new(struct gw_rollout *i, struct gw_diag *why)
 		.policy = c->cfg->serve_policy,
 		.group = (int)c->cfg->serve_group,
 		.list_max_bytes = UINT64_MAX,
+		.gpu_memory = c->cfg->serve_gpu_memory,
 		.scrub_every_ns = c->cfg->serve_scrub_every,
 		.hooks = {NULL, hook_at, hook_keep, hook_take_bits, hook_give_bits, hook_bits, hook_served, hook_failed,
 			  hook_staged, hook_changed, hook_scrubbed, hook_attempt, hook_forgets},

@@ -106,7 +106,7 @@ const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_
 	uint64_t at = t->tile_at[tile];
 	enum gw_patch_mode mode;
 
-	if (t->companion || gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
+	if (gw_tile_mode(pt, t, tile) != GW_MODE_CODED ||
 	    gw_body_open(pt->p + at, t->tile_at[tile + 1] - at, &mode, payload, bytes, base))
 		return NULL;
 	return pt->model[t->dtype];

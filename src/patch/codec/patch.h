@@ -150,8 +150,8 @@ void gw_tile_decoder_free(struct gw_tile_decoder *d);
 int gw_tile_decode(struct gw_tile_decoder *d, const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 		   const void *old, const struct gw_hot *hot, struct gw_tile_changes *out);
 
-/* For devices that decode themselves: the model and the payload of a tile that is coded and depends on its own old bits
- * alone; NULL where it is not. What comes out is good if gw_body_base of it is *base. */
+/* For devices that decode themselves: the model and the payload of a tile that is coded;
+ * NULL where it is not. What comes out is good if gw_body_base of it is *base. */
 const struct gw_model *gw_tile_coded(const struct gw_patch *pt, const struct gw_patch_tensor *t, uint32_t tile,
 				     const uint8_t **payload, size_t *bytes, uint32_t *base);
 

@@ -50,13 +50,36 @@ struct gw_dev_window {
 	uint64_t from[2];
 };
 
-/* A coded tile (patch/codec/coder.h) whose elements a window without a layout holds, row by row. */
+/* A window whose element (r, c) is element at + r * pitch + c of a tile. */
+struct gw_dev_part {
+	struct gw_dev_window w;
+	uint32_t at, pitch;
+};
+
+/* A coded tile (patch/codec/coder.h) of w.rows * w.cols elements. Without parts, w holds them, row by row. */
 struct gw_dev_tile {
 	struct gw_dev_window w;
 	const uint8_t *payload;
 	size_t bytes;
 	int failed; /* a result */
+	const struct gw_dev_part *parts;
+	uint32_t part_count;
+	const uint64_t *hot; /* as the coder takes it, or NULL */
+	/* The tile was coded against other bits than memory holds: element flip_at[i] is xored with element i of flips. */
+	uint32_t flip_count;
+	const uint32_t *flip_at;
+	const uint8_t *flips;
 };
+
+/* A window's bits, as `gather` gives them; or, if `bits` is NULL, its part of the fingerprint. */
+struct gw_dev_read {
+	struct gw_dev_window w;
+	void *bits;
+	uint64_t lane[2];
+};
+
+/* Callers of `read` and `decode` ask for about this much data at a time, at most. */
+enum { GW_DEV_BATCH_BYTES = 64 << 20 };
 
 struct gw_device_ops {
 	const char *name; /* "cpu", "cuda" */
@@ -83,6 +106,10 @@ struct gw_device_ops {
 		      const struct gw_dev_mem *mem, uint32_t segments, struct gw_list_mem out,
 		      const struct gw_list_header **changes);
 	void (*close)(void *dev);
+	/* Does many prints and gathers with few waits for the device. It is NULL exactly where `decode` is. */
+	int (*read)(void *dev, struct gw_dev_read *reads, size_t n, const struct gw_dev_mem *mem, uint32_t segments);
+	/* Frees the device memory that earlier operations kept. It may be NULL. */
+	void (*rest)(void *dev);
 };
 
 struct gw_device {
@@ -97,6 +124,8 @@ struct gw_device gw_device_cpu_pool(struct gw_pool *pool);
 /* For those who write a row. Both GW_EINVAL: unless the window's width is one of four and all of it lies in its
  * segment; unless all places of the list lie in theirs (or GW_EMALFORMED for an unsound run). */
 int gw_dev_window_check(const struct gw_dev_window *w, const struct gw_dev_mem *mem, uint32_t segments);
+/* GW_EINVAL unless all windows of the tile are in their segments, and all its parts and flips are in the tile. */
+int gw_dev_tile_check(const struct gw_dev_tile *t, const struct gw_dev_mem *mem, uint32_t segments);
 int gw_list_bounds(const struct gw_list_header *list, const struct gw_dev_mem *mem, uint32_t segments);
 
 #endif

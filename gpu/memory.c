@@ -1,0 +1,87 @@
+/*
+ * The device memory that Godwit takes. The engine has usually taken nine tenths of it before, and fails if its next
+ * allocation does. Godwit therefore keeps to a limit, and to half of what would be free without it.
+ */
+#include "base/num.h"
+#include "gpu/cuda.h"
+#include "gpu/inside.h"
+
+/* Freeing waits for the whole device, so work memory up to this size is kept for the next operation. */
+enum { KEPT_BYTES = 4 << 20 };
+
+int gw_cuda_spare(struct gw_cuda *c, uint64_t *bytes)
+{
+	size_t left = 0, all = 0;
+	int err = gw_cuda_error(c->driver.memory_left(&left, &all));
+	uint64_t most = gw_min_u64(c->limit, (left + c->held) / 2);
+
+	*bytes = most > c->held ? most - c->held : 0;
+	return err;
+}
+
+void gw_cuda_room_free(struct gw_cuda *c, struct gw_cuda_room *r)
+{
+	if (r->bytes)
+		(void)c->driver.release(r->at);
+	c->held -= r->bytes;
+	*r = (struct gw_cuda_room){0, 0};
+}
+
+int gw_cuda_room(struct gw_cuda *c, struct gw_cuda_room *r, uint64_t least, uint64_t wanted)
+{
+	uint64_t bytes;
+	int err;
+
+	wanted = gw_max_u64(wanted, least);
+	if (r->bytes >= wanted)
+		return 0;
+	gw_cuda_room_free(c, r);
+	err = gw_cuda_spare(c, &bytes);
+	if (err || bytes < least)
+		return err ? err : GW_ENOMEM;
+	/* The driver's free memory may be in pieces, or the engine may have taken it meanwhile. */
+	for (bytes = gw_min_u64(bytes, wanted);; bytes = gw_max_u64(bytes / 2, least)) {
+		err = gw_cuda_error(c->driver.alloc(&r->at, bytes));
+		if (err != GW_ENOMEM || bytes == least)
+			break;
+	}
+	r->bytes = err ? 0 : bytes;
+	c->held += r->bytes;
+	return err;
+}
+
+int gw_cuda_work(struct gw_cuda *c, uint64_t least, uint64_t wanted)
+{
+	int err = gw_cuda_room(c, &c->work, least, wanted);
+
+	if (err != GW_ENOMEM || !c->lists.on_device.bytes)
+		return err;
+	gw_cuda_lists_free(c);
+	return gw_cuda_room(c, &c->work, least, wanted);
+}
+
+void gw_cuda_work_done(struct gw_cuda *c)
+{
+	if (c->work.bytes > KEPT_BYTES)
+		gw_cuda_room_free(c, &c->work);
+}
+
+void gw_cuda_rest(void *dev)
+{
+	struct gw_cuda *c = dev;
+
+	if (gw_cuda_enter(c))
+		return;
+	gw_cuda_lists_free(c);
+	gw_cuda_room_free(c, &c->work);
+	gw_cuda_leave(c);
+}
+
+void gw_cuda_limit(struct gw_device dev, uint64_t bytes)
+{
+	struct gw_cuda *c = dev.dev;
+
+	pthread_mutex_lock(&c->turn);
+	c->limit = bytes ? bytes : GW_CUDA_LIMIT;
+	pthread_mutex_unlock(&c->turn);
+}

@@ -1,0 +1,289 @@
+#include "engine/remote.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/arena.h"
+#include "base/num.h"
+#include "patch/codec/coder.h"
+#include "weights/dtype.h"
+
+enum { READ = 1, DECODE = 2, WINDOW_FIELDS = 13, LANE_BYTES = 16 };
+
+static uint64_t answer_bytes(const struct gw_dev_window *w, int bits)
+{
+	return bits ? w->rows * w->cols * w->width : LANE_BYTES;
+}
+
+static uint64_t hot_bytes(const struct gw_dev_window *w)
+{
+	return gw_div_up(w->rows * w->cols, 64) * sizeof(uint64_t);
+}
+
+static size_t flags_bytes(uint32_t tiles)
+{
+	return gw_div_up(tiles, 8) * 8;
+}
+
+/* --- the daemon's side --- */
+
+static void put_window(struct gw_wr *out, const struct gw_dev_window *w)
+{
+	const uint64_t fields[WINDOW_FIELDS] = {w->segment,
+						w->width,
+						w->base,
+						w->row_pitch,
+						w->col_pitch,
+						w->rows,
+						w->cols,
+						w->row0,
+						w->col0,
+						w->tensor_cols,
+						w->layout ? w->layout->number : 0,
+						w->from[0],
+						w->from[1]};
+
+	for (int i = 0; i < WINDOW_FIELDS; i++)
+		gw_wr_varint(out, fields[i]);
+}
+
+void gw_remote_ask_read(struct gw_wr *w, const struct gw_dev_read *reads, size_t n)
+{
+	gw_wr_u8(w, READ);
+	gw_wr_varint(w, n);
+	for (size_t i = 0; i < n; i++) {
+		put_window(w, &reads[i].w);
+		gw_wr_u8(w, reads[i].bits != NULL);
+	}
+}
+
+int gw_remote_take_read(const uint8_t *answer, size_t bytes, struct gw_dev_read *reads, size_t n)
+{
+	struct gw_rd r;
+
+	gw_rd_init(&r, answer, bytes);
+	for (size_t i = 0; i < n; i++) {
+		if (reads[i].bits)
+			gw_rd_copy(&r, reads[i].bits, answer_bytes(&reads[i].w, 1));
+		for (int k = 0; k < 2; k++)
+			reads[i].lane[k] = reads[i].bits ? 0 : gw_rd_u64(&r);
+	}
+	return gw_rd_end(&r);
+}
+
+static void put_tile(struct gw_wr *w, const struct gw_dev_tile *t)
+{
+	put_window(w, &t->w);
+	gw_wr_varint(w, t->part_count);
+	for (uint32_t i = 0; i < t->part_count; i++) {
+		put_window(w, &t->parts[i].w);
+		gw_wr_u32(w, t->parts[i].at);
+		gw_wr_u32(w, t->parts[i].pitch);
+	}
+	gw_wr_varint(w, t->flip_count);
+	gw_wr_bytes(w, t->flip_at, t->flip_count * sizeof *t->flip_at);
+	gw_wr_bytes(w, t->flips, (size_t)t->flip_count * t->w.width);
+	gw_wr_u8(w, t->hot != NULL);
+	gw_wr_bytes(w, t->hot, t->hot ? hot_bytes(&t->w) : 0);
+	gw_wr_varint(w, t->bytes);
+	gw_wr_bytes(w, t->payload, t->bytes);
+}
+
+void gw_remote_ask_decode(struct gw_wr *w, const struct gw_model *model, const struct gw_dev_tile *tiles, uint32_t n)
+{
+	gw_wr_u8(w, DECODE);
+	gw_model_write(model, w);
+	gw_wr_varint(w, n);
+	for (uint32_t i = 0; i < n; i++)
+		put_tile(w, &tiles[i]);
+}
+
+int gw_remote_take_decode(const uint8_t *answer, size_t bytes, struct gw_dev_tile *tiles, uint32_t n,
+			  struct gw_list_mem out, const struct gw_list_header **changes)
+{
+	struct gw_list_header *h;
+
+	if (bytes < flags_bytes(n) + sizeof *h)
+		return GW_ETRUNC;
+	bytes -= flags_bytes(n);
+	h = out.grow(out.ctx, bytes);
+	if (!h)
+		return GW_ENOMEM;
+	memcpy(h, answer + flags_bytes(n), bytes);
+	if (h->bytes != bytes || h->run_count > bytes / sizeof(struct gw_list_run))
+		return GW_EMALFORMED;
+	for (uint32_t i = 0; i < n; i++)
+		tiles[i].failed = answer[i] != 0;
+	*changes = h;
+	return 0;
+}
+
+/* --- the engine's side --- */
+
+struct answering {
+	const struct gw_remote_device *d;
+	struct gw_rd r;
+	struct gw_arena arena; /* Everything is copied there, because the answer overwrites the request. */
+	uint8_t *room;
+	size_t room_bytes;
+	uint64_t bytes; /* of the answer */
+};
+
+static void *allocate(struct answering *a, uint64_t count, size_t size)
+{
+	void *p = a->r.err ? NULL : gw_arena_array(&a->arena, count, size);
+
+	if (!p)
+		gw_rd_fail(&a->r, GW_ENOMEM);
+	return p;
+}
+
+/* A number of things, each of which takes at least so many bytes of the request. */
+static uint32_t take_count(struct answering *a, size_t least)
+{
+	uint64_t n = gw_rd_varint(&a->r);
+
+	if (n > gw_min_u64(gw_rd_left(&a->r) / least, UINT32_MAX))
+		gw_rd_fail(&a->r, GW_ETRUNC);
+	return a->r.err ? 0 : (uint32_t)n;
+}
+
+static const void *take_bytes(struct answering *a, uint64_t n)
+{
+	const uint8_t *from = gw_rd_bytes(&a->r, n);
+	void *to = allocate(a, n, 1);
+
+	return to && from ? memcpy(to, from, n) : NULL;
+}
+
+static struct gw_dev_window take_window(struct answering *a)
+{
+	uint64_t f[WINDOW_FIELDS];
+
+	for (int i = 0; i < WINDOW_FIELDS; i++)
+		f[i] = gw_rd_varint(&a->r);
+	if (f[0] > UINT32_MAX || f[1] > 8 || f[10] > a->d->layout_count)
+		gw_rd_fail(&a->r, GW_EINVAL);
+	if (a->r.err)
+		return (struct gw_dev_window){0};
+	return (struct gw_dev_window){.segment = (uint32_t)f[0],
+				      .width = (unsigned)f[1],
+				      .base = f[2],
+				      .row_pitch = f[3],
+				      .col_pitch = f[4],
+				      .rows = f[5],
+				      .cols = f[6],
+				      .row0 = f[7],
+				      .col0 = f[8],
+				      .tensor_cols = f[9],
+				      .layout = f[10] ? a->d->layouts[f[10] - 1] : NULL,
+				      .from = {f[11], f[12]}};
+}
+
+static int answer_read(struct answering *a)
+{
+	const struct gw_remote_device *d = a->d;
+	uint32_t n = take_count(a, WINDOW_FIELDS);
+	struct gw_dev_read *reads = allocate(a, n, sizeof *reads);
+	uint8_t *at = a->room;
+	int err;
+
+	for (uint32_t i = 0; !a->r.err && i < n; i++) {
+		reads[i].w = take_window(a);
+		reads[i].bits = gw_rd_u8(&a->r) ? a->room + a->bytes : NULL;
+		if (gw_dev_window_check(&reads[i].w, d->mem, d->segments) ||
+		    answer_bytes(&reads[i].w, reads[i].bits != NULL) > a->room_bytes - a->bytes)
+			return GW_EINVAL;
+		a->bytes += answer_bytes(&reads[i].w, reads[i].bits != NULL);
+	}
+	err = gw_rd_end(&a->r);
+	if (!err)
+		err = d->dev.ops->read(d->dev.dev, reads, n, d->mem, d->segments);
+	for (uint32_t i = 0; !err && i < n; i++) {
+		if (!reads[i].bits)
+			memcpy(at, reads[i].lane, LANE_BYTES);
+		at += answer_bytes(&reads[i].w, reads[i].bits != NULL);
+	}
+	return err;
+}
+
+static void take_tile(struct answering *a, struct gw_dev_tile *t)
+{
+	struct gw_dev_part *parts;
+
+	t->w = take_window(a);
+	t->part_count = take_count(a, WINDOW_FIELDS);
+	t->parts = parts = allocate(a, t->part_count, sizeof *parts);
+	for (uint32_t i = 0; !a->r.err && i < t->part_count; i++) {
+		parts[i].w = take_window(a);
+		parts[i].at = gw_rd_u32(&a->r);
+		parts[i].pitch = gw_rd_u32(&a->r);
+	}
+	t->flip_count = take_count(a, sizeof *t->flip_at);
+	t->flip_at = take_bytes(a, t->flip_count * sizeof *t->flip_at);
+	t->flips = take_bytes(a, (uint64_t)t->flip_count * t->w.width);
+	t->hot = gw_rd_u8(&a->r) ? take_bytes(a, hot_bytes(&t->w)) : NULL;
+	t->bytes = take_count(a, 1);
+	t->payload = take_bytes(a, t->bytes);
+}
+
+static void *grow_in_room(void *ctx, size_t n)
+{
+	struct answering *a = ctx;
+
+	return n <= a->room_bytes - a->bytes ? a->room + a->bytes : NULL;
+}
+
+static int decode_with(struct answering *a, const struct gw_model *model)
+{
+	const struct gw_remote_device *d = a->d;
+	uint32_t n = take_count(a, WINDOW_FIELDS);
+	struct gw_dev_tile *tiles = allocate(a, n, sizeof *tiles);
+	const struct gw_list_header *changes;
+	int err;
+
+	for (uint32_t i = 0; !a->r.err && i < n; i++)
+		take_tile(a, &tiles[i]);
+	a->bytes = flags_bytes(n);
+	err = gw_rd_end(&a->r);
+	if (!err)
+		err = d->dev.ops->decode(d->dev.dev, model, tiles, n, d->mem, d->segments,
+					 (struct gw_list_mem){a, grow_in_room}, &changes);
+	if (err)
+		return err;
+	memset(a->room, 0, a->bytes);
+	for (uint32_t i = 0; i < n; i++)
+		a->room[i] = tiles[i].failed != 0;
+	a->bytes += changes->bytes;
+	return 0;
+}
+
+static int answer_decode(struct answering *a)
+{
+	const enum gw_dtype dtype = (enum gw_dtype)gw_rd_u8(&a->r);
+	struct gw_model *model = NULL;
+	int err = gw_dtype_width(dtype) ? gw_model_read(&model, dtype, &a->r) : GW_EINVAL;
+
+	if (!err)
+		err = decode_with(a, model);
+	gw_model_free(model);
+	return err;
+}
+
+int gw_remote_answer(const struct gw_remote_device *d, uint8_t *room, size_t room_bytes, uint64_t *bytes)
+{
+	struct answering a = {.d = d, .room_bytes = room_bytes};
+	uint8_t kind;
+	int err;
+
+	if (*bytes > room_bytes || !d->dev.ops->read)
+		return GW_EINVAL;
+	a.room = room;
+	gw_rd_init(&a.r, room, *bytes);
+	gw_arena_init(&a.arena, 32 * *bytes + 4096);
+	kind = gw_rd_u8(&a.r);
+	err = kind == READ ? answer_read(&a) : kind == DECODE ? answer_decode(&a) : GW_EINVAL;
+	gw_arena_reset(&a.arena);
+	*bytes = err ? 0 : a.bytes;
+	return err;
+}

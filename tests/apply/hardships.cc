@@ -1,0 +1,240 @@
+/*
+ * The CUDA backend under what a real device may do to it: little memory, failing allocations, a sticky fault, a graph
+ * that is being captured, and a list that changes after it was checked.
+ */
+#define GW_EMU_UNCHECKED
+#include "driver.h"
+
+extern "C" {
+#include "gpu/cuda.h"
+#include "gpu/inside.h"
+#include "lists.h"
+}
+
+#define CHECK(truth)                                                                                                   \
+	do {                                                                                                           \
+		if (!(truth)) {                                                                                        \
+			(void)fprintf(stderr, "line %d: %s\n", __LINE__, #truth);                                      \
+			abort();                                                                                       \
+		}                                                                                                      \
+	} while (0)
+
+enum { RECORDS = 60000, SMALL_LIMIT = 140000, OWN_BYTES = 20000 /* keys and results */ };
+
+static const struct gw_cu_driver driver = fake_driver();
+
+static int open_gpu(struct gw_device *dev, uint64_t limit)
+{
+	int err = gw_device_cuda_with(dev, &driver, "image", 0, nullptr);
+
+	if (!err)
+		gw_cuda_limit(*dev, limit);
+	return err;
+}
+
+static void close_gpu(struct gw_device dev)
+{
+	dev.ops->close(dev.dev);
+	CHECK(!fake_memory() && fake.pinned.empty() && !fake.contexts && !fake.modules && !depth && !capture_mode);
+}
+
+static bool holds(const struct lists *l, int new_bits)
+{
+	struct gw_list_found found;
+
+	CHECK(!gw_device_cpu().ops->check(nullptr, l->h, l->mem, LISTS_SEGMENTS, &found));
+	return (new_bits ? found.new_n : found.old_n) == l->n;
+}
+
+static int write_list(struct gw_device dev, const struct lists *l, int to_new)
+{
+	struct gw_list_found found;
+	int err = dev.ops->write(dev.dev, l->h, l->mem, LISTS_SEGMENTS, to_new, &found);
+
+	CHECK(err || (holds(l, to_new) && (to_new ? found.new_n : found.old_n) == l->n));
+	return err;
+}
+
+static int read_segment(struct gw_device dev, const struct lists *l)
+{
+	std::vector<uint8_t> bits(std::min<uint64_t>(l->mem[0].bytes, 200000));
+	struct gw_dev_window w = {};
+
+	w.width = 1;
+	w.rows = w.col_pitch = 1;
+	w.cols = w.tensor_cols = w.row_pitch = bits.size();
+	int err = dev.ops->gather(dev.dev, &w, l->mem, LISTS_SEGMENTS, bits.data());
+
+	CHECK(err || !memcmp(bits.data(), (const void *)l->mem[0].addr, bits.size()));
+	return err;
+}
+
+static void the_driver_sees_a_refilled_buffer()
+{
+	static uint8_t buffer[64];
+	gw_cu_stream on;
+	gw_cu_ptr to;
+
+	CHECK(!driver.context_push((gw_cu_context)10) && !driver.alloc(&to, sizeof buffer));
+	CHECK(!driver.stream_new(&on, 1) && !driver.host_register(buffer, sizeof buffer, 0));
+	fake.bears_misuse = true;
+	CHECK(!driver.to_device(to, buffer, sizeof buffer, on));
+	buffer[63] = 1;
+	CHECK(!driver.stream_wait(on) && fake.misuse && strstr(fake.misuse, "pending"));
+	fake.bears_misuse = false;
+	CHECK(!driver.host_unregister(buffer) && !driver.stream_free(on) && !driver.release(to));
+	CHECK(!driver.context_pop(nullptr));
+}
+
+static void a_long_list_is_streamed(const struct lists *l)
+{
+	struct gw_device dev;
+
+	CHECK(l->h->bytes > 3ull * SMALL_LIMIT);
+	for (int round = 0; round < 4; round++) {
+		const bool by_limit = round % 2;
+
+		fake.is_eager = round >= 2;
+		fake.memory_bytes = by_limit ? 1 << 30 : OWN_BYTES + 2 * SMALL_LIMIT;
+		fake.most_used = fake.overlaps = 0;
+		CHECK(!open_gpu(&dev, by_limit ? SMALL_LIMIT : 0));
+		const size_t own = fake.used;
+
+		CHECK(!write_list(dev, l, 1) && !fake.pinned.empty() && !write_list(dev, l, 0));
+		CHECK(fake.is_eager || fake.overlaps);
+		CHECK(!read_segment(dev, l) && !write_list(dev, l, 1) && !write_list(dev, l, 0));
+		CHECK(fake.most_used - own <= (by_limit ? (size_t)SMALL_LIMIT : (fake.memory_bytes - own) / 2));
+		dev.ops->rest(dev.dev);
+		CHECK(fake.used == own && fake.pinned.empty());
+		close_gpu(dev);
+	}
+	fake.is_eager = false;
+}
+
+static void a_list_that_was_shown_costs_no_copy(const struct lists *l)
+{
+	struct gw_list_found found;
+	struct gw_device dev;
+
+	CHECK(!open_gpu(&dev, 0) && !dev.ops->check(dev.dev, l->h, l->mem, LISTS_SEGMENTS, &found));
+	CHECK(!read_segment(dev, l));
+	const uint64_t before = counted()->to_device;
+
+	fake.failing_allocation = 1;
+	CHECK(!write_list(dev, l, 1) && !write_list(dev, l, 0));
+	CHECK(fake.failing_allocation == 1 && counted()->to_device - before < 1000);
+	fake.failing_allocation = 0;
+	close_gpu(dev);
+}
+
+static void any_allocation_may_fail(const struct lists *l, uint64_t limit)
+{
+	int failures = 0;
+
+	for (int nth = 1; !fake.failing_allocation; nth++) {
+		struct gw_device dev;
+
+		fake.failing_allocation = nth;
+		int err = open_gpu(&dev, limit);
+
+		failures += err != 0;
+		CHECK(!err || (err == GW_ENOMEM && !fake_memory() && !open_gpu(&dev, limit)));
+		err = write_list(dev, l, 1);
+		failures += err != 0;
+		CHECK(!err || (err == GW_ENOMEM && holds(l, 0) && !write_list(dev, l, 1)));
+		CHECK(!write_list(dev, l, 0));
+		err = read_segment(dev, l);
+		CHECK(!err || (err == GW_ENOMEM && !read_segment(dev, l)));
+		close_gpu(dev);
+	}
+	fake.failing_allocation = 0;
+	CHECK(failures >= 5);
+}
+
+static void a_fault_is_sticky(const struct lists *l)
+{
+	for (int nth = 1; nth <= 7; nth += 2) {
+		struct gw_device dev;
+
+		CHECK(!open_gpu(&dev, SMALL_LIMIT));
+		fake.faulting_kernel = nth;
+		CHECK(write_list(dev, l, 1) == GW_EDEVICE);
+		CHECK(write_list(dev, l, 0) == GW_EDEVICE && read_segment(dev, l) == GW_EDEVICE);
+		close_gpu(dev);
+		CHECK(!open_gpu(&dev, SMALL_LIMIT) && !write_list(dev, l, 0));
+		close_gpu(dev);
+	}
+}
+
+static void a_capture_is_not_disturbed(const struct lists *l)
+{
+	struct gw_device dev;
+
+	fake.is_capturing = true;
+	CHECK(!open_gpu(&dev, 0) && !read_segment(dev, l));
+	close_gpu(dev);
+	fake.is_capturing = false;
+}
+
+/* The segments are parts of one buffer, so that a store outside them changes a byte that is compared. */
+static void a_changed_list_stays_inside(uint64_t seed, uint64_t limit)
+{
+	enum { MARGIN = 1 << 20, FILLER = 0x5a };
+	std::vector<uint8_t> memory[LISTS_SEGMENTS];
+	struct gw_dev_mem mem[LISTS_SEGMENTS];
+	std::mt19937_64 random(seed);
+	struct gw_list_found found;
+	struct gw_device dev;
+	uint64_t refused = 0;
+	struct lists l;
+
+	lists_make(&l, seed, RECORDS);
+	for (int i = 0; i < LISTS_SEGMENTS; i++) {
+		memory[i].assign(l.mem[i].bytes + 2ull * MARGIN, FILLER);
+		mem[i] = {(uintptr_t)memory[i].data() + MARGIN, l.mem[i].bytes};
+	}
+	CHECK(!open_gpu(&dev, limit) && !dev.ops->check(dev.dev, l.h, mem, LISTS_SEGMENTS, &found));
+	const struct gw_cuda_lists *placed = &((struct gw_cuda *)dev.dev)->lists;
+	uint8_t *list = placed->pinned ? (uint8_t *)l.h : (uint8_t *)placed->on_device.at;
+	const std::vector<uint8_t> sound(list, list + l.h->bytes);
+
+	for (int round = 0; round < 24; round++) {
+		const uint64_t from = round % 2 ? l.h->runs_at : sizeof *l.h;
+
+		std::copy(sound.begin(), sound.end(), list);
+		for (uint64_t k = round % 2 ? 1u + (unsigned)round : 5000; k; k--)
+			list[from + random() % ((round % 2 ? l.h->bytes : l.h->runs_at) - from)] = (uint8_t)random();
+		int err = dev.ops->write(dev.dev, l.h, mem, LISTS_SEGMENTS, 1, &found);
+
+		CHECK(!err || err == GW_EMALFORMED);
+		refused += err || found.neither_n;
+	}
+	for (const std::vector<uint8_t> &m : memory)
+		CHECK(std::count(m.begin(), m.begin() + MARGIN, FILLER) +
+			      std::count(m.end() - MARGIN, m.end(), FILLER) ==
+		      2L * MARGIN);
+	CHECK(refused > 12);
+	close_gpu(dev);
+	lists_free(&l);
+}
+
+int main()
+{
+	const char *s = getenv("SEED");
+	uint64_t seed = s ? strtoull(s, nullptr, 0) : 20261226;
+	struct lists l;
+
+	printf("SEED=%llu\n", (unsigned long long)seed);
+	lists_make(&l, seed, RECORDS);
+	the_driver_sees_a_refilled_buffer();
+	a_long_list_is_streamed(&l);
+	a_list_that_was_shown_costs_no_copy(&l);
+	a_fault_is_sticky(&l);
+	a_capture_is_not_disturbed(&l);
+	for (uint64_t limit : {0, (int)SMALL_LIMIT}) {
+		any_allocation_may_fail(&l, limit);
+		a_changed_list_stays_inside(seed, limit);
+	}
+	lists_free(&l);
+	return 0;
+}
