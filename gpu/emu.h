@@ -17,13 +17,15 @@
  * operations. The CUDA C++ Programming Guide (synchronization functions, warp shuffles, memory alignment) is the source
  * of the rules.
  *
- * With GW_EMU_UNCHECKED accesses are not watched, which takes a tenth of the time: for tests of what uses the kernels.
+ * With GW_EMU_UNCHECKED accesses are not watched and threads are not shuffled, which is many times faster. It is for tests
+ * of what uses the kernels.
  *
  * One launch at a time a process.
  */
 #ifndef GW_GPU_EMU_H
 #define GW_GPU_EMU_H
 
+#include <algorithm>
 #include <csetjmp>
 #include <cstdarg>
 #include <cstdint>
@@ -70,6 +72,12 @@ namespace emu
 {
 
 enum { WARP = 32, STACK = 256 << 10, GUARD = 4096 };
+
+#ifdef GW_EMU_UNCHECKED
+constexpr bool CHECKED = false;
+#else
+constexpr bool CHECKED = true;
+#endif
 
 [[noreturn, gnu::format(printf, 1, 2)]] static inline void die(const char *fmt, ...)
 {
@@ -128,7 +136,7 @@ struct range {
 
 struct machine {
 	dim3 grid{}, block{}, at{}; /* at: the block that runs */
-	std::vector<fiber> fibers;
+	std::vector<fiber *> fibers;
 	std::vector<warp> warps;
 	meeting barrier;
 	uint64_t block_phase = 0, progress = 0;
@@ -180,8 +188,8 @@ static inline warp &my_warp()
 	return the()->warps[self().thread / WARP];
 }
 
-#ifdef EMU_ASAN
-/* The address sanitizer adds system calls to _longjmp and swapcontext, and they take most of a kernel's time. */
+#if defined(EMU_ASAN) || defined(__x86_64__)
+/* _longjmp takes most of a kernel's time, and the address sanitizer adds system calls to it. */
 #define EMU_SAVE(place) __builtin_setjmp((void **)(place))
 [[gnu::noinline, gnu::noipa, gnu::no_sanitize_address]] static void jump(jmp_buf place)
 {
@@ -196,18 +204,18 @@ static inline void jump(jmp_buf place)
 #endif
 
 /* Fibers. A sanitizer is told of every change of stack. */
-static inline void to_scheduler([[maybe_unused]] bool last)
+static inline void to_scheduler()
 {
 	machine &m = *the();
 	fiber &f = self();
 
 #ifdef EMU_ASAN
-	__sanitizer_start_switch_fiber(last ? nullptr : &f.fake_stack, m.scheduler_stack, m.scheduler_bytes);
+	__sanitizer_start_switch_fiber(&f.fake_stack, m.scheduler_stack, m.scheduler_bytes);
 #endif
 	if (!EMU_SAVE(f.place))
 		jump(m.scheduler_place);
 #ifdef EMU_ASAN
-	__sanitizer_finish_switch_fiber(f.fake_stack, &m.scheduler_stack, &m.scheduler_bytes);
+	__sanitizer_finish_switch_fiber(f.fake_stack, &the()->scheduler_stack, &the()->scheduler_bytes);
 #endif
 }
 
@@ -230,22 +238,24 @@ static inline void to_fiber(fiber &f)
 #endif
 }
 
+/* A fiber serves every block of every launch, because making one takes system calls. */
 static inline void enter()
 {
-	machine &m = *the();
-
 #ifdef EMU_ASAN
-	__sanitizer_finish_switch_fiber(nullptr, &m.scheduler_stack, &m.scheduler_bytes);
+	__sanitizer_finish_switch_fiber(nullptr, &the()->scheduler_stack, &the()->scheduler_bytes);
 #endif
-	(*m.kernel)();
-	if (m.barrier.arrived)
-		die("block %u: thread %u ends, while others wait at the barrier of line %u", m.at.x, self().thread,
-		    m.barrier.line);
-	self().done = true;
-	m.live--;
-	m.progress++;
-	to_scheduler(true);
-	abort(); /* a fiber that is done never runs again */
+	for (;;) {
+		machine &m = *the();
+
+		(*m.kernel)();
+		if (m.barrier.arrived)
+			die("block %u: thread %u ends, while others wait at the barrier of line %u", m.at.x,
+			    self().thread, m.barrier.line);
+		self().done = true;
+		m.live--;
+		m.progress++;
+		to_scheduler();
+	}
 }
 
 /* Runs others until `m` has moved on. */
@@ -256,7 +266,7 @@ static inline void wait_for(const meeting &m, uint64_t generation)
 	f.waits_for = m.what;
 	f.line = m.line;
 	while (m.generation == generation)
-		to_scheduler(false);
+		to_scheduler();
 	f.waits_for = nullptr;
 }
 
@@ -289,7 +299,7 @@ static inline void sync_block(unsigned line)
 static inline void meet(warp &w, uint32_t mask)
 {
 	w.phase++;
-	for (unsigned i = 0; i < WARP; i++)
+	for (unsigned i = 0; CHECKED && i < WARP; i++)
 		for (unsigned k = 0; k < WARP; k++)
 			if (mask >> i & mask >> k & 1)
 				w.met[i][k] = w.phase;
@@ -416,17 +426,32 @@ static inline void touch(const volatile void *p, size_t bytes, access how)
 #endif
 }
 
+static inline void make_fiber(fiber &f, unsigned thread)
+{
+	void *p = mmap(nullptr, STACK + GUARD, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+
+	if (p == MAP_FAILED || mprotect(p, GUARD, PROT_NONE))
+		die("no memory for a stack");
+	f.stack = (uint8_t *)p;
+	f.thread = thread;
+	getcontext(&f.context);
+	f.context.uc_stack.ss_sp = f.stack + GUARD;
+	f.context.uc_stack.ss_size = STACK - thread % WARP * 128; /* The tops fall into different sets of the cache. */
+	f.context.uc_link = nullptr;
+	makecontext(&f.context, enter, 0);
+}
+
 static inline void make_fibers(machine &m, unsigned n)
 {
-	m.fibers.resize(n);
+	static fiber all[1024];
+
+	if (n > sizeof all / sizeof *all)
+		die("a block has %u threads", n);
 	m.warps.resize((n + WARP - 1) / WARP);
 	for (unsigned i = 0; i < n; i++) {
-		void *p = mmap(nullptr, STACK + GUARD, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-
-		if (p == MAP_FAILED || mprotect(p, GUARD, PROT_NONE))
-			die("no memory for %u stacks", n);
-		m.fibers[i].stack = (uint8_t *)p;
-		m.fibers[i].thread = i;
+		if (!all[i].stack)
+			make_fiber(all[i], i);
+		m.fibers.push_back(&all[i]);
 	}
 }
 
@@ -442,7 +467,7 @@ static inline void fresh_shared(machine &m)
 
 static inline void run_block(machine &m, std::mt19937_64 &order)
 {
-	std::vector<fiber *> turn;
+	std::vector<fiber *> turn = m.fibers;
 
 	fresh_shared(m);
 	m.live = (unsigned)m.fibers.size();
@@ -450,31 +475,21 @@ static inline void run_block(machine &m, std::mt19937_64 &order)
 	m.barrier = meeting();
 	for (warp &w : m.warps)
 		w = warp();
-	for (fiber &f : m.fibers) {
-		f.done = f.begun = false;
-		getcontext(&f.context);
-		f.context.uc_stack.ss_sp = f.stack + GUARD;
-		f.context.uc_stack.ss_size = STACK;
-		f.context.uc_link = nullptr;
-		makecontext(&f.context, enter, 0);
-		turn.push_back(&f);
-	}
+	for (fiber *f : m.fibers)
+		f->done = false;
 	while (m.live) {
 		uint64_t before = m.progress;
 
 		/* std::shuffle differs between libraries; seeds should replay everywhere. */
-		for (size_t i = turn.size(); i > 1; i--)
+		for (size_t i = turn.size(); CHECKED && i > 1; i--)
 			std::swap(turn[i - 1], turn[order() % i]);
 		for (fiber *f : turn)
-			if (!f->done)
-				to_fiber(*f);
-		if (m.progress != before)
-			continue;
-		for (fiber &f : m.fibers)
-			if (!f.done)
-				die("block %u: thread %u waits for ever at %s of line %u: not all threads that it "
-				    "waits for get there",
-				    m.at.x, f.thread, f.waits_for, f.line);
+			to_fiber(*f);
+		turn.erase(std::remove_if(turn.begin(), turn.end(), [](const fiber *f) { return f->done; }), turn.end());
+		if (m.progress == before)
+			die("block %u: thread %u waits for ever at %s of line %u: not all threads that it "
+			    "waits for get there",
+			    m.at.x, turn[0]->thread, turn[0]->waits_for, turn[0]->line);
 	}
 }
 
@@ -495,8 +510,6 @@ static inline void launch(unsigned grid, unsigned block, uint64_t seed, const st
 		m.at = {i, 0, 0};
 		run_block(m, order);
 	}
-	for (fiber &f : m.fibers)
-		munmap(f.stack, STACK + GUARD);
 	the() = nullptr;
 }
 

@@ -67,9 +67,9 @@ tests_bench_gpu_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.
 bench-gpu: tests/bench/gpu$(EXEEXT)
 	tests/bench/gpu$(EXEEXT)
 
-EXTRA_DIST += tests/bench/gpu_traffic.py
+SCRIPT_TESTS += tests/bench/gpu_traffic.py
 bench-gpu-traffic: all tests/apply/libcuda.la
-	@top_builddir='$(top_builddir)' EXPERTS="$${EXPERTS:-2 16}" $(top_srcdir)/tests/bench/gpu_traffic.py
+	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 8}" $(top_srcdir)/tests/bench/gpu_traffic.py
 
 noinst_PROGRAMS += tests/bench/fingerprint
 tests_bench_fingerprint_SOURCES = tests/bench/fingerprint.c tests/bench/ceiling.c tests/bench/ceiling.h \

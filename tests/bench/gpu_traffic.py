@@ -4,10 +4,11 @@
 A real daemon and eight ranks of libgodwit hold a model with the layout of Qwen3-235B-A22B at TP 8. Its tensors have the
 least size at which a patch cuts them into slices, as it does the real ones. q, k and v are fused, the four key-value
 heads are replicated, o_proj and down_proj are sharded by columns, and the experts are stacked. The three layers differ
-in how the checkpoint and the engine keep the experts. The run fails if more than 3 times the staged lists comes to the
+in how the checkpoint and the engine keep the experts, and only the first has attention. The run fails if more than 3 times the staged lists comes to the
 host, if the waits depend on the number of experts, or if a commit leaves GPU memory allocated.
 
-    EXPERTS="1 3"    the numbers of experts in a layer that are compared
+    EXPERTS="1 2"    the numbers of experts in a layer that are compared
+    BOTH=1           also lets the daemon open the GPU memory, besides the engine's own process doing the work
 """
 
 import ctypes
@@ -17,6 +18,7 @@ import struct
 import sys
 import tempfile
 import threading
+import time
 from collections import namedtuple
 from pathlib import Path
 
@@ -47,9 +49,9 @@ Part = namedtuple("Part", "name row0 rows col0 cols")
 def shapes(experts):
     out = {"model.embed_tokens.weight": (INNER, HIDDEN), "model.norm.weight": (HIDDEN,)}
     for i, kind in enumerate(LAYERS):
-        layer = {f"self_attn.{x}_proj.weight": (INNER, HIDDEN) for x in "qkv"}
-        layer |= {"self_attn.o_proj.weight": (HIDDEN, INNER), "input_layernorm.weight": (HIDDEN,),
-                  "mlp.gate.weight": (experts, HIDDEN)}
+        layer = {"input_layernorm.weight": (HIDDEN,), "mlp.gate.weight": (experts, HIDDEN)}
+        if not i:
+            layer |= {f"self_attn.{x}_proj.weight": (HIDDEN, INNER) if x == "o" else (INNER, HIDDEN) for x in "qkvo"}
         if kind == LAYERS[1]:
             layer |= {"mlp.experts.gate_up_proj": (experts, 2 * INNER, HIDDEN), "mlp.experts.down_proj": (experts, HIDDEN, INNER)}
         for e in range(0 if kind == LAYERS[1] else experts):
@@ -70,8 +72,9 @@ def buffers(experts, rank):
     yield Buffer([Part("model.norm.weight", 0, 1, 0, HIDDEN)])
     for i, kind in enumerate(LAYERS):
         at = f"model.layers.{i}"
-        yield Buffer([rows(f"{at}.self_attn.{x}_proj.weight", 0, RANKS if x == "q" else KV_HEADS) for x in "qkv"])
-        yield Buffer([columns(f"{at}.self_attn.o_proj.weight")])
+        if not i:
+            yield Buffer([rows(f"{at}.self_attn.{x}_proj.weight", 0, RANKS if x == "q" else KV_HEADS) for x in "qkv"])
+            yield Buffer([columns(f"{at}.self_attn.o_proj.weight")])
         yield Buffer([Part(f"{at}.input_layernorm.weight", 0, 1, 0, HIDDEN)])
         yield Buffer([Part(f"{at}.mlp.gate.weight", 0, experts, 0, HIDDEN)])
         at += ".mlp.experts"
@@ -161,9 +164,16 @@ class Meter:
     def now(self):
         return Counts(*map(int, self.counters))
 
+    def settle(self):
+        """Waits until nothing is counted any more: an engine copies its list after it has answered."""
+        last = None
+        while last != (last := self.now()):
+            time.sleep(0.5)
+
     def during(self, action, *args):
         before = self.now()
         action(*args)
+        self.settle()
         return Counts(*(a - b for a, b in zip(self.now(), before)))
 
 
@@ -214,11 +224,11 @@ def main():
         meter, waits = Meter(Path(work, "counts")), {}
         cuda, context = ctypes.CDLL(str(BUILD / "tests/apply/.libs/libcuda.so.1")), ctypes.c_void_p()
         assert not cuda.cuDevicePrimaryCtxRetain(ctypes.byref(context), 10) and not cuda.cuCtxPushCurrent_v2(context)
-        for experts in map(int, os.environ.get("EXPERTS", "1 3").split()):
+        for experts in map(int, os.environ.get("EXPERTS", "1 2").split()):
             root = Path(work, str(experts))
             root.mkdir()
             series = list(write_series(root, experts))
-            for in_process in (True, False):
+            for in_process in (True, False) if os.environ.get("BOTH") else (True,):
                 got = measure(cuda, meter, root, in_process, experts, series)
                 assert waits.setdefault(in_process, got) == got, f"the waits depend on the experts: {waits[in_process]}, {got}"
 
