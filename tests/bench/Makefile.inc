@@ -69,7 +69,7 @@ bench-gpu: tests/bench/gpu$(EXEEXT)
 
 SCRIPT_TESTS += tests/bench/gpu_traffic.py
 bench-gpu-traffic: all tests/apply/libcuda.la
-	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 8}" $(top_srcdir)/tests/bench/gpu_traffic.py
+	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 4}" $(top_srcdir)/tests/bench/gpu_traffic.py
 
 noinst_PROGRAMS += tests/bench/fingerprint
 tests_bench_fingerprint_SOURCES = tests/bench/fingerprint.c tests/bench/ceiling.c tests/bench/ceiling.h \
