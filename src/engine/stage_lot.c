@@ -20,7 +20,8 @@ struct job {
 	uint32_t *ranks; /* of the parts */
 	uint32_t part_cap;
 	void *flips, *hot;
-	uint8_t *bits; /* of its parts, one after the other, while the host decodes it */
+	uint8_t *old_bits, *new_bits; /* of its changes */
+	uint8_t *bits;		      /* of its parts, one after the other, while the host decodes it */
 };
 
 struct lot {
@@ -171,7 +172,9 @@ static int begin_changes(struct job *j, size_t n)
 	j->lot->block = at;
 	if (!at)
 		return GW_ENOMEM;
-	j->lot->changes = (struct gw_tile_changes){0, at, (uint8_t *)(at + n), (uint8_t *)(at + n) + n * width};
+	j->old_bits = (uint8_t *)(at + n);
+	j->new_bits = j->old_bits + n * width;
+	j->lot->changes = (struct gw_tile_changes){0, at, j->old_bits, j->new_bits};
 	return 0;
 }
 
@@ -181,8 +184,8 @@ static uint32_t *add_changes(struct job *j, const uint8_t *old_bits, const uint8
 	struct gw_tile_changes *c = &j->lot->changes;
 	const size_t width = j->dev.w.width;
 
-	memcpy((uint8_t *)(uintptr_t)c->old_bits + c->n * width, old_bits, n * width);
-	memcpy((uint8_t *)(uintptr_t)c->new_bits + c->n * width, new_bits, n * width);
+	memcpy(j->old_bits + c->n * width, old_bits, n * width);
+	memcpy(j->new_bits + c->n * width, new_bits, n * width);
 	c->n += n;
 	return (uint32_t *)j->lot->block + c->n - n;
 }

@@ -1,6 +1,6 @@
 /*
  * A CUDA driver without CUDA, for tests: device memory is host memory that ends at a page that faults, and kernels run
- * through gpu/emu.h, as late as possible (streams.h). Memory can be given to other processes of the same user, as the real driver gives it. Included
+ * through gpu/emu.h, as late as possible (streams.hh). Memory can be given to other processes of the same user, as the real driver gives it. Included
  * once a program: by emulated.cc, and by libcuda.cc, which makes a libcuda.so.1 of it that real processes load.
  */
 #ifndef GW_TESTS_DRIVER_H
@@ -159,7 +159,7 @@ static int allocation()
 	return fake.failing_allocation && !--fake.failing_allocation ? GW_CU_OUT_OF_MEMORY : 0;
 }
 
-#include "streams.h"
+#include "streams.hh"
 
 /* Allocations, mappings, streams and events that are left. */
 static inline size_t fake_memory()

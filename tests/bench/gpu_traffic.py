@@ -4,8 +4,9 @@
 A real daemon and eight ranks of libgodwit hold a model with the layout of Qwen3-235B-A22B at TP 8. Its tensors have the
 least size at which a patch cuts them into slices, as it does the real ones. q, k and v are fused, the four key-value
 heads are replicated, o_proj and down_proj are sharded by columns, and the experts are stacked. The three layers differ
-in how the checkpoint and the engine keep the experts, and only the first has attention. The run fails if more than 3 times the staged lists comes to the
-host, if the waits depend on the number of experts, or if a commit leaves GPU memory allocated.
+in how the checkpoint and the engine keep the experts, and only the first has attention. The run fails if more than 3
+times the staged lists comes to the host, if the waits depend on the number of experts, or if a commit leaves GPU
+memory allocated.
 
     EXPERTS="1 2"    the numbers of experts in a layer that are compared
     BOTH=1           also lets the daemon open the GPU memory, besides the engine's own process doing the work
