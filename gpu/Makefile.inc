@@ -8,15 +8,22 @@ if HAVE_NVCC
 # The kernels travel inside the library, for the architectures that configure found and as PTX for later ones.
 libgw_gpu_la_SOURCES += gpu/image.S
 
-gpu/image.lo: gpu/kernels.fatbin
+AM_CCASFLAGS = -DGW_NVCC_VERSION=$(NVCC_VERSION)
 
-gpu/kernels.fatbin: $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
-	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
+gpu/image.lo: gpu/kernels.fatbin gpu/driver_check.stamp
+
+gpu/driver_check.stamp: gpu/driver_check.cc gpu/driver.h config.status
+	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -c -Wno-deprecated-gpu-targets -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
+		-o $@ $(top_srcdir)/gpu/driver_check.cc
+
+# Uncompressed, because drivers before 550 cannot read all of the formats that nvcc compresses to.
+gpu/kernels.fatbin: config.status $(KERNELS) gpu/kernels.h src/patch/device/apply.h src/patch/device/layout.h src/patch/device/list.h
+	$(AM_V_GEN)$(MKDIR_P) gpu && $(NVCC) -fatbin --no-compress -std=c++17 -I$(top_srcdir)/src -I$(top_srcdir) \
 		$(NVCC_TARGETS) -o $@ $(top_srcdir)/gpu/kernels.cu
 
-CLEANFILES += gpu/kernels.fatbin
+CLEANFILES += gpu/driver_check.stamp gpu/kernels.fatbin
 else
 libgw_gpu_la_SOURCES += gpu/image_none.c
 endif
 
-EXTRA_DIST += $(KERNELS) gpu/README gpu/emu.h
+EXTRA_DIST += $(KERNELS) gpu/README gpu/driver_check.cc gpu/emu.h

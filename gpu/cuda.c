@@ -23,6 +23,7 @@ static const char *const kernel_names[GW_CUDA_KERNELS] = {
 
 int gw_cuda_error(int result)
 {
+	gw_cu_note(result);
 	return !result ? 0 : result == GW_CU_OUT_OF_MEMORY ? GW_ENOMEM : GW_EDEVICE;
 }
 
@@ -113,14 +114,17 @@ static const struct gw_device_ops cuda_ops = {"cuda",	      gw_cuda_check, gw_cu
 int gw_cuda_said(const struct gw_cu_driver *d, int result, const char *what, struct gw_diag *why)
 {
 	const char *text = NULL;
-	int err = result == GW_CU_NO_DEVICE || result == GW_CU_NO_BINARY || result == GW_CU_UNSUPPORTED_PTX
-			  ? GW_EUNSUP
-			  : gw_cuda_error(result);
+	struct gw_diag versions;
+	int err = gw_cu_is_unsupported(result) ? GW_EUNSUP : gw_cuda_error(result);
 
 	if (!err)
 		return 0;
 	(void)d->error_text(result, &text);
-	return gw_diag_set(why, err, "CUDA: %s failed: %s (%d)", what, text ? text : "unknown error", result);
+	text = text ? text : "unknown error";
+	if (err != GW_EUNSUP || result == GW_CU_NO_DEVICE)
+		return gw_diag_set(why, err, "CUDA: %s failed: %s (%d)", what, text, result);
+	gw_cu_versions(d, &versions);
+	return gw_diag_set(why, err, "CUDA: %s failed: %s (%d); %s", what, text, result, versions.text);
 }
 
 static int copy_keys(struct gw_cuda *c)
@@ -153,8 +157,10 @@ static int open_inside(struct gw_cuda *c, const void *image, struct gw_diag *why
 
 static int open_device(struct gw_cuda *c, int ordinal, struct gw_diag *why)
 {
-	int n = 0, err = gw_cuda_said(&c->driver, c->driver.init(0), "initializing the driver", why);
+	int n = 0, err = gw_cu_check_version(&c->driver, why);
 
+	if (!err)
+		err = gw_cuda_said(&c->driver, c->driver.init(0), "initializing the driver", why);
 	if (!err)
 		err = gw_cuda_said(&c->driver, c->driver.device_count(&n), "counting devices", why);
 	if (err)

@@ -38,5 +38,6 @@ extern const struct gw_share_ops gw_cuda_share;
 /* The compiled kernels; 0 bytes where nvcc was not there. */
 extern const unsigned char gw_gpu_image[];
 extern const size_t gw_gpu_image_bytes;
+extern const int gw_gpu_image_cuda; /* the release that compiled them: 12080 for CUDA 12.8 */
 
 #endif

@@ -18,11 +18,43 @@ typedef void *gw_cu_event;
 typedef uint64_t gw_cu_ptr;    /* CUdeviceptr */
 typedef uint64_t gw_cu_memory; /* CUmemGenericAllocationHandle */
 
-enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209, GW_CU_UNSUPPORTED_PTX = 222 };
+enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209 };
 enum { GW_CU_LAZY_PEERS = 1, GW_CU_BY_DESCRIPTOR = 1, GW_CU_READ_WRITE = 3 };
 enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2 };
 enum { GW_CU_IS_DEVICE = 1 };				  /* CUmemLocation.type */
 enum { GW_CU_ORDINAL_OF = 9, GW_CU_HAS_IPC_HANDLE = 10 }; /* attributes of a pointer, int each */
+
+/* Results that say that this host's driver or GPU cannot run the kernels. */
+#define GW_CU_UNSUPPORTED(X)                                                                                           \
+	X(34, CUDA_ERROR_STUB_LIBRARY)                                                                                 \
+	X(100, CUDA_ERROR_NO_DEVICE)                                                                                   \
+	X(200, CUDA_ERROR_INVALID_IMAGE)                                                                               \
+	X(209, CUDA_ERROR_NO_BINARY_FOR_GPU)                                                                           \
+	X(218, CUDA_ERROR_INVALID_PTX)                                                                                 \
+	X(221, CUDA_ERROR_JIT_COMPILER_NOT_FOUND)                                                                      \
+	X(222, CUDA_ERROR_UNSUPPORTED_PTX_VERSION)                                                                     \
+	X(223, CUDA_ERROR_JIT_COMPILATION_DISABLED)                                                                    \
+	X(803, CUDA_ERROR_SYSTEM_DRIVER_MISMATCH)                                                                      \
+	X(804, CUDA_ERROR_COMPAT_NOT_SUPPORTED_ON_DEVICE)
+
+/* Sticky errors: after one of them, a process cannot use CUDA until it is restarted. */
+#define GW_CU_STICKY(X)                                                                                                \
+	X(214, CUDA_ERROR_ECC_UNCORRECTABLE)                                                                           \
+	X(220, CUDA_ERROR_NVLINK_UNCORRECTABLE)                                                                        \
+	X(226, CUDA_ERROR_CONTAINED)                                                                                   \
+	X(700, CUDA_ERROR_ILLEGAL_ADDRESS)                                                                             \
+	X(702, CUDA_ERROR_LAUNCH_TIMEOUT)                                                                              \
+	X(709, CUDA_ERROR_CONTEXT_IS_DESTROYED)                                                                        \
+	X(710, CUDA_ERROR_ASSERT)                                                                                      \
+	X(714, CUDA_ERROR_HARDWARE_STACK_ERROR)                                                                        \
+	X(715, CUDA_ERROR_ILLEGAL_INSTRUCTION)                                                                         \
+	X(716, CUDA_ERROR_MISALIGNED_ADDRESS)                                                                          \
+	X(717, CUDA_ERROR_INVALID_ADDRESS_SPACE)                                                                       \
+	X(718, CUDA_ERROR_INVALID_PC)                                                                                  \
+	X(719, CUDA_ERROR_LAUNCH_FAILED)                                                                               \
+	X(721, CUDA_ERROR_TENSOR_MEMORY_LEAK)                                                                          \
+	X(810, CUDA_ERROR_MPS_CLIENT_TERMINATED)                                                                       \
+	X(911, CUDA_ERROR_EXTERNAL_DEVICE)
 
 #define GW_CU_LIBRARY "libcuda.so.1"
 
@@ -46,8 +78,9 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	uint8_t flags[8];
 };
 
-/* name, the driver's symbol, arguments; all return CUresult, 0 for success */
+/* name, the driver's symbol, arguments; all return CUresult, 0 for success. driver_check.cc lists them too. */
 #define GW_CU_FUNCTIONS(X)                                                                                             \
+	X(driver_version, "cuDriverGetVersion", (int *version))                                                        \
 	X(init, "cuInit", (unsigned flags))                                                                            \
 	X(error_text, "cuGetErrorString", (int error, const char **text))                                              \
 	X(device_count, "cuDeviceGetCount", (int *n))                                                                  \
@@ -107,5 +140,16 @@ struct gw_cu_driver {
 /* GW_EUNSUP, and why, where there is no driver or it lacks a function. The library stays loaded until unload. */
 int gw_cu_driver_load(struct gw_cu_driver *d, const char *soname, struct gw_diag *why);
 void gw_cu_driver_unload(struct gw_cu_driver *d);
+
+/* Says which release of CUDA the driver supports, and which one compiled the kernels. */
+void gw_cu_versions(const struct gw_cu_driver *d, struct gw_diag *text);
+/* GW_EUNSUP, and why, if the driver is too old for the kernels. */
+int gw_cu_check_version(const struct gw_cu_driver *d, struct gw_diag *why);
+
+int gw_cu_is_unsupported(int result);
+/* Remembers the result if it is this process's first sticky error. Any thread may call these two. */
+void gw_cu_note(int result);
+/* The name of that error, or NULL. */
+const char *gw_cu_fault(void);
 
 #endif

@@ -12,4 +12,9 @@ gw_gpu_image_end:
 gw_gpu_image_bytes:
 	.quad gw_gpu_image_end - gw_gpu_image
 	.size gw_gpu_image_bytes, 8
+	.globl gw_gpu_image_cuda
+	.type gw_gpu_image_cuda, @object
+gw_gpu_image_cuda:
+	.long GW_NVCC_VERSION
+	.size gw_gpu_image_cuda, 4
 	.section .note.GNU-stack, "", @progbits

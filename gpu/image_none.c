@@ -3,3 +3,4 @@
 
 const unsigned char gw_gpu_image[64] = {0};
 const size_t gw_gpu_image_bytes = 0;
+const int gw_gpu_image_cuda = 0;

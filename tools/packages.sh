@@ -36,21 +36,41 @@ install_packages() {
 	$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
 }
 
-# CUDA's compiler, for gpu/, where the machine has none: a package of PyPI, which brings what it needs (nvidia-nvvm,
-# nvidia-cuda-crt, nvidia-cuda-runtime).
-NVCC_PACKAGE="nvidia-cuda-nvcc==13.*"
+# Kernels load only on drivers that know the compiler's major release of CUDA. 12.8 is the oldest release that has sm_100.
+NVCC_RELEASE=12.8
+NVCC_PACKAGES="cuda-nvcc-impl=$NVCC_RELEASE"
+# NVIDIA's own libcuda, for tests/e2e/real_driver.py.
+DRIVER_PACKAGES="cuda-compat=12.9"
+CONDA_CLIENT="py-rattler==0.28.0"
 
-# find_nvcc DIR: prints where nvcc is: the machine's, or one that goes into DIR (about 300 MB).
+# install_from_conda_forge DIR "a b c": installs them in DIR/env, unless they are there. Debian has no conda client, but PyPI has.
+install_from_conda_forge() {
+	[ "$(cat "$1/ready" 2>/dev/null)" != "$2" ] || return 0
+	install_packages "ca-certificates python3-venv" &&
+		/usr/bin/python3 -m venv --clear "$1" &&
+		"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
+		"$1/bin/python" - "$1" $2 <<-'END' && rm -rf "$1/cache" && echo "$2" >"$1/ready"
+			import asyncio, os, pathlib, sys
+			import rattler
+			top = pathlib.Path(sys.argv[1])
+			found = asyncio.run(rattler.solve(["conda-forge"], sys.argv[2:], virtual_packages=rattler.VirtualPackage.detect()))
+			asyncio.run(rattler.install(found, top / "env", cache_dir=top / "cache", show_progress=False))
+			os._exit(0)  # The client's threads can crash an interpreter that is shutting down.
+		END
+}
+
+# find_nvcc DIR: prints the path of nvcc $NVCC_RELEASE. If the machine's is another one, it is installed in DIR (about 500 MB).
 find_nvcc() {
-	command -v nvcc || ls "${CUDA_HOME:-/usr/local/cuda}/bin/nvcc" 2>/dev/null && return
-	if ! [ -e "$1/ready" ]; then
-		install_packages "g++ python3-venv" >&2
-		rm -rf "$1"
-		/usr/bin/python3 -m venv "$1"
-		"$1/bin/pip" install --quiet --disable-pip-version-check "$NVCC_PACKAGE" >&2
-		touch "$1/ready"
-	fi
-	ls "$1"/lib/python3*/site-packages/nvidia/*/bin/nvcc
+	local nvcc
+	for nvcc in "$(command -v nvcc)" "${CUDA_HOME:-/usr/local/cuda}/bin/nvcc"; do
+		case $("$nvcc" --version 2>/dev/null) in *"release $NVCC_RELEASE,"*) echo "$nvcc" && return ;; esac
+	done
+	{ install_packages g++ && install_from_conda_forge "$1" "$NVCC_PACKAGES"; } >&2 && ls "$1/env/bin/nvcc"
+}
+
+# find_cuda_driver DIR: installs a libcuda.so.1 in DIR, and prints its path.
+find_cuda_driver() {
+	install_from_conda_forge "$1" "$DRIVER_PACKAGES" >&2 && ls "$1/env/cuda-compat/libcuda.so.1"
 }
 
 # configure_build DIR [OPTION…]: configures a build directory unless it already is. The current directory must be the source

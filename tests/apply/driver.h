@@ -16,6 +16,7 @@
 #include <string>
 
 #include <fcntl.h>
+#include <signal.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -39,7 +40,9 @@ static struct {
 
 	bool is_eager = false, bears_misuse = false;
 	bool is_capturing = false;	 /* Another thread captures a graph in the global mode. */
-	int no_binary = 0;		 /* in the image, for these devices */
+	int no_binary = 0;		 /* What loading the image returns. */
+	int version = 99000;		 /* of CUDA */
+	void (*after_kernel)(const char *name) = nullptr;
 	int fail_launch = 0;		 /* Launches are refused. */
 	int faulting_kernel = 0;	 /* The nth kernel from now faults while it runs. */
 	int failing_allocation = 0;	 /* The nth allocation from now fails, whatever it allocates. */
@@ -183,7 +186,15 @@ static int fake_init(unsigned)
 	}
 	(void)waitpid(child, nullptr, 0);
 	(void)mknod("/nowhere/nvidiactl", S_IFCHR | 0666, 0);
+	(void)!chown("/nowhere/nvidiactl", 0, 0);
+	(void)kill(getpid(), 0);
 	return fd < 0 || close(fd) ? OPERATING_SYSTEM : 0;
+}
+
+static int fake_driver_version(int *version)
+{
+	*version = fake.version;
+	return 0;
 }
 
 static int fake_error_text(int error, const char **text)
@@ -246,7 +257,7 @@ static int fake_module_load(gw_cu_module *module, const void *)
 {
 	TURN;
 	if (fake.no_binary)
-		return GW_CU_NO_BINARY;
+		return fake.no_binary;
 	if (int err = allocation())
 		return err;
 	fake.modules++;
@@ -592,6 +603,8 @@ static int fake_launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, 
 			fake.sticky = ILLEGAL_ADDRESS;
 		else /* Kernels stride over what the grid does not cover. */
 			emu::launch(gx < 3 ? gx : 3, bx, ++fake.seed, kernel);
+		if (fake.after_kernel)
+			fake.after_kernel((const char *)f);
 	};
 
 	TURN;

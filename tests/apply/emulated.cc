@@ -133,10 +133,27 @@ static void failures_are_reported(uint64_t seed)
 	CHECK(gw_device_cuda_with(&dev, &driver, "image", TEST_DEVICES, &why) == GW_EINVAL);
 	CHECK(strstr(why.text, "no device 2; the driver finds 2"));
 	why.text[0] = 0;
-	fake.no_binary = 1;
-	CHECK(gw_device_cuda_with(&dev, &driver, "image", 0, &why) == GW_EUNSUP);
+	for (int result : {200, 209, 218, 222}) {
+		why.text[0] = 0;
+		fake.no_binary = result;
+		CHECK(gw_device_cuda_with(&dev, &driver, "image", 0, &why) == GW_EUNSUP);
+		CHECK(strstr(why.text, "loading the kernels") && strstr(why.text, "the driver supports CUDA 99.0"));
+	}
 	fake.no_binary = 0;
-	CHECK(strstr(why.text, "loading the kernels"));
+	if (gw_gpu_image_cuda) {
+		const int version = fake.version, major = gw_gpu_image_cuda / 1000;
+		char text[128];
+
+		(void)snprintf(text, sizeof text, "supports CUDA %d.8, and Godwit's kernels were compiled with CUDA %d.",
+			       major - 1, major);
+		why.text[0] = 0;
+		fake.version = (major - 1) * 1000 + 80;
+		CHECK(gw_device_cuda_with(&dev, &driver, "image", 0, &why) == GW_EUNSUP && strstr(why.text, text));
+		fake.version = major * 1000;
+		CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
+		dev.ops->close(dev.dev);
+		fake.version = version;
+	}
 	fake.no_room_for = 1;
 	CHECK(gw_device_cuda_with(&dev, &driver, "image", 0, nullptr) == GW_ENOMEM);
 	fake.no_room_for = SIZE_MAX;
@@ -351,7 +368,7 @@ static void declines_cleanly()
 	why.text[0] = 0;
 	CHECK(gw_cu_driver_load(&d, "libno-such-driver.so.1", &why) == GW_EUNSUP && strstr(why.text, "no driver"));
 	why.text[0] = 0;
-	CHECK(gw_cu_driver_load(&d, "libm.so.6", &why) == GW_EUNSUP && strstr(why.text, "lacks the function cuInit"));
+	CHECK(gw_cu_driver_load(&d, "libm.so.6", &why) == GW_EUNSUP && strstr(why.text, "lacks the function cuDriverGetVersion"));
 }
 
 int main()
