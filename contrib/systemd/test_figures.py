@@ -70,6 +70,10 @@ def main() -> int:
     print(f"- {len(table)} system calls of the daemon's own filter, {len(missing)} of them not let through by the unit")
     if not table or missing:
         wrong.append(f"the unit's SystemCallFilter= would end godwitd for: {', '.join(missing)}")
+    failing = set(re.findall(r"^GW_SYSCALL_FAILS\((\w+)\)", (TOP / "src/daemon/syscalls.def").read_text(), re.M))
+    fatal = [] if re.search(r"^SystemCallErrorNumber=", (HERE / "gpu.conf").read_text(), re.M) else sorted(failing - allowed())
+    if not failing or fatal:
+        wrong.append(f"with gpu.conf, the unit would end godwitd for calls of NVIDIA's driver: {', '.join(fatal)}")
     for text in wrong:
         print(f"FAILED: {text}")
     return 1 if wrong else 0

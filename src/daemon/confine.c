@@ -53,11 +53,6 @@ static struct sock_filter program[] = {
 	LOAD(args[0]),
 	WHERE(BPF_JSET, NAMESPACES, 1), END(SECCOMP_RET_TRAP),
 	END(SECCOMP_RET_ALLOW),
-	/* NVIDIA's driver makes its device files whether they are there or not, and goes on where it may not. */
-	WHERE_EQUAL(SYS_mknodat, SECCOMP_RET_ERRNO | EPERM),
-#ifdef SYS_mknod
-	WHERE_EQUAL(SYS_mknod, SECCOMP_RET_ERRNO | EPERM),
-#endif
 	/* The kernel has some forty families of sockets, most of them seldom looked at. */
 	WHERE(BPF_JEQ, SYS_socket, 10),
 	LOAD(args[0]),
@@ -67,7 +62,9 @@ static struct sock_filter program[] = {
 	WHERE_EQUAL(AF_NETLINK, SECCOMP_RET_ALLOW), /* the C library asks there which addresses this host has */
 	END(SECCOMP_RET_TRAP),
 #define GW_SYSCALL(name) WHERE_EQUAL(SYS_##name, SECCOMP_RET_ALLOW),
+#define GW_SYSCALL_FAILS(name) WHERE_EQUAL(SYS_##name, SECCOMP_RET_ERRNO | EPERM),
 #include "daemon/syscalls.def"
+#undef GW_SYSCALL_FAILS
 #undef GW_SYSCALL
 	END(SECCOMP_RET_TRAP),
 };

@@ -6,7 +6,7 @@
  * but libraries pass over errors, and then something is quietly not done. This daemon may be killed at any moment
  * anyhow: its service manager starts it anew from its disk, and engines compute on meanwhile. Only calls younger than
  * the table fail with ENOSYS, as they do on an older kernel, so that a newer C library finds another way instead of
- * dying.
+ * dying. The few that NVIDIA's driver may make, and that the daemon must not be able to, fail with EPERM.
  */
 #ifndef GW_DAEMON_CONFINE_H
 #define GW_DAEMON_CONFINE_H

@@ -93,6 +93,11 @@ static void live(const void *arg)
 		_exit(2);
 	if (syscall(SYS_mknodat, AT_FDCWD, "/tmp/none", S_IFCHR | 0600, 0) != -1 || errno != EPERM)
 		_exit(3);
+	/* What NVIDIA's driver may try. Each of these would succeed without the filter, or fail with another error. */
+	if (chown("/nowhere", 0, 0) != -1 || errno != EPERM || kill(getpid(), 0) != -1 || errno != EPERM ||
+	    execl("/nowhere", "none", NULL) != -1 || errno != EPERM ||
+	    syscall(SYS_move_pages, 0, 0, NULL, NULL, NULL, 0) != -1 || errno != EPERM)
+		_exit(4);
 }
 
 START_TEST(what_it_needs_goes_on_and_younger_calls_fail)
@@ -119,10 +124,10 @@ static void make_call(const void *arg)
 START_TEST(other_calls_end_it_and_are_named)
 {
 	static const struct call calls[] = {
-		{SYS_execve, 0, 0},
+		{SYS_execveat, 0, 0},
 		{SYS_ptrace, 0, 0},
 		{SYS_process_vm_readv, 1, 0},
-		{SYS_kill, 1, 0},
+		{SYS_tkill, 0, 0},
 		{SYS_unshare, CLONE_NEWUSER, 0},
 		{SYS_clone, CLONE_NEWUSER, 0},
 		{SYS_clone, CLONE_NEWNET, 0},
@@ -160,7 +165,7 @@ static void call_deaf(const void *arg)
 
 START_TEST(who_blocks_all_signals_is_ended_too)
 {
-	static const struct call call = {SYS_execve, 0, 0};
+	static const struct call call = {SYS_execveat, 0, 0};
 	int status = in_child(call_deaf, &call);
 
 	if (!has_sanitizer())
