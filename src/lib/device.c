@@ -114,6 +114,21 @@ int gw_lib_device_tell(struct godwit_engine *e, uint32_t id)
 	return gw_lib_link_send(e, &m, NULL, 0);
 }
 
+int gw_lib_report_fault(struct godwit_engine *e, struct gw_diag *why)
+{
+	struct gw_msg notice = {.type = GW_MSG_eng_notice}, bye = {.type = GW_MSG_eng_bye};
+
+	if (!e->dev.dev || !gw_cu_fault())
+		return 0;
+	(void)snprintf(why->text, sizeof why->text,
+		       "The engine's CUDA context has failed with %s, and the engine must be restarted.", gw_cu_fault());
+	notice.u.eng_notice.kind = GODWIT_NOTICE_STOPPED;
+	notice.u.eng_notice.text = bye.u.eng_bye.text = (struct gw_text){.p = why->text, .n = strlen(why->text)};
+	if (!gw_lib_link_send(e, &notice, NULL, 0))
+		(void)gw_lib_link_send(e, &bye, NULL, 0);
+	return GW_EDEVICE;
+}
+
 int gw_lib_reads_itself(const struct godwit_engine *e)
 {
 	return e->dev.dev && (e->own || e->in_process);

@@ -448,6 +448,14 @@ static int pop(struct godwit_engine *e, struct godwit_event *out)
 	return 1;
 }
 
+static int fault_of(struct godwit_engine *e)
+{
+	if (!e->fault.text[0])
+		return 0;
+	e->why = e->fault;
+	return GW_EDEVICE;
+}
+
 /* Weights of no known version are waited for, too: an anchor may come and make them one. */
 static int while_attaching(struct godwit_engine *e, const struct godwit_event *ev)
 {
@@ -485,6 +493,8 @@ int godwit_engine_attach(struct godwit_engine *e, int timeout_ms)
 	int err;
 
 	e->why.text[0] = 0;
+	if (fault_of(e))
+		return GW_EDEVICE;
 	if (e->detached)
 		return gw_diag_set(&e->why, GW_ESTATE, "the engine has detached and cannot attach again; restart it");
 	if (e->attached)
@@ -495,6 +505,8 @@ int godwit_engine_attach(struct godwit_engine *e, int timeout_ms)
 		int ms = wait_ms(until);
 
 		err = gw_lib_link_work(e);
+		if (!err)
+			err = fault_of(e);
 		while (!err && !(err = must_load(e)) && pop(e, &ev)) {
 			err = while_attaching(e, &ev);
 			if (e->attached)
@@ -523,6 +535,8 @@ int godwit_engine_next(struct godwit_engine *e, struct godwit_event *event, int 
 			return err;
 		if (pop(e, event))
 			return 1;
+		if (fault_of(e))
+			return GW_EDEVICE;
 		ms = wait_ms(until);
 		if (ms == 0)
 			return 0;

@@ -171,7 +171,9 @@ struct godwit_event {
 	char text[512];
 };
 
-/* 1 and an event, 0 when none came in timeout_ms (-1: wait), or an error. */
+/* 1 and an event, 0 when none came in timeout_ms (-1: wait), or an error. After a CUDA error that the process cannot recover from,
+ * the library tells the daemon and detaches. The last event is then GODWIT_POISONED with err -85, and from then on this call and
+ * godwit_engine_attach fail with -85: end the process, so that it is restarted. */
 int godwit_engine_next(struct godwit_engine *e, struct godwit_event *event, int timeout_ms);
 /* Readable when godwit_engine_next has something to do. The same one for the object's life. */
 int godwit_engine_fd(const struct godwit_engine *e);

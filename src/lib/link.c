@@ -428,6 +428,22 @@ void gw_lib_link_detach(struct godwit_engine *e)
 	(void)timerfd_settime(e->timer, 0, &never, NULL);
 }
 
+/* Whether the engine has detached, which it does after a sticky CUDA error. GODWIT_POISONED is then its last event. */
+static int has_left(struct godwit_engine *e)
+{
+	struct gw_diag why = {""};
+	struct godwit_event *ev;
+
+	if (e->detached || !gw_lib_report_fault(e, &why))
+		return e->detached;
+	gw_lib_link_detach(e);
+	e->fault = why;
+	ev = push(e, GODWIT_POISONED);
+	ev->err = GW_EDEVICE;
+	memcpy(ev->text, why.text, sizeof ev->text);
+	return 1;
+}
+
 void gw_lib_link_fini(struct godwit_engine *e)
 {
 	gw_lib_link_detach(e);
@@ -560,6 +576,8 @@ int gw_lib_link_step(struct godwit_engine *e, struct gw_client_event *ev)
 		return 0;
 	ev->now_ns = gw_clock_mono_ns();
 	gw_client_step(e->client, ev, &out);
+	if (has_left(e))
+		return 0;
 	for (size_t i = 0; i < out.n && !err; i++)
 		err = do_action(e, &out.v[i], ev->msg, &close_it);
 	set_timer(e);
@@ -614,7 +632,7 @@ int gw_lib_link_work(struct godwit_engine *e)
 	uint64_t n;
 	int due = read(e->timer, &n, sizeof n) == sizeof n, err;
 
-	if (e->detached)
+	if (has_left(e))
 		return 0;
 	if (e->sock < 0 && gw_client_state(e->client) != GW_CLIENT_SETTLING &&
 	    gw_client_state(e->client) != GW_CLIENT_RELOADING) {
@@ -626,5 +644,5 @@ int gw_lib_link_work(struct godwit_engine *e)
 	err = receive(e);
 	if (!err && due)
 		err = gw_lib_link_step(e, &tick);
-	return err;
+	return has_left(e) ? 0 : err;
 }

@@ -72,6 +72,7 @@ struct godwit_engine {
 	int sock, epoll, timer;   /* sock: -1 while there is no daemon */
 	int attached;             /* once in the object's life */
 	int detached;             /* for good, by godwit_engine_detach */
+	struct gw_diag fault;     /* not empty if it has detached because of a sticky CUDA error */
 	uint64_t timer_ns;        /* what the timer is set to */
 	uint64_t retry_ns;        /* how long until the next try to attach */
 	int eventfd;              /* readable while events wait */
@@ -87,6 +88,10 @@ int gw_lib_segment_room(struct godwit_engine *e, uint64_t bytes, int on_gpu);
 /* device.c: says a segment of GPU memory; whether such memory is read, and written, here alone. */
 int gw_lib_device_tell(struct godwit_engine *e, uint32_t id);
 int gw_lib_reads_itself(const struct godwit_engine *e);
+
+/* device.c: GW_EDEVICE, and why, if the segments are on a GPU and this process has had a sticky CUDA error. It then tells the daemon,
+ * which closes its gate. The reader may call it too. */
+int gw_lib_report_fault(struct godwit_engine *e, struct gw_diag *why);
 
 /* reader.c: answers eng_read from here on, until stop. fds as eng_reader brings them; what is kept becomes -1. */
 int gw_lib_reader_start(struct godwit_engine *e, const struct gw_m_eng_reader *m, int fds[2]);

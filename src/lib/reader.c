@@ -57,7 +57,7 @@ static int read_window(const struct godwit_engine *e, const struct gw_m_eng_read
 	return ops->gather(e->dev.dev, &w, e->mem, (uint32_t)e->segment_n, r->room.p);
 }
 
-static int answer(const struct godwit_engine *e, const struct gw_msg *m)
+static int answer(struct godwit_engine *e, const struct gw_msg *m)
 {
 	struct gw_msg a = {.type = GW_MSG_eng_was_read};
 	const struct gw_remote_device d = {e->dev, e->mem, (uint32_t)e->segment_n, e->layouts, e->layout_n};
@@ -73,6 +73,8 @@ static int answer(const struct godwit_engine *e, const struct gw_msg *m)
 	} else {
 		return GW_EMALFORMED;
 	}
+	if (out->err) /* now, because the engine's thread may not look for a long time */
+		(void)gw_lib_report_fault(e, &(struct gw_diag){""});
 	gw_wr_init(&w, FRAME_BYTES);
 	err = gw_msg_encode(&a, &w);
 	if (!err)
@@ -84,7 +86,7 @@ static int answer(const struct godwit_engine *e, const struct gw_msg *m)
 /* Until the daemon closes the socket, or gw_lib_reader_stop shuts it. */
 static void *serve(void *arg)
 {
-	const struct godwit_engine *e = arg;
+	struct godwit_engine *e = arg;
 	uint8_t frame[FRAME_BYTES];
 	struct gw_arena arena;
 	int err = 0;

@@ -11,6 +11,25 @@
 static const char *const memory_bytes = getenv("FAKE_CUDA_MEMORY");
 static const size_t set_memory = fake.memory_bytes = memory_bytes ? strtoull(memory_bytes, nullptr, 0) : 1 << 28;
 
+/*
+ * FAKE_CUDA_FAULTS names a directory. A file there that is called PID.KERNEL makes that process fault at the end of
+ * its next run of that kernel, and is removed. PID.any matches all kernels. The error is sticky for the rest of the
+ * process's life.
+ */
+static const char *const faults = getenv("FAKE_CUDA_FAULTS");
+
+static void fault_if_asked(const char *kernel)
+{
+	const std::string prefix = std::string(faults) + "/" + std::to_string(getpid()) + ".";
+
+	if (unlink((prefix + kernel).c_str()) && unlink((prefix + "any").c_str()))
+		return;
+	fake.sticky = ILLEGAL_ADDRESS;
+	fake.contexts++;
+}
+
+static const auto set_faults = fake.after_kernel = faults ? fault_if_asked : nullptr;
+
 extern "C" {
 
 #define X(name, symbol, arguments) int exported_##name arguments EXPORTED(symbol, fake_##name);

@@ -6,7 +6,6 @@ copies of tensors that go through the engine's loader. To the engine they are on
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import re
@@ -90,6 +89,8 @@ class _Connection(Rank):
         except godwit.GodwitError as error:
             if error.code == godwit.LOAD_FIRST:
                 self.turn(False)
+            elif error.code == godwit.DEVICE_FAILED:
+                raise
             elif error.code != _TIMED_OUT and str(error) != self.text:
                 self.text = str(error)
                 log.error("godwit: the daemon refused to attach the engine: %s", error)
@@ -117,6 +118,7 @@ class Session:
         self.checkpoint: Mapping[str, torch.Tensor] = Checkpoint(setup.directory)
         """Until `finish`. It is empty for a model that is not given as a directory of safetensors files."""
         self._undriven = ""
+        self._fault: godwit.GodwitError | None = None
         self._socket = str(setup.options.get("socket", SOCKET))
         self._lock, self._serving = threading.Lock(), threading.Event()
         self._alone, self._stopped, self._no_reload, self._reloaded = True, "", "", ""
@@ -222,8 +224,12 @@ class Session:
                 "text": self._stopped or self._weights.text}
 
     def turn(self, stopped: bool, wait: float = 0) -> dict[str, Any]:
-        """As Rank.turn. While no daemon has ever been there, the state is "alone" and the engine serves what it has loaded."""
+        """As Rank.turn. While no daemon has ever been there, the state is "alone" and the engine serves what it has loaded.
+
+        After a sticky CUDA error it raises, which ends the engine, because only a new process can use the GPU again."""
         with self._lock:
+            if self._fault:
+                raise self._fault
             if stopped and torch.cuda.is_initialized():
                 torch.cuda.synchronize()  # the last step may still run
             if wait and self.state not in ("serving", "reload"):
@@ -263,9 +269,16 @@ class Session:
         self._alone = self._left or (self._alone and not self._daemon_listens())
         told = bool(self._reloaded) or any(connection.state == "reload" for connection in self._connections)
         may_reload = stopped and all(self._of_all(told))
-        with contextlib.suppress(_Stopped):
+        try:
             for connection in () if self._stopped or self._alone else self._connections:
                 connection.step(stopped, may_reload)
+        except _Stopped:
+            pass
+        except godwit.GodwitError as error:
+            if error.code != godwit.DEVICE_FAILED:
+                raise
+            self._fault = error
+            self._stop(str(error))
         if stopped:
             own = {self.state, *(connection.state for connection in self._connections)}
             states = set().union(*self._of_all(own))

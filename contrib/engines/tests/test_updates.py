@@ -12,6 +12,7 @@ import sys
 import tempfile
 import weakref
 from pathlib import Path
+from unittest import mock
 
 from served import PATHS, end_on_signals, island, until
 
@@ -131,6 +132,19 @@ def asleep(work):
         assert not engine.computing.locked()
 
 
+def gpu_fault(work):
+    """The error is that of libgodwit after a sticky CUDA error, which tests/e2e/device_faults.py provokes."""
+    first, text = toy.checkpoint(work / "v0", [toy.Plain], 0), "The engine's CUDA context has failed."
+    fault, ended = godwit.GodwitError(godwit.DEVICE_FAILED, text), []
+    with island(first) as (fleet, current, socket), toy.Engine(current, socket, [toy.Plain]) as engine:
+        check(engine, first, [toy.Plain], 0)
+        with mock.patch("threading.excepthook", ended.append), mock.patch.object(engine.sessions[0].engine, "events", side_effect=fault):
+            until("the error reaches the engine's loop", lambda: ended)
+        assert [end.exc_value for end in ended] == [fault]
+        assert text in trouble(fleet.islands[0], "engine_stopped")
+        until("the daemon lets go", lambda: fleet.islands[0].served() is None)
+
+
 def too_old(work):
     """An engine whose version no patch leads on from takes a whole checkpoint without its own reload."""
     kinds = IN_PLACE + BY_LOADER
@@ -168,6 +182,7 @@ def main():
         "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed the self-test"),
         "a tensor that is new": (new_tensor,),
         "an engine that is put to sleep": (asleep,),
+        "a GPU that has faulted": (gpu_fault,),
         "a whole version, written as patches are": (too_old,),
         "replaced parameters are freed": (nothing_replaced_stays_alive,),
     }

@@ -17,11 +17,13 @@ from .errors import GodwitError
 from .library import open_library
 from .publisher import IN_DOUBT, Published, Publisher, Version
 
-__all__ = ["Axis", "Codec", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind", "LOAD_FIRST",
-           "Layout", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version", "notice"]
+__all__ = ["Axis", "Codec", "DEVICE_FAILED", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind",
+           "LOAD_FIRST", "Layout", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version", "notice"]
 
 UNKNOWN = 2**64 - 1
 """A version that is not known."""
+DEVICE_FAILED = -85
+"""Code of the error of attach and events() after a CUDA error that this process cannot recover from. It must be restarted."""
 LOAD_FIRST = -81
 """Code of attach's error where a version is to be loaded before: events() gives RELOAD, and then attach is called again."""
 

@@ -179,6 +179,8 @@ static void do_op(struct gw_attach *a, uint32_t rank, enum gw_engine_op op)
 	struct gw_attach_conn *c = a->group->conns[rank];
 	struct gw_msg m = {.type = GW_MSG_eng_apply};
 
+	if (a->group->faulted) /* The rank undoes its own writes, and the machine is about to hear that it is gone. */
+		return;
 	if (gw_decl_info(c->decl)->in_process) {
 		m.u.eng_apply.to = a->group->staged->to;
 		m.u.eng_apply.op = (uint8_t)op;
@@ -397,7 +399,8 @@ static void came_to_rest(struct gw_attach *a)
 			struct gw_attach_note *n = note(a, GW_NOTE_SCRUBBED);
 
 			n->err = GW_ECLOSED;
-			snprintf(n->text, sizeof n->text, "the engine disconnected");
+			snprintf(n->text, sizeof n->text, "%s",
+				 g->no.err == GW_ECLOSED ? g->no.why.text : "the engine disconnected");
 			a->scrubbing = 0;
 		}
 		gw_attach_group_try_free(g);

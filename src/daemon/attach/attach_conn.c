@@ -282,6 +282,8 @@ int gw_attach_conn_message(void *ctx, const struct gw_msg *m, const int *fds, si
 		return 0;
 	if (m->type == GW_MSG_eng_notice) {
 		gw_engines_take_notice(c->engines, &m->u.eng_notice);
+		if (c->group && !c->group->dead && m->u.eng_notice.kind == GW_ENGINE_NOTICE_STOPPED)
+			gw_attach_blame(c->group, m->u.eng_notice.text.p, m->u.eng_notice.text.n);
 		return 0;
 	}
 	if (!c->group)

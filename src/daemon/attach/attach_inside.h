@@ -62,6 +62,8 @@ struct gw_attach_group {
 	struct gw_attach_staged *staged;
 	unsigned jobs;
 	int dead;                        /* freed when its jobs and connections are gone */
+	int faulted;                     /* the daemon cannot use its GPUs any more; it is let go when its jobs have ended */
+	uint64_t proof_key;              /* of the last PROVE */
 	uint64_t proven, opaque;
 	struct gw_weight_bytes bytes;
 	int must_load;                   /* the last proof found no version, and an anchor cannot make it one */
@@ -144,6 +146,14 @@ void gw_attach_conn_closed(void *ctx);
 void gw_attach_conn_refuse(struct gw_attach_conn *c, const struct gw_refusal *no);
 void gw_attach_conn_let_go(struct gw_attach_conn *c, const char *text);
 void gw_attach_conn_free(struct gw_attach_conn *c);
+
+/* attach_fault.c: sticky CUDA errors */
+/* Whether the result of a job that has ended must be kept from the machine, because the daemon's own CUDA has failed. */
+int gw_attach_faulted(struct gw_attach_group *g);
+/* Lets all ranks of a faulted group go. None of its jobs may be running. */
+void gw_attach_abandon(struct gw_attach_group *g);
+/* Keeps why the engine is about to disconnect, for status and for the commit or scrub that this ends. */
+void gw_attach_blame(struct gw_attach_group *g, const char *text, size_t n);
 
 /* attach_memory.c */
 int gw_attach_memory_add(struct gw_attach_conn *c, const struct gw_m_eng_segment *m, const int *fds, size_t nfds,

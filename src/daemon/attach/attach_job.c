@@ -194,6 +194,8 @@ static void count_tensors(struct gw_attach_group *g)
 
 static void job_over(struct gw_attach_group *g)
 {
+	if (g->faulted && !g->dead && g->jobs == 1)
+		gw_attach_abandon(g);
 	g->jobs--;
 	gw_attach_group_try_free(g);
 }
@@ -218,6 +220,11 @@ static void prove_done(struct gw_job *job, int err)
 	struct gw_engine_event ev = {.kind = GW_EE_PROVED, .key = j->key, .err = err};
 	int scrubbed = a->scrubbing && !g->dead;
 
+	if (gw_attach_faulted(g)) {
+		free_prove(j);
+		job_over(g);
+		return;
+	}
 	if (!err) {
 		gw_table_free(g->table);
 		g->table = gw_table_hold(j->tables[j->match]);
@@ -250,7 +257,7 @@ int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t versio
 		return GW_ENOMEM;
 	j->job = (struct gw_job){.work = prove_work, .done = prove_done};
 	j->g = g;
-	j->key = key;
+	j->key = g->proof_key = key;
 	j->began_ns = gw_clock_mono_ns();
 	j->expected = version != GW_VERSION_NONE;
 	err = collect(j, version, staged);
@@ -387,7 +394,7 @@ static void stage_done(struct gw_job *job, int err)
 		g->staged = j->made;
 		gw_tally_time(GW_TIME_STAGE, gw_clock_mono_ns() - j->began_ns);
 	}
-	if (!g->dead)
+	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
 	free(j);
 	job_over(g);
@@ -503,7 +510,7 @@ static void op_done(struct gw_job *job, int err)
 	else if (!err)
 		gw_attach_note_found(c, j->op, &j->found);
 	free(j);
-	if (!g->dead)
+	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
 	job_over(g);
 }

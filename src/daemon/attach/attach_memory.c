@@ -187,6 +187,10 @@ int gw_attach_memory_open(struct gw_attach_conn *c, struct gw_device *dev, struc
 
 	if (c->dev.ops || (kind != GW_SHARE_CUDA_IPC && kind != GW_SHARE_CUDA_FD))
 		return 0;
+	if (gw_cu_fault())
+		return gw_refuse(no, GW_EIMPORT, NULL,
+				 "rank %u: the daemon cannot use GPUs until it is restarted, because of an earlier %s",
+				 c->rank, gw_cu_fault());
 	err = open_all(c, &why);
 	if (err)
 		return gw_refuse(no, err, NULL, "rank %u: %s", c->rank, why.text[0] ? why.text : gw_err_text(err));
