@@ -138,7 +138,8 @@ def gpu_fault(work):
     fault, ended = godwit.GodwitError(godwit.DEVICE_FAILED, text), []
     with island(first) as (fleet, current, socket), toy.Engine(current, socket, [toy.Plain]) as engine:
         check(engine, first, [toy.Plain], 0)
-        with mock.patch("threading.excepthook", ended.append), mock.patch.object(engine.sessions[0].engine, "events", side_effect=fault):
+        failing = mock.patch.object(engine.sessions[0].engine, "events", side_effect=fault)
+        with mock.patch("threading.excepthook", ended.append), failing:
             until("the error reaches the engine's loop", lambda: ended)
         assert [end.exc_value for end in ended] == [fault]
         assert text in trouble(fleet.islands[0], "engine_stopped")
