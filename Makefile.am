@@ -58,6 +58,7 @@ include src/weights/Makefile.inc
 include src/wire/Makefile.inc
 
 include gpu/Makefile.inc
+include gpu/verify/Makefile.inc
 
 include tools/Makefile.inc
 include tools/cli/Makefile.inc

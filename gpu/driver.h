@@ -20,6 +20,7 @@ typedef uint64_t gw_cu_memory; /* CUmemGenericAllocationHandle */
 
 enum { GW_CU_OUT_OF_MEMORY = 2, GW_CU_NO_DEVICE = 100, GW_CU_NO_BINARY = 209 };
 enum { GW_CU_LAZY_PEERS = 1, GW_CU_BY_DESCRIPTOR = 1, GW_CU_READ_WRITE = 3 };
+enum { GW_CU_CAPABILITY_MAJOR = 75, GW_CU_CAPABILITY_MINOR = 76 };
 enum { GW_CU_NO_TIMING = 2, GW_CU_CAPTURE_RELAXED = 2 };
 enum { GW_CU_IS_DEVICE = 1 };				  /* CUmemLocation.type */
 enum { GW_CU_ORDINAL_OF = 9, GW_CU_HAS_IPC_HANDLE = 10 }; /* attributes of a pointer, int each */
@@ -85,6 +86,8 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(error_text, "cuGetErrorString", (int error, const char **text))                                              \
 	X(device_count, "cuDeviceGetCount", (int *n))                                                                  \
 	X(device_get, "cuDeviceGet", (int *device, int ordinal))                                                       \
+	X(device_name, "cuDeviceGetName", (char *name, int bytes, int device))                                         \
+	X(device_attribute, "cuDeviceGetAttribute", (int *out, int attribute, int device))                             \
 	X(context_retain, "cuDevicePrimaryCtxRetain", (gw_cu_context * context, int device))                           \
 	X(context_release, "cuDevicePrimaryCtxRelease_v2", (int device))                                               \
 	X(context_push, "cuCtxPushCurrent_v2", (gw_cu_context context))                                                \
@@ -96,6 +99,8 @@ struct gw_cu_properties { /* CUmemAllocationProp */
 	X(release, "cuMemFree_v2", (gw_cu_ptr p))                                                                      \
 	X(to_device, "cuMemcpyHtoDAsync_v2", (gw_cu_ptr to, const void *from, size_t bytes, gw_cu_stream stream))      \
 	X(to_host, "cuMemcpyDtoHAsync_v2", (void *to, gw_cu_ptr from, size_t bytes, gw_cu_stream stream))              \
+	X(copy, "cuMemcpyDtoDAsync_v2", (gw_cu_ptr to, gw_cu_ptr from, size_t bytes, gw_cu_stream stream))             \
+	X(fill, "cuMemsetD32Async", (gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream stream))                 \
 	X(host_register, "cuMemHostRegister_v2", (void *p, size_t bytes, unsigned flags))                              \
 	X(host_unregister, "cuMemHostUnregister", (void *p))                                                           \
 	X(device_uuid, "cuDeviceGetUuid_v2", (struct gw_cu_uuid * uuid, int device))                                   \

@@ -11,6 +11,7 @@
 #include "base/num.h"
 #include "gpu/cuda.h"
 #include "gpu/inside.h"
+#include "gpu/verify/selftest.h"
 
 /* --- finding devices --- */
 
@@ -45,6 +46,21 @@ static int find_address(const struct gw_cu_driver *d, uint64_t address, int *ord
 	return 0;
 }
 
+static int open_tested(struct gw_device *out, int ordinal, struct gw_diag *why)
+{
+	struct gw_device dev;
+	int err = gw_device_cuda(&dev, ordinal, why);
+
+	if (err)
+		return err;
+	err = gw_cuda_self_test(dev, why);
+	if (err)
+		dev.ops->close(dev.dev);
+	else
+		*out = dev;
+	return err;
+}
+
 /* A device is numbered by a driver that is loaded for that alone. */
 static int open_found(struct gw_device *out, const uint8_t *uuid, uint64_t address, struct gw_diag *why)
 {
@@ -57,7 +73,7 @@ static int open_found(struct gw_device *out, const uint8_t *uuid, uint64_t addre
 	if (!err)
 		err = uuid ? find_uuid(&d, uuid, &ordinal, why) : find_address(&d, address, &ordinal, why);
 	gw_cu_driver_unload(&d);
-	return err ? err : gw_device_cuda(out, ordinal, why);
+	return err ? err : open_tested(out, ordinal, why);
 }
 
 static int share_open(struct gw_device *out, const uint8_t uuid[GW_SHARE_UUID], struct gw_diag *why)

@@ -1,11 +1,11 @@
 #!/bin/sh
-# make check-gpu: the CUDA row against row 0 on this host's device, also under the sanitizers that CUDA brings.
+# make check-gpu: the CUDA row against row 0 on this host's devices, also under the sanitizers that CUDA brings.
 # 77 where there is no device; 1 where something fails.
 set -eu
-test=${1:-tests/apply/gpu}
+set -- "${1:-tools/godwit}" doctor --gpu --bench-memory 0 --json
 status=0
-"$test" || status=$?
-if [ "$status" = 77 ]; then
+report=$("$@") || status=$?
+if echo "$report" | grep -q '"gpus": *\[\]'; then
 	echo "check-gpu: nothing was checked, there is no device here"
 	exit 77
 elif [ "$status" != 0 ]; then
@@ -19,7 +19,7 @@ if ! command -v compute-sanitizer >/dev/null; then
 fi
 for tool in memcheck initcheck racecheck synccheck; do
 	echo "check-gpu: under compute-sanitizer, $tool"
-	if ! compute-sanitizer --tool "$tool" --error-exitcode 1 "$test"; then
+	if ! compute-sanitizer --tool "$tool" --error-exitcode 1 "$@"; then
 		echo "check-gpu: $tool found something"
 		exit 1
 	fi

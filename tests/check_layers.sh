@@ -31,7 +31,7 @@ allowed() {
 	node) echo "base weights patch trust wire report mesh swarm board" ;;
 	io/os) echo "base weights patch trust wire" ;;
 	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
-	gpu) echo "base patch" ;;
+	gpu) echo "base weights patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
 	daemon) echo "$below_daemon $(printf 'daemon/%s ' $subsystems)" ;;
 	daemon/common) echo "$below_daemon" ;;
@@ -42,7 +42,7 @@ allowed() {
 	daemon/control | daemon/monitor)
 		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/proxy daemon/rollout"
 		;;
-	tools) echo "base config weights export patch trust wire report io/os lib" ;;
+	tools) echo "base config weights export patch trust wire report io/os gpu lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }

@@ -69,7 +69,7 @@ void godwit_engine_free(struct godwit_engine *e);
 int godwit_engine_detach(struct godwit_engine *e);
 
 enum godwit_notice {
-	GODWIT_NOTICE_FALLBACK = 1,      /* the engine takes versions, or some tensors, by reloading from disk; the host stays healthy */
+	GODWIT_NOTICE_FALLBACK = 1,      /* the engine takes versions, or some tensors, by a slower route; the host stays healthy */
 	GODWIT_NOTICE_NOT_FOLLOWING = 2, /* the engine runs, but nothing makes it follow versions; the host is unhealthy */
 	GODWIT_NOTICE_STOPPED = 3        /* the engine has stopped serving until it is restarted; the host is unhealthy */
 };
@@ -86,7 +86,8 @@ int godwit_engine_take_segment(struct godwit_engine *e, int fd, uint64_t bytes, 
 /* GPU memory of the engine's own (a CUdeviceptr; tensor.data_ptr()), wherever PyTorch or the engine allocated it. All segments
  * of a rank lie in host memory, or all on one GPU. Where the memory can be exported, the daemon writes it, else this library does, as
  * with in_process. It must not be freed, or put to sleep, before godwit_engine_free. No byte is part of two segments: tied weights lie
- * in one. Fails where there is no CUDA, with a reason. */
+ * in one. The first call tests the GPU's kernels on scratch memory. It fails with a reason if there is no CUDA, or if that test
+ * fails; the engine object is then as it was before. */
 int godwit_engine_add_device_segment(struct godwit_engine *e, uint64_t address, uint64_t bytes, uint32_t *segment);
 
 /* A checkpoint tensor, dtype and shape as safetensors has them ("BF16"; dims 0 is a scalar). */

@@ -5,9 +5,8 @@ tests_apply_parallel_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_tr
 
 # Kernels run on the CPU, by the whole CUDA row over a driver made in the test.
 check_PROGRAMS += tests/apply/emulated
-tests_apply_emulated_SOURCES = tests/apply/emulated.cc tests/apply/driver.h tests/apply/streams.hh tests/apply/compare.c \
-	tests/apply/compare.h tests/apply/layouts.c tests/apply/layouts.h tests/apply/lists.c tests/apply/lists.h \
-	tests/apply/tiles.c tests/apply/tiles.h
+tests_apply_emulated_SOURCES = tests/apply/emulated.cc tests/apply/driver.h tests/apply/streams.hh \
+	tests/apply/lists.c tests/apply/lists.h
 tests_apply_emulated_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_emulated_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 
@@ -19,7 +18,7 @@ tests_apply_hardships_LDADD = $(tests_apply_emulated_LDADD)
 
 # The same driver for real processes.
 check_LTLIBRARIES += tests/apply/libcuda.la
-tests_apply_libcuda_la_SOURCES = tests/apply/libcuda.cc tests/apply/driver.h tests/apply/streams.hh
+tests_apply_libcuda_la_SOURCES = tests/apply/libcuda.cc tests/apply/driver.h tests/apply/streams.hh tests/apply/wrong.hh
 tests_apply_libcuda_la_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_libcuda_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -version-info 1:0:0
 
@@ -28,13 +27,8 @@ tests_apply_broken_kernels_SOURCES = tests/apply/broken.cc tests/apply/lists.c t
 tests_apply_broken_kernels_CPPFLAGS = $(AM_CPPFLAGS) -DGW_EMU
 tests_apply_broken_kernels_LDADD = libgw_patch.la libgw_base.la $(SODIUM_LIBS)
 
-check_PROGRAMS += tests/apply/gpu
-tests_apply_gpu_SOURCES = tests/apply/gpu.c tests/apply/compare.c tests/apply/compare.h tests/apply/layouts.c \
-	tests/apply/layouts.h tests/apply/lists.c tests/apply/lists.h tests/apply/tiles.c tests/apply/tiles.h
-tests_apply_gpu_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
-
-check-gpu: tests/apply/gpu$(EXEEXT)
-	$(top_srcdir)/tests/check_gpu.sh tests/apply/gpu$(EXEEXT)
+check-gpu: tools/godwit$(EXEEXT)
+	$(top_srcdir)/tests/check_gpu.sh tools/godwit$(EXEEXT)
 
 noinst_PROGRAMS += tests/apply/dump
 tests_apply_dump_SOURCES = tests/apply/dump.c tests/apply/lists.c tests/apply/lists.h

@@ -163,6 +163,7 @@ static int allocation()
 }
 
 #include "streams.hh"
+#include "wrong.hh"
 
 /* Allocations, mappings, streams and events that are left. */
 static inline size_t fake_memory()
@@ -207,7 +208,20 @@ static int fake_error_text(int error, const char **text)
 
 static int fake_device_count(int *n)
 {
-	*n = TEST_DEVICES;
+	const char *fewer = getenv("FAKE_CUDA_GPUS");
+
+	*n = fewer ? atoi(fewer) : TEST_DEVICES;
+	return 0;
+}
+
+static int fake_device_name(char *name, int bytes, int device)
+{
+	return snprintf(name, (size_t)bytes, "Emulated GPU %d", device - 10) >= bytes;
+}
+
+static int fake_device_attribute(int *out, int attribute, int)
+{
+	*out = attribute == GW_CU_CAPABILITY_MAJOR ? 9 : 0;
 	return 0;
 }
 
@@ -258,6 +272,8 @@ static int fake_module_load(gw_cu_module *module, const void *)
 	TURN;
 	if (fake.no_binary)
 		return fake.no_binary;
+	if (is_wrong("module"))
+		return GW_CU_NO_BINARY;
 	if (int err = allocation())
 		return err;
 	fake.modules++;
@@ -555,14 +571,6 @@ static int fake_range_access(gw_cu_ptr p, size_t bytes, const struct gw_cu_acces
 
 /* --- kernels --- */
 
-template <class T> static T argument(void **arguments, size_t i)
-{
-	T v;
-
-	memcpy(&v, arguments[i], sizeof v);
-	return v;
-}
-
 /* The driver copies a kernel's arguments at the launch. */
 template <class... T, size_t... I>
 static std::function<void()> bound(void (*kernel)(T...), void **arguments, std::index_sequence<I...>)
@@ -611,7 +619,7 @@ static int fake_launch(gw_cu_function f, unsigned gx, unsigned gy, unsigned gz, 
 	if (!gx || gy != 1 || gz != 1 || by != 1 || bz != 1 || shared || extra)
 		return INVALID;
 	count(&counts::launches, 1);
-	return fake.fail_launch ? LAUNCH_FAILED : enqueue(on, {run, nullptr, 0});
+	return fake.fail_launch ? LAUNCH_FAILED : enqueue(on, {spoilt((const char *)f, run, arguments), nullptr, 0});
 }
 
 } // extern "C"

@@ -70,7 +70,7 @@ static void list(uint64_t seed)
 	hex(l.h, l.h->bytes);
 	printf("\n");
 	for (size_t i = 0; i < l.n; i++) {
-		const struct lists_record *k = &l.records[i];
+		const struct gw_list_record *k = &l.records[i];
 
 		printf("record %u %u %llu ", k->segment, k->width, (unsigned long long)k->at);
 		hex(k->old_bits, gw_list_unit(k->width));

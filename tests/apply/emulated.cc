@@ -10,11 +10,11 @@
 
 extern "C" {
 #include "base/err.h"
-#include "compare.h"
 #include "gpu/cuda.h"
+#include "gpu/verify/compare.h"
+#include "gpu/verify/selftest.h"
 #include "lists.h"
 #include "patch/device/layout_codec.h"
-#include "tiles.h"
 }
 
 /* Copies end at a page that faults, or up to 3 bytes before it, as devices' memory may begin and end inside a word: so
@@ -22,7 +22,7 @@ extern "C" {
 static std::map<uint64_t, unsigned> short_of;
 static std::map<uint64_t, size_t> given; /* what a test has put there, and its bytes */
 
-static uint64_t put(void *, const void *p, size_t n)
+static int put(void *, const void *p, size_t n, uint64_t *out)
 {
 	unsigned by = (unsigned)(fake.seed++ % 4);
 	uint8_t *copy = lists_guarded(n + by);
@@ -33,12 +33,14 @@ static uint64_t put(void *, const void *p, size_t n)
 	given[at] = n;
 	emu::fences().push_back({at - 8, at});
 	emu::fences().push_back({at + n, at + n + 8});
-	return at;
+	*out = at;
+	return 0;
 }
 
-static void get(void *, void *p, uint64_t at, size_t n)
+static int get(void *, void *p, uint64_t at, size_t n)
 {
 	memcpy(p, (const void *)at, n);
+	return 0;
 }
 
 static void drop(void *, uint64_t at, size_t n)
@@ -53,7 +55,16 @@ static void drop(void *, uint64_t at, size_t n)
 	given.erase(at);
 }
 
-static const struct compare_memory memory = {nullptr, put, get, drop};
+static void compare(struct gw_device dev, const struct gw_compare_plan &plan)
+{
+	static const struct gw_scratch memory = {nullptr, put, get, drop};
+	struct gw_diag why = {""};
+
+	if (!gw_compare(dev, &memory, &plan, &why))
+		return;
+	fprintf(stderr, "%s\n", why.text);
+	abort();
+}
 
 #define CHECK(truth)                                                                                                   \
 	do {                                                                                                           \
@@ -80,12 +91,24 @@ static void agrees_with_row0(uint64_t seed)
 		fake.is_eager = i == 2;
 		/* The last round has room for small things only: the list comes in lots, windows in pieces. */
 		fake.no_room_for = i == 3 ? 300000 : SIZE_MAX;
-		compare_with_row0(dev, &memory, seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20);
+		compare(dev, {seed + (uint64_t)i, i == 3 ? 50000 : 400 * (size_t)i, 20, 0, 0, 0});
 		CHECK(fake.pinned.size() == (i == 3));
 		dev.ops->close(dev.dev);
 		ck_nothing_left();
 	}
 	fake.no_room_for = SIZE_MAX;
+}
+
+static void the_self_test_passes()
+{
+	struct gw_cu_driver driver = fake_driver();
+	struct gw_device dev;
+
+	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
+	gw_cuda_limit(dev, 1 << 20);
+	CHECK(!gw_cuda_self_test(dev, nullptr));
+	dev.ops->close(dev.dev);
+	ck_nothing_left();
 }
 
 static void tiles_are_decoded(uint64_t seed)
@@ -94,9 +117,9 @@ static void tiles_are_decoded(uint64_t seed)
 	struct gw_device dev;
 
 	CHECK(!gw_device_cuda_with(&dev, &driver, "image", 0, nullptr));
-	tiles_compare(dev, &memory, seed, 1, 20000);
+	compare(dev, {seed, 0, 0, 20000, 0, 0});
 	gw_cuda_limit(dev, 1 << 20); /* A few tiles make a batch. */
-	tiles_compare(dev, &memory, seed + 1, 1, 20000);
+	compare(dev, {seed + 1, 0, 0, 20000, 0, 0});
 	dev.ops->close(dev.dev);
 	ck_nothing_left();
 }
@@ -116,7 +139,7 @@ static void weights_may_change_meanwhile(uint64_t seed)
 
 		*(uint8_t *)(to->first + random() % to->second) = (uint8_t)random();
 	};
-	tiles_withstand(dev, &memory, seed, 1, 5000);
+	compare(dev, {seed, 0, 0, 5000, 0, 1});
 	emu::others() = nullptr;
 	dev.ops->close(dev.dev);
 	ck_nothing_left();
@@ -381,6 +404,7 @@ int main()
 	failures_are_reported(seed);
 	f16_is_converted_alike();
 	memory_is_shared();
+	the_self_test_passes();
 	tiles_are_decoded(seed);
 	weights_may_change_meanwhile(seed);
 	agrees_with_row0(seed);

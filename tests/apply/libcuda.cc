@@ -51,17 +51,4 @@ __attribute__((visibility("default"))) int cuMemcpyDtoH_v2(void *to, gw_cu_ptr f
 	return fake.sticky;
 }
 
-/* What tests/bench/gpu.c asks for. */
-__attribute__((visibility("default"))) int cuMemsetD32Async(gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream on)
-{
-	TURN;
-	return enqueue(on, {[=] { std::fill_n((unsigned *)at, words, value); }, nullptr, 0});
-}
-
-__attribute__((visibility("default"))) int cuMemcpyDtoDAsync_v2(gw_cu_ptr to, gw_cu_ptr from, size_t bytes, gw_cu_stream on)
-{
-	TURN;
-	return enqueue(on, {[=] { memmove((void *)to, (const void *)from, bytes); }, nullptr, 0});
-}
-
 } // extern "C"

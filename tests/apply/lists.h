@@ -14,16 +14,9 @@ extern "C" {
 
 #include "base/rng.h"
 #include "patch/device/apply.h"
-#include "patch/device/list.h"
+#include "patch/device/list_random.h"
 
-enum { LISTS_SEGMENTS = 3 };
-
-struct lists_record {
-	uint64_t at; /* bytes; halves of bytes where width is GW_LIST_NIBBLE */
-	uint32_t segment;
-	unsigned width;
-	uint8_t old_bits[8], new_bits[8];
-};
+enum { LISTS_SEGMENTS = GW_RANDOM_SEGMENTS };
 
 /* Memory for a builder, by realloc. */
 struct lists_memory {
@@ -35,7 +28,7 @@ struct lists_memory {
 struct lists {
 	struct gw_dev_mem mem[LISTS_SEGMENTS]; /* holds the old bits; host addresses */
 	uint64_t bytes[LISTS_SEGMENTS];
-	struct lists_record *records; /* in list order */
+	struct gw_list_record *records; /* in list order */
 	size_t n;
 	struct lists_memory memory;
 	struct gw_list_header *h; /* in memory.p */
@@ -47,15 +40,10 @@ struct gw_list_mem lists_mem(struct lists_memory *m);
 void lists_make(struct lists *l, uint64_t seed, size_t n);
 void lists_free(struct lists *l);
 
-/* The record's first byte in host memory; where its last one ends in the segment. */
-uint8_t *lists_place(const struct lists *l, const struct lists_record *r);
-uint64_t lists_end(const struct lists_record *r);
 /* Puts bits where the record says, in a segment that begins there. */
-void lists_put(uint8_t *segment, const struct lists_record *r, const uint8_t *bits);
+void lists_put(uint8_t *segment, const struct gw_list_record *r, const uint8_t *bits);
 /* Copies of all segments, behind one another; *n bytes. The caller frees. */
 uint8_t *lists_snapshot(const struct lists *l, size_t *n);
-/* A window inside of segment 0: any width, pitches, alignment; sometimes empty. */
-struct gw_dev_window lists_window(const struct lists *l, struct gw_rng *r);
 /* Makes the check sum right again after a change. */
 void lists_seal(struct gw_list_header *h);
 

@@ -198,6 +198,18 @@ static int fake_to_host(void *to, gw_cu_ptr from, size_t bytes, gw_cu_stream on)
 	return enqueue(on, {[=] { memcpy(to, (const void *)from, bytes); }, (const uint8_t *)to, bytes});
 }
 
+static int fake_copy(gw_cu_ptr to, gw_cu_ptr from, size_t bytes, gw_cu_stream on)
+{
+	TURN;
+	return enqueue(on, {[=] { memmove((void *)to, (const void *)from, bytes); }, nullptr, 0});
+}
+
+static int fake_fill(gw_cu_ptr at, unsigned value, size_t words, gw_cu_stream on)
+{
+	TURN;
+	return enqueue(on, {[=] { std::fill_n((unsigned *)at, words, value); }, nullptr, 0});
+}
+
 static int fake_host_register(void *p, size_t bytes, unsigned flags)
 {
 	TURN;

@@ -59,13 +59,9 @@ bench-engine: tests/bench/commit$(EXEEXT) tests/bench/stage$(EXEEXT) tools/lab/s
 	@top_builddir='$(top_builddir)' $(PYTHON3) $(top_srcdir)/tests/bench/engine_memory.py
 
 # On a device, by hand: make check-gpu, make bench-gpu.
-noinst_PROGRAMS += tests/bench/gpu
-tests_bench_gpu_SOURCES = tests/bench/gpu.c tests/apply/lists.c tests/apply/lists.h
-tests_bench_gpu_CPPFLAGS = $(AM_CPPFLAGS) -I$(top_srcdir)/tests
-tests_bench_gpu_LDADD = libgw_gpu.la libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
-
-bench-gpu: tests/bench/gpu$(EXEEXT)
-	tests/bench/gpu$(EXEEXT)
+CLEANFILES += godwit-gpu-report.json
+bench-gpu: tools/godwit$(EXEEXT)
+	tools/godwit$(EXEEXT) doctor --gpu
 
 SCRIPT_TESTS += tests/bench/gpu_traffic.py
 bench-gpu-traffic: all tests/apply/libcuda.la

@@ -156,13 +156,14 @@ static int check_apart(const struct gw_attach_conn *c, uint32_t i, struct gw_dia
 	return 0;
 }
 
-/* Where there is no such device here, nobody lied: the engine side may come again and read for itself. */
+/* Where the device is missing, full or fails its self-test, nobody lied: the engine side may come again and read for
+ * itself. */
 static int open_all(struct gw_attach_conn *c, struct gw_diag *why)
 {
 	int err = gw_cuda_share.open(&c->dev, gw_decl_info(c->decl)->gpu, why);
 
 	if (err)
-		return err == GW_EUNSUP ? GW_EIMPORT : err;
+		return GW_EIMPORT;
 	gw_cuda_limit(c->dev, c->a->cfg.gpu_memory);
 	for (uint32_t i = 0; !err && i < c->segment_n; i++) {
 		struct gw_attach_segment *s = &c->segments[i];

@@ -43,7 +43,7 @@ struct gw_taken {
 };
 
 struct gw_share_ops {
-	/* The device of that UUID; the one that an address of this process lies on. */
+	/* The device of that UUID; the one that an address of this process lies on. It must pass a self-test first. */
 	int (*open)(struct gw_device *out, const uint8_t uuid[GW_SHARE_UUID], struct gw_diag *why);
 	int (*open_at)(struct gw_device *out, uint64_t address, struct gw_diag *why);
 	/* Describes memory of this process, allocation by allocation. A descriptor is closed after `each`, whose error

@@ -184,7 +184,7 @@ static void show(const struct doctor *d)
 		     d->configured ? "" : "; the other checks need a valid configuration");
 }
 
-static int run(struct args *a)
+static int check_host(struct args *a)
 {
 	struct doctor d;
 	int err = secrets_init();
@@ -200,6 +200,23 @@ static int run(struct args *a)
 	return 0;
 }
 
-static const struct opt opts[] = {DOCTOR_OPTIONS, {"json", NULL, "print the result as JSON"}, {NULL, NULL, NULL}};
+static int run(struct args *a)
+{
+	if (arg_flag(a, "gpu"))
+		return doctor_gpu(a);
+	if (arg_flag(a, "o") || arg_flag(a, "rounds") || arg_flag(a, "bench-memory"))
+		return gw_diag_set(&a->why, GW_EINVAL, "-o, --rounds and --bench-memory need --gpu");
+	return check_host(a);
+}
+
+static const struct opt opts[] = {
+	DOCTOR_OPTIONS,
+	{"json", NULL, "print the result as JSON"},
+	{"gpu", NULL, "test and measure the GPUs instead, and write a report"},
+	{"o", "FILE", "with --gpu: file to write (default: godwit-gpu-report.json)"},
+	{"rounds", "N", "with --gpu: rounds of the comparison with the CPU (default: 8)"},
+	{"bench-memory", "SIZE", "with --gpu: GPU memory for the benchmark's weights; 0 skips it (default: 16G)"},
+	{NULL, NULL, NULL},
+};
 
 const struct cmd cmd_doctor = {"doctor", "", "diagnose problems on this host and suggest fixes", 0, 0, opts, run};

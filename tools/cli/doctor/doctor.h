@@ -43,6 +43,9 @@ struct doctor {
 /* Runs all checks; the document of `doctor --json`. */
 json_t *doctor_examine(struct doctor *d, struct args *a);
 
+/* `godwit doctor --gpu`, which runs none of those checks. */
+int doctor_gpu(struct args *a);
+
 void doctor_found(struct doctor *d, enum finding f, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 void doctor_fine(struct doctor *d, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 /* A file below --system, as far as it fits, with a NUL; its bytes, 0 where it cannot be read. */

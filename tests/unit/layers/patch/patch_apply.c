@@ -99,7 +99,7 @@ START_TEST(check_names_the_first_odd_place)
 
 		lists_make(&l, unit_seed() + (uint64_t)i, 2000);
 		for (size_t k = gw_rng_below(&r, l.n); k < l.n; k += 1 + gw_rng_below(&r, 500)) {
-			struct lists_record *rec = &l.records[k];
+			struct gw_list_record *rec = &l.records[k];
 			uint8_t odd[8];
 
 			memcpy(odd, rec->old_bits, sizeof odd);
@@ -154,8 +154,8 @@ START_TEST(nothing_is_written_where_a_place_is_outside)
 		if (i < 6) {
 			less[s].bytes = 0;
 			for (size_t k = 0; k < l.n; k++) /* one byte less than it takes */
-				if (l.records[k].segment == s && lists_end(&l.records[k]) > less[s].bytes)
-					less[s].bytes = lists_end(&l.records[k]) - 1;
+				if (l.records[k].segment == s && gw_list_record_end(&l.records[k]) > less[s].bytes)
+					less[s].bytes = gw_list_record_end(&l.records[k]) - 1;
 		} else {
 			segments--;
 		}
@@ -249,7 +249,7 @@ START_TEST(windows_print_and_gather)
 	lists_make(&l, unit_seed(), 1);
 	for (int i = 0; i < 300; i++) {
 		struct gw_device d = device(i % 2);
-		struct gw_dev_window w = lists_window(&l, &r);
+		struct gw_dev_window w = gw_window_random(&r, 1u << gw_rng_below(&r, 4), l.bytes[0]);
 		const uint8_t *base = (uint8_t *)(uintptr_t)l.mem[0].addr + w.base;
 		uint8_t *out = malloc(w.rows * w.cols * w.width + 1), *want = malloc(w.rows * w.cols * w.width + 1);
 		uint64_t got[2] = {5, 6}, sum[2] = {5, 6};

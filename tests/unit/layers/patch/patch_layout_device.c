@@ -9,7 +9,7 @@
 #include "patch/device/apply.h"
 #include "patch/element.h"
 #include "patch/fingerprint.h"
-#include "tests/unit/support/layout_units.h"
+#include "patch/device/layout_units.h"
 
 /* Random elements, written through the layout, at an odd base of memory that ends with the last unit. */
 struct scene {

@@ -1,6 +1,6 @@
 /* Layouts against what engines do: the worked ones of proto/MAP.md, codecs value by value, and a loader's step. */
 #include "patch_layout.h"
-#include "tests/unit/support/layout_units.h"
+#include "patch/device/layout_units.h"
 
 #include <math.h>
 

@@ -34,7 +34,7 @@ START_TEST(holds_what_was_added)
 			ck_assert_int_eq(gw_list_part(l.h, i, &part), 0);
 			place = gw_list_base(&part);
 			for (unsigned k = 0; k < part.count; k++, seen++) {
-				const struct lists_record *want = &l.records[seen];
+				const struct gw_list_record *want = &l.records[seen];
 
 				place += (uint64_t)gw_le16(part.gaps + 2 * k) * gw_list_unit(part.width);
 				ck_assert_uint_eq(place, want->at);

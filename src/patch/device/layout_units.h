@@ -1,6 +1,6 @@
 /* Reads and writes one unit of a layout. Units are little-endian and need no alignment. */
-#ifndef GW_TESTS_LAYOUT_UNITS_H
-#define GW_TESTS_LAYOUT_UNITS_H
+#ifndef GW_PATCH_LAYOUT_UNITS_H
+#define GW_PATCH_LAYOUT_UNITS_H
 
 #include "patch/device/layout.h"
 #include "patch/element.h"

@@ -1,0 +1,331 @@
+/* Decodes tiles of every dtype on the backend and with the CPU's coder: sparse and dense, intact and damaged. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "gpu/kernels.h"
+#include "gpu/verify/comparison.h"
+#include "patch/codec/coder.h"
+#include "patch/diff/scan.h"
+#include "patch/element.h"
+#include "weights/dtype.h"
+
+enum { TILES = 6, BRIEF_TILES = 2, FLIPS_MAX = 40, DAMAGES = 3 };
+
+/* A tile may come as a left and a right part, have hot elements, or lie in memory with some other bits. */
+enum { PARTS = 1, HOT = 2, FLIPS = 4, ALL = 7 };
+
+struct tile {
+	uint32_t n;
+	uint8_t *old, *new_bits, *payload;
+	uint64_t *hot;
+	struct gw_changes_buf room;
+	struct gw_tile_changes changes;
+	struct gw_dev_part parts[2];
+	uint32_t flip_at[FLIPS_MAX];
+	uint8_t flips[8 * FLIPS_MAX];
+};
+
+struct batch {
+	struct gw_comparison *c;
+	enum gw_dtype dtype;
+	unsigned width;
+	uint32_t n;
+	struct tile t[TILES];
+	struct gw_dev_tile given[TILES]; /* Tile i lies in segment i. */
+	struct gw_dev_mem copy[TILES];
+	struct gw_coder *coder;
+	struct gw_changes_buf decoded;
+	uint64_t coded, left; /* tiles; and those that the backend left to the CPU, although it has room for them */
+};
+
+static size_t payload_room(const struct batch *b)
+{
+	return (size_t)b->c->plan.tile_elements * 16 + 64;
+}
+
+/* Exponents are spread as those of weights are, so that the coder uses both of its ways. */
+static uint64_t random_element(struct batch *b)
+{
+	struct gw_rng *r = &b->c->r;
+	uint64_t v = gw_rng_u64(r);
+
+	if (gw_dtype_is_float(b->dtype) && gw_rng_below(r, 16)) {
+		const uint64_t small = gw_rng_below(r, 1 + gw_rng_below(r, 12)), top = 1ull << (8 * b->width - 2);
+
+		v = (v & (top / 8 - 1)) | (v & 2 * top) | (top - top / 16 * (1 + small % 8));
+	}
+	return v;
+}
+
+/* One element in `every` changes, mostly by one step. */
+static void fill(struct batch *b, struct tile *t, uint64_t every)
+{
+	struct gw_rng *r = &b->c->r;
+
+	for (size_t i = 0; i < t->n; i++) {
+		uint64_t o = random_element(b), v = o, dice = gw_rng_below(r, 32);
+
+		if (!gw_rng_below(r, every))
+			v = dice == 0 ? gw_rng_u64(r) : dice < 4 ? o + dice * 5 : dice % 2 ? o + 1 : o - 1;
+		gw_element_store(t->old + i * b->width, b->width, o);
+		gw_element_store(t->new_bits + i * b->width, b->width, v);
+	}
+	t->changes = (struct gw_tile_changes){gw_scan_run(&t->room, 0, t->old, t->new_bits, t->n, b->width, 0),
+					      t->room.at, t->room.old_bits, t->room.new_bits};
+}
+
+static uint64_t offset_of(const struct gw_dev_window *w, uint64_t i)
+{
+	return w->base + i / w->cols * w->row_pitch + i % w->cols * w->col_pitch;
+}
+
+static void complicate(struct batch *b, struct tile *t, struct gw_dev_tile *g, uint8_t *memory, unsigned how)
+{
+	struct gw_rng *r = &b->c->r;
+	const uint32_t cols = (uint32_t)g->w.cols, left = (uint32_t)gw_rng_below(r, cols);
+
+	if (how & PARTS && left) {
+		t->parts[0] = (struct gw_dev_part){g->w, 0, cols};
+		t->parts[1] = (struct gw_dev_part){g->w, left, cols};
+		t->parts[0].w.cols = left;
+		t->parts[1].w.cols -= left;
+		t->parts[1].w.base += left * g->w.col_pitch;
+		g->part_count = 2;
+	}
+	if (how & HOT && !gw_dtype_is_float(b->dtype)) {
+		memset(t->hot, 0, (t->n / 64 + 1) * sizeof *t->hot);
+		for (uint32_t i = 0; i < t->n; i++)
+			t->hot[i / 64] |= (uint64_t)(i / 16 % 5 == 1) << i % 64;
+		g->hot = t->hot;
+	}
+	for (uint64_t at = 0; how & FLIPS && at < t->n && g->flip_count < FLIPS_MAX; at += 1 + gw_rng_below(r, 9)) {
+		uint8_t *flip = t->flips + (size_t)g->flip_count * b->width;
+
+		gw_random_bytes(r, flip, b->width);
+		for (unsigned k = 0; k < b->width; k++)
+			memory[offset_of(&g->w, at) + k] ^= flip[k];
+		t->flip_at[g->flip_count++] = (uint32_t)at;
+	}
+}
+
+/* Copies a tile to the backend: packed, with its rows apart, or transposed. */
+static void place(struct batch *b, uint32_t number, unsigned how)
+{
+	struct gw_rng *r = &b->c->r;
+	struct tile *t = &b->t[number];
+	struct gw_dev_window w = {.segment = number, .width = b->width, .col_pitch = b->width};
+	uint64_t bytes;
+	uint8_t *p;
+
+	w.base = gw_rng_below(r, 9);
+	w.rows = 1 + gw_rng_below(r, 9);
+	w.rows = t->n % w.rows ? 1 : w.rows;
+	w.cols = w.tensor_cols = t->n / w.rows;
+	w.row_pitch = w.cols * b->width + (gw_rng_below(r, 2) ? gw_rng_below(r, 30) : 0);
+	if (!gw_rng_below(r, 4)) {
+		w.col_pitch = w.rows * b->width;
+		w.row_pitch = b->width;
+	}
+	b->given[number] = (struct gw_dev_tile){
+		.w = w, .payload = t->payload, .parts = t->parts, .flip_at = t->flip_at, .flips = t->flips};
+	bytes = offset_of(&w, t->n - 1) + b->width;
+	p = calloc(1, bytes);
+	if (!p) {
+		(void)gw_compare_done(b->c, GW_ENOMEM);
+		return;
+	}
+	for (size_t i = 0; i < t->n; i++)
+		memcpy(p + offset_of(&w, i), t->old + i * b->width, b->width);
+	complicate(b, t, &b->given[number], p, how);
+	(void)gw_compare_put(b->c, (struct gw_dev_mem){(uintptr_t)p, bytes}, &b->copy[number]);
+	free(p);
+}
+
+/* *model is NULL if the tiles change too much to be coded. */
+static int encode(struct batch *b, struct gw_model **model)
+{
+	struct gw_sample *sample;
+	int err = gw_sample_new(&sample, b->dtype);
+
+	if (err)
+		return err;
+	for (uint32_t i = 0; i < b->n; i++)
+		gw_model_see(sample, b->t[i].old, b->t[i].n, b->given[i].hot, &b->t[i].changes);
+	gw_model_plan(sample);
+	for (uint32_t i = 0; i < b->n; i++)
+		gw_model_learn(b->coder, sample, b->t[i].old, b->t[i].n, b->given[i].hot, &b->t[i].changes);
+	err = gw_model_make(model, sample);
+	gw_sample_free(sample);
+	for (uint32_t i = 0; !err && *model && i < b->n; i++) {
+		struct tile *t = &b->t[i];
+
+		b->given[i].bytes = gw_tile_code(b->coder, *model, t->old, t->n, b->given[i].hot, &t->changes,
+						 t->payload, payload_room(b));
+		err = b->given[i].bytes ? 0 : GW_ELIMIT;
+	}
+	return err;
+}
+
+/* Whether the list's records of a tile are the n changes in b->decoded. A tile without room leaves unsound runs. */
+static int has_decoded(const struct batch *b, const struct gw_list_header *h, uint32_t tile, size_t n)
+{
+	const size_t width = b->width;
+	size_t k = 0;
+
+	for (uint32_t i = 0; i < h->run_count; i++) {
+		struct gw_list_part part;
+
+		if (gw_list_part(h, i, &part) || part.segment != tile)
+			continue;
+		if (part.width != width || k + part.count > n ||
+		    memcmp(part.old_bits, b->decoded.old_bits + k * width, part.count * width) ||
+		    memcmp(part.new_bits, b->decoded.new_bits + k * width, part.count * width))
+			return 0;
+		for (uint64_t j = 0, at = part.base; j < part.count; j++) {
+			at += gw_le16(part.gaps + 2 * j) * width;
+			if (at != b->decoded.at[k++] * width)
+				return 0;
+		}
+	}
+	return k == n;
+}
+
+static int stays_inside(const struct batch *b, const struct gw_list_header *h)
+{
+	for (uint32_t i = 0; i < h->run_count; i++) {
+		struct gw_list_part part;
+		uint64_t at;
+
+		if (gw_list_part(h, i, &part))
+			continue;
+		at = part.base;
+		for (size_t j = 0; j < part.count; j++)
+			at += (uint64_t)gw_le16(part.gaps + 2 * j) * b->width;
+		if (part.segment >= b->n || part.width != b->width || at >= (uint64_t)b->t[part.segment].n * b->width)
+			return 0;
+	}
+	return 1;
+}
+
+/* The backend must refuse what the coder refuses. It may leave other tiles to the CPU too, but only a few. */
+static void compare_tile(struct batch *b, const struct gw_model *m, const struct gw_list_header *h, uint32_t i,
+			 int is_intact)
+{
+	const struct gw_dev_tile *g = &b->given[i];
+	size_t n = 0;
+	int err = gw_tile_uncode(b->coder, m, g->payload, g->bytes, b->t[i].old, b->t[i].n, g->hot, b->decoded.at,
+				 b->decoded.old_bits, b->decoded.new_bits, &n);
+
+	(void)gw_compare_same(b->c, !is_intact || (!err && n == b->t[i].changes.n));
+	(void)gw_compare_same(b->c, g->failed ? g->failed == 1 : !err && has_decoded(b, h, i, n));
+	b->coded++;
+	b->left += !err && g->failed && n <= GW_KERNEL_TIMED;
+}
+
+static void decode_on_both(struct batch *b, const struct gw_model *m, int is_intact)
+{
+	struct gw_comparison *c = b->c;
+	struct gw_list_heap heap = {NULL};
+	const struct gw_list_header *h = NULL;
+
+	c->doing = is_intact ? "decoding tiles" : "decoding damaged tiles";
+	for (uint32_t i = 0; i < b->n; i++)
+		b->given[i].failed = -1;
+	if (gw_compare_done(
+		    c, c->dev.ops->decode(c->dev.dev, m, b->given, b->n, b->copy, b->n, gw_list_on_heap(&heap), &h)))
+		(void)gw_compare_same(c, stays_inside(b, h));
+	for (uint32_t i = 0; !c->err && !c->plan.others_write && i < b->n; i++)
+		compare_tile(b, m, h, i, is_intact);
+	free(heap.p);
+}
+
+static void damage(struct batch *b)
+{
+	struct gw_rng *r = &b->c->r;
+
+	for (uint32_t i = 0; i < b->n; i++) {
+		const uint8_t bit = (uint8_t)(1u << gw_rng_below(r, 8));
+		size_t *bytes = &b->given[i].bytes;
+
+		if (!*bytes || !gw_rng_below(r, 8))
+			*bytes = gw_rng_below(r, *bytes + 1);
+		else
+			b->t[i].payload[gw_rng_below(r, *bytes)] ^= bit;
+	}
+}
+
+static void compare_dtype(struct batch *b, enum gw_dtype dtype)
+{
+	static const uint64_t densities[] = {1, 3, 20, 150, 1000};
+	struct gw_comparison *c = b->c;
+	const int is_brief = c->plan.is_brief;
+	const uint64_t every = is_brief ? 10 : densities[gw_rng_below(&c->r, 5)], most = c->plan.tile_elements;
+	struct gw_model *m = NULL;
+
+	b->dtype = dtype;
+	b->width = gw_dtype_width(dtype);
+	for (uint32_t i = 0; !c->err && i < b->n; i++) {
+		struct tile *t = &b->t[i];
+
+		t->n = (uint32_t)(is_brief ? most : 1 + gw_rng_below(&c->r, i ? gw_min_u64(4u << 2 * i, most) : most));
+		do
+			fill(b, t, every);
+		while (!t->changes.n);
+		place(b, i, is_brief ? i * ALL : (unsigned)gw_rng_below(&c->r, ALL + 1));
+	}
+	c->doing = "encoding tiles";
+	if (!c->err && gw_compare_done(c, encode(b, &m)) && m)
+		decode_on_both(b, m, 1);
+	for (int k = 0; !c->err && m && !is_brief && k < DAMAGES; k++) {
+		damage(b);
+		decode_on_both(b, m, 0);
+	}
+	for (uint32_t i = 0; i < b->n; i++)
+		gw_compare_drop(c, &b->copy[i]);
+	gw_model_free(m);
+}
+
+static int allocate(struct batch *b)
+{
+	const size_t most = b->c->plan.tile_elements;
+	int err = gw_coder_new(&b->coder);
+
+	if (!err)
+		err = gw_changes_buf_init(&b->decoded);
+	for (struct tile *t = b->t; !err && t < b->t + b->n; t++) {
+		t->old = malloc(most * 8);
+		t->new_bits = malloc(most * 8);
+		t->payload = malloc(payload_room(b));
+		t->hot = calloc(most / 64 + 1, sizeof *t->hot);
+		err = t->old && t->new_bits && t->payload && t->hot ? gw_changes_buf_init(&t->room) : GW_ENOMEM;
+	}
+	return err;
+}
+
+void gw_compare_tiles(struct gw_comparison *c)
+{
+	static const enum gw_dtype few[] = {GW_DT_BF16, GW_DT_F8_E4M3, GW_DT_F4, GW_DT_F32, GW_DT_I64}, all[] = {
+#define GW_DTYPE(name, number, bits, class) GW_DT_##name,
+#include "weights/dtype.def"
+#undef GW_DTYPE
+													};
+	const int is_brief = c->plan.is_brief;
+	const size_t count = is_brief ? sizeof few / sizeof *few : sizeof all / sizeof *all;
+	struct batch b = {.c = c, .n = is_brief ? BRIEF_TILES : TILES};
+
+	(void)gw_compare_done(c, allocate(&b));
+	for (size_t i = 0; !c->err && i < count; i++)
+		compare_dtype(&b, is_brief ? few[i] : all[i]);
+	c->doing = "decoding tiles";
+	(void)gw_compare_same(c, b.left * 50 <= b.coded);
+	for (struct tile *t = b.t; t < b.t + b.n; t++) {
+		free(t->old);
+		free(t->new_bits);
+		free(t->payload);
+		free(t->hot);
+		gw_changes_buf_free(&t->room);
+	}
+	gw_changes_buf_free(&b.decoded);
+	gw_coder_free(b.coder);
+}

@@ -1,0 +1,83 @@
+#include "gpu/verify/selftest.h"
+
+#include "base/num.h"
+#include "gpu/inside.h"
+#include "gpu/verify/compare.h"
+#include "patch/codec/tile.h"
+
+struct scratch {
+	struct gw_cuda *c;
+	unsigned turn;
+};
+
+/* Allocations are aligned, but segments may begin and end inside a word. So each copy begins up to 3 bytes later. */
+static int put(void *ctx, const void *p, size_t n, uint64_t *at)
+{
+	struct scratch *s = ctx;
+	struct gw_cuda_room room = {0, 0};
+	const unsigned shift = s->turn++ % 4;
+	int err = gw_cuda_enter(s->c);
+
+	if (err)
+		return err;
+	err = gw_cuda_room(s->c, &room, n + shift, 0);
+	*at = room.at + shift;
+	if (!err)
+		err = gw_cuda_finish(s->c, gw_cuda_to_device(s->c, *at, p, n));
+	if (err)
+		gw_cuda_room_free(s->c, &room);
+	gw_cuda_leave(s->c);
+	return err;
+}
+
+static int get(void *ctx, void *p, uint64_t at, size_t n)
+{
+	struct gw_cuda *c = ((struct scratch *)ctx)->c;
+	int err = gw_cuda_enter(c);
+
+	if (err)
+		return err;
+	err = gw_cuda_finish(c, gw_cuda_to_host(c, p, at, n));
+	gw_cuda_leave(c);
+	return err;
+}
+
+static void drop(void *ctx, uint64_t at, size_t n)
+{
+	struct gw_cuda *c = ((struct scratch *)ctx)->c;
+	struct gw_cuda_room room = {at - at % 4, n + at % 4};
+
+	if (gw_cuda_enter(c))
+		return;
+	gw_cuda_room_free(c, &room);
+	gw_cuda_leave(c);
+}
+
+static int compare(struct gw_device dev, const struct gw_compare_plan *plan, struct gw_diag *why)
+{
+	struct scratch s = {dev.dev, 0};
+	int err = gw_compare(dev, &(const struct gw_scratch){&s, put, get, drop}, plan, why);
+
+	dev.ops->rest(dev.dev);
+	return err;
+}
+
+int gw_cuda_self_test(struct gw_device dev, struct gw_diag *why)
+{
+	static const struct gw_compare_plan plan = {
+		.seed = 1, .records = 600, .windows = 4, .tile_elements = 360, .is_brief = 1};
+	int err = compare(dev, &plan, why);
+
+	return err ? gw_diag_wrap(why, err, "CUDA: the GPU failed its self-test") : 0;
+}
+
+int gw_cuda_compare(struct gw_device dev, unsigned round, struct gw_diag *why)
+{
+	const unsigned size = (unsigned)gw_min_u64(round, 6);
+	const struct gw_compare_plan plan = {.seed = 100 + round,
+					     .records = (size_t)1000 << size,
+					     .windows = 8 + 8 * size,
+					     .tile_elements = GW_TILE_ELEMENTS_MAX >> (6 - size)};
+
+	return compare(dev, &plan, why);
+}

@@ -1,0 +1,98 @@
+/*
+ * Makes the test driver (driver.h) go wrong in the way that FAKE_CUDA_WRONG names. It is read at every call.
+ *
+ *   module                  The kernels do not load.
+ *   fault                   Every kernel ends with an illegal address.
+ *   write, check, decode    That kernel's result differs in one bit.
+ *   print/W, print_columns/W, print_layout/W, gather/W, gather_layout/W
+ *                           The same, only for elements of W bytes (units, for print_columns).
+ *   halves                  The write kernel skips its second launch, which is for half bytes.
+ *   hot, flips, parts       The decoder ignores hot elements or flips, or the gather of a tile's later parts is lost.
+ */
+#ifndef GW_TESTS_WRONG_H
+#define GW_TESTS_WRONG_H
+
+static bool is_wrong(const std::string &what)
+{
+	const char *wrong = getenv("FAKE_CUDA_WRONG");
+
+	return wrong && what == wrong;
+}
+
+template <class T> static T argument(void **arguments, size_t i)
+{
+	T v;
+
+	memcpy(&v, arguments[i], sizeof v);
+	return v;
+}
+
+using kernel_run = std::function<void()>;
+
+static kernel_run flipping(const kernel_run &kernel, uint64_t at)
+{
+	return [=] {
+		kernel();
+		*(uint8_t *)at ^= 1;
+	};
+}
+
+static kernel_run spoilt_write(const kernel_run &kernel, void **arguments)
+{
+	const auto list = argument<gw_kernel_list>(arguments, 0);
+	const int second = argument<int>(arguments, 2);
+
+	if (is_wrong("halves") && second)
+		return [] {};
+	if (!is_wrong("write") || second)
+		return kernel;
+	return [=] { /* a stray store, which the check after the write does not see */
+		     const gw_dev_mem *segment = (const gw_dev_mem *)list.mem;
+
+		     flipping(kernel, segment->addr + segment->bytes / 2)();
+	};
+}
+
+static kernel_run spoilt_decode(const kernel_run &kernel, void **arguments)
+{
+	gw_kernel_tile *const tiles = argument<gw_kernel_tile *>(arguments, 0);
+	const uint32_t n = argument<uint32_t>(arguments, 1);
+	const bool hot = is_wrong("hot"), flips = is_wrong("flips");
+
+	if (is_wrong("decode"))
+		return flipping(kernel, (uint64_t)argument<gw_kernel_out>(arguments, 5).list + 2);
+	if (!hot && !flips)
+		return kernel;
+	return [=] {
+		for (gw_kernel_tile *t = tiles; t < tiles + n; t++) {
+			t->hot = hot ? 0 : t->hot;
+			t->flips = flips ? 0 : t->flips;
+		}
+		kernel();
+	};
+}
+
+static kernel_run spoilt(const char *symbol, const kernel_run &kernel, void **arguments)
+{
+	const std::string name = symbol + strlen("gw_kernel_");
+
+	if (is_wrong("fault"))
+		return [] { fake.sticky = ILLEGAL_ADDRESS; };
+	if (name == "write")
+		return spoilt_write(kernel, arguments);
+	if (name == "decode")
+		return spoilt_decode(kernel, arguments);
+	if (name == "check")
+		return is_wrong(name) ? flipping(kernel, argument<uint64_t>(arguments, 1)) : kernel;
+
+	const auto w = argument<gw_kernel_window>(arguments, 0);
+	const size_t last = (name.find("print") == 0 ? 2 : 1) + (name.find("layout") != std::string::npos);
+
+	if (name == "gather" && is_wrong("parts") && argument<gw_kernel_target>(arguments, 1).pitch != w.cols)
+		return [] {};
+	if (is_wrong(name + "/" + std::to_string(w.unit_width * w.units)))
+		return flipping(kernel, argument<uint64_t>(arguments, last)); /* A gather's target begins with `out`. */
+	return kernel;
+}
+
+#endif
