@@ -1,8 +1,8 @@
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
 
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_following test_vllm test_sglang \
-	test_zoo
+ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_gpu_fallback test_following \
+	test_vllm test_sglang test_zoo
 
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
@@ -74,7 +74,7 @@ EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines/__init__.py 
 	contrib/engines/tests/probe/walk.py contrib/engines/tests/real_steps.py contrib/engines/tests/serve_vllm.py \
 	contrib/engines/tests/served.py contrib/engines/tests/sharded.py contrib/engines/tests/small.py \
 	contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_following.py \
-	contrib/engines/tests/test_gate.py contrib/engines/tests/test_projected.py \
+	contrib/engines/tests/test_gate.py contrib/engines/tests/test_gpu_fallback.py contrib/engines/tests/test_projected.py \
 	contrib/engines/tests/test_real_model.py contrib/engines/tests/test_recorder.py \
 	contrib/engines/tests/test_routes.py contrib/engines/tests/test_sglang.py \
 	contrib/engines/tests/test_sharded.py contrib/engines/tests/test_updates.py contrib/engines/tests/test_vllm.py \

@@ -6,9 +6,12 @@ workers of a tensor-parallel engine hold each sharded tensor once between them.
 
 from __future__ import annotations
 
+import contextlib
+import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from math import prod
+from pathlib import Path
 
 import godwit
 import torch
@@ -18,9 +21,20 @@ from .lineage import Root, View
 from .placement import Plan
 from .reachable import digest
 
-__all__ = ["HostCopies"]
+__all__ = ["HostCopies", "host_memory"]
 
 _ALIGN = 64
+
+
+def host_memory() -> int:
+    """The bytes of memory that this host has, or that this process's control groups allow if that is less."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    with contextlib.suppress(OSError):
+        group = Path(Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip())
+        for above in (group, *group.parents):
+            with contextlib.suppress(OSError, ValueError):  # "max" is no limit
+                limits.append(int(Path("/sys/fs/cgroup", above, "memory.max").read_text()))
+    return min(limits)
 
 
 def _extent(view: View | None, shape: tuple[int, ...], axis: int) -> tuple[int, int]:

@@ -27,7 +27,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from .caches import Caches
 from .groups import Group
 from .lineage import Found, Reason, Root
-from .placement import Declared, Placement, Plan, named_weights
+from .placement import Declared, DeviceRefused, Placement, Plan, named_weights
 from .reachable import bytes_of, key_of, may_be_weights, name_of, own_modules, tensors_of
 from .recorder import Recorder
 from .sorting import Layers, Sorting
@@ -81,6 +81,8 @@ class Watched:
         self.placement = Placement(engine, ())
         self.recorder = Recorder()
         self.groups: list[Group] = []
+        self.refusal: DeviceRefused | None = None
+        """Why nothing is patched in place on the model's GPU. If it is set before `plan`, the GPU is not tried."""
         self.caches = Caches({})
         self._layers = Layers({name: (module, Unloaded(module)) for name, module in own_modules(model).items()})
         self._before: dict[int, StorageWeakRef] | None = {
@@ -135,9 +137,14 @@ class Watched:
         self.processed()
         self.forget_removed()
         gc.collect()
-        sorting = Sorting(self.recorder, self._layers, checkpoint, {key for w in others for key in w.weights()}, workers)
+        shared = {key for w in others for key in w.weights()}
+        sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, not self.refusal)
+        try:
+            self.placement.take(sorting.take_tensors())
+        except DeviceRefused as refusal:
+            self.refusal = DeviceRefused(refusal.code, str(refusal))  # without the frames, which hold tensors
+            sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, in_place=False)
         self.groups = sorting.groups
-        self.placement.take(sorting.take_tensors())
         gc.collect()
         plans = self.placement.plan(sorting.found, {})
         for plan in plans:

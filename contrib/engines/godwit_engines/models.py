@@ -9,7 +9,7 @@ import godwit
 import torch
 
 from .groups import Group, Load, Untrusted, batches, load_groups
-from .host_copies import HostCopies
+from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
 from .placement import Plan, pairs
@@ -36,10 +36,12 @@ class Model:
 
     # --- setting up ---
 
-    def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int) -> None:
+    def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
         self.plans = {p.found.name: p for p in self.watched.plan(None, self.checkpoint, [m.watched for m in others], workers)}
         self.groups = self.watched.groups
+        if self.watched.refusal and replicas * sum(group.size for group in self.groups) > host_memory() // 2:
+            self.leave_to_disk(self.by_loader(), "copies of all weights would take over half of the host's memory")
         roots = self.watched.recorder.roots
         self.copies = HostCopies(copies, (roots[name] for group in self.groups for name in group.names), self.checkpoint)
         if roots.keys() <= self._names:  # otherwise the engine renames tensors, and those that it left out may well be used

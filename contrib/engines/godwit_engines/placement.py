@@ -21,7 +21,7 @@ from .geometry import Copy, Unclear, Window, windows_in_one_view
 from .reachable import bytes_of, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
-__all__ = ["Declared", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies", "windows_of"]
+__all__ = ["Declared", "DeviceRefused", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies", "windows_of"]
 
 _ALIGN = 64
 _SEGMENT_BYTES = 256 << 20
@@ -29,6 +29,10 @@ _SEGMENT_BYTES = 256 << 20
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 _OPAQUE = {Reason.UNUSED: godwit.Opaque.UNUSED, Reason.VALUES: godwit.Opaque.VALUES_CHANGE,
            Reason.OPERATION: godwit.Opaque.UNKNOWN_OPERATION}
+
+
+class DeviceRefused(godwit.GodwitError):
+    """libgodwit does not take a GPU's memory. The usual reason is that the GPU has not passed its self-test."""
 
 
 def named_weights(model: nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
@@ -157,7 +161,7 @@ class Placement:
         for key, same in views.items():
             storage = next(iter(same.values())).untyped_storage()
             if self.in_place or storage.device.type != "cpu":
-                self.areas[key] = _Area(self.engine.device_segment(storage.data_ptr(), storage.nbytes()), bytes_of(storage))
+                self.areas[key] = _Area(self._device_segment(storage), bytes_of(storage))
             else:
                 moving.append(list(same.values()))
         storage = None
@@ -169,6 +173,12 @@ class Placement:
                 self._move(moving[first:end], sizes[first:end])
                 first, size = end, 0
                 _return_freed_memory()
+
+    def _device_segment(self, storage: torch.UntypedStorage) -> godwit.DeviceSegment:
+        try:
+            return self.engine.device_segment(storage.data_ptr(), storage.nbytes())
+        except godwit.GodwitError as error:
+            raise DeviceRefused(error.code, str(error).removeprefix("cannot add the segment: ")) from error
 
     def _move(self, storages: Sequence[Sequence[torch.Tensor]], sizes: Sequence[int]) -> None:
         segment = self.engine.segment(max(sum(sizes), _ALIGN))

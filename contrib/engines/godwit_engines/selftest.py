@@ -17,11 +17,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import godwit
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .groups import Group, Untrusted, batches
 from .models import Model
+from .placement import DeviceRefused
 from .reachable import bytes_of, digest, digests, key_of, name_of, tensors_of
 
 __all__ = ["Damaged", "SelfTest"]
@@ -77,10 +79,23 @@ class SelfTest:
         return why
 
     def loader(self) -> str:
-        return self._test("loader", any(model.groups for model in self._models), self._load_groups)
+        whole = any(self._gather(any(model.watched.refusal for model in self._models)))
+        return self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
+                          self._load_groups)
 
     def reload(self) -> str:
         return self._test("reload", any(model.by_disk() for model in self._models), self._reload)
+
+    # --- libgodwit's test of the GPU, which runs when the first weights are shared ---
+
+    def earlier_refusal(self) -> DeviceRefused | None:
+        why = self._recall().get("device")
+        return DeviceRefused(godwit.DEVICE_FAILED, f"{why} (result cached in {self._file})") if why else None
+
+    def note_refusal(self, refusal: DeviceRefused) -> None:
+        """A kernel that faults takes the engine's CUDA context with it, so the next start must not run it again."""
+        if refusal.code == godwit.DEVICE_FAILED and "device" not in self._recall():
+            self._remember("device", str(refusal))
 
     # --- what they share ---
 

@@ -61,6 +61,8 @@ class Setup:
     """The number of this data-parallel replica and how many there are, if they compute independently."""
     unsupported: str = ""
     """The setting, if any, under which weights cannot be patched in place."""
+    on_gpu: bool = False
+    """Weights are then read and written in this process by default, so that the daemon needs no CUDA context of its own."""
 
 
 class _Stopped(BaseException):
@@ -141,8 +143,9 @@ class Session:
             options["base_version"], run = named[1], bytes.fromhex(named[2])
         worker, self._workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
         instance = bytes.fromhex(peers[0][1])
-        weights, copies = (_Connection(connect(options, s.name, s.version, s.quantisation, 2 * worker + n,
-                                               2 * self._workers, instance, bool(n), run), self._reload) for n in (0, 1))
+        weights, copies = (_Connection(connect(each, s.name, s.version, s.quantisation, 2 * worker + n,
+                                               2 * self._workers, instance, bool(n), run), self._reload)
+                           for n, each in enumerate(({"in_process": s.on_gpu} | options, options)))
         return weights, copies
 
     # --- after warm-up ---
@@ -166,11 +169,16 @@ class Session:
         self._together = any(self.setup.gather(any(
             root.exchanged for model in self.models for root in model.watched.recorder.roots.values())))
         stale = next(filter(None, self.setup.gather(test.caches())), "")
+        refusal = None if unsupported else test.earlier_refusal()
         for model in self.models:
+            model.watched.refusal = refusal
             if unsupported:
                 model.share_nothing(unsupported)
             else:
-                model.share(self._copies.engine, [other for other in self.models if other is not model], self._workers)
+                model.share(self._copies.engine, [other for other in self.models if other is not model], self._workers,
+                            self.setup.replica[1])
+            if refusal := model.watched.refusal:
+                test.note_refusal(refusal)
             model.watched.caches.accept()
             model.leave_to_disk(model.stale, stale)
         if why := test.loader():
@@ -181,12 +189,15 @@ class Session:
             log.info("godwit: needs a reload from disk: %s: %s", name, by_disk[name])
         self._no_reload = self._no_reload or stale or test.reload()
         self._declare()
+        no_gpu = f"Godwit does not patch weights on this GPU: {refusal}. " if refusal else ""
+        if no_gpu and not by_disk:
+            self._notices.set(godwit.Notice.FALLBACK, no_gpu + "Each version goes through the engine's loader, from host memory.")
         if by_disk:
             name, why = min(by_disk.items())
             cause = (f"{self.setup.name} cannot be patched in place with {unsupported}, so each version" if unsupported else
                      f"{name} ({why}) and {len(by_disk) - 1} more tensors cannot be updated from memory. A version "
                      "that changes any of them")
-            self._notices.set(godwit.Notice.FALLBACK, cause + (
+            self._notices.set(godwit.Notice.FALLBACK, no_gpu + cause + (
                 f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
                 " is reloaded from disk."))
 

@@ -31,7 +31,7 @@ from .models import Model
 from .notices import Notices
 from .session import ASLEEP, Session, Setup
 from .turns import Follower
-from .versions import SGLANG, UNTESTED, Refused, how_known, require
+from .versions import SGLANG, Refused, how_known, require
 
 __all__ = ["GodwitLoader", "Inside", "loader"]
 
@@ -57,8 +57,6 @@ def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
 def refuse_unknown(args: dict[str, Any]) -> str:
     """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
     how = how_known("sglang", sglang.__version__, SGLANG)
-    if args["device"] == "cuda" and how != UNTESTED:
-        raise Refused(f"GPU support is untested; set GODWIT_ENGINES_UNTESTED=sglang=={sglang.__version__} to allow it")
     if args.get("enable_lora") or args.get("lora_paths"):
         raise Refused("LoRA")
     if setting := _unusual(args, _IN_PLACE | ({} if args["device"] == "cuda" else {"device": "cpu"})):
@@ -89,7 +87,7 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
     session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
                             f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank_in_group, replica,
-                            STATE.refused))
+                            STATE.refused, on_gpu=args["device"] == "cuda"))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
     _listen(session, bool(options.get("recompute", False)))
     return session

@@ -38,10 +38,13 @@ class Layers:
 
 
 class Sorting:
-    """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's."""
+    """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's.
+
+    `in_place`: whether any tensor may be patched in place."""
 
     def __init__(self, recorder: Recorder, layers: Layers, checkpoint: Mapping[str, torch.Tensor],
-                 shared: Collection[int], workers: int) -> None:
+                 shared: Collection[int], workers: int, in_place: bool = True) -> None:
+        self._in_place = in_place
         self._recorder, self._layers, self._windows_max = recorder, layers, _WINDOWS_MAX // workers
         self._tensors = {name: tensors_of(module) for name, (module, _) in layers.modules.items()}
         self._given_up = layers.removed | {name for name, tensors in self._tensors.items() for path, t in tensors.items()
@@ -94,6 +97,8 @@ class Sorting:
                                                           "without copying it")
         elif found.reason is not None or 0 in found.shape:
             return
+        elif not self._in_place:
+            found.reason, found.text = Reason.OPERATION, "Godwit does not use this GPU"
         elif not any(key in self._live for key, _ in (*found.copies, *found.widened)):
             found.reason, found.text = Reason.OPERATION, "the memory that it was loaded into has been freed"
         elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):

@@ -48,7 +48,7 @@ def check(engine: str, version: str, known: tuple[Range, ...], untested: str = "
 
 
 def how_known(engine: str, version: str, known: tuple[Range, ...]) -> str:
-    """For the worker's status. It is UNTESTED where the operator has set GODWIT_ENGINES_UNTESTED, which allows GPUs."""
+    """For the worker's status. It is UNTESTED where the operator names this release in GODWIT_ENGINES_UNTESTED."""
     try:
         return check(engine, version, known, os.environ.get("GODWIT_ENGINES_UNTESTED", ""))
     except Refused:

@@ -33,7 +33,7 @@ from .loading import OWN_KEYS, Watched, Worker
 from .models import Model
 from .reachable import tensors_in
 from .session import ASLEEP, Session, Setup
-from .versions import UNTESTED, VLLM, Refused, how_known
+from .versions import VLLM, Refused, how_known
 from .vllm_prefixes import install
 
 __all__ = ["GodwitLoader", "GodwitWorker", "register"]
@@ -77,7 +77,6 @@ def refuse_unknown(config: VllmConfig) -> str:
     how = how_known("vllm", vllm.__version__, VLLM)
     offload = getattr(config, "offload_config", None)
     for what, is_so in {
-        f"a GPU (set GODWIT_ENGINES_UNTESTED=vllm=={vllm.__version__} to allow it)": current_platform.is_cuda() and how != UNTESTED,
         f"the platform {current_platform.device_type}": not current_platform.is_cpu() and not current_platform.is_cuda(),
         "sleep mode": config.model_config.enable_sleep_mode,
         "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
@@ -208,7 +207,7 @@ class GodwitLoader(DefaultModelLoader):
                     current_platform.get_device_name())
         session = Session(Setup(
             "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
-            _gather, get_world_group().rank_in_group, unsupported=STATE.refused,
+            _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")

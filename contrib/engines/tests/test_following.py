@@ -67,6 +67,23 @@ def opaque_experts(work):
     by_loader(Sglang, checkpoints, Setup())
 
 
+def refused_gpu(work):
+    """The weights are offered to libgodwit as GPU memory, which it refuses. Every tensor then goes through the loader."""
+    setup = Setup(stand_ins=("weights_as_on_a_gpu",))
+    for name in ("qwen3", "qwen3-moe"):
+        (work / name).mkdir()
+        checkpoints = zoo.versions(name, work / name)
+        for kind in (Vllm, Sglang):
+            with island(checkpoints[0]) as (fleet, current, socket), kind(current, setup, {"socket": str(socket)}) as server:
+                fleet.publish(checkpoints[1])
+                engine = wait_until_settled(fleet.islands[0], server, 1)["engine"]
+                assert engine["bytes_by_loader"] and not engine["bytes_in_place"] and not engine["bytes_unverified"], engine
+                wrong = differences(server.observe(), kind.fresh(checkpoints[1], PLAIN))
+                assert not wrong, wrong[:5]
+                code, text = trouble(fleet.islands[0], "engine_fallback")
+                assert code == 0 and "does not patch weights on this GPU: CUDA: " in text, text
+
+
 def opaque_latent_attention(work):
     checkpoints = in_fp32(zoo.versions("deepseek-v3", work), "kv_b_proj")
     by_loader(Vllm, checkpoints, Setup())
@@ -200,8 +217,8 @@ def under_load(work):
             same_answers(server, checkpoints[0])
 
 
-STORIES = (opaque_experts, opaque_latent_attention, held_by_a_library, quantised_while_loading, fallback, fallback_in_sglang,
-           reload_is_wrong, disk_command_tests_the_reload, control_command_alone, under_load)
+STORIES = (opaque_experts, refused_gpu, opaque_latent_attention, held_by_a_library, quantised_while_loading, fallback,
+           fallback_in_sglang, reload_is_wrong, disk_command_tests_the_reload, control_command_alone, under_load)
 
 
 def main():

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ctypes
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import numpy as np
@@ -213,13 +213,16 @@ class Engine:
     """Ranks that compute independently, in one process. They follow in a thread, and compute when they are asked to."""
 
     def __init__(self, directory: Path, socket: Path, kinds: list[type[Plain]], ranks: int = 1, warm_up: bool = True,
-                 unsupported: str = "") -> None:
+                 unsupported: str = "", to_gpu: Callable[[Net], None] | None = None) -> None:
         self.nets, self.sessions = [Net(kinds, rank, ranks) for rank in range(ranks)], []
         options = {"socket": str(socket), "instance": np.random.default_rng().bytes(16).hex()}
         for rank, net in enumerate(self.nets):
             session = Session(Setup("toy", "1", "", options, str(directory), unsupported, lambda value: [value], 0, (rank, ranks),
-                                    unsupported))
+                                    unsupported, bool(to_gpu)))
+            if to_gpu:
+                to_gpu(net)
             watched = Watched(session.engine, net)
+            watched.placement.in_place = bool(to_gpu)
             with watched.recorder:
                 net.load(watched.sources(load_file(directory / "model.safetensors").items()))
             watched.processed()

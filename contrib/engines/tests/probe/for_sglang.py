@@ -91,7 +91,7 @@ def no_speculation_kernels() -> None:
 
 
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
-                                                  no_linear_attention, no_speculation_kernels)}
+                                                  no_linear_attention, no_speculation_kernels, report.weights_as_on_a_gpu)}
 
 
 def rank_name(runner: Any) -> str:

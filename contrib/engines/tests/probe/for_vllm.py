@@ -83,7 +83,8 @@ def standalone_runner() -> None:
     vars(_cpu_ops).update({name: kernel for name, kernel in vars(batch_kernels).items() if name.endswith("_cpu")})
 
 
-OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, standalone_runner)}
+OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, standalone_runner,
+                                                  report.weights_as_on_a_gpu)}
 
 
 def models(runner: Any) -> dict[str, Any]:

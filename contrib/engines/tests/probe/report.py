@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import socket
@@ -32,3 +33,10 @@ def answer(listener: socket.socket, rank: str, models: Callable[[], dict[str, An
                 reply = {"error": traceback.format_exc()}
             sys.setswitchinterval(interval)
             connection.sendall(json.dumps(reply).encode())
+
+
+def weights_as_on_a_gpu() -> None:
+    """Makes Godwit offer the weights to libgodwit where they lie, as GPU memory."""
+    from godwit_engines.placement import Placement
+
+    Placement.__init__ = functools.partialmethod(Placement.__init__, in_place=True)

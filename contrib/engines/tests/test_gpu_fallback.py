@@ -1,0 +1,114 @@
+#!/usr/bin/env python3
+"""An engine on a GPU is patched in place if the GPU passes its self-test. Otherwise it follows by another route, and health says why.
+
+The toy engine's parameters lie in memory of the test driver (tests/apply/libcuda.cc). The session, libgodwit and the daemon are real.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import tempfile
+from pathlib import Path
+from unittest import mock
+
+import test_updates as updates
+import torch
+import toy
+from served import BUILD, end_on_signals, island
+
+KINDS = [toy.Plain, toy.Widened, toy.PlusOne]
+CUDA = ctypes.CDLL(str(BUILD / "tests/apply/.libs/libcuda.so.1"))
+
+
+def allocate(size):
+    context, address = ctypes.c_void_p(), ctypes.c_uint64()
+    assert not CUDA.cuInit(0) and not CUDA.cuDevicePrimaryCtxRetain(ctypes.byref(context), 10)
+    assert not CUDA.cuCtxPushCurrent_v2(context) and not CUDA.cuMemAlloc_v2(ctypes.byref(address), ctypes.c_size_t(size))
+    return address
+
+
+def gpu(*wrong):
+    """`wrong`: how the driver goes wrong for each rank."""
+    ways = iter(wrong)
+
+    def move(net):
+        os.environ["FAKE_CUDA_WRONG"] = next(ways, "")
+        for p in net.parameters():
+            memory = (ctypes.c_uint8 * p.nbytes).from_address(allocate(p.nbytes).value)
+            p.data = torch.frombuffer(memory, dtype=p.dtype).view(p.shape).copy_(p)
+    return move
+
+
+def follows(work, move, shares, *said, kinds=KINDS, ranks=1):
+    """`shares`: how many tensors are patched in place, go through the loader, and are reloaded."""
+    work = Path(tempfile.mkdtemp(dir=work))
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n % 2) for n in range(3)]
+    with island(versions[0]) as (fleet, current, socket), toy.Engine(current, socket, kinds, ranks, to_gpu=move) as engine:
+        os.environ["FAKE_CUDA_WRONG"] = ""
+        host = fleet.islands[0]
+        for number, directory in enumerate(versions):
+            if number:
+                fleet.publish(directory)
+            updates.check(engine, directory, kinds, number)
+        assert updates.shares(host) == shares, updates.shares(host)
+        notice = updates.trouble(host, "engine_fallback") if said else ""
+        assert all(text in notice for text in said), notice
+        assert said or not host.must_status()["health"][0]["trouble"]
+        assert "_refused" not in host.process.log.read_text(), "the daemon, which has no driver, was asked to open the GPU"
+
+
+def in_place(work):
+    follows(work, gpu(), (2, 1, 0), ranks=2)
+
+
+def a_wrong_kernel(work):
+    """The failure is remembered, because a kernel that faults would end the engine at each start."""
+    follows(work, gpu("write"), (0, 3, 0), "failed its self-test: writing changes", "through the engine's loader")
+    follows(work, gpu(), (0, 3, 0), "failed its self-test: writing changes", "result cached in")
+
+
+def one_rank_of_two(work):
+    follows(work, gpu("", "decode"), (0, 3, 0), "failed its self-test: decoding tiles", ranks=2)
+
+
+def kernels_that_do_not_load(work):
+    """This is not remembered, so a newer driver is tried."""
+    follows(work, gpu("module"), (0, 3, 0), "loading the kernels failed")
+    follows(work, gpu(), (2, 1, 0))
+
+
+def no_gpu_memory(work):
+    left, whole, taken = ctypes.c_size_t(), ctypes.c_size_t(), []
+
+    def fill(net):
+        gpu()(net)
+        assert not CUDA.cuMemGetInfo_v2(ctypes.byref(left), ctypes.byref(whole))
+        taken.append(allocate(left.value - 100000))
+    follows(work, fill, (0, 3, 0), "out of memory")
+    assert not CUDA.cuMemFree_v2(taken[0])
+
+
+def a_later_segment_is_refused(work):
+    """The transposed copy is not in the driver's memory."""
+    follows(work, gpu(), (0, 2, 0), "not in the memory of this GPU", kinds=[toy.Plain, toy.CopiedInLoad])
+
+
+def too_little_host_memory(work):
+    with mock.patch("godwit_engines.models.host_memory", return_value=4 * updates.TENSOR_BYTES):
+        follows(work, gpu("check"), (0, 0, 3), "failed its self-test", "half of the host's memory", "reloaded from disk")
+
+
+def main():
+    end_on_signals()
+    torch.set_num_threads(1)
+    for story in (in_place, a_wrong_kernel, one_rank_of_two, kernels_that_do_not_load, no_gpu_memory, a_later_segment_is_refused,
+                  too_little_host_memory):
+        with tempfile.TemporaryDirectory(prefix="gw-gpu-") as work:
+            os.environ["GODWIT_CACHE"] = f"{work}/cache"
+            story(Path(work))
+        print(f"  ok: {story.__name__.replace('_', ' ')}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
