@@ -88,6 +88,8 @@ class Watched:
         self._before: dict[int, StorageWeakRef] | None = {
             key_of(t): StorageWeakRef(t.untyped_storage())
             for module, _ in self._layers.modules.values() for t in tensors_of(module).values() if key_of(t)}
+        for tensor in (t for module, _ in self._layers.modules.values() for t in tensors_of(module).values()):
+            self.recorder.account_for(tensor)
         for name, tensor in named_weights(model):
             self.recorder.target(name, tensor)
             self._layers.first_owners.setdefault(key_of(tensor), set()).add(name.rpartition(".")[0])
@@ -112,8 +114,9 @@ class Watched:
             unloaded.loaded()
             for path, tensor in tensors_of(module).items():
                 packed = tensor.dtype == torch.int32 and tensor.numel() > 1 and not tensor.is_meta  # as DeepGEMM's scales are
-                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) \
-                        and (may_be_weights(tensor) or packed) and not _is_uniform(tensor):
+                # A kernel's result may be uniform too: scales that are rounded to powers of two often are.
+                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) and (may_be_weights(tensor) or packed) \
+                        and not (self.recorder.accounts_for(tensor) and _is_uniform(tensor)):
                     self._layers.unexplained.add((name, path))
                     self.recorder.written_from_elsewhere(name_of(name, path))
         self._before = None

@@ -55,6 +55,8 @@ _VIEWS = {aten.detach.default, aten.select.int, aten.slice.Tensor, aten.view.def
 _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like.default, aten.full_like.default,
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
+_UNFILLED = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
+             aten.new_empty_strided.default}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
 _COLLECTIVE = re.compile("c10d|all_?(reduce|gather)|reduce_scatter|all_?to_?all")
 _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
@@ -120,6 +122,7 @@ class Recorder(TorchDispatchMode):
         """The tensors that the last operation turned into a Python number, which the next may write somewhere."""
         self.foreign: list[str] = []
         """Targets that got bytes which come from no source."""
+        self._accounted: dict[int, StorageWeakRef] = {}
 
     def __enter__(self) -> Recorder:
         run = threading.Thread.run
@@ -169,6 +172,15 @@ class Recorder(TorchDispatchMode):
         """Whether it is a parameter, or something that was seen to be made of checkpoint tensors."""
         s = self._known(tensor)
         return s is not None and (s.target or len(s.parts) > 0)
+
+    def account_for(self, tensor: torch.Tensor) -> None:
+        """Notes that the tensor's contents have not come by a way that torch does not show."""
+        if (key := _key(tensor)) is not None and key not in self._accounted:
+            self._accounted[key] = StorageWeakRef(tensor.untyped_storage())
+
+    def accounts_for(self, tensor: torch.Tensor) -> bool:
+        """It is false for what a kernel has written through a raw pointer, and for all that was computed from that."""
+        return _key(tensor) in self._accounted or self.wrote(tensor)
 
     def source(self, name: str, tensor: torch.Tensor) -> torch.Tensor:
         """A checkpoint tensor, to be given to the loader instead of `tensor`: the same memory under a storage of its own."""
@@ -245,7 +257,17 @@ class Recorder(TorchDispatchMode):
         if not self._watching:
             return func(*args, **(kwargs or {}))
         with self._turn:
-            return self._operation(func, args, kwargs or {})
+            out = self._operation(func, args, kwargs or {})
+            if func not in _VIEWS and func not in _UNFILLED:
+                self._account(func, args, kwargs or {}, out)
+            return out
+
+    def _account(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], out: Any) -> None:
+        if not isinstance(out, torch.Tensor) or self.accounts_for(out):
+            return
+        unread = func in _ONLY_SHAPES or func in _CONSTANTS or func in (aten.copy_.default, aten.lift_fresh.default)
+        if all(self.accounts_for(t) for t in _tensors((args[unread:], kwargs))):
+            self.account_for(out)
 
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if func in _VIEWS:  # most of what a loader does

@@ -27,7 +27,7 @@ from godwit_engines.loading import Watched  # noqa: E402
 from godwit_engines.session import ASLEEP  # noqa: E402
 
 IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace]
-BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen, toy.UnseenWords]
+BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen, toy.UnseenWords, toy.UnseenUniform]
 TENSOR_BYTES = 2 * toy.WIDTH**2
 
 

@@ -125,6 +125,18 @@ class UnseenWords(Plain):
         return self.words.view(torch.bfloat16).view(self.weight.shape).float()
 
 
+class UnseenUniform(Plain):
+    """A kernel gives all of its rows the same scale, which looks like a constant."""
+
+    def process(self) -> None:
+        self.scales = torch.empty(WIDTH)
+        bits = (ctypes.c_uint16 * self.weight.numel()).from_address(self.weight.data_ptr())
+        (ctypes.c_float * WIDTH).from_address(self.scales.data_ptr())[:] = [1 + sum(bits) % 997 / 997] * WIDTH
+
+    def matrix(self) -> torch.Tensor:
+        return self.weight.float() * self.scales[:, None]
+
+
 class Lazy(Plain):
     def __init__(self, rank: int, ranks: int) -> None:
         super().__init__(rank, ranks)
