@@ -7,6 +7,7 @@ What is not exactly such a box is refused with `Unclear`, and its tensor is then
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -114,6 +115,12 @@ def overlap(a: Copy, b: Copy) -> bool:
     """Whether two copies write a byte that is the same."""
     if a.elements == 0 or b.elements == 0 or a.target >= b.target_end() or b.target >= a.target_end():
         return False
+    return _runs_overlap(Copy(a.width, 0, 0, a.axes), Copy(b.width, 0, b.target - a.target, b.axes))
+
+
+@functools.lru_cache(256)
+def _runs_overlap(a: Copy, b: Copy) -> bool:
+    """The answer is the same for each expert of a model, and takes long where their rows are interleaved."""
     (m, starts), (n, others) = a.target_runs(), b.target_runs()
     i = 0
     for s in starts:

@@ -154,6 +154,8 @@ class Storage:
     """All checkpoint tensors whose values were ever in it."""
     read: bool = False
     """An operation has computed or copied something from those values."""
+    written: bool = False
+    """An operation has written into it, if only a constant."""
 
     def get(self) -> torch.UntypedStorage | None:
         """The storage, unless it has been freed."""

@@ -6,13 +6,16 @@ comes out must be a box of steps, as tiles and interleaves are; whatever else it
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
+from math import prod
 from typing import Any
 
 import torch
 
-__all__ = ["Packings", "moved"]
+__all__ = ["Packings", "gathered", "moved"]
 
+_BOXES_MAX = 2
 _INTEGERS = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 
 Steps = list[tuple[int, int, int]]
@@ -77,7 +80,21 @@ def _of_stack(operation: Callable[[torch.Tensor], torch.Tensor], like: torch.Ten
     return [*steps[:-1], (steps[-1][0] // 2 * len(like), *steps[-1][1:])]
 
 
-def _steps(order: torch.Tensor) -> Steps | None:
+def gathered(index: torch.Tensor) -> list[tuple[int, int, Steps]]:
+    """The boxes that a gather by this index consists of, each with its first place in the source and in the target.
+
+    There are none for an index without such a pattern. A step backwards, as between swapped halves, starts another box."""
+    order = index.to("cpu", torch.int64)
+    if not len(order) or order.min() < 0 or (steps := _steps(order - order[0], backwards=True)) is None:
+        return []
+    back = [step for step in steps if step[1] < 0]
+    if prod(times for times, _, _ in back) > _BOXES_MAX:
+        return []
+    starts = (sum(at) for at in itertools.product(*(range(0, times * size, size) for times, _, size in back)))
+    return [(int(order[start]), start, [step for step in steps if step[1] > 0]) for start in starts]
+
+
+def _steps(order: torch.Tensor, backwards: bool = False) -> Steps | None:
     """order: of each place in the target, where in the source its element lies."""
     n, size, steps = len(order), 1, Steps()
     while size < n:
@@ -85,7 +102,7 @@ def _steps(order: torch.Tensor) -> Steps | None:
         step = int(every[1] - every[0])
         off = (every != torch.arange(len(every), dtype=order.dtype) * step).nonzero()
         times = int(off[0]) if len(off) else len(every)
-        if step <= 0 or times < 2 or n % (size * times):
+        if step == 0 or (step < 0 and not backwards) or times < 2 or n % (size * times):
             return None
         steps.append((times, step, size))
         size *= times

@@ -34,7 +34,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from .geometry import Axis, Copy, Unclear, compose
 from .lineage import Found, Part, Reason, Root, Storage, roots_of
-from .moves import Packings
+from .moves import Packings, gathered
 
 __all__ = ["DTYPES", "Found", "Reason", "Recorder"]
 
@@ -57,7 +57,9 @@ _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like
                 aten.new_empty_strided.default, aten.is_same_size.default}
 _UNFILLED = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
              aten.new_empty_strided.default}
+_GATHERS = {aten.index.Tensor, aten.index_select.default, aten.index_select.out}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
+_FIRST_UNREAD = _ONLY_SHAPES | _CONSTANTS | {aten.copy_.default, aten.index_put_.default, aten.lift_fresh.default}
 _COLLECTIVE = re.compile("c10d|all_?(reduce|gather)|reduce_scatter|all_?to_?all")
 _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
                   (torch._ops.OpOverloadPacket, "__call__")]
@@ -259,15 +261,16 @@ class Recorder(TorchDispatchMode):
         with self._turn:
             out = self._operation(func, args, kwargs or {})
             if func not in _VIEWS and func not in _UNFILLED:
-                self._account(func, args, kwargs or {}, out)
+                self._account(func, args, out)
             return out
 
-    def _account(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], out: Any) -> None:
-        if not isinstance(out, torch.Tensor) or self.accounts_for(out):
+    def _account(self, func: Any, args: tuple[Any, ...], out: Any) -> None:
+        if not isinstance(out, torch.Tensor) or self.wrote(out):
             return
-        unread = func in _ONLY_SHAPES or func in _CONSTANTS or func in (aten.copy_.default, aten.lift_fresh.default)
-        if all(self.accounts_for(t) for t in _tensors((args[unread:], kwargs))):
+        if all(self.accounts_for(t) for t in _tensors(args[1:] if func in _FIRST_UNREAD else args)):
             self.account_for(out)
+        else:
+            self._accounted.pop(_key(out) or 0, None)
 
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if func in _VIEWS:  # most of what a loader does
@@ -286,6 +289,8 @@ class Recorder(TorchDispatchMode):
                 return out
         if func is aten.copy_.default:
             return self._copy(func, args, kwargs)
+        if func in _GATHERS and (out := self._gather(func, args, kwargs)) is not None:
+            return out
         ins, written = [t for t, _ in known], self._written(func, args, kwargs)
         if func.namespace != "aten" and _COLLECTIVE.search(str(func)):
             for root in self._roots_of(ins):
@@ -417,6 +422,28 @@ class Recorder(TorchDispatchMode):
                 self._record_copy(out.narrow(dim, at, t.size(dim)), t)
                 at += t.size(dim)
 
+    def _gather(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> torch.Tensor | None:
+        """A fixed, regular order of rows, as the MoE kernels for Blackwell want, is a copy. Any other gather is not run here."""
+        source, indices = args[0], args[1] if func is aten.index.Tensor else [*[None] * (args[1] % max(args[0].dim(), 1)), args[2]]
+        *before, index = indices
+        if any(i is not None for i in before) or index is None or index.dim() != 1 or index.is_meta or not source.dim() \
+                or index.dtype not in (torch.int32, torch.int64) or self._known(index) or not self.accounts_for(index) \
+                or not (boxes := gathered(index)):
+            return None
+        out: torch.Tensor = self._run(func, args, kwargs, kwargs["out"]) if "out" in kwargs else func(*args, **kwargs)
+        dim = len(before)
+
+        def part(t: torch.Tensor, first: int, count: list[int], steps: list[int]) -> torch.Tensor:
+            strides = (*t.stride()[:dim], *(step * t.stride(dim) for step in steps), *t.stride()[dim + 1:])
+            return t.detach().as_strided((*t.shape[:dim], *count, *t.shape[dim + 1:]), strides,
+                                         t.storage_offset() + first * t.stride(dim))
+
+        self._put(out, Part(_box(out), None))
+        for come, go, steps in boxes:
+            count, there, here = ([step[i] for step in steps] for i in range(3))
+            self._record_copy(part(out, go, count, here), part(source, come, count, there))
+        return out
+
     def _custom(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], source: torch.Tensor,
                 written: list[torch.Tensor]) -> Any:
         """An operation of the engine's own. If it only moves elements, as packing for a kernel does, it is a copy."""
@@ -479,6 +506,7 @@ class Recorder(TorchDispatchMode):
                 self._opaque(r, Reason.VALUES, "the loader writes into it")
         elif part.copy.elements:
             s.parts.put(part)
+            s.written = True
             for root in roots_of([part]):
                 s.roots.add(root)
                 root.storages.add(int(s.ref.cdata))

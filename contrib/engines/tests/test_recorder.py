@@ -281,6 +281,36 @@ def packed() -> None:
     story("opaque: packed with sums", load, half, shapes, {n: Reason.OPERATION for n in shapes}, torch.float16)
 
 
+def shuffled() -> None:
+    """The rows of gate and up in turn, shuffled within groups and cut into blocks, as the MoE kernels for Blackwell want them."""
+    shapes = {f"{name}{e}": (16, 8) for e in range(3) for name in ("gate", "up")}
+
+    def fill(p: Weights, w: Weights) -> torch.Tensor:
+        for e in range(3):
+            p["w"].data[e, :16], p["w"].data[e, 16:] = w[f"gate{e}"], w[f"up{e}"]
+        return torch.arange(32).view(2, 16).t().reshape(4, 2, 4).transpose(1, 2).flatten()
+
+    def each_expert(p: Weights, w: Weights) -> None:
+        rows = (fill(p, w) + 16) % 32  # up comes first
+        scratch = torch.empty(2, 32, 8, dtype=torch.uint8)
+        for expert in p["w"].data.view(torch.uint8):
+            torch.index_select(expert.view(32, 2, 8).transpose(0, 1), 1, rows, out=scratch)
+            expert.view(-1).copy_(scratch.view(-1))
+
+    def whole_stack(p: Weights, w: Weights) -> None:
+        rows = fill(p, w)
+        p["w"].data.view(3, 2, 32, 4).copy_(p["w"].data.view(3, 32, 2, 4).transpose(1, 2)[:, :, rows, :])
+
+    for load in (each_expert, whole_stack):
+        found = story(f"shuffled rows: {load.__name__}", load, zeros(w=(3, 32, 8)), shapes, lazy=False)
+        assert all(len(windows(c, (16, 8), 2)) == 1 for f in found for _, c in f.copies)
+
+    def by_values(p: Weights, w: Weights) -> None:
+        p["w"].data.copy_(w["a"][w["b"].view(torch.int16).long() * 0 + torch.arange(4)])
+    story("opaque: rows that a checkpoint tensor chooses", by_values, zeros(w=(4, 4)), {"a": (4, 4), "b": (4,)},
+          dict.fromkeys("ab", Reason.OPERATION), lazy=False)
+
+
 def not_understood() -> None:
     everything = Reason.OPERATION
     for name, load, why in (
@@ -327,6 +357,7 @@ def main() -> None:
     tied()
     through_memory()
     packed()
+    shuffled()
     not_understood()
     print("ok")
 
