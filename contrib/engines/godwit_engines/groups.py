@@ -34,6 +34,8 @@ class Untrusted(Exception):
 class Group:
     names: list[str] = field(default_factory=list)
     """Of the checkpoint tensors."""
+    unused: dict[str, tuple[tuple[int, ...], torch.dtype]] = field(default_factory=dict)
+    """Shapes and dtypes of tensors beside those, whose values the loader does not use. It may wait for them all the same."""
     size: int = 0
     modules: dict[str, tuple[nn.Module, Unloaded]] = field(default_factory=dict)
     fresh: set[int] = field(default_factory=set)
@@ -83,7 +85,9 @@ def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], 
             for _, unloaded in group.modules.values():
                 unloaded.restore(group.fresh, storages, undo[group])
         with torch.no_grad():
-            load([(name, tensor(name)) for group in groups for name in group.names], Only(modules))
+            unused = {name: torch.zeros(shape, dtype=dtype, device="cpu") for group in groups
+                      for name, (shape, dtype) in group.unused.items()}
+            load([*((name, tensor(name)) for group in groups for name in group.names), *unused.items()], Only(modules))
         made = {name: tensors_of(module) for name, module in modules.items()}
         for group in groups:
             _copy_back(group, live, made)

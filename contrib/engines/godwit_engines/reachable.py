@@ -27,6 +27,7 @@ Holder = dict[Any, Any] | list[Any]
 _DEPTH = 6
 _LEAVES = (str, bytes, int, float, complex, type(None), torch.dtype, torch.device, torch.Size, type, types.ModuleType,
            logging.Logger)
+_ENGINES = ("vllm", "sglang", "transformers")
 _METHODS = ("quant_method", "scheme")
 """These attributes hold a layer's own state, even where their classes derive from nn.Module."""
 KV_CACHE = "kv_cache"
@@ -53,8 +54,13 @@ def may_be_weights(tensor: torch.Tensor) -> bool:
 
 
 def _is_leaf(value: Any) -> bool:
-    name = type(value).__name__  # an engine's configuration is large and shared by all layers; only a quantisation's has tensors
-    return isinstance(value, _LEAVES) or (name.endswith("Config") and "Quant" not in name)
+    return isinstance(value, _LEAVES) or (_is_settings(type(value)) and not any(
+        isinstance(member, torch.Tensor) for member in getattr(value, "__dict__", {}).values()))
+
+
+def _is_settings(kind: type) -> bool:
+    """An engine's configuration is large and shared by all layers. That of a quantisation or of a kernel library has scales."""
+    return kind.__name__.endswith("Config") and "Quant" not in kind.__name__ and kind.__module__.startswith(_ENGINES)
 
 
 def _children(value: Any) -> Iterable[tuple[Hashable, Any]]:

@@ -58,6 +58,9 @@ class Sorting:
         self._found = {recorder.roots[f.name]: f for f in self.found}
         for root, f in self._found.items():
             self._judge(root, f, checkpoint)
+        self._unused: dict[str, list[Root]] = defaultdict(list)
+        for root in (root for root, f in self._found.items() if f.reason is Reason.UNUSED and not root.storages):
+            self._unused[root.found.name.rpartition(".")[0]].append(root)
         for module, path in layers.unexplained:
             self._suspect(module, path)
         self.groups = [group for group in self._grow_groups() if self._can_be_loaded(group, checkpoint)]
@@ -170,11 +173,16 @@ class Sorting:
         group = Group(names=[root.found.name for root in roots], size=sum(root.size for root in roots), fresh=keys,
                       captured=any(root.captured for root in roots), exchanged=any(root.exchanged for root in roots),
                       why=f"{cause.name}: {cause.text}")
+        group.unused = {root.found.name: (root.found.shape, root.dtype) for name in group.names
+                        for root in self._unused.get(name.rpartition(".")[0], ())}
         for found in (self._found[root] for root in roots if self._found[root].reason is None):
             found.reason, found.text = Reason.OPERATION, f"the loader processes it together with {cause.name}"
         for name in (name for name in self._tensors if name in members):
             module, unloaded = group.modules[name] = self._layers.modules[name]
-            group.fresh = group.fresh | unloaded.replaced(module)
+            # A default that the loader has filled in, such as a KV-cache scale, has to read "not loaded" again.
+            defaults = {key for key in map(key_of, self._tensors[name].values()) if name in self._layers.first_owners.get(key, ())
+                        and self._recorder.storages[key].written and not self._recorder.storages[key].roots}
+            group.fresh = group.fresh | unloaded.replaced(module) | defaults
             group.results |= {(name, path) for path, t in self._tensors[name].items()
                               if (key_of(t) in keys and t.numel()) or (name, path) in self._layers.unexplained}
         return group
