@@ -37,6 +37,22 @@ check-engine-releases: all
 	done; \
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 
+# The Python code of these GPU libraries runs as it is. Of vLLM's wheel for GPUs, only its triton_kernels is needed.
+GPU_WHEELS = flashinfer-python==0.7.2 sglang-kernel==0.4.10 vllm==0.32.0 tabulate nvidia-cutlass-dsl==4.8.0 \
+	nvidia-cutlass-dsl-libs-base==4.8.0 nvidia-cutlass-dsl-libs-core==4.8.0 nvidia-cutlass-dsl-libs-cu13==4.8.0
+
+gpu-libraries/ready: $(VENV)/ready
+	rm -rf gpu-libraries
+	'$(VENV)/bin/uv' pip install --quiet --system-certs --python '$(VENV)/bin/python' --no-deps \
+		--target gpu-libraries $(GPU_WHEELS)
+	cd gpu-libraries && mkdir vllm-bundled && mv vllm/third_party/triton_kernels vllm-bundled && \
+		rm -r vllm vllm-*.dist-info sglang_kernel-*.dist-info && find sgl_kernel -name '*.so' -delete
+	touch $@
+
+# GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases.
+check-gpu-paths: all gpu-libraries/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
+
 bench-engines: all $(VENV)/ready
 	for b in bench_moe bench_attach bench_vllm; do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
@@ -80,5 +96,10 @@ EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines/__init__.py 
 	contrib/engines/tests/test_sharded.py contrib/engines/tests/test_updates.py contrib/engines/tests/test_vllm.py \
 	contrib/engines/tests/test_zoo.py contrib/engines/tests/toy.py contrib/engines/tests/workers.py \
 	contrib/engines/tests/zoo.py contrib/engines/tests/zoo_cases.py contrib/engines/venv.sh
+EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/__init__.py \
+	contrib/engines/tests/mock_gpu/device.py contrib/engines/tests/mock_gpu/for_sglang.py \
+	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
+	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
+	contrib/engines/tests/zoo_formats.py
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
-.PHONY: bench-engines check-engine-releases check-engines check-quantisers check-real-model
+.PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model

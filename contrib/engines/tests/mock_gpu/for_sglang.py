@@ -1,0 +1,77 @@
+"""Loads a model by SGLang's own model runner, with the settings that SGLang chooses for the GPU."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from . import libraries, operators
+
+ENVIRONMENT = {"SGLANG_NCCL_SO_PATH": "none"}
+
+
+def gptq_marlin_repack(words: torch.Tensor, order: torch.Tensor, out: torch.Tensor, size_k: int, size_n: int, bits: int) -> None:
+    assert not order.numel()
+    with torch._C._DisableTorchDispatch():
+        out.copy_(operators.gptq_marlin_repack(words, size_k, size_n, bits))
+
+
+def install(directory: Path) -> None:
+    spec = importlib.util.spec_from_file_location("sgl_kernel.scalar_type", directory / "sgl_kernel/scalar_type.py")
+    sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(sys.modules[spec.name])
+    from sglang.kernels.jit import utils
+
+    utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(name, gptq_marlin_repack=gptq_marlin_repack)
+    from sglang.srt.distributed import bootstrap
+
+    bootstrap.get_default_distributed_backend = lambda device: "gloo"
+
+
+def check_stand_ins(scratch: Path) -> None:
+    """Compares DeepGEMM's stand-in with the torch code that SGLang has for the same layout."""
+    from sglang.srt.layers.quantization.fp8_utils import transform_scale_ue8m0
+
+    scales = torch.randint(-20, 20, (3, 2, 7)).float().exp2()
+    got = transform_scale_ue8m0(scales, 250)
+    wanted = transform_scale_ue8m0(scales, 250, use_torch_impl=True)
+    assert torch.equal(got, wanted) and got.stride() == wanted.stride()
+
+
+def load(checkpoint: Path, godwit: dict[str, Any] | None, scratch: Path) -> tuple[torch.nn.Module, Any]:
+    """Returns the model, and Godwit's session if `godwit` has the loader's options."""
+    from sglang.benchmark.one_batch import _init_process_global_configs
+    from sglang.srt.configs.model_config import ModelConfig
+    from sglang.srt.distributed import bootstrap
+    from sglang.srt.managers import scheduler  # noqa: F401 (The plugin acts only in a process that has imported it.)
+    from sglang.srt.model_executor.model_runner import ModelRunner
+    from sglang.srt.plugins.hook_registry import HookRegistry
+    from sglang.srt.runtime_context import SpawnRanks, publish
+    from sglang.srt.server_args import ServerArgs
+
+    if godwit:
+        from godwit_engines import sglang_adapter, sglang_internals, sglang_plugin
+
+        sglang_plugin.register()
+        HookRegistry.apply_hooks()
+    os.environ["SGLANG_DISTRIBUTED_INIT_METHOD_OVERRIDE"] = f"file://{scratch}/group"
+    arguments = ServerArgs(model_path=str(checkpoint), device="cuda", skip_tokenizer_init=True,
+                           model_loader_extra_config=json.dumps(godwit or {}))
+    arguments.resolve_once()
+    publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0, gpu_id=0))
+    _init_process_global_configs()
+    config = ModelConfig.from_server_args(arguments)
+    bootstrap.init_parallel_runtime(server_args=arguments, device="cuda", dist_port=0)
+    bootstrap.init_layer_runtime(model_config=config)
+    model = ModelRunner(model_config=config, mem_fraction_static=0.8, gpu_id=0, nccl_port=0, server_args=arguments).model
+    if not godwit:
+        return model, None
+    if why := sglang_internals.why_no_updates(model):
+        sglang_adapter.STATE.rank.refuse_reloads(why)
+    return model, sglang_adapter.STATE.rank

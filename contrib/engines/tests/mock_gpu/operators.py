@@ -1,0 +1,111 @@
+"""Stand-ins, in torch, for the CUDA kernels that the engines call while they load a model.
+
+Each gives the layout of the kernel whose source it names. It also reaches the recorder in the way that the kernel does: vLLM's
+are torch operators, and the others write through raw pointers, which torch does not see.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+USED: set[str] = set()
+"""The names of the stand-ins that this process has called."""
+
+
+def kernel(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Hides what the function does from the recorder."""
+    @functools.wraps(function)
+    def hidden(*args: Any, **kwargs: Any) -> Any:
+        USED.add(function.__name__)
+        with torch._C._DisableTorchDispatch():
+            return function(*args, **kwargs)
+    return hidden
+
+
+def round_up(count: int, multiple: int) -> int:
+    return -(-count // multiple) * multiple
+
+
+@kernel
+def gptq_marlin_repack(words: torch.Tensor, size_k: int, size_n: int, bits: int, activations_8bit: bool = False) -> torch.Tensor:
+    """Follows gptq_marlin_repack.cuh, for 4 bits and without activation order.
+
+    A tile has 16 rows and 64 columns. Each of its words belongs to one thread of one warp, and the threads vary slowest.
+    """
+    assert bits == 4 and not activations_8bit and words.shape == (size_k // 8, size_n) and words.is_contiguous()
+    shifts = torch.arange(0, 32, 4, dtype=torch.int32)
+    values = words[:, None, :] >> shifts[:, None] & 15
+    # The rows split into (tile, half, pair, row of the pair), and the columns into (tile, warp, half, column).
+    tiles = values.reshape(size_k // 16, 2, 4, 2, size_n // 64, 4, 2, 8).permute(0, 4, 7, 2, 5, 3, 6, 1)
+    return (tiles.reshape(size_k // 16, size_n * 2, 8) << shifts).sum(-1, dtype=torch.int32)
+
+
+@kernel
+def pack_ue8m0(scales: torch.Tensor) -> torch.Tensor:
+    """Follows get_mn_major_tma_aligned_packed_ue8m0_tensor in DeepGEMM's smxx_layout.hpp.
+
+    A word holds the exponents of four neighbours in a row. The words are stored by columns, each aligned to 16 bytes.
+    """
+    assert scales.dtype == torch.float32
+    *groups, rows, columns = scales.shape
+    exponents = torch.nn.functional.pad(scales.contiguous().view(torch.int32) >> 23, (0, -columns % 4)).to(torch.uint8)
+    out = torch.zeros(*groups, round_up(columns, 4) // 4, round_up(rows, 4), dtype=torch.int32).mT[..., :rows, :]
+    return out.copy_(exponents.view(torch.int32))
+
+
+def transform_sf_into_required_layout(sf: torch.Tensor, mn: int, k: int, recipe: tuple[int, ...], num_groups: int | None = None,
+                                      is_sfa: bool | None = None, disable_ue8m0_cast: bool = False) -> torch.Tensor:
+    """Follows the function of this name in DeepGEMM's layout.hpp, for the fp32 scales of weights."""
+    rows = recipe[-2]
+    assert not is_sfa and sf.dtype == torch.float32 and sf.shape[-2:] == (-(-mn // rows), -(-k // recipe[-1]))
+    if torch.cuda.get_device_capability()[0] == 9 or disable_ue8m0_cast:
+        assert recipe[-2:] == (128, 128)
+        return sf
+    return pack_ue8m0(sf if rows == 1 else sf.index_select(-2, torch.arange(mn) // rows))
+
+
+@kernel
+def block_scale_interleave(scales: torch.Tensor, out: torch.Tensor) -> None:
+    """Follows BlockScaleInterleave in FlashInfer's fp4Op.cpp: tiles of 128 rows and 4 columns, with rows 32 apart side by side."""
+    rows, columns = scales.shape[-2:]
+    padded = torch.nn.functional.pad(scales, (0, -columns % 4, 0, -rows % 128))
+    out.copy_(padded.reshape(-1, 4, 32, round_up(columns, 4) // 4, 4).transpose(1, 3).flatten())
+
+
+# vLLM gets the weights of latent attention out of a quantised layer by running the layer on an identity matrix.
+
+def _quantise_groups(x: torch.Tensor, out: torch.Tensor, group: int, least: float, limit: float, ue8m0: bool) -> torch.Tensor:
+    groups = x.float().unflatten(-1, (-1, group))
+    scales = groups.abs().amax(-1).clamp(min=least) / limit
+    scales = scales.clamp(min=1e-10).log2().ceil().exp2() if ue8m0 else scales
+    out.copy_((groups / scales[..., None]).clamp(-limit, limit).flatten(-2))
+    return scales
+
+
+@kernel
+def per_token_group_fp8_quant(x: torch.Tensor, out: torch.Tensor, scales: torch.Tensor, group: int, least: float, low: float,
+                              high: float, ue8m0: bool, *layout: bool) -> None:
+    """Follows vLLM's per_token_group_quant.cu. The strides of `scales` give their layout."""
+    scales.copy_(_quantise_groups(x, out, group, least, high, ue8m0))
+
+
+@kernel
+def per_token_group_fp8_quant_packed(x: torch.Tensor, out: torch.Tensor, scales: torch.Tensor, group: int, least: float,
+                                     low: float, high: float) -> None:
+    scales.copy_(pack_ue8m0(_quantise_groups(x, out, group, least, high, True)))
+
+
+@kernel
+def fp8_gemm_nt(a: tuple[torch.Tensor, torch.Tensor], b: tuple[torch.Tensor, torch.Tensor], out: torch.Tensor, **_: Any) -> None:
+    """DeepGEMM's product of a and the transpose of b, each given as values and scales. It sums in another order."""
+    def dequantise(values: torch.Tensor, scales: torch.Tensor) -> torch.Tensor:
+        if scales.dtype == torch.int32:
+            scales = (torch.stack([scales >> shift & 255 for shift in (0, 8, 16, 24)], -1).flatten(-2) - 127.0).float().exp2()
+        rows, columns = values.shape
+        return values.float() * scales[torch.arange(rows) // (1 if len(scales) == rows else 128)][:, torch.arange(columns) // 128]
+
+    out.copy_(dequantise(*a) @ dequantise(*b).T)

@@ -1,0 +1,93 @@
+"""The zoo's models in the formats that are served from GPUs. `godwit project` quantises them, as it does for a user."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import zlib
+from pathlib import Path
+
+import torch
+import zoo
+from safetensors.torch import load_file, save_file
+from served import BUILD
+
+FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32"}
+"""The argument of `godwit project --to` for each format. It writes nvfp4-a16, and nvfp4 adds scales for the activations."""
+LEFT = {
+    # SGLang has mxfp4 for routed experts only.
+    ("qwen3-moe", "mxfp4"): "self_attn", ("qwen3-next", "mxfp4"): "_attn,shared_expert",
+    **{(family, "mxfp4"): "self_attn,layers.0.mlp,shared_experts" for family in ("glm4-moe", "deepseek-v3")},
+    # vLLM would dequantise kv_b_proj by a matrix product for which there is no stand-in.
+    ("deepseek-v3", "nvfp4"): "kv_b_proj", ("deepseek-v3", "nvfp4-a16"): "kv_b_proj",
+    # SGLang cannot load these layers in these formats.
+    ("deepseek-v3", "int4"): "self_attn", ("qwen3-next", "int4"): "_attn",
+    ("qwen3-next", "nvfp4"): "_attn,shared_expert", ("qwen3-next", "nvfp4-a16"): "_attn,shared_expert",
+}
+"""The layers that stay bf16, as `godwit project --leave` names them."""
+WIDER = {"deepseek-v3": {"moe_intermediate_size": 256}}
+"""FlashInfer's int4 experts need rows of at least 128 bytes."""
+
+
+def write(directory: Path, config: dict, tensors: zoo.Tensors) -> Path:
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "config.json").write_text(json.dumps(config, indent=1))
+    save_file(tensors, str(directory / "model.safetensors"), metadata={"format": "pt"})
+    return directory
+
+
+def next_masters(old: zoo.Tensors, version: int) -> zoo.Tensors:
+    """Version 1 changes every tensor, and its largest element too, so that a scale of the whole tensor changes.
+
+    Version 2 changes a third of the tensors, so that the loader gets some groups without the others.
+    """
+    new = zoo.next_version(old, version)
+    for name, tensor in new.items():
+        tensor.view(-1)[tensor.abs().argmax()] *= 1.5
+        if version == 2 and zlib.crc32(name.rpartition(".")[0].replace(".experts.", ".").encode()) % 3:
+            new[name] = old[name]
+    return new
+
+
+def gpt_oss_mxfp4(config: dict, tensors: zoo.Tensors) -> tuple[dict, zoo.Tensors]:
+    """Stores the experts as the released gpt-oss does. The codes are evenly spaced here, which a loader cannot tell."""
+    out = dict(tensors)
+    for name in [name for name in tensors if name.endswith(("experts.gate_up_proj", "experts.down_proj"))]:
+        blocks = out.pop(name).mT.float().unflatten(-1, (-1, 32))
+        exponents = blocks.abs().amax(-1, keepdim=True).log2().ceil()
+        codes = ((blocks.abs() / exponents.exp2() * 7).round() + 8 * (blocks < 0)).to(torch.uint8)
+        out[f"{name}_blocks"] = (codes[..., ::2] | codes[..., 1::2] << 4).contiguous()
+        out[f"{name}_scales"] = (exponents[..., 0] + 125).to(torch.uint8).contiguous()
+    left = ["model.layers.*.self_attn", "model.layers.*.mlp.router", "model.embed_tokens", "lm_head"]
+    return config | {"quantization_config": {"quant_method": "mxfp4", "modules_to_not_convert": left}}, out
+
+
+def add_activation_scales(directory: Path, version: int) -> None:
+    config, tensors = json.loads((directory / "config.json").read_text()), load_file(directory / "model.safetensors")
+    config["quantization_config"]["quant_algo"] = "NVFP4"
+    scales = {name.replace("weight_scale_2", "input_scale"): torch.tensor(0.02 if version else 0.01)
+              for name in tensors if name.endswith("weight_scale_2")}
+    write(directory, config, {name: tensor.clone() for name, tensor in tensors.items()} | scales)
+
+
+def versions(family: str, form: str, work: Path) -> list[Path]:
+    """Returns three versions of the family in that format, and writes those that are not in `work` yet."""
+    config = zoo.FAMILIES[family] | WIDER.get(family, {})
+    masters, paths = ([work / family / name / f"v{version}" for version in range(3)] for name in ("bf16", form))
+    for version, (master, path) in enumerate(zip(masters, paths)):
+        if not master.exists():
+            write(master, config, next_masters(load_file(masters[version - 1] / "model.safetensors"), version) if version
+                  else zoo.first_version(config))
+        if path.exists():
+            continue
+        if (family, form) == ("gpt-oss", "mxfp4"):
+            write(path, *gpt_oss_mxfp4(config, load_file(master / "model.safetensors")))
+            continue
+        path.parent.mkdir(exist_ok=True)
+        left = LEFT.get((family, form))
+        subprocess.run([BUILD / "tools/godwit", "project", master, "-o", path, "--to", FORMATS[form],
+                        *(("--leave", left) if left else ())], check=True,
+                       capture_output=True)
+        if form == "nvfp4":
+            add_activation_scales(path, version)
+    return paths
