@@ -99,11 +99,17 @@ def too_little_host_memory(work):
         follows(work, gpu("check"), (0, 0, 3), "failed its self-test", "half of the host's memory", "reloaded from disk")
 
 
+def a_fault(work):
+    """It comes last, because the error is sticky. The toy engine computes on the CPU, so it outlives what would end a real one."""
+    follows(work, gpu("fault"), (0, 3, 0), "failed its self-test: checking values: the device failed")
+    assert any("the device failed" in path.read_text() for path in (work / "cache").iterdir())
+
+
 def main():
     end_on_signals()
     torch.set_num_threads(1)
     for story in (in_place, a_wrong_kernel, one_rank_of_two, kernels_that_do_not_load, no_gpu_memory, a_later_segment_is_refused,
-                  too_little_host_memory):
+                  too_little_host_memory, a_fault):
         with tempfile.TemporaryDirectory(prefix="gw-gpu-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             story(Path(work))
