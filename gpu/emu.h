@@ -188,7 +188,7 @@ static inline warp &my_warp()
 	return the()->warps[self().thread / WARP];
 }
 
-#if defined(EMU_ASAN) || defined(__x86_64__)
+#if defined(EMU_ASAN) || (defined(__x86_64__) && !defined(__clang__))
 /* _longjmp takes most of a kernel's time, and the address sanitizer adds system calls to it. */
 #define EMU_SAVE(place) __builtin_setjmp((void **)(place))
 [[gnu::noinline, gnu::noipa, gnu::no_sanitize_address]] static void jump(jmp_buf place)

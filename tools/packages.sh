@@ -43,9 +43,16 @@ NVCC_PACKAGES="cuda-nvcc-impl=$NVCC_RELEASE"
 DRIVER_PACKAGES="cuda-compat=12.9"
 CONDA_CLIENT="py-rattler==0.28.0"
 
-# install_from_conda_forge DIR "a b c": installs them in DIR/env, unless they are there. Debian has no conda client, but PyPI has.
+# install_from_conda_forge DIR "a b c": installs them in DIR/env, unless they are there. It uses micromamba if that is
+# installed. Debian has no conda client, so it otherwise takes one from PyPI.
 install_from_conda_forge() {
 	[ "$(cat "$1/ready" 2>/dev/null)" != "$2" ] || return 0
+	if command -v micromamba >/dev/null; then
+		rm -rf "$1/env"
+		micromamba create --yes --quiet --root-prefix "$1/cache" --prefix "$1/env" --override-channels -c conda-forge $2 &&
+			rm -rf "$1/cache" && echo "$2" >"$1/ready"
+		return
+	fi
 	install_packages "ca-certificates python3-venv" &&
 		/usr/bin/python3 -m venv --clear "$1" &&
 		"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
