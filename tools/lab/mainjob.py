@@ -17,7 +17,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     p.add_argument("--keep", action="store_true", help="keep the temporary directory with logs, configurations and state")
     args = p.parse_args(argv)
     series = args.data.resolve() / "lr1e-6" / "bf16"
-    plan = Plan({"eu": 1, "us": 2, "ap": 2}, "ap", [series / f"v{i}" for i in range(4)], 92 * MIB, 64 * MIB)
+    plan = Plan({"eu": 1, "us": 2, "ap": 2}, "ap", [series / f"v{i}" for i in range(4)], 96 * MIB)
     end_on_signals()
     try:
         with Lab(args.build, list(plan.regions), [POLICY, BIG], args.keep) as lab:

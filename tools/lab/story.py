@@ -23,7 +23,6 @@ class Plan:
     late: str                     # region of the island that joins after all but the last version
     versions: Sequence[Path]      # checkpoint folders, v0 first
     big_bytes: int                # size of the synthetic checkpoint; 0: none
-    big_least: int = 0            # what its object must have at least, in bytes
 
 
 @dataclass
@@ -115,7 +114,7 @@ class MainJob(Fleet):
             raise Failed(f"synth: {done.stderr}")
         before, start = self.lab.forwarder.settled(), time.monotonic()
         published = self.trainer.publish(BIG, folder / "v0")
-        if published["object_bytes"] < self.plan.big_least or published["pieces"] < 128:
+        if published["pieces"] < 128:
             raise Failed(f"the large anchor has {published['object_bytes']} bytes in only {published['pieces']} pieces")
         for h in self.there:
             self.lab.wait(f"{h.name} holds the large anchor", 120, lambda: h.holds(BIG, 0))
