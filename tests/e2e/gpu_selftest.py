@@ -48,7 +48,8 @@ def wrong_kernels_are_found():
         for wrong, cause in CAUSES.items():
             text = refusal(host, wrong=wrong)
             assert f"the GPU failed its self-test: {cause}" in text, (wrong, text)
-        assert "loading the kernels failed" in refusal(host, wrong="module")
+        text = refusal(host, wrong="module")
+        assert "loading the kernels failed" in text or "configure did not find nvcc" in text, text
 
 
 def follows(host, engine):

@@ -74,7 +74,7 @@ def one_rank_of_two(work):
 
 def kernels_that_do_not_load(work):
     """This is not remembered, so a newer driver is tried."""
-    follows(work, gpu("module"), (0, 3, 0), "loading the kernels failed")
+    follows(work, gpu("module"), (0, 3, 0), "kernels")  # A build without nvcc says that it has none.
     follows(work, gpu(), (2, 1, 0))
 
 
