@@ -139,7 +139,8 @@ class Story:
         self.start_engine("--memory", "gpu", "--in-process")
         self.serves()
         seen = len(self.engine.process.log.read_text())
-        with self.requests():
+        # Outside a pause, a request could meet the fault first, and the engine would then abort before Godwit reports it.
+        with self.requests() if when == "commit" else contextlib.nullcontext():
             self.fault(self.engine.process, when)
             self.lab.wait("the engine ends with an error", WAIT_S, self.engine.refused)
         assert f"poisoned: The engine's {ERROR}" in self.engine.process.log.read_text()[seen:]
