@@ -8,11 +8,13 @@ venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
 check-trainers: $(LAB_TOOLS) venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hooks.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_models.py
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
 	contrib/trainers/godwit_trainers/common.py contrib/trainers/godwit_trainers/fsdp.py \
 	contrib/trainers/godwit_trainers/slime.py contrib/trainers/godwit_trainers/trl.py \
 	contrib/trainers/godwit_trainers/verl.py contrib/trainers/grpo.py contrib/trainers/packages.txt \
-	contrib/trainers/pyproject.toml contrib/trainers/tests/test_hooks.py contrib/trainers/tests/test_models.py
+	contrib/trainers/pyproject.toml contrib/trainers/tests/test_hooks.py contrib/trainers/tests/test_hub.py \
+	contrib/trainers/tests/test_models.py
 .PHONY: check-trainers

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from .errors import GodwitError
+from .hub import Checkpoint
 from .library import open_library
 from .tensors import Shape, Viewer, boxes, is_distributed, local_slices
 
@@ -86,7 +87,8 @@ class Publisher:
     """One rank of a trainer; for one thread at a time.
 
     run         the trainer's name for its run: the same name continues it, another begins a new one. None: whichever there is
-    checkpoint  what the engines loaded; the run begins with it as `first_version`, unless it has begun
+    checkpoint  what the engines loaded, as a path or a Hugging Face model name; the run begins with it as `first_version`,
+                unless it has begun
     daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
@@ -100,15 +102,17 @@ class Publisher:
                  keep_scales: bool = False, keep: str | Iterable[str] = ()) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
-        texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, checkpoint))
+        base = Checkpoint(checkpoint, may_begin_run=rank == 0 and secret is None)
+        texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales,
                      (keep if isinstance(keep, str) else ",".join(keep)).encode())
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
-        self._do("connect")
-        self._answer()
+        with base.explaining_errors():
+            self._do("connect")
+            self._answer()
 
     def _call(self, name: str, *arguments: Any) -> Any:
         if not self._free.alive:

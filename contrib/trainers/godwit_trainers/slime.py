@@ -20,6 +20,8 @@ from pathlib import Path
 
 import torch.distributed as dist
 
+from godwit.hub import resolve
+
 _log = logging.getLogger(__name__)
 _run_name = f"slime-{uuid.uuid4().hex}"
 
@@ -42,6 +44,6 @@ def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> No
     if numbered := re.fullmatch(r"weight_v(\d+)", Path(version_dir).name):
         _publish(version_dir, int(numbered[1]))
     elif Path(version_dir) == Path(args.update_weight_disk_dir):
-        _publish(args.hf_checkpoint, getattr(args, "update_weight_start_version", None) or 0)
+        _publish(resolve(args.hf_checkpoint), getattr(args, "update_weight_start_version", None) or 0)
     else:
         raise ValueError(f"{version_dir} is not a version directory: its name must have the form weight_vN")
