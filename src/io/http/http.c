@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <time.h>
+#include <unistd.h>
 
 enum { REDIRECTS_MAX = 3, CONNECT_MS = 10000, SLOW_BYTES_PER_S = 1000, SLOW_S = 5, SAME_TAG_S = 2,
        LINE_BYTES = 4096 };
@@ -323,6 +324,26 @@ void gw_http_cancel(struct gw_http_get *g)
 
 /* --- life --- */
 
+/* The wheel's libcurl knows only where the distribution that built it keeps the CA certificates. If they are not there, this
+ * returns another distribution's file. Otherwise it returns "", which leaves the choice to libcurl. */
+static const char *find_system_ca(void)
+{
+	static const char *const files[] = {
+		"/etc/ssl/certs/ca-certificates.crt", /* Debian, Ubuntu, Arch */
+		"/etc/pki/tls/certs/ca-bundle.crt", /* RHEL, Amazon Linux */
+		"/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", /* Fedora */
+		"/etc/ssl/ca-bundle.pem", /* SUSE */
+		"/etc/ssl/cert.pem",
+	};
+	const char *built_in = curl_version_info(CURLVERSION_NOW)->cainfo;
+
+	if (built_in && access(built_in, R_OK))
+		for (size_t i = 0; i < sizeof files / sizeof files[0]; i++)
+			if (!access(files[i], R_OK))
+				return files[i];
+	return "";
+}
+
 int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct gw_diag *why)
 {
 	struct gw_http *h;
@@ -339,7 +360,7 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 	h->timer.ctx = h;
 	h->base = strdup(cfg->base);
 	h->login = strdup(cfg->login);
-	h->ca = strdup(cfg->ca);
+	h->ca = strdup(cfg->ca[0] ? cfg->ca : find_system_ca());
 	h->multi = curl_multi_init();
 	if (!h->base || !h->login || !h->ca || !h->multi) {
 		gw_http_free(h);
