@@ -36,6 +36,7 @@ void gw_keep_remark(const struct gw_keep *k, char *out, size_t size)
 		[GW_PART_VISION] = "vision tower",
 		[GW_PART_PROJECTOR] = "projector",
 		[GW_PART_AUDIO] = "audio tower",
+		[GW_PART_BUFFERS] = "constant buffers",
 	};
 	char parts[128] = "", more[32] = "";
 

@@ -174,6 +174,19 @@ static int is_below(const char *tensor, const char *const *modules)
 	return *modules != NULL;
 }
 
+/* Older checkpoints, such as those of GPT-2 and Llama 2, store constants that transformers now computes instead. */
+static int is_constant_buffer(const char *tensor)
+{
+	static const char *const endings[] = {".attn.bias",	      ".attn.masked_bias",
+					      ".attention.bias",      ".attention.masked_bias",
+					      ".rotary_emb.inv_freq", NULL};
+
+	for (const char *dot = strchr(tensor, '.'); dot; dot = strchr(dot + 1, '.'))
+		if (is_one_of(dot, endings))
+			return 1;
+	return 0;
+}
+
 enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const char *tensor)
 {
 	static const char *const vision[] = {"visual.", "vision_tower.", "vision_model.", "vision_encoder.", NULL};
@@ -187,5 +200,7 @@ enum gw_model_part gw_model_config_part(const struct gw_model_config *c, const c
 		return GW_PART_VISION;
 	if (c->vision && is_below(tensor, projector))
 		return GW_PART_PROJECTOR;
-	return c->audio && is_below(tensor, audio) ? GW_PART_AUDIO : GW_PART_MAIN;
+	if (c->audio && is_below(tensor, audio))
+		return GW_PART_AUDIO;
+	return is_constant_buffer(tensor) ? GW_PART_BUFFERS : GW_PART_MAIN;
 }

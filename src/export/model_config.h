@@ -19,7 +19,15 @@ struct gw_model_config {
 };
 
 /* The parts of a model that a trainer may not load, and the rest. */
-enum gw_model_part { GW_PART_MAIN, GW_PART_MTP, GW_PART_VISION, GW_PART_PROJECTOR, GW_PART_AUDIO, GW_PART_COUNT };
+enum gw_model_part {
+	GW_PART_MAIN,
+	GW_PART_MTP,
+	GW_PART_VISION,
+	GW_PART_PROJECTOR,
+	GW_PART_AUDIO,
+	GW_PART_BUFFERS,
+	GW_PART_COUNT
+};
 
 /* A key counts at the top level or, if it is absent there, in text_config. Keys of other parts of the model, such as
  * vision_config, do not count. Text that is not a JSON object gives the defaults, which are all zero. */

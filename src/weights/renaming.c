@@ -48,6 +48,7 @@ static const char *const prefixes[][2] = {
 	{"model.vision_tower.", "vision_tower.vision_model."},
 	{"vision_tower.", "vision_tower.vision_model."},
 	{"model.multi_modal_projector.", "multi_modal_projector."},
+	{"transformer.", ""},
 };
 
 static int replace(char out[GW_FORMAT_NAME_MAX], const char *name, const char *from, const char *to)

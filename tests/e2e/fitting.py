@@ -194,6 +194,14 @@ class Fitting(Story):
         next(lost.glob("*00002-of*")).unlink()
         self.publish(lost, "--keep", "*", status=1, says=["model-00002-of-00002.safetensors"])
 
+    def like_gpt2(self):
+        """The checkpoint lacks the prefix that transformers adds, and stores a mask that transformers does not load."""
+        old, new = ({"h.0.attn.c_attn.weight": x[UP], "h.0.attn.c_attn.bias": x[UP][0]} for x in (bf16(masters(0)), bf16(masters(1))))
+        mask = {"h.0.attn.bias": old["h.0.attn.c_attn.weight"]}
+        self.every_way(self.save({**old, **mask}), {f"transformer.{name}": x for name, x in new.items()}, self.save({**new, **mask}))
+        with refused("h.0.attn.c_attn.bias"):
+            godwit.Publisher().publish({"h.0.attn.c_attn.weight": old["h.0.attn.c_attn.weight"]})
+
     def tied_and_stored_twice(self):
         old, new = bf16(masters(0)), bf16(masters(1))
         given = {name: x for name, x in new.items() if name != HEAD}
@@ -237,7 +245,7 @@ def test():
         s = Fitting(host)
         for part in (s.master_weights, s.experts, s.large_stacks, s.sharded_experts, s.quantised_experts, s.skipped_experts,
                      s.other_quantisers, s.frozen_layers, s.tied_and_stored_twice, s.language_model_only, s.released_names,
-                     s.second_copy_under_a_publisher):
+                     s.like_gpt2, s.second_copy_under_a_publisher):
             part()
             print(f"- {part.__name__}")
 
