@@ -225,6 +225,7 @@ struct godwit_publisher_info {
 	const char *project;    /* the format of `godwit project` that the checkpoint must have. NULL: whichever it has */
 	int keep_scales;        /* scales stay while they fit; only on the daemon's host */
 	const char *keep;       /* shell patterns, separated by commas: matching tensors that no rank puts keep their bits */
+	int progress;           /* rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second */
 };
 
 /* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. Master weights in F32, BF16 or

@@ -49,6 +49,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->local = !p->info.secret[0];
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
+	p->progress.enabled = p->info.progress && !p->info.rank && isatty(STDERR_FILENO);
 	*out = p;
 	return 0;
 }
@@ -89,7 +90,7 @@ static int outcome(struct godwit_publisher *p, int err)
 int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
 {
 	uint64_t began = gw_clock_mono_ns();
-	int err = 0;
+	int err = 0, waited = p->state > GW_PUT_OPEN;
 
 	p->why.text[0] = 0;
 	for (int left = timeout_ms; !err && p->state > GW_PUT_OPEN;) {
@@ -97,6 +98,8 @@ int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
 		if (timeout_ms >= 0 && (left = timeout_ms - (int)((gw_clock_mono_ns() - began) / 1000000)) <= 0)
 			break;
 	}
+	if (waited && p->state <= GW_PUT_OPEN)
+		gw_bar_erase(&p->progress.bar);
 	return err ? outcome(p, err) : p->state <= GW_PUT_OPEN;
 }
 
@@ -141,6 +144,7 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 		err = reach(p, GW_PUT_IDLE);
 	memcpy(m.u.pub_begin.run, p->result.run, sizeof p->result.run);
 	p->state = GW_PUT_BEGIN;
+	gw_put_progress_begin(p, m.u.pub_begin.partial);
 	return outcome(p, err ? err : gw_put_send(p, &m));
 }
 
@@ -166,6 +170,9 @@ int godwit_publisher_end(struct godwit_publisher *p)
 		err = gw_batch_flush(&p->writer);
 	if (!err)
 		err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+	if (!err && !p->progress.partial)
+		p->progress.previous_bytes = p->progress.put_bytes;
+	gw_bar_erase(&p->progress.bar); /* the caller need not wait for the answer */
 	p->state = GW_PUT_END;
 	return outcome(p, err);
 }

@@ -6,6 +6,7 @@
 #include <sys/types.h>
 
 #include "base/arena.h"
+#include "io/os/bar.h"
 #include "io/os/channel.h"
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
@@ -40,6 +41,14 @@ struct gw_put_tensor {
 	struct gw_put_held *held; /* masters that wait for those fused with them */
 };
 
+struct gw_put_progress {
+	int enabled, partial;
+	uint64_t began_ns;                  /* of the connection or the version */
+	uint64_t put_bytes, expected_bytes; /* of this rank in this version; 0 expected means unknown */
+	uint64_t previous_bytes;            /* that it put in the last version that was not partial */
+	struct gw_bar bar;
+};
+
 struct godwit_publisher {
 	struct godwit_publisher_info info; /* no text is NULL */
 	struct gw_arena texts;
@@ -64,6 +73,7 @@ struct godwit_publisher {
 	uint8_t manifest[32]; /* that was published in that turn */
 	struct godwit_published result;
 	char note[256];
+	struct gw_put_progress progress;
 	/* projection */
 	const struct gw_format *format; /* info.project, or else that of the weight that is being put, or NULL */
 	struct gw_wr projected;		/* one band */
@@ -84,6 +94,13 @@ void gw_put_forget_base(struct godwit_publisher *p);
 struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name);
 /* A part that is as the checkpoint stores it. One part of the caller's may become several of these. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
+
+/* --- publisher_progress.c --- */
+void gw_put_progress_begin(struct godwit_publisher *p, int partial);
+/* This rank has put that many more bytes, as the checkpoint stores them. */
+void gw_put_progress_add(struct godwit_publisher *p, uint64_t bytes);
+/* The daemon has answered a ping. */
+void gw_put_progress_heard(struct godwit_publisher *p, const struct gw_m_pub_ping *m);
 
 /* --- publisher_project.c --- */
 int gw_put_choose_format(struct godwit_publisher *p);

@@ -95,6 +95,7 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		return refused(p, &m->u.ctl_reply);
 	case GW_MSG_pub_ping:
 		p->pinged_ns = 0;
+		gw_put_progress_heard(p, &m->u.pub_ping);
 		return 0;
 	case GW_MSG_pub_welcome:
 		return p->state == GW_PUT_HELLO ? welcomed(p, &m->u.pub_welcome) : GW_ESTATE;
@@ -271,6 +272,7 @@ int gw_put_connect(struct godwit_publisher *p)
 	int ring = -1, err = make_ring(p, &ring);
 
 	p->state = GW_PUT_HELLO;
+	gw_put_progress_begin(p, 0);
 	if (!err)
 		err = p->local ? dial_local(p) : dial_remote(p);
 	if (!err)
@@ -296,6 +298,7 @@ void gw_put_disconnect(struct godwit_publisher *p)
 {
 	if (p->channel && p->pid == getpid()) /* a child of fork shares the socket */
 		linger(p);
+	gw_bar_erase(&p->progress.bar);
 	(void)gw_put_drop_held(p, NULL);
 	gw_channel_free(p->channel);
 	(void)gw_shm_unmap(&p->ring);

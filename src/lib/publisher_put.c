@@ -179,5 +179,6 @@ int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
 	if (!p->local && box.elements)
 		use_copy(p, t, &b);
 	err = gw_batch_put(&p->writer, &b);
+	gw_put_progress_add(p, part->bytes);
 	return err ? err : gw_shm_check(&p->base);
 }

@@ -64,6 +64,12 @@ struct gw_waits {
 	uint64_t served, fetch_ns, apply_ns;
 };
 
+/* What a policy's chain of patches no longer shows of the catching up that is under way. */
+struct gw_catch_up {
+	uint64_t fetched_bytes;              /* of the objects that are complete, while others are not */
+	uint64_t to_apply_bytes, fetched_ns; /* the whole chain when an object was last completed, and that time */
+};
+
 struct gw_node {
 	uint32_t magic;
 	struct gw_mesh *mesh;
@@ -82,6 +88,7 @@ struct gw_node {
 	uint64_t now_ns; /* of the last event */
 	struct gw_second seconds[RATE_SECONDS + 1];
 	struct gw_waits waits[GW_BOARD_POLICIES_MAX];
+	struct gw_catch_up catch_ups[GW_BOARD_POLICIES_MAX];
 	uint64_t stall_ns, started_wall_ns;
 	struct gw_ledger ledger;
 	struct gw_early early[EARLY_OBJECTS];
@@ -118,6 +125,11 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev);
 /* Whether the action must leave; CONNECT for a host whose link is asked for already need not. */
 int gw_wish(struct gw_wishes *w, gw_host host, unsigned machine, enum gw_action_kind kind, int *err);
 void gw_wishes_end(struct gw_wishes *w, gw_host host);
+
+/* --- activity.c --- */
+void gw_activity_whole(struct gw_node *n, const struct gw_digest *object, uint64_t wall_ns);
+/* Fills in the progress fields of the record for the board's i-th policy. */
+void gw_activity_find(const struct gw_node *n, size_t i, const struct gw_board_policy *p, struct gw_r_host_status *r);
 
 /* --- progress.c --- */
 /* Every event, those that machines tell each other too. */

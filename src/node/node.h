@@ -82,7 +82,8 @@ const struct gw_swarm *gw_node_swarm(const struct gw_node *n);
 struct gw_ledger *gw_node_ledger(struct gw_node *n);
 
 /* Sets what this host says about a policy (found by its name): engine, ranks, staged, last_apply_ns, last_pause_ns,
- * last_error, trouble, draining, adapters, and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is
+ * last_error, trouble, draining, adapters, the progress of a checkpoint that is being written,
+ * and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is
  * filled in by the node. Texts are copied. GW_ELIMIT beyond GW_NODE_POLICIES_MAX or the limits of the message table. */
 int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
 /* Why what must be persisted cannot be, or 0. */

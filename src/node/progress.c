@@ -131,6 +131,7 @@ static void whole(struct gw_node *n, const struct gw_event *ev)
 {
 	struct gw_ledger_entry *e = entry_of(n, gw_board_manifest(n->board, &ev->object, NULL));
 
+	gw_activity_whole(n, &ev->object, ev->wall_ns);
 	if (!e || !e->is.at_ns[GW_LEDGER_HEARD])
 		return;
 	gw_ledger_reach(&n->ledger, e, GW_LEDGER_FETCHED, ev->wall_ns);

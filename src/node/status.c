@@ -132,6 +132,7 @@ static void fill_policy(const struct gw_node *n, struct gw_r_host_status *r, cha
 		r->served = (int64_t)p.served;
 		r->fetched = (int64_t)p.fetched;
 		r->state = state_of(r, &p);
+		gw_activity_find(n, i, &p, r);
 		gw_trouble_find(n, i, &p, r, words);
 		return;
 	}

@@ -202,7 +202,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 
 	assert(!gw_image_new(&im, &(struct gw_image_source){.base = checkpoint()}, "base") &&
 	       !gw_image_fill(im, &(struct gw_image_source){.base = checkpoint()}, memory, &pool, NULL) &&
-	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0}, NULL));
+	       !gw_assembly_new(&a, im, &(struct gw_assembly_options){RANKS, NULL, 64, &disk, "d", &pool, 0, NULL}, NULL));
 	for (gw_rd_init(&r, p, n); !err && gw_rd_left(&r);) {
 		unsigned head = gw_rd_u8(&r);
 

@@ -4,11 +4,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "base/utf8.h"
 #include "config/keys.h"
+#include "io/os/bar.h"
 #include "io/os/pool.h"
 
 const char *arg_value(const struct args *a, const char *name)
@@ -81,16 +81,7 @@ json_t *json_u64(uint64_t v)
 
 const char *human_bytes(char *buf, uint64_t bytes)
 {
-	static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB"};
-	double v = (double)bytes;
-	size_t u = 0;
-
-	while (v >= 999.5 && u + 1 < sizeof units / sizeof units[0]) {
-		v /= 1000;
-		u++;
-	}
-	(void)snprintf(buf, 32, u && v < 99.95 ? "%.1f %s" : "%.0f %s", v, units[u]);
-	return buf;
+	return gw_bytes_text(buf, bytes);
 }
 
 const char *plural(uint64_t n)
@@ -107,39 +98,16 @@ struct gw_pool *cmd_pool(struct args *a, unsigned threads)
 	return &pool;
 }
 
-/* Seconds since some moment. */
-static double now_s(void)
-{
-	struct timespec t;
-
-	(void)clock_gettime(CLOCK_MONOTONIC, &t);
-	return (double)t.tv_sec + 1e-9 * (double)t.tv_nsec;
-}
-
 /* The one bar that a process draws. */
 static struct {
 	struct gw_progress progress;
-	double began, drawn;
-	int shown;
+	struct gw_bar line;
+	int sampled; /* it shows samples of a daemon's work, and never sees the end of that */
 } bar;
 
 static void draw(void *ctx, uint64_t done, uint64_t total)
 {
-	static const char full[] = "##############################";
-	const int width = sizeof full - 1;
-	double now = now_s(), share = total ? (double)done / (double)total : 1, rate;
-	char size[32], left[32] = "";
-
-	if (now - bar.drawn < 0.1 && done < total)
-		return;
-	rate = now > bar.began ? (double)done / (now - bar.began) : 0;
-	if (done < total && rate > 0)
-		(void)snprintf(left, sizeof left, ", %.0f s left", (double)(total - done) / rate);
-	(void)fprintf(stderr, "\r%-12s [%-*.*s] %3.0f %%, %s/s%s\033[K", (const char *)ctx, width, (int)(share * width),
-		      full, share * 100, human_bytes(size, (uint64_t)rate), left);
-	(void)fflush(stderr);
-	bar.drawn = now;
-	bar.shown = 1;
+	gw_bar_draw(&bar.line, ctx, done, total);
 }
 
 struct gw_progress *progress_bar(const char *what)
@@ -147,14 +115,20 @@ struct gw_progress *progress_bar(const char *what)
 	if (!isatty(STDERR_FILENO))
 		return NULL;
 	bar.progress = (struct gw_progress){.told = draw, .ctx = (void *)(uintptr_t)what};
-	bar.began = now_s();
-	bar.drawn = 0;
+	bar.sampled = 0;
+	gw_bar_note(&bar.line, what, 0);
 	return &bar.progress;
+}
+
+void progress_show(const char *what, uint64_t done, uint64_t total)
+{
+	if (!isatty(STDERR_FILENO))
+		return;
+	bar.sampled = 1;
+	gw_bar_draw(&bar.line, what, done, total);
 }
 
 void progress_end(void)
 {
-	if (bar.shown)
-		(void)fputc('\n', stderr);
-	bar.shown = 0;
+	(bar.sampled ? gw_bar_erase : gw_bar_end)(&bar.line);
 }

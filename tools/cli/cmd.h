@@ -73,7 +73,9 @@ struct gw_pool *cmd_pool(struct args *a, unsigned threads);
 /* A bar on stderr with rate and time left, drawn by who goes on with it; NULL, that is nothing, where stderr is no
  * terminal. `what` stays. */
 struct gw_progress *progress_bar(const char *what);
-/* Ends its line, before anything else is printed. */
+/* Draws one sample of work that another process does, if stderr is a terminal. A total of 0 is unknown. */
+void progress_show(const char *what, uint64_t done, uint64_t total);
+/* Ends its line, before anything else is printed. A bar of progress_show is erased. */
 void progress_end(void);
 
 #endif

@@ -48,7 +48,7 @@ class _Info(c.Structure):
     _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
                 ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
                 ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32), ("project", c.c_char_p),
-                ("keep_scales", c.c_int), ("keep", c.c_char_p)]
+                ("keep_scales", c.c_int), ("keep", c.c_char_p), ("progress", c.c_int)]
 
 
 class _Part(c.Structure):
@@ -94,19 +94,20 @@ class Publisher:
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
     keep_scales its scales stay while they fit, for smaller patches; only on the daemon's host
     keep        shell patterns for tensors that the trainer never loads; they keep the checkpoint's bits
+    progress    rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second
     """
 
     def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
-                 keep_scales: bool = False, keep: str | Iterable[str] = ()) -> None:
+                 keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         base = Checkpoint(checkpoint, may_begin_run=rank == 0 and secret is None)
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales,
-                     (keep if isinstance(keep, str) else ",".join(keep)).encode())
+                     (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress)
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)

@@ -143,14 +143,28 @@ static void send_hosts(struct gw_requests *r, uint64_t who, struct gw_text polic
 	gw_control_send(r->control, who, &m);
 }
 
+static void add_publication(const struct gw_requests *r, struct gw_r_host_status *h)
+{
+	char policy[GW_POLICY_NAME_MAX + 1];
+	const struct gw_publisher *p;
+
+	(void)snprintf(policy, sizeof policy, "%.*s", (int)h->policy.n, h->policy.n ? h->policy.p : "");
+	if (policy[0] && (p = gw_publishers_find(r->to.publishers, policy)))
+		gw_publisher_progress(p, h);
+}
+
 static void host(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_host *m)
 {
 	struct gw_r_host_status own[GW_NODE_POLICIES_MAX];
 	struct gw_arena texts;
+	size_t n;
 
 	gw_arena_init(&texts, GW_RECORD_BATCH_BYTES);
 	gw_rollout_report(r->to.rollout);
-	send_hosts(r, who, m->policy, own, gw_node_status(r->to.env->node, gw_clock_wall_ns(), &texts, own));
+	n = gw_node_status(r->to.env->node, gw_clock_wall_ns(), &texts, own);
+	for (size_t i = 0; i < n; i++)
+		add_publication(r, &own[i]);
+	send_hosts(r, who, m->policy, own, n);
 	gw_arena_reset(&texts);
 }
 

@@ -387,6 +387,7 @@ static void finish_done(struct gw_job *job, int err)
 	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
 		gw_publish_job_finish(&t->work, 0);
 	t->p->task = NULL;
+	gw_meter_end(&t->p->meter);
 	if (!t->work.result.err && !t->work.result.already) {
 		tell_phases(t);
 		gw_publisher_shorten(t->p);
@@ -449,8 +450,8 @@ int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
 		return GW_EAGAIN;
 	p->held = 1;
 	gw_shortcuts_recall(p->shortcuts);
-	*j = (struct gw_publish_job){.pool = p->cfg.pool, .from = p->rec.newest, .previous = p->rec.manifest,
-				     .resident = &p->base};
+	*j = (struct gw_publish_job){.pool = &p->meter.pool, .meter = &p->meter, .from = p->rec.newest,
+				     .previous = p->rec.manifest, .resident = &p->base};
 	gw_publisher_equip(p, j);
 	return 0;
 }
@@ -489,7 +490,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	if (err)
 		return err;
 	gw_publisher_equip(p, j);
-	j->pool = p->cfg.pool;
+	j->pool = &p->meter.pool;
+	j->meter = &p->meter;
 	plan_run(p, req->run_name, t);
 	first |= j->new_run;
 	j->anchor = first || req->anchor;
@@ -579,6 +581,11 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 const char *gw_publisher_policy(const struct gw_publisher *p)
 {
 	return p->cfg.policy;
+}
+
+void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r)
+{
+	gw_meter_read(&p->meter, r);
 }
 
 uint64_t gw_publisher_newest(const struct gw_publisher *p)

@@ -128,6 +128,8 @@ void gw_publisher_let_go(struct gw_publisher *p);
 void gw_publisher_make_room(struct gw_publisher *p);
 
 const char *gw_publisher_policy(const struct gw_publisher *p);
+/* Fills in the record's progress fields if a version is being published. */
+void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r);
 /* The newest version published, or UINT64_MAX. */
 uint64_t gw_publisher_newest(const struct gw_publisher *p);
 const uint8_t *gw_publisher_run(const struct gw_publisher *p);

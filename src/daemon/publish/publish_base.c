@@ -72,10 +72,13 @@ static int read_image(void *ctx, struct gw_publish_job *j, const struct gw_image
 	err = gw_image_new(&b->image, from, "the base");
 	if (!err)
 		err = read_config(b, from, &j->result.why);
+	(void)gw_meter_begin(j->meter, GW_ACTIVITY_LOADING_BASE, 0);
 	if (!err)
 		err = make_memory(b, j);
-	if (!err)
+	if (!err) {
+		gw_meter_begin_run(j->meter, GW_ACTIVITY_LOADING_BASE, gw_image_bytes(b->image));
 		err = gw_image_fill(b->image, from, b->memory.p, j->pool, &j->result.why);
+	}
 	b->id = gw_fs_nonce(j->fs) | 1;
 	if (err)
 		gw_base_drop(b);
@@ -119,6 +122,7 @@ int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks
 						.fs = j->fs,
 						.dir = j->dir,
 						.pool = j->pool,
+						.watch = j->meter ? &j->meter->watch : NULL,
 						.compact = j->compact};
 
 	return gw_assembly_new(out, b->image, &opt, &j->result.why);

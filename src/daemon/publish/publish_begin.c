@@ -192,6 +192,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!p)
 		return GW_ENOMEM;
 	p->cfg = *cfg;
+	(void)gw_meter_pool(&p->meter, cfg->pool);
 	p->renew.fire = gw_publisher_renew;
 	p->renew.ctx = p;
 	p->idle = (struct gw_timer){.fire = gw_publisher_rest, .ctx = p};

@@ -23,6 +23,7 @@ struct gw_publisher {
 	uint64_t sequence;        /* of the last head */
 	struct gw_timer renew, idle;
 	struct gw_base base;      /* belongs to the task, or to the ranks that hold the publisher */
+	struct gw_meter meter;    /* of their work */
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
 	int adapting;             /* an adapter is under way */

@@ -133,6 +133,8 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	int err;
 
 	gw_stopwatch_enter(&j->watch, j->source ? GW_PHASE_LOADING : GW_PHASE_ENCODING);
+	if (!j->source)
+		(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
 	if (err || j->draft)
 		return err;

@@ -6,6 +6,7 @@
 #define GW_DAEMON_PUBLISH_JOB_H
 
 #include "base/pool.h"
+#include "daemon/common/meter.h"
 #include "daemon/publish/publish.h"
 #include "export/model_config.h"
 #include "io/os/store.h"
@@ -19,6 +20,7 @@ struct gw_publish_job {
 	const char *policy, *dir; /* dir: STATE/publish/POLICY, is there */
 	struct gw_fs *fs;
 	struct gw_pool *pool;
+	struct gw_meter *meter;   /* NULL if nobody watches; otherwise `pool` is its pool */
 	struct gw_store *store;
 	const struct gw_root *root;
 	struct gw_signer release;

@@ -108,6 +108,7 @@ static int hash_pieces(struct object *o)
 	if (err)
 		return gw_diag_set(&j->result.why, err, "cannot read the patch or anchor back from the store: %s",
 				   gw_err_text(err));
+	gw_meter_begin_run(j->meter, GW_ACTIVITY_STORING, o->bytes);
 	err = j->pool->run(j->pool, n, hash_piece, o);
 	if (gw_fs_unmap(j->fs, &o->whole) && !err)
 		err = GW_ESHRUNK;
@@ -242,7 +243,7 @@ int gw_publish_job_target(struct gw_publish_job *j, struct gw_diff_target *targe
 
 	if (!err)
 		*target = (struct gw_diff_target){gw_draft_file(j->draft), GW_TENSOR_TABLE_HEADER, gw_tensor_row_bytes};
-	*opt = (struct gw_diff_options){.target = target};
+	*opt = (struct gw_diff_options){.target = target, .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)};
 	return err;
 }
 

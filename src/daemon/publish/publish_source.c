@@ -52,8 +52,10 @@ static int put(void *ctx, const char *tensor, uint64_t at, const uint8_t *p, uin
 	uint32_t i = s->first[number_in(s->cover.next, gw_checkpoint_find(s->cover.next, tensor))];
 	int err = 0;
 
-	for (; !err && i != NONE; i = s->another[i])
+	for (; !err && i != NONE; i = s->another[i]) {
 		err = gw_assembly_put(s->j->assembly, i, at, p, n, worker);
+		gw_meter_add(s->j->meter, n);
+	}
 	return err;
 }
 
@@ -86,6 +88,11 @@ static int put_tensors(struct source *s)
 	err = bits && s->first && s->another ? 0 : GW_ENOMEM;
 	if (!err)
 		find_sources(s, bits);
+	/* What passes through `put` is counted there. */
+	if (s->delta.encoding || s->converter)
+		(void)gw_meter_begin(s->j->meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
+	else
+		gw_meter_begin_run(s->j->meter, GW_ACTIVITY_COMPARING, gw_image_bytes(s->j->resident->image));
 	if (!err && s->delta.encoding)
 		err = gw_delta_expand(&s->delta, s->given, s->cover.base, &sink, s->j->pool, s->why);
 	else if (!err)
@@ -110,6 +117,7 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
 		return gw_diag_set(s->why, err, "cannot keep the changes in %s: %s", j->dir, gw_err_text(err));
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
+	(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
 	return err ? err : gw_assembly_write(j->assembly, s->path, s->report, s->why);
 }
 
@@ -125,7 +133,8 @@ static int diff_from_folder(struct source *s)
 	if (!err)
 		err = gw_checkpoint_open(&base, j->fs, folder, s->why);
 	if (!err)
-		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1, .compact = j->compact},
+		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1, .compact = j->compact,
+			      .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)},
 			      s->path, s->report, s->why);
 	gw_checkpoint_close(base);
 	free(folder);

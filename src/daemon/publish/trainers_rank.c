@@ -223,6 +223,17 @@ static int give_up(struct gw_rank *k, const struct gw_m_pub_abort *m)
 	return GW_ECLOSED;
 }
 
+static void answer_ping(struct gw_rank *k, const struct gw_m_pub_ping *ping)
+{
+	struct gw_msg m = {.type = GW_MSG_pub_ping};
+	struct gw_r_host_status now = {0};
+
+	if (k->round)
+		gw_publisher_progress(k->round->publisher, &now);
+	m.u.pub_ping = (struct gw_m_pub_ping){ping->value, now.activity, now.done_bytes, now.total_bytes};
+	gw_rank_send(k, &m, -1);
+}
+
 int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
 {
 	int putting = k->state == GW_RANK_PUTTING;
@@ -243,7 +254,7 @@ int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd)
 	case GW_MSG_pub_abort:
 		return give_up(k, &m->u.pub_abort);
 	case GW_MSG_pub_ping:
-		gw_rank_send(k, m, -1);
+		answer_ping(k, &m->u.pub_ping);
 		return 0;
 	default:
 		return GW_EUNKNOWN;

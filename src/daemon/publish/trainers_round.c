@@ -165,6 +165,7 @@ static int prepare(struct gw_job *job, unsigned worker)
 	(void)worker;
 	gw_stopwatch_enter(&j->watch, GW_PHASE_LOADING);
 	err = gw_base_load(j->resident, j);
+	gw_meter_end(j->meter);
 	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	return err ? err : gw_base_assemble(j->resident, j, r->ranks, NULL, &r->assembly);
 }

@@ -28,6 +28,8 @@ struct gw_arrival {
 	struct gw_patch *patch;
 	struct gw_unpack *unpack;
 	int advanced;
+	struct gw_progress unpacked, *watch; /* `watch` is set while gw_arrival_finish runs */
+	uint64_t counted;                    /* of unpacked.done */
 };
 
 /* --- on a worker --- */
@@ -51,15 +53,26 @@ static int has_all_from(struct gw_arrival *a, uint64_t at)
 	return is_verified(a, at, a->view.payload_bytes - at);
 }
 
+static void count_unpacked(void *ctx, uint64_t done, uint64_t total)
+{
+	struct gw_arrival *a = ctx;
+
+	(void)total;
+	gw_progress_add(a->watch, done - a->counted);
+	a->counted = done;
+}
+
 static int begin_directory(struct gw_arrival *a)
 {
-	const struct gw_unpack_options opt = {a->env->fs, a->env->pool, NULL, is_verified, a};
+	const struct gw_unpack_options opt = {a->env->fs, a->env->pool, &a->unpacked, is_verified, a};
 	char *parent = gw_path_dir(a->dir);
 	struct gw_patch_info info;
 	int err = parent ? gw_publish_folder(opt.fs, parent, NULL) : GW_ENOMEM;
 
 	free(parent);
 	gw_patch_info(a->patch, &info);
+	a->unpacked = (struct gw_progress){.told = count_unpacked, .ctx = a, .total = info.bytes};
+	a->counted = 0;
 	if (!err)
 		err = info.anchor ? gw_match_promise(NULL, a->patch, NULL) : GW_EMALFORMED;
 	if (!err)
@@ -108,16 +121,21 @@ static int give_up(struct gw_job *job, unsigned worker)
 	return 0;
 }
 
-int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path)
+int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path,
+		      struct gw_progress *watch)
 {
 	struct gw_fs *fs = a->env->fs;
 	int err = a->view.object == anchor->view.object ? advance(&a->job, 0) : GW_ENOENT;
 	uint64_t print[2];
 
+	a->watch = watch;
+	if (!err && a->unpack) /* the rest is written, and then all is read back */
+		gw_progress_expect(watch, 2 * a->unpacked.total - a->counted);
 	if (!err)
 		err = a->unpack ? gw_unpack_finish(a->unpack, NULL, NULL) : GW_ENOENT;
+	a->watch = NULL;
 	if (!err)
-		err = gw_match_path(a->patch, fs, a->env->pool, NULL, a->dir, print, NULL);
+		err = gw_match_path(a->patch, fs, a->env->pool, watch, a->dir, print, NULL);
 	if (!err)
 		err = gw_publish_sync_dir(fs, a->dir, NULL);
 	if (!err)

@@ -16,6 +16,7 @@ enum { NAME_BYTES = 64 };
 struct gw_folders {
 	struct gw_fs *fs;
 	struct gw_versions *versions;
+	struct gw_meter *meter;   /* may be NULL */
 	char *all, *dir;          /* STATE/checkpoints, and the policy's in it */
 	char current[NAME_BYTES]; /* what CURRENT names; empty where there is none */
 	char before[NAME_BYTES];  /* what it named before, still there; or empty */
@@ -121,7 +122,17 @@ void gw_folders_free(struct gw_folders *f)
 	free(f);
 }
 
+void gw_folders_measure(struct gw_folders *f, struct gw_meter *meter)
+{
+	f->meter = meter;
+}
+
 /* --- making and removing --- */
+
+static struct gw_progress *begin_writing(const struct gw_folders *f)
+{
+	return gw_meter_begin(f->meter, GW_ACTIVITY_WRITING_CHECKPOINT, 0);
+}
 
 static int remove_one(void *ctx, const char *name)
 {
@@ -164,7 +175,7 @@ static int write_folder(struct gw_folders *f, const struct gw_patch *anchor, con
 	int err = path ? find_folder(f, anchor, path, pool) : GW_ENOMEM;
 
 	if (err == GW_ENOENT)
-		err = gw_disk_apply(anchor, NULL, f->fs, pool, NULL, path, NULL, why);
+		err = gw_disk_apply(anchor, NULL, f->fs, pool, begin_writing(f), path, NULL, why);
 	free(path);
 	return err;
 }
@@ -243,7 +254,7 @@ static int apply_file(struct gw_folders *f, const char *path, const struct gw_ch
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_patch_open(&pt, bytes.p, bytes.n, why);
 	if (!err)
-		err = gw_disk_apply(pt, base, f->fs, pool, NULL, next, NULL, why);
+		err = gw_disk_apply(pt, base, f->fs, pool, begin_writing(f), next, NULL, why);
 	gw_patch_close(pt);
 	(void)gw_fs_unmap(f->fs, &bytes); /* The result has been verified. */
 	return err;
@@ -253,6 +264,7 @@ static int apply_file(struct gw_folders *f, const char *path, const struct gw_ch
 static int apply_merged(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
 			const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
 {
+	struct gw_diff_options opt = {.replace = 1, .watch = gw_meter_begin(f->meter, GW_ACTIVITY_APPLYING_PATCHES, 0)};
 	struct gw_fold_patch *steps = calloc(n, sizeof *steps);
 	char *path = gw_path_join(f->dir, "next.patch");
 	int err = steps && path ? 0 : GW_ENOMEM;
@@ -260,8 +272,7 @@ static int apply_merged(struct gw_folders *f, const struct gw_patch *const *patc
 	for (size_t i = 0; !err && i < n; i++)
 		steps[i] = (struct gw_fold_patch){patches[i], "a stored patch"};
 	if (!err)
-		err = gw_fold(base, steps, (uint32_t)n, f->fs, pool, &(struct gw_diff_options){.replace = 1}, path, NULL,
-			      why);
+		err = gw_fold(base, steps, (uint32_t)n, f->fs, pool, &opt, path, NULL, why);
 	if (!err) {
 		err = apply_file(f, path, base, next, pool, why);
 		(void)gw_fs_unlink(f->fs, path);
@@ -276,10 +287,10 @@ static int apply_each(struct gw_folders *f, const struct gw_patch *const *patche
 		      const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
 {
 	struct gw_disk_report report;
-	int err = gw_disk_apply(patches[0], base, f->fs, pool, NULL, next, NULL, why);
+	int err = gw_disk_apply(patches[0], base, f->fs, pool, begin_writing(f), next, NULL, why);
 
 	for (size_t i = 1; !err && i < n; i++)
-		err = gw_disk_apply_in_place(patches[i], f->fs, pool, NULL, next, &report, why);
+		err = gw_disk_apply_in_place(patches[i], f->fs, pool, begin_writing(f), next, &report, why);
 	return err;
 }
 

@@ -17,6 +17,7 @@
 #include "base/file.h"
 #include "base/pool.h"
 #include "daemon/attach/versions.h"
+#include "daemon/common/meter.h"
 #include "patch/codec/patch.h"
 
 struct gw_folders;
@@ -25,6 +26,8 @@ struct gw_folders;
 int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state, const char *policy,
 		    struct gw_versions *versions, struct gw_diag *why);
 void gw_folders_free(struct gw_folders *f);
+/* From now on, writing a folder begins activities on this meter. The caller ends them. */
+void gw_folders_measure(struct gw_folders *f, struct gw_meter *meter);
 
 /* The folder of a version, malloced, whether it is there or not. */
 char *gw_folders_path(const struct gw_folders *f, const uint8_t run[16], uint64_t version);

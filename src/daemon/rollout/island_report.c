@@ -196,6 +196,8 @@ static void report_served(struct gw_rollout *i)
 	all.s.engine = (struct gw_text){engine, gw_utf8_clean(engine, sizeof engine, all.names)};
 	all.s.last_error = gw_text_of(all.error);
 	all.s.state = (uint8_t)state_of(i, &all);
+	if (i->upkeep)
+		gw_meter_read(gw_upkeep_meter(i->upkeep), &all.s);
 	(void)gw_node_report(i->env->node, &all.s);
 	gw_wr_free(&adapters);
 }

@@ -32,6 +32,7 @@ struct gw_upkeep {
 	struct gw_folders *folders;
 	struct gw_arrival *arrival;
 	struct build *building;
+	struct gw_meter meter;
 	int waits; /* `building` is an anchor's, and waits for a job of the arrival to end */
 	struct gw_held
 		*trail[GW_UPKEEP_STEPS_MAX]; /* the steps from the folder's version to the served one, without a gap */
@@ -63,7 +64,8 @@ static int finish_arrival(struct build *b)
 {
 	const struct gw_held *h = b->anchor;
 	char *path = gw_folders_place(b->upkeep->folders, h->patch.run, h->patch.to, b->anew);
-	int err = path ? gw_arrival_finish(b->upkeep->arrival, h, path) : GW_ENOENT;
+	struct gw_progress *watch = gw_meter_begin(&b->upkeep->meter, GW_ACTIVITY_WRITING_CHECKPOINT, 0);
+	int err = path ? gw_arrival_finish(b->upkeep->arrival, h, path, watch) : GW_ENOENT;
 
 	free(path);
 	return err;
@@ -99,6 +101,7 @@ static void make_done(struct gw_job *job, int err)
 	struct gw_upkeep *u = b->upkeep;
 
 	u->building = NULL;
+	gw_meter_end(&u->meter);
 	gw_arrival_release(u->arrival);
 	if (!err) {
 		GW_LOG(checkpoint_ready, GW_LOG_VERSION(b->anchor->policy, b->anchor->patch.run, b->anchor->patch.to),
@@ -266,6 +269,7 @@ static void forward_done(struct gw_job *job, int err)
 	struct gw_digest step = last->id;
 
 	u->building = NULL;
+	gw_meter_end(&u->meter);
 	if (err)
 		u->not_before_ns = gw_loop_now_ns(u->env->loop) + RETRY_NS;
 	if (!err)
@@ -446,6 +450,11 @@ const struct gw_folders *gw_upkeep_folders(const struct gw_upkeep *u)
 	return u->folders;
 }
 
+const struct gw_meter *gw_upkeep_meter(const struct gw_upkeep *u)
+{
+	return &u->meter;
+}
+
 int gw_upkeep_busy(const struct gw_upkeep *u)
 {
 	return u->building != NULL;
@@ -470,6 +479,7 @@ int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_ob
 		gw_upkeep_free(u);
 		return err;
 	}
+	gw_folders_measure(u->folders, &u->meter);
 	*out = u;
 	return 0;
 }

@@ -27,6 +27,8 @@ void gw_upkeep_stop(struct gw_upkeep *u);
 void gw_upkeep_free(struct gw_upkeep *u);
 const struct gw_folders *gw_upkeep_folders(const struct gw_upkeep *u);
 int gw_upkeep_busy(const struct gw_upkeep *u);
+/* The progress of the checkpoint that is being written. */
+const struct gw_meter *gw_upkeep_meter(const struct gw_upkeep *u);
 
 /* A piece of some object has come. An anchor is unpacked while it arrives (daemon/rollout/arrival.h). */
 void gw_upkeep_piece(struct gw_upkeep *u, const struct gw_digest *object);

@@ -64,7 +64,6 @@ static int plan(struct gw_assembly *a)
 int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struct gw_assembly_options *opt,
 		    struct gw_diag *why)
 {
-	static const struct gw_diff_options compact = {.compact = 1};
 	struct gw_assembly *a = calloc(1, sizeof *a);
 	int err;
 
@@ -74,7 +73,8 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	a->fs = opt->fs;
 	a->rank_count = opt->ranks;
 	a->diff.pool = opt->pool;
-	a->diff.opt = opt->compact ? &compact : NULL;
+	a->diff_options = (struct gw_diff_options){.compact = opt->compact, .watch = opt->watch};
+	a->diff.opt = &a->diff_options;
 	gw_arena_init(&a->arena, SIZE_MAX / 2);
 	err = make_room(a);
 	if (!err)

@@ -29,6 +29,7 @@ struct gw_assembly_options {
 	const char *dir;
 	struct gw_pool *pool;
 	int compact; /* as in gw_diff_options */
+	struct gw_progress *watch; /* sees the work of `write`; may be NULL */
 };
 
 /* One at a time for an image and a folder. */

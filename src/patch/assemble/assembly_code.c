@@ -164,6 +164,7 @@ int gw_assembly_write(struct gw_assembly *a, const char *path, struct gw_diff_re
 {
 	int err = 0;
 
+	gw_progress_expect(gw_diff_watch(&a->diff), a->base->bytes);
 	for (unsigned i = 0; !err && i < a->diff.pool->width; i++)
 		err = gw_spool_flush(a, &a->spoolers[i]);
 	if (!err && !a->has_learned)

@@ -72,6 +72,7 @@ struct gw_assembly {
 	struct gw_image *base;
 	struct gw_fs *fs;
 	struct gw_arena arena;
+	struct gw_diff_options diff_options;
 	struct gw_diff diff; /* row i is tensor i; its files are those below */
 	struct gw_file_list files;
 	struct gw_diff_source source;

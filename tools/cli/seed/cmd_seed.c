@@ -7,13 +7,16 @@
 
 #include "base/hex.h"
 #include "base/publish.h"
+#include "io/os/seqpacket.h"
 #include "tools/cli/seed/seed.h"
+#include "tools/cli/status/follow.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
 
 /* The daemon has another working directory. The folder need not be there yet. */
 /* A new run waits until what is made for the old one has stopped. */
 enum { NEW_RUN_TRIES = 600, NEW_RUN_PAUSE_US = 100000 };
+enum { REDRAW_MS = 200 };
 
 static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 {
@@ -137,6 +140,16 @@ static void show_adapter(const struct gw_m_ctl_published *p, const char *name)
 			     human_bytes(bytes, p->patch_bytes), (double)p->took_ns / 1e9);
 }
 
+static int ask_publish(struct args *a, struct control *c, const struct gw_msg *request, struct gw_msg *answer)
+{
+	int err = control_send(c, request, &a->why);
+
+	while (!err && isatty(STDERR_FILENO) && gw_seq_wait(c->fd, 0, REDRAW_MS) == GW_ETIMEOUT)
+		follow_publication(arg_value(a, "run"), arg_value(a, "policy"));
+	progress_end();
+	return err ? err : control_next(c, GW_MSG_ctl_published, -1, answer, &a->why);
+}
+
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_publish, .u.ctl_publish = *how}, r;
@@ -151,11 +164,11 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		free(mirror_path);
 		return err;
 	}
-	err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+	err = ask_publish(a, &c, &q, &r);
 	for (int i = 0; err == GW_EAGAIN && q.u.ctl_publish.run_name.n && i < NEW_RUN_TRIES; i++) {
 		(void)usleep(NEW_RUN_PAUSE_US);
 		a->why.text[0] = 0;
-		err = control_ask(&c, &q, GW_MSG_ctl_published, -1, &r, &a->why);
+		err = ask_publish(a, &c, &q, &r);
 	}
 	if (!err && r.u.ctl_published.note.n)
 		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);

@@ -3,11 +3,14 @@
 #include <string.h>
 
 #include "base/hex.h"
+#include "base/num.h"
+#include "io/os/bar.h"
 #include "report/report.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/keys/manifest_report.h"
 #include "tools/cli/status/survey.h"
+#include "wire/activity.h"
 
 enum { ANSWER_MS = 15000 };
 
@@ -133,21 +136,33 @@ static json_t *health_json(const struct gw_r_host_status *h)
 	return doc;
 }
 
+static json_t *progress_json(const struct gw_r_host_status *h)
+{
+	const uint64_t total = h->total_bytes, done = h->done_bytes, rate = h->done_bytes_per_s;
+
+	return json_pack("{s:o, s:s, s:o, s:o, s:o, s:o}", "policy", text(h->policy), "activity", gw_activity_name(h->activity),
+			 "done_bytes", json_u64(done), "total_bytes", total ? json_u64(total) : json_null(), "bytes_per_s",
+			 json_u64(rate), "left_s", rate && done < total ? json_u64(gw_div_up(total - done, rate)) : json_null());
+}
+
 /* What this host tells `godwit health`, for each policy; an older daemon does not say. */
 static int ask_health(struct control *c, struct args *a, json_t *doc)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_host}, r;
-	json_t *list = json_array();
+	json_t *list = json_array(), *progress = json_array();
 	struct gw_diag why = {""};
 	int err = control_ask(c, &q, GW_MSG_ctl_hosts, ANSWER_MS, &r, &why);
 
 	json_object_set_new(doc, "health", list);
+	json_object_set_new(doc, "progress", progress);
 	for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++) {
 		json_t *h = health_json(&r.u.ctl_hosts.hosts.v[i]);
 
 		if (doc_flag(json_object_get(h, "trouble"), "unhealthy"))
 			a->exit_code = EXIT_UNHEALTHY;
 		json_array_append_new(list, h);
+		if (r.u.ctl_hosts.hosts.v[i].activity)
+			json_array_append_new(progress, progress_json(&r.u.ctl_hosts.hosts.v[i]));
 	}
 	return !err || err == GW_EUNKNOWN ? 0 : gw_diag_set(&a->why, err, "%s", why.text);
 }
@@ -206,6 +221,23 @@ static void show_health(const json_t *h)
 	(void)printf("  to do: %s\n", doc_text(trouble, "remedy"));
 }
 
+static void show_progress(const json_t *p)
+{
+	char done[GW_BAR_TEXT], total[GW_BAR_TEXT], rate[GW_BAR_TEXT], left[GW_BAR_TEXT];
+	unsigned activity = 0;
+
+	while (activity < GW_ACTIVITY_COUNT && strcmp(gw_activity_name(activity), doc_text(p, "activity")) != 0)
+		activity++;
+	(void)printf("%s (policy %s)", gw_activity_label(activity), doc_text(p, "policy"));
+	if (doc_int(p, "total_bytes"))
+		(void)printf(": %s of %s, %s/s", human_bytes(done, (uint64_t)doc_int(p, "done_bytes")),
+			     human_bytes(total, (uint64_t)doc_int(p, "total_bytes")),
+			     human_bytes(rate, (uint64_t)doc_int(p, "bytes_per_s")));
+	if (doc_int(p, "left_s"))
+		(void)printf(", %s left", gw_seconds_text(left, (uint64_t)doc_int(p, "left_s")));
+	(void)putchar('\n');
+}
+
 static void show(const json_t *doc)
 {
 	const json_t *v;
@@ -227,6 +259,8 @@ static void show(const json_t *doc)
 			     json_is_true(json_object_get(v, "publishes")) ? ", published here" : "",
 			     json_string_length(json_object_get(v, "waits")) ? "; " : "",
 			     json_string_length(json_object_get(v, "waits")) ? string_of(v, "waits") : "");
+	json_array_foreach(json_object_get(doc, "progress"), i, v)
+		show_progress(v);
 	json_array_foreach(json_object_get(doc, "objects"), i, v) {
 		(void)printf("  %-10s %-16s %s", string_of(v, "kind"), string_of(v, "policy"), number_of(y, v, "to"));
 		if (strcmp(string_of(v, "kind"), "anchor") != 0)

@@ -10,19 +10,30 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "io/os/bar.h"
 #include "io/os/clock.h"
 #include "report/record.h"
 #include "report/report.h"
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
+#include "tools/cli/status/follow.h"
+#include "wire/activity.h"
 #include "wire/host_state.h"
 
 /* Every host answers each round, so rounds become rarer, and keep the pace of proto/HEALTH.md. */
-enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, NAME = 65 };
+enum { ANSWER_MS = 60000, PAUSE_FIRST_MS = 20, PAUSE_MAX_MS = 1000, QUIET_MS = 200, NAME = 65 };
 
 struct island {
 	char name[2 * NAME];
 	int behind;
+};
+
+/* The busy host that the progress bar shows. */
+struct slowest {
+	uint8_t identity[32];
+	char label[GW_BAR_LABEL]; /* empty if there is none */
+	uint64_t done, total;
+	double weight;
 };
 
 struct waiting {
@@ -35,6 +46,7 @@ struct waiting {
 	/* of the last whole round */
 	size_t hosts, islands, serving;
 	char behind[256];
+	struct slowest shown, slowest; /* the latter is of the round under way */
 };
 
 static uint64_t left_ms(const struct waiting *w)
@@ -70,7 +82,33 @@ static int serves(const struct waiting *w, const struct gw_r_host_status *h)
 	       h->state != GW_HOST_POISONED && h->state != GW_HOST_WAITING && !gw_trouble_is_engine_down((enum gw_trouble)h->trouble);
 }
 
-static int add_host(const struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
+/* The host with the most bytes left wins. The one that is shown counts double, so that the bar does not jump between equals. */
+static void compare_progress(struct waiting *w, const struct gw_r_host_status *h)
+{
+	struct slowest s = {.done = h->done_bytes, .total = h->total_bytes};
+
+	s.weight = (double)(s.total - gw_min_u64(s.done, s.total)) * (memcmp(h->identity, w->shown.identity, sizeof s.identity) ? 1 : 2);
+	if (!h->activity || (w->slowest.label[0] && s.weight <= w->slowest.weight))
+		return;
+	memcpy(s.identity, h->identity, sizeof s.identity);
+	(void)snprintf(s.label, sizeof s.label, "%.*s: %s", (int)h->name.n, h->name.p, gw_activity_label(h->activity));
+	gw_report_clean(s.label);
+	w->slowest = s;
+}
+
+/* If no island is busy, this host may still be publishing the version. A quick wait draws nothing. */
+static void draw_progress(struct waiting *w)
+{
+	w->shown = w->slowest;
+	if (gw_clock_mono_ns() - w->began_ns < QUIET_MS * 1000000ull)
+		return;
+	if (w->shown.label[0])
+		progress_show(w->shown.label, w->shown.done, w->shown.total);
+	else
+		follow_policy(arg_value(w->a, "run"), arg_flag(w->a, "policy") ? arg_value(w->a, "policy") : w->policy);
+}
+
+static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r_host_status *h)
 {
 	const struct gw_text *name = h->island.n ? &h->island : &h->name;
 	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
@@ -91,6 +129,8 @@ static int add_host(const struct waiting *w, struct gw_map *islands, const struc
 		}
 	}
 	it->behind |= !serves(w, h);
+	if (!serves(w, h))
+		compare_progress(w, h);
 	return 0;
 }
 
@@ -120,6 +160,7 @@ static int ask_hosts(struct waiting *w)
 
 	gw_map_init(&islands, gw_fs_nonce(w->a->fs));
 	w->hosts = 0;
+	w->slowest.label[0] = 0;
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
 		for (size_t i = 0; !err && i < r.u.ctl_hosts.hosts.n; i++, w->hosts++)
@@ -148,6 +189,7 @@ static int until_met(struct waiting *w)
 					   "timed out: %zu of %zu islands serve version %llu%s", w->serving, w->islands,
 					   (unsigned long long)w->version,
 					   w->policy[0] ? w->behind : "; this host does not know the policy");
+		draw_progress(w);
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
 		(void)poll(NULL, 0, (int)gw_min_u64(pause_ms, left_ms(w)));
 	}
@@ -192,6 +234,7 @@ static int run(struct args *a)
 	if (err)
 		return err;
 	err = until_met(&w);
+	progress_end();
 	control_close(&w.c);
 	if (err == GW_ENOTREADY)
 		(void)show(&w, 0);
