@@ -63,6 +63,7 @@ include gpu/verify/Makefile.inc
 include tools/Makefile.inc
 include tools/cli/Makefile.inc
 include tools/cli/doctor/Makefile.inc
+include tools/cli/host/Makefile.inc
 include tools/cli/keys/Makefile.inc
 include tools/cli/patch/Makefile.inc
 include tools/cli/seed/Makefile.inc

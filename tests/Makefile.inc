@@ -26,12 +26,12 @@ tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.p
 tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit/web tests/unit/privileges \
 	tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
 tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/config.py \
-	tests/e2e/doctor.py tests/e2e/refusals.py
+	tests/e2e/doctor.py tests/e2e/refusals.py tests/e2e/serve.py tests/e2e/up.py
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
 tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
 	tests/sim/flip_test tests/sim/gate_check tests/sim/island_test tests/sim/mesh_test tests/sim/sim_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
-	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py
+	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py
 # Test scripts run the programs of the ordinary build, so a layer that has scripts builds those first.
 $(LAYERS:%=check-%) check-quick: check-%:
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \

@@ -214,7 +214,7 @@ struct godwit_publisher;
 
 struct godwit_publisher_info {
 	size_t size;            /* sizeof (struct godwit_publisher_info) */
-	const char *daemon;     /* the folder of its sockets; NULL: $GODWIT_RUN, or /run/godwit. With a secret: host:port */
+	const char *daemon;     /* the folder of its sockets; NULL: $GODWIT_RUN, that of `godwit up`, or /run/godwit. With a secret: host:port */
 	const char *secret;     /* for a daemon on another host: a file with the bytes of its publish.secret */
 	const char *policy;     /* NULL: the only one that it publishes */
 	const char *run_name;   /* at most 64 bytes; the same name continues a run. NULL: whichever run there is */

@@ -7,6 +7,7 @@
 #include "base/num.h"
 #include "base/utf8.h"
 #include "io/os/clock.h"
+#include "io/os/home.h"
 
 enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
 
@@ -16,9 +17,10 @@ static int keep_texts(struct godwit_publisher *p)
 				&p->info.run_name, &p->info.checkpoint, &p->info.project,
 				&p->info.keep};
 	const char *run = getenv("GODWIT_RUN");
+	char own[PATH_MAX];
 
 	if (!p->info.daemon)
-		p->info.daemon = run && run[0] ? run : "/run/godwit";
+		p->info.daemon = run && run[0] ? run : gw_home_run(GW_HOME_PUBLISHING, own) ? "/run/godwit" : own;
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
 		*texts[i] = *texts[i] ? gw_arena_copy(&p->texts, *texts[i], strlen(*texts[i])) : "";
 		if (!*texts[i])

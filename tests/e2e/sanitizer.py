@@ -9,17 +9,28 @@ from pathlib import Path
 NO_LEAK_CHECK = ":detect_leaks=0"
 
 
+def runtimes_of(library: str | Path) -> str:
+    linked = subprocess.run(["ldd", "-r", library], capture_output=True, text=True).stdout
+    if re.search(r"undefined symbol: __(a|t|ub)san_", linked):
+        print(f"SKIP: Python cannot load {library}, because the compiler did not link it with a shared sanitizer runtime")
+        sys.exit(77)
+    return " ".join(re.findall(r"=> (\S*/lib(?:a|t|ub)san\.so\S*)", linked))
+
+
+def environment_for(library: str | Path) -> dict[str, str]:
+    """Returns the variables with which another Python process loads the library."""
+    runtimes = runtimes_of(library)
+    preload = {"LD_PRELOAD": runtimes, "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + NO_LEAK_CHECK}
+    return {"GODWIT_LIBRARY": str(library)} | (preload if runtimes else {})
+
+
 def preload_runtime(library: str | Path) -> None:
     """Restarts this script with the sanitizer runtimes that the library needs. It does nothing in an ordinary build.
 
     The runtime must be loaded before the C library to watch the heap. Leaks are not checked in this process, because Python
     does not free its memory at exit. Child processes get the original environment, and so keep their leak check.
     """
-    linked = subprocess.run(["ldd", "-r", library], capture_output=True, text=True).stdout
-    if re.search(r"undefined symbol: __(a|t|ub)san_", linked):
-        print(f"SKIP: Python cannot load {library}, because the compiler did not link it with a shared sanitizer runtime")
-        sys.exit(77)
-    runtimes = " ".join(re.findall(r"=> (\S*/lib(?:a|t|ub)san\.so\S*)", linked))
+    runtimes = runtimes_of(library)
     if not runtimes:
         return
     options = os.environ.get("ASAN_OPTIONS", "")

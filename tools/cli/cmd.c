@@ -25,6 +25,26 @@ int arg_flag(const struct args *a, const char *name)
 	return arg_value(a, name) != NULL;
 }
 
+int arg_set(struct args *a, const char *name, const char *value)
+{
+	for (int i = 0; a->cmd->opts[i].name; i++) {
+		if (!strcmp(a->cmd->opts[i].name, name)) {
+			a->value[i] = value;
+			return 1;
+		}
+	}
+	return 0;
+}
+
+int cmd_call(struct args *a, struct args *other)
+{
+	int err = other->cmd->run(other);
+
+	if (err)
+		a->why = other->why;
+	return err;
+}
+
 int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64_t *out)
 {
 	const char *text = arg_value(a, name);

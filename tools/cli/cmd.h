@@ -15,6 +15,8 @@
 #include "base/progress.h"
 
 enum { CMD_OPTIONS_MAX = 24 };
+/* As a verb's `max`: its own options end at the first argument, and it passes the rest on to another program. */
+#define CMD_PASSES_ON 0x7fffffffu
 
 /* name: "json" is --json, a single letter is -o. arg: what help shows for its value, NULL for a flag. */
 struct opt {
@@ -45,11 +47,17 @@ struct args {
 	struct gw_fs *fs;
 	struct gw_diag why;
 	int exit_code;
+	int quiet;   /* another verb has called this one, and reports the result itself */
+	int replace; /* the output file was chosen by default, and may be replaced */
 };
 
 /* The option's value, "" for a flag, or NULL where it was not given. The name must be declared. */
 const char *arg_value(const struct args *a, const char *name);
 int arg_flag(const struct args *a, const char *name);
+/* Gives an option a value, which must outlive the verb. Returns 0 if the verb has no such option. */
+int arg_set(struct args *a, const char *name, const char *value);
+/* Runs another verb, and takes over its error message. */
+int cmd_call(struct args *a, struct args *other);
 /* A whole number with optional suffix K M G T (1024) within [min, max]; GW_EINVAL with a message. Leaves
  * *out alone where the option was not given. */
 int arg_u64(struct args *a, const char *name, uint64_t min, uint64_t max, uint64_t *out);

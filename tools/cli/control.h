@@ -9,7 +9,7 @@
 #define CONTROL_RUN_DEFAULT "/run/godwit"
 
 /* For a verb's option table. */
-#define CONTROL_OPTION_RUN {"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN or " CONTROL_RUN_DEFAULT ")"}
+#define CONTROL_OPTION_RUN {"run", "DIR", "the daemon's socket directory (default: $GODWIT_RUN, that of godwit up, or " CONTROL_RUN_DEFAULT ")"}
 
 struct control {
 	int fd;

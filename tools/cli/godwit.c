@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "io/os/fs_os.h"
+#include "tools/cli/host/host.h"
 
 /* "mesh" is the family of "mesh init". */
 static int is_in_family(const struct cmd *c, const char *word)
@@ -145,6 +146,7 @@ static int parse(struct args *a, int argc, char **argv)
 
 		if (only_args || argv[i][0] != '-' || !argv[i][1]) {
 			argv[a->count++] = argv[i];
+			only_args |= a->cmd->max == CMD_PASSES_ON;
 			continue;
 		}
 		if (!strcmp(argv[i], "--")) {
@@ -168,14 +170,18 @@ static int run(const struct cmd *c, int argc, char **argv)
 	struct args a = {.cmd = c, .fs = gw_fs_os()};
 	int err;
 
-	for (int i = 0; i < argc && strcmp(argv[i], "--"); i++)
+	for (int i = 0; i < argc && strcmp(argv[i], "--"); i++) {
 		if (!strcmp(argv[i], "--help") || !strcmp(argv[i], "-h"))
 			return help(c, stdout, 0);
+		if (c->max == CMD_PASSES_ON && argv[i][0] != '-' && (!i || argv[i - 1][0] != '-' || strchr(argv[i - 1], '=')))
+			break;
+	}
 	err = parse(&a, argc, argv);
 	if (err) {
 		(void)fprintf(stderr, "godwit %s: %s\n", c->verb, a.why.text);
 		return help(c, stderr, 2);
 	}
+	default_run(&a);
 	err = c->run(&a);
 	if (err)
 		(void)fprintf(stderr, "godwit %s: %s\n", c->verb, a.why.text[0] ? a.why.text : gw_err_text(err));

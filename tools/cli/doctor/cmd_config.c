@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/host.h"
 
 enum { ANSWER_MS = 5000, RELOAD_MS = 60000 };
 
@@ -64,7 +65,7 @@ json_t *settings_json(const struct gw_config *c)
 
 static const char *file_of(const struct args *a)
 {
-	return gw_config_file(a->fs, a->count ? a->pos[0] : NULL);
+	return a->count ? a->pos[0] : default_config(a->fs, NULL);
 }
 
 static int ask(struct args *a, int reload, struct gw_config *out)

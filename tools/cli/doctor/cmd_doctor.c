@@ -7,6 +7,7 @@
 #include "io/os/clock.h"
 #include "io/os/seqpacket.h"
 #include "tools/cli/doctor/doctor.h"
+#include "tools/cli/host/host.h"
 #include "tools/cli/keys/records.h"
 
 enum { ANSWER_MS = 5000 };
@@ -120,7 +121,7 @@ static void compare(struct doctor *d, struct gw_config *file)
 
 static void find_config(struct doctor *d)
 {
-	const char *named = arg_value(d->a, "config"), *path = gw_config_file(d->a->fs, named);
+	const char *named = arg_value(d->a, "config"), *path = named ? named : default_config(d->a->fs, arg_value(d->a, "run"));
 	char its[PATH_MAX] = "";
 	struct gw_diag why = {""};
 	struct gw_config file;

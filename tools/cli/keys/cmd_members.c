@@ -6,6 +6,7 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
+#include "tools/cli/host/host.h"
 #include "tools/cli/keys/members.h"
 #include "trust/token.h"
 
@@ -84,6 +85,7 @@ const struct cmd cmd_mesh_members = {"mesh members", "",
 
 static const struct opt revoke_opts[] = {
 	{"dir", "DIR", "key directory created by mesh init; its admission key signs the revocation"},
+	INVITE_OPTION_NAME,
 	{"all", NULL, "also revoke every other host that joined with the same token"},
 	{"token", "KEY", "key of the host's join token, from mesh members --json; needed if no daemon runs here"},
 	{"keep-token", NULL, "keep the host's join token valid for other hosts"},
@@ -183,6 +185,8 @@ static int run_revoke(struct args *a)
 	struct gw_wr w;
 	int err = root ? secrets_init() : GW_ENOMEM;
 
+	if (!err)
+		err = invite_defaults(a, 0);
 	if (!err)
 		err = members_admission_key(a, root, &admission);
 	free(root);

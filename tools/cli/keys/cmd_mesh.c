@@ -6,6 +6,7 @@
 #include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
+#include "tools/cli/host/host.h"
 #include "tools/cli/keys/members.h"
 #include "trust/name.h"
 #include "trust/token.h"
@@ -193,7 +194,7 @@ static int run_init(struct args *a)
 		init_record(in);
 		err = init_write(a, in, a->pos[0]);
 	}
-	if (!err)
+	if (!err && !a->quiet)
 		err = init_print(a, in, a->pos[0]);
 	if (in)
 		gw_wipe(in, sizeof *in);
@@ -208,8 +209,9 @@ const struct cmd cmd_mesh_init = {"mesh init", "DIR",
 /* --- mesh invite --- */
 
 static const struct opt invite_opts[] = {
-	{"dir", "DIR", "key directory created by mesh init (required)"},
-	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
+	{"dir", "DIR", "key directory created by mesh init (default: the keys of godwit up)"},
+	INVITE_OPTION_NAME,
+	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (default without --dir: this host)"},
 	{"region", "NAME", "region that new hosts must be in (default: any)"},
 	{"island", "NAME", "island that new hosts must be in (default: any)"},
 	{"roles", "LIST", "roles to grant, from island, seed, relay and join, separated by commas (default: island)"},
@@ -337,7 +339,7 @@ static int write_token(struct args *a, const struct gw_token *t, const char *pat
 		if (!strcmp(path, "-"))
 			err = fwrite(text, 1, n, stdout) == n ? 0 : GW_EIO;
 		else
-			err = gw_publish_bytes(a->fs, path, GW_PUBLISH_PRIVATE, text, n, &a->why);
+			err = gw_publish_bytes(a->fs, path, GW_PUBLISH_PRIVATE | (a->replace ? GW_PUBLISH_REPLACE : 0), text, n, &a->why);
 	}
 	gw_wipe(text, sizeof text);
 	return err ? gw_diag_set(&a->why, err, "%s: %s", path, gw_err_text(err)) : 0;
@@ -370,15 +372,17 @@ static int make_token(struct args *a, const struct gw_key *host)
 
 static int run_invite(struct args *a)
 {
-	const char *path = arg_value(a, "o");
+	const char *join = arg_value(a, "dir") ? "godwitd" : "godwit up --region REGION", *path;
 	int err = secrets_init();
 
 	if (!err)
+		err = invite_defaults(a, 1);
+	if (!err)
 		err = make_token(a, NULL);
-	if (!err && strcmp(path, "-") != 0)
-		(void)fprintf(stderr,
-			      "keep %s secret: anyone who has it can join. On the new host, run: godwitd --join %s\n",
-			      path, path);
+	path = arg_value(a, "o");
+	if (!err && !a->quiet && strcmp(path, "-") != 0)
+		(void)fprintf(stderr, "keep %s secret: anyone who has it can join. On the new host, run: %s --join %s\n",
+			      path, join, path);
 	return err;
 }
 
@@ -388,8 +392,9 @@ const struct cmd cmd_mesh_invite = {"mesh invite", "",
 /* --- mesh admit --- */
 
 static const struct opt admit_opts[] = {
-	{"dir", "DIR", "key directory created by mesh init (required)"},
-	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (omit for the first host)"},
+	{"dir", "DIR", "key directory created by mesh init (default: the keys of godwit up)"},
+	INVITE_OPTION_NAME,
+	{"bootstrap", "LIST", "join sockets to contact, as HOST:PORT=KEY,… (default without --dir: this host)"},
 	{"region", "NAME", "region that the host must be in (default: any)"},
 	{"island", "NAME", "island that the host must be in (default: any)"},
 	{"roles", "LIST", "roles to grant, from island, seed, relay and join, separated by commas (default: island)"},
@@ -401,12 +406,15 @@ static const struct opt admit_opts[] = {
 
 static int run_admit(struct args *a)
 {
-	const char *path = arg_value(a, "o");
+	const char *path;
 	struct gw_key host;
 	uint8_t *text;
 	size_t n;
 	int err = secrets_init();
 
+	if (!err)
+		err = invite_defaults(a, 1);
+	path = arg_value(a, "o");
 	if (!err)
 		err = record_read(a, a->pos[0], GW_KEY_FILE_MAX, &text, &n);
 	if (err)

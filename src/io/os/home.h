@@ -1,0 +1,42 @@
+/*
+ * The hosts that `godwit up` keeps for one user. Each has a directory $XDG_STATE_HOME/godwit/NAME, in which the link
+ * "run" leads to its daemon's sockets. Tools and libgodwit find a daemon through that link.
+ */
+#ifndef GW_IO_OS_HOME_H
+#define GW_IO_OS_HOME_H
+
+#include <limits.h>
+
+#define GW_HOME_TRAINER "trainer" /* the default name of a host that publishes */
+
+enum { GW_HOME_NAME = 64, GW_HOME_HOSTS_MAX = 256 };
+
+enum gw_home_kind { GW_HOME_STATE, GW_HOME_CONFIG };
+
+enum gw_home_filter {
+	GW_HOME_CONFIGURED, /* with a file $XDG_CONFIG_HOME/godwit/NAME.conf */
+	GW_HOME_RUNNING,    /* on this machine */
+	GW_HOME_PUBLISHING, /* running, with a socket for trainers */
+	GW_HOME_WITH_KEYS,
+};
+
+struct gw_home_hosts {
+	unsigned n;
+	char name[GW_HOME_HOSTS_MAX][GW_HOME_NAME]; /* sorted */
+};
+
+/* Writes the XDG directory of that kind, followed by "/godwit". Returns GW_ENOENT if the user has no home directory. */
+int gw_home_dir(enum gw_home_kind kind, char out[PATH_MAX]);
+/* Writes the default name of a host that serves. It is the machine's name, because machines often share a home
+ * directory. */
+void gw_home_machine(char out[GW_HOME_NAME]);
+void gw_home_list(enum gw_home_filter filter, struct gw_home_hosts *out);
+/* Returns the host with the machine's name, else the trainer, else the only one, else NULL. */
+const char *gw_home_default(const struct gw_home_hosts *hosts);
+/* Writes the path of a host's configuration file, which need not exist. */
+int gw_home_config(const char *name, char out[PATH_MAX]);
+/* Writes the socket directory of the default host among those that pass the filter. Returns GW_ENOENT if there is none.
+ */
+int gw_home_run(enum gw_home_filter filter, char out[PATH_MAX]);
+
+#endif

@@ -1,0 +1,148 @@
+#!/usr/bin/python3
+"""How `godwit serve` starts and restarts an engine. contrib/engines/tests/test_three_commands.py does it with the real ones."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import socket
+import sys
+import urllib.request
+from pathlib import Path
+
+from common import BUILD, TOP, main, series
+from procs import wait_for
+from sanitizer import environment_for
+from user import User
+
+VERSIONS = series("lr1e-6/bf16", 2)
+STAND_IN = '''
+"""Holds the weights in the demonstration engine, and answers every request with its own arguments."""
+import http.server, json, os, subprocess, sys
+words = sys.argv[1:]
+if "--broken" in words:
+    sys.exit(9)
+after = lambda name: words[words.index(name) + 1]
+socket = json.loads(after("--model-loader-extra-config"))["socket"]
+worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(words[1]), "--socket", socket,
+                           "--listen", f"engine-{os.getpid()}"])
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == "/stop":
+            notice = f"import godwit; godwit.notice({socket!r}, godwit.Notice.STOPPED, 'a self-test changed the engine')"
+            subprocess.run([sys.executable, "-c", notice], env=os.environ | json.loads(os.environ["FOR_LIBRARY"]))
+        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid}).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+http.server.ThreadingHTTPServer((after("--host"), int(after("--port"))), Handler).serve_forever()
+'''
+
+
+def install(site: Path, module: str, plugins: str) -> None:
+    file = site / f"{module.replace('.', '/')}.py"
+    file.parent.mkdir(parents=True)
+    file.write_text(STAND_IN)
+    (site / module.split(".")[0] / "__init__.py").touch()
+    info = site / f"plugin_{plugins.replace('.', '_')}-0.dist-info"
+    info.mkdir()
+    (info / "METADATA").write_text(f"Name: {info.name.split('-')[0]}\nVersion: 0\n")
+    (info / "entry_points.txt").write_text(f"[{plugins}]\ngodwit = nothing:register\n")
+
+
+def get(url: str) -> dict:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as reply:
+        return json.load(reply)
+
+
+def is_gone(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return True
+
+
+def serving(log: Path, times: int) -> str:
+    def gates() -> list[str]:
+        return re.findall(r"serving tiny at (\S+)", log.read_text())
+
+    try:
+        wait_for(f"start {times} of the engine", 120, lambda: len(gates()) >= times, [])
+    finally:
+        print(log.read_text() * (len(gates()) < times), end="")
+    return gates()[-1]
+
+
+def check_mistakes(user: User) -> None:
+    for words, text in [(("triton",), "vllm or sglang"), (("vllm", "org/model"), "comes from the mesh"),
+                        (("vllm", "--load_format=auto"), "--load-format"), (("vllm", "--port", "x"), "--port"),
+                        (("vllm", "--model-loader-extra-config", "[]"), "JSON object"), (("vllm", "--gate", "9"), "before")]:
+        assert text in user.run("serve", *words, code=2), words
+    assert "sglang is not installed" in user.run("serve", "sglang", code=1)
+    assert "serves no policy" in user.run("serve", "vllm", code=7)
+
+
+def test() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        site, log = user.home / "site", user.home / "serve.log"
+        install(site, "vllm.entrypoints.cli.main", "vllm.general_plugins")
+        user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/contrib/python",
+                     "DEMO_ENGINE": str(BUILD / "tools/demo_engine"),
+                     "FOR_LIBRARY": json.dumps(environment_for(BUILD / ".libs/libgodwit.so.0"))}
+        token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"]
+        check_mistakes(user)
+        user.run("up", "--join", token, "--region", "us")
+
+        serve = user.start(log, "serve", "vllm", "--model_loader_extra_config", '{"recompute": true}', "--chat-template", "$a; b")
+        wait_for("serve waits", 60, lambda: "waiting for the first version" in log.read_text(), [])
+        assert "already runs" in user.run("serve", "vllm", code=1)
+        user.run("seed", "publish", VERSIONS[0])
+        gate = serving(log, 1)
+        first = get(f"{gate}/v1/models")
+        words = first["words"]
+        assert words[-2:] == ["--chat-template", "$a; b"] and words[words.index("--served-model-name") + 1] == "tiny", words
+        assert json.loads(words[words.index("--model-loader-extra-config") + 1]).keys() == {"recompute", "socket"}, words
+
+        # An engine that dies is started again, without its old workers.
+        os.kill(first["pid"], signal.SIGKILL)
+        second = get(f"{serving(log, 2)}/v1/models")
+        assert is_gone(first["worker"])
+        user.run("seed", "publish", VERSIONS[1])
+        user.run("wait", "--version", 1, "--timeout", 120)
+
+        # So is one that says that it has stopped. The plugin repeats that for as long as it is true.
+        engine = f"http://127.0.0.1:{words[words.index('--port') + 1]}"
+
+        def has_been_restarted() -> bool:
+            try:
+                return get(f"{engine}/stop")["pid"] != second["pid"]
+            except OSError:
+                return is_gone(second["pid"])
+
+        wait_for("the restart", 120, has_been_restarted, [])
+        third = get(f"{serving(log, 3)}/v1/models")
+        assert "has to be restarted: a self-test changed the engine" in log.read_text()
+        serve.terminate()
+        assert serve.wait(60) == 0 and is_gone(third["pid"])
+        wait_for("the worker ends", 30, lambda: is_gone(third["worker"]), [])
+
+        said = user.run("serve", "vllm", "--broken", code=1)
+        assert "status 9" in said and "again" not in said, said
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            assert "another program" in user.run("serve", "vllm", "--port", taken.getsockname()[1], code=1)
+
+        install(site, "sglang.launch_server", "sglang.srt.plugins")
+        user.start(log, "serve", "sglang")
+        assert serving(log, 4) == gate and get(f"{gate}/v1/models")["words"][0] == "--model-path"
+        assert user.json("config", "show", "--running")["gate"]["kind"] == "sglang"
+
+
+main(test)

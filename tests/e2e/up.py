@@ -1,0 +1,153 @@
+#!/usr/bin/python3
+"""`godwit up`, `down` and `mesh invite` without a configuration file, and the verbs that find such a host."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from common import BUILD, TOP, main, series
+from procs import wait_for
+from sanitizer import environment_for
+from user import User
+
+GODWIT = BUILD / "tools/godwit"
+VERSIONS = series("lr1e-6/bf16", 2)
+PUBLISH = ("up", "--publish", "tiny", "--advertise", "127.0.0.1")
+
+
+def arrives(host: dict) -> None:
+    wait_for(f"the checkpoint on {host['name']}", 120, Path(host["state"], "checkpoints/tiny/CURRENT").exists, [])
+
+
+def three_commands_on_one_machine() -> None:
+    with User(GODWIT) as user:
+        said = user.run(*PUBLISH)
+        trainer = user.json(*PUBLISH)
+        token = Path(trainer["token"])
+        assert f"godwit up --join {token}" in said and "godwit-join-1" not in said, said
+        assert not trainer["started"] and token.stat().st_mode & 0o77 == 0, trainer
+        assert trainer["config"] == str(user.home / ".config/godwit/trainer.conf"), trainer
+        island = user.json("up", "--join", token, "--region", "us-east")
+        assert (island["policy"], island["region"]) == ("tiny", "us-east"), island
+        assert user.json("up", "--join", token, "--region", "us-east") == island | {"started": False}
+        assert "godwit-join" not in Path(f"/proc/{island['pid']}/cmdline").read_text()
+
+        # Publishing goes to the trainer, and everything else to the serving host.
+        user.run("seed", "publish", VERSIONS[0])
+        arrives(island)
+        assert user.json("config", "show")["host"]["name"] == island["name"]
+        assert island["config"] in user.run("config", "check")
+        assert user.json("health")["summary"]["hosts"] == 2
+        env = user.env | {"PYTHONPATH": str(TOP / "contrib/python")} | environment_for(BUILD / ".libs/libgodwit.so.0")
+        subprocess.run([sys.executable, "-c", "import godwit; assert godwit.Publisher().newest == 0"], env=env, check=True)
+
+        assert "several hosts" in user.run("down", code=2)
+        user.run("down", "--name", island["name"])
+        user.run("down")
+        user.run("down")
+        user.run("status", "--run", trainer["run"], code=3)
+        token.unlink()
+        assert user.json("up", "--name", "trainer")["started"]
+        assert user.json("seed", "publish", VERSIONS[1])["version"] == 1
+        assert "needs no token" in user.run("up", "--join", user.home / "deleted.token")
+
+
+def the_user_takes_over_the_file() -> None:
+    with User(GODWIT) as user:
+        first = user.json(*PUBLISH)
+        file = Path(first["config"])
+        file.write_bytes((file.read_text() + "# Mine.\n[ Log ]\nLevel: debug").replace("\n", "\r\n").encode())
+        own = file.read_bytes()
+        assert user.json("up")["pid"] == first["pid"] and file.read_bytes() == own
+        assert user.json("config", "show", "--running")["log"]["level"] == "debug"
+
+        moved = user.json(*PUBLISH, "--region", "eu")
+        assert moved["started"] and [member["region"] for member in user.json("mesh", "members")["members"]] == ["eu"]
+        assert file.read_bytes() == own.replace(b"region = default\r\n", b"region = eu\n")
+
+        # A change that the daemon refuses leaves the file and the host as they were.
+        own = file.read_bytes()
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            said = user.run(*PUBLISH, "--port", taken.getsockname()[1], code=1)
+        assert "runs again" in said and file.read_bytes() == own, said
+        user.run("status")
+
+        file.write_text("[host]\nnmae = x\n")
+        assert "trainer.conf:2" in user.run("up", code=7)
+        assert "trainer is down" in user.run("down")
+
+
+def invitations_and_many_hosts() -> None:
+    """The second user's home is too deep for a socket's path, and needs quotes in the file."""
+    with User(GODWIT) as owner, User(GODWIT, below='a "long" home #1 ' + "x" * 40) as guest:
+        owner.run("up", "--publish", "tiny,other", "--advertise", "127.0.0.1")
+        assert "join.token" in owner.run("mesh", "invite")
+        owner.run("mesh", "invite", "--region", "ap", "-o", "ap.token")
+        token = owner.home / "ap.token"
+        assert "--policy" in guest.run("up", "--join", token, "--name", "a", code=2)
+        with ThreadPoolExecutor() as pool:
+            hosts = list(pool.map(lambda name: guest.json("up", "--join", token, "--name", name, "--policy", "tiny"), "abc"))
+        guest.run("up", "--join", "-", "--name", "d", "--policy", "tiny", stdin="\ufeff" + token.read_text() + "\r\n")
+        owner.run("seed", "publish", VERSIONS[0], "--policy", "tiny")
+        for host in hosts:
+            assert host["region"] == "ap", host
+            arrives(host)
+
+        # A host that is down keeps its ports.
+        guest.run("down", "--name", "a")
+        guest.run("up", "--join", token, "--name", "e", "--policy", "tiny")
+        guest.run("up", "--name", "a")
+        owner.run("mesh", "revoke", "b")
+        wait_for("the revocation", 60, lambda: "b" not in [m["name"] for m in owner.json("mesh", "members")["members"]], [])
+
+        guest.run("up", "--publish", "tiny")
+        said = guest.run("up", "--join", guest.home / ".local/state/godwit/trainer/join.token", "--name", "a", code=1)
+        assert "another mesh" in said, said
+
+
+def mistakes() -> None:
+    with User(GODWIT) as user:
+        (user.home / "bad.token").write_text("hello")
+        for words, code, text in [
+            (("up",), 2, "--publish POLICY"),
+            (("up", "--publish", "a b"), 2, "not a valid name"),
+            (("up", "--publish", "a", "--join", "x"), 2, "separately"),
+            (("up", "--publish", "a", "--advertise", "host:7000"), 2, "--port"),
+            (("up", "--publish", "a", "--advertise", "0.0.0.0"), 2, "can reach"),
+            (("up", "--publish", "a", "--name", "../a"), 2, "--name"),
+            (("up", "--publish", "a", "--region", "a\n[log]"), 2, "--region"),
+            (("up", "--join", "missing"), 1, "missing"),
+            (("up", "--join", "bad.token"), 1, "bad.token"),
+            (("up", "--join", "godwit-join-1:SECRET"), 2, "takes a file"),
+            (("down", "--name", "nobody"), 1, "nobody"),
+            (("mesh", "invite", "-o", "x"), 2, "--dir"),
+        ]:
+            said = user.run(*words, code=code)
+            assert text in said and "SECRET" not in said, said
+        assert not list(user.home.glob(".config/godwit/*")) and not list(user.home.glob(".local/state/godwit/*/keys"))
+        user.run(*PUBLISH)
+        assert "for the policy tiny" in user.run("up", "--publish", "other", code=2)
+        assert "trainer's host" in user.run("up", "--join", "x", "--name", "trainer", code=2)
+
+
+def in_the_foreground() -> None:
+    with User(GODWIT) as user:
+        log = user.home / "log"
+        process = user.start(log, *PUBLISH, "--foreground")
+        wait_for("the daemon's own log", 60, lambda: "event=ready" in log.read_text(), [])
+        user.run("down")
+        assert process.wait(60) == 0
+
+
+def test() -> None:
+    for story in (three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
+                  in_the_foreground):
+        story()
+        print("-", story.__name__.replace("_", " "))
+
+
+main(test)

@@ -1,0 +1,66 @@
+/* `godwit down`: stops daemons that `godwit up` has started, and keeps their files. */
+#include <stdio.h>
+#include <string.h>
+
+#include "tools/cli/host/host.h"
+
+static const struct opt opts[] = {
+	{"name", "NAME", "host to stop (default: the only one that runs)"},
+	{"all", NULL, "stop all of this user's hosts on this machine"},
+	{NULL, NULL, NULL},
+};
+
+/* A configuration file with an error does not keep a daemon from being stopped. */
+static int stop(struct args *a, const char *name)
+{
+	struct host h;
+	int err = host_open_locked(&h, a, name);
+
+	if (h.name[0]) {
+		a->why.text[0] = 0;
+		if (err || host_is_new(&h))
+			h.cfg.host_state[0] = 0;
+		err = daemon_stop(&h);
+	}
+	if (!err)
+		(void)printf("%s is down. Its files stay in %s, and `godwit up` starts it again.\n", name, h.dir);
+	host_close(&h);
+	return err;
+}
+
+static int is_listed(enum gw_home_filter filter, const char *name)
+{
+	struct gw_home_hosts hosts;
+
+	gw_home_list(filter, &hosts);
+	for (unsigned i = 0; i < hosts.n; i++)
+		if (!strcmp(hosts.name[i], name))
+			return 1;
+	return 0;
+}
+
+static int run(struct args *a)
+{
+	const char *name = arg_value(a, "name");
+	struct gw_home_hosts hosts;
+	int err = 0;
+
+	if (name && arg_flag(a, "all"))
+		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
+	if (name && is_listed(GW_HOME_RUNNING, name))
+		return stop(a, name);
+	if (name && !is_listed(GW_HOME_CONFIGURED, name))
+		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
+	gw_home_list(GW_HOME_RUNNING, &hosts);
+	if (name || !hosts.n) {
+		(void)printf("%s on this machine.\n", name ? "That host does not run" : "No host of `godwit up` runs");
+		return 0;
+	}
+	if (hosts.n > 1 && !arg_flag(a, "all"))
+		return host_ambiguous(a, &hosts, "give --name NAME or --all");
+	for (unsigned i = 0; !err && i < hosts.n; i++)
+		err = stop(a, hosts.name[i]);
+	return err;
+}
+
+const struct cmd cmd_down = {"down", "", "stop a daemon that godwit up has started", 0, 0, opts, run};

@@ -1,0 +1,524 @@
+/* `godwit up`: makes or joins a mesh, writes the configuration, and starts the daemon as the current user. */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/publish.h"
+#include "io/os/clock.h"
+#include "tools/cli/host/host.h"
+#include "tools/cli/keys/records.h"
+#include "trust/name.h"
+#include "trust/token.h"
+
+/* A host takes a block of ports: monitoring, control, bulk and join, in this order. */
+enum { FIRST_BLOCK = 7600, BLOCK_STEP = 10, BLOCK_PORTS = 4, FIRST_PRIVATE_BLOCK = 10000, PRIVATE_BLOCKS = 600 };
+
+extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
+
+static const struct opt opts[] = {
+	{"publish", "POLICY,...", "be the trainer's host of a new mesh, and publish these policies"},
+	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
+	{"advertise", "HOST", "name or address at which other hosts reach this one"},
+	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
+	{"island", "NAME", "island of a serving host (default: the token's, or the host's name)"},
+	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
+	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
+	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
+	{"foreground", NULL, "stay in the foreground and log to standard error, as containers and batch jobs need"},
+	{"json", NULL, "print the result as JSON"},
+	{NULL, NULL, NULL},
+};
+
+struct up {
+	struct host h;
+	struct gw_token token;
+	char token_text[GW_TOKEN_TEXT_MAX + 1]; /* empty if the daemon needs none */
+	struct gw_root root;
+	int started;
+};
+
+static int exists(const char *dir, const char *name)
+{
+	char path[PATH_MAX];
+
+	return !access(host_path(path, dir, name), F_OK);
+}
+
+static int is_member(const struct host *h)
+{
+	return h->cfg.trust_certificate[0] ? !access(h->cfg.trust_certificate, F_OK)
+					   : exists(h->cfg.host_state, "member");
+}
+
+static int read_root(struct up *u)
+{
+	const struct gw_config *c = &u->h.cfg;
+	char path[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+	int err = record_read(u->h.a, c->trust_root[0] ? c->trust_root : host_path(path, c->host_state, "root"),
+			      GW_ROOT_MAX, &p, &n);
+
+	if (err)
+		return err;
+	err = gw_root_open(p, n, NULL, &u->root, &u->h.a->why);
+	free(p);
+	return err;
+}
+
+static int read_token(struct up *u, const char *path)
+{
+	struct args *a = u->h.a;
+	size_t n = 0;
+	FILE *f;
+	int err;
+
+	if (strstr(path, "godwit-join-1:")) /* The message must not repeat it. */
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--join takes a file and not the token itself, which is a secret; save it in a "
+				   "file, or pipe it to --join -");
+	f = strcmp(path, "-") ? fopen(path, "re") : stdin;
+	if (!f)
+		return gw_diag_set(&a->why, GW_ENOENT, "cannot read the token %s: %s", path, strerror(errno));
+	(void)setvbuf(f, NULL, _IONBF, 0);
+	n = fread(u->token_text, 1, GW_TOKEN_TEXT_MAX, f);
+	err = ferror(f) ? gw_diag_set(&a->why, GW_EIO, "cannot read the token: %s", strerror(errno))
+			: gw_token_parse(&u->token, u->token_text, n, &a->why);
+	if (f != stdin)
+		(void)fclose(f);
+	return err ? gw_diag_wrap(&a->why, err, "%s", path) : 0;
+}
+
+/* --- addresses --- */
+
+/* A loopback address is also the only one that the host listens at. */
+static int set_addresses(struct host *h, const char *advertised, unsigned control, unsigned bulk, unsigned join)
+{
+	const char *local = !strcmp(advertised, "localhost") ? "127.0.0.1" : advertised;
+	const char *listen = is_loopback(local) ? local : local[0] == '[' ? "[::]" : "0.0.0.0";
+	int err = HOST_SET(h, network_control, "%s:%u", listen, control);
+
+	if (!err)
+		err = HOST_SET(h, network_bulk, "%s:%u", listen, bulk);
+	if (!err && join)
+		err = HOST_SET(h, network_join, "%s:%u", listen, join);
+	if (!err && local[0])
+		err = HOST_SET(h, network_control_region, "%s:%u", local, control);
+	return err || !local[0] ? err : HOST_SET(h, network_bulk_region, "%s:%u", local, bulk);
+}
+
+static int read_advertised(struct args *a, char out[GW_CONFIG_TEXT_MAX])
+{
+	const char *given = arg_value(a, "advertise"), *colon = strchr(given, ':');
+	int bare_v6 = given[0] != '[' && colon && strchr(colon + 1, ':');
+	char address[2 * GW_CONFIG_TEXT_MAX];
+
+	(void)snprintf(out, GW_CONFIG_TEXT_MAX, "%s%s%s", bare_v6 ? "[" : "", given, bare_v6 ? "]" : "");
+	(void)snprintf(address, sizeof address, "%s:65535", out);
+	if (!gw_address_ok(address, strlen(address)) || gw_config_is_wildcard(address))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--advertise %s: expected a name or an address that other hosts can reach, without "
+				   "a port (see --port)",
+				   given);
+	return 0;
+}
+
+/* No firewall concerns a host on loopback. It leaves the usual ports to others, including hosts that are down for now.
+ */
+static unsigned private_block(void)
+{
+	return FIRST_PRIVATE_BLOCK + BLOCK_STEP * (unsigned)(gw_clock_wall_ns() / 1000 % PRIVATE_BLOCKS);
+}
+
+/* `fallback` is the address of a new host that is given none. */
+static int configure_network(struct host *h, const char *fallback)
+{
+	const struct gw_config *c = &h->cfg;
+	unsigned control = port_of(c->network_control), bulk = port_of(c->network_bulk),
+		 join = port_of(c->network_join), block = 0;
+	char advertised[GW_CONFIG_TEXT_MAX];
+	uint64_t port = 0;
+	int err = arg_u64(h->a, "port", 1, 65533, &port);
+
+	if (host_is_new(h))
+		(void)snprintf(advertised, sizeof advertised, "%s", fallback);
+	else
+		(void)host_of(advertised, c->network_control_region);
+	if (!err && arg_value(h->a, "advertise"))
+		err = read_advertised(h->a, advertised);
+	if (!err && host_is_new(h))
+		err = ports_choose(h, is_loopback(advertised) ? private_block() : FIRST_BLOCK, BLOCK_STEP, BLOCK_PORTS,
+				   &block);
+	if (!err && block && port && block >= port && block < port + 3)
+		block += BLOCK_STEP;
+	if (!err && block)
+		err = HOST_SET(h, monitor_listen, "127.0.0.1:%u", block);
+	if (port || block) {
+		control = port ? (unsigned)port : block + 1;
+		bulk = control + 1;
+		join = c->publish_policy[0] || join ? control + 2 : 0;
+	}
+	return err || !(port || block || arg_value(h->a, "advertise"))
+		       ? err
+		       : set_addresses(h, advertised, control, bulk, join);
+}
+
+/* --- the trainer's host --- */
+
+static int make_keys(struct host *h)
+{
+	char *dir = h->keys;
+	struct args init = {.cmd = &cmd_mesh_init, .fs = h->a->fs, .pos = &dir, .count = 1, .quiet = 1};
+
+	arg_set(&init, "policy", arg_value(h->a, "publish"));
+	arg_set(&init, "release-ttl", "365d");
+	return cmd_call(h->a, &init);
+}
+
+static int check_policies(struct up *u, const char *list)
+{
+	struct host *h = &u->h;
+	int err = record_newest_root(h->a, h->keys, &u->root);
+
+	for (const char *p = list; !err && p; p = strchr(p, ',') ? strchr(p, ',') + 1 : NULL) {
+		size_t n = strcspn(p, ",");
+		uint32_t i = 0;
+
+		while (i < u->root.release_count &&
+		       (strlen(u->root.releases[i].policy) != n || strncmp(u->root.releases[i].policy, p, n) != 0))
+			i++;
+		if (i == u->root.release_count)
+			err = gw_diag_set(&h->a->why, GW_EINVAL,
+					  "the keys of %s are for the policy %s, not for %.*s; publish a new run of "
+					  "that policy, or give --name to make a second mesh",
+					  h->name, u->root.releases[0].policy, (int)n, p);
+	}
+	return err;
+}
+
+static int install_root(struct host *h)
+{
+	char path[PATH_MAX];
+	uint8_t *p;
+	size_t n;
+	int err = record_read(h->a, host_path(path, h->keys, "root.v1"), GW_ROOT_MAX, &p, &n);
+
+	if (err)
+		return err;
+	err = gw_publish_bytes(h->a->fs, host_path(path, h->cfg.host_state, "root"), 0, p, n, &h->a->why);
+	free(p);
+	return err;
+}
+
+/* The first host joins its own mesh with a token that names no other host. */
+static int admit_self(struct up *u)
+{
+	struct host *h = &u->h;
+	struct args invite = {.cmd = &cmd_mesh_invite, .fs = h->a->fs, .quiet = 1, .replace = 1};
+	char path[PATH_MAX];
+	int err = exists(h->cfg.host_state, "root") ? 0 : install_root(h);
+
+	arg_set(&invite, "dir", h->keys);
+	arg_set(&invite, "roles", "seed,relay,join");
+	arg_set(&invite, "member-ttl", "365d");
+	arg_set(&invite, "o", host_path(path, h->dir, "own.token"));
+	if (!err)
+		err = cmd_call(h->a, &invite);
+	if (!err)
+		err = read_token(u, path);
+	(void)unlink(path);
+	return err;
+}
+
+static int configure_trainer(struct up *u)
+{
+	struct host *h = &u->h;
+	const char *policies = arg_value(h->a, "publish");
+	int err = policies ? HOST_SET(h, publish_policy, "%s", policies) : 0;
+
+	if (!err)
+		err = configure_network(h, "127.0.0.1");
+	if (!err && host_is_new(h) && !exists(h->dir, "keys"))
+		err = make_keys(h);
+	if (!err && policies && exists(h->keys, "root.v1"))
+		err = check_policies(u, policies);
+	if (!err && host_is_new(h))
+		err = HOST_SET(h, publish_release_key, "%s/release-%s.key", h->keys, u->root.releases[0].policy);
+	if (!err && host_is_new(h))
+		err = HOST_SET(h, trust_admission_key, "%s/admission.key", h->keys);
+	return err;
+}
+
+/* --- a serving host --- */
+
+/* Writing the token's addresses down also makes `up` restart a daemon whose trainer has moved. */
+static int set_bootstrap(struct up *u)
+{
+	char list[GW_CONFIG_TEXT_MAX] = "";
+
+	for (uint32_t i = 0; i < u->token.bootstrap_count; i++)
+		if (strlen(list) + strlen(u->token.bootstraps[i].address) + 2 < sizeof list)
+			(void)snprintf(list + strlen(list), sizeof list - strlen(list), "%s%s", i ? "," : "",
+				       u->token.bootstraps[i].address);
+	return HOST_SET(&u->h, network_bootstrap, "%s", list);
+}
+
+static int take_token(struct up *u, const char *path)
+{
+	struct host *h = &u->h;
+	int err;
+
+	if (is_member(h) && !host_is_new(h) && !strstr(path, "godwit-join-1:") && strcmp(path, "-") != 0 &&
+	    access(path, F_OK)) {
+		(void)fprintf(stderr, "%s does not exist, but %s is already a member and needs no token.\n", path,
+			      h->name);
+		return 0;
+	}
+	err = read_token(u, path);
+	if (!err && !u->token.bootstrap_count)
+		err = gw_diag_set(
+			&h->a->why, GW_EINVAL,
+			"%s names no host to contact; make a token with `godwit mesh invite` on the trainer's host",
+			path);
+	if (!err && is_member(h))
+		err = read_root(u);
+	if (!err && is_member(h) && u->root.version == u->token.root_version &&
+	    memcmp(u->root.id.b, u->token.root.b, sizeof u->root.id.b) != 0)
+		err = gw_diag_set(&h->a->why, GW_EEXIST,
+				  "%s is a member of another mesh than the token's; give --name for a second host, or "
+				  "run `godwit down` and delete %s",
+				  h->name, h->dir);
+	return err ? err : set_bootstrap(u);
+}
+
+static int configure_island(struct up *u)
+{
+	struct host *h = &u->h;
+	const char *token = arg_value(h->a, "join"), *island = arg_value(h->a, "island"),
+		   *policy = arg_value(h->a, "policy");
+	char trainer[GW_CONFIG_TEXT_MAX];
+	int err = token ? take_token(u, token) : 0;
+
+	if (!island && host_is_new(h))
+		island = u->token.grant.island[0] ? u->token.grant.island : h->name;
+	if (!err && island)
+		err = HOST_SET(h, host_island, "%s", island);
+	if (!err && policy)
+		err = HOST_SET(h, serve_policy, "%s", policy);
+	return err ? err
+		   : configure_network(h, is_loopback(host_of(trainer, u->token.bootstraps[0].address)) ? "127.0.0.1"
+													: "");
+}
+
+/* The policies of a mesh are in its root record, which a host has only after it has joined. */
+static int choose_policy(struct up *u)
+{
+	struct host *h = &u->h;
+	const char *given = arg_value(h->a, "policy");
+	char names[256] = "";
+	int err = read_root(u), several = 0, known = 0;
+
+	for (uint32_t i = 0; !err && i < u->root.release_count; i++) {
+		const char *policy = u->root.releases[i].policy;
+
+		several |= strcmp(policy, u->root.releases[0].policy) != 0;
+		known |= given && !strcmp(policy, given);
+		if (!gw_name_listed(names, policy))
+			(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s", i ? ", " : "",
+				       policy);
+	}
+	if (!err && given && !known)
+		(void)fprintf(stderr, "Warning: when this host joined, the mesh had no policy %s, only %s.\n", given,
+			      names);
+	if (err || given)
+		return err;
+	if (several) {
+		(void)daemon_stop(h);
+		return gw_diag_set(&h->a->why, GW_EINVAL,
+				   "the mesh has several policies (%s); choose one with --policy", names);
+	}
+	err = HOST_SET(h, serve_policy, "%s", u->root.releases[0].policy);
+	return err ? err : daemon_apply(h, NULL, &u->started);
+}
+
+/* --- both --- */
+
+static int check_options(struct args *a)
+{
+	static const char *const names[] = {"region", "island", "policy"};
+
+	if (arg_value(a, "publish") && (arg_value(a, "join") || arg_value(a, "island") || arg_value(a, "policy")))
+		return gw_diag_set(
+			&a->why, GW_EINVAL,
+			"--publish makes the trainer's host; run `godwit up --join` separately for a serving host");
+	for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+		const char *name = arg_value(a, names[i]);
+
+		if (name && !gw_name_ok(name, strlen(name), GW_NAME_MAX))
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "--%s %s: a name has 1 to %d letters, digits, '.', '_' or '-', and begins "
+					   "with a letter or digit",
+					   names[i], name, GW_NAME_MAX);
+	}
+	return 0;
+}
+
+/* Without options, the host is the only one, or the only one with a default name. */
+static int choose_name(struct args *a, char out[GW_HOME_NAME + 1])
+{
+	struct gw_home_hosts hosts;
+	const char *name = arg_value(a, "name");
+
+	gw_home_machine(out);
+	if (!name && (arg_value(a, "publish") || arg_value(a, "join")))
+		name = arg_value(a, "publish") ? GW_HOME_TRAINER : out;
+	if (!name) {
+		gw_home_list(GW_HOME_CONFIGURED, &hosts);
+		if (hosts.n > 1)
+			return host_ambiguous(a, &hosts, "choose one with --name");
+		name = hosts.n ? hosts.name[0] : out;
+	}
+	if (name != out)
+		(void)snprintf(out, GW_HOME_NAME + 1, "%s", name);
+	return 0;
+}
+
+static int configure(struct up *u)
+{
+	struct host *h = &u->h;
+	struct args *a = h->a;
+	const char *region = arg_value(a, "region");
+	const int trains = host_is_new(h) ? arg_flag(a, "publish") : h->cfg.publish_policy[0] != 0;
+	const int moves = region && strcmp(region, h->cfg.host_region) != 0;
+	int err;
+
+	if (host_is_new(h) && !trains && !arg_value(a, "join"))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "there is no host %s yet; give --publish POLICY on the trainer's machine, or --join "
+				   "FILE on a serving one",
+				   h->name);
+	if (trains ? arg_flag(a, "join") : arg_flag(a, "publish"))
+		return gw_diag_set(&a->why, GW_EINVAL, "%s is %s; give another --name", h->name,
+				   trains ? "a trainer's host" : "a serving host");
+	err = host_is_new(h) ? host_begin(h) : 0;
+	if (!err)
+		err = trains ? configure_trainer(u) : configure_island(u);
+	if (!region && host_is_new(h))
+		region = u->token.grant.region[0] ? u->token.grant.region : "default";
+	if (!err && region)
+		err = HOST_SET(h, host_region, "%s", region);
+	return !err && trains && (moves || host_is_new(h) || !is_member(h)) ? admit_self(u) : err;
+}
+
+static void print_trainer(const struct host *h, const char *token)
+{
+	char name[GW_CONFIG_TEXT_MAX];
+
+	if (!token[0])
+		return;
+	if (is_loopback(host_of(name, h->cfg.network_join)))
+		(void)printf("\nOnly hosts on this machine can join. To admit others, run this command again with "
+			     "--advertise HOST.\n");
+	else
+		(void)printf("\nOther hosts must be able to reach %s at the TCP ports %u, %u and %u.\n",
+			     host_of(name, h->cfg.network_control_region), port_of(h->cfg.network_control),
+			     port_of(h->cfg.network_bulk), port_of(h->cfg.network_join));
+	(void)printf("\nTo add a serving host, copy the token to it and run:\n\n"
+		     "    godwit up --join %s --region REGION\n"
+		     "    godwit serve vllm\n\n"
+		     "Keep the token secret. It is valid for " INVITE_HOURS
+		     " hours, and `godwit mesh invite` makes another.\n",
+		     token);
+}
+
+static void print_island(const struct host *h, int is_default)
+{
+	if (!h->cfg.network_control_region[0] && gw_config_is_wildcard(h->cfg.network_control))
+		(void)printf("\nThis host only makes outgoing connections. With --advertise HOST, its region can fetch "
+			     "from it too.\n");
+	(void)printf("\nTo start an engine, run: godwit serve%s%s vllm [ARGUMENT…]\n", is_default ? "" : " --name ",
+		     is_default ? "" : h->name);
+}
+
+static int report(struct up *u)
+{
+	struct host *h = &u->h;
+	const struct gw_config *c = &h->cfg;
+	const char *policy = c->publish_policy[0] ? c->publish_policy : c->serve_policy;
+	char token[PATH_MAX] = "", run[PATH_MAX];
+	int err = c->network_join[0] && exists(h->keys, "admission.key") ? invite_islands(h, token) : 0;
+	const int is_default = !gw_home_run(c->publish_policy[0] ? GW_HOME_PUBLISHING : GW_HOME_RUNNING, run) &&
+			       daemon_pid(run) == daemon_pid(c->host_run);
+
+	if (err)
+		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
+	if (arg_flag(h->a, "json"))
+		return print_json(json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:o?}", "name", h->name,
+					    "region", c->host_region, "policy", policy, "config", json_clean(h->config),
+					    "state", json_clean(c->host_state), "run", json_clean(c->host_run), "log",
+					    json_clean(h->log), "pid",
+					    arg_flag(h->a, "foreground") ? getpid() : daemon_pid(c->host_run),
+					    "started", u->started, "monitor", c->monitor_listen, "token",
+					    token[0] ? json_clean(token) : NULL),
+				  &h->a->why);
+	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
+		     u->started ? "up" : "already up", c->host_region, c->publish_policy[0] ? "publishes" : "serves",
+		     policy, h->config, h->log);
+	if (c->monitor_listen[0])
+		(void)printf("  status page    http://%s/\n", c->monitor_listen);
+	if (!is_default)
+		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since another host is the default here)\n",
+			     c->host_run);
+	if (c->publish_policy[0])
+		print_trainer(h, token);
+	else
+		print_island(h, is_default);
+	return 0;
+}
+
+static int bring_up(struct up *u, struct args *a, const char *name)
+{
+	struct host *h = &u->h;
+	int err = host_open_locked(h, a, name);
+
+	if (!err)
+		err = configure(u);
+	if (!err)
+		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
+	if (!err && !h->cfg.publish_policy[0] &&
+	    (arg_value(a, "policy") || (!h->cfg.serve_policy[0] && h->cfg.host_island[0])))
+		err = choose_policy(u);
+	if (!err)
+		err = report(u);
+	if (!err && arg_flag(a, "foreground"))
+		err = daemon_stop(h);
+	if (!err && arg_flag(a, "foreground"))
+		err = daemon_exec(h);
+	host_close(h);
+	return err;
+}
+
+static int run(struct args *a)
+{
+	char name[GW_HOME_NAME + 1];
+	struct up *u;
+	int err = check_options(a);
+
+	if (!err)
+		err = choose_name(a, name);
+	if (!err)
+		err = secrets_init();
+	if (err)
+		return err;
+	u = calloc(1, sizeof *u);
+	if (!u)
+		return GW_ENOMEM;
+	err = bring_up(u, a, name);
+	gw_wipe(u, sizeof *u);
+	free(u);
+	return err;
+}
+
+const struct cmd cmd_up = {"up", "", "make or join a mesh, and start this user's daemon", 0, 0, opts, run};

@@ -1,0 +1,280 @@
+/* Starts and stops the daemon of a host. */
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/publish.h"
+#include "io/os/seqpacket.h"
+#include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/host.h"
+
+enum { POLL_MS = 20, STOP_MS = 120000, LOG_BYTES = 16 << 20 };
+
+pid_t daemon_pid(const char *run)
+{
+	struct gw_seq_peer peer = {0};
+	char path[PATH_MAX];
+	int fd;
+
+	if (gw_seq_connect(host_path(path, run, "control.sock"), &fd, NULL))
+		return -1;
+	(void)gw_seq_peer(fd, &peer);
+	(void)close(fd);
+	return peer.pid;
+}
+
+/* The link names the sockets of the running daemon even if host.run has been edited since it started. */
+static const char *linked_run(const struct host *h, char out[PATH_MAX])
+{
+	char link[PATH_MAX];
+
+	return realpath(host_path(link, h->dir, "run"), out) ? out : host_path(out, h->dir, "run");
+}
+
+static int holds_state(const char *state)
+{
+	char path[PATH_MAX];
+	int fd = open(host_path(path, state, "lock"), O_RDWR | O_CLOEXEC), held;
+
+	if (fd < 0)
+		return 0;
+	held = flock(fd, LOCK_SH | LOCK_NB) && errno == EWOULDBLOCK;
+	(void)close(fd);
+	return held;
+}
+
+int daemon_runs_elsewhere(const struct host *h)
+{
+	char run[PATH_MAX];
+
+	return daemon_pid(linked_run(h, run)) < 0 && holds_state(h->cfg.host_state);
+}
+
+static int ask_settings(const char *run, int reload, struct gw_config *out, struct gw_diag *why)
+{
+	char file[PATH_MAX];
+	struct control c;
+	int err = control_open(&c, run, why);
+
+	if (err)
+		return err;
+	err = settings_ask(&c, reload, out, file, why);
+	control_close(&c);
+	return err;
+}
+
+/* A process that has ended stays a zombie in a container without an init, so its id cannot tell that it is gone. */
+static int has_ended(pid_t pid)
+{
+	char path[64], text[512] = "";
+	const char *name_end;
+	int fd;
+
+	(void)snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+	fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return kill(pid, 0) != 0;
+	name_end = read(fd, text, sizeof text - 1) > 0 ? strrchr(text, ')') : NULL;
+	(void)close(fd);
+	return !name_end || name_end[2] == 'Z';
+}
+
+int daemon_stop(struct host *h)
+{
+	char run[PATH_MAX];
+	pid_t pid = daemon_pid(linked_run(h, run));
+
+	if (pid < 0)
+		return 0;
+	if (!pid || kill(pid, SIGTERM))
+		return gw_diag_set(
+			&h->a->why, GW_EACCESS,
+			"cannot stop the daemon of %s, because it runs in another container or as another user",
+			h->name);
+	for (int waited = 0; !has_ended(pid) || holds_state(h->cfg.host_state); waited += POLL_MS) {
+		if (waited > STOP_MS)
+			return gw_diag_set(&h->a->why, GW_ETIMEOUT,
+					   "the daemon of %s (process %d) does not stop; see %s", h->name, (int)pid,
+					   h->log);
+		(void)poll(NULL, 0, POLL_MS);
+	}
+	(void)waitpid(pid, NULL, WNOHANG);
+	return 0;
+}
+
+/* The daemon of the same installation comes first: beside this program, in ../sbin, or in the build directory. */
+static void exec_daemon(const struct host *h, int with_token)
+{
+	static const char *const places[] = {"godwitd", "../sbin/godwitd", "../src/daemon/godwitd"};
+	char self[PATH_MAX] = "", path[PATH_MAX], name[] = "godwitd", config[] = "--config", join[] = "--join=-",
+	     file[PATH_MAX];
+	char *argv[] = {name, config, memcpy(file, h->config, sizeof file), with_token ? join : NULL, NULL}, *slash;
+
+	slash = readlink("/proc/self/exe", self, sizeof self - 1) > 0 ? strrchr(self, '/') : NULL;
+	for (size_t i = 0; slash && i < sizeof places / sizeof places[0]; i++) {
+		*slash = 0;
+		(void)execv(host_path(path, self, places[i]), argv);
+	}
+	(void)execvp(name, argv);
+}
+
+int daemon_exec(struct host *h)
+{
+	(void)fflush(NULL);
+	exec_daemon(h, 0);
+	return gw_diag_set(&h->a->why, GW_ENOENT, "cannot run godwitd: %s", strerror(errno));
+}
+
+/* Runs in the child. The token goes through standard input, so that it is on no command line. */
+static void become_daemon(const struct host *h, int log, const char *token)
+{
+	int in = token ? memfd_create("token", 0) : open("/dev/null", O_RDONLY);
+
+	if (setsid() < 0 || in < 0 || (token && pwrite(in, token, strlen(token), 0) < 0) ||
+	    dup2(in, STDIN_FILENO) < 0 || dup2(log, STDOUT_FILENO) < 0 || dup2(log, STDERR_FILENO) < 0 || chdir("/"))
+		_exit(1);
+	/* A caller that waits for the end of a pipe must not wait for the daemon. */
+	closefrom(STDERR_FILENO + 1);
+	(void)unsetenv("NOTIFY_SOCKET");
+	exec_daemon(h, token != NULL);
+	(void)fprintf(stderr, "cannot run godwitd: %s\n", strerror(errno));
+	_exit(1);
+}
+
+static int open_log(struct host *h, int *fd)
+{
+	char old[PATH_MAX];
+	struct stat st;
+
+	if (!stat(h->log, &st) && st.st_size > LOG_BYTES)
+		(void)gw_publish_move(h->a->fs, h->log, host_path(old, h->dir, "godwitd.log.1"), NULL);
+	*fd = open(h->log, O_RDWR | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+	return *fd < 0 ? gw_diag_set(&h->a->why, GW_EIO, "cannot write %s: %s", h->log, strerror(errno)) : 0;
+}
+
+/* Reports the cause that the daemon logged, and takes over its exit code. */
+static int report_failure(struct host *h, int log, off_t from, int status)
+{
+	char text[16384] = "", *line, *cause;
+	ssize_t n = pread(log, text, sizeof text - 1, from);
+
+	while (n > 0 && text[n - 1] == '\n')
+		text[--n] = 0;
+	line = strstr(text, "start_failed");
+	if (!line)
+		line = strrchr(text, '\n') ? strrchr(text, '\n') + 1 : text;
+	line[strcspn(line, "\n")] = 0;
+	cause = strstr(line, " error=\"");
+	if (cause && strrchr(cause, '"') > cause + strlen(" error=\"")) {
+		*strrchr(cause, '"') = 0;
+		line = cause + strlen(" error=\"");
+	}
+	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
+	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s (its log is %s)",
+			   line[0] ? line : "it logged no cause", h->log);
+}
+
+static volatile sig_atomic_t interrupted;
+
+static void on_signal(int signo)
+{
+	interrupted = signo;
+}
+
+/* The daemon answers a request only after everything has started. A signal ends the wait and the daemon. */
+static int await_start(struct host *h, pid_t pid, int log, off_t from)
+{
+	struct sigaction catch = {.sa_handler = on_signal}, old_int, old_term;
+	struct gw_diag ignored = {""};
+	int status = 0, err = GW_EAGAIN;
+
+	interrupted = 0;
+	(void)sigaction(SIGINT, &catch, &old_int);
+	(void)sigaction(SIGTERM, &catch, &old_term);
+	while (err == GW_EAGAIN) {
+		if (interrupted) {
+			(void)kill(pid, SIGKILL);
+			(void)waitpid(pid, NULL, 0);
+			err = gw_diag_set(&h->a->why, GW_EINTR, "interrupted");
+		} else if (waitpid(pid, &status, WNOHANG) == pid) {
+			err = report_failure(h, log, from, status);
+		} else if (daemon_pid(h->cfg.host_run) == pid && !ask_settings(h->cfg.host_run, 0, NULL, &ignored)) {
+			err = 0;
+		} else {
+			(void)poll(NULL, 0, POLL_MS);
+		}
+	}
+	(void)sigaction(SIGINT, &old_int, NULL);
+	(void)sigaction(SIGTERM, &old_term, NULL);
+	return err;
+}
+
+static int start(struct host *h, const char *token)
+{
+	int log, err = open_log(h, &log);
+	off_t from;
+	pid_t pid;
+
+	if (err)
+		return err;
+	from = lseek(log, 0, SEEK_END);
+	(void)fflush(NULL);
+	pid = fork();
+	if (!pid)
+		become_daemon(h, log, token);
+	err = pid < 0 ? gw_diag_set(&h->a->why, GW_ENOMEM, "cannot start a process: %s", strerror(errno))
+		      : await_start(h, pid, log, from);
+	(void)close(log);
+	return err;
+}
+
+/* Keeps the first error. */
+static void roll_back(struct host *h, int was_running)
+{
+	struct gw_diag why = h->a->why;
+	int code = h->a->exit_code;
+
+	if (!host_restore(h) && was_running && !host_save(h) && !start(h, NULL))
+		(void)fprintf(stderr, "%s runs again with its previous configuration.\n", h->name);
+	h->a->why = why;
+	h->a->exit_code = code;
+}
+
+int daemon_apply(struct host *h, const char *token, int *started)
+{
+	struct gw_diag ignored = {""};
+	struct gw_config now;
+	char run[PATH_MAX];
+	int was_running = daemon_pid(linked_run(h, run)) >= 0, keep, err;
+
+	*started = 0;
+	if (daemon_runs_elsewhere(h))
+		return gw_diag_set(&h->a->why, GW_ESTATE,
+				   "the host %s already runs on another machine that shares %s; give another --name",
+				   h->name, h->dir);
+	err = gw_config_check(&h->cfg, &h->a->why);
+	if (!err)
+		err = gw_config_check_sockets(&h->cfg, &h->a->why);
+	if (err)
+		return err;
+	keep = was_running && !ask_settings(run, 0, &now, &ignored) && !gw_config_reload(&now, &h->cfg, &ignored);
+	err = keep ? 0 : daemon_stop(h);
+	if (err)
+		return err;
+	err = host_save(h);
+	if (!err)
+		err = keep ? ask_settings(run, 1, NULL, &h->a->why) : start(h, token);
+	if (err)
+		roll_back(h, was_running && !keep);
+	*started = !err && !keep;
+	return err;
+}

@@ -1,0 +1,33 @@
+/* The command line with which `godwit serve` starts an inference engine, and the process that runs it. */
+#ifndef GW_TOOLS_HOST_ENGINE_H
+#define GW_TOOLS_HOST_ENGINE_H
+
+#include <sys/types.h>
+
+#include "config/config.h"
+#include "tools/cli/cmd.h"
+
+struct engine_kind;
+
+struct engine {
+	struct args *a; /* pos[0] names the engine, and the rest are its own arguments */
+	const struct engine_kind *kind;
+	json_t *words; /* the command line */
+	pid_t pid;     /* 0 if it does not run */
+};
+
+/* Checks the arguments, and that the engine and Godwit's plugin are installed. With --help, it becomes the engine. */
+int engine_open(struct engine *e, struct args *a);
+void engine_close(struct engine *e);
+/* Returns the value of one of the engine's own options, or NULL. */
+const char *engine_option(const struct engine *e, const char *name);
+/* `address` is where the gate expects the engine. */
+int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
+int engine_start(struct engine *e);
+/* Returns 1, with the status as a shell reports it, if the engine has ended. Its remaining processes are then killed.
+ */
+int engine_has_ended(struct engine *e, int *status);
+/* Asks the engine to end, and kills it if that takes too long. */
+void engine_stop(struct engine *e);
+
+#endif

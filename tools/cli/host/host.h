@@ -1,0 +1,95 @@
+/* A host that `godwit up` keeps: its files, its configuration, and its daemon. */
+#ifndef GW_TOOLS_HOST_H
+#define GW_TOOLS_HOST_H
+
+#include <sys/types.h>
+
+#include "config/keys.h"
+#include "io/os/home.h"
+#include "tools/cli/cmd.h"
+
+struct host {
+	struct args *a;
+	char name[GW_HOME_NAME];
+	char dir[PATH_MAX], config[PATH_MAX], log[PATH_MAX], keys[PATH_MAX];
+	struct gw_wr saved;   /* the file as it was opened; empty for a new host */
+	struct gw_wr text;    /* with the changes since */
+	struct gw_config cfg; /* what `text` says */
+	int lock, ports_lock;
+};
+
+/* --- files and configuration (host.c) --- */
+
+/* Reads the configuration if there is one. host_close() is needed after an error too. */
+int host_open(struct host *h, struct args *a, const char *name);
+/* The same, for changing it: waits until no other command changes any of this user's hosts. */
+int host_open_locked(struct host *h, struct args *a, const char *name);
+void host_close(struct host *h);
+int host_is_new(const struct host *h);
+/* Writes DIR/NAME and returns it. A path that is too long comes out empty, so that nothing is found there. */
+const char *host_path(char out[PATH_MAX], const char *dir, const char *name);
+/* Changes a key in h->text and h->cfg, unless it already has that value. */
+int host_set(struct host *h, unsigned key, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+#define HOST_SET(h, key, ...) host_set(h, GW_CONFIG_KEY_##key, __VA_ARGS__)
+/* Gives a new host its name and directories. */
+int host_begin(struct host *h);
+/* Checks h->text and writes it to the file. */
+int host_save(struct host *h);
+/* Puts back the file as it was opened. */
+int host_restore(struct host *h);
+/* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
+int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
+
+/* --- ports (ports.c) --- */
+
+/* Returns the port of HOST:PORT, or 0. */
+unsigned port_of(const char *address);
+/* Writes the HOST of HOST:PORT and returns it. */
+const char *host_of(char out[GW_CONFIG_TEXT_MAX], const char *address);
+int is_loopback(const char *host);
+/* Keeps other users of this machine from choosing the same ports, until the descriptor is closed. Returns -1 after a
+ * while if another process keeps the lock. */
+int ports_lock(void);
+int port_is_free(unsigned port);
+/* Finds the first of `first`, `first + step` and so on that begins `count` ports that are free, and that none of this
+ * user's other hosts is configured with. */
+int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, unsigned *out);
+
+/* --- the daemon (daemon.c) --- */
+
+/* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
+ * runs. */
+pid_t daemon_pid(const char *run);
+/* Whether the host runs on another machine that shares the home directory. */
+int daemon_runs_elsewhere(const struct host *h);
+int daemon_stop(struct host *h);
+/* Saves the configuration and makes a daemon run with it, with a reload or a restart only if one is needed. If the
+ * daemon refuses it, the file and the daemon are put back as they were. `token` may be NULL. */
+int daemon_apply(struct host *h, const char *token, int *started);
+/* Replaces this process with the daemon. It returns only after an error. */
+int daemon_exec(struct host *h);
+
+/* --- invitations (invite.c) --- */
+
+#define INVITE_HOURS "24" /* the lifetime of the token that `godwit up` makes */
+
+/* For the option table of a verb that calls invite_defaults(). */
+#define INVITE_OPTION_NAME                                                                                             \
+	{                                                                                                              \
+		"name", "NAME", "host of godwit up whose keys to use (default: trainer)"                               \
+	}
+
+/* If --dir is missing, fills it in from the host that has the keys, and for a token also --bootstrap and -o. */
+int invite_defaults(struct args *a, int for_token);
+/* Writes a token for serving hosts to the host's directory. */
+int invite_islands(struct host *h, char path[PATH_MAX]);
+
+/* --- the default host (defaults.c) --- */
+
+/* Points the verb's --run at this user's own daemon, unless the user has chosen a daemon in another way. */
+void default_run(struct args *a);
+/* Returns the configuration file of the host that runs in `run`, which may be NULL, or else the system's file or NULL.
+ */
+const char *default_config(struct gw_fs *fs, const char *run);
+
+#endif

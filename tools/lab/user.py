@@ -1,0 +1,58 @@
+"""A user with a home directory of their own, who types the commands of `godwit up` and its relatives."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from procs import Failed
+
+INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN")
+
+
+class User:
+    """For use in a `with` statement, which stops all of the user's hosts and commands in the end."""
+
+    def __init__(self, godwit: Path, env: Mapping[str, str] | None = None, below: str = "") -> None:
+        self._scratch = tempfile.TemporaryDirectory(prefix="gw-user-")
+        self.home, self.godwit = Path(self._scratch.name, below), godwit
+        self.home.mkdir(exist_ok=True)
+        self.env = {name: value for name, value in os.environ.items() if name not in INHERITED_NEVER}
+        self.env |= {"HOME": str(self.home), **(env or {})}
+        self._started: list[subprocess.Popen[bytes]] = []
+
+    def __enter__(self) -> User:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for process in self._started:
+            process.terminate()
+            process.wait()
+        self.run("down", "--all")
+        for link in self.home.glob(".local/state/godwit/*/run"):
+            if link.exists() and self.home not in link.resolve().parents:
+                link.resolve().rmdir()
+        self._scratch.cleanup()
+
+    def run(self, *words: object, code: int = 0, stdin: str = "") -> str:
+        """Returns both outputs, and raises if the exit code is another."""
+        done = subprocess.run([self.godwit, *map(str, words)], env=self.env, cwd=self.home, input=stdin, text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600, check=False)
+        if done.returncode != code:
+            raise Failed(f"godwit {' '.join(map(str, words))} exited with {done.returncode} instead of {code}:\n{done.stdout}")
+        return done.stdout
+
+    def json(self, *words: object) -> Any:
+        output = self.run(*words, "--json")
+        return json.loads(output[output.index("{"):])
+
+    def start(self, log: Path, *words: object) -> subprocess.Popen[bytes]:
+        with log.open("ab") as out:
+            self._started.append(subprocess.Popen([self.godwit, *map(str, words)], env=self.env, cwd=self.home,
+                                                  stdin=subprocess.DEVNULL, stdout=out, stderr=out))
+        return self._started[-1]
