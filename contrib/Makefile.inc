@@ -35,4 +35,7 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/python/godwit_client.py contrib/systemd/README
 EXTRA_DIST += contrib/python/backend/godwit_build.py contrib/python/backend/launcher.py contrib/python/godwit/py.typed \
 	contrib/python/pyproject.toml
+EXTRA_DIST += contrib/python/godwit/demo/__init__.py contrib/python/godwit/demo/__main__.py \
+	contrib/python/godwit/demo/engine.py contrib/python/godwit/demo/hosts.py contrib/python/godwit/demo/keeper.py \
+	contrib/python/godwit/demo/model.py contrib/python/godwit/demo/resources.py
 .PHONY: check-monitoring check-routers

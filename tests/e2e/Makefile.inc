@@ -35,7 +35,7 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 	tests/e2e/gpu_selftest.py tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
 SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/progress.py tests/e2e/put_projected.py
-SCRIPT_TESTS += tests/e2e/device_faults.py tests/e2e/real_driver.py
+SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
 SCRIPT_TESTS += tests/e2e/serve.py tests/e2e/up.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/spreading.py tests/e2e/whole_run.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py

@@ -1,0 +1,114 @@
+"""Runs the demo so that no process or file outlives it, even if it is killed.
+
+There are three processes. The user's process only passes on signals. Its child, the keeper, has a session of its own, so that it
+survives a SIGKILL of the user's job, and adopts the daemons that `godwit up` detaches. The keeper's child does the work, and
+is the one that the kernel would kill for lack of memory. When either of the other two ends, the keeper removes everything.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shutil
+import signal
+import tempfile
+import traceback
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from . import DemoError, complain
+
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_ENDINGS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
+_TEMPORARY_PATH_MAX = 30  # The hosts' sockets lie some levels further down, and the path of a socket must be short.
+
+
+def _prctl(option: int, value: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))):
+        raise OSError(ctypes.get_errno(), f"prctl {option} failed: {os.strerror(ctypes.get_errno())}")
+
+
+def _fork(work: Callable[[], int], at_parents_death: signal.Signals) -> int:
+    """Runs `work` in a child process, which exits with its result. Returns the child's id."""
+    parent = os.getpid()
+    if child := os.fork():
+        return child
+    code = 1
+    try:
+        _prctl(_PR_SET_PDEATHSIG, at_parents_death)
+        if os.getppid() == parent:
+            code = work()
+    except (DemoError, OSError) as error:
+        code = complain(error)
+    except Exception:
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+def process_status(pid: int) -> tuple[str, int]:
+    """Returns the state of a process and the id of its parent. One that does not exist has the state X."""
+    try:
+        state, parent = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[:2]
+    except (OSError, ValueError):
+        return "X", 0
+    return state.decode(), int(parent)
+
+
+def _kill_descendants() -> None:
+    """The children of a process that is killed here become the keeper's, and are found in the next round."""
+    while children := [int(pid) for pid in os.listdir("/proc") if pid.isdigit() and process_status(int(pid))[1] == os.getpid()]:
+        for child in children:
+            os.kill(child, signal.SIGKILL)
+        for child in children:
+            os.waitpid(child, 0)
+
+
+def _make_directory(cleanup: ExitStack, parent: str | None = None) -> Path:
+    directory = Path(tempfile.mkdtemp(prefix="godwit-demo-", dir=parent)).resolve()
+    cleanup.callback(shutil.rmtree, directory)
+    return directory
+
+
+def _keep(work: Callable[[Path, Path], int]) -> int:
+    awaited = {*_ENDINGS, signal.SIGCHLD}
+    os.setsid()
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+
+    def start_work() -> int:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, awaited)
+        return work(directory, short)
+
+    with ExitStack() as cleanup:
+        directory = _make_directory(cleanup)
+        short = directory if len(os.fsencode(directory.parent)) <= _TEMPORARY_PATH_MAX else _make_directory(cleanup, "/tmp")
+        cleanup.callback(_kill_descendants)
+        worker = _fork(start_work, signal.SIGKILL)
+        while signal.sigwait(awaited) == signal.SIGCHLD:
+            ended, status = os.waitpid(worker, os.WNOHANG)
+            if ended and os.WIFSIGNALED(status):
+                hint = "; the machine may have run out of memory" if os.WTERMSIG(status) == signal.SIGKILL else ""
+                raise DemoError(f"the trainer and engines were killed by signal {os.WTERMSIG(status)}{hint}")
+            if ended:
+                return os.WEXITSTATUS(status)
+        raise DemoError("interrupted", 130)
+
+
+def run_and_clean_up(work: Callable[[Path, Path], int]) -> int:
+    """Calls `work` in another process, and returns its exit code when nothing of it is left. It gets a directory in $TMPDIR,
+    and one whose path is short enough for sockets. The two are usually the same."""
+    def pass_on(*_: object) -> None:
+        with suppress(ProcessLookupError):
+            os.kill(keeper, signal.SIGTERM)
+
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_BLOCK, _ENDINGS)
+    keeper = _fork(lambda: _keep(work), signal.SIGTERM)
+    for number in _ENDINGS:
+        if signal.getsignal(number) is not signal.SIG_IGN:  # It is ignored under nohup, for example.
+            signal.signal(number, pass_on)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDINGS)
+    code = os.waitstatus_to_exitcode(os.waitpid(keeper, 0)[1])
+    return code if code >= 0 else complain(DemoError(f"the process that cleans up was killed by signal {-code}"))
