@@ -18,6 +18,10 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 check-real-model: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
 
+# THREE_COMMANDS_FLAGS='--wheel FILE --engine vllm' saves the build of the wheel, and one engine.
+check-three-commands: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
+
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
 ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.35.0:1.0.1
 
@@ -100,7 +104,8 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/device.py contrib/engines/tests/mock_gpu/for_sglang.py \
 	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
-	contrib/engines/tests/zoo_formats.py
+	contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
 EXTRA_DIST += contrib/engines/godwit_engines.pth
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
-.PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model
+.PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
+	check-three-commands

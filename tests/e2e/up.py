@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -109,6 +111,25 @@ def invitations_and_many_hosts() -> None:
         assert "another mesh" in said, said
 
 
+def the_manual_moves_the_root_keys_offline() -> None:
+    section = (TOP / "contrib/docs/security.md").read_text().split("## Move from")[1].split("\n## ")[0]
+    offline, online = re.findall(r"(?:^    .*\n)+", section, re.M)
+    with User(GODWIT) as user:
+        token = Path(user.json(*PUBLISH)["token"])
+        early = user.json("up", "--join", token, "--name", "early")
+        keys, env = token.with_name("keys"), user.env | {"PATH": f"{GODWIT.parent}:{user.env['PATH']}"}
+        shutil.copytree(keys, user.home / "keys")
+        subprocess.run(["sh", "-ec", offline], cwd=user.home, env=env, check=True)
+        shutil.copy(user.home / "keys/root.v2", keys)
+        subprocess.run(["sh", "-ec", online], cwd=keys, env=env, check=True)
+        wait_for("the new root", 60, lambda: user.json("mesh", "members", "--run", early["run"])["root_version"] == 2, [])
+        user.run("down", "--all")
+        user.run(*PUBLISH)
+        user.run("seed", "publish", VERSIONS[0])
+        for name in ("early", "late"):
+            arrives(user.json("up", "--join", token, "--name", name))
+
+
 def mistakes() -> None:
     with User(GODWIT) as user:
         (user.home / "bad.token").write_text("hello")
@@ -145,7 +166,7 @@ def in_the_foreground() -> None:
 
 def test() -> None:
     for story in (three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
-                  in_the_foreground):
+                  the_manual_moves_the_root_keys_offline, in_the_foreground):
         story()
         print("-", story.__name__.replace("_", " "))
 

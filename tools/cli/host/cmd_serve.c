@@ -15,6 +15,7 @@
 #include "tools/cli/doctor/settings.h"
 #include "tools/cli/host/engine.h"
 #include "tools/cli/host/host.h"
+#include "tools/cli/status/follow.h"
 
 #define SECOND_NS 1000000000ull
 /* A daemon repeats the notice of an engine for ten seconds after that engine has gone. */
@@ -243,6 +244,7 @@ static void await_checkpoint(const struct serve *s, char path[PATH_MAX])
 		return;
 	(void)fprintf(stderr, "godwit: waiting for the first version of %s from the trainer\n", s->cfg.serve_policy);
 	while (!ending && access(path, F_OK) && errno == ENOENT) {
+		follow_draw(s->cfg.host_run);
 		(void)poll(NULL, 0, POLL_MS);
 	}
 	progress_end();
