@@ -108,7 +108,7 @@ def completion_offers_all() -> None:
 def completion_works_at_a_prompt(work: Path) -> None:
     """Tabs are typed into an interactive bash; ^A then makes the line print itself."""
     (work / "my dir").mkdir()
-    typed = {"godwit se\twa\t--pres\tsl\t": "godwit,seed,watch,--preset,slime,", "godwit keygen --kind=rel\t": "godwit,keygen,--kind=release,",
+    typed = {"godwit see\twa\t--pres\tsl\t": "godwit,seed,watch,--preset,slime,", "godwit keygen --kind=rel\t": "godwit,keygen,--kind=release,",
              "godwitd --sta\tmy\t": "godwitd,--state,my dir/,", "godwit config check my.\t": "godwit,config,check,my.conf,"}
     script = f". '{SRC}/contrib/completions/godwit'\n" + "".join(f"{keys}\x01printf %s, \necho\n" for keys in typed)
     done = subprocess.run(["bash", "--norc", "-i"], input=script, capture_output=True, text=True, cwd=work, start_new_session=True,
