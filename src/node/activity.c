@@ -5,7 +5,7 @@
 
 /* The objects that lead from this host's version to the newest. */
 struct chain {
-	uint64_t bytes;
+	uint64_t patch_bytes;
 	uint64_t incomplete_bytes, arrived_bytes; /* of the objects that are not complete, and their verified pieces */
 	int has_anchor, lacks_anchor;
 };
@@ -21,7 +21,7 @@ static struct chain chain_of(const struct gw_node *n, const uint8_t *run)
 		if (memcmp(m->run, run, sizeof m->run) != 0 || !gw_board_is_on_way(n->board, &m->id))
 			continue;
 		(void)gw_swarm_object(n->swarm, &m->id, &o);
-		c.bytes += m->object_bytes;
+		c.patch_bytes += m->kind == GW_KIND_ANCHOR ? 0 : m->object_bytes;
 		c.has_anchor |= m->kind == GW_KIND_ANCHOR;
 		if (o.whole)
 			continue;
@@ -48,7 +48,7 @@ void gw_activity_whole(struct gw_node *n, const struct gw_digest *object, uint64
 			continue;
 		c = chain_of(n, m->run);
 		u->fetched_bytes = c.incomplete_bytes ? u->fetched_bytes + m->object_bytes : 0;
-		u->to_apply_bytes = c.bytes;
+		u->to_apply_bytes = c.patch_bytes;
 		u->fetched_ns = n->now_ns;
 	}
 }
@@ -87,8 +87,8 @@ void gw_activity_find(const struct gw_node *n, size_t i, const struct gw_board_p
 		r->done_bytes_per_s = transfer_rate(n);
 	} else if (!r->activity && serves && r->ranks && !c.has_anchor) {
 		r->activity = GW_ACTIVITY_APPLYING_PATCHES;
-		r->total_bytes = gw_max_u64(u->to_apply_bytes, c.bytes);
-		r->done_bytes = r->total_bytes - c.bytes;
+		r->total_bytes = gw_max_u64(u->to_apply_bytes, c.patch_bytes);
+		r->done_bytes = r->total_bytes - c.patch_bytes;
 		r->done_bytes_per_s = r->done_bytes * 1000 / ((n->now_ns - u->fetched_ns) / 1000000 + 1);
 	}
 }

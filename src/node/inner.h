@@ -67,7 +67,7 @@ struct gw_waits {
 /* What a policy's chain of patches no longer shows of the catching up that is under way. */
 struct gw_catch_up {
 	uint64_t fetched_bytes;              /* of the objects that are complete, while others are not */
-	uint64_t to_apply_bytes, fetched_ns; /* the whole chain when an object was last completed, and that time */
+	uint64_t to_apply_bytes, fetched_ns; /* the chain's patches when an object was last completed, and that time */
 };
 
 struct gw_node {

@@ -14,7 +14,8 @@
 	X(LOADING_BASE, "loading_base", "loading base")                                                                \
 	X(COMPARING, "comparing", "comparing")                                                                         \
 	X(ENCODING, "encoding", "encoding")                                                                            \
-	X(STORING, "storing", "storing")
+	X(STORING, "storing", "storing")                                                                               \
+	X(ALLOCATING, "allocating", "allocating memory")
 
 enum gw_activity {
 #define X(code, name, label) GW_ACTIVITY_##code,

@@ -57,9 +57,9 @@ class Terminal:
 
 
 def limit(trainer, rate):
-    trainer.stop()
     trainer.set("limits", rate=rate)
-    trainer.start()
+    trainer.write_conf()
+    trainer.lab.tools.call("config", "reload", "--run", str(trainer.sockets))
 
 
 def fetching(trainer, island, version, what):
@@ -93,7 +93,8 @@ def publishing(trainer, folder):
     signer.start([lab.tools.godwit, "sign", "--key", str(lab.release_key), "--socket", str(socket), "--policy", POLICY])
     lab.wait("the signer listens", 60, socket.exists)
     trainer.set("publish", release_key=str(socket))
-    limit(trainer, "0")
+    trainer.stop()
+    trainer.start()
     signer.send(signal.SIGSTOP)
 
     def draws(argv, pattern):

@@ -34,6 +34,7 @@ static int make_memory(struct gw_base *b, struct gw_publish_job *j)
 	uint64_t bytes = gw_image_bytes(b->image);
 	int err;
 
+	gw_meter_begin_run(j->meter, GW_ACTIVITY_ALLOCATING, bytes);
 	b->in_file = j->base_in_file || !fits_in_memory(bytes);
 	if (b->in_file && !j->base_in_file)
 		GW_LOG(base_in_file, "policy", j->policy, "bytes", GW_LOG_U64(bytes), NULL);
@@ -72,7 +73,6 @@ static int read_image(void *ctx, struct gw_publish_job *j, const struct gw_image
 	err = gw_image_new(&b->image, from, "the base");
 	if (!err)
 		err = read_config(b, from, &j->result.why);
-	(void)gw_meter_begin(j->meter, GW_ACTIVITY_LOADING_BASE, 0);
 	if (!err)
 		err = make_memory(b, j);
 	if (!err) {

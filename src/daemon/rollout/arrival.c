@@ -129,8 +129,10 @@ int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const 
 	uint64_t print[2];
 
 	a->watch = watch;
-	if (!err && a->unpack) /* the rest is written, and then all is read back */
+	if (!err && a->unpack && watch) { /* The rest is written and synced, and then all is read back. */
 		gw_progress_expect(watch, 2 * a->unpacked.total - a->counted);
+		watch->told(watch->ctx, watch->done, watch->total);
+	}
 	if (!err)
 		err = a->unpack ? gw_unpack_finish(a->unpack, NULL, NULL) : GW_ENOENT;
 	a->watch = NULL;

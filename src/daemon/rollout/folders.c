@@ -159,8 +159,14 @@ static int find_folder(const struct gw_folders *f, const struct gw_patch *pt, co
 	struct gw_stat st;
 	int err = gw_fs_stat(f->fs, path, &st);
 
-	if (!err)
-		err = gw_match_path(pt, f->fs, pool, NULL, path, model, &why);
+	if (!err) {
+		struct gw_progress *watch = begin_writing(f);
+		struct gw_patch_info info;
+
+		gw_patch_info(pt, &info);
+		gw_progress_expect(watch, info.bytes);
+		err = gw_match_path(pt, f->fs, pool, watch, path, model, &why);
+	}
 	if (!err || gw_err_whose(err) == GW_WHOSE_HOST || gw_fs_stat(f->fs, path, &st))
 		return err;
 	GW_LOG(checkpoint_damaged, "folder", path, "error", why.text, NULL);
