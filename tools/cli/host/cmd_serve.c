@@ -250,18 +250,18 @@ static void await_checkpoint(const struct serve *s, char path[PATH_MAX])
 	progress_end();
 }
 
-/* Asks the gate whether it would admit a request now. */
-static int gate_admits(const struct serve *s)
+static int gate_answers(const struct serve *s, const char *path)
 {
-	static const char request[] =
-		"GET /v1/admit HTTP/1.1\r\nHost: gate\r\nPolicy-Version-Accept: wait=0s\r\nConnection: close\r\n\r\n";
+	char request[128];
+	const int n =
+		snprintf(request, sizeof request, "GET %s HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n", path);
 	struct gw_stream_address at;
 	struct pollfd p = {.events = POLLOUT};
 	char reply[16] = "";
 
 	if (gw_stream_address_of(&at, s->gate, NULL) || gw_stream_connect(&p.fd, &at))
 		return 0;
-	if (poll(&p, 1, ANSWER_MS) == 1 && write(p.fd, request, sizeof request - 1) > 0) {
+	if (poll(&p, 1, ANSWER_MS) == 1 && write(p.fd, request, (size_t)n) > 0) {
 		p.events = POLLIN;
 		if (poll(&p, 1, ANSWER_MS) == 1 && read(p.fd, reply, sizeof reply - 1) < 0)
 			reply[0] = 0;
@@ -298,7 +298,8 @@ static void look(struct serve *s, struct watch *w)
 		if (e->notice_kind == GODWIT_NOTICE_STOPPED && !strchr(s->cfg.gate_listen, ',') &&
 		    gw_clock_mono_ns() - w->began_ns > OLD_NOTICE_NS)
 			(void)snprintf(w->stopped, sizeof w->stopped, "%.*s", (int)e->notice.n, e->notice.p);
-		if (!w->announced && gate_admits(s)) {
+		/* An engine attaches before its HTTP server is up. */
+		if (!w->announced && gate_answers(s, "/readyz") && gate_answers(s, "/health")) {
 			w->announced = w->attached = 1;
 			(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy,
 				     port_of(s->gate) ? "http://" : "", s->gate);
