@@ -75,7 +75,7 @@ def the_user_takes_over_the_file() -> None:
         own = file.read_bytes()
         with socket.create_server(("127.0.0.1", 0)) as taken:
             said = user.run(*PUBLISH, "--port", taken.getsockname()[1], code=1)
-        assert "runs again" in said and file.read_bytes() == own, said
+        assert "runs again" in said and "in use" in said and file.read_bytes() == own, said
         user.run("status")
 
         file.write_text("[host]\nnmae = x\n")
@@ -130,6 +130,19 @@ def the_manual_moves_the_root_keys_offline() -> None:
             arrives(user.json("up", "--join", token, "--name", name))
 
 
+def directories_behind_links() -> None:
+    """People move the state to a larger disk, and leave a link."""
+    with User(GODWIT) as user:
+        disk = user.home / ("disk" + "x" * 100)
+        disk.mkdir()
+        (user.home / ".local").symlink_to(disk)
+        state = Path(user.json(*PUBLISH)["state"])
+        user.run("down")
+        state.symlink_to(state.rename(disk / "moved"))
+        assert user.json("up")["started"] and not user.json("up")["started"]
+        user.run("seed", "publish", VERSIONS[0])
+
+
 def mistakes() -> None:
     with User(GODWIT) as user:
         (user.home / "bad.token").write_text("hello")
@@ -166,7 +179,7 @@ def in_the_foreground() -> None:
 
 def test() -> None:
     for story in (three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
-                  the_manual_moves_the_root_keys_offline, in_the_foreground):
+                  directories_behind_links, the_manual_moves_the_root_keys_offline, in_the_foreground):
         story()
         print("-", story.__name__.replace("_", " "))
 

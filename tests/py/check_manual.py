@@ -81,7 +81,8 @@ def what_is_named_exists() -> None:
             assert key in keys, f"{page}: {key}"
         for line in re.findall(r"(?m)^ {11}(godwitd? .*)", text.partition("\nEXAMPLES\n")[2]):
             (command,) = [c for c in OPTIONS if f"{line} ".startswith(f"{c} ")]
-            assert {w for w in shlex.split(line) if re.match("-.", w)} <= set(OPTIONS[command]), f"{page}: {line}"
+            own = re.split(" (?:vllm|sglang) ", line)[0] if command == "godwit serve" else line
+            assert {w for w in shlex.split(own) if re.match("-.", w)} <= set(OPTIONS[command]), f"{page}: {line}"
 
 
 def the_example_is_a_configuration(work: Path) -> None:

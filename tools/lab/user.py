@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Mapping
@@ -35,8 +36,8 @@ class User:
             process.wait()
         self.run("down", "--all")
         for link in self.home.glob(".local/state/godwit/*/run"):
-            if link.exists() and self.home not in link.resolve().parents:
-                link.resolve().rmdir()
+            if link.exists() and self.home.resolve() not in link.resolve().parents:
+                shutil.rmtree(link.resolve())
         self._scratch.cleanup()
 
     def run(self, *words: object, code: int = 0, stdin: str = "") -> str:

@@ -64,13 +64,25 @@ static int has(const char *base, const char *name, const char *file)
 	return below(path, base, name, file) && !access(path, F_OK);
 }
 
-/* The link is resolved first, because the path of a socket may have only 107 bytes. */
-static int is_running(const char *base, const char *name)
+/* Reads the link instead of resolving it, because the path of a socket may have only 107 bytes. */
+int gw_home_linked_run(const char *name, char out[PATH_MAX])
 {
-	char path[PATH_MAX], real[PATH_MAX];
+	char base[PATH_MAX], link[PATH_MAX];
+	ssize_t n = !gw_home_dir(GW_HOME_STATE, base) && below(link, base, name, "run")
+			    ? readlink(link, out, PATH_MAX - 1)
+			    : -1;
+
+	out[n > 0 ? n : 0] = 0;
+	return n > 0 ? 0 : GW_ENOENT;
+}
+
+static int is_running(const char *name)
+{
+	char run[PATH_MAX], path[PATH_MAX];
 	int fd;
 
-	if (!below(path, base, name, "run/control.sock") || !realpath(path, real) || gw_seq_connect(real, &fd, NULL))
+	if (gw_home_linked_run(name, run) || snprintf(path, sizeof path, "%s/control.sock", run) >= PATH_MAX ||
+	    gw_seq_connect(path, &fd, NULL))
 		return 0;
 	(void)close(fd);
 	return 1;
@@ -82,9 +94,9 @@ static int passes(enum gw_home_filter filter, const char *base, const char *name
 
 	switch (filter) {
 	case GW_HOME_RUNNING:
-		return is_running(base, name);
+		return is_running(name);
 	case GW_HOME_PUBLISHING:
-		return has(base, name, "run/publish.sock") && is_running(base, name);
+		return has(base, name, "run/publish.sock") && is_running(name);
 	case GW_HOME_WITH_KEYS:
 		return has(base, name, "keys");
 	default:
@@ -130,13 +142,10 @@ const char *gw_home_default(const struct gw_home_hosts *hosts)
 
 int gw_home_run(enum gw_home_filter filter, char out[PATH_MAX])
 {
-	char base[PATH_MAX], link[PATH_MAX];
 	struct gw_home_hosts hosts;
 	const char *name;
 
 	gw_home_list(filter, &hosts);
 	name = gw_home_default(&hosts);
-	return name && !gw_home_dir(GW_HOME_STATE, base) && below(link, base, name, "run") && realpath(link, out)
-		       ? 0
-		       : GW_ENOENT;
+	return name ? gw_home_linked_run(name, out) : GW_ENOENT;
 }

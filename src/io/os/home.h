@@ -35,6 +35,8 @@ void gw_home_list(enum gw_home_filter filter, struct gw_home_hosts *out);
 const char *gw_home_default(const struct gw_home_hosts *hosts);
 /* Writes the path of a host's configuration file, which need not exist. */
 int gw_home_config(const char *name, char out[PATH_MAX]);
+/* Writes the socket directory with which the host was last started. Returns GW_ENOENT if it never was. */
+int gw_home_linked_run(const char *name, char out[PATH_MAX]);
 /* Writes the socket directory of the default host among those that pass the filter. Returns GW_ENOENT if there is none.
  */
 int gw_home_run(enum gw_home_filter filter, char out[PATH_MAX]);

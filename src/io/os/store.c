@@ -224,8 +224,11 @@ static int sync_parent(struct gw_fs *fs, const char *dir, struct gw_diag *why)
 /* Folders are made and entries synced whatever an earlier process did: it may have been killed in between. */
 static int prepare_folders(struct gw_store *s, const char *dir, struct gw_diag *why)
 {
-	int err = make_folder(s->fs, dir, why);
+	char *inside = gw_path_join(dir, "."); /* The store's own directory may be a link to another disk. */
+	struct gw_stat st;
+	int err = inside && !gw_fs_stat(s->fs, inside, &st) ? 0 : make_folder(s->fs, dir, why);
 
+	free(inside);
 	if (!err)
 		err = make_folder(s->fs, s->objects, why);
 	if (!err)

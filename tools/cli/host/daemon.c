@@ -35,9 +35,7 @@ pid_t daemon_pid(const char *run)
 /* The link names the sockets of the running daemon even if host.run has been edited since it started. */
 static const char *linked_run(const struct host *h, char out[PATH_MAX])
 {
-	char link[PATH_MAX];
-
-	return realpath(host_path(link, h->dir, "run"), out) ? out : host_path(out, h->dir, "run");
+	return !gw_home_linked_run(h->name, out) ? out : host_path(out, h->dir, "run");
 }
 
 static int holds_state(const char *state)
@@ -161,26 +159,38 @@ static int open_log(struct host *h, int *fd)
 	return *fd < 0 ? gw_diag_set(&h->a->why, GW_EIO, "cannot write %s: %s", h->log, strerror(errno)) : 0;
 }
 
+/* Finds the error in the daemon's last words, in either form of the log. */
+static void cause_in(char *text, char *out, size_t cap)
+{
+	char *line = strstr(text, "start_failed"), *quoted;
+	json_t *doc;
+
+	if (!line)
+		line = text + strlen(text);
+	while (line > text && line[-1] != '\n')
+		line--;
+	line[strcspn(line, "\n")] = 0;
+	quoted = strstr(line, "error=\"");
+	doc = json_loads(quoted ? quoted + strlen("error=") : line, JSON_DECODE_ANY | JSON_DISABLE_EOF_CHECK, NULL);
+	if (json_is_string(json_is_object(doc) ? json_object_get(doc, "error") : doc))
+		(void)snprintf(out, cap, "%s",
+			       json_string_value(json_is_object(doc) ? json_object_get(doc, "error") : doc));
+	else
+		(void)snprintf(out, cap, "%s", line[0] ? line : "it logged no cause");
+	json_decref(doc);
+}
+
 /* Reports the cause that the daemon logged, and takes over its exit code. */
 static int report_failure(struct host *h, int log, off_t from, int status)
 {
-	char text[16384] = "", *line, *cause;
+	char text[16384] = "", cause[sizeof h->a->why.text];
 	ssize_t n = pread(log, text, sizeof text - 1, from);
 
 	while (n > 0 && text[n - 1] == '\n')
 		text[--n] = 0;
-	line = strstr(text, "start_failed");
-	if (!line)
-		line = strrchr(text, '\n') ? strrchr(text, '\n') + 1 : text;
-	line[strcspn(line, "\n")] = 0;
-	cause = strstr(line, " error=\"");
-	if (cause && strrchr(cause, '"') > cause + strlen(" error=\"")) {
-		*strrchr(cause, '"') = 0;
-		line = cause + strlen(" error=\"");
-	}
+	cause_in(text, cause, sizeof cause);
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
-	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s (its log is %s)",
-			   line[0] ? line : "it logged no cause", h->log);
+	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s (its log is %s)", cause, h->log);
 }
 
 static volatile sig_atomic_t interrupted;
