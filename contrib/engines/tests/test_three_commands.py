@@ -105,7 +105,7 @@ def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
                 seen.append(now)
                 print(f"{kind.title} serves version {version}", flush=True)
                 if version == 1:
-                    os.kill(int(Path(f"/proc/{serve.pid}/task/{serve.pid}/children").read_text()), signal.SIGKILL)
+                    os.kill(int(Path(f"/proc/{serve.pid}/task/{serve.pid}/children").read_text().split()[-1]), signal.SIGKILL)
                     assert answers(gate_after(2, serve, log), version) == now
                     print(f"{kind.title} was killed, and serves version {version} again", flush=True)
                 if version < 3:
