@@ -29,7 +29,7 @@ static int lost(struct godwit_publisher *p, int err)
 			   p->state != GW_PUT_HELLO ? ""
 			   : p->local		    ?
 				"; check that godwitd is running with publish.policy set, and that this user may use "
-				"its socket"
+				"its socket; `godwit up --publish POLICY` starts such a daemon"
 				      :
 					"; check that the address matches the daemon's publish.listen, and the "
 					"secret its publish.secret");

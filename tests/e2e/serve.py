@@ -87,7 +87,7 @@ def check_mistakes(user: User) -> None:
                         (("vllm", "--model-loader-extra-config", "[]"), "JSON object"), (("vllm", "--gate", "9"), "before")]:
         assert text in user.run("serve", *words, code=2), words
     assert "sglang is not installed" in user.run("serve", "sglang", code=1)
-    assert "serves no policy" in user.run("serve", "vllm", code=7)
+    assert "serves no policy" in user.run("serve", "--name", "trainer", "vllm", code=7)
 
 
 def test() -> None:
@@ -99,7 +99,7 @@ def test() -> None:
                      "FOR_LIBRARY": json.dumps(environment_for(BUILD / ".libs/libgodwit.so.0"))}
         token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"]
         check_mistakes(user)
-        user.run("up", "--join", token, "--region", "us")
+        user.run("up", "--join", token, "--region", "us", "--name", "gpu0")
 
         serve = user.start(log, "serve", "vllm", "--model_loader_extra_config", '{"recompute": true}', "--chat-template", "$a; b")
         wait_for("serve waits", 60, lambda: "waiting for the first version" in log.read_text(), [])
@@ -142,7 +142,7 @@ def test() -> None:
         install(site, "sglang.launch_server", "sglang.srt.plugins")
         user.start(log, "serve", "sglang")
         assert serving(log, 4) == gate and get(f"{gate}/v1/models")["words"][0] == "--model-path"
-        assert user.json("config", "show", "--running")["gate"]["kind"] == "sglang"
+        assert user.json("config", "show", user.home / ".config/godwit/gpu0.conf")["gate"]["kind"] == "sglang"
 
 
 main(test)

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -47,7 +49,9 @@ def three_commands_on_one_machine() -> None:
         env = user.env | {"PYTHONPATH": str(TOP / "contrib/python")} | environment_for(BUILD / ".libs/libgodwit.so.0")
         subprocess.run([sys.executable, "-c", "import godwit; assert godwit.Publisher().newest == 0"], env=env, check=True)
 
-        assert "several hosts" in user.run("down", code=2)
+        assert user.run("down").count("is down") == 2
+        assert "several hosts" in user.run("up", "--region", "eu", code=2)
+        assert user.run("up").count("is up") == 2
         user.run("down", "--name", island["name"])
         user.run("down")
         user.run("down")
@@ -87,7 +91,7 @@ def invitations_and_many_hosts() -> None:
     """The second user's home is too deep for a socket's path, and needs quotes in the file."""
     with User(GODWIT) as owner, User(GODWIT, below='a "long" home #1 ' + "x" * 40) as guest:
         owner.run("up", "--publish", "tiny,other", "--advertise", "127.0.0.1")
-        assert "join.token" in owner.run("mesh", "invite")
+        assert "invite.token" in owner.run("mesh", "invite")
         owner.run("mesh", "invite", "--region", "ap", "-o", "ap.token")
         token = owner.home / "ap.token"
         assert "--policy" in guest.run("up", "--join", token, "--name", "a", code=2)
@@ -167,14 +171,28 @@ def mistakes() -> None:
         assert "for the policy tiny" in user.run("up", "--publish", "other", code=2)
         assert "trainer's host" in user.run("up", "--join", "x", "--name", "trainer", code=2)
 
+        # Deleting a host's directory starts it afresh.
+        user.run("down")
+        shutil.rmtree(user.home / ".local/state/godwit/trainer")
+        assert user.json("up", "--publish", "other")["policy"] == "other"
+
 
 def in_the_foreground() -> None:
     with User(GODWIT) as user:
         log = user.home / "log"
         process = user.start(log, *PUBLISH, "--foreground")
         wait_for("the daemon's own log", 60, lambda: "event=ready" in log.read_text(), [])
+        assert user.json("up", "--region", "eu")["started"]
+        wait_for("the log of the next daemon", 60, lambda: log.read_text().count("event=ready") == 2, [])
         user.run("down")
         assert process.wait(60) == 0
+
+        for end, code in (lambda p: p.terminate(), 0), (lambda p: os.kill(user.json("up")["pid"], signal.SIGKILL), 1):
+            log.write_text("")
+            process = user.start(log, "up", "--foreground")
+            wait_for("the daemon's own log", 60, lambda: "event=ready" in log.read_text(), [])
+            end(process)
+            assert process.wait(60) == code and "No host" in user.run("down")
 
 
 def test() -> None:

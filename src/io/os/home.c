@@ -97,6 +97,8 @@ static int passes(enum gw_home_filter filter, const char *base, const char *name
 		return is_running(name);
 	case GW_HOME_PUBLISHING:
 		return has(base, name, "run/publish.sock") && is_running(name);
+	case GW_HOME_SERVING:
+		return !has(base, name, "run/publish.sock") && is_running(name);
 	case GW_HOME_WITH_KEYS:
 		return has(base, name, "keys");
 	default:

@@ -17,6 +17,7 @@ enum gw_home_filter {
 	GW_HOME_CONFIGURED, /* with a file $XDG_CONFIG_HOME/godwit/NAME.conf */
 	GW_HOME_RUNNING,    /* on this machine */
 	GW_HOME_PUBLISHING, /* running, with a socket for trainers */
+	GW_HOME_SERVING,    /* running, without one */
 	GW_HOME_WITH_KEYS,
 };
 

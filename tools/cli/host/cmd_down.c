@@ -5,7 +5,7 @@
 #include "tools/cli/host/host.h"
 
 static const struct opt opts[] = {
-	{"name", "NAME", "host to stop (default: the only one that runs)"},
+	{"name", "NAME", "host to stop (default: the only one, or those that were made without --name)"},
 	{"all", NULL, "stop all of this user's hosts on this machine"},
 	{NULL, NULL, NULL},
 };
@@ -23,7 +23,8 @@ static int stop(struct args *a, const char *name)
 		err = daemon_stop(&h);
 	}
 	if (!err)
-		(void)printf("%s is down. Its files stay in %s, and `godwit up` starts it again.\n", name, h.dir);
+		(void)printf("%s is down. Its files stay in %s, and `godwit up --name %s` starts it again.\n", name,
+			     h.dir, name);
 	host_close(&h);
 	return err;
 }
@@ -42,7 +43,7 @@ static int is_listed(enum gw_home_filter filter, const char *name)
 static int run(struct args *a)
 {
 	const char *name = arg_value(a, "name");
-	struct gw_home_hosts hosts;
+	struct gw_home_hosts hosts, running;
 	int err = 0;
 
 	if (name && arg_flag(a, "all"))
@@ -56,10 +57,15 @@ static int run(struct args *a)
 		(void)printf("%s on this machine.\n", name ? "That host does not run" : "No host of `godwit up` runs");
 		return 0;
 	}
-	if (hosts.n > 1 && !arg_flag(a, "all"))
-		return host_ambiguous(a, &hosts, "give --name NAME or --all");
+	running = hosts;
+	if (!arg_flag(a, "all"))
+		host_keep_defaults(&hosts);
+	if (!hosts.n)
+		return host_ambiguous(a, &running, "give --name NAME or --all");
 	for (unsigned i = 0; !err && i < hosts.n; i++)
 		err = stop(a, hosts.name[i]);
+	if (!err && hosts.n < running.n)
+		(void)printf("Other hosts still run here; `godwit down --all` stops them.\n");
 	return err;
 }
 

@@ -26,7 +26,7 @@
 enum { POLL_MS = 200, ANSWER_MS = 2000, FIRST_GATE_PORT = 8100, ENGINE_PORTS = 10000, RESTARTS_MAX = 5 };
 
 static const struct opt opts[] = {
-	{"gate", "ADDRESS", "address of the gate (default: 127.0.0.1:8100, or the next free port)"},
+	{"gate", "ADDRESS", "address of the gate (default: the last one used, or a free port from 127.0.0.1:8100)"},
 	{"name", "NAME", "host of godwit up to serve on (default: the only serving one)"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
@@ -66,10 +66,13 @@ static int named_address(const struct serve *s, char out[PATH_MAX], unsigned fal
 {
 	const char *host = engine_option(&s->engine, "--host"), *port = engine_option(&s->engine, "--port"),
 		   *uds = engine_option(&s->engine, "--uds");
+	char configured[GW_CONFIG_TEXT_MAX];
 	int v6;
 
+	if (!host && port_of(s->cfg.gate_engine) && !strchr(s->cfg.gate_engine, ','))
+		host = host_of(configured, s->cfg.gate_engine);
 	host = !host || !strcmp(host, "0.0.0.0") ? "127.0.0.1" : !strcmp(host, "::") ? "::1" : host;
-	v6 = strchr(host, ':') != NULL;
+	v6 = strchr(host, ':') && host[0] != '[';
 	if (uds)
 		(void)snprintf(out, PATH_MAX, "unix:%s", uds);
 	else
@@ -157,6 +160,7 @@ static int open_gate(struct serve *s, const char *file)
 	if (err)
 		return err;
 	err = host_open_locked(&h, s->a, name);
+	s->cfg = h.cfg;
 	if (!err)
 		err = set_gate(s, &h);
 	if (!err)
@@ -212,6 +216,7 @@ static int find_daemon(struct serve *s, char file[PATH_MAX])
 {
 	const char *name = arg_value(s->a, "name");
 	char run[PATH_MAX] = "";
+	struct gw_home_hosts hosts;
 	struct host h;
 	int err = 0;
 
@@ -223,6 +228,9 @@ static int find_daemon(struct serve *s, char file[PATH_MAX])
 		(void)snprintf(run, sizeof run, "%s", h.cfg.host_run);
 		host_close(&h);
 	}
+	gw_home_list(GW_HOME_SERVING, &hosts);
+	if (!name && !arg_value(s->a, "run") && !getenv("GODWIT_RUN") && hosts.n)
+		return host_ambiguous(s->a, &hosts, "choose one with --name");
 	if (!err)
 		err = ask_settings(s, name ? run : arg_value(s->a, "run"), file);
 	if (!err && !s->cfg.serve_policy[0])
@@ -235,8 +243,22 @@ static int find_daemon(struct serve *s, char file[PATH_MAX])
 
 /* --- the engine --- */
 
+/* Says so once each time that the daemon goes away. */
+static int note_daemon(int is_there, int *is_gone)
+{
+	if (!is_there && !*is_gone) {
+		progress_end();
+		(void)fprintf(stderr, "godwit: the daemon has stopped, so the gate is closed; waiting until `godwit "
+				      "up` starts it again\n");
+	}
+	*is_gone = !is_there;
+	return is_there;
+}
+
 static void await_checkpoint(const struct serve *s, char path[PATH_MAX])
 {
+	int is_gone = 0;
+
 	(void)snprintf(path, PATH_MAX, "%s/checkpoints/%s/CURRENT", s->cfg.host_state, s->cfg.serve_policy);
 	if (access(path, F_OK) && s->cfg.serve_checkpoint[0])
 		(void)snprintf(path, PATH_MAX, "%s", s->cfg.serve_checkpoint);
@@ -244,7 +266,8 @@ static void await_checkpoint(const struct serve *s, char path[PATH_MAX])
 		return;
 	(void)fprintf(stderr, "godwit: waiting for the first version of %s from the trainer\n", s->cfg.serve_policy);
 	while (!ending && access(path, F_OK) && errno == ENOENT) {
-		follow_draw(s->cfg.host_run);
+		if (note_daemon(daemon_pid(s->cfg.host_run) >= 0, &is_gone))
+			follow_draw(s->cfg.host_run);
 		(void)poll(NULL, 0, POLL_MS);
 	}
 	progress_end();
@@ -285,14 +308,10 @@ static void look(struct serve *s, struct watch *w)
 	struct gw_diag ignored = {""};
 	struct control c;
 
-	if (control_open(&c, s->cfg.host_run, &ignored)) {
-		if (!w->daemon_gone++)
-			(void)fprintf(stderr, "godwit: the daemon has stopped, so the gate is closed; the engine keeps "
-					      "running until it is back\n");
+	if (!note_daemon(!control_open(&c, s->cfg.host_run, &ignored), &w->daemon_gone)) {
 		w->announced = 0;
 		return;
 	}
-	w->daemon_gone = 0;
 	if (!control_ask(&c, &m, GW_MSG_ctl_engine, ANSWER_MS, &answer, &ignored)) {
 		w->attached |= e->served != GW_VERSION_NONE && e->ranks && !strchr(s->cfg.gate_listen, ',');
 		if (e->notice_kind == GODWIT_NOTICE_STOPPED && !strchr(s->cfg.gate_listen, ',') &&
@@ -375,6 +394,10 @@ static int serve(struct serve *s)
 			      "godwit: requests that go to --host %s bypass the gate and its version checks; use "
 			      "--gate to expose the gate instead\n",
 			      host);
+	if (port_of(s->gate) && !is_loopback(host_of(file, s->gate)))
+		(void)fprintf(stderr,
+			      "godwit: other machines can reach the gate at %s; --gate 127.0.0.1:PORT changes that\n",
+			      s->gate);
 	/* Under nohup, SIGHUP stays ignored. */
 	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
 		if (signals[i] != SIGHUP || sigaction(SIGHUP, NULL, &old) || old.sa_handler != SIG_IGN)

@@ -3,10 +3,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/publish.h"
 #include "io/os/clock.h"
+#include "io/os/stream.h"
 #include "tools/cli/host/host.h"
 #include "tools/cli/keys/records.h"
 #include "trust/name.h"
@@ -22,7 +24,7 @@ static const struct opt opts[] = {
 	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
 	{"advertise", "HOST", "name or address at which other hosts reach this one"},
 	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
-	{"island", "NAME", "island of a serving host (default: the token's, or the host's name)"},
+	{"island", "NAME", "island of a serving host (default: the token's, or one of its own)"},
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
@@ -98,7 +100,14 @@ static int set_addresses(struct host *h, const char *advertised, unsigned contro
 {
 	const char *local = !strcmp(advertised, "localhost") ? "127.0.0.1" : advertised;
 	const char *listen = is_loopback(local) ? local : local[0] == '[' ? "[::]" : "0.0.0.0";
-	int err = HOST_SET(h, network_control, "%s:%u", listen, control);
+	char own[GW_CONFIG_TEXT_MAX];
+	int err;
+
+	/* Any other address to listen at is the user's choice. */
+	if (!is_loopback(local) && !gw_config_is_wildcard(h->cfg.network_control) &&
+	    !is_loopback(host_of(own, h->cfg.network_control)))
+		listen = own;
+	err = HOST_SET(h, network_control, "%s:%u", listen, control);
 
 	if (!err)
 		err = HOST_SET(h, network_bulk, "%s:%u", listen, bulk);
@@ -114,6 +123,8 @@ static int read_advertised(struct args *a, char out[GW_CONFIG_TEXT_MAX])
 	const char *given = arg_value(a, "advertise"), *colon = strchr(given, ':');
 	int bare_v6 = given[0] != '[' && colon && strchr(colon + 1, ':');
 	char address[2 * GW_CONFIG_TEXT_MAX];
+	struct gw_stream_address at;
+	size_t count;
 
 	(void)snprintf(out, GW_CONFIG_TEXT_MAX, "%s%s%s", bare_v6 ? "[" : "", given, bare_v6 ? "]" : "");
 	(void)snprintf(address, sizeof address, "%s:65535", out);
@@ -122,6 +133,10 @@ static int read_advertised(struct args *a, char out[GW_CONFIG_TEXT_MAX])
 				   "--advertise %s: expected a name or an address that other hosts can reach, without "
 				   "a port (see --port)",
 				   given);
+	if (gw_stream_addresses_of(&at, 1, &count, address, NULL))
+		(void)fprintf(stderr,
+			      "Warning: the name %s does not resolve on this machine. It must on the other hosts.\n",
+			      out);
 	return 0;
 }
 
@@ -236,15 +251,21 @@ static int configure_trainer(struct up *u)
 {
 	struct host *h = &u->h;
 	const char *policies = arg_value(h->a, "publish");
+	/* The keys of a host whose directory was deleted are made anew, like those of a new host. */
+	const int lost_keys =
+		policies && !is_member(h) && !strncmp(h->cfg.publish_release_key, h->keys, strlen(h->keys));
+	const int needs_keys = host_is_new(h) || lost_keys;
 	int err = policies ? HOST_SET(h, publish_policy, "%s", policies) : 0;
 
 	if (!err)
 		err = configure_network(h, "127.0.0.1");
-	if (!err && host_is_new(h) && !exists(h->dir, "keys"))
+	if (!err)
+		err = host_make_state(h);
+	if (!err && needs_keys && !exists(h->dir, "keys"))
 		err = make_keys(h);
 	if (!err && policies && exists(h->keys, "root.v1"))
 		err = check_policies(u, policies);
-	if (!err && host_is_new(h))
+	if (!err && needs_keys)
 		err = HOST_SET(h, publish_release_key, "%s/release-%s.key", h->keys, u->root.releases[0].policy);
 	if (!err && host_is_new(h))
 		err = HOST_SET(h, trust_admission_key, "%s/admission.key", h->keys);
@@ -298,11 +319,13 @@ static int configure_island(struct up *u)
 	struct host *h = &u->h;
 	const char *token = arg_value(h->a, "join"), *island = arg_value(h->a, "island"),
 		   *policy = arg_value(h->a, "policy");
-	char trainer[GW_CONFIG_TEXT_MAX];
+	char trainer[GW_CONFIG_TEXT_MAX], unique[GW_HOME_NAME + 8];
 	int err = token ? take_token(u, token) : 0;
 
+	/* Machines may have the same name, and the hosts of one island would wait for each other. */
+	(void)snprintf(unique, sizeof unique, "%s-%04x", h->name, (unsigned)(gw_clock_wall_ns() / 1000 & 0xffff));
 	if (!island && host_is_new(h))
-		island = u->token.grant.island[0] ? u->token.grant.island : h->name;
+		island = u->token.grant.island[0] ? u->token.grant.island : arg_value(h->a, "name") ? h->name : unique;
 	if (!err && island)
 		err = HOST_SET(h, host_island, "%s", island);
 	if (!err && policy)
@@ -340,6 +363,7 @@ static int choose_policy(struct up *u)
 				   "the mesh has several policies (%s); choose one with --policy", names);
 	}
 	err = HOST_SET(h, serve_policy, "%s", u->root.releases[0].policy);
+	h->a->quiet = 1;
 	return err ? err : daemon_apply(h, NULL, &u->started);
 }
 
@@ -353,6 +377,12 @@ static int check_options(struct args *a)
 		return gw_diag_set(
 			&a->why, GW_EINVAL,
 			"--publish makes the trainer's host; run `godwit up --join` separately for a serving host");
+	for (const char *p = arg_value(a, "publish"); p; p = strchr(p, ',') ? strchr(p, ',') + 1 : NULL)
+		if (!gw_name_ok(p, strcspn(p, ","), GW_POLICY_NAME_MAX))
+			return gw_diag_set(&a->why, GW_EINVAL,
+					   "--publish %s: not a valid name for a policy, which is a label of your "
+					   "choice such as my-model; it may contain letters, digits, '.', '_' and '-'",
+					   arg_value(a, "publish"));
 	for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
 		const char *name = arg_value(a, names[i]);
 
@@ -365,24 +395,33 @@ static int check_options(struct args *a)
 	return 0;
 }
 
-/* Without options, the host is the only one, or the only one with a default name. */
-static int choose_name(struct args *a, char out[GW_HOME_NAME + 1])
+static int has_options(const struct args *a)
 {
-	struct gw_home_hosts hosts;
-	const char *name = arg_value(a, "name");
-
-	gw_home_machine(out);
-	if (!name && (arg_value(a, "publish") || arg_value(a, "join")))
-		name = arg_value(a, "publish") ? GW_HOME_TRAINER : out;
-	if (!name) {
-		gw_home_list(GW_HOME_CONFIGURED, &hosts);
-		if (hosts.n > 1)
-			return host_ambiguous(a, &hosts, "choose one with --name");
-		name = hosts.n ? hosts.name[0] : out;
-	}
-	if (name != out)
-		(void)snprintf(out, GW_HOME_NAME + 1, "%s", name);
+	for (int i = 0; opts[i].name; i++)
+		if (a->value[i])
+			return 1;
 	return 0;
+}
+
+/* Only a command without any option may mean both the trainer's host and the serving one. */
+static int choose_hosts(struct args *a, struct gw_home_hosts *out)
+{
+	const char *name = arg_value(a, "name")	     ? arg_value(a, "name")
+			   : arg_value(a, "publish") ? GW_HOME_TRAINER
+						     : NULL;
+	struct gw_home_hosts all;
+
+	gw_home_list(GW_HOME_CONFIGURED, &all);
+	if (name || arg_value(a, "join") || !all.n) {
+		out->n = 1;
+		gw_home_machine(out->name[0]);
+		if (name && snprintf(out->name[0], sizeof out->name[0], "%s", name) >= GW_HOME_NAME)
+			return gw_diag_set(&a->why, GW_EINVAL, "--name: a name has at most %d characters", GW_NAME_MAX);
+		return 0;
+	}
+	*out = all;
+	host_keep_defaults(out);
+	return out->n == 1 || (out->n && !has_options(a)) ? 0 : host_ambiguous(a, &all, "choose one with --name");
 }
 
 static int configure(struct up *u)
@@ -458,10 +497,8 @@ static int report(struct up *u)
 		return print_json(json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:o?}", "name", h->name,
 					    "region", c->host_region, "policy", policy, "config", json_clean(h->config),
 					    "state", json_clean(c->host_state), "run", json_clean(c->host_run), "log",
-					    json_clean(h->log), "pid",
-					    arg_flag(h->a, "foreground") ? getpid() : daemon_pid(c->host_run),
-					    "started", u->started, "monitor", c->monitor_listen, "token",
-					    token[0] ? json_clean(token) : NULL),
+					    json_clean(h->log), "pid", daemon_pid(c->host_run), "started", u->started,
+					    "monitor", c->monitor_listen, "token", token[0] ? json_clean(token) : NULL),
 				  &h->a->why);
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
 		     u->started ? "up" : "already up", c->host_region, c->publish_policy[0] ? "publishes" : "serves",
@@ -482,6 +519,8 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 {
 	struct host *h = &u->h;
 	int err = host_open_locked(h, a, name);
+	struct stat st;
+	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
 
 	if (!err)
 		err = configure(u);
@@ -492,22 +531,20 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 		err = choose_policy(u);
 	if (!err)
 		err = report(u);
-	if (!err && arg_flag(a, "foreground"))
-		err = daemon_stop(h);
-	if (!err && arg_flag(a, "foreground"))
-		err = daemon_exec(h);
 	host_close(h);
-	return err;
+	gw_wipe(u->token_text, sizeof u->token_text);
+	gw_token_wipe(&u->token);
+	return err || !arg_flag(a, "foreground") ? err : foreground(a, name, h->log, logged);
 }
 
 static int run(struct args *a)
 {
-	char name[GW_HOME_NAME + 1];
+	struct gw_home_hosts hosts;
 	struct up *u;
 	int err = check_options(a);
 
 	if (!err)
-		err = choose_name(a, name);
+		err = choose_hosts(a, &hosts);
 	if (!err)
 		err = secrets_init();
 	if (err)
@@ -515,8 +552,11 @@ static int run(struct args *a)
 	u = calloc(1, sizeof *u);
 	if (!u)
 		return GW_ENOMEM;
-	err = bring_up(u, a, name);
-	gw_wipe(u, sizeof *u);
+	for (unsigned i = 0; !err && i < hosts.n; i++) {
+		(void)printf("%s", i ? "\n" : "");
+		err = bring_up(u, a, hosts.name[i]);
+		gw_wipe(u, sizeof *u);
+	}
 	free(u);
 	return err;
 }

@@ -50,7 +50,7 @@ static int holds_state(const char *state)
 	return held;
 }
 
-int daemon_runs_elsewhere(const struct host *h)
+static int daemon_runs_elsewhere(const struct host *h)
 {
 	char run[PATH_MAX];
 
@@ -125,13 +125,6 @@ static void exec_daemon(const struct host *h, int with_token)
 	(void)execvp(name, argv);
 }
 
-int daemon_exec(struct host *h)
-{
-	(void)fflush(NULL);
-	exec_daemon(h, 0);
-	return gw_diag_set(&h->a->why, GW_ENOENT, "cannot run godwitd: %s", strerror(errno));
-}
-
 /* Runs in the child. The token goes through standard input, so that it is on no command line. */
 static void become_daemon(const struct host *h, int log, const char *token)
 {
@@ -190,7 +183,12 @@ static int report_failure(struct host *h, int log, off_t from, int status)
 		text[--n] = 0;
 	cause_in(text, cause, sizeof cause);
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
-	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s (its log is %s)", cause, h->log);
+	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
+			   h->a->exit_code == gw_err_exit_code(GW_EUNREACH)
+				   ? "; check that the trainer's host is up, that its --advertise address resolves "
+				     "here, and that no firewall blocks its ports"
+				   : "",
+			   h->log);
 }
 
 static volatile sig_atomic_t interrupted;
@@ -277,6 +275,9 @@ int daemon_apply(struct host *h, const char *token, int *started)
 	if (err)
 		return err;
 	keep = was_running && !ask_settings(run, 0, &now, &ignored) && !gw_config_reload(&now, &h->cfg, &ignored);
+	if (was_running && !keep && !h->a->quiet)
+		(void)fprintf(stderr, "godwit: restarting the daemon of %s, because its configuration has changed\n",
+			      h->name);
 	err = keep ? 0 : daemon_stop(h);
 	if (err)
 		return err;

@@ -19,15 +19,21 @@ static int has_env_run(void)
 	return run && run[0];
 }
 
+static enum gw_home_filter filter_of(const char *verb)
+{
+	return !strncmp(verb, "seed ", strlen("seed ")) ? GW_HOME_PUBLISHING
+	       : !strcmp(verb, "serve")			? GW_HOME_SERVING
+							: GW_HOME_RUNNING;
+}
+
 void default_run(struct args *a)
 {
 	static char run[PATH_MAX];
-	const int publishes = !strncmp(a->cmd->verb, "seed ", strlen("seed ")),
-		  shows = !strcmp(a->cmd->verb, "config show");
+	const int shows = !strcmp(a->cmd->verb, "config show");
 
 	if (has_env_run() || is_given(a, "run") || is_given(a, "config") || (shows && !is_given(a, "running")))
 		return;
-	if (arg_set(a, "run", NULL) && !gw_home_run(publishes ? GW_HOME_PUBLISHING : GW_HOME_RUNNING, run))
+	if (arg_set(a, "run", NULL) && !gw_home_run(filter_of(a->cmd->verb), run))
 		(void)arg_set(a, "run", run);
 }
 

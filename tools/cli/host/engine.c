@@ -248,7 +248,9 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	if (!strncmp(address, "unix:", strlen("unix:"))) {
 		add_default(e, "--uds", address + strlen("unix:"));
 	} else {
-		add_default(e, "--host", host_of(host, address));
+		(void)host_of(host, address + (address[0] == '['));
+		host[strcspn(host, "]")] = 0;
+		add_default(e, "--host", host);
 		add_default(e, "--port", strrchr(address, ':') + 1);
 	}
 	for (unsigned i = 1; i < e->a->count; i++) {

@@ -1,6 +1,7 @@
 #include "tools/cli/host/host.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +17,7 @@
 
 static const char heading[] =
 	"# Written by `godwit up`. You may edit this file; godwit.conf(5) and `godwitd --print-config` list all keys.\n"
-	"# Run `godwit up` again to apply your changes. It changes only the keys that its options stand for.\n";
+	"# Run `godwit up --name NAME` to apply your changes. It changes only the keys that its options stand for.\n";
 
 const char *host_path(char out[PATH_MAX], const char *dir, const char *name)
 {
@@ -76,6 +77,19 @@ static int read_config(struct host *h)
 	return h->saved.err || h->text.err ? GW_ENOMEM : parse(h);
 }
 
+static int lock(struct host *h, const char *state, const char *name)
+{
+	char file[GW_HOME_NAME + 8], path[PATH_MAX];
+	int fd;
+
+	(void)snprintf(file, sizeof file, ".%s.lock", name);
+	fd = open(host_path(path, state, file), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+	if (fd < 0)
+		return cannot(h->a, "write", path);
+	(void)close(fd);
+	return gw_lock_path(path, 1, &h->lock, &h->a->why);
+}
+
 static int open_host(struct host *h, struct args *a, const char *name, int locked)
 {
 	char state[PATH_MAX];
@@ -97,11 +111,10 @@ static int open_host(struct host *h, struct args *a, const char *name, int locke
 	if (!err && locked)
 		err = make_dirs(a, state);
 	if (!err && locked)
-		err = gw_lock_path(state, 1, &h->lock, &a->why);
+		err = lock(h, state, name);
 	if (err)
 		return err;
-	if (locked)
-		h->ports_lock = ports_lock();
+
 	(void)snprintf(h->name, sizeof h->name, "%s", name);
 	(void)gw_home_config(name, h->config);
 	(void)host_path(h->dir, state, name);
@@ -166,6 +179,11 @@ static void short_run(const struct host *h, char out[PATH_MAX])
 	(void)snprintf(out, PATH_MAX, "/tmp/godwit-%u-%08x", (unsigned)geteuid(), hash);
 }
 
+int host_make_state(struct host *h)
+{
+	return make_dirs(h->a, h->cfg.host_state);
+}
+
 int host_begin(struct host *h)
 {
 	char run[PATH_MAX];
@@ -182,13 +200,13 @@ int host_begin(struct host *h)
 		err = HOST_SET(h, host_state, "%s/state", h->dir);
 	if (!err)
 		err = HOST_SET(h, host_run, "%s", run);
-	return err ? err : make_dirs(h->a, h->cfg.host_state);
+	return err;
 }
 
 static int link_run(struct host *h)
 {
 	const char *run = h->cfg.host_run;
-	char path[PATH_MAX];
+	char path[PATH_MAX], machine[GW_HOME_NAME];
 	struct stat st;
 	int err = make_dirs(h->a, h->dir);
 
@@ -200,6 +218,9 @@ static int link_run(struct host *h)
 	if (!err && !strcmp(run, path) && (lstat(run, &st) || !S_ISDIR(st.st_mode) || st.st_uid != geteuid()))
 		err = gw_diag_set(&h->a->why, GW_EACCESS, "%s belongs to another user; change host.run in %s", run,
 				  h->config);
+	gw_home_machine(machine);
+	if (!err)
+		err = gw_publish_link(h->a->fs, machine, host_path(path, h->dir, "machine"), &h->a->why);
 	return err ? err : gw_publish_link(h->a->fs, run, host_path(path, h->dir, "run"), &h->a->why);
 }
 
@@ -240,6 +261,31 @@ int host_restore(struct host *h)
 	gw_wr_bytes(&h->text, h->saved.p, h->saved.n);
 	err = parse(h);
 	return err || !changed ? err : write_config(h);
+}
+
+int host_is_here(const char *name)
+{
+	char base[PATH_MAX], dir[PATH_MAX], path[PATH_MAX], machine[GW_HOME_NAME], last[GW_HOME_NAME] = "";
+
+	gw_home_machine(machine);
+	return !gw_home_dir(GW_HOME_STATE, base) &&
+	       readlink(host_path(path, host_path(dir, base, name), "machine"), last, sizeof last - 1) > 0 &&
+	       !strcmp(last, machine);
+}
+
+void host_keep_defaults(struct gw_home_hosts *hosts)
+{
+	char machine[GW_HOME_NAME];
+	unsigned kept = 0;
+
+	gw_home_machine(machine);
+	if (hosts->n == 1)
+		return;
+	for (unsigned i = 0; i < hosts->n; i++)
+		if ((!strcmp(hosts->name[i], machine) || !strcmp(hosts->name[i], GW_HOME_TRAINER)) &&
+		    host_is_here(hosts->name[i]))
+			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
+	hosts->n = kept;
 }
 
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy)

@@ -22,7 +22,7 @@ struct host {
 
 /* Reads the configuration if there is one. host_close() is needed after an error too. */
 int host_open(struct host *h, struct args *a, const char *name);
-/* The same, for changing it: waits until no other command changes any of this user's hosts. */
+/* The same, for changing it: waits until no other command changes this host. */
 int host_open_locked(struct host *h, struct args *a, const char *name);
 void host_close(struct host *h);
 int host_is_new(const struct host *h);
@@ -31,12 +31,18 @@ const char *host_path(char out[PATH_MAX], const char *dir, const char *name);
 /* Changes a key in h->text and h->cfg, unless it already has that value. */
 int host_set(struct host *h, unsigned key, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 #define HOST_SET(h, key, ...) host_set(h, GW_CONFIG_KEY_##key, __VA_ARGS__)
-/* Gives a new host its name and directories. */
+/* Sets the name and the directories of a new host. */
 int host_begin(struct host *h);
+int host_make_state(struct host *h);
 /* Checks h->text and writes it to the file. */
 int host_save(struct host *h);
 /* Puts back the file as it was opened. */
 int host_restore(struct host *h);
+/* Whether the host was last started on this machine, and not on another one that shares the home directory. */
+int host_is_here(const char *name);
+/* Keeps the hosts that a command without --name means: the only one, or else those with default names on this machine.
+ */
+void host_keep_defaults(struct gw_home_hosts *hosts);
 /* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
 
@@ -47,9 +53,6 @@ unsigned port_of(const char *address);
 /* Writes the HOST of HOST:PORT and returns it. */
 const char *host_of(char out[GW_CONFIG_TEXT_MAX], const char *address);
 int is_loopback(const char *host);
-/* Keeps other users of this machine from choosing the same ports, until the descriptor is closed. Returns -1 after a
- * while if another process keeps the lock. */
-int ports_lock(void);
 int port_is_free(unsigned port);
 /* Finds the first of `first`, `first + step` and so on that begins `count` ports that are free, and that none of this
  * user's other hosts is configured with. */
@@ -60,14 +63,13 @@ int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, 
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
  * runs. */
 pid_t daemon_pid(const char *run);
-/* Whether the host runs on another machine that shares the home directory. */
-int daemon_runs_elsewhere(const struct host *h);
 int daemon_stop(struct host *h);
 /* Saves the configuration and makes a daemon run with it, with a reload or a restart only if one is needed. If the
  * daemon refuses it, the file and the daemon are put back as they were. `token` may be NULL. */
 int daemon_apply(struct host *h, const char *token, int *started);
-/* Replaces this process with the daemon. It returns only after an error. */
-int daemon_exec(struct host *h);
+/* Copies the log from that offset to standard error until the daemon has ended. A signal stops the daemon
+ * (foreground.c). */
+int foreground(struct args *a, const char *name, const char *log, off_t from);
 
 /* --- invitations (invite.c) --- */
 

@@ -51,7 +51,10 @@ int invite_defaults(struct args *a, int for_token)
 	gw_home_list(GW_HOME_WITH_KEYS, &hosts);
 	name = arg_value(a, "name") ? arg_value(a, "name") : gw_home_default(&hosts);
 	if (!name)
-		return hosts.n ? host_ambiguous(a, &hosts, "choose one with --name") : 0;
+		return hosts.n ? host_ambiguous(a, &hosts, "choose one with --name")
+			       : gw_diag_set(&a->why, GW_EINVAL,
+					     "give --dir DIR, the key directory created by godwit mesh init, or run "
+					     "this where `godwit up --publish` ran");
 	err = host_open(&h, a, name);
 	if (!err && host_is_new(&h))
 		err = gw_diag_set(&a->why, GW_ENOENT, "there is no host %s here (%s does not exist)", name, h.config);
@@ -62,7 +65,7 @@ int invite_defaults(struct args *a, int for_token)
 		arg_set(a, "bootstrap", bootstrap);
 	}
 	if (!err && for_token && !arg_value(a, "o")) {
-		arg_set(a, "o", host_path(token, h.dir, "join.token"));
+		arg_set(a, "o", host_path(token, h.dir, "invite.token"));
 		a->replace = 1;
 	}
 	host_close(&h);

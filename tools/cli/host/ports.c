@@ -10,7 +10,7 @@
 
 #include "tools/cli/host/host.h"
 
-enum { PORTS = 65536, TRIES = 200, POLL_MS = 20, LOCK_MS = 10000 };
+enum { PORTS = 65536, TRIES = 200, POLL_MS = 20, LOCK_MS = 2000 };
 
 unsigned port_of(const char *address)
 {
@@ -37,8 +37,9 @@ int is_loopback(const char *host)
 	       (inet_pton(AF_INET, host, &v4) == 1 && ntohl(v4.s_addr) >> 24 == 127);
 }
 
-/* The lock is a name in the abstract namespace, which has the same scope as the ports. */
-int ports_lock(void)
+/* Keeps other commands from choosing the same ports before the daemon has them, but not for long. The lock is a name in
+ * the abstract namespace, which has the same scope as the ports. */
+static int ports_lock(void)
 {
 	const struct sockaddr_un at = {.sun_family = AF_UNIX, .sun_path = "\0godwit-ports"};
 	int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -81,7 +82,7 @@ static void mark(const struct gw_config *c, uint8_t taken[PORTS])
 }
 
 /* A host that is down keeps its ports. Hosts of other machines that share the home directory do not, so that a fleet
- * needs only one rule in its firewall; they are known by a daemon that does not run here but holds its lock. */
+ * needs only one rule in its firewall. */
 static void mark_others(const struct host *h, uint8_t taken[PORTS])
 {
 	struct args quiet = {.fs = h->a->fs};
@@ -92,7 +93,7 @@ static void mark_others(const struct host *h, uint8_t taken[PORTS])
 	for (unsigned i = 0; i < hosts.n; i++) {
 		if (!strcmp(hosts.name[i], h->name))
 			continue;
-		if (!host_open(&other, &quiet, hosts.name[i]) && !host_is_new(&other) && !daemon_runs_elsewhere(&other))
+		if (!host_open(&other, &quiet, hosts.name[i]) && !host_is_new(&other) && host_is_here(other.name))
 			mark(&other.cfg, taken);
 		host_close(&other);
 	}
@@ -102,6 +103,8 @@ int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, 
 {
 	uint8_t taken[PORTS] = {0};
 
+	if (h->ports_lock < 0)
+		h->ports_lock = ports_lock();
 	mark_others(h, taken);
 	for (unsigned port = first; port < first + TRIES * step; port += step) {
 		unsigned n = 0;

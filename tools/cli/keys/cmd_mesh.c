@@ -372,7 +372,8 @@ static int make_token(struct args *a, const struct gw_key *host)
 
 static int run_invite(struct args *a)
 {
-	const char *join = arg_value(a, "dir") ? "godwitd" : "godwit up --region REGION", *path;
+	const char *join = arg_value(a, "dir") ? "godwitd" : arg_value(a, "region") ? "godwit up" : "godwit up --region REGION";
+	const char *path;
 	int err = secrets_init();
 
 	if (!err)

@@ -112,7 +112,7 @@ int members_admission_key(struct args *a, struct gw_root *root, struct gw_key *k
 	int err;
 
 	if (!dir)
-		return gw_diag_set(&a->why, GW_EINVAL, "give --dir DIR, the key directory created by godwit mesh init, or run this where `godwit up --publish` ran");
+		return gw_diag_set(&a->why, GW_EINVAL, "give --dir DIR, the key directory created by godwit mesh init");
 	if (snprintf(path, sizeof path, "%s/admission.key", dir) >= (int)sizeof path)
 		return gw_diag_set(&a->why, GW_EINVAL, "the path %.80s… is too long", dir);
 	err = record_newest_root(a, dir, root);

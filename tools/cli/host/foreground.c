@@ -1,0 +1,75 @@
+/* `godwit up --foreground`: stands for the daemon, also across the restarts that other commands make. */
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "tools/cli/host/host.h"
+
+enum { POLL_MS = 200 };
+
+static volatile sig_atomic_t ending;
+
+static void on_signal(int signo)
+{
+	ending = signo;
+}
+
+/* Copies what the daemon has logged since `*at`. A log that has become shorter is a new one. */
+static void copy_log(const char *path, off_t *at)
+{
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	char text[4096];
+	struct stat st;
+	ssize_t n;
+
+	if (fd < 0)
+		return;
+	if (!fstat(fd, &st) && st.st_size < *at)
+		*at = 0;
+	for (; (n = pread(fd, text, sizeof text, *at)) > 0; *at += n)
+		(void)fwrite(text, 1, (size_t)n, stderr);
+	(void)close(fd);
+}
+
+/* A command that restarts the daemon holds the host's lock until the new one runs. */
+static int is_over(struct args *a, const char *name, int *err)
+{
+	char run[PATH_MAX], path[PATH_MAX];
+	struct host h;
+	int over;
+
+	(void)host_open_locked(&h, a, name);
+	a->why.text[0] = 0;
+	(void)gw_home_linked_run(name, run);
+	over = ending || daemon_pid(run) < 0;
+	if (ending)
+		*err = daemon_stop(&h);
+	else if (over && !access(host_path(path, run, "control.sock"), F_OK))
+		*err = gw_diag_set(&a->why, GW_ESTATE, "the daemon has crashed or was killed");
+	host_close(&h);
+	return over;
+}
+
+int foreground(struct args *a, const char *name, const char *log, off_t from)
+{
+	static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
+	const struct sigaction catch = {.sa_handler = on_signal};
+	char run[PATH_MAX];
+	int err = 0;
+
+	(void)fflush(stdout);
+	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
+		(void)sigaction(signals[i], &catch, NULL);
+	while ((!ending && !gw_home_linked_run(name, run) && daemon_pid(run) >= 0) || !is_over(a, name, &err)) {
+		copy_log(log, &from);
+		while (waitpid(-1, NULL, WNOHANG) > 0) /* As a container's first process, it inherits orphans. */
+			;
+		(void)poll(NULL, 0, POLL_MS);
+	}
+	copy_log(log, &from);
+	return err;
+}
