@@ -40,7 +40,7 @@ $(LAYERS:%=check-%) check-quick: check-%:
 .PHONY: $(LAYERS:%=check-%) check-quick
 
 check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
-	check-container check-monitoring
+	check-container check-wheel check-monitoring
 
 check-series: tools/godwit
 	@[ -n "$(SERIES)" ] || { echo "make check-series SERIES=DIR"; exit 1; }

@@ -7,7 +7,14 @@ check-packages: dist
 check-container: dist $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/container.sh $(distdir).tar.xz
 
+check-wheel: $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/wheel.sh --all
+
+if !SANITIZED
+SCRIPT_TESTS += tests/install/wheel.sh
+endif
+
 dist_check_SCRIPTS += tests/install/container.sh
 EXTRA_DIST += tests/install/README tests/install/enter.sh tests/install/installed.sh tests/install/packages.sh \
-	tests/install/root.sh tests/install/walk.sh
-.PHONY: check-container check-packages check-walk
+	tests/install/root.sh tests/install/walk.sh tests/install/wheel_contents.py tests/install/wheel_mirror.py
+.PHONY: check-container check-packages check-walk check-wheel

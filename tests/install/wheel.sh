@@ -1,0 +1,131 @@
+#!/bin/bash
+# Usage: wheel.sh [--all]
+#
+# Builds the wheel of contrib/python through its sdist, without optimisation to save time, and uses it in a fresh virtual
+# environment. With --all, the wheel is built as for a release and left in dist/, and the other ways to install are tested too.
+# That needs root and a git clone. BARE and KEEP are described in the README.
+set -euo pipefail
+# shellcheck source=tests/install/root.sh
+. "$(dirname "$0")/root.sh"
+build=$(realpath "${top_builddir:-.}")
+python=${PYTHON3:-/usr/bin/python3}
+unset GODWIT_LIBRARY GODWIT_CUDA PYTHONPATH PYTHONDONTWRITEBYTECODE
+export PIP_DISABLE_PIP_VERSION_CHECK=1
+
+# new_venv NAME: makes an empty environment. One pip serves all of them, through `pip_in NAME ARGUMENT…`.
+new_venv() { "$python" -m venv --without-pip "$work/$1"; }
+pip_in() { "$work/tools/bin/pip" --python "$work/$1/bin/python" "${@:2}"; }
+
+# imports NAME MODULES: the modules can be imported in that environment.
+imports() { "$work/$1/bin/python" -c "import $2" || fail "$1 cannot import $2"; }
+
+# uses NAME: the environment has a complete, working installation.
+uses() {
+	step "$1-contents" "$work/$1/bin/python" "$top/tests/install/wheel_contents.py" "$top"
+	step "$1-demo" env PATH="$work/$1/bin:/usr/bin" godwit demo
+}
+
+builds_through_the_sdist() {
+	touch "$work/before"
+	step build "$work/tools/bin/python" -m build --outdir "$work/dist" "$top/contrib/python"
+	wheel=$(echo "$work"/dist/godwit-*-py3-none-manylinux*.whl)
+	# Tests that run at the same time may leave bytecode elsewhere.
+	written=$(find "$top/contrib/python" -newer "$work/before" ! -type d \( -path '*/backend/*' -o ! -name '*.pyc' \) ! -name '*.log' ! -name '*.trs')
+	[ -z "$written" ] || fail "the build wrote into the source tree: $written"
+	new_venv wheel
+	step install pip_in wheel install --no-compile "$wheel"
+	uses wheel
+}
+
+names_all_missing_packages() {
+	new_venv lacking
+	if PKG_CONFIG_LIBDIR=/nonexistent PKG_CONFIG_PATH='' CC=/nonexistent pip_in lacking install "$top/contrib/python" &>"$work/lacking.log"; then
+		fail "a build without a compiler and libraries succeeded"
+	fi
+	for package in $BUILD_PACKAGES; do
+		[[ $package != gcc && $package != *-dev ]] || grep -Eq "apt-get install.* $package( |$)" "$work/lacking.log" ||
+			fail "the build did not ask for $package: $(cat "$work/lacking.log")"
+	done
+}
+
+# contrib/engines and contrib/trainers need no compiler, and share no file with each other or with the wheel.
+parts_are_independent() {
+	step parts env CC=/nonexistent CXX=/nonexistent "$work/tools/bin/pip" wheel --no-deps --wheel-dir "$work/parts" \
+		"$top/contrib/engines" "$top/contrib/trainers"
+	step add-parts pip_in wheel install --no-compile "$work"/parts/*.whl
+	shared=$(cut -d , -f 1 "$work"/wheel/lib/*/site-packages/godwit*.dist-info/RECORD | sort | uniq -d)
+	[ -z "$shared" ] || fail "several distributions own $shared"
+	step wheel-comes-first "$work/wheel/bin/python" "$top/tests/install/wheel_contents.py" "$top"
+	step remove-wheel pip_in wheel uninstall --yes godwit
+	imports wheel "godwit, godwit_engines, godwit_trainers"
+	step remove-engines pip_in wheel uninstall --yes godwit-engines
+	imports wheel "godwit, godwit_trainers"
+	step reinstall pip_in wheel install --no-compile "$wheel" "$work"/parts/godwit_engines*.whl
+	step remove-parts pip_in wheel uninstall --yes godwit-engines godwit-trainers
+	step wheel-is-intact "$work/wheel/bin/python" "$top/tests/install/wheel_contents.py" "$top"
+}
+
+# The ways that contrib/python/README gives for an environment that has the released distributions.
+upgrades_the_released_parts() {
+	mkdir "$work/released"
+	git -C "$top" archive "$RELEASED" contrib | tar -xC "$work/released"
+	step released-wheels "$work/tools/bin/pip" wheel --no-deps --wheel-dir "$work/released" "$work"/released/contrib/{engines,trainers}
+	for venv in to-parts to-wheel; do
+		new_venv $venv
+		step "$venv-released" pip_in $venv install --no-compile "$work"/released/*.whl
+	done
+	for part in engines trainers; do
+		step "upgrade-$part" pip_in to-parts install --no-compile "$top/contrib/$part"
+		imports to-parts "godwit.library, godwit_engines, godwit_trainers"
+	done
+	step uninstall-released pip_in to-wheel uninstall --yes godwit-engines godwit-trainers
+	step upgrade-to-wheel pip_in to-wheel install --no-compile "$wheel"
+	uses to-wheel
+	step overwrite-wheel pip_in to-wheel install --no-compile "$work"/released/*.whl
+	step damage-wheel pip_in to-wheel uninstall --yes godwit-engines godwit-trainers
+	step repair-wheel pip_in to-wheel install --no-compile --force-reinstall --no-deps "$wheel"
+	uses to-wheel
+}
+
+# The machine's nvcc is hidden, so the build has to take the one from PyPI.
+installs_from_git() {
+	new_venv git
+	step git env -u NVCC PATH=/usr/bin CUDA_HOME=/nonexistent "$work/tools/bin/pip" --python "$work/git/bin/python" install \
+		"git+file://$top#subdirectory=contrib/python"
+	uses git
+}
+
+runs_where_there_is_only_python() {
+	local root=$work/root
+	[ -e "$bare/etc/godwit-bare" ] || make_bare
+	new_root "$root"
+	step python inside "$root" sh -c 'apt-get update && apt-get install -y --no-install-recommends python3-venv && useradd -m user'
+	step download "$work/tools/bin/pip" download --dest "$root/opt/wheels" "$wheel"
+	step minimal-root inside "$root" su - user -c \
+		'python3 -m venv venv && . venv/bin/activate && pip install --no-index --find-links /opt/wheels godwit && godwit demo'
+}
+
+work=$(mktemp -d)
+trap 'if [ $? = 0 ] && [ -z "${KEEP:-}" ]; then rm -rf --one-file-system "$work"; else echo "kept: $work"; fi' EXIT
+cd "$work"
+if [ "${1:-}" = --all ]; then
+	[ "$(id -u)" = 0 ] || fail "only root can make a root file system"
+	NVCC=${NVCC:-$(find_nvcc "$build/nvcc")}
+	export NVCC
+else
+	export CFLAGS=-O0
+fi
+"$python" -m venv tools
+step tools tools/bin/pip install --no-compile build 'pip>=22.3'
+
+builds_through_the_sdist
+names_all_missing_packages
+parts_are_independent
+[ "${1:-}" = --all ] || exit 0
+
+upgrades_the_released_parts
+step mirror env top_builddir="$build" unshare --mount "$python" -B "$top/tests/install/wheel_mirror.py" "$work/wheel/bin"
+runs_where_there_is_only_python
+installs_from_git
+mkdir -p "$build/dist"
+cp -v "$work"/dist/* "$build/dist/"
