@@ -4,4 +4,4 @@ libgw_daemon_la_SOURCES += src/daemon/proxy/adapters_engine.c src/daemon/proxy/a
 	src/daemon/proxy/gate_listen.c src/daemon/proxy/gate_metrics.c src/daemon/proxy/gate_own.c \
 	src/daemon/proxy/gate_reply.c src/daemon/proxy/gate_request.c src/daemon/proxy/gate_rules.c \
 	src/daemon/proxy/gate_socket.c src/daemon/proxy/gate_socket.h src/daemon/proxy/gate_versioned.c \
-	src/daemon/proxy/gates.c src/daemon/proxy/gates.h
+	src/daemon/proxy/endpoint.h src/daemon/proxy/gates.c src/daemon/proxy/gates.h
