@@ -30,8 +30,8 @@ def index_last(folder: Path) -> Finish:
     return lambda: hidden.rename(folder / INDEX)
 
 
-def verl(top: Path, n: int, w: Tensors) -> Finish:
-    sharded(top / f"global_step_{n}/actor/huggingface", w)
+def verl(top: Path, n: int, w: Tensors, inside: str = "actor/huggingface") -> Finish:
+    sharded(top / f"global_step_{n}" / inside, w)
     tracker = top / "latest_checkpointed_iteration.txt"
     tracker.write_text(str(n - 1))
     return lambda: tracker.write_text(str(n))
@@ -42,34 +42,37 @@ def presets(host: Host) -> None:
     seed(host, "publish", w.save(host.lab.root / "base"))
     island = Island(host)
 
-    def waits_for(finish: Finish, n: int, *options: str) -> None:
-        ends(host, 0, [], "seed", "watch", top, "--once", "--preset", *options)
+    def waits_for(finish: Finish, n: int, *options: str, first: bool = False) -> None:
+        ends(host, 5 if first else 0, ["could publish none"] * first, "seed", "watch", top, "--once", "--preset", *options)
         check(seed(host, "status")["version"] < n, f"{options}: published before it was complete")
         finish()
         ends(host, 0, [f"published version {n} "], "seed", "watch", top, "--once", "--preset", *options)
         island.equals(n, w)
 
-    waits_for(index_last(sharded(top / "checkpoint-1", w.step())), 1, "hf")
+    waits_for(index_last(sharded(top / "checkpoint-1", w.step())), 1, "hf", first=True)
     waits_for((single(top / "checkpoint-5", w.step()) / "trainer_state.json").touch, 5, "hf")
-    waits_for(index_last(sharded(top / "weight_v000006", w.step())), 6, "slime")
+    waits_for(index_last(sharded(top / "weight_v000006", w.step())), 6, "slime", first=True)
     waits_for(index_last(delta(top, 7, copy(w), w.step(), "overwrite")), 7, "miles")
-    waits_for((sharded(top / "step_8", w.step()) / "STABLE").touch, 8, "prime-rl")
+    waits_for((sharded(top / "step_8", w.step()) / "STABLE").touch, 8, "prime-rl", first=True)
     stale = sharded(top / "step_9", w.step()) / "STABLE"
     stale.touch()
     os.utime(stale, (1, 1))  # of an earlier try
     waits_for(stale.touch, 9, "prime-rl")
-    waits_for(verl(top, 10, w.step()), 10, "verl")
-    waits_for(index_last(sharded(top / "weight_update_v11", w.step())), 11, "areal")
+    waits_for(verl(top, 10, w.step()), 10, "verl", first=True)
+    waits_for(index_last(sharded(top / "weight_update_v11", w.step())), 11, "areal", first=True)
     waits_for((single(top / "weight_update_v12", w) / ".complete").touch, 12, "areal")  # unchanged, yet rollouts wait for it
     folder = single(top / "weight_update_v13", w.step())
     waits_for(lambda: os.utime(folder / "model.safetensors", (1, 1)), 13, "areal", "--settle", "1h")
     folder = single(top / "v14.tmp", w.step())
     waits_for(lambda: folder.rename(top / "v14"), 14, "hf", "--prefix", "v", "--renamed")
+    waits_for((sharded(top / "step_15", w.step()) / ".finished").touch, 15, "prime-rl")
+    waits_for(verl(top, 16, w.step(), "actor/model/huggingface"), 16, "verl")
+    waits_for((single(top / "weight_update_v17", w.step()) / "tokenizer_config.json").touch, 17, "areal")
     island.host.stop()
 
     seed(host, "publish", single(top / "whole", w.step()), "--export", "--anchor")
     fresh = Island(host)
-    fresh.equals(15, w)
+    fresh.equals(18, w)
     check({f.name: f.read_bytes() for f in (fresh.host.state / "checkpoints" / POLICY / "CURRENT").iterdir()} ==
           {f.name: f.read_bytes() for f in w.save(top / "wanted").iterdir()}, "the island's folder is not the base's with new tensors")
     fresh.host.stop()
@@ -87,6 +90,21 @@ def goes_past_and_back(host: Host) -> None:
     os.utime(sharded(top / "checkpoint-11", w.step()) / INDEX, ns=(0, time.time_ns()))  # files have a coarser clock
     ends(host, 6, ["checkpoint-11", "cannot go back", "--offset 1"], *once)
     ends(host, 0, ["version 12 "], *once, "--offset", 1)
+
+
+def nothing_fits(host: Host) -> None:
+    """verl's FSDP saves only its own shards by default; and a base that is published does not hide that no step follows."""
+    top, base = host.lab.root / "unfit", Weights(SPECS, 5).save(host.lab.root / "unfit-base")
+    (top / "global_step_1/actor/huggingface").mkdir(parents=True)
+    (top / "global_step_1/actor/huggingface/config.json").write_text("{}")
+    (top / "global_step_1/actor/model_world_size_1_rank_0.pt").touch()
+    (top / "latest_checkpointed_iteration.txt").write_text("1")
+    once = ("seed", "watch", top, "--once", "--base", base, "--preset")
+    ends(host, 8, ["cannot publish global_step_1", "found 1 version in", "add hf_model"], *once, "verl", "--run-name", "verl")
+    for n in (0, 1):
+        sharded(top / f"step_{n}", Weights(SPECS, 5))
+    ends(host, 5, ["found 2 versions in", "could publish none"], *once, "prime-rl", "--run-name", "prime-rl")
+    ends(host, 0, [], *once, "slime", "--run-name", "prime-rl")  # It finds no version at all.
 
 
 def resumes(host: Host) -> None:
@@ -161,7 +179,7 @@ def test() -> None:
     with trainer_host() as host:
         mirror_fails(host)
     with trainer_host() as host:
-        for part in (presets, goes_past_and_back, resumes, wakes_without_polling):
+        for part in (presets, goes_past_and_back, nothing_fits, resumes, wakes_without_polling):
             part(host)
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -41,6 +41,7 @@ struct watch {
 	struct preset_folder folder;	 /* as it was seen */
 	uint64_t review_ns;		 /* when those that are published are looked at again */
 	int reviews, published, refused; /* refused: the last such error */
+	int fits, said_unfit;		 /* fits: one of the folders was published, now or earlier */
 	struct gw_diag said;
 	int inotify; /* negative if there is none */
 };
@@ -180,6 +181,7 @@ static void review(struct watch *w, struct known *k)
 	struct preset_folder f;
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	w->fits |= f.complete && f.written_ns;
 	if (!f.complete || !w->published_ns || f.written_ns <= gw_max_u64(w->published_ns, k->written_ns))
 		return;
 	k->written_ns = f.written_ns;
@@ -280,6 +282,7 @@ static int publish_next(struct watch *w)
 	int err = publish(w, w->folder.path, k->version, w->how);
 
 	k->written_ns = w->folder.written_ns;
+	w->fits |= !err;
 	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
 		return err;
 	k->stamp = w->folder.stamp;
@@ -308,11 +311,30 @@ static int catch_up(struct watch *w)
 	return err;
 }
 
+/* One incomplete folder is how every run begins, so a watcher that stays waits for a second one before it complains. */
+static void say_if_nothing_fits(struct watch *w)
+{
+	size_t found = gw_map_count(&w->known);
+	int err;
+
+	if (w->fits || w->said_unfit || found < (w->refused || arg_flag(w->a, "once") ? 1u : 2u))
+		return;
+	err = gw_diag_set(&w->a->why, GW_ENOTREADY, "found %zu version%s in %s, but could publish none; %s", found,
+			  found == 1 ? "" : "s", w->a->pos[0],
+			  w->preset.advice ? w->preset.advice : "check that --preset fits the trainer");
+	say(w);
+	w->said_unfit = 1;
+	if (!w->refused)
+		w->refused = err;
+}
+
 static int follow(struct watch *w)
 {
 	for (;;) {
 		int err = catch_up(w);
 
+		if (!err)
+			say_if_nothing_fits(w);
 		if (arg_flag(w->a, "once") ? err != GW_EAGAIN : err && !gw_err_retryable(err))
 			return err;
 		if (err)
@@ -329,8 +351,8 @@ static int options(struct watch *w, struct args *a)
 		return gw_diag_set(&a->why, GW_EINVAL, "give --preset with one of " PRESET_NAMES);
 	w->preset = *p;
 	w->preset.renamed = arg_flag(a, "renamed");
-	if (arg_flag(a, "adapter") && p->adapter_inside)
-		w->preset.inside = p->adapter_inside;
+	if (arg_flag(a, "adapter") && p->adapter_inside[0])
+		memcpy(w->preset.inside, p->adapter_inside, sizeof w->preset.inside);
 	if (arg_flag(a, "prefix"))
 		w->preset.prefix = arg_value(a, "prefix");
 	if (arg_duration(a, "settle", &w->preset.settle_ns) || arg_duration(a, "every", &w->every_ns) ||
@@ -353,7 +375,7 @@ static int run(struct args *a)
 		close(w.inotify);
 	gw_map_free(&w.known, free);
 	if (!err && w.refused)
-		a->exit_code = w.published ? 8 : gw_err_exit_code(w.refused);
+		a->exit_code = w.published && w.refused != GW_ENOTREADY ? 8 : gw_err_exit_code(w.refused);
 	return err;
 }
 
@@ -369,7 +391,7 @@ static const struct opt opts[] = {
 	{"renamed", NULL, "treat a directory as complete as soon as it has its final name"},
 	{"settle", "TIME", "treat a directory without a completion marker as complete if its weights are unchanged for TIME"},
 	{"every", "TIME", "polling interval, for changes that the file system does not report (default: 250ms)"},
-	{"once", NULL, "publish the finished versions, then exit (with code 8 if only some were published)"},
+	{"once", NULL, "publish the finished versions, then exit (with code 8 if only some were published, and 5 if none is finished)"},
 	SEED_OPTION_KEEP,
 	SEED_OPTION_POLICY,
 	SEED_OPTION_ADAPTER,

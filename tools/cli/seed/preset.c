@@ -12,13 +12,16 @@
 enum { DIGITS_MAX = 18 };
 
 static const struct preset presets[] = {
-	{"hf", "checkpoint-", "", .markers = {GW_INDEX_NAME, "trainer_state.json"}},
-	{"slime", "weight_v", "", .markers = {GW_INDEX_NAME}},
-	{"miles", "weight_v", "", .markers = {GW_INDEX_NAME}},
-	{"prime-rl", "step_", "", .markers = {"STABLE"}},
-	{"verl", "global_step_", "/actor/huggingface", .tracker = "latest_checkpointed_iteration.txt",
-	 .adapter_inside = "/actor/lora_adapter"},
-	{"areal", "weight_update_v", "", .markers = {GW_INDEX_NAME}},
+	{"hf", "checkpoint-", {""}, .markers = {GW_INDEX_NAME, "trainer_state.json"}},
+	{"slime", "weight_v", {""}, .markers = {GW_INDEX_NAME}},
+	{"miles", "weight_v", {""}, .markers = {GW_INDEX_NAME}},
+	{"prime-rl", "step_", {""}, .markers = {".finished"}},
+	{"verl", "global_step_", {"/actor/huggingface", "/actor/model/huggingface"},
+	 .tracker = "latest_checkpointed_iteration.txt",
+	 .adapter_inside = {"/actor/lora_adapter", "/actor/model/huggingface/adapter"},
+	 .advice = "with FSDP, add hf_model to actor_rollout_ref.actor.checkpoint.save_contents"},
+	{"areal", "weight_update_v", {""}, .markers = {GW_INDEX_NAME, "tokenizer_config.json"},
+	 .advice = "AReaL deletes each directory as soon as its engines have loaded it, so make the pool its engine"},
 };
 
 const struct preset *preset_find(const char *name)
@@ -100,15 +103,29 @@ int preset_is_sign(const struct preset *p, const char *name)
 	return p->tracker && !strcmp(name, p->tracker);
 }
 
+static void look_inside(struct gw_fs *fs, const char *top, const char *name, const char *inside,
+			struct preset_folder *out)
+{
+	struct look l = {fs, out};
+
+	*out = (struct preset_folder){0};
+	(void)snprintf(out->path, sizeof out->path, "%s/%s%s", top, name, inside);
+	(void)gw_fs_list(fs, out->path, look_at_file, &l);
+}
+
 void preset_look(const struct preset *p, struct gw_fs *fs, const char *top, const char *name, struct preset_folder *out)
 {
 	const char *markers[] = MARKERS(p);
-	struct look l = {fs, out};
+	struct preset_folder second;
 	struct gw_stat st;
 
-	*out = (struct preset_folder){.complete = p->renamed};
-	(void)snprintf(out->path, sizeof out->path, "%s/%s%s", top, name, p->inside);
-	(void)gw_fs_list(fs, out->path, look_at_file, &l);
+	look_inside(fs, top, name, p->inside[0], out);
+	if (!out->written_ns && p->inside[1]) {
+		look_inside(fs, top, name, p->inside[1], &second);
+		if (second.written_ns)
+			*out = second;
+	}
+	out->complete = p->renamed;
 	/* A sign that is older than the weights was left by an earlier try. */
 	out->complete |= p->tracker && is_tracked(p, fs, top, name, out->written_ns);
 	for (size_t i = 0; i < sizeof markers / sizeof *markers; i++)

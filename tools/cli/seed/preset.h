@@ -11,10 +11,11 @@
 struct preset {
 	const char *name;
 	const char *prefix;	    /* of a version's folder; its number follows */
-	const char *inside;	    /* from there to the weights */
+	const char *inside[2];	    /* from there to the weights; the second counts only if it has some */
 	const char *markers[2];	    /* files beside the weights, written after them; any will do */
 	const char *tracker;	    /* or a file at the top with the number of the newest complete one */
-	const char *adapter_inside; /* where an adapter lies elsewhere than `inside` */
+	const char *adapter_inside[2]; /* where an adapter lies elsewhere than `inside` */
+	const char *advice;	    /* for a user whose watcher can publish nothing */
 	/* The user's word, where a framework has no sign: */
 	int renamed;	    /* folders get their names when they are complete */
 	uint64_t settle_ns; /* or are complete when nothing was written for so long; 0: not so */
