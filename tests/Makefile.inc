@@ -24,7 +24,7 @@ tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store
 tests_of_device = tests/apply/% tests/check_kernels.sh
 tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.py
 tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit/web tests/unit/privileges \
-	tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
+	tests/unit/tunnels tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
 tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/config.py \
 	tests/e2e/doctor.py tests/e2e/refusals.py tests/e2e/serve.py tests/e2e/up.py
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.

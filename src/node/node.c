@@ -49,7 +49,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	swarm.publishes = config->publishes && config->publishes[0];
 	swarm.follows = announced_follows;
 	swarm.follows_ctx = n;
-	mesh.follows = gw_follows_filter(board.follows);
+	mesh.follows |= gw_follows_filter(board.follows);
 	swarm.has_run_before = mesh.stored.n != 0;
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)

@@ -45,6 +45,8 @@ struct gw_links {
 	struct gw_join *join;
 	struct gw_map by_curve, by_identity;
 	struct gw_arena arena;
+	void (*expelled)(void *ctx, const uint8_t key[32]);
+	void *expelled_ctx;
 };
 
 static struct peer *peer_of(const struct gw_links *l, gw_host host)
@@ -168,6 +170,8 @@ static void shut_out(struct gw_links *l, struct peer *p)
 {
 	gw_net_expel(l->net, p->curve);
 	gw_peers_expel(l->peers, p->curve);
+	if (l->expelled)
+		l->expelled(l->expelled_ctx, p->curve);
 	(void)gw_map_del(&l->by_curve, p->curve, 32);
 	(void)gw_map_del(&l->by_identity, p->identity, 32);
 	free(p);
@@ -429,6 +433,26 @@ int gw_links_give_block(struct gw_links *l, gw_host host, uint8_t *frame, size_t
 	const struct peer *p = peer_of(l, host);
 
 	return p && may_exchange(l, p, GW_MSG_block) ? gw_peers_give(l->peers, p->curve, GW_CHANNEL_BULK, frame, n) : GW_EUNREACH;
+}
+
+/* --- tunnels --- */
+
+struct gw_peers *gw_links_peers(struct gw_links *l)
+{
+	return l->peers;
+}
+
+const char *gw_links_bulk_address(const struct gw_links *l, const uint8_t identity[32])
+{
+	const struct peer *p = gw_map_get(&l->by_identity, identity, 32);
+
+	return p ? p->bulk : NULL;
+}
+
+void gw_links_on_expel(struct gw_links *l, void (*expelled)(void *ctx, const uint8_t key[32]), void *ctx)
+{
+	l->expelled = expelled;
+	l->expelled_ctx = ctx;
 }
 
 /* --- newcomers --- */

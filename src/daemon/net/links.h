@@ -13,6 +13,7 @@ struct gw_env;
 struct gw_identity;
 struct gw_links;
 struct gw_members;
+struct gw_peers;
 struct gw_peers_counts;
 
 /* Binds the sockets of the configuration. */
@@ -34,6 +35,13 @@ void gw_links_review(struct gw_links *n);
 int gw_links_standing(const struct gw_links *n, const uint8_t identity[32], struct gw_standing *out);
 /* Shuts out the members whose records have expired. From time to time. */
 void gw_links_expire(struct gw_links *n);
+
+/* For tunnels, which share the bulk port with the links. */
+struct gw_peers *gw_links_peers(struct gw_links *l);
+/* The member's bulk address, which is empty if it cannot be dialled from here. NULL if it is not admitted. */
+const char *gw_links_bulk_address(const struct gw_links *l, const uint8_t identity[32]);
+/* `expelled` is called with the CURVE key of each member that is shut out. */
+void gw_links_on_expel(struct gw_links *l, void (*expelled)(void *ctx, const uint8_t key[32]), void *ctx);
 
 void gw_links_connect(struct gw_links *n, gw_host host);
 void gw_links_disconnect(struct gw_links *n, gw_host host);

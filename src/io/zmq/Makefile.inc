@@ -1,6 +1,7 @@
 noinst_LTLIBRARIES += libgw_zmq.la
 libgw_zmq_la_SOURCES = src/io/zmq/cipher.c src/io/zmq/cipher.h src/io/zmq/direct.c src/io/zmq/direct.h \
-	src/io/zmq/guard.c src/io/zmq/guard.h src/io/zmq/inbound.c src/io/zmq/inbound.h src/io/zmq/join.c \
+	src/io/zmq/guard.c src/io/zmq/guard.h src/io/zmq/handover.c src/io/zmq/handover.h \
+	src/io/zmq/inbound.c src/io/zmq/inbound.h src/io/zmq/join.c \
 	src/io/zmq/join.h src/io/zmq/net.c src/io/zmq/net.h src/io/zmq/peers.c src/io/zmq/peers.h \
 	src/io/zmq/peers_direct.c src/io/zmq/peers_inside.h src/io/zmq/peers_link.c src/io/zmq/pump.c \
 	src/io/zmq/pump.h src/io/zmq/tcp.c src/io/zmq/tcp.h src/io/zmq/throttle.c src/io/zmq/throttle.h \

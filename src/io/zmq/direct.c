@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "io/zmq/tcp.h"
 
 struct record {
 	uint8_t head[GW_CIPHER_HEAD];
@@ -300,9 +301,7 @@ int gw_direct_new(struct gw_direct **out, const struct gw_direct_config *c, int 
 
 int gw_direct_farewell(struct gw_direct *d)
 {
-	static const uint8_t too_long[] = {0x02, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}; /* a ZMTP frame's head */
-
-	return send(d->fd, too_long, sizeof too_long, MSG_DONTWAIT | MSG_NOSIGNAL) == sizeof too_long ? 0 : GW_ECLOSED;
+	return gw_tcp_farewell(d->fd);
 }
 
 int gw_direct_start(struct gw_direct *d)

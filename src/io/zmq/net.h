@@ -70,6 +70,7 @@ enum gw_net_use {
 	GW_NET_BULK_OUT,
 	GW_NET_JOIN_IN,
 	GW_NET_JOIN_OUT,
+	GW_NET_TUNNEL_OUT, /* ROUTER, connected to a bulk inbox */
 };
 
 struct gw_net_limits {

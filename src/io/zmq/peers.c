@@ -161,6 +161,10 @@ static void conn_gone(void *ctx, struct gw_inbound_conn *c)
 
 	if (!peer)
 		return;
+	if (c->lane == TUNNEL_LANE) {
+		gw_handover_released(c);
+		return;
+	}
 	peer->conn[b->channel + c->lane] = NULL; /* not to be closed: it may have turned out to be another one's */
 	direct = peer->accepted[b->channel + c->lane].direct;
 	carried = !direct;
@@ -275,6 +279,8 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 		wrong = "the peer sent a multipart message";
 	else if (!gw_net_admitted(p->c.net, c->key))
 		wrong = "the peer is no longer a member";
+	else if (c->done_ns || (c->owner && c->lane == TUNNEL_LANE))
+		wrong = "the peer sent a message after a tunnel's greeting";
 	if (wrong)
 		gw_inbound_kick(&b->inbound, c, wrong);
 	/* Its last words before it was dropped are worth nothing either. */
@@ -282,6 +288,11 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 		return;
 	if (!c->owner && b->channel == GW_CHANNEL_BULK && (n == LANE_GREETING || n == DIRECT_GREETING)) {
 		own_further_lane(b, c, zmq_msg_data(payload), n == DIRECT_GREETING);
+		explicit_bzero(zmq_msg_data(payload), n);
+		return;
+	}
+	if (!c->owner && b->channel == GW_CHANNEL_BULK && gw_handover_is_greeting(zmq_msg_data(payload), n)) {
+		gw_handover_greeted(b, c, zmq_msg_data(payload));
 		explicit_bzero(zmq_msg_data(payload), n);
 		return;
 	}
@@ -351,6 +362,8 @@ static int open_inbox(struct gw_peers *p, enum gw_channel channel, struct gw_dia
 	b->inbound.dropped = conn_dropped;
 	b->inbound.ctx = b;
 	err = gw_inbound_init(&b->inbound, gw_net_context(p->c.net, use_in[channel]), use_in[channel], p->c.seed);
+	if (!err && channel == GW_CHANNEL_BULK && zmq_setsockopt(b->socket, ZMQ_ROUTING_ID, TUNNEL_OFFER, strlen(TUNNEL_OFFER)))
+		err = gw_net_error();
 	if (!err)
 		err = gw_net_bind(b->socket, endpoint, why);
 	if (!err)

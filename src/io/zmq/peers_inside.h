@@ -5,6 +5,7 @@
 #include "base/map.h"
 #include "base/rng.h"
 #include "io/zmq/direct.h"
+#include "io/zmq/handover.h"
 #include "io/zmq/inbound.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/pump.h"
@@ -15,6 +16,9 @@ enum { CHANNELS = 2, LANES = 1 + GW_PEERS_LANES_MAX, SLOTS = GW_CHANNEL_BULK + L
 enum { LANE_GREETING = 1, DIRECT_GREETING = 1 + GW_CIPHER_SECRET }; /* bytes */
 enum { OFFER_LANES = 1, OFFER_DIRECT };				    /* empty frames that answer lane 0's greeting */
 
+enum { TUNNEL_LANE = LANES }; /* marks an accepted connection whose owner is a gw_handover instead of a peer */
+
+#define TUNNEL_OFFER "tunnels" /* the routing id of the bulk inbox */
 #define MS 1000000ull
 
 enum link_state {
@@ -92,6 +96,8 @@ struct gw_peers {
 	struct gw_timer sweep, retry_full, bury;
 	struct gw_rng rng;
 	struct gw_peers_counts counts;
+	gw_handover_decide *decide;
+	void *decide_ctx;
 };
 
 /* peers.c */
@@ -126,5 +132,11 @@ int gw_peers_direct_prepare(struct link *l);
 /* The other side of that. */
 int gw_peers_direct_accept(struct accepted *a, const struct gw_inbound_conn *conn, const uint8_t secret[GW_CIPHER_SECRET]);
 void gw_peers_direct_close(struct accepted *a);
+
+/* handover.c */
+int gw_handover_is_greeting(const uint8_t *bytes, size_t n);
+void gw_handover_greeted(struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting);
+/* A connection of TUNNEL_LANE is gone from libzmq. */
+void gw_handover_released(struct gw_inbound_conn *c);
 
 #endif

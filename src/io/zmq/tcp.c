@@ -95,6 +95,13 @@ int gw_tcp_shutdown(int fd, uint64_t socket)
 	return 1;
 }
 
+int gw_tcp_farewell(int fd)
+{
+	static const uint8_t too_long[] = {0x02, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}; /* a ZMTP frame's head */
+
+	return send(fd, too_long, sizeof too_long, MSG_DONTWAIT | MSG_NOSIGNAL) == sizeof too_long ? 0 : GW_ECLOSED;
+}
+
 /* As a socket of that family names it. */
 static void put_network(struct tcp_md5sig *s, int family, const struct gw_tcp_end *from)
 {

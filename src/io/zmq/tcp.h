@@ -29,6 +29,8 @@ uint64_t gw_tcp_number(int fd);
 int gw_tcp_hold(int fd, uint64_t socket);
 /* Shuts the connection down, both ways. 0 where the descriptor is by now another socket's: nothing is done then. */
 int gw_tcp_shutdown(int fd, uint64_t socket);
+/* Makes the other side's libzmq release the connection (proto/LANES.md). fd is from gw_tcp_hold. */
+int gw_tcp_farewell(int fd);
 /* Has a listening socket drop, or take again, the SYNs from that end's network. This asks for a signature (RFC 2385)
  * under a key that nobody has: a socket filter would do too, but newer kernels keep those from ordinary users. */
 int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore);

@@ -26,6 +26,11 @@ tests_unit_proxy_SOURCES = tests/unit/layers/daemon/proxy.c tests/unit/layers/da
 tests_unit_proxy_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_proxy_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
 
+check_PROGRAMS += tests/unit/tunnels
+tests_unit_tunnels_SOURCES = tests/unit/layers/daemon/tunnels.c
+tests_unit_tunnels_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_tunnels_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
+
 check_PROGRAMS += tests/unit/web
 tests_unit_web_SOURCES = tests/unit/layers/daemon/web.c tests/unit/support/unit.h
 tests_unit_web_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
