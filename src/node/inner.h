@@ -82,6 +82,7 @@ struct gw_node {
 	size_t queue_n, queue_cap;
 	struct gw_kept_status *reports[GW_NODE_POLICIES_MAX];
 	size_t report_count;
+	struct gw_kept_status *pool; /* NULL if this host has none */
 	struct gw_node_traffic traffic[GW_REGIONS_MAX];
 	uint64_t mirror_rx_bytes;
 	struct gw_node_island island;

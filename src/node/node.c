@@ -84,6 +84,7 @@ void gw_node_free(struct gw_node *n)
 	gw_swarm_free(n->swarm);
 	gw_board_free(n->board);
 	gw_mesh_free(n->mesh);
+	gw_status_free(n->pool);
 	gw_health_free(n);
 	gw_ledger_free(&n->ledger);
 	for (size_t i = 0; i < n->report_count; i++)

@@ -86,6 +86,8 @@ struct gw_ledger *gw_node_ledger(struct gw_node *n);
  * and state where it is POISONED, WAITING or SEEDING (any other is worked out from what is served). The rest is
  * filled in by the node. Texts are copied. GW_ELIMIT beyond GW_NODE_POLICIES_MAX or the limits of the message table. */
 int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
+/* Sets what this host says about its pool, from the fields `policy` and `pool_*`. */
+void gw_node_report_pool(struct gw_node *n, const struct gw_r_host_status *status);
 /* Why what must be persisted cannot be, or 0. */
 void gw_node_report_disk(struct gw_node *n, int err);
 /* What this host is waiting for in its island, as text for health; empty if nothing. */

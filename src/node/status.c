@@ -81,6 +81,15 @@ int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status)
 	return 0;
 }
 
+/* Without memory, the previous counts stay. */
+void gw_node_report_pool(struct gw_node *n, const struct gw_r_host_status *status)
+{
+	if (gw_status_keep(&n->pool, status))
+		return;
+	gw_status_free(n->pool->next);
+	n->pool->next = NULL;
+}
+
 void gw_node_report_disk(struct gw_node *n, int err)
 {
 	n->state_err = err;
@@ -116,6 +125,23 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 	r->border_tx_bytes = border.tx_bytes;
 	r->rx_bytes_per_s = rates.rx_bytes;
 	r->tx_bytes_per_s = rates.tx_bytes;
+}
+
+static int has_pool_for(const struct gw_node *n, struct gw_text policy)
+{
+	return n->pool && !gw_text_order(n->pool->r.policy, policy);
+}
+
+static void fill_pool(const struct gw_node *n, struct gw_r_host_status *r)
+{
+	if (!has_pool_for(n, r->policy))
+		return;
+	r->has_pool = 1;
+	r->pool_waiting = n->pool->r.pool_waiting;
+	r->pool_in_flight = n->pool->r.pool_in_flight;
+	r->pool_islands = n->pool->r.pool_islands;
+	r->pool_ready_islands = n->pool->r.pool_ready_islands;
+	r->pool_paused = n->pool->r.pool_paused;
 }
 
 /* GW_VERSION_NONE is -1. */
@@ -184,9 +210,11 @@ static size_t policies_of(const struct gw_node *n, struct gw_text v[GW_NODE_POLI
 
 	for (count = 0; count < n->report_count; count++)
 		v[count] = n->reports[count]->r.policy;
+	if (n->pool && !gw_status_said(n, n->pool->r.policy) && count < GW_NODE_POLICIES_MAX)
+		v[count++] = n->pool->r.policy;
 	for (size_t i = 0; i < gw_board_policy_count(n->board) && count < GW_NODE_POLICIES_MAX; i++) {
 		gw_board_policy(n->board, i, 0, &p);
-		if (!gw_status_said(n, gw_text_of(p.policy)))
+		if (!gw_status_said(n, gw_text_of(p.policy)) && !has_pool_for(n, gw_text_of(p.policy)))
 			v[count++] = gw_text_of(p.policy);
 	}
 	return count ? count : 1;
@@ -206,6 +234,7 @@ size_t gw_status_answer(const struct gw_node *n, const struct gw_m_status_gather
 
 		r.wall_ns = wall_ns;
 		fill_host(n, &r);
+		fill_pool(n, &r);
 		fill_policy(n, &r, words);
 		made += !with_lists(n, q, &r, a, &out[made]);
 	}

@@ -118,6 +118,19 @@ static void put_bytes(struct gw_wr *w, const struct gw_r_host_status *h, const c
 		gw_out(w, key, "null");
 }
 
+static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
+{
+	gw_out(w, "pool", h->has_pool ? "{" : "null");
+	if (!h->has_pool)
+		return;
+	gw_out_u64(w, "waiting", h->pool_waiting);
+	gw_out_u64(w, "in_flight", h->pool_in_flight);
+	gw_out_u64(w, "islands", h->pool_islands);
+	gw_out_u64(w, "ready_islands", h->pool_ready_islands);
+	gw_out_flag(w, "paused", h->pool_paused);
+	gw_out_end(w, "}");
+}
+
 static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t head)
 {
 	gw_out(w, NULL, "{");
@@ -144,6 +157,7 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 		gw_out_text(w, "notice", h->notice);
 	else
 		gw_out(w, "notice", "null");
+	put_pool(w, h);
 	put_trouble(w, trouble_of(h));
 	gw_out_end(w, "}");
 }

@@ -90,7 +90,8 @@ class Truth:
                 "engine": f"demo {self.release}" if engine else "", "ranks": engine.ranks if engine else 0,
                 **{k: life.count(k) for k in COUNTERS}, "rx_bytes_per_s": life.rate("rx_bytes"), "tx_bytes_per_s": life.rate("tx_bytes"),
                 "last_apply_ms": life.apply_ms if engine else 0, "last_pause_ms": life.pause_ms if engine else 0, "last_error": "",
-                "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "notice": None, "trouble": ""}
+                "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "notice": None, "trouble": "",
+                "pool": None}
 
     def tensor_bytes(self) -> int:
         """Of a version: its files without their headers."""

@@ -206,8 +206,11 @@ static void show_engine(const json_t *e)
 static void show_health(const json_t *h)
 {
 	const json_t *trouble = json_object_get(h, "trouble"), *v;
+	char pool[DOC_POOL_MAX];
 	size_t i;
 
+	if (doc_pool(h, pool))
+		(void)printf("pool (policy %s): %s\n", doc_text(h, "policy"), pool);
 	json_array_foreach(json_object_get(h, "adapters"), i, v)
 		(void)printf("adapter %s version %lld: %s\n", doc_text(v, "name"), doc_int(v, "version"),
 			     doc_text(v, "state"));

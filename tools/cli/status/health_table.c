@@ -61,6 +61,16 @@ static void say_summary(struct sheet *s, const json_t *doc)
 			  doc_int(sum, "answered"), doc_int(sum, "hosts"));
 }
 
+static void say_pools(struct sheet *s, const json_t *doc)
+{
+	char text[DOC_POOL_MAX];
+
+	for (struct walk w = {.doc = doc}; next_host(&w);)
+		if (doc_pool(w.host, text))
+			sheet_say(s, doc_int(json_object_get(w.host, "pool"), "ready_islands") ? INK_PLAIN : INK_NOTE, 0,
+				  "pool on %s: %s", doc_text(w.host, "name"), text);
+}
+
 static void file_under(json_t *groups, const char *key, json_t *item)
 {
 	if (!json_object_get(groups, key))
@@ -238,6 +248,7 @@ void health_table(struct sheet *s, const json_t *doc, int all)
 
 	say_head(s, doc);
 	say_summary(s, doc);
+	say_pools(s, doc);
 	say_troubles(s, doc, INK_BAD, all);
 	say_troubles(s, doc, INK_NOTE, all);
 	sheet_gap(s);

@@ -142,6 +142,18 @@ static const char *share(char buf[24], double part, double rest)
 	return buf;
 }
 
+int doc_pool(const json_t *host, char text[DOC_POOL_MAX])
+{
+	const json_t *pool = json_object_get(host, "pool");
+
+	if (!json_is_object(pool))
+		return 0;
+	(void)snprintf(text, DOC_POOL_MAX, "%lld of %lld islands ready, %lld requests in flight, %lld waiting%s",
+		       doc_int(pool, "ready_islands"), doc_int(pool, "islands"), doc_int(pool, "in_flight"),
+		       doc_int(pool, "waiting"), doc_flag(pool, "paused") ? ", paused" : "");
+	return 1;
+}
+
 int doc_shares(const json_t *o, char text[DOC_SHARES_MAX])
 {
 	const struct {

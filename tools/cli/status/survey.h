@@ -32,6 +32,9 @@ static inline int doc_flag(const json_t *o, const char *key)
  * and writes nothing, if the object counts no bytes. */
 enum { DOC_SHARES_MAX = 200 };
 int doc_shares(const json_t *o, char text[DOC_SHARES_MAX]);
+/* Describes a host's pool. Returns 0, and writes nothing, if it has none. */
+enum { DOC_POOL_MAX = 160 };
+int doc_pool(const json_t *host, char text[DOC_POOL_MAX]);
 /* A host's last_error, or "" if that only repeats the start of its notice. */
 const char *doc_error(const json_t *host);
 /* Adds the byte counts and the notice of an engine to its object. */

@@ -54,6 +54,19 @@ function drawTroubles() {
   }));
 }
 
+const POOL_COLUMNS = [
+  ["Host", "", h => h.name + (h.pool.paused ? " (paused)" : "")],
+  ["Ready islands", "number", h => `${count(h.pool.ready_islands)} of ${count(h.pool.islands)}`],
+  ["In flight", "number", h => count(h.pool.in_flight)],
+  ["Waiting", "number", h => count(h.pool.waiting)],
+];
+
+function drawPools() {
+  const hosts = state.hosts.filter(h => h.pool).slice(0, ROWS);
+  $("pool").hidden = !hosts.length;
+  show("pools", table(POOL_COLUMNS, hosts));
+}
+
 const stateOf = host => host.state + (host.draining ? ", drained" : "");
 const ifHeard = of => host => isSilent(host) ? NONE : of(host);
 const HOST_COLUMNS = [
@@ -104,6 +117,7 @@ function draw() {
   drawVerdict(state.health);
   drawFigures(state.health, versions);
   drawTroubles();
+  drawPools();
   drawVersions(versions, state.ledgerError || (state.ledger ? "No version yet." : "Loading…"));
   drawHosts();
   drawMap(state.health.regions, chooseRegion);

@@ -273,6 +273,23 @@ START_TEST(what_an_older_daemon_does_not_count_is_null)
 }
 END_TEST
 
+START_TEST(a_pool_is_shown_only_for_its_policy)
+{
+	struct gw_r_host_status h = {
+		.has_pool = 1, .pool_waiting = 7, .pool_in_flight = 5, .pool_islands = 3, .pool_ready_islands = 2};
+	json_t *doc = host_document(&h), *expected = json_pack("{s:i, s:i, s:i, s:i, s:b}", "waiting", 7, "in_flight", 5,
+							       "islands", 3, "ready_islands", 2, "paused", 0);
+
+	ck_assert(json_equal(json_object_get(doc, "pool"), expected));
+	json_decref(expected);
+	json_decref(doc);
+	gw_record_drop_policy(&h);
+	doc = host_document(&h);
+	ck_assert(json_is_null(json_object_get(doc, "pool")));
+	json_decref(doc);
+}
+END_TEST
+
 START_TEST(any_records_make_a_document)
 {
 	struct gw_r_host_status v[4];
@@ -302,6 +319,7 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, a_ledger_that_does_not_fit_says_so, 0, 2);
 	tcase_add_loop_test(t, a_liar_neither_hides_nor_moves_versions, 0, sizeof lies / sizeof *lies);
 	tcase_add_test(t, what_an_older_daemon_does_not_count_is_null);
+	tcase_add_test(t, a_pool_is_shown_only_for_its_policy);
 	tcase_add_test(t, any_records_make_a_document);
 	suite_add_tcase(s, t);
 	return s;
