@@ -124,6 +124,7 @@ for layer in $pure; do
 	[ -f "$work/$layer.wanted" ] || continue
 	more='-'
 	case $layer in
+	gate) more='crypto_aead_.*|crypto_kdf_.*' ;; # the records of tunnels
 	trust) more='crypto_.*|randombytes_buf|sodium_.*' ;; # keys are made here, by libsodium
 	weights) more='fnmatch' ;;
 	export) more='XXH.*|adler32_z' ;;

@@ -156,6 +156,7 @@ size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX
 						 {"network.bulk", c->network_bulk},
 						 {"network.join", c->network_join},
 						 {"publish.listen", c->publish_listen},
+						 {"pool.listen", c->pool_listen},
 						 {"monitor.listen", optional ? "" : c->monitor_listen}};
 	size_t n = 0;
 
@@ -338,6 +339,36 @@ static int check_gate(const struct gw_config *c, struct gw_diag *why)
 	return gw_config_gates(&gates, c, why);
 }
 
+const char *gw_config_pool_policy(const struct gw_config *c)
+{
+	if (c->pool_policy[0])
+		return c->pool_policy;
+	return !c->publish_policy[0] ? c->serve_policy : strpbrk(c->publish_policy, ", ") ? "" : c->publish_policy;
+}
+
+static int is_local(const char *address)
+{
+	return !strncmp(address, "unix:", 5) || !strncmp(address, "localhost:", 10) || !strncmp(address, "[::1]:", 6) ||
+	       (!strncmp(address, "127.", 4) && address[strspn(address, "0123456789.")] == ':');
+}
+
+static int check_pool(const struct gw_config *c, struct gw_diag *why)
+{
+	int err = check_stream("pool.listen", c->pool_listen, why);
+
+	if (!err)
+		err = check_name("pool.policy", c->pool_policy, sizeof c->pool_policy, why);
+	if (err || !c->pool_listen[0])
+		return err;
+	if (!gw_config_pool_policy(c)[0])
+		return WRONG("pool.listen is set, so pool.policy must name the policy whose islands the pool uses");
+	if (!c->pool_token_file[0] && !is_local(c->pool_listen))
+		return WRONG("pool.listen = %s can be reached from other machines, so pool.token_file must be set", c->pool_listen);
+	if (c->pool_root[0] && (c->pool_root[0] != '/' || !gw_name_listed(c->publish_policy, gw_config_pool_policy(c))))
+		return WRONG("pool.root must be an absolute path, and publish.policy must have the pool's policy");
+	return 0;
+}
+
 int gw_config_check_sockets(const struct gw_config *c, struct gw_diag *why)
 {
 	struct gw_config_gates gates;
@@ -359,6 +390,8 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 		err = check_mirror(c, why);
 	if (!err)
 		err = check_gate(c, why);
+	if (!err)
+		err = check_pool(c, why);
 	if (err)
 		return err;
 	if (c->serve_policy[0] && !c->host_island[0])

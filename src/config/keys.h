@@ -42,10 +42,13 @@ int gw_config_is_wildcard(const char *address);
 /* How many of the n bytes a message may quote: not too many, and never the login of a URL. */
 int gw_config_shown(const char *text, size_t n);
 
+/* pool.policy, or what stands for it; empty if nothing does. */
+const char *gw_config_pool_policy(const struct gw_config *c);
+
 struct gw_config_listener {
 	const char *key, *address;
 };
-enum { GW_CONFIG_LISTENERS_MAX = 5 + GW_CONFIG_GATES_MAX };
+enum { GW_CONFIG_LISTENERS_MAX = 6 + GW_CONFIG_GATES_MAX };
 /* Lists the addresses at which the daemon must listen in order to start, and returns their number. */
 size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX], const struct gw_config *c,
 			   const struct gw_config_gates *gates);

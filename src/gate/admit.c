@@ -510,6 +510,51 @@ void gw_admit_view(const struct gw_admit *a, struct gw_admit_view *out)
 	out->waiting = a->waiting.n;
 }
 
+/* --- the rules, for a pool --- */
+
+void gw_admit_rules(const struct gw_admit *a, struct gw_admit_rules *out)
+{
+	*out = (struct gw_admit_rules){
+		.takes_requests = a->up && !a->silent && !a->drained && !(a->stale && a->cfg.refuse_stale),
+		.changing = a->change != AT_REST, .any_newest = a->any_newest, .served = a->served, .to = a->to, .newest = a->newest};
+	memcpy(out->run, a->run, sizeof out->run);
+	memcpy(out->to_run, a->to_run, sizeof out->to_run);
+	memcpy(out->newest_run, a->newest_run, sizeof out->newest_run);
+}
+
+int gw_admit_rules_same(const struct gw_admit_rules *a, const struct gw_admit_rules *b)
+{
+	return a->takes_requests == b->takes_requests && a->changing == b->changing && a->any_newest == b->any_newest &&
+	       a->served == b->served && a->to == b->to && a->newest == b->newest && is_same(a->run, b->run) &&
+	       is_same(a->to_run, b->to_run) && is_same(a->newest_run, b->newest_run);
+}
+
+/* A machine without requests, which is only looked at. */
+static void from_rules(struct gw_admit *a, const struct gw_admit_rules *r)
+{
+	*a = (struct gw_admit){.up = r->takes_requests, .low = r->served, .high = r->served, .served = r->served,
+			       .change = r->changing ? DRAINING : AT_REST, .to = r->to, .any_newest = r->any_newest, .newest = r->newest};
+	memcpy(a->run, r->run, sizeof a->run);
+	memcpy(a->to_run, r->to_run, sizeof a->to_run);
+	memcpy(a->newest_run, r->newest_run, sizeof a->newest_run);
+}
+
+int gw_admit_rules_judge(const struct gw_admit_rules *r, const struct gw_want *want, struct gw_admit_action *refusal)
+{
+	struct gw_admit a;
+
+	from_rules(&a, r);
+	return gw_admit_would(&a, want, 0, refusal);
+}
+
+void gw_admit_rules_view(const struct gw_admit_rules *r, struct gw_admit_view *out)
+{
+	struct gw_admit a;
+
+	from_rules(&a, r);
+	gw_admit_view(&a, out);
+}
+
 /* --- life --- */
 
 size_t gw_admit_size(const struct gw_admit *a)

@@ -129,4 +129,16 @@ void gw_admit_view(const struct gw_admit *a, struct gw_admit_view *out);
 /* What ASK would be answered now, without waiting: 0 admitted, else 1 and the refusal. Changes nothing. */
 int gw_admit_would(const struct gw_admit *a, const struct gw_want *want, uint64_t now_ns, struct gw_admit_action *refusal);
 
+/* All that a pool needs in order to judge requests as this gate does. */
+struct gw_admit_rules {
+	uint8_t takes_requests, changing, any_newest;
+	uint8_t run[16], to_run[16], newest_run[16];
+	uint64_t served, to, newest;
+};
+void gw_admit_rules(const struct gw_admit *a, struct gw_admit_rules *out);
+int gw_admit_rules_same(const struct gw_admit_rules *a, const struct gw_admit_rules *b);
+/* Like gw_admit_would and gw_admit_view, for a gate with these rules. */
+int gw_admit_rules_judge(const struct gw_admit_rules *r, const struct gw_want *want, struct gw_admit_action *refusal);
+void gw_admit_rules_view(const struct gw_admit_rules *r, struct gw_admit_view *out);
+
 #endif

@@ -59,6 +59,7 @@ void gw_engine_control_probes(struct gw_engine_control *c)
 		return;
 	gw_engine_control_changes(c);
 	c->probes = 1;
+	c->has_answered = 0;
 }
 
 /* --- asking --- */
@@ -153,6 +154,7 @@ void gw_engine_control_reply(struct gw_engine_control *c, uint64_t now_ns, unsig
 	switch (row->what) {
 	case HEALTH:
 		c->silent = answers ? 0 : c->silent + 1;
+		c->has_answered |= (uint8_t)answers;
 		break;
 	case IS_PAUSED:
 		told_pause(c, now_ns, status, body, n);

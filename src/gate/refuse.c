@@ -18,12 +18,16 @@ static const char *reason(unsigned status)
 		unsigned status;
 		const char *text;
 	} rows[] = {
+		{200, "OK"},
 		{400, "Bad Request"},
+		{401, "Unauthorized"},
 		{403, "Forbidden"},
+		{404, "Not Found"},
 		{409, "Conflict"},
 		{413, "Content Too Large"},
 		{429, "Too Many Requests"},
 		{431, "Request Header Fields Too Large"},
+		{500, "Internal Server Error"},
 		{501, "Not Implemented"},
 		{502, "Bad Gateway"},
 		{503, "Service Unavailable"},
@@ -82,6 +86,8 @@ static void write_reply(struct gw_wr *w, const struct reply *r, const struct gw_
 	if (r->retry_ns)
 		gw_wr_print(w, "Retry-After: %" PRIu64 "\r\nRetry-After-Ms: %" PRIu64 "\r\n",
 			    gw_div_up(r->retry_ns, 1000000000), gw_div_up(r->retry_ns, 1000000));
+	if (r->status == 401)
+		gw_wr_print(w, "WWW-Authenticate: Bearer\r\n");
 	if (r->never)
 		gw_wr_print(w, "X-Should-Retry: false\r\n");
 	gw_wr_print(w, "%s\r\n", r->close ? "Connection: close\r\n" : "");
@@ -91,7 +97,7 @@ static void write_reply(struct gw_wr *w, const struct reply *r, const struct gw_
 	gw_wr_free(&body);
 }
 
-const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close)
+static struct reply answer_of(enum gw_answer what, const char *text)
 {
 	static const struct reply rows[] = {
 		[GW_ANSWER_MALFORMED] = {400, "BadRequest", "the request is not valid HTTP/1.1", 0, 0, 1, ""},
@@ -112,11 +118,40 @@ const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *te
 		[GW_ANSWER_FAILED] = {502, "EngineFailed", "the engine did not answer", SOON_NS, 0, 0, ""},
 		[GW_ANSWER_TIMEOUT] = {504, "EngineFailed", "the engine did not answer in time", 0, 0, 0, ""},
 		[GW_ANSWER_ENDED] = {503, "WeightVersionEnded", ended_text, SOON_NS, 0, 0, ""},
+		[GW_ANSWER_TOKEN] = {401, "Unauthorized", "send the token as the header Authorization: Bearer TOKEN", 0, 0, 0, ""},
+		[GW_ANSWER_NO_ISLAND] = {503, "EngineUnavailable", "no island that could serve the request is ready",
+					 SOON_NS, 0, 0, ""},
+		[GW_ANSWER_ABORTED] = {503, "RequestAborted", "the request was aborted", 0, 1, 0, ""},
 	};
 	struct reply r = rows[what];
 
 	if (text)
 		r.text = text;
+	return r;
+}
+
+void gw_answer_event(struct gw_wr *w, enum gw_answer what, const char *text)
+{
+	const struct reply r = answer_of(what, text);
+
+	gw_wr_print(w, "\n\ndata: ");
+	error_object(w, &r);
+	gw_wr_print(w, "\n\n");
+}
+
+void gw_reply_write(struct gw_wr *w, unsigned status, const char *type, const struct gw_wr *body, int close)
+{
+	gw_wr_print(w, "HTTP/1.1 %u %s\r\nContent-Type: %s\r\nContent-Length: %zu\r\n%s\r\n", status, reason(status), type,
+		    body->n, close ? "Connection: close\r\n" : "");
+	gw_wr_bytes(w, body->p, body->n);
+	if (body->err && !w->err)
+		w->err = body->err;
+}
+
+const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close)
+{
+	struct reply r = answer_of(what, text);
+
 	r.close |= close;
 	write_reply(w, &r, NULL, 0);
 	return r.text;

@@ -19,11 +19,18 @@ enum gw_answer {
 	GW_ANSWER_FAILED,      /* 502 */
 	GW_ANSWER_TIMEOUT,     /* 504 */
 	GW_ANSWER_ENDED,       /* 503 WeightVersionEnded */
+	GW_ANSWER_TOKEN,       /* 401 */
+	GW_ANSWER_NO_ISLAND,   /* 503, of a pool */
+	GW_ANSWER_ABORTED,     /* 503 RequestAborted */
 };
 
 /* Writes a whole reply, head and JSON body, to a request. text: for people, or NULL for the table's. close: it ends the
  * connection. Returns the text that it said. */
 const char *gw_answer_write(struct gw_wr *w, enum gw_answer what, const char *text, int close);
+/* The same error as the last event of a stream that breaks off. */
+void gw_answer_event(struct gw_wr *w, enum gw_answer what, const char *text);
+/* Any other whole reply. */
+void gw_reply_write(struct gw_wr *w, unsigned status, const char *type, const struct gw_wr *body, int close);
 /* What the machine refused. unmet_status: for versions that are not here; deny: that status in place of any other, or 0. */
 void gw_refusal_write(struct gw_wr *w, const struct gw_admit_action *refusal, const struct gw_admit_view *view,
 		      unsigned unmet_status, unsigned deny, int close);

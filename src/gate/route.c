@@ -82,6 +82,11 @@ static struct gw_http_text path_of(struct gw_http_text target)
 	return (struct gw_http_text){target.p, query ? (size_t)(query - target.p) : target.n};
 }
 
+int gw_route_is(struct gw_http_text target, const char *path)
+{
+	return same(path_of(target), path);
+}
+
 int gw_route_is_probe(struct gw_http_text target)
 {
 	struct gw_http_text path = path_of(target);
@@ -116,6 +121,11 @@ int gw_engine_kind_of(const char *text, enum gw_engine_kind *out)
 		}
 	}
 	return GW_ENOENT;
+}
+
+const char *gw_engine_kind_name(enum gw_engine_kind kind)
+{
+	return kinds[kind].name;
 }
 
 const char *gw_engine_kind_salt(enum gw_engine_kind kind)

@@ -15,6 +15,8 @@ enum gw_route {
 	GW_ROUTE_PASSED,    /* neither: models, tokenizer, health */
 	GW_ROUTE_BLOCKED,   /* all others */
 	GW_ROUTE_LIVEZ, GW_ROUTE_READYZ, GW_ROUTE_ADMIT, GW_ROUTE_METRICS, /* the gate's own */
+	GW_ROUTE_ABORT_SGLANG, GW_ROUTE_ABORT_VLLM, /* abort requests, in that engine's words */
+	GW_ROUTE_FOR_POOL, /* passed only for a pool, which takes the secrets out of the reply */
 };
 
 /* The target as it stands in the request, with its query. Nothing is normalised: another spelling of a path is another path,
@@ -22,8 +24,11 @@ enum gw_route {
 enum gw_route gw_route_find(enum gw_engine_kind kind, struct gw_http_text method, struct gw_http_text target);
 /* "generic", "vllm", "sglang"; GW_ENOENT. */
 int gw_engine_kind_of(const char *text, enum gw_engine_kind *out);
+const char *gw_engine_kind_name(enum gw_engine_kind kind);
 /* The member of a request's body that names the cache, or NULL. */
 const char *gw_engine_kind_salt(enum gw_engine_kind kind);
+/* Whether the target has that path, with or without a query. */
+int gw_route_is(struct gw_http_text target, const char *path);
 /* Of a route that is passed: whether routers poll it to learn if the engine takes requests. */
 int gw_route_is_probe(struct gw_http_text target);
 

@@ -14,6 +14,13 @@ static int note(struct gw_splice_range *range, size_t from, size_t to, const cha
 	return 0;
 }
 
+static int is_one_of(const struct gw_skim *r, size_t name, size_t name_end, const char *const *names)
+{
+	while (*names && !gw_skim_spells(r, name + 1, name_end - 1, *names))
+		names++;
+	return *names != NULL;
+}
+
 /* One member of the body. comma: where the one before it stands, 0 for the first. What r finds wrong is r's to say. */
 static int member(struct gw_splice *s, struct gw_skim *r, size_t comma, const char *salt, struct gw_diag *why)
 {
@@ -41,6 +48,11 @@ static int member(struct gw_splice *s, struct gw_skim *r, size_t comma, const ch
 		s->model = (struct gw_splice_range){from, r->at};
 	if (gw_skim_spells(r, name + 1, name_end - 1, "lora_path"))
 		s->lora = (struct gw_splice_range){from, r->at};
+	if (is_one_of(r, name, name_end, (const char *const[]){"prompt", "messages", "text", "input_ids", "token_ids", "input", NULL}) &&
+	    r->at - from > s->prompt.to - s->prompt.from)
+		s->prompt = (struct gw_splice_range){from, r->at};
+	if (is_one_of(r, name, name_end, (const char *const[]){"rid", "request_id", NULL}))
+		s->id = (struct gw_splice_range){from, r->at};
 	if (salt && gw_skim_spells(r, name + 1, name_end - 1, salt))
 		return note(&s->salt, from, r->at, salt, why);
 	return 0;

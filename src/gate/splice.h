@@ -23,6 +23,7 @@ struct gw_splice {
 	struct gw_splice_range version_whole; /* the member with one comma that it takes along */
 	struct gw_splice_range salt;          /* the value of the member that names the cache: a string or null */
 	struct gw_splice_range model, lora;   /* the values of model and lora_path; of several the last, as engines read it */
+	struct gw_splice_range prompt, id;    /* the values of the members that hold these, in whichever engine's words */
 	size_t open;                          /* after the first '{' */
 	int empty;                            /* no member is left once weight_version is out */
 	int stream;                           /* "stream": true */

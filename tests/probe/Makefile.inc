@@ -20,7 +20,7 @@ tests_probe_splice_LDADD = libgw_gate.la libgw_base.la
 # A gate without a mesh, for tests and the benchmark.
 noinst_PROGRAMS += tests/probe/gate
 tests_probe_gate_SOURCES = tests/probe/gate.c
-tests_probe_gate_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la
+tests_probe_gate_LDADD = $(src_daemon_godwitd_LDADD)
 
 # Faults for the sanitizers to find: tests/check_sanitizers.sh.
 noinst_PROGRAMS += tests/probe/planted

@@ -1,6 +1,7 @@
 /*
- * The pool: one HTTP endpoint for all islands that serve a policy (proto/POOL.md). It is a gate in another mode, whose requests
- * go through tunnels to the islands' gates instead of to an engine. The code says "endpoint", because gw_pool is the thread pool.
+ * The pool: one HTTP endpoint for all islands that serve a policy (proto/POOL.md). It is a gate in another mode, whose
+ * requests go through tunnels to the islands' gates instead of to an engine. The code says "endpoint", because gw_pool
+ * is the thread pool.
  */
 #ifndef GW_DAEMON_ENDPOINT_H
 #define GW_DAEMON_ENDPOINT_H
@@ -13,7 +14,8 @@
 int gw_endpoint_open(struct gw_gate **out, const struct gw_config *cfg, struct gw_fs *fs, struct gw_diag *why);
 const char *gw_endpoint_policy(const struct gw_config *cfg);
 
-/* Hands a tunnel to the pool or to a gate, from any thread. That shuts the descriptor down and closes it when it is done. */
+/* Hands a tunnel to the pool or to a gate, from any thread. That shuts the descriptor down and closes it when it is
+ * done. */
 void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
 struct gw_endpoint_counts {

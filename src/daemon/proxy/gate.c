@@ -7,18 +7,26 @@
 
 #include "base/log.h"
 #include "base/num.h"
-#include "daemon/proxy/gate_inside.h"
+#include "daemon/proxy/endpoint_inside.h"
 #include "io/os/thread.h"
 
 #define SWEEP_MIN_NS 10000000ull
 #define SWEEP_MAX_NS 1000000000ull
+
+static void act(struct gw_gate *g)
+{
+	if (g->endpoint)
+		gw_endpoint_act(g->endpoint);
+	else
+		gw_gate_rules_act(g);
+}
 
 /* What callbacks left: clients whose turn came go on, until nothing is left to do; then the dead are freed. */
 void gw_gate_settle(struct gw_gate *g)
 {
 	struct gw_gate_client *c;
 
-	for (gw_gate_rules_act(g); (c = g->going_on); gw_gate_rules_act(g)) {
+	for (act(g); (c = g->going_on); act(g)) {
 		g->going_on = c->after;
 		gw_gate_client_go_on(c);
 	}
@@ -84,6 +92,7 @@ static void release(struct gw_gate *g)
 {
 	while (g->clients)
 		gw_gate_client_gone(g->clients);
+	gw_gate_tunnels_free(g);
 	while (g->dead) {
 		struct gw_gate_client *c = g->dead;
 
@@ -93,6 +102,7 @@ static void release(struct gw_gate *g)
 	while (g->idle)
 		gw_gate_engine_free(g->idle);
 	gw_gate_control_free(g);
+	gw_endpoint_free(g->endpoint);
 	gw_loop_free(g->loop);
 	if (g->listen_fd >= 0)
 		(void)close(g->listen_fd);
@@ -131,8 +141,10 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 	(void)pthread_mutex_init(&g->lock, NULL);
 	err = gw_loop_new(&g->loop, why);
 	if (!err)
-		err = gw_gate_rules_new(g);
+		err = cfg->pool ? gw_endpoint_new(g, cfg->pool) : gw_gate_rules_new(g);
 	if (!err)
+		err = gw_gate_tunnels_begin(g);
+	if (!err && !cfg->pool)
 		err = find_engine(g, why);
 	if (!err)
 		err = gw_gate_listen(g, why);

@@ -11,8 +11,18 @@
 #include "gate/admit.h"
 #include "gate/route.h"
 
+struct gw_config;
+struct gw_fs;
 struct gw_gate;
 struct gw_scrape;
+
+struct gw_gate_token {
+	int is_set;
+	uint8_t digest[32];
+};
+
+/* An empty path means that no token is asked for. */
+int gw_gate_token_read(struct gw_gate_token *t, struct gw_fs *fs, const char *path, struct gw_diag *why);
 
 struct gw_gate_config {
 	const char *listen;        /* host:port */
@@ -26,6 +36,9 @@ struct gw_gate_config {
 	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
 	unsigned unmet_status;     /* 409, 429 or 503 */
 	struct gw_admit_config admit;
+	struct gw_gate_token token;
+	const char *policy;           /* that it serves; stays as long as the gate */
+	const struct gw_config *pool; /* Makes it the pool (daemon/proxy/endpoint.h), which has no engine. */
 	/* On the gate's thread. */
 	void (*ready)(void *ctx, const uint8_t run[16], uint64_t version);
 	void (*wake)(void *ctx, uint64_t version);

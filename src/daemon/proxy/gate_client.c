@@ -1,5 +1,6 @@
 /* Connections of clients: what comes in its turn, what leaves as fast as it is taken, and how they end. */
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -60,8 +61,12 @@ static void close_now(struct gw_gate_client *c)
 {
 	struct gw_gate *g = c->g;
 
+	if (c->stream)
+		gw_stream_close(c->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
+	c->stream = NULL;
 	gw_loop_unwatch(c->watch);
-	(void)close(c->fd);
+	if (!c->is_of_pool)
+		(void)close(c->fd);
 	c->stage = GW_GATE_GONE;
 	gw_gate_under_way(c, 0);
 	*c->link = c->next;
@@ -100,7 +105,7 @@ void gw_gate_client_listen(struct gw_gate_client *c)
 {
 	uint32_t events = EPOLLRDHUP;
 
-	if (c->stage == GW_GATE_GONE)
+	if (c->stage == GW_GATE_GONE || c->is_of_pool)
 		return;
 	events |= is_heard(c) ? EPOLLIN : 0;
 	events |= is_sending(c) ? EPOLLOUT : 0;
@@ -115,7 +120,7 @@ static void next(struct gw_gate_client *c)
 
 	gw_gate_under_way(c, 0);
 	c->trace_id[0] = 0;
-	if (c->close && c->body.done) {
+	if (c->is_of_pool || (c->close && c->body.done)) {
 		gw_gate_client_gone(c);
 		return;
 	}
@@ -175,7 +180,7 @@ void gw_gate_client_put(struct gw_gate_client *c, const struct iovec *v, int n)
 	if (!bytes)
 		return;
 	gw_gate_count(&c->g->tx_bytes, bytes);
-	if (gw_gate_socket_send(c->fd, &c->out, v, n)) {
+	if (c->stream ? gw_stream_write(c->stream, v, n) : gw_gate_socket_send(c->fd, &c->out, v, n)) {
 		gw_gate_client_gone(c);
 	} else if (is_sending(c)) {
 		c->deadline_ns = gw_loop_now_ns(c->g->loop) + c->g->cfg.idle_ns;
@@ -185,7 +190,7 @@ void gw_gate_client_put(struct gw_gate_client *c, const struct iovec *v, int n)
 
 static void flush(struct gw_gate_client *c)
 {
-	if (gw_gate_bytes_send(&c->out, c->fd)) {
+	if (!c->stream && gw_gate_bytes_send(&c->out, c->fd)) {
 		gw_gate_client_gone(c);
 		return;
 	}
@@ -204,6 +209,47 @@ static void flush(struct gw_gate_client *c)
 		gw_gate_engine_resume(c->engine);
 }
 
+void gw_gate_client_event(struct gw_gate_client *c)
+{
+	struct gw_wr *w = &c->g->text;
+	char size[24];
+	struct iovec v[3];
+
+	v[0] = (struct iovec){size, c->chunked ? (size_t)snprintf(size, sizeof size, "%zx\r\n", w->n) : 0};
+	v[1] = (struct iovec){w->p, w->n};
+	v[2] = (struct iovec){(void *)(uintptr_t)"\r\n", c->chunked ? 2 : 0};
+	gw_gate_client_put(c, v, 3);
+	(void)gw_gate_text_done(c->g);
+}
+
+void gw_gate_client_break(struct gw_gate_client *c, enum gw_answer what, const char *text)
+{
+	if (c->has_events) {
+		gw_answer_event(&c->g->text, what, text);
+		gw_gate_client_event(c);
+	}
+	gw_gate_client_cut(c);
+}
+
+/* Whether g->text turns away a pool's request that the engine has not seen, for a reason that another gate may not have. */
+static int is_returned(const struct gw_gate_client *c)
+{
+	const struct gw_wr *w = &c->g->text;
+
+	return c->stream && !c->has_left && !w->err && w->n > strlen("HTTP/1.1 200") &&
+	       (w->p[strlen("HTTP/1.1 ")] == '5' || !memcmp(w->p, "HTTP/1.1 409", 12) || !memcmp(w->p, "HTTP/1.1 429", 12));
+}
+
+/* The pool hears the gate's state first, so that it does not choose this gate again by an older one. */
+static void give_back(struct gw_gate_client *c)
+{
+	gw_gate_tunnels_tell(c->g);
+	gw_stream_close(c->stream, c->is_refused ? GW_FRAME_REFUSAL : GW_FRAME_FAILURE, (struct gw_bytes){c->g->text.p, c->g->text.n});
+	c->stream = NULL;
+	(void)gw_gate_text_done(c->g);
+	gw_gate_client_gone(c);
+}
+
 void gw_gate_client_answer(struct gw_gate_client *c)
 {
 	struct gw_wr *w = &c->g->text;
@@ -212,6 +258,11 @@ void gw_gate_client_answer(struct gw_gate_client *c)
 
 	if (end && c->only_head)
 		v.iov_len = (size_t)(end - w->p) + 4;
+	if (is_returned(c)) {
+		w->n = v.iov_len;
+		give_back(c);
+		return;
+	}
 	if (end)
 		gw_gate_client_put(c, &v, 1);
 	if (gw_gate_text_done(c->g))
@@ -297,27 +348,87 @@ static void on_client(void *ctx, uint32_t events)
 	gw_gate_settle(c->g);
 }
 
-int gw_gate_client_new(struct gw_gate *g, int fd)
+static void enlist(struct gw_gate *g, struct gw_gate_client *c)
 {
-	struct gw_gate_client *c = calloc(1, sizeof *c);
-
-	if (!c)
-		return GW_ENOMEM;
 	c->g = g;
-	c->fd = fd;
 	c->slot = GW_GATE_NO_SLOT;
 	c->deadline_ns = gw_loop_now_ns(g->loop) + g->cfg.idle_ns;
-	if (gw_loop_watch(g->loop, fd, EPOLLIN | EPOLLRDHUP, on_client, c, &c->watch)) {
-		free(c);
-		return GW_ENOMEM;
-	}
 	c->next = g->clients;
 	c->link = &g->clients;
 	if (c->next)
 		c->next->link = &c->next;
 	g->clients = c;
 	gw_gate_count(&g->client_n, 1);
+}
+
+int gw_gate_client_new(struct gw_gate *g, int fd)
+{
+	struct gw_gate_client *c = calloc(1, sizeof *c);
+
+	if (!c || gw_loop_watch(g->loop, fd, EPOLLIN | EPOLLRDHUP, on_client, c, &c->watch)) {
+		free(c);
+		return GW_ENOMEM;
+	}
+	c->fd = fd;
+	enlist(g, c);
 	/* Most have sent their request by now. */
 	read_some(c);
+	return 0;
+}
+
+/* --- a pool's requests --- */
+
+/* A pool sends one request on a stream, and none longer than the gate holds, so all of it is taken as it comes. */
+static void on_stream_data(void *owner, uint8_t *p, size_t n)
+{
+	struct gw_gate_client *c = owner;
+	struct gw_gate *g = c->g;
+	size_t had = gw_gate_bytes_left(&c->in), used;
+
+	gw_gate_count(&g->rx_bytes, n);
+	gw_stream_consumed(c->stream);
+	if (c->stage > GW_GATE_PASS)
+		return;
+	if (gw_gate_bytes_left(&c->request) > g->cfg.body_max_bytes + GW_HTTP_HEAD_MAX) {
+		gw_gate_client_gone(c);
+		return;
+	}
+	if (had) {
+		memcpy(g->from_engine + had, p, n);
+		p = memcpy(g->from_engine, c->in.p + c->in.at, had);
+		drop_in(g, &c->in);
+	}
+	used = take(c, p, had + n);
+	if (c->stage == GW_GATE_HEAD)
+		keep(c, p + used, had + n - used);
+}
+
+static void on_stream_drained(void *owner)
+{
+	flush(owner);
+}
+
+static void on_stream_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
+{
+	struct gw_gate_client *c = owner;
+
+	(void)how;
+	(void)reply;
+	c->stream = NULL;
+	gw_gate_client_gone(c);
+}
+
+int gw_gate_client_of_stream(struct gw_gate *g, struct gw_tunnel_stream *s)
+{
+	static const struct gw_stream_hooks hooks = {on_stream_data, on_stream_drained, on_stream_ended};
+	struct gw_gate_client *c = calloc(1, sizeof *c);
+
+	if (!c)
+		return GW_ENOMEM;
+	c->fd = -1;
+	c->stream = s;
+	c->is_of_pool = 1;
+	gw_stream_adopt(s, &hooks, c, &c->out);
+	enlist(g, c);
 	return 0;
 }

@@ -27,6 +27,7 @@ static void tell(struct gw_gate *g)
 	struct gw_admit_event ev = {.kind = GW_AE_SILENT, .silent = c->machine.state != GW_ENGINE_WELL};
 
 	c->found_ns = c->machine.found_ns;
+	g->state_may_differ = 1;
 	if (c->silent == ev.silent)
 		return;
 	c->silent = ev.silent;

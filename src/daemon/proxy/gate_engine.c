@@ -77,10 +77,14 @@ void gw_gate_engine_free(struct gw_gate_engine *e)
 {
 	if (!e->client && e->used)
 		unlink_idle(e);
+	if (e->stream) /* The gate ends a stream by itself after a whole reply. */
+		gw_stream_close(e->stream, e->begun && e->body.done ? 0 : GW_FRAME_CLOSE, (struct gw_bytes){0});
 	gw_loop_unwatch(e->watch);
-	(void)close(e->fd);
+	if (e->fd >= 0) {
+		(void)close(e->fd);
+		gw_gate_count(&e->g->engine_n, (uint64_t)-1);
+	}
 	gw_gate_bytes_free(&e->in);
-	gw_gate_count(&e->g->engine_n, (uint64_t)-1);
 	free(e);
 }
 
@@ -89,7 +93,7 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable)
 	struct gw_gate *g = e->g;
 
 	e->client->engine = NULL;
-	if (!reusable || e->deaf || g->idle_n == GW_GATE_IDLE_ENGINES_MAX) {
+	if (!reusable || e->deaf || e->fd < 0 || g->idle_n == GW_GATE_IDLE_ENGINES_MAX) {
 		gw_gate_engine_free(e);
 		return;
 	}
@@ -126,6 +130,7 @@ void gw_gate_engine_push(struct gw_gate_client *c)
 			g->cfg.engine_timeout_ns ? gw_loop_now_ns(g->loop) + g->cfg.engine_timeout_ns : GW_GATE_NEVER;
 	/* An engine that closed may have answered before: what it sent tells. */
 	e->deaf |= gw_gate_bytes_send(&c->request, e->fd) != 0;
+	c->has_left |= c->request.at != 0;
 	more = gw_gate_bytes_left(&c->request) && !e->deaf;
 	if (!more)
 		gw_gate_request_sent(c);
@@ -140,16 +145,22 @@ void gw_gate_engine_push(struct gw_gate_client *c)
 void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 {
 	struct gw_gate_client *c = e->client;
+	const int says_why = c->is_of_pool || e->is_lost; /* The pool's clients get one event with the cause. */
 
 	gw_gate_count(&c->g->engine_failures, 1);
-	gw_upstream_failed(c->g->engine);
+	if (c->g->engine)
+		gw_upstream_failed(c->g->engine);
 	if (!c->begun) {
 		gw_gate_request_fail(c, GW_ANSWER_FAILED, text);
 		return;
 	}
-	gw_gate_request_log(c, text && *text ? text : "the engine's response ended prematurely");
+	text = text && *text ? text : "the engine's response ended prematurely";
+	gw_gate_request_log(c, text);
 	gw_gate_engine_release(e, 0);
-	gw_gate_client_cut(c);
+	if (says_why)
+		gw_gate_client_break(c, GW_ANSWER_FAILED, text);
+	else
+		gw_gate_client_cut(c);
 }
 
 static void read_some(struct gw_gate_engine *e)
@@ -175,11 +186,25 @@ static void read_some(struct gw_gate_engine *e)
 	gw_gate_reply_take(e, g->from_engine, had + (size_t)n);
 }
 
+void gw_gate_engine_feed(struct gw_gate_engine *e, uint8_t *p, size_t n)
+{
+	size_t had = gw_gate_bytes_left(&e->in);
+
+	if (had) {
+		memcpy(e->g->from_engine + had, p, n);
+		p = memcpy(e->g->from_engine, e->in.p + e->in.at, had);
+		gw_gate_bytes_free(&e->in);
+	}
+	gw_gate_reply_take(e, p, had + n);
+}
+
 void gw_gate_engine_resume(struct gw_gate_engine *e)
 {
 	int more = gw_gate_bytes_left(&e->client->request) && !e->deaf;
 
-	if (!e->watch && watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
+	if (e->stream)
+		gw_stream_consumed(e->stream);
+	else if (!e->watch && watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
 		gw_gate_engine_fail(e, NULL);
 }
 

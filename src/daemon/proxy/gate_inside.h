@@ -19,6 +19,8 @@
 #include "daemon/proxy/gate.h"
 #include "daemon/proxy/gate_socket.h"
 #include "daemon/common/metrics.h"
+#include "daemon/proxy/tunnel.h"
+#include "gate/abort.h"
 #include "gate/adapters.h"
 #include "gate/control.h"
 #include "gate/http.h"
@@ -54,6 +56,8 @@ struct gw_gate_client {
 	struct gw_gate_client *after;        /* among those that go on */
 	struct gw_watch *watch;
 	int fd;
+	struct gw_tunnel_stream *stream; /* in place of these two, for one request from a pool */
+	uint8_t is_of_pool;
 	enum gw_gate_stage stage;
 	struct gw_gate_bytes in, out;
 	uint64_t deadline_ns;
@@ -77,10 +81,17 @@ struct gw_gate_client {
 	uint8_t old;                   /* HTTP/1.0 */
 	uint8_t only_head;             /* HEAD */
 	uint8_t expects;               /* 100 Continue */
+	uint8_t has_left;              /* the engine may have got some of it */
+	uint8_t is_refused;            /* by the version rules */
+	uint8_t can_abort;
+	enum gw_abort_form abort_form;
+	char request_id[GW_REQUEST_ID_BYTES]; /* that its client has chosen, or empty */
+	struct gw_pooled *pooled;      /* at the pool */
 
 	/* The reply: */
 	struct gw_stamp stamp;
 	uint8_t begun;
+	uint8_t has_events;            /* it is an event stream */
 	uint8_t chunked;               /* to the client */
 	uint8_t to_the_end;            /* or ended by closing, so that only a reset tells that it is cut */
 };
@@ -92,6 +103,8 @@ struct gw_gate_engine {
 	struct gw_gate_client *client;
 	struct gw_watch *watch;        /* NULL while the client is slow */
 	int fd;
+	struct gw_tunnel_stream *stream; /* in place of these two, at the pool */
+	uint8_t is_lost;               /* that has ended with its tunnel */
 	struct gw_gate_bytes in;       /* a head that is not whole */
 	struct gw_http_body body;
 	uint64_t idle_ns;              /* when its last reply ended */
@@ -145,6 +158,13 @@ struct gw_gate {
 
 	struct gw_gate_control control;
 
+	struct gw_endpoint *endpoint;  /* if this is the pool */
+	struct gw_gate_link *links;
+	struct gw_gate_arrival *arrivals; /* under the lock */
+	struct gw_post arrival;
+	struct gw_admit_rules told;    /* to the pools */
+	int state_may_differ;
+
 	struct gw_http_head head;      /* the one being read */
 	struct gw_wr text;             /* a reply's head, or one of ours: empty between uses */
 	uint8_t from_client[GW_GATE_READ_MAX];
@@ -179,6 +199,25 @@ static inline int gw_gate_text_done(struct gw_gate *g)
 	return err;
 }
 
+/* gate_tunnels.c */
+int gw_gate_tunnels_begin(struct gw_gate *g);
+void gw_gate_tunnels_free(struct gw_gate *g);
+/* Tells the pools the gate's state, if that has changed. */
+void gw_gate_tunnels_tell(struct gw_gate *g);
+
+/* gate_token.c */
+int gw_gate_token_admits(const struct gw_gate_token *t, const struct gw_http_head *h);
+
+/* gate_abort.c */
+/* Of a body that is scanned: from now on the request can be aborted. */
+void gw_gate_abort_note(struct gw_gate_client *c);
+/* Ends the requests that wait here, and with `also_sent` the others too. Returns how many. */
+uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a, int also_sent);
+/* The body of a call that aborts is whole. */
+void gw_gate_abort_ask(struct gw_gate_client *c);
+/* The engine lacks that route, so the gate closes the requests' connections. */
+void gw_gate_abort_instead(struct gw_gate_client *c);
+
 /* gate.c */
 void gw_gate_settle(struct gw_gate *g);
 
@@ -196,11 +235,13 @@ int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw
 
 /* gate_listen.c */
 int gw_gate_listen(struct gw_gate *g, struct gw_diag *why);
+int gw_gate_is_full(const struct gw_gate *g);
 /* Everything that is late. */
 void gw_gate_listen_sweep(struct gw_gate *g, uint64_t now_ns);
 
 /* gate_client.c: connections of clients */
 int gw_gate_client_new(struct gw_gate *g, int fd);
+int gw_gate_client_of_stream(struct gw_gate *g, struct gw_tunnel_stream *s);
 void gw_gate_client_free(struct gw_gate_client *c);
 /* Goes on with what it had sent before it was its turn. */
 void gw_gate_client_go_on(struct gw_gate_client *c);
@@ -212,6 +253,10 @@ void gw_gate_client_answer(struct gw_gate_client *c);
 void gw_gate_client_done(struct gw_gate_client *c);
 /* The reply breaks off. */
 void gw_gate_client_cut(struct gw_gate_client *c);
+/* The same, after an event with that error if the reply is an event stream. */
+void gw_gate_client_break(struct gw_gate_client *c, enum gw_answer what, const char *text);
+/* g->text is the last event of the reply. */
+void gw_gate_client_event(struct gw_gate_client *c);
 void gw_gate_client_gone(struct gw_gate_client *c);
 /* Descriptors are waited for as the stage needs it. */
 void gw_gate_client_listen(struct gw_gate_client *c);
@@ -219,6 +264,10 @@ void gw_gate_client_listen(struct gw_gate_client *c);
 /* gate_request.c: from a head to the engine's request */
 /* Takes bytes of a request and returns how many; 0: it waits for more, or for its turn. */
 size_t gw_gate_request_take(struct gw_gate_client *c, const uint8_t *p, size_t n);
+/* Writes the engine's head to c->request. That of a request whose body is held lacks its length and its end. */
+int gw_gate_request_head(struct gw_gate_client *c, const struct gw_http_head *h);
+/* Adds those and the body that is held. */
+int gw_gate_request_append(struct gw_gate_client *c);
 /* All that has come was taken. */
 void gw_gate_request_push(struct gw_gate_client *c);
 void gw_gate_request_fail(struct gw_gate_client *c, enum gw_answer what, const char *text);
@@ -248,6 +297,10 @@ void gw_gate_adapter_end(struct gw_gate_client *c);
 /* gate_own.c: the gate's own routes; `head` is the request's */
 void gw_gate_own(struct gw_gate_client *c, const struct gw_http_head *head);
 
+/* g->text has the first lines of the reply. */
+void gw_gate_own_ok(struct gw_gate_client *c, const char *type, const char *body, size_t n);
+unsigned gw_gate_denied_with(struct gw_http_text target);
+
 /* gate_control.c */
 void gw_gate_control_init(struct gw_gate *g);
 void gw_gate_control_free(struct gw_gate *g);
@@ -260,6 +313,8 @@ int gw_gate_control_read(struct gw_http_head *head, struct gw_bytes in, struct g
 /* gate_engine.c: connections to the engine */
 /* Sends what it can of the request, on a connection that it takes or makes. */
 void gw_gate_engine_push(struct gw_gate_client *c);
+/* Bytes of the reply that came through a tunnel. */
+void gw_gate_engine_feed(struct gw_gate_engine *e, uint8_t *p, size_t n);
 /* Reads on once the client has taken all. */
 void gw_gate_engine_resume(struct gw_gate_engine *e);
 /* The reply broke off, or could not be read. */

@@ -8,7 +8,7 @@
 #include "daemon/proxy/gate_inside.h"
 
 /* Twice as many connections as requests, and some for those who only look: others wait until one closes. */
-static int is_full(const struct gw_gate *g)
+int gw_gate_is_full(const struct gw_gate *g)
 {
 	return atomic_load_explicit(&g->client_n, memory_order_relaxed) >= 2ull * g->cfg.admit.slots + 64;
 }
@@ -27,7 +27,8 @@ static int make_room(struct gw_gate *g)
 	struct gw_gate_client *oldest = NULL;
 
 	for (struct gw_gate_client *c = g->clients; c; c = c->next)
-		if ((c->stage == GW_GATE_HEAD || c->stage == GW_GATE_LINGER) && (!oldest || c->deadline_ns < oldest->deadline_ns))
+		if ((c->stage == GW_GATE_HEAD || c->stage == GW_GATE_LINGER) && !c->is_of_pool &&
+		    (!oldest || c->deadline_ns < oldest->deadline_ns))
 			oldest = c;
 	if (oldest)
 		gw_gate_client_gone(oldest);
@@ -37,7 +38,7 @@ static int make_room(struct gw_gate *g)
 static void on_listen(void *ctx, uint32_t events)
 {
 	struct gw_gate *g = ctx;
-	int full = is_full(g) && !make_room(g), fd = full ? -1 : accept4(g->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+	int full = gw_gate_is_full(g) && !make_room(g), fd = full ? -1 : accept4(g->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
 
 	(void)events;
 	full |= fd >= 0 && is_scarce(fd) && !make_room(g);

@@ -1,9 +1,10 @@
 /* The gate's own routes: proto/GATE.md, "Routes of the gate itself". */
 #include <string.h>
 
+#include "daemon/proxy/endpoint.h"
 #include "daemon/proxy/gate_inside.h"
 
-static void ok(struct gw_gate_client *c, const char *type, const char *body, size_t n)
+void gw_gate_own_ok(struct gw_gate_client *c, const char *type, const char *body, size_t n)
 {
 	struct gw_wr *w = &c->g->text;
 
@@ -24,7 +25,7 @@ static void ready(struct gw_gate_client *c)
 	gw_want_any(&any);
 	if (!gw_gate_rules_would(c->g, &any, &no)) {
 		gw_wr_print(&c->g->text, "HTTP/1.1 200 OK\r\n");
-		ok(c, "text/plain", "ready\n", 6);
+		gw_gate_own_ok(c, "text/plain", "ready\n", 6);
 		return;
 	}
 	gw_gate_view(c->g, &view);
@@ -33,7 +34,7 @@ static void ready(struct gw_gate_client *c)
 }
 
 /* "?deny=403": for those who know no other refusal. */
-static unsigned denied_with(struct gw_http_text target)
+unsigned gw_gate_denied_with(struct gw_http_text target)
 {
 	const char *query = memchr(target.p, '?', target.n);
 	size_t n = query ? target.n - (size_t)(query + 1 - target.p) : 0;
@@ -43,7 +44,7 @@ static unsigned denied_with(struct gw_http_text target)
 
 static void admit(struct gw_gate_client *c, const struct gw_http_head *h)
 {
-	unsigned deny = denied_with(h->target);
+	unsigned deny = gw_gate_denied_with(h->target);
 	struct gw_admit_action no;
 	struct gw_admit_span span;
 	struct gw_admit_view view;
@@ -61,7 +62,7 @@ static void admit(struct gw_gate_client *c, const struct gw_http_head *h)
 	span.end = view.high;
 	gw_wr_print(&c->g->text, "HTTP/1.1 200 OK\r\n");
 	gw_policy_headers(&c->g->text, &span, view.newest);
-	ok(c, "text/plain", "", 0);
+	gw_gate_own_ok(c, "text/plain", "", 0);
 }
 
 static void metrics(struct gw_gate_client *c)
@@ -71,11 +72,14 @@ static void metrics(struct gw_gate_client *c)
 
 	gw_wr_init(&body, GW_METRICS_TEXT_MAX);
 	gw_scrape_begin(&s);
-	gw_gate_metrics(c->g, &s, NULL);
+	if (c->g->endpoint)
+		gw_endpoint_metrics(c->g, &s);
+	else
+		gw_gate_metrics(c->g, &s, NULL);
 	gw_scrape_end(&s, &body);
 	c->g->text.err = body.err;
 	gw_wr_print(&c->g->text, "HTTP/1.1 200 OK\r\n");
-	ok(c, GW_METRICS_TYPE, (const char *)body.p, body.n);
+	gw_gate_own_ok(c, GW_METRICS_TYPE, (const char *)body.p, body.n);
 	gw_wr_free(&body);
 }
 
@@ -94,7 +98,7 @@ void gw_gate_own(struct gw_gate_client *c, const struct gw_http_head *head)
 		break;
 	default:
 		gw_wr_print(&c->g->text, "HTTP/1.1 200 OK\r\n");
-		ok(c, "text/plain", "alive\n", 6);
+		gw_gate_own_ok(c, "text/plain", "alive\n", 6);
 		break;
 	}
 }

@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "daemon/proxy/gate_inside.h"
+#include "daemon/proxy/endpoint_inside.h"
 
 /* What is sent at once: head, chunk size, content, end. */
 struct pieces {
@@ -60,6 +60,9 @@ static void start_stamp(struct gw_gate_client *c, const struct gw_http_head *h)
 	if (c->route == GW_ROUTE_VERSIONED && h->body != GW_BODY_NONE)
 		gw_stamp_init(&c->stamp, type ? type->value.p : "", type ? type->value.n : 0, length,
 			      gw_http_find(h, "content-encoding") != NULL);
+	c->has_events = c->stamp.kind == GW_STAMP_EVENTS;
+	if (c->pooled) /* The island's gate has stamped it. */
+		c->stamp.kind = GW_STAMP_NONE;
 }
 
 static void write_policy(struct gw_gate_client *c, struct gw_wr *w)
@@ -115,6 +118,8 @@ static void write_head(struct gw_gate_client *c, const struct gw_http_head *h)
 	}
 	if (c->slot != GW_GATE_NO_SLOT)
 		write_policy(c, w);
+	if (c->pooled)
+		gw_wr_print(w, "Policy-Island: %s\r\n", gw_link_of(c->pooled->routed.target)->island);
 	write_framing(c, h, w);
 	line(w, "\r\n");
 }
@@ -222,6 +227,10 @@ void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 		}
 		p += used;
 		n -= used;
+		if (h->status == 404 && (c->route == GW_ROUTE_ABORT_SGLANG || c->route == GW_ROUTE_ABORT_VLLM)) {
+			gw_gate_abort_instead(c);
+			return;
+		}
 		if (h->status >= 200) /* interim ones were for us */
 			begin(e, h);
 	}

@@ -3,7 +3,8 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "daemon/proxy/gate_inside.h"
+#include "base/utf8.h"
+#include "daemon/proxy/endpoint_inside.h"
 
 #define ACCEPT "policy-version-accept"
 
@@ -47,18 +48,30 @@ static void put(struct gw_wr *w, struct gw_http_text t)
 	gw_wr_bytes(w, t.p, t.n);
 }
 
+static int is_abort(const struct gw_gate_client *c)
+{
+	return c->route == GW_ROUTE_ABORT_SGLANG || c->route == GW_ROUTE_ABORT_VLLM;
+}
+
+/* Whether the body is sent on only when it is whole. */
+static int is_held(const struct gw_gate_client *c)
+{
+	return c->route == GW_ROUTE_VERSIONED || is_abort(c) || c->g->endpoint;
+}
+
 /* Whether the engine gets that field as it stands. */
 static int passes(const struct gw_gate_client *c, const struct gw_http_head *h, const struct gw_http_field *f)
 {
-	if (gw_http_is(f->name, "expect") || gw_http_is(f->name, ACCEPT) || gw_http_is_hop(h, f))
+	if (gw_http_is(f->name, "expect") || gw_http_is_hop(h, f))
+		return 0;
+	/* The pool leaves the constraint to the gate, and keeps its own token from the islands. */
+	if (c->g->endpoint ? c->g->cfg.token.is_set && gw_http_is(f->name, "authorization") : gw_http_is(f->name, ACCEPT))
 		return 0;
 	/* What is edited changes its length, and stamps need to read the reply. */
-	return c->route != GW_ROUTE_VERSIONED ||
-	       (!gw_http_is(f->name, "content-length") && !gw_http_is(f->name, "accept-encoding"));
+	return !is_held(c) || (!gw_http_is(f->name, "content-length") && !gw_http_is(f->name, "accept-encoding"));
 }
 
-/* The engine's head but for its end, to c->request. */
-static int write_head(struct gw_gate_client *c, const struct gw_http_head *h)
+int gw_gate_request_head(struct gw_gate_client *c, const struct gw_http_head *h)
 {
 	struct gw_wr *w = &c->g->text;
 	int err;
@@ -79,12 +92,20 @@ static int write_head(struct gw_gate_client *c, const struct gw_http_head *h)
 	}
 	if (!gw_http_find(h, "host"))
 		gw_wr_bytes(w, "Host: localhost\r\n", 17); /* HTTP/1.0 need not say */
-	if (c->route != GW_ROUTE_VERSIONED && h->body == GW_BODY_CHUNKED)
+	if (!is_held(c) && h->body == GW_BODY_CHUNKED)
 		gw_wr_bytes(w, "Transfer-Encoding: chunked\r\n", 28);
-	if (c->route != GW_ROUTE_VERSIONED)
+	if (!is_held(c))
 		gw_wr_bytes(w, "\r\n", 2);
 	err = w->err ? 0 : gw_gate_bytes_add(&c->request, w->p, w->n);
 	return err ? err : gw_gate_text_done(c->g);
+}
+
+int gw_gate_request_append(struct gw_gate_client *c)
+{
+	char line[48];
+	int err = gw_gate_bytes_add(&c->request, line, (size_t)snprintf(line, sizeof line, "Content-Length: %zu\r\n\r\n", c->held.n));
+
+	return err ? err : gw_gate_bytes_add(&c->request, c->held.p, c->held.n);
 }
 
 /* What the header asks of the version; the body's words may replace it. */
@@ -103,6 +124,26 @@ static int accepted(struct gw_gate_client *c, const struct gw_http_head *h, stru
 	return found ? gw_want_header(&c->want, found->value.p, found->value.n, why) : 0;
 }
 
+static enum gw_route route_of(const struct gw_gate_client *c, const struct gw_http_head *h)
+{
+	enum gw_route route = gw_route_find(c->g->cfg.kind, h->method, h->target);
+
+	if (route == GW_ROUTE_FOR_POOL)
+		return c->is_of_pool ? GW_ROUTE_PASSED : GW_ROUTE_BLOCKED;
+	return route == GW_ROUTE_PASSED && c->g->drained && gw_route_is_probe(h->target) ? GW_ROUTE_READYZ : route;
+}
+
+/* vLLM also takes a request's id from this header. */
+static void note_id(struct gw_gate_client *c, const struct gw_http_head *h)
+{
+	const struct gw_http_field *f = gw_http_find(h, "x-request-id");
+
+	c->abort_form = gw_abort_form_of(h->target);
+	c->request_id[0] = 0;
+	if (f && f->value.n < sizeof c->request_id && gw_utf8_printable(f->value.p, f->value.n))
+		(void)snprintf(c->request_id, sizeof c->request_id, "%.*s", (int)f->value.n, f->value.p);
+}
+
 static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
 {
 	struct gw_diag why = {""};
@@ -110,25 +151,28 @@ static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
 	gw_gate_count(&c->g->requests, 1);
 	c->old = !h->minor;
 	c->only_head = (uint8_t)gw_http_is(h->method, "HEAD");
-	c->close = !h->keep_alive;
+	c->close = !h->keep_alive || c->is_of_pool;
 	c->expects = h->expect_continue;
-	c->begun = 0;
+	c->begun = c->has_left = 0;
 	gw_http_body_init(&c->body, h);
-	c->route = gw_route_find(c->g->cfg.kind, h->method, h->target);
-	if (c->route == GW_ROUTE_PASSED && c->g->drained && gw_route_is_probe(h->target))
-		c->route = GW_ROUTE_READYZ;
+	c->route = c->g->endpoint ? GW_ROUTE_PASSED : route_of(c, h);
+	note_id(c, h);
 	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
 		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
+	else if (!c->is_of_pool && !gw_gate_token_admits(&c->g->cfg.token, h))
+		gw_gate_request_fail(c, GW_ANSWER_TOKEN, NULL);
 	else if (c->route == GW_ROUTE_BLOCKED)
 		gw_gate_request_fail(c, GW_ANSWER_BLOCKED, NULL);
 	else if (accepted(c, h, &why))
 		gw_gate_request_fail(c, GW_ANSWER_WORDS, why.text);
-	else if (c->route != GW_ROUTE_VERSIONED && c->route != GW_ROUTE_PASSED)
+	else if (c->g->endpoint)
+		gw_endpoint_begin(c, h);
+	else if (!is_held(c) && c->route != GW_ROUTE_PASSED)
 		gw_gate_own(c, h);
-	else if (write_head(c, h))
+	else if (gw_gate_request_head(c, h))
 		gw_gate_client_gone(c);
-	else if (c->route == GW_ROUTE_VERSIONED)
+	else if (is_held(c))
 		gw_gate_versioned_begin(c, h);
 	else
 		c->stage = GW_GATE_PASS;
@@ -205,7 +249,7 @@ void gw_gate_request_push(struct gw_gate_client *c)
 		gw_gate_client_put(c, &v, 1);
 	c->expects = 0;
 	if (c->stage == GW_GATE_HOLD && c->body.done) {
-		gw_gate_versioned_ask(c);
+		(c->g->endpoint ? gw_endpoint_ask : is_abort(c) ? gw_gate_abort_ask : gw_gate_versioned_ask)(c);
 	} else if (c->stage == GW_GATE_PASS) {
 		c->stage = c->body.done ? GW_GATE_BUSY : GW_GATE_PASS;
 		gw_gate_under_way(c, 1);
@@ -222,6 +266,8 @@ void gw_gate_request_sent(struct gw_gate_client *c)
 
 void gw_gate_request_free(struct gw_gate_client *c)
 {
+	c->can_abort = 0;
+	gw_endpoint_end(c);
 	gw_gate_rules_end(c);
 	gw_gate_adapter_end(c);
 	gw_wr_free(&c->held);

@@ -22,7 +22,7 @@ static void on_post(struct gw_post *post)
 	pthread_mutex_lock(&g->lock);
 	g->posted = 0;
 	pthread_mutex_unlock(&g->lock);
-	g->asked = 1;
+	g->asked = g->state_may_differ = 1;
 	gw_gate_control_look(g);
 	gw_gate_settle(g);
 }
@@ -34,7 +34,7 @@ void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
 	now.now_ns = gw_clock_mono_ns();
 	pthread_mutex_lock(&g->lock);
 	step(g, &now);
-	if ((g->said.n || ev->kind != GW_AE_NEWEST) && !g->posted) {
+	if (!g->posted) {
 		g->posted = 1;
 		gw_loop_post(g->loop, &g->post);
 	}

@@ -35,6 +35,7 @@ void gw_gate_versioned_refused(struct gw_gate_client *c, const struct gw_admit_a
 	struct gw_admit_view view;
 
 	gw_gate_view(c->g, &view);
+	c->is_refused = no->refusal != GW_REFUSE_FULL;
 	c->close |= c->g->drained != 0; /* a balancer of connections sends the next one elsewhere */
 	gw_gate_request_log(c, gw_denial_text(no->refusal, view.down));
 	gw_refusal_write(&c->g->text, no, &view, c->g->cfg.unmet_status, 0, c->close);
@@ -58,6 +59,9 @@ void gw_gate_versioned_ask(struct gw_gate_client *c)
 	}
 	if (gw_gate_adapter_take(c))
 		return;
+	gw_gate_abort_note(c);
+	if (c->is_of_pool)
+		c->want.wait_ns = 0; /* It waits at the pool, where any island may take it. */
 	c->stage = GW_GATE_BUSY;
 	c->deadline_ns = GW_GATE_NEVER; /* the machine's */
 	if (gw_gate_rules_ask(c)) {
@@ -101,16 +105,8 @@ void gw_gate_versioned_ended(struct gw_gate_client *c)
 	}
 	gw_gate_request_log(c, "the request's weight version was replaced before the response was complete");
 	if (c->stamp.kind == GW_STAMP_EVENTS) {
-		struct gw_wr *w = &c->g->text;
-		char size[24];
-		struct iovec v[3];
-
-		gw_ended_event(w, &span);
-		v[0] = (struct iovec){size, c->chunked ? (size_t)snprintf(size, sizeof size, "%zx\r\n", w->n) : 0};
-		v[1] = (struct iovec){w->p, w->n};
-		v[2] = (struct iovec){(void *)(uintptr_t)"\r\n", c->chunked ? 2 : 0};
-		gw_gate_client_put(c, v, 3);
-		(void)gw_gate_text_done(c->g);
+		gw_ended_event(&c->g->text, &span);
+		gw_gate_client_event(c);
 	}
 	if (c->engine)
 		gw_gate_engine_release(c->engine, 0);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "io/os/fs_os.h"
 
 #define NO_ENGINE UINT32_MAX
 
@@ -210,10 +211,12 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 		.unmet_status = (unsigned)cfg->gate_unmet_status,
 		.admit = {(uint32_t)cfg->gate_requests, (uint32_t)cfg->gate_waiting, cfg->gate_wait, cfg->gate_wait_max, cfg->gate_drain,
 			  !strcmp(cfg->gate_stale, "refuse")},
+		.policy = cfg->serve_policy,
 		.ready = on_ready,
 		.wake = on_wake,
 		.ctx = o,
 	};
+	int err = gw_gate_token_read(&c.token, gw_fs_os(), cfg->gate_token_file, why);
 
 	o->engine = NO_ENGINE;
 	o->down = -1;
@@ -222,7 +225,7 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 	(void)snprintf(o->address, sizeof o->address, "%s", engine);
 	pthread_mutex_init(&o->lock, NULL);
 	(void)gw_engine_kind_of(cfg->gate_kind, &c.kind); /* was checked */
-	return gw_gate_new(&o->gate, &c, why);
+	return err ? gw_diag_wrap(why, err, "gate.token_file") : gw_gate_new(&o->gate, &c, why);
 }
 
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,

@@ -24,7 +24,7 @@ tests_unit_proxy_SOURCES = tests/unit/layers/daemon/proxy.c tests/unit/layers/da
 	tests/unit/layers/daemon/proxy_noise.c tests/unit/layers/daemon/proxy_versioned.c \
 	tests/unit/layers/daemon/proxy_world.c tests/unit/layers/daemon/proxy_world.h tests/unit/support/unit.h
 tests_unit_proxy_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_proxy_LDADD = libgw_daemon.la libgw_gate.la libgw_os.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+tests_unit_proxy_LDADD = $(DAEMON_LIBS) $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/tunnels
 tests_unit_tunnels_SOURCES = tests/unit/layers/daemon/tunnels.c

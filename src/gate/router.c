@@ -1,0 +1,456 @@
+#include "gate/router.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+
+#define GROUP_NS (60 * 1000000000ull)	  /* how long a group is remembered after its last request, */
+#define SESSION_NS (3600 * 1000000000ull) /* and a session */
+
+enum { PLACES = 1 << 16, WAYS = 4 };
+
+/* Where the last request of a session or a group went. */
+struct place {
+	uint64_t key, serial, until_ns;
+};
+
+struct gw_router {
+	struct gw_router_config cfg;
+	struct gw_target **targets; /* sorted by island */
+	uint32_t target_n, freed_n;
+	uint64_t serials, turns;
+	struct gw_routed_list undecided, queued, waiting;
+	uint32_t in_flight;
+	uint64_t deadline_ns;
+	int paused, has_floor;
+	uint8_t floor_run[16];
+	uint64_t floor;
+	struct place places[PLACES];
+};
+
+/* --- lists --- */
+
+static void append(struct gw_routed_list *l, struct gw_routed *q)
+{
+	q->list = l;
+	q->next = NULL;
+	q->before = l->last;
+	*(l->last ? &l->last->next : &l->first) = q;
+	l->last = q;
+	l->n++;
+}
+
+static void unlink_request(struct gw_routed *q)
+{
+	struct gw_routed_list *l = q->list;
+
+	if (!l)
+		return;
+	*(q->before ? &q->before->next : &l->first) = q->next;
+	*(q->next ? &q->next->before : &l->last) = q->before;
+	l->n--;
+	q->list = NULL;
+}
+
+/* Moves all of a list to the front of the undecided requests, since they came earlier. */
+static void reopen(struct gw_router *r, struct gw_routed_list *l)
+{
+	struct gw_routed_list *to = &r->undecided;
+
+	if (!l->n)
+		return;
+	for (struct gw_routed *q = l->first; q; q = q->next)
+		q->list = to;
+	l->last->next = to->first;
+	*(to->first ? &to->first->before : &to->last) = l->last;
+	to->first = l->first;
+	to->n += l->n;
+	*l = (struct gw_routed_list){0};
+}
+
+static void reopen_all(struct gw_router *r)
+{
+	reopen(r, &r->waiting);
+	reopen(r, &r->queued);
+	r->deadline_ns = UINT64_MAX;
+}
+
+/* --- judging --- */
+
+static int is_same(const uint8_t a[16], const uint8_t b[16])
+{
+	return !memcmp(a, b, 16);
+}
+
+/* A target whose newest run is another than the floor's has moved on, so the floor does not concern it. */
+static int is_behind(const struct gw_router *r, const struct gw_target *t)
+{
+	if (!r->has_floor)
+		return 0;
+	return is_same(t->rules.run, r->floor_run) ? t->rules.served < r->floor
+						   : t->rules.any_newest && is_same(t->rules.newest_run, r->floor_run);
+}
+
+static int refuses(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q,
+		   struct gw_admit_action *no)
+{
+	if (!(q->kinds >> t->kind & 1)) {
+		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
+		return 1;
+	}
+	if (gw_admit_rules_judge(&t->rules, &q->want, no))
+		return 1;
+	if (q->is_light || q->want.run_digits || q->want.max != GW_WANT_ANY || !is_behind(r, t))
+		return 0;
+	no->refusal = GW_REFUSE_DOWN;
+	return 1;
+}
+
+static int is_avoided(const struct gw_routed *q, const struct gw_target *t)
+{
+	for (uint32_t i = 0; i < q->avoided_n; i++)
+		if (q->avoided[i] == t->serial)
+			return 1;
+	return 0;
+}
+
+static int has_room(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q)
+{
+	return q->is_light || t->outstanding < r->cfg.target_requests;
+}
+
+/* A version that may still come somewhere decides, and a target that serves nothing says least. */
+static int weight_of(enum gw_denial refusal)
+{
+	return refusal == GW_REFUSE_NOT_YET ? 2 : refusal == GW_REFUSE_NEVER;
+}
+
+struct survey {
+	struct gw_target *idlest; /* of those that accept the request */
+	struct gw_target *own;	  /* the one with that serial, if it accepts the request */
+	int any_avoided;
+};
+
+/* Equally busy targets take turns. */
+static void survey(const struct gw_router *r, const struct gw_routed *q, uint64_t serial, struct survey *s,
+		   struct gw_decision *d)
+{
+	*s = (struct survey){0};
+	d->by = NULL;
+	d->refusal = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN, .target = GW_WANT_ANY};
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		struct gw_target *t = r->targets[i];
+		const struct gw_target *best = s->idlest;
+		const int is_idler = !best || t->outstanding < best->outstanding ||
+				     (t->outstanding == best->outstanding && t->last_used < best->last_used);
+		struct gw_admit_action no;
+
+		if (!is_idler && t->serial != serial)
+			continue;
+		if (refuses(r, t, q, &no)) {
+			if (weight_of(no.refusal) > weight_of(d->refusal.refusal)) {
+				d->refusal = no;
+				d->by = t;
+			}
+		} else if (is_avoided(q, t)) {
+			s->any_avoided = 1;
+		} else {
+			s->idlest = is_idler ? t : s->idlest;
+			s->own = t->serial == serial ? t : s->own;
+		}
+	}
+}
+
+/* --- deciding --- */
+
+/* Returns the key's place, or else the one of its set that would be forgotten first, emptied. */
+static struct place *place_of(struct gw_router *r, const struct gw_routed *q, uint64_t now_ns)
+{
+	struct place *set = &r->places[q->key % (PLACES / WAYS) * WAYS], *p = set;
+
+	if (q->affinity == GW_AFFINITY_NONE)
+		return NULL;
+	for (unsigned i = 0; i < WAYS; i++) {
+		if (set[i].key == q->key && set[i].until_ns > now_ns)
+			return &set[i];
+		p = set[i].until_ns < p->until_ns ? &set[i] : p;
+	}
+	*p = (struct place){.key = q->key};
+	return p;
+}
+
+static struct gw_target *choose(const struct gw_router *r, const struct gw_routed *q, const struct survey *s)
+{
+	if (!s->own || !has_room(r, s->own, q))
+		return s->idlest;
+	return q->affinity == GW_AFFINITY_SESSION ||
+			       s->own->outstanding < s->idlest->outstanding + GW_ROUTER_GROUP_SLACK
+		       ? s->own
+		       : s->idlest;
+}
+
+static void send_to(struct gw_router *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
+{
+	q->target = t;
+	q->tries++;
+	t->outstanding++;
+	t->last_used = ++r->turns;
+	r->in_flight++;
+	if (!p)
+		return;
+	p->serial = t->serial;
+	p->until_ns = now_ns + (q->affinity == GW_AFFINITY_SESSION ? SESSION_NS : GROUP_NS);
+}
+
+static uint64_t patience_of(const struct gw_router *r, const struct gw_routed *q, enum gw_denial refusal)
+{
+	if (refusal == GW_REFUSE_NEVER)
+		return 0;
+	if (q->want.wait_ns != GW_WANT_ANY)
+		return gw_min_u64(q->want.wait_ns, r->cfg.wait_max_ns);
+	return refusal == GW_REFUSE_NOT_YET ? r->cfg.version_wait_ns : r->cfg.island_wait_ns;
+}
+
+/* Returns 0 if the request has to stay. */
+static int decide(struct gw_router *r, struct gw_routed *q, uint64_t now_ns, struct gw_decision *d)
+{
+	struct place *p = place_of(r, q, now_ns);
+	const int is_held = r->paused && !q->is_light;
+	struct survey s;
+	uint64_t until_ns;
+
+	d->request = q;
+	d->kind = GW_DECIDE_GIVE_UP;
+	survey(r, q, p ? p->serial : 0, &s, d);
+	if (q->tries >= GW_ROUTER_TRIES_MAX || q->avoided_n == GW_ROUTER_AVOIDED_MAX || (!s.idlest && s.any_avoided))
+		return 1;
+	if (is_held || (s.idlest && !has_room(r, s.idlest, q))) {
+		q->waits_since_ns = 0;
+		append(&r->queued, q);
+		return 0;
+	}
+	if (s.idlest) {
+		d->kind = GW_DECIDE_SEND;
+		send_to(r, q, choose(r, q, &s), p, now_ns);
+		return 1;
+	}
+	if (!q->waits_since_ns)
+		q->waits_since_ns = gw_max_u64(now_ns, 1);
+	until_ns = q->waits_since_ns + patience_of(r, q, d->refusal.refusal);
+	d->kind = GW_DECIDE_REFUSE;
+	if (until_ns <= gw_max_u64(now_ns, 1))
+		return 1;
+	r->deadline_ns = gw_min_u64(r->deadline_ns, until_ns);
+	append(&r->waiting, q);
+	return 0;
+}
+
+/* Finds the oldest queued request that fits where another has just ended. That is usually the first, so a long queue is
+ * not gone through for each reply. */
+static struct gw_routed *next_for_freed_room(struct gw_router *r)
+{
+	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
+		struct gw_target *t = r->targets[i];
+		const int is_open = t->has_freed_room && !r->paused && t->outstanding < r->cfg.target_requests;
+		struct gw_admit_action no;
+
+		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
+			if (!refuses(r, t, q, &no) && !is_avoided(q, t))
+				return q;
+		r->freed_n -= (uint32_t)t->has_freed_room;
+		t->has_freed_room = 0;
+	}
+	return NULL;
+}
+
+int gw_router_next(struct gw_router *r, uint64_t now_ns, struct gw_decision *out)
+{
+	struct gw_routed *q;
+
+	if (now_ns >= r->deadline_ns) {
+		reopen(r, &r->waiting);
+		r->deadline_ns = UINT64_MAX;
+	}
+	while ((q = next_for_freed_room(r)) || (q = r->undecided.first)) {
+		unlink_request(q);
+		if (decide(r, q, now_ns, out))
+			return 1;
+	}
+	return 0;
+}
+
+uint64_t gw_router_deadline(const struct gw_router *r)
+{
+	return r->waiting.n ? r->deadline_ns : UINT64_MAX;
+}
+
+int gw_router_would(const struct gw_router *r, const struct gw_want *want, struct gw_decision *out)
+{
+	const struct gw_routed q = {.want = *want, .kinds = ~0u};
+	struct survey s;
+
+	*out = (struct gw_decision){.kind = GW_DECIDE_REFUSE};
+	survey(r, &q, 0, &s, out);
+	if (s.idlest)
+		out->by = s.idlest;
+	return !s.idlest;
+}
+
+/* --- requests --- */
+
+void gw_router_ask(struct gw_router *r, struct gw_routed *q)
+{
+	append(&r->undecided, q);
+}
+
+void gw_router_end(struct gw_router *r, struct gw_routed *q)
+{
+	struct gw_target *t = q->target;
+
+	unlink_request(q);
+	if (!t)
+		return;
+	q->target = NULL;
+	t->outstanding--;
+	r->in_flight--;
+	if (r->queued.n && !t->has_freed_room) {
+		t->has_freed_room = 1;
+		r->freed_n++;
+	}
+}
+
+void gw_router_returned(struct gw_router *r, struct gw_routed *q, int avoid)
+{
+	assert(q->target);
+	if (avoid)
+		q->avoided[q->avoided_n++] = q->target->serial;
+	gw_router_end(r, q);
+	append(&r->undecided, q);
+}
+
+void gw_router_pause(struct gw_router *r, int paused)
+{
+	r->paused = paused;
+	reopen_all(r);
+}
+
+void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t version)
+{
+	if (r->has_floor && is_same(run, r->floor_run) && version <= r->floor)
+		return;
+	r->has_floor = 1;
+	memcpy(r->floor_run, run, sizeof r->floor_run);
+	r->floor = version;
+	reopen_all(r);
+}
+
+/* --- targets --- */
+
+int gw_router_add(struct gw_router *r, struct gw_target *t)
+{
+	struct gw_target **grown = realloc((void *)r->targets, (r->target_n + 1) * sizeof(struct gw_target *));
+	uint32_t at = r->target_n;
+
+	if (!grown)
+		return GW_ENOMEM;
+	r->targets = grown;
+	for (; at && grown[at - 1]->island > t->island; at--)
+		grown[at] = grown[at - 1];
+	grown[at] = t;
+	r->target_n++;
+	*t = (struct gw_target){.island = t->island, .kind = t->kind, .serial = ++r->serials};
+	return 0;
+}
+
+void gw_router_update(struct gw_router *r, struct gw_target *t, const struct gw_admit_rules *rules)
+{
+	if (gw_admit_rules_same(&t->rules, rules))
+		return;
+	t->rules = *rules;
+	reopen_all(r);
+}
+
+void gw_router_remove(struct gw_router *r, struct gw_target *t)
+{
+	uint32_t kept = 0;
+
+	assert(!t->outstanding);
+	for (uint32_t i = 0; i < r->target_n; i++)
+		if (r->targets[i] != t)
+			r->targets[kept++] = r->targets[i];
+	r->target_n = kept;
+	r->freed_n -= (uint32_t)t->has_freed_room;
+	reopen_all(r);
+}
+
+struct gw_target *gw_router_target(const struct gw_router *r, uint32_t i)
+{
+	return i < r->target_n ? r->targets[i] : NULL;
+}
+
+/* --- looking --- */
+
+const struct gw_target *gw_router_oldest(const struct gw_router *r)
+{
+	const struct gw_target *oldest = NULL;
+
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (t->rules.takes_requests && !is_behind(r, t) && (!oldest || t->rules.served < oldest->rules.served))
+			oldest = t;
+	}
+	return oldest;
+}
+
+void gw_router_counts(const struct gw_router *r, struct gw_router_counts *out)
+{
+	*out = (struct gw_router_counts){r->undecided.n + r->queued.n + r->waiting.n, r->in_flight, r->paused};
+}
+
+void gw_router_islands(const struct gw_router *r, const uint8_t run[16], uint64_t version,
+		       struct gw_router_islands *out)
+{
+	struct gw_router_islands one = {0};
+
+	*out = one;
+	for (uint32_t i = 0; i < r->target_n; i++) {
+		const struct gw_target *t = r->targets[i];
+
+		if (t->rules.takes_requests) {
+			one.in_service = 1;
+			one.ready |= !is_behind(r, t);
+			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;
+		}
+		if (i + 1 < r->target_n && r->targets[i + 1]->island == t->island)
+			continue;
+		out->all++;
+		out->in_service += one.in_service;
+		out->ready += one.ready;
+		out->serving += one.serving;
+		one = (struct gw_router_islands){0};
+	}
+}
+
+/* --- life --- */
+
+int gw_router_new(struct gw_router **out, const struct gw_router_config *cfg)
+{
+	struct gw_router *r = calloc(1, sizeof *r);
+
+	if (!r)
+		return GW_ENOMEM;
+	r->cfg = *cfg;
+	r->deadline_ns = UINT64_MAX;
+	*out = r;
+	return 0;
+}
+
+void gw_router_free(struct gw_router *r)
+{
+	if (r)
+		free((void *)r->targets);
+	free(r);
+}
