@@ -28,6 +28,7 @@ EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/co
 	contrib/container/README contrib/container/island.yaml contrib/debian contrib/gate/README \
 	contrib/gate/envoy.yaml contrib/gate/haproxy.cfg contrib/gate/nginx.conf contrib/monitoring/README \
 	contrib/monitoring/alerts.yml contrib/monitoring/alerts_test.yml contrib/monitoring/dashboard.json \
+	contrib/monitoring/autoscaler.yaml \
 	contrib/monitoring/prometheus.yml contrib/monitoring/targets.yml contrib/python/README \
 	contrib/python/example.py contrib/python/godwit/__init__.py contrib/python/godwit/errors.py \
 	contrib/python/godwit/hub.py \

@@ -144,6 +144,16 @@ groups:
             Take a trace_id from a request_failed line in the daemon's log and look it up in the engine's log. Run
             godwit drain before you restart the engine.
 
+      - alert: GodwitPoolWithoutIslands
+        expr: godwit_pool_ready_islands == 0 and godwit_pool_waiting > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests wait at the pool on {{ $labels.instance }}, and no island of {{ $labels.policy }} is ready."
+          remedy: >-
+            Run godwit health. If islands serve but are not connected to the pool, check that either they can reach its
+            bulk port or it can reach theirs.
+
       - alert: GodwitDiskFilling
         expr: godwit_disk_available_bytes / godwit_disk_size_bytes < 0.1
         for: 10m

@@ -144,6 +144,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'godwit_pool_ready_islands{region="ill"}', values: 0x30}
+      - {series: 'godwit_pool_waiting{region="ill"}', values: 8x30}
+      - {series: 'godwit_pool_ready_islands{region="busy"}', values: 1x30}
+      - {series: 'godwit_pool_waiting{region="busy"}', values: 8x30}
+      - {series: 'godwit_pool_ready_islands{region="idle"}', values: 0x30}
+      - {series: 'godwit_pool_waiting{region="idle"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (region) (max_over_time(ALERTS{alertname="GodwitPoolWithoutIslands", alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples: [{labels: '{region="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'godwit_disk_available_bytes{region="ill"}', values: 9x30}
       - {series: 'godwit_disk_available_bytes{region="well"}', values: 11x30}
       - {series: 'godwit_disk_size_bytes{region="ill"}', values: 100x30}

@@ -72,6 +72,8 @@ def dashboard(m: Monitored, p: Prometheus) -> None:
     for title, value in {"Newest version": 1, "Hosts on the newest version": 1, "Daemons down": 0}.items():
         m.lab.wait(f"{title} is {value}", 60, lambda: p.values(panels[title][0]) == [value])
     print(f"{len(expressions)} expressions of the dashboard have data")
+    query, = re.findall(r"query: (.*)", (HERE / "autoscaler.yaml").read_text().replace("my-model", POLICY))
+    m.lab.wait("the autoscaler's query gives one value", 60, lambda: p.values(query) == [0])
 
 
 def alerts(m: Monitored, p: Prometheus) -> None:

@@ -97,6 +97,8 @@ class Story(Monitored):
             f"godwit_published_bytes_total{{{P}}}": sum(p["object_bytes"] for p in self.published),
             f"godwit_patch_bytes{{{P}}}": last["object_bytes"],
             f"godwit_patch_changed_ratio{{{P}}}": near(65 / (512 * 1024 + 1), 1e-9),  # as tests/gate/versions.py writes them
+            **{f"godwit_pool_{k}{{{P}}}": v for k, v in dict(  # under load in pool_elastic.py
+                islands=1, ready_islands=1, waiting=0, in_flight=0, requests_total=1, retries_total=0, lost_total=0).items()},
             **self.of_member(self.trainer),
         }
 
@@ -170,6 +172,7 @@ class Story(Monitored):
         broken.mkdir()
         (broken / "model.safetensors").write_bytes(struct.pack("<Q", 99))
         self.lab.tools.refused(1, "broken", "seed", "publish", str(broken), "--run", str(self.trainer.sockets))
+        assert ask(self.pool, path="/livez", method="GET").status == 200
         self.agree(self.trainer, self.of_trainer)
         self.agree(self.host, self.of_island)
 

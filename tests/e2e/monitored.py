@@ -1,4 +1,4 @@
-"""A mesh whose hosts have monitoring ports: a trainer host, and islands with the fake engine behind a gate."""
+"""A mesh whose hosts have monitoring ports: a trainer host with a pool, and islands with the fake engine behind a gate."""
 from __future__ import annotations
 
 import http.client
@@ -62,6 +62,8 @@ class Monitored:
         self.engines: dict[Host, Engine] = {}
         self.trainer = lab.add_host("trainer", lab.regions[0], publishes=lab.policies)
         self.trainer.set("publish", head_renew="1s", **publish)
+        self.pool = free_port()
+        self.trainer.set("pool", listen=f"127.0.0.1:{self.pool}", policy=POLICY)
         self.islands = [lab.add_host(name, name.rsplit("-", 1)[0], f"rollout-{name[-1]}", POLICY) for name in islands]
         self.gates, self.https = ({h: free_port() for h in self.islands} for _ in range(2))
         for h in lab.hosts:

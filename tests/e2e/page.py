@@ -115,6 +115,7 @@ class Story(Monitored):
             self.publish()
         b.wait("h1", "Version 6 is served everywhere")
         b.wait("#timelines details:first-child summary", "v6" "4 of 4")
+        b.wait("#pools tbody", "trainer" "4 of 4" "0" "0")
         self.look("well", 4)
         self.when_well = self.documents(answered=5)
         v, size = self.when_well["ledger"]["versions"][0], self.published[6]["object_bytes"]
