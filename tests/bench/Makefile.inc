@@ -81,6 +81,9 @@ bench-gate: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate.py
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate_commit.py
 
+bench-pool: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
+
 # The daemon with pieces sealed once, for bench-swarm.
 noinst_PROGRAMS += tests/bench/sealed
 tests_bench_sealed_SOURCES = tests/bench/sealed.c $(src_daemon_godwitd_SOURCES)
@@ -126,7 +129,7 @@ SCRIPT_TESTS += tests/bench/check_codec.sh
 EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/carry.py tests/bench/codec.sh \
 	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
 	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
-	tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
+	tests/bench/pool.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
 CLEANFILES += tests/bench/codec.lines
 .PHONY: bench bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
-	bench-gate bench-gpu bench-gpu-traffic bench-project bench-publish bench-scan bench-swarm
+	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-swarm

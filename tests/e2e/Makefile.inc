@@ -5,8 +5,9 @@ tests_e2e_hostile_peer_SOURCES = tests/e2e/hostile_peer.c tests/unit/layers/wire
 tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
-check-upgrade: $(LAB_TOOLS)
+check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/upgrade.py
+	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/pool_elastic.py --with-older
 
 bench-run: all
 	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py
@@ -37,7 +38,8 @@ SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py test
 	tests/e2e/progress.py tests/e2e/put_projected.py
 SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
 SCRIPT_TESTS += tests/e2e/serve.py tests/e2e/up.py
-SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/spreading.py tests/e2e/whole_run.py
+SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
+	tests/e2e/spreading.py tests/e2e/whole_run.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \

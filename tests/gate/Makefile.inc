@@ -8,4 +8,4 @@ tests_gate_load_SOURCES = tests/gate/load.c tests/gate/reply.c tests/gate/reply.
 	tests/gate/usage.h
 
 EXTRA_DIST += tests/gate/README tests/gate/client.py tests/gate/load.py tests/gate/parts.py tests/gate/versions.py \
-	tests/gate/whole.py
+	tests/gate/pooled.py tests/gate/whole.py

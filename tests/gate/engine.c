@@ -66,6 +66,10 @@ static void command(struct engine *e, const char *line)
 
 	if (strncmp(line, "version ", 8) == 0)
 		e->version = strtoull(line + 8, NULL, 10);
+	else if (strncmp(line, "slots ", 6) == 0)
+		e->slots = strtoull(line + 6, NULL, 10);
+	else if (strncmp(line, "slower ", 7) == 0)
+		e->slower = strtoull(line + 7, NULL, 10);
 	else if (strcmp(line, "pause") == 0)
 		set_paused(e, 1);
 	else if (strcmp(line, "resume") == 0)
@@ -183,7 +187,7 @@ int main(int argc, char **argv)
 					      {"socket", 1, NULL, 's'}, {"checkpoint", 1, NULL, 'c'},
 					      {"address", 1, NULL, 'a'}, {"opaque", 1, NULL, 'o'},
 					      {NULL, 0, NULL, 0}};
-	static struct engine e = {.slots = CONNS_MAX, .label = "default"};
+	static struct engine e = {.slots = CONNS_MAX, .slower = 1, .label = "default"};
 	char *at = NULL, *socket = NULL, *checkpoint = NULL, *address = NULL, *opaque = NULL;
 	int c, go_on = 1;
 

@@ -23,6 +23,8 @@
  *
  *     version N           what is computed with from now on
  *     pause, resume
+ *     slots N             as --slots; only while nothing is queued
+ *     slower N            from now on all delays and tokens take N times as long
  *     route PATH STATUS   from now on this route answers so; 0: not at all, 1: noise, 200: as it should
  */
 #ifndef GW_TESTS_GATE_ENGINE_H
@@ -62,7 +64,7 @@ struct conn {
 struct engine {
 	int epoll, listener;
 	enum kind kind;
-	uint64_t slots, running, seq, version;
+	uint64_t slots, running, seq, version, slower;
 	char label[64]; /* what the engine says its version is */
 	int paused;
 	uint64_t paused_ns;

@@ -107,7 +107,7 @@ static void start(struct engine *e, struct conn *c)
 
 	j->stage = RUNNING;
 	e->running++;
-	j->due_ns = now_ns() + j->late_ms * 1000000;
+	j->due_ns = now_ns() + e->slower * j->late_ms * 1000000;
 	if (j->stream)
 		begin_stream(c);
 	(void)gw_heap_push(&e->due, j->due_ns, conn_key(c), NULL);
@@ -161,7 +161,7 @@ void job_step(struct engine *e, struct conn *c)
 	if (j->done == j->tokens) {
 		end(e, c, "length");
 	} else {
-		j->due_ns += 1000000000 / j->rate + (j->stall == j->done ? 1000000000 : 0);
+		j->due_ns += e->slower * 1000000000 / j->rate + (j->stall == j->done ? 1000000000 : 0);
 		(void)gw_heap_push(&e->due, j->due_ns, conn_key(c), NULL);
 	}
 	conn_flush(e, c);

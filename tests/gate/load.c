@@ -6,6 +6,11 @@
  *
  * Streams begin spread over a second, and are measured once all flow. An event's latency is from just before the engine sends
  * it. PIDs: of whatever lies between, for what it uses meanwhile.
+ *
+ * HOST:PORT may be a list with commas, over which the clients are spread evenly. Options come first:
+ *
+ *     -l MS   the engine takes so long before its first token
+ *     -r      round-robin: a client sends each request to the next address of the list
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -24,7 +29,7 @@
 #include "reply.h"
 #include "usage.h"
 
-enum { FLOWS_MAX = 4096, SAMPLES_MAX = 1 << 22, PIDS_MAX = 8 };
+enum { FLOWS_MAX = 4096, SAMPLES_MAX = 1 << 22, PIDS_MAX = 8, TARGETS_MAX = 8 };
 
 struct samples {
 	uint32_t *us10; /* tenths of a microsecond */
@@ -32,7 +37,8 @@ struct samples {
 };
 
 struct flow {
-	int fd, over;
+	int fds[TARGETS_MAX], over;
+	unsigned target; /* of the request under way */
 	struct reply reply;
 	char line[1024]; /* of an event */
 	size_t line_n;
@@ -40,10 +46,11 @@ struct flow {
 };
 
 static struct load {
-	int epoll, streams;
+	int epoll, streams, round_robin;
 	unsigned flow_n, begun, over;
 	struct flow flows[FLOWS_MAX];
-	struct addrinfo *to;
+	struct addrinfo *to[TARGETS_MAX];
+	unsigned target_n;
 	char request[1024];
 	uint64_t tokens, from_ns, until_ns; /* measured between these */
 	struct samples latency, first;
@@ -121,7 +128,9 @@ static void ask(struct flow *f)
 {
 	f->reply = (struct reply){.state = REPLY_HEAD};
 	f->asked_ns = now_ns();
-	if (send(f->fd, l.request, strlen(l.request), MSG_NOSIGNAL) < 0)
+	if (l.round_robin)
+		f->target = (f->target + 1) % l.target_n;
+	if (send(f->fds[f->target], l.request, strlen(l.request), MSG_NOSIGNAL) < 0)
 		l.failed++;
 }
 
@@ -131,7 +140,9 @@ static void end(struct flow *f, int failed)
 	l.lost += l.streams && f->events != l.tokens;
 	f->over = 1;
 	l.over++;
-	(void)close(f->fd);
+	for (unsigned i = 0; i < l.target_n; i++)
+		if (l.round_robin || i == f->target)
+			(void)close(f->fds[i]);
 }
 
 static void replied(struct flow *f)
@@ -156,7 +167,7 @@ static void replied(struct flow *f)
 static void readable(struct flow *f)
 {
 	static char p[65536];
-	ssize_t n = recv(f->fd, p, sizeof p, MSG_DONTWAIT);
+	ssize_t n = recv(f->fds[f->target], p, sizeof p, MSG_DONTWAIT);
 
 	if (n < 0 && errno == EAGAIN)
 		return;
@@ -171,18 +182,26 @@ static void readable(struct flow *f)
 
 /* --- the run --- */
 
-static void begin(struct flow *f)
+static int connect_to(const struct addrinfo *to, struct flow *f)
 {
 	struct epoll_event ev = {.events = EPOLLIN, .data.ptr = f};
-	int one = 1;
+	int fd = socket(to->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), one = 1;
 
-	f->fd = socket(l.to->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-	if (f->fd < 0 || connect(f->fd, l.to->ai_addr, l.to->ai_addrlen)) {
+	if (fd < 0 || connect(fd, to->ai_addr, to->ai_addrlen)) {
 		perror("load: connect");
 		exit(1);
 	}
-	(void)setsockopt(f->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-	(void)epoll_ctl(l.epoll, EPOLL_CTL_ADD, f->fd, &ev);
+	(void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+	(void)epoll_ctl(l.epoll, EPOLL_CTL_ADD, fd, &ev);
+	return fd;
+}
+
+static void begin(struct flow *f)
+{
+	f->target = (unsigned)(f - l.flows) % l.target_n;
+	for (unsigned i = 0; i < l.target_n; i++)
+		if (l.round_robin || i == f->target)
+			f->fds[i] = connect_to(l.to[i], f);
 	ask(f);
 }
 
@@ -250,35 +269,62 @@ static void tell(double seconds)
 	       (double)l.gap_ns / 1e6, (double)l.cpu_ns / 1e3 / events, l.kib);
 }
 
+static int resolve(char *list)
+{
+	const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM};
+	char *address;
+
+	while ((address = strsep(&list, ","))) {
+		char *port = strrchr(address, ':');
+
+		if (!port || l.target_n == TARGETS_MAX)
+			return -1;
+		*port++ = 0;
+		if (getaddrinfo(address, port, &hints, &l.to[l.target_n++]))
+			return -1;
+	}
+	return 0;
+}
+
 int main(int argc, char **argv)
 {
-	struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM};
-	int streams = argc > 5 && strcmp(argv[1], "streams") == 0, next = streams ? 6 : 5;
-	char body[256], *port = argc > next - 1 ? strrchr(argv[2], ':') : NULL;
-	uint64_t rate = streams ? strtoull(argv[4], NULL, 10) : 0;
+	const char *late_ms = "0";
+	char body[256], host[64];
+	int streams, next, option;
+	uint64_t rate;
 	double seconds;
 
-	if (!port || (!streams && strcmp(argv[1], "short") != 0)) {
+	while ((option = getopt(argc, argv, "l:r")) != -1 && option != '?') {
+		if (option == 'l')
+			late_ms = optarg;
+		l.round_robin |= option == 'r';
+	}
+	argc -= optind - 1;
+	argv += optind - 1;
+	streams = argc > 5 && strcmp(argv[1], "streams") == 0;
+	next = streams ? 6 : 5;
+	if (option == '?' || argc < next || (!streams && strcmp(argv[1], "short") != 0)) {
 		(void)fprintf(stderr, "load: see the head of tests/gate/load.c\n");
 		return 2;
 	}
-	*port++ = 0;
+	rate = streams ? strtoull(argv[4], NULL, 10) : 0;
+	(void)snprintf(host, sizeof host, "%.*s", (int)strcspn(argv[2], ","), argv[2]);
 	l.streams = streams;
 	l.flow_n = (unsigned)strtoul(argv[3], NULL, 10);
 	seconds = strtod(argv[next - 1], NULL);
 	while (next < argc && l.pid_n < PIDS_MAX)
 		l.pids[l.pid_n++] = (int)strtol(argv[next++], NULL, 10);
-	if (l.flow_n == 0 || l.flow_n > FLOWS_MAX || getaddrinfo(argv[2], port, &hints, &l.to))
+	if (l.flow_n == 0 || l.flow_n > FLOWS_MAX || resolve(argv[2]))
 		return 2;
 	l.tokens = streams ? (uint64_t)((double)rate * (seconds + 1.7)) : 16;
 	(void)snprintf(body, sizeof body,
-		       "{\"model\": \"fake\", \"prompt\": \"Once upon a time rate=%" PRIu64
+		       "{\"model\": \"fake\", \"prompt\": \"Once upon a time late=%.9s rate=%" PRIu64
 		       "\", \"max_tokens\":%" PRIu64 ", \"temperature\": 0.70%s}",
-		       rate, l.tokens, streams ? ", \"stream\": true" : "");
+		       late_ms, rate, l.tokens, streams ? ", \"stream\": true" : "");
 	(void)snprintf(l.request, sizeof l.request,
-		       "POST /v1/completions HTTP/1.1\r\nHost: %s:%s\r\nContent-Type: application/json\r\n"
+		       "POST /v1/completions HTTP/1.1\r\nHost: %s\r\nContent-Type: application/json\r\n"
 		       "Content-Length: %zu\r\n\r\n%s",
-		       argv[2], port, strlen(body), body);
+		       host, strlen(body), body);
 	(void)prctl(PR_SET_TIMERSLACK, 1);
 	l.epoll = epoll_create1(EPOLL_CLOEXEC);
 	run(seconds);

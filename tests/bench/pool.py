@@ -1,0 +1,109 @@
+#!/usr/bin/python3
+"""The pool beside requests sent straight to the gates of four islands, in turns. tests/bench/README explains the figures."""
+
+from __future__ import annotations
+
+import json
+import os
+import statistics
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "gate"))
+sys.dont_write_bytecode = True
+from parts import BUILD, run  # noqa: E402
+from pooled import Pooled, Traffic  # noqa: E402
+
+from mesh import Lab  # noqa: E402
+from procs import end_on_signals  # noqa: E402
+
+SECONDS, ROUNDS, CYCLES = os.environ.get("SECONDS", "2"), int(os.environ.get("ROUNDS", "3")), int(os.environ.get("CYCLES", "6"))
+ISLANDS, ENGINE_MS, SLOTS, UNLIMITED = 4, "50", 16, 16384
+Figures = dict[str, float]
+
+
+def result(figure: str, value: float, unit: str, **more: float) -> None:
+    print(f"RESULT pool.{figure} {value:.5g} {unit}", *(f"{k}={v:.5g}" for k, v in more.items()), flush=True)
+
+
+def load(*args: str) -> Figures:
+    done = run([str(BUILD / "tests/gate/load"), *args, SECONDS])
+    assert done.returncode == 0, done.stderr
+    figures: Figures = json.loads(done.stdout)
+    assert figures["events"] and not figures["failed"] and not figures["lost"], (args, figures)
+    return figures
+
+
+def medians(*ways: list[str]) -> list[Figures]:
+    rounds = [[load(*way) for way in ways] for _ in range(ROUNDS)]
+    return [{k: statistics.median(r[k] for r in way) for k in way[0]} for way in zip(*rounds)]
+
+
+class Bench(Pooled):
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab)
+        self.islands = [self.add(f"island-{i}", "eu") for i in range(ISLANDS)]
+        lab.start_forwarder()  # The hosts share a region, so nothing passes through it.
+        self.begin()
+        for h in self.islands:
+            self.start(h)
+        self.wait_ready(ISLANDS)
+        self.pool, self.direct = f"127.0.0.1:{self.port}", ",".join(f"127.0.0.1:{port}" for port in self.gates.values())
+
+    def streams(self) -> None:
+        pool, direct = medians(*(["streams", to, "256", "50"] for to in (self.pool, self.direct)))
+        added = {k: (pool[f"{k}_us"] - direct[f"{k}_us"]) / 1000 for k in ("p50", "p99", "first_p50")}
+        result("streams256", added["p50"], "ms", p99_ms=added["p99"], first_ms=added["first_p50"],
+               direct_ms=direct["p50_us"] / 1000, events=pool["events"])
+
+    def requests(self) -> None:
+        pool, direct = (f["per_s"] for f in medians(*(["-l", ENGINE_MS, "short", to, "256"] for to in (self.pool, self.direct))))
+        result("requests", pool, "requests/s", direct=direct, ratio=pool / direct)
+
+    def set_engines(self, slots: int, first_slower: int) -> None:
+        for engine in self.engines.values():
+            engine.tell(f"slots {slots}")
+        self.engines[self.islands[0]].tell(f"slower {first_slower}")
+
+    def uneven(self) -> None:
+        self.set_engines(SLOTS, 3)
+        ways = ([*options, "-l", ENGINE_MS, "short", to, str(2 * SLOTS * ISLANDS)]
+                for options, to in (([], self.pool), ([], self.direct), (["-r"], self.direct)))
+        pool, capacity, round_robin = (f["per_s"] for f in medians(*ways))
+        result("uneven", pool, "requests/s", capacity=capacity, ratio=pool / capacity)
+        result("uneven.round_robin", round_robin, "requests/s", capacity=capacity, ratio=round_robin / capacity)
+        self.set_engines(UNLIMITED, 1)
+
+    def elastic(self) -> None:
+        traffic, victims = Traffic(self, 1), self.islands[:2]
+        with traffic.running(32):
+            for cycle in range(CYCLES):
+                killed, drained = victims[cycle % 2], self.islands[2 + cycle % 2]
+                self.drain(drained)
+                traffic.goes_on()
+                self.kill(killed)
+                traffic.goes_on()
+                self.drain(drained, "--undo")
+                self.start(killed)
+                self.wait_ready(ISLANDS)
+                traffic.goes_on()
+        faults = traffic.faults(set(victims))
+        for name in ("wrong_stamps", "computed_twice"):
+            result(f"elastic.{name}", len(faults[name]), "requests", of=len(traffic.requests), versions=self.version)
+        result("elastic.lost", len(traffic.lost()), "requests", kills=CYCLES, unclear=len(faults["unclear"]),
+               retries=self.metric("retries_total"))
+        assert not any(faults.values()), {k: v[:2] for k, v in faults.items() if v}
+
+
+def main() -> None:
+    end_on_signals()
+    with Lab(BUILD, ["eu"], ["p"]) as lab:
+        bench = Bench(lab)
+        bench.streams()
+        bench.requests()
+        bench.uneven()
+        bench.elastic()
+
+
+if __name__ == "__main__":
+    main()

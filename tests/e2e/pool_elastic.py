@@ -1,0 +1,255 @@
+#!/usr/bin/python3
+"""Islands join, drain, die and are revoked while a pool sends them requests and versions are published. SEED=N replays the
+requests. With --with-older, a daemon of an older build (OLD, as in upgrade.py) is in the mesh all the while."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import re
+import socket
+import sys
+import threading
+
+from common import BUILD, KEEP, TOP, main
+from monitored import port_of, scrape
+from upgrade import Installed, old_build
+
+sys.path.insert(0, str(TOP / "tests/gate"))
+from client import Asked, ask, body_of  # noqa: E402
+from parts import free_port  # noqa: E402
+from pooled import Pooled, Traffic, error_of  # noqa: E402
+
+from mesh import BULK, JOIN, Host, Lab, Tools  # noqa: E402
+from noise import checkpoint  # noqa: E402
+from procs import run  # noqa: E402
+
+SEED = int(os.environ.get("SEED", str(random.randrange(1 << 32))))
+CLIENTS = 12
+
+
+class Tap:
+    """Stands between other regions and a host's bulk port, and records each direction of each connection."""
+
+    def __init__(self, h: Host) -> None:
+        self.target, self.listener = (h.address, BULK), socket.create_server((h.address, 0))
+        self.sockets: list[socket.socket] = []
+        self.records: list[bytearray] = []
+        h.outside["bulk"] = f"{h.address}:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self) -> None:
+        while True:
+            with contextlib.suppress(ConnectionError):
+                pair = self.listener.accept()[0], socket.create_connection(self.target)
+                self.sockets += pair
+                for source, sink in (pair, pair[::-1]):
+                    threading.Thread(target=self.copy, args=(source, sink), daemon=True).start()
+
+    def copy(self, source: socket.socket, sink: socket.socket) -> None:
+        self.records.append(record := bytearray())
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
+                record += data
+                sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def size(self) -> int:
+        return sum(map(len, self.records))
+
+    def cut(self) -> None:
+        for s in list(self.sockets):
+            with contextlib.suppress(OSError):
+                s.shutdown(socket.SHUT_RDWR)
+
+
+def hide_behind_nat(h: Host) -> None:
+    """A host that listens only on wildcard addresses announces none."""
+    h.outside.clear()
+    h.set("network", control="0.0.0.0:*", bulk="0.0.0.0:*")
+
+
+class Story(Pooled):
+    def __init__(self, lab: Lab, older: Tools | None) -> None:
+        super().__init__(lab)
+        self.natted, self.near, self.late = self.add("natted", "us"), self.add("near", "eu"), self.add("late", "us")
+        self.second = lab.add_host("second", "us")
+        if older:
+            self.older = Installed(lab, "older", "eu", "", [], "")
+            self.older.tools = older
+            lab.hosts.append(self.older)
+            self.older.make()
+        self.traffic, self.removed = Traffic(self, SEED), set[Host]()
+        self.trainer.set("limits", rate="1M")
+        self.trainer.set("monitor", listen=port_of(self.trainer))
+        lab.start_forwarder()
+        self.tap = Tap(self.trainer)
+        hide_behind_nat(self.natted)
+        hide_behind_nat(self.second)
+        self.begin()
+        if older:
+            self.join_as(self.older, "island,seed")  # Pools and gates both take it for a possible partner.
+
+    def join_as(self, h: Host, roles: str) -> None:
+        self.lab.tools.call("mesh", "invite", "--dir", str(self.lab.mesh), "--region", h.region, "--roles", roles, "-o", str(h.token),
+                            "--bootstrap", f"{self.trainer.address}:{JOIN}={self.trainer.curve}")
+        h.start(h.token)
+
+    def stream_on(self, h: Host, tokens: int) -> Asked:
+        """Asks until a stream runs on that island."""
+        for _ in range(200):
+            number = next(self.ids)
+            asked = Asked(self.port, body_of(f"id={number} rate=20", tokens, stream=True))
+            if self.lab.wait("an engine takes the stream", 60, lambda n=number: dict(self.taken()).get(n), every=0.01) is h:
+                return asked
+            asked.leave()
+        raise AssertionError(f"{h.name} gets no request")
+
+    def gets_no_more(self, h: Host) -> None:
+        before = self.taken_by(h)
+        self.traffic.goes_on()
+        assert self.taken_by(h) == before, f"{h.name} got more requests"
+
+    def is_cut(self, stream: Asked) -> None:
+        r = stream.reply()
+        assert error_of(r) and "data: [DONE]" not in r.events, (r.status, r.body[-300:])
+
+    def check(self) -> None:
+        faults = {k: v[:2] for k, v in self.traffic.faults(self.removed).items() if v}
+        assert not faults, faults
+        assert len(self.traffic.lost()) <= CLIENTS * len(self.removed), self.traffic.lost()
+
+    def shows(self, **counts: int) -> None:
+        """The metrics, `status`, and `health` on another host agree."""
+        expected = {"paused": False, **counts}
+
+        def in_health() -> list[object]:
+            regions = self.second.health(self.policy)["regions"]
+            return [h["pool"] for r in regions for i in r["islands"] for h in i["hosts"] if h["name"] == "trainer"]
+
+        self.lab.wait(f"health shows {expected}", 60, lambda: in_health() == [expected], every=0.2)
+        assert [h["pool"] for h in self.trainer.must_status()["health"] if h["pool"]] == [expected]
+        assert {k: scrape(self.trainer)[f'godwit_pool_{k}{{policy="{self.policy}"}}'] for k in counts} == counts
+        line = "{ready_islands} of {islands} islands ready, {in_flight} requests in flight, {waiting} waiting".format(**counts)
+        for command in (["status"], ["health", "--policy", self.policy]):
+            assert line in self.lab.tools.call(*command, "--run", str(self.trainer.sockets), ok=(0, 4, 8)), command
+
+    # The steps, in order.
+
+    def a_request_waits_for_an_island_behind_nat(self) -> None:
+        self.join_as(self.second, "seed")
+        waiting = Asked(self.port, body_of("", 3), "wait=60s", timeout=90)
+        self.shows(waiting=1, in_flight=0, islands=0, ready_islands=0)
+        self.start(self.natted)
+        r = waiting.reply()
+        assert r.status == 200 and r.headers["policy-island"] == "natted" and r.versions() == [0] * 3, r
+        stream = self.stream_on(self.natted, 10000)
+        self.shows(waiting=0, in_flight=1, islands=1, ready_islands=1)
+        stream.leave()
+
+    def requests_are_not_readable_on_the_wire(self) -> None:
+        before, prompt = self.tap.size(), "a confidential prompt " * 5000
+        assert ask(self.port, body_of(prompt, 20, stream=True)).whole
+        assert self.tap.size() - before > len(prompt), "the request did not pass the tap"
+        for text in (b"confidential", b"/v1/completions", b"text_completion"):
+            assert not any(text in bytes(record) for record in self.tap.records), text
+
+    def a_broken_tunnel_is_replaced(self) -> None:
+        stream = self.stream_on(self.natted, 10000)
+        self.tap.cut()
+        self.is_cut(stream)
+        assert ask(self.port, body_of(""), "wait=30s").status == 200
+
+    def islands_join_and_drain_without_loss(self) -> None:
+        with self.traffic.running(CLIENTS):
+            for h in (self.near, self.late):
+                self.start(h)
+                self.lab.wait(f"{h.name} gets requests", 60, lambda h=h: self.taken_by(h))
+            stream = self.stream_on(self.near, 20)
+            self.drain(self.near)
+            r = stream.reply()
+            assert r.whole and len(r.versions()) == 20, r
+            self.gets_no_more(self.near)
+            self.drain(self.near, "--undo")
+            self.stream_on(self.near, 1).reply()
+        self.check()
+
+    def a_killed_island_costs_only_its_own_requests(self) -> None:
+        self.removed.add(self.late)
+        with self.traffic.running(CLIENTS):
+            stream = self.stream_on(self.late, 10000)
+            self.kill(self.late)
+            self.is_cut(stream)
+            self.traffic.goes_on()
+            self.start(self.late)
+            self.wait_ready(3)
+            self.traffic.goes_on()
+        self.check()
+
+    def a_revoked_island_gets_no_more(self) -> None:
+        self.removed.add(self.near)
+        self.lab.hosts.remove(self.near)  # Its daemon exits when it hears of the revocation.
+        self.lab.at_end.callback(self.near.kill)
+        with self.traffic.running(CLIENTS):
+            stream = self.stream_on(self.near, 10000)
+            self.lab.tools.call("mesh", "revoke", "near", "--dir", str(self.lab.mesh), "--run", str(self.trainer.sockets))
+            self.is_cut(stream)
+            self.traffic.goes_on()  # What was sent before has reached the engine after this.
+            self.gets_no_more(self.near)
+        assert self.metric("islands") == 2
+        assert self.trainer.log_has("tunnel_down", "near", "no longer a member"), "the pool did not end the tunnel itself"
+        self.check()
+
+    def a_pool_behind_nat_reaches_the_island_that_has_an_address(self) -> None:
+        port = free_port()
+        self.second.stop()
+        self.second.set("pool", listen=f"127.0.0.1:{port}", policy=self.policy)
+        self.second.start()
+        r = ask(port, body_of(""), "wait=30s")
+        assert r.status == 200 and r.headers["policy-island"] == "late", r
+
+    def requests_do_not_wait_behind_an_anchor(self) -> None:
+        """At the trainer's limits.rate, the anchor takes a minute."""
+        def progress() -> float:
+            return max((o["have"] / o["pieces"] for o in self.natted.objects("large")), default=0)
+
+        self.trainer.publish("large", checkpoint(self.lab.root / "large", 64 << 20).parent, anchor=True, as_is=True)
+        self.lab.wait("the anchor is being fetched", 60, progress)
+        replies = [ask(self.port, body_of(f"{i} bytes={1 << 19} " + "x" * (1 << 19))) for i in range(20)]
+        assert all(r.status == 200 and r.whole and r.headers["policy-island"] == "natted" for r in replies)
+        assert progress() < 1, "the anchor was complete before the requests"
+
+    def a_pool_needs_the_role_seed(self) -> None:
+        self.late.stop()
+        self.late.set("pool", listen=f"127.0.0.1:{free_port()}")
+        self.late.write_conf()
+        done = run([self.lab.tools.godwitd, "--config", str(self.late.conf)], 20)
+        assert done.returncode and "pool.listen" in done.stderr and "role seed" in done.stderr, done
+
+    def the_older_daemon_is_unharmed(self) -> None:
+        self.lab.wait("it fetches the newest version", 60, lambda: self.older.holds(self.policy, self.version))
+        self.lab.wait("all answer it", 60, lambda: self.older.health(self.policy)["summary"]["answered"] == 5, every=0.3)
+        complaints = re.findall(r".*event=(?:message_\w+|connection_dropped|link_dropped)", self.older.process.log.read_text())
+        assert all("no longer a member" in line for line in complaints), complaints
+
+
+def test() -> None:
+    print(f"SEED={SEED}")
+    older = Tools(old_build(os.environ.get("OLD", ""))) if "--with-older" in sys.argv else None
+    with Lab(BUILD, ["eu", "us"], ["p", "large"], KEEP) as lab:
+        s = Story(lab, older)
+        for step in (s.a_request_waits_for_an_island_behind_nat, s.requests_are_not_readable_on_the_wire,
+                     s.a_broken_tunnel_is_replaced, s.islands_join_and_drain_without_loss,
+                     s.a_killed_island_costs_only_its_own_requests, s.a_revoked_island_gets_no_more,
+                     s.a_pool_behind_nat_reaches_the_island_that_has_an_address, *([s.the_older_daemon_is_unharmed] if older else []),
+                     s.a_pool_needs_the_role_seed, s.requests_do_not_wait_behind_an_anchor):
+            step()
+            print(f"- {step.__name__.replace('_', ' ')}")
+        print(f"{len(s.traffic.requests)} requests over {s.version} versions, {len(s.traffic.lost())} lost with their islands")
+
+
+if __name__ == "__main__":
+    main(test)
