@@ -12,6 +12,7 @@
 #include "daemon/net/notices.h"
 #include "daemon/net/rejoin.h"
 #include "daemon/net/surveys.h"
+#include "daemon/net/tunnels.h"
 #include "daemon/net/verify.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/publish/rebuilder.h"
@@ -46,7 +47,11 @@ struct gw_core {
 	struct gw_mirror *mirror; /* NULL if none is configured */
 	struct gw_told told;
 	struct gw_surveys *surveys;
+	struct gw_tunnels *tunnels; /* NULL if this host has neither a pool nor gates */
 	struct gw_timer expire_timer;
+
+	/* proxy */
+	struct gw_gate *endpoint; /* the pool, or NULL */
 
 	/* publish and rollout */
 	struct gw_publishers publishers;

@@ -9,6 +9,8 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "daemon/core_inside.h"
+#include "daemon/proxy/endpoint.h"
+#include "daemon/proxy/gates.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
 #include "io/os/thread.h"
@@ -31,6 +33,59 @@ static int make_folders(const struct gw_config *c, struct gw_fs *fs, struct gw_d
 		return gw_diag_set(why, err, "cannot create %s: %s", c->host_run, gw_err_text(err));
 	(void)gw_publish_sweep(fs, c->host_state);
 	return 0;
+}
+
+/* --- the pool and its tunnels --- */
+
+static const char *pool_policy(const struct gw_config *cfg)
+{
+	return cfg->pool_listen[0] ? gw_endpoint_policy(cfg) : "";
+}
+
+static const char *gate_policy(const struct gw_config *cfg)
+{
+	return cfg->gate_listen[0] ? cfg->serve_policy : "";
+}
+
+static const char *bulk_address(void *ctx, const uint8_t identity[GW_IDENTITY_BYTES])
+{
+	return gw_links_bulk_address(((struct gw_core *)ctx)->links, identity);
+}
+
+static void to_pool(void *ctx, const struct gw_tunnel_end *end)
+{
+	gw_gate_take_tunnel(((struct gw_core *)ctx)->endpoint, end);
+}
+
+static void to_gate(void *ctx, unsigned gate, const struct gw_tunnel_end *end)
+{
+	gw_gate_take_tunnel(gw_gates_at(gw_rollout_gates(((struct gw_core *)ctx)->rollout), gate), end);
+}
+
+static void expelled(void *ctx, const uint8_t key[32])
+{
+	gw_tunnels_expel(((struct gw_core *)ctx)->tunnels, key);
+}
+
+static int make_tunnels(struct gw_core *c)
+{
+	struct gw_tunnels_config cfg = {
+		.loop = c->env.loop,
+		.peers = gw_links_peers(c->links),
+		.roster = gw_mesh_roster(gw_node_mesh(c->env.node)),
+		.self = &c->identity.member,
+		.pool_policy = pool_policy(c->env.cfg),
+		.gate_policy = gate_policy(c->env.cfg),
+		.ctx = c,
+		.address = bulk_address,
+		.to_pool = to_pool,
+		.to_gate = to_gate,
+	};
+
+	while (gw_gates_at(gw_rollout_gates(c->rollout), cfg.gates))
+		cfg.gates++;
+	gw_links_on_expel(c->links, expelled, c);
+	return gw_tunnels_new(&c->tunnels, &cfg);
 }
 
 /* --- the node --- */
@@ -129,6 +184,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		err = costs(c->env.cfg, &cost, &cfg.swarm.cost_count);
 	if (!err) {
 		cfg.mesh.self = self;
+		cfg.mesh.follows = gw_tunnels_follows(pool_policy(c->env.cfg), gate_policy(c->env.cfg));
 		cfg.mesh.notices = c->identity.notices;
 		cfg.mesh.bootstrap = b->v;
 		cfg.mesh.bootstrap_count = b->of[0];
@@ -253,6 +309,7 @@ static int check_roles(const struct gw_core *c, struct gw_diag *why)
 		enum gw_right right;
 	} asked[] = {{"serve.policy", c->env.cfg->serve_policy, GW_RIGHT_SERVE},
 		     {"publish.policy", c->env.cfg->publish_policy, GW_RIGHT_PUBLISH},
+		     {"pool.listen", c->env.cfg->pool_listen, GW_RIGHT_POOL},
 		     {"network.join", c->env.cfg->network_join, GW_RIGHT_ANSWER}};
 	char roles[32];
 
@@ -280,6 +337,7 @@ static int make_rollout(struct gw_core *c, struct gw_diag *why)
 		.slots = &c->slots,
 		.history = c->history,
 		.links = c->links,
+		.endpoint = c->endpoint,
 		.scrubbed = scrubbed,
 		.ctx = c->engine_requests,
 	};
@@ -327,7 +385,11 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = gw_surveys_new(&c->surveys, &c->env);
 	if (!err)
+		err = gw_endpoint_open(&c->endpoint, c->env.cfg, c->env.fs, why);
+	if (!err)
 		err = make_rollout(c, why);
+	if (!err)
+		err = make_tunnels(c);
 	if (!err)
 		err = gw_publishers_open(&c->publishers, &c->env, gw_notices_root(c->identity.notices), why);
 	if (!err && c->publishers.count)
@@ -422,6 +484,8 @@ void gw_core_stop(struct gw_core *c)
 	if (!c)
 		return;
 	c->env.stopping = 1;
+	gw_tunnels_free(c->tunnels);
+	c->tunnels = NULL;
 	gw_rejoin_free(c->rejoin);
 	gw_members_end(&c->members);
 	gw_told_end(&c->told);
@@ -440,6 +504,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_control_free(c->control);
 	gw_publishers_close(&c->publishers);
 	gw_rollout_free(c->rollout);
+	gw_gate_free(c->endpoint);
 	gw_engine_requests_free(c->engine_requests);
 	gw_objects_free(c->objects);
 	gw_surveys_free(c->surveys);

@@ -11,6 +11,7 @@
 #include "daemon/monitor/monitored.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/state/identity.h"
+#include "daemon/proxy/endpoint.h"
 #include "daemon/proxy/gates.h"
 #include "daemon/rollout/island.h"
 #include "daemon/net/links.h"
@@ -231,5 +232,7 @@ void gw_metrics_host(const struct gw_monitored *host, struct gw_scrape *s)
 	policies(host, s);
 	if (host->env->cfg->serve_policy[0])
 		engines(host, s);
+	if (host->endpoint)
+		gw_endpoint_metrics(host->endpoint, s);
 	gw_tally_metrics(s);
 }

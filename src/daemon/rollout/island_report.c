@@ -5,6 +5,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/utf8.h"
+#include "daemon/proxy/endpoint.h"
 #include "daemon/state/history.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/common/tally.h"
@@ -202,6 +203,20 @@ static void report_served(struct gw_rollout *i)
 	gw_wr_free(&adapters);
 }
 
+static void report_pool(struct gw_rollout *i)
+{
+	struct gw_r_host_status s = {.policy = gw_text_of(gw_endpoint_policy(i->env->cfg))};
+	struct gw_endpoint_counts n;
+
+	gw_endpoint_counts(i->cfg.endpoint, &n);
+	s.pool_waiting = n.waiting;
+	s.pool_in_flight = n.in_flight;
+	s.pool_islands = n.islands;
+	s.pool_ready_islands = n.ready_islands;
+	s.pool_paused = n.paused != 0;
+	gw_node_report_pool(i->env->node, &s);
+}
+
 void gw_rollout_describe_wait(const struct gw_rollout *i, char *out, size_t cap)
 {
 	(void)gw_island_describe_wait(i->island, out, cap);
@@ -216,6 +231,8 @@ void gw_rollout_report(struct gw_rollout *i)
 	gw_node_report_disk(i->env->node, gw_slots_error(i->cfg.slots));
 	if (i->env->cfg->serve_policy[0])
 		report_served(i);
+	if (i->cfg.endpoint)
+		report_pool(i);
 }
 
 /* --- the ledger --- */

@@ -355,6 +355,7 @@ static int check_grants(struct start *s, const struct gw_member *m)
 		     {"host.island", c->host_island, !strcmp(c->host_island, m->island)},
 		     {"serve.policy", c->serve_policy, gw_role_may(m->roles, GW_RIGHT_SERVE)},
 		     {"publish.policy", c->publish_policy, gw_role_may(m->roles, GW_RIGHT_PUBLISH)},
+		     {"pool.listen", c->pool_listen, gw_role_may(m->roles, GW_RIGHT_POOL)},
 		     {"network.join", c->network_join, gw_role_may(m->roles, GW_RIGHT_ANSWER)}};
 	char roles[32];
 	int err = 0;
