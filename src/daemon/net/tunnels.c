@@ -147,7 +147,7 @@ static void on_hangup(void *ctx, uint32_t events)
 	struct partner *p = s->partner;
 
 	(void)events;
-	clear(s, "the connection was closed");
+	clear(s, NULL); /* The tunnel's owner logs why it ended. */
 	if (now_of(p->tunnels) - s->up_ns >= STABLE_NS)
 		p->failures = 0;
 	back_off(p);
