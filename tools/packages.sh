@@ -41,6 +41,8 @@ NVCC_RELEASE=12.8
 NVCC_PACKAGES="cuda-nvcc-impl=$NVCC_RELEASE"
 # NVIDIA's own libcuda, for tests/e2e/real_driver.py.
 DRIVER_PACKAGES="cuda-compat=12.9"
+# An S3 server that checks signatures, for tests/e2e/bucket.py.
+S3_PACKAGES="seaweedfs=4.18"
 CONDA_CLIENT="py-rattler==0.28.0"
 
 # install_from_conda_forge DIR "a b c": installs them in DIR/env, unless they are there. It uses micromamba if that is
@@ -78,6 +80,11 @@ find_nvcc() {
 # find_cuda_driver DIR: installs a libcuda.so.1 in DIR, and prints its path.
 find_cuda_driver() {
 	install_from_conda_forge "$1" "$DRIVER_PACKAGES" >&2 && ls "$1/env/cuda-compat/libcuda.so.1"
+}
+
+# find_weed DIR: installs SeaweedFS in DIR, and prints the path of its program.
+find_weed() {
+	install_from_conda_forge "$1" "$S3_PACKAGES" >&2 && ls "$1/env/bin/weed"
 }
 
 # configure_build DIR [OPTION…]: configures a build directory unless it already is. The current directory must be the source

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "config/keys.h"
+#include "config/s3.h"
 #include "trust/manifest.h"
 #include "trust/name.h"
 
@@ -276,6 +277,10 @@ static int check_mirror(const struct gw_config *c, struct gw_diag *why)
 
 	if (!n)
 		return 0;
+	if (gw_s3_is_url(url) && c->network_mirror_login[0])
+		return WRONG("network.mirror_login does not apply to an s3:// mirror; use s3.credentials instead");
+	if (gw_s3_is_url(url))
+		return gw_s3_check_url("network.mirror", url, why);
 	if (strchr(url, '@')) /* this file is often read by others, and so are logs */
 		return WRONG("network.mirror contains a login; put credentials in the file that network.mirror_login "
 			     "names");
@@ -388,6 +393,10 @@ int gw_config_check(const struct gw_config *c, struct gw_diag *why)
 		err = check_addresses(c, why);
 	if (!err)
 		err = check_mirror(c, why);
+	if (!err && gw_s3_is_url(c->publish_mirror))
+		err = gw_s3_check_url("publish.mirror", c->publish_mirror, why);
+	if (!err)
+		err = gw_s3_check_settings(c, why);
 	if (!err)
 		err = check_gate(c, why);
 	if (!err)

@@ -497,6 +497,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_links_stop(c->links);
 	gw_trainers_stop(c->trainers);
 	gw_rebuilder_free(c->rebuilder);
+	gw_publishers_stop(&c->publishers);
 	if (c->env.workers)
 		gw_workers_free(c->env.workers);
 	gw_trainers_free(c->trainers);

@@ -51,6 +51,10 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;
+	if (n->mirror_error[0] && !r->last_error.n) {
+		(void)snprintf(words, WORDS, "%s", n->mirror_error);
+		return GW_TROUBLE_MIRROR_BEHIND;
+	}
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }
 
@@ -82,6 +86,11 @@ void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_ho
 	/* Clones take each other's connections, so an answer may get lost. `wait` must not overlook the host then. */
 	if (!gw_record_answered(r))
 		r->for_engines = gw_role_may(gw_roster_at(gw_mesh_roster(n->mesh), host)->record->roles, GW_RIGHT_SERVE) != 0;
+}
+
+void gw_node_report_mirror(struct gw_node *n, const char *text)
+{
+	(void)gw_utf8_clean(n->mirror_error, sizeof n->mirror_error, text);
 }
 
 void gw_node_report_wait(struct gw_node *n, const char *text)

@@ -188,8 +188,8 @@ uint32_t gw_swarm_pick(struct gw_swarm *s, struct object *o, const struct holder
 	if (!c.stripes && !c.near)
 		return NO_PIECE;
 	best = needed_to_unpack(s, o, h, &c);
-	if (best == NO_PIECE)
-		best = c.tree ? first(s, o, h, &c) : choose(s, o, h, &c);
+	if (best == NO_PIECE) /* A mirror fetches adjacent pieces in one request. */
+		best = c.tree || h->peer->host == GW_HOST_MIRROR ? first(s, o, h, &c) : choose(s, o, h, &c);
 	if (best != NO_PIECE || c.near || !(c.ahead = gw_swarm_sources_ahead(s, o, h) & c.stripes))
 		return best;
 	c.asks_ahead = 1;

@@ -12,6 +12,9 @@ check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 bench-run: all
 	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py
 
+bench-bucket: all
+	@$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/bucket_speed.py
+
 check-long-e2e: all tests/e2e/faults.la
 	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
 	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
@@ -37,6 +40,8 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/progress.py tests/e2e/put_projected.py
 SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
+SCRIPT_TESTS += tests/e2e/bucket.py
+EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 SCRIPT_TESTS += tests/e2e/serve.py tests/e2e/up.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
 	tests/e2e/spreading.py tests/e2e/whole_run.py
@@ -45,4 +50,4 @@ EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \
 	tests/e2e/sanitizer.py tests/e2e/spans.py tests/e2e/truth.py
 CLEANFILES += screenshots/*.png
-.PHONY: bench-run check-long-e2e check-upgrade
+.PHONY: bench-bucket bench-run check-long-e2e check-upgrade

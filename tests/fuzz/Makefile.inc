@@ -110,6 +110,10 @@ tests_fuzz_fresh_LDADD = libgw_os.la libgw_trust.la libgw_base.la $(SODIUM_LIBS)
 tests_fuzz_mirror_SOURCES = tests/fuzz/mirror.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_mirror_LDADD = $(DAEMON_LIBS)
 
+check_PROGRAMS += tests/fuzz/s3
+tests_fuzz_s3_SOURCES = tests/fuzz/s3.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_s3_LDADD = libgw_config.la libgw_http.la libgw_base.la $(CURL_LIBS)
+
 check_PROGRAMS += tests/fuzz/lane
 tests_fuzz_lane_SOURCES = tests/fuzz/lane.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_lane_LDADD = libgw_zmq.la libgw_base.la $(SODIUM_LIBS)
@@ -129,7 +133,7 @@ tests_fuzz_node_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 
 EXTRA_DIST += tests/fuzz/README tests/fuzz/adapters.hex tests/fuzz/attach.hex tests/fuzz/batch.hex \
 	tests/fuzz/client.hex tests/fuzz/config.dict tests/fuzz/config.hex tests/fuzz/delta.hex tests/fuzz/diff.hex \
-	tests/fuzz/model_config.hex \
+	tests/fuzz/model_config.hex tests/fuzz/s3.hex \
 	tests/fuzz/engine.hex tests/fuzz/fresh.hex tests/fuzz/gate.dict tests/fuzz/gate.hex tests/fuzz/http.dict \
 	tests/fuzz/http.hex tests/fuzz/index.dict tests/fuzz/index.hex tests/fuzz/lane.hex tests/fuzz/list.hex \
 	tests/fuzz/member.hex tests/fuzz/message.hex tests/fuzz/mirror.dict tests/fuzz/mirror.hex tests/fuzz/node.hex \

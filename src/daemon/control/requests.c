@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "board/board.h"
+#include "config/s3.h"
 #include "daemon/net/notices.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/state/identity.h"
@@ -97,7 +98,8 @@ static void publish(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_p
 	(void)snprintf(run_name, sizeof run_name, "%.*s", (int)m->run_name.n, m->run_name.p);
 	(void)snprintf(keep, sizeof keep, "%.*s", (int)m->keep.n, m->keep.p);
 	req.folder = m->is_export ? GW_FOLDER_EXPORT : m->as_is ? GW_FOLDER_AS_IS : GW_FOLDER_CHECKED;
-	if (path[0] != '/' || (mirror[0] && mirror[0] != '/')) { /* this process has another working directory than who asks */
+	/* this process has another working directory than who asks */
+	if (path[0] != '/' || (mirror[0] && mirror[0] != '/' && !gw_s3_is_url(mirror))) {
 		gw_control_reply(r->control, who, GW_EINVAL, "the paths of the checkpoint and the mirror must be absolute");
 		return;
 	}

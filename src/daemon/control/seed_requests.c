@@ -5,6 +5,7 @@
 
 #include "board/board.h"
 #include "daemon/control/control.h"
+#include "base/utf8.h"
 #include "daemon/publish/publish_adapter.h"
 #include "daemon/publish/publish_inside.h"
 #include "io/os/clock.h"
@@ -77,13 +78,19 @@ static void status(const struct gw_seed_requests *c, uint64_t who, const struct 
 	struct gw_msg m = {.type = GW_MSG_ctl_seed_state};
 	struct gw_m_ctl_seed_state *s = &m.u.ctl_seed_state;
 	struct gw_board_stored o;
+	struct gw_diag mirror;
 
+	gw_publisher_mirror_trouble(p, &mirror);
 	*s = (struct gw_m_ctl_seed_state){.policy = text(p->policy),
 					  .run_name = text(p->rec.run_name),
 					  .newest = p->rec.newest,
 					  .published_ns = newest ? newest->created_ns : 0,
 					  .publishing = p->task || p->held || p->adapting,
 					  .last_error = text(p->last_error.text),
+					  .mirror = text(p->mirror && gw_utf8_printable(p->cfg.mirror, strlen(p->cfg.mirror))
+								 ? p->cfg.mirror : ""),
+					  .mirrored = p->mirror ? gw_mirror_keeper_newest(p->mirror) : UINT64_MAX,
+					  .mirror_error = text(mirror.text),
 					  .listed.v = listed};
 	memcpy(s->run, p->rec.run, sizeof s->run);
 	list_entries(c, &p->rec, s);

@@ -6,8 +6,10 @@
 
 #include "base/num.h"
 #include "base/utf8.h"
+#include "daemon/common/s3_signer.h"
 #include "daemon/net/mirror_inside.h"
 #include "daemon/state/identity.h"
+#include "io/http/s3_text.h"
 #include "io/os/clock.h"
 #include "trust/member.h"
 
@@ -104,11 +106,27 @@ static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struc
 					   "TOKEN, or Basic followed by the base64 of USER:PASSWORD", path);
 }
 
+/* The credentials are not read yet: another program may provide them later. */
+static int use_bucket(struct gw_mirror *m, struct gw_http_config *http, char base[GW_HTTP_URL_MAX], struct gw_diag *why)
+{
+	int err = gw_s3_resolve(&m->s3, m->env->cfg, m->env->fs, m->env->cfg->network_mirror, why);
+
+	if (err)
+		return err;
+	(void)snprintf(base, GW_HTTP_URL_MAX, "%s/", m->s3.url);
+	err = gw_s3_encode(base, GW_HTTP_URL_MAX, m->s3.prefix, 1);
+	base[strlen(base) - 1] = 0; /* the slash */
+	http->base = base;
+	http->ca = m->s3.ca;
+	http->signer = gw_s3_signer(&m->s3);
+	return err;
+}
+
 int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_publishes *publishes, void *ctx,
 		  struct gw_diag *why)
 {
 	struct gw_mirror *m = calloc(1, sizeof *m);
-	char login[LOGIN_MAX + 1];
+	char login[LOGIN_MAX + 1] = "", base[GW_HTTP_URL_MAX];
 	struct gw_http_config http = {.loop = env->loop, .base = env->cfg->network_mirror, .login = login,
 				      .ca = env->cfg->network_mirror_ca};
 	int err;
@@ -123,7 +141,7 @@ int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_pu
 	m->work_timer = (struct gw_timer){.fire = gw_mirror_work, .ctx = m};
 	m->poll_timer = (struct gw_timer){.fire = poll, .ctx = m};
 	gw_digest_of(http.base, strlen(http.base), &m->identity);
-	err = read_login(env, login, why);
+	err = gw_s3_is_url(http.base) ? use_bucket(m, &http, base, why) : read_login(env, login, why);
 	if (!err)
 		err = gw_http_new(&m->http, &http, why);
 	gw_wipe(login, sizeof login);
@@ -143,5 +161,6 @@ void gw_mirror_free(struct gw_mirror *m)
 	gw_timer_stop(m->env->loop, &m->poll_timer);
 	gw_mirror_drop(m);
 	gw_http_free(m->http);
+	gw_wipe(&m->s3, sizeof m->s3);
 	free(m);
 }

@@ -4,11 +4,13 @@
  * more than those of a peer.
  *
  *     have_ask      is the object's file there, and as long as it must be? A no counts for 10 s
- *     piece_get     one request a piece; its blocks are given as they are asked for, at most limits.mirror_rate
+ *     piece_get     one request for each run of adjacent pieces, up to 4 MiB; blocks are given as they are asked for,
+ *                   at most limits.mirror_rate
  *     manifest_ask  the files of those ids; `back` is not followed, since nothing here reads a manifest
  *
  * Other messages are not answered. Heads are asked for by themselves, at times that depend on this host's rank in its region, so that
- * few of many hosts do. At most 8 pieces are under way and 16 in memory. All on the loop's thread.
+ * few of many hosts do. At most 32 ranges are under way, and about 64 MiB are in memory. While the server is overloaded,
+ * no request begins. All on the loop's thread.
  */
 #ifndef GW_DAEMON_MIRROR_H
 #define GW_DAEMON_MIRROR_H

@@ -3,6 +3,7 @@
 #define GW_DAEMON_MIRROR_INSIDE_H
 
 #include "board/board.h"
+#include "config/s3.h"
 #include "daemon/common/env.h"
 #include "daemon/net/mirror.h"
 #include "io/http/http.h"
@@ -29,6 +30,8 @@ struct mirror_errand {
 	struct gw_digest id;
 	struct mirror_followed *followed;   /* of a head */
 	uint32_t piece, size, asked, given; /* of a piece: its number; bytes */
+	struct mirror_errand *carrier;      /* the errand whose request fetches this piece too, or NULL */
+	uint32_t riders;		    /* how many errands have this one as their carrier */
 	char path[80];
 };
 
@@ -37,10 +40,13 @@ struct gw_mirror {
 	gw_mirror_publishes *publishes;
 	void *publishes_ctx;
 	struct gw_http *http;
+	struct gw_s3 s3; /* if the mirror is a bucket */
+	struct gw_http_backoff backoff;
 	struct gw_digest identity; /* of its address: ranks are by it */
 	struct mirror_errand *first, **last;
 	size_t errands;
 	struct gw_timer work_timer, poll_timer;
+	uint64_t work_ns; /* when work_timer is due */
 	uint64_t pace_ns; /* no block before */
 	struct mirror_absent {
 		struct gw_digest id;

@@ -9,7 +9,8 @@
 #include "daemon/net/mirror_inside.h"
 #include "io/os/clock.h"
 
-enum { ERRANDS_MAX = 512, SMALL_AT_ONCE = 16, PIECES_AT_ONCE = 8, PIECES_IN_MEMORY = 16 };
+enum { ERRANDS_MAX = GW_SWARM_FLIGHTS_MAX + 512, SMALL_AT_ONCE = 16, RANGES_AT_ONCE = 32 };
+enum { RANGE_BYTES = 4 << 20, BYTES_IN_MEMORY = 64 << 20 };
 #define ABSENT_NS 10000000000ull
 #define BURST_NS 50000000ull
 
@@ -21,8 +22,12 @@ static uint64_t now_of(const struct gw_mirror *m)
 	return gw_loop_now_ns(m->env->loop);
 }
 
+/* An earlier time that is already set stays. */
 static void work_at(struct gw_mirror *m, uint64_t when_ns)
 {
+	if (m->work_timer.node && m->work_ns <= when_ns)
+		return;
+	m->work_ns = when_ns;
 	(void)gw_timer_set(m->env->loop, &m->work_timer, when_ns);
 }
 
@@ -199,7 +204,7 @@ static void tell_presence(struct mirror_errand *e)
 	if (!e->err && manifest && e->get.size == file_bytes(manifest)) {
 		msg.u.have.pieces = gw_manifest_pieces(manifest);
 		msg.u.have.whole = 1;
-	} else if (!absent_find(m, &e->id)) {
+	} else if (!e->get.throttled && !absent_find(m, &e->id)) {
 		m->absent[m->absent_at++ % MIRROR_ABSENT_MAX] = (struct mirror_absent){e->id, now_of(m) + ABSENT_NS};
 	}
 	say(m, &msg);
@@ -211,7 +216,7 @@ static void refuse(struct mirror_errand *e)
 
 	memcpy(msg.u.piece_refuse.object, e->id.b, sizeof msg.u.piece_refuse.object);
 	msg.u.piece_refuse.piece = e->piece;
-	msg.u.piece_refuse.reason = e->err == GW_ENOENT ? REFUSE_NOT_HERE : REFUSE_BUSY;
+	msg.u.piece_refuse.reason = e->err == GW_ENOENT || e->get.hidden ? REFUSE_NOT_HERE : REFUSE_BUSY;
 	say(e->mirror, &msg);
 }
 
@@ -232,16 +237,19 @@ static int in_pace(struct gw_mirror *m, uint32_t bytes)
 
 static void give_blocks(struct mirror_errand *e)
 {
+	const struct gw_http_get *range = e->carrier ? &e->carrier->get : &e->get;
+	size_t at = (size_t)(e->get.from - range->from);
+
 	while (e->stage != MIRROR_OVER && e->given < e->asked) {
 		uint32_t n = (uint32_t)gw_min_u64(GW_BLOCK_MAX, e->size - e->given);
 		struct gw_msg msg = {.type = GW_MSG_block};
 
-		if (e->get.n < e->given + n || !in_pace(e->mirror, n))
+		if (range->n < at + e->given + n || !in_pace(e->mirror, n))
 			return;
 		memcpy(msg.u.block.object, e->id.b, sizeof msg.u.block.object);
 		msg.u.block.piece = e->piece;
 		msg.u.block.offset = e->given;
-		msg.u.block.data = (struct gw_bytes){e->get.p + e->given, n};
+		msg.u.block.data = (struct gw_bytes){range->p + at + e->given, n};
 		e->given += n;
 		if (e->given == e->size)
 			e->stage = MIRROR_OVER;
@@ -290,17 +298,48 @@ static void on_more(struct gw_http_get *g)
 	gw_mirror_work(((struct mirror_errand *)(void *)g)->mirror);
 }
 
+/* Ends the request of an errand and of its riders, which come after it in the list. */
+static void end_request(struct mirror_errand *e, int err)
+{
+	for (struct mirror_errand *r = e; r; r = r->next) {
+		if (r != e && r->carrier != e)
+			continue;
+		r->err = err;
+		r->get.hidden = e->get.hidden;
+		if (r->stage != MIRROR_OVER)
+			r->stage = MIRROR_DONE;
+	}
+	if (err && err != GW_ENOENT && err != GW_EEXIST)
+		GW_LOG(mirror_unreadable, "file", e->path, "error", e->get.words[0] ? e->get.words : gw_err_text(err), NULL);
+}
+
 static void on_done(struct gw_http_get *g, int err)
 {
 	struct mirror_errand *e = (struct mirror_errand *)(void *)g;
 	struct gw_mirror *m = e->mirror;
 
-	e->err = err;
-	if (e->stage != MIRROR_OVER)
-		e->stage = MIRROR_DONE;
-	if (err && err != GW_ENOENT && err != GW_EEXIST)
-		GW_LOG(mirror_unreadable, "file", e->path, "error", g->words, NULL);
+	end_request(e, err);
+	if (g->throttled || !g->transient) /* The swarm has its own backoff for a server that does not answer. */
+		gw_http_backoff_note(&m->backoff, g, now_of(m));
 	gw_mirror_work(m);
+}
+
+/* Extends the range of a piece over the waiting pieces that follow it in the file, and returns the range's size. Pieces
+ * wait while all connections are busy, so the ranges grow with the latency. */
+static size_t take_riders(struct mirror_errand *e)
+{
+	size_t bytes = e->size;
+
+	for (struct mirror_errand *r = e->next; r; r = r->next) {
+		if (r->stage != MIRROR_WAITING || r->what != MIRROR_PIECE || r->get.from != e->get.from + bytes ||
+		    bytes + r->size > RANGE_BYTES || !gw_digest_equal(&r->id, &e->id))
+			continue;
+		r->stage = MIRROR_RUNNING;
+		r->carrier = e;
+		e->riders++;
+		bytes += r->size;
+	}
+	return bytes;
 }
 
 static void start(struct mirror_errand *e)
@@ -308,17 +347,18 @@ static void start(struct mirror_errand *e)
 	static const size_t most[] = {[MIRROR_MANIFEST] = GW_MANIFEST_MAX, [MIRROR_HEAD] = GW_HEAD_MAX + GW_TRAILER_BYTES};
 	struct gw_http_get *g = &e->get;
 
-	g->cap = e->what == MIRROR_PIECE ? e->size : e->what == MIRROR_PRESENCE ? 0 : most[e->what];
+	g->cap = e->what == MIRROR_PIECE ? take_riders(e) : e->what == MIRROR_PRESENCE ? 0 : most[e->what];
 	g->part = e->what == MIRROR_PIECE;
 	g->more = e->what == MIRROR_PIECE ? on_more : NULL;
 	g->done = on_done;
+	g->uncached = e->what == MIRROR_HEAD;
 	if (g->cap)
 		g->p = malloc(g->cap);
 	e->stage = MIRROR_RUNNING;
 	e->err = g->cap && !g->p ? GW_ENOMEM : gw_http_get(e->mirror->http, g);
 	if (!e->err)
 		return;
-	e->stage = MIRROR_DONE;
+	end_request(e, e->err);
 	work_at(e->mirror, now_of(e->mirror));
 }
 
@@ -326,10 +366,13 @@ static void free_over(struct gw_mirror *m)
 {
 	struct mirror_errand **at = &m->first;
 
+	for (struct mirror_errand *e = m->first; e; e = e->next)
+		if (e->stage == MIRROR_OVER && e->carrier)
+			e->carrier->riders--;
 	while (*at) {
 		struct mirror_errand *e = *at;
 
-		if (e->stage != MIRROR_OVER) {
+		if (e->stage != MIRROR_OVER || e->riders) {
 			at = &e->next;
 			continue;
 		}
@@ -344,12 +387,16 @@ static void free_over(struct gw_mirror *m)
 
 static void start_waiting(struct gw_mirror *m)
 {
-	size_t pieces = 0, kept = 0, small = 0;
+	size_t ranges = 0, kept = 0, small = 0;
 
+	if (now_of(m) < m->backoff.until_ns) {
+		work_at(m, m->backoff.until_ns);
+		return;
+	}
 	for (const struct mirror_errand *e = m->first; e; e = e->next) {
-		pieces += e->stage == MIRROR_RUNNING && e->what == MIRROR_PIECE;
+		ranges += e->get.http && e->what == MIRROR_PIECE;
 		small += e->stage == MIRROR_RUNNING && e->what != MIRROR_PIECE;
-		kept += e->get.p && e->what == MIRROR_PIECE;
+		kept += e->what == MIRROR_PIECE ? e->get.cap : 0;
 	}
 	for (struct mirror_errand *e = m->first; e; e = e->next) {
 		if (e->stage != MIRROR_WAITING)
@@ -361,10 +408,10 @@ static void start_waiting(struct gw_mirror *m)
 		} else if (e->what != MIRROR_PIECE && small < SMALL_AT_ONCE) {
 			start(e);
 			small++;
-		} else if (e->what == MIRROR_PIECE && pieces < PIECES_AT_ONCE && kept < PIECES_IN_MEMORY) {
+		} else if (e->what == MIRROR_PIECE && ranges < RANGES_AT_ONCE && kept < BYTES_IN_MEMORY) {
 			start(e);
-			pieces++;
-			kept++;
+			ranges++;
+			kept += e->get.cap;
 		}
 	}
 }

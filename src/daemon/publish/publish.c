@@ -29,6 +29,7 @@ struct task {
 	uint64_t spare_version;
 	uint8_t *head;       /* for the mirror */
 	size_t head_n;
+	struct gw_mirror_folder folder;
 	void (*done)(void *ctx, const struct gw_publish_result *res);
 	void *ctx;
 };
@@ -100,7 +101,7 @@ static void announce(struct gw_publisher *p)
 		struct gw_event ev = {.kind = GW_EV_HEAD, .host = GW_HOST_SELF, .head = &h, .raw = {bytes, n}};
 
 		p->cfg.sink.put(p->cfg.sink.ctx, &ev);
-		if (p->mirror)
+		if (p->mirror && !atomic_load(&p->uploads_stopped))
 			gw_mirror_keeper_head(p->mirror, p->cfg.root, bytes, n);
 		free(p->head);
 		p->head = bytes;
@@ -114,6 +115,8 @@ void gw_publisher_renew(void *ctx)
 
 	gw_publisher_retire(p);
 	announce(p);
+	if (p->mirror && p->cfg.mirrored)
+		p->cfg.mirrored(p->cfg.mesh_ctx);
 	(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + p->cfg.head_renew_ns);
 }
 
@@ -287,6 +290,7 @@ static void task_end(struct task *t, int err)
 	free(t->anchor.signed_bytes);
 	free(t->source);
 	free(t->spare);
+	gw_mirror_bucket_free(t->folder.bucket);
 	free(t->mirror);
 	free(t->head);
 	free(t);
@@ -295,11 +299,9 @@ static void task_end(struct task *t, int err)
 static int mirror_work(struct gw_job *job, unsigned worker)
 {
 	struct task *t = (struct task *)(void *)job;
-	const struct gw_publisher_config *c = &t->p->cfg;
-	struct gw_mirror_folder f = {.fs = c->fs, .store = c->store, .root = t->work.root, .dir = t->mirror};
 
 	(void)worker;
-	return gw_mirror_folder_write(&f, t->head, t->head_n, &t->work.result.why);
+	return gw_mirror_folder_write(&t->folder, t->head, t->head_n, &t->work.result.why);
 }
 
 static void mirror_done(struct gw_job *job, int err)
@@ -317,14 +319,17 @@ static void mirror_done(struct gw_job *job, int err)
 static void write_mirror(struct gw_publisher *p, struct task *t)
 {
 	int err = p->head ? 0 : GW_ESTATE; /* why no head could be signed stands in the log */
+	struct gw_workers *workers = NULL;
 
+	if (!err)
+		err = gw_publisher_open_mirror(p, t->mirror, &t->folder, &workers, &t->work.result.why);
 	t->head = err ? NULL : malloc(p->head_n);
 	if (t->head) {
 		memcpy(t->head, p->head, p->head_n);
 		t->head_n = p->head_n;
 		t->job.work = mirror_work;
 		t->job.done = mirror_done;
-		err = gw_workers_submit(p->cfg.workers, &t->job);
+		err = gw_workers_submit(workers, &t->job);
 	} else if (!err) {
 		err = GW_ENOMEM;
 	}
@@ -586,6 +591,14 @@ const char *gw_publisher_policy(const struct gw_publisher *p)
 void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r)
 {
 	gw_meter_read(&p->meter, r);
+}
+
+/* The head in the mirror ages while an update is under way, so half of its lifetime counts as too long. */
+void gw_publisher_mirror_trouble(const struct gw_publisher *p, struct gw_diag *out)
+{
+	out->text[0] = 0;
+	if (p->mirror)
+		gw_mirror_keeper_trouble(p->mirror, p->cfg.head_expiry_ns / 2, out);
 }
 
 uint64_t gw_publisher_newest(const struct gw_publisher *p)

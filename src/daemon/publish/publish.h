@@ -40,6 +40,7 @@
 #include "trust/root.h"
 
 struct gw_assembly;
+struct gw_config;
 struct gw_publish_job;
 struct gw_publisher;
 
@@ -54,7 +55,8 @@ struct gw_publisher_config {
 	const struct gw_root *root;  /* alive as long as the publisher, also when another takes its place */
 	struct gw_signer release;    /* thread-safe; the root must allow it */
 	uint64_t head_expiry_ns, head_renew_ns;
-	const char *mirror;           /* folder that is kept up, or empty */
+	const char *mirror;           /* folder or s3:// URL that is kept up, or empty */
+	const struct gw_config *settings; /* for s3:// mirrors; NULL if there are none */
 	int base_in_file;             /* publish.base */
 	int compact;                  /* publish.compact */
 	uint64_t shortcut_least_bytes; /* of board/shortcut.h */
@@ -64,7 +66,9 @@ struct gw_publisher_config {
 	uint32_t (*many)(void *ctx);
 	/* Is told of a version's phases once it is announced, and again when the base has moved on. May be NULL. */
 	void (*timed)(void *ctx, const uint8_t *run, uint64_t version, const struct gw_stopwatch *s);
-	void *mesh_ctx; /* of these three */
+	/* The result of gw_publisher_mirror_trouble may have changed. May be NULL. */
+	void (*mirrored)(void *ctx);
+	void *mesh_ctx; /* of these four */
 	uint64_t spread_ns;           /* 10 min: an anchor is spread no sooner */
 	struct gw_sink sink;
 };
@@ -79,7 +83,7 @@ struct gw_publish_request {
 	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
 	uint64_t version;
 	int anchor;         /* publish it whole even though a base is there */
-	const char *mirror; /* folder that is written before done comes, or empty */
+	const char *mirror; /* folder or s3:// URL that is written before done comes, or empty */
 	enum gw_publish_folder folder;
 	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
 	const char *note;   /* a remark with which the result's note begins, or NULL */
@@ -104,6 +108,8 @@ struct gw_publish_result {
 
 /* Reads what was published before and sweeps what was not. */
 int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config *cfg, struct gw_diag *why);
+/* Interrupts what is being written to buckets, and waits for that. Nothing is written to them afterwards. */
+void gw_publisher_stop_uploads(struct gw_publisher *p);
 /* No job may be under way: free the workers first. */
 void gw_publisher_free(struct gw_publisher *p);
 
@@ -130,6 +136,8 @@ void gw_publisher_make_room(struct gw_publisher *p);
 const char *gw_publisher_policy(const struct gw_publisher *p);
 /* Fills in the record's progress fields if a version is being published. */
 void gw_publisher_progress(const struct gw_publisher *p, struct gw_r_host_status *r);
+/* Why publish.mirror is behind, or an empty text. */
+void gw_publisher_mirror_trouble(const struct gw_publisher *p, struct gw_diag *out);
 /* The newest version published, or UINT64_MAX. */
 uint64_t gw_publisher_newest(const struct gw_publisher *p);
 const uint8_t *gw_publisher_run(const struct gw_publisher *p);

@@ -162,12 +162,51 @@ static int sweep_base(void *ctx, const char *name)
 	return 0;
 }
 
+int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
+			     struct gw_workers **workers, struct gw_diag *why)
+{
+	enum { UPLOADS_MAX = 64 };
+	const struct gw_publisher_config *c = &p->cfg;
+	int err;
+
+	*f = (struct gw_mirror_folder){.fs = c->fs, .store = c->store, .root = c->root, .dir = where};
+	*workers = c->workers;
+	if (!gw_s3_is_url(where))
+		return 0;
+	if (atomic_load(&p->uploads_stopped))
+		return GW_EINTR;
+	err = p->uploads ? 0 : gw_workers_new(&p->uploads, c->loop, 1, UPLOADS_MAX, why);
+	*workers = p->uploads;
+	return err ? err : gw_mirror_bucket_new(&f->bucket, c->settings, c->fs, where, &p->uploads_stopped, why);
+}
+
+void gw_publisher_stop_uploads(struct gw_publisher *p)
+{
+	struct gw_workers *uploads = p->uploads;
+
+	atomic_store(&p->uploads_stopped, 1);
+	p->uploads = NULL;
+	gw_workers_free(uploads);
+}
+
+static void mirror_ended(void *ctx)
+{
+	const struct gw_publisher *p = ctx;
+
+	if (p->cfg.mirrored)
+		p->cfg.mirrored(p->cfg.mesh_ctx);
+}
+
 static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 {
-	const struct gw_publisher_config *c = &p->cfg;
-	struct gw_mirror_folder f = {.fs = c->fs, .store = c->store, .root = c->root, .dir = c->mirror};
+	struct gw_mirror_folder f;
+	struct gw_workers *workers;
+	int err;
 
-	return c->mirror && c->mirror[0] ? gw_mirror_keeper_new(&p->mirror, &f, c->workers, why) : 0;
+	if (!p->cfg.mirror || !p->cfg.mirror[0])
+		return 0;
+	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
+	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, mirror_ended, p, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)
@@ -243,6 +282,7 @@ void gw_publisher_free(struct gw_publisher *p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
 	gw_timer_stop(p->cfg.loop, &p->idle);
+	gw_publisher_stop_uploads(p);
 	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);

@@ -29,6 +29,8 @@ struct gw_publisher {
 	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;
+	struct gw_workers *uploads; /* one thread for all buckets, so that a slow one holds no worker; NULL until needed */
+	atomic_int uploads_stopped;
 	uint8_t *head;            /* the last one signed, or NULL */
 	size_t head_n;
 	int in_doubt;             /* the disk may hold another record than `rec`: */
@@ -60,6 +62,11 @@ void gw_publisher_note(struct gw_publisher *p, const struct gw_publish_result *r
 /* Of the timers. */
 void gw_publisher_renew(void *p);
 void gw_publisher_rest(void *p);
+
+/* --- publish_begin.c --- */
+/* Describes the mirror at a path or s3:// URL, and chooses the threads that write it. The caller frees f->bucket. */
+int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
+			     struct gw_workers **workers, struct gw_diag *why);
 
 /* --- publish_shorten.c --- */
 void gw_publisher_add_base(struct gw_publisher *p, uint64_t version);

@@ -1,5 +1,6 @@
 #include "daemon/publish/publish_mirror.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -8,6 +9,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "base/utf8.h"
 #include "io/os/clock.h"
 
 enum { COPY_BYTES = 1 << 20, ID_CHARS = 64 };
@@ -20,13 +22,14 @@ struct run {
 	unsigned mode; /* of the folder */
 	struct gw_head head;
 	struct gw_map reached; /* ids of what is in the folder for it */
+	struct gw_map listed;  /* ids of the manifests that a bucket had at the start */
 	struct gw_diag *why;
 };
 
-/* DIR/FOLDER/NAME, malloced. */
+/* DIR/FOLDER/NAME, or the key FOLDER/NAME in a bucket; malloced. */
 static char *place(const struct gw_mirror_folder *f, const char *folder, const char *name)
 {
-	char *dir = gw_path_join(f->dir, folder), *path = dir ? gw_path_join(dir, name) : NULL;
+	char *dir = f->bucket ? strdup(folder) : gw_path_join(f->dir, folder), *path = dir ? gw_path_join(dir, name) : NULL;
 
 	free(dir);
 	return path;
@@ -79,6 +82,36 @@ static int make_folders(const struct gw_mirror_folder *f, unsigned *mode, struct
 	return 0;
 }
 
+static int note_listed(void *ctx, const char *name)
+{
+	struct run *r = ctx;
+	struct gw_digest id;
+
+	return gw_unhex(id.b, sizeof id.b, name) ? 0 : gw_map_put(&r->listed, id.b, sizeof id.b, r, NULL);
+}
+
+/* One listing saves a round trip for each manifest. It also never confuses a missing object with a missing permission. */
+static int prepare(struct run *r)
+{
+	return r->f->bucket ? gw_bucket_list(r->f->bucket->client, "manifests/", note_listed, r, r->why)
+			    : make_folders(r->f, &r->mode, r->why);
+}
+
+/* Returns GW_ENOENT if the mirror lacks it. Somebody may have cleared the folder. */
+static int find_manifest(const struct run *r, const struct gw_digest *id)
+{
+	struct gw_stat st;
+	char *path;
+	int err;
+
+	if (r->f->bucket)
+		return gw_map_get(&r->listed, id->b, sizeof id->b) ? 0 : GW_ENOENT;
+	path = place_of(r->f, "manifests", id);
+	err = path ? gw_fs_stat(r->f->fs, path, &st) : GW_ENOMEM;
+	free(path);
+	return err;
+}
+
 /* --- putting in --- */
 
 static int appear(const struct run *r, struct gw_publish *p)
@@ -99,6 +132,13 @@ static int write_file(const struct run *r, const char *path, const void *bytes, 
 		err = appear(r, &p);
 	gw_publish_abort(&p);
 	return err;
+}
+
+static int write_record(const struct run *r, const char *path, const void *bytes, size_t n, int is_head)
+{
+	struct gw_http_source body = gw_http_source_of(bytes, n);
+
+	return r->f->bucket ? gw_bucket_put(r->f->bucket->client, path, &body, is_head, r->why) : write_file(r, path, bytes, n);
 }
 
 static int copy_piece(const struct gw_mirror_folder *f, struct gw_object *o, uint32_t piece, struct gw_file *to, uint64_t at,
@@ -151,16 +191,15 @@ static int write_pair(const struct run *r, const struct gw_manifest *m, const ui
 	if (err)
 		return err == GW_ENOENT ? 0 : err; /* it left the store just now */
 	if (*whole)
-		err = write_object(r, o);
+		err = r->f->bucket ? gw_mirror_bucket_upload(r->f->bucket, o, r->why) : write_object(r, o);
 	gw_object_close(o);
-	return err || !*whole ? err : write_file(r, path, bytes, n);
+	return err || !*whole ? err : write_record(r, path, bytes, n, 0);
 }
 
 static int put_in(struct run *r, const struct gw_manifest *m, const uint8_t *bytes, size_t n)
 {
 	char *path = place_of(r->f, "manifests", &m->id);
-	struct gw_stat st;
-	int err = path ? gw_fs_stat(r->f->fs, path, &st) : GW_ENOMEM, there = !err;
+	int err = path ? find_manifest(r, &m->id) : GW_ENOMEM, there = !err;
 
 	if (err == GW_ENOENT)
 		err = write_pair(r, m, bytes, n, path, &there);
@@ -190,17 +229,6 @@ static int keep(struct run *r, const struct gw_digest *id, struct gw_digest *pre
 	return err;
 }
 
-/* Somebody may have cleared the folder. */
-static int is_there(const struct gw_mirror_folder *f, const struct gw_digest *manifest)
-{
-	char *path = place_of(f, "manifests", manifest);
-	struct gw_stat st;
-	int there = path && !gw_fs_stat(f->fs, path, &st);
-
-	free(path);
-	return there;
-}
-
 /* One that the head names, also where the store has had to let go of it; and all that was published before it, as far as the
  * store keeps that. */
 static int keep_chain(struct run *r, const struct gw_digest named)
@@ -213,7 +241,7 @@ static int keep_chain(struct run *r, const struct gw_digest named)
 
 		err = keep(r, &id, &at);
 	}
-	if (!err && !gw_map_get(&r->reached, named.b, sizeof named.b) && is_there(r->f, &named))
+	if (!err && !gw_map_get(&r->reached, named.b, sizeof named.b) && !find_manifest(r, &named))
 		err = gw_map_put(&r->reached, named.b, sizeof named.b, r, NULL);
 	return err;
 }
@@ -275,6 +303,18 @@ static int drop_old(void *ctx, const char *name)
 	return 0;
 }
 
+/* The same in a bucket, where a failure is reported, because old objects cost money unnoticed. */
+static int drop_old_in_bucket(struct run *r)
+{
+	const struct gw_map_entry *e;
+	int err = 0;
+
+	for (size_t at = 0; !err && (e = gw_map_next(&r->listed, &at)) != NULL;)
+		if (!gw_map_get(&r->reached, e->key, e->key_len))
+			err = gw_mirror_bucket_drop(r->f->bucket, r->f->root, r->head.policy, e->key, r->why);
+	return err;
+}
+
 static void digest_of_named(const struct gw_head *h, struct gw_digest *out)
 {
 	struct gw_digest named[1 + 2 * GW_HEAD_LIST_MAX + GW_HEAD_ADAPTERS_MAX] = {h->manifest};
@@ -299,16 +339,23 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
 	if (err)
 		return err;
 	digest_of_named(&r.head, &named);
-	renewed = gw_digest_equal(&f->kept, &named) && is_there(f, &r.head.manifest);
 	gw_map_init(&r.reached, gw_fs_nonce(f->fs));
-	err = make_folders(f, &r.mode, why);
+	gw_map_init(&r.listed, r.reached.k0);
+	err = prepare(&r);
+	renewed = !err && gw_digest_equal(&f->kept, &named) && !find_manifest(&r, &r.head.manifest);
 	if (!err && !renewed)
 		err = keep_all(&r);
 	if (!err && !(path = place(f, "heads", r.head.policy)))
 		err = GW_ENOMEM;
 	if (!err)
-		err = write_file(&r, path, head, n);
-	if (!err && !renewed && (manifests = gw_path_join(f->dir, "manifests")) != NULL) {
+		err = write_record(&r, path, head, n, 1);
+	if (!err) {
+		f->has_head = 1;
+		f->newest = r.head.newest;
+	}
+	if (!err && !renewed && f->bucket) {
+		err = drop_old_in_bucket(&r);
+	} else if (!err && !renewed && (manifests = gw_path_join(f->dir, "manifests")) != NULL) {
 		(void)gw_fs_list(f->fs, manifests, drop_old, &r);
 		free(manifests);
 	}
@@ -317,6 +364,7 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
 	else
 		f->kept = named;
 	gw_map_free(&r.reached, NULL);
+	gw_map_free(&r.listed, NULL);
 	free(path);
 	return err;
 }
@@ -331,6 +379,11 @@ struct gw_mirror_keeper {
 	struct gw_bytes now, next; /* heads, malloced: being written; to be written then */
 	const struct gw_root *root; /* for the next */
 	struct gw_diag why;
+	/* The job does not touch these. */
+	struct gw_diag failure;
+	uint64_t began_ns, newest;
+	void (*ended)(void *ctx);
+	void *ctx;
 };
 
 static int work(struct gw_job *job, unsigned worker)
@@ -346,13 +399,19 @@ static void begin(struct gw_mirror_keeper *k);
 static void done(struct gw_job *job, int err)
 {
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
+	const char *text = !err ? "" : k->why.text[0] ? k->why.text : gw_err_text(err);
 
 	if (err && err != GW_EINTR)
-		GW_LOG(mirror_behind, "folder", k->dir, "error", k->why.text[0] ? k->why.text : gw_err_text(err), NULL);
+		GW_LOG(mirror_behind, "folder", k->dir, "error", text, NULL);
+	(void)gw_utf8_clean(k->failure.text, sizeof k->failure.text, text);
+	if (k->folder.has_head)
+		k->newest = k->folder.newest;
 	free((void *)k->now.p);
 	k->now = (struct gw_bytes){0};
-	if (err != GW_EINTR)
-		begin(k);
+	if (err == GW_EINTR)
+		return;
+	begin(k);
+	k->ended(k->ctx);
 }
 
 static void begin(struct gw_mirror_keeper *k)
@@ -363,6 +422,7 @@ static void begin(struct gw_mirror_keeper *k)
 	k->next = (struct gw_bytes){0};
 	k->folder.root = k->root;
 	k->why.text[0] = 0;
+	k->began_ns = gw_clock_mono_ns();
 	k->job.work = work;
 	k->job.done = done;
 	if (gw_workers_submit(k->workers, &k->job)) {
@@ -384,20 +444,40 @@ void gw_mirror_keeper_head(struct gw_mirror_keeper *k, const struct gw_root *roo
 	begin(k);
 }
 
+uint64_t gw_mirror_keeper_newest(const struct gw_mirror_keeper *k)
+{
+	return k->newest;
+}
+
+void gw_mirror_keeper_trouble(const struct gw_mirror_keeper *k, uint64_t slow_ns, struct gw_diag *out)
+{
+	uint64_t took_ns = k->now.p ? gw_clock_mono_ns() - k->began_ns : 0;
+
+	*out = k->failure;
+	if (!out->text[0] && took_ns > slow_ns)
+		(void)snprintf(out->text, sizeof out->text, "the current update has been under way for %llu s",
+			       (unsigned long long)(took_ns / 1000000000));
+}
+
 int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
-			 struct gw_diag *why)
+			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why)
 {
 	struct gw_mirror_keeper *k = calloc(1, sizeof *k);
 	unsigned mode;
 	int err;
 
-	if (!k)
+	if (!k) {
+		gw_mirror_bucket_free(folder->bucket);
 		return GW_ENOMEM;
+	}
 	k->workers = workers;
+	k->newest = UINT64_MAX;
+	k->ended = ended;
+	k->ctx = ctx;
 	k->folder = *folder;
 	k->folder.dir = k->dir = strdup(folder->dir);
-	err = k->dir ? make_folders(&k->folder, &mode, why) : GW_ENOMEM;
-	for (size_t i = 0; !err && i < sizeof folders / sizeof *folders; i++) {
+	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : make_folders(&k->folder, &mode, why);
+	for (size_t i = 0; !err && !folder->bucket && i < sizeof folders / sizeof *folders; i++) {
 		char *path = gw_path_join(k->dir, folders[i]);
 
 		(void)(path && gw_publish_sweep(k->folder.fs, path));
@@ -417,6 +497,7 @@ void gw_mirror_keeper_free(struct gw_mirror_keeper *k)
 		return;
 	free((void *)k->now.p);
 	free((void *)k->next.p);
+	gw_mirror_bucket_free(k->folder.bucket);
 	free(k->dir);
 	free(k);
 }

@@ -1,10 +1,12 @@
 /*
  * The folder of proto/MIRROR.md, for an HTTP server or an object store: brought to what a head reaches, as far as this host's
  * store has it. Who may read the folder may read what is put into it, whatever the process's umask.
+ * A bucket takes the folder's place if `dir` is an s3:// URL.
  */
 #ifndef GW_DAEMON_PUBLISH_MIRROR_H
 #define GW_DAEMON_PUBLISH_MIRROR_H
 
+#include "daemon/publish/mirror_bucket.h"
 #include "io/os/store.h"
 #include "io/os/worker.h"
 #include "trust/root.h"
@@ -14,6 +16,9 @@ struct gw_mirror_folder {
 	struct gw_store *store;
 	const struct gw_root *root;
 	const char *dir;
+	struct gw_mirror_bucket *bucket; /* NULL for a directory */
+	int has_head;			 /* whether a head has been written, */
+	uint64_t newest;		 /* and its version */
 	/* Zero at first. What the folder has: the digest of all that its head names. One that names the same is written alone. */
 	struct gw_digest kept;
 };
@@ -26,11 +31,18 @@ int gw_mirror_folder_write(struct gw_mirror_folder *f, const void *head, size_t 
  * next head. On the loop's thread. */
 struct gw_mirror_keeper;
 
+/* It takes over folder->bucket, even if it fails. `ended` is called after each update. */
 int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
-			 struct gw_diag *why);
+			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why);
 /* No job may be under way: free the workers first. */
 void gw_mirror_keeper_free(struct gw_mirror_keeper *k);
 /* Signed bytes, copied, and the root in force, which stays alive. While one is being written only the newest of those after it waits. */
 void gw_mirror_keeper_head(struct gw_mirror_keeper *k, const struct gw_root *root, const void *head, size_t n);
+
+
+/* The version of the last head that was written, or UINT64_MAX. */
+uint64_t gw_mirror_keeper_newest(const struct gw_mirror_keeper *k);
+/* Empty if the mirror is up to date. Otherwise the last failure, or that one update has taken more than slow_ns. */
+void gw_mirror_keeper_trouble(const struct gw_mirror_keeper *k, uint64_t slow_ns, struct gw_diag *out);
 
 #endif

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon/state/history.h"
 #include "io/os/clock.h"
 #include "report/record.h"
@@ -31,6 +32,16 @@ static void record_phases(void *ctx, const uint8_t *run, uint64_t version, const
 	gw_history_published(all->env, run, version, s);
 }
 
+static void report_mirror(void *ctx)
+{
+	const struct gw_publishers *all = ctx;
+	struct gw_diag trouble = {""};
+
+	for (uint32_t i = 0; i < all->count && !trouble.text[0]; i++)
+		gw_publisher_mirror_trouble(all->v[i], &trouble);
+	gw_node_report_mirror(all->env->node, trouble.text);
+}
+
 static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_root *root, struct gw_diag *why)
 {
 	const struct gw_env *env = all->env;
@@ -47,11 +58,13 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.head_expiry_ns = env->cfg->publish_head_expiry,
 		.head_renew_ns = env->cfg->publish_head_renew,
 		.mirror = env->cfg->publish_mirror,
+		.settings = env->cfg,
 		.base_in_file = !strcmp(env->cfg->publish_base, "file"),
 		.compact = env->cfg->publish_compact != 0,
 		.given = object_was_sent,
 		.many = long_chain_steps,
 		.timed = record_phases,
+		.mirrored = report_mirror,
 		.mesh_ctx = all,
 		.sink = env->sink,
 	};
@@ -95,6 +108,14 @@ void gw_publishers_start(struct gw_publishers *all)
 {
 	for (uint32_t i = 0; i < all->count; i++)
 		gw_publisher_start(all->v[i]);
+}
+
+void gw_publishers_stop(struct gw_publishers *all)
+{
+	for (uint32_t i = 0; i < all->count; i++)
+		atomic_store(&all->v[i]->uploads_stopped, 1); /* They end side by side. */
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_stop_uploads(all->v[i]);
 }
 
 void gw_publishers_close(struct gw_publishers *all)

@@ -8,8 +8,13 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/num.h"
+#include "io/http/s3_text.h"
+
+enum { REFUSAL_MAX = 65536 };
 enum { REDIRECTS_MAX = 3, CONNECT_MS = 10000, SLOW_BYTES_PER_S = 1000, SLOW_S = 5, SAME_TAG_S = 2,
-       LINE_BYTES = 4096 };
+       LINE_BYTES = 8448 };
+enum { SLOW_WRITE_S = 60, UPLOAD_BUFFER = 512 << 10, BACKOFF_MS = 100, DOUBLINGS_MAX = 7, RETRY_AFTER_MAX_S = 600 };
 #define MS 1000000ull
 
 struct gw_http {
@@ -17,6 +22,7 @@ struct gw_http {
 	CURLM *multi;
 	struct gw_timer timer;
 	char *base, *login, *ca;
+	struct gw_http_signer signer;
 	struct gw_http_get *gets[GW_HTTP_GETS_MAX];
 };
 
@@ -117,6 +123,13 @@ static size_t on_bytes(char *p, size_t one, size_t n, void *ctx)
 	struct gw_http_get *g = ctx;
 
 	n *= one;
+	if (g->http->signer.region && status_of(g) >= 300) {
+		size_t kept = strlen(g->refusal);
+
+		(void)snprintf(g->refusal + kept, sizeof g->refusal - kept, "%.*s", (int)n, p);
+		g->refusal_bytes += n;
+		return g->refusal_bytes <= REFUSAL_MAX ? n : 0;
+	}
 	if (!is_the_part(g)) {
 		g->fault = "the server does not support range requests";
 		return 0;
@@ -145,8 +158,64 @@ static void keep_tag(struct gw_http_get *g)
 	time_t changed = curl_getdate(header(g, "Last-Modified"), NULL), now = curl_getdate(header(g, "Date"), NULL);
 
 	g->tag[0] = 0;
-	if (strlen(tag) < sizeof g->tag && changed >= 0 && now >= changed + SAME_TAG_S)
+	if (strlen(tag) < sizeof g->tag && (g->body || (changed >= 0 && now >= changed + SAME_TAG_S)))
 		memcpy(g->tag, tag, strlen(tag) + 1);
+}
+
+static const char *advice_for(long status, const char *code)
+{
+	if (!strcmp(code, "RequestTimeTooSkewed"))
+		return "; set this host's clock";
+	if (!strcmp(code, "ExpiredToken"))
+		return "; renew the credentials";
+	if (!strcmp(code, "NoSuchBucket"))
+		return "; create the bucket, or correct its name";
+	if (status / 100 == 3 || !strcmp(code, "AuthorizationHeaderMalformed"))
+		return "; check s3.region and s3.endpoint";
+	return status == 401 || status == 403 ? "; check the credentials and their permissions" : "";
+}
+
+/* Only the error's code is quoted. The rest of the document can repeat the request, with its session token. */
+static int refusal_of(struct gw_http_get *g, long status)
+{
+	const char *at = g->refusal;
+	char code[48];
+
+	(void)gw_s3_element(&at, "Code", code, sizeof code);
+	if (code[strspn(code, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")])
+		code[0] = 0;
+	(void)snprintf(g->words, sizeof g->words, "status %ld%s%s%s", status, code[0] ? " " : "", code,
+		       advice_for(status, code));
+	g->hidden &= !code[0] || !strcmp(code, "AccessDenied");
+	g->transient |= !strcmp(code, "RequestTimeout");
+	if (status == 404)
+		return strcmp(code, "NoSuchBucket") ? GW_ENOENT : GW_ECONFIG;
+	return status == 401 || status == 403 ? GW_EACCESS : status == 416 ? GW_ETRUNC : GW_EUNREACH;
+}
+
+static void classify(struct gw_http_get *g, CURLcode code, long status)
+{
+	curl_off_t after = 0;
+
+	(void)curl_easy_getinfo(g->easy, CURLINFO_RETRY_AFTER, &after);
+	g->hidden = status == 403;
+	g->throttled = status == 429 || (status >= 500 && status != 501);
+	g->transient = g->throttled || status == 408 ||
+		       (code && status < 300 && !g->fault && code != CURLE_PEER_FAILED_VERIFICATION);
+	g->retry_after_s = after > 0 ? (uint32_t)gw_min_u64((uint64_t)after, RETRY_AFTER_MAX_S) : 0;
+}
+
+void gw_http_backoff_note(struct gw_http_backoff *b, const struct gw_http_get *g, uint64_t now_ns)
+{
+	uint64_t pause_ns = (BACKOFF_MS * MS) << gw_min_u64(b->failures, DOUBLINGS_MAX);
+
+	/* Requests that were under way together count as one. The clock's low digits are the jitter. */
+	if (now_ns >= b->until_ns) {
+		b->failures = g->transient ? b->failures + 1 : 0;
+		b->until_ns = g->transient ? now_ns + pause_ns + pause_ns / 1000 * (now_ns % 1000) : 0;
+	}
+	if (g->transient)
+		b->until_ns = gw_max_u64(b->until_ns, now_ns + g->retry_after_s * (1000 * MS));
 }
 
 static int result_of(struct gw_http_get *g, CURLcode code)
@@ -154,6 +223,11 @@ static int result_of(struct gw_http_get *g, CURLcode code)
 	long status = status_of(g);
 	curl_off_t size = -1;
 
+	classify(g, code, status);
+	if (g->body_err)
+		return g->body_err;
+	if (g->http->signer.region && status >= 300 && status != 304)
+		return refusal_of(g, status);
 	if (code == CURLE_WRITE_ERROR)
 		return is_the_part(g) ? GW_ELIMIT : GW_EUNSUP;
 	if (code == CURLE_PARTIAL_FILE)
@@ -166,7 +240,7 @@ static int result_of(struct gw_http_get *g, CURLcode code)
 		return code == CURLE_OPERATION_TIMEDOUT ? GW_ETIMEOUT : GW_EUNREACH;
 	if (status == 304)
 		return GW_EEXIST;
-	if (status != 200 && status != 206)
+	if (status != 200 && status != 206 && !(status == 204 && g->method))
 		return GW_EUNREACH;
 	if (g->part && g->n < g->cap)
 		return GW_ETRUNC;
@@ -239,6 +313,74 @@ static int add_header(struct gw_http_get *g, const char *name, const char *value
 
 #define SET(option, value) (void)curl_easy_setopt(g->easy, option, value)
 
+/*
+ * libcurl 7.88 sorts and signs the headers that it is given. It signs the path and the query as they are written, and
+ * it neither adds x-amz-content-sha256 nor hashes a streamed body, but it takes the hash from that header. It would
+ * also sign a header that is set empty in order to remove it, so there is none.
+ */
+static int set_signature(struct gw_http *h, struct gw_http_get *g)
+{
+	static const char empty_sha256[] = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+	const struct gw_http_signer *s = &h->signer;
+	struct gw_diag why = {""};
+	char scope[128];
+	int err = s->refresh(s->ctx, &why);
+
+	if (err) {
+		(void)snprintf(g->words, sizeof g->words, "%.255s", why.text);
+		return err;
+	}
+	(void)snprintf(scope, sizeof scope, "aws:amz:%s:s3", s->region);
+	if (curl_easy_setopt(g->easy, CURLOPT_AWS_SIGV4, scope) || curl_easy_setopt(g->easy, CURLOPT_USERNAME, s->id) ||
+	    curl_easy_setopt(g->easy, CURLOPT_PASSWORD, s->secret))
+		return GW_EUNSUP;
+	err = add_header(g, "x-amz-content-sha256", g->body && g->body->size ? "UNSIGNED-PAYLOAD" : empty_sha256);
+	return err ? err : add_header(g, "x-amz-security-token", s->token);
+}
+
+static int read_memory(const void *ctx, uint64_t at, void *p, size_t n)
+{
+	memcpy(p, (const uint8_t *)ctx + at, n);
+	return 0;
+}
+
+struct gw_http_source gw_http_source_of(const void *p, size_t n)
+{
+	return (struct gw_http_source){.read = read_memory, .ctx = p, .size = n};
+}
+
+static size_t on_body(char *p, size_t one, size_t n, void *ctx)
+{
+	struct gw_http_get *g = ctx;
+
+	n = (size_t)gw_min_u64(n * one, g->body->size - g->sent);
+	g->body_err = g->body->read(g->body->ctx, g->body->from + g->sent, p, n);
+	if (g->body_err) {
+		g->fault = "the data to be sent cannot be read";
+		return CURL_READFUNC_ABORT;
+	}
+	g->sent += n;
+	return n;
+}
+
+/* libcurl sends the body again if a connection that it kept turns out to be closed. */
+static int on_rewind(void *ctx, curl_off_t offset, int origin)
+{
+	((struct gw_http_get *)ctx)->sent = 0;
+	return offset || origin != SEEK_SET ? CURL_SEEKFUNC_CANTSEEK : CURL_SEEKFUNC_OK;
+}
+
+static void set_body(struct gw_http_get *g)
+{
+	SET(CURLOPT_UPLOAD, 1L);
+	SET(CURLOPT_INFILESIZE_LARGE, (curl_off_t)g->body->size);
+	SET(CURLOPT_UPLOAD_BUFFERSIZE, (long)UPLOAD_BUFFER);
+	SET(CURLOPT_READFUNCTION, on_body);
+	SET(CURLOPT_READDATA, g);
+	SET(CURLOPT_SEEKFUNCTION, on_rewind);
+	SET(CURLOPT_SEEKDATA, g);
+}
+
 /* Where it comes from and who may be believed. */
 static int set_way(struct gw_http *h, struct gw_http_get *g)
 {
@@ -250,12 +392,16 @@ static int set_way(struct gw_http *h, struct gw_http_get *g)
 		err = add_header(g, "Authorization", h->login);
 	if (!err)
 		err = add_header(g, "If-None-Match", g->tag);
+	if (!err && g->uncached)
+		err = add_header(g, "Cache-Control", g->body ? "no-store" : "no-cache");
+	if (!err && h->signer.region)
+		err = set_signature(h, g);
 	if (err)
 		return err;
 	SET(CURLOPT_HTTPHEADER, g->headers);
 	SET(CURLOPT_PROTOCOLS_STR, schemes);
 	SET(CURLOPT_REDIR_PROTOCOLS_STR, schemes);
-	SET(CURLOPT_FOLLOWLOCATION, 1L);
+	SET(CURLOPT_FOLLOWLOCATION, (long)!h->signer.region);
 	SET(CURLOPT_MAXREDIRS, (long)REDIRECTS_MAX);
 	/* Several connections: one of them is no faster than its window allows, whatever goes through it. */
 	SET(CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
@@ -274,13 +420,16 @@ static int set_request(struct gw_http_get *g)
 	SET(CURLOPT_WRITEFUNCTION, on_bytes);
 	SET(CURLOPT_WRITEDATA, g);
 	SET(CURLOPT_ERRORBUFFER, g->words);
-	SET(CURLOPT_FAILONERROR, 1L);
+	SET(CURLOPT_FAILONERROR, (long)!g->http->signer.region);
 	SET(CURLOPT_NOSIGNAL, 1L);
 	SET(CURLOPT_DNS_CACHE_TIMEOUT, 0L); /* every new connection resolves the name again */
 	SET(CURLOPT_NOBODY, (long)(g->p == NULL));
 	SET(CURLOPT_CONNECTTIMEOUT_MS, (long)CONNECT_MS);
 	SET(CURLOPT_LOW_SPEED_LIMIT, (long)SLOW_BYTES_PER_S);
-	SET(CURLOPT_LOW_SPEED_TIME, (long)SLOW_S);
+	SET(CURLOPT_LOW_SPEED_TIME, (long)(g->method ? SLOW_WRITE_S : SLOW_S));
+	SET(CURLOPT_CUSTOMREQUEST, g->method);
+	if (g->body)
+		set_body(g);
 	if (!g->part)
 		return 0;
 	(void)snprintf(range, sizeof range, "%llu-%llu", (unsigned long long)g->from, (unsigned long long)(g->from + g->cap - 1));
@@ -299,6 +448,9 @@ int gw_http_get(struct gw_http *h, struct gw_http_get *g)
 	g->n = 0;
 	g->words[0] = 0;
 	g->fault = NULL;
+	g->sent = g->refusal_bytes = 0;
+	g->refusal[0] = 0;
+	g->hidden = g->transient = g->throttled = g->body_err = 0;
 	g->easy = curl_easy_init();
 	if (!g->easy)
 		return GW_ENOMEM;
@@ -348,6 +500,9 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 {
 	struct gw_http *h;
 
+	if (cfg->signer.region && curl_version_info(CURLVERSION_NOW)->version_num < CURL_VERSION_BITS(7, 88, 0))
+		return gw_diag_set(why, GW_EUNSUP, "s3:// mirrors need libcurl 7.88 or later, but this host has %s",
+				   curl_version_info(CURLVERSION_NOW)->version);
 	if (curl_global_init(CURL_GLOBAL_DEFAULT))
 		return gw_diag_set(why, GW_ENOMEM, "cannot initialize libcurl");
 	h = calloc(1, sizeof *h);
@@ -356,6 +511,7 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 		return GW_ENOMEM;
 	}
 	h->loop = cfg->loop;
+	h->signer = cfg->signer;
 	h->timer.fire = on_time;
 	h->timer.ctx = h;
 	h->base = strdup(cfg->base);
@@ -366,6 +522,7 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 		gw_http_free(h);
 		return GW_ENOMEM;
 	}
+	(void)curl_multi_setopt(h->multi, CURLMOPT_MAXCONNECTS, (long)GW_HTTP_GETS_MAX);
 	(void)curl_multi_setopt(h->multi, CURLMOPT_SOCKETFUNCTION, on_socket);
 	(void)curl_multi_setopt(h->multi, CURLMOPT_SOCKETDATA, h);
 	(void)curl_multi_setopt(h->multi, CURLMOPT_TIMERFUNCTION, on_timer);

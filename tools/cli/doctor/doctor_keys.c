@@ -258,4 +258,5 @@ void doctor_keys(struct doctor *d)
 	check_admission(d);
 	(void)check_secret(d, "publish.secret", d->cfg.publish_secret, &st);
 	(void)check_secret(d, "network.mirror_login", d->cfg.network_mirror_login, &st);
+	(void)check_secret(d, "s3.credentials", d->cfg.s3_credentials, &st);
 }

@@ -9,6 +9,7 @@
 
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "config/s3.h"
 #include "io/os/channel.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
@@ -254,6 +255,26 @@ static int try_login(struct start *s, const char *path)
 	return err;
 }
 
+/* The URL of a bucket that the daemon uses with this configuration, or NULL. */
+static const char *bucket_of(const struct gw_config *c)
+{
+	if (c->publish_policy[0] && gw_s3_is_url(c->publish_mirror))
+		return c->publish_mirror;
+	return gw_s3_is_url(c->network_mirror) ? c->network_mirror : NULL;
+}
+
+static int try_bucket_credentials(struct start *s, const char *path)
+{
+	struct gw_s3 s3;
+	int err = gw_s3_resolve(&s3, s->c, s->a->fs, bucket_of(s->c), &s->a->why);
+
+	(void)path;
+	if (!err)
+		err = gw_s3_refresh(&s3, 0, gw_is_private, &s->a->why);
+	gw_wipe(&s3, sizeof s3);
+	return err;
+}
+
 static int check_secret(struct start *s, const char *key, const char *path,
 			int (*try_file)(struct start *, const char *))
 {
@@ -282,6 +303,11 @@ static int check_secrets(struct start *s)
 		err = check_secret(s, "trust.admission_key", c->trust_admission_key, try_admission_key);
 	if (!err && c->network_mirror[0])
 		err = check_secret(s, "network.mirror_login", c->network_mirror_login, try_login);
+	if (!err && bucket_of(c) && !c->s3_credentials[0])
+		(void)fprintf(stderr, "godwit: warning: s3.credentials is not set, so the bucket's credentials were not "
+				      "checked; they must be in the daemon's environment or in its ~/.aws/credentials\n");
+	if (!err && bucket_of(c))
+		err = check_secret(s, "s3.credentials", c->s3_credentials, try_bucket_credentials);
 	if (!err && c->publish_policy[0])
 		err = check_secret(s, "publish.release_key", c->publish_release_key, try_release_key);
 	if (!err && c->publish_listen[0])
@@ -414,7 +440,7 @@ int settings_check_start(struct args *a, const char *file, const struct gw_confi
 		err = check_directory(&s, "host.state", c->host_state);
 	if (!err)
 		err = check_directory(&s, "host.run", c->host_run);
-	if (!err && c->publish_policy[0] && c->publish_mirror[0])
+	if (!err && c->publish_policy[0] && c->publish_mirror[0] && !gw_s3_is_url(c->publish_mirror))
 		err = judge(&s, try_mirror(&s, c->publish_mirror), "publish.mirror", c->publish_mirror);
 	if (!err)
 		err = check_addresses(&s);

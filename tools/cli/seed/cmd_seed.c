@@ -7,6 +7,7 @@
 
 #include "base/hex.h"
 #include "base/publish.h"
+#include "config/s3.h"
 #include "io/os/seqpacket.h"
 #include "tools/cli/seed/seed.h"
 #include "tools/cli/status/follow.h"
@@ -27,8 +28,10 @@ static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 		free(here);
 		return 0;
 	}
-	*path = here ? gw_path_join(here, given) : NULL;
+	*path = gw_s3_is_url(given) ? strdup(given) : here ? gw_path_join(here, given) : NULL;
 	free(here);
+	if (gw_s3_is_url(given) && gw_s3_check_url("--mirror", given, &a->why))
+		return GW_EINVAL;
 	if (!*path)
 		return GW_ENOMEM;
 	if (strlen(*path) > 1024)
@@ -211,7 +214,7 @@ static const struct opt publish_opts[] = {
 	SEED_OPTION_KEEP,
 	SEED_OPTION_ADAPTER,
 	SEED_OPTION_BASES,
-	{"mirror", "DIR", "also write the version to this mirror directory; see godwit-mirror(5)"},
+	{"mirror", "DIR", "also write the version to this mirror directory or s3://bucket/prefix; see godwit-mirror(5)"},
 	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},

@@ -37,18 +37,39 @@ static json_t *listed_json(const struct gw_m_ctl_seed_state *s, unsigned kind)
 	return list;
 }
 
+static json_t *mirror_json(const struct gw_m_ctl_seed_state *s)
+{
+	if (!s->mirror.n)
+		return json_null();
+	return json_pack("{s:s%, s:o, s:s%}", "location", s->mirror.p, s->mirror.n, "version",
+			 s->mirrored == UINT64_MAX ? json_null() : json_u64(s->mirrored), "error", s->mirror_error.p,
+			 s->mirror_error.n);
+}
+
+static void show_mirror(const struct gw_m_ctl_seed_state *s)
+{
+	(void)printf("mirror   %.*s", (int)s->mirror.n, s->mirror.p);
+	if (s->mirrored != UINT64_MAX)
+		(void)printf(", at version %llu", (unsigned long long)s->mirrored);
+	if (s->mirror_error.n)
+		(void)printf("; behind: %.*s", (int)s->mirror_error.n, s->mirror_error.p);
+	else if (s->mirrored != s->newest)
+		(void)printf("; being updated");
+	(void)putchar('\n');
+}
+
 static json_t *state_json(const struct gw_m_ctl_seed_state *s)
 {
 	char run[33];
 
-	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o, s:o}", "policy", s->policy.p,
+	return json_pack("{s:s%, s:s, s:s%, s:o, s:o, s:b, s:s%, s:I, s:o, s:o, s:o, s:o, s:o}", "policy", s->policy.p,
 			 s->policy.n, "run", gw_hex(run, s->run, sizeof s->run), "run_name", s->run_name.p,
 			 s->run_name.n, "version", s->newest == UINT64_MAX ? json_null() : json_u64(s->newest),
 			 "published_ns", s->published_ns ? json_u64(s->published_ns) : json_null(), "publishing",
 			 s->publishing, "last_error", s->last_error.p, s->last_error.n, "objects",
 			 (json_int_t)s->objects, "stored_bytes", json_u64(s->stored_bytes), "anchors",
 			 listed_json(s, GW_KIND_ANCHOR), "skips", listed_json(s, GW_KIND_TRANSITION), "adapters",
-			 listed_json(s, GW_KIND_ADAPTER));
+			 listed_json(s, GW_KIND_ADAPTER), "mirror", mirror_json(s));
 }
 
 static void show_adapter(const struct gw_r_seed_entry *e)
@@ -89,6 +110,8 @@ static void show_state(const struct gw_m_ctl_seed_state *s)
 	for (size_t i = 0; i < s->listed.n; i++)
 		show_entry(&s->listed.v[i]);
 	(void)printf("store    %u object%s, %s\n", s->objects, plural(s->objects), human_bytes(bytes, s->stored_bytes));
+	if (s->mirror.n)
+		show_mirror(s);
 	if (s->last_error.n)
 		(void)printf("refused  %.*s\n", (int)s->last_error.n, s->last_error.p);
 }

@@ -10,6 +10,7 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "config/s3.h"
 #include "io/os/clock.h"
 #include "tools/cli/seed/preset.h"
 #include "tools/cli/seed/seed.h"
@@ -349,6 +350,10 @@ static int options(struct watch *w, struct args *a)
 
 	if (!p)
 		return gw_diag_set(&a->why, GW_EINVAL, "give --preset with one of " PRESET_NAMES);
+	if (arg_flag(a, "mirror") && gw_s3_is_url(arg_value(a, "mirror")))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "with --mirror s3://, a slow bucket would hold up the next version; set publish.mirror "
+				   "instead, which is written in the background");
 	w->preset = *p;
 	w->preset.renamed = arg_flag(a, "renamed");
 	if (arg_flag(a, "adapter") && p->adapter_inside[0])
