@@ -17,6 +17,7 @@ tests_of_board = tests/unit/board tests/sim/store_test
 tests_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/engine tests/fuzz/client tests/apply/parallel
 tests_of_island = tests/unit/island tests/sim/island_test tests/sim/flip_test
 tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/fuzz/gate \
+	tests/fuzz/calls tests/sim/pool_test tests/e2e/pool.py \
 	tests/fuzz/adapters tests/sim/gate_check
 tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
 tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane \
@@ -31,7 +32,8 @@ tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.
 tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
 	tests/sim/flip_test tests/sim/gate_check tests/sim/island_test tests/sim/mesh_test tests/sim/sim_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
-	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py
+	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
+	tests/e2e/pool.py tests/sim/pool_test
 # Test scripts run the programs of the ordinary build, so a layer that has scripts builds those first.
 $(LAYERS:%=check-%) check-quick: check-%:
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \

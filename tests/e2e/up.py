@@ -147,6 +147,19 @@ def directories_behind_links() -> None:
         user.run("seed", "publish", VERSIONS[0])
 
 
+def a_pool_beyond_loopback_gets_a_token() -> None:
+    with User(GODWIT) as user, socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
+        probe.close()
+        assert user.json(*PUBLISH, "--pool", port, "--pool-root", ".")["pool"] == f"127.0.0.1:{port}"
+        pool = user.json("config", "show", "--running")["pool"]
+        assert (pool["root"], pool["token_file"]) == (str(user.home.resolve()), ""), pool
+        # This is loopback too, but in a spelling that is not taken for it.
+        said = user.run("up", "--pool", f"0x7f.1:{port}")
+        assert len(Path(re.search(r"with the token in (\S+)", said)[1]).read_text().strip()) == 64, said
+
+
 def mistakes() -> None:
     with User(GODWIT) as user:
         (user.home / "bad.token").write_text("hello")
@@ -197,7 +210,8 @@ def in_the_foreground() -> None:
 
 def test() -> None:
     for story in (three_commands_on_one_machine, the_user_takes_over_the_file, invitations_and_many_hosts, mistakes,
-                  directories_behind_links, the_manual_moves_the_root_keys_offline, in_the_foreground):
+                  directories_behind_links, a_pool_beyond_loopback_gets_a_token,
+                  the_manual_moves_the_root_keys_offline, in_the_foreground):
         story()
         print("-", story.__name__.replace("_", " "))
 

@@ -72,6 +72,11 @@ check_PROGRAMS += tests/fuzz/http
 tests_fuzz_http_SOURCES = tests/fuzz/http.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_http_LDADD = libgw_gate.la libgw_base.la
 
+check_PROGRAMS += tests/fuzz/calls
+tests_fuzz_calls_SOURCES = tests/fuzz/calls.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_calls_LDADD = libgw_gate.la libgw_weights.la libgw_base.la $(SODIUM_LIBS)
+EXTRA_DIST += tests/fuzz/calls.hex
+
 check_PROGRAMS += tests/fuzz/splice tests/fuzz/stamp
 tests_fuzz_splice_SOURCES = tests/fuzz/splice.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_splice_LDADD = libgw_gate.la libgw_weights.la libgw_base.la

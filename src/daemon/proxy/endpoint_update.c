@@ -28,6 +28,7 @@ struct gw_update {
 	struct gw_pooled *call;
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
+	char refusal[512]; /* why the publication failed, while the daemon is asked for the newest version */
 	int has_version, must_be_newest, is_published;
 	uint64_t version;
 	uint8_t run[16];
@@ -75,7 +76,9 @@ static void take_seed_state(struct gw_update *u, const struct gw_m_ctl_seed_stat
 {
 	const int has_none = s->newest == GW_VERSION_NONE;
 
-	if (has_none || s->newest < u->version) {
+	if (u->refusal[0]) {
+		fail(u->call, 400, "%s%s", u->refusal, !has_none && s->newest >= u->version ? ". " RESTART_HINT : "");
+	} else if (has_none || s->newest < u->version) {
 		if (!s->publishing)
 			fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
 	} else if (u->must_be_newest && s->newest != u->version) {
@@ -100,9 +103,12 @@ static void take_answer(struct gw_update *u, const struct gw_msg *m)
 		take_seed_state(u, &m->u.ctl_seed_state);
 	} else if (m->type != GW_MSG_ctl_reply) {
 		fail(u->call, 500, "the daemon gave an unexpected answer");
+	} else if (r->err != GW_EAGAIN && u->path[0] && u->has_version && r->text.n) {
+		(void)snprintf(u->refusal, sizeof u->refusal, "%.*s", (int)r->text.n, r->text.p);
+		u->path[0] = 0;
+		u->call->again_ns = 0;
 	} else if (r->err != GW_EAGAIN) {
-		fail(u->call, 400, "%.*s%s", (int)r->text.n, r->text.p,
-		     r->err == GW_EROLLBACK || r->err == GW_EEXIST ? ". " RESTART_HINT : "");
+		fail(u->call, 400, "%.*s", (int)r->text.n, r->text.p);
 	}
 }
 
@@ -183,7 +189,7 @@ static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const st
 	}
 	fail(u->call, 504,
 	     "version %" PRIu64 " is published, but within pool.update_timeout only %u of %u ready islands have come "
-				"to serve it%s%s; godwit health says why",
+	     "to serve it%s%s; godwit health says why",
 	     u->version, n->serving, n->in_service, names, named ? ")" : "");
 }
 

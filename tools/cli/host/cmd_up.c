@@ -1,11 +1,13 @@
 /* `godwit up`: makes or joins a mesh, writes the configuration, and starts the daemon as the current user. */
 #include <errno.h>
+#include <sodium.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/hex.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "io/os/stream.h"
@@ -15,7 +17,14 @@
 #include "trust/token.h"
 
 /* A host takes a block of ports: monitoring, control, bulk and join, in this order. */
-enum { FIRST_BLOCK = 7600, BLOCK_STEP = 10, BLOCK_PORTS = 4, FIRST_PRIVATE_BLOCK = 10000, PRIVATE_BLOCKS = 600 };
+enum {
+	FIRST_BLOCK = 7600,
+	BLOCK_STEP = 10,
+	BLOCK_PORTS = 4,
+	FIRST_PRIVATE_BLOCK = 10000,
+	PRIVATE_BLOCKS = 600,
+	TOKEN_BYTES = 32
+};
 
 extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
 
@@ -28,6 +37,8 @@ static const struct opt opts[] = {
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
+	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
+	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
 	{"foreground", NULL, "stay in the foreground and log to standard error, as containers and batch jobs need"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
@@ -272,6 +283,42 @@ static int configure_trainer(struct up *u)
 	return err;
 }
 
+/* --- the pool --- */
+
+static int make_pool_token(struct host *h)
+{
+	char path[PATH_MAX], text[2 * TOKEN_BYTES + 1];
+	uint8_t bytes[TOKEN_BYTES];
+	int err = 0;
+
+	if (access(host_path(path, h->dir, "pool.token"), F_OK)) {
+		randombytes_buf(bytes, sizeof bytes);
+		(void)gw_hex(text, bytes, sizeof bytes);
+		text[sizeof text - 1] = '\n';
+		err = gw_publish_bytes(h->a->fs, path, GW_PUBLISH_PRIVATE, text, sizeof text, &h->a->why);
+	}
+	return err ? err : HOST_SET(h, pool_token_file, "%s", path);
+}
+
+static int configure_pool(struct host *h)
+{
+	const char *address = arg_value(h->a, "pool"), *root = arg_value(h->a, "pool-root");
+	char real[PATH_MAX], name[GW_CONFIG_TEXT_MAX];
+	int err = 0;
+
+	if ((address || root) && !h->cfg.publish_policy[0])
+		return gw_diag_set(&h->a->why, GW_EINVAL, "--pool and --pool-root are for the trainer's host");
+	if (address)
+		err = HOST_SET(h, pool_listen, "%s%s",
+			       !address[0] || address[strspn(address, "0123456789")] ? "" : "127.0.0.1:", address);
+	if (!err && address && port_of(h->cfg.pool_listen) && !is_loopback(host_of(name, h->cfg.pool_listen)) &&
+	    !h->cfg.pool_token_file[0])
+		err = make_pool_token(h);
+	if (!err && root && !realpath(root, real))
+		err = gw_diag_set(&h->a->why, GW_ENOENT, "--pool-root %s: %s", root, strerror(errno));
+	return err || !root ? err : HOST_SET(h, pool_root, "%s", real);
+}
+
 /* --- a serving host --- */
 
 /* Writing the token's addresses down also makes `up` restart a daemon whose trainer has moved. */
@@ -406,9 +453,10 @@ static int has_options(const struct args *a)
 /* Only a command without any option may mean both the trainer's host and the serving one. */
 static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 {
-	const char *name = arg_value(a, "name")	     ? arg_value(a, "name")
-			   : arg_value(a, "publish") ? GW_HOME_TRAINER
-						     : NULL;
+	const char *name = arg_value(a, "name") ? arg_value(a, "name")
+			   : arg_value(a, "publish") || arg_value(a, "pool") || arg_value(a, "pool-root")
+				   ? GW_HOME_TRAINER
+				   : NULL;
 	struct gw_home_hosts all;
 
 	gw_home_list(GW_HOME_CONFIGURED, &all);
@@ -444,6 +492,8 @@ static int configure(struct up *u)
 	err = host_is_new(h) ? host_begin(h) : 0;
 	if (!err)
 		err = trains ? configure_trainer(u) : configure_island(u);
+	if (!err)
+		err = configure_pool(h);
 	if (!region && host_is_new(h))
 		region = u->token.grant.region[0] ? u->token.grant.region : "default";
 	if (!err && region)
@@ -494,17 +544,21 @@ static int report(struct up *u)
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
 	if (arg_flag(h->a, "json"))
-		return print_json(json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:o?}", "name", h->name,
-					    "region", c->host_region, "policy", policy, "config", json_clean(h->config),
-					    "state", json_clean(c->host_state), "run", json_clean(c->host_run), "log",
-					    json_clean(h->log), "pid", daemon_pid(c->host_run), "started", u->started,
-					    "monitor", c->monitor_listen, "token", token[0] ? json_clean(token) : NULL),
-				  &h->a->why);
+		return print_json(
+			json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}", "name", h->name,
+				  "region", c->host_region, "policy", policy, "config", json_clean(h->config), "state",
+				  json_clean(c->host_state), "run", json_clean(c->host_run), "log", json_clean(h->log),
+				  "pid", daemon_pid(c->host_run), "started", u->started, "monitor", c->monitor_listen,
+				  "pool", c->pool_listen, "token", token[0] ? json_clean(token) : NULL),
+			&h->a->why);
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
 		     u->started ? "up" : "already up", c->host_region, c->publish_policy[0] ? "publishes" : "serves",
 		     policy, h->config, h->log);
 	if (c->monitor_listen[0])
 		(void)printf("  status page    http://%s/\n", c->monitor_listen);
+	if (c->pool_listen[0])
+		(void)printf("  pool           %s%s%s%s\n", port_of(c->pool_listen) ? "http://" : "", c->pool_listen,
+			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
 	if (!is_default)
 		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since another host is the default here)\n",
 			     c->host_run);

@@ -1,0 +1,276 @@
+#!/usr/bin/python3
+"""The pool as a client meets it: HTTP, routing, tokens, aborts and the trainers' control calls, over real daemons."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import signal
+import time
+from collections import Counter
+
+from common import BUILD, KEEP, main, series
+from fleet import POLICY, Fleet
+from gated import GATE, HTTP, open_gate
+from mesh import Lab
+from pool_parts import SECRET, Reply, Request, Server, finish_reason, pattern
+from procs import run
+
+V = series("lr1e-6/bf16", 4)
+POOL, TOKEN, ENGINE_REQUESTS = 17620, "0123456789abcdef-pool", 8
+LONG = "a prompt that fills a block of the cache " * 5
+
+
+class Story:
+    """Two islands run SGLang. A third runs vLLM without its routes for development, and is drained at first."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.fleet, self.root = lab, Fleet(lab, {"us": 2, "ap": 1}), lab.root / "exports"
+        self.a, self.b, self.v = self.fleet.islands
+        self.root.mkdir()
+        token = lab.root / "pool.token"
+        token.write_text(f"\ufeff{TOKEN}\r\n")
+        token.chmod(0o600)
+        self.address = (self.fleet.trainer.address, POOL)
+        self.fleet.trainer.set("pool", listen=f"{self.address[0]}:{POOL}", token_file=str(token), root=str(self.root), wait="200ms",
+                               engine_requests=str(ENGINE_REQUESTS), update_share="50", update_timeout="8s")
+        for host in self.fleet.islands:
+            open_gate(host)
+            host.set("gate", kind="vllm" if host is self.v else "sglang", token_file=str(token))
+        self.servers: dict[str, Server] = {}
+        self.fleet.start_mesh()
+        self.fleet.publish(V[0])
+
+    def send(self, path: str, body: object = None, **headers: str) -> Request:
+        return Request(self.address, path, body, Authorization=f"Bearer {TOKEN}", **headers)
+
+    def ask(self, path: str, body: object = None, status: int = 200, **headers: str) -> Reply:
+        reply = self.send(path, body, **headers).reply()
+        assert reply.status == status and reply.whole, (path, reply.status, reply.body[:500])
+        return reply
+
+    def metric(self, name: str) -> int:
+        return int(re.search(rf'^godwit_pool_{name}{{policy="{POLICY}"}} (\d+)', self.ask("/metrics").body.decode(), re.M)[1])
+
+    def until(self, **wanted: int) -> None:
+        self.lab.wait(f"the pool has {wanted}", 60, lambda: all(self.metric(name) == n for name, n in wanted.items()))
+
+    def running(self, count: int) -> None:
+        self.lab.wait(f"{count} requests run", 60, lambda: sum(len(s.running) for s in self.servers.values()) == count)
+
+    def release(self) -> None:
+        for server in self.servers.values():
+            server.release()
+
+    def serve(self, host) -> None:
+        self.servers[host.island] = Server((host.address, HTTP), can_abort=host is not self.v)
+
+    def drain(self, host, *options: str) -> None:
+        self.lab.tools.call("drain", "--run", str(host.sockets), *options)
+
+    def export(self, version: int, name: str) -> str:
+        return str(shutil.copytree(V[version], self.root / name))
+
+    def islands_get_requests_once_their_servers_answer(self) -> None:
+        for host in self.fleet.islands:
+            self.fleet.start_engine(host)
+        self.fleet.wait_served(0)
+        self.until(islands=3, ready_islands=0)
+        assert self.ask("/generate", {}, 503).error()["type"] == "EngineUnavailable"
+        self.ask("/health", status=503)
+        self.drain(self.v)
+        early = self.send("/generate", {}, Policy_Version_Accept="wait=60s")
+        self.until(waiting=1)
+        for host in self.fleet.islands:
+            self.serve(host)
+        assert early.reply().stamp() == (0, 0)
+        self.until(ready_islands=2)
+
+    def tokens_are_asked_for(self) -> None:
+        for address in self.address, (self.a.address, GATE):
+            for headers in {}, {"Authorization": "Bearer None"}, {"Authorization": TOKEN}, {"Authorization": f"Bearer {TOKEN}x"}:
+                reply = Request(address, "/generate", {}, **headers).reply()
+                assert (reply.status, reply.headers["www-authenticate"]) == (401, "Bearer"), reply
+            assert Request(address, "/readyz").reply().status == 200
+            assert Request(address, "/generate", {}, Authorization=f"bearer  {TOKEN}").reply().status == 200
+        assert Request(self.address, "/pause", b"").reply().status == 401
+        body, headers = self.servers[self.ask("/generate", {}, traceparent="kept").headers["policy-island"]].seen[-1]
+        assert "Authorization" not in headers and headers["traceparent"] == "kept" and body["extra_key"].endswith(":0"), headers
+        open_pool = self.lab.root / "open.conf"
+        open_pool.write_text("[pool]\nlisten = 0.0.0.0:8000\npolicy = p\n")
+        done = run([self.lab.tools.godwitd, "--check", "--config", str(open_pool)])
+        assert done.returncode == 7 and "pool.token_file" in done.stderr, done
+
+    def it_speaks_as_a_gate_does(self) -> None:
+        assert self.ask("/v1/models").json()["data"][0]["id"] == "tiny"
+        assert self.ask("/v1/admit", Policy_Version_Accept="exact=0").headers["policy-version"] == "0"
+        stream = self.ask("/generate", {"stream": True})
+        assert stream.stamp() == (0, 0) and stream.events[-1] == "data: [DONE]", stream
+        for body, status, kind in [
+                ({"weight_version": {"min_version": 5, "wait_ms": 50}}, 409, "WeightVersionNotReady"),
+                ({"weight_version": {"run": "0000"}}, 409, "WeightVersionNotReady"),
+                ({"weight_version": {"newest": 1}}, 400, "BadRequest"), (b"[", 400, "BadRequest"),
+                ({"extra_key": 1}, 400, "BadRequest")]:
+            assert self.ask("/generate", body, status).error()["type"] == kind
+        self.ask("/update_weights_from_tensor", {}, 403)
+        assert self.ask("/generate", {"text": pattern(3 << 20), "size": 5 << 20}).json()["text"] == pattern(5 << 20)
+        assert any(body.get("text") == pattern(3 << 20) for server in self.servers.values() for body, _ in server.seen)
+
+    def a_client_that_does_not_read_holds_up_only_itself(self) -> None:
+        size, server = 48 << 20, self.servers[self.ask("/generate", {}, X_Session_Id="slow").headers["policy-island"]]
+        before, slow = server.sent, self.send("/generate", {"size": size}, X_Session_Id="slow")
+        self.lab.wait("the reply begins", 60, lambda: server.sent > before + (1 << 20))
+        for _ in range(20):
+            self.ask("/generate", {}, X_Session_Id="slow")
+        assert server.sent < before + size, "the whole reply was buffered on its way"
+        assert slow.reply().json()["text"] == pattern(size)
+
+    def requests_go_to_the_idlest_island_or_to_their_own(self) -> None:
+        for count, body, headers, spread in [(6, {"text": "short"}, {}, [3, 3]), (6, {"text": LONG}, {}, [6]),
+                                             (6, {}, {"X_SMG_Routing_Key": "s"}, [6]), (12, {"text": LONG}, {}, [4, 8])]:
+            held = [self.send("/generate", body | {"hold": True}, **headers) for _ in range(count)]
+            self.running(count)
+            self.release()
+            assert sorted(Counter(request.reply().headers["policy-island"] for request in held).values()) == spread
+
+    def a_queue_forms_and_clients_may_leave(self) -> None:
+        held = [self.send("/generate", {"hold": True}) for _ in range(2 * ENGINE_REQUESTS + 3)]
+        self.until(in_flight=2 * ENGINE_REQUESTS, waiting=3)
+        self.running(2 * ENGINE_REQUESTS)
+        for request in reversed(held):
+            request.leave()
+        self.until(in_flight=0, waiting=0)
+        self.running(0)
+        assert sum(server.left for server in self.servers.values()) >= 2 * ENGINE_REQUESTS
+
+    def only_what_was_not_begun_is_tried_again(self) -> None:
+        self.servers[self.a.island].end()
+        assert {self.ask("/generate", {}).headers["policy-island"] for _ in range(4)} == {self.b.island}
+        self.serve(self.a)
+        self.until(ready_islands=2)
+
+        self.drain(self.b)
+        self.until(ready_islands=1)
+        seen, held = len(self.servers[self.b.island].seen), [self.send("/generate", {"hold": True, "stream": s}) for s in (False, True)]
+        self.running(2)
+        self.drain(self.b, "--undo")
+        self.until(ready_islands=2)
+        self.a.kill()
+        whole, stream = (request.reply() for request in held)
+        assert whole.status == 502 and self.a.island in whole.error()["message"], whole
+        assert not stream.whole and "EngineFailed" in stream.events[-1], stream
+        self.a.start()
+        self.until(ready_islands=2, lost_total=2)
+        assert len(self.servers[self.b.island].seen) == seen
+
+    def aborts_reach_the_engines(self) -> None:
+        one, other = (self.send("/generate", {"hold": True, "rid": rid}) for rid in ("x-1", "y-1"))
+        self.running(2)
+        self.ask("/abort_request", {"rid": "x"})
+        assert finish_reason(aborted := one.reply()) == "abort" and aborted.json()["text"]
+        self.running(1)
+        waiting = self.send("/generate", {"weight_version": {"min_version": 9, "wait_ms": 60000}})
+        self.until(waiting=1)
+        assert sum(load["num_running_reqs"] + load["num_waiting_reqs"] for load in self.ask("/v1/loads").json()["loads"]) == 2
+        self.ask("/abort_request", {"abort_all": True})
+        assert [finish_reason(request.reply()) for request in (other, waiting)] == ["abort"] * 2
+        self.ask("/abort_request", b"all", 400)
+
+    def aborts_work_at_plain_gates(self) -> None:
+        self.drain(self.v, "--undo")
+        for host, path, body in (self.a, "/abort_request", {"abort_all": True}), (self.v, "/abort_requests", {"request_ids": ["cmpl-r"]}):
+            gate, headers = (host.address, GATE), {"Authorization": f"Bearer {TOKEN}"}
+            held = Request(gate, "/v1/completions", {"hold": True, "request_id": "r"}, **headers)
+            self.running(1)
+            assert Request(gate, path, body, **headers).reply().status == 200
+            assert finish_reason(held.reply()) == "abort"
+            self.running(0)
+        assert Request((self.v.address, GATE), "/server_info", **headers).reply().status == 403
+        self.until(ready_islands=3)
+
+    def pauses_hold_requests(self) -> None:
+        for path, body, reason in ("/pause_generation", {}, "abort"), ("/pause?mode=keep", b"", "stop"), ("/pause?mode=wait", b"", "stop"):
+            held = [self.send("/v1/completions", {"hold": True}) for _ in range(3)]
+            self.running(3)
+            pause = self.send(path, body)
+            self.lab.wait("the pause", 60, lambda: self.ask("/is_paused").json()["is_paused"])
+            if reason == "stop":
+                self.release()
+            assert pause.reply().status == 200 and [finish_reason(request.reply()) for request in held] == [reason] * 3
+            late = self.send("/v1/completions", {})
+            self.until(waiting=1, in_flight=0)
+            time.sleep(0.3)  # Longer than pool.wait, which does not apply.
+            self.ask("/health")
+            self.ask("/v1/models")
+            self.ask("/resume", b"")
+            assert late.reply().status == 200
+        self.ask("/pause_generation", {"mode": "sleep"}, 400)
+
+    def secrets_stay_with_the_engines(self) -> None:
+        for path in "/server_info", "/server_info?config_format=json":
+            assert self.ask(path).json() == {
+                "host": self.address[0], "port": POOL, "weight_version": "0", "tp_size": 2, "dtype": "bfloat16",
+                "enable_memory_saver": False, "internal_states": [{"world_size": 2}],
+                "vllm_config": {"model_config": {"logprobs_mode": "processed_logprobs"}, "lora_config": None}}
+        self.drain(self.v)
+        self.until(ready_islands=2)
+        assert all(SECRET not in self.ask(path).body.decode() for path in ("/get_server_info", "/model_info", "/get_model_info"))
+        assert self.ask("/workers", Host='a"b').json()["workers"][0]["url"] == f"http://{self.address[0]}:{POOL}"
+
+    def updates_publish_only_from_below_the_root(self) -> None:
+        (self.root / "link").symlink_to(V[1])
+        shutil.copytree(V[1], self.lab.root / "exports-too")
+        (self.root / "empty").mkdir()
+        for path in V[1], self.root / "link", self.root / "../exports-too", self.lab.root / "exports-too", self.root, self.root / "no":
+            assert "pool.root" in self.ask("/update_weights_from_disk", {"model_path": str(path)}, 403).json()["message"]
+        for body in {}, {"model_path": "empty"}, {"model_path": "empty", "weight_version": "-1"}, {"update_info": {}}:
+            assert self.ask("/update_weights", body, 400).json()["success"] is False
+        assert "not been published" in self.ask("/update_weight_version", {"new_version": "1"}, 400).json()["message"]
+
+    def an_update_returns_when_enough_islands_serve_it(self) -> None:
+        waiting = self.send("/generate", {"weight_version": {"exact_version": 1, "wait_ms": 60000}})
+        update = {"model_path": self.export(1, "größe 1"), "weight_version": "1"}
+        for _ in range(2):
+            assert self.ask("/update_weights_from_disk", update).json()["weight_version"] == "1"
+            assert {self.ask("/generate", {}).stamp() for _ in range(4)} == {(1, 1)}
+        assert waiting.reply().stamp() == (1, 1) and self.ask("/get_weight_version").json() == {"weight_version": "1"}
+        again = {"model_path": self.export(2, "step_2"), "weight_version": "1"}
+        assert "--run-name" in self.ask("/update_weights_from_disk", again, 400).json()["message"]
+        pull = {"source_dir": str(self.root), "local_checkpoint_dir": "/local", "target_version": 0}
+        assert "--run-name" in self.ask("/pull_weights", pull, 400).json()["message"]
+
+        # An island whose engine hangs stays behind, and gets no requests meanwhile.
+        self.fleet.wait_served(1)
+        self.fleet.engines[self.a.name].process.send(signal.SIGSTOP)
+        assert self.ask("/update_weights", {"weight_dir": "step_2"}).json()["weight_version"] == "2"
+        assert {self.ask("/generate", {}).headers["policy-island"] for _ in range(4)} == {self.b.island}
+        self.drain(self.b)
+        self.export(3, "weight_v000003")
+        assert self.a.name in self.ask("/pull_weights", pull | {"target_version": 3}, 504).json()["message"]
+        self.fleet.engines[self.a.name].process.send(signal.SIGCONT)
+        self.drain(self.b, "--undo")
+        self.fleet.wait_served(3)
+        self.ask("/pull_weights", pull | {"target_version": 3})
+        self.ask("/update_weights_from_disk", {"model_path": "/local", "weight_version": "3"})
+        self.fleet.folders[3] = V[3]
+        self.fleet.prove(3)
+
+    def daemons_stop_with_requests_in_flight(self) -> None:
+        held = [self.send("/generate", {"hold": True}) for _ in range(4)]
+        self.running(4)
+        for host in self.a, self.fleet.trainer, self.b:
+            host.stop()
+        assert {request.reply().status for request in held} <= {0, 502}
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu", "us", "ap"], [POLICY], KEEP) as lab:
+        story = Story(lab)
+        names = list(vars(Story))
+        for name in names[names.index("export") + 1:]:
+            if not name.startswith("_"):
+                getattr(story, name)()
+                print("-", name.replace("_", " "))
+
+
+main(test)
