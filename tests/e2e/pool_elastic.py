@@ -163,6 +163,13 @@ class Story(Pooled):
         self.is_cut(stream)
         assert ask(self.port, body_of(""), "wait=30s").status == 200
 
+    def a_restarted_pool_finds_its_islands(self) -> None:
+        stream = self.stream_on(self.natted, 10000)
+        self.trainer.stop()
+        stream.leave()
+        self.trainer.start()
+        self.wait_ready(1)
+
     def islands_join_and_drain_without_loss(self) -> None:
         with self.traffic.running(CLIENTS):
             for h in (self.near, self.late):
@@ -231,7 +238,8 @@ class Story(Pooled):
 
     def the_older_daemon_is_unharmed(self) -> None:
         self.lab.wait("it fetches the newest version", 60, lambda: self.older.holds(self.policy, self.version))
-        self.lab.wait("all answer it", 60, lambda: self.older.health(self.policy)["summary"]["answered"] == 5, every=0.3)
+        self.lab.wait("all answer its health query", 60, every=0.3,
+                      condition=lambda: [self.older.health(self.policy)["summary"][k] for k in ("hosts", "unreachable")] == [5, 0])
         complaints = re.findall(r".*event=(?:message_\w+|connection_dropped|link_dropped)", self.older.process.log.read_text())
         assert all("no longer a member" in line for line in complaints), complaints
 
@@ -242,7 +250,7 @@ def test() -> None:
     with Lab(BUILD, ["eu", "us"], ["p", "large"], KEEP) as lab:
         s = Story(lab, older)
         for step in (s.a_request_waits_for_an_island_behind_nat, s.requests_are_not_readable_on_the_wire,
-                     s.a_broken_tunnel_is_replaced, s.islands_join_and_drain_without_loss,
+                     s.a_broken_tunnel_is_replaced, s.a_restarted_pool_finds_its_islands, s.islands_join_and_drain_without_loss,
                      s.a_killed_island_costs_only_its_own_requests, s.a_revoked_island_gets_no_more,
                      s.a_pool_behind_nat_reaches_the_island_that_has_an_address, *([s.the_older_daemon_is_unharmed] if older else []),
                      s.a_pool_needs_the_role_seed, s.requests_do_not_wait_behind_an_anchor):
