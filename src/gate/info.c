@@ -12,14 +12,23 @@ enum { PATH_BYTES = 160 };
 static const char *const named[] = {
 	/* SGLang */
 	".architectures",
+	".attention_backend",
+	".device",
 	".disaggregation_mode",
 	".dtype",
 	".internal_states",
 	".kv_cache_dtype",
+	".load_balance_method",
+	".model_id",
+	".model_path",
 	".model_type",
 	".quantization",
+	".reasoning_parser",
 	".served_model_name",
+	".speculative_algorithm",
 	".status",
+	".tokenizer_path",
+	".tool_call_parser",
 	".version",
 	/* vLLM */
 	".vllm_config",
@@ -36,10 +45,10 @@ static const char *const named[] = {
 	".vllm_config.weight_transfer_config.backend",
 };
 
-static int is_kept(const char *path, int first_byte)
+static int is_kept(const char *path, int first_byte, int is_replaced)
 {
 	if (!strcmp(path, ".host") || !strcmp(path, ".port") || !strcmp(path, ".weight_version"))
-		return 0;
+		return !is_replaced && first_byte != '{' && first_byte != '[';
 	for (size_t i = 0; i < sizeof named / sizeof named[0]; i++)
 		if (!strcmp(named[i], path))
 			return 1;
@@ -50,16 +59,17 @@ static void copy_value(struct gw_wr *w, struct gw_json *j, const char *path, int
 
 /* After the opening brace. The depth is bounded by the longest path of the table. */
 static void copy_members(struct gw_wr *w, struct gw_json *j, const char *path,
-			 const char *comma) // NOLINT(misc-no-recursion)
+			 int is_replaced) // NOLINT(misc-no-recursion)
 {
 	char key[PATH_BYTES / 2], inner[PATH_BYTES + sizeof key];
+	const char *comma = is_replaced ? ", " : "";
 
 	while (gw_json_more(j, '}')) {
 		const size_t n = gw_json_key(j, key, sizeof key);
 		const int is_plain = n < sizeof key && !j->control && !memchr(key, '.', n);
 
 		(void)snprintf(inner, sizeof inner, "%.*s.%.*s", PATH_BYTES - 2, path, is_plain ? (int)n : 0, key);
-		if (!is_plain || !is_kept(inner, gw_json_peek(j))) {
+		if (!is_plain || !is_kept(inner, gw_json_peek(j), is_replaced)) {
 			gw_json_skip(j);
 			continue;
 		}
@@ -80,7 +90,7 @@ static void copy_value(struct gw_wr *w, struct gw_json *j, const char *path, int
 	if (first_byte == '{') {
 		gw_json_open(j, '{');
 		gw_wr_u8(w, '{');
-		copy_members(w, j, path, "");
+		copy_members(w, j, path, 0);
 	} else if (first_byte == '[' && !in_list) {
 		gw_json_open(j, '[');
 		gw_wr_u8(w, '[');
@@ -105,7 +115,7 @@ int gw_info_filter(struct gw_wr *w, struct gw_bytes json, const char *first)
 	gw_json_init(&j, json.n ? (const void *)json.p : "", json.n);
 	j.python = 1;
 	gw_json_open(&j, '{');
-	gw_wr_print(w, "{%s", first);
-	copy_members(w, &j, "", ", ");
+	gw_wr_print(w, "{%s", first ? first : "");
+	copy_members(w, &j, "", first != NULL);
 	return j.err ? GW_EMALFORMED : w->err;
 }

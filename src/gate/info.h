@@ -1,4 +1,5 @@
-/* What the pool passes on of an engine's description of itself, which holds its API keys and its whole command line. */
+/* What gates and the pool pass on of an engine's description of itself, which holds its API keys and its whole command
+ * line. */
 #ifndef GW_GATE_INFO_H
 #define GW_GATE_INFO_H
 
@@ -6,8 +7,8 @@
 #include "wire/msg.h"
 
 /* Copies a JSON object. Numbers, booleans and nulls stay, but strings, objects and lists only if a table names them.
- * The members host, port and weight_version are left out, and `first`, the text of one or more members, stands in their
- * place. Returns GW_EMALFORMED if it is no object. */
+ * Unless `first` is NULL, it is the text of the members host, port and weight_version, which replace the object's own.
+ * Returns GW_EMALFORMED if it is no object. */
 int gw_info_filter(struct gw_wr *w, struct gw_bytes json, const char *first);
 
 #endif

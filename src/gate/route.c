@@ -27,7 +27,8 @@ static int same(struct gw_http_text t, const char *text)
 static int takes_method(const struct row *row, struct gw_http_text method)
 {
 	return same(method, row->method) || !strcmp(row->method, "*") ||
-	       (row->what == GW_ROUTE_PASSED && !strcmp(row->method, "GET") && same(method, "HEAD"));
+	       ((row->what == GW_ROUTE_PASSED || row->what == GW_ROUTE_INFO) && !strcmp(row->method, "GET") &&
+		same(method, "HEAD"));
 }
 
 static int hex_digit(char c)

@@ -16,7 +16,7 @@ enum gw_route {
 	GW_ROUTE_BLOCKED,   /* all others */
 	GW_ROUTE_LIVEZ, GW_ROUTE_READYZ, GW_ROUTE_ADMIT, GW_ROUTE_METRICS, /* the gate's own */
 	GW_ROUTE_ABORT_SGLANG, GW_ROUTE_ABORT_VLLM, /* abort requests, in that engine's words */
-	GW_ROUTE_FOR_POOL, /* passed only for a pool, which takes the secrets out of the reply */
+	GW_ROUTE_INFO, /* passed, but the secrets are taken out of the reply */
 };
 
 /* The target as it stands in the request, with its query. Nothing is normalised: another spelling of a path is another path,

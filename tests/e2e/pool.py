@@ -151,7 +151,8 @@ class Story:
 
         self.drain(self.b)
         self.until(ready_islands=1)
-        seen, held = len(self.servers[self.b.island].seen), [self.send("/generate", {"hold": True, "stream": s}) for s in (False, True)]
+        seen = len(self.servers[self.b.island].seen)
+        held = [self.send("/generate", {"hold": True, "stream": s}) for s in (False, True)]
         self.running(2)
         self.drain(self.b, "--undo")
         self.until(ready_islands=2)
@@ -178,18 +179,21 @@ class Story:
 
     def aborts_work_at_plain_gates(self) -> None:
         self.drain(self.v, "--undo")
-        for host, path, body in (self.a, "/abort_request", {"abort_all": True}), (self.v, "/abort_requests", {"request_ids": ["cmpl-r"]}):
+        for host, path, body in [(self.a, "/abort_request", {"abort_all": True}),
+                                 (self.v, "/abort_requests", {"request_ids": ["cmpl-r"]})]:
             gate, headers = (host.address, GATE), {"Authorization": f"Bearer {TOKEN}"}
             held = Request(gate, "/v1/completions", {"hold": True, "request_id": "r"}, **headers)
             self.running(1)
             assert Request(gate, path, body, **headers).reply().status == 200
             assert finish_reason(held.reply()) == "abort"
             self.running(0)
-        assert Request((self.v.address, GATE), "/server_info", **headers).reply().status == 403
+            info = Request(gate, "/server_info", **headers).reply().json()
+            assert (info["port"], info["tp_size"]) == (1, 2) and SECRET not in str(info), info
         self.until(ready_islands=3)
 
     def pauses_hold_requests(self) -> None:
-        for path, body, reason in ("/pause_generation", {}, "abort"), ("/pause?mode=keep", b"", "stop"), ("/pause?mode=wait", b"", "stop"):
+        for path, body, reason in [("/pause_generation", {}, "abort"), ("/pause?mode=keep", b"", "stop"),
+                                   ("/pause?mode=wait", b"", "stop")]:
             held = [self.send("/v1/completions", {"hold": True}) for _ in range(3)]
             self.running(3)
             pause = self.send(path, body)

@@ -114,7 +114,8 @@ class Request(Asked):
 
     def __init__(self, address: tuple[str, int], path: str, body: object = None, **headers: str) -> None:
         self.http = http.client.HTTPConnection(*address, timeout=120)
-        self.http.request("GET" if body is None else "POST", path, body if body is None or isinstance(body, bytes) else json.dumps(body),
+        encoded = body if body is None or isinstance(body, bytes) else json.dumps(body)
+        self.http.request("GET" if body is None else "POST", path, encoded,
                           {name.replace("_", "-"): value for name, value in headers.items()})
 
 

@@ -43,7 +43,7 @@ log = logging.getLogger("godwit.vllm")
 METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker()
-UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit-engines in "
+UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit in "
             "vLLM's environment and restart vLLM, or run: python3 -m godwit_engines.vllm_control http://HOST:PORT")
 
 

@@ -144,7 +144,7 @@ def main(argv: list[str]) -> int:
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, urllib.error.HTTPError) and error.code == 404:
                 print(f"{argv[1]} has no /collective_rpc route. Start vLLM with VLLM_SERVER_DEV_MODE=1, or install the package "
-                      "godwit-engines in its environment, which makes this command unnecessary.", file=sys.stderr)
+                      "godwit in its environment, which makes this command unnecessary.", file=sys.stderr)
                 return 1
             if said != (said := f"Waiting for vLLM at {argv[1]}, started with --load-format godwit: {error}"):
                 print(said, file=sys.stderr, flush=True)

@@ -52,27 +52,27 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusa
 	release(r);
 }
 
-int gw_errand_send(struct gw_pooled *p, struct gw_gate_link *l, const char *method, const char *target,
+int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char *method, const char *target,
 		   struct gw_bytes body, void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body))
 {
 	static const struct gw_stream_hooks hooks = {on_data, NULL, on_ended};
 	struct gw_errand *r = malloc(sizeof *r);
-	struct gw_wr head;
+	struct gw_wr request;
 	int err;
 
 	if (!r)
 		return GW_ENOMEM;
 	*r = (struct gw_errand){.call = p, .next = p->errands, .g = l->g, .done = done};
 	gw_wr_init(&r->reply, REPLY_MAX);
-	gw_wr_init(&head, GW_HTTP_HEAD_MAX);
-	gw_wr_print(&head,
+	gw_wr_init(&request, GW_HTTP_HEAD_MAX + body.n);
+	gw_wr_print(&request,
 		    "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
 		    method, target, body.n);
-	err = head.err ? head.err : gw_stream_open(l->tunnel, &r->stream, &hooks, r, &r->kept);
+	gw_wr_bytes(&request, body.p, body.n);
+	err = request.err ? request.err : gw_stream_open(l->tunnel, &r->stream, &hooks, r, &r->kept);
 	if (!err)
-		err = gw_stream_write(r->stream,
-				      (struct iovec[]){{head.p, head.n}, {(void *)(uintptr_t)body.p, body.n}}, 2);
-	gw_wr_free(&head);
+		err = gw_stream_write(r->stream, &(struct iovec){request.p, request.n}, 1);
+	gw_wr_free(&request);
 	if (err && r->stream)
 		gw_stream_close(r->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
 	if (err)

@@ -58,9 +58,9 @@ struct gw_endpoint {
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, lost;
 };
 
-static inline struct gw_gate_link *gw_link_of(const struct gw_target *t)
+static inline const struct gw_gate_link *gw_link_of(const struct gw_target *t)
 {
-	return (struct gw_gate_link *)((uintptr_t)t - offsetof(struct gw_gate_link, target));
+	return (const struct gw_gate_link *)((const char *)t - offsetof(struct gw_gate_link, target));
 }
 
 /* endpoint.c */
@@ -93,7 +93,7 @@ void gw_call_end(struct gw_pooled *p);
 
 /* endpoint_errand.c: the pool's own requests to a gate */
 /* `done` gets the status 0 if there is no answer. It is not called after gw_errands_leave(). */
-int gw_errand_send(struct gw_pooled *p, struct gw_gate_link *l, const char *method, const char *target,
+int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char *method, const char *target,
 		   struct gw_bytes body, void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body));
 /* The call's errands go on without it. */
 void gw_errands_leave(struct gw_pooled *p);

@@ -82,7 +82,7 @@ static enum gw_route find_route(const struct gw_http_head *h, unsigned *kinds)
 	for (enum gw_engine_kind kind = GW_KIND_GENERIC; kind <= GW_KIND_SGLANG; kind++) {
 		const enum gw_route route = gw_route_find(kind, h->method, h->target);
 
-		if (route == GW_ROUTE_BLOCKED || route == GW_ROUTE_FOR_POOL)
+		if (route == GW_ROUTE_BLOCKED)
 			continue;
 		found = route;
 		*kinds |= 1u << kind;

@@ -110,6 +110,7 @@ struct gw_gate_engine {
 	uint64_t idle_ns;              /* when its last reply ended */
 	uint8_t used;                  /* it has answered a request before */
 	uint8_t begun;                 /* the head of this reply is whole */
+	uint8_t is_filtered;           /* its body is collected, and sent on without the secrets in it */
 	uint8_t keep_alive;
 	uint8_t deaf;                  /* it takes no more of the request */
 };

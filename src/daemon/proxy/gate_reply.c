@@ -3,6 +3,9 @@
 #include <string.h>
 
 #include "daemon/proxy/endpoint_inside.h"
+#include "gate/info.h"
+
+enum { INFO_MAX = 4 << 20 };
 
 /* What is sent at once: head, chunk size, content, end. */
 struct pieces {
@@ -131,6 +134,11 @@ static void begin(struct gw_gate_engine *e, const struct gw_http_head *h)
 	e->begun = 1;
 	e->keep_alive = h->keep_alive;
 	gw_http_body_init(&e->body, h);
+	e->is_filtered = c->route == GW_ROUTE_INFO && h->status == 200 && h->body != GW_BODY_NONE;
+	if (e->is_filtered) {
+		gw_wr_init(&c->held, INFO_MAX);
+		return;
+	}
 	write_head(c, h);
 	c->begun = 1;
 	c->deadline_ns = GW_GATE_NEVER;
@@ -208,6 +216,22 @@ static void send_on(struct gw_gate_client *c, struct gw_bytes data, int end)
 		gw_gate_client_gone(c); /* no memory for its head */
 }
 
+/* The engine's description of itself has been collected. */
+static void send_filtered(struct gw_gate_client *c)
+{
+	struct gw_wr body;
+
+	gw_wr_init(&body, 2 * GW_HTTP_HEAD_MAX);
+	if (c->held.err || gw_info_filter(&body, (struct gw_bytes){c->held.p, c->held.n}, NULL)) {
+		gw_gate_request_fail(c, GW_ANSWER_FAILED, "the engine did not describe itself as a JSON object");
+	} else {
+		gw_gate_engine_release(c->engine, 0);
+		gw_reply_write(&c->g->text, 200, "application/json", &body, c->close |= c->old);
+		gw_gate_client_answer(c);
+	}
+	gw_wr_free(&body);
+}
+
 void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 {
 	struct gw_gate_client *c = e->client;
@@ -235,6 +259,12 @@ void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 			begin(e, h);
 	}
 	err = gather(&e->body, p, n, &data, &used);
+	if (e->is_filtered) {
+		gw_wr_bytes(&c->held, data.p, data.n);
+		if (err || c->held.err || e->body.done)
+			send_filtered(c);
+		return;
+	}
 	send_on(c, data, !err && e->body.done);
 	if (c->stage == GW_GATE_GONE)
 		return;
@@ -253,6 +283,10 @@ void gw_gate_reply_end(struct gw_gate_engine *e)
 
 	if (!e->begun || gw_http_body_end(&e->body)) {
 		gw_gate_engine_fail(e, NULL);
+		return;
+	}
+	if (e->is_filtered) {
+		send_filtered(c);
 		return;
 	}
 	send_on(c, (struct gw_bytes){NULL, 0}, 1);

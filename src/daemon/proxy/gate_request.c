@@ -67,6 +67,8 @@ static int passes(const struct gw_gate_client *c, const struct gw_http_head *h, 
 	/* The pool leaves the constraint to the gate, and keeps its own token from the islands. */
 	if (c->g->endpoint ? c->g->cfg.token.is_set && gw_http_is(f->name, "authorization") : gw_http_is(f->name, ACCEPT))
 		return 0;
+	if (c->route == GW_ROUTE_INFO && gw_http_is(f->name, "accept-encoding"))
+		return 0;
 	/* What is edited changes its length, and stamps need to read the reply. */
 	return !is_held(c) || (!gw_http_is(f->name, "content-length") && !gw_http_is(f->name, "accept-encoding"));
 }
@@ -128,8 +130,6 @@ static enum gw_route route_of(const struct gw_gate_client *c, const struct gw_ht
 {
 	enum gw_route route = gw_route_find(c->g->cfg.kind, h->method, h->target);
 
-	if (route == GW_ROUTE_FOR_POOL)
-		return c->is_of_pool ? GW_ROUTE_PASSED : GW_ROUTE_BLOCKED;
 	return route == GW_ROUTE_PASSED && c->g->drained && gw_route_is_probe(h->target) ? GW_ROUTE_READYZ : route;
 }
 
@@ -168,7 +168,7 @@ static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
 		gw_gate_request_fail(c, GW_ANSWER_WORDS, why.text);
 	else if (c->g->endpoint)
 		gw_endpoint_begin(c, h);
-	else if (!is_held(c) && c->route != GW_ROUTE_PASSED)
+	else if (!is_held(c) && c->route != GW_ROUTE_PASSED && c->route != GW_ROUTE_INFO)
 		gw_gate_own(c, h);
 	else if (gw_gate_request_head(c, h))
 		gw_gate_client_gone(c);

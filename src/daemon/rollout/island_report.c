@@ -106,7 +106,7 @@ static enum gw_engine_notice notice_of(const struct gw_rollout *i, uint32_t away
 	if (kind >= GW_ENGINE_NOTICE_NOT_FOLLOWING || unattached <= away)
 		return kind;
 	*text =
-		"a server answers at gate.engine but has not attached; install godwit-engines and start the engine "
+		"a server answers at gate.engine but has not attached; install the package godwit and start the engine "
 		"with `--model-loader-extra-config '{\"socket\": ...}'` (vLLM also needs `--load-format godwit`); if "
 		"the engine has attached, set gate.engine to the address that it reports";
 	return GW_ENGINE_NOTICE_NOT_FOLLOWING;

@@ -380,7 +380,7 @@ static int serve(struct serve *s)
 	static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
 	struct sigaction catch = {.sa_handler = on_signal}, old;
 	const char *host = engine_option(&s->engine, "--host");
-	char file[PATH_MAX], checkpoint[PATH_MAX];
+	char file[PATH_MAX] = "", checkpoint[PATH_MAX];
 	int err = find_daemon(s, file);
 
 	if (!err)
