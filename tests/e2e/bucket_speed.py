@@ -66,7 +66,8 @@ def curl(lab, url, size, ranges):
     common = f'{login}header = "x-amz-content-sha256: UNSIGNED-PAYLOAD"\nurl = "{url}"\noutput = /dev/null\nfail\n'
     (lab.root / "curl").write_text("next\n".join(f"{common}range = {at}-{at + size - 1}\n" for at in ranges))
     began = time.monotonic()
-    run(["curl", "-q", "-sSZ", "--parallel-immediate", "--parallel-max", "8", "-K", str(lab.root / "curl")]).check_returncode()
+    done = run(["curl", "-q", "--no-progress-meter", "-Z", "--parallel-immediate", "--parallel-max", "8", "-K", str(lab.root / "curl")])
+    assert not done.returncode, done.stderr
     return size * len(ranges) / (time.monotonic() - began) / 1e6
 
 
@@ -92,7 +93,7 @@ def measure(mib):
             h.set("limits", mirror_rate="0")
         weed.create_bucket()
         trainer.publish(POLICY, next(p for p in (lab.root / "big").iterdir() if p.is_dir()))
-        lab.wait("the bucket has the anchor", 300, lambda: weed.keys("heads/"), every=0.5)
+        lab.wait("the bucket has the anchor", 300, lambda: weed.call("HEAD", f"heads/{POLICY}")[0] == 200, every=0.5)
         anchor = trainer.objects(POLICY)[0]
         trainer.stop()
         url, size = f"{endpoint}/{BUCKET}/objects/{anchor['manifest']}", anchor["bytes"]

@@ -225,7 +225,8 @@ static int read_page(struct gw_bucket *b, const char *directory, char token[ID_M
 int gw_bucket_list(struct gw_bucket *b, const char *directory, int (*each)(void *ctx, const char *name), void *ctx,
 		   struct gw_diag *why)
 {
-	char token[ID_MAX] = "", key[KEY_MAX], *page = malloc(LISTING_MAX);
+	char token[ID_MAX] = "", key[KEY_MAX], start[KEY_MAX], *page = malloc(LISTING_MAX);
+	size_t n = (size_t)snprintf(start, sizeof start, "%s%s", b->cfg.prefix, directory);
 	int err;
 
 	if (!page)
@@ -235,8 +236,8 @@ int gw_bucket_list(struct gw_bucket *b, const char *directory, int (*each)(void 
 
 		err = read_page(b, directory, token, page, why);
 		while (!err && gw_s3_element(&at, "Key", key, sizeof key) != GW_ENOENT)
-			if (strchr(key, '/'))
-				err = each(ctx, strrchr(key, '/') + 1);
+			if (!strncmp(key, start, n) && key[n])
+				err = each(ctx, key + n);
 	} while (!err && token[0]);
 	free(page);
 	return err;
