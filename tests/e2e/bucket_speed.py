@@ -66,7 +66,8 @@ def curl(lab, url, size, ranges):
     common = f'{login}header = "x-amz-content-sha256: UNSIGNED-PAYLOAD"\nurl = "{url}"\noutput = /dev/null\nfail\n'
     (lab.root / "curl").write_text("next\n".join(f"{common}range = {at}-{at + size - 1}\n" for at in ranges))
     began = time.monotonic()
-    done = run(["curl", "-q", "--no-progress-meter", "-Z", "--parallel-immediate", "--parallel-max", "8", "-K", str(lab.root / "curl")])
+    parallel = ["--parallel", "--parallel-immediate", "--parallel-max", "8"]
+    done = run(["curl", "-q", "--no-progress-meter", *parallel, "--config", str(lab.root / "curl")])
     assert not done.returncode, done.stderr
     return size * len(ranges) / (time.monotonic() - began) / 1e6
 
