@@ -110,6 +110,24 @@ static void model_info(struct engine *e, struct conn *c, const char *body)
 	json(c, 200, text);
 }
 
+static void server_info(struct engine *e, struct conn *c, const char *body)
+{
+	(void)e;
+	(void)body;
+	json(c, 200,
+	     "{\"host\":\"0.0.0.0\",\"port\":30000,\"enable_memory_saver\":false,\"nnodes\":1,\"node_rank\":0,"
+	     "\"gpu_id_step\":1,\"base_gpu_id\":0,\"tp_size\":1,\"dp_size\":1,\"pp_size\":1,\"ep_size\":1,"
+	     "\"disaggregation_mode\":\"null\",\"internal_states\":[{\"world_size\":1}]}");
+}
+
+/* It aborts every request, whichever the body names. */
+static void do_abort(struct engine *e, struct conn *c, const char *body)
+{
+	(void)body;
+	abort_all(e, c);
+	json(c, 200, "{}");
+}
+
 static const struct {
 	unsigned kinds; /* 1 << enum kind */
 	const char *method, *path;
@@ -132,6 +150,11 @@ static const struct {
 	{1 << SGLANG, "POST", "/continue_generation", do_resume},
 	{1 << SGLANG, "POST", "/flush_cache", flush},
 	{1 << SGLANG, "GET", "/model_info", model_info},
+	{1 << SGLANG, "GET", "/server_info", server_info},
+	{1 << SGLANG, "GET", "/get_server_info", server_info},
+	{1 << SGLANG, "GET", "/health_generate", health},
+	{1 << SGLANG, "POST", "/abort_request", do_abort},
+	{1 << VLLM, "POST", "/abort_requests", do_abort},
 	{1 << VLLM | 1 << SGLANG, "POST", "/update_weight_version", label},
 };
 

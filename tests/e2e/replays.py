@@ -1,0 +1,232 @@
+#!/usr/bin/python3
+"""The calls and files of slime, Miles, prime-rl and AReaL, in their order, against a pool and two islands with mock engines.
+
+Each job begins a new run. After every update, replies must be computed from the new weights and carry the trainer's number.
+"""
+from __future__ import annotations
+
+import http.client
+import itertools
+import json
+import shutil
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from common import BUILD, KEEP, TOP, main, together
+from exports import delta, seed, sharded, write_shard
+
+from mesh import Lab
+
+sys.path.insert(0, str(TOP / "tests/gate"))
+from client import Asked
+from parts import Engine, free_port
+
+STEPS = (1, 2)
+MARKS = itertools.count(1000)
+
+
+def weights() -> dict[str, Any]:
+    """The mock engine reports the tensor "version" with each token. No two sets of weights share its value."""
+    mark = next(MARKS)
+    matrix = np.full((64, 256), 0x3C80, "u2")
+    matrix.flat[mark] += 1
+    return {"model.layers.0.weight": matrix, "version": np.array([mark], "<u8").view("u1")}
+
+
+class Fleet:
+    def __init__(self, lab: Lab, kind: str) -> None:
+        self.lab, self.kind, self.port, self.root = lab, kind, free_port(), lab.root / "out"
+        self.root.mkdir()
+        self.trainer = lab.add_host("trainer", "eu", publishes=["p"])
+        self.trainer.set("pool", listen=f"127.0.0.1:{self.port}", root=str(self.root), update_share="100", update_timeout="60s")
+        lab.start_forwarder()
+        lab.start_first(self.trainer)
+        self.begin("first")
+        self.engines = [self.add_island(name) for name in ("east", "west")]
+        lab.wait("both islands are ready", 60, lambda: b"godwit_pool_ready_islands" in (text := self.call("GET", "/metrics"))
+                 and any(line.startswith(b"godwit_pool_ready_islands") and line.endswith(b" 2") for line in text.splitlines()))
+
+    def add_island(self, name: str) -> Engine:
+        host, port = self.lab.add_host(name, "eu", name, "p"), free_port()
+        host.set("gate", listen=f"127.0.0.1:{free_port()}", engine=f"127.0.0.1:{port}", kind=self.kind, health="100ms")
+        self.lab.join(host, self.trainer)
+        current = host.state / "checkpoints/p/CURRENT"
+        self.lab.wait("a checkpoint to start from", 60, current.exists)
+        engine = Engine(self.lab.logs, "--socket", str(host.sockets / "godwitd.sock"), "--checkpoint", str(current), "--kind",
+                        self.kind, port=port)
+        self.lab.at_end.callback(engine.stop)
+        return engine
+
+    def begin(self, job: str) -> dict[str, Any]:
+        """The user's command before a job."""
+        base, directory = weights(), self.lab.root / f"base-{job}"
+        write_shard(directory / "model.safetensors", base)
+        (directory / "config.json").write_text("{}")
+        seed(self.trainer, "publish", directory, "--run-name", job, "--version", 0)
+        return base
+
+    def call(self, method: str, path: str, body: object = None, status: int = 200, **headers: str) -> Any:
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=90)
+        connection.request(method, path, None if body is None else json.dumps(body),
+                           {"Content-Type": "application/json", **{k.replace("_", "-"): v for k, v in headers.items()}})
+        reply = connection.getresponse()
+        text = reply.read()
+        connection.close()
+        assert reply.status == status, f"{method} {path} {body}: {reply.status} {text!r}"
+        return json.loads(text) if text and "json" in reply.getheader("Content-Type", "") else text
+
+    def succeeds(self, path: str, body: object, **headers: str) -> None:
+        """slime and Miles parse these replies as JSON, and Miles looks at `success`."""
+        assert self.call("POST", path, body, **headers)["success"] is True
+
+    def serves(self, number: int, tensors: dict[str, Any], path: str, session: str = "X-SMG-Routing-Key") -> None:
+        for key in range(4):
+            reply = self.call("POST", path, {"input_ids": [1, 2]}, **{session: f"session-{key}"})
+            assert reply["versions"] == [tensors["version"].view("<u8")[0]], f"other weights than those of {number}: {reply}"
+            assert reply["weight_version_start"] == reply["weight_version_end"] == number, reply
+
+    def ends_running_request(self, path: str, how: Callable[[], object]) -> None:
+        """The trainers retry an error, so an aborted request must end as the engine ends it."""
+        number = next(MARKS)
+        request = Asked(self.port, json.dumps({"text": f"id={number} rate=10", "max_tokens": 10000}).encode(), path=path)
+        self.lab.wait("an engine computes the request", 30,
+                      lambda: any(line.startswith(f"took {number} ") for engine in self.engines for line in engine.said))
+        how()
+        reply = request.reply()
+        assert reply.status == 200 and b'"abort"' in reply.body, reply
+
+
+def abort_at_workers(fleet: Fleet) -> None:
+    assert [worker["url"] for worker in fleet.call("GET", "/workers")["workers"]] == [f"http://127.0.0.1:{fleet.port}"]
+    fleet.ends_running_request("/generate", lambda: fleet.call("POST", "/abort_request", {"abort_all": True}))
+
+
+def pull(fleet: Fleet, top: Path, number: int, **headers: str) -> None:
+    fleet.succeeds("/pull_weights", {"local_checkpoint_dir": "/local", "source_dir": str(top), "target_version": number}, **headers)
+
+
+def reload(fleet: Fleet, path: object, number: int, pause: object, **headers: str) -> None:
+    fleet.call("POST", "/pause_generation", pause, **headers)
+    fleet.call("GET", "/flush_cache", **headers)
+    fleet.succeeds("/update_weights_from_disk", {"model_path": str(path), "weight_version": str(number)}, **headers)
+
+
+def slime_starts(fleet: Fleet) -> None:
+    information = fleet.call("GET", "/server_info")
+    assert information["enable_memory_saver"] is False and information["tp_size"] == 1, information
+    fleet.call("POST", "/workers", {"url": f"http://127.0.0.1:{fleet.port}", "worker_type": "regular"})
+
+
+def slime_full(fleet: Fleet) -> None:
+    fleet.begin("slime-full")
+    slime_starts(fleet)
+    for number in STEPS:
+        new = weights()
+        directory = sharded(fleet.root / f"full/weight_v{number:06}", new)
+        reload(fleet, directory, number, {})
+        assert fleet.call("GET", "/get_weight_version")["weight_version"] == str(number)
+        shutil.rmtree(directory)
+        fleet.call("POST", "/continue_generation", {})
+        fleet.serves(number, new, "/generate")
+        abort_at_workers(fleet)
+        fleet.lab.wait("the load is zero", 30, lambda: not any(
+            load["num_running_reqs"] + load["num_waiting_reqs"] for load in fleet.call("GET", "/v1/loads?include=core")["loads"]))
+
+
+def deltas(fleet: Fleet, top: Path, old: dict[str, Any], pause: object, **headers: str) -> None:
+    top.mkdir()
+    pull(fleet, top, 0, **headers)
+    fleet.serves(0, old, "/generate")
+    for number in STEPS:
+        new = weights()
+        delta(top, number, old, new)
+        pull(fleet, top, number, **headers)
+        reload(fleet, "/local", number, pause, **headers)
+        fleet.call("POST", "/continue_generation", {}, **headers)
+        assert fleet.call("GET", "/model_info", **headers)["weight_version"] == str(number)
+        fleet.serves(number, new, "/generate")
+        abort_at_workers(fleet)
+        old = new
+
+
+def slime_delta(fleet: Fleet) -> None:
+    base = fleet.begin("slime-delta")
+    slime_starts(fleet)
+    deltas(fleet, fleet.root / "slime", base, {})
+
+
+def miles(fleet: Fleet) -> None:
+    base, no_key = fleet.begin("miles"), {"Authorization": "Bearer None"}
+    fleet.call("GET", "/health_generate", **no_key)
+    fleet.call("GET", "/flush_cache", **no_key)
+    information = fleet.call("GET", "/get_server_info")
+    expected = {"enable_memory_saver": False, "host": "127.0.0.1", "port": fleet.port, "nnodes": 1, "node_rank": 0, "gpu_id_step": 1,
+                "base_gpu_id": 0, "tp_size": 1, "dp_size": 1, "pp_size": 1, "ep_size": 1, "disaggregation_mode": "null"}
+    assert {name: information.get(name) for name in expected} == expected, information
+    assert information["internal_states"][0]["world_size"] == 1, information
+    assert fleet.call("GET", "/list_workers")["urls"] == [f"http://127.0.0.1:{fleet.port}"]
+    deltas(fleet, fleet.root / "miles", base, {"mode": "retract"}, **no_key)
+
+
+def areal(fleet: Fleet) -> None:
+    """With vLLM, AReaL uses routes of its own."""
+    pause, update, resume, generate = {
+        "sglang": ("/pause_generation", "/update_weights_from_disk", "/continue_generation", "/generate"),
+        "vllm": ("/areal_pause_generation", "/areal_update_weights", "/areal_continue_generation", "/v1/completions")}[fleet.kind]
+    base = fleet.begin("areal")
+    fleet.lab.tools.call("wait", "--version", "0", "--timeout", "60", "--run", str(fleet.trainer.sockets))
+    fleet.call("GET", "/health", {})
+    fleet.serves(0, base, generate)
+    for number in STEPS:
+        fleet.ends_running_request(generate, lambda: fleet.call("POST", pause, {}))
+        new, directory = weights(), fleet.root / f"areal/weight_update_v{number}"
+        write_shard(directory / "model.safetensors", new)
+        fleet.call("POST", update, {"model_path": str(directory)} | ({"abort_all_requests": True} if fleet.kind == "sglang" else {}))
+        shutil.rmtree(directory)
+        fleet.call("POST", resume, {})
+        fleet.serves(number, new, generate)
+
+
+def prime_rl(fleet: Fleet) -> None:
+    """It begins by sending its initial weights as step 0, may skip steps, and repeats a call whose answer it has missed."""
+    base = fleet.begin("prime-rl")
+    fleet.call("GET", "/health")
+    assert fleet.call("GET", "/v1/models")["data"][0]["id"]
+    for number, new in ((0, base), (1, weights()), (3, weights())):
+        directory = sharded(fleet.root / f"broadcasts/step_{number}", new)
+        for marker in (".sender_ready", ".receiver_ready", ".started", ".finished"):
+            (directory / marker).touch()
+        fleet.call("POST", "/pause?mode=keep&clear_cache=false")
+        for _ in range(2):
+            fleet.call("POST", "/update_weights", {"weight_dir": str(directory)})
+        fleet.call("POST", "/resume")
+        fleet.serves(number, new, "/inference/v1/generate", "X-Session-ID")
+
+
+def restarted_job(fleet: Fleet) -> None:
+    """A job that counts from 1 again, in a run that is further on, must not train on in the belief that it is served."""
+    directory = sharded(fleet.root / "restarted/weight_v000001", weights())
+    refusal = fleet.call("POST", "/update_weights_from_disk", {"model_path": str(directory), "weight_version": "1"}, 400)
+    assert refusal["success"] is False, refusal
+
+
+def replay(kind: str, *jobs: Callable[[Fleet], None]) -> None:
+    with Lab(BUILD, ["eu"], ["p"], KEEP) as lab:
+        fleet = Fleet(lab, kind)
+        for job in jobs:
+            job(fleet)
+            print(f"{kind}: {job.__name__.replace('_', ' ')}")
+
+
+def sglang() -> None:
+    replay("sglang", slime_full, slime_delta, miles, areal, restarted_job)
+
+
+def vllm() -> None:
+    replay("vllm", prime_rl, areal)
+
+
+main(lambda: together(sglang, vllm))
