@@ -1,4 +1,4 @@
-# By hand. TRL and verl lie beside VENV, since engines behave otherwise where they find Ray.
+# By hand. AReaL, TRL and verl lie beside VENV, since engines behave otherwise where they find Ray.
 venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
 	rm -rf venv-trainers
 	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-trainers \
@@ -11,6 +11,11 @@ check-trainers: $(LAB_TOOLS) venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
 
+# TRAINERS_POOL_FLAGS=qwen3 leaves out the mixture of experts.
+check-trainers-pool: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_pool.py \
+		$(TRAINERS_POOL_FLAGS)
+
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
 	contrib/trainers/godwit_trainers/common.py contrib/trainers/godwit_trainers/fsdp.py \
 	contrib/trainers/godwit_trainers/slime.py contrib/trainers/godwit_trainers/trl.py \
@@ -18,4 +23,6 @@ EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.
 	contrib/trainers/pyproject.toml contrib/trainers/tests/test_hooks.py contrib/trainers/tests/test_hub.py \
 	contrib/trainers/tests/test_models.py
 EXTRA_DIST += contrib/trainers/godwit_trainers.pth contrib/trainers/godwit_trainers/py.typed
-.PHONY: check-trainers
+EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_trainers/verl_pool.py \
+	contrib/trainers/tests/test_pool.py contrib/trainers/tests/turns.py
+.PHONY: check-trainers check-trainers-pool

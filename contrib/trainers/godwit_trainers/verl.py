@@ -2,9 +2,10 @@
 
     backend: godwit
     custom_backend_module: godwit_trainers.verl
-    engine_kwargs: {godwit: {run: my-run, checkpoint: /models/base}}
+    engine_kwargs: {godwit: {run: my-run, checkpoint: /models/base, pool: "http://127.0.0.1:8000"}}
 
-The actor's rank 0 publishes. Rollout workers receive nothing from verl: their engines are attached to their own daemons.
+The actor's rank 0 publishes. verl's own engines get no weights from this hook, so rollouts must go to the pool, with
+rollout.name=godwit. contrib/docs/trainers.md gives all the settings.
 """
 
 from __future__ import annotations
@@ -15,27 +16,43 @@ from typing import Any
 
 import torch
 from verl.checkpoint_engine.base import CheckpointEngine, CheckpointEngineRegistry
+from verl.workers.rollout.replica import RolloutReplicaRegistry
 
 from godwit import Publisher
 
 from .common import Tensors, drain, publish_gathered, wait_served
+from .pool import Pool
+from .verl_pool import PoolReplica
+
+RolloutReplicaRegistry.register("godwit", lambda: PoolReplica)
+
+_NO_WEIGHTS = ("the checkpoint engine godwit gives no weights to an engine that verl has started, whose rollouts would then be "
+               "labelled with a step that it does not hold; set rollout.name=godwit to use the pool, or "
+               "engine_kwargs.godwit.external_rollouts=True if your agent loop never asks verl's engines")
 
 
 @CheckpointEngineRegistry.register("godwit")
 class GodwitCheckpointEngine(CheckpointEngine):
-    """gates: those that must serve a version before training goes on. Other options are Publisher's."""
+    """gates: those that must serve a version before training goes on. pool, token_file: likewise, as Pool takes them.
+    external_rollouts: the user's word that no rollout comes from an engine that verl has started. Other options are Publisher's."""
 
     def __init__(self, bucket_size: int, is_master: bool = False, gates: Sequence[str] = (), partial: bool = False,
-                 timeout: float = 600, **options: Any) -> None:
+                 timeout: float = 600, pool: str | None = None, token_file: str | None = None, external_rollouts: bool = False,
+                 **options: Any) -> None:
+        self._pool = Pool(pool, token_file, timeout) if pool and is_master else None
+        self._external_rollouts = external_rollouts
         self._gates, self._partial, self._timeout = gates, partial, timeout
         self._publisher = Publisher(timeout=timeout, **options) if is_master else None
 
     def prepare(self) -> dict[str, Any]:
-        return {}
+        return {"external_rollouts": self._external_rollouts}
 
     @classmethod
     def build_topology(cls, actor_wg_world_size: int, rollout_world_size: int,
                        metadata: list[dict[str, Any]]) -> tuple[dict[str, list[Any]], dict[str, list[Any]]]:
+        """An engine that shares the actor's workers never calls receive_weights, so the check is made here too."""
+        if not all(worker["external_rollouts"] for worker in metadata[actor_wg_world_size:]):
+            raise RuntimeError(_NO_WEIGHTS)
         return {}, {}
 
     def init_process_group(self, **kwargs: Any) -> None:
@@ -45,21 +62,24 @@ class GodwitCheckpointEngine(CheckpointEngine):
         """verl calls it after every step; the publisher stays."""
 
     async def send_weights(self, weights: Tensors, global_steps: int | None = None) -> dict[str, float]:
-        """The version is the step; where that number is used, as after a resume, the next that is free. Returns metrics."""
+        """The version is the step; where that number is used, as after a resume, the next that is free. Returns metrics.
+        With a pool, versions label the rollouts, so a used number with other weights is an error."""
         if not self._publisher:
             drain(weights)
             return {}
         is_free = global_steps is not None and global_steps > (self._publisher.newest or 0)
-        if global_steps == 0 == self._publisher.newest:  # verl sends the untrained model, which the run began with
-            drain(weights)
-            return {"godwit/version": 0}
-        publish_gathered(self._publisher, weights, global_steps if is_free else None, self._partial)
+        is_first = global_steps == 0 == self._publisher.newest  # The daemon confirms that the run began with these weights.
+        publish_gathered(self._publisher, weights, global_steps if is_free or is_first or self._pool else None, self._partial)
         done = await asyncio.to_thread(self._publisher.wait)
         await asyncio.to_thread(wait_served, self._gates, done, self._timeout)
+        if self._pool:
+            await asyncio.to_thread(self._pool.wait_served, done)
         return {"godwit/version": done.version, "godwit/patch_bytes": done.patch_bytes,
-                "godwit/changed": done.changed / done.elements}
+                "godwit/changed": done.changed / max(1, done.elements)}
 
     async def receive_weights(self, global_steps: int | None = None) -> AsyncIterator[tuple[str, torch.Tensor]]:
+        if not self._external_rollouts:
+            raise RuntimeError(_NO_WEIGHTS)
         nothing: Tensors = ()
         for pair in nothing:
             yield pair

@@ -200,11 +200,15 @@ def verl(host: Host) -> None:
     model = network()
     options = {"bucket_size": 1 << 20, "run": "run", "checkpoint": save(served(model.state_dict()), host.lab.root / "v0")}
     master, other = (CheckpointEngineRegistry.new("godwit", is_master=first, **options) for first in (True, False))
-    rollout, island = CheckpointEngineRegistry.new("godwit", **options), Island(host)
+    rollout, island = CheckpointEngineRegistry.new("godwit", external_rollouts=True, **options), Island(host)
+    with raises(RuntimeError, "gives no weights"):
+        asyncio.run(anext(CheckpointEngineRegistry.new("godwit", **options).receive_weights(global_steps=0)))
+    with raises(RuntimeError, "gives no weights"):  # The actor's workers hold the engines too.
+        master.build_topology(2, 2, [master.prepare(), other.prepare()] * 2)
 
     async def update(tensors: Tensors, global_steps: int) -> Any:
         for engine in (other, master):
-            engine.init_process_group(**engine.build_topology(2, 1, [engine.prepare()] * 3)[0])
+            engine.init_process_group(**engine.build_topology(2, 1, [engine.prepare()] * 2 + [rollout.prepare()])[0])
             stream = iter(tensors.items())
             try:
                 metrics = await engine.send_weights(stream, global_steps=global_steps)
@@ -214,6 +218,8 @@ def verl(host: Host) -> None:
         check(not [pair async for pair in rollout.receive_weights(global_steps=global_steps)], "weights come by verl")
         return metrics["godwit/version"]
 
+    with refused("version 0"):  # The actor does not hold the weights that the run began with.
+        asyncio.run(update({name: t + 1 for name, t in model.state_dict().items()}, 0))
     for global_steps, version in ((0, 0), (1, 1), (5, 5), (3, 6)):
         check(asyncio.run(update(model.state_dict(), global_steps)) == version, f"step {global_steps} is not version {version}")
         island.equals(version, bits(served(model.state_dict())))

@@ -1,0 +1,38 @@
+"""A client of the pool, the one endpoint for all islands."""
+
+from __future__ import annotations
+
+import json
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from godwit import Published
+
+
+class Pool:
+    """`url` is http://HOST:PORT of pool.listen, and `token_file` holds the token if the pool asks for one."""
+
+    def __init__(self, url: str, token_file: str | None = None, timeout: float = 600) -> None:
+        self.url, self._timeout = url.rstrip("/"), timeout
+        self.headers = {"Authorization": f"Bearer {Path(token_file).read_text('utf-8-sig').strip()}"} if token_file else {}
+
+    def pause(self) -> None:
+        """New requests wait from now on, and those that have begun continue."""
+        self._post("/pause?mode=keep&clear_cache=false", {})
+
+    def resume(self) -> None:
+        self._post("/resume", {})
+
+    def wait_served(self, done: Published) -> None:
+        """Returns when pool.update_share of the islands serve the version. The others get no requests until they do."""
+        self._post("/update_weight_version", {"new_version": str(done.version), "abort_all_requests": False})
+
+    def _post(self, path: str, body: dict[str, Any]) -> None:
+        request = urllib.request.Request(self.url + path, json.dumps(body).encode(),
+                                         {"Content-Type": "application/json", **self.headers})
+        try:
+            urllib.request.urlopen(request, timeout=self._timeout).close()
+        except urllib.error.HTTPError as e:
+            raise RuntimeError(f"{self.url}{path} answered {e.code}: {e.read().decode(errors='replace')}") from e
