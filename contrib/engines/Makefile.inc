@@ -2,7 +2,7 @@
 VENV = $(abs_top_builddir)/venv-engines
 
 ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_gpu_fallback test_following \
-	test_vllm test_sglang test_zoo
+	test_vllm test_sglang test_pool test_zoo
 
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
@@ -104,7 +104,7 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/device.py contrib/engines/tests/mock_gpu/for_sglang.py \
 	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
-	contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
+	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
 EXTRA_DIST += contrib/engines/godwit_engines.pth
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \

@@ -63,7 +63,7 @@ class Story:
             server.release()
 
     def serve(self, host) -> None:
-        self.servers[host.island] = Server((host.address, HTTP), can_abort=host is not self.v)
+        self.servers[host.island] = Server((host.address, HTTP), abort_status=404 if host is self.v else 200)
 
     def drain(self, host, *options: str) -> None:
         self.lab.tools.call("drain", "--run", str(host.sockets), *options)
@@ -192,6 +192,7 @@ class Story:
         self.until(ready_islands=3)
 
     def pauses_hold_requests(self) -> None:
+        self.servers[self.b.island].abort_status = 401
         for path, body, reason in [("/pause_generation", {}, "abort"), ("/pause?mode=keep", b"", "stop"),
                                    ("/pause?mode=wait", b"", "stop")]:
             held = [self.send("/v1/completions", {"hold": True}) for _ in range(3)]

@@ -30,9 +30,9 @@ class Server(ThreadingHTTPServer):
 
     daemon_threads, request_queue_size = True, 256
 
-    def __init__(self, address: tuple[str, int], can_abort: bool) -> None:
+    def __init__(self, address: tuple[str, int], abort_status: int) -> None:
         super().__init__(address, Handler)
-        self.can_abort, self.seen, self.left, self.sent = can_abort, [], 0, 0
+        self.abort_status, self.seen, self.left, self.sent = abort_status, [], 0, 0
         self.running: dict[Handler, dict] = {}
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -76,9 +76,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])) or "{}")
         if self.path.startswith("/abort"):
-            if self.server.can_abort:
+            if self.server.abort_status == 200:
                 self.server.release("abort", body.get("rid", ""))
-            self.whole({}, 200 if self.server.can_abort else 404)
+            self.whole({}, self.server.abort_status)
         elif self.path in ("/generate", "/v1/completions"):
             self.generate(body)
         else:

@@ -61,6 +61,13 @@ void gw_gate_abort_ask(struct gw_gate_client *c)
 		gw_gate_engine_push(c);
 }
 
+/* The engine may want a key for the route. That keeps out other clients, but a pool has its right from the mesh. */
+int gw_gate_abort_is_declined(const struct gw_gate_client *c, unsigned status)
+{
+	return (c->route == GW_ROUTE_ABORT_SGLANG || c->route == GW_ROUTE_ABORT_VLLM) &&
+	       (status == 404 || (c->is_of_pool && (status == 401 || status == 403)));
+}
+
 void gw_gate_abort_instead(struct gw_gate_client *c)
 {
 	struct gw_abort a;

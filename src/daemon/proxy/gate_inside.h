@@ -216,7 +216,9 @@ void gw_gate_abort_note(struct gw_gate_client *c);
 uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a, int also_sent);
 /* The body of a call that aborts is whole. */
 void gw_gate_abort_ask(struct gw_gate_client *c);
-/* The engine lacks that route, so the gate closes the requests' connections. */
+/* Whether the request is such a call, and the engine's status says that it will not abort anything. */
+int gw_gate_abort_is_declined(const struct gw_gate_client *c, unsigned status);
+/* Then the gate closes the requests' connections. */
 void gw_gate_abort_instead(struct gw_gate_client *c);
 
 /* gate.c */

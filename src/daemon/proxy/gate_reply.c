@@ -251,7 +251,7 @@ void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 		}
 		p += used;
 		n -= used;
-		if (h->status == 404 && (c->route == GW_ROUTE_ABORT_SGLANG || c->route == GW_ROUTE_ABORT_VLLM)) {
+		if (gw_gate_abort_is_declined(c, h->status)) {
 			gw_gate_abort_instead(c);
 			return;
 		}

@@ -1,0 +1,107 @@
+#!/usr/bin/env python3
+"""The pool's control calls against real engines that `godwit serve` runs: `test_pool.py [vllm|sglang]...`.
+
+In the end the trainer begins a run of another model, which the engine can serve only after a restart.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+import zoo
+from engines import ENGINES, Engine, Setup, write_distribution
+from served import BUILD, OFFLINE, PATHS, TOP, end_on_signals, free_port, until
+from user import User
+
+sys.path[:0] = [str(TOP / "tests/gate")]
+from client import Asked, Reply
+
+SECRET = "hf_do_not_tell"
+CALLS = {
+    "vllm": {"arguments": ("--hf-token", SECRET), "abort": ("/abort_requests", {}), "pause": "/pause", "resume": "/resume"},
+    "sglang": {"arguments": ("--ssl-keyfile-password", SECRET), "abort": ("/abort_request", {"abort_all": True}),
+               "pause": "/pause_generation", "resume": "/continue_generation"},
+}
+
+
+class Pool:
+    def __init__(self, port: int) -> None:
+        self.port = port
+
+    def send(self, path: str, body: dict | None = None) -> Asked:
+        return Asked(self.port, b"" if body is None else json.dumps(body).encode(), path=path,
+                     method="GET" if body is None else "POST", timeout=900)
+
+    def ask(self, path: str, body: dict | None = None) -> Reply:
+        reply = self.send(path, body).reply()
+        assert reply.status == 200, (path, reply)
+        return reply
+
+    def complete(self, tokens: int, **more: object) -> Asked:
+        return self.send("/v1/completions", {"model": "tiny", "prompt": "t5 t6 t7", "max_tokens": tokens, "temperature": 0,
+                                             "ignore_eos": True, "logprobs": 1} | more)
+
+    def scores(self, version: int) -> list[float]:
+        reply = self.complete(4).reply()
+        assert reply.status == 200 and reply.stamp() == (version, version), reply
+        return reply.json()["choices"][0]["logprobs"]["token_logprobs"]
+
+
+def check_aborts(pool: Pool, path: str, body: dict) -> None:
+    """More requests than the engine runs at once, so that some are still there when the first has finished."""
+    requests = [pool.complete(120) for _ in range(24)]
+    until("a request finishes", lambda: 0 < pool.ask("/load").json()["server_load"] < len(requests), 600)
+    pool.ask(path, body)
+    replies = [request.reply() for request in requests]
+    assert all(reply.status == 200 for reply in replies), replies
+    reasons = [reply.json()["choices"][0]["finish_reason"] for reply in replies]
+    assert set(reasons) == {"length", "abort"}, reasons
+    print(f"  ok: {path} ended {reasons.count('abort')} of {len(reasons)} requests", flush=True)
+
+
+def check(kind: type[Engine], work: Path) -> None:
+    calls, dense, other = CALLS[kind.name], zoo.versions("qwen3", work), zoo.versions("qwen3-moe", work)
+    pool, for_cpu = Pool(free_port()), kind.command(Path("MODEL"), Setup(calls["arguments"]), None)
+    env = OFFLINE | kind.base_environment(work) | {"GODWIT_PYTHON": sys.executable, "VLLM_SERVER_DEV_MODE": "1"}
+    with User(BUILD / "tools/godwit", env) as user:
+        user.run("up", "--join", user.json("up", "--publish", "tiny", "--pool", pool.port, "--pool-root", work)["token"])
+        user.run("seed", "publish", dense[0], "--run-name", "dense")
+        log = user.home / "serve.log"
+        serve = user.start(log, "serve", kind.name, *for_cpu[for_cpu.index("MODEL") + 1:])
+        try:
+            until("the pool is ready", lambda: serve.poll() is not None or pool.send("/health").reply().status == 200, 900)
+            first, info = pool.scores(0), pool.ask("/server_info")
+            assert SECRET not in info.body.decode() and info.json().keys() & {"tp_size", "vllm_config"}, info
+            check_aborts(pool, *calls["abort"])
+            check_aborts(pool, calls["pause"], {})
+            pool.ask("/update_weights_from_disk", {"model_path": str(dense[1]), "weight_version": "1"})
+            pool.ask(calls["resume"], {})
+            assert pool.scores(1) != first
+            pool.ask("/update_weights", {"weight_dir": str(dense[0])})
+            assert pool.scores(2) == first
+
+            user.run("seed", "publish", other[0], "--run-name", "moe")
+            pool.ask("/update_weight_version", {"new_version": "0"})
+            assert pool.scores(0) != first and "has to be restarted" in log.read_text(errors="replace")
+        except (AssertionError, OSError, subprocess.SubprocessError):
+            print(log.read_text(errors="replace")[-6000:], user.run("ledger"))
+            raise
+    print(f"ok: {kind.title} behind the pool", flush=True)
+
+
+def main() -> None:
+    end_on_signals()
+    with tempfile.TemporaryDirectory(prefix="gw-pool-") as work:
+        project = tomllib.loads((PATHS[0] / "pyproject.toml").read_text())["project"]
+        write_distribution(Path(work), project["name"], project["version"], project["entry-points"])
+        for name in sys.argv[1:] or ENGINES:
+            check(ENGINES[name], Path(work))
+
+
+if __name__ == "__main__":
+    main()
