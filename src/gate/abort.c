@@ -43,7 +43,7 @@ int gw_abort_read(struct gw_abort *a, int is_vllm, struct gw_bytes body)
 {
 	int count, has_id;
 
-	*a = (struct gw_abort){0};
+	*a = (struct gw_abort){.is_vllm = is_vllm};
 	if (!body.n || !gw_pick_is_object(body))
 		return GW_EMALFORMED;
 	if (!is_vllm) {

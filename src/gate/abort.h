@@ -9,7 +9,7 @@ enum { GW_REQUEST_ID_BYTES = 128 };
 
 /* Which requests a call means. It points into the call's body. */
 struct gw_abort {
-	int all;
+	int all, is_vllm;
 	struct gw_bytes prefix; /* SGLang's rid */
 	struct gw_bytes ids;	/* vLLM's request_ids */
 };

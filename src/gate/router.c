@@ -84,13 +84,12 @@ static int is_same(const uint8_t a[16], const uint8_t b[16])
 	return !memcmp(a, b, 16);
 }
 
-/* A target whose newest run is another than the floor's has moved on, so the floor does not concern it. */
+/* A target that knows of a newer run still has the weights of another job. */
 static int is_behind(const struct gw_router *r, const struct gw_target *t)
 {
-	if (!r->has_floor)
-		return 0;
-	return is_same(t->rules.run, r->floor_run) ? t->rules.served < r->floor
-						   : t->rules.any_newest && is_same(t->rules.newest_run, r->floor_run);
+	if (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run))
+		return 1;
+	return r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor;
 }
 
 static int refuses(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q,

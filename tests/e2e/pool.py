@@ -6,8 +6,10 @@ from __future__ import annotations
 import re
 import shutil
 import signal
+import socket
 import time
 from collections import Counter
+from pathlib import Path
 
 from common import BUILD, KEEP, main, series
 from fleet import POLICY, Fleet
@@ -113,6 +115,11 @@ class Story:
                 ({"extra_key": 1}, 400, "BadRequest")]:
             assert self.ask("/generate", body, status).error()["type"] == kind
         self.ask("/update_weights_from_tensor", {}, 403)
+        for address, first in (self.address, "/flush_cache"), ((self.a.address, GATE), "/generate"):
+            head = f"HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 2\r\n"
+            with socket.create_connection(address, 60) as pipelined:
+                pipelined.sendall(f"POST {first} {head}\r\n[]POST /generate {head}Connection: close\r\n\r\n{{}}".encode())
+                assert b"weight_version_end" in pipelined.makefile("rb").read()
         assert self.ask("/generate", {"text": pattern(3 << 20), "size": 5 << 20}).json()["text"] == pattern(5 << 20)
         assert any(body.get("text") == pattern(3 << 20) for server in self.servers.values() for body, _ in server.seen)
 
@@ -177,6 +184,18 @@ class Story:
         assert [finish_reason(request.reply()) for request in (other, waiting)] == ["abort"] * 2
         self.ask("/abort_request", b"all", 400)
 
+        # The other engine's spelling works too, and so does a call that overtakes a request in its tunnel.
+        foreign = self.send("/generate", {"hold": True, "rid": "z"})
+        self.running(1)
+        self.ask("/abort_requests", {"request_ids": ["z"]})
+        assert finish_reason(foreign.reply()) == "abort"
+        large = self.send("/generate", {"hold": True, "text": "x" * (12 << 20)})
+        self.until(in_flight=1)
+        self.ask("/pause_generation", {})
+        self.ask("/continue_generation", {})
+        assert finish_reason(large.reply()) == "abort"
+        self.running(0)
+
     def aborts_work_at_plain_gates(self) -> None:
         self.drain(self.v, "--undo")
         for host, path, body in [(self.a, "/abort_request", {"abort_all": True}),
@@ -226,6 +245,8 @@ class Story:
         (self.root / "link").symlink_to(V[1])
         shutil.copytree(V[1], self.lab.root / "exports-too")
         (self.root / "empty").mkdir()
+        (Path(self.export(1, "linked")) / "notes.txt").symlink_to(V[0] / "config.json")
+        assert "notes.txt" in self.ask("/update_weights", {"weight_dir": "linked"}, 403).json()["message"]
         for path in V[1], self.root / "link", self.root / "../exports-too", self.lab.root / "exports-too", self.root, self.root / "no":
             assert "pool.root" in self.ask("/update_weights_from_disk", {"model_path": str(path)}, 403).json()["message"]
         for body in {}, {"model_path": "empty"}, {"model_path": "empty", "weight_version": "-1"}, {"update_info": {}}:
@@ -259,6 +280,15 @@ class Story:
         self.ask("/update_weights_from_disk", {"model_path": "/local", "weight_version": "3"})
         self.fleet.folders[3] = V[3]
         self.fleet.prove(3)
+
+    def a_new_run_is_not_answered_by_the_old_one(self) -> None:
+        self.fleet.engines[self.a.name].process.send(signal.SIGSTOP)
+        daemon = str(self.fleet.trainer.sockets)
+        run_id = self.lab.tools.json("seed", "publish", str(V[0]), "--run-name", "next", "--run", daemon)["run"]
+        self.ask("/update_weight_version", {"new_version": "0"})
+        assert {self.ask("/generate", {}).headers["policy-run"] for _ in range(4)} == {run_id}
+        self.fleet.engines[self.a.name].process.send(signal.SIGCONT)
+        self.until(ready_islands=2)
 
     def daemons_stop_with_requests_in_flight(self) -> None:
         held = [self.send("/generate", {"hold": True}) for _ in range(4)]

@@ -6,7 +6,6 @@ In the end the trainer begins a run of another model, which the engine can serve
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 import tempfile
@@ -15,16 +14,15 @@ from pathlib import Path
 
 import zoo
 from engines import ENGINES, Engine, Setup, write_distribution
-from served import BUILD, OFFLINE, PATHS, TOP, end_on_signals, free_port, until
+from served import BUILD, OFFLINE, PATHS, end_on_signals, free_port, until
 from user import User
 
-sys.path[:0] = [str(TOP / "tests/gate")]
-from client import Asked, Reply
+# isort: split
+from pool_parts import SECRET, Reply, Request
 
-SECRET = "hf_do_not_tell"
 CALLS = {
-    "vllm": {"arguments": ("--hf-token", SECRET), "abort": ("/abort_requests", {}), "pause": "/pause", "resume": "/resume"},
-    "sglang": {"arguments": ("--ssl-keyfile-password", SECRET), "abort": ("/abort_request", {"abort_all": True}),
+    "vllm": {"abort": ("/abort_requests", {}), "pause": "/pause", "resume": "/resume"},
+    "sglang": {"abort": ("/abort_request", {"abort_all": True}),
                "pause": "/pause_generation", "resume": "/continue_generation"},
 }
 
@@ -33,16 +31,17 @@ class Pool:
     def __init__(self, port: int) -> None:
         self.port = port
 
-    def send(self, path: str, body: dict | None = None) -> Asked:
-        return Asked(self.port, b"" if body is None else json.dumps(body).encode(), path=path,
-                     method="GET" if body is None else "POST", timeout=900)
+    def send(self, path: str, body: dict | None = None) -> Request:
+        request = Request(("127.0.0.1", self.port), path, body, Authorization=f"Bearer {SECRET}", Content_Type="application/json")
+        request.http.sock.settimeout(900)
+        return request
 
     def ask(self, path: str, body: dict | None = None) -> Reply:
         reply = self.send(path, body).reply()
         assert reply.status == 200, (path, reply)
         return reply
 
-    def complete(self, tokens: int, **more: object) -> Asked:
+    def complete(self, tokens: int, **more: object) -> Request:
         return self.send("/v1/completions", {"model": "tiny", "prompt": "t5 t6 t7", "max_tokens": tokens, "temperature": 0,
                                              "ignore_eos": True, "logprobs": 1} | more)
 
@@ -66,7 +65,7 @@ def check_aborts(pool: Pool, path: str, body: dict) -> None:
 
 def check(kind: type[Engine], work: Path) -> None:
     calls, dense, other = CALLS[kind.name], zoo.versions("qwen3", work), zoo.versions("qwen3-moe", work)
-    pool, for_cpu = Pool(free_port()), kind.command(Path("MODEL"), Setup(calls["arguments"]), None)
+    pool, for_cpu = Pool(free_port()), kind.command(Path("MODEL"), Setup(("--api-key", SECRET)), None)
     env = OFFLINE | kind.base_environment(work) | {"GODWIT_PYTHON": sys.executable, "VLLM_SERVER_DEV_MODE": "1"}
     with User(BUILD / "tools/godwit", env) as user:
         user.run("up", "--join", user.json("up", "--publish", "tiny", "--pool", pool.port, "--pool-root", work)["token"])

@@ -82,6 +82,9 @@ static void publish_counts(struct gw_endpoint *e)
 	if (!e->islands_changed)
 		return;
 	e->islands_changed = 0;
+	e->kinds = 0;
+	for (uint32_t i = 0; gw_router_target(e->router, i); i++)
+		e->kinds |= 1u << gw_router_target(e->router, i)->kind;
 	gw_router_islands(e->router, NULL, 0, &islands);
 	put(&e->islands, islands.all);
 	put(&e->ready_islands, islands.ready);

@@ -121,17 +121,28 @@ static void note_aborted(struct gw_pooled *p, unsigned status, struct gw_bytes b
 	p->failed_errands += status >= 300;
 }
 
-/* Engines choose ids of their own, so every island that holds any request is told. `is_vllm`: the call's own spelling.
- */
-static void abort_at_islands(struct gw_pooled *p, const struct gw_abort *a, int is_vllm)
+static int speaks_vllm(const struct gw_target *t, const struct gw_abort *a)
+{
+	return t->kind == GW_KIND_GENERIC ? a->is_vllm : t->kind == GW_KIND_VLLM;
+}
+
+/* The engine cannot abort a request that the call would overtake, nor by ids in the other engine's words. */
+static int only_the_pool_can(const struct gw_gate_client *c, const struct gw_abort *a)
+{
+	return gw_gate_bytes_left(&c->pooled->kept) ||
+	       (!a->all && speaks_vllm(c->pooled->routed.target, a) != a->is_vllm);
+}
+
+/* Engines choose ids of their own, so every island that holds any request is told. */
+static void abort_at_islands(struct gw_pooled *p, const struct gw_abort *a)
 {
 	const struct gw_target *t;
 
 	for (uint32_t i = 0; (t = gw_router_target(endpoint_of(p)->router, i)); i++) {
-		const int to_vllm = t->kind == GW_KIND_GENERIC ? is_vllm : t->kind == GW_KIND_VLLM;
+		const int to_vllm = speaks_vllm(t, a);
 		const char *all = to_vllm ? "{}" : "{\"abort_all\": true}";
 
-		if (t->outstanding && (a->all || to_vllm == is_vllm))
+		if (t->outstanding && (a->all || to_vllm == a->is_vllm))
 			p->failed_errands +=
 				gw_errand_send(p, gw_link_of(t), "POST", to_vllm ? "/abort_requests" : "/abort_request",
 					       a->all ? (struct gw_bytes){(const uint8_t *)all, strlen(all)}
@@ -159,8 +170,8 @@ static void abort_requests(struct gw_pooled *p, int is_vllm)
 		gw_call_fail(p, 400, "the body must be a JSON object that says which requests to abort");
 		return;
 	}
-	(void)gw_gate_abort_here(p->client->g, &a, 0);
-	abort_at_islands(p, &a, is_vllm);
+	(void)gw_gate_abort_here(p->client->g, &a, only_the_pool_can);
+	abort_at_islands(p, &a);
 	p->until_ns = now_of(p) + ANSWER_NS;
 	gw_call_wait(p, is_aborted);
 }
@@ -192,7 +203,7 @@ static int is_quiet(struct gw_pooled *p)
 	}
 	if (p->aborts && now_of(p) >= p->again_ns) {
 		p->again_ns = now_of(p) + ABORT_AGAIN_NS;
-		abort_at_islands(p, &(struct gw_abort){.all = 1}, 0);
+		abort_at_islands(p, &(struct gw_abort){.all = 1});
 	}
 	return 0;
 }
@@ -209,7 +220,7 @@ static void pause_in(struct gw_pooled *p, const char *mode)
 	}
 	gw_router_pause(endpoint_of(p)->router, 1);
 	if (p->aborts)
-		(void)gw_gate_abort_here(p->client->g, &(struct gw_abort){.all = 1}, 0);
+		(void)gw_gate_abort_here(p->client->g, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
 	if (keeps)
 		succeed(p);
@@ -235,8 +246,7 @@ static void pause_by_query(struct gw_pooled *p)
 	if (given)
 		(void)snprintf(mode, sizeof mode, "%.*s", (int)strcspn(given + strlen("?mode="), "&"),
 			       given + strlen("?mode="));
-	else if (strstr(p->query, "wait_for_inflight_requests=true"))
-		(void)snprintf(mode, sizeof mode, "wait");
+
 	pause_in(p, mode);
 }
 
@@ -301,10 +311,16 @@ static void pass_info(struct gw_pooled *p, unsigned status, struct gw_bytes json
 	char first[256];
 	struct gw_wr body;
 
+	if (status == 404 || status == 403) {
+		gw_call_fail(p, 404,
+			     "the island's engine does not have this route; vLLM has /server_info only with "
+			     "VLLM_SERVER_DEV_MODE=1");
+		return;
+	}
 	if (status != 200) {
-		gw_call_fail(
-			p, status == 404 || status == 403 ? 404 : 502,
-			"the island's engine did not describe itself; vLLM does so only with VLLM_SERVER_DEV_MODE=1");
+		gw_call_fail(p, status == 401 ? 401 : 502,
+			     status == 401 ? "the island's engine wants its API key"
+					   : "the island's engine did not answer");
 		return;
 	}
 	t = oldest_or_fail(p);

@@ -7,9 +7,9 @@
 enum { REPLY_MAX = 4 << 20 };
 
 struct gw_errand {
-	struct gw_pooled *call; /* NULL once that has ended */
+	struct gw_pooled *call;
 	struct gw_errand *next;
-	struct gw_gate *g;
+
 	struct gw_tunnel_stream *stream;
 	struct gw_gate_bytes kept;
 	struct gw_wr reply;
@@ -33,22 +33,20 @@ static void release(struct gw_errand *r)
 
 static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusal)
 {
-	struct gw_errand *r = owner, **at;
+	struct gw_errand *r = owner, **at = &r->call->errands;
 	const struct gw_bytes reply = refusal.n ? refusal : (struct gw_bytes){r->reply.p, r->reply.n};
 	unsigned status = 0;
 	struct gw_wr body;
 
 	(void)how;
-	if (r->call) {
-		for (at = &r->call->errands; *at != r; at = &(*at)->next)
-			;
-		*at = r->next;
-		gw_wr_init(&body, REPLY_MAX);
-		if (!reply.n || r->reply.err || !gw_gate_control_read(&r->g->head, reply, &body, &status))
-			status = 0;
-		r->done(r->call, status, (struct gw_bytes){body.p, body.n});
-		gw_wr_free(&body);
-	}
+	while (*at != r)
+		at = &(*at)->next;
+	*at = r->next;
+	gw_wr_init(&body, REPLY_MAX);
+	if (!reply.n || r->reply.err || !gw_gate_control_read(&r->call->client->g->head, reply, &body, &status))
+		status = 0;
+	r->done(r->call, status, (struct gw_bytes){body.p, body.n});
+	gw_wr_free(&body);
 	release(r);
 }
 
@@ -62,12 +60,14 @@ int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char
 
 	if (!r)
 		return GW_ENOMEM;
-	*r = (struct gw_errand){.call = p, .next = p->errands, .g = l->g, .done = done};
+	*r = (struct gw_errand){.call = p, .next = p->errands, .done = done};
 	gw_wr_init(&r->reply, REPLY_MAX);
-	gw_wr_init(&request, GW_HTTP_HEAD_MAX + body.n);
+	gw_wr_init(&request, 2 * GW_HTTP_HEAD_MAX + body.n);
 	gw_wr_print(&request,
-		    "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
-		    method, target, body.n);
+		    "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n", method,
+		    target, body.n);
+	gw_wr_bytes(&request, p->authorization.p, p->authorization.n);
+	gw_wr_print(&request, "\r\n");
 	gw_wr_bytes(&request, body.p, body.n);
 	err = request.err ? request.err : gw_stream_open(l->tunnel, &r->stream, &hooks, r, &r->kept);
 	if (!err)
@@ -84,6 +84,11 @@ int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char
 
 void gw_errands_leave(struct gw_pooled *p)
 {
-	for (; p->errands; p->errands = p->errands->next)
-		p->errands->call = NULL;
+	while (p->errands) {
+		struct gw_errand *r = p->errands;
+
+		p->errands = r->next;
+		gw_stream_close(r->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
+		release(r);
+	}
 }

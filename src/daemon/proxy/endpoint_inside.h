@@ -32,6 +32,7 @@ struct gw_pooled {
 	/* Of a control call: */
 	const struct gw_call_row *row;
 	char query[128], host[96];
+	struct gw_gate_bytes authorization; /* its header line, for engines that want a key */
 	struct gw_errand *errands;
 	unsigned failed_errands;
 	struct gw_update *update;
@@ -48,6 +49,7 @@ struct gw_endpoint {
 	uint64_t timer_ns;
 	struct gw_pooled *calls; /* that wait */
 	int islands_changed;
+	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX], run_dir[GW_CONFIG_TEXT_MAX];
 	uint64_t update_share, update_timeout_ns;
@@ -95,7 +97,7 @@ void gw_call_end(struct gw_pooled *p);
 /* `done` gets the status 0 if there is no answer. It is not called after gw_errands_leave(). */
 int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char *method, const char *target,
 		   struct gw_bytes body, void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body));
-/* The call's errands go on without it. */
+/* Ends the call's errands. */
 void gw_errands_leave(struct gw_pooled *p);
 
 /* endpoint_update.c */

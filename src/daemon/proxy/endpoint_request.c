@@ -108,8 +108,13 @@ static void note_session(struct gw_routed *q, const struct gw_http_head *h)
 static void note_call(struct gw_pooled *p, const struct gw_http_head *h)
 {
 	const struct gw_http_field *f = gw_http_find(h, "host");
+	const struct gw_http_field *key = p->client->g->cfg.token.is_set ? NULL : gw_http_find(h, "authorization");
 	const char *query = memchr(h->target.p, '?', h->target.n);
 
+	if (key && (gw_gate_bytes_add(&p->authorization, "Authorization: ", strlen("Authorization: ")) ||
+		    gw_gate_bytes_add(&p->authorization, key->value.p, key->value.n) ||
+		    gw_gate_bytes_add(&p->authorization, "\r\n", 2)))
+		gw_gate_bytes_free(&p->authorization);
 	if (query)
 		(void)snprintf(p->query, sizeof p->query, "%.*s", (int)(h->target.p + h->target.n - query), query);
 	if (f && f->value.n < sizeof p->host)
@@ -134,6 +139,9 @@ void gw_endpoint_begin(struct gw_gate_client *c, const struct gw_http_head *h)
 		probe(c, h);
 	} else if (c->route != GW_ROUTE_VERSIONED && c->route != GW_ROUTE_PASSED) {
 		gw_gate_own(c, h);
+	} else if (!row && c->g->endpoint->kinds && !(c->g->endpoint->kinds & kinds)) {
+		gw_gate_request_fail(c, GW_ANSWER_BLOCKED,
+				     "this route is for another kind of engine than the islands run");
 	} else if (!(p = c->pooled = calloc(1, sizeof *p)) || (!row && gw_gate_request_head(c, h))) {
 		gw_gate_client_gone(c);
 	} else {
@@ -285,5 +293,6 @@ void gw_endpoint_end(struct gw_gate_client *c)
 		gw_call_end(p);
 	gw_gate_bytes_free(&p->kept);
 	gw_gate_bytes_free(&p->refusal);
+	gw_gate_bytes_free(&p->authorization);
 	free(p);
 }

@@ -17,6 +17,7 @@
 #include "base/utf8.h"
 #include "daemon/proxy/endpoint_inside.h"
 #include "gate/pick.h"
+#include "io/os/fs_os.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 
@@ -243,23 +244,48 @@ static int is_served(struct gw_pooled *p)
 
 /* --- reading the call --- */
 
+struct place {
+	char root[PATH_MAX], directory[PATH_MAX];
+	char outside[NAME_MAX + 1]; /* an entry of the directory that leads out of the root */
+};
+
+static int is_below(const char *real, const char *root)
+{
+	const size_t n = strlen(root);
+
+	return !strncmp(real, root, n) && (n == 1 || real[n] == '/');
+}
+
+static int check_entry(void *ctx, const char *name)
+{
+	struct place *p = ctx;
+	char path[2 * PATH_MAX], real[PATH_MAX];
+
+	(void)snprintf(path, sizeof path, "%s/%s", p->directory, name);
+	if (!realpath(path, real) || is_below(real, p->root))
+		return 0;
+	(void)snprintf(p->outside, sizeof p->outside, "%s", name);
+	return GW_EACCESS;
+}
+
 /* Links are resolved first, so that none leads out of the root. A relative path begins at the root. */
 static int find_directory(struct gw_update *u, const char *root, const char *named)
 {
-	char joined[2 * PATH_MAX], real_root[PATH_MAX], real[PATH_MAX];
-	size_t n;
+	char joined[2 * PATH_MAX];
+	struct place p = {.outside = ""};
 
+	(void)snprintf(joined, sizeof joined, "%s%s%s", named[0] == '/' ? "" : root, named[0] == '/' ? "" : "/", named);
 	if (!root[0]) {
 		fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
-		return GW_EACCESS;
-	}
-	(void)snprintf(joined, sizeof joined, "%s%s%s", named[0] == '/' ? "" : root, named[0] == '/' ? "" : "/", named);
-	n = realpath(root, real_root) && realpath(joined, real) ? strlen(real_root) : 0;
-	if (n && !strncmp(real, real_root, n) && (n == 1 || real[n] == '/') && strlen(real) < sizeof u->path) {
-		memcpy(u->path, real, strlen(real) + 1);
+	} else if (!realpath(root, p.root) || !realpath(joined, p.directory) || !is_below(p.directory, p.root) ||
+		   strlen(p.directory) >= sizeof u->path) {
+		fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)", named, root);
+	} else if (gw_fs_list(gw_fs_os(), p.directory, check_entry, &p) && p.outside[0]) {
+		fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p.outside, named, root);
+	} else {
+		memcpy(u->path, p.directory, strlen(p.directory) + 1);
 		return 0;
 	}
-	fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)", named, root);
 	return GW_EACCESS;
 }
 

@@ -30,18 +30,33 @@ static void abort_one(struct gw_gate_client *c)
 	gw_gate_client_answer(c);
 }
 
-uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a, int also_sent)
+uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a,
+			    int (*also)(const struct gw_gate_client *c, const struct gw_abort *a))
 {
 	uint32_t n = 0;
 
 	for (struct gw_gate_client *c = g->clients, *following; c; c = following) {
 		following = c->next;
-		if (c->can_abort && (also_sent || !c->engine) && gw_abort_means(a, c->request_id)) {
+		if (c->can_abort && (!c->engine || (also && also(c, a))) && gw_abort_means(a, c->request_id)) {
 			abort_one(c);
 			n++;
 		}
 	}
 	return n;
+}
+
+/* The call would overtake a request of which the engine has not got all. */
+static int is_on_its_way(const struct gw_gate_client *c, const struct gw_abort *a)
+{
+	(void)a;
+	return gw_gate_bytes_left(&c->request) != 0;
+}
+
+static int always(const struct gw_gate_client *c, const struct gw_abort *a)
+{
+	(void)c;
+	(void)a;
+	return 1;
 }
 
 void gw_gate_abort_ask(struct gw_gate_client *c)
@@ -53,7 +68,7 @@ void gw_gate_abort_ask(struct gw_gate_client *c)
 				     "the body must be a JSON object that says which requests to abort");
 		return;
 	}
-	(void)gw_gate_abort_here(c->g, &a, 0);
+	(void)gw_gate_abort_here(c->g, &a, is_on_its_way);
 	c->stage = GW_GATE_BUSY;
 	if (gw_gate_request_append(c))
 		gw_gate_client_gone(c);
@@ -76,7 +91,7 @@ void gw_gate_abort_instead(struct gw_gate_client *c)
 	gw_gate_engine_release(c->engine, 0);
 	(void)gw_abort_read(&a, c->route == GW_ROUTE_ABORT_VLLM, body_of(c));
 	gw_wr_init(&body, 128);
-	gw_wr_print(&body, "{\"status\": \"aborted\", \"aborted\": %u}", gw_gate_abort_here(c->g, &a, 1));
+	gw_wr_print(&body, "{\"status\": \"aborted\", \"aborted\": %u}", gw_gate_abort_here(c->g, &a, always));
 	gw_reply_write(&c->g->text, 200, "application/json", &body, c->close);
 	gw_wr_free(&body);
 	gw_gate_client_answer(c);

@@ -277,12 +277,17 @@ void gw_gate_client_answer(struct gw_gate_client *c)
 static size_t take(struct gw_gate_client *c, const uint8_t *p, size_t n)
 {
 	size_t at = 0, used;
+	enum gw_gate_stage before;
 
+	/* A request may be answered as soon as it is pushed, and the next one may be here already. */
 	do {
-		used = c->stage == GW_GATE_LINGER ? n - at : gw_gate_request_take(c, p + at, n - at);
-		at += used;
-	} while (used && at < n);
-	gw_gate_request_push(c);
+		do {
+			used = c->stage == GW_GATE_LINGER ? n - at : gw_gate_request_take(c, p + at, n - at);
+			at += used;
+		} while (used && at < n);
+		before = c->stage;
+		gw_gate_request_push(c);
+	} while (at < n && c->stage == GW_GATE_HEAD && before != GW_GATE_HEAD);
 	return c->stage == GW_GATE_GONE || c->stage == GW_GATE_LINGER ? n : at;
 }
 

@@ -212,8 +212,9 @@ int gw_gate_token_admits(const struct gw_gate_token *t, const struct gw_http_hea
 /* gate_abort.c */
 /* Of a body that is scanned: from now on the request can be aborted. */
 void gw_gate_abort_note(struct gw_gate_client *c);
-/* Ends the requests that wait here, and with `also_sent` the others too. Returns how many. */
-uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a, int also_sent);
+/* Ends the requests that wait here, and those of the others for which `also` returns 1. It may be NULL. Returns how many. */
+uint32_t gw_gate_abort_here(struct gw_gate *g, const struct gw_abort *a,
+			    int (*also)(const struct gw_gate_client *c, const struct gw_abort *a));
 /* The body of a call that aborts is whole. */
 void gw_gate_abort_ask(struct gw_gate_client *c);
 /* Whether the request is such a call, and the engine's status says that it will not abort anything. */

@@ -16,6 +16,7 @@
 #include "trust/key.h"
 #include "wire/codec.h"
 
+#define READING (EPOLLIN | EPOLLRDHUP)
 #define TICK_NS 1000000000ull
 
 enum {
@@ -201,7 +202,7 @@ static void send_out(struct gw_tunnel *t)
 		out->n -= out->at;
 		out->at = 0;
 	}
-	if (t->is_full && gw_loop_watch_events(t->watch, EPOLLIN | EPOLLOUT))
+	if (t->is_full && gw_loop_watch_events(t->watch, READING | EPOLLOUT))
 		t->broken = "out of memory";
 }
 
@@ -396,11 +397,17 @@ static void on_socket(void *ctx, uint32_t events)
 {
 	struct gw_tunnel *t = ctx;
 	const struct gw_tunnel_hooks hooks = t->hooks;
-	const char *wrong = events & ~(uint32_t)EPOLLOUT ? receive(t) : NULL;
+	const char *wrong = NULL;
+
+	/* A pool that has given up has failed its requests, so those that are still unread must not be begun. */
+	if (hooks.opened && (events & (EPOLLRDHUP | EPOLLHUP)))
+		wrong = "the other side closed the connection";
+	else if (events & ~(uint32_t)EPOLLOUT)
+		wrong = receive(t);
 
 	if (!wrong && (events & EPOLLOUT)) {
 		t->is_full = 0;
-		wrong = gw_loop_watch_events(t->watch, EPOLLIN) ? "out of memory" : NULL;
+		wrong = gw_loop_watch_events(t->watch, READING) ? "out of memory" : NULL;
 	}
 	if (wrong)
 		gw_tunnel_end(t, wrong);
@@ -489,7 +496,7 @@ int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, const struct gw_
 	gw_map_init(&t->streams, seed);
 	err = t->in ? prepare_socket(t->fd) : GW_ENOMEM;
 	if (!err)
-		err = gw_loop_watch(loop, t->fd, EPOLLIN, on_socket, t, &t->watch);
+		err = gw_loop_watch(loop, t->fd, READING, on_socket, t, &t->watch);
 	if (!err)
 		err = gw_timer_set(loop, &t->tick, gw_loop_now_ns(loop) + TICK_NS);
 	if (err)
