@@ -32,10 +32,8 @@ int gw_keep_tensor(struct gw_keep *k, const char *missing)
 void gw_keep_remark(const struct gw_keep *k, char *out, size_t size)
 {
 	static const char *const names[GW_PART_COUNT] = {
-		[GW_PART_MTP] = "multi-token prediction",
-		[GW_PART_VISION] = "vision tower",
-		[GW_PART_PROJECTOR] = "projector",
-		[GW_PART_AUDIO] = "audio tower",
+		[GW_PART_MTP] = "multi-token prediction", [GW_PART_VISION] = "vision tower",
+		[GW_PART_PROJECTOR] = "projector",	  [GW_PART_AUDIO] = "audio tower",
 		[GW_PART_BUFFERS] = "constant buffers",
 	};
 	char parts[128] = "", more[32] = "";

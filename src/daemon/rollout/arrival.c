@@ -29,7 +29,7 @@ struct gw_arrival {
 	struct gw_unpack *unpack;
 	int advanced;
 	struct gw_progress unpacked, *watch; /* `watch` is set while gw_arrival_finish runs */
-	uint64_t counted;                    /* of unpacked.done */
+	uint64_t counted;		     /* of unpacked.done */
 };
 
 /* --- on a worker --- */
@@ -121,8 +121,7 @@ static int give_up(struct gw_job *job, unsigned worker)
 	return 0;
 }
 
-int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path,
-		      struct gw_progress *watch)
+int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path, struct gw_progress *watch)
 {
 	struct gw_fs *fs = a->env->fs;
 	int err = a->view.object == anchor->view.object ? advance(&a->job, 0) : GW_ENOENT;

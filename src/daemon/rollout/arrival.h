@@ -26,8 +26,7 @@ void gw_arrival_piece(struct gw_arrival *a, const struct gw_digest *object);
 int gw_arrival_claim(struct gw_arrival *a);
 /* Between those two, on a worker: if this is the anchor that was being unpacked, finishes its directory, verifies it
  * and moves it to `path`. Otherwise, or if that fails, it removes what there is and returns GW_ENOENT. */
-int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path,
-		      struct gw_progress *watch);
+int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path, struct gw_progress *watch);
 void gw_arrival_release(struct gw_arrival *a);
 
 #endif

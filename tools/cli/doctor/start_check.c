@@ -304,8 +304,9 @@ static int check_secrets(struct start *s)
 	if (!err && c->network_mirror[0])
 		err = check_secret(s, "network.mirror_login", c->network_mirror_login, try_login);
 	if (!err && bucket_of(c) && !c->s3_credentials[0])
-		(void)fprintf(stderr, "godwit: warning: s3.credentials is not set, so the bucket's credentials were not "
-				      "checked; they must be in the daemon's environment or in its ~/.aws/credentials\n");
+		(void)fprintf(stderr,
+			      "godwit: warning: s3.credentials is not set, so the bucket's credentials were not "
+			      "checked; they must be in the daemon's environment or in its ~/.aws/credentials\n");
 	if (!err && bucket_of(c))
 		err = check_secret(s, "s3.credentials", c->s3_credentials, try_bucket_credentials);
 	if (!err && c->publish_policy[0])

@@ -58,6 +58,12 @@ int port_is_free(unsigned port);
  * user's other hosts is configured with. */
 int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, unsigned *out);
 
+/* --- the options of `godwit up` for addresses (listeners.c) --- */
+
+/* `fallback` is the address of a new host that is given none. */
+int configure_network(struct host *h, const char *fallback);
+int configure_pool(struct host *h);
+
 /* --- the daemon (daemon.c) --- */
 
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
