@@ -41,7 +41,7 @@ class Drills(Fleet):
 
 def check_configurations(lab: Lab) -> None:
     """The manual's two configurations, alone and with the lines that it adds for several regions."""
-    first, added = (re.findall(r"^    \[\w+\]\n(?:    .*\n)+", (TOP / "contrib/docs" / page).read_text(), re.M)
+    first, added = (re.findall(r"^    \[\w+\]\n(?:    .*\n)+", (TOP / "contrib/docs" / page).read_text().split("## Mirror")[0], re.M)
                     for page in ("getting-started.md", "operations.md"))
     if len(first) != 2 or len(added) != 2:
         raise Failed(f"the manual has {len(first)} configurations and {len(added)} additions, not two of each")

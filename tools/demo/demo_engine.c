@@ -329,6 +329,7 @@ static int make_rank(struct demo *d, uint32_t i, struct gw_diag *why)
 /* All ranks at once: the daemon answers when it has heard from the last. */
 static int attach(struct demo *d, struct gw_diag *why)
 {
+	int attached[DEMO_RANKS_MAX] = {0}; /* Its version does not tell: a rank may be paused as soon as it has attached. */
 	uint32_t done = 0;
 
 	while (done < d->held && !ended) {
@@ -336,13 +337,13 @@ static int attach(struct demo *d, struct gw_diag *why)
 		for (uint32_t i = 0; i < d->held; i++) {
 			struct demo_rank *r = &d->r[i];
 			struct godwit_event ev;
-			int err = godwit_engine_version(r->engine) == GODWIT_VERSION_UNKNOWN ?
-					  godwit_engine_attach(r->engine, d->held > 1 ? 5 : 200) : 0;
+			int err = attached[i] ? 0 : godwit_engine_attach(r->engine, d->held > 1 ? 5 : 200);
 
 			if (err == GW_EOPAQUE && godwit_engine_next(r->engine, &ev, 0) > 0)
 				wish(d, i, &ev);
 			else if (err && err != GW_ETIMEOUT)
 				return gw_diag_set(why, err, "%s", godwit_engine_error(r->engine));
+			attached[i] = !err;
 			done += err == 0;
 		}
 	}
