@@ -5,6 +5,7 @@ Each job begins a new run. After every update, replies must be computed from the
 """
 from __future__ import annotations
 
+import contextlib
 import http.client
 import itertools
 import json
@@ -67,6 +68,16 @@ class Fleet:
         (directory / "config.json").write_text("{}")
         seed(self.trainer, "publish", directory, "--run-name", job, "--version", 0)
         return base
+
+    def poll(self, path: str, **headers: str) -> None:
+        """Trainers repeat their health check until it succeeds."""
+        def is_healthy() -> bool:
+            with contextlib.suppress(AssertionError):
+                self.call("GET", path, **headers)
+                return True
+            return False
+
+        self.lab.wait(f"{path} succeeds", 90, is_healthy)
 
     def call(self, method: str, path: str, body: object = None, status: int = 200, **headers: str) -> Any:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=90)
@@ -160,7 +171,7 @@ def slime_delta(fleet: Fleet) -> None:
 
 def miles(fleet: Fleet) -> None:
     base, no_key = fleet.begin("miles"), {"Authorization": "Bearer None"}
-    fleet.call("GET", "/health_generate", **no_key)
+    fleet.poll("/health_generate", **no_key)
     fleet.call("GET", "/flush_cache", **no_key)
     information = fleet.call("GET", "/get_server_info")
     expected = {"enable_memory_saver": False, "host": "127.0.0.1", "port": fleet.port, "nnodes": 1, "node_rank": 0, "gpu_id_step": 1,
@@ -178,7 +189,7 @@ def areal(fleet: Fleet) -> None:
         "vllm": ("/areal_pause_generation", "/areal_update_weights", "/areal_continue_generation", "/v1/completions")}[fleet.kind]
     base = fleet.begin("areal")
     fleet.lab.tools.call("wait", "--version", "0", "--timeout", "60", "--run", str(fleet.trainer.sockets))
-    fleet.call("GET", "/health", {})
+    fleet.poll("/health")
     fleet.serves(0, base, generate)
     for number in STEPS:
         fleet.ends_running_request(generate, lambda: fleet.call("POST", pause, {}))
@@ -193,7 +204,7 @@ def areal(fleet: Fleet) -> None:
 def prime_rl(fleet: Fleet) -> None:
     """It begins by sending its initial weights as step 0, may skip steps, and repeats a call whose answer it has missed."""
     base = fleet.begin("prime-rl")
-    fleet.call("GET", "/health")
+    fleet.poll("/health")
     assert fleet.call("GET", "/v1/models")["data"][0]["id"]
     for number, new in ((0, base), (1, weights()), (3, weights())):
         directory = sharded(fleet.root / f"broadcasts/step_{number}", new)

@@ -164,6 +164,7 @@ int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg)
 	g->cfg.policy = e->policy;
 	memcpy(e->root, cfg->pool_root, sizeof e->root);
 	memcpy(e->run_dir, cfg->host_run, sizeof e->run_dir);
+	e->island_wait_ns = cfg->pool_wait;
 	e->update_share = cfg->pool_update_share;
 	e->update_timeout_ns = cfg->pool_update_timeout;
 	return gw_router_new(&e->router, &routing);

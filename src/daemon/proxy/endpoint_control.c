@@ -100,7 +100,7 @@ int gw_calls_look(struct gw_endpoint *e)
 	return 0;
 }
 
-void gw_call_end(struct gw_pooled *p)
+static void stop_waiting(struct gw_pooled *p)
 {
 	struct gw_pooled **at = &endpoint_of(p)->calls;
 
@@ -108,6 +108,11 @@ void gw_call_end(struct gw_pooled *p)
 		at = &(*at)->next_waiting;
 	if (*at)
 		*at = p->next_waiting;
+}
+
+void gw_call_end(struct gw_pooled *p)
+{
+	stop_waiting(p);
 	gw_errands_leave(p);
 	gw_update_free(p->update);
 }
@@ -285,19 +290,35 @@ static void workers(struct gw_pooled *p)
 		       p->host, p->host);
 }
 
-/* Returns the island with the oldest version that a request could get now, or fails the call. */
-static const struct gw_target *oldest_or_fail(struct gw_pooled *p)
+static int has_island(struct gw_pooled *p)
+{
+	if (gw_router_oldest(endpoint_of(p)->router)) {
+		stop_waiting(p);
+		gw_call_run(p);
+	} else if (now_of(p) >= p->until_ns) {
+		gw_call_fail(p, 503, "no island is ready");
+	} else {
+		return 0;
+	}
+	return 1;
+}
+
+/* Returns the island with the oldest version that a request could get now. Without one, the call waits as a request
+ * would, and is then run again. */
+static const struct gw_target *oldest_or_wait(struct gw_pooled *p)
 {
 	const struct gw_target *t = gw_router_oldest(endpoint_of(p)->router);
 
-	if (!t)
-		gw_call_fail(p, 503, "no island is ready");
-	return t;
+	if (t)
+		return t;
+	p->until_ns = now_of(p) + endpoint_of(p)->island_wait_ns;
+	gw_call_wait(p, has_island);
+	return NULL;
 }
 
 static void version(struct gw_pooled *p)
 {
-	const struct gw_target *t = oldest_or_fail(p);
+	const struct gw_target *t = oldest_or_wait(p);
 
 	if (t)
 		gw_call_answer(p, 200, "{\"weight_version\": \"%" PRIu64 "\"}", t->rules.served);
@@ -305,7 +326,6 @@ static void version(struct gw_pooled *p)
 
 static void pass_info(struct gw_pooled *p, unsigned status, struct gw_bytes json)
 {
-	const struct gw_target *t;
 	const char *colon = strrchr(p->host, ':');
 	const int has_port = colon && !strchr(colon, ']');
 	char first[256];
@@ -323,12 +343,9 @@ static void pass_info(struct gw_pooled *p, unsigned status, struct gw_bytes json
 					   : "the island's engine did not answer");
 		return;
 	}
-	t = oldest_or_fail(p);
-	if (!t)
-		return;
 	(void)snprintf(first, sizeof first, "\"host\": \"%.*s\", \"port\": %lu, \"weight_version\": \"%" PRIu64 "\"",
 		       (int)(has_port ? (size_t)(colon - p->host) : strlen(p->host)), p->host,
-		       has_port ? strtoul(colon + 1, NULL, 10) : 80, t->rules.served);
+		       has_port ? strtoul(colon + 1, NULL, 10) : 80, p->version);
 	gw_wr_init(&body, ANSWER_MAX);
 	if (!gw_info_filter(&body, json, first)) {
 		answer_with(p, 200, &body);
@@ -348,10 +365,11 @@ static int is_late(struct gw_pooled *p)
 
 static void info(struct gw_pooled *p)
 {
-	const struct gw_target *t = oldest_or_fail(p);
+	const struct gw_target *t = oldest_or_wait(p);
 
 	if (!t)
 		return;
+	p->version = t->rules.served;
 	p->until_ns = now_of(p) + ANSWER_NS;
 	gw_call_wait(p, is_late);
 	if (gw_errand_send(p, gw_link_of(t), "GET",

@@ -39,6 +39,7 @@ struct gw_pooled {
 	int (*is_done)(struct gw_pooled *p); /* asked while the call waits; it answers the call before it returns 1 */
 	struct gw_pooled *next_waiting;
 	uint64_t again_ns, until_ns;
+	uint64_t version; /* of the island that was asked to describe itself */
 	int aborts;
 };
 
@@ -52,7 +53,7 @@ struct gw_endpoint {
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX], run_dir[GW_CONFIG_TEXT_MAX];
-	uint64_t update_share, update_timeout_ns;
+	uint64_t update_share, update_timeout_ns, island_wait_ns;
 	/* The last /pull_weights, which the update that follows it names by its local directory. */
 	char pulled_to[1024];
 	uint64_t pulled;
