@@ -51,7 +51,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->local = !p->info.secret[0];
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
-	p->progress.enabled = p->info.progress && !p->info.rank && isatty(STDERR_FILENO);
+	p->progress.enabled = p->info.progress && !p->info.rank && gw_bar_has_terminal();
 	*out = p;
 	return 0;
 }

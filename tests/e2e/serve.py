@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
 import re
@@ -124,7 +125,7 @@ def test() -> None:
         def has_been_restarted() -> bool:
             try:
                 return get(f"{engine}/stop")["pid"] != second["pid"]
-            except OSError:
+            except (OSError, http.client.HTTPException):
                 return is_gone(second["pid"])
 
         wait_for("the restart", 120, has_been_restarted, [])

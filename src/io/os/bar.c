@@ -49,6 +49,11 @@ const char *gw_seconds_text(char text[GW_BAR_TEXT], uint64_t seconds)
 	return text;
 }
 
+int gw_bar_has_terminal(void)
+{
+	return isatty(STDERR_FILENO);
+}
+
 void gw_bar_note(struct gw_bar *b, const char *label, uint64_t done)
 {
 	const struct gw_bar_sample now = {gw_clock_mono_ns(), done};

@@ -1,5 +1,5 @@
 /*
- * A progress bar with rate and time left, on one line of stderr. The caller checks that stderr is a terminal. The rate
+ * A progress bar with rate and time left, on one line of stderr. The caller asks gw_bar_has_terminal() first. The rate
  * is that of the last five to ten seconds of the progress that the bar has seen, so it may join an operation half way.
  */
 #ifndef GW_IO_BAR_H
@@ -19,6 +19,7 @@ struct gw_bar {
 	int shown;
 };
 
+int gw_bar_has_terminal(void);
 /* Notes progress without drawing. Another label, or less done than before, begins a new measurement. */
 void gw_bar_note(struct gw_bar *b, const char *label, uint64_t done);
 /* Notes progress and redraws, at most ten times a second. A total of 0 is unknown. */
