@@ -647,7 +647,9 @@ int gw_identity_members(struct gw_fs *fs, const struct gw_config *c,
 	size_t n = 0;
 	int err = path ? gw_identity_read_file(fs, path, MEMBERS_FILE_MAX, &p, &n, NULL) : GW_ENOMEM;
 
-	if (err == GW_ENOENT)
+	if (err == GW_EMALFORMED) /* The damage makes it look like a pointer of Git LFS or git-annex. */
+		GW_LOG(members_damaged, "file", path, NULL);
+	if (err == GW_ENOENT || err == GW_EMALFORMED)
 		err = 0;
 	gw_rd_init(&r, p, n);
 	while (!err && gw_rd_left(&r)) {

@@ -70,8 +70,7 @@ static int read_advertised(struct args *a, char out[GW_CONFIG_TEXT_MAX])
 	return 0;
 }
 
-/* No firewall concerns a host on loopback. It leaves the usual ports to others, including hosts that are down for now.
- */
+/* A host on loopback needs no well-known ports, so it leaves them to hosts that a firewall must let through. */
 static unsigned private_block(void)
 {
 	return FIRST_PRIVATE_BLOCK + BLOCK_STEP * (unsigned)(gw_clock_wall_ns() / 1000 % PRIVATE_BLOCKS);
