@@ -144,6 +144,8 @@ int gw_mesh_link_watched(const struct gw_mesh_link *l, uint64_t now);
 struct gw_mesh_link *gw_mesh_link_borrow(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 /* The same, but dials even if the member has a standing link to this host. */
 struct gw_mesh_link *gw_mesh_link_dial(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
+/* Borrows a link, and compares tables with the member as soon as the link is up. */
+void gw_mesh_link_visit(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 void gw_mesh_link_up(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 void gw_mesh_link_down(struct gw_mesh *m, gw_host host, uint64_t now);

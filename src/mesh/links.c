@@ -140,6 +140,17 @@ struct gw_mesh_link *gw_mesh_link_dial(struct gw_mesh *m, gw_host host, uint64_t
 	return l;
 }
 
+void gw_mesh_link_visit(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
+{
+	const struct gw_mesh_link *l = gw_mesh_link_borrow(m, host, now, out);
+
+	/* No LINK_UP follows for a connection that is already open, so what that event starts is started here. */
+	if (l && l->up) {
+		hello(m, l, out);
+		gw_mesh_compare(m, host, out);
+	}
+}
+
 /* --- picks --- */
 
 struct picks {
@@ -466,7 +477,7 @@ static void revive(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 			chosen = h;
 	}
 	if (chosen != GW_HOST_NONE)
-		gw_mesh_link_borrow(m, chosen, now, out);
+		gw_mesh_link_visit(m, chosen, now, out);
 }
 
 void gw_mesh_links_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)

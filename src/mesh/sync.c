@@ -260,7 +260,7 @@ void gw_mesh_sync_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	 * comparison starts when the link is up. Now and then it is any of them, in case the lot has left a gap. */
 	if (++m->sync_round % 3 == 0 && (e = stranger(m)) &&
 	    (m->sync_round % ANY_STRANGER == 0 || !gw_mesh_can_spare(m, e->host, now))) {
-		gw_mesh_link_borrow(m, e->host, now, out);
+		gw_mesh_link_visit(m, e->host, now, out);
 		return;
 	}
 	with = neighbour(m, 0, now);

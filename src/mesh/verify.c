@@ -168,7 +168,7 @@ static void newer_record(struct gw_mesh *m, struct gw_roster_entry *e, struct gw
 		gw_mesh_clone_suspect(m, e->host, now);
 	/* The record came through a join socket. The member may be back at a new address, and no link would tell. */
 	if (!p && !gw_roster_is_in(e))
-		(void)gw_mesh_link_borrow(m, e->host, now, out);
+		gw_mesh_link_visit(m, e->host, now, out);
 }
 
 void gw_mesh_record(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out)

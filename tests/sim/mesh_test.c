@@ -376,6 +376,18 @@ static void the_only_address_comes_back(uint64_t seed)
 							  .last = last});
 }
 
+/* With this seed, a starved host closes its connection to the returned host and dials it again in one step. The end of the old
+ * connection cancels its record of the new one, so its next attempt finds a connection that is open and unused. */
+static void an_unused_connection_is_open(uint64_t seed)
+{
+	(void)seed;
+	return_of(73, &(struct return_of){.world = {.hosts = 3, .regions = 2, .undialable = 2},
+					  .settled_ns = 5 * SECOND,
+					  .how = FAILS_SILENTLY,
+					  .away_ns = 16018 * MS,
+					  .starved_ns = 3 * SECOND});
+}
+
 static void some_of_many_come_back(uint64_t seed)
 {
 	at_every_instant(seed, (struct return_of){.world = {.hosts = 12, .regions = 3, .loss = 0.02, .drop = 0.01},
@@ -486,6 +498,7 @@ int main(void)
 		{"partition and heal", a_partition_heals},
 		{"one of two comes back", one_of_two_comes_back},
 		{"the only address comes back", the_only_address_comes_back},
+		{"an unused connection is open", an_unused_connection_is_open},
 		{"some of many come back", some_of_many_come_back},
 		{"who let one in comes back", a_host_that_let_one_in_comes_back},
 		{"lossy network", a_lossy_network_kills_nobody},
