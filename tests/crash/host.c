@@ -24,23 +24,24 @@ enum { PLACES = 4 };
 static struct daemon_world world; /* keys and root alone */
 static char sockets[64];
 static unsigned ports[PLACES][3]; /* control, bulk, join */
+static int port_holders[3 * PLACES];
 static struct model models[HOST_VERSIONS];
 
-/* Free now, and most likely a moment later. */
+/* The sockets stay bound, so that the kernel gives their ports to nobody else while the host is stopped. They never listen,
+ * which lets the host bind the same ports. */
 static void find_ports(void)
 {
 	struct sockaddr_in a = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 	socklen_t n = sizeof a;
-	int fd[3 * PLACES];
 
 	for (int i = 0; i < 3 * PLACES; i++) {
+		const int fd = port_holders[i] = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
 		a.sin_port = 0;
-		fd[i] = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-		ck_assert(!bind(fd[i], (struct sockaddr *)&a, sizeof a) && !getsockname(fd[i], (struct sockaddr *)&a, &n));
+		ck_assert(!setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int)));
+		ck_assert(!bind(fd, (struct sockaddr *)&a, sizeof a) && !getsockname(fd, (struct sockaddr *)&a, &n));
 		ports[i / 3][i % 3] = ntohs(a.sin_port);
 	}
-	for (int i = 0; i < 3 * PLACES; i++)
-		(void)close(fd[i]);
 }
 
 /* --- what lies on the disk --- */
@@ -69,6 +70,8 @@ void host_setup(void)
 
 void host_teardown(void)
 {
+	for (int i = 0; i < 3 * PLACES; i++)
+		(void)close(port_holders[i]);
 	for (int i = 0; i < HOST_VERSIONS; i++)
 		model_free(&models[i]);
 	world_keys_free(&world);
