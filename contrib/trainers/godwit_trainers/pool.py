@@ -20,19 +20,20 @@ class Pool:
 
     def pause(self) -> None:
         """New requests wait from now on, and those that have begun continue."""
-        self._post("/pause?mode=keep&clear_cache=false", {})
+        self._post("/pause?mode=keep&clear_cache=false", {}, self._timeout)
 
     def resume(self) -> None:
-        self._post("/resume", {})
+        self._post("/resume", {}, self._timeout)
 
     def wait_served(self, done: Published) -> None:
-        """Returns when pool.update_share of the islands serve the version. The others get no requests until they do."""
-        self._post("/update_weight_version", {"new_version": str(done.version), "abort_all_requests": False})
+        """Returns when pool.update_share of the islands serve the version. The others get no requests until they do.
+        Only pool.update_timeout limits the wait, because the pool's answer then names the islands that are behind."""
+        self._post("/update_weight_version", {"new_version": str(done.version), "abort_all_requests": False}, None)
 
-    def _post(self, path: str, body: dict[str, Any]) -> None:
+    def _post(self, path: str, body: dict[str, Any], timeout: float | None) -> None:
         request = urllib.request.Request(self.url + path, json.dumps(body).encode(),
                                          {"Content-Type": "application/json", **self.headers})
         try:
-            urllib.request.urlopen(request, timeout=self._timeout).close()
+            urllib.request.urlopen(request, timeout=timeout).close()
         except urllib.error.HTTPError as e:
             raise RuntimeError(f"{self.url}{path} answered {e.code}: {e.read().decode(errors='replace')}") from e

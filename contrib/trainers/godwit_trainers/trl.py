@@ -37,6 +37,8 @@ class WeightTransfer:
 
     def init_weight_transfer(self) -> None:
         self._open()
+        if self._pool:
+            self._pool.resume()  # An earlier job may have failed during a transfer.
 
     def pause(self) -> None:
         """Each island pauses by itself, for the milliseconds of its commit. TRL labels new requests with the next version

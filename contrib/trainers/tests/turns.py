@@ -28,6 +28,7 @@ from trl import AsyncGRPOConfig, AsyncGRPOTrainer, GRPOConfig, GRPOTrainer
 from trl.trainer import async_grpo_trainer
 
 import godwit
+from godwit_trainers.pool import Pool
 from godwit_trainers.trl import WeightTransfer
 
 STEPS, TOKENS, PROMPT = 4, 8, [10, 11, 12]
@@ -192,7 +193,8 @@ def high_tokens(completion_ids: list[list[int]], **_: object) -> list[float]:
 
 
 def trl_sync(run: Run) -> Any:
-    """GRPOTrainer, with nothing replaced."""
+    """GRPOTrainer, with nothing replaced. An earlier job has left the pool paused."""
+    Pool(run.url).pause()
     config = GRPOConfig(str(run.directory / "sync"), use_vllm=True, vllm_mode="server", vllm_server_base_url=run.url, **TRAINING)
     with WeightTransfer(pool=run.url, **run.publisher).replacing_nccl():
         trainer = GRPOTrainer(str(run.model), high_tokens, config, CHATS)
