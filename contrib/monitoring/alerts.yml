@@ -154,6 +154,16 @@ groups:
             Run godwit health. If islands serve but are not connected to the pool, check that either they can reach its
             bulk port or it can reach theirs.
 
+      - alert: GodwitPoolPaused
+        expr: godwit_pool_paused == 1 and godwit_pool_waiting > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests wait at the pool on {{ $labels.instance }}, which a trainer has paused."
+          remedy: >-
+            If an update is under way, godwit health shows the islands that it waits for. If the trainer has stopped,
+            send POST /resume to the pool.
+
       - alert: GodwitDiskFilling
         expr: godwit_disk_available_bytes / godwit_disk_size_bytes < 0.1
         for: 10m

@@ -157,6 +157,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'godwit_pool_paused{region="ill"}', values: 1x30}
+      - {series: 'godwit_pool_waiting{region="ill"}', values: 8x30}
+      - {series: 'godwit_pool_paused{region="updating"}', values: 1x5 0x24}
+      - {series: 'godwit_pool_waiting{region="updating"}', values: 8x30}
+      - {series: 'godwit_pool_paused{region="idle"}', values: 1x30}
+      - {series: 'godwit_pool_waiting{region="idle"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (region) (max_over_time(ALERTS{alertname="GodwitPoolPaused", alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples: [{labels: '{region="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'godwit_disk_available_bytes{region="ill"}', values: 9x30}
       - {series: 'godwit_disk_available_bytes{region="well"}', values: 11x30}
       - {series: 'godwit_disk_size_bytes{region="ill"}', values: 100x30}

@@ -24,8 +24,8 @@ struct gw_router {
 	struct gw_routed_list undecided, queued, waiting;
 	uint32_t in_flight;
 	uint64_t deadline_ns;
-	int paused, has_floor;
-	uint8_t floor_run[16];
+	int paused, has_floor, any_newest;
+	uint8_t floor_run[16], newest_run[16];
 	uint64_t floor;
 	struct place places[PLACES];
 };
@@ -84,10 +84,12 @@ static int is_same(const uint8_t a[16], const uint8_t b[16])
 	return !memcmp(a, b, 16);
 }
 
-/* A target that knows of a newer run still has the weights of another job. */
+/* A target that does not serve the newest run has the weights of another job. Either it or the pool may be the first to
+ * hear of that run. */
 static int is_behind(const struct gw_router *r, const struct gw_target *t)
 {
-	if (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run))
+	if ((t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
+	    (r->any_newest && !is_same(r->newest_run, t->rules.run)))
 		return 1;
 	return r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor;
 }
@@ -342,6 +344,13 @@ void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t ve
 	r->has_floor = 1;
 	memcpy(r->floor_run, run, sizeof r->floor_run);
 	r->floor = version;
+	reopen_all(r);
+}
+
+void gw_router_set_newest_run(struct gw_router *r, const uint8_t run[16])
+{
+	r->any_newest = 1;
+	memcpy(r->newest_run, run, sizeof r->newest_run);
 	reopen_all(r);
 }
 

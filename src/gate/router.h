@@ -95,6 +95,8 @@ void gw_router_end(struct gw_router *r, struct gw_routed *q);
 void gw_router_pause(struct gw_router *r, int paused);
 /* From now on, requests that set no upper bound and no run go only to targets that have reached this version. */
 void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t version);
+/* From now on, those requests go only to targets that serve this run. */
+void gw_router_set_newest_run(struct gw_router *r, const uint8_t run[16]);
 
 /* Returns 1 with a decision, or 0 if there is none. */
 int gw_router_next(struct gw_router *r, uint64_t now_ns, struct gw_decision *out);

@@ -35,7 +35,8 @@ class Story:
         token.chmod(0o600)
         self.address = (self.fleet.trainer.address, POOL)
         self.fleet.trainer.set("pool", listen=f"{self.address[0]}:{POOL}", token_file=str(token), root=str(self.root), wait="200ms",
-                               engine_requests=str(ENGINE_REQUESTS), update_share="50", update_timeout="8s")
+                               engine_requests=str(ENGINE_REQUESTS), requests=str(2 * ENGINE_REQUESTS + 3),
+                               update_share="50", update_timeout="8s")
         for host in self.fleet.islands:
             open_gate(host)
             host.set("gate", kind="vllm" if host is self.v else "sglang", token_file=str(token))
@@ -144,6 +145,7 @@ class Story:
         held = [self.send("/generate", {"hold": True}) for _ in range(2 * ENGINE_REQUESTS + 3)]
         self.until(in_flight=2 * ENGINE_REQUESTS, waiting=3)
         self.running(2 * ENGINE_REQUESTS)
+        assert self.ask("/generate", {}, 429).error()["type"] == "QueueFull"
         for request in reversed(held):
             request.leave()
         self.until(in_flight=0, waiting=0)
@@ -222,7 +224,7 @@ class Story:
                 self.release()
             assert pause.reply().status == 200 and [finish_reason(request.reply()) for request in held] == [reason] * 3
             late = self.send("/v1/completions", {})
-            self.until(waiting=1, in_flight=0)
+            self.until(waiting=1, in_flight=0, paused=1)
             time.sleep(0.3)  # Longer than pool.wait, which does not apply.
             self.ask("/health")
             self.ask("/v1/models")
@@ -281,14 +283,25 @@ class Story:
         self.fleet.folders[3] = V[3]
         self.fleet.prove(3)
 
-    def a_new_run_is_not_answered_by_the_old_one(self) -> None:
-        self.fleet.engines[self.a.name].process.send(signal.SIGSTOP)
-        daemon = str(self.fleet.trainer.sockets)
-        run_id = self.lab.tools.json("seed", "publish", str(V[0]), "--run-name", "next", "--run", daemon)["run"]
-        self.ask("/update_weight_version", {"new_version": "0"})
-        assert {self.ask("/generate", {}).headers["policy-run"] for _ in range(4)} == {run_id}
-        self.fleet.engines[self.a.name].process.send(signal.SIGCONT)
+    def a_silent_island_gets_no_requests(self) -> None:
         self.until(ready_islands=2)
+        self.a.process.send(signal.SIGSTOP)
+        self.until(islands=3, ready_islands=1)
+        assert {self.ask("/generate", {}).headers["policy-island"] for _ in range(4)} == {self.b.island}
+        self.a.process.send(signal.SIGCONT)
+        self.until(ready_islands=2)
+
+    def a_new_run_is_not_answered_by_the_old_one(self) -> None:
+        """An island whose engine hangs knows of the new run. One whose daemon hangs does not."""
+        daemon = str(self.fleet.trainer.sockets)
+        for name, process in ("next", self.fleet.engines[self.a.name].process), ("last", self.a.process):
+            process.send(signal.SIGSTOP)
+            run_id = self.lab.tools.json("seed", "publish", str(V[0]), "--run-name", name, "--run", daemon)["run"]
+            self.ask("/update_weight_version", {"new_version": "0"})
+            requests = [self.send("/generate", {}) for _ in range(4)]
+            process.send(signal.SIGCONT)
+            assert {request.reply().headers["policy-run"] for request in requests} == {run_id}
+            self.until(ready_islands=2)
 
     def daemons_stop_with_requests_in_flight(self) -> None:
         held = [self.send("/generate", {"hold": True}) for _ in range(4)]

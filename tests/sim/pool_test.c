@@ -366,6 +366,25 @@ static void sessions_stay(uint64_t seed)
 	end();
 }
 
+/* The pool hears of a new run before the island does. */
+static void a_new_run_begins(uint64_t seed)
+{
+	static const uint8_t next[16] = {0x77};
+
+	begin(seed);
+	join(&w.islands[0], MS, 30);
+	tick(0);
+	tick(0);
+	gw_router_set_newest_run(w.router, run);
+	MUST(gw_router_oldest(w.router) == &w.islands[0].target);
+	gw_router_set_newest_run(w.router, next);
+	ask(w.clients);
+	MUST(!gw_router_next(w.router, w.now_ns, &(struct gw_decision){0}) && !gw_router_oldest(w.router));
+	gw_router_set_newest_run(w.router, run);
+	end();
+	MUST(w.replies == 1);
+}
+
 static void something_happens(struct island *is, struct client *c)
 {
 	if (one_in(150) && !is->gate)
@@ -412,6 +431,7 @@ int main(void)
 {
 	static const struct story stories[] = {{"one is slow", one_is_slow},
 					       {"sessions stay", sessions_stay},
+					       {"a new run begins", a_new_run_begins},
 					       {"everything changes", everything_changes}};
 
 	return stories_main(stories, sizeof stories / sizeof stories[0], 10);

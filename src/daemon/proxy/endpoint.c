@@ -63,6 +63,35 @@ void gw_endpoint_lost(struct gw_gate_link *l)
 	l->g->endpoint->islands_changed = 1;
 }
 
+/* --- the newest run --- */
+
+static void on_newest_run(struct gw_post *post)
+{
+	struct gw_gate *g = (struct gw_gate *)((char *)post - offsetof(struct gw_gate, post));
+
+	pthread_mutex_lock(&g->lock);
+	g->posted = 0;
+	gw_router_set_newest_run(g->endpoint->router, g->endpoint->newest_run);
+	pthread_mutex_unlock(&g->lock);
+	g->endpoint->islands_changed = 1;
+	gw_gate_settle(g);
+}
+
+void gw_endpoint_newest_run(struct gw_gate *g, const uint8_t run[16])
+{
+	struct gw_endpoint *e = g->endpoint;
+
+	if (e->any_newest && !memcmp(e->newest_run, run, sizeof e->newest_run))
+		return;
+	pthread_mutex_lock(&g->lock);
+	e->any_newest = 1;
+	memcpy(e->newest_run, run, sizeof e->newest_run);
+	if (!g->posted)
+		gw_loop_post(g->loop, &g->post);
+	g->posted = 1;
+	pthread_mutex_unlock(&g->lock);
+}
+
 /* --- going on --- */
 
 static void put(_Atomic uint64_t *to, uint64_t value)
@@ -136,6 +165,7 @@ void gw_endpoint_metrics(struct gw_gate *g, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_in_flight, l, e->in_flight);
 	gw_scrape_u64(s, GW_M_godwit_pool_islands, l, e->islands);
 	gw_scrape_u64(s, GW_M_godwit_pool_ready_islands, l, e->ready_islands);
+	gw_scrape_u64(s, GW_M_godwit_pool_paused, l, e->paused);
 	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, g->requests);
 	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, e->retries);
 	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, e->lost);
@@ -157,6 +187,7 @@ int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg)
 	if (!e)
 		return GW_ENOMEM;
 	g->endpoint = e;
+	g->post.fn = on_newest_run;
 	e->g = g;
 	e->timer = (struct gw_timer){.fire = on_timer, .ctx = e};
 	e->timer_ns = UINT64_MAX;

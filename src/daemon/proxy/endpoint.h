@@ -18,6 +18,9 @@ const char *gw_endpoint_policy(const struct gw_config *cfg);
  * done. */
 void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
+/* Tells the pool the run of its policy's head. Only the daemon's thread may call this. */
+void gw_endpoint_newest_run(struct gw_gate *g, const uint8_t run[16]);
+
 struct gw_endpoint_counts {
 	uint32_t waiting, in_flight, islands, ready_islands;
 	int paused;

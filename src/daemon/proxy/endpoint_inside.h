@@ -57,6 +57,9 @@ struct gw_endpoint {
 	/* The last /pull_weights, which the update that follows it names by its local directory. */
 	char pulled_to[1024];
 	uint64_t pulled;
+	/* The daemon's thread writes these under the gate's lock. */
+	uint8_t newest_run[16];
+	int any_newest;
 
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, lost;
 };

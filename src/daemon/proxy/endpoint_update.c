@@ -190,7 +190,7 @@ static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const st
 	}
 	fail(u->call, 504,
 	     "version %" PRIu64 " is published, but within pool.update_timeout only %u of %u ready islands have come "
-	     "to serve it%s%s; godwit health says why",
+	     "to serve it%s%s; see godwit health",
 	     u->version, n->serving, n->in_service, names, named ? ")" : "");
 }
 

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "board/board.h"
+#include "daemon/proxy/endpoint.h"
 #include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
 
@@ -34,14 +35,14 @@ struct gw_gates *gw_rollout_gates(struct gw_rollout *i)
 
 /* --- what is known --- */
 
-static int find_policy(const struct gw_rollout *i, struct gw_board_policy *p)
+static int find_policy(const struct gw_rollout *i, const char *policy, struct gw_board_policy *p)
 {
 	const struct gw_board *b = gw_node_board(i->env->node);
 	uint64_t wall_ns = gw_clock_wall_ns();
 
 	for (size_t k = 0; k < gw_board_policy_count(b); k++) {
 		gw_board_policy(b, k, wall_ns, p);
-		if (p->head && !strcmp(p->policy, i->env->cfg->serve_policy))
+		if (p->head && !strcmp(p->policy, policy))
 			return 1;
 	}
 	return 0;
@@ -64,7 +65,9 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 		return;
 	gw_local_look(i->local);
 	gw_adapters_look(i->adapters);
-	if (!i->gates || !find_policy(i, &p))
+	if (i->cfg.endpoint && find_policy(i, gw_endpoint_policy(i->env->cfg), &p))
+		gw_endpoint_newest_run(i->cfg.endpoint, p.run);
+	if (!i->gates || !find_policy(i, i->env->cfg->serve_policy, &p))
 		return;
 	if (i->newest.known && i->newest.version == p.head->newest && i->newest.stale == p.stale && i->newest.bytes == p.path_bytes &&
 	    !memcmp(i->newest.run, p.run, GW_RUN_BYTES))
