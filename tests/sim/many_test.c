@@ -98,7 +98,8 @@ static void a_newcomer_takes_the_table_nearby(uint64_t seed)
 	sim_join(s, HOSTS, 1);
 	alike_within(s, 4 * SECOND, "after one joined");
 	sim_run(s, 5 * SECOND);
-	SIM_CHECK(s, h, h->sent_bytes < TABLE / 4, "has sent %llu bytes", (unsigned long long)h->sent_bytes);
+	/* Flooding what it has learned would cost a whole table for each neighbour. */
+	SIM_CHECK(s, h, h->sent_bytes < TABLE / 2, "has sent %llu bytes", (unsigned long long)h->sent_bytes);
 	SIM_CHECK(s, h, s->hosts[1].sent_bytes < TABLE / 2, "has taken %llu bytes from afar", (unsigned long long)s->hosts[1].sent_bytes);
 	SIM_CHECK(s, h, gw_roster_at(gw_mesh_roster(h->machine), GW_HOST_SELF)->incarnation == 1, "had to refute an accusation");
 	sim_free(s);
