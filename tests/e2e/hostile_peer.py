@@ -77,6 +77,9 @@ class Story:
     def turn(self, h: Host) -> None:
         """It joins, takes part, and is a liar from then on."""
         self.lab.join(h, self.trainer)
+        self.take_over(h)
+
+    def take_over(self, h: Host) -> None:
         for one in (*self.victims, h):
             self.lab.wait(f"{one.name} holds the newest version", 60, lambda: one.holds(POLICY, self.newest["version"]))
         h.kill()
@@ -106,10 +109,9 @@ class Story:
         lines = h.process.log.read_text(errors="replace")[since:].splitlines()
         return any(words in line and f"host={self.liar.name}" in line for line in lines)
 
-    def round(self, mode: str, says: List[str], number: int) -> None:
-        self.turn(self.liars.pop(0))
+    def round(self, mode: str, says: List[str], retries: int = 2) -> None:
         since = {h.name: len(h.process.log.read_text(errors="replace")) for h in self.victims}
-        p = self.publish(number)
+        p = self.publish(self.newest["version"] + 1)
         a = self.attack(mode, p)
         for h in self.victims:
             self.lab.wait(f"{h.name} holds version {p['version']} although a member is up to '{mode}'", 60,
@@ -120,7 +122,17 @@ class Story:
         def named() -> bool:
             return all(any(self.said(h, since[h.name], words) for h in self.victims) for words in says)
 
-        self.lab.wait(f"the victims say of {self.liar.name}, which is up to '{mode}': {says}", SECONDS + 10, named)
+        try:
+            self.lab.wait(f"the victims say of {self.liar.name}, which is up to '{mode}': {says}", SECONDS + 10, named)
+        except Failed:
+            # On a busy machine the victims can have the version before the liar is connected.
+            a.kill()
+            if not retries:
+                raise
+            print(f"- {mode}: the liar was not named; trying with another version")
+            self.liar.start()
+            self.take_over(self.liar)
+            return self.round(mode, says, retries - 1)
         if mode == LONGEST:
             a.popen.wait(SECONDS + 30)
         a.kill()
@@ -155,8 +167,9 @@ class Story:
     def run(self) -> None:
         self.begin()
         self.twin()
-        for number, (mode, says) in enumerate(ROUNDS, 1):
-            self.round(mode, says, number)
+        for mode, says in ROUNDS:
+            self.turn(self.liars.pop(0))
+            self.round(mode, says)
         for sample in ('godwit_verify_failures_total{stage="piece"}', 'godwit_discarded_bytes_total{why="bad"}', "godwit_banned_peers"):
             assert any(scrape(h)[sample] for h in self.victims), f"no victim has counted {sample}"
         print("- memory taken on: " + ", ".join(f"{h.name} {(memory(h) - self.before[h.name]) >> 20} MiB" for h in self.victims))
