@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -30,15 +32,16 @@ os.environ.update(GODWIT_LIBRARY=str(next(BUILD.glob(".libs/libgodwit.so.0"))), 
 OFFLINE = {"HF_HUB_OFFLINE": "1", "VLLM_NO_USAGE_STATS": "1", "DO_NOT_TRACK": "1", "VLLM_HOST_IP": "127.0.0.1",
            "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo"}
 """Keeps the engines on the loopback interface and turns their usage reports off."""
+PORTS = itertools.cycle(random.SystemRandom().sample(range(18000, 22000), 4000))
 
 
 def free_port() -> int:
-    """Returns a port of at most 55535. Some SGLang releases add 10000 to it for gRPC, and do not start if the sum is no port."""
+    """Returns a port below those that the kernel hands out, because an engine starts for many seconds before it binds its
+    own. Some SGLang releases also use the port that is 10000 higher."""
     while True:
-        with socket.socket() as s:
-            s.bind(("127.0.0.1", 0))
-            if (port := int(s.getsockname()[1])) <= 65535 - 10000:
-                return port
+        with socket.socket() as s, suppress(OSError):
+            s.bind(("127.0.0.1", next(PORTS)))
+            return int(s.getsockname()[1])
 
 
 class Served:

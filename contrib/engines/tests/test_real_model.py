@@ -19,12 +19,11 @@ from typing import Any
 
 import real_steps
 from engines import Engine, Json, Setup, Sglang, Vllm
-from served import BUILD, POLICY, TOP, Fleet, Lab, end_on_signals
+from served import BUILD, POLICY, TOP, Fleet, Lab, end_on_signals, free_port
 from test_zoo import route_of, stopped, wait_until_settled
 
 sys.path[:0] = [str(TOP / "tests/gate")]
 from client import Asked
-from parts import free_port
 
 SETUP = Setup(("--served-model-name", "policy"))
 NEW_TOKENS = 6
