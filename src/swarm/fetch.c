@@ -512,13 +512,14 @@ static void window_opens(struct object *o, const struct peer *p)
 
 static void take_block(struct gw_swarm *s, struct object *o, struct flight *f, const struct gw_m_block *m)
 {
-	uint32_t bit = 1u << (m->offset / GW_BLOCK_MAX), n = (uint32_t)m->data.n;
+	uint32_t bit, n = (uint32_t)m->data.n;
 	struct gw_action *a;
 
 	if (m->offset % GW_BLOCK_MAX || m->offset >= f->size || n != gw_min_u64(GW_BLOCK_MAX, f->size - m->offset)) {
 		gw_swarm_peer_ban(s, f->peer, GW_LOGGED(peer_bad_block));
 		return;
 	}
+	bit = 1u << (m->offset / GW_BLOCK_MAX);
 	/* More than was asked for: the rest of a request that was taken back, and made anew since. */
 	if (f->blocks & bit || m->offset + n > f->asked) {
 		count_duplicate(s, o, f->peer, n);

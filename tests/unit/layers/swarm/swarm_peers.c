@@ -211,6 +211,22 @@ START_TEST(unasked_bytes_ban_their_sender)
 }
 END_TEST
 
+START_TEST(a_block_at_a_wrong_offset_bans_its_sender)
+{
+	static const uint32_t offsets[] = {1, 32 * GW_BLOCK_MAX, UINT32_MAX - GW_BLOCK_MAX + 1};
+
+	net_trainer_and(&net, 1, 1);
+	net.hosts[0].mute = 1;
+	net_want_all(&net, 0);
+	net_run(&net, 0, net.now + NET_S / 2);
+	ck_assert_uint_gt(net.hosts[1].sent[GW_MSG_piece_get], 0);
+	block_from(1, 0, 0, offsets[_i], net_payload(&net, 0));
+	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	ck_assert(net_logged(&net, 1, "malformed blocks", 0));
+	net_free(&net);
+}
+END_TEST
+
 START_TEST(hosts_come_and_go_without_end)
 {
 	const uint8_t identity[32] = {1};
@@ -740,6 +756,7 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, who_does_not_send_is_left_alone);
 	tcase_add_loop_test(t, a_lost_connection_is_an_excuse_once, 0, 2);
 	tcase_add_test(t, unasked_bytes_ban_their_sender);
+	tcase_add_loop_test(t, a_block_at_a_wrong_offset_bans_its_sender, 0, 3);
 	tcase_add_test(t, hosts_come_and_go_without_end);
 	tcase_add_loop_test(t, nothing_stays_of_a_forgotten_host, 0, 8);
 	tcase_add_test(t, a_push_uses_up_no_credit);
