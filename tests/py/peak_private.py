@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""Runs a command and says the most private memory it had: Private_Dirty of /proc/PID/smaps_rollup (what mapped files
-take is the page cache's), looked at every 10 ms.
+"""Runs a command and reports its peak private memory: the Anonymous field of /proc/PID/smaps_rollup, read every 10 ms.
+Private_Dirty would also count pages of a mapped file that are in the page cache and not yet written to disk.
 
     peak_private.py LIMIT_MIB COMMAND…
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 def private_kib(pid: int) -> int:
     try:
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-            if line.startswith("Private_Dirty:"):
+            if line.startswith("Anonymous:"):
                 return int(line.split()[1])
     except (FileNotFoundError, ProcessLookupError):
         pass
