@@ -5,6 +5,7 @@
  */
 #include <string.h>
 
+#include "tests/unit/support/trust_fixture.h"
 #include "tests/unit/support/unit.h"
 #include "host.h"
 
@@ -51,6 +52,8 @@ START_TEST(a_host_cut_anywhere)
 	must(host_join(&h, disk, 0), &h);
 	atomic_store(&s.told.joined, 1);
 	must(host_start(&h, disk, 0), &h);
+	/* With many states for each moment, one renewal of the head takes longer than the usual time between two. */
+	gw_publisher_pace(h.core->publishers.v[0], 3600 * SECOND_NS, 1800 * SECOND_NS);
 	must(host_publish(&h, 0, 0, &s.told), &h);
 	host_settle(&h, &s.told);
 	must(host_revoke(&h, &s.told), &h);
