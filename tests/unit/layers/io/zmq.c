@@ -227,17 +227,18 @@ START_TEST(a_full_queue_says_so_and_when_it_has_room)
 	struct gw_loop *own;
 	struct host slow;
 	unsigned sent = 0;
+	int err;
 
 	ck_assert_int_eq(gw_loop_new(&own, NULL), 0);
 	host_begin(&slow, own, 1); /* its loop does not turn by itself */
 	ck_assert_int_eq(gw_net_admit(slow.net, a.keys.curve_pk), 0);
 	link_to(&a, &slow);
 	TURN_UNTIL(loop, linked(&a, &slow));
-	while (!gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block)) {
+	while (!(err = gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block))) {
 		ck_assert_uint_lt(++sent, 2000);
 		ck_assert_int_eq(gw_loop_turn(loop, 0), 0);
 	}
-	ck_assert_int_eq(gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block), GW_EAGAIN);
+	ck_assert_int_eq(err, GW_EAGAIN);
 	a.writables = 0;
 	TURN_UNTIL(own, (turn_for(loop, 1), slow.frames >= sent && a.writables));
 	ck_assert_int_eq(gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block), 0);
