@@ -761,14 +761,25 @@ static int is_replaced(const struct gw_swarm *s, const struct object *o, const s
 	return 0;
 }
 
+/* A former source gets the piece from the new one in a moment, and sends it before a cancellation could arrive. It is
+ * given time to announce the piece, which would otherwise cross the border twice. */
+static int stays_replaced(const struct gw_swarm *s, const struct object *o, struct flight *f)
+{
+	if (!is_replaced(s, o, f))
+		return 0;
+	if (!f->replaced_ns)
+		f->replaced_ns = s->now;
+	return s->now >= f->replaced_ns + LATE_MIN_NS;
+}
+
 /* Does the host of whom it was asked ahead still seem to get it? */
-static int is_awaited(const struct gw_swarm *s, const struct object *o, const struct flight *f, const struct holder *h)
+static int is_awaited(const struct gw_swarm *s, const struct object *o, struct flight *f, const struct holder *h)
 {
 	uint64_t answers_ns = h->answered ? gw_swarm_silence_ns(s, h->peer) : s->cfg.ask_timeout_ns + h->peer->rtt_ns;
 
 	return !o->avail[f->piece] && /* else it is to be had in the region */
 	       (gw_swarm_is_heard(s, o, h) || s->now < gw_max_u64(f->began_ns, s->awake_ns) + answers_ns) &&
-	       !gw_swarm_tree_is_late(s, o, f->piece % GW_SWARM_STRIPES) && !is_replaced(s, o, f);
+	       !gw_swarm_tree_is_late(s, o, f->piece % GW_SWARM_STRIPES) && !stays_replaced(s, o, f);
 }
 
 /* What was asked for ahead and does not come there either is asked for elsewhere. Returns the next flight. */

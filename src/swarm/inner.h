@@ -187,6 +187,7 @@ struct flight {
 	uint8_t ahead, was_ahead;	  /* the peer does not have it yet; or did not when it was asked */
 	uint8_t took_turn;
 	uint64_t began_ns, heard_ns;
+	uint64_t replaced_ns; /* when another source of its stripe was first seen to have the piece, or 0 */
 };
 
 struct object {

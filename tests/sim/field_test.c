@@ -270,6 +270,14 @@ static void large_pieces_cross_a_slow_border_once(uint64_t seed)
 	sim_free(s);
 }
 
+/* With these seeds, the source of a stripe changes while a request waits at the former one. */
+static void so_they_do_when_a_source_changes(uint64_t seed)
+{
+	static const uint64_t seeds[] = {184, 4, 45, 128, 145};
+
+	large_pieces_cross_a_slow_border_once(seeds[seed % (sizeof seeds / sizeof *seeds)]);
+}
+
 /* An owner has one stripe there, and nothing comes to it while the first pieces of all others cross. */
 static void so_they_do_into_a_large_region(uint64_t seed)
 {
@@ -565,6 +573,7 @@ int main(void)
 		{"liars", liars_in_every_region},
 		{"two releases", two_releases_in_one_mesh},
 		{"large pieces", large_pieces_cross_a_slow_border_once},
+		{"source changes", so_they_do_when_a_source_changes},
 		{"one stripe each", so_they_do_into_a_large_region},
 		{"crowd", owners_are_heard_by_a_crowd},
 		{"thin border", a_thin_border_does_not_collapse},
