@@ -16,8 +16,10 @@ CONTAINER_PACKAGES="buildah python3-venv python3-yaml"
 # Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out.
 BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
 
-# The released commit. tools/lint exempts its files, and tools/check-release upgrades from it.
+# The first released commit. tools/lint exempts its files.
 RELEASED=1af9e97
+# All released commits. make check-upgrade moves a mesh from each of them.
+RELEASES="$RELEASED 13b7fc0"
 
 # install_packages "a b c": only what is missing, so that a second run needs no network.
 install_packages() {

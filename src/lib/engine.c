@@ -42,7 +42,7 @@ static int take_info(struct godwit_engine *e, const struct godwit_engine_info *g
 {
 	struct godwit_engine_info copy = {0}, *info = &copy;
 
-	if (given->size < offsetof(struct godwit_engine_info, address)) /* as it was in 0.1.0 */
+	if (given->size < offsetof(struct godwit_engine_info, address)) /* as it was at commit 1af9e97 */
 		return GW_EVERSION;
 	memcpy(info, given, given->size < sizeof *info ? given->size : sizeof *info);
 	copy_text(e->address, info->address);

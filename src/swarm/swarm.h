@@ -31,7 +31,7 @@
  * blocks at 8 Mb/s. Nobody who owes blocks is waited for longer than two minutes.
  *
  * Bystanders. Members announce the policies that they follow (wire/follows.h), and the others are left out of the ranks and are
- * not dialled. Daemons of release 0.1.0 announce nothing and pass no announcement on, so they are asked, and their answers are
+ * not dialled. Daemons of commit 1af9e97 announce nothing and pass no announcement on, so they are asked, and their answers are
  * remembered for four runs. Where more than an eighth of a host's neighbours take no part, it asks the hosts that rank before
  * it for a stripe at once. Across a border, if the first in rank takes no part, any host that is known to take part stands in,
  * and after 3 s the publisher too. Among such daemons, the first versions of a policy that few follow take seconds longer.

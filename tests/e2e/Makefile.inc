@@ -6,8 +6,10 @@ tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wir
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
 check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
-	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/upgrade.py
-	$(AM_TESTS_ENVIRONMENT) OLD='$(OLD)' $(srcdir)/tests/e2e/pool_elastic.py --with-older
+	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; olds='$(OLD)'; for old in $${olds:-$$RELEASES}; do \
+		echo "From $$old:"; \
+		OLD=$$old $(srcdir)/tests/e2e/upgrade.py && OLD=$$old $(srcdir)/tests/e2e/pool_elastic.py --with-older || exit 1; \
+	done
 
 bench-run: all
 	@$(AM_TESTS_ENVIRONMENT) STEPS=$${STEPS:-300} BYTES=$${BYTES:-64M} DENSITY=$${DENSITY:-0.005} $(srcdir)/tests/e2e/whole_run.py

@@ -198,7 +198,7 @@ class Story:
         self.begin(folder)
 
     def file_for_file(self):
-        """Patches of release 0.1.0 list litter, as those made with --as-is do."""
+        """Patches of commit 1af9e97 list litter, as those made with --as-is do."""
         old, new = self.save_twice(bf16(masters(0))), self.save_twice(bf16(masters(1)))
         for folder in (old, new):
             (folder / ".gitattributes").write_text("*")

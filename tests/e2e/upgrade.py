@@ -15,8 +15,6 @@ from fleet import POLICY, Fleet
 from mesh import Host, Json, Lab, Tools
 from procs import Failed, run
 
-# The oldest build that proto/UPGRADE.md speaks for; by its subject too, for clones whose history was rewritten.
-OLDEST = ["4dd6daa", "HEAD^{/^tests/bench: a day of a thousand hosts, an hour of ten thousand}"]
 FOLDERS = series("lr1e-6/bf16", 4)
 MAKE = """git -C "$1" archive "$2" | tar -x; autoreconf -fi; mkdir build; cd build; ../configure -q --with-cuda=no
 MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engine tools/lab/forward tools/lab/synth; touch ../ready"""
@@ -25,11 +23,9 @@ MAKEFLAGS= make -s -j"$(nproc)" src/daemon/godwitd tools/godwit tools/demo_engin
 def old_build(named: str) -> Path:
     if named and (Path(named) / "src/daemon/godwitd").exists():
         return Path(named)
-    names = [named] if named else OLDEST
-    found = (run(["git", "-C", str(TOP), "rev-parse", "-q", "--verify", f"{n}^{{commit}}"]).stdout.strip() for n in names)
-    commit = next(filter(None, found), None)
+    commit = run(["git", "-C", str(TOP), "rev-parse", "-q", "--verify", f"{named}^{{commit}}"]).stdout.strip()
     if not commit:
-        raise Failed(f"{TOP} has no revision {names[0]}: fetch the whole history, or say OLD=REVISION or OLD=BUILD-FOLDER")
+        raise Failed(f"{TOP} has no revision '{named}': fetch the whole history, or say OLD=REVISION or OLD=BUILD-FOLDER")
     place = BUILD / "older" / commit[:12]
     if not (place / "ready").exists():
         shutil.rmtree(place, ignore_errors=True)
@@ -65,7 +61,6 @@ class Mixed:
         self.trainer = self.fleet.trainer = self.add("seed", "eu", "", old)
         self.islands = [self.add("us-1", "us", "pair", old), self.add("us-2", "us", "pair", old), self.add("eu-1", "eu", "one", new)]
         self.fleet.islands = list(self.islands)
-        # Never restarted: the oldest build stops fetching once all its peers in other regions have been (proto/UPGRADE.md).
         relay = self.add("ap-1", "ap", "", new)
         self.fleet.start_mesh()
         lab.join(relay, self.trainer)

@@ -34,7 +34,7 @@ struct gw_diff_options {
 	unsigned (*axis)(void *ctx, const char *name, unsigned rank, const uint64_t *shape);
 	void *ctx;
 	int replace; /* an existing output is replaced; else GW_EEXIST */
-	int compact; /* Writes format 2 where that is shorter. Release 0.1.0 cannot read it. */
+	int compact; /* Writes format 2 where that is shorter. See proto/UPGRADE.md. */
 	struct gw_progress *watch; /* may be NULL */
 	const struct gw_diff_target *target; /* for an anchor only: it is written there, and not to the path */
 };

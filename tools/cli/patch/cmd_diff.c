@@ -65,7 +65,7 @@ static const struct opt opts[] = {
 	{"o", "FILE", "patch file to write"},
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
 	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
-	{"compact", NULL, "compress the patch's tables; release 0.1.0 cannot read the result"},
+	{"compact", NULL, "compress the patch's tables (patch format 2)"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
 	{"threads", "N", "maximum number of threads (default: one per usable core)"},
 	{"json", NULL, "print the result as JSON"},
