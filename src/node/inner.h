@@ -94,7 +94,11 @@ struct gw_node {
 	struct gw_ledger ledger;
 	struct gw_early early[EARLY_OBJECTS];
 	size_t early_at;
-	char mirror_error[GW_RECORD_ERROR_MAX + 1];
+	struct gw_publisher_trouble {
+		char policy[GW_POLICY_NAME_MAX + 1], text[GW_RECORD_ERROR_MAX + 1];
+		enum gw_trouble trouble;
+	} *publishers;
+	size_t publisher_count;
 	int state_err, disk_err; /* as the owner reports; of this object: */
 	struct gw_digest disk_object;
 	struct gw_query *queries[GW_NODE_QUERIES_MAX];

@@ -92,6 +92,7 @@ void gw_node_free(struct gw_node *n)
 	free(n->wishes.of);
 	free(n->queue);
 	free(n->queue_from);
+	free(n->publishers);
 	free(n);
 }
 

@@ -26,6 +26,7 @@
 
 #include "board/board.h"
 #include "mesh/mesh.h"
+#include "report/record.h"
 #include "swarm/swarm.h"
 #include "wire/host_state.h"
 #include "wire/step.h"
@@ -90,8 +91,8 @@ int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
 void gw_node_report_pool(struct gw_node *n, const struct gw_r_host_status *status);
 /* Why what must be persisted cannot be, or 0. */
 void gw_node_report_disk(struct gw_node *n, int err);
-/* Why the mirror that this host writes is behind, or an empty text. */
-void gw_node_report_mirror(struct gw_node *n, const char *text);
+/* What is wrong with a policy that this host publishes, or GW_TROUBLE_NONE. */
+void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_trouble trouble, const char *text);
 /* What this host is waiting for in its island, as text for health; empty if nothing. */
 void gw_node_report_wait(struct gw_node *n, const char *text);
 

@@ -1,5 +1,7 @@
 /* What is wrong with this host and a policy: of several things, the one that is likeliest to cause the others. */
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
 #include "base/utf8.h"
 #include "node/inner.h"
@@ -30,11 +32,26 @@ static enum gw_trouble stall(const struct gw_node *n, size_t i, const struct gw_
 	return p->no_path ? GW_TROUBLE_NO_PATH : GW_TROUBLE_NOT_FETCHED;
 }
 
+static struct gw_publisher_trouble *publisher_of(const struct gw_node *n, const char *policy)
+{
+	for (size_t i = 0; i < n->publisher_count; i++)
+		if (!strcmp(n->publishers[i].policy, policy))
+			return &n->publishers[i];
+	return NULL;
+}
+
+static enum gw_trouble quote(const struct gw_publisher_trouble *own, char words[WORDS])
+{
+	(void)snprintf(words, WORDS, "%s", own->text);
+	return own->trouble;
+}
+
 /* Where words stay empty, those of the report do. */
 static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_board_policy *p,
 			    const struct gw_r_host_status *r, char words[WORDS])
 {
 	enum gw_trouble said = (enum gw_trouble)r->trouble, stalled;
+	const struct gw_publisher_trouble *own = publisher_of(n, p->policy);
 	int disk_err = n->state_err ? n->state_err : gw_progress_disk(n);
 
 	if (said == GW_TROUBLE_POISONED || gw_trouble_is_engine_down(said)) /* `wait` goes by these */
@@ -45,16 +62,16 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 	}
 	if (gw_node_policy_words(p, words, WORDS))
 		return GW_TROUBLE_CONTRADICTED;
+	if (own && gw_trouble_is_unhealthy(own->trouble))
+		return quote(own, words);
 	if ((stalled = stall(n, i, p, words)))
 		return stalled;
 	if (gw_trouble_is_unhealthy(said))
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;
-	if (n->mirror_error[0] && !r->last_error.n) {
-		(void)snprintf(words, WORDS, "%s", n->mirror_error);
-		return GW_TROUBLE_MIRROR_BEHIND;
-	}
+	if (own && own->trouble && !r->last_error.n)
+		return quote(own, words);
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }
 
@@ -88,9 +105,20 @@ void gw_trouble_mark_clone(const struct gw_node *n, gw_host host, struct gw_r_ho
 		r->for_engines = gw_role_may(gw_roster_at(gw_mesh_roster(n->mesh), host)->record->roles, GW_RIGHT_SERVE) != 0;
 }
 
-void gw_node_report_mirror(struct gw_node *n, const char *text)
+void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_trouble trouble, const char *text)
 {
-	(void)gw_utf8_clean(n->mirror_error, sizeof n->mirror_error, text);
+	struct gw_publisher_trouble *own = publisher_of(n, policy);
+
+	if (!own) {
+		own = reallocarray(n->publishers, n->publisher_count + 1, sizeof *own);
+		if (!own)
+			return; /* It is reported again with the next head. */
+		n->publishers = own;
+		own += n->publisher_count++;
+		(void)snprintf(own->policy, sizeof own->policy, "%s", policy);
+	}
+	own->trouble = trouble;
+	(void)gw_utf8_clean(own->text, sizeof own->text, text);
 }
 
 void gw_node_report_wait(struct gw_node *n, const char *text)

@@ -19,6 +19,7 @@
 #include "gate/pick.h"
 #include "io/os/fs_os.h"
 #include "io/os/seqpacket.h"
+#include "weights/json.h"
 #include "wire/codec.h"
 
 #define AGAIN_NS 200000000ull
@@ -30,6 +31,7 @@ struct gw_update {
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char refusal[512]; /* why the publication failed, while the daemon is asked for the newest version */
+	char note[256];	   /* the daemon's remark on the version */
 	int has_version, must_be_newest, is_published;
 	uint64_t version;
 	uint8_t run[16];
@@ -99,6 +101,8 @@ static void take_answer(struct gw_update *u, const struct gw_msg *m)
 	if (m->type == GW_MSG_ctl_published) {
 		memcpy(u->run, m->u.ctl_published.run, sizeof u->run);
 		u->version = m->u.ctl_published.version;
+		(void)snprintf(u->note, sizeof u->note, "%.*s", (int)m->u.ctl_published.note.n,
+			       m->u.ctl_published.note.n ? m->u.ctl_published.note.p : "");
 		u->is_published = 1;
 	} else if (m->type == GW_MSG_ctl_seed_state) {
 		take_seed_state(u, &m->u.ctl_seed_state);
@@ -209,6 +213,23 @@ static int await_daemon(struct gw_pooled *p, const struct gw_endpoint *e, uint64
 	return 1;
 }
 
+/* Trainers that log anything of the answer log its message, so the note goes there. */
+static void succeed(struct gw_update *u, const struct gw_router_islands *n)
+{
+	char message[sizeof u->note + 80];
+	struct gw_wr quoted;
+
+	(void)snprintf(message, sizeof message, "%u of %u islands serve version %" PRIu64 "%s%s", n->serving, n->in_service,
+		       u->version, u->note[0] ? "; " : "", u->note);
+	gw_wr_init(&quoted, 6 * sizeof message);
+	gw_json_write_string(&quoted, message, strlen(message));
+	gw_call_answer(u->call, 200,
+		       "{\"success\": true, \"status\": \"ok\", \"message\": %.*s, \"weight_version\": \"%" PRIu64
+		       "\", \"new_version\": \"%" PRIu64 "\", \"num_paused_requests\": 0}",
+		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version, u->version);
+	gw_wr_free(&quoted);
+}
+
 static int is_served(struct gw_pooled *p)
 {
 	struct gw_endpoint *e = p->client->g->endpoint;
@@ -234,11 +255,7 @@ static int is_served(struct gw_pooled *p)
 		memcpy(e->pulled_to, u->pulled_to, sizeof e->pulled_to);
 		e->pulled = u->version;
 	}
-	gw_call_answer(p, 200,
-		       "{\"success\": true, \"status\": \"ok\", \"message\": \"%u of %u islands serve version %" PRIu64
-		       "\", \"weight_version\": \"%" PRIu64 "\", \"new_version\": \"%" PRIu64
-		       "\", \"num_paused_requests\": 0}",
-		       n.serving, n.in_service, u->version, u->version, u->version);
+	succeed(u, &n);
 	return 1;
 }
 

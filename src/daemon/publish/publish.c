@@ -115,8 +115,7 @@ void gw_publisher_renew(void *ctx)
 
 	gw_publisher_retire(p);
 	announce(p);
-	if (p->mirror && p->cfg.mirrored)
-		p->cfg.mirrored(p->cfg.mesh_ctx);
+	gw_publisher_changed(p);
 	(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + p->cfg.head_renew_ns);
 }
 
@@ -393,6 +392,7 @@ static void finish_done(struct gw_job *job, int err)
 		gw_publish_job_finish(&t->work, 0);
 	t->p->task = NULL;
 	gw_meter_end(&t->p->meter);
+	gw_publisher_changed(t->p);
 	if (!t->work.result.err && !t->work.result.already) {
 		tell_phases(t);
 		gw_publisher_shorten(t->p);
@@ -446,6 +446,8 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 	j->release = p->cfg.release;
 	j->base_in_file = p->cfg.base_in_file;
 	j->compact = p->cfg.compact;
+	j->refuses_non_finite = p->cfg.refuses_non_finite;
+	j->divergence = p->divergence;
 	memcpy(j->run, p->rec.run, sizeof j->run);
 }
 

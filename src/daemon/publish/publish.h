@@ -59,6 +59,7 @@ struct gw_publisher_config {
 	const struct gw_config *settings; /* for s3:// mirrors; NULL if there are none */
 	int base_in_file;             /* publish.base */
 	int compact;                  /* publish.compact */
+	int refuses_non_finite;       /* publish.non_finite */
 	uint64_t shortcut_least_bytes; /* of board/shortcut.h */
 	/* Whether as much as a whole copy of an object has left this host. NULL: never. */
 	int (*given)(void *ctx, const struct gw_digest *object);
@@ -66,8 +67,8 @@ struct gw_publisher_config {
 	uint32_t (*many)(void *ctx);
 	/* Is told of a version's phases once it is announced, and again when the base has moved on. May be NULL. */
 	void (*timed)(void *ctx, const uint8_t *run, uint64_t version, const struct gw_stopwatch *s);
-	/* The result of gw_publisher_mirror_trouble may have changed. May be NULL. */
-	void (*mirrored)(void *ctx);
+	/* What `health` should say about this publisher may have changed. May be NULL. */
+	void (*changed)(void *ctx);
 	void *mesh_ctx; /* of these four */
 	uint64_t spread_ns;           /* 10 min: an anchor is spread no sooner */
 	struct gw_sink sink;

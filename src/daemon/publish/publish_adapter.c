@@ -72,12 +72,15 @@ static int make_object(struct gw_publish_job *j, const char *source, const char 
 	struct gw_checkpoint *c;
 	int err = gw_checkpoint_open_model(&c, j->fs, source, &j->result.why);
 
+	gw_divergence_observe(j->divergence, 0, &opt);
 	if (!err)
 		err = gw_lora_check(c, &j->result.why);
 	if (!err)
 		err = gw_diff(NULL, c, j->fs, j->pool, &opt, patch, &report, &j->result.why);
 	if (!err)
 		err = gw_checkpoint_check_unwritten(c, &j->result.why);
+	if (!err)
+		err = gw_divergence_check(j);
 	if (!err)
 		gw_publish_job_note(j, "%s", gw_checkpoint_left_out(c));
 	gw_checkpoint_close(c);
@@ -198,6 +201,7 @@ static void finish(struct gw_job *job, int err)
 	memcpy(res->run, t->work.run, sizeof res->run);
 	gw_publisher_note(t->p, res, res->run, UINT64_MAX);
 	t->done(t->ctx, res);
+	gw_divergence_free(t->work.divergence);
 	free(t->work.signed_bytes);
 	free(t);
 }
@@ -245,7 +249,8 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 				     .from = q->has_bases ? q->base_from : p->rec.newest,
 				     .to = q->has_bases ? q->base_to : p->rec.newest};
 	gw_publisher_equip(p, j);
-	return 0;
+	j->divergence = NULL; /* An adapter is checked by itself, and nothing in it is tolerated. */
+	return gw_divergence_new(&j->divergence, NULL, NULL, NULL);
 }
 
 int gw_publisher_adapter(struct gw_publisher *p, const struct gw_m_ctl_publish *req,

@@ -69,6 +69,8 @@ int gw_publish_with_anchor(struct gw_publish_job *j, struct gw_publish_job *anch
 			return 0;
 		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
 	}
+	if (j->diverged)
+		return j->result.err;
 	start_over(j, asked); /* An anchor alone is the way out of a damaged store. */
 	return gw_publish_job_run(j);
 }

@@ -6,6 +6,7 @@
 
 #include "base/log.h"
 #include "base/publish.h"
+#include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_way.h"
 #include "io/os/resources.h"
 
@@ -116,7 +117,9 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
 		     struct gw_assembly **out)
 {
+	struct gw_diff_options diff = {0};
 	const struct gw_assembly_options opt = {.ranks = ranks,
+						.diff = &diff,
 						.files = files,
 						.memory_bytes = b->in_file ? CHANGES_BESIDE_A_FILE : UINT64_MAX,
 						.fs = j->fs,
@@ -125,5 +128,6 @@ int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks
 						.watch = j->meter ? &j->meter->watch : NULL,
 						.compact = j->compact};
 
+	gw_divergence_observe(j->divergence, 0, &diff);
 	return gw_assembly_new(out, b->image, &opt, &j->result.why);
 }

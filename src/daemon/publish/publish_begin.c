@@ -189,12 +189,12 @@ void gw_publisher_stop_uploads(struct gw_publisher *p)
 	gw_workers_free(uploads);
 }
 
-static void mirror_ended(void *ctx)
+void gw_publisher_changed(void *ctx)
 {
 	const struct gw_publisher *p = ctx;
 
-	if (p->cfg.mirrored)
-		p->cfg.mirrored(p->cfg.mesh_ctx);
+	if (p->cfg.changed)
+		p->cfg.changed(p->cfg.mesh_ctx);
 }
 
 static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
@@ -206,7 +206,7 @@ static int make_mirror(struct gw_publisher *p, struct gw_diag *why)
 	if (!p->cfg.mirror || !p->cfg.mirror[0])
 		return 0;
 	err = gw_publisher_open_mirror(p, p->cfg.mirror, &f, &workers, why);
-	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, mirror_ended, p, why);
+	return err ? err : gw_mirror_keeper_new(&p->mirror, &f, workers, gw_publisher_changed, p, why);
 }
 
 static int make_dir(struct gw_publisher *p, struct gw_diag *why)
@@ -251,6 +251,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	if (!err)
 		err = record_load(p, why);
 	if (!err)
+		err = gw_divergence_new(&p->divergence, cfg->fs, p->dir, &p->rec.manifest);
+	if (!err)
 		err = sweep_store(p, why);
 	if (!err)
 		err = gw_shortcuts_new(&p->shortcuts, cfg->loop, gw_publisher_shortcut_done, p);
@@ -286,6 +288,7 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
+	gw_divergence_free(p->divergence);
 	free(p->head);
 	free(p->policy);
 	free(p->dir);

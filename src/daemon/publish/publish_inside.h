@@ -3,6 +3,7 @@
 #ifndef GW_DAEMON_PUBLISH_INSIDE_H
 #define GW_DAEMON_PUBLISH_INSIDE_H
 
+#include "daemon/publish/divergence.h"
 #include "daemon/publish/publish.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
@@ -23,6 +24,7 @@ struct gw_publisher {
 	uint64_t sequence;        /* of the last head */
 	struct gw_timer renew, idle;
 	struct gw_base base;      /* belongs to the task, or to the ranks that hold the publisher */
+	struct gw_divergence *divergence;
 	struct gw_meter meter;    /* of their work */
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
@@ -64,6 +66,8 @@ void gw_publisher_renew(void *p);
 void gw_publisher_rest(void *p);
 
 /* --- publish_begin.c --- */
+/* What `health` should say about the publisher p may have changed. */
+void gw_publisher_changed(void *p);
 /* Describes the mirror at a path or s3:// URL, and chooses the threads that write it. The caller frees f->bucket. */
 int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct gw_mirror_folder *f,
 			     struct gw_workers **workers, struct gw_diag *why);

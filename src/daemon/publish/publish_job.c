@@ -7,6 +7,7 @@
 
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_source.h"
 #include "daemon/publish/publish_way.h"
@@ -136,6 +137,8 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (!j->source)
 		(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
+	if (!err && !j->same_only)
+		err = gw_divergence_check(j);
 	if (err || j->draft)
 		return err;
 	err = check_base(j, report);
@@ -201,8 +204,11 @@ int gw_publish_job_run(struct gw_publish_job *j)
 void gw_publish_job_finish(struct gw_publish_job *j, int published)
 {
 	struct gw_base *b = j->resident;
-	int err = published && j->assembly ? gw_assembly_advance(j->assembly) : 0;
+	int err;
 
+	if (published)
+		gw_divergence_commit(j);
+	err = published && j->assembly ? gw_assembly_advance(j->assembly) : 0;
 	if (published && !j->assembly)
 		gw_base_take(b, j, j->given);
 	if (published && j->owns_assembly)

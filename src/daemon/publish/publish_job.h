@@ -14,6 +14,7 @@
 #include "patch/codec/patch.h"
 
 struct gw_base;
+struct gw_divergence;
 
 struct gw_publish_job {
 	/* given */
@@ -29,6 +30,8 @@ struct gw_publish_job {
 	struct gw_base *resident; /* the publisher's, for publications of versions */
 	int base_in_file;         /* publish.base */
 	int compact;              /* publish.compact */
+	int refuses_non_finite;   /* publish.non_finite */
+	struct gw_divergence *divergence; /* of the policy, or NULL */
 	int has_base;             /* this is not the first version of its run */
 	const char *spare;        /* a folder that gives way where the disk is full, or NULL */
 	int anchor;
@@ -53,6 +56,7 @@ struct gw_publish_job {
 	struct gw_draft *draft;   /* holds an anchor, at draft_offset, and lacks the tensor table before it */
 	uint64_t draft_offset;
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
+	int diverged;             /* it was refused for NaN or infinity */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 	uint8_t *signed_bytes;    /* malloced: the manifest */

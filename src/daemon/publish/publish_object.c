@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_job.h"
 #include "io/os/clock.h"
 #include "trust/tensor_table.h"
@@ -253,6 +254,7 @@ int gw_publish_job_draft(struct gw_publish_job *j, const struct gw_checkpoint *c
 	struct gw_diff_options opt;
 	int err = gw_publish_job_target(j, &target, &opt);
 
+	gw_divergence_observe(j->divergence, !j->has_base, &opt);
 	if (!err)
 		err = gw_diff(NULL, c, j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
 	j->draft_offset = err ? 0 : report->offset;

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/publish.h"
+#include "daemon/publish/divergence.h"
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_way.h"
@@ -132,10 +133,13 @@ static int diff_from_folder(struct source *s)
 
 	if (!err)
 		err = gw_checkpoint_open(&base, j->fs, folder, s->why);
-	if (!err)
-		err = gw_diff(base, s->given, j->fs, j->pool, &(struct gw_diff_options){.replace = 1, .compact = j->compact,
-			      .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)},
-			      s->path, s->report, s->why);
+	if (!err) {
+		struct gw_diff_options opt = {
+			.replace = 1, .compact = j->compact, .watch = gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0)};
+
+		gw_divergence_observe(j->divergence, 0, &opt);
+		err = gw_diff(base, s->given, j->fs, j->pool, &opt, s->path, s->report, s->why);
+	}
 	gw_checkpoint_close(base);
 	free(folder);
 	return err;

@@ -32,14 +32,26 @@ static void record_phases(void *ctx, const uint8_t *run, uint64_t version, const
 	gw_history_published(all->env, run, version, s);
 }
 
-static void report_mirror(void *ctx)
+static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text)
+{
+	const enum gw_trouble weights = gw_divergence_trouble(p->divergence, text);
+
+	if (weights)
+		return weights;
+	gw_publisher_mirror_trouble(p, text);
+	return text->text[0] ? GW_TROUBLE_MIRROR_BEHIND : GW_TROUBLE_NONE;
+}
+
+static void report_troubles(void *ctx)
 {
 	const struct gw_publishers *all = ctx;
-	struct gw_diag trouble = {""};
 
-	for (uint32_t i = 0; i < all->count && !trouble.text[0]; i++)
-		gw_publisher_mirror_trouble(all->v[i], &trouble);
-	gw_node_report_mirror(all->env->node, trouble.text);
+	for (uint32_t i = 0; i < all->count; i++) {
+		struct gw_diag text = {""};
+		const enum gw_trouble trouble = find_trouble(all->v[i], &text);
+
+		gw_node_report_publisher(all->env->node, gw_publisher_policy(all->v[i]), trouble, text.text);
+	}
 }
 
 static int add_publisher(struct gw_publishers *all, const char *policy, const struct gw_root *root, struct gw_diag *why)
@@ -61,10 +73,11 @@ static int add_publisher(struct gw_publishers *all, const char *policy, const st
 		.settings = env->cfg,
 		.base_in_file = !strcmp(env->cfg->publish_base, "file"),
 		.compact = env->cfg->publish_compact != 0,
+		.refuses_non_finite = !strcmp(env->cfg->publish_non_finite, "refuse"),
 		.given = object_was_sent,
 		.many = long_chain_steps,
 		.timed = record_phases,
-		.mirrored = report_mirror,
+		.changed = report_troubles,
 		.mesh_ctx = all,
 		.sink = env->sink,
 	};
@@ -173,6 +186,8 @@ void gw_publishers_trust(struct gw_publishers *all, const struct gw_root *root)
 
 void gw_publishers_reconfigure(struct gw_publishers *all)
 {
-	for (uint32_t i = 0; i < all->count; i++)
+	for (uint32_t i = 0; i < all->count; i++) {
+		all->v[i]->cfg.refuses_non_finite = !strcmp(all->env->cfg->publish_non_finite, "refuse");
 		gw_publisher_pace(all->v[i], all->env->cfg->publish_head_expiry, all->env->cfg->publish_head_renew);
+	}
 }

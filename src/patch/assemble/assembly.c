@@ -73,7 +73,10 @@ int gw_assembly_new(struct gw_assembly **out, struct gw_image *base, const struc
 	a->fs = opt->fs;
 	a->rank_count = opt->ranks;
 	a->diff.pool = opt->pool;
-	a->diff_options = (struct gw_diff_options){.compact = opt->compact, .watch = opt->watch};
+	if (opt->diff)
+		a->diff_options = *opt->diff;
+	a->diff_options.compact = opt->compact;
+	a->diff_options.watch = opt->watch;
 	a->diff.opt = &a->diff_options;
 	gw_arena_init(&a->arena, SIZE_MAX / 2);
 	err = make_room(a);

@@ -30,6 +30,7 @@ struct gw_assembly_options {
 	struct gw_pool *pool;
 	int compact; /* as in gw_diff_options */
 	struct gw_progress *watch; /* sees the work of `write`; may be NULL */
+	const struct gw_diff_options *diff; /* further options for `write`; may be NULL */
 };
 
 /* One at a time for an image and a folder. */

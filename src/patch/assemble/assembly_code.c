@@ -124,7 +124,7 @@ static int code_tile(void *ctx, const struct gw_diff_row *r, uint32_t tile, unsi
 		return err;
 	sum_tile(&t, a->base->tiles ? &a->base->tiles[kept - a->tiles] : NULL, kept, out);
 	out->size = (uint32_t)size;
-	out->changed = (uint32_t)t.changes.n;
+	out->changes = t.changes;
 	return 0;
 }
 

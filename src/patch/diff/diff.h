@@ -20,6 +20,7 @@
 #include "base/pool.h"
 #include "base/progress.h"
 #include "weights/checkpoint.h"
+#include "weights/non_finite.h"
 
 /* An open file in which the patch follows a table of its tensors, which the caller writes afterwards. */
 struct gw_diff_target {
@@ -37,6 +38,10 @@ struct gw_diff_options {
 	int compact; /* Writes format 2 where that is shorter. See proto/UPGRADE.md. */
 	struct gw_progress *watch; /* may be NULL */
 	const struct gw_diff_target *target; /* for an anchor only: it is written there, and not to the path */
+	/* Is told, on the caller's thread, how NaN and infinity changed in each tensor. A tensor that travels whole counts
+	 * as new, and one that is removed as whole and empty. May be NULL. */
+	void (*non_finite)(void *ctx, const char *tensor, int is_whole, const struct gw_non_finite *found);
+	void *non_finite_ctx;
 };
 
 struct gw_diff_report {

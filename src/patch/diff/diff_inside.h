@@ -85,7 +85,8 @@ struct gw_diff_worker {
 
 /* What is kept of a coded tile, beside its body. */
 struct gw_diff_coded {
-	uint32_t size, changed;
+	uint32_t size;
+	struct gw_tile_changes changes; /* in the worker's memory */
 	uint64_t print_old[2], print_new[2];
 };
 

@@ -37,6 +37,7 @@ struct slot {
 	uint8_t *body;
 	size_t size, cap;
 	uint64_t changed, print_old[2], print_new[2];
+	struct gw_non_finite non_finite;
 };
 
 struct writing {
@@ -51,6 +52,7 @@ struct writing {
 	struct gw_wr *into;          /* where lengths of bodies go */
 	const char *last;            /* name of the row before */
 	uint32_t tensors;
+	struct gw_non_finite non_finite; /* of the row that is being made */
 	struct slot *slots;
 	size_t slot_count, used;
 	uint64_t held; /* bytes that the used slots may come to hold */
@@ -95,6 +97,16 @@ void gw_diff_sum_new(const struct gw_diff_tile *t, const uint64_t print_old[2], 
 	update_print(print_new, t->width, &t->rect, &t->changes);
 }
 
+static void count_non_finite(const struct gw_diff *d, struct slot *s, const uint8_t *old_bits, const uint8_t *new_bits,
+			     size_t elements)
+{
+	const enum gw_dtype dtype = (enum gw_dtype)s->row->new_->dtype;
+
+	if (d->opt && d->opt->non_finite)
+		gw_non_finite_add(&s->non_finite, s->row->new_->name, dtype, old_bits, new_bits,
+				  elements * gw_dtype_width(dtype));
+}
+
 static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 {
 	struct gw_diff_worker *w = &d->workers[worker];
@@ -110,6 +122,7 @@ static int do_tile(struct gw_diff *d, struct slot *s, unsigned worker)
 	s->changed = t.changes.n;
 	if (!t.changes.n)
 		return 0;
+	count_non_finite(d, s, t.changes.old_bits, t.changes.new_bits, t.changes.n);
 	return gw_body_pack_tile(w->packer, d->model[s->row->new_->dtype], &t.changes, t.old, t.new_bits, t.hot,
 				 t.rect.rows * t.rect.cols * t.width, t.width, w->body, &s->size);
 }
@@ -120,7 +133,8 @@ static int do_coded(struct gw_diff *d, struct slot *s, unsigned worker)
 	int err = d->coded(d->source->ctx, s->row, (uint32_t)s->index, worker, &c);
 
 	s->size = c.size;
-	s->changed = c.changed;
+	s->changed = c.changes.n;
+	count_non_finite(d, s, c.changes.old_bits, c.changes.new_bits, c.changes.n);
 	memcpy(s->print_old, c.print_old, sizeof s->print_old);
 	memcpy(s->print_new, c.print_new, sizeof s->print_new);
 	return err;
@@ -137,6 +151,7 @@ static int do_chunk(struct gw_diff *d, struct slot *s, unsigned worker)
 	if (err)
 		return err;
 	gw_print_run(s->print_new, width, at / width, p, s->raw / width);
+	count_non_finite(d, s, NULL, p, s->raw / width);
 	return gw_body_pack(w->packer, p, s->raw, width, w->body, &s->size);
 }
 
@@ -286,6 +301,10 @@ static void end_row(struct writing *w, struct gw_diff_row *r)
 	p->tensors_removed += r->kind == GW_TENSOR_REMOVED;
 	if (r->kind != GW_TENSOR_CHANGED || r->changed)
 		write_row(w, r);
+	if (w->d->opt && w->d->opt->non_finite)
+		w->d->opt->non_finite(w->d->opt->non_finite_ctx, (r->new_ ? r->new_ : r->old)->name,
+				      r->kind != GW_TENSOR_CHANGED, &w->non_finite);
+	w->non_finite = (struct gw_non_finite){0};
 	gw_diff_cool(r);
 	w->lengths.n = 0;
 }
@@ -301,6 +320,9 @@ static int take_slot(struct writing *w, struct slot *s)
 	}
 	if (r) {
 		r->changed += s->changed;
+		w->non_finite.rose += s->non_finite.rose;
+		w->non_finite.fell += s->non_finite.fell;
+		w->non_finite.nans += s->non_finite.nans;
 		for (int k = 0; k < 2; k++) {
 			r->print_old[k] += s->print_old[k];
 			r->print_new[k] += s->print_new[k];
