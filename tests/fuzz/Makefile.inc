@@ -12,6 +12,10 @@ check_PROGRAMS += tests/fuzz/model_config
 tests_fuzz_model_config_SOURCES = tests/fuzz/model_config.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_model_config_LDADD = libgw_export.la libgw_weights.la libgw_base.la
 
+check_PROGRAMS += tests/fuzz/startup
+tests_fuzz_startup_SOURCES = tests/fuzz/startup.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_startup_LDADD = libgw_export.la libgw_weights.la libgw_base.la
+
 check_PROGRAMS += tests/fuzz/patch
 tests_fuzz_patch_SOURCES = tests/fuzz/patch.c tests/fuzz/patch_base.h tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_patch_LDADD = libgw_patch.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
@@ -138,7 +142,7 @@ tests_fuzz_node_LDADD = $(NODE_LIBS) $(SODIUM_LIBS)
 
 EXTRA_DIST += tests/fuzz/README tests/fuzz/adapters.hex tests/fuzz/attach.hex tests/fuzz/batch.hex \
 	tests/fuzz/client.hex tests/fuzz/config.dict tests/fuzz/config.hex tests/fuzz/delta.hex tests/fuzz/diff.hex \
-	tests/fuzz/model_config.hex tests/fuzz/s3.hex \
+	tests/fuzz/model_config.hex tests/fuzz/startup.hex tests/fuzz/s3.hex \
 	tests/fuzz/engine.hex tests/fuzz/fresh.hex tests/fuzz/gate.dict tests/fuzz/gate.hex tests/fuzz/http.dict \
 	tests/fuzz/http.hex tests/fuzz/index.dict tests/fuzz/index.hex tests/fuzz/lane.hex tests/fuzz/list.hex \
 	tests/fuzz/member.hex tests/fuzz/message.hex tests/fuzz/mirror.dict tests/fuzz/mirror.hex tests/fuzz/node.hex \
