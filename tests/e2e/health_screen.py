@@ -30,6 +30,7 @@ from messages_ref import read_table, unpack  # noqa: E402
 
 RECORDS, _ = read_table((TOP / "proto/messages.def").read_text())
 RUN, SERVING, POISONED, SILENT, ENGINE_SILENT = b"r" * 16, 4, 6, 2, 20
+SEEDING, SUSPECT, DOWN = 7, 8, 3
 HOSTILE = "\x1b]0;x\x07\x9b2J\r\n\u202e\"\\漢字"
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l", "\x1b[m\x1b[?7h\x1b[?25h\x1b[?1049l"
 COLOUR = re.compile("\x1b\\[\\d*m")
@@ -148,6 +149,13 @@ def verdicts(d: Daemon) -> None:
     assert json.loads(d.says(5, *look))["serving"] == 1
     d.has([host(0), host(1, draining=True), host(2, draining=True, served=6)])
     assert json.loads(d.says(0, *look))["islands"] == 1
+    gone = host(1, state=0, trouble=DOWN, served=-1)
+    d.has([host(0), gone, host(2, state=0, trouble=DOWN, island="", for_engines=False)])
+    assert [json.loads(d.says(0, *look))[key] for key in ("islands", "left_out")] == [1, 1]
+    for hosts in ([gone], [host(0), gone | {"trouble": SILENT}], [host(0), gone | {"state": SUSPECT}],
+                  [host(0), host(1, state=SEEDING, for_engines=False, run=b"n" * 16)]):
+        d.has(hosts)
+        d.says(5, *look)
     d.has([host(0, draining=True)])
     d.says(5, *look)
     d.has([host(0), hostile(1)])

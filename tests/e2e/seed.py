@@ -49,6 +49,10 @@ def waits(host: Host, w: Weights) -> None:
         every.result()
     slow.host.kill()
     ends(host, 5, ["1 of 2", slow.host.name], "wait", "--version", 9, "--timeout", 0)
+    Island(host).equals(9, w)
+    ends(host, 0, ["2 of 2", "left out 1 host that is gone"], "wait", "--version", 9, "--timeout", 120)
+    seed(host, "publish", w.step().save(lab.root / "w"), "--run-name", "second", "--version", 3)
+    ends(host, 5, ["0 of 2", "left out 1"], "wait", "--version", 3, "--timeout", 0)
 
 
 def test() -> None:

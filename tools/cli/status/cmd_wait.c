@@ -1,7 +1,7 @@
 /*
  * `godwit wait`: until a share of the islands serves a version of the newest run, or a later one. An island does when
  * all its hosts say so. One that does not answer counts against, since nobody knows what it serves; no island is no
- * share. Drained hosts take no requests, and are left out.
+ * share. Drained hosts take no requests, and are left out. So are hosts that the mesh has declared dead.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -44,8 +44,9 @@ struct waiting {
 	char policy[NAME]; /* empty while none is known */
 	uint8_t run[16];
 	/* of the last whole round */
-	size_t hosts, islands, serving;
-	char behind[256];
+	size_t hosts, islands, serving, gone;
+	int is_outdated; /* the trainer's host has another run than this host knows as the newest */
+	char behind[256], left_out[64];
 	struct slowest shown, slowest; /* the latter is of the round under way */
 };
 
@@ -114,8 +115,13 @@ static int add_host(struct waiting *w, struct gw_map *islands, const struct gw_r
 	int silent = h->state == GW_HOST_UNREACHABLE || h->state == GW_HOST_SUSPECT;
 	struct island fresh = {0}, *it;
 
+	w->is_outdated |= h->state == GW_HOST_SEEDING && h->head >= 0 && memcmp(h->run, w->run, sizeof w->run) != 0;
 	if (silent ? !h->island.n && !h->for_engines : !h->for_engines || h->draining)
 		return 0;
+	if (h->state == GW_HOST_UNREACHABLE && h->trouble == GW_TROUBLE_DOWN) {
+		w->gone++;
+		return 0;
+	}
 	(void)snprintf(fresh.name, sizeof fresh.name, "%.*s/%.*s", (int)h->region.n, h->region.p, (int)name->n,
 		       name->p);
 	it = gw_map_get(islands, fresh.name, strlen(fresh.name));
@@ -143,13 +149,18 @@ static void count(struct waiting *w, const struct gw_map *islands)
 	w->behind[0] = 0;
 	for (size_t at = 0, n = 0; (e = gw_map_next(islands, &at));) {
 		const struct island *it = e->value;
+		const int behind = it->behind || w->is_outdated;
 
-		w->serving += !it->behind;
-		if (it->behind && n < sizeof w->behind)
+		w->serving += !behind;
+		if (behind && n < sizeof w->behind)
 			n += (size_t)snprintf(w->behind + n, sizeof w->behind - n, "%s%s", n ? ", " : "; still waiting for: ",
 					      it->name);
 	}
 	gw_report_clean(w->behind);
+	w->left_out[0] = 0;
+	if (w->gone)
+		(void)snprintf(w->left_out, sizeof w->left_out, "; left out %zu host%s that %s gone", w->gone, plural(w->gone),
+			       w->gone == 1 ? "is" : "are");
 }
 
 static int ask_hosts(struct waiting *w)
@@ -159,7 +170,8 @@ static int ask_hosts(struct waiting *w)
 	int err = control_send(&w->c, &q, &w->a->why);
 
 	gw_map_init(&islands, gw_fs_nonce(w->a->fs));
-	w->hosts = 0;
+	w->hosts = w->gone = 0;
+	w->is_outdated = 0;
 	w->slowest.label[0] = 0;
 	for (int more = !err; more; more = !err && r.u.ctl_hosts.more) {
 		err = control_next(&w->c, GW_MSG_ctl_hosts, patience_ms(w), &r, &w->a->why);
@@ -186,8 +198,8 @@ static int until_met(struct waiting *w)
 			return 0;
 		if (!left_ms(w))
 			return gw_diag_set(&w->a->why, GW_ENOTREADY,
-					   "timed out: %zu of %zu islands serve version %llu%s", w->serving, w->islands,
-					   (unsigned long long)w->version,
+					   "timed out: %zu of %zu islands serve version %llu%s%s", w->serving, w->islands,
+					   (unsigned long long)w->version, w->left_out,
 					   w->policy[0] ? w->behind : "; this host does not know the policy");
 		draw_progress(w);
 		pause_ms = gw_max_u64(pause_ms, gw_report_pace_ns(w->hosts) / 1000000);
@@ -213,14 +225,14 @@ static int options(struct waiting *w, struct args *a)
 static int show(const struct waiting *w, int met)
 {
 	if (arg_flag(w->a, "json"))
-		return print_json(json_pack("{s:s, s:o, s:b, s:o, s:o, s:f}", "policy", w->policy, "version",
+		return print_json(json_pack("{s:s, s:o, s:b, s:o, s:o, s:o, s:f}", "policy", w->policy, "version",
 					    json_u64(w->version), "met", met, "islands", json_u64(w->islands),
-					    "serving", json_u64(w->serving), "took_s",
+					    "serving", json_u64(w->serving), "left_out", json_u64(w->gone), "took_s",
 					    (double)(gw_clock_mono_ns() - w->began_ns) / 1e9),
 				  &w->a->why);
 	if (met)
-		(void)printf("%zu of %zu islands serve version %llu or a later one%s\n", w->serving, w->islands,
-			     (unsigned long long)w->version, w->behind);
+		(void)printf("%zu of %zu islands serve version %llu or a later one%s%s\n", w->serving, w->islands,
+			     (unsigned long long)w->version, w->left_out, w->behind);
 	return 0;
 }
 
