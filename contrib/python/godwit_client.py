@@ -1,20 +1,24 @@
 """The rollout client's side of Godwit's gate: which policy versions a request accepts, and which one answered.
 
 Needs nothing but Python 3.9, and works with any HTTP client: see contrib/python/README for OpenAI's. What travels is in
-proto/GATE.md.
+proto/GATE.md. Importing it exempts loopback addresses from the environment's HTTP proxy (bypass_proxies).
 """
 
 from __future__ import annotations
 
 import asyncio
+import ipaddress
+import os
 import random
 import re
 import time
+import urllib.parse
+import urllib.request
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-__all__ = ["Accept", "Stamp", "StampReader", "again", "again_async", "pause", "watch"]
+__all__ = ["Accept", "Stamp", "StampReader", "again", "again_async", "bypass_proxies", "pause", "urlopen", "watch"]
 
 T = TypeVar("T")
 
@@ -184,3 +188,34 @@ async def again_async(call: Callable[[], Awaitable[T]], seconds: float = 60,
             wait = _pause_after(error, lost, attempt, end)
         await asyncio.sleep(wait)
         attempt += 1
+
+
+def _loopback_host(url: str) -> str | None:
+    """Returns the URL's host if it is this machine. A connection to 0.0.0.0 goes to loopback too."""
+    host = urllib.parse.urlsplit(url).hostname or ""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host if host.rstrip(".").rpartition(".")[2] == "localhost" else None
+    address = getattr(address, "ipv4_mapped", None) or address
+    return host if address.is_loopback or address.is_unspecified else None
+
+
+def bypass_proxies(*urls: str) -> None:
+    """If the environment names a proxy, adds the usual loopback addresses, and those in `urls`, to no_proxy. A proxy cannot reach
+    this machine's loopback, and that variable is the one setting that urllib, requests, httpx and aiohttp all read."""
+    proxies = urllib.request.getproxies_environment()
+    exempt = [name.strip() for name in proxies.get("no", "").split(",") if name.strip()]
+    if proxies.keys() & {"http", "https", "all"} and exempt != ["*"]:
+        hosts = ["localhost", "127.0.0.1", "::1", "0.0.0.0", *filter(None, map(_loopback_host, urls))]
+        os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(dict.fromkeys(exempt + hosts))
+
+
+def urlopen(request: urllib.request.Request, timeout: float | None) -> Any:
+    """Like urllib's function, but never sends a request for a loopback address to a proxy."""
+    if _loopback_host(request.full_url):
+        return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=timeout)
+    return urllib.request.urlopen(request, timeout=timeout)
+
+
+bypass_proxies()

@@ -4,6 +4,9 @@
 from __future__ import annotations
 
 import json
+import os
+import socket
+import subprocess
 import sys
 import tempfile
 import threading
@@ -115,5 +118,23 @@ def refusals() -> None:
         assert 0.4 < time.monotonic() - start < 1.5
 
 
+def proxies() -> None:
+    """The proxy is a port of our own that refuses connections."""
+    with serving() as (_, gate), socket.socket() as proxy:
+        proxy.bind(("127.0.0.1", 0))
+        env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+        env |= {"http_proxy": f"http://127.0.0.1:{proxy.getsockname()[1]}", "NO_PROXY": "example.org",
+                "PYTHONPATH": os.pathsep.join(str(HERE.parent / name) for name in ("python", "trainers", "engines"))}
+        url = f"http://127.0.0.1:{gate.port}"
+        request = f"urllib.request.Request('{url}/v1/admit')"
+        for code in (f"import godwit_client; urllib.request.urlopen({request})",
+                     f"import godwit_trainers; urllib.request.urlopen({request}); assert 'example.org' in os.environ['no_proxy']",
+                     f"import godwit_client as c; os.environ['no_proxy'] = ''; c.urlopen({request}, 20)",
+                     f"from godwit_engines.routes import Routes; Routes('{url}').post('/v1/completions', prompt='x')",
+                     "import godwit_client as c; c.bypass_proxies('http://127.9.9.9:1', 'http://192.0.2.1');"
+                     "assert [bool(urllib.request.proxy_bypass(h)) for h in ('127.9.9.9', '192.0.2.1')] == [True, False]"):
+            subprocess.run([sys.executable, "-Bc", f"import os, urllib.request; {code}"], env=env, check=True)
+
+
 if __name__ == "__main__":
-    tell([("words", words), ("pauses", pauses), ("stamps", stamps), ("refusals", refusals)])
+    tell([("words", words), ("pauses", pauses), ("stamps", stamps), ("refusals", refusals), ("proxies", proxies)])

@@ -25,7 +25,7 @@ sys.path[:0] = [str(TOP / "contrib/python"), str(TOP / "tools/lab")]
 
 import godwit  # noqa: E402
 from gated import GATE, HTTP, open_gate  # noqa: E402
-from godwit_client import Accept, Stamp, again  # noqa: E402
+from godwit_client import Accept, Stamp, again, urlopen  # noqa: E402
 from mesh import Host, Lab  # noqa: E402
 
 POLICY, DIGITS, WIDTH, TOKENS, GROUP, CLIP = "counter", 10, 64, 3, 16, 0.2
@@ -103,7 +103,7 @@ def rollouts(gate: str, history: list[Weights]) -> tuple[torch.Tensor, torch.Ten
     accept = Accept(min=max(len(history) - 2, 0), single=True, wait=30)
     body = json.dumps({"prompt": list(range(DIGITS)), "n": GROUP, **accept.body()}).encode()
     request = urllib.request.Request(f"{gate}/v1/completions", body, {"Content-Type": "application/json"})
-    with again(lambda: urllib.request.urlopen(request, timeout=60)) as reply:
+    with again(lambda: urlopen(request, timeout=60)) as reply:
         doc = json.load(reply)
         stamp = Stamp.of(reply.headers, doc)
     text, sampled = torch.tensor(doc["tokens"]), torch.tensor(doc["logprobs"])

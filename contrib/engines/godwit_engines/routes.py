@@ -9,6 +9,9 @@ from typing import Any
 
 __all__ = ["Routes"]
 
+_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+"""The engine runs on this machine, so the environment's proxy is never the way to it."""
+
 
 class Routes:
     def __init__(self, url: str, timeout: float = 600) -> None:
@@ -17,7 +20,7 @@ class Routes:
     def get(self, route: str) -> Any:
         """What it answers, or an empty dictionary where it has no such route."""
         try:
-            with urllib.request.urlopen(self._url + route, timeout=self._timeout) as answer:
+            with _DIRECT.open(self._url + route, timeout=self._timeout) as answer:
                 return json.load(answer)
         except urllib.error.HTTPError as error:
             if error.code != 404:
@@ -28,6 +31,6 @@ class Routes:
         """What it answers; urllib's error for anything but 200."""
         request = urllib.request.Request(self._url + route, json.dumps(body).encode(), {"Content-Type": "application/json"},
                                          method="POST")
-        with urllib.request.urlopen(request, timeout=self._timeout) as answer:
+        with _DIRECT.open(request, timeout=self._timeout) as answer:
             text = answer.read()
         return json.loads(text) if text.startswith(b"{") else {}

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 import torch
 
 from godwit import Published, Publisher, Version
+from godwit_client import urlopen
 
 Tensors = Iterable[tuple[str, torch.Tensor]]
 
@@ -49,7 +50,7 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
     for gate in gates:
         while True:
             try:
-                with urllib.request.urlopen(urllib.request.Request(f"{gate}/v1/admit", headers=accept), timeout=seconds):
+                with urlopen(urllib.request.Request(f"{gate}/v1/admit", headers=accept), timeout=seconds):
                     break
             except OSError as e:
                 if time.monotonic() > end:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from godwit import Published
+from godwit_client import bypass_proxies, urlopen
 
 
 class Pool:
@@ -16,6 +17,7 @@ class Pool:
 
     def __init__(self, url: str, token_file: str | None = None, timeout: float = 600) -> None:
         self.url, self._timeout = url.rstrip("/"), timeout
+        bypass_proxies(url)
         self.headers = {"Authorization": f"Bearer {Path(token_file).read_text('utf-8-sig').strip()}"} if token_file else {}
 
     def pause(self) -> None:
@@ -34,6 +36,6 @@ class Pool:
         request = urllib.request.Request(self.url + path, json.dumps(body).encode(),
                                          {"Content-Type": "application/json", **self.headers})
         try:
-            urllib.request.urlopen(request, timeout=timeout).close()
+            urlopen(request, timeout=timeout).close()
         except urllib.error.HTTPError as e:
             raise RuntimeError(f"{self.url}{path} answered {e.code}: {e.read().decode(errors='replace')}") from e
