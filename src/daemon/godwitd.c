@@ -30,6 +30,7 @@
 #include "daemon/monitor/monitor.h"
 #include "daemon/monitor/status_line.h"
 #include "daemon/common/trim.h"
+#include "io/os/claim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/lock.h"
@@ -59,6 +60,7 @@ struct host {
 	struct gw_monitor *monitor;
 	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
+	struct gw_claim *claim;
 	int ending;
 	char system_name[HOST_NAME_MAX + 1]; /* at the start: a new one is no reason to refuse a reload */
 };
@@ -389,13 +391,25 @@ static int make_parents(struct gw_fs *fs, const char *key, const char path[GW_CO
 /* Two daemons on one state folder would sweep away what the other is making. */
 static int take_state(struct host *h, struct gw_diag *why)
 {
+	char claim[GW_CONFIG_TEXT_MAX + sizeof "/claim"];
+	struct gw_diag cause = {""};
 	int err = make_parents(h->fs, "host.state", h->cfg.host_state, why);
 
 	if (!err)
 		err = make_parents(h->fs, "host.run", h->cfg.host_run, why);
 	if (!err)
 		err = gw_publish_folder(h->fs, h->cfg.host_state, why);
-	return err ? err : gw_lock_folder(h->cfg.host_state, &h->lock, why);
+	if (!err)
+		err = gw_lock_folder(h->cfg.host_state, &h->lock, why);
+	if (err)
+		return err;
+	(void)snprintf(claim, sizeof claim, "%s/claim", h->cfg.host_state);
+	err = gw_claim_take(&h->claim, claim, &cause);
+	if (err == GW_ESTATE)
+		return gw_diag_set(why, err,
+				   "%s is in use by another process (%s); stop that process, or choose another "
+				   "directory with --state or host.state", h->cfg.host_state, cause.text);
+	return err ? gw_diag_set(why, err, "%s", cause.text) : 0;
 }
 
 /* The loop turns: said at half the time that the service manager allows. */
@@ -538,6 +552,7 @@ int main(int argc, char **argv)
 	gw_alone_stop(h.alone);
 	if (h.loop)
 		gw_loop_free(h.loop);
+	gw_claim_release(h.claim);
 	gw_log_flush();
 	return err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */
 }

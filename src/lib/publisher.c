@@ -9,6 +9,8 @@
 #include "io/os/clock.h"
 #include "io/os/home.h"
 
+#define CHOOSE_MESH "name the directory of one in GODWIT_RUN or in the option daemon" GW_HOME_OR_STOP
+
 enum { TIMEOUT_MS = 600 * 1000, TEXTS_BYTES = 64 * 1024, LIST_BYTES = 1 << 30 };
 
 static int keep_texts(struct godwit_publisher *p)
@@ -19,8 +21,10 @@ static int keep_texts(struct godwit_publisher *p)
 	const char *run = getenv("GODWIT_RUN");
 	char own[PATH_MAX];
 
-	if (!p->info.daemon)
-		p->info.daemon = run && run[0] ? run : gw_home_run(GW_HOME_PUBLISHING, own) ? "/run/godwit" : own;
+	if (!p->info.daemon && run && run[0])
+		p->info.daemon = run;
+	else if (!p->info.daemon)
+		p->info.daemon = gw_home_publisher(p->info.policy, CHOOSE_MESH, own, &p->ambiguous) ? "/run/godwit" : own;
 	for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
 		*texts[i] = *texts[i] ? gw_arena_copy(&p->texts, *texts[i], strlen(*texts[i])) : "";
 		if (!*texts[i])

@@ -55,6 +55,7 @@ struct godwit_publisher {
 	pid_t pid;
 	int local, welcomed;
 	struct gw_diag why;
+	struct gw_diag ambiguous; /* not empty if several daemons could be meant; then none is used */
 	/* the connection */
 	struct gw_channel *channel; /* NULL: none */
 	enum gw_put_state state;

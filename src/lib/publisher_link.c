@@ -195,9 +195,13 @@ static int send_batch(void *ctx, struct gw_batch_writer *w)
 
 static int dial_local(struct godwit_publisher *p)
 {
-	char *path = gw_path_join(p->info.daemon, "publish.sock");
-	int fd, err = path ? gw_seq_connect(path, &fd, NULL) : GW_ENOMEM;
+	char *path;
+	int fd, err;
 
+	if (p->ambiguous.text[0])
+		return gw_diag_set(&p->why, GW_EINVAL, "%s", p->ambiguous.text);
+	path = gw_path_join(p->info.daemon, "publish.sock");
+	err = path ? gw_seq_connect(path, &fd, NULL) : GW_ENOMEM;
 	free(path);
 	return err ? lost(p, err) : gw_channel_new(&p->channel, fd, NULL, 0);
 }

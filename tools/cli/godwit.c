@@ -181,8 +181,9 @@ static int run(const struct cmd *c, int argc, char **argv)
 		(void)fprintf(stderr, "godwit %s: %s\n", c->verb, a.why.text);
 		return help(c, stderr, 2);
 	}
-	default_run(&a);
-	err = c->run(&a);
+	err = default_run(&a);
+	if (!err)
+		err = c->run(&a);
 	if (err)
 		(void)fprintf(stderr, "godwit %s: %s\n", c->verb, a.why.text[0] ? a.why.text : gw_err_text(err));
 	if (fflush(stdout) && !err)

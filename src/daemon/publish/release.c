@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "daemon/state/identity.h"
+#include "io/os/claim.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 
@@ -63,11 +64,21 @@ static int ask(const char *path, struct gw_bytes raw, uint8_t pk[32], uint8_t si
 	return err;
 }
 
+/* A daemon that has lost its state directory would give a version number to other contents than its successor does. */
 static int sign(const struct gw_signer *s, const void *raw, size_t n, uint8_t signature[64], struct gw_diag *why)
 {
+	const struct gw_release *r = s->ctx;
 	uint8_t pk[32];
-	int err = ask(s->ctx, (struct gw_bytes){raw, n}, pk, signature, why);
+	int err = gw_claim_confirm(why);
 
+	if (err)
+		return err;
+	if (r->key) {
+		const struct gw_signer own = gw_signer_of(r->key->sk);
+
+		return own.sign(&own, raw, n, signature, why);
+	}
+	err = ask(r->socket, (struct gw_bytes){raw, n}, pk, signature, why);
 	if (!err && memcmp(pk, s->pk, 32))
 		err = gw_diag_set(why, GW_EUNTRUSTED, "the signer's key has changed; restart godwitd");
 	return err;
@@ -82,7 +93,7 @@ static int open_file(struct gw_release *r, struct gw_fs *fs, const char *path, s
 	if (!err && r->key->kind != GW_KEY_RELEASE)
 		err = gw_diag_set(why, GW_ECONFIG, "%s does not hold a release key", path);
 	if (!err)
-		r->signer = gw_signer_of(r->key->sk);
+		memcpy(r->signer.pk, r->key->pk, sizeof r->signer.pk);
 	return err;
 }
 
@@ -91,7 +102,6 @@ static int open_socket(struct gw_release *r, const char *path, struct gw_diag *w
 	uint8_t unused[64];
 
 	(void)snprintf(r->socket, sizeof r->socket, "%s", path);
-	r->signer = (struct gw_signer){.sign = sign, .ctx = r->socket};
 	return ask(path, (struct gw_bytes){NULL, 0}, r->signer.pk, unused, why);
 }
 
@@ -104,6 +114,7 @@ int gw_release_open(struct gw_release **out, struct gw_fs *fs, const struct gw_c
 
 	if (!r)
 		return GW_ENOMEM;
+	r->signer = (struct gw_signer){.sign = sign, .ctx = r};
 	if (!gw_fs_stat(fs, path, &st) && st.type == GW_FILE_OTHER)
 		err = open_socket(r, path, why);
 	else

@@ -7,6 +7,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "base/refusal.h"
+#include "io/os/claim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/zmq/join.h"
@@ -283,7 +284,9 @@ int gw_identity_refresh(struct gw_identity *id, struct gw_fs *fs, const struct g
 		return 0;
 	want.stamp_ns = gw_max_u64(next_stamp(id), above_ns + 1);
 	gw_wr_init(&w, GW_MEMBER_MAX);
-	err = gw_member_renew(&want, id->member_bytes, id->member_n, id->key->sk, &w, why);
+	err = gw_claim_confirm(why);
+	if (!err)
+		err = gw_member_renew(&want, id->member_bytes, id->member_n, id->key->sk, &w, why);
 	if (!err)
 		return take_member(id, fs, c, &want, &w, why);
 	gw_wr_free(&w);
@@ -299,6 +302,9 @@ int gw_identity_renew(struct gw_identity *id, struct gw_fs *fs, const struct gw_
 
 	if (d->expires_ns <= id->member.expires_ns)
 		return GW_EEXIST;
+	err = gw_claim_confirm(why);
+	if (err)
+		return err;
 	want.delegation = *d;
 	want.roles = d->roles;
 	/* The issuer's clock may be ahead of this host's. */

@@ -8,6 +8,6 @@ libgw_os_la_SOURCES = src/io/os/bar.c src/io/os/bar.h \
 	src/io/os/seqpacket.h src/io/os/store.c src/io/os/store.h src/io/os/store_impl.h src/io/os/stream.c \
 	src/io/os/stream.h src/io/os/thread.c src/io/os/thread.h src/io/os/upstream.c src/io/os/upstream.h \
 	src/io/os/worker.c src/io/os/worker.h
-libgw_os_la_SOURCES += src/io/os/home.c src/io/os/home.h
+libgw_os_la_SOURCES += src/io/os/claim.c src/io/os/claim.h src/io/os/home.c src/io/os/home.h
 
 EXTRA_DIST += src/io/os/README

@@ -64,16 +64,29 @@ static int has(const char *base, const char *name, const char *file)
 	return below(path, base, name, file) && !access(path, F_OK);
 }
 
-/* Reads the link instead of resolving it, because the path of a socket may have only 107 bytes. */
-int gw_home_linked_run(const char *name, char out[PATH_MAX])
+static int read_link(const char *name, const char *file, char out[PATH_MAX])
 {
 	char base[PATH_MAX], link[PATH_MAX];
-	ssize_t n = !gw_home_dir(GW_HOME_STATE, base) && below(link, base, name, "run")
+	ssize_t n = !gw_home_dir(GW_HOME_STATE, base) && below(link, base, name, file)
 			    ? readlink(link, out, PATH_MAX - 1)
 			    : -1;
 
 	out[n > 0 ? n : 0] = 0;
 	return n > 0 ? 0 : GW_ENOENT;
+}
+
+/* Reads the link instead of resolving it, because the path of a socket may have only 107 bytes. */
+int gw_home_linked_run(const char *name, char out[PATH_MAX])
+{
+	return read_link(name, "run", out);
+}
+
+int gw_home_is_here(const char *name)
+{
+	char machine[GW_HOME_NAME], last[PATH_MAX];
+
+	gw_home_machine(machine);
+	return !read_link(name, "machine", last) && !strcmp(last, machine);
 }
 
 static int is_running(const char *name)
@@ -88,17 +101,24 @@ static int is_running(const char *name)
 	return 1;
 }
 
-static int passes(enum gw_home_filter filter, const char *base, const char *name)
+/* A daemon that is stopped removes its sockets. */
+static int is_active(unsigned filter, const char *base, const char *name)
+{
+	return (filter & GW_HOME_OR_CRASHED && has(base, name, "run/control.sock") && gw_home_is_here(name)) ||
+	       is_running(name);
+}
+
+static int passes(unsigned filter, const char *base, const char *name)
 {
 	char config[PATH_MAX];
 
-	switch (filter) {
+	switch (filter & ~(unsigned)GW_HOME_OR_CRASHED) {
 	case GW_HOME_RUNNING:
-		return is_running(name);
+		return is_active(filter, base, name);
 	case GW_HOME_PUBLISHING:
-		return has(base, name, "run/publish.sock") && is_running(name);
+		return has(base, name, "run/publish.sock") && is_active(filter, base, name);
 	case GW_HOME_SERVING:
-		return !has(base, name, "run/publish.sock") && is_running(name);
+		return !has(base, name, "run/publish.sock") && is_active(filter, base, name);
 	case GW_HOME_WITH_KEYS:
 		return has(base, name, "keys");
 	default:
@@ -111,7 +131,7 @@ static int by_name(const void *a, const void *b)
 	return strcmp(a, b);
 }
 
-void gw_home_list(enum gw_home_filter filter, struct gw_home_hosts *out)
+void gw_home_list(unsigned filter, struct gw_home_hosts *out)
 {
 	char base[PATH_MAX];
 	DIR *dir = gw_home_dir(GW_HOME_STATE, base) ? NULL : opendir(base);
@@ -142,12 +162,53 @@ const char *gw_home_default(const struct gw_home_hosts *hosts)
 	return found;
 }
 
-int gw_home_run(enum gw_home_filter filter, char out[PATH_MAX])
+/* The link "policies" holds a list with commas. A host that was last started by an older release has none. */
+static int may_have_policy(const char *name, const char *policy)
+{
+	char list[PATH_MAX], *rest;
+
+	if (read_link(name, "policies", list))
+		return 1;
+	for (const char *p = strtok_r(list, ", ", &rest); p; p = strtok_r(NULL, ", ", &rest))
+		if (!strcmp(p, policy))
+			return 1;
+	return 0;
+}
+
+void gw_home_keep_policy(struct gw_home_hosts *hosts, const char *policy)
+{
+	unsigned kept = 0;
+
+	for (unsigned i = 0; policy && i < hosts->n; i++)
+		if (may_have_policy(hosts->name[i], policy))
+			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
+	if (kept)
+		hosts->n = kept;
+}
+
+/* The remedy comes first, since a long list is cut off. */
+int gw_home_refuse(const struct gw_home_hosts *hosts, const char *remedy, struct gw_diag *why)
+{
+	char list[sizeof why->text] = "", run[PATH_MAX];
+
+	for (unsigned i = 0; i < hosts->n; i++) {
+		(void)gw_home_linked_run(hosts->name[i], run);
+		(void)snprintf(list + strlen(list), sizeof list - strlen(list), "%s%s (%.100s%s)", i ? ", " : "",
+			       hosts->name[i], run, is_running(hosts->name[i]) ? "" : ", not running");
+	}
+	return gw_diag_set(why, GW_EINVAL, "there are several meshes here; %s. The candidates are %s", remedy, list);
+}
+
+int gw_home_publisher(const char *policy, const char *remedy, char out[PATH_MAX], struct gw_diag *why)
 {
 	struct gw_home_hosts hosts;
-	const char *name;
 
-	gw_home_list(filter, &hosts);
-	name = gw_home_default(&hosts);
-	return name ? gw_home_linked_run(name, out) : GW_ENOENT;
+	gw_home_list(GW_HOME_PUBLISHING, &hosts);
+	if (!hosts.n)
+		return GW_ENOENT;
+	gw_home_list(GW_HOME_PUBLISHING | GW_HOME_OR_CRASHED, &hosts);
+	gw_home_keep_policy(&hosts, policy);
+	return hosts.n > 1 ? gw_home_refuse(&hosts, remedy, why)
+	       : hosts.n   ? gw_home_linked_run(hosts.name[0], out)
+			   : GW_ENOENT;
 }

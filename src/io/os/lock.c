@@ -29,6 +29,19 @@ static int refuse(int fd, const char *dir, struct gw_diag *why)
 			   "with --state", dir, pid[0] ? pid : "unknown");
 }
 
+static int take(int fd, int wait)
+{
+	while (flock(fd, wait ? LOCK_EX : LOCK_EX | LOCK_NB)) {
+		if (errno == EWOULDBLOCK)
+			return GW_EAGAIN;
+		if (errno == ENOSYS || errno == EOPNOTSUPP || errno == ENOLCK)
+			return 0;
+		if (errno != EINTR)
+			return gw_err_from_errno(errno);
+	}
+	return 0;
+}
+
 int gw_lock_folder(const char *dir, int *out, struct gw_diag *why)
 {
 	char path[4096];
@@ -43,26 +56,14 @@ int gw_lock_folder(const char *dir, int *out, struct gw_diag *why)
 		err = gw_err_from_errno(errno);
 		return gw_diag_set(why, err, "cannot write %s: %s", path, gw_err_text(err));
 	}
-	if (flock(fd, LOCK_EX | LOCK_NB)) {
-		err = errno == EWOULDBLOCK ? refuse(fd, dir, why) : gw_err_from_errno(errno);
+	err = take(fd, 0);
+	if (err) {
+		err = err == GW_EAGAIN ? refuse(fd, dir, why) : err;
 		(void)close(fd);
 		return gw_diag_set(why, err, "cannot lock %s: %s", path, gw_err_text(err));
 	}
 	sign(fd);
 	*out = fd;
-	return 0;
-}
-
-static int take(int fd, int wait)
-{
-	while (flock(fd, wait ? LOCK_EX : LOCK_EX | LOCK_NB)) {
-		if (errno == EWOULDBLOCK)
-			return GW_EAGAIN;
-		if (errno == ENOSYS || errno == EOPNOTSUPP || errno == ENOLCK)
-			return 0;
-		if (errno != EINTR)
-			return gw_err_from_errno(errno);
-	}
 	return 0;
 }
 

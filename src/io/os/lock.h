@@ -5,7 +5,7 @@
 #include "base/err.h"
 
 /* Takes DIR/lock (made when missing, 0600) for as long as *fd is open. GW_ESTATE, with its process id, where another
- * process holds it. */
+ * process holds it. On a shared file system this may keep nobody out, so the daemon also takes a claim (claim.h). */
 int gw_lock_folder(const char *dir, int *fd, struct gw_diag *why);
 
 /* The same for a folder or file in which no lock may lie: it is locked itself. GW_EAGAIN, without a message, where another

@@ -1,6 +1,7 @@
 /* `godwit down`: stops daemons that `godwit up` has started, and keeps their files. */
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "tools/cli/host/host.h"
 
@@ -29,7 +30,22 @@ static int stop(struct args *a, const char *name)
 	return err;
 }
 
-static int is_listed(enum gw_home_filter filter, const char *name)
+/* The socket that a daemon leaves when it dies keeps its mesh among those that a command could mean. */
+static int forget_crash(struct args *a, const char *name)
+{
+	char path[PATH_MAX];
+	struct host h;
+	int err = host_open_locked(&h, a, name);
+
+	if (!err)
+		err = daemon_check_elsewhere(&h);
+	if (!err && daemon_pid(h.cfg.host_run) < 0)
+		(void)unlink(host_path(path, h.dir, "run/control.sock"));
+	host_close(&h);
+	return err;
+}
+
+static int is_listed(unsigned filter, const char *name)
 {
 	struct gw_home_hosts hosts;
 
@@ -43,7 +59,7 @@ static int is_listed(enum gw_home_filter filter, const char *name)
 static int run(struct args *a)
 {
 	const char *name = arg_value(a, "name");
-	struct gw_home_hosts hosts, running;
+	struct gw_home_hosts hosts, running, all;
 	int err = 0;
 
 	if (name && arg_flag(a, "all"))
@@ -52,14 +68,23 @@ static int run(struct args *a)
 		return stop(a, name);
 	if (name && !is_listed(GW_HOME_CONFIGURED, name))
 		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
+	if (name && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
+		err = forget_crash(a, name);
+	if (err)
+		return err;
 	gw_home_list(GW_HOME_RUNNING, &hosts);
 	if (name || !hosts.n) {
 		(void)printf("%s on this machine.\n", name ? "That host does not run" : "No host of `godwit up` runs");
 		return 0;
 	}
 	running = hosts;
-	if (!arg_flag(a, "all"))
+	if (!arg_flag(a, "all")) {
+		gw_home_list(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, &all);
+		err = hosts_check_one_mesh(a, &all, "give --name NAME or --all");
 		host_keep_defaults(&hosts);
+	}
+	if (err)
+		return err;
 	if (!hosts.n)
 		return host_ambiguous(a, &running, "give --name NAME or --all");
 	for (unsigned i = 0; !err && i < hosts.n; i++)

@@ -1,5 +1,6 @@
 /* `godwit up`: makes or joins a mesh, writes the configuration, and starts the daemon as the current user. */
 #include <errno.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +16,8 @@
 
 extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
 
+enum { PROBE_PAUSE_MS = 1000 };
+
 static const struct opt opts[] = {
 	{"publish", "POLICY,...", "be the trainer's host of a new mesh, and publish these policies"},
 	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
@@ -26,6 +29,8 @@ static const struct opt opts[] = {
 	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
 	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
 	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
+	{"timeout", "S",
+	 "with --join, wait at most S seconds for the trainer's host (default: until the token expires)"},
 	{"foreground", NULL, "stay in the foreground and log to standard error, as containers and batch jobs need"},
 	{"json", NULL, "print the result as JSON"},
 	{NULL, NULL, NULL},
@@ -36,6 +41,7 @@ struct up {
 	struct gw_token token;
 	char token_text[GW_TOKEN_TEXT_MAX + 1]; /* empty if the daemon needs none */
 	struct gw_root root;
+	uint64_t timeout_ns;
 	int started;
 };
 
@@ -46,26 +52,17 @@ static int exists(const char *dir, const char *name)
 	return !access(host_path(path, dir, name), F_OK);
 }
 
+static int is_regular_file(const char *path)
+{
+	struct stat st;
+
+	return !stat(path, &st) && S_ISREG(st.st_mode);
+}
+
 static int is_member(const struct host *h)
 {
 	return h->cfg.trust_certificate[0] ? !access(h->cfg.trust_certificate, F_OK)
 					   : exists(h->cfg.host_state, "member");
-}
-
-static int read_root(struct up *u)
-{
-	const struct gw_config *c = &u->h.cfg;
-	char path[PATH_MAX];
-	uint8_t *p;
-	size_t n;
-	int err = record_read(u->h.a, c->trust_root[0] ? c->trust_root : host_path(path, c->host_state, "root"),
-			      GW_ROOT_MAX, &p, &n);
-
-	if (err)
-		return err;
-	err = gw_root_open(p, n, NULL, &u->root, &u->h.a->why);
-	free(p);
-	return err;
 }
 
 static int read_token(struct up *u, const char *path)
@@ -210,20 +207,20 @@ static int take_token(struct up *u, const char *path)
 			      h->name);
 		return 0;
 	}
-	err = read_token(u, path);
+	err = u->token_text[0] ? 0 : read_token(u, path);
 	if (!err && !u->token.bootstrap_count)
 		err = gw_diag_set(
 			&h->a->why, GW_EINVAL,
 			"%s names no host to contact; make a token with `godwit mesh invite` on the trainer's host",
 			path);
 	if (!err && is_member(h))
-		err = read_root(u);
-	if (!err && is_member(h) && u->root.version == u->token.root_version &&
-	    memcmp(u->root.id.b, u->token.root.b, sizeof u->root.id.b) != 0)
+		err = host_read_root(h, &u->root);
+	if (!err && is_member(h) && !gw_digest_equal(&u->root.id, &u->token.root) &&
+	    !host_knows_key(h, gw_signed_signer(u->token.delegation, u->token.delegation_bytes)))
 		err = gw_diag_set(&h->a->why, GW_EEXIST,
 				  "%s is a member of another mesh than the token's; give --name for a second host, or "
-				  "run `godwit down` and delete %s",
-				  h->name, h->dir);
+				  "run `godwit down --name %s` and delete %s",
+				  h->name, h->name, h->dir);
 	return err ? err : set_bootstrap(u);
 }
 
@@ -248,13 +245,64 @@ static int configure_island(struct up *u)
 													: "");
 }
 
+/* The daemon refuses such a token without asking anybody, and gives the reason. */
+static int is_token_unfit(const struct up *u)
+{
+	const struct gw_delegation *grant = &u->token.grant;
+	const struct gw_config *c = &u->h.cfg;
+
+	return gw_clock_wall_ns() >= grant->join_until_ns ||
+	       (grant->region[0] && strcmp(grant->region, c->host_region) != 0) ||
+	       (grant->island[0] && strcmp(grant->island, c->host_island) != 0);
+}
+
+/* A trainer's job that is started again may write a token with another address. */
+static void reread_token(struct up *u, const char *path)
+{
+	struct up *fresh = strcmp(path, "-") != 0 && is_regular_file(path) ? calloc(1, sizeof *fresh) : NULL;
+	struct args quiet = {.fs = u->h.a->fs};
+
+	if (!fresh)
+		return;
+	fresh->h.a = &quiet;
+	if (!read_token(fresh, path) && fresh->token.bootstrap_count) {
+		u->token = fresh->token;
+		memcpy(u->token_text, fresh->token_text, sizeof u->token_text);
+	}
+	gw_wipe(fresh, sizeof *fresh);
+	free(fresh);
+}
+
+/* Nothing has been written yet and no lock is held, so a signal may end the command at any time. */
+static int await_trainer(struct up *u, struct gw_diag *cause)
+{
+	struct args *a = u->h.a;
+	const uint64_t began_ns = gw_clock_mono_ns();
+	struct gw_diag shown = {""};
+
+	do {
+		if (gw_clock_mono_ns() - began_ns >= u->timeout_ns)
+			return gw_diag_set(
+				&a->why, GW_EUNREACH,
+				"gave up waiting for the trainer's host at %s; start it with `godwit up`, and "
+				"check its --advertise address",
+				cause->text);
+		if (strcmp(shown.text, cause->text) != 0)
+			(void)fprintf(stderr, "godwit: waiting for the trainer's host at %s\n", cause->text);
+		shown = *cause;
+		(void)poll(NULL, 0, PROBE_PAUSE_MS);
+		reread_token(u, arg_value(a, "join"));
+	} while (!is_token_unfit(u) && !trainer_answers(&u->token, cause));
+	return 0;
+}
+
 /* The policies of a mesh are in its root record, which a host has only after it has joined. */
 static int choose_policy(struct up *u)
 {
 	struct host *h = &u->h;
 	const char *given = arg_value(h->a, "policy");
 	char names[256] = "";
-	int err = read_root(u), several = 0, known = 0;
+	int err = host_read_root(h, &u->root), several = 0, known = 0;
 
 	for (uint32_t i = 0; !err && i < u->root.release_count; i++) {
 		const char *policy = u->root.releases[i].policy;
@@ -316,6 +364,17 @@ static int has_options(const struct args *a)
 	return 0;
 }
 
+/* Hosts of other machines that share the home directory are no candidates. */
+static int check_one_mesh_here(struct args *a, const struct gw_home_hosts *all)
+{
+	struct gw_home_hosts here = {0};
+
+	for (unsigned i = 0; i < all->n; i++)
+		if (gw_home_is_here(all->name[i]))
+			memcpy(here.name[here.n++], all->name[i], sizeof here.name[0]);
+	return hosts_check_one_mesh(a, &here, CHOOSE_BY_NAME);
+}
+
 /* Only a command without any option may mean both the trainer's host and the serving one. */
 static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 {
@@ -326,6 +385,8 @@ static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 	struct gw_home_hosts all;
 
 	gw_home_list(GW_HOME_CONFIGURED, &all);
+	if (!arg_value(a, "name") && !arg_value(a, "publish") && !arg_value(a, "join") && check_one_mesh_here(a, &all))
+		return GW_EINVAL;
 	if (name || arg_value(a, "join") || !all.n) {
 		out->n = 1;
 		gw_home_machine(out->name[0]);
@@ -402,10 +463,9 @@ static int report(struct up *u)
 	struct host *h = &u->h;
 	const struct gw_config *c = &h->cfg;
 	const char *policy = c->publish_policy[0] ? c->publish_policy : c->serve_policy;
-	char token[PATH_MAX] = "", run[PATH_MAX];
+	char token[PATH_MAX] = "";
 	int err = c->network_join[0] && exists(h->keys, "admission.key") ? invite_islands(h, token) : 0;
-	const int is_default = !gw_home_run(c->publish_policy[0] ? GW_HOME_PUBLISHING : GW_HOME_RUNNING, run) &&
-			       daemon_pid(run) == daemon_pid(c->host_run);
+	const int is_default = is_default_host(h);
 
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
@@ -426,7 +486,7 @@ static int report(struct up *u)
 		(void)printf("  pool           %s%s%s%s\n", port_of(c->pool_listen) ? "http://" : "", c->pool_listen,
 			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
 	if (!is_default)
-		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since another host is the default here)\n",
+		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since there are other hosts here)\n",
 			     c->host_run);
 	if (c->publish_policy[0])
 		print_trainer(h, token);
@@ -435,15 +495,34 @@ static int report(struct up *u)
 	return 0;
 }
 
+/* Other commands may choose ports during a wait, so the host is configured again after it. */
+static int prepare(struct up *u, struct args *a, const char *name)
+{
+	struct host *h = &u->h;
+	struct gw_diag cause = {""};
+	int err = host_open_locked(h, a, name);
+
+	u->timeout_ns = UINT64_MAX;
+	if (!err)
+		err = arg_duration(a, "timeout", &u->timeout_ns);
+	if (!err)
+		err = configure(u);
+	if (err || !u->token.bootstrap_count || is_member(h) || is_token_unfit(u) || trainer_answers(&u->token, &cause))
+		return err;
+	host_close(h);
+	err = await_trainer(u, &cause);
+	if (!err)
+		err = host_open_locked(h, a, name);
+	return err ? err : configure(u);
+}
+
 static int bring_up(struct up *u, struct args *a, const char *name)
 {
 	struct host *h = &u->h;
-	int err = host_open_locked(h, a, name);
+	int err = prepare(u, a, name);
 	struct stat st;
 	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
 
-	if (!err)
-		err = configure(u);
 	if (!err)
 		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
 	if (!err && !h->cfg.publish_policy[0] &&

@@ -50,11 +50,28 @@ static int holds_state(const char *state)
 	return held;
 }
 
-static int daemon_runs_elsewhere(const struct host *h)
+/* Taking the daemon's claim also waits out one that a lost machine has left behind, where the user sees it. Other
+ * errors are for the daemon to report. */
+int daemon_check_elsewhere(struct host *h)
 {
-	char run[PATH_MAX];
+	struct gw_diag holder = {""};
+	struct gw_claim *claim = NULL;
+	char path[PATH_MAX];
+	int err = 0;
 
-	return daemon_pid(linked_run(h, run)) < 0 && holds_state(h->cfg.host_state);
+	if (daemon_pid(linked_run(h, path)) >= 0)
+		return 0;
+	if (holds_state(h->cfg.host_state))
+		err = gw_diag_set(&holder, GW_ESTATE, "it holds the lock");
+	else if (!access(host_path(path, h->cfg.host_state, "claim"), F_OK))
+		err = gw_claim_take(&claim, path, &holder);
+	gw_claim_release(claim);
+	if (err != GW_ESTATE)
+		return 0;
+	return gw_diag_set(&h->a->why, err,
+			   "the host %s already runs on another machine that shares %s (%s); give another --name, or "
+			   "run `godwit down --name %s` there",
+			   h->name, h->dir, holder.text, h->name);
 }
 
 static int ask_settings(const char *run, int reload, struct gw_config *out, struct gw_diag *why)
@@ -185,8 +202,8 @@ static int report_failure(struct host *h, int log, off_t from, int status)
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
 	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
 			   h->a->exit_code == gw_err_exit_code(GW_EUNREACH)
-				   ? "; check that the trainer's host is up, that its --advertise address resolves "
-				     "here, and that no firewall blocks its ports"
+				   ? "; check that the trainer's host is up, and that the token is of the mesh that "
+				     "runs there now"
 				   : "",
 			   h->log);
 }
@@ -265,11 +282,9 @@ int daemon_apply(struct host *h, const char *token, int *started)
 	int was_running = daemon_pid(linked_run(h, run)) >= 0, keep, err;
 
 	*started = 0;
-	if (daemon_runs_elsewhere(h))
-		return gw_diag_set(&h->a->why, GW_ESTATE,
-				   "the host %s already runs on another machine that shares %s; give another --name",
-				   h->name, h->dir);
-	err = gw_config_check(&h->cfg, &h->a->why);
+	err = daemon_check_elsewhere(h);
+	if (!err)
+		err = gw_config_check(&h->cfg, &h->a->why);
 	if (!err)
 		err = gw_config_check_sockets(&h->cfg, &h->a->why);
 	if (err)

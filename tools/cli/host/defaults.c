@@ -4,19 +4,29 @@
 
 #include "tools/cli/host/host.h"
 
-static int is_given(const struct args *a, const char *name)
+#define CHOOSE_BY_RUN "name the directory of one with --run or in GODWIT_RUN" GW_HOME_OR_STOP
+
+static int option_index(const struct args *a, const char *name)
 {
 	for (int i = 0; a->cmd->opts[i].name; i++)
 		if (!strcmp(a->cmd->opts[i].name, name))
-			return a->value[i] != NULL;
-	return 0;
+			return i;
+	return -1;
 }
 
-static int has_env_run(void)
+/* Like arg_value(), but the verb need not have the option. */
+static const char *given(const struct args *a, const char *name)
+{
+	const int i = option_index(a, name);
+
+	return i < 0 ? NULL : a->value[i];
+}
+
+static const char *env_run(void)
 {
 	const char *run = getenv("GODWIT_RUN");
 
-	return run && run[0];
+	return run && run[0] ? run : NULL;
 }
 
 static enum gw_home_filter filter_of(const char *verb)
@@ -26,15 +36,55 @@ static enum gw_home_filter filter_of(const char *verb)
 							: GW_HOME_RUNNING;
 }
 
-void default_run(struct args *a)
+/* Returns GW_ENOENT, without a message, if none of this user's hosts is the default. */
+static int find_default(struct args *a, enum gw_home_filter filter, const char *policy, char run[PATH_MAX])
+{
+	const char *remedy = filter == GW_HOME_SERVING ? CHOOSE_BY_NAME : CHOOSE_BY_RUN, *name;
+	struct gw_home_hosts running, hosts;
+	struct args quiet = {.fs = a->fs};
+
+	if (filter == GW_HOME_PUBLISHING)
+		return gw_home_publisher(policy, remedy, run, &a->why);
+	gw_home_list(filter, &running);
+	if (!running.n)
+		return GW_ENOENT;
+	gw_home_list(filter | GW_HOME_OR_CRASHED, &hosts);
+	if (hosts_check_one_mesh(&quiet, &hosts, remedy)) {
+		gw_home_keep_policy(&hosts, policy);
+		if (hosts_check_one_mesh(a, &hosts, remedy))
+			return GW_EINVAL;
+		running = hosts;
+	}
+	name = gw_home_default(&running);
+	return name ? gw_home_linked_run(name, run) : GW_ENOENT;
+}
+
+int is_default_host(const struct host *h)
+{
+	struct args quiet = {.fs = h->a->fs};
+	char run[PATH_MAX];
+
+	return !find_default(&quiet, GW_HOME_RUNNING, NULL, run) &&
+	       (h->cfg.publish_policy[0] || daemon_pid(run) == daemon_pid(h->cfg.host_run));
+}
+
+int default_run(struct args *a)
 {
 	static char run[PATH_MAX];
-	const int shows = !strcmp(a->cmd->verb, "config show");
+	const char *verb = a->cmd->verb, *name = given(a, "name");
+	const int reads_file = !strcmp(verb, "config check") || (!strcmp(verb, "config show") && !given(a, "running"));
+	int err;
 
-	if (has_env_run() || is_given(a, "run") || is_given(a, "config") || (shows && !is_given(a, "running")))
-		return;
-	if (arg_set(a, "run", NULL) && !gw_home_run(filter_of(a->cmd->verb), run))
+	if (given(a, "run") || given(a, "config") || (reads_file ? a->count != 0 : option_index(a, "run") < 0))
+		return 0;
+	if (name && !gw_home_linked_run(name, run) && daemon_pid(run) >= 0)
+		return arg_set(a, "run", run) ? 0 : GW_EINVAL;
+	if (env_run() || (name && !strcmp(verb, "serve")))
+		return 0;
+	err = find_default(a, filter_of(verb), given(a, "policy"), run);
+	if (!err && !reads_file)
 		(void)arg_set(a, "run", run);
+	return err == GW_ENOENT ? 0 : err;
 }
 
 static const char *host_in(const struct gw_home_hosts *hosts, const char *run)
@@ -50,16 +100,24 @@ static const char *host_in(const struct gw_home_hosts *hosts, const char *run)
 	return NULL;
 }
 
+const char *chosen_host(const struct args *a, const struct gw_home_hosts *hosts)
+{
+	const char *run = given(a, "run") ? given(a, "run") : env_run();
+
+	return run ? host_in(hosts, run) : NULL;
+}
+
 /* A host that is down comes after the system's file. */
 const char *default_config(struct gw_fs *fs, const char *run)
 {
 	static char file[PATH_MAX];
 	const char *system = gw_config_file(fs, NULL), *name;
+	struct args quiet = {.fs = fs};
 	struct gw_home_hosts hosts;
 	char running[PATH_MAX];
 
 	if (!run)
-		run = has_env_run() ? getenv("GODWIT_RUN") : gw_home_run(GW_HOME_RUNNING, running) ? NULL : running;
+		run = env_run() ? env_run() : find_default(&quiet, GW_HOME_RUNNING, NULL, running) ? NULL : running;
 	gw_home_list(GW_HOME_CONFIGURED, &hosts);
 	name = run ? host_in(&hosts, run) : system ? NULL : gw_home_default(&hosts);
 	return name && !gw_home_config(name, file) ? file : system;

@@ -86,6 +86,7 @@ static void exec_words(const struct engine *e)
 	for (size_t i = 0; argv && i < json_array_size(e->words); i++)
 		argv[i] = strdup(json_string_value(json_array_get(e->words, i)));
 	(void)signal(SIGPIPE, SIG_DFL);
+	bypass_proxies();
 	if (argv && argv[0])
 		(void)execvp(argv[0], argv);
 	_exit(NOT_RUN);

@@ -80,14 +80,24 @@ static int read_config(struct host *h)
 static int lock(struct host *h, const char *state, const char *name)
 {
 	char file[GW_HOME_NAME + 8], path[PATH_MAX];
-	int fd;
+	struct gw_diag why;
+	int fd, err;
 
 	(void)snprintf(file, sizeof file, ".%s.lock", name);
 	fd = open(host_path(path, state, file), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
 	if (fd < 0)
 		return cannot(h->a, "write", path);
 	(void)close(fd);
-	return gw_lock_path(path, 1, &h->lock, &h->a->why);
+	err = gw_lock_path(path, 1, &h->lock, &h->a->why);
+	if (err)
+		return err;
+	(void)snprintf(file, sizeof file, ".%s.claim", name);
+	do {
+		why.text[0] = 0;
+		err = gw_claim_take(&h->claim, host_path(path, state, file), &why);
+	} while (err == GW_ESTATE);
+	/* A full disk must not keep a daemon from being stopped. */
+	return !err || err == GW_ENOSPACE ? 0 : gw_diag_set(&h->a->why, err, "%s", why.text);
 }
 
 static int open_host(struct host *h, struct args *a, const char *name, int locked)
@@ -135,6 +145,8 @@ int host_open_locked(struct host *h, struct args *a, const char *name)
 
 void host_close(struct host *h)
 {
+	gw_claim_release(h->claim);
+	h->claim = NULL;
 	if (h->lock >= 0)
 		(void)close(h->lock);
 	if (h->ports_lock >= 0)
@@ -206,6 +218,7 @@ int host_begin(struct host *h)
 static int link_run(struct host *h)
 {
 	const char *run = h->cfg.host_run;
+	const char *policies = h->cfg.publish_policy[0] ? h->cfg.publish_policy : h->cfg.serve_policy;
 	char path[PATH_MAX], machine[GW_HOME_NAME];
 	struct stat st;
 	int err = make_dirs(h->a, h->dir);
@@ -221,6 +234,9 @@ static int link_run(struct host *h)
 	gw_home_machine(machine);
 	if (!err)
 		err = gw_publish_link(h->a->fs, machine, host_path(path, h->dir, "machine"), &h->a->why);
+	if (!err)
+		err = gw_publish_link(h->a->fs, policies[0] ? policies : ",", host_path(path, h->dir, "policies"),
+				      &h->a->why);
 	return err ? err : gw_publish_link(h->a->fs, run, host_path(path, h->dir, "run"), &h->a->why);
 }
 
@@ -263,16 +279,6 @@ int host_restore(struct host *h)
 	return err || !changed ? err : write_config(h);
 }
 
-int host_is_here(const char *name)
-{
-	char base[PATH_MAX], dir[PATH_MAX], path[PATH_MAX], machine[GW_HOME_NAME], last[GW_HOME_NAME] = "";
-
-	gw_home_machine(machine);
-	return !gw_home_dir(GW_HOME_STATE, base) &&
-	       readlink(host_path(path, host_path(dir, base, name), "machine"), last, sizeof last - 1) > 0 &&
-	       !strcmp(last, machine);
-}
-
 void host_keep_defaults(struct gw_home_hosts *hosts)
 {
 	char machine[GW_HOME_NAME];
@@ -283,7 +289,7 @@ void host_keep_defaults(struct gw_home_hosts *hosts)
 		return;
 	for (unsigned i = 0; i < hosts->n; i++)
 		if ((!strcmp(hosts->name[i], machine) || !strcmp(hosts->name[i], GW_HOME_TRAINER)) &&
-		    host_is_here(hosts->name[i]))
+		    gw_home_is_here(hosts->name[i]))
 			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
 	hosts->n = kept;
 }

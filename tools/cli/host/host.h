@@ -5,8 +5,10 @@
 #include <sys/types.h>
 
 #include "config/keys.h"
+#include "io/os/claim.h"
 #include "io/os/home.h"
 #include "tools/cli/cmd.h"
+#include "trust/token.h"
 
 struct host {
 	struct args *a;
@@ -16,6 +18,7 @@ struct host {
 	struct gw_wr text;    /* with the changes since */
 	struct gw_config cfg; /* what `text` says */
 	int lock, ports_lock;
+	struct gw_claim *claim; /* does the work of `lock` between machines */
 };
 
 /* --- files and configuration (host.c) --- */
@@ -38,13 +41,27 @@ int host_make_state(struct host *h);
 int host_save(struct host *h);
 /* Puts back the file as it was opened. */
 int host_restore(struct host *h);
-/* Whether the host was last started on this machine, and not on another one that shares the home directory. */
-int host_is_here(const char *name);
 /* Keeps the hosts that a command without --name means: the only one, or else those with default names on this machine.
  */
 void host_keep_defaults(struct gw_home_hosts *hosts);
 /* Fails with a message that lists the hosts, for a verb that cannot tell which one is meant. */
 int host_ambiguous(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
+
+/* --- meshes (meshes.c) --- */
+
+#define CHOOSE_BY_NAME "choose a host with --name"
+
+/* Reads the root record with which the host has joined. */
+int host_read_root(const struct host *h, struct gw_root *out);
+/* Whether any root record that the host has seen lists this key. */
+int host_knows_key(const struct host *h, const uint8_t pk[32]);
+/* Fails if the hosts belong to several meshes, and names one host of each. */
+int hosts_check_one_mesh(struct args *a, const struct gw_home_hosts *hosts, const char *remedy);
+
+/* --- the trainer's host, seen from a new one (probe.c) --- */
+
+/* Whether a join socket answers at one of the token's addresses. If none does, `why` has an address and the cause. */
+int trainer_answers(const struct gw_token *token, struct gw_diag *why);
 
 /* --- ports (ports.c) --- */
 
@@ -53,6 +70,8 @@ unsigned port_of(const char *address);
 /* Writes the HOST of HOST:PORT and returns it. */
 const char *host_of(char out[GW_CONFIG_TEXT_MAX], const char *address);
 int is_loopback(const char *host);
+/* Adds loopback to no_proxy in the environment, for an engine that calls its own server, as SGLang does to warm up. */
+void bypass_proxies(void);
 int port_is_free(unsigned port);
 /* Finds the first of `first`, `first + step` and so on that begins `count` ports that are free, and that none of this
  * user's other hosts is configured with. */
@@ -70,6 +89,8 @@ int configure_pool(struct host *h);
  * runs. */
 pid_t daemon_pid(const char *run);
 int daemon_stop(struct host *h);
+/* Fails if the host's daemon does not answer here, but runs on another machine or in another container. */
+int daemon_check_elsewhere(struct host *h);
 /* Saves the configuration and makes a daemon run with it, with a reload or a restart only if one is needed. If the
  * daemon refuses it, the file and the daemon are put back as they were. `token` may be NULL. */
 int daemon_apply(struct host *h, const char *token, int *started);
@@ -84,7 +105,7 @@ int foreground(struct args *a, const char *name, const char *log, off_t from);
 /* For the option table of a verb that calls invite_defaults(). */
 #define INVITE_OPTION_NAME                                                                                             \
 	{                                                                                                              \
-		"name", "NAME", "host of godwit up whose keys to use (default: trainer)"                               \
+		"name", "NAME", "host of godwit up whose keys to use (default: the only one)"                          \
 	}
 
 /* If --dir is missing, fills it in from the host that has the keys, and for a token also --bootstrap and -o. */
@@ -94,8 +115,13 @@ int invite_islands(struct host *h, char path[PATH_MAX]);
 
 /* --- the default host (defaults.c) --- */
 
-/* Points the verb's --run at this user's own daemon, unless the user has chosen a daemon in another way. */
-void default_run(struct args *a);
+/* Points the verb's --run at this user's own daemon, unless the user has chosen a daemon in another way. Fails if
+ * hosts of several meshes could be meant. */
+int default_run(struct args *a);
+/* Whether the commands for this kind of host reach it without options. */
+int is_default_host(const struct host *h);
+/* Returns the host among these whose sockets --run or GODWIT_RUN names, or NULL. */
+const char *chosen_host(const struct args *a, const struct gw_home_hosts *hosts);
 /* Returns the configuration file of the host that runs in `run`, which may be NULL, or else the system's file or NULL.
  */
 const char *default_config(struct gw_fs *fs, const char *run);

@@ -49,9 +49,9 @@ int invite_defaults(struct args *a, int for_token)
 	if (arg_value(a, "dir"))
 		return 0;
 	gw_home_list(GW_HOME_WITH_KEYS, &hosts);
-	name = arg_value(a, "name") ? arg_value(a, "name") : gw_home_default(&hosts);
+	name = arg_value(a, "name") ? arg_value(a, "name") : hosts.n == 1 ? hosts.name[0] : chosen_host(a, &hosts);
 	if (!name)
-		return hosts.n ? host_ambiguous(a, &hosts, "choose one with --name")
+		return hosts.n ? gw_home_refuse(&hosts, CHOOSE_BY_NAME, &a->why)
 			       : gw_diag_set(&a->why, GW_EINVAL,
 					     "give --dir DIR, the key directory created by godwit mesh init, or run "
 					     "this where `godwit up --publish` ran");

@@ -37,6 +37,20 @@ int is_loopback(const char *host)
 	       (inet_pton(AF_INET, host, &v4) == 1 && ntohl(v4.s_addr) >> 24 == 127);
 }
 
+void bypass_proxies(void)
+{
+	const char *lower = getenv("no_proxy"), *old = lower ? lower : getenv("NO_PROXY");
+	char *list;
+
+	if (old && !strcmp(old, "*"))
+		return;
+	if (asprintf(&list, "%s%slocalhost,127.0.0.1,::1,0.0.0.0", old ? old : "", old && old[0] ? "," : "") < 0)
+		return;
+	(void)setenv("no_proxy", list, 1);
+	(void)setenv("NO_PROXY", list, 1);
+	free(list);
+}
+
 /* Keeps other commands from choosing the same ports before the daemon has them, but not for long. The lock is a name in
  * the abstract namespace, which has the same scope as the ports. */
 static int ports_lock(void)
@@ -93,7 +107,7 @@ static void mark_others(const struct host *h, uint8_t taken[PORTS])
 	for (unsigned i = 0; i < hosts.n; i++) {
 		if (!strcmp(hosts.name[i], h->name))
 			continue;
-		if (!host_open(&other, &quiet, hosts.name[i]) && !host_is_new(&other) && host_is_here(other.name))
+		if (!host_open(&other, &quiet, hosts.name[i]) && !host_is_new(&other) && gw_home_is_here(other.name))
 			mark(&other.cfg, taken);
 		host_close(&other);
 	}
