@@ -133,6 +133,9 @@ static int fits(const struct gw_admit *a, const struct gw_want *w)
 {
 	if (!gw_want_takes(w, a->run, a->served))
 		return 0;
+	/* A replaced or rewound run has the same version numbers as the newest one, but another job's weights. */
+	if (!w->run_digits && a->any_newest && !is_same(a->newest_run, a->run))
+		return 0;
 	if (w->lag != GW_WANT_ANY && a->any_newest &&
 	    (!is_same(a->newest_run, a->run) || (a->newest > a->served && a->newest - a->served > w->lag)))
 		return 0;

@@ -86,24 +86,31 @@ static int is_same(const uint8_t a[16], const uint8_t b[16])
 
 /* A target that does not serve the newest run has the weights of another job. Either it or the pool may be the first to
  * hear of that run. */
+static int serves_old_run(const struct gw_router *r, const struct gw_target *t)
+{
+	return (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
+	       (r->any_newest && !is_same(r->newest_run, t->rules.run));
+}
+
 static int is_behind(const struct gw_router *r, const struct gw_target *t)
 {
-	if ((t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
-	    (r->any_newest && !is_same(r->newest_run, t->rules.run)))
-		return 1;
 	return r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor;
 }
 
 static int refuses(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q,
 		   struct gw_admit_action *no)
 {
-	if (!(q->kinds >> t->kind & 1)) {
+	const int wants_newest = !q->is_light && !q->want.run_digits;
+	struct gw_admit_rules rules = t->rules;
+
+	if (!(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
-	if (gw_admit_rules_judge(&t->rules, &q->want, no))
+	rules.any_newest = rules.any_newest && !q->is_light;
+	if (gw_admit_rules_judge(&rules, &q->want, no))
 		return 1;
-	if (q->is_light || q->want.run_digits || q->want.max != GW_WANT_ANY || !is_behind(r, t))
+	if (!wants_newest || q->want.max != GW_WANT_ANY || !is_behind(r, t))
 		return 0;
 	no->refusal = GW_REFUSE_DOWN;
 	return 1;

@@ -171,6 +171,22 @@ START_TEST(a_new_run_ends_the_old_one)
 }
 END_TEST
 
+START_TEST(a_replaced_run_serves_only_requests_that_name_it)
+{
+	struct gw_admit_event ev = {.kind = GW_AE_NEWEST, .version = 3};
+
+	tell(GW_AE_SERVES, 5);
+	memcpy(ev.run, other_run, sizeof ev.run);
+	ck_assert_str_eq(put(ev), "");
+	ck_assert_str_eq(ask(0, "run=1f00"), "admit 0");
+	ck_assert_str_eq(end(0), "");
+	ck_assert_str_eq(ask(1, "exact=5, wait=0ms"), "wake 5, refuse 1 not yet");
+	ck_assert_str_eq(ask(2, "wait=9s"), "");
+	ev.kind = GW_AE_SERVES;
+	ck_assert_str_eq(put(ev), "admit 2");
+}
+END_TEST
+
 START_TEST(without_an_engine_nothing_is_admitted)
 {
 	struct gw_admit_event poisoned = {.kind = GW_AE_DOWN, .down = GW_DOWN_POISONED, .halted = 1};
@@ -208,6 +224,7 @@ TCase *gate_admit_tests(void)
 	tcase_add_test(t, what_lasts_too_long_is_ended);
 	tcase_add_test(t, an_engine_that_waits_ends_nothing);
 	tcase_add_test(t, a_new_run_ends_the_old_one);
+	tcase_add_test(t, a_replaced_run_serves_only_requests_that_name_it);
 	tcase_add_test(t, without_an_engine_nothing_is_admitted);
 	tcase_add_test(t, lag_is_counted_from_the_newest_version_known);
 	return t;
