@@ -36,6 +36,7 @@ struct gw_stat {
 	unsigned mode;     /* permission bits */
 	uint32_t owner;    /* user id */
 	uint64_t links;    /* how many names the file has */
+	uint64_t ctime_ns; /* changes with every write, and no program can set it; 0 where it is not known */
 };
 
 /* A mapping. `p` is valid for `n` bytes until unmap; n = 0 gives a non-NULL p. */

@@ -218,7 +218,7 @@ struct godwit_publisher_info {
 	const char *secret;     /* for a daemon on another host: a file with the bytes of its publish.secret */
 	const char *policy;     /* NULL: the only one that it publishes */
 	const char *run_name;   /* at most 64 bytes; the same name continues a run. NULL: whichever run there is */
-	const char *checkpoint; /* what the engines loaded: rank 0 begins the run with it, unless that has begun; may be NULL */
+	const char *checkpoint; /* what the engines loaded: rank 0 begins the run with it, or checks that it began so; may be NULL */
 	uint64_t first_version; /* the number of that */
 	uint32_t rank, ranks;   /* ranks 0 means 1 */
 	uint32_t timeout_ms;    /* how long the daemon, or all other ranks, may be silent; 0: ten minutes */
@@ -226,6 +226,7 @@ struct godwit_publisher_info {
 	int keep_scales;        /* scales stay while they fit; only on the daemon's host */
 	const char *keep;       /* shell patterns, separated by commas: matching tensors that no rank puts keep their bits */
 	int progress;           /* rank 0 draws a bar on stderr, if that is a terminal, for work that takes over a second */
+	uint64_t flags;         /* GODWIT_REWIND: a run that has begun goes back to `checkpoint`, as `first_version` */
 };
 
 /* A tensor of the checkpoint, or a slice of one; dtype and shape as safetensors has them. Master weights in F32, BF16 or
@@ -254,7 +255,10 @@ void godwit_publisher_free(struct godwit_publisher *p);
 
 /* These three ask, and return. The next call waits for the answer and reports its error, as godwit_publisher_wait does. */
 int godwit_publisher_connect(struct godwit_publisher *p);
-enum { GODWIT_PARTIAL = 1 }; /* tensors that no rank puts stay as they are */
+enum {
+	GODWIT_PARTIAL = 1, /* tensors that no rank puts stay as they are */
+	GODWIT_REWIND = 2,  /* the trainer has resumed from this step: the run's later versions are abandoned */
+};
 int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags);
 int godwit_publisher_end(struct godwit_publisher *p);
 /* 1 when the answer is in, 0 when it did not come in timeout_ms (-1: wait), or an error. */

@@ -145,10 +145,17 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 	m.u.pub_begin = (struct gw_m_pub_begin){.turn = ++p->turn,
 						.version = version,
 						.partial = (flags & GODWIT_PARTIAL) != 0,
+						.rewind = (flags & GODWIT_REWIND) != 0,
 						.timeout_ms = p->info.timeout_ms};
 	if (!err)
 		err = reach(p, GW_PUT_IDLE);
-	memcpy(m.u.pub_begin.run, p->result.run, sizeof p->result.run);
+	if (!err && flags & GODWIT_REWIND)
+		err = version == GODWIT_VERSION_NEXT
+			      ? gw_diag_set(&p->why, GW_EINVAL, "rewinding needs the number of the version to go back to")
+			      : gw_put_check_rewind(p);
+	if (!p->may_have_rewound)
+		memcpy(m.u.pub_begin.run, p->result.run, sizeof p->result.run);
+	p->flags = flags;
 	p->state = GW_PUT_BEGIN;
 	gw_put_progress_begin(p, m.u.pub_begin.partial);
 	return outcome(p, err ? err : gw_put_send(p, &m));
@@ -178,6 +185,7 @@ int godwit_publisher_end(struct godwit_publisher *p)
 		err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
 	if (!err && !p->progress.partial)
 		p->progress.previous_bytes = p->progress.put_bytes;
+	p->may_have_rewound |= !err && p->flags & GODWIT_REWIND;
 	gw_bar_erase(&p->progress.bar); /* the caller need not wait for the answer */
 	p->state = GW_PUT_END;
 	return outcome(p, err);

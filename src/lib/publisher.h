@@ -54,6 +54,9 @@ struct godwit_publisher {
 	struct gw_arena texts;
 	pid_t pid;
 	int local, welcomed;
+	int daemon_rewinds; /* The daemon is new enough for GODWIT_REWIND. */
+	int may_have_rewound; /* A version with that flag was ended without an answer, so the run's ID is not known. */
+	unsigned flags; /* of the version at hand */
 	struct gw_diag why;
 	struct gw_diag ambiguous; /* not empty if several daemons could be meant; then none is used */
 	/* the connection */
@@ -83,6 +86,8 @@ struct godwit_publisher {
 /* --- publisher_link.c --- */
 int gw_put_connect(struct godwit_publisher *p);
 void gw_put_disconnect(struct godwit_publisher *p);
+/* Fails if the daemon would ignore GODWIT_REWIND. */
+int gw_put_check_rewind(struct godwit_publisher *p);
 int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m);
 /* Hears the daemon once; 0 also where it said nothing in that time, or within a second. */
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms);

@@ -45,8 +45,18 @@ static int list_on(struct godwit_publisher *p)
 		       : gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_list, .u.pub_list.first = p->listed});
 }
 
+int gw_put_check_rewind(struct godwit_publisher *p)
+{
+	return p->daemon_rewinds ? 0
+				 : gw_diag_set(&p->why, GW_EVERSION,
+					       "the daemon is too old to rewind a run; upgrade it, or choose a new run name");
+}
+
 static int welcomed(struct godwit_publisher *p, const struct gw_m_pub_welcome *m)
 {
+	p->daemon_rewinds = m->knows_rewind;
+	if (!p->welcomed && p->info.flags & GODWIT_REWIND && gw_put_check_rewind(p))
+		return GW_EVERSION;
 	p->newest = m->newest;
 	p->welcomed = 1;
 	(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
@@ -68,6 +78,8 @@ static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int
 
 static int published(struct godwit_publisher *p, const struct gw_m_ctl_published *m)
 {
+	memcpy(p->result.run, m->run, sizeof m->run);
+	p->may_have_rewound = 0;
 	p->result.changed = m->changed;
 	p->result.elements = m->elements;
 	p->result.patch_bytes = m->patch_bytes;
@@ -259,8 +271,11 @@ static int say_hello(struct godwit_publisher *p, int ring)
 				     .ranks = p->info.ranks,
 				     .checkpoint = text(path ? path : given),
 				     .first_version = p->info.first_version,
-				     .keep = text(p->info.keep)};
-	if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024 || h->keep.n > 1024)
+				     .keep = text(p->info.keep),
+				     .rewind = !p->welcomed && p->info.flags & GODWIT_REWIND};
+	if (h->rewind && !h->rank && !h->checkpoint.n)
+		err = gw_diag_set(&p->why, GW_EINVAL, "rewinding a run when the publisher is made needs a checkpoint");
+	else if (h->policy.n > 64 || h->run_name.n > 64 || h->checkpoint.n > 1024 || h->keep.n > 1024)
 		err = gw_diag_set(&p->why, GW_EINVAL,
 				  "policy and run names may have at most 64 bytes, and a checkpoint path "
 				  "and the keep patterns at most 1024");

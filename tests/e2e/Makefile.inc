@@ -42,7 +42,8 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 	tests/e2e/health_screen.py tests/e2e/history.py tests/e2e/hostile.py tests/e2e/hostile_peer.py \
 	tests/e2e/island.py tests/e2e/kills.py tests/e2e/lanes.py tests/e2e/local.py tests/e2e/mainjob.py \
 	tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/monitor.py tests/e2e/page.py tests/e2e/policies.py \
-	tests/e2e/readme.py tests/e2e/refusals.py tests/e2e/reload.py tests/e2e/runs.py tests/e2e/seed.py tests/e2e/slow.py \
+	tests/e2e/readme.py tests/e2e/refusals.py tests/e2e/reload.py tests/e2e/rewind.py \
+	tests/e2e/runs.py tests/e2e/seed.py tests/e2e/slow.py \
 	tests/e2e/gpu_selftest.py tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
 SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/progress.py tests/e2e/put_projected.py

@@ -263,9 +263,9 @@ class Story:
             assert {self.ask("/generate", {}).stamp() for _ in range(4)} == {(1, 1)}
         assert waiting.reply().stamp() == (1, 1) and self.ask("/get_weight_version").json() == {"weight_version": "1"}
         again = {"model_path": self.export(2, "step_2"), "weight_version": "1"}
-        assert "--run-name" in self.ask("/update_weights_from_disk", again, 400).json()["message"]
+        assert "rewind" in self.ask("/update_weights_from_disk", again, 400).json()["message"]
         pull = {"source_dir": str(self.root), "local_checkpoint_dir": "/local", "target_version": 0}
-        assert "--run-name" in self.ask("/pull_weights", pull, 400).json()["message"]
+        assert "--rewind" in self.ask("/pull_weights", pull, 400).json()["message"]
 
         # An island whose engine hangs stays behind, and gets no requests meanwhile.
         self.fleet.wait_served(1)
@@ -302,6 +302,20 @@ class Story:
             process.send(signal.SIGCONT)
             assert {request.reply().headers["policy-run"] for request in requests} == {run_id}
             self.until(ready_islands=2)
+
+    def an_update_may_rewind_the_run(self) -> None:
+        self.ask("/update_weights", {"weight_dir": "weight_v000003"})
+        abandoned = self.ask("/generate", {}).headers["policy-run"]
+        self.ask("/update_weights", {"weight_dir": "step_2"}, 400)
+        assert self.ask("/update_weights", {"weight_dir": "step_2", "rewind": True}).json()["weight_version"] == "2"
+        for reply in (self.ask("/generate", {}) for _ in range(4)):
+            assert reply.stamp() == (2, 2) and reply.headers["policy-run"] != abandoned
+        self.ask("/update_weights", {"weight_dir": "größe 1", "weight_version": 3})
+        assert self.ask("/generate", {}).stamp() == (3, 3)
+        self.fleet.folders[3] = V[1]
+        self.fleet.wait_served(3)
+        self.fleet.prove(3)
+        self.until(ready_islands=2)
 
     def daemons_stop_with_requests_in_flight(self) -> None:
         held = [self.send("/generate", {"hold": True}) for _ in range(4)]

@@ -87,8 +87,7 @@ def goes_past_and_back(host: Host) -> None:
     sharded(top / "checkpoint-11", w.step())
     ends(host, 8, ["version 8 ", "cannot publish checkpoint-9", UP, "checkpoint-10 is not complete", "version 11 "], *once)
     ends(host, 0, [], *once)
-    os.utime(sharded(top / "checkpoint-11", w.step()) / INDEX, ns=(0, time.time_ns()))  # files have a coarser clock
-    ends(host, 6, ["checkpoint-11", "cannot go back", "--offset 1"], *once)
+    sharded(top / "checkpoint-11", w.step())
     ends(host, 0, ["version 12 "], *once, "--offset", 1)
 
 

@@ -120,7 +120,7 @@ def resolve(checkpoint: str | os.PathLike[str]) -> str:
 
 
 class Checkpoint:
-    """The checkpoint of a Publisher. A run that has begun does not read it, so it may be missing until the daemon asks for it."""
+    """The checkpoint of a Publisher. A run that has begun only checks it, and goes on with a warning if it is missing."""
 
     def __init__(self, given: str | os.PathLike[str] | None, *, may_begin_run: bool) -> None:
         self.path = given

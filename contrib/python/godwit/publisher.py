@@ -21,6 +21,7 @@ IN_DOUBT = -86
 """Code of the one error after which the version may be published: put it again under its number."""
 
 _NONE = 2**64 - 1
+_PARTIAL, _REWIND = 1, 2
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
 _EMBEDDINGS = ("embed_tokens.weight", "wte.weight", "word_embeddings.weight", "backbone.embeddings.weight", "shared.weight")
 _TIE_ROWS = 64  # that are compared: training moves every row of a head that has come loose
@@ -48,7 +49,7 @@ class _Info(c.Structure):
     _fields_ = [("size", c.c_size_t), ("daemon", c.c_char_p), ("secret", c.c_char_p), ("policy", c.c_char_p),
                 ("run_name", c.c_char_p), ("checkpoint", c.c_char_p), ("first_version", c.c_uint64),
                 ("rank", c.c_uint32), ("ranks", c.c_uint32), ("timeout_ms", c.c_uint32), ("project", c.c_char_p),
-                ("keep_scales", c.c_int), ("keep", c.c_char_p), ("progress", c.c_int)]
+                ("keep_scales", c.c_int), ("keep", c.c_char_p), ("progress", c.c_int), ("flags", c.c_uint64)]
 
 
 class _Part(c.Structure):
@@ -88,7 +89,8 @@ class Publisher:
 
     run         the trainer's name for its run: the same name continues it, another begins a new one. None: whichever there is
     checkpoint  what the engines loaded, as a path or a Hugging Face model name; the run begins with it as `first_version`,
-                unless it has begun
+                or must have begun with it
+    rewind      the trainer holds `checkpoint`: a run that has begun goes back to it, and abandons its later versions
     daemon      the folder of godwitd's sockets ($GODWIT_RUN, /run/godwit); with `secret`, a file, its host:port
     timeout     seconds for which the daemon, or all other ranks, may be silent
     project     the format of `godwit project` that the checkpoint must have; masters are converted with or without it
@@ -100,14 +102,14 @@ class Publisher:
     def __init__(self, run: str | None = None, *, checkpoint: str | os.PathLike[str] | None = None, first_version: int = 0,
                  policy: str | None = None, rank: int = 0, ranks: int = 1, daemon: str | os.PathLike[str] | None = None,
                  secret: str | os.PathLike[str] | None = None, timeout: float = 600, project: str | None = None,
-                 keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True) -> None:
+                 keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
         base = Checkpoint(checkpoint, may_begin_run=rank == 0 and secret is None)
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
                      project.encode() if project else None, keep_scales,
-                     (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress)
+                     (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress, _REWIND * bool(rewind))
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
@@ -141,15 +143,17 @@ class Publisher:
         return None if version == _NONE else version
 
     @contextmanager
-    def version(self, number: int | None = None, *, partial: bool = False, wait: bool = True) -> Iterator[Version]:
+    def version(self, number: int | None = None, *, partial: bool = False, wait: bool = True,
+                rewind: bool = False) -> Iterator[Version]:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
         partial: tensors that no rank puts stay as they are. Without `wait` the block ends as soon as this rank's part is
         handed over, and an error comes from wait(), close() or the next version().
+        rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
         try:
             self._ended = False
-            self._do("begin", _NONE if number is None else _number(number), partial)
+            self._do("begin", _NONE if number is None else _number(number), _PARTIAL * bool(partial) | _REWIND * bool(rewind))
             self._answer()
             self._begun += 1
             version = Version(self)
@@ -163,9 +167,9 @@ class Publisher:
             version.published = self.wait()
 
     def publish(self, tensors: Iterable[tuple[str, Any]] | Mapping[str, Any], number: int | None = None, *,
-                partial: bool = False) -> Published:
+                partial: bool = False, rewind: bool = False) -> Published:
         """A whole version in one call."""
-        with self.version(number, partial=partial, wait=False) as version:
+        with self.version(number, partial=partial, wait=False, rewind=rewind) as version:
             version.put_all(tensors)
         return self.wait()
 

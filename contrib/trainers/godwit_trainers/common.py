@@ -32,11 +32,12 @@ def drain(tensors: Tensors) -> None:
         pass
 
 
-def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None = None, partial: bool = False) -> None:
+def publish_gathered(publisher: Publisher, tensors: Tensors, number: int | None = None, partial: bool = False,
+                     rewind: bool = False) -> None:
     """Hands a version over, from the one rank that sends what all gather; publisher.wait() has the outcome."""
     stream = iter(tensors)
     try:
-        with publisher.version(number, partial=partial, wait=False) as version:
+        with publisher.version(number, partial=partial, wait=False, rewind=rewind) as version:
             put_served(version, stream)
     except Exception:
         drain(stream)

@@ -55,11 +55,12 @@ def _share(version: Version, project: str | None, tensors: Tensors) -> Tensors:
             yield name, tensor
 
 
-def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True,
+def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True, rewind: bool = False,
             rename: Callable[[str], str | None] = lambda name: name) -> int:
-    """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it."""
+    """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
+    rewind: the trainer has resumed from step `number`, as in Publisher.version."""
     state: dict[str, Any] = get_model_state_dict(model)
-    with publisher.version(number, wait=wait) as version:
+    with publisher.version(number, wait=wait, rewind=rewind) as version:
         share = _share(version, publisher.project, ((name, tensor) for key, tensor in state.items() if (name := rename(key))))
         try:
             put_served(version, share)

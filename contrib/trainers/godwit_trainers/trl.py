@@ -8,7 +8,7 @@ For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -21,10 +21,13 @@ from .pool import Pool
 class WeightTransfer:
     """gates: those that must serve a version before training goes on; TRL counts staleness as if all did.
     pool, token_file: likewise, as Pool takes them. The pool is also paused during each transfer.
+    step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
     partial: for releases that leave frozen tensors out. Other options are Publisher's."""
 
     def __init__(self, run: str | None = None, *, gates: Sequence[str] = (), partial: bool = False, timeout: float = 600,
-                 pool: str | None = None, token_file: str | None = None, **options: Any) -> None:
+                 pool: str | None = None, token_file: str | None = None, step: Callable[[], int] | None = None,
+                 **options: Any) -> None:
+        self._step = step
         self._pool = Pool(pool, token_file, timeout) if pool else None
         self._run, self._gates, self._partial, self._timeout, self._options = run, gates, partial, timeout, options
         self._publisher: Publisher | None = None
@@ -47,7 +50,9 @@ class WeightTransfer:
             self._pool.pause()
 
     def send_weights(self, iterator: Tensors) -> None:
-        publish_gathered(self._open(), iterator, partial=self._partial)
+        number = self._step() if self._step else None
+        resumes = number is not None and (not self.published or number < self.published.version)
+        publish_gathered(self._open(), iterator, number, self._partial, resumes)
 
     def resume(self) -> None:
         self.published = self._open().wait()

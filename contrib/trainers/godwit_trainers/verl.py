@@ -40,7 +40,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
                  timeout: float = 600, pool: str | None = None, token_file: str | None = None, external_rollouts: bool = False,
                  **options: Any) -> None:
         self._pool = Pool(pool, token_file, timeout) if pool and is_master else None
-        self._external_rollouts = external_rollouts
+        self._external_rollouts, self._has_sent = external_rollouts, False
         self._gates, self._partial, self._timeout = gates, partial, timeout
         self._publisher = Publisher(timeout=timeout, **options) if is_master else None
 
@@ -62,15 +62,18 @@ class GodwitCheckpointEngine(CheckpointEngine):
         """verl calls it after every step; the publisher stays."""
 
     async def send_weights(self, weights: Tensors, global_steps: int | None = None) -> dict[str, float]:
-        """The version is the step; where that number is used, as after a resume, the next that is free. Returns metrics.
-        With a pool, versions label the rollouts, so a used number with other weights is an error."""
+        """The version is the step; a job's first step rewinds the run if that has gone further. Returns metrics.
+        A later step whose number is used gets the next free one, or is an error with a pool, where versions label the rollouts."""
         if not self._publisher:
             drain(weights)
             return {}
         is_free = global_steps is not None and global_steps > (self._publisher.newest or 0)
         is_first = global_steps == 0 == self._publisher.newest  # The daemon confirms that the run began with these weights.
-        publish_gathered(self._publisher, weights, global_steps if is_free or is_first or self._pool else None, self._partial)
+        resumes = global_steps is not None and not (self._has_sent or is_free or is_first)
+        number = global_steps if is_free or is_first or resumes or self._pool else None
+        publish_gathered(self._publisher, weights, number, self._partial, resumes)
         done = await asyncio.to_thread(self._publisher.wait)
+        self._has_sent = True
         await asyncio.to_thread(wait_served, self._gates, done, self._timeout)
         if self._pool:
             await asyncio.to_thread(self._pool.wait_served, done)

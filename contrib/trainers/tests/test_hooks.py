@@ -190,6 +190,14 @@ def trl(host: Host) -> None:
         wait_served(gates, transfer.published._replace(version=3), 0.2)
     transfer.destroy()
 
+    abandoned = transfer.published.run
+    trainer.weight_transfer = transfer = WeightTransfer("run", checkpoint=host.lab.root / "v0", step=iter((1, 2)).__next__)
+    for number in (1, 2):  # A job resumes from step 1.
+        trainer._sync_weight()
+        assert transfer.published and transfer.published.version == number and transfer.published.run != abandoned
+        island.equals(number, bits(served(model.state_dict())), transfer.published.run)
+    transfer.destroy()
+
 
 def verl(host: Host) -> None:
     """Made by verl's registry, and called in the order of its manager; without a Ray cluster."""
@@ -226,6 +234,12 @@ def verl(host: Host) -> None:
         step(model)
     with refused("no tensor odd"):
         asyncio.run(update({"odd": torch.ones(1), **model.state_dict()}, 7))
+    for first in 2, 0:  # A job resumes, and the next one starts from the beginning.
+        master = CheckpointEngineRegistry.new("godwit", is_master=True, **options)
+        for global_steps in first, first + 1:
+            step(model)
+            check(asyncio.run(update(model.state_dict(), global_steps)) == global_steps, f"step {global_steps} has another number")
+            island.equals(global_steps, bits(served(model.state_dict())))
 
 
 def slime(host: Host) -> None:

@@ -8,6 +8,7 @@
 #include "base/utf8.h"
 #include "daemon/publish/publish_adapter.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/publish/recognise.h"
 #include "io/os/clock.h"
 #include "swarm/swarm.h"
 
@@ -161,6 +162,45 @@ static void withdraw(const struct gw_seed_requests *c, uint64_t who, struct gw_p
 	gw_control_reply(c->control, who, err, why.text);
 }
 
+/* --- recognising directories --- */
+
+struct asker {
+	struct gw_control *control;
+	uint64_t who;
+};
+
+static void recognised(void *ctx, const struct gw_recognition *r)
+{
+	struct asker *a = ctx;
+	char clean[sizeof r->why.text];
+
+	(void)gw_utf8_clean(clean, sizeof clean, r->why.text);
+	if (r->err)
+		gw_control_reply(a->control, a->who, r->err, clean);
+	else
+		gw_control_send(a->control, a->who,
+				&(struct gw_msg){.type = GW_MSG_ctl_recognised, .u.ctl_recognised = {(uint8_t)r->match, text(clean)}});
+	free(a);
+}
+
+static int recognise(const struct gw_seed_requests *c, uint64_t who, struct gw_publisher *p, const struct gw_m_ctl_recognise *m)
+{
+	char path[1025], step[256], adapter[GW_ADAPTER_NAME_MAX + 1];
+	struct asker *a = malloc(sizeof *a);
+	int err;
+
+	if (!a)
+		return GW_ENOMEM;
+	*a = (struct asker){c->control, who};
+	(void)snprintf(path, sizeof path, "%.*s", (int)m->path.n, m->path.n ? m->path.p : "");
+	(void)snprintf(step, sizeof step, "%.*s", (int)m->step.n, m->step.n ? m->step.p : "");
+	(void)snprintf(adapter, sizeof adapter, "%.*s", (int)m->adapter.n, m->adapter.n ? m->adapter.p : "");
+	err = gw_publisher_recognise(p, &(struct gw_recognise_request){path, step, adapter, m->version}, recognised, a);
+	if (err)
+		free(a);
+	return err;
+}
+
 int gw_seed_requests_handle(const struct gw_seed_requests *c, uint64_t who, const struct gw_msg *m)
 {
 	struct gw_publisher *p;
@@ -173,6 +213,9 @@ int gw_seed_requests_handle(const struct gw_seed_requests *c, uint64_t who, cons
 	case GW_MSG_ctl_collect:
 		p = publisher(c, who, m->u.ctl_collect.policy);
 		return p ? collect(c, who, p, &m->u.ctl_collect) : 0;
+	case GW_MSG_ctl_recognise:
+		p = publisher(c, who, m->u.ctl_recognise.policy);
+		return p ? recognise(c, who, p, &m->u.ctl_recognise) : 0;
 	case GW_MSG_ctl_withdraw:
 		if ((p = publisher(c, who, m->u.ctl_withdraw.policy)))
 			withdraw(c, who, p, m->u.ctl_withdraw.adapter);

@@ -30,9 +30,8 @@ struct gw_update {
 	struct gw_pooled *call;
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
-	char refusal[512]; /* why the publication failed, while the daemon is asked for the newest version */
-	char note[256];	   /* the daemon's remark on the version */
-	int has_version, must_be_newest, is_published;
+	char note[256];			 /* the daemon's remark on the version */
+	int has_version, rewinds, must_be_newest, is_published;
 	uint64_t version;
 	uint8_t run[16];
 	int fd;
@@ -72,22 +71,18 @@ void gw_update_free(struct gw_update *u)
 
 /* --- asking the daemon --- */
 
-#define RESTART_HINT                                                                                                   \
-	"A trainer that counts from the start again needs a new run: godwit seed publish BASE --run-name NAME"
-
 static void take_seed_state(struct gw_update *u, const struct gw_m_ctl_seed_state *s)
 {
 	const int has_none = s->newest == GW_VERSION_NONE;
 
-	if (u->refusal[0]) {
-		fail(u->call, 400, "%s%s", u->refusal, !has_none && s->newest >= u->version ? ". " RESTART_HINT : "");
-	} else if (has_none || s->newest < u->version) {
+	if (has_none || s->newest < u->version) {
 		if (!s->publishing)
 			fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
 	} else if (u->must_be_newest && s->newest != u->version) {
 		fail(u->call, 400,
-		     "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64 ". " RESTART_HINT,
-		     u->version, s->newest);
+		     "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
+		     "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
+		     u->version, s->newest, u->version);
 	} else {
 		memcpy(u->run, s->run, sizeof u->run);
 		u->is_published = 1;
@@ -108,10 +103,6 @@ static void take_answer(struct gw_update *u, const struct gw_msg *m)
 		take_seed_state(u, &m->u.ctl_seed_state);
 	} else if (m->type != GW_MSG_ctl_reply) {
 		fail(u->call, 500, "the daemon gave an unexpected answer");
-	} else if (r->err != GW_EAGAIN && u->path[0] && u->has_version && r->text.n) {
-		(void)snprintf(u->refusal, sizeof u->refusal, "%.*s", (int)r->text.n, r->text.p);
-		u->path[0] = 0;
-		u->call->again_ns = 0;
 	} else if (r->err != GW_EAGAIN) {
 		fail(u->call, 400, "%.*s", (int)r->text.n, r->text.p);
 	}
@@ -157,6 +148,7 @@ static int ask_daemon(struct gw_update *u, const struct gw_endpoint *e)
 						      .path = {u->path, strlen(u->path)},
 						      .has_version = (uint8_t)u->has_version,
 						      .version = u->version,
+						      .rewind = (uint8_t)u->rewinds,
 						      .is_export = 1}};
 	(void)snprintf(socket, sizeof socket, "%s/control.sock", e->run_dir);
 	gw_wr_init(&w, GW_SEQ_MESSAGE_MAX);
@@ -219,14 +211,15 @@ static void succeed(struct gw_update *u, const struct gw_router_islands *n)
 	char message[sizeof u->note + 80];
 	struct gw_wr quoted;
 
-	(void)snprintf(message, sizeof message, "%u of %u islands serve version %" PRIu64 "%s%s", n->serving, n->in_service,
-		       u->version, u->note[0] ? "; " : "", u->note);
+	(void)snprintf(message, sizeof message, "%u of %u islands serve version %" PRIu64 "%s%s", n->serving,
+		       n->in_service, u->version, u->note[0] ? "; " : "", u->note);
 	gw_wr_init(&quoted, 6 * sizeof message);
 	gw_json_write_string(&quoted, message, strlen(message));
 	gw_call_answer(u->call, 200,
 		       "{\"success\": true, \"status\": \"ok\", \"message\": %.*s, \"weight_version\": \"%" PRIu64
 		       "\", \"new_version\": \"%" PRIu64 "\", \"num_paused_requests\": 0}",
-		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version, u->version);
+		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version,
+		       u->version);
 	gw_wr_free(&quoted);
 }
 
@@ -344,6 +337,7 @@ static struct gw_update *begin(struct gw_pooled *p, const char *version_name, in
 	u->call = p;
 	u->fd = -1;
 	u->has_version = gw_pick_number(given, &u->version);
+	u->rewinds = gw_pick_is_true(member(p, "rewind"));
 	if (!u->has_version && (given.n || needs_version)) {
 		fail(p, 400, "the body must be a JSON object whose %s is a whole number", version_name);
 		return NULL;

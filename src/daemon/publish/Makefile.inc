@@ -11,5 +11,7 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/publish_source.h src/daemon/publish/publish_way.c src/daemon/publish/publish_way.h \
 	src/daemon/publish/publishers.c src/daemon/publish/publishers.h src/daemon/publish/release.c \
 	src/daemon/publish/release.h src/daemon/publish/shortcuts.c src/daemon/publish/shortcuts.h \
+	src/daemon/publish/recognise.c src/daemon/publish/recognise.h src/daemon/publish/sources.c \
+	src/daemon/publish/sources.h \
 	src/daemon/publish/trainers.c src/daemon/publish/trainers.h src/daemon/publish/trainers_inside.h \
-	src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c
+	src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c src/daemon/publish/trainers_run.c

@@ -1,6 +1,5 @@
 #include "daemon/publish/publish.h"
 
-#include <sodium.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 #include "base/utf8.h"
 #include "daemon/publish/publish_anchor.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/publish/recognise.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
 #include "report/record.h"
@@ -26,6 +26,10 @@ struct task {
 	struct gw_publish_job anchor; /* has signed_bytes if it accompanies the patch that `work` made */
 	char *source, *spare, *mirror;
 	char run_name[GW_RUN_NAME_MAX + 1];
+	int begins;               /* the source is to be the run's origin */
+	int may_be_origin;        /* the newest version is the origin, and has the number that is asked for */
+	struct gw_source origin;
+	struct gw_source step;    /* has a key if the source is to be remembered as a step */
 	uint64_t spare_version;
 	uint8_t *head;       /* for the mirror */
 	size_t head_n;
@@ -192,6 +196,30 @@ static void tell_phases(struct task *t)
 		c->timed(c->mesh_ctx, t->work.run, t->work.to, &t->work.watch);
 }
 
+/* A run that is rewound keeps its steps, so that a watcher can tell which directories are abandoned. */
+static void remember_origin(struct gw_publisher *p, const struct task *t)
+{
+	struct gw_sources *s = &p->sources;
+
+	if (strcmp(s->run_name, t->run_name) || p->rec.newest == NO_VERSION)
+		memset(s, 0, sizeof *s);
+	memcpy(s->run_name, t->run_name, sizeof s->run_name);
+	s->has_origin = 1;
+	s->origin_version = t->work.to;
+	s->origin = t->origin;
+	gw_sources_save(s, p->cfg.store, p->policy);
+}
+
+/* `r` is about to replace the publisher's record. */
+static void report_rewind(const struct gw_publisher *p, const struct gw_publish_record *r, struct gw_publish_job *j)
+{
+	GW_LOG(run_rewound, GW_LOG_VERSION(p->policy, r->run, r->newest), "name", r->run_name, "abandoned",
+	       GW_LOG_U64(p->rec.newest), NULL);
+	gw_publish_job_note(j, "the run '%s' went back from version %llu to %llu, and now has the ID %.8s%s", r->run_name,
+			    (unsigned long long)p->rec.newest, (unsigned long long)r->newest, GW_LOG_RUN(r->run),
+			    p->rec.adapters.count ? ", without its adapters" : "");
+}
+
 /* The record makes the version published; folders that it replaces go after it. */
 static int settle(struct gw_publisher *p, struct task *t)
 {
@@ -221,6 +249,10 @@ static int settle(struct gw_publisher *p, struct task *t)
 		t->work.result.in_doubt = p->in_doubt;
 		return err;
 	}
+	if (t->work.new_run && !strcmp(r.run_name, p->rec.run_name))
+		report_rewind(p, &r, &t->work);
+	if (t->begins)
+		remember_origin(p, t);
 	p->rec = r;
 	if (anchor) {
 		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
@@ -239,12 +271,41 @@ static int settle(struct gw_publisher *p, struct task *t)
 	return 0;
 }
 
+/* A job that starts again before its first step need not send another anchor. */
+static int is_origin_again(struct task *t)
+{
+	struct gw_publish_job *j = &t->work;
+	struct gw_recognition seen = {0};
+	struct gw_manifest newest;
+
+	if (!t->may_be_origin || gw_source_manifest(j->store, &j->previous, &newest) ||
+	    memcmp(newest.after.lane, t->origin.fingerprint, sizeof t->origin.fingerprint))
+		return 0;
+	gw_recognise_origin(j, t->source, &t->origin, &seen);
+	if (seen.match != GW_SOURCE_SAME)
+		return 0;
+	j->result.already = 1;
+	memcpy(j->result.run, j->run, sizeof j->run);
+	return 1;
+}
+
 static int task_work(struct gw_job *job, unsigned worker)
 {
 	struct task *t = (struct task *)(void *)job;
+	int err;
 
 	(void)worker;
-	return gw_publish_with_anchor(&t->work, &t->anchor);
+	if (t->begins || t->step.key)
+		t->step.stamp = gw_source_stamp(t->work.fs, t->source);
+	if (is_origin_again(t))
+		return 0;
+	err = gw_publish_with_anchor(&t->work, &t->anchor);
+	if (!err && t->begins) {
+		t->origin = (struct gw_source){.stamp = t->step.stamp};
+		gw_source_describe(&t->work, t->source, &t->origin);
+		(void)gw_source_files(t->work.fs, t->source, &t->origin.key, NULL);
+	}
+	return err;
 }
 
 /* Who asked is told too; this is for whoever reads the log later. */
@@ -380,6 +441,8 @@ static int finish_work(struct gw_job *job, unsigned worker)
 	struct task *t = (struct task *)(void *)job;
 
 	(void)worker;
+	if (t->step.key && !t->work.result.err)
+		gw_source_describe(&t->work, t->source, &t->step);
 	gw_publish_job_finish(&t->work, !t->work.result.err && !t->work.result.already);
 	return 0;
 }
@@ -390,6 +453,8 @@ static void finish_done(struct gw_job *job, int err)
 
 	if (err) /* It did not run, so the base stays behind, and is loaded anew. */
 		gw_publish_job_finish(&t->work, 0);
+	else if (t->step.key && !t->work.result.err)
+		gw_sources_add(&t->p->sources, &t->step, t->p->cfg.store, t->p->policy);
 	t->p->task = NULL;
 	gw_meter_end(&t->p->meter);
 	gw_publisher_changed(t->p);
@@ -451,11 +516,17 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 	memcpy(j->run, p->rec.run, sizeof j->run);
 }
 
-int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
+static int has_passed(const struct gw_publisher *p, uint64_t version)
 {
-	if (p->task || p->held)
+	return p->rec.newest != NO_VERSION && version <= p->rec.newest;
+}
+
+int gw_publisher_hold(struct gw_publisher *p, uint64_t rewind_to, struct gw_publish_job *j)
+{
+	if (p->task || p->held || (has_passed(p, rewind_to) && gw_shortcuts_stop(p->shortcuts)))
 		return GW_EAGAIN;
 	p->held = 1;
+	p->contested = 0;
 	gw_shortcuts_recall(p->shortcuts);
 	*j = (struct gw_publish_job){.pool = &p->meter.pool, .meter = &p->meter, .from = p->rec.newest,
 				     .previous = p->rec.manifest, .resident = &p->base};
@@ -469,28 +540,43 @@ void gw_publisher_let_go(struct gw_publisher *p)
 	keep_base(p);
 }
 
+int gw_publisher_is_contested(const struct gw_publisher *p)
+{
+	return p->contested;
+}
+
 static int begins_anew(const struct gw_publisher *p, const char *run_name)
 {
 	return run_name && run_name[0] && p->rec.newest != NO_VERSION && strcmp(run_name, p->rec.run_name);
 }
 
-static void plan_run(struct gw_publisher *p, const char *name, struct task *t)
+static int rewinds(const struct gw_publisher *p, const struct gw_publish_request *req)
 {
+	return req->rewind && req->has_version && has_passed(p, req->version) && !begins_anew(p, req->run_name);
+}
+
+/* A directory that takes the place of the run's first version sets the files and the format, as that one did. */
+static void plan_run(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
+{
+	const int starts_over = rewinds(p, req) && !req->assembly && req->version <= p->sources.origin_version;
 	struct gw_publish_job *j = &t->work;
 
-	(void)snprintf(t->run_name, sizeof t->run_name, "%s", name ? name : "");
-	j->new_run = begins_anew(p, name);
-	if (j->new_run)
-		randombytes_buf(j->run, sizeof j->run);
-	else
-		j->previous = p->rec.manifest;
+	(void)snprintf(t->run_name, sizeof t->run_name, "%s", req->run_name && req->run_name[0] ? req->run_name : p->rec.run_name);
+	j->new_run = starts_over || begins_anew(p, req->run_name);
+	j->rewinds = !starts_over && rewinds(p, req);
+	j->previous = p->rec.manifest;
+	t->begins = j->new_run || p->rec.newest == NO_VERSION;
+	t->origin = p->sources.origin;
+	t->may_be_origin = starts_over && req->version == p->rec.newest && t->origin.key;
 }
 
 static int plan(struct gw_publisher *p, const struct gw_publish_request *req, struct task *t)
 {
 	struct gw_publish_job *j = &t->work;
-	int first = p->rec.newest == NO_VERSION, err;
+	int first, err;
 
+	if (req->rewind && !req->has_version)
+		return gw_diag_set(&j->result.why, GW_EINVAL, "rewinding needs the number of the version to go back to");
 	err = gw_root_allows_release(p->cfg.root, p->cfg.policy, p->cfg.release.pk, gw_clock_wall_ns(), &j->result.why);
 	if (!err)
 		err = gw_publisher_end_doubt(p, &j->result.why);
@@ -499,8 +585,8 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	gw_publisher_equip(p, j);
 	j->pool = &p->meter.pool;
 	j->meter = &p->meter;
-	plan_run(p, req->run_name, t);
-	first |= j->new_run;
+	plan_run(p, req, t);
+	first = t->begins;
 	j->anchor = first || req->anchor;
 	j->from = first ? 0 : p->rec.newest;
 	j->to = req->has_version ? req->version : first ? 0 : p->rec.newest + 1;
@@ -520,13 +606,15 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 		return GW_ENOMEM;
 	j->source = req->assembly ? NULL : t->source;
 	j->spare = t->spare;
+	if (req->step && req->step[0])
+		t->step.key = gw_source_key(req->step, "", j->to);
 	j->same_only = !first && j->to == p->rec.newest;
 	if (j->same_only)
 		j->anchor = 0;
-	if (j->to == NO_VERSION || (!first && j->to < p->rec.newest))
+	if (j->to == NO_VERSION || (!first && !j->rewinds && j->to < p->rec.newest))
 		return gw_diag_set(&j->result.why, GW_EINVAL,
 				   "version %llu is not higher than %llu, the newest version of policy %s; versions "
-				   "cannot go back, so publish older weights under a new version number",
+				   "cannot go back, so publish older weights under a new version number. " GW_REWIND_HINT,
 				   (unsigned long long)j->to,
 				   (unsigned long long)p->rec.newest, p->cfg.policy);
 	return 0;
@@ -535,10 +623,12 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request *req,
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx)
 {
+	const int replaces_run = begins_anew(p, req->run_name) || rewinds(p, req);
 	struct task *t;
 	int err;
 
-	if (p->task || p->held || (begins_anew(p, req->run_name) && gw_shortcuts_stop(p->shortcuts)))
+	p->contested |= replaces_run;
+	if (p->task || p->held || (replaces_run && gw_shortcuts_stop(p->shortcuts)))
 		return GW_EAGAIN;
 	t = calloc(1, sizeof *t);
 	if (!t)

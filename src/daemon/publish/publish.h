@@ -13,7 +13,8 @@
  *
  * The first publication of a policy begins a run (a random id) with an anchor. A version whose content is that of the
  * base is not published again, so whoever missed the answer may ask once more. A publication under another run
- * name begins a new run; until its record is written the old one goes on.
+ * name begins a new run; until its record is written the old one goes on. Rewinding to a version that the run has passed
+ * also begins a new run, under the same name (proto/PUBLISH.md, "Rewinding").
  *
  * Where the way from the newest anchor has become dear (board/shortcut.h), a skip over it or a new anchor is made beside
  * the next versions (daemon/publish/shortcuts.h). The first skip makes the folder of the newest anchor's version; it gives way where
@@ -83,6 +84,8 @@ struct gw_publish_request {
 	const char *run_name; /* with path: where the run has another, a new run begins; NULL or empty: it goes on */
 	int has_version;    /* else the next number, or 0; that of the newest is for asking again */
 	uint64_t version;
+	int rewind;         /* the trainer has gone back to `version`, which may therefore be taken already */
+	const char *step;   /* with path: a watcher's name for it, under which it is remembered (sources.h); or NULL */
 	int anchor;         /* publish it whole even though a base is there */
 	const char *mirror; /* folder or s3:// URL that is written before done comes, or empty */
 	enum gw_publish_folder folder;
@@ -128,8 +131,10 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 
 /* Nothing is published until the hold ends. *j says where the newest version (`from`) is, and has the base.
- * GW_EAGAIN while a publication is under way. */
-int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
+ * GW_EAGAIN while a publication is under way. `rewind_to` is UINT64_MAX unless the hold is for rewinding. */
+int gw_publisher_hold(struct gw_publisher *p, uint64_t rewind_to, struct gw_publish_job *j);
+/* Whether a publication that would replace the run has been turned away during this hold. */
+int gw_publisher_is_contested(const struct gw_publisher *p);
 void gw_publisher_let_go(struct gw_publisher *p);
 /* The disk is full: the folder that skips are made from gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);

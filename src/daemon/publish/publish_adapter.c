@@ -20,6 +20,8 @@ struct adapting {
 	struct gw_head_adapter before; /* the listed one of that name, or zero */
 	struct gw_digest newest;       /* of the base */
 	char source[1025];
+	int rewinds;
+	struct gw_source step; /* has a key if the directory is to be remembered */
 	void (*done)(void *ctx, const struct gw_publish_result *res);
 	void *ctx;
 };
@@ -109,7 +111,7 @@ static int compare(struct adapting *t)
 	int same_number = t->entry.version == t->before.version;
 
 	j->result.already = (same_number || !j->has_version) && is_as_before(t);
-	if (!j->result.already && !same_number)
+	if (!j->result.already && (!same_number || t->rewinds))
 		return 0;
 	(void)gw_store_drop(j->store, &j->result.manifest, NULL);
 	j->result.manifest = t->before.manifest;
@@ -129,10 +131,13 @@ static int work(struct gw_job *job, unsigned worker)
 	int err = patch ? find_base(t) : GW_ENOMEM;
 
 	(void)worker;
+	t->step.stamp = gw_source_stamp(t->work.fs, t->source);
 	if (!err)
 		err = make_object(&t->work, t->source, patch);
 	if (!err && t->before.name[0])
 		err = compare(t);
+	if (!err && t->step.key)
+		gw_source_describe(&t->work, t->source, &t->step);
 	free(patch);
 	t->work.result.took_ns = gw_clock_mono_ns() - began;
 	return err;
@@ -196,6 +201,8 @@ static void finish(struct gw_job *job, int err)
 	t->p->adapting = 0;
 	if (!err && !res->already)
 		err = settle(t->p, t);
+	if (!err && t->step.key)
+		gw_sources_add(&t->p->sources, &t->step, t->p->cfg.store, t->p->policy);
 	res->err = err ? gw_diag_wrap(&res->why, err, "adapter %s", t->entry.name) : 0;
 	res->from = res->version;
 	memcpy(res->run, t->work.run, sizeof res->run);
@@ -229,6 +236,7 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 {
 	struct gw_publish_job *j = &t->work;
 	uint32_t i = place_of(&p->rec.adapters, t->entry.name);
+	char step[256];
 
 	if (i == GW_HEAD_ADAPTERS_MAX)
 		return gw_diag_set(&j->result.why, GW_ELIMIT,
@@ -237,9 +245,12 @@ static int plan(struct gw_publisher *p, const struct gw_m_ctl_publish *q, struct
 	if (i < p->rec.adapters.count)
 		t->before = p->rec.adapters.v[i];
 	t->entry.version = q->has_version ? q->version : t->before.name[0] ? t->before.version + 1 : 0;
-	if (t->entry.version < t->before.version)
+	t->rewinds = q->rewind && q->has_version;
+	(void)snprintf(step, sizeof step, "%.*s", (int)q->step.n, q->step.n ? q->step.p : "");
+	t->step.key = step[0] ? gw_source_key(step, t->entry.name, t->entry.version) : 0;
+	if (t->entry.version < t->before.version && !t->rewinds)
 		return gw_diag_set(&j->result.why, GW_EINVAL,
-				   "the adapter is already at version %llu, and its version number cannot go back",
+				   "the adapter is already at version %llu, and its version number cannot go back. " GW_REWIND_HINT,
 				   (unsigned long long)t->before.version);
 	t->newest = p->rec.manifest;
 	*j = (struct gw_publish_job){.adapter = 1,

@@ -2,6 +2,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "base/log.h"
@@ -15,6 +16,7 @@ enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model i
 void gw_base_drop(struct gw_base *b)
 {
 	gw_image_free(b->image);
+	gw_startup_free(&b->settings);
 	if (b->memory.p)
 		close(b->fd);
 	(void)gw_shm_unmap(&b->memory);
@@ -61,6 +63,8 @@ static int read_config(struct gw_base *b, const struct gw_image_source *from, st
 		err = gw_diag_set(why, GW_EDIGEST, "%s is not as it was published", name);
 	if (!err)
 		b->config = gw_model_config_read(p, bytes);
+	if (!err)
+		err = gw_startup_put(&b->settings, name, p, bytes);
 	free(own);
 	return err;
 }
@@ -112,6 +116,46 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 	if (read_image(b, j, &(struct gw_image_source){.base = c}) || gw_checkpoint_check_unwritten(c, NULL))
 		gw_base_drop(b);
 	j->result.why.text[0] = 0;
+}
+
+static struct gw_startup settings_of(const struct gw_checkpoint *c)
+{
+	const struct gw_other_file *f = gw_checkpoint_find_other(c, "config.json");
+	struct gw_startup s = {0};
+
+	if (f)
+		(void)gw_startup_put(&s, f->name, f->p, f->bytes); /* Without memory, only a remark is lost. */
+	return s;
+}
+
+void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
+{
+	b->config = gw_model_config_of(c);
+	gw_startup_free(&b->settings);
+	b->settings = settings_of(c);
+}
+
+/* A trainer's save adds defaults, lacks the quantisation and has the dtype of the master weights. None of that counts.
+ */
+void gw_base_remark_on_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+{
+	struct gw_startup saved = settings_of(c);
+	const char *key = NULL;
+
+	for (size_t k = 0; !key && k < saved.count; k++)
+		for (size_t i = 0; i < b->settings.count; i++) {
+			const struct gw_startup_setting *own = &saved.settings[k], *served = &b->settings.settings[i];
+
+			if (!memcmp(own->name, served->name, sizeof own->name) && own->key[0] &&
+			    !strstr(own->key, "dtype") && memcmp(own->value, served->value, sizeof own->value))
+				key = own->key;
+		}
+	if (key)
+		gw_publish_job_note(j,
+				    "config.json has another %s than the run, but only the tensors were taken; for "
+				    "another model, begin a new run",
+				    key);
+	gw_startup_free(&saved);
 }
 
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

@@ -8,6 +8,7 @@
 
 #include "daemon/publish/publish_job.h"
 #include "export/model_config.h"
+#include "export/startup.h"
 #include "io/os/memfd.h"
 #include "patch/assemble/assembly.h"
 
@@ -19,13 +20,18 @@ struct gw_base {
 	int in_file; /* the memory is that of a file */
 	uint64_t id; /* differs from that of every earlier image */
 	struct gw_model_config config;
-	struct gw_digest manifest; /* that ends in the version it holds; zero while that is not published */
+	struct gw_startup settings; /* of config.json alone */
+	struct gw_digest manifest;  /* that ends in the version it holds; zero while that is not published */
 };
 
 /* Makes the base hold version j->from, unless it does already. Messages go to j->result.why. */
 int gw_base_load(struct gw_base *b, struct gw_publish_job *j);
 /* Makes it hold a checkpoint that was just published. It is left empty if that fails, and loaded when it is needed. */
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
+/* The version that it now holds has this checkpoint's files. */
+void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c);
+/* Remarks on an export whose own config.json contradicts the one that it will be served with. */
+void gw_base_remark_on_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* Begins the next version. `files` is as in gw_assembly_options. */
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
 		     struct gw_assembly **out);

@@ -139,6 +139,23 @@ static void measure(struct gw_publisher *p)
 	}
 }
 
+/* An older release kept no such table. The run's first anchor, while it is listed, still tells its weights. */
+static void load_sources(struct gw_publisher *p)
+{
+	struct gw_sources *s = &p->sources;
+	struct gw_manifest m;
+
+	if (p->rec.newest == NO_VERSION)
+		return;
+	gw_sources_load(s, p->cfg.store, p->policy, p->rec.run_name);
+	if (s->has_origin || !p->rec.anchor_count || read_manifest(p, &p->rec.anchors[0].manifest, &m) ||
+	    !gw_digest_is_zero(&m.previous))
+		return;
+	s->has_origin = 1;
+	s->origin_version = m.to;
+	memcpy(s->origin.fingerprint, m.after.lane, sizeof s->origin.fingerprint);
+}
+
 static int sweep_base(void *ctx, const char *name)
 {
 	struct gw_publisher *p = ctx;
@@ -266,6 +283,7 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 			gw_publisher_add_base(p, gw_publish_record_start(&p->rec));
 		}
 		measure(p);
+		load_sources(p);
 		gw_publisher_tidy(p);
 	}
 	if (!err)

@@ -9,6 +9,7 @@
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/shortcuts.h"
+#include "daemon/publish/sources.h"
 
 #define NO_VERSION UINT64_MAX
 
@@ -21,6 +22,7 @@ struct gw_publisher {
 	char *policy, *dir;
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
+	struct gw_sources sources;
 	uint64_t sequence;        /* of the last head */
 	struct gw_timer renew, idle;
 	struct gw_base base;      /* belongs to the task, or to the ranks that hold the publisher */
@@ -28,6 +30,7 @@ struct gw_publisher {
 	struct gw_meter meter;    /* of their work */
 	struct task *task;        /* under way */
 	int held;                 /* by ranks that put a version */
+	int contested;            /* see gw_publisher_is_contested */
 	int adapting;             /* an adapter is under way */
 	struct gw_diag last_error; /* of the last publication; empty where it went well */
 	struct gw_mirror_keeper *mirror;

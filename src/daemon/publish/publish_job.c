@@ -1,5 +1,6 @@
 #include "daemon/publish/publish_job.h"
 
+#include <sodium.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -66,8 +67,12 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 /* Two runs have the same names for their folders: there is none while the record may be of either. */
 static int store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
 {
-	int err = gw_publish_job_store(j, pt, patch);
+	int err;
 
+	j->new_run |= j->rewinds;
+	if (j->new_run)
+		randombytes_buf(j->run, sizeof j->run);
+	err = gw_publish_job_store(j, pt, patch);
 	if (err || !j->new_run)
 		return err;
 	j->cleared = 1;
@@ -102,7 +107,7 @@ static int with_patch(struct gw_publish_job *j, const char *path)
 	if (!j->result.already && j->same_only)
 		err = gw_diag_set(&j->result.why, GW_EINVAL,
 				  "version %llu is already published with different content; versions cannot be replaced, so "
-				  "publish these weights under a new version number", (unsigned long long)j->to);
+				  "publish these weights under a new version number. " GW_REWIND_HINT, (unsigned long long)j->to);
 	else if (!j->result.already)
 		err = store(j, pt, &patch);
 	if (!err && !j->result.already) {
@@ -129,6 +134,21 @@ static int fold_into_anchor(struct gw_publish_job *j, const char *path, struct g
 			    (unsigned long long)j->from);
 }
 
+/* The patch leads from the newest version to the trainer's weights. A new run needs them as an anchor. */
+static int decide_rewind(struct gw_publish_job *j, const char *path)
+{
+	struct gw_mapping bytes;
+	struct gw_patch *pt;
+	int err = gw_publish_patch_open(j, path, &bytes, &pt);
+
+	if (err)
+		return err;
+	j->same_only = j->same_only && is_empty(pt);
+	j->anchor = !j->same_only;
+	gw_publish_patch_close(j, &bytes, pt);
+	return 0;
+}
+
 static int write_patch(struct gw_publish_job *j, const char *path, struct gw_diff_report *report)
 {
 	int err;
@@ -142,6 +162,8 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (err || j->draft)
 		return err;
 	err = check_base(j, report);
+	if (!err && j->rewinds)
+		err = decide_rewind(j, path);
 	return !err && j->anchor ? fold_into_anchor(j, path, report) : err;
 }
 
@@ -211,8 +233,8 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published)
 	err = published && j->assembly ? gw_assembly_advance(j->assembly) : 0;
 	if (published && !j->assembly)
 		gw_base_take(b, j, j->given);
-	if (published && j->owns_assembly)
-		b->config = j->next_config;
+	if (published && j->owns_assembly && j->has_own_files)
+		gw_base_take_config(b, j->given);
 	if (published)
 		b->manifest = j->result.manifest;
 	forget_source(j);

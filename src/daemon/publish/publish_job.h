@@ -39,6 +39,7 @@ struct gw_publish_job {
 	char keep[1025];          /* as in the request */
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* the folders that are there are of another */
+	int rewinds;              /* `to` is not above `from`; unless it is that very version, a new run begins with it */
 	int same_only;            /* `to` is published: nothing but its very content is right */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t from, to;
@@ -52,16 +53,21 @@ struct gw_publish_job {
 	struct gw_stopwatch watch;
 	struct gw_checkpoint *given; /* what `source` names; it stays open until the head is announced */
 	int owns_assembly;        /* it was made from `source` */
-	struct gw_model_config next_config; /* of the version that it leads to */
+	int has_own_files;        /* the version that it leads to has those of `given` */
 	struct gw_draft *draft;   /* holds an anchor, at draft_offset, and lacks the tensor table before it */
 	uint64_t draft_offset;
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int diverged;             /* it was refused for NaN or infinity */
+	int is_verbatim;          /* the version has exactly the tensors of `source` */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 	uint8_t *signed_bytes;    /* malloced: the manifest */
 	size_t signed_n;
 };
+
+#define GW_REWIND_HINT \
+	"If the trainer has resumed from an earlier step, rewind the run: pass rewind=True to the Publisher's version, " \
+	"\"rewind\": true to the pool's update, or --rewind to `godwit seed publish`"
 
 /* The patch, while it is made: in `dir`. */
 #define GW_PUBLISH_PATCH_NAME "patch"

@@ -156,7 +156,8 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	if (!info->anchor)
 		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
-	m->previous = j->previous;
+	if (!j->new_run)
+		m->previous = j->previous;
 	m->object_bytes = o->bytes;
 	m->tensor_table_bytes = table->n;
 	m->changed = info->changed;

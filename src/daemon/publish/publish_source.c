@@ -8,6 +8,7 @@
 #include "daemon/publish/model_limits.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_way.h"
+#include "daemon/publish/sources.h"
 #include "export/cover.h"
 #include "export/delta.h"
 #include "export/restate.h"
@@ -112,7 +113,9 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 
 	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	j->owns_assembly = 1;
-	j->next_config = files ? gw_model_config_of(files) : j->resident->config;
+	j->has_own_files = files != NULL;
+	if (!files && s->given)
+		gw_base_remark_on_export(j->resident, j, s->given);
 	if (!err && s->cover.next)
 		err = put_tensors(s);
 	if (err && gw_err_whose(err) == GW_WHOSE_HOST)
@@ -159,6 +162,7 @@ static int replace_base(struct source *s)
 	struct gw_publish_job *j = s->j;
 
 	gw_stopwatch_enter(&j->watch, GW_PHASE_ENCODING);
+	j->is_verbatim = 1;
 	return j->anchor ? gw_publish_job_draft(j, s->given, s->report) : diff_from_folder(s);
 }
 
@@ -208,7 +212,8 @@ static int diff_checked(struct source *s)
 	err = check_cover(s);
 	if (err)
 		return err;
-	if (s->converter || s->restated.changed || s->cover.keep.count || s->cover.tied || s->j->folder == GW_FOLDER_EXPORT)
+	s->j->is_verbatim = !s->converter && !s->restated.changed && !s->cover.keep.count && !s->cover.tied;
+	if (!s->j->is_verbatim || s->j->folder == GW_FOLDER_EXPORT)
 		return assemble(s, NULL);
 	return s->j->anchor ? replace_base(s) : assemble(s, s->given);
 }
@@ -253,6 +258,27 @@ static int diff_full(struct source *s)
 
 /* --- deltas --- */
 
+/* Makes the version that a delta was made against the job's base. The store has it if the newest anchor is not later. */
+static int go_back_to_base(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	const uint64_t base = j->to - (s->delta.version - s->delta.base_version);
+	struct gw_digest at = j->previous;
+	struct gw_manifest m = {0};
+	int err;
+
+	while (!(err = gw_source_manifest(j->store, &at, &m)) && m.to > base)
+		at = m.previous;
+	if (err || m.to != base || base < j->start.to)
+		return gw_diag_set(s->why, GW_EBASE,
+				   "%s is a delta against version %lld, which is not stored; rewind the run to the full "
+				   "checkpoint of that version first", j->source, (long long)base);
+	j->from = base;
+	j->previous = at;
+	j->same_only = 0;
+	return 0;
+}
+
 /* Checksums tell of changed tensors only: that no version was left out is known by the numbers alone. */
 static int number_delta(struct source *s)
 {
@@ -267,6 +293,8 @@ static int number_delta(struct source *s)
 	j->number_counts = 1;
 	j->same_only = j->to == j->from;
 	j->anchor &= !j->same_only;
+	if (!j->same_only && j->rewinds)
+		return go_back_to_base(s);
 	if (!j->same_only && j->to != j->from + steps)
 		return gw_diag_set(s->why, GW_EBASE,
 				   "%s is a delta against version %lld, but the newest version is %llu", j->source,
@@ -294,6 +322,23 @@ static int check_single_copy(const struct source *s)
 			   "would update only one; publish the base again under a new --run-name");
 }
 
+/* A delta that has the newest version's number must describe that version, unless it rewinds the run. */
+static int check_repeated_delta(struct source *s)
+{
+	struct gw_publish_job *j = s->j;
+	int err = s->given ? gw_delta_expand(&s->delta, s->given, gw_image_checkpoint(j->resident->image), NULL, j->pool, s->why)
+		  : j->rewinds ? GW_EDIGEST : 0;
+
+	if (!err)
+		return 0;
+	if (!j->rewinds)
+		return gw_diag_wrap(s->why, err, "version %llu is already published with different content. " GW_REWIND_HINT,
+				    (unsigned long long)j->to);
+	s->why->text[0] = 0;
+	err = go_back_to_base(s);
+	return err ? err : gw_base_load(j->resident, j);
+}
+
 static int diff_delta(struct source *s)
 {
 	struct gw_publish_job *j = s->j;
@@ -309,13 +354,11 @@ static int diff_delta(struct source *s)
 	if (err == GW_ENOENT && !s->delta.tensors) { /* A step that changed nothing has no shard. */
 		s->why->text[0] = 0;
 		err = 0;
-	} else if (!err && !j->same_only) {
-		begin_cover(s);
-	} else if (!err && (err = gw_delta_expand(&s->delta, s->given, gw_image_checkpoint(j->resident->image), NULL,
-						  j->pool, s->why))) {
-		(void)gw_diag_wrap(s->why, err, "version %llu is already published with different content",
-				   (unsigned long long)j->to);
 	}
+	if (!err && j->same_only)
+		err = check_repeated_delta(s);
+	if (!err && s->given && !j->same_only)
+		begin_cover(s);
 	return err ? err : assemble(s, NULL);
 }
 

@@ -8,6 +8,7 @@
 #include "base/publish.h"
 #include "base/utf8.h"
 #include "daemon/publish/trainers_inside.h"
+#include "io/os/pidfd.h"
 #include "io/os/seqpacket.h"
 #include "io/os/stream.h"
 
@@ -28,6 +29,8 @@ static void rank_free(struct gw_rank *k)
 		at = &(*at)->next;
 	*at = k->next;
 	gw_loop_unwatch(k->watch);
+	gw_loop_unwatch(k->process_watch);
+	gw_seq_close_fds(&k->pidfd, 1);
 	gw_channel_free(k->channel);
 	(void)gw_shm_unmap(&k->ring);
 	free(k);
@@ -113,6 +116,17 @@ static int make_room(struct gw_trainers *t)
 	return all < CONNECTIONS_MAX ? 0 : GW_ELIMIT;
 }
 
+/* Children of a dead trainer, such as its data loaders, may hold the socket open. What it has sent is still read. */
+static void process_ended(void *ctx, uint32_t events)
+{
+	struct gw_rank *k = ctx;
+
+	(void)events;
+	gw_loop_unwatch(k->process_watch);
+	k->process_watch = NULL;
+	(void)shutdown(gw_channel_fd(k->channel), SHUT_RD);
+}
+
 static void admit(struct gw_trainers *t, int fd, int local)
 {
 	struct gw_rank *k = make_room(t) ? NULL : malloc(sizeof *k);
@@ -121,8 +135,11 @@ static void admit(struct gw_trainers *t, int fd, int local)
 		close(fd);
 		return;
 	}
-	*k = (struct gw_rank){.next = t->ranks, .all = t, .local = local, .deadline_ns = gw_trainers_in(t, HELLO_MS)};
+	*k = (struct gw_rank){.next = t->ranks, .all = t, .local = local, .deadline_ns = gw_trainers_in(t, HELLO_MS),
+			      .pidfd = -1, .serial = ++t->serial};
 	t->ranks = k;
+	if (local && !gw_pidfd_of_peer(fd, &k->pidfd))
+		(void)gw_loop_watch(t->env->loop, k->pidfd, EPOLLIN, process_ended, k, &k->process_watch);
 	if (gw_channel_new(&k->channel, fd, local ? NULL : &t->secret, 1))
 		rank_free(k);
 	else

@@ -1,5 +1,5 @@
-/* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _round.c leads all of them through a
- * version. */
+/* Inside: trainers.c has sockets and connections, _rank.c answers one rank, _run.c decides which run it joins, and
+ * _round.c leads all of them through a version. */
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
@@ -30,8 +30,13 @@ struct gw_rank {
 	struct gw_round *round; /* of its policy, from hello on */
 	struct gw_channel *channel;
 	struct gw_watch *watch;
+	int pidfd; /* of its process, or -1 */
+	struct gw_watch *process_watch;
+	uint64_t serial; /* Later connections have higher ones. */
 	enum gw_rank_state state;
 	int local;
+	int rewinds;       /* the run is to go back to its checkpoint */
+	int is_not_origin; /* its checkpoint is not the run's first, as `why` says, but may be the newest version */
 	uint32_t rank, ranks;
 	char run_name[GW_RUN_NAME_MAX + 1], checkpoint[1025], keep[1025];
 	uint64_t first_version;
@@ -59,7 +64,9 @@ struct gw_round {
 	struct gw_m_pub_begin begin; /* of rank 0 */
 	char keep[1025];	     /* the same */
 	char remark[256];	     /* about the tensors that nobody put */
-	uint64_t version, deadline_ns;
+	uint64_t version;
+	uint64_t heard_ns;      /* when a rank last sent anything for it */
+	uint64_t opener_serial; /* of its rank 0 */
 	uint32_t ranks, ended;
 	uint8_t seats[GW_PUT_RANKS_MAX];
 	struct gw_publish_job newest; /* its result.why is the job's, and it has the base */
@@ -84,6 +91,7 @@ struct gw_trainers {
 	struct gw_workers *intake, *work;
 	struct gw_timer tick;
 	struct gw_rank *ranks; /* newest first */
+	uint64_t serial;       /* of the newest */
 	int stopping;
 	struct gw_round rounds[GW_PUBLISHERS_MAX];
 };
@@ -103,7 +111,9 @@ void gw_rank_resume(struct gw_rank *k);
 /* --- trainers_rank.c --- */
 /* fd stays the caller's. An error ends the connection. */
 int gw_rank_message(struct gw_rank *k, const struct gw_msg *m, int fd);
-/* Of one that is SEEDING: tries. */
+
+/* --- trainers_run.c --- */
+/* Tries to answer the hello of a rank that is SEEDING, by continuing, beginning or rewinding the run. */
 void gw_rank_seed(struct gw_rank *k);
 
 /* --- trainers_round.c --- */

@@ -11,62 +11,6 @@ enum { ROWS_MAX = 512, PAGE_BYTES = 64 * 1024 }; /* of pub_tensors */
 
 /* --- hello --- */
 
-static int has_begun(const struct gw_rank *k)
-{
-	const char *name = gw_publisher_run_name(k->round->publisher);
-
-	return gw_publisher_newest(k->round->publisher) != UINT64_MAX &&
-	       (!k->run_name[0] || !strcmp(k->run_name, name) || (!name[0] && !k->checkpoint[0]));
-}
-
-static void welcome(struct gw_rank *k, const char *note)
-{
-	struct gw_msg m = {.type = GW_MSG_pub_welcome};
-
-	m.u.pub_welcome.newest = has_begun(k) ? gw_publisher_newest(k->round->publisher) : UINT64_MAX;
-	m.u.pub_welcome.note = (struct gw_text){note, strlen(note)};
-	k->state = GW_RANK_IDLE;
-	gw_rank_send(k, &m, -1);
-}
-
-static void seeded(void *ctx, const struct gw_publish_result *res)
-{
-	struct gw_round *r = ctx;
-
-	if (r->seeder && res->err)
-		gw_rank_refuse(r->seeder, res->err, res->why.text);
-	else if (r->seeder)
-		welcome(r->seeder, res->note);
-	r->seeder = NULL;
-	r->seeding = 0;
-}
-
-void gw_rank_seed(struct gw_rank *k)
-{
-	struct gw_publish_request req = {.path = k->checkpoint,
-					 .folder = GW_FOLDER_EXPORT,
-					 .run_name = k->run_name,
-					 .has_version = 1,
-					 .version = k->first_version};
-	struct gw_round *r = k->round;
-
-	if (r->seeder == k) /* The run may have begun already, but the answer comes when the base is filled. */
-		return;
-	if (has_begun(k) || k->rank || !k->checkpoint[0]) {
-		welcome(k, "");
-	} else if (!k->local || k->checkpoint[0] != '/') {
-		gw_rank_refuse(
-			k, GW_EINVAL,
-			"a run must begin with a checkpoint on the daemon's host; run `godwit seed publish DIR "
-			"--run-name NAME` there");
-	} else if (!r->seeding) {
-		r->seeder = k;
-		r->seeding = 1;
-		if (gw_publisher_publish(r->publisher, &req, seeded, r)) /* at the next tick */
-			r->seeder = NULL, r->seeding = 0;
-	}
-}
-
 static int admit(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 {
 	char policy[GW_POLICY_NAME_MAX + 1];
@@ -107,6 +51,7 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 	k->rank = m->rank;
 	k->ranks = m->ranks;
 	k->first_version = m->first_version;
+	k->rewinds = m->rewind;
 	k->state = GW_RANK_SEEDING;
 	if (err)
 		gw_rank_refuse(k, err, k->why.text);
@@ -177,7 +122,7 @@ static void take_done(struct gw_job *job, int err)
 	struct gw_round *r = k->round;
 
 	r->taking--;
-	r->deadline_ns = gw_trainers_in(r->all, r->begin.timeout_ms);
+	r->heard_ns = gw_trainers_in(r->all, 0);
 	if (err)
 		gw_round_fail(r, err, "%s", k->why.text);
 	if (k->state == GW_RANK_PUTTING)

@@ -12,6 +12,8 @@
 #include "export/cover.h"
 
 enum { NAMED_MAX = 8 }; /* late ranks in a message */
+/* A round that is silent for so long gives way to a later trainer. */
+enum { TAKEOVER_MS = 10000 };
 
 static int is_in(const struct gw_round *r, const struct gw_rank *k)
 {
@@ -129,7 +131,7 @@ static int complete(struct gw_job *job, unsigned worker)
 static void seal(struct gw_round *r)
 {
 	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark,
-					 .watch = &r->newest.watch};
+					 .rewind = r->begin.rewind, .watch = &r->newest.watch};
 	struct gw_diag why = {""};
 	int err;
 
@@ -138,6 +140,29 @@ static void seal(struct gw_round *r)
 	err = gw_publisher_publish(r->publisher, &req, sealed, r);
 	if (err)
 		refuse_all(r, err, &why);
+}
+
+static int is_silent_for(const struct gw_round *r, uint64_t ms)
+{
+	return r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking &&
+	       gw_trainers_in(r->all, 0) > r->heard_ns + ms * 1000000;
+}
+
+/* The ranks of a later trainer could join this round before their rank 0 asks for its own, so its arrival counts. */
+static int has_successor(const struct gw_round *r)
+{
+	for (const struct gw_rank *k = r->all->ranks; k && k->serial > r->opener_serial; k = k->next)
+		if (k->round == r && !k->rank &&
+		    (k->state == GW_RANK_WAITING || k->state == GW_RANK_SEEDING || (k->state == GW_RANK_IDLE && k->ranks > 1)))
+			return 1;
+	return gw_publisher_is_contested(r->publisher);
+}
+
+/* A dead trainer may leave ranks that hang, and a lost machine closes no connection. */
+static void give_way(struct gw_round *r)
+{
+	r->begin.turn = 0; /* No other rank is expected now, so the successor's do not hear of this failure. */
+	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %d s while a later trainer was waiting", TAKEOVER_MS / 1000);
 }
 
 static void name_late(struct gw_round *r)
@@ -227,7 +252,8 @@ static int check_run(const struct gw_round *r, const struct gw_rank *k, struct g
 				   "publish that checkpoint with `godwit seed publish`");
 	if (!sodium_is_zero(k->begin.run, GW_RUN_BYTES) &&
 	    memcmp(k->begin.run, gw_publisher_run(r->publisher), GW_RUN_BYTES))
-		return gw_diag_set(why, GW_EWRONGRUN, "another run, '%s', has replaced this trainer's run", name);
+		return gw_diag_set(why, GW_EWRONGRUN, "another run, '%s', has replaced this trainer's run%s", name,
+				   strcmp(k->run_name, name) ? "" : ", or another program has rewound it");
 	if (k->run_name[0] && name[0] && strcmp(k->run_name, name))
 		return gw_diag_set(why, GW_EWRONGRUN,
 				   "the current run is '%s', not '%s'; a new run must begin with a checkpoint",
@@ -240,17 +266,29 @@ static void join(struct gw_round *r, struct gw_rank *k)
 	k->state = GW_RANK_JOINED;
 	if (r->seats[k->rank] != GW_SEAT_EMPTY)
 		gw_round_fail(r, GW_EDUPLICATE, "two processes claim to be rank %u", k->rank);
-	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial)
+	else if (k->begin.version != r->begin.version || k->begin.partial != r->begin.partial ||
+		 k->begin.rewind != r->begin.rewind)
 		gw_round_fail(r, GW_EINVAL,
 			      "rank %u and rank 0 disagree about the version number, or about whether the version is "
-			      "partial", k->rank);
+			      "partial or rewinds the run", k->rank);
 	r->seats[k->rank] = GW_SEAT_TAKEN;
+}
+
+/* These ranks have outlived their rank 0, and would join the new trainer once it had counted as many versions. */
+static void refuse_orphans(struct gw_round *r)
+{
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
+		if (k->round == r && k->rank && k->state == GW_RANK_WAITING && !sodium_is_zero(k->begin.run, GW_RUN_BYTES))
+			gw_rank_refuse(k, GW_EWRONGRUN, "another trainer has taken the place of this rank's trainer");
 }
 
 static void open_round(struct gw_round *r, struct gw_rank *k)
 {
-	if (gw_publisher_hold(r->publisher, &r->newest))
+	if (gw_publisher_hold(r->publisher, k->begin.rewind ? k->begin.version : UINT64_MAX, &r->newest))
 		return;
+	if (k->begin.turn == 1 && k->ranks > 1)
+		refuse_orphans(r);
+	r->opener_serial = k->serial;
 	r->phase = GW_ROUND_PREPARING;
 	r->newest.watch.since = k->begun;
 	r->begin = k->begin;
@@ -262,11 +300,11 @@ static void open_round(struct gw_round *r, struct gw_rank *k)
 	r->spoilt = 0;
 	memset(r->seats, GW_SEAT_EMPTY, sizeof r->seats);
 	join(r, k);
-	if (r->version < r->newest.from)
+	if (r->version < r->newest.from && !r->begin.rewind)
 		gw_round_fail(
 			r, GW_EROLLBACK,
 			"the newest version is %llu, and version numbers cannot be reused; publish older weights as "
-			"the next version",
+			"the next version. " GW_REWIND_HINT,
 			(unsigned long long)r->newest.from);
 }
 
@@ -309,7 +347,7 @@ static void let_put(struct gw_round *r, struct gw_rank *k)
 	memcpy(b->run, r->newest.run, sizeof b->run);
 	memcpy(b->manifest, r->newest.resident->manifest.b, sizeof b->manifest);
 	k->state = GW_RANK_PUTTING;
-	r->deadline_ns = gw_trainers_in(r->all, r->begin.timeout_ms);
+	r->heard_ns = gw_trainers_in(r->all, 0);
 	gw_rank_send(k, &m, r->newest.resident->fd);
 }
 
@@ -317,14 +355,15 @@ void gw_round_drive(struct gw_round *r)
 {
 	if (r->all->stopping)
 		return;
+	if (is_silent_for(r, TAKEOVER_MS) && has_successor(r))
+		give_way(r);
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (k->round == r && k->state == GW_RANK_WAITING)
 			seat(r, k);
 		if (k->round == r && k->state == GW_RANK_JOINED && r->phase == GW_ROUND_OPEN)
 			let_put(r, k);
 	}
-	if (r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking &&
-	    gw_trainers_in(r->all, 0) > r->deadline_ns)
+	if (is_silent_for(r, r->begin.timeout_ms))
 		name_late(r);
 	if (!r->working)
 		next_work(r);

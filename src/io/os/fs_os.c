@@ -174,6 +174,7 @@ static void fill_stat(struct gw_stat *out, const struct stat *st)
 					   : GW_FILE_OTHER;
 	out->size = (uint64_t)st->st_size;
 	out->mtime_ns = (uint64_t)st->st_mtim.tv_sec * 1000000000u + (uint64_t)st->st_mtim.tv_nsec;
+	out->ctime_ns = (uint64_t)st->st_ctim.tv_sec * 1000000000u + (uint64_t)st->st_ctim.tv_nsec;
 	out->inode = st->st_ino;
 	out->mode = st->st_mode & 07777;
 	out->owner = st->st_uid;

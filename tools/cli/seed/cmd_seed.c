@@ -168,7 +168,7 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		return err;
 	}
 	err = ask_publish(a, &c, &q, &r);
-	for (int i = 0; err == GW_EAGAIN && q.u.ctl_publish.run_name.n && i < NEW_RUN_TRIES; i++) {
+	for (int i = 0; err == GW_EAGAIN && (q.u.ctl_publish.run_name.n || how->rewind) && i < NEW_RUN_TRIES; i++) {
 		(void)usleep(NEW_RUN_PAUSE_US);
 		a->why.text[0] = 0;
 		err = ask_publish(a, &c, &q, &r);
@@ -187,6 +187,33 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 	return err;
 }
 
+int seed_recognise(struct args *a, const char *folder, const struct gw_m_ctl_publish *how, enum gw_source_match *match)
+{
+	struct gw_m_ctl_publish named = *how;
+	char *path = NULL, *mirror_path = NULL;
+	struct control c;
+	struct gw_msg q = {.type = GW_MSG_ctl_recognise}, r;
+	int err = request(a, folder, &named, &path, &mirror_path);
+
+	*match = GW_SOURCE_UNKNOWN;
+	q.u.ctl_recognise = (struct gw_m_ctl_recognise){named.policy, named.path, named.step, named.adapter, named.version};
+	if (!err)
+		err = control_open(&c, arg_value(a, "run"), &a->why);
+	if (!err) {
+		err = control_ask(&c, &q, GW_MSG_ctl_recognised, -1, &r, &a->why);
+		if (!err)
+			*match = r.u.ctl_recognised.match;
+		if (!err && r.u.ctl_recognised.text.n)
+			err = gw_diag_set(&a->why, GW_EBASE, "%.*s", (int)r.u.ctl_recognised.text.n, r.u.ctl_recognised.text.p);
+		control_close(&c);
+	}
+	free(path);
+	free(mirror_path);
+	if (err == GW_EUNKNOWN) /* An older daemon remembers no directories. */
+		a->why.text[0] = 0;
+	return err == GW_EUNKNOWN ? 0 : err;
+}
+
 static int run_publish(struct args *a)
 {
 	struct gw_m_ctl_publish how = {
@@ -194,11 +221,14 @@ static int run_publish(struct args *a)
 		.has_version = (uint8_t)arg_flag(a, "version"),
 		.is_export = (uint8_t)arg_flag(a, "export"),
 		.as_is = (uint8_t)arg_flag(a, "as-is"),
+		.rewind = (uint8_t)arg_flag(a, "rewind"),
 	};
 	int err = arg_u64(a, "version", 0, INT64_MAX, &how.version);
 
 	if (!err)
 		err = seed_adapter(a, &how);
+	if (how.rewind && !how.has_version)
+		return gw_diag_set(&a->why, GW_EINVAL, "--rewind needs --version, the step from which the trainer resumes");
 	if (how.is_export && how.as_is)
 		return gw_diag_set(&a->why, GW_EINVAL, "--export and --as-is cannot be combined");
 	return err ? err : seed_publish(a, a->pos[0], &how);
@@ -208,6 +238,7 @@ static const struct opt publish_opts[] = {
 	SEED_OPTION_POLICY,
 	{"version", "N", "version number (default: the next number, or the number stored in a delta directory)"},
 	{"run-name", "NAME", "run name; a different name starts a new run"},
+	{"rewind", NULL, "the trainer resumes from this --version, so abandon the run's later versions"},
 	{"anchor", NULL, "publish the full checkpoint as an anchor, from which new hosts can start"},
 	{"export", NULL, "take only the tensors from DIR, and keep the previous version's other files; see godwit-folders(5)"},
 	{"as-is", NULL, "publish every file unchanged, without converting the tensors or checking them against the previous version"},

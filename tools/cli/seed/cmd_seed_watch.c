@@ -1,6 +1,7 @@
 /*
  * `godwit seed watch`: publishes the versions that a training framework writes, in order (proto/FOLDERS.md). It keeps
- * nothing on disk: where to go on is what the daemon has published.
+ * nothing on disk: where to go on is what the daemon has published, and the daemon also remembers what each step's
+ * directory held.
  */
 #include <poll.h>
 #include <stdio.h>
@@ -19,12 +20,18 @@
 #define SECOND 1000000000ull
 #define RETRY_NS (60 * SECOND) /* of a refused folder that has not changed: the fault may have been the daemon's */
 
+enum { REVIEW_SHARE = 20 }; /* Looking at published steps takes one part in so many of the time. */
+
 /* What is remembered of a folder, so that nothing is said or tried at every look. */
 struct known {
 	char name[NAME_MAX + 1];
 	uint64_t version;
 	uint64_t stamp, newest, retry_ns; /* as they were when it was last refused */
-	uint64_t written_ns;		  /* of its weights, when that was last spoken of */
+	uint64_t publications;		  /* of the watcher, by then */
+	enum gw_source_match match;	  /* what the daemon made of it, */
+	uint64_t match_stamp, match_newest; /* and when */
+	uint64_t held_stamp;		  /* with which it lay beyond an abandoned step */
+	int abandoned;			  /* that was said */
 	int incomplete;			  /* that was said */
 	int watched;			  /* its inotify watch, if positive */
 };
@@ -34,14 +41,18 @@ struct watch {
 	struct preset preset;
 	struct gw_m_ctl_publish how; /* says which adapter the folders are versions of, if any */
 	uint64_t offset, base_version, every_ns;
-	uint64_t newest, published_ns; /* as the daemon says */
-	uint8_t run[16];
+	uint64_t newest; /* as the daemon says */
+	char run_name[65];
+	int has_joined;			 /* it has said that it continues the run */
+	uint64_t abandoned;		 /* the lowest step that was just found to be so, or NONE */
+	uint64_t publications;
+	int has_caught_up;		 /* once */
 	int has_run, was_listed;	 /* was_listed: the adapter */
 	struct gw_map known;		 /* by name */
 	struct known *next;		 /* the lowest that can be published, */
 	struct preset_folder folder;	 /* as it was seen */
 	uint64_t review_ns;		 /* when those that are published are looked at again */
-	int reviews, published, refused; /* refused: the last such error */
+	int reviews, refused;		 /* refused: the last such error */
 	int fits, said_unfit;		 /* fits: one of the folders was published, now or earlier */
 	struct gw_diag said;
 	int inotify; /* negative if there is none */
@@ -67,10 +78,8 @@ static int take_adapter(struct watch *w, const struct gw_m_ctl_seed_state *s)
 {
 	w->newest = NONE;
 	for (size_t i = 0; w->has_run && i < s->listed.n; i++)
-		if (is_text(s->listed.v[i].name, w->how.adapter.p)) {
+		if (is_text(s->listed.v[i].name, w->how.adapter.p))
 			w->newest = s->listed.v[i].version;
-			w->published_ns = s->listed.v[i].published_ns;
-		}
 	if (w->was_listed && w->newest == NONE)
 		return gw_diag_set(&w->a->why, GW_EWRONGRUN, "the adapter was withdrawn; no longer watching %s",
 				   w->a->pos[0]);
@@ -82,13 +91,12 @@ static int take_state(struct watch *w, const struct gw_m_ctl_seed_state *s)
 {
 	const char *name = arg_value(w->a, "run-name");
 
-	if (w->has_run && memcmp(w->run, s->run, sizeof w->run))
+	if (w->has_run && !is_text(s->run_name, w->run_name))
 		return gw_diag_set(&w->a->why, GW_EWRONGRUN,
 				   "another run of the policy has begun; no longer watching %s", w->a->pos[0]);
 	w->newest = name && name[0] && !is_text(s->run_name, name) ? NONE : s->newest;
-	w->published_ns = s->published_ns;
 	w->has_run = w->newest != NONE;
-	memcpy(w->run, s->run, sizeof w->run);
+	(void)snprintf(w->run_name, sizeof w->run_name, "%.*s", (int)s->run_name.n, s->run_name.n ? s->run_name.p : "");
 	return w->how.adapter.n ? take_adapter(w, s) : 0;
 }
 
@@ -176,27 +184,77 @@ static struct known *know(struct watch *w, const char *name, uint64_t version)
 	return NULL;
 }
 
-/* A trainer that went back to an earlier step must not train on in the belief that it is served. */
-static void review(struct watch *w, struct known *k)
+static struct gw_m_ctl_publish step_of(const struct watch *w, const struct known *k)
 {
-	struct preset_folder f;
+	struct gw_m_ctl_publish how = w->how;
 
-	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
-	w->fits |= f.complete && f.written_ns;
-	if (!f.complete || !w->published_ns || f.written_ns <= gw_max_u64(w->published_ns, k->written_ns))
-		return;
-	k->written_ns = f.written_ns;
-	w->refused = gw_diag_set(
-		&w->a->why, GW_EROLLBACK,
-		"%s was written after version %llu was published, and version numbers cannot go back; remove the directories of "
-		"the abandoned steps, then continue with --offset %llu or a new --run-name",
-		k->name, (unsigned long long)w->newest, (unsigned long long)(w->offset + w->newest + 1 - k->version));
-	say(w);
+	how.step = seed_text(k->name);
+	how.version = k->version;
+	return how;
 }
 
-static void consider(struct watch *w, struct known *k)
+/* A directory that the daemon cannot read is treated as new, so that publishing it reports the cause. */
+static int recognise(struct watch *w, struct known *k, const struct preset_folder *f)
+{
+	const struct gw_m_ctl_publish how = step_of(w, k);
+	int err;
+
+	if (!w->has_run || (k->match_stamp == f->stamp && (k->version <= w->newest || k->match_newest == w->newest)))
+		return 0;
+	err = seed_recognise(w->a, f->path, &how, &k->match);
+	if (err == GW_EUNREACH || err == GW_EAGAIN)
+		return err;
+	w->a->why.text[0] = 0;
+	k->match_stamp = f->stamp;
+	k->match_newest = w->newest;
+	return 0;
+}
+
+/* Looks at a step that the run has passed. If it has other weights now, the trainer has resumed from an earlier one. */
+static int review(struct watch *w, struct known *k)
+{
+	const uint64_t old_stamp = k->match_stamp;
+	struct preset_folder f;
+	int err;
+
+	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	if (!f.complete || !f.written_ns)
+		return 0;
+	w->fits = 1;
+	err = recognise(w, k, &f);
+	if (!err && k->match == GW_SOURCE_UNKNOWN && w->has_caught_up && old_stamp != f.stamp)
+		(void)fprintf(stderr,
+			      "godwit seed watch: %s has changed, but the run has passed it without publishing it from there; if "
+			      "the trainer has resumed, run `godwit seed publish DIR --version %llu --rewind` on it\n",
+			      k->name, (unsigned long long)k->version);
+	/* One that was refused must not take the run back after later steps have been published. */
+	if (!err && k->match == GW_SOURCE_OTHER_WEIGHTS &&
+	    (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))) {
+		w->next = k;
+		w->folder = f;
+	}
+	return err;
+}
+
+static int is_abandoned(struct watch *w, struct known *k, const struct preset_folder *f)
+{
+	const int abandoned = k->match == GW_SOURCE_SAME || (k->match == GW_SOURCE_UNKNOWN && k->held_stamp == f->stamp);
+
+	if (abandoned && !k->abandoned) {
+		(void)fprintf(stderr, "godwit seed watch: %s is left from before the trainer resumed; waiting until it is "
+				      "written again or removed\n", k->name);
+		if (k->match == GW_SOURCE_SAME)
+			w->abandoned = gw_min_u64(w->abandoned, k->version);
+	}
+	w->fits |= abandoned;
+	k->abandoned = abandoned;
+	return abandoned;
+}
+
+static int consider(struct watch *w, struct known *k)
 {
 	struct preset_folder f;
+	int err;
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
 	if (!f.complete && k->watched <= 0 && (k->watched = notice_changes(w, f.path)) > 0)
@@ -208,10 +266,13 @@ static void consider(struct watch *w, struct known *k)
 			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
 		k->incomplete = 1;
 	}
-	if (f.complete && (f.stamp != k->stamp || w->newest != k->newest || gw_clock_mono_ns() >= k->retry_ns)) {
+	err = f.complete ? recognise(w, k, &f) : 0;
+	if (!err && f.complete && !is_abandoned(w, k, &f) &&
+	    (f.stamp != k->stamp || w->newest != k->newest || gw_clock_mono_ns() >= k->retry_ns)) {
 		w->next = k;
 		w->folder = f;
 	}
+	return err;
 }
 
 static int look_at(void *ctx, const char *name)
@@ -225,30 +286,56 @@ static int look_at(void *ctx, const char *name)
 	k = know(w, name, number + w->offset);
 	if (!k)
 		return GW_ENOMEM;
-	if (w->newest != NONE && k->version <= w->newest) {
-		stop_noticing(w, k);
-		if (w->reviews)
-			review(w, k);
-	} else if (!w->next || k->version < w->next->version) {
-		consider(w, k);
+	if (w->next && k->version >= w->next->version)
+		return 0;
+	if (w->newest == NONE || k->version > w->newest)
+		return consider(w, k);
+	stop_noticing(w, k);
+	return w->reviews ? review(w, k) : 0;
+}
+
+/* The trainer may have written further steps before it went back, which were never published. */
+static int hold_if_later(void *ctx, const char *name)
+{
+	struct watch *w = ctx;
+	struct known *k = gw_map_get(&w->known, name, strlen(name));
+	struct preset_folder f;
+
+	if (k && k->version > w->abandoned) {
+		preset_look(&w->preset, w->a->fs, w->a->pos[0], name, &f);
+		k->held_stamp = f.stamp;
 	}
 	return 0;
 }
 
+static int list_steps(struct watch *w)
+{
+	int err = gw_fs_list(w->a->fs, w->a->pos[0], look_at, w);
+
+	if (err || w->abandoned == NONE)
+		return err;
+	err = gw_fs_list(w->a->fs, w->a->pos[0], hold_if_later, w);
+	w->abandoned = NONE;
+	w->next = NULL;
+	return err ? err : list_steps(w);
+}
+
 static int find_next(struct watch *w)
 {
+	const uint64_t began_ns = gw_clock_mono_ns();
 	const char *top = w->a->pos[0];
 	int err;
 
 	(void)notice_changes(w, top);
 	w->next = NULL;
-	w->reviews = gw_clock_mono_ns() >= w->review_ns;
+	w->reviews = began_ns >= w->review_ns;
+	err = list_steps(w);
 	if (w->reviews)
-		w->review_ns = gw_clock_mono_ns() + RETRY_NS;
-	err = gw_fs_list(w->a->fs, top, look_at, w);
-	w->reviews = 0;
-	if (!err && w->next) /* an earlier one may have been finished between the looks at the two */
-		err = gw_fs_list(w->a->fs, top, look_at, w);
+		w->review_ns = began_ns + gw_min_u64(REVIEW_SHARE * (gw_clock_mono_ns() - began_ns), RETRY_NS);
+	w->reviews = 1;
+	if (!err && w->next) /* an earlier one may have been finished, or written again, between the looks at the two */
+		err = list_steps(w);
+	w->has_caught_up |= !err && !w->next;
 	return err ? gw_diag_set(&w->a->why, err == GW_ENOENT && !arg_flag(w->a, "once") ? GW_EAGAIN : err, "%s: %s",
 				 top, gw_err_text(err))
 		   : 0;
@@ -270,27 +357,67 @@ static int publish(struct watch *w, const char *path, uint64_t version, struct g
 		err = 0;
 	}
 	if (!err) {
-		w->published = 1;
+		w->publications++;
 		w->said.text[0] = 0;
 	}
 	return err;
+}
+
+static int publish_base(struct watch *w, int rewinds)
+{
+	return publish(w, arg_value(w->a, "base"), w->base_version, (struct gw_m_ctl_publish){.rewind = (uint8_t)rewinds});
 }
 
 /* A folder that is refused does not hold up the later ones. */
 static int publish_next(struct watch *w)
 {
 	struct known *k = w->next;
-	int err = publish(w, w->folder.path, k->version, w->how);
+	struct gw_m_ctl_publish how = step_of(w, k);
+	int err;
 
-	k->written_ns = w->folder.written_ns;
+	how.rewind = w->newest != NONE && k->version <= w->newest;
+	err = publish(w, w->folder.path, k->version, how);
+	/* slime begins each job with a delta against --base, which the daemon may have stored no longer. */
+	if (err == GW_EBASE && how.rewind && !how.adapter.n && arg_flag(w->a, "base") && k->version == w->base_version + 1) {
+		w->a->why.text[0] = 0;
+		return publish_base(w, 1);
+	}
+	if (!err) {
+		k->match = GW_SOURCE_SAME;
+		k->match_stamp = w->folder.stamp;
+		k->match_newest = NONE;
+		k->incomplete = 0;
+	}
 	w->fits |= !err;
 	if (!err || err == GW_EAGAIN || err == GW_EUNREACH)
 		return err;
 	k->stamp = w->folder.stamp;
 	k->newest = w->newest;
+	k->publications = w->publications;
 	k->retry_ns = arg_flag(w->a, "once") ? NONE : gw_clock_mono_ns() + RETRY_NS;
 	w->refused = gw_diag_wrap(&w->a->why, err, "cannot publish %s", k->name);
 	say(w);
+	return 0;
+}
+
+/* The run must have begun with --base, unless that directory is gone. */
+static int join_run(struct watch *w)
+{
+	enum gw_source_match match;
+	int err = 0;
+
+	if (w->has_joined || !w->has_run || w->publications)
+		return 0;
+	if (arg_flag(w->a, "base"))
+		err = seed_recognise(w->a, arg_value(w->a, "base"), &(struct gw_m_ctl_publish){0}, &match);
+	if (err == GW_ENOENT)
+		say(w);
+	else if (err)
+		return err;
+	w->has_joined = 1;
+	if (w->newest != NONE)
+		(void)fprintf(stderr, "godwit seed watch: continuing the run '%s' at version %llu\n", w->run_name,
+			      (unsigned long long)w->newest);
 	return 0;
 }
 
@@ -299,9 +426,9 @@ static int catch_up(struct watch *w)
 {
 	int err;
 
-	while (!(err = ask(w))) {
+	while (!(err = ask(w)) && !(err = join_run(w))) {
 		if (!w->has_run && arg_flag(w->a, "base"))
-			err = publish(w, arg_value(w->a, "base"), w->base_version, (struct gw_m_ctl_publish){0});
+			err = publish_base(w, 0);
 		else if ((err = find_next(w)) || !w->next)
 			break;
 		else
@@ -369,7 +496,7 @@ static int options(struct watch *w, struct args *a)
 
 static int run(struct args *a)
 {
-	struct watch w = {.a = a, .every_ns = SECOND / 4};
+	struct watch w = {.a = a, .every_ns = SECOND / 4, .abandoned = NONE};
 	int err = options(&w, a);
 
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
@@ -380,18 +507,18 @@ static int run(struct args *a)
 		close(w.inotify);
 	gw_map_free(&w.known, free);
 	if (!err && w.refused)
-		a->exit_code = w.published && w.refused != GW_ENOTREADY ? 8 : gw_err_exit_code(w.refused);
+		a->exit_code = w.publications && w.refused != GW_ENOTREADY ? 8 : gw_err_exit_code(w.refused);
 	return err;
 }
 
 static const struct opt opts[] = {
 	{"preset", "NAME", PRESET_NAMES " (the framework that writes DIR; required)"},
 	{"base", "DIR",
-	 "checkpoint that the engines loaded; it is published first, unless the run has already begun"},
+	 "checkpoint that the engines loaded; it is published first, or must be what the run began with"},
 	{"base-version", "N", "version number of the --base checkpoint (default: 0)"},
 	{"run-name", "NAME", "run name; a different name starts a new run"},
 	{"offset", "N",
-	 "add N to each directory's number to get its version; use this after a trainer restarts from an earlier step"},
+	 "add N to each directory's number to get its version"},
 	{"prefix", "TEXT", "text before the number in a directory's name (default: set by the preset)"},
 	{"renamed", NULL, "treat a directory as complete as soon as it has its final name"},
 	{"settle", "TIME", "treat a directory without a completion marker as complete if its weights are unchanged for TIME"},

@@ -85,7 +85,7 @@ static int look_at_file(void *ctx, const char *name)
 
 	if (stat_in(l->fs, f->path, name, &st))
 		return 0;
-	f->stamp = ((f->stamp * 31 + st.inode) * 31 + st.size) * 31 + st.mtime_ns;
+	f->stamp = (((f->stamp * 31 + st.inode) * 31 + st.size) * 31 + st.mtime_ns) * 31 + st.ctime_ns;
 	if (strstr(name, ".safetensors"))
 		f->written_ns = gw_max_u64(f->written_ns, st.mtime_ns);
 	return 0;

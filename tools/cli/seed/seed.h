@@ -6,6 +6,7 @@
 
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
+#include "wire/source_match.h"
 
 #define SEED_OPTION_POLICY                                                                                             \
 	{                                                                                                              \
@@ -24,6 +25,9 @@ static inline struct gw_text seed_text(const char *s)
 
 /* Publishes the folder and prints the answer. Of `how`, paths, policy and the run's name are filled in here. */
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how);
+/* Asks the daemon whether the folder is what the run was given before. An empty `step` stands for its first checkpoint,
+ * and another checkpoint is then an error. */
+int seed_recognise(struct args *a, const char *folder, const struct gw_m_ctl_publish *how, enum gw_source_match *match);
 /* Takes --adapter and --bases. */
 int seed_adapter(struct args *a, struct gw_m_ctl_publish *how);
 /* Asks for ctl_seed_state. */
