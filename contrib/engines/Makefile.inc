@@ -22,6 +22,11 @@ check-real-model: all $(VENV)/ready
 check-three-commands: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
+# NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
+check-next-job: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' '$(VENV)/bin/python' \
+		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
+
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
 ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.35.0:1.0.1
 
@@ -105,7 +110,7 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
 	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
-EXTRA_DIST += contrib/engines/godwit_engines.pth
+EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-three-commands
+	check-next-job check-three-commands

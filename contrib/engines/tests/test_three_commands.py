@@ -56,6 +56,12 @@ print("published", publisher.newest, flush=True)
 """Runs the snippet unchanged, but holds it before each step's publication, and saves the model in the end."""
 
 
+def build_wheel(work: Path) -> Path:
+    venv.create(work / "builder", with_pip=True)
+    subprocess.run([work / "builder/bin/pip", "wheel", "--quiet", "--no-deps", "-w", work, TOP / "contrib/python"], check=True)
+    return next(work.glob("godwit-*.whl"))
+
+
 def install(wheel: Path, directory: Path) -> Path:
     """Makes an environment that has the wheel, and sees the engines of this one."""
     venv.create(directory, with_pip=True)
@@ -122,11 +128,7 @@ def main() -> None:
     options = parser.parse_args()
     end_on_signals()
     with tempfile.TemporaryDirectory(prefix="gw-three-") as work:
-        if not options.wheel:
-            venv.create(f"{work}/builder", with_pip=True)
-            subprocess.run([f"{work}/builder/bin/pip", "wheel", "--quiet", "--no-deps", "-w", work, TOP / "contrib/python"],
-                           check=True)
-        programs, saved = install(options.wheel or next(Path(work).glob("godwit-*.whl")), Path(work, "venv")), Path(work, "saved")
+        programs, saved = install(options.wheel or build_wheel(Path(work)), Path(work, "venv")), Path(work, "saved")
         for kind in (ENGINES[name] for name in options.engine or ENGINES):
             served = follow(kind, programs, saved)
             with kind(saved, Setup(("--served-model-name", "my-model"))) as stock:
