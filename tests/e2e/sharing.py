@@ -93,6 +93,12 @@ def two_meshes_never_mix():
         assert newest_for_publisher(user, "policy='tiny'") == "7"
         assert user.json("seed", "publish", VERSIONS[0], "--policy", "big")["version"] == 0
 
+        # So is one mesh, whatever its hosts are called.
+        user.run("down", "--all")
+        user.run("up", "--name", "second")
+        user.run("up", "--join", second["token"], "--name", "last")
+        assert user.json("config", "show", "--running")["host"]["name"] == "second"
+
 
 def one_of_several_daemons_gets_the_state():
     with User(GODWIT) as user:

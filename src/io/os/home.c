@@ -179,7 +179,7 @@ void gw_home_keep_policy(struct gw_home_hosts *hosts, const char *policy)
 {
 	unsigned kept = 0;
 
-	for (unsigned i = 0; policy && i < hosts->n; i++)
+	for (unsigned i = 0; policy && policy[0] && i < hosts->n; i++)
 		if (may_have_policy(hosts->name[i], policy))
 			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
 	if (kept)

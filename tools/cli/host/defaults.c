@@ -56,7 +56,18 @@ static int find_default(struct args *a, enum gw_home_filter filter, const char *
 		running = hosts;
 	}
 	name = gw_home_default(&running);
-	return name ? gw_home_linked_run(name, run) : GW_ENOENT;
+	if (name)
+		return gw_home_linked_run(name, run);
+	if (filter == GW_HOME_SERVING)
+		return host_ambiguous(a, &running, remedy);
+	/* These hosts are of one mesh, and all were given names. */
+	gw_home_list(GW_HOME_PUBLISHING, &hosts);
+	gw_home_keep_policy(&hosts, policy);
+	for (unsigned i = 0; hosts.n == 1 && i < running.n; i++)
+		if (!strcmp(running.name[i], hosts.name[0]))
+			return gw_home_linked_run(hosts.name[0], run);
+	return host_ambiguous(a, &running,
+			      "give --run the socket directory of one, which `godwit up --name NAME` prints");
 }
 
 int is_default_host(const struct host *h)
