@@ -235,5 +235,7 @@ def test() -> None:
 
 
 if __name__ == "__main__":
-    os.environ["no_proxy"] = "*"
-    main(test)
+    with socket.socket() as proxy:  # It refuses connections, and must be bypassed for a mirror on loopback.
+        proxy.bind(("127.0.0.1", 0))
+        os.environ.update(https_proxy=f"http://127.0.0.1:{proxy.getsockname()[1]}", no_proxy="")
+        main(test)

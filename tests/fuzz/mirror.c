@@ -121,7 +121,7 @@ static struct gw_http *begin(void)
 	assert(!setenv("http_proxy", url, 1) && !setenv("https_proxy", url, 1));
 	assert(!unsetenv("no_proxy") && !unsetenv("NO_PROXY"));
 	assert(!gw_loop_new(&env.loop, NULL) && !gw_loop_watch(env.loop, listener, EPOLLIN, on_client, NULL, &watch));
-	assert(!gw_http_new(&http, &(struct gw_http_config){env.loop, url, "Bearer x", "", {0}}, NULL));
+	assert(!gw_http_new(&http, &(struct gw_http_config){env.loop, "http://mirror.invalid", "Bearer x", "", {0}}, NULL));
 	return http;
 }
 

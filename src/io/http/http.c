@@ -381,9 +381,21 @@ static void set_body(struct gw_http_get *g)
 	SET(CURLOPT_SEEKDATA, g);
 }
 
+enum { HOST_BYTES = 64 };
+
+/* Also writes the URL's host, as CURLOPT_NOPROXY takes it. */
+static int is_on_loopback(const char *url, char host[HOST_BYTES])
+{
+	if (sscanf(url, "%*[a-z]://[%63[^]]", host) != 1 && sscanf(url, "%*[a-z]://%63[^:/]", host) != 1)
+		return 0;
+	return !strcmp(host, "localhost") || !strcmp(host, "::1") ||
+	       (!strncmp(host, "127.", 4) && !host[strspn(host, "0123456789.")]);
+}
+
 /* Where it comes from and who may be believed. */
 static int set_way(struct gw_http *h, struct gw_http_get *g)
 {
+	char host[HOST_BYTES];
 	const char *schemes = !strncmp(h->base, "https:", 6) ? "https" : "http,https";
 	char url[GW_HTTP_URL_MAX];
 	int err = (size_t)snprintf(url, sizeof url, "%s/%s", h->base, g->path) < sizeof url ? 0 : GW_ELIMIT;
@@ -406,6 +418,8 @@ static int set_way(struct gw_http *h, struct gw_http_get *g)
 	/* Several connections: one of them is no faster than its window allows, whatever goes through it. */
 	SET(CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
 	SET(CURLOPT_USERAGENT, "godwitd");
+	if (is_on_loopback(h->base, host)) /* A proxy cannot reach this machine's loopback. */
+		SET(CURLOPT_NOPROXY, host);
 	if (h->ca[0])
 		SET(CURLOPT_CAINFO, h->ca);
 	return curl_easy_setopt(g->easy, CURLOPT_URL, url) ? GW_ENOMEM : 0;
