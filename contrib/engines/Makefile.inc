@@ -76,7 +76,8 @@ check-quantisers: tools/godwit $(VENV)/ready
 SCRIPT_TESTS += contrib/engines/tests/test_plain.py
 EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines/__init__.py \
 	contrib/engines/godwit_engines/caches.py contrib/engines/godwit_engines/checkpoint.py \
-	contrib/engines/godwit_engines/disk.py contrib/engines/godwit_engines/geometry.py \
+	contrib/engines/godwit_engines/disk.py contrib/engines/godwit_engines/start_files.py \
+	contrib/engines/godwit_engines/geometry.py \
 	contrib/engines/godwit_engines/groups.py contrib/engines/godwit_engines/host_copies.py \
 	contrib/engines/godwit_engines/lineage.py contrib/engines/godwit_engines/loading.py \
 	contrib/engines/godwit_engines/models.py contrib/engines/godwit_engines/moves.py \

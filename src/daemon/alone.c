@@ -113,6 +113,7 @@ static int open_versions(struct gw_alone *a, struct gw_diag *why)
 
 	if (err)
 		return err;
+	gw_versions_fill_in_files(a->versions, a->cfg.base_run, a->cfg.base);
 	/* A base that was read before is known: engines that went on serving are not kept waiting for a scan. */
 	t = gw_versions_find(a->versions, a->cfg.base_run, a->cfg.base_version);
 	if (!t) {

@@ -436,12 +436,25 @@ static int on_timer(struct gw_engine *e, const struct gw_engine_event *ev)
 	return 0;
 }
 
-/* They come back claiming it, and are proven as any engine. */
-static int on_reload(struct gw_engine *e, const struct gw_engine_event *ev)
+int gw_engine_may_reload(const struct gw_engine *e)
 {
 	int stopped = e->stopped && (e->state == GW_ENGINE_WAITING || e->state == GW_ENGINE_POISONED);
 
-	if ((e->state != GW_ENGINE_SERVING && !stopped) || e->proving)
+	return (e->state == GW_ENGINE_SERVING || stopped) && !e->proving;
+}
+
+static int on_poison(struct gw_engine *e, const struct gw_engine_event *ev)
+{
+	if (!gw_engine_may_reload(e))
+		return GW_ESTATE;
+	gw_engine_poison(e, ev->err);
+	return 0;
+}
+
+/* They come back claiming it, and are proven as any engine. */
+static int on_reload(struct gw_engine *e, const struct gw_engine_event *ev)
+{
+	if (!gw_engine_may_reload(e))
 		return GW_ESTATE;
 	gw_engine_each_rank(e, GW_EA_RELOAD, ev->version, GW_OP_NONE);
 	gw_engine_detach(e);
@@ -470,6 +483,7 @@ static int dispatch(struct gw_engine *e, const struct gw_engine_event *ev)
 	case GW_EE_WAIT: return gw_engine_on_wait(e);
 	case GW_EE_UNSTAGE: return on_unstage(e);
 	case GW_EE_RELOAD: return on_reload(e, ev);
+	case GW_EE_POISON: return on_poison(e, ev);
 	case GW_EE_SCRUB: return on_scrub(e);
 	case GW_EE_DECIDED: return gw_engine_on_decided(e, ev);
 	case GW_EE_TIMER: return on_timer(e, ev);

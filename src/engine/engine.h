@@ -76,6 +76,7 @@ enum gw_engine_event_kind {
 	GW_EE_DECIDED,    /* decision: answer to DECIDE and REPORT: what the page says now */
 	GW_EE_RESUMED,    /* rank, version */
 	GW_EE_TIMER,      /* key */
+	GW_EE_POISON,     /* err: in place of a reload, it stops serving, and is verified again */
 };
 
 struct gw_engine_event {
@@ -162,5 +163,7 @@ uint64_t gw_engine_staged(const struct gw_engine *e);
 int gw_engine_waits(const struct gw_engine *e);
 uint32_t gw_engine_ranks(const struct gw_engine *e);        /* attached */
 uint32_t gw_engine_ranks_wanted(const struct gw_engine *e);
+/* Whether GW_EE_RELOAD and GW_EE_POISON would be accepted now. */
+int gw_engine_may_reload(const struct gw_engine *e);
 
 #endif

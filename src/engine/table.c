@@ -15,6 +15,8 @@ struct gw_table {
 	struct gw_table_row *rows;
 	uint32_t n, cap;
 	struct gw_map by_name; /* to index + 1 */
+	void *attachment;
+	size_t attachment_bytes;
 };
 
 static const uint8_t magic[8] = "GWVERS1";
@@ -52,8 +54,27 @@ void gw_table_free(struct gw_table *t)
 	for (uint32_t i = 0; i < t->n; i++)
 		free(t->rows[i].name);
 	free(t->rows);
+	free(t->attachment);
 	gw_map_free(&t->by_name, NULL);
 	free(t);
+}
+
+int gw_table_attach(struct gw_table *t, const void *p, size_t n)
+{
+	void *copy = malloc(n + 1);
+
+	if (!copy)
+		return GW_ENOMEM;
+	free(t->attachment);
+	t->attachment = n ? memcpy(copy, p, n) : copy;
+	t->attachment_bytes = n;
+	return 0;
+}
+
+void *gw_table_attachment(const struct gw_table *t, size_t *n)
+{
+	*n = t->attachment_bytes;
+	return t->attachment;
 }
 
 int gw_table_elements(enum gw_dtype dtype, unsigned dims, const uint64_t *shape, uint64_t *elements)

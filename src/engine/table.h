@@ -45,6 +45,11 @@ void gw_table_free(struct gw_table *t);
 int gw_table_add(struct gw_table *t, const char *name, enum gw_dtype dtype, unsigned dims, const uint64_t *shape,
 		 const uint64_t print[2]);
 
+/* Keeps a copy of the owner's bytes with the table. They are not written with it, nor passed on to other tables. */
+int gw_table_attach(struct gw_table *t, const void *p, size_t n);
+/* Returns those bytes, or NULL. */
+void *gw_table_attachment(const struct gw_table *t, size_t *n);
+
 const uint8_t *gw_table_run(const struct gw_table *t);
 uint64_t gw_table_version(const struct gw_table *t);
 uint32_t gw_table_rows(const struct gw_table *t);

@@ -213,16 +213,14 @@ static int has_only_full_attention(struct gw_json j)
 /* Encoders and models with images or sound compute with the IDs of their padding and first tokens. */
 static int is_text_decoder(const struct gw_json *config)
 {
+	char type[KEY_BYTES] = "";
 	struct gw_json j;
-	char name[KEY_BYTES] = "";
 
-	if (!gw_json_member(config, "architectures", &j) || has_member(config, "vision_config", NULL) ||
-	    has_member(config, "audio_config", NULL) || has_member(config, "auto_map", NULL))
-		return 0;
-	gw_json_open(&j, '[');
-	if (gw_json_more(&j, ']'))
-		(void)gw_json_string(&j, name, sizeof name - 1);
-	return is_listed("*ForCausalLM *LMHeadModel", name) && !is_listed("Longcat* Moondream*", name);
+	if (gw_json_member(config, "model_type", &j))
+		(void)gw_json_string(&j, type, sizeof type - 1);
+	return !has_member(config, "vision_config", NULL) && !has_member(config, "audio_config", NULL) &&
+	       !has_member(config, "thinker_config", NULL) && !has_member(config, "is_encoder_decoder", "true") &&
+	       !strstr(type, "bert") && !is_listed("longcat* moondream*", type);
 }
 
 /* --- Settings --- */

@@ -108,6 +108,7 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	uint64_t version;
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_island_command reload = {.kind = GW_IC_RELOAD, .run = run, .reason = i->error};
+	int err;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
 	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_heads_durable(i))
@@ -124,9 +125,11 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	reload.version = version;
 	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
 	(void)gw_island_order(e, GW_IC_UNSTAGE);
-	if (!gw_island_command(e, reload)) {
-		e->load = GW_VERSION_NONE;
+	err = gw_island_command(e, reload);
+	if (!err)
 		i->left_ns = gw_island_now_ns(i);
+	if (!err || err == GW_EOPAQUE) { /* That version needs a restart, but a later one may not. */
+		e->load = GW_VERSION_NONE;
 		gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS); /* paces an engine whose reloads fail; a proof ends the rest */
 	}
 }

@@ -60,7 +60,7 @@ static int folder_holds(const struct gw_island *i, uint8_t run[GW_RUN_BYTES], ui
 
 	for (uint32_t k = 0; k < i->cfg.engines; k++) {
 		gw_island_status(&i->e[k], &st);
-		if (st.state != GW_ENGINE_DETACHED)
+		if (st.state != GW_ENGINE_DETACHED && !st.outdated)
 			return 0;
 	}
 	return gw_island_checkpoint_version(i, run, version) ||

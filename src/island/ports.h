@@ -37,6 +37,7 @@ struct gw_island_engine_status {
 	uint64_t let_go_ns; /* when live ranks were last disconnected, or 0 */
 	int waits;	    /* It must not serve until GO. */
 	int must_load;	    /* It is poisoned, and only a reload can repair it. */
+	int outdated;	    /* The same, but it will be restarted from the checkpoint directory. */
 	int went_on;	    /* It served without a daemon before it attached. */
 	int may_compute;    /* The same, and its weights are not verified yet. */
 	int lost_rank;	    /* Some of its ranks are not connected. */

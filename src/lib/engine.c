@@ -121,6 +121,7 @@ void godwit_engine_free(struct godwit_engine *e)
 	free(e->layouts);
 	free(e->maps);
 	free(e->opaques);
+	gw_wr_free(&e->files);
 	free(e->path);
 	e->magic = 0;
 	free(e);

@@ -144,6 +144,12 @@ int godwit_engine_add_layout(struct godwit_engine *e, const struct godwit_layout
 enum godwit_opaque { GODWIT_VALUES_CHANGE = 1, GODWIT_UNKNOWN_OPERATION = 2, GODWIT_MOVES = 3, GODWIT_UNUSED = 4 };
 int godwit_engine_add_opaque(struct godwit_engine *e, const char *name, enum godwit_opaque why);
 
+/* Names the directory from which the engine has read its configuration, tokenizer and chat template. Call it at the start, in one
+ * rank: the files other than weights are copied at once. The daemon then gives the engine only versions whose files mean the same.
+ * An engine that may have read any of several directories names them all. Without this call, the daemon presumes the files of the
+ * first version that it finds in the engine. */
+int godwit_engine_add_directory(struct godwit_engine *e, const char *path);
+
 /* Declares all that was added and waits until the daemon has proven it, at most timeout_ms (-1: for ever). A daemon that is
  * not there yet is waited for; and where the version is said to be unknown and the weights are of none that the daemon
  * knows, an anchor is, which makes them one. An engine whose island serves another version waits until it has that. A wrong claim

@@ -175,6 +175,7 @@ static int send_hello(struct godwit_engine *e)
 	struct gw_m_eng_hello *h = &m.u.eng_hello;
 	int known = gw_client_state(e->client) != GW_CLIENT_DETACHED; /* to a daemon: what was claimed first may be over */
 	struct gw_attempt doubt;
+	int fd, err;
 
 	h->protocol = 1;
 	h->engine = text_of(e->engine);
@@ -198,7 +199,14 @@ static int send_hello(struct godwit_engine *e)
 		memcpy(h->doubt_coordinator, doubt.coordinator, sizeof h->doubt_coordinator);
 		h->doubt_number = doubt.number;
 	}
-	return gw_lib_link_send(e, &m, NULL, 0);
+	if (!e->files.n)
+		return gw_lib_link_send(e, &m, NULL, 0);
+	err = gw_lib_files_share(e, &fd);
+	if (!err) {
+		err = gw_lib_link_send(e, &m, &fd, 1);
+		close(fd);
+	}
+	return err;
 }
 
 static int send_segments(struct godwit_engine *e)

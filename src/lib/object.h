@@ -63,6 +63,7 @@ struct godwit_engine {
 	struct gw_lib_tensor *tensors;
 	struct gw_r_eng_map *maps;
 	struct gw_lib_opaque *opaques;
+	struct gw_wr files; /* of godwit_engine_add_directory */
 	struct gw_layout **layouts;
 	size_t layout_n, layout_cap;
 	size_t segment_n, segment_cap, mem_cap, tensor_n, tensor_cap, map_n, map_cap, opaque_n, opaque_cap;
@@ -81,6 +82,9 @@ struct godwit_engine {
 	unsigned event_at, event_n;
 	struct gw_diag why;
 };
+
+/* files.c: puts e->files, which is not empty, into a new memfd. */
+int gw_lib_files_share(const struct godwit_engine *e, int *fd);
 
 /* engine.c: room for one more segment. */
 int gw_lib_segment_room(struct godwit_engine *e, uint64_t bytes, int on_gpu);

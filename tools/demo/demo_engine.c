@@ -24,6 +24,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/un.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/hex.h"
@@ -41,6 +42,7 @@ struct client {
 
 struct demo {
 	const char *checkpoint, *socket, *listen, *opaque;
+	int silent; /* --no-files: like an older plugin, it does not send its start-up files */
 	uint32_t ranks, rank, held; /* of the engine; ours, or held = ranks for all */
 	int one_rank, in_process, digest_only;
 	enum demo_memory memory;
@@ -308,6 +310,7 @@ static int make_rank(struct demo *d, uint32_t i, struct gw_diag *why)
 					  .rank = d->one_rank ? d->rank : i, .ranks = d->ranks,
 					  .in_process = d->in_process, .version = d->version};
 	struct demo_rank *r = &d->r[i];
+	struct stat st;
 	int err = demo_rank_plan(r, d->checkpoint, info.rank, d->ranks, why);
 
 	if (err)
@@ -319,6 +322,9 @@ static int make_rank(struct demo *d, uint32_t i, struct gw_diag *why)
 	if (err)
 		return gw_diag_set(why, err, "rank %u of %u: %s (several ranks need --instance)", info.rank, d->ranks,
 				   godwit_strerror(err));
+	if (!info.rank && !d->silent && !stat(d->checkpoint, &st) && S_ISDIR(st.st_mode) &&
+	    (err = godwit_engine_add_directory(r->engine, d->checkpoint)))
+		return gw_diag_set(why, err, "%s", godwit_engine_error(r->engine));
 	for (int s = 0; !err && s < 2; s++)
 		err = make_segment(d, r, s, why);
 	if (!err)
@@ -378,7 +384,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 		{"ranks", 1, NULL, 'n'},      {"rank", 1, NULL, 'r'},     {"instance", 1, NULL, 'i'},
 		{"version", 1, NULL, 'v'},    {"run", 1, NULL, 'u'},      {"in-process", 0, NULL, 'p'},
 		{"digest", 0, NULL, 'd'},     {"opaque", 1, NULL, 'o'},   {"memory", 1, NULL, 'm'},
-		{NULL, 0, NULL, 0},
+		{"no-files", 0, NULL, 'f'},   {NULL, 0, NULL, 0},
 	};
 	int c, bad = 0;
 
@@ -397,6 +403,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 		case 'i': bad |= gw_unhex(d->instance, 16, optarg); break;
 		case 'u': bad |= gw_unhex(d->run, 16, optarg); break;
 		case 'v': d->version = strtoull(optarg, NULL, 10); break;
+		case 'f': d->silent = 1; break;
 		case 'p': d->in_process = 1; break;
 		case 'd': d->digest_only = 1; break;
 		case 'o': d->opaque = optarg; break;
@@ -415,7 +422,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 		return gw_diag_set(why, GW_EINVAL,
 				   "usage: demo_engine --checkpoint DIR --socket RUN/godwitd.sock --listen PATH "
 				   "[--ranks N [--rank R --instance HEX]] [--version V] [--run HEX] [--in-process] "
-				   "[--opaque TENSOR] [--memory gpu|mapped|private] [--digest]");
+				   "[--opaque TENSOR] [--memory gpu|mapped|private] [--no-files] [--digest]");
 	if (!d->one_rank && d->ranks > 1)
 		d->instance[0] |= 1; /* a name for all ranks that this process holds: its pid follows */
 	for (int i = 0; !d->one_rank && d->ranks > 1 && i < 4; i++)

@@ -6,12 +6,17 @@ FOLDER is the daemon's checkpoints/POLICY/CURRENT, SOCKET its godwitd.sock. The 
 resumes. To the daemon this is an engine that can be patched nowhere: it brings the folder forward to the newest version, and says
 so in its health. The server's reload is tested first: loading the checkpoint that it was started with again must not change its
 log probabilities. Its tensors cannot be seen from outside, so this test is weaker than that of the adapters.
+
+A version with another configuration, tokenizer or chat template needs a restart of the server. `godwit health` then says so, and
+this command takes up the new server by itself.
 """
 
 from __future__ import annotations
 
 import contextlib
+import http.client
 import json
+import re
 import struct
 import sys
 import time
@@ -21,11 +26,13 @@ from typing import Any, Protocol
 
 import godwit
 
-from . import sglang_control, vllm_control
+from . import sglang_control, start_files, vllm_control
 from .notices import Notices
 from .turns import Follower, Rank
 
 __all__ = ["Folders"]
+
+_TIMED_OUT = -10
 
 
 class Server(Protocol):
@@ -52,14 +59,37 @@ def tensors(folder: Path) -> Iterator[str]:
         yield from (name for name in header if name != "__metadata__")
 
 
+class _Replaced(Exception):
+    """The server has gone, or another one answers in its place."""
+
+
+class _Watch:
+    """Notices a restart of a server that has been given a version label, because the new one has none."""
+
+    def __init__(self, server: Server) -> None:
+        self._server, self._keeps_labels, self._next = server, not server.started_with(), 0.0
+
+    def __call__(self) -> None:
+        if time.monotonic() < self._next:
+            return
+        self._next = time.monotonic() + 2
+        try:
+            if self._server.started_with() and self._keeps_labels:
+                raise _Replaced
+        except (OSError, http.client.HTTPException) as error:
+            if isinstance(getattr(error, "reason", error), ConnectionError):
+                raise _Replaced from error
+
+
 class Folders:
     """A server and its attachment, as turns.Follower drives them."""
 
-    def __init__(self, server: Server, rank: Rank) -> None:
-        self._rank = rank
+    def __init__(self, server: Server, rank: Rank, watch: Callable[[], None] = lambda: None) -> None:
+        self._rank, self._watch = rank, watch
         self.pause, self.version, self.resume = server.pause, server.version, server.resume
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
+        self._watch()
         return [self._rank.turn(stopped, wait)]
 
 
@@ -80,16 +110,23 @@ def reload_is_safe(server: Server) -> bool:
     return False
 
 
-def main(argv: list[str]) -> int:
-    servers: dict[str, Callable[[str], Server]] = {"vllm": vllm_control.Server, "sglang": sglang_control.Server}
-    if len(argv) not in (4, 5) or argv[1] not in servers:
-        print(__doc__, file=sys.stderr)
-        return 2
-    server = servers[argv[1]](argv[2])
-    folder = Path(argv[3]).resolve()
-    socket = argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock"
+def _attach(rank: Rank, watch: _Watch) -> None:
+    while True:
+        try:
+            rank.attach(1)
+            return
+        except godwit.GodwitError as error:
+            if error.code != _TIMED_OUT:
+                raise
+        watch()
+
+
+def _follow(kind: str, url: str, server: Server, current: Path, socket: str) -> int:
+    """Drives one run of the server. It returns only if the server fails the self-test."""
+    if first := server.started_with():
+        start_files.keep(url, start_files.directories(first, start_files.server_start_ns(url)))
     if not reload_is_safe(server):
-        text = (f"The engine failed the reload self-test: reloading the checkpoint that {argv[1]} was started with "
+        text = (f"The engine failed the reload self-test: reloading the checkpoint that {kind} was started with "
                 "changes its log probabilities. The engine is paused. Restart it from the directory that CURRENT "
                 "points to. If the test fails again, this model cannot be reloaded.")
         Notices(socket).set(godwit.Notice.STOPPED, text)
@@ -98,16 +135,44 @@ def main(argv: list[str]) -> int:
                 server.pause()
                 time.sleep(2)
         return 1
-    with godwit.Engine(socket, name=argv[1], name_version="by disk", version=int(folder.name.partition("-")[0])) as engine:
+    folder = current.resolve()
+    version, _, suffix = folder.name.partition("-")
+    run = bytes.fromhex(suffix) if re.fullmatch("[0-9a-f]{32}", suffix) else bytes(16)
+    with godwit.Engine(socket, name=kind, name_version="by disk", version=int(version), run=run) as engine:
+        for directory in start_files.kept(url):
+            engine.directory(directory)
         for name in tensors(folder):
             engine.opaque(name, godwit.Opaque.UNKNOWN_OPERATION)
         server.pause()  # whatever it was started with
         server.reload(str(folder))
-        server.resume()
-        rank = Rank(engine, server.reload)
-        rank.attach()
-        Follower(Folders(server, rank)).run()
+        server.version(int(version))
+        rank, watch = Rank(engine, server.reload), _Watch(server)
+        _attach(rank, watch)
+        follower = Follower(Folders(server, rank, watch))
+        follower.stop()
+        follower.run()
     return 0
+
+
+def main(argv: list[str]) -> int:
+    servers: dict[str, Callable[[str], Server]] = {"vllm": vllm_control.Server, "sglang": sglang_control.Server}
+    if len(argv) not in (4, 5) or argv[1] not in servers:
+        print(__doc__, file=sys.stderr)
+        return 2
+    server = servers[argv[1]](argv[2])
+    while True:
+        with contextlib.suppress(_Replaced):
+            return _follow(argv[1], argv[2], server, Path(argv[3]), argv[4] if len(argv) == 5 else "/run/godwit/godwitd.sock")
+        print(f"The server at {argv[2]} has stopped. Waiting for the next one.", file=sys.stderr, flush=True)
+        _await(server)
+
+
+def _await(server: Server) -> None:
+    while True:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            server.started_with()
+            return
+        time.sleep(1)
 
 
 if __name__ == "__main__":

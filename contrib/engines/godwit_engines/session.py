@@ -20,6 +20,7 @@ from typing import Any
 import godwit
 import torch
 
+from . import start_files
 from .checkpoint import Checkpoint
 from .groups import Untrusted
 from .loading import SOCKET, connect
@@ -115,6 +116,7 @@ class Session:
         self.finished = self._together = False
         self.ring: Callable[[], None] = lambda: None
         """Called from another thread when the daemon wants the engine stopped."""
+        given = setup.directory
         if os.path.isdir(setup.directory):  # CURRENT may be made to point to a newer version while the engine loads
             setup.directory = os.path.realpath(setup.directory)
         self.checkpoint: Mapping[str, torch.Tensor] = Checkpoint(setup.directory)
@@ -126,13 +128,13 @@ class Session:
         self._alone, self._stopped, self._no_reload, self._reloaded = True, "", "", ""
         self._ever_served, self._left, self._last_turn = False, False, time.monotonic()
         self._notices = Notices(self._socket, self._check_driven)
-        self._weights, self._copies = self._connections = self._connect()
+        self._weights, self._copies = self._connections = self._connect(given)
 
     @property
     def engine(self) -> godwit.Engine:
         return self._weights.engine
 
-    def _connect(self) -> tuple[_Connection, _Connection]:
+    def _connect(self, given: str) -> tuple[_Connection, _Connection]:
         s, options, run = self.setup, dict(self.setup.options), bytes(16)
         peers = s.gather((socket.gethostname(), str(options.get("instance") or os.urandom(16).hex())))
         here = [rank for rank, (host, _) in enumerate(peers) if host == peers[s.rank][0]]
@@ -146,6 +148,8 @@ class Session:
         weights, copies = (_Connection(connect(each, s.name, s.version, s.quantisation, 2 * worker + n,
                                                2 * self._workers, instance, bool(n), run), self._reload)
                            for n, each in enumerate(({"in_process": s.on_gpu} | options, options)))
+        for directory in [] if worker else start_files.directories(given, start_files.engine_start_ns()):
+            weights.engine.directory(directory)
         return weights, copies
 
     # --- after warm-up ---

@@ -10,6 +10,9 @@ RUNNERS: list[Any] = []
 
 
 def register() -> None:
+    from .start_files import note_engine_start
+
+    note_engine_start()
     if "sglang.srt.managers.scheduler" not in sys.modules:
         return  # a process that has no model: nothing is imported for it
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType

@@ -6,8 +6,10 @@ import logging
 
 
 def register() -> None:
+    from .start_files import note_engine_start
     from .versions import Refused
 
+    note_engine_start()
     log = logging.getLogger("godwit.vllm")
     try:
         from . import vllm_adapter, vllm_core

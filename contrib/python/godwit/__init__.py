@@ -175,6 +175,7 @@ def _load() -> c.CDLL:
         "add_layout": (c.c_int, [handle, c.POINTER(_Layout), c.POINTER(u32)]),
         "add_whole": (c.c_int, [handle, u32, u32, u64]),
         "add_opaque": (c.c_int, [handle, c.c_char_p, c.c_int]),
+        "add_directory": (c.c_int, [handle, c.c_char_p]),
         "attach": (c.c_int, [handle, c.c_int]),
         "next": (c.c_int, [handle, c.POINTER(_Event), c.c_int]),
         "fd": (c.c_int, [handle]),
@@ -338,6 +339,10 @@ class Engine:
     def opaque(self, name: str, why: Opaque) -> None:
         """A checkpoint tensor that cannot be patched in place, or is not used."""
         self._check(self._lib.godwit_engine_add_opaque(self._handle, name.encode(), int(why)))
+
+    def directory(self, path: str | os.PathLike[str]) -> None:
+        """Names a directory from which the engine has read its configuration and tokenizer; godwit.h has the details."""
+        self._check(self._lib.godwit_engine_add_directory(self._handle, os.fsencode(path)))
 
     # --- running ---
 

@@ -35,6 +35,7 @@ void gw_attach_group_try_free(struct gw_attach_group *g)
 	for (uint32_t i = 0; i < g->ranks; i++)
 		gw_attach_conn_free(g->conns[i]);
 	gw_attach_staged_free(g->staged);
+	gw_startup_free(&g->files.startup);
 	gw_plan_free(g->plan);
 	gw_table_free(g->table);
 	free(g->conns);
@@ -276,6 +277,7 @@ void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 	s->proven = g->proven;
 	s->opaque = g->opaque;
 	s->must_load = s->state == GW_ENGINE_POISONED && g->must_load;
+	s->outdated = s->state == GW_ENGINE_POISONED && g->files.outdated[0];
 	s->bytes = g->bytes;
 	if (s->holds == GW_VERSION_NONE)
 		s->bytes = (struct gw_weight_bytes){.unverified = g->bytes.in_place + g->bytes.by_loader + g->bytes.unverified};

@@ -51,6 +51,8 @@ struct gw_attach_hooks {
 	/* May be NULL. Whether a version that is none of the tables' will not become known either: an engine that says it holds
 	 * such a one is stopped, to load another, rather than refused and expected again. */
 	int (*forgets)(void *ctx);
+	/* May be NULL. Returns the table of the link CURRENT, held for the caller, and when the link was set; or NULL. */
+	struct gw_table *(*current)(void *ctx, uint64_t *since_wall_ns);
 };
 
 struct gw_attach_config {
@@ -101,6 +103,8 @@ int gw_attach_unstage(struct gw_attach *a);
  * and attach again with it: `served` follows when it is proven. GW_EAGAIN where something else is under way. */
 int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t version, const char *folder, const char *text,
 		     struct gw_diag *why);
+/* Returns 1 if that version needs other start-up files than the engine has. The engine is then poisoned, if it is at rest. */
+int gw_attach_stop_if_outdated(struct gw_attach *a, const struct gw_table *t);
 /* Proves the resident weights again; one that is under way will do. */
 int gw_attach_scrub(struct gw_attach *a, struct gw_diag *why);
 /* Forgets the last error where its engine is gone: that one may have come back in another place. */
@@ -113,6 +117,7 @@ struct gw_attach_status {
 	uint64_t holds;                /* what is served, or would be if the engine did not wait */
 	uint64_t forgotten;            /* what it says it holds, and nobody here knows any more: it is to load another; or NONE */
 	int must_load;                 /* it is poisoned, and only loading a version from disk can cure that */
+	int outdated;                  /* the same, and it was started with other files than its version needs */
 	int waits;
 	int went_on;                   /* it computed without a daemon before it attached */
 	int may_compute;               /* … and nothing is proven yet */

@@ -240,8 +240,9 @@ static void do_poison(struct gw_attach *a, int err)
 	struct gw_msg m = {.type = GW_MSG_eng_poison};
 	const char *text = a->group->no.err ? a->group->no.why.text : gw_err_text(err);
 
-	snprintf(a->last_error, sizeof a->last_error, "poisoned: %.480s", text);
-	GW_LOG(engine_poisoned, "error", text, NULL);
+	snprintf(a->last_error, sizeof a->last_error, "%s%.480s", a->group->files.outdated[0] ? "" : "poisoned: ", text);
+	if (!a->group->files.outdated[0])
+		GW_LOG(engine_poisoned, "error", text, NULL);
 	if (a->group->plan) /* not yet for one that came in doubt; it is told when it is proven */
 		memcpy(m.u.eng_poison.plan, gw_plan_digest(a->group->plan)->b, 32);
 	m.u.eng_poison.text = (struct gw_text){.p = text, .n = strlen(text)};

@@ -16,6 +16,7 @@ void gw_attach_conn_free(struct gw_attach_conn *c)
 	if (!c)
 		return;
 	gw_attach_memory_free(c);
+	(void)gw_shm_unmap(&c->files);
 	gw_decl_free(c->decl);
 	free(c);
 }
@@ -233,6 +234,8 @@ static int declare(struct gw_attach_conn *c, const struct gw_msg *m, const int *
 	switch (m->type) {
 	case GW_MSG_eng_hello:
 		err = gw_decl_hello(c->decl, &m->u.eng_hello, &why);
+		if (!err)
+			err = gw_attach_files_take(c, fds, nfds, &why);
 		/* Not before the hello: a notice must be read even if its sender has ended since. */
 		if (!err && c->pidfd >= 0 && gw_loop_watch(c->a->loop, c->pidfd, EPOLLIN, process_ended, c, &c->pidwatch))
 			c->pidwatch = NULL;

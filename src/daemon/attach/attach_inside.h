@@ -3,6 +3,7 @@
 #define GW_DAEMON_ATTACH_INSIDE_H
 
 #include "daemon/attach/engines.h"
+#include "daemon/attach/table_files.h"
 #include "daemon/common/server.h"
 #include "engine/plan.h"
 #include "engine/proof.h"
@@ -23,6 +24,7 @@ struct gw_attach_conn {
 	struct gw_attach *a;           /* the first place, until it has said who it is */
 	struct gw_peer *peer;          /* NULL once closed */
 	struct gw_decl *decl;
+	struct gw_shm files;           /* the start-up files that it has sent, if any */
 	struct gw_attach_segment *segments;
 	struct gw_dev_mem *mem;
 	struct gw_device dev;          /* of GPU memory, or the engine side's own; ops NULL: the host */
@@ -50,6 +52,25 @@ struct gw_attach_staged {
 	struct gw_table *table;
 };
 
+enum { GW_OUTDATED_BYTES = 320 };
+
+/* What an engine was started with. */
+struct gw_attach_files {
+	struct gw_startup startup;
+	int known;
+	char outdated[GW_OUTDATED_BYTES]; /* why it must be restarted, or "" */
+};
+
+/* The check of an engine's start-up files, as part of verifying it. */
+struct gw_attach_check {
+	struct gw_table *const *tables;
+	uint8_t *matches; /* For each table, whether the weights fit it. It is cleared where the files do not. */
+	size_t count;
+	struct gw_table *current; /* of the link CURRENT, or NULL */
+	uint64_t current_since_ns;
+	struct gw_attach_files is; /* the result */
+};
+
 /* All ranks of one running engine. */
 struct gw_attach_group {
 	struct gw_attach *a;
@@ -60,6 +81,7 @@ struct gw_attach_group {
 	struct gw_plan *plan;
 	struct gw_table *table;          /* of what is served, or was last */
 	struct gw_attach_staged *staged;
+	struct gw_attach_files files;
 	unsigned jobs;
 	int dead;                        /* freed when its jobs and connections are gone */
 	int faulted;                     /* the daemon cannot use its GPUs any more; it is let go when its jobs have ended */
@@ -154,6 +176,16 @@ int gw_attach_faulted(struct gw_attach_group *g);
 void gw_attach_abandon(struct gw_attach_group *g);
 /* Keeps why the engine is about to disconnect, for status and for the commit or scrub that this ends. */
 void gw_attach_blame(struct gw_attach_group *g, const char *text, size_t n);
+
+/* attach_files.c */
+/* Takes the descriptor that may come with eng_hello. */
+int gw_attach_files_take(struct gw_attach_conn *c, const int *fds, size_t nfds, struct gw_diag *why);
+/* On a worker. Returns GW_ENOENT if the engine must be restarted. */
+int gw_attach_files_check(struct gw_attach_check *c, const struct gw_attach_group *g, struct gw_refusal *no);
+/* On the loop's thread, after that. */
+void gw_attach_files_checked(struct gw_attach_group *g, struct gw_attach_check *c);
+/* Returns GW_EOPAQUE if that version needs other files than the engine has. */
+int gw_attach_files_allow(const struct gw_attach_group *g, const struct gw_table *t, struct gw_refusal *no);
 
 /* attach_memory.c */
 int gw_attach_memory_add(struct gw_attach_conn *c, const struct gw_m_eng_segment *m, const int *fds, size_t nfds,

@@ -21,6 +21,7 @@ struct prove_job {
 	int expected;  /* it should hold a certain version: a mismatch is damage */
 	int forgotten; /* it claims a version that will not become known */
 	int must_load; /* its version is unknown, and it has tensors that no anchor can be written into */
+	struct gw_attach_check files;
 	struct gw_refusal no;
 };
 
@@ -82,7 +83,7 @@ static void find_first(void *arg, const void *p, uint64_t n)
 }
 
 /* The mapped tensors fit table `match`. That settles the version only if no other candidate could hide behind the same proof. */
-static int check_unambiguous(struct prove_job *j, const uint64_t *prints)
+static int check_unambiguous(struct prove_job *j)
 {
 	const struct gw_plan *plan = j->g->plan;
 	const struct gw_table *t = j->tables[j->match];
@@ -93,7 +94,7 @@ static int check_unambiguous(struct prove_job *j, const uint64_t *prints)
 				 "the engine reports no version and exposes no tensor to check, so its version is unknown; it "
 				 "must load a known version");
 	for (size_t i = j->match + 1; i < j->n; i++) {
-		const char *name = gw_proof_compare(plan, j->tables[i], prints, NULL) ? NULL : gw_proof_unseen_difference(plan, t, j->tables[i]);
+		const char *name = j->files.matches[i] ? gw_proof_unseen_difference(plan, t, j->tables[i]) : NULL;
 
 		if (name)
 			return gw_refuse(&j->no, GW_ENOENT, name,
@@ -110,17 +111,15 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
 	struct finding f = {.g = j->g, .no = &j->no};
 
-	for (size_t i = 0; i < j->n; i++) {
-		struct gw_refusal no = {0};
-
-		if (gw_proof_compare(j->g->plan, j->tables[i], prints, &no) == 0) {
-			j->match = i;
-			memset(&j->no, 0, sizeof j->no);
-			return check_unambiguous(j, prints);
-		}
-		if (i == 0)
-			j->no = no;
-	}
+	for (size_t i = 0; i < j->n; i++)
+		j->files.matches[i] = !gw_proof_compare(j->g->plan, j->tables[i], prints, NULL);
+	if (gw_attach_files_check(&j->files, j->g, &j->no))
+		return j->no.err;
+	for (j->match = 0; j->match < j->n; j->match++)
+		if (j->files.matches[j->match])
+			return check_unambiguous(j);
+	if (j->n)
+		(void)gw_proof_compare(j->g->plan, j->tables[0], prints, &j->no);
 	if (j->n == 0)
 		return gw_refuse(&j->no, j->forgotten ? GW_ENOENT : GW_ENOTREADY, NULL,
 				 "this daemon does not know the version that the engine claims to hold%s",
@@ -165,6 +164,8 @@ static int prove_work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (!err)
 		err = open_memory(j->g, &j->no);
+	if (!err && j->files.is.outdated[0]) /* Its weights do not matter. */
+		err = gw_refuse(&j->no, GW_ENOENT, NULL, "%s", j->files.is.outdated);
 	if (err)
 		return err;
 	prints = calloc((size_t)gw_plan_tensors(j->g->plan) * 2 + 1, sizeof *prints);
@@ -209,6 +210,9 @@ static void free_prove(struct prove_job *j)
 	for (size_t i = 0; i < j->n; i++)
 		gw_table_free(j->tables[i]);
 	free(j->tables);
+	free(j->files.matches);
+	gw_table_free(j->files.current);
+	gw_startup_free(&j->files.is.startup);
 	free(j);
 }
 
@@ -234,7 +238,8 @@ static void prove_done(struct gw_job *job, int err)
 	} else if (err == GW_EFINGERPRINT && j->expected && !g->dead) {
 		gw_tally_failure(GW_FAILED_WEIGHTS);
 	}
-	g->must_load = j->must_load;
+	gw_attach_files_checked(g, &j->files);
+	g->must_load = j->must_load || g->files.outdated[0];
 	g->forgotten = err == GW_ENOENT && j->forgotten ? gw_decl_info(g->conns[0]->decl)->version : GW_VERSION_NONE;
 	g->no = j->no;
 	if (scrubbed)
@@ -262,6 +267,12 @@ int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t versio
 	j->expected = version != GW_VERSION_NONE;
 	err = collect(j, version, staged);
 	j->forgotten = version != GW_VERSION_NONE && !j->n && h->forgets && h->forgets(h->ctx);
+	j->files = (struct gw_attach_check){.tables = j->tables, .matches = calloc(j->n + 1, 1), .count = j->n};
+	memcpy(j->files.is.outdated, g->files.outdated, sizeof g->files.outdated);
+	if (!g->files.known && h->current)
+		j->files.current = h->current(h->ctx, &j->files.current_since_ns);
+	if (!err && !j->files.matches)
+		err = GW_ENOMEM;
 	if (!err) {
 		j->bits = h->take_bits(h->ctx);
 		err = gw_workers_submit(g->a->workers, &j->job);
@@ -302,16 +313,31 @@ static int make_page(struct gw_attach_staged *s)
 	return err ? err : gw_commit_init(s->page.p, s->run, s->from, s->to, s->ranks);
 }
 
+/* This comes before the lists, which take as much memory as the model if the patch is an anchor. */
+static int check_files(struct stage_job *j, const struct gw_patch *pt, const struct gw_table *base, struct gw_table **files)
+{
+	struct gw_diag why = {""};
+	int err = gw_table_new(files, j->made->run, j->made->to);
+
+	if (!err)
+		err = gw_table_files_patched(*files, base, pt, &why);
+	if (err)
+		return gw_refuse(&j->no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
+	return gw_attach_files_allow(j->g, *files, &j->no);
+}
+
 static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 {
 	struct gw_attach_staged *s = j->made;
 	const struct gw_attach_staged *over = j->unknown ? NULL : j->g->staged;
+	struct gw_table *files = NULL;
+	struct gw_startup view;
 	struct gw_list_mem *mem = calloc(s->ranks, sizeof *mem);
 	struct gw_stage st = {.plan = j->g->plan, .ranks = j->g->mem, .pool = j->g->a->pool, .patch = pt, .run = s->run,
 			      .from = s->from, .to = s->to, .list_max_bytes = j->g->a->cfg.list_max_bytes,
 			      .unknown = j->unknown, .lists = s->lists, .mem = mem,
 			      .base = over ? over->table : j->g->table, .over = over ? over->lists : NULL};
-	int err = mem ? 0 : GW_ENOMEM;
+	int err = mem ? check_files(j, pt, st.base, &files) : GW_ENOMEM;
 
 	for (uint32_t i = 0; !err && i < s->ranks; i++) {
 		err = gw_memfd_grow_init(&s->grow[i], "godwit-list", st.list_max_bytes);
@@ -320,6 +346,9 @@ static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 	}
 	if (!err)
 		err = gw_stage_run(&st, &j->no);
+	if (!err && gw_table_files(files, &view))
+		err = gw_table_files_set(st.table, &view);
+	gw_table_free(files);
 	free(mem);
 	s->table = st.table;
 	s->records = st.records;

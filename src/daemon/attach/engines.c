@@ -142,6 +142,11 @@ enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char *
 {
 	enum gw_engine_notice kind = GW_ENGINE_NOTICE_STOPPED;
 
+	for (uint32_t i = 0; i < e->n; i++)
+		if (e->v[i]->group && e->v[i]->group->files.outdated[0]) {
+			*text = e->v[i]->group->files.outdated;
+			return kind;
+		}
 	while (kind != GW_ENGINE_NOTICE_NONE && gw_loop_now_ns(e->loop) >= e->notices[kind].until_ns)
 		kind--;
 	*text = e->notices[kind].text;

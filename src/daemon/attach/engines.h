@@ -35,7 +35,7 @@ enum gw_engine_notice {
 /* How long an engine may fail to follow versions before the daemon says so by itself. */
 #define GW_ENGINES_PATIENCE_NS 15000000000ull
 /* The most serious notice that holds now: one that an engine sent in the last 10 s, or the daemon's own about an engine that
- * does not answer. *text is clean, at most 511 bytes, and valid until the loop goes on; it is empty if there is no notice. */
+ * does not answer or was started with other files. *text is clean, at most 511 bytes, and valid until the loop goes on; it is empty if there is no notice. */
 enum gw_engine_notice gw_engines_notice(const struct gw_engines *e, const char **text);
 
 #endif

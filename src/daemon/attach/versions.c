@@ -10,6 +10,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "daemon/attach/table_files.h"
 #include "patch/fingerprint.h"
 #include "weights/checkpoint.h"
 
@@ -50,8 +51,13 @@ static int remember(struct gw_versions *v, struct gw_table *t)
 {
 	for (uint32_t i = 0; i < v->n; i++)
 		if (same(v->tables[i], t)) {
-			gw_table_free(t);
-			t = v->tables[i]; /* somebody may hold it */
+			struct gw_table *old = v->tables[i];
+			struct gw_startup files, old_files;
+			const int corrects = gw_table_files(t, &files) &&
+					     (!gw_table_files(old, &old_files) || gw_table_files_differ(old, &files));
+
+			gw_table_free(corrects ? old : t);
+			t = corrects ? t : old; /* somebody may hold it */
 			memmove(v->tables + i, v->tables + i + 1, (v->n - i - 1) * sizeof(*v->tables));
 			v->n--;
 			break;
@@ -89,6 +95,8 @@ static int read_file(struct gw_fs *fs, const char *path, struct gw_table **out, 
 		gw_table_free(*out);
 		err = shrunk;
 	}
+	if (!err)
+		gw_table_files_read(*out, fs, path);
 	return err ? gw_diag_wrap(why, err, "%s", path) : 0;
 }
 
@@ -222,8 +230,10 @@ static void forget(struct gw_versions *v, uint32_t at)
 {
 	char *path = file_of(v, v->tables[at]);
 
-	if (path)
+	if (path) {
 		(void)gw_fs_unlink(v->fs, path);
+		gw_table_files_remove(v->fs, path);
+	}
 	free(path);
 	gw_table_free(v->tables[at]);
 	memmove(v->tables + at, v->tables + at + 1, (v->n - at - 1) * sizeof(*v->tables));
@@ -283,11 +293,10 @@ int gw_versions_keep(struct gw_versions *v, struct gw_table *t, struct gw_diag *
 		return GW_ENOMEM;
 	gw_wr_init(&w, SIZE_MAX);
 	gw_table_write(t, &w);
-	err = w.err;
+	err = w.err ? gw_diag_set(why, w.err, "%s: %s", path, gw_err_text(w.err))
+		    : gw_table_files_write(t, v->fs, path, why);
 	if (!err)
 		err = gw_publish_bytes(v->fs, path, GW_PUBLISH_REPLACE, w.p, w.n, why);
-	else
-		gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	gw_wr_free(&w);
 	free(path);
 	if (err)
@@ -387,6 +396,29 @@ static int scan(const struct gw_checkpoint *c, struct gw_pool *pool, struct gw_t
 	return err;
 }
 
+static int read_files(const struct gw_checkpoint *c, struct gw_table *t)
+{
+	struct gw_startup files;
+	int err = gw_startup_of(&files, c);
+
+	if (!err)
+		err = gw_table_files_set(t, &files);
+	gw_startup_free(&files);
+	return err;
+}
+
+void gw_versions_fill_in_files(struct gw_versions *v, const uint8_t run[16], const char *checkpoint)
+{
+	struct gw_checkpoint *c = NULL;
+	struct gw_startup files;
+
+	for (uint32_t i = 0; i < v->n; i++)
+		if (!memcmp(gw_table_run(v->tables[i]), run, 16) && !gw_table_files(v->tables[i], &files) &&
+		    (c || !gw_checkpoint_open_model(&c, v->fs, checkpoint, NULL)))
+			(void)read_files(c, v->tables[i]);
+	gw_checkpoint_close(c);
+}
+
 int gw_versions_scan(struct gw_fs *fs, const char *checkpoint, const uint8_t run[16], uint64_t version,
 		     struct gw_pool *pool, struct gw_table **out, struct gw_diag *why)
 {
@@ -399,6 +431,8 @@ int gw_versions_scan(struct gw_fs *fs, const char *checkpoint, const uint8_t run
 	err = gw_table_new(&t, run, version);
 	if (!err)
 		err = scan(c, pool, t, why);
+	if (!err)
+		err = read_files(c, t);
 	if (!err)
 		err = gw_checkpoint_check(c, why);
 	gw_checkpoint_close(c);

@@ -38,6 +38,10 @@ struct gw_table *gw_versions_find(struct gw_versions *v, const uint8_t run[16], 
 /* Number i, the one kept last first; NULL beyond the end. */
 struct gw_table *gw_versions_at(struct gw_versions *v, uint32_t i);
 
+/* Gives the start-up files of this checkpoint to those tables of the run that an older daemon has stored without any. Call
+ * it before any worker uses a table. */
+void gw_versions_fill_in_files(struct gw_versions *v, const uint8_t run[16], const char *checkpoint);
+
 /* The table of a checkpoint: reads every tensor. */
 int gw_versions_scan(struct gw_fs *fs, const char *checkpoint, const uint8_t run[16], uint64_t version,
 		     struct gw_pool *pool, struct gw_table **out, struct gw_diag *why);

@@ -85,6 +85,7 @@ static void send_status(struct gw_engine_requests *r, uint64_t who, uint32_t i, 
 	e->bytes_unverified = s.bytes.unverified;
 	e->notice_kind = (uint8_t)gw_engines_notice(r->engines, &notice);
 	e->notice = text_of(notice);
+	e->address = text_of(s.address);
 	gw_control_send(r->control, who, &m);
 }
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_job.h"
 #include "io/os/clock.h"
@@ -19,6 +20,7 @@ struct object {
 	uint8_t *digests;	 /* 32 bytes a piece */
 	uint32_t piece_bytes, pieces;
 	uint64_t bytes;
+	uint64_t tag_ns; /* of an anchor's start-up files, or 0 */
 };
 
 static int make_table(const struct gw_patch *pt, struct gw_wr *w, struct gw_diag *why)
@@ -152,7 +154,7 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	m->from = info->anchor ? j->to : j->from;
 	m->to = j->to;
 	m->created_ns = gw_clock_wall_ns();
-	m->expires_ns = m->created_ns + MANIFEST_LIFE_NS;
+	m->expires_ns = m->created_ns + MANIFEST_LIFE_NS + o->tag_ns;
 	if (!info->anchor)
 		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
@@ -215,6 +217,16 @@ static int sign_and_store(struct object *o, const struct gw_patch_info *info, co
 	return err;
 }
 
+static int tag_startup_files(struct object *o, const struct gw_patch *pt)
+{
+	struct gw_startup files = {0};
+	int err = gw_startup_apply_patch(&files, pt, &o->job->result.why);
+
+	o->tag_ns = files.count ? gw_startup_tag_ns(&files) : 0;
+	gw_startup_free(&files);
+	return err;
+}
+
 int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
 {
 	struct object o = {.job = j};
@@ -225,6 +237,8 @@ int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, co
 	gw_patch_info(pt, &info);
 	gw_wr_init(&table, GW_TENSOR_TABLE_MAX);
 	err = make_table(pt, &table, &j->result.why);
+	if (!err && info.anchor && !j->adapter)
+		err = tag_startup_files(&o, pt);
 	if (!err && !j->draft)
 		err = gw_draft_new(&j->draft, j->store, &j->result.why);
 	if (!err)

@@ -87,6 +87,17 @@ static int look_at(void *ctx, const char *name)
 	return 0;
 }
 
+static void fill_in_files(const struct gw_folders *f)
+{
+	char *path = gw_path_join(f->dir, f->current);
+	uint64_t version;
+	uint8_t run[16];
+
+	if (path && parse(f->current, run, &version))
+		gw_versions_fill_in_files(f->versions, run, path);
+	free(path);
+}
+
 int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state, const char *policy,
 		    struct gw_versions *versions, struct gw_diag *why)
 {
@@ -109,6 +120,7 @@ int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state
 		gw_folders_free(f);
 		return err;
 	}
+	fill_in_files(f);
 	*out = f;
 	return 0;
 }
@@ -189,8 +201,14 @@ static int write_folder(struct gw_folders *f, const struct gw_patch *anchor, con
 static int set_current(struct gw_folders *f, const char *name, struct gw_diag *why)
 {
 	char *link = gw_path_join(f->dir, "CURRENT");
-	int err = link ? gw_publish_link(f->fs, name, link, why) : GW_ENOMEM;
+	uint64_t linked, wanted;
+	int err = GW_ENOMEM;
 
+	/* A link that is right keeps its time, which tells whether an engine was started on it. */
+	if (!inode_of(f, "CURRENT/.", &linked) && !inode_of(f, name, &wanted) && linked == wanted)
+		err = gw_publish_sync_dir(f->fs, f->dir, why);
+	else if (link)
+		err = gw_publish_link(f->fs, name, link, why);
 	free(link);
 	if (err || !strcmp(name, f->current))
 		return err;
@@ -242,6 +260,16 @@ char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t ver
 int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *version)
 {
 	return parse(f->current, run, version);
+}
+
+uint64_t gw_folders_current_since_ns(const struct gw_folders *f)
+{
+	char *link = gw_path_join(f->dir, "CURRENT");
+	struct gw_stat st;
+	int err = link ? gw_fs_stat(f->fs, link, &st) : GW_ENOMEM;
+
+	free(link);
+	return err ? 0 : st.mtime_ns;
 }
 
 static int apply_file(struct gw_folders *f, const char *path, const struct gw_checkpoint *base, const char *next,

@@ -40,6 +40,8 @@ int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const u
 char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew);
 /* What CURRENT names; 0 where there is none. */
 int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *version);
+/* When that link was set, since the epoch, or 0. */
+uint64_t gw_folders_current_since_ns(const struct gw_folders *f);
 /* Makes the folder of a later version out of CURRENT's, which patches[0] is from, through n >= 1 patches that follow each
  * other, and sets CURRENT. Takes as long as writing a model. */
 int gw_folders_forward(struct gw_folders *f, const struct gw_patch *const *patches, size_t n, const uint8_t run[16],

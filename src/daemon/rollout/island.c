@@ -34,6 +34,18 @@ static int hook_forgets(void *ctx)
 	       gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version);
 }
 
+static struct gw_table *hook_current(void *ctx, uint64_t *since_wall_ns)
+{
+	const struct gw_rollout *i = ((struct gw_rollout_engine *)ctx)->rollout;
+	uint64_t version;
+	uint8_t run[GW_RUN_BYTES];
+
+	if (!i->upkeep || !gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version))
+		return NULL;
+	*since_wall_ns = gw_folders_current_since_ns(gw_upkeep_folders(i->upkeep));
+	return gw_versions_find(i->versions, run, version);
+}
+
 static void *hook_take_bits(void *ctx)
 {
 	struct gw_rollout *i = ((struct gw_rollout_engine *)ctx)->rollout;
@@ -158,7 +170,7 @@ static int engines_new(struct gw_rollout *i, struct gw_diag *why)
 		.gpu_memory = c->cfg->serve_gpu_memory,
 		.scrub_every_ns = c->cfg->serve_scrub_every,
 		.hooks = {NULL, hook_at, hook_keep, hook_take_bits, hook_give_bits, hook_bits, hook_served, hook_failed,
-			  hook_staged, hook_changed, hook_scrubbed, hook_attempt, hook_forgets},
+			  hook_staged, hook_changed, hook_scrubbed, hook_attempt, hook_forgets, hook_current},
 	};
 	int err = path ? 0 : GW_ENOMEM;
 

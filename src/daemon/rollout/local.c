@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "board/board.h"
+#include "daemon/attach/table_files.h"
 
 /* A head is there before the manifests that it reaches. */
 #define MANIFESTS_NS 10000000000ull
@@ -91,16 +92,51 @@ static int submit(struct gw_local *l, enum stage stage, int (*work)(struct gw_jo
 static void take(struct gw_local *l, const struct gw_manifest *m)
 {
 	struct gw_table *named;
+	struct gw_startup files;
 	int err = gw_table_named(l->table, m->run, m->to, &named);
 
 	if (!err) {
+		if (gw_table_files(l->table, &files))
+			err = gw_table_files_set(named, &files);
 		gw_table_free(l->table);
 		l->table = named;
+	}
+	if (!err) {
 		gw_versions_pin(l->versions, m->run, m->to);
 		err = submit(l, KEEPING, keep_work, keep_done);
 	}
 	if (err)
 		end(l, NOTHING);
+}
+
+/* The weights do not tell a model from its sibling. The version's own files do, or else the tag of the anchor before it.
+ * Returns 1 if the files agree, 0 if they differ, and -1 if no anchor is known yet. */
+static int has_files_of(struct gw_local *l, const struct gw_manifest *version)
+{
+	struct gw_table *known = gw_versions_find(l->versions, version->run, version->to);
+	const struct gw_manifest *anchor = NULL, *m;
+	struct gw_startup files, theirs;
+	uint64_t tag_ns;
+	size_t at = 0;
+	int agree = -1;
+
+	(void)gw_table_files(l->table, &files);
+	if (known && gw_table_files(known, &theirs))
+		agree = !gw_table_files_differ(known, &files);
+	gw_table_free(known);
+	while (agree < 0 && (m = gw_board_next(gw_node_board(l->env->node), &at, NULL)))
+		if (m->kind == GW_KIND_ANCHOR && !memcmp(m->run, version->run, sizeof m->run) &&
+		    (!anchor || version->to - m->to < version->to - anchor->to)) /* Later anchors wrap around, and come last. */
+			anchor = m;
+	if (anchor) {
+		tag_ns = (anchor->expires_ns - anchor->created_ns) % GW_STARTUP_TAG_LIMIT_NS;
+		agree = !tag_ns || tag_ns == gw_startup_tag_ns(&files);
+	}
+	if (!agree)
+		(void)gw_diag_set(&l->why, GW_EBASE,
+				  "it has the weights of version %llu, but another configuration, tokenizer, chat template or model code",
+				  (unsigned long long)version->to);
+	return agree;
 }
 
 static int has_head(const struct gw_local *l)
@@ -127,14 +163,14 @@ void gw_local_look(struct gw_local *l)
 	gw_table_model(l->table, model);
 	while ((m = gw_board_next(gw_node_board(l->env->node), &at, NULL)))
 		if (m->kind != GW_KIND_ADAPTER && !memcmp(m->after.lane, model, sizeof model) &&
-		    !strcmp(m->policy, l->env->cfg->serve_policy)) {
+		    !strcmp(m->policy, l->env->cfg->serve_policy) && has_files_of(l, m) > 0) {
 			take(l, m);
 			return;
 		}
 	now = gw_loop_now_ns(l->env->loop);
 	if (!l->head_ns)
 		l->head_ns = now;
-	if (now >= l->head_ns + MANIFESTS_NS)
+	if (now >= l->head_ns + MANIFESTS_NS || l->why.text[0])
 		end(l, NOTHING);
 }
 

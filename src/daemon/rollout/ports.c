@@ -86,6 +86,7 @@ static void engine_status(void *ctx, uint32_t engine, struct gw_island_engine_st
 						.let_go_ns = st.let_go_ns,
 						.waits = st.waits,
 						.must_load = st.must_load,
+						.outdated = st.outdated,
 						.went_on = st.went_on,
 						.may_compute = st.may_compute,
 						.lost_rank = st.ranks < st.ranks_wanted,
@@ -133,8 +134,14 @@ static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_step 
 static int reload_engine(struct gw_rollout_engine *e, const struct gw_island_command *c)
 {
 	char *path = gw_folders_path(gw_upkeep_folders(e->rollout->upkeep), c->run, c->version);
-	int err = path ? gw_attach_reload(e->attach, c->run, c->version, path, c->reason, NULL) : GW_ENOMEM;
+	struct gw_table *table = gw_versions_find(e->rollout->versions, c->run, c->version);
+	int err = path ? 0 : GW_ENOMEM;
 
+	if (!err && table && gw_attach_stop_if_outdated(e->attach, table))
+		err = GW_EOPAQUE;
+	if (!err)
+		err = gw_attach_reload(e->attach, c->run, c->version, path, c->reason, NULL);
+	gw_table_free(table);
 	free(path);
 	if (!err)
 		gw_rollout_note_left(e, c->back_by_ns);

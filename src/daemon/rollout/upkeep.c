@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/attach/table_files.h"
 #include "daemon/rollout/arrival.h"
 #include "daemon/state/history.h"
 #include "patch/diff/fold.h"
@@ -82,6 +83,8 @@ static int make_work(struct gw_job *job, unsigned worker)
 	(void)worker;
 	if (!err)
 		err = gw_table_patched(NULL, pt, h->patch.run, h->patch.to, &table, &b->why);
+	if (!err)
+		err = gw_table_files_patched(table, NULL, pt, &b->why);
 	/* Known before the folder shows, since an engine may start from it at once. */
 	if (!err)
 		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
@@ -226,6 +229,7 @@ static int keep_table(struct build *b, struct gw_patch *const *steps)
 		err = gw_table_patched(table, steps[k], first->run, b->trail[k]->patch.to, &next, &b->why);
 		if (err)
 			break;
+		err = gw_table_files_patched(next, table, steps[k], &b->why);
 		gw_table_free(table);
 		table = next;
 	}

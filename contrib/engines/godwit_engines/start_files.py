@@ -1,0 +1,76 @@
+"""Finds the files that an engine has read at its start, so that the daemon gives it only versions that have the same ones."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import shutil
+import time
+from pathlib import Path
+from urllib.parse import urlsplit
+
+__all__ = ["directories", "engine_start_ns", "kept", "keep", "note_engine_start", "server_start_ns"]
+
+_STARTED = "GODWIT_ENGINE_STARTED_NS"
+_FILE_MAX = 64 << 20
+_LISTENING = "0A"
+
+
+def note_engine_start() -> None:
+    """The first process of an engine calls this before it reads the model's files. Its workers inherit the time."""
+    os.environ.setdefault(_STARTED, str(time.time_ns()))
+
+
+def engine_start_ns() -> int:
+    note_engine_start()
+    return int(os.environ[_STARTED])
+
+
+def server_start_ns(url: str) -> int:
+    """When the process that listens at the URL's port was started, or the present if that process is not visible here."""
+    sockets = set()
+    for table in Path("/proc/net").glob("tcp*"):
+        for row in map(str.split, table.read_text().splitlines()[1:]):
+            if row[3] == _LISTENING and int(row[1].rpartition(":")[2], 16) == urlsplit(url).port:
+                sockets.add(f"socket:[{row[9]}]")
+    for process in Path("/proc").glob("[0-9]*") if sockets else ():
+        with contextlib.suppress(OSError):
+            if any(os.readlink(fd) in sockets for fd in (process / "fd").iterdir()):
+                ticks = int((process / "stat").read_text().rpartition(")")[2].split()[19]) + 2  # rounded up
+                return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + ticks * 10**9 // os.sysconf("SC_CLK_TCK")
+    return time.time_ns()
+
+
+def directories(path: str, started_ns: int) -> list[Path]:
+    """The directories that an engine may have read at that path. CURRENT may have moved while the engine was starting."""
+    link, target = Path(path), Path(path).resolve()
+    if not target.is_dir():
+        return []
+    if link.name != "CURRENT" or not link.is_symlink() or link.lstat().st_mtime_ns < started_ns:
+        return [target]
+    return [target, *(other for other in link.parent.glob("[0-9]*-*") if other.name != target.name and other.is_dir())]
+
+
+def _place(server: str) -> Path:
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    return cache / "godwit" / "servers" / hashlib.sha256(f"{os.uname().nodename} {server}".encode()).hexdigest()[:16]
+
+
+def keep(server: str, sources: list[Path]) -> None:
+    """Copies the small files of these directories, because a server outlives both them and the command that drives it."""
+    place = _place(server)
+    draft = place.with_suffix(".new")
+    for old in place, draft:
+        shutil.rmtree(old, ignore_errors=True)
+    draft.mkdir(parents=True)
+    for number, source in enumerate(sources):
+        (draft / str(number)).mkdir()
+        for file in source.iterdir():
+            if file.is_file() and file.suffix != ".safetensors" and file.stat().st_size <= _FILE_MAX and os.access(file, os.R_OK):
+                shutil.copyfile(file, draft / str(number) / file.name)
+    draft.rename(place)
+
+
+def kept(server: str) -> list[Path]:
+    return sorted(_place(server).glob("*"))

@@ -1,0 +1,221 @@
+#!/usr/bin/python3
+"""An engine serves only versions whose configuration, tokenizer and chat template mean the same as those that it was started with."""
+
+from __future__ import annotations
+
+import http.server
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+from common import BUILD, KEEP, TOP, main, series, together
+from demo import Engine
+from fleet import POLICY, Fleet
+from mesh import Host, Lab
+from sanitizer import environment_for
+
+VERSIONS = series("lr1e-6/bf16", 3)
+TENSOR = "model.layers.0.self_attn.q_proj.weight"
+CONFIG = json.loads((VERSIONS[0] / "config.json").read_text())
+CONFIG = {key: value for key, value in CONFIG.items() if "rope" not in key and "dtype" not in key}
+TOKENS = [{"id": 2, "content": "<end>", "special": True}]
+
+# A model as transformers 4 has released it, and as a Trainer of transformers 5 saves it.
+RELEASED = {
+    "config.json": CONFIG | {"rope_theta": 1000000, "rope_scaling": None, "torch_dtype": "bfloat16", "_name_or_path": "org/model"},
+    "generation_config.json": {"eos_token_id": 2, "temperature": 0.7, "_from_model_config": True},
+    "tokenizer.json": {"padding": None, "added_tokens": TOKENS, "model": {"vocab": {"a": 0, "b": 1}, "merges": ["a b"]}},
+    "tokenizer_config.json": {"chat_template": "{{ é }}\n", "eos_token": "<end>", "added_tokens_decoder": {"2": {"content": "<end>"}}},
+    "special_tokens_map.json": {"eos_token": {"content": "<end>", "lstrip": False}},
+    "added_tokens.json": {"<end>": 2},
+    "vocab.json": {"a": 0, "b": 1},
+    "README.md": "A model.",
+}
+SAVED = {
+    "config.json": dict(reversed(CONFIG.items())) | {"rope_parameters": {"rope_type": "default", "rope_theta": 1e6}, "dtype": "bfloat16",
+                                                     "use_cache": False, "transformers_version": "5.19.0", "pad_token_id": 2},
+    "generation_config.json": {"temperature": 0.7, "eos_token_id": [2], "pad_token_id": 2},
+    "tokenizer.json": {"padding": {"strategy": "BatchLongest"}, "added_tokens": TOKENS,
+                       "model": {"type": "BPE", "vocab": {"b": 1, "a": 0}, "merges": [["a", "b"]]}},
+    "tokenizer_config.json": {"eos_token": "<end>", "pad_token": "<end>", "is_local": True, "backend": "tokenizers"},
+    "chat_template.jinja": "{{ é }}\n",
+    "all_results.json": {"loss": 1.5},
+    "notes.txt": "step 1",
+}
+SIBLING = SAVED | {"config.json": SAVED["config.json"] | {"rope_parameters": {"rope_theta": 1e4}}}
+OTHER_TEMPLATE = SAVED | {"chat_template.jinja": "{{ messages }}"}
+
+
+class Jobs(Fleet):
+    """One trainer, and islands that each get their own kind of engine."""
+
+    def checkpoint(self, version: int, files: dict) -> Path:
+        directory = self.lab.root / f"checkpoint-{len(list(self.lab.root.glob('checkpoint-*')))}"
+        shutil.copytree(VERSIONS[version], directory, ignore=lambda _, names: [n for n in names if "safetensors" not in n])
+        directory.chmod(0o755)
+        for name, content in files.items():
+            (directory / name).write_text(content if isinstance(content, str) else json.dumps(content, indent=version))
+        return directory
+
+    def begin_run(self, directory: Path) -> dict:
+        return self.lab.tools.json("seed", "publish", str(directory), "--run", str(self.trainer.sockets), "--run-name", directory.name)
+
+    def run_engine(self, h: Host, directory: Path | None = None, *options: str) -> None:
+        if h.name in self.engines:
+            self.engines[h.name].kill()
+        e = self.engines[h.name] = Engine(h, directory or self.current(h))
+        e.options += options
+        self.lab.at_end.callback(e.kill)
+        e.start()
+
+    def serves(self, h: Host, published: dict) -> bool:
+        engine = h.must_status()["engine"]
+        return engine["run"] == published["run"] and h.served() == published["version"]
+
+    def wait_for(self, h: Host, published: dict) -> None:
+        self.lab.wait(f"{h.name} serves version {published['version']}", 60, lambda: self.serves(h, published))
+
+    def wait_stopped(self, h: Host, published: dict, file: str) -> None:
+        def has_stopped() -> bool:
+            assert not self.serves(h, published), f"{h.name} serves a version that has another {file}"
+            said = json.dumps(h.must_status()["engine"])
+            return "stopped" in said and file in said
+
+        self.lab.wait(f"{h.name} names {file}", 60, has_stopped, 0.2)
+        assert h.served() is None
+        assert file in self.lab.tools.call("health", "--policy", POLICY, "--run", str(h.sockets), ok=(4,))
+
+
+def start(lab: Lab, islands: int) -> Jobs:
+    jobs = Jobs(lab, {"eu": islands})
+    jobs.start_mesh()
+    return jobs
+
+
+def later_versions_and_runs() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        jobs = start(lab, 3)
+        hosts = list(zip(jobs.islands, [(), ("--opaque", TENSOR), ("--no-files",)]))
+        published = jobs.publish(jobs.checkpoint(0, RELEASED))
+
+        def restart_engines() -> None:
+            for h, options in hosts:
+                jobs.run_engine(h, None, *options)
+            all_serve()
+
+        def all_serve() -> None:
+            for h, _ in hosts:
+                jobs.wait_for(h, published)
+
+        def all_stop(file: str) -> None:
+            for h, _ in hosts:
+                jobs.wait_stopped(h, published, file)
+
+        restart_engines()
+        published = jobs.publish(jobs.checkpoint(1, SAVED))
+        all_serve()
+        assert not any(h.log_has("must be restarted") for h, _ in hosts)
+
+        published = jobs.publish(jobs.checkpoint(2, OTHER_TEMPLATE))
+        all_stop("chat_template.jinja")
+        restart_engines()
+
+        # The weights cannot tell this run from the last one, and neither can a new daemon by them alone.
+        published = jobs.begin_run(jobs.checkpoint(2, SIBLING))
+        all_stop("config.json")
+        for h, _ in hosts:
+            h.kill()
+            h.start()
+        all_stop("config.json")
+        restart_engines()
+
+        # Engines that were stopped take the next version that fits them.
+        published = jobs.publish(jobs.checkpoint(2, SIBLING | {"modeling_tiny.py": "x = 1"}))
+        all_stop("modeling_tiny.py")
+        published = jobs.publish(jobs.checkpoint(1, SIBLING))
+        all_serve()
+        published = jobs.publish(jobs.checkpoint(1, {n: c for n, c in SIBLING.items() if n != "generation_config.json"}))
+        all_stop("generation_config.json")
+        jobs.islands[0].kill()  # The files of a version are not lost with a daemon, but an older one has not stored them.
+        for file in (jobs.islands[0].state / "versions").glob("*.files"):
+            file.unlink()
+        jobs.islands[0].start()
+        jobs.wait_stopped(jobs.islands[0], published, "generation_config.json")
+
+
+def own_copies() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        jobs = Jobs(lab, {"eu": 2})
+        copies = [jobs.checkpoint(0, RELEASED), jobs.checkpoint(0, SIBLING)]
+        for h, copy in zip(jobs.islands, copies):
+            h.set("serve", checkpoint=str(copy))
+        jobs.start_mesh()
+        published = jobs.publish(jobs.checkpoint(0, SAVED))
+        for h, copy in zip(jobs.islands, copies):
+            jobs.run_engine(h, copy)
+        jobs.wait_for(jobs.islands[0], published)
+        jobs.wait_stopped(jobs.islands[1], published, "config.json")
+        jobs.run_engine(jobs.islands[1])
+        jobs.wait_for(jobs.islands[1], published)
+
+
+class StockServer(http.server.BaseHTTPRequestHandler):
+    """The routes of SGLang that godwit_engines.disk uses."""
+
+    def do_GET(self) -> None:
+        self.answer(self.server.info)
+
+    def do_POST(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.info["weight_version"] = body.get("new_version", self.server.info["weight_version"])
+        self.server.info["model_path"] = body.get("model_path", self.server.info["model_path"])
+        self.server.is_paused = {"/pause_generation": True, "/continue_generation": False}.get(self.path, self.server.is_paused)
+        self.answer({"meta_info": {"output_top_logprobs": []}})
+
+    def answer(self, doc: dict) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(doc).encode())
+
+    def log_message(self, *_) -> None:
+        pass
+
+
+def stock_server() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab, http.server.ThreadingHTTPServer(("127.0.0.1", 0), StockServer) as server:
+        jobs = start(lab, 1)
+        h = jobs.islands[0]
+        published = jobs.publish(jobs.checkpoint(0, SAVED))
+        started = {"model_path": str(jobs.current(h)), "weight_version": "default"}
+        server.info, server.is_paused = dict(started), False
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        env = os.environ | environment_for(BUILD / ".libs/libgodwit.so.0") | {
+            "PYTHONPATH": f"{TOP}/contrib/python:{TOP}/contrib/engines", "XDG_CACHE_HOME": str(lab.root / "cache")}
+
+        def drive() -> subprocess.Popen:
+            process = subprocess.Popen([sys.executable, "-m", "godwit_engines.disk", "sglang", f"http://127.0.0.1:{server.server_port}",
+                                        started["model_path"], h.sockets / "godwitd.sock"], env=env)
+            lab.at_end.callback(process.wait)
+            lab.at_end.callback(process.kill)
+            return process
+
+        driver = drive()
+        jobs.wait_for(h, published)
+        published = jobs.begin_run(jobs.checkpoint(0, OTHER_TEMPLATE))
+        jobs.wait_stopped(h, published, "chat_template.jinja")
+        driver.kill()
+        lab.wait("the driver is gone", 60, lambda: not h.must_status()["engine"]["ranks"])
+        drive()
+        jobs.wait_stopped(h, published, "chat_template.jinja")
+        assert server.is_paused
+        # The server is restarted. This one's process is older than CURRENT, so it is given the directory itself.
+        server.info = started | {"model_path": str(jobs.current(h).resolve())}
+        jobs.wait_for(h, published)
+        lab.wait("the server is resumed", 60, lambda: not server.is_paused)
+
+
+main(lambda: together(later_versions_and_runs, own_copies, stock_server))
