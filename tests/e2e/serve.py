@@ -7,8 +7,10 @@ import http.client
 import json
 import os
 import re
+import shutil
 import signal
 import socket
+import struct
 import sys
 import urllib.request
 from pathlib import Path
@@ -26,6 +28,7 @@ words = sys.argv[1:]
 if "--broken" in words:
     sys.exit(9)
 after = lambda name: words[words.index(name) + 1]
+config = json.load(open(words[1] + "/config.json"))
 socket = json.loads(after("--model-loader-extra-config"))["socket"]
 worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(words[1]), "--socket", socket,
                            "--listen", f"engine-{os.getpid()}"])
@@ -35,7 +38,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/stop":
             notice = f"import godwit; godwit.notice({socket!r}, godwit.Notice.STOPPED, 'a self-test changed the engine')"
             subprocess.run([sys.executable, "-c", notice], env=os.environ | json.loads(os.environ["FOR_LIBRARY"]))
-        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid}).encode()
+        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -91,6 +94,55 @@ def check_mistakes(user: User) -> None:
     assert "serves no policy" in user.run("serve", "--name", "trainer", "vllm", code=7)
 
 
+def sockets(user: User) -> Path:
+    return (user.home / ".local/state/godwit/gpu0/run").resolve()
+
+
+def daemon_of(user: User) -> int:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as control:
+        control.connect(str(sockets(user) / "control.sock"))
+        return struct.unpack("3i", control.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+
+
+def says(log: Path, text: str) -> None:
+    wait_for(f"serve says: {text}", 120, lambda: text in log.read_text(), [])
+
+
+def check_supervision(user: User, log: Path) -> None:
+    """It begins with an engine that serves, and has written `log` from its start."""
+    gate = serving(log, 1)
+    first = get(f"{gate}/v1/models")
+
+    # A daemon that dies is started again and reaped, and the engine goes on.
+    for times in (2, 3):
+        daemon = daemon_of(user)
+        os.kill(daemon, signal.SIGKILL)
+        serving(log, times)
+    assert not Path(f"/proc/{daemon}").exists() and get(f"{gate}/v1/models")["pid"] == first["pid"]
+
+    # One that is stopped on purpose stays down.
+    user.run("down", "--name", "gpu0")
+    says(log, "waiting until `godwit up` starts it again")
+    assert log.read_text().count("the daemon has died") == 2
+    user.run("up", "--name", "gpu0")
+    serving(log, 4)
+
+    # Another run of the same model needs no restart. Its siblings do, more often than failures may happen in a row.
+    for job, theta in enumerate([None, 1, 2, 3, 4, 5, 6]):
+        model = shutil.copytree(VERSIONS[0], user.home / f"job{job}")
+        config = json.loads((model / "config.json").read_text()) | ({"rope_theta": theta} if theta else {"use_cache": False})
+        (model / "config.json").write_text(json.dumps(config))
+        run = user.json("seed", "publish", model, "--run-name", f"job{job}")["run"]
+        serving(log, 4 + job)
+        wait_for("the new run", 120, lambda: user.json("status", "--run", sockets(user))["engine"]["run"] == run, [])
+        last = get(f"{gate}/v1/models")
+        assert last["config"].get("rope_theta") == theta and (last["pid"] == first["pid"]) == (not theta), last
+    assert log.read_text().count("has to be restarted: the new version has another config.json") == 6
+
+    os.kill(last["worker"], signal.SIGKILL)
+    assert get(f"{serving(log, 11)}/v1/models")["pid"] != last["pid"] and "lost a worker" in log.read_text()
+
+
 def test() -> None:
     with User(BUILD / "tools/godwit") as user:
         site, log = user.home / "site", user.home / "serve.log"
@@ -103,7 +155,10 @@ def test() -> None:
         user.run("up", "--join", token, "--region", "us", "--name", "gpu0")
 
         serve = user.start(log, "serve", "vllm", "--model_loader_extra_config", '{"recompute": true}', "--chat-template", "$a; b")
-        wait_for("serve waits", 60, lambda: "waiting for the first version" in log.read_text(), [])
+        says(log, "waiting for the first version")
+        user.run("down", "--name", "trainer")
+        says(log, "the trainer's host is down or unreachable")
+        user.run("up", "--name", "trainer")
         assert "already runs" in user.run("serve", "vllm", code=1)
         user.run("seed", "publish", VERSIONS[0])
         gate = serving(log, 1)
@@ -141,9 +196,11 @@ def test() -> None:
             assert "another program" in user.run("serve", "vllm", "--port", taken.getsockname()[1], code=1)
 
         install(site, "sglang.launch_server", "sglang.srt.plugins")
+        log = user.home / "sglang.log"
         user.start(log, "serve", "sglang")
-        assert serving(log, 4) == gate and get(f"{gate}/v1/models")["words"][0] == "--model-path"
+        assert serving(log, 1) == gate and get(f"{gate}/v1/models")["words"][0] == "--model-path"
         assert user.json("config", "show", user.home / ".config/godwit/gpu0.conf")["gate"]["kind"] == "sglang"
+        check_supervision(user, log)
 
 
 main(test)

@@ -3,3 +3,4 @@ VERBS += tools/cli/host/cmd_down.c tools/cli/host/cmd_serve.c tools/cli/host/cmd
 	tools/cli/host/foreground.c tools/cli/host/host.h tools/cli/host/invite.c tools/cli/host/listeners.c \
 	tools/cli/host/ports.c
 VERBS += tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c
+VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h

@@ -142,6 +142,16 @@ void engine_stop(struct engine *e)
 	}
 }
 
+/* vLLM would share a port with another vLLM of the same user, and the gate would then reach either. */
+int engine_check_port(struct engine *e, const char *address)
+{
+	if (port_of(address) && !port_is_free(port_of(address)))
+		return gw_diag_set(&e->a->why, GW_EEXIST,
+				   "another program listens at the engine's port %u; stop it, or give another --port",
+				   port_of(address));
+	return 0;
+}
+
 static int check_python(struct engine *e)
 {
 	struct gw_diag *why = &e->a->why;

@@ -23,6 +23,8 @@ void engine_close(struct engine *e);
 const char *engine_option(const struct engine *e, const char *name);
 /* `address` is where the gate expects the engine. */
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
+/* Fails if another program listens there. */
+int engine_check_port(struct engine *e, const char *address);
 int engine_start(struct engine *e);
 /* Returns 1, with the status as a shell reports it, if the engine has ended. Its remaining processes are then killed.
  */

@@ -1,0 +1,156 @@
+/* What `godwit serve` learns from the daemon and the gate. */
+#include <poll.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "io/os/stream.h"
+#include "lib/godwit.h"
+#include "tools/cli/control.h"
+#include "tools/cli/host/supervise.h"
+#include "trust/member.h"
+
+enum { ANSWER_MS = 2000 };
+
+static const struct {
+	const char *what, *remedy;
+} troubles[GW_TROUBLES] = {
+#define GW_TROUBLE(name, code, unhealthy, what, remedy) [GW_TROUBLE_##name] = {what, remedy},
+#include "report/trouble.def"
+#undef GW_TROUBLE
+};
+
+int gate_answers(const struct serve *s, const char *path)
+{
+	char request[128];
+	const int n =
+		snprintf(request, sizeof request, "GET %s HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n", path);
+	struct gw_stream_address at;
+	struct pollfd p = {.events = POLLOUT};
+	char reply[16] = "";
+
+	if (gw_stream_address_of(&at, s->gate, NULL) || gw_stream_connect(&p.fd, &at))
+		return 0;
+	if (poll(&p, 1, ANSWER_MS) == 1 && write(p.fd, request, (size_t)n) > 0) {
+		p.events = POLLIN;
+		if (poll(&p, 1, ANSWER_MS) == 1 && read(p.fd, reply, sizeof reply - 1) < 0)
+			reply[0] = 0;
+	}
+	(void)close(p.fd);
+	return !strncmp(reply, "HTTP/1.1 2", strlen("HTTP/1.1 2"));
+}
+
+static int text_equals(struct gw_text text, const char *word)
+{
+	return text.n == strlen(word) && (!text.n || !memcmp(text.p, word, text.n));
+}
+
+/* A daemon keeps one notice for all of its engines. One that does not report addresses cannot tell them apart at all,
+ * so any engine then counts as this one. */
+static int ask_engine(const struct serve *s, struct control *c, struct observation *out)
+{
+	const int is_only = !strchr(s->cfg.gate_listen, ',');
+	struct gw_msg request = {.type = GW_MSG_ctl_status}, answer;
+	const struct gw_m_ctl_engine *e = &answer.u.ctl_engine;
+	struct gw_diag ignored = {""};
+	int err = control_ask(c, &request, GW_MSG_ctl_engine, ANSWER_MS, &answer, &ignored);
+
+	for (; !err; err = control_next(c, GW_MSG_ctl_engine, ANSWER_MS, &answer, &ignored)) {
+		if (e->ranks && e->ranks == e->ranks_wanted &&
+		    (is_only || !e->address.n || text_equals(e->address, s->address))) {
+			out->is_attached = 1;
+			out->is_verified = e->served != GW_VERSION_NONE && (is_only || e->address.n);
+			out->is_poisoned = text_equals(e->state, "poisoned");
+			out->has_error = is_only || e->last_error.n;
+		}
+		if (is_only && e->notice_kind == GODWIT_NOTICE_STOPPED)
+			(void)snprintf(out->stopped, sizeof out->stopped, "%.*s", (int)e->notice.n, e->notice.p);
+		if (!e->more)
+			break;
+	}
+	return err;
+}
+
+/* Returns 1 if no member that may publish is alive. */
+static int is_trainer_unreachable(struct control *c)
+{
+	struct gw_msg request = {.type = GW_MSG_ctl_members}, answer;
+	const struct gw_m_ctl_member_states *m = &answer.u.ctl_member_states;
+	struct gw_diag ignored = {""};
+	int err = control_ask(c, &request, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored), alive = 0;
+
+	for (; !err; err = control_next(c, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored)) {
+		for (size_t i = 0; i < m->members.n; i++)
+			alive |= !m->members.v[i].state && (m->members.v[i].roles & GW_ROLE_SEED);
+		if (!m->more)
+			break;
+	}
+	return !err && !alive;
+}
+
+static void describe(const struct gw_r_host_status *h, struct observation *out)
+{
+	const struct gw_text detail =
+		h->notice.n && gw_trouble_is_engine_down(out->trouble) ? h->notice : h->last_error;
+	/* The supervisor itself is the remedy for these. */
+	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED;
+
+	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
+	    out->trouble == GW_TROUBLE_ENGINE_GONE)
+		return;
+	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", troubles[out->trouble].what, detail.n ? ": " : "",
+		       (int)detail.n, detail.n ? detail.p : "", is_about_engine ? "" : "; ",
+		       is_about_engine ? "" : troubles[out->trouble].remedy);
+}
+
+static int ask_host(const struct serve *s, struct control *c, struct observation *out)
+{
+	struct gw_msg request = {.type = GW_MSG_ctl_host}, answer;
+	const struct gw_m_ctl_hosts *hosts = &answer.u.ctl_hosts;
+	struct gw_diag ignored = {""};
+	int64_t head = -1;
+	int err;
+
+	request.u.ctl_host.policy = gw_text_of(s->cfg.serve_policy);
+	err = control_ask(c, &request, GW_MSG_ctl_hosts, ANSWER_MS, &answer, &ignored);
+	if (!err && hosts->hosts.n) {
+		const struct gw_r_host_status *h = &hosts->hosts.v[0];
+
+		out->trouble = h->trouble < GW_TROUBLES ? (enum gw_trouble)h->trouble : GW_TROUBLE_OTHER;
+		out->is_working = h->activity != 0;
+		head = h->head;
+		describe(h, out);
+	}
+	if (err || out->is_attached)
+		return err;
+	if ((!out->cause[0] || out->trouble == GW_TROUBLE_STALE || out->trouble == GW_TROUBLE_NOT_FETCHED) &&
+	    is_trainer_unreachable(c)) {
+		const size_t n = strlen(out->cause);
+
+		(void)snprintf(out->cause + n, sizeof out->cause - n,
+			       "%sthe trainer's host is down or unreachable; `godwit doctor` checks the network",
+			       n ? "; " : "");
+	} else if (!out->cause[0] && head < 0) {
+		(void)snprintf(out->cause, sizeof out->cause, "waiting for the first version of %s from the trainer",
+			       s->cfg.serve_policy);
+	}
+	return 0;
+}
+
+void observe(const struct serve *s, struct observation *out)
+{
+	const struct observation nothing = {.daemon = daemon_pid(s->cfg.host_run)};
+	struct gw_diag ignored = {""};
+	struct control c;
+
+	*out = nothing;
+	if (control_open(&c, s->cfg.host_run, &ignored))
+		return;
+	if (ask_engine(s, &c, out) || ask_host(s, &c, out)) {
+		*out = nothing;
+	} else {
+		out->has_answered = 1;
+		out->gate_is_ready = gate_answers(s, "/readyz");
+	}
+	control_close(&c);
+}

@@ -1,0 +1,348 @@
+#include "tools/cli/host/supervise.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/num.h"
+#include "export/startup.h"
+#include "io/os/clock.h"
+#include "io/os/seqpacket.h"
+#include "tools/cli/status/follow.h"
+
+#define SECOND_NS 1000000000ull
+/* A daemon repeats the notice of an engine for ten seconds after that engine has gone. */
+#define OLD_NOTICE_NS (12 * SECOND_NS)
+/* Workers that are alive reconnect within this time. */
+#define DETACHED_NS (15 * SECOND_NS)
+/* A long step, a new daemon or a repair from an anchor may explain this much. */
+#define HUNG_NS (60 * SECOND_NS)
+/* A process that has run for this long is not counted as failing over and over. */
+#define STABLE_NS (600 * SECOND_NS)
+
+enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30 };
+
+struct supervisor {
+	struct serve *s;
+	struct observation now;
+	char shown[sizeof(struct observation){0}.cause]; /* the last cause that was printed */
+	char current[PATH_MAX];				 /* the link to the newest checkpoint */
+	unsigned daemon_restarts;
+	uint64_t daemon_restart_ns; /* when the daemon was last started from here */
+};
+
+/* One start of the engine. */
+struct attempt {
+	uint64_t began_ns, looked_ns;
+	struct gw_startup files; /* that it was started with */
+	char compared[PATH_MAX]; /* the directory that they were last compared with */
+	char changed[256];	 /* the file that differs there, or "" */
+	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
+	int has_attached, announced;
+	uint64_t unwell_ns; /* for how long it has had a problem that a restart would cure */
+	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
+	int is_planned;					  /* The restart is for new files, and is no failure. */
+};
+
+static volatile sig_atomic_t ending;
+
+static void on_signal(int signo)
+{
+	ending = signo;
+}
+
+/* Returns 0, 1, 2, 4 and so on seconds. */
+static uint64_t backoff_ns(unsigned failures)
+{
+	return gw_min_u64((1ull << gw_min_u64(failures, 32)) / 2, BACKOFF_MAX_S) * SECOND_NS;
+}
+
+/* Prints a cause once, for as long as it stays the same. */
+static void show(struct supervisor *v, const char *cause)
+{
+	if (cause[0] && strcmp(cause, v->shown) != 0) {
+		progress_end();
+		(void)fprintf(stderr, "godwit: %s\n", cause);
+	}
+	(void)snprintf(v->shown, sizeof v->shown, "%s", cause);
+}
+
+/* --- The daemon --- */
+
+/* A daemon that is stopped removes its socket, and one that dies leaves it. */
+static int has_died(const char *run, char socket[PATH_MAX])
+{
+	return daemon_pid(run) < 0 && !access(host_path(socket, run, "control.sock"), F_OK);
+}
+
+/* The host's lock keeps this from interfering with `godwit up` and `godwit down`. */
+static void restart_daemon(struct supervisor *v)
+{
+	struct args quiet = *v->s->a;
+	char socket[PATH_MAX];
+	struct host h;
+	int err, started, fd;
+
+	quiet.why.text[0] = 0;
+	err = host_open_locked(&h, &quiet, v->s->host);
+	if (!err && !host_is_new(&h) && has_died(v->s->cfg.host_run, socket)) {
+		show(v, "the daemon has died; starting it again");
+		err = daemon_apply(&h, NULL, &started);
+		/* A start that fails may remove the socket, but the host is still meant to run. */
+		if (err && access(socket, F_OK) && !gw_seq_listen(socket, 0600, &fd, NULL))
+			(void)close(fd);
+	}
+	host_close(&h);
+	if (err == GW_EINTR)
+		ending = ending ? ending : SIGTERM;
+	else if (err)
+		(void)fprintf(stderr, "godwit: %s; trying again\n",
+			      quiet.why.text[0] ? quiet.why.text : gw_err_text(err));
+}
+
+static void keep_daemon(struct supervisor *v)
+{
+	const uint64_t since_ns = gw_clock_mono_ns() - v->daemon_restart_ns;
+	char socket[PATH_MAX];
+
+	if (!v->s->host[0]) {
+		show(v, "the daemon has stopped, so the gate is closed; waiting until it is started again");
+	} else if (!has_died(v->s->cfg.host_run, socket)) {
+		show(v, "the daemon has stopped, so the gate is closed; waiting until `godwit up` starts it again");
+	} else if (since_ns >= backoff_ns(v->daemon_restarts)) {
+		v->daemon_restarts = since_ns > STABLE_NS ? 1 : v->daemon_restarts + 1;
+		restart_daemon(v);
+		v->daemon_restart_ns = gw_clock_mono_ns();
+	}
+}
+
+/* Reaps daemons that were started from here, and workers that the engine has left behind. */
+static void reap_others(pid_t engine)
+{
+	siginfo_t info = {0};
+
+	while (!waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) && info.si_pid && info.si_pid != engine) {
+		(void)waitpid(info.si_pid, NULL, 0);
+		info.si_pid = 0;
+	}
+}
+
+/* Every wait of the supervisor goes through here. */
+static void pause_and_observe(struct supervisor *v, int ms)
+{
+	(void)poll(NULL, 0, ms);
+	reap_others(v->s->engine.pid);
+	observe(v->s, &v->now);
+	if (ending)
+		return;
+	if (v->now.daemon < 0)
+		keep_daemon(v);
+	else if (!v->now.has_answered)
+		show(v, "the daemon does not answer; it is starting, overloaded or hung");
+	else if (v->now.cause[0] || v->s->engine.pid)
+		show(v, v->now.cause);
+}
+
+/* --- The checkpoint --- */
+
+static const char *checkpoint_of(const struct supervisor *v)
+{
+	return access(v->current, F_OK) && v->s->cfg.serve_checkpoint[0] ? v->s->cfg.serve_checkpoint : v->current;
+}
+
+static void await_checkpoint(struct supervisor *v)
+{
+	for (int ms = 0; !ending && access(checkpoint_of(v), F_OK) && errno == ENOENT; ms = POLL_MS) {
+		pause_and_observe(v, ms);
+		if (v->now.has_answered && !v->now.cause[0])
+			show(v, "fetching the newest version, and writing its checkpoint");
+		follow_draw(v->s->cfg.host_run);
+	}
+	progress_end();
+}
+
+static int read_files(const struct supervisor *v, const char *directory, struct gw_startup *out)
+{
+	struct gw_checkpoint *c;
+	int err = gw_checkpoint_open_model(&c, v->s->a->fs, directory, NULL);
+
+	if (err)
+		return err;
+	err = gw_startup_of(out, c);
+	gw_checkpoint_close(c);
+	return err;
+}
+
+/* Notes whether CURRENT has moved to a directory that needs another start of the engine. */
+static void compare_files(const struct supervisor *v, struct attempt *t)
+{
+	const struct gw_startup_setting *difference;
+	struct gw_startup files = {0};
+	char directory[PATH_MAX];
+
+	if (!realpath(v->current, directory) || !strcmp(directory, t->compared))
+		return;
+	if (!read_files(v, directory, &files)) {
+		difference = files.count ? gw_startup_difference(&files, &t->files) : NULL;
+		(void)snprintf(t->changed, sizeof t->changed, "%s", difference ? difference->file : "");
+		memcpy(t->compared, directory, sizeof t->compared);
+	}
+	gw_startup_free(&files);
+}
+
+/* --- The engine --- */
+
+/* Returns the engine's problem if a restart would cure it, and how long it may last before that is tried. */
+static const char *find_problem(const struct supervisor *v, const struct attempt *t, uint64_t *patience_ns)
+{
+	const struct observation *now = &v->now;
+
+	*patience_ns = HUNG_NS;
+	if (!t->has_attached)
+		return NULL;
+	if (!now->is_attached && now->trouble != GW_TROUBLE_RELOADS) {
+		*patience_ns = now->daemon == t->verified_by ? DETACHED_NS : HUNG_NS;
+		return "it has lost a worker, or a worker does not attach to the daemon again";
+	}
+	if (now->is_poisoned && !access(v->current, F_OK))
+		return "its weights cannot be verified, and no anchor has repaired them";
+	if ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
+	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->announced && !now->gate_is_ready))
+		return now->cause;
+	return NULL;
+}
+
+static void judge(const struct supervisor *v, struct attempt *t)
+{
+	const uint64_t now_ns = gw_clock_mono_ns(), elapsed_ns = now_ns - t->looked_ns;
+	const struct observation *now = &v->now;
+	uint64_t patience_ns = 0;
+	const char *problem = now->has_answered ? find_problem(v, t, &patience_ns) : NULL;
+
+	t->looked_ns = now_ns;
+	/* Time in which this process did not run, or in which a repair is on its way, does not count. */
+	if (!problem)
+		t->unwell_ns = 0;
+	else if (!now->is_poisoned || !now->is_working)
+		t->unwell_ns += gw_min_u64(elapsed_ns, 5 * SECOND_NS);
+	compare_files(v, t);
+	/* The daemon closes the gate when the requests that need the old version have ended. */
+	t->is_planned = t->changed[0] && (!t->announced || (now->has_answered && !now->gate_is_ready));
+	if (t->is_planned)
+		(void)snprintf(t->reason, sizeof t->reason, "the new version has another %s", t->changed);
+	else if (now->stopped[0] && now_ns - t->began_ns > OLD_NOTICE_NS)
+		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
+	else if (problem && t->unwell_ns > patience_ns)
+		(void)snprintf(t->reason, sizeof t->reason, "%s", problem);
+}
+
+static void note_progress(const struct supervisor *v, struct attempt *t)
+{
+	const struct serve *s = v->s;
+
+	if (v->now.is_verified) {
+		t->has_attached = 1;
+		t->verified_by = v->now.daemon;
+	}
+	if (v->now.daemon < 0)
+		t->announced = 0;
+	/* An engine attaches before its HTTP server is up. */
+	if (!t->announced && v->now.gate_is_ready && gate_answers(s, "/health")) {
+		t->announced = t->has_attached = 1;
+		(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy, port_of(s->gate) ? "http://" : "",
+			     s->gate);
+		(void)fflush(stdout);
+	}
+}
+
+/* Runs the engine until it ends or has to be restarted. */
+static int run_once(struct supervisor *v, struct attempt *t)
+{
+	struct serve *s = v->s;
+	const char *checkpoint = checkpoint_of(v);
+	int status = 0, err = engine_prepare(&s->engine, &s->cfg, checkpoint, s->address);
+
+	if (!realpath(checkpoint, t->compared) || read_files(v, t->compared, &t->files))
+		t->compared[0] = 0; /* The engine will say what is wrong with it. */
+	if (!err)
+		err = engine_start(&s->engine);
+	while (!err && !ending && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
+		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
+		note_progress(v, t);
+		judge(v, t);
+	}
+	if (t->reason[0])
+		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
+	else if (!err && !ending)
+		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
+	engine_stop(&s->engine);
+	gw_startup_free(&t->files);
+	s->a->exit_code = status;
+	return err;
+}
+
+static int keep_engine(struct supervisor *v)
+{
+	struct serve *s = v->s;
+	unsigned failures = 0;
+	int has_served = 0;
+
+	while (!ending) {
+		struct attempt t = {.began_ns = gw_clock_mono_ns(), .looked_ns = gw_clock_mono_ns(), .verified_by = -1};
+		int err = has_served ? 0 : engine_check_port(&s->engine, s->address);
+		uint64_t restart_ns;
+
+		if (!err)
+			err = run_once(v, &t);
+		if (err || ending)
+			return err;
+		/* It has wrong arguments or too little memory, and another start would not help. */
+		if (!t.reason[0] && !t.has_attached && !has_served)
+			return gw_diag_set(&s->a->why, GW_ESTATE,
+					   "the engine ended before it served; its own output says why");
+		has_served |= t.has_attached || t.is_planned;
+		if (t.is_planned || (t.has_attached && gw_clock_mono_ns() - t.began_ns > STABLE_NS))
+			failures = 0;
+		if (failures == RESTARTS_MAX)
+			return gw_diag_set(&s->a->why, GW_ESTATE, "the engine has failed %u times in a row",
+					   failures + 1);
+		(void)fprintf(stderr, "godwit: starting %s again\n", s->a->pos[0]);
+		restart_ns = gw_clock_mono_ns() + backoff_ns(failures);
+		failures += !t.is_planned;
+		while (!ending && gw_clock_mono_ns() < restart_ns)
+			pause_and_observe(v, POLL_MS);
+	}
+	return 0;
+}
+
+int supervise(struct serve *s)
+{
+	static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
+	struct sigaction catch = {.sa_handler = on_signal}, old;
+	struct supervisor v = {.s = s};
+	int err = 0;
+
+	/* Under nohup, SIGHUP stays ignored. */
+	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
+		if (signals[i] != SIGHUP || sigaction(SIGHUP, NULL, &old) || old.sa_handler != SIG_IGN)
+			(void)sigaction(signals[i], &catch, NULL);
+	(void)prctl(PR_SET_CHILD_SUBREAPER, 1);
+	(void)snprintf(v.current, sizeof v.current, "%s/checkpoints/%s/CURRENT", s->cfg.host_state,
+		       s->cfg.serve_policy);
+	await_checkpoint(&v);
+	if (!ending) {
+		(void)fprintf(stderr, "godwit: starting %s behind the gate at %s\n", s->a->pos[0], s->gate);
+		err = keep_engine(&v);
+	}
+	if (ending)
+		s->a->exit_code = ending == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
+	else if (err)
+		s->a->exit_code = 1;
+	return err;
+}

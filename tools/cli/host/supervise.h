@@ -1,0 +1,40 @@
+/* The part of `godwit serve` that keeps the daemon and the engine running. */
+#ifndef GW_TOOLS_HOST_SUPERVISE_H
+#define GW_TOOLS_HOST_SUPERVISE_H
+
+#include "report/record.h"
+#include "tools/cli/host/engine.h"
+#include "tools/cli/host/host.h"
+
+struct serve {
+	struct args *a;
+	struct engine engine;
+	struct gw_config cfg;	    /* of the running daemon */
+	char host[GW_HOME_NAME];    /* its name for `godwit up`, or "" if something else keeps the daemon */
+	char gate[64], address[64]; /* of this engine's gate, and of the engine */
+	int lock;
+};
+
+/* Waits for the checkpoint, and runs the engine until a signal ends it or it fails too often (supervise.c). */
+int supervise(struct serve *s);
+
+/* --- what the daemon knows (observe.c) --- */
+
+struct observation {
+	pid_t daemon;		 /* as daemon_pid() returns it */
+	int has_answered;	 /* If it is 0, so is all that follows. */
+	enum gw_trouble trouble; /* of the host */
+	int is_working;		 /* The daemon is fetching or writing a version. */
+	char cause[1024];	 /* why the host does not serve or is unhealthy, or "" */
+
+	int is_attached; /* this engine, with all of its workers */
+	int is_verified, is_poisoned, has_error;
+	int gate_is_ready;
+	char stopped[512]; /* the notice of an engine that has stopped, if it can only be about this one */
+};
+
+void observe(const struct serve *s, struct observation *out);
+/* Whether the gate answers a GET request for that path with success. */
+int gate_answers(const struct serve *s, const char *path);
+
+#endif
