@@ -6,6 +6,7 @@
 
 enum { RETRY_DOUBLINGS = 4, DELAY_SHARE = 100, DELAY_MOST = 20, LAST_SHARE = 16 };
 #define RETRY_NS (5 * SECOND)
+#define DAMAGE_RETRY_NS (SECOND / 4) /* The disk takes writes, and others may be waiting for the object. */
 
 struct object *gw_swarm_object_get(const struct gw_swarm *s, const uint8_t id[32])
 {
@@ -371,7 +372,8 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 
 	if (!o || (!o->opened && !o->opening)) /* several pieces fail at once */
 		return;
-	gw_swarm_log_host(s, GW_HOST_SELF, GW_LOGGED(store_refuses));
+	if (ev->err != GW_EDIGEST)
+		gw_swarm_log_host(s, GW_HOST_SELF, GW_LOGGED(store_refuses));
 	gw_swarm_flights_drop_object(s, o, 1);
 	gw_swarm_serve_ahead_end(s, o);
 	gw_swarm_serve_drop_object(s, o);
@@ -381,7 +383,7 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 	o->count.whole_ns = 0;
 	o->have = o->had = o->came = 0;
 	o->claimed = o->orphaned = 0;
-	o->retry_ns = s->now + (RETRY_NS << o->failures);
+	o->retry_ns = s->now + ((ev->err == GW_EDIGEST ? DAMAGE_RETRY_NS : RETRY_NS) << o->failures);
 	if (o->failures < RETRY_DOUBLINGS)
 		o->failures++;
 }

@@ -5,6 +5,8 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/publish_base.h src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h \
 	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h src/daemon/publish/publish_mirror.c \
 	src/daemon/publish/divergence.c src/daemon/publish/divergence.h \
+	src/daemon/publish/repair.c src/daemon/publish/repair.h \
+	src/daemon/publish/repair_work.c src/daemon/publish/repair_work.h \
 	src/daemon/publish/mirror_bucket.c src/daemon/publish/mirror_bucket.h \
 	src/daemon/publish/publish_mirror.h src/daemon/publish/publish_object.c src/daemon/publish/publish_record.c \
 	src/daemon/publish/publish_record.h src/daemon/publish/publish_shorten.c src/daemon/publish/publish_source.c \

@@ -425,7 +425,7 @@ static void release_done(struct gw_job *job, int err)
 void gw_publisher_rest(void *ctx)
 {
 	struct gw_publisher *p = ctx;
-	struct release *r = p->task || p->held ? NULL : malloc(sizeof *r);
+	struct release *r = p->task || p->held || gw_repair_has_base(p->repair) ? NULL : malloc(sizeof *r);
 
 	if (!r)
 		return;
@@ -523,7 +523,8 @@ static int has_passed(const struct gw_publisher *p, uint64_t version)
 
 int gw_publisher_hold(struct gw_publisher *p, uint64_t rewind_to, struct gw_publish_job *j)
 {
-	if (p->task || p->held || (has_passed(p, rewind_to) && gw_shortcuts_stop(p->shortcuts)))
+	if (p->task || p->held || gw_repair_has_base(p->repair) ||
+	    (has_passed(p, rewind_to) && gw_shortcuts_stop(p->shortcuts)))
 		return GW_EAGAIN;
 	p->held = 1;
 	p->contested = 0;
@@ -644,7 +645,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	gw_shortcuts_recall(p->shortcuts);
 	err = plan(p, req, t);
 	if (!err)
-		err = gw_workers_submit(p->cfg.workers, &t->job);
+		err = gw_repair_submit(p->repair, p->cfg.workers, &t->job);
 	if (err)
 		task_done(&t->job, err);
 	return 0;
@@ -673,6 +674,11 @@ void gw_publisher_trust(struct gw_publisher *p, const struct gw_root *root, cons
 	p->cfg.release = *release;
 	if (p->renew.node) /* it has started: heads of the old epoch are worth nothing now */
 		announce(p);
+}
+
+int gw_publisher_is_repairing(const struct gw_publisher *p)
+{
+	return gw_repair_has_base(p->repair);
 }
 
 const char *gw_publisher_policy(const struct gw_publisher *p)

@@ -288,6 +288,8 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 	}
 	if (!err)
 		err = make_mirror(p, why);
+	if (!err)
+		err = gw_repair_new(&p->repair, p);
 	if (err) {
 		gw_publisher_free(p);
 		return err;
@@ -302,6 +304,7 @@ void gw_publisher_free(struct gw_publisher *p)
 		return;
 	gw_timer_stop(p->cfg.loop, &p->renew);
 	gw_timer_stop(p->cfg.loop, &p->idle);
+	gw_repair_free(p->repair);
 	gw_publisher_stop_uploads(p);
 	gw_shortcuts_free(p->shortcuts); /* It may be reading the base. */
 	gw_base_drop(&p->base);

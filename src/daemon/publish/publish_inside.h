@@ -8,6 +8,7 @@
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_mirror.h"
 #include "daemon/publish/publish_record.h"
+#include "daemon/publish/repair.h"
 #include "daemon/publish/shortcuts.h"
 #include "daemon/publish/sources.h"
 
@@ -42,6 +43,7 @@ struct gw_publisher {
 	struct gw_head_entry doubtful; /* … with this as the newest */
 	struct gw_digest doubtful_anchor; /* that was made beside it, or zero */
 	struct gw_shortcuts *shortcuts;
+	struct gw_repair *repair;
 	struct gw_shortcut_way way; /* of newcomers, as it is now */
 	uint64_t bases[BASES_MAX];  /* versions whose folders may be there, or be made */
 	uint32_t base_count;

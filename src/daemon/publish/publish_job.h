@@ -49,6 +49,7 @@ struct gw_publish_job {
 	int adapter;              /* the object is one, for the base versions `from` to `to`, */
 	struct gw_model_print base_print; /* the first of which has this fingerprint */
 	int rebuilds;             /* signed_bytes is given, and the object must be the one that it describes */
+	struct gw_object *repairs; /* gets its missing pieces from what is built, and nothing is signed; or NULL */
 	/* made */
 	struct gw_stopwatch watch;
 	struct gw_checkpoint *given; /* what `source` names; it stays open until the head is announced */

@@ -227,6 +227,27 @@ static int tag_startup_files(struct object *o, const struct gw_patch *pt)
 	return err;
 }
 
+static int read_built(void *ctx, uint32_t piece, uint8_t *p, size_t n)
+{
+	const struct object *o = ctx;
+	const struct gw_manifest *m = gw_object_manifest(o->job->repairs);
+
+	if (piece >= m->table_pieces)
+		return gw_fs_pread(o->job->fs, gw_draft_file(o->job->draft), p, n,
+				   (uint64_t)(piece - m->table_pieces) * m->piece_bytes);
+	memcpy(p, o->digests + (size_t)piece * GW_TABLE_LEAF_BYTES, n);
+	return 0;
+}
+
+static int repair(struct object *o)
+{
+	const struct gw_manifest *m = gw_object_manifest(o->job->repairs);
+	int err = m->object_bytes == o->bytes && m->object_pieces == o->pieces ? gw_object_fill(o->job->repairs, read_built, o)
+									     : GW_EDIGEST;
+
+	return err == GW_EDIGEST ? gw_diag_set(&o->job->result.why, err, "another release has encoded it differently") : err;
+}
+
 int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
 {
 	struct object o = {.job = j};
@@ -246,7 +267,7 @@ int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, co
 	if (!err)
 		err = hash_pieces(&o);
 	if (!err)
-		err = sign_and_store(&o, &info, &table);
+		err = j->repairs ? repair(&o) : sign_and_store(&o, &info, &table);
 	gw_publish_job_abandon(j);
 	free(o.digests);
 	gw_wr_free(&table);

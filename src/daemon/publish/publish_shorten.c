@@ -131,7 +131,7 @@ static void order(struct gw_publisher *p, struct gw_shortcut_order *o)
 	j->from = gw_publish_record_start(&p->rec);
 	j->to = p->rec.newest;
 	j->previous = p->rec.manifest;
-	if (!p->task && !p->held && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
+	if (!p->task && !p->held && !gw_repair_has_base(p->repair) && p->base.image && gw_digest_equal(&p->base.manifest, &p->rec.manifest))
 		o->newest = gw_image_checkpoint(p->base.image);
 }
 

@@ -25,9 +25,12 @@ struct way {
 	uint32_t n;
 };
 
-static void way_close(struct way *w)
+/* err: of the work that read it. Bits that a disk has changed may show in no other way. */
+static void way_close(struct way *w, int err)
 {
 	for (uint32_t i = 0; w && i < w->n; i++) {
+		if (err && gw_err_whose(err) == GW_WHOSE_PEER)
+			gw_object_doubt(w->v[i].object);
 		gw_patch_close(w->v[i].patch);
 		if (w->v[i].view.object)
 			(void)gw_object_unmap(&w->v[i].view);
@@ -141,7 +144,7 @@ int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, c
 	if (!err)
 		err = fold(j, w, base, newest, path, report);
 	gw_checkpoint_close(base);
-	way_close(w);
+	way_close(w, err);
 	free(folder);
 	return err;
 }
@@ -176,7 +179,7 @@ int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_rep
 		err = fold_to_draft(j, w, pt, report);
 		gw_publish_patch_close(j, &bytes, pt);
 	}
-	way_close(w);
+	way_close(w, err);
 	return err;
 }
 
@@ -226,7 +229,7 @@ static int make_folder(struct gw_publish_job *j, uint64_t version, const char *s
 	else if (!err)
 		err = apply_folded(j, w, base, folder);
 	gw_checkpoint_close(base);
-	way_close(w);
+	way_close(w, err);
 	return err;
 }
 
@@ -288,7 +291,7 @@ int gw_way_prove(struct gw_publish_job *j, uint64_t version)
 		err = way_add(w, j, &j->start.manifest, &from, &none);
 	if (!err && !is_missing(j, folder) && gw_match_path(w->v[0].patch, j->fs, j->pool, NULL, folder, print, NULL))
 		err = remove_folder(j, folder);
-	way_close(w);
+	way_close(w, err);
 	free(folder);
 	return err ? err : gw_way_restore(j, version);
 }
@@ -323,7 +326,7 @@ int gw_way_read(struct gw_publish_job *j, uint64_t version,
 	if (!err)
 		err = way_check(w);
 	free(patches);
-	way_close(w);
+	way_close(w, err);
 	return err ? gw_diag_set(&j->result.why, err, "cannot read the stored patches: %s", gw_err_text(err)) : 0;
 }
 

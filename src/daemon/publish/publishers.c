@@ -1,5 +1,6 @@
 #include "daemon/publish/publishers.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -36,6 +37,10 @@ static enum gw_trouble find_trouble(struct gw_publisher *p, struct gw_diag *text
 {
 	const enum gw_trouble weights = gw_divergence_trouble(p->divergence, text);
 
+	if (weights != GW_TROUBLE_NON_FINITE && gw_repair_trouble(p->repair)[0]) {
+		(void)snprintf(text->text, sizeof text->text, "%s", gw_repair_trouble(p->repair));
+		return GW_TROUBLE_DAMAGED;
+	}
 	if (weights)
 		return weights;
 	gw_publisher_mirror_trouble(p, text);

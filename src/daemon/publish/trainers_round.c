@@ -313,6 +313,8 @@ static void seat(struct gw_round *r, struct gw_rank *k)
 	int opens = !k->rank && r->phase == GW_ROUND_NONE, joins = is_open(r) && is_expected(r, k), err = 0;
 	struct gw_diag why = {""};
 
+	if (gw_publisher_is_repairing(r->publisher))
+		k->deadline_ns = gw_trainers_in(r->all, k->begin.timeout_ms);
 	if (r->seeding) /* which may take long */
 		k->deadline_ns = gw_trainers_in(r->all, k->begin.timeout_ms);
 	else if (opens || joins ||

@@ -14,6 +14,7 @@
 enum { FRAME_HEAD = 64 }; /* what a block has before it, and to spare */
 
 #define SYNC_EVERY_NS 250000000ull
+#define AUDIT_EVERY_NS 3000000000ull
 #define RETRY_NS 20000000ull
 #define SAY_AGAIN_NS 10000000000ull
 
@@ -23,6 +24,8 @@ struct entry {
 	struct gw_object *object; /* NULL until open */
 	unsigned jobs;            /* on workers, and borrowed by gw_objects_get */
 	uint32_t told;            /* verified pieces that the node knows of */
+	int auditing;             /* on a worker */
+	int damaged;              /* and not repaired yet */
 	int opening;              /* by a worker */
 	int dropped;              /* close and forget when the last job is done */
 	int remove;               /* … and from the disk, once it is not being opened any more */
@@ -47,10 +50,13 @@ struct gw_objects {
 	struct job *waiting, **waiting_last; /* to be tried again when the timer fires */
 	struct gw_timer wait_timer, sync_timer;
 	int syncing;
+	uint64_t audit_ns;        /* when the next round of audits is due */
+	unsigned audits;          /* that are under way */
+	size_t audit_at;          /* where the round has got to in `entries` */
 	uint64_t sync_said_ns;    /* when its failure was last logged */
 };
 
-enum what { OPEN, CHECK, SEND, DROP, SYNC, PROVE };
+enum what { OPEN, CHECK, SEND, DROP, SYNC, AUDIT };
 
 struct job {
 	struct gw_job job;
@@ -60,6 +66,7 @@ struct job {
 	struct entry *e;
 	enum what what;
 	int read;         /* SEND: the block is in `bytes` and waits for room on the link */
+	int has_more;     /* AUDIT */
 	gw_host host;
 	uint32_t piece;
 	uint64_t offset;
@@ -182,14 +189,6 @@ static int work_check(struct job *j)
 	return gw_object_put(j->e->object, j->piece, j->bytes, j->n, gw_clock_mono_ns());
 }
 
-/* All that is here, leaves of the piece table first. */
-static int work_prove(struct job *j)
-{
-	for (uint32_t i = 0; i < gw_object_pieces(j->e->object); i++)
-		(void)gw_object_check(j->e->object, i, gw_clock_mono_ns());
-	return 0;
-}
-
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct job *j = (struct job *)(void *)job;
@@ -206,8 +205,8 @@ static int work(struct gw_job *job, unsigned worker)
 		return gw_store_drop(j->o->cfg.store, &j->e->id, &j->why);
 	case SYNC:
 		return gw_store_sync(j->o->cfg.store, &j->failed, &j->why);
-	case PROVE:
-		return work_prove(j);
+	case AUDIT:
+		return gw_object_audit(j->e->object, gw_clock_mono_ns(), &j->has_more, &j->why);
 	}
 	return GW_EINVAL;
 }
@@ -323,8 +322,8 @@ static int done_send(struct gw_objects *o, struct job *j, int err)
 	if (err == GW_EAGAIN && !wait_a_little(o, j))
 		return 1;
 	put_sent(o, j, err);
-	if (err == GW_EDIGEST)
-		(void)look_again(o, j->e, err);
+	if (err == GW_EDIGEST || err == GW_ENOENT)
+		(void)look_again(o, j->e, GW_EDIGEST);
 	return 0;
 }
 
@@ -347,6 +346,70 @@ static void done_sync(struct gw_objects *o, struct job *j, int err)
 	while ((m = gw_map_next(&o->entries, &at)) != NULL)
 		if (look_again(o, m->value, err))
 			at = 0; /* what came of it may have changed the table */
+}
+
+static void log_damage(struct entry *e, int is_audited)
+{
+	const struct gw_manifest *m = gw_object_manifest(e->object);
+	struct gw_diag what = {""};
+	char id[65];
+
+	if (gw_object_was_damaged(e->object) && !e->damaged) {
+		e->damaged = 1;
+		(void)gw_diag_set(&what, GW_EDIGEST, "the files of policy %s, version %llu, were changed or deleted",
+				  m->policy, (unsigned long long)m->to);
+		log_failure(e, GW_LOGGED(object_damaged), &what, GW_EDIGEST);
+	}
+	if (e->damaged && is_audited && gw_object_complete(e->object)) {
+		e->damaged = 0;
+		GW_LOG(object_repaired, "object", gw_hex(id, e->id.b, sizeof e->id.b), "how", "its pieces were restored", NULL);
+	}
+}
+
+static void audit(struct gw_objects *o, struct entry *e)
+{
+	struct job *j = e->object && !e->dropped && !e->auditing ? job_new(o, e, AUDIT) : NULL;
+
+	if (!j)
+		return;
+	e->auditing = 1;
+	o->audits++;
+	submit(o, j);
+}
+
+/* A round audits one object after the other, so that it never fills the workers' queue. */
+static void continue_audits(struct gw_objects *o)
+{
+	const struct gw_map_entry *m;
+
+	while (!o->audits && (m = gw_map_next(&o->entries, &o->audit_at)) != NULL)
+		audit(o, m->value);
+}
+
+/* Returns 1 if the job goes on. */
+static int done_audit(struct gw_objects *o, struct job *j, int err)
+{
+	struct entry *e = j->e;
+
+	if (!e->dropped)
+		log_damage(e, !j->has_more);
+	if (!err && j->has_more) {
+		submit(o, j);
+		return 1;
+	}
+	e->auditing = 0;
+	o->audits--;
+	if (err && !e->dropped)
+		log_failure(e, GW_LOGGED(piece_unreadable), &j->why, err);
+	/* The node also has to learn of pieces that a publisher has restored by itself. */
+	if (!look_again(o, e, GW_EDIGEST) && !e->dropped && e->jobs == 1 && e->told < gw_object_pieces(e->object) &&
+	    gw_object_complete(e->object)) {
+		e->told = gw_object_pieces(e->object);
+		put_failed(o, e, GW_EDIGEST);
+	}
+	if (!err) /* Otherwise the timer goes on, since the workers may be ending. */
+		continue_audits(o);
+	return 0;
 }
 
 static void finish(struct job *j)
@@ -381,8 +444,9 @@ static void done(struct gw_job *job, int err)
 	case SYNC:
 		done_sync(o, j, err);
 		break;
-	case PROVE:
-		(void)look_again(o, j->e, GW_EDIGEST);
+	case AUDIT:
+		if (done_audit(o, j, err))
+			return;
 		break;
 	}
 	if (j->e) {
@@ -651,10 +715,11 @@ static void block_send(struct gw_objects *o, const struct gw_action *act)
 void gw_objects_doubt(struct gw_objects *o, const struct gw_digest *id)
 {
 	struct entry *e = find(o, id);
-	struct job *j = e && e->object ? job_new(o, e, PROVE) : NULL;
 
-	if (j)
-		submit(o, j);
+	if (!e || !e->object)
+		return;
+	gw_object_doubt(e->object);
+	audit(o, e);
 }
 
 void gw_objects_trust(struct gw_objects *o, const struct gw_root *root)
@@ -716,6 +781,11 @@ static void sync_tick(void *ctx)
 		o->syncing = 1;
 		submit(o, j);
 	}
+	if (now >= o->audit_ns && !o->audits && !gw_map_next(&o->entries, &(size_t){o->audit_at})) {
+		o->audit_ns = now + AUDIT_EVERY_NS;
+		o->audit_at = 0;
+	}
+	continue_audits(o);
 	(void)gw_timer_set(o->cfg.loop, &o->sync_timer, now + SYNC_EVERY_NS);
 }
 

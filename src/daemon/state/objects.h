@@ -10,6 +10,8 @@
  * failed, and a piece that turns out damaged, for every object of which the store has forgotten pieces. OBJECT_DROP also
  * removes what is on the disk and was never opened.
  *
+ * Every few seconds the open objects are audited (io/os/store.h), so that damage is found before anybody asks.
+ *
  * All on the loop's thread.
  */
 #ifndef GW_DAEMON_OBJECTS_H

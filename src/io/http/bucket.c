@@ -182,6 +182,18 @@ int gw_bucket_get(struct gw_bucket *b, const char *key, uint8_t *p, size_t cap, 
 	return err;
 }
 
+int gw_bucket_get_range(struct gw_bucket *b, const char *key, uint64_t from, uint8_t *p, size_t n)
+{
+	struct call c;
+
+	prepare(b, &c, "GET", key);
+	c.get.p = p;
+	c.get.cap = n;
+	c.get.part = 1;
+	c.get.from = from;
+	return perform(&c, "read", key, NULL);
+}
+
 int gw_bucket_delete(struct gw_bucket *b, const char *key, struct gw_diag *why)
 {
 	struct call c;

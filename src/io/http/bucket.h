@@ -30,6 +30,8 @@ int gw_bucket_put(struct gw_bucket *b, const char *key, const struct gw_http_sou
 		  struct gw_diag *why);
 /* GW_ENOENT if there is no such object, and GW_ELIMIT if it has more than cap bytes. */
 int gw_bucket_get(struct gw_bucket *b, const char *key, uint8_t *p, size_t cap, size_t *n, struct gw_diag *why);
+/* Exactly n bytes of the object. */
+int gw_bucket_get_range(struct gw_bucket *b, const char *key, uint64_t from, uint8_t *p, size_t n);
 /* It is no error if the object does not exist. */
 int gw_bucket_delete(struct gw_bucket *b, const char *key, struct gw_diag *why);
 /* Gives the names in `directory`, which ends with a slash, until `each` returns an error. `each` may use the bucket. */

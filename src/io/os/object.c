@@ -8,7 +8,7 @@
 
 /* --- pieces in `data` --- */
 
-static uint64_t piece_at(const struct gw_object *o, uint32_t piece)
+uint64_t gw_object_piece_at(const struct gw_object *o, uint32_t piece)
 {
 	if (piece < o->m.table_pieces)
 		return o->table_at + (uint64_t)piece * GW_TABLE_LEAF_BYTES;
@@ -69,6 +69,7 @@ static void mark(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 		return;
 	gw_bit_set(o->have, piece);
 	o->have_count++;
+	gw_object_restamp(o, 1);
 	if (gw_bit(o->durable, piece))
 		return;
 	if (!o->fresh_count)
@@ -84,6 +85,17 @@ static void unmark(struct gw_object *o, uint32_t piece)
 	gw_bit_clear(o->have, piece);
 	gw_bit_clear(o->proven, piece);
 	o->have_count--;
+}
+
+void gw_object_lose_piece(struct gw_object *o, uint32_t piece)
+{
+	if (!gw_bit(o->have, piece))
+		return;
+	if (o->have_count == o->pieces && !o->unaudited) /* Damage seldom comes alone. */
+		gw_object_suspect(o);
+	unmark(o, piece);
+	o->was_damaged = 1;
+	o->store->damage++;
 }
 
 /* `fresh` and its counts anew from the bitmaps. Old records behind the new ones stay: they name pieces that are
@@ -129,7 +141,7 @@ static int end_check(struct gw_object *o, uint32_t piece, const uint8_t *p, int 
 		o->state[piece] |= GW_PIECE_SUSPECT;
 	}
 	if (err == GW_EDIGEST)
-		unmark(o, piece);
+		gw_object_lose_piece(o, piece);
 	pthread_mutex_unlock(&o->lock);
 	return err;
 }
@@ -159,7 +171,7 @@ int gw_object_put(struct gw_object *o, uint32_t piece, const void *p, size_t n, 
 		return err;
 	gw_digest_of(p, n, &found);
 	err = memcmp(found.b, want.b, sizeof found.b) ? GW_EDIGEST
-						      : gw_fs_pwrite(o->store->fs, o->data, p, n, piece_at(o, piece));
+						      : gw_fs_pwrite(o->store->fs, o->data, p, n, gw_object_piece_at(o, piece));
 	return end_check(o, piece, p, err, suspect, now_ns);
 }
 
@@ -167,7 +179,7 @@ static int check_bytes(struct gw_object *o, uint32_t piece, uint8_t *p, const st
 {
 	size_t n = (size_t)gw_manifest_piece_size(&o->m, piece);
 	struct gw_digest found;
-	int err = gw_fs_pread(o->store->fs, o->data, p, n, piece_at(o, piece));
+	int err = gw_fs_pread(o->store->fs, o->data, p, n, gw_object_piece_at(o, piece));
 
 	/* The file has its whole length from the start; one that has not was cut by somebody. */
 	if (err == GW_ETRUNC)
@@ -176,7 +188,7 @@ static int check_bytes(struct gw_object *o, uint32_t piece, uint8_t *p, const st
 		return err;
 	gw_digest_of(p, n, &found);
 	if (!memcmp(found.b, want->b, sizeof found.b))
-		return suspect ? gw_fs_pwrite(o->store->fs, o->data, p, n, piece_at(o, piece)) : 0;
+		return suspect ? gw_fs_pwrite(o->store->fs, o->data, p, n, gw_object_piece_at(o, piece)) : 0;
 	return GW_EDIGEST;
 }
 
@@ -203,8 +215,8 @@ int gw_object_check(struct gw_object *o, uint32_t piece, uint64_t now_ns)
 }
 
 /* What `have` vouches for was right when it was synced; the disk, or somebody, may have changed it since. Before others get it,
- * it is held against its digest, once. */
-static int prove(struct gw_object *o, uint32_t piece)
+ * it is compared with its digest. */
+int gw_object_prove(struct gw_object *o, uint32_t piece)
 {
 	uint8_t *p = malloc((size_t)gw_manifest_piece_size(&o->m, piece));
 	struct gw_digest want;
@@ -216,11 +228,17 @@ static int prove(struct gw_object *o, uint32_t piece)
 	pthread_mutex_unlock(&o->lock);
 	if (!err)
 		err = check_bytes(o, piece, p, &want, 0);
+	if (err == GW_EDIGEST && piece < o->m.table_pieces) { /* The whole piece table is in memory. */
+		o->was_damaged = 1;
+		if (!gw_fs_pwrite(o->store->fs, o->data, o->table + (size_t)piece * GW_TABLE_LEAF_BYTES,
+				  (size_t)gw_manifest_piece_size(&o->m, piece), gw_object_piece_at(o, piece)))
+			err = check_bytes(o, piece, p, &want, 0);
+	}
 	pthread_mutex_lock(&o->lock);
 	if (!err)
 		gw_bit_set(o->proven, piece);
 	else if (err == GW_EDIGEST && !gw_bit(o->proven, piece)) /* else it was fetched anew meanwhile */
-		unmark(o, piece);
+		gw_object_lose_piece(o, piece);
 	pthread_mutex_unlock(&o->lock);
 	free(p);
 	return err;
@@ -230,26 +248,29 @@ static int prove(struct gw_object *o, uint32_t piece)
 static int lose(struct gw_object *o, uint32_t piece)
 {
 	pthread_mutex_lock(&o->lock);
-	memset(o->proven, 0, gw_bitmap_bytes(o->pieces));
-	unmark(o, piece);
+	gw_object_suspect(o);
+	gw_object_lose_piece(o, piece);
 	pthread_mutex_unlock(&o->lock);
 	return GW_EDIGEST;
 }
 
 int gw_object_read(struct gw_object *o, uint32_t piece, uint64_t offset, void *p, size_t n)
 {
+	struct gw_file *data;
 	int err, proven;
 
 	if (!inside(o, piece, offset, n))
 		return GW_EINVAL;
 	pthread_mutex_lock(&o->lock);
+	gw_object_restamp(o, 0);
+	data = o->data;
 	err = gw_bit(o->have, piece) ? 0 : GW_ENOENT;
 	proven = gw_bit(o->proven, piece);
 	pthread_mutex_unlock(&o->lock);
 	if (!err && !proven)
-		err = prove(o, piece);
+		err = gw_object_prove(o, piece);
 	if (!err)
-		err = gw_fs_pread(o->store->fs, o->data, p, n, piece_at(o, piece) + offset);
+		err = gw_fs_pread(o->store->fs, data, p, n, gw_object_piece_at(o, piece) + offset);
 	return err == GW_ETRUNC ? lose(o, piece) : err;
 }
 
@@ -332,6 +353,12 @@ void gw_object_destroy(struct gw_object *o)
 		gw_fs_close(o->store->fs, o->data);
 	if (o->fresh)
 		gw_fs_close(o->store->fs, o->fresh);
+	for (struct gw_lost_file *f = o->lost; f; f = o->lost) {
+		o->lost = f->next;
+		gw_fs_close(o->store->fs, f->file);
+		free(f);
+	}
+	free(o->signed_bytes);
 	(void)pthread_mutex_destroy(&o->disk);
 	(void)pthread_mutex_destroy(&o->lock);
 	free(o->digests);
@@ -419,11 +446,13 @@ static int load_have(struct gw_object *o, struct gw_diag *why)
 static int open_files(struct gw_object *o, struct gw_diag *why)
 {
 	struct gw_fs *fs = o->store->fs;
+	struct gw_file *data = NULL;
 	struct gw_stat st;
 	int err = load_have(o, why);
 
 	if (!err)
-		err = open_in(o, "data", &o->data);
+		err = open_in(o, "data", &data);
+	o->data = data;
 	if (!err)
 		err = gw_fs_fstat(fs, o->data, &st);
 	if (!err && st.size != o->total_bytes)
@@ -493,7 +522,7 @@ static int write_manifest(struct gw_fs *fs, const char *folder, const void *p, s
 }
 
 /* The folder with the manifest in it. One that is there already was left by a failure; its entry may not be durable. */
-static int make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why)
+int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why)
 {
 	struct gw_publish dir;
 	struct gw_stat st;
@@ -538,17 +567,21 @@ static int open_new(struct gw_object **out, struct gw_store *s, struct gw_known 
 	if (!k) {
 		err = gw_store_fits(s, o->total_bytes, why);
 		if (!err)
-			err = make_folder(s, o->path, p, n, why);
+			err = gw_object_make_folder(s, o->path, p, n, why);
 		if (!err)
 			err = gw_store_note(s, &m->id, o->total_bytes, &k);
 		if (err)
 			goto err0;
 	}
-	err = open_files(o, why);
+	o->signed_bytes = malloc(n);
+	o->signed_n = n;
+	err = o->signed_bytes ? open_files(o, why) : GW_ENOMEM;
 	if (!err)
 		err = load_pieces(o);
 	if (err)
 		goto err0;
+	memcpy(o->signed_bytes, p, n);
+	gw_object_restamp(o, 1);
 	trust_own(o, k);
 	set_size(s, k, o->total_bytes, o);
 	*out = o;

@@ -87,7 +87,7 @@ int gw_object_put(struct gw_object *o, uint32_t piece, const void *p, size_t n, 
 /* Reads a piece again and takes it as present, or forgets it: GW_EDIGEST. GW_EAGAIN as above. */
 int gw_object_check(struct gw_object *o, uint32_t piece, uint64_t now_ns);
 /* n bytes of a verified piece, for serving. GW_ENOENT: it is not here. GW_EDIGEST: it was, and is damaged; it is not claimed any
- * more. (A piece from an earlier process is read and hashed once before its first block leaves.) */
+ * more. (A piece is read and hashed first, unless that was done recently and the file has not changed since.) */
 int gw_object_read(struct gw_object *o, uint32_t piece, uint64_t offset, void *p, size_t n);
 
 /* Whether a group sync of any object is due (memory only); and one of all objects with unsynced pieces. The first error
@@ -110,6 +110,20 @@ int gw_object_map(struct gw_object *o, struct gw_object_view *out);
 int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *out);
 int gw_object_view_check(const struct gw_object_view *v);
 int gw_object_unmap(struct gw_object_view *v);
+
+/* --- damage --- */
+
+/* Call it every few seconds, one call at a time. It restores files that were deleted, and verifies the pieces of a
+ * file that has changed or is in doubt. Damaged pieces are forgotten. *has_more: call it again at once. */
+int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct gw_diag *why);
+/* Memory only. The next audits verify every piece. */
+void gw_object_doubt(struct gw_object *o);
+/* Memory only. Whether damage was found since the last call; and a count that rises with any damage in the store. */
+int gw_object_was_damaged(struct gw_object *o);
+uint64_t gw_store_damage(struct gw_store *s);
+/* Puts the pieces that are missing, as `read` gives them, and returns the first error. */
+typedef int gw_piece_reader(void *ctx, uint32_t piece, uint8_t *p, size_t n);
+int gw_object_fill(struct gw_object *o, gw_piece_reader *read, void *ctx);
 
 /* --- objects made here --- */
 

@@ -1,5 +1,5 @@
 /*
- * What store.c, object.c, have.c and draft.c share; nobody else includes it.
+ * What store.c, object.c, audit.c, have.c and draft.c share; nobody else includes it.
  *
  * Locks, taken in this order: shape (opening, dropping and last close, which touch folders), disk (one group sync
  * or drop of an object at a time), lock (memory; the store's, then an object's). Only `lock` is never held over a
@@ -9,6 +9,7 @@
 #define GW_IO_OS_STORE_IMPL_H
 
 #include <pthread.h>
+#include <stdatomic.h>
 
 #include "base/map.h"
 #include "io/os/store.h"
@@ -28,11 +29,24 @@ struct gw_store {
 	pthread_mutex_t shape, lock;
 	struct gw_map known; /* id -> gw_known */
 	uint64_t bytes;
+	_Atomic uint64_t damage;
 };
 
 enum {
 	GW_PIECE_CHECKING = 0x80,
 	GW_PIECE_SUSPECT = 0x40, /* a sync failed: its pages may be clean in memory and absent on the disk */
+};
+
+/* What changes when a file is written or replaced. */
+struct gw_stamp {
+	uint64_t inode, size, mtime_ns, ctime_ns;
+};
+
+/* A data file that lost its name while it was open. */
+struct gw_lost_file {
+	struct gw_lost_file *next;
+	struct gw_file *file;
+	int is_source; /* Its pieces are being copied. */
 };
 
 struct gw_object {
@@ -41,7 +55,8 @@ struct gw_object {
 	uint8_t *digests; /* m.digests points here */
 	char *path;
 	size_t refs; /* under the store's lock */
-	struct gw_file *data, *fresh;
+	struct gw_file *_Atomic data; /* replaced only with both locks */
+	struct gw_file *fresh;
 	uint32_t pieces;
 	uint64_t table_at, total_bytes; /* in `data` */
 	pthread_mutex_t disk, lock;
@@ -52,6 +67,14 @@ struct gw_object {
 	uint64_t fresh_bytes, fresh_since_ns;
 	uint8_t *table; /* the piece table; whole when all its leaves are in `have`. NULL where digests are inline */
 	int dropped;
+	/* of audit.c */
+	uint8_t *signed_bytes;
+	size_t signed_n;
+	struct gw_stamp stamp, manifest_stamp; /* the first is that of `data`, while the object is complete */
+	struct gw_lost_file *lost;
+	uint32_t unaudited; /* pieces at the end that are still to be verified */
+	uint64_t proven_since_ns;
+	atomic_int was_damaged;
 };
 
 static inline int gw_bit(const uint8_t *map, uint32_t i)
@@ -95,6 +118,17 @@ int gw_have_load(struct gw_fs *fs, const char *folder, const struct gw_digest *i
 /* Removes the files of an object's folder and the folder; what is gone already does not matter. In an order that
  * leaves nothing to be believed: `have` goes first. */
 int gw_object_remove_files(struct gw_fs *fs, const char *folder);
+/* Makes the object's folder, if it is not there, and writes the manifest into it. */
+int gw_object_make_folder(struct gw_store *s, const char *path, const void *p, size_t n, struct gw_diag *why);
+uint64_t gw_object_piece_at(const struct gw_object *o, uint32_t piece);
+/* Reads a piece, and forgets it if it does not match its digest: GW_EDIGEST. */
+int gw_object_prove(struct gw_object *o, uint32_t piece);
+/* With o->lock. The piece is damaged. */
+void gw_object_lose_piece(struct gw_object *o, uint32_t piece);
+/* With o->lock. No piece is sent before it is verified again, and the next audits verify them all. */
+void gw_object_suspect(struct gw_object *o);
+/* With o->lock. Notes the stamp of a complete object. Unless it may differ, a change makes the object suspect. */
+void gw_object_restamp(struct gw_object *o, int may_differ);
 /* The last reference is gone; memory and descriptors go. */
 void gw_object_destroy(struct gw_object *o);
 

@@ -23,7 +23,7 @@ struct gw_assembly;
 
 struct gw_assembly_options {
 	uint32_t ranks;
-	const struct gw_checkpoint *files; /* that the version has, until `write` is done; NULL: those of the image */
+	const struct gw_checkpoint *files; /* that the version has, until `advance` is done; NULL: those of the image */
 	uint64_t memory_bytes;		   /* beyond these, changes wait in a file in `dir` */
 	struct gw_fs *fs;
 	const char *dir;

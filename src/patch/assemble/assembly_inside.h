@@ -6,6 +6,7 @@
 #include <stdatomic.h>
 
 #include "base/arena.h"
+#include "base/map.h"
 #include "patch/assemble/assembly.h"
 #include "patch/assemble/batch.h"
 #include "patch/assemble/file_list.h"
@@ -19,6 +20,7 @@ struct gw_image {
 	uint64_t bytes;
 	struct gw_checkpoint *checkpoint; /* of those tensors */
 	struct gw_file_list files;
+	struct gw_map contents;		/* of those files, by digest */
 	struct gw_assembly_tile *tiles; /* of the assembly that led to this version, or NULL */
 };
 
@@ -87,6 +89,11 @@ struct gw_assembly {
 	uint32_t *complete, complete_count; /* tensors, as they became so */
 	int has_learned;		    /* the models, by an earlier attempt to write */
 };
+
+/* --- image_anchor.c --- */
+/* Makes `contents` match `files`, from what is fresh in them or from the source, which may be NULL. What cannot be kept
+ * is missed only by gw_image_anchor. */
+void gw_image_keep_files(struct gw_image *im, const struct gw_image_source *from);
 
 /* --- assembly_spool.c --- */
 /* n changes of a tensor, at s->elements, which rise. */

@@ -128,6 +128,7 @@ int gw_assembly_advance(struct gw_assembly *a)
 	gw_file_list_free(&im->files);
 	im->files = a->files;
 	a->files = (struct gw_file_list){0};
+	gw_image_keep_files(im, NULL);
 	err = each_band(&(struct banding){.a = a, .each = advance_band});
 	gw_diff_dismiss(&a->diff);
 	return err;

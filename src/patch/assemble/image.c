@@ -69,6 +69,7 @@ int gw_image_new(struct gw_image **out, const struct gw_image_source *from, cons
 	if (!im)
 		return GW_ENOMEM;
 	gw_arena_init(&im->arena, SIZE_MAX / 2);
+	gw_map_init(&im->contents, 0);
 	im->count = from->base ? gw_checkpoint_tensors(from->base) : 0;
 	im->tensors = calloc((size_t)im->count + 1, sizeof *im->tensors);
 	err = im->tensors ? 0 : GW_ENOMEM;
@@ -148,6 +149,8 @@ int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8
 	for (uint32_t i = 0; i < im->count; i++)
 		im->tensors[i].p = memory + im->tensors[i].offset;
 	err = fill_tensors(im, from, pool, why);
+	if (!err)
+		gw_image_keep_files(im, from);
 	if (!err && from->base)
 		err = gw_checkpoint_check(from->base, why);
 	if (err || !from->last)
@@ -164,6 +167,7 @@ void gw_image_free(struct gw_image *im)
 		return;
 	gw_checkpoint_close(im->checkpoint);
 	gw_file_list_free(&im->files);
+	gw_map_free(&im->contents, free);
 	gw_arena_reset(&im->arena);
 	free(im->tensors);
 	free(im->tiles);

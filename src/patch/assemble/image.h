@@ -1,7 +1,7 @@
 /*
- * An image: all served tensors of a version in one stretch of memory, and what a patch has to say of its files. It is
+ * An image: all served tensors of a version in one stretch of memory, and the rest of its files. It is
  * the base that each new version is compared with, and patch/assemble/assembly.h moves it from version to version. It
- * keeps nothing of the checkpoint or the patches that it was read from.
+ * refers to nothing in the checkpoint or the patches that it was read from.
  */
 #ifndef GW_PATCH_IMAGE_H
 #define GW_PATCH_IMAGE_H
@@ -28,6 +28,9 @@ uint64_t gw_image_bytes(const struct gw_image *im);
 int gw_image_fill(struct gw_image *im, const struct gw_image_source *from, uint8_t *memory, struct gw_pool *pool,
 		  struct gw_diag *why);
 void gw_image_free(struct gw_image *im);
+/* Writes the version as an anchor to opt->target, with the same bytes as gw_diff. */
+int gw_image_anchor(const struct gw_image *im, struct gw_fs *fs, struct gw_pool *pool, const struct gw_diff_options *opt,
+		    struct gw_diff_report *report, struct gw_diag *why);
 
 /* The tensors, as a checkpoint without files. Each tensor's `offset` is in the memory. */
 const struct gw_checkpoint *gw_image_checkpoint(const struct gw_image *im);

@@ -211,6 +211,21 @@ int gw_diff_plan_files(struct gw_diff *d, const struct gw_checkpoint *old, const
 	return plan_files(d, &(struct two){old, new_});
 }
 
+int gw_diff_anchor(struct gw_diff *d, const struct gw_checkpoint *tensors, struct gw_fs *fs)
+{
+	struct two two = {NULL, tensors};
+	const struct gw_diff_source source = {&two, two_tile, two_chunk, NULL, NULL, NULL, two_check};
+	int err;
+
+	d->source = &source;
+	d->anchor = 1;
+	err = plan_rows(d, &two);
+	if (!err)
+		err = gw_diff_run(d, fs, "the anchor");
+	d->source = NULL;
+	return err;
+}
+
 int gw_diff(const struct gw_checkpoint *old, const struct gw_checkpoint *new_, struct gw_fs *fs, struct gw_pool *pool,
 	    const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
 {

@@ -1,0 +1,236 @@
+#include "daemon/publish/repair.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/hex.h"
+#include "base/log.h"
+#include "base/num.h"
+#include "daemon/publish/publish_inside.h"
+#include "daemon/publish/repair_work.h"
+
+#define SECOND 1000000000ULL
+#define PATIENCE_NS (5 * SECOND) /* for peers to send the next missing piece */
+#define RETRY_NS (30 * SECOND)
+
+enum { RETRY_FACTOR = 20 }; /* Attempts that fail hold up the trainer for at most this fraction of the time. */
+
+struct gw_repair {
+	struct gw_job job;
+	struct gw_publisher *p;
+	struct gw_timer timer;
+	struct gw_shortcut_order order; /* of the job */
+	struct gw_mirror_folder mirror; /* that the job may read, if its dir is set */
+	struct gw_damage found;		/* by the job */
+	int is_working, has_base;
+	struct gw_job *waiting;
+	uint64_t surveyed; /* gw_store_damage when the last survey began */
+	/* While there is damage: */
+	struct gw_damage damage;
+	struct gw_digest anchor; /* at which the damaged chain begins */
+	uint64_t replace_ns, mirror_ns;
+	struct gw_diag failure, text;
+};
+
+static uint64_t now_ns(const struct gw_repair *r)
+{
+	return gw_loop_now_ns(r->p->cfg.loop);
+}
+
+static void describe(struct gw_repair *r)
+{
+	const struct gw_damage *d = &r->damage;
+
+	r->text.text[0] = 0;
+	if (d->pieces)
+		(void)gw_diag_set(&r->text, GW_EDIGEST, "the %s version %llu is damaged%s%s",
+				  gw_digest_equal(&d->id, &r->anchor) ? "anchor of" : "patch to",
+				  (unsigned long long)d->to,
+				  r->failure.text[0] ? " and cannot be repaired; publish a complete checkpoint with "
+						       "`godwit seed publish DIR --anchor`: "
+						     : ", and is being repaired",
+				  r->failure.text);
+	gw_publisher_changed(r->p);
+}
+
+static int start(struct gw_repair *r, int (*work)(struct gw_job *, unsigned), void (*done)(struct gw_job *, int))
+{
+	struct gw_publisher *p = r->p;
+
+	r->order = (struct gw_shortcut_order){
+		.kind = GW_SHORTCUT_ANCHOR,
+		.way = p->way,
+		.work = {.pool = p->cfg.pool, .to = p->rec.newest, .previous = p->rec.manifest, .resident = &p->base}};
+	gw_publisher_equip(p, &r->order.work);
+	r->order.work.from = r->order.work.start.to;
+	r->job = (struct gw_job){.work = work, .done = done};
+	r->is_working = !gw_workers_submit(p->cfg.workers, &r->job);
+	return r->is_working;
+}
+
+/* Whether the chain that the job looked at is still the newest one, apart from later patches. */
+static int is_current(const struct gw_repair *r)
+{
+	struct gw_publish_job now = {0};
+
+	gw_publisher_equip(r->p, &now);
+	return gw_digest_equal(&now.start.manifest, &r->order.work.start.manifest) &&
+	       gw_digest_equal(&now.skip, &r->order.work.skip);
+}
+
+/* Once there is another anchor, heads stop listing the damaged chain, so that no new host chooses it. */
+static int retire_damaged_chain(struct gw_repair *r)
+{
+	struct gw_publisher *p = r->p;
+	struct gw_publish_record rec = p->rec;
+
+	if (!r->damage.pieces || gw_digest_equal(&r->anchor, &rec.anchors[rec.anchor_count - 1].manifest))
+		return 0;
+	gw_publish_record_retire(&rec);
+	if (!p->in_doubt && !gw_publisher_record(p, &rec, NULL)) {
+		p->rec = rec;
+		gw_publisher_renew(p);
+	}
+	return 1;
+}
+
+/* --- a new anchor --- */
+
+static int replace_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_repair *r = (struct gw_repair *)(void *)job;
+
+	(void)worker;
+	return gw_repair_from_base(&r->order.work, &r->damage);
+}
+
+static void replace_done(struct gw_job *job, int err)
+{
+	struct gw_repair *r = (struct gw_repair *)(void *)job;
+	struct gw_publish_job *j = &r->order.work;
+	struct gw_job *waiting = r->waiting;
+
+	r->is_working = r->has_base = 0;
+	r->waiting = NULL;
+	if (!err && j->signed_bytes)
+		gw_publisher_shortcut_done(r->p, &r->order);
+	free(j->signed_bytes);
+	r->replace_ns = now_ns(r) + gw_max_u64(RETRY_NS, RETRY_FACTOR * j->result.took_ns);
+	if (err && err != GW_EINTR) {
+		r->failure.text[0] = 0;
+		(void)gw_diag_set(&r->failure, err, "%s", j->result.why.text[0] ? j->result.why.text : gw_err_text(err));
+		GW_LOG(repair_failed, "policy", r->p->policy, "error", r->failure.text, NULL);
+		gw_sink_written(r->p->cfg.sink, err);
+		describe(r);
+	}
+	err = waiting ? gw_workers_submit(r->p->cfg.workers, waiting) : 0;
+	if (err)
+		waiting->done(waiting, err);
+}
+
+/* --- looking for damage --- */
+
+static int survey_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_repair *r = (struct gw_repair *)(void *)job;
+
+	(void)worker;
+	return gw_repair_survey(&r->order.work, r->mirror.dir ? &r->mirror : NULL, &r->found);
+}
+
+static void survey_done(struct gw_job *job, int err)
+{
+	struct gw_repair *r = (struct gw_repair *)(void *)job;
+	struct gw_publisher *p = r->p;
+	char id[65];
+
+	r->is_working = 0;
+	gw_mirror_bucket_free(r->mirror.bucket);
+	r->mirror = (struct gw_mirror_folder){0};
+	if (err || !is_current(r)) {
+		r->surveyed = UINT64_MAX;
+		return;
+	}
+	if (retire_damaged_chain(r)) {
+		GW_LOG(object_repaired, "object", gw_hex(id, r->damage.id.b, sizeof r->damage.id.b), "how",
+		       "a new anchor replaces it", NULL);
+		r->damage.pieces = 0;
+	}
+	if (!r->damage.pieces)
+		r->failure.text[0] = 0;
+	if (!r->damage.pieces || r->found.pieces < r->damage.pieces)
+		r->replace_ns = now_ns(r) + PATIENCE_NS;
+	r->damage = r->found;
+	r->anchor = r->order.work.start.manifest;
+	describe(r);
+	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !gw_publisher_end_doubt(p, NULL)) {
+		gw_shortcuts_recall(p->shortcuts);
+		r->has_base = start(r, replace_work, replace_done);
+	}
+}
+
+static void tick(void *ctx)
+{
+	struct gw_repair *r = ctx;
+	struct gw_publisher *p = r->p;
+	const uint64_t damage = gw_store_damage(p->cfg.store);
+	struct gw_workers *unused;
+
+	(void)gw_timer_set(p->cfg.loop, &r->timer, now_ns(r) + SECOND);
+	if (r->is_working || !p->rec.anchor_count || (damage == r->surveyed && !r->damage.pieces))
+		return;
+	if (p->mirror && r->damage.pieces && now_ns(r) >= r->mirror_ns) {
+		r->mirror_ns = now_ns(r) + RETRY_NS;
+		if (gw_publisher_open_mirror(p, p->cfg.mirror, &r->mirror, &unused, NULL))
+			r->mirror.dir = NULL;
+	}
+	if (start(r, survey_work, survey_done))
+		r->surveyed = damage;
+	else
+		survey_done(&r->job, GW_EAGAIN);
+}
+
+/* --- the interface --- */
+
+int gw_repair_has_base(const struct gw_repair *r)
+{
+	return r && r->has_base;
+}
+
+int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job)
+{
+	if (!gw_repair_has_base(r))
+		return gw_workers_submit(workers, job);
+	r->waiting = job;
+	return 0;
+}
+
+const char *gw_repair_trouble(const struct gw_repair *r)
+{
+	return r ? r->text.text : "";
+}
+
+int gw_repair_new(struct gw_repair **out, struct gw_publisher *p)
+{
+	struct gw_repair *r = calloc(1, sizeof *r);
+	int err;
+
+	if (!r)
+		return GW_ENOMEM;
+	r->p = p;
+	r->timer = (struct gw_timer){.fire = tick, .ctx = r};
+	r->surveyed = p->rec.anchor_count ? UINT64_MAX : 0; /* Files may have gone while the daemon was down. */
+	err = gw_timer_set(p->cfg.loop, &r->timer, now_ns(r) + SECOND);
+	if (err)
+		free(r);
+	else
+		*out = r;
+	return err;
+}
+
+void gw_repair_free(struct gw_repair *r)
+{
+	if (r)
+		gw_timer_stop(r->p->cfg.loop, &r->timer);
+	free(r);
+}

@@ -1,0 +1,27 @@
+/*
+ * Keeps the chain from a publisher's newest anchor to its newest version intact (proto/STORE.md, "Damage").
+ *
+ * The store finds damage, and the swarm fetches the missing pieces, as on any host. A publisher may be the only host
+ * that had them, so it also reads them from the mirror that it writes. If the pieces stop coming, it writes an anchor
+ * from the base in memory. Publications wait meanwhile. Everything here is called on the loop's thread.
+ */
+#ifndef GW_DAEMON_REPAIR_H
+#define GW_DAEMON_REPAIR_H
+
+#include "daemon/publish/publish.h"
+
+struct gw_repair;
+
+/* Begins to watch the publisher's objects. */
+int gw_repair_new(struct gw_repair **out, struct gw_publisher *p);
+/* The workers must have ended. */
+void gw_repair_free(struct gw_repair *r);
+
+/* Whether the base is being written as an anchor, so that nothing else may use it. r may be NULL. */
+int gw_repair_has_base(const struct gw_repair *r);
+/* Submits a job that uses the base, as soon as that is possible. Only one may wait. */
+int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job);
+/* What is damaged and what is being done about it, or an empty text. */
+const char *gw_repair_trouble(const struct gw_repair *r);
+
+#endif

@@ -1,0 +1,172 @@
+#!/usr/bin/python3
+"""Objects are damaged under a running trainer's daemon. It heals them, and new hosts start with nobody's help."""
+
+import os
+import shutil
+
+from common import BUILD, KEEP, main, together
+from exports import ends
+from putting import POLICY, Island, Weights
+
+from mesh import Lab
+
+SPECS = {"a.weight": ("I16", (1024, 1500)), "b.weight": ("I16", (300, 257))}
+
+
+def flip(path, at=-2000):
+    """The file keeps its size and its time of modification."""
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(at, os.SEEK_END)
+        byte = file.read(1)[0]
+        file.seek(at, os.SEEK_END)
+        file.write(bytes([byte ^ 1]))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+class Story(Lab):
+    def __init__(self):
+        super().__init__(BUILD, ["eu", "us"], [POLICY], KEEP)
+
+    def begin(self, patches, specs=SPECS, **settings):
+        self.trainer = self.add_host("trainer", "eu", publishes=[POLICY])
+        self.trainer.set("publish", **settings)
+        self.start_forwarder()
+        self.start_first(self.trainer)
+        self.weights, self.version = Weights(specs), -1
+        for _ in range(patches + 1):
+            self.publish()
+
+    def publish(self, **options):
+        self.version += 1
+        directory = self.weights.step().save(self.root / "step")
+        (directory / "tokenizer.json").write_text(f'{{"step": {self.version // 2}}}')
+        self.trainer.publish(POLICY, directory, **options)
+        shutil.rmtree(directory)
+
+    def data(self, to, since=None):
+        """The file of the object that ends in this version, once the daemon has opened it."""
+
+        def find():
+            listed = [o for o in self.trainer.objects(POLICY) if o["to"] == to and since in (None, o["from"])]
+            return [o for o in listed if o["have"] == o["pieces"]]
+
+        self.wait(f"version {to} is stored", 60, find)
+        return self.trainer.state / "objects" / find()[0]["manifest"] / "data"
+
+    def trouble(self):
+        record = next(h for h in self.trainer.must_status()["health"] if h["policy"] == POLICY)
+        return (record["trouble"] or {}).get("code"), record["last_error"] or ""
+
+    def healed(self, data, how):
+        self.wait("the log tells of the repair", 90, lambda: self.trainer.log_has("repaired", data.parent.name, how))
+        assert self.trainer.log_has("is damaged", data.parent.name)
+        self.wait("health is content", 60, lambda: self.trouble()[0] is None)
+
+    def newcomer_starts(self):
+        island = Island(self.trainer)
+        island.equals(self.version, self.weights)
+        assert not island.host.log_has("no longer fetching")
+        return island
+
+    def restart(self):
+        self.trainer.stop()
+        self.trainer.start()
+        self.wait("the daemon is up", 60, self.trainer.status)
+
+
+def the_only_anchor_is_made_again_while_a_newcomer_waits():
+    with Story() as s:
+        s.begin(0)
+        data = s.data(0)
+        sound = data.read_bytes()
+        flip(data)
+        s.newcomer_starts()
+        s.healed(data, "restored")
+        assert data.read_bytes() == sound
+
+
+def an_older_anchor_is_replaced_while_a_newcomer_waits():
+    with Story() as s:
+        s.begin(3)
+        data = s.data(0)
+        os.truncate(data, 3000000)
+        s.wait("health tells", 60, lambda: s.trouble() == ("damaged", "the anchor of version 0 is damaged, and is being repaired"))
+        island = s.newcomer_starts()
+        s.healed(data, "a new anchor")
+        s.publish()
+        island.equals(s.version, s.weights)
+
+
+def a_patch_is_replaced():
+    with Story() as s:
+        s.begin(3)
+        data = s.data(2)
+        flip(data)
+        s.healed(data, "a new anchor")
+        s.restart()
+        s.publish()
+        s.newcomer_starts()
+
+
+def deleted_files_are_restored():
+    with Story() as s:
+        s.begin(2)
+        anchor, patch = s.data(0), s.data(1)
+        anchor.unlink()
+        shutil.rmtree(patch.parent)
+        flip(s.data(2).with_name("manifest"), -5)
+        for data in (anchor, patch, s.data(2)):
+            s.healed(data, "restored")
+        s.restart()
+        s.newcomer_starts()
+
+
+def a_peer_repairs_the_trainer_and_the_trainer_a_peer():
+    with Story() as s:
+        s.begin(1)
+        peer, data = s.newcomer_starts().host, s.data(0)
+        s.restart()
+        flip(s.data(0))
+        s.healed(data, "restored")
+        flip(peer.state / "objects" / data.parent.name / "data")
+        s.wait("the peer is repaired", 60, lambda: peer.log_has("repaired", data.parent.name))
+
+
+def the_mirror_repairs_an_anchor_and_its_piece_table():
+    with Story() as s:
+        s.begin(1, {"a.weight": ("I64", (2100, 4096))}, mirror=s.root / "mirror")
+        data = s.data(0)
+        s.wait("the mirror has it", 60, (s.root / "mirror" / "manifests" / data.parent.name).exists)
+        sound = data.read_bytes()
+        s.restart()
+        os.truncate(s.data(0), 60000000)
+        s.healed(data, "restored")
+        assert data.read_bytes() == sound
+
+
+def health_says_what_to_do_if_nothing_helps():
+    with Story() as s:
+        s.begin(1)
+        data = s.data(0)
+        s.trainer.stop()
+        shutil.rmtree(data.parent)
+        s.trainer.start()
+        s.wait("health gives up", 60, lambda: s.trainer.status() and "cannot be repaired" in s.trouble()[1])
+        ends(s.trainer, 4, ["damaged", "anchor of version 0", "seed publish DIR --anchor"], "health")
+        s.publish(anchor=True)
+        s.wait("health is content", 60, lambda: s.trouble()[0] is None)
+        s.newcomer_starts()
+
+
+main(
+    lambda: together(
+        the_only_anchor_is_made_again_while_a_newcomer_waits,
+        an_older_anchor_is_replaced_while_a_newcomer_waits,
+        a_patch_is_replaced,
+        deleted_files_are_restored,
+        a_peer_repairs_the_trainer_and_the_trainer_a_peer,
+        the_mirror_repairs_an_anchor_and_its_piece_table,
+        health_says_what_to_do_if_nothing_helps,
+    )
+)
