@@ -10,6 +10,7 @@
 #define WRONG(...) gw_diag_set(why, GW_ECONFIG, __VA_ARGS__)
 #define SCHEME "s3://"
 #define ALNUM "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+#define HOST_LABEL "abcdefghijklmnopqrstuvwxyz0123456789-"
 #define FRESH_NS 1000000000ULL
 
 enum { BUCKET_MAX = 63, REGION_MAX = 63, ENDPOINT_MAX = 255, FILE_MAX = 1 << 20 };
@@ -89,18 +90,27 @@ static const char *either(const char *first, const char *second)
 	return first[0] ? first : second;
 }
 
-/* Amazon's certificates do not cover bucket names with dots, so those go into the path, as with other providers. */
-static void set_url(struct gw_s3 *s3, const char *endpoint, const char *bucket)
+/* Amazon's certificates do not cover bucket names with dots, so by default those go into the path. */
+static int set_url(struct gw_s3 *s3, const char *endpoint, const char *addressing, const char *bucket, struct gw_diag *why)
 {
-	const char *domain = strncmp(s3->region, "cn-", 3) != 0 ? "amazonaws.com" : "amazonaws.com.cn";
-	size_t n = strlen(endpoint);
+	const int is_label = !bucket[strspn(bucket, HOST_LABEL)];
+	char amazon[ENDPOINT_MAX];
+	const char *url = either(endpoint, amazon), *server;
+	int n;
 
-	if (n)
-		(void)snprintf(s3->url, sizeof s3->url, "%.*s/%s", (int)n - (endpoint[n - 1] == '/'), endpoint, bucket);
-	else if (bucket[strspn(bucket, "abcdefghijklmnopqrstuvwxyz0123456789-")])
-		(void)snprintf(s3->url, sizeof s3->url, "https://s3.%s.%s/%s", s3->region, domain, bucket);
-	else
-		(void)snprintf(s3->url, sizeof s3->url, "https://%s.s3.%s.%s", bucket, s3->region, domain);
+	(void)snprintf(amazon, sizeof amazon, "https://s3.%s.amazonaws.com%s", s3->region,
+		       strncmp(s3->region, "cn-", 3) != 0 ? "" : ".cn");
+	server = strstr(url, "://") + 3;
+	n = (int)strcspn(server, "/");
+	if (strcmp(addressing, "virtual") != 0 && (!strcmp(addressing, "path") || endpoint[0] || !is_label)) {
+		(void)snprintf(s3->url, sizeof s3->url, "%.*s/%s", (int)(server - url) + n, url, bucket);
+		return 0;
+	}
+	if (bucket[strspn(bucket, HOST_LABEL ".")] || server[0] == '[' || strspn(server, "0123456789.:") == (size_t)n)
+		return WRONG("s3.addressing = virtual needs a host name as the endpoint, and a bucket name without capitals "
+			     "or underscores; otherwise set it to path");
+	(void)snprintf(s3->url, sizeof s3->url, "%.*s%s.%.*s", (int)(server - url), url, bucket, n, server);
+	return 0;
 }
 
 static void choose_credentials(struct gw_s3 *s3, const struct gw_config *c)
@@ -141,9 +151,8 @@ int gw_s3_resolve(struct gw_s3 *s3, const struct gw_config *c, struct gw_fs *fs,
 			       prefix[strlen(prefix) - 1] == '/' ? "" : "/");
 	(void)snprintf(s3->region, sizeof s3->region, "%s", either(region, "us-east-1"));
 	(void)snprintf(s3->ca, sizeof s3->ca, "%s", either(c->network_mirror_ca, variable("AWS_CA_BUNDLE")));
-	set_url(s3, endpoint, bucket);
 	choose_credentials(s3, c);
-	return 0;
+	return set_url(s3, endpoint, c->s3_addressing, bucket, why);
 }
 
 /* --- credentials --- */

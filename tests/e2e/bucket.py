@@ -10,6 +10,7 @@ import os
 import shutil
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from common import BUILD, KEEP, TOP, main, series
@@ -41,6 +42,7 @@ class Story:
         self.trainer.set("publish", mirror=f"s3://{BUCKET}/{PREFIX}", head_renew="1s", head_expiry="6s")
         self.trainer.set("s3", endpoint=self.writes.url, region=REGION, credentials=self.credentials, profile="train")
         self.reader = lab.add_host("reader", "us", "island", POLICY)
+        self.earlier = []
         self.sign_in("WRITER")
         run([lab.tools.synth, str(lab.root / "big"), "--bytes", str(72 << 20), "--steps", "0"]).check_returncode()
         self.big = next(p for p in (lab.root / "big").iterdir() if p.is_dir())
@@ -184,6 +186,80 @@ class Story:
         assert not late and not self.weed.uploads() and self.versions()[0] == self.version
         self.trainer.stop()
 
+    def an_upload_survives_throttling_and_a_lost_reply(self):
+        def completes(request):
+            return request.method == "POST" and "uploadId=" in request.target
+
+        def upload(fault):
+            self.earlier += self.writes.requests
+            self.writes.requests.clear()
+            self.writes.fault = fault
+            self.publish(self.big)
+            self.wait_mirrored()
+            assert len(self.writes.seen("POST", "uploads=")) == 1 and not self.writes.seen("DELETE", "uploadId=")
+            assert self.versions()[0] == self.version
+
+        def throttle_and_lose(request):
+            if "partNumber=2&" in request.target and len(self.writes.seen("PUT", "partNumber=2&")) <= 6:
+                return refusal(503, "SlowDown")
+            if completes(request) and len(self.writes.seen("POST", "uploadId=")) > 1:
+                return refusal(404, "NoSuchUpload")
+            # The server hangs up, and completes the upload only after it has refused the next request.
+            return completes(request) and (lambda forward, _: threading.Timer(1.5, forward).start())
+
+        def never_finish(forward, handler):
+            handler.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + b" " * 100000)
+            forward()
+            handler.rfile.read(1)
+
+        self.trainer.start()
+        upload(throttle_and_lose)
+        upload(lambda r: completes(r) and never_finish)
+        denied = [refusal(403, "AccessDenied")]
+        upload(lambda r: r.method == "PUT" and "/manifests/" in r.target and denied and denied.pop())
+        assert not denied
+        self.writes.fault = lambda r: "partNumber=" in r.target and refusal(503, "SlowDown", **{"Retry-After": "500"})
+        self.publish(self.big)
+        self.lab.wait("a part is throttled", 30, lambda: self.writes.requests[-1].status == 503)
+        self.trainer.stop()
+        assert not self.weed.uploads(), "a daemon that stops must abort its upload"
+        self.writes.fault = lambda r: None
+        self.trainer.start()
+        self.wait_mirrored()
+
+    def the_bucket_repairs_the_store(self):
+        self.trainer.stop()
+        anchor = max((self.trainer.state / "objects").glob("*/data"), key=lambda path: path.stat().st_mtime)
+        with anchor.open("r+b") as file:
+            file.truncate(anchor.stat().st_size - 1)
+        self.trainer.start()
+        self.lab.wait("the anchor is back", 60, lambda: self.writes.seen("GET", f"/objects/{anchor.parent.name}"))
+        self.lab.wait("health is content", 60, lambda: self.trainer.holds(POLICY, self.version) and not self.trouble())
+        self.trainer.stop()
+
+    def the_bucket_may_be_in_the_host_name(self):
+        """libcurl resolves every name below localhost to the loopback address by itself."""
+        proxy = Proxy(self.weed, 0, "127.0.0.1")
+        late = self.lab.add_host("late", "us", "late", POLICY)
+        self.trainer.start()
+        self.lab.join(late, self.trainer)
+        for host in (late, self.trainer):
+            host.stop()
+            host.set("s3", endpoint=f"http://localhost:{proxy.port}", addressing="virtual", region=REGION)
+            host.set("s3", credentials=self.credentials, profile="train")
+        self.trainer.start()
+        self.version += 1
+        self.seed("publish", VERSIONS[0], "--anchor", "--as-is", "--mirror", f"s3://{BUCKET}/virtual+host")
+        self.trainer.stop()
+        late.set("network", mirror=f"s3://{BUCKET}/virtual+host", mirror_poll="200ms")
+        late.start()
+        self.lab.wait("a host reads it", 60, lambda: late.holds(POLICY, self.version))
+        late.stop()
+        assert {r.headers["host"] for r in proxy.requests} == {f"{BUCKET}.localhost:{proxy.port}"}
+        assert proxy.seen("GET", "/objects/") and not [r for r in proxy.requests if r.target.startswith(f"/{BUCKET}")]
+        self.earlier += proxy.requests
+        self.trainer.set("s3", endpoint=self.writes.url, addressing="auto")
+
     def a_host_reads_with_credentials_from_its_environment(self):
         self.reader.set("network", mirror=f"s3://{BUCKET}/{PREFIX.rstrip('/')}", mirror_poll="200ms")
         os.environ.update(AWS_ENDPOINT_URL=self.reads.url, AWS_REGION=REGION, AWS_ACCESS_KEY_ID="READER")
@@ -202,11 +278,11 @@ class Story:
         refused, again = (r.time for r in self.reads.seen("HEAD", self.reads.seen("HEAD")[0].target)[:2])
         assert again - refused >= 2, again - refused
         assert all(r.headers["cache-control"] == "no-cache" for r in self.reads.seen("GET", "/heads/"))
-        big = max(self.reader.objects(POLICY), key=lambda o: o["pieces"])
+        big = max(self.reader.objects(POLICY), key=lambda o: (o["to"], o["pieces"]))
         ranges = [r.headers["range"][6:].split("-") for r in self.reads.seen("GET", f"/objects/{big['manifest']}")]
         size = sum(int(last) - int(first) + 1 for first, last in ranges)
         print(f"  {big['pieces']} pieces came in {len(ranges)} ranges, {size} bytes in all")
-        assert len(ranges) < big["pieces"] and size < 1.1 * big["bytes"]
+        assert 0 < len(ranges) < big["pieces"] and size < 1.1 * big["bytes"]
         self.reader.stop()
 
     def a_missing_head_is_no_error(self):
@@ -250,6 +326,7 @@ class Story:
         assert "NoSuchBucket" in self.seed("publish", directory, "--mirror", "s3://no-such-bucket/x", ok=(8,))
         self.seed("publish", directory, "--mirror", f"s3://{BUCKET}/once")
         assert self.versions("once/")[0] == self.version + 1 and self.mirror() is None
+        self.version += 1
         assert "s3.credentials" in self.seed("publish", directory, "--mirror", f"s3://A:{WRONG}@{BUCKET}", ok=(2,))
         watch = ("watch", self.lab.root, "--preset", "hf", "--once", "--mirror", f"s3://{BUCKET}/once")
         assert "set publish.mirror" in self.seed(*watch, ok=(2,))
@@ -261,6 +338,7 @@ class Story:
             ("network", "mirror", f"s3://{BUCKET}/a/../b", "segment"),
             ("publish", "mirror", f"s3://{BUCKET}//b", "segment"),
             ("s3", "endpoint", f"http://KEY:{WRONG}@{self.weed.address}", "without a login"),
+            ("s3", "addressing", "virtual", "needs a host name"),
             ("s3", "region", "eu:west", "name of a region"),
             ("s3", "profile", "absent", "expected a section [absent]"),
         ]:
@@ -273,7 +351,7 @@ class Story:
 
     def signatures_are_strict_and_secrets_stay_secret(self):
         secrets = [secret for secret, _ in KEYS.values()] + [WRONG]
-        for request in self.writes.requests + self.reads.requests:
+        for request in self.earlier + self.writes.requests + self.reads.requests:
             assert any(request.signed_with(secret) for secret in secrets), request
         logs = "".join(p.read_text() for p in self.lab.logs.iterdir() if p.name != "weed.log")
         assert "SignatureDoesNotMatch" in logs
@@ -292,15 +370,19 @@ def test():
             story.a_failed_upload_is_aborted,
             story.a_hung_bucket_holds_up_nothing,
             story.a_restart_completes_the_mirror,
+            story.an_upload_survives_throttling_and_a_lost_reply,
+            story.the_bucket_repairs_the_store,
             story.a_host_reads_with_credentials_from_its_environment,
             story.a_missing_head_is_no_error,
             story.old_objects_are_removed,
             story.the_command_writes_a_snapshot,
+            story.the_bucket_may_be_in_the_host_name,
             story.bad_settings_are_refused,
             story.signatures_are_strict_and_secrets_stay_secret,
         ):
+            began = time.monotonic()
             step()
-            print(f"- {step.__name__.replace('_', ' ')}")
+            print(f"- {step.__name__.replace('_', ' ')} ({time.monotonic() - began:.0f} s)")
 
 
 if __name__ == "__main__":

@@ -90,7 +90,7 @@ def an_older_anchor_is_replaced_while_a_newcomer_waits():
     with Story() as s:
         s.begin(3)
         data = s.data(0)
-        os.truncate(data, 3000000)
+        flip(data, -1000000)
         s.wait("health tells", 60, lambda: s.trouble() == ("damaged", "the anchor of version 0 is damaged, and is being repaired"))
         island = s.newcomer_starts()
         s.healed(data, "a new anchor")
@@ -102,7 +102,7 @@ def a_patch_is_replaced():
     with Story() as s:
         s.begin(3)
         data = s.data(2)
-        flip(data)
+        os.truncate(data, 100)
         s.healed(data, "a new anchor")
         s.restart()
         s.publish()

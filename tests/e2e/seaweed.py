@@ -3,6 +3,7 @@
 WEED names the program (find_weed in tools/packages.sh).
 """
 
+import functools
 import hashlib
 import hmac
 import http.client
@@ -93,6 +94,7 @@ class Seaweed:
             "filer.port": self.port + 3,
             "master.volumeSizeLimitMB": 1024, "volume.max": 32, "volume.minFreeSpace": "200MiB",
             "filer.localSocket": self.dir / "filer.sock", "s3": "true", "s3.port": self.port, "s3.port.iceberg": 0,
+            "s3.domainName": "localhost",
             "s3.config": self.dir / "s3.json", "s3.localSocket": self.dir / "s3.sock",
         }  # fmt: skip
         self.process.start(
@@ -171,9 +173,12 @@ class Request:
 
 
 class Proxy:
-    """Passes requests on unchanged. If `fault` returns a status, headers and a body, it answers with those instead."""
+    """Passes requests on unchanged. If `fault` returns a status, headers and a body, it answers with those instead.
 
-    def __init__(self, weed, port):
+    If it returns a function, that gets a function which passes the request on, and the handler. It answers by itself.
+    """
+
+    def __init__(self, weed, port, address=None):
         proxy, self.requests, self.fault = self, [], lambda request: None
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -184,8 +189,16 @@ class Proxy:
                 headers = {k.lower(): v for k, v in self.headers.items() if k.lower() != "expect"}
                 request = Request(self.command, self.path, headers, time.monotonic())
                 body = self.rfile.read(int(headers.get("content-length", 0)))
+                if len(body) < int(headers.get("content-length", 0)):
+                    raise ConnectionResetError
                 proxy.requests.append(request)
-                request.status, fields, body = proxy.fault(request) or weed.send(self.command, self.path, headers, body)
+                forward = functools.partial(weed.send, self.command, self.path, headers, body)
+                fault = proxy.fault(request)
+                if callable(fault):
+                    self.close_connection = True
+                    fault(forward, self)
+                    return
+                request.status, fields, body = fault or forward()
                 self.send_response_only(request.status)
                 for name, value in fields.items():
                     if name.lower() not in ("content-length", "transfer-encoding", "connection"):
@@ -203,7 +216,8 @@ class Proxy:
                 if not isinstance(sys.exc_info()[1], OSError):  # A daemon may hang up at any time.
                     super().handle_error(request, address)
 
-        server = Server((weed.address, port), Handler)
+        server = Server((address or weed.address, port), Handler)
+        self.port = server.server_port
         self.url = f"http://{weed.address}:{port}"
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         weed.lab.at_end.callback(server.server_close)

@@ -1,5 +1,4 @@
-/* libcurl 7.88 signs a query as it is written. Every query here therefore has its parameters in alphabetical order,
- * each with an equals sign and a percent-encoded value, which is the canonical form of Signature Version 4. */
+/* Every query here has its parameters in alphabetical order, as io/http/sigv4.h requires. */
 #include "io/http/bucket.h"
 
 #include <stdio.h>
@@ -24,6 +23,9 @@ enum {
 };
 #define SECOND 1000000000ULL
 #define WAIT_MAX_NS (30 * SECOND) /* A call fails at once if the server asks for a longer pause. */
+#define PATIENCE_NS (900 * SECOND) /* for which a call of a multipart upload is tried again */
+#define DOUBT_NS (300 * SECOND) /* for which an upload may still be completing after its reply was lost */
+#define LOOK_MAX_NS (30 * SECOND)
 #define ABORT_NS (2 * SECOND)
 
 struct gw_bucket {
@@ -43,6 +45,8 @@ struct call {
 	enum call_state state;
 	int err;
 	unsigned tries;
+	int is_patient;	     /* Giving up would waste an upload. */
+	uint64_t due_ns, failed_ns; /* It does not begin earlier; its first failure. */
 	uint32_t part;
 	struct gw_http_source body;
 	char path[GW_HTTP_URL_MAX];
@@ -89,33 +93,37 @@ static void set_body(struct call *c, struct gw_http_source body)
 /* S3 sends its status before it completes an upload, so a failure can arrive with status 200. */
 static int check_completion(struct call *c)
 {
-	if (strcmp(c->get.method, "POST") != 0 || strstr(c->reply, "MultipartUploadResult"))
+	if (!c->get.method || strcmp(c->get.method, "POST") != 0 || strstr(c->reply, "MultipartUploadResult"))
 		return 0;
 	(void)snprintf(c->get.words, sizeof c->get.words, "the server reported an error after status 200");
-	c->get.transient = 1;
+	c->get.transient = !strstr(c->reply, "<Code>NoSuchUpload<") && !strstr(c->reply, "<Code>InvalidPart");
 	return GW_EUNREACH;
 }
 
 static void on_done(struct gw_http_get *g, int err)
 {
 	struct call *c = (struct call *)(void *)g;
+	const uint64_t now_ns = gw_clock_mono_ns();
 
 	if (g->p == (uint8_t *)c->reply)
 		c->reply[g->n] = 0;
 	c->err = err ? err : check_completion(c);
-	gw_http_backoff_note(&c->bucket->backoff, g, gw_clock_mono_ns());
-	c->state = g->transient && ++c->tries < TRIES ? CALL_DUE : CALL_ENDED;
+	gw_http_backoff_note(&c->bucket->backoff, g, now_ns);
+	if (g->transient && !c->tries++)
+		c->failed_ns = now_ns;
+	c->state = g->transient && (c->tries < TRIES || (c->is_patient && now_ns < c->failed_ns + PATIENCE_NS)) ? CALL_DUE
+													: CALL_ENDED;
 }
 
 static void start_if_due(struct gw_bucket *b, struct call *c, uint64_t now_ns)
 {
 	uint64_t until_ns = b->backoff.until_ns;
 
-	if (c->state != CALL_DUE)
+	if (c->state != CALL_DUE || now_ns < c->due_ns)
 		return;
 	if (c->err && !c->tries) {
 		c->state = CALL_ENDED; /* Its URL is too long. */
-	} else if (until_ns > now_ns + WAIT_MAX_NS) {
+	} else if (!c->is_patient && until_ns > now_ns + WAIT_MAX_NS) {
 		(void)snprintf(c->get.words, sizeof c->get.words, "the server has asked for a pause of %llu more s",
 			       (unsigned long long)((until_ns - now_ns) / SECOND));
 		c->err = GW_EAGAIN;
@@ -321,6 +329,7 @@ static void prepare_part(const struct upload *u, struct call *c, uint32_t part)
 	slice.size = gw_min_u64(u->part_bytes, u->body->size - part * u->part_bytes);
 	set_body(c, slice);
 	c->part = part;
+	c->is_patient = 1;
 }
 
 static int keep_part(struct upload *u, const struct call *c, struct gw_diag *why)
@@ -356,11 +365,55 @@ static int send_parts(struct upload *u, struct gw_diag *why)
 	return err;
 }
 
+static void prepare_look(const struct upload *u, struct call *c, uint64_t pause_ns)
+{
+	prepare(u->bucket, c, NULL, u->key);
+	c->get.p = NULL;
+	c->due_ns = gw_clock_mono_ns() + pause_ns;
+}
+
+static int has_appeared(const struct upload *u, const struct call *look)
+{
+	return !look->err && look->get.size == u->body->size;
+}
+
+/*
+ * A completion can take minutes, and its reply can get lost. The server then refuses the repeated request, perhaps while
+ * it is still working on the first. So the object is looked for meanwhile, and its presence counts as success.
+ */
+static int await_completion(const struct upload *u, struct call calls[2], struct gw_diag *why)
+{
+	struct call *completion = &calls[0], *look = &calls[1], *ended;
+	uint64_t pause_ns = SECOND, give_up_ns = UINT64_MAX;
+	int err;
+
+	prepare_look(u, look, pause_ns);
+	while (!(err = await_one(u->bucket, calls, 2, &ended))) {
+		if (ended == completion ? !completion->err : has_appeared(u, look))
+			break;
+		if (ended == completion) {
+			give_up_ns = gw_clock_mono_ns() + (completion->tries ? DOUBT_NS : 0);
+			pause_ns = SECOND;
+			gw_http_cancel(&look->get);
+			prepare_look(u, look, 0);
+		} else if (gw_clock_mono_ns() < give_up_ns) {
+			pause_ns = gw_min_u64(2 * pause_ns, LOOK_MAX_NS);
+			prepare_look(u, look, pause_ns);
+		} else {
+			err = explain(completion, "complete the upload of", u->key, why);
+			break;
+		}
+	}
+	gw_http_cancel(&completion->get);
+	gw_http_cancel(&look->get);
+	return err;
+}
+
 static int complete_upload(const struct upload *u, struct gw_diag *why)
 {
 	size_t size = (u->parts + 1ULL) * PART_XML_MAX, n;
 	char *xml = malloc(size);
-	struct call c;
+	struct call calls[2], *c = calls;
 	int err;
 
 	if (!xml)
@@ -370,10 +423,11 @@ static int complete_upload(const struct upload *u, struct gw_diag *why)
 		n += (size_t)snprintf(xml + n, size - n, "<Part><PartNumber>%u</PartNumber><ETag>%s</ETag></Part>",
 				      i + 1, u->tags[i]);
 	n += (size_t)snprintf(xml + n, size - n, "</CompleteMultipartUpload>");
-	prepare(u->bucket, &c, "POST", u->key);
-	add_parameter(&c, "uploadId", u->id);
-	set_body(&c, gw_http_source_of(xml, n));
-	err = perform(&c, "complete the upload of", u->key, why);
+	prepare(u->bucket, c, "POST", u->key);
+	add_parameter(c, "uploadId", u->id);
+	set_body(c, gw_http_source_of(xml, n));
+	c->is_patient = c->get.slow_reply = 1;
+	err = await_completion(u, calls, why);
 	free(xml);
 	return err;
 }
@@ -383,8 +437,12 @@ static int put_in_parts(struct gw_bucket *b, const char *key, const struct gw_ht
 			struct gw_diag *why)
 {
 	struct upload u = {.bucket = b, .key = key, .body = body};
+	struct call look;
 	int err;
 
+	prepare_look(&u, &look, 0);
+	if (!perform(&look, "look for", key, NULL) && has_appeared(&u, &look))
+		return 0; /* An earlier update ended between the object and its manifest. */
 	u.part_bytes = gw_max_u64(PART_BYTES, gw_div_up(body->size, PARTS_MAX));
 	u.parts = (uint32_t)gw_div_up(body->size, u.part_bytes);
 	u.tags = calloc(u.parts, sizeof *u.tags);
@@ -396,6 +454,8 @@ static int put_in_parts(struct gw_bucket *b, const char *key, const struct gw_ht
 		err = send_parts(&u, why);
 	if (!err)
 		err = complete_upload(&u, why);
+	if (err == GW_EINTR)
+		b->backoff = (struct gw_http_backoff){0}; /* The abort cannot wait. */
 	if (err && u.id[0]) {
 		b->grace_until_ns = gw_clock_mono_ns() + ABORT_NS;
 		abort_upload(b, key, u.id);

@@ -2,7 +2,8 @@
  * Writes, lists and deletes the objects of an S3 bucket. The calls block, so they belong on a thread of their own.
  *
  * A request that fails for a transient reason is tried five times, with a backoff that honours Retry-After. Large
- * objects go up in parts, several at a time, and an upload that fails is aborted. Bodies are read as they are sent.
+ * objects go up in parts, several at a time. Parts and the completion are tried for 15 minutes, and an upload that fails
+ * is aborted. Bodies are read as they are sent.
  */
 #ifndef GW_IO_HTTP_BUCKET_H
 #define GW_IO_HTTP_BUCKET_H
@@ -25,7 +26,8 @@ struct gw_bucket_config {
 int gw_bucket_new(struct gw_bucket **out, const struct gw_bucket_config *cfg, struct gw_diag *why);
 void gw_bucket_free(struct gw_bucket *b);
 
-/* The object appears atomically. `uncached` stores it with a Cache-Control header that forbids caching. */
+/* The object appears atomically. `uncached` stores it with a Cache-Control header that forbids caching. The
+ * key of an object of more than 16 MiB must determine its content, because one of the right size is not replaced. */
 int gw_bucket_put(struct gw_bucket *b, const char *key, const struct gw_http_source *body, int uncached,
 		  struct gw_diag *why);
 /* GW_ENOENT if there is no such object, and GW_ELIMIT if it has more than cap bytes. */

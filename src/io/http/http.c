@@ -10,8 +10,10 @@
 
 #include "base/num.h"
 #include "io/http/s3_text.h"
+#include "io/http/sigv4.h"
+#include "io/os/clock.h"
 
-enum { REFUSAL_MAX = 65536 };
+enum { REFUSAL_MAX = 65536, HOST_BYTES = 384, SLOW_REPLY_S = 3600 };
 enum { REDIRECTS_MAX = 3, CONNECT_MS = 10000, SLOW_BYTES_PER_S = 1000, SLOW_S = 5, SAME_TAG_S = 2,
        LINE_BYTES = 8448 };
 enum { SLOW_WRITE_S = 60, UPLOAD_BUFFER = 512 << 10, BACKOFF_MS = 100, DOUBLINGS_MAX = 7, RETRY_AFTER_MAX_S = 600 };
@@ -118,6 +120,13 @@ static int is_the_part(const struct gw_http_get *g)
 	return !g->part || status_of(g) == 206 || (g->from == 0 && size >= 0 && (uint64_t)size == g->cap);
 }
 
+static int is_blank(const char *p, size_t n)
+{
+	while (n && (unsigned char)p[n - 1] <= ' ')
+		n--;
+	return !n;
+}
+
 static size_t on_bytes(char *p, size_t one, size_t n, void *ctx)
 {
 	struct gw_http_get *g = ctx;
@@ -130,6 +139,8 @@ static size_t on_bytes(char *p, size_t one, size_t n, void *ctx)
 		g->refusal_bytes += n;
 		return g->refusal_bytes <= REFUSAL_MAX ? n : 0;
 	}
+	if (g->slow_reply && is_blank(p, n))
+		return n;
 	if (!is_the_part(g)) {
 		g->fault = "the server does not support range requests";
 		return 0;
@@ -313,29 +324,54 @@ static int add_header(struct gw_http_get *g, const char *name, const char *value
 
 #define SET(option, value) (void)curl_easy_setopt(g->easy, option, value)
 
-/*
- * libcurl 7.88 sorts and signs the headers that it is given. It signs the path and the query as they are written, and
- * it neither adds x-amz-content-sha256 nor hashes a streamed body, but it takes the hash from that header. It would
- * also sign a header that is set empty in order to remove it, so there is none.
- */
-static int set_signature(struct gw_http *h, struct gw_http_get *g)
+/* Copies the URL's host as a Host header has it, without a default port. Returns the path and the query. */
+static const char *split_url(const char *url, char host[HOST_BYTES])
+{
+	const char *port = strncmp(url, "https:", 6) ? ":80" : ":443", *from = strstr(url, "://") + 3;
+	size_t all = strcspn(from, "/"), n = all;
+
+	if (n > strlen(port) && !strncmp(from + n - strlen(port), port, strlen(port)))
+		n -= strlen(port);
+	(void)snprintf(host, HOST_BYTES, "%.*s", (int)n, from);
+	return from + all;
+}
+
+/* The header Host is set here too, so that what is signed is what is sent. */
+static int add_signed_headers(struct gw_http_get *g, const struct gw_http_signer *s, const char *url)
 {
 	static const char empty_sha256[] = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-	const struct gw_http_signer *s = &h->signer;
-	struct gw_diag why = {""};
-	char scope[128];
-	int err = s->refresh(s->ctx, &why);
+	const char *payload = g->body && g->body->size ? "UNSIGNED-PAYLOAD" : empty_sha256;
+	const time_t now = (time_t)(gw_clock_wall_ns() / (1000 * MS));
+	char host[HOST_BYTES], date[32], authorization[1024];
+	const struct gw_sigv4_header headers[] = {
+		{"host", host}, {"x-amz-content-sha256", payload}, {"x-amz-date", date}, {"x-amz-security-token", s->token}};
+	const struct gw_sigv4_request r = {.method = g->method ? g->method : g->p ? "GET" : "HEAD",
+					   .target = split_url(url, host),
+					   .headers = headers,
+					   .header_count = sizeof headers / sizeof *headers,
+					   .time = date,
+					   .payload_hash = payload,
+					   .region = s->region,
+					   .id = s->id,
+					   .secret = s->secret};
+	struct tm tm;
+	int err = gmtime_r(&now, &tm) && strftime(date, sizeof date, "%Y%m%dT%H%M%SZ", &tm) ? 0 : GW_EINVAL;
 
-	if (err) {
+	if (!err)
+		err = gw_sigv4_sign(&r, authorization, sizeof authorization);
+	for (size_t i = 0; !err && i < r.header_count; i++)
+		err = add_header(g, headers[i].name, headers[i].value);
+	return err ? err : add_header(g, "Authorization", authorization);
+}
+
+static int set_signature(struct gw_http *h, struct gw_http_get *g, const char *url)
+{
+	struct gw_diag why = {""};
+	int err = h->signer.refresh(h->signer.ctx, &why);
+
+	if (err)
 		(void)snprintf(g->words, sizeof g->words, "%.255s", why.text);
-		return err;
-	}
-	(void)snprintf(scope, sizeof scope, "aws:amz:%s:s3", s->region);
-	if (curl_easy_setopt(g->easy, CURLOPT_AWS_SIGV4, scope) || curl_easy_setopt(g->easy, CURLOPT_USERNAME, s->id) ||
-	    curl_easy_setopt(g->easy, CURLOPT_PASSWORD, s->secret))
-		return GW_EUNSUP;
-	err = add_header(g, "x-amz-content-sha256", g->body && g->body->size ? "UNSIGNED-PAYLOAD" : empty_sha256);
-	return err ? err : add_header(g, "x-amz-security-token", s->token);
+	return err ? err : add_signed_headers(g, &h->signer, url);
 }
 
 static int read_memory(const void *ctx, uint64_t at, void *p, size_t n)
@@ -407,7 +443,7 @@ static int set_way(struct gw_http *h, struct gw_http_get *g)
 	if (!err && g->uncached)
 		err = add_header(g, "Cache-Control", g->body ? "no-store" : "no-cache");
 	if (!err && h->signer.region)
-		err = set_signature(h, g);
+		err = set_signature(h, g, url);
 	if (err)
 		return err;
 	SET(CURLOPT_HTTPHEADER, g->headers);
@@ -439,7 +475,9 @@ static int set_request(struct gw_http_get *g)
 	SET(CURLOPT_DNS_CACHE_TIMEOUT, 0L); /* every new connection resolves the name again */
 	SET(CURLOPT_NOBODY, (long)(g->p == NULL));
 	SET(CURLOPT_CONNECTTIMEOUT_MS, (long)CONNECT_MS);
-	SET(CURLOPT_LOW_SPEED_LIMIT, (long)SLOW_BYTES_PER_S);
+	SET(CURLOPT_TIMEOUT, g->slow_reply ? (long)SLOW_REPLY_S : 0L);
+	SET(CURLOPT_TCP_KEEPALIVE, 1L);
+	SET(CURLOPT_LOW_SPEED_LIMIT, g->slow_reply ? 0L : (long)SLOW_BYTES_PER_S);
 	SET(CURLOPT_LOW_SPEED_TIME, (long)(g->method ? SLOW_WRITE_S : SLOW_S));
 	SET(CURLOPT_CUSTOMREQUEST, g->method);
 	if (g->body)
@@ -514,9 +552,6 @@ int gw_http_new(struct gw_http **out, const struct gw_http_config *cfg, struct g
 {
 	struct gw_http *h;
 
-	if (cfg->signer.region && curl_version_info(CURLVERSION_NOW)->version_num < CURL_VERSION_BITS(7, 88, 0))
-		return gw_diag_set(why, GW_EUNSUP, "s3:// mirrors need libcurl 7.88 or later, but this host has %s",
-				   curl_version_info(CURLVERSION_NOW)->version);
 	if (curl_global_init(CURL_GLOBAL_DEFAULT))
 		return gw_diag_set(why, GW_ENOMEM, "cannot initialize libcurl");
 	h = calloc(1, sizeof *h);

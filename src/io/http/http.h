@@ -6,7 +6,7 @@
  * too many. One that stands still (under 1000 bytes a second for 5 s) is given up too. Redirects: at most 3, from https only to
  * https; the login is for the server itself and goes to no other. Certificates are checked.
  *
- * With a signer, requests carry AWS Signature Version 4. They follow no redirect, since a session token would go along.
+ * With a signer, requests carry AWS Signature Version 4 (sigv4.h). They follow no redirect, since a session token would go along.
  *
  * All on the loop's thread; callbacks come from the loop, never from inside a call.
  */
@@ -65,6 +65,7 @@ struct gw_http_get {
 	const char *method;	   /* NULL for GET, or for HEAD if p is NULL */
 	const struct gw_http_source *body;
 	int uncached; /* No cache may answer. With a body: no cache may keep what is written. */
+	int slow_reply; /* The server may be silent for up to an hour, or send only white space, which is dropped. */
 	void (*more)(struct gw_http_get *g); /* n has risen; may be NULL */
 	/* Last. GW_ENOENT: it is not there. GW_EEXIST: it is as `tag` says. GW_ETRUNC, GW_ELIMIT: shorter, longer than
 	 * it must be. Others: the server or the way to it; g->words says more. */

@@ -8,7 +8,7 @@ tests_unit_os_LDADD = libgw_os.la libgw_base.la $(CHECK_LIBS)
 check_PROGRAMS += tests/unit/io_http
 tests_unit_io_http_SOURCES = tests/unit/layers/io/io_http.c tests/unit/support/unit.h
 tests_unit_io_http_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_io_http_LDADD = libgw_http.la libgw_os.la libgw_base.la $(CURL_LIBS) $(CHECK_LIBS)
+tests_unit_io_http_LDADD = libgw_http.la libgw_os.la libgw_base.la $(CURL_LIBS) $(SODIUM_LIBS) $(CHECK_LIBS)
 
 check_PROGRAMS += tests/unit/zmq_direct
 tests_unit_zmq_direct_SOURCES = tests/unit/layers/io/zmq_direct.c

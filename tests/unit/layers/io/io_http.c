@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "io/http/http.h"
+#include "io/http/sigv4.h"
 #include "io/os/clock.h"
 #include "tests/unit/support/unit.h"
 
@@ -285,6 +286,45 @@ START_TEST(a_callback_may_cancel_and_begin)
 }
 END_TEST
 
+/* The four examples of "Signature Calculations for the Authorization Header" in the S3 API reference. */
+#define EMPTY "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+static const struct {
+	const char *method, *target, *date, *range, *payload, *storage_class, *names, *signature;
+} examples[] = {
+	{"GET", "/test.txt", "", "bytes=0-9", EMPTY, "", "host;range;x-amz-content-sha256;x-amz-date",
+	 "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"},
+	{"PUT", "/test%24file.text", "Fri, 24 May 2013 00:00:00 GMT", "",
+	 "44ce7dd67c959e0d3524ffac1771dfbba87d2b6b4b4e99e42034a8b803f8b072", "REDUCED_REDUNDANCY",
+	 "date;host;x-amz-content-sha256;x-amz-date;x-amz-storage-class",
+	 "98ad721746da40c64f1a55b78f14c238d841ea1380cd77a1b5971af0ece108bd"},
+	{"GET", "/?lifecycle=", "", "", EMPTY, "", "host;x-amz-content-sha256;x-amz-date",
+	 "fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543"},
+	{"GET", "/?max-keys=2&prefix=J", "", "", EMPTY, "", "host;x-amz-content-sha256;x-amz-date",
+	 "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"},
+};
+
+START_TEST(signatures_are_those_of_the_reference)
+{
+	const struct gw_sigv4_header headers[] = {{"date", examples[_i].date},
+						  {"host", "examplebucket.s3.amazonaws.com"},
+						  {"range", examples[_i].range},
+						  {"x-amz-content-sha256", examples[_i].payload},
+						  {"x-amz-date", "20130524T000000Z"},
+						  {"x-amz-storage-class", examples[_i].storage_class}};
+	const struct gw_sigv4_request r = {examples[_i].method, examples[_i].target, headers, 6, "20130524T000000Z",
+					   examples[_i].payload, "us-east-1", "EXAMPLE",
+					   "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"};
+	char got[512], want[512];
+
+	(void)snprintf(want, sizeof want,
+		       "AWS4-HMAC-SHA256 Credential=EXAMPLE/20130524/us-east-1/s3/aws4_request, SignedHeaders=%s, Signature=%s",
+		       examples[_i].names, examples[_i].signature);
+	ck_assert_int_eq(gw_sigv4_sign(&r, got, sizeof got), 0);
+	ck_assert_str_eq(got, want);
+	ck_assert_int_eq(gw_sigv4_sign(&r, got, strlen(want)), GW_ELIMIT);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("io_http");
@@ -300,6 +340,7 @@ static Suite *suite(void)
 	tcase_add_test(t, redirects_are_followed_without_the_login);
 	tcase_add_test(t, redirects_come_to_an_end);
 	tcase_add_test(t, a_callback_may_cancel_and_begin);
+	tcase_add_loop_test(t, signatures_are_those_of_the_reference, 0, sizeof examples / sizeof examples[0]);
 	suite_add_tcase(s, t);
 	return s;
 }
