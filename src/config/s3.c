@@ -91,7 +91,8 @@ static const char *either(const char *first, const char *second)
 }
 
 /* Amazon's certificates do not cover bucket names with dots, so by default those go into the path. */
-static int set_url(struct gw_s3 *s3, const char *endpoint, const char *addressing, const char *bucket, struct gw_diag *why)
+static int set_url(struct gw_s3 *s3, const char *endpoint, const char *addressing, const char *bucket,
+		   struct gw_diag *why)
 {
 	const int is_label = !bucket[strspn(bucket, HOST_LABEL)];
 	char amazon[ENDPOINT_MAX];
@@ -107,8 +108,9 @@ static int set_url(struct gw_s3 *s3, const char *endpoint, const char *addressin
 		return 0;
 	}
 	if (bucket[strspn(bucket, HOST_LABEL ".")] || server[0] == '[' || strspn(server, "0123456789.:") == (size_t)n)
-		return WRONG("s3.addressing = virtual needs a host name as the endpoint, and a bucket name without capitals "
-			     "or underscores; otherwise set it to path");
+		return WRONG(
+			"s3.addressing = virtual needs a host name as the endpoint, and a bucket name without capitals "
+			"or underscores; otherwise set it to path");
 	(void)snprintf(s3->url, sizeof s3->url, "%.*s%s.%.*s", (int)(server - url), url, bucket, n, server);
 	return 0;
 }

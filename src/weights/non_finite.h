@@ -1,8 +1,9 @@
 /*
  * Finds NaN and infinity in stored elements of any floating-point dtype.
  *
- * An element has the severity 0 if it is finite, 1 if it is infinite, and 2 if it is NaN. Sums of severities tell a mask
- * of -inf that was always there from one that has become NaN, and NaN that was repaired from NaN that became infinite.
+ * An element has the severity 0 if it is finite, 1 if it is infinite, and 2 if it is NaN. Sums of severities tell a
+ * mask of -inf that was always there from one that has become NaN, and NaN that was repaired from NaN that became
+ * infinite.
  */
 #ifndef GW_WEIGHTS_NON_FINITE_H
 #define GW_WEIGHTS_NON_FINITE_H

@@ -109,6 +109,16 @@ def a_patch_is_replaced():
         s.newcomer_starts()
 
 
+def steps_go_on_during_a_replacement():
+    with Story() as s:
+        s.begin(1)
+        data = s.data(0)
+        flip(data)
+        s.wait("the anchor is replaced", 90, lambda: s.publish() or s.trainer.log_has("repaired"), every=0.3)
+        s.healed(data, "a new anchor")
+        s.newcomer_starts()
+
+
 def deleted_files_are_restored():
     with Story() as s:
         s.begin(2)
@@ -164,6 +174,7 @@ main(
         the_only_anchor_is_made_again_while_a_newcomer_waits,
         an_older_anchor_is_replaced_while_a_newcomer_waits,
         a_patch_is_replaced,
+        steps_go_on_during_a_replacement,
         deleted_files_are_restored,
         a_peer_repairs_the_trainer_and_the_trainer_a_peer,
         the_mirror_repairs_an_anchor_and_its_piece_table,

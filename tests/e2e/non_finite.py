@@ -91,6 +91,11 @@ def the_warning_lasts_until_the_repair(host):
     weights[UP][299, 256] = 1
     publish(host, 0, [], weights.save(directory), "--anchor", "--as-is")
     assert trouble(host)[0] is None
+    weights[UP][0] = NAN
+    publish(host, 0, [f"infinite in {UP}"], weights.save(directory), "--anchor", "--as-is")
+    weights[UP][0] = 2
+    publish(host, 0, ["went back"], weights.save(directory), "--rewind", "--version", 3)
+    assert trouble(host)[0] is None
 
 
 def every_way_of_publishing_is_refused(host):
@@ -125,6 +130,8 @@ def every_way_of_publishing_is_refused(host):
     publish(host, 0, ["version 2"], good.save(root / "good"), "--anchor", "--as-is")
     for rank in ranks:
         rank.close()
+    for version in (2, 1):
+        publish(host, 2, words, root / "bad", "--rewind", "--version", version)
 
 
 def test():

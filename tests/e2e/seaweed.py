@@ -97,9 +97,7 @@ class Seaweed:
             "s3.domainName": "localhost",
             "s3.config": self.dir / "s3.json", "s3.localSocket": self.dir / "s3.sock",
         }  # fmt: skip
-        self.process.start(
-            [os.environ["WEED"], f"-logdir={self.dir}", "server", *(f"-{k}={v}" for k, v in options.items())]
-        )
+        self.process.start([os.environ["WEED"], f"-logdir={self.dir}", "server", *(f"-{k}={v}" for k, v in options.items())])
 
     def create_bucket(self):
         def works():

@@ -29,9 +29,9 @@ struct tensor {
 struct gw_divergence {
 	struct tensor *tensors; /* in order of names; only those that have had such values */
 	size_t count, room;
-	int is_known;	  /* The totals are known, which they are not for a run that an older release began. */
-	int is_first;	  /* The version that is observed has nothing to be compared with. */
-	int err;	  /* of the observation */
+	int is_known;	      /* The totals are known, which they are not for a run that an older release began. */
+	int is_first;	      /* The version that is observed has nothing to be compared with. */
+	int err;	      /* of the observation */
 	pthread_mutex_t lock; /* over the rest */
 	struct gw_diag served, refused;
 };
@@ -168,10 +168,11 @@ static int refuse(struct gw_publish_job *j, const char *names)
 	(void)gw_diag_set(&text, GW_EINVAL, "version %llu was refused for NaN or infinity in %s",
 			  (unsigned long long)(j->adapter ? j->result.version : j->to), names);
 	set_text(j->divergence, &j->divergence->refused, &text);
-	return gw_diag_set(&j->result.why, GW_EINVAL,
-			   "%s; nothing was published. Check whether training has diverged. If these values are intended, "
-			   "set publish.non_finite = warn",
-			   text.text);
+	return gw_diag_set(
+		&j->result.why, GW_EINVAL,
+		"%s; nothing was published. Check whether training has diverged. If these values are intended, "
+		"set publish.non_finite = warn",
+		text.text);
 }
 
 /* The note is short, so this remark goes before the others. */

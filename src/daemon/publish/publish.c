@@ -645,7 +645,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	gw_shortcuts_recall(p->shortcuts);
 	err = plan(p, req, t);
 	if (!err)
-		err = gw_repair_submit(p->repair, p->cfg.workers, &t->job);
+		err = gw_repair_submit(p->repair, p->cfg.workers, &t->job, &t->work);
 	if (err)
 		task_done(&t->job, err);
 	return 0;

@@ -157,7 +157,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	if (!j->source)
 		(void)gw_meter_begin(j->meter, GW_ACTIVITY_ENCODING, 0);
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
-	if (!err && !j->same_only)
+	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
 	if (err || j->draft)
 		return err;

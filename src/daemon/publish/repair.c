@@ -24,6 +24,7 @@ struct gw_repair {
 	struct gw_damage found;		/* by the job */
 	int is_working, has_base;
 	struct gw_job *waiting;
+	struct gw_publish_job *waiting_work;
 	uint64_t surveyed; /* gw_store_damage when the last survey began */
 	/* While there is damage: */
 	struct gw_damage damage;
@@ -68,12 +69,19 @@ static int start(struct gw_repair *r, int (*work)(struct gw_job *, unsigned), vo
 	return r->is_working;
 }
 
+static struct gw_publish_job newest_chain(const struct gw_repair *r)
+{
+	struct gw_publish_job j = {0};
+
+	gw_publisher_equip(r->p, &j);
+	return j;
+}
+
 /* Whether the chain that the job looked at is still the newest one, apart from later patches. */
 static int is_current(const struct gw_repair *r)
 {
-	struct gw_publish_job now = {0};
+	const struct gw_publish_job now = newest_chain(r);
 
-	gw_publisher_equip(r->p, &now);
 	return gw_digest_equal(&now.start.manifest, &r->order.work.start.manifest) &&
 	       gw_digest_equal(&now.skip, &r->order.work.skip);
 }
@@ -109,6 +117,7 @@ static void replace_done(struct gw_job *job, int err)
 	struct gw_repair *r = (struct gw_repair *)(void *)job;
 	struct gw_publish_job *j = &r->order.work;
 	struct gw_job *waiting = r->waiting;
+	struct gw_publish_job chain;
 
 	r->is_working = r->has_base = 0;
 	r->waiting = NULL;
@@ -118,12 +127,18 @@ static void replace_done(struct gw_job *job, int err)
 	r->replace_ns = now_ns(r) + gw_max_u64(RETRY_NS, RETRY_FACTOR * j->result.took_ns);
 	if (err && err != GW_EINTR) {
 		r->failure.text[0] = 0;
-		(void)gw_diag_set(&r->failure, err, "%s", j->result.why.text[0] ? j->result.why.text : gw_err_text(err));
+		(void)gw_diag_set(&r->failure, err, "%s",
+				  j->result.why.text[0] ? j->result.why.text : gw_err_text(err));
 		GW_LOG(repair_failed, "policy", r->p->policy, "error", r->failure.text, NULL);
 		gw_sink_written(r->p->cfg.sink, err);
 		describe(r);
 	}
-	err = waiting ? gw_workers_submit(r->p->cfg.workers, waiting) : 0;
+	if (!waiting)
+		return;
+	chain = newest_chain(r);
+	r->waiting_work->start = chain.start;
+	r->waiting_work->skip = chain.skip;
+	err = gw_workers_submit(r->p->cfg.workers, waiting);
 	if (err)
 		waiting->done(waiting, err);
 }
@@ -156,14 +171,19 @@ static void survey_done(struct gw_job *job, int err)
 		       "a new anchor replaces it", NULL);
 		r->damage.pieces = 0;
 	}
-	if (!r->damage.pieces)
+	if (!r->damage.pieces) {
 		r->failure.text[0] = 0;
-	if (!r->damage.pieces || r->found.pieces < r->damage.pieces)
-		r->replace_ns = now_ns(r) + PATIENCE_NS;
+		r->replace_ns = 0;
+	}
+	if (!r->damage.pieces || r->found.is_growing)
+		r->mirror_ns = 0;
+	if (r->found.pieces != r->damage.pieces || r->found.is_growing)
+		r->replace_ns = gw_max_u64(r->replace_ns, now_ns(r) + PATIENCE_NS);
 	r->damage = r->found;
 	r->anchor = r->order.work.start.manifest;
 	describe(r);
-	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held && !gw_publisher_end_doubt(p, NULL)) {
+	if (r->damage.pieces && now_ns(r) >= r->replace_ns && !p->task && !p->held &&
+	    !gw_publisher_end_doubt(p, NULL)) {
 		gw_shortcuts_recall(p->shortcuts);
 		r->has_base = start(r, replace_work, replace_done);
 	}
@@ -179,7 +199,7 @@ static void tick(void *ctx)
 	(void)gw_timer_set(p->cfg.loop, &r->timer, now_ns(r) + SECOND);
 	if (r->is_working || !p->rec.anchor_count || (damage == r->surveyed && !r->damage.pieces))
 		return;
-	if (p->mirror && r->damage.pieces && now_ns(r) >= r->mirror_ns) {
+	if (p->mirror && r->damage.pieces && !r->damage.is_growing && now_ns(r) >= r->mirror_ns) {
 		r->mirror_ns = now_ns(r) + RETRY_NS;
 		if (gw_publisher_open_mirror(p, p->cfg.mirror, &r->mirror, &unused, NULL))
 			r->mirror.dir = NULL;
@@ -197,11 +217,12 @@ int gw_repair_has_base(const struct gw_repair *r)
 	return r && r->has_base;
 }
 
-int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job)
+int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work)
 {
 	if (!gw_repair_has_base(r))
 		return gw_workers_submit(workers, job);
 	r->waiting = job;
+	r->waiting_work = work;
 	return 0;
 }
 

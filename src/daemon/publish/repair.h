@@ -19,8 +19,8 @@ void gw_repair_free(struct gw_repair *r);
 
 /* Whether the base is being written as an anchor, so that nothing else may use it. r may be NULL. */
 int gw_repair_has_base(const struct gw_repair *r);
-/* Submits a job that uses the base, as soon as that is possible. Only one may wait. */
-int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job);
+/* Submits the job of a publication as soon as the base is free. If it has to wait, `work` gets the new anchor. */
+int gw_repair_submit(struct gw_repair *r, struct gw_workers *workers, struct gw_job *job, struct gw_publish_job *work);
 /* What is damaged and what is being done about it, or an empty text. */
 const char *gw_repair_trouble(const struct gw_repair *r);
 

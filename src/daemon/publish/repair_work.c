@@ -67,8 +67,8 @@ static void fill_from_mirror(const struct gw_mirror_folder *mirror, struct gw_ob
 /* --- the survey --- */
 
 /* `to` is the version in which the object must end. GW_ENOENT if even its manifest is gone. */
-static int survey_object(struct gw_publish_job *j, const struct gw_mirror_folder *mirror, struct gw_digest id, uint64_t to,
-			 struct gw_manifest *m, struct gw_damage *out)
+static int survey_object(struct gw_publish_job *j, const struct gw_mirror_folder *mirror, struct gw_digest id,
+			 uint64_t to, struct gw_manifest *m, struct gw_damage *out)
 {
 	struct gw_object *object;
 	uint32_t missing = 1;
@@ -80,9 +80,10 @@ static int survey_object(struct gw_publish_job *j, const struct gw_mirror_folder
 		fill_from_mirror(mirror, object);
 	if (object)
 		missing = gw_object_pieces(object) - gw_object_have_count(object);
-	gw_object_close(object);
 	if (missing)
-		*out = (struct gw_damage){out->pieces + missing, id, err ? to : m->to};
+		*out = (struct gw_damage){out->pieces + missing, id, err ? to : m->to,
+					  out->is_growing || (object && gw_object_is_doubted(object))};
+	gw_object_close(object);
 	return err ? GW_ENOENT : 0;
 }
 

@@ -12,6 +12,7 @@ struct gw_damage {
 	uint64_t pieces;     /* that the chain lacks; an object that is gone counts as one */
 	struct gw_digest id; /* the oldest object that lacks any */
 	uint64_t to;	     /* its version */
+	int is_growing;	     /* A damaged object is still being audited. */
 };
 
 /* Finds what the chain lacks, after taking what it can from the mirror, which may be NULL. */

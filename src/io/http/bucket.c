@@ -22,9 +22,9 @@ enum {
 	ID_MAX = 1025,
 };
 #define SECOND 1000000000ULL
-#define WAIT_MAX_NS (30 * SECOND) /* A call fails at once if the server asks for a longer pause. */
+#define WAIT_MAX_NS (30 * SECOND)  /* A call fails at once if the server asks for a longer pause. */
 #define PATIENCE_NS (900 * SECOND) /* for which a call of a multipart upload is tried again */
-#define DOUBT_NS (300 * SECOND) /* for which an upload may still be completing after its reply was lost */
+#define DOUBT_NS (300 * SECOND)	   /* for which an upload may still be completing after its reply was lost */
 #define LOOK_MAX_NS (30 * SECOND)
 #define ABORT_NS (2 * SECOND)
 
@@ -45,7 +45,7 @@ struct call {
 	enum call_state state;
 	int err;
 	unsigned tries;
-	int is_patient;	     /* Giving up would waste an upload. */
+	int is_patient;		    /* Giving up would waste an upload. */
 	uint64_t due_ns, failed_ns; /* It does not begin earlier; its first failure. */
 	uint32_t part;
 	struct gw_http_source body;
@@ -111,8 +111,9 @@ static void on_done(struct gw_http_get *g, int err)
 	gw_http_backoff_note(&c->bucket->backoff, g, now_ns);
 	if (g->transient && !c->tries++)
 		c->failed_ns = now_ns;
-	c->state = g->transient && (c->tries < TRIES || (c->is_patient && now_ns < c->failed_ns + PATIENCE_NS)) ? CALL_DUE
-													: CALL_ENDED;
+	c->state = g->transient && (c->tries < TRIES || (c->is_patient && now_ns < c->failed_ns + PATIENCE_NS))
+			   ? CALL_DUE
+			   : CALL_ENDED;
 }
 
 static void start_if_due(struct gw_bucket *b, struct call *c, uint64_t now_ns)
@@ -378,8 +379,8 @@ static int has_appeared(const struct upload *u, const struct call *look)
 }
 
 /*
- * A completion can take minutes, and its reply can get lost. The server then refuses the repeated request, perhaps while
- * it is still working on the first. So the object is looked for meanwhile, and its presence counts as success.
+ * A completion can take minutes, and its reply can get lost. The server then refuses the repeated request, perhaps
+ * while it is still working on the first. So the object is looked for meanwhile, and its presence counts as success.
  */
 static int await_completion(const struct upload *u, struct call calls[2], struct gw_diag *why)
 {

@@ -2,8 +2,8 @@
  * Writes, lists and deletes the objects of an S3 bucket. The calls block, so they belong on a thread of their own.
  *
  * A request that fails for a transient reason is tried five times, with a backoff that honours Retry-After. Large
- * objects go up in parts, several at a time. Parts and the completion are tried for 15 minutes, and an upload that fails
- * is aborted. Bodies are read as they are sent.
+ * objects go up in parts, several at a time. Parts and the completion are tried for 15 minutes, and an upload that
+ * fails is aborted. Bodies are read as they are sent.
  */
 #ifndef GW_IO_HTTP_BUCKET_H
 #define GW_IO_HTTP_BUCKET_H

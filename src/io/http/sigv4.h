@@ -13,8 +13,8 @@ struct gw_sigv4_header {
 
 struct gw_sigv4_request {
 	const char *method;
-	/* The path and the query as they are sent, which must be their canonical form: encoded by gw_s3_encode, with the
-	 * parameters in alphabetical order and each with an equals sign. */
+	/* The path and the query as they are sent, which must be their canonical form: encoded by gw_s3_encode, with
+	 * the parameters in alphabetical order and each with an equals sign. */
 	const char *target;
 	/* In alphabetical order, with names in lower case. Those with an empty value are left out. */
 	const struct gw_sigv4_header *headers;

@@ -28,6 +28,16 @@ void gw_object_doubt(struct gw_object *o)
 	pthread_mutex_unlock(&o->lock);
 }
 
+int gw_object_is_doubted(struct gw_object *o)
+{
+	int is_doubted;
+
+	pthread_mutex_lock(&o->lock);
+	is_doubted = o->unaudited != 0;
+	pthread_mutex_unlock(&o->lock);
+	return is_doubted;
+}
+
 void gw_object_restamp(struct gw_object *o, int may_differ)
 {
 	struct gw_stamp now;
@@ -89,8 +99,8 @@ static int replace_data(struct gw_object *o, struct gw_diag *why)
 
 	if (!err) {
 		(void)gw_fs_unlink(fs, path);
-		err = gw_fs_open(fs, path, GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL | GW_OPEN_CROWDED,
-				 &data);
+		err = gw_fs_open(fs, path,
+				 GW_OPEN_READ | GW_OPEN_WRITE | GW_OPEN_CREATE | GW_OPEN_EXCL | GW_OPEN_CROWDED, &data);
 	}
 	if (!err)
 		err = gw_fs_resize(fs, data, o->total_bytes);

@@ -116,8 +116,9 @@ int gw_object_unmap(struct gw_object_view *v);
 /* Call it every few seconds, one call at a time. It restores files that were deleted, and verifies the pieces of a
  * file that has changed or is in doubt. Damaged pieces are forgotten. *has_more: call it again at once. */
 int gw_object_audit(struct gw_object *o, uint64_t now_ns, int *has_more, struct gw_diag *why);
-/* Memory only. The next audits verify every piece. */
+/* Memory only. The next audits verify every piece; and whether they have yet to. */
 void gw_object_doubt(struct gw_object *o);
+int gw_object_is_doubted(struct gw_object *o);
 /* Memory only. Whether damage was found since the last call; and a count that rises with any damage in the store. */
 int gw_object_was_damaged(struct gw_object *o);
 uint64_t gw_store_damage(struct gw_store *s);

@@ -57,7 +57,8 @@ void gw_image_keep_files(struct gw_image *im, const struct gw_image_source *from
 	struct keeping k = {.im = im};
 
 	if (from) {
-		chain = (struct gw_chain){.base = from->base, .patches = from->patches, .n = from->count, .pool = &serial};
+		chain = (struct gw_chain){
+			.base = from->base, .patches = from->patches, .n = from->count, .pool = &serial};
 		k.chain = gw_chain_init(&chain) ? NULL : &chain;
 	}
 	gw_map_init(&k.kept, 0);
@@ -95,8 +96,8 @@ static int plan_file(const struct gw_image *im, const struct gw_diff_file *from,
 	return err;
 }
 
-int gw_image_anchor(const struct gw_image *im, struct gw_fs *fs, struct gw_pool *pool, const struct gw_diff_options *opt,
-		    struct gw_diff_report *report, struct gw_diag *why)
+int gw_image_anchor(const struct gw_image *im, struct gw_fs *fs, struct gw_pool *pool,
+		    const struct gw_diff_options *opt, struct gw_diff_report *report, struct gw_diag *why)
 {
 	struct gw_diff d = {.why = why, .files = calloc(im->files.count + 1, sizeof *d.files)};
 	int err = d.files ? 0 : GW_ENOMEM;
