@@ -13,7 +13,7 @@
 #include "io/http/sigv4.h"
 #include "io/os/clock.h"
 
-enum { REFUSAL_MAX = 65536, HOST_BYTES = 384, SLOW_REPLY_S = 3600 };
+enum { REFUSAL_MAX = 65536, SERVER_BYTES = 384, SLOW_REPLY_S = 3600 };
 enum { REDIRECTS_MAX = 3, CONNECT_MS = 10000, SLOW_BYTES_PER_S = 1000, SLOW_S = 5, SAME_TAG_S = 2,
        LINE_BYTES = 8448 };
 enum { SLOW_WRITE_S = 60, UPLOAD_BUFFER = 512 << 10, BACKOFF_MS = 100, DOUBLINGS_MAX = 7, RETRY_AFTER_MAX_S = 600 };
@@ -325,14 +325,14 @@ static int add_header(struct gw_http_get *g, const char *name, const char *value
 #define SET(option, value) (void)curl_easy_setopt(g->easy, option, value)
 
 /* Copies the URL's host as a Host header has it, without a default port. Returns the path and the query. */
-static const char *split_url(const char *url, char host[HOST_BYTES])
+static const char *split_url(const char *url, char host[SERVER_BYTES])
 {
 	const char *port = strncmp(url, "https:", 6) ? ":80" : ":443", *from = strstr(url, "://") + 3;
 	size_t all = strcspn(from, "/"), n = all;
 
 	if (n > strlen(port) && !strncmp(from + n - strlen(port), port, strlen(port)))
 		n -= strlen(port);
-	(void)snprintf(host, HOST_BYTES, "%.*s", (int)n, from);
+	(void)snprintf(host, SERVER_BYTES, "%.*s", (int)n, from);
 	return from + all;
 }
 
@@ -342,7 +342,7 @@ static int add_signed_headers(struct gw_http_get *g, const struct gw_http_signer
 	static const char empty_sha256[] = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 	const char *payload = g->body && g->body->size ? "UNSIGNED-PAYLOAD" : empty_sha256;
 	const time_t now = (time_t)(gw_clock_wall_ns() / (1000 * MS));
-	char host[HOST_BYTES], date[32], authorization[1024];
+	char host[SERVER_BYTES], date[32], authorization[1024];
 	const struct gw_sigv4_header headers[] = {
 		{"host", host}, {"x-amz-content-sha256", payload}, {"x-amz-date", date}, {"x-amz-security-token", s->token}};
 	const struct gw_sigv4_request r = {.method = g->method ? g->method : g->p ? "GET" : "HEAD",
