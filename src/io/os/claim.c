@@ -66,7 +66,8 @@ static uint64_t start_time(long pid)
 	return field ? strtoull(field, NULL, 10) : 0;
 }
 
-/* A process that cannot read its boot id or PID namespace gets a scope that no other has. */
+/* The systemd unit hides the boot id, so the machine id stands in for it. A process that can read neither gets a scope
+ * that no other has. */
 static void identify(struct gw_claim *c)
 {
 	char machine[GW_HOME_NAME], boot[37];
@@ -76,6 +77,9 @@ static void identify(struct gw_claim *c)
 	c->started = start_time(getpid());
 	gw_home_machine(machine);
 	read_text("/proc/sys/kernel/random/boot_id", boot, sizeof boot);
+	if (!boot[0])
+		read_text("/etc/machine-id", boot, sizeof boot);
+	boot[strspn(boot, "0123456789abcdef-")] = 0;
 	(void)snprintf(c->scope, sizeof c->scope, "%s,%s-%" PRIx64 ",", machine, boot,
 		       boot[0] && !stat("/proc/self/ns/pid", &ns) ? (uint64_t)ns.st_ino : c->counter);
 }
