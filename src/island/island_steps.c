@@ -53,18 +53,20 @@ static void tell(struct gw_island *i, enum gw_event_kind kind, const uint8_t run
 }
 
 /* While no engine is there, the folder that one will start from counts: it needs no anchor. One that is there and holds nothing
- * known does. */
+ * known does. So does one that must be restarted, if the host has only serve.checkpoint, which cannot be brought forward. */
 static int folder_holds(const struct gw_island *i, uint8_t run[GW_RUN_BYTES], uint64_t *version)
 {
 	struct gw_island_engine_status st;
+	int outdated = 0;
 
 	for (uint32_t k = 0; k < i->cfg.engines; k++) {
 		gw_island_status(&i->e[k], &st);
 		if (st.state != GW_ENGINE_DETACHED && !st.outdated)
 			return 0;
+		outdated |= st.outdated;
 	}
 	return gw_island_checkpoint_version(i, run, version) ||
-	       i->cfg.ports->checkpoint.local(i->cfg.ctx, run, version);
+	       (!outdated && i->cfg.ports->checkpoint.local(i->cfg.ctx, run, version));
 }
 
 static void tell_board(struct gw_island *i)

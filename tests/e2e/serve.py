@@ -142,6 +142,14 @@ def check_supervision(user: User, log: Path) -> None:
     os.kill(last["worker"], signal.SIGKILL)
     assert get(f"{serving(log, 11)}/v1/models")["pid"] != last["pid"] and "lost a worker" in log.read_text()
 
+    # A daemon that cannot start is tried again with its error shown, until `down` says that it is not wanted.
+    format_file = user.home / ".local/state/godwit/gpu0/state/format"
+    format_file.write_text("godwit-state 99\n")
+    os.kill(daemon_of(user), signal.SIGKILL)
+    wait_for("two attempts", 120, lambda: log.read_text().count("the daemon did not start") >= 2, [])
+    user.run("down", "--all")
+    wait_for("serve waits", 120, lambda: log.read_text().rstrip().endswith("until `godwit up` starts it again"), [])
+
 
 def test() -> None:
     with User(BUILD / "tools/godwit") as user:

@@ -162,6 +162,42 @@ def own_copies() -> None:
         jobs.run_engine(jobs.islands[1])
         jobs.wait_for(jobs.islands[1], published)
 
+        # A host that has done without an anchor needs one now, so that its engine has something to be restarted from.
+        published = jobs.publish(jobs.checkpoint(1, OTHER_TEMPLATE))
+        h = jobs.islands[0]
+        jobs.wait_stopped(h, published, "chat_template.jinja")
+        lab.wait("CURRENT has the new version", 60, lambda: jobs.current(h).resolve().name.startswith("1-"))
+        jobs.run_engine(h)
+        jobs.wait_for(h, published)
+
+
+def island_of_two_hosts() -> None:
+    class Island(Jobs):
+        def add_island(self, name: str, region: str) -> Host:
+            return self.lab.add_host(name, region, "one", POLICY)
+
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        jobs = Island(lab, {"eu": 2})
+        jobs.start_mesh()
+        published = jobs.publish(jobs.checkpoint(0, SAVED))
+        for h in jobs.islands:
+            jobs.run_engine(h)
+
+        def all_serve() -> bool:
+            """It restarts each engine when its daemon has stopped it, as `godwit serve` would."""
+            for h in jobs.islands:
+                if h.must_status()["engine"]["state"] == "poisoned":
+                    jobs.engines[h.name].kill()
+                    lab.wait("the engine is gone", 60, lambda h=h: not h.must_status()["engine"]["ranks"])
+                    jobs.run_engine(h)
+            return all(jobs.serves(h, published) for h in jobs.islands)
+
+        lab.wait("the first version", 60, all_serve)
+        for publish, files in (jobs.publish, OTHER_TEMPLATE), (jobs.begin_run, SIBLING), (jobs.begin_run, SAVED):
+            published = publish(jobs.checkpoint(1, files))
+            lab.wait("both hosts serve the new files", 60, all_serve)
+        assert all(h.log_has("must be restarted", "config.json") for h in jobs.islands)
+
 
 class StockServer(http.server.BaseHTTPRequestHandler):
     """The routes of SGLang that godwit_engines.disk uses."""
@@ -218,4 +254,4 @@ def stock_server() -> None:
         lab.wait("the server is resumed", 60, lambda: not server.is_paused)
 
 
-main(lambda: together(later_versions_and_runs, own_copies, stock_server))
+main(lambda: together(later_versions_and_runs, own_copies, island_of_two_hosts, stock_server))

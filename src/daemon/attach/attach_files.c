@@ -198,18 +198,36 @@ int gw_attach_files_allow(const struct gw_attach_group *g, const struct gw_table
 	return gw_refuse(no, GW_EOPAQUE, NULL, "%s", text);
 }
 
+static void stop(struct gw_attach_group *g, const struct gw_refusal *no)
+{
+	const struct gw_engine_event poison = {.kind = GW_EE_POISON, .err = GW_ENOENT};
+
+	if (g->files.outdated[0] || !gw_engine_may_reload(g->a->engine))
+		return;
+	g->no = *no;
+	mark_outdated(g, no->why.text);
+	(void)gw_attach_feed(g->a, &poison);
+}
+
 int gw_attach_stop_if_outdated(struct gw_attach *a, const struct gw_table *t)
 {
-	const struct gw_engine_event stop = {.kind = GW_EE_POISON, .err = GW_ENOENT};
-	struct gw_attach_group *g = a->group;
 	struct gw_refusal no = {0};
 
-	if (!g || !gw_attach_files_allow(g, t, &no))
+	if (!a->group || !gw_attach_files_allow(a->group, t, &no))
 		return 0;
-	if (!g->files.outdated[0] && gw_engine_may_reload(a->engine)) {
-		g->no = no;
-		mark_outdated(g, no.why.text);
-		(void)gw_attach_feed(a, &stop);
-	}
+	stop(a->group, &no);
 	return 1;
+}
+
+void gw_attach_files_refused(struct gw_attach_group *g, const uint8_t run[16], const struct gw_refusal *no)
+{
+	const struct gw_attach_hooks *h = &g->a->cfg.hooks;
+	uint64_t since_ns;
+	struct gw_table *current = h->current ? h->current(h->ctx, &since_ns) : NULL;
+
+	if (h->current && (!current || memcmp(gw_table_run(current), run, 16) != 0)) {
+		(void)gw_attach_unstage(g->a);
+		stop(g, no);
+	}
+	gw_table_free(current);
 }

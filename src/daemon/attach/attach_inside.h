@@ -186,6 +186,9 @@ int gw_attach_files_check(struct gw_attach_check *c, const struct gw_attach_grou
 void gw_attach_files_checked(struct gw_attach_group *g, struct gw_attach_check *c);
 /* Returns GW_EOPAQUE if that version needs other files than the engine has. */
 int gw_attach_files_allow(const struct gw_attach_group *g, const struct gw_table *t, struct gw_refusal *no);
+/* After a version of that run was not staged for this reason. A host that has only serve.checkpoint cannot write the
+ * version's directory, so the engine is stopped at once, which makes the host fetch an anchor. */
+void gw_attach_files_refused(struct gw_attach_group *g, const uint8_t run[16], const struct gw_refusal *no);
 
 /* attach_memory.c */
 int gw_attach_memory_add(struct gw_attach_conn *c, const struct gw_m_eng_segment *m, const int *fds, size_t nfds,

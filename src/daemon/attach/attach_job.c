@@ -294,7 +294,7 @@ struct stage_job {
 	struct gw_attach_patch *patch;
 	struct gw_attach_staged *made;
 	struct gw_refusal no;
-	int unknown;
+	int unknown, needs_other_files;
 };
 
 static int make_page(struct gw_attach_staged *s)
@@ -323,7 +323,9 @@ static int check_files(struct stage_job *j, const struct gw_patch *pt, const str
 		err = gw_table_files_patched(*files, base, pt, &why);
 	if (err)
 		return gw_refuse(&j->no, err, NULL, "%s", why.text[0] ? why.text : gw_err_text(err));
-	return gw_attach_files_allow(j->g, *files, &j->no);
+	err = gw_attach_files_allow(j->g, *files, &j->no);
+	j->needs_other_files = err != 0;
+	return err;
 }
 
 static int make_lists(struct stage_job *j, const struct gw_patch *pt)
@@ -413,7 +415,9 @@ static void stage_done(struct gw_job *job, int err)
 	struct stage_job *j = (struct stage_job *)job;
 	struct gw_attach_group *g = j->g;
 	struct gw_engine_event ev = {.kind = GW_EE_LISTED, .key = j->key, .err = err};
+	uint8_t run[16];
 
+	memcpy(run, j->made->run, sizeof run);
 	j->patch->release(j->patch);
 	g->no = j->no;
 	if (err || g->dead) {
@@ -425,6 +429,8 @@ static void stage_done(struct gw_job *job, int err)
 	}
 	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
+	if (j->needs_other_files && !g->dead)
+		gw_attach_files_refused(g, run, &j->no);
 	free(j);
 	job_over(g);
 }

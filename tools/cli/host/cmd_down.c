@@ -56,6 +56,22 @@ static int is_listed(unsigned filter, const char *name)
 	return 0;
 }
 
+/* `godwit serve` would start these daemons again. One that runs on another machine is left alone. */
+static void forget_crashes(struct args *a)
+{
+	struct gw_home_hosts hosts;
+
+	gw_home_list(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, &hosts);
+	if (!arg_flag(a, "all") && hosts_check_one_mesh(a, &hosts, ""))
+		hosts.n = 0;
+	if (!arg_flag(a, "all"))
+		host_keep_defaults(&hosts);
+	for (unsigned i = 0; i < hosts.n; i++)
+		if (!is_listed(GW_HOME_RUNNING, hosts.name[i]))
+			(void)forget_crash(a, hosts.name[i]);
+	a->why.text[0] = 0;
+}
+
 static int run(struct args *a)
 {
 	const char *name = arg_value(a, "name");
@@ -72,6 +88,8 @@ static int run(struct args *a)
 		err = forget_crash(a, name);
 	if (err)
 		return err;
+	if (!name)
+		forget_crashes(a);
 	gw_home_list(GW_HOME_RUNNING, &hosts);
 	if (name || !hosts.n) {
 		(void)printf("%s on this machine.\n", name ? "That host does not run" : "No host of `godwit up` runs");

@@ -211,7 +211,8 @@ static const char *find_problem(const struct supervisor *v, const struct attempt
 		return "it has lost a worker, or a worker does not attach to the daemon again";
 	}
 	if (now->is_poisoned && !access(v->current, F_OK))
-		return "its weights cannot be verified, and no anchor has repaired them";
+		return now->stopped[0] ? now->stopped
+				       : "its weights cannot be verified, and no anchor has repaired them";
 	if ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
 	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->announced && !now->gate_is_ready))
 		return now->cause;
@@ -236,7 +237,8 @@ static void judge(const struct supervisor *v, struct attempt *t)
 	t->is_planned = t->changed[0] && (!t->announced || (now->has_answered && !now->gate_is_ready));
 	if (t->is_planned)
 		(void)snprintf(t->reason, sizeof t->reason, "the new version has another %s", t->changed);
-	else if (now->stopped[0] && now_ns - t->began_ns > OLD_NOTICE_NS)
+	/* The daemon poisons an engine that needs other files, and may still be writing their directory. */
+	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS)
 		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
 	else if (problem && t->unwell_ns > patience_ns)
 		(void)snprintf(t->reason, sizeof t->reason, "%s", problem);
@@ -277,6 +279,10 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		note_progress(v, t);
 		judge(v, t);
 	}
+	if (!err && !ending && !t->reason[0]) { /* It may have failed because CURRENT moved while it was starting. */
+		compare_files(v, t);
+		t->is_planned = t->changed[0] != 0;
+	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
 	else if (!err && !ending)
@@ -303,7 +309,7 @@ static int keep_engine(struct supervisor *v)
 		if (err || ending)
 			return err;
 		/* It has wrong arguments or too little memory, and another start would not help. */
-		if (!t.reason[0] && !t.has_attached && !has_served)
+		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served)
 			return gw_diag_set(&s->a->why, GW_ESTATE,
 					   "the engine ended before it served; its own output says why");
 		has_served |= t.has_attached || t.is_planned;
