@@ -96,6 +96,7 @@ include tests/unit/layers/engine/Makefile.inc
 include tests/unit/layers/gate/Makefile.inc
 include tests/unit/layers/io/Makefile.inc
 include tests/unit/layers/island/Makefile.inc
+include tests/unit/layers/export/Makefile.inc
 include tests/unit/layers/mesh/Makefile.inc
 include tests/unit/layers/node/Makefile.inc
 include tests/unit/layers/patch/Makefile.inc

@@ -4,7 +4,8 @@ LAYERS = base weights export patch trust wire report config mesh swarm board eng
 tests_of_base = tests/unit/base tests/py/check_log.py
 tests_of_weights = tests/unit/weights tests/fuzz/safetensors tests/fuzz/index tests/py/check_safetensors.py \
 	tests/py/check_checkpoints.py tests/py/check_project.py
-tests_of_export = tests/fuzz/delta tests/fuzz/model_config tests/fuzz/startup tests/e2e/start_files.py tests/e2e/folders.py tests/e2e/directories.py
+tests_of_export = tests/fuzz/delta tests/fuzz/model_config tests/fuzz/startup tests/unit/startup \
+	tests/e2e/start_files.py tests/e2e/folders.py tests/e2e/directories.py
 tests_of_patch = tests/unit/patch_% tests/crash/inplace tests/fuzz/patch tests/fuzz/tile tests/fuzz/diff \
 	tests/fuzz/redo tests/fuzz/list tests/fuzz/batch
 tests_of_trust = tests/unit/trust tests/fuzz/record tests/fuzz/root tests/fuzz/member tests/fuzz/token tests/fuzz/fresh

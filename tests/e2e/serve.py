@@ -134,7 +134,7 @@ def check_supervision(user: User, log: Path) -> None:
         (model / "config.json").write_text(json.dumps(config))
         run = user.json("seed", "publish", model, "--run-name", f"job{job}")["run"]
         serving(log, 4 + job)
-        wait_for("the new run", 120, lambda: user.json("status", "--run", sockets(user))["engine"]["run"] == run, [])
+        wait_for("the new run", 120, lambda run=run: user.json("status", "--run", sockets(user))["engine"]["run"] == run, [])
         last = get(f"{gate}/v1/models")
         assert last["config"].get("rope_theta") == theta and (last["pid"] == first["pid"]) == (not theta), last
     assert log.read_text().count("has to be restarted: the new version has another config.json") == 6

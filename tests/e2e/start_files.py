@@ -36,8 +36,9 @@ RELEASED = {
     "README.md": "A model.",
 }
 SAVED = {
-    "config.json": dict(reversed(CONFIG.items())) | {"rope_parameters": {"rope_type": "default", "rope_theta": 1e6}, "dtype": "bfloat16",
-                                                     "use_cache": False, "transformers_version": "5.19.0", "pad_token_id": 2},
+    "config.json": dict(reversed(CONFIG.items())) | {
+        "rope_parameters": {"rope_type": "default", "rope_theta": 1e6}, "dtype": "bfloat16",
+        "use_cache": False, "transformers_version": "5.19.0", "pad_token_id": 2},
     "generation_config.json": {"temperature": 0.7, "eos_token_id": [2], "pad_token_id": 2},
     "tokenizer.json": {"padding": {"strategy": "BatchLongest"}, "added_tokens": TOKENS,
                        "model": {"type": "BPE", "vocab": {"b": 1, "a": 0}, "merges": [["a", "b"]]}},

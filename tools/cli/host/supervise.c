@@ -33,6 +33,7 @@ struct supervisor {
 	struct observation now;
 	char shown[sizeof(struct observation){0}.cause]; /* the last cause that was printed */
 	char current[PATH_MAX];				 /* the link to the newest checkpoint */
+	int is_starting; /* The engine has attached, perhaps, but its HTTP server is not up yet. */
 	unsigned daemon_restarts;
 	uint64_t daemon_restart_ns; /* when the daemon was last started from here */
 };
@@ -145,6 +146,8 @@ static void pause_and_observe(struct supervisor *v, int ms)
 		keep_daemon(v);
 	else if (!v->now.has_answered)
 		show(v, "the daemon does not answer; it is starting, overloaded or hung");
+	else if (v->is_starting && v->now.trouble == GW_TROUBLE_ENGINE_SILENT)
+		show(v, "the engine has attached; waiting for its HTTP server");
 	else if (v->now.cause[0] || v->s->engine.pid)
 		show(v, v->now.cause);
 }
@@ -275,6 +278,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	if (!err)
 		err = engine_start(&s->engine);
 	while (!err && !ending && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
+		v->is_starting = !t->announced;
 		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
 		note_progress(v, t);
 		judge(v, t);
