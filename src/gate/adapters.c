@@ -47,12 +47,12 @@ static void retire_others(struct gw_adapter_table *t, const struct gw_adapter_ro
 		r->retired |= r != loaded && !r->listed && same_name(r, loaded);
 }
 
-/* Whether a listed version of the same adapter is yet to take its place. */
+/* Whether a later version of the same adapter is yet to take its place. One that a rewind has abandoned stands in for none. */
 static int stands_in(const struct gw_adapter_table *t, const struct gw_adapter_row *r)
 {
 	for (const struct gw_adapter_row *next = t->rows; next < t->rows + t->n; next++)
 		if (next->listed && same_name(next, r))
-			return !next->loaded || !next->is.ready;
+			return next->is.version > r->is.version && (!next->loaded || !next->is.ready);
 	return 0;
 }
 

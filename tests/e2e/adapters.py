@@ -160,6 +160,19 @@ class Story:
         request.leave()
         i.drops(old)
 
+    def rewound(self) -> None:
+        """An abandoned version does not stand in, whether the new one has the same number or a lower one."""
+        i = self.vllm
+        for version in 5, 4:
+            i.engine.tell("route /v1/load_lora_adapter 500")
+            self.math = adapter(self.top / "math")
+            self.publish(self.math, "--version", version, status=2, says="--rewind")
+            self.publish(self.math, "--version", version, "--rewind")
+            i.refuses("math", True, "refused by the engine")
+            i.engine.tell("route /v1/load_lora_adapter 200")
+            i.serves("math", version, self.math)
+        self.publish(self.math, "--version", 5)
+
     def base_moves(self) -> None:
         label, request = self.vllm.serves("math", 5, self.math), self.vllm.endless("math", 2)
         spans = self.sglang.endless("code", 3)
@@ -216,7 +229,7 @@ def test() -> None:
         (trainer.lab.root / "mirror").mkdir()
         trainer.set("publish", mirror=str(trainer.lab.root / "mirror"))  # from its next start on
         s = Story(trainer)
-        for part in (s.refusals, s.fresh_islands, s.signed, s.next_version, s.base_moves, s.restarts, s.many):
+        for part in (s.refusals, s.fresh_islands, s.signed, s.next_version, s.rewound, s.base_moves, s.restarts, s.many):
             part()
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -119,7 +119,7 @@ static int compare(struct adapting *t)
 	return j->result.already ? 0
 				 : gw_diag_set(&j->result.why, GW_EINVAL,
 					       "version %llu is already published with different content or for a "
-					       "different base",
+					       "different base. " GW_REWIND_HINT,
 					       (unsigned long long)t->before.version);
 }
 
