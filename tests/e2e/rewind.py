@@ -10,7 +10,7 @@ import signal
 from pathlib import Path
 
 from common import main
-from exports import SPECS, UP, delta, ends, seed, write_shard
+from exports import INDEX, SPECS, UP, delta, ends, seed, sharded, write_shard
 from putting import POLICY, Island, Weights, check, from_afar, refused, together, trainer_host
 
 from godwit import Publisher
@@ -36,6 +36,12 @@ def where(host: Host) -> tuple[str, int]:
 
 def sibling(w: Weights, folder: Path) -> Path:
     (w.save(folder) / "config.json").write_text('{"rope_theta": 10000}')
+    return folder
+
+
+def describe(folder: Path) -> Path:
+    (folder / "config.json").write_text('{"rope_theta": 100}')
+    (folder / "tokenizer_config.json").write_text('{"chat_template": "A"}')
     return folder
 
 
@@ -88,7 +94,7 @@ def a_publisher_resumes(host: Host) -> None:
 
 def another_model_is_never_ignored(host: Host) -> None:
     root, w = host.lab.root, series(2, Weights(SPECS, 7), 3)
-    base = w[0].save(root / "own")
+    base = describe(w[0].save(root / "own"))
     publisher = Publisher("model", checkpoint=base)
     for stage in range(2):
         for name in "model", None:
@@ -103,11 +109,20 @@ def another_model_is_never_ignored(host: Host) -> None:
         host.kill()
         host.start()
     moved = shutil.copytree(base, root / "moved")
-    (moved / "config.json").write_text('{"transformers_version": "5.0", "use_cache": false}')
+    (moved / "config.json").write_text('{"rope_theta": 100, "transformers_version": "5.0", "use_cache": false}')
     for same in base, moved, w[2].save(root / "newest"):
         check(Publisher("model", checkpoint=same).newest == 2, f"{same} does not continue the run")
     with refused("the weights differ", "rewind"):
         Publisher("model", checkpoint=w[1].save(root / "earlier"))
+    before = where(host)
+    for options in {}, {"first_version": 1, "rewind": True}, {"first_version": 9, "rewind": True}:
+        for file, text in ("config.json", '{"rope_theta": 5}'), ("chat_template.jinja", "B"):
+            edited = describe(w[2].save(root / "edited"))
+            (edited / file).write_text(text)
+            with refused("new run name"):
+                Publisher("model", checkpoint=edited, **options)
+            (edited / file).unlink()
+    check(where(host) == before, "a refused checkpoint has changed the run")
     check(Publisher("model", checkpoint=root / "gone").newest == 2 and "missing" in WARNINGS[-1], WARNINGS[-1])
 
     Publisher("model", checkpoint=root / "sibling", rewind=True)
@@ -191,6 +206,26 @@ def a_watcher_goes_by_content(host: Host) -> None:
     island.host.stop()
 
 
+def a_watcher_takes_over_a_run(host: Host) -> None:
+    top, w = host.lab.root / "taken", series(4, Weights(SPECS, 13), 8)
+    watch = ("seed", "watch", top, "--preset", "hf", "--once")
+    for step in 1, 2:
+        seed(host, "publish", sharded(top / f"checkpoint-{step}", w[step]), "--run-name", "taken", "--version", step)
+    before = where(host)
+    sharded(top / "checkpoint-2", w[3])
+    ends(host, 0, ["checkpoint-2 differs from the newest version", "--rewind"], *watch)
+    sharded(top / "checkpoint-2", w[2])
+    ends(host, 0, ["nothing was published"], *watch)
+    os.utime(sharded(top / "checkpoint-2", w[4]) / INDEX, (1, 1))
+    ends(host, 0, ["checkpoint-2 is not complete"], *watch)
+    check(where(host) == before, "the run has changed")
+    (top / "checkpoint-2" / INDEX).touch()
+    ends(host, 0, ["published version 2"], *watch)
+    island = Island(host)
+    island.equals(2, w[4], where(host)[0])
+    island.host.stop()
+
+
 def a_watcher_rewinds_to_deltas(host: Host) -> None:
     root, lost = host.lab.root, series(3, Weights(SPECS, 11), 7)
     top = root / "deltas"
@@ -252,7 +287,7 @@ def test() -> None:
     logging.getLogger("godwit").addHandler(handler)
     with trainer_host() as host:
         for part in (a_dead_trainer_blocks_nobody, a_publisher_resumes, another_model_is_never_ignored, a_directory_rewinds,
-                     a_watcher_goes_by_content, a_watcher_rewinds_to_deltas):
+                     a_watcher_goes_by_content, a_watcher_takes_over_a_run, a_watcher_rewinds_to_deltas):
             part(host)
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -595,6 +595,7 @@ static int plan(struct gw_publisher *p, const struct gw_publish_request *req, st
 	j->number_counts = req->assembly != NULL;
 	j->has_base = !first;
 	j->folder = req->folder;
+	j->is_trainers_checkpoint = req->is_trainers_checkpoint;
 	(void)snprintf(j->keep, sizeof j->keep, "%s", req->keep ? req->keep : "");
 	gw_publish_job_note(j, "%s", req->note ? req->note : "");
 	j->has_version = req->has_version;

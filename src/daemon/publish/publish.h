@@ -86,6 +86,7 @@ struct gw_publish_request {
 	uint64_t version;
 	int rewind;         /* the trainer has gone back to `version`, which may therefore be taken already */
 	const char *step;   /* with path: a watcher's name for it, under which it is remembered (sources.h); or NULL */
+	int is_trainers_checkpoint; /* the trainer expects the engines to have the other files of `path` too */
 	int anchor;         /* publish it whole even though a base is there */
 	const char *mirror; /* folder or s3:// URL that is written before done comes, or empty */
 	enum gw_publish_folder folder;

@@ -13,6 +13,9 @@
 
 enum { CHANGES_BESIDE_A_FILE = 64 << 20 }; /* bytes of memory, where the model itself does not fit */
 
+/* These are enough to tell a trainer's save of the served model from a checkpoint of a sibling. */
+static const char *const config_files[] = {"config.json", "tokenizer_config.json", "chat_template.jinja", NULL};
+
 void gw_base_drop(struct gw_base *b)
 {
 	gw_image_free(b->image);
@@ -48,9 +51,8 @@ static int make_memory(struct gw_base *b, struct gw_publish_job *j)
 		   : 0;
 }
 
-static int read_config(struct gw_base *b, const struct gw_image_source *from, struct gw_diag *why)
+static int read_config(struct gw_base *b, const struct gw_image_source *from, const char *name, struct gw_diag *why)
 {
-	static const char name[] = "config.json";
 	uint8_t *own = NULL;
 	const uint8_t *p;
 	uint64_t bytes;
@@ -61,7 +63,7 @@ static int read_config(struct gw_base *b, const struct gw_image_source *from, st
 	err = gw_fold_file(from->base, from->patches, from->count, name, &own, &p, &bytes, why);
 	if (!err && !gw_image_has_file(b->image, name, p, bytes))
 		err = gw_diag_set(why, GW_EDIGEST, "%s is not as it was published", name);
-	if (!err)
+	if (!err && !strcmp(name, "config.json"))
 		b->config = gw_model_config_read(p, bytes);
 	if (!err)
 		err = gw_startup_put(&b->settings, name, p, bytes);
@@ -76,8 +78,8 @@ static int read_image(void *ctx, struct gw_publish_job *j, const struct gw_image
 
 	gw_base_drop(b);
 	err = gw_image_new(&b->image, from, "the base");
-	if (!err)
-		err = read_config(b, from, &j->result.why);
+	for (const char *const *name = config_files; !err && *name; name++)
+		err = read_config(b, from, *name, &j->result.why);
 	if (!err)
 		err = make_memory(b, j);
 	if (!err) {
@@ -120,11 +122,14 @@ void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_c
 
 static struct gw_startup settings_of(const struct gw_checkpoint *c)
 {
-	const struct gw_other_file *f = gw_checkpoint_find_other(c, "config.json");
 	struct gw_startup s = {0};
 
-	if (f)
-		(void)gw_startup_put(&s, f->name, f->p, f->bytes); /* Without memory, only a remark is lost. */
+	for (const char *const *name = config_files; *name; name++) {
+		const struct gw_other_file *f = gw_checkpoint_find_other(c, *name);
+
+		if (f)
+			(void)gw_startup_put(&s, f->name, f->p, f->bytes); /* Without memory, fewer settings are compared. */
+	}
 	return s;
 }
 
@@ -135,27 +140,42 @@ void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c)
 	b->settings = settings_of(c);
 }
 
-/* A trainer's save adds defaults, lacks the quantisation and has the dtype of the master weights. None of that counts.
- */
-void gw_base_remark_on_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
+/* A trainer's save has the dtype of the master weights, and its library rewrites the tokenizer's settings. */
+static const char *compared_name(const struct gw_startup_setting *s)
+{
+	if (!strcmp(s->file, "config.json"))
+		return s->key[0] && !strstr(s->key, "dtype") ? s->key : NULL;
+	return strstr(s->file, "chat_template") || strstr(s->key, "chat_template") ? "chat template" : NULL;
+}
+
+/* A save also adds defaults and lacks the quantisation, so only the settings that both have count. */
+int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c)
 {
 	struct gw_startup saved = settings_of(c);
-	const char *key = NULL;
+	const char *name = NULL;
+	int err = 0;
 
-	for (size_t k = 0; !key && k < saved.count; k++)
+	for (size_t k = 0; !name && k < saved.count; k++)
 		for (size_t i = 0; i < b->settings.count; i++) {
 			const struct gw_startup_setting *own = &saved.settings[k], *served = &b->settings.settings[i];
 
-			if (!memcmp(own->name, served->name, sizeof own->name) && own->key[0] &&
-			    !strstr(own->key, "dtype") && memcmp(own->value, served->value, sizeof own->value))
-				key = own->key;
+			if (!memcmp(own->name, served->name, sizeof own->name) &&
+			    memcmp(own->value, served->value, sizeof own->value) != 0)
+				name = compared_name(own);
 		}
-	if (key)
+	if (name && j->is_trainers_checkpoint)
+		err = gw_diag_set(&j->result.why, GW_EBASE,
+				  "%.200s has another %s than the run. For another model, choose a new run name. To "
+				  "resume, pass the checkpoint that the run began with, and publish the trainer's step "
+				  "with rewind=True",
+				  j->source, name);
+	else if (name)
 		gw_publish_job_note(j,
-				    "config.json has another %s than the run, but only the tensors were taken; for "
+				    "the directory has another %s than the run, but only the tensors were taken; for "
 				    "another model, begin a new run",
-				    key);
+				    name);
 	gw_startup_free(&saved);
+	return err;
 }
 
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,

@@ -20,7 +20,7 @@ struct gw_base {
 	int in_file; /* the memory is that of a file */
 	uint64_t id; /* differs from that of every earlier image */
 	struct gw_model_config config;
-	struct gw_startup settings; /* of config.json alone */
+	struct gw_startup settings; /* of config.json and the chat template */
 	struct gw_digest manifest;  /* that ends in the version it holds; zero while that is not published */
 };
 
@@ -30,8 +30,9 @@ int gw_base_load(struct gw_base *b, struct gw_publish_job *j);
 void gw_base_take(struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* The version that it now holds has this checkpoint's files. */
 void gw_base_take_config(struct gw_base *b, const struct gw_checkpoint *c);
-/* Remarks on an export whose own config.json contradicts the one that it will be served with. */
-void gw_base_remark_on_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
+/* Remarks on an export that contradicts the configuration or chat template that it will be served with. Returns
+ * GW_EBASE instead if it is a trainer's checkpoint. */
+int gw_base_check_export(const struct gw_base *b, struct gw_publish_job *j, const struct gw_checkpoint *c);
 /* Begins the next version. `files` is as in gw_assembly_options. */
 int gw_base_assemble(struct gw_base *b, struct gw_publish_job *j, uint32_t ranks, const struct gw_checkpoint *files,
 		     struct gw_assembly **out);

@@ -40,6 +40,7 @@ struct gw_publish_job {
 	int has_version;          /* `to` was asked for */
 	int new_run;              /* the folders that are there are of another */
 	int rewinds;              /* `to` is not above `from`; unless it is that very version, a new run begins with it */
+	int is_trainers_checkpoint; /* as in the request */
 	int same_only;            /* `to` is published: nothing but its very content is right */
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t from, to;

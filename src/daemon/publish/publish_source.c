@@ -114,8 +114,8 @@ static int assemble(struct source *s, const struct gw_checkpoint *files)
 	gw_stopwatch_enter(&j->watch, GW_PHASE_COMPARING);
 	j->owns_assembly = 1;
 	j->has_own_files = files != NULL;
-	if (!files && s->given)
-		gw_base_remark_on_export(j->resident, j, s->given);
+	if (!err && !files && s->given)
+		err = gw_base_check_export(j->resident, j, s->given);
 	if (!err && s->cover.next)
 		err = put_tensors(s);
 	if (err && gw_err_whose(err) == GW_WHOSE_HOST)

@@ -100,7 +100,7 @@ static void recognised(struct gw_job *job, int err)
 		(void)gw_diag_set(&r->result.why, GW_EBASE,
 				  "%.200s is not the checkpoint that the run '%s' began with: %s. For another model, "
 				  "choose a new run name. To take this run back to these weights, rewind it "
-				  "(rewind=True, or `godwit seed publish DIR --version N --rewind`)",
+				  "(rewind=True with first_version=N, or `godwit seed publish DIR --version N --rewind`)",
 				  r->path, name,
 				  r->result.match == GW_SOURCE_OTHER_WEIGHTS
 					  ? "the weights differ"

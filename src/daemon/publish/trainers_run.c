@@ -103,6 +103,7 @@ static int submit_checkpoint(struct gw_rank *k)
 		.has_version = 1,
 		.version = k->is_not_origin ? gw_publisher_newest(p) : k->first_version,
 		.rewind = k->rewinds,
+		.is_trainers_checkpoint = 1,
 	};
 
 	if (has_begun(k) && !k->rewinds && !k->is_not_origin)

@@ -33,6 +33,7 @@ struct known {
 	uint64_t held_stamp;		  /* with which it lay beyond an abandoned step */
 	int abandoned;			  /* that was said */
 	int incomplete;			  /* that was said */
+	int was_compared;		  /* with the newest version, since the daemon did not remember it */
 	int watched;			  /* its inotify watch, if positive */
 };
 
@@ -210,6 +211,32 @@ static int recognise(struct watch *w, struct known *k, const struct preset_folde
 	return 0;
 }
 
+static void say_if_incomplete(const struct watch *w, struct known *k, const struct preset_folder *f)
+{
+	if (f->complete || k->incomplete)
+		return;
+	(void)fprintf(stderr,
+		      "godwit seed watch: %s is not complete yet; waiting for a file %s or .complete that is newer than "
+		      "its weights\n",
+		      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
+	k->incomplete = 1;
+}
+
+static void say_not_remembered(const struct known *k, const char *what)
+{
+	(void)fprintf(stderr,
+		      "godwit seed watch: %s %s, but the daemon does not remember publishing it from there; if the trainer has "
+		      "resumed, run `godwit seed publish DIR --export --version %llu --rewind` on it\n",
+		      k->name, what, (unsigned long long)k->version);
+}
+
+/* Another program or an older daemon may have published the newest step, or the daemon crashed before it remembered it. */
+static int needs_comparing(const struct watch *w, const struct known *k)
+{
+	return k->match == GW_SOURCE_UNKNOWN && k->version == w->newest && !k->was_compared && !w->how.adapter.n &&
+	       !(arg_flag(w->a, "base") && k->version == w->base_version);
+}
+
 /* Looks at a step that the run has passed. If it has other weights now, the trainer has resumed from an earlier one. */
 static int review(struct watch *w, struct known *k)
 {
@@ -218,18 +245,18 @@ static int review(struct watch *w, struct known *k)
 	int err;
 
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
+	if (f.written_ns)
+		say_if_incomplete(w, k, &f);
 	if (!f.complete || !f.written_ns)
 		return 0;
 	w->fits = 1;
 	err = recognise(w, k, &f);
 	if (!err && k->match == GW_SOURCE_UNKNOWN && w->has_caught_up && old_stamp != f.stamp)
-		(void)fprintf(stderr,
-			      "godwit seed watch: %s has changed, but the run has passed it without publishing it from there; if "
-			      "the trainer has resumed, run `godwit seed publish DIR --version %llu --rewind` on it\n",
-			      k->name, (unsigned long long)k->version);
+		say_not_remembered(k, "has changed");
 	/* One that was refused must not take the run back after later steps have been published. */
-	if (!err && k->match == GW_SOURCE_OTHER_WEIGHTS &&
-	    (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))) {
+	if (!err && (needs_comparing(w, k) ||
+		     (k->match == GW_SOURCE_OTHER_WEIGHTS &&
+		      (f.stamp != k->stamp || (k->publications == w->publications && gw_clock_mono_ns() >= k->retry_ns))))) {
 		w->next = k;
 		w->folder = f;
 	}
@@ -259,13 +286,7 @@ static int consider(struct watch *w, struct known *k)
 	preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f);
 	if (!f.complete && k->watched <= 0 && (k->watched = notice_changes(w, f.path)) > 0)
 		preset_look(&w->preset, w->a->fs, w->a->pos[0], k->name, &f); /* It may have been completed just now. */
-	if (!f.complete && !k->incomplete) {
-		(void)fprintf(stderr,
-			      "godwit seed watch: %s is not complete yet; waiting for a file %s or .complete that is "
-			      "newer than its weights\n",
-			      k->name, w->preset.tracker ? w->preset.tracker : w->preset.markers[0]);
-		k->incomplete = 1;
-	}
+	say_if_incomplete(w, k, &f);
 	err = f.complete ? recognise(w, k, &f) : 0;
 	if (!err && f.complete && !is_abandoned(w, k, &f) &&
 	    (f.stamp != k->stamp || w->newest != k->newest || gw_clock_mono_ns() >= k->retry_ns)) {
@@ -373,10 +394,17 @@ static int publish_next(struct watch *w)
 {
 	struct known *k = w->next;
 	struct gw_m_ctl_publish how = step_of(w, k);
+	const int compares = needs_comparing(w, k); /* Without a rewind, only the same content is accepted. */
 	int err;
 
-	how.rewind = w->newest != NONE && k->version <= w->newest;
+	how.rewind = w->newest != NONE && k->version <= w->newest && !compares;
 	err = publish(w, w->folder.path, k->version, how);
+	if (compares && err && err != GW_EAGAIN && err != GW_EUNREACH) {
+		say_not_remembered(k, "differs from the newest version");
+		w->a->why.text[0] = 0;
+		k->was_compared = 1;
+		return 0;
+	}
 	/* slime begins each job with a delta against --base, which the daemon may have stored no longer. */
 	if (err == GW_EBASE && how.rewind && !how.adapter.n && arg_flag(w->a, "base") && k->version == w->base_version + 1) {
 		w->a->why.text[0] = 0;
