@@ -228,12 +228,13 @@ class Story:
         self.wait_mirrored()
 
     def the_bucket_repairs_the_store(self):
-        self.trainer.stop()
-        anchor = max((self.trainer.state / "objects").glob("*/data"), key=lambda path: path.stat().st_mtime)
-        with anchor.open("r+b") as file:
-            file.truncate(anchor.stat().st_size - 1)
-        self.trainer.start()
-        self.lab.wait("the anchor is back", 60, lambda: self.writes.seen("GET", f"/objects/{anchor.parent.name}"))
+        """The daemon has published nothing since its start, so it does not have the weights in memory."""
+        self.lab.wait("the anchor is open", 60, lambda: self.trainer.holds(POLICY, self.version))
+        name = next(o["manifest"] for o in self.trainer.objects(POLICY) if o["to"] == self.version)
+        anchor = self.trainer.state / "objects" / name / "data"
+        os.truncate(anchor, anchor.stat().st_size - 200000)
+        self.lab.wait("the anchor is back", 60, lambda: self.trainer.log_has("repaired", name))
+        assert self.writes.seen("GET", f"/objects/{name}")
         self.lab.wait("health is content", 60, lambda: self.trainer.holds(POLICY, self.version) and not self.trouble())
         self.trainer.stop()
 
@@ -241,6 +242,7 @@ class Story:
         """libcurl resolves every name below localhost to the loopback address by itself."""
         proxy = Proxy(self.weed, 0, "127.0.0.1")
         late = self.lab.add_host("late", "us", "late", POLICY)
+        self.reader.stop()
         self.trainer.start()
         self.lab.join(late, self.trainer)
         for host in (late, self.trainer):

@@ -40,7 +40,7 @@ class Story(Lab):
     def publish(self, **options):
         self.version += 1
         directory = self.weights.step().save(self.root / "step")
-        (directory / "tokenizer.json").write_text(f'{{"step": {self.version // 2}}}')
+        (directory / "README.md").write_text(f"Some steps change this file: {self.version // 2}")
         self.trainer.publish(POLICY, directory, **options)
         shutil.rmtree(directory)
 
@@ -126,8 +126,10 @@ def deleted_files_are_restored():
         anchor.unlink()
         shutil.rmtree(patch.parent)
         flip(s.data(2).with_name("manifest"), -5)
+        s.data(2).with_name("have").unlink()
         for data in (anchor, patch, s.data(2)):
             s.healed(data, "restored")
+        s.wait("the list of pieces is back", 60, s.data(2).with_name("have").exists)
         s.restart()
         s.newcomer_starts()
 

@@ -258,8 +258,10 @@ class Story:
     def an_update_returns_when_enough_islands_serve_it(self) -> None:
         waiting = self.send("/generate", {"weight_version": {"exact_version": 1, "wait_ms": 60000}})
         update = {"model_path": self.export(1, "größe 1"), "weight_version": "1"}
+        shutil.copy(next(V[1].glob("*.safetensors")), Path(update["model_path"]) / "optimizer.safetensors")
         for _ in range(2):
-            assert self.ask("/update_weights_from_disk", update).json()["weight_version"] == "1"
+            answer = self.ask("/update_weights_from_disk", update).json()
+            assert answer["weight_version"] == "1" and "optimizer.safetensors" in answer["message"], "the note is passed on"
             assert {self.ask("/generate", {}).stamp() for _ in range(4)} == {(1, 1)}
         assert waiting.reply().stamp() == (1, 1) and self.ask("/get_weight_version").json() == {"weight_version": "1"}
         again = {"model_path": self.export(2, "step_2"), "weight_version": "1"}

@@ -424,7 +424,7 @@ static int is_on_loopback(const char *url, char host[HOST_BYTES])
 {
 	if (sscanf(url, "%*[a-z]://[%63[^]]", host) != 1 && sscanf(url, "%*[a-z]://%63[^:/]", host) != 1)
 		return 0;
-	return !strcmp(host, "localhost") || !strcmp(host, "::1") ||
+	return !strcmp(strrchr(host, '.') ? strrchr(host, '.') + 1 : host, "localhost") || !strcmp(host, "::1") ||
 	       (!strncmp(host, "127.", 4) && !host[strspn(host, "0123456789.")]);
 }
 

@@ -127,16 +127,22 @@ static int replace_data(struct gw_object *o, struct gw_diag *why)
 /* With o->disk. */
 static int restore_files(struct gw_object *o, struct gw_diag *why)
 {
-	struct gw_stat st;
+	struct gw_stat named, opened;
 	int err = restore_manifest(o, why);
 
+	if (!err)
+		err = gw_fs_fstat(o->store->fs, o->data, &opened);
 	if (err)
 		return err;
-	err = stat_file(o, "data", &st);
-	if (err == GW_ENOENT || (!err && st.type == GW_FILE_REGULAR && st.inode != o->stamp.inode))
+	err = stat_file(o, "data", &named);
+	if (err == GW_ENOENT || (!err && named.type == GW_FILE_REGULAR && named.inode != opened.inode))
 		return replace_data(o, why);
-	if (!err && !memcmp(o->have, o->durable, gw_bitmap_bytes(o->pieces)) && stat_file(o, "have", &st) == GW_ENOENT)
-		err = gw_have_save(o->store->fs, o->path, &o->m.id, o->pieces, o->durable, why);
+	if (!err && stat_file(o, "have", &named) == GW_ENOENT) { /* The sync at the end of the audit writes it. */
+		pthread_mutex_lock(&o->lock);
+		memset(o->durable, 0, gw_bitmap_bytes(o->pieces));
+		o->unaudited += !o->unaudited;
+		pthread_mutex_unlock(&o->lock);
+	}
 	return err;
 }
 
