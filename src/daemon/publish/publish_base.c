@@ -128,7 +128,8 @@ static struct gw_startup settings_of(const struct gw_checkpoint *c)
 		const struct gw_other_file *f = gw_checkpoint_find_other(c, *name);
 
 		if (f)
-			(void)gw_startup_put(&s, f->name, f->p, f->bytes); /* Without memory, fewer settings are compared. */
+			(void)gw_startup_put(&s, f->name, f->p,
+					     f->bytes); /* Without memory, fewer settings are compared. */
 	}
 	return s;
 }

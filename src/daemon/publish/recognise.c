@@ -97,14 +97,15 @@ static void recognised(struct gw_job *job, int err)
 	if (!err && r->result.match == GW_SOURCE_SAME)
 		renew_stamp(r);
 	if (!err && !r->is_step && r->result.match >= GW_SOURCE_OTHER_WEIGHTS)
-		(void)gw_diag_set(&r->result.why, GW_EBASE,
-				  "%.200s is not the checkpoint that the run '%s' began with: %s. For another model, "
-				  "choose a new run name. To take this run back to these weights, rewind it "
-				  "(rewind=True with first_version=N, or `godwit seed publish DIR --version N --rewind`)",
-				  r->path, name,
-				  r->result.match == GW_SOURCE_OTHER_WEIGHTS
-					  ? "the weights differ"
-					  : "the configuration, tokenizer, chat template or code differs");
+		(void)gw_diag_set(
+			&r->result.why, GW_EBASE,
+			"%.200s is not the checkpoint that the run '%s' began with: %s. For another model, "
+			"choose a new run name. To take this run back to these weights, rewind it "
+			"(rewind=True with first_version=N, or `godwit seed publish DIR --version N --rewind`)",
+			r->path, name,
+			r->result.match == GW_SOURCE_OTHER_WEIGHTS
+				? "the weights differ"
+				: "the configuration, tokenizer, chat template or code differs");
 	r->done(r->ctx, &r->result);
 	free(r);
 }
