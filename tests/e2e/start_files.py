@@ -249,7 +249,11 @@ def stock_server() -> None:
         drive()
         jobs.wait_stopped(h, published, "chat_template.jinja")
         assert server.is_paused
-        # The server is restarted. This one's process is older than CURRENT, so it is given the directory itself.
+        # A server that is new to the driver, but whose process is older than CURRENT, may have read either directory.
+        server.info = dict(started)
+        lab.wait("the driver takes it up", 60, lambda: server.info["weight_version"] == "0")
+        jobs.wait_stopped(h, published, "chat_template.jinja")
+        assert server.is_paused
         server.info = started | {"model_path": str(jobs.current(h).resolve())}
         jobs.wait_for(h, published)
         lab.wait("the server is resumed", 60, lambda: not server.is_paused)
