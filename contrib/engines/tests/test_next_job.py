@@ -23,6 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from engines import HERE, Setup, Vllm
+from huggingface_hub import snapshot_download
 from served import OFFLINE, end_on_signals
 from test_three_commands import QUESTIONS, README, SETUP, build_wheel, gate_after, install
 from user import User
@@ -84,9 +85,8 @@ def content(answer: dict) -> dict:
 
 def make_sibling(directory: Path) -> Path:
     """It has the very same weights, so that nothing but its other files can give it away."""
-    from godwit.hub import resolve
-
-    shutil.copytree(resolve(MODEL), directory)
+    shutil.copytree(snapshot_download(MODEL, allow_patterns=["*.json", "*.txt", "model.safetensors"],
+                                      ignore_patterns=["*/*", "*_results.json", "trainer_state.json"]), directory)
     for name, change in (("config.json", lambda old: {"rope_theta": old["rope_theta"] / 10}),
                          ("tokenizer_config.json", lambda old: {"chat_template": "Be brief.\n" + old["chat_template"]})):
         old = json.loads((directory / name).read_text())

@@ -521,10 +521,14 @@ static int has_passed(const struct gw_publisher *p, uint64_t version)
 	return p->rec.newest != NO_VERSION && version <= p->rec.newest;
 }
 
-int gw_publisher_hold(struct gw_publisher *p, uint64_t rewind_to, struct gw_publish_job *j)
+int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version)
 {
-	if (p->task || p->held || gw_repair_has_base(p->repair) ||
-	    (has_passed(p, rewind_to) && gw_shortcuts_stop(p->shortcuts)))
+	return has_passed(p, version) ? gw_shortcuts_stop(p->shortcuts) : 0;
+}
+
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j)
+{
+	if (p->task || p->held || gw_repair_has_base(p->repair))
 		return GW_EAGAIN;
 	p->held = 1;
 	p->contested = 0;

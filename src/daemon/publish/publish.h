@@ -132,8 +132,10 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 			 void (*done)(void *ctx, const struct gw_publish_result *res), void *ctx);
 
 /* Nothing is published until the hold ends. *j says where the newest version (`from`) is, and has the base.
- * GW_EAGAIN while a publication is under way. `rewind_to` is UINT64_MAX unless the hold is for rewinding. */
-int gw_publisher_hold(struct gw_publisher *p, uint64_t rewind_to, struct gw_publish_job *j);
+ * GW_EAGAIN while a publication is under way. */
+int gw_publisher_hold(struct gw_publisher *p, struct gw_publish_job *j);
+/* Call this before a hold whose version rewinds the run. GW_EAGAIN until the work for the old run has stopped. */
+int gw_publisher_prepare_rewind(struct gw_publisher *p, uint64_t version);
 /* Whether a publication that would replace the run has been turned away during this hold. */
 int gw_publisher_is_contested(const struct gw_publisher *p);
 void gw_publisher_let_go(struct gw_publisher *p);

@@ -284,7 +284,8 @@ static void refuse_orphans(struct gw_round *r)
 
 static void open_round(struct gw_round *r, struct gw_rank *k)
 {
-	if (gw_publisher_hold(r->publisher, k->begin.rewind ? k->begin.version : UINT64_MAX, &r->newest))
+	if ((k->begin.rewind && gw_publisher_prepare_rewind(r->publisher, k->begin.version)) ||
+	    gw_publisher_hold(r->publisher, &r->newest))
 		return;
 	if (k->begin.turn == 1 && k->ranks > 1)
 		refuse_orphans(r);
