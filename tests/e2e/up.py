@@ -66,6 +66,7 @@ def the_user_takes_over_the_file() -> None:
     with User(GODWIT) as user:
         first = user.json(*PUBLISH)
         file = Path(first["config"])
+        assert user.json("config", "show", "--running")["publish"]["non_finite"] == "refuse"
         file.write_bytes((file.read_text() + "# Mine.\n[ Log ]\nLevel: debug").replace("\n", "\r\n").encode())
         own = file.read_bytes()
         assert user.json("up")["pid"] == first["pid"] and file.read_bytes() == own
