@@ -242,10 +242,12 @@ static int read_built(void *ctx, uint32_t piece, uint8_t *p, size_t n)
 static int repair(struct object *o)
 {
 	const struct gw_manifest *m = gw_object_manifest(o->job->repairs);
-	int err = m->object_bytes == o->bytes && m->object_pieces == o->pieces ? gw_object_fill(o->job->repairs, read_built, o)
-									     : GW_EDIGEST;
+	int err = m->object_bytes == o->bytes && m->object_pieces == o->pieces
+			  ? gw_object_fill(o->job->repairs, read_built, o)
+			  : GW_EDIGEST;
 
-	return err == GW_EDIGEST ? gw_diag_set(&o->job->result.why, err, "another release has encoded it differently") : err;
+	return err == GW_EDIGEST ? gw_diag_set(&o->job->result.why, err, "another release has encoded it differently")
+				 : err;
 }
 
 int gw_publish_job_store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
