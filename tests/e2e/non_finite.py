@@ -98,6 +98,22 @@ def the_warning_lasts_until_the_repair(host):
     assert trouble(host)[0] is None
 
 
+def a_rewind_and_a_tensor_fit_into_one_note(host):
+    names = [f"model.language_model.layers.{layer}.mlp.shared_expert.down_proj.weight" for layer in range(10, 14)]
+    weights, directory, run = zeros({name: ("BF16", (4, 4)) for name in names}), host.lab.root / "long", "r" * 64
+    weights.save(directory)
+    for file in range(4):  # They add a remark of their own.
+        (directory / f"state_of_the_optimiser_{file}.pt").touch()
+    for version in range(3):
+        weights[names[0]][0, 0] = version
+        publish(host, 0, [], weights.save(directory), "--run-name", run)
+    for bits in weights.values():
+        bits[0, 0] = NAN
+    for newest, version in (2, 1), (1, 0):
+        words = [f"in {names[0]} and 3 more", f"went back from version {newest} to {version}"]
+        publish(host, 0, words, weights.save(directory), "--rewind", "--version", version)
+
+
 def every_way_of_publishing_is_refused(host):
     host.stop()
     host.set("publish", non_finite="refuse")
@@ -136,7 +152,8 @@ def every_way_of_publishing_is_refused(host):
 
 def test():
     with trainer_host() as host:
-        for step in (every_dtype_is_checked, the_warning_lasts_until_the_repair, every_way_of_publishing_is_refused):
+        for step in (every_dtype_is_checked, the_warning_lasts_until_the_repair, a_rewind_and_a_tensor_fit_into_one_note,
+                     every_way_of_publishing_is_refused):
             print(f"- {step.__name__.replace('_', ' ')}")
             step(host)
 

@@ -123,8 +123,8 @@ void gw_divergence_observe(struct gw_divergence *d, int is_first, struct gw_diff
 
 enum choice { FAULTY, NEWLY_FAULTY, TOLERATED_NAN };
 
-/* Writes "a, b and 7 more tensors", and returns how many tensors there are. */
-static size_t list_names(const struct gw_divergence *d, enum choice which, struct gw_diag *out)
+/* Writes "a, b and 7 more", and returns how many tensors there are. Only the first name may exceed `room` bytes. */
+static size_t list_names(const struct gw_divergence *d, enum choice which, size_t room, struct gw_diag *out)
 {
 	char names[sizeof out->text] = "";
 	size_t named = 0, all = 0, n = 0;
@@ -132,7 +132,7 @@ static size_t list_names(const struct gw_divergence *d, enum choice which, struc
 	for (const struct tensor *t = d->tensors; t < d->tensors + d->count; t++) {
 		if ((which != FAULTY && !t->has_risen) || !t->next.faulty != (which == TOLERATED_NAN))
 			continue;
-		if (!all || (named == all && n + strlen(t->name) < NAMES_BYTES))
+		if (!all || (named == all && n + strlen(t->name) < room))
 			n += (size_t)snprintf(names + n, sizeof names - n, "%s%.*s", named++ ? ", " : "", NAMES_BYTES,
 					      t->name);
 		all++;
@@ -154,7 +154,7 @@ static void describe_published(struct gw_divergence *d)
 {
 	struct gw_diag names, text = {""};
 
-	if (list_names(d, FAULTY, &names))
+	if (list_names(d, FAULTY, NAMES_BYTES, &names))
 		(void)gw_diag_set(&text, GW_EINVAL, "NaN or infinity in %s", names.text);
 	set_text(d, &d->served, &text);
 	set_text(d, &d->refused, &(struct gw_diag){""});
@@ -175,15 +175,16 @@ static int refuse(struct gw_publish_job *j, const char *names)
 		text.text);
 }
 
-/* The note is short, so this remark goes before the others. */
-static void note_first(struct gw_publish_job *j, const char *what, const char *names)
+/* If the run is rewound, the note also needs room to say so. */
+static size_t warn(struct gw_publish_job *j, enum choice which, const char *what)
 {
-	char others[sizeof j->result.note];
+	struct gw_diag names, text = {""};
+	const size_t count = list_names(j->divergence, which, j->rewinds || j->new_run ? 0 : NAMES_BYTES, &names);
 
-	memcpy(others, j->result.note, sizeof others);
-	j->result.note[0] = 0;
-	gw_publish_job_note(j, "%s in %s", what, names);
-	gw_publish_job_note(j, "%s", others);
+	(void)gw_diag_set(&text, GW_EINVAL, "%s in %s", what, names.text);
+	if (count)
+		gw_publish_job_warn(j, text.text);
+	return count;
 }
 
 int gw_divergence_check(struct gw_publish_job *j)
@@ -193,12 +194,10 @@ int gw_divergence_check(struct gw_publish_job *j)
 
 	if (!d || d->err)
 		return d ? d->err : 0;
-	if (j->refuses_non_finite && list_names(d, NEWLY_FAULTY, &names))
+	if (j->refuses_non_finite && list_names(d, NEWLY_FAULTY, NAMES_BYTES, &names))
 		return refuse(j, names.text);
-	if (list_names(d, FAULTY, &names))
-		note_first(j, "the weights have become NaN or infinite", names.text);
-	else if (list_names(d, TOLERATED_NAN, &names))
-		note_first(j, "the checkpoint has NaN", names.text);
+	if (!warn(j, FAULTY, "the weights have become NaN or infinite"))
+		(void)warn(j, TOLERATED_NAN, "the checkpoint has NaN");
 	return 0;
 }
 

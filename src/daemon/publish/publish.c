@@ -213,11 +213,14 @@ static void remember_origin(struct gw_publisher *p, const struct task *t)
 /* `r` is about to replace the publisher's record. */
 static void report_rewind(const struct gw_publisher *p, const struct gw_publish_record *r, struct gw_publish_job *j)
 {
+	char text[sizeof j->result.note];
+
 	GW_LOG(run_rewound, GW_LOG_VERSION(p->policy, r->run, r->newest), "name", r->run_name, "abandoned",
 	       GW_LOG_U64(p->rec.newest), NULL);
-	gw_publish_job_note(j, "the run '%s' went back from version %llu to %llu, and now has the ID %.8s%s", r->run_name,
-			    (unsigned long long)p->rec.newest, (unsigned long long)r->newest, GW_LOG_RUN(r->run),
-			    p->rec.adapters.count ? ", without its adapters" : "");
+	(void)snprintf(text, sizeof text, "the run%s%s%s went back from version %llu to %llu, and now has the ID %.8s%s",
+		       r->run_name[0] ? " '" : "", r->run_name, r->run_name[0] ? "'" : "", (unsigned long long)p->rec.newest,
+		       (unsigned long long)r->newest, GW_LOG_RUN(r->run), p->rec.adapters.count ? ", without its adapters" : "");
+	gw_publish_job_warn(j, text);
 }
 
 /* The record makes the version published; folders that it replaces go after it. */

@@ -94,6 +94,17 @@ void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...)
 	(void)gw_utf8_clean(note, sizeof text, joined);
 }
 
+void gw_publish_job_warn(struct gw_publish_job *j, const char *text)
+{
+	char *rest = j->result.note + j->warning_bytes, remarks[sizeof j->result.note];
+
+	(void)snprintf(remarks, sizeof remarks, "%s", rest + strspn(rest, "; "));
+	*rest = 0;
+	gw_publish_job_note(j, "%s", text);
+	j->warning_bytes = strlen(j->result.note);
+	gw_publish_job_note(j, "%s", remarks);
+}
+
 static int with_patch(struct gw_publish_job *j, const char *path)
 {
 	struct gw_mapping patch;

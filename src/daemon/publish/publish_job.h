@@ -60,6 +60,7 @@ struct gw_publish_job {
 	uint64_t draft_offset;
 	int number_counts;        /* `to` is the trainer's: published even where nothing has changed */
 	int diverged;             /* it was refused for NaN or infinity */
+	size_t warning_bytes;     /* at the start of the result's note */
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
@@ -82,6 +83,8 @@ void gw_publish_job_finish(struct gw_publish_job *j, int published);
 
 /* Adds a remark for the user to the result. An empty one is ignored. */
 void gw_publish_job_note(struct gw_publish_job *j, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* The note is cut if it is long, so a warning goes before all remarks, and after earlier warnings. */
+void gw_publish_job_warn(struct gw_publish_job *j, const char *text);
 
 /* --- publish_object.c --- */
 
