@@ -228,6 +228,8 @@ int gw_object_prove(struct gw_object *o, uint32_t piece)
 	pthread_mutex_unlock(&o->lock);
 	if (!err)
 		err = check_bytes(o, piece, p, &want, 0);
+	if (err == GW_EIO) /* A bad sector, or a file system's own checksum. Writing the piece again cures both. */
+		err = GW_EDIGEST;
 	if (err == GW_EDIGEST && piece < o->m.table_pieces) { /* The whole piece table is in memory. */
 		o->was_damaged = 1;
 		if (!gw_fs_pwrite(o->store->fs, o->data, o->table + (size_t)piece * GW_TABLE_LEAF_BYTES,
@@ -271,7 +273,7 @@ int gw_object_read(struct gw_object *o, uint32_t piece, uint64_t offset, void *p
 		err = gw_object_prove(o, piece);
 	if (!err)
 		err = gw_fs_pread(o->store->fs, data, p, n, gw_object_piece_at(o, piece) + offset);
-	return err == GW_ETRUNC ? lose(o, piece) : err;
+	return err == GW_ETRUNC || err == GW_EIO ? lose(o, piece) : err;
 }
 
 /* --- group sync --- */

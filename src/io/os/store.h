@@ -18,7 +18,7 @@
  * proto/STORE.md.
  *
  * Objects are named by their manifest's id. The caller has verified the manifest. Errors of the disk (GW_ENOSPACE,
- * GW_EIO) leave the object as it was; what failed may be retried.
+ * GW_EIO) leave the object as it was; what failed may be retried. Only a stored piece that cannot be read is forgotten.
  *
  * All functions block on the disk (but those marked "memory only") and are thread-safe: call them on workers. The
  * file table is the caller's, so that tests can cut, lose and fail every step.

@@ -36,6 +36,7 @@ static struct {
 static struct gw_fs_ops shaky_ops;
 static struct gw_fs shaky = {&shaky_ops};
 static int sync_err, write_err;
+static int has_bad_sector; /* in piece 2, until that is written again */
 static int sync_under_write; /* once */
 
 static int shaky_sync(struct gw_fs *fs, struct gw_file *f)
@@ -47,11 +48,18 @@ static int shaky_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size
 {
 	int err = write_err ? write_err : gw_fs_os()->ops->pwrite(fs, f, p, n, at);
 
+	if (at == 2 * PIECE)
+		has_bad_sector = 0;
 	if (sync_under_write) {
 		sync_under_write = 0;
 		ck_assert_int_eq(gw_store_sync(w.store, NULL, NULL), sync_err);
 	}
 	return err;
+}
+
+static int shaky_pread(struct gw_fs *fs, struct gw_file *f, void *p, size_t n, uint64_t at)
+{
+	return has_bad_sector && at == 2 * PIECE ? GW_EIO : gw_fs_os()->ops->pread(fs, f, p, n, at);
 }
 
 /* --- the stage --- */
@@ -115,6 +123,7 @@ static void setup(void)
 	shaky_ops = *w.fs->ops;
 	shaky_ops.sync = shaky_sync;
 	shaky_ops.pwrite = shaky_pwrite;
+	shaky_ops.pread = shaky_pread;
 	gw_store_free(w.store);
 	ck_assert_int_eq(gw_store_open(&w.store, &shaky, w.dir, 0, NULL), 0);
 	make_object();
@@ -392,6 +401,23 @@ START_TEST(a_file_that_shrinks_is_fetched_again)
 }
 END_TEST
 
+START_TEST(a_piece_that_cannot_be_read_is_fetched_again)
+{
+	have_all();
+	world_rest(&w);
+	has_bad_sector = 1;
+	if (_i) { /* An audit finds it before a peer asks for it. */
+		const size_t n = w.seen_n;
+
+		gw_objects_doubt(objects, &m.id);
+		fetch_again(n, 2);
+	} else {
+		refuse_and_fetch(2);
+	}
+	ck_assert(!has_bad_sector);
+}
+END_TEST
+
 START_TEST(an_object_in_doubt_is_verified_again)
 {
 	size_t n;
@@ -621,6 +647,7 @@ TCase *daemon_objects_tests(void)
 	tcase_add_test(t, blocks_are_served);
 	tcase_add_test(t, what_the_disk_changed_is_not_served);
 	tcase_add_test(t, a_file_that_shrinks_is_fetched_again);
+	tcase_add_loop_test(t, a_piece_that_cannot_be_read_is_fetched_again, 0, 2);
 	tcase_add_test(t, an_object_in_doubt_is_verified_again);
 	tcase_add_test(t, what_waits_at_the_end_is_let_go);
 	tcase_add_test(t, dropped_objects_leave_the_disk);
