@@ -15,7 +15,7 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from common import BUILD, TOP, main, series
+from common import BUILD, TOP, main, series, together
 from procs import wait_for
 from sanitizer import environment_for
 from user import User
@@ -138,6 +138,7 @@ def check_supervision(user: User, log: Path) -> None:
         last = get(f"{gate}/v1/models")
         assert last["config"].get("rope_theta") == theta and (last["pid"] == first["pid"]) == (not theta), last
     assert log.read_text().count("has to be restarted: the new version has another config.json") == 6
+    assert "to avoid reloads" not in log.read_text()
 
     os.kill(last["worker"], signal.SIGKILL)
     assert get(f"{serving(log, 11)}/v1/models")["pid"] != last["pid"] and "lost a worker" in log.read_text()
@@ -147,18 +148,37 @@ def check_supervision(user: User, log: Path) -> None:
     format_file.write_text("godwit-state 99\n")
     os.kill(daemon_of(user), signal.SIGKILL)
     wait_for("two attempts", 120, lambda: log.read_text().count("the daemon did not start") >= 2, [])
+    says(log, "the daemon keeps failing")
     user.run("down", "--all")
     wait_for("serve waits", 120, lambda: log.read_text().rstrip().endswith("until `godwit up` starts it again"), [])
 
 
-def test() -> None:
+def begin(user: User) -> str:
+    """Installs the stand-in for vLLM, starts the trainer's host, and returns its token."""
+    site = user.home / "site"
+    install(site, "vllm.entrypoints.cli.main", "vllm.general_plugins")
+    user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/contrib/python",
+                 "DEMO_ENGINE": str(BUILD / "tools/demo_engine"),
+                 "FOR_LIBRARY": json.dumps(environment_for(BUILD / ".libs/libgodwit.so.0"))}
+    return user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"]
+
+
+def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
     with User(BUILD / "tools/godwit") as user:
-        site, log = user.home / "site", user.home / "serve.log"
-        install(site, "vllm.entrypoints.cli.main", "vllm.general_plugins")
-        user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/contrib/python",
-                     "DEMO_ENGINE": str(BUILD / "tools/demo_engine"),
-                     "FOR_LIBRARY": json.dumps(environment_for(BUILD / ".libs/libgodwit.so.0"))}
-        token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"]
+        log = user.home / "serve.log"
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", VERSIONS[0])
+        user.start(log, "serve", "vllm")
+        hung = get(f"{serving(log, 1)}/v1/models")["pid"]
+        os.kill(hung, signal.SIGSTOP)
+        os.kill(daemon_of(user), signal.SIGKILL)
+        wait_for("the hung engine ends", 300, lambda: is_gone(hung), [])
+        assert get(f"{serving(log, 2)}/v1/models")["pid"] != hung
+
+
+def starts_and_restarts() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        site, log, token = user.home / "site", user.home / "serve.log", begin(user)
         check_mistakes(user)
         user.run("up", "--join", token, "--region", "us", "--name", "gpu0")
 
@@ -211,4 +231,4 @@ def test() -> None:
         check_supervision(user, log)
 
 
-main(test)
+main(lambda: together(starts_and_restarts, a_hung_engine_is_restarted_although_its_daemon_has_died))

@@ -186,7 +186,7 @@ static void cause_in(char *text, char *out, size_t cap)
 		(void)snprintf(out, cap, "%s",
 			       json_string_value(json_is_object(doc) ? json_object_get(doc, "error") : doc));
 	else
-		(void)snprintf(out, cap, "%s", line[0] ? line : "it logged no cause");
+		(void)snprintf(out, cap, "%.*s", (int)cap - 1, line[0] ? line : "it logged no cause");
 	json_decref(doc);
 }
 
@@ -198,7 +198,10 @@ static int report_failure(struct host *h, int log, off_t from, int status)
 
 	while (n > 0 && text[n - 1] == '\n')
 		text[--n] = 0;
-	cause_in(text, cause, sizeof cause);
+	if (WIFSIGNALED(status))
+		(void)snprintf(cause, sizeof cause, "it was ended by signal %d", WTERMSIG(status));
+	else
+		cause_in(text, cause, sizeof cause);
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
 	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
 			   h->a->exit_code == gw_err_exit_code(GW_EUNREACH)

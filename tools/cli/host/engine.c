@@ -133,8 +133,10 @@ void engine_stop(struct engine *e)
 {
 	int status;
 
-	if (e->pid)
+	if (e->pid) {
 		(void)kill(e->pid, SIGTERM);
+		(void)kill(-e->pid, SIGCONT); /* A stopped process would not act on it. */
+	}
 	for (int waited = 0; e->pid && !engine_has_ended(e, &status); waited += POLL_MS) {
 		if (waited >= STOP_MS)
 			(void)kill(-e->pid, SIGKILL);

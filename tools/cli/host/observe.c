@@ -92,8 +92,9 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 {
 	const struct gw_text detail =
 		h->notice.n && gw_trouble_is_engine_down(out->trouble) ? h->notice : h->last_error;
-	/* The supervisor itself is the remedy for these. */
-	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED;
+	/* These need nothing of the user: the supervisor is their remedy, or they pass. */
+	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
+				    out->trouble == GW_TROUBLE_RELOADS;
 
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
 	    out->trouble == GW_TROUBLE_ENGINE_GONE)

@@ -45,7 +45,8 @@ struct attempt {
 	char compared[PATH_MAX]; /* the directory that they were last compared with */
 	char changed[256];	 /* the file that differs there, or "" */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
-	int has_attached, announced;
+	int has_attached, has_served;
+	int announced;	    /* It has served through the present daemon. */
 	uint64_t unwell_ns; /* for how long it has had a problem that a restart would cure */
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
@@ -110,7 +111,7 @@ static void restart_daemon(struct supervisor *v)
 static void keep_daemon(struct supervisor *v)
 {
 	const uint64_t since_ns = gw_clock_mono_ns() - v->daemon_restart_ns;
-	char socket[PATH_MAX];
+	char socket[PATH_MAX], cause[128];
 
 	if (!v->s->host[0]) {
 		show(v, "the daemon has stopped, so the gate is closed; waiting until it is started again");
@@ -120,6 +121,11 @@ static void keep_daemon(struct supervisor *v)
 		v->daemon_restarts = since_ns > STABLE_NS ? 1 : v->daemon_restarts + 1;
 		restart_daemon(v);
 		v->daemon_restart_ns = gw_clock_mono_ns();
+	} else {
+		(void)snprintf(cause, sizeof cause,
+			       "the daemon keeps failing, so the gate is closed; its starts are now %llu s apart",
+			       (unsigned long long)(backoff_ns(v->daemon_restarts) / SECOND_NS));
+		show(v, cause);
 	}
 }
 
@@ -217,7 +223,7 @@ static const char *find_problem(const struct supervisor *v, const struct attempt
 		return now->stopped[0] ? now->stopped
 				       : "its weights cannot be verified, and no anchor has repaired them";
 	if ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
-	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->announced && !now->gate_is_ready))
+	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->has_served && !now->gate_is_ready))
 		return now->cause;
 	return NULL;
 }
@@ -259,7 +265,7 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 		t->announced = 0;
 	/* An engine attaches before its HTTP server is up. */
 	if (!t->announced && v->now.gate_is_ready && gate_answers(s, "/health")) {
-		t->announced = t->has_attached = 1;
+		t->announced = t->has_served = t->has_attached = 1;
 		(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy, port_of(s->gate) ? "http://" : "",
 			     s->gate);
 		(void)fflush(stdout);
@@ -278,7 +284,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	if (!err)
 		err = engine_start(&s->engine);
 	while (!err && !ending && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
-		v->is_starting = !t->announced;
+		v->is_starting = !t->has_served;
 		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
 		note_progress(v, t);
 		judge(v, t);
