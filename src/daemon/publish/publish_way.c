@@ -61,6 +61,10 @@ static int way_add(struct way *w, struct gw_publish_job *j, const struct gw_dige
 		err = gw_object_map(l->object, &l->view);
 		if (err)
 			l->view.object = NULL;
+		/* This host wrote the whole object, so a piece is missing only if an audit has found it damaged. */
+		if (err == GW_ESTATE)
+			err = gw_diag_set(&j->result.why, GW_EDIGEST, "the stored copy of version %llu is damaged",
+					  (unsigned long long)m.to);
 	}
 	free(bytes);
 	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, &j->result.why);
