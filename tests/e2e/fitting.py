@@ -185,8 +185,7 @@ class Fitting(Story):
         with TestCase().assertLogs("godwit", logging.WARNING) as logs, godwit.Publisher() as publisher:
             for number in (2, 3):
                 publisher.publish(masters(number))
-        check(len(logs.output) == 2 and "continuing the run" in logs.output[0] and "vision tower" in logs.output[1],
-              f"remarks: {logs.output}")
+        check(len(logs.output) == 1 and "vision tower" in logs.output[0], f"remarks: {logs.output}")
 
         extra = {**tower, "draft.weight": old[UP]}
         self.every_way(self.save({**old, **extra}), new, self.save({**new, **extra}), keep=["visual.*.weight", "draft"])

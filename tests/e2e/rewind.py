@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 from pathlib import Path
+from unittest import TestCase
 
 from common import main
 from exports import INDEX, SPECS, UP, delta, ends, seed, sharded, write_shard
@@ -55,6 +56,8 @@ def a_publisher_resumes(host: Host) -> None:
 
     second = Publisher("job", checkpoint=base)
     check(second.newest == 5 and "'job'" in WARNINGS[-1] and "version 5" in WARNINGS[-1], f"continuing is not logged: {WARNINGS}")
+    with TestCase().assertLogs("godwit", logging.INFO) as logs, Publisher():
+        check([(r.levelno, "'job'" in r.getMessage()) for r in logs.records] == [(logging.INFO, True)], logs.output)
     for step in 4, 5:
         with refused("rewind=True"):
             second.publish(lost[3], step)

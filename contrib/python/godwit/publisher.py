@@ -115,7 +115,8 @@ class Publisher:
         self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
         with base.explaining_errors():
             self._do("connect")
-            self._answer()
+            # A caller that names neither a run nor a checkpoint has asked for the current run, so that is no surprise.
+            self._answer(logging.INFO if run is None and checkpoint is None else logging.WARNING)
 
     def _call(self, name: str, *arguments: Any) -> Any:
         if not self._free.alive:
@@ -129,12 +130,12 @@ class Publisher:
             raise GodwitError(code, self._call("error").decode(errors="replace"))
         return code
 
-    def _answer(self) -> None:
+    def _answer(self, level: int = logging.WARNING) -> None:
         while not self._do("wait", 200):  # in between, signals are handled
             pass
         note, self._note = self._note, self._call("note")
         if self._note not in (note, b""):  # The same remark at every step is logged once.
-            logging.getLogger("godwit").warning("godwit: %s", self._note.decode(errors="replace"))
+            logging.getLogger("godwit").log(level, "godwit: %s", self._note.decode(errors="replace"))
 
     @property
     def newest(self) -> int | None:
