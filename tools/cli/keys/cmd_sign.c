@@ -147,12 +147,14 @@ static int run(struct args *a)
 
 	if (!key || !path)
 		return gw_diag_set(&a->why, GW_EINVAL, "give --key FILE (a release key) and --socket PATH");
-	(void)mlockall(MCL_CURRENT | MCL_FUTURE); /* nothing to swap, as far as the limits allow */
 	(void)signal(SIGTERM, on_end);
 	(void)signal(SIGINT, on_end);
 	s = err ? NULL : calloc(1, sizeof *s);
 	if (!s)
 		return err ? err : GW_ENOMEM;
+	/* Keep the key out of swap. With MCL_FUTURE, allocations would fail once the limit on locked memory is reached. */
+	if (mlockall(MCL_CURRENT))
+		(void)mlock(&s->key, sizeof s->key);
 	gw_arena_init(&s->arena, 64 * 1024);
 	s->policies = arg_value(a, "policy");
 	err = record_secret_key(a, key, GW_KEY_RELEASE, &s->key);
