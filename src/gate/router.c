@@ -94,7 +94,8 @@ static int serves_old_run(const struct gw_router *r, const struct gw_target *t)
 
 static int is_behind(const struct gw_router *r, const struct gw_target *t)
 {
-	return r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor;
+	return serves_old_run(r, t) ||
+	       (r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor);
 }
 
 static int refuses(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q,
