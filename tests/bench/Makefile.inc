@@ -84,12 +84,14 @@ bench-gate: all
 bench-pool: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
 
-# The daemon with pieces sealed once, for bench-swarm.
-noinst_PROGRAMS += tests/bench/sealed
-tests_bench_sealed_SOURCES = tests/bench/sealed.c $(src_daemon_godwitd_SOURCES)
-tests_bench_sealed_LDADD = $(src_daemon_godwitd_LDADD)
-tests_bench_sealed_LDFLAGS = -Wl,--wrap=gw_draft_file,--wrap=gw_piece_bytes_for,--wrap=gw_object_put \
-	-Wl,--wrap=gw_peers_new,--wrap=gw_peers_send,--wrap=gw_cipher_encrypt,--wrap=gw_cipher_decrypt
+noinst_PROGRAMS += tests/bench/plain_tcp tests/bench/steps_only
+tests_bench_plain_tcp_SOURCES = tests/bench/plain_tcp.c
+tests_bench_steps_only_SOURCES = tests/bench/steps_only.c $(src_daemon_godwitd_SOURCES)
+tests_bench_steps_only_LDADD = $(src_daemon_godwitd_LDADD)
+tests_bench_steps_only_LDFLAGS = -Wl,--wrap=gw_shortcut_next
+
+bench-border: all
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/border.py
 
 # From one host to another, and what that takes bare.
 noinst_PROGRAMS += tests/bench/carry
@@ -126,10 +128,11 @@ bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/daemon.py
 
 SCRIPT_TESTS += tests/bench/check_codec.sh
-EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/carry.py tests/bench/codec.sh \
+EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/border.py \
+	tests/bench/carry.py tests/bench/codec.sh \
 	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
 	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
 	tests/bench/pool.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
 CLEANFILES += tests/bench/codec.lines
-.PHONY: bench bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
+.PHONY: bench bench-border bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
 	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-swarm

@@ -1,11 +1,8 @@
 /*
  * Pieces from one host to another, bare: what the network's encryption, the digest and the file take, without any daemon.
  *   carry [MIB] [ROUNDS]
- * curve: CURVE on the connection. direct: AES-256-GCM of each block in its place, as on direct lanes. sealed: pieces encrypted once
- * by whom they come from, over plain connections, and opened once by each host that needs them; what a hop then costs, what sealing
- * and what opening do are lines of their own. marked: the same with a Poly1305 of each block under the connection's own key, so that
- * who alters bytes on the way cannot make an honest host look like a liar. Prints RESULT lines; carry.py runs this beside two real
- * hosts.
+ * curve: CURVE on the connection. direct: AES-256-GCM of each block in its place, as on direct lanes.
+ * Prints RESULT lines; carry.py runs this beside two real hosts.
  */
 #include <pthread.h>
 #include <sodium.h>
@@ -20,8 +17,8 @@
 enum { BLOCK = 256 << 10, PIECE = 1 << 20, QUEUE = 32, DIGEST = 32, KEY = 32, MARK = 16, PORT_MAX = 64 };
 
 /* Of a hop. */
-enum guard { CURVE, DIRECT, MARKED, PLAIN, GUARDS };
-static const char *const guards[] = {"curve", "direct", "sealed.hop_marked", "sealed.hop"};
+enum guard { CURVE, DIRECT, GUARDS };
+static const char *const guards[] = {"curve", "direct"};
 
 struct carry {
 	size_t pieces;
@@ -43,20 +40,16 @@ static void must(int good, const char *what)
 
 static int has_marks(const struct carry *c)
 {
-	return c->guard == DIRECT || c->guard == MARKED;
+	return c->guard == DIRECT;
 }
 
 static int put_mark(const struct carry *c, uint8_t *block, uint8_t mark[MARK])
 {
-	if (c->guard == MARKED)
-		return crypto_onetimeauth(mark, block, BLOCK, key);
 	return crypto_aead_aes256gcm_encrypt_detached(block, mark, NULL, block, BLOCK, NULL, 0, NULL, nonce, key);
 }
 
 static int check_mark(const struct carry *c, uint8_t *block, const uint8_t mark[MARK])
 {
-	if (c->guard == MARKED)
-		return crypto_onetimeauth_verify(mark, block, BLOCK, key);
 	return crypto_aead_aes256gcm_decrypt_detached(block, NULL, block, BLOCK, mark, NULL, 0, nonce, key);
 }
 
@@ -139,32 +132,6 @@ static int carry(void *arg)
 	return 0;
 }
 
-struct sealing {
-	uint8_t *plain, *sealed;
-	size_t pieces;
-	int aes, open;
-};
-
-/* Pieces sealed, or opened, one after the other. */
-static int seal(void *arg)
-{
-	struct sealing *s = arg;
-	unsigned long long n;
-
-	for (size_t i = 0; i < s->pieces; i++) {
-		int err = s->open ? s->aes ? crypto_aead_aes256gcm_decrypt(s->plain, &n, NULL, s->sealed, PIECE + 16, NULL, 0, nonce, key)
-					   : crypto_aead_xchacha20poly1305_ietf_decrypt(s->plain, &n, NULL, s->sealed, PIECE + 16, NULL,
-											0, nonce, key)
-			  : s->aes ? crypto_aead_aes256gcm_encrypt(s->sealed, &n, s->plain, PIECE, NULL, 0, NULL, nonce, key)
-				   : crypto_aead_xchacha20poly1305_ietf_encrypt(s->sealed, &n, s->plain, PIECE, NULL, 0, NULL, nonce,
-										key);
-
-		if (err)
-			return err;
-	}
-	return 0;
-}
-
 static void print(const char *name, const struct bench_time *t, size_t pieces, double curve_s)
 {
 	double gb = 1e-9 * (double)(pieces * PIECE);
@@ -179,7 +146,6 @@ int main(int argc, char **argv)
 {
 	struct carry c = {.pieces = argc > 1 ? strtoull(argv[1], NULL, 0) : 512};
 	int rounds = argc > 2 ? atoi(argv[2]) : 3;
-	struct sealing s = {.pieces = c.pieces};
 	struct bench_time t;
 	double curve_s = 0;
 	FILE *f = tmpfile();
@@ -189,9 +155,8 @@ int main(int argc, char **argv)
 		return 2;
 	}
 	c.fd = fileno(f);
-	c.bytes = s.plain = malloc(PIECE);
-	s.sealed = malloc(PIECE + 16);
-	must(c.bytes && s.sealed, "memory");
+	c.bytes = malloc(PIECE);
+	must(c.bytes != NULL, "memory");
 	randombytes_buf(c.bytes, PIECE);
 	for (c.guard = CURVE; c.guard < GUARDS; c.guard++) {
 		if (c.guard == DIRECT && !crypto_aead_aes256gcm_is_available())
@@ -200,16 +165,7 @@ int main(int argc, char **argv)
 		print(guards[c.guard], &t, c.pieces, curve_s);
 		curve_s = c.guard == CURVE ? t.wall_s : curve_s;
 	}
-	for (s.aes = crypto_aead_aes256gcm_is_available(); s.aes >= 0; s.aes--)
-		for (s.open = 0; s.open < 2; s.open++) {
-			static const char *const names[2][2] = {{"sealed.seal.xchacha20", "sealed.open.xchacha20"},
-								{"sealed.seal.aes256gcm", "sealed.open.aes256gcm"}};
-
-			must(!bench_median(&t, rounds, NULL, seal, &s), "seal");
-			print(names[s.aes][s.open], &t, s.pieces, 0);
-		}
 	free(c.bytes);
-	free(s.sealed);
 	(void)fclose(f);
 	return 0;
 }

@@ -6,7 +6,6 @@ bytes, in the same network and run (tools/lab/wan).
 
     godwit                  as it comes
     curve                   with network.direct_lanes = no
-    sealed, marked          with pieces sealed once (sealed.c); marked: and authenticated on each hop
     aria2, nginx, rsync     tools/lab/wan/rivals.py
 
 SIZES="200KB 20MB 500MB", HOSTS=12 in REGIONS=3, the first of them the publisher's, borders of MBIT=100 each way, ROUND_TRIP_MS=100.
@@ -40,7 +39,7 @@ MBIT, ROUND_TRIP_MS = float(os.environ.get("MBIT", "100")), float(os.environ.get
 WARM = os.environ.get("WARM", "yes") == "yes"
 POLICY = "p"
 MIB = 1 << 20
-DAEMONS = ["godwit", "curve", "sealed", "marked"]
+DAEMONS = ["godwit", "curve"]
 UNITS = {"KB": 10**3, "MB": 10**6, "GB": 10**9}
 
 
@@ -88,9 +87,7 @@ class Bench:
 
     def start(self, way: str) -> None:
         lab, self.version, self.takers = self.lab, -1, self.lab.hosts[1:]
-        lab.tools.godwitd = str(lab.tools.build / ("tests/bench/sealed" if way in ("sealed", "marked") else "src/daemon/godwitd"))
         for h in lab.hosts:
-            h.before = ["env", "SEALED_MARKS=1"] if way == "marked" else []
             h.set("limits", eager_max="")  # as it comes
             h.set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""), direct_lanes="no" if way == "curve" else "")
         lab.start_first(self.trainer)
@@ -223,7 +220,7 @@ def place_files() -> None:
 def main() -> None:
     end_on_signals()
     place_files()
-    ways = sys.argv[1:] or os.environ.get("WAYS", "").split() or [*DAEMONS, *rivals.WAYS]
+    ways = sys.argv[1:] or os.environ.get("WAYS", "").split() or [*DAEMONS, "aria2", "nginx", "rsync"]
     if set(ways) - {*DAEMONS, *rivals.WAYS}:
         sys.exit(__doc__)
     for way in [w for w in ways if w in rivals.WAYS and rivals.missing(w)]:

@@ -2,7 +2,7 @@
  * A distance between networks: what the kernel routes into a TUN device comes out of it again some time later, in the same
  * order. For kernels without netem; a proxy would hide the round trip, since it answers in the other end's place.
  *
- *     ip tuntap add dev NAME mode tun vnet_hdr; delay NAME MILLISECONDS
+ *     ip tuntap add dev NAME mode tun vnet_hdr; delay NAME MILLISECONDS [PERCENT-LOST]
  *
  * Packets stay as the kernel gives them, up to 64 KiB at a time (VNET_HDR), so that a fast border costs little processor time.
  * How many wait is bounded by who sends: the borders before it are capped.
@@ -14,6 +14,7 @@
 #include <fcntl.h>
 #include <linux/if.h>
 #include <linux/if_tun.h>
+#include <linux/virtio_net.h>
 #include <poll.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -34,6 +35,7 @@ struct packet {
 };
 
 static struct packet *first, **last = &first;
+static double loss; /* of each packet that a wire would carry */
 
 static void die(const char *what)
 {
@@ -62,6 +64,37 @@ static int open_device(const char *name)
 	return fd;
 }
 
+/* Returns how many bytes are left. A packet that stands for several segments loses only its last one, so its IPv4 header
+ * is corrected. Its TCP checksum has not been computed yet. */
+static size_t lose_some(uint8_t *packet, size_t n)
+{
+	uint8_t *ip = packet + sizeof(struct virtio_net_hdr);
+	size_t total = n - sizeof(struct virtio_net_hdr), ip_bytes = 4u * (ip[0] & 15u), payload = 0, segments = 1;
+	struct virtio_net_hdr offload;
+	uint32_t sum = 0;
+
+	memcpy(&offload, packet, sizeof offload);
+	if (offload.gso_type == VIRTIO_NET_HDR_GSO_TCPV4) {
+		payload = total - ip_bytes - 4u * (ip[ip_bytes + 12] >> 4);
+		segments = (payload + offload.gso_size - 1) / offload.gso_size;
+	}
+	if (drand48() >= loss * (double)segments)
+		return n;
+	if (segments == 1)
+		return 0;
+	total -= payload - (segments - 1) * offload.gso_size;
+	ip[2] = (uint8_t)(total >> 8);
+	ip[3] = (uint8_t)total;
+	ip[10] = ip[11] = 0;
+	for (size_t i = 0; i < ip_bytes; i += 2)
+		sum += (uint32_t)ip[i] << 8 | ip[i + 1];
+	while (sum >> 16)
+		sum = (sum & 0xffff) + (sum >> 16);
+	ip[10] = (uint8_t)(~sum >> 8);
+	ip[11] = (uint8_t)~sum;
+	return sizeof offload + total;
+}
+
 /* 0 when there is nothing to read. */
 static int take(int fd, uint64_t delay_ns)
 {
@@ -71,6 +104,8 @@ static int take(int fd, uint64_t delay_ns)
 
 	if (n <= 0)
 		return 0;
+	if (loss > 0 && !(n = (ssize_t)lose_some(buf, (size_t)n)))
+		return 1;
 	p = malloc(sizeof *p + (size_t)n);
 	if (!p)
 		die("memory");
@@ -108,11 +143,12 @@ static void rest(int fd)
 
 int main(int argc, char **argv)
 {
-	uint64_t delay_ns = argc == 3 ? (uint64_t)(atof(argv[2]) * 1e6) : 0;
+	uint64_t delay_ns = argc == 3 || argc == 4 ? (uint64_t)(atof(argv[2]) * 1e6) : 0;
 	int fd;
 
 	if (!delay_ns)
-		return fprintf(stderr, "usage: delay DEVICE MILLISECONDS\n"), 2;
+		return fprintf(stderr, "usage: delay DEVICE MILLISECONDS [PERCENT-LOST]\n"), 2;
+	loss = argc == 4 ? atof(argv[3]) / 100 : 0;
 	fd = open_device(argv[1]);
 	(void)setpriority(PRIO_PROCESS, 0, -20); /* where it may: a network does not wait for its hosts' processors */
 	for (;;) {

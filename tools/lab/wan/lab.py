@@ -11,9 +11,10 @@ class WanLab(Lab):
     """After regions.enter_own_network()."""
 
     def __init__(self, build: Path, regions: Sequence[str], policies: Sequence[str], mbit: float, round_trip_ms: float,
-                 keep: bool = False) -> None:
+                 keep: bool = False, loss_percent: float = 0) -> None:
         super().__init__(build, regions, policies, keep)
-        self.far = Regions(regions, mbit, round_trip_ms, str(self.tools.build / "tools/lab/wan/delay"), self.logs / "delay.log")
+        self.far = Regions(regions, mbit, round_trip_ms, str(self.tools.build / "tools/lab/wan/delay"), self.logs / "delay.log",
+                           loss_percent)
         self.at_end.callback(self.far.delay.kill)
         self.others.append(self.far.delay)
 

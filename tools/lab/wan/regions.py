@@ -69,7 +69,7 @@ class Crossed(NamedTuple):
 class Regions:
     """In a process that has entered its own network. Together with it all of this ends."""
 
-    def __init__(self, names: Sequence[str], mbit: float, round_trip_ms: float, delay: str, log: Path) -> None:
+    def __init__(self, names: Sequence[str], mbit: float, round_trip_ms: float, delay: str, log: Path, loss_percent: float = 0) -> None:
         self.names = list(names)
         self.spaces: Dict[str, str] = {}  # region → its namespace
         self.delay = Process("delay", log)
@@ -79,7 +79,7 @@ class Regions:
         _do("ip route add default dev far table 100")
         for number, name in enumerate(names, 1):
             self._add(name, number, f"root tbf rate {mbit:g}mbit burst {BURST} latency {round_trip_ms:g}ms")
-        self.delay.start([delay, "far", f"{round_trip_ms / 2:g}"])
+        self.delay.start([delay, "far", f"{round_trip_ms / 2:g}", f"{loss_percent:g}"])
 
     @staticmethod
     def _space() -> str:
@@ -102,6 +102,11 @@ class Regions:
             _do(command, self.inside(name))
         _do(f"tc qdisc add dev {name} {cap}")
         _do(f"tc qdisc add dev border {cap}", self.inside(name))
+
+    def lock_congestion_control(self, name: str) -> None:
+        """Connections across borders use it from now on, whatever a program asks for."""
+        for number, region in enumerate(self.names, 1):
+            _do(f"ip route replace default via 10.77.{number}.254 congctl lock {name}", self.inside(region))
 
     def address(self, region: str, number: int) -> str:
         return f"10.77.{self.names.index(region) + 1}.{number}"

@@ -2,6 +2,7 @@
 
 aria2   BitTorrent, with a tracker beside the first host; everyone goes on seeding
 nginx   one HTTP server, from which each host takes its copy (curl), as replicas do from an object store
+aria2-http  the same server, from which aria2 takes the file over 16 connections
 rsync   one rsync daemon, likewise; nothing of the file is there before
 """
 import os
@@ -109,11 +110,23 @@ def aria2(r: Round) -> None:
         client(h, PEER_PORT + i, f"--on-bt-download-complete={r.note}", f"--dir={r.place(h).parent}")
 
 
-def nginx(r: Round) -> None:
+def serve_http(r: Round) -> None:
     conf = r.dir / "nginx.conf"
     conf.write_text(NGINX.format(dir=r.dir, address=r.giver.address, port=PORT, root=r.file.parent))
     r.run(r.giver, shutil.which("nginx", path="/usr/sbin:/usr/bin") or "nginx", "-c", str(conf))
     r.begin(PORT)
+
+
+def aria2_http(r: Round) -> None:
+    serve_http(r)
+    for h in r.takers:
+        r.run(h, "aria2c", f"--interface={h.address}", "--split=16", "--max-connection-per-server=16", "--min-split-size=1M",
+              "--file-allocation=none", "--quiet=true", "--no-conf=true", "--no-proxy=10.77.0.0/16", f"--on-download-complete={r.note}",
+              f"--dir={r.place(h).parent}", f"http://{r.giver.address}:{PORT}/{r.file.name}")
+
+
+def nginx(r: Round) -> None:
+    serve_http(r)
     for h in r.takers:
         r.take(h, "curl", "--silent", "--show-error", "--fail", "--interface", h.address,
                f"http://{r.giver.address}:{PORT}/{r.file.name}", "--output")
@@ -128,8 +141,8 @@ def rsync(r: Round) -> None:
         r.take(h, "rsync", "--whole-file", f"--address={h.address}", f"rsync://{r.giver.address}:{PORT}/files/{r.file.name}")
 
 
-WAYS: Dict[str, Callable[[Round], None]] = {"aria2": aria2, "nginx": nginx, "rsync": rsync}
-PROGRAMS = {"aria2": ["aria2c"], "nginx": ["nginx", "curl"], "rsync": ["rsync"]}
+WAYS: Dict[str, Callable[[Round], None]] = {"aria2": aria2, "aria2-http": aria2_http, "nginx": nginx, "rsync": rsync}
+PROGRAMS = {"aria2": ["aria2c"], "aria2-http": ["aria2c", "nginx"], "nginx": ["nginx", "curl"], "rsync": ["rsync"]}
 
 
 def missing(way: str) -> List[str]:

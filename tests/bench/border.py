@@ -1,0 +1,181 @@
+#!/usr/bin/python3
+"""How long a step takes over one long, fast border, beside the best plain TCP and aria2 on the same path in the same run.
+
+Each cell is a path with one congestion control, which is locked on the routes. Buffer limits are the machine's. All ways keep their
+connections, except aria2, which cannot. They take turns, so that each has been idle for at least GAP_S when its next step begins.
+A first transfer of the largest size warms the connections. The times are medians of ROUNDS steps.
+
+PATHS="1000:150:0 2500:250:0 1000:70:0.01" gives Mb/s, the round trip in ms, and the percentage of packets lost.
+CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, ROUNDS=1, GAP_S=20, RIVAL=aria2.
+BORDER_CONNECTIONS sets network.border_connections.
+"""
+
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(TOP / "tools/lab"))
+sys.dont_write_bytecode = True
+from procs import Failed, Process, end_on_signals, run  # noqa: E402
+from wan import rivals  # noqa: E402
+from wan.lab import WanLab  # noqa: E402
+from wan.regions import Missing, enter_own_network  # noqa: E402
+
+BUILD = Path(os.environ.get("top_builddir", TOP / "build"))  # noqa: SIM112
+PATHS = [tuple(map(float, path.split(":"))) for path in os.environ.get("PATHS", "1000:150:0 2500:250:0 1000:70:0.01").split()]
+CONTROLS = os.environ.get("CONTROLS", "cubic reno bbr").split()
+SIZES = [int(size) * 10**6 for size in os.environ.get("SIZES", "30 500").split()]
+LANES = [int(lanes) for lanes in os.environ.get("LANES", "8 24 64").split()]
+ROUNDS, GAP_S, RIVAL = int(os.environ.get("ROUNDS", "1")), float(os.environ.get("GAP_S", "20")), os.environ.get("RIVAL", "aria2")
+POLICY, PATIENCE_S = "p", 600
+
+
+def write_noise(path: Path, size: int) -> None:
+    header = json.dumps({f"w{size}": {"dtype": "U8", "shape": [size], "data_offsets": [0, size]}}).encode()
+    with path.open("wb") as file:
+        file.write(len(header).to_bytes(8, "little") + header)
+        for at in range(0, size, 1 << 20):
+            file.write(os.urandom(min(1 << 20, size - at)))
+
+
+def cpu_s(pid: int, thread: str = "") -> float:
+    fields = Path(f"/proc/{pid}{thread}/stat").read_text().rsplit(")", 1)[1].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+class Godwit:
+    """The model has one tensor of noise for each size, and a step replaces one of them."""
+
+    def __init__(self, lab: WanLab, noise: dict[int, list[Path]]) -> None:
+        self.lab, self.noise, self.model, self.version = lab, noise, lab.root / "model", -1
+        self.sender, self.receiver = lab.hosts
+        self.model.mkdir()
+        for size in noise:
+            self.replace(size)
+        ordinary, lab.tools.godwitd = lab.tools.godwitd, str(BUILD.resolve() / "tests/bench/steps_only")
+        lab.start_first(self.sender)
+        lab.tools.godwitd = ordinary
+        lab.join(self.receiver, self.sender)
+        self.publish()
+        self.cpu_s = self.loop_cpu_s = self.received = 0.0
+
+    def replace(self, size: int) -> None:
+        self.noise[size].reverse()
+        (self.model / f"{size}.safetensors").unlink(missing_ok=True)
+        os.link(self.noise[size][0], self.model / f"{size}.safetensors")
+
+    def publish(self) -> float:
+        self.version += 1
+        self.sender.publish(POLICY, self.model, as_is=True)
+        began, ended = (self.lab.wait(f"{host.name} has version {self.version}", PATIENCE_S, lambda host=host: next(
+            (o["whole_ns"] or None for o in host.objects(POLICY) if o["to"] == self.version), None), every=1)
+            for host in self.lab.hosts)
+        return (ended - began) / 1e9
+
+    def step(self, size: int) -> float:
+        pid = self.receiver.process.popen.pid
+        before = cpu_s(pid), cpu_s(pid, f"/task/{pid}")
+        self.replace(size)
+        took = self.publish()
+        self.cpu_s += cpu_s(pid) - before[0]
+        self.loop_cpu_s += cpu_s(pid, f"/task/{pid}") - before[1]
+        self.received += size
+        return took
+
+
+class PlainTcp:
+    def __init__(self, lab: WanLab, lanes: int) -> None:
+        self.ends = []
+        for verb, host in zip(("receive", "send"), reversed(lab.hosts), strict=True):
+            process = Process(f"plain_tcp {verb}", lab.logs / "plain_tcp.log")
+            lab.at_end.callback(process.kill)
+            self.ends.append(process.start([*lab.inside(host.region), str(BUILD / "tests/bench/plain_tcp"), verb, lab.hosts[1].address,
+                                            str(18000 + lanes), str(lanes)], subprocess.PIPE, subprocess.PIPE))
+            self.ends[-1].stdout.readline()
+
+    def step(self, size: int) -> float:
+        for end in self.ends:
+            end.stdin.write(b"%d\n" % size)
+            end.stdin.flush()
+        ended, began = (float(end.stdout.readline()) for end in self.ends)
+        return ended - began
+
+
+class Aria2:
+    """It fetches from nginx over as many connections as it allows."""
+
+    def __init__(self, lab: WanLab, noise: dict[int, list[Path]]) -> None:
+        self.lab, self.noise = lab, noise
+
+    def step(self, size: int) -> float:
+        return max(rivals.distribute(self.lab, "aria2-http", self.noise[size][0], PATIENCE_S).took_s.values())
+
+
+def measure_cell(path: tuple[float, ...], control: str) -> None:
+    mbit, round_trip_ms, loss_percent = path
+    with WanLab(BUILD, ["us", "eu"], [POLICY], mbit, round_trip_ms, bool(os.environ.get("KEEP")), loss_percent) as lab:
+        lab.far.lock_congestion_control(control)
+        lab.add_host("trainer", "us", publishes=[POLICY])
+        lab.add_host("island", "eu").set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
+        noise = {size: [lab.root / f"noise-{size}-{i}" for i in range(2)] for size in SIZES}
+        for size, files in noise.items():
+            for file in files:
+                write_noise(file, size)
+        godwit = Godwit(lab, noise)
+        ways = {"godwit": godwit} | {f"tcp{lanes}": PlainTcp(lab, lanes) for lanes in LANES}
+        times: dict[tuple[int, str], list[float]] = {}
+        ended = {"godwit": time.monotonic()}  # Its first version has warmed its connections.
+        for name in ways.keys() - ended.keys():
+            ways[name].step(max(SIZES))
+            ended[name] = time.monotonic()
+        for size in SIZES * ROUNDS:
+            for name, way in (ways | ({RIVAL: Aria2(lab, noise)} if RIVAL else {})).items():
+                time.sleep(max(0.0, ended.get(name, -GAP_S) + GAP_S - time.monotonic()))
+                times.setdefault((size, name), []).append(way.step(size))
+                if name in ways:
+                    ended[name] = time.monotonic()
+        if lab.far.lost():
+            raise Failed(f"the laboratory has lost {lab.far.lost()} packets by itself: this machine is too slow for {mbit:g} Mb/s")
+        cell = f"border.{mbit:g}mbit.{round_trip_ms:g}ms.{control}"
+        for size in SIZES:
+            took = {name: statistics.median(seconds) for (of, name), seconds in times.items() if of == size}
+            ours, least = took.pop("godwit"), size * 8 / (mbit * 1e6) + round_trip_ms / 2000
+            best = min((seconds for name, seconds in took.items() if name.startswith("tcp")), default=float("nan"))
+            print(f"RESULT {cell}.{size // 10**6}MB {ours:.2f} s minimum={least:.2f} over_minimum={ours / least:.2f}",
+                  f"over_tcp={ours / best:.2f}", *(f"{name}={seconds:.2f}" for name, seconds in took.items()), flush=True)
+        began = os.times()
+        run(["b2sum", str(noise[max(SIZES)][0])])
+        hashing = (os.times().children_user + os.times().children_system - began.children_user - began.children_system) / max(SIZES)
+        print(f"RESULT {cell}.receive_cpu {godwit.cpu_s / godwit.received * 1e9:.2f} s/GB",
+              f"over_b2sum={godwit.cpu_s / godwit.received / hashing:.2f}",
+              f"loop_share={godwit.loop_cpu_s / godwit.cpu_s:.2f}", flush=True)
+
+
+def main() -> None:
+    end_on_signals()
+    os.environ.setdefault("TMPDIR", "/dev/shm")
+    if RIVAL and (lacking := rivals.missing("aria2-http")):
+        sys.exit(f"border.py: install {' and '.join(lacking)}, or leave the rival out with RIVAL=")
+    for path in PATHS:
+        for control in CONTROLS:
+            if child := os.fork():  # A process has only one laboratory, because that takes over its network.
+                if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+                    sys.exit(status)
+                continue
+            try:
+                enter_own_network()
+                measure_cell(path, control)
+            except Missing as e:
+                print(f"no networks can be made here: {e}")
+                sys.exit(77)
+            except Failed as e:
+                sys.exit(f"border.py: {e}")
+            return
+
+
+main()
