@@ -111,11 +111,23 @@ static void put_spread(struct merge *m, const struct row *v, size_t n, int which
 	gw_out_end(m->w, "}");
 }
 
+/* Negative if there is none. Both numbers come from other hosts, so the result is bounded. */
+static int64_t rate_of(uint64_t bytes, uint64_t ns)
+{
+	const double rate = ns ? (double)bytes * 1e9 / (double)ns : -1;
+
+	return rate < 1e18 ? (int64_t)rate : -1;
+}
+
 static void put_sums(struct gw_wr *w, const struct row *v, size_t n)
 {
-	uint64_t border = 0, catch_up = 0, passed = 0, failed = 0, scrubs = 0;
+	uint64_t border = 0, catch_up = 0, passed = 0, failed = 0, scrubs = 0, longest_ns = 0;
 
 	for (size_t i = 0; i < n; i++) {
+		const uint64_t *at = v[i].is.at_ns;
+
+		if (v[i].is.border_bytes && at[GW_LEDGER_HEARD] && at[GW_LEDGER_FETCHED] > at[GW_LEDGER_HEARD])
+			longest_ns = gw_max_u64(longest_ns, at[GW_LEDGER_FETCHED] - at[GW_LEDGER_HEARD]);
 		border += v[i].is.border_bytes;
 		catch_up += v[i].is.catch_up_bytes;
 		passed += v[i].is.checks_passed;
@@ -123,6 +135,7 @@ static void put_sums(struct gw_wr *w, const struct row *v, size_t n)
 		scrubs += v[i].is.scrubs;
 	}
 	gw_out_u64(w, "border_bytes", border);
+	gw_out_count(w, "border_bytes_per_s", rate_of(border, longest_ns));
 	gw_out_u64(w, "catch_up_bytes", catch_up);
 	gw_out(w, "checks", "{");
 	gw_out_u64(w, "passed", passed);

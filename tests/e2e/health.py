@@ -143,7 +143,9 @@ class Story(Fleet):
             log, life = self.events(h, 1), self.truth.lives[h.name]
             same(f"{h.name}'s log", list(log), ["version_heard", "version_fetched", "version_staged", "commit_done", "engine_serves"])
             at = [0] + [(line["time_ns"] - published) / 1e6 for line in log.values()]
+            crossed, took_s = rows[h.name]["border_bytes"], (rows[h.name]["fetched_ms"] - rows[h.name]["heard_ms"]) / 1000
             same(h.name, rows[h.name], {
+                "border_bytes_per_s": Within(crossed / (took_s + 2e-6) - 1, crossed / (took_s - 2e-6)) if crossed else None,
                 "name": h.name, "region": h.region, "island": h.island, "outcome": "served", "error": "", "pause_ms": life.pause_ms,
                 **{step: Within(at[i] - 0.002, at[i + 1]) for step, i in zip(STEPS, (0, 1, 2, 4))}, "catch_up_bytes": 0,
                 "border_bytes": sum(o["border_rx_bytes"] for o in life.objects.values() if o["to"] == 1),

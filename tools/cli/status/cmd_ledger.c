@@ -40,7 +40,7 @@ static const struct column total_columns[] = {
 	{"RUN", 0, 9},	       {"VERSION", 1, 0},   {"PUBLISHED-UTC", 0, 3}, {"PATCH", 1, 5},
 	{"REGION", 0, 0},      {"SERVED", 1, 0},    {"FETCHED-P50", 1, 8},   {"SERVING-P50", 1, 4},
 	{"SERVING-MAX", 1, 0}, {"PAUSE-MAX", 1, 2}, {"BORDER", 1, 6},	     {"CHECKS", 0, 1},
-	{"TOTAL-MAX", 1, 7},   {NULL, 0, 0},
+	{"TOTAL-MAX", 1, 7},   {"BORDER/S", 1, 7}, {NULL, 0, 0},
 };
 
 /* of: the version itself, or one of its regions. */
@@ -59,6 +59,7 @@ static void total_row(struct sheet *s, const json_t *v, const json_t *of)
 	sheet_number(s, json_object_get(of, "pause_ms"), "max");
 	last_cells(s, of);
 	sheet_number(s, json_object_get(of, "total_ms"), "max");
+	sheet_bytes(s, of, "border_bytes_per_s");
 }
 
 static void totals(struct sheet *s, const json_t *versions, int regions)
