@@ -199,7 +199,8 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.publishes = c->env.cfg->publish_policy;
 		cfg.swarm.costs = cost;
 		cfg.swarm.mirror_cost = (uint32_t)c->env.cfg->network_mirror_cost;
-		cfg.swarm.budget_bytes = c->env.cfg->limits_memory / 4;
+		cfg.swarm.budget_bytes = c->env.cfg->limits_memory / 2;
+		cfg.swarm.window_max_bytes = gw_max_u64(c->env.cfg->limits_memory / 8 * 3, 16 << 20);
 		cfg.swarm.eager_max_bytes = c->env.cfg->limits_eager_max;
 		err = gw_node_new(&cfg, &c->env.node, why);
 	}
@@ -265,6 +266,14 @@ static int publishes(void *ctx, const char *policy)
 static int give_block(void *ctx, gw_host host, uint8_t *frame, size_t n)
 {
 	return gw_links_give_block(((struct gw_core *)ctx)->links, host, frame, n);
+}
+
+static void link_has_room(void *ctx)
+{
+	struct gw_core *c = ctx;
+
+	if (c->objects)
+		gw_objects_link_has_room(c->objects);
 }
 
 static int request(void *ctx, uint64_t who, const struct gw_msg *m)
@@ -360,6 +369,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		gw_slots_init(&c->slots, c->env.store, c->env.loop, gw_core_sink(c));
 	if (!err)
 		err = gw_links_new(&c->links, &c->env, &c->identity, &c->members, why);
+	if (!err)
+		gw_links_on_writable(c->links, link_has_room, c);
 	c->told = (struct gw_told){
 		.env = &c->env, .identity = &c->identity, .links = c->links, .hooks = {c, root_changed, release_key}};
 	if (!err)

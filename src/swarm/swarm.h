@@ -75,7 +75,7 @@
  * to pass on. Where blocks take more than four round trips, others fill the way: the window is halved until they take
  * less, since inference traffic comes first. A peer from which nothing comes in time, or nothing but refusals, is left
  * alone for 1, 2, 4, … 64 s; one that sends a bad piece, or bytes nobody asked for, is not asked again, a mirror not
- * for 10 minutes, since it may be repaired. Both are logged. Serving: at most 256 requests queued a peer and 8192 in
+ * for 10 minutes, since it may be repaired. Both are logged. Serving: at most 2048 requests queued a peer and 8192 in
  * all, block by block round robin over the peers, at most 1 MiB handed to one link's queue and 16 MiB to all, under
  * upload_bytes_per_s and border_bytes_per_s; of one peer's requests the most urgent first. A publisher sends each piece
  * out once at full speed; further copies, which regions ask for when their parents fail them, share one token bucket,
@@ -132,7 +132,7 @@ enum {
 	GW_SWARM_FLIGHTS_MAX = 2048,
 	GW_SWARM_MEMBERS_MAX = 16384,
 	GW_SWARM_REGIONS_MAX = GW_REGION_MIRROR + 1,
-	GW_SWARM_QUEUE_PEER_MAX = 256,
+	GW_SWARM_QUEUE_PEER_MAX = 2048,
 	GW_SWARM_QUEUE_MAX = 8192,
 	GW_SWARM_AHEAD_MAX = 4096,
 	GW_SWARM_EAGER_MAX = 4 << 20, /* the highest limits.eager_max of any host */

@@ -16,7 +16,7 @@ from mesh import BULK, Host, Lab
 from noise import checkpoint
 from procs import run
 
-SIZE, CONNECTIONS = 128 << 20, 3
+SIZE, CONNECTIONS = 128 << 20, 12
 DIRECT = 'godwit_direct_bytes_total{direction="received"}'
 
 

@@ -47,6 +47,8 @@ struct gw_links {
 	struct gw_arena arena;
 	void (*expelled)(void *ctx, const uint8_t key[32]);
 	void *expelled_ctx;
+	void (*writable)(void *ctx);
+	void *writable_ctx;
 };
 
 static struct peer *peer_of(const struct gw_links *l, gw_host host)
@@ -154,9 +156,11 @@ static void on_lost(void *ctx, const uint8_t key[GW_NET_KEY])
 
 static void on_writable(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel)
 {
-	(void)ctx; /* blocks are offered again by their own timer; control messages are not kept */
+	const struct gw_links *l = ctx;
+
 	(void)key;
-	(void)channel;
+	if (channel == GW_CHANNEL_BULK && l->writable) /* Control messages are not kept. */
+		l->writable(l->writable_ctx);
 }
 
 static void on_bad(void *ctx, const uint8_t key[GW_NET_KEY], const char *reason)
@@ -426,6 +430,12 @@ void gw_links_send(struct gw_links *l, gw_host host, const struct gw_msg *msg, i
 		msg = &reply;
 	}
 	(void)send_msg(l, host, msg, bulk ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL);
+}
+
+void gw_links_on_writable(struct gw_links *l, void (*writable)(void *ctx), void *ctx)
+{
+	l->writable = writable;
+	l->writable_ctx = ctx;
 }
 
 int gw_links_give_block(struct gw_links *l, gw_host host, uint8_t *frame, size_t n)

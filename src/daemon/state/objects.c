@@ -231,6 +231,12 @@ static void try_again(void *ctx)
 	}
 }
 
+void gw_objects_link_has_room(struct gw_objects *o)
+{
+	if (o->waiting)
+		(void)gw_timer_set(o->cfg.loop, &o->wait_timer, 0); /* If this fails, it fires as it was set. */
+}
+
 /* The job comes again a little later. 0, or an error where it cannot. */
 static int wait_a_little(struct gw_objects *o, struct job *j)
 {

@@ -43,6 +43,8 @@ void gw_objects_free(struct gw_objects *o);
 
 /* OBJECT_OPEN, OBJECT_DROP, BLOCK_STORE, PIECE_CHECK, BLOCK_SEND; others are not for it (asserted). */
 void gw_objects_act(struct gw_objects *o, const struct gw_action *act);
+/* A link has room again: the blocks that wait for some are offered in the loop's next turn. */
+void gw_objects_link_has_room(struct gw_objects *o);
 /* Another root is in force. */
 void gw_objects_trust(struct gw_objects *o, const struct gw_root *root);
 /* What was made of the object came out wrong: its pieces are verified again, in case the disk changed them. */

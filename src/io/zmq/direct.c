@@ -35,6 +35,7 @@ struct gw_direct {
 	int fd;
 	struct gw_watch *watch; /* NULL before the start, and once it is freed */
 	int up, freed;
+	int is_long; /* its path */
 	unsigned holds; /* the owner's, and one for each job */
 
 	struct half in;
@@ -256,18 +257,31 @@ static void has_read(struct gw_job *job, int err)
 static void has_written(struct gw_job *job, int err)
 {
 	struct gw_direct *d = ((struct half *)(void *)job)->lane;
+	const int has_more_room = d->sent > d->seen_sent;
 
 	d->out.busy = 0;
 	d->seen_sent = d->sent;
 	if (!d->freed && has_unsent(d) && (!err || err == GW_EAGAIN))
 		err = err ? wait_for_socket(d) : start_writing(d);
 	end_on(d, err);
+	if (has_more_room && !d->freed && d->c.writable)
+		d->c.writable(d->c.ctx);
 	release(d);
 }
 
 int gw_direct_is_up(const struct gw_direct *d)
 {
 	return d && d->up;
+}
+
+uint64_t gw_direct_round_trip_ns(const struct gw_direct *d)
+{
+	return gw_tcp_round_trip_ns(d->fd);
+}
+
+int gw_direct_would_delay(const struct gw_direct *d)
+{
+	return gw_direct_is_up(d) && d->is_long && d->given != d->seen_sent;
 }
 
 int gw_direct_give(struct gw_direct *d, void *bytes, size_t n)
@@ -291,6 +305,9 @@ int gw_direct_new(struct gw_direct **out, const struct gw_direct_config *c, int 
 	d->fd = fd;
 	d->c = *c;
 	d->holds = 1;
+	d->is_long = gw_tcp_round_trip_ns(fd) >= GW_DIRECT_LONG_PATH_NS;
+	if (d->is_long)
+		gw_tcp_tune_for_distance(fd);
 	d->in = (struct half){.job = {.work = read_some, .done = has_read}, .lane = d, .cipher.forth = !c->dialled};
 	d->out = (struct half){.job = {.work = write_some, .done = has_written}, .lane = d, .cipher.forth = c->dialled};
 	memcpy(d->in.cipher.secret, secret, GW_CIPHER_SECRET);

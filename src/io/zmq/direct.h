@@ -11,9 +11,11 @@
 
 #include "io/os/worker.h"
 #include "io/zmq/cipher.h"
+#include "io/zmq/tcp.h"
 
 enum { GW_DIRECT_BATCH = 4, GW_DIRECT_QUEUE = 32, GW_DIRECT_JOBS = 2 };
 enum { GW_DIRECT_WAKE_MAX = 32 << 10 }; /* the highest SO_RCVLOWAT */
+#define GW_DIRECT_LONG_PATH_NS 5000000ull /* the least round trip of such a path */
 
 struct gw_direct;
 
@@ -25,6 +27,8 @@ struct gw_direct_config {
 	void *ctx;
 	/* Bytes are dead on return. With the first frame, which is sent empty, the lane is up. May send, and free the lane. */
 	void (*frame)(void *ctx, const uint8_t *p, size_t n);
+	/* The queue has more room than before. May send, and free the lane. May be NULL. */
+	void (*writable)(void *ctx);
 	/* Must free the lane. reason: constant text, or NULL where the connection just ended. Never from inside a call. */
 	void (*ended)(void *ctx, const char *reason);
 };
@@ -41,6 +45,9 @@ int gw_direct_start(struct gw_direct *d);
 
 /* The other side has shown that it has the secret. 0 for NULL. */
 int gw_direct_is_up(const struct gw_direct *d);
+uint64_t gw_direct_round_trip_ns(const struct gw_direct *d);
+/* Whether its path is long and the kernel has yet to take an earlier frame. */
+int gw_direct_would_delay(const struct gw_direct *d);
 /* Bytes, malloced, are its own where it returns 0. GW_EAGAIN: the queue is full. GW_EUNREACH: it is not up. */
 int gw_direct_give(struct gw_direct *d, void *bytes, size_t n);
 

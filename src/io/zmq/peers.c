@@ -203,7 +203,7 @@ static void send_empty(struct inbox *b, struct gw_inbound_conn *c)
 
 static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
 {
-	for (int left = b->peers->workers ? OFFER_DIRECT : OFFER_LANES; left; left--)
+	for (int left = b->peers->workers ? OFFER_MANY : OFFER_LANES; left; left--)
 		send_empty(b, c);
 }
 
@@ -255,7 +255,7 @@ static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, const u
 	struct peer *peer = gw_peers_find(b->peers, c->key);
 	unsigned lane = greeting[0];
 
-	if (!lane || lane >= (direct ? LANES : LANES - 1))
+	if (!lane || lane >= (direct ? LANES : GW_PEERS_FEW_LANES))
 		gw_inbound_kick(&b->inbound, c, "the peer used an invalid lane number");
 	else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b))
 		gw_inbound_close(&b->inbound, c);
@@ -454,6 +454,12 @@ static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n
 	return err;
 }
 
+static struct gw_direct *direct_lane(const struct peer *peer, unsigned slot)
+{
+	return uses_own(peer, GW_CHANNEL_BULK) ? peer->link[slot].direct : peer->accepted[slot].direct;
+}
+
+/* Where there are several lanes, a frame goes to one that can send it now, so that a slow lane holds up little. */
 static int give_to_direct(struct peer *peer, unsigned slot, void *bytes, size_t n)
 {
 	const struct gw_inbound_conn *first = peer->conn[GW_CHANNEL_BULK];
@@ -461,7 +467,9 @@ static int give_to_direct(struct peer *peer, unsigned slot, void *bytes, size_t 
 
 	if (!own && (!first || first->kicked))
 		return GW_EUNREACH;
-	err = gw_direct_give(own ? peer->link[slot].direct : peer->accepted[slot].direct, bytes, n);
+	if (gw_direct_is_up(direct_lane(peer, GW_CHANNEL_BULK + 2)) && gw_direct_would_delay(direct_lane(peer, slot)))
+		return GW_EAGAIN;
+	err = gw_direct_give(direct_lane(peer, slot), bytes, n);
 	if (err)
 		return err;
 	peer->peers->counts.direct_bytes_out += n;

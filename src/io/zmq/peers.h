@@ -15,7 +15,7 @@
  *
  * Lanes (proto/LANES.md). CURVE costs much, and one TCP connection carries at most its window each round trip. So a bulk
  * link that has carried GW_PEERS_DIRECT_BYTES goes on by a direct lane (direct.h) where both sides can, and one that
- * carries GW_PEERS_BUSY_BYTES within a second by as many lanes as it is allowed. Both sides send by all lanes in turn, so
+ * carries GW_PEERS_BUSY_BYTES within a second by as many lanes as its path needs. Both sides send by all lanes that have room, so
  * bulk frames may overtake each other; control frames never do.
  */
 #ifndef GW_IO_ZMQ_PEERS_H
@@ -29,7 +29,8 @@ enum gw_channel { GW_CHANNEL_CONTROL, GW_CHANNEL_BULK };
 enum {
 	GW_PEERS_LINKS_MAX = 4096,   /* hosts linked by this side */
 	GW_PEERS_INBOUND_MAX = 8192, /* connections accepted, each channel */
-	GW_PEERS_LANES_MAX = 8,
+	GW_PEERS_LANES_MAX = 64,
+	GW_PEERS_FEW_LANES = 8, /* the most with CURVE, and to a host that does not offer more */
 	GW_PEERS_DIRECT_BYTES = 1 << 20,
 	GW_PEERS_BUSY_BYTES = 4 << 20,
 };
@@ -69,7 +70,8 @@ int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_
 /* Opens and keeps links on both channels; once more with other addresses moves them. */
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
 		     struct gw_diag *why);
-/* After connect: the bulk link may grow to so many lanes, 1 … GW_PEERS_LANES_MAX. Without this it has one. */
+/* After connect: the bulk link may grow to so many lanes, 1 … GW_PEERS_LANES_MAX, or with 0 to as many as its path needs.
+ * Without this it has one. */
 void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], unsigned lanes);
 /* Closes the links, and reports down. What the host opened stays: then it stays up. */
 void gw_peers_disconnect(struct gw_peers *p, const uint8_t key[GW_NET_KEY]);

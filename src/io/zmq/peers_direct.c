@@ -38,6 +38,11 @@ static void dialled_frame(void *ctx, const uint8_t *bytes, size_t n)
 	pass_on(l->peer, 1, bytes, n);
 }
 
+static void dialled_writable(void *ctx)
+{
+	gw_peers_tell_writable(((struct link *)ctx)->peer, GW_CHANNEL_BULK);
+}
+
 static void dialled_ended(void *ctx, const char *reason)
 {
 	struct link *l = ctx;
@@ -53,6 +58,7 @@ int gw_peers_direct_prepare(struct link *l)
 	c.dialled = 1;
 	c.ctx = l;
 	c.frame = dialled_frame;
+	c.writable = dialled_writable;
 	c.ended = dialled_ended;
 	randombytes_buf(l->greeting + 1, GW_CIPHER_SECRET);
 	/* Where the descriptor is another socket's by now, the monitor's next event says so, before any use of it. */
@@ -82,6 +88,11 @@ static void accepted_frame(void *ctx, const uint8_t *bytes, size_t n)
 		pass_on(peer, 0, bytes, n);
 }
 
+static void accepted_writable(void *ctx)
+{
+	gw_peers_tell_writable(((struct accepted *)ctx)->peer, GW_CHANNEL_BULK);
+}
+
 static void accepted_ended(void *ctx, const char *reason)
 {
 	struct accepted *a = ctx;
@@ -100,6 +111,7 @@ int gw_peers_direct_accept(struct accepted *a, const struct gw_inbound_conn *con
 
 	c.ctx = a;
 	c.frame = accepted_frame;
+	c.writable = accepted_writable;
 	c.ended = accepted_ended;
 	err = gw_direct_new(&a->direct, &c, fd, secret);
 	a->peer->peers->accepted += !err;

@@ -14,7 +14,7 @@
  * lanes lane 0 rests, so there is one more than may carry. */
 enum { CHANNELS = 2, LANES = 1 + GW_PEERS_LANES_MAX, SLOTS = GW_CHANNEL_BULK + LANES, FRAMES_A_TURN = 64 };
 enum { LANE_GREETING = 1, DIRECT_GREETING = 1 + GW_CIPHER_SECRET }; /* bytes */
-enum { OFFER_LANES = 1, OFFER_DIRECT };				    /* empty frames that answer lane 0's greeting */
+enum { OFFER_LANES = 1, OFFER_DIRECT, OFFER_MANY };		    /* empty frames that answer lane 0's greeting */
 
 enum { TUNNEL_LANE = LANES }; /* marks an accepted connection whose owner is a gw_handover instead of a peer */
 
@@ -64,7 +64,9 @@ struct peer {
 	struct link link[SLOTS];
 	struct gw_inbound_conn *conn[SLOTS]; /* the latest that it opened */
 	struct accepted accepted[SLOTS];     /* none outlasts the connection of lane 0 */
-	unsigned lanes;			     /* that this side may open */
+	unsigned lanes;			     /* that this side may open; 0 if the path decides */
+	unsigned path_lanes;		     /* that the path has been seen to need */
+	uint64_t swept_ns;		     /* when busy_bytes began */
 	unsigned offer;			     /* its, on the present lane 0 */
 	uint64_t carried_bytes, busy_bytes;  /* by this side's lanes: since that came up; since the last sweep */
 	int came[2];			     /* bulk frames, since `lost` was told: by its connections, by this side's */

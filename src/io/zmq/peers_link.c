@@ -6,11 +6,14 @@
 #include <zmq.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "io/zmq/tcp.h"
 
 #define RETRY_FIRST_NS (500 * MS)
 #define RETRY_MOST_NS (30000 * MS)
 #define STUCK_NS (60000 * MS) /* neither up nor refused for so long: made anew */
+
+enum { FIRST_LANES = 4, OPENING_MAX = 16, LANE_BYTES = 1 << 20 };
 
 const enum gw_net_use gw_peers_use_out[CHANNELS] = {GW_NET_CONTROL_OUT, GW_NET_BULK_OUT};
 
@@ -25,7 +28,7 @@ static void close_further_lanes(struct link *l)
 	if (!is_first_lane(l))
 		return;
 	l->peer->offer = 0;
-	l->peer->carried_bytes = 0;
+	l->peer->carried_bytes = l->peer->path_lanes = 0;
 	for (int i = CHANNELS; i < SLOTS; i++)
 		gw_peers_link_close(&l->peer->link[i]);
 }
@@ -100,7 +103,7 @@ static void greet(struct link *l)
 
 static int goes_direct(const struct peer *peer)
 {
-	return peer->offer == OFFER_DIRECT && peer->peers->workers;
+	return peer->offer >= OFFER_DIRECT && peer->peers->workers;
 }
 
 static void shaken(struct link *l)
@@ -114,7 +117,7 @@ static void shaken(struct link *l)
 /* An empty frame has come. */
 static void answered(struct link *l)
 {
-	if (is_first_lane(l) && l->state == LINK_UP && l->peer->offer < OFFER_DIRECT)
+	if (is_first_lane(l) && l->state == LINK_UP && l->peer->offer < OFFER_MANY)
 		l->peer->offer++;
 	if (l->state != LINK_GREETED)
 		return;
@@ -280,9 +283,28 @@ void gw_peers_link_retry(void *ctx)
 
 static unsigned further_lanes_wanted(const struct peer *peer)
 {
-	unsigned carrying = peer->offer && peer->busy_bytes >= GW_PEERS_BUSY_BYTES ? peer->lanes : 1;
+	const unsigned most = goes_direct(peer) && peer->offer == OFFER_MANY ? GW_PEERS_LANES_MAX : GW_PEERS_FEW_LANES;
+	const unsigned allowed = peer->lanes ? peer->lanes : (unsigned)gw_max_u64(peer->path_lanes, FIRST_LANES);
+	const int is_busy = peer->offer && (peer->path_lanes || peer->busy_bytes >= GW_PEERS_BUSY_BYTES);
+	const unsigned carrying = is_busy ? (unsigned)gw_min_u64(allowed, most) : 1;
 
 	return goes_direct(peer) && peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? carrying : carrying - 1;
+}
+
+/* The other host counts lanes among its unauthenticated connections until they have greeted, so few open at a time. */
+static void open_further_lanes(struct peer *peer)
+{
+	const unsigned wanted = further_lanes_wanted(peer);
+
+	for (unsigned lane = 1, opening = 0; lane <= wanted && opening < OPENING_MAX; lane++) {
+		struct link *further = &peer->link[GW_CHANNEL_BULK + lane];
+
+		if (further->state == LINK_OFF && !further->retry.node) {
+			memcpy(further->address, peer->link[GW_CHANNEL_BULK].address, sizeof further->address);
+			gw_peers_link_retry(further);
+		}
+		opening += further->state == LINK_CONNECTING || further->state == LINK_SHAKEN;
+	}
 }
 
 void gw_peers_link_carried(struct link *l, size_t n)
@@ -293,21 +315,31 @@ void gw_peers_link_carried(struct link *l, size_t n)
 		return;
 	peer->carried_bytes += n;
 	peer->busy_bytes += n;
-	for (unsigned lane = further_lanes_wanted(peer); lane; lane--) {
-		struct link *further = &peer->link[GW_CHANNEL_BULK + lane];
+	open_further_lanes(peer);
+}
 
-		if (further->state != LINK_OFF || further->retry.node)
-			continue;
-		memcpy(further->address, peer->link[GW_CHANNEL_BULK].address, sizeof further->address);
-		gw_peers_link_retry(further);
+/* With default buffers a lane holds about twice LANE_BYTES, so the number of lanes doubles until something else is the limit. */
+static void judge_path(struct peer *peer, uint64_t now_ns)
+{
+	const struct gw_direct *first = peer->link[GW_CHANNEL_BULK + 1].direct;
+
+	if (!peer->lanes && gw_direct_is_up(first) && peer->busy_bytes >= GW_PEERS_BUSY_BYTES) {
+		const uint64_t on_path_bytes =
+			peer->busy_bytes * gw_direct_round_trip_ns(first) / (now_ns - peer->swept_ns + 1);
+		const uint64_t needed = gw_min_u64(on_path_bytes / LANE_BYTES + 1, GW_PEERS_LANES_MAX);
+
+		peer->path_lanes = (unsigned)gw_max_u64(peer->path_lanes, needed);
+		open_further_lanes(peer);
 	}
+	peer->busy_bytes = 0;
+	peer->swept_ns = now_ns;
 }
 
 void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], unsigned lanes)
 {
 	struct peer *peer = gw_peers_find(p, key);
 
-	assert(lanes >= 1 && lanes <= GW_PEERS_LANES_MAX);
+	assert(lanes <= GW_PEERS_LANES_MAX);
 	if (peer)
 		peer->lanes = lanes;
 }
@@ -376,7 +408,7 @@ static int has_too_much(const struct link *l, uint64_t now_ns)
 void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 {
 	if (is_first_lane(l))
-		l->peer->busy_bytes = 0;
+		judge_path(l->peer, now_ns);
 	if (l->state == LINK_DIRECT && now_ns - l->began_ns > STUCK_NS)
 		l->failures = 0; /* only now: one that is broken each time it comes up is tried ever more seldom */
 	if (!l->peer->wanted || l->state == LINK_DIRECT || (l->lane && l->state == LINK_OFF))

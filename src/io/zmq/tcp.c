@@ -31,6 +31,24 @@ int gw_tcp_consumed(int fd, uint64_t *bytes)
 	return 0;
 }
 
+uint64_t gw_tcp_round_trip_ns(int fd)
+{
+	struct tcp_info info = {0};
+	socklen_t n = sizeof info;
+
+	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) || info.tcpi_min_rtt == UINT32_MAX)
+		return 0;
+	return 1000ull * info.tcpi_min_rtt;
+}
+
+void gw_tcp_tune_for_distance(int fd)
+{
+	const int unsent_bytes = 64 << 10;
+
+	(void)setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "bbr", sizeof "bbr" - 1);
+	(void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent_bytes, sizeof unsent_bytes);
+}
+
 uint64_t gw_tcp_number(int fd)
 {
 	uint64_t number = 0;

@@ -35,6 +35,11 @@ int gw_tcp_farewell(int fd);
  * under a key that nobody has: a socket filter would do too, but newer kernels keep those from ordinary users. */
 int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore);
 
+/* The shortest round trip that the connection has seen, or 0 if that is unknown. */
+uint64_t gw_tcp_round_trip_ns(int fd);
+/* Asks for BBR, which the kernel may refuse, and lets only about a block wait unsent. */
+void gw_tcp_tune_for_distance(int fd);
+
 /* What the kernel received on a connection that was read from it. */
 int gw_tcp_consumed(int fd, uint64_t *bytes);
 /* As the kernel counts them: a payload of n bytes with what ZMTP and CURVE add, generously. */

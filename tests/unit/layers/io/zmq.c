@@ -573,7 +573,7 @@ static int greet_as(uint8_t lane)
 START_TEST(lanes_are_few_and_end_with_the_first)
 {
 	enum { EARLY, FIRST, REPLACED, LAST, BEYOND, ALL };
-	const uint8_t lanes[ALL] = {1, 0, GW_PEERS_LANES_MAX - 1, GW_PEERS_LANES_MAX - 1, GW_PEERS_LANES_MAX};
+	const uint8_t lanes[ALL] = {1, 0, GW_PEERS_FEW_LANES - 1, GW_PEERS_FEW_LANES - 1, GW_PEERS_FEW_LANES};
 	int fd[ALL];
 
 	ck_assert_int_eq(gw_net_admit(b.net, a.keys.curve_pk), 0);

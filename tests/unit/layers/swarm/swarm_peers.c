@@ -388,12 +388,12 @@ START_TEST(request_queues_are_bounded)
 	struct gw_swarm_totals t;
 	uint32_t i;
 
-	net_trainer_and(&net, 1, 1000);
+	net_trainer_and(&net, 1, GW_SWARM_QUEUE_PEER_MAX + 101);
 	net_want(&net, 0, 0, 1);
 	net_run(&net, -1, net.now + NET_S);
 	memcpy(m.u.piece_get.object, net.objects[0].m.id.b, 32);
 	m.u.piece_get.bytes = 64 * KIB;
-	for (i = 0; i < 999; i++) {
+	for (i = 0; i < GW_SWARM_QUEUE_PEER_MAX + 100; i++) {
 		m.u.piece_get.piece = i;
 		net_event(&net, 0, &ev);
 	}
