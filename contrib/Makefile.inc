@@ -4,7 +4,7 @@ tmpfilesdir = $(prefix)/lib/tmpfiles.d
 dist_systemdunit_DATA = contrib/systemd/godwitd.service contrib/systemd/godwit-sign.service
 dist_sysusers_DATA = contrib/systemd/sysusers.d/godwit.conf
 dist_tmpfiles_DATA = contrib/systemd/tmpfiles.d/godwit.conf
-dist_pkgdata_DATA = contrib/systemd/gpu.conf
+dist_pkgdata_DATA = contrib/systemd/gpu.conf contrib/systemd/sysctl.conf
 dist_doc_DATA = README
 # The pages keep their directory, so that the paths in the README are also valid where it is installed.
 nobase_dist_doc_DATA = contrib/docs/architecture.md contrib/docs/comparison.md contrib/docs/engines.md contrib/docs/gate.md \

@@ -32,6 +32,7 @@ SYSTEM = {  # each file as it is well, as it is not, and what is found then
     "proc/sys/net/ipv4/tcp_wmem": ("4096\t16384\t4194304\n", "4096\t16384\t1000000\n", "window_small"),
     "proc/sys/net/ipv4/tcp_rmem": ("4096\t16384\t6291456\n", "", "system_unseen"),
     "proc/sys/net/ipv4/tcp_slow_start_after_idle": ("0\n", "1\n", "slow_start"),
+    "proc/sys/net/ipv4/tcp_allowed_congestion_control": ("reno bbr\n", "reno cubic\n", "bbr_forbidden"),
     "proc/0077/environ": ("A=b\0", "A=b\0VLLM_API_KEY=x\0", "engine_key"),
 }
 

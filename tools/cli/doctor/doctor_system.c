@@ -20,7 +20,8 @@ enum {
 	LOW_BYTES = 1 << 30, /* where no model is known */
 	IDLE_BYTES = 64 << 20,
 	LOCKED_BYTES = 64 << 10,
-	WINDOWS_BYTES = 12500000, /* 1 Gb/s over 100 ms */
+	PATH_BYTES = 47000000, /* 2.5 Gb/s over 150 ms, a typical path between cloud regions */
+	LANES_MAX = 64,        /* where network.border_connections is 0 */
 	MESH_FILES = 1024,
 	BACKLOG = 1024,
 };
@@ -208,17 +209,36 @@ static void check_limits(struct doctor *d)
 		doctor_found(d, FINDING_locking_limited, "the locked-memory limit is too low to keep keys out of swap");
 }
 
+/* About half of a buffer holds data that is on the way. */
 static void check_window(struct doctor *d, const char *name)
 {
-	uint64_t bytes = sysctl(d, "ipv4", name, 2), links = d->cfg.network_border_connections;
+	const uint64_t bytes = sysctl(d, "ipv4", name, 2);
+	const uint64_t lanes = d->cfg.network_border_connections ? d->cfg.network_border_connections : LANES_MAX;
 	char rate[32];
 
 	if (bytes == UINT64_MAX)
 		doctor_found(d, FINDING_system_unseen, "cannot read net.ipv4.%s", name);
-	else if (bytes < WINDOWS_BYTES / links)
+	else if (bytes / 2 < PATH_BYTES / lanes)
 		doctor_found(d, FINDING_window_small,
-			     "net.ipv4.%s limits transfers to %s per second at a round-trip time of 100 ms",
-			     name, human_bytes(rate, bytes * links * 10));
+			     "net.ipv4.%s limits %llu connections to about %s per second at a round-trip time of 150 ms; "
+			     "run sysctl -w net.ipv4.%s='%llu %llu %llu'",
+			     name, (unsigned long long)lanes, human_bytes(rate, bytes / 2 * lanes * 1000 / 150), name,
+			     (unsigned long long)sysctl(d, "ipv4", name, 0), (unsigned long long)sysctl(d, "ipv4", name, 1),
+			     (unsigned long long)gw_max_u64(2 * gw_div_up(PATH_BYTES, lanes), 16 << 20));
+}
+
+static void check_congestion_control(struct doctor *d)
+{
+	char allowed[256];
+
+	/* A network namespace may not show this file. */
+	if (!doctor_system_file(d, allowed, sizeof allowed, "proc/sys/net/ipv4/tcp_allowed_congestion_control"))
+		return;
+	allowed[strcspn(allowed, "\n")] = 0;
+	if (!strstr(allowed, "bbr"))
+		doctor_found(d, FINDING_bbr_forbidden,
+			     "the daemon may not use BBR, so packet loss slows what this host sends to other regions; run "
+			     "modprobe tcp_bbr && sysctl -w net.ipv4.tcp_allowed_congestion_control='%s bbr'", allowed);
 }
 
 void doctor_kernel(struct doctor *d)
@@ -226,6 +246,7 @@ void doctor_kernel(struct doctor *d)
 	check_limits(d);
 	check_window(d, "tcp_rmem");
 	check_window(d, "tcp_wmem");
+	check_congestion_control(d);
 	if (gate_count(d) && sysctl(d, "core", "somaxconn", 0) < BACKLOG)
 		doctor_found(d, FINDING_backlog_short,
 			     "net.core.somaxconn is below %d, which limits the connections that can queue at a gate",
