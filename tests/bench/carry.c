@@ -43,12 +43,12 @@ static int has_marks(const struct carry *c)
 	return c->guard == DIRECT;
 }
 
-static int put_mark(const struct carry *c, uint8_t *block, uint8_t mark[MARK])
+static int put_mark(uint8_t *block, uint8_t mark[MARK])
 {
 	return crypto_aead_aes256gcm_encrypt_detached(block, mark, NULL, block, BLOCK, NULL, 0, NULL, nonce, key);
 }
 
-static int check_mark(const struct carry *c, uint8_t *block, const uint8_t mark[MARK])
+static int check_mark(uint8_t *block, const uint8_t mark[MARK])
 {
 	return crypto_aead_aes256gcm_decrypt_detached(block, NULL, block, BLOCK, mark, NULL, 0, nonce, key);
 }
@@ -61,7 +61,7 @@ static void *send_all(void *arg)
 	for (size_t i = 0; i < c->pieces; i++)
 		for (size_t at = 0; at < PIECE; at += BLOCK) {
 			if (has_marks(c)) {
-				must(!put_mark(c, c->bytes + at, mark), "mark");
+				must(!put_mark(c->bytes + at, mark), "mark");
 				must(zmq_send(c->from, mark, sizeof mark, ZMQ_SNDMORE) == sizeof mark, "send");
 			}
 			must(zmq_send(c->from, c->bytes + at, BLOCK, 0) == BLOCK, "send");
@@ -79,7 +79,7 @@ static void take_all(struct carry *c)
 		for (size_t at = 0; at < PIECE; at += BLOCK) {
 			must(!has_marks(c) || zmq_recv(c->to, mark, sizeof mark, 0) == sizeof mark, "receive");
 			must(zmq_recv(c->to, piece + at, BLOCK, 0) == BLOCK, "receive");
-			must(!has_marks(c) || !check_mark(c, piece + at, mark), "verify");
+			must(!has_marks(c) || !check_mark(piece + at, mark), "verify");
 		}
 		(void)crypto_generichash(digest, sizeof digest, piece, PIECE, NULL, 0);
 		must(pwrite(c->fd, piece, PIECE, (off_t)(i * PIECE)) == PIECE, "write");
