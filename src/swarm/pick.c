@@ -3,7 +3,7 @@
  */
 #include "swarm/inner.h"
 
-enum { SAMPLE = 256, TAIL_SHARE = 1024, TAIL_BYTES = 16 << 20 };
+enum { SAMPLE = 256, TAIL_SHARE = 1024, TAIL_BYTES = 16 << 20, EARLY_PATCH_PIECES = 32 };
 #define PATIENCE_NS (100 * MS)
 
 /* Nanoseconds until a piece asked of it now would be here. */
@@ -136,14 +136,17 @@ static uint32_t first_between(const struct gw_swarm *s, const struct object *o, 
 	return NO_PIECE;
 }
 
-/* An anchor can be unpacked while it arrives, once its header is here, and the tables and small files at its end. */
+/* A patch can be staged, and an anchor unpacked, while it arrives, once its header is here, and the tables and small files at
+ * its end. The tables of a patch with many small tensors are about as large as its tensor table. */
 static uint32_t needed_to_unpack(const struct gw_swarm *s, const struct object *o, const struct holder *h,
 				 const struct choice *c)
 {
 	uint64_t tail_bytes = gw_max_u64(o->m.object_bytes / TAIL_SHARE, gw_min_u64(TAIL_BYTES, o->m.object_bytes / 16));
 	uint32_t header = o->leaves + (uint32_t)(o->m.tensor_table_bytes / o->m.piece_bytes), piece;
 
-	if (o->m.kind != GW_KIND_ANCHOR || !o->leaves)
+	if (o->m.kind == GW_KIND_TRANSITION && o->n >= EARLY_PATCH_PIECES)
+		tail_bytes = gw_max_u64(tail_bytes, gw_min_u64(o->m.tensor_table_bytes, o->m.object_bytes / 2));
+	else if (o->m.kind != GW_KIND_ANCHOR || !o->leaves)
 		return NO_PIECE;
 	piece = first_between(s, o, h, c, header, (uint32_t)gw_min_u64(header + 2, o->n));
 	return piece != NO_PIECE ? piece : first_between(s, o, h, c, o->n - 1 - (uint32_t)(tail_bytes / o->m.piece_bytes), o->n);
