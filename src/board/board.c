@@ -706,6 +706,14 @@ const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy
 	return NULL;
 }
 
+const struct gw_manifest *gw_board_next_step(const struct gw_board *b, const char *policy)
+{
+	for (size_t i = 0; i < b->policy_count; i++)
+		if (b->policies[i]->steps && !strcmp(b->policies[i]->name, policy))
+			return gw_board_manifest(b, &b->policies[i]->next_step, NULL);
+	return NULL;
+}
+
 int gw_board_is_starting(const struct gw_board *b)
 {
 	for (size_t i = 0; i < GW_BOARD_VERIFY_MAX; i++)

@@ -132,6 +132,8 @@ const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy
 const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const struct gw_digest *id, struct gw_bytes *raw);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
+/* The first object on the path to that policy's newest version, even if it is incomplete; or NULL. */
+const struct gw_manifest *gw_board_next_step(const struct gw_board *b, const char *policy);
 /* The manifest of that run that ends in this version: a transition rather than a skip or an anchor. */
 const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8_t run[16], uint64_t version);
 /* Of a policy are kept: as much of the shelf as of every other, its anchors and skips aside. */

@@ -80,6 +80,7 @@ struct policy {
 	uint64_t came_ns;
 	uint64_t stale_ns; /* monotonic: from then on the head has expired, whatever the wall clock says */
 	struct gw_digest path_told; /* the step of the last PATH; zero for none */
+	struct gw_digest next_step; /* the first step of the path, complete or not; valid if `steps` is not 0 */
 	struct gw_digest own_end;   /* where the way back to this host's version ended; no peer is asked for it */
 	uint64_t fetched, path_bytes;
 	uint32_t steps;

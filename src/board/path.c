@@ -427,6 +427,7 @@ static void path_one(struct gw_board *b, struct policy *p, struct graph *g, stru
 			b->err = GW_ENOMEM;
 		p->steps++;
 		p->path_bytes += e->m.object_bytes - bytes_here(e);
+		p->next_step = e->m.id;
 		first = e;
 	}
 	path_action(b, p, first);

@@ -125,11 +125,8 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 	case GW_ACT_OBJECT_OPEN:
 	case GW_ACT_BLOCK_SEND:
 	case GW_ACT_BLOCK_STORE:
-		gw_objects_act(c->objects, act);
-		break;
 	case GW_ACT_PIECE_CHECK:
 		gw_objects_act(c->objects, act);
-		gw_rollout_act(c->rollout, act);
 		break;
 	case GW_ACT_PATH:
 	case GW_ACT_PEER_UP:

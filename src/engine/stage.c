@@ -17,6 +17,11 @@ struct staging {
 	struct gw_ahead *ahead;        /* what devices decode themselves */
 	const struct gw_plan_window *only; /* the window that is staged by itself, or NULL: all that hold a change */
 	struct gw_stage_batch *batch;
+	struct pending {
+		const struct gw_plan_tensor *tensor;
+		const struct gw_patch_tensor *patch; /* NULL if only staged places count */
+	} *pending;
+	const struct gw_plan_tensor **round; /* the tensors that are staged now */
 };
 
 /* --- what may not be patched in place --- */
@@ -193,22 +198,58 @@ static int run_windows(struct staging *g, const struct gw_plan_tensor *t, const 
 	return err;
 }
 
+/* Whether the bytes of that tensor, which may be NULL, and of its companion are verified. */
+static int has_arrived(const struct gw_arriving *a, const struct gw_patch_tensor *p)
+{
+	for (; a && p; p = p->companion)
+		if (p->coded_bytes &&
+		    !a->is_verified(a->ctx, p->kind == GW_TENSOR_WHOLE ? p->blob.at[0] : p->tile_at[0], p->coded_bytes))
+			return 0;
+	return 1;
+}
+
+/* Stages those of the *count pending tensors that have arrived, and leaves the others pending. */
+static int run_round(struct staging *g, size_t *count, struct gw_refusal *no)
+{
+	const struct gw_arriving *arriving = g->s->arriving;
+	size_t ready = 0, left = 0;
+	int err = 0;
+
+	for (size_t i = 0; i < *count; i++) {
+		if (has_arrived(arriving, g->pending[i].patch))
+			g->round[ready++] = g->pending[i].tensor;
+		else
+			g->pending[left++] = g->pending[i];
+	}
+	*count = left;
+	gw_ahead_begin(g->ahead, g->round, ready);
+	for (size_t i = 0; !err && i < ready; i++) {
+		if (arriving && arriving->cancelled)
+			return GW_EINTR;
+		err = run_windows(g, g->round[i], gw_patch_find(g->s->patch, g->round[i]->name), no);
+	}
+	return err ? err : gw_stage_batch_flush(g->batch);
+}
+
 static int run_tensors(struct staging *g, struct gw_refusal *no)
 {
 	const struct gw_stage *s = g->s;
+	size_t count = 0;
+	int err;
 
 	for (uint32_t i = 0; i < gw_plan_tensors(s->plan); i++) {
 		const struct gw_plan_tensor *t = gw_plan_tensor(s->plan, i);
 		const struct gw_patch_tensor *p = gw_patch_find(s->patch, t->name);
-		int err;
 
-		if (t->opaque != GW_OPAQUE_NONE || (!p && !staged_places(g, t)))
-			continue;
-		err = run_windows(g, t, p, no);
-		if (err)
-			return err;
+		if (t->opaque == GW_OPAQUE_NONE && (p || staged_places(g, t)))
+			g->pending[count++] = (struct pending){t, p};
 	}
-	return gw_stage_batch_flush(g->batch);
+	do {
+		err = run_round(g, &count, no);
+		if (!err && count)
+			err = s->arriving->wait(s->arriving->ctx);
+	} while (!err && count);
+	return err;
 }
 
 /* --- all of it --- */
@@ -235,7 +276,9 @@ static int init(struct staging *g)
 	g->builds = calloc(g->ranks, sizeof *g->builds);
 	if (s->over)
 		g->over = calloc(g->ranks, sizeof *g->over);
-	if (!g->builds || (s->over && !g->over))
+	g->pending = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof *g->pending);
+	g->round = calloc((size_t)gw_plan_tensors(s->plan) + 1, sizeof(struct gw_plan_tensor *));
+	if (!g->builds || !g->pending || !g->round || (s->over && !g->over))
 		return GW_ENOMEM;
 	for (uint32_t i = 0; !err && i < g->ranks; i++) {
 		err = gw_list_build_new(&g->builds[i], s->mem[i], s->run, s->from, s->to, s->list_max_bytes);
@@ -257,6 +300,8 @@ static void fini(struct staging *g)
 	}
 	gw_stage_batch_free(g->batch);
 	gw_ahead_free(g->ahead);
+	free(g->pending);
+	free(g->round);
 	free(g->builds);
 	free(g->over);
 }

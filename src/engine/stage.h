@@ -6,6 +6,9 @@
  * new bits are laid over what is gathered, and the result is one list from the resident version to the new
  * one, which replaces them: old bits are always those that lie in memory.
  *
+ * A patch that is still arriving is staged in rounds. Each takes the tensors whose bytes are verified by then, in whatever
+ * order they came, and then waits for more. The lists then have the same records in another order.
+ *
  * Checked on the way: the patch's old fingerprints against the table; the old bits that the memory holds
  * under each change plus the changes against the patch's new fingerprints.
  */
@@ -19,6 +22,7 @@
 #include "engine/proof.h"
 #include "engine/table.h"
 #include "patch/device/list.h"
+#include "patch/codec/arriving.h"
 #include "patch/codec/patch.h"
 
 struct gw_stage {
@@ -29,6 +33,7 @@ struct gw_stage {
 	int unknown;                          /* nobody knows what memory holds (only for an anchor) */
 	const struct gw_list_header *const *over; /* lists staged over the memory, one a rank; or NULL */
 	const struct gw_patch *patch;
+	const struct gw_arriving *arriving;   /* NULL if the patch is complete */
 	const uint8_t *run;                   /* 16 bytes */
 	uint64_t from;                        /* what memory holds, for the lists' headers */
 	uint64_t to;

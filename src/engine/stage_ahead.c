@@ -21,7 +21,7 @@ struct gw_ahead {
 	struct tensor *lot;
 	size_t tile_count;
 	uint64_t bytes;
-	uint32_t to; /* the first tensor of the plan that was not looked at */
+	const struct gw_plan_tensor *const *next, *const *end; /* the tensors of the round that were not looked at */
 	const struct tensor *entered;
 	int is_unchanged; /* the tensor that was entered is not in the patch, and need not be read */
 };
@@ -158,8 +158,10 @@ static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 	const uint64_t most = (uint64_t)GW_DEV_BATCH_BYTES * gw_plan_ranks(plan);
 
 	forget(a);
-	for (a->to = (uint32_t)(tensor_of(a, from) - a->tensors); a->to < gw_plan_tensors(plan) && a->bytes < most;) {
-		struct tensor *t = add_tensor(a, gw_plan_tensor(plan, a->to++));
+	while (*a->next != from)
+		a->next++;
+	while (a->next < a->end && a->bytes < most) {
+		struct tensor *t = add_tensor(a, *a->next++);
 
 		if (t && t->patch->companion)
 			t->companion = add_tensor(a, gw_plan_find(plan, t->patch->companion->name));
@@ -168,9 +170,17 @@ static void look_ahead(struct gw_ahead *a, const struct gw_plan_tensor *from)
 	decode(a, 1);
 }
 
+void gw_ahead_begin(struct gw_ahead *a, const struct gw_plan_tensor *const *round, size_t n)
+{
+	if (!a)
+		return;
+	a->next = round;
+	a->end = round + n;
+}
+
 int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t)
 {
-	return a && tensor_of(a, t) >= a->tensors + a->to;
+	return a && a->next < a->end && t >= *a->next;
 }
 
 int gw_ahead_enter(struct gw_ahead *a, const struct gw_plan_tensor *t)

@@ -16,9 +16,12 @@ struct gw_ahead;
 /* *out is NULL where no device of the ranks decodes. over: one a rank, or NULL. */
 int gw_ahead_new(struct gw_ahead **out, const struct gw_stage *s, const struct gw_overlay *over);
 void gw_ahead_free(struct gw_ahead *a);
+/* Only these tensors, in the order of the plan, will be entered next, and only they and their companions are read. The array must
+ * stay valid until the next call. */
+void gw_ahead_begin(struct gw_ahead *a, const struct gw_plan_tensor *const *round, size_t n);
 /* Whether entering t would decode the next tensors, which frees all changes that were returned before. */
 int gw_ahead_replaces(const struct gw_ahead *a, const struct gw_plan_tensor *t);
-/* Tensors of the plan are entered in order. Returns whether the changes of all its tiles are known. */
+/* Tensors are entered in order. Returns whether the changes of all its tiles are known. */
 int gw_ahead_enter(struct gw_ahead *a, const struct gw_plan_tensor *t);
 /* The changes of a tile of the tensor that was entered last; or NULL, as where a is. */
 const struct gw_tile_changes *gw_ahead_tile(const struct gw_ahead *a, uint32_t tile);

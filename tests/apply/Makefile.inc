@@ -1,5 +1,6 @@
 check_PROGRAMS += tests/apply/parallel
-tests_apply_parallel_SOURCES = tests/apply/parallel.c tests/apply/decoder.c tests/apply/decoder.h
+tests_apply_parallel_SOURCES = tests/apply/parallel.c tests/apply/decoder.c tests/apply/decoder.h \
+	tests/apply/trickle.c tests/apply/trickle.h
 tests_apply_parallel_LDADD = libgw_engine.la libgw_os.la libgw_patch.la libgw_trust.la libgw_wire.la libgw_weights.la \
 	libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
 

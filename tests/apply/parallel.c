@@ -18,6 +18,7 @@
 #include "io/os/fs_os.h"
 #include "patch/diff/diff.h"
 #include "patch/fingerprint.h"
+#include "trickle.h"
 #include "weights/checkpoint.h"
 #include "weights/safetensors.h"
 
@@ -491,6 +492,7 @@ static void close_series(struct series *s)
 
 struct staged {
 	struct gw_mapping map;
+	struct trickle trickle;
 	struct gw_patch *patch;
 	void *memory[RANKS];
 	const struct gw_list_header *lists[RANKS];
@@ -506,7 +508,9 @@ static void *grow(void *ctx, size_t n)
 	return v;
 }
 
-static void open_patch(const struct series *s, int from, int to, struct staged *st)
+enum delivery { COMPLETE, ARRIVING };
+
+static void open_patch(const struct series *s, int from, int to, enum delivery how, struct staged *st)
 {
 	struct gw_pool pool = gw_pool_serial();
 	struct gw_diag why = {""};
@@ -519,10 +523,13 @@ static void open_patch(const struct series *s, int from, int to, struct staged *
 	OK(gw_fs_open(gw_fs_os(), path, GW_OPEN_READ, &f));
 	OK(gw_fs_map(gw_fs_os(), f, &st->map));
 	gw_fs_close(gw_fs_os(), f);
-	OK(gw_patch_open(&st->patch, st->map.p, st->map.n, NULL));
+	if (how == ARRIVING)
+		trickle_init(&st->trickle, st->map.p, st->map.n, (uint64_t)to);
+	OK(gw_patch_open(&st->patch, how == ARRIVING ? st->trickle.bytes : st->map.p, st->map.n, NULL));
 }
 
-static void stage(struct engine *e, const struct series *s, const struct staged *over, int from, int to, struct staged *st)
+static void stage(struct engine *e, const struct series *s, const struct staged *over, int from, int to, enum delivery how,
+		  struct staged *st)
 {
 	static const uint8_t run[16];
 	struct gw_list_mem mem[RANKS];
@@ -536,18 +543,22 @@ static void stage(struct engine *e, const struct series *s, const struct staged 
 	memset(st, 0, sizeof *st);
 	for (uint32_t k = 0; k < e->ranks; k++)
 		mem[k] = (struct gw_list_mem){&st->memory[k], grow};
-	open_patch(s, from, to, st);
+	open_patch(s, from, to, how, st);
+	job.arriving = how == ARRIVING ? &st->trickle.arriving : NULL;
 	job.patch = st->patch;
 	if (gw_stage_run(&job, &no))
 		FAIL("stage %d to %d: %s", from, to, no.why.text);
 	if (!over && decoded[1] != gathered)
 		FAIL("stage %d to %d: a device was asked for a single window", from, to);
+	if (how == ARRIVING && st->trickle.waits < 2)
+		FAIL("stage %d to %d: it did not wait for the patch", from, to);
 	st->table = job.table;
 }
 
 static void drop(struct staged *st)
 {
 	gw_patch_close(st->patch);
+	trickle_free(&st->trickle);
 	gw_fs_unmap(gw_fs_os(), &st->map);
 	gw_table_free(st->table);
 	for (int k = 0; k < RANKS; k++)
@@ -597,7 +608,7 @@ static void prove(struct engine *e, const struct gw_table *t)
 	free(prints);
 }
 
-/* Each version and back and again, then the first in one commit from the last, over a list that was staged. */
+/* Each version and back, and again from a patch that is still arriving, then the first in one commit from the last, over a list that was staged. */
 static void chain(struct engine *e, const struct series *s)
 {
 	struct staged st, over;
@@ -605,20 +616,23 @@ static void chain(struct engine *e, const struct series *s)
 
 	prove(e, s->table[0]);
 	for (int v = 1; v <= last; v++) {
-		stage(e, s, NULL, v - 1, v, &st);
+		stage(e, s, NULL, v - 1, v, COMPLETE, &st);
 		load(e, e->fresh, s->v[v - 1]);
 		same(e, v - 1, "staged");
 		commit(e, &st, 1);
+		prove(e, st.table);
 		commit(e, &st, 0);
 		same(e, v - 1, "undone");
+		drop(&st);
+		stage(e, s, NULL, v - 1, v, ARRIVING, &st);
 		commit(e, &st, 1);
 		load(e, e->fresh, s->v[v]);
 		same(e, v, "committed");
 		prove(e, st.table);
 		drop(&st);
 	}
-	stage(e, s, NULL, last, 0, &over);
-	stage(e, s, &over, 0, 1, &st);
+	stage(e, s, NULL, last, 0, COMPLETE, &over);
+	stage(e, s, &over, 0, 1, COMPLETE, &st);
 	commit(e, &st, 1);
 	load(e, e->fresh, s->v[1]);
 	same(e, 1, "two versions in one commit");

@@ -48,7 +48,7 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/progress.py tests/e2e/put_projected.py
 SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
-SCRIPT_TESTS += tests/e2e/bucket.py tests/e2e/non_finite.py tests/e2e/damage.py
+SCRIPT_TESTS += tests/e2e/bucket.py tests/e2e/non_finite.py tests/e2e/damage.py tests/e2e/early_staging.py
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
 	tests/e2e/spreading.py tests/e2e/whole_run.py

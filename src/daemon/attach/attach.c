@@ -10,6 +10,24 @@
 
 /* --- memory --- */
 
+struct gw_attach_staged *gw_attach_staged_new(const struct gw_attach_group *g, const uint8_t run[16], uint64_t to)
+{
+	struct gw_attach_staged *s = calloc(1, sizeof *s);
+
+	if (!s)
+		return NULL;
+	*s = (struct gw_attach_staged){.from = gw_engine_served(g->a->engine), .to = to, .ranks = g->ranks, .page_fd = -1};
+	memcpy(s->run, run, sizeof s->run);
+	s->grow = calloc(g->ranks, sizeof *s->grow);
+	s->lists = calloc(g->ranks, sizeof(*s->lists));
+	for (uint32_t i = 0; s->grow && i < g->ranks; i++)
+		s->grow[i].fd = -1;
+	if (s->grow && s->lists)
+		return s;
+	gw_attach_staged_free(s);
+	return NULL;
+}
+
 void gw_attach_staged_free(struct gw_attach_staged *s)
 {
 	if (!s)
@@ -84,6 +102,9 @@ int gw_attach_new(struct gw_attach **out, struct gw_loop *loop, struct gw_worker
 void gw_attach_stop(struct gw_attach *a)
 {
 	a->ending = 1;
+	gw_attach_early_discard(a->group);
+	gw_workers_free(a->stager);
+	a->stager = NULL;
 }
 
 void gw_attach_free(struct gw_attach *a)
@@ -204,6 +225,8 @@ int gw_attach_reload(struct gw_attach *a, const uint8_t run[16], uint64_t versio
 				   "cannot ask the engine to load the directory %s: the path is too long or not "
 				   "absolute",
 				   folder);
+	if (gw_attach_cancel_early(a)) /* The engine may free its memory as soon as it is told. */
+		return gw_diag_set(why, GW_EAGAIN, "the engine's weights are being read; try again");
 	memcpy(a->reload.run, run, sizeof a->reload.run);
 	memcpy(a->asked_run, run, sizeof a->asked_run);
 	a->reload.version = version;

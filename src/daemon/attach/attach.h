@@ -19,6 +19,7 @@
 #include "engine/proof.h"
 #include "engine/table.h"
 #include "io/os/loop.h"
+#include "io/os/store.h"
 #include "io/os/worker.h"
 
 /* What the rest of the daemon knows, and hears. */
@@ -74,6 +75,7 @@ struct gw_attach;
 struct gw_attach_patch {
 	const void *p;
 	size_t n;
+	struct gw_object *object; /* that holds these bytes, or NULL if they are not from the store */
 	uint8_t run[16];
 	uint64_t from, to;
 	int anchor;        /* a patch from nothing: from is not looked at; must be what the bytes say */
@@ -86,6 +88,13 @@ struct gw_attach_patch {
  * GW_ENOTREADY without an engine, GW_EBASE where the patch is from another version, GW_EPOISONED for anything but an
  * anchor on a poisoned engine. */
 int gw_attach_stage(struct gw_attach *a, struct gw_attach_patch *patch, int commit, struct gw_diag *why);
+/* Whether the engine is idle and serves the base of that patch, so that gw_attach_stage_early may be called. */
+int gw_attach_can_stage_early(const struct gw_attach *a, const struct gw_manifest *m);
+/* Begins to build the lists of an incomplete patch, to shorten a later gw_attach_stage of the same object. It changes no state
+ * and calls no hook, whether it succeeds or not. */
+void gw_attach_stage_early(struct gw_attach *a, struct gw_object *object);
+/* Discards that work, if there is any. Returns whether the staging thread may still be reading the engine's memory. */
+int gw_attach_cancel_early(struct gw_attach *a);
 /* Commits what is staged or being staged. */
 int gw_attach_commit(struct gw_attach *a, struct gw_diag *why);
 /* Commits what is staged as an attempt of the island, which decides. */

@@ -391,6 +391,8 @@ static void came_to_rest(struct gw_attach *a)
 	struct gw_attach_group *g = a->group;
 	enum gw_engine_state state = gw_engine_state(a->engine);
 
+	if (state != GW_ENGINE_SERVING)
+		gw_attach_early_discard(g);
 	/* The machine has let go of the engine: so do we, when the last job and connection are gone. */
 	if (g && gw_engine_ranks_wanted(a->engine) == 0) {
 		g->dead = 1;

@@ -7,6 +7,7 @@
 #include "daemon/common/server.h"
 #include "engine/plan.h"
 #include "engine/proof.h"
+#include "engine/stage.h"
 #include "io/os/memfd.h"
 
 /* Where weights of a rank lie: a memfd; or GPU memory, in allocations that are described until they are opened. */
@@ -81,6 +82,7 @@ struct gw_attach_group {
 	struct gw_plan *plan;
 	struct gw_table *table;          /* of what is served, or was last */
 	struct gw_attach_staged *staged;
+	struct gw_attach_early *early;   /* the staging of a patch that is still arriving, or NULL */
 	struct gw_attach_files files;
 	unsigned jobs;
 	int dead;                        /* freed when its jobs and connections are gone */
@@ -116,6 +118,7 @@ struct gw_attach {
 	struct gw_attach_config cfg;
 	struct gw_loop *loop;
 	struct gw_workers *workers;
+	struct gw_workers *stager;       /* one thread for staging; NULL until a patch is staged early */
 	struct gw_pool *pool;
 	struct gw_engine *engine;
 	struct gw_attach_group *group;   /* the one that the machine is about, or NULL */
@@ -147,6 +150,8 @@ int gw_attach_new(struct gw_attach **out, struct gw_loop *loop, struct gw_worker
 void gw_attach_stop(struct gw_attach *a);
 void gw_attach_free(struct gw_attach *a);
 void gw_attach_group_try_free(struct gw_attach_group *g);
+/* Empty lists from the served version to that one, or NULL without memory. */
+struct gw_attach_staged *gw_attach_staged_new(const struct gw_attach_group *g, const uint8_t run[16], uint64_t to);
 void gw_attach_staged_free(struct gw_attach_staged *s);
 /* Keeps for people where a check found what it should not. */
 void gw_attach_note_found(struct gw_attach_conn *c, enum gw_engine_op op, const struct gw_list_found *found);
@@ -168,6 +173,15 @@ void gw_attach_conn_closed(void *ctx);
 void gw_attach_conn_refuse(struct gw_attach_conn *c, const struct gw_refusal *no);
 void gw_attach_conn_let_go(struct gw_attach_conn *c, const char *text);
 void gw_attach_conn_free(struct gw_attach_conn *c);
+
+/* attach_early.c: staging while the patch arrives */
+/* Cancels the group's early staging, if there is one. g may be NULL. */
+void gw_attach_early_discard(struct gw_attach_group *g);
+/* Hands the group's early staging to the caller if it is of that patch. Otherwise it discards it and returns NULL. */
+struct gw_attach_early *gw_attach_early_claim(struct gw_attach_group *g, const struct gw_attach_patch *patch);
+/* On the staging thread. Replaces *lists with those that e has built and returns 1, or returns 0. e may be NULL. */
+int gw_attach_early_take_lists(struct gw_attach_early *e, struct gw_attach_staged **lists);
+void gw_attach_early_put(struct gw_attach_early *e);
 
 /* attach_fault.c: sticky CUDA errors */
 /* Whether the result of a job that has ended must be kept from the machine, because the daemon's own CUDA has failed. */
@@ -204,6 +218,10 @@ void gw_attach_memory_free(struct gw_attach_conn *c);
 /* attach_job.c: work on threads. Errors mean that nothing was begun. */
 int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t version, int staged);
 int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attach_patch *patch);
+/* Off the loop's thread. Fills s. `st` names the patch, what it applies to, and whether it is still arriving. */
+int gw_attach_make_lists(const struct gw_attach_group *g, struct gw_attach_staged *s, struct gw_stage st, struct gw_refusal *no);
+/* Every job that counts in g->jobs ends with this, which may free the group. */
+void gw_attach_job_over(struct gw_attach_group *g);
 /* Frees what the GPUs that the daemon has opened keep of the last list. */
 void gw_attach_job_rest(struct gw_attach_group *g);
 int gw_attach_job_op(struct gw_attach_conn *c, enum gw_engine_op op);

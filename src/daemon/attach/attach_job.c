@@ -6,7 +6,6 @@
 #include "base/log.h"
 #include "daemon/attach/attach_inside.h"
 #include "daemon/common/tally.h"
-#include "engine/stage.h"
 #include "io/os/clock.h"
 
 /* --- proving --- */
@@ -193,8 +192,10 @@ static void count_tensors(struct gw_attach_group *g)
 	}
 }
 
-static void job_over(struct gw_attach_group *g)
+void gw_attach_job_over(struct gw_attach_group *g)
 {
+	if (g->faulted)
+		gw_attach_early_discard(g);
 	if (g->faulted && !g->dead && g->jobs == 1)
 		gw_attach_abandon(g);
 	g->jobs--;
@@ -226,7 +227,7 @@ static void prove_done(struct gw_job *job, int err)
 
 	if (gw_attach_faulted(g)) {
 		free_prove(j);
-		job_over(g);
+		gw_attach_job_over(g);
 		return;
 	}
 	if (!err) {
@@ -249,7 +250,7 @@ static void prove_done(struct gw_job *job, int err)
 	if (scrubbed && a->cfg.hooks.scrubbed)
 		a->cfg.hooks.scrubbed(a->cfg.hooks.ctx, err, err ? j->no.err ? j->no.why.text : gw_err_text(err) : "");
 	free_prove(j);
-	job_over(g);
+	gw_attach_job_over(g);
 }
 
 int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t version, int staged)
@@ -292,9 +293,10 @@ struct stage_job {
 	struct gw_attach_group *g;
 	uint64_t key, began_ns;
 	struct gw_attach_patch *patch;
+	struct gw_attach_early *early; /* has ended before this job begins; or NULL */
 	struct gw_attach_staged *made;
 	struct gw_refusal no;
-	int unknown, needs_other_files;
+	int unknown, needs_other_files, was_early;
 };
 
 static int make_page(struct gw_attach_staged *s)
@@ -328,29 +330,27 @@ static int check_files(struct stage_job *j, const struct gw_patch *pt, const str
 	return err;
 }
 
-static int make_lists(struct stage_job *j, const struct gw_patch *pt)
+int gw_attach_make_lists(const struct gw_attach_group *g, struct gw_attach_staged *s, struct gw_stage st, struct gw_refusal *no)
 {
-	struct gw_attach_staged *s = j->made;
-	const struct gw_attach_staged *over = j->unknown ? NULL : j->g->staged;
-	struct gw_table *files = NULL;
-	struct gw_startup view;
 	struct gw_list_mem *mem = calloc(s->ranks, sizeof *mem);
-	struct gw_stage st = {.plan = j->g->plan, .ranks = j->g->mem, .pool = j->g->a->pool, .patch = pt, .run = s->run,
-			      .from = s->from, .to = s->to, .list_max_bytes = j->g->a->cfg.list_max_bytes,
-			      .unknown = j->unknown, .lists = s->lists, .mem = mem,
-			      .base = over ? over->table : j->g->table, .over = over ? over->lists : NULL};
-	int err = mem ? check_files(j, pt, st.base, &files) : GW_ENOMEM;
+	int err = mem ? 0 : GW_ENOMEM;
 
+	st.plan = g->plan;
+	st.ranks = g->mem;
+	st.pool = g->a->pool;
+	st.list_max_bytes = g->a->cfg.list_max_bytes;
+	st.run = s->run;
+	st.from = s->from;
+	st.to = s->to;
+	st.lists = s->lists;
+	st.mem = mem;
 	for (uint32_t i = 0; !err && i < s->ranks; i++) {
 		err = gw_memfd_grow_init(&s->grow[i], "godwit-list", st.list_max_bytes);
 		if (!err)
 			mem[i] = gw_memfd_list_mem(&s->grow[i]);
 	}
 	if (!err)
-		err = gw_stage_run(&st, &j->no);
-	if (!err && gw_table_files(files, &view))
-		err = gw_table_files_set(st.table, &view);
-	gw_table_free(files);
+		err = gw_stage_run(&st, no);
 	free(mem);
 	s->table = st.table;
 	s->records = st.records;
@@ -358,6 +358,24 @@ static int make_lists(struct stage_job *j, const struct gw_patch *pt)
 		err = gw_memfd_grow_seal(&s->grow[i], s->lists[i]->bytes);
 		s->lists[i] = (const struct gw_list_header *)s->grow[i].p;
 	}
+	return err;
+}
+
+static int make_lists(struct stage_job *j, const struct gw_patch *pt)
+{
+	const struct gw_attach_staged *over = j->unknown ? NULL : j->g->staged;
+	const struct gw_stage st = {.patch = pt, .unknown = j->unknown, .base = over ? over->table : j->g->table,
+				    .over = over ? over->lists : NULL};
+	struct gw_table *files = NULL;
+	struct gw_startup view;
+	int err = check_files(j, pt, st.base, &files);
+
+	j->was_early = !err && gw_attach_early_take_lists(j->early, &j->made);
+	if (!err && !j->was_early)
+		err = gw_attach_make_lists(j->g, j->made, st, &j->no);
+	if (!err && gw_table_files(files, &view))
+		err = gw_table_files_set(j->made->table, &view);
+	gw_table_free(files);
 	return err;
 }
 
@@ -419,6 +437,7 @@ static void stage_done(struct gw_job *job, int err)
 
 	memcpy(run, j->made->run, sizeof run);
 	j->patch->release(j->patch);
+	gw_attach_early_put(j->early);
 	g->no = j->no;
 	if (err || g->dead) {
 		gw_attach_staged_free(j->made);
@@ -426,42 +445,36 @@ static void stage_done(struct gw_job *job, int err)
 		gw_attach_staged_free(g->staged);
 		g->staged = j->made;
 		gw_tally_time(GW_TIME_STAGE, gw_clock_mono_ns() - j->began_ns);
+		if (j->was_early)
+			GW_LOG(early_staging_used, GW_LOG_VERSION(g->a->cfg.policy, run, g->staged->to), NULL);
 	}
 	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
 	if (j->needs_other_files && !g->dead)
 		gw_attach_files_refused(g, run, &j->no);
 	free(j);
-	job_over(g);
+	gw_attach_job_over(g);
 }
 
 int gw_attach_job_stage(struct gw_attach_group *g, uint64_t key, struct gw_attach_patch *patch)
 {
 	struct stage_job *j = calloc(1, sizeof *j);
-	struct gw_attach_staged *s = calloc(1, sizeof *s);
+	struct gw_attach_staged *s = gw_attach_staged_new(g, patch->run, patch->to);
+	struct gw_attach_early *early = gw_attach_early_claim(g, patch);
 	int err = GW_ENOMEM;
 
 	if (!j || !s)
 		goto err0;
-	s->page_fd = -1;
-	s->ranks = g->ranks;
-	memcpy(s->run, patch->run, 16);
-	s->from = gw_engine_served(g->a->engine);
-	s->to = patch->to;
-	s->grow = calloc(g->ranks, sizeof *s->grow);
-	s->lists = calloc(g->ranks, sizeof(*s->lists));
-	if (!s->grow || !s->lists)
-		goto err0;
-	for (uint32_t i = 0; i < g->ranks; i++)
-		s->grow[i].fd = -1;
 	*j = (struct stage_job){.job = {.work = stage_work, .done = stage_done}, .g = g, .key = key, .patch = patch,
-				.made = s, .unknown = s->from == GW_VERSION_NONE, .began_ns = gw_clock_mono_ns()};
-	err = gw_workers_submit(g->a->workers, &j->job);
+				.early = early, .made = s, .unknown = s->from == GW_VERSION_NONE,
+				.began_ns = gw_clock_mono_ns()};
+	err = gw_workers_submit(g->a->stager ? g->a->stager : g->a->workers, &j->job);
 	if (err)
 		goto err0;
 	g->jobs++;
 	return 0;
 err0:
+	gw_attach_early_put(early);
 	gw_attach_staged_free(s);
 	free(j);
 	return err;
@@ -491,7 +504,7 @@ static void rest_done(struct gw_job *job, int err)
 
 	(void)err;
 	free(job);
-	job_over(g);
+	gw_attach_job_over(g);
 }
 
 void gw_attach_job_rest(struct gw_attach_group *g)
@@ -547,7 +560,7 @@ static void op_done(struct gw_job *job, int err)
 	free(j);
 	if (!g->dead && !gw_attach_faulted(g))
 		(void)gw_attach_feed(g->a, &ev);
-	job_over(g);
+	gw_attach_job_over(g);
 }
 
 int gw_attach_job_op(struct gw_attach_conn *c, enum gw_engine_op op)

@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/num.h"
 #include "base/publish.h"
 #include "board/board.h"
+#include "daemon/common/incoming.h"
 #include "patch/disk/match.h"
 #include "patch/disk/unpack.h"
 
@@ -23,8 +23,7 @@ struct gw_arrival {
 	int running, claimed, stopped;
 	struct gw_digest id; /* of the anchor that is followed, or that was given up last */
 	/* The rest belongs to the job while one runs. */
-	struct gw_object_view view; /* without an object: no anchor is followed */
-	uint8_t *have;
+	struct gw_incoming *in; /* NULL if no anchor is followed */
 	struct gw_patch *patch;
 	struct gw_unpack *unpack;
 	int advanced;
@@ -33,25 +32,6 @@ struct gw_arrival {
 };
 
 /* --- on a worker --- */
-
-static int is_verified(void *ctx, uint64_t at, uint64_t n)
-{
-	const struct gw_arrival *a = ctx;
-	const struct gw_manifest *m = gw_object_manifest(a->view.object);
-	uint64_t first = m->tensor_table_bytes + at;
-
-	if (at > a->view.payload_bytes || n > a->view.payload_bytes - at)
-		return 0;
-	for (uint64_t i = first / m->piece_bytes; i * m->piece_bytes < first + n; i++)
-		if (!(a->have[(m->table_pieces + i) / 8] >> (m->table_pieces + i) % 8 & 1))
-			return 0;
-	return 1;
-}
-
-static int has_all_from(struct gw_arrival *a, uint64_t at)
-{
-	return is_verified(a, at, a->view.payload_bytes - at);
-}
 
 static void count_unpacked(void *ctx, uint64_t done, uint64_t total)
 {
@@ -64,7 +44,8 @@ static void count_unpacked(void *ctx, uint64_t done, uint64_t total)
 
 static int begin_directory(struct gw_arrival *a)
 {
-	const struct gw_unpack_options opt = {a->env->fs, a->env->pool, &a->unpacked, is_verified, a};
+	const struct gw_unpack_options opt = {a->env->fs, a->env->pool, &a->unpacked, a->in->arriving.is_verified,
+					      a->in};
 	char *parent = gw_path_dir(a->dir);
 	struct gw_patch_info info;
 	int err = parent ? gw_publish_folder(opt.fs, parent, NULL) : GW_ENOMEM;
@@ -86,11 +67,12 @@ static int advance(struct gw_job *job, unsigned worker)
 	int err = 0;
 
 	(void)worker;
-	gw_object_have(a->view.object, a->have);
-	if (!a->patch && is_verified(a, 0, GW_UNPACK_HEADER_BYTES) &&
-	    has_all_from(a, gw_unpack_tables_at(a->view.payload)))
-		err = gw_patch_open(&a->patch, a->view.payload, a->view.payload_bytes, NULL);
-	if (!err && a->patch && !a->unpack && has_all_from(a, gw_unpack_files_at(a->patch)))
+	gw_incoming_refresh(a->in);
+	if (!a->patch)
+		err = gw_incoming_open(a->in, &a->patch);
+	if (err == GW_EAGAIN)
+		return 0;
+	if (!err && !a->unpack && gw_incoming_has_tail(a->in, gw_unpack_files_at(a->patch)))
 		err = begin_directory(a);
 	if (!err && a->unpack)
 		err = gw_unpack_some(a->unpack, NULL);
@@ -102,13 +84,10 @@ static void let_go(struct gw_arrival *a)
 {
 	gw_unpack_free(a->unpack);
 	gw_patch_close(a->patch);
-	if (a->view.object)
-		(void)gw_object_unmap(&a->view);
-	free(a->have);
+	gw_incoming_free(a->in);
 	a->unpack = NULL;
 	a->patch = NULL;
-	a->view.object = NULL;
-	a->have = NULL;
+	a->in = NULL;
 }
 
 static int give_up(struct gw_job *job, unsigned worker)
@@ -124,7 +103,7 @@ static int give_up(struct gw_job *job, unsigned worker)
 int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const char *path, struct gw_progress *watch)
 {
 	struct gw_fs *fs = a->env->fs;
-	int err = a->view.object == anchor->view.object ? advance(&a->job, 0) : GW_ENOENT;
+	int err = a->in && a->in->view.object == anchor->view.object ? advance(&a->job, 0) : GW_ENOENT;
 	uint64_t print[2];
 
 	a->watch = watch;
@@ -141,7 +120,7 @@ int gw_arrival_finish(struct gw_arrival *a, const struct gw_held *anchor, const 
 		err = gw_publish_sync_dir(fs, a->dir, NULL);
 	if (!err)
 		err = gw_publish_move(fs, a->dir, path, NULL);
-	if (a->view.object)
+	if (a->in)
 		(void)give_up(&a->job, 0);
 	return err ? GW_ENOENT : 0;
 }
@@ -152,9 +131,9 @@ static void job_done(struct gw_job *job, int err);
 
 static void look_again(struct gw_arrival *a)
 {
-	uint64_t pause = PAUSE_NS + a->view.payload_bytes / BYTES_PER_NS_OF_PAUSE;
+	uint64_t pause = a->in ? PAUSE_NS + a->in->view.payload_bytes / BYTES_PER_NS_OF_PAUSE : 0;
 
-	if (a->view.object && !a->stopped)
+	if (a->in && !a->stopped)
 		(void)gw_timer_set(a->env->loop, &a->timer, gw_loop_now_ns(a->env->loop) + (a->advanced ? 0 : pause));
 }
 
@@ -183,28 +162,24 @@ static void tick(void *ctx)
 {
 	struct gw_arrival *a = ctx;
 
-	if (!a->running && !a->claimed && a->view.object)
+	if (!a->running && !a->claimed && a->in)
 		submit(a, gw_board_is_on_way(gw_node_board(a->env->node), &a->id) ? advance : give_up);
 }
 
-void gw_arrival_piece(struct gw_arrival *a, const struct gw_digest *object)
+void gw_arrival_follow(struct gw_arrival *a, const struct gw_manifest *m)
 {
-	const struct gw_board *board = gw_node_board(a->env->node);
-	const struct gw_manifest *m = gw_board_manifest(board, object, NULL);
 	struct gw_object *o;
 
-	if (a->running || a->claimed || a->stopped || a->view.object || gw_digest_equal(object, &a->id))
+	if (a->running || a->claimed || a->stopped || a->in || gw_digest_equal(&m->id, &a->id))
 		return;
 	/* An anchor without a piece table has at most 32 MiB, and is unpacked in a moment. */
-	if (!m || m->kind != GW_KIND_ANCHOR || !m->table_pieces || strcmp(m->policy, a->env->cfg->serve_policy) ||
-	    !gw_board_is_on_way(board, object) || !(o = gw_objects_get(a->objects, object)))
+	o = m->table_pieces ? gw_objects_get(a->objects, &m->id) : NULL;
+	if (!o)
 		return;
-	a->id = *object;
-	a->have = malloc(gw_div_up(gw_object_pieces(o), 8));
-	if (!a->have || gw_object_map_incomplete(o, &a->view))
-		let_go(a);
+	a->id = m->id;
+	if (!gw_object_complete(o) && !gw_incoming_new(&a->in, o))
+		look_again(a);
 	gw_objects_put(a->objects, o);
-	look_again(a);
 }
 
 int gw_arrival_claim(struct gw_arrival *a)

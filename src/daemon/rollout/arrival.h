@@ -19,8 +19,9 @@ void gw_arrival_stop(struct gw_arrival *a);
 /* The workers have ended. */
 void gw_arrival_free(struct gw_arrival *a);
 
-/* A piece of some object is being verified. */
-void gw_arrival_piece(struct gw_arrival *a, const struct gw_digest *object);
+/* Begins to unpack this anchor, unless that was tried before. Call it again for as long as the anchor is the next step.
+ */
+void gw_arrival_follow(struct gw_arrival *a, const struct gw_manifest *m);
 
 /* An anchor is whole. No further jobs begin until gw_arrival_release, and this returns 0 while one is still running. */
 int gw_arrival_claim(struct gw_arrival *a);

@@ -11,7 +11,7 @@ void gw_held_free(struct gw_held *h)
 		return;
 	if (h->view.object)
 		(void)gw_object_unmap(&h->view);
-	gw_objects_put(h->objects, h->object);
+	gw_objects_put(h->objects, h->patch.object);
 	free(h);
 }
 
@@ -24,12 +24,12 @@ struct gw_held *gw_held_new(const struct gw_env *env, struct gw_objects *objects
 		return NULL;
 	h->objects = objects;
 	h->id = *id;
-	h->object = gw_objects_get(objects, id);
-	if (!h->object) {
+	h->patch.object = gw_objects_get(objects, id);
+	if (!h->patch.object) {
 		free(h);
 		return NULL;
 	}
-	if (gw_object_map(h->object, &h->view)) {
+	if (gw_object_map(h->patch.object, &h->view)) {
 		h->view.object = NULL;
 		gw_held_free(h);
 		return NULL;

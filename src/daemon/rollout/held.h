@@ -12,7 +12,6 @@ struct gw_held {
 	struct gw_attach_patch patch; /* first: attach gives it back */
 	struct gw_objects *objects;
 	void *user; /* for the callbacks in patch */
-	struct gw_object *object;
 	struct gw_object_view view;
 	struct gw_digest id;
 	char policy[GW_POLICY_NAME_MAX + 1];

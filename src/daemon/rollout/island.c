@@ -75,6 +75,7 @@ static void hook_served(void *ctx, const uint8_t run[16], uint64_t version, int 
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		gw_attach_forget_gone(i->e[k].attach);
 	gw_rollout_note_proven(e, run, version, computes);
+	e->early = (struct gw_digest){{0}}; /* An engine that has attached again gets another try. */
 	gw_log(computes ? GW_LOGGED(engine_serves) : GW_LOGGED(engine_waits),
 	       GW_LOG_VERSION(i->env->cfg->serve_policy, run, version), NULL);
 	if (i->upkeep)
@@ -225,10 +226,7 @@ void gw_rollout_begin(struct gw_rollout *i)
 
 void gw_rollout_act(struct gw_rollout *i, const struct gw_action *act)
 {
-	if (act->kind != GW_ACT_PIECE_CHECK)
-		gw_island_act(i->island, act);
-	else if (i->upkeep)
-		gw_upkeep_piece(i->upkeep, &act->object);
+	gw_island_act(i->island, act);
 }
 
 void gw_rollout_stop(struct gw_rollout *i)

@@ -63,6 +63,7 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 
 	if (!i)
 		return;
+	gw_rollout_follow_next_step(i);
 	gw_local_look(i->local);
 	gw_adapters_look(i->adapters);
 	if (i->cfg.endpoint && find_policy(i, gw_endpoint_policy(i->env->cfg), &p))

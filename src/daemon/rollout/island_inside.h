@@ -17,6 +17,7 @@ struct gw_rollout_engine {
 	uint32_t index;
 	struct gw_attach *attach;
 	struct gw_held *staging; /* being read by attach */
+	struct gw_digest early;  /* the patch that it began to stage early, so that this is tried only once */
 	int poisoned;            /* also while it is being cured */
 	uint64_t back_by_ns;     /* it has left to load a version, and is not missed until then; 0 */
 	uint64_t left_with;      /* the hash of the error that it left with */
@@ -61,6 +62,9 @@ void gw_rollout_note_proven(struct gw_rollout_engine *e, const uint8_t run[GW_RU
 void gw_rollout_note_failed(struct gw_rollout *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
 			    const char *text);
 void gw_rollout_note_scrub(struct gw_rollout_engine *e, int err, const char *text);
+
+/* early.c */
+void gw_rollout_follow_next_step(struct gw_rollout *r);
 
 /* island_gates.c */
 int gw_rollout_gates_open(struct gw_rollout *i, struct gw_diag *why);

@@ -151,9 +151,9 @@ static void arrival_idle(void *ctx)
 		make_done(&u->building->job, GW_EINTR);
 }
 
-void gw_upkeep_piece(struct gw_upkeep *u, const struct gw_digest *object)
+void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
-	gw_arrival_piece(u->arrival, object);
+	gw_arrival_follow(u->arrival, anchor);
 }
 
 /* --- older folders --- */

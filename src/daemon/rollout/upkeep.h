@@ -30,8 +30,8 @@ int gw_upkeep_busy(const struct gw_upkeep *u);
 /* The progress of the checkpoint that is being written. */
 const struct gw_meter *gw_upkeep_meter(const struct gw_upkeep *u);
 
-/* A piece of some object has come. An anchor is unpacked while it arrives (daemon/rollout/arrival.h). */
-void gw_upkeep_piece(struct gw_upkeep *u, const struct gw_digest *object);
+/* The engines wait for this anchor. It is unpacked while it arrives (daemon/rollout/arrival.h). */
+void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor);
 /* On success the anchor is its own until `made`. anew: also where CURRENT names a newer version. */
 int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew);
 /* The engine serves what this step leads to. After serve.disk_every of them the folder follows. 0 where the step does not lead on
