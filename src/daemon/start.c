@@ -14,6 +14,7 @@
 #include "io/os/clock.h"
 #include "io/os/pool.h"
 #include "io/os/thread.h"
+#include "io/zmq/peers.h"
 #include "trust/role.h"
 
 enum { JOBS_MAX = 8192, WORKERS_MAX = 256 };
@@ -268,12 +269,14 @@ static int give_block(void *ctx, gw_host host, uint8_t *frame, size_t n)
 	return gw_links_give_block(((struct gw_core *)ctx)->links, host, frame, n);
 }
 
-static void link_has_room(void *ctx)
+static int post_block(void *ctx, gw_host host, struct gw_parcel *parcel)
 {
-	struct gw_core *c = ctx;
+	return gw_links_post_block(((struct gw_core *)ctx)->links, host, parcel);
+}
 
-	if (c->objects)
-		gw_objects_link_has_room(c->objects);
+static void pause_blocks(void *ctx, int is_paused)
+{
+	gw_peers_pause(gw_links_peers(((struct gw_core *)ctx)->links), is_paused);
 }
 
 static int request(void *ctx, uint64_t who, const struct gw_msg *m)
@@ -358,7 +361,7 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 {
 	struct gw_objects_config objects = {
 		.loop = c->env.loop, .root = gw_notices_root(c->identity.notices), .gather_max_bytes = c->env.cfg->limits_memory / 2,
-		.sink = gw_core_sink(c), .give = give_block, .give_ctx = c};
+		.sink = gw_core_sink(c), .fs = c->env.fs, .give = give_block, .post = post_block, .pause = pause_blocks, .links_ctx = c};
 	int err = gw_workers_new(&c->env.workers, c->env.loop, worker_count(c->env.cfg), JOBS_MAX, why);
 
 	if (!err)
@@ -369,8 +372,6 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 		gw_slots_init(&c->slots, c->env.store, c->env.loop, gw_core_sink(c));
 	if (!err)
 		err = gw_links_new(&c->links, &c->env, &c->identity, &c->members, why);
-	if (!err)
-		gw_links_on_writable(c->links, link_has_room, c);
 	c->told = (struct gw_told){
 		.env = &c->env, .identity = &c->identity, .links = c->links, .hooks = {c, root_changed, release_key}};
 	if (!err)
@@ -387,6 +388,8 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	objects.store = c->env.store;
 	if (!err)
 		err = gw_objects_new(&c->objects, &objects);
+	if (!err)
+		gw_links_set_objects(c->links, c->objects);
 	if (!err)
 		err = gw_rebuilder_new(&c->rebuilder, &c->env);
 	if (!err)

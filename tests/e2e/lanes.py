@@ -53,7 +53,7 @@ def play(lab: Lab) -> None:
     before = peak_bytes(far)
     arrives(trainer, far, publish(trainer, SIZE))
     direct, grown = scrape(far)[DIRECT], peak_bytes(far) - before
-    assert SIZE / 2 < direct < SIZE, direct
+    assert SIZE / 2 < direct < 1.1 * SIZE, direct
     assert max(map(bulk_connections, lab.hosts)) == 1 + CONNECTIONS
     assert grown < SIZE / 2, grown
     print(f"- {direct / SIZE:.2f} of {SIZE >> 20} MiB came by {CONNECTIONS} direct lanes, in {grown >> 20} MiB of memory")

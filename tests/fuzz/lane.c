@@ -1,25 +1,24 @@
 /*
  * The reader of a direct lane. However the stream is damaged and cut into pieces, what is delivered is a prefix of what
  * was sent: exactly the records before the first byte that differs, each as soon as it is whole. An undamaged lane ends
- * only with its connection, nothing is called back after its end, and its descriptor is closed.
+ * only with its connection.
  *
  * The input is a byte (bit 0: the reader has dialled; the rest: at which frame its owner frees it), then steps of
- * three: what, x, y. The socket is real. Loop and workers are played here, so that an input always runs the same way.
+ * three: what, x, y. The socket is real. The threads are played here, so that an input always runs the same way.
  */
 #include "fuzz.h"
 
 #include <assert.h>
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/err.h"
 #include "base/num.h"
-#include "io/zmq/direct.h"
+#include "io/zmq/record.h"
 
 const char fuzz_name[] = "lane";
 
@@ -40,45 +39,9 @@ static struct {
 	size_t records, delivered, free_at;
 	size_t passed, intact; /* bytes of the wire */
 	int fd[2], closed;     /* the reader's, the sender's */
-	struct gw_direct *lane;
-	struct gw_job *job[GW_DIRECT_JOBS];
-	size_t jobs;
+	struct gw_record reader;
+	int is_open;
 } w;
-
-/* --- loop and workers --- */
-
-static struct gw_watch {
-	void (*ready)(void *ctx, uint32_t events);
-	void *ctx;
-	uint32_t events;
-} watch;
-
-int gw_loop_watch(struct gw_loop *l, int fd, uint32_t events, void (*ready)(void *ctx, uint32_t events), void *ctx,
-		  struct gw_watch **out)
-{
-	assert(!l && fd == w.fd[0]);
-	watch = (struct gw_watch){ready, ctx, events};
-	*out = &watch;
-	return 0;
-}
-
-int gw_loop_watch_events(struct gw_watch *of, uint32_t events)
-{
-	of->events = events;
-	return 0;
-}
-
-void gw_loop_unwatch(struct gw_watch *of)
-{
-	of->events = 0;
-}
-
-int gw_workers_submit(struct gw_workers *workers, struct gw_job *job)
-{
-	assert(!workers && w.jobs < GW_DIRECT_JOBS);
-	w.job[w.jobs++] = job;
-	return 0;
-}
 
 /* As TCP says it: not below the low-water mark. */
 static int is_readable(void)
@@ -87,22 +50,8 @@ static int is_readable(void)
 	socklen_t n = sizeof mark;
 	int err = ioctl(w.fd[0], FIONREAD, &unread) || getsockopt(w.fd[0], SOL_SOCKET, SO_RCVLOWAT, &mark, &n);
 
-	assert(!err && mark <= GW_DIRECT_WAKE_MAX);
+	assert(!err);
 	return w.closed || unread >= mark;
-}
-
-static void settle(void)
-{
-	while (w.jobs || (watch.events & EPOLLIN && is_readable())) {
-		if (w.jobs) {
-			struct gw_job *job = w.job[--w.jobs];
-
-			job->done(job, job->work(job, 0));
-		} else {
-			watch.events = 0;
-			watch.ready(watch.ctx, EPOLLIN);
-		}
-	}
 }
 
 /* --- the owner --- */
@@ -122,26 +71,32 @@ static int next_is_due(void)
 	return w.delivered < w.records && w.record[w.delivered].end <= w.intact && !next_is_too_long();
 }
 
-static void free_lane(void)
+static void close_lane(void)
 {
-	gw_direct_free(w.lane);
-	w.lane = NULL;
+	free(w.reader.frame);
+	w.is_open = 0;
 }
 
-static void on_frame(void *ctx, const uint8_t *p, size_t n)
+static void settle(void)
 {
-	assert(!ctx && w.lane && next_is_due() && n == w.record[w.delivered].n);
-	for (size_t i = 0; i < n; i++)
-		assert(p[i] == byte_of(w.delivered, i));
-	if (++w.delivered == w.free_at)
-		free_lane();
-}
+	while (w.is_open && is_readable()) {
+		uint8_t *p;
+		size_t n;
+		const int err = gw_record_read(&w.reader, w.fd[0], FRAME_MAX, &p, &n);
 
-static void on_end(void *ctx, const char *reason)
-{
-	assert(!ctx && w.lane && !next_is_due());
-	assert(reason ? w.intact < w.passed || next_is_too_long() : w.closed);
-	free_lane();
+		if (!err) {
+			assert(next_is_due() && n == w.record[w.delivered].n);
+			for (size_t i = 0; i < n; i++)
+				assert(p[i] == byte_of(w.delivered, i));
+			free(p);
+			if (++w.delivered == w.free_at)
+				close_lane();
+		} else if (err != GW_EAGAIN) {
+			assert(!next_is_due());
+			assert(err == GW_ECLOSED ? w.closed : w.intact < w.passed || next_is_too_long());
+			close_lane();
+		}
+	}
 }
 
 /* --- the sender, and who is on the way --- */
@@ -174,7 +129,7 @@ static void pass(size_t n)
 	while (w.intact < gw_min_u64(w.passed, w.sent.n) && w.wire.p[w.intact] == w.sent.p[w.intact])
 		w.intact++;
 	settle();
-	assert(!w.lane || (!next_is_due() && gw_direct_is_up(w.lane) == (w.delivered > 0)));
+	assert(!w.is_open || !next_is_due());
 }
 
 static void step(enum step what, uint8_t x, uint8_t y)
@@ -203,8 +158,6 @@ static void step(enum step what, uint8_t x, uint8_t y)
 
 static void begin(uint8_t how)
 {
-	const struct gw_direct_config c = {
-		.dialled = how & 1, .frame_bytes = FRAME_MAX, .frame = on_frame, .ended = on_end};
 	int err;
 
 	if (!gw_cipher_possible()) {
@@ -212,23 +165,24 @@ static void begin(uint8_t how)
 		exit(77);
 	}
 	memset(&w, 0, sizeof w);
-	w.cipher.forth = !c.dialled;
+	w.reader.cipher.forth = w.cipher.forth = !(how & 1);
+	w.is_open = 1;
 	w.free_at = how >> 1;
-	err = socketpair(AF_UNIX, SOCK_STREAM, 0, w.fd) || gw_direct_new(&w.lane, &c, w.fd[0], w.cipher.secret) ||
-	      gw_direct_start(w.lane);
+	err = socketpair(AF_UNIX, SOCK_STREAM, 0, w.fd);
 	assert(!err);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 {
 	begin(n ? p[0] : 0);
-	for (size_t at = 1; w.lane && at + 3 <= n && at < 3 * STEPS_MAX; at += 3)
+	for (size_t at = 1; w.is_open && at + 3 <= n && at < 3 * STEPS_MAX; at += 3)
 		step((enum step)(p[at] % KINDS), p[at + 1], p[at + 2]);
-	if (w.lane)
+	if (w.is_open)
 		pass(w.wire.n - w.passed);
 	w.closed = !shutdown(w.fd[1], SHUT_WR);
 	settle();
-	assert(!w.lane && fcntl(w.fd[0], F_GETFD) < 0);
+	assert(!w.is_open);
+	(void)close(w.fd[0]);
 	(void)close(w.fd[1]);
 	return 0;
 }

@@ -12,6 +12,7 @@
 #include "daemon/net/verify.h"
 #include "daemon/state/identity.h"
 #include "daemon/state/members.h"
+#include "daemon/state/objects.h"
 #include "io/os/clock.h"
 #include "io/os/thread.h"
 #include "io/zmq/join.h"
@@ -21,7 +22,7 @@
 #include "wire/codec.h"
 
 enum { FRAME_ARENA = 1 << 20, REPLY_MEMBERS = 32, ROOTS = 8, MALFORMED_MAX = 3, BACK_A_TURN = 512 };
-enum { DIRECT_THREADS_MAX = 4 }; /* about a GB/s each */
+enum { DIRECT_THREADS_MAX = 12 }; /* A reader takes in about half a GB/s. */
 #define MUTE_NS 60000000000ull
 
 /* What is needed to dial a member, and to know it when it speaks. */
@@ -47,8 +48,7 @@ struct gw_links {
 	struct gw_arena arena;
 	void (*expelled)(void *ctx, const uint8_t key[32]);
 	void *expelled_ctx;
-	void (*writable)(void *ctx);
-	void *writable_ctx;
+	struct gw_objects *objects; /* NULL only while the daemon starts and ends */
 };
 
 static struct peer *peer_of(const struct gw_links *l, gw_host host)
@@ -128,7 +128,33 @@ static void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel c
 		warn(l, key, GW_LOGGED(message_too_large), gw_err_text(err));
 	else
 		warn(l, key, GW_LOGGED(message_unknown), gw_err_text(err));
+	if (!err && m.type == GW_MSG_block && l->objects)
+		gw_objects_settle_block(l->objects, ev.host, &m.u.block);
 	gw_arena_reset(&l->arena);
+}
+
+/* The host's number if its blocks are listened to, and otherwise 0. */
+static uint32_t sender_of(void *ctx, const uint8_t key[GW_NET_KEY])
+{
+	const struct gw_links *l = ctx;
+	const struct peer *p = gw_map_get(&l->by_curve, key, 32);
+	const struct gw_roster_entry *e = entry_of(l, p);
+
+	return e && l->objects && p->muted_until_ns <= gw_loop_now_ns(l->env->loop) && may_exchange(l, p, GW_MSG_block) ? e->host : 0;
+}
+
+/* On a lane's thread. A block has no lists, so it needs no room in the arena. */
+static int take_block(void *ctx, uint32_t sender, const uint8_t *p, size_t n)
+{
+	const struct gw_links *l = ctx;
+	struct gw_arena arena;
+	struct gw_msg m;
+	int is_block;
+
+	gw_arena_init(&arena, 0);
+	is_block = !gw_msg_decode(p, n, &arena, &m) && m.type == GW_MSG_block;
+	gw_arena_reset(&arena);
+	return is_block && gw_objects_take_block(l->objects, sender, &m.u.block);
 }
 
 static void on_link(struct gw_links *l, const uint8_t key[GW_NET_KEY], enum gw_event_kind kind)
@@ -159,8 +185,8 @@ static void on_writable(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channe
 	const struct gw_links *l = ctx;
 
 	(void)key;
-	if (channel == GW_CHANNEL_BULK && l->writable) /* Control messages are not kept. */
-		l->writable(l->writable_ctx);
+	if (channel == GW_CHANNEL_BULK && l->objects) /* Control messages are not kept. */
+		gw_objects_link_has_room(l->objects);
 }
 
 static void on_bad(void *ctx, const uint8_t key[GW_NET_KEY], const char *reason)
@@ -432,10 +458,16 @@ void gw_links_send(struct gw_links *l, gw_host host, const struct gw_msg *msg, i
 	(void)send_msg(l, host, msg, bulk ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL);
 }
 
-void gw_links_on_writable(struct gw_links *l, void (*writable)(void *ctx), void *ctx)
+void gw_links_set_objects(struct gw_links *l, struct gw_objects *objects)
 {
-	l->writable = writable;
-	l->writable_ctx = ctx;
+	l->objects = objects;
+}
+
+int gw_links_post_block(struct gw_links *l, gw_host host, struct gw_parcel *parcel)
+{
+	const struct peer *p = peer_of(l, host);
+
+	return p && may_exchange(l, p, GW_MSG_block) ? gw_peers_post(l->peers, p->curve, parcel) : GW_EUNREACH;
 }
 
 int gw_links_give_block(struct gw_links *l, gw_host host, uint8_t *frame, size_t n)
@@ -603,6 +635,8 @@ static int bind_all(struct gw_links *l, struct gw_diag *why)
 		.direct_threads = c->network_direct_lanes ? direct_threads() : 0,
 		.ctx = l,
 		.frame = on_frame,
+		.intake = take_block,
+		.sender = sender_of,
 		.up = on_up,
 		.down = on_down,
 		.lost = on_lost,
@@ -654,8 +688,10 @@ void gw_links_counts(struct gw_links *l, struct gw_peers_counts *out)
 
 void gw_links_stop(struct gw_links *l)
 {
-	if (l)
-		gw_peers_stop(l->peers);
+	if (!l)
+		return;
+	gw_peers_stop(l->peers);
+	l->objects = NULL;
 }
 
 void gw_links_free(struct gw_links *l)

@@ -13,6 +13,8 @@ struct gw_env;
 struct gw_identity;
 struct gw_links;
 struct gw_members;
+struct gw_objects;
+struct gw_parcel;
 struct gw_peers;
 struct gw_peers_counts;
 
@@ -47,8 +49,10 @@ void gw_links_connect(struct gw_links *n, gw_host host);
 void gw_links_disconnect(struct gw_links *n, gw_host host);
 /* Dropped quietly when there is no link. */
 void gw_links_send(struct gw_links *n, gw_host host, const struct gw_msg *msg, int bulk);
-/* `writable` is called when a link that had no room for a block may have some. */
-void gw_links_on_writable(struct gw_links *l, void (*writable)(void *ctx), void *ctx);
+/* Says where blocks go. It is called once, before the loop runs. */
+void gw_links_set_objects(struct gw_links *l, struct gw_objects *objects);
+/* Queues a block for the host's direct lanes (gw_peers_post). */
+int gw_links_post_block(struct gw_links *l, gw_host host, struct gw_parcel *parcel);
 /* The frame of a block message, malloced, which is the links' where this returns 0; GW_EUNREACH where there is no link, GW_EAGAIN where
  * its queue is full. */
 int gw_links_give_block(struct gw_links *l, gw_host host, uint8_t *frame, size_t n);

@@ -1,4 +1,4 @@
-#include "daemon/state/objects.h"
+#include "daemon/state/objects_inside.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -9,74 +9,11 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "io/os/clock.h"
-#include "wire/codec.h"
-
-enum { FRAME_HEAD = 64 }; /* what a block has before it, and to spare */
 
 #define SYNC_EVERY_NS 250000000ull
 #define AUDIT_EVERY_NS 3000000000ull
 #define RETRY_NS 20000000ull
 #define SAY_AGAIN_NS 10000000000ull
-
-/* One object of the store, from OBJECT_OPEN to OBJECT_DROP. */
-struct entry {
-	struct gw_digest id;
-	struct gw_object *object; /* NULL until open */
-	unsigned jobs;            /* on workers, and borrowed by gw_objects_get */
-	uint32_t told;            /* verified pieces that the node knows of */
-	int auditing;             /* on a worker */
-	int damaged;              /* and not repaired yet */
-	int opening;              /* by a worker */
-	int dropped;              /* close and forget when the last job is done */
-	int remove;               /* … and from the disk, once it is not being opened any more */
-};
-
-/* A piece on its way: the blocks that one host sent. */
-struct gather {
-	struct gather *next, *prev; /* in order of the last block */
-	struct entry *e;
-	uint32_t piece;
-	gw_host host;
-	uint64_t size, got; /* bytes */
-	uint8_t *bytes;
-};
-
-struct gw_objects {
-	struct gw_objects_config cfg;
-	struct gw_map entries;   /* id -> entry */
-	struct gw_map gathers;   /* key_of -> gather */
-	struct gather oldest;    /* head of a ring */
-	uint64_t gathered_bytes;
-	struct job *waiting, **waiting_last; /* to be tried again when the timer fires */
-	struct gw_timer wait_timer, sync_timer;
-	int syncing;
-	uint64_t audit_ns;        /* when the next round of audits is due */
-	unsigned audits;          /* that are under way */
-	size_t audit_at;          /* where the round has got to in `entries` */
-	uint64_t sync_said_ns;    /* when its failure was last logged */
-};
-
-enum what { OPEN, CHECK, SEND, DROP, SYNC, AUDIT };
-
-struct job {
-	struct gw_job job;
-	struct job *next; /* that waits */
-	struct gw_objects *o;
-	const struct gw_root *root; /* in force when it began */
-	struct entry *e;
-	enum what what;
-	int read;         /* SEND: the block is in `bytes` and waits for room on the link */
-	int has_more;     /* AUDIT */
-	gw_host host;
-	uint32_t piece;
-	uint64_t offset;
-	uint8_t *bytes; /* the signed manifest, the piece, or the frame that a block is sent in; owned */
-	size_t n;       /* of them, or of the block */
-	size_t frame_n;
-	struct gw_object *opened;
-	struct gw_digest failed;
-	struct gw_diag why;
-};
 
 /* --- events out --- */
 
@@ -86,18 +23,11 @@ static void put_event(struct gw_objects *o, struct gw_event *ev, const struct en
 	o->cfg.sink.put(o->cfg.sink.ctx, ev);
 }
 
-static void put_failed(struct gw_objects *o, const struct entry *e, int err)
+void gw_objects_put_failed(struct gw_objects *o, const struct entry *e, int err)
 {
 	struct gw_event ev = {.kind = GW_EV_OBJECT_FAILED, .err = err};
 
 	put_event(o, &ev, e);
-}
-
-static void put_piece(struct gw_objects *o, const struct job *j, enum gw_event_kind kind)
-{
-	struct gw_event ev = {.kind = kind, .piece = j->piece, .host = j->host};
-
-	put_event(o, &ev, j->e);
 }
 
 static void put_open(struct gw_objects *o, struct entry *e)
@@ -107,7 +37,7 @@ static void put_open(struct gw_objects *o, struct entry *e)
 	struct gw_event ev = {.kind = GW_EV_OBJECT_OPEN, .piece_count = pieces, .have = have};
 
 	if (!have) {
-		put_failed(o, e, GW_ENOMEM);
+		gw_objects_put_failed(o, e, GW_ENOMEM);
 		return;
 	}
 	gw_object_have(e->object, have);
@@ -118,16 +48,8 @@ static void put_open(struct gw_objects *o, struct entry *e)
 	free(have);
 }
 
-/* err: it could not be read or sent. */
-static void put_sent(struct gw_objects *o, const struct job *j, int err)
-{
-	struct gw_event ev = {.kind = GW_EV_BLOCK_SENT, .host = j->host, .piece = j->piece, .bytes = j->n, .err = err};
-
-	put_event(o, &ev, j->e);
-}
-
 /* What the end of the process interrupted is no news. */
-static void log_failure(const struct entry *e, const struct gw_log_event *event, const struct gw_diag *why, int err)
+void gw_objects_log_failure(const struct entry *e, const struct gw_log_event *event, const struct gw_diag *why, int err)
 {
 	char id[65];
 
@@ -138,7 +60,7 @@ static void log_failure(const struct entry *e, const struct gw_log_event *event,
 
 /* --- entries --- */
 
-static struct entry *find(const struct gw_objects *o, const struct gw_digest *id)
+struct entry *gw_objects_find(const struct gw_objects *o, const struct gw_digest *id)
 {
 	struct entry *e = gw_map_get(&o->entries, id->b, sizeof id->b);
 
@@ -166,27 +88,19 @@ static int work_open(struct job *j)
 	return err ? err : gw_object_open(&j->opened, j->o->cfg.store, &m, j->bytes, j->n, &j->why);
 }
 
-/* Read to where it stands in its frame, so that it is copied nowhere on its way to the link. */
-static int work_send(struct job *j)
+static int work_drop(struct job *j)
 {
-	struct gw_msg m = {.type = GW_MSG_block, .u.block = {.piece = j->piece, .offset = (uint32_t)j->offset}};
-	struct gw_wr w;
-	int err;
-
-	gw_wr_init(&w, j->n + FRAME_HEAD);
-	memcpy(m.u.block.object, j->e->id.b, sizeof m.u.block.object);
-	err = gw_msg_encode_room(&m, j->n, &w);
-	if (!err)
-		err = gw_object_read(j->e->object, j->piece, j->offset, w.p + w.n - j->n, j->n);
-	if (!err)
-		err = gw_wr_take(&w, &j->bytes, &j->frame_n);
-	gw_wr_free(&w);
-	return err;
+	return gw_store_drop(j->o->cfg.store, &j->e->id, &j->why);
 }
 
-static int work_check(struct job *j)
+static int work_sync(struct job *j)
 {
-	return gw_object_put(j->e->object, j->piece, j->bytes, j->n, gw_clock_mono_ns());
+	return gw_store_sync(j->o->cfg.store, &j->failed, &j->why);
+}
+
+static int work_audit(struct job *j)
+{
+	return gw_object_audit(j->e->object, gw_clock_mono_ns(), &j->has_more, &j->why);
 }
 
 static int work(struct gw_job *job, unsigned worker)
@@ -194,26 +108,8 @@ static int work(struct gw_job *job, unsigned worker)
 	struct job *j = (struct job *)(void *)job;
 
 	(void)worker;
-	switch (j->what) {
-	case OPEN:
-		return work_open(j);
-	case CHECK:
-		return work_check(j);
-	case SEND:
-		return work_send(j);
-	case DROP:
-		return gw_store_drop(j->o->cfg.store, &j->e->id, &j->why);
-	case SYNC:
-		return gw_store_sync(j->o->cfg.store, &j->failed, &j->why);
-	case AUDIT:
-		return gw_object_audit(j->e->object, gw_clock_mono_ns(), &j->has_more, &j->why);
-	}
-	return GW_EINVAL;
+	return j->work(j);
 }
-
-static void submit(struct gw_objects *o, struct job *j);
-static void done(struct gw_job *job, int err);
-static void gathers_end(struct gw_objects *o, const struct entry *e);
 
 static void try_again(void *ctx)
 {
@@ -224,10 +120,10 @@ static void try_again(void *ctx)
 	o->waiting_last = &o->waiting;
 	for (; j; j = next) {
 		next = j->next;
-		if (j->read)
-			done(&j->job, 0);
+		if (j->is_on_loop)
+			gw_objects_job_done(j, 0);
 		else
-			submit(o, j);
+			gw_objects_submit(o, j);
 	}
 }
 
@@ -238,7 +134,7 @@ void gw_objects_link_has_room(struct gw_objects *o)
 }
 
 /* The job comes again a little later. 0, or an error where it cannot. */
-static int wait_a_little(struct gw_objects *o, struct job *j)
+int gw_objects_retry_later(struct gw_objects *o, struct job *j)
 {
 	int err = o->waiting ? 0 : gw_timer_set(o->cfg.loop, &o->wait_timer, gw_loop_now_ns(o->cfg.loop) + RETRY_NS);
 
@@ -250,93 +146,67 @@ static int wait_a_little(struct gw_objects *o, struct job *j)
 	return 0;
 }
 
-static struct job *job_new(struct gw_objects *o, struct entry *e, enum what what);
+static int done_drop(struct job *j, int err)
+{
+	if (err && err != GW_ENOENT)
+		gw_objects_log_failure(j->e, GW_LOGGED(object_not_removed), &j->why, err);
+	return 0;
+}
 
 /* Takes it off the disk, unless it is being opened: a worker that is about to make it would make it anew. */
 static void remove_from_disk(struct gw_objects *o, struct entry *e)
 {
-	struct job *j = e->opening ? NULL : job_new(o, e, DROP);
+	struct job *j = e->opening ? NULL : gw_objects_job_new(o, e, work_drop, done_drop);
 
 	e->remove = e->opening;
 	if (j)
-		submit(o, j);
+		gw_objects_submit(o, j);
 	else if (!e->opening)
-		log_failure(e, GW_LOGGED(object_not_removed), &(struct gw_diag){""}, GW_ENOMEM);
+		gw_objects_log_failure(e, GW_LOGGED(object_not_removed), &(struct gw_diag){""}, GW_ENOMEM);
 }
 
-static void done_open(struct gw_objects *o, struct job *j, int err)
+static int done_open(struct job *j, int err)
 {
-	if (!err && !j->e->object)
+	struct gw_objects *o = j->o;
+
+	if (err == GW_EAGAIN && !j->e->dropped && !gw_objects_retry_later(o, j))
+		return 1;
+	if (!err && !j->e->dropped)
+		err = gw_gathers_open(o->gathers, j->opened);
+	if (!err)
 		j->e->object = j->opened;
-	else if (j->opened)
+	else
 		gw_object_close(j->opened);
 	j->e->opening = 0;
 	if (j->e->remove)
 		remove_from_disk(o, j->e);
 	if (j->e->dropped)
-		return;
+		return 0;
 	if (err) {
-		log_failure(j->e, GW_LOGGED(object_not_opened), &j->why, err);
+		gw_objects_log_failure(j->e, GW_LOGGED(object_not_opened), &j->why, err);
 		j->e->dropped = 1; /* a later OBJECT_OPEN starts anew */
-		put_failed(o, j->e, err);
-		return;
+		gw_objects_put_failed(o, j->e, err);
+		return 0;
 	}
 	put_open(o, j->e);
-}
-
-static void done_check(struct gw_objects *o, struct job *j, int err)
-{
-	if (j->e->dropped)
-		return;
-	if (!err || err == GW_EEXIST) {
-		j->e->told++;
-		put_piece(o, j, GW_EV_PIECE_OK);
-		if (j->e->told >= gw_object_pieces(j->e->object) &&
-		    gw_object_have_count(j->e->object) == gw_object_pieces(j->e->object))
-			gathers_end(o, j->e); /* of hosts that were given up half-way */
-	} else if (err == GW_EDIGEST) {
-		put_piece(o, j, GW_EV_PIECE_BAD);
-	} else {
-		log_failure(j->e, GW_LOGGED(piece_not_stored), &j->why, err);
-		put_failed(o, j->e, err);
-	}
+	return 0;
 }
 
 /* 1 where the store has fewer pieces than it said: the node asks anew what is there, and fetches the rest. */
-static int look_again(struct gw_objects *o, struct entry *e, int err)
+int gw_objects_look_again(struct gw_objects *o, struct entry *e, int err)
 {
 	if (e->dropped || !e->object || gw_object_have_count(e->object) >= e->told)
 		return 0;
 	e->told = gw_object_have_count(e->object);
-	put_failed(o, e, err);
+	gw_objects_put_failed(o, e, err);
 	return 1;
-}
-
-/* 1 where the link's queue is full: the block is kept and offered again. */
-static int done_send(struct gw_objects *o, struct job *j, int err)
-{
-	if (err && err != GW_ENOENT)
-		log_failure(j->e, GW_LOGGED(piece_unreadable), &j->why, err);
-	if (!err && j->e->dropped)
-		err = GW_ENOENT;
-	if (!err) {
-		j->read = 1;
-		err = o->cfg.give(o->cfg.give_ctx, j->host, j->bytes, j->frame_n);
-		if (!err)
-			j->bytes = NULL;
-	}
-	if (err == GW_EAGAIN && !wait_a_little(o, j))
-		return 1;
-	put_sent(o, j, err);
-	if (err == GW_EDIGEST || err == GW_ENOENT)
-		(void)look_again(o, j->e, GW_EDIGEST);
-	return 0;
 }
 
 /* After a sync that failed the store has forgotten pieces, of any object. Whose are fewer than the node was told is
  * taken from the swarm, which asks after a while what is left. */
-static void done_sync(struct gw_objects *o, struct job *j, int err)
+static int done_sync(struct job *j, int err)
 {
+	struct gw_objects *o = j->o;
 	struct entry failed = {.id = j->failed};
 	uint64_t now = gw_loop_now_ns(o->cfg.loop);
 	const struct gw_map_entry *m;
@@ -344,14 +214,15 @@ static void done_sync(struct gw_objects *o, struct job *j, int err)
 
 	o->syncing = 0;
 	if (!err)
-		return;
+		return 0;
 	if (!o->sync_said_ns || now - o->sync_said_ns >= SAY_AGAIN_NS) { /* a full disk fails four times a second */
 		o->sync_said_ns = now;
-		log_failure(&failed, GW_LOGGED(pieces_not_synced), &j->why, err);
+		gw_objects_log_failure(&failed, GW_LOGGED(pieces_not_synced), &j->why, err);
 	}
 	while ((m = gw_map_next(&o->entries, &at)) != NULL)
-		if (look_again(o, m->value, err))
+		if (gw_objects_look_again(o, m->value, err))
 			at = 0; /* what came of it may have changed the table */
+	return 0;
 }
 
 static void log_damage(struct entry *e, int is_audited)
@@ -364,7 +235,7 @@ static void log_damage(struct entry *e, int is_audited)
 		e->damaged = 1;
 		(void)gw_diag_set(&what, GW_EDIGEST, "the files of policy %s, version %llu, were changed or deleted",
 				  m->policy, (unsigned long long)m->to);
-		log_failure(e, GW_LOGGED(object_damaged), &what, GW_EDIGEST);
+		gw_objects_log_failure(e, GW_LOGGED(object_damaged), &what, GW_EDIGEST);
 	}
 	if (e->damaged && is_audited && gw_object_complete(e->object)) {
 		e->damaged = 0;
@@ -372,15 +243,17 @@ static void log_damage(struct entry *e, int is_audited)
 	}
 }
 
+static int done_audit(struct job *j, int err);
+
 static void audit(struct gw_objects *o, struct entry *e)
 {
-	struct job *j = e->object && !e->dropped && !e->auditing ? job_new(o, e, AUDIT) : NULL;
+	struct job *j = e->object && !e->dropped && !e->auditing ? gw_objects_job_new(o, e, work_audit, done_audit) : NULL;
 
 	if (!j)
 		return;
 	e->auditing = 1;
 	o->audits++;
-	submit(o, j);
+	gw_objects_submit(o, j);
 }
 
 /* A round audits one object after the other, so that it never fills the workers' queue. */
@@ -393,25 +266,28 @@ static void continue_audits(struct gw_objects *o)
 }
 
 /* Returns 1 if the job goes on. */
-static int done_audit(struct gw_objects *o, struct job *j, int err)
+static int done_audit(struct job *j, int err)
 {
+	struct gw_objects *o = j->o;
 	struct entry *e = j->e;
 
+	if (err == GW_EAGAIN && !e->dropped && !gw_objects_retry_later(o, j))
+		return 1;
 	if (!e->dropped)
 		log_damage(e, !j->has_more);
 	if (!err && j->has_more) {
-		submit(o, j);
+		gw_objects_submit(o, j);
 		return 1;
 	}
 	e->auditing = 0;
 	o->audits--;
 	if (err && !e->dropped)
-		log_failure(e, GW_LOGGED(piece_unreadable), &j->why, err);
+		gw_objects_log_failure(e, GW_LOGGED(piece_unreadable), &j->why, err);
 	/* The node also has to learn of pieces that a publisher has restored by itself. */
-	if (!look_again(o, e, GW_EDIGEST) && !e->dropped && e->jobs == 1 && e->told < gw_object_pieces(e->object) &&
-	    gw_object_complete(e->object)) {
+	if (!gw_objects_look_again(o, e, GW_EDIGEST) && !e->dropped && e->jobs == 1 && e->told < gw_object_pieces(e->object) &&
+	    gw_object_complete(e->object) && !gw_gathers_has_any(o->gathers, &e->id)) {
 		e->told = gw_object_pieces(e->object);
-		put_failed(o, e, GW_EDIGEST);
+		gw_objects_put_failed(o, e, GW_EDIGEST);
 	}
 	if (!err) /* Otherwise the timer goes on, since the workers may be ending. */
 		continue_audits(o);
@@ -424,67 +300,47 @@ static void finish(struct job *j)
 	free(j);
 }
 
-static void done(struct gw_job *job, int err)
+void gw_objects_job_done(struct job *j, int err)
 {
-	struct job *j = (struct job *)(void *)job;
-	struct gw_objects *o = j->o;
-
-	/* The store asks to come again: its digest is being verified, or a block is being written, right now. */
-	if (err == GW_EAGAIN && j->e && !j->e->dropped && !wait_a_little(o, j))
+	if (j->done(j, err))
 		return;
-	switch (j->what) {
-	case OPEN:
-		done_open(o, j, err);
-		break;
-	case CHECK:
-		done_check(o, j, err);
-		break;
-	case SEND:
-		if (done_send(o, j, err))
-			return;
-		break;
-	case DROP:
-		if (err && err != GW_ENOENT)
-			log_failure(j->e, GW_LOGGED(object_not_removed), &j->why, err);
-		break;
-	case SYNC:
-		done_sync(o, j, err);
-		break;
-	case AUDIT:
-		if (done_audit(o, j, err))
-			return;
-		break;
-	}
 	if (j->e) {
 		j->e->jobs--;
-		release(o, j->e);
+		release(j->o, j->e);
 	}
 	finish(j);
 }
 
+static void on_job_done(struct gw_job *job, int err)
+{
+	gw_objects_job_done((struct job *)(void *)job, err);
+}
+
 /* A full queue is no error: the job comes again a little later. */
-static void submit(struct gw_objects *o, struct job *j)
+void gw_objects_submit(struct gw_objects *o, struct job *j)
 {
 	int err = gw_workers_submit(o->cfg.workers, &j->job);
 
-	if (err == GW_EAGAIN && !wait_a_little(o, j))
+	if (err == GW_EAGAIN && !gw_objects_retry_later(o, j))
 		return;
 	if (err)
-		done(&j->job, err == GW_EAGAIN ? GW_ENOMEM : err);
+		gw_objects_job_done(j, err == GW_EAGAIN ? GW_ENOMEM : err);
 }
 
-static struct job *job_new(struct gw_objects *o, struct entry *e, enum what what)
+struct job *gw_objects_job_new(struct gw_objects *o, struct entry *e, int (*work_on)(struct job *j),
+			       int (*done)(struct job *j, int err))
 {
 	struct job *j = calloc(1, sizeof *j);
 
 	if (!j)
 		return NULL;
 	j->job.work = work;
-	j->job.done = done;
+	j->job.done = on_job_done;
 	j->o = o;
 	j->root = o->cfg.root;
 	j->e = e;
-	j->what = what;
+	j->work = work_on;
+	j->done = done;
 	if (e)
 		e->jobs++;
 	return j;
@@ -497,140 +353,11 @@ static void job_cancel(struct job *j)
 	finish(j);
 }
 
-/* --- gathering blocks --- */
-
-enum { KEY_BYTES = 40 };
-
-static void key_of(uint8_t key[KEY_BYTES], const struct gw_digest *id, uint32_t piece, gw_host host)
-{
-	memcpy(key, id->b, 32);
-	gw_put_le32(key + 32, piece);
-	gw_put_le32(key + 36, host);
-}
-
-static void gather_unlink(struct gather *g)
-{
-	g->next->prev = g->prev;
-	g->prev->next = g->next;
-}
-
-static void gather_newest(struct gw_objects *o, struct gather *g)
-{
-	g->prev = o->oldest.prev;
-	g->next = &o->oldest;
-	g->prev->next = g;
-	o->oldest.prev = g;
-}
-
-/* Out of the table; the bytes are the caller's. */
-static uint8_t *gather_end(struct gw_objects *o, struct gather *g)
-{
-	uint8_t key[KEY_BYTES], *bytes = g->bytes;
-
-	key_of(key, &g->e->id, g->piece, g->host);
-	(void)gw_map_del(&o->gathers, key, sizeof key);
-	gather_unlink(g);
-	o->gathered_bytes -= g->size;
-	g->e->jobs--;
-	release(o, g->e);
-	free(g);
-	return bytes;
-}
-
-static void gathers_end(struct gw_objects *o, const struct entry *e)
-{
-	for (struct gather *g = o->oldest.next, *next; g != &o->oldest; g = next) {
-		next = g->next;
-		if (g->e == e)
-			free(gather_end(o, g));
-	}
-}
-
-static struct gather *gather_new(struct gw_objects *o, struct entry *e, uint32_t piece, gw_host host)
-{
-	uint64_t size = gw_manifest_piece_size(gw_object_manifest(e->object), piece);
-	struct gather *g = calloc(1, sizeof *g);
-	uint8_t key[KEY_BYTES];
-
-	while (o->gathered_bytes + size > o->cfg.gather_max_bytes && o->oldest.next != &o->oldest)
-		free(gather_end(o, o->oldest.next));
-	key_of(key, &e->id, piece, host);
-	if (g)
-		g->bytes = malloc(size ? size : 1);
-	if (!g || !g->bytes || gw_map_put(&o->gathers, key, sizeof key, g, NULL)) {
-		if (g)
-			free(g->bytes);
-		free(g);
-		return NULL;
-	}
-	g->e = e;
-	g->piece = piece;
-	g->host = host;
-	g->size = size;
-	e->jobs++;
-	o->gathered_bytes += size;
-	gather_newest(o, g);
-	return g;
-}
-
-static struct gather *gather_find(const struct gw_objects *o, const struct gw_action *act)
-{
-	uint8_t key[KEY_BYTES];
-
-	key_of(key, &act->object, act->piece, act->host);
-	return gw_map_get(&o->gathers, key, sizeof key);
-}
-
-static void block_store(struct gw_objects *o, const struct gw_action *act)
-{
-	struct entry *e = find(o, &act->object);
-	struct gather *g = gather_find(o, act);
-
-	if (!e || !e->object || act->piece >= gw_object_pieces(e->object))
-		return;
-	if (!g)
-		g = gather_new(o, e, act->piece, act->host);
-	if (!g) {
-		put_failed(o, e, GW_ENOMEM);
-		return;
-	}
-	g->got += act->data.n;
-	if (act->offset > g->size || act->data.n > g->size - act->offset)
-		return; /* the check will find the piece wrong, and its sender named */
-	memcpy(g->bytes + act->offset, act->data.p, act->data.n);
-	gather_unlink(g);
-	gather_newest(o, g);
-}
-
-static void piece_check(struct gw_objects *o, const struct gw_action *act)
-{
-	struct gather *g = gather_find(o, act);
-	struct entry *e = find(o, &act->object);
-	struct job *j;
-
-	if (!e || !e->object)
-		return;
-	if (!g || g->got < g->size) { /* let go for lack of memory, which is not its sender's fault: it is asked for again */
-		put_failed(o, e, GW_ENOMEM);
-		return;
-	}
-	j = job_new(o, e, CHECK);
-	if (!j) {
-		put_failed(o, e, GW_ENOMEM);
-		return;
-	}
-	j->host = act->host;
-	j->piece = act->piece;
-	j->n = g->size;
-	j->bytes = gather_end(o, g);
-	submit(o, j);
-}
-
-/* --- the other actions --- */
+/* --- actions --- */
 
 static void object_open(struct gw_objects *o, const struct gw_action *act)
 {
-	struct entry *e = find(o, &act->object), *gone;
+	struct entry *e = gw_objects_find(o, &act->object), *gone;
 	struct job *j;
 
 	if (e && e->object) {
@@ -645,25 +372,25 @@ static void object_open(struct gw_objects *o, const struct gw_action *act)
 		struct entry say = {.id = act->object};
 
 		free(e);
-		put_failed(o, &say, gone ? GW_EAGAIN : GW_ENOMEM);
+		gw_objects_put_failed(o, &say, gone ? GW_EAGAIN : GW_ENOMEM);
 		return;
 	}
 	e->id = act->object;
-	j = job_new(o, e, OPEN);
+	j = gw_objects_job_new(o, e, work_open, done_open);
 	if (j)
 		j->bytes = malloc(act->data.n ? act->data.n : 1);
 	if (!j || !j->bytes) {
 		if (j)
 			job_cancel(j);
 		e->dropped = 1;
-		put_failed(o, e, GW_ENOMEM);
+		gw_objects_put_failed(o, e, GW_ENOMEM);
 		release(o, e);
 		return;
 	}
 	memcpy(j->bytes, act->data.p, act->data.n);
 	j->n = act->data.n;
 	e->opening = 1;
-	submit(o, j);
+	gw_objects_submit(o, j);
 }
 
 /* The entry of what is to be removed, held by one more job: there may be none yet, for what lies on the disk since an
@@ -693,34 +420,15 @@ static void object_drop(struct gw_objects *o, const struct gw_action *act)
 
 	if (!e)
 		return;
-	gathers_end(o, e);
+	gw_gathers_close(o->gathers, &e->id);
 	remove_from_disk(o, e);
 	e->jobs--;
 	release(o, e);
 }
 
-static void block_send(struct gw_objects *o, const struct gw_action *act)
-{
-	struct entry *e = find(o, &act->object);
-	struct job *j = e && e->object && act->bytes && act->bytes <= GW_BLOCK_MAX ? job_new(o, e, SEND) : NULL;
-
-	if (!j) {
-		struct entry say = {.id = act->object};
-		struct job lost = {.e = &say, .host = act->host, .piece = act->piece, .n = act->bytes};
-
-		put_sent(o, &lost, GW_EAGAIN);
-		return;
-	}
-	j->host = act->host;
-	j->piece = act->piece;
-	j->offset = act->offset;
-	j->n = act->bytes;
-	submit(o, j);
-}
-
 void gw_objects_doubt(struct gw_objects *o, const struct gw_digest *id)
 {
-	struct entry *e = find(o, id);
+	struct entry *e = gw_objects_find(o, id);
 
 	if (!e || !e->object)
 		return;
@@ -743,13 +451,13 @@ void gw_objects_act(struct gw_objects *o, const struct gw_action *act)
 		object_drop(o, act);
 		break;
 	case GW_ACT_BLOCK_STORE:
-		block_store(o, act);
+		gw_objects_block_store(o, act);
 		break;
 	case GW_ACT_PIECE_CHECK:
-		piece_check(o, act);
+		gw_objects_piece_check(o, act);
 		break;
 	case GW_ACT_BLOCK_SEND:
-		block_send(o, act);
+		gw_objects_block_send(o, act);
 		break;
 	default:
 		assert(0 && "not an action on objects");
@@ -758,7 +466,7 @@ void gw_objects_act(struct gw_objects *o, const struct gw_action *act)
 
 struct gw_object *gw_objects_get(struct gw_objects *o, const struct gw_digest *id)
 {
-	struct entry *e = find(o, id);
+	struct entry *e = gw_objects_find(o, id);
 
 	if (!e || !e->object)
 		return NULL;
@@ -783,9 +491,9 @@ static void sync_tick(void *ctx)
 	uint64_t now = gw_loop_now_ns(o->cfg.loop);
 	struct job *j;
 
-	if (!o->syncing && gw_store_sync_due(o->cfg.store, now) && (j = job_new(o, NULL, SYNC))) {
+	if (!o->syncing && gw_store_sync_due(o->cfg.store, now) && (j = gw_objects_job_new(o, NULL, work_sync, done_sync))) {
 		o->syncing = 1;
-		submit(o, j);
+		gw_objects_submit(o, j);
 	}
 	if (now >= o->audit_ns && !o->audits && !gw_map_next(&o->entries, &(size_t){o->audit_at})) {
 		o->audit_ns = now + AUDIT_EVERY_NS;
@@ -801,10 +509,12 @@ int gw_objects_new(struct gw_objects **out, const struct gw_objects_config *cfg)
 
 	if (!o)
 		return GW_ENOMEM;
+	if (gw_gathers_new(&o->gathers, cfg->fs, cfg->store, cfg->gather_max_bytes)) {
+		free(o);
+		return GW_ENOMEM;
+	}
 	o->cfg = *cfg;
 	gw_map_init(&o->entries, gw_clock_mono_ns());
-	gw_map_init(&o->gathers, gw_clock_mono_ns());
-	o->oldest.next = o->oldest.prev = &o->oldest;
 	o->waiting_last = &o->waiting;
 	o->wait_timer.fire = try_again;
 	o->wait_timer.ctx = o;
@@ -829,8 +539,7 @@ void gw_objects_free(struct gw_objects *o)
 		o->waiting = j->next;
 		finish(j);
 	}
-	while (o->oldest.next != &o->oldest)
-		free(gather_end(o, o->oldest.next));
+	gw_gathers_free(o->gathers);
 	while ((m = gw_map_next(&o->entries, &at)) != NULL) {
 		struct entry *e = m->value;
 
@@ -839,6 +548,5 @@ void gw_objects_free(struct gw_objects *o)
 		free(e);
 	}
 	gw_map_free(&o->entries, NULL);
-	gw_map_free(&o->gathers, NULL);
 	free(o);
 }

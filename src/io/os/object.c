@@ -769,10 +769,7 @@ int gw_object_map_incomplete(struct gw_object *o, struct gw_object_view *v)
 	v->tensor_table_bytes = (size_t)o->m.tensor_table_bytes;
 	v->payload = v->mapping.p + v->tensor_table_bytes;
 	v->payload_bytes = (size_t)o->m.object_bytes - v->tensor_table_bytes;
-	v->object = o;
-	pthread_mutex_lock(&o->store->lock);
-	o->refs++;
-	pthread_mutex_unlock(&o->store->lock);
+	v->object = gw_object_hold(o);
 	return 0;
 }
 

@@ -526,3 +526,11 @@ int gw_store_get(struct gw_store *s, const char *name, uint8_t **p, size_t *n, s
 	free(path);
 	return err;
 }
+
+struct gw_object *gw_object_hold(struct gw_object *o)
+{
+	pthread_mutex_lock(&o->store->lock);
+	o->refs++;
+	pthread_mutex_unlock(&o->store->lock);
+	return o;
+}

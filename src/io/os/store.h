@@ -66,6 +66,8 @@ int gw_object_open(struct gw_object **out, struct gw_store *s, const struct gw_m
 /* The same of one that is there: GW_ENOENT where it is not (any more), and none is made. */
 int gw_object_find(struct gw_object **out, struct gw_store *s, const struct gw_manifest *m, const void *signed_bytes,
 		   size_t n, struct gw_diag *why);
+/* Memory only. Another reference to an open object, which wants a close of its own. */
+struct gw_object *gw_object_hold(struct gw_object *o);
 void gw_object_close(struct gw_object *o);
 /* Removes it from the disk. Those who hold it open may go on reading it until they close; writes, checks and syncs
  * are GW_ECLOSED. GW_ENOENT where there is none. */
@@ -77,6 +79,7 @@ uint32_t gw_object_pieces(const struct gw_object *o);
 /* Verified pieces; whether that is all. */
 uint32_t gw_object_have_count(struct gw_object *o);
 int gw_object_complete(struct gw_object *o);
+int gw_object_has(struct gw_object *o, uint32_t piece);
 /* (pieces + 7) / 8 bytes, LSB first. */
 void gw_object_have(struct gw_object *o, uint8_t *bitmap);
 

@@ -1,5 +1,6 @@
 noinst_LTLIBRARIES += libgw_zmq.la
-libgw_zmq_la_SOURCES = src/io/zmq/cipher.c src/io/zmq/cipher.h src/io/zmq/direct.c src/io/zmq/direct.h \
+libgw_zmq_la_SOURCES = src/io/zmq/cipher.c src/io/zmq/cipher.h src/io/zmq/lane.c src/io/zmq/lane.h \
+	src/io/zmq/lane_count.c src/io/zmq/lane_count.h src/io/zmq/record.c src/io/zmq/record.h \
 	src/io/zmq/guard.c src/io/zmq/guard.h src/io/zmq/handover.c src/io/zmq/handover.h \
 	src/io/zmq/inbound.c src/io/zmq/inbound.h src/io/zmq/join.c \
 	src/io/zmq/join.h src/io/zmq/net.c src/io/zmq/net.h src/io/zmq/peers.c src/io/zmq/peers.h \

@@ -19,8 +19,7 @@ enum {
 	MARK = 0xc1, /* No frame begins with this byte, since msgpack does not use it. */
 	AT_GATES = 1,
 	AT_POLICY = 2,
-	AT_SECRET = AT_POLICY + GW_HANDOVER_POLICY_MAX,
-	GREETING_BYTES = AT_SECRET + GW_HANDOVER_SECRET,
+	GREETING_BYTES = AT_POLICY + GW_HANDOVER_POLICY_MAX + GW_HANDOVER_SECRET,
 	ANSWER_BYTES = 2,
 	RECEIVED_MAX = 4096, /* far more than the handshake, the answer and the farewell */
 };
@@ -36,8 +35,9 @@ enum stage {
 struct gw_handover {
 	struct gw_peers *peers;
 	enum stage stage;
-	int fd; /* our duplicate of libzmq's descriptor, or -1 */
-	uint8_t greeting[GREETING_BYTES];
+	int fd;	       /* our duplicate of libzmq's descriptor, or -1 */
+	int is_tunnel; /* Otherwise it is a lane, which has a shorter greeting, an empty answer and no mark. */
+	uint8_t greeting[GREETING_BYTES]; /* It ends with the secret. */
 	uint8_t gates;
 	uint64_t began_ns;
 	struct gw_timer check;
@@ -45,8 +45,7 @@ struct gw_handover {
 	void *ctx;
 
 	/* The initiator's */
-	void *socket, *monitor;
-	struct gw_pump_socket frames, events;
+	struct dialler dialler;
 
 	/* The responder's */
 	struct gw_inbound_conn *conn; /* until libzmq releases it */
@@ -55,17 +54,22 @@ struct gw_handover {
 
 /* --- Both sides --- */
 
+static size_t greeting_bytes(const struct gw_handover *h)
+{
+	return h->is_tunnel ? GREETING_BYTES : DIRECT_GREETING;
+}
+
+static uint8_t *secret_of(struct gw_handover *h)
+{
+	return h->greeting + greeting_bytes(h) - GW_HANDOVER_SECRET;
+}
+
 void gw_handover_cancel(struct gw_handover *h)
 {
 	if (!h)
 		return;
 	gw_timer_stop(h->peers->c.loop, &h->check);
-	gw_pump_remove(&h->events);
-	gw_pump_remove(&h->frames);
-	if (h->socket) {
-		gw_net_monitor_close(h->socket, h->monitor);
-		(void)zmq_close(h->socket);
-	}
+	gw_dialler_close(&h->dialler);
 	if (h->conn) {
 		h->conn->owner = NULL;
 		gw_inbound_close(&h->peers->inbox[GW_CHANNEL_BULK].inbound, h->conn);
@@ -86,7 +90,7 @@ static void finish(struct gw_handover *h, enum gw_handover_result result)
 	if (result == GW_HANDOVER_ACCEPTED) {
 		outcome.fd = h->fd;
 		h->fd = -1;
-		memcpy(outcome.secret, h->greeting + AT_SECRET, sizeof outcome.secret);
+		memcpy(outcome.secret, secret_of(h), sizeof outcome.secret);
 	}
 	gw_handover_cancel(h);
 	done(ctx, &outcome);
@@ -106,13 +110,16 @@ static void check(void *ctx)
 		finish(h, GW_HANDOVER_FAILED);
 }
 
-static struct gw_handover *create(struct gw_peers *p)
+static struct gw_handover *create(struct gw_peers *p, int is_tunnel, gw_handover_done *done, void *ctx)
 {
 	struct gw_handover *h = calloc(1, sizeof *h);
 
 	if (!h)
 		return NULL;
 	h->peers = p;
+	h->is_tunnel = is_tunnel;
+	h->done = done;
+	h->ctx = ctx;
 	h->fd = -1;
 	h->began_ns = gw_loop_now_ns(p->c.loop);
 	h->check = (struct gw_timer){check, h, NULL};
@@ -130,36 +137,40 @@ int gw_handover_is_accepted(const struct gw_handover *h)
 
 /* --- The initiator --- */
 
-/* The socket is a ROUTER, so it can send only to a responder that gave TUNNEL_OFFER as its routing id. */
+/* A tunnel's socket is a ROUTER, so it can send only to a responder that gave TUNNEL_OFFER as its routing id. */
 static void greet(struct gw_handover *h)
 {
 	int events = 0;
 	size_t n = sizeof events;
 
-	if (zmq_getsockopt(h->socket, ZMQ_EVENTS, &events, &n) || !(events & ZMQ_POLLOUT))
+	if (zmq_getsockopt(h->dialler.socket, ZMQ_EVENTS, &events, &n) || !(events & ZMQ_POLLOUT))
 		return; /* The pipe comes a moment after the event. */
-	if (zmq_send(h->socket, TUNNEL_OFFER, strlen(TUNNEL_OFFER), ZMQ_DONTWAIT | ZMQ_SNDMORE) < 0) {
+	if (h->is_tunnel &&
+	    zmq_send(h->dialler.socket, TUNNEL_OFFER, strlen(TUNNEL_OFFER), ZMQ_DONTWAIT | ZMQ_SNDMORE) < 0) {
 		/* A pipe that is still there has another id. One that has just gone proves nothing. */
-		const int unknown = errno == EHOSTUNREACH && !zmq_getsockopt(h->socket, ZMQ_EVENTS, &events, &n) &&
-				    events & ZMQ_POLLOUT;
+		const int unknown = errno == EHOSTUNREACH &&
+				    !zmq_getsockopt(h->dialler.socket, ZMQ_EVENTS, &events, &n) && events & ZMQ_POLLOUT;
 
 		finish(h, unknown ? GW_HANDOVER_UNWANTED : GW_HANDOVER_FAILED);
-	} else if (zmq_send(h->socket, h->greeting, sizeof h->greeting, ZMQ_DONTWAIT) < 0) {
+	} else if (zmq_send(h->dialler.socket, h->greeting, greeting_bytes(h), ZMQ_DONTWAIT) < 0) {
 		finish(h, GW_HANDOVER_FAILED);
 	} else {
 		h->stage = GREETED;
-		gw_pump_touch(&h->frames);
-		gw_pump_touch(&h->events);
+		gw_pump_touch(&h->dialler.frames);
+		gw_pump_touch(&h->dialler.events);
 	}
 }
 
 static void read_answer(struct gw_handover *h)
 {
-	uint8_t answer[ANSWER_BYTES];
+	uint8_t answer[ANSWER_BYTES] = {GW_HANDOVER_ACCEPTED};
+	int n = zmq_recv(h->dialler.socket, answer, 0, ZMQ_DONTWAIT); /* a lane's answer, or a tunnel's routing id */
 
-	if (zmq_recv(h->socket, answer, 0, ZMQ_DONTWAIT) < 0) /* the routing id */
+	if (n < 0)
 		return;
-	if (zmq_recv(h->socket, answer, sizeof answer, ZMQ_DONTWAIT) < ANSWER_BYTES || answer[0] > GW_HANDOVER_LATER) {
+	if (h->is_tunnel)
+		n = zmq_recv(h->dialler.socket, answer, sizeof answer, ZMQ_DONTWAIT);
+	if ((h->is_tunnel ? n < ANSWER_BYTES : n > 0) || answer[0] > GW_HANDOVER_LATER) {
 		finish(h, GW_HANDOVER_FAILED);
 		return;
 	}
@@ -183,7 +194,8 @@ static int on_frames(void *ctx)
 	else if (h->stage == GREETED)
 		read_answer(h);
 	else
-		(void)zmq_getsockopt(h->socket, ZMQ_EVENTS, &events, &n); /* This clears the descriptor's signal. */
+		(void)zmq_getsockopt(h->dialler.socket, ZMQ_EVENTS, &events,
+				     &n); /* This clears the descriptor's signal. */
 	return 0;
 }
 
@@ -191,7 +203,7 @@ static int send_mark(const struct gw_handover *h)
 {
 	const uint8_t mark = MARK;
 
-	return send(h->fd, &mark, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1 ? 0 : GW_ECLOSED;
+	return !h->is_tunnel || send(h->fd, &mark, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1 ? 0 : GW_ECLOSED;
 }
 
 static int on_events(void *ctx)
@@ -201,13 +213,13 @@ static int on_events(void *ctx)
 	uint16_t event;
 	uint32_t value;
 
-	while (gw_net_monitor_next(h->monitor, &event, &value, address)) {
+	while (gw_net_monitor_next(h->dialler.monitor, &event, &value, address)) {
 		if (event == ZMQ_EVENT_CONNECTED && h->fd < 0) {
 			/* If the descriptor is another socket's by now, the next event says so, before it is used. */
 			h->fd = gw_tcp_hold((int)value, gw_tcp_number((int)value));
 		} else if (event == ZMQ_EVENT_HANDSHAKE_SUCCEEDED && h->fd >= 0) {
 			h->stage = SHAKEN;
-			gw_pump_touch(&h->frames);
+			gw_pump_touch(&h->dialler.frames);
 		} else {
 			const int released = event == ZMQ_EVENT_DISCONNECTED && h->stage == ACCEPTED && !send_mark(h);
 
@@ -218,49 +230,40 @@ static int on_events(void *ctx)
 	return 0;
 }
 
-static int open_socket(struct gw_handover *h, const uint8_t key[GW_NET_KEY], const char *address)
+static int dial(struct gw_handover **out, struct gw_handover *h, const uint8_t key[GW_NET_KEY], const char *address)
 {
-	const int events = ZMQ_EVENT_CONNECTED | ZMQ_EVENT_CONNECT_RETRIED | ZMQ_EVENT_DISCONNECTED |
-			   ZMQ_EVENT_HANDSHAKE_SUCCEEDED | ZMQ_EVENT_HANDSHAKE_FAILED_AUTH |
-			   ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL;
-	struct gw_peers *p = h->peers;
-	char endpoint[2 * GW_NET_ENDPOINT_MAX];
-	int err = gw_net_endpoint_from(endpoint, p->c.source, address);
+	const int err = gw_dialler_open(&h->dialler, h->peers, h->is_tunnel ? GW_NET_TUNNEL_OUT : GW_NET_BULK_OUT, key,
+					address, on_frames, on_events, h);
 
-	if (!err)
-		err = gw_net_socket(p->c.net, GW_NET_TUNNEL_OUT, key, &h->socket, NULL);
-	if (!err)
-		err = gw_net_monitor(gw_net_context(p->c.net, GW_NET_TUNNEL_OUT), h->socket, events, &h->monitor);
-	if (!err)
-		err = gw_pump_add(&p->pump, &h->frames, h->socket, on_frames, h);
-	if (!err)
-		err = gw_pump_add(&p->pump, &h->events, h->monitor, on_events, h);
-	if (!err && zmq_connect(h->socket, endpoint))
-		err = gw_net_error();
+	randombytes_buf(secret_of(h), GW_HANDOVER_SECRET);
+	if (err)
+		gw_handover_cancel(h);
+	else
+		*out = h;
 	return err;
 }
 
 int gw_handover_dial(struct gw_handover **out, struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *address,
 		     const struct gw_handover_request *request, gw_handover_done *done, void *ctx)
 {
-	struct gw_handover *h = create(p);
-	int err;
+	struct gw_handover *h = create(p, 1, done, ctx);
 
 	if (!h)
 		return GW_ENOMEM;
-	h->done = done;
-	h->ctx = ctx;
 	h->greeting[0] = MARK;
 	h->greeting[AT_GATES] = request->gates;
 	memcpy(h->greeting + AT_POLICY, request->policy, strnlen(request->policy, GW_HANDOVER_POLICY_MAX));
-	randombytes_buf(h->greeting + AT_SECRET, GW_HANDOVER_SECRET);
-	err = open_socket(h, key, address);
-	if (err) {
-		gw_handover_cancel(h);
-		return err;
-	}
-	*out = h;
-	return 0;
+	return dial(out, h, key, address);
+}
+
+int gw_handover_dial_lane(struct direct *d)
+{
+	struct gw_handover *h = create(d->peer->peers, 0, gw_peers_direct_handed_over, d);
+
+	if (!h)
+		return GW_ENOMEM;
+	h->greeting[0] = d->link->lane;
+	return dial(&d->handover, h, d->peer->key, d->link->address + strlen("tcp://"));
 }
 
 /* --- The responder --- */
@@ -276,46 +279,67 @@ int gw_handover_is_greeting(const uint8_t *bytes, size_t n)
 	return n == GREETING_BYTES && bytes[0] == MARK;
 }
 
-static struct gw_handover_answer decide(struct gw_peers *p, struct gw_inbound_conn *c, const uint8_t *greeting)
+/* Returns NULL if there is no memory, or if the connection has ended. */
+static struct gw_handover *hold(struct gw_peers *p, struct gw_inbound_conn *c, const uint8_t *greeting, int is_tunnel)
 {
-	struct gw_handover_request request = {.gates = greeting[AT_GATES]};
-	struct gw_handover_answer answer = {.result = GW_HANDOVER_LATER};
-	struct gw_handover *h;
+	struct gw_handover *h = create(p, is_tunnel, NULL, NULL);
 
-	if (!p->decide)
-		return (struct gw_handover_answer){.result = GW_HANDOVER_UNWANTED};
-	h = create(p);
 	if (!h)
-		return answer;
-	memcpy(request.policy, greeting + AT_POLICY, GW_HANDOVER_POLICY_MAX);
+		return NULL;
+	memcpy(h->greeting, greeting, greeting_bytes(h));
 	h->fd = gw_tcp_hold(c->is.fd, c->is.socket);
 	if (h->fd >= 0)
-		answer = p->decide(p->decide_ctx, c->key, &request, h);
-	if (answer.result != GW_HANDOVER_ACCEPTED) {
+		return h;
+	gw_handover_cancel(h);
+	return NULL;
+}
+
+/* Answers a greeting, and returns the handover if it goes on. */
+static struct gw_handover *respond(struct gw_handover *h, struct inbox *b, struct gw_inbound_conn *c,
+				   const struct gw_handover_answer *answer, size_t answer_bytes)
+{
+	const uint8_t bytes[ANSWER_BYTES] = {(uint8_t)answer->result, answer->gates};
+
+	if (zmq_send(b->socket, c->id, sizeof c->id, ZMQ_DONTWAIT | ZMQ_SNDMORE) < 0 ||
+	    zmq_send(b->socket, bytes, answer_bytes, ZMQ_DONTWAIT) < 0)
+		gw_inbound_close(&b->inbound, c);
+	gw_pump_touch(&b->frames);
+	if (!h || answer->result != GW_HANDOVER_ACCEPTED) {
+		c->done_ns = gw_loop_now_ns(b->peers->c.loop);
 		gw_handover_cancel(h);
-		return answer;
+		return NULL;
 	}
-	memcpy(h->greeting, greeting, sizeof h->greeting);
 	h->stage = ACCEPTED;
-	h->done = answer.done;
-	h->ctx = answer.ctx;
+	h->done = answer->done;
+	h->ctx = answer->ctx;
 	h->conn = c;
 	c->owner = h;
-	c->lane = TUNNEL_LANE;
-	return answer;
+	c->lane = HANDOVER_LANE;
+	return h;
 }
 
 void gw_handover_greeted(struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting)
 {
-	const struct gw_handover_answer answer = decide(b->peers, c, greeting);
-	const uint8_t bytes[ANSWER_BYTES] = {(uint8_t)answer.result, answer.gates};
+	struct gw_peers *p = b->peers;
+	struct gw_handover *h = p->decide ? hold(p, c, greeting, 1) : NULL;
+	struct gw_handover_request request = {.gates = greeting[AT_GATES]};
+	struct gw_handover_answer answer = {.result = p->decide ? GW_HANDOVER_LATER : GW_HANDOVER_UNWANTED};
 
-	if (answer.result != GW_HANDOVER_ACCEPTED)
-		c->done_ns = gw_loop_now_ns(b->peers->c.loop);
-	if (zmq_send(b->socket, c->id, sizeof c->id, ZMQ_DONTWAIT | ZMQ_SNDMORE) < 0 ||
-	    zmq_send(b->socket, bytes, sizeof bytes, ZMQ_DONTWAIT) < 0)
+	memcpy(request.policy, greeting + AT_POLICY, GW_HANDOVER_POLICY_MAX);
+	if (h && p->decide)
+		answer = p->decide(p->decide_ctx, c->key, &request, h);
+	(void)respond(h, b, c, &answer, ANSWER_BYTES);
+}
+
+void gw_handover_accept_lane(struct direct *d, struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting)
+{
+	const struct gw_handover_answer answer = {GW_HANDOVER_ACCEPTED, 0, gw_peers_direct_handed_over, d};
+	struct gw_handover *h = b->peers->pool ? hold(b->peers, c, greeting, 0) : NULL;
+
+	if (h)
+		d->handover = respond(h, b, c, &answer, 0);
+	else
 		gw_inbound_close(&b->inbound, c);
-	gw_pump_touch(&b->frames);
 }
 
 static void on_mark(void *ctx, uint32_t events)
@@ -336,6 +360,8 @@ void gw_handover_released(struct gw_inbound_conn *c)
 	h->conn = NULL;
 	h->stage = RELEASED;
 	if (!c->ended || c->kicked || gw_tcp_farewell(h->fd) ||
-	    gw_loop_watch(h->peers->c.loop, h->fd, EPOLLIN, on_mark, h, &h->watch))
+	    (h->is_tunnel && gw_loop_watch(h->peers->c.loop, h->fd, EPOLLIN, on_mark, h, &h->watch)))
 		finish(h, GW_HANDOVER_FAILED);
+	else if (!h->is_tunnel)
+		finish(h, GW_HANDOVER_ACCEPTED);
 }

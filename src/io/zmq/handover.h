@@ -1,7 +1,10 @@
 /*
- * Makes the connections of tunnels (proto/LANES.md, "Tunnels"). libzmq authenticates a connection to the bulk port and
- * then releases it, and both hosts are left with a bare descriptor and a fresh secret. These connections do not depend
- * on the links of peers.h. Who dials whom is decided in daemon/net/tunnels.h.
+ * Makes the connections of direct lanes and tunnels (proto/LANES.md, "The handover"). libzmq authenticates a connection
+ * to the bulk port and then releases it, and both hosts are left with a bare descriptor and a fresh secret. Nothing
+ * else depends on how that descriptor was dialled or authenticated.
+ *
+ * This header is the interface for tunnels, which do not depend on the links of peers.h. Who dials whom is decided in
+ * daemon/net/tunnels.h.
  *
  * Everything belongs to the loop's thread.
  */

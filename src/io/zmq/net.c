@@ -41,8 +41,8 @@ struct row {
 static const struct row rows[] = {
 	[GW_NET_CONTROL_IN] = {ZMQ_ROUTER, "control", 0, {256 * 1024, 64, CONTROL_SENT_MAX}},
 	[GW_NET_CONTROL_OUT] = {ZMQ_DEALER, NULL, 0, {256 * 1024, 64, CONTROL_SENT_MAX}},
-	[GW_NET_BULK_IN] = {ZMQ_ROUTER, "bulk", 1, {GW_BLOCK_MAX + 4096, 32, 32}},
-	[GW_NET_BULK_OUT] = {ZMQ_DEALER, NULL, 1, {GW_BLOCK_MAX + 4096, 32, 32}},
+	[GW_NET_BULK_IN] = {ZMQ_ROUTER, "bulk", 1, {GW_BLOCK_MAX + 4096, 32, 8}},
+	[GW_NET_BULK_OUT] = {ZMQ_DEALER, NULL, 1, {GW_BLOCK_MAX + 4096, 32, 8}},
 	[GW_NET_JOIN_IN] = {ZMQ_ROUTER, "join", 0, {8 * 1024, 0, 4}},
 	[GW_NET_JOIN_OUT] = {ZMQ_DEALER, NULL, 0, {256 * 1024, 4, 4}},
 	[GW_NET_TUNNEL_OUT] = {ZMQ_ROUTER, NULL, 1, {1024, 4, 4}},

@@ -11,8 +11,6 @@
 #define SHAKE_NS (5000 * MS) /* within this the second channel of a link comes up, or does not: ZMQ_HANDSHAKE_IVL */
 #define FULL_NS (10 * MS)    /* a full queue is tried again after this */
 
-enum { DIRECT_MAX = GW_PEERS_LINKS_MAX * GW_PEERS_LANES_MAX + GW_PEERS_INBOUND_MAX };
-
 static const enum gw_net_use use_in[CHANNELS] = {GW_NET_CONTROL_IN, GW_NET_BULK_IN};
 
 /* --- peers --- */
@@ -32,10 +30,10 @@ struct peer *gw_peers_find_or_add(struct gw_peers *p, const uint8_t key[GW_NET_K
 	if (!peer)
 		return NULL;
 	peer->peers = p;
-	peer->lanes = 1;
 	memcpy(peer->key, key, GW_NET_KEY);
 	for (int i = 0; i < SLOTS; i++) {
-		peer->link[i].peer = peer->accepted[i].peer = peer;
+		peer->link[i].peer = peer->link[i].direct.peer = peer->accepted[i].peer = peer;
+		peer->link[i].direct.link = &peer->link[i];
 		peer->link[i].channel = i ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL;
 		peer->link[i].lane = (uint8_t)(i ? i - GW_CHANNEL_BULK : 0);
 		peer->link[i].fd = -1;
@@ -135,6 +133,29 @@ void gw_peers_tell_lost(struct peer *peer, int dialled)
 	p->c.lost(p->c.ctx, peer->key);
 }
 
+int gw_peers_holds_back(const struct gw_peers *p, enum gw_channel channel, void *socket)
+{
+	int events;
+	size_t n = sizeof events;
+
+	if (!p->is_paused || channel != GW_CHANNEL_BULK)
+		return 0;
+	(void)zmq_getsockopt(socket, ZMQ_EVENTS, &events, &n); /* This clears the descriptor's signal. */
+	return 1;
+}
+
+void gw_peers_pause(struct gw_peers *p, int is_paused)
+{
+	const struct gw_map_entry *e;
+	size_t at = 0;
+
+	p->is_paused = is_paused;
+	gw_pump_touch(&p->inbox[GW_CHANNEL_BULK].frames);
+	while (!is_paused && (e = gw_map_next(&p->peers, &at)))
+		for (int lane = 0; lane < GW_PEERS_FEW_LANES; lane++)
+			gw_pump_touch(&((struct peer *)e->value)->link[GW_CHANNEL_BULK + lane].dialler.frames);
+}
+
 /* --- the inboxes --- */
 
 static int send_by_conn(struct inbox *b, struct gw_inbound_conn *c, zmq_msg_t *frame);
@@ -156,24 +177,18 @@ static void conn_gone(void *ctx, struct gw_inbound_conn *c)
 {
 	struct inbox *b = ctx;
 	struct peer *peer = c->owner;
-	struct gw_direct *direct;
-	int carried;
 
 	if (!peer)
 		return;
-	if (c->lane == TUNNEL_LANE) {
+	if (c->lane == HANDOVER_LANE) {
 		gw_handover_released(c);
 		return;
 	}
 	peer->conn[b->channel + c->lane] = NULL; /* not to be closed: it may have turned out to be another one's */
-	direct = peer->accepted[b->channel + c->lane].direct;
-	carried = !direct;
-	if (direct && c->ended && !c->kicked && !gw_direct_farewell(direct) && !gw_direct_start(direct))
-		return;
 	vacate(b, peer, b->channel + c->lane);
 	if (b->channel == GW_CHANNEL_CONTROL)
 		gw_peers_tell(peer);
-	else if (carried)
+	else
 		gw_peers_tell_lost(peer, 0);
 	gw_peers_bury_if_idle(peer);
 }
@@ -192,32 +207,29 @@ static int has_room_for_lanes(const struct inbox *b)
 	       gw_map_count(&b->inbound.conns) + b->peers->accepted < GW_PEERS_INBOUND_MAX / 2;
 }
 
-static void send_empty(struct inbox *b, struct gw_inbound_conn *c)
-{
-	zmq_msg_t empty;
-
-	(void)zmq_msg_init(&empty);
-	(void)send_by_conn(b, c, &empty);
-	(void)zmq_msg_close(&empty);
-}
-
 static void offer_lanes(struct inbox *b, struct gw_inbound_conn *c)
 {
-	for (int left = b->peers->workers ? OFFER_MANY : OFFER_LANES; left; left--)
-		send_empty(b, c);
+	for (int left = b->peers->pool ? OFFER_MANY : OFFER_LANES; left; left--) {
+		zmq_msg_t empty;
+
+		(void)zmq_msg_init(&empty);
+		(void)send_by_conn(b, c, &empty);
+		(void)zmq_msg_close(&empty);
+	}
 }
 
 /* A host opens one connection a slot, so an older one is what it left behind; and nobody's queues are had many times
- * over by one key. */
+ * over by one key. c is NULL for a direct lane, whose handover keeps the connection. */
 static void occupy(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c, unsigned lane)
 {
 	unsigned slot = b->channel + lane;
-	const struct gw_direct *direct = peer->accepted[slot].direct;
-	int replaces = direct ? gw_direct_is_up(direct) : peer->conn[slot] != NULL;
+	int replaces = gw_lane_is_up(peer->accepted[slot].lane) || peer->conn[slot];
 
 	vacate(b, peer, slot);
-	c->owner = peer;
-	c->lane = lane;
+	if (c) {
+		c->owner = peer;
+		c->lane = lane;
+	}
 	peer->conn[slot] = c;
 	if (replaces && b->channel == GW_CHANNEL_BULK)
 		gw_peers_tell_lost(peer, 0);
@@ -241,28 +253,20 @@ static struct peer *own(struct inbox *b, struct gw_inbound_conn *c)
 	return peer;
 }
 
-static void own_direct_lane(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c, const uint8_t *greeting)
-{
-	occupy(b, peer, c, greeting[0]);
-	if (!b->peers->workers || gw_peers_direct_accept(&peer->accepted[GW_CHANNEL_BULK + c->lane], c, greeting + 1))
-		gw_inbound_close(&b->inbound, c);
-	else
-		send_empty(b, c);
-}
-
 static void own_further_lane(struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting, int direct)
 {
 	struct peer *peer = gw_peers_find(b->peers, c->key);
 	unsigned lane = greeting[0];
 
-	if (!lane || lane >= (direct ? LANES : GW_PEERS_FEW_LANES))
+	if (!lane || lane >= (direct ? LANES : GW_PEERS_FEW_LANES)) {
 		gw_inbound_kick(&b->inbound, c, "the peer used an invalid lane number");
-	else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b))
+	} else if (!peer || !peer->conn[GW_CHANNEL_BULK] || !has_room_for_lanes(b)) {
 		gw_inbound_close(&b->inbound, c);
-	else if (direct)
-		own_direct_lane(b, peer, c, greeting);
-	else
-		occupy(b, peer, c, lane);
+	} else {
+		occupy(b, peer, direct ? NULL : c, lane);
+		if (direct)
+			gw_handover_accept_lane(&peer->accepted[GW_CHANNEL_BULK + lane], b, c, greeting);
+	}
 }
 
 static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
@@ -279,8 +283,8 @@ static void take_frame(struct inbox *b, zmq_msg_t *id, zmq_msg_t *payload)
 		wrong = "the peer sent a multipart message";
 	else if (!gw_net_admitted(p->c.net, c->key))
 		wrong = "the peer is no longer a member";
-	else if (c->done_ns || (c->owner && c->lane == TUNNEL_LANE))
-		wrong = "the peer sent a message after a tunnel's greeting";
+	else if (c->done_ns || (c->owner && c->lane == HANDOVER_LANE))
+		wrong = "the peer sent a message during a handover";
 	if (wrong)
 		gw_inbound_kick(&b->inbound, c, wrong);
 	/* Its last words before it was dropped are worth nothing either. */
@@ -324,7 +328,7 @@ static int inbox_frames(void *ctx)
 	struct inbox *b = ctx;
 	int left = FRAMES_A_TURN;
 
-	while (left && inbox_frame(b))
+	while (left && !gw_peers_holds_back(b->peers, b->channel, b->socket) && inbox_frame(b))
 		left--;
 	return !left;
 }
@@ -389,9 +393,9 @@ int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_
 
 static int send_by_link(struct link *l, zmq_msg_t *frame)
 {
-	int r = zmq_msg_send(frame, l->socket, ZMQ_DONTWAIT);
+	int r = zmq_msg_send(frame, l->dialler.socket, ZMQ_DONTWAIT);
 
-	gw_pump_touch(&l->frames);
+	gw_pump_touch(&l->dialler.frames);
 	if (r < 0)
 		return gw_net_error();
 	gw_peers_link_carried(l, (size_t)r);
@@ -441,7 +445,7 @@ static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n
 	int own = uses_own(peer, l->channel), err;
 	zmq_msg_t frame;
 
-	if (own ? l->state != LINK_UP : !c || c->kicked || peer->accepted[slot].direct)
+	if (own ? l->state != LINK_UP : !c || c->kicked)
 		return GW_EUNREACH;
 	if (zmq_msg_init_data(&frame, bytes, n, let_go, NULL))
 		return GW_ENOMEM;
@@ -450,44 +454,68 @@ static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n
 		keep = 1;
 		(void)zmq_msg_close(&frame);
 		keep = 0;
-	}
-	return err;
-}
-
-static struct gw_direct *direct_lane(const struct peer *peer, unsigned slot)
-{
-	return uses_own(peer, GW_CHANNEL_BULK) ? peer->link[slot].direct : peer->accepted[slot].direct;
-}
-
-/* Where there are several lanes, a frame goes to one that can send it now, so that a slow lane holds up little. */
-static int give_to_direct(struct peer *peer, unsigned slot, void *bytes, size_t n)
-{
-	const struct gw_inbound_conn *first = peer->conn[GW_CHANNEL_BULK];
-	int own = uses_own(peer, GW_CHANNEL_BULK), err;
-
-	if (!own && (!first || first->kicked))
-		return GW_EUNREACH;
-	if (gw_direct_is_up(direct_lane(peer, GW_CHANNEL_BULK + 2)) && gw_direct_would_delay(direct_lane(peer, slot)))
-		return GW_EAGAIN;
-	err = gw_direct_give(direct_lane(peer, slot), bytes, n);
-	if (err)
 		return err;
-	peer->peers->counts.direct_bytes_out += n;
-	if (own)
-		gw_peers_link_carried(&peer->link[slot], n);
+	}
+	peer->peers->counts.frames_out[l->channel]++;
+	peer->peers->counts.bytes_out[l->channel] += n;
 	return 0;
 }
 
-/* To the next lane of that kind that has room. */
-static int give_in_turn(struct peer *peer, int (*give)(struct peer *, unsigned, void *, size_t), void *bytes, size_t n)
+static int post(struct peer *peer, struct gw_parcel *parcel)
+{
+	const struct gw_inbound_conn *first = peer->conn[GW_CHANNEL_BULK];
+	const int own = uses_own(peer, GW_CHANNEL_BULK);
+
+	return own || (first && !first->kicked) ? gw_outbox_add(&peer->outbox[own], peer->peers->pool, parcel) : GW_EUNREACH;
+}
+
+/* A parcel whose frame exists already. */
+struct ready_frame {
+	struct gw_parcel parcel;
+	uint8_t *bytes;
+	size_t n;
+};
+
+static int fill_ready_frame(struct gw_parcel *parcel, uint8_t **frame, size_t *n)
+{
+	const struct ready_frame *f = (struct ready_frame *)(void *)parcel;
+
+	*frame = f->bytes;
+	*n = f->n;
+	return 0;
+}
+
+static void free_ready_frame(struct gw_parcel *parcel, int err)
+{
+	if (err)
+		free(((struct ready_frame *)(void *)parcel)->bytes);
+	free(parcel);
+}
+
+static int give_to_direct(struct peer *peer, void *bytes, size_t n)
+{
+	struct ready_frame *f = malloc(sizeof *f);
+	int err;
+
+	if (!f)
+		return GW_ENOMEM;
+	*f = (struct ready_frame){{.fill = fill_ready_frame, .done = free_ready_frame}, bytes, n};
+	err = post(peer, &f->parcel);
+	if (err)
+		free(f);
+	return err;
+}
+
+/* To the next lane with CURVE that has room. */
+static int give_in_turn(struct peer *peer, void *bytes, size_t n)
 {
 	int full = 0;
 
-	for (unsigned i = 0; i < LANES; i++) {
+	for (unsigned i = 0; i < GW_PEERS_FEW_LANES; i++) {
 		int err;
 
-		peer->turn = (peer->turn + 1) % LANES;
-		err = give(peer, GW_CHANNEL_BULK + peer->turn, bytes, n);
+		peer->turn = (peer->turn + 1) % GW_PEERS_FEW_LANES;
+		err = give_to_curve(peer, GW_CHANNEL_BULK + peer->turn, bytes, n);
 		if (err != GW_EAGAIN && err != GW_EUNREACH)
 			return err;
 		full |= err == GW_EAGAIN;
@@ -497,10 +525,10 @@ static int give_in_turn(struct peer *peer, int (*give)(struct peer *, unsigned, 
 
 static int give_bulk(struct peer *peer, void *bytes, size_t n)
 {
-	int err = give_in_turn(peer, give_to_direct, bytes, n);
+	int err = give_to_direct(peer, bytes, n);
 
 	if (err == GW_EUNREACH)
-		err = give_in_turn(peer, give_to_curve, bytes, n);
+		err = give_in_turn(peer, bytes, n);
 	return err == GW_EUNREACH && bulk_comes(peer, gw_loop_now_ns(peer->peers->c.loop)) ? GW_EAGAIN : err;
 }
 
@@ -530,10 +558,16 @@ int gw_peers_give(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_cha
 	err = channel == GW_CHANNEL_BULK ? give_bulk(peer, bytes, n) : give_to_curve(peer, channel, bytes, n);
 	if (err == GW_EAGAIN)
 		note_full(peer, channel);
-	if (!err) {
-		p->counts.frames_out[channel]++;
-		p->counts.bytes_out[channel] += n;
-	}
+	return err;
+}
+
+int gw_peers_post(struct gw_peers *p, const uint8_t key[GW_NET_KEY], struct gw_parcel *parcel)
+{
+	struct peer *peer = gw_peers_find(p, key);
+	const int err = peer ? post(peer, parcel) : GW_EUNREACH;
+
+	if (err == GW_EAGAIN)
+		note_full(peer, GW_CHANNEL_BULK);
 	return err;
 }
 
@@ -706,7 +740,9 @@ int gw_peers_new(struct gw_peers **out, const struct gw_peers_config *c, struct 
 		return err;
 	}
 	if (c->direct_threads && gw_cipher_possible())
-		err = gw_workers_new(&p->workers, c->loop, c->direct_threads, DIRECT_MAX * GW_DIRECT_JOBS, why);
+		err = gw_lane_pool_new(&p->pool, c->loop, c->direct_threads, c->intake, c->ctx);
+	if (err)
+		(void)gw_diag_set(why, err, "cannot start the threads of the direct lanes: %s", gw_err_text(err));
 	for (int ch = 0; !err && ch < CHANNELS; ch++)
 		err = open_inbox(p, (enum gw_channel)ch, why);
 	if (!err)

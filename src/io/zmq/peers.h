@@ -14,14 +14,15 @@
  * connection. A key has one connection a channel and lane: an older one is closed.
  *
  * Lanes (proto/LANES.md). CURVE costs much, and one TCP connection carries at most its window each round trip. So a bulk
- * link that has carried GW_PEERS_DIRECT_BYTES goes on by a direct lane (direct.h) where both sides can, and one that
- * carries GW_PEERS_BUSY_BYTES within a second by as many lanes as its path needs. Both sides send by all lanes that have room, so
- * bulk frames may overtake each other; control frames never do.
+ * link goes on by direct lanes (lane.h) where both sides can: across a border as soon as it is up, and otherwise once it
+ * has carried GW_PEERS_DIRECT_BYTES. One that carries GW_PEERS_BUSY_BYTES within a second gets as many lanes as its path
+ * needs. Both sides send by all lanes that have room, so bulk frames may overtake each other; control frames never do.
  */
 #ifndef GW_IO_ZMQ_PEERS_H
 #define GW_IO_ZMQ_PEERS_H
 
 #include "io/os/loop.h"
+#include "io/os/parcel.h"
 #include "io/zmq/net.h"
 
 enum gw_channel { GW_CHANNEL_CONTROL, GW_CHANNEL_BULK };
@@ -43,10 +44,14 @@ struct gw_peers_config {
 	const char *bind[2]; /* "host:port" by channel; NULL: this host is not dialled */
 	const char *source;  /* local address that links come from; NULL or "": the system chooses. Kept, not copied. */
 	uint64_t seed;       /* of pauses and hash tables */
-	unsigned direct_threads; /* that en- and decrypt for direct lanes; 0: all lanes keep CURVE */
+	unsigned direct_threads; /* for each direction of the direct lanes; 0: all lanes keep CURVE */
 	void *ctx;
 	/* Bytes are the peer's, checked for size only, and dead on return. Any of these may connect, disconnect and send. */
 	void (*frame)(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const uint8_t *p, size_t n);
+	/* A frame from a direct lane is first passed to `intake`, on the lane's thread (lane.h), with the number that `sender`
+	 * last gave its host, unless that was 0. Both may be NULL. */
+	int (*intake)(void *ctx, uint32_t sender, const uint8_t *p, size_t n);
+	uint32_t (*sender)(void *ctx, const uint8_t key[GW_NET_KEY]);
 	/* By the control channel, either way: works; gone, or not reached. */
 	void (*up)(void *ctx, const uint8_t key[GW_NET_KEY]);
 	void (*down)(void *ctx, const uint8_t key[GW_NET_KEY]);
@@ -70,8 +75,8 @@ int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_
 /* Opens and keeps links on both channels; once more with other addresses moves them. */
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
 		     struct gw_diag *why);
-/* After connect: the bulk link may grow to so many lanes, 1 … GW_PEERS_LANES_MAX, or with 0 to as many as its path needs.
- * Without this it has one. */
+/* After connect, for a link across a border: it opens so many lanes, 1 … GW_PEERS_LANES_MAX, or with 0 a few, and more as
+ * its path needs them. */
 void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], unsigned lanes);
 /* Closes the links, and reports down. What the host opened stays: then it stays up. */
 void gw_peers_disconnect(struct gw_peers *p, const uint8_t key[GW_NET_KEY]);
@@ -84,6 +89,10 @@ void gw_peers_expel(struct gw_peers *p, const uint8_t key[GW_NET_KEY]);
 int gw_peers_send(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const void *bytes, size_t n);
 /* The same without the copy: bytes, malloced, are its own where it returns 0. */
 int gw_peers_give(struct gw_peers *p, const uint8_t key[GW_NET_KEY], enum gw_channel channel, void *bytes, size_t n);
+/* Queues a parcel for the direct lanes. GW_EUNREACH: none is up. GW_EAGAIN as above. */
+int gw_peers_post(struct gw_peers *p, const uint8_t key[GW_NET_KEY], struct gw_parcel *parcel);
+/* While paused, no bulk frames are taken from libzmq, whose queues are bounded, so senders wait. Direct lanes go on. */
+void gw_peers_pause(struct gw_peers *p, int is_paused);
 /* Sends a control frame over both the link to the host and the connection that it opened. If two daemons use one key,
  * these may lead to different ones. Returns 0 if either took the frame. */
 int gw_peers_send_both(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const void *bytes, size_t n);

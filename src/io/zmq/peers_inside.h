@@ -4,9 +4,9 @@
 
 #include "base/map.h"
 #include "base/rng.h"
-#include "io/zmq/direct.h"
 #include "io/zmq/handover.h"
 #include "io/zmq/inbound.h"
+#include "io/zmq/lane.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/pump.h"
 
@@ -16,7 +16,7 @@ enum { CHANNELS = 2, LANES = 1 + GW_PEERS_LANES_MAX, SLOTS = GW_CHANNEL_BULK + L
 enum { LANE_GREETING = 1, DIRECT_GREETING = 1 + GW_CIPHER_SECRET }; /* bytes */
 enum { OFFER_LANES = 1, OFFER_DIRECT, OFFER_MANY };		    /* empty frames that answer lane 0's greeting */
 
-enum { TUNNEL_LANE = LANES }; /* marks an accepted connection whose owner is a gw_handover instead of a peer */
+enum { HANDOVER_LANE = LANES }; /* marks an accepted connection whose owner is a gw_handover instead of a peer */
 
 #define TUNNEL_OFFER "tunnels" /* the routing id of the bulk inbox */
 #define MS 1000000ull
@@ -26,11 +26,21 @@ enum link_state {
 	LINK_CONNECTING, /* libzmq tries, and tries again after a broken connection */
 	LINK_SHAKEN,     /* hands are shaken, the greeting is not sent */
 	LINK_UP,
-	/* In place of that, on the way to a direct lane: */
-	LINK_GREETED,  /* the other side is to answer */
-	LINK_FAREWELL, /* it has: libzmq is to let go */
-	LINK_STARTED,  /* it has: the other side's first record is to come */
-	LINK_DIRECT,
+	LINK_DIRECT, /* in place of the last three: it is being handed over, or is a direct lane */
+};
+
+/* A socket that dials, with its monitor. */
+struct dialler {
+	void *socket, *monitor;
+	struct gw_pump_socket frames, events;
+};
+
+/* A direct lane, or room for one. It has a handover first, and then a lane. */
+struct direct {
+	struct peer *peer;
+	struct link *link; /* NULL if the other host dials */
+	struct gw_handover *handover;
+	struct gw_lane *lane;
 };
 
 /* The connection that this side opens to a host, on one channel and lane. */
@@ -39,10 +49,8 @@ struct link {
 	enum gw_channel channel;
 	uint8_t lane;
 	enum link_state state;
-	void *socket, *monitor;
-	struct gw_direct *direct;
-	uint8_t greeting[DIRECT_GREETING]; /* until it is sent */
-	struct gw_pump_socket frames, events;
+	struct dialler dialler;
+	struct direct direct;
 	struct gw_timer retry;
 	unsigned failures; /* since it was up */
 	uint64_t began_ns; /* the socket, or the connection */
@@ -51,22 +59,18 @@ struct link {
 	char address[GW_NET_ENDPOINT_MAX];
 };
 
-/* A direct lane that the host opened. Until libzmq lets go, it has the slot's connection too. */
-struct accepted {
-	struct peer *peer;
-	struct gw_direct *direct;
-};
-
 struct peer {
 	struct gw_peers *peers;
 	uint8_t key[GW_NET_KEY];
 	int wanted;
 	struct link link[SLOTS];
 	struct gw_inbound_conn *conn[SLOTS]; /* the latest that it opened */
-	struct accepted accepted[SLOTS];     /* none outlasts the connection of lane 0 */
+	struct direct accepted[SLOTS];	     /* none outlasts the connection of lane 0 */
+	struct gw_outbox outbox[2];	     /* of the lanes that it opened, and of this side's */
+	int is_across_border;
 	unsigned lanes;			     /* that this side may open; 0 if the path decides */
 	unsigned path_lanes;		     /* that the path has been seen to need */
-	uint64_t swept_ns;		     /* when busy_bytes began */
+	uint64_t swept_ns, losses;	     /* when busy_bytes began, and the lanes' lost packets by then */
 	unsigned offer;			     /* its, on the present lane 0 */
 	uint64_t carried_bytes, busy_bytes;  /* by this side's lanes: since that came up; since the last sweep */
 	int came[2];			     /* bulk frames, since `lost` was told: by its connections, by this side's */
@@ -93,7 +97,8 @@ struct gw_peers {
 	struct inbox inbox[CHANNELS];
 	struct gw_map peers; /* key -> peer */
 	struct peer *dead;
-	struct gw_workers *workers; /* NULL: no direct lanes */
+	struct gw_lane_pool *pool; /* NULL: no direct lanes */
+	int is_paused;
 	size_t wanted, full, accepted;
 	struct gw_timer sweep, retry_full, bury;
 	struct gw_rng rng;
@@ -116,8 +121,14 @@ void gw_peers_tell_lost(struct peer *peer, int dialled);
 void gw_peers_tell_writable(struct peer *peer, enum gw_channel channel);
 /* Counts a frame, and tells of it unless it is empty. */
 void gw_peers_tell_frame(struct peer *peer, enum gw_channel channel, int dialled, const uint8_t *bytes, size_t n);
+/* Whether that socket is not to be read now. */
+int gw_peers_holds_back(const struct gw_peers *p, enum gw_channel channel, void *socket);
 
 /* peers_link.c */
+/* `address` is "host:port". The dialler must be closed after an error too. */
+int gw_dialler_open(struct dialler *d, struct gw_peers *p, enum gw_net_use use, const uint8_t key[GW_NET_KEY],
+		    const char *address, int (*frames)(void *ctx), int (*events)(void *ctx), void *ctx);
+void gw_dialler_close(struct dialler *d);
 extern const enum gw_net_use gw_peers_use_out[CHANNELS];
 void gw_peers_link_close(struct link *l);
 /* Closes it and has it opened again after a pause: doubling, and random between its half and its whole. */
@@ -129,16 +140,16 @@ void gw_peers_link_carried(struct link *l, size_t n);
 void gw_peers_link_sweep(struct link *l, uint64_t now_ns);
 
 /* peers_direct.c */
-/* Hands are shaken: holds the connection, and makes the secret of its greeting. */
-int gw_peers_direct_prepare(struct link *l);
-/* The other side of that. */
-int gw_peers_direct_accept(struct accepted *a, const struct gw_inbound_conn *conn, const uint8_t secret[GW_CIPHER_SECRET]);
-void gw_peers_direct_close(struct accepted *a);
+gw_handover_done gw_peers_direct_handed_over;
+void gw_peers_direct_close(struct direct *d);
 
 /* handover.c */
+/* These begin d->handover, which ends in gw_peers_direct_handed_over. */
+int gw_handover_dial_lane(struct direct *d);
+void gw_handover_accept_lane(struct direct *d, struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting);
 int gw_handover_is_greeting(const uint8_t *bytes, size_t n);
 void gw_handover_greeted(struct inbox *b, struct gw_inbound_conn *c, const uint8_t *greeting);
-/* A connection of TUNNEL_LANE is gone from libzmq. */
+/* A connection of HANDOVER_LANE is gone from libzmq. */
 void gw_handover_released(struct gw_inbound_conn *c);
 
 #endif

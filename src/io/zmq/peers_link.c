@@ -7,15 +7,47 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "io/zmq/lane_count.h"
 #include "io/zmq/tcp.h"
 
 #define RETRY_FIRST_NS (500 * MS)
 #define RETRY_MOST_NS (30000 * MS)
 #define STUCK_NS (60000 * MS) /* neither up nor refused for so long: made anew */
 
-enum { FIRST_LANES = 4, OPENING_MAX = 16, LANE_BYTES = 1 << 20 };
+enum { FIRST_LANES = 4, OPENING_MAX = 16 };
 
 const enum gw_net_use gw_peers_use_out[CHANNELS] = {GW_NET_CONTROL_OUT, GW_NET_BULK_OUT};
+
+int gw_dialler_open(struct dialler *d, struct gw_peers *p, enum gw_net_use use, const uint8_t key[GW_NET_KEY],
+		    const char *address, int (*frames)(void *ctx), int (*events)(void *ctx), void *ctx)
+{
+	const int watched = ZMQ_EVENT_CONNECTED | ZMQ_EVENT_CONNECT_RETRIED | ZMQ_EVENT_DISCONNECTED |
+			    ZMQ_EVENT_HANDSHAKE_SUCCEEDED | ZMQ_EVENT_HANDSHAKE_FAILED_AUTH |
+			    ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL;
+	char endpoint[2 * GW_NET_ENDPOINT_MAX];
+	int err = gw_net_endpoint_from(endpoint, p->c.source, address);
+
+	if (!err)
+		err = gw_net_socket(p->c.net, use, key, &d->socket, NULL);
+	if (!err)
+		err = gw_net_monitor(gw_net_context(p->c.net, use), d->socket, watched, &d->monitor);
+	if (!err)
+		err = gw_pump_add(&p->pump, &d->frames, d->socket, frames, ctx);
+	if (!err)
+		err = gw_pump_add(&p->pump, &d->events, d->monitor, events, ctx);
+	return !err && zmq_connect(d->socket, endpoint) ? gw_net_error() : err;
+}
+
+void gw_dialler_close(struct dialler *d)
+{
+	gw_pump_remove(&d->events);
+	gw_pump_remove(&d->frames);
+	if (d->socket) {
+		gw_net_monitor_close(d->socket, d->monitor);
+		(void)zmq_close(d->socket);
+	}
+	d->socket = d->monitor = NULL;
+}
 
 static int is_first_lane(const struct link *l)
 {
@@ -33,25 +65,13 @@ static void close_further_lanes(struct link *l)
 		gw_peers_link_close(&l->peer->link[i]);
 }
 
-static void close_socket(struct link *l)
-{
-	gw_pump_remove(&l->events);
-	gw_pump_remove(&l->frames);
-	if (l->socket) {
-		gw_net_monitor_close(l->socket, l->monitor);
-		(void)zmq_close(l->socket);
-	}
-	l->socket = l->monitor = NULL;
-	l->fd = -1;
-}
-
 void gw_peers_link_close(struct link *l)
 {
 	close_further_lanes(l);
 	gw_timer_stop(l->peer->peers->c.loop, &l->retry);
-	close_socket(l);
-	gw_direct_free(l->direct);
-	l->direct = NULL;
+	gw_dialler_close(&l->dialler);
+	gw_peers_direct_close(&l->direct);
+	l->fd = -1;
 	l->state = LINK_OFF;
 }
 
@@ -66,7 +86,7 @@ static void set_state(struct link *l, enum link_state state)
 
 static int carries_bulk(const struct link *l)
 {
-	return l->channel == GW_CHANNEL_BULK && (l->state == LINK_UP || l->state == LINK_DIRECT);
+	return l->channel == GW_CHANNEL_BULK && (l->state == LINK_UP || gw_lane_is_up(l->direct.lane));
 }
 
 void gw_peers_link_reopen_later(struct link *l)
@@ -92,47 +112,16 @@ static void greet(struct link *l)
 {
 	if (l->state != LINK_SHAKEN)
 		return;
-	l->greeting[0] = l->lane;
-	if (zmq_send(l->socket, l->greeting, l->direct ? DIRECT_GREETING : l->lane ? LANE_GREETING : 0, ZMQ_DONTWAIT) < 0)
+	if (zmq_send(l->dialler.socket, &l->lane, l->lane ? LANE_GREETING : 0, ZMQ_DONTWAIT) < 0)
 		return; /* the pipe comes a moment after the event */
-	explicit_bzero(l->greeting, sizeof l->greeting);
-	gw_pump_touch(&l->frames);
-	gw_pump_touch(&l->events);
-	set_state(l, l->direct ? LINK_GREETED : LINK_UP);
+	gw_pump_touch(&l->dialler.frames);
+	gw_pump_touch(&l->dialler.events);
+	set_state(l, LINK_UP);
 }
 
 static int goes_direct(const struct peer *peer)
 {
-	return peer->offer >= OFFER_DIRECT && peer->peers->workers;
-}
-
-static void shaken(struct link *l)
-{
-	l->state = LINK_SHAKEN;
-	if (l->lane && goes_direct(l->peer) && gw_peers_direct_prepare(l))
-		gw_peers_link_reopen_later(l);
-	greet(l);
-}
-
-/* An empty frame has come. */
-static void answered(struct link *l)
-{
-	if (is_first_lane(l) && l->state == LINK_UP && l->peer->offer < OFFER_MANY)
-		l->peer->offer++;
-	if (l->state != LINK_GREETED)
-		return;
-	l->state = LINK_FAREWELL;
-	if (gw_direct_farewell(l->direct))
-		gw_peers_link_reopen_later(l);
-}
-
-/* Where the connection has ended in earnest, the direct lane finds that out. */
-static void let_go(struct link *l)
-{
-	close_socket(l);
-	l->state = LINK_STARTED;
-	if (gw_direct_start(l->direct))
-		gw_peers_link_reopen_later(l);
+	return peer->offer >= OFFER_DIRECT && peer->peers->pool;
 }
 
 static void broken(struct link *l)
@@ -157,14 +146,12 @@ static void on_event(struct link *l, uint16_t event, uint32_t value)
 		l->began_ns = gw_loop_now_ns(l->peer->peers->c.loop);
 		break;
 	case ZMQ_EVENT_HANDSHAKE_SUCCEEDED:
-		shaken(l);
+		l->state = LINK_SHAKEN;
+		greet(l);
 		break;
 	case ZMQ_EVENT_DISCONNECTED:
 	case ZMQ_EVENT_CONNECT_RETRIED:
-		if (l->state == LINK_FAREWELL)
-			let_go(l);
-		else
-			broken(l);
+		broken(l);
 		break;
 	case ZMQ_EVENT_HANDSHAKE_FAILED_AUTH:
 	case ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL:
@@ -184,7 +171,7 @@ static int link_events(void *ctx)
 	uint16_t event;
 	uint32_t value;
 
-	while (l->monitor && gw_net_monitor_next(l->monitor, &event, &value, address))
+	while (l->dialler.monitor && gw_net_monitor_next(l->dialler.monitor, &event, &value, address))
 		on_event(l, event, value);
 	return 0;
 }
@@ -207,17 +194,17 @@ static int link_frame(struct link *l)
 	int got;
 
 	(void)zmq_msg_init(&m);
-	got = zmq_msg_recv(&m, l->socket, ZMQ_DONTWAIT) >= 0;
+	got = zmq_msg_recv(&m, l->dialler.socket, ZMQ_DONTWAIT) >= 0;
 	if (got && zmq_msg_more(&m)) {
-		gw_net_drop_parts(l->socket);
+		gw_net_drop_parts(l->dialler.socket);
 		drop_link(l, "the peer sent a multipart message");
 		got = 0;
 	} else if (got) {
 		size_t n = zmq_msg_size(&m);
 
 		l->delivered += gw_wire_bytes(n);
-		if (!n)
-			answered(l);
+		if (!n && is_first_lane(l) && l->state == LINK_UP && l->peer->offer < OFFER_MANY)
+			l->peer->offer++;
 		gw_peers_link_carried(l, n);
 		gw_peers_tell_frame(l->peer, l->channel, 1, zmq_msg_data(&m), n);
 	}
@@ -232,44 +219,28 @@ static int link_frames(void *ctx)
 	size_t n = sizeof events;
 
 	greet(l);
-	while (l->socket && left && link_frame(l))
+	while (l->dialler.socket && left && !gw_peers_holds_back(l->peer->peers, l->channel, l->dialler.socket) && link_frame(l))
 		left--;
-	if (l->socket && l->peer->full[l->channel] && !zmq_getsockopt(l->socket, ZMQ_EVENTS, &events, &n) &&
+	if (l->dialler.socket && l->peer->full[l->channel] && !zmq_getsockopt(l->dialler.socket, ZMQ_EVENTS, &events, &n) &&
 	    events & ZMQ_POLLOUT)
 		gw_peers_tell_writable(l->peer, l->channel);
 	return !left;
 }
 
-static int connect_from(const struct gw_peers *p, const struct link *l)
-{
-	char endpoint[2 * GW_NET_ENDPOINT_MAX];
-	int err = gw_net_endpoint_from(endpoint, p->c.source, l->address + strlen("tcp://"));
-
-	return err ? err : zmq_connect(l->socket, endpoint) ? gw_net_error() : 0;
-}
-
-static int open_socket(struct link *l, struct gw_diag *why)
+static int open_link(struct link *l, struct gw_diag *why)
 {
 	struct gw_peers *p = l->peer->peers;
-	const int events = ZMQ_EVENT_CONNECTED | ZMQ_EVENT_CONNECT_RETRIED | ZMQ_EVENT_DISCONNECTED |
-			   ZMQ_EVENT_HANDSHAKE_SUCCEEDED | ZMQ_EVENT_HANDSHAKE_FAILED_AUTH |
-			   ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL;
-	int err = gw_net_socket(p->c.net, gw_peers_use_out[l->channel], l->peer->key, &l->socket, why);
+	const int is_direct = l->lane && goes_direct(l->peer);
+	const int err = is_direct ? gw_handover_dial_lane(&l->direct)
+				  : gw_dialler_open(&l->dialler, p, gw_peers_use_out[l->channel], l->peer->key,
+						    l->address + strlen("tcp://"), link_frames, link_events, l);
 
-	if (!err)
-		err = gw_net_monitor(gw_net_context(p->c.net, gw_peers_use_out[l->channel]), l->socket, events, &l->monitor);
-	if (!err)
-		err = gw_pump_add(&p->pump, &l->frames, l->socket, link_frames, l);
-	if (!err)
-		err = gw_pump_add(&p->pump, &l->events, l->monitor, link_events, l);
-	if (!err)
-		err = connect_from(p, l);
 	if (err) {
 		gw_peers_link_close(l);
 		return gw_diag_set(why, err, "cannot connect to %s: %s", l->address, gw_err_text(err));
 	}
 	l->began_ns = gw_loop_now_ns(p->c.loop);
-	l->state = LINK_CONNECTING;
+	l->state = is_direct ? LINK_DIRECT : LINK_CONNECTING;
 	return 0;
 }
 
@@ -277,18 +248,20 @@ void gw_peers_link_retry(void *ctx)
 {
 	struct link *l = ctx;
 
-	if (l->peer->wanted && l->state == LINK_OFF && open_socket(l, NULL))
+	if (l->peer->wanted && l->state == LINK_OFF && open_link(l, NULL))
 		gw_peers_link_reopen_later(l);
 }
 
+/* Lane 0 is idle beside direct lanes, and counts as one of those with CURVE. */
 static unsigned further_lanes_wanted(const struct peer *peer)
 {
 	const unsigned most = goes_direct(peer) && peer->offer == OFFER_MANY ? GW_PEERS_LANES_MAX : GW_PEERS_FEW_LANES;
-	const unsigned allowed = peer->lanes ? peer->lanes : (unsigned)gw_max_u64(peer->path_lanes, FIRST_LANES);
-	const int is_busy = peer->offer && (peer->path_lanes || peer->busy_bytes >= GW_PEERS_BUSY_BYTES);
-	const unsigned carrying = is_busy ? (unsigned)gw_min_u64(allowed, most) : 1;
+	const uint64_t needed = gw_max_u64(peer->path_lanes, peer->is_across_border ? FIRST_LANES : 1);
+	const unsigned lanes = (unsigned)gw_min_u64(peer->lanes ? peer->lanes : needed, most);
 
-	return goes_direct(peer) && peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? carrying : carrying - 1;
+	if (goes_direct(peer))
+		return peer->is_across_border || peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? lanes : 0;
+	return peer->offer && peer->busy_bytes >= GW_PEERS_BUSY_BYTES ? lanes - 1 : 0;
 }
 
 /* The other host counts lanes among its unauthenticated connections until they have greeted, so few open at a time. */
@@ -303,7 +276,7 @@ static void open_further_lanes(struct peer *peer)
 			memcpy(further->address, peer->link[GW_CHANNEL_BULK].address, sizeof further->address);
 			gw_peers_link_retry(further);
 		}
-		opening += further->state == LINK_CONNECTING || further->state == LINK_SHAKEN;
+		opening += further->state == LINK_CONNECTING || further->direct.handover;
 	}
 }
 
@@ -318,19 +291,29 @@ void gw_peers_link_carried(struct link *l, size_t n)
 	open_further_lanes(peer);
 }
 
-/* With default buffers a lane holds about twice LANE_BYTES, so the number of lanes doubles until something else is the limit. */
 static void judge_path(struct peer *peer, uint64_t now_ns)
 {
-	const struct gw_direct *first = peer->link[GW_CHANNEL_BULK + 1].direct;
+	struct gw_lane_sample s = {.bytes_per_s = peer->busy_bytes * 1000 / ((now_ns - peer->swept_ns) / MS + 1)};
+	uint64_t losses = 0;
 
-	if (!peer->lanes && gw_direct_is_up(first) && peer->busy_bytes >= GW_PEERS_BUSY_BYTES) {
-		const uint64_t on_path_bytes =
-			peer->busy_bytes * gw_direct_round_trip_ns(first) / (now_ns - peer->swept_ns + 1);
-		const uint64_t needed = gw_min_u64(on_path_bytes / LANE_BYTES + 1, GW_PEERS_LANES_MAX);
+	for (int slot = CHANNELS; peer->busy_bytes >= GW_PEERS_BUSY_BYTES && slot < SLOTS; slot++) {
+		if (gw_lane_is_up(peer->link[slot].direct.lane)) {
+			const struct gw_tcp_path path = gw_lane_path(peer->link[slot].direct.lane);
 
-		peer->path_lanes = (unsigned)gw_max_u64(peer->path_lanes, needed);
-		open_further_lanes(peer);
+			/* A lane that opened during a transfer has never seen the path without a queue. */
+			if (!s.lanes++ || path.min_round_trip_ns < s.min_round_trip_ns)
+				s.min_round_trip_ns = path.min_round_trip_ns;
+			s.round_trip_ns += path.round_trip_ns;
+			losses += path.losses;
+		}
 	}
+	if (s.lanes) {
+		s.round_trip_ns /= s.lanes;
+		s.has_loss = losses > peer->losses;
+		peer->losses = losses;
+		peer->path_lanes = (unsigned)gw_max_u64(peer->path_lanes, gw_min_u64(gw_lanes_needed(&s), GW_PEERS_LANES_MAX));
+	}
+	open_further_lanes(peer);
 	peer->busy_bytes = 0;
 	peer->swept_ns = now_ns;
 }
@@ -340,8 +323,10 @@ void gw_peers_allow_lanes(struct gw_peers *p, const uint8_t key[GW_NET_KEY], uns
 	struct peer *peer = gw_peers_find(p, key);
 
 	assert(lanes <= GW_PEERS_LANES_MAX);
-	if (peer)
+	if (peer) {
+		peer->is_across_border = 1;
 		peer->lanes = lanes;
+	}
 }
 
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
@@ -369,12 +354,12 @@ int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const ch
 	for (int i = 0; !err && i < CHANNELS; i++) {
 		struct link *l = &peer->link[i];
 
-		if ((l->socket || l->retry.node) && !strcmp(l->address, endpoint[i]))
+		if ((l->dialler.socket || l->retry.node) && !strcmp(l->address, endpoint[i]))
 			continue;
 		gw_peers_link_close(l);
 		l->failures = 0;
 		(void)strcpy(l->address, endpoint[i]);
-		err = open_socket(l, why);
+		err = open_link(l, why);
 	}
 	if (err)
 		gw_peers_disconnect(p, key);
@@ -409,9 +394,9 @@ void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 {
 	if (is_first_lane(l))
 		judge_path(l->peer, now_ns);
-	if (l->state == LINK_DIRECT && now_ns - l->began_ns > STUCK_NS)
+	if (gw_lane_is_up(l->direct.lane) && now_ns - l->began_ns > STUCK_NS)
 		l->failures = 0; /* only now: one that is broken each time it comes up is tried ever more seldom */
-	if (!l->peer->wanted || l->state == LINK_DIRECT || (l->lane && l->state == LINK_OFF))
+	if (!l->peer->wanted || gw_lane_is_up(l->direct.lane) || (l->lane && l->state == LINK_OFF))
 		return;
 	if (l->state == LINK_OFF && !l->retry.node)
 		gw_peers_link_reopen_later(l);

@@ -10,8 +10,11 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/num.h"
 #include "io/os/fs_os.h"
 #include "io/zmq/tcp.h"
+
+#define LONG_PATH_NS 5000000ull /* the shortest round trip of a long path */
 
 int gw_tcp_consumed(int fd, uint64_t *bytes)
 {
@@ -31,21 +34,25 @@ int gw_tcp_consumed(int fd, uint64_t *bytes)
 	return 0;
 }
 
-uint64_t gw_tcp_round_trip_ns(int fd)
+struct gw_tcp_path gw_tcp_path(int fd)
 {
 	struct tcp_info info = {0};
 	socklen_t n = sizeof info;
 
 	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &n) || info.tcpi_min_rtt == UINT32_MAX)
-		return 0;
-	return 1000ull * info.tcpi_min_rtt;
+		return (struct gw_tcp_path){0};
+	/* The kernel measures the round trip separately for sending and for receiving. */
+	return (struct gw_tcp_path){1000ull * info.tcpi_min_rtt, 1000 * gw_max_u64(info.tcpi_rtt, info.tcpi_rcv_rtt),
+				    (uint64_t)info.tcpi_total_retrans + info.tcpi_rcv_ooopack};
 }
 
-void gw_tcp_tune_for_distance(int fd)
+void gw_tcp_tune(int fd)
 {
-	const int unsent_bytes = 64 << 10;
+	const int is_long = gw_tcp_path(fd).min_round_trip_ns >= LONG_PATH_NS;
+	const int unsent_bytes = is_long ? 64 << 10 : 256 << 10;
 
-	(void)setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "bbr", sizeof "bbr" - 1);
+	if (is_long)
+		(void)setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "bbr", sizeof "bbr" - 1);
 	(void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent_bytes, sizeof unsent_bytes);
 }
 

@@ -35,10 +35,14 @@ int gw_tcp_farewell(int fd);
  * under a key that nobody has: a socket filter would do too, but newer kernels keep those from ordinary users. */
 int gw_tcp_ignore(int listener, const struct gw_tcp_end *from, int ignore);
 
-/* The shortest round trip that the connection has seen, or 0 if that is unknown. */
-uint64_t gw_tcp_round_trip_ns(int fd);
-/* Asks for BBR, which the kernel may refuse, and lets only about a block wait unsent. */
-void gw_tcp_tune_for_distance(int fd);
+/* What a connection has seen of its path. Whatever is unknown is 0. */
+struct gw_tcp_path {
+	uint64_t min_round_trip_ns, round_trip_ns;
+	uint64_t losses; /* packets that were sent again or came out of order */
+};
+struct gw_tcp_path gw_tcp_path(int fd);
+/* Lets only about a block wait unsent. On a long path it also asks for BBR, which the kernel may refuse. */
+void gw_tcp_tune(int fd);
 
 /* What the kernel received on a connection that was read from it. */
 int gw_tcp_consumed(int fd, uint64_t *bytes);

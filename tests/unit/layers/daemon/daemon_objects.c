@@ -6,7 +6,7 @@
 #include "base/hex.h"
 #include "base/num.h"
 #include "daemon.h"
-#include "daemon/state/objects.h"
+#include "daemon/state/objects_inside.h"
 #include "daemon_world.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
@@ -15,7 +15,7 @@
 #include "wire/codec.h"
 #include "tests/unit/support/sign.h"
 
-enum { PIECE = 64 * 1024, PIECES = 4, OBJECT = 3 * PIECE + 1000, BLOCK = 16 * 1024, WORKERS = 2 };
+enum { BLOCK = GW_BLOCK_MAX, PIECE = 4 * BLOCK, PIECES = 4, OBJECT = 3 * PIECE + 1000, WORKERS = 2 };
 
 static struct daemon_world w;
 static struct gw_objects *objects;
@@ -30,6 +30,9 @@ static struct {
 	size_t n;
 	uint32_t piece, offset;
 } sent;
+
+static struct gw_parcel *posted;
+static int has_lane, is_paused;
 
 /* --- a disk whose syncs can fail --- */
 
@@ -91,6 +94,20 @@ static int give_block(void *ctx, gw_host host, uint8_t *frame, size_t n)
 	return 0;
 }
 
+static int post_block(void *ctx, gw_host host, struct gw_parcel *parcel)
+{
+	(void)ctx;
+	(void)host;
+	posted = parcel;
+	return has_lane ? 0 : GW_EUNREACH;
+}
+
+static void pause_blocks(void *ctx, int pause)
+{
+	(void)ctx;
+	is_paused = pause;
+}
+
 static void make_object(void)
 {
 	struct gw_rng rng;
@@ -110,14 +127,15 @@ static void make_object(void)
 static void start(uint64_t gather_max)
 {
 	struct gw_objects_config cfg = {.loop = w.loop, .workers = w.workers, .store = w.store, .root = &w.root,
-					.gather_max_bytes = gather_max, .sink = world_sink(&w), .give = give_block};
+					.gather_max_bytes = gather_max, .sink = world_sink(&w), .give = give_block,
+					.fs = &shaky, .post = post_block, .pause = pause_blocks};
 
 	ck_assert_int_eq(gw_objects_new(&objects, &cfg), 0);
 }
 
 static void setup(void)
 {
-	sync_err = write_err = 0;
+	sync_err = write_err = has_lane = is_paused = 0;
 	memset(&sent, 0, sizeof sent);
 	world_init(&w, NULL, WORKERS);
 	shaky_ops = *w.fs->ops;
@@ -233,6 +251,8 @@ START_TEST(the_loop_does_not_hash)
 {
 	struct gw_job jobs[WORKERS];
 
+	gw_objects_free(objects);
+	start(2 * PIECE);
 	opened();
 	ck_assert_int_eq(sem_init(&let_go, 0, 0), 0);
 	for (int i = 0; i < WORKERS; i++) {
@@ -241,7 +261,10 @@ START_TEST(the_loop_does_not_hash)
 	}
 	object[0] ^= 1;
 	whole_piece(2, 0);
+	ck_assert(!is_paused);
 	whole_piece(3, 1);
+	ck_assert(is_paused); /* More than half of the memory waits for a worker. */
+	whole_piece(3, 2);    /* That evicts neither. */
 	for (int i = 0; i < 10; i++)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 5), 0);
 	ck_assert_uint_eq(w.seen_n, 1);
@@ -249,7 +272,8 @@ START_TEST(the_loop_does_not_hash)
 		ck_assert_int_eq(sem_post(&let_go), 0);
 	world_rest(&w);
 	ck_assert_uint_eq(world_count(&w, GW_EV_PIECE_BAD), 1);
-	ck_assert_uint_eq(world_count(&w, GW_EV_PIECE_OK), 1);
+	ck_assert_uint_eq(world_count(&w, GW_EV_PIECE_OK), 2);
+	ck_assert(!is_paused);
 	sem_destroy(&let_go);
 }
 END_TEST
@@ -606,10 +630,107 @@ START_TEST(nothing_stays_gathered_of_a_whole_object)
 	for (uint32_t i = 0; i < PIECES; i++)
 		whole_piece(1, i);
 	ck_assert_int_eq(world_wait(&w, PIECES)->kind, GW_EV_PIECE_OK);
-	for (uint64_t at = BLOCK; at < PIECE; at += BLOCK)
-		block(2, 0, at);
-	act(GW_ACT_PIECE_CHECK, 2, 0);
-	ck_assert_int_eq(world_wait(&w, PIECES + 1)->err, GW_ENOMEM); /* its first block is gone */
+	ck_assert(!gw_gathers_has_any(objects->gathers, &m.id));
+}
+END_TEST
+
+/* --- with direct lanes --- */
+
+static struct gw_m_block block_at(uint32_t piece, uint32_t at)
+{
+	struct gw_m_block b = {.piece = piece, .offset = at, .data = {object + (size_t)piece * PIECE + at, BLOCK}};
+
+	memcpy(b.object, m.id.b, sizeof b.object);
+	return b;
+}
+
+static int take(gw_host host, uint32_t piece, uint32_t at)
+{
+	const struct gw_m_block b = block_at(piece, at);
+
+	return gw_objects_take_block(objects, host, &b);
+}
+
+/* With room for one piece in memory, the other two are gathered in files. The second host sends a wrong piece. */
+START_TEST(a_lane_verifies_and_writes_its_pieces)
+{
+	struct gw_object *o;
+
+	gw_objects_free(objects);
+	start(_i ? PIECE : 3 * PIECE);
+	opened();
+	o = gw_objects_get(objects, &m.id);
+	object[PIECE + 5] ^= 1;
+	for (uint32_t at = PIECE; at; at -= BLOCK)
+		for (uint32_t i = 0; i < 3; i++)
+			ck_assert_int_eq(take(1 + i, i, at - BLOCK), at > BLOCK);
+	ck_assert(gw_object_has(o, 0) && !gw_object_has(o, 1) && gw_object_has(o, 2));
+	for (uint32_t i = 0; i < 3; i++) {
+		whole_piece(1 + i, i);
+		ck_assert_uint_eq(w.seen_n, 2 + i); /* No worker was needed. */
+		ck_assert_int_eq(w.seen[1 + i].kind, i == 1 ? GW_EV_PIECE_BAD : GW_EV_PIECE_OK);
+		ck_assert_uint_eq(w.seen[1 + i].host, 1 + i);
+	}
+	ck_assert(!gw_gathers_has_any(objects->gathers, &m.id));
+	gw_objects_put(objects, o);
+}
+END_TEST
+
+START_TEST(blocks_that_the_swarm_declines_are_forgotten)
+{
+	const struct gw_m_block first = block_at(0, 0);
+
+	opened();
+	ck_assert(take(5, 0, 0) && take(5, 0, BLOCK));
+	gw_objects_settle_block(objects, 5, &first);
+	ck_assert(!gw_gathers_has_any(objects->gathers, &m.id));
+	/* If it accepts later ones after all, the loop has their bytes. A piece may also come partly through libzmq. */
+	block(5, 0, BLOCK);
+	gw_objects_settle_block(objects, 5, &first);
+	ck_assert(take(5, 0, 0) && take(5, 0, 2 * BLOCK));
+	block(5, 0, 3 * BLOCK);
+	act(GW_ACT_PIECE_CHECK, 5, 0);
+	ck_assert_int_eq(world_wait(&w, 1)->kind, GW_EV_PIECE_OK);
+}
+END_TEST
+
+START_TEST(a_full_disk_blames_no_sender)
+{
+	gw_objects_free(objects);
+	start(PIECE);
+	opened();
+	write_err = GW_ENOSPACE;
+	for (uint32_t at = 0; at < PIECE; at += BLOCK)
+		for (uint32_t i = 0; i < 2; i++)
+			(void)take(1, i, at);
+	for (uint32_t i = 0; i < 2; i++) {
+		whole_piece(1, i);
+		ck_assert_int_eq(world_wait(&w, 1 + i)->err, GW_ENOSPACE);
+	}
+}
+END_TEST
+
+START_TEST(a_lane_reads_the_blocks_that_it_sends)
+{
+	uint8_t *frame;
+	size_t n;
+
+	have_all();
+	has_lane = 1;
+	get(1, BLOCK, BLOCK);
+	world_rest(&w);
+	ck_assert_uint_eq(world_count(&w, GW_EV_BLOCK_SENT), 0);
+	ck_assert_int_eq(posted->fill(posted, &frame, &n), 0);
+	ck_assert_int_eq(give_block(NULL, 9, frame, n), 0);
+	ck_assert_mem_eq(sent.bytes, object + PIECE + BLOCK, BLOCK);
+	posted->done(posted, 0);
+	ck_assert_uint_eq(world_count(&w, GW_EV_BLOCK_SENT), 1);
+	/* The last lane ends before it has taken the next block, so libzmq sends that. */
+	get(2, 0, BLOCK);
+	has_lane = 0;
+	posted->done(posted, GW_EUNREACH);
+	ck_assert_int_eq(world_wait(&w, w.seen_n)->err, 0);
+	ck_assert_mem_eq(sent.bytes, object + 2 * PIECE, BLOCK);
 }
 END_TEST
 
@@ -660,6 +781,10 @@ TCase *daemon_objects_tests(void)
 	tcase_add_test(t, gathering_has_a_bound);
 	tcase_add_test(t, a_piece_that_was_let_go_half_way_blames_nobody);
 	tcase_add_test(t, nothing_stays_gathered_of_a_whole_object);
+	tcase_add_loop_test(t, a_lane_verifies_and_writes_its_pieces, 0, 2);
+	tcase_add_test(t, blocks_that_the_swarm_declines_are_forgotten);
+	tcase_add_test(t, a_full_disk_blames_no_sender);
+	tcase_add_test(t, a_lane_reads_the_blocks_that_it_sends);
 	tcase_add_test(t, what_makes_no_sense_does_nothing);
 	return t;
 }

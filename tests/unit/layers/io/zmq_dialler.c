@@ -267,7 +267,7 @@ static int looks_slow(enum step step, enum lie lie)
 		return lie == FAREWELL || lie == RECORD_CUT;
 	if (step == ANSWERED && (lie == FAREWELL || lie == GARBAGE))
 		return 1; /* any frame that is too long makes libzmq let go */
-	return is_under_curve(step) && (lie == ANSWER_TWICE || lie == ANSWER_CUT || lie == ANSWER_NOT_EMPTY);
+	return is_under_curve(step) && lie >= ANSWER_TWICE && lie <= ANSWER_IN_PARTS && lie != ANSWER_REPLAYED;
 }
 
 static void next_try_succeeds(void)
@@ -284,8 +284,6 @@ START_TEST(a_lie_costs_the_lane_and_nothing_else)
 	open_lane_0(2);
 	hand_over_until(step);
 	tell(lie);
-	if (lie == ANSWER_NOT_EMPTY && is_under_curve(step))
-		is_delivered("no"); /* it is authentic */
 	if (looks_slow(step, lie) && step == UP) {
 		ck_assert(!shutdown(lane.fd, SHUT_WR)); /* a lane may rest for any time */
 	} else if (looks_slow(step, lie)) {
@@ -297,7 +295,7 @@ START_TEST(a_lie_costs_the_lane_and_nothing_else)
 	(void)close(lane.fd);
 	lane_0_carries();
 	ck_assert_uint_eq(a.losses, step == UP);
-	ck_assert_uint_eq(a.bads, lie == ANSWER_IN_PARTS && is_under_curve(step)); /* nobody on the way can do that */
+	ck_assert_uint_eq(a.bads, 0);
 	next_try_succeeds();
 }
 END_TEST

@@ -4,7 +4,8 @@
 #include "base/hex.h"
 #include "base/num.h"
 #include "curve_client.h"
-#include "io/zmq/direct.h"
+#include "io/zmq/lane.h"
+#include "io/zmq/lane_count.h"
 #include "zmq_host.h"
 
 enum { BLOCK = 128 << 10, FRAME_MAX = BLOCK + 4096, EMPTY_MESSAGE = 2 + 33 };
@@ -100,7 +101,7 @@ static unsigned fill(struct host *from, const struct host *to)
 {
 	unsigned n = 0;
 
-	while (n < GW_DIRECT_QUEUE && !give(from, to, BLOCK))
+	while (n < GW_OUTBOX_MAX && !give(from, to, BLOCK))
 		n++;
 	return n;
 }
@@ -151,6 +152,131 @@ START_TEST(when_the_lanes_are_gone_curve_carries_on)
 	pass(&b, &a, BLOCK);
 	ck_assert_uint_eq(a.downs + b.downs, 0);
 	end();
+}
+END_TEST
+
+START_TEST(lanes_across_a_border_open_before_any_block)
+{
+	begin(2, 2);
+	link_to(&a, &b);
+	gw_peers_allow_lanes(a.peers, b.keys.curve_pk, 0);
+	TURN_UNTIL(loop, counts(&b).inbound == 2 + 4 && counts(&b).frames_in[GW_CHANNEL_BULK] == 1 + 4);
+	ck_assert_uint_eq(counts(&b).bytes_in[GW_CHANNEL_BULK], 0);
+	pass(&b, &a, BLOCK);
+	ck_assert_uint_eq(counts(&a).direct_bytes_in, BLOCK);
+	end();
+}
+END_TEST
+
+/* Sends until the queues have stayed full for a while. */
+static unsigned fill_up(struct host *from, const struct host *to)
+{
+	unsigned sent = 0, more;
+
+	while ((more = fill(from, to))) {
+		sent += more;
+		ck_assert_uint_lt(sent, GW_OUTBOX_MAX + (64 << 20) / BLOCK); /* the kernel has the rest */
+		turn_for(loop, 30);
+	}
+	return sent;
+}
+
+START_TEST(a_receiver_that_falls_behind_stops_reading)
+{
+	pthread_mutex_t disk = PTHREAD_MUTEX_INITIALIZER;
+	struct host *from = _i % 2 ? &a : &b, *to = _i % 2 ? &b : &a;
+	const unsigned is_direct = _i >= 2;
+	unsigned frames, intakes, sent;
+
+	begin(is_direct, is_direct);
+	link_to(&a, &b);
+	TURN_UNTIL(loop, linked(&a, &b) && linked(&b, &a));
+	if (is_direct) {
+		go_direct(from, to);
+		ck_assert(!pthread_mutex_lock(&disk));
+		to->intake_lock = &disk;
+	} else {
+		gw_peers_pause(to->peers, 1);
+	}
+	frames = to->frames;
+	intakes = to->intakes;
+	sent = fill_up(from, to);
+	ck_assert_uint_eq(to->frames, frames);
+	ck_assert(!send_to(from, to, GW_CHANNEL_CONTROL, "control goes on"));
+	TURN_UNTIL(loop, to->frames == frames + 1);
+	if (is_direct)
+		ck_assert(!pthread_mutex_unlock(&disk));
+	else
+		gw_peers_pause(to->peers, 0);
+	TURN_UNTIL(loop, to->frames == frames + 1 + sent);
+	ck_assert_uint_eq(to->intakes - intakes, is_direct ? sent : 0);
+	ck_assert_uint_eq(a.bads + b.bads + a.losses + b.losses, 0);
+	end();
+}
+END_TEST
+
+static unsigned parcels_failed;
+
+static int fail_to_fill(struct gw_parcel *parcel, uint8_t **frame, size_t *n)
+{
+	(void)parcel;
+	(void)frame;
+	(void)n;
+	return GW_EDIGEST;
+}
+
+static void parcel_failed(struct gw_parcel *parcel, int err)
+{
+	(void)parcel;
+	ck_assert_int_eq(err, GW_EDIGEST);
+	parcels_failed++;
+}
+
+START_TEST(a_parcel_that_cannot_be_read_leaves_the_lane_working)
+{
+	struct gw_parcel parcel = {.fill = fail_to_fill, .done = parcel_failed};
+
+	begin(1, 1);
+	ck_assert_int_eq(gw_peers_post(b.peers, a.keys.curve_pk, &parcel), GW_EUNREACH);
+	go_direct(&b, &a);
+	parcels_failed = 0;
+	ck_assert_int_eq(gw_peers_post(b.peers, a.keys.curve_pk, &parcel), 0);
+	TURN_UNTIL(loop, parcels_failed == 1);
+	pass(&b, &a, BLOCK);
+	ck_assert_uint_eq(a.losses + b.losses, 0);
+	end();
+}
+END_TEST
+
+/* --- the number of lanes --- */
+
+/* Each row is a path, the window that one lane reaches on it, and where the rule must settle, starting from 4 lanes. */
+static const struct {
+	unsigned mbit, round_trip_ms, window_kb, has_loss, least, most;
+} paths[] = {
+	{100, 150, 2000, 1, 4, 4},    /* It is full already. Its losses come from the queue. */
+	{1000, 150, 2000, 0, 10, 20}, /* Default buffers are the limit. */
+	{2500, 250, 2000, 0, 40, 64},
+	{1000, 70, 177, 1, 50, 64}, /* Reno with 0.01 % of the packets lost */
+	{1000, 70, 2000, 1, 5, 9},  /* BBR on the same path */
+	{100, 70, 177, 1, 5, 8},
+	{25000, 0, 450, 0, 7, 16}, /* Within a region, one thread's rate is the limit: 450 kB in each millisecond. */
+};
+
+START_TEST(the_lanes_grow_until_the_path_is_full)
+{
+	const uint64_t capacity = paths[_i].mbit * 125000ull, round_trip_ns = paths[_i].round_trip_ms * 1000000ull;
+	const uint64_t lane_rate = paths[_i].window_kb * 1000000ull / gw_max_u64(paths[_i].round_trip_ms, 1);
+	struct gw_lane_sample s = {.lanes = 4, .min_round_trip_ns = round_trip_ns, .has_loss = (int)paths[_i].has_loss};
+
+	for (int second = 0; second < 20; second++) {
+		s.bytes_per_s = gw_min_u64(capacity, s.lanes * lane_rate);
+		s.round_trip_ns = s.bytes_per_s == capacity ? round_trip_ns * 3 / 2 : round_trip_ns;
+		ck_assert(second < 5 || s.bytes_per_s == capacity);
+		s.lanes = (unsigned)gw_min_u64(gw_max_u64(s.lanes, gw_lanes_needed(&s)), GW_PEERS_LANES_MAX);
+	}
+	ck_assert_uint_ge(s.lanes, paths[_i].least);
+	ck_assert_uint_le(s.lanes, paths[_i].most);
 }
 END_TEST
 
@@ -287,15 +413,10 @@ END_TEST
 START_TEST(who_does_not_read_is_kept_a_queue_and_no_more)
 {
 	static uint8_t got[FRAME_MAX];
-	unsigned sent = 0, more;
+	unsigned sent;
 
 	hand_over();
-	while ((more = fill(&b, &a))) {
-		sent += more;
-		ck_assert_uint_lt(sent, GW_DIRECT_QUEUE + (64 << 20) / BLOCK); /* the kernel has the rest */
-		turn_for(loop, 100);
-	}
-	ck_assert_int_eq(give(&b, &a, BLOCK), GW_EAGAIN);
+	sent = fill_up(&b, &a);
 	while (sent--)
 		ck_assert(hear(got) == BLOCK && !memcmp(got, block, BLOCK));
 	end();
@@ -347,6 +468,10 @@ static Suite *suite(void)
 	tcase_add_test(t, all_lanes_carry_both_ways_and_lose_nothing);
 	tcase_add_test(t, lanes_that_end_at_full_speed_leave_nothing);
 	tcase_add_loop_test(t, when_the_lanes_are_gone_curve_carries_on, 0, 2);
+	tcase_add_test(t, lanes_across_a_border_open_before_any_block);
+	tcase_add_loop_test(t, a_receiver_that_falls_behind_stops_reading, 0, 4);
+	tcase_add_test(t, a_parcel_that_cannot_be_read_leaves_the_lane_working);
+	tcase_add_loop_test(t, the_lanes_grow_until_the_path_is_full, 0, sizeof paths / sizeof paths[0]);
 	tcase_add_test(t, the_worked_bytes_are_made);
 	tcase_add_test(t, a_record_may_come_byte_by_byte);
 	tcase_add_loop_test(t, who_tampers_ends_the_lane_and_nobody_is_blamed, 0, HARMS);

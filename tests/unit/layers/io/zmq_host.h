@@ -2,6 +2,7 @@
 #ifndef GW_TESTS_UNIT_ZMQ_HOST_H
 #define GW_TESTS_UNIT_ZMQ_HOST_H
 
+#include <pthread.h>
 #include <sodium.h>
 
 #include "io/zmq/peers.h"
@@ -23,6 +24,8 @@ struct host {
 	size_t n;
 	char why[64];
 	int echo;
+	_Atomic unsigned intakes;
+	pthread_mutex_t *intake_lock; /* which the intake waits for, or NULL */
 };
 
 static inline void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_channel channel, const uint8_t *p, size_t n)
@@ -38,6 +41,24 @@ static inline void on_frame(void *ctx, const uint8_t key[GW_NET_KEY], enum gw_ch
 	memcpy(h->last, p, n < sizeof h->last ? n : sizeof h->last);
 	if (h->echo)
 		ck_assert_int_eq(gw_peers_send(h->peers, key, channel, p, n), 0);
+}
+
+static inline uint32_t sender_of(void *ctx, const uint8_t key[GW_NET_KEY])
+{
+	(void)ctx;
+	return 1u + key[0];
+}
+
+static inline int on_intake(void *ctx, uint32_t sender, const uint8_t *p, size_t n)
+{
+	struct host *h = ctx;
+
+	(void)p;
+	(void)n;
+	if (h->intake_lock && !pthread_mutex_lock(h->intake_lock))
+		pthread_mutex_unlock(h->intake_lock);
+	h->intakes += sender != 0;
+	return 1;
 }
 
 static inline void on_up(void *ctx, const uint8_t key[GW_NET_KEY])
@@ -88,6 +109,8 @@ static inline void host_begin_with(struct host *h, struct gw_loop *loop, int lis
 	c.loop = loop;
 	c.ctx = h;
 	c.lost = on_lost;
+	c.intake = on_intake;
+	c.sender = sender_of;
 	c.seed = 1;
 	c.direct_threads = direct_threads;
 	for (int i = 0; listens && i < 2; i++)
