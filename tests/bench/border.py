@@ -8,6 +8,9 @@ A first transfer of the largest size warms the connections. The times are median
 PATHS="1000:150:0 2500:250:0 1000:70:0.01" gives Mb/s, the round trip in ms, and the percentage of packets lost.
 CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, ROUNDS=1, GAP_S=20, RIVAL=aria2.
 BORDER_CONNECTIONS sets network.border_connections.
+
+A last cell, with the first path and the first control, adds a third region that gets everything through the second. It measures
+the processor time to receive and relay. CELLS="border relay" chooses between the two kinds of cell.
 """
 
 import json
@@ -32,6 +35,7 @@ CONTROLS = os.environ.get("CONTROLS", "cubic reno bbr").split()
 SIZES = [int(size) * 10**6 for size in os.environ.get("SIZES", "30 500").split()]
 LANES = [int(lanes) for lanes in os.environ.get("LANES", "8 24 64").split()]
 ROUNDS, GAP_S, RIVAL = int(os.environ.get("ROUNDS", "1")), float(os.environ.get("GAP_S", "20")), os.environ.get("RIVAL", "aria2")
+CELLS = os.environ.get("CELLS", "border relay").split()
 POLICY, PATIENCE_S = "p", 600
 
 
@@ -41,6 +45,14 @@ def write_noise(path: Path, size: int) -> None:
         file.write(len(header).to_bytes(8, "little") + header)
         for at in range(0, size, 1 << 20):
             file.write(os.urandom(min(1 << 20, size - at)))
+
+
+def make_noise(lab: WanLab, sizes: list[int]) -> dict[int, list[Path]]:
+    noise = {size: [lab.root / f"noise-{size}-{i}" for i in range(2)] for size in sizes}
+    for size, files in noise.items():
+        for file in files:
+            write_noise(file, size)
+    return noise
 
 
 def cpu_s(pid: int, thread: str = "") -> float:
@@ -53,14 +65,15 @@ class Godwit:
 
     def __init__(self, lab: WanLab, noise: dict[int, list[Path]]) -> None:
         self.lab, self.noise, self.model, self.version = lab, noise, lab.root / "model", -1
-        self.sender, self.receiver = lab.hosts
+        self.sender, self.receiver = lab.hosts[:2]
         self.model.mkdir()
         for size in noise:
             self.replace(size)
         ordinary, lab.tools.godwitd = lab.tools.godwitd, str(BUILD.resolve() / "tests/bench/steps_only")
         lab.start_first(self.sender)
         lab.tools.godwitd = ordinary
-        lab.join(self.receiver, self.sender)
+        for host in lab.hosts[1:]:
+            lab.join(host, self.sender)
         self.publish()
         self.cpu_s = self.loop_cpu_s = self.received = 0.0
 
@@ -72,10 +85,10 @@ class Godwit:
     def publish(self) -> float:
         self.version += 1
         self.sender.publish(POLICY, self.model, as_is=True)
-        began, ended = (self.lab.wait(f"{host.name} has version {self.version}", PATIENCE_S, lambda host=host: next(
+        began, *ended = (self.lab.wait(f"{host.name} has version {self.version}", PATIENCE_S, lambda host=host: next(
             (o["whole_ns"] or None for o in host.objects(POLICY) if o["to"] == self.version), None), every=1)
             for host in self.lab.hosts)
-        return (ended - began) / 1e9
+        return (max(ended) - began) / 1e9
 
     def step(self, size: int) -> float:
         pid = self.receiver.process.popen.pid
@@ -86,6 +99,16 @@ class Godwit:
         self.loop_cpu_s += cpu_s(pid, f"/task/{pid}") - before[1]
         self.received += size
         return took
+
+    def relayed(self) -> int:
+        return sum(o["border_tx_bytes"] for o in self.receiver.objects(POLICY))
+
+    def print_cpu(self, name: str, *more: str) -> None:
+        size, began = max(self.noise), os.times()
+        run(["b2sum", str(self.noise[size][0])])
+        hashing = (os.times().children_user + os.times().children_system - began.children_user - began.children_system) / size
+        print(f"RESULT {name} {self.cpu_s / self.received * 1e9:.2f} s/GB over_b2sum={self.cpu_s / self.received / hashing:.2f}",
+              f"loop_share={self.loop_cpu_s / self.cpu_s:.2f}", *more, flush=True)
 
 
 class PlainTcp:
@@ -122,10 +145,7 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
         lab.far.lock_congestion_control(control)
         lab.add_host("trainer", "us", publishes=[POLICY])
         lab.add_host("island", "eu").set("network", border_connections=os.environ.get("BORDER_CONNECTIONS", ""))
-        noise = {size: [lab.root / f"noise-{size}-{i}" for i in range(2)] for size in SIZES}
-        for size, files in noise.items():
-            for file in files:
-                write_noise(file, size)
+        noise = make_noise(lab, SIZES)
         godwit = Godwit(lab, noise)
         ways = {"godwit": godwit} | {f"tcp{lanes}": PlainTcp(lab, lanes) for lanes in LANES}
         times: dict[tuple[int, str], list[float]] = {}
@@ -148,12 +168,22 @@ def measure_cell(path: tuple[float, ...], control: str) -> None:
             best = min((seconds for name, seconds in took.items() if name.startswith("tcp")), default=float("nan"))
             print(f"RESULT {cell}.{size // 10**6}MB {ours:.2f} s minimum={least:.2f} over_minimum={ours / least:.2f}",
                   f"over_tcp={ours / best:.2f}", *(f"{name}={seconds:.2f}" for name, seconds in took.items()), flush=True)
-        began = os.times()
-        run(["b2sum", str(noise[max(SIZES)][0])])
-        hashing = (os.times().children_user + os.times().children_system - began.children_user - began.children_system) / max(SIZES)
-        print(f"RESULT {cell}.receive_cpu {godwit.cpu_s / godwit.received * 1e9:.2f} s/GB",
-              f"over_b2sum={godwit.cpu_s / godwit.received / hashing:.2f}",
-              f"loop_share={godwit.loop_cpu_s / godwit.cpu_s:.2f}", flush=True)
+        godwit.print_cpu(f"{cell}.receive_cpu")
+
+
+def measure_relay(path: tuple[float, ...], control: str) -> None:
+    mbit, round_trip_ms, loss_percent = path
+    with WanLab(BUILD, ["us", "eu", "ap"], [POLICY], mbit, round_trip_ms, bool(os.environ.get("KEEP")), loss_percent) as lab:
+        lab.far.lock_congestion_control(control)
+        for host in lab.add_host("trainer", "us", publishes=[POLICY]), lab.add_host("relay", "eu"), lab.add_host("island", "ap"):
+            host.set("cost", **{"us/eu": "20", "eu/ap": "20", "us/ap": "90"})
+        size = max(SIZES)
+        godwit = Godwit(lab, make_noise(lab, [size]))
+        before = godwit.relayed()
+        for _ in range(ROUNDS):
+            godwit.step(size)
+        godwit.print_cpu(f"border.{mbit:g}mbit.{round_trip_ms:g}ms.{control}.relay_cpu",
+                         f"relayed={(godwit.relayed() - before) / godwit.received:.2f}")
 
 
 def main() -> None:
@@ -161,21 +191,21 @@ def main() -> None:
     os.environ.setdefault("TMPDIR", "/dev/shm")
     if RIVAL and (lacking := rivals.missing("aria2-http")):
         sys.exit(f"border.py: install {' and '.join(lacking)}, or leave the rival out with RIVAL=")
-    for path in PATHS:
-        for control in CONTROLS:
-            if child := os.fork():  # A process has only one laboratory, because that takes over its network.
-                if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
-                    sys.exit(status)
-                continue
-            try:
-                enter_own_network()
-                measure_cell(path, control)
-            except Missing as e:
-                print(f"no networks can be made here: {e}")
-                sys.exit(77)
-            except Failed as e:
-                sys.exit(f"border.py: {e}")
-            return
+    cells = [(measure_cell, path, control) for path in PATHS for control in CONTROLS if "border" in CELLS]
+    for measure, path, control in cells + [(measure_relay, PATHS[0], CONTROLS[0])] * ("relay" in CELLS):
+        if child := os.fork():  # A process has only one laboratory, because that takes over its network.
+            if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+                sys.exit(status)
+            continue
+        try:
+            enter_own_network()
+            measure(path, control)
+        except Missing as e:
+            print(f"no networks can be made here: {e}")
+            sys.exit(77)
+        except Failed as e:
+            sys.exit(f"border.py: {e}")
+        return
 
 
 main()
