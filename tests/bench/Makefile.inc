@@ -58,6 +58,9 @@ bench-engine: tests/bench/commit$(EXEEXT) tests/bench/stage$(EXEEXT) tools/lab/s
 	@top_builddir='$(top_builddir)' $(top_srcdir)/tests/bench/engine.sh
 	@top_builddir='$(top_builddir)' $(PYTHON3) $(top_srcdir)/tests/bench/engine_memory.py
 
+bench-staging: $(LAB_TOOLS)
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/staging.py
+
 # On a device, by hand: make check-gpu, make bench-gpu.
 CLEANFILES += godwit-gpu-report.json
 bench-gpu: tools/godwit$(EXEEXT)
@@ -132,7 +135,7 @@ EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tes
 	tests/bench/carry.py tests/bench/codec.sh \
 	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \
 	tests/bench/engine_memory.py tests/bench/gate.py tests/bench/gate_commit.py tests/bench/publish.py \
-	tests/bench/pool.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
+	tests/bench/pool.py tests/bench/staging.py tests/bench/study.svg tests/bench/study_run.svg tests/bench/swarm.py
 CLEANFILES += tests/bench/codec.lines
 .PHONY: bench bench-border bench-carry bench-codec bench-codec-results bench-crowd bench-daemon bench-engine bench-fingerprint \
-	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-swarm
+	bench-gate bench-gpu bench-gpu-traffic bench-pool bench-project bench-publish bench-scan bench-staging bench-swarm
