@@ -9,8 +9,11 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "io/os/clock.h"
 #include "io/os/thread.h"
 #include "io/zmq/record.h"
+
+#define SECOND_NS 1000000000ull
 
 enum direction { IN, OUT, DIRECTIONS };
 enum { URGENT_SENT_BYTES = 512 << 10 }; /* half of what the swarm hands over for one host */
@@ -93,16 +96,6 @@ static void arm(struct gw_lane *l, enum direction d)
 		stop_direction(l, d, GW_ECLOSED);
 }
 
-static void wake_idle_lane(struct gw_outbox *o)
-{
-	struct gw_lane *l = o->idle;
-
-	if (l) {
-		o->idle = l->next_idle;
-		arm(l, OUT);
-	}
-}
-
 /* Returns the link that points to the lane, or the last link if the lane is not idle. */
 static struct gw_lane **find_idle(struct gw_lane *l)
 {
@@ -111,6 +104,41 @@ static struct gw_lane **find_idle(struct gw_lane *l)
 	while (*at && *at != l)
 		at = &(*at)->next_idle;
 	return at;
+}
+
+static void wake_idle_lane(struct gw_outbox *o)
+{
+	struct gw_lane **at = o->sole ? find_idle(o->sole) : &o->idle, *l = *at;
+
+	if (l) {
+		*at = l->next_idle;
+		arm(l, OUT);
+	}
+}
+
+static int may_send(struct gw_lane *l)
+{
+	struct gw_outbox *o = l->c.outbox;
+
+	if (!o->is_fast && !o->sole)
+		o->sole = l;
+	return o->is_fast || o->sole == l;
+}
+
+static void count_sent(struct gw_outbox *o, size_t bytes)
+{
+	const uint64_t now_ns = gw_clock_mono_ns();
+
+	if (now_ns - o->second_ns >= SECOND_NS) {
+		o->second_ns = now_ns;
+		o->second_bytes = 0;
+	}
+	o->second_bytes += bytes;
+	if (o->second_bytes < GW_OUTBOX_FAST_BYTES)
+		return;
+	o->is_fast = 1;
+	o->sole = NULL;
+	wake_idle_lane(o);
 }
 
 static struct gw_parcel *take_parcel(struct gw_outbox *o)
@@ -172,7 +200,7 @@ static int begin_next_record(struct gw_lane *l)
 		stop_direction(l, OUT, 0);
 	} else if (!l->is_up) {
 		l->is_active[OUT] = 0;
-	} else if (!(parcel = take_parcel(l->c.outbox))) {
+	} else if (!may_send(l) || !(parcel = take_parcel(l->c.outbox))) {
 		l->is_active[OUT] = 0;
 		l->next_idle = NULL;
 		*find_idle(l) = l;
@@ -186,7 +214,9 @@ static int begin_next_record(struct gw_lane *l)
 	if (!err)
 		gw_record_begin(&l->record[OUT], frame, n);
 	pthread_mutex_lock(&l->pool->lock);
-	report_parcel(l, parcel, err, err ? 0 : n);
+	report_parcel(l, parcel, err, n);
+	if (!l->is_freed && !l->c.outbox->is_fast)
+		count_sent(l->c.outbox, n);
 	pthread_mutex_unlock(&l->pool->lock);
 	return 1;
 }
@@ -410,7 +440,10 @@ void gw_lane_free(struct gw_lane *l)
 	idle = find_idle(l);
 	if (*idle)
 		*idle = l->next_idle;
+	if (o->sole == l)
+		o->sole = NULL;
 	o->lanes -= (unsigned)l->is_up;
+	o->is_fast &= o->lanes > 0;
 	while (!o->lanes && o->first)
 		report_parcel(l, take_parcel(o), GW_EUNREACH, 0);
 	if (o->first)

@@ -4,7 +4,8 @@
  *
  * The threads of a pool wait for the sockets themselves. A reader decrypts each frame, passes it to `intake`, and
  * queues it for the loop. A writer takes the next parcel from the lane's outbox whenever the socket is writable. All
- * lanes to one host share an outbox, so a slow lane takes few parcels.
+ * lanes to one host share an outbox, so a slow lane takes few parcels. Only one of them is used until it has sent
+ * GW_OUTBOX_FAST_BYTES within a second, because on a slow path several would only compete, and delay every block.
  *
  * Invariants:
  * - At most one thread reads a lane, and at most one writes it.
@@ -23,7 +24,7 @@
 #include "io/zmq/cipher.h"
 #include "io/zmq/tcp.h"
 
-enum { GW_LANE_UNDELIVERED = 8, GW_OUTBOX_MAX = 32 };
+enum { GW_LANE_UNDELIVERED = 8, GW_OUTBOX_MAX = 32, GW_OUTBOX_FAST_BYTES = 1 << 20 };
 #define GW_LANE_DELAY_NS 5000000ull
 
 struct gw_lane;
@@ -37,6 +38,9 @@ struct gw_outbox {
 	struct gw_parcel *first, *last;
 	unsigned parcels, lanes; /* lanes: those that are up */
 	struct gw_lane *idle;	 /* lanes that are writable and have nothing to write, longest idle first */
+	struct gw_lane *sole;	 /* the lane that is used until the path has proved fast, or NULL */
+	int is_fast;
+	uint64_t second_ns, second_bytes; /* when the present second began, and what was sent in it */
 };
 
 /* Each callback may send, and may free the lane. */

@@ -155,6 +155,16 @@ START_TEST(when_the_lanes_are_gone_curve_carries_on)
 }
 END_TEST
 
+static int connections_with_blocks(void)
+{
+	uint64_t bytes;
+	int n = 0;
+
+	for (int fd = 0; fd < 1024; fd++)
+		n += !gw_tcp_consumed(fd, &bytes) && bytes > BLOCK;
+	return n;
+}
+
 START_TEST(lanes_across_a_border_open_before_any_block)
 {
 	begin(2, 2);
@@ -162,8 +172,11 @@ START_TEST(lanes_across_a_border_open_before_any_block)
 	gw_peers_allow_lanes(a.peers, b.keys.curve_pk, 0);
 	TURN_UNTIL(loop, counts(&b).inbound == 2 + 4 && counts(&b).frames_in[GW_CHANNEL_BULK] == 1 + 4);
 	ck_assert_uint_eq(counts(&b).bytes_in[GW_CHANNEL_BULK], 0);
-	pass(&b, &a, BLOCK);
-	ck_assert_uint_eq(counts(&a).direct_bytes_in, BLOCK);
+	for (int i = 0; i < 4; i++)
+		pass(&b, &a, BLOCK);
+	ck_assert_uint_eq(counts(&a).direct_bytes_in, 4 * BLOCK);
+	ck_assert_int_eq(connections_with_blocks(), 1); /* The path may be slow. */
+	TURN_UNTIL(loop, (fill(&b, &a), connections_with_blocks() == 4));
 	end();
 }
 END_TEST
