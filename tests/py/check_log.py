@@ -23,6 +23,8 @@ EVENTS = {name: Event(name, LEVELS[level], rate == "LIMITED", keys.split(), text
           for name, level, rate, keys, text, words in rows("src/base/log.def", "GW_LOG_EVENT")}
 OWN = ["time_ns", "level", "process", "event", "message"]
 VERSION = ["policy", "run", "version"]
+# Functions that log an event for other files, and where each is defined.
+LOGGERS = {"gw_publisher_log": "src/daemon/publish/publish.c", "gw_objects_log_failure": "src/daemon/state/objects.c"}
 
 
 def read_text(line: str) -> dict[str, Any]:
@@ -80,7 +82,7 @@ def calls_have_their_keys(name: str, text: str) -> set[str]:
     if re.match("src/(mesh|swarm|board|node|wire)/", name):
         logs = source(SRC / "src/daemon/core.c")
     else:
-        logs = text + (source(SRC / "src/daemon/publish/publish.c") if "gw_publisher_log" in text else "")
+        logs = text + "".join(source(SRC / path) for function, path in LOGGERS.items() if function in text)
     for (event,) in calls(text, "GW_LOGGED"):
         assert EVENTS[event].keys in [keys_of(args[1:]) for args in calls(logs, "gw_log")], (name, event)
     return {args[0] for args in calls(text, "GW_LOG|GW_LOGGED")}
