@@ -15,7 +15,7 @@ from common import BUILD, KEEP, main, series
 
 from demo import Engine
 from fleet import POLICY, Fleet
-from mesh import Host, Json, Lab
+from mesh import Border, Host, Json, Lab
 from procs import Failed
 from truth import Life, Like, Truth, Within, differences, hosts_of
 
@@ -47,6 +47,7 @@ class Story(Fleet):
         self.truth = Truth(self, EXPIRY_S)
         self.sizes: Dict[int, int] = {}
         self.began_ns = 0  # the last publication
+        self.handshakes: Dict[Border, int] = {}  # bytes that crossed each border before there was a piece to send
 
     def fault(self, h: Host, full: bool = False, ahead_s: int = 0) -> None:
         with (h.dir / "faults").open("r+b") as f:
@@ -113,6 +114,7 @@ class Story(Fleet):
         self.trainer.set("publish", head_expiry=f"{EXPIRY_S}s", head_renew="400ms")  # at the old pace all that follows would be stale
         self.trainer.write_conf()
         self.godwit(self.trainer, "config", "reload")
+        self.handshakes = self.lab.forwarder.settled()
         self.next_version()
         for h in self.islands:
             self.current(h)
@@ -125,7 +127,8 @@ class Story(Fleet):
         self.all_say()
 
     def flows_are_what_the_forwarder_saw(self) -> None:
-        wire, doc = self.lab.forwarder.settled(), self.c.health(POLICY)
+        wire = {border: n - self.handshakes.get(border, 0) for border, n in self.lab.forwarder.settled().items()}
+        doc = self.c.health(POLICY)
         flows = {(f["from"], r["name"]): f["bytes"] for r in doc["regions"] for f in r["flows"]}
         for border in {*wire, *flows}:
             same(str(border), flows.get(border, 0), Within(wire.get(border, 0) * 0.99 - 8000, wire.get(border, 0)))
@@ -141,7 +144,9 @@ class Story(Fleet):
         same("the trainer", [rows["trainer"][k] for k in ("outcome", *STEPS)], ["published", None, None, None, None])
         for h in self.islands:
             log, life = self.events(h, 1), self.truth.lives[h.name]
-            same(f"{h.name}'s log", list(log), ["version_heard", "version_fetched", "version_staged", "commit_done", "engine_serves"])
+            early = ["early_staging_used"] if "early_staging_used" in log else []  # not if the patch was complete before it began
+            same(f"{h.name}'s log", list(log), ["version_heard", "version_fetched", *early, "version_staged", "commit_done", "engine_serves"])
+            log.pop("early_staging_used", None)
             at = [0] + [(line["time_ns"] - published) / 1e6 for line in log.values()]
             crossed, took_s = rows[h.name]["border_bytes"], (rows[h.name]["fetched_ms"] - rows[h.name]["heard_ms"]) / 1000
             same(h.name, rows[h.name], {
