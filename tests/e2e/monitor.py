@@ -21,6 +21,7 @@ from mesh import Host, Lab
 from procs import Failed, run
 
 BEGAN, DAY = time.time(), 86400
+BLOCK_HEADER_BYTES = 41  # before the bytes of an object that fits into one small block
 P = f'policy="{POLICY}"'
 Truth = dict[str, float | tuple[float, float]]  # a value, or its bounds
 
@@ -115,7 +116,8 @@ class Story(Monitored):
             f"godwit_clock_skew_seconds{{{P}}}": (1e-6, 5),
             'godwit_peer_bytes_total{peer_region="eu",direction="received"}': received,
             'godwit_border_bytes_total{direction="received"}': received,
-            'godwit_direct_bytes_total{direction="received"}': (0, received),  # more closely in lanes.py
+            'godwit_direct_bytes_total{direction="received"}':  # whole messages; more closely in lanes.py
+                (0, received + BLOCK_HEADER_BYTES * len(status["objects"])),
             'godwit_discarded_bytes_total{why="duplicate"}': sum(o["duplicate_bytes"] for o in status["objects"]),
             'godwit_engines{state="serving"}': 1, "godwit_engine_up": 1, "godwit_ready": 1, "godwit_apply_failures_total": 0,
             'godwit_engine_weight_bytes{handling="in_place"}': status["engine"]["bytes_in_place"],  # exactly in following.py
