@@ -275,8 +275,7 @@ void gw_gathers_accept(struct gw_gathers *t, const struct gw_gather_key *key, ui
 	g = find_or_create(t, key, offset, block.n, 1);
 	if (g)
 		g->is_accepted = 1;
-	/* The loop does not write to a file. Such a piece stays incomplete, and is fetched again. */
-	if (g && lacks(g, offset) && !g->is_in_file) {
+	if (g && lacks(g, offset)) {
 		g->users++;
 		add_block(t, g, offset, block);
 		leave(t, g);

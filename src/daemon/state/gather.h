@@ -14,7 +14,8 @@
  * - A lane's thread never evicts a live gather. The loop evicts the one that has waited longest for a block.
  * - Complete pieces that are queued for a worker are not evicted. With them, memory may reach twice max_bytes.
  *
- * All functions are thread-safe. Only gw_gathers_take and gw_gathers_check hash, read or write.
+ * All functions are thread-safe. Only gw_gathers_take and gw_gathers_check hash or read. gw_gathers_accept writes only
+ * if a lane began the piece in a file and did not add this block, as when the block came before its object was open.
  */
 #ifndef GW_DAEMON_GATHER_H
 #define GW_DAEMON_GATHER_H

@@ -694,6 +694,61 @@ START_TEST(blocks_that_the_swarm_declines_are_forgotten)
 }
 END_TEST
 
+/* The swarm keeps the early block and stores it later. In the second round, the lane gathers the rest in a file. */
+START_TEST(a_piece_may_begin_before_its_object_is_open)
+{
+	const struct gw_m_block early = block_at(0, 0);
+
+	gw_objects_free(objects);
+	start(_i ? PIECE : 2 * PIECE);
+	ck_assert(!take(5, 0, 0));
+	gw_objects_settle_block(objects, 5, &early);
+	opened();
+	ck_assert(take(6, 1, 0));
+	for (uint32_t at = BLOCK; at < PIECE; at += BLOCK)
+		ck_assert(take(5, 0, at));
+	whole_piece(5, 0);
+	ck_assert_int_eq(world_wait(&w, 1)->kind, GW_EV_PIECE_OK);
+}
+END_TEST
+
+/* Piece 0 becomes the only leaf of a piece table, and piece 1 the first piece of a large object. */
+static void give_object_a_piece_table(void)
+{
+	m.object_pieces = GW_INLINE_DIGESTS + 1;
+	m.object_bytes = (uint64_t)m.object_pieces * PIECE;
+	m.table_pieces = m.digest_count = 1;
+	gw_digest_of(object + PIECE, PIECE, (struct gw_digest *)object);
+	gw_digest_of(object, 32 * (size_t)m.object_pieces, (struct gw_digest *)digests);
+	free(signed_bytes);
+	ck_assert_int_eq(gw_manifest_sign(&m, w.release.sk, &signed_bytes, &signed_n), 0);
+}
+
+/* Piece 1 is right and piece 2 is wrong. In the second round, piece 2 waits in a file. */
+START_TEST(a_piece_may_be_complete_before_the_piece_table)
+{
+	gw_objects_free(objects);
+	start(_i ? PIECE + BLOCK : 3 * PIECE);
+	give_object_a_piece_table();
+	ck_assert_int_eq(opened()->kind, GW_EV_OBJECT_OPEN);
+	for (uint32_t piece = 1; piece <= 2; piece++) {
+		for (uint32_t at = 0; at < PIECE; at += BLOCK) {
+			const struct gw_m_block b = block_at(piece, at);
+
+			(void)take(5, piece, at);
+			block(5, piece, at);
+			gw_objects_settle_block(objects, 5, &b);
+		}
+	}
+	whole_piece(6, 0);
+	ck_assert_int_eq(world_wait(&w, 1)->kind, GW_EV_PIECE_OK);
+	act(GW_ACT_PIECE_CHECK, 5, 1);
+	ck_assert_int_eq(world_wait(&w, 2)->kind, GW_EV_PIECE_OK);
+	act(GW_ACT_PIECE_CHECK, 5, 2);
+	ck_assert_int_eq(world_wait(&w, 3)->kind, GW_EV_PIECE_BAD);
+}
+END_TEST
+
 START_TEST(a_full_disk_blames_no_sender)
 {
 	gw_objects_free(objects);
@@ -783,6 +838,8 @@ TCase *daemon_objects_tests(void)
 	tcase_add_test(t, nothing_stays_gathered_of_a_whole_object);
 	tcase_add_loop_test(t, a_lane_verifies_and_writes_its_pieces, 0, 2);
 	tcase_add_test(t, blocks_that_the_swarm_declines_are_forgotten);
+	tcase_add_loop_test(t, a_piece_may_begin_before_its_object_is_open, 0, 2);
+	tcase_add_loop_test(t, a_piece_may_be_complete_before_the_piece_table, 0, 2);
 	tcase_add_test(t, a_full_disk_blames_no_sender);
 	tcase_add_test(t, a_lane_reads_the_blocks_that_it_sends);
 	tcase_add_test(t, what_makes_no_sense_does_nothing);
