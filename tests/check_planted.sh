@@ -20,12 +20,16 @@ fresh() {
 	echo 'void gw_os_do(void) {}' >"$work/top/src/io/os/fs_os.c"
 	printf '#include "base/do.h"\nint main(void) { return 0; }\n' >"$work/top/tools/tool.c"
 	echo 'void gw_node_do(void) {}' >"$work/top/src/node/node.c"
+	mkdir "$work/top/src/swarm"
+	for pair in a:b b:c c:c; do
+		echo "void gw_${pair#*:}(void); void gw_${pair%:*}(void) { gw_${pair#*:}(); }" >"$work/top/src/swarm/${pair%:*}.c"
+	done
 	echo 'void gw_gpu_do(void) {}' >"$work/top/gpu/device.c"
 }
 
 # Not libtool: what counts is that nm finds the symbols. Includes of headers that nobody wrote are taken out.
 build() {
-	for layer in base mesh io/os node gpu daemon daemon/state daemon/net; do
+	for layer in base mesh swarm io/os node gpu daemon daemon/state daemon/net; do
 		name=$(basename $layer)
 		[ "${layer%/*}" != daemon ] || name=daemon
 		dir=$work/top/src/$layer
@@ -91,6 +95,10 @@ fresh
 echo 'void gw_core_do(void); void gw_links_more(void) { gw_core_do(); }' >>"$work/top/src/daemon/net/links.c"
 build
 finds check_layers.sh 'daemon/net takes gw_core_do from a layer that daemon/net may not use'
+fresh
+echo 'void gw_a(void); void gw_c_more(void) { gw_a(); }' >>"$work/top/src/swarm/c.c"
+build
+finds check_layers.sh 'the files of src/swarm call each other in a cycle'
 for call in time getenv clock_gettime socket __read_chk rand; do
 	fresh
 	echo "void $call(void); void gw_node_more(void) { $call(); }" >>"$work/top/src/node/node.c"

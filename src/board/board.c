@@ -357,9 +357,9 @@ static void verified_by_key(struct gw_board *b, const struct gw_event *ev)
 
 /* --- the step --- */
 
-static void on_piece_get(struct gw_board *b, const struct gw_m_piece_get *m)
+static void on_block_sent(struct gw_board *b, const struct gw_event *ev)
 {
-	struct entry *e = gw_map_get(&b->entries, m->object, sizeof m->object);
+	struct entry *e = gw_board_entry(b, &ev->object);
 
 	if (e)
 		e->asked_ns = b->now;
@@ -411,9 +411,6 @@ static void on_msg(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_MSG_head_ask:
 		gw_board_on_head_ask(b, l, &m->u.head_ask);
-		break;
-	case GW_MSG_piece_get:
-		on_piece_get(b, &m->u.piece_get);
 		break;
 	default:
 		break;
@@ -573,6 +570,9 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_OBJECT_OPEN:
 		on_open(b, ev);
+		break;
+	case GW_EV_BLOCK_SENT:
+		on_block_sent(b, ev);
 		break;
 	case GW_EV_PIECE_OK:
 		on_piece(b, ev);

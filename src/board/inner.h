@@ -65,7 +65,7 @@ struct entry {
 	uint8_t rebuilt;  /* enum rebuilt */
 	uint32_t pieces, here; /* of its object; 0: not opened yet */
 	uint64_t key; /* as the swarm was told */
-	uint64_t asked_ns; /* when another host last asked for a piece of it; 0: none has */
+	uint64_t asked_ns; /* when a block of it was last sent to another host; 0: never */
 	uint64_t failed_until_ns;
 	uint64_t nowhere_until_ns; /* nobody sends any of it: the last choice until then */
 };

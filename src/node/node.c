@@ -50,7 +50,6 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	swarm.follows = announced_follows;
 	swarm.follows_ctx = n;
 	mesh.follows |= gw_follows_filter(board.follows);
-	swarm.has_run_before = mesh.stored.n != 0;
 	err = gw_mesh_new(&mesh, &n->mesh);
 	if (!err)
 		err = gw_board_new(&n->board, &board, why);
@@ -123,8 +122,6 @@ static unsigned message_goes_to(unsigned type)
 	/* Mesh sees all: whatever arrives proves its sender alive. */
 	if (type >= GW_MSG_status_request && type <= GW_MSG_status_gather)
 		return TO_MESH | TO_NODE;
-	if (type == GW_MSG_piece_get) /* what is asked for stays */
-		return TO_MESH | TO_BOARD | TO_SWARM;
 	if (type >= 96 && type < 128)
 		return TO_MESH | TO_SWARM;
 	if (type >= 64 && type < 96)

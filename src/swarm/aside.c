@@ -69,7 +69,7 @@ void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
 	o->custodian_score = is_for_custodians(&o->m) ? best[GW_SWARM_CUSTODIANS - 1] : UINT64_MAX;
 }
 
-static int is_custodian(const struct object *o, const struct peer *p)
+int gw_swarm_is_custodian(const struct object *o, const struct peer *p)
 {
 	return p->region == 0 &&
 	       gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(p->identity)) >= o->custodian_score;
@@ -82,7 +82,7 @@ int gw_swarm_is_non_subscriber(const struct object *o, gw_host host, const struc
 	const uint64_t follows = announced(o, host);
 
 	return follows != GW_FOLLOWS_UNKNOWN && !gw_follows_includes(follows, o->policy_filter) &&
-	       !(p && (is_noted(o, p, HAD_PART) || is_custodian(o, p)));
+	       !(p && (is_noted(o, p, HAD_PART) || gw_swarm_is_custodian(o, p)));
 }
 
 int gw_swarm_is_bystander(const struct object *o, const struct peer *p)
@@ -138,8 +138,19 @@ void gw_swarm_follows(const struct object *o, struct peer *p)
 	note(o, p, HAD_PART);
 }
 
-/* All who follow its run have it, or fetch it: the first version, or a recent step that leaps over no other. */
-static int is_for_all(const struct gw_swarm *s, const struct object *o)
+size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o)
+{
+	size_t n = 0;
+
+	for (size_t i = 0; i < s->object_count; i++) {
+		const struct gw_manifest *m = &s->order[i]->m;
+
+		n += gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run);
+	}
+	return n;
+}
+
+int gw_swarm_is_for_all(const struct gw_swarm *s, const struct object *o)
 {
 	if (o->m.kind != GW_KIND_TRANSITION && (o->m.kind != GW_KIND_ANCHOR || o->m.to != 0))
 		return 0;
@@ -155,7 +166,7 @@ static int is_for_all(const struct gw_swarm *s, const struct object *o)
 
 void gw_swarm_bystanders_remember(const struct gw_swarm *s, const struct object *o)
 {
-	if (!o->holder_count || !is_for_all(s, o))
+	if (!o->holder_count || !gw_swarm_is_for_all(s, o))
 		return;
 	for (gw_host host = 0; host < o->no_part_words * 64; host++) {
 		struct peer *p = bit_get(o->no_part, host) ? gw_swarm_peer_get(s, host) : NULL;

@@ -4,159 +4,17 @@
 #include "base/log.h"
 #include "swarm/inner.h"
 
-enum { NEAR_MAX = 64 };
+enum { TELL_ALL_SHARE = 4 };
 #define ASK_AGAIN_NS (3 * SECOND)
-
-struct holder *gw_swarm_holder_get(const struct object *o, const struct peer *p)
-{
-	size_t i;
-
-	for (i = 0; i < o->holder_count; i++)
-		if (o->holders[i]->peer == p)
-			return o->holders[i];
-	return NULL;
-}
-
-/* One whose place somebody else may have: it is of no use now. */
-static struct holder *holder_spare(struct object *o, int near)
-{
-	size_t i;
-
-	for (i = 0; i < o->holder_count; i++) {
-		struct holder *h = o->holders[i];
-
-		if ((h->peer->region == 0) == near && !h->claims && !h->count && !h->whole &&
-		    ((!h->peer->linked && !h->peer->connecting) || h->peer->banned || h->unknown) && !h->tells)
-			return h;
-	}
-	return NULL;
-}
-
-static void holder_begin(struct object *o, struct holder *h, uint32_t place, struct peer *p)
-{
-	*h = (struct holder){.peer = p, .got_at = o->have, .place = place};
-	o->holders[place] = h;
-	bit_clear(o->dry, place);
-	gw_swarm_has_part(o, p);
-}
-
-struct holder *gw_swarm_holder_make(struct gw_swarm *s, struct object *o, struct peer *p)
-{
-	struct holder *h = gw_swarm_holder_get(o, p);
-	size_t i, same = 0, max;
-	int near = p->region == 0;
-
-	if (h)
-		return h;
-	for (i = 0; i < o->holder_count; i++)
-		same += (o->holders[i]->peer->region == 0) == near;
-	max = near ? NEAR_MAX : GW_SWARM_PEERS_MAX - NEAR_MAX;
-	if (same >= max || o->holder_count == GW_SWARM_PEERS_MAX) {
-		h = holder_spare(o, near);
-		if (h) {
-			if (h->unknown)
-				gw_swarm_no_part(s, o, h->peer);
-			free(h->bits);
-			holder_begin(o, h, h->place, p);
-		}
-		return h;
-	}
-	h = calloc(1, sizeof *h);
-	if (!h) {
-		s->err = GW_ENOMEM;
-		return NULL;
-	}
-	holder_begin(o, h, (uint32_t)o->holder_count++, p);
-	return h;
-}
-
-uint64_t gw_swarm_holder_word(const struct object *o, const struct holder *h, size_t w)
-{
-	return h->whole ? valid_word(o, w) : h->bits ? h->bits[w] : 0;
-}
-
-static void avail_add(struct gw_swarm *s, struct object *o, uint32_t i)
-{
-	if (o->avail[i]++ == 0) {
-		bit_set(o->covered, i);
-		o->came += !bit_get(o->own, i);
-		if (!(o->claimed >> (i % GW_SWARM_STRIPES) & 1)) /* its owner has spent them */
-			o->stripes[i % GW_SWARM_STRIPES].turns = 0;
-		o->stripes[i % GW_SWARM_STRIPES].news_ns = s->now;
-		o->progress_ns = s->now;
-		claim_may_end(o, i);
-	} else {
-		bit_set(o->multi, i);
-	}
-}
-
-static void avail_take(struct object *o, uint32_t i)
-{
-	o->avail[i]--;
-	if (o->avail[i] == 0)
-		bit_clear(o->covered, i);
-	if (o->avail[i] <= 1)
-		bit_clear(o->multi, i);
-}
-
-void gw_swarm_holder_clear(struct object *o, struct holder *h)
-{
-	size_t w;
-
-	for (w = 0; h->near && o->avail && w < o->words; w++) {
-		uint64_t bits = gw_swarm_holder_word(o, h, w);
-
-		for (; bits; bits &= bits - 1)
-			avail_take(o, (uint32_t)(w * 64) + (uint32_t)__builtin_ctzll(bits));
-	}
-	free(h->bits);
-	h->bits = NULL;
-	h->count = 0;
-	h->near = h->whole = h->origin = h->unknown = h->answered = 0;
-	h->asked_ns = h->word_ns = 0;
-	o->change++;
-	o->reconsider = 1;
-}
-
-void gw_swarm_holder_lacks(struct object *o, struct holder *h, uint32_t piece)
-{
-	if (h->whole) {
-		gw_swarm_holder_clear(o, h); /* whole it is not: ask again */
-		return;
-	}
-	if (!h->bits || !bit_get(h->bits, piece))
-		return;
-	bit_clear(h->bits, piece);
-	h->count--;
-	if (h->near)
-		avail_take(o, piece);
-	o->change++;
-	o->reconsider = 1;
-}
-
-/* --- questions and news --- */
-
-void gw_swarm_have_ask(struct gw_swarm *s, struct object *o, struct holder *h)
-{
-	if (!h || !h->peer->linked)
-		return;
-	h->asked_ns = s->now;
-	/* An answer, and the news that was due then, may each take several messages. */
-	h->may_repeat += 2 * (uint32_t)gw_max_u64(2, gw_div_up(o->words, HAVE_BITS_MAX / 8));
-	memcpy(gw_swarm_send_about(s, h->peer, GW_MSG_have_ask)->u.have_ask.object, o->id.b, 32);
-}
 
 /* Words [from, to) of the bitmap, in one message; bits NULL: all of it. */
 static void have_send(struct gw_swarm *s, struct object *o, struct peer *p, const uint64_t *bits, size_t from,
 		      size_t to)
 {
-	struct gw_m_have *m = &gw_swarm_send_about(s, p, GW_MSG_have)->u.have;
+	struct gw_m_have *m = gw_swarm_say_have(s, p, o);
 	size_t w, n;
 	uint8_t *text;
 
-	memcpy(m->object, o->id.b, 32);
-	m->pieces = o->n;
-	m->lacks = o->n - o->have;
 	m->whole = bits == NULL;
 	if (!bits)
 		return;
@@ -180,17 +38,6 @@ static void have_send_span(struct gw_swarm *s, struct object *o, struct peer *p,
 		have_send(s, o, p, bits, from, gw_min_u64(to, from + HAVE_BITS_MAX / 8));
 }
 
-static void push_first(struct gw_swarm *s, struct object *o, struct peer *p)
-{
-	uint32_t i;
-
-	if (p->region != 0 || !gw_swarm_is_eager(s, o))
-		return;
-	for (i = 0; i < o->n; i++)
-		if (bit_get(o->first, i))
-			gw_swarm_serve_push(s, o, i, p);
-}
-
 static int may_tell(const struct object *o, const struct peer *p)
 {
 	size_t i, far = 0;
@@ -208,7 +55,7 @@ void gw_swarm_on_have_ask(struct gw_swarm *s, struct peer *p, const struct gw_m_
 	if (o && o->opened && (!o->whole || s->now < o->opened_ns + 2 * s->cfg.ask_timeout_ns))
 		gw_swarm_follows(o, p); /* who asks much later only keeps it for others */
 	if (!o || !o->opened || (!o->whole && !o->key && !o->have)) {
-		memcpy(gw_swarm_send_about(s, p, GW_MSG_have)->u.have.object, m->object, 32); /* pieces 0 */
+		memcpy(gw_swarm_say_have(s, p, NULL)->object, m->object, 32); /* pieces 0 */
 		h = o && o->opening ? gw_swarm_holder_make(s, o, p) : NULL;
 		if (h && may_tell(o, p))
 			h->tells = 1; /* the store is being asked: it hears as soon as that has answered */
@@ -216,14 +63,12 @@ void gw_swarm_on_have_ask(struct gw_swarm *s, struct peer *p, const struct gw_m_
 	}
 	if (o->whole) {
 		have_send(s, o, p, NULL, 0, 0);
-		push_first(s, o, p);
 		return;
 	}
 	h = gw_swarm_holder_make(s, o, p);
 	if (h && may_tell(o, p))
 		h->tells = 1;
 	have_send_span(s, o, p, o->own, 0, o->words);
-	push_first(s, o, p);
 	if (p->region == 0 && !h && !o->crowd_ns)
 		o->crowd_ns = s->now;
 	if (p->region != 0 || !h || !gw_swarm_object_fetching(o))
@@ -245,7 +90,7 @@ static void holder_whole(struct gw_swarm *s, struct object *o, struct holder *h)
 		uint64_t bits = valid_word(o, w) & ~gw_swarm_holder_word(o, h, w);
 
 		for (; bits; bits &= bits - 1)
-			avail_add(s, o, (uint32_t)(w * 64) + (uint32_t)__builtin_ctzll(bits));
+			gw_swarm_avail_add(s, o, (uint32_t)(w * 64) + (uint32_t)__builtin_ctzll(bits));
 	}
 	free(h->bits);
 	h->bits = NULL;
@@ -278,11 +123,10 @@ static int holder_bits(struct gw_swarm *s, struct object *o, struct holder *h, c
 			continue;
 		bit_set(h->bits, piece);
 		h->count++;
-		h->got_at = o->have;
 		if (!bit_get(o->busy, piece))
 			bit_clear(o->dry, h->place);
 		if (h->near)
-			avail_add(s, o, piece);
+			gw_swarm_avail_add(s, o, piece);
 	}
 	if (h->count == o->n)
 		holder_whole(s, o, h);
@@ -320,12 +164,10 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	struct holder *h = o ? gw_swarm_holder_get(o, p) : NULL;
 	int first;
 
-	if (o && m->whole && p->lags == gw_le64(o->m.run))
-		p->lags = 0;
 	if (!h || !gw_swarm_object_fetching(o) || p->banned || !h->asked_ns)
 		return;
 	if (is_unasked(o, h, m)) {
-		gw_swarm_strike(s, p);
+		gw_swarm_strike(s, p, 1, GW_LOGGED(peer_babbles));
 		return;
 	}
 	first = !h->answered || h->unknown;
@@ -335,12 +177,13 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	}
 	gw_swarm_on_lacks(o, h, m->lacks);
 	gw_swarm_on_word(s, o, h);
-	if (first) {
-		h->got_at = o->have;
+	if (first)
 		h->origin = (uint8_t)m->whole;
-	}
 	if (!h->answered)
-		h->answer_ns = s->now - h->asked_ns;
+		p->rtt_ns = s->now - h->asked_ns;
+	p->cannot_push = !m->can_push;
+	if (p->cannot_push)
+		gw_swarm_unsubscribe(s, o, h, h->pushes);
 	h->answered = 1;
 	h->unknown = m->pieces == 0;
 	if (h->unknown && (h->bits || h->whole)) {
@@ -351,7 +194,7 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 	if (h->unknown || h->whole)
 		return;
 	if (m->pieces != o->n) {
-		gw_swarm_peer_ban(s, p, GW_LOGGED(peer_bad_count));
+		gw_swarm_ban(s, p, GW_LOGGED(peer_bad_count));
 		return;
 	}
 	if (!h->bits) /* else some of it is counted already */
@@ -364,16 +207,10 @@ void gw_swarm_on_have(struct gw_swarm *s, struct peer *p, const struct gw_m_have
 			s->err = GW_ENOMEM;
 			break;
 		case GW_EMALFORMED:
-			gw_swarm_peer_ban(s, p, GW_LOGGED(peer_bad_list));
+			gw_swarm_ban(s, p, GW_LOGGED(peer_bad_list));
 			break;
 		}
 	}
-	gw_swarm_flights_arrived(s, o, h);
-}
-
-int gw_swarm_listens(const struct holder *h)
-{
-	return h->tells && h->peer->linked && (!h->whole || h->peer->lies_until_ns);
 }
 
 /* It has all of the news itself, as far as we know. */
@@ -410,7 +247,7 @@ static void news_tell(struct gw_swarm *s, struct object *o, int near, int to_all
 static void news_send(struct gw_swarm *s, struct object *o)
 {
 	/* Now and then also to who has it: a host that always has pieces first would take this one for idle. */
-	int to_all = o->have >= o->told_all_at + gw_swarm_idle_pieces(o) / 2;
+	int to_all = o->have >= o->told_all_at + gw_max_u64(o->n / TELL_ALL_SHARE, 1);
 
 	if (to_all)
 		o->told_all_at = o->have;
@@ -502,6 +339,9 @@ void gw_swarm_look_around(struct gw_swarm *s, struct object *o)
 		/* It gives new pieces to the owners of their stripes. */
 		if (p->publishes && !p->linked && gw_swarm_stripes_own_from(s, o, p))
 			gw_swarm_link_need(s, p);
+		/* It may be the only one that has the object. */
+		if (gw_swarm_is_custodian(o, p) && !gw_swarm_link_need(s, p) && p->connecting)
+			(void)gw_swarm_holder_make(s, o, p);
 		/* It is left out of the ranks here and nowhere else: its stripes cross twice until it is tried again. */
 		if (p->unreachable)
 			gw_swarm_link_need(s, p);

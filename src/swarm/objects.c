@@ -8,30 +8,6 @@ enum { RETRY_DOUBLINGS = 4, DELAY_SHARE = 100, DELAY_MOST = 20, LAST_SHARE = 16 
 #define RETRY_NS (5 * SECOND)
 #define DAMAGE_RETRY_NS (SECOND / 4) /* The disk takes writes, and others may be waiting for the object. */
 
-struct object *gw_swarm_object_get(const struct gw_swarm *s, const uint8_t id[32])
-{
-	if (s->object_count && !memcmp(s->order[0]->id.b, id, 32)) /* nearly all is about the most wanted */
-		return s->order[0];
-	return gw_map_get(&s->objects, id, 32);
-}
-
-int gw_swarm_object_fetching(const struct object *o)
-{
-	return o->key && o->opened && !o->whole;
-}
-
-size_t gw_swarm_later_count(const struct gw_swarm *s, const struct object *o)
-{
-	size_t n = 0;
-
-	for (size_t i = 0; i < s->object_count; i++) {
-		const struct gw_manifest *m = &s->order[i]->m;
-
-		n += gw_manifest_applies(m) && m->to > o->m.to && !memcmp(m->run, o->m.run, sizeof m->run);
-	}
-	return n;
-}
-
 static void bitmaps_free(struct object *o)
 {
 	free(o->own);
@@ -40,9 +16,8 @@ static void bitmaps_free(struct object *o)
 	free(o->multi);
 	free(o->news);
 	free(o->far_news);
-	free(o->first);
 	free(o->avail);
-	o->own = o->busy = o->covered = o->multi = o->news = o->far_news = o->first = NULL;
+	o->own = o->busy = o->covered = o->multi = o->news = o->far_news = NULL;
 	o->avail = NULL;
 }
 
@@ -93,6 +68,7 @@ void gw_swarm_object_free(void *v)
 	holders_free(o);
 	bitmaps_free(o);
 	tables_free(o);
+	gw_swarm_feeds_free(o);
 	free(o->exported);
 	free((void *)o->raw.p);
 	free(o);
@@ -106,9 +82,8 @@ static int bitmaps_make(struct object *o)
 	o->multi = calloc(o->words, sizeof *o->multi);
 	o->news = calloc(o->words, sizeof *o->news);
 	o->far_news = calloc(o->words, sizeof *o->far_news);
-	o->first = calloc(o->words, sizeof *o->first);
 	o->avail = calloc(o->n, 1);
-	return o->own && o->busy && o->covered && o->multi && o->news && o->far_news && o->first && o->avail ? 0 : GW_ENOMEM;
+	return o->own && o->busy && o->covered && o->multi && o->news && o->far_news && o->avail ? 0 : GW_ENOMEM;
 }
 
 /* By key, largest first; equal ones in order of arrival. */
@@ -206,6 +181,13 @@ static void waits_anew(const struct gw_swarm *s, struct object *o)
 		o->stripes[i].news_ns = s->now;
 }
 
+static void begin_fetching(struct gw_swarm *s, struct object *o)
+{
+	if (gw_swarm_subscriptions_adopt(s, o))
+		gw_swarm_sources_find(s, o);
+	gw_swarm_look_around(s, o);
+}
+
 void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 {
 	struct object *o = gw_swarm_object_get(s, ev->object.b);
@@ -218,6 +200,7 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 		o = object_new(s, ev);
 		if (!o)
 			return;
+		gw_swarm_feeds_begin(s, o);
 	}
 	if (!o->key)
 		waits_anew(s, o);
@@ -228,15 +211,15 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 	if (!o->opened && !o->opening)
 		ask_store(s, o);
 	else if (gw_swarm_object_fetching(o))
-		gw_swarm_look_around(s, o);
+		begin_fetching(s, o);
 }
 
 void gw_swarm_object_unwant(struct gw_swarm *s, struct object *o)
 {
 	o->key = 0;
 	order_put(s, o);
+	gw_swarm_unsubscribe_all(s, o);
 	gw_swarm_flights_drop_object(s, o, 1);
-	gw_swarm_serve_ahead_end(s, o);
 	if (o->claimed) {
 		size_t i;
 
@@ -270,27 +253,14 @@ static void tell_whole(struct gw_swarm *s, struct object *o)
 	a->event.object = o->id;
 }
 
-static void remember_who_lagged(struct object *o)
-{
-	size_t i;
-
-	for (i = 0; i < o->holder_count; i++) {
-		const struct holder *h = o->holders[i];
-
-		if (h->answered)
-			h->peer->lags = gw_swarm_is_idle(o, h) ? gw_le64(o->m.run) : 0;
-	}
-}
-
 static void become_whole(struct gw_swarm *s, struct object *o)
 {
 	gw_swarm_bystanders_remember(s, o);
-	remember_who_lagged(o);
 	o->whole = 1;
 	o->count.whole_ns = s->wall;
 	o->failures = 0;
 	gw_swarm_news_whole(s, o);
-	o->claimed = 0; /* the news says so */
+	o->claimed = o->pushed = 0; /* the news says so */
 	holders_free(o);
 	if (o->ranks_view == s->view) /* it was fetched */
 		gw_swarm_sources_ready(s, o);
@@ -346,10 +316,8 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 	for (i = 0; i < GW_SWARM_STRIPES; i++)
 		o->stripes[i].news_ns = s->now;
 	o->reconsider = 1;
+	gw_swarm_feeds_wake(s, o, ~0ull);
 	if (o->have == o->n) {
-		memset(o->first, 0xff, o->words * sizeof *o->first); /* nobody gave it to us here */
-		for (uint32_t piece = 0; piece < o->n && piece < GW_SWARM_STRIPES; piece++)
-			gw_swarm_advance_send(s, o, piece);
 		gw_swarm_sources_herald(s, o);
 		become_whole(s, o);
 		return;
@@ -361,7 +329,7 @@ void gw_swarm_object_open(struct gw_swarm *s, const struct gw_event *ev)
 		gw_swarm_news_flush(s);
 	}
 	if (gw_swarm_object_fetching(o))
-		gw_swarm_look_around(s, o);
+		begin_fetching(s, o);
 }
 
 /* The disk refused. What was in flight is lost; after a while the store is asked again what it holds: 5 to 80 s, since
@@ -374,8 +342,8 @@ void gw_swarm_object_failed(struct gw_swarm *s, const struct gw_event *ev)
 		return;
 	if (ev->err != GW_EDIGEST)
 		gw_swarm_log_host(s, GW_HOST_SELF, GW_LOGGED(store_refuses));
+	gw_swarm_unsubscribe_all(s, o);
 	gw_swarm_flights_drop_object(s, o, 1);
-	gw_swarm_serve_ahead_end(s, o);
 	gw_swarm_serve_drop_object(s, o);
 	holders_free(o);
 	bitmaps_free(o);
@@ -399,7 +367,7 @@ static uint64_t news_delay(const struct gw_swarm *s, const struct object *o)
 {
 	uint64_t share = (s->now - o->opened_ns) / DELAY_SHARE;
 
-	if (gw_swarm_is_eager(s, o) || o->n - o->have <= o->n / LAST_SHARE)
+	if (o->m.object_bytes <= s->cfg.eager_max_bytes || o->n - o->have <= o->n / LAST_SHARE)
 		return MS;
 	return gw_min_u64(gw_max_u64(share, s->cfg.have_delay_ns), DELAY_MOST * s->cfg.have_delay_ns);
 }
@@ -427,8 +395,7 @@ void gw_swarm_piece_here(struct gw_swarm *s, struct object *o, uint32_t i)
 	o->came += !bit_get(o->covered, i);
 	o->progress_ns = o->here_ns = o->stripes[i % GW_SWARM_STRIPES].news_ns = s->now;
 	claim_may_end(o, i);
-	gw_swarm_serve_ahead(s, o, i);
-	gw_swarm_advance_send(s, o, i);
+	gw_swarm_feeds_wake(s, o, 1ull << i % GW_SWARM_STRIPES);
 	if (o->have == o->n)
 		become_whole(s, o);
 	else if (!s->news_at)

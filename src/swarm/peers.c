@@ -2,154 +2,21 @@
 #include "swarm/inner.h"
 #include "trust/member.h"
 
-enum { FAR_STEP = 1024, LINK_RETRY_NS = 1000000000, LINK_RETRY_DOUBLINGS = 5, RTT_GUESS_NEAR = 1000000, RTT_GUESS_FAR = 100000000 };
-#define THREADS_NS (20 * MS)
-#define MIRROR_BAN_NS (600 * SECOND)
-
-struct peer *gw_swarm_peer_get(const struct gw_swarm *s, gw_host host)
-{
-	struct peer *p = s->recent[host % RECENT_PEERS];
-
-	return p && p->host == host ? p : gw_map_get(&s->peers, &host, sizeof host);
-}
-
-static void is_member(struct peer *p, uint32_t region)
-{
-	p->region = region;
-	p->up = 1;
-	if (!p->rtt_ns)
-		p->rtt_ns = region == 0 ? RTT_GUESS_NEAR : RTT_GUESS_FAR;
-}
-
-struct peer *gw_swarm_peer_make(struct gw_swarm *s, gw_host host)
-{
-	struct peer *p = gw_swarm_peer_get(s, host);
-
-	s->recent[host % RECENT_PEERS] = p;
-	if (p || host == GW_HOST_SELF || host == GW_HOST_NONE || gw_map_count(&s->peers) >= PEERS_MAX)
-		return p;
-	p = calloc(1, sizeof *p);
-	if (!p || gw_map_put(&s->peers, &host, sizeof host, p, NULL) != 0) {
-		free(p);
-		s->err = GW_ENOMEM;
-		return NULL;
-	}
-	p->host = host;
-	p->region = UINT32_MAX;
-	if (host < s->far_cap && s->far_regions[host])
-		is_member(p, s->far_regions[host]);
-	return p;
-}
-
-void gw_swarm_peer_free(void *v)
-{
-	struct peer *p = v;
-
-	free(p->queue);
-	free(p->taken);
-	free(p);
-}
-
-int gw_swarm_peer_usable(const struct gw_swarm *s, const struct peer *p)
-{
-	return p->linked && !p->banned && p->stalled_until_ns <= s->now;
-}
-
-int gw_swarm_peer_hollow(const struct gw_swarm *s, const struct peer *p)
-{
-	return s->now < gw_max_u64(p->hollow_until_ns, p->lies_until_ns);
-}
-
-uint64_t gw_swarm_peer_rate(const struct peer *p)
-{
-	return p->rate ? p->rate : RATE_GUESS;
-}
-
-/* Of the region, asked alone, and it has all of what is wanted most: no border waits for it. */
-static int is_sole_source(const struct gw_swarm *s, const struct peer *p)
-{
-	const struct holder *h;
-	size_t i = 0;
-
-	if (p->region != 0 || !p->outstanding || p->outstanding != s->outstanding)
-		return 0;
-	while (i < s->object_count && !s->order[i]->flights)
-		i++;
-	h = i < s->object_count ? gw_swarm_holder_get(s->order[i], p) : NULL;
-	return h && h->whole;
-}
-
-/* Many may share a border: there a window begins with a block, and doubles with each round trip. A full border is shared
- * by windows, so that of a peer with two stripes must be twice as wide, or all wait for these at the end. */
-static uint64_t least_across(const struct object *o, const struct holder *h)
-{
-	uint64_t stripes = h && h->source ? (uint64_t)__builtin_popcountll(h->source) : 1;
-
-	return gw_max_u64(gw_min_u64(stripes * GW_PIECE_MIN, WINDOW_MIN), gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX));
-}
-
-/* A window of one block can stay so for good: TCP paces the block at the rate of the last, so it never comes sooner. Stripes
- * that fall behind for that, or for any reason, would cross alone in the end, and fill a fraction of the border. */
-static uint64_t to_catch_up(const struct object *o, const struct holder *h)
-{
-	return h ? h->late_rounds * gw_min_u64(o->m.piece_bytes, GW_BLOCK_MAX) : 0;
-}
-
-uint64_t gw_swarm_peer_window(const struct gw_swarm *s, const struct object *o, const struct peer *p)
-{
-	const struct holder *far = p->region != 0 ? gw_swarm_holder_get(o, p) : NULL;
-	uint64_t least = p->region == 0 ? WINDOW_MIN : least_across(o, far), w = p->region == 0 ? WINDOW_START : least;
-
-	if (gw_swarm_peer_hollow(s, p) && p->stalls) /* until a piece has come */
-		return GW_BLOCK_MAX;
-	if (far && far->leads) /* whoever was first to fill the border would keep it */
-		return least;
-	/* On a short way blocks wait for threads more than for the network. Several peers keep those busy; one alone
-	 * must be asked for more. */
-	if (is_sole_source(s, p))
-		least = gw_max_u64(least, gw_min_u64(p->rate / (SECOND / THREADS_NS), WINDOW_START) >> p->yields);
-	if (p->rate) /* and a little: one block in a round trip makes two, though it took a moment longer */
-		w = ((uint64_t)(2.0 * (double)p->rate * (double)p->rtt_ns / 1e9) >> p->yields) + GW_BLOCK_MAX / 8;
-	return gw_min_u64(gw_max_u64(w, least) + to_catch_up(o, far), s->cfg.window_max_bytes);
-}
-
-/* Its part in every object is over. */
-static void forget_holdings(struct gw_swarm *s, const struct peer *p)
-{
-	size_t i;
-
-	for (i = 0; i < s->object_count; i++) {
-		struct holder *h = gw_swarm_holder_get(s->order[i], p);
-
-		if (!h)
-			continue;
-		gw_swarm_holder_clear(s->order[i], h);
-		h->claims = 0;
-		h->tells &= p->banned; /* who heard no news would pull everything across the border */
-	}
-}
-
-void gw_swarm_peer_ban(struct gw_swarm *s, struct peer *p, const struct gw_log_event *why)
-{
-	if (p->banned)
-		return;
-	if (p->host == GW_HOST_MIRROR) {
-		p->stalled_until_ns = s->now + MIRROR_BAN_NS;
-		why = GW_LOGGED(mirror_bad_piece);
-	} else {
-		p->banned = 1;
-		s->total.banned++;
-	}
-	gw_swarm_log_host(s, p->host, why);
-	gw_swarm_flights_drop_peer(s, p, 1);
-	forget_holdings(s, p);
-}
+enum { FAR_STEP = 1024, LINK_RETRY_NS = 1000000000, LINK_RETRY_DOUBLINGS = 5 };
 
 /* --- regions --- */
 
 static int name_is(const char *a, const struct gw_text *b)
 {
 	return a && strlen(a) == b->n && (b->n == 0 || memcmp(a, b->p, b->n) == 0);
+}
+
+int gw_swarm_cost_order(const void *x, const void *y)
+{
+	const struct cost *a = x, *b = y;
+	int by_first = strcmp(a->a, b->a);
+
+	return by_first ? by_first : strcmp(a->b, b->b);
 }
 
 static uint32_t cost_by_name(const struct gw_swarm *s, const char *a, const char *b, uint32_t otherwise)
@@ -174,22 +41,6 @@ static int costs_learn(struct gw_swarm *s, uint32_t handle)
 	for (i = 0; r->to && i < handle; i++)
 		r->to[i] = s->regions[i].name ? cost_by_name(s, s->regions[i].name, r->name, GW_SWARM_COST) : GW_SWARM_COST;
 	return 0;
-}
-
-uint32_t gw_swarm_agreed_cost(const struct gw_swarm *s, uint32_t a, uint32_t b)
-{
-	if (a == b)
-		return 0;
-	if (a >= s->region_count || b >= s->region_count || !s->regions[a].name || !s->regions[b].name)
-		return GW_SWARM_COST;
-	if (a < b)
-		return s->regions[b].to ? s->regions[b].to[a] : GW_SWARM_COST;
-	return s->regions[a].to ? s->regions[a].to[b] : GW_SWARM_COST;
-}
-
-uint32_t gw_swarm_own_cost(const struct gw_swarm *s, uint32_t region)
-{
-	return region < s->region_count && s->regions[region].name ? s->regions[region].cost : GW_SWARM_COST;
 }
 
 static void list_by_name(struct gw_swarm *s, uint32_t handle)
@@ -248,6 +99,7 @@ static void view_changed(struct gw_swarm *s, uint32_t region)
 		return;
 	s->view++;
 	s->view_ns = s->now;
+	gw_swarm_subscriptions_cancel(s, NULL);
 	for (i = 0; i < s->object_count; i++) {
 		s->order[i]->change++;
 		s->order[i]->reconsider = 1;
@@ -349,7 +201,7 @@ static void region_enter(struct gw_swarm *s, const struct gw_event *ev, struct p
 	s->regions_view += s->regions[ev->region].n++ == 0;
 	if (p) {
 		memcpy(p->identity, ev->identity, sizeof p->identity);
-		is_member(p, ev->region);
+		gw_swarm_set_region(p, ev->region);
 		count_far_link(s, p);
 	}
 	view_changed(s, ev->region);
@@ -390,7 +242,7 @@ static void region_move(struct gw_swarm *s, const struct gw_event *ev, struct pe
 		return;
 	region_leave(s, ev->host, p);
 	if (p && p->region != UINT32_MAX)
-		forget_holdings(s, p); /* what it has counts for another region now */
+		gw_swarm_holdings_forget(s, p); /* what it has counts for another region now */
 	region_enter(s, ev, p);
 }
 
@@ -418,7 +270,8 @@ void gw_swarm_member_down(struct gw_swarm *s, const struct gw_event *ev)
 	if (p) {
 		gw_swarm_flights_drop_peer(s, p, 0);
 		gw_swarm_serve_drop_peer(s, p);
-		forget_holdings(s, p);
+		gw_swarm_feeds_drop_peer(s, p);
+		gw_swarm_holdings_forget(s, p);
 		p->suspect = 0;
 	}
 	publisher_goes(s, p);
@@ -500,7 +353,8 @@ void gw_swarm_link_down(struct gw_swarm *s, const struct gw_event *ev)
 		return;
 	gw_swarm_flights_drop_peer(s, p, 0);
 	gw_swarm_serve_drop_peer(s, p);
-	forget_holdings(s, p);
+	gw_swarm_feeds_drop_peer(s, p);
+	gw_swarm_holdings_forget(s, p);
 	doublings = p->connect_failures < LINK_RETRY_DOUBLINGS ? p->connect_failures : LINK_RETRY_DOUBLINGS;
 	p->connect_after_ns =
 		s->now + ((uint64_t)LINK_RETRY_NS << doublings) / 2 + gw_rng_below(&s->rng, LINK_RETRY_NS);
@@ -515,61 +369,4 @@ void gw_swarm_link_down(struct gw_swarm *s, const struct gw_event *ev)
 	p->connecting = 0;
 	s->kept_links -= p->kept;
 	p->kept = 0;
-}
-
-void gw_swarm_link_use(struct gw_swarm *s, struct peer *p)
-{
-	p->used_ns = s->now;
-	if (!p->linked || p->kept || p->host == GW_HOST_MIRROR)
-		return;
-	gw_actions_add(s->out, GW_ACT_HOLD)->host = p->host;
-	p->kept = 1;
-	s->kept_links++;
-}
-
-int gw_swarm_link_need(struct gw_swarm *s, struct peer *p)
-{
-	gw_swarm_link_use(s, p);
-	if (p->linked || p->connecting || p->connect_after_ns > s->now)
-		return p->linked;
-	gw_actions_add(s->out, GW_ACT_CONNECT)->host = p->host;
-	p->connecting = 1;
-	p->connect_began_ns = s->now;
-	p->kept = 1;
-	s->kept_links++;
-	return 0;
-}
-
-/* Gives up the links that it asked for and did not use for a while. */
-void gw_swarm_links_idle(struct gw_swarm *s)
-{
-	const struct gw_map_entry *e;
-	size_t at = 0;
-
-	if (s->now < s->idle_ns)
-		return;
-	s->idle_ns = s->now + LINK_IDLE_NS;
-	while (s->kept_links && (e = gw_map_next(&s->peers, &at))) {
-		struct peer *p = e->value;
-		uint64_t idle_ns = p->far ? FAR_IDLE_NS : LINK_IDLE_NS;
-
-		if (p->kept)
-			s->idle_ns = gw_min_u64(s->idle_ns, p->used_ns + LINK_IDLE_NS);
-		if (!p->kept || !p->linked || p->outstanding || p->q_n || p->used_ns + idle_ns > s->now)
-			continue;
-		gw_actions_add(s->out, GW_ACT_DISCONNECT)->host = p->host;
-		p->kept = 0;
-		s->kept_links--;
-	}
-}
-
-/* --- rank --- */
-
-uint64_t gw_swarm_rendezvous(const uint8_t run[16], uint32_t stripe, uint64_t key)
-{
-	uint8_t text[12];
-
-	gw_put_le32(text, stripe);
-	gw_put_le64(text + 4, key);
-	return gw_siphash13(gw_le64(run), gw_le64(run + 8), text, sizeof text);
 }

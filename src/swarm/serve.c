@@ -1,9 +1,9 @@
 /*
  * What others ask of this host: bounded queues, block by block in turn, under the caps.
  */
+#include "base/log.h"
 #include "swarm/inner.h"
 
-enum { REFUSE_NOT_HERE = 1, REFUSE_BUSY = 2, REFUSE_SENSELESS = 3 };
 #define TAKEN_NS SECOND
 #define BURST_NS (50 * MS) /* of tokens that may pile up */
 
@@ -28,7 +28,7 @@ void gw_swarm_serve_anew(struct gw_swarm *s, struct peer *p, const uint8_t objec
 		p->taken[i].ns = 0;
 	}
 	if (lately && s->now < p->anew_ns + TAKEN_NS && p->anew_object == gw_le32(object))
-		gw_swarm_strike(s, p); /* nobody starts that often */
+		gw_swarm_strike(s, p, 1, GW_LOGGED(peer_babbles)); /* nobody starts that often */
 	if (lately) {
 		p->anew_ns = s->now;
 		p->anew_object = gw_le32(object);
@@ -50,7 +50,7 @@ static int is_taken(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_
 		if (!t->ns || t->object != now.object || t->piece != now.piece || t->at != now.at ||
 		    s->now > t->ns + TAKEN_NS)
 			continue;
-		gw_swarm_strike(s, p);
+		gw_swarm_strike(s, p, 1, GW_LOGGED(peer_babbles));
 		return 1;
 	}
 	p->taken[p->taken_at++ % TAKEN_MAX] = now;
@@ -62,7 +62,6 @@ static void refuse(struct gw_swarm *s, struct peer *p, const uint8_t object[32],
 	struct gw_m_piece_refuse *m = &gw_swarm_send_about(s, p, GW_MSG_piece_refuse)->u.piece_refuse;
 
 	taken_forget(p, object, piece);
-	gw_swarm_advance_void(s, p, piece);
 	memcpy(m->object, object, 32);
 	m->piece = piece;
 	m->reason = reason;
@@ -157,73 +156,10 @@ static void queue_drop(struct gw_swarm *s, struct peer *p, const struct object *
 	queue_end(s, p);
 }
 
-/* --- asked for before it is here --- */
-
-static int ahead_add(struct gw_swarm *s, struct peer *p, const struct serve *e)
-{
-	if (s->ahead_count == GW_SWARM_AHEAD_MAX)
-		return GW_ELIMIT;
-	if (s->ahead_count == s->ahead_cap) {
-		size_t cap = s->ahead_cap ? s->ahead_cap * 2 : 16;
-		struct ahead *v = reallocarray(s->ahead, cap, sizeof *v);
-
-		if (!v)
-			return GW_ENOMEM;
-		s->ahead = v;
-		s->ahead_cap = cap;
-	}
-	s->ahead[s->ahead_count++] = (struct ahead){p, *e};
-	return 0;
-}
-
-/* As queue_drop; p NULL: of all hosts. */
-static void ahead_drop(struct gw_swarm *s, const struct peer *p, const struct object *o, uint32_t piece)
-{
-	size_t i, kept = 0;
-
-	for (i = 0; i < s->ahead_count; i++) {
-		const struct ahead *a = &s->ahead[i];
-
-		if ((!p || a->peer == p) && (!o || a->serve.object == o) && (piece == UINT32_MAX || a->serve.piece == piece))
-			continue;
-		s->ahead[kept++] = *a;
-	}
-	s->ahead_count = kept;
-}
-
-void gw_swarm_serve_ahead(struct gw_swarm *s, struct object *o, uint32_t piece)
-{
-	size_t i, found = 0;
-
-	for (i = 0; i < s->ahead_count; i++) {
-		const struct ahead *a = &s->ahead[i];
-
-		if (a->serve.object != o || a->serve.piece != piece)
-			continue;
-		found++;
-		if (queue_add(s, a->peer, &a->serve))
-			refuse(s, a->peer, o->id.b, piece, REFUSE_BUSY);
-	}
-	if (found)
-		ahead_drop(s, NULL, o, piece);
-}
-
-void gw_swarm_serve_ahead_end(struct gw_swarm *s, struct object *o)
-{
-	size_t i;
-
-	for (i = 0; i < s->ahead_count; i++)
-		if (s->ahead[i].serve.object == o)
-			refuse(s, s->ahead[i].peer, o->id.b, s->ahead[i].serve.piece, REFUSE_NOT_HERE);
-	ahead_drop(s, NULL, o, UINT32_MAX);
-}
-
 void gw_swarm_serve_drop_peer(struct gw_swarm *s, struct peer *p)
 {
 	queue_drop(s, p, NULL, 0);
-	ahead_drop(s, p, NULL, UINT32_MAX);
 	taken_forget(p, NULL, UINT32_MAX);
-	gw_swarm_advance_drop_peer(s, p);
 	s->handed -= p->handed;
 	p->handed = 0;
 }
@@ -244,27 +180,12 @@ static int is_here(const struct object *o, uint32_t piece)
 	return o->opened && piece < o->n && (o->whole || bit_get(o->own, piece));
 }
 
-/* Hosts of other regions may ask for what this one is fetching: so a piece does not wait a round trip at each border. */
-static int is_coming(const struct object *o, const struct peer *p, uint32_t piece)
-{
-	return p->region != 0 && piece < o->n && gw_swarm_object_fetching(o);
-}
-
-static int take(struct gw_swarm *s, struct peer *p, struct serve *e)
-{
-	if (e->at == 0 && gw_swarm_advance_settle(s, e->object, p, e->piece))
-		e->at = GW_BLOCK_MAX;
-	if (e->at >= e->end)
-		return 0;
-	return is_here(e->object, e->piece) ? queue_add(s, p, e) : ahead_add(s, p, e);
-}
-
 void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece_get *m)
 {
 	struct object *o = gw_swarm_object_get(s, m->object);
 	uint32_t size;
 
-	if (!o || !(is_here(o, m->piece) || is_coming(o, p, m->piece))) {
+	if (!o || !is_here(o, m->piece)) {
 		refuse(s, p, m->object, m->piece, REFUSE_NOT_HERE);
 		return;
 	}
@@ -281,8 +202,7 @@ void gw_swarm_on_get(struct gw_swarm *s, struct peer *p, const struct gw_m_piece
 		return;
 	}
 	gw_swarm_link_use(s, p);
-	o->count.asked_ns = s->now;
-	switch (take(s, p, &(struct serve){o, m->piece, m->offset, m->offset + m->bytes, m->urgency})) {
+	switch (queue_add(s, p, &(struct serve){o, m->piece, m->offset, m->offset + m->bytes, m->urgency})) {
 	case 0:
 		break;
 	case GW_ENOMEM:
@@ -300,21 +220,21 @@ void gw_swarm_on_cancel(struct gw_swarm *s, struct peer *p, const struct gw_m_pi
 	if (!o)
 		return;
 	queue_drop(s, p, o, m->piece);
-	ahead_drop(s, p, o, m->piece);
 	taken_forget(p, m->object, m->piece);
 }
 
-void gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p)
+int gw_swarm_serve_has_queued(const struct peer *p, const struct object *o)
 {
-	if (p->linked) /* where there is no room it asks by itself */
-		queue_add(s, p, &(struct serve){o, piece, 0, piece_size(o, piece), UINT64_MAX});
+	uint32_t i = 0;
+
+	while (i < p->q_n && queue_at(p, i)->object != o)
+		i++;
+	return i < p->q_n;
 }
 
-int gw_swarm_serve_first_block(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p)
+int gw_swarm_serve_push(struct gw_swarm *s, struct object *o, uint32_t piece, struct peer *p, uint64_t urgency)
 {
-	uint32_t end = (uint32_t)gw_min_u64(piece_size(o, piece), GW_BLOCK_MAX);
-
-	return queue_add(s, p, &(struct serve){o, piece, 0, end, UINT64_MAX});
+	return queue_add(s, p, &(struct serve){o, piece, 0, piece_size(o, piece), urgency});
 }
 
 void gw_swarm_block_sent(struct gw_swarm *s, const struct gw_event *ev)
@@ -387,7 +307,7 @@ static void note_export(struct gw_swarm *s, struct object *o, uint32_t piece)
 /* May a block go to this peer now? *dry is set where only tokens are missing. */
 static int may_send(const struct gw_swarm *s, const struct peer *p, uint32_t bytes, int *dry)
 {
-	if (p->handed + bytes > HANDED_PEER_MAX)
+	if (p->handed + bytes > HANDED_PEER_MAX || (p->handed && s->handed >= HANDED_MAX))
 		return 0;
 	if ((s->cfg.upload_bytes_per_s && s->tokens < bytes) ||
 	    (s->cfg.border_bytes_per_s && p->region != 0 && s->border_tokens < bytes) ||
@@ -409,6 +329,7 @@ static void send_block(struct gw_swarm *s, struct peer *p, uint32_t bytes)
 	a->offset = e->at;
 	a->bytes = bytes;
 	a->bulk = 1;
+	e->object->count.asked_ns = s->now;
 	if (!p->handed)
 		p->sent_ns = s->now;
 	p->sent = e->object->id;
@@ -437,7 +358,7 @@ void gw_swarm_serve_pump(struct gw_swarm *s)
 	int dry = 0;
 
 	tokens_refill(s);
-	while (s->serving && s->handed < HANDED_MAX) {
+	while (s->serving) {
 		struct peer *p = s->serving->next_serving;
 		const struct serve *e = &p->queue[p->q_at];
 		uint32_t bytes = (uint32_t)gw_min_u64(GW_BLOCK_MAX, e->end - e->at);

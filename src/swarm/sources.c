@@ -52,8 +52,7 @@ static enum verdict judge(const struct gw_swarm *s, const struct object *o, cons
 	if (!p->linked && (p->connect_after_ns > s->now ||
 			   (p->connecting && s->now > p->connect_began_ns + 2 * s->cfg.ask_timeout_ns)))
 		return SKIP;
-	if (gw_swarm_peer_hollow(s, p) && p->stalls &&
-	    s->now < o->stripes[__builtin_ctzll(stripe)].news_ns + ASK_AGAIN_NS)
+	if (gw_swarm_peer_hollow(s, p) && s->now < o->stripes[__builtin_ctzll(stripe)].news_ns + ASK_AGAIN_NS)
 		return SKIP; /* the last resort, not one while the others are being asked */
 	if (!h || !h->asked_ns)
 		return ASK;
@@ -66,7 +65,7 @@ static enum verdict judge(const struct gw_swarm *s, const struct object *o, cons
 		return age < (early ? UNKNOWN_RETRY_EARLY_NS : UNKNOWN_RETRY_NS) ? SKIP : ASK;
 	}
 	if (holds_something(o, h, stripe) ||
-	    (gw_swarm_is_heard(s, o, h) &&
+	    (gw_swarm_is_heard(s, h) &&
 	     !region_is_whole(s, o, p->region, 1))) /* else a neighbour of it has what it lacks */
 		return FINE;
 	return age < ASK_AGAIN_NS ? SKIP : ASK;
@@ -77,7 +76,7 @@ static int is_idle(const struct gw_swarm *s, const struct object *o, const struc
 {
 	const struct holder *h = gw_swarm_holder_get(o, p);
 
-	return gw_swarm_peer_hollow(s, p) || (h && h->trails) || (p->lags && p->lags == gw_le64(o->m.run));
+	return gw_swarm_peer_hollow(s, p) || (h && h->trails);
 }
 
 /* It has no part in this object, or had none in the last one. */
@@ -160,7 +159,7 @@ static gw_host best_of(const struct gw_swarm *s, const struct object *o, uint32_
 	return best.host;
 }
 
-static void find_in(struct gw_swarm *s, struct object *o, uint32_t region, uint32_t stripe)
+static struct holder *find_in(struct gw_swarm *s, struct object *o, uint32_t region, uint32_t stripe)
 {
 	enum verdict verdict = SKIP;
 	gw_host best = best_of(s, o, region, stripe, &verdict);
@@ -170,10 +169,11 @@ static void find_in(struct gw_swarm *s, struct object *o, uint32_t region, uint3
 	p = best == GW_HOST_NONE ? NULL : gw_swarm_peer_make(s, best);
 	h = p ? gw_swarm_holder_make(s, o, p) : NULL;
 	if (!h)
-		return;
+		return NULL;
 	h->source |= 1ull << stripe;
 	if (verdict == ASK && gw_swarm_link_need(s, p))
-		gw_swarm_have_ask(s, o, h);
+		h->ask_due = 1;
+	return h;
 }
 
 /* Claimed stripes that come by their tree. */
@@ -190,11 +190,16 @@ static uint64_t by_tree(const struct gw_swarm *s, const struct object *o)
 
 static void find_parents(struct gw_swarm *s, struct object *o, uint64_t stripes)
 {
+	const uint64_t untouched = stripes & ~o->subscribed ? gw_swarm_stripes_untouched(o) : 0;
 	uint32_t i, k;
 
 	for (i = 0; stripes && i < GW_SWARM_STRIPES; i++)
-		for (k = 0; stripes >> i & 1 && k < s->roots; k++)
-			find_in(s, o, s->trees[i].parents[k], i);
+		for (k = 0; stripes >> i & 1 && k < s->roots; k++) {
+			struct holder *h = find_in(s, o, s->trees[i].parents[k], i);
+
+			if (h && untouched >> i & 1)
+				gw_swarm_subscribe(s, o, h, 1ull << i);
+		}
 	if (s->now < o->claimed_ns + 2 * s->cfg.ask_timeout_ns)
 		return;
 	/* Where those before it do not want it themselves, as when one host alone takes a skip, nothing will come. */
@@ -220,7 +225,7 @@ static uint64_t distance_ns(const struct gw_swarm *s, const struct object *o, ui
 		const struct holder *h = o->holders[i];
 
 		if (h->peer->region == region && h->count && gw_swarm_peer_usable(s, h->peer))
-			least = gw_min_u64(least, h->answer_ns + GW_BLOCK_MAX * SECOND / gw_swarm_peer_rate(h->peer));
+			least = gw_min_u64(least, h->peer->rtt_ns + GW_BLOCK_MAX * SECOND / gw_swarm_peer_rate(h->peer));
 	}
 	return least;
 }
@@ -250,19 +255,18 @@ static int comes_from_here(const struct gw_swarm *s, const struct object *o)
 	return 0;
 }
 
-void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
+static void choose_sources(struct gw_swarm *s, struct object *o)
 {
 	uint8_t done[GW_SWARM_REGIONS_MAX] = {0};
 	uint64_t at_once = REGIONS_AT_ONCE + (s->now - o->claimed_ns) / WIDEN_NS, others;
 	uint32_t i, k, best;
 
-	gw_swarm_trees_plant(s);
 	for (i = 0; i < o->holder_count; i++)
-		o->holders[i]->source = 0;
+		o->holders[i]->source = o->holders[i]->pushes;
 	if (!o->claimed || comes_from_here(s, o))
 		return;
-	others = o->claimed & ~by_tree(s, o);
-	find_parents(s, o, o->claimed & ~others);
+	others = o->claimed & ~o->pushed & ~by_tree(s, o);
+	find_parents(s, o, o->claimed & ~o->pushed & ~others);
 	for (k = 0; others && k < at_once; k++) {
 		best = 0;
 		for (i = 1; i < s->region_count; i++)
@@ -273,32 +277,25 @@ void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 		done[best] = 1;
 		for (i = 0; i < GW_SWARM_STRIPES; i++)
 			if (others >> i & 1)
-				find_in(s, o, best, i);
+				(void)find_in(s, o, best, i);
 		if (region_is_whole(s, o, best, 0))
 			return;
 	}
 }
 
-/* One message to each host, for all of its stripes. */
-static void grant(struct gw_swarm *s, const struct object *o, struct peer *const source[GW_SWARM_STRIPES])
+void gw_swarm_sources_find(struct gw_swarm *s, struct object *o)
 {
-	uint64_t done = 0;
-
-	for (uint32_t i = 0; i < GW_SWARM_STRIPES; i++) {
-		uint64_t stripes = 0;
-
-		if (!source[i] || done >> i & 1)
-			continue;
-		for (uint32_t k = i; k < GW_SWARM_STRIPES; k++)
-			stripes |= (uint64_t)(source[k] == source[i]) << k;
-		gw_swarm_advance_grant(s, o, source[i], stripes);
-		done |= stripes;
-	}
+	gw_swarm_trees_plant(s);
+	gw_swarm_subscriptions_review(s, o);
+	choose_sources(s, o);
+	for (size_t i = 0; i < o->holder_count; i++)
+		if (o->holders[i]->ask_due)
+			gw_swarm_have_ask(s, o, o->holders[i]);
 }
 
 void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 {
-	struct peer *at_root[GW_SWARM_STRIPES] = {0};
+	struct peer *parents[GW_SWARM_STRIPES] = {0};
 	enum verdict verdict;
 	uint32_t i, k;
 
@@ -308,12 +305,13 @@ void gw_swarm_sources_ready(struct gw_swarm *s, struct object *o)
 			gw_host best = best_of(s, o, s->trees[i].parents[k], i, &verdict);
 			struct peer *p = best == GW_HOST_NONE ? NULL : gw_swarm_peer_make(s, best);
 
-			if (p && gw_swarm_link_need(s, p) && s->trees[i].depth == 1)
-				at_root[i] = p;
+			if (p && gw_swarm_link_need(s, p) && !o->stripes[i].yields)
+				parents[i] = p;
 		}
-	if (s->roots == 1 && !s->regions[0].publishes && !s->cfg.region_bytes_per_s && gw_manifest_applies(&o->m) &&
-	    !gw_swarm_later_count(s, o))
-		grant(s, o, at_root);
+	/* The owners of the next step are those of this object only if the same hosts fetch both. */
+	if (!s->regions[0].publishes && gw_swarm_is_for_all(s, o) && !gw_swarm_later_count(s, o) &&
+	    !gw_swarm_is_non_subscriber(o, GW_HOST_SELF, NULL))
+		gw_swarm_subscribe_to_next(s, o, parents);
 }
 
 void gw_swarm_sources_herald(struct gw_swarm *s, const struct object *o)
@@ -349,7 +347,7 @@ static int is_fetching(const struct gw_swarm *s, const struct object *o, uint32_
 		if (!h->answered || h->unknown) {
 			if (s->now < o->claimed_ns + s->cfg.ask_timeout_ns)
 				return 1;
-		} else if (gw_swarm_is_heard(s, o, h)) {
+		} else if (gw_swarm_is_heard(s, h)) {
 			return 1;
 		}
 	}
@@ -376,14 +374,6 @@ static uint64_t from_parent(const struct gw_swarm *s, const struct object *o, co
 	return mask;
 }
 
-uint64_t gw_swarm_sources_ahead(const struct gw_swarm *s, const struct object *o, const struct holder *h)
-{
-	/* With several publishers it is not certain that the region will have it before this one. */
-	if (s->roots != 1 || h->unknown || h->whole || s->now < h->ahead_after_ns)
-		return 0;
-	return from_parent(s, o, h) & h->source;
-}
-
 static uint64_t from_elsewhere(struct gw_swarm *s, struct object *o, const struct holder *h)
 {
 	uint32_t region = h->peer->region, here = gw_swarm_own_cost(s, region), nearer;
@@ -401,13 +391,14 @@ static uint64_t from_elsewhere(struct gw_swarm *s, struct object *o, const struc
 }
 
 /* The whole region waits for the piece table, which is a 2048th of the object at most: where its owner is late, the
- * next few in rank pull it too, from whomever they are linked with. */
+ * next few in rank pull it too, from a source that delivers. */
 static uint64_t late_leaves(const struct gw_swarm *s, const struct object *o, const struct holder *h)
 {
 	uint64_t mask = 0;
 	uint32_t i;
 
-	if (!o->leaves_left || s->now < o->claimed_ns + s->cfg.ask_timeout_ns || !h->source)
+	if (!o->leaves_left || s->now < o->claimed_ns + s->cfg.ask_timeout_ns || !h->source ||
+	    (o->count.border_rx_bytes && !h->delivered_bytes))
 		return 0;
 	for (i = 0; i < o->leaves && i < GW_SWARM_STRIPES; i++)
 		mask |= (uint64_t)(o->stripes[i].rank < LEAF_PULLERS) << i;

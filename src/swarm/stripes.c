@@ -69,7 +69,7 @@ static int is_aside(const struct gw_swarm *s, const struct object *o, const stru
 		return 0;
 	if (!h->answered)
 		return s->now >= answer_by;
-	return h->unknown ? s->now >= o->opened_ns + s->cfg.ask_timeout_ns : !gw_swarm_is_heard(s, o, h);
+	return h->unknown ? s->now >= o->opened_ns + s->cfg.ask_timeout_ns : !gw_swarm_is_heard(s, h);
 }
 
 /* Each of them fetches everything for itself then: said once. */
@@ -170,7 +170,7 @@ static int advances(const struct gw_swarm *s, const struct object *o, const stru
 		return h->asked_ns && s->now < h->asked_ns + s->cfg.ask_timeout_ns;
 	if (h->unknown)
 		return s->now < o->opened_ns + s->cfg.ask_timeout_ns;
-	return gw_swarm_is_heard(s, o, h);
+	return gw_swarm_is_heard(s, h);
 }
 
 /* No time until something has come; the piece table says nothing of how long pieces take. */
@@ -234,14 +234,6 @@ uint64_t gw_swarm_stripes_first_from(struct gw_swarm *s, struct object *o, const
 
 /* --- claims --- */
 
-void gw_swarm_claims_tell(struct gw_swarm *s, struct object *o, struct peer *p)
-{
-	struct gw_m_claim *m = &gw_swarm_send_about(s, p, GW_MSG_claim)->u.claim;
-
-	memcpy(m->object, o->id.b, sizeof m->object);
-	m->stripes = o->claimed;
-}
-
 static void claims_tell_all(struct gw_swarm *s, struct object *o)
 {
 	size_t i;
@@ -263,6 +255,8 @@ static void yield_to(struct gw_swarm *s, struct object *o, const struct holder *
 {
 	const struct peer *p = h->peer;
 	const int passed_over = (o->claimed & stripes) && gw_swarm_may_trail(o, h);
+	/* A follower's stripes are being pushed, so it goes before a host that only keeps the object for others. */
+	const int lead = gw_swarm_is_non_subscriber(o, GW_HOST_SELF, NULL) - gw_swarm_is_non_subscriber(o, p->host, NULL);
 	uint32_t i;
 
 	for (i = 0; i < GW_SWARM_STRIPES; i++) {
@@ -270,8 +264,9 @@ static void yield_to(struct gw_swarm *s, struct object *o, const struct holder *
 			continue;
 		if (passed_over)
 			gw_swarm_flights_drop_stripe(s, o, i);
-		else if (!better(gw_swarm_rendezvous(o->m.run, i, gw_le64(p->identity)), p->identity,
-				 gw_swarm_rendezvous(o->m.run, i, gw_le64(s->cfg.identity)), s->cfg.identity))
+		else if (lead ? lead < 0
+			      : !better(gw_swarm_rendezvous(o->m.run, i, gw_le64(p->identity)), p->identity,
+					gw_swarm_rendezvous(o->m.run, i, gw_le64(s->cfg.identity)), s->cfg.identity))
 			continue;
 		o->claimed &= ~(1ull << i);
 		o->claim_news = 1;
@@ -286,7 +281,7 @@ void gw_swarm_on_claim(struct gw_swarm *s, struct peer *p, const struct gw_m_cla
 	struct holder *h;
 
 	if (p->up && p->region != 0) /* claims stay inside a region */
-		gw_swarm_strike(s, p);
+		gw_swarm_strike(s, p, 1, GW_LOGGED(peer_babbles));
 	if (!o || !gw_swarm_object_fetching(o) || !p->up || p->region != 0 || p->banned || gw_swarm_peer_hollow(s, p))
 		return;
 	h = gw_swarm_holder_make(s, o, p);
@@ -326,7 +321,7 @@ static int is_claimed(const struct gw_swarm *s, const struct object *o, uint32_t
 		const struct holder *h = o->holders[k];
 
 		if ((h->claims >> i & 1) && h->peer->up && h->peer->linked && !h->peer->suspect && !h->peer->banned &&
-		    gw_swarm_is_heard(s, o, h))
+		    gw_swarm_is_heard(s, h))
 			return 1;
 	}
 	return 0;
@@ -452,10 +447,14 @@ static int looking_around(const struct gw_swarm *s, const struct object *o)
 {
 	size_t i, linked = 0, answered = 0;
 
+	/* A host that has just joined may not know yet of the custodians, who alone keep a later anchor. */
+	if (o->m.kind == GW_KIND_ANCHOR && o->custodian_score != UINT64_MAX &&
+	    s->now < gw_min_u64(s->view_ns, o->opened_ns) + s->cfg.settle_ns)
+		return 1;
 	for (i = 0; i < o->holder_count; i++) {
 		const struct holder *h = o->holders[i];
 
-		if (h->peer->region != 0 || !h->peer->linked || h->peer->banned)
+		if (h->peer->region != 0 || !(h->peer->linked || h->peer->connecting) || h->peer->banned)
 			continue;
 		linked++;
 		answered += h->answered;

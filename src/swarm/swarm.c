@@ -25,14 +25,6 @@ static void defaults(struct gw_swarm_config *c)
 	c->budget_bytes = gw_max_u64(c->budget_bytes, WINDOW_MIN);
 }
 
-int gw_swarm_cost_order(const void *x, const void *y)
-{
-	const struct cost *a = x, *b = y;
-	int by_first = strcmp(a->a, b->a);
-
-	return by_first ? by_first : strcmp(a->b, b->b);
-}
-
 /* Sorted, the lesser name of each first: thirty regions are hundreds of pairs. */
 static int costs_copy(struct gw_swarm *s, const struct gw_swarm_config *cfg)
 {
@@ -101,34 +93,12 @@ void gw_swarm_free(struct gw_swarm *s)
 	}
 	free(s->costs);
 	free(s->order);
-	free(s->ahead);
-	gw_swarm_advances_free(s);
+	gw_swarm_early_drop_peer(s, NULL);
+	while (s->standing)
+		gw_swarm_standing_end(s, &s->standing);
 	free(s->far_regions);
 	free(s->far_keys);
 	free(s);
-}
-
-/* --- what the other files use --- */
-
-void gw_swarm_timer_set(struct gw_swarm *s, enum timer which, uint64_t *slot, uint64_t at_ns)
-{
-	struct gw_action *a = gw_actions_add(s->out, GW_ACT_TIMER);
-
-	a->at_ns = *slot = at_ns;
-	a->key = GW_KEY(GW_KEY_SWARM, (uint64_t)which);
-}
-
-void gw_swarm_log_host(struct gw_swarm *s, gw_host host, const struct gw_log_event *event)
-{
-	struct gw_action *a = gw_actions_add(s->out, GW_ACT_LOG);
-
-	a->host = host;
-	a->log = event;
-}
-
-struct gw_msg *gw_swarm_send_about(struct gw_swarm *s, struct peer *p, enum gw_msg_type type)
-{
-	return gw_actions_send(s->out, p->host, type);
 }
 
 /* --- the step --- */
@@ -138,7 +108,7 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 	const struct gw_msg *m = ev->msg;
 	struct peer *p;
 
-	if (m->type < GW_MSG_have_ask || m->type > GW_MSG_piece_advance)
+	if (m->type < GW_MSG_have_ask || m->type > GW_MSG_subscribe)
 		return;
 	p = gw_swarm_peer_make(s, ev->host);
 	if (!p)
@@ -148,6 +118,7 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 	case GW_MSG_have_ask:
 		gw_swarm_serve_anew(s, p, m->u.have_ask.object);
 		gw_swarm_on_have_ask(s, p, &m->u.have_ask);
+		gw_swarm_feed_set(s, p, &m->u.have_ask);
 		break;
 	case GW_MSG_have:
 		gw_swarm_on_have(s, p, &m->u.have);
@@ -164,8 +135,8 @@ static void on_msg(struct gw_swarm *s, const struct gw_event *ev)
 	case GW_MSG_piece_refuse:
 		gw_swarm_on_refuse(s, p, &m->u.piece_refuse);
 		break;
-	case GW_MSG_piece_advance:
-		gw_swarm_on_advance(s, p, &m->u.piece_advance);
+	case GW_MSG_subscribe:
+		gw_swarm_on_subscribe(s, p, &m->u.subscribe);
 		break;
 	case GW_MSG_block:
 		gw_swarm_on_block(s, p, &m->u.block);
@@ -195,7 +166,8 @@ static void tick(struct gw_swarm *s)
 		gw_swarm_stripes_watch(s, o);
 		gw_swarm_sources_find(s, o);
 	}
-	gw_swarm_flights_tick(s);
+	gw_swarm_deadlines_check(s);
+	gw_swarm_requests_reassign(s);
 	gw_swarm_words(s);
 	gw_swarm_links_idle(s);
 	if (s->now >= s->rate_from_ns + RATE_NS) {
@@ -248,7 +220,6 @@ static void dispatch(struct gw_swarm *s, const struct gw_event *ev)
 	switch (ev->kind) {
 	case GW_EV_START:
 		s->view_ns = s->now; /* the members are only getting known */
-		s->former_life_ns = s->cfg.has_run_before ? s->now + FORMER_LIFE_NS : 0;
 		break;
 	case GW_EV_TIMER:
 		on_timer(s, ev);
@@ -332,12 +303,12 @@ int gw_swarm_step(struct gw_swarm *s, const struct gw_event *ev, struct gw_actio
 	for (i = 0; i < s->object_count; i++)
 		if (s->order[i]->reconsider)
 			gw_swarm_stripes_consider(s, s->order[i]);
+	gw_swarm_early_pump(s);
 	if (may_ask_after(ev)) {
 		gw_swarm_turns_pump(s);
-		gw_swarm_fetch_pump(s);
+		gw_swarm_requests_pump(s);
 	}
-	gw_swarm_early_pump(s);
-	gw_swarm_serve_pump(s);
+	gw_swarm_push_pump(s);
 	tick_plan(s);
 	s->out = NULL;
 	return s->err ? s->err : out->err;

@@ -10,6 +10,16 @@
  * ranks first for the same stripe. Everyone else waits for the owner's pieces and swarms. An owner asks the next two
  * first when the region's members changed within settle: they may be at it.
  *
+ * Subscriptions. An owner does not request its stripes. It subscribes to them at its parent, which pushes each piece once, as
+ * soon as it is verified there and a lane takes it. TCP alone sets the pace. A host that has the newest version subscribes
+ * to the step after it in advance, so the first piece leaves beside the head. Blocks that arrive before the manifest are kept
+ * for 10 s, within half of the budget. A change of the region's members cancels these standing subscriptions. Any other
+ * subscription is made with the have_ask that begins an object, and only to stripes of which the region has nothing. It ends
+ * when the claim does, when the parent fails, or when the disk cannot keep up, and the rest of the stripe is then requested.
+ * What is on its way then crosses twice, as does what is pushed to a host that has just stopped. Nothing is pushed by released
+ * daemons or mirrors, inside a region, under a region's cap, with publishers in several regions, to a host that does not
+ * follow the policy, or of an object that only some hosts need while a more urgent one is being fetched.
+ *
  * Waiting. Who fetches an object, or has blocks to send, says so every quarter of `silence` to whom it has had nothing else
  * to tell (a HAVE without pieces, a CLAIM again). Who is heard from is waited for, so that what is slow and goes on never
  * crosses a border twice; who says nothing for `silence` and four round trips is not. Words alone count for 10 × silence,
@@ -19,16 +29,10 @@
  * after three times as long. From rank 3 on it waits four rounds of pieces more, two minutes at most, so that hundreds
  * seldom ask; if they do, all of them hear of claims.
  *
- * Yielding. Of two that claim a stripe the worse in rank leaves it to the other, unless that is far behind (Liars), as an honest
+ * Yielding. Of two that claim a stripe the worse in rank leaves it to the other, unless that is far behind (Distrust), as an honest
  * owner on a busy machine may be. So who hears a new claim on its stripe from a neighbour that offers more than 64 pieces which it
  * lacks, and more than a 32nd of the object, yields whatever its rank, and takes back its requests: only what was on its way
  * crosses twice. Who has yielded claims again only after `silence` without a sign of the stripe.
- *
- * Queues. Who has all falls silent once its blocks are in the network's hands. Across a border, and if it is the publisher,
- * it is waited for until it is suspected, at most for the longest of 3 × silence, two rounds of pieces, and three times
- * what its last block took: to ask others would lengthen the queue in which the blocks wait, until none comes in time.
- * Before the region has a piece, two rounds are guessed: at 1 Mb/s for who has sent a block before, else as rounds of
- * blocks at 8 Mb/s. Nobody who owes blocks is waited for longer than two minutes.
  *
  * Bystanders. Members announce the policies that they follow (wire/follows.h), and the others are left out of the ranks and are
  * not dialled. Daemons of commit 1af9e97 announce nothing and pass no announcement on, so they are asked, and their answers are
@@ -36,19 +40,20 @@
  * it for a stripe at once. Across a border, if the first in rank takes no part, any host that is known to take part stands in,
  * and after 3 s the publisher too. Among such daemons, the first versions of a policy that few follow take seconds longer.
  *
- * Liars. Words count while something comes of them. Whose count of pieces stands still while half of the object comes
- * here, or is far behind its region's, is not waited for, nor in the next object of that run until it has all of one.
- * Who owes blocks and sends only words, is silent twice without a piece between, or has never sent a block while its
- * neighbours answer later requests, is named; for 10 minutes or until a piece comes from it what it has or claims
- * counts for nobody, and it is asked last. The same, whatever it sends later (the first time for 30 s), for who says
- * twice that it has all and then that it has not, or goes on repeating requests and news; while it does, it gets
- * nothing across a border. All of them still hear what their region has and are served there: else they would pull
- * everything across.
+ * Distrust. A peer that owes a block has one deadline. It is the time of `silence`, half as long if the peer has never
+ * delivered, and ten times as long while it sends keepalives. Across a border and at the publisher, the time for two pieces of
+ * each stripe is added, since blocks may wait in a queue that asking others would only lengthen. It is at most two minutes.
+ * A peer that misses it earns a backoff of 1 s, which grows eightfold up to 10 minutes. The backoff begins at 64 s if the peer
+ * kept talking, denies what it announced, or floods. During a backoff its announcements and claims do not count, and it is
+ * asked only for what nobody else delivers. It still hears its region's news and is served there, or it would pull everything
+ * across. A peer that sends a bad piece or a malformed block is banned; a mirror for 10 minutes, since it may be repaired.
+ * A host whose count of pieces is far behind its region's is not waited for. When a bulk connection ends, what its host owes is
+ * requested again without blame, if a block has come from it since the last time.
  *
  * Trees. Where members with the role of a publisher live, or last did, in up to three regions, each stripe travels from theirs
  * by a tree over all regions, another one for each stripe, which all hosts compute alike (tree.c): an owner pulls from
- * the parent region alone, in order of pieces, and asks the host that ranks first there also for those that are on
- * their way. It looks elsewhere, as follows, after 3 × silence for each border on the way without a sign of the stripe,
+ * the parent region alone, in order of pieces, at the host that ranks first there.
+ * It looks elsewhere, as follows, after 3 × silence for each border on the way without a sign of the stripe,
  * and at once where the parent's hosts do not fetch the object. A host that has lost all links to other regions
  * claims none but its own stripes until it has one.
  *
@@ -68,37 +73,23 @@
  * to ask for, a piece that stands still or trickles is asked for again elsewhere in the region, for at most 2 % of an
  * object's bytes or one piece or 256 KiB.
  *
- * Flow. piece_get grants credit for the bytes it asks for; outstanding bytes per peer stay under 2 × rate × least round
- * trip (256 KiB, over a border 128 KiB, to window_max; a peer of the region that has all and is asked alone gets 20 ms
- * of its rate, up to 1 MiB) and all together under budget. Of what a parent does not have yet, one piece of each stripe
- * is asked for: the first pieces of all stripes cross before the second of any, so that every region soon has something
- * to pass on. Where blocks take more than four round trips, others fill the way: the window is halved until they take
- * less, since inference traffic comes first. A peer from which nothing comes in time, or nothing but refusals, is left
- * alone for 1, 2, 4, … 64 s; one that sends a bad piece, or bytes nobody asked for, is not asked again, a mirror not
- * for 10 minutes, since it may be repaired. Both are logged. Serving: at most 2048 requests queued a peer and 8192 in
- * all, block by block round robin over the peers, at most 1 MiB handed to one link's queue and 16 MiB to all, under
- * upload_bytes_per_s and border_bytes_per_s; of one peer's requests the most urgent first. A publisher sends each piece
- * out once at full speed; further copies, which regions ask for when their parents fail them, share one token bucket,
- * so that no failure stampedes the trainer.
+ * Requests. A request is for a whole piece. Across a border a peer may owe as much as it has delivered before, from 128 KiB
+ * up to window_max, and inside a region up to 1 MiB or two pieces. All requests together stay within the budget. Blocks that
+ * were neither requested nor subscribed to are counted as duplicates and discarded.
  *
- * Stragglers. Across a border a window is one block wider for each round of pieces, up to three, by which its stripes are
- * behind the region's others; it is the least there is while blocks wait for room and they are ahead by two rounds and what
- * the region gets in four round trips: all should end together. When a bulk connection ends, what its host owes is asked
- * for anew at once and without blame, if a block has come from it since the last time.
- *
- * Advances. The publisher's border would stand idle for a round trip, until requests answer the head, and all others wait
- * for that border. So an owner whose parent is the publisher's region, once it has the newest version, gives credit for the
- * first block of its stripes in the next transition. That block leaves beside the head, and is kept until it has been asked
- * for in the ordinary way; so nothing else changes where a host knows no advances. Where the owner has changed meanwhile, the
- * block has crossed in vain: so at most a twentieth of an object and one block go that way.
+ * Serving. At most 2048 requests are queued for a peer and 8192 in all. Blocks go round robin over the peers, with at most 1 MiB
+ * handed to one link's queue and 16 MiB to all, under upload_bytes_per_s and border_bytes_per_s. A peer's most urgent piece goes
+ * first, whether it is pushed or requested, so a step overtakes an anchor. A publisher sends each piece out once at full speed.
+ * Further copies, which regions ask for when their parents fail them, share one token bucket, so that no failure stampedes the
+ * trainer.
  *
  * Heads. For 11 minutes after each version a publisher keeps a link to one host of each other region, of 64 at most, so
  * that the next head and its manifest are there after one border (board/board.h).
  *
  * Turns. region_bytes_per_s caps what enters a region, from a mirror too, without a message. Each host splits it evenly
  * among the objects of which the region lacks pieces, and at that rate deals turns, a piece each, round the stripes
- * that are not complete. Who has claimed a stripe spends a turn on each piece that it asks for across a border, ahead
- * or not, and gives no advances. So the shares add up to the cap however many hosts there are, they move with the
+ * that are not complete. Who has claimed a stripe spends a turn on each piece that it asks for across a border.
+ * So the shares add up to the cap however many hosts there are, they move with the
  * claims, and owners pull one after the other. A stripe that awaits its turn is not late, and words count for four
  * rounds. The cap is a mean: a piece comes at full speed, and after a hold-up so do all that were asked for, one more
  * of each stripe, and 200 ms of the rate. It is exceeded where hosts count differently: groups that fetch different
@@ -106,14 +97,11 @@
  * it is not held. It is not reached while a stripe or an object is not to be had, whose turns lapse. Urgency counts for
  * nothing, and trees take no notice of it: regions that get stripes through a capped one may be slowed to its pace.
  *
- * A restart resumes: OBJECT_OPEN says what is there, the rest is fetched. Patches of at most eager_max bytes are
- * pushed, by the one host that got a piece first, to its links inside the region; the others ask these for it at once.
- * So a neighbour is not banned for unasked blocks of an object that is unknown, or of at most GW_SWARM_EAGER_MAX bytes. Nor is
- * anybody for a budget of them that begins within a minute of a restart.
+ * A restart resumes: OBJECT_OPEN says what is there, and the rest is fetched.
  *
- * Limits: 4096 requests for what is not here yet; 4096 objects; 2^20 pieces an object; bitmaps of 128 peers an object
+ * Limits: 4096 objects; 2^20 pieces an object; bitmaps of 128 peers an object
  * while it is incomplete (16 MiB); 64 remote askers an object; 2048 pieces in flight; 16384 members; 256 regions and the
- * mirror's; 4096 links; 256 advances, and 128 blocks that came on them.
+ * mirror's; 4096 links; 1024 standing subscriptions.
  */
 #ifndef GW_SWARM_SWARM_H
 #define GW_SWARM_SWARM_H
@@ -134,8 +122,6 @@ enum {
 	GW_SWARM_REGIONS_MAX = GW_REGION_MIRROR + 1,
 	GW_SWARM_QUEUE_PEER_MAX = 2048,
 	GW_SWARM_QUEUE_MAX = 8192,
-	GW_SWARM_AHEAD_MAX = 4096,
-	GW_SWARM_EAGER_MAX = 4 << 20, /* the highest limits.eager_max of any host */
 	GW_SWARM_COST = 100, /* between regions of which nothing is configured */
 };
 
@@ -163,18 +149,17 @@ struct gw_swarm_config {
 	uint64_t budget_bytes;	     /* 64 MiB: nothing is asked for beyond so much that is on its way, or complete and
 				      * not verified. Blocks of incomplete pieces come on top: daemon/state/objects.h */
 	uint64_t window_max_bytes;   /* half of that, at least 16 MiB: the same of one peer */
-	uint64_t eager_max_bytes;    /* 0: no pushes */
+	uint64_t eager_max_bytes;    /* The pieces of an object of at most this size are announced at once. */
 	uint64_t upload_bytes_per_s; /* 0: no cap */
 	uint64_t border_bytes_per_s; /* 0: no cap; of what leaves the region */
 	uint64_t fallback_bytes_per_s; /* 0: no cap; of that, at a publisher, pieces that it has sent out before */
 	uint64_t region_bytes_per_s;   /* 0: no cap; of what enters the region, through all of its hosts together */
 	int publishes;
-	int has_run_before;	     /* others may still be sending what it asked for then */
 	uint64_t silence_ns;	     /* 1 s: who says nothing for so long is not waited for */
 	uint64_t ask_timeout_ns;     /* 500 ms */
 	uint64_t settle_ns;	     /* 2 s */
 	uint64_t have_delay_ns;	     /* 10 ms: news of pieces is gathered that long, up to 20 times as long when an object takes long;
-				      * 1 ms where patches are pushed, and for the last pieces */
+				      * 1 ms up to eager_max_bytes, and for the last pieces */
 	/* What a member has announced (wire/follows.h). NULL if no member announces anything. */
 	uint64_t (*follows)(void *ctx, gw_host host);
 	void *follows_ctx;

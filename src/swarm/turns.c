@@ -103,8 +103,9 @@ void gw_swarm_turn_take(const struct gw_swarm *s, struct object *o, struct fligh
 
 void gw_swarm_turn_return(struct object *o, const struct flight *f)
 {
-	if (f->took_turn && !f->got && !o->whole)
-		o->stripes[f->piece % GW_SWARM_STRIPES].turns++;
+	/* Only one turn comes back, or all that were lost in a partition would be spent at once afterwards. */
+	if (f->took_turn && !f->got && !o->whole && !o->stripes[f->piece % GW_SWARM_STRIPES].turns)
+		o->stripes[f->piece % GW_SWARM_STRIPES].turns = 1;
 }
 
 void gw_swarm_cap_region(struct gw_swarm *s, uint64_t region_bytes_per_s)

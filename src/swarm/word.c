@@ -1,12 +1,12 @@
 /*
  * Who is at it. Whoever fetches an object, or owes blocks of it, says so to those who wait for it, every quarter of
  * `silence`, unless it has had something else to tell them: a message "have" without pieces. Who is heard from is
- * waited for, however long a piece takes; who is silent is not, unless its blocks may be in a queue (blame.c).
+ * waited for, however long a piece takes; who is silent is not, unless its blocks may be in a queue (distrust.c).
  */
 #include "swarm/inner.h"
 
-enum { WORDS = 4, PROMISE_SILENCES = 10, PROMISE_TIMES = 4, BORDER_RATE_MIN = 1 << 20, IDLE_SHARE = 2, IDLE_MIN = 16 };
-enum { TRAIL_SHARE = 4, TRAIL_MIN = 2 * GW_SWARM_STRIPES };
+enum { WORDS = 4, PROMISE_SILENCES = 10, PROMISE_TIMES = 4, BORDER_RATE_MIN = 1 << 20 };
+enum { TRAIL_SHARE = 4, TRAIL_MIN = 16 };
 #define PACE_MAX_NS (300 * SECOND)
 
 uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
@@ -16,23 +16,15 @@ uint64_t gw_swarm_silence_ns(const struct gw_swarm *s, const struct peer *p)
 
 static uint64_t trail_slack(const struct object *o)
 {
-	return gw_max_u64(o->n / 16, TRAIL_MIN);
+	return gw_max_u64(o->n / 16, gw_max_u64(gw_min_u64(o->n / 2, 2 * GW_SWARM_STRIPES), TRAIL_MIN));
 }
 
 /* At first it shows in what a host has, later in what it lacks. Others lack what its stripes do: of two hosts about half. */
 void gw_swarm_on_lacks(const struct object *o, struct holder *h, uint32_t lacks)
 {
 	uint64_t has = lacks < o->n ? o->n - lacks : 0, slack = trail_slack(o);
-	uint64_t least = TRAIL_SHARE * has + slack;
-	size_t i;
 
-	h->trails = h->peer->region == 0 && (o->have > least || lacks > (o->n - o->have) * 3 / 2 + slack);
-	for (i = 0; h->peer->region != 0 && least < o->n && i < o->holder_count; i++) {
-		const struct holder *q = o->holders[i];
-
-		h->trails |= q->peer->region == h->peer->region && !q->whole && q->count > least &&
-			     q->peer->rate && !q->peer->stalls; /* only who delivers is believed */
-	}
+	h->trails = lacks && (o->have > TRAIL_SHARE * has + slack || lacks > (o->n - o->have) * 3 / 2 + slack);
 }
 
 /* By the pieces that it offers, which are asked for, and not by its count, which costs nothing to say. Half of what it takes
@@ -46,21 +38,9 @@ int gw_swarm_may_trail(const struct object *o, const struct holder *h)
 	return offered > trail_slack(o) / 2;
 }
 
-uint32_t gw_swarm_idle_pieces(const struct object *o)
+int gw_swarm_is_heard(const struct gw_swarm *s, const struct holder *h)
 {
-	return (uint32_t)gw_max_u64(o->n / IDLE_SHARE, IDLE_MIN);
-}
-
-/* It is far behind its region; it got nothing while this host got half of the object; or nothing of the last one. */
-int gw_swarm_is_idle(const struct object *o, const struct holder *h)
-{
-	return !h->whole && (h->trails || (h->peer->lags && h->peer->lags == gw_le64(o->m.run)) ||
-			     o->have >= h->got_at + gw_swarm_idle_pieces(o));
-}
-
-int gw_swarm_is_heard(const struct gw_swarm *s, const struct object *o, const struct holder *h)
-{
-	return !gw_swarm_is_idle(o, h) && !gw_swarm_peer_hollow(s, h->peer) &&
+	return !h->trails && !gw_swarm_peer_hollow(s, h->peer) &&
 	       s->now < gw_max_u64(h->word_ns, s->awake_ns) + gw_swarm_silence_ns(s, h->peer);
 }
 
@@ -104,20 +84,10 @@ void gw_swarm_on_word(struct gw_swarm *s, struct object *o, struct holder *h)
 	uint64_t stripes = h->peer->region == 0 ? h->claims : h->source;
 
 	h->word_ns = s->now;
-	if (gw_swarm_is_idle(o, h) || gw_swarm_peer_hollow(s, h->peer))
+	if (h->trails || gw_swarm_peer_hollow(s, h->peer))
 		return;
 	for (; stripes; stripes &= stripes - 1)
 		o->stripes[__builtin_ctzll(stripes)].word_ns = s->now;
-}
-
-static void say(struct gw_swarm *s, struct peer *p, const struct object *o)
-{
-	struct gw_m_have *m = &gw_swarm_send_about(s, p, GW_MSG_have)->u.have;
-
-	memcpy(m->object, o->id.b, 32);
-	m->pieces = o->n;
-	m->lacks = o->n - o->have;
-	m->whole = o->whole;
 }
 
 /* Where more have asked than an object has places for, the rest still hear of claims: else they would take over. */
@@ -147,7 +117,7 @@ static void say_fetching(struct gw_swarm *s, struct object *o, uint64_t every)
 		h->told_ns = s->now;
 		if (o->claimed && h->peer->region == 0)
 			gw_swarm_claims_tell(s, o, h->peer);
-		say(s, h->peer, o);
+		(void)gw_swarm_say_have(s, h->peer, o);
 	}
 	say_to_crowd(s, o, every);
 }
@@ -167,7 +137,7 @@ static void say_sending(struct gw_swarm *s, uint64_t every)
 		p->sent_ns = s->now;
 		o = p->q_n ? p->queue[p->q_at].object : gw_swarm_object_get(s, p->sent.b);
 		if (o && p->linked)
-			say(s, p, o);
+			(void)gw_swarm_say_have(s, p, o);
 	}
 }
 

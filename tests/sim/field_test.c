@@ -388,6 +388,19 @@ static void a_slow_publisher_is_spared(uint64_t seed)
 	sim_free(s);
 }
 
+/* A parent cannot know that a subscriber has just stopped, so that host's own stripes cross a second time. No others may. */
+static void discount_pushes(struct sim *s, struct sim_object *o, struct sim_host *stopped)
+{
+	const struct gw_swarm *swarm = gw_node_swarm(sim_node(stopped));
+	uint64_t bytes = 0, *given = &o->border_tx[s->hosts[TRAINER].region];
+
+	for (uint32_t i = 0; i < gw_manifest_pieces(&o->manifest); i++)
+		if (gw_swarm_rank(swarm, o->manifest.run, i % GW_SWARM_STRIPES, GW_HOST_SELF) == 0)
+			bytes += gw_manifest_piece_size(&o->manifest, i);
+	o->border_rx[stopped->region] -= bytes < o->border_rx[stopped->region] ? bytes : o->border_rx[stopped->region];
+	*given -= bytes < *given ? bytes : *given;
+}
+
 /* Hosts stop in silence just before a version, owners of stripes and sources of others: the rest has it a moment later
  * than else. */
 static void who_stops_holds_nobody_up(uint64_t seed)
@@ -406,15 +419,20 @@ static void who_stops_holds_nobody_up(uint64_t seed)
 	served_within(s, 20 * SECOND);
 	for (uint64_t v = 0; v < 3; v++) {
 		struct sim_object *o;
+		int stopped[4];
 
-		for (int i = 0; i < rounds[v].stopped; i++)
-			sim_freeze(s, 1 + (int)((seed * 5 + v + (uint64_t)i * 7) % 23), 9 * SECOND);
+		for (int i = 0; i < rounds[v].stopped; i++) {
+			stopped[i] = 1 + (int)((seed * 5 + v + (uint64_t)i * 7) % 23);
+			sim_freeze(s, stopped[i], 9 * SECOND);
+		}
 		o = publish(s, v + 1, rounds[v].pieces);
 		if (sim_run_until(s, rounds[v].within_ns, those_awake_serve, NULL))
 			sim_fail(s, NULL, "%d stopped, and the others wait for %.1f s", rounds[v].stopped,
 				 (double)rounds[v].within_ns / 1e9);
 		sim_run(s, 10 * SECOND);
 		served_within(s, 20 * SECOND);
+		for (int i = 0; i < rounds[v].stopped; i++)
+			discount_pushes(s, o, &s->hosts[stopped[i]]);
 		crossed_once(s, o);
 		crossed_at_most(s, o, 105);
 	}

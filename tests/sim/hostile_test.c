@@ -124,18 +124,19 @@ static int by_size(const void *a, const void *b)
 /* Where an honest host is not done after a minute, a run counts as endless. */
 static void figure(struct lies l, uint64_t first, const struct lies *clean)
 {
-	double ratio[FIGURE_SEEDS];
+	double ratio[FIGURE_SEEDS], seconds = 0;
 	int named = 0, wronged = 0;
 
 	for (unsigned k = 0; k < FIGURE_SEEDS; k++) {
 		carry(first + k, &l, 60 * SECOND);
 		ratio[k] = l.took_s < 0 ? INFINITY : l.took_s / clean[k].took_s;
+		seconds += l.took_s;
 		named += l.named;
 		wronged += l.wronged;
 	}
 	qsort(ratio, FIGURE_SEEDS, sizeof *ratio, by_size);
-	printf("RESULT sim.liars.%s %.2f of_clean worst=%.2f named=%d of=%d wronged=%d\n", l.name,
-	       ratio[FIGURE_SEEDS / 2], ratio[FIGURE_SEEDS - 1], named, LIARS * FIGURE_SEEDS, wronged);
+	printf("RESULT sim.liars.%s %.2f of_clean worst=%.2f named=%d of=%d wronged=%d seconds=%.2f\n", l.name,
+	       ratio[FIGURE_SEEDS / 2], ratio[FIGURE_SEEDS - 1], named, LIARS * FIGURE_SEEDS, wronged, seconds / FIGURE_SEEDS);
 	(void)fflush(stdout);
 }
 

@@ -184,7 +184,7 @@ static void travel(struct sim *s, struct sim_frame *f, uint64_t at)
 	sim_at(s, at, f->bulk ? SIM_QUEUE : SIM_FRAME, f->to)->frame = f;
 }
 
-/* Once it has left the host: how long it waits farther on, its sender cannot see. */
+/* Once it has left the host, or its region: how long it waits farther on, its sender cannot see. */
 static void tell_sent(struct sim *s, const struct sim_frame *f, gw_host to, uint64_t delay_ns)
 {
 	struct gw_event sent = {.kind = GW_EV_BLOCK_SENT, .host = to, .object = f->object, .piece = f->piece, .bytes = f->n};
@@ -204,7 +204,8 @@ static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
 	f->life = b->life;
 	if (f->bulk) {
 		occupy(&a->nic_out_ns, &at, f->size, nic(s, a));
-		tell_sent(s, f, handle_at(s, l, f->from), at - s->now_ns);
+		if (!border)
+			tell_sent(s, f, handle_at(s, l, f->from), at - s->now_ns);
 	} else if (border) {
 		take_room(s, &s->border_out_ns[a->region], f->size);
 	}
@@ -215,15 +216,46 @@ static void dispatch(struct sim *s, struct sim_link *l, struct sim_frame *f)
 		travel(s, f, at);
 }
 
+/* As TCP connections do, links share the border of their region equally, and their senders feel its back pressure. */
+static void next_to_border(struct sim *s, struct sim_link *l, int direction)
+{
+	struct sim_frame *f;
+	uint64_t at = s->now_ns;
+
+	while ((f = l->waiting[direction]) && f->epoch != l->epoch) {
+		l->waiting[direction] = f->next;
+		free(f->bytes);
+		free(f);
+	}
+	l->is_at_border[direction] = f != NULL;
+	if (!f)
+		return;
+	l->waiting[direction] = f->next;
+	occupy(&s->border_out_ns[s->hosts[f->from].region], &at, f->size, s->config.border_bytes_per_s);
+	f->queue = SIM_BORDER_PASSED;
+	sim_at(s, at, SIM_QUEUE, f->from)->frame = f;
+}
+
 /* It takes its place in a queue only when it gets there: else all that come sooner would wait for it. */
 void sim_net_queue(struct sim *s, struct sim_frame *f)
 {
 	struct sim_host *b = &s->hosts[f->to];
+	struct sim_link *l = f->link;
+	const int direction = side(l, f->from);
 	uint64_t at = s->now_ns;
 
 	switch (f->queue) {
 	case SIM_BORDER_OUT:
-		occupy(&s->border_out_ns[s->hosts[f->from].region], &at, f->size, s->config.border_bytes_per_s);
+		f->next = NULL;
+		*(l->waiting[direction] ? &l->waiting_last[direction]->next : &l->waiting[direction]) = f;
+		l->waiting_last[direction] = f;
+		if (!l->is_at_border[direction])
+			next_to_border(s, l, direction);
+		break;
+	case SIM_BORDER_PASSED:
+		if (f->epoch == l->epoch && s->hosts[f->from].running)
+			tell_sent(s, f, handle_at(s, l, f->from), 0);
+		next_to_border(s, l, direction);
 		travel(s, f, at);
 		break;
 	case SIM_BORDER_IN:
@@ -376,8 +408,14 @@ void sim_net_healed(struct sim *s)
 
 static void free_link(void *p)
 {
-	drop_held(p);
-	free(p);
+	struct sim_link *l = p;
+
+	drop_held(l);
+	for (int direction = 0; direction < 2; direction++) {
+		l->held = l->waiting[direction];
+		drop_held(l);
+	}
+	free(l);
 }
 
 void sim_net_free(struct sim *s)

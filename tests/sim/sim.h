@@ -171,6 +171,8 @@ struct sim_link {
 	uint32_t epoch;
 	uint64_t fifo_ns[2][2]; /* direction, bulk */
 	struct sim_frame *held, **held_tail;
+	struct sim_frame *waiting[2], *waiting_last[2]; /* for the border, by direction */
+	int is_at_border[2];
 };
 
 /*
@@ -260,7 +262,7 @@ struct sim_frame {
 	int from, to;
 	uint32_t epoch, life;
 	int bulk;
-	enum { SIM_BORDER_OUT, SIM_BORDER_IN, SIM_NIC_IN } queue; /* the next on its way */
+	enum { SIM_BORDER_OUT, SIM_BORDER_PASSED, SIM_BORDER_IN, SIM_NIC_IN } queue; /* the next on its way */
 	size_t n, size; /* size on the wire */
 	uint8_t *bytes; /* an encoded message; NULL for a block */
 	struct gw_digest object;

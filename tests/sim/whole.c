@@ -122,7 +122,7 @@ static int sends(const struct gw_action *a, enum gw_msg_type type)
 
 static int is_request(const struct gw_action *a)
 {
-	return sends(a, GW_MSG_piece_get) || sends(a, GW_MSG_piece_advance);
+	return sends(a, GW_MSG_piece_get) || (sends(a, GW_MSG_subscribe) && a->msg->u.subscribe.stripes);
 }
 
 /* An honest host is never banned, and a banned one never asked for a piece. */

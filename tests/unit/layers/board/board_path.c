@@ -439,8 +439,7 @@ static void list_anchors(uint64_t sequence, int newest, int first, int newer)
 
 START_TEST(an_anchor_stays_while_somebody_fetches_it)
 {
-	struct gw_msg m = {.type = GW_MSG_piece_get};
-	struct gw_event ev = {.kind = GW_EV_MSG, .host = bn_handle(1), .msg = &m};
+	struct gw_event ev = {.kind = GW_EV_BLOCK_SENT, .host = bn_handle(1)};
 	int v[4], newer;
 
 	bn_init(&net);
@@ -461,7 +460,7 @@ START_TEST(an_anchor_stays_while_somebody_fetches_it)
 	bn_whole(&net, 0, newer);
 	bn_served(&net, 0, RUN, 3);
 	ck_assert(knows(0, v[0]) && !is_needed(0, v[0]));
-	memcpy(m.u.piece_get.object, bn_id(&net, v[0]).b, sizeof m.u.piece_get.object);
+	ev.object = bn_id(&net, v[0]);
 	bn_event(&net, 0, &ev);
 	list_anchors(2, v[3], -1, newer);
 	ck_assert(is_needed(0, v[0]) && is_needed(0, v[1]) && is_needed(0, v[2]));

@@ -245,7 +245,7 @@ START_TEST(a_silent_source_holds_up_what_it_was_asked_for_alone)
 	net.cfg.window_max_bytes = 256 * KIB;
 	for (i = 0; i < 7; i++)
 		net_add(&net, i < 5 ? 0 : i - 4);
-	net.hosts[0].roles = net.hosts[6].roles = GW_ROLE_SEED; /* of two regions: then nothing is asked for ahead */
+	net.hosts[0].roles = net.hosts[6].roles = GW_ROLE_SEED; /* of two regions: then nothing is pushed */
 	net_meet(&net);
 	net_object(&net, 0, 400, 0, 64 * KIB);
 	net_give(&net, 0, 0, 400);
@@ -454,6 +454,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, swarm_flow_case());
 	suite_add_tcase(s, swarm_peers_case());
 	suite_add_tcase(s, swarm_storm_case());
+	suite_add_tcase(s, swarm_subscriptions_case());
 	suite_add_tcase(s, swarm_waits_case());
 	return s;
 }

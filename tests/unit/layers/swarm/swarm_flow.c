@@ -207,8 +207,7 @@ START_TEST(the_next_transition_crosses_beside_its_head)
 }
 END_TEST
 
-/* After the first version, the source holds an advance for every stripe, so no request can serve as a probe. The border takes
- * 300 ms there and back. Doubling from two blocks, the window is open after eight round trips, and the rest takes eight more. */
+/* The border takes 300 ms there and back, and the uplink needs eight and a half such round trips for the object. */
 START_TEST(one_long_border_is_filled)
 {
 	next_is_made(1024, 1, 256 * KIB);
@@ -216,14 +215,13 @@ START_TEST(one_long_border_is_filled)
 	net.objects[1].m.kind = _i ? GW_KIND_ANCHOR : GW_KIND_TRANSITION;
 	net_want(&net, 0, 1, 2);
 	net_want(&net, 1, 1, 2);
-	ck_assert(net_run(&net, 1, net.now + 24 * 2 * net.far_ns));
-	ck_assert_uint_gt(net.hosts[1].most_in_flight, 30 * MIB);
+	ck_assert(net_run(&net, 1, net.now + 10 * 2 * net.far_ns));
 	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
 	net_free(&net);
 }
 END_TEST
 
-/* Each of twelve hosts has a few stripes. If the guess of their round trips stood, the object would take over 60. */
+/* Each of twelve hosts has a few stripes. */
 START_TEST(many_hosts_fill_a_long_border_too)
 {
 	net_init(&net, 5);
@@ -268,19 +266,6 @@ START_TEST(the_largest_object_is_completed)
 }
 END_TEST
 
-/* First blocks come early, a twentieth of the object; behind a piece table, only that. */
-START_TEST(what_came_early_does_not_cross_again)
-{
-	next_is_published(100, (uint32_t)_i, 256 * KIB, 0);
-	net_run(&net, -1, net.now + NET_S);
-	ck_assert_uint_eq(net_into(&net, 1, 1), _i ? 100 * 32 : 10 * GW_BLOCK_MAX);
-	net_want(&net, 1, 1, 2);
-	ck_assert(net_run(&net, 1, net.now + 5 * NET_S));
-	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
-	net_free(&net);
-}
-END_TEST
-
 START_TEST(what_came_much_too_early_is_sent_again_and_nobody_is_blamed)
 {
 	next_is_published(2, 0, 64 * KIB, 0);
@@ -303,61 +288,15 @@ START_TEST(what_came_early_is_verified_like_all_else)
 }
 END_TEST
 
-/* It asked before the other knew the object, and may have turned elsewhere since. */
-START_TEST(who_was_refused_gets_nothing_unasked)
+START_TEST(a_subscriber_that_asks_before_its_parent_knows_gets_one_copy)
 {
 	next_is_made(2, 0, 64 * KIB);
 	net_want(&net, 1, 1, 2);
 	net_run(&net, -1, net.now + 3 * net.far_ns / 2);
 	net_want(&net, 0, 1, 2);
-	net_run(&net, -1, net.now + net.far_ns);
-	ck_assert_uint_eq(net_into(&net, 1, 1), 0);
 	ck_assert(net_run(&net, 1, net.now + NET_S));
-	net_free(&net);
-}
-END_TEST
-
-/* As after a reset that the other end did not notice. Who goes on sending is banned all the same. */
-START_TEST(credit_of_a_former_life_bans_nobody)
-{
-	static const uint8_t bytes[GW_BLOCK_MAX];
-	struct gw_msg m = {.type = GW_MSG_block, .u.block.data = {bytes, sizeof bytes}};
-	struct gw_event up = {.kind = GW_EV_LINK_UP, .host = net_handle(0)};
-	struct gw_event block = {.kind = GW_EV_MSG, .host = net_handle(0), .msg = &m};
-
-	net_init(&net, 5);
-	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
-	net_add(&net, 1);
-	net_meet(&net);
-	if (_i) /* else the block comes before the news of the link */
-		net_event(&net, 1, &up);
-	net_event(&net, 1, &block);
-	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
-	for (int i = 0; i < 10; i++)
-		net_event(&net, 1, &block);
-	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
-	net_free(&net);
-}
-END_TEST
-
-/* A machine that is reset closes no connection: the other goes on with its requests when the link is back. */
-START_TEST(requests_of_a_former_life_ban_nobody)
-{
-	static const uint8_t bytes[GW_BLOCK_MAX];
-	struct gw_msg m = {.type = GW_MSG_block, .u.block = {.piece = 100, .data = {bytes, sizeof bytes}}};
-	struct gw_event block = {.kind = GW_EV_MSG, .host = net_handle(0), .msg = &m};
-	const int late = _i;
-
-	net_trainer_and(&net, 1, 200);
-	net.cfg.has_run_before = 1;
-	net.cfg.budget_bytes = 8 * GW_BLOCK_MAX;
-	net_restart(&net, 1);
-	net_run(&net, -1, net.now + (late ? 100 : 10) * NET_S);
-	for (int i = 0; i < 8; i++)
-		net_event(&net, 1, &block);
-	ck_assert_int_eq(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)), late);
-	net_event(&net, 1, &block);
-	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
+	net_run(&net, -1, net.now + 20 * NET_S);
+	ck_assert_uint_eq(net_into(&net, 1, 1), net_payload(&net, 1));
 	net_free(&net);
 }
 END_TEST
@@ -404,7 +343,7 @@ START_TEST(who_was_out_of_reach_gets_its_stripes_back)
 }
 END_TEST
 
-/* Credit in advance is given only where all trees have one root. */
+/* A host subscribes only where all trees have one root. */
 START_TEST(trees_follow_a_publisher_that_has_moved)
 {
 	net_init(&net, 5);
@@ -428,7 +367,7 @@ START_TEST(trees_follow_a_publisher_that_has_moved)
 	net_give(&net, net.n - 1, 0, 2);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 10 * NET_S));
-	ck_assert_uint_gt(net.hosts[1].sent[GW_MSG_piece_advance], 0);
+	ck_assert_uint_gt(net.hosts[1].sent[GW_MSG_subscribe], 0);
 	net_free(&net);
 }
 END_TEST
@@ -447,12 +386,9 @@ TCase *swarm_flow_case(void)
 	tcase_add_loop_test(t, one_long_border_is_filled, 0, 2);
 	tcase_add_test(t, many_hosts_fill_a_long_border_too);
 	tcase_add_test(t, the_largest_object_is_completed);
-	tcase_add_loop_test(t, what_came_early_does_not_cross_again, 0, 2);
 	tcase_add_test(t, what_came_much_too_early_is_sent_again_and_nobody_is_blamed);
 	tcase_add_test(t, what_came_early_is_verified_like_all_else);
-	tcase_add_loop_test(t, credit_of_a_former_life_bans_nobody, 0, 2);
-	tcase_add_test(t, who_was_refused_gets_nothing_unasked);
-	tcase_add_loop_test(t, requests_of_a_former_life_ban_nobody, 0, 2);
+	tcase_add_test(t, a_subscriber_that_asks_before_its_parent_knows_gets_one_copy);
 	tcase_add_test(t, a_publisher_with_a_full_uplink_gives_one_copy);
 	tcase_add_loop_test(t, who_was_out_of_reach_gets_its_stripes_back, 0, 4);
 	tcase_add_loop_test(t, trees_follow_a_publisher_that_has_moved, 0, 2);

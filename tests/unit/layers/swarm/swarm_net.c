@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/num.h"
 #include "trust/member.h"
 #include "tests/unit/support/unit.h"
 
@@ -107,6 +108,12 @@ static void send_msg(struct net *n, int from, const struct gw_action *a)
 	if (!n->hosts[from].linked[to])
 		return;
 	count_request(n, from, to, &msg);
+	if (msg.type == GW_MSG_have && n->hosts[from].released)
+		msg.u.have.can_push = 0;
+	if (msg.type == GW_MSG_have_ask && n->hosts[to].released)
+		msg.u.have_ask.stripes = 0;
+	if (msg.type == GW_MSG_subscribe && n->hosts[to].released)
+		return;
 	if (msg.type == GW_MSG_piece_get && n->hosts[to].mute)
 		return;
 	if (msg.type == GW_MSG_have && msg.u.have.bits.n) {
@@ -184,9 +191,10 @@ static void store_block(struct net *n, int host, const struct gw_action *a)
 {
 	struct net_store *st = &n->hosts[host].store[object_index(n, a->object.b)];
 
-	if (a->offset == 0)
+	if (st->author[a->piece % NET_PIECES] != a->host)
 		st->got[a->piece % NET_PIECES] = st->bad[a->piece % NET_PIECES] = 0;
-	st->got[a->piece % NET_PIECES] += (uint32_t)a->bytes;
+	st->author[a->piece % NET_PIECES] = a->host;
+	st->got[a->piece % NET_PIECES] |= 1u << a->offset / GW_BLOCK_MAX;
 	st->bad[a->piece % NET_PIECES] |= a->data.p[0] != 0;
 }
 
@@ -196,7 +204,9 @@ static void check_piece(struct net *n, int host, const struct gw_action *a)
 	struct net_store *st = &n->hosts[host].store[object];
 	struct gw_event ev = {.kind = GW_EV_PIECE_OK, .object = a->object, .piece = a->piece, .host = a->host};
 
-	ck_assert_uint_eq(st->got[a->piece % NET_PIECES], gw_manifest_piece_size(&n->objects[object].m, a->piece));
+	ck_assert_uint_eq(st->got[a->piece % NET_PIECES],
+			  (1ull << gw_div_up(gw_manifest_piece_size(&n->objects[object].m, a->piece), GW_BLOCK_MAX)) - 1);
+	st->author[a->piece % NET_PIECES] = GW_HOST_NONE;
 	if (st->bad[a->piece % NET_PIECES])
 		ev.kind = GW_EV_PIECE_BAD;
 	else
@@ -278,10 +288,13 @@ static void act(struct net *n, int host, const struct gw_action *a)
 /* What must hold after every step. */
 static void check_host(struct net *n, int host)
 {
+	uint64_t most = n->cfg.budget_bytes ? n->cfg.budget_bytes : 64 << 20;
 	struct gw_swarm_totals t;
 
+	for (int i = 0; i < NET_OBJECTS; i++) /* A piece is requested whole, even if it exceeds the budget. */
+		most = gw_max_u64(most, n->objects[i].m.piece_bytes);
 	gw_swarm_totals(n->hosts[host].swarm, &t);
-	ck_assert_uint_le(t.in_flight_bytes, n->cfg.budget_bytes ? n->cfg.budget_bytes : 64 << 20);
+	ck_assert_uint_le(t.in_flight_bytes, most);
 	ck_assert_uint_le(t.queued, GW_SWARM_QUEUE_MAX);
 	if (t.in_flight_bytes > n->hosts[host].most_in_flight)
 		n->hosts[host].most_in_flight = t.in_flight_bytes;

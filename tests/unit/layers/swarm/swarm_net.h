@@ -25,7 +25,8 @@ struct net_object {
 struct net_store {
 	uint8_t have[GW_OBJECT_PIECES_MAX / 8];
 	/* Pieces that are NET_PIECES apart share their places here and in the counts of crossings. */
-	uint32_t got[NET_PIECES]; /* bytes stored of a piece that is not checked yet */
+	uint32_t got[NET_PIECES]; /* a bit for each stored block of a piece that is not checked yet */
+	gw_host author[NET_PIECES];
 	uint8_t bad[NET_PIECES];
 	int open, whole;
 };
@@ -42,6 +43,7 @@ struct net_host {
 	int region;
 	uint32_t roles;
 	int alive, mute, liar; /* mute: takes requests and sends nothing; liar: sends wrong bytes */
+	int released;	       /* It neither offers nor honours subscriptions. */
 	uint8_t linked[NET_HOSTS + 1], held[NET_HOSTS + 1]; /* held: it wants the link kept that is there */
 	struct net_store store[NET_OBJECTS];
 	uint64_t uplink_free_ns, uplink_bytes_per_s; /* 0: as all others */
@@ -108,6 +110,7 @@ struct gw_swarm_object net_count(const struct net *n, int host, int object);
 TCase *swarm_flow_case(void);
 TCase *swarm_peers_case(void);
 TCase *swarm_storm_case(void);
+TCase *swarm_subscriptions_case(void);
 TCase *swarm_waits_case(void);
 
 #endif

@@ -89,26 +89,26 @@ START_TEST(a_border_opens_again_with_a_host_that_had_left)
 }
 END_TEST
 
-START_TEST(credit_bounds_what_is_in_flight)
+START_TEST(the_budget_bounds_what_is_requested)
 {
 	net_init(&net, 6);
 	net.cfg.budget_bytes = 512 * KIB;
 	net_add(&net, 0);
 	net_add(&net, 1);
 	net_meet(&net);
-	net_object(&net, 0, 20, 0, 4096 * KIB); /* pieces larger than the budget */
+	net_object(&net, 0, 20, 0, _i ? 4096 * KIB : 256 * KIB); /* Pieces larger than the budget come one at a time. */
 	net_give(&net, 0, 0, 20);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 120 * NET_S)); /* the net checks the budget at every step */
 	ck_assert_uint_gt(net.hosts[1].most_in_flight, 256 * KIB);
-	ck_assert_uint_le(net.hosts[1].most_in_flight, 512 * KIB);
+	ck_assert_uint_le(net.hosts[1].most_in_flight, _i ? 4096 * KIB : 512 * KIB);
 	ck_assert_uint_eq(net_count(&net, 1, 0).rx_bytes, net_payload(&net, 0));
 	net_free(&net);
 }
 END_TEST
 
-/* The same where one host a region asks for what the region before it is still waiting for. */
-START_TEST(what_is_asked_for_ahead_is_in_the_budget)
+/* The same where one host a region subscribes to all stripes. */
+START_TEST(what_is_pushed_is_in_the_budget)
 {
 	int i;
 
@@ -199,13 +199,16 @@ static void block_from(int to, int from, uint32_t piece, uint32_t offset, size_t
 	net_event(&net, to, &ev);
 }
 
-START_TEST(unasked_bytes_ban_their_sender)
+START_TEST(unasked_bytes_are_discarded_and_counted)
 {
 	net_trainer_and(&net, 2, 100);
 	net_want_all(&net, 0);
-	block_from(1, 2, 5, 0, 64 * KIB);
-	ck_assert(gw_swarm_banned(net.hosts[1].swarm, net_handle(2)));
-	ck_assert(net_logged(&net, 1, "was not requested", 2));
+	net_run(&net, -1, net.now + NET_MS);
+	for (int i = 0; i < 100; i++)
+		block_from(1, 2, 5, 0, 64 * KIB);
+	ck_assert_uint_eq(net.hosts[1].store[0].got[5], 0);
+	ck_assert_uint_eq(net_count(&net, 1, 0).duplicate_bytes, 100 * 64 * KIB);
+	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(2)));
 	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
 	net_free(&net);
 }
@@ -250,64 +253,16 @@ START_TEST(nothing_stays_of_a_forgotten_host)
 {
 	net_trainer_and(&net, 3, 100);
 	net_want_all(&net, 0);
+	net_run(&net, 0, net.now + NET_MS);
 	while (net_count(&net, 1, 0).have < 10 * (uint32_t)_i)
 		net_run(&net, 0, net.now + NET_MS);
-	while (_i % 2 && !gw_swarm_banned(net.hosts[1].swarm, net_handle(2)))
-		block_from(1, 2, 5, 0, 64 * KIB);
+	if (_i % 2)
+		net_event(&net, 1, &(struct gw_event){.kind = GW_EV_PIECE_BAD, .host = net_handle(2), .object = net.objects[0].m.id});
+	ck_assert_int_eq(gw_swarm_banned(net.hosts[1].swarm, net_handle(2)), _i % 2);
 	net_event(&net, 1, &(struct gw_event){.kind = GW_EV_MEMBER_FORGOTTEN, .host = net_handle(2)});
 	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(2)));
 	net_kill(&net, 2);
 	ck_assert(net_run(&net, 0, net.now + 60 * NET_S));
-	net_free(&net);
-}
-END_TEST
-
-/* Host 0 has a small patch and a large one. */
-static void neighbours(uint64_t eager_max_0, uint64_t eager_max_1)
-{
-	net_init(&net, 6);
-	net.cfg.eager_max_bytes = eager_max_0;
-	net_add(&net, 0);
-	net.cfg.eager_max_bytes = eager_max_1;
-	net_add(&net, 0);
-	net_meet(&net);
-	net_object(&net, 0, 2, 0, 64 * KIB);
-	net_give(&net, 0, 0, 2);
-	net_object(&net, 1, 100, 0, 64 * KIB);
-	net_give(&net, 0, 1, 100);
-}
-
-START_TEST(a_push_uses_up_no_credit)
-{
-	neighbours(128 * KIB, 128 * KIB);
-	net_want_all(&net, 1);
-	while (!net_count(&net, 1, 1).rx_bytes)
-		net_run(&net, 1, net.now + NET_MS);
-	net_want_all(&net, 0);
-	ck_assert(net_run(&net, 1, net.now + 30 * NET_S));
-	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
-	net_free(&net);
-}
-END_TEST
-
-START_TEST(who_pushes_more_than_we_would_is_not_banned)
-{
-	neighbours(128 * KIB, 0);
-	net_want_all(&net, 0);
-	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
-	net_run(&net, -1, net.now + NET_S);
-	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
-	net_free(&net);
-}
-END_TEST
-
-START_TEST(a_push_of_what_is_forgotten_bans_nobody)
-{
-	neighbours(128 * KIB, 128 * KIB);
-	net_want_all(&net, 0);
-	net_event(&net, 1, &(struct gw_event){.kind = GW_EV_FORGET, .object = net.objects[0].m.id});
-	block_from(1, 0, 0, 0, 64 * KIB);
-	ck_assert(!gw_swarm_banned(net.hosts[1].swarm, net_handle(0)));
 	net_free(&net);
 }
 END_TEST
@@ -528,9 +483,8 @@ START_TEST(words_alone_count_only_so_long)
 }
 END_TEST
 
-START_TEST(small_patches_are_pushed_inside)
+START_TEST(small_patches_reach_each_host_once)
 {
-	uint64_t near = 0;
 	int i;
 
 	net_init(&net, 9);
@@ -544,16 +498,13 @@ START_TEST(small_patches_are_pushed_inside)
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
 	ck_assert_uint_eq(net_into(&net, 0, 1), net_payload(&net, 0));
-	for (i = 1; i < net.n; i++) {
-		near += net.hosts[i].asked_near_bytes;
-		ck_assert_uint_eq(net_count(&net, i, 0).duplicate_bytes, 0);
-	}
-	ck_assert_uint_eq(near, 0); /* nobody had to ask */
+	for (i = 1; i < net.n; i++)
+		ck_assert_uint_eq(net_count(&net, i, 0).rx_bytes, net_payload(&net, 0));
 	net_free(&net);
 }
 END_TEST
 
-/* Few have a link with the one that pushes. The others do not wait for it. */
+/* Few have a link with the publisher. The others do not wait for it. */
 START_TEST(small_patches_go_on_inside_at_once)
 {
 	int i;
@@ -616,32 +567,6 @@ START_TEST(a_border_has_its_own_cap_and_caps_change_at_any_time)
 	for (int i = 0; i < 2; i++)
 		gw_swarm_cap(net.hosts[i].swarm, 0, 0, 0);
 	ck_assert(net_run(&net, 0, began + 3 * NET_S));
-	net_free(&net);
-}
-END_TEST
-
-START_TEST(it_gives_way_to_other_traffic)
-{
-	struct gw_swarm_totals free_path, busy;
-
-	net_init(&net, 12);
-	net_add(&net, 0);
-	net_add(&net, 1);
-	net_meet(&net);
-	net_object(&net, 0, 2000, 0, 256 * KIB);
-	net_give(&net, 0, 0, 2000);
-	net_want_all(&net, 0);
-	net_run(&net, -1, net.now + 2 * NET_S);
-	gw_swarm_totals(net.hosts[1].swarm, &free_path);
-	ck_assert_uint_ge(free_path.in_flight_bytes, 4 << 20);
-	net.far_ns *= 6; /* others fill the queues on the way */
-	net_run(&net, -1, net.now + 8 * NET_S);
-	gw_swarm_totals(net.hosts[1].swarm, &busy);
-	ck_assert_uint_le(busy.in_flight_bytes, free_path.in_flight_bytes / 8);
-	net.far_ns /= 6;
-	net_run(&net, -1, net.now + 2 * NET_S);
-	gw_swarm_totals(net.hosts[1].swarm, &busy);
-	ck_assert_uint_ge(busy.in_flight_bytes, 4 << 20);
 	net_free(&net);
 }
 END_TEST
@@ -750,18 +675,15 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, a_bad_piece_has_one_author);
 	tcase_add_test(t, a_restart_asks_only_for_what_is_missing);
 	tcase_add_test(t, a_border_opens_again_with_a_host_that_had_left);
-	tcase_add_test(t, credit_bounds_what_is_in_flight);
-	tcase_add_test(t, what_is_asked_for_ahead_is_in_the_budget);
+	tcase_add_loop_test(t, the_budget_bounds_what_is_requested, 0, 2);
+	tcase_add_test(t, what_is_pushed_is_in_the_budget);
 	tcase_add_test(t, the_window_grows_to_the_path);
 	tcase_add_test(t, who_does_not_send_is_left_alone);
 	tcase_add_loop_test(t, a_lost_connection_is_an_excuse_once, 0, 2);
-	tcase_add_test(t, unasked_bytes_ban_their_sender);
+	tcase_add_test(t, unasked_bytes_are_discarded_and_counted);
 	tcase_add_loop_test(t, a_block_at_a_wrong_offset_bans_its_sender, 0, 3);
 	tcase_add_test(t, hosts_come_and_go_without_end);
 	tcase_add_loop_test(t, nothing_stays_of_a_forgotten_host, 0, 8);
-	tcase_add_test(t, a_push_uses_up_no_credit);
-	tcase_add_test(t, who_pushes_more_than_we_would_is_not_banned);
-	tcase_add_test(t, a_push_of_what_is_forgotten_bans_nobody);
 	tcase_add_test(t, late_blocks_are_no_reason_to_ban);
 	tcase_add_test(t, senseless_requests_are_refused);
 	tcase_add_test(t, a_block_that_cannot_leave_is_refused);
@@ -771,11 +693,10 @@ TCase *swarm_peers_case(void)
 	tcase_add_test(t, who_has_all_and_sends_nothing_holds_nobody_up);
 	tcase_add_test(t, who_only_claims_holds_nobody_up_for_long);
 	tcase_add_test(t, words_alone_count_only_so_long);
-	tcase_add_test(t, small_patches_are_pushed_inside);
+	tcase_add_test(t, small_patches_reach_each_host_once);
 	tcase_add_test(t, small_patches_go_on_inside_at_once);
 	tcase_add_test(t, uploads_stay_under_the_cap);
 	tcase_add_test(t, a_border_has_its_own_cap_and_caps_change_at_any_time);
-	tcase_add_test(t, it_gives_way_to_other_traffic);
 	tcase_add_test(t, the_newest_wanted_comes_first);
 	tcase_add_test(t, unwanted_objects_stop_and_are_still_served);
 	tcase_add_test(t, a_disk_that_refuses_is_asked_again);

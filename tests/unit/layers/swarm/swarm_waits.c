@@ -54,7 +54,7 @@ START_TEST(who_falls_silent_is_replaced_in_a_moment)
 END_TEST
 
 /* Of two neighbours one gives slowly, so the other falls far behind and is passed over, though it brings its stripes in as fast as
- * they are to be had. With a third region it has asked for some of their pieces ahead. */
+ * they are to be had. */
 START_TEST(who_is_passed_over_leaves_its_stripes_to_the_other)
 {
 	const int regions = 2 + _i;
@@ -72,7 +72,8 @@ START_TEST(who_is_passed_over_leaves_its_stripes_to_the_other)
 	net_give(&net, 0, 0, 1024);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 120 * NET_S));
-	ck_assert_uint_le(net_into(&net, 0, 1), net_payload(&net, 0) * 102 / 100);
+	/* The 1 MiB that the parent has handed to the link cannot be taken back. */
+	ck_assert_uint_le(net_into(&net, 0, 1), net_payload(&net, 0) * 101 / 100 + 1024 * KIB);
 	net_free(&net);
 }
 END_TEST
@@ -151,7 +152,6 @@ START_TEST(the_rarest_piece_comes_first)
 	int i;
 
 	net_init(&net, 16);
-	net.cfg.window_max_bytes = 128 * KIB;
 	for (i = 0; i < 4; i++)
 		net_add(&net, 0);
 	net_meet(&net);
@@ -164,11 +164,13 @@ START_TEST(the_rarest_piece_comes_first)
 	net_want(&net, 3, 0, 1);
 	while (net_count(&net, 3, 0).have < 60)
 		net_run(&net, -1, net.now + NET_MS / 10);
+	net.hosts[0].mute = 1; /* Only the pieces that were requested by now still come. */
+	net_run(&net, -1, net.now + 50 * NET_MS);
 	for (i = 100; i < 200; i++)
 		rare += net.hosts[3].store[0].have[i / 8] >> (i % 8) & 1;
 	ck_assert_uint_gt(net.hosts[0].blocks_out, 10);
 	ck_assert_uint_ge(rare + 5,
-			  net.hosts[0].blocks_out); /* the first, before all had answered, and some are on their way */
+			  net.hosts[0].blocks_out); /* the first, before all had answered */
 	net_free(&net);
 }
 END_TEST

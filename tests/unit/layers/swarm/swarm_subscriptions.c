@@ -1,0 +1,243 @@
+/* Stories of subscriptions: what a parent pushes across a border, and what happens when it cannot or does not. */
+#include <string.h>
+
+#include "swarm_net.h"
+#include "trust/member.h"
+
+enum { KIB = 1024, MIB = 1024 * KIB };
+enum { PARENT, CHILD };
+enum { FIRST, STEP, ANCHOR };
+
+static struct net net;
+
+static void make_object(int object, uint8_t kind, uint32_t pieces, uint32_t leaves)
+{
+	net_object(&net, object, pieces, leaves, 64 * KIB);
+	net.objects[object].m.kind = kind;
+	net.objects[object].m.encoding = GW_ENCODING_PLAIN;
+	net.objects[object].m.to = object == STEP;
+	net_give(&net, PARENT, object, pieces + leaves);
+}
+
+static void add_two_regions(uint64_t budget_bytes)
+{
+	net_init(&net, 5);
+	net.cfg.budget_bytes = budget_bytes;
+	net.hosts[net_add(&net, 0)].roles = GW_ROLE_SEED;
+	net_add(&net, 1);
+}
+
+/* Afterwards the child has version 0, and the parent has a step in its store that it has yet to publish. */
+static void share_first_version(uint32_t step_pieces, uint32_t step_leaves)
+{
+	net_meet(&net);
+	make_object(FIRST, GW_KIND_ANCHOR, 2, 0);
+	make_object(STEP, GW_KIND_TRANSITION, step_pieces, step_leaves);
+	net_want_all(&net, FIRST);
+	ck_assert(net_run(&net, FIRST, net.now + 5 * NET_S));
+	net_run(&net, -1, net.now + 5 * NET_S);
+	net.hosts[CHILD].asked_far_bytes = 0;
+}
+
+static void run_for(uint64_t ns)
+{
+	net_run(&net, -1, net.now + ns);
+}
+
+static void ignores_everything(struct net *n, int host, int from, const struct gw_msg *m)
+{
+	(void)n, (void)host, (void)from, (void)m;
+}
+
+/* The step crosses before the child knows of it, with and without a piece table. */
+START_TEST(a_publication_is_pushed_and_its_early_blocks_are_used)
+{
+	add_two_regions(0);
+	share_first_version(100, (uint32_t)_i);
+	net_want(&net, PARENT, STEP, 2);
+	run_for(NET_S);
+	ck_assert_uint_eq(net_into(&net, STEP, 1), net_payload(&net, STEP));
+	net_want(&net, CHILD, STEP, 2);
+	ck_assert(net_run(&net, STEP, net.now + net.far_ns / 2));
+	run_for(20 * NET_S);
+	ck_assert_uint_eq(net_into(&net, STEP, 1), net_payload(&net, STEP));
+	ck_assert_uint_eq(net.hosts[CHILD].asked_far_bytes, 0);
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(a_repeated_subscription_gets_each_piece_once)
+{
+	struct gw_msg ask = {.type = GW_MSG_have_ask, .u.have_ask.stripes = UINT64_MAX};
+
+	add_two_regions(0);
+	share_first_version(200, 0);
+	net.hosts[CHILD].puppet = ignores_everything;
+	memcpy(ask.u.have_ask.object, net.objects[STEP].m.id.b, sizeof ask.u.have_ask.object);
+	net_want(&net, PARENT, STEP, 2);
+	for (int i = 0; i < 20; i++) {
+		net_say(&net, CHILD, PARENT, &ask);
+		run_for(50 * NET_MS);
+	}
+	for (int piece = 0; piece < 200; piece++)
+		ck_assert_int_eq(net.crossings[STEP][piece][1], 1);
+	net_free(&net);
+}
+END_TEST
+
+/* The link holds 1 MiB of the anchor, and the step needs about as long again. The anchor needs 15 s. */
+START_TEST(a_pushed_step_overtakes_a_pushed_anchor)
+{
+	add_two_regions(0);
+	share_first_version(16, 0);
+	net.hosts[PARENT].uplink_bytes_per_s = 4 * MIB;
+	make_object(ANCHOR, GW_KIND_ANCHOR, 1000, 0);
+	net_want_all(&net, ANCHOR);
+	run_for(2 * NET_S);
+	ck_assert_uint_gt(net_count(&net, CHILD, ANCHOR).have, 0);
+	net_want(&net, PARENT, STEP, 2);
+	net_want(&net, CHILD, STEP, 2);
+	ck_assert(net_run(&net, STEP, net.now + 600 * NET_MS));
+	ck_assert(net_run(&net, ANCHOR, net.now + 20 * NET_S));
+	ck_assert_uint_eq(net.hosts[CHILD].asked_far_bytes, 0);
+	net_free(&net);
+}
+END_TEST
+
+/* The child counts an early block only when it uses or discards it, so the difference is what it keeps. */
+START_TEST(early_blocks_are_bounded_and_expire)
+{
+	struct gw_swarm_totals totals;
+	uint64_t sent;
+
+	add_two_regions(2 * MIB);
+	share_first_version(_i ? 100 : 8, 0);
+	net_want(&net, PARENT, STEP, 2);
+	run_for(NET_S);
+	sent = net_into(&net, FIRST, 1) + net_into(&net, STEP, 1);
+	gw_swarm_totals(net.hosts[CHILD].swarm, &totals);
+	if (_i) {
+		ck_assert_uint_gt(net_into(&net, STEP, 1), MIB);
+		ck_assert_uint_le(sent - totals.rx_bytes, MIB);
+	} else {
+		ck_assert_uint_eq(sent - totals.rx_bytes, net_payload(&net, STEP));
+	}
+	run_for(20 * NET_S);
+	gw_swarm_totals(net.hosts[CHILD].swarm, &totals);
+	ck_assert_uint_eq(totals.duplicate_bytes, net_into(&net, STEP, 1));
+	net_want(&net, CHILD, STEP, 2);
+	ck_assert(net_run(&net, STEP, net.now + 2 * NET_S));
+	ck_assert_uint_eq(net.hosts[CHILD].log_count, 0);
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(a_released_parent_is_asked_by_requests)
+{
+	add_two_regions(0);
+	net.hosts[PARENT].released = 1;
+	share_first_version(100, 0);
+	net_want_all(&net, STEP);
+	ck_assert(net_run(&net, STEP, net.now + NET_S));
+	ck_assert_uint_eq(net.hosts[CHILD].asked_far_bytes, net_payload(&net, STEP));
+	ck_assert_uint_eq(net.hosts[CHILD].log_count, 0);
+	net_free(&net);
+}
+END_TEST
+
+/* A released daemon bans the sender of blocks that it did not expect. */
+START_TEST(the_advance_of_a_released_child_is_ignored)
+{
+	struct gw_msg m = {.type = GW_MSG_subscribe};
+
+	add_two_regions(0);
+	share_first_version(100, 0);
+	net.hosts[CHILD].puppet = ignores_everything;
+	memcpy(m.u.subscribe.run, net.objects[STEP].m.run, sizeof m.u.subscribe.run);
+	net_say(&net, CHILD, PARENT, &m); /* This cancels the subscription that the child has made. */
+	run_for(NET_S);
+	m.u.subscribe.first_blocks = UINT64_MAX;
+	net_say(&net, CHILD, PARENT, &m);
+	run_for(NET_S);
+	net_want(&net, PARENT, STEP, 2);
+	run_for(5 * NET_S);
+	ck_assert_uint_eq(net_into(&net, STEP, 1), 0);
+	ck_assert_uint_eq(net.hosts[PARENT].log_count, 0);
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(pushes_stay_under_the_upload_and_border_caps)
+{
+	add_two_regions(0);
+	share_first_version(128, 0);
+	gw_swarm_cap(net.hosts[PARENT].swarm, _i ? 0 : MIB, _i ? MIB : 0, 0);
+	net_want_all(&net, STEP);
+	for (uint64_t seconds = 1; seconds < 8; seconds++) {
+		run_for(NET_S);
+		ck_assert_uint_le(net_into(&net, STEP, 1), seconds * MIB + GW_BLOCK_MAX);
+	}
+	ck_assert(net_run(&net, STEP, net.now + 2 * NET_S));
+	ck_assert_uint_eq(net.hosts[CHILD].asked_far_bytes, 0);
+	net_free(&net);
+}
+END_TEST
+
+/* The parent's region has a second host with the whole step. */
+static int publish_with_second_source(void)
+{
+	int other;
+
+	add_two_regions(0);
+	other = net_add(&net, 0);
+	share_first_version(400, 0);
+	net_give(&net, other, STEP, 400);
+	net_want_all(&net, STEP);
+	return other;
+}
+
+START_TEST(a_stalled_pusher_is_replaced)
+{
+	const int other = publish_with_second_source();
+
+	run_for(20 * NET_MS);
+	ck_assert_uint_gt(net_count(&net, other, STEP).border_tx_bytes, 0);
+	net.hosts[other].puppet = ignores_everything;
+	ck_assert(net_run(&net, STEP, net.now + 30 * NET_S));
+	ck_assert_uint_gt(net.hosts[CHILD].asked_far_bytes, 0);
+	ck_assert_uint_eq(net_into(&net, STEP, 1), net_payload(&net, STEP));
+	ck_assert(!gw_swarm_banned(net.hosts[CHILD].swarm, net_handle(other)));
+	net_free(&net);
+}
+END_TEST
+
+START_TEST(a_bad_pushed_piece_bans_its_sender)
+{
+	const int other = publish_with_second_source();
+
+	net.hosts[other].liar = 1;
+	run_for(net.far_ns + 10 * NET_MS); /* No request could have been answered yet. */
+	ck_assert(gw_swarm_banned(net.hosts[CHILD].swarm, net_handle(other)));
+	ck_assert(net_logged(&net, CHILD, "does not match its digest", other));
+	ck_assert(net_run(&net, STEP, net.now + 30 * NET_S));
+	ck_assert(!gw_swarm_banned(net.hosts[CHILD].swarm, net_handle(PARENT)));
+	net_free(&net);
+}
+END_TEST
+
+TCase *swarm_subscriptions_case(void)
+{
+	TCase *t = tcase_create("subscriptions");
+
+	tcase_add_loop_test(t, a_publication_is_pushed_and_its_early_blocks_are_used, 0, 2);
+	tcase_add_test(t, a_repeated_subscription_gets_each_piece_once);
+	tcase_add_test(t, a_pushed_step_overtakes_a_pushed_anchor);
+	tcase_add_loop_test(t, early_blocks_are_bounded_and_expire, 0, 2);
+	tcase_add_test(t, a_released_parent_is_asked_by_requests);
+	tcase_add_test(t, the_advance_of_a_released_child_is_ignored);
+	tcase_add_loop_test(t, pushes_stay_under_the_upload_and_border_caps, 0, 2);
+	tcase_add_test(t, a_stalled_pusher_is_replaced);
+	tcase_add_test(t, a_bad_pushed_piece_bans_its_sender);
+	tcase_set_timeout(t, 60);
+	return t;
+}
