@@ -156,10 +156,10 @@ static void reassign(struct gw_swarm *s, struct object *o)
 		in_flight++;
 	for (struct flight *f = o->flights, *next; f && (o->leaves_left || o->have + in_flight >= o->n); f = next) {
 		const uint32_t piece = f->piece;
-		/* A peer that has never sent a block is left to its deadline, so that it earns a backoff. But all pieces
-		 * wait for the piece table, and the deadline across an unknown border is long. */
-		const int is_movable = o->leaves_left ? piece < o->leaves && f->peer->region != 0
-						      : f->got || f->peer->delivered_bytes;
+		/* A peer that has never sent a block is left to its deadline, so that it earns a backoff. But all
+		 * pieces wait for the piece table, and the deadline across an unknown border is long. */
+		const int is_movable =
+			o->leaves_left ? piece < o->leaves && f->peer->region != 0 : f->got || f->peer->delivered_bytes;
 		const int may_move = is_movable && !f->checking && s->now >= f->began_ns + LATE_NS &&
 				     o->late_bytes + f->size <= most_bytes;
 		struct holder *other = may_move ? faster_neighbour(s, o, f) : NULL;
