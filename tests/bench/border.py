@@ -10,7 +10,8 @@ CONTROLS="cubic reno bbr", SIZES="30 500" in MB, LANES="8 24 64" for plain TCP, 
 BORDER_CONNECTIONS sets network.border_connections.
 
 A last cell, with the first path and the first control, adds a third region that gets everything through the second. It measures
-the processor time to receive and relay. CELLS="border relay" chooses between the two kinds of cell.
+the processor time to receive and relay. For each control, a cell with the first path measures the requests of a pool to an island
+across the border, alone and while an anchor of the largest size crosses it. CELLS="border relay pool" chooses among these kinds.
 """
 
 import json
@@ -19,11 +20,16 @@ import statistics
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(TOP / "tools/lab"))
+sys.path[:0] = str(TOP / "tools/lab"), str(TOP / "tests/gate")
 sys.dont_write_bytecode = True
+from client import ask, body_of  # noqa: E402
+from pooled import Pooled  # noqa: E402
+
+from noise import checkpoint  # noqa: E402
 from procs import Failed, Process, end_on_signals, run  # noqa: E402
 from wan import rivals  # noqa: E402
 from wan.lab import WanLab  # noqa: E402
@@ -35,7 +41,7 @@ CONTROLS = os.environ.get("CONTROLS", "cubic reno bbr").split()
 SIZES = [int(size) * 10**6 for size in os.environ.get("SIZES", "30 500").split()]
 LANES = [int(lanes) for lanes in os.environ.get("LANES", "8 24 64").split()]
 ROUNDS, GAP_S, RIVAL = int(os.environ.get("ROUNDS", "1")), float(os.environ.get("GAP_S", "20")), os.environ.get("RIVAL", "aria2")
-CELLS = os.environ.get("CELLS", "border relay").split()
+CELLS = os.environ.get("CELLS", "border relay pool").split()
 POLICY, PATIENCE_S = "p", 600
 
 
@@ -186,12 +192,44 @@ def measure_relay(path: tuple[float, ...], control: str) -> None:
                          f"relayed={(godwit.relayed() - before) / godwit.received:.2f}")
 
 
+def time_request(port: int) -> float:
+    began, reply = time.monotonic(), ask(port, body_of("", 1))
+    if reply.status != 200:
+        raise Failed(f"the pool answered {reply}")
+    return (time.monotonic() - began) * 1000
+
+
+def measure_pool(path: tuple[float, ...], control: str) -> None:
+    mbit, round_trip_ms, loss_percent = path
+    with WanLab(BUILD, ["us", "eu"], [POLICY, "large"], mbit, round_trip_ms, bool(os.environ.get("KEEP")), loss_percent) as lab:
+        lab.far.lock_congestion_control(control)
+        lab.far.enter("eu")
+        pooled = Pooled(lab)
+        island = pooled.add("island", "eu")
+        pooled.begin()
+        pooled.start(island)
+        lab.far.enter("us")
+        pooled.wait_ready(1)
+        alone, beside = [time_request(pooled.port) for _ in range(20)], []
+        pooled.trainer.publish("large", checkpoint(lab.root / "large", max(SIZES)).parent, anchor=True, as_is=True)
+        with ThreadPoolExecutor() as executor:
+            arrived = executor.submit(lab.wait, "the island has the anchor", PATIENCE_S, every=0.5,
+                                      condition=lambda: any(o["whole_ns"] for o in island.objects("large")))
+            while not arrived.done():
+                beside.append(time_request(pooled.port))
+            arrived.result()
+        print(f"RESULT border.{mbit:g}mbit.{round_trip_ms:g}ms.{control}.pool_request {statistics.median(beside):.0f} ms",
+              f"over_alone={statistics.median(beside) / statistics.median(alone):.2f} alone={statistics.median(alone):.0f}",
+              f"worst={max(beside):.0f} requests={len(beside)}", flush=True)
+
+
 def main() -> None:
     end_on_signals()
     os.environ.setdefault("TMPDIR", "/dev/shm")
     if RIVAL and (lacking := rivals.missing("aria2-http")):
         sys.exit(f"border.py: install {' and '.join(lacking)}, or leave the rival out with RIVAL=")
     cells = [(measure_cell, path, control) for path in PATHS for control in CONTROLS if "border" in CELLS]
+    cells += [(measure_pool, PATHS[0], control) for control in CONTROLS if "pool" in CELLS]
     for measure, path, control in cells + [(measure_relay, PATHS[0], CONTROLS[0])] * ("relay" in CELLS):
         if child := os.fork():  # A process has only one laboratory, because that takes over its network.
             if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):

@@ -11,7 +11,7 @@ network is not touched. Ordinary users may do this too, where the kernel lets th
 import ctypes
 import os
 from pathlib import Path
-from typing import Dict, List, NamedTuple, Sequence
+from typing import Dict, List, NamedTuple, Optional, Sequence
 
 from procs import LIBC, Failed, Process, run
 
@@ -89,8 +89,7 @@ class Regions:
     def _add(self, name: str, number: int, cap: str) -> None:
         _unshare(CLONE_NEWNET)
         self.spaces[name] = space = self._space()
-        if LIBC.setns(int(self.middle.rsplit("/", 1)[1]), CLONE_NEWNET):
-            raise Failed(f"setns: {os.strerror(ctypes.get_errno())}")
+        self.enter(None)
         gateway = f"10.77.{number}.254"
         _do(f"ip link add {name} type veth peer name border")
         _do(f"ip link set border netns {space}")
@@ -102,6 +101,11 @@ class Regions:
             _do(command, self.inside(name))
         _do(f"tc qdisc add dev {name} {cap}")
         _do(f"tc qdisc add dev border {cap}", self.inside(name))
+
+    def enter(self, region: Optional[str]) -> None:
+        """Moves the calling thread into that region, or back between the regions."""
+        if LIBC.setns(int((self.spaces[region] if region else self.middle).rsplit("/", 1)[1]), CLONE_NEWNET):
+            raise Failed(f"setns: {os.strerror(ctypes.get_errno())}")
 
     def lock_congestion_control(self, name: str) -> None:
         """Connections across borders use it from now on, whatever a program asks for."""
