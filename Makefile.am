@@ -46,6 +46,7 @@ include src/lib/Makefile.inc
 include src/mesh/Makefile.inc
 include src/node/Makefile.inc
 include src/patch/Makefile.inc
+include src/pool/Makefile.inc
 include src/patch/assemble/Makefile.inc
 include src/patch/codec/Makefile.inc
 include src/patch/device/Makefile.inc

@@ -16,7 +16,7 @@ bad() {
 
 # Each subdirectory of src/daemon counts as a layer, in an order in which each uses only earlier ones.
 subsystems="common state attach net publish proxy rollout control monitor"
-below_daemon="base config weights export patch trust wire report mesh swarm board engine island gate node io/os io/zmq io/http gpu lib"
+below_daemon="base config weights export patch trust wire report mesh swarm board engine island gate pool node io/os io/zmq io/http gpu lib"
 
 # layer: what it may use, itself aside
 allowed() {
@@ -27,6 +27,7 @@ allowed() {
 	patch | export) echo "base weights" ;;
 	report) echo "base trust wire" ;;
 	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
+	pool) echo "base weights patch trust wire gate" ;;
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
 	node) echo "base weights patch trust wire report mesh swarm board" ;;
 	io/os) echo "base weights patch trust wire" ;;
@@ -46,7 +47,7 @@ allowed() {
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights export patch trust wire report mesh swarm board engine island gate node"
+pure="weights export patch trust wire report mesh swarm board engine island gate pool node"
 
 # The layer of a path as #include lines spell it.
 layer_of() {
@@ -78,7 +79,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config mesh swarm board engine island gate node io/os io/zmq io/http gpu"
+layers="base weights export patch trust wire report config mesh swarm board engine island gate pool node io/os io/zmq io/http gpu"
 layers="$layers $(printf 'daemon/%s ' $subsystems)daemon"
 mkdir "$work/io" "$work/daemon"
 for layer in $layers; do

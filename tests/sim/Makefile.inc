@@ -12,7 +12,7 @@ tests_sim_mesh_test_LDADD = libgw_mesh.la libgw_trust.la libgw_wire.la libgw_bas
 
 check_PROGRAMS += tests/sim/pool_test
 tests_sim_pool_test_SOURCES = tests/sim/pool_test.c tests/sim/stories.c tests/sim/stories.h
-tests_sim_pool_test_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
+tests_sim_pool_test_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
 
 check_PROGRAMS += tests/sim/many_test
 tests_sim_many_test_SOURCES = $(SIM_SOURCES) tests/sim/mesh_only.c tests/sim/many_test.c

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "gate/router.h"
+#include "pool/routing.h"
 #include "stories.h"
 
 enum { ISLANDS = 6, CLIENTS = 96, LIMIT = 24, BATCH = 8, LINK = 4096, SESSIONS = 8 };
@@ -55,7 +55,7 @@ struct client {
 
 static struct world {
 	struct gw_rng rng;
-	struct gw_router *router;
+	struct gw_routing *router;
 	struct island islands[ISLANDS];
 	struct client clients[CLIENTS];
 	const struct gw_target *homes[SESSIONS];
@@ -181,14 +181,14 @@ static void join(struct island *is, uint64_t delay_ns, uint64_t takes_ms)
 	is->delay_ns = delay_ns;
 	is->takes_ms = takes_ms;
 	is->version = w.newest - (w.newest && one_in(2));
-	MUST(!gw_admit_new(&is->gate, &cfg) && !gw_router_add(w.router, &is->target));
+	MUST(!gw_admit_new(&is->gate, &cfg) && !gw_routing_add(w.router, &is->target));
 	step(is, (struct gw_admit_event){.kind = GW_AE_NEWEST, .version = w.newest});
 	step(is, (struct gw_admit_event){.kind = GW_AE_SERVES, .version = is->version});
 }
 
 static void finish(struct client *c)
 {
-	gw_router_end(w.router, &c->routed);
+	gw_routing_end(w.router, &c->routed);
 	c->request = c->ticket = 0;
 }
 
@@ -197,7 +197,7 @@ static void die(struct island *is)
 	for (struct client *c = w.clients; c < w.clients + CLIENTS; c++)
 		if (c->routed.target == &is->target)
 			finish(c);
-	gw_router_remove(w.router, &is->target);
+	gw_routing_remove(w.router, &is->target);
 	gw_admit_free(is->gate);
 	is->gate = NULL;
 }
@@ -221,7 +221,7 @@ static void ask(struct client *c)
 		want->single = (uint8_t)(want->max == want->min || one_in(4));
 		want->wait_ns = one_in(2) ? gw_rng_below(&w.rng, 300 * MS) : GW_WANT_ANY;
 	}
-	gw_router_ask(w.router, &c->routed);
+	gw_routing_ask(w.router, &c->routed);
 }
 
 /* The test's own reading of who may get a request. */
@@ -237,7 +237,7 @@ static void check_choice(const struct client *c)
 	const struct gw_target *chosen = c->routed.target, *t;
 
 	MUST(!w.paused && could_take(chosen, &c->routed.want) && chosen->outstanding <= LIMIT);
-	for (uint32_t i = 0; !c->routed.affinity && (t = gw_router_target(w.router, i)); i++)
+	for (uint32_t i = 0; !c->routed.affinity && (t = gw_routing_target(w.router, i)); i++)
 		MUST(t == chosen || !could_take(t, &c->routed.want) || t->outstanding + 1 >= chosen->outstanding);
 	if (c->routed.affinity) {
 		w.moves += w.homes[c->routed.key] && w.homes[c->routed.key] != chosen;
@@ -250,7 +250,7 @@ static void check_nobody_could(const struct client *c, int even_if_full)
 {
 	const struct gw_target *t;
 
-	for (uint32_t i = 0; !w.paused && (t = gw_router_target(w.router, i)); i++)
+	for (uint32_t i = 0; !w.paused && (t = gw_routing_target(w.router, i)); i++)
 		MUST(!could_take(t, &c->routed.want) || (!even_if_full && t->outstanding == LIMIT));
 }
 
@@ -259,11 +259,11 @@ static void hear(struct island *is, const struct message *m)
 	struct client *c = &w.clients[m->client];
 
 	if (m->word == STATE) {
-		gw_router_update(w.router, &is->target, &m->rules);
+		gw_routing_update(w.router, &is->target, &m->rules);
 	} else if (m->word == REFUSAL && c->ticket == m->ticket) {
 		c->ticket = 0;
 		w.returns++;
-		gw_router_returned(w.router, &c->routed, 0);
+		gw_routing_returned(w.router, &c->routed, 0);
 	} else if (m->word == REPLY && c->ticket == m->ticket) {
 		w.replies++;
 		finish(c);
@@ -278,7 +278,7 @@ static void run_pool(void)
 	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 		while (is->gate && take(&is->from, &m))
 			hear(is, &m);
-	while (gw_router_next(w.router, w.now_ns, &d)) {
+	while (gw_routing_next(w.router, w.now_ns, &d)) {
 		struct client *c = (struct client *)d.request;
 		struct island *is = (struct island *)c->routed.target;
 
@@ -297,7 +297,7 @@ static void run_pool(void)
 					 .ticket = c->ticket,
 					 .want = c->routed.want});
 	}
-	MUST(gw_router_deadline(w.router) > w.now_ns);
+	MUST(gw_routing_deadline(w.router) > w.now_ns);
 	for (const struct client *c = w.clients; c < w.clients + CLIENTS; c++)
 		if (c->request && !c->ticket)
 			check_nobody_could(c, 0);
@@ -321,23 +321,23 @@ static void begin(uint64_t seed)
 {
 	memset(&w, 0, sizeof w);
 	gw_rng_init(&w.rng, seed);
-	MUST(!gw_router_new(&w.router, &(struct gw_router_config){LIMIT, 200 * MS, 500 * MS, SECOND}));
+	MUST(!gw_routing_new(&w.router, &(struct gw_routing_config){LIMIT, 200 * MS, 500 * MS, SECOND}));
 }
 
 /* Every request comes to an end. */
 static void end(void)
 {
-	struct gw_router_counts counts;
+	struct gw_routing_counts counts;
 
-	gw_router_pause(w.router, w.paused = 0);
+	gw_routing_pause(w.router, w.paused = 0);
 	for (int i = 0; i < 5000; i++)
 		tick(0);
-	gw_router_counts(w.router, &counts);
+	gw_routing_counts(w.router, &counts);
 	MUST(!counts.waiting && !counts.in_flight);
 	for (struct island *is = w.islands; is < w.islands + ISLANDS; is++)
 		if (is->gate)
 			die(is);
-	gw_router_free(w.router);
+	gw_routing_free(w.router);
 }
 
 static void one_is_slow(uint64_t seed)
@@ -375,12 +375,12 @@ static void a_new_run_begins(uint64_t seed)
 	join(&w.islands[0], MS, 30);
 	tick(0);
 	tick(0);
-	gw_router_set_newest_run(w.router, run);
-	MUST(gw_router_oldest(w.router) == &w.islands[0].target);
-	gw_router_set_newest_run(w.router, next);
+	gw_routing_set_newest_run(w.router, run);
+	MUST(gw_routing_oldest(w.router) == &w.islands[0].target);
+	gw_routing_set_newest_run(w.router, next);
 	ask(w.clients);
-	MUST(!gw_router_next(w.router, w.now_ns, &(struct gw_decision){0}) && !gw_router_oldest(w.router));
-	gw_router_set_newest_run(w.router, run);
+	MUST(!gw_routing_next(w.router, w.now_ns, &(struct gw_decision){0}) && !gw_routing_oldest(w.router));
+	gw_routing_set_newest_run(w.router, run);
 	end();
 	MUST(w.replies == 1);
 }
@@ -400,9 +400,9 @@ static void something_happens(struct island *is, struct client *c)
 				step(is, (struct gw_admit_event){.kind = GW_AE_NEWEST, .version = w.newest});
 	}
 	if (one_in(700))
-		gw_router_set_floor(w.router, run, w.floor = w.newest);
+		gw_routing_set_floor(w.router, run, w.floor = w.newest);
 	if (one_in(w.paused ? 50 : 1500))
-		gw_router_pause(w.router, w.paused = !w.paused);
+		gw_routing_pause(w.router, w.paused = !w.paused);
 	if (one_in(20) && c->request) {
 		is = (struct island *)c->routed.target;
 		if (is)

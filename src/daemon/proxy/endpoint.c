@@ -32,7 +32,7 @@ const char *gw_endpoint_state(struct gw_gate_link *l, const struct gw_m_pool_sta
 		(void)gw_engine_kind_of(name, &kind);
 		l->target =
 			(struct gw_target){.island = gw_siphash13(0, 0, l->island, strlen(l->island)), .kind = kind};
-		if (gw_router_add(e->router, &l->target))
+		if (gw_routing_add(e->router, &l->target))
 			return "out of memory";
 		l->is_target = e->islands_changed = 1;
 	}
@@ -40,7 +40,7 @@ const char *gw_endpoint_state(struct gw_gate_link *l, const struct gw_m_pool_sta
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
 	e->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
-	gw_router_update(e->router, &l->target, &r);
+	gw_routing_update(e->router, &l->target, &r);
 	return NULL;
 }
 
@@ -52,14 +52,14 @@ void gw_endpoint_silence(struct gw_gate_link *l, unsigned silent_s)
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0;
-	gw_router_update(l->g->endpoint->router, &l->target, &r);
+	gw_routing_update(l->g->endpoint->router, &l->target, &r);
 	l->g->endpoint->islands_changed = 1;
 }
 
 void gw_endpoint_lost(struct gw_gate_link *l)
 {
 	if (l->is_target)
-		gw_router_remove(l->g->endpoint->router, &l->target);
+		gw_routing_remove(l->g->endpoint->router, &l->target);
 	l->g->endpoint->islands_changed = 1;
 }
 
@@ -71,7 +71,7 @@ static void on_newest_run(struct gw_post *post)
 
 	pthread_mutex_lock(&g->lock);
 	g->posted = 0;
-	gw_router_set_newest_run(g->endpoint->router, g->endpoint->newest_run);
+	gw_routing_set_newest_run(g->endpoint->router, g->endpoint->newest_run);
 	pthread_mutex_unlock(&g->lock);
 	g->endpoint->islands_changed = 1;
 	gw_gate_settle(g);
@@ -101,10 +101,10 @@ static void put(_Atomic uint64_t *to, uint64_t value)
 
 static void publish_counts(struct gw_endpoint *e)
 {
-	struct gw_router_islands islands;
-	struct gw_router_counts counts;
+	struct gw_routing_islands islands;
+	struct gw_routing_counts counts;
 
-	gw_router_counts(e->router, &counts);
+	gw_routing_counts(e->router, &counts);
 	put(&e->waiting, counts.waiting);
 	put(&e->in_flight, counts.in_flight);
 	put(&e->paused, (uint64_t)counts.paused);
@@ -112,9 +112,9 @@ static void publish_counts(struct gw_endpoint *e)
 		return;
 	e->islands_changed = 0;
 	e->kinds = 0;
-	for (uint32_t i = 0; gw_router_target(e->router, i); i++)
-		e->kinds |= 1u << gw_router_target(e->router, i)->kind;
-	gw_router_islands(e->router, NULL, 0, &islands);
+	for (uint32_t i = 0; gw_routing_target(e->router, i); i++)
+		e->kinds |= 1u << gw_routing_target(e->router, i)->kind;
+	gw_routing_islands(e->router, NULL, 0, &islands);
 	put(&e->islands, islands.all);
 	put(&e->ready_islands, islands.ready);
 }
@@ -126,11 +126,11 @@ void gw_endpoint_act(struct gw_endpoint *e)
 	uint64_t at_ns;
 
 	do {
-		while (gw_router_next(e->router, now_ns, &d))
+		while (gw_routing_next(e->router, now_ns, &d))
 			gw_endpoint_decided(&d);
 	} while (gw_calls_look(e));
 	publish_counts(e);
-	at_ns = gw_min_u64(gw_router_deadline(e->router), e->calls ? now_ns + CALLS_NS : UINT64_MAX);
+	at_ns = gw_min_u64(gw_routing_deadline(e->router), e->calls ? now_ns + CALLS_NS : UINT64_MAX);
 	if (at_ns >= e->timer_ns)
 		return;
 	e->timer_ns = at_ns;
@@ -180,7 +180,7 @@ const char *gw_endpoint_policy(const struct gw_config *cfg)
 
 int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg)
 {
-	const struct gw_router_config routing = {(uint32_t)cfg->pool_engine_requests, cfg->gate_wait, cfg->pool_wait,
+	const struct gw_routing_config routing = {(uint32_t)cfg->pool_engine_requests, cfg->gate_wait, cfg->pool_wait,
 						 gw_max_u64(cfg->gate_wait_max, cfg->pool_wait)};
 	struct gw_endpoint *e = calloc(1, sizeof *e);
 
@@ -198,7 +198,7 @@ int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg)
 	e->island_wait_ns = cfg->pool_wait;
 	e->update_share = cfg->pool_update_share;
 	e->update_timeout_ns = cfg->pool_update_timeout;
-	return gw_router_new(&e->router, &routing);
+	return gw_routing_new(&e->router, &routing);
 }
 
 void gw_endpoint_free(struct gw_endpoint *e)
@@ -206,7 +206,7 @@ void gw_endpoint_free(struct gw_endpoint *e)
 	if (!e)
 		return;
 	gw_timer_stop(e->g->loop, &e->timer);
-	gw_router_free(e->router);
+	gw_routing_free(e->router);
 	free(e);
 }
 

@@ -143,7 +143,7 @@ static void abort_at_islands(struct gw_pooled *p, const struct gw_abort *a)
 {
 	const struct gw_target *t;
 
-	for (uint32_t i = 0; (t = gw_router_target(endpoint_of(p)->router, i)); i++) {
+	for (uint32_t i = 0; (t = gw_routing_target(endpoint_of(p)->router, i)); i++) {
 		const int to_vllm = speaks_vllm(t, a);
 		const char *all = to_vllm ? "{}" : "{\"abort_all\": true}";
 
@@ -194,9 +194,9 @@ static void abort_vllm(struct gw_pooled *p)
 /* An abort can overtake a request on its way into the engine, so it is repeated. */
 static int is_quiet(struct gw_pooled *p)
 {
-	struct gw_router_counts counts;
+	struct gw_routing_counts counts;
 
-	gw_router_counts(endpoint_of(p)->router, &counts);
+	gw_routing_counts(endpoint_of(p)->router, &counts);
 	if (!counts.in_flight || !counts.paused) {
 		succeed(p);
 		return 1;
@@ -223,7 +223,7 @@ static void pause_in(struct gw_pooled *p, const char *mode)
 		gw_call_fail(p, 400, "the mode must be abort, wait, keep, in_place or retract");
 		return;
 	}
-	gw_router_pause(endpoint_of(p)->router, 1);
+	gw_routing_pause(endpoint_of(p)->router, 1);
 	if (p->aborts)
 		(void)gw_gate_abort_here(p->client->g, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
@@ -257,7 +257,7 @@ static void pause_by_query(struct gw_pooled *p)
 
 static void resume(struct gw_pooled *p)
 {
-	gw_router_pause(endpoint_of(p)->router, 0);
+	gw_routing_pause(endpoint_of(p)->router, 0);
 	succeed(p);
 }
 
@@ -265,17 +265,17 @@ static void resume(struct gw_pooled *p)
 
 static void is_paused(struct gw_pooled *p)
 {
-	struct gw_router_counts counts;
+	struct gw_routing_counts counts;
 
-	gw_router_counts(endpoint_of(p)->router, &counts);
+	gw_routing_counts(endpoint_of(p)->router, &counts);
 	gw_call_answer(p, 200, "{\"is_paused\": %s}", counts.paused ? "true" : "false");
 }
 
 static void load(struct gw_pooled *p)
 {
-	struct gw_router_counts n;
+	struct gw_routing_counts n;
 
-	gw_router_counts(endpoint_of(p)->router, &n);
+	gw_routing_counts(endpoint_of(p)->router, &n);
 	gw_call_answer(p, 200,
 		       "{\"server_load\": %u, \"loads\": [{\"dp_rank\": 0, \"num_running_reqs\": %u, "
 		       "\"num_waiting_reqs\": %u}]}",
@@ -292,7 +292,7 @@ static void workers(struct gw_pooled *p)
 
 static int has_island(struct gw_pooled *p)
 {
-	if (gw_router_oldest(endpoint_of(p)->router)) {
+	if (gw_routing_oldest(endpoint_of(p)->router)) {
 		stop_waiting(p);
 		gw_call_run(p);
 	} else if (now_of(p) >= p->until_ns) {
@@ -307,7 +307,7 @@ static int has_island(struct gw_pooled *p)
  * would, and is then run again. */
 static const struct gw_target *oldest_or_wait(struct gw_pooled *p)
 {
-	const struct gw_target *t = gw_router_oldest(endpoint_of(p)->router);
+	const struct gw_target *t = gw_routing_oldest(endpoint_of(p)->router);
 
 	if (t)
 		return t;

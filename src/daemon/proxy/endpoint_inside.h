@@ -5,7 +5,7 @@
 
 #include "daemon/proxy/endpoint.h"
 #include "daemon/proxy/gate_inside.h"
-#include "gate/router.h"
+#include "pool/routing.h"
 
 /* A tunnel, as a gate or the pool knows it. */
 struct gw_gate_link {
@@ -45,7 +45,7 @@ struct gw_pooled {
 
 struct gw_endpoint {
 	struct gw_gate *g;
-	struct gw_router *router;
+	struct gw_routing *router;
 	struct gw_timer timer;
 	uint64_t timer_ns;
 	struct gw_pooled *calls; /* that wait */

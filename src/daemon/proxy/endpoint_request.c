@@ -58,7 +58,7 @@ static void probe(struct gw_gate_client *c, const struct gw_http_head *h)
 	c->close |= !c->body.done;
 	if (!asks_version)
 		gw_want_any(&c->want);
-	if (gw_router_would(c->g->endpoint->router, &c->want, &d)) {
+	if (gw_routing_would(c->g->endpoint->router, &c->want, &d)) {
 		write_refusal(c, &d, asks_version ? gw_gate_denied_with(h->target) : 503);
 		gw_gate_client_answer(c);
 		return;
@@ -180,12 +180,12 @@ void gw_endpoint_ask(struct gw_gate_client *c)
 {
 	struct gw_endpoint *e = c->g->endpoint;
 	struct gw_pooled *p = c->pooled;
-	struct gw_router_counts counts;
+	struct gw_routing_counts counts;
 	struct gw_diag why = {""};
 
 	c->stage = GW_GATE_BUSY;
 	c->deadline_ns = GW_GATE_NEVER;
-	gw_router_counts(e->router, &counts);
+	gw_routing_counts(e->router, &counts);
 	if (p->row) {
 		gw_call_run(p);
 	} else if (counts.waiting + counts.in_flight >= c->g->cfg.admit.slots) {
@@ -200,7 +200,7 @@ void gw_endpoint_ask(struct gw_gate_client *c)
 		p->routed.want = c->want;
 		if (p->routed.is_light)
 			gw_want_any(&p->routed.want);
-		gw_router_ask(e->router, &p->routed);
+		gw_routing_ask(e->router, &p->routed);
 	}
 }
 
@@ -227,7 +227,7 @@ static void route_again(struct gw_gate_client *c, int avoid, struct gw_bytes rep
 		(void)gw_gate_bytes_add(&p->refusal, reply.p, reply.n);
 	}
 	gw_gate_count(&c->g->endpoint->retries, 1);
-	gw_router_returned(c->g->endpoint->router, &p->routed, avoid);
+	gw_routing_returned(c->g->endpoint->router, &p->routed, avoid);
 }
 
 static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
@@ -288,7 +288,7 @@ void gw_endpoint_end(struct gw_gate_client *c)
 	if (!p)
 		return;
 	c->pooled = NULL;
-	gw_router_end(c->g->endpoint->router, &p->routed);
+	gw_routing_end(c->g->endpoint->router, &p->routed);
 	if (p->row)
 		gw_call_end(p);
 	gw_gate_bytes_free(&p->kept);

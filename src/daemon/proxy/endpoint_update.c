@@ -165,13 +165,13 @@ static int ask_daemon(struct gw_update *u, const struct gw_endpoint *e)
 
 /* --- waiting for the islands --- */
 
-static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const struct gw_router_islands *n)
+static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const struct gw_routing_islands *n)
 {
 	char names[NAMED_MAX * 128] = "";
 	const struct gw_target *t;
 	unsigned named = 0;
 
-	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_router_target(e->router, i)); i++) {
+	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(e->router, i)); i++) {
 		const int is_of_run = !memcmp(t->rules.run, u->run, sizeof u->run);
 		char state[48];
 
@@ -206,7 +206,7 @@ static int await_daemon(struct gw_pooled *p, const struct gw_endpoint *e, uint64
 }
 
 /* Trainers that log anything of the answer log its message, so the note goes there. */
-static void succeed(struct gw_update *u, const struct gw_router_islands *n)
+static void succeed(struct gw_update *u, const struct gw_routing_islands *n)
 {
 	char message[sizeof u->note + 80];
 	struct gw_wr quoted;
@@ -228,21 +228,21 @@ static int is_served(struct gw_pooled *p)
 	struct gw_endpoint *e = p->client->g->endpoint;
 	const uint64_t now_ns = gw_loop_now_ns(e->g->loop);
 	struct gw_update *u = p->update;
-	struct gw_router_islands n;
+	struct gw_routing_islands n;
 
 	if (!u->is_published)
 		return await_daemon(p, e, now_ns);
 	if (!e->islands_changed && now_ns < p->again_ns && now_ns < p->until_ns)
 		return 0;
 	p->again_ns = now_ns + AGAIN_NS;
-	gw_router_islands(e->router, u->run, u->version, &n);
+	gw_routing_islands(e->router, u->run, u->version, &n);
 	if (!n.serving || 100ull * n.serving < e->update_share * n.in_service) {
 		if (now_ns < p->until_ns)
 			return 0;
 		fail_late(u, e, &n);
 		return 1;
 	}
-	gw_router_set_floor(e->router, u->run, u->version);
+	gw_routing_set_floor(e->router, u->run, u->version);
 	e->islands_changed = 1;
 	if (u->pulled_to[0]) {
 		memcpy(e->pulled_to, u->pulled_to, sizeof e->pulled_to);

@@ -1,4 +1,4 @@
-#include "gate/router.h"
+#include "pool/routing.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -16,8 +16,8 @@ struct place {
 	uint64_t key, serial, until_ns;
 };
 
-struct gw_router {
-	struct gw_router_config cfg;
+struct gw_routing {
+	struct gw_routing_config cfg;
 	struct gw_target **targets; /* sorted by island */
 	uint32_t target_n, freed_n;
 	uint64_t serials, turns;
@@ -55,7 +55,7 @@ static void unlink_request(struct gw_routed *q)
 }
 
 /* Moves all of a list to the front of the undecided requests, since they came earlier. */
-static void reopen(struct gw_router *r, struct gw_routed_list *l)
+static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 {
 	struct gw_routed_list *to = &r->undecided;
 
@@ -70,7 +70,7 @@ static void reopen(struct gw_router *r, struct gw_routed_list *l)
 	*l = (struct gw_routed_list){0};
 }
 
-static void reopen_all(struct gw_router *r)
+static void reopen_all(struct gw_routing *r)
 {
 	reopen(r, &r->waiting);
 	reopen(r, &r->queued);
@@ -86,19 +86,19 @@ static int is_same(const uint8_t a[16], const uint8_t b[16])
 
 /* A target that does not serve the newest run has the weights of another job. Either it or the pool may be the first to
  * hear of that run. */
-static int serves_old_run(const struct gw_router *r, const struct gw_target *t)
+static int serves_old_run(const struct gw_routing *r, const struct gw_target *t)
 {
 	return (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
 	       (r->any_newest && !is_same(r->newest_run, t->rules.run));
 }
 
-static int is_behind(const struct gw_router *r, const struct gw_target *t)
+static int is_behind(const struct gw_routing *r, const struct gw_target *t)
 {
 	return serves_old_run(r, t) ||
 	       (r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor);
 }
 
-static int refuses(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q,
+static int refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
 		   struct gw_admit_action *no)
 {
 	const int wants_newest = !q->is_light && !q->want.run_digits;
@@ -125,7 +125,7 @@ static int is_avoided(const struct gw_routed *q, const struct gw_target *t)
 	return 0;
 }
 
-static int has_room(const struct gw_router *r, const struct gw_target *t, const struct gw_routed *q)
+static int has_room(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
 {
 	return q->is_light || t->outstanding < r->cfg.target_requests;
 }
@@ -143,7 +143,7 @@ struct survey {
 };
 
 /* Equally busy targets take turns. */
-static void survey(const struct gw_router *r, const struct gw_routed *q, uint64_t serial, struct survey *s,
+static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64_t serial, struct survey *s,
 		   struct gw_decision *d)
 {
 	*s = (struct survey){0};
@@ -175,7 +175,7 @@ static void survey(const struct gw_router *r, const struct gw_routed *q, uint64_
 /* --- deciding --- */
 
 /* Returns the key's place, or else the one of its set that would be forgotten first, emptied. */
-static struct place *place_of(struct gw_router *r, const struct gw_routed *q, uint64_t now_ns)
+static struct place *place_of(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
 {
 	struct place *set = &r->places[q->key % (PLACES / WAYS) * WAYS], *p = set;
 
@@ -190,17 +190,17 @@ static struct place *place_of(struct gw_router *r, const struct gw_routed *q, ui
 	return p;
 }
 
-static struct gw_target *choose(const struct gw_router *r, const struct gw_routed *q, const struct survey *s)
+static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s)
 {
 	if (!s->own || !has_room(r, s->own, q))
 		return s->idlest;
 	return q->affinity == GW_AFFINITY_SESSION ||
-			       s->own->outstanding < s->idlest->outstanding + GW_ROUTER_GROUP_SLACK
+			       s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK
 		       ? s->own
 		       : s->idlest;
 }
 
-static void send_to(struct gw_router *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
+static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
 {
 	q->target = t;
 	q->tries++;
@@ -213,7 +213,7 @@ static void send_to(struct gw_router *r, struct gw_routed *q, struct gw_target *
 	p->until_ns = now_ns + (q->affinity == GW_AFFINITY_SESSION ? SESSION_NS : GROUP_NS);
 }
 
-static uint64_t patience_of(const struct gw_router *r, const struct gw_routed *q, enum gw_denial refusal)
+static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *q, enum gw_denial refusal)
 {
 	if (refusal == GW_REFUSE_NEVER)
 		return 0;
@@ -223,7 +223,7 @@ static uint64_t patience_of(const struct gw_router *r, const struct gw_routed *q
 }
 
 /* Returns 0 if the request has to stay. */
-static int decide(struct gw_router *r, struct gw_routed *q, uint64_t now_ns, struct gw_decision *d)
+static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, struct gw_decision *d)
 {
 	struct place *p = place_of(r, q, now_ns);
 	const int is_held = r->paused && !q->is_light;
@@ -233,7 +233,7 @@ static int decide(struct gw_router *r, struct gw_routed *q, uint64_t now_ns, str
 	d->request = q;
 	d->kind = GW_DECIDE_GIVE_UP;
 	survey(r, q, p ? p->serial : 0, &s, d);
-	if (q->tries >= GW_ROUTER_TRIES_MAX || q->avoided_n == GW_ROUTER_AVOIDED_MAX || (!s.idlest && s.any_avoided))
+	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
 		return 1;
 	if (is_held || (s.idlest && !has_room(r, s.idlest, q))) {
 		q->waits_since_ns = 0;
@@ -258,7 +258,7 @@ static int decide(struct gw_router *r, struct gw_routed *q, uint64_t now_ns, str
 
 /* Finds the oldest queued request that fits where another has just ended. That is usually the first, so a long queue is
  * not gone through for each reply. */
-static struct gw_routed *next_for_freed_room(struct gw_router *r)
+static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 {
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
@@ -274,7 +274,7 @@ static struct gw_routed *next_for_freed_room(struct gw_router *r)
 	return NULL;
 }
 
-int gw_router_next(struct gw_router *r, uint64_t now_ns, struct gw_decision *out)
+int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_decision *out)
 {
 	struct gw_routed *q;
 
@@ -290,12 +290,12 @@ int gw_router_next(struct gw_router *r, uint64_t now_ns, struct gw_decision *out
 	return 0;
 }
 
-uint64_t gw_router_deadline(const struct gw_router *r)
+uint64_t gw_routing_deadline(const struct gw_routing *r)
 {
 	return r->waiting.n ? r->deadline_ns : UINT64_MAX;
 }
 
-int gw_router_would(const struct gw_router *r, const struct gw_want *want, struct gw_decision *out)
+int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, struct gw_decision *out)
 {
 	const struct gw_routed q = {.want = *want, .kinds = ~0u};
 	struct survey s;
@@ -309,12 +309,12 @@ int gw_router_would(const struct gw_router *r, const struct gw_want *want, struc
 
 /* --- requests --- */
 
-void gw_router_ask(struct gw_router *r, struct gw_routed *q)
+void gw_routing_ask(struct gw_routing *r, struct gw_routed *q)
 {
 	append(&r->undecided, q);
 }
 
-void gw_router_end(struct gw_router *r, struct gw_routed *q)
+void gw_routing_end(struct gw_routing *r, struct gw_routed *q)
 {
 	struct gw_target *t = q->target;
 
@@ -330,22 +330,22 @@ void gw_router_end(struct gw_router *r, struct gw_routed *q)
 	}
 }
 
-void gw_router_returned(struct gw_router *r, struct gw_routed *q, int avoid)
+void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid)
 {
 	assert(q->target);
 	if (avoid)
 		q->avoided[q->avoided_n++] = q->target->serial;
-	gw_router_end(r, q);
+	gw_routing_end(r, q);
 	append(&r->undecided, q);
 }
 
-void gw_router_pause(struct gw_router *r, int paused)
+void gw_routing_pause(struct gw_routing *r, int paused)
 {
 	r->paused = paused;
 	reopen_all(r);
 }
 
-void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t version)
+void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version)
 {
 	if (r->has_floor && is_same(run, r->floor_run) && version <= r->floor)
 		return;
@@ -355,7 +355,7 @@ void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t ve
 	reopen_all(r);
 }
 
-void gw_router_set_newest_run(struct gw_router *r, const uint8_t run[16])
+void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
 	r->any_newest = 1;
 	memcpy(r->newest_run, run, sizeof r->newest_run);
@@ -364,7 +364,7 @@ void gw_router_set_newest_run(struct gw_router *r, const uint8_t run[16])
 
 /* --- targets --- */
 
-int gw_router_add(struct gw_router *r, struct gw_target *t)
+int gw_routing_add(struct gw_routing *r, struct gw_target *t)
 {
 	struct gw_target **grown = realloc((void *)r->targets, (r->target_n + 1) * sizeof(struct gw_target *));
 	uint32_t at = r->target_n;
@@ -380,7 +380,7 @@ int gw_router_add(struct gw_router *r, struct gw_target *t)
 	return 0;
 }
 
-void gw_router_update(struct gw_router *r, struct gw_target *t, const struct gw_admit_rules *rules)
+void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules)
 {
 	if (gw_admit_rules_same(&t->rules, rules))
 		return;
@@ -388,7 +388,7 @@ void gw_router_update(struct gw_router *r, struct gw_target *t, const struct gw_
 	reopen_all(r);
 }
 
-void gw_router_remove(struct gw_router *r, struct gw_target *t)
+void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
 {
 	uint32_t kept = 0;
 
@@ -401,14 +401,14 @@ void gw_router_remove(struct gw_router *r, struct gw_target *t)
 	reopen_all(r);
 }
 
-struct gw_target *gw_router_target(const struct gw_router *r, uint32_t i)
+struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i)
 {
 	return i < r->target_n ? r->targets[i] : NULL;
 }
 
 /* --- looking --- */
 
-const struct gw_target *gw_router_oldest(const struct gw_router *r)
+const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 {
 	const struct gw_target *oldest = NULL;
 
@@ -421,15 +421,15 @@ const struct gw_target *gw_router_oldest(const struct gw_router *r)
 	return oldest;
 }
 
-void gw_router_counts(const struct gw_router *r, struct gw_router_counts *out)
+void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
 {
-	*out = (struct gw_router_counts){r->undecided.n + r->queued.n + r->waiting.n, r->in_flight, r->paused};
+	*out = (struct gw_routing_counts){r->undecided.n + r->queued.n + r->waiting.n, r->in_flight, r->paused};
 }
 
-void gw_router_islands(const struct gw_router *r, const uint8_t run[16], uint64_t version,
-		       struct gw_router_islands *out)
+void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
+		       struct gw_routing_islands *out)
 {
-	struct gw_router_islands one = {0};
+	struct gw_routing_islands one = {0};
 
 	*out = one;
 	for (uint32_t i = 0; i < r->target_n; i++) {
@@ -446,15 +446,15 @@ void gw_router_islands(const struct gw_router *r, const uint8_t run[16], uint64_
 		out->in_service += one.in_service;
 		out->ready += one.ready;
 		out->serving += one.serving;
-		one = (struct gw_router_islands){0};
+		one = (struct gw_routing_islands){0};
 	}
 }
 
 /* --- life --- */
 
-int gw_router_new(struct gw_router **out, const struct gw_router_config *cfg)
+int gw_routing_new(struct gw_routing **out, const struct gw_routing_config *cfg)
 {
-	struct gw_router *r = calloc(1, sizeof *r);
+	struct gw_routing *r = calloc(1, sizeof *r);
 
 	if (!r)
 		return GW_ENOMEM;
@@ -464,7 +464,7 @@ int gw_router_new(struct gw_router **out, const struct gw_router_config *cfg)
 	return 0;
 }
 
-void gw_router_free(struct gw_router *r)
+void gw_routing_free(struct gw_routing *r)
 {
 	if (r)
 		free((void *)r->targets);

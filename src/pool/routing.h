@@ -1,26 +1,26 @@
 /*
  * The pool's routing: which gate gets which request, and which requests wait (proto/POOL.md, "Routing").
  *
- * The owner reports what happens, and then takes decisions from gw_router_next() until there are none. It keeps the
+ * The owner reports what happens, and then takes decisions from gw_routing_next() until there are none. It keeps the
  * memory of targets and requests, so the machine allocates nothing after its start. It reads no clock and does no I/O.
  *
- *     ask ─> undecided ─> sent ─ returned ─> undecided          gw_router_end() takes a request out in any state
+ *     ask ─> undecided ─> sent ─ returned ─> undecided          gw_routing_end() takes a request out in any state
  *                      ─> queued   (a target accepts it but is full, or the pool is paused; no deadline)
  *                      ─> waiting  (no target accepts it; until a deadline)
  *                      ─> refused
  */
-#ifndef GW_GATE_ROUTER_H
-#define GW_GATE_ROUTER_H
+#ifndef GW_POOL_ROUTING_H
+#define GW_POOL_ROUTING_H
 
 #include "gate/admit.h"
 
 enum {
-	GW_ROUTER_AVOIDED_MAX = 8, /* targets that may turn one request away for a reason of their own */
-	GW_ROUTER_TRIES_MAX = 64,
-	GW_ROUTER_GROUP_SLACK = 32, /* how many more requests than the idlest target a group's target may have */
+	GW_ROUTING_AVOIDED_MAX = 8, /* targets that may turn one request away for a reason of their own */
+	GW_ROUTING_TRIES_MAX = 64,
+	GW_ROUTING_GROUP_SLACK = 32, /* how many more requests than the idlest target a group's target may have */
 };
 
-struct gw_router_config {
+struct gw_routing_config {
 	uint32_t target_requests; /* in flight at one target */
 	uint64_t version_wait_ns; /* how long a request waits by default for its version, */
 	uint64_t island_wait_ns;  /* and while no target takes requests */
@@ -57,7 +57,7 @@ struct gw_routed {
 	struct gw_routed_list *list;
 	struct gw_target *target; /* while it is sent */
 	uint64_t waits_since_ns;
-	uint64_t avoided[GW_ROUTER_AVOIDED_MAX];
+	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries;
 };
 
@@ -74,55 +74,55 @@ struct gw_decision {
 	const struct gw_target *by;
 };
 
-struct gw_router;
+struct gw_routing;
 
-int gw_router_new(struct gw_router **out, const struct gw_router_config *cfg);
-void gw_router_free(struct gw_router *r);
+int gw_routing_new(struct gw_routing **out, const struct gw_routing_config *cfg);
+void gw_routing_free(struct gw_routing *r);
 
-/* The target's rules are those of a gate that takes no requests until gw_router_update() gives others. */
-int gw_router_add(struct gw_router *r, struct gw_target *t);
-void gw_router_update(struct gw_router *r, struct gw_target *t, const struct gw_admit_rules *rules);
+/* The target's rules are those of a gate that takes no requests until gw_routing_update() gives others. */
+int gw_routing_add(struct gw_routing *r, struct gw_target *t);
+void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules);
 /* All of its requests must have ended or been returned. */
-void gw_router_remove(struct gw_router *r, struct gw_target *t);
+void gw_routing_remove(struct gw_routing *r, struct gw_target *t);
 /* Returns NULL beyond the last one. */
-struct gw_target *gw_router_target(const struct gw_router *r, uint32_t i);
+struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i);
 
-void gw_router_ask(struct gw_router *r, struct gw_routed *q);
+void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */
-void gw_router_returned(struct gw_router *r, struct gw_routed *q, int avoid);
-void gw_router_end(struct gw_router *r, struct gw_routed *q);
+void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);
+void gw_routing_end(struct gw_routing *r, struct gw_routed *q);
 
-void gw_router_pause(struct gw_router *r, int paused);
+void gw_routing_pause(struct gw_routing *r, int paused);
 /* From now on, requests that set no upper bound and no run go only to targets that have reached this version. */
-void gw_router_set_floor(struct gw_router *r, const uint8_t run[16], uint64_t version);
+void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version);
 /* From now on, those requests go only to targets that serve this run. */
-void gw_router_set_newest_run(struct gw_router *r, const uint8_t run[16]);
+void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16]);
 
 /* Returns 1 with a decision, or 0 if there is none. */
-int gw_router_next(struct gw_router *r, uint64_t now_ns, struct gw_decision *out);
-/* When gw_router_next() must be called again at the latest, or UINT64_MAX. */
-uint64_t gw_router_deadline(const struct gw_router *r);
+int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_decision *out);
+/* When gw_routing_next() must be called again at the latest, or UINT64_MAX. */
+uint64_t gw_routing_deadline(const struct gw_routing *r);
 
 /* Returns 0 and a target that accepts such a request, however full it is, or else 1 and the refusal. */
-int gw_router_would(const struct gw_router *r, const struct gw_want *want, struct gw_decision *out);
+int gw_routing_would(const struct gw_routing *r, const struct gw_want *want, struct gw_decision *out);
 
 /* Returns the target with the lowest version among those that would get a request without constraints, or NULL. */
-const struct gw_target *gw_router_oldest(const struct gw_router *r);
+const struct gw_target *gw_routing_oldest(const struct gw_routing *r);
 
-struct gw_router_counts {
+struct gw_routing_counts {
 	uint32_t waiting, in_flight;
 	int paused;
 };
-void gw_router_counts(const struct gw_router *r, struct gw_router_counts *out);
+void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out);
 
-struct gw_router_islands {
+struct gw_routing_islands {
 	uint32_t all;
 	uint32_t in_service; /* those that take requests, */
 	uint32_t ready;	     /* and have reached the floor */
 	uint32_t serving;    /* those that take requests, and serve the given version or a later one of its run */
 };
 /* `run` may be NULL. */
-void gw_router_islands(const struct gw_router *r, const uint8_t run[16], uint64_t version,
-		       struct gw_router_islands *out);
+void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
+		       struct gw_routing_islands *out);
 
 #endif
