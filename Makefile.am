@@ -95,6 +95,7 @@ include tests/unit/layers/config/Makefile.inc
 include tests/unit/layers/daemon/Makefile.inc
 include tests/unit/layers/engine/Makefile.inc
 include tests/unit/layers/gate/Makefile.inc
+include tests/unit/layers/pool/Makefile.inc
 include tests/unit/layers/io/Makefile.inc
 include tests/unit/layers/island/Makefile.inc
 include tests/unit/layers/export/Makefile.inc

@@ -14,6 +14,7 @@ enum { PLACES = 1 << 16, WAYS = 4 };
 /* Where the last request of a session or a group went. */
 struct place {
 	uint64_t key, serial, until_ns;
+	int has_failed;
 };
 
 struct gw_routing {
@@ -104,7 +105,7 @@ static int refuses(const struct gw_routing *r, const struct gw_target *t, const 
 	const int wants_newest = !q->is_light && !q->want.run_digits;
 	struct gw_admit_rules rules = t->rules;
 
-	if (!(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
+	if (t->is_ejected || !(q->kinds >> t->kind & 1) || (wants_newest && serves_old_run(r, t))) {
 		*no = (struct gw_admit_action){.kind = GW_AA_REFUSE, .refusal = GW_REFUSE_DOWN};
 		return 1;
 	}
@@ -142,6 +143,16 @@ struct survey {
 	int any_avoided;
 };
 
+/* The target with the lowest number is chosen. */
+static uint64_t load_of(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
+{
+	if (!has_room(r, t, q))
+		return UINT64_MAX;
+	if (!t->test_turn || q->is_light)
+		return 1ull + t->outstanding;
+	return r->turns < t->test_turn ? (uint64_t)UINT32_MAX + t->outstanding : 0;
+}
+
 /* Equally busy targets take turns. */
 static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64_t serial, struct survey *s,
 		   struct gw_decision *d)
@@ -152,8 +163,8 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
 		const struct gw_target *best = s->idlest;
-		const int is_idler = !best || t->outstanding < best->outstanding ||
-				     (t->outstanding == best->outstanding && t->last_used < best->last_used);
+		const int is_idler = !best || load_of(r, t, q) < load_of(r, best, q) ||
+				     (load_of(r, t, q) == load_of(r, best, q) && t->last_used < best->last_used);
 		struct gw_admit_action no;
 
 		if (!is_idler && t->serial != serial)
@@ -192,7 +203,7 @@ static struct place *place_of(struct gw_routing *r, const struct gw_routed *q, u
 
 static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s)
 {
-	if (!s->own || !has_room(r, s->own, q))
+	if (!s->own || s->own->test_turn || !load_of(r, s->idlest, q) || !has_room(r, s->own, q))
 		return s->idlest;
 	return q->affinity == GW_AFFINITY_SESSION ||
 			       s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK
@@ -205,7 +216,10 @@ static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target 
 	q->target = t;
 	q->tries++;
 	t->outstanding++;
-	t->last_used = ++r->turns;
+	q->turn = t->last_used = ++r->turns;
+	append(&t->sent, q);
+	if (!q->is_light)
+		t->test_turn = 0;
 	r->in_flight++;
 	if (!p)
 		return;
@@ -339,6 +353,18 @@ void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid)
 	append(&r->undecided, q);
 }
 
+int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, int has_failed, uint64_t now_ns)
+{
+	struct place *p = place_of(r, q, now_ns);
+	const int is_again = p && p->has_failed && has_failed;
+
+	if (p)
+		p->has_failed = has_failed;
+	if (is_again)
+		p->serial = 0;
+	return is_again;
+}
+
 void gw_routing_pause(struct gw_routing *r, int paused)
 {
 	r->paused = paused;
@@ -358,6 +384,7 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
 	r->any_newest = 1;
+	r->paused = 0;
 	memcpy(r->newest_run, run, sizeof r->newest_run);
 	reopen_all(r);
 }
@@ -401,6 +428,22 @@ void gw_routing_remove(struct gw_routing *r, struct gw_target *t)
 	reopen_all(r);
 }
 
+void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected)
+{
+	t->is_ejected = is_ejected;
+	reopen_all(r);
+}
+
+void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random)
+{
+	t->test_turn = r->turns + random % (2ull * r->target_n);
+}
+
+uint64_t gw_routing_turn(const struct gw_routing *r)
+{
+	return r->turns;
+}
+
 struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i)
 {
 	return i < r->target_n ? r->targets[i] : NULL;
@@ -415,7 +458,7 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests && !is_behind(r, t) && (!oldest || t->rules.served < oldest->rules.served))
+		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) && (!oldest || t->rules.served < oldest->rules.served))
 			oldest = t;
 	}
 	return oldest;
@@ -435,7 +478,7 @@ void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint6
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests) {
+		if (t->rules.takes_requests && !t->is_ejected) {
 			one.in_service = 1;
 			one.ready |= !is_behind(r, t);
 			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;

@@ -27,6 +27,26 @@ struct gw_routing_config {
 	uint64_t wait_max_ns;	  /* the most that it may ask for */
 };
 
+struct gw_routed_list {
+	struct gw_routed *first, *last;
+	uint32_t n;
+};
+
+/* How a target has behaved, for pool/outlier.h. A turn is the number that the routing gives each sending. */
+struct gw_track_record {
+	uint32_t errors, successes; /* in a row */
+	uint32_t faults; /* a bit for each recent outcome: 0 for a success, 1 for an error that another target did not give */
+	uint64_t first_error_turn, success_turn;
+	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
+	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
+	int is_probed; /* A probe has been sent, and there has been no sign of life since. */
+	char last_error[160];
+};
+
+struct gw_failure {
+	uint64_t serial, turn;
+};
+
 /* A gate of an island. */
 struct gw_target {
 	uint64_t island; /* equal for the gates of one island */
@@ -35,12 +55,10 @@ struct gw_target {
 	/* The machine's: */
 	uint64_t serial, last_used;
 	uint32_t outstanding;
-	int has_freed_room;
-};
-
-struct gw_routed_list {
-	struct gw_routed *first, *last;
-	uint32_t n;
+	struct gw_routed_list sent; /* those requests, the oldest first */
+	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
+	int has_freed_room, is_ejected;
+	struct gw_track_record record;
 };
 
 enum gw_affinity { GW_AFFINITY_NONE, GW_AFFINITY_GROUP, GW_AFFINITY_SESSION };
@@ -59,6 +77,9 @@ struct gw_routed {
 	uint64_t waits_since_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries;
+	uint64_t turn; /* of its last sending */
+	struct gw_failure failures[GW_ROUTING_AVOIDED_MAX]; /* for pool/outlier.h */
+	uint32_t failure_n;
 };
 
 enum gw_decision_kind {
@@ -84,6 +105,15 @@ int gw_routing_add(struct gw_routing *r, struct gw_target *t);
 void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct gw_admit_rules *rules);
 /* All of its requests must have ended or been returned. */
 void gw_routing_remove(struct gw_routing *r, struct gw_target *t);
+/* An ejected target counts as one that takes no requests. */
+void gw_routing_eject(struct gw_routing *r, struct gw_target *t, int is_ejected);
+/* A target that fails at once is always the idlest. This makes it the last choice, even for its sessions, for a number
+ * of turns that `random` decides, and then the first choice for one request. */
+void gw_routing_test(struct gw_routing *r, struct gw_target *t, uint64_t random);
+/* Notes a request's outcome for its session or group. Returns 1 if that has failed twice in a row; it then moves. */
+int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, int has_failed, uint64_t now_ns);
+/* Returns how many times a request has been sent. */
+uint64_t gw_routing_turn(const struct gw_routing *r);
 /* Returns NULL beyond the last one. */
 struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i);
 
@@ -95,7 +125,7 @@ void gw_routing_end(struct gw_routing *r, struct gw_routed *q);
 void gw_routing_pause(struct gw_routing *r, int paused);
 /* From now on, requests that set no upper bound and no run go only to targets that have reached this version. */
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version);
-/* From now on, those requests go only to targets that serve this run. */
+/* From now on, those requests go only to targets that serve this run. A pause ends, since it was another job's. */
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16]);
 
 /* Returns 1 with a decision, or 0 if there is none. */
