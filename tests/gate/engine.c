@@ -70,6 +70,10 @@ static void command(struct engine *e, const char *line)
 		e->slots = strtoull(line + 6, NULL, 10);
 	else if (strncmp(line, "slower ", 7) == 0)
 		e->slower = strtoull(line + 7, NULL, 10);
+	else if (strncmp(line, "incremental ", 12) == 0)
+		e->is_incremental = line[12] == '1';
+	else if (strncmp(line, "holds ", 6) == 0)
+		e->holds = line[6] == '1';
 	else if (strcmp(line, "pause") == 0)
 		set_paused(e, 1);
 	else if (strcmp(line, "resume") == 0)

@@ -14,16 +14,23 @@
  *     rate=N    tokens a second; without it all are computed at once
  *     late=MS   before the first token
  *     stall=I   token I takes a second longer
+ *     hold=I    after the line "holds 1", the request says "held" and never computes token I
  *     die=I     the connection ends before token I
  *     bytes=N   of a reply that is no stream, beside the tokens
  *     lora=1    its model is looked up among the adapters, and which one it uses is told
  *     lie=WORD  engine_reply.c
+ *     model=1   the reply has the engines' own form, and comes from the model of engine_model.c
+ *
+ * A prompt may be token ids. Those below 256 are bytes, which may spell these words. The others are taken for the earlier
+ * output of the same generation, and count as tokens for stall, hold and die.
  *
  * How long each pause was is told, too. Lines on standard input, each answered by "ok":
  *
  *     version N           what is computed with from now on
  *     pause, resume
  *     slots N             as --slots; only while nothing is queued
+ *     incremental N       1: SGLang's events have only what is new
+ *     holds N             see hold=I
  *     slower N            from now on all delays and tokens take N times as long
  *     route PATH STATUS   from now on this route answers so; 0: not at all, 1: noise, 200: as it should
  */
@@ -46,11 +53,15 @@ struct job {
 	enum stage stage;
 	uint64_t seq; /* of its coming */
 	uint64_t id;  /* 0: none */
-	uint64_t tokens, done, rate, late_ms, stall, die, fill;
+	uint64_t tokens, done, rate, late_ms, stall, hold, die, fill;
 	uint64_t due_ns;
 	char lie[16];
 	int stream, held, close_after;
 	struct gw_wr versions; /* of each token, where the reply is no stream */
+	struct gw_wr prompt;   /* its token ids, as text */
+	uint64_t earlier;      /* how many of them are earlier output */
+	int returns_ids;
+	struct model *model; /* or NULL */
 };
 
 struct conn {
@@ -66,7 +77,7 @@ struct engine {
 	enum kind kind;
 	uint64_t slots, running, seq, version, slower;
 	char label[64]; /* what the engine says its version is */
-	int paused;
+	int paused, is_incremental, holds;
 	uint64_t paused_ns;
 	struct gw_heap due; /* key: generation and index of a connection */
 	struct conn *conns[CONNS_MAX];
@@ -101,6 +112,16 @@ void job_step(struct engine *e, struct conn *c);
 void job_abort(struct engine *e, struct conn *c);
 /* It is over, one way or another: another one may run. */
 void job_over(struct engine *e, struct conn *c);
+
+/* engine_model.c */
+/* Reads the prompt into the job. Returns the body followed by the prompt's bytes, which the caller frees. */
+char *prompt_read(struct job *j, const char *body);
+void model_begin(struct engine *e, struct conn *c, const char *path, const char *body);
+/* Computes a token. Returns 1 if it completes a stop string. */
+int model_compute(struct engine *e, struct conn *c);
+/* Writes the last events of a stream, or the whole reply. */
+void model_end(struct engine *e, struct conn *c, const char *finish);
+void model_free(struct model *m);
 
 /* engine_control.c */
 /* Answers a control route; 0 where it is none. */

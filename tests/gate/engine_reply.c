@@ -28,15 +28,21 @@ static int lies(const struct conn *c, const char *how)
 
 static void event(struct conn *c, uint64_t version)
 {
-	char text[512];
-	int n = snprintf(text, sizeof text,
+	const struct job *j = &c->job;
+	const size_t prompt_bytes = j->returns_ids && !j->done ? j->prompt.n : 0;
+	char head[256], tail[256];
+	int n = snprintf(head, sizeof head,
 			 "data: {\"id\":\"cmpl-%" PRIu64
 			 "\",\"object\":\"text_completion\",\"model\":\"fake\",\"choices\":[{\"index\":0,"
-			 "\"text\":\" token\",\"logprobs\":null,\"finish_reason\":null}],\"n\":%" PRIu64
-			 ",\"version\":%" PRIu64 ",\"ns\":%" PRIu64 "}\n\n",
-			 c->job.id, c->job.done, version, now_ns());
+			 "\"text\":\" token\",\"logprobs\":null,\"finish_reason\":null,\"prompt_token_ids\":%s",
+			 j->id, prompt_bytes ? "[" : "null");
 
-	put(c, "%x\r\n%s\r\n", (unsigned)n, text);
+	n += snprintf(tail, sizeof tail,
+		      "%s,\"token_ids\":%s}],\"n\":%" PRIu64 ",\"version\":%" PRIu64 ",\"ns\":%" PRIu64 "}\n\n",
+		      prompt_bytes ? "]" : "", j->returns_ids ? "[256]" : "null", j->earlier + j->done, version, now_ns());
+	put(c, "%zx\r\n%s", (size_t)n + prompt_bytes, head);
+	gw_wr_bytes(&c->out, j->prompt.p, prompt_bytes);
+	put(c, "%s\r\n", tail);
 }
 
 static void compute(struct engine *e, struct conn *c)
@@ -91,9 +97,11 @@ static void whole_reply(struct engine *e, struct conn *c, const char *finish)
 
 static void end(struct engine *e, struct conn *c, const char *finish)
 {
+	if (c->job.model)
+		model_end(e, c, finish);
 	if (c->job.stream)
 		put(c, "e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n");
-	else
+	else if (!c->job.model)
 		whole_reply(e, c, finish);
 	job_over(e, c);
 	c->job.stage = ENDING;
@@ -132,6 +140,9 @@ void job_over(struct engine *e, struct conn *c)
 	int ran = c->job.stage == RUNNING;
 
 	gw_wr_free(&c->job.versions);
+	gw_wr_free(&c->job.prompt);
+	model_free(c->job.model);
+	c->job.model = NULL;
 	c->job.stage = ENDING;
 	e->running -= (uint64_t)ran;
 	if (ran && e->running + 1 == e->slots)
@@ -142,6 +153,7 @@ void job_over(struct engine *e, struct conn *c)
 void job_step(struct engine *e, struct conn *c)
 {
 	struct job *j = &c->job;
+	int has_stopped = 0;
 
 	if (j->stage != RUNNING || j->held)
 		return;
@@ -150,18 +162,26 @@ void job_step(struct engine *e, struct conn *c)
 		return;
 	}
 	do {
-		if (j->die == j->done) {
+		if (j->die == j->earlier + j->done) {
 			conn_drop(e, c);
 			return;
 		}
 		if (j->done == j->tokens)
 			break;
-		compute(e, c);
-	} while (!j->rate);
-	if (j->done == j->tokens) {
-		end(e, c, "length");
+		if (e->holds && j->hold == j->earlier + j->done) {
+			puts("held");
+			conn_flush(e, c);
+			return;
+		}
+		if (j->model)
+			has_stopped = model_compute(e, c);
+		else
+			compute(e, c);
+	} while (!j->rate && !has_stopped);
+	if (j->done == j->tokens || has_stopped) {
+		end(e, c, has_stopped ? "stop" : "length");
 	} else {
-		j->due_ns += e->slower * 1000000000 / j->rate + (j->stall == j->done ? 1000000000 : 0);
+		j->due_ns += e->slower * 1000000000 / j->rate + (j->stall == j->earlier + j->done ? 1000000000 : 0);
 		(void)gw_heap_push(&e->due, j->due_ns, conn_key(c), NULL);
 	}
 	conn_flush(e, c);
@@ -191,9 +211,10 @@ static void tell(const struct engine *e, const struct conn *c, const char *path,
 	       strstr(body, "\"weight_version\"") || strcasestr(head, "\npolicy-version-accept") ? " LEAKED" : "");
 }
 
-void job_begin(struct engine *e, struct conn *c, const char *path, const char *head, const char *body)
+void job_begin(struct engine *e, struct conn *c, const char *path, const char *head, const char *request)
 {
-	struct job *j = &c->job;
+	struct job *j = &c->job, prompt = {0};
+	char *body = prompt_read(&prompt, request);
 	const char *lie = strstr(body, "lie=");
 
 	*j = (struct job){.stage = QUEUED,
@@ -203,14 +224,21 @@ void job_begin(struct engine *e, struct conn *c, const char *path, const char *h
 			  .rate = number(body, "rate=", 0),
 			  .late_ms = number(body, "late=", 0),
 			  .stall = number(body, "stall=", UINT64_MAX),
+			  .hold = number(body, "hold=", UINT64_MAX),
 			  .die = number(body, "die=", UINT64_MAX),
 			  .fill = number(body, "bytes=", 0),
+			  .prompt = prompt.prompt,
+			  .earlier = prompt.earlier,
+			  .returns_ids = strstr(body, "\"return_token_ids\":true") != NULL,
 			  .stream = strstr(body, "\"stream\":true") || strstr(body, "\"stream\": true")};
 	gw_wr_init(&j->versions, 1 << 20);
 	if (lie)
 		(void)sscanf(lie, "lie=%15[a-z]", j->lie);
 	if (j->id)
 		tell(e, c, path, head, body);
+	if (number(body, "model=", 0))
+		model_begin(e, c, path, request);
+	free(body);
 	if (lies(c, "silent")) {
 		j->stage = SILENT;
 		return;

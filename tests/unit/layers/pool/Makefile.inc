@@ -3,4 +3,9 @@ check_PROGRAMS += tests/unit/outlier
 tests_unit_outlier_SOURCES = tests/unit/layers/pool/outlier.c tests/unit/support/unit.h
 tests_unit_outlier_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
 tests_unit_outlier_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+
+check_PROGRAMS += tests/unit/generation
+tests_unit_generation_SOURCES = tests/unit/layers/pool/generation.c tests/unit/support/unit.h
+tests_unit_generation_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
+tests_unit_generation_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
 endif

@@ -1,0 +1,377 @@
+/* The life of a generation: what is kept of its parts, the seams between them, and replies that are not streamed. */
+#include <assert.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "gate/pick.h"
+#include "pool/generation_inside.h"
+#include "weights/json.h"
+
+enum { BUFFER_MAX_BYTES = 1 << 30, CHARACTER_MAX_TOKENS = 4, TOKEN_MAX_BYTES = 16 };
+
+enum gw_generation_route gw_generation_route_of(struct gw_http_text target)
+{
+	if (gw_route_is(target, "/v1/completions"))
+		return GW_GENERATION_COMPLETIONS;
+	if (gw_route_is(target, "/inference/v1/generate"))
+		return GW_GENERATION_TOKENS;
+	return gw_route_is(target, "/generate") ? GW_GENERATION_SGLANG : GW_GENERATION_OTHER;
+}
+
+struct gw_generation *gw_generation_new(enum gw_generation_route route, struct gw_bytes body,
+					const struct gw_want *want, struct gw_generation_budget *budget)
+{
+	struct gw_generation *g = calloc(1, sizeof *g);
+
+	if (!g)
+		return NULL;
+	g->budget = budget;
+	g->route = route;
+	g->want = *want;
+	g->mode = route == GW_GENERATION_SGLANG ? GW_MODE_UNKNOWN : GW_MODE_INCREMENTAL;
+	for (int i = 0; i < GW_KEPT_BUFFERS; i++)
+		gw_wr_init(&g->kept[i], BUFFER_MAX_BYTES);
+	if (route == GW_GENERATION_OTHER)
+		gw_generation_give_up(g, "the pool does not continue generations on this route");
+	else
+		gw_generation_read_request(g, body);
+	gw_generation_account(g);
+	return g;
+}
+
+void gw_generation_free(struct gw_generation *g)
+{
+	if (!g)
+		return;
+	for (int i = 0; i < GW_KEPT_BUFFERS; i++)
+		gw_wr_free(&g->kept[i]);
+	g->budget->used_bytes -= g->charged_bytes;
+	free(g);
+}
+
+void gw_generation_give_up(struct gw_generation *g, const char *format, ...)
+{
+	va_list args;
+
+	va_start(args, format);
+	if (gw_generation_can_continue(g))
+		(void)vsnprintf(g->obstacle, sizeof g->obstacle, format, args);
+	va_end(args);
+}
+
+static uint64_t memory_of(const struct gw_generation *g, int *has_failed)
+{
+	uint64_t bytes = 0;
+
+	for (int i = 0; i < GW_KEPT_BUFFERS; i++) {
+		bytes += g->kept[i].cap;
+		*has_failed |= g->kept[i].err != 0;
+	}
+	return bytes;
+}
+
+void gw_generation_account(struct gw_generation *g)
+{
+	int has_failed = 0;
+	uint64_t bytes = memory_of(g, &has_failed);
+
+	g->budget->used_bytes -= g->charged_bytes;
+	if (has_failed || (bytes > g->charged_bytes && g->budget->used_bytes + bytes > g->budget->max_bytes))
+		gw_generation_give_up(g, "the pool had no room for its tokens (pool.body_budget)");
+	if (!gw_generation_can_continue(g)) {
+		for (int i = 0; i < GW_KEPT_FIRST; i++)
+			gw_wr_free(&g->kept[i]);
+		bytes = memory_of(g, &has_failed);
+	}
+	g->charged_bytes = bytes;
+	g->budget->used_bytes += bytes;
+}
+
+/* --- parts --- */
+
+uint64_t gw_generation_kept_tokens(const struct gw_generation *g)
+{
+	return g->tokens;
+}
+
+int gw_generation_needs(const struct gw_generation *g, struct gw_want *want)
+{
+	*want = g->want;
+	if (!g->tokens)
+		return -1;
+	memcpy(want->run, g->run, sizeof want->run);
+	want->run_digits = 2 * sizeof want->run;
+	want->min = g->end;
+	want->max = want->single ? g->end : want->max;
+	want->wait_ns = GW_WANT_ANY - 1; /* as long as the pool allows, because work is at stake */
+	return g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
+}
+
+void gw_generation_begin(struct gw_generation *g, const struct gw_generation_origin *origin)
+{
+	struct gw_wr *adapter = &g->kept[GW_KEPT_ADAPTER];
+
+	(void)snprintf(g->part.island, sizeof g->part.island, "%s", origin->island);
+	g->part.start = g->part.end = origin->version;
+	if (!g->tokens) {
+		memcpy(g->run, origin->run, sizeof g->run);
+		g->start = origin->version;
+		adapter->n = 0;
+		if (origin->adapter.n)
+			gw_wr_bytes(adapter, origin->adapter.p, origin->adapter.n);
+	} else if (adapter->n != origin->adapter.n ||
+		   (adapter->n && memcmp(adapter->p, origin->adapter.p, adapter->n) != 0)) {
+		gw_generation_give_up(g, "the next island has another version of the adapter");
+		g->part.is_unjoinable = 1;
+	}
+}
+
+int gw_generation_read(struct gw_generation *g, struct gw_fields *f, struct gw_bytes object)
+{
+	if (!gw_fields_read(f, object))
+		gw_generation_give_up(g, "the engine's reply is not that of one generation");
+	else if (f->unjoinable.n)
+		gw_generation_give_up(g, "the reply's %.*s cannot be joined", (int)gw_min_u64(f->unjoinable.n, 48),
+				      f->unjoinable.p);
+	else
+		return 1;
+	g->part.is_unjoinable = 1;
+	return 0;
+}
+
+void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined)
+{
+	const struct gw_bytes ids = gw_fields_token_ids(f);
+	const uint64_t n = gw_count_numbers(ids);
+
+	if (!n)
+		return;
+	if (g->seam.is_cumulative) {
+		g->tokens = g->seam.tokens;
+		g->kept[GW_KEPT_IDS].n = gw_min_u64(g->part.ids_from, g->kept[GW_KEPT_IDS].n);
+	}
+	g->tokens += n;
+	if (!gw_generation_can_continue(g))
+		return;
+	if (!g->kept[GW_KEPT_FIRST].n)
+		gw_append(&g->kept[GW_KEPT_FIRST], f->all);
+	if (!g->kept[GW_KEPT_PROMPT].n)
+		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f->value[GW_FIELD_prompt_token_ids]));
+	gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
+	gw_append(&g->kept[GW_KEPT_IDS], gw_inside(ids));
+	g->kept[GW_KEPT_LAST].n = 0;
+	gw_append(&g->kept[GW_KEPT_LAST], joined);
+	if (!g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_SGLANG)
+		gw_generation_give_up(g, "the engine did not return the prompt's token ids");
+	if (!f->value[GW_FIELD_text].n && g->kept[GW_KEPT_STOPS].n)
+		gw_generation_give_up(g, "the request has stop strings, but its reply has no text");
+}
+
+int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text)
+{
+	const struct gw_wr *stops = &g->kept[GW_KEPT_STOPS];
+
+	for (size_t at = 0, length; at < stops->n; at += length + 1) {
+		length = strlen((const char *)stops->p + at);
+		for (size_t n = 1; n < length && n <= text.n; n++)
+			if (!memcmp(text.p + text.n - n, stops->p + at, n))
+				return 1;
+	}
+	return 0;
+}
+
+static void write_part(const struct gw_generation *g, uint64_t tokens, struct gw_wr *out)
+{
+	gw_wr_print(out, "%s{\"tokens\":%" PRIu64 ",\"start\":%" PRIu64 ",\"end\":%" PRIu64 ",\"island\":",
+		    g->seam.tokens ? "," : "", tokens - g->seam.tokens, g->part.start, g->part.end);
+	gw_json_write_string(out, g->part.island, strlen(g->part.island));
+	gw_wr_u8(out, '}');
+}
+
+void gw_generation_write_parts(const struct gw_generation *g, uint64_t tokens, struct gw_wr *out)
+{
+	gw_wr_u8(out, '[');
+	gw_append(out, gw_written(&g->kept[GW_KEPT_PARTS]));
+	write_part(g, tokens, out);
+	gw_wr_u8(out, ']');
+}
+
+/* An engine lists its own version labels only at the end of a reply. The label is the version's number. */
+static void keep_spans(struct gw_generation *g)
+{
+	const struct gw_bytes listed = gw_inside(g->seam.last.value[GW_FIELD_weight_versions]);
+	struct gw_wr *spans = &g->kept[GW_KEPT_SPANS];
+
+	if (listed.n && !g->has_sent) {
+		spans->n = 0;
+		gw_append(spans, listed);
+	} else if (g->part.start == g->part.end) {
+		gw_wr_print(spans, "%s{\"version\":\"%" PRIu64 "\",\"start\":%" PRIu64 ",\"end\":%" PRIu64 "}",
+			    spans->n ? "," : "", g->part.start, g->seam.tokens, g->tokens);
+	}
+	g->seam.spans = gw_written(spans);
+}
+
+static void make_seam(struct gw_generation *g)
+{
+	const struct gw_wr before = g->kept[GW_KEPT_BEFORE_SEAM];
+	struct gw_wr *owed = &g->kept[GW_KEPT_OWED_TEXT];
+
+	assert(g->part.sent_text <= g->part.text_of_tokens && g->part.text_of_tokens <= g->kept[GW_KEPT_TEXT].n);
+	g->kept[GW_KEPT_BEFORE_SEAM] = g->kept[GW_KEPT_LAST];
+	g->kept[GW_KEPT_LAST] = before;
+	(void)gw_fields_read(&g->seam.first, gw_written(&g->kept[GW_KEPT_FIRST]));
+	(void)gw_fields_read(&g->seam.last, gw_written(&g->kept[GW_KEPT_BEFORE_SEAM]));
+	owed->n = 0;
+	if (g->part.sent_text < g->part.text_of_tokens)
+		gw_json_write_string(owed, (const char *)g->kept[GW_KEPT_TEXT].p + g->part.sent_text,
+				     g->part.text_of_tokens - g->part.sent_text);
+	g->seam.text = gw_inside(gw_written(owed));
+	keep_spans(g);
+	write_part(g, g->tokens, &g->kept[GW_KEPT_PARTS]);
+	g->seam.tokens = g->tokens;
+	g->end = g->part.end;
+}
+
+static void forget_tokens(struct gw_generation *g)
+{
+	for (int i = GW_KEPT_IDS; i < GW_KEPT_BUFFERS; i++)
+		gw_wr_free(&g->kept[i]);
+	g->tokens = 0;
+	g->seam = (struct gw_seam){0};
+}
+
+const char *gw_generation_interrupt(struct gw_generation *g)
+{
+	if (g->is_between_seams)
+		gw_generation_give_up(g, "its last token may be a part of a character or of a stop string");
+	if (g->has_sent && (g->part.has_ended || g->tokens >= g->max_tokens))
+		gw_generation_give_up(g, "only the end of the reply is missing");
+	if (gw_generation_can_continue(g) && g->tokens > g->seam.tokens)
+		make_seam(g);
+	gw_generation_account(g);
+	if (!gw_generation_can_continue(g) && g->has_sent)
+		return g->obstacle;
+	if (!gw_generation_can_continue(g))
+		forget_tokens(g);
+	g->kept[GW_KEPT_EVENTS].n = g->kept[GW_KEPT_TEXT].n = 0;
+	g->part = (struct gw_generation_part){.ids_from = g->kept[GW_KEPT_IDS].n};
+	return NULL;
+}
+
+/* --- whole replies --- */
+
+int gw_generation_is_aborted(struct gw_bytes reply)
+{
+	static const char name[] = "\"finish_reason\":";
+	const uint8_t *at;
+
+	/* Within a string the quotes would be escaped. */
+	while (reply.n && (at = memmem(reply.p, reply.n, name, strlen(name)))) {
+		struct gw_skim r = {.p = reply.p, .n = reply.n, .at = (size_t)(at - reply.p) + strlen(name)};
+		const struct gw_bytes reason = gw_next_value(&r);
+
+		if (gw_bytes_are(reason, "\"abort\"") || gw_bytes_are(gw_pick(reason, "type"), "\"abort\""))
+			return 1;
+		reply = (struct gw_bytes){reply.p + r.at, reply.n - r.at};
+	}
+	return 0;
+}
+
+/*
+ * A whole reply of vLLM does not show that its last token is a part of a character. The continuation does: after such a
+ * prompt, vLLM returns the whole prompt as text, or finds a stop string in it.
+ */
+static int repeats_prompt(const struct gw_generation *g, const struct gw_fields *f)
+{
+	const struct gw_bytes before = gw_inside(g->seam.last.value[GW_FIELD_text]);
+	struct gw_bytes text = gw_inside(f->value[GW_FIELD_text]);
+	const uint8_t *at;
+
+	if (g->route == GW_GENERATION_SGLANG || !before.n)
+		return 0;
+	if (gw_bytes_begin(f->value[GW_FIELD_stop_reason], "\"") &&
+	    gw_count_numbers(gw_fields_token_ids(f)) < CHARACTER_MAX_TOKENS)
+		return 1;
+	while (text.n && (at = memmem(text.p, text.n, before.p, before.n))) {
+		text = (struct gw_bytes){at + 1, text.n - (size_t)(at + 1 - text.p)};
+		if (!gw_is_ascii((struct gw_bytes){at + before.n, gw_min_u64(text.n + 1 - before.n, TOKEN_MAX_BYTES)}))
+			return 1;
+	}
+	return 0;
+}
+
+/* Whether another engine can go on from the end of an aborted reply. */
+static int ends_at_seam(struct gw_generation *g, const struct gw_fields *f)
+{
+	struct gw_wr *text = &g->kept[GW_KEPT_TEXT];
+	static const char replacement[] = "\xef\xbf\xbd"; /* U+FFFD, which SGLang writes for a part of a character */
+
+	/* Without these, the gate has answered, or SGLang has done so without decoding the last tokens. */
+	if (!f->value[GW_FIELD_weight_version_end].n || !f->value[GW_FIELD_prompt_tokens].n ||
+	    g->tokens + gw_count_numbers(gw_fields_token_ids(f)) >= g->max_tokens)
+		return 0;
+	if (!f->value[GW_FIELD_text].n)
+		return 1;
+	gw_unescape(text, gw_inside(f->value[GW_FIELD_text]));
+	return text->n && !gw_generation_may_stop(g, gw_written(text)) &&
+	       !(text->n >= 3 && !memcmp(text->p + text->n - 3, replacement, 3));
+}
+
+static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_bytes reply, int is_handed_over,
+					     struct gw_wr *out)
+{
+	const size_t from = out->n;
+	struct gw_fields f;
+
+	if (!is_handed_over && !g->tokens) {
+		if (g->seam.hides_token_ids && gw_fields_read(&f, reply))
+			gw_fields_join(&f, &g->seam, out);
+		return GW_GENERATION_PASS;
+	}
+	if (g->part.is_unjoinable || !gw_generation_read(g, &f, reply))
+		return GW_GENERATION_AGAIN;
+	if (g->part.is_lookup) {
+		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f.value[GW_FIELD_prompt_token_ids]));
+		if (!g->kept[GW_KEPT_PROMPT].n && !is_handed_over)
+			gw_generation_give_up(g, "the engine did not return the prompt's token ids");
+		return GW_GENERATION_AGAIN;
+	}
+	if (g->has_sent) {
+		gw_generation_give_up(g, "the next island did not answer with a stream");
+		return GW_GENERATION_AGAIN;
+	}
+	if (repeats_prompt(g, &f)) {
+		forget_tokens(g);
+		return GW_GENERATION_AGAIN;
+	}
+	g->seam.is_cumulative = 1;
+	g->part.end = gw_max_u64(g->part.start, gw_number_of(f.value[GW_FIELD_weight_version_end]));
+	gw_fields_join(&f, &g->seam, out);
+	if (is_handed_over) {
+		if (!out->err && gw_generation_can_continue(g) && ends_at_seam(g, &f))
+			gw_generation_keep(g, &f, (struct gw_bytes){out->p + from, out->n - from});
+		out->n = from;
+		return GW_GENERATION_AGAIN;
+	}
+	while (!out->err && out->p[--out->n] != '}')
+		;
+	gw_wr_print(out, ", \"weight_version_parts\": ");
+	gw_generation_write_parts(g, g->tokens + gw_count_numbers(gw_fields_token_ids(&f)), out);
+	gw_wr_u8(out, '}');
+	return GW_GENERATION_PASS;
+}
+
+enum gw_generation_verdict gw_generation_whole(struct gw_generation *g, struct gw_bytes reply,
+					       const struct gw_generation_news *news, struct gw_wr *out)
+{
+	const enum gw_generation_verdict verdict =
+		take_whole(g, reply, news->is_leaving && gw_generation_is_aborted(reply), out);
+
+	gw_generation_account(g);
+	return verdict;
+}

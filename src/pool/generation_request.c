@@ -1,0 +1,319 @@
+/* Which requests can be continued, and the body of each attempt. */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/hex.h"
+#include "base/map.h"
+#include "base/num.h"
+#include "gate/pick.h"
+#include "pool/generation_inside.h"
+
+/* What a member of a request means for a continuation. */
+enum role {
+	UNKNOWN, /* It must be switched off: null, false or empty. */
+	SAME,	 /* It applies to the rest of a generation as it does to the whole. */
+	ZERO,	 /* It must be 0, because it counts only output tokens or cannot be joined. */
+	ONE,
+	SAMPLING, /* the object with the sampling parameters */
+	STOP,
+	KEEPS_STOP,
+	OUTPUT_MODE,
+	RETURN_IDS,
+	/* A continuation has these in another form, or not at all. */
+	PROMPT,
+	MAX_TOKENS,
+	MIN_TOKENS,
+	SEED,
+	ID,
+	FIRST_ONLY,
+	STREAM,
+	ROLES
+};
+
+/* Where a member may stand. On the completion route the sampling parameters are at the top level too. */
+enum {
+	COMPLETIONS = 1,
+	TOKENS = 2,
+	SGLANG = 4,
+	VLLM_SAMPLING = 8,
+	SGLANG_SAMPLING = 16,
+	VLLM = COMPLETIONS | TOKENS,
+	ANY_SAMPLING = VLLM_SAMPLING | SGLANG_SAMPLING,
+};
+
+/* From vLLM 0.32 and SGLang 0.5.23. Each name stands between spaces. */
+static const struct {
+	unsigned places;
+	enum role role;
+	const char *names;
+} members[] = {
+	{COMPLETIONS, PROMPT, " prompt "},
+	{TOKENS, PROMPT, " token_ids "},
+	{SGLANG, PROMPT, " input_ids text "},
+	{TOKENS | SGLANG, SAMPLING, " sampling_params "},
+	{VLLM | SGLANG, STREAM, " stream "},
+	{VLLM | SGLANG, SAME, " model priority cache_salt "},
+	{VLLM | SGLANG, FIRST_ONLY, " weight_version logprob_start_len "},
+	{VLLM, SAME, " stream_options user session_id add_special_tokens return_tokens_as_token_ids "},
+	{VLLM, SAME, " return_weight_versions length_penalty "},
+	{VLLM, ID, " request_id "},
+	{COMPLETIONS, RETURN_IDS, " return_token_ids "},
+	{TOKENS, SAME, " return_token_ids "},
+	{TOKENS, OUTPUT_MODE, " output_mode "},
+	{SGLANG, ID, " rid "},
+	{SGLANG, SAME,
+	 " return_logprob top_logprobs_num token_ids_logprob return_text_in_logprobs lora_path extra_key "},
+	{SGLANG, SAME, " return_prompt_token_ids return_sampling_mask sampling_logprobs_mode log_metrics no_logs "},
+	{SGLANG, SAME, " routing_key routed_dp_rank data_parallel_rank custom_labels routed_experts_start_len "},
+	{ANY_SAMPLING, SAME, " temperature top_p top_k min_p logit_bias stop_token_ids ignore_eos stream_interval "},
+	{ANY_SAMPLING, SAME, " skip_special_tokens spaces_between_special_tokens "},
+	{ANY_SAMPLING, STOP, " stop "},
+	{ANY_SAMPLING, ZERO, " presence_penalty frequency_penalty routed_experts_prompt_start "},
+	{ANY_SAMPLING, ONE, " n best_of "},
+	/* vLLM's repetition penalty treats the tokens of the prompt and of the output alike, and SGLang's does not. */
+	{VLLM_SAMPLING, SAME,
+	 " repetition_penalty logprobs logprob_token_ids allowed_token_ids detokenize output_kind "},
+	{SGLANG_SAMPLING, ONE, " repetition_penalty "},
+	{VLLM_SAMPLING, MAX_TOKENS, " max_tokens "},
+	{VLLM_SAMPLING, MIN_TOKENS, " min_tokens "},
+	{VLLM_SAMPLING, KEEPS_STOP, " include_stop_str_in_output "},
+	{VLLM_SAMPLING, SEED, " seed "},
+	{VLLM_SAMPLING, FIRST_ONLY, " prompt_logprobs "},
+	{SGLANG_SAMPLING, MAX_TOKENS, " max_new_tokens "},
+	{SGLANG_SAMPLING, MIN_TOKENS, " min_new_tokens "},
+	{SGLANG_SAMPLING, SAME, " no_stop_trim sampling_seed "}, /* SGLang mixes the token's position into the seed. */
+};
+
+static const struct {
+	unsigned top, sampling;
+	const char *prompt, *max_tokens, *min_tokens, *id, *id_prefix;
+	uint64_t default_max_tokens;
+} routes[] = {
+	[GW_GENERATION_COMPLETIONS] = {COMPLETIONS | VLLM_SAMPLING, 0, "prompt", "max_tokens", "min_tokens",
+				       "request_id", "\"cmpl-", 16},
+	[GW_GENERATION_TOKENS] = {TOKENS, VLLM_SAMPLING, "token_ids", "max_tokens", "min_tokens", "request_id",
+				  "\"generate-tokens-", UINT64_MAX},
+	[GW_GENERATION_SGLANG] = {SGLANG, SGLANG_SAMPLING, "input_ids", "max_new_tokens", "min_new_tokens", "rid", "\"",
+				  128},
+};
+
+static enum role role_of(struct gw_bytes name, unsigned place)
+{
+	char word[48] = " ";
+
+	if (name.n + 3 > sizeof word || memchr(name.p, ' ', name.n))
+		return UNKNOWN;
+	memcpy(word + 1, name.p, name.n);
+	word[name.n + 1] = ' ';
+	for (size_t i = 0; i < sizeof members / sizeof members[0]; i++)
+		if (members[i].places & place && strstr(members[i].names, word))
+			return members[i].role;
+	return UNKNOWN;
+}
+
+/* --- reading --- */
+
+static int is_off(struct gw_bytes value)
+{
+	return gw_bytes_are(value, "null") || gw_bytes_are(value, "false") || gw_bytes_are(value, "[]") ||
+	       gw_bytes_are(value, "{}");
+}
+
+static int is_allowed(enum role role, struct gw_bytes value)
+{
+	uint64_t n;
+
+	if (role == ZERO)
+		return gw_bytes_are(value, "0") || gw_bytes_are(value, "0.0");
+	if (role == ONE)
+		return gw_bytes_are(value, "1") || gw_bytes_are(value, "1.0");
+	if (role == MAX_TOKENS || role == MIN_TOKENS)
+		return gw_pick_number(value, &n);
+	if (role == OUTPUT_MODE)
+		return gw_bytes_are(value, "\"tokens\"") || gw_bytes_are(value, "\"text\"");
+	if (role == KEEPS_STOP || role == RETURN_IDS)
+		return gw_pick_is_true(value);
+	return role == SAMPLING ? value.p[0] == '{' : role != UNKNOWN;
+}
+
+static void read_members(struct gw_generation *g, struct gw_bytes object, unsigned place, struct gw_bytes *values)
+{
+	struct gw_skim r = {.p = object.p, .n = object.n};
+	struct gw_bytes name = {0}, value;
+
+	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
+		const enum role role = role_of(name, place);
+
+		if (role == MAX_TOKENS)
+			g->max_tokens = is_off(value) ? UINT64_MAX : gw_number_of(value);
+		if (is_off(value))
+			continue;
+		if (!is_allowed(role, value) || (role == PROMPT && values[role].n))
+			gw_generation_give_up(g, "the request sets %.*s", (int)gw_min_u64(name.n, 48), name.p);
+		values[role] = value;
+	}
+}
+
+static void read_stop(struct gw_generation *g, struct gw_bytes string, int is_held_back)
+{
+	struct gw_wr *stops = &g->kept[GW_KEPT_STOPS];
+	const size_t from = stops->n;
+
+	gw_unescape(stops, gw_inside(string));
+	if (stops->err || stops->n == from || memchr(stops->p + from, 0, stops->n - from))
+		gw_generation_give_up(g, "a stop string is empty or not text");
+	else if (is_held_back)
+		g->text_lag = gw_max_u64(g->text_lag,
+					 gw_count_characters((struct gw_bytes){stops->p + from, stops->n - from}) - 1);
+	gw_wr_u8(stops, 0);
+}
+
+static void read_prompt(struct gw_generation *g, struct gw_bytes prompt)
+{
+	struct gw_bytes element = {0};
+	const int is_list = gw_next_element(prompt, &element);
+
+	if (is_list && element.p[0] >= '0' && element.p[0] <= '9')
+		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(prompt));
+	else if (!prompt.n || (is_list && (g->route != GW_GENERATION_COMPLETIONS || gw_next_element(prompt, &element))))
+		gw_generation_give_up(g, "the request does not have exactly one prompt");
+}
+
+void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
+{
+	struct gw_bytes values[ROLES] = {{0}}, stop = {0};
+	int is_held_back;
+
+	g->max_tokens = routes[g->route].default_max_tokens;
+	read_members(g, body, routes[g->route].top, values);
+	read_members(g, values[SAMPLING], routes[g->route].sampling, values);
+	read_prompt(g, values[PROMPT]);
+	g->min_tokens = gw_number_of(values[MIN_TOKENS]);
+	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || values[RETURN_IDS].n;
+	is_held_back = g->route != GW_GENERATION_SGLANG && !values[KEEPS_STOP].n;
+	if (gw_bytes_begin(values[STOP], "\""))
+		read_stop(g, values[STOP], is_held_back);
+	while (gw_next_element(values[STOP], &stop))
+		read_stop(g, stop, is_held_back);
+	if (gw_generation_can_continue(g))
+		gw_append(&g->kept[GW_KEPT_BODY], body);
+}
+
+/* --- writing --- */
+
+static int is_replaced(const struct gw_generation *g, enum role role)
+{
+	if (role == PROMPT || role == STREAM)
+		return g->tokens && g->part.is_lookup == (role == STREAM);
+	return role == RETURN_IDS || (g->tokens && (role > PROMPT || role == SAMPLING));
+}
+
+/* Copies the members that stay, each with a comma after it, and notes the others. */
+static void copy_members(const struct gw_generation *g, struct gw_bytes object, unsigned place, struct gw_bytes *values,
+			 struct gw_wr *out)
+{
+	struct gw_skim r = {.p = object.p, .n = object.n};
+	struct gw_bytes name = {0}, value;
+
+	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
+		const enum role role = role_of(name, place);
+
+		if (is_replaced(g, role)) {
+			values[role] = is_off(value) ? (struct gw_bytes){0} : value;
+			continue;
+		}
+		gw_wr_bytes(out, name.p - 1, (size_t)(value.p - name.p) + 1 + value.n);
+		gw_wr_u8(out, ',');
+	}
+}
+
+static void end_object(struct gw_wr *out)
+{
+	out->n -= !out->err && out->p[out->n - 1] == ',';
+	gw_wr_u8(out, '}');
+}
+
+static void write_sampling(const struct gw_generation *g, struct gw_bytes seed, struct gw_wr *out)
+{
+	if (g->part.is_lookup || g->max_tokens != UINT64_MAX)
+		gw_wr_print(out, "\"%s\":%" PRIu64 ",", routes[g->route].max_tokens,
+			    g->part.is_lookup ? 0 : g->max_tokens - g->tokens);
+	else if (g->route != GW_GENERATION_TOKENS)
+		gw_wr_print(out, "\"%s\":null,", routes[g->route].max_tokens);
+	if (g->min_tokens > g->tokens && !g->part.is_lookup)
+		gw_wr_print(out, "\"%s\":%" PRIu64 ",", routes[g->route].min_tokens, g->min_tokens - g->tokens);
+	/* The same seed would draw the random numbers of the first tokens again. vLLM takes -1 to mean no seed. */
+	if (seed.n && !gw_bytes_are(seed, "-1"))
+		gw_wr_print(out, "\"seed\":%" PRIu64 ",", gw_siphash13(0, g->tokens, seed.p, seed.n) >> 33);
+}
+
+static void write_constraint(const struct gw_generation *g, struct gw_wr *out)
+{
+	struct gw_want w;
+	char run[33];
+
+	(void)gw_generation_needs(g, &w);
+	gw_wr_print(out, "\"weight_version\":{\"run\":\"%s\",\"min_version\":%" PRIu64 ",\"single\":%s,",
+		    gw_hex(run, w.run, sizeof w.run), w.min, w.single ? "true" : "false");
+	if (w.max != GW_WANT_ANY)
+		gw_wr_print(out, "\"max_version\":%" PRIu64 ",", w.max);
+	if (w.lag != GW_WANT_ANY)
+		gw_wr_print(out, "\"max_lag\":%" PRIu64 ",", w.lag);
+	end_object(out);
+	gw_wr_u8(out, ',');
+}
+
+/* The engine gets the id that the client knows, so that a call to abort it finds the continuation. */
+static void write_id(const struct gw_generation *g, struct gw_wr *out)
+{
+	const struct gw_bytes id =
+		g->seam.first.value[g->route == GW_GENERATION_TOKENS ? GW_FIELD_request_id : GW_FIELD_id];
+	const size_t prefix = strlen(routes[g->route].id_prefix);
+
+	if (!gw_bytes_begin(id, routes[g->route].id_prefix))
+		return;
+	gw_wr_print(out, "\"%s\":\"", routes[g->route].id);
+	gw_wr_bytes(out, id.p + prefix, id.n - prefix);
+	gw_wr_u8(out, ',');
+}
+
+static void write_continuation(const struct gw_generation *g, struct gw_bytes *values, struct gw_wr *out)
+{
+	write_constraint(g, out);
+	if (g->part.is_lookup) {
+		gw_wr_print(out, "\"return_prompt_token_ids\":true,");
+	} else {
+		write_id(g, out);
+		gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
+		gw_append(out, gw_written(&g->kept[GW_KEPT_PROMPT]));
+		gw_append(out, gw_written(&g->kept[GW_KEPT_IDS]));
+		gw_wr_print(out, "],");
+	}
+	if (routes[g->route].sampling) {
+		gw_wr_print(out, "\"sampling_params\":{");
+		copy_members(g, values[SAMPLING], routes[g->route].sampling, values, out);
+	}
+	write_sampling(g, values[SEED], out);
+	if (routes[g->route].sampling)
+		end_object(out);
+}
+
+void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, struct gw_wr *body)
+{
+	struct gw_bytes values[ROLES] = {{0}};
+
+	if (kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
+		gw_generation_give_up(g, "the pool does not know this route of this kind of engine");
+	g->part.is_lookup = g->tokens && !g->kept[GW_KEPT_PROMPT].n;
+	g->seam.hides_token_ids = gw_generation_can_continue(g) && !g->wants_token_ids;
+	if (!g->tokens && !g->seam.hides_token_ids && !g->has_sent)
+		return;
+	gw_wr_u8(body, '{');
+	copy_members(g, gw_written(&g->kept[GW_KEPT_BODY]), routes[g->route].top, values, body);
+	if (g->route == GW_GENERATION_COMPLETIONS)
+		gw_wr_print(body, "\"return_token_ids\":true,");
+	if (g->tokens)
+		write_continuation(g, values, body);
+	end_object(body);
+}

@@ -1,0 +1,353 @@
+/* Generations that are interrupted and continued. In the JSON here, ' stands for a quote and | ends an event. */
+#include "pool/generation.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "tests/unit/support/unit.h"
+
+#define RUN "1f000000000000000000000000000000"
+#define STAMP(start, end) ": policy-version run=" RUN " start=" #start " end=" #end "|"
+#define AT_LEAST(version) "'weight_version':{'run':'" RUN "','min_version':" #version ",'single':false},"
+#define FIRST(text, ids)                                                                                               \
+	"data: {'id':'cmpl-a','choices':[{'text':'" text "','prompt_token_ids':[1],'token_ids':[" ids "]}]}|"
+#define EVENT(text, ids)                                                                                               \
+	"data: {'id':'cmpl-a','choices':[{'text':'" text "','prompt_token_ids':null,'token_ids':[" ids "]}]}|"
+#define SGLANG(text, ids, n)                                                                                           \
+	"data: {'text':'" text "','output_ids':[" ids "],'meta_info':{'completion_tokens':" #n "}}|"
+#define WHOLE(text, ids, finish)                                                                                       \
+	"{'choices':[{'text':'" text "','token_ids':[" ids "],'finish_reason':'" finish                                \
+	"'}],'usage':{'prompt_tokens':1},"                                                                             \
+	"'weight_version_start':3,'weight_version_end':3}"
+
+enum { PASS = GW_GENERATION_PASS, AGAIN = GW_GENERATION_AGAIN, FAILED = GW_GENERATION_FAILED };
+
+static struct gw_generation_budget budget;
+static struct gw_generation_news news;
+static struct gw_generation *g;
+static enum gw_engine_kind kind;
+static struct gw_want want;
+static struct gw_wr out;
+
+static struct gw_bytes json(const char *text)
+{
+	static uint8_t bytes[4096];
+	size_t n = 0;
+
+	for (; *text; text++) {
+		bytes[n++] = *text == '\'' ? '"' : *text == '|' ? '\n' : (uint8_t)*text;
+		if (*text == '|')
+			bytes[n++] = '\n';
+	}
+	bytes[n] = 0;
+	return (struct gw_bytes){bytes, n};
+}
+
+static void setup(void)
+{
+	budget = (struct gw_generation_budget){.max_bytes = 1 << 20};
+	g = NULL;
+	gw_want_any(&want);
+	gw_wr_init(&out, 1 << 20);
+}
+
+static void teardown(void)
+{
+	gw_generation_free(g);
+	gw_wr_free(&out);
+	ck_assert_uint_eq(budget.used_bytes, 0);
+}
+
+/* What has been written since the last call. */
+static const char *written(void)
+{
+	gw_wr_u8(&out, 0);
+	out.n = 0;
+	return (const char *)out.p;
+}
+
+#define assert_written(text) ck_assert_str_eq(written(), (const char *)json(text).p)
+
+static void attempt(uint64_t version, const char *island)
+{
+	gw_generation_attempt(g, kind, &out);
+	gw_generation_begin(g, &(struct gw_generation_origin){.run = {0x1f}, .version = version, .island = island});
+	news = (struct gw_generation_news){.highest_version = version};
+}
+
+static void ask(enum gw_generation_route route, const char *body)
+{
+	gw_generation_free(g);
+	g = gw_generation_new(route, json(body), &want, &budget);
+	kind = route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
+	out.n = 0;
+	attempt(3, "a");
+}
+
+static void go_on(uint64_t version)
+{
+	ck_assert_pstr_eq(gw_generation_interrupt(g), NULL);
+	out.n = 0;
+	attempt(version, "b");
+}
+
+/* Byte by byte, because a tunnel may cut a stream anywhere. */
+static int events(const char *text)
+{
+	const struct gw_bytes all = json(text);
+	int verdict = PASS;
+
+	for (size_t i = 0; i < all.n && verdict == PASS; i++)
+		verdict = gw_generation_events(g, (struct gw_bytes){all.p + i, 1}, &news, &out);
+	return verdict;
+}
+
+static int whole(const char *text)
+{
+	out.n = 0;
+	return gw_generation_whole(g, json(text), &news, &out);
+}
+
+START_TEST(an_uninterrupted_stream_is_as_the_client_asked_for_it)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt': 'x', 'return_token_ids': false}");
+	assert_written("{'prompt': 'x','return_token_ids':true}");
+	ck_assert_int_eq(events(": ping|" FIRST("a", "7")), PASS);
+	assert_written(
+		": ping|data: {'id':'cmpl-a','choices':[{'text':'a','prompt_token_ids':null,'token_ids':null}]}|");
+	ck_assert_int_eq(events(STAMP(3, 4) "data: [DONE]|rest"), PASS);
+	ck_assert_int_eq(gw_generation_end(g, &out), PASS);
+	assert_written(STAMP(3, 4) "data: [DONE]|rest");
+}
+END_TEST
+
+START_TEST(limits_usage_and_stamps_count_the_whole)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':'x','min_tokens':5,'top_p':0.9,'return_token_ids':true}");
+	assert_written("");
+	events(FIRST("a", "7"));
+	news.highest_version = 4;
+	events(EVENT("b", "8") "data: {'id':'cm");
+	news.highest_version = 5;
+	events("pl-a'");
+	go_on(6);
+	assert_written("{'top_p':0.9,'return_token_ids':true," AT_LEAST(4) "'request_id':'a','prompt':[1,7,8],"
+									   "'max_tokens':14,'min_tokens':3}");
+	events(FIRST("c", "9") "data: {'id':'b','choices':[],'usage':{'prompt_tokens':3,'completion_tokens':1,"
+			       "'prompt_tokens_details':{'cached_tokens':2}}}|" STAMP(6, 7));
+	assert_written(
+		EVENT("c", "9") "data: {'id':'cmpl-a','choices':[],'usage':{'prompt_tokens':1,'completion_tokens':3,"
+				"'prompt_tokens_details':{'cached_tokens':1}}}|: policy-version-parts "
+				"[{'tokens':2,'start':3,'end':4,"
+				"'island':'a'},{'tokens':1,'start':6,'end':7,'island':'b'}]|" STAMP(3, 7));
+}
+END_TEST
+
+START_TEST(a_single_version_stays_single_and_a_seed_changes)
+{
+	struct gw_want next;
+
+	want.single = 1;
+	want.lag = 2;
+	ask(GW_GENERATION_TOKENS, "{'token_ids':[1],'sampling_params':{'seed':123456789012}}");
+	news.highest_version = 4;
+	events("data: {'choices':[{'token_ids':[7,8]}]}|");
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), "\"min_version\":3,\"single\":true,\"max_version\":3,\"max_lag\":2}"));
+	ck_assert_ptr_nonnull(strstr((const char *)out.p, "[1,7,8],\"sampling_params\":{\"seed\":"));
+	ck_assert_ptr_null(strstr((const char *)out.p, "123456789012"));
+	ck_assert_int_eq(gw_generation_needs(g, &next), GW_KIND_VLLM);
+	ck_assert(next.single && next.min == 3 && next.max == 3 && next.run_digits == 32 && next.run[0] == 0x1f);
+}
+END_TEST
+
+START_TEST(no_seam_is_within_a_character)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'return_token_ids':true}");
+	events(FIRST("a", "7") EVENT("", "8"));
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), 1);
+	events(EVENT("\\u221a", "9") EVENT("b", "7,8") EVENT(" \xc3\xa9", "9,8"));
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), 3);
+	events(EVENT("\xc3\xa9", "9,7") EVENT("c", "7,7"));
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), 9);
+	for (int i = 0; i < 40; i++)
+		events(EVENT("", "8"));
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "part of a character"));
+}
+END_TEST
+
+/* The tokens are "ab", "c\n", "<", "e", "f" and "gh", and the text lags by two characters. */
+START_TEST(no_seam_is_within_a_stop_string_and_held_text_is_not_lost)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'return_token_ids':true,'stop':['<e>','!']}");
+	events(FIRST("", "2") EVENT("ab", "3") EVENT("c", "4") EVENT("\\n", "5") EVENT("<", "6") EVENT("e", "7"));
+	assert_written(FIRST("", "2") EVENT("ab", "3"));
+	go_on(3);
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), "[1,2,3]"));
+	events(FIRST("x", "8") EVENT("yz", "9"));
+	assert_written(EVENT("c\\u000ax", "8"));
+}
+END_TEST
+
+START_TEST(sglang_is_asked_for_the_prompt_and_its_mode_is_learnt)
+{
+	ask(GW_GENERATION_SGLANG, "{'text':'x','stream':true,'logprob_start_len':0}");
+	events(SGLANG("a", "7", 1));
+	go_on(3);
+	assert_written(
+		"{'text':'x'," AT_LEAST(3) "'return_prompt_token_ids':true,'sampling_params':{'max_new_tokens':0}}");
+	ck_assert_int_eq(whole("{'text':'','prompt_token_ids':[1,2]}"), AGAIN);
+	go_on(3);
+	assert_written("{'stream':true," AT_LEAST(3) "'input_ids':[1,2,7],'sampling_params':{'max_new_tokens':127}}");
+	events(SGLANG("b", "8", 1));
+	assert_written("");
+	events(_i ? SGLANG("bc", "8,9", 2) : SGLANG("c", "9", 2));
+	assert_written(_i ? SGLANG("ab", "7,8", 2) SGLANG("abc", "7,8,9", 3) : SGLANG("b", "8", 2) SGLANG("c", "9", 3));
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), "[1,2,7,8,9]"));
+	ck_assert_int_eq(events(SGLANG("d", "5", 1)), PASS);
+	ck_assert_int_eq(events(_i ? SGLANG("e", "6", 2) : SGLANG("de", "5,6", 2)), AGAIN);
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "incremental"));
+}
+END_TEST
+
+START_TEST(an_aborted_reply_is_joined_only_if_its_island_is_leaving)
+{
+	static const char aborted[] =
+		"{'choices':[{'token_ids':[7],'finish_reason':'abort','weight_versions':[{'version':'3','start':0,'end'"
+		":1}]}],"
+		"'prompt_logprobs':[null],'usage':{'prompt_tokens':1},'weight_version_start':3,'weight_version_end':4}";
+
+	ask(GW_GENERATION_TOKENS, "{'token_ids':[1],'sampling_params':{'prompt_logprobs':0}}");
+	ck_assert_int_eq(whole(aborted), PASS);
+	assert_written("");
+	news.is_leaving = 1;
+	ck_assert_int_eq(whole(aborted), AGAIN);
+	go_on(5);
+	assert_written("{" AT_LEAST(4) "'token_ids':[1,7],'sampling_params':{}}");
+	ck_assert_int_eq(whole("{'choices':[{'token_ids':[8],'weight_versions':[{'version':'5','start':0,'end':1}]}],"
+			       "'prompt_logprobs':null,'weight_version_start':5,'weight_version_end':5}"),
+			 PASS);
+	assert_written(
+		"{'choices':[{'token_ids':[7,8],'weight_versions':[{'version':'3','start':0,'end':1},{'version':'5',"
+		"'start':1,'end':2}]}],'prompt_logprobs':[null],'weight_version_start':3,'weight_version_end':5, "
+		"'weight_version_parts': [{'tokens':1,'start':3,'end':4,'island':'a'},{'tokens':1,'start':5,'end':5,"
+		"'island':'b'}]}");
+}
+END_TEST
+
+START_TEST(a_whole_reply_without_a_seam_starts_again)
+{
+	static const char *const stories[][2] = {
+		{WHOLE("a<", "7", "abort"), NULL},
+		{WHOLE("a", "7,7,7,7", "abort"), NULL},
+		{WHOLE("a", "7", "abort"), WHOLE("prompt a \xe2\x88\x9a", "8", "length")},
+		{WHOLE("a", "7", "abort"), "{'choices':[{'token_ids':[8],'routed_experts':'AA'}]}"},
+		{WHOLE("a", "7", "abort"), "{'choices':[{'token_ids':[8],'entropies':[0.5]}]}"},
+	};
+
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':4,'stop':'<e>'}");
+	news.is_leaving = 1;
+	ck_assert_int_eq(whole(stories[_i][0]), AGAIN);
+	go_on(3);
+	if (stories[_i][1]) {
+		ck_assert_uint_eq(gw_generation_kept_tokens(g), 1);
+		ck_assert_int_eq(whole(stories[_i][1]), AGAIN);
+		go_on(3);
+	}
+	ck_assert_uint_eq(gw_generation_kept_tokens(g), 0);
+}
+END_TEST
+
+static const struct {
+	enum gw_generation_route route;
+	const char *body, *reason;
+} refused[] = {
+	{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'frequency_penalty':0.1}", "frequency_penalty"},
+	{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'n':2}", "sets n"},
+	{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'echo':true}", "echo"},
+	{GW_GENERATION_COMPLETIONS, "{'prompt':['a','b']}", "one prompt"},
+	{GW_GENERATION_COMPLETIONS, "{'prompt':[1],'a_new_feature':0}", "a_new_feature"},
+	{GW_GENERATION_TOKENS, "{'token_ids':[1],'sampling_params':{'structured_outputs':{'regex':'a'}}}",
+	 "structured"},
+	{GW_GENERATION_TOKENS, "{'token_ids':[1],'sampling_params':{'stop':['ab']}}", "no text"},
+	{GW_GENERATION_SGLANG, "{'input_ids':[1],'sampling_params':{'repetition_penalty':1.1}}", "repetition_penalty"},
+	{GW_GENERATION_SGLANG, "{'input_ids':[[1]]}", "one prompt"},
+	{GW_GENERATION_OTHER, "{'messages':[]}", "route"},
+};
+
+START_TEST(other_requests_start_again_or_fail_with_the_reason)
+{
+	ask(refused[_i].route, refused[_i].body);
+	news.is_leaving = 1;
+	ck_assert_int_eq(events("data: {'choices':[{'finish_reason': 'abort'}]}|"), AGAIN);
+	go_on(3);
+	assert_written("");
+	events("data: {'choices':[{'token_ids':[7]}]}|");
+	assert_written("data: {'choices':[{'token_ids':[7]}]}|");
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), refused[_i].reason));
+}
+END_TEST
+
+START_TEST(only_the_failure_of_an_engine_is_hidden)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'return_token_ids':true}");
+	ck_assert_int_eq(events(FIRST("a", "7") "data: {'error': {'code': 500}}|"), FAILED);
+	assert_written(FIRST("a", "7"));
+	go_on(3);
+	written();
+	ck_assert_int_eq(events("data: {'error': {'type': 'WeightVersionEnded', 'code': 503}}|"), PASS);
+	ck_assert_ptr_nonnull(strstr(written(), "WeightVersionEnded"));
+	ck_assert_ptr_nonnull(gw_generation_interrupt(g));
+}
+END_TEST
+
+START_TEST(another_adapter_is_not_joined)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1]}");
+	events(FIRST("a", "7"));
+	go_on(3);
+	gw_generation_begin(g, &(struct gw_generation_origin){.island = "b", .adapter = {"x@2", 3}});
+	ck_assert_int_eq(events(FIRST("b", "8")), AGAIN);
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "adapter"));
+}
+END_TEST
+
+START_TEST(a_stream_goes_on_beyond_the_budget_without_its_tokens)
+{
+	budget.max_bytes = 2000;
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':null,'return_token_ids':true}");
+	for (int i = 0; i < 1000; i++) {
+		ck_assert_int_eq(events(EVENT("a", "7")), PASS);
+		assert_written(EVENT("a", "7"));
+		ck_assert_uint_le(budget.used_bytes, budget.max_bytes);
+	}
+	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "no room"));
+}
+END_TEST
+
+static Suite *generation_suite(void)
+{
+	Suite *s = suite_create("generation");
+	TCase *t = tcase_create("generation");
+
+	tcase_add_checked_fixture(t, setup, teardown);
+	tcase_add_test(t, an_uninterrupted_stream_is_as_the_client_asked_for_it);
+	tcase_add_test(t, limits_usage_and_stamps_count_the_whole);
+	tcase_add_test(t, a_single_version_stays_single_and_a_seed_changes);
+	tcase_add_test(t, no_seam_is_within_a_character);
+	tcase_add_test(t, no_seam_is_within_a_stop_string_and_held_text_is_not_lost);
+	tcase_add_loop_test(t, sglang_is_asked_for_the_prompt_and_its_mode_is_learnt, 0, 2);
+	tcase_add_test(t, an_aborted_reply_is_joined_only_if_its_island_is_leaving);
+	tcase_add_loop_test(t, a_whole_reply_without_a_seam_starts_again, 0, 5);
+	tcase_add_loop_test(t, other_requests_start_again_or_fail_with_the_reason, 0,
+			    sizeof refused / sizeof refused[0]);
+	tcase_add_test(t, only_the_failure_of_an_engine_is_hidden);
+	tcase_add_test(t, another_adapter_is_not_joined);
+	tcase_add_test(t, a_stream_goes_on_beyond_the_budget_without_its_tokens);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(generation_suite)
