@@ -91,7 +91,7 @@ spec:
           readinessProbe: {httpGet: {path: /readyz, port: 7600}, periodSeconds: 2}
           lifecycle:
             preStop:
-              exec: {command: [sh, -c, "godwit drain --run /run/godwit --timeout 90; touch /run/godwit/drained"]}
+              exec: {command: [sh, -c, "godwit drain --run /run/godwit --timeout 85 --hand-over; touch /run/godwit/drained"]}
           resources: {requests: {cpu: "1", memory: 1Gi}}
           securityContext:
             runAsNonRoot: true

@@ -112,6 +112,7 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
 	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
 EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py
+EXTRA_DIST += contrib/engines/godwit_engines/vllm_abort.py
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
 	check-next-job check-three-commands

@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "board/board.h"
 #include "daemon/common/tally.h"
+#include "daemon/rollout/service.h"
 #include "io/os/clock.h"
 
 /* An event that waits, with copies of what it points to. Only the parts of this process give rise to such events
@@ -248,6 +249,11 @@ void gw_core_reconfigured(struct gw_core *c)
 
 	gw_node_limit(c->env.node, &limits);
 	gw_publishers_reconfigure(&c->publishers);
+}
+
+uint32_t gw_core_drain(struct gw_core *c, enum gw_leave phase)
+{
+	return gw_service_leave(c->rollout, GW_LEAVES_FOR_GOOD, (struct gw_text){0}, phase);
 }
 
 void gw_core_leave(struct gw_core *c)

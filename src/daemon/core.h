@@ -9,6 +9,7 @@
 #define GW_DAEMON_CORE_H
 
 #include "daemon/monitor/monitored.h"
+#include "wire/handover.h"
 
 struct gw_control;
 struct gw_core;
@@ -17,6 +18,8 @@ struct gw_core;
 int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, struct gw_config *cfg, struct gw_diag *why);
 /* SIGHUP changed *cfg: the parts that hold a copy of a key take it over. */
 void gw_core_reconfigured(struct gw_core *core);
+/* Takes the gates and the pool out of service for good. Returns how many requests they still hold. */
+uint32_t gw_core_drain(struct gw_core *core, enum gw_leave phase);
 /* Says good-bye to the mesh; the loop should turn for a moment after it, so that the words get out. */
 void gw_core_leave(struct gw_core *core);
 /* The end of the loop as well: it must not turn any more, since timers of the machines cannot be taken back. */

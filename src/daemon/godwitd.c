@@ -27,6 +27,7 @@
 #include "daemon/state/identity.h"
 #include "daemon/state/bootstraps.h"
 #include "daemon/state/format.h"
+#include "daemon/stopping.h"
 #include "daemon/monitor/monitor.h"
 #include "daemon/monitor/status_line.h"
 #include "daemon/common/trim.h"
@@ -36,8 +37,6 @@
 #include "io/os/lock.h"
 #include "io/os/notify.h"
 #include "io/os/private.h"
-
-#define LEAVE_NS 300000000ull /* for the words of good-bye to get out */
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
 enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
@@ -61,7 +60,7 @@ struct host {
 	struct gw_timer watchdog, flush;
 	int lock; /* on the state folder, for as long as the process lives */
 	struct gw_claim *claim;
-	int ending;
+	struct gw_stopping stopping;
 	char system_name[HOST_NAME_MAX + 1]; /* at the start: a new one is no reason to refuse a reload */
 };
 
@@ -275,25 +274,12 @@ static int join(const struct host *h, int brought, struct gw_diag *why)
 
 /* --- signals --- */
 
-static void stop_now(void *ctx, uint64_t key)
-{
-	(void)key;
-	gw_loop_stop(((struct host *)ctx)->loop, 0);
-}
-
 static void on_end(void *ctx, int signo)
 {
 	struct host *h = ctx;
 
 	(void)signo;
-	if (h->ending++ || !h->core) {
-		gw_loop_stop(h->loop, 0);
-		return;
-	}
-	(void)gw_notify("STOPPING=1");
-	gw_core_leave(h->core);
-	if (gw_loop_at(h->loop, gw_loop_now_ns(h->loop) + LEAVE_NS, stop_now, h, 0))
-		gw_loop_stop(h->loop, 0);
+	gw_stopping_signal(&h->stopping, h->loop, h->core, h->cfg.host_stop_wait);
 }
 
 /* --- reloading --- */

@@ -177,7 +177,7 @@ static const char *down_text(enum gw_admit_down down)
 	case GW_DOWN_SILENT:
 		return "the engine does not respond, or is paused although no commit is in progress";
 	case GW_DOWN_DRAINED:
-		return "this host is drained; run `godwit drain --undo` to return it to service";
+		return "this host is drained or stopping; after `godwit drain`, `godwit drain --undo` returns it to service";
 	case GW_DOWN_ENGINE:
 		break;
 	}

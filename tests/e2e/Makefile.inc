@@ -53,6 +53,7 @@ EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
 	tests/e2e/spreading.py tests/e2e/whole_run.py
 SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/e2e/start_files.py tests/e2e/up.py
+SCRIPT_TESTS += tests/e2e/stopping.py
 EXTRA_DIST += tests/e2e/pool_parts.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \

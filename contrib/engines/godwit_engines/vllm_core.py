@@ -155,6 +155,15 @@ class _Core:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
+def _add_abort_route() -> None:
+    try:
+        from . import vllm_abort
+
+        vllm_abort.install()
+    except (ImportError, AttributeError) as error:
+        log.warning("godwit: this vLLM cannot hand over the tokens of running requests when it stops: %s", error)
+
+
 def install() -> None:
     """Once a process. Raises Refused if this release of vLLM lacks a hook."""
     from vllm.engine.arg_utils import EngineArgs
@@ -176,6 +185,7 @@ def install() -> None:
             config.load_config.model_loader_extra_config = {
                 **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
                 "replicas": max(1, config.parallel_config.data_parallel_size_local)}
+            _add_abort_route()
         return config
 
     @wraps(warm_up)

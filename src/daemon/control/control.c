@@ -18,7 +18,8 @@ struct peer {
 struct gw_control {
 	struct gw_server *server;
 	gw_control_request *request, *first;
-	void *ctx, *first_ctx;
+	void (*closed)(void *ctx, uint64_t who);
+	void *ctx, *first_ctx, *closed_ctx;
 	struct peer *peers;
 	uint64_t last;
 };
@@ -46,6 +47,8 @@ static void closed(void *ctx)
 	*peer->link = peer->next;
 	if (peer->next)
 		peer->next->link = peer->link;
+	if (peer->c->closed)
+		peer->c->closed(peer->c->closed_ctx, peer->who);
 	free(peer);
 }
 
@@ -91,10 +94,17 @@ void gw_control_first(struct gw_control *c, gw_control_request *request, void *c
 	c->first_ctx = ctx;
 }
 
+void gw_control_on_close(struct gw_control *c, void (*fn)(void *ctx, uint64_t who), void *ctx)
+{
+	c->closed = fn;
+	c->closed_ctx = ctx;
+}
+
 void gw_control_free(struct gw_control *c)
 {
 	if (!c)
 		return;
+	c->closed = NULL;
 	gw_server_free(c->server);
 	free(c);
 }

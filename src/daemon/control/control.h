@@ -21,6 +21,8 @@ int gw_control_new(struct gw_control **out, struct gw_loop *l, const char *path,
 		   void *ctx, struct gw_diag *why);
 /* A handler that is asked before the other, and passes on by GW_EUNKNOWN: for what concerns the process itself. */
 void gw_control_first(struct gw_control *c, gw_control_request *request, void *ctx);
+/* `closed` is told of each peer that goes before gw_control_free(). */
+void gw_control_on_close(struct gw_control *c, void (*closed)(void *ctx, uint64_t who), void *ctx);
 void gw_control_free(struct gw_control *c);
 /* To a peer that may be gone: then nothing happens. */
 void gw_control_send(struct gw_control *c, uint64_t who, const struct gw_msg *m);

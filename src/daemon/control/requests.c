@@ -343,6 +343,21 @@ static void drain(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_dra
 	gw_control_send(r->control, who, &out);
 }
 
+static void leave(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_leave *m)
+{
+	struct gw_msg out = {.type = GW_MSG_ctl_draining, .u.ctl_draining.on = 1};
+
+	out.u.ctl_draining.stop_wait_ns = r->to.env->cfg->host_stop_wait;
+	out.u.ctl_draining.requests =
+		gw_service_leave(r->to.rollout, who, m->gate, m->hand_over ? GW_HANDS_OVER : GW_LEAVES);
+	gw_control_send(r->control, who, &out);
+}
+
+static void on_closed(void *rollout, uint64_t who)
+{
+	gw_service_stay(rollout, who);
+}
+
 /* --- life --- */
 
 int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg *m)
@@ -372,6 +387,9 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 	case GW_MSG_ctl_drain:
 		drain(r, who, &m->u.ctl_drain);
 		return 0;
+	case GW_MSG_ctl_leave:
+		leave(r, who, &m->u.ctl_leave);
+		return 0;
 	default:
 		return gw_seed_requests_handle(&(struct gw_seed_requests){r->to.publishers, r->control}, who, m);
 	}
@@ -391,6 +409,7 @@ int gw_requests_new(struct gw_requests **out, const struct gw_requests_targets *
 void gw_requests_join(struct gw_requests *r, struct gw_control *control)
 {
 	r->control = control;
+	gw_control_on_close(control, on_closed, r->to.rollout);
 }
 
 void gw_requests_free(struct gw_requests *r)

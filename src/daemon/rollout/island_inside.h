@@ -2,6 +2,7 @@
 #ifndef GW_DAEMON_ISLAND_INSIDE_H
 #define GW_DAEMON_ISLAND_INSIDE_H
 
+#include "wire/handover.h"
 #include "daemon/attach/engines.h"
 #include "daemon/attach/versions.h"
 #include "daemon/proxy/gates.h"
@@ -45,6 +46,10 @@ struct gw_rollout {
 		uint64_t version, bytes; /* of the newest; of the way to it */
 		int known, stale;
 	} newest; /* as the gates were told */
+	struct gw_rollout_leave {
+		uint64_t who; /* has announced the end of the gate's engine, or 0 */
+		enum gw_leave phase;
+	} leaves[GW_CONFIG_GATES_MAX];
 	int draining;             /* the gates are out of service by order: health says so */
 	uint32_t expected;        /* engines: with fewer, one is gone */
 	uint64_t first_served_ns; /* since the epoch; 0: nothing yet in this life */

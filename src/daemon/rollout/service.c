@@ -1,5 +1,7 @@
 #include "daemon/rollout/service.h"
 
+#include <string.h>
+
 #include "base/log.h"
 #include "daemon/rollout/island_inside.h"
 #include "gate/refuse.h"
@@ -63,13 +65,46 @@ int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons)
 	return 1;
 }
 
-uint32_t gw_service_drain(struct gw_rollout *r, int on)
+static uint32_t tell_gate(struct gw_rollout *r, uint32_t i, int is_drained)
+{
+	return gw_gate_drain(gw_gates_at(r->gates, i), is_drained || r->leaves[i].who);
+}
+
+uint32_t gw_service_leave(struct gw_rollout *r, uint64_t who, struct gw_text gate, enum gw_leave phase)
 {
 	uint32_t requests = 0;
 	struct gw_gate *g;
 
-	for (uint32_t i = 0; (g = gw_gates_at(r->gates, i)); i++)
-		requests += gw_gate_drain(g, on);
+	for (uint32_t i = 0; (g = gw_gates_at(r->gates, i)); i++) {
+		struct gw_rollout_leave *l = &r->leaves[i];
+
+		if (gate.n && (gate.n != strlen(gw_gate_address(g)) || memcmp(gate.p, gw_gate_address(g), gate.n) != 0))
+			continue;
+		if (l->who != GW_LEAVES_FOR_GOOD)
+			l->who = who;
+		if (phase > l->phase)
+			l->phase = phase;
+		requests += tell_gate(r, i, r->draining);
+	}
+	return requests;
+}
+
+void gw_service_stay(struct gw_rollout *r, uint64_t who)
+{
+	for (uint32_t i = 0; gw_gates_at(r->gates, i); i++) {
+		if (r->leaves[i].who != who)
+			continue;
+		r->leaves[i] = (struct gw_rollout_leave){0};
+		(void)tell_gate(r, i, r->draining);
+	}
+}
+
+uint32_t gw_service_drain(struct gw_rollout *r, int on)
+{
+	uint32_t requests = 0;
+
+	for (uint32_t i = 0; gw_gates_at(r->gates, i); i++)
+		requests += tell_gate(r, i, on);
 	if (on && !r->draining)
 		GW_LOG(drain_begun, "requests", GW_LOG_U64(requests), NULL);
 	else if (!on && r->draining)

@@ -4,3 +4,4 @@ VERBS += tools/cli/host/cmd_down.c tools/cli/host/cmd_serve.c tools/cli/host/cmd
 	tools/cli/host/ports.c
 VERBS += tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c
 VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h
+VERBS += tools/cli/host/ending.c tools/cli/host/ending.h

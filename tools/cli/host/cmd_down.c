@@ -1,8 +1,11 @@
 /* `godwit down`: stops daemons that `godwit up` has started, and keeps their files. */
+#include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
 
 static const struct opt opts[] = {
@@ -11,22 +14,49 @@ static const struct opt opts[] = {
 	{NULL, NULL, NULL},
 };
 
-/* A configuration file with an error does not keep a daemon from being stopped. */
-static int stop(struct args *a, const char *name)
-{
-	struct host h;
-	int err = host_open_locked(&h, a, name);
+struct stopped {
+	struct host host;
+	pid_t pid;
+};
 
-	if (h.name[0]) {
-		a->why.text[0] = 0;
-		if (err || host_is_new(&h))
-			h.cfg.host_state[0] = 0;
-		err = daemon_stop(&h);
+/* A configuration file with an error does not keep a daemon from being stopped. */
+static int open_host(struct host *h, struct args *a, const char *name)
+{
+	const int err = host_open_locked(h, a, name);
+
+	if (!h->name[0])
+		return err;
+	a->why.text[0] = 0;
+	if (err || host_is_new(h))
+		h->cfg.host_state[0] = 0;
+	return 0;
+}
+
+/* All hosts are told before any is waited for, so that they drain together and hand nothing over to each other. */
+static int stop(struct args *a, const struct gw_home_hosts *hosts)
+{
+	struct stopped *all = calloc(hosts->n, sizeof *all);
+	unsigned opened = 0, told = 0;
+	int err = all ? 0 : GW_ENOMEM;
+
+	for (; !err && opened < hosts->n; opened++)
+		err = open_host(&all[opened].host, a, hosts->name[opened]);
+	ending_begin(SIGTERM); /* The command itself is the first notice. */
+	ending_catch();
+	while (!err && told < opened && !(err = daemon_signal(&all[told].host, &all[told].pid)))
+		told++;
+	for (unsigned i = 0; i < told; i++) {
+		struct host *h = &all[i].host;
+		const int late = daemon_await_end(h, all[i].pid);
+
+		if (!late)
+			(void)printf("%s is down. Its files stay in %s, and `godwit up --name %s` starts it again.\n",
+				     h->name, h->dir, h->name);
+		err = err ? err : late;
 	}
-	if (!err)
-		(void)printf("%s is down. Its files stay in %s, and `godwit up --name %s` starts it again.\n", name,
-			     h.dir, name);
-	host_close(&h);
+	for (unsigned i = 0; i < opened; i++)
+		host_close(&all[i].host);
+	free(all);
 	return err;
 }
 
@@ -80,8 +110,11 @@ static int run(struct args *a)
 
 	if (name && arg_flag(a, "all"))
 		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
-	if (name && is_listed(GW_HOME_RUNNING, name))
-		return stop(a, name);
+	if (name && is_listed(GW_HOME_RUNNING, name)) {
+		hosts.n = 1;
+		(void)snprintf(hosts.name[0], sizeof hosts.name[0], "%s", name);
+		return stop(a, &hosts);
+	}
 	if (name && !is_listed(GW_HOME_CONFIGURED, name))
 		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
 	if (name && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
@@ -105,8 +138,7 @@ static int run(struct args *a)
 		return err;
 	if (!hosts.n)
 		return host_ambiguous(a, &running, "give --name NAME or --all");
-	for (unsigned i = 0; !err && i < hosts.n; i++)
-		err = stop(a, hosts.name[i]);
+	err = stop(a, &hosts);
 	if (!err && hosts.n < running.n)
 		(void)printf("Other hosts still run here; `godwit down --all` stops them.\n");
 	return err;

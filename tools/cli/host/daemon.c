@@ -15,9 +15,10 @@
 #include "base/publish.h"
 #include "io/os/seqpacket.h"
 #include "tools/cli/doctor/settings.h"
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
 
-enum { POLL_MS = 20, STOP_MS = 120000, LOG_BYTES = 16 << 20 };
+enum { POLL_MS = 20, EXPLAIN_MS = 2000, STOP_MS = 120000, LOG_BYTES = 16 << 20 };
 
 pid_t daemon_pid(const char *run)
 {
@@ -103,20 +104,32 @@ static int has_ended(pid_t pid)
 	return !name_end || name_end[2] == 'Z';
 }
 
-int daemon_stop(struct host *h)
+int daemon_signal(struct host *h, pid_t *pid)
 {
 	char run[PATH_MAX];
-	pid_t pid = daemon_pid(linked_run(h, run));
+
+	*pid = daemon_pid(linked_run(h, run));
+	if (*pid < 0 || (*pid && !kill(*pid, SIGTERM)))
+		return 0;
+	return gw_diag_set(&h->a->why, GW_EACCESS,
+			   "cannot stop the daemon of %s, because it runs in another container or as another user",
+			   h->name);
+}
+
+int daemon_await_end(struct host *h, pid_t pid)
+{
+	const int64_t limit_ms = STOP_MS + (int64_t)(h->cfg.host_stop_wait / 1000000);
 
 	if (pid < 0)
 		return 0;
-	if (!pid || kill(pid, SIGTERM))
-		return gw_diag_set(
-			&h->a->why, GW_EACCESS,
-			"cannot stop the daemon of %s, because it runs in another container or as another user",
-			h->name);
 	for (int waited = 0; !has_ended(pid) || holds_state(h->cfg.host_state); waited += POLL_MS) {
-		if (waited > STOP_MS)
+		if (waited == EXPLAIN_MS && !h->a->quiet)
+			(void)fprintf(stderr,
+				      "godwit: waiting for %s to stop, which lets its requests finish first%s\n",
+				      h->name, ending_signal() ? "; Ctrl-C stops it at once" : "");
+		if (ending_is_urgent() && !has_ended(pid))
+			(void)kill(pid, SIGTERM);
+		if (waited > limit_ms)
 			return gw_diag_set(&h->a->why, GW_ETIMEOUT,
 					   "the daemon of %s (process %d) does not stop; see %s", h->name, (int)pid,
 					   h->log);
@@ -124,6 +137,14 @@ int daemon_stop(struct host *h)
 	}
 	(void)waitpid(pid, NULL, WNOHANG);
 	return 0;
+}
+
+int daemon_stop(struct host *h)
+{
+	pid_t pid;
+	const int err = daemon_signal(h, &pid);
+
+	return err ? err : daemon_await_end(h, pid);
 }
 
 /* The daemon of the same installation comes first: beside this program, in ../sbin, or in the build directory. */

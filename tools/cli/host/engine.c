@@ -11,6 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
 
 #define EXTRA "--model-loader-extra-config"
@@ -129,6 +130,12 @@ int engine_has_ended(struct engine *e, int *status)
 	return 1;
 }
 
+void engine_kill(struct engine *e)
+{
+	if (e->pid)
+		(void)kill(-e->pid, SIGKILL);
+}
+
 void engine_stop(struct engine *e)
 {
 	int status;
@@ -138,8 +145,8 @@ void engine_stop(struct engine *e)
 		(void)kill(-e->pid, SIGCONT); /* A stopped process would not act on it. */
 	}
 	for (int waited = 0; e->pid && !engine_has_ended(e, &status); waited += POLL_MS) {
-		if (waited >= STOP_MS)
-			(void)kill(-e->pid, SIGKILL);
+		if (waited >= STOP_MS || ending_is_urgent())
+			engine_kill(e);
 		(void)poll(NULL, 0, POLL_MS);
 	}
 }

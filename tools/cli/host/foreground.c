@@ -1,22 +1,15 @@
 /* `godwit up --foreground`: stands for the daemon, also across the restarts that other commands make. */
 #include <fcntl.h>
 #include <poll.h>
-#include <signal.h>
 #include <stdio.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
 
 enum { POLL_MS = 200 };
-
-static volatile sig_atomic_t ending;
-
-static void on_signal(int signo)
-{
-	ending = signo;
-}
 
 /* Copies what the daemon has logged since `*at`. A log that has become shorter is a new one. */
 static void copy_log(const char *path, off_t *at)
@@ -45,8 +38,8 @@ static int is_over(struct args *a, const char *name, int *err)
 	(void)host_open_locked(&h, a, name);
 	a->why.text[0] = 0;
 	(void)gw_home_linked_run(name, run);
-	over = ending || daemon_pid(run) < 0;
-	if (ending)
+	over = ending_signal() || daemon_pid(run) < 0;
+	if (ending_signal())
 		*err = daemon_stop(&h);
 	else if (over && !access(host_path(path, run, "control.sock"), F_OK))
 		*err = gw_diag_set(&a->why, GW_ESTATE, "the daemon has crashed or was killed");
@@ -56,15 +49,13 @@ static int is_over(struct args *a, const char *name, int *err)
 
 int foreground(struct args *a, const char *name, const char *log, off_t from)
 {
-	static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
-	const struct sigaction catch = {.sa_handler = on_signal};
 	char run[PATH_MAX];
 	int err = 0;
 
 	(void)fflush(stdout);
-	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
-		(void)sigaction(signals[i], &catch, NULL);
-	while ((!ending && !gw_home_linked_run(name, run) && daemon_pid(run) >= 0) || !is_over(a, name, &err)) {
+	ending_catch();
+	while ((!ending_signal() && !gw_home_linked_run(name, run) && daemon_pid(run) >= 0) ||
+	       !is_over(a, name, &err)) {
 		copy_log(log, &from);
 		while (waitpid(-1, NULL, WNOHANG) > 0) /* As a container's first process, it inherits orphans. */
 			;

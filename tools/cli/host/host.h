@@ -88,6 +88,11 @@ int configure_pool(struct host *h);
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
  * runs. */
 pid_t daemon_pid(const char *run);
+/* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */
+int daemon_signal(struct host *h, pid_t *pid);
+/* A second signal to this command (ending.h) is passed on. */
+int daemon_await_end(struct host *h, pid_t pid);
+/* Both. */
 int daemon_stop(struct host *h);
 /* Fails if the host's daemon does not answer here, but runs on another machine or in another container. */
 int daemon_check_elsewhere(struct host *h);

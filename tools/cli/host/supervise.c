@@ -14,6 +14,8 @@
 #include "export/startup.h"
 #include "io/os/clock.h"
 #include "io/os/seqpacket.h"
+#include "tools/cli/host/ending.h"
+#include "tools/cli/leave.h"
 #include "tools/cli/status/follow.h"
 
 #define SECOND_NS 1000000000ull
@@ -51,13 +53,6 @@ struct attempt {
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };
-
-static volatile sig_atomic_t ending;
-
-static void on_signal(int signo)
-{
-	ending = signo;
-}
 
 /* Returns 0, 1, 2, 4 and so on seconds. */
 static uint64_t backoff_ns(unsigned failures)
@@ -102,7 +97,7 @@ static void restart_daemon(struct supervisor *v)
 	}
 	host_close(&h);
 	if (err == GW_EINTR)
-		ending = ending ? ending : SIGTERM;
+		ending_begin(SIGTERM);
 	else if (err)
 		(void)fprintf(stderr, "godwit: %s; trying again\n",
 			      quiet.why.text[0] ? quiet.why.text : gw_err_text(err));
@@ -145,8 +140,9 @@ static void pause_and_observe(struct supervisor *v, int ms)
 {
 	(void)poll(NULL, 0, ms);
 	reap_others(v->s->engine.pid);
-	observe(v->s, &v->now);
-	if (ending)
+	if (!ending_signal())
+		observe(v->s, &v->now);
+	if (ending_signal())
 		return;
 	if (v->now.daemon < 0)
 		keep_daemon(v);
@@ -167,7 +163,7 @@ static const char *checkpoint_of(const struct supervisor *v)
 
 static void await_checkpoint(struct supervisor *v)
 {
-	for (int ms = 0; !ending && access(checkpoint_of(v), F_OK) && errno == ENOENT; ms = POLL_MS) {
+	for (int ms = 0; !ending_signal() && access(checkpoint_of(v), F_OK) && errno == ENOENT; ms = POLL_MS) {
 		pause_and_observe(v, ms);
 		if (v->now.has_answered && !v->now.cause[0])
 			show(v, "fetching the newest version, and writing its checkpoint");
@@ -272,6 +268,35 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 	}
 }
 
+static int show_drain(void *ctx, int is_handing_over)
+{
+	show(ctx, is_handing_over ? "handing over the requests that are still running"
+				  : "stopping after the running requests; a second signal stops at once");
+	return !ending_is_urgent();
+}
+
+/* The connection keeps the gate out of service until the engine has gone. */
+static void drain_and_stop(struct supervisor *v)
+{
+	struct serve *s = v->s;
+	struct gw_diag why = {""};
+	uint32_t requests = 0;
+	struct control c;
+	const int is_open = !control_open(&c, s->cfg.host_run, &why);
+	int err = is_open ? 0 : GW_EUNREACH;
+
+	if (!err)
+		err = leave(&c, s->gate, 0, show_drain, v, &requests, &why);
+	if (err && err != GW_EUNREACH)
+		(void)fprintf(stderr, "godwit: stopping without a drain: %s\n", why.text);
+	/* SGLang would wait for them in its turn, and keep a pool from running them elsewhere. */
+	if (!err && requests)
+		engine_kill(&s->engine);
+	engine_stop(&s->engine);
+	if (is_open)
+		control_close(&c);
+}
+
 /* Runs the engine until it ends or has to be restarted. */
 static int run_once(struct supervisor *v, struct attempt *t)
 {
@@ -283,21 +308,27 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		t->compared[0] = 0; /* The engine will say what is wrong with it. */
 	if (!err)
 		err = engine_start(&s->engine);
-	while (!err && !ending && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
+	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
 		v->is_starting = !t->has_served;
 		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
+		if (ending_signal())
+			break;
 		note_progress(v, t);
 		judge(v, t);
 	}
-	if (!err && !ending && !t->reason[0]) { /* It may have failed because CURRENT moved while it was starting. */
+	/* It may have failed because CURRENT moved while it was starting. */
+	if (!err && !ending_signal() && !t->reason[0]) {
 		compare_files(v, t);
 		t->is_planned = t->changed[0] != 0;
 	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
-	else if (!err && !ending)
+	else if (!err && !ending_signal())
 		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
-	engine_stop(&s->engine);
+	if (ending_signal() && s->engine.pid)
+		drain_and_stop(v);
+	else
+		engine_stop(&s->engine);
 	gw_startup_free(&t->files);
 	s->a->exit_code = status;
 	return err;
@@ -309,14 +340,14 @@ static int keep_engine(struct supervisor *v)
 	unsigned failures = 0;
 	int has_served = 0;
 
-	while (!ending) {
+	while (!ending_signal()) {
 		struct attempt t = {.began_ns = gw_clock_mono_ns(), .looked_ns = gw_clock_mono_ns(), .verified_by = -1};
 		int err = has_served ? 0 : engine_check_port(&s->engine, s->address);
 		uint64_t restart_ns;
 
 		if (!err)
 			err = run_once(v, &t);
-		if (err || ending)
+		if (err || ending_signal())
 			return err;
 		/* It has wrong arguments or too little memory, and another start would not help. */
 		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served)
@@ -331,7 +362,7 @@ static int keep_engine(struct supervisor *v)
 		(void)fprintf(stderr, "godwit: starting %s again\n", s->a->pos[0]);
 		restart_ns = gw_clock_mono_ns() + backoff_ns(failures);
 		failures += !t.is_planned;
-		while (!ending && gw_clock_mono_ns() < restart_ns)
+		while (!ending_signal() && gw_clock_mono_ns() < restart_ns)
 			pause_and_observe(v, POLL_MS);
 	}
 	return 0;
@@ -339,25 +370,20 @@ static int keep_engine(struct supervisor *v)
 
 int supervise(struct serve *s)
 {
-	static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
-	struct sigaction catch = {.sa_handler = on_signal}, old;
 	struct supervisor v = {.s = s};
 	int err = 0;
 
-	/* Under nohup, SIGHUP stays ignored. */
-	for (size_t i = 0; i < sizeof signals / sizeof signals[0]; i++)
-		if (signals[i] != SIGHUP || sigaction(SIGHUP, NULL, &old) || old.sa_handler != SIG_IGN)
-			(void)sigaction(signals[i], &catch, NULL);
+	ending_catch();
 	(void)prctl(PR_SET_CHILD_SUBREAPER, 1);
 	(void)snprintf(v.current, sizeof v.current, "%s/checkpoints/%s/CURRENT", s->cfg.host_state,
 		       s->cfg.serve_policy);
 	await_checkpoint(&v);
-	if (!ending) {
+	if (!ending_signal()) {
 		(void)fprintf(stderr, "godwit: starting %s behind the gate at %s\n", s->a->pos[0], s->gate);
 		err = keep_engine(&v);
 	}
-	if (ending)
-		s->a->exit_code = ending == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
+	if (ending_signal())
+		s->a->exit_code = ending_signal() == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
 	else if (err)
 		s->a->exit_code = 1;
 	return err;

@@ -4,7 +4,7 @@
 
 #include "io/os/clock.h"
 #include "tools/cli/cmd.h"
-#include "tools/cli/control.h"
+#include "tools/cli/leave.h"
 
 enum { ANSWER_MS = 15000, PAUSE_MS = 50 };
 
@@ -48,11 +48,17 @@ static int run(struct args *a)
 	struct control c;
 	int err = arg_duration(a, "timeout", &timeout_ns);
 
+	if (!err && arg_flag(a, "hand-over") && arg_flag(a, "undo"))
+		err = gw_diag_set(&a->why, GW_EINVAL, "give either --hand-over or --undo");
+	if (!err && arg_flag(a, "hand-over") && !arg_value(a, "timeout"))
+		err = gw_diag_set(&a->why, GW_EINVAL, "--hand-over needs --timeout, which says when to hand over");
 	if (!err)
 		err = control_open(&c, arg_value(a, "run"), &a->why);
 	if (err)
 		return err;
 	err = until_idle(a, &c, timeout_ns, &state);
+	if (!err && state.requests && arg_flag(a, "hand-over"))
+		err = leave(&c, "", 1, NULL, NULL, &state.requests, &a->why);
 	control_close(&c);
 	return err ? err : show(a, &state);
 }
@@ -60,6 +66,7 @@ static int run(struct args *a)
 static const struct opt opts[] = {
 	{"undo", NULL, "return this host to service"},
 	{"timeout", "S", "give up after S seconds with exit code 5; 0 does not wait (default: no limit)"},
+	{"hand-over", NULL, "after the timeout, abort the requests so that a pool continues them on other islands"},
 	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},

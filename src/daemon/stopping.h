@@ -1,0 +1,22 @@
+/* What a daemon does between the signal to stop and the end of its loop: it lets requests finish, hands over the rest
+ * (wire/handover.h), and only then leaves the mesh, because tunnels last only as long as membership. */
+#ifndef GW_DAEMON_STOPPING_H
+#define GW_DAEMON_STOPPING_H
+
+#include "daemon/core.h"
+#include "io/os/loop.h"
+
+/* It begins as all zeros. */
+struct gw_stopping {
+	struct gw_loop *loop;
+	struct gw_core *core;
+	struct gw_timer timer;
+	uint64_t began_ns, wait_ns;
+	enum gw_leave phase;
+	int had_requests;
+};
+
+/* The first call begins to stop. A later one stops the loop at once, and so does one without a core. */
+void gw_stopping_signal(struct gw_stopping *s, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns);
+
+#endif

@@ -1,0 +1,194 @@
+#!/usr/bin/python3
+"""A host that is told to stop lets its requests finish, hands over the rest, and stops at once at a second signal."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+
+from common import BUILD, TOP, main, series
+from pool_parts import Request, finish_reason
+from procs import wait_for
+from user import User
+
+STAND_IN = '''
+"""Holds the weights in the demonstration engine. A request with "hold" runs until an abort or GET /release."""
+import json, os, subprocess, sys, threading
+import pool_parts
+words = sys.argv[1:]
+after = lambda name: words[words.index(name) + 1]
+subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(after("--model-path")), "--socket",
+                  json.loads(after("--model-loader-extra-config"))["socket"], "--listen", f"engine-{os.getpid()}"])
+
+class Handler(pool_parts.Handler):
+    def do_GET(self):
+        if self.path == "/release":
+            self.server.release()
+        if self.path.startswith("/status/"):
+            self.server.abort_status = int(self.path[-3:])
+        self.whole({"running": len(self.server.running), "pid": os.getpid()})
+
+pool_parts.Handler = Handler
+pool_parts.Server((after("--host"), int(after("--port"))), 200)
+threading.Event().wait()
+'''
+FOR_EVER = "1h"
+
+
+def until(what: str, holds: Callable[[], bool]) -> None:
+    wait_for(what, 120, holds, [])
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return probe.getsockname()[1]
+
+
+def status(address: tuple[str, int], path: str, body: object = None) -> int:
+    try:
+        return Request(address, path, body).reply().status
+    except OSError:
+        return 0
+
+
+class Host:
+    def __init__(self, user: User, name: str) -> None:
+        self.user, self.name, self.log = user, name, user.home / f"{name}.log"
+        self.sockets = user.home / f".local/state/godwit/{name}/run"
+
+    def up(self, stop_wait: str) -> None:
+        file = self.user.home / f".config/godwit/{self.name}.conf"
+        text = re.sub(r"stop_wait = .*\n", "", file.read_text())
+        file.write_text(text.replace("[host]\n", f"[host]\nstop_wait = {stop_wait}\n"))
+        self.user.run("up", "--name", self.name)
+        self.user.run("config", "reload", "--run", self.sockets.resolve())
+
+    def daemon(self) -> int:
+        """Returns the process id, or 0."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as control:
+            if control.connect_ex(str(self.sockets.resolve() / "control.sock")):
+                return 0
+            return struct.unpack("3i", control.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+
+    def down(self) -> subprocess.Popen[bytes]:
+        return self.user.start(self.log, "down", "--name", self.name)
+
+
+class Island(Host):
+    serve: subprocess.Popen[bytes] | None = None
+
+    def __init__(self, user: User, name: str, token: str) -> None:
+        super().__init__(user, name)
+        self.gate, self.engine = ("127.0.0.1", free_port()), ("127.0.0.1", free_port())
+        user.run("up", "--join", token, "--name", name)
+
+    def start(self, stop_wait: str) -> None:
+        self.up(stop_wait)
+        if not self.serve or self.serve.poll() is not None:
+            self.serve = self.user.start(self.log, "serve", "--name", self.name, "--gate", self.gate[1], "sglang",
+                                         "--port", self.engine[1])
+        until("the island serves", lambda: status(self.gate, "/generate", {}) == 200)
+
+    def ask_engine(self, path: str = "/") -> dict:
+        return Request(self.engine, path).reply().json()
+
+    def hold(self, address: tuple[str, int]) -> Request:
+        running, request = self.ask_engine()["running"], Request(address, "/generate", {"hold": True})
+        until("the request runs", lambda: self.ask_engine()["running"] > running)
+        return request
+
+    def await_drain(self) -> None:
+        until("the gate is out of service", lambda: status(self.gate, "/readyz") == 503)
+        assert status(self.gate, "/generate", {}) == 503
+
+
+class Story:
+    def __init__(self, user: User) -> None:
+        site = user.home / "site"
+        (site / "sglang").mkdir(parents=True)
+        (site / "sglang/__init__.py").touch()
+        (site / "sglang/launch_server.py").write_text(STAND_IN)
+        (site / "plugin-0.dist-info").mkdir()
+        (site / "plugin-0.dist-info/METADATA").write_text("Name: plugin\nVersion: 0\n")
+        (site / "plugin-0.dist-info/entry_points.txt").write_text("[sglang.srt.plugins]\ngodwit = nothing:register\n")
+        user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/tests/e2e", "top_srcdir": str(TOP),
+                     "DEMO_ENGINE": str(BUILD / "tools/demo_engine")}
+        self.user, self.trainer, self.pool = user, Host(user, "trainer"), ("127.0.0.1", free_port())
+        token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1", "--pool", self.pool[1])["token"]
+        user.run("seed", "publish", series("lr1e-6/bf16", 1)[0])
+        self.a, self.b = Island(user, "a", token), Island(user, "b", token)
+
+    def notices(self) -> dict[str, Callable[[], Callable[[], bool]]]:
+        """Each gives notice to the island `a`, and returns a function that says whether what it has told has stopped."""
+        def to_serve() -> Callable[[], bool]:
+            self.a.serve.terminate()
+            return lambda: self.a.serve.poll() == 0
+
+        def to_daemon() -> Callable[[], bool]:
+            os.kill(self.a.daemon(), signal.SIGTERM)
+            return lambda: not self.a.daemon()
+
+        def by_down() -> Callable[[], bool]:
+            self.command = self.a.down()
+            return lambda: self.command.poll() == 0
+
+        def to_both() -> Callable[[], bool]:
+            ends = to_daemon(), to_serve()
+            return lambda: all(end() for end in ends)
+
+        return {"serve": to_serve, "daemon": to_daemon, "down": by_down, "both": to_both}
+
+    def hold_through_pool(self) -> Request:
+        until("the pool has an island", lambda: status(self.pool, "/health") == 200)
+        return self.a.hold(self.pool)
+
+    def requests_finish_first(self) -> None:
+        for name, notice in self.notices().items():
+            self.a.start(FOR_EVER)
+            held, has_stopped = [self.a.hold(self.a.gate), self.hold_through_pool()], notice()
+            self.a.await_drain()
+            assert not has_stopped(), name
+            self.a.ask_engine("/release")
+            assert [finish_reason(request.reply()) for request in held] == ["stop", "stop"], name
+            until(f"{name} stops", has_stopped)
+
+    def an_idle_host_does_not_wait(self) -> None:
+        self.a.start(FOR_EVER)
+        until("both stop", self.notices()["both"]())
+
+    def a_second_signal_stops_at_once(self) -> None:
+        for name in "serve", "daemon", "down":
+            self.a.start(FOR_EVER)
+            held, daemon, has_stopped = self.a.hold(self.a.gate), self.a.daemon(), self.notices()[name]()
+            self.a.await_drain()
+            time.sleep(0.2)  # Signals that are closer together count as one.
+            os.kill(self.command.pid if name == "down" else daemon if name == "daemon" else self.a.serve.pid, signal.SIGINT)
+            until(f"{name} stops", has_stopped)
+            assert held.reply().status in (0, 502), name
+
+    def a_drain_by_hand_outlasts_the_engine(self) -> None:
+        self.a.start(FOR_EVER)
+        self.user.run("drain", "--run", self.a.sockets.resolve())
+        until("serve stops", self.notices()["serve"]())
+        assert b"drained" in Request(self.a.gate, "/generate", {}).reply().body
+        self.user.run("drain", "--undo", "--run", self.a.sockets.resolve())
+        assert b"drained" not in Request(self.a.gate, "/generate", {}).reply().body
+
+
+def test() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        story = Story(user)
+        for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
+                     story.a_drain_by_hand_outlasts_the_engine):
+            part()
+            print(f"- {part.__name__.replace('_', ' ')}")
+
+
+main(test)
