@@ -37,7 +37,7 @@ struct gw_held_event {
 /* The state of one attempt. */
 struct gw_generation_part {
 	int is_lookup; /* It only asks SGLang for the token ids of a prompt that is text. */
-	int has_text, has_ended;
+	int has_events, has_text, has_ended;
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */

@@ -220,6 +220,15 @@ static int is_failure(struct gw_bytes error)
 	       !gw_bytes_are(type, "\"RequestAborted\"");
 }
 
+/* vLLM gives no finish reason to a stream that it aborts before the first token. It sends at most the usage. */
+static int is_end_of_nothing(const struct gw_generation *g, struct gw_bytes event)
+{
+	static const char no_choices[] = "\"choices\":[]";
+
+	return !g->part.has_events &&
+	       (gw_bytes_begin(event, ": policy-version ") || memmem(event.p, event.n, no_choices, strlen(no_choices)));
+}
+
 static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_bytes event,
 					     const struct gw_generation_news *news, struct gw_wr *out)
 {
@@ -229,8 +238,9 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 	if (event.p[0] == ':' && !is_stamp && !g->part.held_n) {
 		g->has_sent = 1; /* a keepalive */
 	} else if (!g->part.has_ended) {
-		if (news->is_leaving && (is_error || gw_generation_is_aborted(event)))
+		if (news->is_leaving && (is_error || gw_generation_is_aborted(event) || is_end_of_nothing(g, event)))
 			return GW_GENERATION_AGAIN;
+		g->part.has_events = 1;
 		if (!is_stamp && !is_error && !gw_bytes_begin(event, "data: [DONE]"))
 			return take_data(g, event, out);
 		if (is_error) {

@@ -21,6 +21,7 @@ enum rule {
 	PROMPT_COUNT,
 	CACHED_COUNT,
 	OUTPUT_COUNT,
+	FINISH, /* SGLang's names the limit that was reached. */
 };
 
 static const struct {
@@ -177,6 +178,9 @@ static void join_value(const struct gw_fields *f, enum gw_field i, const struct 
 		gw_wr_print(out, "%" PRIu64, first.n ? gw_number_of(first) : prompt_tokens(f, seam));
 	} else if (rule == OUTPUT_COUNT) {
 		gw_wr_print(out, "%" PRIu64, gw_number_of(value) + seam->tokens);
+	} else if (rule == FINISH && gw_pick(value, "length").n) {
+		gw_wr_print(out, "{\"type\":\"length\",\"length\":%" PRIu64 "}",
+			    gw_number_of(gw_pick(value, "length")) + seam->tokens);
 	} else {
 		gw_append(out, value);
 	}

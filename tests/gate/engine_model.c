@@ -171,7 +171,10 @@ static void write_sglang(struct gw_wr *w, const struct conn *c, uint64_t from, s
 	gw_wr_print(w, "%s\",", finish && c->job.done && m->last == PARTIAL ? " \xef\xbf\xbd" : "");
 	write_list(w, "output_ids", c, from, IDS);
 	gw_wr_print(w, ",\"meta_info\":{\"id\":\"%s\",\"finish_reason\":", m->id);
-	gw_wr_print(w, finish ? "{\"type\":\"%s\"}," : "null,", finish);
+	if (finish && !strcmp(finish, "length"))
+		gw_wr_print(w, "{\"type\":\"length\",\"length\":%" PRIu64 "},", c->job.done);
+	else
+		gw_wr_print(w, finish ? "{\"type\":\"%s\"}," : "null,", finish);
 	if (m->has_logprobs) {
 		write_list(w, "output_token_logprobs", c, from, TRIPLES);
 		gw_wr_print(w, ",\"input_token_logprobs\":[[null,%" PRIu64 ",null]],", m->prompt_n);

@@ -303,6 +303,17 @@ START_TEST(only_the_failure_of_an_engine_is_hidden)
 }
 END_TEST
 
+START_TEST(a_stream_that_was_aborted_in_the_queue_is_handed_over)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'n':2}");
+	news.is_leaving = 1;
+	ck_assert_int_eq(events(_i ? STAMP(3, 3) : "data: {'choices':[],'usage':{'completion_tokens':0}}|"), AGAIN);
+	go_on(3);
+	news.is_leaving = 1;
+	ck_assert_int_eq(events(EVENT("a", "7") "data: {'choices':[]}|" STAMP(3, 3)), PASS);
+}
+END_TEST
+
 START_TEST(another_adapter_is_not_joined)
 {
 	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1]}");
@@ -344,6 +355,7 @@ static Suite *generation_suite(void)
 	tcase_add_loop_test(t, other_requests_start_again_or_fail_with_the_reason, 0,
 			    sizeof refused / sizeof refused[0]);
 	tcase_add_test(t, only_the_failure_of_an_engine_is_hidden);
+	tcase_add_loop_test(t, a_stream_that_was_aborted_in_the_queue_is_handed_over, 0, 2);
 	tcase_add_test(t, another_adapter_is_not_joined);
 	tcase_add_test(t, a_stream_goes_on_beyond_the_budget_without_its_tokens);
 	suite_add_tcase(s, t);
