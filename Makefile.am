@@ -31,7 +31,10 @@ include src/daemon/common/Makefile.inc
 include src/daemon/control/Makefile.inc
 include src/daemon/monitor/Makefile.inc
 include src/daemon/net/Makefile.inc
-include src/daemon/proxy/Makefile.inc
+include src/daemon/front/Makefile.inc
+include src/daemon/gate/Makefile.inc
+include src/daemon/pool/Makefile.inc
+include src/daemon/tunnel/Makefile.inc
 include src/daemon/publish/Makefile.inc
 include src/daemon/rollout/Makefile.inc
 include src/daemon/state/Makefile.inc

@@ -38,10 +38,10 @@ allowed() {
 	daemon/common) echo "$below_daemon" ;;
 	daemon/state | daemon/attach) echo "$below_daemon daemon/common" ;;
 	daemon/net | daemon/publish) echo "$below_daemon daemon/common daemon/state" ;;
-	daemon/proxy) echo "$below_daemon daemon/common daemon/attach" ;;
-	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/proxy" ;;
+	daemon/gate) echo "$below_daemon daemon/common daemon/attach" ;;
+	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/gate" ;;
 	daemon/control | daemon/monitor)
-		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/proxy daemon/rollout"
+		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/gate daemon/rollout"
 		;;
 	tools) echo "base config weights export patch trust wire report io/os gpu lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;

@@ -12,7 +12,7 @@
 #include "daemon/net/notices.h"
 #include "daemon/net/rejoin.h"
 #include "daemon/net/surveys.h"
-#include "daemon/net/tunnels.h"
+#include "daemon/tunnel/tunnels.h"
 #include "daemon/net/verify.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/publish/rebuilder.h"

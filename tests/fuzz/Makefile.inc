@@ -78,7 +78,7 @@ tests_fuzz_http_LDADD = libgw_gate.la libgw_base.la
 
 check_PROGRAMS += tests/fuzz/calls
 tests_fuzz_calls_SOURCES = tests/fuzz/calls.c tests/fuzz/replay.c tests/fuzz/fuzz.h
-tests_fuzz_calls_LDADD = libgw_gate.la libgw_weights.la libgw_base.la $(SODIUM_LIBS)
+tests_fuzz_calls_LDADD = libgw_daemon.la libgw_gate.la libgw_weights.la libgw_base.la $(SODIUM_LIBS)
 EXTRA_DIST += tests/fuzz/calls.hex
 
 check_PROGRAMS += tests/fuzz/splice tests/fuzz/stamp

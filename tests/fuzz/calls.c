@@ -10,7 +10,7 @@
 #include "gate/abort.h"
 #include "gate/info.h"
 #include "gate/pick.h"
-#include "gate/record.h"
+#include "daemon/tunnel/tunnel_record.h"
 
 const char fuzz_name[] = "calls";
 

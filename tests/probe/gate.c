@@ -17,7 +17,7 @@
 #include <string.h>
 
 #include "base/hex.h"
-#include "daemon/proxy/gate.h"
+#include "daemon/gate/gate.h"
 
 #define MS 1000000ull
 

@@ -9,7 +9,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "board/board.h"
-#include "daemon/proxy/adapters_engine.h"
+#include "daemon/gate/adapters_engine.h"
 #include "daemon/rollout/held.h"
 #include "patch/disk/disk.h"
 #include "patch/disk/match.h"

@@ -7,7 +7,7 @@
 #define GW_DAEMON_ADAPTERS_H
 
 #include "daemon/common/env.h"
-#include "daemon/proxy/gates.h"
+#include "daemon/gate/gates.h"
 #include "daemon/state/objects.h"
 #include "daemon/state/slots.h"
 

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "board/board.h"
-#include "daemon/proxy/endpoint.h"
+#include "daemon/pool/island_pool.h"
 #include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
 

@@ -5,7 +5,7 @@
 #include "wire/handover.h"
 #include "daemon/attach/engines.h"
 #include "daemon/attach/versions.h"
-#include "daemon/proxy/gates.h"
+#include "daemon/gate/gates.h"
 #include "daemon/rollout/adapters.h"
 #include "daemon/rollout/island.h"
 #include "daemon/rollout/local.h"

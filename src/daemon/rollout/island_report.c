@@ -5,7 +5,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/utf8.h"
-#include "daemon/proxy/endpoint.h"
+#include "daemon/pool/island_pool.h"
 #include "daemon/state/history.h"
 #include "daemon/rollout/island_inside.h"
 #include "daemon/common/tally.h"

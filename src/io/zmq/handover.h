@@ -4,7 +4,7 @@
  * else depends on how that descriptor was dialled or authenticated.
  *
  * This header is the interface for tunnels, which do not depend on the links of peers.h. Who dials whom is decided in
- * daemon/net/tunnels.h.
+ * daemon/tunnel/tunnels.h.
  *
  * Everything belongs to the loop's thread.
  */

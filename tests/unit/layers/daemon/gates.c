@@ -1,5 +1,5 @@
 /* Which engine is behind which gate, and what becomes of requests when that was a mistake. */
-#include "daemon/proxy/gates.h"
+#include "daemon/gate/gates.h"
 
 #include <string.h>
 #include <unistd.h>

@@ -5,7 +5,7 @@
 #ifndef GW_TESTS_UNIT_PROXY_WORLD_H
 #define GW_TESTS_UNIT_PROXY_WORLD_H
 
-#include "daemon/proxy/gate.h"
+#include "daemon/gate/gate.h"
 
 enum { PROXY_PATIENCE_MS = 10000 };
 

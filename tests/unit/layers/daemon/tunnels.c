@@ -1,7 +1,7 @@
 /* Hosts with real sockets make tunnels. The member tables are made up, and the test takes the descriptors. */
 #include <zmq.h>
 
-#include "daemon/net/tunnels.h"
+#include "daemon/tunnel/tunnels.h"
 #include "tests/unit/layers/io/zmq_host.h"
 #include "wire/follows.h"
 

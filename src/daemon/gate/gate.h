@@ -1,0 +1,76 @@
+/*
+ * One gate: the HTTP front of one engine (proto/GATE.md). A thread and a loop of its own; the machine gate/admit.h behind a
+ * lock, so that the daemon's thread changes versions at once, and what the proxy asks afterwards is judged by that.
+ *
+ * Who opens gates and tells them what the engine serves: daemon/gate/gates.h.
+ */
+#ifndef GW_DAEMON_GATE_H
+#define GW_DAEMON_GATE_H
+
+#include "base/err.h"
+#include "gate/admit.h"
+#include "gate/route.h"
+
+struct gw_config;
+struct gw_fs;
+struct gw_gate;
+struct gw_scrape;
+
+struct gw_gate_token {
+	int is_set;
+	uint8_t digest[32];
+};
+
+/* An empty path means that no token is asked for. */
+int gw_gate_token_read(struct gw_gate_token *t, struct gw_fs *fs, const char *path, struct gw_diag *why);
+
+struct gw_gate_config {
+	const char *listen;        /* host:port */
+	const char *engine;        /* host:port, or unix:PATH; stays as long as the gate */
+	enum gw_engine_kind kind;
+	uint64_t body_max_bytes;   /* of a request on a versioned route */
+	uint64_t body_budget_bytes;/* of all that are held, and of heads that are not whole */
+	uint64_t engine_timeout_ns;/* until the first byte of a reply; 0: none */
+	uint64_t idle_ns;          /* a client's connection without a request */
+	uint64_t reuse_ns;         /* how long a connection to the engine may idle and still be used; 0: the default */
+	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
+	unsigned unmet_status;     /* 409, 429 or 503 */
+	struct gw_admit_config admit;
+	struct gw_gate_token token;
+	const char *policy;           /* that it serves; stays as long as the gate */
+	const struct gw_config *pool; /* Makes it the pool (daemon/pool/island_pool.h), which has no engine. */
+	/* On the gate's thread. */
+	void (*ready)(void *ctx, const uint8_t run[16], uint64_t version);
+	void (*wake)(void *ctx, uint64_t version);
+	void *ctx;
+};
+
+/* Listens and starts the thread. */
+int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct gw_diag *why);
+/* Cuts what is under way and ends the thread. */
+void gw_gate_free(struct gw_gate *g);
+
+/* SERVES, DOWN, PREPARE or NEWEST; any thread. now_ns is filled in. In force on return. */
+void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev);
+/* Whether the engine may change to that version now: PREPARE was told and READY answered, and nothing since took it back; any
+ * thread. */
+int gw_gate_is_ready(struct gw_gate *g, const uint8_t run[16], uint64_t version);
+void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out);
+/* For how long a server has been answering at the engine's address while no engine is attached; any thread. */
+uint64_t gw_gate_unattached_ns(struct gw_gate *g);
+/* Out of service, or back; in force on return. Returns how many requests the engine was sent whose reply has not left yet. */
+uint32_t gw_gate_drain(struct gw_gate *g, int on);
+
+struct gw_gate_counts {
+	uint64_t admitted, refused[5], ended, requests, engine_failures; /* refused: by enum gw_denial */
+	uint64_t rx_bytes, tx_bytes;                                     /* of clients */
+	uint64_t held_bytes;                                             /* of requests, now */
+	uint32_t clients, engine_connections;                            /* now */
+};
+void gw_gate_counts(struct gw_gate *g, struct gw_gate_counts *out);
+/* Adds its samples; any thread. name: the label gate, or NULL for none. */
+void gw_gate_metrics(struct gw_gate *g, struct gw_scrape *s, const char *name);
+/* Where it listens, as configured. */
+const char *gw_gate_address(const struct gw_gate *g);
+
+#endif

@@ -1,0 +1,218 @@
+/* Carries out gate/control.h: a connection of its own for each question, so that an engine that stalls or lies there
+ * holds up no request. */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "daemon/gate/gate_inside.h"
+#include "io/os/clock.h"
+
+static void go_on(struct gw_gate *g);
+
+/* The version rules hear when it changes, and whoever reads the log. */
+static void tell(struct gw_gate *g)
+{
+	const struct gw_log_event *const events[] = {
+		[GW_ENGINE_WELL] = GW_LOGGED(engine_well),
+		[GW_ENGINE_SILENT] = GW_LOGGED(engine_silent),
+		[GW_ENGINE_PAUSED] = GW_LOGGED(engine_paused),
+	};
+	struct gw_gate_control *c = &g->control;
+	struct gw_admit_event ev = {.kind = GW_AE_SILENT, .silent = c->machine.state != GW_ENGINE_WELL};
+
+	c->found_ns = c->machine.found_ns;
+	g->state_may_differ = 1;
+	if (c->silent == ev.silent)
+		return;
+	c->silent = ev.silent;
+	gw_log(events[c->machine.state], "engine", g->cfg.engine, NULL);
+	gw_gate_tell(g, &ev);
+}
+
+static void hang_up(struct gw_gate_control *c)
+{
+	gw_loop_unwatch(c->watch);
+	c->watch = NULL;
+	if (c->fd >= 0)
+		(void)close(c->fd);
+	c->fd = -1;
+}
+
+static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
+{
+	hang_up(&g->control);
+	if (!status)
+		gw_upstream_failed(g->engine);
+	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->loop), status, body, n);
+	tell(g);
+	go_on(g);
+}
+
+/* --- the answer --- */
+
+int gw_gate_control_read(struct gw_http_head *head, struct gw_bytes in, struct gw_wr *body, unsigned *status)
+{
+	static const struct gw_http_text method = {"GET", 3};
+	struct gw_http_body at = {0};
+	size_t from = 0, used;
+	int err;
+
+	do {
+		err = gw_http_response(head, method, in.p + from, in.n - from, &used, NULL);
+		from += err ? 0 : used;
+	} while (!err && head->status < 200);
+	if (err)
+		return err != GW_EAGAIN;
+	gw_http_body_init(&at, head);
+	while (from < in.n && !at.done) {
+		struct gw_bytes data = {0};
+
+		if (gw_http_body_read(&at, in.p + from, in.n - from, &used, &data))
+			return 1;
+		gw_wr_bytes(body, data.p, data.n);
+		from += used;
+	}
+	*status = head->status;
+	return at.done;
+}
+
+static void on_engine(void *ctx, uint32_t events)
+{
+	struct gw_gate *g = ctx;
+	struct gw_gate_control *c = &g->control;
+	struct gw_wr body;
+	unsigned status = 0;
+	ssize_t n;
+
+	if (events & EPOLLOUT) {
+		if (gw_gate_bytes_send(&c->out, c->fd) ||
+		    (!gw_gate_bytes_left(&c->out) && gw_loop_watch_events(c->watch, EPOLLIN)))
+			answered(g, 0, "", 0);
+		return;
+	}
+	n = recv(c->fd, c->in + c->n, sizeof c->in - c->n, 0);
+	if (n < 0 && (errno == EAGAIN || errno == EINTR))
+		return;
+	c->n += n > 0 ? (size_t)n : 0;
+	gw_wr_init(&body, sizeof c->in);
+	if (gw_gate_control_read(&g->head, (struct gw_bytes){c->in, c->n}, &body, &status) || n <= 0 || c->n == sizeof c->in)
+		answered(g, status, (const char *)body.p, body.n);
+	gw_wr_free(&body);
+}
+
+/* --- the question --- */
+
+int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body)
+{
+	char head[256];
+	int n = snprintf(head, sizeof head,
+			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: application/json\r\n"
+			 "Content-Length: %zu\r\n\r\n",
+			 method, path, strlen(body));
+	int err = gw_gate_bytes_add(out, head, (size_t)n);
+
+	return err ? err : gw_gate_bytes_add(out, body, strlen(body));
+}
+
+static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
+{
+	struct gw_gate_control *c = &g->control;
+	int err;
+
+	c->n = 0;
+	gw_gate_bytes_free(&c->out);
+	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body);
+	if (!err)
+		err = gw_upstream_connect(g->engine, &c->fd);
+	if (err) {
+		c->fd = -1;
+		return err;
+	}
+	return gw_loop_watch(g->loop, c->fd, EPOLLOUT, on_engine, g, &c->watch);
+}
+
+static void go_on(struct gw_gate *g)
+{
+	struct gw_gate_control *c = &g->control;
+	uint64_t now = gw_loop_now_ns(g->loop), at;
+	struct gw_engine_control_ask ask;
+
+	if (c->fd >= 0 || (!c->machine.rests && !c->machine.probes))
+		return;
+	if (gw_engine_control_next(&c->machine, now, &ask))
+		at = send_ask(g, &ask) ? now : now + GW_ENGINE_PATIENCE * c->machine.every_ns;
+	else
+		at = gw_max_u64(c->machine.next_ns, now + 1000000);
+	if (gw_timer_set(g->loop, &c->timer, at))
+		abort(); /* as for all of the gate's timers */
+}
+
+/* It did not answer in time, could not be asked, or it is time for the next round. */
+static void on_timer(void *ctx)
+{
+	struct gw_gate *g = ctx;
+
+	if (g->control.machine.asked)
+		answered(g, 0, "", 0);
+	else
+		go_on(g);
+}
+
+/* --- versions --- */
+
+void gw_gate_control_look(struct gw_gate *g)
+{
+	struct gw_gate_control *c = &g->control;
+	struct gw_admit_view v;
+
+	if (!c->machine.every_ns)
+		return;
+	gw_gate_view(g, &v);
+	if (v.low == GW_WANT_ANY && v.down == GW_DOWN_ENGINE) {
+		gw_engine_control_probes(&c->machine);
+		tell(g);
+		go_on(g);
+		return;
+	}
+	if (v.low == GW_WANT_ANY || v.low != v.high) {
+		gw_engine_control_changes(&c->machine);
+		tell(g);
+		return;
+	}
+	if (c->machine.rests && c->machine.version == v.low && !memcmp(c->run, v.run, sizeof c->run))
+		return;
+	memcpy(c->run, v.run, sizeof c->run);
+	gw_engine_control_serves(&c->machine, gw_loop_now_ns(g->loop), v.low);
+	c->found_ns = 0;
+	go_on(g);
+}
+
+uint64_t gw_gate_unattached_ns(struct gw_gate *g)
+{
+	uint64_t since_ns = g->control.found_ns;
+
+	return since_ns ? gw_clock_mono_ns() - since_ns : 0;
+}
+
+/* --- life --- */
+
+void gw_gate_control_init(struct gw_gate *g)
+{
+	g->control.fd = -1;
+	g->control.timer = (struct gw_timer){.fire = on_timer, .ctx = g};
+	gw_engine_control_init(&g->control.machine, g->cfg.kind, g->cfg.health_ns);
+}
+
+void gw_gate_control_free(struct gw_gate *g)
+{
+	if (g->loop)
+		gw_timer_stop(g->loop, &g->control.timer);
+	hang_up(&g->control);
+	gw_gate_bytes_free(&g->control.out);
+}

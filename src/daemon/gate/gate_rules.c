@@ -1,0 +1,250 @@
+/* The machine behind its lock: asked on the gate's thread, told on any; what it says is carried out on the gate's. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "daemon/gate/gate_inside.h"
+#include "io/os/clock.h"
+
+/* Under the lock. */
+static void step(struct gw_gate *g, const struct gw_admit_event *ev)
+{
+	if (gw_admit_step(g->admit, ev, &g->said))
+		abort(); /* crash-only: a new daemon asks the engine what it serves */
+}
+
+/* --- told by others --- */
+
+static void on_post(struct gw_post *post)
+{
+	struct gw_gate *g = (struct gw_gate *)((char *)post - offsetof(struct gw_gate, post));
+
+	pthread_mutex_lock(&g->lock);
+	g->posted = 0;
+	pthread_mutex_unlock(&g->lock);
+	g->asked = g->state_may_differ = 1;
+	gw_gate_control_look(g);
+	gw_gate_settle(g);
+}
+
+void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
+{
+	struct gw_admit_event now = *ev;
+
+	now.now_ns = gw_clock_mono_ns();
+	pthread_mutex_lock(&g->lock);
+	step(g, &now);
+	if (!g->posted) {
+		g->posted = 1;
+		gw_loop_post(g->loop, &g->post);
+	}
+	pthread_mutex_unlock(&g->lock);
+}
+
+int gw_gate_is_ready(struct gw_gate *g, const uint8_t run[16], uint64_t version)
+{
+	int is;
+
+	pthread_mutex_lock(&g->lock);
+	is = gw_admit_is_ready(g->admit, run, version);
+	pthread_mutex_unlock(&g->lock);
+	return is;
+}
+
+void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out)
+{
+	pthread_mutex_lock(&g->lock);
+	gw_admit_view(g->admit, out);
+	pthread_mutex_unlock(&g->lock);
+}
+
+uint32_t gw_gate_drain(struct gw_gate *g, int on)
+{
+	struct gw_admit_event ev = {.kind = GW_AE_DRAINED, .drained = on};
+	struct gw_admit_view view;
+
+	g->drained = on;
+	gw_gate_tell(g, &ev);
+	gw_gate_view(g, &view); /* it may have admitted one that the gate's thread has yet to count */
+	return (uint32_t)gw_max_u64(view.admitted, g->under_way);
+}
+
+int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw_admit_action *refusal)
+{
+	int refused;
+
+	pthread_mutex_lock(&g->lock);
+	refused = gw_admit_would(g->admit, want, gw_clock_mono_ns(), refusal);
+	pthread_mutex_unlock(&g->lock);
+	return refused;
+}
+
+/* --- requests --- */
+
+int gw_gate_rules_ask(struct gw_gate_client *c)
+{
+	struct gw_gate *g = c->g;
+	struct gw_admit_event ev = {.kind = GW_AE_ASK, .now_ns = gw_clock_mono_ns(), .want = &c->want};
+
+	if (!g->slot_n)
+		return GW_ELIMIT;
+	c->slot = ev.slot = g->slots[--g->slot_n];
+	/* Those that rest stand behind the free ones. */
+	g->slots[g->slot_n] = g->slots[g->slot_n + g->resting_n];
+	g->by_slot[c->slot] = c;
+	c->asked_ns = gw_loop_now_ns(g->loop);
+	pthread_mutex_lock(&g->lock);
+	step(g, &ev);
+	pthread_mutex_unlock(&g->lock);
+	g->asked = 1;
+	return 0;
+}
+
+/* What the machine still says of the slot is not meant for the next request there, so it rests until that is past. */
+static void give_back(struct gw_gate_client *c)
+{
+	struct gw_gate *g = c->g;
+
+	g->by_slot[c->slot] = NULL;
+	g->slots[g->slot_n + g->resting_n++] = c->slot;
+	c->slot = GW_GATE_NO_SLOT;
+	g->asked = 1;
+}
+
+void gw_gate_rules_end(struct gw_gate_client *c)
+{
+	struct gw_gate *g = c->g;
+	struct gw_admit_event ev = {.kind = GW_AE_END, .slot = c->slot, .now_ns = gw_clock_mono_ns()};
+	int is_free = 0;
+
+	if (c->slot == GW_GATE_NO_SLOT)
+		return;
+	pthread_mutex_lock(&g->lock);
+	/* A slot that was refused is free already, though the client was not told. */
+	for (size_t i = 0; i < g->said.n; i++)
+		is_free |= g->said.v[i].kind == GW_AA_REFUSE && g->said.v[i].slot == c->slot;
+	if (!is_free)
+		step(g, &ev);
+	pthread_mutex_unlock(&g->lock);
+	give_back(c);
+}
+
+void gw_gate_rules_span(struct gw_gate_client *c, struct gw_admit_span *span)
+{
+	pthread_mutex_lock(&c->g->lock);
+	gw_admit_span(c->g->admit, c->slot, span);
+	pthread_mutex_unlock(&c->g->lock);
+}
+
+/* --- what it says --- */
+
+static void on_timer(void *ctx)
+{
+	struct gw_gate *g = ctx;
+	struct gw_admit_event ev = {.kind = GW_AE_TIMER, .now_ns = gw_clock_mono_ns()};
+
+	pthread_mutex_lock(&g->lock);
+	step(g, &ev);
+	pthread_mutex_unlock(&g->lock);
+	g->asked = 1;
+	gw_gate_settle(g);
+}
+
+static void admitted(struct gw_gate_client *c, const struct gw_admit_action *a)
+{
+	struct gw_gate *g = c->g;
+
+	gw_gate_count(&g->admitted, 1);
+	gw_gate_under_way(c, 1);
+	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->loop) - c->asked_ns);
+	if (a->lag != GW_WANT_ANY)
+		gw_histogram_versions(&g->lags, a->lag);
+	gw_gate_versioned_admitted(c);
+}
+
+static void refused(struct gw_gate_client *c, const struct gw_admit_action *a)
+{
+	gw_gate_count(&c->g->refused[a->refusal], 1);
+	give_back(c);
+	gw_gate_versioned_refused(c, a);
+}
+
+static void act(struct gw_gate *g, const struct gw_admit_action *a)
+{
+	int about_request = a->kind == GW_AA_ADMIT || a->kind == GW_AA_REFUSE || a->kind == GW_AA_ENDED;
+	struct gw_gate_client *c = about_request ? g->by_slot[a->slot] : NULL;
+
+	if (about_request && !c)
+		return; /* it left meanwhile */
+	switch (a->kind) {
+	case GW_AA_ADMIT:
+		admitted(c, a);
+		break;
+	case GW_AA_REFUSE:
+		refused(c, a);
+		break;
+	case GW_AA_ENDED:
+		gw_gate_count(&g->ended, 1);
+		gw_gate_versioned_ended(c);
+		break;
+	case GW_AA_READY:
+		g->cfg.ready(g->cfg.ctx, a->run, a->version);
+		break;
+	case GW_AA_WAKE:
+		g->cfg.wake(g->cfg.ctx, a->version);
+		break;
+	case GW_AA_TIMER:
+		if (gw_timer_set(g->loop, &g->timer, a->at_ns))
+			abort(); /* as in step */
+		break;
+	}
+}
+
+void gw_gate_rules_act(struct gw_gate *g)
+{
+	while (g->asked) {
+		struct gw_admit_actions said;
+
+		g->asked = 0;
+		pthread_mutex_lock(&g->lock);
+		said = g->said;
+		g->said = g->doing;
+		pthread_mutex_unlock(&g->lock);
+		g->doing = said;
+		/* What was said of slots that rest is among these, or past. */
+		g->slot_n += g->resting_n;
+		g->resting_n = 0;
+		for (size_t i = 0; i < g->doing.n; i++)
+			act(g, &g->doing.v[i]);
+		g->doing.n = 0;
+	}
+}
+
+/* --- life --- */
+
+int gw_gate_rules_new(struct gw_gate *g)
+{
+	uint32_t n = g->cfg.admit.slots;
+
+	g->timer.fire = on_timer;
+	g->timer.ctx = g;
+	g->post.fn = on_post;
+	g->slots = calloc(n, sizeof *g->slots);
+	g->by_slot = calloc(n, sizeof *g->by_slot);
+	if (!g->slots || !g->by_slot)
+		return GW_ENOMEM;
+	while (g->slot_n < n) {
+		g->slots[g->slot_n] = n - 1 - g->slot_n;
+		g->slot_n++;
+	}
+	return gw_admit_new(&g->admit, &g->cfg.admit);
+}
+
+void gw_gate_rules_free(struct gw_gate *g)
+{
+	gw_admit_free(g->admit);
+	free(g->said.v);
+	free(g->doing.v);
+	free(g->slots);
+	free(g->by_slot);
+}

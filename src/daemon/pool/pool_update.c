@@ -1,0 +1,395 @@
+/*
+ * Update calls: publish a directory, and wait until enough islands serve it (proto/POOL.md, "Updates"). The pool asks
+ * its own daemon through the control socket, as `godwit seed publish` does, and so shares no state with the daemon's
+ * thread.
+ */
+#include <inttypes.h>
+#include <limits.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "base/utf8.h"
+#include "daemon/pool/pool_inside.h"
+#include "gate/pick.h"
+#include "io/os/fs_os.h"
+#include "io/os/seqpacket.h"
+#include "weights/json.h"
+#include "wire/codec.h"
+
+#define AGAIN_NS 200000000ull
+
+enum { DIRECTORY_BYTES = 1024, NAMED_MAX = 6 };
+
+struct gw_update {
+	struct gw_pooled *call;
+	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
+	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
+	char note[256];			 /* the daemon's remark on the version */
+	int has_version, rewinds, must_be_newest, is_published;
+	uint64_t version;
+	uint8_t run[16];
+	int fd;
+	struct gw_watch *watch;
+};
+
+static void fail(struct gw_pooled *p, unsigned status, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+
+static void fail(struct gw_pooled *p, unsigned status, const char *fmt, ...)
+{
+	char text[2048], clean[sizeof text];
+	va_list ap;
+
+	va_start(ap, fmt);
+	(void)vsnprintf(text, sizeof text, fmt, ap);
+	va_end(ap);
+	(void)gw_utf8_clean(clean, sizeof clean, text);
+	GW_LOG(pool_update_failed, "error", clean, NULL);
+	gw_call_fail(p, status, clean);
+}
+
+static void hang_up(struct gw_update *u)
+{
+	gw_loop_unwatch(u->watch);
+	u->watch = NULL;
+	if (u->fd >= 0)
+		(void)close(u->fd);
+	u->fd = -1;
+}
+
+void gw_update_free(struct gw_update *u)
+{
+	if (u)
+		hang_up(u);
+	free(u);
+}
+
+/* --- asking the daemon --- */
+
+static void take_seed_state(struct gw_update *u, const struct gw_m_ctl_seed_state *s)
+{
+	const int has_none = s->newest == GW_VERSION_NONE;
+
+	if (has_none || s->newest < u->version) {
+		if (!s->publishing)
+			fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
+	} else if (u->must_be_newest && s->newest != u->version) {
+		fail(u->call, 400,
+		     "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
+		     "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
+		     u->version, s->newest, u->version);
+	} else {
+		memcpy(u->run, s->run, sizeof u->run);
+		u->is_published = 1;
+	}
+}
+
+static void take_answer(struct gw_update *u, const struct gw_msg *m)
+{
+	const struct gw_m_ctl_reply *r = &m->u.ctl_reply;
+
+	if (m->type == GW_MSG_ctl_published) {
+		memcpy(u->run, m->u.ctl_published.run, sizeof u->run);
+		u->version = m->u.ctl_published.version;
+		(void)snprintf(u->note, sizeof u->note, "%.*s", (int)m->u.ctl_published.note.n,
+			       m->u.ctl_published.note.n ? m->u.ctl_published.note.p : "");
+		u->is_published = 1;
+	} else if (m->type == GW_MSG_ctl_seed_state) {
+		take_seed_state(u, &m->u.ctl_seed_state);
+	} else if (m->type != GW_MSG_ctl_reply) {
+		fail(u->call, 500, "the daemon gave an unexpected answer");
+	} else if (r->err != GW_EAGAIN) {
+		fail(u->call, 400, "%.*s", (int)r->text.n, r->text.p);
+	}
+}
+
+static void on_daemon(void *ctx, uint32_t events)
+{
+	struct gw_update *u = ctx;
+	struct gw_gate *g = u->call->client->g;
+	struct gw_arena arena;
+	struct gw_msg m;
+	size_t n, fds = 0;
+	int err = gw_seq_recv(u->fd, g->from_engine, sizeof g->from_engine, &n, NULL, 0, &fds);
+
+	(void)events;
+	if (err == GW_EAGAIN)
+		return;
+	hang_up(u);
+	u->call->again_ns = gw_loop_now_ns(g->loop) + AGAIN_NS;
+	g->endpoint->islands_changed = 1; /* so that a call whose version is published looks at them at once */
+	gw_arena_init(&arena, GW_SEQ_MESSAGE_MAX);
+	if (!err)
+		err = gw_msg_decode(g->from_engine, n, &arena, &m);
+	if (err)
+		fail(u->call, 500, "the daemon did not answer: %s", gw_err_text(err));
+	else
+		take_answer(u, &m);
+	gw_arena_reset(&arena);
+	gw_gate_settle(g);
+}
+
+static int ask_daemon(struct gw_update *u, const struct gw_endpoint *e)
+{
+	const struct gw_text policy = {e->policy, strlen(e->policy)};
+	struct gw_msg m = {.type = GW_MSG_ctl_seed, .u.ctl_seed.policy = policy};
+	char socket[GW_CONFIG_TEXT_MAX + 16];
+	struct gw_wr w;
+	int err;
+
+	if (u->path[0])
+		m = (struct gw_msg){.type = GW_MSG_ctl_publish,
+				    .u.ctl_publish = {.policy = policy,
+						      .path = {u->path, strlen(u->path)},
+						      .has_version = (uint8_t)u->has_version,
+						      .version = u->version,
+						      .rewind = (uint8_t)u->rewinds,
+						      .is_export = 1}};
+	(void)snprintf(socket, sizeof socket, "%s/control.sock", e->run_dir);
+	gw_wr_init(&w, GW_SEQ_MESSAGE_MAX);
+	err = gw_msg_encode(&m, &w);
+	if (!err)
+		err = gw_seq_connect(socket, &u->fd, NULL);
+	if (err)
+		u->fd = -1;
+	else
+		err = gw_seq_send(u->fd, w.p, w.n, NULL, 0);
+	gw_wr_free(&w);
+	return err ? err : gw_loop_watch(e->g->loop, u->fd, EPOLLIN, on_daemon, u, &u->watch);
+}
+
+/* --- waiting for the islands --- */
+
+static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const struct gw_routing_islands *n)
+{
+	char names[NAMED_MAX * 128] = "";
+	const struct gw_target *t;
+	unsigned named = 0;
+
+	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(e->router, i)); i++) {
+		const int is_of_run = !memcmp(t->rules.run, u->run, sizeof u->run);
+		char state[48];
+
+		if (t->rules.takes_requests && is_of_run && t->rules.served >= u->version)
+			continue;
+		(void)snprintf(state, sizeof state, "serves version %" PRIu64, t->rules.served);
+		(void)snprintf(names + strlen(names), sizeof names - strlen(names), "%s%s %s", named++ ? ", " : " (",
+			       gw_link_of(t)->host,
+			       !t->rules.takes_requests ? "is not ready"
+			       : is_of_run		? state
+							: "serves another run");
+	}
+	fail(u->call, 504,
+	     "version %" PRIu64 " is published, but within pool.update_timeout only %u of %u ready islands have come "
+	     "to serve it%s%s; see godwit health",
+	     u->version, n->serving, n->in_service, names, named ? ")" : "");
+}
+
+/* Returns 1 if the call has failed. */
+static int await_daemon(struct gw_pooled *p, const struct gw_endpoint *e, uint64_t now_ns)
+{
+	struct gw_update *u = p->update;
+	int err = u->fd < 0 && now_ns >= p->again_ns ? ask_daemon(u, e) : 0;
+
+	if (err)
+		fail(p, 500, "cannot ask the daemon: %s", gw_err_text(err));
+	else if (now_ns >= p->until_ns)
+		fail(p, 504, "the version was not published within pool.update_timeout");
+	else
+		return 0;
+	return 1;
+}
+
+/* Trainers that log anything of the answer log its message, so the note goes there. */
+static void succeed(struct gw_update *u, const struct gw_routing_islands *n)
+{
+	char message[sizeof u->note + 80];
+	struct gw_wr quoted;
+
+	(void)snprintf(message, sizeof message, "%u of %u islands serve version %" PRIu64 "%s%s", n->serving,
+		       n->in_service, u->version, u->note[0] ? "; " : "", u->note);
+	gw_wr_init(&quoted, 6 * sizeof message);
+	gw_json_write_string(&quoted, message, strlen(message));
+	gw_call_answer(u->call, 200,
+		       "{\"success\": true, \"status\": \"ok\", \"message\": %.*s, \"weight_version\": \"%" PRIu64
+		       "\", \"new_version\": \"%" PRIu64 "\", \"num_paused_requests\": 0}",
+		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version,
+		       u->version);
+	gw_wr_free(&quoted);
+}
+
+static int is_served(struct gw_pooled *p)
+{
+	struct gw_endpoint *e = p->client->g->endpoint;
+	const uint64_t now_ns = gw_loop_now_ns(e->g->loop);
+	struct gw_update *u = p->update;
+	struct gw_routing_islands n;
+
+	if (!u->is_published)
+		return await_daemon(p, e, now_ns);
+	if (!e->islands_changed && now_ns < p->again_ns && now_ns < p->until_ns)
+		return 0;
+	p->again_ns = now_ns + AGAIN_NS;
+	gw_routing_islands(e->router, u->run, u->version, &n);
+	if (!n.serving || 100ull * n.serving < e->update_share * n.in_service) {
+		if (now_ns < p->until_ns)
+			return 0;
+		fail_late(u, e, &n);
+		return 1;
+	}
+	gw_routing_set_floor(e->router, u->run, u->version);
+	e->islands_changed = 1;
+	if (u->pulled_to[0]) {
+		memcpy(e->pulled_to, u->pulled_to, sizeof e->pulled_to);
+		e->pulled = u->version;
+	}
+	succeed(u, &n);
+	return 1;
+}
+
+/* --- reading the call --- */
+
+struct place {
+	char root[PATH_MAX], directory[PATH_MAX];
+	char outside[NAME_MAX + 1]; /* an entry of the directory that leads out of the root */
+};
+
+static int is_below(const char *real, const char *root)
+{
+	const size_t n = strlen(root);
+
+	return !strncmp(real, root, n) && (n == 1 || real[n] == '/');
+}
+
+static int check_entry(void *ctx, const char *name)
+{
+	struct place *p = ctx;
+	char path[2 * PATH_MAX], real[PATH_MAX];
+
+	(void)snprintf(path, sizeof path, "%s/%s", p->directory, name);
+	if (!realpath(path, real) || is_below(real, p->root))
+		return 0;
+	(void)snprintf(p->outside, sizeof p->outside, "%s", name);
+	return GW_EACCESS;
+}
+
+/* Links are resolved first, so that none leads out of the root. A relative path begins at the root. */
+static int find_directory(struct gw_update *u, const char *root, const char *named)
+{
+	char joined[2 * PATH_MAX];
+	struct place p = {.outside = ""};
+
+	(void)snprintf(joined, sizeof joined, "%s%s%s", named[0] == '/' ? "" : root, named[0] == '/' ? "" : "/", named);
+	if (!root[0]) {
+		fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
+	} else if (!realpath(root, p.root) || !realpath(joined, p.directory) || !is_below(p.directory, p.root) ||
+		   strlen(p.directory) >= sizeof u->path) {
+		fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)", named, root);
+	} else if (gw_fs_list(gw_fs_os(), p.directory, check_entry, &p) && p.outside[0]) {
+		fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p.outside, named, root);
+	} else {
+		memcpy(u->path, p.directory, strlen(p.directory) + 1);
+		return 0;
+	}
+	return GW_EACCESS;
+}
+
+/* prime-rl and AReaL give the number only in the directory's name. */
+static int number_in_name(const char *path, uint64_t *out)
+{
+	static const char *const prefixes[] = {"step_", "weight_update_v", "weight_v"};
+	size_t end = strlen(path), from;
+
+	while (end && path[end - 1] == '/')
+		end--;
+	for (from = end; from && path[from - 1] != '/'; from--)
+		;
+	for (size_t i = 0; i < sizeof prefixes / sizeof prefixes[0]; i++) {
+		const size_t n = strlen(prefixes[i]);
+
+		if (!strncmp(path + from, prefixes[i], n) &&
+		    gw_pick_number((struct gw_bytes){(const uint8_t *)path + from + n, end - from - n}, out))
+			return 1;
+	}
+	return 0;
+}
+
+static struct gw_bytes member(const struct gw_pooled *p, const char *name)
+{
+	return gw_pick((struct gw_bytes){p->client->held.p, p->client->held.n}, name);
+}
+
+/* Returns NULL if the call has ended. */
+static struct gw_update *begin(struct gw_pooled *p, const char *version_name, int needs_version)
+{
+	const struct gw_bytes given = member(p, version_name);
+	struct gw_update *u = p->update = calloc(1, sizeof *u);
+
+	if (!u) {
+		gw_gate_client_gone(p->client);
+		return NULL;
+	}
+	u->call = p;
+	u->fd = -1;
+	u->has_version = gw_pick_number(given, &u->version);
+	u->rewinds = gw_pick_is_true(member(p, "rewind"));
+	if (!u->has_version && (given.n || needs_version)) {
+		fail(p, 400, "the body must be a JSON object whose %s is a whole number", version_name);
+		return NULL;
+	}
+	p->until_ns = gw_loop_now_ns(p->client->g->loop) + p->client->g->endpoint->update_timeout_ns;
+	return u;
+}
+
+void gw_update_from_disk(struct gw_pooled *p)
+{
+	const struct gw_endpoint *e = p->client->g->endpoint;
+	struct gw_update *u = begin(p, "weight_version", 0);
+	char named[DIRECTORY_BYTES];
+
+	if (!u)
+		return;
+	if (!gw_pick_text(member(p, member(p, "weight_dir").n ? "weight_dir" : "model_path"), named, sizeof named) ||
+	    !named[0]) {
+		fail(p, 400,
+		     "the body must name a directory as model_path or weight_dir; the pool takes no weights over NCCL");
+		return;
+	}
+	if (u->has_version && u->version == e->pulled && !strcmp(named, e->pulled_to))
+		u->must_be_newest = 1;
+	else if (find_directory(u, e->root, named))
+		return;
+	if (!u->has_version)
+		u->has_version = number_in_name(named, &u->version);
+	gw_call_wait(p, is_served);
+}
+
+void gw_update_by_pull(struct gw_pooled *p)
+{
+	struct gw_update *u = begin(p, "target_version", 1);
+	char source[DIRECTORY_BYTES], named[DIRECTORY_BYTES + 32];
+
+	if (!u)
+		return;
+	if (!gw_pick_text(member(p, "source_dir"), source, sizeof source) || !source[0]) {
+		fail(p, 400, "the body must name a directory as source_dir");
+		return;
+	}
+	(void)gw_pick_text(member(p, "local_checkpoint_dir"), u->pulled_to, sizeof u->pulled_to);
+	(void)snprintf(named, sizeof named, "%s/weight_v%06" PRIu64, source, u->version);
+	/* Version 0 is the base, which has no directory there. */
+	u->must_be_newest = 1;
+	if (!u->version || !find_directory(u, p->client->g->endpoint->root, named))
+		gw_call_wait(p, is_served);
+}
+
+void gw_update_to_version(struct gw_pooled *p)
+{
+	if (begin(p, "new_version", 1))
+		gw_call_wait(p, is_served);
+}

@@ -1,0 +1,75 @@
+/*
+ * A tunnel: many requests and their replies on one encrypted connection between a pool and a gate (proto/POOL.md,
+ * "Tunnels").
+ *
+ * Each request is a stream with a window of its own, so a client that does not read holds up no other. Streams that
+ * have more to send than the connection takes go in turns. Nothing is sent before gw_tunnel_flush(), which the owner
+ * calls when its loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to
+ * the loop's thread.
+ */
+#ifndef GW_DAEMON_TUNNEL_H
+#define GW_DAEMON_TUNNEL_H
+
+#include "daemon/tunnel/tunnel_end.h"
+#include "daemon/common/gate_socket.h"
+#include "daemon/tunnel/tunnel_record.h"
+#include "io/os/loop.h"
+
+struct gw_tunnel;
+struct gw_tunnel_stream;
+
+enum gw_stream_end {
+	GW_STREAM_CLOSED,  /* by the other side */
+	GW_STREAM_REFUSED, /* GW_FRAME_REFUSAL, with the reply */
+	GW_STREAM_FAILED,  /* GW_FRAME_FAILURE, with the reply */
+	GW_STREAM_UNSENT,  /* the tunnel has ended, and the other side certainly has not got all that was written */
+	GW_STREAM_LOST,	   /* the tunnel has ended */
+};
+
+/* All of these may write to, open and close any stream. */
+struct gw_stream_hooks {
+	/* The bytes may be changed. More than a window comes only after gw_stream_consumed(). */
+	void (*data)(void *owner, uint8_t *p, size_t n);
+	/* All that had to be kept has been sent. May be NULL. */
+	void (*drained)(void *owner);
+	/* The stream has been freed. */
+	void (*ended)(void *owner, enum gw_stream_end how, struct gw_bytes reply);
+};
+
+struct gw_tunnel_hooks {
+	/* Returns why the tunnel must end, or NULL. */
+	const char *(*message)(void *ctx, const struct gw_msg *m);
+	/* The other side begins a request: call gw_stream_adopt(), or return an error, which closes it. NULL at the
+	 * pool. */
+	int (*opened)(void *ctx, struct gw_tunnel_stream *s);
+	/* Once a second, with the number of seconds for which nothing has come. */
+	void (*tick)(void *ctx, unsigned silent_s);
+	/* After all streams have ended. The tunnel is freed on return. */
+	void (*lost)(void *ctx);
+	/* At the end of each of the loop's callbacks, with `thread`. */
+	void (*settle)(void *thread);
+	void *ctx, *thread;
+};
+
+/* Takes the descriptor, also after an error. */
+int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, const struct gw_tunnel_end *end,
+		  const struct gw_tunnel_hooks *hooks);
+/* Ends all streams, calls `lost`, and frees it. Not from one of its own hooks. */
+void gw_tunnel_end(struct gw_tunnel *t, const char *reason);
+void gw_tunnel_say(struct gw_tunnel *t, const struct gw_msg *m);
+/* Returns 1 if it has called hooks, which may have left more to send. The tunnel may be gone then. */
+int gw_tunnel_flush(struct gw_tunnel *t);
+
+/* `kept` holds what cannot be sent yet, and must outlive the stream. */
+int gw_stream_open(struct gw_tunnel *t, struct gw_tunnel_stream **out, const struct gw_stream_hooks *hooks, void *owner,
+		   struct gw_gate_bytes *kept);
+void gw_stream_adopt(struct gw_tunnel_stream *s, const struct gw_stream_hooks *hooks, void *owner,
+		     struct gw_gate_bytes *kept);
+int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n);
+/* The owner is done with all data so far. */
+void gw_stream_consumed(struct gw_tunnel_stream *s);
+/* Frees the stream without calling its hooks. `last` is the frame that tells the other side, or 0 if that needs none.
+ */
+void gw_stream_close(struct gw_tunnel_stream *s, enum gw_tunnel_frame_kind last, struct gw_bytes reply);
+
+#endif

@@ -1,0 +1,490 @@
+#include "daemon/tunnel/tunnels.h"
+
+#include <fcntl.h>
+#include <sodium.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "base/map.h"
+#include "base/num.h"
+#include "config/config.h"
+#include "io/os/clock.h"
+#include "io/os/loop.h"
+#include "io/zmq/handover.h"
+#include "trust/role.h"
+#include "wire/follows.h"
+
+#define MS UINT64_C(1000000)
+#define POLL_NS (250 * MS)
+#define PATIENCE_NS (3000 * MS) /* for an island to dial, or for a member's filter to arrive */
+#define STABLE_NS (5000 * MS)	/* A tunnel that ends sooner counts as a failure. */
+#define BACKOFF_MAX_NS (16000 * MS)
+
+enum {
+	/* An island that lost power dials again while the pool still has its old tunnels, hence twice the gates. */
+	SLOTS = 2 * GW_CONFIG_GATES_MAX,
+	DIALS_MAX = 32, /* A responder drops unauthenticated connections when it has too many (io/zmq/guard.h). */
+};
+
+/* Which end of a tunnel this host holds. */
+enum side { POOL, GATE, SIDES };
+
+/* A tunnel, or room for one. On the gates' side, its index is the number of the gate. */
+struct slot {
+	struct partner *partner;
+	struct gw_handover *handover; /* while it is being made */
+	struct gw_watch *watch;	      /* while it is up */
+	int fd;			      /* while it is up, our duplicate of the descriptor */
+	int dialled;
+	uint64_t up_ns;
+};
+
+/* A member that holds, or may hold, the other end of tunnels. */
+struct partner {
+	struct gw_tunnels *tunnels;
+	enum side side;
+	struct gw_member_record *record;
+	uint64_t incarnation;
+	int unwanted;	   /* It has refused tunnels in this incarnation. */
+	unsigned wanted;   /* the number of gates; a pool assumes one until the island says more */
+	unsigned failures; /* in a row */
+	uint64_t retry_ns, missing_since_ns;
+	struct slot slots[SLOTS];
+};
+
+struct gw_tunnels {
+	struct gw_tunnels_config c;
+	const char *policy[SIDES];
+	uint64_t sought[SIDES];	       /* the filter that the other end announces */
+	struct gw_map partners[SIDES]; /* by CURVE key */
+	unsigned dials;
+	struct gw_timer poll;
+};
+
+static uint64_t filter_of(enum side side, const char *policy)
+{
+	char name[GW_CONFIG_TEXT_MAX + sizeof "pool/"];
+
+	(void)snprintf(name, sizeof name, "%s/%s", side == POOL ? "pool" : "gate", policy);
+	return policy[0] ? gw_follows_filter(name) : 0;
+}
+
+uint64_t gw_tunnels_follows(const char *pool_policy, const char *gate_policy)
+{
+	return filter_of(POOL, pool_policy) | filter_of(GATE, gate_policy);
+}
+
+static enum side opposite(enum side side)
+{
+	return side == POOL ? GATE : POOL;
+}
+
+static uint64_t now_of(const struct gw_tunnels *t)
+{
+	return gw_loop_now_ns(t->c.loop);
+}
+
+/* Why the member may not hold that end of a tunnel, or NULL if it may. */
+static const char *objection(const struct gw_tunnels *t, const struct gw_roster_entry *e, enum side side)
+{
+	if (!e || e->out || (e->host != GW_HOST_SELF && !t->c.address(t->c.ctx, e->record->identity)))
+		return "it is not a member";
+	if (e->record->expires_ns <= gw_clock_wall_ns())
+		return "its certificate has expired";
+	if (!gw_role_may(e->record->roles, side == POOL ? GW_RIGHT_POOL : GW_RIGHT_SERVE))
+		return side == POOL ? "a pool needs the role seed" : "a gate needs the role island";
+	return NULL;
+}
+
+/* --- One tunnel --- */
+
+static int is_free(const struct slot *s)
+{
+	return !s->handover && !s->watch;
+}
+
+static void back_off(struct partner *p)
+{
+	const uint64_t pause = gw_min_u64(POLL_NS << gw_min_u64(p->failures, 16), BACKOFF_MAX_NS);
+
+	/* The tunnels of several gates fail together, and count once. */
+	if (p->retry_ns > now_of(p->tunnels))
+		return;
+	p->failures++;
+	p->retry_ns = now_of(p->tunnels) + pause / 2 + randombytes_uniform((uint32_t)(pause / 2 / MS)) * MS;
+}
+
+static void forget_handover(struct slot *s)
+{
+	if (s->handover && s->dialled)
+		s->partner->tunnels->dials--;
+	s->handover = NULL;
+}
+
+/* A NULL reason is not logged. */
+static void clear(struct slot *s, const char *reason)
+{
+	gw_handover_cancel(s->handover);
+	forget_handover(s);
+	if (!s->watch)
+		return;
+	gw_loop_unwatch(s->watch);
+	s->watch = NULL;
+	(void)shutdown(s->fd, SHUT_RDWR);
+	(void)close(s->fd);
+	if (reason)
+		GW_LOG(tunnel_down, "host", s->partner->record->name, "reason", reason, NULL);
+}
+
+static void on_hangup(void *ctx, uint32_t events)
+{
+	struct slot *s = ctx;
+	struct partner *p = s->partner;
+
+	(void)events;
+	clear(s, NULL); /* The tunnel's owner logs why it ended. */
+	if (now_of(p->tunnels) - s->up_ns >= STABLE_NS)
+		p->failures = 0;
+	back_off(p);
+}
+
+static int watch(struct slot *s, int fd)
+{
+	struct gw_tunnels *t = s->partner->tunnels;
+
+	s->up_ns = now_of(t);
+	s->fd = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+	if (s->fd < 0)
+		return GW_ELIMIT;
+	if (!gw_loop_watch(t->c.loop, s->fd, EPOLLRDHUP, on_hangup, s, &s->watch))
+		return 0;
+	(void)close(s->fd);
+	return GW_ENOMEM;
+}
+
+static void deliver(const struct slot *s, enum side side, int fd, int dialled, const uint8_t *secret)
+{
+	const struct partner *p = s->partner;
+	const struct gw_tunnels_config *c = &p->tunnels->c;
+	struct gw_tunnel_end end = {.fd = fd, .dialled = dialled};
+
+	memcpy(end.secret, secret, sizeof end.secret);
+	(void)snprintf(end.host, sizeof end.host, "%s", p->record->name);
+	(void)snprintf(end.island, sizeof end.island, "%s", p->record->island);
+	if (side == POOL)
+		c->to_pool(c->ctx, &end);
+	else
+		c->to_gate(c->ctx, (unsigned)(s - p->slots), &end);
+	explicit_bzero(&end, sizeof end);
+}
+
+static void note_gates(struct partner *p, unsigned gates)
+{
+	if (p->side == POOL && gates)
+		p->wanted = (unsigned)gw_min_u64(gates, GW_CONFIG_GATES_MAX);
+}
+
+static void on_handover(void *ctx, const struct gw_handover_outcome *outcome)
+{
+	struct slot *s = ctx;
+	struct partner *p = s->partner;
+
+	forget_handover(s);
+	note_gates(p, outcome->gates);
+	p->unwanted = outcome->result == GW_HANDOVER_UNWANTED;
+	if (outcome->result != GW_HANDOVER_ACCEPTED || watch(s, outcome->fd)) {
+		if (outcome->fd >= 0)
+			(void)close(outcome->fd);
+		back_off(p);
+		return;
+	}
+	GW_LOG(tunnel_up, "host", p->record->name, "reason", s->dialled ? "this host dialled" : "it dialled", NULL);
+	deliver(s, p->side, outcome->fd, s->dialled, outcome->secret);
+}
+
+static void dial(struct slot *s, const char *address)
+{
+	struct partner *p = s->partner;
+	struct gw_tunnels *t = p->tunnels;
+	struct gw_handover_request request = {.gates = (uint8_t)(p->side == GATE ? t->c.gates : 0)};
+
+	(void)snprintf(request.policy, sizeof request.policy, "%s", t->policy[p->side]);
+	s->dialled = 1;
+	if (gw_handover_dial(&s->handover, t->c.peers, p->record->curve, address, &request, on_handover, s))
+		back_off(p);
+	else
+		t->dials++;
+}
+
+/* Connects one of this host's gates to its own pool. */
+static void pair(struct slot *s)
+{
+	uint8_t secret[GW_HANDOVER_SECRET];
+	int fds[2];
+
+	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, fds)) {
+		back_off(s->partner);
+		return;
+	}
+	if (watch(s, fds[0])) {
+		(void)close(fds[0]);
+		(void)close(fds[1]);
+		back_off(s->partner);
+		return;
+	}
+	randombytes_buf(secret, sizeof secret);
+	GW_LOG(tunnel_up, "host", s->partner->record->name, "reason", "the pool and the gate are on this host", NULL);
+	deliver(s, GATE, fds[0], 1, secret);
+	deliver(s, POOL, fds[1], 0, secret);
+	explicit_bzero(secret, sizeof secret);
+}
+
+/* --- Partners --- */
+
+/* Finds or adds the member's partner, and brings it up to date. Returns NULL if there is no memory. */
+static struct partner *partner_of(struct gw_tunnels *t, enum side side, const struct gw_roster_entry *e)
+{
+	struct partner *p = gw_map_get(&t->partners[side], e->record->curve, GW_NET_KEY);
+
+	if (!p) {
+		p = calloc(1, sizeof *p);
+		if (!p || gw_map_put(&t->partners[side], e->record->curve, GW_NET_KEY, p, NULL)) {
+			free(p);
+			return NULL;
+		}
+		p->tunnels = t;
+		p->side = side;
+		p->wanted = side == GATE ? t->c.gates : 1;
+		for (unsigned i = 0; i < SLOTS; i++)
+			p->slots[i].partner = p;
+	}
+	/* A member that has restarted or moved is tried again at once. */
+	if (p->record != e->record || p->incarnation != e->incarnation) {
+		gw_member_record_unref(p->record);
+		p->record = gw_member_record_ref(e->record);
+		p->incarnation = e->incarnation;
+		p->unwanted = 0;
+		p->failures = 0;
+		p->retry_ns = 0;
+	}
+	return p;
+}
+
+static void remove_partner(struct partner *p, const char *reason)
+{
+	for (unsigned i = 0; i < SLOTS; i++)
+		clear(&p->slots[i], reason);
+	(void)gw_map_del(&p->tunnels->partners[p->side], p->record->curve, GW_NET_KEY);
+	gw_member_record_unref(p->record);
+	free(p);
+}
+
+static unsigned count_used(const struct partner *p)
+{
+	unsigned n = 0;
+
+	for (unsigned i = 0; i < SLOTS; i++)
+		n += !is_free(&p->slots[i]);
+	return n;
+}
+
+static struct slot *free_slot(struct partner *p)
+{
+	for (unsigned i = 0; i < (p->side == GATE ? p->wanted : SLOTS); i++)
+		if (is_free(&p->slots[i]))
+			return &p->slots[i];
+	return NULL;
+}
+
+/* --- Answering --- */
+
+/* An attempt of our own that has no answer yet gives way, since the pool may be unreachable from here. */
+static struct slot *slot_to_accept(struct partner *p)
+{
+	struct slot *s = free_slot(p);
+
+	for (unsigned i = 0; !s && p->side == GATE && i < p->wanted; i++) {
+		if (p->slots[i].handover && !gw_handover_is_accepted(p->slots[i].handover)) {
+			s = &p->slots[i];
+			clear(s, NULL);
+		}
+	}
+	return s;
+}
+
+static struct gw_handover_answer decide(void *ctx, const uint8_t key[GW_NET_KEY],
+					const struct gw_handover_request *request, struct gw_handover *h)
+{
+	struct gw_tunnels *t = ctx;
+	const enum side side = request->gates ? POOL : GATE;
+	const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, key);
+	struct gw_handover_answer answer = {.result = GW_HANDOVER_LATER};
+	const char *reason = objection(t, e, opposite(side));
+	struct partner *p;
+	struct slot *s;
+
+	if (!t->policy[side][0] || strcmp(t->policy[side], request->policy) != 0)
+		return (struct gw_handover_answer){.result = GW_HANDOVER_UNWANTED};
+	/* The answer is LATER, because the member's newest record may not have arrived yet. */
+	if (reason && e)
+		GW_LOG(tunnel_refused, "host", e->record->name, "reason", reason, NULL);
+	p = reason ? NULL : partner_of(t, side, e);
+	if (!p)
+		return answer;
+	note_gates(p, request->gates);
+	answer.gates = (uint8_t)(side == GATE ? t->c.gates : 0);
+	s = slot_to_accept(p);
+	if (!s)
+		return answer;
+	s->handover = h;
+	s->dialled = 0;
+	return (struct gw_handover_answer){GW_HANDOVER_ACCEPTED, answer.gates, on_handover, s};
+}
+
+/* --- Dialling --- */
+
+static int is_candidate(const struct gw_tunnels *t, enum side side, const struct gw_roster_entry *e)
+{
+	if (e->host == GW_HOST_SELF)
+		return side == GATE && !strcmp(t->policy[POOL], t->policy[GATE]);
+	return gw_roster_is_in(e) &&
+	       (e->follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(e->follows, t->sought[side]));
+}
+
+static int should_wait(const struct partner *p, const struct gw_roster_entry *e)
+{
+	const struct gw_tunnels *t = p->tunnels;
+
+	if (e->host == GW_HOST_SELF || now_of(t) - p->missing_since_ns >= PATIENCE_NS)
+		return 0;
+	if (e->follows == GW_FOLLOWS_UNKNOWN)
+		return 1;
+	/* The island dials if it can, unless its last tunnel shows that it does not get through. */
+	return p->side == POOL && gw_member_address(t->c.self, e->record->region) && !p->slots[0].dialled;
+}
+
+static void make_missing(struct partner *p, const struct gw_roster_entry *e)
+{
+	struct gw_tunnels *t = p->tunnels;
+	const char *address = e->host == GW_HOST_SELF ? "" : t->c.address(t->c.ctx, e->record->identity);
+	unsigned used = count_used(p);
+
+	if (used >= p->wanted) {
+		p->missing_since_ns = 0;
+		return;
+	}
+	if (!p->missing_since_ns)
+		p->missing_since_ns = now_of(t);
+	if (p->unwanted || should_wait(p, e))
+		return;
+	for (; used < p->wanted && p->retry_ns <= now_of(t); used++) {
+		if (e->host == GW_HOST_SELF)
+			pair(free_slot(p));
+		else if (address[0] && t->dials < DIALS_MAX)
+			dial(free_slot(p), address);
+	}
+}
+
+/* A member that is merely thought to be dead keeps its tunnels. Their own heartbeats know better. */
+static void review_partners(struct gw_tunnels *t, enum side side)
+{
+	const struct gw_map_entry *entry;
+	size_t at = 0;
+
+	while ((entry = gw_map_next(&t->partners[side], &at))) {
+		struct partner *p = entry->value;
+		const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, p->record->curve);
+		const char *reason = objection(t, e, opposite(side));
+
+		if (reason || (!is_candidate(t, side, e) && !count_used(p)))
+			remove_partner(p, reason);
+	}
+}
+
+static void find_partners(struct gw_tunnels *t, enum side side)
+{
+	for (gw_host host = 0; host < t->c.roster->n; host++) {
+		const struct gw_roster_entry *e = gw_roster_at(t->c.roster, host);
+		struct partner *p;
+
+		if (!e || !is_candidate(t, side, e) || objection(t, e, opposite(side)))
+			continue;
+		p = partner_of(t, side, e);
+		if (p)
+			make_missing(p, e);
+	}
+}
+
+static void poll_members(void *ctx)
+{
+	struct gw_tunnels *t = ctx;
+
+	for (enum side side = POOL; side < SIDES; side++) {
+		if (!t->policy[side][0])
+			continue;
+		review_partners(t, side);
+		find_partners(t, side);
+	}
+	(void)gw_timer_set(t->c.loop, &t->poll, now_of(t) + POLL_NS);
+}
+
+/* --- Life --- */
+
+int gw_tunnels_new(struct gw_tunnels **out, const struct gw_tunnels_config *cfg)
+{
+	struct gw_tunnels *t;
+
+	*out = NULL;
+	if (!cfg->pool_policy[0] && !cfg->gate_policy[0])
+		return 0;
+	t = calloc(1, sizeof *t);
+	if (!t)
+		return GW_ENOMEM;
+	t->c = *cfg;
+	t->policy[POOL] = cfg->pool_policy;
+	t->policy[GATE] = cfg->gate_policy;
+	for (enum side side = POOL; side < SIDES; side++) {
+		t->sought[side] = filter_of(opposite(side), t->policy[side]);
+		gw_map_init(&t->partners[side], gw_clock_mono_ns());
+	}
+	t->poll = (struct gw_timer){poll_members, t, NULL};
+	if (gw_timer_set(cfg->loop, &t->poll, 0)) {
+		free(t);
+		return GW_ENOMEM;
+	}
+	gw_handover_listen(cfg->peers, decide, t);
+	*out = t;
+	return 0;
+}
+
+void gw_tunnels_expel(struct gw_tunnels *t, const uint8_t key[32])
+{
+	for (enum side side = POOL; t && side < SIDES; side++) {
+		struct partner *p = gw_map_get(&t->partners[side], key, GW_NET_KEY);
+
+		if (p)
+			remove_partner(p, "it is no longer a member");
+	}
+}
+
+void gw_tunnels_free(struct gw_tunnels *t)
+{
+	if (!t)
+		return;
+	gw_handover_listen(t->c.peers, NULL, NULL);
+	gw_timer_stop(t->c.loop, &t->poll);
+	for (enum side side = POOL; side < SIDES; side++) {
+		const struct gw_map_entry *entry;
+		size_t at = 0;
+
+		while ((entry = gw_map_next(&t->partners[side], &at)))
+			remove_partner(entry->value, NULL);
+		gw_map_free(&t->partners[side], NULL);
+	}
+	free(t);
+}
