@@ -233,7 +233,7 @@ struct gw_control *gw_core_control(struct gw_core *c)
 
 struct gw_monitored gw_core_monitored(struct gw_core *c)
 {
-	return (struct gw_monitored){&c->env, &c->identity, &c->publishers, c->links, c->surveys, c->rollout, c->endpoint};
+	return (struct gw_monitored){&c->env, &c->identity, &c->publishers, c->links, c->surveys, c->rollout, c->island_pool};
 }
 
 struct gw_node_limits gw_core_limits(const struct gw_config *cfg)

@@ -51,7 +51,7 @@ struct gw_core {
 	struct gw_timer expire_timer;
 
 	/* proxy */
-	struct gw_gate *endpoint; /* the pool, or NULL */
+	struct gw_island_pool *island_pool; /* the pool, or NULL */
 
 	/* publish and rollout */
 	struct gw_publishers publishers;

@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "config/keys.h"
 #include "daemon/core_inside.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/gate/gates.h"
@@ -40,7 +41,7 @@ static int make_folders(const struct gw_config *c, struct gw_fs *fs, struct gw_d
 
 static const char *pool_policy(const struct gw_config *cfg)
 {
-	return cfg->pool_listen[0] ? gw_endpoint_policy(cfg) : "";
+	return cfg->pool_listen[0] ? gw_config_pool_policy(cfg) : "";
 }
 
 static const char *gate_policy(const struct gw_config *cfg)
@@ -55,7 +56,7 @@ static const char *bulk_address(void *ctx, const uint8_t identity[GW_IDENTITY_BY
 
 static void to_pool(void *ctx, const struct gw_tunnel_end *end)
 {
-	gw_gate_take_tunnel(((struct gw_core *)ctx)->endpoint, end);
+	gw_island_pool_take_tunnel(((struct gw_core *)ctx)->island_pool, end);
 }
 
 static void to_gate(void *ctx, unsigned gate, const struct gw_tunnel_end *end)
@@ -349,7 +350,7 @@ static int make_rollout(struct gw_core *c, struct gw_diag *why)
 		.slots = &c->slots,
 		.history = c->history,
 		.links = c->links,
-		.endpoint = c->endpoint,
+		.island_pool = c->island_pool,
 		.scrubbed = scrubbed,
 		.ctx = c->engine_requests,
 	};
@@ -399,7 +400,7 @@ static int make_parts(struct gw_core *c, struct gw_diag *why)
 	if (!err)
 		err = gw_surveys_new(&c->surveys, &c->env);
 	if (!err)
-		err = gw_endpoint_open(&c->endpoint, c->env.cfg, c->env.fs, why);
+		err = gw_island_pool_open(&c->island_pool, &c->env, &c->publishers, why);
 	if (!err)
 		err = make_rollout(c, why);
 	if (!err)
@@ -519,7 +520,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_control_free(c->control);
 	gw_publishers_close(&c->publishers);
 	gw_rollout_free(c->rollout);
-	gw_gate_free(c->endpoint);
+	gw_island_pool_free(c->island_pool);
 	gw_engine_requests_free(c->engine_requests);
 	gw_objects_free(c->objects);
 	gw_surveys_free(c->surveys);

@@ -470,7 +470,7 @@ void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out
 }
 
 void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
-		       struct gw_routing_islands *out)
+			struct gw_routing_islands *out)
 {
 	struct gw_routing_islands one = {0};
 

@@ -153,6 +153,6 @@ struct gw_routing_islands {
 };
 /* `run` may be NULL. */
 void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,
-		       struct gw_routing_islands *out);
+			struct gw_routing_islands *out);
 
 #endif

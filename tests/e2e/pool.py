@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import select
 import shutil
 import signal
 import socket
@@ -152,7 +153,7 @@ class Story:
         self.running(0)
         assert sum(server.left for server in self.servers.values()) >= 2 * ENGINE_REQUESTS
 
-    def only_what_was_not_begun_is_tried_again(self) -> None:
+    def a_request_survives_its_island(self) -> None:
         self.servers[self.a.island].end()
         assert {self.ask("/generate", {}).headers["policy-island"] for _ in range(4)} == {self.b.island}
         self.serve(self.a)
@@ -161,17 +162,23 @@ class Story:
         self.drain(self.b)
         self.until(ready_islands=1)
         seen = len(self.servers[self.b.island].seen)
-        held = [self.send("/generate", {"hold": True, "stream": s}) for s in (False, True)]
-        self.running(2)
+        moved = self.send("/generate", {"hold": True, "rid": "moved"})
+        held = [self.send("/generate", {"hold": True} | more) for more in ({"session_params": {"id": "s"}}, {"stream": True})]
+        self.running(3)
+        self.lab.wait("the stream begins", 60, lambda: select.select([held[1].http.sock], [], [], 0)[0])
         self.drain(self.b, "--undo")
         self.until(ready_islands=2)
         self.a.kill()
         whole, stream = (request.reply() for request in held)
         assert whole.status == 502 and self.a.island in whole.error()["message"], whole
         assert not stream.whole and "EngineFailed" in stream.events[-1], stream
+        self.lab.wait("the request moves", 60, lambda: self.servers[self.b.island].running)
+        self.release()
+        reply = moved.reply()
+        assert (reply.status, reply.headers["policy-island"], reply.stamp()) == (200, self.b.island, (0, 0)), reply
         self.a.start()
-        self.until(ready_islands=2, lost_total=2)
-        assert len(self.servers[self.b.island].seen) == seen
+        self.until(ready_islands=2, lost_total=2, reruns_total=1)
+        assert [body["rid"] for body, _ in self.servers[self.b.island].seen[seen:]] == ["moved"]
 
     def aborts_reach_the_engines(self) -> None:
         one, other = (self.send("/generate", {"hold": True, "rid": rid}) for rid in ("x-1", "y-1"))

@@ -8,6 +8,7 @@ import contextlib
 import os
 import random
 import re
+import select
 import socket
 import sys
 import threading
@@ -104,6 +105,7 @@ class Story(Pooled):
             number = next(self.ids)
             asked = Asked(self.port, body_of(f"id={number} rate=20", tokens, stream=True))
             if self.lab.wait("an engine takes the stream", 60, lambda n=number: dict(self.taken()).get(n), every=0.01) is h:
+                assert select.select([asked.http.sock], [], [], 60)[0], "the stream does not begin"
                 return asked
             asked.leave()
         raise AssertionError(f"{h.name} gets no request")

@@ -6,7 +6,7 @@ import itertools
 import json
 import random
 import threading
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -168,15 +168,17 @@ class Traffic:
         return [r for r in self.requests if not r.is_answered() and not r.is_refused()]
 
     def faults(self, removed: set[Host]) -> dict[str, list[Request]]:
-        """The requests that break each promise. Only the islands in `removed` have an excuse for losing any."""
+        """The requests that break each promise. Only a stream that has begun on an island in `removed` may be lost."""
         taken = self.pooled.taken()
-        times, where = Counter(n for n, _ in taken), dict(taken)
+        where = defaultdict(list)
+        for number, h in taken:
+            where[number].append(h)
         answered = [r for r in self.requests if r.is_answered()]
         return {
             "wrong_stamps": [r for r in answered if not r.has_true_stamp()],
-            "wrong_islands": [r for r in answered if r.reply.headers["policy-island"] != where[r.number].island],
-            "computed_twice": [r for r in self.requests if times[r.number] > 1],
-            "refused_but_computed": [r for r in self.requests if r.is_refused() and times[r.number]],
-            "lost_without_cause": [r for r in self.lost() if not removed or (times[r.number] and where[r.number] not in removed)],
+            "wrong_islands": [r for r in answered if r.reply.headers["policy-island"] not in {h.island for h in where[r.number]}],
+            "computed_twice": [r for r in self.requests if sum(h not in removed for h in where[r.number]) > 1],
+            "refused_but_computed": [r for r in self.requests if r.is_refused() and set(where[r.number]) - removed],
+            "lost_without_cause": [r for r in self.lost() if not r.reply.events or not removed & set(where[r.number])],
             "unclear": [r for r in self.lost() if not error_of(r.reply)],
         }

@@ -86,7 +86,7 @@ static void status(const struct gw_seed_requests *c, uint64_t who, const struct 
 					  .run_name = text(p->rec.run_name),
 					  .newest = p->rec.newest,
 					  .published_ns = newest ? newest->created_ns : 0,
-					  .publishing = p->task || p->held || p->adapting,
+					  .publishing = (uint8_t)gw_publisher_is_busy(p),
 					  .last_error = text(p->last_error.text),
 					  .mirror = text(p->mirror && gw_utf8_printable(p->cfg.mirror, strlen(p->cfg.mirror))
 								 ? p->cfg.mirror : ""),

@@ -5,12 +5,12 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "daemon/gate/gate_inside.h"
+#include "daemon/front/front.h"
 
 /* Twice as many connections as requests, and some for those who only look: others wait until one closes. */
-int gw_gate_is_full(const struct gw_gate *g)
+int gw_front_is_full(const struct gw_front *f)
 {
-	return atomic_load_explicit(&g->client_n, memory_order_relaxed) >= 2ull * g->cfg.admit.slots + 64;
+	return atomic_load_explicit(&f->client_n, memory_order_relaxed) >= 2ull * f->cfg.requests + 64;
 }
 
 /* A quarter of all descriptors is left to the rest of the daemon. New ones have the lowest number that is free. */
@@ -22,70 +22,70 @@ static int is_scarce(int fd)
 }
 
 /* Who has been longest without a request goes: nobody keeps others out by connecting alone. */
-static int make_room(struct gw_gate *g)
+static int make_room(struct gw_front *f)
 {
-	struct gw_gate_client *oldest = NULL;
+	struct gw_front_client *oldest = NULL;
 
-	for (struct gw_gate_client *c = g->clients; c; c = c->next)
+	for (struct gw_front_client *c = f->clients; c; c = c->next)
 		if ((c->stage == GW_GATE_HEAD || c->stage == GW_GATE_LINGER) && !c->is_of_pool &&
 		    (!oldest || c->deadline_ns < oldest->deadline_ns))
 			oldest = c;
 	if (oldest)
-		gw_gate_client_gone(oldest);
+		gw_front_gone(oldest);
 	return oldest != NULL;
 }
 
 static void on_listen(void *ctx, uint32_t events)
 {
-	struct gw_gate *g = ctx;
-	int full = gw_gate_is_full(g) && !make_room(g), fd = full ? -1 : accept4(g->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+	struct gw_front *f = ctx;
+	int full = gw_front_is_full(f) && !make_room(f), fd = full ? -1 : accept4(f->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
 
 	(void)events;
-	full |= fd >= 0 && is_scarce(fd) && !make_room(g);
-	if (fd >= 0 && (full || gw_gate_client_new(g, fd)))
+	full |= fd >= 0 && is_scarce(fd) && !make_room(f);
+	if (fd >= 0 && (full || gw_front_client_new(f, fd)))
 		(void)close(fd);
 	/* Out of descriptors, say: asking at once again would spin. */
 	if (full || (fd < 0 && errno != EAGAIN && errno != EINTR && errno != ECONNABORTED)) {
-		g->deaf = 1;
-		(void)gw_loop_watch_events(g->listen, 0);
+		f->deaf = 1;
+		(void)gw_loop_watch_events(f->listen, 0);
 	}
-	gw_gate_settle(g);
+	gw_front_settle(f);
 }
 
-int gw_gate_listen(struct gw_gate *g, struct gw_diag *why)
+int gw_front_listen(struct gw_front *f, struct gw_diag *why)
 {
 	struct gw_stream_address a;
-	int err = gw_stream_address_of(&a, g->cfg.listen, why);
+	int err = gw_stream_address_of(&a, f->cfg.listen, why);
 
 	if (!err)
-		err = gw_stream_listen(&g->listen_fd, &a, why);
+		err = gw_stream_listen(&f->listen_fd, &a, why);
 	if (!err)
-		err = gw_loop_watch(g->loop, g->listen_fd, EPOLLIN, on_listen, g, &g->listen);
-	return err ? gw_diag_wrap(why, err, "cannot listen on %s", g->cfg.listen) : 0;
+		err = gw_loop_watch(f->loop, f->listen_fd, EPOLLIN, on_listen, f, &f->listen);
+	return err ? gw_diag_wrap(why, err, "cannot listen on %s", f->cfg.listen) : 0;
 }
 
 /* --- lateness --- */
 
-static void late(struct gw_gate_client *c)
+static void late(struct gw_front_client *c)
 {
-	if (c->engine && !c->begun && c->stage == GW_GATE_BUSY && !gw_gate_bytes_left(&c->out))
-		gw_gate_request_fail(c, GW_ANSWER_TIMEOUT, NULL);
+	if (c->under_way && !c->begun && c->stage == GW_GATE_BUSY && !gw_gate_bytes_left(&c->out))
+		gw_front_fail(c, GW_ANSWER_TIMEOUT, NULL);
 	else
-		gw_gate_client_gone(c);
+		gw_front_gone(c);
 }
 
-void gw_gate_listen_sweep(struct gw_gate *g, uint64_t now_ns)
+void gw_front_sweep(struct gw_front *f, uint64_t now_ns)
 {
-	struct gw_gate_client *following;
+	struct gw_front_client *following;
 
-	for (struct gw_gate_client *c = g->clients; c; c = following) {
+	for (struct gw_front_client *c = f->clients; c; c = following) {
 		following = c->next;
 		if (now_ns >= c->deadline_ns)
 			late(c);
 	}
 	/* Descriptors may be free again, whoever had them. */
-	if (g->deaf) {
-		g->deaf = 0;
-		(void)gw_loop_watch_events(g->listen, EPOLLIN);
+	if (f->deaf) {
+		f->deaf = 0;
+		(void)gw_loop_watch_events(f->listen, EPOLLIN);
 	}
 }

@@ -2,34 +2,14 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/log.h"
 #include "base/utf8.h"
-#include "daemon/pool/pool_inside.h"
+#include "daemon/front/front.h"
 
 #define ACCEPT "policy-version-accept"
 
 /* --- answers of ours --- */
 
-void gw_gate_request_log(const struct gw_gate_client *c, const char *text)
-{
-	const char *trace_id = c->trace_id[0] ? c->trace_id : NULL;
-
-	if (c->under_way)
-		GW_LOG(request_failed, "gate", c->g->address, "trace_id", trace_id, "reason", text, NULL);
-	else
-		GW_LOG(request_refused, "gate", c->g->address, "trace_id", trace_id, "reason", text, NULL);
-}
-
-void gw_gate_request_fail(struct gw_gate_client *c, enum gw_answer what, const char *why)
-{
-	c->close |= !c->body.done;
-	if (c->engine)
-		gw_gate_engine_release(c->engine, 0);
-	gw_gate_request_log(c, gw_answer_write(&c->g->text, what, why && *why ? why : NULL, c->close));
-	gw_gate_client_answer(c);
-}
-
-static void malformed(struct gw_gate_client *c, int err, const char *why)
+static void malformed(struct gw_front_client *c, int err, const char *why)
 {
 	enum gw_answer what = err == GW_ELIMIT     ? GW_ANSWER_HEAD_MAX
 			      : err == GW_EUNSUP   ? GW_ANSWER_UNSUPPORTED
@@ -38,7 +18,7 @@ static void malformed(struct gw_gate_client *c, int err, const char *why)
 
 	c->close = 1;
 	c->body.done = 0; /* nobody knows where the next request would begin */
-	gw_gate_request_fail(c, what, why);
+	gw_front_fail(c, what, why);
 }
 
 /* --- heads --- */
@@ -48,34 +28,21 @@ static void put(struct gw_wr *w, struct gw_http_text t)
 	gw_wr_bytes(w, t.p, t.n);
 }
 
-static int is_abort(const struct gw_gate_client *c)
-{
-	return c->route == GW_ROUTE_ABORT_SGLANG || c->route == GW_ROUTE_ABORT_VLLM;
-}
-
-/* Whether the body is sent on only when it is whole. */
-static int is_held(const struct gw_gate_client *c)
-{
-	return c->route == GW_ROUTE_VERSIONED || is_abort(c) || c->g->endpoint;
-}
-
-/* Whether the engine gets that field as it stands. */
-static int passes(const struct gw_gate_client *c, const struct gw_http_head *h, const struct gw_http_field *f)
+/* Whether that field is sent on as it stands. */
+static int passes(const struct gw_http_head *h, const struct gw_http_field *f, int is_held, const char *const dropped[2])
 {
 	if (gw_http_is(f->name, "expect") || gw_http_is_hop(h, f))
 		return 0;
-	/* The pool leaves the constraint to the gate, and keeps its own token from the islands. */
-	if (c->g->endpoint ? c->g->cfg.token.is_set && gw_http_is(f->name, "authorization") : gw_http_is(f->name, ACCEPT))
-		return 0;
-	if (c->route == GW_ROUTE_INFO && gw_http_is(f->name, "accept-encoding"))
+	if ((dropped[0] && gw_http_is(f->name, dropped[0])) || (dropped[1] && gw_http_is(f->name, dropped[1])))
 		return 0;
 	/* What is edited changes its length, and stamps need to read the reply. */
-	return !is_held(c) || (!gw_http_is(f->name, "content-length") && !gw_http_is(f->name, "accept-encoding"));
+	return !is_held || (!gw_http_is(f->name, "content-length") && !gw_http_is(f->name, "accept-encoding"));
 }
 
-int gw_gate_request_head(struct gw_gate_client *c, const struct gw_http_head *h)
+int gw_front_request_head(struct gw_front_client *c, const struct gw_http_head *h, int is_held,
+			  const char *const dropped[2])
 {
-	struct gw_wr *w = &c->g->text;
+	struct gw_wr *w = &c->front->text;
 	int err;
 
 	put(w, h->method);
@@ -85,7 +52,7 @@ int gw_gate_request_head(struct gw_gate_client *c, const struct gw_http_head *h)
 	for (size_t i = 0; i < h->field_n; i++) {
 		const struct gw_http_field *f = &h->fields[i];
 
-		if (!passes(c, h, f))
+		if (!passes(h, f, is_held, dropped))
 			continue;
 		put(w, f->name);
 		gw_wr_bytes(w, ": ", 2);
@@ -94,15 +61,15 @@ int gw_gate_request_head(struct gw_gate_client *c, const struct gw_http_head *h)
 	}
 	if (!gw_http_find(h, "host"))
 		gw_wr_bytes(w, "Host: localhost\r\n", 17); /* HTTP/1.0 need not say */
-	if (!is_held(c) && h->body == GW_BODY_CHUNKED)
+	if (!is_held && h->body == GW_BODY_CHUNKED)
 		gw_wr_bytes(w, "Transfer-Encoding: chunked\r\n", 28);
-	if (!is_held(c))
+	if (!is_held)
 		gw_wr_bytes(w, "\r\n", 2);
 	err = w->err ? 0 : gw_gate_bytes_add(&c->request, w->p, w->n);
-	return err ? err : gw_gate_text_done(c->g);
+	return err ? err : gw_front_text_done(c->front);
 }
 
-int gw_gate_request_append(struct gw_gate_client *c)
+int gw_front_request_append(struct gw_front_client *c)
 {
 	char line[48];
 	int err = gw_gate_bytes_add(&c->request, line, (size_t)snprintf(line, sizeof line, "Content-Length: %zu\r\n\r\n", c->held.n));
@@ -111,7 +78,7 @@ int gw_gate_request_append(struct gw_gate_client *c)
 }
 
 /* What the header asks of the version; the body's words may replace it. */
-static int accepted(struct gw_gate_client *c, const struct gw_http_head *h, struct gw_diag *why)
+static int accepted(struct gw_front_client *c, const struct gw_http_head *h, struct gw_diag *why)
 {
 	const struct gw_http_field *found = NULL;
 
@@ -126,15 +93,8 @@ static int accepted(struct gw_gate_client *c, const struct gw_http_head *h, stru
 	return found ? gw_want_header(&c->want, found->value.p, found->value.n, why) : 0;
 }
 
-static enum gw_route route_of(const struct gw_gate_client *c, const struct gw_http_head *h)
-{
-	enum gw_route route = gw_route_find(c->g->cfg.kind, h->method, h->target);
-
-	return route == GW_ROUTE_PASSED && c->g->drained && gw_route_is_probe(h->target) ? GW_ROUTE_READYZ : route;
-}
-
 /* vLLM also takes a request's id from this header. */
-static void note_id(struct gw_gate_client *c, const struct gw_http_head *h)
+static void note_id(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	const struct gw_http_field *f = gw_http_find(h, "x-request-id");
 
@@ -144,44 +104,59 @@ static void note_id(struct gw_gate_client *c, const struct gw_http_head *h)
 		(void)snprintf(c->request_id, sizeof c->request_id, "%.*s", (int)f->value.n, f->value.p);
 }
 
-static void begin(struct gw_gate_client *c, const struct gw_http_head *h)
+static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	struct gw_diag why = {""};
 
-	gw_gate_count(&c->g->requests, 1);
+	gw_gate_count(&c->front->requests, 1);
 	c->old = !h->minor;
 	c->only_head = (uint8_t)gw_http_is(h->method, "HEAD");
 	c->close = !h->keep_alive || c->is_of_pool;
 	c->expects = h->expect_continue;
-	c->begun = c->has_left = 0;
+	c->begun = c->is_aborted = 0;
 	gw_http_body_init(&c->body, h);
-	c->route = c->g->endpoint ? GW_ROUTE_PASSED : route_of(c, h);
 	note_id(c, h);
 	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
 		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
-	else if (!c->is_of_pool && !gw_gate_token_admits(&c->g->cfg.token, h))
-		gw_gate_request_fail(c, GW_ANSWER_TOKEN, NULL);
-	else if (c->route == GW_ROUTE_BLOCKED)
-		gw_gate_request_fail(c, GW_ANSWER_BLOCKED, NULL);
+	else if (!c->is_of_pool && !gw_gate_token_admits(&c->front->cfg.token, h))
+		gw_front_fail(c, GW_ANSWER_TOKEN, NULL);
 	else if (accepted(c, h, &why))
-		gw_gate_request_fail(c, GW_ANSWER_WORDS, why.text);
-	else if (c->g->endpoint)
-		gw_endpoint_begin(c, h);
-	else if (!is_held(c) && c->route != GW_ROUTE_PASSED && c->route != GW_ROUTE_INFO)
-		gw_gate_own(c, h);
-	else if (gw_gate_request_head(c, h))
-		gw_gate_client_gone(c);
-	else if (is_held(c))
-		gw_gate_versioned_begin(c, h);
+		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 	else
-		c->stage = GW_GATE_PASS;
+		c->front->backend->begin(c, h);
 }
 
 /* --- bodies --- */
 
+void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h)
+{
+	uint64_t max = c->front->cfg.body_max_bytes;
+
+	if (h->body == GW_BODY_LENGTH && h->length > max) {
+		gw_front_fail(c, GW_ANSWER_BODY_MAX, NULL);
+		return;
+	}
+	gw_wr_init(&c->held, max);
+	if (h->body == GW_BODY_LENGTH && gw_wr_reserve(&c->held, h->length))
+		c->held.n = 0; /* grown once, and touched as it comes */
+	c->stage = GW_GATE_HOLD;
+}
+
+static int hold(struct gw_front_client *c, struct gw_bytes data)
+{
+	struct gw_front *f = c->front;
+
+	if (atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + data.n > f->cfg.body_budget_bytes)
+		return GW_EAGAIN;
+	gw_wr_bytes(&c->held, data.p, data.n);
+	c->held_bytes += data.n;
+	gw_gate_count(&f->held_bytes, data.n);
+	return c->held.err;
+}
+
 /* Adds to what the engine gets; in chunks where it came so. */
-static int pass(struct gw_gate_client *c, struct gw_bytes data)
+static int pass(struct gw_front_client *c, struct gw_bytes data)
 {
 	char size[24];
 	int chunked = c->body.kind == GW_BODY_CHUNKED;
@@ -195,7 +170,7 @@ static int pass(struct gw_gate_client *c, struct gw_bytes data)
 	return !err && chunked && c->body.done ? gw_gate_bytes_add(&c->request, "0\r\n\r\n", 5) : err;
 }
 
-static size_t take_body(struct gw_gate_client *c, const uint8_t *p, size_t n)
+static size_t take_body(struct gw_front_client *c, const uint8_t *p, size_t n)
 {
 	struct gw_bytes data;
 	size_t used;
@@ -206,17 +181,17 @@ static size_t take_body(struct gw_gate_client *c, const uint8_t *p, size_t n)
 		malformed(c, err, "a chunk of the body is malformed");
 		return 0;
 	}
-	err = c->stage == GW_GATE_HOLD ? gw_gate_versioned_hold(c, data) : pass(c, data);
+	err = c->stage == GW_GATE_HOLD ? hold(c, data) : pass(c, data);
 	if (err == GW_ELIMIT || err == GW_EAGAIN) {
 		c->body.done = 0;
-		gw_gate_request_fail(c, err == GW_ELIMIT ? GW_ANSWER_BODY_MAX : GW_ANSWER_BUDGET, NULL);
+		gw_front_fail(c, err == GW_ELIMIT ? GW_ANSWER_BODY_MAX : GW_ANSWER_BUDGET, NULL);
 	} else if (err) {
-		gw_gate_client_gone(c);
+		gw_front_gone(c);
 	}
 	return used;
 }
 
-size_t gw_gate_request_take(struct gw_gate_client *c, const uint8_t *p, size_t n)
+size_t gw_front_request_take(struct gw_front_client *c, const uint8_t *p, size_t n)
 {
 	struct gw_diag why = {""};
 	size_t used;
@@ -226,7 +201,7 @@ size_t gw_gate_request_take(struct gw_gate_client *c, const uint8_t *p, size_t n
 		return take_body(c, p, n);
 	if (c->stage != GW_GATE_HEAD)
 		return 0;
-	err = gw_http_request(&c->g->head, p, n, &used, &why);
+	err = gw_http_request(&c->front->head, p, n, &used, &why);
 	if (err == GW_EAGAIN)
 		return 0;
 	if (err) {
@@ -234,11 +209,11 @@ size_t gw_gate_request_take(struct gw_gate_client *c, const uint8_t *p, size_t n
 		malformed(c, err, why.text);
 		return 0;
 	}
-	begin(c, &c->g->head);
+	begin(c, &c->front->head);
 	return used;
 }
 
-void gw_gate_request_push(struct gw_gate_client *c)
+void gw_front_request_push(struct gw_front_client *c)
 {
 	static const char more[] = "HTTP/1.1 100 Continue\r\n\r\n";
 	const struct iovec v = {(void *)(uintptr_t)more, sizeof more - 1};
@@ -246,30 +221,8 @@ void gw_gate_request_push(struct gw_gate_client *c)
 	if (c->stage != GW_GATE_HOLD && c->stage != GW_GATE_PASS)
 		return;
 	if (c->expects && !c->body.done)
-		gw_gate_client_put(c, &v, 1);
+		gw_front_put(c, &v, 1);
 	c->expects = 0;
-	if (c->stage == GW_GATE_HOLD && c->body.done) {
-		(c->g->endpoint ? gw_endpoint_ask : is_abort(c) ? gw_gate_abort_ask : gw_gate_versioned_ask)(c);
-	} else if (c->stage == GW_GATE_PASS) {
-		c->stage = c->body.done ? GW_GATE_BUSY : GW_GATE_PASS;
-		gw_gate_under_way(c, 1);
-		gw_gate_engine_push(c);
-	}
-}
-
-void gw_gate_request_sent(struct gw_gate_client *c)
-{
-	gw_gate_bytes_free(&c->request);
-	gw_gate_count(&c->g->held_bytes, -c->held_bytes);
-	c->held_bytes = 0;
-}
-
-void gw_gate_request_free(struct gw_gate_client *c)
-{
-	c->can_abort = 0;
-	gw_endpoint_end(c);
-	gw_gate_rules_end(c);
-	gw_gate_adapter_end(c);
-	gw_wr_free(&c->held);
-	gw_gate_request_sent(c);
+	if ((c->stage == GW_GATE_HOLD && c->body.done) || c->stage == GW_GATE_PASS)
+		c->front->backend->body(c);
 }

@@ -4,7 +4,8 @@
 #include <strings.h>
 
 #include "base/utf8.h"
-#include "daemon/gate/gate_inside.h"
+#include "daemon/front/token.h"
+#include "gate/route.h"
 #include "io/os/fs_os.h"
 
 enum { TOKEN_MIN = 16, TOKEN_MAX = 4096 };

@@ -88,7 +88,7 @@ static void on_engine(void *ctx, uint32_t events)
 		return;
 	gw_wr_bytes(&e->in, some, n > 0 ? (size_t)n : 0);
 	gw_wr_init(&body, ANSWER_MAX);
-	if ((e->in.n && gw_gate_control_read(&e->head, (struct gw_bytes){e->in.p, e->in.n}, &body, &status)) ||
+	if ((e->in.n && gw_front_reply_read(&e->head, (struct gw_bytes){e->in.p, e->in.n}, &body, &status)) ||
 	    n <= 0 || e->in.err)
 		answered(e, status, (struct gw_bytes){body.p, body.n});
 	gw_wr_free(&body);

@@ -8,21 +8,13 @@
 #define GW_DAEMON_GATE_H
 
 #include "base/err.h"
+#include "daemon/front/token.h"
+#include "daemon/tunnel/tunnel_end.h"
 #include "gate/admit.h"
 #include "gate/route.h"
 
-struct gw_config;
-struct gw_fs;
 struct gw_gate;
 struct gw_scrape;
-
-struct gw_gate_token {
-	int is_set;
-	uint8_t digest[32];
-};
-
-/* An empty path means that no token is asked for. */
-int gw_gate_token_read(struct gw_gate_token *t, struct gw_fs *fs, const char *path, struct gw_diag *why);
 
 struct gw_gate_config {
 	const char *listen;        /* host:port */
@@ -38,7 +30,6 @@ struct gw_gate_config {
 	struct gw_admit_config admit;
 	struct gw_gate_token token;
 	const char *policy;           /* that it serves; stays as long as the gate */
-	const struct gw_config *pool; /* Makes it the pool (daemon/pool/island_pool.h), which has no engine. */
 	/* On the gate's thread. */
 	void (*ready)(void *ctx, const uint8_t run[16], uint64_t version);
 	void (*wake)(void *ctx, uint64_t version);
@@ -49,6 +40,9 @@ struct gw_gate_config {
 int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct gw_diag *why);
 /* Cuts what is under way and ends the thread. */
 void gw_gate_free(struct gw_gate *g);
+
+/* Hands a tunnel to the gate, from any thread. */
+void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
 /* SERVES, DOWN, PREPARE or NEWEST; any thread. now_ns is filled in. In force on return. */
 void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev);

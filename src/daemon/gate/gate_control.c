@@ -49,38 +49,12 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 	hang_up(&g->control);
 	if (!status)
 		gw_upstream_failed(g->engine);
-	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->loop), status, body, n);
+	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, body, n);
 	tell(g);
 	go_on(g);
 }
 
 /* --- the answer --- */
-
-int gw_gate_control_read(struct gw_http_head *head, struct gw_bytes in, struct gw_wr *body, unsigned *status)
-{
-	static const struct gw_http_text method = {"GET", 3};
-	struct gw_http_body at = {0};
-	size_t from = 0, used;
-	int err;
-
-	do {
-		err = gw_http_response(head, method, in.p + from, in.n - from, &used, NULL);
-		from += err ? 0 : used;
-	} while (!err && head->status < 200);
-	if (err)
-		return err != GW_EAGAIN;
-	gw_http_body_init(&at, head);
-	while (from < in.n && !at.done) {
-		struct gw_bytes data = {0};
-
-		if (gw_http_body_read(&at, in.p + from, in.n - from, &used, &data))
-			return 1;
-		gw_wr_bytes(body, data.p, data.n);
-		from += used;
-	}
-	*status = head->status;
-	return at.done;
-}
 
 static void on_engine(void *ctx, uint32_t events)
 {
@@ -101,7 +75,7 @@ static void on_engine(void *ctx, uint32_t events)
 		return;
 	c->n += n > 0 ? (size_t)n : 0;
 	gw_wr_init(&body, sizeof c->in);
-	if (gw_gate_control_read(&g->head, (struct gw_bytes){c->in, c->n}, &body, &status) || n <= 0 || c->n == sizeof c->in)
+	if (gw_front_reply_read(&g->front.head, (struct gw_bytes){c->in, c->n}, &body, &status) || n <= 0 || c->n == sizeof c->in)
 		answered(g, status, (const char *)body.p, body.n);
 	gw_wr_free(&body);
 }
@@ -134,13 +108,13 @@ static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 		c->fd = -1;
 		return err;
 	}
-	return gw_loop_watch(g->loop, c->fd, EPOLLOUT, on_engine, g, &c->watch);
+	return gw_loop_watch(g->front.loop, c->fd, EPOLLOUT, on_engine, g, &c->watch);
 }
 
 static void go_on(struct gw_gate *g)
 {
 	struct gw_gate_control *c = &g->control;
-	uint64_t now = gw_loop_now_ns(g->loop), at;
+	uint64_t now = gw_loop_now_ns(g->front.loop), at;
 	struct gw_engine_control_ask ask;
 
 	if (c->fd >= 0 || (!c->machine.rests && !c->machine.probes))
@@ -149,7 +123,7 @@ static void go_on(struct gw_gate *g)
 		at = send_ask(g, &ask) ? now : now + GW_ENGINE_PATIENCE * c->machine.every_ns;
 	else
 		at = gw_max_u64(c->machine.next_ns, now + 1000000);
-	if (gw_timer_set(g->loop, &c->timer, at))
+	if (gw_timer_set(g->front.loop, &c->timer, at))
 		abort(); /* as for all of the gate's timers */
 }
 
@@ -188,7 +162,7 @@ void gw_gate_control_look(struct gw_gate *g)
 	if (c->machine.rests && c->machine.version == v.low && !memcmp(c->run, v.run, sizeof c->run))
 		return;
 	memcpy(c->run, v.run, sizeof c->run);
-	gw_engine_control_serves(&c->machine, gw_loop_now_ns(g->loop), v.low);
+	gw_engine_control_serves(&c->machine, gw_loop_now_ns(g->front.loop), v.low);
 	c->found_ns = 0;
 	go_on(g);
 }
@@ -211,8 +185,8 @@ void gw_gate_control_init(struct gw_gate *g)
 
 void gw_gate_control_free(struct gw_gate *g)
 {
-	if (g->loop)
-		gw_timer_stop(g->loop, &g->control.timer);
+	if (g->front.loop)
+		gw_timer_stop(g->front.loop, &g->control.timer);
 	hang_up(&g->control);
 	gw_gate_bytes_free(&g->control.out);
 }

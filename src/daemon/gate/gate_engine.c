@@ -16,7 +16,7 @@ static void on_engine(void *ctx, uint32_t events);
 static int watch(struct gw_gate_engine *e, uint32_t events)
 {
 	return e->watch ? gw_loop_watch_events(e->watch, events)
-			: gw_loop_watch(e->g->loop, e->fd, events, on_engine, e, &e->watch);
+			: gw_loop_watch(e->g->front.loop, e->fd, events, on_engine, e, &e->watch);
 }
 
 /* --- taking and giving back --- */
@@ -50,13 +50,13 @@ static int is_usable(const struct gw_gate_engine *e)
 	uint64_t reuse_ns = e->g->cfg.reuse_ns ? e->g->cfg.reuse_ns : REUSE_NS;
 	uint8_t byte;
 
-	return gw_loop_now_ns(e->g->loop) - e->idle_ns < reuse_ns && recv(e->fd, &byte, 1, MSG_PEEK) < 0 &&
+	return gw_loop_now_ns(e->g->front.loop) - e->idle_ns < reuse_ns && recv(e->fd, &byte, 1, MSG_PEEK) < 0 &&
 	       errno == EAGAIN;
 }
 
-static int take(struct gw_gate_client *c)
+static int take(struct gw_front_client *c)
 {
-	struct gw_gate *g = c->g;
+	struct gw_gate *g = gate_of(c);
 	struct gw_gate_engine *e;
 	int err;
 
@@ -69,7 +69,7 @@ static int take(struct gw_gate_client *c)
 	if (e->used)
 		unlink_idle(e);
 	e->client = c;
-	c->engine = e;
+	gated(c)->engine = e;
 	return 0;
 }
 
@@ -77,13 +77,9 @@ void gw_gate_engine_free(struct gw_gate_engine *e)
 {
 	if (!e->client && e->used)
 		unlink_idle(e);
-	if (e->stream) /* The gate ends a stream by itself after a whole reply. */
-		gw_stream_close(e->stream, e->begun && e->body.done ? 0 : GW_FRAME_CLOSE, (struct gw_bytes){0});
 	gw_loop_unwatch(e->watch);
-	if (e->fd >= 0) {
-		(void)close(e->fd);
-		gw_gate_count(&e->g->engine_n, (uint64_t)-1);
-	}
+	(void)close(e->fd);
+	gw_gate_count(&e->g->engine_n, (uint64_t)-1);
 	gw_gate_bytes_free(&e->in);
 	free(e);
 }
@@ -92,15 +88,15 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable)
 {
 	struct gw_gate *g = e->g;
 
-	e->client->engine = NULL;
-	if (!reusable || e->deaf || e->fd < 0 || g->idle_n == GW_GATE_IDLE_ENGINES_MAX) {
+	gated(e->client)->engine = NULL;
+	if (!reusable || e->deaf || g->idle_n == GW_GATE_IDLE_ENGINES_MAX) {
 		gw_gate_engine_free(e);
 		return;
 	}
 	e->client = NULL;
 	e->used = 1;
 	e->begun = 0;
-	e->idle_ns = gw_loop_now_ns(g->loop);
+	e->idle_ns = gw_loop_now_ns(g->front.loop);
 	e->next = g->idle;
 	e->link = &g->idle;
 	if (e->next)
@@ -113,54 +109,53 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable)
 
 /* --- sending --- */
 
-void gw_gate_engine_push(struct gw_gate_client *c)
+void gw_gate_engine_push(struct gw_front_client *c)
 {
-	struct gw_gate *g = c->g;
+	struct gw_gate *g = gate_of(c);
 	struct gw_gate_engine *e;
 	int more;
 
-	if (!c->engine && take(c)) {
+	if (!gated(c)->engine && take(c)) {
 		gw_gate_count(&g->engine_failures, 1);
-		gw_gate_request_fail(c, GW_ANSWER_FAILED, NULL);
+		gw_front_fail(c, GW_ANSWER_FAILED, NULL);
 		return;
 	}
-	e = c->engine;
+	e = gated(c)->engine;
 	if (c->stage == GW_GATE_BUSY && !c->begun)
 		c->deadline_ns =
-			g->cfg.engine_timeout_ns ? gw_loop_now_ns(g->loop) + g->cfg.engine_timeout_ns : GW_GATE_NEVER;
+			g->cfg.engine_timeout_ns ? gw_loop_now_ns(g->front.loop) + g->cfg.engine_timeout_ns : GW_GATE_NEVER;
 	/* An engine that closed may have answered before: what it sent tells. */
 	e->deaf |= gw_gate_bytes_send(&c->request, e->fd) != 0;
-	c->has_left |= c->request.at != 0;
+	gated(c)->has_left |= c->request.at != 0;
 	more = gw_gate_bytes_left(&c->request) && !e->deaf;
 	if (!more)
-		gw_gate_request_sent(c);
+		gw_front_sent(c);
 	if (watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
 		gw_gate_engine_fail(e, NULL);
 	else if (c->stage == GW_GATE_PASS)
-		gw_gate_client_listen(c);
+		gw_front_watch(c);
 }
 
 /* --- receiving --- */
 
 void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 {
-	struct gw_gate_client *c = e->client;
-	const int says_why = c->is_of_pool || e->is_lost; /* The pool's clients get one event with the cause. */
+	struct gw_front_client *c = e->client;
+	const int says_why = c->is_of_pool; /* The pool's clients get one event with the cause. */
 
-	gw_gate_count(&c->g->engine_failures, 1);
-	if (c->g->engine)
-		gw_upstream_failed(c->g->engine);
+	gw_gate_count(&gate_of(c)->engine_failures, 1);
+	gw_upstream_failed(gate_of(c)->engine);
 	if (!c->begun) {
-		gw_gate_request_fail(c, GW_ANSWER_FAILED, text);
+		gw_front_fail(c, GW_ANSWER_FAILED, text);
 		return;
 	}
 	text = text && *text ? text : "the engine's response ended prematurely";
-	gw_gate_request_log(c, text);
+	gw_front_log(c, text);
 	gw_gate_engine_release(e, 0);
 	if (says_why)
-		gw_gate_client_break(c, GW_ANSWER_FAILED, text);
+		gw_front_break(c, GW_ANSWER_FAILED, text);
 	else
-		gw_gate_client_cut(c);
+		gw_front_cut(c);
 }
 
 static void read_some(struct gw_gate_engine *e)
@@ -186,25 +181,11 @@ static void read_some(struct gw_gate_engine *e)
 	gw_gate_reply_take(e, g->from_engine, had + (size_t)n);
 }
 
-void gw_gate_engine_feed(struct gw_gate_engine *e, uint8_t *p, size_t n)
-{
-	size_t had = gw_gate_bytes_left(&e->in);
-
-	if (had) {
-		memcpy(e->g->from_engine + had, p, n);
-		p = memcpy(e->g->from_engine, e->in.p + e->in.at, had);
-		gw_gate_bytes_free(&e->in);
-	}
-	gw_gate_reply_take(e, p, had + n);
-}
-
 void gw_gate_engine_resume(struct gw_gate_engine *e)
 {
 	int more = gw_gate_bytes_left(&e->client->request) && !e->deaf;
 
-	if (e->stream)
-		gw_stream_consumed(e->stream);
-	else if (!e->watch && watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
+	if (!e->watch && watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
 		gw_gate_engine_fail(e, NULL);
 }
 
@@ -212,7 +193,7 @@ static void on_engine(void *ctx, uint32_t events)
 {
 	struct gw_gate_engine *e = ctx;
 	struct gw_gate *g = e->g;
-	struct gw_gate_client *c = e->client;
+	struct gw_front_client *c = e->client;
 
 	if (!c) {
 		gw_gate_engine_free(e); /* it closed, or speaks unasked */
@@ -226,5 +207,5 @@ static void on_engine(void *ctx, uint32_t events)
 	} else {
 		read_some(e);
 	}
-	gw_gate_settle(g);
+	gw_front_settle(&g->front);
 }

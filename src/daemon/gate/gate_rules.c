@@ -24,7 +24,7 @@ static void on_post(struct gw_post *post)
 	pthread_mutex_unlock(&g->lock);
 	g->asked = g->state_may_differ = 1;
 	gw_gate_control_look(g);
-	gw_gate_settle(g);
+	gw_front_settle(&g->front);
 }
 
 void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
@@ -36,7 +36,7 @@ void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
 	step(g, &now);
 	if (!g->posted) {
 		g->posted = 1;
-		gw_loop_post(g->loop, &g->post);
+		gw_loop_post(g->front.loop, &g->post);
 	}
 	pthread_mutex_unlock(&g->lock);
 }
@@ -66,7 +66,7 @@ uint32_t gw_gate_drain(struct gw_gate *g, int on)
 	g->drained = on;
 	gw_gate_tell(g, &ev);
 	gw_gate_view(g, &view); /* it may have admitted one that the gate's thread has yet to count */
-	return (uint32_t)gw_max_u64(view.admitted, g->under_way);
+	return (uint32_t)gw_max_u64(view.admitted, g->front.under_way);
 }
 
 int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw_admit_action *refusal)
@@ -81,18 +81,19 @@ int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw
 
 /* --- requests --- */
 
-int gw_gate_rules_ask(struct gw_gate_client *c)
+int gw_gate_rules_ask(struct gw_front_client *c)
 {
-	struct gw_gate *g = c->g;
+	struct gw_gate *g = gate_of(c);
 	struct gw_admit_event ev = {.kind = GW_AE_ASK, .now_ns = gw_clock_mono_ns(), .want = &c->want};
 
 	if (!g->slot_n)
 		return GW_ELIMIT;
-	c->slot = ev.slot = g->slots[--g->slot_n];
+	gated(c)->slot = ev.slot = g->slots[--g->slot_n];
 	/* Those that rest stand behind the free ones. */
 	g->slots[g->slot_n] = g->slots[g->slot_n + g->resting_n];
-	g->by_slot[c->slot] = c;
-	c->asked_ns = gw_loop_now_ns(g->loop);
+	g->by_slot[gated(c)->slot] = c;
+	gated(c)->has_slot = 1;
+	gated(c)->asked_ns = gw_loop_now_ns(g->front.loop);
 	pthread_mutex_lock(&g->lock);
 	step(g, &ev);
 	pthread_mutex_unlock(&g->lock);
@@ -101,39 +102,39 @@ int gw_gate_rules_ask(struct gw_gate_client *c)
 }
 
 /* What the machine still says of the slot is not meant for the next request there, so it rests until that is past. */
-static void give_back(struct gw_gate_client *c)
+static void give_back(struct gw_front_client *c)
 {
-	struct gw_gate *g = c->g;
+	struct gw_gate *g = gate_of(c);
 
-	g->by_slot[c->slot] = NULL;
-	g->slots[g->slot_n + g->resting_n++] = c->slot;
-	c->slot = GW_GATE_NO_SLOT;
+	g->by_slot[gated(c)->slot] = NULL;
+	g->slots[g->slot_n + g->resting_n++] = gated(c)->slot;
+	gated(c)->has_slot = 0;
 	g->asked = 1;
 }
 
-void gw_gate_rules_end(struct gw_gate_client *c)
+void gw_gate_rules_end(struct gw_front_client *c)
 {
-	struct gw_gate *g = c->g;
-	struct gw_admit_event ev = {.kind = GW_AE_END, .slot = c->slot, .now_ns = gw_clock_mono_ns()};
+	struct gw_gate *g = gate_of(c);
+	struct gw_admit_event ev = {.kind = GW_AE_END, .slot = gated(c)->slot, .now_ns = gw_clock_mono_ns()};
 	int is_free = 0;
 
-	if (c->slot == GW_GATE_NO_SLOT)
+	if (!gated(c)->has_slot)
 		return;
 	pthread_mutex_lock(&g->lock);
 	/* A slot that was refused is free already, though the client was not told. */
 	for (size_t i = 0; i < g->said.n; i++)
-		is_free |= g->said.v[i].kind == GW_AA_REFUSE && g->said.v[i].slot == c->slot;
+		is_free |= g->said.v[i].kind == GW_AA_REFUSE && g->said.v[i].slot == gated(c)->slot;
 	if (!is_free)
 		step(g, &ev);
 	pthread_mutex_unlock(&g->lock);
 	give_back(c);
 }
 
-void gw_gate_rules_span(struct gw_gate_client *c, struct gw_admit_span *span)
+void gw_gate_rules_span(struct gw_front_client *c, struct gw_admit_span *span)
 {
-	pthread_mutex_lock(&c->g->lock);
-	gw_admit_span(c->g->admit, c->slot, span);
-	pthread_mutex_unlock(&c->g->lock);
+	pthread_mutex_lock(&gate_of(c)->lock);
+	gw_admit_span(gate_of(c)->admit, gated(c)->slot, span);
+	pthread_mutex_unlock(&gate_of(c)->lock);
 }
 
 /* --- what it says --- */
@@ -147,24 +148,24 @@ static void on_timer(void *ctx)
 	step(g, &ev);
 	pthread_mutex_unlock(&g->lock);
 	g->asked = 1;
-	gw_gate_settle(g);
+	gw_front_settle(&g->front);
 }
 
-static void admitted(struct gw_gate_client *c, const struct gw_admit_action *a)
+static void admitted(struct gw_front_client *c, const struct gw_admit_action *a)
 {
-	struct gw_gate *g = c->g;
+	struct gw_gate *g = gate_of(c);
 
 	gw_gate_count(&g->admitted, 1);
-	gw_gate_under_way(c, 1);
-	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->loop) - c->asked_ns);
+	gw_front_under_way(c, 1);
+	gw_histogram_ns(&g->waits, gw_loop_now_ns(g->front.loop) - gated(c)->asked_ns);
 	if (a->lag != GW_WANT_ANY)
 		gw_histogram_versions(&g->lags, a->lag);
 	gw_gate_versioned_admitted(c);
 }
 
-static void refused(struct gw_gate_client *c, const struct gw_admit_action *a)
+static void refused(struct gw_front_client *c, const struct gw_admit_action *a)
 {
-	gw_gate_count(&c->g->refused[a->refusal], 1);
+	gw_gate_count(&gate_of(c)->refused[a->refusal], 1);
 	give_back(c);
 	gw_gate_versioned_refused(c, a);
 }
@@ -172,7 +173,7 @@ static void refused(struct gw_gate_client *c, const struct gw_admit_action *a)
 static void act(struct gw_gate *g, const struct gw_admit_action *a)
 {
 	int about_request = a->kind == GW_AA_ADMIT || a->kind == GW_AA_REFUSE || a->kind == GW_AA_ENDED;
-	struct gw_gate_client *c = about_request ? g->by_slot[a->slot] : NULL;
+	struct gw_front_client *c = about_request ? g->by_slot[a->slot] : NULL;
 
 	if (about_request && !c)
 		return; /* it left meanwhile */
@@ -194,7 +195,7 @@ static void act(struct gw_gate *g, const struct gw_admit_action *a)
 		g->cfg.wake(g->cfg.ctx, a->version);
 		break;
 	case GW_AA_TIMER:
-		if (gw_timer_set(g->loop, &g->timer, a->at_ns))
+		if (gw_timer_set(g->front.loop, &g->timer, a->at_ns))
 			abort(); /* as in step */
 		break;
 	}
@@ -229,6 +230,8 @@ int gw_gate_rules_new(struct gw_gate *g)
 	g->timer.fire = on_timer;
 	g->timer.ctx = g;
 	g->post.fn = on_post;
+	g->posted = 1; /* A server may answer at the engine's address and never attach, so the gate looks at once. */
+	gw_loop_post(g->front.loop, &g->post);
 	g->slots = calloc(n, sizeof *g->slots);
 	g->by_slot = calloc(n, sizeof *g->by_slot);
 	if (!g->slots || !g->by_slot)

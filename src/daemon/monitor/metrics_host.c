@@ -232,7 +232,7 @@ void gw_metrics_host(const struct gw_monitored *host, struct gw_scrape *s)
 	policies(host, s);
 	if (host->env->cfg->serve_policy[0])
 		engines(host, s);
-	if (host->endpoint)
-		gw_endpoint_metrics(host->endpoint, s);
+	if (host->island_pool)
+		gw_island_pool_metrics(host->island_pool, s);
 	gw_tally_metrics(s);
 }

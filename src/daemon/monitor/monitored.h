@@ -11,7 +11,7 @@ struct gw_monitored {
 	struct gw_links *links;
 	struct gw_surveys *surveys;
 	struct gw_rollout *rollout;
-	struct gw_gate *endpoint; /* the pool, or NULL */
+	struct gw_island_pool *island_pool; /* the pool, or NULL */
 };
 
 #endif

@@ -1,95 +1,41 @@
-/* The pool's life, and what it knows of its islands. */
+/* The pool's life, and its table of backend functions. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
-#include "base/map.h"
 #include "base/num.h"
 #include "config/keys.h"
+#include "daemon/common/metrics.h"
 #include "daemon/pool/pool_inside.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
-
-enum { SUSPECT_S = 3 }; /* An island that has been silent for so long gets no new requests. */
-
-/* --- islands --- */
-
-const char *gw_endpoint_state(struct gw_gate_link *l, const struct gw_m_pool_state *s)
-{
-	struct gw_endpoint *e = l->g->endpoint;
-	struct gw_admit_rules r = {.takes_requests = s->takes_requests,
-				   .served = s->served,
-				   .changing = s->changing,
-				   .to = s->to,
-				   .any_newest = s->any_newest,
-				   .newest = s->newest};
-	enum gw_engine_kind kind = GW_KIND_GENERIC;
-	char name[32];
-
-	if (!l->is_target) {
-		(void)snprintf(name, sizeof name, "%.*s", (int)s->kind.n, s->kind.p);
-		(void)gw_engine_kind_of(name, &kind);
-		l->target =
-			(struct gw_target){.island = gw_siphash13(0, 0, l->island, strlen(l->island)), .kind = kind};
-		if (gw_routing_add(e->router, &l->target))
-			return "out of memory";
-		l->is_target = e->islands_changed = 1;
-	}
-	memcpy(r.run, s->run, sizeof r.run);
-	memcpy(r.to_run, s->to_run, sizeof r.to_run);
-	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
-	e->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
-	gw_routing_update(e->router, &l->target, &r);
-	return NULL;
-}
-
-/* Its next state takes this back. */
-void gw_endpoint_silence(struct gw_gate_link *l, unsigned silent_s)
-{
-	struct gw_admit_rules r = l->target.rules;
-
-	if (silent_s < SUSPECT_S || !l->is_target)
-		return;
-	r.takes_requests = 0;
-	gw_routing_update(l->g->endpoint->router, &l->target, &r);
-	l->g->endpoint->islands_changed = 1;
-}
-
-void gw_endpoint_lost(struct gw_gate_link *l)
-{
-	if (l->is_target)
-		gw_routing_remove(l->g->endpoint->router, &l->target);
-	l->g->endpoint->islands_changed = 1;
-}
 
 /* --- the newest run --- */
 
 static void on_newest_run(struct gw_post *post)
 {
-	struct gw_gate *g = (struct gw_gate *)((char *)post - offsetof(struct gw_gate, post));
+	struct gw_island_pool *pool = (struct gw_island_pool *)((char *)post - offsetof(struct gw_island_pool, post));
 
-	pthread_mutex_lock(&g->lock);
-	g->posted = 0;
-	gw_routing_set_newest_run(g->endpoint->router, g->endpoint->newest_run);
-	pthread_mutex_unlock(&g->lock);
-	g->endpoint->islands_changed = 1;
-	gw_gate_settle(g);
+	pthread_mutex_lock(&pool->lock);
+	pool->posted = 0;
+	gw_routing_set_newest_run(pool->routing, pool->newest_run);
+	pthread_mutex_unlock(&pool->lock);
+	pool->islands_changed = 1;
+	gw_front_settle(&pool->front);
 }
 
-void gw_endpoint_newest_run(struct gw_gate *g, const uint8_t run[16])
+void gw_island_pool_newest_run(struct gw_island_pool *pool, const uint8_t run[16])
 {
-	struct gw_endpoint *e = g->endpoint;
-
-	if (e->any_newest && !memcmp(e->newest_run, run, sizeof e->newest_run))
+	if (pool->any_newest && !memcmp(pool->newest_run, run, sizeof pool->newest_run))
 		return;
-	pthread_mutex_lock(&g->lock);
-	e->any_newest = 1;
-	memcpy(e->newest_run, run, sizeof e->newest_run);
-	if (!g->posted)
-		gw_loop_post(g->loop, &g->post);
-	g->posted = 1;
-	pthread_mutex_unlock(&g->lock);
+	pthread_mutex_lock(&pool->lock);
+	pool->any_newest = 1;
+	memcpy(pool->newest_run, run, sizeof pool->newest_run);
+	if (!pool->posted)
+		gw_loop_post(pool->front.loop, &pool->post);
+	pool->posted = 1;
+	pthread_mutex_unlock(&pool->lock);
 }
 
 /* --- going on --- */
@@ -99,140 +45,174 @@ static void put(_Atomic uint64_t *to, uint64_t value)
 	atomic_store_explicit(to, value, memory_order_relaxed);
 }
 
-static void publish_counts(struct gw_endpoint *e)
+static void publish_counts(struct gw_island_pool *pool)
 {
 	struct gw_routing_islands islands;
 	struct gw_routing_counts counts;
 
-	gw_routing_counts(e->router, &counts);
-	put(&e->waiting, counts.waiting);
-	put(&e->in_flight, counts.in_flight);
-	put(&e->paused, (uint64_t)counts.paused);
-	if (!e->islands_changed)
+	gw_routing_counts(pool->routing, &counts);
+	put(&pool->waiting, counts.waiting);
+	put(&pool->in_flight, counts.in_flight);
+	put(&pool->paused, (uint64_t)counts.paused);
+	if (!pool->islands_changed)
 		return;
-	e->islands_changed = 0;
-	e->kinds = 0;
-	for (uint32_t i = 0; gw_routing_target(e->router, i); i++)
-		e->kinds |= 1u << gw_routing_target(e->router, i)->kind;
-	gw_routing_islands(e->router, NULL, 0, &islands);
-	put(&e->islands, islands.all);
-	put(&e->ready_islands, islands.ready);
+	pool->islands_changed = 0;
+	pool->kinds = 0;
+	for (uint32_t i = 0; gw_routing_target(pool->routing, i); i++)
+		pool->kinds |= 1u << gw_routing_target(pool->routing, i)->kind;
+	gw_routing_islands(pool->routing, NULL, 0, &islands);
+	put(&pool->islands, islands.all);
+	put(&pool->ready_islands, islands.ready);
 }
 
-void gw_endpoint_act(struct gw_endpoint *e)
+/* Carries out the decisions of routing, and lets waiting calls go on. */
+static void act(struct gw_front *f)
 {
-	const uint64_t now_ns = gw_loop_now_ns(e->g->loop);
+	struct gw_island_pool *pool = (struct gw_island_pool *)f;
+	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop);
 	struct gw_decision d;
 	uint64_t at_ns;
 
 	do {
-		while (gw_routing_next(e->router, now_ns, &d))
-			gw_endpoint_decided(&d);
-	} while (gw_calls_look(e));
-	publish_counts(e);
-	at_ns = gw_min_u64(gw_routing_deadline(e->router), e->calls ? now_ns + CALLS_NS : UINT64_MAX);
-	if (at_ns >= e->timer_ns)
+		while (gw_routing_next(pool->routing, now_ns, &d))
+			gw_pool_request_decided(&d);
+	} while (gw_calls_look(pool));
+	publish_counts(pool);
+	at_ns = gw_min_u64(gw_routing_deadline(pool->routing), pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
+	if (at_ns >= pool->timer_ns)
 		return;
-	e->timer_ns = at_ns;
-	if (gw_timer_set(e->g->loop, &e->timer, at_ns))
-		abort(); /* as for all of a gate's timers */
+	pool->timer_ns = at_ns;
+	if (gw_timer_set(pool->front.loop, &pool->timer, at_ns))
+		abort(); /* as for all of a front's timers */
 }
 
 static void on_timer(void *ctx)
 {
-	struct gw_endpoint *e = ctx;
+	struct gw_island_pool *pool = ctx;
 
-	e->timer_ns = UINT64_MAX;
-	gw_gate_settle(e->g);
+	pool->timer_ns = UINT64_MAX;
+	gw_front_settle(&pool->front);
 }
 
 /* --- looking --- */
 
-void gw_endpoint_counts(struct gw_gate *g, struct gw_endpoint_counts *out)
+void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out)
 {
-	const struct gw_endpoint *e = g->endpoint;
-
-	*out = (struct gw_endpoint_counts){(uint32_t)e->waiting, (uint32_t)e->in_flight, (uint32_t)e->islands,
-					   (uint32_t)e->ready_islands, e->paused != 0};
+	*out = (struct gw_island_pool_counts){(uint32_t)pool->waiting, (uint32_t)pool->in_flight,
+					      (uint32_t)pool->islands, (uint32_t)pool->ready_islands,
+					      pool->paused != 0};
 }
 
-void gw_endpoint_metrics(struct gw_gate *g, struct gw_scrape *s)
+void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 {
-	const struct gw_endpoint *e = g->endpoint;
-	const struct gw_labels l = {{e->policy}};
+	const struct gw_labels l = {{pool->policy}};
 
-	gw_scrape_u64(s, GW_M_godwit_pool_waiting, l, e->waiting);
-	gw_scrape_u64(s, GW_M_godwit_pool_in_flight, l, e->in_flight);
-	gw_scrape_u64(s, GW_M_godwit_pool_islands, l, e->islands);
-	gw_scrape_u64(s, GW_M_godwit_pool_ready_islands, l, e->ready_islands);
-	gw_scrape_u64(s, GW_M_godwit_pool_paused, l, e->paused);
-	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, g->requests);
-	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, e->retries);
-	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, e->lost);
+	gw_scrape_u64(s, GW_M_godwit_pool_waiting, l, pool->waiting);
+	gw_scrape_u64(s, GW_M_godwit_pool_in_flight, l, pool->in_flight);
+	gw_scrape_u64(s, GW_M_godwit_pool_islands, l, pool->islands);
+	gw_scrape_u64(s, GW_M_godwit_pool_ready_islands, l, pool->ready_islands);
+	gw_scrape_u64(s, GW_M_godwit_pool_paused, l, pool->paused);
+	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, pool->front.requests);
+	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, pool->retries);
+	gw_scrape_u64(s, GW_M_godwit_pool_reruns_total, l, pool->reruns);
+	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, pool->lost);
+}
+
+static void begin(struct gw_front_client *c, const struct gw_http_head *h)
+{
+	struct gw_scrape s;
+
+	if (gw_route_find(GW_KIND_GENERIC, h->method, h->target) != GW_ROUTE_METRICS) {
+		gw_pool_request_begin(c, h);
+		return;
+	}
+	gw_scrape_begin(&s);
+	gw_island_pool_metrics(gw_island_pool_of(c), &s);
+	gw_front_metrics(c, &s);
 }
 
 /* --- life --- */
 
-const char *gw_endpoint_policy(const struct gw_config *cfg)
+static const struct gw_backend backend = {.client_bytes = sizeof(struct gw_pool_client),
+					  .begin = begin,
+					  .body = gw_pool_request_ask,
+					  .resume = gw_attempt_resume,
+					  .end = gw_pool_request_end,
+					  .act = act};
+
+static void release(struct gw_island_pool *pool)
 {
-	return gw_config_pool_policy(cfg);
+	gw_front_close(&pool->front);
+	gw_tunnel_set_free(&pool->tunnels);
+	gw_front_free(&pool->front);
+	gw_pool_questions_free(&pool->publisher);
+	gw_routing_free(pool->routing);
+	(void)pthread_mutex_destroy(&pool->lock);
+	free(pool);
 }
 
-int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg)
+static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const struct gw_front_config *front,
+		 struct gw_diag *why)
 {
 	const struct gw_routing_config routing = {(uint32_t)cfg->pool_engine_requests, cfg->gate_wait, cfg->pool_wait,
-						 gw_max_u64(cfg->gate_wait_max, cfg->pool_wait)};
-	struct gw_endpoint *e = calloc(1, sizeof *e);
+						  gw_max_u64(cfg->gate_wait_max, cfg->pool_wait)};
+	int err;
 
-	if (!e)
-		return GW_ENOMEM;
-	g->endpoint = e;
-	g->post.fn = on_newest_run;
-	e->g = g;
-	e->timer = (struct gw_timer){.fire = on_timer, .ctx = e};
-	e->timer_ns = UINT64_MAX;
-	(void)snprintf(e->policy, sizeof e->policy, "%s", g->cfg.policy);
-	g->cfg.policy = e->policy;
-	memcpy(e->root, cfg->pool_root, sizeof e->root);
-	memcpy(e->run_dir, cfg->host_run, sizeof e->run_dir);
-	e->island_wait_ns = cfg->pool_wait;
-	e->update_share = cfg->pool_update_share;
-	e->update_timeout_ns = cfg->pool_update_timeout;
-	return gw_routing_new(&e->router, &routing);
+	(void)pthread_mutex_init(&pool->lock, NULL);
+	pool->post.fn = on_newest_run;
+	pool->timer = (struct gw_timer){.fire = on_timer, .ctx = pool};
+	pool->timer_ns = UINT64_MAX;
+	(void)snprintf(pool->policy, sizeof pool->policy, "%s", gw_config_pool_policy(cfg));
+	memcpy(pool->root, cfg->pool_root, sizeof pool->root);
+	pool->island_wait_ns = cfg->pool_wait;
+	pool->update_share = cfg->pool_update_share;
+	pool->update_timeout_ns = cfg->pool_update_timeout;
+	pool->unmet_status = (unsigned)cfg->gate_unmet_status;
+	pool->retries_max = (unsigned)cfg->pool_retries;
+	err = gw_front_init(&pool->front, front, &backend, why);
+	if (!err)
+		err = gw_routing_new(&pool->routing, &routing);
+	if (!err)
+		err = gw_pool_islands_begin(pool);
+	return err ? err : gw_front_start(&pool->front, why);
 }
 
-void gw_endpoint_free(struct gw_endpoint *e)
+int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, const struct gw_publishers *publishers,
+			struct gw_diag *why)
 {
-	if (!e)
-		return;
-	gw_timer_stop(e->g->loop, &e->timer);
-	gw_routing_free(e->router);
-	free(e);
-}
-
-int gw_endpoint_open(struct gw_gate **out, const struct gw_config *cfg, struct gw_fs *fs, struct gw_diag *why)
-{
-	struct gw_gate_config c = {
-		.listen = cfg->pool_listen,
-		.policy = gw_endpoint_policy(cfg),
-		.pool = cfg,
-		.body_max_bytes = cfg->gate_body_max,
-		.body_budget_bytes = cfg->pool_body_budget,
-		.idle_ns = cfg->gate_idle,
-		.unmet_status = (unsigned)cfg->gate_unmet_status,
-		.admit.slots = (uint32_t)cfg->pool_requests,
-	};
+	const struct gw_config *cfg = env->cfg;
+	struct gw_front_config front = {.listen = cfg->pool_listen,
+					.requests = (uint32_t)cfg->pool_requests,
+					.body_max_bytes = cfg->gate_body_max,
+					.body_budget_bytes = cfg->pool_body_budget,
+					.idle_ns = cfg->gate_idle};
+	struct gw_island_pool *pool;
 	int err;
 
 	*out = NULL;
 	if (!cfg->pool_listen[0])
 		return 0;
-	err = gw_gate_token_read(&c.token, fs, cfg->pool_token_file, why);
+	err = gw_gate_token_read(&front.token, env->fs, cfg->pool_token_file, why);
 	if (err)
 		return gw_diag_wrap(why, err, "pool.token_file");
-	err = gw_gate_new(out, &c, why);
-	if (err)
+	pool = calloc(1, sizeof *pool);
+	if (!pool)
+		return GW_ENOMEM;
+	pool->publisher = (struct gw_pool_publisher){&pool->front, env, publishers, pool->policy, NULL};
+	err = start(pool, cfg, &front, why);
+	if (err) {
+		release(pool);
 		return gw_diag_wrap(why, err, "pool.listen");
-	GW_LOG(pool_open, "address", cfg->pool_listen, "policy", c.policy, NULL);
+	}
+	GW_LOG(pool_open, "address", cfg->pool_listen, "policy", pool->policy, NULL);
+	*out = pool;
 	return 0;
+}
+
+void gw_island_pool_free(struct gw_island_pool *pool)
+{
+	if (!pool)
+		return;
+	gw_front_stop(&pool->front);
+	release(pool);
 }

@@ -1,6 +1,5 @@
 /* The trainers' control calls (proto/POOL.md, "Control calls"), but for updates. */
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,111 +7,34 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/info.h"
 #include "gate/pick.h"
-#include "weights/json.h"
 
 #define ABORT_AGAIN_NS 1000000000ull
 #define ANSWER_NS (60 * 1000000000ull) /* for islands to answer an errand, or to end what was aborted */
 
-enum { ANSWER_MAX = 128 * 1024 };
-
 struct gw_call_row {
 	const char *method, *path;
-	void (*run)(struct gw_pooled *p);
+	void (*run)(struct gw_pool_request *p);
 	const char *text;
 };
 
-static struct gw_endpoint *endpoint_of(const struct gw_pooled *p)
-{
-	return p->client->g->endpoint;
-}
-
-static struct gw_bytes body_of(const struct gw_pooled *p)
+static struct gw_bytes body_of(const struct gw_pool_request *p)
 {
 	return (struct gw_bytes){p->client->held.p, p->client->held.n};
 }
 
-static uint64_t now_of(const struct gw_pooled *p)
+static uint64_t now_of(const struct gw_pool_request *p)
 {
-	return gw_loop_now_ns(p->client->g->loop);
+	return gw_loop_now_ns(p->client->front->loop);
 }
 
-/* --- answering --- */
-
-static void answer_with(struct gw_pooled *p, unsigned status, struct gw_wr *body)
-{
-	struct gw_gate_client *c = p->client;
-
-	gw_reply_write(&c->g->text, status, "application/json", body, c->close);
-	gw_wr_free(body);
-	gw_gate_client_answer(c);
-}
-
-void gw_call_answer(struct gw_pooled *p, unsigned status, const char *fmt, ...)
-{
-	char text[1024];
-	struct gw_wr body;
-	va_list ap;
-
-	va_start(ap, fmt);
-	(void)vsnprintf(text, sizeof text, fmt, ap);
-	va_end(ap);
-	gw_wr_init(&body, ANSWER_MAX);
-	gw_wr_bytes(&body, text, strlen(text));
-	answer_with(p, status, &body);
-}
-
-/* Trainers look for the reason in different members. */
-void gw_call_fail(struct gw_pooled *p, unsigned status, const char *message)
-{
-	struct gw_wr body;
-
-	gw_gate_request_log(p->client, message);
-	gw_wr_init(&body, ANSWER_MAX);
-	gw_wr_print(&body, "{\"success\": false, \"message\": ");
-	gw_json_write_string(&body, message, strlen(message));
-	gw_wr_print(&body, ", \"error\": {\"type\": \"CallFailed\", \"code\": %u, \"message\": ", status);
-	gw_json_write_string(&body, message, strlen(message));
-	gw_wr_print(&body, "}}");
-	answer_with(p, status, &body);
-}
-
-static void succeed(struct gw_pooled *p)
+static void succeed(struct gw_pool_request *p)
 {
 	gw_call_answer(p, 200, "%s", p->row->text);
 }
 
-/* --- waiting --- */
-
-void gw_call_wait(struct gw_pooled *p, int (*is_done)(struct gw_pooled *p))
+void gw_call_end(struct gw_pool_request *p)
 {
-	struct gw_endpoint *e = endpoint_of(p);
-
-	p->is_done = is_done;
-	p->next_waiting = e->calls;
-	e->calls = p;
-}
-
-int gw_calls_look(struct gw_endpoint *e)
-{
-	for (struct gw_pooled *p = e->calls; p; p = p->next_waiting)
-		if (p->is_done(p))
-			return 1;
-	return 0;
-}
-
-static void stop_waiting(struct gw_pooled *p)
-{
-	struct gw_pooled **at = &endpoint_of(p)->calls;
-
-	while (*at && *at != p)
-		at = &(*at)->next_waiting;
-	if (*at)
-		*at = p->next_waiting;
-}
-
-void gw_call_end(struct gw_pooled *p)
-{
-	stop_waiting(p);
+	gw_call_stop_waiting(p);
 	gw_errands_leave(p);
 	gw_update_free(p->update);
 }
@@ -120,7 +42,7 @@ void gw_call_end(struct gw_pooled *p)
 /* --- aborting and pausing --- */
 
 /* An island that is gone has nothing left to abort. */
-static void note_aborted(struct gw_pooled *p, unsigned status, struct gw_bytes body)
+static void note_aborted(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
 {
 	(void)body;
 	p->failed_errands += status >= 300;
@@ -132,18 +54,18 @@ static int speaks_vllm(const struct gw_target *t, const struct gw_abort *a)
 }
 
 /* The engine cannot abort a request that the call would overtake, nor by ids in the other engine's words. */
-static int only_the_pool_can(const struct gw_gate_client *c, const struct gw_abort *a)
+static int only_the_pool_can(const struct gw_front_client *c, const struct gw_abort *a)
 {
-	return gw_gate_bytes_left(&c->pooled->kept) ||
-	       (!a->all && speaks_vllm(c->pooled->routed.target, a) != a->is_vllm);
+	return gw_gate_bytes_left(&gw_pool_request_of(c)->kept) ||
+	       (!a->all && speaks_vllm(gw_pool_request_of(c)->routed.target, a) != a->is_vllm);
 }
 
 /* Engines choose ids of their own, so every island that holds any request is told. */
-static void abort_at_islands(struct gw_pooled *p, const struct gw_abort *a)
+static void abort_at_islands(struct gw_pool_request *p, const struct gw_abort *a)
 {
 	const struct gw_target *t;
 
-	for (uint32_t i = 0; (t = gw_routing_target(endpoint_of(p)->router, i)); i++) {
+	for (uint32_t i = 0; (t = gw_routing_target(gw_island_pool_of(p->client)->routing, i)); i++) {
 		const int to_vllm = speaks_vllm(t, a);
 		const char *all = to_vllm ? "{}" : "{\"abort_all\": true}";
 
@@ -156,7 +78,7 @@ static void abort_at_islands(struct gw_pooled *p, const struct gw_abort *a)
 	}
 }
 
-static int is_aborted(struct gw_pooled *p)
+static int is_aborted(struct gw_pool_request *p)
 {
 	if (p->errands && now_of(p) < p->until_ns)
 		return 0;
@@ -167,7 +89,7 @@ static int is_aborted(struct gw_pooled *p)
 	return 1;
 }
 
-static void abort_requests(struct gw_pooled *p, int is_vllm)
+static void abort_requests(struct gw_pool_request *p, int is_vllm)
 {
 	struct gw_abort a;
 
@@ -175,28 +97,28 @@ static void abort_requests(struct gw_pooled *p, int is_vllm)
 		gw_call_fail(p, 400, "the body must be a JSON object that says which requests to abort");
 		return;
 	}
-	(void)gw_gate_abort_here(p->client->g, &a, only_the_pool_can);
+	(void)gw_front_abort(p->client->front, &a, only_the_pool_can);
 	abort_at_islands(p, &a);
 	p->until_ns = now_of(p) + ANSWER_NS;
 	gw_call_wait(p, is_aborted);
 }
 
-static void abort_sglang(struct gw_pooled *p)
+static void abort_sglang(struct gw_pool_request *p)
 {
 	abort_requests(p, 0);
 }
 
-static void abort_vllm(struct gw_pooled *p)
+static void abort_vllm(struct gw_pool_request *p)
 {
 	abort_requests(p, 1);
 }
 
 /* An abort can overtake a request on its way into the engine, so it is repeated. */
-static int is_quiet(struct gw_pooled *p)
+static int is_quiet(struct gw_pool_request *p)
 {
 	struct gw_routing_counts counts;
 
-	gw_routing_counts(endpoint_of(p)->router, &counts);
+	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
 	if (!counts.in_flight || !counts.paused) {
 		succeed(p);
 		return 1;
@@ -214,7 +136,7 @@ static int is_quiet(struct gw_pooled *p)
 }
 
 /* Engines are never paused, since they must go on committing versions. Requests that are kept simply run on. */
-static void pause_in(struct gw_pooled *p, const char *mode)
+static void pause_in(struct gw_pool_request *p, const char *mode)
 {
 	const int keeps = !strcmp(mode, "keep") || !strcmp(mode, "in_place") || !strcmp(mode, "retract");
 
@@ -223,9 +145,9 @@ static void pause_in(struct gw_pooled *p, const char *mode)
 		gw_call_fail(p, 400, "the mode must be abort, wait, keep, in_place or retract");
 		return;
 	}
-	gw_routing_pause(endpoint_of(p)->router, 1);
+	gw_routing_pause(gw_island_pool_of(p->client)->routing, 1);
 	if (p->aborts)
-		(void)gw_gate_abort_here(p->client->g, &(struct gw_abort){.all = 1}, only_the_pool_can);
+		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
 	if (keeps)
 		succeed(p);
@@ -233,7 +155,7 @@ static void pause_in(struct gw_pooled *p, const char *mode)
 		gw_call_wait(p, is_quiet);
 }
 
-static void pause_by_body(struct gw_pooled *p)
+static void pause_by_body(struct gw_pool_request *p)
 {
 	const struct gw_bytes given = gw_pick(body_of(p), "mode");
 	char mode[16] = "abort";
@@ -243,7 +165,7 @@ static void pause_by_body(struct gw_pooled *p)
 	pause_in(p, mode);
 }
 
-static void pause_by_query(struct gw_pooled *p)
+static void pause_by_query(struct gw_pool_request *p)
 {
 	const char *given = strstr(p->query, "?mode=") ? p->query : strstr(p->query, "&mode=");
 	char mode[16] = "abort";
@@ -255,34 +177,34 @@ static void pause_by_query(struct gw_pooled *p)
 	pause_in(p, mode);
 }
 
-static void resume(struct gw_pooled *p)
+static void resume(struct gw_pool_request *p)
 {
-	gw_routing_pause(endpoint_of(p)->router, 0);
+	gw_routing_pause(gw_island_pool_of(p->client)->routing, 0);
 	succeed(p);
 }
 
 /* --- looking --- */
 
-static void is_paused(struct gw_pooled *p)
+static void is_paused(struct gw_pool_request *p)
 {
 	struct gw_routing_counts counts;
 
-	gw_routing_counts(endpoint_of(p)->router, &counts);
+	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
 	gw_call_answer(p, 200, "{\"is_paused\": %s}", counts.paused ? "true" : "false");
 }
 
-static void load(struct gw_pooled *p)
+static void load(struct gw_pool_request *p)
 {
 	struct gw_routing_counts n;
 
-	gw_routing_counts(endpoint_of(p)->router, &n);
+	gw_routing_counts(gw_island_pool_of(p->client)->routing, &n);
 	gw_call_answer(p, 200,
 		       "{\"server_load\": %u, \"loads\": [{\"dp_rank\": 0, \"num_running_reqs\": %u, "
 		       "\"num_waiting_reqs\": %u}]}",
 		       n.in_flight + n.waiting, n.in_flight, n.waiting);
 }
 
-static void workers(struct gw_pooled *p)
+static void workers(struct gw_pool_request *p)
 {
 	gw_call_answer(p, 200,
 		       "{\"workers\": [{\"id\": \"0\", \"url\": \"http://%s\", \"worker_type\": \"regular\", "
@@ -290,10 +212,10 @@ static void workers(struct gw_pooled *p)
 		       p->host, p->host);
 }
 
-static int has_island(struct gw_pooled *p)
+static int has_island(struct gw_pool_request *p)
 {
-	if (gw_routing_oldest(endpoint_of(p)->router)) {
-		stop_waiting(p);
+	if (gw_routing_oldest(gw_island_pool_of(p->client)->routing)) {
+		gw_call_stop_waiting(p);
 		gw_call_run(p);
 	} else if (now_of(p) >= p->until_ns) {
 		gw_call_fail(p, 503, "no island is ready");
@@ -305,18 +227,18 @@ static int has_island(struct gw_pooled *p)
 
 /* Returns the island with the oldest version that a request could get now. Without one, the call waits as a request
  * would, and is then run again. */
-static const struct gw_target *oldest_or_wait(struct gw_pooled *p)
+static const struct gw_target *oldest_or_wait(struct gw_pool_request *p)
 {
-	const struct gw_target *t = gw_routing_oldest(endpoint_of(p)->router);
+	const struct gw_target *t = gw_routing_oldest(gw_island_pool_of(p->client)->routing);
 
 	if (t)
 		return t;
-	p->until_ns = now_of(p) + endpoint_of(p)->island_wait_ns;
+	p->until_ns = now_of(p) + gw_island_pool_of(p->client)->island_wait_ns;
 	gw_call_wait(p, has_island);
 	return NULL;
 }
 
-static void version(struct gw_pooled *p)
+static void version(struct gw_pool_request *p)
 {
 	const struct gw_target *t = oldest_or_wait(p);
 
@@ -324,7 +246,7 @@ static void version(struct gw_pooled *p)
 		gw_call_answer(p, 200, "{\"weight_version\": \"%" PRIu64 "\"}", t->rules.served);
 }
 
-static void pass_info(struct gw_pooled *p, unsigned status, struct gw_bytes json)
+static void pass_info(struct gw_pool_request *p, unsigned status, struct gw_bytes json)
 {
 	const char *colon = strrchr(p->host, ':');
 	const int has_port = colon && !strchr(colon, ']');
@@ -346,16 +268,16 @@ static void pass_info(struct gw_pooled *p, unsigned status, struct gw_bytes json
 	(void)snprintf(first, sizeof first, "\"host\": \"%.*s\", \"port\": %lu, \"weight_version\": \"%" PRIu64 "\"",
 		       (int)(has_port ? (size_t)(colon - p->host) : strlen(p->host)), p->host,
 		       has_port ? strtoul(colon + 1, NULL, 10) : 80, p->version);
-	gw_wr_init(&body, ANSWER_MAX);
+	gw_wr_init(&body, GW_CALL_ANSWER_MAX);
 	if (!gw_info_filter(&body, json, first)) {
-		answer_with(p, 200, &body);
+		gw_call_answer_with(p, 200, &body);
 		return;
 	}
 	gw_wr_free(&body);
 	gw_call_fail(p, 502, "the island's engine did not describe itself as a JSON object");
 }
 
-static int is_late(struct gw_pooled *p)
+static int is_late(struct gw_pool_request *p)
 {
 	if (now_of(p) < p->until_ns)
 		return 0;
@@ -363,7 +285,7 @@ static int is_late(struct gw_pooled *p)
 	return 1;
 }
 
-static void info(struct gw_pooled *p)
+static void info(struct gw_pool_request *p)
 {
 	const struct gw_target *t = oldest_or_wait(p);
 
@@ -377,7 +299,7 @@ static void info(struct gw_pooled *p)
 				   ? "/server_info?config_format=json"
 				   : p->row->path,
 			   (struct gw_bytes){0}, pass_info))
-		gw_gate_client_gone(p->client);
+		gw_front_gone(p->client);
 }
 
 /* --- the table --- */
@@ -404,7 +326,7 @@ const struct gw_call_row *gw_call_find(const struct gw_http_head *h)
 	return NULL;
 }
 
-void gw_call_run(struct gw_pooled *p)
+void gw_call_run(struct gw_pool_request *p)
 {
 	p->row->run(p);
 }

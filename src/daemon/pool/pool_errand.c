@@ -7,13 +7,13 @@
 enum { REPLY_MAX = 4 << 20 };
 
 struct gw_errand {
-	struct gw_pooled *call;
+	struct gw_pool_request *call;
 	struct gw_errand *next;
 
 	struct gw_tunnel_stream *stream;
 	struct gw_gate_bytes kept;
 	struct gw_wr reply;
-	void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body);
+	void (*done)(struct gw_pool_request *p, unsigned status, struct gw_bytes body);
 };
 
 static void on_data(void *owner, uint8_t *p, size_t n)
@@ -43,15 +43,15 @@ static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusa
 		at = &(*at)->next;
 	*at = r->next;
 	gw_wr_init(&body, REPLY_MAX);
-	if (!reply.n || r->reply.err || !gw_gate_control_read(&r->call->client->g->head, reply, &body, &status))
+	if (!reply.n || r->reply.err || !gw_front_reply_read(&r->call->client->front->head, reply, &body, &status))
 		status = 0;
 	r->done(r->call, status, (struct gw_bytes){body.p, body.n});
 	gw_wr_free(&body);
 	release(r);
 }
 
-int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char *method, const char *target,
-		   struct gw_bytes body, void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body))
+int gw_errand_send(struct gw_pool_request *p, const struct gw_tunnel_link *l, const char *method, const char *target,
+		   struct gw_bytes body, void (*done)(struct gw_pool_request *p, unsigned status, struct gw_bytes body))
 {
 	static const struct gw_stream_hooks hooks = {on_data, NULL, on_ended};
 	struct gw_errand *r = malloc(sizeof *r);
@@ -82,7 +82,7 @@ int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char
 	return err;
 }
 
-void gw_errands_leave(struct gw_pooled *p)
+void gw_errands_leave(struct gw_pool_request *p)
 {
 	while (p->errands) {
 		struct gw_errand *r = p->errands;

@@ -1,22 +1,32 @@
-/* What the endpoint*.c files share, and what the gate's own files call where the pool differs. All on the pool's
- * thread. */
-#ifndef GW_DAEMON_ENDPOINT_INSIDE_H
-#define GW_DAEMON_ENDPOINT_INSIDE_H
+/*
+ * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
+ *
+ * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
+ * attempt.c, then pool_update.c, and last pool_call.c, pool_errand.c and pool_publish.c.
+ */
+#ifndef GW_DAEMON_POOL_INSIDE_H
+#define GW_DAEMON_POOL_INSIDE_H
 
+#include "daemon/front/front.h"
 #include "daemon/pool/island_pool.h"
-#include "daemon/gate/gate_inside.h"
+#include "daemon/pool/pool_publish.h"
+#include "daemon/tunnel/tunnel_set.h"
 #include "pool/routing.h"
 
-/* A tunnel, as a gate or the pool knows it. */
-struct gw_gate_link {
-	struct gw_gate *g;
-	struct gw_gate_link *next;
-	struct gw_tunnel *tunnel;
-	char host[64], island[64]; /* at its other end */
-	int is_greeted;
-	/* At the pool: */
+/* One gate of an island. */
+struct gw_pool_island {
+	struct gw_tunnel_link link;
 	struct gw_target target;
 	int is_target;
+};
+
+/* An island's reply, as far as it has come and has not been passed on. */
+struct gw_pool_reply {
+	struct gw_gate_bytes head, content;
+	struct gw_http_body body;
+	unsigned status; /* 0 until the head is whole */
+	int has_events;
+	char island[64];
 };
 
 struct gw_call_row;
@@ -24,11 +34,20 @@ struct gw_errand;
 struct gw_update;
 
 /* A request at the pool, from its head until its end. */
-struct gw_pooled {
-	struct gw_gate_client *client;
+struct gw_pool_request {
+	struct gw_front_client *client;
 	struct gw_routed routed;
-	struct gw_gate_bytes kept;    /* what the tunnel has not taken yet */
-	struct gw_gate_bytes refusal; /* the last island's reply */
+	size_t body_at; /* in client->request */
+	int is_stored;	/* The engine keeps its reply. */
+
+	/* Of attempt.c: */
+	struct gw_tunnel_stream *stream;
+	struct gw_gate_bytes kept; /* what the tunnel has not taken yet */
+	struct gw_pool_reply reply;
+	struct gw_pool_reply last_error; /* which stands if no other island takes the request */
+	uint64_t reply_bytes;		 /* of the budget */
+	unsigned retries;
+
 	/* Of a control call: */
 	const struct gw_call_row *row;
 	char query[128], host[96];
@@ -36,78 +55,113 @@ struct gw_pooled {
 	struct gw_errand *errands;
 	unsigned failed_errands;
 	struct gw_update *update;
-	int (*is_done)(struct gw_pooled *p); /* asked while the call waits; it answers the call before it returns 1 */
-	struct gw_pooled *next_waiting;
+	int (*is_done)(struct gw_pool_request *p); /* asked while the call waits; it answers before it returns 1 */
+	struct gw_pool_request *next_waiting;
 	uint64_t again_ns, until_ns;
 	uint64_t version; /* of the island that was asked to describe itself */
 	int aborts;
 };
 
-struct gw_endpoint {
-	struct gw_gate *g;
-	struct gw_routing *router;
+struct gw_pool_client {
+	struct gw_front_client front;
+	struct gw_pool_request *request; /* or NULL */
+};
+
+struct gw_island_pool {
+	struct gw_front front;
+	struct gw_tunnel_set tunnels;
+	struct gw_routing *routing;
+	struct gw_pool_publisher publisher;
 	struct gw_timer timer;
 	uint64_t timer_ns;
-	struct gw_pooled *calls; /* that wait */
+	struct gw_pool_request *calls; /* that wait */
 	int islands_changed;
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
-	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX], run_dir[GW_CONFIG_TEXT_MAX];
+	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
 	uint64_t update_share, update_timeout_ns, island_wait_ns;
+	unsigned unmet_status, retries_max;
 	/* The last /pull_weights, which the update that follows it names by its local directory. */
 	char pulled_to[1024];
 	uint64_t pulled;
-	/* The daemon's thread writes these under the gate's lock. */
-	uint8_t newest_run[16];
-	int any_newest;
 
-	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, lost;
+	/* The daemon's thread writes these under the lock. */
+	pthread_mutex_t lock;
+	struct gw_post post;
+	uint8_t newest_run[16];
+	int any_newest, posted;
+
+	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, lost;
 };
 
-static inline const struct gw_gate_link *gw_link_of(const struct gw_target *t)
+static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_client *c)
 {
-	return (const struct gw_gate_link *)((const char *)t - offsetof(struct gw_gate_link, target));
+	return (struct gw_island_pool *)c->front;
 }
 
-/* endpoint.c */
-int gw_endpoint_new(struct gw_gate *g, const struct gw_config *cfg);
-void gw_endpoint_free(struct gw_endpoint *e);
-/* Carries out the router's decisions, and lets waiting calls go on. */
-void gw_endpoint_act(struct gw_endpoint *e);
-/* Returns why the tunnel must end, or NULL. */
-const char *gw_endpoint_state(struct gw_gate_link *l, const struct gw_m_pool_state *s);
-void gw_endpoint_silence(struct gw_gate_link *l, unsigned silent_s);
-void gw_endpoint_lost(struct gw_gate_link *l);
+static inline struct gw_pool_request *gw_pool_request_of(const struct gw_front_client *c)
+{
+	return ((const struct gw_pool_client *)c)->request;
+}
 
-/* endpoint_request.c */
-void gw_endpoint_begin(struct gw_gate_client *c, const struct gw_http_head *h);
+static inline struct gw_pool_island *gw_pool_island_of(struct gw_target *t)
+{
+	return (struct gw_pool_island *)((char *)t - offsetof(struct gw_pool_island, target));
+}
+
+static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
+{
+	return (const struct gw_tunnel_link *)((const char *)t - offsetof(struct gw_pool_island, target));
+}
+
+/* pool_islands.c */
+int gw_pool_islands_begin(struct gw_island_pool *pool);
+
+/* pool_request.c */
+void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h);
 /* The body is whole. */
-void gw_endpoint_ask(struct gw_gate_client *c);
-void gw_endpoint_decided(const struct gw_decision *d);
-void gw_endpoint_end(struct gw_gate_client *c);
+void gw_pool_request_ask(struct gw_front_client *c);
+void gw_pool_request_decided(const struct gw_decision *d);
+void gw_pool_request_end(struct gw_front_client *c);
 
-/* endpoint_control.c */
+/* attempt.c */
+/* Sends the request to the target that routing has chosen. */
+void gw_attempt_begin(struct gw_pool_request *p);
+/* The client has taken all of the reply so far. */
+void gw_attempt_resume(struct gw_front_client *c);
+/* No further island takes the request. */
+void gw_attempt_give_up(struct gw_pool_request *p);
+void gw_attempt_free(struct gw_pool_request *p);
+
+/* pool_control.c */
 const struct gw_call_row *gw_call_find(const struct gw_http_head *h);
-void gw_call_run(struct gw_pooled *p);
-/* These answer with JSON, and end the call. */
-void gw_call_answer(struct gw_pooled *p, unsigned status, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
-void gw_call_fail(struct gw_pooled *p, unsigned status, const char *message);
-void gw_call_wait(struct gw_pooled *p, int (*is_done)(struct gw_pooled *p));
-/* Makes the first waiting call that can end do so. Returns 0 if there is none. */
-int gw_calls_look(struct gw_endpoint *e);
-void gw_call_end(struct gw_pooled *p);
+void gw_call_run(struct gw_pool_request *p);
+void gw_call_end(struct gw_pool_request *p);
 
-/* endpoint_errand.c: the pool's own requests to a gate */
-/* `done` gets the status 0 if there is no answer. It is not called after gw_errands_leave(). */
-int gw_errand_send(struct gw_pooled *p, const struct gw_gate_link *l, const char *method, const char *target,
-		   struct gw_bytes body, void (*done)(struct gw_pooled *p, unsigned status, struct gw_bytes body));
-/* Ends the call's errands. */
-void gw_errands_leave(struct gw_pooled *p);
-
-/* endpoint_update.c */
-void gw_update_from_disk(struct gw_pooled *p);
-void gw_update_by_pull(struct gw_pooled *p);
-void gw_update_to_version(struct gw_pooled *p);
+/* pool_update.c */
+void gw_update_from_disk(struct gw_pool_request *p);
+void gw_update_by_pull(struct gw_pool_request *p);
+void gw_update_to_version(struct gw_pool_request *p);
 void gw_update_free(struct gw_update *u);
+
+/* pool_call.c */
+enum { GW_CALL_ANSWER_MAX = 128 * 1024 };
+/* These answer with JSON, and end the call. The first frees the body. */
+void gw_call_answer_with(struct gw_pool_request *p, unsigned status, struct gw_wr *body);
+void gw_call_answer(struct gw_pool_request *p, unsigned status, const char *fmt, ...)
+	__attribute__((format(printf, 3, 4)));
+void gw_call_fail(struct gw_pool_request *p, unsigned status, const char *message);
+void gw_call_wait(struct gw_pool_request *p, int (*is_done)(struct gw_pool_request *p));
+void gw_call_stop_waiting(struct gw_pool_request *p);
+/* Makes the first waiting call that can end do so. Returns 0 if there is none. */
+int gw_calls_look(struct gw_island_pool *pool);
+
+/* pool_errand.c: the pool's own requests to a gate */
+/* `done` gets the status 0 if there is no answer. It is not called after gw_errands_leave(). */
+int gw_errand_send(struct gw_pool_request *p, const struct gw_tunnel_link *l, const char *method, const char *target,
+		   struct gw_bytes body,
+		   void (*done)(struct gw_pool_request *p, unsigned status, struct gw_bytes body));
+/* Ends the call's errands. */
+void gw_errands_leave(struct gw_pool_request *p);
 
 #endif

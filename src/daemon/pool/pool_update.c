@@ -1,16 +1,10 @@
-/*
- * Update calls: publish a directory, and wait until enough islands serve it (proto/POOL.md, "Updates"). The pool asks
- * its own daemon through the control socket, as `godwit seed publish` does, and so shares no state with the daemon's
- * thread.
- */
+/* Update calls: publish a directory, and wait until enough islands serve it (proto/POOL.md, "Updates"). */
 #include <inttypes.h>
 #include <limits.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
-#include <unistd.h>
 
 #include "base/log.h"
 #include "base/num.h"
@@ -18,29 +12,27 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/pick.h"
 #include "io/os/fs_os.h"
-#include "io/os/seqpacket.h"
 #include "weights/json.h"
-#include "wire/codec.h"
 
 #define AGAIN_NS 200000000ull
 
-enum { DIRECTORY_BYTES = 1024, NAMED_MAX = 6 };
+enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6 };
 
 struct gw_update {
-	struct gw_pooled *call;
+	struct gw_pool_request *call;
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char note[256];			 /* the daemon's remark on the version */
 	int has_version, rewinds, must_be_newest, is_published;
 	uint64_t version;
 	uint8_t run[16];
-	int fd;
-	struct gw_watch *watch;
+	struct gw_pool_question *question; /* that is on its way, or NULL */
 };
 
-static void fail(struct gw_pooled *p, unsigned status, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+static void fail(struct gw_pool_request *p, unsigned status, const char *fmt, ...)
+	__attribute__((format(printf, 3, 4)));
 
-static void fail(struct gw_pooled *p, unsigned status, const char *fmt, ...)
+static void fail(struct gw_pool_request *p, unsigned status, const char *fmt, ...)
 {
 	char text[2048], clean[sizeof text];
 	va_list ap;
@@ -53,125 +45,66 @@ static void fail(struct gw_pooled *p, unsigned status, const char *fmt, ...)
 	gw_call_fail(p, status, clean);
 }
 
-static void hang_up(struct gw_update *u)
-{
-	gw_loop_unwatch(u->watch);
-	u->watch = NULL;
-	if (u->fd >= 0)
-		(void)close(u->fd);
-	u->fd = -1;
-}
-
 void gw_update_free(struct gw_update *u)
 {
-	if (u)
-		hang_up(u);
+	if (u && u->question)
+		u->question->answered = NULL;
 	free(u);
 }
 
-/* --- asking the daemon --- */
+/* --- asking the publisher --- */
 
-static void take_seed_state(struct gw_update *u, const struct gw_m_ctl_seed_state *s)
+static void on_answer(void *ctx, const struct gw_pool_question *q)
 {
-	const int has_none = s->newest == GW_VERSION_NONE;
+	const struct gw_publish_result *r = &q->result;
+	struct gw_update *u = ctx;
+	struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
+	const int has_come = r->version != GW_VERSION_NONE && r->version >= u->version;
 
-	if (has_none || s->newest < u->version) {
-		if (!s->publishing)
-			fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
-	} else if (u->must_be_newest && s->newest != u->version) {
+	u->question = NULL;
+	u->call->again_ns = gw_loop_now_ns(pool->front.loop) + AGAIN_NS;
+	pool->islands_changed = 1; /* so that a call whose version is published looks at them at once */
+	if (r->err == GW_EAGAIN || (!r->err && !q->path[0] && !has_come && q->is_publishing))
+		return;
+	if (r->err) {
+		fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
+	} else if (!q->path[0] && !has_come) {
+		fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
+	} else if (!q->path[0] && u->must_be_newest && r->version != u->version) {
 		fail(u->call, 400,
 		     "the trainer begins at version %" PRIu64 ", but the run has reached %" PRIu64
 		     "; before it starts, run `godwit seed publish BASE --version %" PRIu64 " --rewind`",
-		     u->version, s->newest, u->version);
+		     u->version, r->version, u->version);
 	} else {
-		memcpy(u->run, s->run, sizeof u->run);
+		memcpy(u->run, r->run, sizeof u->run);
+		(void)snprintf(u->note, sizeof u->note, "%s", r->note);
+		u->version = q->path[0] ? r->version : u->version;
 		u->is_published = 1;
 	}
 }
 
-static void take_answer(struct gw_update *u, const struct gw_msg *m)
+static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 {
-	const struct gw_m_ctl_reply *r = &m->u.ctl_reply;
+	struct gw_pool_question q = {.has_version = u->has_version,
+				     .rewinds = u->rewinds,
+				     .version = u->version,
+				     .answered = on_answer,
+				     .ctx = u};
 
-	if (m->type == GW_MSG_ctl_published) {
-		memcpy(u->run, m->u.ctl_published.run, sizeof u->run);
-		u->version = m->u.ctl_published.version;
-		(void)snprintf(u->note, sizeof u->note, "%.*s", (int)m->u.ctl_published.note.n,
-			       m->u.ctl_published.note.n ? m->u.ctl_published.note.p : "");
-		u->is_published = 1;
-	} else if (m->type == GW_MSG_ctl_seed_state) {
-		take_seed_state(u, &m->u.ctl_seed_state);
-	} else if (m->type != GW_MSG_ctl_reply) {
-		fail(u->call, 500, "the daemon gave an unexpected answer");
-	} else if (r->err != GW_EAGAIN) {
-		fail(u->call, 400, "%.*s", (int)r->text.n, r->text.p);
-	}
-}
-
-static void on_daemon(void *ctx, uint32_t events)
-{
-	struct gw_update *u = ctx;
-	struct gw_gate *g = u->call->client->g;
-	struct gw_arena arena;
-	struct gw_msg m;
-	size_t n, fds = 0;
-	int err = gw_seq_recv(u->fd, g->from_engine, sizeof g->from_engine, &n, NULL, 0, &fds);
-
-	(void)events;
-	if (err == GW_EAGAIN)
-		return;
-	hang_up(u);
-	u->call->again_ns = gw_loop_now_ns(g->loop) + AGAIN_NS;
-	g->endpoint->islands_changed = 1; /* so that a call whose version is published looks at them at once */
-	gw_arena_init(&arena, GW_SEQ_MESSAGE_MAX);
-	if (!err)
-		err = gw_msg_decode(g->from_engine, n, &arena, &m);
-	if (err)
-		fail(u->call, 500, "the daemon did not answer: %s", gw_err_text(err));
-	else
-		take_answer(u, &m);
-	gw_arena_reset(&arena);
-	gw_gate_settle(g);
-}
-
-static int ask_daemon(struct gw_update *u, const struct gw_endpoint *e)
-{
-	const struct gw_text policy = {e->policy, strlen(e->policy)};
-	struct gw_msg m = {.type = GW_MSG_ctl_seed, .u.ctl_seed.policy = policy};
-	char socket[GW_CONFIG_TEXT_MAX + 16];
-	struct gw_wr w;
-	int err;
-
-	if (u->path[0])
-		m = (struct gw_msg){.type = GW_MSG_ctl_publish,
-				    .u.ctl_publish = {.policy = policy,
-						      .path = {u->path, strlen(u->path)},
-						      .has_version = (uint8_t)u->has_version,
-						      .version = u->version,
-						      .rewind = (uint8_t)u->rewinds,
-						      .is_export = 1}};
-	(void)snprintf(socket, sizeof socket, "%s/control.sock", e->run_dir);
-	gw_wr_init(&w, GW_SEQ_MESSAGE_MAX);
-	err = gw_msg_encode(&m, &w);
-	if (!err)
-		err = gw_seq_connect(socket, &u->fd, NULL);
-	if (err)
-		u->fd = -1;
-	else
-		err = gw_seq_send(u->fd, w.p, w.n, NULL, 0);
-	gw_wr_free(&w);
-	return err ? err : gw_loop_watch(e->g->loop, u->fd, EPOLLIN, on_daemon, u, &u->watch);
+	memcpy(q.path, u->path, sizeof q.path);
+	u->question = gw_pool_question_ask(&pool->publisher, &q);
+	return u->question ? 0 : GW_ENOMEM;
 }
 
 /* --- waiting for the islands --- */
 
-static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const struct gw_routing_islands *n)
+static void fail_late(struct gw_update *u, const struct gw_island_pool *pool, const struct gw_routing_islands *n)
 {
 	char names[NAMED_MAX * 128] = "";
 	const struct gw_target *t;
 	unsigned named = 0;
 
-	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(e->router, i)); i++) {
+	for (uint32_t i = 0; named < NAMED_MAX && (t = gw_routing_target(pool->routing, i)); i++) {
 		const int is_of_run = !memcmp(t->rules.run, u->run, sizeof u->run);
 		char state[48];
 
@@ -191,13 +124,13 @@ static void fail_late(struct gw_update *u, const struct gw_endpoint *e, const st
 }
 
 /* Returns 1 if the call has failed. */
-static int await_daemon(struct gw_pooled *p, const struct gw_endpoint *e, uint64_t now_ns)
+static int await_publisher(struct gw_pool_request *p, struct gw_island_pool *pool, uint64_t now_ns)
 {
 	struct gw_update *u = p->update;
-	int err = u->fd < 0 && now_ns >= p->again_ns ? ask_daemon(u, e) : 0;
+	int err = !u->question && now_ns >= p->again_ns ? ask_publisher(u, pool) : 0;
 
 	if (err)
-		fail(p, 500, "cannot ask the daemon: %s", gw_err_text(err));
+		fail(p, 500, "cannot ask the publisher: %s", gw_err_text(err));
 	else if (now_ns >= p->until_ns)
 		fail(p, 504, "the version was not published within pool.update_timeout");
 	else
@@ -223,30 +156,30 @@ static void succeed(struct gw_update *u, const struct gw_routing_islands *n)
 	gw_wr_free(&quoted);
 }
 
-static int is_served(struct gw_pooled *p)
+static int is_served(struct gw_pool_request *p)
 {
-	struct gw_endpoint *e = p->client->g->endpoint;
-	const uint64_t now_ns = gw_loop_now_ns(e->g->loop);
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop);
 	struct gw_update *u = p->update;
 	struct gw_routing_islands n;
 
 	if (!u->is_published)
-		return await_daemon(p, e, now_ns);
-	if (!e->islands_changed && now_ns < p->again_ns && now_ns < p->until_ns)
+		return await_publisher(p, pool, now_ns);
+	if (!pool->islands_changed && now_ns < p->again_ns && now_ns < p->until_ns)
 		return 0;
 	p->again_ns = now_ns + AGAIN_NS;
-	gw_routing_islands(e->router, u->run, u->version, &n);
-	if (!n.serving || 100ull * n.serving < e->update_share * n.in_service) {
+	gw_routing_islands(pool->routing, u->run, u->version, &n);
+	if (!n.serving || 100ull * n.serving < pool->update_share * n.in_service) {
 		if (now_ns < p->until_ns)
 			return 0;
-		fail_late(u, e, &n);
+		fail_late(u, pool, &n);
 		return 1;
 	}
-	gw_routing_set_floor(e->router, u->run, u->version);
-	e->islands_changed = 1;
+	gw_routing_set_floor(pool->routing, u->run, u->version);
+	pool->islands_changed = 1;
 	if (u->pulled_to[0]) {
-		memcpy(e->pulled_to, u->pulled_to, sizeof e->pulled_to);
-		e->pulled = u->version;
+		memcpy(pool->pulled_to, u->pulled_to, sizeof pool->pulled_to);
+		pool->pulled = u->version;
 	}
 	succeed(u, &n);
 	return 1;
@@ -319,36 +252,35 @@ static int number_in_name(const char *path, uint64_t *out)
 	return 0;
 }
 
-static struct gw_bytes member(const struct gw_pooled *p, const char *name)
+static struct gw_bytes member(const struct gw_pool_request *p, const char *name)
 {
 	return gw_pick((struct gw_bytes){p->client->held.p, p->client->held.n}, name);
 }
 
 /* Returns NULL if the call has ended. */
-static struct gw_update *begin(struct gw_pooled *p, const char *version_name, int needs_version)
+static struct gw_update *begin(struct gw_pool_request *p, const char *version_name, int needs_version)
 {
 	const struct gw_bytes given = member(p, version_name);
 	struct gw_update *u = p->update = calloc(1, sizeof *u);
 
 	if (!u) {
-		gw_gate_client_gone(p->client);
+		gw_front_gone(p->client);
 		return NULL;
 	}
 	u->call = p;
-	u->fd = -1;
 	u->has_version = gw_pick_number(given, &u->version);
 	u->rewinds = gw_pick_is_true(member(p, "rewind"));
 	if (!u->has_version && (given.n || needs_version)) {
 		fail(p, 400, "the body must be a JSON object whose %s is a whole number", version_name);
 		return NULL;
 	}
-	p->until_ns = gw_loop_now_ns(p->client->g->loop) + p->client->g->endpoint->update_timeout_ns;
+	p->until_ns = gw_loop_now_ns(p->client->front->loop) + gw_island_pool_of(p->client)->update_timeout_ns;
 	return u;
 }
 
-void gw_update_from_disk(struct gw_pooled *p)
+void gw_update_from_disk(struct gw_pool_request *p)
 {
-	const struct gw_endpoint *e = p->client->g->endpoint;
+	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
 	struct gw_update *u = begin(p, "weight_version", 0);
 	char named[DIRECTORY_BYTES];
 
@@ -360,16 +292,16 @@ void gw_update_from_disk(struct gw_pooled *p)
 		     "the body must name a directory as model_path or weight_dir; the pool takes no weights over NCCL");
 		return;
 	}
-	if (u->has_version && u->version == e->pulled && !strcmp(named, e->pulled_to))
+	if (u->has_version && u->version == pool->pulled && !strcmp(named, pool->pulled_to))
 		u->must_be_newest = 1;
-	else if (find_directory(u, e->root, named))
+	else if (find_directory(u, pool->root, named))
 		return;
 	if (!u->has_version)
 		u->has_version = number_in_name(named, &u->version);
 	gw_call_wait(p, is_served);
 }
 
-void gw_update_by_pull(struct gw_pooled *p)
+void gw_update_by_pull(struct gw_pool_request *p)
 {
 	struct gw_update *u = begin(p, "target_version", 1);
 	char source[DIRECTORY_BYTES], named[DIRECTORY_BYTES + 32];
@@ -384,11 +316,11 @@ void gw_update_by_pull(struct gw_pooled *p)
 	(void)snprintf(named, sizeof named, "%s/weight_v%06" PRIu64, source, u->version);
 	/* Version 0 is the base, which has no directory there. */
 	u->must_be_newest = 1;
-	if (!u->version || !find_directory(u, p->client->g->endpoint->root, named))
+	if (!u->version || !find_directory(u, gw_island_pool_of(p->client)->root, named))
 		gw_call_wait(p, is_served);
 }
 
-void gw_update_to_version(struct gw_pooled *p)
+void gw_update_to_version(struct gw_pool_request *p)
 {
 	if (begin(p, "new_version", 1))
 		gw_call_wait(p, is_served);

@@ -707,6 +707,11 @@ void gw_publisher_mirror_trouble(const struct gw_publisher *p, struct gw_diag *o
 		gw_mirror_keeper_trouble(p->mirror, p->cfg.head_expiry_ns / 2, out);
 }
 
+int gw_publisher_is_busy(const struct gw_publisher *p)
+{
+	return p->task || p->held || p->adapting;
+}
+
 uint64_t gw_publisher_newest(const struct gw_publisher *p)
 {
 	return p->rec.newest;

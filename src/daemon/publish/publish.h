@@ -142,6 +142,8 @@ void gw_publisher_let_go(struct gw_publisher *p);
 /* The disk is full: the folder that skips are made from gives way, and so do objects that nothing needs. */
 void gw_publisher_make_room(struct gw_publisher *p);
 
+/* Whether a version or an adapter is being published. */
+int gw_publisher_is_busy(const struct gw_publisher *p);
 /* Whether publications have to wait until a damaged object is replaced. */
 int gw_publisher_is_repairing(const struct gw_publisher *p);
 const char *gw_publisher_policy(const struct gw_publisher *p);

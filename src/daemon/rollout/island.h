@@ -20,7 +20,7 @@ struct gw_rollout_config {
 	struct gw_slots *slots;
 	struct gw_history *history;
 	struct gw_links *links;
-	struct gw_gate *endpoint; /* this host's pool, to be reported on; or NULL */
+	struct gw_island_pool *island_pool; /* this host's pool, to be reported on; or NULL */
 	/* A scrub has ended. */
 	void (*scrubbed)(void *ctx, uint32_t engine, int err, const char *text);
 	void *ctx;

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "board/board.h"
+#include "config/keys.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/rollout/island_inside.h"
 #include "io/os/clock.h"
@@ -66,8 +67,8 @@ void gw_rollout_node_stepped(struct gw_rollout *i)
 	gw_rollout_follow_next_step(i);
 	gw_local_look(i->local);
 	gw_adapters_look(i->adapters);
-	if (i->cfg.endpoint && find_policy(i, gw_endpoint_policy(i->env->cfg), &p))
-		gw_endpoint_newest_run(i->cfg.endpoint, p.run);
+	if (i->cfg.island_pool && find_policy(i, gw_config_pool_policy(i->env->cfg), &p))
+		gw_island_pool_newest_run(i->cfg.island_pool, p.run);
 	if (!i->gates || !find_policy(i, i->env->cfg->serve_policy, &p))
 		return;
 	if (i->newest.known && i->newest.version == p.head->newest && i->newest.stale == p.stale && i->newest.bytes == p.path_bytes &&

@@ -5,6 +5,7 @@
 #include "base/map.h"
 #include "base/num.h"
 #include "base/utf8.h"
+#include "config/keys.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/state/history.h"
 #include "daemon/rollout/island_inside.h"
@@ -205,10 +206,10 @@ static void report_served(struct gw_rollout *i)
 
 static void report_pool(struct gw_rollout *i)
 {
-	struct gw_r_host_status s = {.policy = gw_text_of(gw_endpoint_policy(i->env->cfg))};
-	struct gw_endpoint_counts n;
+	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
+	struct gw_island_pool_counts n;
 
-	gw_endpoint_counts(i->cfg.endpoint, &n);
+	gw_island_pool_counts(i->cfg.island_pool, &n);
 	s.pool_waiting = n.waiting;
 	s.pool_in_flight = n.in_flight;
 	s.pool_islands = n.islands;
@@ -231,7 +232,7 @@ void gw_rollout_report(struct gw_rollout *i)
 	gw_node_report_disk(i->env->node, gw_slots_error(i->cfg.slots));
 	if (i->env->cfg->serve_policy[0])
 		report_served(i);
-	if (i->cfg.endpoint)
+	if (i->cfg.island_pool)
 		report_pool(i);
 }
 

@@ -10,8 +10,8 @@
 #ifndef GW_DAEMON_TUNNEL_H
 #define GW_DAEMON_TUNNEL_H
 
-#include "daemon/tunnel/tunnel_end.h"
 #include "daemon/common/gate_socket.h"
+#include "daemon/tunnel/tunnel_end.h"
 #include "daemon/tunnel/tunnel_record.h"
 #include "io/os/loop.h"
 

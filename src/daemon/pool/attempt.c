@@ -1,0 +1,342 @@
+/*
+ * One attempt to have an island answer a request: proto/POOL.md, "Retries".
+ *
+ * Invariants: a request has at most one attempt at a time, and the next one begins only after the last one's stream has
+ * been closed. A reply is held back until it is whole, or until the first event of a stream is, so that another island
+ * can answer in its place. A stream's client gets only whole events.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "daemon/pool/pool_inside.h"
+#include "gate/pick.h"
+
+static struct gw_bytes bytes_of(const struct gw_gate_bytes *b)
+{
+	return (struct gw_bytes){b->p, b->n};
+}
+
+static void free_reply(struct gw_pool_reply *r)
+{
+	gw_gate_bytes_free(&r->head);
+	gw_gate_bytes_free(&r->content);
+	*r = (struct gw_pool_reply){0};
+}
+
+static void count_held(struct gw_pool_request *p, uint64_t bytes)
+{
+	gw_gate_count(&p->client->front->held_bytes, bytes - p->reply_bytes);
+	p->reply_bytes = bytes;
+}
+
+/* The gate ends a stream by itself after a whole reply. Otherwise it is told to, and then stops the engine. */
+static void close_stream(struct gw_pool_request *p)
+{
+	if (p->stream)
+		gw_stream_close(p->stream, p->reply.body.done ? 0 : GW_FRAME_CLOSE, (struct gw_bytes){0});
+	p->stream = NULL;
+	gw_gate_bytes_free(&p->kept);
+}
+
+void gw_attempt_free(struct gw_pool_request *p)
+{
+	close_stream(p);
+	free_reply(&p->reply);
+	free_reply(&p->last_error);
+	count_held(p, 0);
+}
+
+/* --- reading the reply --- */
+
+static int read_head(const struct gw_pool_request *p, const struct gw_pool_reply *r, size_t *used)
+{
+	const char *method = p->client->only_head ? "HEAD" : "GET";
+
+	return gw_http_response(&p->client->front->head, (struct gw_http_text){method, strlen(method)}, r->head.p,
+				r->head.n, used, NULL);
+}
+
+static int is_event_stream(const struct gw_http_head *h)
+{
+	static const char events[] = "text/event-stream";
+	const struct gw_http_field *type = gw_http_find(h, "content-type");
+
+	return h->body != GW_BODY_NONE && !gw_http_find(h, "content-encoding") && type &&
+	       type->value.n >= strlen(events) &&
+	       gw_http_is((struct gw_http_text){type->value.p, strlen(events)}, events);
+}
+
+/* Adds bytes from the tunnel to the reply. A gate sends no interim heads to a pool, which never asks for them. */
+static int take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
+{
+	const struct gw_http_head *h = &p->client->front->head;
+	struct gw_pool_reply *r = &p->reply;
+	struct gw_bytes content;
+	size_t used = 0;
+	int err, err_of_memory;
+
+	if (!r->status) {
+		err = gw_gate_bytes_add(&r->head, bytes, n);
+		if (!err)
+			err = read_head(p, r, &used);
+		if (err || h->upgrade || h->status < 200)
+			return err == GW_EAGAIN ? 0 : GW_EMALFORMED;
+		r->status = h->status;
+		r->has_events = is_event_stream(h);
+		gw_http_body_init(&r->body, h);
+		bytes = r->head.p + used;
+		n = r->head.n - used;
+		r->head.n = used;
+	}
+	err = gw_front_gather(&r->body, bytes, n, &content, &used);
+	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
+	return err ? err : err_of_memory;
+}
+
+/* Returns where the last whole event ends, or 0. The bytes before `from` are known to end none. */
+static size_t end_of_events(struct gw_bytes b, size_t from)
+{
+	for (size_t end = b.n; end > from && end >= 2; end--)
+		if (b.p[end - 1] == '\n' && (b.p[end - 2] == '\n' || (end >= 3 && !memcmp(b.p + end - 3, "\n\r", 2))))
+			return end;
+	return 0;
+}
+
+/* The error object of a whole reply or of a stream's first event, if it has one. */
+static struct gw_bytes error_of(const struct gw_pool_reply *r)
+{
+	struct gw_bytes json = bytes_of(&r->content);
+
+	if (r->has_events) {
+		const uint8_t *end = json.n ? memchr(json.p, '\n', json.n) : NULL;
+
+		if (!end || end - json.p < 5 || memcmp(json.p, "data:", 5) != 0)
+			return (struct gw_bytes){0};
+		json = (struct gw_bytes){json.p + 5, (size_t)(end - json.p) - 5};
+	}
+	return gw_pick(json, "error");
+}
+
+/* Whether the reply says that the island has failed. Engines report that in an event if they have sent the status 200.
+ */
+static int is_failure(const struct gw_pool_reply *r)
+{
+	const struct gw_bytes error = r->status >= 500 || r->has_events ? error_of(r) : (struct gw_bytes){0};
+	uint64_t code = r->status;
+	char type[32];
+
+	(void)gw_pick_text(gw_pick(error, "type"), type, sizeof type);
+	if (code == 200)
+		(void)gw_pick_number(gw_pick(error, "code"), &code);
+	return code >= 500 && strcmp(type, "WeightVersionEnded") != 0 && strcmp(type, "RequestAborted") != 0;
+}
+
+/* --- passing it on --- */
+
+static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
+{
+	struct gw_front_client *c = p->client;
+	const struct gw_http_head *h = &c->front->head;
+	size_t used;
+
+	(void)read_head(p, r, &used);
+	gw_front_reply_head(c, h);
+	gw_wr_print(&c->front->text, "Policy-Island: %s\r\n", r->island);
+	gw_front_reply_begin(c, h, h->body == GW_BODY_LENGTH ? h->length : UINT64_MAX);
+	c->has_events = (uint8_t)r->has_events;
+	gw_front_sent(c);
+}
+
+/* Sends the first n bytes of the content. Returns 0 if the request has ended. */
+static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
+{
+	struct gw_front_client *c = p->client;
+	const int is_whole = r->body.done;
+
+	if (!c->begun)
+		write_head(p, r);
+	gw_front_reply_send(c, &(struct gw_bytes){r->content.p, n}, 1, is_whole);
+	if (is_whole)
+		gw_front_done(c);
+	if (is_whole || c->stage == GW_GATE_GONE)
+		return 0;
+	r->content.n -= n;
+	if (r->content.n)
+		memmove(r->content.p, r->content.p + n, r->content.n);
+	else
+		gw_gate_bytes_free(&r->content);
+	count_held(p, r->content.n);
+	return 1;
+}
+
+/* --- trying again --- */
+
+/* These members tie a request to state that an engine keeps, so running it twice has other effects than running it
+ * once. */
+static int has_side_effects(const struct gw_pool_request *p)
+{
+	static const char *const members[] = {"session_params", "kv_transfer_params", "bootstrap_room"};
+	const struct gw_gate_bytes *request = &p->client->request;
+	const struct gw_bytes body = {request->p + p->body_at, request->n - p->body_at};
+
+	for (size_t i = 0; i < sizeof members / sizeof members[0]; i++)
+		if (gw_pick(body, members[i]).n)
+			return 1;
+	return p->is_stored;
+}
+
+static int may_retry(const struct gw_pool_request *p)
+{
+	const struct gw_front_client *c = p->client;
+
+	return !c->begun && !c->is_aborted && p->retries < gw_island_pool_of(c)->retries_max && !has_side_effects(p);
+}
+
+static void route_again(struct gw_pool_request *p, int avoid)
+{
+	close_stream(p);
+	gw_front_under_way(p->client, 0);
+	if (p->reply.body.done && p->reply.status >= 400) {
+		free_reply(&p->last_error);
+		p->last_error = p->reply;
+		p->reply = (struct gw_pool_reply){0};
+	}
+	free_reply(&p->reply);
+	count_held(p, 0);
+	gw_routing_returned(gw_island_pool_of(p->client)->routing, &p->routed, avoid);
+}
+
+static void retry(struct gw_pool_request *p, int avoid)
+{
+	p->retries++;
+	gw_gate_count(&gw_island_pool_of(p->client)->reruns, 1);
+	route_again(p, avoid);
+}
+
+/* The island will send no more of the reply. */
+static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
+{
+	struct gw_front_client *c = p->client;
+
+	if (may_retry(p)) {
+		retry(p, !is_lost);
+		return;
+	}
+	gw_gate_count(&gw_island_pool_of(c)->lost, (uint64_t)is_lost);
+	if (!c->begun) {
+		gw_front_fail(c, GW_ANSWER_FAILED, text);
+		return;
+	}
+	gw_front_log(c, text);
+	if (is_lost)
+		gw_front_break(c, GW_ANSWER_FAILED, text);
+	else /* The gate has sent an event with the cause. */
+		gw_front_cut(c);
+}
+
+void gw_attempt_give_up(struct gw_pool_request *p)
+{
+	if (p->last_error.status)
+		(void)pass_on(p, &p->last_error, p->last_error.content.n);
+	else if (p->retries)
+		gw_front_fail(p->client, GW_ANSWER_FAILED, "the request failed on every island that could serve it");
+	else
+		gw_front_fail(p->client, GW_ANSWER_NO_ISLAND,
+			      "the islands that could serve the request did not take it");
+}
+
+/* --- the tunnel's stream --- */
+
+/* A reply that would take too much memory goes to the client as it comes, and can then no longer be replaced. */
+static int may_hold(const struct gw_pool_request *p)
+{
+	const struct gw_front *f = p->client->front;
+
+	return p->reply.content.n <= f->cfg.body_max_bytes && f->held_bytes <= f->cfg.body_budget_bytes;
+}
+
+/* How much of the content the client can get now. `old_n` bytes of it were there before. */
+static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
+{
+	const struct gw_pool_reply *r = &p->reply;
+
+	if (r->body.done || !may_hold(p))
+		return r->content.n;
+	if (r->has_events)
+		return end_of_events(bytes_of(&r->content), old_n);
+	return p->client->begun || !gw_island_pool_of(p->client)->retries_max ? r->content.n : 0;
+}
+
+static void on_data(void *owner, uint8_t *bytes, size_t n)
+{
+	struct gw_pool_request *p = owner;
+	struct gw_front_client *c = p->client;
+	struct gw_pool_reply *r = &p->reply;
+	const size_t old_n = r->content.n;
+	size_t ready;
+
+	if (!gw_gate_bytes_left(&c->out))
+		gw_stream_consumed(p->stream);
+	if (take(p, bytes, n)) {
+		break_off(p, "the island's response is not valid HTTP/1.1", 0);
+		return;
+	}
+	count_held(p, r->content.n);
+	ready = ready_bytes(p, old_n);
+	if (!ready && !r->body.done)
+		return;
+	if (!c->begun && is_failure(r) && may_retry(p))
+		retry(p, 1);
+	else
+		(void)pass_on(p, r, ready);
+}
+
+/* The gate has given the request back with its own whole reply, and its engine has seen none of it. */
+static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoid)
+{
+	struct gw_gate_bytes copy = {0};
+
+	if (reply.n && !gw_gate_bytes_add(&copy, reply.p, reply.n))
+		(void)take(p, copy.p, copy.n);
+	gw_gate_bytes_free(&copy);
+	gw_gate_count(&gw_island_pool_of(p->client)->retries, 1);
+	route_again(p, avoid);
+}
+
+static void on_ended(void *owner, enum gw_stream_end how, struct gw_bytes reply)
+{
+	struct gw_pool_request *p = owner;
+	char text[192];
+
+	p->stream = NULL;
+	if (how == GW_STREAM_CLOSED) {
+		break_off(p, "the engine's response ended prematurely", 0);
+	} else if (how != GW_STREAM_LOST && !p->reply.head.n) {
+		take_back(p, reply, how == GW_STREAM_FAILED);
+	} else {
+		(void)snprintf(text, sizeof text, "the connection to the island %s ended while it held the request",
+			       p->reply.island);
+		break_off(p, text, 1);
+	}
+}
+
+void gw_attempt_begin(struct gw_pool_request *p)
+{
+	static const struct gw_stream_hooks hooks = {on_data, NULL, on_ended};
+	const struct gw_tunnel_link *l = gw_link_of(p->routed.target);
+	struct gw_front_client *c = p->client;
+
+	memcpy(p->reply.island, l->island, sizeof p->reply.island);
+	gw_front_under_way(c, 1);
+	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept) ||
+	    gw_stream_write(p->stream, &(struct iovec){c->request.p, c->request.n}, 1))
+		gw_front_gone(c);
+}
+
+void gw_attempt_resume(struct gw_front_client *c)
+{
+	const struct gw_pool_request *p = gw_pool_request_of(c);
+
+	if (p && p->stream)
+		gw_stream_consumed(p->stream);
+}

@@ -1,0 +1,98 @@
+/* What the pool hears from its islands' gates. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/map.h"
+#include "daemon/pool/pool_inside.h"
+
+enum { SUSPECT_S = 3 }; /* An island that has been silent for so long gets no new requests. */
+
+static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
+{
+	return l->link.set->cfg.hooks.thread;
+}
+
+/* Returns why the tunnel must end, or NULL. */
+static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_state *s)
+{
+	struct gw_island_pool *pool = pool_at(l);
+	struct gw_admit_rules r = {.takes_requests = s->takes_requests,
+				   .served = s->served,
+				   .changing = s->changing,
+				   .to = s->to,
+				   .any_newest = s->any_newest,
+				   .newest = s->newest};
+	enum gw_engine_kind kind = GW_KIND_GENERIC;
+	char name[32];
+
+	if (!l->is_target) {
+		(void)snprintf(name, sizeof name, "%.*s", (int)s->kind.n, s->kind.p);
+		(void)gw_engine_kind_of(name, &kind);
+		l->target = (struct gw_target){.island = gw_siphash13(0, 0, l->link.island, strlen(l->link.island)),
+					       .kind = kind};
+		if (gw_routing_add(pool->routing, &l->target))
+			return "out of memory";
+		l->is_target = pool->islands_changed = 1;
+	}
+	memcpy(r.run, s->run, sizeof r.run);
+	memcpy(r.to_run, s->to_run, sizeof r.to_run);
+	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
+	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
+	gw_routing_update(pool->routing, &l->target, &r);
+	return NULL;
+}
+
+static const char *on_message(void *ctx, const struct gw_msg *m)
+{
+	const char *wrong;
+
+	if (m->type != GW_MSG_pool_state)
+		return NULL;
+	wrong = gw_tunnel_link_greeted(ctx, m->u.pool_state.policy);
+	return wrong ? wrong : take_state(ctx, &m->u.pool_state);
+}
+
+static void on_tick(void *ctx, unsigned silent_s)
+{
+	struct gw_pool_island *l = ctx;
+	struct gw_island_pool *pool = pool_at(l);
+	struct gw_admit_rules r = l->target.rules;
+
+	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
+						       .u.pool_hello.policy = {pool->policy, strlen(pool->policy)}});
+	if (silent_s < SUSPECT_S || !l->is_target)
+		return;
+	r.takes_requests = 0; /* Its next state takes this back. */
+	gw_routing_update(pool->routing, &l->target, &r);
+	pool->islands_changed = 1;
+}
+
+static void on_lost(void *ctx)
+{
+	struct gw_pool_island *l = ctx;
+
+	if (l->is_target)
+		gw_routing_remove(pool_at(l)->routing, &l->target);
+	pool_at(l)->islands_changed = 1;
+}
+
+static void settle(void *pool)
+{
+	gw_front_settle(pool);
+}
+
+int gw_pool_islands_begin(struct gw_island_pool *pool)
+{
+	const struct gw_tunnel_set_config cfg = {
+		.loop = pool->front.loop,
+		.policy = pool->policy,
+		.link_bytes = sizeof(struct gw_pool_island),
+		.hooks = {.message = on_message, .tick = on_tick, .lost = on_lost, .settle = settle, .thread = pool}};
+
+	return gw_tunnel_set_init(&pool->tunnels, &cfg);
+}
+
+void gw_island_pool_take_tunnel(struct gw_island_pool *pool, const struct gw_tunnel_end *end)
+{
+	gw_tunnel_set_take(&pool->tunnels, end);
+}

@@ -1,0 +1,44 @@
+/*
+ * Carries the pool's questions to the publisher, which belongs to the daemon's thread, and its answers back.
+ *
+ * A question is touched by one thread at a time: the daemon's from gw_pool_question_ask() until the answer is posted,
+ * and the pool's otherwise. Only `answered` may be set to NULL meanwhile, by an asker that has gone.
+ */
+#ifndef GW_DAEMON_POOL_PUBLISH_H
+#define GW_DAEMON_POOL_PUBLISH_H
+
+#include "daemon/front/front.h"
+#include "daemon/publish/publishers.h"
+
+enum { GW_POOL_DIRECTORY_BYTES = 1024 };
+
+struct gw_pool_publisher {
+	struct gw_front *front;
+	const struct gw_env *env;
+	const struct gw_publishers *all;
+	const char *policy;
+	struct gw_pool_question *questions; /* that are on their way */
+};
+
+struct gw_pool_question {
+	char path[GW_POOL_DIRECTORY_BYTES]; /* to publish; if it is empty, the question is for the newest version */
+	int has_version, rewinds;
+	uint64_t version;
+	/* Comes on the pool's thread, and the question is freed afterwards. */
+	void (*answered)(void *ctx, const struct gw_pool_question *q);
+	void *ctx;
+
+	struct gw_publish_result result; /* GW_EAGAIN if another version is being published */
+	int is_publishing;
+
+	struct gw_pool_publisher *publisher;
+	struct gw_pool_question *next;
+	struct gw_post post;
+};
+
+/* Returns the copy that is on its way, or NULL without memory. */
+struct gw_pool_question *gw_pool_question_ask(struct gw_pool_publisher *publisher, const struct gw_pool_question *q);
+/* Neither loop may run any more. */
+void gw_pool_questions_free(struct gw_pool_publisher *publisher);
+
+#endif

@@ -1,0 +1,139 @@
+#include "daemon/tunnel/tunnel_set.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "trust/key.h"
+
+/* A tunnel on its way to the owner's thread. */
+struct gw_tunnel_arrival {
+	struct gw_tunnel_end end;
+	struct gw_tunnel_arrival *next;
+};
+
+static void close_end(const struct gw_tunnel_end *end)
+{
+	(void)shutdown(end->fd, SHUT_RDWR);
+	(void)close(end->fd);
+}
+
+const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, struct gw_text policy)
+{
+	const char *own = l->set->cfg.policy;
+
+	if (policy.n != strlen(own) || memcmp(policy.p, own, policy.n) != 0)
+		return "the other side is for another policy";
+	l->is_greeted = 1;
+	return NULL;
+}
+
+static void on_lost(void *ctx)
+{
+	struct gw_tunnel_link *l = ctx, **at = &l->set->links;
+
+	while (*at != l)
+		at = &(*at)->next;
+	*at = l->next;
+	if (l->set->cfg.hooks.lost)
+		l->set->cfg.hooks.lost(l);
+	free(l);
+}
+
+static void open_link(struct gw_tunnel_set *set, const struct gw_tunnel_end *end)
+{
+	struct gw_tunnel_link *l = calloc(1, set->cfg.link_bytes);
+	struct gw_tunnel_hooks hooks = set->cfg.hooks;
+
+	hooks.lost = on_lost;
+	hooks.ctx = l;
+	if (!l)
+		close_end(end);
+	if (!l || gw_tunnel_new(&l->tunnel, set->cfg.loop, end, &hooks)) {
+		GW_LOG(tunnel_down, "host", end->host, "reason", "out of memory", NULL);
+		free(l);
+		return;
+	}
+	l->set = set;
+	memcpy(l->host, end->host, sizeof l->host);
+	(void)snprintf(l->island, sizeof l->island, "%s", end->island[0] ? end->island : end->host);
+	l->next = set->links;
+	set->links = l;
+	hooks.tick(l, 0);
+}
+
+static void take_arrivals(struct gw_tunnel_set *set, int to_open)
+{
+	struct gw_tunnel_arrival *a, *following;
+
+	pthread_mutex_lock(&set->lock);
+	a = set->arrivals;
+	set->arrivals = NULL;
+	pthread_mutex_unlock(&set->lock);
+	for (; a; a = following) {
+		following = a->next;
+		if (to_open)
+			open_link(set, &a->end);
+		else
+			close_end(&a->end);
+		gw_wipe(a, sizeof *a);
+		free(a);
+	}
+}
+
+static void on_arrival(struct gw_post *post)
+{
+	take_arrivals((struct gw_tunnel_set *)((char *)post - offsetof(struct gw_tunnel_set, arrival)), 1);
+}
+
+void gw_tunnel_set_take(struct gw_tunnel_set *set, const struct gw_tunnel_end *end)
+{
+	struct gw_tunnel_arrival *a = malloc(sizeof *a);
+
+	if (!a) {
+		close_end(end);
+		return;
+	}
+	pthread_mutex_lock(&set->lock);
+	*a = (struct gw_tunnel_arrival){*end, set->arrivals};
+	set->arrivals = a;
+	if (!a->next)
+		gw_loop_post(set->cfg.loop, &set->arrival);
+	pthread_mutex_unlock(&set->lock);
+}
+
+/* Hooks never free another tunnel than their own. */
+static int flush_all(void *ctx)
+{
+	struct gw_tunnel_set *set = ctx;
+	int more = 0;
+
+	if (set->cfg.before_sleep)
+		set->cfg.before_sleep(set->cfg.hooks.thread);
+	for (struct gw_tunnel_link *l = set->links, *following; l; l = following) {
+		following = l->next;
+		more |= gw_tunnel_flush(l->tunnel);
+	}
+	if (more)
+		set->cfg.hooks.settle(set->cfg.hooks.thread);
+	return more;
+}
+
+int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_config *cfg)
+{
+	*set = (struct gw_tunnel_set){.cfg = *cfg, .arrival.fn = on_arrival};
+	(void)pthread_mutex_init(&set->lock, NULL);
+	return gw_loop_idle(cfg->loop, flush_all, set);
+}
+
+void gw_tunnel_set_free(struct gw_tunnel_set *set)
+{
+	if (!set->cfg.loop)
+		return;
+	take_arrivals(set, 0);
+	while (set->links)
+		gw_tunnel_end(set->links->tunnel, "the daemon is stopping");
+	(void)pthread_mutex_destroy(&set->lock);
+}

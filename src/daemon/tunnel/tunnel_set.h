@@ -1,0 +1,44 @@
+/* The tunnels of one gate or pool. Any thread may hand one over, and all else belongs to the owner's thread. */
+#ifndef GW_DAEMON_TUNNEL_SET_H
+#define GW_DAEMON_TUNNEL_SET_H
+
+#include <pthread.h>
+
+#include "daemon/tunnel/tunnel.h"
+
+/* The owner's own structure for a tunnel begins with this one. */
+struct gw_tunnel_link {
+	struct gw_tunnel_set *set;
+	struct gw_tunnel_link *next;
+	struct gw_tunnel *tunnel;
+	char host[64], island[64]; /* at its other end */
+	int is_greeted;
+};
+
+struct gw_tunnel_set_config {
+	struct gw_loop *loop;
+	const char *policy;
+	size_t link_bytes;
+	/* Their `ctx` is the link. `tick` also comes when a tunnel opens, and `lost` may be NULL. */
+	struct gw_tunnel_hooks hooks;
+	/* Comes with hooks.thread before the tunnels are flushed. May be NULL. */
+	void (*before_sleep)(void *thread);
+};
+
+struct gw_tunnel_set {
+	struct gw_tunnel_set_config cfg;
+	struct gw_tunnel_link *links;
+	pthread_mutex_t lock; /* over the arrivals */
+	struct gw_tunnel_arrival *arrivals;
+	struct gw_post arrival;
+};
+
+int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_config *cfg);
+/* Ends all tunnels. It also takes a zeroed set. */
+void gw_tunnel_set_free(struct gw_tunnel_set *set);
+/* Takes a tunnel, on any thread. Its descriptor is shut down and closed in the end. */
+void gw_tunnel_set_take(struct gw_tunnel_set *set, const struct gw_tunnel_end *end);
+/* The other side has named its policy. Returns why the tunnel must end, or NULL. */
+const char *gw_tunnel_link_greeted(struct gw_tunnel_link *l, struct gw_text policy);
+
+#endif
