@@ -165,14 +165,14 @@ class Story:
         moved = self.send("/generate", {"hold": True, "rid": "moved"})
         held = [self.send("/generate", {"hold": True} | more) for more in ({"session_params": {"id": "s"}}, {"stream": True})]
         self.running(3)
-        self.lab.wait("the stream begins", 60, lambda: select.select([held[1].http.sock], [], [], 0)[0])
+        self.lab.wait("the stream begins", 60, lambda: bool(select.select([held[1].http.sock], [], [], 0)[0]))
         self.drain(self.b, "--undo")
         self.until(ready_islands=2)
         self.a.kill()
         whole, stream = (request.reply() for request in held)
         assert whole.status == 502 and self.a.island in whole.error()["message"], whole
         assert not stream.whole and "EngineFailed" in stream.events[-1], stream
-        self.lab.wait("the request moves", 60, lambda: self.servers[self.b.island].running)
+        self.lab.wait("the request moves", 60, lambda: bool(self.servers[self.b.island].running))
         self.release()
         reply = moved.reply()
         assert (reply.status, reply.headers["policy-island"], reply.stamp()) == (200, self.b.island, (0, 0)), reply
