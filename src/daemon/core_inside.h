@@ -12,7 +12,6 @@
 #include "daemon/net/notices.h"
 #include "daemon/net/rejoin.h"
 #include "daemon/net/surveys.h"
-#include "daemon/tunnel/tunnels.h"
 #include "daemon/net/verify.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/publish/rebuilder.h"
@@ -24,6 +23,7 @@
 #include "daemon/state/members.h"
 #include "daemon/state/objects.h"
 #include "daemon/state/slots.h"
+#include "daemon/tunnel/tunnels.h"
 
 struct gw_core_pending;
 

@@ -7,10 +7,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/tunnel/tunnel_record.h"
 #include "gate/abort.h"
 #include "gate/info.h"
 #include "gate/pick.h"
-#include "daemon/tunnel/tunnel_record.h"
 
 const char fuzz_name[] = "calls";
 

@@ -57,7 +57,7 @@ void gw_front_reply_begin(struct gw_front_client *c, const struct gw_http_head *
 
 static struct iovec iovec_of(const void *p, size_t n)
 {
-	return (struct iovec){(void *)(uintptr_t)p, n};
+	return (struct iovec){(void *)p, n};
 }
 
 void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts, size_t n, int is_last)
