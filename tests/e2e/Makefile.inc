@@ -54,6 +54,7 @@ SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elasti
 	tests/e2e/spreading.py tests/e2e/whole_run.py
 SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/e2e/start_files.py tests/e2e/up.py
 SCRIPT_TESTS += tests/e2e/stopping.py
+SCRIPT_TESTS += tests/e2e/pool_retries.py
 EXTRA_DIST += tests/e2e/pool_parts.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \

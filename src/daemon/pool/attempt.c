@@ -89,6 +89,9 @@ static int take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
 		r->head.n = used;
 	}
 	err = gw_front_gather(&r->body, bytes, n, &content, &used);
+	/* A gate's error event begins with empty lines, which are not the stream's first event. */
+	while (r->has_events && !p->client->begun && !r->content.n && content.n && content.p[0] == '\n')
+		content = (struct gw_bytes){content.p + 1, content.n - 1};
 	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
 	return err ? err : err_of_memory;
 }

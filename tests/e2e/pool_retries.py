@@ -1,0 +1,75 @@
+#!/usr/bin/python3
+"""A request runs again on another island if its own fails, but only so often, and never if it has side effects."""
+
+from __future__ import annotations
+
+import sys
+
+from common import BUILD, KEEP, TOP, main
+
+sys.path.insert(0, str(TOP / "tests/gate"))
+from client import Reply, ask, body_of  # noqa: E402
+from pooled import Pooled, error_of  # noqa: E402
+
+from mesh import Lab  # noqa: E402
+
+ISLANDS = 4
+
+
+class Story(Pooled):
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab)
+        self.islands = [self.add(f"island-{i}", "eu") for i in range(ISLANDS)]
+        lab.start_forwarder()
+        self.begin()
+        for h in self.islands:
+            self.start(h)
+        self.wait_ready(ISLANDS)
+
+    def attempts(self, words: str, path: str = "/v1/chat/completions", stream: bool = False) -> tuple[Reply, int]:
+        """The reply, and how many engines have begun the request, each at most once."""
+        number = next(self.ids)
+        reply = ask(self.port, body_of(f"id={number} {words}", 5, stream), path=path)
+        hosts = [h for n, h in self.taken() if n == number]
+        assert len(set(hosts)) == len(hosts), hosts
+        return reply, len(hosts)
+
+    # The steps, in order.
+
+    def a_request_that_breaks_every_engine_runs_three_times(self) -> None:
+        for stream in False, True:
+            reply, attempts = self.attempts("die=0", stream=stream)
+            assert error_of(reply) and attempts == 3, (reply, attempts)
+
+    def a_stored_response_runs_once(self) -> None:
+        reply, attempts = self.attempts("die=0", "/v1/responses")
+        assert (reply.status, attempts) == (502, 1), (reply, attempts)
+
+    def only_an_engines_own_errors_are_tried_elsewhere(self) -> None:
+        for status, expected in (400, [200, 200, 200, 400]), (500, [200] * ISLANDS):
+            self.engines[self.islands[0]].tell(f"route /v1/chat/completions {status}")
+            before = self.metric("reruns_total")
+            assert sorted(self.attempts("")[0].status for _ in range(ISLANDS)) == expected
+            assert self.metric("reruns_total") - before == (status == 500)
+        self.engines[self.islands[0]].tell("route /v1/chat/completions 200")
+
+    def a_setting_turns_it_off(self) -> None:
+        self.trainer.stop()
+        self.trainer.set("pool", retries="0")
+        self.trainer.start()
+        self.wait_ready(ISLANDS)
+        reply, attempts = self.attempts("die=0")
+        assert (reply.status, attempts) == (502, 1), (reply, attempts)
+        assert self.attempts("")[0].status == 200
+
+
+def test() -> None:
+    with Lab(BUILD, ["eu"], ["p"], KEEP) as lab:
+        s = Story(lab)
+        for step in (s.a_request_that_breaks_every_engine_runs_three_times, s.a_stored_response_runs_once,
+                     s.only_an_engines_own_errors_are_tried_elsewhere, s.a_setting_turns_it_off):
+            step()
+            print(f"- {step.__name__.replace('_', ' ')}")
+
+
+main(test)
