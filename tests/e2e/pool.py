@@ -330,7 +330,8 @@ class Story:
         held = [self.send("/generate", {"hold": True}) for _ in range(4)]
         self.running(4)
         for host in self.a, self.fleet.trainer, self.b:
-            host.process.send(signal.SIGINT)  # The second signal stops it without waiting for them.
+            host.process.send(signal.SIGINT)
+            time.sleep(1.5)  # A later signal stops it without waiting for the requests.
             host.stop()
         assert {request.reply().status for request in held} <= {0, 502}
 
