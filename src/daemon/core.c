@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "board/board.h"
 #include "daemon/common/tally.h"
+#include "daemon/pool/island_pool.h"
 #include "daemon/rollout/service.h"
 #include "io/os/clock.h"
 
@@ -253,7 +254,8 @@ void gw_core_reconfigured(struct gw_core *c)
 
 uint32_t gw_core_drain(struct gw_core *c, enum gw_leave phase)
 {
-	return gw_service_leave(c->rollout, GW_LEAVES_FOR_GOOD, (struct gw_text){0}, phase);
+	return gw_service_leave(c->rollout, GW_LEAVES_FOR_GOOD, (struct gw_text){0}, phase) +
+	       gw_island_pool_drain(c->island_pool);
 }
 
 void gw_core_leave(struct gw_core *c)

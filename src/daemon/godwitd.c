@@ -278,8 +278,7 @@ static void on_end(void *ctx, int signo)
 {
 	struct host *h = ctx;
 
-	(void)signo;
-	gw_stopping_signal(&h->stopping, h->loop, h->core, h->cfg.host_stop_wait);
+	gw_stopping_signal(&h->stopping, signo, h->loop, h->core, h->cfg.host_stop_wait);
 }
 
 /* --- reloading --- */
@@ -349,7 +348,11 @@ static int on_request(void *ctx, uint64_t who, const struct gw_msg *m)
 
 	if (m->type != GW_MSG_ctl_config)
 		return GW_EUNKNOWN;
-	err = m->u.ctl_config.reload ? reload(ctx, &why) : 0;
+	/* `godwit up` would otherwise take a daemon that is draining for one that stays. */
+	if (m->u.ctl_config.reload && ((struct host *)ctx)->stopping.phase != GW_STAYS)
+		err = gw_diag_set(&why, GW_ESTATE, "the daemon is stopping; start it again when it has ended");
+	else
+		err = m->u.ctl_config.reload ? reload(ctx, &why) : 0;
 	if (!err)
 		err = tell_config(ctx, who, !m->u.ctl_config.reload, &why);
 	if (err)

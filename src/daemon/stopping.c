@@ -54,16 +54,17 @@ static void await_requests(void *ctx)
 		leave_mesh(s);
 }
 
-void gw_stopping_signal(struct gw_stopping *s, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns)
+void gw_stopping_signal(struct gw_stopping *s, int signo, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns)
 {
 	const uint64_t now_ns = gw_clock_mono_ns();
 	char line[64];
 
-	if (!core || (s->phase != GW_STAYS && now_ns - s->began_ns > GW_SAME_SIGNAL_NS))
+	if (!core || (s->phase != GW_STAYS && (signo != s->signo || now_ns - s->began_ns > GW_SAME_SIGNAL_NS)))
 		gw_loop_stop(loop, 0);
 	if (!core || s->phase != GW_STAYS)
 		return;
-	*s = (struct gw_stopping){.loop = loop, .core = core, .timer.ctx = s, .began_ns = now_ns, .wait_ns = wait_ns};
+	*s = (struct gw_stopping){
+		.loop = loop, .core = core, .timer.ctx = s, .began_ns = now_ns, .wait_ns = wait_ns, .signo = signo};
 	(void)snprintf(line, sizeof line, "STOPPING=1\nEXTEND_TIMEOUT_USEC=%llu",
 		       (unsigned long long)((wait_ns + GW_HANDOVER_NS + EXIT_NS) / 1000));
 	(void)gw_notify(line);

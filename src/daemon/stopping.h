@@ -13,10 +13,10 @@ struct gw_stopping {
 	struct gw_timer timer;
 	uint64_t began_ns, wait_ns;
 	enum gw_leave phase;
-	int had_requests;
+	int signo, had_requests;
 };
 
 /* The first call begins to stop. A later one stops the loop at once, and so does one without a core. */
-void gw_stopping_signal(struct gw_stopping *s, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns);
+void gw_stopping_signal(struct gw_stopping *s, int signo, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns);
 
 #endif

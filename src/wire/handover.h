@@ -10,7 +10,7 @@
 
 /* For the engine to return the tokens so far, and for the gate to send them. */
 #define GW_HANDOVER_NS 5000000000ull
-/* Signals that come closer together count as one, because wrappers pass on a signal that their child has got too. */
+/* A signal that is repeated within this time counts once, because wrappers pass on what their child has got too. */
 #define GW_SAME_SIGNAL_NS 100000000ull
 
 enum gw_leave {

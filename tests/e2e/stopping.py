@@ -10,8 +10,8 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Callable
+from pathlib import Path
 
 from common import BUILD, TOP, main, series
 from pool_parts import Request, finish_reason
@@ -24,8 +24,8 @@ import json, os, subprocess, sys, threading
 import pool_parts
 words = sys.argv[1:]
 after = lambda name: words[words.index(name) + 1]
-subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(after("--model-path")), "--socket",
-                  json.loads(after("--model-loader-extra-config"))["socket"], "--listen", f"engine-{os.getpid()}"])
+worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(after("--model-path")), "--socket",
+                           json.loads(after("--model-loader-extra-config"))["socket"], "--listen", f"engine-{os.getpid()}"])
 
 class Handler(pool_parts.Handler):
     def do_GET(self):
@@ -33,7 +33,7 @@ class Handler(pool_parts.Handler):
             self.server.release()
         if self.path.startswith("/status/"):
             self.server.abort_status = int(self.path[-3:])
-        self.whole({"running": len(self.server.running), "pid": os.getpid()})
+        self.whole({"running": len(self.server.running), "worker": worker.pid})
 
 pool_parts.Handler = Handler
 pool_parts.Server((after("--host"), int(after("--port"))), 200)
@@ -44,6 +44,13 @@ FOR_EVER = "1h"
 
 def until(what: str, holds: Callable[[], bool]) -> None:
     wait_for(what, 120, holds, [])
+
+
+def is_gone(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return True
 
 
 def free_port() -> int:
@@ -71,10 +78,8 @@ class Host:
         self.user.run("config", "reload", "--run", self.sockets.resolve())
 
     def daemon(self) -> int:
-        """Returns the process id, or 0."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as control:
-            if control.connect_ex(str(self.sockets.resolve() / "control.sock")):
-                return 0
+            control.connect(str(self.sockets.resolve() / "control.sock"))
             return struct.unpack("3i", control.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
 
     def down(self) -> subprocess.Popen[bytes]:
@@ -132,8 +137,9 @@ class Story:
             return lambda: self.a.serve.poll() == 0
 
         def to_daemon() -> Callable[[], bool]:
-            os.kill(self.a.daemon(), signal.SIGTERM)
-            return lambda: not self.a.daemon()
+            pid = self.a.daemon()
+            os.kill(pid, signal.SIGTERM)
+            return lambda: is_gone(pid)
 
         def by_down() -> Callable[[], bool]:
             self.command = self.a.down()
@@ -146,7 +152,10 @@ class Story:
         return {"serve": to_serve, "daemon": to_daemon, "down": by_down, "both": to_both}
 
     def hold_through_pool(self) -> Request:
-        until("the pool has an island", lambda: status(self.pool, "/health") == 200)
+        def reaches_a() -> bool:
+            return Request(self.pool, "/generate", {}).reply().headers.get("policy-island") == "a"
+
+        until("the pool uses the island", reaches_a)
         return self.a.hold(self.pool)
 
     def requests_finish_first(self) -> None:
@@ -155,6 +164,7 @@ class Story:
             held, has_stopped = [self.a.hold(self.a.gate), self.hold_through_pool()], notice()
             self.a.await_drain()
             assert not has_stopped(), name
+            assert name != "daemon" or "is stopping" in self.user.run("up", "--name", "a", code=1)
             self.a.ask_engine("/release")
             assert [finish_reason(request.reply()) for request in held] == ["stop", "stop"], name
             until(f"{name} stops", has_stopped)
@@ -168,10 +178,19 @@ class Story:
             self.a.start(FOR_EVER)
             held, daemon, has_stopped = self.a.hold(self.a.gate), self.a.daemon(), self.notices()[name]()
             self.a.await_drain()
-            time.sleep(0.2)  # Signals that are closer together count as one.
             os.kill(self.command.pid if name == "down" else daemon if name == "daemon" else self.a.serve.pid, signal.SIGINT)
             until(f"{name} stops", has_stopped)
             assert held.reply().status in (0, 502), name
+
+    def a_pool_lets_its_requests_finish(self) -> None:
+        self.user.run("down", "--name", "b")
+        self.a.start(FOR_EVER)
+        self.trainer.up(FOR_EVER)
+        held, down = self.hold_through_pool(), self.trainer.down()
+        until("the pool is out of service", lambda: status(self.pool, "/health") == 503)
+        assert [status(self.pool, *call) for call in (("/generate", {}), ("/livez",), ("/v1/loads",))] == [503, 200, 200]
+        self.a.ask_engine("/release")
+        assert finish_reason(held.reply()) == "stop" and down.wait(120) == 0
 
     def a_drain_by_hand_outlasts_the_engine(self) -> None:
         self.a.start(FOR_EVER)
@@ -186,7 +205,10 @@ def test() -> None:
     with User(BUILD / "tools/godwit") as user:
         story = Story(user)
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
-                     story.a_drain_by_hand_outlasts_the_engine):
+                     story.a_drain_by_hand_outlasts_the_engine,
+                     story.a_pool_lets_its_requests_finish):
+            if sys.argv[1:] and part.__name__ not in sys.argv:
+                continue
             part()
             print(f"- {part.__name__.replace('_', ' ')}")
 

@@ -12,6 +12,7 @@
 #include "daemon/tunnel/tunnel_end.h"
 #include "gate/admit.h"
 #include "gate/route.h"
+#include "wire/handover.h"
 
 struct gw_gate;
 struct gw_scrape;
@@ -54,6 +55,8 @@ void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out);
 uint64_t gw_gate_unattached_ns(struct gw_gate *g);
 /* Out of service, or back; in force on return. Returns how many requests the engine was sent whose reply has not left yet. */
 uint32_t gw_gate_drain(struct gw_gate *g, int on);
+/* The same for an engine whose end is announced. Repeat it while requests are left. With GW_STAYS, `is_drained` decides. */
+uint32_t gw_gate_leave(struct gw_gate *g, enum gw_leave phase, int is_drained);
 
 struct gw_gate_counts {
 	uint64_t admitted, refused[5], ended, requests, engine_failures; /* refused: by enum gw_denial */

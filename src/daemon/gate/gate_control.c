@@ -47,6 +47,13 @@ static void hang_up(struct gw_gate_control *c)
 static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
 {
 	hang_up(&g->control);
+	if (g->control.hands_over) {
+		g->control.hands_over = 0;
+		gw_gate_handover_answered(g, status);
+		go_on(g);
+		gw_front_settle(&g->front);
+		return;
+	}
 	if (!status)
 		gw_upstream_failed(g->engine);
 	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, body, n);
@@ -117,7 +124,7 @@ static void go_on(struct gw_gate *g)
 	uint64_t now = gw_loop_now_ns(g->front.loop), at;
 	struct gw_engine_control_ask ask;
 
-	if (c->fd >= 0 || (!c->machine.rests && !c->machine.probes))
+	if (c->fd >= 0 || c->hands_over || (!c->machine.rests && !c->machine.probes))
 		return;
 	if (gw_engine_control_next(&c->machine, now, &ask))
 		at = send_ask(g, &ask) ? now : now + GW_ENGINE_PATIENCE * c->machine.every_ns;
@@ -132,10 +139,22 @@ static void on_timer(void *ctx)
 {
 	struct gw_gate *g = ctx;
 
-	if (g->control.machine.asked)
+	if (g->control.machine.asked || g->control.hands_over)
 		answered(g, 0, "", 0);
 	else
 		go_on(g);
+}
+
+void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control_ask *ask)
+{
+	struct gw_gate_control *c = &g->control;
+	const uint64_t now = gw_loop_now_ns(g->front.loop);
+
+	hang_up(c);
+	c->machine.asked = 0;
+	c->hands_over = 1;
+	if (gw_timer_set(g->front.loop, &c->timer, send_ask(g, ask) ? now : now + GW_HANDOVER_NS))
+		abort(); /* as for all of the gate's timers */
 }
 
 /* --- versions --- */

@@ -56,9 +56,17 @@ struct gw_gate_control {
 	struct gw_watch *watch;
 	int fd, silent;  /* silent: as the rules were told */
 	_Atomic uint64_t found_ns; /* the machine's, for other threads */
+	int hands_over;  /* The question is not the machine's, but that of gate_handover.c. */
 	struct gw_gate_bytes out;
 	size_t n;        /* of in */
 	uint8_t in[4096];
+};
+
+struct gw_gate_handover {
+	_Atomic enum gw_leave phase; /* written by the daemon's thread */
+	uint64_t again_ns;           /* 0 until the engine has been asked */
+	int tries_vllm;              /* An engine of unknown kind does not have SGLang's route. */
+	int told_leaving;            /* to the pools */
 };
 
 struct gw_gate {
@@ -85,6 +93,7 @@ struct gw_gate {
 	uint32_t idle_n;
 
 	struct gw_gate_control control;
+	struct gw_gate_handover handover;
 
 	struct gw_tunnel_set tunnels;
 	struct gw_admit_rules told;    /* to the pools */
@@ -159,6 +168,14 @@ void gw_gate_control_free(struct gw_gate *g);
 void gw_gate_control_look(struct gw_gate *g);
 /* A question on a connection of its own. */
 int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body);
+/* Asks this in place of the question that is under way, which is repeated later. */
+void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control_ask *ask);
+
+/* gate_handover.c */
+/* The phase, the engine or the time may have changed. */
+void gw_gate_handover_look(struct gw_gate *g);
+/* The status is 0 if the engine did not answer. */
+void gw_gate_handover_answered(struct gw_gate *g, unsigned status);
 
 /* gate_engine.c: connections to the engine */
 /* Sends what it can of the request, on a connection that it takes or makes. */

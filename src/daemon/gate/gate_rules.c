@@ -24,6 +24,7 @@ static void on_post(struct gw_post *post)
 	pthread_mutex_unlock(&g->lock);
 	g->asked = g->state_may_differ = 1;
 	gw_gate_control_look(g);
+	gw_gate_handover_look(g);
 	gw_front_settle(&g->front);
 }
 

@@ -33,7 +33,8 @@ static void say_state(struct gw_tunnel_link *l)
 				      .changing = r->changing,
 				      .to = r->to,
 				      .any_newest = r->any_newest,
-				      .newest = r->newest};
+				      .newest = r->newest,
+				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);
 	memcpy(s->newest_run, r->newest_run, sizeof s->newest_run);
@@ -42,14 +43,16 @@ static void say_state(struct gw_tunnel_link *l)
 
 void gw_gate_tunnels_tell(struct gw_gate *g)
 {
+	const int is_leaving = g->handover.phase != GW_STAYS;
 	struct gw_admit_rules now;
 
 	if (!g->tunnels.links)
 		return;
 	look(g, &now);
-	if (gw_admit_rules_same(&now, &g->told))
+	if (gw_admit_rules_same(&now, &g->told) && is_leaving == g->handover.told_leaving)
 		return;
 	g->told = now;
+	g->handover.told_leaving = is_leaving;
 	for (struct gw_tunnel_link *l = g->tunnels.links; l; l = l->next)
 		say_state(l);
 }

@@ -96,6 +96,15 @@ static void on_timer(void *ctx)
 
 /* --- looking --- */
 
+/* `in_flight` covers the moment between two attempts, and `under_way` a reply that has yet to leave. */
+uint32_t gw_island_pool_drain(struct gw_island_pool *pool)
+{
+	if (!pool)
+		return 0;
+	pool->is_stopping = 1;
+	return (uint32_t)gw_max_u64(pool->in_flight, pool->front.under_way);
+}
+
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out)
 {
 	*out = (struct gw_island_pool_counts){(uint32_t)pool->waiting, (uint32_t)pool->in_flight,

@@ -25,6 +25,9 @@ void gw_island_pool_take_tunnel(struct gw_island_pool *pool, const struct gw_tun
 /* Tells the pool the run of its policy's head. Only the daemon's thread may call this. */
 void gw_island_pool_newest_run(struct gw_island_pool *pool, const uint8_t run[16]);
 
+/* Refuses new requests from now on, and returns how many are still being answered. It accepts NULL. */
+uint32_t gw_island_pool_drain(struct gw_island_pool *pool);
+
 struct gw_island_pool_counts {
 	uint32_t waiting, in_flight, islands, ready_islands;
 	int paused;

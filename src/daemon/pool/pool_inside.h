@@ -18,6 +18,7 @@ struct gw_pool_island {
 	struct gw_tunnel_link link;
 	struct gw_target target;
 	int is_target;
+	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
 };
 
 /* An island's reply, as far as it has come and has not been passed on. */
@@ -90,6 +91,7 @@ struct gw_island_pool {
 	struct gw_post post;
 	uint8_t newest_run[16];
 	int any_newest, posted;
+	atomic_int is_stopping; /* The daemon's thread sets it. */
 
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, lost;
 };

@@ -131,6 +131,9 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	c->route = row ? GW_ROUTE_PASSED : find_route(h, &kinds);
 	if (c->route == GW_ROUTE_BLOCKED) {
 		gw_front_fail(c, GW_ANSWER_BLOCKED, "the pool does not have this route");
+	} else if (!row && c->route != GW_ROUTE_LIVEZ && gw_island_pool_of(c)->is_stopping) {
+		c->close = 1;
+		gw_front_fail(c, GW_ANSWER_NO_ISLAND, "the pool is stopping");
 	} else if (c->route == GW_ROUTE_READYZ || c->route == GW_ROUTE_ADMIT) {
 		probe(c, h);
 	} else if (c->route != GW_ROUTE_VERSIONED && c->route != GW_ROUTE_PASSED) {

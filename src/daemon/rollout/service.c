@@ -67,7 +67,7 @@ int gw_service_ready(struct gw_rollout *r, struct gw_wr *reasons)
 
 static uint32_t tell_gate(struct gw_rollout *r, uint32_t i, int is_drained)
 {
-	return gw_gate_drain(gw_gates_at(r->gates, i), is_drained || r->leaves[i].who);
+	return gw_gate_leave(gw_gates_at(r->gates, i), r->leaves[i].phase, is_drained);
 }
 
 uint32_t gw_service_leave(struct gw_rollout *r, uint64_t who, struct gw_text gate, enum gw_leave phase)

@@ -21,7 +21,9 @@ void ending_begin(int signo)
 static void on_signal(int signo)
 {
 	ending_begin(signo);
-	if (gw_clock_mono_ns() - began_ns > GW_SAME_SIGNAL_NS)
+	/* systemd sends SIGHUP together with SIGTERM, and so may a terminal that closes. */
+	if (signo != SIGHUP &&
+	    ((signo != first && first != SIGHUP) || gw_clock_mono_ns() - began_ns > GW_SAME_SIGNAL_NS))
 		is_urgent = 1;
 }
 

@@ -1,0 +1,70 @@
+/* The gate's part in an announced end (wire/handover.h). Only the engine can return the tokens so far, so the gate asks
+ * it to abort everything. Whoever has announced the end calls gw_gate_leave() every few milliseconds, which is the
+ * clock here. */
+#include "base/log.h"
+#include "daemon/gate/gate_inside.h"
+
+/* A call can overtake a request on its way into the engine, and reaches only one of several API servers. */
+#define AGAIN_NS 250000000ull
+
+uint32_t gw_gate_leave(struct gw_gate *g, enum gw_leave phase, int is_drained)
+{
+	g->handover.phase = phase;
+	return gw_gate_drain(g, is_drained || phase != GW_STAYS);
+}
+
+/* A JSON reply that has begun is finished already. */
+static int is_unfinished(const struct gw_front_client *c, const struct gw_abort *a)
+{
+	(void)a;
+	return !c->begun || c->has_events;
+}
+
+void gw_gate_handover_answered(struct gw_gate *g, unsigned status)
+{
+	struct gw_gate_handover *h = &g->handover;
+	uint32_t requests;
+
+	if (status / 100 == 2 || h->phase == GW_STAYS)
+		return;
+	if (g->cfg.kind == GW_KIND_GENERIC && !h->tries_vllm) {
+		h->tries_vllm = 1;
+		return;
+	}
+	requests = gw_front_abort(&g->front, &(struct gw_abort){.all = 1}, is_unfinished);
+	if (requests)
+		GW_LOG(handover_refused, "engine", g->cfg.engine, "status", GW_LOG_U64(status), "requests",
+		       GW_LOG_U64(requests), NULL);
+}
+
+/* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever. */
+static int is_due(struct gw_gate *g, enum gw_leave phase)
+{
+	struct gw_admit_view view;
+
+	gw_gate_view(g, &view);
+	return phase == GW_HANDS_OVER || view.low == GW_WANT_ANY;
+}
+
+void gw_gate_handover_look(struct gw_gate *g)
+{
+	static const struct gw_engine_control_ask vllm = {"POST", "/abort_requests", "{}"},
+						  sglang = {"POST", "/abort_request", "{\"abort_all\": true}"};
+	struct gw_gate_handover *h = &g->handover;
+	const uint64_t now_ns = gw_loop_now_ns(g->front.loop);
+	const enum gw_leave phase = h->phase;
+
+	if (phase == GW_STAYS) {
+		h->again_ns = 0;
+		h->tries_vllm = 0;
+		return;
+	}
+	/* The pools must know that the gate is leaving before they see an aborted reply. */
+	gw_gate_tunnels_tell(g);
+	if (!g->front.under_way || g->control.hands_over || now_ns < h->again_ns || !is_due(g, phase))
+		return;
+	if (!h->again_ns)
+		GW_LOG(handover_begun, "engine", g->cfg.engine, "requests", GW_LOG_U64(g->front.under_way), NULL);
+	h->again_ns = now_ns + AGAIN_NS;
+	gw_gate_control_hand_over(g, g->cfg.kind == GW_KIND_VLLM || h->tries_vllm ? &vllm : &sglang);
+}
