@@ -130,9 +130,9 @@ void gw_generation_begin(struct gw_generation *g, const struct gw_generation_ori
 	}
 }
 
-int gw_generation_read(struct gw_generation *g, struct gw_fields *f, struct gw_bytes object)
+int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f)
 {
-	if (!gw_fields_read(f, object))
+	if (!f)
 		gw_generation_give_up(g, "the engine's reply is not that of one generation");
 	else if (f->unjoinable.n)
 		gw_generation_give_up(g, "the reply's %.*s cannot be joined", (int)gw_min_u64(f->unjoinable.n, 48),
@@ -333,7 +333,7 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 			gw_fields_join(&f, &g->seam, out);
 		return GW_GENERATION_PASS;
 	}
-	if (g->part.is_unjoinable || !gw_generation_read(g, &f, reply))
+	if (g->part.is_unjoinable || !gw_generation_can_join(g, gw_fields_read(&f, reply) ? &f : NULL))
 		return GW_GENERATION_AGAIN;
 	if (g->part.is_lookup) {
 		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f.value[GW_FIELD_prompt_token_ids]));

@@ -37,7 +37,7 @@ struct gw_held_event {
 /* The state of one attempt. */
 struct gw_generation_part {
 	int is_lookup; /* It only asks SGLang for the token ids of a prompt that is text. */
-	int has_events, has_text, has_ended;
+	int has_events, has_text, has_ended, holds_malformed;
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */
@@ -89,8 +89,8 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
 void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* Settles with the budget. Memory is freed only here, so that nothing vanishes in the middle of a call. */
 void gw_generation_account(struct gw_generation *g);
-/* Reads an object of the reply. Returns 0, and gives up, if it could not be joined with another part. */
-int gw_generation_read(struct gw_generation *g, struct gw_fields *f, struct gw_bytes object);
+/* Returns 0, and gives up, if an object of the reply cannot be joined with another part. NULL is a malformed one. */
+int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f);
 /* Keeps what another attempt would need. `joined` is the object as the client sees it. */
 void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined);
 /* Whether a stop string could begin in this text and end after it. */

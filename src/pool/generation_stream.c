@@ -168,9 +168,13 @@ static enum gw_generation_verdict take_data(struct gw_generation *g, struct gw_b
 	struct gw_generation_part *part = &g->part;
 	struct gw_held_event held = {.end = held_bytes(g) + event.n, .text_end = g->kept[GW_KEPT_TEXT].n};
 	struct gw_fields f;
-	const int is_read = reads_events(g) && event.p[0] != ':' && gw_generation_read(g, &f, event);
+	const int is_data = reads_events(g) && event.p[0] != ':', is_read = is_data && gw_fields_read(&f, event);
 	unsigned n;
 
+	/* An event that an engine's death has cut short is followed by the gate's error, and is then dropped. */
+	if (part->holds_malformed || is_read)
+		(void)gw_generation_can_join(g, part->holds_malformed ? NULL : &f);
+	part->holds_malformed = is_data && !is_read;
 	if (is_read)
 		note_event(g, &f, &held);
 	if (g->seam.tokens && part->is_unjoinable)
@@ -232,8 +236,9 @@ static int is_end_of_nothing(const struct gw_generation *g, struct gw_bytes even
 static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_bytes event,
 					     const struct gw_generation_news *news, struct gw_wr *out)
 {
-	const int is_stamp = gw_bytes_begin(event, ": policy-version ");
-	const int is_error = gw_bytes_begin(event, "data: {\"error\":");
+	const struct gw_bytes line = gw_without_empty_lines(event);
+	const int is_stamp = gw_bytes_begin(line, ": policy-version ");
+	const int is_error = gw_bytes_begin(line, "data: {\"error\":");
 
 	if (event.p[0] == ':' && !is_stamp && !g->part.held_n) {
 		g->has_sent = 1; /* a keepalive */
@@ -241,10 +246,10 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 		if (news->is_leaving && (is_error || gw_generation_is_aborted(event) || is_end_of_nothing(g, event)))
 			return GW_GENERATION_AGAIN;
 		g->part.has_events = 1;
-		if (!is_stamp && !is_error && !gw_bytes_begin(event, "data: [DONE]"))
+		if (!is_stamp && !is_error && !gw_bytes_begin(line, "data: [DONE]"))
 			return take_data(g, event, out);
 		if (is_error) {
-			g->part.error = (struct gw_bytes){event.p + strlen("data: "), event.n - strlen("data: ")};
+			g->part.error = (struct gw_bytes){line.p + strlen("data: "), line.n - strlen("data: ")};
 			if (is_failure(gw_pick(g->part.error, "error")) &&
 			    (gw_generation_can_continue(g) || !g->has_sent))
 				return GW_GENERATION_FAILED;
@@ -258,7 +263,7 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 	return GW_GENERATION_PASS;
 }
 
-/* Returns the next whole event after those that are held, with the empty line that ends it. */
+/* Returns the next whole event after those that are held, with any empty lines before it and the one that ends it. */
 static struct gw_bytes next_event(struct gw_generation *g)
 {
 	const struct gw_wr *events = &g->kept[GW_KEPT_EVENTS];
@@ -270,7 +275,8 @@ static struct gw_bytes next_event(struct gw_generation *g)
 		const size_t n = (size_t)(at + 1 - events->p) - from;
 
 		g->part.scanned = from + n;
-		if ((n > 1 && at[-1] == '\n') || (n > 2 && at[-1] == '\r' && at[-2] == '\n'))
+		if (((n > 1 && at[-1] == '\n') || (n > 2 && at[-1] == '\r' && at[-2] == '\n')) &&
+		    gw_without_empty_lines((struct gw_bytes){events->p + from, n}).n)
 			return (struct gw_bytes){events->p + from, n};
 	}
 	g->part.scanned = events->n;

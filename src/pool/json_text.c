@@ -46,6 +46,13 @@ int gw_next_element(struct gw_bytes list, struct gw_bytes *element)
 	return element->n != 0;
 }
 
+struct gw_bytes gw_without_empty_lines(struct gw_bytes event)
+{
+	while (event.n && (event.p[0] == '\n' || event.p[0] == '\r'))
+		event = (struct gw_bytes){event.p + 1, event.n - 1};
+	return event;
+}
+
 int gw_bytes_begin(struct gw_bytes b, const char *text)
 {
 	return b.n && b.n >= strlen(text) && !memcmp(b.p, text, strlen(text));

@@ -23,6 +23,8 @@ static inline void gw_append(struct gw_wr *w, struct gw_bytes b)
 	gw_wr_bytes(w, b.p, b.n);
 }
 
+/* Skips the empty lines before an event. A gate's error event begins with two. */
+struct gw_bytes gw_without_empty_lines(struct gw_bytes event);
 int gw_bytes_begin(struct gw_bytes b, const char *text);
 int gw_bytes_are(struct gw_bytes b, const char *text);
 /* What is between the brackets or quotes. It is empty for any other value. */

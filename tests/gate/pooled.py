@@ -28,14 +28,16 @@ class Pooled:
         self.trainer.set("pool", listen=f"127.0.0.1:{self.port}", policy=self.policy)
         self.gates: dict[Host, int] = {}
         self.engine_ports: dict[Host, int] = {}
+        self.kinds: dict[Host, str] = {}
         self.engines: dict[Host, Engine] = {}
         self.all_engines: list[tuple[Host, Engine]] = []  # including those that were stopped
         self.ids = itertools.count(1)
 
-    def add(self, name: str, region: str) -> Host:
+    def add(self, name: str, region: str, kind: str = "vllm") -> Host:
         h = self.lab.add_host(name, region, name, self.policy)
         self.gates[h], self.engine_ports[h] = free_port(), free_port()
-        h.set("gate", listen=f"127.0.0.1:{self.gates[h]}", engine=f"127.0.0.1:{self.engine_ports[h]}", kind="vllm")
+        h.set("gate", listen=f"127.0.0.1:{self.gates[h]}", engine=f"127.0.0.1:{self.engine_ports[h]}", kind=kind)
+        self.kinds[h] = kind
         return h
 
     def begin(self) -> None:
@@ -55,7 +57,7 @@ class Pooled:
         current = h.state / "checkpoints" / self.policy / "CURRENT"
         self.lab.wait(f"{h.name} has a checkpoint", 60, current.exists)
         self.engines[h] = Engine(self.lab.logs, "--socket", str(h.sockets / "godwitd.sock"), "--checkpoint", str(current),
-                                 "--kind", "vllm", port=self.engine_ports[h])
+                                 "--kind", self.kinds[h], port=self.engine_ports[h])
         self.all_engines.append((h, self.engines[h]))
         self.lab.at_end.callback(self.engines[h].stop)
 

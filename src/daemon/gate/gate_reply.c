@@ -90,6 +90,7 @@ static void begin(struct gw_gate_engine *e, const struct gw_http_head *h)
 
 static void stamp(struct gw_front_client *c, struct pieces *o, struct gw_bytes data, int end)
 {
+	const struct gw_admit_rules *told = &gate_of(c)->told;
 	struct gw_admit_span span;
 	struct gw_stamp_out out;
 
@@ -98,6 +99,9 @@ static void stamp(struct gw_front_client *c, struct pieces *o, struct gw_bytes d
 		return;
 	}
 	gw_gate_rules_span(c, &span);
+	/* A pool that loses this gate bounds the tokens that it has got by the last state that it was told. */
+	if (c->stream && span.end > (told->changing ? told->to : told->served))
+		gw_gate_tunnels_tell(gate_of(c));
 	gw_stamp_pass(&gated(c)->stamp, data.p, data.n, &span, &out);
 	add_stamped(o, &gated(c)->stamp, &out);
 	if (end) {

@@ -3,7 +3,8 @@
  *
  * Invariants: a request has at most one attempt at a time, and the next one begins only after the last one's stream has
  * been closed. A reply is held back until it is whole, or until the first event of a stream is, so that another island
- * can answer in its place. A stream's client gets only whole events.
+ * can answer in its place. A stream's client gets only whole events. If a request has a generation and its reply has
+ * begun, that reply is an event stream, which a later attempt may continue.
  */
 #include <stdio.h>
 #include <string.h>
@@ -43,17 +44,18 @@ void gw_attempt_free(struct gw_pool_request *p)
 	close_stream(p);
 	free_reply(&p->reply);
 	free_reply(&p->last_error);
+	gw_continuation_free(p);
 	count_held(p, 0);
 }
 
 /* --- reading the reply --- */
 
-static int read_head(const struct gw_pool_request *p, const struct gw_pool_reply *r, size_t *used)
+static int read_head(const struct gw_pool_request *p, const struct gw_gate_bytes *head, size_t *used)
 {
 	const char *method = p->client->only_head ? "HEAD" : "GET";
 
-	return gw_http_response(&p->client->front->head, (struct gw_http_text){method, strlen(method)}, r->head.p,
-				r->head.n, used, NULL);
+	return gw_http_response(&p->client->front->head, (struct gw_http_text){method, strlen(method)}, head->p,
+				head->n, used, NULL);
 }
 
 static int is_event_stream(const struct gw_http_head *h)
@@ -78,20 +80,18 @@ static int take(struct gw_pool_request *p, uint8_t *bytes, size_t n)
 	if (!r->status) {
 		err = gw_gate_bytes_add(&r->head, bytes, n);
 		if (!err)
-			err = read_head(p, r, &used);
+			err = read_head(p, &r->head, &used);
 		if (err || h->upgrade || h->status < 200)
 			return err == GW_EAGAIN ? 0 : GW_EMALFORMED;
 		r->status = h->status;
 		r->has_events = is_event_stream(h);
 		gw_http_body_init(&r->body, h);
+		gw_continuation_head(p, h);
 		bytes = r->head.p + used;
 		n = r->head.n - used;
 		r->head.n = used;
 	}
 	err = gw_front_gather(&r->body, bytes, n, &content, &used);
-	/* A gate's error event begins with empty lines, which are not the stream's first event. */
-	while (r->has_events && !p->client->begun && !r->content.n && content.n && content.p[0] == '\n')
-		content = (struct gw_bytes){content.p + 1, content.n - 1};
 	err_of_memory = gw_gate_bytes_add(&r->content, content.p, content.n);
 	return err ? err : err_of_memory;
 }
@@ -136,16 +136,24 @@ static int is_failure(const struct gw_pool_reply *r)
 
 /* --- passing it on --- */
 
+static int is_followed_stream(const struct gw_pool_request *p, const struct gw_pool_reply *r)
+{
+	return p->generation && r->status == 200 && r->has_events;
+}
+
 static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 {
 	struct gw_front_client *c = p->client;
 	const struct gw_http_head *h = &c->front->head;
+	uint64_t length = UINT64_MAX;
 	size_t used;
 
-	(void)read_head(p, r, &used);
+	(void)read_head(p, r->status == 200 && p->first_head.n ? &p->first_head : &r->head, &used);
+	if (h->body == GW_BODY_LENGTH && !(r->has_events && p->generation))
+		length = r->body.done ? r->content.n : h->length;
 	gw_front_reply_head(c, h);
 	gw_wr_print(&c->front->text, "Policy-Island: %s\r\n", r->island);
-	gw_front_reply_begin(c, h, h->body == GW_BODY_LENGTH ? h->length : UINT64_MAX);
+	gw_front_reply_begin(c, h, length);
 	c->has_events = (uint8_t)r->has_events;
 	gw_front_sent(c);
 }
@@ -158,6 +166,8 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 
 	if (!c->begun)
 		write_head(p, r);
+	if (!is_followed_stream(p, r))
+		gw_continuation_free(p);
 	gw_front_reply_send(c, &(struct gw_bytes){r->content.p, n}, 1, is_whole);
 	if (is_whole)
 		gw_front_done(c);
@@ -188,11 +198,20 @@ static int has_side_effects(const struct gw_pool_request *p)
 	return p->is_stored;
 }
 
+/* A stream that has begun can be continued only if its request has no side effects. */
+static int may_repeat(const struct gw_pool_request *p)
+{
+	return !p->client->is_aborted && (p->client->begun || !has_side_effects(p));
+}
+
 static int may_retry(const struct gw_pool_request *p)
 {
-	const struct gw_front_client *c = p->client;
+	return p->retries < gw_island_pool_of(p->client)->retries_max && may_repeat(p);
+}
 
-	return !c->begun && !c->is_aborted && p->retries < gw_island_pool_of(c)->retries_max && !has_side_effects(p);
+static int is_handed_over(const struct gw_pool_request *p)
+{
+	return gw_pool_island_of(p->routed.target)->is_leaving && may_repeat(p);
 }
 
 static void route_again(struct gw_pool_request *p, int avoid)
@@ -216,33 +235,86 @@ static void retry(struct gw_pool_request *p, int avoid)
 	route_again(p, avoid);
 }
 
-/* The island will send no more of the reply. */
-static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
+void gw_attempt_fail(struct gw_pool_request *p, const char *text, const char *obstacle)
 {
 	struct gw_front_client *c = p->client;
+	char both[384];
 
-	if (may_retry(p)) {
-		retry(p, !is_lost);
-		return;
-	}
-	gw_gate_count(&gw_island_pool_of(c)->lost, (uint64_t)is_lost);
 	if (!c->begun) {
 		gw_front_fail(c, GW_ANSWER_FAILED, text);
 		return;
 	}
-	gw_front_log(c, text);
-	if (is_lost)
-		gw_front_break(c, GW_ANSWER_FAILED, text);
-	else /* The gate has sent an event with the cause. */
+	(void)snprintf(both, sizeof both, "%s%s%s", text, obstacle ? "; the stream cannot be continued, because " : "",
+		       obstacle ? obstacle : "");
+	gw_front_log(c, both);
+	gw_front_break(c, GW_ANSWER_FAILED, both);
+}
+
+/* The island will send no more of the reply. */
+static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
+{
+	struct gw_front_client *c = p->client;
+	const int has_told_cause = p->generation ? gw_generation_error(p->generation).n != 0 : !is_lost;
+	const char *obstacle = NULL;
+
+	if (may_retry(p) && !(obstacle = gw_continuation_interrupt(p))) {
+		retry(p, !is_lost);
+		return;
+	}
+	gw_gate_count(&gw_island_pool_of(c)->lost, (uint64_t)is_lost);
+	if (c->begun && has_told_cause) {
+		gw_front_log(c, text);
 		gw_front_cut(c);
+	} else {
+		gw_attempt_fail(p, text, obstacle);
+	}
+}
+
+/* The attempt is over although the island is in contact. It counts as a retry only if the engine has failed. */
+static void interrupt(struct gw_pool_request *p, enum gw_generation_verdict verdict)
+{
+	const struct gw_bytes error = gw_generation_error(p->generation);
+	struct gw_pool_reply *r = &p->reply;
+	const char *obstacle;
+
+	r->body.done = 0;
+	if (r->content.n && !pass_on(p, r, r->content.n))
+		return;
+	if (verdict == GW_GENERATION_AGAIN) {
+		obstacle = p->client->is_aborted ? "it was aborted" : gw_continuation_interrupt(p);
+		if (obstacle)
+			gw_attempt_fail(p, "the request has had to leave its island", obstacle);
+		else
+			route_again(p, gw_pool_island_of(p->routed.target)->is_leaving);
+	} else if (may_retry(p) && !gw_continuation_interrupt(p)) {
+		retry(p, 1);
+	} else if (gw_gate_bytes_add(&r->content, "data: ", strlen("data: ")) ||
+		   gw_gate_bytes_add(&r->content, error.p, error.n)) {
+		gw_front_gone(p->client);
+	} else if (pass_on(p, r, r->content.n)) {
+		gw_front_cut(p->client);
+	}
+}
+
+/* An island has refused to continue a stream, or has failed at it. */
+static void fail_with_reply(struct gw_pool_request *p, const struct gw_pool_reply *r)
+{
+	char message[160], text[320];
+
+	(void)gw_pick_text(gw_pick(gw_pick(bytes_of(&r->content), "error"), "message"), message, sizeof message);
+	(void)snprintf(text, sizeof text, "the island %s answered the stream's continuation with the status %u%s%s",
+		       r->island, r->status, message[0] ? ": " : "", message);
+	gw_attempt_fail(p, text, NULL);
 }
 
 void gw_attempt_give_up(struct gw_pool_request *p)
 {
-	if (p->last_error.status)
+	if (p->last_error.status && p->client->begun)
+		fail_with_reply(p, &p->last_error);
+	else if (p->last_error.status)
 		(void)pass_on(p, &p->last_error, p->last_error.content.n);
-	else if (p->retries)
-		gw_front_fail(p->client, GW_ANSWER_FAILED, "the request failed on every island that could serve it");
+	else if (p->retries || p->client->begun)
+		gw_attempt_fail(p, "the request failed on every island that could serve it", NULL);
 	else
 		gw_front_fail(p->client, GW_ANSWER_NO_ISLAND,
 			      "the islands that could serve the request did not take it");
@@ -263,7 +335,11 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 {
 	const struct gw_pool_reply *r = &p->reply;
 
-	if (r->body.done || !may_hold(p))
+	if (r->body.done || is_followed_stream(p, r))
+		return r->content.n;
+	if (p->generation && (p->client->begun || p->kept_tokens))
+		return 0;
+	if (!may_hold(p))
 		return r->content.n;
 	if (r->has_events)
 		return end_of_events(bytes_of(&r->content), old_n);
@@ -276,6 +352,8 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 	struct gw_front_client *c = p->client;
 	struct gw_pool_reply *r = &p->reply;
 	const size_t old_n = r->content.n;
+	enum gw_generation_verdict verdict;
+	int is_misfit;
 	size_t ready;
 
 	if (!gw_gate_bytes_left(&c->out))
@@ -284,12 +362,24 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		break_off(p, "the island's response is not valid HTTP/1.1", 0);
 		return;
 	}
+	if (gw_continuation_follow(p, is_handed_over(p), &verdict)) {
+		gw_front_gone(c);
+		return;
+	}
 	count_held(p, r->content.n);
+	if (verdict != GW_GENERATION_PASS) {
+		interrupt(p, verdict);
+		return;
+	}
 	ready = ready_bytes(p, old_n);
 	if (!ready && !r->body.done)
 		return;
-	if (!c->begun && is_failure(r) && may_retry(p))
+	is_misfit = p->generation && c->begun && !is_followed_stream(p, r);
+	if ((!c->begun || is_misfit) && (is_failure(r) || (r->status >= 500 && is_handed_over(p))) && may_retry(p) &&
+	    !gw_continuation_interrupt(p))
 		retry(p, 1);
+	else if (is_misfit)
+		fail_with_reply(p, r);
 	else
 		(void)pass_on(p, r, ready);
 }
@@ -331,8 +421,7 @@ void gw_attempt_begin(struct gw_pool_request *p)
 
 	memcpy(p->reply.island, l->island, sizeof p->reply.island);
 	gw_front_under_way(c, 1);
-	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept) ||
-	    gw_stream_write(p->stream, &(struct iovec){c->request.p, c->request.n}, 1))
+	if (gw_stream_open(l->tunnel, &p->stream, &hooks, p, &p->kept) || gw_continuation_send(p))
 		gw_front_gone(c);
 }
 

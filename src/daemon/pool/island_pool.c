@@ -124,6 +124,7 @@ void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, pool->front.requests);
 	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, pool->retries);
 	gw_scrape_u64(s, GW_M_godwit_pool_reruns_total, l, pool->reruns);
+	gw_scrape_u64(s, GW_M_godwit_pool_continued_total, l, pool->continued);
 	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, pool->lost);
 }
 
@@ -177,6 +178,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->update_share = cfg->pool_update_share;
 	pool->update_timeout_ns = cfg->pool_update_timeout;
 	pool->unmet_status = (unsigned)cfg->gate_unmet_status;
+	pool->kept_tokens.max_bytes = cfg->pool_body_budget;
 	pool->retries_max = (unsigned)cfg->pool_retries;
 	err = gw_front_init(&pool->front, front, &backend, why);
 	if (!err)

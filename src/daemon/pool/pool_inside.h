@@ -2,7 +2,7 @@
  * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
- * attempt.c, then pool_update.c, and last pool_call.c, pool_errand.c and pool_publish.c.
+ * attempt.c, then pool_update.c and continuation.c, and last pool_call.c, pool_errand.c and pool_publish.c.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -11,6 +11,7 @@
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
 #include "daemon/tunnel/tunnel_set.h"
+#include "pool/generation.h"
 #include "pool/routing.h"
 
 /* One gate of an island. */
@@ -49,6 +50,14 @@ struct gw_pool_request {
 	uint64_t reply_bytes;		 /* of the budget */
 	unsigned retries;
 
+	/* Of continuation.c: */
+	enum gw_generation_route generation_route;
+	struct gw_generation *generation;  /* or NULL */
+	struct gw_gate_bytes request_head; /* without its length and its end */
+	struct gw_gate_bytes first_head;   /* of the reply that the kept tokens began with */
+	uint64_t kept_tokens;		   /* when this attempt began */
+	unsigned kinds;			   /* of engine that have its route */
+
 	/* Of a control call: */
 	const struct gw_call_row *row;
 	char query[128], host[96];
@@ -73,6 +82,7 @@ struct gw_island_pool {
 	struct gw_tunnel_set tunnels;
 	struct gw_routing *routing;
 	struct gw_pool_publisher publisher;
+	struct gw_generation_budget kept_tokens;
 	struct gw_timer timer;
 	uint64_t timer_ns;
 	struct gw_pool_request *calls; /* that wait */
@@ -93,7 +103,7 @@ struct gw_island_pool {
 	int any_newest, posted;
 	atomic_int is_stopping; /* The daemon's thread sets it. */
 
-	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, lost;
+	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, continued, lost;
 };
 
 static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_client *c)
@@ -133,7 +143,21 @@ void gw_attempt_begin(struct gw_pool_request *p);
 void gw_attempt_resume(struct gw_front_client *c);
 /* No further island takes the request. */
 void gw_attempt_give_up(struct gw_pool_request *p);
+/* Answers 502, or ends a stream that has begun with an error event. `obstacle` may be NULL. */
+void gw_attempt_fail(struct gw_pool_request *p, const char *text, const char *obstacle);
 void gw_attempt_free(struct gw_pool_request *p);
+
+/* continuation.c */
+/* The body is still held, and client->request has only the head. */
+int gw_continuation_begin(struct gw_pool_request *p);
+/* Writes the attempt's request to its stream. */
+int gw_continuation_send(struct gw_pool_request *p);
+void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *h);
+/* Replaces the reply's content with what the client is to get of it. */
+int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_generation_verdict *verdict);
+/* Prepares the next attempt and returns NULL, or else returns why there can be none. */
+const char *gw_continuation_interrupt(struct gw_pool_request *p);
+void gw_continuation_free(struct gw_pool_request *p);
 
 /* pool_control.c */
 const struct gw_call_row *gw_call_find(const struct gw_http_head *h);

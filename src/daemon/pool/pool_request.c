@@ -145,6 +145,7 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 	} else {
 		p->row = row;
 		p->is_stored = gw_route_is(h->target, "/v1/responses");
+		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
 		note_session(&p->routed, h);
@@ -190,7 +191,7 @@ void gw_pool_request_ask(struct gw_front_client *c)
 		gw_front_fail(c, GW_ANSWER_BUDGET, "the pool already holds pool.requests requests; retry shortly");
 	} else if (!p->routed.is_light && read_body(c, &why)) {
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
-	} else if (gw_front_request_append(c)) {
+	} else if (gw_continuation_begin(p) || gw_front_request_append(c)) {
 		gw_front_gone(c);
 	} else {
 		p->body_at = c->request.n - c->held.n;
@@ -210,6 +211,11 @@ void gw_pool_request_decided(const struct gw_decision *d)
 		gw_attempt_begin(p);
 	} else if (d->kind == GW_DECIDE_GIVE_UP) {
 		gw_attempt_give_up(p);
+	} else if (p->client->begun) {
+		gw_attempt_fail(p, "the request has lost its island",
+				d->by && d->refusal.refusal <= GW_REFUSE_NEVER
+					? "no other island serves an acceptable version"
+					: "no other island is ready");
 	} else {
 		write_refusal(p->client, d, 0);
 		gw_front_answer(p->client);

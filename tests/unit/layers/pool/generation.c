@@ -297,6 +297,12 @@ START_TEST(only_the_failure_of_an_engine_is_hidden)
 	assert_written(FIRST("a", "7"));
 	go_on(3);
 	written();
+	ck_assert_int_eq(
+		events(_i ? "data: {'id':'cm|data: {'error': {'code': 502}}|" : "|data: {'error': {'code': 502}}|"),
+		FAILED);
+	assert_written("");
+	go_on(3);
+	written();
 	ck_assert_int_eq(events("data: {'error': {'type': 'WeightVersionEnded', 'code': 503}}|"), PASS);
 	ck_assert_ptr_nonnull(strstr(written(), "WeightVersionEnded"));
 	ck_assert_ptr_nonnull(gw_generation_interrupt(g));
@@ -354,7 +360,7 @@ static Suite *generation_suite(void)
 	tcase_add_loop_test(t, a_whole_reply_without_a_seam_starts_again, 0, 5);
 	tcase_add_loop_test(t, other_requests_start_again_or_fail_with_the_reason, 0,
 			    sizeof refused / sizeof refused[0]);
-	tcase_add_test(t, only_the_failure_of_an_engine_is_hidden);
+	tcase_add_loop_test(t, only_the_failure_of_an_engine_is_hidden, 0, 2);
 	tcase_add_loop_test(t, a_stream_that_was_aborted_in_the_queue_is_handed_over, 0, 2);
 	tcase_add_test(t, another_adapter_is_not_joined);
 	tcase_add_test(t, a_stream_goes_on_beyond_the_budget_without_its_tokens);
