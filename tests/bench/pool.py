@@ -7,18 +7,22 @@ import json
 import os
 import statistics
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "gate"))
 sys.dont_write_bytecode = True
-from parts import BUILD, run  # noqa: E402
-from pooled import Pooled, Traffic  # noqa: E402
+from client import Asked  # noqa: E402
+from parts import BUILD, Engine, run  # noqa: E402
+from pooled import Pooled, Traffic, error_of  # noqa: E402
 
 from mesh import Lab  # noqa: E402
 from procs import end_on_signals  # noqa: E402
 
 SECONDS, ROUNDS, CYCLES = os.environ.get("SECONDS", "2"), int(os.environ.get("ROUNDS", "3")), int(os.environ.get("CYCLES", "6"))
 ISLANDS, ENGINE_MS, SLOTS, UNLIMITED = 4, "50", 16, 16384
+GENERATIONS, TOKENS, TOKENS_PER_S = 128, 300, 50
 Figures = dict[str, float]
 
 
@@ -43,6 +47,8 @@ class Bench(Pooled):
     def __init__(self, lab: Lab) -> None:
         super().__init__(lab)
         self.islands = [self.add(f"island-{i}", "eu") for i in range(ISLANDS)]
+        for h in self.islands:
+            h.set("host", stop_wait="1s")
         lab.start_forwarder()  # The hosts share a region, so nothing passes through it.
         self.begin()
         for h in self.islands:
@@ -74,6 +80,39 @@ class Bench(Pooled):
         result("uneven.round_robin", round_robin, "requests/s", capacity=capacity, ratio=round_robin / capacity)
         self.set_engines(UNLIMITED, 1)
 
+    def generation(self, number: int, stream: bool) -> Asked:
+        prompt, sampling = f"id={number} model=1 rate={TOKENS_PER_S}", {"max_tokens": TOKENS, "logprobs": 0}
+        body = {"prompt": prompt, "stream": True, **sampling} if stream else {"token_ids": list(prompt.encode()),
+                                                                               "sampling_params": sampling}
+        return Asked(self.port, json.dumps(body, separators=(",", ":")).encode(),
+                     path="/v1/completions" if stream else "/inference/v1/generate")
+
+    def recomputed(self, is_announced: bool) -> None:
+        """The engines say how many tokens they have computed for each request."""
+        victim, numbers = self.islands[0], {next(self.ids) for _ in range(GENERATIONS)}
+
+        def computed(engine: Engine) -> int:
+            engine.lines()  # It has then seen the connections that have closed.
+            ends = (line.split() for line in engine.lines() if line.startswith(("done ", "gone ")))
+            return sum(int(tokens.removeprefix("tokens=")) for _, number, tokens in ends if int(number) in numbers)
+
+        with ThreadPoolExecutor(GENERATIONS) as clients:
+            pending = [clients.submit(self.generation(n, not is_announced or n % 2 == 0).reply) for n in numbers]
+            time.sleep(TOKENS / TOKENS_PER_S / 2)
+            if is_announced:
+                victim.stop()
+            else:
+                victim.kill()
+            replies = [reply.result() for reply in pending]
+        assert all(r.status == 200 and r.whole and not error_of(r) for r in replies)
+        in_flight = computed(self.engines[victim])
+        twice = sum(map(computed, self.engines.values())) - GENERATIONS * TOKENS
+        result(f"recomputed.{'announced' if is_announced else 'killed'}", 100 * twice / in_flight, "%", tokens=twice,
+               in_flight=in_flight)
+        self.engines.pop(victim).stop()
+        self.start(victim)
+        self.wait_ready(ISLANDS)
+
     def elastic(self) -> None:
         traffic, victims = Traffic(self, 1), self.islands[:2]
         with traffic.running(32):
@@ -102,6 +141,8 @@ def main() -> None:
         bench.streams()
         bench.requests()
         bench.uneven()
+        bench.recomputed(is_announced=False)
+        bench.recomputed(is_announced=True)
         bench.elastic()
 
 
