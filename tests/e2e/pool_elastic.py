@@ -100,10 +100,10 @@ class Story(Pooled):
         h.start(h.token)
 
     def stream_on(self, h: Host, tokens: int) -> Asked:
-        """Asks until a stream runs on that island."""
+        """Asks until a stream runs on that island. Its penalty keeps the pool from continuing it elsewhere."""
         for _ in range(200):
             number = next(self.ids)
-            asked = Asked(self.port, body_of(f"id={number} rate=20", tokens, stream=True))
+            asked = Asked(self.port, body_of(f"id={number} rate=20", tokens, stream=True, presence_penalty=1))
             if self.lab.wait("an engine takes the stream", 60, lambda n=number: dict(self.taken()).get(n), every=0.01) is h:
                 assert select.select([asked.http.sock], [], [], 60)[0], "the stream does not begin"
                 return asked
