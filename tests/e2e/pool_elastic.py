@@ -76,6 +76,7 @@ def hide_behind_nat(h: Host) -> None:
 class Story(Pooled):
     def __init__(self, lab: Lab, older: Tools | None) -> None:
         super().__init__(lab)
+        self.trainer.set("host", stop_wait="1s")  # It is stopped during an endless stream.
         self.natted, self.near, self.late = self.add("natted", "us"), self.add("near", "eu"), self.add("late", "us")
         self.second = lab.add_host("second", "us")
         if older:
