@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "config/allow.h"
 #include "config/keys.h"
 #include "config/s3.h"
 #include "trust/manifest.h"
@@ -335,13 +336,33 @@ int gw_config_gates(struct gw_config_gates *out, const struct gw_config *cfg, st
 	}
 }
 
+static int is_local(const char *address)
+{
+	return !strncmp(address, "unix:", 5) || !strncmp(address, "localhost:", 10) || !strncmp(address, "[::1]:", 6) ||
+	       (!strncmp(address, "127.", 4) && address[strspn(address, "0123456789.")] == ':');
+}
+
+static int check_allow(const char *key, const char *text, struct gw_diag *why)
+{
+	struct gw_allow_list list;
+	const int err = gw_allow_parse(&list, text, why);
+
+	return err ? gw_diag_wrap(why, err, "%s", key) : 0;
+}
+
 static int check_gate(const struct gw_config *c, struct gw_diag *why)
 {
 	struct gw_config_gates gates;
+	int err;
 
 	if (c->gate_listen[0] && !c->serve_policy[0])
 		return WRONG("gate.listen is set, so serve.policy must be set too");
-	return gw_config_gates(&gates, c, why);
+	err = gw_config_gates(&gates, c, why);
+	for (uint32_t i = 0; !err && i < gates.n; i++)
+		if (c->gate_engine_key_file[0] && !c->gate_token_file[0] && !c->gate_allow[0] && !is_local(gates.listen[i]))
+			return WRONG("gate.listen = %s would let other machines use the key in gate.engine_key_file, so "
+				     "gate.token_file or gate.allow must be set", gates.listen[i]);
+	return err ? err : check_allow("gate.allow", c->gate_allow, why);
 }
 
 const char *gw_config_pool_policy(const struct gw_config *c)
@@ -351,24 +372,21 @@ const char *gw_config_pool_policy(const struct gw_config *c)
 	return !c->publish_policy[0] ? c->serve_policy : strpbrk(c->publish_policy, ", ") ? "" : c->publish_policy;
 }
 
-static int is_local(const char *address)
-{
-	return !strncmp(address, "unix:", 5) || !strncmp(address, "localhost:", 10) || !strncmp(address, "[::1]:", 6) ||
-	       (!strncmp(address, "127.", 4) && address[strspn(address, "0123456789.")] == ':');
-}
-
 static int check_pool(const struct gw_config *c, struct gw_diag *why)
 {
 	int err = check_stream("pool.listen", c->pool_listen, why);
 
 	if (!err)
 		err = check_name("pool.policy", c->pool_policy, sizeof c->pool_policy, why);
+	if (!err)
+		err = check_allow("pool.allow", c->pool_allow, why);
 	if (err || !c->pool_listen[0])
 		return err;
 	if (!gw_config_pool_policy(c)[0])
 		return WRONG("pool.listen is set, so pool.policy must name the policy whose islands the pool uses");
-	if (!c->pool_token_file[0] && !is_local(c->pool_listen))
-		return WRONG("pool.listen = %s can be reached from other machines, so pool.token_file must be set", c->pool_listen);
+	if (!c->pool_token_file[0] && !c->pool_allow[0] && !is_local(c->pool_listen))
+		return WRONG("pool.listen = %s can be reached from other machines, so pool.token_file or pool.allow must be set",
+			     c->pool_listen);
 	if (c->pool_root[0] && (c->pool_root[0] != '/' || !gw_name_listed(c->publish_policy, gw_config_pool_policy(c))))
 		return WRONG("pool.root must be an absolute path, and publish.policy must have the pool's policy");
 	return 0;

@@ -16,7 +16,7 @@ enum { SILENT_ROUNDS = 3 };
  */
 static const struct row {
 	unsigned kinds;
-	enum { HEALTH, IS_PAUSED, RESUME, AFTER_COMMIT } what;
+	enum { HEALTH, IS_PAUSED, RESUME, AFTER_COMMIT, METRICS } what;
 	const char *method, *path, *body; /* with the version in it, or NULL */
 } rows[] = {
 	{ANY, HEALTH, "GET", "/health", NULL},
@@ -25,6 +25,7 @@ static const struct row {
 	{VLLM, AFTER_COMMIT, "POST", "/reset_encoder_cache", NULL},
 	{SGLANG, AFTER_COMMIT, "POST", "/update_weight_version",
 	 "{\"new_version\": \"%" PRIu64 "\", \"abort_all_requests\": false}"},
+	{GENERIC | VLLM, METRICS, "GET", "/metrics", NULL},
 };
 enum { ROWS = sizeof rows / sizeof rows[0] };
 
@@ -38,7 +39,7 @@ void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint
 	c->rests = c->committed = 1;
 	c->probes = 0;
 	c->found_ns = 0;
-	c->mute = 0; /* it may be another one by now */
+	c->mute = c->lacks_metrics = 0; /* it may be another one by now */
 	c->version = version;
 	c->next_ns = now_ns;
 	for (uint32_t i = 0; i < ROWS; i++)
@@ -75,6 +76,8 @@ static int is_due(const struct gw_engine_control *c, uint32_t i)
 		return c->resume;
 	case AFTER_COMMIT:
 		return c->tasks >> i & 1;
+	case METRICS:
+		return c->wants_metrics && !c->lacks_metrics;
 	default:
 		return 1;
 	}
@@ -89,7 +92,8 @@ int gw_engine_control_next(struct gw_engine_control *c, uint64_t now_ns, struct 
 	if (c->probes)
 		c->at = 0;
 	row = &rows[c->at];
-	*ask = (struct gw_engine_control_ask){.method = row->method, .path = row->path};
+	*ask = (struct gw_engine_control_ask){
+		.method = row->method, .path = row->path};
 	if (row->body)
 		(void)snprintf(ask->body, sizeof ask->body, row->body, c->version);
 	c->said_version = c->version;
@@ -167,6 +171,9 @@ void gw_engine_control_reply(struct gw_engine_control *c, uint64_t now_ns, unsig
 	case AFTER_COMMIT:
 		if (answers && c->said_version == c->version)
 			c->tasks &= ~(1u << c->at);
+		break;
+	case METRICS:
+		c->lacks_metrics = status >= 400 && status < 500 && status != 401;
 		break;
 	}
 	judge(c, now_ns);

@@ -41,6 +41,8 @@ struct gw_engine_control {
 	uint8_t committed;  /* one was, since the engine was last seen to compute */
 	uint8_t resume;	    /* its pause is to be ended */
 	uint8_t mute;	    /* it does not tell whether it is paused */
+	uint8_t wants_metrics; /* The owner sets this to have each round end with /metrics. */
+	uint8_t lacks_metrics;
 	uint8_t has_answered; /* since the engine attached */
 	uint32_t silent;    /* rounds without an answer */
 	uint64_t paused_ns; /* since when it is seen paused, or 0 */

@@ -119,6 +119,7 @@ static struct reply answer_of(enum gw_answer what, const char *text)
 		[GW_ANSWER_TIMEOUT] = {504, "EngineFailed", "the engine did not answer in time", 0, 0, 0, ""},
 		[GW_ANSWER_ENDED] = {503, "WeightVersionEnded", ended_text, SOON_NS, 0, 0, ""},
 		[GW_ANSWER_TOKEN] = {401, "Unauthorized", "send the token as the header Authorization: Bearer TOKEN", 0, 0, 0, ""},
+		[GW_ANSWER_ADDRESS] = {403, "Forbidden", "the address of this client is not in gate.allow or pool.allow", 0, 0, 0, ""},
 		[GW_ANSWER_NO_ISLAND] = {503, "EngineUnavailable", "no island that could serve the request is ready",
 					 SOON_NS, 0, 0, ""},
 		[GW_ANSWER_ABORTED] = {503, "RequestAborted", "the request was aborted", 0, 1, 0, ""},

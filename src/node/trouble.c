@@ -70,6 +70,10 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;
+	if (r->has_pool && n->pool->r.trouble && said != GW_TROUBLE_RELOADS) { /* `serve` goes by that note */
+		(void)snprintf(words, WORDS, "%.*s", (int)n->pool->r.last_error.n, n->pool->r.last_error.p);
+		return (enum gw_trouble)n->pool->r.trouble;
+	}
 	if (own && own->trouble && !r->last_error.n)
 		return quote(own, words);
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;

@@ -17,6 +17,8 @@ enum gw_load_series {
 	GW_LOAD_SERIES
 };
 
+enum { GW_LOAD_PACKED_MAX = 256 };
+
 struct gw_engine_load {
 	int is_known;
 	uint64_t v[GW_LOAD_SERIES];

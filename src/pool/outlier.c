@@ -60,6 +60,7 @@ static void eject(struct gw_outliers *o, struct gw_target *t, uint64_t now_ns)
 		r->backoff_ns = 0;
 	back_off(r, now_ns);
 	gw_routing_eject(o->routing, t, 1);
+	o->has_changed = 1;
 }
 
 /* Its record stays bad, so that a few more errors eject it again. */
@@ -69,6 +70,7 @@ static void restore(struct gw_outliers *o, struct gw_target *t, uint64_t now_ns)
 	t->record.excused_turn = gw_routing_turn(o->routing);
 	end_silence(&t->record, now_ns);
 	gw_routing_eject(o->routing, t, 0);
+	o->has_changed = 1;
 }
 
 /* --- errors --- */
@@ -160,7 +162,7 @@ void gw_outliers_probed(struct gw_outliers *o, struct gw_target *t, unsigned sta
 static int is_livelier(const struct gw_target *witness, const struct gw_target *t)
 {
 	return !witness->record.is_probed &&
-	       (t->outstanding <= FEW_REQUESTS || witness->record.success_turn > t->sent.first->turn);
+	       (!t->sent.first || t->outstanding <= FEW_REQUESTS || witness->record.success_turn > t->sent.first->turn);
 }
 
 static int exists(const struct gw_target *witness, const struct gw_target *t)

@@ -19,6 +19,7 @@ struct gw_outliers {
 	uint64_t hang_ns; /* 0: no target is ejected for hanging */
 	/* The longest silence that a target has lately ended by itself, and when that is forgotten. */
 	uint64_t longest_silence_ns, forget_ns;
+	int has_changed; /* A target has been ejected or restored. The owner clears this. */
 };
 
 enum gw_outlier_action {

@@ -113,6 +113,20 @@ class Bench(Pooled):
         self.start(victim)
         self.wait_ready(ISLANDS)
 
+    def broken(self) -> None:
+        engine, traffic, reruns = self.engines[self.islands[0]], Traffic(self, 2), self.metric("reruns_total")
+        with traffic.running(32):
+            traffic.goes_on()
+            engine.tell("route /v1/completions 500")
+            self.wait_ready(ISLANDS - 1)
+            for _ in range(CYCLES):
+                traffic.goes_on()
+        result("broken.failed", len(traffic.lost()), "requests", of=len(traffic.requests),
+               reruns=self.metric("reruns_total") - reruns)
+        engine.tell("route /v1/completions 200")
+        self.lab.wait("the island is taken back", 120, lambda: self.metric("ready_islands") == ISLANDS)
+        assert not traffic.lost(), traffic.lost()[:2]
+
     def elastic(self) -> None:
         traffic, victims = Traffic(self, 1), self.islands[:2]
         with traffic.running(32):
@@ -143,6 +157,7 @@ def main() -> None:
         bench.uneven()
         bench.recomputed(is_announced=False)
         bench.recomputed(is_announced=True)
+        bench.broken()
         bench.elastic()
 
 

@@ -56,6 +56,7 @@ SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/
 SCRIPT_TESTS += tests/e2e/stopping.py
 SCRIPT_TESTS += tests/e2e/pool_retries.py
 SCRIPT_TESTS += tests/e2e/pool_continue.py
+SCRIPT_TESTS += tests/e2e/pool_broken.py tests/e2e/pool_cluster.py
 EXTRA_DIST += tests/e2e/pool_parts.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \

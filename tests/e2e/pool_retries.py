@@ -47,6 +47,9 @@ class Story(Pooled):
 
     def only_an_engines_own_errors_are_tried_elsewhere(self) -> None:
         for status, expected in (400, [200, 200, 200, 400]), (500, [200] * ISLANDS):
+            self.engines[self.islands[0]].tell("route /v1/chat/completions 200")
+            for _ in range(3 * ISLANDS):  # After errors in a row, the islands would not simply take turns.
+                assert self.attempts("")[0].status == 200
             self.engines[self.islands[0]].tell(f"route /v1/chat/completions {status}")
             before = self.metric("reruns_total")
             assert sorted(self.attempts("")[0].status for _ in range(ISLANDS)) == expected

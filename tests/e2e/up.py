@@ -153,9 +153,9 @@ def a_pool_beyond_loopback_gets_a_token() -> None:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
         probe.close()
-        assert user.json(*PUBLISH, "--pool", port, "--pool-root", ".")["pool"] == f"127.0.0.1:{port}"
+        assert user.json(*PUBLISH, "--pool", port, "--pool-root", ".", "--pool-allow", "127.0.0.0/8")["pool"] == f"127.0.0.1:{port}"
         pool = user.json("config", "show", "--running")["pool"]
-        assert (pool["root"], pool["token_file"]) == (str(user.home.resolve()), ""), pool
+        assert (pool["root"], pool["token_file"], pool["allow"]) == (str(user.home.resolve()), "", "127.0.0.0/8"), pool
         # This is loopback too, but in a spelling that is not taken for it.
         said = user.run("up", "--pool", f"0x7f.1:{port}")
         assert len(Path(re.search(r"with the token in (\S+)", said)[1]).read_text().strip()) == 64, said

@@ -75,6 +75,11 @@ class Pooled:
         value, = (line.split()[-1] for line in lines if line.startswith(f"godwit_pool_{name}"))
         return int(value)
 
+    def trouble(self) -> tuple[str, str] | None:
+        """The code and the text of what `health` says is wrong with the pool's host."""
+        h, = (h for r in self.trainer.health(self.policy)["regions"] for i in r["islands"] for h in i["hosts"] if h["pool"])
+        return (h["trouble"]["code"], h["last_error"]) if h["trouble"] else None
+
     def wait_ready(self, islands: int, port: int = 0) -> None:
         self.lab.wait(f"{islands} islands are ready", 60, lambda: self.metric("ready_islands", port) == islands)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import urllib.error
 import urllib.request
@@ -16,9 +17,21 @@ class Pool:
     """`url` is http://HOST:PORT of pool.listen, and `token_file` holds the token if the pool asks for one."""
 
     def __init__(self, url: str, token_file: str | None = None, timeout: float = 600) -> None:
-        self.url, self._timeout = url.rstrip("/"), timeout
+        self.url, self._token_file, self._timeout = url.rstrip("/"), token_file, timeout
         bypass_proxies(url)
-        self.headers = {"Authorization": f"Bearer {Path(token_file).read_text('utf-8-sig').strip()}"} if token_file else {}
+        self._headers: dict[str, str] = {}
+        self._read_token()
+
+    def _read_token(self) -> None:
+        if self._token_file:
+            self._headers = {"Authorization": f"Bearer {Path(self._token_file).read_text('utf-8-sig').strip()}"}
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """With the file's present token, or with the last one where the file cannot be read."""
+        with contextlib.suppress(OSError):
+            self._read_token()
+        return self._headers
 
     def pause(self) -> None:
         """New requests wait from now on, and those that have begun continue."""

@@ -12,8 +12,7 @@ static void keep(struct gw_front_client *c, const uint8_t *p, size_t n)
 
 	if (!n)
 		return;
-	if (c->stage == GW_GATE_HEAD &&
-	    atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + n > f->cfg.body_budget_bytes) {
+	if (c->stage == GW_GATE_HEAD && !gw_front_has_budget(f, n, 1)) {
 		c->only_head = c->body.done = 0; /* Nobody knows where the next request would begin. */
 		gw_front_fail(c, GW_ANSWER_BUDGET, NULL);
 	} else if (gw_gate_bytes_add(&c->in, p, n)) {
@@ -126,7 +125,7 @@ static void enlist(struct gw_front *f, struct gw_front_client *c)
 	gw_gate_count(&f->client_n, 1);
 }
 
-int gw_front_client_new(struct gw_front *f, int fd)
+int gw_front_client_new(struct gw_front *f, int fd, int is_listed, int is_in_reserve)
 {
 	struct gw_front_client *c = calloc(1, f->backend->client_bytes);
 
@@ -135,6 +134,8 @@ int gw_front_client_new(struct gw_front *f, int fd)
 		return GW_ENOMEM;
 	}
 	c->fd = fd;
+	c->is_listed = is_listed != 0;
+	c->is_in_reserve = is_in_reserve != 0;
 	enlist(f, c);
 	/* Most have sent their request by now. */
 	read_some(c);

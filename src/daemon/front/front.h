@@ -25,7 +25,7 @@
 #include "gate/trace.h"
 #include "io/os/loop.h"
 
-enum { GW_GATE_READ_MAX = GW_HTTP_HEAD_MAX, GW_FRONT_PARTS_MAX = 8 };
+enum { GW_GATE_READ_MAX = GW_HTTP_HEAD_MAX, GW_FRONT_PARTS_MAX = 8, GW_FRONT_RESERVE_BYTES = 4 << 20 };
 
 #define GW_GATE_NEVER UINT64_MAX
 
@@ -49,6 +49,8 @@ struct gw_front_client {
 	int fd;
 	struct gw_tunnel_stream *stream; /* in place of these two, for one request from a pool */
 	uint8_t is_of_pool;
+	uint8_t is_listed;     /* in the allow-list */
+	uint8_t is_in_reserve; /* Its descriptor is one of those that are kept for control calls. */
 	enum gw_gate_stage stage;
 	struct gw_gate_bytes in, out;
 	uint64_t deadline_ns;
@@ -67,6 +69,7 @@ struct gw_front_client {
 	uint8_t old;	   /* HTTP/1.0 */
 	uint8_t only_head; /* HEAD */
 	uint8_t expects;   /* 100 Continue */
+	uint8_t is_control_call;
 	uint8_t can_abort;
 	uint8_t is_aborted; /* An abort call has meant it, so it must not run again. */
 	enum gw_abort_form abort_form;
@@ -101,7 +104,8 @@ struct gw_front_config {
 	uint64_t body_max_bytes, body_budget_bytes;
 	uint64_t idle_ns;	   /* of a connection without a request */
 	uint64_t reply_timeout_ns; /* the shortest deadline that the backend sets, or 0 */
-	struct gw_gate_token token;
+	struct gw_access access;
+	int has_reserve; /* of descriptors and memory, for control calls */
 };
 
 /* A backend's own structure begins with this one. */
@@ -138,6 +142,12 @@ static inline void gw_front_under_way(struct gw_front_client *c, uint8_t is)
 	c->under_way = is;
 }
 
+static inline int gw_front_has_budget(const struct gw_front *f, uint64_t bytes, int may_use_reserve)
+{
+	return atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + bytes <=
+	       f->cfg.body_budget_bytes + (may_use_reserve && f->cfg.has_reserve ? GW_FRONT_RESERVE_BYTES : 0);
+}
+
 /* Empties f->text, and returns whether it had failed to take what was written. */
 static inline int gw_front_text_done(struct gw_front *f)
 {
@@ -170,7 +180,7 @@ void gw_front_sweep(struct gw_front *f, uint64_t now_ns);
 
 /* --- connection.c: reading from clients --- */
 
-int gw_front_client_new(struct gw_front *f, int fd);
+int gw_front_client_new(struct gw_front *f, int fd, int is_listed, int is_in_reserve);
 int gw_front_client_of_stream(struct gw_front *f, struct gw_tunnel_stream *s);
 void gw_front_settle(struct gw_front *f);
 
@@ -180,10 +190,10 @@ void gw_front_settle(struct gw_front *f);
 size_t gw_front_request_take(struct gw_front_client *c, const uint8_t *p, size_t n);
 /* All that has come was taken. */
 void gw_front_request_push(struct gw_front_client *c);
-/* Writes the head to c->request, without the two fields that may be named. That of a held body lacks its length and
- * its end, */
+/* Writes the head to c->request, without the two fields that may be named. A `key` replaces the client's authorization.
+ * The head of a held body lacks its length and its end, */
 int gw_front_request_head(struct gw_front_client *c, const struct gw_http_head *h, int is_held,
-			  const char *const dropped[2]);
+			  const char *const dropped[2], const char *key);
 /* which this adds with the body. */
 int gw_front_request_append(struct gw_front_client *c);
 /* Holds the body in c->held, or answers that it is too large. */
@@ -215,8 +225,8 @@ struct gw_scrape;
 /* front->text has the first lines of the reply. */
 void gw_front_ok(struct gw_front_client *c, const char *type, const char *body, size_t n);
 void gw_front_alive(struct gw_front_client *c);
-/* Ends the scrape, and answers with it. */
-void gw_front_metrics(struct gw_front_client *c, struct gw_scrape *s);
+/* Ends the scrape, and answers with it and with more text. */
+void gw_front_metrics(struct gw_front_client *c, struct gw_scrape *s, struct gw_bytes more);
 /* The status that a request to /v1/admit wants for a refusal, or 0. */
 unsigned gw_front_denied_with(struct gw_http_text target);
 

@@ -5,7 +5,12 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/num.h"
 #include "daemon/front/front.h"
+
+#define GRACE_NS 1000000000ull
+
+enum { RESERVED_FDS = 64 };
 
 /* Twice as many connections as requests, and some for those who only look: others wait until one closes. */
 int gw_front_is_full(const struct gw_front *f)
@@ -13,15 +18,25 @@ int gw_front_is_full(const struct gw_front *f)
 	return atomic_load_explicit(&f->client_n, memory_order_relaxed) >= 2ull * f->cfg.requests + 64;
 }
 
-/* A quarter of all descriptors is left to the rest of the daemon. New ones have the lowest number that is free. */
-static int is_scarce(int fd)
+enum scarcity { PLENTY, IN_RESERVE, SCARCE };
+
+/* A quarter of all descriptors is left to the rest of the daemon, and the reserve lies just below it. A new descriptor
+ * has the lowest number that is free. */
+static enum scarcity scarcity_of(int fd)
 {
 	struct rlimit l;
+	rlim_t ours;
 
-	return !getrlimit(RLIMIT_NOFILE, &l) && (rlim_t)fd >= l.rlim_cur - l.rlim_cur / 4;
+	if (getrlimit(RLIMIT_NOFILE, &l))
+		return PLENTY;
+	ours = l.rlim_cur - l.rlim_cur / 4;
+	if ((rlim_t)fd >= ours)
+		return SCARCE;
+	return (rlim_t)fd >= ours - gw_min_u64(RESERVED_FDS, l.rlim_cur / 16) ? IN_RESERVE : PLENTY;
 }
 
-/* Who has been longest without a request goes: nobody keeps others out by connecting alone. */
+/* Closes the connection that has been longest without a request, so that nobody keeps others out by connecting alone.
+ * A front with a reserve spares the newest ones, whose control call may be on its way. */
 static int make_room(struct gw_front *f)
 {
 	struct gw_front_client *oldest = NULL;
@@ -30,25 +45,46 @@ static int make_room(struct gw_front *f)
 		if ((c->stage == GW_GATE_HEAD || c->stage == GW_GATE_LINGER) && !c->is_of_pool &&
 		    (!oldest || c->deadline_ns < oldest->deadline_ns))
 			oldest = c;
-	if (oldest)
-		gw_front_gone(oldest);
-	return oldest != NULL;
+	if (!oldest || (f->cfg.has_reserve && oldest->stage == GW_GATE_HEAD &&
+			oldest->deadline_ns + GRACE_NS > gw_loop_now_ns(f->loop) + f->cfg.idle_ns))
+		return 0;
+	gw_front_gone(oldest);
+	return 1;
+}
+
+/* Until a client leaves, or the next sweep. Trying again at once would spin. */
+static void stop_accepting(struct gw_front *f)
+{
+	f->deaf = 1;
+	(void)gw_loop_watch_events(f->listen, 0);
+}
+
+static void take_client(struct gw_front *f, int fd, const struct sockaddr_storage *peer)
+{
+	const struct gw_access *access = &f->cfg.access;
+	const int is_listed = peer->ss_family == AF_UNIX ? !access->token.path[0] : gw_allow_has(&access->allow, peer);
+	const enum scarcity scarcity = scarcity_of(fd);
+	const int is_full = scarcity == SCARCE && !make_room(f);
+
+	if (is_full)
+		stop_accepting(f);
+	if ((is_full && !f->cfg.has_reserve) || gw_front_client_new(f, fd, is_listed, scarcity != PLENTY))
+		(void)close(fd);
 }
 
 static void on_listen(void *ctx, uint32_t events)
 {
 	struct gw_front *f = ctx;
-	int full = gw_front_is_full(f) && !make_room(f), fd = full ? -1 : accept4(f->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+	struct sockaddr_storage peer = {0};
+	const int is_full = gw_front_is_full(f) && !make_room(f);
+	const int fd = is_full ? -1 : accept4(f->listen_fd, (struct sockaddr *)&peer, &(socklen_t){sizeof peer},
+					      SOCK_NONBLOCK | SOCK_CLOEXEC);
 
 	(void)events;
-	full |= fd >= 0 && is_scarce(fd) && !make_room(f);
-	if (fd >= 0 && (full || gw_front_client_new(f, fd)))
-		(void)close(fd);
-	/* Out of descriptors, say: asking at once again would spin. */
-	if (full || (fd < 0 && errno != EAGAIN && errno != EINTR && errno != ECONNABORTED)) {
-		f->deaf = 1;
-		(void)gw_loop_watch_events(f->listen, 0);
-	}
+	if (fd >= 0)
+		take_client(f, fd, &peer);
+	else if (is_full || (errno != EAGAIN && errno != EINTR && errno != ECONNABORTED))
+		stop_accepting(f);
 	gw_front_settle(f);
 }
 

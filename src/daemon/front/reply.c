@@ -149,13 +149,14 @@ void gw_front_alive(struct gw_front_client *c)
 	gw_front_ok(c, "text/plain", "alive\n", strlen("alive\n"));
 }
 
-void gw_front_metrics(struct gw_front_client *c, struct gw_scrape *s)
+void gw_front_metrics(struct gw_front_client *c, struct gw_scrape *s, struct gw_bytes more)
 {
 	struct gw_wr body;
 
 	c->close |= !c->body.done;
 	gw_wr_init(&body, GW_METRICS_TEXT_MAX);
 	gw_scrape_end(s, &body);
+	gw_wr_bytes(&body, more.p, more.n);
 	c->front->text.err = body.err;
 	write_text(&c->front->text, "HTTP/1.1 200 OK\r\n");
 	gw_front_ok(c, GW_METRICS_TYPE, (const char *)body.p, body.n);

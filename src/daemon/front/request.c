@@ -40,7 +40,7 @@ static int passes(const struct gw_http_head *h, const struct gw_http_field *f, i
 }
 
 int gw_front_request_head(struct gw_front_client *c, const struct gw_http_head *h, int is_held,
-			  const char *const dropped[2])
+			  const char *const dropped[2], const char *key)
 {
 	struct gw_wr *w = &c->front->text;
 	int err;
@@ -52,11 +52,16 @@ int gw_front_request_head(struct gw_front_client *c, const struct gw_http_head *
 	for (size_t i = 0; i < h->field_n; i++) {
 		const struct gw_http_field *f = &h->fields[i];
 
-		if (!passes(h, f, is_held, dropped))
+		if (!passes(h, f, is_held, dropped) || (key && gw_http_is(f->name, "authorization")))
 			continue;
 		put(w, f->name);
 		gw_wr_bytes(w, ": ", 2);
 		put(w, f->value);
+		gw_wr_bytes(w, "\r\n", 2);
+	}
+	if (key) {
+		gw_wr_print(w, "Authorization: Bearer ");
+		gw_wr_bytes(w, key, strlen(key));
 		gw_wr_bytes(w, "\r\n", 2);
 	}
 	if (!gw_http_find(h, "host"))
@@ -106,6 +111,7 @@ static void note_id(struct gw_front_client *c, const struct gw_http_head *h)
 
 static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
+	struct gw_access *access = &c->front->cfg.access;
 	struct gw_diag why = {""};
 
 	gw_gate_count(&c->front->requests, 1);
@@ -113,14 +119,14 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	c->only_head = (uint8_t)gw_http_is(h->method, "HEAD");
 	c->close = !h->keep_alive || c->is_of_pool;
 	c->expects = h->expect_continue;
-	c->begun = c->is_aborted = 0;
+	c->begun = c->is_aborted = c->is_control_call = 0;
 	gw_http_body_init(&c->body, h);
 	note_id(c, h);
 	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
 		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
-	else if (!c->is_of_pool && !gw_gate_token_admits(&c->front->cfg.token, h))
-		gw_front_fail(c, GW_ANSWER_TOKEN, NULL);
+	else if (!c->is_of_pool && !gw_access_admits(access, c->is_listed, h, gw_loop_now_ns(c->front->loop)))
+		gw_front_fail(c, access->token.path[0] ? GW_ANSWER_TOKEN : GW_ANSWER_ADDRESS, NULL);
 	else if (accepted(c, h, &why))
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 	else
@@ -147,7 +153,7 @@ static int hold(struct gw_front_client *c, struct gw_bytes data)
 {
 	struct gw_front *f = c->front;
 
-	if (atomic_load_explicit(&f->held_bytes, memory_order_relaxed) + data.n > f->cfg.body_budget_bytes)
+	if (!gw_front_has_budget(f, data.n, c->is_control_call))
 		return GW_EAGAIN;
 	gw_wr_bytes(&c->held, data.p, data.n);
 	c->held_bytes += data.n;

@@ -1,16 +1,18 @@
-/* The bearer token that a gate or the pool asks of its clients. Only its digest is kept. */
+#include "daemon/front/token.h"
+
 #include <sodium.h>
+#include <stdio.h>
 #include <string.h>
 #include <strings.h>
 
+#include "base/log.h"
 #include "base/utf8.h"
-#include "daemon/front/token.h"
 #include "gate/route.h"
 #include "io/os/fs_os.h"
 
-enum { TOKEN_MIN = 16, TOKEN_MAX = 4096 };
+#define READ_AGAIN_NS 200000000ull
 
-static int read_file(struct gw_fs *fs, const char *path, char text[TOKEN_MAX], size_t *n, struct gw_diag *why)
+static int read_file(struct gw_fs *fs, const char *path, char text[GW_TOKEN_FILE_MAX], size_t *n, struct gw_diag *why)
 {
 	struct gw_file *f;
 	struct gw_stat st;
@@ -19,7 +21,7 @@ static int read_file(struct gw_fs *fs, const char *path, char text[TOKEN_MAX], s
 	if (err)
 		return gw_diag_set(why, GW_ECONFIG, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_fs_fstat(fs, f, &st);
-	*n = !err && st.size <= TOKEN_MAX ? st.size : 0;
+	*n = !err && st.size <= GW_TOKEN_FILE_MAX ? st.size : 0;
 	if (!err)
 		err = gw_fs_pread(fs, f, text, *n, 0);
 	gw_fs_close(fs, f);
@@ -32,43 +34,74 @@ static int read_file(struct gw_fs *fs, const char *path, char text[TOKEN_MAX], s
 	return 0;
 }
 
-int gw_gate_token_read(struct gw_gate_token *t, struct gw_fs *fs, const char *path, struct gw_diag *why)
+/* After an error the token is as it was. */
+static int read_token(struct gw_token_file *t, struct gw_diag *why)
 {
-	char text[TOKEN_MAX];
+	char text[GW_TOKEN_FILE_MAX];
 	const char *p = text;
 	size_t n = 0, plain = 0;
-	int err = path[0] ? read_file(fs, path, text, &n, why) : 0;
+	int err = read_file(t->fs, t->path, text, &n, why);
 
-	*t = (struct gw_gate_token){.is_set = path[0] != 0};
 	gw_utf8_trim(&p, &n);
-	while (plain < n && p[plain] > ' ' && p[plain] <= '~')
+	while (!err && plain < n && p[plain] > ' ' && p[plain] <= '~')
 		plain++;
-	if (!err && t->is_set && (plain < n || n < TOKEN_MIN))
+	if (!err && (plain < n || n < t->min_bytes))
 		err = gw_diag_set(why, GW_ECONFIG,
-				  "%s must hold one token of %d to %d characters without spaces; `openssl rand -hex "
+				  "%s must hold one token of %zu to %d characters without spaces; `openssl rand -hex "
 				  "32` makes one",
-				  path, TOKEN_MIN, TOKEN_MAX);
-	if (!err && t->is_set)
-		(void)crypto_generichash(t->digest, sizeof t->digest, (const uint8_t *)p, n, NULL, 0);
+				  t->path, t->min_bytes, GW_TOKEN_FILE_MAX);
+	if (!err)
+		(void)snprintf(t->text, sizeof t->text, "%.*s", (int)n, p);
 	sodium_memzero(text, sizeof text);
 	return err;
 }
 
-int gw_gate_token_admits(const struct gw_gate_token *t, const struct gw_http_head *h)
+int gw_token_file_open(struct gw_token_file *t, struct gw_fs *fs, const char *path, size_t min_bytes,
+		       struct gw_diag *why)
+{
+	*t = (struct gw_token_file){.fs = fs, .min_bytes = min_bytes};
+	(void)snprintf(t->path, sizeof t->path, "%s", path);
+	return path[0] ? read_token(t, why) : 0;
+}
+
+/* Reading is as cheap as watching, and also notices a mounted secret whose symbolic link was replaced. */
+const char *gw_token_file_text(struct gw_token_file *t, uint64_t now_ns)
+{
+	if (!t->path[0])
+		return NULL;
+	if (now_ns - t->read_ns >= READ_AGAIN_NS) {
+		struct gw_diag why = {""};
+		const int err = read_token(t, &why);
+
+		if (err && !t->is_unreadable)
+			GW_LOG(token_unreadable, "error", why.text, NULL);
+		t->is_unreadable = err != 0;
+		t->read_ns = now_ns;
+	}
+	return t->text;
+}
+
+/* Digests are compared, so that the time does not tell the token's length either. */
+static int has_token(const struct gw_http_head *h, const char *token)
 {
 	static const char scheme[] = "Bearer ";
-	const struct gw_http_field *f;
-	uint8_t digest[sizeof t->digest];
+	const struct gw_http_field *f = gw_http_find(h, "authorization");
+	uint8_t given[32], wanted[32];
 	size_t at = sizeof scheme - 1;
 
-	if (!t->is_set || gw_route_is(h->target, "/livez") || gw_route_is(h->target, "/readyz") ||
-	    gw_route_is(h->target, "/health"))
-		return 1;
-	f = gw_http_find(h, "authorization");
 	if (!f || f->value.n < at || strncasecmp(f->value.p, scheme, at) != 0)
 		return 0;
 	while (at < f->value.n && f->value.p[at] == ' ')
 		at++;
-	(void)crypto_generichash(digest, sizeof digest, (const uint8_t *)f->value.p + at, f->value.n - at, NULL, 0);
-	return !sodium_memcmp(digest, t->digest, sizeof digest);
+	(void)crypto_generichash(given, sizeof given, (const uint8_t *)f->value.p + at, f->value.n - at, NULL, 0);
+	(void)crypto_generichash(wanted, sizeof wanted, (const uint8_t *)token, strlen(token), NULL, 0);
+	return !sodium_memcmp(given, wanted, sizeof given);
+}
+
+int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h, uint64_t now_ns)
+{
+	if (is_listed || (!a->token.path[0] && !a->allow.n) || gw_route_is(h->target, "/livez") ||
+	    gw_route_is(h->target, "/readyz") || gw_route_is(h->target, "/health"))
+		return 1;
+	return a->token.path[0] && has_token(h, gw_token_file_text(&a->token, now_ns));
 }

@@ -1,18 +1,36 @@
-/* The bearer token that a gate or the pool asks of its clients. */
+/* Who may use a gate or the pool, and the secrets that come from files: their clients' token, and an engine's API key.
+ */
 #ifndef GW_DAEMON_TOKEN_H
 #define GW_DAEMON_TOKEN_H
 
+#include "config/allow.h"
+#include "config/config.h"
 #include "gate/http.h"
 
-struct gw_fs;
+enum { GW_TOKEN_FILE_MAX = 4096, GW_CLIENT_TOKEN_MIN = 16 };
 
-struct gw_gate_token {
-	int is_set;
-	uint8_t digest[32];
+/* It belongs to one thread, and may be copied for another. */
+struct gw_token_file {
+	struct gw_fs *fs;
+	char path[GW_CONFIG_TEXT_MAX]; /* empty if there is no token */
+	size_t min_bytes;
+	uint64_t read_ns;
+	int is_unreadable;
+	char text[GW_TOKEN_FILE_MAX + 1];
 };
 
-/* An empty path means that no token is asked for. */
-int gw_gate_token_read(struct gw_gate_token *t, struct gw_fs *fs, const char *path, struct gw_diag *why);
-int gw_gate_token_admits(const struct gw_gate_token *t, const struct gw_http_head *h);
+int gw_token_file_open(struct gw_token_file *t, struct gw_fs *fs, const char *path, size_t min_bytes,
+		       struct gw_diag *why);
+/* Returns the file's present token, or its last valid one. Returns NULL if there is no file. */
+const char *gw_token_file_text(struct gw_token_file *t, uint64_t now_ns);
+
+/* If both are empty, every client is admitted. Otherwise either is enough. */
+struct gw_access {
+	struct gw_token_file token;
+	struct gw_allow_list allow;
+};
+
+/* `is_listed`: the client's address is in the allow-list. */
+int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h, uint64_t now_ns);
 
 #endif

@@ -25,6 +25,7 @@ struct gw_adapter_engine {
 	struct gw_gate_bytes out;
 	struct gw_wr in;
 	struct gw_http_head head;
+	struct gw_token_file key;
 };
 
 static void go_on(struct gw_adapter_engine *e);
@@ -96,7 +97,8 @@ static void on_engine(void *ctx, uint32_t events)
 
 static int send_ask(struct gw_adapter_engine *e)
 {
-	int fd, err = gw_gate_control_write(&e->out, e->ask.method, e->ask.path, e->ask.body);
+	int fd, err = gw_gate_control_write(&e->out, e->ask.method, e->ask.path, e->ask.body,
+					    gw_token_file_text(&e->key, gw_loop_now_ns(e->loop)));
 
 	gw_wr_init(&e->in, ANSWER_MAX);
 	if (!err)
@@ -161,7 +163,7 @@ int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, 
 
 	if (!e)
 		return GW_ENOMEM;
-	*e = (struct gw_adapter_engine){.loop = loop, .g = gate, .fd = -1};
+	*e = (struct gw_adapter_engine){.loop = loop, .g = gate, .fd = -1, .key = gate->cfg.engine_key};
 	pthread_mutex_lock(&gate->lock);
 	gate->adapters.kind = gate->cfg.kind;
 	gate->adapters.dir = dir;

@@ -65,13 +65,14 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 					      .body_budget_bytes = cfg->body_budget_bytes,
 					      .idle_ns = cfg->idle_ns,
 					      .reply_timeout_ns = cfg->engine_timeout_ns,
-					      .token = cfg->token};
+					      .access = cfg->access};
 	struct gw_gate *g = calloc(1, sizeof *g);
 	int err;
 
 	if (!g)
 		return GW_ENOMEM;
 	g->cfg = *cfg;
+	g->engine_key = cfg->engine_key;
 	gw_gate_control_init(g);
 	(void)pthread_mutex_init(&g->lock, NULL);
 	err = gw_front_init(&g->front, &front, &gw_gate_backend, why);

@@ -29,7 +29,8 @@ struct gw_gate_config {
 	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
 	unsigned unmet_status;     /* 409, 429 or 503 */
 	struct gw_admit_config admit;
-	struct gw_gate_token token;
+	struct gw_access access;
+	struct gw_token_file engine_key; /* as at the start; each thread works with a copy */
 	const char *policy;           /* that it serves; stays as long as the gate */
 	/* On the gate's thread. */
 	void (*ready)(void *ctx, const uint8_t run[16], uint64_t version);

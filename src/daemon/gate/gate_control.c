@@ -13,6 +13,8 @@
 #include "daemon/gate/gate_inside.h"
 #include "io/os/clock.h"
 
+enum { ANSWER_MAX = 4 << 20 }; /* for the metrics of an engine with many data-parallel ranks */
+
 static void go_on(struct gw_gate *g);
 
 /* The version rules hear when it changes, and whoever reads the log. */
@@ -42,6 +44,7 @@ static void hang_up(struct gw_gate_control *c)
 	if (c->fd >= 0)
 		(void)close(c->fd);
 	c->fd = -1;
+	gw_wr_free(&c->in);
 }
 
 static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
@@ -56,6 +59,9 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 	}
 	if (!status)
 		gw_upstream_failed(g->engine);
+	if (g->control.asks_metrics && status == 200)
+		gw_engine_load_parse(&g->control.load, (struct gw_bytes){(const uint8_t *)body, n});
+	g->control.machine.wants_metrics = g->tunnels.links != NULL;
 	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, body, n);
 	tell(g);
 	go_on(g);
@@ -67,6 +73,7 @@ static void on_engine(void *ctx, uint32_t events)
 {
 	struct gw_gate *g = ctx;
 	struct gw_gate_control *c = &g->control;
+	uint8_t some[65536];
 	struct gw_wr body;
 	unsigned status = 0;
 	ssize_t n;
@@ -77,25 +84,27 @@ static void on_engine(void *ctx, uint32_t events)
 			answered(g, 0, "", 0);
 		return;
 	}
-	n = recv(c->fd, c->in + c->n, sizeof c->in - c->n, 0);
+	n = recv(c->fd, some, sizeof some, 0);
 	if (n < 0 && (errno == EAGAIN || errno == EINTR))
 		return;
-	c->n += n > 0 ? (size_t)n : 0;
-	gw_wr_init(&body, sizeof c->in);
-	if (gw_front_reply_read(&g->front.head, (struct gw_bytes){c->in, c->n}, &body, &status) || n <= 0 || c->n == sizeof c->in)
+	gw_wr_bytes(&c->in, some, n > 0 ? (size_t)n : 0);
+	gw_wr_init(&body, ANSWER_MAX);
+	if ((c->in.n && gw_front_reply_read(&g->front.head, (struct gw_bytes){c->in.p, c->in.n}, &body, &status)) ||
+	    n <= 0 || c->in.err)
 		answered(g, status, (const char *)body.p, body.n);
 	gw_wr_free(&body);
 }
 
 /* --- the question --- */
 
-int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body)
+int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body,
+			  const char *key)
 {
-	char head[256];
+	char head[512 + GW_TOKEN_FILE_MAX];
 	int n = snprintf(head, sizeof head,
 			 "%s %s HTTP/1.1\r\nHost: engine\r\nConnection: close\r\nContent-Type: application/json\r\n"
-			 "Content-Length: %zu\r\n\r\n",
-			 method, path, strlen(body));
+			 "Content-Length: %zu\r\n%s%s%s\r\n",
+			 method, path, strlen(body), key ? "Authorization: Bearer " : "", key ? key : "", key ? "\r\n" : "");
 	int err = gw_gate_bytes_add(out, head, (size_t)n);
 
 	return err ? err : gw_gate_bytes_add(out, body, strlen(body));
@@ -106,9 +115,11 @@ static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 	struct gw_gate_control *c = &g->control;
 	int err;
 
-	c->n = 0;
+	gw_wr_init(&c->in, ANSWER_MAX);
+	c->asks_metrics = !strcmp(ask->path, "/metrics");
 	gw_gate_bytes_free(&c->out);
-	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body);
+	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body,
+				    gw_token_file_text(&g->engine_key, gw_loop_now_ns(g->front.loop)));
 	if (!err)
 		err = gw_upstream_connect(g->engine, &c->fd);
 	if (err) {

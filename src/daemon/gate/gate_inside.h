@@ -14,6 +14,7 @@
 #include "gate/control.h"
 #include "gate/stamp.h"
 #include "io/os/upstream.h"
+#include "pool/engine_load.h"
 
 enum { GW_GATE_IDLE_ENGINES_MAX = 256 };
 
@@ -58,8 +59,9 @@ struct gw_gate_control {
 	_Atomic uint64_t found_ns; /* the machine's, for other threads */
 	int hands_over;  /* The question is not the machine's, but that of gate_handover.c. */
 	struct gw_gate_bytes out;
-	size_t n;        /* of in */
-	uint8_t in[4096];
+	struct gw_wr in;
+	int asks_metrics;
+	struct gw_engine_load load; /* as last read */
 };
 
 struct gw_gate_handover {
@@ -94,6 +96,7 @@ struct gw_gate {
 
 	struct gw_gate_control control;
 	struct gw_gate_handover handover;
+	struct gw_token_file engine_key;
 
 	struct gw_tunnel_set tunnels;
 	struct gw_admit_rules told;    /* to the pools */
@@ -166,8 +169,9 @@ void gw_gate_control_init(struct gw_gate *g);
 void gw_gate_control_free(struct gw_gate *g);
 /* What the engine serves may have changed. */
 void gw_gate_control_look(struct gw_gate *g);
-/* A question on a connection of its own. */
-int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body);
+/* A question on a connection of its own. `key` may be NULL. */
+int gw_gate_control_write(struct gw_gate_bytes *out, const char *method, const char *path, const char *body,
+			  const char *key);
 /* Asks this in place of the question that is under way, which is repeated later. */
 void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control_ask *ask);
 

@@ -49,7 +49,7 @@ static void metrics(struct gw_front_client *c)
 
 	gw_scrape_begin(&s);
 	gw_gate_metrics(gate_of(c), &s, NULL);
-	gw_front_metrics(c, &s);
+	gw_front_metrics(c, &s, (struct gw_bytes){0});
 }
 
 void gw_gate_own(struct gw_front_client *c, const struct gw_http_head *head)

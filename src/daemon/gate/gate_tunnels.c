@@ -25,6 +25,7 @@ static void say_state(struct gw_tunnel_link *l)
 	const char *kind = gw_engine_kind_name(gate_at(l)->cfg.kind);
 	struct gw_msg m = {.type = GW_MSG_pool_state};
 	struct gw_m_pool_state *s = &m.u.pool_state;
+	struct gw_wr load;
 
 	*s = (struct gw_m_pool_state){.policy = {gate_at(l)->cfg.policy, strlen(gate_at(l)->cfg.policy)},
 				      .kind = {kind, strlen(kind)},
@@ -38,7 +39,11 @@ static void say_state(struct gw_tunnel_link *l)
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);
 	memcpy(s->newest_run, r->newest_run, sizeof s->newest_run);
+	gw_wr_init(&load, GW_LOAD_PACKED_MAX);
+	gw_engine_load_pack(&gate_at(l)->control.load, &load);
+	s->load = (struct gw_bytes){load.p, load.n};
 	gw_tunnel_say(l->tunnel, &m);
+	gw_wr_free(&load);
 }
 
 void gw_gate_tunnels_tell(struct gw_gate *g)

@@ -216,7 +216,7 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 		.wake = on_wake,
 		.ctx = o,
 	};
-	int err = gw_gate_token_read(&c.token, gw_fs_os(), cfg->gate_token_file, why);
+	int err = gw_token_file_open(&c.access.token, gw_fs_os(), cfg->gate_token_file, GW_CLIENT_TOKEN_MIN, why);
 
 	o->engine = NO_ENGINE;
 	o->down = -1;
@@ -225,7 +225,11 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 	(void)snprintf(o->address, sizeof o->address, "%s", engine);
 	pthread_mutex_init(&o->lock, NULL);
 	(void)gw_engine_kind_of(cfg->gate_kind, &c.kind); /* was checked */
-	return err ? gw_diag_wrap(why, err, "gate.token_file") : gw_gate_new(&o->gate, &c, why);
+	(void)gw_allow_parse(&c.access.allow, cfg->gate_allow, NULL);
+	if (err)
+		return gw_diag_wrap(why, err, "gate.token_file");
+	err = gw_token_file_open(&c.engine_key, gw_fs_os(), cfg->gate_engine_key_file, 1, why);
+	return err ? gw_diag_wrap(why, err, "gate.engine_key_file") : gw_gate_new(&o->gate, &c, why);
 }
 
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,

@@ -129,6 +129,9 @@ static int is_failure(const struct gw_pool_reply *r)
 	char type[32];
 
 	(void)gw_pick_text(gw_pick(error, "type"), type, sizeof type);
+	/* The engine may have another key or model name than the others. */
+	if (code == 401 || code == 403 || code == 404)
+		return 1;
 	if (code == 200)
 		(void)gw_pick_number(gw_pick(error, "code"), &code);
 	return code >= 500 && strcmp(type, "WeightVersionEnded") != 0 && strcmp(type, "RequestAborted") != 0;
@@ -257,6 +260,8 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 	const int has_told_cause = p->generation ? gw_generation_error(p->generation).n != 0 : !is_lost;
 	const char *obstacle = NULL;
 
+	if (!is_lost)
+		gw_pool_judge_failure(p, text);
 	if (may_retry(p) && !(obstacle = gw_continuation_interrupt(p))) {
 		retry(p, !is_lost);
 		return;
@@ -305,6 +310,14 @@ static void fail_with_reply(struct gw_pool_request *p, const struct gw_pool_repl
 	(void)snprintf(text, sizeof text, "the island %s answered the stream's continuation with the status %u%s%s",
 		       r->island, r->status, message[0] ? ": " : "", message);
 	gw_attempt_fail(p, text, NULL);
+}
+
+void gw_attempt_abandon(struct gw_pool_request *p)
+{
+	char text[128];
+
+	(void)snprintf(text, sizeof text, "the engine of the island %s hangs", p->reply.island);
+	break_off(p, text, 1);
 }
 
 void gw_attempt_give_up(struct gw_pool_request *p)
@@ -362,6 +375,7 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		break_off(p, "the island's response is not valid HTTP/1.1", 0);
 		return;
 	}
+	gw_pool_judge_reply(p);
 	if (gw_continuation_follow(p, is_handed_over(p), &verdict)) {
 		gw_front_gone(c);
 		return;
@@ -392,6 +406,8 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 	if (reply.n && !gw_gate_bytes_add(&copy, reply.p, reply.n))
 		(void)take(p, copy.p, copy.n);
 	gw_gate_bytes_free(&copy);
+	if (avoid && p->reply.status == 502) /* The engine accepts no connection. */
+		gw_pool_judge_reply(p);
 	gw_gate_count(&gw_island_pool_of(p->client)->retries, 1);
 	route_again(p, avoid);
 }

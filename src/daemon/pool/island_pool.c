@@ -5,9 +5,11 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "base/utf8.h"
 #include "config/keys.h"
 #include "daemon/common/metrics.h"
 #include "daemon/pool/pool_inside.h"
+#include "io/os/clock.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
 
@@ -21,6 +23,7 @@ static void on_newest_run(struct gw_post *post)
 	pool->posted = 0;
 	gw_routing_set_newest_run(pool->routing, pool->newest_run);
 	pthread_mutex_unlock(&pool->lock);
+	pool->paused_since_ns = pool->last_pause_ns = 0;
 	pool->islands_changed = 1;
 	gw_front_settle(&pool->front);
 }
@@ -45,6 +48,18 @@ static void put(_Atomic uint64_t *to, uint64_t value)
 	atomic_store_explicit(to, value, memory_order_relaxed);
 }
 
+static void time_pause(struct gw_island_pool *pool, int is_paused)
+{
+	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), since_ns = pool->paused_since_ns;
+	int is_updating = 0;
+
+	for (const struct gw_pool_request *p = pool->calls; p; p = p->next_waiting)
+		is_updating |= p->update != NULL;
+	if (!is_paused && since_ns)
+		put(&pool->last_pause_ns, now_ns - since_ns);
+	put(&pool->paused_since_ns, !is_paused ? 0 : since_ns && !is_updating ? since_ns : now_ns);
+}
+
 static void publish_counts(struct gw_island_pool *pool)
 {
 	struct gw_routing_islands islands;
@@ -54,9 +69,11 @@ static void publish_counts(struct gw_island_pool *pool)
 	put(&pool->waiting, counts.waiting);
 	put(&pool->in_flight, counts.in_flight);
 	put(&pool->paused, (uint64_t)counts.paused);
-	if (!pool->islands_changed)
+	time_pause(pool, counts.paused);
+	if (!pool->islands_changed && !pool->outliers.has_changed)
 		return;
-	pool->islands_changed = 0;
+	pool->islands_changed = pool->outliers.has_changed = 0;
+	gw_pool_report_ejections(pool);
 	pool->kinds = 0;
 	for (uint32_t i = 0; gw_routing_target(pool->routing, i); i++)
 		pool->kinds |= 1u << gw_routing_target(pool->routing, i)->kind;
@@ -112,6 +129,24 @@ void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_co
 					      pool->paused != 0};
 }
 
+enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
+				       char text[GW_ISLAND_POOL_TEXT_BYTES])
+{
+	const uint64_t since_ns = pool->paused_since_ns, paused_ns = since_ns ? gw_clock_mono_ns() - since_ns : 0;
+
+	if (stall_ns &&
+	    paused_ns >= gw_max_u64(stall_ns, gw_min_u64(4 * pool->last_pause_ns, pool->update_timeout_ns))) {
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
+			       "no update call and no resume for %llu s; requests that wait: %llu",
+			       paused_ns / 1000000000ull, (unsigned long long)pool->waiting);
+		return GW_TROUBLE_POOL_PAUSED;
+	}
+	pthread_mutex_lock(&pool->lock);
+	(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->ejected_text);
+	pthread_mutex_unlock(&pool->lock);
+	return text[0] ? GW_TROUBLE_ISLAND_EJECTED : GW_TROUBLE_NONE;
+}
+
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 {
 	const struct gw_labels l = {{pool->policy}};
@@ -120,6 +155,7 @@ void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_in_flight, l, pool->in_flight);
 	gw_scrape_u64(s, GW_M_godwit_pool_islands, l, pool->islands);
 	gw_scrape_u64(s, GW_M_godwit_pool_ready_islands, l, pool->ready_islands);
+	gw_scrape_u64(s, GW_M_godwit_pool_ejected_islands, l, pool->ejected_islands);
 	gw_scrape_u64(s, GW_M_godwit_pool_paused, l, pool->paused);
 	gw_scrape_u64(s, GW_M_godwit_pool_requests_total, l, pool->front.requests);
 	gw_scrape_u64(s, GW_M_godwit_pool_retries_total, l, pool->retries);
@@ -128,9 +164,22 @@ void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, pool->lost);
 }
 
+static void write_engine_load(struct gw_island_pool *pool, struct gw_wr *w)
+{
+	struct gw_engine_load sum = pool->counted;
+	struct gw_target *t;
+
+	sum.v[GW_LOAD_WAITING] = pool->waiting;
+	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++)
+		if (t->rules.takes_requests && !t->is_ejected)
+			gw_engine_load_add(&sum, &gw_pool_island_of(t)->load);
+	gw_engine_load_write(&sum, pool->policy, w);
+}
+
 static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	struct gw_scrape s;
+	struct gw_wr load;
 
 	if (gw_route_find(GW_KIND_GENERIC, h->method, h->target) != GW_ROUTE_METRICS) {
 		gw_pool_request_begin(c, h);
@@ -138,7 +187,10 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	}
 	gw_scrape_begin(&s);
 	gw_island_pool_metrics(gw_island_pool_of(c), &s);
-	gw_front_metrics(c, &s);
+	gw_wr_init(&load, GW_METRICS_TEXT_MAX);
+	write_engine_load(gw_island_pool_of(c), &load);
+	gw_front_metrics(c, &s, (struct gw_bytes){load.p, load.n});
+	gw_wr_free(&load);
 }
 
 /* --- life --- */
@@ -183,6 +235,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	err = gw_front_init(&pool->front, front, &backend, why);
 	if (!err)
 		err = gw_routing_new(&pool->routing, &routing);
+	pool->outliers = (struct gw_outliers){.routing = pool->routing, .hang_ns = cfg->pool_hang_timeout};
 	if (!err)
 		err = gw_pool_islands_begin(pool);
 	return err ? err : gw_front_start(&pool->front, why);
@@ -196,14 +249,16 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 					.requests = (uint32_t)cfg->pool_requests,
 					.body_max_bytes = cfg->gate_body_max,
 					.body_budget_bytes = cfg->pool_body_budget,
-					.idle_ns = cfg->gate_idle};
+					.idle_ns = cfg->gate_idle,
+					.has_reserve = 1};
 	struct gw_island_pool *pool;
 	int err;
 
 	*out = NULL;
 	if (!cfg->pool_listen[0])
 		return 0;
-	err = gw_gate_token_read(&front.token, env->fs, cfg->pool_token_file, why);
+	(void)gw_allow_parse(&front.access.allow, cfg->pool_allow, NULL); /* It was checked. */
+	err = gw_token_file_open(&front.access.token, env->fs, cfg->pool_token_file, GW_CLIENT_TOKEN_MIN, why);
 	if (err)
 		return gw_diag_wrap(why, err, "pool.token_file");
 	pool = calloc(1, sizeof *pool);

@@ -7,6 +7,9 @@
 
 #include "config/config.h"
 #include "daemon/tunnel/tunnel_end.h"
+#include "report/record.h"
+
+enum { GW_ISLAND_POOL_TEXT_BYTES = GW_RECORD_ERROR_MAX + 1 };
 
 struct gw_env;
 struct gw_island_pool;
@@ -33,7 +36,9 @@ struct gw_island_pool_counts {
 	int paused;
 };
 
-/* Both may be called on any thread. */
+/* These may be called on any thread. A pause is a trouble after `stall_ns` at the earliest, and never if that is 0. */
+enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
+				       char text[GW_ISLAND_POOL_TEXT_BYTES]);
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out);
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s);
 

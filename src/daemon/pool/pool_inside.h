@@ -2,7 +2,8 @@
  * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
- * attempt.c, then pool_update.c and continuation.c, and last pool_call.c, pool_errand.c and pool_publish.c.
+ * attempt.c, then pool_update.c and continuation.c, and last pool_call.c, pool_errand.c, pool_outliers.c and
+ * pool_publish.c.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -11,8 +12,9 @@
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
 #include "daemon/tunnel/tunnel_set.h"
+#include "pool/engine_load.h"
 #include "pool/generation.h"
-#include "pool/routing.h"
+#include "pool/outlier.h"
 
 /* One gate of an island. */
 struct gw_pool_island {
@@ -20,6 +22,12 @@ struct gw_pool_island {
 	struct gw_target target;
 	int is_target;
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
+	struct gw_engine_load load;
+	/* Of pool_outliers.c: */
+	struct gw_tunnel_stream *probe;
+	struct gw_gate_bytes probe_kept;
+	char probe_line[16]; /* the beginning of its reply */
+	int was_ejected;
 };
 
 /* An island's reply, as far as it has come and has not been passed on. */
@@ -49,6 +57,7 @@ struct gw_pool_request {
 	struct gw_pool_reply last_error; /* which stands if no other island takes the request */
 	uint64_t reply_bytes;		 /* of the budget */
 	unsigned retries;
+	uint64_t judged_turn; /* of the last attempt whose outcome pool_outliers.c has had */
 
 	/* Of continuation.c: */
 	enum gw_generation_route generation_route;
@@ -81,6 +90,8 @@ struct gw_island_pool {
 	struct gw_front front;
 	struct gw_tunnel_set tunnels;
 	struct gw_routing *routing;
+	struct gw_outliers outliers;
+	struct gw_engine_load counted; /* the sums of the engines' counters */
 	struct gw_pool_publisher publisher;
 	struct gw_generation_budget kept_tokens;
 	struct gw_timer timer;
@@ -102,7 +113,10 @@ struct gw_island_pool {
 	uint8_t newest_run[16];
 	int any_newest, posted;
 	atomic_int is_stopping; /* The daemon's thread sets it. */
+	char ejected_text[GW_ISLAND_POOL_TEXT_BYTES]; /* The front's thread writes this one under the lock. */
 
+	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
+	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, continued, lost;
 };
 
@@ -145,6 +159,8 @@ void gw_attempt_resume(struct gw_front_client *c);
 void gw_attempt_give_up(struct gw_pool_request *p);
 /* Answers 502, or ends a stream that has begun with an error event. `obstacle` may be NULL. */
 void gw_attempt_fail(struct gw_pool_request *p, const char *text, const char *obstacle);
+/* Takes the request away from an island that hangs, as if that had been lost. */
+void gw_attempt_abandon(struct gw_pool_request *p);
 void gw_attempt_free(struct gw_pool_request *p);
 
 /* continuation.c */
@@ -158,6 +174,16 @@ int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_ge
 /* Prepares the next attempt and returns NULL, or else returns why there can be none. */
 const char *gw_continuation_interrupt(struct gw_pool_request *p);
 void gw_continuation_free(struct gw_pool_request *p);
+
+/* pool_outliers.c: only the first outcome of an attempt counts */
+/* More of p->reply has come. */
+void gw_pool_judge_reply(struct gw_pool_request *p);
+/* The island has broken the reply off, although its tunnel stands. */
+void gw_pool_judge_failure(struct gw_pool_request *p, const char *text);
+/* To be called once a second. Returns 1 if the island's requests hang. */
+int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island);
+/* The islands have changed. */
+void gw_pool_report_ejections(struct gw_island_pool *pool);
 
 /* pool_control.c */
 const struct gw_call_row *gw_call_find(const struct gw_http_head *h);

@@ -12,6 +12,21 @@ static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
 	return l->link.set->cfg.hooks.thread;
 }
 
+static void take_load(struct gw_pool_island *l, struct gw_bytes packed)
+{
+	struct gw_island_pool *pool = pool_at(l);
+	struct gw_engine_load load;
+
+	gw_engine_load_unpack(&load, packed);
+	if (!load.is_known)
+		return;
+	if (load.v[GW_LOAD_GENERATION_TOKENS] > l->load.v[GW_LOAD_GENERATION_TOKENS] ||
+	    load.v[GW_LOAD_PROMPT_TOKENS] > l->load.v[GW_LOAD_PROMPT_TOKENS])
+		gw_outliers_progress(&pool->outliers, &l->target, gw_loop_now_ns(pool->front.loop));
+	gw_engine_load_count(&pool->counted, &l->load, &load);
+	l->load = load;
+}
+
 /* Returns why the tunnel must end, or NULL. */
 static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_state *s)
 {
@@ -40,6 +55,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
 	pool->islands_changed |= !gw_admit_rules_same(&r, &l->target.rules);
 	gw_routing_update(pool->routing, &l->target, &r);
+	take_load(l, s->load);
 	return NULL;
 }
 
@@ -61,6 +77,10 @@ static void on_tick(void *ctx, unsigned silent_s)
 
 	gw_tunnel_say(l->link.tunnel, &(struct gw_msg){.type = GW_MSG_pool_hello,
 						       .u.pool_hello.policy = {pool->policy, strlen(pool->policy)}});
+	if (l->is_target && gw_pool_judge_silence(pool, l))
+		while (l->target.sent.first)
+			gw_attempt_abandon((struct gw_pool_request *)((char *)l->target.sent.first -
+								      offsetof(struct gw_pool_request, routed)));
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */

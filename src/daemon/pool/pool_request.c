@@ -92,7 +92,8 @@ static void note_session(struct gw_routed *q, const struct gw_http_head *h)
 static void note_call(struct gw_pool_request *p, const struct gw_http_head *h)
 {
 	const struct gw_http_field *f = gw_http_find(h, "host");
-	const struct gw_http_field *key = p->client->front->cfg.token.is_set ? NULL : gw_http_find(h, "authorization");
+	const struct gw_http_field *key =
+		p->client->front->cfg.access.token.path[0] ? NULL : gw_http_find(h, "authorization");
 	const char *query = memchr(h->target.p, '?', h->target.n);
 
 	if (key && (gw_gate_bytes_add(&p->authorization, "Authorization: ", strlen("Authorization: ")) ||
@@ -123,7 +124,7 @@ static struct gw_pool_request *new_request(struct gw_front_client *c)
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	/* The pool keeps its own token from the islands. */
-	const char *const dropped[2] = {c->front->cfg.token.is_set ? "authorization" : NULL};
+	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL};
 	const struct gw_call_row *row = gw_call_find(h);
 	struct gw_pool_request *p;
 	unsigned kinds = 0;
@@ -140,10 +141,11 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		gw_front_alive(c);
 	} else if (!row && gw_island_pool_of(c)->kinds && !(gw_island_pool_of(c)->kinds & kinds)) {
 		gw_front_fail(c, GW_ANSWER_BLOCKED, "this route is for another kind of engine than the islands run");
-	} else if (!(p = new_request(c)) || (!row && gw_front_request_head(c, h, 1, dropped))) {
+	} else if (!(p = new_request(c)) || (!row && gw_front_request_head(c, h, 1, dropped, NULL))) {
 		gw_front_gone(c);
 	} else {
 		p->row = row;
+		c->is_control_call = row != NULL;
 		p->is_stored = gw_route_is(h->target, "/v1/responses");
 		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
@@ -187,6 +189,11 @@ void gw_pool_request_ask(struct gw_front_client *c)
 	gw_routing_counts(pool->routing, &counts);
 	if (p->row) {
 		gw_call_run(p);
+	} else if (c->is_in_reserve) {
+		c->close = 1;
+		gw_front_fail(c, GW_ANSWER_BUDGET,
+			      "the pool is short of file descriptors; retry shortly, or raise the daemon's limit on "
+			      "open files");
 	} else if (counts.waiting + counts.in_flight >= c->front->cfg.requests) {
 		gw_front_fail(c, GW_ANSWER_BUDGET, "the pool already holds pool.requests requests; retry shortly");
 	} else if (!p->routed.is_light && read_body(c, &why)) {

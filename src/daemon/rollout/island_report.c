@@ -207,6 +207,7 @@ static void report_served(struct gw_rollout *i)
 static void report_pool(struct gw_rollout *i)
 {
 	struct gw_r_host_status s = {.policy = gw_text_of(gw_config_pool_policy(i->env->cfg))};
+	char text[GW_ISLAND_POOL_TEXT_BYTES];
 	struct gw_island_pool_counts n;
 
 	gw_island_pool_counts(i->cfg.island_pool, &n);
@@ -215,6 +216,8 @@ static void report_pool(struct gw_rollout *i)
 	s.pool_islands = n.islands;
 	s.pool_ready_islands = n.ready_islands;
 	s.pool_paused = n.paused != 0;
+	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, i->env->cfg->limits_stall, text);
+	s.last_error = gw_text_of(text);
 	gw_node_report_pool(i->env->node, &s);
 }
 

@@ -130,7 +130,7 @@ static void check_gate(const struct engine *e)
 	if (strcmp(e->d->cfg.gate_kind, e->kind))
 		doctor_found(e->d, FINDING_engine_kind, "process %s is %s, but gate.kind is %s", e->pid, e->kind,
 			     e->d->cfg.gate_kind);
-	if (value_of(&e->argv, "--api-key") || value_of(&e->env, "VLLM_API_KEY"))
+	if (!e->d->cfg.gate_engine_key_file[0] && (value_of(&e->argv, "--api-key") || value_of(&e->env, "VLLM_API_KEY")))
 		doctor_found(e->d, FINDING_engine_key, "%s (process %s) requires an API key", e->kind, e->pid);
 }
 

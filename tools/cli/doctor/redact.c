@@ -16,8 +16,9 @@ static const char names[] =
 	"name host region island policy relay run from release adapter engine address listen control "
 	"bulk join source control_region bulk_region control_any bulk_any";
 /* Events whose error can quote the configuration, a secret file or a server. */
-static const char quoting[] =
-	"start_failed config_refused release_key_lost mirror_unreadable mirror_behind checkpoint_unknown";
+static const char quoting[] = "start_failed config_refused release_key_lost mirror_unreadable mirror_behind "
+			      "checkpoint_unknown island_ejected "
+			      "token_unreadable";
 
 static const struct event {
 	const char *name, *keys, *text;

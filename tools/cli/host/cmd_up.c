@@ -28,6 +28,7 @@ static const struct opt opts[] = {
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
 	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
+	{"pool-allow", "LIST", "client addresses and networks that may use the pool without a token"},
 	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
 	{"timeout", "S",
 	 "with --join, wait at most S seconds for the trainer's host (default: until the token expires)"},
@@ -379,7 +380,8 @@ static int check_one_mesh_here(struct args *a, const struct gw_home_hosts *all)
 static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 {
 	const char *name = arg_value(a, "name") ? arg_value(a, "name")
-			   : arg_value(a, "publish") || arg_value(a, "pool") || arg_value(a, "pool-root")
+			   : arg_value(a, "publish") || arg_value(a, "pool") || arg_value(a, "pool-root") ||
+					   arg_value(a, "pool-allow")
 				   ? GW_HOME_TRAINER
 				   : NULL;
 	struct gw_home_hosts all;

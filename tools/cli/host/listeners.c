@@ -128,17 +128,21 @@ static int make_pool_token(struct host *h)
 int configure_pool(struct host *h)
 {
 	const char *address = arg_value(h->a, "pool"), *root = arg_value(h->a, "pool-root");
+	const char *allow = arg_value(h->a, "pool-allow");
 	char real[PATH_MAX], name[GW_CONFIG_TEXT_MAX];
 	int err = 0;
 
-	if ((address || root) && !h->cfg.publish_policy[0])
-		return gw_diag_set(&h->a->why, GW_EINVAL, "--pool and --pool-root are for the trainer's host");
+	if ((address || root || allow) && !h->cfg.publish_policy[0])
+		return gw_diag_set(&h->a->why, GW_EINVAL,
+				   "--pool, --pool-root and --pool-allow are for the trainer's host");
 	if (address)
 		err = HOST_SET(h, pool_listen, "%s%s",
 			       !address[0] || address[strspn(address, "0123456789")] ? "" : "127.0.0.1:", address);
 	if (!err && address && port_of(h->cfg.pool_listen) && !is_loopback(host_of(name, h->cfg.pool_listen)) &&
 	    !h->cfg.pool_token_file[0])
 		err = make_pool_token(h);
+	if (!err && allow)
+		err = HOST_SET(h, pool_allow, "%s", allow);
 	if (!err && root && !realpath(root, real))
 		err = gw_diag_set(&h->a->why, GW_ENOENT, "--pool-root %s: %s", root, strerror(errno));
 	return err || !root ? err : HOST_SET(h, pool_root, "%s", real);

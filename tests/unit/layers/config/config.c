@@ -1,6 +1,8 @@
+#include "config/allow.h"
 #include "config/config.h"
 #include "config/keys.h"
 
+#include <arpa/inet.h>
 #include <string.h>
 
 #include "tests/unit/support/unit.h"
@@ -279,6 +281,38 @@ START_TEST(heads_are_renewed_before_they_expire)
 }
 END_TEST
 
+static int allows(const char *list, const char *client)
+{
+	struct sockaddr_storage a = {.ss_family = strchr(client, ':') ? AF_INET6 : AF_INET};
+	struct gw_allow_list l;
+
+	ck_assert_int_eq(inet_pton(a.ss_family, client,
+				   a.ss_family == AF_INET ? (void *)&((struct sockaddr_in *)&a)->sin_addr
+							  : (void *)&((struct sockaddr_in6 *)&a)->sin6_addr), 1);
+	ck_assert_int_eq(gw_allow_parse(&l, list, &why), 0);
+	return gw_allow_has(&l, &a);
+}
+
+START_TEST(allow_lists_match_networks)
+{
+	static const char *const wrong[] = {"host", "10.0.0.0/33", "10.0.0.0/", "10.0.0.0/-1", "::/129", "10.1", "10.0.0.0/8x",
+					    "10.0.0.0/18446744073709551624"};
+	struct gw_allow_list l;
+
+	ck_assert(allows("10.0.0.1, 172.16.0.0/12", "172.31.255.255") && allows("10.0.0.1", "::ffff:10.0.0.1"));
+	ck_assert(!allows("10.0.0.1, 172.16.0.0/12", "172.32.0.0") && !allows("10.0.0.1", "10.0.0.0"));
+	ck_assert(allows("fd00::/7", "fc00::1") && !allows("fd00::/8", "fc00::1") && allows("::1", "::1"));
+	ck_assert(allows("0.0.0.0/0", "192.0.2.1") && !allows("0.0.0.0/0", "::1") && !allows("", "127.0.0.1"));
+	for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
+		ck_assert_msg(gw_allow_parse(&l, wrong[i], &why) == GW_ECONFIG, "%s", wrong[i]);
+	ck_assert_int_eq(parse("[pool]\nlisten = 0.0.0.0:8000\npolicy = p\nallow = 10.0.0.0/8\n"), 0);
+	ck_assert_int_eq(parse("[pool]\nallow = trainer\n"), GW_ECONFIG);
+	ck_assert_int_eq(parse("[serve]\npolicy = p\n[gate]\nlisten = 0.0.0.0:8100\nengine = 127.0.0.1:8000\n"
+			       "engine_key_file = /key\n"), GW_ECONFIG);
+	ck_assert_ptr_nonnull(strstr(why.text, "gate.allow"));
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("config");
@@ -291,6 +325,7 @@ static Suite *suite(void)
 	tcase_add_test(t, lines_as_people_type_them);
 	tcase_add_test(t, values_as_people_type_them);
 	tcase_add_test(t, the_longest_value_survives_the_reader);
+	tcase_add_test(t, allow_lists_match_networks);
 	tcase_add_test(t, reload_is_all_or_nothing);
 	tcase_add_test(t, heads_are_renewed_before_they_expire);
 	suite_add_tcase(s, t);

@@ -1,0 +1,170 @@
+/* Carries out pool/outlier.h: tells it what the islands' replies mean, sends its probes, and reports ejections. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/log.h"
+#include "base/num.h"
+#include "daemon/pool/pool_inside.h"
+#include "gate/pick.h"
+
+static uint64_t now_of(const struct gw_island_pool *pool)
+{
+	return gw_loop_now_ns(pool->front.loop);
+}
+
+/* --- replies --- */
+
+/* Returns 1 at most once for each attempt, and only if its outcome says something about the engine. */
+static int is_evidence(struct gw_pool_request *p)
+{
+	const int is_new = p->judged_turn != p->routed.turn;
+
+	p->judged_turn = p->routed.turn;
+	return is_new && !p->routed.is_light && !p->client->is_aborted;
+}
+
+void gw_pool_judge_failure(struct gw_pool_request *p, const char *text)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+
+	if (is_evidence(p))
+		gw_outliers_failed(&pool->outliers, &p->routed, text, now_of(pool));
+}
+
+/* Returns the JSON of the first event that reports an error, or nothing. */
+static struct gw_bytes error_event(struct gw_bytes events)
+{
+	static const char start[] = "data: {\"error\"";
+	const uint8_t *at = events.n ? memmem(events.p, events.n, start, strlen(start)) : NULL;
+	const uint8_t *end = at ? memchr(at, '\n', events.n - (size_t)(at - events.p)) : NULL;
+
+	if (!end || (at != events.p && at[-1] != '\n'))
+		return (struct gw_bytes){0};
+	at += strlen("data: ");
+	return (struct gw_bytes){at, (size_t)(end - at)};
+}
+
+static void judge_error(struct gw_pool_request *p, unsigned status, struct gw_bytes body)
+{
+	const struct gw_bytes error = gw_pick(body, "error"), message = gw_pick(error, "message");
+	const struct gw_bytes shown = message.n ? message : body;
+	char type[32], text[sizeof p->routed.target->record.last_error];
+
+	(void)gw_pick_text(gw_pick(error, "type"), type, sizeof type);
+	(void)snprintf(text, sizeof text, "status %u: %.*s", status, (int)gw_min_u64(shown.n, sizeof text - 32),
+		       shown.n ? (const char *)shown.p : "");
+	if (status == 409 || status == 429 || !strcmp(type, "WeightVersionEnded") || !strcmp(type, "RequestAborted") ||
+	    !strcmp(type, "EngineUnavailable"))
+		(void)is_evidence(p);
+	else
+		gw_pool_judge_failure(p, text);
+}
+
+void gw_pool_judge_reply(struct gw_pool_request *p)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	const struct gw_pool_reply *r = &p->reply;
+	const struct gw_bytes content = {r->content.p, r->content.n};
+	const struct gw_bytes event = r->has_events ? error_event(content) : (struct gw_bytes){0};
+
+	if (event.n || (r->status >= 400 && r->body.done))
+		judge_error(p, r->status, event.n ? event : content);
+	else if (r->body.done && is_evidence(p))
+		gw_outliers_succeeded(&pool->outliers, &p->routed, now_of(pool));
+	else if (content.n && r->status < 400 && !p->routed.is_light)
+		gw_outliers_progress(&pool->outliers, p->routed.target, now_of(pool));
+}
+
+/* --- probes --- */
+
+static void on_probe_data(void *owner, uint8_t *p, size_t n)
+{
+	struct gw_pool_island *island = owner;
+	char *line = island->probe_line;
+
+	(void)snprintf(line + strlen(line), sizeof island->probe_line - strlen(line), "%.*s", (int)n, (const char *)p);
+	gw_stream_consumed(island->probe);
+}
+
+static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusal)
+{
+	struct gw_pool_island *island = owner;
+	struct gw_island_pool *pool = island->link.set->cfg.hooks.thread;
+	const char *status = how == GW_STREAM_CLOSED ? strchr(island->probe_line, ' ') : NULL;
+
+	(void)refusal;
+	island->probe = NULL;
+	gw_gate_bytes_free(&island->probe_kept);
+	gw_outliers_probed(&pool->outliers, &island->target, status ? (unsigned)strtoul(status, NULL, 10) : 0,
+			   now_of(pool));
+}
+
+/* Token ids also suit an engine that was started without a tokenizer. */
+static void probe(struct gw_pool_island *island)
+{
+	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
+	static const char *const bodies[] = {
+		[GW_KIND_GENERIC] = "{\"prompt\": \"Hi\", \"max_tokens\": 1}",
+		[GW_KIND_VLLM] = "{\"prompt\": [0], \"max_tokens\": 1}",
+		[GW_KIND_SGLANG] = "{\"input_ids\": [0], \"sampling_params\": {\"max_new_tokens\": 1}}",
+	};
+	const char *body = bodies[island->target.kind];
+	char request[256];
+	const int n =
+		snprintf(request, sizeof request,
+			 "POST %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
+			 "Content-Length: %zu\r\n\r\n%s",
+			 island->target.kind == GW_KIND_SGLANG ? "/generate" : "/v1/completions", strlen(body), body);
+
+	if (island->probe)
+		gw_stream_close(island->probe, GW_FRAME_CLOSE, (struct gw_bytes){0});
+	island->probe = NULL;
+	island->probe_line[0] = 0;
+	gw_gate_bytes_free(&island->probe_kept);
+	if (gw_stream_open(island->link.tunnel, &island->probe, &hooks, island, &island->probe_kept))
+		on_probe_ended(island, GW_STREAM_UNSENT, (struct gw_bytes){0});
+	else
+		(void)gw_stream_write(island->probe, &(struct iovec){request, (size_t)n}, 1);
+}
+
+int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
+{
+	const enum gw_outlier_action action = gw_outliers_tick(&pool->outliers, &island->target, now_of(pool));
+
+	if (action == GW_OUTLIER_PROBE)
+		probe(island);
+	return action == GW_OUTLIER_HANGS;
+}
+
+/* --- reporting --- */
+
+void gw_pool_report_ejections(struct gw_island_pool *pool)
+{
+	char text[sizeof pool->ejected_text] = "";
+	uint32_t ejected = 0;
+	struct gw_target *t;
+
+	for (uint32_t i = 0; (t = gw_routing_target(pool->routing, i)); i++) {
+		struct gw_pool_island *island = gw_pool_island_of(t);
+		const struct gw_tunnel_link *l = &island->link;
+
+		if (t->is_ejected && !island->was_ejected)
+			GW_LOG(island_ejected, "island", l->island, "host", l->host, "error", t->record.last_error,
+			       NULL);
+		if (!t->is_ejected && island->was_ejected)
+			GW_LOG(island_restored, "island", l->island, "host", l->host, NULL);
+		island->was_ejected = t->is_ejected;
+		ejected += t->is_ejected != 0;
+	}
+	/* The errors share the room, so that more of the names fit. */
+	for (uint32_t i = 0; ejected && (t = gw_routing_target(pool->routing, i)); i++)
+		if (t->is_ejected)
+			(void)snprintf(text + strlen(text), sizeof text - strlen(text), "%sisland %s: %.*s",
+				       text[0] ? "; " : "", gw_link_of(t)->island,
+				       (int)(sizeof t->record.last_error / ejected), t->record.last_error);
+	pthread_mutex_lock(&pool->lock);
+	memcpy(pool->ejected_text, text, sizeof text);
+	pthread_mutex_unlock(&pool->lock);
+	pool->ejected_islands = ejected;
+}
