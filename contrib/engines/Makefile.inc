@@ -22,6 +22,10 @@ check-real-model: all $(VENV)/ready
 check-three-commands: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
+# HANDOVER_FLAGS=vllm runs one engine.
+check-handover: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
+
 # NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
 check-next-job: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' '$(VENV)/bin/python' \
@@ -112,7 +116,7 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
 	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
 EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py
-EXTRA_DIST += contrib/engines/godwit_engines/vllm_abort.py
+EXTRA_DIST += contrib/engines/godwit_engines/vllm_abort.py contrib/engines/tests/test_handover.py
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-next-job check-three-commands
+	check-handover check-next-job check-three-commands

@@ -182,6 +182,44 @@ class Story:
             until(f"{name} stops", has_stopped)
             assert held.reply().status in (0, 502), name
 
+    def the_rest_is_handed_over(self) -> None:
+        """A client of the gate sees the engine's own abort, which has text. The pool's request moves to the other island."""
+        def by_drain() -> Callable[[], bool]:
+            self.user.run("drain", "--timeout", "0.2", "--hand-over", "--run", self.a.sockets.resolve())
+            return lambda: bool(self.user.run("drain", "--undo", "--run", self.a.sockets.resolve()))
+
+        self.b.start(FOR_EVER)
+        for name, notice in (self.notices() | {"drain": by_drain}).items():
+            self.user.run("drain", "--run", self.b.sockets.resolve())
+            self.a.start("300ms")
+            direct, pooled, has_stopped = self.a.hold(self.a.gate), self.hold_through_pool(), notice()
+            reply = direct.reply()
+            assert finish_reason(reply) == "abort" and reply.json()["text"], (name, reply)
+            self.finishes_on_b(pooled)
+            until(f"{name} stops", has_stopped)
+
+    def finishes_on_b(self, request: Request) -> None:
+        self.user.run("drain", "--undo", "--run", self.b.sockets.resolve())
+        until("the other island has the request", lambda: self.b.ask_engine()["running"] == 1)
+        self.b.ask_engine("/release")
+        reply = request.reply()
+        assert (finish_reason(reply), reply.headers["policy-island"]) == ("stop", "b"), reply
+
+    def an_engine_that_cannot_abort_loses_no_request(self) -> None:
+        """The second has lost its worker, as when every process is signalled, so waiting for its requests is useless."""
+        self.b.start(FOR_EVER)
+        for stop_wait in "0s", FOR_EVER:
+            self.user.run("drain", "--run", self.b.sockets.resolve())
+            self.a.start(stop_wait)
+            worker = self.a.ask_engine("/status/404")["worker"]
+            direct, pooled, has_stopped = self.a.hold(self.a.gate), self.hold_through_pool(), self.notices()["serve"]()
+            if stop_wait == FOR_EVER:
+                os.kill(worker, signal.SIGTERM)
+            reply = direct.reply()
+            assert finish_reason(reply) == "abort" and not reply.json()["text"], reply
+            self.finishes_on_b(pooled)
+            until("serve stops", has_stopped)
+
     def a_pool_lets_its_requests_finish(self) -> None:
         self.user.run("down", "--name", "b")
         self.a.start(FOR_EVER)
@@ -205,8 +243,8 @@ def test() -> None:
     with User(BUILD / "tools/godwit") as user:
         story = Story(user)
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
-                     story.a_drain_by_hand_outlasts_the_engine,
-                     story.a_pool_lets_its_requests_finish):
+                     story.a_drain_by_hand_outlasts_the_engine, story.the_rest_is_handed_over,
+                     story.an_engine_that_cannot_abort_loses_no_request, story.a_pool_lets_its_requests_finish):
             if sys.argv[1:] and part.__name__ not in sys.argv:
                 continue
             part()
