@@ -19,7 +19,7 @@ tests_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/engine tests/fu
 tests_of_island = tests/unit/island tests/sim/island_test tests/sim/flip_test
 tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/fuzz/gate \
 	tests/fuzz/calls tests/sim/pool_test tests/e2e/pool.py \
-	tests/fuzz/adapters tests/sim/gate_check
+	tests/fuzz/adapters tests/sim/gate_check tests/unit/outlier
 tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
 tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane \
 	tests/fuzz/channel

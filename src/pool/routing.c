@@ -458,7 +458,8 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) && (!oldest || t->rules.served < oldest->rules.served))
+		if (t->rules.takes_requests && !t->is_ejected && !is_behind(r, t) &&
+		    (!oldest || t->rules.served < oldest->rules.served))
 			oldest = t;
 	}
 	return oldest;

@@ -35,7 +35,8 @@ struct gw_routed_list {
 /* How a target has behaved, for pool/outlier.h. A turn is the number that the routing gives each sending. */
 struct gw_track_record {
 	uint32_t errors, successes; /* in a row */
-	uint32_t faults; /* a bit for each recent outcome: 0 for a success, 1 for an error that another target did not give */
+	uint32_t faults; /* a bit for each recent outcome: 0 for a success, 1 for an error that another target did not
+			    give */
 	uint64_t first_error_turn, success_turn;
 	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
 	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
@@ -77,7 +78,7 @@ struct gw_routed {
 	uint64_t waits_since_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries;
-	uint64_t turn; /* of its last sending */
+	uint64_t turn;					    /* of its last sending */
 	struct gw_failure failures[GW_ROUTING_AVOIDED_MAX]; /* for pool/outlier.h */
 	uint32_t failure_n;
 };

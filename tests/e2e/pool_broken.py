@@ -71,7 +71,7 @@ class Story(Pooled):
             self.answer(status, self.broken)
             assert all(r.status == 200 and r.whole for r in self.requests(100))
             if status == 404:  # The pool's probe cannot tell this from an engine that does not understand it.
-                self.lab.wait("it is ejected", 60, lambda: self.trainer.log_has("island_ejected", "broken", error))
+                self.lab.wait("it is ejected", 60, lambda: self.trainer.log_has("island_ejected", "broken", "status 404"))
                 self.answer(200, self.broken)
                 self.wait_ready(3)
                 self.requests(100)

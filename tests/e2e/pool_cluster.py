@@ -123,7 +123,8 @@ class Story(Pooled):
         put_secret(self.key, "second")
         for server in self.servers:
             server.key, server.paths = "second", set()
-        self.lab.wait("the gates' own calls have the new key", 60, lambda: all({"/health", "/metrics"} <= s.paths for s in self.servers))
+        self.lab.wait("the gates' own calls have the new key", 60,
+                      lambda: all({"/health", "/metrics"} <= s.paths for s in self.servers))
         assert [ask(port, body_of("")).status for port in (self.port, *self.gates.values())] == [200] * 3
         assert ask(self.port, path="/server_info", method="GET").status == 200
 

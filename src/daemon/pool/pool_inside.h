@@ -112,7 +112,7 @@ struct gw_island_pool {
 	struct gw_post post;
 	uint8_t newest_run[16];
 	int any_newest, posted;
-	atomic_int is_stopping; /* The daemon's thread sets it. */
+	atomic_int is_stopping;			      /* The daemon's thread sets it. */
 	char ejected_text[GW_ISLAND_POOL_TEXT_BYTES]; /* The front's thread writes this one under the lock. */
 
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
