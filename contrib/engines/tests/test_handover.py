@@ -35,8 +35,6 @@ from pool_parts import Request
 TOKENS, BEGUN, PATIENCE = 240, 12, 1800
 ROUTES = {"vllm": ["/v1/completions", "/inference/v1/generate", "/v1/completions"], "sglang": ["/generate"] * 3}
 """One request for each. The last has its prompt as text. An engine runs four at once."""
-ROUNDING = 2.0 ** -7
-"""One step of a bf16 logit near 1. On a CPU, vLLM's prefill and decode differ so rarely that a sample may show nothing."""
 FORK = """
 # With this an engine imports its modules once instead of three times.
 import multiprocessing.context, sys
@@ -246,7 +244,7 @@ class Story:
         print(f"  tokens that differ at all: {sum(map(bool, errors))} of {len(errors)}, and {sum(map(bool, own))} of "
               f"{len(own)} without an interruption", flush=True)
         # Both are samples of rounding errors, so neither is reliably below the other.
-        assert max(errors) <= max(2 * max(own), ROUNDING) and fmean(errors) <= max(1.5 * fmean(own), ROUNDING / 10)
+        assert max(errors) <= 2 * max(own) and fmean(errors) <= 1.5 * fmean(own)
         assert all(fmean(wrong) > 2 * fmean(right) for wrong, right in zip(other, stamped, strict=True))
 
     def run(self) -> None:
