@@ -1,7 +1,6 @@
 /* The life of a generation: what is kept of its parts, the seams between them, and replies that are not streamed. */
 #include <assert.h>
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -53,16 +52,6 @@ void gw_generation_free(struct gw_generation *g)
 	free(g);
 }
 
-void gw_generation_give_up(struct gw_generation *g, const char *format, ...)
-{
-	va_list args;
-
-	va_start(args, format);
-	if (gw_generation_can_continue(g))
-		(void)vsnprintf(g->obstacle, sizeof g->obstacle, format, args);
-	va_end(args);
-}
-
 static uint64_t memory_of(const struct gw_generation *g, int *has_failed)
 {
 	uint64_t bytes = 0;
@@ -96,19 +85,6 @@ void gw_generation_account(struct gw_generation *g)
 uint64_t gw_generation_kept_tokens(const struct gw_generation *g)
 {
 	return g->tokens;
-}
-
-int gw_generation_needs(const struct gw_generation *g, struct gw_want *want)
-{
-	*want = g->want;
-	if (!g->tokens)
-		return -1;
-	memcpy(want->run, g->run, sizeof want->run);
-	want->run_digits = 2 * sizeof want->run;
-	want->min = g->end;
-	want->max = want->single ? g->end : want->max;
-	want->wait_ns = GW_WANT_ANY - 1; /* as long as the pool allows, because work is at stake */
-	return g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
 }
 
 void gw_generation_begin(struct gw_generation *g, const struct gw_generation_origin *origin)

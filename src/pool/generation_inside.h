@@ -83,10 +83,10 @@ static inline int gw_generation_can_continue(const struct gw_generation *g)
 
 /* generation_request.c */
 void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
-
-/* generation.c */
 /* Notes why the generation cannot be continued, unless there is a reason already. */
 void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* generation.c */
 /* Settles with the budget. Memory is freed only here, so that nothing vanishes in the middle of a call. */
 void gw_generation_account(struct gw_generation *g);
 /* Returns 0, and gives up, if an object of the reply cannot be joined with another part. NULL is a malformed one. */

@@ -1,5 +1,7 @@
 /* Which requests can be continued, and the body of each attempt. */
 #include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -8,6 +10,29 @@
 #include "base/num.h"
 #include "gate/pick.h"
 #include "pool/generation_inside.h"
+
+void gw_generation_give_up(struct gw_generation *g, const char *format, ...)
+{
+	va_list args;
+
+	va_start(args, format);
+	if (gw_generation_can_continue(g))
+		(void)vsnprintf(g->obstacle, sizeof g->obstacle, format, args);
+	va_end(args);
+}
+
+int gw_generation_needs(const struct gw_generation *g, struct gw_want *want)
+{
+	*want = g->want;
+	if (!g->tokens)
+		return -1;
+	memcpy(want->run, g->run, sizeof want->run);
+	want->run_digits = 2 * sizeof want->run;
+	want->min = g->end;
+	want->max = want->single ? g->end : want->max;
+	want->wait_ns = GW_WANT_ANY - 1; /* as long as the pool allows, because work is at stake */
+	return g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
+}
 
 /* What a member of a request means for a continuation. */
 enum role {

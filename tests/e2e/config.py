@@ -33,7 +33,7 @@ def key_of(row: list[str]) -> Key:
         return Key(name, reloads, re.split(", | or ", row[4]), ["or", "410", "", row[4]])
     low, high = int(row[4]), int(row[5])
     if kind in ("TEXT", "PATH"):
-        return Key(name, reloads, ["other", "127.0.0.9:9", "http://other"], ["x" * (high + 1)])
+        return Key(name, reloads, ["other", "127.0.0.9:9", "http://other", "127.0.0.9"], ["x" * (high + 1)])
     if kind == "FLAG":
         return Key(name, reloads, ["yes", "no"], ["2"])
     scale, unit = (10**6, "ms") if kind == "DURATION" else (1, "")
