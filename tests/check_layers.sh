@@ -120,7 +120,7 @@ done
 
 # --- calls among the files of one directory ---
 # The object files of these layers call each other in one direction. To add a layer, list it here.
-acyclic="swarm pool daemon/tunnel daemon/front daemon/pool"
+acyclic="swarm pool daemon/tunnel daemon/front daemon/gate daemon/pool"
 for layer in $acyclic; do
 	[ -f "$work/$layer.nm" ] || continue
 	awk '{ n = split($1, path, ":"); file = path[n - 1] }

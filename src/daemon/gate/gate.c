@@ -73,6 +73,8 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 		return GW_ENOMEM;
 	g->cfg = *cfg;
 	g->engine_key = cfg->engine_key;
+	g->post.fn = gw_gate_rules_told;
+	g->on_engine = gw_gate_reply_ready;
 	gw_gate_control_init(g);
 	(void)pthread_mutex_init(&g->lock, NULL);
 	err = gw_front_init(&g->front, &front, &gw_gate_backend, why);

@@ -47,12 +47,36 @@ static void hang_up(struct gw_gate_control *c)
 	gw_wr_free(&c->in);
 }
 
+/* A JSON reply that has begun is finished already. */
+static int is_unfinished(const struct gw_front_client *c, const struct gw_abort *a)
+{
+	(void)a;
+	return !c->begun || c->has_events;
+}
+
+static void handover_answered(struct gw_gate *g, unsigned status)
+{
+	struct gw_gate_handover *h = &g->handover;
+	uint32_t requests;
+
+	if (status / 100 == 2 || h->phase == GW_STAYS)
+		return;
+	if (g->cfg.kind == GW_KIND_GENERIC && !h->tries_vllm) {
+		h->tries_vllm = 1;
+		return;
+	}
+	requests = gw_front_abort(&g->front, &(struct gw_abort){.all = 1}, is_unfinished);
+	if (requests)
+		GW_LOG(handover_refused, "engine", g->cfg.engine, "status", GW_LOG_U64(status), "requests",
+		       GW_LOG_U64(requests), NULL);
+}
+
 static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
 {
 	hang_up(&g->control);
 	if (g->control.hands_over) {
 		g->control.hands_over = 0;
-		gw_gate_handover_answered(g, status);
+		handover_answered(g, status);
 		go_on(g);
 		gw_front_settle(&g->front);
 		return;

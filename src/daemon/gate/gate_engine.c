@@ -11,12 +11,10 @@
 /* Servers close a connection that is idle for some seconds (uvicorn: 5), and a request that meets that moment is lost. */
 #define REUSE_NS 500000000ull
 
-static void on_engine(void *ctx, uint32_t events);
-
 static int watch(struct gw_gate_engine *e, uint32_t events)
 {
 	return e->watch ? gw_loop_watch_events(e->watch, events)
-			: gw_loop_watch(e->g->front.loop, e->fd, events, on_engine, e, &e->watch);
+			: gw_loop_watch(e->g->front.loop, e->fd, events, e->g->on_engine, e, &e->watch);
 }
 
 /* --- taking and giving back --- */
@@ -158,54 +156,10 @@ void gw_gate_engine_fail(struct gw_gate_engine *e, const char *text)
 		gw_front_cut(c);
 }
 
-static void read_some(struct gw_gate_engine *e)
-{
-	struct gw_gate *g = e->g;
-	size_t had = gw_gate_bytes_left(&e->in);
-	ssize_t n = recv(e->fd, g->from_engine + had, sizeof g->from_engine - had, 0);
-
-	if (n < 0 && (errno == EAGAIN || errno == EINTR))
-		return;
-	if (n < 0) {
-		gw_gate_engine_fail(e, NULL);
-		return;
-	}
-	if (!n) {
-		gw_gate_reply_end(e);
-		return;
-	}
-	if (had) {
-		memcpy(g->from_engine, e->in.p + e->in.at, had);
-		gw_gate_bytes_free(&e->in);
-	}
-	gw_gate_reply_take(e, g->from_engine, had + (size_t)n);
-}
-
 void gw_gate_engine_resume(struct gw_gate_engine *e)
 {
 	int more = gw_gate_bytes_left(&e->client->request) && !e->deaf;
 
 	if (!e->watch && watch(e, EPOLLIN | EPOLLRDHUP | (more ? EPOLLOUT : 0)))
 		gw_gate_engine_fail(e, NULL);
-}
-
-static void on_engine(void *ctx, uint32_t events)
-{
-	struct gw_gate_engine *e = ctx;
-	struct gw_gate *g = e->g;
-	struct gw_front_client *c = e->client;
-
-	if (!c) {
-		gw_gate_engine_free(e); /* it closed, or speaks unasked */
-	} else if (events & EPOLLOUT) {
-		gw_gate_engine_push(c);
-	} else if (gw_gate_bytes_left(&c->out)) {
-		/* Nothing is read that the client does not take. Not even errors are waited for: they would come again
-		 * and again. */
-		gw_loop_unwatch(e->watch);
-		e->watch = NULL;
-	} else {
-		read_some(e);
-	}
-	gw_front_settle(&g->front);
 }

@@ -1,7 +1,6 @@
 /* The gate's part in an announced end (wire/handover.h). Only the engine can return the tokens so far, so the gate asks
  * it to abort everything. Whoever has announced the end calls gw_gate_leave() every few milliseconds, which is the
  * clock here. */
-#include "base/log.h"
 #include "daemon/gate/gate_inside.h"
 
 /* A call can overtake a request on its way into the engine, and reaches only one of several API servers. */
@@ -11,30 +10,6 @@ uint32_t gw_gate_leave(struct gw_gate *g, enum gw_leave phase, int is_drained)
 {
 	g->handover.phase = phase;
 	return gw_gate_drain(g, is_drained || phase != GW_STAYS);
-}
-
-/* A JSON reply that has begun is finished already. */
-static int is_unfinished(const struct gw_front_client *c, const struct gw_abort *a)
-{
-	(void)a;
-	return !c->begun || c->has_events;
-}
-
-void gw_gate_handover_answered(struct gw_gate *g, unsigned status)
-{
-	struct gw_gate_handover *h = &g->handover;
-	uint32_t requests;
-
-	if (status / 100 == 2 || h->phase == GW_STAYS)
-		return;
-	if (g->cfg.kind == GW_KIND_GENERIC && !h->tries_vllm) {
-		h->tries_vllm = 1;
-		return;
-	}
-	requests = gw_front_abort(&g->front, &(struct gw_abort){.all = 1}, is_unfinished);
-	if (requests)
-		GW_LOG(handover_refused, "engine", g->cfg.engine, "status", GW_LOG_U64(status), "requests",
-		       GW_LOG_U64(requests), NULL);
 }
 
 /* An engine that was signalled too loses its workers, and vLLM's server then keeps the requests open for ever. */

@@ -91,6 +91,7 @@ struct gw_gate {
 	uint32_t slot_n, resting_n;
 
 	struct gw_upstream *engine;
+	void (*on_engine)(void *engine, uint32_t events); /* reads from a connection to it */
 	struct gw_gate_engine *idle;
 	uint32_t idle_n;
 
@@ -136,11 +137,16 @@ int gw_gate_abort_is_declined(const struct gw_front_client *c, unsigned status);
 /* Then the gate closes the requests' connections. */
 void gw_gate_abort_instead(struct gw_front_client *c);
 
+/* gate_actions.c */
+void gw_gate_rules_act(struct gw_gate *g);
+/* Another thread has told the machine something. */
+void gw_gate_rules_told(struct gw_post *post);
+
 /* gate_rules.c: the machine behind its lock */
 int gw_gate_rules_new(struct gw_gate *g);
 void gw_gate_rules_free(struct gw_gate *g);
-/* Carries out what it said. */
-void gw_gate_rules_act(struct gw_gate *g);
+/* Frees the slot of a request that the machine has forgotten. */
+void gw_gate_rules_give_back(struct gw_front_client *c);
 /* Asks whether the request may go; GW_ELIMIT where too many are under way. */
 int gw_gate_rules_ask(struct gw_front_client *c);
 /* The request is over, asked, admitted or neither. */
@@ -178,8 +184,6 @@ void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control
 /* gate_handover.c */
 /* The phase, the engine or the time may have changed. */
 void gw_gate_handover_look(struct gw_gate *g);
-/* The status is 0 if the engine did not answer. */
-void gw_gate_handover_answered(struct gw_gate *g, unsigned status);
 
 /* gate_engine.c: connections to the engine */
 /* Sends what it can of the request, on a connection that it takes or makes. */
@@ -193,8 +197,7 @@ void gw_gate_engine_release(struct gw_gate_engine *e, int reusable);
 void gw_gate_engine_free(struct gw_gate_engine *e);
 
 /* gate_reply.c: from the engine's reply to the client's */
-void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n);
-/* The engine closed. */
-void gw_gate_reply_end(struct gw_gate_engine *e);
+/* The loop's callback for a connection to the engine. */
+void gw_gate_reply_ready(void *engine, uint32_t events);
 
 #endif

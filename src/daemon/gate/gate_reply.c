@@ -1,5 +1,7 @@
 /* The engine's reply on its way to the client: read, stamped and sent on in one go, whatever its size. */
+#include <errno.h>
 #include <string.h>
+#include <sys/epoll.h>
 
 #include "daemon/gate/gate_inside.h"
 #include "gate/info.h"
@@ -136,7 +138,7 @@ static void send_filtered(struct gw_front_client *c)
 	gw_wr_free(&body);
 }
 
-void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
+static void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 {
 	struct gw_front_client *c = e->client;
 	struct gw_http_text method = {c->only_head ? "HEAD" : "GET", c->only_head ? 4 : 3};
@@ -181,7 +183,7 @@ void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 	}
 }
 
-void gw_gate_reply_end(struct gw_gate_engine *e)
+static void gw_gate_reply_end(struct gw_gate_engine *e)
 {
 	struct gw_front_client *c = e->client;
 
@@ -198,4 +200,50 @@ void gw_gate_reply_end(struct gw_gate_engine *e)
 		return;
 	gw_gate_engine_release(e, 0);
 	gw_front_done(c);
+}
+
+/* --- reading --- */
+
+static void read_some(struct gw_gate_engine *e)
+{
+	struct gw_gate *g = e->g;
+	size_t had = gw_gate_bytes_left(&e->in);
+	ssize_t n = recv(e->fd, g->from_engine + had, sizeof g->from_engine - had, 0);
+
+	if (n < 0 && (errno == EAGAIN || errno == EINTR))
+		return;
+	if (n < 0) {
+		gw_gate_engine_fail(e, NULL);
+		return;
+	}
+	if (!n) {
+		gw_gate_reply_end(e);
+		return;
+	}
+	if (had) {
+		memcpy(g->from_engine, e->in.p + e->in.at, had);
+		gw_gate_bytes_free(&e->in);
+	}
+	gw_gate_reply_take(e, g->from_engine, had + (size_t)n);
+}
+
+void gw_gate_reply_ready(void *ctx, uint32_t events)
+{
+	struct gw_gate_engine *e = ctx;
+	struct gw_gate *g = e->g;
+	struct gw_front_client *c = e->client;
+
+	if (!c) {
+		gw_gate_engine_free(e); /* it closed, or speaks unasked */
+	} else if (events & EPOLLOUT) {
+		gw_gate_engine_push(c);
+	} else if (gw_gate_bytes_left(&c->out)) {
+		/* Nothing is read that the client does not take. Not even errors are waited for: they would come again
+		 * and again. */
+		gw_loop_unwatch(e->watch);
+		e->watch = NULL;
+	} else {
+		read_some(e);
+	}
+	gw_front_settle(&g->front);
 }
