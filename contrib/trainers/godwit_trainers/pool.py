@@ -24,7 +24,7 @@ class Pool:
 
     def _read_token(self) -> None:
         if self._token_file:
-            self._headers = {"Authorization": f"Bearer {Path(self._token_file).read_text('utf-8-sig').strip()}"}
+            self._headers["Authorization"] = f"Bearer {Path(self._token_file).read_text('utf-8-sig').strip()}"
 
     @property
     def headers(self) -> dict[str, str]:
@@ -32,6 +32,10 @@ class Pool:
         with contextlib.suppress(OSError):
             self._read_token()
         return self._headers
+
+    @headers.setter
+    def headers(self, headers: dict[str, str]) -> None:
+        self._token_file, self._headers = None, headers
 
     def pause(self) -> None:
         """New requests wait from now on, and those that have begun continue."""
