@@ -90,6 +90,10 @@ static const struct gw_print_ops *impl_ops(enum gw_print_impl impl)
 		return gw_print_avx2();
 	case GW_PRINT_AVX512:
 		return gw_print_avx512();
+	case GW_PRINT_NEON:
+		return gw_print_neon();
+	case GW_PRINT_NEON_DOT:
+		return gw_print_neon_dot();
 	default:
 		return &scalar_ops;
 	}
@@ -100,7 +104,7 @@ static void init(void)
 	for (unsigned l = 0; l < 2; l++)
 		for (unsigned o = 0; o < GW_PRINT_BLOCK; o++)
 			gw_print_offset_table[l][o] = key(offset_seed[l], o);
-	for (used = GW_PRINT_AVX512; !(ops = impl_ops(used)); used--)
+	for (used = GW_PRINT_NEON_DOT; !(ops = impl_ops(used)); used--)
 		;
 	if (ops->init)
 		ops->init();

@@ -64,7 +64,7 @@ void gw_print_text(char out[GW_PRINT_TEXT], const uint64_t lane[2]);
 
 /* Which implementation scans use. The first use picks the fastest this machine has; tests and benchmarks choose.
  * GW_EUNSUP where this machine or build lacks it. Not while another thread scans. */
-enum gw_print_impl { GW_PRINT_SCALAR, GW_PRINT_AVX2, GW_PRINT_AVX512 };
+enum gw_print_impl { GW_PRINT_SCALAR, GW_PRINT_AVX2, GW_PRINT_AVX512, GW_PRINT_NEON, GW_PRINT_NEON_DOT };
 int gw_print_use(enum gw_print_impl impl);
 enum gw_print_impl gw_print_used(void);
 

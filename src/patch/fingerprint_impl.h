@@ -45,5 +45,7 @@ static inline void gw_print_blocks_by(void (*part)(uint64_t s[2], unsigned, unsi
 /* NULL where the machine or the build has not got it. */
 const struct gw_print_ops *gw_print_avx2(void);
 const struct gw_print_ops *gw_print_avx512(void);
+const struct gw_print_ops *gw_print_neon(void);
+const struct gw_print_ops *gw_print_neon_dot(void);
 
 #endif

@@ -10,9 +10,9 @@
 #include "clock.h"
 #include "patch/fingerprint.h"
 
-enum { PIECE = 4 << 20, WIDTHS = 4, TASKS = BENCH_READ_SHAPES + WIDTHS * (GW_PRINT_AVX512 + 1) };
+enum { PIECE = 4 << 20, WIDTHS = 4, TASKS = BENCH_READ_SHAPES + WIDTHS * (GW_PRINT_NEON_DOT + 1) };
 
-static const char *const impls[] = {"scalar", "avx2", "avx512"};
+static const char *const impls[] = {"scalar", "avx2", "avx512", "neon", "neon-dot"};
 
 /* The shapes of reading, then each implementation by width. */
 static void task(void *ctx, unsigned i, size_t piece)
@@ -51,6 +51,8 @@ int main(int argc, char **argv)
 	for (unsigned i = 0; i < WIDTHS * ((unsigned)best + 1); i++) {
 		double got = gb / times[BENCH_READ_SHAPES + i].cpu_s;
 
+		if (gw_print_use((enum gw_print_impl)(i / WIDTHS)))
+			continue;
 		printf("RESULT fingerprint.%s.width%u %.2f GB/s read_ceiling=%.2f ratio=%.2f\n",
 		       i / WIDTHS == best ? "scan" : impls[i / WIDTHS], 1u << i % WIDTHS, got, ceiling, got / ceiling);
 	}

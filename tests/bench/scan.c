@@ -11,9 +11,9 @@
 #include "clock.h"
 #include "patch/diff/scan.h"
 
-enum { PIECE = 4 << 20, WIDTHS = 4, TASKS = BENCH_READ_SHAPES + WIDTHS * (GW_SCAN_AVX512 + 1) };
+enum { PIECE = 4 << 20, WIDTHS = 4, TASKS = BENCH_READ_SHAPES + WIDTHS * (GW_SCAN_NEON + 1) };
 
-static const char *const impls[] = {"scalar", "avx2", "avx512"};
+static const char *const impls[] = {"scalar", "avx2", "avx512", "neon"};
 
 struct sides {
 	uint8_t *old, *new_bits;
@@ -63,6 +63,8 @@ static void print(const struct sides *s, double density, const struct bench_time
 	for (unsigned i = 0; i < WIDTHS * ((unsigned)best + 1); i++) {
 		double got = gb / times[BENCH_READ_SHAPES + i].cpu_s;
 
+		if (gw_scan_use((enum gw_scan_impl)(i / WIDTHS)))
+			continue;
 		printf("RESULT scan.%s.w%u.%gpct %.2f GB/s ceiling=%.2f ratio=%.3f\n", impls[i / WIDTHS],
 		       1u << i % WIDTHS, 100 * density, got, ceiling, got / ceiling);
 	}

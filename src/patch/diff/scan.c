@@ -104,6 +104,8 @@ static gw_scan_fn *impl_run(enum gw_scan_impl impl)
 		return gw_scan_avx2();
 	case GW_SCAN_AVX512:
 		return gw_scan_avx512();
+	case GW_SCAN_NEON:
+		return gw_scan_neon();
 	default:
 		return gw_scan_scalar;
 	}
@@ -111,7 +113,7 @@ static gw_scan_fn *impl_run(enum gw_scan_impl impl)
 
 static void choose(void)
 {
-	for (used = GW_SCAN_AVX512; !(run = impl_run(used)); used--)
+	for (used = GW_SCAN_NEON; !(run = impl_run(used)); used--)
 		;
 }
 

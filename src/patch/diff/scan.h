@@ -1,6 +1,6 @@
 /*
  * Comparing old and new bits: the changes of a tile, or of any stretch of elements, at the speed of memory. Memory may
- * lie at any alignment. Uses AVX-512 or AVX2 where the machine has it; all give the same changes.
+ * lie at any alignment. Uses AVX-512, AVX2 or NEON where the machine has it; all give the same changes.
  */
 #ifndef GW_PATCH_SCAN_H
 #define GW_PATCH_SCAN_H
@@ -31,7 +31,7 @@ const uint8_t *gw_tile_gather(const uint8_t *tensor, unsigned width, const struc
 
 /* Which implementation scans use. The first use picks the fastest this machine has; tests and benchmarks choose.
  * GW_EUNSUP where this machine or build lacks it. Not while another thread scans. */
-enum gw_scan_impl { GW_SCAN_SCALAR, GW_SCAN_AVX2, GW_SCAN_AVX512 };
+enum gw_scan_impl { GW_SCAN_SCALAR, GW_SCAN_AVX2, GW_SCAN_AVX512, GW_SCAN_NEON };
 int gw_scan_use(enum gw_scan_impl impl);
 enum gw_scan_impl gw_scan_used(void);
 

@@ -16,5 +16,6 @@ gw_scan_fn gw_scan_scalar;
 /* NULL where the machine or the build has not got it. */
 gw_scan_fn *gw_scan_avx2(void);
 gw_scan_fn *gw_scan_avx512(void);
+gw_scan_fn *gw_scan_neon(void);
 
 #endif

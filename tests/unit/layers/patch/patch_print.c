@@ -3,6 +3,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/auxv.h>
 
 #include "base/err.h"
 #include "base/rng.h"
@@ -97,6 +98,9 @@ START_TEST(all_instruction_sets_agree)
 	struct gw_rng r;
 	enum gw_print_impl best = gw_print_used();
 
+#ifdef __AARCH64EL__
+	ck_assert_int_eq(best, getauxval(AT_HWCAP) & HWCAP_ASIMDDP ? GW_PRINT_NEON_DOT : GW_PRINT_NEON);
+#endif
 	gw_rng_init(&r, unit_seed());
 	fill(&r, data, sizeof data);
 	memset(data + 9000, 0xff, 12000); /* the largest sums */
@@ -108,7 +112,7 @@ START_TEST(all_instruction_sets_agree)
 		uint64_t want[2] = {1, 2};
 
 		naive(want, width, first, data + at, n);
-		for (int impl = GW_PRINT_SCALAR; impl <= GW_PRINT_AVX512; impl++) {
+		for (int impl = GW_PRINT_SCALAR; impl <= GW_PRINT_NEON_DOT; impl++) {
 			uint64_t got[2] = {1, 2};
 
 			if (gw_print_use((enum gw_print_impl)impl))

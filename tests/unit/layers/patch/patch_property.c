@@ -438,6 +438,8 @@ END_TEST
 /* Vectors of all kernels at once; 0 where this machine has them. */
 static int use_level(int level)
 {
+	if (level >= GW_PRINT_NEON)
+		return gw_survey_use(GW_SURVEY_SCALAR) || gw_scan_use(GW_SCAN_NEON) || gw_print_use((enum gw_print_impl)level);
 	return gw_survey_use((enum gw_survey_impl)level) || gw_scan_use((enum gw_scan_impl)level) ||
 	       gw_print_use((enum gw_print_impl)level);
 }
@@ -484,7 +486,7 @@ START_TEST(same_bytes_with_any_threads_and_vectors)
 	some_of_all(&a, &b, &rng);
 	model_write(&a, w->fs, at(w, "a"));
 	model_write(&b, w->fs, at(w, "b"));
-	for (int level = 0; level <= GW_SURVEY_AVX512; level++) {
+	for (int level = 0; level <= GW_PRINT_NEON_DOT; level++) {
 		if (use_level(level))
 			continue;
 		levels++;

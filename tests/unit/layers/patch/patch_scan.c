@@ -75,6 +75,9 @@ START_TEST(every_implementation_finds_the_same_changes)
 	struct gw_changes_buf b;
 	struct gw_rng rng;
 
+#ifdef __AARCH64EL__
+	ck_assert_int_eq(before, GW_SCAN_NEON);
+#endif
 	if (gw_scan_use((enum gw_scan_impl)_i))
 		return;
 	ck_assert_int_eq((int)gw_scan_used(), _i);
@@ -174,8 +177,8 @@ TCase *patch_scan_case(void)
 	TCase *t = tcase_create("scan");
 
 	tcase_set_timeout(t, 240);
-	tcase_add_loop_test(t, every_implementation_finds_the_same_changes, 0, 3);
-	tcase_add_loop_test(t, a_full_tile_fits, 0, 12);
-	tcase_add_loop_test(t, tiles_of_many_rows, 0, 3);
+	tcase_add_loop_test(t, every_implementation_finds_the_same_changes, 0, GW_SCAN_NEON + 1);
+	tcase_add_loop_test(t, a_full_tile_fits, 0, 4 * (GW_SCAN_NEON + 1));
+	tcase_add_loop_test(t, tiles_of_many_rows, 0, GW_SCAN_NEON + 1);
 	return t;
 }

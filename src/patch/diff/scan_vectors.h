@@ -1,0 +1,96 @@
+/*
+ * The part of the vector scans that all instruction sets share. Few vectors hold a change, so a branch on that would be
+ * mispredicted. A first loop without branches therefore lists the vectors that differ, and a second one takes the
+ * changes from those while they are in the cache.
+ */
+#ifndef GW_PATCH_SCAN_VECTORS_H
+#define GW_PATCH_SCAN_VECTORS_H
+
+#include <string.h>
+
+#include "patch/ahead.h"
+#include "patch/diff/scan_impl.h"
+
+#define INLINE inline __attribute__((always_inline))
+
+enum {
+	VECTOR = 64,  /* bytes of each side looked at together */
+	PIECE = 8192, /* bytes of each side that both loops take in turn */
+};
+
+/* Whether a vector of each side differs. */
+typedef int differs_fn(const uint8_t *old, const uint8_t *new_bits);
+
+/* Appends the changes of a vector of each side behind the `count` that are in b; returns the new count. */
+typedef size_t append_fn(const struct gw_changes_buf *b, size_t count, const uint8_t *old, const uint8_t *new_bits,
+			 unsigned width, uint32_t base);
+
+static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
+			  const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+{
+	const size_t bytes = n * width / VECTOR * VECTOR;
+	const struct gw_changes_buf to = *b; /* a copy, which no store can change */
+
+	for (size_t at = 0; at < bytes;) {
+		const size_t end = bytes - at < PIECE ? bytes : at + PIECE;
+		uint32_t found[PIECE / VECTOR];
+		size_t vectors = 0;
+
+#pragma GCC unroll 2
+		for (; at < end; at += VECTOR) {
+			gw_ask_ahead(old + at, 0);
+			gw_ask_ahead(new_bits + at, 0);
+			found[vectors] = (uint32_t)at;
+			vectors += (size_t)differs(old + at, new_bits + at);
+		}
+		for (size_t i = 0; i < vectors; i++)
+			count = append(&to, count, old + found[i], new_bits + found[i], width, base + found[i] / width);
+	}
+	return gw_scan_scalar(b, count, old + bytes, new_bits + bytes, n - bytes / width, width,
+			      base + (uint32_t)(bytes / width));
+}
+
+/* One copy for each width, so that the compiler sees it as a constant. */
+static INLINE size_t by_width(differs_fn *differs, append_fn *append, struct gw_changes_buf *b, size_t count,
+			      const uint8_t *old, const uint8_t *new_bits, size_t n, unsigned width, uint32_t base)
+{
+	switch (width) {
+	case 1:
+		return scan(differs, append, b, count, old, new_bits, n, 1, base);
+	case 2:
+		return scan(differs, append, b, count, old, new_bits, n, 2, base);
+	case 4:
+		return scan(differs, append, b, count, old, new_bits, n, 4, base);
+	default:
+		return scan(differs, append, b, count, old, new_bits, n, 8, base);
+	}
+}
+
+/* Appends the first element that differs. If none does, it writes the last one, but does not count it. */
+static INLINE size_t append_first(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				  const uint8_t *new_bits, uint64_t differ, unsigned width, uint32_t base)
+{
+	unsigned at = (unsigned)__builtin_ctzll(differ | (uint64_t)1 << (VECTOR - width));
+
+	b->at[count] = base + at / width;
+	memcpy(b->old_bits + count * width, old + at, width);
+	memcpy(b->new_bits + count * width, new_bits + at, width);
+	return count + (differ != 0);
+}
+
+/* Appends the elements of a vector whose bytes have their bits set in `marks`. */
+static INLINE size_t append_marked(const struct gw_changes_buf *b, size_t count, const uint8_t *old,
+				   const uint8_t *new_bits, uint64_t marks, unsigned width, uint32_t base)
+{
+	const uint64_t lowest = UINT64_MAX / ((1u << width) - 1); /* bit of each element */
+	uint64_t differ = marks & lowest;
+
+	count = append_first(b, count, old, new_bits, differ, width, base);
+	differ &= differ - 1;
+	count = append_first(b, count, old, new_bits, differ, width, base);
+	while ((differ &= differ - 1))
+		count = append_first(b, count, old, new_bits, differ, width, base);
+	return count;
+}
+
+#endif
