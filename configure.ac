@@ -14,6 +14,12 @@ AM_PROG_AR
 LT_INIT([disable-static])
 PKG_PROG_PKG_CONFIG
 
+dnl Before glibc 2.34, these are not in libc itself.
+AC_SEARCH_LIBS([pthread_create], [pthread])
+AC_SEARCH_LIBS([dlopen], [dl])
+AC_SEARCH_LIBS([shm_open], [rt])
+
+dnl contrib/python/backend/godwit_build.py reads these versions, so that pip can refuse before it builds anything.
 PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])
 PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])
 PKG_CHECK_MODULES([CHECKSUMS], [libxxhash >= 0.8 zlib >= 1.2.9])

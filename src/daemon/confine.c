@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "io/os/linux_abi.h"
 
 #if defined __x86_64__
 #define PROCESSOR AUDIT_ARCH_X86_64

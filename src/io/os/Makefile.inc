@@ -3,7 +3,7 @@ libgw_os_la_SOURCES = src/io/os/bar.c src/io/os/bar.h \
 	src/io/os/channel.c src/io/os/channel.h src/io/os/clock.c src/io/os/clock.h src/io/os/draft.c \
 	src/io/os/fs_os.c src/io/os/fs_os.h src/io/os/guard.c src/io/os/guard.h src/io/os/have.c src/io/os/lock.c \
 	src/io/os/lock.h src/io/os/loop.c src/io/os/loop.h src/io/os/memfd.c src/io/os/memfd.h src/io/os/notify.c \
-	src/io/os/notify.h src/io/os/object.c src/io/os/audit.c \
+	src/io/os/notify.h src/io/os/object.c src/io/os/linux_abi.h src/io/os/audit.c \
 	src/io/os/parcel.h src/io/os/pidfd.c src/io/os/pidfd.h src/io/os/pool.c src/io/os/pool.h \
 	src/io/os/private.c src/io/os/private.h src/io/os/resources.c src/io/os/resources.h src/io/os/seqpacket.c \
 	src/io/os/seqpacket.h src/io/os/store.c src/io/os/store.h src/io/os/store_impl.h src/io/os/stream.c \

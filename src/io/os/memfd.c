@@ -10,6 +10,7 @@
 #include "base/num.h"
 #include "base/pool.h"
 #include "io/os/guard.h"
+#include "io/os/linux_abi.h"
 
 #ifndef MFD_NOEXEC_SEAL
 #define MFD_NOEXEC_SEAL 8u /* Linux 6.3 */

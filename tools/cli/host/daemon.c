@@ -1,4 +1,5 @@
 /* Starts and stops the daemon of a host. */
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -163,6 +164,22 @@ static void exec_daemon(const struct host *h, int with_token)
 	(void)execvp(name, argv);
 }
 
+/* Leaves only the standard streams open. closefrom() would need glibc 2.34. */
+static void close_inherited_files(void)
+{
+	DIR *dir = opendir("/proc/self/fd");
+
+	if (!dir)
+		return;
+	for (const struct dirent *entry; (entry = readdir(dir));) {
+		int fd = (int)strtol(entry->d_name, NULL, 10);
+
+		if (fd > STDERR_FILENO && fd != dirfd(dir))
+			(void)close(fd);
+	}
+	(void)closedir(dir);
+}
+
 /* Runs in the child. The token goes through standard input, so that it is on no command line. */
 static void become_daemon(const struct host *h, int log, const char *token)
 {
@@ -172,7 +189,7 @@ static void become_daemon(const struct host *h, int log, const char *token)
 	    dup2(in, STDIN_FILENO) < 0 || dup2(log, STDOUT_FILENO) < 0 || dup2(log, STDERR_FILENO) < 0 || chdir("/"))
 		_exit(1);
 	/* A caller that waits for the end of a pipe must not wait for the daemon. */
-	closefrom(STDERR_FILENO + 1);
+	close_inherited_files();
 	(void)unsetenv("NOTIFY_SOCKET");
 	exec_daemon(h, token != NULL);
 	(void)fprintf(stderr, "cannot run godwitd: %s\n", strerror(errno));
