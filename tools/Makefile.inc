@@ -1,2 +1,2 @@
 EXTRA_DIST += tools/README tools/check tools/check-release tools/clang-tidy.yaml tools/lint \
-	tools/mypy.ini tools/packages.sh tools/quickstart tools/ruff.toml
+	tools/manylinux.sh tools/mypy.ini tools/packages.sh tools/quickstart tools/ruff.toml tools/wheel

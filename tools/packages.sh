@@ -13,6 +13,8 @@ ENGINE_PACKAGES="python3-venv python3-dev"
 # For make check-packages and check-container.
 DEBIAN_PACKAGES="build-essential debhelper dh-python lintian"
 CONTAINER_PACKAGES="buildah python3-venv python3-yaml"
+# For make check-aarch64 and check-manylinux.
+EMULATOR_PACKAGES="qemu-user-static"
 # Rivals of make bench-codec, bench-gate and bench-swarm, where what is missing is left out.
 BENCH_PACKAGES="zstd xdelta3 bsdiff nginx-light haproxy aria2 curl rsync"
 
@@ -47,27 +49,38 @@ DRIVER_PACKAGES="cuda-compat=12.9"
 S3_PACKAGES="seaweedfs=4.18"
 CONDA_CLIENT="py-rattler==0.28.0"
 
-# install_from_conda_forge DIR "a b c": installs them in DIR/env, unless they are there. It uses micromamba if that is
-# installed. Debian has no conda client, so it otherwise takes one from PyPI.
+# install_from_conda_forge DIR "a b c" [PLATFORM]: installs them in DIR/env, unless they are there, and copies their licences to
+# DIR/licenses. It uses micromamba if that is installed. Debian has no conda client, so it otherwise takes one from PyPI.
+# With PLATFORM, the files are meant for other machines. The paths in them then begin with /nonexistent, and not with DIR, where
+# any user of such a machine might be able to put a configuration file or a plugin.
 install_from_conda_forge() {
+	local platform=${3:-} info
 	[ "$(cat "$1/ready" 2>/dev/null)" != "$2" ] || return 0
 	if command -v micromamba >/dev/null; then
-		rm -rf "$1/env"
-		micromamba create --yes --quiet --root-prefix "$1/cache" --prefix "$1/env" --override-channels -c conda-forge $2 &&
-			rm -rf "$1/cache" && echo "$2" >"$1/ready"
-		return
-	fi
-	install_packages "ca-certificates python3-venv" &&
-		/usr/bin/python3 -m venv --clear "$1" &&
-		"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
-		"$1/bin/python" - "$1" $2 <<-'END' && rm -rf "$1/cache" && echo "$2" >"$1/ready"
-			import asyncio, os, pathlib, sys
-			import rattler
-			top = pathlib.Path(sys.argv[1])
-			found = asyncio.run(rattler.solve(["conda-forge"], sys.argv[2:], virtual_packages=rattler.VirtualPackage.detect()))
-			asyncio.run(rattler.install(found, top / "env", cache_dir=top / "cache", show_progress=False))
-			os._exit(0)  # The client's threads can crash an interpreter that is shutting down.
-		END
+		rm -rf "$1/env" "$1/licenses"
+		CONDA_PKGS_DIRS=$1/cache micromamba create --yes --quiet --root-prefix "$1/cache" --prefix "$1/env" \
+			--override-channels -c conda-forge ${platform:+--platform "$platform" --relocate-prefix /nonexistent --no-pyc} $2
+	else
+		install_packages "ca-certificates python3-venv" &&
+			/usr/bin/python3 -m venv --clear "$1" &&
+			"$1/bin/pip" install --quiet --disable-pip-version-check "$CONDA_CLIENT" &&
+			"$1/bin/python" - "$1" "$platform" $2 <<-'END'
+				import asyncio, os, pathlib, sys
+				import rattler
+				top, other = pathlib.Path(sys.argv[1]), sys.argv[2]
+				platform = rattler.Platform(other) if other else rattler.Platform.current()
+				found = asyncio.run(rattler.solve(["conda-forge"], sys.argv[3:], platforms=[platform, "noarch"],
+				                                  virtual_packages=rattler.VirtualPackage.detect()))
+				asyncio.run(rattler.install(found, top / "env", cache_dir=top / "cache", platform=platform, show_progress=False,
+				                            alternative_target_prefix="/nonexistent" if other else None))
+				os._exit(0)  # The client's threads can crash an interpreter that is shutting down.
+			END
+	fi || return
+	mkdir -p "$1/licenses"
+	while read -r info; do
+		cp -r "$info" "$1/licenses/$(basename "${info%/info/licenses}")" || return
+	done < <(find "$1/cache" -type d -path '*/info/licenses' -prune)
+	rm -rf "$1/cache" && echo "$2" >"$1/ready"
 }
 
 # find_nvcc DIR: prints the path of nvcc $NVCC_RELEASE. If the machine's is another one, it is installed in DIR (about 500 MB).

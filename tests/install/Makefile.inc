@@ -10,6 +10,12 @@ check-container: dist $(LAB_TOOLS)
 check-wheel: $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/wheel.sh --all
 
+check-manylinux: $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/manylinux.sh
+
+check-aarch64: $(LAB_TOOLS)
+	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/aarch64.sh
+
 if !SANITIZED
 SCRIPT_TESTS += tests/install/wheel.sh
 endif
@@ -17,4 +23,5 @@ endif
 dist_check_SCRIPTS += tests/install/container.sh
 EXTRA_DIST += tests/install/README tests/install/enter.sh tests/install/installed.sh tests/install/packages.sh \
 	tests/install/root.sh tests/install/walk.sh tests/install/wheel_contents.py tests/install/wheel_mirror.py
-.PHONY: check-container check-packages check-walk check-wheel
+EXTRA_DIST += tests/install/aarch64.sh tests/install/emulate.sh tests/install/manylinux.sh
+.PHONY: check-aarch64 check-container check-manylinux check-packages check-walk check-wheel

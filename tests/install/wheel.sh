@@ -2,7 +2,7 @@
 # Usage: wheel.sh [--all]
 #
 # Builds the wheel of contrib/python through its sdist, without optimisation to save time, and uses it in a fresh virtual
-# environment. With --all, the wheel is built as for a release and left in dist/, and the other ways to install are tested too.
+# environment. With --all, the wheel is optimised and left in dist/, and the other ways to install are tested too.
 # That needs root and a git clone. BARE and KEEP are described in the README.
 set -euo pipefail
 # shellcheck source=tests/install/root.sh
@@ -45,6 +45,21 @@ names_all_missing_packages() {
 	for package in $BUILD_PACKAGES; do
 		[[ $package != gcc && $package != *-dev ]] || grep -Eq "apt-get install.* $package( |$)" "$work/lacking.log" ||
 			fail "the build did not ask for $package: $(cat "$work/lacking.log")"
+	done
+}
+
+# The versions are those of Ubuntu 22.04's libcurl and zstd, and of RHEL 9's Autoconf.
+names_all_outdated_packages() {
+	mkdir "$work/old"
+	printf 'Name: curl\nDescription:\nVersion: 7.81.0\n' >"$work/old/libcurl.pc"
+	printf 'Name: zstd\nDescription:\nVersion: 1.4.8\n' >"$work/old/libzstd.pc"
+	printf '#!/bin/sh\necho "autoconf (GNU Autoconf) 2.69"\n' >"$work/old/autoconf"
+	chmod +x "$work/old/autoconf"
+	if PKG_CONFIG_PATH=$work/old PATH=$work/old:$PATH pip_in lacking install "$top/contrib/python" &>"$work/outdated.log"; then
+		fail "a build with outdated libraries succeeded"
+	fi
+	for line in 'libcurl is 7.81.0, but 7.85 or' 'libzstd is 1.4.8, but 1.5 or' 'autoconf is 2.69, but 2.71 or' 'Getting requirements.*error'; do
+		grep -q "$line" "$work/outdated.log" || fail "the build did not say \"$line\": $(cat "$work/outdated.log")"
 	done
 }
 
@@ -120,6 +135,7 @@ step tools tools/bin/pip install --no-compile build 'pip>=22.3'
 
 builds_through_the_sdist
 names_all_missing_packages
+names_all_outdated_packages
 parts_are_independent
 [ "${1:-}" = --all ] || exit 0
 

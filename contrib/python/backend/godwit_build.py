@@ -42,7 +42,7 @@ BUILT_FILES = {
 TARGETS = ["tools/godwit", "src/daemon/godwitd", "libgodwit.la"]
 SOURCE_SUFFIXES = {".S", ".c", ".cc", ".css", ".cu", ".def", ".h", ".html", ".in", ".js", ".py", ".sh", ".typed"}
 
-# The Debian package of each program and of each pkg-config module. configure checks the versions.
+# The Debian package of each program and of each pkg-config module. The oldest usable versions are read from configure.ac.
 PROGRAMS = {"make": "make", "autoreconf": "autoconf", "automake": "automake", "libtoolize": "libtool", "pkg-config": "pkg-config"}
 MODULES = {
     "libsodium": "libsodium-dev", "libzstd": "libzstd-dev", "libxxhash": "libxxhash-dev", "zlib": "zlib1g-dev",
@@ -104,9 +104,39 @@ def wants_kernels() -> bool:
     return value == "yes"
 
 
+def target_machine() -> str:
+    """Returns the architecture that the C compiler builds for."""
+    triplet = output_of(*shlex.split(os.environ.get("CC") or "cc"), "-dumpmachine") or ""
+    return next((name for name in ("x86_64", "aarch64") if triplet.startswith(f"{name}-")), platform.machine())
+
+
+def library_prefix() -> Path | None:
+    """Returns the directory that tools/manylinux.sh has filled with libraries, if the build uses those and not the system's."""
+    return Path(os.environ["GODWIT_LIBRARIES"]) if os.environ.get("GODWIT_LIBRARIES") else None
+
+
 def compiles(variable: str, default: str, language: str, header: str) -> bool:
     compiler = shlex.split(os.environ.get(variable) or default)
     return output_of(*compiler, "-x", language, "-include", header, "-fsyntax-only", os.devnull) is not None
+
+
+def pkg_config(*arguments: str) -> str | None:
+    return output_of(*shlex.split(os.environ.get("PKG_CONFIG") or "pkg-config"), *arguments)
+
+
+def outdated_packages() -> list[str]:
+    """Describes each library and each of the autotools that is installed, but older than configure.ac allows."""
+    script, outdated = (TOP / "configure.ac").read_text(), []
+    for module, oldest in re.findall(r"([\w-]+) >= ([\d.]+)", script):
+        found = pkg_config("--modversion", module) if module in " ".join(MODULES).split() else None
+        if found and pkg_config(f"--atleast-version={oldest}", module) is None:
+            outdated.append(f"{module} is {found.strip()}, but {oldest} or later is needed")
+    for program, macro in (("autoconf", "AC_PREREQ"), ("automake", "AM_INIT_AUTOMAKE")):
+        (oldest,) = re.findall(rf"{macro}\(\[([\d.]+)", script)
+        version = re.search(r"\d+(\.\d+)+", output_of(program, "--version") or "")
+        if version and [*map(int, version[0].split("."))] < [*map(int, oldest.split("."))]:
+            outdated.append(f"{program} is {version[0]}, but {oldest} or later is needed")
+    return outdated
 
 
 def check_system_packages() -> None:
@@ -118,11 +148,16 @@ def check_system_packages() -> None:
     if wants_kernels() and not compiles("CXX", "c++", "c++", "cstddef"):
         missing.append("g++")
     missing += [package for names, package in MODULES.items()
-                if all(output_of("pkg-config", "--exists", name) is None for name in names.split())]
+                if all(pkg_config("--exists", name) is None for name in names.split())]
+    problems = []
     if missing:
-        sys.exit("Cannot build Godwit, because system packages were not found. On Debian or Ubuntu, install them with:\n\n"
-                 f"    sudo apt-get install {' '.join(missing)}\n\n"
-                 "A wheel that was built on another machine needs none of them.")
+        problems.append("Cannot build Godwit, because system packages were not found. On Debian or Ubuntu, install them with:\n\n"
+                        f"    sudo apt-get install {' '.join(missing)}")
+    if outdated := outdated_packages():
+        problems.append("Cannot build Godwit, because system packages are too old:\n\n    " + "\n    ".join(outdated))
+    if problems:
+        sys.exit("\n\n".join([*problems, "A wheel needs none of them. On Debian 12, tools/wheel builds wheels that run on any "
+                                         "Linux with glibc 2.28 or later."]))
 
 
 def machine_nvcc() -> str | None:
@@ -159,8 +194,9 @@ def compile_programs(source: Path) -> Path:
         # With NVCC set, configure either builds the kernels or fails.
         cuda = f"NVCC={machine_nvcc() or pypi_nvcc()}"
         advice = f"The build used {cuda}. If the error is nvcc's, set NVCC to another one, or GODWIT_CUDA=no to do without GPUs."
+    cross = [] if target_machine() == platform.machine() else [f"--host={target_machine()}-linux-gnu"]
     run("autoreconf", "--install", cwd=source, env=env)
-    run("../configure", "--quiet", "--disable-dependency-tracking", cuda, cwd=build, env=env)
+    run("../configure", "--quiet", "--disable-dependency-tracking", cuda, *cross, cwd=build, env=env)
     run("make", "-s", f"-j{len(os.sched_getaffinity(0))}", *TARGETS, cwd=build, env=env, advice=advice)
     return build
 
@@ -184,7 +220,10 @@ def pack(tree: Path, directory: Path) -> Path:
 
 
 def licence_of(library: Path) -> tuple[str, list[Path]]:
-    """Returns the source package of a system library and its licence files, as far as dpkg or rpm knows them."""
+    """Returns the source package of a library and its licence files, as far as the library's prefix, dpkg or rpm knows them."""
+    if prefix := library_prefix():
+        record = prefix / "origins" / library.name
+        return (record / "origin").read_text().strip(), sorted(record.glob("*/*"))
     # dpkg may know the file by its path from before the merge of /lib into /usr/lib.
     if owner := output_of("dpkg-query", "--search", library) or output_of("dpkg-query", "--search", str(library).removeprefix("/usr")):
         package = owner.split(": ")[0]
@@ -195,17 +234,20 @@ def licence_of(library: Path) -> tuple[str, list[Path]]:
     else:
         origin = output_of("rpm", "--query", "--file", "--queryformat=%{SOURCERPM}", library)
         files = [Path(line) for line in (output_of("rpm", "--query", "--file", "--licensefiles", library) or "").splitlines()]
-    return origin or "unknown", [file for file in files if file.is_file()]
+    return f"{platform.freedesktop_os_release()['PRETTY_NAME']}, {origin or 'unknown'}", [file for file in files if file.is_file()]
 
 
 def add_licences(tree: Path, build: Path) -> None:
     """Adds the licence texts of the libraries that auditwheel has put into the unpacked wheel, and a list of their sources."""
-    linked = output_of("ldd", *(build / name for name in BUILT_FILES.values())) or ""
-    originals = {path.name: path for path in (Path(name).resolve() for name in re.findall(r"=> (/.*) \(0x", linked))}
+    if prefix := library_prefix():
+        candidates = list(prefix.glob("lib/*.so*"))
+    else:
+        linked = output_of("ldd", *(build / name for name in BUILT_FILES.values())) or ""
+        candidates = [Path(name) for name in re.findall(r"=> (/.*) \(0x", linked)]
+    originals = {path.name: path for path in map(Path.resolve, candidates)}
     directory = next(tree.glob("*.dist-info")) / "licenses/bundled"
     directory.mkdir(parents=True)
-    system = platform.freedesktop_os_release()["PRETTY_NAME"]
-    lines = [f"The libraries in godwit.libs come from these source packages of {system}.", ""]
+    lines = ["The libraries in godwit.libs come from these packages.", ""]
     for bundled in sorted(tree.glob("godwit.libs/*")):
         name = re.sub(r"-[0-9a-f]{8}(?=\.)", "", bundled.name)
         origin, files = licence_of(originals[name])
@@ -239,11 +281,13 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
         for base, files in ((source, PYTHON_FILES), (build, BUILT_FILES)):
             for name, origin in files.items():
                 copy(base / origin, tree / name)
-        tag = f"py3-none-linux_{platform.machine()}"
+        tag = f"py3-none-linux_{target_machine()}"
         (write_metadata(tree) / "WHEEL").write_text(f"Wheel-Version: 1.0\nGenerator: {__name__}\nRoot-Is-Purelib: false\nTag: {tag}\n")
 
         # Without build isolation, patchelf is beside the interpreter but may not be on PATH.
         env = os.environ | {"PATH": os.environ.get("PATH", os.defpath) + os.pathsep + sysconfig.get_path("scripts")}
+        if prefix := library_prefix():
+            env["AUDITWHEEL_LD_LIBRARY_PATH"] = str(prefix / "lib")
         run(sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", work / "repaired", pack(tree, work / "plain"), env=env)
         run(sys.executable, "-m", "wheel", "unpack", "--dest", work / "unpacked", next((work / "repaired").iterdir()))
         tree = next((work / "unpacked").iterdir())
