@@ -1,8 +1,12 @@
 # The toolchain of the manylinux_2_28 wheels. tools/wheel and tests/install/aarch64.sh source this after tools/packages.sh.
 # It runs on Debian 12 for x86_64, builds for x86_64 or aarch64, and installs nothing outside its directory.
+# shellcheck shell=bash
+# shellcheck disable=SC2013,SC2046,SC2086 # Lists of packages and of their files are split into words on purpose.
+# shellcheck disable=SC2016 # apt-get and dpkg-deb expand their own formats.
 
 GLIBC_RELEASE=2.28
 CONDA_GCC=14
+HARDENED_CFLAGS="-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2"
 CONDA_LIBRARIES="libsodium openssl=3 zlib zstd"
 # conda-forge's builds of these two need a newer libstdc++ than manylinux_2_28 allows, so they are compiled from Debian's sources.
 DEBIAN_SOURCES="curl zeromq3"
@@ -88,7 +92,7 @@ compile_library() {
 add_compiled_libraries() {
 	local dir=$1 prefix=$2 arch=$3 curl name
 	private_apt "$dir" "$arch" source $DEBIAN_SOURCES >/dev/null
-	compile_library "$(realpath "$dir"/zeromq3-*/)" "$prefix" "$arch" libzmq CXXFLAGS="$CFLAGS" --with-libsodium \
+	compile_library "$(realpath "$dir"/zeromq3-*/)" "$prefix" "$arch" libzmq --with-libsodium \
 		--disable-Werror --disable-drafts --disable-perf --disable-curve-keygen --disable-libbsd --disable-libunwind \
 		--without-docs
 	curl=$(realpath "$dir"/curl-*/)
@@ -132,7 +136,7 @@ use_manylinux_toolchain() {
 	find "$dir/compiler/env/lib/gcc" -name '*specs' -exec sed -i 's/-rpath [^ }]*//' {} +
 	# The linker then finds only the static libstdc++, which becomes a private part of libzmq.
 	find "$dir/compiler/env/lib/gcc" "$dir/compiler/env/$arch-conda-linux-gnu" -name libstdc++.so -delete
-	CXX=$programs-g++ CFLAGS="-O2 -fstack-protector-strong -D_FORTIFY_SOURCE=2" LDFLAGS="$LDFLAGS -Wl,--exclude-libs,ALL" \
+	CXX=$programs-g++ CFLAGS=$HARDENED_CFLAGS CXXFLAGS=$HARDENED_CFLAGS LDFLAGS="$LDFLAGS -Wl,--exclude-libs,ALL" \
 		add_compiled_libraries "$dir/downloads/debian" "$prefix" "$arch"
 	rm -rf "$dir/downloads"
 	echo "$wanted" >"$prefix/ready"

@@ -18,11 +18,11 @@ use_manylinux_toolchain "$(realpath -m "${TOOLCHAIN:-$build/toolchain}")" aarch6
 export QEMU_LD_PREFIX=$SYSROOT QEMU_CPU=neoverse-n1
 LDFLAGS="$LDFLAGS -Wl,--disable-new-dtags -Wl,-rpath,$GODWIT_LIBRARIES/lib:$(dirname "$($CC -print-file-name=libgcc_s.so.1)")"
 cd "$top"
-configure_build "$work" --host=aarch64-linux-gnu --with-cuda=no CFLAGS="-O2 -fstack-protector-strong -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2"
+configure_build "$work" --host=aarch64-linux-gnu --with-cuda=no CFLAGS="$HARDENED_CFLAGS"
 cd "$work"
 
 # values_of EXPRESSION: prints what make expands it to.
-values_of() { make -s --eval "print-values: ; @echo $1" print-values; }
+values_of() { make -s --eval "print-values: ; @echo $1" print-values | tail -n 1; }
 
 # run_tests NAME TEST…: runs tests that are already built.
 run_tests() {
@@ -30,10 +30,11 @@ run_tests() {
 	grep -E '^(PASS|SKIP): ' "$work/$1.log"
 }
 
-units=$(values_of '$(filter tests/unit/%,$(check_PROGRAMS))')
-step build make -s -j"$(nproc)" $units $(values_of '$(LAB_TOOLS)')
+read -ra units < <(values_of "\$(filter tests/unit/%,\$(check_PROGRAMS))")
+read -ra programs < <(values_of "\$(LAB_TOOLS)")
+step build make -s -j"$(nproc)" "${units[@]}" "${programs[@]}"
 export CK_TIMEOUT_MULTIPLIER=10
-run_tests unit-tests $units
+run_tests unit-tests "${units[@]}"
 run_tests second-reader tests/py/check_patch.py
 # This processor has no dot product extension, so the fingerprint has to do without.
 QEMU_CPU=cortex-a72 run_tests oldest-processor tests/unit/patch_print

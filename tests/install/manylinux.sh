@@ -11,6 +11,7 @@ set -euo pipefail
 . "$top/tools/manylinux.sh"
 build=$(realpath "${top_builddir:-.}")
 toolchain=$(realpath -m "${TOOLCHAIN:-$build/toolchain}") wheels=$(realpath -m "${WHEELS:-$build/dist}")
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$top/contrib/python/pyproject.toml")
 oldest_python=$(sed -n 's/^requires-python = ">=\(.*\)"/\1/p' "$top/contrib/python/pyproject.toml")
 unset GODWIT_LIBRARY GODWIT_CUDA PYTHONPATH CC AR NM
 export PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -19,6 +20,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1
 in_root() {
 	local namespaces=(unshare --map-root-user --mount)
 	[ "$1" = x86_64 ] || namespaces=("$top/tests/install/emulate.sh")
+	# shellcheck disable=SC2016 # The inner shell expands them.
 	"${namespaces[@]}" unshare --pid --fork --kill-child sh -ec '
 		for name in dev sys; do mount --rbind /$name "$0/$name"; done
 		mount -t proc proc "$0/proc"
@@ -30,7 +32,7 @@ is_self_contained() {
 	local arch=$1 wheel=$2 file
 	python3 -m zipfile --extract "$wheel" "$work/$arch"
 	for file in "$work/$arch"/godwit/{bin,lib}/* "$work/$arch"/godwit.libs/*; do
-		! readelf --dynamic "$file" | grep -P '\((RPATH|RUNPATH)\).*[[:](?!\$ORIGIN| \[)' || fail "$file searches outside the wheel"
+		! readelf --dynamic "$file" | grep -P '\((RPATH|RUNPATH)\).*[[:](?![$]ORIGIN| \[)' || fail "$file searches outside the wheel"
 		! grep -aoP "\Q$toolchain\E[^\0]*\.(cnf|pem)" "$file" || fail "$file reads a file of the toolchain"
 		[ "$arch" = x86_64 ] || readelf --wide --segments "$file" | while read -r type offset address _; do
 			[ "$type" != LOAD ] || (((address - offset) % 65536 == 0)) || fail "$file cannot be loaded with pages of 64 KiB"
@@ -78,7 +80,7 @@ trap 'if [ $? = 0 ] && [ -z "${KEEP:-}" ]; then rm -rf --one-file-system "$work"
 for arch; do
 	[ "$arch" = x86_64 ] || "$top/tests/install/emulate.sh" true
 	[ -n "${WHEELS:-}" ] || step "$arch-build" "$top/tools/wheel" --toolchain "$toolchain" --output "$wheels" "$arch"
-	wheel=$(ls -t "$wheels"/godwit-*manylinux_${GLIBC_RELEASE/./_}_"$arch".whl | sed -n 1p)
+	wheel=$wheels/godwit-$version-py3-none-manylinux_${GLIBC_RELEASE/./_}_$arch.whl
 	is_self_contained "$arch" "$wheel"
 	runs_on_the_oldest_system "$arch" "$wheel" oldest "python=$oldest_python"
 	runs_on_the_oldest_system "$arch" "$wheel" newest python

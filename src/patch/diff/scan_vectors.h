@@ -41,7 +41,7 @@ static INLINE size_t scan(differs_fn *differs, append_fn *append, struct gw_chan
 			gw_ask_ahead(old + at, 0);
 			gw_ask_ahead(new_bits + at, 0);
 			found[vectors] = (uint32_t)at;
-			vectors += (size_t)differs(old + at, new_bits + at);
+			vectors += differs(old + at, new_bits + at) != 0;
 		}
 		for (size_t i = 0; i < vectors; i++)
 			count = append(&to, count, old + found[i], new_bits + found[i], width, base + found[i] / width);

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "daemon/confine.h"
+#include "io/os/linux_abi.h"
 #include "io/os/private.h"
 #include "io/os/thread.h"
 #include "tests/unit/support/os.h"
@@ -309,7 +310,7 @@ static void name_threads(const void *arg)
 	if (!geteuid() && syscall(SYS_setuid, 65534)) /* root may write there always */
 		_exit(1);
 	gw_private_process();
-	(void)snprintf(path, sizeof path, "/proc/self/task/%d/comm", (int)gettid());
+	(void)snprintf(path, sizeof path, "/proc/self/task/%d/comm", (int)syscall(SYS_gettid));
 	_exit(open(path, O_WRONLY | O_CLOEXEC) >= 0 ? 0 : 2);
 }
 
