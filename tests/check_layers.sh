@@ -42,7 +42,7 @@ allowed() {
 	daemon/front) echo "$below_daemon daemon/common daemon/tunnel" ;;
 	daemon/gate) echo "$below_daemon daemon/common daemon/attach daemon/tunnel daemon/front" ;;
 	daemon/pool) echo "$below_daemon daemon/common daemon/publish daemon/tunnel daemon/front" ;;
-	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/attach daemon/front daemon/gate daemon/pool" ;;
+	daemon/rollout) echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool" ;;
 	daemon/control | daemon/monitor)
 		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool daemon/rollout"
 		;;

@@ -58,6 +58,7 @@ struct gw_core {
 	struct gw_trainers *trainers; /* NULL if this host publishes nothing */
 	struct gw_rebuilder *rebuilder;
 	struct gw_rollout *rollout;
+	int looks_for_base;
 
 	/* control */
 	struct gw_control *control;

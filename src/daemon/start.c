@@ -12,6 +12,7 @@
 #include "daemon/core_inside.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/gate/gates.h"
+#include "daemon/rollout/local.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
 #include "io/os/thread.h"
@@ -196,7 +197,8 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		(void)snprintf(follows, sizeof follows, "%.64s %.160s %.160s", c->env.cfg->serve_policy, c->env.cfg->publish_policy,
 			       c->env.cfg->serve_relay);
 		cfg.board.follows = follows;
-		cfg.board.expects_held = c->env.cfg->serve_policy[0] && c->env.cfg->serve_checkpoint[0];
+		c->looks_for_base = gw_local_is_possible(c->env.cfg);
+		cfg.board.expects_held = c->looks_for_base;
 		cfg.limits = gw_core_limits(c->env.cfg);
 		cfg.publishes = c->env.cfg->publish_policy;
 		cfg.swarm.costs = cost;
@@ -351,6 +353,7 @@ static int make_rollout(struct gw_core *c, struct gw_diag *why)
 		.history = c->history,
 		.links = c->links,
 		.island_pool = c->island_pool,
+		.looks_for_base = c->looks_for_base,
 		.scrubbed = scrubbed,
 		.ctx = c->engine_requests,
 	};

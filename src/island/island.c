@@ -168,7 +168,12 @@ void gw_island_engine_failed(struct gw_island *i, uint32_t engine, uint64_t vers
 	gw_island_over(&i->e[engine], err);
 }
 
-/* If serve.checkpoint holds no known version, the board has to look for an anchor. */
+void gw_island_checkpoint_changed(struct gw_island *i)
+{
+	gw_island_wake(i, 0);
+}
+
+/* If the host has no base, the board has to look for an anchor. */
 void gw_island_local_identified(struct gw_island *i)
 {
 	uint8_t run[GW_RUN_BYTES];

@@ -65,7 +65,9 @@ void gw_island_gate_ready(struct gw_island *i, uint32_t engine);
 void gw_island_anchor_written(struct gw_island *i, const struct gw_island_step *anchor, int err, const char *text);
 /* On error, `patch` is the one to blame. */
 void gw_island_checkpoint_advanced(struct gw_island *i, const struct gw_digest *patch, int err, const char *text);
-/* It is now known which version serve.checkpoint holds, or that it holds none. */
+/* The ports `current` or `local` may give another answer now. */
+void gw_island_checkpoint_changed(struct gw_island *i);
+/* It is now known which version the host's base holds, or that it has none. */
 void gw_island_local_identified(struct gw_island *i);
 
 /* --- For health reports --- */

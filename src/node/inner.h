@@ -107,6 +107,8 @@ struct gw_node {
 	size_t wave_count;
 	int health_timer;
 	int rebuilds;
+	uint64_t space_bytes; /* These two are from gw_node_limit_space. */
+	int is_small;
 	char publishes[256]; /* with commas */
 	uint64_t disk_bytes, keep_ns; /* keep_ns: when the store is looked at next */
 	uint64_t told_ns;	      /* until when the board may still be told what is there */

@@ -139,13 +139,14 @@ static int collect(struct gw_node *n, struct stock *s, uint64_t low)
 static int is_custodian(const struct gw_node *n, const struct gw_board_policy *p)
 {
 	return gw_name_listed(n->publishes, p->policy) ||
-	       (p->followed && gw_swarm_rank(n->swarm, p->run, GW_SWARM_STRIPES, GW_HOST_SELF) < GW_NODE_CUSTODIANS);
+	       (p->followed && !n->is_small &&
+		gw_swarm_rank(n->swarm, p->run, GW_SWARM_STRIPES, GW_HOST_SELF) < GW_NODE_CUSTODIANS);
 }
 
 /* In the publisher's region, fetching crosses no border and is cheaper than rebuilding. */
 static int rebuilds(const struct gw_node *n, const struct gw_board_policy *p)
 {
-	return n->rebuilds && !gw_name_listed(n->publishes, p->policy) && !gw_swarm_has_publisher(n->swarm, p->policy);
+	return n->rebuilds && !n->is_small && !gw_name_listed(n->publishes, p->policy) && !gw_swarm_has_publisher(n->swarm, p->policy);
 }
 
 /* DISK_FULL may come at a start, before the board knows what is needed. It comes again. */
@@ -183,6 +184,11 @@ int gw_node_keep_choose(struct gw_node *n, const struct gw_event *ev)
 	return err;
 }
 
+static uint64_t store_limit(const struct gw_node *n)
+{
+	return gw_min_u64(n->disk_bytes ? n->disk_bytes : UINT64_MAX, n->space_bytes ? n->space_bytes : UINT64_MAX);
+}
+
 int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 {
 	struct stock s = {0};
@@ -194,8 +200,8 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 	err = take_stock(n, ev->now_ns, &s);
 	if (!err && is_full(n, ev))
 		err = collect(n, &s, s.bytes / 8 * LOW_EIGHTHS);
-	else if (!err && n->disk_bytes && s.bytes > n->disk_bytes)
-		err = collect(n, &s, n->disk_bytes / 8 * LOW_EIGHTHS);
+	else if (!err && s.bytes > store_limit(n))
+		err = collect(n, &s, store_limit(n) / 8 * LOW_EIGHTHS);
 	else if (!err && s.count > OBJECTS_HIGH)
 		err = collect(n, &s, s.bytes);
 	free(s.v);

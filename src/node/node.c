@@ -76,6 +76,14 @@ void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l)
 	n->keep_ns = 0;
 }
 
+void gw_node_limit_space(struct gw_node *n, uint64_t store_bytes, int is_small)
+{
+	if (is_small != n->is_small)
+		n->keep_ns = 0;
+	n->space_bytes = store_bytes;
+	n->is_small = is_small;
+}
+
 void gw_node_free(struct gw_node *n)
 {
 	if (!n)

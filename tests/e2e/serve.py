@@ -231,4 +231,5 @@ def starts_and_restarts() -> None:
         check_supervision(user, log)
 
 
-main(lambda: together(starts_and_restarts, a_hung_engine_is_restarted_although_its_daemon_has_died))
+if __name__ == "__main__":
+    main(lambda: together(starts_and_restarts, a_hung_engine_is_restarted_although_its_daemon_has_died))

@@ -135,7 +135,7 @@ def _follow(kind: str, url: str, server: Server, current: Path, socket: str) -> 
                 server.pause()
                 time.sleep(2)
         return 1
-    folder = current.resolve()
+    folder = current.parent / current.readlink() if current.is_symlink() else current  # That may be a link to the base.
     version, _, suffix = folder.name.partition("-")
     run = bytes.fromhex(suffix) if re.fullmatch("[0-9a-f]{32}", suffix) else bytes(16)
     with godwit.Engine(socket, name=kind, name_version="by disk", version=int(version), run=run) as engine:

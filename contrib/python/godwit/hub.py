@@ -9,15 +9,17 @@ import json
 import logging
 import os
 import re
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from .errors import GodwitError
 
 INDEX = "model.safetensors.index.json"
 
-_MODEL_NAME = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*", re.ASCII)
+_MODEL_NAME = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(@\w[\w./-]*)?", re.ASCII)
 # Besides the weights, engines read the configuration, the tokenizer, chat templates and the model's own code.
 _NEEDED = ("*.json", "*.txt", "*.jinja", "*.py", "*.model", "*.model.v*", "*.tiktoken", "*.spm", "*.vocab", "*.codes")
 _NOT_NEEDED = ("*.index.json", "trainer_state.json", "*_results.json")
@@ -57,12 +59,17 @@ def snapshot_of(directory: Path) -> Path:
     return found[0]
 
 
-def _cached(name: str, cache: str) -> Path | None:
+def _directory(name: str, cache: str) -> Path:
+    return Path(cache).expanduser() / f"models--{name.replace('/', '--')}"
+
+
+def _cached(name: str, revision: str, cache: str) -> Path | None:
     """Returns the cached snapshot of a model, provided that it has all the weights."""
-    directory = Path(cache).expanduser() / f"models--{name.replace('/', '--')}"
-    if not (directory / "refs/main").is_file() or not (directory / "snapshots").is_dir():
+    directory = _directory(name, cache)
+    ref = directory / "refs" / revision
+    snapshot = directory / "snapshots" / (ref.read_text().strip() if ref.is_file() else revision)
+    if not snapshot.is_dir():
         return None
-    snapshot = snapshot_of(directory)
     names = os.listdir(snapshot)
     weights = weight_files(names, snapshot / INDEX if INDEX in names else None)
     if not weights or not all((snapshot / file).is_file() for file in weights):
@@ -72,21 +79,37 @@ def _cached(name: str, cache: str) -> Path | None:
     return snapshot
 
 
-def _download(name: str) -> Path:
-    """Completes the cache's snapshot of a model's main branch with the files that an engine needs."""
+def _check_room(name: str, files: Iterable[Any], cache: str) -> None:
+    """The cache names a large file by its SHA-256, and shares it between revisions."""
+    blobs = _directory(name, cache) / "blobs"
+    needed = sum(file.lfs.size for file in files if file.lfs and not (blobs / file.lfs.sha256).exists())
+    needed -= sum(part.stat().st_size for part in blobs.glob("*.incomplete"))
+    disk = shutil.disk_usage(next(path for path in (blobs, *blobs.absolute().parents) if path.exists()))
+    if disk.total and needed > disk.free:
+        raise GodwitError(-errno.ENOSPC, f"downloading {name} needs {needed / 1e9:.3g} GB, but {cache} has only "
+                                         f"{disk.free / 1e9:.3g} GB free; set HF_HOME to a larger disk")
+
+
+def _download(name: str, revision: str) -> Path:
+    """Completes the cache's snapshot of a model with the files that an engine needs."""
     import huggingface_hub as hub
 
-    names = [file.rfilename for file in hub.model_info(name, timeout=30).siblings or () if "/" not in file.rfilename]
-    weights = weight_files(names, Path(hub.hf_hub_download(name, INDEX)) if INDEX in names else None)
+    info = hub.model_info(name, revision=None if revision == "main" else revision, timeout=30, files_metadata=True)
+    files = {file.rfilename: file for file in info.siblings or () if "/" not in file.rfilename}
+    names = list(files)
+    weights = weight_files(names, Path(hub.hf_hub_download(name, INDEX, revision=revision)) if INDEX in names else None)
     if not weights:
         raise _not_found(f"the Hugging Face model {name} has no safetensors weights; load it, call save_pretrained, and give that "
                          "directory as the checkpoint")
     others = [file for file in names if file == INDEX or (_matches(file, _NEEDED) and not _matches(file, _NOT_NEEDED))]
-    return Path(hub.snapshot_download(name, allow_patterns=[glob.escape(file) for file in weights + others]))
+    _check_room(name, (files[file] for file in weights if file in files), hub.constants.HF_HUB_CACHE)
+    return Path(hub.snapshot_download(name, revision=revision, allow_patterns=[glob.escape(file) for file in weights + others]))
 
 
-def _model(name: str) -> Path:
-    no_path = f"cannot find the checkpoint {name}: there is no such path in {os.getcwd()}"
+def _model(given: str) -> Path:
+    name, _, revision = given.partition("@")
+    revision = revision or "main"
+    no_path = f"cannot find the checkpoint {given}: there is no such path in {os.getcwd()}"
     try:
         from huggingface_hub import constants
     except ImportError:
@@ -95,7 +118,7 @@ def _model(name: str) -> Path:
         reason = "the Hugging Face cache does not have that model's weights; unset HF_HUB_OFFLINE to download them"
     else:
         try:
-            return _download(name)
+            return _download(name, revision)
         except GodwitError:
             raise
         except Exception as error:  # The types depend on the HTTP library, which differs between releases of huggingface_hub.
@@ -104,13 +127,13 @@ def _model(name: str) -> Path:
                           "gated model run `hf auth login`")
             else:
                 reason = f"downloading it from Hugging Face failed: {str(error).strip() or type(error).__name__}"
-    if snapshot := _cached(name, constants.HF_HUB_CACHE):
+    if snapshot := _cached(name, revision, constants.HF_HUB_CACHE):
         return snapshot
     raise _not_found(f"{no_path}, and {reason}")
 
 
 def resolve(checkpoint: str | os.PathLike[str]) -> str:
-    """Returns the path of a checkpoint. A string is taken for a model name if it looks like one and no such path exists."""
+    """Returns the path of a checkpoint. A string that is no path is taken for a model's NAME or NAME@REVISION."""
     path = os.fsdecode(checkpoint)
     if isinstance(checkpoint, str) and _MODEL_NAME.fullmatch(path) and not os.path.lexists(path):
         return str(_model(path))

@@ -54,6 +54,8 @@ struct gw_attach_hooks {
 	int (*forgets)(void *ctx);
 	/* May be NULL. Returns the table of the link CURRENT, held for the caller, and when the link was set; or NULL. */
 	struct gw_table *(*current)(void *ctx, uint64_t *since_wall_ns);
+	/* May be NULL. Whether the table of a base may still appear, so that unknown weights are no fault yet. */
+	int (*is_reading_base)(void *ctx);
 };
 
 struct gw_attach_config {

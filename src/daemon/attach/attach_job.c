@@ -22,6 +22,7 @@ struct prove_job {
 	int must_load; /* its version is unknown, and it has tensors that no anchor can be written into */
 	struct gw_attach_check files;
 	struct gw_refusal no;
+	int is_early; /* The engine may hold a base whose table is still being computed. */
 };
 
 static int add_table(struct prove_job *j, struct gw_table *t)
@@ -105,6 +106,12 @@ static int check_unambiguous(struct prove_job *j)
 	return 0;
 }
 
+/* The engine tries again. */
+static int refuse_early(struct prove_job *j)
+{
+	return gw_refuse(&j->no, GW_ENOTREADY, NULL, "the daemon has not identified this host's base model yet");
+}
+
 static int compare(struct prove_job *j, const uint64_t *prints)
 {
 	const struct gw_attach_hooks *h = &j->g->a->cfg.hooks;
@@ -117,6 +124,8 @@ static int compare(struct prove_job *j, const uint64_t *prints)
 	for (j->match = 0; j->match < j->n; j->match++)
 		if (j->files.matches[j->match])
 			return check_unambiguous(j);
+	if (j->is_early)
+		return refuse_early(j);
 	if (j->n)
 		(void)gw_proof_compare(j->g->plan, j->tables[0], prints, &j->no);
 	if (j->n == 0)
@@ -161,6 +170,8 @@ static int prove_work(struct gw_job *job, unsigned worker)
 	int err = make_plan(j->g, &j->no);
 
 	(void)worker;
+	if (!err && j->is_early && !j->n)
+		err = refuse_early(j);
 	if (!err)
 		err = open_memory(j->g, &j->no);
 	if (!err && j->files.is.outdated[0]) /* Its weights do not matter. */
@@ -266,6 +277,7 @@ int gw_attach_job_prove(struct gw_attach_group *g, uint64_t key, uint64_t versio
 	j->key = g->proof_key = key;
 	j->began_ns = gw_clock_mono_ns();
 	j->expected = version != GW_VERSION_NONE;
+	j->is_early = !j->expected && !g->table && h->is_reading_base && h->is_reading_base(h->ctx);
 	err = collect(j, version, staged);
 	j->forgotten = version != GW_VERSION_NONE && !j->n && h->forgets && h->forgets(h->ctx);
 	j->files = (struct gw_attach_check){.tables = j->tables, .matches = calloc(j->n + 1, 1), .count = j->n};

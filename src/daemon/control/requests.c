@@ -218,6 +218,7 @@ static void policies(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_
 	char island[256];
 
 	gw_rollout_describe_wait(r->to.rollout, island, sizeof island);
+	gw_rollout_describe_disk(r->to.rollout, &out.u.ctl_policy_states);
 	out.u.ctl_policy_states.policies.v = list;
 	for (size_t i = 0; i < n && out.u.ctl_policy_states.policies.n < POLICIES_MAX; i++) {
 		struct gw_board_policy b;

@@ -3,14 +3,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/common/model_size.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/divergence.h"
 #include "daemon/publish/publish_job.h"
 #include "io/os/clock.h"
 #include "trust/tensor_table.h"
-
-/* A manifest is good for as long as anybody may want to start from it; freshness is the head's business. */
-#define MANIFEST_LIFE_NS (10ull * 365 * 24 * 3600 * 1000000000)
 
 enum { COPY_BYTES = 1 << 20 };
 
@@ -145,6 +143,8 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 			  struct gw_manifest *m)
 {
 	struct gw_publish_job *j = o->job;
+	const uint64_t life_s =
+		info->anchor && !j->adapter ? gw_anchor_life_s(info->bytes, o->bytes) : GW_MANIFEST_LIFE_S;
 
 	memset(m, 0, sizeof *m);
 	m->kind = info->anchor ? GW_KIND_ANCHOR : GW_KIND_TRANSITION;
@@ -154,7 +154,7 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	m->from = info->anchor ? j->to : j->from;
 	m->to = j->to;
 	m->created_ns = gw_clock_wall_ns();
-	m->expires_ns = m->created_ns + MANIFEST_LIFE_NS + o->tag_ns;
+	m->expires_ns = m->created_ns + life_s * 1000000000 + o->tag_ns;
 	if (!info->anchor)
 		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);

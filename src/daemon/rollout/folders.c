@@ -1,5 +1,6 @@
 #include "daemon/rollout/folders.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,11 +8,17 @@
 #include "base/hex.h"
 #include "base/log.h"
 #include "base/publish.h"
+#include "daemon/attach/table_files.h"
+#include "io/os/lock.h"
 #include "patch/diff/fold.h"
 #include "patch/disk/disk.h"
 #include "patch/disk/match.h"
+#include "weights/listing.h"
 
 enum { NAME_BYTES = 64 };
+
+/* A change in place keeps its patch under the name of its result with this suffix, until CURRENT names the result. */
+#define PATCH_SUFFIX ".patch"
 
 struct gw_folders {
 	struct gw_fs *fs;
@@ -20,6 +27,8 @@ struct gw_folders {
 	char *all, *dir;          /* STATE/checkpoints, and the policy's in it */
 	char current[NAME_BYTES]; /* what CURRENT names; empty where there is none */
 	char before[NAME_BYTES];  /* what it named before, still there; or empty */
+	int is_base;              /* `current` is a link to the base */
+	int is_unfinished;        /* `current` is still being changed in place, under the name "next" */
 };
 
 static void name_of(char name[NAME_BYTES], const uint8_t run[16], uint64_t version)
@@ -52,13 +61,40 @@ char *gw_folders_path(const struct gw_folders *f, const uint8_t run[16], uint64_
 
 /* --- looking --- */
 
-static int inode_of(const struct gw_folders *f, const char *name, uint64_t *inode)
+static int stat_entry(const struct gw_folders *f, const char *name, struct gw_stat *st)
 {
 	char *path = gw_path_join(f->dir, name);
-	struct gw_stat st;
-	int err = path ? gw_fs_stat(f->fs, path, &st) : GW_ENOMEM;
+	int err = path ? gw_fs_stat(f->fs, path, st) : GW_ENOMEM;
 
 	free(path);
+	return err;
+}
+
+static int is_link(const struct gw_folders *f, const char *name)
+{
+	struct gw_stat st;
+
+	return !stat_entry(f, name, &st) && st.type == GW_FILE_LINK;
+}
+
+static int remove_entry(const struct gw_folders *f, const char *name)
+{
+	char *path = gw_path_join(f->dir, name);
+	int err = path ? gw_publish_remove(f->fs, path) : GW_ENOMEM;
+
+	free(path);
+	return err;
+}
+
+/* Of the directory that the entry is or leads to. */
+static int inode_of(const struct gw_folders *f, const char *name, uint64_t *inode)
+{
+	struct gw_stat st;
+	char through[NAME_BYTES + 2];
+	int err;
+
+	(void)snprintf(through, sizeof through, "%s/.", name);
+	err = stat_entry(f, is_link(f, name) ? through : name, &st);
 	if (!err && st.type != GW_FILE_DIR)
 		err = GW_ENOENT;
 	*inode = err ? 0 : st.inode;
@@ -84,6 +120,25 @@ static int look_at(void *ctx, const char *name)
 		return err == GW_ENOENT ? 0 : err;
 	gw_versions_pin(l->f->versions, run, version);
 	(void)snprintf(l->current && inode == l->current ? l->f->current : l->f->before, NAME_BYTES, "%s", name);
+	return 0;
+}
+
+static int look_for_unfinished(void *ctx, const char *name)
+{
+	struct gw_folders *f = ctx;
+	const size_t n = strcspn(name, ".");
+	char result[NAME_BYTES];
+	uint64_t version;
+	uint8_t run[16];
+
+	(void)snprintf(result, sizeof result, "%.*s", (int)n, name);
+	if (strcmp(name + n, PATCH_SUFFIX) != 0 || !parse(result, run, &version))
+		return 0;
+	gw_versions_pin(f->versions, run, version);
+	memcpy(f->current, result, sizeof f->current);
+	f->is_unfinished = 1;
+	if (!strcmp(f->before, result))
+		f->before[0] = 0;
 	return 0;
 }
 
@@ -115,11 +170,14 @@ int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state
 		err = inode_of(f, "CURRENT/.", &l.current);
 	if (!err || err == GW_ENOENT) /* where nothing can be read now, there may be one all the same */
 		err = gw_fs_list(fs, f->dir, look_at, &l);
+	if (!err && !f->current[0])
+		err = gw_fs_list(fs, f->dir, look_for_unfinished, f);
 	if (err && err != GW_ENOENT) {
 		(void)gw_diag_set(why, err, "%s/checkpoints/%s: %s", state, policy, gw_err_text(err));
 		gw_folders_free(f);
 		return err;
 	}
+	f->is_base = f->current[0] && is_link(f, f->current);
 	fill_in_files(f);
 	*out = f;
 	return 0;
@@ -171,6 +229,10 @@ static int find_folder(const struct gw_folders *f, const struct gw_patch *pt, co
 	struct gw_stat st;
 	int err = gw_fs_stat(f->fs, path, &st);
 
+	if (!err && st.type == GW_FILE_LINK) { /* The base was not good enough, or there would be nothing to write. */
+		err = gw_fs_unlink(f->fs, path);
+		return err ? err : GW_ENOENT;
+	}
 	if (!err) {
 		struct gw_progress *watch = begin_writing(f);
 		struct gw_patch_info info;
@@ -210,6 +272,8 @@ static int set_current(struct gw_folders *f, const char *name, struct gw_diag *w
 	else if (link)
 		err = gw_publish_link(f->fs, name, link, why);
 	free(link);
+	if (!err)
+		f->is_base = is_link(f, name);
 	if (err || !strcmp(name, f->current))
 		return err;
 	memcpy(f->before, f->current, sizeof f->before);
@@ -251,9 +315,14 @@ int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const u
 
 char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew)
 {
+	char name[NAME_BYTES];
+
 	if ((!anew && is_older(f, run, version)) || gw_publish_folder(f->fs, f->all, NULL) ||
 	    gw_publish_folder(f->fs, f->dir, NULL))
 		return NULL;
+	name_of(name, run, version);
+	if (is_link(f, name))
+		(void)remove_entry(f, name);
 	return gw_folders_path(f, run, version);
 }
 
@@ -272,6 +341,7 @@ uint64_t gw_folders_current_since_ns(const struct gw_folders *f)
 	return err ? 0 : st.mtime_ns;
 }
 
+/* Without a base, it changes `next` in place. */
 static int apply_file(struct gw_folders *f, const char *path, const struct gw_checkpoint *base, const char *next,
 		      struct gw_pool *pool, struct gw_diag *why)
 {
@@ -288,32 +358,70 @@ static int apply_file(struct gw_folders *f, const char *path, const struct gw_ch
 		return gw_diag_set(why, err, "cannot read %s: %s", path, gw_err_text(err));
 	err = gw_patch_open(&pt, bytes.p, bytes.n, why);
 	if (!err)
-		err = gw_disk_apply(pt, base, f->fs, pool, begin_writing(f), next, NULL, why);
+		err = base ? gw_disk_apply(pt, base, f->fs, pool, begin_writing(f), next, NULL, why)
+			   : gw_disk_apply_in_place(pt, f->fs, pool, begin_writing(f), next, NULL, why);
 	gw_patch_close(pt);
 	(void)gw_fs_unmap(f->fs, &bytes); /* The result has been verified. */
 	return err;
 }
 
 /* A step touches nearly every page of a model, so the steps are merged first, and the model is written once. */
-static int apply_merged(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
-			const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
+static int merge(struct gw_folders *f, const struct gw_patch *const *patches, size_t n, const struct gw_checkpoint *base,
+		 const char *path, struct gw_pool *pool, struct gw_diag *why)
 {
 	struct gw_diff_options opt = {.replace = 1, .watch = gw_meter_begin(f->meter, GW_ACTIVITY_APPLYING_PATCHES, 0)};
 	struct gw_fold_patch *steps = calloc(n, sizeof *steps);
-	char *path = gw_path_join(f->dir, "next.patch");
 	int err = steps && path ? 0 : GW_ENOMEM;
 
 	for (size_t i = 0; !err && i < n; i++)
 		steps[i] = (struct gw_fold_patch){patches[i], "a stored patch"};
 	if (!err)
 		err = gw_fold(base, steps, (uint32_t)n, f->fs, pool, &opt, path, NULL, why);
+	free(steps);
+	return err;
+}
+
+static int apply_merged(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
+			const struct gw_checkpoint *base, const char *next, struct gw_pool *pool, struct gw_diag *why)
+{
+	char *path = gw_path_join(f->dir, "next.patch");
+	int err = merge(f, patches, n, base, path, pool, why);
+
 	if (!err) {
 		err = apply_file(f, path, base, next, pool, why);
 		(void)gw_fs_unlink(f->fs, path);
 	}
-	free(steps);
 	free(path);
 	return err;
+}
+
+static int open_current(const struct gw_folders *f, const struct gw_patch *first, struct gw_checkpoint **out,
+			struct gw_diag *why)
+{
+	char *path = gw_path_join(f->dir, f->current);
+	int err = !path	       ? GW_ENOMEM
+		  : f->is_base ? gw_match_open(out, first, f->fs, path, why)
+			       : gw_checkpoint_open(out, f->fs, path, why);
+
+	free(path);
+	return err;
+}
+
+void gw_folders_fit_patches(const struct gw_folders *f, struct gw_patch *const *patches, size_t n)
+{
+	struct gw_startup files = {0}, published;
+	struct gw_checkpoint *c = NULL;
+	struct gw_table *table;
+	uint64_t version;
+	uint8_t run[16];
+
+	table = parse(f->current, run, &version) ? gw_versions_find(f->versions, run, version) : NULL;
+	if (table && gw_table_files(table, &published) && !open_current(f, patches[0], &c, NULL) &&
+	    !gw_startup_of(&files, c) && !gw_startup_difference(&published, &files))
+		gw_match_accept_files(patches, n, c);
+	gw_startup_free(&files);
+	gw_checkpoint_close(c);
+	gw_table_free(table);
 }
 
 /* The first into a folder of its own, the others in place there. */
@@ -332,12 +440,11 @@ static int apply_each(struct gw_folders *f, const struct gw_patch *const *patche
 static int write_forward(struct gw_folders *f, const struct gw_patch *const *patches, size_t n, const char *next,
 			 struct gw_pool *pool, struct gw_diag *why)
 {
-	char *from = gw_path_join(f->dir, f->current);
 	struct gw_checkpoint *base = NULL;
-	int err = from ? gw_disk_discard(f->fs, next) : GW_ENOMEM;
+	int err = gw_disk_discard(f->fs, next);
 
 	if (!err)
-		err = gw_checkpoint_open(&base, f->fs, from, why);
+		err = open_current(f, patches[0], &base, why);
 	if (!err && n > 1)
 		err = apply_merged(f, patches, n, base, next, pool, why);
 	if (base && (n == 1 || err == GW_ELIMIT || err == GW_ENOSPACE)) {
@@ -346,7 +453,6 @@ static int write_forward(struct gw_folders *f, const struct gw_patch *const *pat
 		err = apply_each(f, patches, n, base, next, pool, why);
 	}
 	gw_checkpoint_close(base);
-	free(from);
 	return err;
 }
 
@@ -374,6 +480,148 @@ int gw_folders_forward(struct gw_folders *f, const struct gw_patch *const *patch
 	free(path);
 	return err;
 }
+
+/* --- changing a directory in place --- */
+
+static char *patch_path(const struct gw_folders *f, const char *name)
+{
+	char file[NAME_BYTES + sizeof PATCH_SUFFIX];
+
+	(void)snprintf(file, sizeof file, "%s" PATCH_SUFFIX, name);
+	return gw_path_join(f->dir, file);
+}
+
+static int refuse_open_shard(void *dir, const char *name)
+{
+	char *path = gw_listing_is_shard(name) ? gw_path_join(dir, name) : NULL;
+	const int is_in_use = path && gw_file_is_in_use(path);
+
+	free(path);
+	return is_in_use ? GW_EAGAIN : 0;
+}
+
+static int check_unused(const struct gw_folders *f, char *dir, struct gw_diag *why)
+{
+	const int err = gw_fs_list(f->fs, dir, refuse_open_shard, dir);
+
+	if (err != GW_EAGAIN)
+		return err;
+	return gw_diag_set(why, err, "a process is reading %s, and the disk has no room for a second checkpoint", dir);
+}
+
+int gw_folders_is_unfinished(const struct gw_folders *f)
+{
+	return f->is_unfinished;
+}
+
+int gw_folders_finish(struct gw_folders *f, struct gw_pool *pool, struct gw_diag *why)
+{
+	char *next = gw_path_join(f->dir, "next"), *path = gw_path_join(f->dir, f->current);
+	char *patch = patch_path(f, f->current);
+	struct gw_stat st;
+	int err = next && path && patch ? 0 : GW_ENOMEM;
+
+	(void)remove_entry(f, "CURRENT");
+	if (!err && gw_fs_stat(f->fs, path, &st)) {
+		err = apply_file(f, patch, NULL, next, pool, why);
+		if (!err)
+			err = gw_publish_move(f->fs, next, path, why);
+	}
+	if (!err)
+		err = set_current(f, f->current, why);
+	if (err != GW_EINTR) { /* Otherwise the next process goes on. */
+		f->is_unfinished = 0;
+		if (err)
+			f->current[0] = 0;
+		(void)gw_fs_list(f->fs, f->dir, remove_one, f);
+	}
+	free(patch);
+	free(path);
+	free(next);
+	return err;
+}
+
+int gw_folders_forward_in_place(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
+				const uint8_t run[16], uint64_t version, struct gw_pool *pool, struct gw_diag *why)
+{
+	char name[NAME_BYTES], *from = gw_path_join(f->dir, f->current), *next = gw_path_join(f->dir, "next"), *patch;
+	struct gw_checkpoint *base = NULL;
+	uint8_t old_run[16];
+	uint64_t old_version;
+	int err;
+
+	assert(!f->is_base);
+	name_of(name, run, version);
+	patch = patch_path(f, name);
+	err = from && next && patch ? check_unused(f, from, why) : GW_ENOMEM;
+	if (!err) {
+		gw_folders_sweep(f); /* That leaves no earlier "next", and no other patch. */
+		gw_versions_pin(f->versions, run, version);
+		err = open_current(f, patches[0], &base, why);
+	}
+	if (!err)
+		err = merge(f, patches, n, base, patch, pool, why);
+	gw_checkpoint_close(base);
+	if (!err)
+		err = check_unused(f, from, why);
+	if (!err)
+		err = gw_publish_move(f->fs, from, next, why);
+	if (!err && parse(f->current, old_run, &old_version)) {
+		gw_versions_unpin(f->versions, old_run, old_version);
+		memcpy(f->current, name, sizeof f->current);
+		f->is_unfinished = 1;
+		err = gw_folders_finish(f, pool, why);
+	}
+	free(patch);
+	free(next);
+	free(from);
+	return err;
+}
+
+/* --- the base --- */
+
+int gw_folders_link_base(struct gw_folders *f, const char *base, const uint8_t run[16], uint64_t version,
+			 struct gw_diag *why)
+{
+	char name[NAME_BYTES], *path = gw_folders_path(f, run, version), *inside = gw_path_join(base, ".");
+	struct gw_stat st;
+	uint64_t linked;
+	int err = path && inside ? gw_fs_stat(f->fs, inside, &st) : GW_ENOMEM;
+
+	name_of(name, run, version);
+	if (!err && (strcmp(name, f->current) != 0 || inode_of(f, name, &linked) || linked != st.inode)) {
+		if (f->is_base)
+			gw_folders_clear(f);
+		else if (is_link(f, f->before) || !strcmp(name, f->before))
+			gw_folders_sweep(f);
+		gw_versions_pin(f->versions, run, version);
+		err = gw_publish_folder(f->fs, f->all, why);
+		if (!err)
+			err = gw_publish_folder(f->fs, f->dir, why);
+		if (!err)
+			err = gw_publish_link(f->fs, base, path, why);
+		if (!err)
+			err = set_current(f, name, why);
+	}
+	free(inside);
+	free(path);
+	return err;
+}
+
+int gw_folders_current_is_base(const struct gw_folders *f)
+{
+	return f->is_base;
+}
+
+void gw_folders_clear(struct gw_folders *f)
+{
+	(void)remove_entry(f, "CURRENT");
+	f->current[0] = f->before[0] = 0;
+	f->is_base = f->is_unfinished = 0;
+	(void)gw_fs_list(f->fs, f->dir, remove_one, f);
+}
+
+/* --- older directories --- */
 
 int gw_folders_has_old(const struct gw_folders *f)
 {

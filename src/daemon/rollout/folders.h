@@ -5,6 +5,8 @@
  *     STATE/checkpoints/POLICY/VERSION-RUN   a complete checkpoint; RUN is 32 hexadecimal digits
  *     STATE/checkpoints/POLICY/CURRENT       a link to the newest of them
  *
+ * VERSION-RUN may be a link to the host's base (local.h), which is only ever read. There is at most one such link.
+ *
  * An engine resolves CURRENT once and reads that folder. So the folder that CURRENT named before is not removed when
  * a newer one is made, but by gw_folders_sweep, when an engine is known to be through; older ones go at once. The tables
  * of all folders that are there are pinned in `versions`, however many versions later an engine starts from one.
@@ -46,6 +48,22 @@ uint64_t gw_folders_current_since_ns(const struct gw_folders *f);
  * other, and sets CURRENT. Takes as long as writing a model. */
 int gw_folders_forward(struct gw_folders *f, const struct gw_patch *const *patches, size_t n, const uint8_t run[16],
 		       uint64_t version, struct gw_pool *pool, struct gw_diag *why);
+/* The same without room for a second model. CURRENT is absent meanwhile. Returns GW_EAGAIN, and changes nothing, while
+ * a process has the directory's shards open. */
+int gw_folders_forward_in_place(struct gw_folders *f, const struct gw_patch *const *patches, size_t n,
+				const uint8_t run[16], uint64_t version, struct gw_pool *pool, struct gw_diag *why);
+/* Whether such a change was interrupted, and finishes it. gw_folders_current already names its result. */
+int gw_folders_is_unfinished(const struct gw_folders *f);
+int gw_folders_finish(struct gw_folders *f, struct gw_pool *pool, struct gw_diag *why);
+/* Call this before either kind of update. The directory may descend from a base that lacks a README, for example. */
+void gw_folders_fit_patches(const struct gw_folders *f, struct gw_patch *const *patches, size_t n);
+
+/* Points CURRENT at the base, a directory that has been verified to hold that version. */
+int gw_folders_link_base(struct gw_folders *f, const char *base, const uint8_t run[16], uint64_t version,
+			 struct gw_diag *why);
+int gw_folders_current_is_base(const struct gw_folders *f);
+/* Removes CURRENT and all directories. A base is only unlinked. */
+void gw_folders_clear(struct gw_folders *f);
 /* Whether there are folders besides CURRENT's; and removes them. */
 int gw_folders_has_old(const struct gw_folders *f);
 void gw_folders_sweep(struct gw_folders *f);

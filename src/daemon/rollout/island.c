@@ -34,6 +34,11 @@ static int hook_forgets(void *ctx)
 	       gw_folders_current(gw_upkeep_folders(i->upkeep), run, &version);
 }
 
+static int hook_is_reading_base(void *ctx)
+{
+	return gw_local_is_open(((struct gw_rollout_engine *)ctx)->rollout->local);
+}
+
 static struct gw_table *hook_current(void *ctx, uint64_t *since_wall_ns)
 {
 	const struct gw_rollout *i = ((struct gw_rollout_engine *)ctx)->rollout;
@@ -150,9 +155,20 @@ static void checkpoint_advanced(void *ctx, const struct gw_digest *patch, int er
 	gw_island_checkpoint_advanced(((struct gw_rollout *)ctx)->island, patch, err, text);
 }
 
+static void checkpoint_changed(void *ctx)
+{
+	gw_island_checkpoint_changed(((struct gw_rollout *)ctx)->island);
+}
+
 static void local_changed(void *ctx)
 {
-	gw_island_local_identified(((struct gw_rollout *)ctx)->island);
+	struct gw_rollout *i = ctx;
+
+	gw_rollout_tend_disk(i);
+	if (gw_local_is_open(i->local))
+		gw_island_checkpoint_changed(i->island);
+	else
+		gw_island_local_identified(i->island);
 }
 
 /* --- life --- */
@@ -171,7 +187,8 @@ static int engines_new(struct gw_rollout *i, struct gw_diag *why)
 		.gpu_memory = c->cfg->serve_gpu_memory,
 		.scrub_every_ns = c->cfg->serve_scrub_every,
 		.hooks = {NULL, hook_at, hook_keep, hook_take_bits, hook_give_bits, hook_bits, hook_served, hook_failed,
-			  hook_staged, hook_changed, hook_scrubbed, hook_attempt, hook_forgets, hook_current},
+			  hook_staged, hook_changed, hook_scrubbed, hook_attempt, hook_forgets, hook_current,
+			  hook_is_reading_base},
 	};
 	int err = path ? 0 : GW_ENOMEM;
 
@@ -191,7 +208,7 @@ int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg,
 {
 	const struct gw_env *env = cfg->env;
 	struct gw_rollout *i = calloc(1, sizeof *i);
-	struct gw_upkeep_hooks hooks = {i, anchor_written, checkpoint_advanced};
+	struct gw_upkeep_hooks hooks = {i, anchor_written, checkpoint_advanced, checkpoint_changed};
 	int err;
 
 	if (!i)
@@ -199,10 +216,12 @@ int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg,
 	i->cfg = *cfg;
 	i->env = env;
 	err = gw_versions_open(&i->versions, env->fs, env->cfg->host_state, why);
+	if (!err && env->cfg->serve_policy[0] && !env->cfg->publish_policy[0])
+		err = gw_space_new(&i->space, env, cfg->objects);
 	if (!err && env->cfg->serve_policy[0])
-		err = gw_upkeep_new(&i->upkeep, env, cfg->objects, i->versions, &hooks, why);
-	if (!err && i->upkeep && env->cfg->serve_checkpoint[0])
-		err = gw_local_new(&i->local, env, i->versions, local_changed, i);
+		err = gw_upkeep_new(&i->upkeep, env, cfg->objects, i->versions, i->space, &hooks, why);
+	if (!err && cfg->looks_for_base)
+		err = gw_local_new(&i->local, env, i->versions, cfg->slots, local_changed, i);
 	if (!err)
 		err = engines_new(i, why);
 	if (!err)
@@ -253,6 +272,7 @@ void gw_rollout_free(struct gw_rollout *i)
 	gw_engines_free(i->engines);
 	gw_upkeep_free(i->upkeep);
 	gw_local_free(i->local);
+	gw_space_free(i->space);
 	gw_island_free(i->island);
 	gw_versions_free(i->versions);
 	free(i);

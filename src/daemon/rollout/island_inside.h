@@ -36,7 +36,8 @@ struct gw_rollout {
 	struct gw_timer timer; /* the island's */
 	struct gw_versions *versions;
 	struct gw_upkeep *upkeep; /* NULL where this host serves no policy */
-	struct gw_local *local;   /* NULL without such a folder */
+	struct gw_local *local;   /* NULL if there is nowhere to look for a base */
+	struct gw_space *space;   /* NULL unless this host serves a policy and publishes none */
 	struct gw_engines *engines;
 	struct gw_rollout_engine e[GW_ENGINES_MAX];
 	struct gw_gates *gates; /* NULL where none is configured */
@@ -67,6 +68,9 @@ void gw_rollout_note_proven(struct gw_rollout_engine *e, const uint8_t run[GW_RU
 void gw_rollout_note_failed(struct gw_rollout *i, const uint8_t run[GW_RUN_BYTES], uint64_t version, int err,
 			    const char *text);
 void gw_rollout_note_scrub(struct gw_rollout_engine *e, int err, const char *text);
+
+/* base.c */
+void gw_rollout_tend_disk(struct gw_rollout *r);
 
 /* early.c */
 void gw_rollout_follow_next_step(struct gw_rollout *r);

@@ -145,6 +145,8 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_ENGINE_NOT_FOLLOWING;
 	if (all->poisoned)
 		return GW_TROUBLE_POISONED;
+	if (gw_space_refusal(i->space)[0])
+		return GW_TROUBLE_DISK;
 	if (any_gate(i->gates, GW_DOWN_SILENT))
 		return GW_TROUBLE_ENGINE_SILENT;
 	if (all->present < i->expected && !i->draining)
@@ -183,6 +185,8 @@ static void report_served(struct gw_rollout *i)
 		add_engine(&all, &i->e[k]);
 	expect(i, all.present);
 	all.notice = notice_of(i, all.away, &notice);
+	if (gw_space_refusal(i->space)[0])
+		(void)gw_utf8_clean(all.error, sizeof all.error, gw_space_refusal(i->space));
 	if (!all.error[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_island_view(i->island).error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);

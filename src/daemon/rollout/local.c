@@ -1,69 +1,192 @@
 #include "daemon/rollout/local.h"
 
+#include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "board/board.h"
 #include "daemon/attach/table_files.h"
+#include "daemon/publish/sources.h"
+#include "daemon/rollout/candidates.h"
+#include "patch/fingerprint.h"
 
-/* A head is there before the manifests that it reaches. */
+#define SLOT "base"
+/* A head arrives before the manifests that it leads to. */
 #define MANIFESTS_NS 10000000000ull
+#define RECHECK_NS 5000000000ull
 
-enum stage { READING, READ, KEEPING, KNOWN, NOTHING };
+enum { OUTLINES_MAX = 8, SLOT_BYTES = 40 };
+
+enum stage {
+	LISTING,   /* A job describes serve.checkpoint, or searches the cache. */
+	WAITING,   /* The search of the cache needs the manifests. */
+	READING,   /* A job fingerprints the candidate. */
+	COMPARING, /* No manifest has its fingerprint yet. */
+	KEEPING,   /* A job stores its table. */
+	KNOWN,
+	NOTHING,
+};
 
 struct gw_local {
 	struct gw_job job;
 	const struct gw_env *env;
 	struct gw_versions *versions;
+	struct gw_slots *slots;
 	void (*changed)(void *ctx);
 	void *ctx;
 	enum stage stage;
-	struct gw_table *table; /* of what was read; then with run and version */
-	uint64_t head_ns;       /* since when a head is known */
-	struct gw_diag why;
+	int is_busy; /* A job runs. It may use `found`, `outlines`, `table`, `stamp_now` and `why`. */
+
+	uint8_t head_run[GW_RUN_BYTES];
+	uint64_t head_ns; /* since when the head has been of that run; 0 without a head */
+	uint64_t recheck_ns, given_stamp, stamp_now;
+
+	struct gw_model_outline outlines[OUTLINES_MAX];
+	size_t outline_count;
+	struct gw_candidates found;
+	size_t next;
+	int has_searched_cache;
+
+	struct gw_candidate candidate; /* Its path is empty if there is none. */
+	int has_version;
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+	struct gw_table *table; /* of the directory that was read last */
+	uint64_t table_stamp, table_tag_ns;
+	struct gw_diag why, rejection;
 };
 
-static void end(struct gw_local *l, enum stage stage)
-{
-	const char *folder = l->env->cfg->serve_checkpoint;
+static void advance(struct gw_local *l);
 
+static const struct gw_board *board_of(const struct gw_local *l)
+{
+	return gw_node_board(l->env->node);
+}
+
+static void submit(struct gw_local *l, enum stage stage, int (*work)(struct gw_job *job, unsigned worker),
+		   void (*done)(struct gw_job *job, int err))
+{
+	assert(!l->is_busy);
+	l->job = (struct gw_job){.work = work, .done = done};
+	l->why.text[0] = 0;
 	l->stage = stage;
-	if (stage == KNOWN) {
-		GW_LOG(checkpoint_known,
-		       GW_LOG_VERSION(l->env->cfg->serve_policy, gw_table_run(l->table), gw_table_version(l->table)),
-		       "folder", folder, NULL);
-	} else {
-		GW_LOG(checkpoint_unknown, "folder", folder, "error", l->why.text, NULL);
+	l->is_busy = !gw_workers_submit(l->env->workers, &l->job); /* Otherwise gw_local_look tries again. */
+}
+
+/* Returns NULL if the process is ending. */
+static struct gw_local *job_ended(struct gw_job *job, int err)
+{
+	struct gw_local *l = (struct gw_local *)(void *)job;
+
+	l->is_busy = err == GW_EINTR;
+	l->job.work = NULL;
+	return l->is_busy ? NULL : l;
+}
+
+static void reject(struct gw_local *l, const char *path)
+{
+	GW_LOG(checkpoint_unknown, "folder", path, "error", l->why.text, NULL);
+	(void)gw_diag_set(&l->rejection, GW_EBASE, "%s", l->why.text);
+}
+
+/* --- What the manifests say --- */
+
+static const struct gw_manifest *next_version(const struct gw_local *l, size_t *at)
+{
+	const struct gw_manifest *m;
+
+	while ((m = gw_board_next(board_of(l), at, NULL)))
+		if ((m->kind == GW_KIND_ANCHOR || m->kind == GW_KIND_TRANSITION) &&
+		    !strcmp(m->policy, l->env->cfg->serve_policy))
+			break;
+	return m;
+}
+
+static struct gw_model_outline outline_of(const struct gw_manifest *anchor)
+{
+	return (struct gw_model_outline){anchor->elements,
+					 (anchor->expires_ns - anchor->created_ns) % GW_STARTUP_TAG_LIMIT_NS};
+}
+
+static int is_of_head(const struct gw_local *l, const uint8_t run[GW_RUN_BYTES])
+{
+	return !memcmp(run, l->head_run, GW_RUN_BYTES);
+}
+
+static int are_manifests_here(const struct gw_local *l)
+{
+	return l->head_ns &&
+	       (!gw_board_missing(board_of(l), 0) || gw_loop_now_ns(l->env->loop) >= l->head_ns + MANIFESTS_NS);
+}
+
+/* The weights do not tell a model from its sibling. The version's own files do, or else the tag of the anchor before
+ * it. Returns 1 if the files agree, 0 if they differ, and -1 if no anchor is known yet. */
+static int has_files_of(struct gw_local *l, const struct gw_manifest *version)
+{
+	struct gw_table *known = gw_versions_find(l->versions, version->run, version->to);
+	const struct gw_manifest *anchor = NULL, *m;
+	struct gw_startup files, theirs;
+	size_t at = 0;
+	int agree = -1;
+
+	(void)gw_table_files(l->table, &files);
+	if (known && gw_table_files(known, &theirs))
+		agree = !gw_table_files_differ(known, &files);
+	gw_table_free(known);
+	/* The distance to a later anchor wraps around, so those come last. */
+	while (agree < 0 && (m = next_version(l, &at)))
+		if (m->kind == GW_KIND_ANCHOR && !memcmp(m->run, version->run, sizeof m->run) &&
+		    (!anchor || version->to - m->to < version->to - anchor->to))
+			anchor = m;
+	if (anchor)
+		agree = !outline_of(anchor).tag_ns || outline_of(anchor).tag_ns == l->candidate.tag_ns;
+	if (!agree)
+		(void)gw_diag_set(&l->why, GW_EBASE,
+				  "%s has the weights of version %llu, but another configuration, tokenizer, chat "
+				  "template or model code",
+				  l->candidate.path, (unsigned long long)version->to);
+	return agree;
+}
+
+/* A manifest of the head's run is preferred. */
+static const struct gw_manifest *find_manifest(struct gw_local *l)
+{
+	const struct gw_manifest *m, *best = NULL;
+	uint64_t print[2];
+	size_t at = 0;
+
+	gw_table_model(l->table, print);
+	while (!(best && is_of_head(l, best->run)) && (m = next_version(l, &at)))
+		if (!memcmp(m->after.lane, print, sizeof print) && has_files_of(l, m) > 0)
+			best = m;
+	return best;
+}
+
+/* A base is nearly always what the run began with, and that is the oldest anchor. */
+static void presume_version(struct gw_local *l)
+{
+	const struct gw_manifest *m, *oldest = NULL;
+	size_t at = 0;
+
+	while ((m = next_version(l, &at))) {
+		const struct gw_model_outline model = outline_of(m);
+
+		if (m->kind == GW_KIND_ANCHOR && gw_candidate_fits(&l->candidate, &model) &&
+		    (!oldest || m->created_ns < oldest->created_ns))
+			oldest = m;
 	}
+	if (!oldest)
+		return;
+	l->has_version = 1;
+	memcpy(l->run, oldest->run, sizeof l->run);
+	l->version = oldest->to;
 	l->changed(l->ctx);
 }
 
-/* --- reading --- */
-
-static int read_work(struct gw_job *job, unsigned worker)
-{
-	struct gw_local *l = (struct gw_local *)(void *)job;
-
-	(void)worker;
-	return gw_versions_scan(l->env->fs, l->env->cfg->serve_checkpoint, NULL, 0, l->env->pool, &l->table, &l->why);
-}
-
-static void read_done(struct gw_job *job, int err)
-{
-	struct gw_local *l = (struct gw_local *)(void *)job;
-
-	if (err == GW_EINTR)
-		return; /* the process ends */
-	if (err) {
-		end(l, NOTHING);
-		return;
-	}
-	l->stage = READ;
-	gw_local_look(l);
-}
-
-/* --- finding --- */
+/* --- The base is found --- */
 
 static int keep_work(struct gw_job *job, unsigned worker)
 {
@@ -73,108 +196,253 @@ static int keep_work(struct gw_job *job, unsigned worker)
 	return gw_versions_keep(l->versions, l->table, &l->why);
 }
 
+static void save_slot(const struct gw_local *l)
+{
+	uint8_t value[SLOT_BYTES];
+
+	gw_put_le64(value, l->table_stamp);
+	gw_put_le64(value + 8, l->table_tag_ns);
+	memcpy(value + 16, l->run, GW_RUN_BYTES);
+	gw_put_le64(value + 32, l->version);
+	(void)gw_slots_put(l->slots, SLOT, (struct gw_bytes){value, sizeof value});
+}
+
+/* The slot only saves time, so it is ignored if it cannot be read. */
+static void load_slot(struct gw_local *l)
+{
+	uint8_t *value;
+	size_t n;
+
+	if (gw_store_get(l->env->store, SLOT, &value, &n, NULL))
+		return;
+	if (n == SLOT_BYTES) {
+		l->table_stamp = gw_le64(value);
+		l->table_tag_ns = gw_le64(value + 8);
+		l->table = gw_versions_find(l->versions, value + 16, gw_le64(value + 32));
+	}
+	free(value);
+}
+
 static void keep_done(struct gw_job *job, int err)
 {
-	if (err != GW_EINTR)
-		end((struct gw_local *)(void *)job, err ? NOTHING : KNOWN);
+	struct gw_local *l = job_ended(job, err);
+
+	if (!l)
+		return;
+	if (err) {
+		reject(l, l->candidate.path);
+		advance(l);
+		return;
+	}
+	l->stage = KNOWN;
+	l->rejection.text[0] = 0;
+	save_slot(l);
+	GW_LOG(checkpoint_known, GW_LOG_VERSION(l->env->cfg->serve_policy, l->run, l->version), "folder",
+	       l->candidate.path, NULL);
+	l->changed(l->ctx);
 }
 
-static int submit(struct gw_local *l, enum stage stage, int (*work)(struct gw_job *job, unsigned worker),
-		  void (*done)(struct gw_job *job, int err))
+/* Engines that start from the base are verified against its table, however many versions later. */
+static void take(struct gw_local *l, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
-	l->job.work = work;
-	l->job.done = done;
-	l->stage = stage;
-	return gw_workers_submit(l->env->workers, &l->job);
-}
-
-/* Engines that start from the folder are proven against its table, however many versions later. */
-static void take(struct gw_local *l, const struct gw_manifest *m)
-{
-	struct gw_table *named;
+	struct gw_table *named = NULL;
 	struct gw_startup files;
-	int err = gw_table_named(l->table, m->run, m->to, &named);
 
-	if (!err) {
-		if (gw_table_files(l->table, &files))
-			err = gw_table_files_set(named, &files);
-		gw_table_free(l->table);
-		l->table = named;
+	if (gw_table_named(l->table, run, version, &named) ||
+	    (gw_table_files(l->table, &files) && gw_table_files_set(named, &files))) {
+		gw_table_free(named);
+		return;
 	}
-	if (!err) {
-		gw_versions_pin(l->versions, m->run, m->to);
-		err = submit(l, KEEPING, keep_work, keep_done);
-	}
-	if (err)
-		end(l, NOTHING);
+	l->has_version = 1;
+	memcpy(l->run, run, sizeof l->run);
+	l->version = version;
+	gw_table_free(l->table);
+	l->table = named;
+	gw_versions_pin(l->versions, l->run, version);
+	submit(l, KEEPING, keep_work, keep_done);
 }
 
-/* The weights do not tell a model from its sibling. The version's own files do, or else the tag of the anchor before it.
- * Returns 1 if the files agree, 0 if they differ, and -1 if no anchor is known yet. */
-static int has_files_of(struct gw_local *l, const struct gw_manifest *version)
+static void compare(struct gw_local *l)
 {
-	struct gw_table *known = gw_versions_find(l->versions, version->run, version->to);
-	const struct gw_manifest *anchor = NULL, *m;
-	struct gw_startup files, theirs;
-	uint64_t tag_ns;
-	size_t at = 0;
-	int agree = -1;
+	const struct gw_manifest *m;
+	char text[GW_PRINT_TEXT];
+	uint64_t print[2];
 
-	(void)gw_table_files(l->table, &files);
-	if (known && gw_table_files(known, &theirs))
-		agree = !gw_table_files_differ(known, &files);
-	gw_table_free(known);
-	while (agree < 0 && (m = gw_board_next(gw_node_board(l->env->node), &at, NULL)))
-		if (m->kind == GW_KIND_ANCHOR && !memcmp(m->run, version->run, sizeof m->run) &&
-		    (!anchor || version->to - m->to < version->to - anchor->to)) /* Later anchors wrap around, and come last. */
-			anchor = m;
-	if (anchor) {
-		tag_ns = (anchor->expires_ns - anchor->created_ns) % GW_STARTUP_TAG_LIMIT_NS;
-		agree = !tag_ns || tag_ns == gw_startup_tag_ns(&files);
+	/* It was identified before the daemon restarted, and its manifest may be gone by now. */
+	if (l->head_ns && is_of_head(l, gw_table_run(l->table))) {
+		take(l, l->head_run, gw_table_version(l->table));
+		return;
 	}
-	if (!agree)
+	m = l->head_ns ? find_manifest(l) : NULL;
+	if (m && (is_of_head(l, m->run) || are_manifests_here(l))) {
+		take(l, m->run, m->to);
+	} else if (are_manifests_here(l)) {
+		gw_table_model(l->table, print);
+		gw_print_text(text, print);
 		(void)gw_diag_set(&l->why, GW_EBASE,
-				  "it has the weights of version %llu, but another configuration, tokenizer, chat template or model code",
-				  (unsigned long long)version->to);
-	return agree;
+				  "%s has other weights than the published versions that are still known; its "
+				  "fingerprint is %s",
+				  l->candidate.path, text);
+		reject(l, l->candidate.path);
+		advance(l);
+	}
 }
 
-static int has_head(const struct gw_local *l)
-{
-	const struct gw_board *b = gw_node_board(l->env->node);
-	struct gw_board_policy p;
+/* --- One candidate after the other --- */
 
-	for (size_t i = 0; i < gw_board_policy_count(b); i++) {
-		gw_board_policy(b, i, 0, &p);
-		if (p.head && !strcmp(p.policy, l->env->cfg->serve_policy))
-			return 1;
+static int read_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_local *l = (struct gw_local *)(void *)job;
+
+	(void)worker;
+	return gw_versions_scan(l->env->fs, l->candidate.path, NULL, 0, l->env->pool, &l->table, &l->why);
+}
+
+static void read_done(struct gw_job *job, int err)
+{
+	struct gw_local *l = job_ended(job, err);
+
+	if (!l)
+		return;
+	if (err) {
+		reject(l, l->candidate.path);
+		advance(l);
+		return;
+	}
+	l->table_stamp = l->candidate.stamp;
+	l->table_tag_ns = l->candidate.tag_ns;
+	l->stage = COMPARING;
+	compare(l);
+}
+
+static void advance(struct gw_local *l)
+{
+	l->has_version = 0;
+	l->candidate.path[0] = 0;
+	l->why.text[0] = 0;
+	l->stage = l->has_searched_cache ? NOTHING : WAITING;
+	if (l->next < l->found.n) {
+		l->candidate = l->found.v[l->next++];
+		l->stage = COMPARING;
+	}
+	if (l->stage == COMPARING &&
+	    (!l->table || l->table_stamp != l->candidate.stamp || l->table_tag_ns != l->candidate.tag_ns)) {
+		gw_table_free(l->table);
+		l->table = NULL;
+		submit(l, READING, read_work, read_done);
+	}
+	if (l->candidate.path[0])
+		presume_version(l);
+	l->changed(l->ctx);
+	gw_local_look(l);
+}
+
+static int list_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_local *l = (struct gw_local *)(void *)job;
+	const char *given = l->env->cfg->serve_checkpoint;
+
+	(void)worker;
+	l->found.n = 0;
+	if (l->has_searched_cache) {
+		gw_hub_search(&l->found, l->env->fs, l->outlines, l->outline_count, &l->why);
+	} else if (given[0]) {
+		l->found.n = !gw_candidate_describe(&l->found.v[0], l->env->fs, given, &l->why);
+		l->stamp_now = l->found.v[0].stamp;
 	}
 	return 0;
 }
 
-void gw_local_look(struct gw_local *l)
+static void list_done(struct gw_job *job, int err)
 {
-	const struct gw_manifest *m;
-	uint64_t model[2], now;
-	size_t at = 0;
+	struct gw_local *l = job_ended(job, err);
 
-	if (!l || l->stage != READ || !has_head(l))
+	if (!l)
 		return;
-	gw_table_model(l->table, model);
-	while ((m = gw_board_next(gw_node_board(l->env->node), &at, NULL)))
-		if (m->kind != GW_KIND_ADAPTER && !memcmp(m->after.lane, model, sizeof model) &&
-		    !strcmp(m->policy, l->env->cfg->serve_policy) && has_files_of(l, m) > 0) {
-			take(l, m);
-			return;
-		}
-	now = gw_loop_now_ns(l->env->loop);
-	if (!l->head_ns)
-		l->head_ns = now;
-	if (now >= l->head_ns + MANIFESTS_NS || l->why.text[0])
-		end(l, NOTHING);
+	if (!l->has_searched_cache)
+		l->given_stamp = l->stamp_now;
+	if (!l->found.n && l->why.text[0])
+		reject(l, l->has_searched_cache ? "the Hugging Face cache" : l->env->cfg->serve_checkpoint);
+	l->next = 0;
+	advance(l);
 }
 
-/* --- life --- */
+static void search_cache(struct gw_local *l)
+{
+	const struct gw_manifest *m;
+	size_t at = 0;
+
+	l->outline_count = 0;
+	while (l->outline_count < OUTLINES_MAX && (m = next_version(l, &at)))
+		if (m->kind == GW_KIND_ANCHOR)
+			l->outlines[l->outline_count++] = outline_of(m);
+	l->has_searched_cache = 1;
+	submit(l, LISTING, list_work, list_done);
+}
+
+static void begin_search(struct gw_local *l)
+{
+	l->has_searched_cache = 0;
+	l->rejection.text[0] = 0;
+	submit(l, LISTING, list_work, list_done);
+}
+
+/* --- After the search --- */
+
+static const char *watched_path(const struct gw_local *l)
+{
+	return l->stage == KNOWN ? l->candidate.path : l->env->cfg->serve_checkpoint;
+}
+
+static int recheck_work(struct gw_job *job, unsigned worker)
+{
+	struct gw_local *l = (struct gw_local *)(void *)job;
+
+	(void)worker;
+	l->stamp_now = gw_source_stamp(l->env->fs, watched_path(l));
+	return 0;
+}
+
+static void recheck_done(struct gw_job *job, int err)
+{
+	struct gw_local *l = job_ended(job, err);
+
+	if (!l || l->stamp_now == (l->stage == KNOWN ? l->candidate.stamp : l->given_stamp))
+		return;
+	begin_search(l);
+	l->changed(l->ctx);
+}
+
+void gw_local_look(struct gw_local *l)
+{
+	const struct gw_head *head = l ? gw_board_head(board_of(l), l->env->cfg->serve_policy) : NULL;
+	const uint64_t now_ns = l ? gw_loop_now_ns(l->env->loop) : 0;
+
+	/* Reading takes minutes, and is of use to any run. */
+	if (!l || (l->is_busy && l->stage != READING))
+		return;
+	if (head && (!l->head_ns || !is_of_head(l, head->run))) {
+		memcpy(l->head_run, head->run, sizeof l->head_run);
+		l->head_ns = now_ns;
+		if (l->stage != READING && (l->stage >= KNOWN || l->has_searched_cache)) {
+			begin_search(l);
+			l->changed(l->ctx);
+			return;
+		}
+	}
+	if (!l->is_busy && l->job.work)
+		submit(l, l->stage, l->job.work, l->job.done);
+	else if (l->stage == READING && !l->has_version)
+		presume_version(l);
+	else if (l->stage == WAITING && are_manifests_here(l))
+		search_cache(l);
+	else if (l->stage == COMPARING)
+		compare(l);
+	else if (l->stage >= KNOWN && watched_path(l)[0] && now_ns >= l->recheck_ns) {
+		l->recheck_ns = now_ns + RECHECK_NS;
+		submit(l, l->stage, recheck_work, recheck_done);
+	}
+}
 
 int gw_local_is_open(const struct gw_local *l)
 {
@@ -183,30 +451,44 @@ int gw_local_is_open(const struct gw_local *l)
 
 int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *version)
 {
-	if (!l || l->stage != KNOWN)
+	if (!l || !l->has_version)
 		return 0;
-	memcpy(run, gw_table_run(l->table), 16);
-	*version = gw_table_version(l->table);
+	memcpy(run, l->run, sizeof l->run);
+	*version = l->version;
 	return 1;
 }
 
-int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, void (*changed)(void *ctx),
-		 void *ctx)
+const char *gw_local_path(const struct gw_local *l)
+{
+	return l ? l->candidate.path : "";
+}
+
+const char *gw_local_rejection(const struct gw_local *l)
+{
+	return l ? l->rejection.text : "";
+}
+
+int gw_local_is_possible(const struct gw_config *cfg)
+{
+	char cache[PATH_MAX];
+
+	return cfg->serve_policy[0] && (cfg->serve_checkpoint[0] || gw_hub_cache(cache));
+}
+
+int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, struct gw_slots *slots,
+		 void (*changed)(void *ctx), void *ctx)
 {
 	struct gw_local *l = calloc(1, sizeof *l);
-	int err;
 
 	if (!l)
 		return GW_ENOMEM;
 	l->env = env;
 	l->versions = versions;
+	l->slots = slots;
 	l->changed = changed;
 	l->ctx = ctx;
-	err = submit(l, READING, read_work, read_done);
-	if (err) {
-		free(l);
-		return err;
-	}
+	load_slot(l);
+	begin_search(l);
 	*out = l;
 	return 0;
 }

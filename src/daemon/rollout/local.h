@@ -1,29 +1,43 @@
 /*
- * A checkpoint folder that the engines of this host start from and that did not come from the mesh (serve.checkpoint): read
- * once, on a worker, and held against the signed fingerprints of the versions that the board knows. Where it is one of them,
- * it counts as held, and no anchor is fetched.
+ * Finds this host's base: a directory that did not come from the mesh, but holds a published version. The candidates
+ * are serve.checkpoint, and then the snapshots in the Hugging Face cache that look like the published model. One is the
+ * base if its fingerprint and its start-up files are those of a signed manifest. It is only ever read.
  *
- * All on the loop's thread.
+ * The search begins again for each new run, and when the shards of the base or of serve.checkpoint change. Weights are
+ * fingerprinted only once while their files stay the same, also across restarts (the slot "base").
+ *
+ * Call everything on the loop's thread.
  */
 #ifndef GW_DAEMON_LOCAL_H
 #define GW_DAEMON_LOCAL_H
 
-#include "daemon/common/env.h"
 #include "daemon/attach/versions.h"
+#include "daemon/common/env.h"
+#include "daemon/state/slots.h"
 
 struct gw_local;
 
-/* `changed` comes when it is known what the folder is, or that it is nothing known. */
-int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, void (*changed)(void *ctx),
-		 void *ctx);
+/* Whether a host with that configuration has anywhere to look for a base. */
+int gw_local_is_possible(const struct gw_config *cfg);
+
+/* `changed` is called whenever one of the functions below may give another answer. */
+int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, struct gw_slots *slots,
+		 void (*changed)(void *ctx), void *ctx);
 /* The workers are idle by now. */
 void gw_local_free(struct gw_local *l);
 
-/* After each step of the node: versions may have become known. */
+/* The following functions take NULL for a host that does not look for a base. */
+
+/* Call this after each step of the node, which may have learned of new versions. */
 void gw_local_look(struct gw_local *l);
-/* Whether that is still open. */
+/* Whether the search is still under way. */
 int gw_local_is_open(const struct gw_local *l);
-/* The version that it is; 0 where it is none. */
+/* Gives the version of the base, or returns 0. During the search, this is the version that the candidate will probably
+ * turn out to be, so that its patches can arrive while it is being fingerprinted. */
 int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *version);
+/* The directory of the base or of the present candidate, or "". */
+const char *gw_local_path(const struct gw_local *l);
+/* Why a directory was not taken for the base, or "". */
+const char *gw_local_rejection(const struct gw_local *l);
 
 #endif

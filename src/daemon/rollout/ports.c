@@ -135,7 +135,7 @@ static int reload_engine(struct gw_rollout_engine *e, const struct gw_island_com
 {
 	char *path = gw_folders_path(gw_upkeep_folders(e->rollout->upkeep), c->run, c->version);
 	struct gw_table *table = gw_versions_find(e->rollout->versions, c->run, c->version);
-	int err = path ? 0 : GW_ENOMEM;
+	int err = !path ? GW_ENOMEM : gw_upkeep_is_changing_in_place(e->rollout->upkeep) ? GW_EAGAIN : 0;
 
 	if (!err && table && gw_attach_stop_if_outdated(e->attach, table))
 		err = GW_EOPAQUE;

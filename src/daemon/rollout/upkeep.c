@@ -1,9 +1,11 @@
 #include "daemon/rollout/upkeep.h"
 
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
+#include "board/board.h"
 #include "daemon/attach/table_files.h"
 #include "daemon/rollout/arrival.h"
 #include "daemon/state/history.h"
@@ -22,6 +24,7 @@ struct build {
 	struct gw_held **trail;
 	size_t trail_n;
 	int load, anew;
+	int lacks_room; /* for a second directory */
 	struct gw_diag why;
 };
 
@@ -29,6 +32,7 @@ struct gw_upkeep {
 	const struct gw_env *env;
 	struct gw_objects *objects;
 	struct gw_versions *versions;
+	const struct gw_space *space;
 	struct gw_upkeep_hooks hooks;
 	struct gw_folders *folders;
 	struct gw_arrival *arrival;
@@ -39,6 +43,11 @@ struct gw_upkeep {
 		*trail[GW_UPKEEP_STEPS_MAX]; /* the steps from the folder's version to the served one, without a gap */
 	size_t trail_n;
 	uint64_t not_before_ns; /* after it could not be written */
+	struct {
+		char path[PATH_MAX];
+		uint8_t run[GW_RUN_BYTES];
+		uint64_t version;
+	} base; /* that was linked last. It is not linked again if that failed, or if CURRENT has moved on. */
 };
 
 static void cut_trail(struct gw_upkeep *u, size_t n)
@@ -59,7 +68,61 @@ static int submit(struct gw_upkeep *u, struct build *b, int (*work)(struct gw_jo
 	return 0;
 }
 
+/* --- the base --- */
+
+static int has_own_directory(const struct gw_upkeep *u)
+{
+	uint64_t version;
+	uint8_t run[GW_RUN_BYTES];
+
+	return gw_folders_current(u->folders, run, &version) && !gw_folders_current_is_base(u->folders);
+}
+
+void gw_upkeep_use_base(struct gw_upkeep *u, const char *base, const uint8_t run[16], uint64_t version)
+{
+	struct gw_diag why = {""};
+	int err;
+
+	if (u->building || (base && !strcmp(base, u->base.path) && version == u->base.version &&
+			    !memcmp(run, u->base.run, sizeof u->base.run)))
+		return;
+	(void)snprintf(u->base.path, sizeof u->base.path, "%s", base ? base : "");
+	if (!base && !gw_folders_current_is_base(u->folders))
+		return;
+	cut_trail(u, 0);
+	if (base) {
+		memcpy(u->base.run, run, sizeof u->base.run);
+		u->base.version = version;
+		err = gw_folders_link_base(u->folders, base, run, version, &why);
+		if (!err)
+			GW_LOG(checkpoint_ready, GW_LOG_VERSION(u->env->cfg->serve_policy, run, version), NULL);
+		else if (why.text[0]) /* A base that is a single file cannot be CURRENT, and that is no fault. */
+			GW_LOG(checkpoint_failed, GW_LOG_VERSION(u->env->cfg->serve_policy, run, version), "error",
+			       why.text, NULL);
+	} else {
+		gw_folders_clear(u->folders);
+	}
+	u->hooks.changed(u->hooks.ctx);
+}
+
 /* --- anchors --- */
+
+static int must_replace_directory(const struct gw_upkeep *u, const struct gw_manifest *anchor)
+{
+	return anchor && has_own_directory(u) && !gw_space_fits_second_anchor(u->space, anchor);
+}
+
+/* The present directory goes first, unless it is that of the anchor or will stay CURRENT. */
+static void make_room(const struct build *b)
+{
+	const struct gw_attach_patch *anchor = &b->anchor->patch;
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+
+	if (gw_folders_current(b->upkeep->folders, run, &version) &&
+	    (memcmp(run, anchor->run, sizeof run) != 0 || version < anchor->to || (b->anew && version > anchor->to)))
+		gw_folders_clear(b->upkeep->folders);
+}
 
 static int finish_arrival(struct build *b)
 {
@@ -88,6 +151,8 @@ static int make_work(struct gw_job *job, unsigned worker)
 	/* Known before the folder shows, since an engine may start from it at once. */
 	if (!err)
 		err = gw_versions_keep(b->upkeep->versions, table, &b->why);
+	if (!err && b->lacks_room)
+		make_room(b);
 	if (!err)
 		err = gw_folders_make(b->upkeep->folders, finish_arrival(b) ? pt : NULL, h->patch.run, h->patch.to,
 				      b->anew, b->upkeep->env->pool, &b->why);
@@ -128,6 +193,7 @@ int gw_upkeep_make(struct gw_upkeep *u, struct gw_held *anchor, int anew)
 		return GW_EAGAIN;
 	b->anchor = anchor;
 	b->anew = anew;
+	b->lacks_room = must_replace_directory(u, gw_board_manifest(gw_node_board(u->env->node), &anchor->id, NULL));
 	b->upkeep = u;
 	u->waits = !gw_arrival_claim(u->arrival);
 	if (u->waits) {
@@ -153,7 +219,8 @@ static void arrival_idle(void *ctx)
 
 void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
-	gw_arrival_follow(u->arrival, anchor);
+	if (!must_replace_directory(u, anchor))
+		gw_arrival_follow(u->arrival, anchor);
 }
 
 /* --- older folders --- */
@@ -239,6 +306,26 @@ static int keep_table(struct build *b, struct gw_patch *const *steps)
 	return err;
 }
 
+static int write_forward(struct build *b, struct gw_patch *const *patches, const struct gw_attach_patch *last)
+{
+	struct gw_folders *folders = b->upkeep->folders;
+	const int from_base = gw_folders_current_is_base(folders);
+	int err;
+
+	if (b->lacks_room && from_base)
+		return gw_diag_set(&b->why, GW_ENOSPACE,
+				   "the disk has no room for a checkpoint of its own, which an engine needs if it cannot "
+				   "be patched in place");
+	gw_folders_fit_patches(folders, patches, b->trail_n);
+	err = (b->lacks_room ? gw_folders_forward_in_place : gw_folders_forward)(
+		folders, (const struct gw_patch *const *)patches, b->trail_n, last->run, last->to, b->upkeep->env->pool,
+		&b->why);
+	/* Its tensors are sharded in another way. Engines can still start from it, but a directory needs an anchor. */
+	if (err == GW_EBASE && from_base)
+		gw_folders_clear(folders);
+	return err;
+}
+
 static int forward_work(struct gw_job *job, unsigned worker)
 {
 	struct build *b = (struct build *)(void *)job;
@@ -252,8 +339,7 @@ static int forward_work(struct gw_job *job, unsigned worker)
 	if (!err)
 		err = keep_table(b, patches);
 	if (!err)
-		err = gw_folders_forward(b->upkeep->folders, (const struct gw_patch *const *)patches, b->trail_n, last->run, last->to,
-					 b->upkeep->env->pool, &b->why);
+		err = write_forward(b, patches, last);
 	for (size_t k = 0; k < b->trail_n; k++) {
 		if (patches)
 			gw_patch_close(patches[k]);
@@ -285,6 +371,8 @@ static void forward_done(struct gw_job *job, int err)
 		gw_held_free(b->trail[k]);
 	if (b->load)
 		u->hooks.ready(u->hooks.ctx, &step, err, text);
+	else if (err && err != GW_EINTR)
+		u->hooks.changed(u->hooks.ctx);
 	/* No room is asked for: it would be made of the steps that lead on from the folder. */
 	free(b->trail);
 	free(b);
@@ -322,6 +410,7 @@ static int forward(struct gw_upkeep *u, int load)
 		memcpy(b->trail, u->trail, u->trail_n * sizeof(struct gw_held *));
 	b->trail_n = u->trail_n;
 	b->load = load;
+	b->lacks_room = !gw_space_fits_directory(u->space);
 	if (!b->trail || submit(u, b, forward_work, forward_done)) {
 		free(b->trail);
 		free(b);
@@ -335,7 +424,7 @@ int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step)
 {
 	const uint64_t every = u->env->cfg->serve_disk_every;
 
-	if (!every)
+	if (!every || gw_folders_current_is_base(u->folders))
 		return 1;
 	if (!add(u, step))
 		return 0;
@@ -349,6 +438,8 @@ void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t
 	size_t i = 0;
 
 	cut_trail(u, 0);
+	if (gw_folders_current_is_base(u->folders) && n < GW_UPKEEP_STEPS_MAX)
+		return;
 	while (i < n && add(u, &steps[i]))
 		i++;
 	if (u->trail_n >= u->env->cfg->serve_disk_every && gw_loop_now_ns(u->env->loop) >= u->not_before_ns)
@@ -364,6 +455,43 @@ int gw_upkeep_load(struct gw_upkeep *u, const struct gw_digest *steps, size_t n)
 		if (!add(u, &steps[i]))
 			return 0;
 	return forward(u, 1);
+}
+
+static int finish_work(struct gw_job *job, unsigned worker)
+{
+	struct build *b = (struct build *)(void *)job;
+
+	(void)worker;
+	return gw_folders_finish(b->upkeep->folders, b->upkeep->env->pool, &b->why);
+}
+
+static void finish_done(struct gw_job *job, int err)
+{
+	struct build *b = (struct build *)(void *)job;
+	struct gw_upkeep *u = b->upkeep;
+
+	u->building = NULL;
+	gw_meter_end(&u->meter);
+	if (err && err != GW_EINTR)
+		GW_LOG(checkpoint_damaged, "folder", "next", "error", b->why.text[0] ? b->why.text : gw_err_text(err), NULL);
+	if (err != GW_EINTR)
+		u->hooks.changed(u->hooks.ctx);
+	free(b);
+}
+
+/* An earlier process has stopped while it changed the directory in place. */
+static int finish_later(struct gw_upkeep *u)
+{
+	struct build *b = calloc(1, sizeof *b);
+	int err = b ? 0 : GW_ENOMEM;
+
+	if (!err) {
+		b->lacks_room = 1;
+		err = submit(u, b, finish_work, finish_done);
+	}
+	if (err)
+		free(b);
+	return err;
 }
 
 /* --- bits of tensors --- */
@@ -429,7 +557,7 @@ void gw_upkeep_bits(const struct gw_upkeep_bits *b, const uint8_t run[16], uint6
 	const uint8_t *p;
 	uint64_t bytes;
 
-	if (n < 0 || gw_checkpoint_open(&base, b->env->fs, b->folder, NULL))
+	if (n < 0 || gw_checkpoint_open_model(&base, b->env->fs, b->folder, NULL))
 		return;
 	for (err = 0; !err && opened < n; opened += !err) {
 		struct gw_patch *pt;
@@ -464,8 +592,14 @@ int gw_upkeep_busy(const struct gw_upkeep *u)
 	return u->building != NULL;
 }
 
+int gw_upkeep_is_changing_in_place(const struct gw_upkeep *u)
+{
+	return u->building && u->building->lacks_room;
+}
+
 int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_objects *objects,
-		  struct gw_versions *versions, const struct gw_upkeep_hooks *hooks, struct gw_diag *why)
+		  struct gw_versions *versions, const struct gw_space *space, const struct gw_upkeep_hooks *hooks,
+		  struct gw_diag *why)
 {
 	struct gw_upkeep *u = calloc(1, sizeof *u);
 	int err;
@@ -475,15 +609,19 @@ int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_ob
 	u->env = env;
 	u->objects = objects;
 	u->versions = versions;
+	u->space = space;
 	u->hooks = *hooks;
 	err = gw_folders_open(&u->folders, env->fs, env->cfg->host_state, env->cfg->serve_policy, versions, why);
 	if (!err)
 		err = gw_arrival_new(&u->arrival, env, objects, arrival_idle, u);
+	if (!err)
+		gw_folders_measure(u->folders, &u->meter);
+	if (!err && gw_folders_is_unfinished(u->folders))
+		err = finish_later(u);
 	if (err) {
 		gw_upkeep_free(u);
 		return err;
 	}
-	gw_folders_measure(u->folders, &u->meter);
 	*out = u;
 	return 0;
 }

@@ -7,6 +7,7 @@
 
 #include "daemon/rollout/folders.h"
 #include "daemon/rollout/held.h"
+#include "daemon/rollout/space.h"
 
 enum { GW_UPKEEP_STEPS_MAX = 256 + 64 }; /* serve.disk_every, and what may be staged at once */
 
@@ -18,18 +19,25 @@ struct gw_upkeep_hooks {
 	void (*made)(void *ctx, struct gw_held *anchor, int err, const char *text);
 	/* CURRENT is of the version that gw_upkeep_load was asked for, or why not. */
 	void (*ready)(void *ctx, const struct gw_digest *step, int err, const char *text);
+	/* CURRENT has come or gone for another reason. */
+	void (*changed)(void *ctx);
 };
 
 int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_objects *objects,
-		  struct gw_versions *versions, const struct gw_upkeep_hooks *hooks, struct gw_diag *why);
+		  struct gw_versions *versions, const struct gw_space *space, const struct gw_upkeep_hooks *hooks,
+		  struct gw_diag *why);
 /* Lets go of what is held; before the workers end. */
 void gw_upkeep_stop(struct gw_upkeep *u);
 void gw_upkeep_free(struct gw_upkeep *u);
 const struct gw_folders *gw_upkeep_folders(const struct gw_upkeep *u);
 int gw_upkeep_busy(const struct gw_upkeep *u);
+int gw_upkeep_is_changing_in_place(const struct gw_upkeep *u);
 /* The progress of the checkpoint that is being written. */
 const struct gw_meter *gw_upkeep_meter(const struct gw_upkeep *u);
 
+/* Makes CURRENT lead to the base, which holds that version, or stops that if `base` is NULL. It does nothing while a job
+ * runs or if nothing has changed, so call it again and again. */
+void gw_upkeep_use_base(struct gw_upkeep *u, const char *base, const uint8_t run[16], uint64_t version);
 /* The engines wait for this anchor. It is unpacked while it arrives (daemon/rollout/arrival.h). */
 void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor);
 /* On success the anchor is its own until `made`. anew: also where CURRENT names a newer version. */

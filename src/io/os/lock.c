@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/file.h>
@@ -93,4 +94,18 @@ int gw_lock_path(const char *path, int wait, int *out, struct gw_diag *why)
 	if (fd >= 0)
 		(void)close(fd);
 	return err == GW_EAGAIN ? err : gw_diag_set(why, err, "cannot lock %s: %s", path, gw_err_text(err));
+}
+
+/* The kernel grants a write lease only on a file that is not open otherwise (fcntl(2), "Leases"). */
+int gw_file_is_in_use(const char *path)
+{
+	const int fd = open(path, O_RDONLY | O_CLOEXEC);
+	int is_in_use;
+
+	if (fd < 0)
+		return 0;
+	/* Whoever opens the file meanwhile sends this process a signal, and SIGURG is ignored by default. */
+	is_in_use = !fcntl(fd, F_SETSIG, SIGURG) && fcntl(fd, F_SETLEASE, F_WRLCK) && errno == EAGAIN;
+	(void)close(fd);
+	return is_in_use;
 }

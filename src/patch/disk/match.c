@@ -60,6 +60,30 @@ int gw_match_open(struct gw_checkpoint **out, const struct gw_patch *pt, struct 
 	return gw_checkpoint_open_with(out, fs, path, is_listed, pt, why);
 }
 
+static void accept_file(struct gw_patch_file *f, const struct gw_patch *previous, const struct gw_checkpoint *base)
+{
+	const struct gw_patch_file *was = previous ? gw_patch_find_file(previous, f->name) : NULL;
+	const struct gw_other_file *o = previous ? NULL : gw_match_other(base, f->name);
+
+	if (was && was->kind == GW_PATCH_OTHER) {
+		f->bytes = was->bytes;
+		memcpy(f->digest, was->digest, sizeof f->digest);
+	} else if (o) {
+		f->bytes = o->bytes;
+		gw_hash_of(o->p, o->bytes, f->digest, sizeof f->digest);
+	} else {
+		f->kind = GW_PATCH_GONE;
+	}
+}
+
+void gw_match_accept_files(struct gw_patch *const *chain, size_t n, const struct gw_checkpoint *base)
+{
+	for (size_t k = 0; k < n; k++)
+		for (uint32_t i = 0; i < chain[k]->info.files; i++)
+			if (chain[k]->files[i].kind == GW_PATCH_OTHER && !chain[k]->files[i].fresh)
+				accept_file(&chain[k]->files[i], k ? chain[k - 1] : NULL, base);
+}
+
 /* --- fingerprints of a checkpoint ------------------------------------------------------------- */
 
 struct stretch {

@@ -24,6 +24,10 @@ const uint8_t *gw_match_in_shard(const struct gw_shard *s, const char *name, con
 int gw_match_open(struct gw_checkpoint **out, const struct gw_patch *pt, struct gw_fs *fs, const char *path,
 		  struct gw_diag *why);
 
+/* Makes a chain of patches take over the files of `base` as they are, except for shards, and do without those that it
+ * lacks. Two downloads of one model may differ in such files. The caller must know that they mean the same. */
+void gw_match_accept_files(struct gw_patch *const *chain, size_t n, const struct gw_checkpoint *base);
+
 /* A checkpoint and the fingerprints of all its served tensors, once for several questions. */
 struct gw_match {
 	const struct gw_checkpoint *c;

@@ -117,9 +117,10 @@ static uint64_t bytes_of(const char *folder, const char *below)
 
 static void check_room(struct doctor *d, uint64_t free_bytes)
 {
+	/* A serving host already has its checkpoint directory, or needs none. It needs room for patches. */
 	uint64_t model =
 		gw_max_u64(bytes_of(d->state, "checkpoints/*/CURRENT/"), bytes_of(d->cfg.serve_checkpoint, ""));
-	uint64_t wanted = gw_max_u64(gw_max_u64(2 * model, bytes_of(d->state, "publish/*/base-*/")), LOW_BYTES);
+	uint64_t wanted = gw_max_u64(gw_max_u64(model / 10 * 3, bytes_of(d->state, "publish/*/base-*/")), LOW_BYTES);
 	char have[32], want[32];
 
 	(void)human_bytes(have, free_bytes);

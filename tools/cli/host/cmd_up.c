@@ -18,6 +18,10 @@ extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
 
 enum { PROBE_PAUSE_MS = 1000 };
 
+/* A host that follows no policy relays all of them, and would begin to fetch an anchor before it has looked for a base.
+ * It follows this one until it has joined and learned the names of the real ones. */
+#define NO_POLICY_YET "not-chosen-yet"
+
 static const struct opt opts[] = {
 	{"publish", "POLICY,...", "be the trainer's host of a new mesh, and publish these policies"},
 	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
@@ -25,6 +29,8 @@ static const struct opt opts[] = {
 	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
 	{"island", "NAME", "island of a serving host (default: the token's, or one of its own)"},
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
+	{"base", "MODEL",
+	 "directory or Hugging Face name of the model that the run began with (default: look in the cache)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
 	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
 	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
@@ -43,6 +49,8 @@ struct up {
 	char token_text[GW_TOKEN_TEXT_MAX + 1]; /* empty if the daemon needs none */
 	struct gw_root root;
 	uint64_t timeout_ns;
+	char base[PATH_MAX];
+	struct base_status base_status;
 	int started;
 };
 
@@ -225,6 +233,13 @@ static int take_token(struct up *u, const char *path)
 	return err ? err : set_bootstrap(u);
 }
 
+static int set_policy(struct host *h, const char *policy)
+{
+	const int err = strcmp(h->cfg.serve_relay, NO_POLICY_YET) ? 0 : HOST_SET(h, serve_relay, "%s", "");
+
+	return err ? err : HOST_SET(h, serve_policy, "%s", policy);
+}
+
 static int configure_island(struct up *u)
 {
 	struct host *h = &u->h;
@@ -240,7 +255,9 @@ static int configure_island(struct up *u)
 	if (!err && island)
 		err = HOST_SET(h, host_island, "%s", island);
 	if (!err && policy)
-		err = HOST_SET(h, serve_policy, "%s", policy);
+		err = set_policy(h, policy);
+	else if (!err && host_is_new(h))
+		err = HOST_SET(h, serve_relay, NO_POLICY_YET);
 	return err ? err
 		   : configure_network(h, is_loopback(host_of(trainer, u->token.bootstraps[0].address)) ? "127.0.0.1"
 													: "");
@@ -324,7 +341,7 @@ static int choose_policy(struct up *u)
 		return gw_diag_set(&h->a->why, GW_EINVAL,
 				   "the mesh has several policies (%s); choose one with --policy", names);
 	}
-	err = HOST_SET(h, serve_policy, "%s", u->root.releases[0].policy);
+	err = set_policy(h, u->root.releases[0].policy);
 	h->a->quiet = 1;
 	return err ? err : daemon_apply(h, NULL, &u->started);
 }
@@ -335,7 +352,8 @@ static int check_options(struct args *a)
 {
 	static const char *const names[] = {"region", "island", "policy"};
 
-	if (arg_value(a, "publish") && (arg_value(a, "join") || arg_value(a, "island") || arg_value(a, "policy")))
+	if (arg_value(a, "publish") &&
+	    (arg_value(a, "join") || arg_value(a, "island") || arg_value(a, "policy") || arg_value(a, "base")))
 		return gw_diag_set(
 			&a->why, GW_EINVAL,
 			"--publish makes the trainer's host; run `godwit up --join` separately for a serving host");
@@ -423,6 +441,8 @@ static int configure(struct up *u)
 		err = trains ? configure_trainer(u) : configure_island(u);
 	if (!err)
 		err = configure_pool(h);
+	if (!err)
+		err = base_configure(h, u->base);
 	if (!region && host_is_new(h))
 		region = u->token.grant.region[0] ? u->token.grant.region : "default";
 	if (!err && region)
@@ -460,6 +480,12 @@ static void print_island(const struct host *h, int is_default)
 		     is_default ? "" : h->name);
 }
 
+static int print_result(const struct up *u, json_t *doc)
+{
+	base_status_add(doc, &u->base_status);
+	return print_json(doc, &u->h.a->why);
+}
+
 static int report(struct up *u)
 {
 	struct host *h = &u->h;
@@ -472,13 +498,13 @@ static int report(struct up *u)
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
 	if (arg_flag(h->a, "json"))
-		return print_json(
-			json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}", "name", h->name,
-				  "region", c->host_region, "policy", policy, "config", json_clean(h->config), "state",
-				  json_clean(c->host_state), "run", json_clean(c->host_run), "log", json_clean(h->log),
-				  "pid", daemon_pid(c->host_run), "started", u->started, "monitor", c->monitor_listen,
-				  "pool", c->pool_listen, "token", token[0] ? json_clean(token) : NULL),
-			&h->a->why);
+		return print_result(u, json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}",
+						 "name", h->name, "region", c->host_region, "policy", policy, "config",
+						 json_clean(h->config), "state", json_clean(c->host_state), "run",
+						 json_clean(c->host_run), "log", json_clean(h->log), "pid",
+						 daemon_pid(c->host_run), "started", u->started, "monitor",
+						 c->monitor_listen, "pool", c->pool_listen, "token",
+						 token[0] ? json_clean(token) : NULL));
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
 		     u->started ? "up" : "already up", c->host_region, c->publish_policy[0] ? "publishes" : "serves",
 		     policy, h->config, h->log);
@@ -487,6 +513,7 @@ static int report(struct up *u)
 	if (c->pool_listen[0])
 		(void)printf("  pool           %s%s%s%s\n", port_of(c->pool_listen) ? "http://" : "", c->pool_listen,
 			     c->pool_token_file[0] ? ", with the token in " : "", c->pool_token_file);
+	base_status_print(&u->base_status, "  base           ", "  disk           ");
 	if (!is_default)
 		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since there are other hosts here)\n",
 			     c->host_run);
@@ -518,6 +545,17 @@ static int prepare(struct up *u, struct args *a, const char *name)
 	return err ? err : configure(u);
 }
 
+/* In the foreground, the host waits for more room like for anything else, and logs why. */
+static int await_base(struct up *u)
+{
+	const int err = base_await(&u->h, &u->base_status);
+
+	if (!err || !arg_flag(u->h.a, "foreground"))
+		return err;
+	u->h.a->why.text[0] = 0;
+	return 0;
+}
+
 static int bring_up(struct up *u, struct args *a, const char *name)
 {
 	struct host *h = &u->h;
@@ -530,6 +568,8 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	if (!err && !h->cfg.publish_policy[0] &&
 	    (arg_value(a, "policy") || (!h->cfg.serve_policy[0] && h->cfg.host_island[0])))
 		err = choose_policy(u);
+	if (!err)
+		err = await_base(u);
 	if (!err)
 		err = report(u);
 	host_close(h);
@@ -555,7 +595,9 @@ static int run(struct args *a)
 		return GW_ENOMEM;
 	for (unsigned i = 0; !err && i < hosts.n; i++) {
 		(void)printf("%s", i ? "\n" : "");
-		err = bring_up(u, a, hosts.name[i]);
+		err = base_resolve(a, u->base);
+		if (!err)
+			err = bring_up(u, a, hosts.name[i]);
 		gw_wipe(u, sizeof *u);
 	}
 	free(u);

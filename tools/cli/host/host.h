@@ -8,6 +8,7 @@
 #include "io/os/claim.h"
 #include "io/os/home.h"
 #include "tools/cli/cmd.h"
+#include "tools/cli/status/base_status.h"
 #include "trust/token.h"
 
 struct host {
@@ -82,6 +83,14 @@ int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, 
 /* `fallback` is the address of a new host that is given none. */
 int configure_network(struct host *h, const char *fallback);
 int configure_pool(struct host *h);
+
+/* --- a serving host's base (base.c) --- */
+
+/* Finds the directory that --base names, and downloads a Hugging Face model if necessary. It is "" for none. */
+int base_resolve(struct args *a, char path[PATH_MAX]);
+int base_configure(struct host *h, const char *path);
+/* Waits briefly until the daemon knows its base and the space that it needs. Fails if the disk is too small. */
+int base_await(struct host *h, struct base_status *out);
 
 /* --- the daemon (daemon.c) --- */
 

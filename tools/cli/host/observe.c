@@ -147,7 +147,8 @@ void observe(const struct serve *s, struct observation *out)
 	*out = nothing;
 	if (control_open(&c, s->cfg.host_run, &ignored))
 		return;
-	if (ask_engine(s, &c, out) || ask_host(s, &c, out)) {
+	if (ask_engine(s, &c, out) || ask_host(s, &c, out) ||
+	    base_status_ask(&c, s->cfg.serve_policy, ANSWER_MS, &out->base)) {
 		*out = nothing;
 	} else {
 		out->has_answered = 1;

@@ -33,8 +33,9 @@ enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30 };
 struct supervisor {
 	struct serve *s;
 	struct observation now;
-	char shown[sizeof(struct observation){0}.cause]; /* the last cause that was printed */
-	char current[PATH_MAX];				 /* the link to the newest checkpoint */
+	char shown[sizeof(struct observation){0}.cause];	 /* the last cause that was printed */
+	char current[PATH_MAX];					 /* the link to the newest checkpoint */
+	char rejection[sizeof(struct base_status){0}.rejection]; /* the last one that was printed */
 	int is_starting; /* The engine has attached, perhaps, but its HTTP server is not up yet. */
 	unsigned daemon_restarts;
 	uint64_t daemon_restart_ns; /* when the daemon was last started from here */
@@ -46,6 +47,7 @@ struct attempt {
 	struct gw_startup files; /* that it was started with */
 	char compared[PATH_MAX]; /* the directory that they were last compared with */
 	char changed[256];	 /* the file that differs there, or "" */
+	char base[PATH_MAX];	 /* the directory that it was started from if that was not CURRENT, or "" */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
 	int has_attached, has_served;
 	int announced;	    /* It has served through the present daemon. */
@@ -135,6 +137,17 @@ static void reap_others(pid_t engine)
 	}
 }
 
+static void show_rejection(struct supervisor *v)
+{
+	const char *rejection = v->now.base.rejection;
+
+	if (!rejection[0] || !strcmp(rejection, v->rejection))
+		return;
+	progress_end();
+	(void)fprintf(stderr, "godwit: " BASE_REJECTED "\n", rejection);
+	memcpy(v->rejection, rejection, sizeof v->rejection);
+}
+
 /* Every wait of the supervisor goes through here. */
 static void pause_and_observe(struct supervisor *v, int ms)
 {
@@ -144,6 +157,7 @@ static void pause_and_observe(struct supervisor *v, int ms)
 		observe(v->s, &v->now);
 	if (ending_signal())
 		return;
+	show_rejection(v);
 	if (v->now.daemon < 0)
 		keep_daemon(v);
 	else if (!v->now.has_answered)
@@ -156,16 +170,29 @@ static void pause_and_observe(struct supervisor *v, int ms)
 
 /* --- The checkpoint --- */
 
+/* An engine loads the base while the daemon is still checking it. An older daemon says nothing about its base. */
 static const char *checkpoint_of(const struct supervisor *v)
 {
-	return access(v->current, F_OK) && v->s->cfg.serve_checkpoint[0] ? v->s->cfg.serve_checkpoint : v->current;
+	const struct base_status *base = &v->now.base;
+	const char *other = base->is_reported || !v->now.has_answered ? base->path : v->s->cfg.serve_checkpoint;
+
+	return access(v->current, F_OK) && other[0] && !base->disk_refusal[0] ? other : v->current;
+}
+
+/* Whether the daemon has found that the directory which the engine was started from is not the base. */
+static int has_wrong_base(const struct supervisor *v, const struct attempt *t)
+{
+	const struct base_status *base = &v->now.base;
+
+	return t->base[0] && !t->has_attached && base->is_reported && !base->is_checking &&
+	       strcmp(base->path, t->base) != 0;
 }
 
 static void await_checkpoint(struct supervisor *v)
 {
 	for (int ms = 0; !ending_signal() && access(checkpoint_of(v), F_OK) && errno == ENOENT; ms = POLL_MS) {
 		pause_and_observe(v, ms);
-		if (v->now.has_answered && !v->now.cause[0])
+		if (v->now.has_answered && !v->now.cause[0] && !v->now.base.is_checking && !v->now.base.path[0])
 			show(v, "fetching the newest version, and writing its checkpoint");
 		follow_draw(v->s->cfg.host_run);
 	}
@@ -242,6 +269,8 @@ static void judge(const struct supervisor *v, struct attempt *t)
 	t->is_planned = t->changed[0] && (!t->announced || (now->has_answered && !now->gate_is_ready));
 	if (t->is_planned)
 		(void)snprintf(t->reason, sizeof t->reason, "the new version has another %s", t->changed);
+	else if ((t->is_planned = has_wrong_base(v, t)))
+		(void)snprintf(t->reason, sizeof t->reason, "it was started from a directory that is not the base");
 	/* The daemon poisons an engine that needs other files, and may still be writing their directory. */
 	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS)
 		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
@@ -304,6 +333,8 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	const char *checkpoint = checkpoint_of(v);
 	int status = 0, err = engine_prepare(&s->engine, &s->cfg, checkpoint, s->address);
 
+	if (checkpoint != v->current)
+		(void)snprintf(t->base, sizeof t->base, "%s", checkpoint);
 	if (!realpath(checkpoint, t->compared) || read_files(v, t->compared, &t->files))
 		t->compared[0] = 0; /* The engine will say what is wrong with it. */
 	if (!err)
@@ -319,7 +350,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	/* It may have failed because CURRENT moved while it was starting. */
 	if (!err && !ending_signal() && !t->reason[0]) {
 		compare_files(v, t);
-		t->is_planned = t->changed[0] != 0;
+		t->is_planned = t->changed[0] || has_wrong_base(v, t);
 	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
@@ -341,10 +372,15 @@ static int keep_engine(struct supervisor *v)
 	int has_served = 0;
 
 	while (!ending_signal()) {
-		struct attempt t = {.began_ns = gw_clock_mono_ns(), .looked_ns = gw_clock_mono_ns(), .verified_by = -1};
-		int err = has_served ? 0 : engine_check_port(&s->engine, s->address);
+		struct attempt t = {.verified_by = -1};
 		uint64_t restart_ns;
+		int err;
 
+		await_checkpoint(v);
+		if (ending_signal())
+			break;
+		t.began_ns = t.looked_ns = gw_clock_mono_ns();
+		err = has_served ? 0 : engine_check_port(&s->engine, s->address);
 		if (!err)
 			err = run_once(v, &t);
 		if (err || ending_signal())

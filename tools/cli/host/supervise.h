@@ -26,6 +26,7 @@ struct observation {
 	enum gw_trouble trouble; /* of the host */
 	int is_working;		 /* The daemon is fetching or writing a version. */
 	char cause[1024];	 /* why the host does not serve or is unhealthy, or "" */
+	struct base_status base;
 
 	int is_attached; /* this engine, with all of its workers */
 	int is_verified, is_poisoned, has_error;

@@ -9,6 +9,7 @@
 #include "tools/cli/cmd.h"
 #include "tools/cli/control.h"
 #include "tools/cli/keys/manifest_report.h"
+#include "tools/cli/status/base_status.h"
 #include "tools/cli/status/survey.h"
 #include "wire/activity.h"
 
@@ -71,7 +72,7 @@ static int ask_engines(struct control *c, struct args *a, json_t *doc)
 	return err;
 }
 
-static int ask_policies(struct control *c, struct args *a, json_t *doc)
+static int ask_policies(struct control *c, struct args *a, json_t *doc, struct base_status *base)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_policies}, r;
 	json_t *list = json_array();
@@ -80,6 +81,9 @@ static int ask_policies(struct control *c, struct args *a, json_t *doc)
 	json_object_set_new(doc, "policies", list);
 	q.u.ctl_policies.policy = (struct gw_text){"", 0};
 	err = control_ask(c, &q, GW_MSG_ctl_policy_states, ANSWER_MS, &r, &a->why);
+	if (!err)
+		base_status_of(&r.u.ctl_policy_states, base);
+	base_status_add(doc, base);
 	for (size_t i = 0; !err && i < r.u.ctl_policy_states.policies.n; i++) {
 		const struct gw_r_policy_state *s = &r.u.ctl_policy_states.policies.v[i];
 
@@ -241,7 +245,7 @@ static void show_progress(const json_t *p)
 	(void)putchar('\n');
 }
 
-static void show(const json_t *doc)
+static void show(const json_t *doc, const struct base_status *base)
 {
 	const json_t *v;
 	char x[32], y[32], z[32], b[32];
@@ -262,6 +266,9 @@ static void show(const json_t *doc)
 			     json_is_true(json_object_get(v, "publishes")) ? ", published here" : "",
 			     json_string_length(json_object_get(v, "waits")) ? "; " : "",
 			     json_string_length(json_object_get(v, "waits")) ? string_of(v, "waits") : "");
+	base_status_print(base, "base: ", "disk: ");
+	if (base->rejection[0])
+		(void)printf(BASE_REJECTED "\n", base->rejection);
 	json_array_foreach(json_object_get(doc, "progress"), i, v)
 		show_progress(v);
 	json_array_foreach(json_object_get(doc, "objects"), i, v) {
@@ -278,6 +285,7 @@ static void show(const json_t *doc)
 static int run(struct args *a)
 {
 	json_t *doc = json_object();
+	struct base_status base = {0};
 	struct control c;
 	int err = control_open(&c, arg_value(a, "run"), &a->why);
 
@@ -287,7 +295,7 @@ static int run(struct args *a)
 	}
 	err = ask_engines(&c, a, doc);
 	if (!err)
-		err = ask_policies(&c, a, doc);
+		err = ask_policies(&c, a, doc, &base);
 	if (!err)
 		err = ask_objects(&c, a, doc);
 	if (!err)
@@ -298,7 +306,7 @@ static int run(struct args *a)
 	if (!err && arg_flag(a, "json"))
 		return print_json(doc, &a->why);
 	if (!err)
-		show(doc);
+		show(doc, &base);
 	json_decref(doc);
 	return err;
 }

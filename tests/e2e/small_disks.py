@@ -1,0 +1,146 @@
+#!/usr/bin/python3
+"""A serving host needs 0.3 models of disk with a base and 2 without, and fetches nothing if it has less. limits.space stands for the
+size of the disk, and a thread watches what the state directory really takes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from common import BUILD, KEEP, main, series, together
+from fleet import POLICY, Fleet
+from mesh import Host, Lab
+from procs import run, wait_for
+from user import User
+
+OPAQUE = "model.layers.0.self_attn.q_proj.weight"
+
+
+def bytes_below(root: Path) -> int:
+    """A file that is renamed during the walk counts once."""
+    blocks = {}
+    for directory, _, names in os.walk(root):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                stat = os.lstat(os.path.join(directory, name))
+                blocks[stat.st_ino] = stat.st_blocks
+    return 512 * sum(blocks.values())
+
+
+@contextlib.contextmanager
+def peak_of(root: Path) -> Iterator[list[int]]:
+    """Yields a list whose only entry is the most bytes that were seen below the directory so far."""
+    peak, ended = [0], threading.Event()
+
+    def watch() -> None:
+        while not ended.wait(0.01):
+            peak[0] = max(peak[0], bytes_below(root))
+
+    thread = threading.Thread(target=watch)
+    thread.start()
+    try:
+        yield peak
+    finally:
+        ended.set()
+        thread.join()
+
+
+def synthesise(lab: Lab, name: str, steps: int, seed: int = 1) -> tuple[list[Path], int]:
+    done = run([lab.tools.synth, str(lab.root / name), "--bytes", "16M", "--steps", str(steps), "--density", "0.005",
+                "--seed", str(seed)])
+    assert not done.returncode, done.stderr
+    return [lab.root / name / f"v{i}" for i in range(steps + 1)], bytes_below(lab.root / name / "v0")
+
+
+def directory_version(host: Host) -> int | None:
+    with contextlib.suppress(FileNotFoundError):
+        return int((host.state / "checkpoints" / POLICY / "CURRENT").readlink().name.split("-")[0])
+    return None
+
+
+def has_anchor(host: Host) -> bool:
+    return any(o["kind"] == "anchor" and o["have"] for o in host.objects(POLICY))
+
+
+def a_host_with_a_base_stays_within_three_tenths() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 6)
+        (host,) = fleet.islands
+        host.set("serve", checkpoint=str(versions[0]), disk_every="2")
+        host.set("limits", space=str(int(0.3 * model)))
+        with peak_of(host.state) as peak:
+            fleet.start_mesh()
+            for number, version in enumerate(versions):
+                fleet.publish(version)
+                if not number:
+                    fleet.start_engine(host)
+                fleet.wait_served(number)
+            fleet.prove(6)
+        assert peak[0] <= 0.3 * model and not has_anchor(host), peak[0] / model
+
+
+def a_host_without_one_stays_within_two_models() -> None:
+    """Its directory follows in place, also for a reload, and gives way to the anchor of another model."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, (versions, model) = Fleet(lab, {"us": 1}), synthesise(lab, "series", 5)
+        (host,) = fleet.islands
+        host.set("serve", disk_every="2")
+        host.set("limits", space=str(2 * model))
+        with peak_of(host.state) as peak:
+            fleet.start_mesh()
+            fleet.publish(versions[0])
+            fleet.start_engine(host)
+            fleet.wait_served(0)
+            lab.wait("the anchor is evicted", 60, lambda: not has_anchor(host))
+            for number in (1, 2):
+                fleet.publish(versions[number])
+                fleet.wait_served(number)
+            lab.wait("the directory follows", 60, lambda: directory_version(host) == 2)
+
+            fleet.engines[host.name].kill()
+            fleet.start_engine(host, opaque=OPAQUE)
+            fleet.wait_served(2)
+            for number in (3, 4):
+                fleet.publish(versions[number])
+                fleet.wait_served(number)
+                fleet.prove(number)
+
+            fleet.engines.pop(host.name).kill()
+            (other, _), _ = synthesise(lab, "other", 1, seed=2)
+            fleet.folders[5] = other
+            fleet.trainer.publish(POLICY, other, anchor=True, as_is=True)
+            lab.wait("the directory is replaced", 60, lambda: directory_version(host) == 5)
+            fleet.start_engine(host)
+            fleet.wait_served(5)
+            fleet.prove(5)
+        assert 1.5 * model < peak[0] <= 2 * model, peak[0] / model
+
+
+def a_host_with_less_says_so_and_fetches_nothing() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        token, versions = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"], series("lr1e-6/bf16", 2)
+        host = user.json("up", "--join", token, "--region", "us", "--name", "gpu0")
+        config = Path(host["config"])
+        config.write_text(config.read_text() + "[limits]\nspace = 1000000\n")
+        user.run("down", "--name", "gpu0")
+        for version in versions:
+            user.run("seed", "publish", version)
+
+        said = user.run("up", "--name", "gpu0", code=1)
+        assert "needs 7.5 MB for a model of 3.7 MB, but has only 1.0 MB" in said and "it would need 1.1 MB" in said, said
+        assert "needs 7.5 MB" in user.run("health", "--run", host["run"], code=4)
+        assert "needs 1.1 MB for a model of 3.7 MB" in user.run("up", "--name", "gpu0", "--base", versions[0], code=1)
+        assert not list(Path(host["state"], "objects").iterdir())
+
+        config.write_text(config.read_text().replace("space = 1000000", "space = 1200000"))
+        again = user.json("up", "--name", "gpu0")
+        assert not again["started"] and again["disk"]["allowance_bytes"] == 1200000 and again["disk"]["refusal"] is None, again
+        wait_for("the patch arrives", 60, lambda: any(Path(host["state"], "objects").iterdir()), [])
+
+
+if __name__ == "__main__":
+    main(lambda: together(a_host_with_a_base_stays_within_three_tenths, a_host_without_one_stays_within_two_models,
+                          a_host_with_less_says_so_and_fetches_nothing))
