@@ -32,7 +32,10 @@ int gw_board_new(struct gw_board **out, const struct gw_board_config *cfg, struc
 	b->cfg.persisted = (struct gw_bytes){0};
 	if (cfg->follows && strlen(cfg->follows) < sizeof b->follows)
 		memcpy(b->follows, cfg->follows, strlen(cfg->follows));
-	b->cfg.follows = NULL;
+	if (cfg->serves && strlen(cfg->serves) < sizeof b->serves)
+		memcpy(b->serves, cfg->serves, strlen(cfg->serves));
+	b->cfg.follows = b->cfg.serves = NULL;
+	b->base.state = cfg->expects_held ? GW_BASE_READING : GW_BASE_NONE;
 	b->ask_first = GW_HOST_NONE;
 	defaults(&b->cfg);
 	gw_rng_init(&b->rng, cfg->seed);
@@ -64,6 +67,7 @@ void gw_board_free(struct gw_board *b)
 	gw_map_free(&b->links, free);
 	gw_map_free(&b->refused, NULL);
 	free(b->near);
+	free(b->near_ids);
 	free(b);
 }
 
@@ -152,14 +156,19 @@ int gw_board_has_neighbour(const struct gw_board *b)
 	return 0;
 }
 
-static void set_near(struct gw_board *b, gw_host host, int near)
+static void set_near(struct gw_board *b, gw_host host, int near, const uint8_t *identity)
 {
+	struct link *l = gw_board_link(b, host);
+
 	if (host == GW_HOST_MIRROR || gw_board_is_near(b, host) == near)
 		return;
 	if (host / 8 >= b->near_cap) {
 		uint32_t cap = host / 8 + 128;
-		uint8_t *v = realloc(b->near, cap);
+		uint64_t *ids = reallocarray(b->near_ids, cap, 8 * sizeof *ids);
+		uint8_t *v = ids ? realloc(b->near, cap) : NULL;
 
+		if (ids)
+			b->near_ids = ids;
 		if (!v) {
 			b->err = GW_ENOMEM;
 			return;
@@ -171,11 +180,20 @@ static void set_near(struct gw_board *b, gw_host host, int near)
 	b->near[host / 8] ^= (uint8_t)(1 << host % 8);
 	b->near_count += near ? 1 : UINT32_MAX;
 	gw_board_count_company(b);
+	if (!near) {
+		gw_board_supplier_down(b, b->near_ids[host]);
+		return;
+	}
+	b->near_ids[host] = identity ? gw_le64(identity) : 0;
+	gw_board_expect_greeting(b);
+	if (l && l->region != 0) /* The link came first, and was not told. */
+		gw_board_tell_offers(b, gw_board_send_digest(b, l));
 }
 
 static void link_up(struct gw_board *b, gw_host host, uint32_t region)
 {
 	struct link *l = gw_board_link(b, host);
+	struct gw_m_board_digest *digest;
 
 	if (host == GW_HOST_SELF || host == GW_HOST_NONE)
 		return;
@@ -192,7 +210,9 @@ static void link_up(struct gw_board *b, gw_host host, uint32_t region)
 	}
 	l->region = region;
 	gw_board_count_company(b);
-	gw_board_send_digest(b, l);
+	digest = gw_board_send_digest(b, l);
+	if (region == 0)
+		gw_board_tell_offers(b, digest);
 	gw_board_send_proof(b, l);
 	if (!b->digest_at)
 		gw_board_timer(b, TIMER_DIGEST, &b->digest_at,
@@ -375,7 +395,7 @@ static void on_open(struct gw_board *b, const struct gw_event *ev)
 	e->here = 0;
 	for (uint32_t i = 0; ev->have && i < ev->piece_count; i++)
 		e->here += ev->have[i / 8] >> i % 8 & 1;
-	b->reconsider |= e->here != 0;
+	b->reconsider |= e->here != 0 || (e->mine && e->m.kind == GW_KIND_ANCHOR);
 }
 
 /* The way is chosen anew with the next head, not for a piece. */
@@ -436,7 +456,18 @@ static void on_timer(struct gw_board *b, const struct gw_event *ev)
 		b->ask_at = 0;
 		gw_board_ask_again(b);
 		b->reconsider = 1;
+	} else if ((ev->key & 0xff) == TIMER_SUPPLY && b->supply_at && b->now >= b->supply_at) {
+		b->supply_at = 0;
+		b->reconsider = 1;
 	}
+}
+
+/* A run that has ended is taken to be of any policy. */
+static int is_of_same_policy(const struct gw_board *b, const uint8_t *run, const uint8_t *other)
+{
+	const struct policy *p = gw_board_policy_of_run(b, run), *q = gw_board_policy_of_run(b, other);
+
+	return !p || !q || p == q;
 }
 
 /* SERVED, HELD and STAGED. */
@@ -447,6 +478,11 @@ static void on_served(struct gw_board *b, const struct gw_event *ev)
 	if (!ev->run)
 		return;
 	b->cfg.expects_held = 0;
+	for (i = 0; i < b->served_count; i++) /* Engines stage in one run at a time. */
+		if (b->served[i].is_staged && is_of_same_policy(b, b->served[i].run, ev->run)) {
+			b->served[i].staged = GW_VERSION_NONE;
+			b->served[i].is_staged = 0;
+		}
 	for (i = 0; i < b->served_count; i++)
 		if (memcmp(b->served[i].run, ev->run, GW_RUN_BYTES) == 0)
 			break;
@@ -462,8 +498,10 @@ static void on_served(struct gw_board *b, const struct gw_event *ev)
 	if (ev->kind != GW_EV_STAGED)
 		b->served[i].version = ev->kind == GW_EV_SERVED ? ev->version : GW_VERSION_NONE;
 	b->served[i].staged = ev->kind == GW_EV_SERVED ? GW_VERSION_NONE : ev->version;
+	b->served[i].is_staged = ev->kind == GW_EV_STAGED;
 	for (i = 0; i < b->policy_count; i++)
-		if (memcmp(b->policies[i]->counters.run, ev->run, GW_RUN_BYTES) == 0)
+		if (memcmp(b->policies[i]->counters.run, ev->run, GW_RUN_BYTES) == 0 ||
+		    gw_board_past_run(b->policies[i], ev->run) >= 0)
 			memset(&b->policies[i]->path_told, 0, sizeof b->policies[i]->path_told);
 	b->reconsider = 1;
 }
@@ -488,8 +526,9 @@ static void on_keep(struct gw_board *b, const struct gw_event *ev)
 	struct policy *p = gw_board_policy_of_run(b, ev->run);
 	uint8_t keeps = (ev->key & GW_KEEP_FOR_NEWCOMERS) != 0, rebuilds = (ev->key & GW_KEEP_BY_REBUILDING) != 0;
 
-	if (!p || (p->keeps == keeps && p->rebuilds == rebuilds))
+	if (!p || (p->knows_keeping && p->keeps == keeps && p->rebuilds == rebuilds))
 		return;
+	p->knows_keeping = 1;
 	p->keeps = keeps;
 	p->rebuilds = rebuilds;
 	b->reconsider = 1;
@@ -547,7 +586,7 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_MEMBER_UP:
 	case GW_EV_MEMBER_DOWN:
-		set_near(b, ev->host, ev->kind == GW_EV_MEMBER_UP && ev->region == 0);
+		set_near(b, ev->host, ev->kind == GW_EV_MEMBER_UP && ev->region == 0, ev->identity);
 		break;
 	case GW_EV_LINK_UP:
 		link_up(b, ev->host, ev->region);
@@ -581,6 +620,8 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		e = gw_board_entry(b, &ev->object);
 		if (e && !e->whole) {
 			e->whole = 1;
+			if (e->m.kind == GW_KIND_ANCHOR)
+				gw_board_anchor_is_whole(b, e);
 			b->reconsider = 1;
 		}
 		break;
@@ -591,6 +632,9 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 		break;
 	case GW_EV_STAGE_FAILED:
 		on_stage_failed(b, ev);
+		break;
+	case GW_EV_BASE:
+		gw_board_on_base(b, ev);
 		break;
 	case GW_EV_SOUGHT:
 		on_sought(b);
@@ -681,7 +725,7 @@ const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8
 	while ((m = gw_board_next(b, &at, NULL))) {
 		if (m->to != version || memcmp(m->run, run, GW_RUN_BYTES) != 0 || !gw_manifest_applies(m))
 			continue;
-		if (!best ||
+		if (!best || best->kind == GW_KIND_BRIDGE ||
 		    (m->kind == GW_KIND_TRANSITION && (best->kind != GW_KIND_TRANSITION || m->from > best->from)))
 			best = m;
 	}
@@ -720,6 +764,14 @@ int gw_board_is_starting(const struct gw_board *b)
 		if (b->verifying[i].key && b->verifying[i].host == GW_HOST_SELF)
 			return 1;
 	return 0;
+}
+
+int gw_board_awaits_manifests(const struct gw_board *b)
+{
+	for (size_t i = 0; i < GW_BOARD_VERIFY_MAX; i++)
+		if (b->verifying[i].key && !b->verifying[i].is_head)
+			return 1;
+	return b->ask_count != 0;
 }
 
 const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i)

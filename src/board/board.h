@@ -48,6 +48,10 @@
  * all ways and is not wanted. REBUILD orders one at a time, and what it is built from stays. If REBUILT reports an error, the
  * object is fetched.
  *
+ * Bridges (proto/MANIFEST.md) are edges from the base, or from a version of an earlier run, to the version of an anchor. What is
+ * here of such a run stays while a bridge from it is reached, so a path may begin there (bridges.c). No host fetches an anchor
+ * while a host of its region offers to build it from the base (supply.c).
+ *
  * START: feed it after new(). Feed MANIFEST with host GW_HOST_SELF for every object in the store, then, as always,
  * what the VERIFY actions ask for; the heads found in the persisted slot come back as VERIFY_HEAD of GW_HOST_SELF. With more
  * objects than GW_BOARD_LOOSE_MAX wait for those heads, and feed what is missing first.
@@ -93,6 +97,8 @@ struct gw_board_config {
 	uint64_t ask_timeout_ns;     /* 2 s: then another link is asked for a manifest */
 	uint64_t stage_retry_ns;     /* 60 s */
 	const char *follows;	     /* the policies whose versions this host fetches for itself, with commas; NULL or none: all. Copied. */
+	const char *serves;	     /* the policy to which the event BASE refers; may be NULL. Copied. */
+	uint64_t self;		     /* the first 8 bytes of this host's identity */
 	int expects_held;	     /* this host has no way before SERVED or HELD: what it has may need no anchor */
 	uint32_t retain;	     /* 320: steps behind the newest that are kept in any case */
 };
@@ -103,7 +109,7 @@ void gw_board_free(struct gw_board *b);
 
 /* Takes START, TIMER, MSG (piece_get too), LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_FORGOTTEN,
  * HEAD, MANIFEST, REFUSED, OBJECT_OPEN,
- * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, SOUGHT, KEEP, COLLECT, NOWHERE, REBUILT; ignores the rest.
+ * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, BASE, SOUGHT, KEEP, COLLECT, NOWHERE, REBUILT; ignores the rest.
  * GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actions *out);
 
@@ -130,6 +136,9 @@ const struct gw_head *gw_board_head(const struct gw_board *b, const char *policy
 
 /* NULL where it is not known; *raw (may be NULL) its signed bytes. Both hold until the next step. */
 const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const struct gw_digest *id, struct gw_bytes *raw);
+/* The run of the version that a patch starts from. That is its own run, unless it is a bridge. NULL for a bridge whose source
+ * is unknown or does not fit it. Holds until the next step. */
+const uint8_t *gw_board_from_run(const struct gw_board *b, const struct gw_manifest *m);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
 /* The first object on the path to that policy's newest version, even if it is incomplete; or NULL. */
@@ -143,6 +152,8 @@ const struct gw_manifest *gw_board_next(const struct gw_board *b, size_t *at, st
 
 /* Whether a head of the persisted slot is still being verified. */
 int gw_board_is_starting(const struct gw_board *b);
+/* Whether a manifest that a head leads to is still being asked for or verified. */
+int gw_board_awaits_manifests(const struct gw_board *b);
 /* The i-th manifest that a head leads to and that is not here, then of each policy the next on the way back to this host's
  * version; NULL beyond the last. Holds until the next step. */
 const struct gw_digest *gw_board_missing(const struct gw_board *b, size_t i);

@@ -18,14 +18,19 @@ static int is_same_object(const struct gw_manifest *a, const struct gw_manifest 
 		!memcmp(a->digests, b->digests, a->digest_count * sizeof(struct gw_digest)));
 }
 
+static int ends_in_a_version(const struct gw_manifest *m)
+{
+	return m->kind <= GW_KIND_ANCHOR || m->kind == GW_KIND_BRIDGE;
+}
+
 static int contradict(const struct gw_manifest *a, const struct gw_manifest *b)
 {
-	if (a->to != b->to || a->kind > GW_KIND_ANCHOR || b->kind > GW_KIND_ANCHOR ||
+	if (a->to != b->to || !ends_in_a_version(a) || !ends_in_a_version(b) ||
 	    memcmp(a->run, b->run, sizeof a->run) || strcmp(a->policy, b->policy))
 		return 0;
 	if (memcmp(&a->after, &b->after, sizeof a->after))
 		return 1;
-	return a->kind == b->kind && a->from == b->from && !is_same_object(a, b);
+	return a->kind == b->kind && a->kind != GW_KIND_BRIDGE && a->from == b->from && !is_same_object(a, b);
 }
 
 static void spread(struct gw_board *b, const struct entry *e)

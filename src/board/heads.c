@@ -8,7 +8,7 @@
 enum { ANSWERS_MAX = 16 }; /* heads sent, or asked for, for one digest */
 #define OUTAGE_NS (60 * SECOND)
 
-static struct policy *policy_by_name(const struct gw_board *b, const char *name)
+struct policy *gw_board_policy_by_name(const struct gw_board *b, const char *name)
 {
 	size_t i;
 
@@ -77,7 +77,7 @@ static struct policy *policy_add(struct gw_board *b)
 
 static struct policy *policy_make(struct gw_board *b, const char *name)
 {
-	struct policy *p = policy_by_name(b, name);
+	struct policy *p = gw_board_policy_by_name(b, name);
 
 	if (p)
 		return p;
@@ -286,6 +286,8 @@ static int install(struct gw_board *b, struct policy *p, const struct gw_event *
 		return GW_ENOMEM;
 	}
 	heed_outage(b, p, ev->head);
+	if (p->head && memcmp(p->head->run, ev->head->run, GW_RUN_BYTES) != 0)
+		p->pending_until_ns = p->needs_anchor_ns = 0;
 	*head = *ev->head;
 	if (ev->raw.n)
 		memcpy(raw, ev->raw.p, ev->raw.n);
@@ -307,7 +309,7 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 {
 	enum gw_freshness fresh = GW_HEAD_FRESH;
 	struct gw_digest old = {{0}};
-	struct policy *p = policy_by_name(b, ev->head->policy);
+	struct policy *p = gw_board_policy_by_name(b, ev->head->policy);
 	const struct gw_counters none = {0};
 	int err;
 
@@ -351,7 +353,7 @@ void gw_board_on_head(struct gw_board *b, const struct gw_event *ev)
 
 /* --- comparing --- */
 
-void gw_board_send_digest(struct gw_board *b, struct link *l)
+struct gw_m_board_digest *gw_board_send_digest(struct gw_board *b, struct link *l)
 {
 	struct gw_m_board_digest *m = &gw_actions_send(b->out, l->host, GW_MSG_board_digest)->u.board_digest;
 	struct gw_r_head_line *v = gw_arena_array(&b->out->arena, DIGEST_HEADS_MAX, sizeof *v);
@@ -359,7 +361,7 @@ void gw_board_send_digest(struct gw_board *b, struct link *l)
 
 	if (!v) {
 		b->err = GW_ENOMEM;
-		return;
+		return m;
 	}
 	m->heads.v = v;
 	m->company = b->company;
@@ -376,6 +378,7 @@ void gw_board_send_digest(struct gw_board *b, struct link *l)
 		m->heads.n++;
 	}
 	b->counts.digests_sent++;
+	return m;
 }
 
 /* Below, equal, above: like memcmp. */
@@ -406,6 +409,8 @@ void gw_board_on_digest(struct gw_board *b, struct link *l, const struct gw_m_bo
 	int asks = 0; /* it does not know of a policy that others in its region follow it */
 
 	l->company = m->company;
+	if (near)
+		gw_board_hear_news(b, l, m);
 	for (i = 0; i < m->heads.n && answers < ANSWERS_MAX; i++) {
 		const struct gw_r_head_line *line = &m->heads.v[(start + i) % m->heads.n];
 		struct policy *p = gw_board_policy_of_run(b, line->run);

@@ -26,6 +26,10 @@ enum {
 	DIGEST_HEADS_MAX = 64,
 	TIMER_DIGEST = 1,
 	TIMER_ASK = 2,
+	TIMER_SUPPLY = 3,
+	PAST_RUNS_MAX = 8, /* earlier runs of a policy that bridges lead from */
+	OFFERS_MAX = 16,   /* policies for which hosts of a region offer to build anchors */
+	OFFERS_SEEN = 64,
 };
 
 #define MS 1000000ull
@@ -56,6 +60,7 @@ struct entry {
 	uint8_t mine; /* its object is in this host's store */
 	uint8_t whole;
 	uint8_t reachable, was_reachable;
+	uint8_t past; /* it is reached only through a bridge */
 	uint8_t told; /* the swarm knows the object */
 	uint8_t kept; /* newcomers need it, and this host keeps it for them */
 	uint8_t refuted; /* another signed one contradicts it: no way goes over either */
@@ -66,6 +71,10 @@ struct entry {
 	uint32_t pieces, here; /* of its object; 0: not opened yet */
 	uint64_t key; /* as the swarm was told */
 	uint64_t asked_ns; /* when a block of it was last sent to another host; 0: never */
+	uint64_t requested_ns; /* when a host of this region last requested this anchor; 0: never */
+	uint64_t answered_ns;  /* until then no further news that it is stored is passed on */
+	uint64_t supplier;     /* a host of this region that stores it, */
+	uint64_t supplied_ns;  /* which is believed until then; 0: none */
 	uint64_t failed_until_ns;
 	uint64_t nowhere_until_ns; /* nobody sends any of it: the last choice until then */
 };
@@ -91,6 +100,15 @@ struct policy {
 	uint8_t held;	     /* goes on when its manifest is here */
 	uint8_t chain_known; /* all that the head reaches is here: what it does not reach is over */
 	uint64_t lowest;     /* version that it reaches */
+	struct {
+		uint8_t run[GW_RUN_BYTES];
+		uint64_t last; /* the highest version at which a bridge leaves it */
+	} past[PAST_RUNS_MAX];
+	uint32_t past_count;
+	uint64_t pending_until_ns; /* manifests that bridges need are missing, and are awaited until then; 0: none is */
+	uint64_t needs_anchor_ns;  /* since when this host waits for its region to supply one; 0: it does not */
+	uint64_t request_ns;	   /* when it asks for that again */
+	uint8_t knows_keeping;	   /* KEEP has set the next two */
 	uint8_t keeps;	     /* this host keeps what newcomers need */
 	uint8_t rebuilds;    /* it may build anchors and skips instead of fetching them, */
 	uint64_t differs_until_ns; /* but not before this time, because the last one differed from the publisher's */
@@ -116,12 +134,23 @@ struct served {
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t version;
 	uint64_t staged; /* or held without being served: the way goes on from there */
+	int is_staged;	 /* `staged` is from the event STAGED */
+};
+
+/* The best offer to build anchors of a policy that this region has. */
+struct offer {
+	char policy[GW_POLICY_NAME_MAX + 1];
+	uint8_t kind;
+	uint64_t host, stamp;
+	uint64_t stale_ns; /* From then on any offer replaces it. */
+	uint64_t until_ns; /* Until then anchors are not fetched. */
 };
 
 struct gw_board {
 	uint32_t magic;
 	struct gw_board_config cfg;
 	char follows[GW_FOLLOWS_MAX + 1];
+	char serves[GW_POLICY_NAME_MAX + 1];
 	struct gw_rng rng;
 	struct policy *policies[GW_BOARD_POLICIES_MAX];
 	size_t policy_count;
@@ -129,6 +158,7 @@ struct gw_board {
 	size_t loose;	       /* of them never reached */
 	struct gw_map links;   /* by host */
 	uint8_t *near;	       /* a bit for each member of the own region, by host */
+	uint64_t *near_ids;    /* by host: the first 8 bytes of their identities */
 	uint32_t near_cap, near_count;
 	uint32_t company; /* as links are told */
 	struct gw_map refused; /* id to error, as a pointer to one of the ring's */
@@ -144,7 +174,17 @@ struct gw_board {
 	gw_host ask_first; /* where neighbours do not bring it: who sent the head */
 	struct served served[GW_BOARD_POLICIES_MAX];
 	size_t served_count;
-	uint64_t digest_at, ask_at; /* timers set; 0 none */
+	struct {
+		enum gw_base_state state;
+		struct gw_model_print print;
+		char path[GW_BASE_PATH_BYTES];
+		uint64_t stamp, renew_ns; /* of this host's offer */
+	} base;
+	struct offer offers[OFFERS_MAX];
+	uint64_t offers_seen[OFFERS_SEEN]; /* a ring */
+	size_t offers_seen_at;
+	uint64_t greeting_until_ns; /* No host of this region has said yet which offers stand. 0: there is no such host. */
+	uint64_t digest_at, ask_at, supply_at; /* timers set; 0 none */
 	uint64_t sought_ns;         /* when somebody was asked out of turn */
 	struct gw_digest last_rebuilt; /* the object of the last REBUILD, */
 	int is_rebuilding;	       /* which has not been answered yet */
@@ -189,7 +229,9 @@ void gw_board_count_company(struct gw_board *b);
 void gw_board_send_head(struct gw_board *b, struct policy *p, struct link *l);
 /* That manifest is here, or refused: a head that waited for it goes on. */
 void gw_board_heads_go(struct gw_board *b, const struct gw_digest *manifest);
-void gw_board_send_digest(struct gw_board *b, struct link *l);
+/* Returns the message, to which news can be added until the next action. */
+struct gw_m_board_digest *gw_board_send_digest(struct gw_board *b, struct link *l);
+struct policy *gw_board_policy_by_name(const struct gw_board *b, const char *name);
 
 /* --- slot.c --- */
 void gw_board_persist(struct gw_board *b);
@@ -218,6 +260,41 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p);
 int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const struct entry *e);
 void gw_board_send_manifest(struct gw_board *b, struct link *l, const struct entry *e);
 
+/* --- bridges.c --- */
+/* Runs after everything else that the head reaches is marked. At most `left` more entries stay. */
+void gw_board_reach_bridges(struct gw_board *b, struct policy *p, uint32_t left);
+/* The run's index in p->past, or -1. */
+int gw_board_past_run(const struct policy *p, const uint8_t run[GW_RUN_BYTES]);
+/* Where this host is, if that is in a run that has ended; otherwise NULL. */
+const struct served *gw_board_past_position(const struct gw_board *b, const struct policy *p);
+/* Whether this anchor begins its run, and a bridge from an earlier run stands in for it. */
+int gw_board_continues_a_run(const struct gw_board *b, const struct policy *p, const struct entry *anchor);
+
+/* --- supply.c --- */
+void gw_board_on_base(struct gw_board *b, const struct gw_event *ev);
+/* Whether this host's directory leads to the newest anchor. */
+int gw_board_has_base(const struct gw_board *b, const struct policy *p);
+/* Makes, renews or withdraws this host's offer. */
+void gw_board_make_offer(struct gw_board *b);
+/* Adds the standing offers to a digest for a new link. */
+void gw_board_tell_offers(struct gw_board *b, struct gw_m_board_digest *m);
+/* The digest is from a host of this region. */
+void gw_board_hear_news(struct gw_board *b, const struct link *l, const struct gw_m_board_digest *m);
+/* The region has another member, which may know of offers. */
+void gw_board_expect_greeting(struct gw_board *b);
+void gw_board_supplier_down(struct gw_board *b, uint64_t host);
+void gw_board_anchor_is_whole(struct gw_board *b, struct entry *anchor);
+/* Whether a host of this region has said that it stores the anchor. */
+int gw_board_is_supplied(const struct gw_board *b, const struct entry *anchor);
+/* Whether the anchor must not be fetched yet. */
+int gw_board_awaits(struct gw_board *b, const struct policy *p, const struct entry *anchor);
+/* This host cannot go on without the anchor that it awaits, unless the manifests that it lacks show a path. */
+void gw_board_request(struct gw_board *b, struct policy *p, struct entry *anchor, int may_find_patches);
+/* Builds the newest anchor if it is requested and this host's offer stands. */
+void gw_board_supply(struct gw_board *b, const struct policy *p);
+/* Whether this host has built the anchor from its base, and nobody has needed it for a while. */
+int gw_board_is_built_in_vain(struct gw_board *b, const struct policy *p, const struct entry *anchor);
+
 /* --- contradict.c --- */
 /* A new one, with all that are here. */
 void gw_board_compare(struct gw_board *b, struct entry *e);
@@ -231,6 +308,12 @@ uint64_t gw_board_contradicted(const struct gw_board *b, const struct policy *p)
 /* --- path.c --- */
 /* Chooses the way for every policy and tells the swarm and, where a step is whole, the engine room. */
 void gw_board_paths(struct gw_board *b);
+/* The entry of the newest anchor that the head lists, or NULL if its manifest is not here yet. */
+struct entry *gw_board_newest_anchor(const struct gw_board *b, const struct gw_head *h);
+/* Whether e has not been tried yet, and nothing else is being rebuilt. */
+int gw_board_may_order(const struct gw_board *b, const struct entry *e);
+/* Orders e, and returns the action's data for the caller to fill in, with room for `count` patches; or NULL. */
+struct gw_rebuild_from *gw_board_order_rebuild(struct gw_board *b, struct entry *e, uint32_t count);
 int gw_board_follows(const struct gw_board *b, const char *policy);
 uint64_t gw_board_served_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
 /* What is staged, or else served. */

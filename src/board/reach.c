@@ -86,7 +86,8 @@ static void reach_own(struct gw_board *b, struct policy *p, struct walk *w)
 
 int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const struct entry *e)
 {
-	return e->m.kind == GW_KIND_ANCHOR && e->was_reachable && memcmp(e->m.run, p->head->run, GW_RUN_BYTES) == 0 &&
+	return (e->m.kind == GW_KIND_ANCHOR || e->m.kind == GW_KIND_BRIDGE) && e->was_reachable &&
+	       memcmp(e->m.run, p->head->run, GW_RUN_BYTES) == 0 &&
 	       e->nowhere_until_ns <= b->now &&
 	       ((e->on_way && (e->here || e->whole)) || (e->asked_ns && b->now < e->asked_ns + FETCHED_NS));
 }
@@ -222,7 +223,9 @@ void gw_board_reach_policy(struct gw_board *b, struct policy *p)
 	if (p->chain_known)
 		reach_own(b, p, &w);
 	for (i = 0; i < p->head->anchor_count; i++)
-		p->chain_known &= (uint8_t)reach_between(b, p, &p->head->anchors[i], &w);
+		if (!gw_head_is_bridge(p->head, i))
+			p->chain_known &= (uint8_t)reach_between(b, p, &p->head->anchors[i], &w);
 	reach_sources(b, p, &w);
 	reach_fetched(b, p, &w);
+	gw_board_reach_bridges(b, p, w.left);
 }

@@ -182,6 +182,24 @@ void gw_board_on_manifest(struct gw_board *b, const struct gw_event *ev)
 	b->reconsider = 1;
 }
 
+/* No manifest names the bridges into a run that has ended, so they go along with its first anchor. */
+static int answer_with_bridges(struct gw_board *b, struct link *l, const struct entry *e, size_t *bytes)
+{
+	const struct gw_map_entry *me;
+	size_t at = 0;
+
+	if (!answer(b, l, e, bytes))
+		return 0;
+	while (e->past && e->m.kind == GW_KIND_ANCHOR && (me = gw_map_next(&b->entries, &at))) {
+		const struct entry *bridge = me->value;
+
+		if (bridge->m.kind == GW_KIND_BRIDGE && bridge->m.to == e->m.to &&
+		    !memcmp(bridge->m.run, e->m.run, GW_RUN_BYTES) && !answer(b, l, bridge, bytes))
+			return 0;
+	}
+	return 1;
+}
+
 void gw_board_on_manifest_ask(struct gw_board *b, struct link *l, const struct gw_m_manifest_ask *m)
 {
 	size_t i, bytes = 0, back = gw_min_u64(m->back, BACK_MAX);
@@ -195,12 +213,12 @@ void gw_board_on_manifest_ask(struct gw_board *b, struct link *l, const struct g
 			first = e;
 		if (!e)
 			owe(l, &id);
-		else if (!answer(b, l, e, &bytes))
+		else if (!answer_with_bridges(b, l, e, &bytes))
 			return;
 	}
 	for (e = first; e && back--;) {
 		e = gw_board_entry(b, &e->m.previous);
-		if (e && !answer(b, l, e, &bytes))
+		if (e && !answer_with_bridges(b, l, e, &bytes))
 			return;
 	}
 }
@@ -351,7 +369,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 		if (e->m.kind == GW_KIND_ADAPTER) /* the head that lists it may be yet to come */
 			return e->was_reachable || e->m.created_ns + GW_HEAD_LIFE_MAX_NS < p->head->created_ns;
 		if (memcmp(p->head->run, e->m.run, GW_RUN_BYTES) != 0)
-			return e->m.created_ns < p->head->created_ns &&
+			return e->m.created_ns < p->head->created_ns && b->now >= p->pending_until_ns &&
 			       gw_board_served_version(b, e->m.run) == GW_VERSION_NONE;
 		if (e->refuted)
 			return 0;
@@ -382,8 +400,11 @@ void gw_board_reach(struct gw_board *b)
 	gw_host from = GW_HOST_NONE;
 	size_t i, at = 0;
 
-	while ((me = gw_map_next(&b->entries, &at)))
-		((struct entry *)me->value)->reachable = 0;
+	while ((me = gw_map_next(&b->entries, &at))) {
+		struct entry *e = me->value;
+
+		e->reachable = e->past = 0;
+	}
 	for (i = 0; i < b->ask_count; i++)
 		b->asks[i].needed = 0;
 	for (i = 0; i < b->policy_count; i++) {

@@ -199,6 +199,7 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.board.follows = follows;
 		c->looks_for_base = gw_local_is_possible(c->env.cfg);
 		cfg.board.expects_held = c->looks_for_base;
+		cfg.board.serves = c->env.cfg->serve_policy;
 		cfg.limits = gw_core_limits(c->env.cfg);
 		cfg.publishes = c->env.cfg->publish_policy;
 		cfg.swarm.costs = cost;

@@ -143,9 +143,9 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 void gw_island_put_stage_failed(struct gw_island *i, const struct gw_digest *id, int err);
 /* Returns 0 if the board has no head of that run. */
 int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], struct gw_board_policy *p);
-/* Finds the longest complete patch in the store that starts at `from` and ends no later than `to`. */
-int gw_island_kept_step(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t from, uint64_t to,
-			struct gw_island_step *s);
+/* Finds the complete patch in the store that leads farthest from `from` in `from_run` towards `to` in `run`. */
+int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN_BYTES], uint64_t from,
+			const uint8_t run[GW_RUN_BYTES], uint64_t to, struct gw_island_step *s);
 /* Whether more will be staged on top of what is staged, or the board has yet to say so. */
 int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_island_engine_status *st);
 /* Backs off: the engine is asked nothing for that long. */

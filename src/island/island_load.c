@@ -30,18 +30,22 @@ static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_
 	return gw_flip_may_leave(i->flip, run, version);
 }
 
-/* The patches that bring CURRENT to a version, as far as they are here; how many. */
-static size_t steps_from_folder(const struct gw_island *i, uint64_t to, struct gw_digest steps[GW_ISLAND_CHAIN_MAX],
-				uint64_t *reached)
+/* The patches that bring CURRENT to a version of that run, as far as they are here; how many. *reached is 0 if they
+ * end in an earlier run. */
+static size_t steps_from_folder(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to,
+				struct gw_digest steps[GW_ISLAND_CHAIN_MAX], uint64_t *reached)
 {
-	uint8_t run[GW_RUN_BYTES];
-	struct gw_island_step s;
+	struct gw_island_step at, s;
 	size_t n = 0;
 
-	if (!gw_island_checkpoint_version(i, run, reached))
+	*reached = 0;
+	if (!gw_island_checkpoint_version(i, at.run, &at.to))
 		return 0;
-	for (; n < GW_ISLAND_CHAIN_MAX && gw_island_kept_step(i, run, *reached, to, &s); *reached = s.to)
+	for (; n < GW_ISLAND_CHAIN_MAX && gw_island_kept_step(i, at.run, at.to, run, to, &s); at = s)
 		steps[n++] = s.object;
+	if (!gw_island_same_run(at.run, run))
+		return n == GW_ISLAND_CHAIN_MAX ? n : 0;
+	*reached = at.to;
 	return n;
 }
 
@@ -52,7 +56,7 @@ int gw_island_folder_leads_on(const struct gw_island *i)
 	uint64_t version;
 
 	return gw_island_checkpoint_version(i, run, &version) &&
-	       gw_island_kept_step(i, run, version, UINT64_MAX, &s);
+	       gw_island_kept_step(i, run, version, run, UINT64_MAX, &s);
 }
 
 /* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
@@ -67,12 +71,14 @@ static uint64_t newest_to_load(const struct gw_island_engine *e, uint64_t needs)
 	for (const struct gw_island_engine *o = i->e; o < i->e + i->cfg.engines; o++)
 		if (o != e && o->load != GW_VERSION_NONE && o->load >= needs && gw_island_same_run(o->run, e->run))
 			return o->load;
-	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_same_run(run, e->run))
+	if (!gw_island_checkpoint_version(i, run, &version))
 		return needs;
-	if (gw_island_loads(i) && version >= needs)
+	if (!gw_island_same_run(run, e->run))
+		version = 0;
+	else if (gw_island_loads(i) && version >= needs)
 		return version;
-	if (gw_island_policy(i, run, &p) && p.fetched != GW_VERSION_NONE)
-		(void)steps_from_folder(i, p.fetched, steps, &version);
+	if (gw_island_policy(i, e->run, &p) && p.fetched != GW_VERSION_NONE)
+		(void)steps_from_folder(i, e->run, p.fetched, steps, &version);
 	return gw_max_u64(version, needs);
 }
 
@@ -92,7 +98,7 @@ static void refresh(struct gw_island_engine *e)
 
 	if (gw_island_checkpoint_busy(i))
 		return;
-	n = steps_from_folder(i, e->load, steps, &version);
+	n = steps_from_folder(i, e->run, e->load, steps, &version);
 	if (n && i->cfg.ports->checkpoint.advance(i->cfg.ctx, steps, n))
 		return;
 	(void)snprintf(i->error, sizeof i->error,
@@ -168,7 +174,7 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_islan
 	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
 	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_policy(i, run, &p))
 		return;
-	n = steps_from_folder(i, UINT64_MAX, steps, &version);
+	n = steps_from_folder(i, run, UINT64_MAX, steps, &version);
 	if (!st->must_load && version <= holds && version < p.head->newest) {
 		if (n == GW_ISLAND_CHAIN_MAX && !gw_island_checkpoint_busy(i)) /* there are more */
 			i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, n);
@@ -194,7 +200,7 @@ void gw_island_mend_trail(struct gw_island *i)
 	if (!i->trail_lost || i->served == GW_VERSION_NONE || gw_island_checkpoint_busy(i))
 		return;
 	i->trail_lost = 0;
-	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_same_run(run, i->run))
+	if (!gw_island_checkpoint_version(i, run, &version))
 		return;
-	i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, steps_from_folder(i, i->served, steps, &version));
+	i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, steps_from_folder(i, i->run, i->served, steps, &version));
 }

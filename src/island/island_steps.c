@@ -61,7 +61,7 @@ static int folder_holds(const struct gw_island *i, uint8_t run[GW_RUN_BYTES], ui
 
 	for (uint32_t k = 0; k < i->cfg.engines; k++) {
 		gw_island_status(&i->e[k], &st);
-		if (st.state != GW_ENGINE_DETACHED && !st.outdated)
+		if (st.state != GW_ENGINE_DETACHED && st.state != GW_ENGINE_PROVING && !st.outdated)
 			return 0;
 		outdated |= st.outdated;
 	}
@@ -98,12 +98,12 @@ static void tell_board(struct gw_island *i)
 	}
 }
 
-/* The newest version of that run, as far as this host has heard; 0 where it has not. */
-static uint64_t newest_of(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES])
+/* The policy's newest version, as far as this host has heard; 0 where it has not. */
+static uint64_t newest(const struct gw_island *i)
 {
-	struct gw_board_policy p;
+	const struct gw_head *h = gw_board_head(i->cfg.board, i->cfg.policy);
 
-	return gw_island_policy(i, run, &p) ? p.head->newest : 0;
+	return h ? h->newest : 0;
 }
 
 /* The steps that the front has taken are kept for the folder; what does not lead on from where it is, is of no use. */
@@ -120,19 +120,21 @@ static void drop_steps(struct gw_island *i)
 			n = k + 1;
 	for (size_t k = 0; k < n; k++)
 		i->trail_lost |= !i->cfg.ports->checkpoint.served(i->cfg.ctx, &i->steps[k].object);
-	if (!n && !i->steps[0].anchor && (i->steps[0].from != version || !gw_island_same_run(i->steps[0].run, run)))
+	if (!n && !i->steps[0].anchor && (i->steps[0].from != version || !gw_island_same_run(i->steps[0].from_run, run)))
 		n = i->step_n;
 	i->step_n -= n;
 	memmove(i->steps, i->steps + n, i->step_n * sizeof i->steps[0]);
 	if (n) /* Steps that remain begin the next commit, which takes all versions that exist by now. */
-		i->goal = newest_of(i, run);
+		i->goal = newest(i);
 }
 
-static struct gw_island_step step_of(const struct gw_manifest *m)
+/* The source of a bridge must be known. */
+static struct gw_island_step step_of(const struct gw_island *i, const struct gw_manifest *m)
 {
 	struct gw_island_step s = {.object = m->id, .from = m->from, .to = m->to, .anchor = m->kind == GW_KIND_ANCHOR};
 
 	memcpy(s.run, m->run, sizeof s.run);
+	memcpy(s.from_run, gw_board_from_run(i->cfg.board, m), sizeof s.from_run);
 	return s;
 }
 
@@ -152,16 +154,20 @@ int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES],
  * unless one of them has gone further, or has not begun. */
 static int may_go_on(struct gw_island *i, const struct gw_manifest *m)
 {
-	if (!i->step_n)
-		i->goal = newest_of(i, m->run);
-	return !i->step_n || (i->step_n < GW_ISLAND_STEPS_MAX && (m->to <= i->goal || gw_flip_may_stage(i->flip)));
+	struct gw_board_policy p;
+	const int leaves_a_run = m->kind == GW_KIND_BRIDGE || !gw_island_policy(i, m->run, &p);
+
+	if (!i->step_n || leaves_a_run)
+		i->goal = newest(i);
+	return !i->step_n ||
+	       (i->step_n < GW_ISLAND_STEPS_MAX && (leaves_a_run || m->to <= i->goal || gw_flip_may_stage(i->flip)));
 }
 
 static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 {
 	const int replace = gw_island_is_lost(i, m->run) && !gw_island_folder_leads_on(i);
 
-	i->anchor = step_of(m);
+	i->anchor = step_of(i, m);
 	if (gw_island_checkpoint_busy(i) || i->cfg.ports->checkpoint.write_anchor(i->cfg.ctx, &i->anchor.object, replace))
 		later(i, &i->anchor.object, i->anchor.to);
 }
@@ -169,18 +175,19 @@ static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)
 {
 	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, object, NULL);
+	const uint8_t *from_run = m ? gw_board_from_run(i->cfg.board, m) : NULL;
 	uint8_t run[GW_RUN_BYTES];
 
-	if (!m || i->stopped || strcmp(m->policy, i->cfg.policy))
+	if (!from_run || i->stopped || strcmp(m->policy, i->cfg.policy))
 		return; /* this host relays it */
 	if (m->kind == GW_KIND_ANCHOR) {
 		take_anchor(i, m);
-	} else if (position(i, run) != m->from || !gw_island_same_run(run, m->run)) {
+	} else if (position(i, run) != m->from || !gw_island_same_run(run, from_run)) {
 		return; /* PATH comes again with what the engines hold */
 	} else if (!may_go_on(i, m) || !gw_island_heads_durable(i)) {
 		later(i, object, version);
 	} else {
-		i->steps[i->step_n++] = step_of(m);
+		i->steps[i->step_n++] = step_of(i, m);
 		gw_island_wake(i, 0);
 	}
 }
@@ -202,7 +209,7 @@ void gw_island_anchor_written(struct gw_island *i, const struct gw_island_step *
 		   !memcmp(&anchor->object, &i->anchor.object, sizeof anchor->object)) {
 		i->steps[0] = i->anchor;
 		i->step_n = 1;
-		i->goal = newest_of(i, i->anchor.run);
+		i->goal = newest(i);
 	}
 	gw_island_wake(i, 0);
 }
@@ -227,22 +234,61 @@ static const struct gw_island_step *front_step(const struct gw_island *i, const 
 	if (st->waits && !gw_flip_is_behind(i->flip))
 		return NULL;
 	for (size_t k = 0; k < i->step_n; k++)
-		if (i->steps[k].anchor ? !leads_to(i, run, at) : i->steps[k].from == at && gw_island_same_run(i->steps[k].run, run))
+		if (i->steps[k].anchor ? !leads_to(i, run, at) : i->steps[k].from == at && gw_island_same_run(i->steps[k].from_run, run))
 			return &i->steps[k];
 	return NULL;
 }
 
-int gw_island_kept_step(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t from, uint64_t to, struct gw_island_step *s)
+static int is_stored(const struct gw_island *i, const struct gw_manifest *m)
 {
-	const struct gw_manifest *m;
 	struct gw_swarm_object o;
+
+	return !gw_swarm_object(i->cfg.swarm, &m->id, &o) && o.whole;
+}
+
+/* A stored bridge that leaves `from_run` at `from` or later: one into `run` if there is one, and then the nearest. */
+static const struct gw_manifest *bridge_out(const struct gw_island *i, const uint8_t *from_run, uint64_t from, const uint8_t *run,
+					    uint64_t to)
+{
+	const struct gw_manifest *m, *best = NULL;
 	size_t at = 0;
 
+	while ((m = gw_board_next(i->cfg.board, &at, NULL)) != NULL) {
+		const uint8_t *source = m->kind == GW_KIND_BRIDGE ? gw_board_from_run(i->cfg.board, m) : NULL;
+		const int arrives = gw_island_same_run(m->run, run);
+
+		if (!source || !gw_island_same_run(source, from_run) || gw_island_same_run(m->run, from_run) || m->from < from ||
+		    (arrives && m->to > to) || !is_stored(i, m))
+			continue;
+		if (!best || (arrives != gw_island_same_run(best->run, run) ? arrives : m->from < best->from))
+			best = m;
+	}
+	return best;
+}
+
+int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN_BYTES], uint64_t from,
+			const uint8_t run[GW_RUN_BYTES], uint64_t to, struct gw_island_step *s)
+{
+	const struct gw_manifest *m;
+	size_t at = 0;
+
+	if (!gw_island_same_run(from_run, run)) {
+		m = bridge_out(i, from_run, from, run, to);
+		if (!m)
+			return 0;
+		*s = step_of(i, m);
+		if (m->from == from)
+			return 1;
+		to = m->from;
+	}
 	s->to = from;
-	while ((m = gw_board_next(i->cfg.board, &at, NULL)) != NULL)
-		if (m->kind == GW_KIND_TRANSITION && m->from == from && m->to > s->to && m->to <= to && gw_island_same_run(m->run, run) &&
-		    !gw_swarm_object(i->cfg.swarm, &m->id, &o) && o.whole)
-			*s = step_of(m);
+	while ((m = gw_board_next(i->cfg.board, &at, NULL)) != NULL) {
+		const uint8_t *source = gw_board_from_run(i->cfg.board, m);
+
+		if ((m->kind == GW_KIND_TRANSITION || m->kind == GW_KIND_BRIDGE) && m->from == from && m->to > s->to && m->to <= to &&
+		    gw_island_same_run(m->run, from_run) && source && gw_island_same_run(source, from_run) && is_stored(i, m))
+			*s = step_of(i, m);
+	}
 	return s->to != from;
 }
 
@@ -264,7 +310,7 @@ static const struct gw_island_step *late_step(struct gw_island_engine *e, const 
 
 	if (!gw_team_holds(&e->island->team, run, &version) || (gw_island_same_run(run, st->run) && st->holds >= version))
 		return NULL;
-	if (gw_island_same_run(run, st->run) && gw_island_kept_step(e->island, run, st->holds, version, s))
+	if (gw_island_kept_step(e->island, st->run, st->holds, run, version, s))
 		return s;
 	e->load = e->needs = version;
 	memcpy(e->run, run, sizeof e->run);
@@ -293,10 +339,10 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *s, in
 /* --- what came to nothing --- */
 
 /* No engine can be told to take this step, nor those after it. */
-static void give_up_step(struct gw_island *i, uint64_t to, int err)
+static void give_up_step(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to, int err)
 {
 	for (size_t k = 0; k < i->step_n; k++)
-		if (i->steps[k].to == to) {
+		if (i->steps[k].to == to && gw_island_same_run(i->steps[k].run, run)) {
 			struct gw_digest id = i->steps[k].object;
 
 			i->step_n = k;
@@ -327,7 +373,7 @@ void gw_island_engine_scrubbed(struct gw_island *i, uint32_t engine, int err)
 
 	e->doubted = GW_VERSION_NONE;
 	if (version != GW_VERSION_NONE && !err)
-		give_up_step(e->island, version, GW_EBASE);
+		give_up_step(e->island, e->run, version, GW_EBASE);
 	gw_island_wake(e->island, 0);
 }
 
@@ -344,7 +390,7 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 		e->not_before_ns = 0;
 		gw_island_wake(i, 0);
 	} else if (staging && !gw_err_retryable(err) && !prove_first(e, version, err)) {
-		give_up_step(i, version, err);
+		give_up_step(i, e->run, version, err);
 	}
 }
 

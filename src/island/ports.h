@@ -22,6 +22,7 @@ enum { GW_ISLAND_CHAIN_MAX = 256 + 64 };
 struct gw_island_step {
 	struct gw_digest object;
 	uint8_t run[GW_RUN_BYTES];
+	uint8_t from_run[GW_RUN_BYTES]; /* Only a bridge may start in another run. */
 	uint64_t from, to;
 	int anchor; /* It holds the whole version, so `from` does not matter. */
 };

@@ -70,11 +70,18 @@ static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 /* From the newest anchor, over its skip, to the newest version. */
 static int is_on_newest_way(const struct gw_head *h, const struct gw_manifest *m)
 {
-	const struct gw_head_entry *anchor = h->anchor_count ? &h->anchors[h->anchor_count - 1] : NULL;
-	uint64_t start = anchor ? anchor->to : 0;
+	const struct gw_head_entry *anchor = NULL;
+	uint64_t start;
 
+	for (uint32_t i = 0; i < h->anchor_count; i++) {
+		if (!gw_head_is_bridge(h, i))
+			anchor = &h->anchors[i];
+		else if (gw_digest_equal(&m->id, &h->anchors[i].manifest))
+			return 1; /* Nobody else may have it, and it cannot be rebuilt. */
+	}
 	if (!anchor || memcmp(m->run, h->run, sizeof m->run))
 		return 0;
+	start = anchor->to;
 	for (const struct gw_head_entry *skip = h->skips; skip < h->skips + h->skip_count; skip++) {
 		if (skip->from == anchor->to && gw_digest_equal(&m->id, &skip->manifest))
 			return 1;

@@ -6,6 +6,7 @@
 
 #include "base/err.h"
 #include "base/log.h"
+#include "base/num.h"
 #include "node/inner.h"
 #include "trust/role.h"
 #include "wire/follows.h"
@@ -45,6 +46,7 @@ int gw_node_new(const struct gw_node_config *config, struct gw_node **out, struc
 	board.seed = gw_rng_u64(&n->rng);
 	swarm.seed = gw_rng_u64(&n->rng);
 	memcpy(swarm.identity, mesh.self->identity, sizeof swarm.identity);
+	board.self = gw_le64(mesh.self->identity);
 	swarm.region = mesh.self->region;
 	swarm.publishes = config->publishes && config->publishes[0];
 	swarm.follows = announced_follows;
@@ -165,6 +167,7 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_HELD:
 	case GW_EV_STAGED:
 	case GW_EV_STAGE_FAILED:
+	case GW_EV_BASE:
 	case GW_EV_SOUGHT:
 	case GW_EV_KEEP:
 	case GW_EV_REBUILT:

@@ -49,7 +49,7 @@ static uint64_t announced(const struct object *o, gw_host host)
  * For other objects they come later than the followers, who should not wait for them. */
 static int is_for_custodians(const struct gw_manifest *m)
 {
-	return m->kind == GW_KIND_ANCHOR ? !gw_digest_is_zero(&m->previous) : m->to > m->from + 1;
+	return m->kind == GW_KIND_ANCHOR ? !gw_digest_is_zero(&m->previous) : m->kind != GW_KIND_BRIDGE && m->to > m->from + 1;
 }
 
 void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
@@ -72,7 +72,8 @@ void gw_swarm_find_custodians(const struct gw_swarm *s, struct object *o)
 int gw_swarm_is_custodian(const struct object *o, const struct peer *p)
 {
 	return p->region == 0 &&
-	       gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(p->identity)) >= o->custodian_score;
+	       ((o->supplier && o->supplier == gw_le64(p->identity)) ||
+		gw_swarm_rendezvous(o->m.run, GW_SWARM_STRIPES, gw_le64(p->identity)) >= o->custodian_score);
 }
 
 /* The region's custodians fetch policies that they do not follow. And since announcements are not signed, a host that has

@@ -164,6 +164,7 @@ struct flight {
 struct object {
 	const struct gw_swarm *swarm;
 	uint64_t policy_filter;	  /* of m.policy */
+	uint64_t supplier; /* as in WANT; it counts as a custodian */
 	uint64_t custodian_score; /* the lowest rendezvous score among this region's custodians, if they count */
 	struct gw_digest id;
 	struct gw_manifest m; /* digests is NULL */

@@ -205,6 +205,7 @@ void gw_swarm_object_want(struct gw_swarm *s, const struct gw_event *ev)
 	if (!o->key)
 		waits_anew(s, o);
 	o->key = ev->key;
+	o->supplier = ev->supplier;
 	order_put(s, o);
 	o->change++;
 	o->reconsider = 1;

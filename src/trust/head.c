@@ -174,6 +174,11 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 	return 0;
 }
 
+int gw_head_is_bridge(const struct gw_head *h, uint32_t i)
+{
+	return i > 0 && h->anchors[i].to == h->anchors[i - 1].to;
+}
+
 const char *gw_adapter_unbound(const struct gw_manifest *m, const struct gw_head *h, const struct gw_manifest *base)
 {
 	if (m->kind != GW_KIND_ADAPTER || m->encoding != GW_ENCODING_PLAIN)

@@ -18,7 +18,8 @@ uint32_t gw_piece_bytes_for(uint64_t object_bytes)
 
 int gw_manifest_applies(const struct gw_manifest *m)
 {
-	return (m->kind == GW_KIND_TRANSITION || m->kind == GW_KIND_ANCHOR) && m->encoding == GW_ENCODING_PLAIN;
+	return (m->kind == GW_KIND_TRANSITION || m->kind == GW_KIND_ANCHOR || m->kind == GW_KIND_BRIDGE) &&
+	       m->encoding == GW_ENCODING_PLAIN;
 }
 
 uint32_t gw_manifest_pieces(const struct gw_manifest *m)

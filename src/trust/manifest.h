@@ -29,7 +29,8 @@ enum {
 	GW_RUN_BYTES = 16,
 	GW_POLICY_NAME_MAX = 64,
 	GW_HEAD_LIST_MAX = 32,
-	GW_HEAD_ADAPTERS_MAX = 48, /* with the longest names they fit a head of two anchors and two skips */
+	GW_HEAD_BRIDGES_MAX = 2,   /* that a publisher lists */
+	GW_HEAD_ADAPTERS_MAX = 48, /* with the longest names they fit a head of two anchors, two bridges and two skips */
 	GW_ADAPTER_NAME_MAX = 32,
 };
 /* The most that a manifest can describe: 4 TiB in 2^20 pieces, and the leaves of their table. */
@@ -37,7 +38,7 @@ enum {
 enum { GW_OBJECT_PIECES_MAX = GW_INLINE_DIGESTS + GW_INLINE_DIGESTS * (GW_TABLE_LEAF_BYTES / 32) };
 #define GW_HEAD_LIFE_MAX_NS (3600ull * 1000000000) /* from created to expires; usual are 2 to 5 minutes */
 
-enum gw_manifest_kind { GW_KIND_TRANSITION = 1, GW_KIND_ANCHOR = 2, GW_KIND_ADAPTER = 3 };
+enum gw_manifest_kind { GW_KIND_TRANSITION = 1, GW_KIND_ANCHOR = 2, GW_KIND_ADAPTER = 3, GW_KIND_BRIDGE = 4 };
 enum gw_encoding { GW_ENCODING_PLAIN = 1, GW_ENCODING_SEALED = 2 };
 
 /* A whole-model fingerprint, see patch/fingerprint.h. */
@@ -53,7 +54,8 @@ struct gw_manifest {
 	uint64_t from, to;   /* versions; for an anchor from = to */
 	uint64_t created_ns, expires_ns; /* since the epoch */
 	struct gw_model_print before, after; /* for an anchor before is all zero */
-	struct gw_digest previous; /* id of the manifest published before this one in the run; zero for the first */
+	struct gw_digest previous; /* id of the manifest published before this one in the run; zero for the first;
+				      of a bridge, the manifest that ends in its source */
 	uint64_t object_bytes;     /* tensor table and payload */
 	uint64_t tensor_table_bytes;
 	uint64_t changed, elements; /* elements changed; elements of the changed tensors: for people */
@@ -125,6 +127,9 @@ int gw_head_open(const void *p, size_t n, const uint8_t pk[32], struct gw_head *
 
 /* Parses without verifying: for the bytes of a host's own store alone, which were verified on their way in. */
 int gw_manifest_reopen(const void *p, size_t n, struct gw_manifest *m);
+
+/* Whether entry i of the head's anchors is a bridge, which it is if it has the version of the entry before it. */
+int gw_head_is_bridge(const struct gw_head *h, uint32_t i);
 
 /* A kind and an encoding that this program can apply; others are carried. */
 int gw_manifest_applies(const struct gw_manifest *m);

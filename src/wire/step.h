@@ -83,6 +83,7 @@ enum gw_event_kind {
 	GW_EV_HELD,         /* run, version: they hold it, and serve nothing yet */
 	GW_EV_STAGED,       /* run, version: they have it staged over what they hold; SERVED and HELD end that */
 	GW_EV_STAGE_FAILED, /* object, err */
+	GW_EV_BASE,         /* key (enum gw_base_state), and once it is read fingerprint, raw (its path): this host's own checkpoint */
 	GW_EV_SOUGHT,       /* a request waits for a version that is not known here: somebody may know it */
 	/* from the node, which knows members and disk */
 	GW_EV_KEEP,         /* run, key: a set of enum gw_keeping */
@@ -100,10 +101,15 @@ enum gw_keeping {
 	GW_KEEP_BY_REBUILDING = 2, /* anchors and skips would cross a border, and this host can build them instead */
 };
 
-/* The data of the action REBUILD: the stored objects that lead from nothing to the version in which the object ends. */
+enum gw_base_state { GW_BASE_NONE, GW_BASE_READING, GW_BASE_READ };
+enum { GW_BASE_PATH_BYTES = 1025 };
+
+/* The data of the action REBUILD: what leads to the version in which the object ends. */
 struct gw_rebuild_from {
-	struct gw_digest anchor;
-	struct gw_digest first, last; /* the patches after it; those in between are linked by `previous` */
+	struct gw_digest anchor;       /* a stored one; zero if the patches start from `base` */
+	char base[GW_BASE_PATH_BYTES]; /* a directory, or empty */
+	uint32_t count;
+	struct gw_digest patches[]; /* stored ones, oldest first */
 };
 
 struct gw_head;
@@ -125,6 +131,8 @@ struct gw_event {
 	uint64_t bytes;
 	const uint8_t *have;   /* bitmap, piece_count bits, LSB first */
 	uint64_t version;
+	uint64_t fingerprint[2];
+	uint64_t supplier;     /* of WANT: the first 8 bytes of the identity of a host of this region that stores it, or 0 */
 	const struct gw_head *head;
 	const struct gw_manifest *manifest;
 	struct gw_member_record *record;

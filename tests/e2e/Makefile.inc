@@ -34,7 +34,7 @@ tests_e2e_other_node_la_SOURCES = tests/e2e/other_node.c
 tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 SCRIPT_TESTS += tests/e2e/sharing.py
 
-SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py tests/e2e/bugreport.py \
+SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py tests/e2e/bridges.py tests/e2e/bugreport.py \
 	tests/e2e/churn.py tests/e2e/config.py tests/e2e/costs.py tests/e2e/daemons.py tests/e2e/device.py \
 	tests/e2e/arrival.py tests/e2e/compact.py tests/e2e/steps.py tests/e2e/directories.py tests/e2e/fitting.py \
 	tests/e2e/doctor.py tests/e2e/drills.py tests/e2e/engine.py tests/e2e/engine_lies.py tests/e2e/folders.py \

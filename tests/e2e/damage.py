@@ -49,7 +49,7 @@ class Story(Lab):
 
         def find():
             listed = [o for o in self.trainer.objects(POLICY) if o["to"] == to and since in (None, o["from"])]
-            return [o for o in listed if o["have"] == o["pieces"]]
+            return [o for o in listed if o["have"] == o["pieces"] and o["kind"] != "bridge"]
 
         self.wait(f"version {to} is stored", 60, find)
         return self.trainer.state / "objects" / find()[0]["manifest"] / "data"

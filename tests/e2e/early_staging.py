@@ -82,9 +82,8 @@ class Story(Fleet):
             check(h.log_has("event=early_staging_used", f" version={self.version} "), f"{h.name} staged the patch twice")
 
     def rewind(self):
-        """The trainer resumes from the served version with other weights, so the patch on its way leads nowhere."""
-        self.folders[self.version] = self.weights(self.version + 1)
-        return self.lab.tools.json("seed", "publish", str(self.weights(self.version + 1)), "--policy", POLICY, "--rewind",
+        """The trainer resumes from the served version. Its anchor is smaller than the patch on its way and the bridge back."""
+        return self.lab.tools.json("seed", "publish", str(self.weights(self.version)), "--policy", POLICY, "--rewind",
                                    "--version", str(self.version), "--run", str(self.trainer.sockets))["run"]
 
 

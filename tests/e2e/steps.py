@@ -53,7 +53,7 @@ def test():
 
         stored_before = set(host.state.glob("objects/*/data"))
         s.begin(served[0])
-        anchor, = set(host.state.glob("objects/*/data")) - stored_before
+        anchor = max(set(host.state.glob("objects/*/data")) - stored_before, key=lambda path: path.stat().st_size)
         with anchor.open("r+b") as f:
             f.seek(anchor.stat().st_size // 2)
             f.write(bytes(64))

@@ -140,7 +140,7 @@ static int can_stage(struct gw_attach *a, const struct gw_attach_patch *p, struc
 		base = gw_engine_served(a->engine);
 	else
 		base_run = a->group->staged->run;
-	if (!p->anchor && (p->from != base || memcmp(p->run, base_run, sizeof p->run) != 0))
+	if (!p->anchor && (p->from != base || memcmp(p->from_run, base_run, sizeof p->run) != 0))
 		return gw_diag_set(why, GW_EBASE, "the patch applies to version %llu, but the engine %s version %llu",
 				   (unsigned long long)p->from, s == GW_ENGINE_STAGED ? "has staged" : "serves",
 				   (unsigned long long)base);

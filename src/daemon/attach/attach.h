@@ -79,6 +79,7 @@ struct gw_attach_patch {
 	size_t n;
 	struct gw_object *object; /* that holds these bytes, or NULL if they are not from the store */
 	uint8_t run[16];
+	uint8_t from_run[16]; /* differs from `run` only for a bridge */
 	uint64_t from, to;
 	int anchor;        /* a patch from nothing: from is not looked at; must be what the bytes say */
 	int (*check)(struct gw_attach_patch *patch);

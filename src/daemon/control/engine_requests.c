@@ -187,6 +187,7 @@ static int apply_file(struct gw_engine_requests *r, const struct gw_m_ctl_apply_
 		return err;
 	gw_attach_status(gw_engines_at(r->engines, 0), &s);
 	memcpy(f->patch.run, s.run, sizeof f->patch.run);
+	memcpy(f->patch.from_run, s.run, sizeof f->patch.from_run);
 	f->patch.from = m->from;
 	f->patch.to = m->to;
 	err = look_at(f, why);

@@ -4,6 +4,7 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/publish_adapter.c src/daemon/publish/publish_adapter.h src/daemon/publish/publish_base.c \
 	src/daemon/publish/publish_base.h src/daemon/publish/publish_begin.c src/daemon/publish/publish_inside.h \
 	src/daemon/publish/publish_job.c src/daemon/publish/publish_job.h src/daemon/publish/publish_mirror.c \
+	src/daemon/publish/bridge_list.c src/daemon/publish/bridge_list.h src/daemon/publish/bridge_making.c \
 	src/daemon/publish/divergence.c src/daemon/publish/divergence.h \
 	src/daemon/publish/repair.c src/daemon/publish/repair.h \
 	src/daemon/publish/repair_work.c src/daemon/publish/repair_work.h \

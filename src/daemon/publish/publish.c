@@ -74,8 +74,7 @@ static int sign_head(struct gw_publisher *p, struct gw_head *h, uint8_t **bytes,
 	h->manifest = p->rec.manifest;
 	h->created_ns = gw_clock_wall_ns();
 	h->expires_ns = h->created_ns + p->cfg.head_expiry_ns;
-	h->anchor_count = p->rec.anchor_count;
-	memcpy(h->anchors, p->rec.anchors, sizeof h->anchors);
+	gw_publisher_list_anchors(p, h);
 	h->skip_count = p->rec.skip_count;
 	memcpy(h->skips, p->rec.skips, sizeof h->skips);
 	h->adapters = p->rec.adapters;
@@ -244,6 +243,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 		gw_publish_record_anchor(&r, &anchor->manifest, r.newest);
 	err = gw_publisher_record(p, &r, &t->work.result.why);
 	if (err) {
+		gw_bridges_discard(beside ? &t->anchor : &t->work);
 		gw_publisher_take_back(p, &made->manifest, t->work.new_run ? NO_VERSION : t->work.to);
 		if (beside && p->in_doubt)
 			p->doubtful_anchor = beside->manifest;
@@ -258,6 +258,7 @@ static int settle(struct gw_publisher *p, struct task *t)
 		remember_origin(p, t);
 	p->rec = r;
 	if (anchor) {
+		gw_publisher_adopt_bridges(p, beside ? &t->anchor : &t->work);
 		p->way = (struct gw_shortcut_way){.anchor_bytes = anchor->object_bytes, .least_bytes = p->cfg.shortcut_least_bytes};
 		p->anchored_ns = p->given_ns = 0;
 	} else {
@@ -506,6 +507,8 @@ void gw_publisher_equip(const struct gw_publisher *p, struct gw_publish_job *j)
 		j->skip = skip->manifest;
 	if (p->rec.anchor_count)
 		j->start = p->rec.anchors[p->rec.anchor_count - 1];
+	j->newest = (struct gw_head_entry){p->rec.manifest, p->rec.newest, p->rec.newest};
+	j->bridges = p->bridges;
 	j->policy = p->cfg.policy;
 	j->dir = p->dir;
 	j->fs = p->cfg.fs;
@@ -663,6 +666,7 @@ void gw_publisher_start(struct gw_publisher *p)
 {
 	gw_tally_publisher(p->cfg.policy);
 	gw_publisher_renew(p);
+	gw_publisher_tell_sources(p);
 	gw_publisher_shorten(p);
 }
 

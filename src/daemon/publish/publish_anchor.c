@@ -46,6 +46,9 @@ static int fold_anchor(const struct gw_publish_job *patch, struct gw_publish_job
 	if (!err)
 		err = gw_publish_job_object(j, "the anchor");
 	gw_publish_job_abandon(j);
+	j->is_verbatim = 0;
+	if (!err)
+		gw_bridges_make(j, 0, NULL);
 	j->result.patch_bytes = report.patch_bytes;
 	j->result.changed = report.changed;
 	j->result.elements = report.elements;

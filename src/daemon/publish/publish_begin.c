@@ -75,6 +75,10 @@ static int walk_back(struct sweep *s)
 		err = note_published(s, &r->skips[i].manifest);
 	for (uint32_t i = 0; !err && i < r->adapters.count; i++)
 		err = note_published(s, &r->adapters.v[i].manifest);
+	if (!err)
+		err = note_published(s, &s->p->bridges.from_run.manifest);
+	if (!err)
+		err = note_published(s, &s->p->bridges.from_base.manifest);
 	while (!err && r->newest != NO_VERSION && gw_map_count(&s->published) < GW_STORE_OBJECTS_MAX &&
 	       !read_manifest(s->p, &at, &m)) {
 		err = note_published(s, &at);
@@ -84,12 +88,13 @@ static int walk_back(struct sweep *s)
 	return err;
 }
 
-/* The anchor of a new run whose record was not written. */
+/* The anchor or a bridge of a new run whose record was not written. */
 static int never_began(const struct sweep *s, const struct gw_manifest *m)
 {
 	struct gw_manifest newest;
 
-	return m->kind == GW_KIND_ANCHOR && gw_digest_is_zero(&m->previous) && !strcmp(m->policy, s->p->policy) &&
+	return (m->kind == GW_KIND_BRIDGE || (m->kind == GW_KIND_ANCHOR && gw_digest_is_zero(&m->previous))) &&
+	       !strcmp(m->policy, s->p->policy) &&
 	       !read_manifest(s->p, &s->p->rec.manifest, &newest) && m->created_ns > newest.created_ns;
 }
 
@@ -162,7 +167,8 @@ static int sweep_base(void *ctx, const char *name)
 	const uint64_t kept[] = {p->rec.newest, gw_publish_record_start(&p->rec)};
 	char *path = gw_path_join(p->dir, name);
 	int ours = !strncmp(name, "base-", 5) || !strcmp(name, GW_PUBLISH_PATCH_NAME) || !strcmp(name, GW_SHORTCUT_PATCH_NAME) ||
-		   !strncmp(name, GW_ASSEMBLY_SCRATCH, strlen(GW_ASSEMBLY_SCRATCH));
+		   !strncmp(name, GW_ASSEMBLY_SCRATCH, strlen(GW_ASSEMBLY_SCRATCH)) ||
+		   (!strcmp(name, GW_ORIGIN_NAME) && !gw_publisher_needs_origin(p));
 
 	for (size_t i = 0; path && ours && p->rec.newest != NO_VERSION && i < sizeof kept / sizeof *kept; i++) {
 		char *keep = gw_publish_base_path(p->dir, kept[i]);
@@ -269,8 +275,10 @@ int gw_publisher_new(struct gw_publisher **out, const struct gw_publisher_config
 		err = record_load(p, why);
 	if (!err)
 		err = gw_divergence_new(&p->divergence, cfg->fs, p->dir, &p->rec.manifest);
-	if (!err)
+	if (!err) {
+		gw_publisher_load_bridges(p);
 		err = sweep_store(p, why);
+	}
 	if (!err)
 		err = gw_shortcuts_new(&p->shortcuts, cfg->loop, gw_publisher_shortcut_done, p);
 	if (!err)
@@ -310,6 +318,8 @@ void gw_publisher_free(struct gw_publisher *p)
 	gw_base_drop(&p->base);
 	gw_mirror_keeper_free(p->mirror);
 	gw_divergence_free(p->divergence);
+	for (int i = 0; i < GW_HEAD_BRIDGES_MAX; i++)
+		free(p->bridge_sources[i].p);
 	free(p->head);
 	free(p->policy);
 	free(p->dir);

@@ -18,12 +18,20 @@
  * that is about to take their place. */
 enum { BASES_MAX = 4 };
 
+/* A signed record, malloced. */
+struct gw_signed_copy {
+	uint8_t *p;
+	size_t n;
+};
+
 struct gw_publisher {
 	struct gw_publisher_config cfg;
 	char *policy, *dir;
 	char slot[GW_POLICY_NAME_MAX + 16];
 	struct gw_publish_record rec;
 	struct gw_sources sources;
+	struct gw_bridges bridges;
+	struct gw_signed_copy bridge_sources[GW_HEAD_BRIDGES_MAX]; /* the manifests that end in their sources */
 	uint64_t sequence;        /* of the last head */
 	struct gw_timer renew, idle;
 	struct gw_base base;      /* belongs to the task, or to the ranks that hold the publisher */
@@ -81,6 +89,7 @@ int gw_publisher_open_mirror(struct gw_publisher *p, const char *where, struct g
 void gw_publisher_add_base(struct gw_publisher *p, uint64_t version);
 /* It had to give way. */
 void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version);
+void gw_publisher_remove_origin(struct gw_publisher *p);
 /* Removes the folders that nothing is made of any more. */
 void gw_publisher_tidy(struct gw_publisher *p);
 /* From time to time: is the newest anchor spread? */

@@ -64,21 +64,37 @@ static int check_base(struct gw_publish_job *j, const struct gw_diff_report *rep
 			   "the base checkpoint was modified and will be reloaded; publish this version again");
 }
 
+/* Where the engines of an island hold different runs, the greater ID prevails (island/flip_wait.c). So each run of a policy
+ * begins a random step above the one before, which leaves room for thousands of runs. */
+static void choose_next_run(uint8_t run[GW_RUN_BYTES])
+{
+	uint32_t rank = (uint32_t)run[0] << 24 | (uint32_t)run[1] << 16 | (uint32_t)run[2] << 8 | run[3];
+
+	rank += 1 + randombytes_uniform((UINT32_MAX - rank) / 256 + 1);
+	randombytes_buf(run, GW_RUN_BYTES);
+	for (int i = 0; i < 4; i++)
+		run[i] = (uint8_t)(rank >> (24 - 8 * i));
+}
+
 /* Two runs have the same names for their folders: there is none while the record may be of either. */
-static int store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch)
+static int store(struct gw_publish_job *j, const struct gw_patch *pt, const struct gw_mapping *patch, const char *path)
 {
 	int err;
 
 	j->new_run |= j->rewinds;
 	if (j->new_run)
-		randombytes_buf(j->run, sizeof j->run);
+		choose_next_run(j->run);
 	err = gw_publish_job_store(j, pt, patch);
+	if (!err && j->anchor)
+		gw_bridges_make(j, !j->has_base, j->has_step ? path : NULL);
 	if (err || !j->new_run)
 		return err;
 	j->cleared = 1;
 	err = gw_way_clear(j);
-	if (err)
+	if (err) {
+		gw_bridges_discard(j);
 		(void)gw_store_drop(j->store, &j->result.manifest, NULL);
+	}
 	return err;
 }
 
@@ -120,7 +136,7 @@ static int with_patch(struct gw_publish_job *j, const char *path)
 				  "version %llu is already published with different content; versions cannot be replaced, so "
 				  "publish these weights under a new version number. " GW_REWIND_HINT, (unsigned long long)j->to);
 	else if (!j->result.already)
-		err = store(j, pt, &patch);
+		err = store(j, pt, &patch, path);
 	if (!err && !j->result.already) {
 		char remark[sizeof j->result.note];
 
@@ -170,6 +186,7 @@ static int write_patch(struct gw_publish_job *j, const char *path, struct gw_dif
 	err = j->source ? gw_source_diff(j, path, report) : gw_assembly_write(j->assembly, path, report, &j->result.why);
 	if (!err && (!j->same_only || j->rewinds))
 		err = gw_divergence_check(j);
+	j->has_step = !j->draft;
 	if (err || j->draft)
 		return err;
 	err = check_base(j, report);
@@ -219,13 +236,24 @@ static int run_once(struct gw_publish_job *j)
 	return err;
 }
 
+/* The directories that skips and bridges are made from matter less than a version. */
+static int remove_origin(const struct gw_publish_job *j)
+{
+	char *path = gw_path_join(j->dir, GW_ORIGIN_NAME);
+	struct gw_stat st;
+	int removed = path && !gw_fs_stat(j->fs, path, &st) && !gw_publish_remove(j->fs, path);
+
+	free(path);
+	return removed;
+}
+
 int gw_publish_job_run(struct gw_publish_job *j)
 {
 	int err = run_once(j);
 	int gives_up = err == GW_ENOSPACE && j->spare && !gw_publish_remove(j->fs, j->spare);
 	int reloads = err == GW_EBASE && j->source && j->resident->image && gw_digest_is_zero(&j->resident->manifest);
 
-	if (!gives_up && !reloads)
+	if (!(err == GW_ENOSPACE && remove_origin(j)) && !gives_up && !reloads)
 		return err;
 	forget_source(j);
 	free(j->signed_bytes); /* the first attempt may have signed a manifest already */

@@ -7,6 +7,7 @@
 
 #include "base/pool.h"
 #include "daemon/common/meter.h"
+#include "daemon/publish/bridge_list.h"
 #include "daemon/publish/publish.h"
 #include "export/model_config.h"
 #include "io/os/store.h"
@@ -47,6 +48,10 @@ struct gw_publish_job {
 	struct gw_digest previous; /* the manifest that ends in `from` */
 	struct gw_head_entry start; /* the newest anchor */
 	struct gw_digest skip;     /* from there, or zero */
+	struct gw_head_entry newest; /* the newest version when the job began, and the manifest that ends in it */
+	struct gw_bridges bridges; /* those that are listed; a job that makes an anchor puts its own in their place */
+	int is_bridge;            /* the object is one, and `previous` ends in its source */
+	const struct gw_rebuild_from *rebuilds_from; /* takes the place of `previous` and `skip`, or is NULL */
 	int adapter;              /* the object is one, for the base versions `from` to `to`, */
 	struct gw_model_print base_print; /* the first of which has this fingerprint */
 	int rebuilds;             /* signed_bytes is given, and the object must be the one that it describes */
@@ -62,6 +67,7 @@ struct gw_publish_job {
 	int diverged;             /* it was refused for NaN or infinity */
 	size_t warning_bytes;     /* at the start of the result's note */
 	int is_verbatim;          /* the version has exactly the tensors of `source` */
+	int has_step;             /* the patch file leads from `from` to the version */
 	int cleared;              /* folders of versions may be gone */
 	struct gw_publish_result result;
 	uint8_t *signed_bytes;    /* malloced: the manifest */

@@ -246,12 +246,22 @@ static int keep_chain(struct run *r, const struct gw_digest named)
 	return err;
 }
 
+/* A bridge is of no use without the manifest of its source, which the store may have let go of. */
+static int keep_bridge(struct run *r, const struct gw_digest *id)
+{
+	struct gw_digest source;
+	int err = keep(r, id, &source);
+
+	return err || gw_digest_is_zero(&source) ? err : keep_chain(r, source);
+}
+
 static int keep_all(struct run *r)
 {
 	int err = keep_chain(r, r->head.manifest);
 
 	for (uint32_t i = 0; !err && i < r->head.anchor_count; i++)
-		err = keep_chain(r, r->head.anchors[i].manifest);
+		err = gw_head_is_bridge(&r->head, i) ? keep_bridge(r, &r->head.anchors[i].manifest)
+						     : keep_chain(r, r->head.anchors[i].manifest);
 	for (uint32_t i = 0; !err && i < r->head.skip_count; i++)
 		err = keep_chain(r, r->head.skips[i].manifest);
 	for (uint32_t i = 0; !err && i < r->head.adapters.count; i++)

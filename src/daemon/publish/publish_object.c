@@ -158,7 +158,7 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	if (!info->anchor)
 		memcpy(m->before.lane, info->from_print, sizeof m->before.lane);
 	memcpy(m->after.lane, info->to_print, sizeof m->after.lane);
-	if (!j->new_run)
+	if (!j->new_run || j->is_bridge)
 		m->previous = j->previous;
 	m->object_bytes = o->bytes;
 	m->tensor_table_bytes = table->n;
@@ -167,6 +167,8 @@ static void fill_manifest(struct object *o, const struct gw_patch_info *info, co
 	m->piece_bytes = o->piece_bytes;
 	m->object_pieces = o->pieces;
 	gw_digest_of(table->p, table->n, &m->tensor_table);
+	if (j->is_bridge)
+		m->kind = GW_KIND_BRIDGE;
 	if (j->adapter) {
 		m->kind = GW_KIND_ADAPTER;
 		m->from = j->from;

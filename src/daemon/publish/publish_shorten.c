@@ -6,6 +6,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "daemon/publish/publish_inside.h"
+#include "daemon/publish/publish_way.h"
 
 #define SPREAD_NS 600000000000ull
 
@@ -71,14 +72,29 @@ void gw_publisher_lose_base(struct gw_publisher *p, uint64_t version)
 	GW_LOG(shortcut_base_lost, GW_LOG_VERSION(p->cfg.policy, p->rec.run, version), NULL);
 }
 
+/* It is renamed at once, because the next job may make another. */
+void gw_publisher_remove_origin(struct gw_publisher *p)
+{
+	char *path = gw_path_join(p->dir, GW_ORIGIN_NAME);
+	char *aside = gw_way_scratch_path(&(struct gw_publish_job){.fs = p->cfg.fs, .dir = p->dir});
+	struct gw_stat st;
+
+	if (path && aside && !gw_fs_stat(p->cfg.fs, path, &st) && !gw_publish_move(p->cfg.fs, path, aside, NULL))
+		remove_later(p, aside);
+	free(path);
+	free(aside);
+}
+
 void gw_publisher_make_room(struct gw_publisher *p)
 {
 	uint64_t start = gw_publish_record_start(&p->rec);
 	char *path = start != p->rec.newest && has_base(p, start) ? gw_publish_base_path(p->dir, start) : NULL;
 
 	gw_sink_written(p->cfg.sink, GW_ENOSPACE);
-	if (!path)
+	if (!path) {
+		gw_publisher_remove_origin(p);
 		return;
+	}
 	remove_later(p, path);
 	gw_publisher_lose_base(p, start);
 	free(path);
@@ -156,6 +172,7 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_shortcut_orde
 
 	/* An anchor that was asked for came first, or the disk may hold another record: it is made anew. */
 	if (p->in_doubt || o->work.from != gw_publish_record_start(&p->rec)) {
+		gw_bridges_discard(&o->work);
 		gw_publisher_discard(p, &made->manifest, NO_VERSION);
 		return GW_EAGAIN;
 	}
@@ -165,11 +182,13 @@ static int settle_shortcut(struct gw_publisher *p, const struct gw_shortcut_orde
 		gw_publish_record_skip(&r, &made->manifest, o->work.from, o->work.to);
 	err = gw_publisher_record(p, &r, &why);
 	if (err) {
+		gw_bridges_discard(&o->work);
 		gw_publisher_take_back(p, &made->manifest, NO_VERSION);
 		return err;
 	}
 	p->rec = r;
 	if (o->kind == GW_SHORTCUT_ANCHOR) {
+		gw_publisher_adopt_bridges(p, &o->work);
 		gw_shortcut_anchored(&p->way, &o->way, made->object_bytes);
 		p->anchored_ns = p->given_ns = 0;
 	} else {

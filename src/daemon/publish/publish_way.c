@@ -70,6 +70,17 @@ static int way_add(struct way *w, struct gw_publish_job *j, const struct gw_dige
 	return err ? err : gw_patch_open(&l->patch, l->view.payload, l->view.payload_bytes, &j->result.why);
 }
 
+static int way_open_given(struct way *w, struct gw_publish_job *j)
+{
+	struct gw_digest previous;
+	uint64_t from;
+	int err = 0;
+
+	for (uint32_t i = j->rebuilds_from->count; !err && i-- > 0;)
+		err = way_add(w, j, &j->rebuilds_from->patches[i], &from, &previous);
+	return err;
+}
+
 /* From the newest back to the anchor's version: over the steps, and the skip where they meet it. */
 static int way_open(struct way *w, struct gw_publish_job *j, uint64_t from)
 {
@@ -79,6 +90,8 @@ static int way_open(struct way *w, struct gw_publish_job *j, uint64_t from)
 	size_t n;
 	int err = 0;
 
+	if (j->rebuilds_from)
+		return from == j->to ? way_open_given(w, j) : 0;
 	if (!gw_digest_is_zero(&j->skip) && !gw_store_manifest(j->store, &j->skip, &bytes, &n)) {
 		if (gw_root_open_manifest(j->root, bytes, n, &skip, NULL))
 			skip.to = UINT64_MAX;
@@ -153,43 +166,91 @@ int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, c
 	return err;
 }
 
-static int fold_to_draft(struct gw_publish_job *j, const struct way *w, const struct gw_patch *step,
-			 struct gw_diff_report *report)
+/* Folds the way, and after it the patch file `step` unless that is NULL. Without options the result is an anchor in j->draft. */
+static int fold_with_step(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base, const char *step,
+			  const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report)
 {
 	struct gw_fold_patch *patches = patches_of(w);
 	struct gw_diff_target target;
-	struct gw_diff_options opt;
-	int err = patches ? gw_publish_job_target(j, &target, &opt) : GW_ENOMEM;
+	struct gw_diff_options to_draft;
+	struct gw_mapping bytes;
+	struct gw_patch *pt = NULL;
+	int err = !patches ? GW_ENOMEM : step ? gw_publish_patch_open(j, step, &bytes, &pt) : 0;
+	const uint32_t has_step = !err && step;
 
+	if (!err && !opt)
+		err = gw_publish_job_target(j, &target, &to_draft);
 	if (!err) {
-		patches[w->n] = (struct gw_fold_patch){step, "the new patch"};
-		err = gw_fold(NULL, patches, w->n + (step != NULL), j->fs, j->pool, &opt, "the anchor", report, &j->result.why);
+		patches[w->n] = (struct gw_fold_patch){pt, "the new patch"};
+		err = gw_fold(base, patches, w->n + has_step, j->fs, j->pool, opt ? opt : &to_draft, path, report, &j->result.why);
 	}
-	j->draft_offset = err ? 0 : report->offset;
+	if (!opt)
+		j->draft_offset = err ? 0 : report->offset;
+	if (has_step)
+		gw_publish_patch_close(j, &bytes, pt);
 	free(patches);
 	return err ? err : way_check(w);
+}
+
+/* The directory is the user's, and is only read. */
+static int anchor_from_base(struct gw_publish_job *j, struct way *w, struct gw_diff_report *report)
+{
+	struct gw_checkpoint *base = NULL;
+	int err = w ? way_open_given(w, j) : GW_ENOMEM;
+
+	if (!err)
+		err = gw_checkpoint_open(&base, j->fs, j->rebuilds_from->base, &j->result.why);
+	if (!err)
+		err = w->n ? fold_with_step(j, w, base, NULL, NULL, "the anchor", report) : gw_publish_job_draft(j, base, report);
+	gw_checkpoint_close(base);
+	return err;
 }
 
 int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report)
 {
 	struct way *w = calloc(1, sizeof *w);
-	struct gw_mapping bytes;
-	struct gw_patch *pt;
-	int err = way_open_whole(w, j, step ? j->from : j->to);
+	int err;
+
+	if (j->rebuilds_from && j->rebuilds_from->base[0])
+		err = anchor_from_base(j, w, report);
+	else if (!(err = way_open_whole(w, j, step ? j->from : j->to)))
+		err = fold_with_step(j, w, NULL, step, NULL, "the anchor", report);
+	way_close(w, err);
+	return err;
+}
+
+int gw_way_fold_from(struct gw_publish_job *j, const struct gw_checkpoint *base, const struct gw_digest *first,
+		     const char *step, const struct gw_diff_options *opt, const char *path)
+{
+	struct way *w = calloc(1, sizeof *w);
+	struct gw_digest previous;
+	uint64_t from;
+	int err = w ? way_open(w, j, step ? j->from : j->to) : GW_ENOMEM;
+
+	if (!err && first)
+		err = way_add(w, j, first, &from, &previous);
+	if (!err)
+		err = fold_with_step(j, w, base, step, opt, path, NULL);
+	way_close(w, err);
+	return err;
+}
+
+int gw_way_files(struct gw_publish_job *j, const char *path)
+{
+	struct way *w = calloc(1, sizeof *w);
+	int err = way_open_whole(w, j, j->start.to);
 
 	if (!err)
-		err = step ? gw_publish_patch_open(j, step, &bytes, &pt) : fold_to_draft(j, w, NULL, report);
-	if (!err && step) {
-		err = fold_to_draft(j, w, pt, report);
-		gw_publish_patch_close(j, &bytes, pt);
-	}
+		err = gw_fold_files(w->v[0].patch, j->fs, j->pool, path, &j->result.why);
+	if (!err)
+		err = way_check(w);
 	way_close(w, err);
 	return err;
 }
 
 /* --- folders --- */
 
-static char *scratch_path(const struct gw_publish_job *j)
+char *gw_way_scratch_path(const struct gw_publish_job *j)
 {
 	char leaf[40];
 
@@ -200,7 +261,7 @@ static char *scratch_path(const struct gw_publish_job *j)
 static int apply_folded(struct gw_publish_job *j, const struct way *w, const struct gw_checkpoint *base,
 			const char *folder)
 {
-	char *path = scratch_path(j);
+	char *path = gw_way_scratch_path(j);
 	struct gw_mapping bytes;
 	struct gw_patch *pt;
 	int err = path ? fold(j, w, base, NULL, path, NULL) : GW_ENOMEM;
@@ -235,6 +296,11 @@ static int make_folder(struct gw_publish_job *j, uint64_t version, const char *s
 	gw_checkpoint_close(base);
 	way_close(w, err);
 	return err;
+}
+
+int gw_way_unpack(struct gw_publish_job *j, const char *folder)
+{
+	return make_folder(j, j->start.to, NULL, folder);
 }
 
 static int is_missing(const struct gw_publish_job *j, const char *folder)
@@ -274,7 +340,7 @@ int gw_way_restore(struct gw_publish_job *j, uint64_t version)
 /* Half a folder could pass for a checkpoint, so its name goes first. */
 static int remove_folder(struct gw_publish_job *j, const char *folder)
 {
-	char *aside = scratch_path(j);
+	char *aside = gw_way_scratch_path(j);
 	int err = aside && folder ? gw_publish_move(j->fs, folder, aside, &j->result.why) : GW_ENOMEM;
 
 	if (!err)

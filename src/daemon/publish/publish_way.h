@@ -18,6 +18,17 @@ int gw_way_fold(struct gw_publish_job *j, const struct gw_fold_newest *newest, c
  * of j->to if step is NULL. */
 int gw_way_anchor(struct gw_publish_job *j, const char *step, struct gw_diff_report *report);
 
+/* The patch from `base`: over the stored patch `first` (or NULL), which ends in the anchor's version, and on as for
+ * gw_way_anchor. */
+int gw_way_fold_from(struct gw_publish_job *j, const struct gw_checkpoint *base, const struct gw_digest *first,
+		     const char *step, const struct gw_diff_options *opt, const char *path);
+/* Writes the patch of gw_fold_files for the anchor. */
+int gw_way_files(struct gw_publish_job *j, const char *path);
+/* Writes the anchor's version to a directory of the caller's. */
+int gw_way_unpack(struct gw_publish_job *j, const char *folder);
+/* A new name in j->dir that the next start sweeps; malloced. */
+char *gw_way_scratch_path(const struct gw_publish_job *j);
+
 /* Calls `read` with the sources of the version, the cheapest first, until it succeeds: the version's folder, the
  * anchor's folder and the patches since, and the anchor itself with those. A folder that is damaged is removed. */
 int gw_way_read(struct gw_publish_job *j, uint64_t version,

@@ -24,8 +24,9 @@ struct gw_rebuilder {
 	struct gw_shortcuts *shortcuts;
 	char *dir;
 	struct place *places;
-	struct place *in_use;	    /* NULL while idle */
-	struct gw_manifest ordered; /* without its digests */
+	struct place *in_use;	      /* NULL while idle */
+	struct gw_manifest ordered;   /* without its digests */
+	struct gw_rebuild_from *from; /* of the last order */
 };
 
 /* --- directories --- */
@@ -144,8 +145,10 @@ static void done(void *ctx, const struct gw_shortcut_order *o)
 static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, struct gw_bytes signed_bytes,
 		 const struct gw_root *root)
 {
-	const struct gw_manifest *m = &r->ordered,
-				 *anchor = gw_board_manifest(gw_node_board(r->env->node), &from->anchor, NULL);
+	const struct gw_manifest *m = &r->ordered, *anchor = from->base[0]
+								     ? m
+								     : gw_board_manifest(gw_node_board(r->env->node),
+											 &from->anchor, NULL);
 	struct gw_shortcut_order o = {.kind = m->kind == GW_KIND_ANCHOR ? GW_SHORTCUT_ANCHOR : GW_SHORTCUT_SKIP};
 	struct place **place = place_of(r, &from->anchor);
 	int err = anchor ? 0 : GW_ENOENT;
@@ -161,9 +164,8 @@ static int start(struct gw_rebuilder *r, const struct gw_rebuild_from *from, str
 					 .root = root,
 					 .from = anchor->to,
 					 .to = m->to,
-					 .previous = from->last,
 					 .start = {anchor->id, anchor->to, anchor->to},
-					 .skip = from->first,
+					 .rebuilds_from = from,
 					 .rebuilds = 1,
 					 .signed_bytes = malloc(signed_bytes.n),
 					 .signed_n = signed_bytes.n};
@@ -182,13 +184,15 @@ void gw_rebuilder_order(struct gw_rebuilder *r, const struct gw_action *act, con
 {
 	struct gw_bytes signed_bytes;
 	const struct gw_manifest *m = gw_board_manifest(gw_node_board(r->env->node), &act->object, &signed_bytes);
-	struct gw_rebuild_from from;
 	int err;
 
-	memcpy(&from, act->data.p, sizeof from);
+	free(r->from); /* The board orders one object at a time. */
+	r->from = malloc(act->data.n);
+	if (r->from)
+		memcpy(r->from, act->data.p, act->data.n);
 	r->ordered = m ? *m : (struct gw_manifest){.id = act->object};
 	r->ordered.digests = NULL;
-	err = m ? start(r, &from, signed_bytes, root) : GW_ENOENT;
+	err = !r->from ? GW_ENOMEM : m ? start(r, r->from, signed_bytes, root) : GW_ENOENT;
 	if (err)
 		answer(r, err, "");
 }
@@ -225,6 +229,7 @@ void gw_rebuilder_free(struct gw_rebuilder *r)
 		r->places = p->next;
 		place_free(p);
 	}
+	free(r->from);
 	free(r->dir);
 	free(r);
 }

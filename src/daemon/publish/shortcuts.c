@@ -75,7 +75,11 @@ static int make_anchor(struct gw_shortcut_order *o, const char *path)
 
 	if (err)
 		gw_publish_job_abandon(&o->work);
-	return err ? err : gw_publish_job_object(&o->work, path);
+	else
+		err = gw_publish_job_object(&o->work, path);
+	if (!err && !o->work.rebuilds)
+		gw_bridges_make(&o->work, 0, NULL);
+	return err;
 }
 
 static int work(struct gw_job *job, unsigned worker)

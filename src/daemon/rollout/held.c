@@ -18,7 +18,8 @@ void gw_held_free(struct gw_held *h)
 struct gw_held *gw_held_new(const struct gw_env *env, struct gw_objects *objects, const struct gw_digest *id)
 {
 	const struct gw_manifest *m = gw_board_manifest(gw_node_board(env->node), id, NULL);
-	struct gw_held *h = m ? calloc(1, sizeof *h) : NULL;
+	const uint8_t *from_run = m ? gw_board_from_run(gw_node_board(env->node), m) : NULL;
+	struct gw_held *h = from_run ? calloc(1, sizeof *h) : NULL;
 
 	if (!h)
 		return NULL;
@@ -38,6 +39,7 @@ struct gw_held *gw_held_new(const struct gw_env *env, struct gw_objects *objects
 	h->patch.p = h->view.payload;
 	h->patch.n = h->view.payload_bytes;
 	memcpy(h->patch.run, m->run, sizeof h->patch.run);
+	memcpy(h->patch.from_run, from_run, sizeof h->patch.from_run);
 	h->patch.from = m->from;
 	h->patch.to = m->to;
 	h->patch.anchor = m->kind == GW_KIND_ANCHOR;

@@ -160,10 +160,24 @@ static void checkpoint_changed(void *ctx)
 	gw_island_checkpoint_changed(((struct gw_rollout *)ctx)->island);
 }
 
+/* The board lets a host with the base build anchors for its region. */
+static void tell_board_of_base(const struct gw_rollout *i)
+{
+	const char *path = gw_local_path(i->local);
+	struct gw_event ev = {.kind = GW_EV_BASE, .raw = {(const uint8_t *)path, strlen(path)}};
+
+	if (gw_local_fingerprint(i->local, ev.fingerprint))
+		ev.key = GW_BASE_READ;
+	else
+		ev.key = gw_local_is_open(i->local) ? GW_BASE_READING : GW_BASE_NONE;
+	gw_env_post(i->env, &ev);
+}
+
 static void local_changed(void *ctx)
 {
 	struct gw_rollout *i = ctx;
 
+	tell_board_of_base(i);
 	gw_rollout_tend_disk(i);
 	if (gw_local_is_open(i->local))
 		gw_island_checkpoint_changed(i->island);

@@ -119,7 +119,7 @@ static int is_of_head(const struct gw_local *l, const uint8_t run[GW_RUN_BYTES])
 static int are_manifests_here(const struct gw_local *l)
 {
 	return l->head_ns &&
-	       (!gw_board_missing(board_of(l), 0) || gw_loop_now_ns(l->env->loop) >= l->head_ns + MANIFESTS_NS);
+	       (!gw_board_awaits_manifests(board_of(l)) || gw_loop_now_ns(l->env->loop) >= l->head_ns + MANIFESTS_NS);
 }
 
 /* The weights do not tell a model from its sibling. The version's own files do, or else the tag of the anchor before
@@ -461,6 +461,14 @@ int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *versio
 const char *gw_local_path(const struct gw_local *l)
 {
 	return l ? l->candidate.path : "";
+}
+
+int gw_local_fingerprint(const struct gw_local *l, uint64_t out[2])
+{
+	if (!l || l->stage != KNOWN)
+		return 0;
+	gw_table_model(l->table, out);
+	return 1;
 }
 
 const char *gw_local_rejection(const struct gw_local *l)

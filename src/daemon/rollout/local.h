@@ -37,6 +37,8 @@ int gw_local_is_open(const struct gw_local *l);
 int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *version);
 /* The directory of the base or of the present candidate, or "". */
 const char *gw_local_path(const struct gw_local *l);
+/* Gives the fingerprint of the base, or returns 0 if none is known. */
+int gw_local_fingerprint(const struct gw_local *l, uint64_t out[2]);
 /* Why a directory was not taken for the base, or "". */
 const char *gw_local_rejection(const struct gw_local *l);
 

@@ -259,9 +259,9 @@ static int follows(const struct gw_upkeep *u, const struct gw_held *h)
 	uint64_t version;
 
 	if (last)
-		return h->patch.from == last->patch.to && !memcmp(h->patch.run, last->patch.run, sizeof h->patch.run);
+		return h->patch.from == last->patch.to && !memcmp(h->patch.from_run, last->patch.run, sizeof h->patch.run);
 	return gw_folders_current(u->folders, run, &version) && h->patch.from == version &&
-	       !memcmp(h->patch.run, run, sizeof run);
+	       !memcmp(h->patch.from_run, run, sizeof run);
 }
 
 /* A step more. 0 where it is none. */
@@ -287,13 +287,13 @@ static int add(struct gw_upkeep *u, const struct gw_digest *id)
 static int keep_table(struct build *b, struct gw_patch *const *steps)
 {
 	const struct gw_attach_patch *first = &b->trail[0]->patch;
-	struct gw_table *table = gw_versions_find(b->upkeep->versions, first->run, first->from), *next;
+	struct gw_table *table = gw_versions_find(b->upkeep->versions, first->from_run, first->from), *next;
 	int err = table ? 0
 			: gw_diag_set(&b->why, GW_ENOTREADY, "version %llu is no longer known",
 				      (unsigned long long)first->from);
 
 	for (size_t k = 0; !err && k < b->trail_n; k++) {
-		err = gw_table_patched(table, steps[k], first->run, b->trail[k]->patch.to, &next, &b->why);
+		err = gw_table_patched(table, steps[k], b->trail[k]->patch.run, b->trail[k]->patch.to, &next, &b->why);
 		if (err)
 			break;
 		err = gw_table_files_patched(next, table, steps[k], &b->why);
@@ -387,7 +387,7 @@ static void align(struct gw_upkeep *u)
 
 	if (!gw_folders_current(u->folders, run, &version))
 		return;
-	while (n < u->trail_n && (u->trail[n]->patch.from != version || memcmp(u->trail[n]->patch.run, run, sizeof run)))
+	while (n < u->trail_n && (u->trail[n]->patch.from != version || memcmp(u->trail[n]->patch.from_run, run, sizeof run)))
 		gw_held_free(u->trail[n++]);
 	u->trail_n -= n;
 	memmove(u->trail, u->trail + n, u->trail_n * sizeof(struct gw_held *));
@@ -420,6 +420,13 @@ static int forward(struct gw_upkeep *u, int load)
 	return 1;
 }
 
+/* No engine should start from a run that has ended. */
+static int is_due(const struct gw_upkeep *u)
+{
+	return u->trail_n >= u->env->cfg->serve_disk_every ||
+	       (u->trail_n && memcmp(u->trail[0]->patch.from_run, u->trail[u->trail_n - 1]->patch.run, GW_RUN_BYTES) != 0);
+}
+
 int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step)
 {
 	const uint64_t every = u->env->cfg->serve_disk_every;
@@ -428,7 +435,7 @@ int gw_upkeep_served(struct gw_upkeep *u, const struct gw_digest *step)
 		return 1;
 	if (!add(u, step))
 		return 0;
-	if (u->trail_n >= every)
+	if (is_due(u))
 		(void)forward(u, 0);
 	return 1;
 }
@@ -442,7 +449,7 @@ void gw_upkeep_follow(struct gw_upkeep *u, const struct gw_digest *steps, size_t
 		return;
 	while (i < n && add(u, &steps[i]))
 		i++;
-	if (u->trail_n >= u->env->cfg->serve_disk_every && gw_loop_now_ns(u->env->loop) >= u->not_before_ns)
+	if (is_due(u) && gw_loop_now_ns(u->env->loop) >= u->not_before_ns)
 		(void)forward(u, 0);
 }
 
@@ -536,12 +543,10 @@ void gw_upkeep_bits_give(struct gw_upkeep_bits *b)
 /* How many steps lead to a version; -1: none do. */
 static int steps_to(const struct gw_upkeep_bits *b, const uint8_t run[16], uint64_t version)
 {
-	if (memcmp(run, b->run, sizeof b->run) != 0)
-		return -1;
-	if (version == b->version)
+	if (version == b->version && !memcmp(run, b->run, sizeof b->run))
 		return 0;
 	for (size_t i = 0; i < b->n; i++)
-		if (b->steps[i]->patch.to == version)
+		if (b->steps[i]->patch.to == version && !memcmp(run, b->steps[i]->patch.run, sizeof b->run))
 			return (int)i + 1;
 	return -1;
 }

@@ -143,11 +143,22 @@ static int write_to_target(struct gw_diff *d, struct gw_fs *fs, const struct gw_
 	return write_checked(d, fs, target->file);
 }
 
+static void carry_all_files(struct gw_diff *d)
+{
+	for (struct gw_diff_file *f = d->files; f < d->files + d->file_count; f++) {
+		f->is.fresh = f->kind != GW_PATCH_GONE;
+		for (uint32_t i = 0; i < f->carried_count; i++)
+			f->carried[i].fresh = 1;
+	}
+}
+
 int gw_diff_run(struct gw_diff *d, struct gw_fs *fs, const char *path)
 {
 	struct gw_publish out;
 	int err;
 
+	if (d->opt && d->opt->all_files)
+		carry_all_files(d);
 	gw_diff_pair(d);
 	gw_progress_expect(gw_diff_watch(d), pass_bytes(d));
 	if (d->opt && d->opt->target)

@@ -205,6 +205,10 @@ static int plan_row(struct gw_diff *d, struct fold *f, const char *name)
 	if (old)
 		*t = *old;
 	err = follow(f, name, t, &there, it);
+	if (d->anchor && old) { /* It travels whole, although the chain does not hold it whole. */
+		old = NULL;
+		it->kind = it->kind == FOLD_BLOB ? FOLD_BLOB : FOLD_MADE;
+	}
 	if (err || (!old && !there))
 		return err;
 	r->item = d->row_count++;
@@ -328,7 +332,8 @@ static void plan_gone(struct gw_diff *d, const struct gw_patch *last, const char
 static int plan_files(struct gw_diff *d, const struct gw_chain *c)
 {
 	const struct gw_patch *last = c->patches[c->n - 1].pt;
-	uint32_t shards = c->base ? gw_checkpoint_shards(c->base) : 0, others = c->base ? gw_checkpoint_others(c->base) : 0;
+	const struct gw_checkpoint *base = d->anchor ? NULL : c->base;
+	uint32_t shards = base ? gw_checkpoint_shards(base) : 0, others = base ? gw_checkpoint_others(base) : 0;
 	struct gw_patch_info info;
 	int err = 0;
 
@@ -337,7 +342,7 @@ static int plan_files(struct gw_diff *d, const struct gw_chain *c)
 	if (!d->files)
 		return GW_ENOMEM;
 	for (uint32_t i = 0; !err && i < info.files; i++)
-		err = plan_file(d, c->base, gw_patch_file(last, i));
+		err = plan_file(d, base, gw_patch_file(last, i));
 	for (uint32_t i = 0; i < shards; i++)
 		plan_gone(d, last, gw_match_shard_name(c->base, gw_checkpoint_shard(c->base, i)));
 	for (uint32_t i = 0; i < others; i++)
@@ -375,7 +380,7 @@ static int fold_check(void *ctx, struct gw_diff *d)
 		return err;
 	gw_patch_info(c->patches[0].pt, &first);
 	gw_patch_info(c->patches[c->n - 1].pt, &last);
-	if (memcmp(d->report.from_print, first.from_print, sizeof first.from_print)) {
+	if (c->base && !d->anchor && memcmp(d->report.from_print, first.from_print, sizeof first.from_print)) {
 		err = blame_base(c);
 		return err ? err : gw_diag_set(c->why, GW_EBASE, "the base is not the version that %s was made from",
 					       c->patches[0].name);
@@ -412,6 +417,55 @@ int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patche
 	return gw_fold_with(NULL, base, patches, n, fs, pool, opt, path, report, why);
 }
 
+/* A patch without rows says of the tensors what the anchor says. */
+static void plan_no_rows(struct gw_diff *d, const struct gw_patch *anchor)
+{
+	struct gw_patch_info info;
+
+	gw_patch_info(anchor, &info);
+	d->anchor = 0;
+	memcpy(d->report.from_print, info.to_print, sizeof info.to_print);
+	memcpy(d->report.to_print, info.to_print, sizeof info.to_print);
+	d->report.elements = info.elements;
+	d->report.bytes = info.bytes;
+}
+
+static int run_fold(struct fold *f, int files_only, struct gw_fs *fs, const struct gw_diff_options *opt, const char *path,
+		    struct gw_diff_report *report)
+{
+	const struct gw_diff_source source = {f, fold_tile, fold_chunk, fold_open, fold_close, fold_stored, fold_check};
+	struct gw_chain *c = &f->chain;
+	struct gw_diff d = {
+		.source = &source, .pool = c->pool, .opt = opt, .anchor = !c->base || (opt && opt->target), .why = c->why};
+	int err = c->n ? gw_chain_init(c) : GW_EINVAL;
+
+	gw_arena_init(&f->arena, SIZE_MAX);
+	if (!err)
+		err = gw_chain_check(c);
+	if (!err && files_only) {
+		plan_no_rows(&d, c->patches[0].pt);
+		d.rows = calloc(1, sizeof *d.rows);
+		err = d.rows ? 0 : GW_ENOMEM;
+	} else if (!err) {
+		err = plan_rows(&d, f);
+	}
+	if (!err)
+		err = plan_files(&d, c);
+	if (!err) {
+		err = gw_diff_run(&d, fs, path);
+		if (err)
+			err = blame(c, err);
+	}
+	if (!err && report)
+		*report = d.report;
+	gw_diff_free(&d);
+	gw_chain_free(c);
+	gw_arena_reset(&f->arena);
+	free(f->items);
+	free(f->stored);
+	return err ? gw_diag_set(c->why, err, "cannot merge the patches: %s", gw_err_text(err)) : 0;
+}
+
 int gw_fold_with(const struct gw_fold_newest *newest, const struct gw_checkpoint *base,
 		 const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs, struct gw_pool *pool,
 		 const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report, struct gw_diag *why)
@@ -419,28 +473,16 @@ int gw_fold_with(const struct gw_fold_newest *newest, const struct gw_checkpoint
 	struct gw_diag own = {""};
 	struct fold f = {.chain = {.base = base, .patches = patches, .n = n, .pool = pool, .why = why ? why : &own},
 			 .newest = newest};
-	const struct gw_diff_source source = {&f, fold_tile, fold_chunk, fold_open, fold_close, fold_stored, fold_check};
-	struct gw_diff d = {.source = &source, .pool = pool, .opt = opt, .anchor = !base, .why = f.chain.why};
-	int err = n ? gw_chain_init(&f.chain) : GW_EINVAL;
 
-	gw_arena_init(&f.arena, SIZE_MAX);
-	if (!err)
-		err = gw_chain_check(&f.chain);
-	if (!err)
-		err = plan_rows(&d, &f);
-	if (!err)
-		err = plan_files(&d, &f.chain);
-	if (!err) {
-		err = gw_diff_run(&d, fs, path);
-		if (err)
-			err = blame(&f.chain, err);
-	}
-	if (!err && report)
-		*report = d.report;
-	gw_diff_free(&d);
-	gw_chain_free(&f.chain);
-	gw_arena_reset(&f.arena);
-	free(f.items);
-	free(f.stored);
-	return err ? gw_diag_set(f.chain.why, err, "cannot merge the patches: %s", gw_err_text(err)) : 0;
+	return run_fold(&f, 0, fs, opt, path, report);
+}
+
+int gw_fold_files(const struct gw_patch *anchor, struct gw_fs *fs, struct gw_pool *pool, const char *path,
+		  struct gw_diag *why)
+{
+	const struct gw_fold_patch only = {anchor, "the anchor"};
+	struct gw_diag own = {""};
+	struct fold f = {.chain = {.patches = &only, .n = 1, .pool = pool, .why = why ? why : &own}};
+
+	return run_fold(&f, 1, fs, &(struct gw_diff_options){.replace = 1}, path, NULL);
 }

@@ -20,10 +20,15 @@ struct gw_fold_patch {
 
 /* base == NULL where the first patch is one from nothing; n >= 1. GW_EBASE where the base is not what the first patch
  * starts from, or a patch does not start where the one before ends; GW_EFINGERPRINT, GW_EDIGEST where what comes out is
- * not what the patches promise. Options as of gw_diff; without an axis function tensors are cut as in the patches. */
+ * not what the patches promise. Options as of gw_diff; without an axis function tensors are cut as in the patches.
+ * With a target, the result is the anchor of the last version, even if there is a base. */
 int gw_fold(const struct gw_checkpoint *base, const struct gw_fold_patch *patches, uint32_t n, struct gw_fs *fs,
 	    struct gw_pool *pool, const struct gw_diff_options *opt, const char *path, struct gw_diff_report *report,
 	    struct gw_diag *why);
+
+/* Writes a patch that changes no tensor and carries all files of the anchor's version. */
+int gw_fold_files(const struct gw_patch *anchor, struct gw_fs *fs, struct gw_pool *pool, const char *path,
+		  struct gw_diag *why);
 
 /* Someone who holds the last version, for as long as they do. */
 struct gw_fold_newest {

@@ -9,6 +9,7 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
 from common import BUILD, KEEP, main  # isort: skip
 
 import baselines
+import border
 import course
 import report
 from model import GB, Model
@@ -30,6 +31,7 @@ def measure(tools: Tools, size: float, ways: list[str], steps: int) -> report.Si
         report.baselines(measured)
         for group in [ways] if size >= float(setting("SHARE_FROM", "1")[0]) * GB else [[way] for way in ways]:
             report.outcome(measured, course.run(model, group, steps, KEEP))
+        border.measure(model, measured, KEEP)
     return measured
 
 

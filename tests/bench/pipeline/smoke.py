@@ -26,6 +26,7 @@ def all_ways() -> None:
             *(rf"pipeline\.{way}\.{figure} \S+ \S+ aim=" for way in ways for figure in ("step.cpu", "step.wall")),
             r"directory\+watcher\+slime\+publisher\.average\.written \S+ models aim=",
             *(rf"pipeline\.{way}\.serial\.{work} " for way in ways for work in ("publishing", "staging")), r"trainer +comparing",
+            r"border\.late_host 0\.0", *(rf"border\.{job}_job .* met=yes" for job in ("resumed", "next")),
             r"directory\.anchor\.size 0\.[67]", "publisher, newcomer: serving after", "Budget: computed", r"500 GB +slime +steady"],
            SIZES="0.004", WAYS=" ".join(ways), SHARE_FROM="0")
 

@@ -10,7 +10,7 @@
 const char *manifest_kind_name(uint16_t kind)
 {
 	return kind == GW_KIND_TRANSITION ? "transition" : kind == GW_KIND_ANCHOR ? "anchor"
-		: kind == GW_KIND_ADAPTER ? "adapter" : "unknown";
+		: kind == GW_KIND_ADAPTER ? "adapter" : kind == GW_KIND_BRIDGE ? "bridge" : "unknown";
 }
 
 static const char *encoding_name(uint16_t encoding)

@@ -628,6 +628,7 @@ static Suite *suite(void)
 	suite_add_tcase(s, board_path_case());
 	suite_add_tcase(s, board_policies_case());
 	suite_add_tcase(s, board_rebuild_case());
+	suite_add_tcase(s, board_supply_case());
 	suite_add_tcase(s, board_shortcut_case());
 	suite_add_tcase(s, board_start_case());
 	return s;

@@ -24,5 +24,6 @@ TCase *board_policies_case(void);
 TCase *board_rebuild_case(void);
 TCase *board_shortcut_case(void);
 TCase *board_start_case(void);
+TCase *board_supply_case(void);
 
 #endif

@@ -56,6 +56,20 @@ static void own_bytes(struct delivery *d, int i, struct gw_bytes *b)
 	b->p = d->owned[i];
 }
 
+/* The policies' names follow the records in the same allocation. */
+static void own_news(struct delivery *d, struct gw_m_board_digest *m)
+{
+	struct gw_r_anchor_news *v = calloc(m->news.n + 1, sizeof *v + GW_POLICY_NAME_MAX);
+	char *names = (char *)(v + m->news.n);
+
+	for (size_t i = 0; i < m->news.n; i++) {
+		v[i] = m->news.v[i];
+		v[i].policy.p = memcpy(names + i * GW_POLICY_NAME_MAX, v[i].policy.p, v[i].policy.n);
+	}
+	m->news.v = v;
+	d->owned[1] = (void *)v;
+}
+
 static void send_msg(struct board_net *n, int from, const struct gw_action *a)
 {
 	int to = (int)a->host - 1;
@@ -83,6 +97,8 @@ static void send_msg(struct board_net *n, int from, const struct gw_action *a)
 		d.owned[0] =
 			copy(m->u.board_digest.heads.v, m->u.board_digest.heads.n * sizeof *m->u.board_digest.heads.v);
 		m->u.board_digest.heads.v = (void *)d.owned[0];
+		own_news(&d, &m->u.board_digest);
+		ev.region = m->u.board_digest.news.n && n->hosts[from].region != n->hosts[to].region;
 		break;
 	default:
 		ck_assert_int_eq(m->type, GW_MSG_head_ask);
@@ -133,6 +149,17 @@ static void take_tell(struct bn_host *h, const struct gw_event *ev)
 	}
 }
 
+static struct bn_rebuild rebuild_of(const struct gw_rebuild_from *from)
+{
+	struct bn_rebuild r = {.anchor = from->anchor, .is_from_base = from->base[0] != 0};
+
+	if (from->count) {
+		r.first = from->patches[0];
+		r.last = from->patches[from->count - 1];
+	}
+	return r;
+}
+
 static void act(struct board_net *n, int host, const struct gw_action *a)
 {
 	struct bn_host *h = &n->hosts[host];
@@ -163,7 +190,7 @@ static void act(struct board_net *n, int host, const struct gw_action *a)
 		break;
 	case GW_ACT_REBUILD:
 		h->rebuilds = a->object;
-		memcpy(&h->rebuilds_from, a->data.p, sizeof h->rebuilds_from);
+		h->rebuilds_from = rebuild_of((const struct gw_rebuild_from *)(const void *)a->data.p);
 		break;
 	case GW_ACT_PERSIST:
 		ck_assert_str_eq(a->slot, "board");

@@ -28,6 +28,11 @@ struct bn_tell {
 	uint64_t key;
 };
 
+struct bn_rebuild {
+	struct gw_digest anchor, first, last; /* the patches are zero if there are none */
+	int is_from_base;
+};
+
 struct bn_host {
 	struct gw_board *board;
 	int alive, deaf; /* deaf: messages to it are lost */
@@ -40,7 +45,7 @@ struct bn_host {
 	struct gw_digest path, dropped;
 	uint64_t path_version, paths, drops;
 	struct gw_digest rebuilds; /* the last order */
-	struct gw_rebuild_from rebuilds_from;
+	struct bn_rebuild rebuilds_from;
 	uint8_t slot[BN_SLOT];
 	size_t slot_bytes;
 	uint64_t persists;

@@ -122,7 +122,7 @@ static size_t stored(void)
 /* Heads reach neither the old skip nor the old anchor, from which the new ones are built. */
 START_TEST(a_long_run_fetches_only_steps_and_stores_little)
 {
-	const struct gw_rebuild_from *from = &net.hosts[FAR].rebuilds_from;
+	const struct bn_rebuild *from = &net.hosts[FAR].rebuilds_from;
 
 	for (int round = 1; round <= 200; round++) {
 		const int old_anchor = run.anchor, old_skip = run.skip;

@@ -1,0 +1,211 @@
+#!/usr/bin/python3
+"""What crosses a border when jobs resume and start again, and when hosts of a region have the run's base.
+
+With OLD=BUILD, `released_hosts_take_anchors` runs as well, with a host of that build in a region of its own."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from common import BUILD, KEEP, main, together
+
+from demo import Engine
+from fleet import POLICY, Fleet
+from mesh import Host, Json, Lab, Tools
+from procs import Failed, run
+
+SIZE = 6_000_000
+OPAQUE = "model.layers.0.self_attn.q_proj.weight"
+
+
+def check(condition: object, text: str) -> None:
+    if not condition:
+        raise Failed(text)
+
+
+class Jobs(Fleet):
+    def make_series(self, steps: int, density: float) -> None:
+        top = self.lab.root / "series"
+        done = run([self.lab.tools.synth, str(top), "--bytes", str(SIZE), "--steps", str(steps), "--density", str(density)], 60)
+        check(done.returncode == 0, done.stderr)
+        self.series = [top / f"v{i}" for i in range(steps + 1)]
+        for folder in self.series:
+            (folder / "config.json").write_text('{"rope_theta": 100}')
+            (folder / "README.md").write_text("The hosts' copies of the base lack this file.\n")
+        self.run = ""
+
+    def put(self, step: int, version: int, *options: str) -> Json:
+        args = ["seed", "publish", str(self.series[step]), "--version", str(version), "--run", str(self.trainer.sockets)]
+        done = self.lab.tools.json(*args, *options)
+        self.folders[version], self.run, self.version = self.series[step], done["run"], version
+        if done["anchor"]:
+            self.anchor = done["manifest"]
+        return done
+
+    def arrive(self, *hosts: Host) -> None:
+        def is_there(h: Host) -> bool:
+            engine = h.must_status()["engine"]
+            return bool((engine["state"], engine["run"], engine["served"]) == ("serving", self.run, self.version))
+
+        for h in hosts:
+            self.lab.wait(f"{h.name} serves version {self.version} of run {self.run[:8]}", 60, lambda h=h: is_there(h))
+            self.check_answer(self.engines[h.name])
+
+    def give_base(self, h: Host) -> None:
+        base = shutil.copytree(self.series[0], self.lab.root / f"base-{h.name}", ignore=shutil.ignore_patterns("README.md"))
+        h.set("serve", checkpoint=str(base))
+        self.join(h)
+        e = self.engines[h.name] = Engine(h, base)
+        self.lab.at_end.callback(e.kill)
+        self.lab.others.append(e.process)
+        e.start()
+
+    def entered(self, region: str) -> int:
+        return sum(n for (_, to), n in self.lab.forwarder.settled().items() if to == region)
+
+    @contextmanager
+    def costs(self, what: str, region: str, most: float) -> Iterator[None]:
+        """`most` is in models. An anchor has about two thirds of one."""
+        before = self.entered(region)
+        yield
+        models = (self.entered(region) - before) / SIZE
+        print(f"- {what}: {models:.3f} models entered {region}")
+        check(models <= most, f"{what}: {models:.3f} models entered {region}, and at most {most} should")
+
+    def holds_anchor(self, h: Host) -> bool:
+        return any(o["manifest"] == self.anchor and o["have"] == o["pieces"] for o in h.objects(POLICY))
+
+
+def new_runs_cost_a_patch() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet = Jobs(lab, {"us": 3})
+        patched, reloading, newcomer = fleet.islands
+        fleet.make_series(4, 0.005)
+        lab.start_forwarder()
+        lab.start_first(fleet.trainer)
+        fleet.put(0, 0, "--run-name", "job")
+        for h in patched, reloading:
+            fleet.join(h)
+            fleet.start_engine(h, opaque=OPAQUE if h is reloading else "")
+        for step in 1, 2, 3:
+            fleet.put(step, step)
+        fleet.arrive(patched, reloading)
+
+        with fleet.costs("a job resumes from an earlier step", "us", 0.05):
+            fleet.put(2, 2, "--rewind")
+            fleet.arrive(patched, reloading)
+            fleet.put(4, 3)
+            fleet.arrive(patched, reloading)
+        with fleet.costs("the next job starts from the same base", "us", 0.05):
+            fleet.trainer.kill()
+            fleet.trainer.start()
+            fleet.put(0, 0, "--run-name", "next")
+            fleet.arrive(patched, reloading)
+            for h in patched, reloading:
+                lab.wait(f"{h.name} has rebuilt the anchor", 60, lambda h=h: fleet.holds_anchor(h))
+                lab.wait(f"{h.name} has the new run on disk", 60, lambda h=h: fleet.run in fleet.current(h).resolve().name)
+        check("reload" not in fleet.engines[patched.name].process.log.read_text(), "the engine was not patched in place")
+
+        with fleet.costs("a host that was away catches up over two runs", "us", 0.1):
+            fleet.engines[patched.name].kill()
+            patched.stop()
+            fleet.put(1, 1)
+            fleet.put(2, 2)
+            fleet.put(1, 1, "--rewind")
+            fleet.put(3, 2)
+            fleet.put(4, 2, "--rewind")
+            fleet.arrive(reloading)
+            reloading.stop()
+            patched.start()
+            fleet.start_engine(patched)
+            fleet.arrive(patched)
+        with fleet.costs("a new host starts from the rebuilt anchor", "us", 0.02):
+            lab.wait(f"{patched.name} has rebuilt the anchor", 60, lambda: fleet.holds_anchor(patched))
+            fleet.join(newcomer)
+            fleet.start_engine(newcomer)
+            fleet.arrive(newcomer)
+
+
+def one_base_supplies_its_region() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet = Jobs(lab, {"us": 3})
+        based, *others = fleet.islands
+        fleet.make_series(2, 0.005)
+        lab.start_forwarder()
+        lab.start_first(fleet.trainer)
+        fleet.give_base(based)
+        fleet.join(others[0])
+        with fleet.costs("a run begins", "us", 0.02):
+            fleet.put(0, 0)
+            fleet.start_engine(others[0])
+            fleet.arrive(based, others[0])
+        check((fleet.current(others[0]) / "README.md").exists(), "the anchor lacks a file that the base lacks")
+        with fleet.costs("the publisher adds an anchor, and a host joins", "us", 0.05):
+            fleet.put(1, 1, "--anchor")
+            fleet.arrive(based, others[0])
+            others[0].stop()
+            fleet.join(others[1])
+            fleet.start_engine(others[1])
+            fleet.arrive(others[1])
+
+
+def a_late_host_starts_from_the_base() -> None:
+    with Lab(BUILD, ["eu", "us", "ap"], [POLICY], KEEP) as lab:
+        fleet = Jobs(lab, {"us": 2, "ap": 1})
+        based, other, later = fleet.islands
+        fleet.make_series(8, 0.3)
+        lab.start_forwarder()
+        lab.start_first(fleet.trainer)
+        for step in range(7):
+            fleet.put(step, step)
+        log = fleet.trainer.process.log
+        lab.wait("the publisher adds an anchor by itself", 60, lambda: log.read_text().count("anchor published") > 1)
+        fleet.put(7, 7, "--anchor")
+        fleet.put(8, 8, "--anchor")
+        fleet.trainer.kill()
+        fleet.trainer.start()
+        bridge = max(o["bytes"] for o in fleet.trainer.objects(POLICY) if o["kind"] == "bridge" and o["to"] == 8) / SIZE
+        check(bridge < 0.5, f"the bridge has {bridge:.2f} models, and cannot be told from an anchor")
+        with fleet.costs("a late host with the base, and then one without", "us", bridge + 0.02):
+            fleet.give_base(based)
+            fleet.arrive(based)
+            check(not any(o["kind"] == "anchor" and o["have"] for o in based.objects(POLICY)), "the host has an anchor")
+            fleet.join(other)
+            fleet.start_engine(other)
+            fleet.arrive(other)
+        fleet.put(7, 7, "--rewind")
+        with fleet.costs("a host with the base joins a resumed job", "ap", bridge + 0.02):
+            fleet.give_base(later)
+            fleet.arrive(later, based, other)
+
+
+def released_hosts_take_anchors() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet = Jobs(lab, {"us": 2})
+        based, released = fleet.islands
+        fleet.make_series(3, 0.005)
+        lab.start_forwarder()
+        lab.start_first(fleet.trainer)
+        fleet.give_base(based)
+        lab.invite(released, fleet.trainer)
+        own, lab.tools = lab.tools, Tools(Path(os.environ["OLD"]))
+        released.start(released.token)
+        lab.tools = own
+        fleet.put(0, 0)
+        fleet.start_engine(released)
+        jobs = (1, 1), (2, 2, "--anchor"), (3, 3), (1, 1, "--rewind"), (2, 2), (0, 0, "--run-name", "next"), (3, 1)
+        for step, version, *options in jobs:
+            fleet.put(step, version, *options)
+            fleet.arrive(based, released)
+        check(not released.log_has("skipped a message"), "the released host has received a message that it does not know")
+
+
+def test() -> None:
+    stories = [new_runs_cost_a_patch, one_base_supplies_its_region, a_late_host_starts_from_the_base]
+    together(*stories, *([released_hosts_take_anchors] if os.environ.get("OLD") else []))
+
+
+if __name__ == "__main__":
+    main(test)
