@@ -11,6 +11,7 @@ import ctypes
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import traceback
 from collections.abc import Callable
@@ -74,7 +75,10 @@ def _make_directory(cleanup: ExitStack, parent: str | None = None) -> Path:
 def _keep(work: Callable[[Path, Path], int]) -> int:
     awaited = {*_ENDINGS, signal.SIGCHLD}
     os.setsid()
-    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    try:
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    except OSError as error:  # qemu's user mode refuses it.
+        print(f"godwit demo: this system has no subreapers ({error}), so daemons may outlive the demo", file=sys.stderr)
     signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 
     def start_work() -> int:

@@ -16,6 +16,10 @@
 #include "tests/unit/support/unit.h"
 #include "zmq_host.h"
 
+#if !__GLIBC_PREREQ(2, 33)
+#define mallinfo2 mallinfo
+#endif
+
 static struct gw_loop *loop;
 static struct host a, b, c;
 
@@ -199,11 +203,11 @@ START_TEST(links_that_are_gone_take_no_memory)
 		int open;
 
 		come_and_go(at[i], 100);
-		before = mallinfo2().uordblks;
+		before = (size_t)mallinfo2().uordblks;
 		open = descriptors();
 		come_and_go(at[i], 200);
 		ck_assert_int_eq(descriptors(), open);
-		ck_assert_uint_lt(mallinfo2().uordblks, before + 200 * 200);
+		ck_assert_uint_lt((size_t)mallinfo2().uordblks, before + 200 * 200);
 	}
 }
 END_TEST

@@ -238,6 +238,10 @@ static uint8_t *sample(size_t *n)
 	uint64_t data = 0, bytes;
 	uint8_t *p;
 
+#if !__GLIBC_PREREQ(2, 33)
+#define mallinfo2 mallinfo
+#endif
+
 	gw_wr_init(&w, 1 << 20);
 	ck_assert_int_eq(gw_safetensors_write(&w, specs, sizeof specs / sizeof specs[0], metadata, 2, NULL), 0);
 	ck_assert_uint_eq(w.n % 8, 0);
@@ -380,7 +384,7 @@ static size_t in_use(void)
 {
 	struct mallinfo2 m = mallinfo2();
 
-	return m.uordblks + m.hblkhd;
+	return (size_t)m.uordblks + (size_t)m.hblkhd;
 }
 
 /* Headers that are dear to keep: many tensors of little text; high ranks; many pairs of metadata. */
