@@ -22,6 +22,9 @@ check-real-model: all $(VENV)/ready
 check-three-commands: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
+check-base-model: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_base.py
+
 # HANDOVER_FLAGS=vllm runs one engine.
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
@@ -115,8 +118,8 @@ EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/
 	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
 	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
 	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
-EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py
+EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py contrib/engines/tests/test_base.py
 EXTRA_DIST += contrib/engines/godwit_engines/vllm_abort.py contrib/engines/tests/test_handover.py
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-handover check-next-job check-three-commands
+	check-base-model check-handover check-next-job check-three-commands

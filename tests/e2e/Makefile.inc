@@ -53,7 +53,7 @@ EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
 	tests/e2e/spreading.py tests/e2e/whole_run.py
 SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/e2e/start_files.py tests/e2e/up.py
-SCRIPT_TESTS += tests/e2e/stopping.py tests/e2e/small_disks.py
+SCRIPT_TESTS += tests/e2e/stopping.py tests/e2e/base.py tests/e2e/small_disks.py
 SCRIPT_TESTS += tests/e2e/pool_retries.py
 SCRIPT_TESTS += tests/e2e/pool_continue.py
 SCRIPT_TESTS += tests/e2e/pool_broken.py tests/e2e/pool_cluster.py

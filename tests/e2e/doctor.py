@@ -107,9 +107,9 @@ class Test:
         self.finds("state_volatile", FS_TYPE=0x01021994)
         self.finds("disk_full", FREE_MIB=1)
         with (self.a.dir / "model.safetensors").open("wb") as f:
-            f.truncate(3 * 10**9)
+            f.truncate(20 * 10**9)
         self.with_keys("disk_low", "at least 6.0 GB", "serve", checkpoint=self.a.dir)
-        for folder, size in (("checkpoints/p/CURRENT", "6.0"), ("publish/p/base-3", "3.0")):
+        for folder, size in (("checkpoints/p/CURRENT", "6.0"), ("publish/p/base-3", "20.0")):
             (self.a.dir / size / folder).mkdir(parents=True)
             (self.a.dir / size / folder / "m.safetensors").symlink_to(self.a.dir / "model.safetensors")
             self.finds("disk_low not_joined", f"at least {size} GB", "--config", str(self.a.conf), "--state", str(self.a.dir / size),

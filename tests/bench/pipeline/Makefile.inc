@@ -5,5 +5,6 @@ SCRIPT_TESTS += tests/bench/pipeline/smoke.py
 EXTRA_DIST += tests/bench/pipeline/baselines.py tests/bench/pipeline/course.py tests/bench/pipeline/main.py \
 	tests/bench/pipeline/meter.py tests/bench/pipeline/model.py tests/bench/pipeline/phases.py \
 	tests/bench/pipeline/rank.py tests/bench/pipeline/report.py tests/bench/pipeline/serving.py \
-	tests/bench/pipeline/border.py tests/bench/pipeline/ways.py
+	tests/bench/pipeline/border.py \
+	tests/bench/pipeline/small_host.py tests/bench/pipeline/ways.py
 .PHONY: bench-pipeline

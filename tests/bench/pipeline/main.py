@@ -12,6 +12,7 @@ import baselines
 import border
 import course
 import report
+import small_host
 from model import GB, Model
 from putting import check
 from ways import WAYS
@@ -32,6 +33,8 @@ def measure(tools: Tools, size: float, ways: list[str], steps: int) -> report.Si
         for group in [ways] if size >= float(setting("SHARE_FROM", "1")[0]) * GB else [[way] for way in ways]:
             report.outcome(measured, course.run(model, group, steps, KEEP))
         border.measure(model, measured, KEEP)
+        if not os.environ.get("OLD"):
+            small_host.measure(model, measured, steps)
     return measured
 
 

@@ -32,7 +32,8 @@ def all_ways() -> None:
 
 
 def two_sizes() -> None:
-    prints([rf"publisher\.{case}\.growth " for case in ("first", "restart", "steady", "newcomer")],
+    prints([rf"publisher\.{case}\.growth " for case in ("first", "restart", "steady", "newcomer")]
+           + [r"base\.up_to_serving \S+ \S+ aim=", r"disk\.with_base ", r"disk\.without_base "],
            SIZES="0.002 0.004", WAYS="publisher")
 
 
