@@ -40,7 +40,7 @@ def moment(h: Host, policy: str, version: int) -> Moment:
     if doc is None:
         return Moment("not answering")
     for o in doc["objects"]:
-        if o["policy"] == policy and o["to"] == version and o["kind"] != "bridge":
+        if o["policy"] == policy and o["to"] == version:
             if o["have"] < o["pieces"]:
                 return Moment(f"transfer, {o['have']} of {o['pieces']} pieces", o["have"])
             if h.publishes:
@@ -164,7 +164,7 @@ class Kills(Fleet):
 
     def check_refetched(self, victim: Host, p: Json, m: Moment) -> None:
         """Since its start the victim fetched no more than what it had not verified before."""
-        o = next(o for o in victim.objects(BIG) if o["manifest"] == p["manifest"])
+        o = next(o for o in victim.objects(BIG) if o["to"] == p["version"])
         piece = 64 << 10
         while piece * o["pieces"] < o["bytes"]:
             piece *= 2

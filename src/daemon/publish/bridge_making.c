@@ -183,6 +183,9 @@ static int bridge_from_base(struct making *m)
 	struct gw_manifest start;
 	int err;
 
+	/* An anchor that is published as it is need not resemble the base, and is meant to replace it. */
+	if (j->source && j->folder == GW_FOLDER_AS_IS && !j->new_run)
+		return 0;
 	if (gw_digest_equal(&last.anchor, &j->start.manifest) &&
 	    !gw_digest_equal(&last.source.manifest, &last.anchor)) {
 		err = compare_with_origin(m, &last.manifest);
