@@ -353,6 +353,15 @@ static void give_up_asks(struct gw_board *b)
 
 /* --- reach --- */
 
+/* The old run's head is still renewed while the next run's anchor and bridges are being made, but it gets no new version. */
+static int is_of_an_earlier_run(const struct gw_board *b, const struct policy *p, const struct entry *e)
+{
+	const struct entry *newest = gw_board_entry(b, &p->head->manifest);
+
+	return e->m.created_ns < p->head->created_ns &&
+	       (e->was_reachable || (newest && e->m.created_ns < newest->m.created_ns));
+}
+
 /* No head reaches it, and none will: it was reached before, is older than what is kept, or of a run that ended. What
  * this host serves stays, and so does what proves that the publisher said two things. */
 static int is_over(const struct gw_board *b, const struct entry *e)
@@ -369,7 +378,7 @@ static int is_over(const struct gw_board *b, const struct entry *e)
 		if (e->m.kind == GW_KIND_ADAPTER) /* the head that lists it may be yet to come */
 			return e->was_reachable || e->m.created_ns + GW_HEAD_LIFE_MAX_NS < p->head->created_ns;
 		if (memcmp(p->head->run, e->m.run, GW_RUN_BYTES) != 0)
-			return e->m.created_ns < p->head->created_ns && b->now >= p->pending_until_ns &&
+			return is_of_an_earlier_run(b, p, e) && b->now >= p->pending_until_ns &&
 			       gw_board_served_version(b, e->m.run) == GW_VERSION_NONE;
 		if (e->refuted)
 			return 0;

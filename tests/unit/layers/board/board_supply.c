@@ -155,6 +155,21 @@ START_TEST(an_offer_does_not_leave_its_region)
 }
 END_TEST
 
+START_TEST(the_next_run_survives_a_late_renewal_of_the_old_head)
+{
+	const int next = bn_manifest(&net, OTHER_RUN, 0, 0, 100ull * MIB, -1, SMALL);
+	const int renewed = bn_head(&net, RUN, 2, anchor);
+
+	publish();
+	net.records[renewed].head.created_ns += BN_S;
+	bn_seal(&net, renewed);
+	bn_publish(&net, PUBLISHER, renewed);
+	bn_publish(&net, PUBLISHER, next);
+	ck_assert(knows(PUBLISHER, next));
+	ck_assert_uint_eq(net.hosts[PUBLISHER].drops, 0);
+}
+END_TEST
+
 TCase *board_supply_case(void)
 {
 	TCase *t = tcase_create("supply");
@@ -166,5 +181,6 @@ TCase *board_supply_case(void)
 	tcase_add_loop_test(t, a_directory_that_is_being_read_is_waited_for, 0, 2);
 	tcase_add_test(t, an_offer_that_is_never_kept_is_given_up);
 	tcase_add_test(t, an_offer_does_not_leave_its_region);
+	tcase_add_test(t, the_next_run_survives_a_late_renewal_of_the_old_head);
 	return t;
 }
