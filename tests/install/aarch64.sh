@@ -31,8 +31,8 @@ run_tests() {
 }
 
 # tests/unit/privileges is about seccomp, core files, locked memory and /proc, which qemu does not pass on faithfully.
-# tests/unit/zmq needs the socket option SO_COOKIE, which qemu refuses.
-read -ra units < <(values_of "\$(filter-out %/privileges %/zmq,\$(filter tests/unit/%,\$(check_PROGRAMS)))")
+# tests/unit/zmq and tests/unit/tunnels need the socket option SO_COOKIE, which qemu refuses.
+read -ra units < <(values_of "\$(filter-out %/privileges %/tunnels %/zmq,\$(filter tests/unit/%,\$(check_PROGRAMS)))")
 read -ra programs < <(values_of "\$(LAB_TOOLS)")
 step build make -s -j"$(nproc)" "${units[@]}" "${programs[@]}"
 export CK_TIMEOUT_MULTIPLIER=10
