@@ -22,6 +22,7 @@ tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splic
 	tests/fuzz/adapters tests/sim/gate_check tests/unit/outlier
 tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
 tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane \
+	tests/fuzz/ports tests/e2e/rented.py \
 	tests/fuzz/channel
 tests_of_device = tests/apply/% tests/check_kernels.sh
 tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.py

@@ -31,7 +31,8 @@ allowed() {
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
 	node) echo "base weights patch trust wire report mesh swarm board" ;;
 	io/os) echo "base weights patch trust wire" ;;
-	io/zmq | io/http) echo "base weights patch trust wire io/os" ;;
+	io/http) echo "base weights patch trust wire io/os" ;;
+	io/zmq) echo "base weights patch trust wire io/os io/http" ;;
 	gpu) echo "base weights patch" ;;
 	lib) echo "base weights patch trust wire engine io/os gpu" ;;
 	daemon) echo "$below_daemon $(printf 'daemon/%s ' $subsystems)" ;;
@@ -46,7 +47,7 @@ allowed() {
 	daemon/control | daemon/monitor)
 		echo "$below_daemon daemon/common daemon/state daemon/net daemon/publish daemon/attach daemon/front daemon/gate daemon/pool daemon/rollout"
 		;;
-	tools) echo "base config weights export patch trust wire report io/os gpu lib" ;;
+	tools) echo "base config weights export patch trust wire report io/os io/http gpu lib" ;;
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }

@@ -29,6 +29,12 @@ check-base-model: all $(VENV)/ready
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
+# RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
+check-rented: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
+EXTRA_DIST += contrib/engines/tests/test_rented.py
+.PHONY: check-rented
+
 # NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
 check-next-job: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' '$(VENV)/bin/python' \

@@ -149,14 +149,59 @@ static int covers(const char *a, const char *b)
 	return gw_config_is_wildcard(a) && (a[0] != '0' || b[0] != '[') && same_socket(strrchr(a, ':'), strrchr(b, ':'));
 }
 
+unsigned gw_config_shared(const struct gw_config *c, char out[2][GW_CONFIG_TEXT_MAX])
+{
+	const size_t n = strcspn(c->network_shared, ", ");
+	const char *second = c->network_shared + n + strspn(c->network_shared + n, ", ");
+
+	(void)snprintf(out[0], GW_CONFIG_TEXT_MAX, "%.*s", (int)n, c->network_shared);
+	(void)snprintf(out[1], GW_CONFIG_TEXT_MAX, "%s", second);
+	return out[1][0] ? 2 : n > 0;
+}
+
+int gw_config_is_shared(const struct gw_config *c, const char *address)
+{
+	char shared[2][GW_CONFIG_TEXT_MAX];
+
+	return gw_config_shared(c, shared) && !strcmp(shared[0], address);
+}
+
+int gw_config_has_one_port(const struct gw_config *c)
+{
+	return gw_config_is_shared(c, c->network_control) && gw_config_is_shared(c, c->network_bulk);
+}
+
+static int check_shared(const struct gw_config *c, struct gw_diag *why)
+{
+	char shared[2][GW_CONFIG_TEXT_MAX];
+
+	for (unsigned i = gw_config_shared(c, shared); i--;)
+		if (!gw_address_ok(shared[i], strlen(shared[i])))
+			return WRONG("network.shared = %s: expected one or two listen addresses such as 0.0.0.0:7601",
+				     c->network_shared);
+	if (!c->network_shared[0] != !c->network_shared_any[0])
+		return WRONG("set both network.shared and network.shared_any, or neither");
+	if (c->network_relay && !c->network_shared[0])
+		return WRONG("network.relay needs network.shared");
+	if (gw_config_has_one_port(c) && (c->network_control_region[0] || c->network_control_any[0]))
+		return WRONG("with one port, advertise network.shared_any instead of network.control_region and "
+			     "network.control_any");
+	return check_dialled("shared_any", c->network_shared_any, why);
+}
+
+static int is_repeated(const struct gw_config *c, const char *address)
+{
+	return gw_config_is_shared(c, address) && gw_config_is_shared(c, c->network_control);
+}
+
 size_t gw_config_listeners(struct gw_config_listener out[GW_CONFIG_LISTENERS_MAX], const struct gw_config *c,
 			   const struct gw_config_gates *gates)
 {
 	/* The daemon starts without its monitoring port if the default one is taken. */
 	int optional = !strcmp(c->monitor_listen, gw_config_keys[GW_CONFIG_KEY_monitor_listen].def);
 	const struct gw_config_listener all[] = {{"network.control", c->network_control},
-						 {"network.bulk", c->network_bulk},
-						 {"network.join", c->network_join},
+						 {"network.bulk", is_repeated(c, c->network_bulk) ? "" : c->network_bulk},
+						 {"network.join", is_repeated(c, c->network_join) ? "" : c->network_join},
 						 {"publish.listen", c->publish_listen},
 						 {"pool.listen", c->pool_listen},
 						 {"monitor.listen", optional ? "" : c->monitor_listen}};
@@ -202,6 +247,10 @@ static int check_listeners(const struct gw_config *c, struct gw_diag *why)
 		err = check_stream("publish.listen", c->publish_listen, why);
 	if (!err)
 		err = check_stream("monitor.listen", c->monitor_listen, why);
+	if (!err)
+		err = check_shared(c, why);
+	if (c->network_shared[0]) /* check_ports finds the clashes. */
+		return err;
 	if (!err)
 		err = check_apart("network.control", c->network_control, "network.bulk", c->network_bulk, why);
 	if (!err)

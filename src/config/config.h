@@ -50,6 +50,12 @@ int gw_config_parse(struct gw_config *c, const char *text, size_t n, const char 
 int gw_config_check(const struct gw_config *c, struct gw_diag *why);
 /* gate.listen and gate.engine as lists; GW_ECONFIG where they are none, or of different length. */
 int gw_config_gates(struct gw_config_gates *out, const struct gw_config *c, struct gw_diag *why);
+/* Splits network.shared, and returns the number of addresses. */
+unsigned gw_config_shared(const struct gw_config *c, char out[2][GW_CONFIG_TEXT_MAX]);
+/* Whether that listen address is the shared port's. */
+int gw_config_is_shared(const struct gw_config *c, const char *address);
+/* Whether the control and bulk sockets have no ports of their own. */
+int gw_config_has_one_port(const struct gw_config *c);
 /* The file to read: the one named, else the usual one, else NULL where that is not there. */
 const char *gw_config_file(struct gw_fs *fs, const char *named);
 /* A NULL path gives the defaults. */

@@ -43,7 +43,7 @@ struct gw_mesh_link *gw_mesh_link_get(struct gw_mesh *m, gw_host host)
 		l->quiet_ns = GW_MESH_QUIET + gw_rng_below(&m->rng, GW_MESH_TICK);
 		e->link = (int8_t)i;
 		m->link_end = gw_max_u64(m->link_end, (size_t)i + 1);
-		m->picks_dirty |= l->up && !gw_roster_dialable(e); /* now it can be picked */
+		m->picks_dirty |= l->up && !gw_roster_dialable(&m->roster, e); /* now it can be picked */
 		return l;
 	}
 	return NULL;
@@ -85,7 +85,7 @@ static void dial(struct gw_mesh *m, struct gw_mesh_link *l, struct gw_actions *o
 {
 	struct gw_roster_entry *e = gw_roster_at(&m->roster, l->host);
 
-	if (l->asked || (!l->up && !gw_roster_dialable(e)))
+	if (l->asked || (!l->up && !gw_roster_dialable(&m->roster, e)))
 		return;
 	l->asked = 1;
 	gw_actions_add(out, GW_ACT_CONNECT)->host = l->host;
@@ -130,7 +130,7 @@ struct gw_mesh_link *gw_mesh_link_dial(struct gw_mesh *m, gw_host host, uint64_t
 	const struct gw_roster_entry *e = gw_roster_at(&m->roster, host);
 	struct gw_mesh_link *l = gw_mesh_link_of(m, host);
 
-	if (!e || host == GW_HOST_SELF || ((!l || !l->up) && !gw_roster_dialable(e)))
+	if (!e || host == GW_HOST_SELF || ((!l || !l->up) && !gw_roster_dialable(&m->roster, e)))
 		return NULL;
 	l = gw_mesh_link_get(m, host);
 	if (!l)
@@ -180,7 +180,7 @@ static int pickable(struct gw_mesh *m, const struct gw_roster_entry *e, uint64_t
 	const struct gw_mesh_link *l = e->link >= 0 ? &m->links[e->link] : NULL;
 	uint64_t retry_ns = gw_roster_notes(e)->retry_ns;
 
-	if (!gw_roster_is_in(e) || e->host == GW_HOST_SELF || (!(l && l->up) && !gw_roster_dialable(e)))
+	if (!gw_roster_is_in(e) || e->host == GW_HOST_SELF || (!(l && l->up) && !gw_roster_dialable(&m->roster, e)))
 		return 0;
 	if (retry_ns <= now || (l && l->up && l->want))
 		return 1;
@@ -226,7 +226,8 @@ static void choose(struct gw_mesh *m, struct picks *p, uint64_t now)
 /* Picking reads the whole table several times, and among thousands there is always somebody new. */
 void gw_mesh_consider(struct gw_mesh *m, const struct gw_roster_entry *e)
 {
-	m->picks_dirty |= e->host == GW_HOST_SELF || e->link >= 0 || e->score >= m->least_picked[e->region != 0];
+	m->picks_dirty |= e->host == GW_HOST_SELF || e->link >= 0 || e->record->dial & GW_DIAL_RELAY ||
+			  e->score >= m->least_picked[e->region != 0];
 }
 
 static void pick(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
@@ -282,7 +283,7 @@ void gw_mesh_link_up(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_ac
 	if (!l) /* it dialled us and will say why */
 		return;
 	l->up = 1;
-	m->picks_dirty |= !gw_roster_dialable(e);
+	m->picks_dirty |= !gw_roster_dialable(&m->roster, e);
 	l->heard_ns = now;
 	l->phase = PROBE_IDLE;
 	l->theirs = l->spare = 0;
@@ -468,7 +469,7 @@ static void revive(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		const struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (!e || gw_roster_is_in(e) || e->host == GW_HOST_SELF || !gw_roster_dialable(e) || e->link >= 0 ||
+		if (!e || gw_roster_is_in(e) || e->host == GW_HOST_SELF || !gw_roster_dialable(&m->roster, e) || e->link >= 0 ||
 		    (m->wall_ns && e->record->expires_ns <= m->wall_ns))
 			continue;
 		hope = alike ? 1 : hope_for(e, now);

@@ -19,7 +19,7 @@ enum {
 };
 
 /* From where a host can be dialled. One without addresses takes part over the links it opens. */
-enum { GW_DIAL_REGION = 1, GW_DIAL_ANY = 2 };
+enum { GW_DIAL_REGION = 1, GW_DIAL_ANY = 2, GW_DIAL_RELAY = 4 /* It is a relay. */ };
 
 struct gw_member_record {
 	uint32_t refs;

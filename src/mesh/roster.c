@@ -21,9 +21,12 @@ int gw_roster_is_in(const struct gw_roster_entry *e)
 	return e->state == GW_MEMBER_ALIVE || e->state == GW_MEMBER_SUSPECT;
 }
 
-int gw_roster_dialable(const struct gw_roster_entry *e)
+/* If only that host can dial, it is left to do so, because a direct connection is better than a relayed one. */
+int gw_roster_dialable(const struct gw_roster *r, const struct gw_roster_entry *e)
 {
-	return e->record->dial & (e->region == 0 ? GW_DIAL_REGION | GW_DIAL_ANY : GW_DIAL_ANY);
+	const unsigned usable = e->region == 0 ? GW_DIAL_REGION | GW_DIAL_ANY : GW_DIAL_ANY;
+
+	return (e->record->dial & usable) || (r->relays && !(gw_roster_at(r, GW_HOST_SELF)->record->dial & usable));
 }
 
 static uint64_t line_hash(const struct gw_roster_entry *e)
@@ -56,6 +59,7 @@ static void count_in(struct gw_roster *r, const struct gw_roster_entry *e)
 	r->in += (size_t)gw_roster_is_in(e);
 	r->expired += e->expired;
 	r->regions[e->region].gateways += is_gateway(e);
+	r->relays += is_gateway(e) && e->record->dial & GW_DIAL_RELAY;
 }
 
 static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
@@ -68,6 +72,7 @@ static void count_out(struct gw_roster *r, const struct gw_roster_entry *e)
 	r->in -= (size_t)gw_roster_is_in(e);
 	r->expired -= e->expired;
 	r->regions[e->region].gateways -= is_gateway(e);
+	r->relays -= is_gateway(e) && e->record->dial & GW_DIAL_RELAY;
 }
 
 /* The handle of a region, made where it is new. */

@@ -107,6 +107,7 @@ struct gw_roster {
 	gw_host first_free, last_free;	 /* of the n - count that are forgotten */
 	size_t count, in;		 /* members; those alive or suspect */
 	size_t expired;
+	size_t relays; /* that are in */
 	struct gw_roster_region *regions;
 	uint32_t region_count;
 	uint64_t expires_ns; /* no record of another host expires earlier */
@@ -139,7 +140,7 @@ struct gw_roster_entry *gw_roster_find_curve(const struct gw_roster *r, const ui
 size_t gw_roster_count(const struct gw_roster *r);
 const char *gw_roster_region_name(const struct gw_roster *r, uint32_t region);
 /* Whether this host may dial that one by the addresses in its certificate. */
-int gw_roster_dialable(const struct gw_roster_entry *e);
+int gw_roster_dialable(const struct gw_roster *r, const struct gw_roster_entry *e);
 /* Alive or suspect: counts as a member in all that is decided from membership. */
 int gw_roster_is_in(const struct gw_roster_entry *e);
 

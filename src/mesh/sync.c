@@ -163,9 +163,9 @@ void gw_mesh_sync_lines(struct gw_mesh *m, gw_host from, const struct gw_m_table
 	gw_mesh_ask_for(out, from, (const uint8_t(*)[GW_IDENTITY_BYTES])f.ask, f.asks);
 }
 
-static int is_stranger(const struct gw_roster_entry *e)
+static int is_stranger(const struct gw_mesh *m, const struct gw_roster_entry *e)
 {
-	return e && e->host != GW_HOST_SELF && gw_roster_is_in(e) && e->link < 0 && gw_roster_dialable(e);
+	return e && e->host != GW_HOST_SELF && gw_roster_is_in(e) && e->link < 0 && gw_roster_dialable(&m->roster, e);
 }
 
 /* A random member that is in, not one of our neighbours; NULL where there is none. Among many a few draws find one. */
@@ -177,13 +177,13 @@ static struct gw_roster_entry *stranger(struct gw_mesh *m)
 	for (size_t draws = m->roster.n / GW_MESH_LINKS_MAX; draws; draws--) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, (gw_host)gw_rng_below(&m->rng, m->roster.n));
 
-		if (is_stranger(e))
+		if (is_stranger(m, e))
 			return e;
 	}
 	for (gw_host h = 1; h < m->roster.n; h++) {
 		struct gw_roster_entry *e = gw_roster_at(&m->roster, h);
 
-		if (is_stranger(e) && !gw_rng_below(&m->rng, ++seen))
+		if (is_stranger(m, e) && !gw_rng_below(&m->rng, ++seen))
 			chosen = e;
 	}
 	return chosen;

@@ -14,7 +14,7 @@ struct gw_dialled {
 /* A link spares a handshake; among equals chance decides, so that one that fails is not asked every time. */
 static uint64_t merit_of(struct gw_node *n, const struct gw_roster_entry *e)
 {
-	if (!e || !e->region || e->state != GW_MEMBER_ALIVE || (!e->linked && !gw_roster_dialable(e)))
+	if (!e || !e->region || e->state != GW_MEMBER_ALIVE || (!e->linked && !gw_roster_dialable(gw_mesh_roster(n->mesh), e)))
 		return 0;
 	return (uint64_t)e->linked << 63 | gw_rng_u64(&n->rng) >> 1 | 1;
 }

@@ -51,7 +51,7 @@ static void dial(struct gw_node *n, struct gw_islander *h, uint64_t now, struct 
 {
 	const struct gw_roster_entry *e = gw_roster_at(gw_mesh_roster(n->mesh), h->host);
 
-	if (h->asked || !e || (!e->linked && !gw_roster_dialable(e)))
+	if (h->asked || !e || (!e->linked && !gw_roster_dialable(gw_mesh_roster(n->mesh), e)))
 		return;
 	h->asked = 1;
 	h->retry_ns = now + LINK_RETRY;

@@ -417,3 +417,42 @@ const struct gw_address *gw_member_address(const struct gw_member *m, const char
 	}
 	return any;
 }
+
+static const struct gw_address *marked(const struct gw_member *m, const char *mark)
+{
+	for (uint32_t i = 0; i < m->address_count; i++)
+		if (!strcmp(m->addresses[i].control, mark))
+			return &m->addresses[i];
+	return NULL;
+}
+
+int gw_member_is_relay(const struct gw_member *m)
+{
+	return marked(m, GW_MARK_RELAY) != NULL;
+}
+
+const char *gw_member_shared(const struct gw_member *m)
+{
+	const struct gw_address *a = marked(m, gw_member_is_relay(m) ? GW_MARK_RELAY : GW_MARK_SHARED);
+
+	return a ? a->bulk : NULL;
+}
+
+/* A region's own address is preferred only if it names another host than the shared port does. */
+struct gw_member_route gw_member_route(const struct gw_member *m, const char *from_region)
+{
+	const struct gw_address *a = gw_member_address(m, from_region);
+	const char *shared = gw_member_shared(m);
+	struct gw_member_route r = {"", ""};
+
+	if (a && shared &&
+	    (a->scope == GW_SCOPE_ANY || a->bulk == shared ||
+	     !strncmp(a->control, shared, (size_t)(strrchr(shared, ':') - shared) + 1))) {
+		(void)snprintf(r.control, sizeof r.control, GW_ROUTE_SHARED "%s", shared);
+		memcpy(r.bulk, r.control, sizeof r.bulk);
+	} else if (a) {
+		memcpy(r.control, a->control, sizeof a->control);
+		memcpy(r.bulk, a->bulk, sizeof a->bulk);
+	}
+	return r;
+}

@@ -44,6 +44,19 @@ struct gw_address {
 	char bulk[GW_ADDRESS_MAX + 1];
 };
 
+/* An address whose `control` is one of these marks has a shared port in `bulk` (proto/PORTS.md). Released hosts take the
+ * mark for an address, which no kernel dials. */
+#define GW_MARK_SHARED "255.255.255.255:1"
+#define GW_MARK_RELAY "255.255.255.255:2"
+
+/* A route is "host:port", this prefix before the address of a shared port, or the word for any relay. */
+#define GW_ROUTE_SHARED "@"
+#define GW_ROUTE_RELAYED "relay"
+
+struct gw_member_route {
+	char control[GW_ADDRESS_MAX + 2], bulk[GW_ADDRESS_MAX + 2];
+};
+
 struct gw_delegation {
 	uint8_t pk[32];      /* the delegated key */
 	char region[GW_NAME_MAX + 1]; /* "" = any */
@@ -101,5 +114,10 @@ int gw_member_may_join(const struct gw_member *m, uint64_t now_ns, struct gw_dia
 
 /* The address to dial for a host of that region, or NULL: scope region first where the regions agree. */
 const struct gw_address *gw_member_address(const struct gw_member *m, const char *from_region);
+/* The address of its shared port, or NULL. */
+const char *gw_member_shared(const struct gw_member *m);
+int gw_member_is_relay(const struct gw_member *m);
+/* The direct routes to it from that region, which are empty if there are none. */
+struct gw_member_route gw_member_route(const struct gw_member *m, const char *from_region);
 
 #endif

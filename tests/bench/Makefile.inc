@@ -84,6 +84,11 @@ bench-gate: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate.py
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/gate_commit.py
 
+bench-relay: all tools/lab/wan/delay
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/relay.py
+EXTRA_DIST += tests/bench/relay.py
+.PHONY: bench-relay
+
 bench-pool: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
 
@@ -124,7 +129,8 @@ bench-publish: $(LAB_TOOLS) tests/bench/ceiling.la
 
 noinst_PROGRAMS += tests/bench/members
 tests_bench_members_SOURCES = tests/bench/members.c
-tests_bench_members_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) \
+tests_bench_members_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la \
+	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(SODIUM_LIBS)
 
 bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)

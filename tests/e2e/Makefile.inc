@@ -2,7 +2,8 @@
 noinst_PROGRAMS += tests/e2e/hostile_peer
 tests_e2e_hostile_peer_SOURCES = tests/e2e/hostile_peer.c tests/unit/layers/wire/wire_random.c \
 	tests/unit/layers/wire/wire_random.h
-tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) \
+tests_e2e_hostile_peer_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la \
+	$(CURL_LIBS) $(ZMQ_LIBS) \
 	$(MSGPACK_LIBS) $(SODIUM_LIBS)
 
 check-upgrade: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
@@ -53,7 +54,7 @@ EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
 SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
 	tests/e2e/spreading.py tests/e2e/whole_run.py
 SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/e2e/start_files.py tests/e2e/up.py
-SCRIPT_TESTS += tests/e2e/stopping.py tests/e2e/base.py tests/e2e/small_disks.py
+SCRIPT_TESTS += tests/e2e/rented.py tests/e2e/stopping.py tests/e2e/base.py tests/e2e/small_disks.py
 SCRIPT_TESTS += tests/e2e/pool_retries.py
 SCRIPT_TESTS += tests/e2e/pool_continue.py
 SCRIPT_TESTS += tests/e2e/pool_broken.py tests/e2e/pool_cluster.py

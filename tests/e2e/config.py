@@ -55,6 +55,7 @@ class Test:
         secret.write_bytes(bytes(range(32)))
         h.sockets = lab.root / "not/there/yet"
         h.set("gate", listen=f"{h.address}:18100", engine=f"{h.address}:18000")
+        h.set("network", shared=f"{h.address}:17609", shared_any=f"{h.address}:17609")
         h.set("publish", secret=str(secret))
         h.set("cost", us="7", ap="9")
         lab.start_first(h)

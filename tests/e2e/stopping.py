@@ -114,17 +114,21 @@ class Island(Host):
         assert status(self.gate, "/generate", {}) == 503
 
 
+def install_stand_in(user: User) -> None:
+    site = user.home / "site"
+    (site / "sglang").mkdir(parents=True)
+    (site / "sglang/__init__.py").touch()
+    (site / "sglang/launch_server.py").write_text(STAND_IN)
+    (site / "plugin-0.dist-info").mkdir()
+    (site / "plugin-0.dist-info/METADATA").write_text("Name: plugin\nVersion: 0\n")
+    (site / "plugin-0.dist-info/entry_points.txt").write_text("[sglang.srt.plugins]\ngodwit = nothing:register\n")
+    user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/tests/e2e", "top_srcdir": str(TOP),
+                 "DEMO_ENGINE": str(BUILD / "tools/demo_engine")}
+
+
 class Story:
     def __init__(self, user: User) -> None:
-        site = user.home / "site"
-        (site / "sglang").mkdir(parents=True)
-        (site / "sglang/__init__.py").touch()
-        (site / "sglang/launch_server.py").write_text(STAND_IN)
-        (site / "plugin-0.dist-info").mkdir()
-        (site / "plugin-0.dist-info/METADATA").write_text("Name: plugin\nVersion: 0\n")
-        (site / "plugin-0.dist-info/entry_points.txt").write_text("[sglang.srt.plugins]\ngodwit = nothing:register\n")
-        user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/tests/e2e", "top_srcdir": str(TOP),
-                     "DEMO_ENGINE": str(BUILD / "tools/demo_engine")}
+        install_stand_in(user)
         self.user, self.trainer, self.pool = user, Host(user, "trainer"), ("127.0.0.1", free_port())
         token = user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1", "--pool", self.pool[1])["token"]
         user.run("seed", "publish", series("lr1e-6/bf16", 1)[0])
@@ -251,4 +255,5 @@ def test() -> None:
             print(f"- {part.__name__.replace('_', ' ')}")
 
 
-main(test)
+if __name__ == "__main__":
+    main(test)

@@ -168,7 +168,7 @@ def mistakes() -> None:
             (("up",), 2, "--publish POLICY"),
             (("up", "--publish", "a b"), 2, "not a valid name"),
             (("up", "--publish", "a", "--join", "x"), 2, "separately"),
-            (("up", "--publish", "a", "--advertise", "host:7000"), 2, "--port"),
+            (("up", "--publish", "a", "--advertise", "host:70000"), 2, "HOST:PORT"),
             (("up", "--publish", "a", "--advertise", "0.0.0.0"), 2, "can reach"),
             (("up", "--publish", "a", "--name", "../a"), 2, "--name"),
             (("up", "--publish", "a", "--region", "a\n[log]"), 2, "--region"),

@@ -127,6 +127,11 @@ check_PROGRAMS += tests/fuzz/lane
 tests_fuzz_lane_SOURCES = tests/fuzz/lane.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_lane_LDADD = libgw_zmq.la libgw_base.la $(SODIUM_LIBS)
 
+check_PROGRAMS += tests/fuzz/ports
+tests_fuzz_ports_SOURCES = tests/fuzz/ports.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_ports_LDADD = libgw_zmq.la libgw_trust.la libgw_base.la $(SODIUM_LIBS)
+EXTRA_DIST += tests/fuzz/ports.hex
+
 check_PROGRAMS += tests/fuzz/channel
 tests_fuzz_channel_SOURCES = tests/fuzz/channel.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_channel_LDADD = libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(SODIUM_LIBS)

@@ -24,3 +24,4 @@ EXTRA_DIST += tools/lab/README tools/lab/bench_svg.py tools/lab/bench_table.py t
 	tools/lab/wan/__init__.py tools/lab/wan/lab.py tools/lab/wan/regions.py tools/lab/wan/rivals.py \
 	tools/lab/wan/torrent.py
 .PHONY: study
+EXTRA_DIST += tools/lab/machines.py

@@ -40,11 +40,11 @@ class User:
                 shutil.rmtree(link.resolve())
         self._scratch.cleanup()
 
-    def run(self, *words: object, code: int = 0, stdin: str = "") -> str:
-        """Returns both outputs, and raises if the exit code is another."""
+    def run(self, *words: object, code: int | None = 0, stdin: str = "") -> str:
+        """Returns both outputs, and raises if the exit code is another. None allows any."""
         done = subprocess.run([self.godwit, *map(str, words)], env=self.env, cwd=self.home, input=stdin, text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600, check=False)
-        if done.returncode != code:
+        if code is not None and done.returncode != code:
             raise Failed(f"godwit {' '.join(map(str, words))} exited with {done.returncode} instead of {code}:\n{done.stdout}")
         return done.stdout
 

@@ -17,6 +17,7 @@
 #include "io/os/thread.h"
 #include "io/zmq/join.h"
 #include "io/zmq/peers.h"
+#include "io/zmq/shared_port.h"
 #include "trust/join.h"
 #include "trust/role.h"
 #include "wire/codec.h"
@@ -32,7 +33,8 @@ struct peer {
 	uint64_t stamp_ns, expires_ns;
 	struct gw_standing standing;
 	uint32_t roles;
-	char control[GW_ADDRESS_MAX + 1], bulk[GW_ADDRESS_MAX + 1]; /* empty: cannot be dialled from here */
+	struct gw_member_route route; /* empty: cannot be dialled directly from here */
+	int is_relay;
 	unsigned malformed;	/* messages, since it was last muted */
 	uint64_t muted_until_ns;
 };
@@ -44,6 +46,8 @@ struct gw_links {
 	struct gw_net *net;
 	struct gw_peers *peers;
 	struct gw_join *join;
+	struct gw_shared_port *shared_port;
+	size_t relays;
 	struct gw_map by_curve, by_identity;
 	struct gw_arena arena;
 	void (*expelled)(void *ctx, const uint8_t key[32]);
@@ -74,6 +78,48 @@ static gw_host host_of(const struct gw_links *l, const uint8_t curve[32])
 static int may_exchange(const struct gw_links *l, const struct peer *p, enum gw_msg_type type)
 {
 	return gw_role_may_exchange(p->roles, type) && gw_role_may_exchange(l->identity->member.roles, type);
+}
+
+/* --- relays --- */
+
+/* All hosts choose the relays that came last, and so the same ones. Calls try those that are linked first. */
+static void choose_relays(struct gw_links *l)
+{
+	const int inlets[GW_SERVICES] = {gw_peers_inlet(l->peers, GW_CHANNEL_CONTROL),
+					 gw_peers_inlet(l->peers, GW_CHANNEL_BULK), -1};
+	const struct peer *chosen[GW_RELAYS_MAX + 1];
+	struct gw_relay_address list[GW_RELAYS_MAX] = {0};
+	const struct gw_map_entry *e;
+	size_t at = 0, n = 0;
+
+	while ((e = gw_map_next(&l->by_identity, &at)) != NULL) {
+		const struct peer *p = e->value;
+		size_t i = n;
+
+		if (!p->is_relay)
+			continue;
+		for (; i && chosen[i - 1]->stamp_ns < p->stamp_ns; i--)
+			chosen[i] = chosen[i - 1];
+		chosen[i] = p;
+		n += n < GW_RELAYS_MAX;
+	}
+	l->relays = 0;
+	for (int is_linked = 1; is_linked >= 0; is_linked--)
+		for (size_t i = 0; i < n; i++) {
+			if (gw_peers_linked(l->peers, chosen[i]->curve, GW_CHANNEL_CONTROL) != is_linked)
+				continue;
+			memcpy(list[l->relays].address, chosen[i]->route.bulk + strlen(GW_ROUTE_SHARED), GW_ADDRESS_MAX);
+			memcpy(list[l->relays++].key, chosen[i]->curve, GW_NET_KEY);
+		}
+	gw_routes_set_relays(gw_peers_routes(l->peers), list, n, gw_member_address(&l->identity->member, "") ? NULL : inlets);
+}
+
+/* The rule is that of gw_roster_dialable. */
+static const struct gw_member_route *route_to(const struct gw_links *l, const struct peer *p)
+{
+	static const struct gw_member_route relayed = {GW_ROUTE_RELAYED, GW_ROUTE_RELAYED};
+
+	return !p->route.control[0] && l->relays && !gw_member_address(&l->identity->member, p->region) ? &relayed : &p->route;
 }
 
 /* --- in --- */
@@ -160,7 +206,10 @@ static int take_block(void *ctx, uint32_t sender, const uint8_t *p, size_t n)
 static void on_link(struct gw_links *l, const uint8_t key[GW_NET_KEY], enum gw_event_kind kind)
 {
 	struct gw_event ev = {.kind = kind, .host = host_of(l, key)};
+	const struct peer *p = gw_map_get(&l->by_curve, key, 32);
 
+	if (p && p->is_relay)
+		choose_relays(l);
 	if (ev.host != GW_HOST_NONE)
 		gw_env_post(l->env, &ev);
 }
@@ -204,6 +253,8 @@ static void shut_out(struct gw_links *l, struct peer *p)
 		l->expelled(l->expelled_ctx, p->curve);
 	(void)gw_map_del(&l->by_curve, p->curve, 32);
 	(void)gw_map_del(&l->by_identity, p->identity, 32);
+	if (p->is_relay)
+		choose_relays(l);
 	free(p);
 }
 
@@ -335,9 +386,8 @@ static int remember(struct gw_links *l, struct peer *p)
 
 void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 {
-	const struct gw_address *a = gw_member_address(m, l->identity->member.region);
 	struct peer *p = gw_map_get(&l->by_identity, m->identity, 32), *other = gw_map_get(&l->by_curve, m->curve, 32);
-	int fresh = !p;
+	int fresh = !p, was_relay = p && p->is_relay;
 
 	/* Its place in the roster is the one that is spare here, for a newcomer until the roster has forgotten somebody. */
 	if (!memcmp(m->identity, l->identity->member.identity, 32))
@@ -367,27 +417,29 @@ void gw_links_admit(struct gw_links *l, const struct gw_member *m)
 	p->expires_ns = m->expires_ns;
 	p->standing = gw_standing_of(m);
 	p->roles = m->roles;
-	(void)snprintf(p->control, sizeof p->control, "%s", a ? a->control : "");
-	(void)snprintf(p->bulk, sizeof p->bulk, "%s", a ? a->bulk : "");
-	(void)remember(l, p);
+	p->route = gw_member_route(m, l->identity->member.region);
+	p->is_relay = gw_member_is_relay(m) && p->route.bulk[0] == GW_ROUTE_SHARED[0];
+	if (!remember(l, p) && (was_relay || p->is_relay))
+		choose_relays(l);
 }
 
 void gw_links_connect(struct gw_links *l, gw_host host)
 {
 	const struct peer *p = peer_of(l, host);
+	const struct gw_member_route *route = p ? route_to(l, p) : NULL;
 	struct gw_event down = {.kind = GW_EV_LINK_DOWN, .host = host};
 	struct gw_diag why = {""};
 
 	/* It dialled in before the mesh knew it: the transport will not say so twice. */
 	if (p && !entry_of(l, p)->linked && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
 		on_up(l, p->curve);
-	if (p && p->control[0] && !gw_peers_connect(l->peers, p->curve, p->control, p->bulk, &why)) {
+	if (p && route->control[0] && !gw_peers_connect(l->peers, p->curve, route->control, route->bulk, &why)) {
 		if (strcmp(p->region, l->identity->member.region))
 			gw_peers_allow_lanes(l->peers, p->curve, (unsigned)l->env->cfg->network_border_connections);
 		return;
 	}
 	/* A host that cannot be dialled is linked by what it opened itself, and it is the one to keep that. */
-	if (p && !p->control[0] && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
+	if (p && !route->control[0] && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
 		return;
 	if (why.text[0])
 		GW_LOG(link_failed, "error", why.text, NULL);
@@ -412,7 +464,9 @@ static int is_clone_report_about(const struct gw_msg *msg, const struct peer *p)
 static struct gw_text describe_address(struct gw_links *l, const struct peer *to, char out[GW_CLONE_ADDRESS_MAX + 1])
 {
 	const struct gw_address *a = gw_member_address(&l->identity->member, l->identity->member.region);
-	const char *shown = a ? a->control : l->env->cfg->network_control, *port = strrchr(shown, ':');
+	const char *shared = gw_member_shared(&l->identity->member);
+	const char *shown = !a ? l->env->cfg->network_control : a->bulk == shared ? shared : a->control;
+	const char *port = strrchr(shown, ':');
 	char own[46] = "", text[2 * GW_CONFIG_TEXT_MAX];
 
 	if (!to || !port || gw_peers_own_address(l->peers, to->curve, own))
@@ -488,7 +542,7 @@ const char *gw_links_bulk_address(const struct gw_links *l, const uint8_t identi
 {
 	const struct peer *p = gw_map_get(&l->by_identity, identity, 32);
 
-	return p ? p->bulk : NULL;
+	return p ? route_to(l, p)->bulk : NULL;
 }
 
 void gw_links_on_expel(struct gw_links *l, void (*expelled)(void *ctx, const uint8_t key[32]), void *ctx)
@@ -623,13 +677,40 @@ static unsigned direct_threads(void)
 	return (unsigned)gw_min_u64(gw_thread_cpus(), DIRECT_THREADS_MAX);
 }
 
+static const char *own_port(const struct gw_config *c, const char *address)
+{
+	return gw_config_is_shared(c, address) ? NULL : address;
+}
+
+/* A connection without an opening is for the socket that is configured with this address. */
+static int open_shared_port(struct gw_links *l, struct gw_diag *why)
+{
+	const struct gw_config *c = l->env->cfg;
+	char listen[2][GW_CONFIG_TEXT_MAX];
+	const unsigned count = gw_config_shared(c, listen);
+	const struct gw_shared_port_config port = {
+		.net = l->net,
+		.listen = {listen[0], count > 1 ? listen[1] : NULL},
+		.inlets = {gw_peers_inlet(l->peers, GW_CHANNEL_CONTROL), gw_peers_inlet(l->peers, GW_CHANNEL_BULK),
+			   gw_join_inlet(l->join)},
+		.plain = !own_port(c, c->network_control) == !own_port(c, c->network_bulk) ? GW_SERVICE_JOIN
+			 : own_port(c, c->network_bulk)					   ? GW_SERVICE_CONTROL
+											   : GW_SERVICE_BULK,
+		.is_relay = c->network_relay != 0,
+		.seed = gw_clock_mono_ns(),
+	};
+
+	return count ? gw_shared_port_new(&l->shared_port, &port, why) : 0;
+}
+
 static int bind_all(struct gw_links *l, struct gw_diag *why)
 {
 	const struct gw_config *c = l->env->cfg;
 	struct gw_peers_config peers = {
 		.net = l->net,
 		.loop = l->env->loop,
-		.bind = {c->network_control, c->network_bulk},
+		.bind = {own_port(c, c->network_control), own_port(c, c->network_bulk)},
+		.adopts = 1,
 		.source = c->network_source,
 		.seed = gw_clock_mono_ns(),
 		.direct_threads = c->network_direct_lanes ? direct_threads() : 0,
@@ -643,13 +724,13 @@ static int bind_all(struct gw_links *l, struct gw_diag *why)
 		.writable = on_writable,
 		.bad = on_bad,
 	};
-	struct gw_join_config join = {.net = l->net, .loop = l->env->loop, .bind = c->network_join, .seed = gw_clock_mono_ns(),
-				      .ctx = l, .answer = on_join};
+	struct gw_join_config join = {.net = l->net, .loop = l->env->loop, .bind = own_port(c, c->network_join),
+				      .seed = gw_clock_mono_ns(), .ctx = l, .answer = on_join};
 	int err = gw_peers_new(&l->peers, &peers, why);
 
 	if (!err && c->network_join[0])
 		err = gw_join_new(&l->join, &join, why);
-	return err;
+	return err ? err : open_shared_port(l, why);
 }
 
 int gw_links_new(struct gw_links **out, const struct gw_env *env, const struct gw_identity *identity,
@@ -698,6 +779,7 @@ void gw_links_free(struct gw_links *l)
 {
 	if (!l)
 		return;
+	gw_shared_port_free(l->shared_port);
 	gw_join_free(l->join);
 	gw_peers_free(l->peers);
 	gw_net_free(l->net);

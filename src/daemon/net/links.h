@@ -40,7 +40,7 @@ void gw_links_expire(struct gw_links *n);
 
 /* For tunnels, which share the bulk port with the links. */
 struct gw_peers *gw_links_peers(struct gw_links *l);
-/* The member's bulk address, which is empty if it cannot be dialled from here. NULL if it is not admitted. */
+/* The route to the member's bulk socket, which is empty if it cannot be dialled from here. NULL if it is not admitted. */
 const char *gw_links_bulk_address(const struct gw_links *l, const uint8_t identity[32]);
 /* `expelled` is called with the CURVE key of each member that is shut out. */
 void gw_links_on_expel(struct gw_links *l, void (*expelled)(void *ctx, const uint8_t key[32]), void *ctx);

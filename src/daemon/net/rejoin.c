@@ -12,6 +12,7 @@
 #include "daemon/net/verify.h"
 #include "daemon/state/bootstraps.h"
 #include "daemon/state/identity.h"
+#include "io/http/connect.h"
 #include "io/os/stream.h"
 #include "io/zmq/join.h"
 #include "trust/role.h"
@@ -63,10 +64,13 @@ static int ask_at(struct gw_rejoin *r, const struct gw_stream_address *address, 
 	struct gw_bootstrap at;
 	int err = GW_ECLOSED;
 
-	if (getnameinfo((const struct sockaddr *)&address->at, address->n, host, sizeof host, port, sizeof port,
-			NI_NUMERICHOST | NI_NUMERICSERV))
+	if (!address)
+		at = q->at;
+	else if (getnameinfo((const struct sockaddr *)&address->at, address->n, host, sizeof host, port, sizeof port,
+			     NI_NUMERICHOST | NI_NUMERICSERV))
 		return GW_EUNREACH;
-	(void)snprintf(at.address, sizeof at.address, strchr(host, ':') ? "[%s]:%s" : "%s:%s", host, port);
+	else
+		(void)snprintf(at.address, sizeof at.address, strchr(host, ':') ? "[%s]:%s" : "%s:%s", host, port);
 	for (size_t i = 0; i < q->key_count && err == GW_ECLOSED; i++) {
 		memcpy(at.curve, q->keys[i], GW_NET_KEY);
 		memcpy(q->at.curve, q->keys[i], GW_NET_KEY);
@@ -83,8 +87,11 @@ static int ask(struct gw_job *job, unsigned worker)
 	struct gw_rejoin *r = (struct gw_rejoin *)(void *)job;
 	struct gw_stream_address found[ADDRESSES_MAX];
 	struct gw_net_config own = {0};
-	size_t count, first;
-	int err = gw_stream_addresses_of(found, ADDRESSES_MAX, &count, r->request.at.address, &r->request.why);
+	const int by_name = gw_connect_may_use_proxy(r->request.at.address); /* The proxy resolves it. */
+	size_t count = 1, first;
+	int err =
+		by_name ? 0
+			: gw_stream_addresses_of(found, ADDRESSES_MAX, &count, r->request.at.address, &r->request.why);
 
 	(void)worker;
 	if (err)
@@ -94,7 +101,7 @@ static int ask(struct gw_job *job, unsigned worker)
 	first = randombytes_uniform((uint32_t)count);
 	err = GW_EUNREACH;
 	for (size_t i = 0; i < count && err && !atomic_load(&r->stopping); i++)
-		err = ask_at(r, &found[(first + i) % count], &own);
+		err = ask_at(r, by_name ? NULL : &found[(first + i) % count], &own);
 	gw_wipe(&own, sizeof own);
 	return err;
 }

@@ -42,6 +42,7 @@ int gw_verify_record(const struct gw_member *m, struct gw_bytes signed_bytes, st
 	memcpy(from.curve, m->curve, sizeof from.curve);
 	for (uint32_t i = 0; i < m->address_count; i++)
 		from.dial |= m->addresses[i].scope == GW_SCOPE_REGION ? GW_DIAL_REGION : GW_DIAL_ANY;
+	from.dial |= gw_member_is_relay(m) ? GW_DIAL_RELAY : 0;
 	return gw_member_record_new(&from, out);
 }
 

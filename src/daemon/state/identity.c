@@ -176,13 +176,14 @@ static void addresses(const struct gw_config *c, struct gw_member *m)
 	const char *control = c->network_control_region, *bulk = c->network_bulk_region;
 
 	m->address_count = 0;
-	if (!control[0] && is_one_address(c->network_control))
+	if (!control[0] && is_one_address(c->network_control) && !gw_config_has_one_port(c))
 		control = c->network_control;
-	if (!bulk[0] && is_one_address(c->network_bulk))
+	if (!bulk[0] && is_one_address(c->network_bulk) && !gw_config_has_one_port(c))
 		bulk = c->network_bulk;
 	add_address(m, GW_SCOPE_REGION, control, bulk);
 	add_address(m, GW_SCOPE_ANY, c->network_control_any[0] ? c->network_control_any : control,
 		    c->network_bulk_any[0] ? c->network_bulk_any : bulk);
+	add_address(m, GW_SCOPE_ANY, c->network_relay ? GW_MARK_RELAY : GW_MARK_SHARED, c->network_shared_any);
 }
 
 static int same_addresses(const struct gw_member *a, const struct gw_member *b)

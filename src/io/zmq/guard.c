@@ -170,7 +170,7 @@ static void listen_to_monitor(struct gw_guard *g)
 			begin(g, (int)value, address);
 		else if (event == ZMQ_EVENT_DISCONNECTED)
 			end(g, (int)value);
-		else if (event == ZMQ_EVENT_LISTENING)
+		else if (event == ZMQ_EVENT_LISTENING && address[0]) /* A socket for adoption has no address. */
 			g->throttle.listener = (int)value;
 	}
 	while (g->strangers && (g->strangers_n > g->max_strangers || g->live > g->c.max_conns))

@@ -209,11 +209,10 @@ static int send_mark(const struct gw_handover *h)
 static int on_events(void *ctx)
 {
 	struct gw_handover *h = ctx;
-	char address[GW_NET_ENDPOINT_MAX];
 	uint16_t event;
 	uint32_t value;
 
-	while (gw_net_monitor_next(h->dialler.monitor, &event, &value, address)) {
+	while (gw_dialler_event(&h->dialler, &event, &value)) {
 		if (event == ZMQ_EVENT_CONNECTED && h->fd < 0) {
 			/* If the descriptor is another socket's by now, the next event says so, before it is used. */
 			h->fd = gw_tcp_hold((int)value, gw_tcp_number((int)value));

@@ -56,7 +56,7 @@ typedef struct gw_handover_answer gw_handover_decide(void *ctx, const uint8_t ke
 /* Until this is called, and while `decide` is NULL, every request is answered with GW_HANDOVER_UNWANTED. */
 void gw_handover_listen(struct gw_peers *p, gw_handover_decide *decide, void *ctx);
 
-/* Makes one attempt. `address` is the host's bulk port, as "host:port". */
+/* Makes one attempt. `address` is the route to the host's bulk port (routes.h). */
 int gw_handover_dial(struct gw_handover **out, struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *address,
 		     const struct gw_handover_request *request, gw_handover_done *done, void *ctx);
 

@@ -3,13 +3,16 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 #include <zmq.h>
 
 #include "base/buf.h"
 #include "base/num.h"
 #include "io/os/clock.h"
+#include "io/zmq/adopt.h"
 #include "io/zmq/inbound.h"
 #include "io/zmq/pump.h"
+#include "io/zmq/routes.h"
 #include "wire/codec.h"
 
 enum { REQUESTS_A_TURN = 16, ARENA_BYTES = 512 * 1024, CANCEL_MS = 50 };
@@ -21,6 +24,7 @@ struct gw_join {
 	struct gw_join_config c;
 	struct gw_pump pump;
 	void *socket;
+	int inlet;
 	struct gw_inbound inbound;
 	struct gw_pump_socket frames;
 	struct gw_timer sweep;
@@ -142,6 +146,8 @@ void gw_join_free(struct gw_join *j)
 		gw_inbound_end(&j->inbound);
 		(void)zmq_close(j->socket);
 	}
+	if (j->inlet >= 0)
+		(void)close(j->inlet);
 	gw_pump_end(&j->pump);
 	gw_arena_reset(&j->arena);
 	free(j);
@@ -160,7 +166,7 @@ static int listen_at(struct gw_join *j, const char *endpoint, struct gw_diag *wh
 	j->inbound.gone = conn_gone;
 	err = gw_inbound_init(&j->inbound, gw_net_context(j->c.net, GW_NET_JOIN_IN), GW_NET_JOIN_IN, j->c.seed);
 	if (!err)
-		err = gw_net_bind(j->socket, endpoint, why);
+		err = j->c.bind ? gw_net_bind(j->socket, endpoint, why) : gw_adopt_open(j->socket, &j->inlet);
 	if (!err)
 		err = gw_pump_add(&j->pump, &j->frames, j->socket, requests, j);
 	return err;
@@ -172,12 +178,13 @@ int gw_join_new(struct gw_join **out, const struct gw_join_config *c, struct gw_
 	struct gw_join *j;
 	int err;
 
-	if (gw_net_endpoint(endpoint, c->bind))
+	if (c->bind && gw_net_endpoint(endpoint, c->bind))
 		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address of the form host:port", c->bind);
 	j = calloc(1, sizeof *j);
 	if (!j)
 		return GW_ENOMEM;
 	j->c = *c;
+	j->inlet = -1;
 	j->sweep = (struct gw_timer){sweep, j, NULL};
 	gw_arena_init(&j->arena, ARENA_BYTES);
 	err = gw_pump_init(&j->pump, c->loop);
@@ -194,6 +201,11 @@ int gw_join_new(struct gw_join **out, const struct gw_join_config *c, struct gw_
 	}
 	*out = j;
 	return 0;
+}
+
+int gw_join_inlet(const struct gw_join *j)
+{
+	return j ? j->inlet : -1;
 }
 
 int gw_join_bound(struct gw_join *j, char out[GW_NET_ENDPOINT_MAX])
@@ -262,7 +274,7 @@ static int exchange(void *socket, void *monitor, const struct gw_wr *request, ui
 }
 
 /* One connection. With `cancel` it ends at the first failure; otherwise libzmq connects again until end_ns. */
-static int ask_once(void *context, const char *endpoint, const struct gw_bootstrap *b, const struct gw_net_config *own,
+static int ask_once(void *context, const char *source, const struct gw_bootstrap *b, const struct gw_net_config *own,
 		    const struct gw_wr *request, uint64_t end_ns, const atomic_int *cancel, uint8_t **frame, size_t *n,
 		    struct gw_diag *why)
 {
@@ -273,8 +285,8 @@ static int ask_once(void *context, const char *endpoint, const struct gw_bootstr
 	if (err)
 		return err;
 	err = gw_net_monitor(context, socket, events, &monitor);
-	if (!err && zmq_connect(socket, endpoint))
-		err = gw_net_error();
+	if (!err)
+		err = gw_route_connect_now(socket, b->address, source, cancel, why);
 	if (!err)
 		err = exchange(socket, monitor, request, end_ns, cancel, frame, n);
 	gw_net_monitor_close(socket, monitor);
@@ -286,15 +298,12 @@ static int ask_once(void *context, const char *endpoint, const struct gw_bootstr
 static int ask(void *context, const struct gw_bootstrap *b, const char *source, const struct gw_net_config *own,
 	       const struct gw_wr *request, int timeout_ms, uint8_t **frame, size_t *n, struct gw_diag *why)
 {
-	char endpoint[2 * GW_NET_ENDPOINT_MAX];
 	uint64_t end = gw_clock_mono_ns() + (uint64_t)timeout_ms * 1000000;
-	int err = gw_net_endpoint_from(endpoint, source, b->address);
+	int err = ask_once(context, source, b, own, request, end, NULL, frame, n, why);
 
-	if (!err)
-		err = ask_once(context, endpoint, b, own, request, end, NULL, frame, n, why);
 	while (err == GW_EAGAIN && gw_clock_mono_ns() + SECOND_NS < end) {
 		(void)zmq_poll(NULL, 0, 1000);
-		err = ask_once(context, endpoint, b, own, request, end, NULL, frame, n, why);
+		err = ask_once(context, source, b, own, request, end, NULL, frame, n, why);
 	}
 	return err;
 }
@@ -369,9 +378,8 @@ int gw_join_try(const struct gw_bootstrap *b, const char *source, const struct g
 {
 	const struct gw_msg m = {.type = GW_MSG_join_request, .u.join_request = *request};
 	const uint64_t end_ns = gw_clock_mono_ns() + (uint64_t)timeout_ms * 1000000;
-	char endpoint[2 * GW_NET_ENDPOINT_MAX];
 	void *context = zmq_ctx_new();
-	int err = context ? gw_net_endpoint_from(endpoint, source, b->address) : gw_net_error();
+	int err = context ? 0 : gw_net_error();
 	struct gw_wr w;
 	size_t n = 0;
 
@@ -380,7 +388,7 @@ int gw_join_try(const struct gw_bootstrap *b, const char *source, const struct g
 	if (!err)
 		err = gw_msg_encode(&m, &w);
 	if (!err)
-		err = ask_once(context, endpoint, b, own, &w, end_ns, cancel, frame, &n, why);
+		err = ask_once(context, source, b, own, &w, end_ns, cancel, frame, &n, why);
 	if (!err)
 		err = read_reply(*frame, n, b->address, arena, reply, why);
 	if (err) {

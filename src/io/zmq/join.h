@@ -28,7 +28,7 @@ struct gw_join;
 struct gw_join_config {
 	struct gw_net *net;
 	struct gw_loop *loop;
-	const char *bind; /* "host:port" */
+	const char *bind; /* "host:port", or NULL to take connections from gw_join_inlet instead */
 	uint64_t seed;
 	void *ctx;
 	/* Fills the reply; lists in the arena, bytes alive until the next call. The result becomes the reply's status, and
@@ -39,6 +39,8 @@ struct gw_join_config {
 
 int gw_join_new(struct gw_join **out, const struct gw_join_config *c, struct gw_diag *why);
 void gw_join_free(struct gw_join *j);
+/* See adopt.h. -1 if the socket has a port of its own, or for NULL. */
+int gw_join_inlet(const struct gw_join *j);
 int gw_join_bound(struct gw_join *j, char out[GW_NET_ENDPOINT_MAX]);
 
 /* Asks the bootstraps of a token in turn, beginning at `first`, each for at most timeout_ms, until one says yes. Waits;

@@ -336,6 +336,11 @@ int gw_net_socket(struct gw_net *n, enum gw_net_use use, const uint8_t server_ke
 	return gw_net_socket_in(gw_net_context(n, use), use, &n->own, server_key, out, why);
 }
 
+const struct gw_net_config *gw_net_own(const struct gw_net *n)
+{
+	return &n->own;
+}
+
 int gw_net_admit(struct gw_net *n, const uint8_t key[GW_NET_KEY])
 {
 	int err = 0;

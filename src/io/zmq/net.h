@@ -46,6 +46,8 @@ int gw_net_new(struct gw_net **out, const struct gw_net_config *c, struct gw_dia
 /* All sockets must be closed. */
 void gw_net_free(struct gw_net *n);
 
+const struct gw_net_config *gw_net_own(const struct gw_net *n);
+
 /* --- who may connect --- */
 
 int gw_net_admit(struct gw_net *n, const uint8_t key[GW_NET_KEY]);

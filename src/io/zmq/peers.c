@@ -3,8 +3,10 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 #include <zmq.h>
 
+#include "io/zmq/adopt.h"
 #include "io/zmq/tcp.h"
 
 #define SWEEP_NS (1000 * MS)
@@ -349,9 +351,9 @@ static int open_inbox(struct gw_peers *p, enum gw_channel channel, struct gw_dia
 	char endpoint[GW_NET_ENDPOINT_MAX];
 	int err;
 
-	if (!p->c.bind[channel])
+	if (!p->c.bind[channel] && !p->c.adopts)
 		return 0;
-	if (gw_net_endpoint(endpoint, p->c.bind[channel]))
+	if (p->c.bind[channel] && gw_net_endpoint(endpoint, p->c.bind[channel]))
 		return gw_diag_set(why, GW_ECONFIG, "%.100s is not an address of the form host:port",
 				   p->c.bind[channel]);
 	err = gw_net_socket(p->c.net, use_in[channel], NULL, &b->socket, why);
@@ -368,7 +370,9 @@ static int open_inbox(struct gw_peers *p, enum gw_channel channel, struct gw_dia
 	err = gw_inbound_init(&b->inbound, gw_net_context(p->c.net, use_in[channel]), use_in[channel], p->c.seed);
 	if (!err && channel == GW_CHANNEL_BULK && zmq_setsockopt(b->socket, ZMQ_ROUTING_ID, TUNNEL_OFFER, strlen(TUNNEL_OFFER)))
 		err = gw_net_error();
-	if (!err)
+	if (!err && p->c.adopts)
+		err = gw_adopt_open(b->socket, &b->inlet);
+	if (!err && p->c.bind[channel])
 		err = gw_net_bind(b->socket, endpoint, why);
 	if (!err)
 		err = gw_pump_add(&p->pump, &b->frames, b->socket, inbox_frames, b);
@@ -382,6 +386,18 @@ static void close_inbox(struct inbox *b)
 	gw_pump_remove(&b->frames);
 	gw_inbound_end(&b->inbound);
 	(void)zmq_close(b->socket);
+	if (b->inlet >= 0)
+		(void)close(b->inlet);
+}
+
+int gw_peers_inlet(const struct gw_peers *p, enum gw_channel channel)
+{
+	return p->inbox[channel].inlet;
+}
+
+struct gw_routes *gw_peers_routes(const struct gw_peers *p)
+{
+	return p->routes;
 }
 
 int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_ENDPOINT_MAX])
@@ -709,6 +725,7 @@ void gw_peers_free(struct gw_peers *p)
 	if (!p)
 		return;
 	gw_peers_stop(p);
+	gw_routes_free(p->routes);
 	for (int ch = 0; ch < CHANNELS; ch++)
 		close_inbox(&p->inbox[ch]);
 	gw_map_free(&p->peers, free_peer);
@@ -728,6 +745,7 @@ int gw_peers_new(struct gw_peers **out, const struct gw_peers_config *c, struct 
 	if (!p)
 		return GW_ENOMEM;
 	p->c = *c;
+	p->inbox[GW_CHANNEL_CONTROL].inlet = p->inbox[GW_CHANNEL_BULK].inlet = -1;
 	gw_map_init(&p->peers, c->seed);
 	gw_rng_init(&p->rng, c->seed);
 	p->sweep = (struct gw_timer){sweep, p, NULL};
@@ -743,6 +761,8 @@ int gw_peers_new(struct gw_peers **out, const struct gw_peers_config *c, struct 
 		err = gw_lane_pool_new(&p->pool, c->loop, c->direct_threads, c->intake, c->ctx);
 	if (err)
 		(void)gw_diag_set(why, err, "cannot start the threads of the direct lanes: %s", gw_err_text(err));
+	if (!err)
+		err = gw_routes_new(&p->routes, gw_net_own(c->net), c->source);
 	for (int ch = 0; !err && ch < CHANNELS; ch++)
 		err = open_inbox(p, (enum gw_channel)ch, why);
 	if (!err)

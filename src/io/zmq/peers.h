@@ -24,6 +24,7 @@
 #include "io/os/loop.h"
 #include "io/os/parcel.h"
 #include "io/zmq/net.h"
+#include "io/zmq/routes.h"
 
 enum gw_channel { GW_CHANNEL_CONTROL, GW_CHANNEL_BULK };
 
@@ -41,7 +42,8 @@ struct gw_peers;
 struct gw_peers_config {
 	struct gw_net *net;
 	struct gw_loop *loop;
-	const char *bind[2]; /* "host:port" by channel; NULL: this host is not dialled */
+	const char *bind[2]; /* "host:port" by channel; NULL: the channel has no port of its own */
+	int adopts;	     /* The inboxes also take connections from a shared port or a relay. */
 	const char *source;  /* local address that links come from; NULL or "": the system chooses. Kept, not copied. */
 	uint64_t seed;       /* of pauses and hash tables */
 	unsigned direct_threads; /* for each direction of the direct lanes; 0: all lanes keep CURVE */
@@ -72,7 +74,11 @@ void gw_peers_free(struct gw_peers *p);
 /* The address that an inbox has got, as "host:port"; GW_ENOENT where none is bound. */
 int gw_peers_bound(struct gw_peers *p, enum gw_channel channel, char out[GW_NET_ENDPOINT_MAX]);
 
-/* Opens and keeps links on both channels; once more with other addresses moves them. */
+/* Where the channel's inbox takes connections from (adopt.h), or -1. */
+int gw_peers_inlet(const struct gw_peers *p, enum gw_channel channel);
+struct gw_routes *gw_peers_routes(const struct gw_peers *p);
+
+/* Opens and keeps links on both channels, by those routes (routes.h). Other routes move the links. */
 int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const char *control, const char *bulk,
 		     struct gw_diag *why);
 /* After connect, for a link across a border: it opens so many lanes, 1 … GW_PEERS_LANES_MAX, or with 0 a few, and more as

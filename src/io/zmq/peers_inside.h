@@ -32,6 +32,7 @@ enum link_state {
 /* A socket that dials, with its monitor. */
 struct dialler {
 	void *socket, *monitor;
+	int is_adopted; /* libzmq will not dial again. */
 	struct gw_pump_socket frames, events;
 };
 
@@ -87,6 +88,7 @@ struct inbox {
 	struct gw_peers *peers;
 	enum gw_channel channel;
 	void *socket;
+	int inlet;
 	struct gw_inbound inbound;
 	struct gw_pump_socket frames;
 };
@@ -94,6 +96,7 @@ struct inbox {
 struct gw_peers {
 	struct gw_peers_config c;
 	struct gw_pump pump;
+	struct gw_routes *routes;
 	struct inbox inbox[CHANNELS];
 	struct gw_map peers; /* key -> peer */
 	struct peer *dead;
@@ -125,10 +128,12 @@ void gw_peers_tell_frame(struct peer *peer, enum gw_channel channel, int dialled
 int gw_peers_holds_back(const struct gw_peers *p, enum gw_channel channel, void *socket);
 
 /* peers_link.c */
-/* `address` is "host:port". The dialler must be closed after an error too. */
+/* `address` is a route. The dialler must be closed after an error too. */
 int gw_dialler_open(struct dialler *d, struct gw_peers *p, enum gw_net_use use, const uint8_t key[GW_NET_KEY],
 		    const char *address, int (*frames)(void *ctx), int (*events)(void *ctx), void *ctx);
 void gw_dialler_close(struct dialler *d);
+/* Returns 0 if there is none. An adopted connection has the events of a dialled one. */
+int gw_dialler_event(struct dialler *d, uint16_t *event, uint32_t *value);
 extern const enum gw_net_use gw_peers_use_out[CHANNELS];
 void gw_peers_link_close(struct link *l);
 /* Closes it and has it opened again after a pause: doubling, and random between its half and its whole. */

@@ -2,6 +2,7 @@
 #include "io/zmq/peers_inside.h"
 
 #include <assert.h>
+#include <stdio.h>
 #include <string.h>
 #include <zmq.h>
 
@@ -23,19 +24,30 @@ int gw_dialler_open(struct dialler *d, struct gw_peers *p, enum gw_net_use use, 
 {
 	const int watched = ZMQ_EVENT_CONNECTED | ZMQ_EVENT_CONNECT_RETRIED | ZMQ_EVENT_DISCONNECTED |
 			    ZMQ_EVENT_HANDSHAKE_SUCCEEDED | ZMQ_EVENT_HANDSHAKE_FAILED_AUTH |
-			    ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL;
-	char endpoint[2 * GW_NET_ENDPOINT_MAX];
-	int err = gw_net_endpoint_from(endpoint, p->c.source, address);
+			    ZMQ_EVENT_HANDSHAKE_FAILED_PROTOCOL | ZMQ_EVENT_ACCEPTED | ZMQ_EVENT_ACCEPT_FAILED;
+	const enum gw_service service = use == GW_NET_CONTROL_OUT ? GW_SERVICE_CONTROL : GW_SERVICE_BULK;
+	int err = gw_net_socket(p->c.net, use, key, &d->socket, NULL);
 
-	if (!err)
-		err = gw_net_socket(p->c.net, use, key, &d->socket, NULL);
 	if (!err)
 		err = gw_net_monitor(gw_net_context(p->c.net, use), d->socket, watched, &d->monitor);
 	if (!err)
 		err = gw_pump_add(&p->pump, &d->frames, d->socket, frames, ctx);
 	if (!err)
 		err = gw_pump_add(&p->pump, &d->events, d->monitor, events, ctx);
-	return !err && zmq_connect(d->socket, endpoint) ? gw_net_error() : err;
+	return err ? err : gw_routes_connect(p->routes, d->socket, address, service, key, &d->is_adopted);
+}
+
+int gw_dialler_event(struct dialler *d, uint16_t *event, uint32_t *value)
+{
+	char address[GW_NET_ENDPOINT_MAX];
+
+	if (!d->monitor || !gw_net_monitor_next(d->monitor, event, value, address))
+		return 0;
+	if (*event == ZMQ_EVENT_ACCEPTED)
+		*event = ZMQ_EVENT_CONNECTED;
+	else if (*event == ZMQ_EVENT_ACCEPT_FAILED)
+		*event = ZMQ_EVENT_CONNECT_RETRIED;
+	return 1;
 }
 
 void gw_dialler_close(struct dialler *d)
@@ -128,7 +140,7 @@ static void broken(struct link *l)
 {
 	/* Were libzmq to connect again, a block could leave before the greeting, and be taken for lane 0's; and an offer that
 	 * is still unread be taken for the next host's. */
-	if (l->lane || carries_bulk(l)) {
+	if (l->lane || carries_bulk(l) || l->dialler.is_adopted) {
 		gw_peers_link_reopen_later(l);
 		return;
 	}
@@ -167,11 +179,10 @@ static void on_event(struct link *l, uint16_t event, uint32_t value)
 static int link_events(void *ctx)
 {
 	struct link *l = ctx;
-	char address[GW_NET_ENDPOINT_MAX];
 	uint16_t event;
 	uint32_t value;
 
-	while (l->dialler.monitor && gw_net_monitor_next(l->dialler.monitor, &event, &value, address))
+	while (gw_dialler_event(&l->dialler, &event, &value))
 		on_event(l, event, value);
 	return 0;
 }
@@ -338,8 +349,9 @@ int gw_peers_connect(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const ch
 	int err = 0;
 
 	for (int i = 0; i < CHANNELS; i++) {
-		if (gw_net_endpoint(endpoint[i], given[i]))
+		if (gw_net_endpoint(endpoint[i], given[i] + (given[i][0] == GW_ROUTE_SHARED[0])))
 			return gw_diag_set(why, GW_EINVAL, "%.100s is not an address of the form host:port", given[i]);
+		(void)snprintf(endpoint[i], sizeof endpoint[i], "tcp://%s", given[i]);
 	}
 	if ((!peer || !peer->wanted) && p->wanted >= GW_PEERS_LINKS_MAX)
 		return gw_diag_set(why, GW_ELIMIT, "cannot connect to more than %d hosts", GW_PEERS_LINKS_MAX);

@@ -56,6 +56,15 @@ void gw_tcp_tune(int fd)
 	(void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent_bytes, sizeof unsent_bytes);
 }
 
+void gw_tcp_keep_alive(int fd)
+{
+	static const int options[][2] = {{TCP_KEEPIDLE, 5}, {TCP_KEEPINTVL, 5}, {TCP_KEEPCNT, 2}, {TCP_USER_TIMEOUT, 15000}};
+
+	(void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
+	for (size_t i = 0; i < sizeof options / sizeof options[0]; i++)
+		(void)setsockopt(fd, IPPROTO_TCP, options[i][0], &options[i][1], sizeof(int));
+}
+
 uint64_t gw_tcp_number(int fd)
 {
 	uint64_t number = 0;

@@ -41,6 +41,8 @@ struct gw_tcp_path {
 	uint64_t losses; /* packets that were sent again or came out of order */
 };
 struct gw_tcp_path gw_tcp_path(int fd);
+/* Makes the kernel end the connection after 15 s without an answer, as libzmq's connections do. */
+void gw_tcp_keep_alive(int fd);
 /* Lets only about a block wait unsent. On a long path it also asks for BBR, which the kernel may refuse. */
 void gw_tcp_tune(int fd);
 

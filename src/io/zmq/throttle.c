@@ -53,6 +53,6 @@ void gw_throttle_failed(struct gw_throttle *t, const struct gw_tcp_end *from, ui
 		t->end_ns += PERIOD_NS / GW_THROTTLE_FAILURES;
 	/* Of one that was over before anybody looked, the network is not known. */
 	if (t->failures > GW_THROTTLE_FAILURES && from->socket && t->ignored_n < GW_THROTTLE_NETWORKS &&
-	    !is_ignored(t, from))
+	    t->listener >= 0 && !is_ignored(t, from))
 		ignore(t, from);
 }

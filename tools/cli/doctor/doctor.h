@@ -56,6 +56,8 @@ int doctor_state_file(const struct doctor *d, const char *given, const char *nam
 
 /* Whether something listens at an address. */
 struct knock {
+	const char *source;
+	int used_proxy;
 	char address[GW_CONFIG_TEXT_MAX];
 	int open;
 };

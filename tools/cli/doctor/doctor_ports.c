@@ -4,8 +4,10 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "io/http/connect.h"
 #include "io/os/clock.h"
 #include "io/os/stream.h"
+#include "io/os/thread.h"
 #include "tools/cli/doctor/doctor.h"
 
 enum { KNOCK_MS = 3000 };
@@ -59,28 +61,31 @@ static uint64_t deadline(void)
 	return gw_clock_mono_ns() + KNOCK_MS * 1000000ull;
 }
 
+static void *knock(void *arg)
+{
+	struct knock *k = arg;
+	struct gw_connect c = {.address = k->address, .source = k->source};
+	int fd;
+
+	k->open = !gw_connect(&fd, &c, NULL);
+	k->used_proxy = c.used_proxy;
+	if (k->open)
+		(void)close(fd);
+	return NULL;
+}
+
 void doctor_knock(struct knock *v, size_t n, const char *source)
 {
-	struct pollfd p[KNOCKS_MAX];
-	size_t left = 0;
+	pthread_t threads[KNOCKS_MAX];
+	int is_started[KNOCKS_MAX];
 
 	for (size_t i = 0; i < n; i++) {
-		p[i] = (struct pollfd){.fd = dial(v[i].address, source), .events = POLLOUT};
-		left += p[i].fd >= 0;
+		v[i].source = source;
+		is_started[i] = v[i].address[0] && !gw_thread_start(&threads[i], "knock", knock, &v[i]);
 	}
-	for (uint64_t until_ns = deadline(); left;) {
-		int late = gw_clock_mono_ns() > until_ns;
-
-		(void)poll(p, n, 100);
-		for (size_t i = 0; i < n; i++) {
-			if (p[i].fd < 0 || (!p[i].revents && !late))
-				continue;
-			v[i].open = p[i].revents == POLLOUT;
-			(void)close(p[i].fd);
-			p[i].fd = -1;
-			left--;
-		}
-	}
+	for (size_t i = 0; i < n; i++)
+		if (is_started[i])
+			(void)pthread_join(threads[i], NULL);
 }
 
 /* --- this host's --- */
@@ -110,8 +115,8 @@ static void try_ports(struct doctor *d)
 	struct gw_config_gates gates;
 
 	fds[n++] = try_port(d, FINDING_port_unusable, "network.control", c->network_control);
-	fds[n++] = try_port(d, FINDING_port_unusable, "network.bulk", c->network_bulk);
-	fds[n++] = try_port(d, FINDING_port_unusable, "network.join", c->network_join);
+	fds[n++] = try_port(d, FINDING_port_unusable, "network.bulk", gw_config_has_one_port(c) ? "" : c->network_bulk);
+	fds[n++] = try_port(d, FINDING_port_unusable, "network.join", gw_config_has_one_port(c) && gw_config_is_shared(c, c->network_join) ? "" : c->network_join);
 	fds[n++] = try_port(d, FINDING_port_unusable, "publish.listen", c->publish_listen);
 	fds[n++] =
 		try_port(d, usual ? FINDING_monitor_taken : FINDING_port_unusable, "monitor.listen", c->monitor_listen);
@@ -150,7 +155,8 @@ static void check_own_addresses(struct doctor *d)
 		doctor_found(d, FINDING_port_unusable, "network.source is not an address of this host");
 	if (fd >= 0)
 		(void)close(fd);
-	if (!c->network_control_region[0] && !c->network_control_any[0] && gw_config_is_wildcard(c->network_control))
+	if (!c->network_control_region[0] && !c->network_control_any[0] && gw_config_is_wildcard(c->network_control) &&
+	    !c->network_shared_any[0])
 		doctor_found(d, FINDING_not_dialable,
 			     "this host advertises no address, so other hosts cannot connect to it");
 }

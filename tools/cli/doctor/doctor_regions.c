@@ -17,6 +17,7 @@ struct region {
 	char name[GW_NAME_MAX + 1];
 	struct knock *knocks; /* control and bulk of each host tried */
 	unsigned tried, asked, answered;
+	unsigned hidden; /* hosts that this one cannot dial, and that cannot dial it */
 	uint64_t rtt_ns;
 };
 
@@ -27,6 +28,7 @@ struct survey {
 	size_t n;
 	int more;	    /* regions than there is room for */
 	struct gw_map seen; /* identities: a host has a record for each policy */
+	char relays[256];   /* their addresses */
 	unsigned skewed;
 	double worst_s;
 	char worst[GW_NAME_MAX + 1];
@@ -50,13 +52,19 @@ static struct region *region_of(struct survey *s, struct gw_text name)
 
 static void take_member(struct survey *s, const struct gw_member *m)
 {
-	const struct gw_address *a = gw_member_address(m, s->d->member.region);
+	const struct gw_member_route route = gw_member_route(m, s->d->member.region);
+	const int mark = route.control[0] == GW_ROUTE_SHARED[0];
 	struct region *r = region_of(s, (struct gw_text){m->region, strlen(m->region)});
+	const size_t n = strlen(s->relays);
 
-	if (!r || !a || r->tried == TRIED)
+	if (gw_member_is_relay(m))
+		(void)snprintf(s->relays + n, sizeof s->relays - n, "%s%s", n ? " or " : "", gw_member_shared(m));
+	if (r)
+		r->hidden += !route.control[0] && !gw_member_address(&s->d->member, m->region);
+	if (!r || !route.control[0] || r->tried == TRIED)
 		return;
-	(void)snprintf(r->knocks[2 * r->tried].address, sizeof r->knocks->address, "%s", a->control);
-	(void)snprintf(r->knocks[2 * r->tried++ + 1].address, sizeof r->knocks->address, "%s", a->bulk);
+	(void)snprintf(r->knocks[2 * r->tried].address, sizeof r->knocks->address, "%.*s", GW_ADDRESS_MAX, route.control + mark);
+	(void)snprintf(r->knocks[2 * r->tried++ + 1].address, sizeof r->knocks->address, "%.*s", GW_ADDRESS_MAX, route.bulk + mark);
 }
 
 /* The living come first, then the dead, then those that left, who are not missed; empty records part them. */
@@ -128,8 +136,26 @@ static void ask_mesh(struct survey *s)
 		doctor_found(s->d, FINDING_hosts_silent, "cannot query the mesh: %s", gw_err_text(err));
 }
 
-static void judge(struct doctor *d, const struct region *r)
+static void describe_route(char *out, size_t size, const struct survey *s, const struct region *r)
 {
+	const int is_relayed = r->hidden && s->relays[0];
+	int used_proxy = 0;
+
+	for (unsigned i = 0; i < 2 * r->tried; i++)
+		used_proxy |= r->knocks[i].open && r->knocks[i].used_proxy;
+	(void)snprintf(out, size, "reached %s%s%s%s",
+		       r->tried	    ? (used_proxy ? "through the proxy" : "directly")
+		       : is_relayed ? ""
+		       : r->hidden  ? "only through other hosts"
+				    : "over the connections that its hosts open",
+		       r->tried && is_relayed ? ", and " : "", is_relayed ? "through the relay " : "",
+		       is_relayed ? s->relays : "");
+}
+
+static void judge(const struct survey *s, const struct region *r)
+{
+	struct doctor *d = s->d;
+	char route[384];
 	unsigned open = 0;
 	const char *blocked = NULL;
 	char rtt[32] = "";
@@ -138,6 +164,7 @@ static void judge(struct doctor *d, const struct region *r)
 		open += k[0].open != 0;
 		blocked = k[0].open && !k[1].open ? k[1].address : blocked;
 	}
+	describe_route(route, sizeof route, s, r);
 	if (r->rtt_ns)
 		(void)snprintf(rtt, sizeof rtt, " (round trip %.1f ms)", (double)r->rtt_ns / 1e6);
 	if (!r->tried && !r->asked)
@@ -157,11 +184,11 @@ static void judge(struct doctor *d, const struct region *r)
 			     r->knocks->address);
 	else if (r->asked)
 		doctor_fine(d,
-			    "%s: %u of %u hosts answer%s; connected to %u of %u tested",
+			    "%s: %u of %u hosts answer%s; connected to %u of %u tested; %s",
 			    r->name, r->answered, r->asked, rtt,
-			    open, r->tried);
+			    open, r->tried, route);
 	else
-		doctor_fine(d, "%s: connected to %u of %u hosts tested", r->name, open, r->tried);
+		doctor_fine(d, "%s: connected to %u of %u hosts tested; %s", r->name, open, r->tried, route);
 }
 
 void doctor_regions(struct doctor *d)
@@ -175,7 +202,7 @@ void doctor_regions(struct doctor *d)
 	if (d->answers)
 		ask_mesh(&s);
 	for (size_t i = 0; i < s.n; i++)
-		judge(d, &s.regions[i]);
+		judge(&s, &s.regions[i]);
 	if (!s.n)
 		doctor_fine(d, "no other host is known");
 	if (s.more)

@@ -2,6 +2,7 @@ VERBS += tools/cli/host/cmd_down.c tools/cli/host/cmd_serve.c tools/cli/host/cmd
 	tools/cli/host/defaults.c tools/cli/host/engine.c tools/cli/host/engine.h tools/cli/host/host.c \
 	tools/cli/host/foreground.c tools/cli/host/host.h tools/cli/host/invite.c tools/cli/host/listeners.c \
 	tools/cli/host/ports.c
-VERBS += tools/cli/host/base.c tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c
+VERBS += tools/cli/host/base.c tools/cli/host/cmd_demo.c tools/cli/host/meshes.c tools/cli/host/probe.c \
+	tools/cli/host/relays.c
 VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h
 VERBS += tools/cli/host/ending.c tools/cli/host/ending.h

@@ -7,11 +7,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/num.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
 #include "tools/cli/host/host.h"
 #include "tools/cli/keys/records.h"
 #include "trust/name.h"
+#include "trust/relay_kit.h"
 #include "trust/token.h"
 
 extern const struct cmd cmd_mesh_init, cmd_mesh_invite;
@@ -25,14 +27,16 @@ enum { PROBE_PAUSE_MS = 1000 };
 static const struct opt opts[] = {
 	{"publish", "POLICY,...", "be the trainer's host of a new mesh, and publish these policies"},
 	{"join", "FILE", "be a serving host, and join with the token in FILE, or - for standard input"},
-	{"advertise", "HOST", "name or address at which other hosts reach this one"},
+	{"relay", NULL, "be a relay for hosts that accept no connections; a new one needs --join and --advertise"},
+	{"advertise", "HOST[:PORT]", "where other hosts reach this one; with PORT, it has only one port"},
+	{"via", "HOST:PORT,...", "relays through which others reach the trainer's host; it makes their tokens"},
 	{"region", "NAME", "region of this host (default: the token's, or \"default\")"},
 	{"island", "NAME", "island of a serving host (default: the token's, or one of its own)"},
 	{"policy", "NAME", "policy to serve (default: the mesh's only one)"},
 	{"base", "MODEL",
 	 "directory or Hugging Face name of the model that the run began with (default: look in the cache)"},
 	{"name", "NAME", "name of this host (default: trainer, or the machine's name with --join)"},
-	{"port", "N", "use the ports N, N+1 and N+2 for the mesh (default: 7601, or the next free ones)"},
+	{"port", "N", "first of the three ports to listen at, or the only one (default: 7601, or the next free ones)"},
 	{"pool", "ADDRESS", "offer one endpoint for all islands at this address, or at this port on loopback"},
 	{"pool-allow", "LIST", "client addresses and networks that may use the pool without a token"},
 	{"pool-root", "DIR", "directory below which the pool's update calls may name checkpoints"},
@@ -47,6 +51,7 @@ struct up {
 	struct host h;
 	struct gw_token token;
 	char token_text[GW_TOKEN_TEXT_MAX + 1]; /* empty if the daemon needs none */
+	char relay_kit[GW_RELAY_TOKEN_MAX + 1]; /* the rest of a relay's token */
 	struct gw_root root;
 	uint64_t timeout_ns;
 	char base[PATH_MAX];
@@ -77,6 +82,7 @@ static int is_member(const struct host *h)
 static int read_token(struct up *u, const char *path)
 {
 	struct args *a = u->h.a;
+	const char *kit;
 	size_t n = 0;
 	FILE *f;
 	int err;
@@ -89,7 +95,13 @@ static int read_token(struct up *u, const char *path)
 	if (!f)
 		return gw_diag_set(&a->why, GW_ENOENT, "cannot read the token %s: %s", path, strerror(errno));
 	(void)setvbuf(f, NULL, _IONBF, 0);
-	n = fread(u->token_text, 1, GW_TOKEN_TEXT_MAX, f);
+	n = fread(u->relay_kit, 1, GW_RELAY_TOKEN_MAX, f);
+	u->relay_kit[n] = '\0';
+	kit = strstr(u->relay_kit, GW_RELAY_KIT_PREFIX);
+	n = gw_min_u64(kit ? (size_t)(kit - u->relay_kit) : n, GW_TOKEN_TEXT_MAX);
+	memcpy(u->token_text, u->relay_kit, n);
+	u->token_text[n] = '\0';
+	memmove(u->relay_kit, kit ? kit : "", kit ? strlen(kit) + 1 : 1);
 	err = ferror(f) ? gw_diag_set(&a->why, GW_EIO, "cannot read the token: %s", strerror(errno))
 			: gw_token_parse(&u->token, u->token_text, n, &a->why);
 	if (f != stdin)
@@ -178,6 +190,8 @@ static int configure_trainer(struct up *u)
 		err = configure_network(h, "127.0.0.1");
 	if (!err)
 		err = host_make_state(h);
+	if (!err)
+		err = relays_configure(h);
 	if (!err && needs_keys && !exists(h->dir, "keys"))
 		err = make_keys(h);
 	if (!err && policies && exists(h->keys, "root.v1"))
@@ -217,7 +231,9 @@ static int take_token(struct up *u, const char *path)
 		return 0;
 	}
 	err = u->token_text[0] ? 0 : read_token(u, path);
-	if (!err && !u->token.bootstrap_count)
+	if (!err && u->relay_kit[0] && !h->cfg.network_relay)
+		err = gw_diag_set(&h->a->why, GW_EINVAL, "%s is a relay's token; give --relay too", path);
+	if (!err && !u->token.bootstrap_count && !u->relay_kit[0])
 		err = gw_diag_set(
 			&h->a->why, GW_EINVAL,
 			"%s names no host to contact; make a token with `godwit mesh invite` on the trainer's host",
@@ -261,6 +277,26 @@ static int configure_island(struct up *u)
 	return err ? err
 		   : configure_network(h, is_loopback(host_of(trainer, u->token.bootstraps[0].address)) ? "127.0.0.1"
 													: "");
+}
+
+/* A relay follows no policy, so it stores no weights. */
+static int configure_relay(struct up *u)
+{
+	struct host *h = &u->h;
+	const char *token = arg_value(h->a, "join");
+	int err = HOST_SET(h, network_relay, "yes");
+
+	if (!err)
+		err = HOST_SET(h, serve_relay, "none");
+	if (!err && token)
+		err = take_token(u, token);
+	if (!err && host_is_new(h) && u->token.grant.roles & GW_ROLE_JOIN)
+		err = HOST_SET(h, network_join, "0.0.0.0:1"); /* configure_network gives it its port. */
+	if (!err)
+		err = configure_network(h, "");
+	if (!err && !h->cfg.network_shared_any[0])
+		err = gw_diag_set(&h->a->why, GW_EINVAL, "a relay needs --advertise HOST:PORT");
+	return !err && u->relay_kit[0] && !is_member(h) ? relay_install_kit(h, u->relay_kit) : err;
 }
 
 /* The daemon refuses such a token without asking anybody, and gives the reason. */
@@ -357,6 +393,12 @@ static int check_options(struct args *a)
 		return gw_diag_set(
 			&a->why, GW_EINVAL,
 			"--publish makes the trainer's host; run `godwit up --join` separately for a serving host");
+	if (arg_flag(a, "relay") && (arg_value(a, "publish") || arg_value(a, "island") || arg_value(a, "policy")))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "a relay neither publishes nor serves; give --relay only with --join");
+	if (arg_value(a, "via") && (arg_value(a, "join") || arg_flag(a, "relay")))
+		return gw_diag_set(&a->why, GW_EINVAL,
+				   "--via is for the trainer's host; other hosts find the relays themselves");
 	for (const char *p = arg_value(a, "publish"); p; p = strchr(p, ',') ? strchr(p, ',') + 1 : NULL)
 		if (!gw_name_ok(p, strcspn(p, ","), GW_POLICY_NAME_MAX))
 			return gw_diag_set(&a->why, GW_EINVAL,
@@ -397,9 +439,10 @@ static int check_one_mesh_here(struct args *a, const struct gw_home_hosts *all)
 /* Only a command without any option may mean both the trainer's host and the serving one. */
 static int choose_hosts(struct args *a, struct gw_home_hosts *out)
 {
-	const char *name = arg_value(a, "name") ? arg_value(a, "name")
-			   : arg_value(a, "publish") || arg_value(a, "pool") || arg_value(a, "pool-root") ||
-					   arg_value(a, "pool-allow")
+	const char *name = arg_value(a, "name")	  ? arg_value(a, "name")
+			   : arg_flag(a, "relay") ? "relay"
+			   : arg_value(a, "via") || arg_value(a, "publish") || arg_value(a, "pool") ||
+					   arg_value(a, "pool-root") || arg_value(a, "pool-allow")
 				   ? GW_HOME_TRAINER
 				   : NULL;
 	struct gw_home_hosts all;
@@ -425,9 +468,15 @@ static int configure(struct up *u)
 	struct args *a = h->a;
 	const char *region = arg_value(a, "region");
 	const int trains = host_is_new(h) ? arg_flag(a, "publish") : h->cfg.publish_policy[0] != 0;
+	const int relays = arg_flag(a, "relay") || h->cfg.network_relay;
 	const int moves = region && strcmp(region, h->cfg.host_region) != 0;
 	int err;
 
+	if (relays && (host_is_new(h) ? !arg_value(a, "join") : !h->cfg.network_relay))
+		return gw_diag_set(
+			&a->why, GW_EINVAL,
+			"a relay needs a name of its own and --join FILE; `godwit up --via HOST:PORT` on the "
+			"trainer's machine makes that token");
 	if (host_is_new(h) && !trains && !arg_value(a, "join"))
 		return gw_diag_set(&a->why, GW_EINVAL,
 				   "there is no host %s yet; give --publish POLICY on the trainer's machine, or --join "
@@ -438,27 +487,43 @@ static int configure(struct up *u)
 				   trains ? "a trainer's host" : "a serving host");
 	err = host_is_new(h) ? host_begin(h) : 0;
 	if (!err)
-		err = trains ? configure_trainer(u) : configure_island(u);
+		err = trains ? configure_trainer(u) : relays ? configure_relay(u) : configure_island(u);
 	if (!err)
 		err = configure_pool(h);
 	if (!err)
 		err = base_configure(h, u->base);
 	if (!region && host_is_new(h))
-		region = u->token.grant.region[0] ? u->token.grant.region : "default";
+		region = u->token.grant.region[0] ? u->token.grant.region : relays ? "relay" : "default";
 	if (!err && region)
 		err = HOST_SET(h, host_region, "%s", region);
 	return !err && trains && (moves || host_is_new(h) || !is_member(h)) ? admit_self(u) : err;
 }
 
-static void print_trainer(const struct host *h, const char *token)
+static void print_relays(json_t *relays)
+{
+	(void)printf("\nTo start a relay, copy its token to its machine and run:\n\n");
+	for (void *at = json_object_iter(relays); at; at = json_object_iter_next(relays, at))
+		(void)printf("    godwit up --relay --advertise %s --join %s\n", json_object_iter_key(at),
+			     json_string_value(json_object_iter_value(at)));
+}
+
+static void print_trainer(const struct host *h, const char *token, json_t *relays)
 {
 	char name[GW_CONFIG_TEXT_MAX];
 
 	if (!token[0])
 		return;
-	if (is_loopback(host_of(name, h->cfg.network_join)))
+	if (json_object_size(relays))
+		print_relays(relays);
+	else if (is_loopback(host_of(name, h->cfg.network_join)))
 		(void)printf("\nOnly hosts on this machine can join. To admit others, run this command again with "
 			     "--advertise HOST.\n");
+	else if (gw_config_has_one_port(&h->cfg))
+		(void)printf("\nOther hosts must be able to reach %s, which must lead to %s here.\n",
+			     h->cfg.network_shared_any, h->cfg.network_shared);
+	else if (h->cfg.network_shared_any[0])
+		(void)printf("\nOther hosts must be able to reach %s. Older releases also need the ports %u and %u.\n",
+			     h->cfg.network_shared_any, port_of(h->cfg.network_control), port_of(h->cfg.network_bulk));
 	else
 		(void)printf("\nOther hosts must be able to reach %s at the TCP ports %u, %u and %u.\n",
 			     host_of(name, h->cfg.network_control_region), port_of(h->cfg.network_control),
@@ -473,7 +538,8 @@ static void print_trainer(const struct host *h, const char *token)
 
 static void print_island(const struct host *h, int is_default)
 {
-	if (!h->cfg.network_control_region[0] && gw_config_is_wildcard(h->cfg.network_control))
+	if (!h->cfg.network_control_region[0] && !h->cfg.network_shared_any[0] &&
+	    gw_config_is_wildcard(h->cfg.network_control))
 		(void)printf("\nThis host only makes outgoing connections. With --advertise HOST, its region can fetch "
 			     "from it too.\n");
 	(void)printf("\nTo start an engine, run: godwit serve%s%s vllm [ARGUMENT…]\n", is_default ? "" : " --name ",
@@ -486,7 +552,7 @@ static int print_result(const struct up *u, json_t *doc)
 	return print_json(doc, &u->h.a->why);
 }
 
-static int report(struct up *u)
+static int report(struct up *u, json_t *relays)
 {
 	struct host *h = &u->h;
 	const struct gw_config *c = &h->cfg;
@@ -495,19 +561,24 @@ static int report(struct up *u)
 	int err = c->network_join[0] && exists(h->keys, "admission.key") ? invite_islands(h, token) : 0;
 	const int is_default = is_default_host(h);
 
+	if (!err && token[0])
+		err = relays_invite(h, relays);
 	if (err)
 		return gw_diag_wrap(&h->a->why, err, "%s is up, but no token could be made", h->name);
 	if (arg_flag(h->a, "json"))
-		return print_result(u, json_pack("{s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}",
-						 "name", h->name, "region", c->host_region, "policy", policy, "config",
-						 json_clean(h->config), "state", json_clean(c->host_state), "run",
-						 json_clean(c->host_run), "log", json_clean(h->log), "pid",
-						 daemon_pid(c->host_run), "started", u->started, "monitor",
-						 c->monitor_listen, "pool", c->pool_listen, "token",
-						 token[0] ? json_clean(token) : NULL));
+		return print_result(u, json_pack("{s:O, s:s, s:s, s:s, s:o, s:o, s:o, s:o, s:i, s:b, s:s, s:s, s:o?}",
+						 "relay_tokens", relays, "name", h->name, "region", c->host_region,
+						 "policy", policy, "config", json_clean(h->config), "state",
+						 json_clean(c->host_state), "run", json_clean(c->host_run), "log",
+						 json_clean(h->log), "pid", daemon_pid(c->host_run), "started",
+						 u->started, "monitor", c->monitor_listen, "pool", c->pool_listen,
+						 "token", token[0] ? json_clean(token) : NULL));
 	(void)printf("%s is %s in region %s, and %s %s.\n  configuration  %s\n  log            %s\n", h->name,
-		     u->started ? "up" : "already up", c->host_region, c->publish_policy[0] ? "publishes" : "serves",
-		     policy, h->config, h->log);
+		     u->started ? "up" : "already up", c->host_region,
+		     c->network_relay	    ? "relays at"
+		     : c->publish_policy[0] ? "publishes"
+					    : "serves",
+		     c->network_relay ? c->network_shared_any : policy, h->config, h->log);
 	if (c->monitor_listen[0])
 		(void)printf("  status page    http://%s/\n", c->monitor_listen);
 	if (c->pool_listen[0])
@@ -518,8 +589,8 @@ static int report(struct up *u)
 		(void)printf("  sockets        %s (for --run or GODWIT_RUN, since there are other hosts here)\n",
 			     c->host_run);
 	if (c->publish_policy[0])
-		print_trainer(h, token);
-	else
+		print_trainer(h, token, relays);
+	else if (!c->network_relay)
 		print_island(h, is_default);
 	return 0;
 }
@@ -560,6 +631,7 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 {
 	struct host *h = &u->h;
 	int err = prepare(u, a, name);
+	json_t *relays = json_object();
 	struct stat st;
 	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
 
@@ -571,9 +643,11 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	if (!err)
 		err = await_base(u);
 	if (!err)
-		err = report(u);
+		err = report(u, relays);
+	json_decref(relays);
 	host_close(h);
 	gw_wipe(u->token_text, sizeof u->token_text);
+	gw_wipe(u->relay_kit, sizeof u->relay_kit);
 	gw_token_wipe(&u->token);
 	return err || !arg_flag(a, "foreground") ? err : foreground(a, name, h->log, logged);
 }

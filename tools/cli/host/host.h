@@ -92,6 +92,16 @@ int base_configure(struct host *h, const char *path);
 /* Waits briefly until the daemon knows its base and the space that it needs. Fails if the disk is too small. */
 int base_await(struct host *h, struct base_status *out);
 
+/* --- relays (relays.c) --- */
+
+/* Makes a key for each address of --via, and lists the relays in network.bootstrap. */
+int relays_configure(struct host *h);
+int relays_are_used(const struct host *h);
+/* Writes a token for each of them, and adds its path to the object, under the relay's address. */
+int relays_invite(struct host *h, json_t *out);
+/* Puts what the second line of such a token holds into the state directory. The line is overwritten. */
+int relay_install_kit(struct host *h, char *line);
+
 /* --- the daemon (daemon.c) --- */
 
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none

@@ -15,13 +15,18 @@ extern const struct cmd cmd_mesh_invite;
 static int find_bootstrap(struct host *h, char out[BOOTSTRAP_MAX])
 {
 	const struct gw_config *c = &h->cfg;
-	const char *address = c->network_control_any[0]	     ? c->network_control_any
+	const char *address = c->network_shared_any[0]	     ? c->network_shared_any
+			      : c->network_control_any[0]    ? c->network_control_any
 			      : c->network_control_region[0] ? c->network_control_region
 							     : c->network_join;
 	char path[PATH_MAX], name[GW_CONFIG_TEXT_MAX], key[GW_Z85_CHARS];
 	struct gw_key k;
 	int err;
 
+	if (relays_are_used(h)) {
+		(void)snprintf(out, BOOTSTRAP_MAX, "%s", c->network_bootstrap);
+		return 0;
+	}
 	if (!c->network_join[0] || gw_config_is_wildcard(address))
 		return gw_diag_set(&h->a->why, GW_ECONFIG,
 				   "%s has no address at which others can join; run `godwit up --advertise HOST`, or "
@@ -32,7 +37,8 @@ static int find_bootstrap(struct host *h, char out[BOOTSTRAP_MAX])
 				GW_KEY_HOST, &k);
 	if (err)
 		return err;
-	(void)snprintf(out, BOOTSTRAP_MAX, "%s:%u=%s", host_of(name, address), port_of(c->network_join),
+	(void)snprintf(out, BOOTSTRAP_MAX, "%s:%u=%s", host_of(name, address),
+		       port_of(gw_config_is_shared(c, c->network_join) ? address : c->network_join),
 		       gw_z85_encode(key, k.curve_pk));
 	gw_key_wipe(&k);
 	return 0;

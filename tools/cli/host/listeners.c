@@ -25,11 +25,34 @@ enum {
 
 /* --- the mesh --- */
 
-/* A loopback address is also the only one that the host listens at. */
-static int set_addresses(struct host *h, const char *advertised, unsigned control, unsigned bulk, unsigned join)
+/* Where other hosts reach this one. With a port, the host has only one port. */
+struct outside {
+	char host[GW_CONFIG_TEXT_MAX]; /* empty if it accepts no connections */
+	unsigned port;
+};
+
+struct inside {
+	unsigned control, bulk, join;
+	unsigned second; /* another port at which the shared one listens, or 0 */
+};
+
+static int set_address(struct host *h, unsigned key, const char *host, unsigned port)
 {
-	const char *local = !strcmp(advertised, "localhost") ? "127.0.0.1" : advertised;
+	char now[32];
+
+	if (host[0] && port)
+		return host_set(h, key, "%s:%u", host, port);
+	return gw_config_get(now, &h->cfg, &gw_config_keys[key])[0] ? host_set(h, key, "%s", "") : 0;
+}
+#define SET_ADDRESS(h, key, host, port) set_address(h, GW_CONFIG_KEY_##key, host, port)
+
+/* A loopback address is also the only one that the host listens at. With three ports, which released hosts need, the
+ * one that they dial first is also the shared port. */
+static int set_addresses(struct host *h, const struct outside *out, const struct inside *in)
+{
+	const char *local = !strcmp(out->host, "localhost") ? "127.0.0.1" : out->host;
 	const char *listen = is_loopback(local) ? local : local[0] == '[' ? "[::]" : "0.0.0.0";
+	const unsigned shared = !local[0] ? 0 : in->join ? in->join : in->control;
 	char own[GW_CONFIG_TEXT_MAX];
 	int err;
 
@@ -37,37 +60,72 @@ static int set_addresses(struct host *h, const char *advertised, unsigned contro
 	if (!is_loopback(local) && !gw_config_is_wildcard(h->cfg.network_control) &&
 	    !is_loopback(host_of(own, h->cfg.network_control)))
 		listen = own;
-	err = HOST_SET(h, network_control, "%s:%u", listen, control);
-
+	err = SET_ADDRESS(h, network_control, listen, in->control);
 	if (!err)
-		err = HOST_SET(h, network_bulk, "%s:%u", listen, bulk);
-	if (!err && join)
-		err = HOST_SET(h, network_join, "%s:%u", listen, join);
-	if (!err && local[0])
-		err = HOST_SET(h, network_control_region, "%s:%u", local, control);
-	return err || !local[0] ? err : HOST_SET(h, network_bulk_region, "%s:%u", local, bulk);
+		err = SET_ADDRESS(h, network_bulk, listen, in->bulk);
+	if (!err)
+		err = SET_ADDRESS(h, network_join, listen, in->join);
+	if (!err)
+		err = SET_ADDRESS(h, network_control_region, local, out->port ? 0 : in->control);
+	if (!err)
+		err = SET_ADDRESS(h, network_bulk_region, local, out->port ? 0 : in->bulk);
+	if (!err)
+		err = in->second ? HOST_SET(h, network_shared, "%s:%u,%s:%u", listen, shared, listen, in->second)
+				 : SET_ADDRESS(h, network_shared, listen, shared);
+	return err ? err : SET_ADDRESS(h, network_shared_any, local, out->port ? out->port : shared);
 }
 
-static int read_advertised(struct args *a, char out[GW_CONFIG_TEXT_MAX])
+static int read_advertised(struct args *a, struct outside *out)
 {
 	const char *given = arg_value(a, "advertise"), *colon = strchr(given, ':');
-	int bare_v6 = given[0] != '[' && colon && strchr(colon + 1, ':');
-	char address[2 * GW_CONFIG_TEXT_MAX];
+	const int bare_v6 = given[0] != '[' && colon && strchr(colon + 1, ':');
+	const int has_port = given[0] == '[' ? strstr(given, "]:") != NULL : colon && !bare_v6;
+	char address[GW_CONFIG_TEXT_MAX];
 	struct gw_stream_address at;
 	size_t count;
 
-	(void)snprintf(out, GW_CONFIG_TEXT_MAX, "%s%s%s", bare_v6 ? "[" : "", given, bare_v6 ? "]" : "");
-	(void)snprintf(address, sizeof address, "%s:65535", out);
+	(void)snprintf(address, sizeof address, "%s%s%s%s", bare_v6 ? "[" : "", given, bare_v6 ? "]" : "",
+		       has_port ? "" : ":65535");
 	if (!gw_address_ok(address, strlen(address)) || gw_config_is_wildcard(address))
 		return gw_diag_set(&a->why, GW_EINVAL,
-				   "--advertise %s: expected a name or an address that other hosts can reach, without "
-				   "a port (see --port)",
-				   given);
+				   "--advertise %s: expected a HOST or HOST:PORT that other hosts can reach", given);
+	(void)host_of(out->host, address);
+	out->port = has_port ? port_of(address) : 0;
 	if (gw_stream_addresses_of(&at, 1, &count, address, NULL))
 		(void)fprintf(stderr,
 			      "Warning: the name %s does not resolve on this machine. It must on the other hosts.\n",
-			      out);
+			      out->host);
 	return 0;
+}
+
+static unsigned mapped_port(const char *prefix, unsigned inner)
+{
+	char name[64], address[16];
+
+	(void)snprintf(name, sizeof name, "%s%u", prefix, inner);
+	(void)snprintf(address, sizeof address, ":%s", getenv(name) ? getenv(name) : "");
+	return port_of(address);
+}
+
+/* Both providers have a variable for each inner port. The number 70000 stands for one that is equal on both sides. */
+static void ask_provider(struct outside *out, uint64_t *inner)
+{
+	static const char *const providers[][2] = {{"RUNPOD_PUBLIC_IP", "RUNPOD_TCP_PORT_"},
+						   {"PUBLIC_IPADDR", "VAST_TCP_PORT_"}};
+
+	for (size_t i = 0; i < sizeof providers / sizeof providers[0]; i++) {
+		const char *host = getenv(providers[i][0]);
+		const unsigned wanted = *inner ? (unsigned)*inner : FIRST_BLOCK + 1;
+		const unsigned mapped = mapped_port(providers[i][1], wanted),
+			       equal = mapped_port(providers[i][1], 70000);
+
+		if (!host || !host[0] || (!mapped && (!equal || (*inner && *inner != equal))))
+			continue;
+		(void)snprintf(out->host, sizeof out->host, "%.*s", (int)strcspn(host, " \n"), host);
+		out->port = mapped ? mapped : equal;
+		*inner = mapped ? wanted : equal;
+		return;
+	}
 }
 
 /* A host on loopback needs no well-known ports, so it leaves them to hosts that a firewall must let through. */
@@ -76,36 +134,70 @@ static unsigned private_block(void)
 	return FIRST_PRIVATE_BLOCK + BLOCK_STEP * (unsigned)(gw_clock_wall_ns() / 1000 % PRIVATE_BLOCKS);
 }
 
+static int choose_outside(struct host *h, const char *fallback, struct outside *out, uint64_t *port)
+{
+	const struct gw_config *c = &h->cfg;
+	const int has_one_port = gw_config_has_one_port(c);
+
+	if (arg_value(h->a, "advertise"))
+		return read_advertised(h->a, out);
+	if (host_is_new(h))
+		(void)snprintf(out->host, sizeof out->host, "%s", fallback);
+	else
+		(void)host_of(out->host, has_one_port ? c->network_shared_any : c->network_control_region);
+	out->port = has_one_port ? port_of(c->network_shared_any) : 0;
+	if (arg_value(h->a, "via") && is_loopback(out->host))
+		*out = (struct outside){"", 0};
+	if (host_is_new(h) || has_one_port)
+		ask_provider(out, port);
+	return 0;
+}
+
+/* The outside port may be mapped to the usual one, or arrive unchanged, so the host listens at both if it can. */
+static void use_one_port(const struct host *h, const struct outside *out, int is_port_given, struct inside *in)
+{
+	const int is_own = port_of(h->cfg.network_shared) == out->port; /* the last of its addresses */
+
+	in->bulk = in->control;
+	in->join = in->join ? in->control : 0;
+	if (is_port_given || out->port == in->control)
+		return;
+	if (is_own || port_is_free(out->port))
+		in->second = out->port;
+	else
+		(void)fprintf(stderr,
+			      "Warning: this user cannot listen at port %u, so it must be forwarded to port %u.\n",
+			      out->port, in->control);
+}
+
 int configure_network(struct host *h, const char *fallback)
 {
 	const struct gw_config *c = &h->cfg;
-	unsigned control = port_of(c->network_control), bulk = port_of(c->network_bulk),
-		 join = port_of(c->network_join), block = 0;
-	char advertised[GW_CONFIG_TEXT_MAX];
+	struct inside in = {port_of(c->network_control), port_of(c->network_bulk), port_of(c->network_join), 0};
+	struct outside out = {"", 0};
+	unsigned block = 0;
 	uint64_t port = 0;
 	int err = arg_u64(h->a, "port", 1, 65533, &port);
 
-	if (host_is_new(h))
-		(void)snprintf(advertised, sizeof advertised, "%s", fallback);
-	else
-		(void)host_of(advertised, c->network_control_region);
-	if (!err && arg_value(h->a, "advertise"))
-		err = read_advertised(h->a, advertised);
+	if (!err)
+		err = choose_outside(h, fallback, &out, &port);
 	if (!err && host_is_new(h))
-		err = ports_choose(h, is_loopback(advertised) ? private_block() : FIRST_BLOCK, BLOCK_STEP, BLOCK_PORTS,
+		err = ports_choose(h, is_loopback(out.host) ? private_block() : FIRST_BLOCK, BLOCK_STEP, BLOCK_PORTS,
 				   &block);
-	if (!err && block && port && block >= port && block < port + 3)
+	if (!err && block && ((port && block >= port && block < port + 3) || block == out.port))
 		block += BLOCK_STEP;
 	if (!err && block)
 		err = HOST_SET(h, monitor_listen, "127.0.0.1:%u", block);
-	if (port || block) {
-		control = port ? (unsigned)port : block + 1;
-		bulk = control + 1;
-		join = c->publish_policy[0] || join ? control + 2 : 0;
+	if (err || !(port || block || arg_value(h->a, "advertise") || arg_value(h->a, "via")))
+		return err;
+	if (port || block || in.bulk == in.control) {
+		in.control = port ? (unsigned)port : block ? block + 1 : in.control;
+		in.bulk = in.control + 1;
+		in.join = c->publish_policy[0] || in.join ? in.control + 2 : 0;
 	}
-	return err || !(port || block || arg_value(h->a, "advertise"))
-		       ? err
-		       : set_addresses(h, advertised, control, bulk, join);
+	if (out.port)
+		use_one_port(h, &out, port != 0, &in);
+	return set_addresses(h, &out, &in);
 }
 
 /* --- the pool --- */

@@ -1,26 +1,29 @@
 /* Tells whether a host that a token names is up, so that `godwit up --join` can wait for it. */
 #include <poll.h>
 #include <stdio.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
-#include "io/os/stream.h"
+#include "io/http/connect.h"
 #include "tools/cli/host/host.h"
 
-enum { ANSWER_MS = 3000, ADDRESSES_MAX = 4, ZMTP_SIGNATURE = 0xff };
+enum { ANSWER_MS = 3000, ZMTP_SIGNATURE = 0xff };
 
 /* A port that a container runtime or a tunnel forwards accepts connections even if nothing is behind it. A join socket
  * also sends the first byte of ZeroMQ's greeting (RFC 23). */
-static int hear_greeting(const struct gw_stream_address *at)
+static int hear_greeting(const char *address, struct gw_diag *why)
 {
 	struct pollfd p = {.events = POLLIN};
-	int err = gw_stream_connect(&p.fd, at);
-	uint8_t first = 0;
+	uint8_t byte = ZMTP_SIGNATURE;
+	int err = gw_connect(&p.fd, &(struct gw_connect){.address = address}, why);
 
 	if (err)
 		return err;
-	err = poll(&p, 1, ANSWER_MS) <= 0			      ? GW_ETIMEOUT
-	      : read(p.fd, &first, 1) == 1 && first == ZMTP_SIGNATURE ? 0
-								      : GW_EUNREACH;
+	(void)send(p.fd, &byte, 1, MSG_NOSIGNAL); /* A shared port waits for it. */
+	if (poll(&p, 1, ANSWER_MS) <= 0)
+		err = gw_diag_set(why, GW_ETIMEOUT, "no answer; a firewall may block the port");
+	else if (read(p.fd, &byte, 1) != 1 || byte != ZMTP_SIGNATURE)
+		err = gw_diag_set(why, GW_EUNREACH, "no daemon listens there");
 	(void)close(p.fd);
 	return err;
 }
@@ -28,19 +31,11 @@ static int hear_greeting(const struct gw_stream_address *at)
 int trainer_answers(const struct gw_token *token, struct gw_diag *why)
 {
 	for (uint32_t i = 0; i < token->bootstrap_count; i++) {
-		const char *address = token->bootstraps[i].address;
-		struct gw_stream_address at[ADDRESSES_MAX];
-		size_t count = 0;
-		int err = gw_stream_addresses_of(at, ADDRESSES_MAX, &count, address, NULL);
-		const int resolves = !err;
+		struct gw_diag cause = {""};
 
-		for (size_t j = 0; resolves && j < count; j++)
-			if (!(err = hear_greeting(&at[j])))
-				return 1;
-		(void)snprintf(why->text, sizeof why->text, "%s (%s)", address,
-			       !resolves	    ? "the name does not resolve"
-			       : err == GW_ETIMEOUT ? "no answer; a firewall may block the port"
-						    : "no daemon listens there");
+		if (!hear_greeting(token->bootstraps[i].address, &cause))
+			return 1;
+		(void)snprintf(why->text, sizeof why->text, "%s (%.100s)", token->bootstraps[i].address, cause.text);
 	}
 	return 0;
 }

@@ -26,6 +26,7 @@ tests_unit_zmq_SOURCES = tests/unit/layers/io/zmq.c tests/unit/layers/io/zmq_cro
 	tests/unit/layers/io/zmq_join.c tests/unit/layers/io/zmq_net.h tests/unit/layers/io/crowd.c \
 	tests/unit/layers/io/crowd.h tests/unit/layers/io/curve_client.h tests/unit/support/unit.h
 tests_unit_zmq_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_zmq_LDADD = libgw_zmq.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la $(ZMQ_LIBS) $(MSGPACK_LIBS) \
+tests_unit_zmq_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trust.la libgw_wire.la libgw_base.la \
+	$(CURL_LIBS) $(ZMQ_LIBS) $(MSGPACK_LIBS) \
 	$(SODIUM_LIBS) $(CHECK_LIBS)
 endif
