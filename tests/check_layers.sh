@@ -83,7 +83,7 @@ for f in $files; do
 done
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config mesh swarm board engine island gate pool node io/os io/zmq io/http gpu"
+layers="base weights export patch trust wire report config mesh swarm board engine island gate pool node io/os io/http io/zmq gpu"
 layers="$layers $(printf 'daemon/%s ' $subsystems)daemon"
 mkdir "$work/io" "$work/daemon"
 for layer in $layers; do
