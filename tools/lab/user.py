@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from procs import Failed
 
@@ -27,7 +27,7 @@ class User:
         self.env |= {"HOME": str(self.home), **(env or {})}
         self._started: list[subprocess.Popen[bytes]] = []
 
-    def __enter__(self) -> User:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
