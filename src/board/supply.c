@@ -365,8 +365,9 @@ void gw_board_supply(struct gw_board *b, const struct policy *p)
 	const struct offer *o = way ? offer_place(b, p->name) : NULL;
 	struct gw_rebuild_from *from;
 
-	if (!o || o->host != b->cfg.self || o->kind != NEWS_BASE || anchor->whole || !anchor->requested_ns ||
-	    b->now >= anchor->requested_ns + STORED_NS || gw_board_is_supplied(b, anchor) || anchor->key)
+	if (!o || o->host != b->cfg.self || o->kind != NEWS_BASE || !p->rebuilds || anchor->whole ||
+	    !anchor->requested_ns || b->now >= anchor->requested_ns + STORED_NS || gw_board_is_supplied(b, anchor) ||
+	    anchor->key)
 		return;
 	if (way == anchor && b->now < p->pending_until_ns) { /* The bridge may be about to become known. */
 		wake(b, p->pending_until_ns);

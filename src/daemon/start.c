@@ -434,7 +434,9 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 	int err;
 
 	gw_members_begin(&c->members);
-	gw_rollout_begin(c->rollout);
+	err = gw_rollout_begin(c->rollout);
+	if (err)
+		return err;
 	gw_core_put(c, &start);
 	if (c->mirror)
 		gw_mirror_begin(c->mirror);

@@ -46,8 +46,9 @@ static void hear(struct mesh *m, const struct daemon_world *w, size_t *heard)
 {
 	for (; *heard < w->seen_n; (*heard)++) {
 		const struct seen *s = &w->seen[*heard];
+		int is_anchor = 0;
 
-		if (s->kind == GW_EV_DISK_FULL)
+		if (s->kind == GW_EV_DISK_FULL || (s->kind == GW_EV_MANIFEST && s->manifest.kind == GW_KIND_BRIDGE))
 			continue;
 		if (s->kind == GW_EV_MANIFEST) {
 			hear_version(m, s->manifest.kind == GW_KIND_ANCHOR, s->manifest.to, &s->manifest.id);
@@ -59,10 +60,13 @@ static void hear(struct mesh *m, const struct daemon_world *w, size_t *heard)
 		m->sequence = s->head.sequence;
 		m->newest = s->head.newest;
 		m->any = 1;
-		hear_version(m, gw_digest_equal(&s->head.manifest, &s->head.anchors[s->head.anchor_count - 1].manifest),
-			     s->head.newest, &s->head.manifest);
-		for (uint32_t i = 0; i < s->head.anchor_count; i++)
+		for (uint32_t i = 0; i < s->head.anchor_count; i++) {
+			if (gw_head_is_bridge(&s->head, i))
+				continue;
 			hear_version(m, 1, s->head.anchors[i].to, &s->head.anchors[i].manifest);
+			is_anchor |= gw_digest_equal(&s->head.manifest, &s->head.anchors[i].manifest);
+		}
+		hear_version(m, is_anchor, s->head.newest, &s->head.manifest);
 	}
 }
 
@@ -214,14 +218,15 @@ static int check_object(void *ctx, const struct gw_digest *id)
 	ck_assert_int_eq(gw_store_manifest(c->l->w.store, id, &p, &n), 0);
 	ck_assert_int_eq(gw_root_open_manifest(&c->l->w.root, p, n, &m, NULL), 0);
 	ck_assert_uint_lt(m.to, VERSIONS);
-	ck_assert(gw_digest_equal(&c->m->manifest[m.kind == GW_KIND_ANCHOR][m.to], id)); /* nothing that was not announced */
+	if (m.kind != GW_KIND_BRIDGE) /* nothing that was not announced; a bridge may be made again */
+		ck_assert(gw_digest_equal(&c->m->manifest[m.kind == GW_KIND_ANCHOR][m.to], id));
 	ck_assert_int_eq(gw_object_open(&o, c->l->w.store, &m, p, n, NULL), 0);
 	for (uint32_t i = 0; i < gw_object_pieces(o); i++)
 		ck_assert_int_eq(gw_object_check(o, i, 1), 0);
 	ck_assert(gw_object_complete(o));
 	gw_object_close(o);
 	free(p);
-	c->n++;
+	c->n += m.kind != GW_KIND_BRIDGE;
 	return 0;
 }
 

@@ -160,8 +160,6 @@ def a_late_host_starts_from_the_base() -> None:
         lab.start_first(fleet.trainer)
         for step in range(7):
             fleet.put(step, step)
-        log = fleet.trainer.process.log
-        lab.wait("the publisher adds an anchor by itself", 60, lambda: log.read_text().count("anchor published") > 1)
         fleet.put(7, 7, "--anchor")
         fleet.put(8, 8, "--anchor")
         fleet.trainer.kill()

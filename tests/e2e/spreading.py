@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """Steps do not wait for an anchor. The border is so slow that each anchor is replaced before it has crossed. The island
-beyond it starts from its own copy of the model. It must serve each step while the first anchor, a requested one and one that
-was made in the background are on their way. The test is skipped, saying why, where the kernel lets nobody make networks.
+beyond it starts from its own copy of the model, and builds no anchor for a neighbour that has none. It must serve each step
+while the first anchor, a requested one and one that was made in the background are on their way to that neighbour. The test is
+skipped, saying why, where the kernel lets nobody make networks.
 """
 import shutil
 import sys
@@ -22,9 +23,10 @@ MBIT = 8  # an anchor would take 11 s if it had the border to itself
 
 class Story:
     def __init__(self, lab: WanLab) -> None:
-        self.lab, self.fleet = lab, Fleet(lab, {"us": 1})
+        self.lab, self.fleet = lab, Fleet(lab, {"us": 2})
         self.model = Drift(lab.tools, lab.root / "model", "16M", 0.002)
         self.trainer, self.island = self.fleet.trainer, self.fleet.islands[0]
+        self.neighbour = self.fleet.islands.pop()
         self.version = 0
 
     def begin(self) -> None:
@@ -38,6 +40,8 @@ class Story:
         self.lab.at_end.callback(e.kill)
         e.start()
         self.fleet.wait_served(0)
+        self.neighbour.set("limits", rebuild="no")
+        self.lab.join(self.neighbour, self.trainer)
 
     def publish(self, anchor: bool = False, changed: bool = True) -> Json:
         said = self.trainer.publish(POLICY, self.model.step() if changed else self.model.folder, anchor=anchor)
@@ -47,7 +51,7 @@ class Story:
         return said
 
     def anchors(self) -> list:
-        return [o for o in self.island.objects(POLICY) if o["from"] == o["to"]]
+        return [o for o in self.neighbour.objects(POLICY) if o["from"] == o["to"]]
 
     def steps_overtake(self, what: str, version: int) -> None:
         self.lab.wait(f"{what} is on its way", 60, lambda: any(o["to"] == version and o["have"] for o in self.anchors()))

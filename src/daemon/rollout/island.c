@@ -252,9 +252,15 @@ int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg,
 	return 0;
 }
 
-void gw_rollout_begin(struct gw_rollout *i)
+int gw_rollout_begin(struct gw_rollout *i)
 {
+	const int err = gw_upkeep_begin(i->upkeep);
+
+	if (err)
+		return err;
+	gw_local_begin(i->local);
 	gw_island_begin(i->island);
+	return 0;
 }
 
 void gw_rollout_act(struct gw_rollout *i, const struct gw_action *act)

@@ -29,7 +29,7 @@ struct gw_rollout_config {
 
 int gw_rollout_new(struct gw_rollout **out, const struct gw_rollout_config *cfg, struct gw_diag *why);
 /* Call this before the node starts. */
-void gw_rollout_begin(struct gw_rollout *r);
+int gw_rollout_begin(struct gw_rollout *r);
 /* Disconnects the engines. Call this before the workers end. */
 void gw_rollout_stop(struct gw_rollout *r);
 void gw_rollout_free(struct gw_rollout *r);

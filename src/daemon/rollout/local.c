@@ -496,9 +496,14 @@ int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_vers
 	l->changed = changed;
 	l->ctx = ctx;
 	load_slot(l);
-	begin_search(l);
 	*out = l;
 	return 0;
+}
+
+void gw_local_begin(struct gw_local *l)
+{
+	if (l)
+		begin_search(l);
 }
 
 void gw_local_free(struct gw_local *l)

@@ -23,6 +23,8 @@ int gw_local_is_possible(const struct gw_config *cfg);
 /* `changed` is called whenever one of the functions below may give another answer. */
 int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, struct gw_slots *slots,
 		 void (*changed)(void *ctx), void *ctx);
+/* Submits the first job. From then on `l` must outlive the workers. */
+void gw_local_begin(struct gw_local *l);
 /* The workers are idle by now. */
 void gw_local_free(struct gw_local *l);
 

@@ -621,14 +621,17 @@ int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_ob
 		err = gw_arrival_new(&u->arrival, env, objects, arrival_idle, u);
 	if (!err)
 		gw_folders_measure(u->folders, &u->meter);
-	if (!err && gw_folders_is_unfinished(u->folders))
-		err = finish_later(u);
 	if (err) {
 		gw_upkeep_free(u);
 		return err;
 	}
 	*out = u;
 	return 0;
+}
+
+int gw_upkeep_begin(struct gw_upkeep *u)
+{
+	return u && gw_folders_is_unfinished(u->folders) ? finish_later(u) : 0;
 }
 
 void gw_upkeep_stop(struct gw_upkeep *u)

@@ -26,6 +26,8 @@ struct gw_upkeep_hooks {
 int gw_upkeep_new(struct gw_upkeep **out, const struct gw_env *env, struct gw_objects *objects,
 		  struct gw_versions *versions, const struct gw_space *space, const struct gw_upkeep_hooks *hooks,
 		  struct gw_diag *why);
+/* May submit a job. From then on `u` must outlive the workers. */
+int gw_upkeep_begin(struct gw_upkeep *u);
 /* Lets go of what is held; before the workers end. */
 void gw_upkeep_stop(struct gw_upkeep *u);
 void gw_upkeep_free(struct gw_upkeep *u);

@@ -39,6 +39,10 @@ static void publish(void)
 		bn_event(&net, host, &(struct gw_event){.kind = GW_EV_HELD, .run = run});
 	bn_publish(&net, PUBLISHER, anchor);
 	bn_publish(&net, PUBLISHER, head);
+	bn_run(&net, BN_S);
+	ck_assert(!net.hosts[FIRST].rebuilds_from.is_from_base); /* It does not know yet whether it may build. */
+	for (int host = FIRST; host < WITHOUT; host++)
+		bn_event(&net, host, &(struct gw_event){.kind = GW_EV_KEEP, .run = run, .key = GW_KEEP_BY_REBUILDING});
 	bn_run(&net, 5 * BN_S);
 }
 

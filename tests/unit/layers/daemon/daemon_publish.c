@@ -566,8 +566,8 @@ START_TEST(newcomers_get_an_anchor_when_the_way_is_long)
 	restart();
 	ck_assert_int_eq(publish("v0"), 0);
 	h = publish_until(lists_a_later_anchor, 60, 20);
-	anchor = h->anchors[h->anchor_count - 1];
-	ck_assert_uint_eq(h->anchor_count, 2);
+	anchor = h->anchors[1];
+	ck_assert_uint_eq(h->anchor_count, 3); /* The last is the bridge from the base. */
 	(void)snprintf(version, sizeof version, "after-%d", (int)anchor.to - 1);
 	apply(&anchor.manifest, NULL, "anchored");
 	ck_assert(same_tree(w.fs, world_path(&w, "anchored"), world_path(&w, version)));
@@ -613,7 +613,7 @@ START_TEST(a_new_run_waits_for_an_anchor_and_the_loop_does_not)
 		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
 	ck_assert_int_eq(res.err, 0);
 	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.newest, 0);
-	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.anchor_count, 1);
+	ck_assert_uint_eq(world_last(&w, GW_EV_HEAD)->head.anchor_count, 2); /* with the bridge from the last run */
 }
 END_TEST
 
