@@ -1,5 +1,5 @@
 # Packages that the build and the tests need, and how they are installed. Sourced by tools/check, tools/quickstart and .ci/run;
-# not run.
+# not run. The Containerfile and contrib/engines/venv.sh source it with /bin/sh, so it must not need bash.
 BUILD_PACKAGES="gcc libc6-dev make autoconf automake libtool pkg-config libzmq3-dev libsodium-dev libzstd-dev \
 libmsgpack-dev libinih-dev libjansson-dev libcurl4-openssl-dev libxxhash-dev zlib1g-dev pandoc"
 RUN_PACKAGES="python3 procps ca-certificates"
@@ -77,9 +77,9 @@ install_from_conda_forge() {
 			END
 	fi || return
 	mkdir -p "$1/licenses"
-	while read -r info; do
-		cp -r "$info" "$1/licenses/$(basename "${info%/info/licenses}")" || return
-	done < <(find "$1/cache" -type d -path '*/info/licenses' -prune)
+	find "$1/cache" -type d -path '*/info/licenses' -prune | while read -r info; do
+		cp -r "$info" "$1/licenses/$(basename "${info%/info/licenses}")" || exit
+	done || return
 	rm -rf "$1/cache" && echo "$2" >"$1/ready"
 }
 
