@@ -32,8 +32,6 @@ check-handover: all $(VENV)/ready
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
-EXTRA_DIST += contrib/engines/tests/test_rented.py
-.PHONY: check-rented
 
 # NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
 check-next-job: all venv-trainers/ready
@@ -87,45 +85,10 @@ check-quantisers: tools/godwit $(VENV)/ready
 	done
 
 SCRIPT_TESTS += contrib/engines/tests/test_plain.py
-EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines/__init__.py \
-	contrib/engines/godwit_engines/caches.py contrib/engines/godwit_engines/checkpoint.py \
-	contrib/engines/godwit_engines/disk.py contrib/engines/godwit_engines/start_files.py \
-	contrib/engines/godwit_engines/geometry.py \
-	contrib/engines/godwit_engines/groups.py contrib/engines/godwit_engines/host_copies.py \
-	contrib/engines/godwit_engines/lineage.py contrib/engines/godwit_engines/loading.py \
-	contrib/engines/godwit_engines/models.py contrib/engines/godwit_engines/moves.py \
-	contrib/engines/godwit_engines/notices.py contrib/engines/godwit_engines/placement.py \
-	contrib/engines/godwit_engines/py.typed contrib/engines/godwit_engines/reachable.py \
-	contrib/engines/godwit_engines/recorder.py contrib/engines/godwit_engines/routes.py \
-	contrib/engines/godwit_engines/selftest.py contrib/engines/godwit_engines/session.py \
-	contrib/engines/godwit_engines/sglang_adapter.py contrib/engines/godwit_engines/sglang_control.py \
-	contrib/engines/godwit_engines/sglang_internals.py contrib/engines/godwit_engines/sglang_plugin.py \
-	contrib/engines/godwit_engines/sorting.py contrib/engines/godwit_engines/turns.py \
-	contrib/engines/godwit_engines/unloaded.py contrib/engines/godwit_engines/versions.py \
-	contrib/engines/godwit_engines/vllm_adapter.py contrib/engines/godwit_engines/vllm_control.py \
-	contrib/engines/godwit_engines/vllm_core.py contrib/engines/godwit_engines/vllm_plugin.py \
-	contrib/engines/godwit_engines/vllm_prefixes.py contrib/engines/pyproject.toml \
-	contrib/engines/tests/bench_attach.py contrib/engines/tests/bench_moe.py contrib/engines/tests/bench_vllm.py \
-	contrib/engines/tests/engines.py contrib/engines/tests/forkserver.py contrib/engines/tests/load_timer.py \
-	contrib/engines/tests/probe/__init__.py contrib/engines/tests/probe/batch_kernels.py \
-	contrib/engines/tests/probe/for_sglang.py contrib/engines/tests/probe/for_vllm.py \
-	contrib/engines/tests/probe/report.py contrib/engines/tests/probe/torch_kernels.py \
-	contrib/engines/tests/probe/walk.py contrib/engines/tests/real_steps.py contrib/engines/tests/serve_vllm.py \
-	contrib/engines/tests/served.py contrib/engines/tests/sharded.py contrib/engines/tests/small.py \
-	contrib/engines/tests/stubs/sgl_kernel.py contrib/engines/tests/test_following.py \
-	contrib/engines/tests/test_gate.py contrib/engines/tests/test_gpu_fallback.py contrib/engines/tests/test_projected.py \
-	contrib/engines/tests/test_real_model.py contrib/engines/tests/test_recorder.py \
-	contrib/engines/tests/test_routes.py contrib/engines/tests/test_sglang.py \
-	contrib/engines/tests/test_sharded.py contrib/engines/tests/test_updates.py contrib/engines/tests/test_vllm.py \
-	contrib/engines/tests/test_zoo.py contrib/engines/tests/toy.py contrib/engines/tests/workers.py \
-	contrib/engines/tests/zoo.py contrib/engines/tests/zoo_cases.py contrib/engines/venv.sh
-EXTRA_DIST += contrib/engines/tests/gpu_cases.py contrib/engines/tests/mock_gpu/__init__.py \
-	contrib/engines/tests/mock_gpu/device.py contrib/engines/tests/mock_gpu/for_sglang.py \
-	contrib/engines/tests/mock_gpu/for_vllm.py contrib/engines/tests/mock_gpu/libraries.py \
-	contrib/engines/tests/mock_gpu/operators.py contrib/engines/tests/test_gpu_paths.py \
-	contrib/engines/tests/test_pool.py contrib/engines/tests/test_three_commands.py contrib/engines/tests/zoo_formats.py
-EXTRA_DIST += contrib/engines/godwit_engines.pth contrib/engines/tests/test_next_job.py contrib/engines/tests/test_base.py
-EXTRA_DIST += contrib/engines/godwit_engines/vllm_abort.py contrib/engines/tests/test_handover.py
+EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines contrib/engines/godwit_engines.pth \
+	contrib/engines/pyproject.toml contrib/engines/tests contrib/engines/venv.sh
+dist-hook:
+	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-handover check-next-job check-three-commands
+	check-base-model check-handover check-next-job check-rented check-three-commands

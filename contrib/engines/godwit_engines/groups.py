@@ -8,6 +8,7 @@ into the memory that the engine computes with, so every address stays valid, as 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,10 +18,13 @@ from torch import nn
 from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
 from .unloaded import SMALL_BYTES, Unloaded
 
-__all__ = ["Group", "Load", "Only", "Untrusted", "batches", "load_groups"]
+__all__ = ["Group", "Load", "Only", "Tensors", "Untrusted", "batches", "load_groups", "loaded"]
 
 Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
 """Gives tensors to a model's `load_weights`, and runs the engine's code for after loading on the modules of an `Only`."""
+
+Tensors = dict[str, dict[Path, torch.Tensor]]
+"""By module and path."""
 
 _BATCH_BYTES = 256 << 20
 """Groups are loaded together up to this size, which bounds the extra memory on the device."""
@@ -35,13 +39,15 @@ class Group:
     names: list[str] = field(default_factory=list)
     """Of the checkpoint tensors."""
     unused: dict[str, tuple[tuple[int, ...], torch.dtype]] = field(default_factory=dict)
-    """Shapes and dtypes of tensors beside those, whose values the loader does not use. It may wait for them all the same."""
+    """Shapes and dtypes of tensors beside those, on whose values no result depends. The loader may wait for them."""
     size: int = 0
     modules: dict[str, tuple[nn.Module, Unloaded]] = field(default_factory=dict)
     fresh: set[int] = field(default_factory=set)
     """The storages of the unloaded modules that the loader writes."""
     results: set[tuple[str, Path]] = field(default_factory=set)
     """The tensors, by module, that the loader has to make again."""
+    kept: set[tuple[str, Path]] = field(default_factory=set)
+    """The tensors, by module, that the daemon patches in place. The loader gets zeros for them, so its results are not used."""
     captured: bool = False
     """A library holds the weights in objects of its own. The modules then stay as the loader leaves them."""
     exchanged: bool = False
@@ -73,10 +79,13 @@ def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:
         yield batch
 
 
-def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> None:
-    """Loads groups of one model; `tensor` gives a checkpoint tensor that the loader may keep or overwrite."""
+@contextmanager
+def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> Iterator[Tensors]:
+    """Runs the loader on groups of one model, into new memory, and yields the tensors that their modules have then.
+
+    `tensor` gives a checkpoint tensor that the loader may keep or overwrite. Afterwards the modules are as they were, except those
+    of captured groups."""
     modules = {name: module for group in groups for name, (module, _) in group.modules.items()}
-    live = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
     undo: dict[Group, list[tuple[torch.Tensor, torch.Tensor]]] = {group: [] for group in groups}
     storages: dict[int, torch.Tensor] = {}
@@ -84,16 +93,12 @@ def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], 
         for group in groups:
             for _, unloaded in group.modules.values():
                 unloaded.restore(group.fresh, storages, undo[group])
+        storages.clear()
         with torch.no_grad():
-            unused = {name: torch.zeros(shape, dtype=dtype, device="cpu") for group in groups
-                      for name, (shape, dtype) in group.unused.items()}
-            load([*((name, tensor(name)) for group in groups for name in group.names), *unused.items()], Only(modules))
-        made = {name: tensors_of(module) for name, module in modules.items()}
-        for group in groups:
-            _copy_back(group, live, made)
-            for name in () if group.captured else group.modules:
-                for holder, state in serving[name]:
-                    _check_numbers(name, state, contents(holder))
+            unused = ((name, torch.zeros(shape, dtype=dtype, device="cpu")) for group in groups
+                      for name, (shape, dtype) in group.unused.items())
+            load([*((name, tensor(name)) for group in groups for name in group.names), *unused], Only(modules))
+        yield {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
         undo = {group: parameters for group, parameters in undo.items() if not group.captured}
     finally:
         for group, parameters in undo.items():
@@ -103,10 +108,25 @@ def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], 
                 put(holder, state)
 
 
-def _copy_back(group: Group, live: dict[str, dict[Path, torch.Tensor]], made: dict[str, dict[Path, torch.Tensor]]) -> None:
+def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> None:
+    """Loads groups of one model, and copies the results into the memory that the engine computes with."""
+    modules = {name: module for group in groups for name, (module, _) in group.modules.items()}
+    live = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
+    serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
+    with loaded(groups, tensor, load) as made:
+        for group in groups:
+            _copy_back(group, live, made)
+            for name in () if group.captured else group.modules:
+                for holder, state in serving[name]:
+                    _check_numbers(name, state, contents(holder))
+
+
+def _copy_back(group: Group, live: Tensors, made: Tensors) -> None:
     """Small tensors are copied even if they were not seen to be made of weights: a scale may have gone through a Python number."""
     done = set()
     for name, path, old in ((module, *item) for module in group.modules for item in live[module].items()):
+        if (name, path) in group.kept:
+            continue
         new, result = made[name].get(path), (name, path) in group.results
         if new is None or (new.dtype, new.shape) != (old.dtype, old.shape) or new.is_meta or not key_of(old):
             if result and not group.captured:

@@ -21,7 +21,7 @@ from .lineage import Root, View
 from .placement import Plan
 from .reachable import digest
 
-__all__ = ["HostCopies", "host_memory"]
+__all__ = ["HostCopies", "Slice", "host_memory"]
 
 _ALIGN = 64
 
@@ -50,7 +50,7 @@ def _extent(view: View | None, shape: tuple[int, ...], axis: int) -> tuple[int, 
 
 
 @dataclass
-class _Slice:
+class Slice:
     root: Root
     axis: int
     start: int
@@ -59,14 +59,14 @@ class _Slice:
     offset: int = 0
 
     @staticmethod
-    def read_of(root: Root) -> _Slice:
+    def read_of(root: Root) -> Slice:
         shape = root.found.shape or (1,)
         best = (1.0, 0, 0, shape[0])
         for axis in range(len(shape)) if root.views else ():
             starts, ends = zip(*(_extent(view, shape, axis) for view in root.views), strict=True)
             best = min(best, ((max(ends) - min(starts)) / shape[axis], axis, min(starts), max(ends) - min(starts)))
         _, axis, start, length = best
-        return _Slice(root, axis, start, length, torch.empty(shape, dtype=root.dtype, device="meta").narrow(axis, start, length))
+        return Slice(root, axis, start, length, torch.empty(shape, dtype=root.dtype, device="meta").narrow(axis, start, length))
 
     def of(self, tensor: torch.Tensor) -> torch.Tensor:
         return tensor.reshape(self.root.found.shape or (1,)).narrow(self.axis, self.start, self.length)
@@ -76,7 +76,7 @@ class HostCopies:
     """For one model. `engine` is the worker's second connection, the one for loader copies."""
 
     def __init__(self, engine: godwit.Engine, roots: Iterable[Root], checkpoint: Mapping[str, torch.Tensor]) -> None:
-        self._slices = {root.found.name: _Slice.read_of(root) for root in roots}
+        self._slices = {root.found.name: Slice.read_of(root) for root in roots}
         self.size = 0
         for piece in self._slices.values():
             piece.offset = self.size
@@ -91,7 +91,7 @@ class HostCopies:
         self._loaded = {name: digest(piece.data) for name, piece in self._slices.items()}
 
     @staticmethod
-    def _place(piece: _Slice, segment: godwit.Segment, memory: torch.Tensor) -> Plan:
+    def _place(piece: Slice, segment: godwit.Segment, memory: torch.Tensor) -> Plan:
         found, source = piece.root.found, piece.data
         piece.data = memory[piece.offset:piece.offset + source.nbytes].view(source.dtype).view(source.shape)
         copy = Copy.of(found.width, source.shape, int(source.storage_offset()) * found.width,

@@ -14,16 +14,15 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 import godwit
 import torch
 
-from . import start_files
 from .checkpoint import Checkpoint
 from .groups import Untrusted
-from .loading import SOCKET, connect
+from .hosts import Setup, connect_worker
+from .loading import SOCKET
 from .models import Model
 from .notices import Notices
 from .placement import Declared, declare
@@ -41,29 +40,6 @@ _SWITCH = re.compile(r"(VLLM|SGLANG)_(.*_)?(USE|OPT|ENABLE|DISABLE|FORCE|BACKEND
 """Environment variables by which the engines choose kernels."""
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
-
-
-@dataclass
-class Setup:
-    """What an adapter knows about its engine before the first model is loaded."""
-
-    name: str
-    version: str
-    quantisation: str
-    options: Mapping[str, Any]
-    directory: str
-    """Of the checkpoint that is loaded."""
-    settings: str
-    """All that may decide how the engine holds its weights."""
-    gather: Callable[[Any], list[Any]]
-    """Gives a value to all workers that compute together, and returns all of theirs in the order of their ranks."""
-    rank: int
-    replica: tuple[int, int] = (0, 1)
-    """The number of this data-parallel replica and how many there are, if they compute independently."""
-    unsupported: str = ""
-    """The setting, if any, under which weights cannot be patched in place."""
-    on_gpu: bool = False
-    """Weights are then read and written in this process by default, so that the daemon needs no CUDA context of its own."""
 
 
 class _Stopped(BaseException):
@@ -135,22 +111,8 @@ class Session:
         return self._weights.engine
 
     def _connect(self, given: str) -> tuple[_Connection, _Connection]:
-        s, options, run = self.setup, dict(self.setup.options), bytes(16)
-        peers = s.gather((socket.gethostname(), str(options.get("instance") or os.urandom(16).hex())))
-        here = [rank for rank, (host, _) in enumerate(peers) if host == peers[s.rank][0]]
-        if len(here) < len(peers):
-            s.unsupported = s.unsupported or "workers on several hosts"
-        named = re.search(r"/checkpoints/[^/]+/(\d+)-([0-9a-f]{32})$", s.directory)
-        if s.unsupported and named and "base_version" not in options:  # the daemon has no weights to tell the version by
-            options["base_version"], run = named[1], bytes.fromhex(named[2])
-        worker, self._workers = s.replica[0] * len(here) + here.index(s.rank), s.replica[1] * len(here)
-        instance = bytes.fromhex(peers[0][1])
-        weights, copies = (_Connection(connect(each, s.name, s.version, s.quantisation, 2 * worker + n,
-                                               2 * self._workers, instance, bool(n), run), self._reload)
-                           for n, each in enumerate(({"in_process": s.on_gpu} | options, options)))
-        for directory in [] if worker else start_files.directories(given, start_files.engine_start_ns()):
-            weights.engine.directory(directory)
-        return weights, copies
+        weights, copies, self._workers = connect_worker(self.setup, given)
+        return _Connection(weights, self._reload), _Connection(copies, self._reload)
 
     # --- after warm-up ---
 
