@@ -7,6 +7,7 @@ into the memory that the engine computes with, so every address stays valid, as 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -18,7 +19,7 @@ from torch import nn
 from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
 from .unloaded import SMALL_BYTES, Unloaded
 
-__all__ = ["Group", "Load", "Only", "Tensors", "Untrusted", "batches", "load_groups", "loaded"]
+__all__ = ["Group", "Load", "Only", "Tensors", "Untrusted", "batches", "is_out_of_memory", "load_groups", "loaded"]
 
 Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
 """Gives tensors to a model's `load_weights`, and runs the engine's code for after loading on the modules of an `Only`."""
@@ -28,10 +29,19 @@ Tensors = dict[str, dict[Path, torch.Tensor]]
 
 _BATCH_BYTES = 256 << 20
 """Groups are loaded together up to this size, which bounds the extra memory on the device."""
+_NO_MEMORY = re.compile(r"out of memory|can(no|')t allocate memory|of free device memory|ALLOC_FAILED", re.IGNORECASE)
 
 
 class Untrusted(Exception):
     """The engine's weights may not be what a fresh load makes. The text names the tensor or the check."""
+
+
+def is_out_of_memory(error: BaseException | None) -> bool:
+    """Torch's allocator for the host raises a plain RuntimeError, as does vLLM when it refuses a reload that does not fit."""
+    if error is None:
+        return False
+    return (isinstance(error, (MemoryError, torch.OutOfMemoryError)) or is_out_of_memory(error.__cause__)
+            or (isinstance(error, (RuntimeError, OSError)) and _NO_MEMORY.search(str(error)) is not None))
 
 
 @dataclass(eq=False)

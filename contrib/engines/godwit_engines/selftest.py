@@ -4,11 +4,13 @@ Each test loads the current version again, and compares all reachable tensors an
 alone would pass a loader that skips a derived tensor, so a byte of each such tensor is spoilt first: the loader has to repair it.
 
 Workers that compute together must run the same forward passes, so they agree on each test before it and on its result after it.
+A test during which any worker runs out of memory has shown nothing, and its result is not remembered.
 """
 
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 import logging
 import os
@@ -21,7 +23,7 @@ import godwit
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .groups import Group, Untrusted, batches
+from .groups import Group, Untrusted, batches, is_out_of_memory
 from .models import Model
 from .placement import DeviceRefused
 from .reachable import bytes_of, digest, digests, key_of, name_of, tensors_of
@@ -30,13 +32,26 @@ __all__ = ["Damaged", "SelfTest"]
 
 log = logging.getLogger("godwit")
 
+_PASSES = 4
+"""The forward pass is run so many times, to see by how much its results differ when the weights do not."""
+_NO_MEMORY = "there is too little free memory for the self-test; give less of the GPU to the engine's KV cache"
+
 
 class Damaged(Exception):
     """A test has changed what the engine computes, so the engine must not serve."""
 
 
-def _explain(error: Exception) -> str:
-    return str(error) if isinstance(error, Untrusted) else f"the loader raised {type(error).__name__}: {str(error)[:120]}"
+def _agree(before: list[torch.Tensor], after: list[torch.Tensor]) -> bool:
+    """Whether two series of forward passes had the same weights.
+
+    Kernels that add with atomics give slightly different sums each time. The series may therefore be as far apart as twice the
+    spread within them. Where each series repeats bit for bit, they must be equal."""
+    def distance(pair: tuple[torch.Tensor, ...]) -> float:
+        return float((pair[0] - pair[1]).norm())
+    if not before or not after:
+        return len(before) == len(after)
+    spread = max(map(distance, (*itertools.combinations(before, 2), *itertools.combinations(after, 2))), default=0)
+    return all(t.isfinite().all() for t in after) and min(map(distance, itertools.product(before, after))) <= 2 * spread
 
 
 def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
@@ -49,8 +64,8 @@ class SelfTest:
     def __init__(self, models: Sequence[Model], settings: str, forward: Callable[[], torch.Tensor | None],
                  gather: Callable[[Any], list[Any]]) -> None:
         self._models, self._run_forward, self._gather = models, forward, gather
-        self._expected: bytes | None = None
-        self._no_forward = ""
+        self._expected: list[torch.Tensor] = []
+        self._no_forward, self._ran_out = "", False
         self._file = _cache_directory() / f"{_identify(models, settings)}.json"
 
     # --- the three tests; each gives the reason why the way cannot be used, or nothing ---
@@ -64,7 +79,7 @@ class SelfTest:
         self._find_expected(drop=False)
         for _, cache in found:
             cache.swap()
-        same = self._forward() == self._expected and not self._no_forward
+        same = self._computes_the_same() and not self._no_forward
         again = {str(cache) for model in self._models for cache in model.watched.caches.find(weights)}
         on_cpu = all(p.device.type == "cpu" for model in self._models for p in model.module.parameters())
         why = ""
@@ -106,23 +121,31 @@ class SelfTest:
         if None not in remembered:
             why = next(filter(None, remembered), "")
             return f"{why} (result cached in {self._file})" if why else ""
+        self._ran_out = False
         self._find_expected()
+        before, usable = self._digests(), not self._no_forward
+        if any(self._gather(self._ran_out)):
+            return _NO_MEMORY
         # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
         replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
         if why := next(filter(None, self._gather(self._no_forward if replaces else "")), ""):
             return why
-        before, usable = self._digests(), not self._no_forward
         why = load()
         after = self._digests()
         changed = [name for name in before if after.get(name) != before[name]]
         damage = f"it changes {changed[0]}" if changed else ""
-        if self._forward() != self._expected and usable:
+        if not self._computes_the_same() and usable and (replaces or not (self._ran_out and self._no_forward)):
             damage = damage or "it changes the result of a forward pass"
         self._drop_caches()
+        results = self._gather((why, damage, self._ran_out))
+        why, damage, ran_out = (next(filter(None, values), "") for values in zip(*results, strict=True))
+        if ran_out and damage:
+            raise Damaged("The engine ran out of memory in the middle of the self-test, so its weights may be incomplete. "
+                          "Restart the engine with less of the GPU for its KV cache.")
+        if ran_out:
+            return _NO_MEMORY
         if way == "reload":
             damage = damage or why
-        results = self._gather((why, damage))
-        why, damage = (next(filter(None, texts), "") for texts in zip(*results, strict=True))
         kept = self._remember(way, damage) if damage or not why else True
         if damage:
             remedy = ("Restart the engine; it will then avoid this way of updating weights." if kept else
@@ -136,22 +159,37 @@ class SelfTest:
         groups = [group for model in self._models for group in model.watched.groups if group.captured]
         handles = {name_of(name, path) for group in groups for name, (module, _) in group.modules.items()
                    for path, t in tensors_of(module).items() if t.dtype == torch.int64 and t.numel() == 1}
-        return {name: value for name, value in digests(m.module for m in self._models).items()
-                if name.removeprefix("the draft model's ") not in handles}
-
-    def _forward(self) -> bytes | None:
         try:
-            out = self._run_forward()
+            found = digests(m.module for m in self._models)
+        except Exception as error:
+            if not is_out_of_memory(error):
+                raise
+            self._ran_out, found = True, {}
+        return {name: value for name, value in found.items() if name.removeprefix("the draft model's ") not in handles}
+
+    def _explain(self, error: Exception) -> str:
+        self._ran_out |= is_out_of_memory(error)
+        return str(error) if isinstance(error, Untrusted) else f"the loader raised {type(error).__name__}: {str(error)[:120]}"
+
+    def _forward(self) -> list[torch.Tensor]:
+        """The results of several passes. A stage of a pipeline may have none."""
+        try:
+            return [out.detach().cpu().double().clone() for _ in range(_PASSES) if (out := self._run_forward()) is not None]
         except Exception as error:  # the engine's dummy run is not part of its interface, and may be anything
+            self._ran_out |= is_out_of_memory(error)
             if not self._no_forward:
                 log.warning("godwit: the self-test cannot run a forward pass, and compares tensors only", exc_info=True)
             self._no_forward = f"the self-test cannot run a forward pass ({type(error).__name__})"
-            return None
-        return None if out is None else digest(out) if bool(out.isfinite().all()) else b""
+            return []
+
+    def _computes_the_same(self) -> bool:
+        return _agree(self._expected, self._forward())
 
     def _find_expected(self, drop: bool = True) -> None:
-        first, self._expected = self._forward(), self._forward()
-        if not self._no_forward and (first != self._expected or first == b""):
+        self._no_forward = ""
+        self._expected = self._forward()
+        # Sums in another order differ in their last bits. A pass that differs by far more depends on more than the weights.
+        if not all((out - self._expected[0]).norm() <= out.norm() / 8 and out.isfinite().all() for out in self._expected):
             self._no_forward = "the engine's dummy forward pass does not give a repeatable result"
             log.warning("godwit: the self-test compares tensors only, since %s", self._no_forward)
         if drop:
@@ -179,57 +217,58 @@ class SelfTest:
                     for batch in batches(groups):
                         model.load(batch, zeros)
             except Exception as error:
-                return _explain(error)
+                return self._explain(error)
             return ""
         why = load(zeros=True)
-        if self._forward() == self._expected and captured[0][1]:
+        if self._computes_the_same() and captured[0][1]:
             why = why or f"the forward pass does not use the loader's output for {captured[0][1][0].names[0]}"
         self._drop_caches()
         return load(zeros=False) or why
 
-    @staticmethod
-    def _load_batch(model: Model, batch: list[Group]) -> str:
-        """The memory is saved first, so that a failure does no harm."""
+    def _load_batch(self, model: Model, batch: list[Group]) -> str:
+        """The results are first saved in host memory, so that a failure does no harm."""
         results: dict[str, torch.Tensor] = {}
         for group in batch:
             tensors = {name: tensors_of(module) for name, (module, _) in group.modules.items()}
             results |= {name_of(name, path): t for name, path in group.results if (t := tensors[name].get(path)) is not None}
         memory = {key_of(t): bytes_of(t.untyped_storage()) for t in results.values() if key_of(t)}
-        saved = {key: data.clone() for key, data in memory.items()}
-        wanted = {name: digest(t) for name, t in results.items()}
         offsets = {key_of(data): at for data, at in model.watched.first_bytes([n for group in batch for n in group.names])}
-        if not any(group.captured for group in batch):
-            for key, data in memory.items():
-                _spoil(data, offsets.get(key, [0]))
+        saved: dict[int, torch.Tensor] = {}
         try:
+            saved = {key: data.to("cpu", copy=True) for key, data in memory.items()}
+            wanted = {name: digest(t) for name, t in results.items()}
+            if not any(group.captured for group in batch):
+                for key, data in memory.items():
+                    _spoil(data, offsets.get(key, [0]))
             model.load(batch)
             return next((f"loading the same weights again gives different values for {name}" for name, t in sorted(results.items())
                          if digest(t) != wanted[name]), "")
         except Exception as error:
             log.warning("godwit: the engine's loader failed the self-test", exc_info=True)
-            return _explain(error)
+            return self._explain(error)
         finally:
-            for key, data in memory.items():
-                data.copy_(saved[key])
+            for key, data in saved.items():
+                memory[key].copy_(data)
 
     def _reload(self) -> str:
-        spoilt = []
-        for model in self._models:
-            for memory, offsets in model.watched.first_bytes():
-                spoilt.append((StorageWeakRef(memory.untyped_storage()), offsets, memory[offsets]))
-                _spoil(memory, offsets)
-        memory = torch.empty(0)
+        spoilt, why = [], ""
         try:
+            for model in self._models:
+                for memory, offsets in model.watched.first_bytes():
+                    spoilt.append((StorageWeakRef(memory.untyped_storage()), offsets, memory[offsets]))
+                    _spoil(memory, offsets)
+            memory = torch.empty(0)
             for model in self._models:
                 model.reload(model.checkpoint)
         except Exception as error:
             log.warning("godwit: the reload failed the self-test", exc_info=True)
-            return _explain(error)
+            why = self._explain(error)
         for ref, offsets, wanted in spoilt:  # this finds copies that no module shows
             storage = torch.UntypedStorage._new_with_weak_ptr(ref.cdata)
             if storage is not None and not torch.equal(bytes_of(storage)[offsets], wanted):
-                return "it leaves a stale copy of some weights"
-        return ""
+                why = why or "it leaves a stale copy of some weights"
+                bytes_of(storage)[offsets] = wanted  # a reload that was refused for want of memory has then done no harm
+        return why
 
     # --- remembering ---
 

@@ -20,7 +20,7 @@ import godwit
 import torch
 
 from .checkpoint import Checkpoint
-from .groups import Untrusted
+from .groups import Untrusted, is_out_of_memory
 from .hosts import Setup, connect_worker
 from .loading import SOCKET
 from .models import Model
@@ -313,7 +313,8 @@ class Session:
         if not isinstance(error, Untrusted):
             log.error("godwit: the engine's loader has failed", exc_info=error)
         why = str(error) if isinstance(error, Untrusted) else f"{type(error).__name__}: {error}"
-        self._stop(f"The engine cannot load {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint.")
+        self._stop(f"The engine cannot load {what}: {why[:340]}. Restart it from the daemon's CURRENT checkpoint"
+                   + (", with less of the GPU for its KV cache." if is_out_of_memory(error) else "."))
 
     def _stop(self, text: str) -> None:
         self._stopped = text

@@ -29,6 +29,7 @@ from godwit_engines.session import ASLEEP  # noqa: E402
 IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace]
 BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen, toy.UnseenWords, toy.UnseenUniform]
 TENSOR_BYTES = 2 * toy.WIDTH**2
+VLLM_REFUSAL = "Updating weights layer by layer needs about 4.2 GiB of free device memory"
 
 
 def check(engine, directory, kinds, version):
@@ -109,6 +110,45 @@ def reload_that_fails(work, kinds, unsupported, named):
             check(engine, versions[1], kinds, 1)
 
 
+def out_of_memory(work, error, loads, named):
+    """The loader fails in the self-test, after `loads` tensors. The next start has enough memory, and must know nothing of that."""
+    kinds, load = [toy.Plain, toy.PlusOne], toy.Net.load
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
+
+    def short(net, weights, only=None):
+        if not hasattr(net, "_godwit"):  # the engine's first load
+            return load(net, weights, only)
+        load(net, [(name, tensor * 0) for name, tensor in weights][:loads], only)
+        raise error
+
+    with island(versions[0]) as (fleet, current, socket):
+        with mock.patch.object(toy.Net, "load", short), toy.Engine(current, socket, kinds) as engine:
+            assert named in trouble(fleet.islands[0], "engine_stopped" if loads else "engine_fallback")
+            if not loads:
+                check(engine, versions[0], kinds, 0)
+        assert not list(work.glob("cache/*")), "running out of memory was remembered"
+        with toy.Engine(current, socket, kinds) as engine:
+            fleet.publish(versions[1])
+            check(engine, versions[1], kinds, 1)
+            assert shares(fleet.islands[0]) == (1, 1, 0)
+
+
+def unordered_sums(work):
+    """A reload is allowed although no two forward passes are equal. One that really changes the result is still found."""
+    kinds = [toy.Plain, toy.Unordered]
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
+    with island(versions[0]) as (fleet, current, socket):
+        with mock.patch.object(toy.Unordered, "noise", 1e-3):
+            engine = toy.Engine(current, socket, kinds, unsupported="a setting")
+        with engine:
+            fleet.publish(versions[1])
+            check(engine, versions[1], kinds, 1)
+        with mock.patch.multiple(toy.Unordered, noise=1e-3, load=lambda layer, tensor: layer.weight.data.copy_(tensor),
+                                 process=lambda layer: setattr(layer, "columns", torch.randperm(toy.WIDTH).tolist())), \
+                toy.Engine(current, socket, kinds, unsupported="another setting"):
+            assert "changes the result of a forward pass" in trouble(fleet.islands[0], "engine_stopped")
+
+
 def new_tensor(work):
     """Nobody knows what a fresh load would do with a tensor that the engine has never seen."""
     kinds = [toy.Plain]
@@ -181,6 +221,10 @@ def main():
         "an unsupported setting": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Lazy], "a setting", "a setting"),
         "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised"),
         "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed the self-test"),
+        "a GPU without free memory": (out_of_memory, torch.OutOfMemoryError("CUDA"), 0, "too little free memory"),
+        "a reload that vLLM refuses": (out_of_memory, RuntimeError(VLLM_REFUSAL), 0, "too little free memory"),
+        "memory that runs out in the middle of a reload": (out_of_memory, MemoryError(), 1, "ran out of memory"),
+        "sums that are not repeatable": (unordered_sums,),
         "a tensor that is new": (new_tensor,),
         "an engine that is put to sleep": (asleep,),
         "a GPU that has faulted": (gpu_fault,),

@@ -181,6 +181,15 @@ class GlobalOnce(Global):
             super().process()
 
 
+class Unordered(Plain):
+    """Its sums differ in the last bits from one pass to the next while `noise` is set, as those of kernels with atomics do."""
+
+    noise = 0.0
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return super().forward(x) * (1 + Unordered.noise * torch.randn(WIDTH))
+
+
 class Net(nn.Module):
     def __init__(self, kinds: Iterable[type[Plain]], rank: int = 0, ranks: int = 1) -> None:
         super().__init__()
