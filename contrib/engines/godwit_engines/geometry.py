@@ -12,6 +12,10 @@ import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from math import prod
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from .arrangement import Arrangement
 
 __all__ = ["Axis", "Copy", "Unclear", "Window", "compose", "overlap", "same_place", "windows", "windows_in_one_view"]
 
@@ -196,7 +200,7 @@ class Window:
     row0: int
     col0: int
     tensor_cols: int
-    layout: tuple[Digits, Digits] | None = None
+    layout: tuple[Digits, Digits] | Arrangement | None = None
     """Of rows and columns, in elements, where pitches do not say it."""
 
 

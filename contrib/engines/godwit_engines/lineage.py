@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from .geometry import Copy, Unclear, overlap, same_place
+from .geometry import Copy, Unclear, Window, overlap, same_place
 
 __all__ = ["Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "roots_of"]
 
@@ -37,6 +37,11 @@ class Found:
     text: str = ""
     widened: list[tuple[int, Copy]] = field(default_factory=list)
     """Copies of a bf16 tensor into fp32 memory. Their source offsets are those that the tensor would have in fp32."""
+    rearranged: list[tuple[int, Window]] = field(default_factory=list)
+    """Windows that probing has found, each with its storage's key. Their layouts are arrangements."""
+
+    def storages(self) -> set[int]:
+        return {key for key, _ in (*self.copies, *self.widened)} | {key for key, _ in self.rearranged}
 
 
 View = tuple[int, tuple[int, ...], tuple[int, ...]]
@@ -59,6 +64,8 @@ class Root:
     """The views through which the loader read it. None stands for a read in another dtype."""
     seen: bool = False
     """The loader did something with it, if only to take a view."""
+    written: bool = False
+    """The loader wrote into the tensor that it was given."""
     exchanged: bool = False
     """The loader exchanged something of it with other workers, such as the largest magnitude for a scale."""
     captured: bool = False

@@ -25,9 +25,10 @@ from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .caches import Caches
-from .groups import Group
+from .groups import Group, Load
 from .lineage import Found, Reason, Root
 from .placement import Declared, DeviceRefused, Placement, Plan, named_weights
+from .probing import Prober
 from .reachable import bytes_of, key_of, may_be_weights, name_of, own_modules, tensors_of
 from .recorder import Recorder
 from .sorting import Layers, Sorting
@@ -133,15 +134,16 @@ class Watched:
             self.caches.forget(name)
 
     def plan(self, methods: Collection[str] | None, checkpoint: Mapping[str, torch.Tensor],
-             others: Sequence[Watched] = (), workers: int = 1) -> list[Plan]:
+             others: Sequence[Watched] = (), workers: int = 1, load: Load | None = None) -> list[Plan]:
         """Shares the tensors that can be patched in place with the daemon. Those of `groups` get the reason why they cannot.
 
-        `methods` is not used: layers are judged by what they do, not by their names. `others`: the worker's other models."""
+        `methods` is not used: layers are judged by what they do, not by their names. `others`: the worker's other models.
+        `load`: the engine's loader for groups. With it, tensors that it only rearranges are found and patched in place."""
         self.processed()
         self.forget_removed()
         gc.collect()
         shared = {key for w in others for key in w.weights()}
-        sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, not self.refusal)
+        sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, not self.refusal, Prober(checkpoint, load) if load else None)
         try:
             self.placement.take(sorting.take_tensors())
         except DeviceRefused as refusal:
@@ -159,7 +161,7 @@ class Watched:
 
     def _has_hidden_view(self, found: Found) -> bool:
         """Whether memory that the weights have moved out of is still in use."""
-        for key, _ in (*found.copies, *found.widened):
+        for key in found.storages():
             if (storage := self.recorder.storages[key].get()) is not None:
                 if (shared := self.placement.memory(key)) is None or key_of(shared) != storage._cdata:
                     return True

@@ -12,7 +12,7 @@ from .groups import Group, Load, Untrusted, batches, load_groups
 from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
-from .placement import Plan, pairs
+from .placement import Plan
 from .reachable import key_of, may_be_weights, name_of, own_modules, tensors_of
 
 __all__ = ["Model", "Reload"]
@@ -38,7 +38,8 @@ class Model:
 
     def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
-        self.plans = {p.found.name: p for p in self.watched.plan(None, self.checkpoint, [m.watched for m in others], workers)}
+        plans = self.watched.plan(None, self.checkpoint, [m.watched for m in others], workers, self._load)
+        self.plans = {p.found.name: p for p in plans}
         self.groups = self.watched.groups
         if self.watched.refusal and replicas * sum(group.size for group in self.groups) > host_memory() // 2:
             self.leave_to_disk(self.by_loader(), "copies of all weights would take over half of the host's memory")
@@ -111,8 +112,7 @@ class Model:
                 raise Untrusted(f"in the new version, {name} is missing or has a different dtype or shape")
         for name, plan in self.plans.items():
             if plan.reason is None:
-                for there, bits in pairs(plan.found, checkpoint[name], self.watched.placement.memory):
-                    there.copy_(bits)
+                self.watched.placement.write(plan.found, checkpoint[name])
         self.copies.fill(checkpoint)
 
     def reload(self, checkpoint: Mapping[str, torch.Tensor]) -> None:

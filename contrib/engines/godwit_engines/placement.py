@@ -17,11 +17,13 @@ import torch
 from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
+from .arrangement import Arrangement
 from .geometry import Copy, Unclear, Window, windows_in_one_view
 from .reachable import bytes_of, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
-__all__ = ["Declared", "DeviceRefused", "Placement", "Plan", "declare", "named_weights", "pairs", "private_copies", "windows_of"]
+__all__ = ["Declared", "DeviceRefused", "Placement", "Plan", "declare", "holds", "matrix_of", "named_weights", "pairs",
+           "private_copies", "windows_of"]
 
 _ALIGN = 64
 _SEGMENT_BYTES = 256 << 20
@@ -111,6 +113,25 @@ def pairs(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tens
                 yield _views(copy, there, tensor.float() if widened else tensor)
 
 
+def matrix_of(tensor: torch.Tensor, w: Window) -> torch.Tensor:
+    """The bytes of a window's rows, as a view of a contiguous checkpoint tensor."""
+    width = tensor.element_size()
+    return tensor.detach().view(-1, w.tensor_cols).view(torch.uint8)[w.row0:w.row0 + w.rows, w.col0 * width:(w.col0 + w.cols) * width]
+
+
+def _rearranged(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tensor | None],
+                ) -> Iterator[tuple[Arrangement, torch.Tensor, torch.Tensor]]:
+    for key, w in found.rearranged:
+        if (there := memory(key)) is not None and isinstance(w.layout, Arrangement):
+            yield w.layout, there[w.base:], matrix_of(tensor, w)
+
+
+def holds(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tensor | None]) -> bool:
+    """Whether the checkpoint tensor lies in all the places that were found for it."""
+    return (all(torch.equal(ours, theirs.to(ours.device)) for ours, theirs in pairs(found, tensor, memory))
+            and all(layout.holds(there, matrix) for layout, there, matrix in _rearranged(found, tensor, memory)))
+
+
 def _return_freed_memory() -> None:
     """glibc keeps freed blocks of up to 32 MiB for itself, which would leave such weights in memory twice."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
@@ -131,7 +152,8 @@ def windows_of(found: Found, keys: Container[int]) -> list[tuple[int, bool, Wind
               if key in keys]
     each = _windows_from_zero(tuple([(Copy(c.width, c.source, 0, c.axes), found.width << widened) for _, widened, c in copies]),
                               found.shape)
-    return [(key, widened, _shifted(w, copy.target)) for (key, widened, copy), some in zip(copies, each, strict=True) for w in some]
+    return [*((key, widened, _shifted(w, copy.target)) for (key, widened, copy), some in zip(copies, each, strict=True)
+              for w in some), *((key, False, w) for key, w in found.rearranged if key in keys)]
 
 
 class Placement:
@@ -228,7 +250,14 @@ class Placement:
 
     def differs(self, found: Found, tensor: torch.Tensor) -> bool:
         """Whether the memory holds something else than the checkpoint, where the copies say it lies."""
-        return not all(torch.equal(ours, theirs.to(ours.device)) for ours, theirs in pairs(found, tensor, self.memory))
+        return not holds(found, tensor, self.memory)
+
+    def write(self, found: Found, tensor: torch.Tensor) -> None:
+        """Puts a checkpoint tensor into all the places that were found for it."""
+        for there, bits in pairs(found, tensor, self.memory):
+            there.copy_(bits)
+        for layout, there, matrix in _rearranged(found, tensor, self.memory):
+            layout.write(there, matrix)
 
     def plan(self, found: Sequence[Found], unsafe: Mapping[str, str], tensors: Mapping[str, torch.Tensor] | None = None,
              ) -> list[Plan]:
@@ -257,6 +286,8 @@ class Placement:
 
 def _layout(w: Window, width: int, widened: bool) -> godwit.Layout | None:
     """None where two pitches say it."""
+    if isinstance(w.layout, Arrangement):
+        return w.layout.layout()
     if not widened:
         return godwit.Layout(width, godwit.Axis(w.layout[0]), godwit.Axis(w.layout[1]), 8 * width) if w.layout else None
     rows, cols = w.layout or (((0, w.row_pitch // 4),), ((0, w.col_pitch // 4),))

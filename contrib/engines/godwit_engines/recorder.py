@@ -502,6 +502,7 @@ class Recorder(TorchDispatchMode):
         """The part is in `to` now, over what was there."""
         s = self._at(to)
         if s.root:  # the loader writes into a checkpoint tensor
+            s.root.written = True
             for r in (s.root, *roots_of([part])):
                 self._opaque(r, Reason.VALUES, "the loader writes into it")
         elif part.copy.elements:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import torch
 from torch import nn
 
 from .geometry import Unclear
 from .groups import Group
-from .lineage import Found, Reason, Root
-from .placement import pairs, windows_of
+from .lineage import Found, Reason, Root, roots_of
+from .placement import holds, windows_of
+from .probing import Prober
 from .reachable import Path, bytes_of, key_of, name_of, tensors_of
 from .recorder import Recorder
 from .unloaded import Unloaded
@@ -40,10 +41,10 @@ class Layers:
 class Sorting:
     """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's.
 
-    `in_place`: whether any tensor may be patched in place."""
+    `in_place`: whether any tensor may be patched in place. `prober` finds those that can be although they are in a group."""
 
     def __init__(self, recorder: Recorder, layers: Layers, checkpoint: Mapping[str, torch.Tensor],
-                 shared: Collection[int], workers: int, in_place: bool = True) -> None:
+                 shared: Collection[int], workers: int, in_place: bool = True, prober: Prober | None = None) -> None:
         self._in_place = in_place
         self._recorder, self._layers, self._windows_max = recorder, layers, _WINDOWS_MAX // workers
         self._tensors = {name: tensors_of(module) for name, (module, _) in layers.modules.items()}
@@ -64,10 +65,14 @@ class Sorting:
         for module, path in layers.unexplained:
             self._suspect(module, path)
         self.groups = [group for group in self._grow_groups() if self._can_be_loaded(group, checkpoint)]
+        for group in self.groups:
+            if prober and in_place and not group.captured and not group.exchanged:
+                self._keep_rearranged(group, prober, checkpoint)
+        self.groups = [group for group in self.groups if group.names]
 
     def take_tensors(self) -> list[torch.Tensor]:
         """All views of the storages that are patched in place. This object holds no tensor afterwards."""
-        keys = {key for f in self.found if f.reason is None for key, _ in (*f.copies, *f.widened)}
+        keys = {key for f in self.found if f.reason is None for key in f.storages()}
         tensors, self._tensors = self._tensors, {}
         out = [t for module in tensors.values() for t in module.values() if key_of(t) in keys]
         # A copy that no module reaches can be patched where it lies on a GPU. On a CPU it cannot be moved.
@@ -102,13 +107,13 @@ class Sorting:
             return
         elif not self._in_place:
             found.reason, found.text = Reason.OPERATION, "Godwit does not use this GPU"
-        elif not any(key in self._live for key, _ in (*found.copies, *found.widened)):
+        elif not found.storages() & self._live:
             found.reason, found.text = Reason.OPERATION, "the memory that it was loaded into has been freed"
         elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):
             found.reason, found.text = Reason.OPERATION, "the model is on a GPU, and has a copy of it in host memory"
         elif found.name not in checkpoint:
             found.reason, found.text = Reason.OPERATION, "the checkpoint has no tensor of this name"
-        elif not all(torch.equal(a, b.to(a.device)) for a, b in pairs(found, checkpoint[found.name], self._memory)):
+        elif not holds(found, checkpoint[found.name], self._memory):
             found.reason, found.text = Reason.VALUES, "its values are changed after loading"
         else:
             try:
@@ -186,6 +191,30 @@ class Sorting:
             group.results |= {(name, path) for path, t in self._tensors[name].items()
                               if (key_of(t) in keys and t.numel()) or (name, path) in self._layers.unexplained}
         return group
+
+    def _keep_rearranged(self, group: Group, prober: Prober, checkpoint: Mapping[str, torch.Tensor]) -> None:
+        """Takes the tensors out of a group whose bits the loader only moves. It gets zeros in their place from then on."""
+        roots = [self._recorder.roots[name] for name in group.names]
+        candidates = {root.found.name for root in roots if self._found[root].reason is not Reason.VALUES}
+        kept = {}
+        for name, windows in prober.rearranged(group, roots, candidates).items():
+            root = self._recorder.roots[name]
+            kept[root] = replace(self._found[root], reason=None, text="", copies=[], widened=[],
+                                 rearranged=[(self._recorder.target(name, tensor), window) for tensor, window in windows])
+        keys = {key for found in kept.values() for key in found.storages()}
+        # The recorder's word counts too, because a probe shows only what some values do.
+        seen = {(key, root) for key in self._live & {key for root in roots for key in root.storages}
+                for root in roots_of(self._recorder.storages[key].parts)}
+        if any((key in keys) != (root in kept) for key, root in seen) or not all(
+                len(found.rearranged) <= self._windows_max and holds(found, checkpoint[found.name], self._memory)
+                for found in kept.values()):
+            return
+        for root, found in kept.items():
+            vars(self._found[root]).update(vars(found))
+            group.unused[found.name] = (found.shape, root.dtype)
+        group.names = [root.found.name for root in roots if root not in kept]
+        group.kept = {(name, path) for name in group.modules for path, t in self._tensors[name].items() if key_of(t) in keys}
+        group.results -= group.kept
 
     def _can_be_loaded(self, group: Group, checkpoint: Mapping[str, torch.Tensor]) -> bool:
         """The loader's results can only be put where a module shows them."""

@@ -103,7 +103,7 @@ def load_fresh(scratch: Path, engine: Any, checkpoint: Path) -> Json:
 def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: list[Json]) -> Json:
     os.environ["GODWIT_CACHE"] = str(scratch)
     logging.getLogger("godwit").addHandler(logging.StreamHandler())
-    logging.getLogger("godwit").setLevel(logging.INFO)
+    logging.getLogger("godwit").setLevel(logging.DEBUG)
     with island(checkpoints[0]) as (fleet, current, socket):
         model, session = engine.load(current.resolve(), {"socket": str(socket)}, scratch)
         assert session and session.models and not session.setup.unsupported, "the adapter has refused the engine"

@@ -26,8 +26,8 @@ from godwit_engines.checkpoint import Checkpoint  # noqa: E402
 from godwit_engines.loading import Watched  # noqa: E402
 from godwit_engines.session import ASLEEP  # noqa: E402
 
-IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace]
-BY_LOADER = [toy.PlusOne, toy.Requantised, toy.Unseen, toy.UnseenWords, toy.UnseenUniform]
+IN_PLACE = [toy.Plain, toy.Widened, toy.CopiedInLoad, toy.Repacked, toy.Lazy, toy.LazyInPlace, toy.Unseen, toy.UnseenWords]
+BY_LOADER = [toy.PlusOne, toy.Requantised, toy.UnseenUniform]
 TENSOR_BYTES = 2 * toy.WIDTH**2
 VLLM_REFUSAL = "Updating weights layer by layer needs about 4.2 GiB of free device memory"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +15,7 @@ from . import libraries, operators
 ENVIRONMENT = {"VLLM_LOGGING_LEVEL": "INFO", "VLLM_HAS_FLASHINFER_CUBIN": "1", "VLLM_DISABLED_KERNELS": "MacheteLinearKernel"}
 OPERATORS = torch.library.Library("_C", "FRAGMENT")
 QUANTISE = "(Tensor x, Tensor(a!) out, Tensor(b!) scales, int group, float least, float low, float high"
-SCHEMAS = {"gptq_marlin_repack": "(Tensor words, SymInt size_k, SymInt size_n, int bits, bool activations_8bit) -> Tensor",
+SCHEMAS = {"gptq_marlin_repack": "(Tensor words, SymInt size_k, SymInt size_n, int bits, bool activations_8bit=False) -> Tensor",
            "per_token_group_fp8_quant": QUANTISE + ", bool ue8m0, bool by_columns, bool aligned) -> ()",
            "per_token_group_fp8_quant_packed": QUANTISE + ") -> ()"}
 
@@ -35,7 +36,9 @@ def install(directory: Path) -> None:
     vllm.platforms.resolve_current_platform_cls_qualname = lambda: "vllm.platforms.cuda.NonNvmlCudaPlatform"
     assert vllm.platforms.current_platform.is_cuda()
     vllm.platforms.current_platform.dispatch_key = "CPU"  # for the operators that vLLM writes in Python
-    from vllm import _custom_ops  # noqa: F401 (It registers more for each operator that it finds.)
+    for name in ("vllm._custom_ops", "vllm._cpu_ops"):  # They register more for each operator that they find.
+        if importlib.util.find_spec(name):
+            importlib.import_module(name)
     from vllm.model_executor.models import registry
 
     registry._run_in_subprocess = lambda function: function()  # A new process would have no GPU.

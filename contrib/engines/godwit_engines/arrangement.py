@@ -1,0 +1,114 @@
+"""Where the bits of a matrix lie that an engine has rearranged for its kernels: a layout of proto/MAP.md, found from offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import prod
+
+import godwit
+import numpy as np
+import torch
+
+from .geometry import Unclear
+
+__all__ = ["Arrangement"]
+
+_DIGITS_MAX = 24
+"""The daemon takes so many for an axis."""
+_CHUNK_UNITS = 1 << 22
+"""A matrix is read and written in parts of this size, because each unit needs an index of its own."""
+_INTEGERS = {4: torch.uint8, 8: torch.uint8, 16: torch.int16, 32: torch.int32, 64: torch.int64}
+
+
+def _digits(offsets: torch.Tensor) -> list[tuple[int, int]]:
+    """The radix and the stride of each digit of the index, the lowest first. The highest may end inside a padded tile."""
+    digits, size, rebuilt = [], 1, torch.zeros(1, dtype=torch.int64)
+    while size < len(offsets):
+        every = offsets[::size]
+        stride = int(every[1])
+        irregular = (every != torch.arange(len(every)) * stride).nonzero()
+        radix = int(irregular[0]) if len(irregular) else len(every)
+        digits.append((radix, stride))
+        rebuilt = (torch.arange(radix)[:, None] * stride + rebuilt).flatten()
+        size *= radix
+    if len(digits) > _DIGITS_MAX or not torch.equal(rebuilt[:len(offsets)], offsets):
+        raise Unclear("its rows or columns are not arranged in regular tiles")
+    return digits
+
+
+def _axis(digits: list[tuple[int, int]], length: int) -> godwit.Axis:
+    """A layout has no negative strides, so a digit that runs backwards, as between swapped rows, is reversed by a table."""
+    table = None
+    if any(stride < 0 for _, stride in digits):
+        order = np.arange(prod(radix for radix, _ in digits), dtype=np.uint32).reshape([radix for radix, _ in reversed(digits)])
+        table = np.flip(order, [-1 - i for i, (_, stride) in enumerate(digits) if stride < 0]).ravel()[:length]
+    return godwit.Axis([(radix if i < len(digits) - 1 else 0, abs(stride)) for i, (radix, stride) in enumerate(digits)], table)
+
+
+@dataclass(eq=False)
+class Arrangement:
+    """The bits move in units, each of which is an element or a part of one. A matrix is given as the bytes of its rows."""
+
+    width: int
+    """Of an element, in bytes."""
+    unit_bits: int
+    rows: torch.Tensor
+    cols: torch.Tensor
+    """Unit c of row r lies `rows[r] + cols[c]` units behind the base."""
+    axes: tuple[godwit.Axis, godwit.Axis]
+    size: int
+    """The bytes from the base to the end of the last tile."""
+    xor: int
+    """Each half byte is stored with these bits inverted, which is how unsigned 4-bit integers become signed ones."""
+
+    @staticmethod
+    def of(width: int, rows: torch.Tensor, cols: torch.Tensor, xor: int) -> Arrangement:
+        """`rows` and `cols` give the distance from the first half byte to the start of each row, and to each half byte of the
+        first row. They count half bytes."""
+        bits = 4
+        while bits < 8 * width and torch.equal(cols[1::2], cols[::2] + 1) and not (cols[::2] % 2).any() and not (rows % 2).any():
+            bits, rows, cols = 2 * bits, rows // 2, cols[::2] // 2
+        digits, last = (_digits(rows), _digits(cols)), 0
+        for stride, radix in sorted((abs(stride), radix) for axis in digits for radix, stride in axis):
+            if stride <= last:
+                raise Unclear("its tiles overlap")
+            last += (radix - 1) * stride
+        row0, col0 = (sum((1 - radix) * stride for radix, stride in axis if stride < 0) for axis in digits)
+        return Arrangement(width, bits, rows + row0, cols + col0, (_axis(digits[0], len(rows)), _axis(digits[1], len(cols))),
+                           -(-(last + 1) * bits // 8), xor)
+
+    def base(self, first: int, storage_bytes: int) -> int:
+        """The base, in bytes, of a matrix whose first half byte is that one of its storage."""
+        base = 4 * first - int(self.rows[0] + self.cols[0]) * self.unit_bits
+        if base < 0 or base % max(8, self.unit_bits) or base // 8 + self.size > storage_bytes:
+            raise Unclear("its tiles are not aligned with the storage")
+        return base // 8
+
+    def layout(self) -> godwit.Layout:
+        return godwit.Layout(self.width, *self.axes, self.unit_bits, parts=8 * self.width // self.unit_bits, parts_axis=1,
+                             codec=godwit.Codec.XOR if self.xor else godwit.Codec.SAME,
+                             xor_bits=self.xor * ((1 << self.unit_bits) // 15))
+
+    def holds(self, memory: torch.Tensor, matrix: torch.Tensor) -> bool:
+        """`memory` is the bytes from the base on."""
+        units = self._units(memory[:self.size])
+        return all(torch.equal(units.index_select(0, index), values) for index, values in self._chunks(matrix, memory.device))
+
+    def write(self, memory: torch.Tensor, matrix: torch.Tensor) -> None:
+        units = self._units(memory[:self.size])
+        for index, values in self._chunks(matrix, memory.device):
+            units[index] = values
+        if self.unit_bits == 4:
+            memory[:self.size] = units[::2] | units[1::2] << 4
+
+    def _units(self, data: torch.Tensor) -> torch.Tensor:
+        """It is a view, except for half bytes."""
+        return torch.stack((data & 15, data >> 4), -1).flatten() if self.unit_bits == 4 else data.view(_INTEGERS[self.unit_bits])
+
+    def _chunks(self, matrix: torch.Tensor, device: torch.device) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        kind = torch.int32 if self.size < 1 << 30 else torch.int64
+        rows, cols, step = self.rows.to(device, kind), self.cols.to(device, kind), max(1, _CHUNK_UNITS // len(self.cols))
+        for first in range(0, len(rows), step):
+            data = matrix[first:first + step].to(device) ^ self.xor * 17
+            yield (rows[first:first + step, None] + cols).flatten(), self._units(data.flatten())
