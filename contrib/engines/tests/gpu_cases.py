@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from real_shapes import MODELS
+
 FAMILIES = {"qwen3": "Qwen3", "qwen3-moe": "Qwen3-MoE", "glm4-moe": "GLM-4.5", "deepseek-v3": "DeepSeek-V3",
             "qwen3-next": "Qwen3-Next", "gpt-oss": "gpt-oss"}
 FORMATS = {"bf16": "bf16", "fp8": "block fp8", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4 weights only", "mxfp4": "mxfp4",
@@ -11,6 +13,7 @@ FORMATS = {"bf16": "bf16", "fp8": "block fp8", "nvfp4": "nvfp4", "nvfp4-a16": "n
 CASES = {f"{family}/{form}": f"{FAMILIES[family]}, {FORMATS[form]}" for family in FAMILIES for form in FORMATS
          if family != "gpt-oss" or form in ("bf16", "mxfp4")}
 """The title of each case. gpt-oss stores its experts in a way of its own, which exists in two formats only."""
+REAL_CASES = {f"{name}/{form}": f"{real.title}, {FORMATS[form]}" for name, real in MODELS.items() for form in real.formats}
 
 
 @dataclass(frozen=True)
@@ -27,7 +30,7 @@ NOT_RUN = {("sglang", gpu, case): why for gpu in ("sm90", "sm100") for case, why
     "qwen3/mxfp4": NO_DENSE_MXFP4,
     "glm4-moe/mxfp4": NotRun("must match the size of tensor", NO_PACKED_EXPERTS),
     "qwen3-next/mxfp4": NotRun("w2_weight_packed", NO_PACKED_EXPERTS),
-    **dict.fromkeys(("qwen3-moe/mxfp4", "deepseek-v3/mxfp4"), NotRun("the engine ignores", NO_PACKED_EXPERTS) if gpu == "sm90" else
-                    NotRun("inline_asm not supported", "SGLang expands the experts by a kernel that Triton cannot interpret")),
+    **{f"{family}/mxfp4": NotRun("the engine ignores", NO_PACKED_EXPERTS)
+       for family in ("qwen3-moe", "deepseek-v3", "qwen3-235b", "deepseek-v3-671b")},
 }.items()}
 """By engine, GPU and case."""

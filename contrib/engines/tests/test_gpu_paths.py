@@ -4,7 +4,8 @@
 The engines choose their backends and rearrange the weights themselves; mock_gpu supplies the device and a few kernels. Each case
 attaches to a real daemon and follows two versions. At each version, every reachable tensor must equal that of a stock engine that
 has just loaded it, none may have moved, and the process may hold no more weights than the stock engine and Godwit's host copies.
-No forward pass is run. `make check-gpu-paths` runs it.
+No forward pass is run. `make check-gpu-paths` runs it. With --real, the models have real shapes (real_shapes.py), and the table
+is scaled to the whole of each.
 """
 
 from __future__ import annotations
@@ -27,12 +28,14 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+import real_shapes
 import torch
 import zoo_formats
 from engines import ENGINES, Json, differences
-from gpu_cases import CASES, NOT_RUN
+from gpu_cases import CASES, NOT_RUN, REAL_CASES
 from mock_gpu import device, libraries, operators
 from probe import walk
+from safetensors.torch import load_file
 from served import BUILD, OFFLINE, PATHS, end_on_signals, island, until
 
 sys.path[:0] = map(str, PATHS)
@@ -119,10 +122,12 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
             assert status["state"] != "stopped", status["text"]
             return (status["state"], status["version"]) == ("serving", number)
 
+        loader_bytes = []
         for number, checkpoint in enumerate(checkpoints):
             if number:
                 fleet.publish(checkpoint)
             until(f"version {number}", lambda number=number: serves(number), 60)
+            loader_bytes.append(getattr(session, "pause_bytes", 0))
             got = observe(model)
             wrong = differences(got, fresh[number])
             assert not wrong, "\n  ".join([f"version {number} has {len(wrong)} differences:", *wrong[:12]])
@@ -133,7 +138,24 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
             assert not moved, f"version {number} has moved {moved[0]}, which a CUDA graph would not follow"
         status = fleet.islands[0].must_status()["engine"]
         session.close()
-    return {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader", "unverified")}
+    return {"bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader", "unverified")},
+            "by_loader": sorted(ours.by_loader()), "host_bytes": ours.copies.size, "loader_bytes": loader_bytes[1:]}
+
+
+def scaled(real: real_shapes.Real, checkpoints: list[Path], result: Json) -> Json:
+    """The bytes of the whole model: all, in place, in host memory, changed by a step, and written in that step's pause."""
+    first, last = (load_file(checkpoint / "model.safetensors") for checkpoint in (checkpoints[0], checkpoints[-1]))
+    by_loader, sums = set(result["by_loader"]), dict.fromkeys(("all", "in_place", "host", "changed", "written"), 0.0)
+    copied = sum(first[name].nbytes for name in by_loader)
+    for name, old in first.items():
+        a, b = (t.reshape(-1).view(torch.uint8).view(-1, old.element_size()) for t in (old, last[name]))
+        size, changed = real.factor(name) * old.nbytes, real.factor(name) * int((a != b).any(1).sum()) * old.element_size()
+        shares = {"host": size * result["host_bytes"] / copied} if name in by_loader else {"in_place": size, "written": changed}
+        for key, value in (shares | {"all": size, "changed": changed}).items():
+            sums[key] += value
+    experts, others = result["loader_bytes"]
+    sums["written"] += experts * real.factor(".layers.0.experts.0") + others * real.layers
+    return sums
 
 
 def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
@@ -146,7 +168,9 @@ def run_case(name: str, gpu: str, case: str, engine: Any, work: Path) -> Json:
         fresh = [forked(log, load_fresh, engine, checkpoint) for checkpoint in checkpoints]
         result |= {"outcome": "failed", "backends": fresh[0]["backends"], "stand_ins": fresh[0]["stand_ins"]}
         assert fresh[0]["tensors"] != fresh[1]["tensors"] != fresh[2]["tensors"], "two versions have the same tensors"
-        result["bytes"] = forked(log, follow_versions, engine, checkpoints, fresh)
+        result |= forked(log, follow_versions, engine, checkpoints, fresh)
+        if real := real_shapes.MODELS.get(case.partition("/")[0]):
+            result["scaled"] = scaled(real, checkpoints, result)
         result["outcome"] = "ok"
     except AssertionError as error:
         result["error"] = str(error)
@@ -184,11 +208,14 @@ def cell(result: Json) -> str:
     in_place, by_loader, unverified = result["bytes"].values()
     if unverified:
         return "reload"
+    if whole := result.get("scaled"):
+        return (f"{100 * whole['in_place'] / whole['all']:.1f} %, {whole['host'] / whole['all']:.3f}, "
+                f"{whole['written'] / 1e6:,.0f} MB ({whole['written'] / whole['changed']:.1f})")
     return f"mixed, {max(1, round(100 * by_loader / (in_place + by_loader)))} %" if by_loader else "in place"
 
 
 def table(results: list[Json]) -> str:
-    cells = {(CASES[r["case"]], f"{ENGINES[r['engine']].title}, {device.GPUS[r['gpu']].title}"): cell(r) for r in results}
+    cells = {((CASES | REAL_CASES)[r["case"]], f"{ENGINES[r['engine']].title}, {device.GPUS[r['gpu']].title}"): cell(r) for r in results}
     rows, columns = (list(dict.fromkeys(keys)) for keys in zip(*cells))
     lines = [["Model and format", *columns], ["---"] * (len(columns) + 1),
              *([row, *(cells[row, column] for column in columns)] for row in rows)]
@@ -200,12 +227,14 @@ def main() -> int:
     parser.add_argument("cases", nargs="*", metavar="CASE", help="FAMILY/FORMAT, a family or a format (default: all)")
     parser.add_argument("--engine", choices=list(ENGINES), help="run only this engine")
     parser.add_argument("--gpu", choices=list(device.GPUS), help="mock only this GPU")
+    parser.add_argument("--real", action="store_true", help="use the models of real shapes")
     parser.add_argument("--work", type=Path, help="keep the checkpoints, logs and results in this directory")
     parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if unknown := set(options.cases) - {word for case in CASES for word in (case, *case.split("/"))}:
+    known = REAL_CASES if options.real else CASES
+    if unknown := set(options.cases) - {word for case in known for word in (case, *case.split("/"))}:
         parser.error(f"no such case: {', '.join(sorted(unknown))}")
-    cases = [case for case in CASES if not options.cases or {case, *case.split("/")} & set(options.cases)]
+    cases = [case for case in known if not options.cases or {case, *case.split("/")} & set(options.cases)]
     end_on_signals()
     if options.child:
         run_platform(options.engine, options.gpu, cases, options.work)
@@ -217,7 +246,8 @@ def main() -> int:
             zoo_formats.versions(*case.split("/"), work)
         platforms = [(name, gpu) for name in ENGINES for gpu in device.GPUS
                      if options.engine in (None, name) and options.gpu in (None, gpu)]
-        children = [subprocess.Popen([sys.executable, __file__, "--child", "--engine", name, "--gpu", gpu, "--work", work, *cases])
+        children = [subprocess.Popen([sys.executable, __file__, "--child", "--engine", name, "--gpu", gpu, "--work", work,
+                                      *(["--real"] if options.real else []), *cases])
                     for name, gpu in platforms]
         try:
             assert not any([child.wait() for child in children]), "a platform could not be set up"  # noqa: C419 (It waits for all.)

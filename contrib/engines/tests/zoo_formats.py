@@ -7,6 +7,7 @@ import subprocess
 import zlib
 from pathlib import Path
 
+import real_shapes
 import torch
 import zoo
 from safetensors.torch import load_file, save_file
@@ -72,22 +73,24 @@ def add_activation_scales(directory: Path, version: int) -> None:
 
 def versions(family: str, form: str, work: Path) -> list[Path]:
     """Returns three versions of the family in that format, and writes those that are not in `work` yet."""
-    config = zoo.FAMILIES[family] | WIDER.get(family, {})
+    real = real_shapes.MODELS.get(family)
+    config = real.config if real else zoo.FAMILIES[family] | WIDER.get(family, {})
+    step = real_shapes.next_masters if real else next_masters
     masters, paths = ([work / family / name / f"v{version}" for version in range(3)] for name in ("bf16", form))
     for version, (master, path) in enumerate(zip(masters, paths)):
         if not master.exists():
-            write(master, config, next_masters(load_file(masters[version - 1] / "model.safetensors"), version) if version
+            write(master, config, step(load_file(masters[version - 1] / "model.safetensors"), version) if version
                   else zoo.first_version(config))
         if path.exists():
             continue
-        if (family, form) == ("gpt-oss", "mxfp4"):
+        if (config["model_type"], form) == ("gpt_oss", "mxfp4"):
             write(path, *gpt_oss_mxfp4(config, load_file(master / "model.safetensors")))
             continue
         path.parent.mkdir(exist_ok=True)
-        left = LEFT.get((family, form))
+        left = LEFT.get((real.family if real else family, form))
         subprocess.run([BUILD / "tools/godwit", "project", master, "-o", path, "--to", FORMATS[form],
                         *(("--leave", left) if left else ())], check=True,
                        capture_output=True)
         if form == "nvfp4":
-            add_activation_scales(path, version)
+            add_activation_scales(path, 0 if real else version)
     return paths

@@ -30,7 +30,9 @@ def install(directory: Path) -> None:
 
     utils.load_jit = lambda name, *args, **kwargs: libraries.compiled(name, gptq_marlin_repack=gptq_marlin_repack)
     from sglang.srt.distributed import bootstrap
+    from sglang.srt.layers.quantization import mxfp4
 
+    mxfp4._dequant_mxfp4_to_bf16 = mxfp4._dequant_mxfp4_to_bf16_torch
     bootstrap.get_default_distributed_backend = lambda device: "gloo"
 
 

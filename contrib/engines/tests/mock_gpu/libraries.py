@@ -85,4 +85,7 @@ def install(directory: Path) -> None:
         if vars(module).get("get_compute_capability") is get_compute_capability:  # It refuses a tensor in host memory.
             module.get_compute_capability = torch.cuda.get_device_capability
     JitSpec.build_and_load = lambda spec, *args, **kwargs: compiled(
-        spec.name, block_scale_interleave_sm100=operators.block_scale_interleave)
+        spec.name, block_scale_interleave_sm100=operators.block_scale_interleave,
+        interleave_moe_weights_for_sm90_mixed_gemm=operators.interleave_moe_weights_for_sm90_mixed_gemm,
+        set_deepgemm_jit_include_dirs=lambda directories: None)
+    importlib.import_module("flashinfer.fused_moe").trtllm_fused_moe_workspace_size = lambda **sizes: 0  # Only a forward pass uses it.

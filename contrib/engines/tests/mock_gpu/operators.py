@@ -76,6 +76,23 @@ def block_scale_interleave(scales: torch.Tensor, out: torch.Tensor) -> None:
     out.copy_(padded.reshape(-1, 4, 32, round_up(columns, 4) // 4, 4).transpose(1, 3).flatten())
 
 
+_SM90_BITS = [6, 7, 8, 15, 22, 23, 24, 31, 3, 4, 5, 12, 19, 20, 21, 28, 0, 1, 2, 9, 16, 17, 18, 25, 13, 10, 11, 14, 29, 26, 27, 30]
+"""Where each bit of a word of eight 4-bit values goes."""
+
+
+@kernel
+def interleave_moe_weights_for_sm90_mixed_gemm(weight: torch.Tensor, out: torch.Tensor, kind: int) -> None:
+    """Follows the kernel for fp4 in FlashInfer's moe_gemm_mixed_utils.cu. It takes the bits of each value apart.
+
+    A word gets two bytes that are 4 apart from each of two rows that are 8 apart."""
+    assert kind == 1
+    # The rows split into (tile, half, row), and the bytes of a row into (pair of groups, group, half, lane).
+    tiles = weight.reshape(-1, 2, 8, weight.shape[-1] // 16, 2, 2, 4).permute(0, 4, 2, 3, 6, 5, 1).contiguous()
+    table = sum((torch.arange(256)[None] >> bit & 1) << torch.tensor(_SM90_BITS[bit::8])[:, None] for bit in range(8)).int()
+    words = sum(table[byte][tiles.view(-1, 4)[:, byte].int()] for byte in range(4))
+    out.view(-1).view(torch.int32).copy_(words)
+
+
 # vLLM gets the weights of latent attention out of a quantised layer by running the layer on an identity matrix.
 
 def _quantise_groups(x: torch.Tensor, out: torch.Tensor, group: int, least: float, limit: float, ue8m0: bool) -> torch.Tensor:
