@@ -1,8 +1,8 @@
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
 
-ENGINE_TESTS = test_routes test_gate test_recorder test_sharded test_updates test_gpu_fallback test_following \
-	test_vllm test_sglang test_pool test_zoo
+ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_gpu_fallback \
+	test_following test_vllm test_sglang test_pool test_zoo
 
 $(VENV)/ready: contrib/engines/venv.sh
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
@@ -58,7 +58,7 @@ check-engine-releases: all
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 
 # The Python code of these GPU libraries runs as it is. Of vLLM's wheel for GPUs, only its triton_kernels is needed.
-GPU_WHEELS = flashinfer-python==0.7.2 sglang-kernel==0.4.10 vllm==0.32.0 tabulate nvidia-cutlass-dsl==4.8.0 \
+GPU_WHEELS = flashinfer-python==0.7.7 sglang-kernel==0.4.10 vllm==0.36.0 tabulate nvidia-cutlass-dsl==4.8.0 \
 	nvidia-cutlass-dsl-libs-base==4.8.0 nvidia-cutlass-dsl-libs-core==4.8.0 nvidia-cutlass-dsl-libs-cu13==4.8.0
 
 gpu-libraries/ready: $(VENV)/ready
@@ -69,7 +69,7 @@ gpu-libraries/ready: $(VENV)/ready
 		rm -r vllm vllm-*.dist-info sglang_kernel-*.dist-info && find sgl_kernel -name '*.so' -delete
 	touch $@
 
-# GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases.
+# GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
 check-gpu-paths: all gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
 

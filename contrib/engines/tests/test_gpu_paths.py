@@ -215,7 +215,8 @@ def cell(result: Json) -> str:
 
 
 def table(results: list[Json]) -> str:
-    cells = {((CASES | REAL_CASES)[r["case"]], f"{ENGINES[r['engine']].title}, {device.GPUS[r['gpu']].title}"): cell(r) for r in results}
+    titles = CASES | REAL_CASES
+    cells = {(titles[r["case"]], f"{ENGINES[r['engine']].title}, {device.GPUS[r['gpu']].title}"): cell(r) for r in results}
     rows, columns = (list(dict.fromkeys(keys)) for keys in zip(*cells))
     lines = [["Model and format", *columns], ["---"] * (len(columns) + 1),
              *([row, *(cells[row, column] for column in columns)] for row in rows)]

@@ -1,0 +1,200 @@
+#!/usr/bin/env python3
+"""Layers of packed weights and scales follow versions through a real daemon. Each must take the expected route, and equal a fresh
+load. Some only look like rearrangements for the values of the first version. `make check-engines` runs it.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from served import PATHS, island, until
+
+sys.path[:0] = map(str, PATHS)
+
+import torch
+from mock_gpu.operators import gptq_marlin_repack, kernel
+from safetensors.torch import load_file, save_file
+from torch import nn
+
+from godwit_engines.loading import Watched
+from godwit_engines.models import Model
+from godwit_engines.session import Session, Setup
+
+EXPERTS, ROWS, BYTES = 3, 128, 96
+
+
+class Layer(nn.Module):
+    """A stack of experts with a scale each. Its subclasses make `packed` and `factor` of them, as a kernel would, past torch."""
+
+    in_place = True
+
+    def __init__(self, rank, ranks):
+        super().__init__()
+        self.columns = slice(rank * BYTES // ranks, (rank + 1) * BYTES // ranks)
+        self.weight = nn.Parameter(torch.zeros(EXPERTS, ROWS, BYTES // ranks, dtype=torch.uint8), requires_grad=False)
+        self.scale = nn.Parameter(torch.zeros(EXPERTS), requires_grad=False)
+
+    def load(self, name, tensor):
+        getattr(self, name).data.copy_(tensor[..., self.columns] if name == "weight" else tensor)
+
+    def process(self):
+        self.packed, self.factor = kernel(self.pack)(self.weight.data), kernel(self.derive)(self.weight.data)
+        del self.weight
+
+    def pack(self, weight):
+        return weight.clone()
+
+    def derive(self, weight):
+        return 1 / self.scale
+
+
+class Marlin(Layer):
+    def pack(self, weight):
+        return torch.stack([gptq_marlin_repack(w.view(torch.int32).T.contiguous(), 2 * w.shape[1], ROWS, 4) for w in weight])
+
+
+class SwappedAndPadded(Layer):
+    """Neighbouring rows change places, and the last tile of each row is not full."""
+
+    def pack(self, weight):
+        swapped = weight.unflatten(1, (-1, 2)).flip(2).flatten(1, 2)
+        return nn.functional.pad(swapped, (0, -weight.shape[-1] % 5)).unflatten(2, (-1, 5)).transpose(1, 2).contiguous()
+
+
+class Signed(Layer):
+    def pack(self, weight):
+        return ((weight & 15) - 8 & 15) << 4 | (weight >> 4) - 8 & 15
+
+
+class SplitBits(Layer):
+    in_place = False
+
+    def pack(self, weight):
+        return weight << 1 | weight >> 7
+
+
+class Clamped(Layer):
+    """It changes one value, which neither the first version nor a mark needs to have."""
+
+    in_place = False
+
+    def pack(self, weight):
+        return weight.clamp(max=254)
+
+
+class Summed(Layer):
+    """The weights are moved, but a small result depends on them too."""
+
+    in_place = False
+
+    def derive(self, weight):
+        return weight.sum((1, 2)) / self.scale
+
+
+class UnlessZero(Layer):
+    in_place = False
+
+    def derive(self, weight):
+        return self.scale * weight.any()
+
+
+class OrderedByScale(Layer):
+    """The scales decide whether the rows are reversed."""
+
+    in_place = False
+
+    def pack(self, weight):
+        return weight.flip(1) if len(self.scale.unique()) > 1 else weight.clone()
+
+
+class ScaleInside(Layer):
+    in_place = False
+
+    def pack(self, weight):
+        return torch.cat((weight.flatten(), (1 / self.scale).view(torch.uint8)))
+
+
+KINDS = [Layer, *Layer.__subclasses__()]
+
+
+class Net(nn.Module):
+    def __init__(self, rank, ranks):
+        super().__init__()
+        self.layers = nn.ModuleList(nn.ModuleDict({kind.__name__: kind(rank, ranks) for kind in KINDS}) for _ in range(2))
+
+    def load(self, weights, only=None):
+        for name, tensor in weights:
+            module, _, attribute = name.rpartition(".")
+            self.get_submodule(module).load(attribute, tensor)
+        for module in (only or self).modules():
+            if isinstance(module, Layer):
+                module.process()
+
+    def state(self):
+        return {f"{name}.{part}": getattr(module, part).tolist() for name, module in self.named_modules()
+                if isinstance(module, Layer) for part in ("packed", "factor")}
+
+
+def checkpoint(directory, version):
+    generator, tensors = torch.Generator().manual_seed(version), {}
+    for name in (f"layers.{layer}.{kind.__name__}" for layer in range(2) for kind in KINDS):
+        tensors[f"{name}.weight"] = torch.randint(256 if version else 200, (EXPERTS, ROWS, BYTES), generator=generator).to(torch.uint8)
+        tensors[f"{name}.scale"] = 1 + torch.rand(EXPERTS, generator=generator) * version
+    directory.mkdir()
+    (directory / "config.json").write_text("{}")
+    save_file(tensors, directory / "model.safetensors")
+    return directory
+
+
+def follow(work, ranks):
+    versions = [checkpoint(work / f"v{n}", n) for n in range(3)]
+    with island(versions[0]) as (fleet, current, socket):
+        sessions, nets = [], [Net(rank, ranks) for rank in range(ranks)]
+        for rank, net in enumerate(nets):
+            options = {"socket": str(socket), "instance": "ab" * 16}
+            session = Session(Setup("toy", "1", "", options, str(current), str(rank), lambda value: [value], 0, (rank, ranks)))
+            watched = Watched(session.engine, net)
+            with watched.recorder:
+                net.load(watched.sources(session.checkpoint.items()))
+            session.models.append(Model(watched, session.checkpoint, net.load, net.load))
+            session.finish(lambda: None)
+            sessions.append(session)
+            model = session.models[0]
+            found = {name for name, plan in model.plans.items() if plan.reason is None}
+            wanted = {f"layers.{layer}.{kind.__name__}.weight" for layer in range(2) for kind in KINDS if kind.in_place}
+            assert found == wanted and not model.by_disk(), (found ^ wanted, model.by_disk())
+
+        def check(directory):
+            for rank, net in enumerate(nets):
+                fresh = Net(rank, ranks)
+                fresh.load(load_file(directory / "model.safetensors").items())
+                ours, wanted = net.state(), fresh.state()
+                assert ours == wanted, [name for name in ours if ours[name] != wanted[name]]
+
+        def serves(number):
+            stop = any(session.wants_stop or session.state == "alone" for session in sessions)
+            states = [session.turn(stop, 0.01) for session in sessions]
+            assert all(status["state"] != "stopped" for status in states), states
+            return all((status["state"], status["version"]) == ("serving", number) for status in states)
+
+        for number, directory in enumerate(versions):
+            if number:
+                fleet.publish(directory)
+            until(f"version {number}", lambda number=number: serves(number))
+            check(directory)
+        for session in sessions:  # This is how a version is taken that has no chain of patches.
+            session.close()
+            session.models[0].write(load_file(versions[0] / "model.safetensors"))
+            session.models[0].updated()
+        check(versions[0])
+    print(f"  ok: {len(KINDS)} kinds of layer on {ranks} ranks")
+
+
+if __name__ == "__main__":
+    for count in (1, 2):
+        with tempfile.TemporaryDirectory(prefix="gw-probing-") as temporary:
+            os.environ["GODWIT_CACHE"] = temporary
+            follow(Path(temporary), count)
