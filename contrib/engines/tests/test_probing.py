@@ -5,6 +5,7 @@ load. Some only look like rearrangements for the values of the first version. `m
 
 from __future__ import annotations
 
+import ctypes
 import os
 import sys
 import tempfile
@@ -17,6 +18,7 @@ sys.path[:0] = map(str, PATHS)
 import torch
 from mock_gpu.operators import gptq_marlin_repack, kernel
 from safetensors.torch import load_file, save_file
+from test_gpu_fallback import allocate
 from torch import nn
 
 from godwit_engines.loading import Watched
@@ -29,7 +31,7 @@ EXPERTS, ROWS, BYTES = 3, 128, 96
 class Layer(nn.Module):
     """A stack of experts with a scale each. Its subclasses make `packed` and `factor` of them, as a kernel would, past torch."""
 
-    in_place = True
+    in_place, on_gpu = True, False
 
     def __init__(self, rank, ranks):
         super().__init__()
@@ -43,6 +45,9 @@ class Layer(nn.Module):
     def process(self):
         self.packed, self.factor = kernel(self.pack)(self.weight.data), kernel(self.derive)(self.weight.data)
         del self.weight
+        if self.on_gpu and self.in_place:  # The test driver then runs Godwit's CUDA kernels on it.
+            memory = (ctypes.c_uint8 * self.packed.nbytes).from_address(allocate(self.packed.nbytes).value)
+            self.packed = kernel(lambda packed: torch.frombuffer(memory, dtype=packed.dtype).copy_(packed.flatten()))(self.packed)
 
     def pack(self, weight):
         return weight.clone()
@@ -149,14 +154,16 @@ def checkpoint(directory, version):
     return directory
 
 
-def follow(work, ranks):
+def follow(work, ranks, on_gpu):
+    Layer.on_gpu = on_gpu
     versions = [checkpoint(work / f"v{n}", n) for n in range(3)]
     with island(versions[0]) as (fleet, current, socket):
         sessions, nets = [], [Net(rank, ranks) for rank in range(ranks)]
         for rank, net in enumerate(nets):
-            options = {"socket": str(socket), "instance": "ab" * 16}
+            options = {"socket": str(socket), "instance": "ab" * 16, "in_process": on_gpu}
             session = Session(Setup("toy", "1", "", options, str(current), str(rank), lambda value: [value], 0, (rank, ranks)))
             watched = Watched(session.engine, net)
+            watched.placement.in_place = on_gpu
             with watched.recorder:
                 net.load(watched.sources(session.checkpoint.items()))
             session.models.append(Model(watched, session.checkpoint, net.load, net.load))
@@ -190,11 +197,11 @@ def follow(work, ranks):
             session.models[0].write(load_file(versions[0] / "model.safetensors"))
             session.models[0].updated()
         check(versions[0])
-    print(f"  ok: {len(KINDS)} kinds of layer on {ranks} ranks")
+    print(f"  ok: {len(KINDS)} kinds of layer on {ranks} ranks" + on_gpu * ", with the test driver")
 
 
 if __name__ == "__main__":
-    for count in (1, 2):
+    for count, driver in ((1, False), (2, False), (2, True)):
         with tempfile.TemporaryDirectory(prefix="gw-probing-") as temporary:
             os.environ["GODWIT_CACHE"] = temporary
-            follow(Path(temporary), count)
+            follow(Path(temporary), count, driver)
