@@ -15,6 +15,7 @@ import socket
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import wraps
 from typing import Any
 
@@ -28,8 +29,10 @@ log = logging.getLogger("godwit.vllm")
 
 _CALL = object()
 """The type of a request, in the core's input queue, that is a function to call."""
-_HELD_BACK = ("pause_scheduler", "resume_scheduler", "sleep", "wake_up")
-"""A client's calls that wait until Godwit's stop is over, since they would let the scheduler run during it."""
+_HARMLESS = ("get_", "is_", "list_", "checkpoint_state", "reset_mm_cache", "godwit_")
+"""How the names of the calls begin that are answered during Godwit's stop. vLLM's server needs some of them to start.
+
+Any other call waits until the stop is over, since it may let the scheduler run, compute with the weights or read them."""
 
 
 class _Core:
@@ -57,11 +60,14 @@ class _Core:
                 result.set_exception(error)
             return
         method, arguments = request[2:4] if getattr(kind, "name", "") == "UTILITY" else ("", ())
-        if self._held is not None and method in _HELD_BACK:
+        name = arguments[0] if method == "collective_rpc" and arguments else method
+        if self._held is not None and method and not str(name).startswith(_HARMLESS):
             self._held.append((kind, request))
             return
-        if method == "sleep" and self._core.vllm_config.model_config.enable_sleep_mode and (not arguments or arguments[0]):
-            self._core.collective_rpc(vllm_adapter.leave)  # level 0 only pauses; the others release the weights
+        # Sleep at level 0 only pauses. The other levels release the weights, and a checkpoint of the process may.
+        releases = method == "checkpoint_prepare" or (method == "sleep" and (not arguments or arguments[0]))
+        if releases and self._core.vllm_config.model_config.enable_sleep_mode:
+            self._core.collective_rpc(vllm_adapter.leave)
         self._handle(kind, request)
 
     def _turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
@@ -75,14 +81,20 @@ class _Core:
         return [rank for core in cores for rank in core]
 
     def _pause(self) -> Any:
-        self._held = []
+        self._held = self._held or []
         self._was_paused, self._pause_state = self._core.is_scheduler_paused(), self._core.scheduler.pause_state
+        # vLLM's pause would wait until a decode server, which may be paused too, has fetched the KV cache of finished requests.
+        self._core.scheduler.has_requests = lambda: False
         return self._core.pause_scheduler("keep", False)
 
     def _label(self, version: int) -> None:
         core = self._core
+        core.scheduler.godwit_version = f"{self._ranks[0]['run']}:{version}"
+        if self._ranks[0]["recompute"]:
+            with suppress(RuntimeError):  # It has preempted the requests, but blocks that are in transfer stay in the cache.
+                core.reset_prefix_cache(True, False)
         # In this order: the second way is open to all.
-        if not any(core.reset_prefix_cache(running, True) for running in (self._ranks[0]["recompute"], True)):
+        if not any(core.reset_prefix_cache(running, True) for running in (False, True)):
             raise RuntimeError("vLLM did not clear its prefix cache")
         if core.vllm_config.model_config.is_multimodal_model:
             core.reset_encoder_cache()
@@ -90,6 +102,7 @@ class _Core:
             core.set_weight_version(str(version))
 
     def _resume(self) -> None:
+        del self._core.scheduler.has_requests
         if self._was_paused:  # by a client, who will resume it
             self._core.scheduler.set_pause_state(self._pause_state)
         else:
