@@ -13,7 +13,7 @@ import os
 import socket
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Any
 
@@ -34,6 +34,7 @@ from .models import Model
 from .reachable import tensors_in
 from .session import ASLEEP, Session, Setup
 from .versions import VLLM, Refused, how_known
+from .vllm_lora import Wrappers
 from .vllm_prefixes import install
 
 __all__ = ["GodwitLoader", "GodwitWorker", "register"]
@@ -45,6 +46,8 @@ METHODS: set[str] = set()
 STATE = Worker()
 UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit in "
             "vLLM's environment and restart vLLM, or run: python3 -m godwit_engines.vllm_control http://HOST:PORT")
+_MARGIN_BYTES = 2 << 30
+"""Half is vLLM's own margin, which it does not add to a lowered budget. The rest is for libgodwit and for batches of small layers."""
 
 
 @dataclass
@@ -54,6 +57,7 @@ class _Driver:
     plugin: bool = False
     """The package is installed, so the scheduling process will."""
     worker: Any = None
+    lora: Wrappers = field(default_factory=Wrappers)
     recompute: bool = False
     settled: dict[str, Any] | None = None
     """The status at the end of the last stop, once the scheduling process has taken over."""
@@ -81,7 +85,6 @@ def refuse_unknown(config: VllmConfig) -> str:
         "sleep mode": config.model_config.enable_sleep_mode,
         "expert load balancing": getattr(config.parallel_config, "enable_eplb", False),
         "elastic expert parallelism": getattr(config.parallel_config, "enable_elastic_ep", False),
-        "LoRA": config.lora_config is not None,
         "weight offloading": getattr(offload, "offload_backend", "auto") not in ("auto", "none") or bool(
             getattr(getattr(offload, "uva", None), "cpu_offload_gb", 0)
             or getattr(getattr(offload, "prefetch", None), "offload_group_size", 0)),
@@ -134,7 +137,7 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
 def _forward() -> torch.Tensor | None:
     """vLLM's dummy run, as it uses for warm-up, on fixed tokens. A stage of a pipeline may have no result."""
     runner = DRIVER.worker.model_runner
-    with _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode():
+    with DRIVER.lora.swapped(), _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode():
         count = min(8, runner.max_num_tokens)
         if (tokens := getattr(getattr(runner, "input_ids", None), "gpu", None)) is not None:
             tokens[:count] = torch.arange(3, 3 + count)
@@ -235,10 +238,30 @@ def _session() -> Session:
     return STATE.rank
 
 
+def leave_room(worker: Any, models: Iterable[nn.Module]) -> None:
+    """Lowers the budget of a GPU worker that would give the KV cache all free memory, so that the loader can take any layer.
+
+    vLLM's own updates borrow the KV cache's memory, but Godwit's run while requests use it. Like vLLM, this reckons with three
+    times the largest layer. The cap that vLLM puts on torch's allocator follows what the KV cache leaves free."""
+    largest = max(sum(p.nbytes for p in layer.parameters(recurse=False)) for model in models for layer in model.modules())
+    room = 3 * largest + _MARGIN_BYTES
+    budget = worker.init_snapshot.free_memory - room
+    if worker.requested_memory <= budget or worker.cache_config.kv_cache_memory_bytes:
+        return
+    if worker.cache_config.gpu_memory_utilization is None:
+        worker.requested_memory = budget
+        log.info("godwit: %.1f GiB of the GPU's memory stay free for updates of the weights", room / 2**30)
+    else:
+        log.warning("godwit: updates of the weights may need %.1f GiB of free GPU memory. If they run out of it, lower "
+                    "--gpu-memory-utilization to %.2f.", room / 2**30, budget * 100 // worker.init_snapshot.total_memory / 100)
+
+
 def before_warm_up(worker: Any) -> None:
     """vLLM is about to measure how much memory is left for the KV cache."""
     for model in _session().models:
         model.watched.forget_removed()
+    if hasattr(worker, "requested_memory"):  # A worker on a CPU has none.
+        leave_room(worker, (model.module for model in _session().models))
 
 
 def finish(worker: Any) -> None:
@@ -248,7 +271,10 @@ def finish(worker: Any) -> None:
         if not hasattr(worker, name):
             setattr(worker, name, partial(getattr(GodwitWorker, name), worker))
     if not session.finished:
-        session.finish(_forward)
+        if worker.vllm_config.lora_config:
+            DRIVER.lora = Wrappers(model.module for model in session.models)
+        with DRIVER.lora.swapped():
+            session.finish(_forward)
         session.expect_turns(UNDRIVEN)
         STATE.declared = session.declared
 
@@ -267,7 +293,8 @@ def take_over(worker: Any, bell: bytes) -> None:
 
 
 def turn(worker: Any, stopped: bool, wait: float) -> dict[str, Any]:
-    return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute}
+    with DRIVER.lora.swapped():
+        return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute}
 
 
 def leave(worker: Any) -> None:
@@ -288,7 +315,8 @@ class GodwitWorker:
         finish(self)
         DRIVER.recompute |= recompute in (True, "true")
         if DRIVER.settled is None:
-            _session().attach(float(timeout))
+            with DRIVER.lora.swapped():
+                _session().attach(float(timeout))
         return (DRIVER.settled or _session().status()) | GodwitWorker.godwit_status(self)
 
     def godwit_turn(self, stopped: bool | str, wait: float | str = 0) -> dict[str, Any]:
@@ -296,7 +324,7 @@ class GodwitWorker:
             return DRIVER.settled | {"driven": True}
         if not _session().finished:
             raise Refused("this worker is not attached to the daemon")
-        return _session().turn(stopped in (True, "true"), float(wait))
+        return turn(self, stopped in (True, "true"), float(wait))
 
     def godwit_status(self) -> dict[str, Any]:
         return {"refused": STATE.refused, "known": STATE.how, "driven": DRIVER.settled is not None,
