@@ -26,6 +26,8 @@ from served import BUILD, OFFLINE, PATHS, Served
 
 HERE = Path(__file__).resolve().parent
 CACHE = BUILD / "engine-cache"
+ADAPTER = CACHE / "adapter"
+"""The zoo's LoRA adapter for Qwen3. A server whose arguments name it is asked with it and without it."""
 NEW_TOKENS = 6
 PROMPTS = [random.Random(length).sample(range(3, 1000), length) for length in (9, 150)]
 """The short prompt is scored token by token. The long one fills a block of the prefix cache, so a stale block would show."""
@@ -64,7 +66,8 @@ class Engine(Served):
     """A server for use in a `with` statement.
 
     `godwit` is the loader's extra configuration; without it the engine is stock. With `forked=False` the command is executed and
-    spawns its children exactly as it does for a user, which takes several times as long. `env` is added to the environment.
+    spawns its children exactly as it does for a user, which takes several times as long. `env` is added to the environment,
+    and its PYTHONPATH to the server's own.
     """
 
     name: str
@@ -85,7 +88,8 @@ class Engine(Served):
             write_distribution(self.directory, project["name"], project["version"], project["entry-points"])
         own = self.base_environment(self.directory) | self.start_environment(godwit is None) | {
             "PROBE_SOCKETS": str(self.directory), "GODWIT_CACHE": str(self.directory / "godwit-cache")}
-        super().__init__(self.command(checkpoint, setup, godwit), self.ready_route, own | (env or {}))
+        super().__init__(self.command(checkpoint, setup, godwit), self.ready_route, own | (env or {}) | {
+            "PYTHONPATH": os.pathsep.join(filter(None, (own["PYTHONPATH"], (env or {}).get("PYTHONPATH"))))})
 
     @classmethod
     def base_environment(cls, *more_paths: Path) -> dict[str, str]:
@@ -95,7 +99,7 @@ class Engine(Served):
                                   "PYTHONPATH": os.pathsep.join(map(str, (HERE / "stubs", HERE, *PATHS, *more_paths)))}
 
     def start_environment(self, stock: bool) -> dict[str, str]:
-        return {"PROBE_OPTIONS": " ".join(self.stand_ins(self.setup)), "PROBE_STOCK": "1" if stock else ""}
+        return {"PROBE_OPTIONS": " ".join(self.setup.stand_ins), "PROBE_STOCK": "1" if stock else ""}
 
     @classmethod
     def stand_ins(cls, setup: Setup) -> tuple[str, ...]:
@@ -184,7 +188,9 @@ class Vllm(Engine):
         "vllm.entrypoints.cli.main", "vllm.entrypoints.cli.serve", "vllm.entrypoints.cli.openai",
         "vllm.entrypoints.cli.run_batch", "vllm.entrypoints.cli.benchmark.main", "vllm.v1.engine.core",
         "vllm.v1.executor.multiproc_executor", "vllm.v1.worker.cpu_worker", "vllm.model_executor.models.qwen3_moe"]
-    environment: ClassVar = {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "VLLM_CACHE_ROOT": str(CACHE / f"vllm-{version('vllm')}")}
+    # Unless VLLM_CPU_SIM_MULTI_NUMA is set, even to 0, vLLM wants one NUMA node for each data parallel rank.
+    environment: ClassVar = {"VLLM_CPU_OMP_THREADS_BIND": "nobind", "VLLM_CPU_SIM_MULTI_NUMA": "0",
+                             "VLLM_CACHE_ROOT": str(CACHE / f"vllm-{version('vllm')}")}
 
     @classmethod
     def command(cls, checkpoint: Path, setup: Setup, godwit: Json | None) -> list[str]:
@@ -203,10 +209,17 @@ class Vllm(Engine):
                 for node in ast.parse(file.read_text()).body if isinstance(node, ast.FunctionDef) and node.name == "_plain_gemm"
                 for statement in node.body[bool(ast.get_docstring(node)):]]
 
-    def complete(self, prompt: list[int], score_prompt: bool, replica: int | None) -> Json:
+    def generate(self) -> list[Json]:
+        answers = super().generate()
+        if "--lora-modules" in self.setup.arguments:
+            answers += [self.complete(prompt, prompt is PROMPTS[0], None, model="adapter") for prompt in PROMPTS]
+            assert answers[0]["decode"] != answers[len(PROMPTS)]["decode"], "the adapter has no effect"
+        return answers
+
+    def complete(self, prompt: list[int], score_prompt: bool, replica: int | None, **more: Any) -> Json:
         choice = self.ask("/v1/completions", {} if replica is None else {"X-data-parallel-rank": str(replica)}, prompt=prompt,
                           temperature=0, max_tokens=NEW_TOKENS, ignore_eos=True, logprobs=4, return_tokens_as_token_ids=True,
-                          prompt_logprobs=2 if score_prompt else None)["choices"][0]
+                          prompt_logprobs=2 if score_prompt else None, **more)["choices"][0]
         return {"tokens": choice["logprobs"]["tokens"], "decode": choice["logprobs"]["top_logprobs"],
                 "prefill": choice["prompt_logprobs"]}
 

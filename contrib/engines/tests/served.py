@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -82,8 +83,12 @@ class Served:
             return False
 
     def text(self) -> str:
+        """The end of the log, after the end of its first traceback, which is usually the cause of the others."""
         self.log.seek(0)
-        return "".join(self.log.readlines()[-60:])
+        lines = self.log.readlines()
+        first = next((n + 1 for n, line in enumerate(lines[:-60]) if re.search(r"\b[A-Z]\w*Error(: |$)", line)
+                      and any("Traceback" in earlier for earlier in lines[:n])), 0)
+        return "".join(lines[max(0, first - 30):first] + lines[-60:])
 
     def ask(self, route: str, headers: dict[str, str] | None = None, /, **body: Any) -> Any:
         request = urllib.request.Request(self.url + route, json.dumps(body).encode() if body else None,

@@ -159,7 +159,7 @@ def turns() -> None:
 
 
 def refused() -> None:
-    for engine, known, good, bad in (("vllm", VLLM, "0.32.0+cpu", "0.33.0"), ("sglang", SGLANG, "0.5.23", "0.5.24"),
+    for engine, known, good, bad in (("vllm", VLLM, "0.36.0+cpu", "0.33.0"), ("sglang", SGLANG, "1.0.1", "0.5.24"),
                                      ("vllm", VLLM, "0.32.0", "0.32.0rc1"), ("sglang", SGLANG, "0.5.23.post1", "main")):
         assert "make check-engines" in check(engine, good, known)
         assert "untested" in check(engine, bad, known, f"{engine}=={bad}")

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import zoo
-from engines import ENGINES, Engine, Json, differences
+from engines import ADAPTER, ENGINES, Engine, Json, differences
 from safetensors.torch import load_file
 from served import BUILD, end_on_signals, island
 from zoo_cases import CASES, Case
@@ -163,11 +163,12 @@ def main() -> int:
     if options.table is not None:
         print(table([result for path in options.table or [options.results] for result in json.loads(path.read_text())]))
         return 0
-    chosen = [(engine, name) for engine in ENGINES for name in CASES
-              if options.engine in (None, engine) and name in (options.cases or CASES)]
+    chosen = [(engine, name) for engine in ENGINES for name, case in CASES.items()
+              if options.engine in (None, engine) and engine in case.setups and name in (options.cases or CASES)]
     if missing := set(options.cases) - {name for _, name in chosen}:
         parser.error(f"no such case: {', '.join(sorted(missing))}")
     end_on_signals()
+    zoo.adapter("qwen3", ADAPTER)
     results: list[Json] = []
     with tempfile.TemporaryDirectory(prefix="gw-zoo-") as work:
         for engine, name in chosen:

@@ -154,6 +154,21 @@ def versions(family: str, directory: Path) -> list[Path]:
     return paths
 
 
+def adapter(family: str, directory: Path) -> None:
+    """Writes a random LoRA adapter for the projections outside the experts, in the files and with the names that PEFT saves."""
+    rank, tensors = 8, {}
+    for name, shape in checkpoint_shapes(FAMILIES[family]).items():
+        if name.endswith("_proj.weight") and "experts." not in name:
+            for part, size in (("lora_A", (rank, shape[1])), ("lora_B", (shape[0], rank))):
+                key = f"base_model.model.{name.removesuffix('.weight')}.{part}.weight"
+                tensors[key] = torch.randn(size, generator=generator(key, 0)) * 0.06
+    directory.mkdir(parents=True, exist_ok=True)
+    save_file(tensors, str(directory / "adapter_model.safetensors"), metadata={"format": "pt"})
+    (directory / "adapter_config.json").write_text(json.dumps({
+        "peft_type": "LORA", "task_type": "CAUSAL_LM", "r": rank, "lora_alpha": 2 * rank, "bias": "none",
+        "target_modules": sorted({key.split(".")[-3] for key in tensors})}))
+
+
 def main(arguments: list[str]) -> int:
     if not arguments or arguments[0].startswith("-") or set(arguments[1:]) - set(FAMILIES):
         print(f"usage: zoo.py DIR [FAMILY...]\nThe families are {', '.join(FAMILIES)}.", file=sys.stderr)

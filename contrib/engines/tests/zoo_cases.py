@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from engines import Setup
+from engines import ADAPTER, Setup
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ CASES = {
     "glm4-moe": Case("GLM-4.5", "glm4-moe", {"vllm": setup(), "sglang": setup()}),
     "deepseek-v3": Case("DeepSeek-V3", "deepseek-v3", {"vllm": setup(), "sglang": setup(stand_in="absorbed_mla")}),
     "qwen3-next": Case("Qwen3-Next", "qwen3-next", {
-        "vllm": setup(), "sglang": setup("--disable-radix-cache", stand_in="no_linear_attention")}),
+        "vllm": setup("--no-enable-prefix-caching"), "sglang": setup("--disable-radix-cache", stand_in="no_linear_attention")}),
     "gpt-oss": Case("gpt-oss, bf16", "gpt-oss", {"vllm": setup(), "sglang": setup(stand_in="attention_sinks")}),
     "qwen3-moe-fp8": Case("Qwen3-MoE, block fp8", "qwen3-moe-fp8", {
         "vllm": setup(stand_in="triton_fp8"), "sglang": setup(stand_in="triton_fp8")}),
@@ -44,6 +44,8 @@ CASES = {
         "vllm": setup("--data-parallel-size 2", 2), "sglang": setup("--dp-size 2", 2)}),
     "qwen3-moe-dp": Case("Qwen3-MoE, data parallel", "qwen3-moe", {
         "vllm": setup("--data-parallel-size 2", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
+    "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {"vllm": setup("--pipeline-parallel-size 2", 2)}),
+    "qwen3-lora": Case("Qwen3, LoRA", "qwen3", {"vllm": setup(f"--enable-lora --lora-modules adapter={ADAPTER}")}),
     # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
     "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {
         "vllm": setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import functools
 import os
+import time
+from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import torch
 
-from . import batch_kernels, report, torch_kernels
+from . import report, torch_kernels
 
 
 def plain_gemm() -> None:
@@ -59,31 +60,43 @@ def triton_fp8() -> None:
     from vllm.model_executor.layers.quantization import fp8
     from vllm.platforms import PlatformEnum
 
-    linear.TritonFp8BlockScaledMMKernel.is_supported = classmethod(lambda cls, compute_capability=None: (True, None))
-    linear._POSSIBLE_FP8_BLOCK_KERNELS[PlatformEnum.CPU] = [linear.TritonFp8BlockScaledMMKernel]
+    kernel = getattr(linear, "TritonFp8BlockLinearKernel", None) or linear.TritonFp8BlockScaledMMKernel  # its name until 0.32
+    kernel.is_supported = classmethod(lambda cls, compute_capability=None: (True, None))
+    linear._POSSIBLE_FP8_BLOCK_KERNELS[PlatformEnum.CPU] = [kernel]
     fp8.select_fp8_moe_backend = lambda *args, **kwargs: (Fp8MoeBackend.TRITON, backend_to_kernel_cls(Fp8MoeBackend.TRITON)[0])
     fp8.Fp8LinearMethod.apply = torch_kernels.block_fp8_linear
     fp8.Fp8MoEMethod.apply = lambda self, layer, x, topk_weights, topk_ids, *args, **kwargs: (
         torch_kernels.block_fp8_experts(layer, x, topk_weights, topk_ids))
 
 
-def standalone_runner() -> None:
-    """Chooses the model runner that newer releases use on CPUs other than x86. On x86 they want triton-cpu, which PyPI lacks."""
-    from vllm import _cpu_ops, triton_utils
-    from vllm.platforms.cpu import CpuPlatform
+def long_stops() -> None:
+    """Makes Godwit's stops last while the file `hold` exists, and lists in the file `events` what happens during them."""
+    from godwit_engines.vllm_core import _Core
 
-    check = CpuPlatform.check_and_update_config.__func__
+    directory = Path(os.environ["PROBE_SOCKETS"])
+    turn, handle = _Core._turn, _Core._handle_request
 
-    def check_as_with_triton(cls: type, config: Any) -> None:
-        with mock.patch.object(triton_utils, "HAS_TRITON", True):
-            check(cls, config)
+    def note(event: str) -> None:
+        with (directory / "events").open("a") as events:
+            print(event, file=events)
 
-    CpuPlatform.check_and_update_config = classmethod(check_as_with_triton)
-    CpuPlatform.uses_standalone_cpu_model_runner = classmethod(lambda cls: True)
-    vars(_cpu_ops).update({name: kernel for name, kernel in vars(batch_kernels).items() if name.endswith("_cpu")})
+    def turn_slowly(self: Any, stopped: bool, wait: float) -> Any:
+        ranks = turn(self, stopped, wait)
+        if stopped and (directory / "hold").exists():
+            note(f"turn {sum(request.num_computed_tokens for request in self._core.scheduler.requests.values())}")
+            time.sleep(wait)
+            return [rank | {"state": "paused"} for rank in ranks]
+        return ranks
+
+    def handle_and_note(self: Any, kind: Any, request: Any) -> None:
+        handle(self, kind, request)
+        if getattr(kind, "name", "") == "UTILITY":
+            note(f"call {request[2]} {self._core.scheduler.pause_state.name}")
+
+    _Core._turn, _Core._handle_request = turn_slowly, handle_and_note
 
 
-OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, standalone_runner,
+OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, long_stops,
                                                   report.weights_as_on_a_gpu)}
 
 

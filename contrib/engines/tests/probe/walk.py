@@ -12,8 +12,8 @@ from typing import Any
 
 import torch
 
-STATE = {"kv_cache"}
-"""Attributes that hold KV caches, state caches or scratch memory, whose contents depend on earlier requests."""
+STATE = {"kv_cache", "punica_wrapper", "punica_wrapper_mapping"}
+"""Attributes that hold KV or state caches, a batch's LoRA indices or scratch memory, which depend on earlier requests."""
 LEAVES = (str, bytes, int, float, type(None), type, types.ModuleType, logging.Logger)
 
 

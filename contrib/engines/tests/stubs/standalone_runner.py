@@ -1,10 +1,33 @@
-"""Python versions of the operators with which vLLM's standalone CPU runner keeps its batches, for greedy sampling without drafts.
+"""A plugin that venv.sh installs beside a vLLM that is newer than the newest compiled CPU kernels on PyPI.
 
-They are newer than the newest compiled CPU kernels on PyPI. Their names and arguments are those of vllm/_cpu_ops.py, and none of
-them reads a weight. `idx_mapping` gives the request of each row of the batch.
+On x86 such a release wants triton-cpu, which PyPI lacks. The plugin chooses the model runner that it uses on other CPUs, and adds
+Python versions of the operators with which that runner keeps its batches and samples. Their names and arguments are those of
+vllm/_cpu_ops.py, and none of them reads a weight. `idx_mapping` gives the request of each row of the batch.
 """
 
+from unittest import mock
+
 import torch
+
+
+def register():
+    from vllm import triton_utils
+    from vllm.platforms import current_platform
+
+    if triton_utils.HAS_TRITON or not current_platform.is_cpu():
+        return
+    from vllm import _cpu_ops
+    from vllm.platforms.cpu import CpuPlatform
+
+    check = CpuPlatform.check_and_update_config.__func__
+
+    def check_as_with_triton(cls, config):
+        with mock.patch.object(triton_utils, "HAS_TRITON", True):
+            check(cls, config)
+
+    CpuPlatform.check_and_update_config = classmethod(check_as_with_triton)
+    CpuPlatform.uses_standalone_cpu_model_runner = classmethod(lambda cls: True)
+    vars(_cpu_ops).update({name: kernel for name, kernel in globals().items() if name.endswith("_cpu")})
 
 
 def rows(idx_mapping, query_start_loc):
@@ -59,13 +82,28 @@ def combine_sampled_and_draft_tokens_cpu(input_ids, idx_mapping, last_sampled_to
 
 def post_update_cpu(idx_mapping, computed, last_sampled_tokens, output_bin_counts, sampled_tokens, num_sampled, num_rejected,
                     query_start_loc, all_token_ids, total_len):
-    for row, (request, start, end) in enumerate(rows(idx_mapping, query_start_loc)):
+    """An earlier stage of a pipeline is told the tokens later, without `query_start_loc`, and skips the rows of ended requests."""
+    starts = torch.zeros(len(idx_mapping) + 1, dtype=torch.int32) if query_start_loc is None else query_start_loc
+    for row, (request, start, end) in enumerate(rows(idx_mapping, starts)):
+        if request < 0:
+            continue
         for token in sampled_tokens[row, :num_sampled[row]].tolist():
             last_sampled_tokens[request] = all_token_ids[request, total_len[request]] = token
             total_len[request] += 1
         computed[request] += end - start - num_rejected[row]
 
 
-def gumbel_sample_cpu(logits, expanded_idx_mapping, temperature, *unused):
-    assert not temperature[expanded_idx_mapping].any(), "only greedy sampling is implemented"
-    return logits.argmax(-1)
+def gumbel_sample_cpu(logits, expanded_idx_mapping, temperature, seeds, positions, apply_temperature, *unused):
+    sampled = logits.argmax(-1)
+    for row, request in enumerate(expanded_idx_mapping.tolist()):
+        if temperature[request]:
+            generator = torch.Generator().manual_seed((int(seeds[request]) + int(positions[row])) % 2**63)
+            scaled = logits[row].float() / (temperature[request] if apply_temperature else 1)
+            sampled[row] = torch.multinomial(scaled.softmax(-1), 1, generator=generator)
+    return sampled
+
+
+def chunk_gated_delta_rule_cpu(checkpoint_offsets=None, checkpoint_slots=None, **arguments):
+    """The older kernel cannot save the state in the middle of a prompt, which only the prefix cache asks for."""
+    assert checkpoint_offsets is None and checkpoint_slots is None, "start this model with --no-enable-prefix-caching"
+    return torch.ops._C.chunk_gated_delta_rule_cpu(**arguments)
