@@ -77,6 +77,10 @@ class Only(nn.Module):
     def named_modules(self, *args: Any, **kwargs: Any) -> Iterator[tuple[str, nn.Module]]:
         yield from self._chosen.items()
 
+    def children(self) -> Iterator[nn.Module]:
+        """For code that walks the tree for hooks: the chosen modules' hooks, the deepest first, without those of other children."""
+        return (Only({"": self._chosen[name]}) for name in sorted(filter(None, self._chosen), key=lambda name: -name.count(".")))
+
 
 def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:
     batch: list[Group] = []

@@ -115,6 +115,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
         assert not ignored, f"the engine ignores {ignored[0]}"
         session.finish(lambda: None)
         assert not any(group.captured for group in ours.groups), "on a GPU, these groups would need a reload"
+        assert not ours.by_disk(), f"{min(ours.by_disk().items())} needs a reload"
         addresses = {name: tensor.data_ptr() for name, tensor in (*model.named_parameters(), *model.named_buffers())}
 
         def serves(number: int) -> bool:
@@ -138,7 +139,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
             assert not moved, f"version {number} has moved {moved[0]}, which a CUDA graph would not follow"
         status = fleet.islands[0].must_status()["engine"]
         session.close()
-    return {"bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader", "unverified")},
+    return {"bytes": {key: status[f"bytes_{key}"] for key in ("in_place", "by_loader")},
             "by_loader": sorted(ours.by_loader()), "host_bytes": ours.copies.size, "loader_bytes": loader_bytes[1:]}
 
 
@@ -205,9 +206,7 @@ def run_platform(name: str, gpu: str, cases: list[str], work: Path) -> None:
 def cell(result: Json) -> str:
     if "error" in result or result["outcome"] != "ok":
         return "FAILED" if "error" in result else "not run"
-    in_place, by_loader, unverified = result["bytes"].values()
-    if unverified:
-        return "reload"
+    in_place, by_loader = result["bytes"].values()
     if whole := result.get("scaled"):
         return (f"{100 * whole['in_place'] / whole['all']:.1f} %, {whole['host'] / whole['all']:.3f}, "
                 f"{whole['written'] / 1e6:,.0f} MB ({whole['written'] / whole['changed']:.1f})")
