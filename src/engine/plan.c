@@ -161,7 +161,7 @@ static int merge(struct gw_plan *p, const struct gw_decl *d, uint32_t rank, stru
 		struct gw_plan_tensor *t = lookup(p, name);
 		struct gw_dev_window w = d->maps[i].w;
 
-		t->by_loader |= d->info.loader_copies;
+		t->by_loader = d->info.loader_copies && (t->by_loader || !t->window_n);
 		if (d->maps[i].layout)
 			w.layout = p->layouts[layouts + d->maps[i].layout - 1];
 		err = add_window(t, rank, &w);

@@ -121,7 +121,7 @@ struct gw_plan_tensor {
 	uint64_t shape[GW_TABLE_DIMS_MAX];
 	uint64_t elements;
 	enum gw_opaque_reason opaque;      /* GW_OPAQUE_NONE: mapped, and covered whole */
-	int by_loader;                     /* it has a window on a rank with loader_copies */
+	int by_loader;                     /* all its windows are on ranks with loader_copies */
 	struct gw_plan_window *windows;    /* as declared */
 	size_t window_n, window_cap;
 	struct gw_plan_part *parts;        /* owners and copies */

@@ -73,7 +73,7 @@ class Worker:
 
     def __init__(self, host: Host, folder: Path, *, copied: Collection[str] = (), opaque: Collection[str] = (),
                  unused: Collection[str] = (), version: int = godwit.UNKNOWN, gpu: Gpu | None = None,
-                 failing_reloads: int = 0) -> None:
+                 failing_reloads: int = 0, on_both: Collection[str] = ()) -> None:
         instance = os.urandom(16)
         self.ranks = [godwit.Engine(str(host.sockets / "godwitd.sock"), rank=r, ranks=2, instance=instance, version=version,
                                     loader_copies=r == 1) for r in range(2)]
@@ -89,6 +89,10 @@ class Worker:
             else:
                 self.segments[name] = rank.segment(len(bits))
                 rank.place(name, dtype, shape, self.segments[name], 0)
+            if name in on_both:
+                second = self.ranks[1].segment(len(bits))
+                memoryview(second.bytes)[:] = bits
+                self.ranks[1].place(name, dtype, shape, second, 0)
         self.load(folder)
         self.told: tuple[list[int], list[int]] = ([], [])
         self.reloads = self.told[0]
@@ -215,6 +219,10 @@ class Story:
         worker = Worker(h, VERSIONS[0], unused=[KEY])  # Its loader rank has no segment.
         self.served(h, worker)
         self.shares(total - SIZES[KEY], 0, 0, "proven", "100 % of the bytes are verified in place")
+        self.leave(h, worker)
+        worker = Worker(h, VERSIONS[0], on_both=[QUERY])  # An engine on several hosts keeps other hosts' parts on that rank.
+        self.served(h, worker)
+        self.shares(total, 0, 0, "proven", "100 % of the bytes are verified in place")
         self.leave(h, worker)
         worker = Worker(h, VERSIONS[0], opaque=[NORM])
         self.served(h, worker)

@@ -33,6 +33,10 @@ socket = json.loads(after("--model-loader-extra-config"))["socket"]
 worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(words[1]), "--socket", socket,
                            "--listen", f"engine-{os.getpid()}"])
 
+if "--headless" in words:
+    json.dump(words, open("headless.json", "w"))
+    sys.exit(worker.wait())
+
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/stop":
@@ -176,6 +180,37 @@ def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
         assert get(f"{serving(log, 2)}/v1/models")["pid"] != hung
 
 
+def only_the_first_node_has_a_gate() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        token, logs = begin(user), [user.home / f"gpu{n}.log" for n in range(3)]
+        for name in "gpu0", "gpu1":
+            user.run("up", "--join", token, "--region", "us", "--name", name, "--island", "both")
+        user.run("seed", "publish", VERSIONS[0])
+        assert "leave out --gate" in user.run("serve", "--name", "gpu1", "--gate", "9", "vllm", "--node-rank", "1", code=2)
+
+        # The host has had a gate before.
+        first = user.start(logs[1], "serve", "--name", "gpu1", "vllm")
+        serving(logs[1], 1)
+        first.terminate()
+        first.wait(60)
+        user.start(logs[0], "serve", "--name", "gpu0", "vllm", "--nnodes", "2", "--node-rank", "0")
+        second = user.start(logs[1], "serve", "--name", "gpu1", "vllm", "-n", "2", "-r", "1")
+        says(logs[1], "at the gate of the engine's first node")
+        assert "--headless" not in get(f"{serving(logs[0], 1)}/v1/models")["words"]
+        wait_for("the arguments", 60, lambda: (user.home / "headless.json").exists(), [])
+        user.run("seed", "publish", VERSIONS[1])
+        user.run("wait", "--run", sockets(user), "--version", 1, "--timeout", 120)
+        assert "--port" not in json.loads((user.home / "headless.json").read_text())
+        assert not user.json("config", "show", user.home / ".config/godwit/gpu1.conf")["gate"]["listen"]
+        assert "the only one of the island" not in logs[0].read_text() + logs[1].read_text()
+        second.terminate()
+        assert second.wait(60) == 0
+
+        user.run("up", "--join", token, "--region", "us", "--name", "gpu2")
+        user.start(logs[2], "serve", "--name", "gpu2", "vllm", "--headless")
+        says(logs[2], "the only one of the island gpu2")
+
+
 def starts_and_restarts() -> None:
     with User(BUILD / "tools/godwit") as user:
         site, log, token = user.home / "site", user.home / "serve.log", begin(user)
@@ -232,4 +267,5 @@ def starts_and_restarts() -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: together(starts_and_restarts, a_hung_engine_is_restarted_although_its_daemon_has_died))
+    main(lambda: together(starts_and_restarts, only_the_first_node_has_a_gate,
+                          a_hung_engine_is_restarted_although_its_daemon_has_died))

@@ -13,6 +13,7 @@ import select
 import socket
 import threading
 import time
+from collections import ChainMap
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -21,11 +22,13 @@ import torch
 
 from .checkpoint import Checkpoint
 from .groups import Untrusted, is_out_of_memory
+from .host_copies import host_memory
 from .hosts import Setup, connect_worker
 from .loading import SOCKET
 from .models import Model
 from .notices import Notices
 from .placement import Declared, declare
+from .remainders import Remainders
 from .selftest import Damaged, SelfTest
 from .turns import Rank
 
@@ -101,10 +104,11 @@ class Session:
         self._fault: godwit.GodwitError | None = None
         self._socket = str(setup.options.get("socket", SOCKET))
         self._lock, self._serving = threading.Lock(), threading.Event()
-        self._alone, self._stopped, self._no_reload, self._reloaded = True, "", "", ""
+        self._stopped, self._no_reload, self._reloaded = "", "", ""
         self._ever_served, self._left, self._last_turn = False, False, time.monotonic()
         self._notices = Notices(self._socket, self._check_driven)
         self._weights, self._copies = self._connections = self._connect(given)
+        self._alone = setup.may_serve_alone
 
     @property
     def engine(self) -> godwit.Engine:
@@ -150,6 +154,7 @@ class Session:
         if why := test.loader():
             for model in self.models:
                 model.leave_to_disk(model.by_loader(), why)
+        self._keep_remainders()
         by_disk = {name: why for model in self.models for name, why in model.by_disk().items()}
         for name in [] if unsupported else sorted(by_disk)[:20]:
             log.info("godwit: needs a reload from disk: %s: %s", name, by_disk[name])
@@ -167,6 +172,17 @@ class Session:
                 f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
                 " is reloaded from disk."))
 
+    def _keep_remainders(self) -> None:
+        self._remainders = Remainders(self.setup, [
+            *(plan for m in self.models for plan in m.plans.values() if plan.reason is None),
+            *(m.copies.plans[name] for m in self.models if m.copies for name in m.by_loader())])
+        if self._remainders.size * self.setup.replica[1] > host_memory() // 2:
+            for model in self.models:
+                model.leave_to_disk(self._remainders.names, "its parts on other hosts would take over half of this host's memory")
+        else:
+            self._remainders.allocate(self._copies.engine)
+            self._remainders.fill(ChainMap(*(m.checkpoint for m in self.models)))  # type: ignore[arg-type]  # it is only read
+
     def refuse_reloads(self, why: str) -> None:
         """The engine itself says that it cannot take new weights. To be called before `finish`."""
         self.setup.unsupported, self._no_reload = self.setup.unsupported or "its current settings", why
@@ -175,7 +191,8 @@ class Session:
         own = [[plan for name, plan in model.plans.items() if name not in by_loader]
                for model in self.models for by_loader in [model.by_loader()]]
         self.declared = declare(self.engine, *own)
-        declare(self._copies.engine, *([m.copies.plans[name] for name in sorted(m.by_loader())] for m in self.models if m.copies))
+        declare(self._copies.engine, self._remainders.plans,
+                *([m.copies.plans[name] for name in sorted(m.by_loader())] for m in self.models if m.copies))
         by_loader = {name: model.plans[name].text for model in self.models for name in model.by_loader()}
         self.declared.opaque |= by_loader
         log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,
@@ -304,6 +321,7 @@ class Session:
                     raise Untrusted(f"the version needs a reload, which is not safe: {self._no_reload}")
                 else:
                     model.reload(checkpoint)
+            self._remainders.fill(checkpoint)
             self._reloaded = directory
         except Exception as error:
             self._fail(f"version {os.path.basename(directory).partition('-')[0]}", error)

@@ -11,6 +11,7 @@ import copy
 import hashlib
 import logging
 import os
+from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
@@ -42,11 +43,14 @@ METHODS: set[str] = set()
 STATE = Worker()
 
 _IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
-             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None,
-             "disaggregation_mode": "null"}
+             "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
 """Weights can only be patched in place with these values. With others, each version is reloaded from disk."""
-_IN_STEP = {"pp_size": 1, "enable_dp_attention_local_control_broadcast": False}
+_IN_STEP = {"enable_dp_attention_local_control_broadcast": False}
 """With other values than these the ranks cannot be stopped at one step, so the engine cannot follow."""
+_WRITES_WEIGHTS = ("UpdateWeightFromDisk", "UpdateWeightsFrom", "BeginWeightUpdate", "PluginWeightUpdate")
+"""How the names of the requests for SGLang's own updates begin."""
+_OVERWRITTEN = ("The engine was told to change its weights by itself, so they are no longer known. Restart it to make it follow "
+                "versions again, and send such calls to the gate or the pool.")
 
 
 def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
@@ -57,8 +61,6 @@ def _unusual(args: dict[str, Any], usual: dict[str, Any]) -> str:
 def refuse_unknown(args: dict[str, Any]) -> str:
     """Raises Refused with the setting under which weights cannot be patched in place. Otherwise says how this release is known."""
     how = how_known("sglang", sglang.__version__, SGLANG)
-    if args.get("enable_lora") or args.get("lora_paths"):
-        raise Refused("LoRA")
     if setting := _unusual(args, _IN_PLACE | ({} if args["device"] == "cuda" else {"device": "cpu"})):
         raise Refused(setting)
     return how
@@ -70,8 +72,9 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
 
     args = internals.server_args()
     require("SGLang", Scheduler, "get_init_info", "process_input_requests", "_add_request_to_queue", "pause_generation",
-            "continue_generation", "flush_cache")
-    if setting := _unusual(args, _IN_STEP):
+            "continue_generation", "maybe_sleep_on_idle")
+    can_drain_pipeline = hasattr(Scheduler, "_pp_ingest_requests") and hasattr(Scheduler, "init_pause_state")
+    if setting := _unusual(args, _IN_STEP | ({} if can_drain_pipeline else {"pp_size": 1})):
         raise Refused(f"its ranks cannot all be paused at the same step when it uses {setting}")
     if getattr(type(plain), "load_weights_and_postprocess", None) is not DefaultModelLoader.load_weights_and_postprocess:
         raise Refused(f"Godwit cannot trace its loader {type(plain).__name__}")
@@ -86,10 +89,11 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
         ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion"))}
     device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
     session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
-                            f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank_in_group, replica,
-                            STATE.refused, on_gpu=args["device"] == "cuda"))
+                            f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
+                            STATE.refused, on_gpu=args["device"] == "cuda",
+                            address=str(args.get("dist_init_addr") or "").rpartition(":")[0].strip("[]")))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
-    _listen(session, bool(options.get("recompute", False)))
+    _listen(session, bool(options.get("recompute", False)), args.get("pp_size", 1) > 1)
     return session
 
 
@@ -179,8 +183,9 @@ class Prefixes:
         for request in waiting:
             self.apart(request)
 
-    def apart(self, request: Any) -> None:
-        if self._name:
+    def apart(self, request: Any, keeps_cache: bool = False) -> None:
+        """`keeps_cache`: a request that has been queued before brings its keys and values with it."""
+        if self._name and not (keeps_cache and "godwit_own_key" in request.__dict__):
             own = request.__dict__.setdefault("godwit_own_key", request.extra_key)
             request.extra_key = f"{self._name} {own or ''}"
 
@@ -193,22 +198,28 @@ class Inside:
 
     def __init__(self, scheduler: Any, recompute: bool) -> None:
         self._scheduler, self._recompute = scheduler, recompute
-        self._group = internals.group().cpu_group if internals.group().world_size > 1 else None
-        self._votes, self._counting = torch.zeros(1, dtype=torch.int32, device="cpu"), None
+        self._counting: deque[tuple[torch.Tensor, Any]] = deque()
         self._was_paused = False
+        self.is_busy = False
+        """Whether some rank had work to do for the next version at the last count."""
 
-    def wants_stop(self) -> bool:
-        """The same on all ranks. Their votes are counted while the next step runs, so that no step waits for the count."""
+    def wants_stop(self, delay: int = 1) -> bool:
+        """The same on all ranks. Their votes are counted while the next `delay` steps run, so that no step waits for the count."""
         assert STATE.rank is not None
-        if self._group is None:
+        wants_turn = getattr(STATE.rank, "wants_turn", False)
+        if wants_turn:
+            STATE.rank.turn(False)
+        if internals.group().size() == 1:
+            self.is_busy = wants_turn
             return STATE.rank.wants_stop
-        counting, self._counting = self._counting, None
-        if counting is not None:
+        if len(self._counting) == delay:
+            votes, counting = self._counting.popleft()
             counting.wait()
-            if self._votes.item():
+            stop, self.is_busy = map(bool, votes.tolist())
+            if stop:
                 return True
-        self._votes.fill_(STATE.rank.wants_stop)
-        self._counting = torch.distributed.all_reduce(self._votes, group=self._group, async_op=True)
+        votes = torch.tensor([STATE.rank.wants_stop, wants_turn], dtype=torch.int32, device="cpu")
+        self._counting.append((votes, torch.distributed.all_reduce(votes, group=internals.group(), async_op=True)))
         return False
 
     def turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
@@ -218,14 +229,15 @@ class Inside:
     def pause(self) -> None:
         """Running requests go on with their keys and values; retracted, they keep their tokens and have those computed anew."""
         scheduler = self._scheduler
+        while self._counting:  # these votes ask for the stop that begins here
+            self._counting.popleft()[1].wait()
         self._was_paused = scheduler.pause_state.paused if hasattr(scheduler, "pause_state") else scheduler._engine_paused
-        scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if self._recompute else "in_place"))
+        retract = self._recompute and internals.role(scheduler) != "prefill"  # which cannot take back what it is sending
+        scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if retract else "in_place"))
 
     def version(self, version: int) -> None:
-        if self._recompute and not self._scheduler.flush_cache(empty_cache=False):
-            raise RuntimeError("SGLang did not clear its prefix cache")
         internals.drop_image_embeddings()
-        PREFIXES.begin(self._scheduler.waiting_queue)
+        PREFIXES.begin(internals.not_begun(self._scheduler))
         if hasattr(self._scheduler, "record_weight_version_change"):  # in older releases only the gate sets the label
             self._scheduler.record_weight_version_change(new_version=str(version))
 
@@ -234,11 +246,67 @@ class Inside:
             self._scheduler.continue_generation(ContinueGenerationReqInput(torch_empty_cache=False))
 
 
-def _listen(session: Session, recompute: bool) -> None:
+def _why_leave(request: Any) -> str:
+    """After some requests the weights are no longer those of any version."""
+    if isinstance(request, ReleaseMemoryOccupationReqInput):
+        return ASLEEP if "weights" in (request.tags or ["weights"]) else ""
+    name = type(request).__name__
+    resets = name == "CheckWeightsReqInput" and request.action == "reset_tensors"
+    return _OVERWRITTEN if resets or name.startswith(_WRITES_WEIGHTS) else ""
+
+
+class _Driver:
+    """Stops the scheduler between two steps. It takes in no request meanwhile, so no call to the engine can end the stop.
+
+    The stages of a pipeline count the same steps, each later than the stage before. Once the ranks want a stop, no stage launches
+    another micro-batch. One round later all of those have come back, so no stage waits for a message from another, and no token
+    has passed through stages of different versions."""
+
+    def __init__(self, session: Session, scheduler: Any, recompute: bool, has_stages: bool) -> None:
+        self._session, self._scheduler, self._has_stages = session, scheduler, has_stages
+        self._inside = Inside(scheduler, recompute)
+        self._follower = Follower(self._inside)
+        self._steps_to_drain, self._has_left = 0, False
+        if has_stages:
+            may_launch = scheduler.pause_state.may_launch
+            scheduler.pause_state.may_launch = lambda: not self._steps_to_drain and may_launch()
+        states = {rank["state"] for rank in self._inside.turn(False, 0)}
+        if "detached" in states and "stopped" not in states:
+            self._follower.stop()
+
+    @property
+    def may_sleep(self) -> bool:
+        return self._has_left or not (self._inside.is_busy or self._steps_to_drain or self._session.wants_stop)
+
+    def leave(self, why: str) -> None:
+        """All ranks do so at the same step, so none of them goes on to a stop that they have voted for."""
+        self._steps_to_drain, self._has_left = 0, True
+        self._session.leave(why)
+
+    def step(self) -> None:
+        failed_self_test = self._follower.served is None and self._session.state == "stopped"
+        if not self._has_left and (failed_self_test or self._stops_now()):
+            turn = self._follower.stop()
+            self._follower.turns.clear()
+            log.info("godwit: version %d, stopped for %.1f ms", turn.version, turn.stopped_ms)
+
+    def _stops_now(self) -> bool:
+        if not self._has_stages:
+            return self._inside.wants_stop()
+        if self._steps_to_drain:
+            self._steps_to_drain -= 1
+            return not self._steps_to_drain
+        if self._inside.wants_stop(self._scheduler.pp_loop_size):
+            self._steps_to_drain = self._scheduler.pp_loop_size
+        return False
+
+
+def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
     """Has the scheduler finish the session before it reports that it is ready, and then look at it between its steps."""
-    following: list[tuple[Inside, Follower]] = []
+    driver: _Driver | None = None
 
     def ready(original: Callable[..., Any], scheduler: Any) -> Any:
+        nonlocal driver
         runner = scheduler.tp_worker.model_runner
         if not session.models or session.models[0].module is not runner.model:
             _cannot_follow(dict(session.setup.options), "it loaded the model in a way that Godwit cannot trace")
@@ -247,28 +315,32 @@ def _listen(session: Session, recompute: bool) -> None:
                 session.refuse_reloads(why)
             session.finish(partial(internals.forward, runner))
             STATE.declared = session.declared
-            inside = Inside(scheduler, recompute)
-            following.append((inside, Follower(inside)))
-            if all(rank["state"] == "detached" for rank in inside.turn(False, 0)):
-                following[0][1].stop()
+            driver = _Driver(session, scheduler, recompute, has_stages)
         return original(scheduler)
 
     def between_steps(original: Callable[..., Any], scheduler: Any, requests: list[Any]) -> None:
-        if any(isinstance(r, ReleaseMemoryOccupationReqInput) and "weights" in (r.tags or ["weights"]) for r in requests):
-            session.leave(ASLEEP)
+        if driver and (why := next(filter(None, map(_why_leave, requests)), "")):
+            driver.leave(why)
         original(scheduler, requests)
-        for inside, follower in following:
-            if inside.wants_stop() or (follower.served is None and session.state == "stopped"):
-                turn = follower.stop()
-                follower.turns.clear()
-                log.info("godwit: version %d, stopped for %.1f ms", turn.version, turn.stopped_ms)
+        if driver and not has_stages:
+            driver.step()
+
+    def before_stage_step(original: Callable[..., Any], scheduler: Any) -> Any:
+        if driver:  # later in the step, the next stage would wait for this one to pass the requests on
+            driver.step()
+        return original(scheduler)
+
+    def idle(original: Callable[..., Any], scheduler: Any) -> None:
+        if not driver or driver.may_sleep:
+            original(scheduler)
 
     def queued(original: Callable[..., Any], scheduler: Any, request: Any, *more: Any, **named: Any) -> None:
-        PREFIXES.apart(request)
+        PREFIXES.apart(request, keeps_cache=internals.role(scheduler) == "decode")
         original(scheduler, request, *more, **named)
 
-    scheduler = "sglang.srt.managers.scheduler.Scheduler."
-    HookRegistry.register(scheduler + "get_init_info", ready, HookType.AROUND)
-    HookRegistry.register(scheduler + "_add_request_to_queue", queued, HookType.AROUND)
-    HookRegistry.register(scheduler + "process_input_requests", between_steps, HookType.AROUND)
+    hooks: dict[str, Callable[..., Any]] = {
+        "get_init_info": ready, "_add_request_to_queue": queued, "process_input_requests": between_steps,
+        "maybe_sleep_on_idle": idle, **({"_pp_ingest_requests": before_stage_step} if has_stages else {})}
+    for method, hook in hooks.items():
+        HookRegistry.register(f"sglang.srt.managers.scheduler.Scheduler.{method}", hook, HookType.AROUND)
     HookRegistry.apply_hooks()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import datetime
+import functools
 import importlib
 import inspect
 import sys
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any
 from unittest import mock
 
@@ -13,10 +16,11 @@ import torch
 from sglang.srt import distributed
 from torch import nn
 
-from .reachable import tensors_in
+from .reachable import key_of, may_be_weights, tensors_in, tensors_of
 from .sglang_plugin import RUNNERS
 
-__all__ = ["drop_image_embeddings", "forward", "gather", "group", "replica", "server_args", "weight_scope", "why_no_updates"]
+__all__ = ["drop_image_embeddings", "forward", "gather", "group", "not_begun", "replica", "role", "server_args", "weight_scope",
+           "why_no_updates"]
 
 
 def _find(module: str, name: str) -> Any:
@@ -40,16 +44,22 @@ def server_args() -> dict[str, Any]:
     return dict(vars(RUNNERS[0].server_args))
 
 
-def group() -> Any:
-    """The ranks that compute together: all of a replica, also with data-parallel attention."""
+def _stage() -> Any:
     return getattr(_ranks(), "tp_group", None) or distributed.get_tp_group()
 
 
+@functools.cache
+def group() -> Any:
+    """The process group of the ranks that compute together: all of a replica, also with data-parallel attention."""
+    if server_args().get("pp_size", 1) > 1:  # a group of its own, because the stages pass messages in SGLang's at other times
+        return torch.distributed.new_group(backend="gloo", timeout=datetime.timedelta(hours=2))
+    return _stage().cpu_group
+
+
 def gather(value: Any) -> list[Any]:
-    ranks = group()
-    values = [value] * ranks.world_size
-    if ranks.world_size > 1:
-        torch.distributed.all_gather_object(values, value, group=ranks.cpu_group)
+    values = [value] * group().size()
+    if len(values) > 1:
+        torch.distributed.all_gather_object(values, value, group=group())
     return values
 
 
@@ -60,11 +70,40 @@ def replica(args: dict[str, Any]) -> tuple[int, int]:
     return int(getattr(_ranks(), "ps", _ranks()).dp_rank), int(args["dp_size"])
 
 
-def weight_scope(model: nn.Module) -> AbstractContextManager[Any]:
-    """What SGLang enters around its own updates of a model's weights."""
+def role(scheduler: Any) -> str:
+    """Returns "prefill" or "decode" for separate servers, which may change at run time, and otherwise "null"."""
+    return str(scheduler.disaggregation_mode.value)
+
+
+def not_begun(scheduler: Any) -> list[Any]:
+    """The queued requests that have no keys and values yet. Those that wait in a decode server have the prefill server's."""
+    if role(scheduler) == "decode":
+        return []
+    bootstrap = scheduler.disagg_prefill_bootstrap_queue if role(scheduler) == "prefill" else None
+    return [*scheduler.waiting_queue, *getattr(bootstrap, "queue", ()), *getattr(bootstrap, "room_waiters", ())]
+
+
+def _lora_wrappers(model: nn.Module) -> list[tuple[nn.Module, str, Any]]:
+    """Each with its parent and its name there. SGLang puts them around the layers after it has loaded the model."""
+    wrapper = getattr(sys.modules.get("sglang.srt.lora.layers"), "BaseLayerWithLoRA", ())
+    return [(parent, name, child) for parent in model.modules() for name, child in parent._modules.items()
+            if isinstance(child, wrapper)]
+
+
+@contextmanager
+def weight_scope(model: nn.Module) -> Iterator[None]:
+    """What SGLang enters around its own updates of a model's weights, with the model as it was loaded: LoRA's wrappers would
+    change the names by which the loader finds parameters."""
     updater = next((getattr(runner, "weight_updater", None) for runner in RUNNERS if runner.model is model), None)
-    scope: AbstractContextManager[Any] = getattr(updater, "weight_scope", nullcontext)()
-    return scope
+    wrappers = _lora_wrappers(model)
+    for parent, name, wrapper in wrappers:
+        parent._modules[name] = wrapper.base_layer
+    try:
+        with getattr(updater, "weight_scope", nullcontext)():
+            yield
+    finally:
+        for parent, name, wrapper in wrappers:
+            parent._modules[name] = wrapper
 
 
 def forward(runner: Any) -> torch.Tensor:
@@ -72,9 +111,12 @@ def forward(runner: Any) -> torch.Tensor:
     original, results = runner.model.forward, []
 
     def keep(tokens: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
+        for hidden in getattr(kwargs.get("pp_proxy_tensors"), "tensors", {}).values():
+            if hidden.is_floating_point():  # a later stage would make zeros of zeros, whatever its weights
+                hidden.copy_(torch.linspace(-1, 1, hidden.shape[-1], device=hidden.device))
         results.append(original(torch.full_like(tokens, 3), *args, **kwargs))
         return results[-1]
-    count = group().world_size
+    count = _stage().world_size
     with torch.no_grad(), mock.patch.object(runner.model, "forward", keep), \
             mock.patch.object(runner.attn_backend, "get_cuda_graph_seq_len_fill_value", lambda: 1):
         for state in tensors_in(getattr(getattr(runner.req_to_token_pool, "mamba_pool", None), "mamba_cache", None)):
@@ -84,8 +126,9 @@ def forward(runner: Any) -> torch.Tensor:
             eager._dummy_run(batch_size=count, buffers=eager._alloc_dummy_decode_buffers(tokens))
         else:
             runner._dummy_run(count)
-    logits: torch.Tensor = results[-1].next_token_logits
-    return logits
+    last = results[-1]
+    output: torch.Tensor = last.next_token_logits if hasattr(last, "next_token_logits") else last["hidden_states"]
+    return output
 
 
 def drop_image_embeddings() -> None:
@@ -97,6 +140,10 @@ def drop_image_embeddings() -> None:
 
 def why_no_updates(model: nn.Module) -> str:
     """SGLang knows of some caches of its own, outside the model, that no update refreshes."""
+    for _, name, wrapper in _lora_wrappers(model):
+        base = set(map(key_of, tensors_of(wrapper.base_layer).values()))
+        if any(may_be_weights(t) and key_of(t) not in base for t in tensors_in(getattr(wrapper, "_quant_info", None))):
+            return f"the LoRA backend keeps its own copy of some of the weights or scales of {name}"
     guard = _find("model_executor.model_runner_components.weight_updater", "_unsupported_derived_weight_cache_error")
     if guard is None:
         return ""

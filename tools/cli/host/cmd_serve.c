@@ -87,6 +87,14 @@ static int set_gate(struct serve *s, struct host *h)
 	return err ? err : HOST_SET(h, gate_engine, "%s", address);
 }
 
+/* A gate would take requests that nothing on this host can answer. */
+static int remove_gate(struct host *h)
+{
+	const int err = HOST_SET(h, gate_listen, "%s", "");
+
+	return err ? err : HOST_SET(h, gate_engine, "%s", "");
+}
+
 /* One command at a time serves behind each gate. */
 static int take_gate(struct serve *s, uint32_t number)
 {
@@ -134,7 +142,7 @@ static int open_gate(struct serve *s, const char *file)
 	err = host_open_locked(&h, s->a, name);
 	s->cfg = h.cfg;
 	if (!err)
-		err = set_gate(s, &h);
+		err = s->engine.is_headless ? remove_gate(&h) : set_gate(s, &h);
 	if (!err)
 		err = daemon_apply(&h, NULL, &started);
 	s->cfg = h.cfg;
@@ -174,6 +182,16 @@ static int choose_gate(struct serve *s, const char *file)
 	return engine_check_port(&s->engine, s->address);
 }
 
+static int check_no_gate(struct serve *s, const char *file)
+{
+	if (s->cfg.gate_listen[0])
+		return gw_diag_set(&s->a->why, GW_ECONFIG,
+				   "only the engine's first node takes requests, but this daemon has a gate; remove "
+				   "gate.listen and gate.engine from %s, and restart it",
+				   file[0] ? file : GW_CONFIG_FILE);
+	return s->lock < 0 ? take_gate(s, 0) : 0;
+}
+
 static int find_daemon(struct serve *s, char file[PATH_MAX])
 {
 	const char *name = arg_value(s->a, "name");
@@ -207,14 +225,18 @@ static int serve(struct serve *s)
 {
 	const char *host = engine_option(&s->engine, "--host");
 	char file[PATH_MAX] = "";
-	int err = find_daemon(s, file);
+	int err;
 
+	if (s->engine.is_headless && arg_value(s->a, "gate"))
+		return gw_diag_set(&s->a->why, GW_EINVAL,
+				   "leave out --gate, because only the engine's first node takes requests");
+	err = find_daemon(s, file);
 	if (!err)
 		err = open_gate(s, file);
 	if (!err)
-		err = choose_gate(s, file);
-	if (err)
-		return err;
+		err = s->engine.is_headless ? check_no_gate(s, file) : choose_gate(s, file);
+	if (err || s->engine.is_headless)
+		return err ? err : supervise(s);
 	if (host && !is_loopback(host) && strcmp(host, "::1") != 0)
 		(void)fprintf(stderr,
 			      "godwit: requests that go to --host %s bypass the gate and its version checks; use "

@@ -59,6 +59,11 @@ const char *engine_option(const struct engine *e, const char *name)
 	return found;
 }
 
+static int is_vllm(const struct engine *e)
+{
+	return !strcmp(e->kind->name, "vllm");
+}
+
 static void add(struct engine *e, const char *word)
 {
 	(void)json_array_append_new(e->words, json_string_nocheck(word));
@@ -215,6 +220,39 @@ static int check_arguments(const struct engine *e)
 	return is_object ? 0 : gw_diag_set(why, GW_EINVAL, EXTRA " must be a JSON object");
 }
 
+/* vLLM has short names for some options. Returns 0 if neither name is given. */
+static long number_option(const struct engine *e, const char *name, const char *vllm_short_name)
+{
+	const char *value = engine_option(e, name);
+
+	if (!value && is_vllm(e))
+		value = engine_option(e, vllm_short_name);
+	return value ? strtol(value, NULL, 10) : 0;
+}
+
+/* With these options vLLM runs an HTTP server on every host. */
+static int balances_outside(const struct engine *e)
+{
+	static const char *const names[] = {"--data-parallel-rank",	 "-dpn", "--data-parallel-external-lb", "-dpe",
+					    "--data-parallel-hybrid-lb", "-dph"};
+
+	for (size_t i = 0; is_vllm(e) && i < sizeof names / sizeof names[0]; i++)
+		if (engine_option(e, names[i]))
+			return 1;
+	return 0;
+}
+
+static void find_place(struct engine *e)
+{
+	const long replicas = number_option(e, "--data-parallel-size", "-dp"),
+		   replicas_here = number_option(e, "--data-parallel-size-local", "-dpl");
+
+	e->is_headless = (is_vllm(e) && engine_option(e, "--headless")) ||
+			 (number_option(e, "--node-rank", "-r") > 0 && !balances_outside(e));
+	e->spans_hosts = e->is_headless || number_option(e, "--nnodes", "-n") > 1 ||
+			 (replicas_here > 0 && replicas_here < replicas);
+}
+
 int engine_open(struct engine *e, struct args *a)
 {
 	int err;
@@ -225,6 +263,7 @@ int engine_open(struct engine *e, struct args *a)
 			e->kind = &kinds[i];
 	if (!e->kind)
 		return gw_diag_set(&a->why, GW_EINVAL, "%s: expected vllm or sglang", a->pos[0]);
+	find_place(e);
 	err = e->words ? check_arguments(e) : GW_ENOMEM;
 	if (!err)
 		err = check_python(e);
@@ -265,7 +304,10 @@ int engine_prepare(struct engine *e, const struct gw_config *c, const char *chec
 	free(text);
 	add_default(e, "--load-format", e->kind->load_format);
 	add_default(e, "--served-model-name", c->serve_policy);
-	if (!strncmp(address, "unix:", strlen("unix:"))) {
+	if (e->is_headless) {
+		if (is_vllm(e) && !engine_option(e, "--headless"))
+			add(e, "--headless");
+	} else if (!strncmp(address, "unix:", strlen("unix:"))) {
 		add_default(e, "--uds", address + strlen("unix:"));
 	} else {
 		(void)host_of(host, address + (address[0] == '['));

@@ -14,6 +14,8 @@ struct engine {
 	const struct engine_kind *kind;
 	json_t *words; /* the command line */
 	pid_t pid;     /* 0 if it does not run */
+	int spans_hosts;
+	int is_headless; /* It spans hosts, and another one has its HTTP server. */
 };
 
 /* Checks the arguments, and that the engine and Godwit's plugin are installed. With --help, it becomes the engine. */
@@ -21,7 +23,7 @@ int engine_open(struct engine *e, struct args *a);
 void engine_close(struct engine *e);
 /* Returns the value of one of the engine's own options, or NULL. */
 const char *engine_option(const struct engine *e, const char *name);
-/* `address` is where the gate expects the engine. */
+/* `address` is where the gate expects the engine, or "" if it is headless. */
 int engine_prepare(struct engine *e, const struct gw_config *c, const char *checkpoint, const char *address);
 /* Fails if another program listens there. */
 int engine_check_port(struct engine *e, const char *address);

@@ -61,6 +61,7 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 			out->is_attached = 1;
 			out->is_verified = e->served != GW_VERSION_NONE && (is_only || e->address.n);
 			out->is_poisoned = text_equals(e->state, "poisoned");
+			out->gate_is_ready = out->is_verified && !out->is_poisoned && !text_equals(e->state, "waiting");
 			out->has_error = is_only || e->last_error.n;
 		}
 		if (is_only && e->notice_kind == GODWIT_NOTICE_STOPPED)
@@ -71,8 +72,9 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 	return err;
 }
 
-/* Returns 1 if no member that may publish is alive. */
-static int is_trainer_unreachable(struct control *c)
+/* Counts the living members that have the role, in the island of `cfg` unless that is NULL. Returns -1 without an
+ * answer. */
+static int count_members(struct control *c, uint32_t role, const struct gw_config *cfg)
 {
 	struct gw_msg request = {.type = GW_MSG_ctl_members}, answer;
 	const struct gw_m_ctl_member_states *m = &answer.u.ctl_member_states;
@@ -80,12 +82,30 @@ static int is_trainer_unreachable(struct control *c)
 	int err = control_ask(c, &request, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored), alive = 0;
 
 	for (; !err; err = control_next(c, GW_MSG_ctl_member_states, ANSWER_MS, &answer, &ignored)) {
-		for (size_t i = 0; i < m->members.n; i++)
-			alive |= !m->members.v[i].state && (m->members.v[i].roles & GW_ROLE_SEED);
+		for (size_t i = 0; i < m->members.n; i++) {
+			const struct gw_r_member_state *member = &m->members.v[i];
+
+			alive += !member->state && (member->roles & role) &&
+				 (!cfg || (text_equals(member->island, cfg->host_island) &&
+					   text_equals(member->region, cfg->host_region)));
+		}
 		if (!m->more)
 			break;
 	}
-	return !err && !alive;
+	return err ? -1 : alive;
+}
+
+int is_alone_in_island(const struct serve *s)
+{
+	struct gw_diag ignored = {""};
+	struct control c;
+	int count;
+
+	if (control_open(&c, s->cfg.host_run, &ignored))
+		return 0;
+	count = count_members(&c, GW_ROLE_ISLAND, &s->cfg);
+	control_close(&c);
+	return count == 1;
 }
 
 static void describe(const struct gw_r_host_status *h, struct observation *out)
@@ -125,7 +145,7 @@ static int ask_host(const struct serve *s, struct control *c, struct observation
 	if (err || out->is_attached)
 		return err;
 	if ((!out->cause[0] || out->trouble == GW_TROUBLE_STALE || out->trouble == GW_TROUBLE_NOT_FETCHED) &&
-	    is_trainer_unreachable(c)) {
+	    !count_members(c, GW_ROLE_SEED, NULL)) {
 		const size_t n = strlen(out->cause);
 
 		(void)snprintf(out->cause + n, sizeof out->cause - n,
@@ -152,7 +172,8 @@ void observe(const struct serve *s, struct observation *out)
 		*out = nothing;
 	} else {
 		out->has_answered = 1;
-		out->gate_is_ready = gate_answers(s, "/readyz");
+		if (!s->engine.is_headless)
+			out->gate_is_ready = gate_answers(s, "/readyz");
 	}
 	control_close(&c);
 }

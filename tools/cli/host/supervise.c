@@ -289,12 +289,18 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 	if (v->now.daemon < 0)
 		t->announced = 0;
 	/* An engine attaches before its HTTP server is up. */
-	if (!t->announced && v->now.gate_is_ready && gate_answers(s, "/health")) {
-		t->announced = t->has_served = t->has_attached = 1;
-		(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy, port_of(s->gate) ? "http://" : "",
-			     s->gate);
-		(void)fflush(stdout);
-	}
+	if (t->announced || !v->now.gate_is_ready || !(s->engine.is_headless || gate_answers(s, "/health")))
+		return;
+	t->announced = t->has_served = t->has_attached = 1;
+	if (s->engine.spans_hosts && is_alone_in_island(s))
+		(void)fprintf(
+			stderr,
+			"godwit: this host is the only one of the island %s, so each update stops the engine until "
+			"its slowest host has the version; join all its hosts with the same --region and --island\n",
+			s->cfg.host_island);
+	(void)printf("godwit: serving %s at %s%s\n", s->cfg.serve_policy, port_of(s->gate) ? "http://" : "",
+		     s->engine.is_headless ? "the gate of the engine's first node" : s->gate);
+	(void)fflush(stdout);
 }
 
 static int show_drain(void *ctx, int is_handing_over)
@@ -385,8 +391,9 @@ static int keep_engine(struct supervisor *v)
 			err = run_once(v, &t);
 		if (err || ending_signal())
 			return err;
-		/* It has wrong arguments or too little memory, and another start would not help. */
-		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served)
+		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
+		 * may only have met what was left of the last start on another one. */
+		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts)
 			return gw_diag_set(&s->a->why, GW_ESTATE,
 					   "the engine ended before it served; its own output says why");
 		has_served |= t.has_attached || t.is_planned;
@@ -415,7 +422,8 @@ int supervise(struct serve *s)
 		       s->cfg.serve_policy);
 	await_checkpoint(&v);
 	if (!ending_signal()) {
-		(void)fprintf(stderr, "godwit: starting %s behind the gate at %s\n", s->a->pos[0], s->gate);
+		(void)fprintf(stderr, "godwit: starting %s %s%s\n", s->a->pos[0],
+			      s->engine.is_headless ? "without a gate" : "behind the gate at ", s->gate);
 		err = keep_engine(&v);
 	}
 	if (ending_signal())

@@ -30,11 +30,13 @@ struct observation {
 
 	int is_attached; /* this engine, with all of its workers */
 	int is_verified, is_poisoned, has_error;
-	int gate_is_ready;
+	int gate_is_ready; /* A headless engine has no gate, and counts as ready while the daemon lets it serve. */
 	char stopped[512]; /* the notice of an engine that has stopped, if it can only be about this one */
 };
 
 void observe(const struct serve *s, struct observation *out);
+/* Whether the daemon knows of no other host in its island. */
+int is_alone_in_island(const struct serve *s);
 /* Whether the gate answers a GET request for that path with success. */
 int gate_answers(const struct serve *s, const char *path);
 

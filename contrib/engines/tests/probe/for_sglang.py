@@ -9,7 +9,7 @@ from typing import Any
 
 import torch
 
-from . import report, torch_kernels
+from . import hold, report, torch_kernels
 
 
 def absorbed_mla() -> None:
@@ -90,8 +90,13 @@ def no_speculation_kernels() -> None:
     DraftBackendFactory.create_draft_extend_backend = lambda self: TorchNativeAttnBackend(self.draft_model_runner)
 
 
+def hold_commits() -> None:
+    hold.register()
+
+
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
-                                                  no_linear_attention, no_speculation_kernels, report.weights_as_on_a_gpu)}
+                                                  no_linear_attention, no_speculation_kernels, hold_commits,
+                                                  report.weights_as_on_a_gpu)}
 
 
 def rank_name(runner: Any) -> str:
@@ -99,7 +104,7 @@ def rank_name(runner: Any) -> str:
         from sglang.srt.runtime_context import get_parallel
 
         runner = get_parallel()
-    return f"dp{runner.dp_rank or 0}/tp{runner.tp_rank}"
+    return f"dp{runner.dp_rank or 0}/pp{runner.pp_rank}/tp{runner.tp_rank}"
 
 
 def register() -> None:
