@@ -128,7 +128,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
             if number:
                 fleet.publish(checkpoint)
             until(f"version {number}", lambda number=number: serves(number), 60)
-            loader_bytes.append(getattr(session, "pause_bytes", 0))
+            loader_bytes.append(session.pause_bytes)
             got = observe(model)
             wrong = differences(got, fresh[number])
             assert not wrong, "\n  ".join([f"version {number} has {len(wrong)} differences:", *wrong[:12]])

@@ -37,11 +37,11 @@ def gptq_marlin_repack(words: torch.Tensor, size_k: int, size_n: int, bits: int,
     A tile has 16 rows and 64 columns. Each of its words belongs to one thread of one warp, and the threads vary slowest.
     """
     assert bits == 4 and not activations_8bit and words.shape == (size_k // 8, size_n) and words.is_contiguous()
-    shifts = torch.arange(0, 32, 4, dtype=torch.int32)
-    values = words[:, None, :] >> shifts[:, None] & 15
-    # The rows split into (tile, half, pair, row of the pair), and the columns into (tile, warp, half, column).
-    tiles = values.reshape(size_k // 16, 2, 4, 2, size_n // 64, 4, 2, 8).permute(0, 4, 7, 2, 5, 3, 6, 1)
-    return (tiles.reshape(size_k // 16, size_n * 2, 8) << shifts).sum(-1, dtype=torch.int32)
+    # The rows split into (tile, half, pair, row of the pair), and the columns into (tile, warp, half, column). A byte holds a pair
+    # before, and the same row of both halves afterwards.
+    low, high = words.view(torch.uint8).view(size_k // 16, 2, size_n // 64, 4, 2, 8, 4).unbind(1)
+    tiles = torch.stack((low & 15 | high << 4, low >> 4 | high & 240)).permute(1, 2, 5, 6, 3, 0, 4)
+    return tiles.reshape(size_k // 16, size_n * 8).view(torch.int32)
 
 
 @kernel
