@@ -319,6 +319,10 @@ static int on_taken(struct gw_engine *e, const struct gw_engine_event *ev)
 {
 	if (e->state != GW_ENGINE_HANDING || ev->version != e->to || !e->ranks[ev->rank].waiting)
 		return GW_ESTATE;
+	if (ev->kind == GW_EE_PREPARING) {
+		gw_engine_wait_until(e, e->limits.hand_ns);
+		return 0;
+	}
 	if (ev->err) {
 		hand_failed(e, ev->err);
 		return 0;
@@ -488,6 +492,7 @@ static int dispatch(struct gw_engine *e, const struct gw_engine_event *ev)
 	case GW_EE_DECIDED: return gw_engine_on_decided(e, ev);
 	case GW_EE_TIMER: return on_timer(e, ev);
 	case GW_EE_TAKEN:
+	case GW_EE_PREPARING:
 	case GW_EE_PAUSED:
 	case GW_EE_DID:
 	case GW_EE_RESUMED:
@@ -497,6 +502,7 @@ static int dispatch(struct gw_engine *e, const struct gw_engine_event *ev)
 	if (ev->rank >= e->wanted || !e->ranks[ev->rank].up)
 		return GW_ESTATE;
 	switch (ev->kind) {
+	case GW_EE_PREPARING:
 	case GW_EE_TAKEN: return on_taken(e, ev);
 	case GW_EE_PAUSED: return gw_engine_on_paused(e, ev);
 	case GW_EE_DID: return gw_engine_on_did(e, ev);

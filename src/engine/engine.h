@@ -64,6 +64,7 @@ enum gw_engine_event_kind {
 	GW_EE_STAGE,      /* version, anchor: a patch to that version is at hand */
 	GW_EE_LISTED,     /* key, err: answer to STAGE: the lists are made, and replace what was staged */
 	GW_EE_TAKEN,      /* rank, version, err: the rank holds its list and the page */
+	GW_EE_PREPARING,  /* rank, version: the rank is working towards TAKEN, and the time for that begins again */
 	GW_EE_COMMIT,     /* commit what is staged, or is being staged, as soon as it is; hold: as that attempt of an island */
 	GW_EE_ISLAND,     /* decision: of the attempt that was reported; old may come before, open is that nobody will ever know; err */
 	GW_EE_GO,         /* reported: the others have adopted new; waiting: it may compute */

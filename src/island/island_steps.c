@@ -325,11 +325,15 @@ void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
 
 static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)
 {
+	const struct gw_island *i = e->island;
+	struct gw_island_step next;
+	const int superseded = i->step_n < GW_ISLAND_STEPS_MAX && gw_island_kept_step(i, s->run, s->to, s->run, i->goal, &next);
 	int err;
 
 	e->asked = s->to;
 	memcpy(e->run, s->run, sizeof e->run);
-	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = s, .commit = commit});
+	err = gw_island_command(e, (struct gw_island_command){.kind = GW_IC_STAGE, .step = s, .commit = commit,
+							      .superseded = superseded});
 	if (!err)
 		return;
 	e->asked = GW_VERSION_NONE;

@@ -60,6 +60,7 @@ struct gw_island_command {
 	enum gw_island_command_kind kind;
 	const struct gw_island_step *step;
 	int commit;
+	int superseded; /* The next step is at hand, and goes into the same commit. */
 	const struct gw_attempt *attempt;
 	enum gw_decision decision;
 	int err;

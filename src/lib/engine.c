@@ -102,6 +102,7 @@ void godwit_engine_free(struct godwit_engine *e)
 	assert(e->magic == GW_LIB_MAGIC);
 	gw_lib_link_fini(e);
 	gw_client_free(e->client);
+	gw_lib_prepare_free(e);
 	for (size_t i = 0; i < e->segment_n; i++) {
 		gw_shm_unmap(&e->segments[i].shm);
 		if (e->segments[i].fd >= 0)
@@ -404,7 +405,7 @@ int godwit_engine_add_opaque(struct godwit_engine *e, const char *name, enum god
 static int make_client(struct godwit_engine *e)
 {
 	struct gw_client_config cfg = {.rank = e->rank, .ranks = e->ranks,
-				       .dev = e->dev, .mem = e->mem, .segments = (uint32_t)e->segment_n,
+				       .dev = gw_lib_prepare_device(e), .mem = e->mem, .segments = (uint32_t)e->segment_n,
 				       .settle_ns = 30000000000, .doubt_ns = 60000000000};
 	int err;
 

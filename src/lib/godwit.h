@@ -168,6 +168,7 @@ enum godwit_event_kind {
 	GODWIT_RELOAD = 7,   /* a tensor changed that cannot be patched in place: stop computing, load `version` from the folder
 			      * `text` into the same memory, then godwit_engine_reloaded; GODWIT_RESUME comes when it is proven */
 	GODWIT_POISONED = 6, /* text: what the weights are cannot be proven, or is not to be served: compute nothing until GODWIT_RESUME */
+	GODWIT_PREPARE = 8,  /* only after godwit_engine_prepare_commits: `version` is staged; see "Preparing" below */
 };
 
 struct godwit_event {
@@ -189,6 +190,35 @@ int godwit_engine_resumed(struct godwit_engine *e);
 /* After GODWIT_RELOAD; error 0, or not 0 where it could not be loaded: then the weights are nothing that is known, and an
  * anchor is waited for. */
 int godwit_engine_reloaded(struct godwit_engine *e, int error);
+
+/*
+ * Preparing. A rank with loader_copies can run its loader before the pause, so that the commit writes the results.
+ *
+ * It calls godwit_engine_prepare_commits before it attaches, which implies in_process. At GODWIT_PREPARE, while the engine goes on
+ * serving, it reads the staged values of its copies, runs its loader on them into scratch memory, and adds the bytes that differ
+ * from those that it computes with. It ends with godwit_engine_prepared. The daemon waits as long as the rank reads something at
+ * least every 15 s. The commit then checks, writes and undoes these changes together with those of the copies.
+ *
+ * A new GODWIT_PREPARE starts over. The three calls fail with error -15 once the version is no longer waiting for them. A commit may
+ * come unprepared, for example from an older daemon, so the rank asks godwit_engine_take_written after each GODWIT_RESUME.
+ */
+int godwit_engine_prepare_commits(struct godwit_engine *e);
+/* Copies bytes of a segment to `out`, unless that is NULL, as they will be after the commit. *changed: how many of them it writes. */
+int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_t offset, uint64_t bytes, void *out,
+			      uint64_t *changed);
+/* Adds `count` changed bytes of the memory at `address`, which is no part of a segment and must stay until the commit is over. The
+ * offsets rise. After an error the commit is unprepared. Changes on a GPU take at most an eighth of serve.gpu_memory there. */
+int godwit_engine_add_changes(struct godwit_engine *e, uint64_t address, uint64_t bytes, int on_gpu, uint64_t count,
+			      const uint64_t *offsets, const uint8_t *old_bytes, const uint8_t *new_bytes);
+/* With out_of_memory the version is refused for now: the engine keeps its weights, and the daemon stages it again later. */
+int godwit_engine_prepared(struct godwit_engine *e, int out_of_memory);
+enum godwit_wrote {
+	GODWIT_WROTE_NOTHING = 0,   /* the copies are as they were */
+	GODWIT_WROTE_PREPARED = 1,  /* the version that was prepared last, with the changes that were added for it */
+	GODWIT_WROTE_UNPREPARED = 2 /* anything else: the loader has to take the copies before godwit_engine_resumed */
+};
+/* Returns what commits have written since the last call, and gives the bytes that they stored in the copies and elsewhere. */
+int godwit_engine_take_written(struct godwit_engine *e, uint64_t *staged_bytes, uint64_t *prepared_bytes);
 
 /* What the weights are: GODWIT_VERSION_UNKNOWN before the first attach, inside a pause and while poisoned. */
 uint64_t godwit_engine_version(const struct godwit_engine *e);

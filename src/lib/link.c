@@ -530,16 +530,21 @@ static void push_refused(struct godwit_engine *e, const struct gw_m_eng_refused 
 			 (unsigned long long)m->found);
 }
 
-static int do_action(struct godwit_engine *e, const struct gw_client_action *a, const struct gw_msg *in, int *close_it)
+static int do_action(struct godwit_engine *e, const struct gw_client_action *a, const struct gw_client_event *in, int *close_it)
 {
 	struct godwit_event *ev;
 
 	switch (a->kind) {
 	case GW_CA_SEND:
-		if (gw_lib_link_send(e, &a->msg, NULL, 0))
+		if (a->msg.type == GW_MSG_eng_staged && !a->msg.u.eng_staged.err &&
+		    gw_lib_prepare_begin(e, &in->msg->u.eng_stage, in->list))
+			push(e, GODWIT_PREPARE)->version = a->msg.u.eng_staged.to;
+		else if (gw_lib_link_send(e, &a->msg, NULL, 0))
 			*close_it = 1;
 		break;
 	case GW_CA_DROP_LIST:
+		if (a->list != in->list) /* not one that it has just refused */
+			gw_lib_prepare_forget(e);
 		unmap_pair(e, a->list);
 		break;
 	case GW_CA_ATTACHED:
@@ -549,7 +554,7 @@ static int do_action(struct godwit_engine *e, const struct gw_client_action *a, 
 		memcpy(ev->run, gw_client_run(e->client), sizeof ev->run);
 		break;
 	case GW_CA_REFUSED:
-		push_refused(e, &in->u.eng_refused);
+		push_refused(e, &in->msg->u.eng_refused);
 		break;
 	case GW_CA_PAUSE:
 		push(e, GODWIT_PAUSE)->version = a->version;
@@ -587,7 +592,7 @@ int gw_lib_link_step(struct godwit_engine *e, struct gw_client_event *ev)
 	if (has_left(e))
 		return 0;
 	for (size_t i = 0; i < out.n && !err; i++)
-		err = do_action(e, &out.v[i], ev->msg, &close_it);
+		err = do_action(e, &out.v[i], ev, &close_it);
 	set_timer(e);
 	if (!err && close_it)
 		err = lost(e);

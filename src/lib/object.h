@@ -58,6 +58,7 @@ struct godwit_engine {
 	uint8_t gpu[GW_SHARE_UUID];
 	int own;              /* the daemon cannot open them */
 	struct gw_lib_reader reader;
+	struct gw_lib_prepare *prepare; /* NULL unless the rank prepares commits */
 	struct gw_lib_segment *segments;
 	struct gw_dev_mem *mem;
 	struct gw_lib_tensor *tensors;
@@ -100,6 +101,13 @@ int gw_lib_report_fault(struct godwit_engine *e, struct gw_diag *why);
 /* reader.c: answers eng_read from here on, until stop. fds as eng_reader brings them; what is kept becomes -1. */
 int gw_lib_reader_start(struct godwit_engine *e, const struct gw_m_eng_reader *m, int fds[2]);
 void gw_lib_reader_stop(struct godwit_engine *e);
+
+/* prepare.c: the device for the client; whether the engine is to prepare for a list that the client has just taken; the client has
+ * dropped its list. */
+struct gw_device gw_lib_prepare_device(const struct godwit_engine *e);
+int gw_lib_prepare_begin(struct godwit_engine *e, const struct gw_m_eng_stage *m, const struct gw_list_header *list);
+void gw_lib_prepare_forget(struct godwit_engine *e);
+void gw_lib_prepare_free(struct godwit_engine *e);
 
 /* link.c */
 int gw_lib_link_send(struct godwit_engine *e, const struct gw_msg *m, const int *fds, size_t nfds);

@@ -46,7 +46,8 @@ SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py t
 	tests/e2e/readme.py tests/e2e/refusals.py tests/e2e/reload.py tests/e2e/rewind.py \
 	tests/e2e/runs.py tests/e2e/seed.py tests/e2e/slow.py \
 	tests/e2e/gpu_selftest.py tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
-SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/put.py tests/e2e/put_bad.py \
+SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/prepared.py \
+	tests/e2e/put.py tests/e2e/put_bad.py \
 	tests/e2e/progress.py tests/e2e/put_projected.py
 SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
 SCRIPT_TESTS += tests/e2e/bucket.py tests/e2e/non_finite.py tests/e2e/damage.py tests/e2e/early_staging.py

@@ -231,6 +231,7 @@ static void wish(struct demo *d, uint32_t i, const struct godwit_event *ev)
 		(void)godwit_engine_reloaded(d->r[i].engine, err);
 		break;
 	case GODWIT_NONE:
+	case GODWIT_PREPARE:
 		break;
 	}
 }

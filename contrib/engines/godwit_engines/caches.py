@@ -95,10 +95,11 @@ class Caches:
     def forget(self, name: str) -> None:
         self._modules.pop(name, None)
 
-    def find(self, weights: Iterable[int] = ()) -> list[Cache]:
+    def find(self, weights: Iterable[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
         known = self._weights | set(weights) if weights else self._weights
-        return [cache for module in self._modules.values() for cache in module.caches(known)]
+        names = self._modules if modules is None else self._modules.keys() & modules
+        return [cache for name in names for cache in self._modules[name].caches(known)]
 
     def drop(self, weights: Iterable[int] = ()) -> None:
         for cache in self.find(weights):

@@ -1,16 +1,18 @@
 """Checkpoint tensors that cannot be patched in place, and how the engine's own loader takes them from memory.
 
 A group is a set of such tensors together with the tensors and modules that they are processed with. To load it, its modules are
-put back into their unloaded state with new memory, and the loader runs on the group's tensors alone. The results are then copied
-into the memory that the engine computes with, so every address stays valid, as CUDA graphs need.
+put back into their unloaded state with new memory, and the loader runs on the group's tensors alone. The results, or the bytes
+in which they differ (preparation.py), then go into the memory that the engine computes with, so every address stays valid, as CUDA
+graphs need.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from math import prod
 from typing import Any
 
 import torch
@@ -19,7 +21,8 @@ from torch import nn
 from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
 from .unloaded import SMALL_BYTES, Unloaded
 
-__all__ = ["Group", "Load", "Only", "Tensors", "Untrusted", "batches", "is_out_of_memory", "load_groups", "loaded"]
+__all__ = ["Group", "Load", "Only", "Pairs", "Tensors", "Untrusted", "batches", "copy_result", "is_out_of_memory", "loaded",
+           "remade"]
 
 Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
 """Gives tensors to a model's `load_weights`, and runs the engine's code for after loading on the modules of an `Only`."""
@@ -27,8 +30,13 @@ Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
 Tensors = dict[str, dict[Path, torch.Tensor]]
 """By module and path."""
 
+Pairs = list[tuple[torch.Tensor, torch.Tensor]]
+"""Tensors that the engine computes with, each with the one that the loader has made to replace it."""
+
 _BATCH_BYTES = 256 << 20
 """Groups are loaded together up to this size, which bounds the extra memory on the device."""
+_ZEROS_ON_DEVICE = 32 << 20
+"""Unused tensors of up to so many elements are made on the model's device, which saves copying them there."""
 _NO_MEMORY = re.compile(r"out of memory|can(no|')t allocate memory|of free device memory|ALLOC_FAILED", re.IGNORECASE)
 
 
@@ -82,13 +90,15 @@ class Only(nn.Module):
         return (Only({"": self._chosen[name]}) for name in sorted(filter(None, self._chosen), key=lambda name: -name.count(".")))
 
 
-def batches(groups: Sequence[Group]) -> Iterator[list[Group]]:
+def batches(groups: Iterable[Group], limit: int = _BATCH_BYTES) -> Iterator[list[Group]]:
     batch: list[Group] = []
+    total = 0
     for group in groups:
-        if batch and sum(g.size for g in batch) + group.size > _BATCH_BYTES:
+        if batch and total + group.size > limit:
             yield batch
-            batch = []
+            batch, total = [], 0
         batch.append(group)
+        total += group.size
     if batch:
         yield batch
 
@@ -103,15 +113,18 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
     undo: dict[Group, list[tuple[torch.Tensor, torch.Tensor]]] = {group: [] for group in groups}
     storages: dict[int, torch.Tensor] = {}
+    device = next((p.device for module in modules.values() for p in module.parameters(recurse=False) if not p.is_meta), "cpu")
     try:
         for group in groups:
             for _, unloaded in group.modules.values():
                 unloaded.restore(group.fresh, storages, undo[group])
         storages.clear()
         with torch.no_grad():
-            unused = ((name, torch.zeros(shape, dtype=dtype, device="cpu")) for group in groups
-                      for name, (shape, dtype) in group.unused.items())
-            load([*((name, tensor(name)) for group in groups for name in group.names), *unused], Only(modules))
+            unused = {name: kind for group in groups for name, kind in group.unused.items()}
+            zeros = {(shape, dtype): torch.zeros(shape, dtype=dtype, device=device if prod(shape) <= _ZEROS_ON_DEVICE else "cpu")
+                     for shape, dtype in set(unused.values())}
+            load([*((name, tensor(name)) for group in groups for name in group.names),
+                  *((name, zeros[kind].detach()) for name, kind in unused.items())], Only(modules))
         yield {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
         undo = {group: parameters for group, parameters in undo.items() if not group.captured}
     finally:
@@ -122,21 +135,22 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
                 put(holder, state)
 
 
-def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> None:
-    """Loads groups of one model, and copies the results into the memory that the engine computes with."""
+@contextmanager
+def remade(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> Iterator[Pairs]:
+    """As `loaded`, but yields only the results that have to go into the memory that the engine computes with."""
     modules = {name: module for group in groups for name, (module, _) in group.modules.items()}
     live = {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
     serving = {name: [(holder, contents(holder)) for holder in holders(module)] for name, module in modules.items()}
     with loaded(groups, tensor, load) as made:
         for group in groups:
-            _copy_back(group, live, made)
             for name in () if group.captured else group.modules:
                 for holder, state in serving[name]:
                     _check_numbers(name, state, contents(holder))
+        yield [pair for group in groups for pair in _results(group, live, made)]
 
 
-def _copy_back(group: Group, live: Tensors, made: Tensors) -> None:
-    """Small tensors are copied even if they were not seen to be made of weights: a scale may have gone through a Python number."""
+def _results(group: Group, live: Tensors, made: Tensors) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Small tensors count even if they were not seen to be made of weights: a scale may have gone through a Python number."""
     done = set()
     for name, path, old in ((module, *item) for module in group.modules for item in live[module].items()):
         if (name, path) in group.kept:
@@ -149,11 +163,11 @@ def _copy_back(group: Group, live: Tensors, made: Tensors) -> None:
             view = (key_of(old), old.storage_offset(), old.shape, old.stride())
             if view not in done:
                 done.add(view)
-                _copy(old, new)
+                yield old, new
 
 
 @torch.inference_mode()
-def _copy(old: torch.Tensor, new: torch.Tensor) -> None:
+def copy_result(old: torch.Tensor, new: torch.Tensor) -> None:
     if 0 in old.stride() and old.untyped_storage().nbytes() == new.untyped_storage().nbytes():  # copy_ refuses expanded views
         old, new = bytes_of(old.untyped_storage()), bytes_of(new.untyped_storage())
     old.copy_(new)

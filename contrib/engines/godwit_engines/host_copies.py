@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import prod
 from pathlib import Path
@@ -19,7 +19,6 @@ import torch
 from .geometry import Copy, windows
 from .lineage import Root, View
 from .placement import Plan
-from .reachable import digest
 
 __all__ = ["HostCopies", "Slice", "host_memory"]
 
@@ -71,29 +70,32 @@ class Slice:
     def of(self, tensor: torch.Tensor) -> torch.Tensor:
         return tensor.reshape(self.root.found.shape or (1,)).narrow(self.axis, self.start, self.length)
 
+    def within(self, memory: torch.Tensor, start: int = 0) -> torch.Tensor:
+        """`memory` holds the bytes of the host copies from `start` on."""
+        return memory[self.offset - start:][:self.data.nbytes].view(self.data.dtype).view(self.data.shape)
+
 
 class HostCopies:
     """For one model. `engine` is the worker's second connection, the one for loader copies."""
 
     def __init__(self, engine: godwit.Engine, roots: Iterable[Root], checkpoint: Mapping[str, torch.Tensor]) -> None:
         self._slices = {root.found.name: Slice.read_of(root) for root in roots}
-        self.size = 0
+        self._engine, self.size = engine, 0
         for piece in self._slices.values():
             piece.offset = self.size
             self.size += -(-piece.data.nbytes // _ALIGN) * _ALIGN
         self.plans: dict[str, Plan] = {}
         if self.size:
-            segment = engine.segment(self.size)
-            memory = torch.from_numpy(segment.bytes)
+            self._segment = engine.segment(self.size)
+            memory = torch.from_numpy(self._segment.bytes)
             for name, piece in self._slices.items():
-                self.plans[name] = self._place(piece, segment, memory)
+                self.plans[name] = self._place(piece, self._segment, memory)
         self.fill(checkpoint)
-        self._loaded = {name: digest(piece.data) for name, piece in self._slices.items()}
 
     @staticmethod
     def _place(piece: Slice, segment: godwit.Segment, memory: torch.Tensor) -> Plan:
         found, source = piece.root.found, piece.data
-        piece.data = memory[piece.offset:piece.offset + source.nbytes].view(source.dtype).view(source.shape)
+        piece.data = piece.within(memory)
         copy = Copy.of(found.width, source.shape, int(source.storage_offset()) * found.width,
                        [s * found.width for s in source.stride()], piece.offset, [s * found.width for s in piece.data.stride()])
         return Plan(replace(found, reason=None), None, "", [(segment, w) for w in windows(copy, found.shape, found.width)])
@@ -102,14 +104,28 @@ class HostCopies:
         for name, piece in self._slices.items():
             piece.data.copy_(piece.of(checkpoint[name]))
 
-    def tensor(self, name: str) -> torch.Tensor:
-        """A private tensor of the checkpoint's shape. Pages that the loader does not read are never touched."""
+    def values(self, name: str) -> torch.Tensor:
+        return self._slices[name].data
+
+    def tensor(self, name: str, values: torch.Tensor) -> torch.Tensor:
+        """A private tensor of the checkpoint's shape, with these values in this worker's slice. Other pages are never touched."""
         piece = self._slices[name]
         whole = torch.empty(piece.root.found.shape, dtype=piece.root.dtype, device="cpu")
-        piece.of(whole).copy_(piece.data)
+        piece.of(whole).copy_(values)
         return whole
 
-    def take_changes(self) -> set[str]:
-        """The tensors that differ from what they were at the last call, whether by a patch, an undo or an anchor."""
-        before, self._loaded = self._loaded, {name: digest(piece.data) for name, piece in self._slices.items()}
-        return {name for name, value in self._loaded.items() if value != before[name]}
+    def _span(self, names: Sequence[str]) -> tuple[int, int]:
+        """The offset and the size of a group's copies, which follow each other."""
+        first, last = self._slices[names[0]], self._slices[names[-1]]
+        return first.offset, last.offset + last.data.nbytes - first.offset
+
+    def is_staged(self, names: Sequence[str]) -> bool:
+        """Whether the staged version changes any of a group's copies."""
+        return bool(self.size and self._engine.read_staged(self._segment, *self._span(names)))
+
+    def staged(self, names: Sequence[str]) -> dict[str, torch.Tensor]:
+        """The values that a group's copies will have after the commit."""
+        start, size = self._span(names)
+        memory = torch.empty(size, dtype=torch.uint8, device="cpu")
+        self._engine.read_staged(self._segment, start, size, memory.numpy())
+        return {name: self._slices[name].within(memory, start) for name in names}

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 
 import godwit
 import torch
 
-from .groups import Group, Load, Untrusted, batches, load_groups
+from .groups import Group, Load, Pairs, Untrusted, batches, copy_result, loaded, remade
 from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
@@ -32,6 +33,11 @@ class Model:
         self.copies: HostCopies | None = None
         self.stale: set[str] = set()
         """Tensors of which the engine may keep a copy that nothing updates."""
+        self.in_pause = ""
+        """The reason, if any, why no group can be prepared before the pause."""
+        self.unprepared: list[Group] = []
+        """The groups that the version which was prepared last changes, but that have to be loaded in its pause."""
+        self._due: set[Group] = set()
         self._parameters: list[torch.Tensor] = []
 
     # --- setting up ---
@@ -43,6 +49,9 @@ class Model:
         self.groups = self.watched.groups
         if self.watched.refusal and replicas * sum(group.size for group in self.groups) > host_memory() // 2:
             self.leave_to_disk(self.by_loader(), "copies of all weights would take over half of the host's memory")
+        on_gpu = any(p.device.type != "cpu" for p in self.module.parameters())
+        if self.watched.refusal or (on_gpu and not self.watched.placement.areas):
+            self.in_pause = "Godwit's kernels are not in use on this GPU"
         roots = self.watched.recorder.roots
         self.copies = HostCopies(copies, (roots[name] for group in self.groups for name in group.names), self.checkpoint)
         if roots.keys() <= self._names:  # otherwise the engine renames tensors, and those that it left out may well be used
@@ -84,21 +93,52 @@ class Model:
 
     # --- updating ---
 
-    def updated(self) -> None:
-        """The daemon has written the weights and the host copies. Everything that is derived from them follows here."""
-        self.watched.caches.drop()
-        torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
-        changed = self.copies.take_changes() if self.copies and self.groups else set()
-        for batch in batches([group for group in self.groups if group.exchanged or not changed.isdisjoint(group.names)]):
-            self.load(batch)
+    def can_prepare(self, group: Group) -> bool:
+        """A captured group has no bytes to compare, and workers do not prepare in step with each other."""
+        return not (self.in_pause or group.captured or group.exchanged)
 
-    def load(self, groups: Sequence[Group], zeros: bool = False) -> None:
-        """Has the engine's loader take these groups from the host copies, or (for a test) tensors of zeros in their place."""
+    @contextmanager
+    def staged(self, groups: Sequence[Group]) -> Iterator[Pairs]:
+        """Runs the loader on the staged values of these groups. The model keeps what it computes with, its caches too."""
         copies = self.copies
         assert copies is not None
-        load_groups(groups, lambda name: torch.zeros_like(copies.tensor(name)) if zeros else copies.tensor(name), self._load)
+        values = {name: value for group in groups for name, value in copies.staged(group.names).items()}
+        caches = self.watched.caches.find(modules=[name for group in groups for name in group.modules])
+        for cache in caches:
+            cache.swap()
+        try:
+            with remade(groups, lambda name: copies.tensor(name, values.pop(name)), self._load) as pairs:
+                yield pairs
+        finally:
+            for cache in caches:
+                cache.swap()
+
+    def updated(self, wrote: godwit.Wrote = godwit.Wrote.NOTHING) -> int:
+        """A commit is over. What is derived from the weights and was not prepared follows here. Returns the bytes loaded."""
+        self.watched.caches.drop()
+        torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
+        due, self._due = self._due, set()
+        due.update({godwit.Wrote.PREPARED: self.unprepared, godwit.Wrote.UNPREPARED: self.groups}.get(wrote, ()))
+        return sum(self.load(batch) for batch in batches(group for group in self.groups if group.exchanged or group in due))
+
+    def _source(self, alter: Callable[[torch.Tensor], torch.Tensor]) -> Callable[[str], torch.Tensor]:
+        copies = self.copies
+        assert copies is not None
+        return lambda name: copies.tensor(name, alter(copies.values(name)))
+
+    def rehearse(self, groups: Sequence[Group], alter: Callable[[torch.Tensor], torch.Tensor]) -> None:
+        """Runs the loader on other values than those of the host copies, and drops the results."""
+        with loaded(groups, self._source(alter), self._load):
+            pass
+
+    def load(self, groups: Sequence[Group], zeros: bool = False) -> int:
+        """Has the engine's loader take these groups from the host copies, or (for a test) zeros. Returns the bytes of the results."""
+        with remade(groups, self._source(torch.zeros_like if zeros else torch.detach), self._load) as pairs:
+            for old, new in pairs:
+                copy_result(old, new)
         if replaced := [name for group in groups if group.captured for name in group.modules]:
             self._accept(replaced)
+        return sum(old.nbytes for old, _ in pairs)
 
     def write(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
         """Takes a whole version the way that patches come, without the engine's reload. `updated` must follow."""
@@ -114,6 +154,7 @@ class Model:
             if plan.reason is None:
                 self.watched.placement.write(plan.found, checkpoint[name])
         self.copies.fill(checkpoint)
+        self._due.update(self.groups)
 
     def reload(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
         """Takes a whole version by the engine's own reload, which has to leave the shared weights where they are."""
@@ -126,7 +167,6 @@ class Model:
             raise Untrusted(f"the reload moves {min(moved)[0]} to a different address")
         if self.copies:
             self.copies.fill(checkpoint)
-            self.copies.take_changes()
         self._accept()
 
     def _shared(self) -> set[tuple[str, int]]:

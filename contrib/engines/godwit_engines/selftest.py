@@ -54,6 +54,13 @@ def _agree(before: list[torch.Tensor], after: list[torch.Tensor]) -> bool:
     return all(t.isfinite().all() for t in after) and min(map(distance, itertools.product(before, after))) <= 2 * spread
 
 
+def _other_values(values: torch.Tensor) -> torch.Tensor:
+    """Weights that any loader accepts if it accepts these. Short tensors of integers, such as shapes, stay as they are."""
+    if values.numel() > 16:
+        values = values.reshape(-1).view(torch.uint8).roll(values.element_size()).view(values.dtype).view(values.shape)
+    return (values.float() / 2).to(values.dtype) if values.is_floating_point() else values
+
+
 def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
     memory[torch.tensor(offsets, device=memory.device)] ^= 1
 
@@ -65,7 +72,9 @@ class SelfTest:
                  gather: Callable[[Any], list[Any]]) -> None:
         self._models, self._run_forward, self._gather = models, forward, gather
         self._expected: list[torch.Tensor] = []
+        self._before: dict[str, bytes] = {}
         self._no_forward, self._ran_out = "", False
+        self._in_pause = ""
         self._file = _cache_directory() / f"{_identify(models, settings)}.json"
 
     # --- the three tests; each gives the reason why the way cannot be used, or nothing ---
@@ -95,8 +104,11 @@ class SelfTest:
 
     def loader(self) -> str:
         whole = any(self._gather(any(model.watched.refusal for model in self._models)))
-        return self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
-                          self._load_groups)
+        why = self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
+                         self._load_groups)
+        for model in self._models:
+            model.in_pause = model.in_pause or self._in_pause
+        return why
 
     def reload(self) -> str:
         return self._test("reload", any(model.by_disk() for model in self._models), self._reload)
@@ -110,20 +122,22 @@ class SelfTest:
     def note_refusal(self, refusal: DeviceRefused) -> None:
         """A kernel that faults takes the engine's CUDA context with it, so the next start must not run it again."""
         if refusal.code == godwit.DEVICE_FAILED and "device" not in self._recall():
-            self._remember("device", str(refusal))
+            self._remember({"device": str(refusal)})
 
     # --- what they share ---
 
     def _test(self, way: str, needed: bool, load: Callable[[], str]) -> str:
         if not any(self._gather(needed)):
             return ""
-        remembered = self._gather(self._recall().get(way))
+        known = self._recall()
+        remembered = self._gather(known.get(way))
         if None not in remembered:
+            self._in_pause = known.get("preparation", "")
             why = next(filter(None, remembered), "")
             return f"{why} (result cached in {self._file})" if why else ""
         self._ran_out = False
         self._find_expected()
-        before, usable = self._digests(), not self._no_forward
+        self._before, usable = self._digests(), not self._no_forward
         if any(self._gather(self._ran_out)):
             return _NO_MEMORY
         # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
@@ -131,9 +145,7 @@ class SelfTest:
         if why := next(filter(None, self._gather(self._no_forward if replaces else "")), ""):
             return why
         why = load()
-        after = self._digests()
-        changed = [name for name in before if after.get(name) != before[name]]
-        damage = f"it changes {changed[0]}" if changed else ""
+        damage = self._first_change()
         if not self._computes_the_same() and usable and (replaces or not (self._ran_out and self._no_forward)):
             damage = damage or "it changes the result of a forward pass"
         self._drop_caches()
@@ -146,7 +158,8 @@ class SelfTest:
             return _NO_MEMORY
         if way == "reload":
             damage = damage or why
-        kept = self._remember(way, damage) if damage or not why else True
+        also = {"preparation": self._in_pause} if self._in_pause else {}
+        kept = self._remember({way: damage} | also) if damage or not why else True
         if damage:
             remedy = ("Restart the engine; it will then avoid this way of updating weights." if kept else
                       "Set GODWIT_CACHE to a writable directory and restart the engine.")
@@ -166,6 +179,10 @@ class SelfTest:
                 raise
             self._ran_out, found = True, {}
         return {name: value for name, value in found.items() if name.removeprefix("the draft model's ") not in handles}
+
+    def _first_change(self) -> str:
+        now = self._digests()
+        return next((f"it changes {name}" for name, value in self._before.items() if now.get(name) != value), "")
 
     def _explain(self, error: Exception) -> str:
         self._ran_out |= is_out_of_memory(error)
@@ -201,13 +218,35 @@ class SelfTest:
 
     def _load_groups(self) -> str:
         captured = [(model, [group for group in model.groups if group.captured]) for model in self._models]
-        why = ""
+        why = self._rehearse()
         if any(self._gather(any(groups for _, groups in captured))):
-            why = self._load_zeros(captured)
+            why = self._load_zeros(captured) or why
         for model in self._models:
             for batch in batches(model.groups):
                 why = self._load_batch(model, batch) or why
         return why
+
+    def _rehearse(self) -> str:
+        """A version is prepared while the one before it is served, so the loader must write nothing that the engine computes with."""
+        batched = [(model, batch) for model in self._models for batch in batches(filter(model.can_prepare, model.groups))]
+        if not any(self._gather(bool(batched))):
+            return ""
+        try:
+            for model, batch in batched:
+                model.rehearse(batch, _other_values)
+        except Exception as error:
+            self._in_pause = self._explain(error)
+        changed = self._first_change()
+        if not self._computes_the_same() and not self._no_forward:
+            changed = changed or "it changes the result of a forward pass"
+        self._drop_caches()
+        try:
+            for model, batch in batched if changed else ():
+                self._in_pause = f"the loader cannot run beside the served weights: {changed}"
+                model.load(batch)
+        except Exception as error:
+            return self._explain(error)
+        return ""
 
     def _load_zeros(self, captured: list[tuple[Model, list[Group]]]) -> str:
         """What a library holds cannot be spoilt or read. Other weights must at least give another result."""
@@ -278,11 +317,11 @@ class SelfTest:
         except (OSError, ValueError, AttributeError):
             return {}
 
-    def _remember(self, way: str, why: str) -> bool:
+    def _remember(self, results: dict[str, str]) -> bool:
         try:
             self._file.parent.mkdir(parents=True, exist_ok=True)
             draft = self._file.with_suffix(f".{os.getpid()}")
-            draft.write_text(json.dumps(self._recall() | {way: why}))
+            draft.write_text(json.dumps(self._recall() | results))
             draft.replace(self._file)
         except OSError as error:
             log.warning("godwit: cannot cache the result of the self-test: %s", error)

@@ -28,6 +28,7 @@ from .loading import SOCKET
 from .models import Model
 from .notices import Notices
 from .placement import Declared, declare
+from .preparation import Preparation
 from .remainders import Remainders
 from .selftest import Damaged, SelfTest
 from .turns import Rank
@@ -94,7 +95,11 @@ class Session:
         self.declared = Declared()
         self.finished = self._together = False
         self.ring: Callable[[], None] = lambda: None
-        """Called from another thread when the daemon wants the engine stopped."""
+        """Called from another thread when the daemon wants the engine stopped, and whenever `wants_turn` is true."""
+        self.staged_bytes = self.pause_bytes = 0
+        """What the last update changed in the host copies; and what its pause wrote to them and to the loader's results."""
+        self._prepares, self._no_memory = False, ""
+        self._preparation: Preparation | None = None
         given = setup.directory
         if os.path.isdir(setup.directory):  # CURRENT may be made to point to a newer version while the engine loads
             setup.directory = os.path.realpath(setup.directory)
@@ -193,6 +198,9 @@ class Session:
         self.declared = declare(self.engine, *own)
         declare(self._copies.engine, self._remainders.plans,
                 *([m.copies.plans[name] for name in sorted(m.by_loader())] for m in self.models if m.copies))
+        self._prepares = any(model.groups for model in self.models) and self._copies.engine.prepare_commits()
+        for why in {model.in_pause for model in self.models if model.groups and model.in_pause}:
+            log.warning("godwit: the engine's loader has to run inside each pause, since %s", why)
         by_loader = {name: model.plans[name].text for model in self.models for name in model.by_loader()}
         self.declared.opaque |= by_loader
         log.info("godwit: %d tensors are patched in place, and %d go through the engine's loader", self.declared.tensors,
@@ -213,6 +221,11 @@ class Session:
     def wants_stop(self) -> bool:
         return self.state not in ("serving", "alone")
 
+    @property
+    def wants_turn(self) -> bool:
+        """A version is to be prepared, for which `turn` has to be called between the engine's steps."""
+        return (self._copies.must_prepare or self._preparation is not None) and self.state == "serving"
+
     def status(self) -> dict[str, Any]:
         return {"state": self.state, "run": self.engine.run.hex(), "version": self.engine.version,
                 "text": self._stopped or self._weights.text}
@@ -229,6 +242,8 @@ class Session:
             if wait and self.state not in ("serving", "reload"):
                 select.select([] if self._stopped or self._alone else [c.engine for c in self._connections], [], [], wait)
             self._step(stopped)
+            if self.wants_turn:
+                self._prepare()
             self._last_turn = time.monotonic()
             if not self.wants_stop:
                 self._serving.set()
@@ -285,10 +300,20 @@ class Session:
         """Workers whose loaders exchange values have to load in the same turn. All others go by their own state alone."""
         return self.setup.gather(value) if self._together else [value]
 
+    def _prepare(self) -> None:
+        if self._preparation is None or self._copies.must_prepare:
+            self._preparation, self._copies.must_prepare = Preparation(self._copies.engine, self.models), False
+        if self._preparation.step():
+            self.ring()
+            return
+        why, self._preparation = self._preparation.out_of_memory, None
+        self._no_memory = why and (f"The engine keeps its version, because it has too little free memory to prepare the next ({why}). "
+                                   "Restart it with less of the GPU for its KV cache.")
+
     def _update(self) -> None:
+        wrote, self.staged_bytes, prepared = self._copies.engine.take_written() if self._prepares else (godwit.Wrote.UNPREPARED, 0, 0)
         try:
-            for model in self.models:
-                model.updated()
+            self.pause_bytes = self.staged_bytes + prepared + sum(model.updated(wrote) for model in self.models)
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
         except Exception as error:
@@ -350,6 +375,8 @@ class Session:
             with self._lock:
                 if not self.wants_stop:
                     self._step(False)
+            if self.wants_turn:
+                self.ring()
         self.ring()
 
     def expect_turns(self, complaint: str) -> None:
@@ -359,4 +386,4 @@ class Session:
     def _check_driven(self) -> None:
         idle = not self._lock.locked() and time.monotonic() - self._last_turn > _UNDRIVEN_S
         if not self._left:
-            self._notices.set(godwit.Notice.NOT_FOLLOWING, self._undriven if idle and not self._stopped else "")
+            self._notices.set(godwit.Notice.NOT_FOLLOWING, "" if self._stopped else self._undriven if idle else self._no_memory)

@@ -28,6 +28,7 @@ class Rank:
     def __init__(self, engine: godwit.Engine, reload: Callable[[str], None] | None = None) -> None:
         self.engine, self.reload = engine, reload
         self.state = "detached"
+        self.must_prepare = False
         self.text = ""
 
     def attach(self, timeout: float | None = None) -> int:
@@ -55,6 +56,8 @@ class Rank:
                 self.state, self.text = "reload", event.text
             elif event.kind is godwit.Kind.POISONED:
                 self.state, self.text = "poisoned", event.text
+            elif event.kind is godwit.Kind.PREPARE:
+                self.must_prepare = True
             elif event.kind is godwit.Kind.REFUSED:
                 self.text = event.text
             self._report(stopped)

@@ -9,6 +9,7 @@ import ctypes
 import threading
 import time
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 
 import numpy as np
@@ -181,6 +182,20 @@ class GlobalOnce(Global):
             super().process()
 
 
+class Refilled(Plain):
+    """It keeps its result in a helper that the module's state does not show as the loader's, and writes it in place."""
+
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.helpers = [[[[torch.zeros(self.weight.shape)]]]]
+
+    def process(self) -> None:
+        self.helpers[0][0][0][0].copy_(self.weight + 1)
+
+    def matrix(self) -> torch.Tensor:
+        return self.helpers[0][0][0][0] - 1
+
+
 class Unordered(Plain):
     """Its sums differ in the last bits from one pass to the next while `noise` is set, as those of kernels with atomics do."""
 
@@ -253,6 +268,7 @@ class Engine:
             session.finish(net)
             self.sessions.append(session)
         self.computing, self.follower, self._ending = threading.Lock(), Follower(self), False
+        self.after_turn: Callable[[Session, bool], None] = lambda session, stopped: None
         self._thread = threading.Thread(target=self._follow, daemon=True)
 
     def __enter__(self) -> Engine:
@@ -273,7 +289,12 @@ class Engine:
     def turn(self, stopped: bool, wait: float) -> list[dict]:
         if self._ending:
             raise SystemExit
-        return [session.turn(stopped, wait) for session in self.sessions]
+        statuses = []
+        with nullcontext() if stopped else self.computing:  # A turn comes between two steps.
+            for session in self.sessions:
+                statuses.append(session.turn(stopped, wait))
+                self.after_turn(session, stopped)
+        return statuses
 
     def pause(self) -> None:
         self.computing.acquire()

@@ -18,7 +18,8 @@ from .library import open_library
 from .publisher import IN_DOUBT, Published, Publisher, Version
 
 __all__ = ["Axis", "Codec", "DEVICE_FAILED", "DeviceSegment", "Engine", "Event", "GodwitError", "IN_DOUBT", "Kind",
-           "LOAD_FIRST", "Layout", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version", "notice"]
+           "LOAD_FIRST", "Layout", "NOT_STAGED", "Notice", "Opaque", "Published", "Publisher", "Segment", "UNKNOWN", "Version",
+           "Wrote", "notice"]
 
 UNKNOWN = 2**64 - 1
 """A version that is not known."""
@@ -26,6 +27,8 @@ DEVICE_FAILED = -85
 """Code of the error of attach and events() after a CUDA error that this process cannot recover from. It must be restarted."""
 LOAD_FIRST = -81
 """Code of attach's error where a version is to be loaded before: events() gives RELOAD, and then attach is called again."""
+NOT_STAGED = -15
+"""Code of the error of read_staged, add_changes and prepared when the version no longer waits for them."""
 
 # Storage of safetensors dtypes that numpy lacks is shown as unsigned integers of the same width.
 _NUMPY: dict[str, str] = {
@@ -45,6 +48,17 @@ class Kind(enum.IntEnum):
     REFUSED = 5
     POISONED = 6
     RELOAD = 7
+    PREPARE = 8
+
+
+class Wrote(enum.IntEnum):
+    """What commits have written to a rank that prepares them."""
+
+    NOTHING = 0
+    PREPARED = 1
+    """The version that was prepared last, with the changes that were added for it."""
+    UNPREPARED = 2
+    """Anything else. The loader has to take the copies before resumed()."""
 
 
 class Opaque(enum.IntEnum):
@@ -186,6 +200,14 @@ def _load() -> c.CDLL:
         "run": (c.POINTER(c.c_uint8), [handle]),
         "error": (c.c_char_p, [handle]),
     }
+    if hasattr(lib, "godwit_engine_prepare_commits"):  # The system's library may be older than this package.
+        calls |= {
+            "prepare_commits": (c.c_int, [handle]),
+            "read_staged": (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)]),
+            "add_changes": (c.c_int, [handle, u64, u64, c.c_int, u64, c.c_void_p, c.c_void_p, c.c_void_p]),
+            "prepared": (c.c_int, [handle, c.c_int]),
+            "take_written": (c.c_int, [handle, c.POINTER(u64), c.POINTER(u64)]),
+        }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_engine_{name}")
         function.restype, function.argtypes = result, arguments
@@ -373,6 +395,39 @@ class Engine:
     def reloaded(self, error: int = 0) -> None:
         """After RELOAD, whose text is the folder: it is loaded, or (error) could not be."""
         self._check(self._lib.godwit_engine_reloaded(self._handle, error))
+
+    def prepare_commits(self) -> bool:
+        """Asks for PREPARE events (godwit.h, "Preparing"). Returns False if libgodwit is too old for that."""
+        return hasattr(self._lib, "godwit_engine_prepare_commits") and not self._check(
+            self._lib.godwit_engine_prepare_commits(self._handle))
+
+    def read_staged(self, segment: Segment, offset: int, size: int, out: npt.NDArray[np.uint8] | None = None) -> int:
+        """Fills `out` with these bytes of the segment as the commit will leave them. Returns how many of them it writes."""
+        if out is not None and not (out.nbytes == size and out.flags.c_contiguous and out.flags.writeable):
+            raise ValueError(f"out must be a writable, contiguous array of {size} bytes")
+        changed = c.c_uint64()
+        self._check(self._lib.godwit_engine_read_staged(self._handle, segment.number, offset, size,
+                                                        None if out is None else out.ctypes.data, c.byref(changed)))
+        return changed.value
+
+    def add_changes(self, address: int, size: int, on_gpu: bool, offsets: npt.ArrayLike, old: npt.ArrayLike,
+                    new: npt.ArrayLike) -> None:
+        """Has the commit change the bytes at these rising offsets, in memory that is no part of a segment."""
+        columns = [np.ascontiguousarray(offsets, np.uint64), *(np.ascontiguousarray(bits, np.uint8) for bits in (old, new))]
+        if len({column.size for column in columns}) > 1:
+            raise ValueError("offsets, old and new must have the same length")
+        self._check(self._lib.godwit_engine_add_changes(self._handle, address, size, on_gpu, columns[0].size,
+                                                        *(column.ctypes.data for column in columns)))
+
+    def prepared(self, out_of_memory: bool = False) -> None:
+        """Ends what PREPARE began. With `out_of_memory` the daemon does not commit, and stages the version again later."""
+        self._check(self._lib.godwit_engine_prepared(self._handle, out_of_memory))
+
+    def take_written(self) -> tuple[Wrote, int, int]:
+        """What commits have written since the last call, and the bytes that they stored in the segments and elsewhere."""
+        staged, prepared = c.c_uint64(), c.c_uint64()
+        wrote = self._check(self._lib.godwit_engine_take_written(self._handle, c.byref(staged), c.byref(prepared)))
+        return Wrote(wrote), staged.value, prepared.value
 
     @property
     def version(self) -> int:

@@ -151,6 +151,8 @@ static void do_hand(struct gw_attach *a, uint32_t rank)
 	m.u.eng_stage.to = s->to;
 	m.u.eng_stage.list_bytes = s->lists[rank]->bytes;
 	m.u.eng_stage.records = s->lists[rank]->records;
+	m.u.eng_stage.prepare = !a->superseded;
+	m.u.eng_stage.gpu_memory = a->cfg.gpu_memory;
 	send_to(a, rank, &m, fds, 2);
 }
 
@@ -439,12 +441,14 @@ uint64_t gw_attach_unanswered_ns(const struct gw_attach *a)
 	return gw_max_u64(ns[FOR_STAGED], ns[FOR_PAUSED]);
 }
 
-/* The time adds up over retries, and starts again only when all ranks have answered. */
+/* The time adds up over retries, and starts again only when all ranks have answered or one reports progress. */
 static void count_unanswered(struct gw_attach_group *g, const struct gw_engine_event *ev, int owed, int state_changed)
 {
 	if (owed != FOR_NOTHING)
 		g->unanswered_ns[owed] += ev->now_ns - g->stepped_ns;
 	if (owed != FOR_NOTHING && state_changed && (ev->kind == GW_EE_TAKEN || ev->kind == GW_EE_PAUSED))
+		g->unanswered_ns[owed] = 0;
+	if (owed == FOR_STAGED && ev->kind == GW_EE_PREPARING)
 		g->unanswered_ns[owed] = 0;
 	g->stepped_ns = ev->now_ns;
 }

@@ -293,7 +293,7 @@ int gw_attach_conn_message(void *ctx, const struct gw_msg *m, const int *fds, si
 		return declare(c, m, fds, nfds);
 	switch (m->type) {
 	case GW_MSG_eng_staged:
-		ev.kind = GW_EE_TAKEN;
+		ev.kind = m->u.eng_staged.preparing ? GW_EE_PREPARING : GW_EE_TAKEN;
 		ev.version = m->u.eng_staged.to;
 		/* Whatever the engine side calls it, it is an error of ours to know. */
 		ev.err = m->u.eng_staged.err < 0 && m->u.eng_staged.err > -1000 ? (int)m->u.eng_staged.err

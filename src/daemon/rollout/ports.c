@@ -111,8 +111,9 @@ static void release_staged_patch(struct gw_attach_patch *patch)
 	gw_held_free(h);
 }
 
-static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_step *step, int commit)
+static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_command *c)
 {
+	const struct gw_island_step *step = c->step;
 	const struct gw_rollout *r = e->rollout;
 	struct gw_held *h = gw_held_new(r->env, r->cfg.objects, &step->object);
 	struct gw_diag why = {""};
@@ -121,10 +122,11 @@ static int stage_patch(struct gw_rollout_engine *e, const struct gw_island_step 
 	if (!h)
 		return GW_EAGAIN;
 	h->user = e;
+	h->patch.superseded = c->superseded;
 	h->patch.check = check_staged_patch;
 	h->patch.release = release_staged_patch;
 	e->staging = h;
-	err = gw_attach_stage(e->attach, &h->patch, commit, &why);
+	err = gw_attach_stage(e->attach, &h->patch, c->commit, &why);
 	if (err && err != GW_EAGAIN)
 		GW_LOG(stage_failed, GW_LOG_VERSION(r->env->cfg->serve_policy, step->run, step->to), "error",
 		       why.text[0] ? why.text : gw_err_text(err), NULL);
@@ -154,7 +156,7 @@ static int engine_command(void *ctx, uint32_t engine, const struct gw_island_com
 
 	switch (c->kind) {
 	case GW_IC_STAGE:
-		return stage_patch(e, c->step, c->commit);
+		return stage_patch(e, c);
 	case GW_IC_UNSTAGE:
 		return gw_attach_unstage(e->attach);
 	case GW_IC_COMMIT:
