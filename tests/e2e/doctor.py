@@ -180,7 +180,8 @@ class Test:
                 ("python3 -m sglang.launch_server", "engine_flag_missing engine_kind", "socket"),
                 (f"{sglang} --dp-size 2 --enable-dp-attention --speculative-algorithm EAGLE --pp-size 1", "engine_kind", ""),
                 (f"{sglang} --enable-memory-saver", "engine_flag_refused engine_kind", f"memory-saver, {reloads}"),
-                (f"{sglang} --pp-size 2", "engine_flag_refused engine_kind", f"--pp-size, {needs_disk}"),
+                (f"{sglang} --pp-size 2 --enable-lora --disaggregation-mode decode", "engine_kind", ""),
+                (f"{sglang} --admin-api-key x", "engine_key engine_kind", ""),
                 (f"{sglang} --enable-dp-attention-local-control-broadcast", "engine_flag_refused engine_kind", needs_disk),
                 (self.vllm, "", "has the right flags")):
             self.start_engine(line)

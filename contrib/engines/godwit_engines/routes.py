@@ -14,8 +14,10 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Routes:
-    def __init__(self, url: str, timeout: float = 600) -> None:
+    def __init__(self, url: str, timeout: float = 600, key: str = "") -> None:
+        """`key` is sent as a bearer token with each POST."""
         self._url, self._timeout = url.rstrip("/"), timeout
+        self._headers = {"Content-Type": "application/json", **({"Authorization": f"Bearer {key}"} if key else {})}
 
     def get(self, route: str) -> Any:
         """What it answers, or an empty dictionary where it has no such route."""
@@ -29,8 +31,7 @@ class Routes:
 
     def post(self, route: str, **body: Any) -> Any:
         """What it answers; urllib's error for anything but 200."""
-        request = urllib.request.Request(self._url + route, json.dumps(body).encode(), {"Content-Type": "application/json"},
-                                         method="POST")
+        request = urllib.request.Request(self._url + route, json.dumps(body).encode(), self._headers, method="POST")
         with _DIRECT.open(request, timeout=self._timeout) as answer:
             text = answer.read()
         return json.loads(text) if text.startswith(b"{") else {}

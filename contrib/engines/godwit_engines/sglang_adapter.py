@@ -34,7 +34,7 @@ from .session import ASLEEP, Session, Setup
 from .turns import Follower
 from .versions import SGLANG, Refused, how_known, require
 
-__all__ = ["GodwitLoader", "Inside", "loader"]
+__all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
 
 log = logging.getLogger("godwit.sglang")
 
@@ -105,14 +105,20 @@ def _cannot_follow(options: dict[str, Any], why: str) -> None:
                                      "version from disk.")
 
 
+def without_own_keys(load_config: LoadConfig) -> LoadConfig:
+    """SGLang's loaders refuse keys that they do not know."""
+    config = copy.copy(load_config)
+    config.model_loader_extra_config = {k: v for k, v in dict(load_config.model_loader_extra_config).items() if k not in OWN_KEYS}
+    return config
+
+
 def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: Any = None) -> Any:
     """Around get_model_loader: SGLang's own loader, or that one watched where the configuration names Godwit."""
     extra = dict(load_config.model_loader_extra_config or {})
     options = {k: v for k, v in extra.items() if k in OWN_KEYS}
     if not options:
         return original(load_config, model_config)
-    config = copy.copy(load_config)
-    config.model_loader_extra_config = {k: v for k, v in extra.items() if k not in OWN_KEYS}
+    config = without_own_keys(load_config)
     plain = original(config, model_config)
     if not STATE.folder:
         try:
@@ -206,7 +212,7 @@ class Inside:
     def wants_stop(self, delay: int = 1) -> bool:
         """The same on all ranks. Their votes are counted while the next `delay` steps run, so that no step waits for the count."""
         assert STATE.rank is not None
-        wants_turn = getattr(STATE.rank, "wants_turn", False)
+        wants_turn = STATE.rank.wants_turn
         if wants_turn:
             STATE.rank.turn(False)
         if internals.group().size() == 1:
@@ -232,7 +238,8 @@ class Inside:
         while self._counting:  # these votes ask for the stop that begins here
             self._counting.popleft()[1].wait()
         self._was_paused = scheduler.pause_state.paused if hasattr(scheduler, "pause_state") else scheduler._engine_paused
-        retract = self._recompute and internals.role(scheduler) != "prefill"  # which cannot take back what it is sending
+        # A prefill server cannot take back what it is sending, and a pipeline has no batches before its first step.
+        retract = self._recompute and internals.role(scheduler) != "prefill" and scheduler.forward_ct > 0
         scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if retract else "in_place"))
 
     def version(self, version: int) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import urllib.error
 from typing import Any
 
 from .routes import Routes
@@ -10,6 +12,18 @@ __all__ = ["Server"]
 
 
 class Server(Routes):
+    def __init__(self, url: str, timeout: float = 600) -> None:
+        super().__init__(url, timeout, os.environ.get("SGLANG_ADMIN_API_KEY", ""))
+
+    def post(self, route: str, **body: Any) -> Any:
+        try:
+            return super().post(route, **body)
+        except urllib.error.HTTPError as error:
+            if error.code not in (401, 403):
+                raise
+            raise SystemExit(f"SGLang refuses {route} with the status {error.code}. Start it with --admin-api-key, and put "
+                             "that key in this command's environment variable SGLANG_ADMIN_API_KEY.") from error
+
     def pause(self) -> None:
         self.post("/pause_generation", mode="retract")
 

@@ -24,8 +24,17 @@ def register() -> None:
 
         return sglang_adapter.loader(original, load_config, *args, **more)
 
+    def plain_loader(original: Any, loader: Any, load_config: Any, *args: Any, **more: Any) -> Any:
+        """SGLang makes some loaders directly, such as the one for LoRA adapters."""
+        if load_config.model_loader_extra_config:
+            from . import sglang_adapter
+
+            load_config = sglang_adapter.without_own_keys(load_config)
+        return original(loader, load_config, *args, **more)
+
     def load_model(original: Any, runner: Any, *args: Any, **more: Any) -> Any:
         RUNNERS.append(runner)
         return original(runner, *args, **more)
     HookRegistry.register("sglang.srt.model_executor.model_runner.ModelRunner.load_model", load_model, HookType.AROUND)
     HookRegistry.register("sglang.srt.model_loader.loader.get_model_loader", loader, HookType.AROUND)
+    HookRegistry.register("sglang.srt.model_loader.loader.DefaultModelLoader.__init__", plain_loader, HookType.AROUND)

@@ -21,6 +21,7 @@ import small  # noqa: E402
 from served import PATHS, TOP, Host, Served, beside, end_on_signals, godwit, island, until  # noqa: E402
 
 TOKENS, LONG = 16, 150
+ADMIN_KEY = os.environ["SGLANG_ADMIN_API_KEY"] = os.urandom(16).hex()
 Answer = dict[str, Any]
 
 
@@ -44,6 +45,7 @@ class Sglang(Served):
         super().__init__(
             [sys.executable, "-m", "sglang.launch_server", "--model-path", str(folder), "--device", "cpu", "--tp-size", str(ranks),
              "--attention-backend", "torch_native", "--skip-tokenizer-init", "--skip-server-warmup", "--max-total-tokens", "4096",
+             "--admin-api-key", ADMIN_KEY,
              *(["--model-loader-extra-config", json.dumps(options)] if options else [])],
             "/model_info", {**bind, "SGLANG_USE_CPU_ENGINE": "1", "OMP_NUM_THREADS": "1",
                             "PYTHONPATH": os.pathsep.join(map(str, paths))})

@@ -44,7 +44,8 @@ CASES = {
         "vllm": setup("--data-parallel-size 2", 2), "sglang": setup("--dp-size 2", 2)}),
     "qwen3-moe-dp": Case("Qwen3-MoE, data parallel", "qwen3-moe", {
         "vllm": setup("--data-parallel-size 2", 2, "uneven_collectives"), "sglang": setup("--dp-size 2", 2)}),
-    "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {"vllm": setup("--pipeline-parallel-size 2", 2)}),
+    "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {
+        "vllm": setup("--pipeline-parallel-size 2", 2), "sglang": setup("--pp-size 2", 2)}),
     "qwen3-lora": Case("Qwen3, LoRA", "qwen3", {"vllm": setup(f"--enable-lora --lora-modules adapter={ADAPTER}")}),
     # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
     "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {

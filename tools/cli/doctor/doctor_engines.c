@@ -15,23 +15,17 @@ static const struct setting {
 	{"vllm", "--enable-sleep-mode", {NULL}, reloads},
 	{"vllm", "--enable-eplb", {NULL}, reloads},
 	{"vllm", "--enable-elastic-ep", {NULL}, reloads},
-	{"vllm", "--enable-lora", {NULL}, reloads},
 	{"vllm", "--offload-backend", {"auto", "none"}, reloads},
 	{"vllm", "--cpu-offload-gb", {"0"}, reloads},
 	{"vllm", "--offload-group-size", {"0"}, reloads},
 	{"sglang", "--enable-memory-saver", {NULL}, reloads},
 	{"sglang", "--enable-eplb", {NULL}, reloads},
 	{"sglang", "--elastic-ep-backend", {NULL}, reloads},
-	{"sglang", "--enable-lora", {NULL}, reloads},
-	{"sglang", "--lora-paths", {NULL}, reloads},
 	{"sglang", "--init-expert-location", {"trivial"}, reloads},
 	{"sglang", "--ep-num-redundant-experts", {"0"}, reloads},
-	{"sglang", "--disaggregation-mode", {"null"}, reloads},
 	{"sglang", "--cpu-offload-gb", {"0"}, reloads},
 	{"sglang", "--offload-group-size", {"-1"}, reloads},
 	{"sglang", "--weight-cache-mode", {"off"}, reloads},
-	{"sglang", "--pipeline-parallel-size", {"1"}, needs_disk},
-	{"sglang", "--pp-size", {"1"}, needs_disk},
 	{"sglang", "--enable-dp-attention-local-control-broadcast", {NULL}, needs_disk},
 };
 
@@ -130,7 +124,8 @@ static void check_gate(const struct engine *e)
 	if (strcmp(e->d->cfg.gate_kind, e->kind))
 		doctor_found(e->d, FINDING_engine_kind, "process %s is %s, but gate.kind is %s", e->pid, e->kind,
 			     e->d->cfg.gate_kind);
-	if (!e->d->cfg.gate_engine_key_file[0] && (value_of(&e->argv, "--api-key") || value_of(&e->env, "VLLM_API_KEY")))
+	if (!e->d->cfg.gate_engine_key_file[0] &&
+	    (value_of(&e->argv, "--api-key") || value_of(&e->argv, "--admin-api-key") || value_of(&e->env, "VLLM_API_KEY")))
 		doctor_found(e->d, FINDING_engine_key, "%s (process %s) requires an API key", e->kind, e->pid);
 }
 

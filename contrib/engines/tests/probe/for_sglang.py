@@ -90,13 +90,22 @@ def no_speculation_kernels() -> None:
     DraftBackendFactory.create_draft_extend_backend = lambda self: TorchNativeAttnBackend(self.draft_model_runner)
 
 
+def unpinned_memory() -> None:
+    """Lets the LoRA layers run without a GPU, which torch needs to pin memory."""
+    def unpinned(make: Any) -> Any:
+        return lambda *args, pin_memory=False, **kwargs: make(*args, **kwargs)
+
+    torch.Tensor.pin_memory = lambda self: self
+    torch.tensor, torch.zeros = unpinned(torch.tensor), unpinned(torch.zeros)
+
+
 def hold_commits() -> None:
     hold.register()
 
 
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
                                                   no_linear_attention, no_speculation_kernels, hold_commits,
-                                                  report.weights_as_on_a_gpu)}
+                                                  unpinned_memory, report.weights_as_on_a_gpu)}
 
 
 def rank_name(runner: Any) -> str:
