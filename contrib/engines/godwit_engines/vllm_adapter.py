@@ -44,6 +44,8 @@ log = logging.getLogger("godwit.vllm")
 METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
 STATE = Worker()
+ALL_REPLICAS = "all_replicas"
+"""The key under which vllm_core tells its processes how many replicas of a dense model one server has on several hosts."""
 UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit in "
             "vLLM's environment and restart vLLM, or run: python3 -m godwit_engines.vllm_control http://HOST:PORT")
 _MARGIN_BYTES = 2 << 30
@@ -161,7 +163,7 @@ class GodwitLoader(DefaultModelLoader):
         self.godwit = {k: v for k, v in extra.items() if k in OWN_KEYS}
         config = copy.copy(load_config)
         config.load_format = "auto"
-        config.model_loader_extra_config = {k: v for k, v in extra.items() if k not in OWN_KEYS}
+        config.model_loader_extra_config = {k: v for k, v in extra.items() if k not in (*OWN_KEYS, ALL_REPLICAS)}
         super().__init__(config)
         self.watch = False
         self.watched: Watched | None = None
@@ -194,6 +196,7 @@ class GodwitLoader(DefaultModelLoader):
 
     def _begin(self, config: VllmConfig, model_config: ModelConfig) -> Session:
         from vllm.distributed import get_world_group
+        from vllm.utils.network_utils import get_ip
 
         try:
             STATE.how = refuse_unknown(config)
@@ -211,6 +214,7 @@ class GodwitLoader(DefaultModelLoader):
         session = Session(Setup(
             "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
+            address=get_ip() if get_world_group().world_size > 1 and p.distributed_executor_backend != "external_launcher" else "",
             replica=(p.data_parallel_rank_local or 0, replicas) if p.data_parallel_size == 1 and replicas > 1 else (0, 1)))
         if frozen and not config.model_config.enforce_eager:
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
@@ -294,7 +298,7 @@ def take_over(worker: Any, bell: bytes) -> None:
 
 def turn(worker: Any, stopped: bool, wait: float) -> dict[str, Any]:
     with DRIVER.lora.swapped():
-        return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute}
+        return _session().turn(stopped, wait) | {"recompute": DRIVER.recompute, "wants_turn": _session().wants_turn}
 
 
 def leave(worker: Any) -> None:

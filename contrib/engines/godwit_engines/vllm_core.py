@@ -16,10 +16,12 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
-from . import vllm_adapter
+import torch.distributed
+
+from . import lifeline, vllm_adapter
 from .turns import Follower, Turn
 from .versions import require
 
@@ -35,13 +37,38 @@ _HARMLESS = ("get_", "is_", "list_", "checkpoint_state", "reset_mm_cache", "godw
 Any other call waits until the stop is over, since it may let the scheduler run, compute with the weights or read them."""
 
 
+def _gather(group: Any, value: Any) -> list[Any]:
+    values: list[Any] = [None] * group.size()
+    torch.distributed.all_gather_object(values, value, group=group)
+    return values
+
+
+def _other_cores(core: Any) -> tuple[Callable[[Any], list[Any]], Any]:
+    """Returns a function that gathers a value from all cores that stop together, and their store if there are several.
+
+    The cores of a MoE model compute together. Those of a dense model know nothing of each other, but if one server spreads
+    requests over several hosts, its gate's label must hold for all of them, even for one whose daemon has died."""
+    if getattr(core, "dp_group", None) is not None:
+        return partial(_gather, core.dp_group), core.dp_store
+    count = core.vllm_config.load_config.model_loader_extra_config.get(vllm_adapter.ALL_REPLICAS)
+    if not count:
+        return lambda value: [value], None
+    from vllm.distributed.utils import StatelessProcessGroup
+
+    p = core.vllm_config.parallel_config
+    group = StatelessProcessGroup.create(p.data_parallel_master_ip, p.data_parallel_rpc_port + 1, p.data_parallel_index, count,
+                                         data_expiration_seconds=600, store_timeout=3600)
+    lifeline.connect(group.all_gather_obj, p.data_parallel_index, range(count), p.data_parallel_master_ip)
+    return group.all_gather_obj, group.store
+
+
 class _Core:
-    """One EngineCore, as the Follower drives it. Data-parallel cores of a MoE model compute together, so they stop together."""
+    """One EngineCore, as the Follower drives it."""
 
     def __init__(self, core: Any) -> None:
         self._core, self._handle = core, core._handle_client_request
         core._handle_client_request = self._handle_request
-        self._group = getattr(core, "dp_group", None)
+        self._gather, self._store = _other_cores(core)
         self._held: list[tuple[Any, Any]] | None = None
         self._was_paused, self._pause_state = False, None
         self._ranks: list[dict[str, Any]] = []
@@ -71,14 +98,8 @@ class _Core:
         self._handle(kind, request)
 
     def _turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
-        import torch.distributed
-
-        ranks = self._core.collective_rpc(vllm_adapter.turn, args=(stopped, wait))
-        if not stopped or self._group is None:
-            return list(ranks)
-        cores: list[Any] = [None] * self._group.size()
-        torch.distributed.all_gather_object(cores, ranks, group=self._group)
-        return [rank for core in cores for rank in core]
+        ranks = list(self._core.collective_rpc(vllm_adapter.turn, args=(stopped, wait)))
+        return [rank for core in self._gather(ranks) for rank in core] if stopped else ranks
 
     def _pause(self) -> Any:
         self._held = self._held or []
@@ -134,11 +155,13 @@ class _Core:
 
     def _wait_for_stop(self, number: int) -> None:
         """Workers ring when the daemon wants one, and are asked every second besides. Other cores say so in vLLM's store."""
-        store, key = self._core.dp_store if self._group is not None else None, f"godwit/stop/{number}"
+        store, key = self._store, f"godwit/stop/{number}"
         while Follower.may_compute(self.turn(False, 0)):
             for _ in range(50):
                 if store is not None and store.add(key, 0):
                     return
+                if any(rank["wants_turn"] for rank in self._ranks):  # A worker on another host cannot ring.
+                    break
                 if select.select([self._bell], [], [], 0.02)[0]:
                     self._bell.recv(1)
                     break
@@ -195,9 +218,15 @@ def install() -> None:
         """The replicas of a dense model know nothing of each other. They are told here that they are one engine."""
         config = configure(self, *args, **kwargs)
         if config.load_config.load_format == "godwit":
+            p = config.parallel_config
+            spread = p.data_parallel_size_local < p.data_parallel_size and not (
+                p.data_parallel_hybrid_lb or p.data_parallel_external_lb or config.model_config.is_moe)
+            if spread and not p.data_parallel_size_local:
+                raise ValueError("--load-format godwit needs a replica on the server's own host; set --data-parallel-size-local "
+                                 "to 1 or more")
             config.load_config.model_loader_extra_config = {
                 **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
-                "replicas": max(1, config.parallel_config.data_parallel_size_local)}
+                "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
             _add_abort_route()
         return config
 

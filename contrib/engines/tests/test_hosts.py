@@ -77,7 +77,24 @@ def sglang_node(number: int, first: str) -> str:
     return f"--nnodes 2 --node-rank {number} --dist-init-addr {first}:5000"
 
 
+def vllm_node(number: int, first: str) -> str:
+    return f"--nnodes 2 --node-rank {number} --master-addr {first}"
+
+
+def vllm_replica(number: int, first: str) -> str:
+    return f"--data-parallel-size-local 1 --data-parallel-address {first}" + " --headless --data-parallel-start-rank 1" * number
+
+
 CASES = {
+    "vllm": {
+        "tp": Case("qwen3-moe", setup("--tensor-parallel-size 2", 2), vllm_node, True, (1, "paused")),
+        "ep": Case("qwen3-moe", setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "local_experts"), vllm_node, True,
+                   (0, "resumed")),
+        "pp": Case("qwen3-moe", setup("--pipeline-parallel-size 2", 2), vllm_node, False, (0, "paused")),
+        "dp": Case("qwen3-moe", setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
+                   vllm_replica, False, (1, "resumed")),
+        "dense-dp": Case("qwen3", setup("--data-parallel-size 2", 2), vllm_replica, False, (1, "paused")),
+    },
     "sglang": {
         "tp": Case("qwen3-moe", setup("--tp-size 2", 2), sglang_node, True, (1, "paused")),
         "ep": Case("qwen3-moe", setup("--tp-size 2 --ep-size 2", 2, "local_experts"), sglang_node, True, (0, "resumed")),
