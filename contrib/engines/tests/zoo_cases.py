@@ -47,6 +47,9 @@ CASES = {
     "qwen3-moe-pp": Case("Qwen3-MoE, pipeline parallel", "qwen3-moe", {
         "vllm": setup("--pipeline-parallel-size 2", 2), "sglang": setup("--pp-size 2", 2)}),
     "qwen3-lora": Case("Qwen3, LoRA", "qwen3", {"vllm": setup(f"--enable-lora --lora-modules adapter={ADAPTER}")}),
+    # Rounding to fp16 sends the weights through the loader, which then meets the adapters' layers.
+    "qwen3-lora-fp16": Case("Qwen3 rounded to fp16, LoRA", "qwen3", {
+        "vllm": setup(f"--dtype float16 --enable-lora --lora-modules adapter={ADAPTER}")}),
     # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
     "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {
         "vllm": setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
