@@ -113,13 +113,13 @@ class Model:
             for cache in caches:
                 cache.swap()
 
-    def updated(self, wrote: godwit.Wrote = godwit.Wrote.NOTHING) -> int:
+    def updated(self, wrote: godwit.Wrote = godwit.Wrote.NOTHING, exchange: bool = True) -> int:
         """A commit is over. What is derived from the weights and was not prepared follows here. Returns the bytes loaded."""
         self.watched.caches.drop()
         torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
         due, self._due = self._due, set()
         due.update({godwit.Wrote.PREPARED: self.unprepared, godwit.Wrote.UNPREPARED: self.groups}.get(wrote, ()))
-        return sum(self.load(batch) for batch in batches(group for group in self.groups if group.exchanged or group in due))
+        return sum(map(self.load, batches(group for group in self.groups if (exchange if group.exchanged else group in due))))
 
     def _source(self, alter: Callable[[torch.Tensor], torch.Tensor]) -> Callable[[str], torch.Tensor]:
         copies = self.copies

@@ -93,7 +93,7 @@ class Session:
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
         self.declared = Declared()
-        self.finished = self._together = False
+        self.finished = self._together = self._exchanges_last = self._must_exchange = False
         self.ring: Callable[[], None] = lambda: None
         """Called from another thread when the daemon wants the engine stopped, and whenever `wants_turn` is true."""
         self.staged_bytes = self.pause_bytes = 0
@@ -141,8 +141,11 @@ class Session:
 
     def _test_and_declare(self, test: SelfTest) -> None:
         unsupported = next(filter(None, self.setup.gather(self.setup.unsupported)), "")
-        self._together = any(self.setup.gather(any(
-            root.exchanged for model in self.models for root in model.watched.recorder.roots.values())))
+        if any(self.setup.gather(any(root.exchanged for m in self.models for root in m.watched.recorder.roots.values()))):
+            self._exchanges_last = len(set(self.setup.hosts)) > 1
+            self._together = not self._exchanges_last
+        if self._exchanges_last:
+            self._no_reload = self._no_reload or "its loader exchanges values between hosts, which reload one after the other"
         stale = next(filter(None, self.setup.gather(test.caches())), "")
         refusal = None if unsupported else test.earlier_refusal()
         for model in self.models:
@@ -215,7 +218,7 @@ class Session:
     def state(self) -> str:
         if self._stopped or self._alone:
             return "stopped" if self._stopped else "alone"
-        return next((c.state for c in self._connections if c.state != "serving"), "serving")
+        return next((c.state for c in self._connections if c.state != "serving"), "exchanging" if self._must_exchange else "serving")
 
     @property
     def wants_stop(self) -> bool:
@@ -224,7 +227,7 @@ class Session:
     @property
     def wants_turn(self) -> bool:
         """A version is to be prepared, for which `turn` has to be called between the engine's steps."""
-        return (self._copies.must_prepare or self._preparation is not None) and self.state == "serving"
+        return (self._copies.must_prepare or self._preparation is not None) and self.state in ("serving", "exchanging")
 
     def status(self) -> dict[str, Any]:
         return {"state": self.state, "run": self.engine.run.hex(), "version": self.engine.version,
@@ -252,7 +255,7 @@ class Session:
     def attach(self, timeout: float | None = None) -> int:
         """For a caller that lets nothing compute meanwhile. Returns the version that the daemon has verified."""
         end = time.monotonic() + (float("inf") if timeout is None else timeout)
-        while not self._ever_served:
+        while not self._ever_served or self._must_exchange:
             status = self.turn(True, 0.01)
             if status["state"] == "stopped" or (status["state"] != "serving" and time.monotonic() > end):
                 raise godwit.GodwitError(_TIMED_OUT, status["text"] or f"no daemon at {self._socket} verified the weights in time")
@@ -293,6 +296,8 @@ class Session:
             states = set().union(*self._of_all(own))
             if "resuming" in states and states <= {"resuming", "serving"}:
                 self._update()
+            if self._exchanges_last:
+                self._exchange()
         if self._stopped:
             self._detach()
 
@@ -313,15 +318,29 @@ class Session:
     def _update(self) -> None:
         wrote, self.staged_bytes, prepared = self._copies.engine.take_written() if self._prepares else (godwit.Wrote.UNPREPARED, 0, 0)
         try:
-            self.pause_bytes = self.staged_bytes + prepared + sum(model.updated(wrote) for model in self.models)
+            self.pause_bytes = self.staged_bytes + prepared + sum(m.updated(wrote, not self._exchanges_last) for m in self.models)
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
         except Exception as error:
             self._fail(f"version {self.engine.version}", error)
             return
-        self._reloaded, self._ever_served = "", True
+        self._reloaded, self._ever_served, self._must_exchange = "", True, self._exchanges_last
         for connection in self._connections:
             connection.resume()
+
+    def _exchange(self) -> None:
+        """A host must not keep its daemon waiting for another host, whose daemon may be waiting for this one to commit. So across
+        hosts, what the loader exchanges is loaded after the daemons' commits, when all workers hold the same version."""
+        states, versions = map(set, zip(*self.setup.gather((self.state, (self.engine.run, self.engine.version))), strict=True))
+        if "exchanging" not in states or states - {"exchanging", "serving"} or len(versions) > 1:
+            return
+        try:
+            self.pause_bytes += sum(model.updated() for model in self.models)
+            if torch.cuda.is_initialized():
+                torch.cuda.synchronize()
+            self._must_exchange = False
+        except Exception as error:
+            self._fail(f"version {self.engine.version}", error)
 
     def _daemon_listens(self) -> bool:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:

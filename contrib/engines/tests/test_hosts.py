@@ -71,6 +71,7 @@ class Case:
     lose: tuple[int, str] | None = None
     """The node that is lost, and what it was about to tell its daemon (probe/hold.py). At "paused" only the other node has the
     new weights. At "resumed" the island has committed."""
+    by_loader: bool = False
 
 
 def sglang_node(number: int, first: str) -> str:
@@ -99,6 +100,8 @@ CASES = {
         "tp": Case("qwen3-moe", setup("--tp-size 2", 2), sglang_node, True, (1, "paused")),
         "ep": Case("qwen3-moe", setup("--tp-size 2 --ep-size 2", 2, "local_experts"), sglang_node, True, (0, "resumed")),
         "pp": Case("qwen3-moe", setup("--pp-size 2", 2), sglang_node, False, (0, "paused")),
+        "tp-loader": Case("qwen3", setup("--tp-size 2 --dtype float16", 2), sglang_node, True, by_loader=True),
+        "pp-loader": Case("qwen3", setup("--pp-size 2 --dtype float16", 2), sglang_node, False, by_loader=True),
     },
 }
 
@@ -242,7 +245,8 @@ def run_case(kind: type[Engine], case: Case, work: Path, trainer: Machine, nodes
         assert not wrong, "\n  ".join([f"version {version} has {len(wrong)} differences:", *wrong[:12]])
         assert client.label == (version, version), client.label
         for engine in map(Node.engine, nodes):
-            assert engine["bytes_in_place"] and not engine["bytes_by_loader"] and not engine["bytes_unverified"], engine
+            assert engine["bytes_by_loader" if case.by_loader else "bytes_in_place"] and not engine["bytes_unverified"], engine
+            assert case.by_loader or not engine["bytes_by_loader"], engine
 
     def update(version: int) -> None:
         with asking(client, answers):
