@@ -11,10 +11,7 @@ from collections.abc import Callable
 
 import numpy as np
 from common import BUILD, KEEP, main
-from fleet import POLICY, Fleet
-from following import KEY, QUERY, VERSIONS, WAIT_S, Gpu, godwit, read
-
-from mesh import Host, Lab
+from following import KEY, POLICY, QUERY, VERSIONS, WAIT_S, Fleet, Gpu, Host, Lab, godwit, read
 
 
 def derive(bits: bytes | np.ndarray) -> np.ndarray:
@@ -37,7 +34,7 @@ class Worker:
                                     loader_copies=r == 1) for r in range(2)]
         self.weights, self.copies = self.ranks
         refused(None, self.weights.prepare_commits)
-        assert self.copies.prepare_commits()
+        self.copies.prepare_commits()
         self.places = {}
         segments = [rank.segment(sum(len(bits) for _, _, bits in tensors.values())) for rank in self.ranks]
         self.segment, offset = segments[1], 0
@@ -144,6 +141,7 @@ def test() -> None:
 
         host.start()
         if version == 2:
+            w.run_until("the new daemon", lambda: all((rank, godwit.Kind.ATTACHED) in w.seen for rank in w.ranks))
             fleet.publish(VERSIONS[3])
         w.wait_for_staging()
         w.add_changes(version + 1)

@@ -201,7 +201,9 @@ class Session:
         self.declared = declare(self.engine, *own)
         declare(self._copies.engine, self._remainders.plans,
                 *([m.copies.plans[name] for name in sorted(m.by_loader())] for m in self.models if m.copies))
-        self._prepares = any(model.groups for model in self.models) and self._copies.engine.prepare_commits()
+        self._prepares = any(model.groups for model in self.models)
+        if self._prepares:
+            self._copies.engine.prepare_commits()
         for why in {model.in_pause for model in self.models if model.groups and model.in_pause}:
             log.warning("godwit: the engine's loader has to run inside each pause, since %s", why)
         by_loader = {name: model.plans[name].text for model in self.models for name in model.by_loader()}
@@ -316,14 +318,18 @@ class Session:
                                    "Restart it with less of the GPU for its KV cache.")
 
     def _update(self) -> None:
-        wrote, self.staged_bytes, prepared = self._copies.engine.take_written() if self._prepares else (godwit.Wrote.UNPREPARED, 0, 0)
+        wrote, self.staged_bytes, prepared = self._copies.engine.take_written() if self._prepares else (godwit.Wrote.NOTHING, 0, 0)
         try:
-            self.pause_bytes = self.staged_bytes + prepared + sum(m.updated(wrote, not self._exchanges_last) for m in self.models)
+            loaded = sum(model.updated(wrote, not self._exchanges_last) for model in self.models)
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
         except Exception as error:
             self._fail(f"version {self.engine.version}", error)
             return
+        self.pause_bytes, self._no_memory = self.staged_bytes + prepared + loaded, ""
+        if self.pause_bytes:
+            log.info("godwit: the pause wrote %d bytes of host copies and %d prepared bytes, and loaded %d", self.staged_bytes,
+                     prepared, loaded)
         self._reloaded, self._ever_served, self._must_exchange = "", True, self._exchanges_last
         for connection in self._connections:
             connection.resume()

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 import threading
@@ -45,7 +46,7 @@ def in_fp32(checkpoints, part):
     return checkpoints
 
 
-def by_loader(kind, checkpoints, setup):
+def by_loader(kind, checkpoints, setup, prepared=True):
     with island(checkpoints[0]) as (fleet, current, socket), kind(current, setup, {"socket": str(socket)}) as server:
         directories = set(current.parent.iterdir())
         for number, checkpoint in enumerate([*checkpoints[:2], checkpoints[0]]):
@@ -56,7 +57,10 @@ def by_loader(kind, checkpoints, setup):
             wrong = [line for line in differences(server.observe(), kind.fresh(checkpoint, setup)) if "handler_tensor" not in line]
             assert not wrong, wrong[:5]
         assert directories == set(current.parent.iterdir()), "a checkpoint was written"
-        assert "compares tensors only" not in Path(server.log.name).read_text(), "the self-test ran no forward pass"
+        log = Path(server.log.name).read_text()
+        assert "compares tensors only" not in log, "the self-test ran no forward pass"
+        pauses = re.findall(r"and (\d+) prepared bytes, and loaded (\d+)", log)
+        assert pauses and all((written != "0", loaded == "0") == (prepared, prepared) for written, loaded in pauses), pauses
         assert godwit("scrub", "--run", fleet.islands[0].sockets).stdout.startswith("partly proven")
 
 
@@ -95,7 +99,7 @@ def held_by_a_library(work):
     checkpoints = [small.quantised(checkpoint, "int8-channel") for checkpoint in zoo.versions("qwen3", work)[:2]]
     for checkpoint in checkpoints:
         zoo.write_tokenizer(checkpoint)
-    by_loader(Vllm, checkpoints, Setup())
+    by_loader(Vllm, checkpoints, Setup(), prepared=False)
 
 
 def quantised_while_loading(work):
@@ -104,7 +108,7 @@ def quantised_while_loading(work):
     tensors = {name: t.clone() for name, t in load_file(checkpoints[0] / "model.safetensors").items()}
     tensors["model.layers.1.mlp.down_proj.weight"][:, 0] = 1
     save_file(tensors, checkpoints[1] / "model.safetensors")
-    by_loader(Vllm, checkpoints, Setup(("--quantization", "fp8_per_channel", "--tensor-parallel-size", "2"), 2))
+    by_loader(Vllm, checkpoints, Setup(("--quantization", "fp8_per_channel", "--tensor-parallel-size", "2"), 2), prepared=False)
 
 
 def fallback(work):

@@ -199,15 +199,12 @@ def _load() -> c.CDLL:
         "version": (u64, [handle]),
         "run": (c.POINTER(c.c_uint8), [handle]),
         "error": (c.c_char_p, [handle]),
+        "prepare_commits": (c.c_int, [handle]),
+        "read_staged": (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)]),
+        "add_changes": (c.c_int, [handle, u64, u64, c.c_int, u64, c.c_void_p, c.c_void_p, c.c_void_p]),
+        "prepared": (c.c_int, [handle, c.c_int]),
+        "take_written": (c.c_int, [handle, c.POINTER(u64), c.POINTER(u64)]),
     }
-    if hasattr(lib, "godwit_engine_prepare_commits"):  # The system's library may be older than this package.
-        calls |= {
-            "prepare_commits": (c.c_int, [handle]),
-            "read_staged": (c.c_int, [handle, u32, u64, u64, c.c_void_p, c.POINTER(u64)]),
-            "add_changes": (c.c_int, [handle, u64, u64, c.c_int, u64, c.c_void_p, c.c_void_p, c.c_void_p]),
-            "prepared": (c.c_int, [handle, c.c_int]),
-            "take_written": (c.c_int, [handle, c.POINTER(u64), c.POINTER(u64)]),
-        }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_engine_{name}")
         function.restype, function.argtypes = result, arguments
@@ -396,10 +393,9 @@ class Engine:
         """After RELOAD, whose text is the folder: it is loaded, or (error) could not be."""
         self._check(self._lib.godwit_engine_reloaded(self._handle, error))
 
-    def prepare_commits(self) -> bool:
-        """Asks for PREPARE events (godwit.h, "Preparing"). Returns False if libgodwit is too old for that."""
-        return hasattr(self._lib, "godwit_engine_prepare_commits") and not self._check(
-            self._lib.godwit_engine_prepare_commits(self._handle))
+    def prepare_commits(self) -> None:
+        """Asks for PREPARE events (godwit.h, "Preparing")."""
+        self._check(self._lib.godwit_engine_prepare_commits(self._handle))
 
     def read_staged(self, segment: Segment, offset: int, size: int, out: npt.NDArray[np.uint8] | None = None) -> int:
         """Fills `out` with these bytes of the segment as the commit will leave them. Returns how many of them it writes."""

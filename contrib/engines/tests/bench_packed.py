@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+"""Measures the pause for a MoE model of about 1 GB in nvfp4, laid out as for a GPU, beside the engine's own reload of it.
+
+The engines' load code for Hopper and Blackwell runs on the CPU, as in test_gpu_paths.py. `make bench-engines` runs this, and
+tests/bench/README describes the method.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import multiprocessing
+import os
+import statistics
+import tempfile
+import time
+from contextlib import contextmanager
+from importlib.metadata import version
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+import torch
+import zoo
+import zoo_formats
+from engines import ENGINES, Json, differences
+from mock_gpu import device
+from served import end_on_signals, island
+from test_gpu_paths import forked, load_fresh, observe, run_platform
+
+from godwit_engines.checkpoint import Checkpoint
+from godwit_engines.turns import Follower
+
+UPDATES, RELOADS, CHANGED_SHARE, AIM = 5, 3, 0.0025, 0.1
+LAYERS = 12
+CONFIG = zoo.QWEN3_MOE | {"hidden_size": 2048, "num_hidden_layers": LAYERS, "num_attention_heads": 8, "num_experts": 48,
+                          "moe_intermediate_size": 512}
+QUANTISATION = {"quant_method": "modelopt", "quant_algo": "NVFP4", "group_size": 16,
+                "ignore": ["lm_head", "model.embed_tokens", *(f"model.layers.{layer}.mlp.gate" for layer in range(LAYERS))]}
+
+
+def write_versions(work: Path) -> list[Path]:
+    """Writes two versions, between which the updates go back and forth. Every global scale differs, so every group is loaded."""
+    rng, tensors = torch.Generator().manual_seed(0), {}
+    for name, shape in zoo.checkpoint_shapes(CONFIG).items():
+        if name.endswith("_proj.weight"):
+            rows, columns = shape
+            scales = torch.randint(0x60, 0x7C, (rows, columns // 16), generator=rng, dtype=torch.uint8)
+            tensors |= {name: torch.randint(256, (rows, columns // 2), generator=rng, dtype=torch.uint8),
+                        f"{name}_scale": scales.view(torch.float8_e4m3fn), f"{name}_scale_2": torch.tensor(1e-4),
+                        name.replace(".weight", ".input_scale"): torch.tensor(0.01)}
+        else:
+            tensors[name] = torch.randn(shape, generator=rng).mul(0.06).bfloat16()
+    config = CONFIG | {"quantization_config": QUANTISATION}
+    first = zoo_formats.write(work / "v0", config, tensors)
+    for name, tensor in tensors.items():
+        if name.endswith("weight_scale_2"):
+            tensor *= 1.01
+            continue
+        for bit in (1, 16) if tensor.dtype == torch.uint8 else (1,):
+            places = torch.randint(tensor.numel(), (round(tensor.numel() * CHANGED_SHARE),), generator=rng)
+            tensor.view(-1).view(torch.uint8)[places * tensor.element_size()] ^= bit
+    return [first, zoo_formats.write(work / "v1", config, tensors)]
+
+
+def time_reload(model, checkpoint: Path) -> tuple[float, float]:
+    """Returns the milliseconds of the engine's own reload from the page cache, and those of them that stand-ins for kernels took."""
+    hide, in_kernels = torch._C._DisableTorchDispatch, []
+
+    @contextmanager
+    def timed():  # Every stand-in enters this, to hide from the recorder.
+        begun = time.monotonic()
+        with hide():
+            yield
+        in_kernels.append(time.monotonic() - begun)
+
+    with (checkpoint / "model.safetensors").open("rb") as file:
+        while file.read(1 << 24):
+            pass
+    with mock.patch.object(torch._C, "_DisableTorchDispatch", timed), torch.no_grad():
+        started = time.monotonic()
+        model._reload(iter(Checkpoint(str(checkpoint)).items()))
+        return (time.monotonic() - started) * 1e3, sum(in_kernels) * 1e3
+
+
+def measure(scratch: Path, engine, checkpoints: list[Path], fresh: list[Json]) -> Json:
+    os.environ["GODWIT_CACHE"] = str(scratch)
+    rows, turns = [], []
+    with island(checkpoints[0]) as (fleet, current, socket):
+        model, session = engine.load(current.resolve(), {"socket": str(socket)}, scratch)
+        session.finish(lambda: None)
+        assert not session.models[0].by_disk(), "some tensors need a reload"
+
+        def turn(stopped: bool, wait: float) -> list[Json]:
+            begun, prepares = time.monotonic(), session.wants_turn
+            status = session.turn(stopped, wait)
+            assert status["state"] != "stopped", status["text"]
+            turns.extend([(time.monotonic() - begun) * 1e3] * prepares)
+            return [status]
+
+        follower = Follower(SimpleNamespace(turn=turn, pause=lambda: None, version=lambda number: None, resume=lambda: None))
+        for number in range(UPDATES + 1):
+            if number:
+                fleet.publish(checkpoints[number % 2])
+            turns.clear()
+            follower.turns.clear()
+            deadline = time.monotonic() + 600
+            while follower.served != number:
+                assert time.monotonic() < deadline, f"version {number} was not served"
+                time.sleep(0.001)
+                if session.wants_stop or session.wants_turn or session.state == "alone":
+                    follower.poll()
+            fleet.wait_served(number)
+            status = fleet.islands[0].must_status()
+            wrong = differences(observe(model), fresh[number % 2])
+            assert not wrong, f"version {number} is not what a fresh load makes: {wrong[:5]}"
+            if number:
+                daemon, adapter = status["health"][0]["last_pause_ms"], sum(stop.stopped_ms for stop in follower.turns)
+                rows.append({"pause": max(daemon, adapter), "daemon": daemon, "adapter": adapter, "preparation": sum(turns),
+                             "longest_turn": max(turns, default=0)})
+        session.close()
+    whole, kernels = zip(*(time_reload(session.models[0], checkpoints[number % 2]) for number in range(RELOADS)))
+    in_place, by_loader = (status["engine"][f"bytes_{way}"] for way in ("in_place", "by_loader"))
+    return {key: statistics.median(row[key] for row in rows) for key in rows[0]} | {
+        "reload": statistics.median(a - b for a, b in zip(whole, kernels)), "stand_ins": statistics.median(kernels),
+        "loader_pct": 100 * by_loader / (in_place + by_loader), "model_mb": (in_place + by_loader) / 1e6}
+
+
+def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path) -> None:
+    end_on_signals()
+    run_platform(name, gpu, [], work)
+    engine, log = importlib.import_module(f"mock_gpu.for_{name}"), work / f"{name}-{gpu}.log"
+    try:
+        result = forked(log, measure, engine, checkpoints, [forked(log, load_fresh, engine, path) for path in checkpoints])
+    except AssertionError:
+        print(*log.read_text().splitlines()[-40:], sep="\n")
+        raise
+    pause = result.pop("pause")
+    print(f"RESULT engine.packed.{name}.{gpu} {pause:.1f} ms ratio={pause / result['reload']:.3f} aim={AIM}",
+          *(f"{key}={value:.1f}" for key, value in result.items()), f"updates={UPDATES} {name}={version(name)}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--engine", choices=list(ENGINES), help="measure only this engine")
+    parser.add_argument("--gpu", choices=list(device.GPUS), help="mock only this GPU")
+    options = parser.parse_args()
+    end_on_signals()
+    with tempfile.TemporaryDirectory(prefix="gw-bench-") as work:
+        checkpoints = write_versions(Path(work))
+        for name in [options.engine] if options.engine else ENGINES:
+            for gpu in [options.gpu] if options.gpu else device.GPUS:
+                arguments = (name, gpu, checkpoints, Path(work))
+                child = multiprocessing.get_context("spawn").Process(target=measure_platform, args=arguments)
+                child.start()
+                try:
+                    child.join()
+                finally:
+                    child.terminate()
+                assert child.exitcode == 0, f"{name} on {gpu} has failed"
+
+
+if __name__ == "__main__":
+    main()
