@@ -155,6 +155,13 @@ def over_http(folders: list[Path], way: str) -> list[Any]:
     return answers
 
 
+def own_kernels(folders: list[Path]) -> None:
+    if "avx512f" in Path("/proc/cpuinfo").read_text():
+        by_folder("qwen3", folders, OWN_KERNELS="1")
+    else:
+        print("  not run: oneDNN has no kernel for bf16 on a CPU without AVX-512, so vLLM uses torch's anyway")
+
+
 def both_ways_over_http(folders: list[Path]) -> None:
     assert over_http(folders, "vllm_control") == over_http(folders, "disk")
 
@@ -185,7 +192,7 @@ def main() -> None:
                  "tied": lambda: story(work, "llama-tied", llama, 1),
                  "two-ranks": lambda: story(work, "qwen3-two-ranks", qwen[:3], 2),
                  "draft": lambda: story(work, "qwen3-draft", qwen[:2], 1, **drafting),
-                 "own-kernels": lambda: by_folder("qwen3", qwen[:2], OWN_KERNELS="1"),
+                 "own-kernels": lambda: own_kernels(qwen[:2]),
                  "quantised": lambda: quantised(work),
                  "http": lambda: both_ways_over_http(qwen[:2])}
         for name in sys.argv[1:] or parts:
