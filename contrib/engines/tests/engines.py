@@ -128,7 +128,7 @@ class Engine(Served):
     def replicas(self) -> list[int | None]:
         """Returns the data parallel ranks to which a request can be addressed, or [None] without data parallelism."""
         arguments = self.setup.arguments
-        sizes = [int(size) for flag, size in pairwise(arguments) if flag in ("--data-parallel-size", "--dp-size")]
+        sizes = [int(size) for flag, size in pairwise(arguments) if flag in ("--data-parallel-size", "--dp-size", "--attn-dp-size")]
         return list(range(sizes[0])) if sizes else [None]
 
     def start(self, argv: list[str], env: dict[str, str]) -> Any:

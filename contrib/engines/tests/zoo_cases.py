@@ -53,7 +53,7 @@ CASES = {
     # vLLM has no flag for this: its data parallelism always shares a MoE model's experts, here by expert parallelism.
     "qwen3-moe-dp-attention": Case("Qwen3-MoE, data parallel attention", "qwen3-moe", {
         "vllm": setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
-        "sglang": setup("--tp-size 2 --dp-size 2 --enable-dp-attention", 2, "padded_batches")}),
+        "sglang": setup("--tp-size 2 --attn-dp-size 2", 2, "padded_batches")}),
     "glm4-moe-mtp": Case("GLM-4.5, speculative decoding with MTP", "glm4-moe", {
         "vllm": setup('--speculative-config {"method":"mtp","num_speculative_tokens":1}'),
         "sglang": setup("--speculative-algorithm EAGLE --speculative-num-steps 1 --speculative-eagle-topk 1 "
