@@ -128,6 +128,7 @@ def follow_versions(scratch: Path, engine: Any, checkpoints: list[Path], fresh: 
             if number:
                 fleet.publish(checkpoint)
             until(f"version {number}", lambda number=number: serves(number), 60)
+            assert not ours.in_pause and not ours.unprepared, f"version {number} ran the loader in the pause"
             loader_bytes.append(session.pause_bytes)
             got = observe(model)
             wrong = differences(got, fresh[number])

@@ -19,6 +19,7 @@ LEFT = {
     # SGLang has mxfp4 for routed experts only.
     ("qwen3-moe", "mxfp4"): "self_attn", ("qwen3-next", "mxfp4"): "_attn,shared_expert",
     **{(family, "mxfp4"): "self_attn,layers.0.mlp,shared_experts" for family in ("glm4-moe", "deepseek-v3")},
+    ("deepseek-v3-671b", "mxfp4"): "self_attn,shared_experts",
     # vLLM would dequantise kv_b_proj by a matrix product for which there is no stand-in.
     ("deepseek-v3", "nvfp4"): "kv_b_proj", ("deepseek-v3", "nvfp4-a16"): "kv_b_proj",
     # SGLang cannot load these layers in these formats.
@@ -87,7 +88,7 @@ def versions(family: str, form: str, work: Path) -> list[Path]:
             write(path, *gpt_oss_mxfp4(config, load_file(master / "model.safetensors")))
             continue
         path.parent.mkdir(exist_ok=True)
-        left = LEFT.get((real.family if real else family, form))
+        left = LEFT.get((family, form)) or (real and LEFT.get((real.family, form)))
         subprocess.run([BUILD / "tools/godwit", "project", master, "-o", path, "--to", FORMATS[form],
                         *(("--leave", left) if left else ())], check=True,
                        capture_output=True)
