@@ -20,24 +20,31 @@ _CHUNK_UNITS = 1 << 22
 """A matrix is read and written in parts of this size, because each unit needs an index of its own."""
 _INTEGERS = {4: torch.uint8, 8: torch.uint8, 16: torch.int16, 32: torch.int32, 64: torch.int64}
 
+Digits = tuple[tuple[int, int], ...]
+"""The radix and the stride of each digit of an index, the lowest first. The highest may end inside a padded tile."""
 
-def _digits(offsets: torch.Tensor) -> list[tuple[int, int]]:
-    """The radix and the stride of each digit of the index, the lowest first. The highest may end inside a padded tile."""
-    digits, size, rebuilt = [], 1, torch.zeros(1, dtype=torch.int64)
+
+def _offsets(digits: Digits, length: int) -> torch.Tensor:
+    """The distance of each index from index 0."""
+    offsets = torch.zeros(1, dtype=torch.int64)
+    for radix, stride in digits:
+        offsets = (torch.arange(radix)[:, None] * stride + offsets).flatten()
+    return offsets[:length]
+
+
+def _digits(offsets: torch.Tensor) -> Digits:
+    digits, size = [], 1
     while size < len(offsets):
         every = offsets[::size]
-        stride = int(every[1])
-        irregular = (every != torch.arange(len(every)) * stride).nonzero()
-        radix = int(irregular[0]) if len(irregular) else len(every)
-        digits.append((radix, stride))
-        rebuilt = (torch.arange(radix)[:, None] * stride + rebuilt).flatten()
-        size *= radix
-    if len(digits) > _DIGITS_MAX or not torch.equal(rebuilt[:len(offsets)], offsets):
+        irregular = (every != torch.arange(len(every)) * every[1]).nonzero()
+        digits.append((int(irregular[0]) if len(irregular) else len(every), int(every[1])))
+        size *= digits[-1][0]
+    if len(digits) > _DIGITS_MAX or not torch.equal(_offsets(tuple(digits), len(offsets)), offsets):
         raise Unclear("its rows or columns are not arranged in regular tiles")
-    return digits
+    return tuple(digits)
 
 
-def _axis(digits: list[tuple[int, int]], length: int) -> godwit.Axis:
+def _axis(digits: Digits, length: int) -> godwit.Axis:
     """A layout has no negative strides, so a digit that runs backwards, as between swapped rows, is reversed by a table."""
     table = None
     if any(stride < 0 for _, stride in digits):
@@ -46,17 +53,18 @@ def _axis(digits: list[tuple[int, int]], length: int) -> godwit.Axis:
     return godwit.Axis([(radix if i < len(digits) - 1 else 0, abs(stride)) for i, (radix, stride) in enumerate(digits)], table)
 
 
-@dataclass(eq=False)
+@dataclass(frozen=True)
 class Arrangement:
     """The bits move in units, each of which is an element or a part of one. A matrix is given as the bytes of its rows."""
 
     width: int
     """Of an element, in bytes."""
     unit_bits: int
-    rows: torch.Tensor
-    cols: torch.Tensor
-    """Unit c of row r lies `rows[r] + cols[c]` units behind the base."""
-    axes: tuple[godwit.Axis, godwit.Axis]
+    shape: tuple[int, int]
+    digits: tuple[Digits, Digits]
+    """Of the rows and of the columns. The shape and the strides count units."""
+    first: int
+    """The units from the base to the matrix's first one."""
     size: int
     """The bytes from the base to the end of the last tile."""
     xor: int
@@ -74,19 +82,19 @@ class Arrangement:
             if stride <= last:
                 raise Unclear("its tiles overlap")
             last += (radix - 1) * stride
-        row0, col0 = (sum((1 - radix) * stride for radix, stride in axis if stride < 0) for axis in digits)
-        return Arrangement(width, bits, rows + row0, cols + col0, (_axis(digits[0], len(rows)), _axis(digits[1], len(cols))),
-                           -(-(last + 1) * bits // 8), xor)
+        first = sum((1 - radix) * stride for axis in digits for radix, stride in axis if stride < 0)
+        return Arrangement(width, bits, (len(rows), len(cols)), digits, first, -(-(last + 1) * bits // 8), xor)
 
     def base(self, first: int, storage_bytes: int) -> int:
         """The base, in bytes, of a matrix whose first half byte is that one of its storage."""
-        base = 4 * first - int(self.rows[0] + self.cols[0]) * self.unit_bits
+        base = 4 * first - self.first * self.unit_bits
         if base < 0 or base % max(8, self.unit_bits) or base // 8 + self.size > storage_bytes:
             raise Unclear("its tiles are not aligned with the storage")
         return base // 8
 
     def layout(self) -> godwit.Layout:
-        return godwit.Layout(self.width, *self.axes, self.unit_bits, parts=8 * self.width // self.unit_bits, parts_axis=1,
+        rows, cols = map(_axis, self.digits, self.shape)
+        return godwit.Layout(self.width, rows, cols, self.unit_bits, parts=8 * self.width // self.unit_bits, parts_axis=1,
                              codec=godwit.Codec.XOR if self.xor else godwit.Codec.SAME,
                              xor_bits=self.xor * ((1 << self.unit_bits) // 15))
 
@@ -108,7 +116,8 @@ class Arrangement:
 
     def _chunks(self, matrix: torch.Tensor, device: torch.device) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         kind = torch.int32 if self.size < 1 << 30 else torch.int64
-        rows, cols, step = self.rows.to(device, kind), self.cols.to(device, kind), max(1, _CHUNK_UNITS // len(self.cols))
+        rows, cols = (offsets.to(device, kind) for offsets in map(_offsets, self.digits, self.shape))
+        rows, step = rows + self.first, max(1, _CHUNK_UNITS // len(cols))
         for first in range(0, len(rows), step):
             data = matrix[first:first + step].to(device) ^ self.xor * 17
             yield (rows[first:first + step, None] + cols).flatten(), self._units(data.flatten())
