@@ -31,7 +31,7 @@ from test_gpu_paths import forked, load_fresh, observe, run_platform
 from godwit_engines.checkpoint import Checkpoint
 from godwit_engines.turns import Follower
 
-UPDATES, RELOADS, CHANGED_SHARE, AIM = 5, 3, 0.0025, 0.1
+UPDATES, CHANGED_SHARE, AIM = 5, 0.0025, 0.1
 LAYERS = 12
 CONFIG = zoo.QWEN3_MOE | {"hidden_size": 2048, "num_hidden_layers": LAYERS, "num_attention_heads": 8, "num_experts": 48,
                           "moe_intermediate_size": 512}
@@ -63,24 +63,34 @@ def write_versions(work: Path) -> list[Path]:
     return [first, zoo_formats.write(work / "v1", config, tensors)]
 
 
-def time_reload(model, checkpoint: Path) -> tuple[float, float]:
-    """Returns the milliseconds of the engine's own reload from the page cache, and those of them that stand-ins for kernels took."""
+def time_load(checkpoint: Path, load, *arguments) -> tuple[float, float]:
+    """Returns the milliseconds of a load from the page cache without the stand-ins for kernels, and those of the stand-ins."""
     hide, in_kernels = torch._C._DisableTorchDispatch, []
 
     @contextmanager
-    def timed():  # Every stand-in enters this, to hide from the recorder.
-        begun = time.monotonic()
+    def timed():  # Every stand-in enters this, to hide from the recorder. One may call another.
+        begun, earlier = time.monotonic(), len(in_kernels)
         with hide():
             yield
-        in_kernels.append(time.monotonic() - begun)
+        in_kernels[earlier:] = [time.monotonic() - begun]
 
     with (checkpoint / "model.safetensors").open("rb") as file:
         while file.read(1 << 24):
             pass
     with mock.patch.object(torch._C, "_DisableTorchDispatch", timed), torch.no_grad():
         started = time.monotonic()
-        model._reload(iter(Checkpoint(str(checkpoint)).items()))
-        return (time.monotonic() - started) * 1e3, sum(in_kernels) * 1e3
+        load(*arguments)
+        return (time.monotonic() - started - sum(in_kernels)) * 1e3, sum(in_kernels) * 1e3
+
+
+def load_stock_sglang(scratch: Path, engine, checkpoint: Path) -> Json:
+    """SGLang cannot reload every layout of this format, so the same function is timed in a stock engine's first load."""
+    from sglang.srt.model_loader.loader import DefaultModelLoader
+
+    load, times = DefaultModelLoader.load_weights_and_postprocess, []
+    with mock.patch.object(DefaultModelLoader, "load_weights_and_postprocess",
+                           staticmethod(lambda *arguments: times.append(time_load(checkpoint, load, *arguments)))):
+        return load_fresh(scratch, engine, checkpoint) | {"load": times[0]}
 
 
 def measure(scratch: Path, engine, checkpoints: list[Path], fresh: list[Json]) -> Json:
@@ -119,10 +129,11 @@ def measure(scratch: Path, engine, checkpoints: list[Path], fresh: list[Json]) -
                 rows.append({"pause": max(daemon, adapter), "daemon": daemon, "adapter": adapter, "preparation": sum(turns),
                              "longest_turn": max(turns, default=0)})
         session.close()
-    whole, kernels = zip(*(time_reload(session.models[0], checkpoints[number % 2]) for number in range(RELOADS)))
+    reloads, kernels = zip(*[stock["load"] for stock in fresh if "load" in stock] or [
+        time_load(path, session.models[0]._reload, iter(Checkpoint(str(path)).items())) for path in checkpoints])
     in_place, by_loader = (status["engine"][f"bytes_{way}"] for way in ("in_place", "by_loader"))
     return {key: statistics.median(row[key] for row in rows) for key in rows[0]} | {
-        "reload": statistics.median(a - b for a, b in zip(whole, kernels)), "stand_ins": statistics.median(kernels),
+        "reload": min(reloads), "stand_ins": min(kernels),
         "loader_pct": 100 * by_loader / (in_place + by_loader), "model_mb": (in_place + by_loader) / 1e6}
 
 
@@ -131,7 +142,8 @@ def measure_platform(name: str, gpu: str, checkpoints: list[Path], work: Path) -
     run_platform(name, gpu, [], work)
     engine, log = importlib.import_module(f"mock_gpu.for_{name}"), work / f"{name}-{gpu}.log"
     try:
-        result = forked(log, measure, engine, checkpoints, [forked(log, load_fresh, engine, path) for path in checkpoints])
+        fresh = [forked(log, load_stock_sglang if name == "sglang" else load_fresh, engine, path) for path in checkpoints]
+        result = forked(log, measure, engine, checkpoints, fresh)
     except AssertionError:
         print(*log.read_text().splitlines()[-40:], sep="\n")
         raise
