@@ -1,10 +1,11 @@
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
 
-ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_gpu_fallback \
-	test_following test_vllm test_sglang test_pool test_zoo
+ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
+	test_gpu_fallback test_hosts_toy test_following test_vllm test_vllm_serving test_sglang test_sglang_serving test_pool \
+	test_zoo
 
-$(VENV)/ready: contrib/engines/venv.sh
+$(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
@@ -25,6 +26,10 @@ check-three-commands: all $(VENV)/ready
 check-base-model: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_base.py
 
+# HOSTS_FLAGS='--engine vllm tp' runs one case.
+check-engine-hosts: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
+
 # HANDOVER_FLAGS=vllm runs one engine.
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
@@ -39,7 +44,7 @@ check-next-job: all venv-trainers/ready
 		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
 
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
-ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.35.0:1.0.1
+ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.32.0:0.5.23
 
 RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
 
@@ -72,9 +77,10 @@ gpu-libraries/ready: $(VENV)/ready
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
 check-gpu-paths: all gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_vllm_lora.py
 
-bench-engines: all $(VENV)/ready
-	for b in bench_moe bench_attach bench_vllm; do \
+bench-engines: all gpu-libraries/ready
+	for b in bench_moe bench_packed bench_attach bench_vllm; do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
 	done
 
@@ -91,4 +97,4 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-handover check-next-job check-rented check-three-commands
+	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands
