@@ -63,7 +63,7 @@ class Root:
     views: set[View | None] = field(default_factory=set)
     """The views through which the loader read it. None stands for a read in another dtype."""
     seen: bool = False
-    """The loader did something with it, if only to take a view."""
+    """The loader did something with it or with its clone, if only to take a view."""
     written: bool = False
     """The loader wrote into the tensor that it was given."""
     exchanged: bool = False
@@ -156,6 +156,8 @@ class Storage:
     name: str = ""
     target: bool = False
     root: Root | None = None
+    clone_of: Root | None = None
+    """A loader may set a clone of a checkpoint tensor aside and never use it."""
     parts: Parts = field(default_factory=Parts)
     roots: set[Root] = field(default_factory=set)
     """All checkpoint tensors whose values were ever in it."""

@@ -274,15 +274,18 @@ class Recorder(TorchDispatchMode):
 
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if func in _VIEWS:  # most of what a loader does
-            if (s := self._known(args[0])) and s.root:
-                s.root.seen = True
+            if (s := self._known(args[0])) and (root := s.root or s.clone_of):
+                root.seen = True
             return func(*args, **kwargs)
         known = [(t, s) for t in _tensors((args, kwargs)) if (s := self._known(t))]
         if not known or func in _ONLY_SHAPES:
             return func(*args, **kwargs)
-        for _, s in known:
-            if s.root:
-                s.root.seen = True
+        if func is aten.clone.default and known[0][1].root:
+            out = self._fresh(func, args, kwargs)
+            self._at(out).clone_of = known[0][1].root
+            return out
+        for root in filter(None, (s.root or s.clone_of for _, s in known)):
+            root.seen = True
         if func.is_view and func.namespace == "aten":
             out = func(*args, **kwargs)
             if all(self._known(t) for t in _tensors(out)):

@@ -60,7 +60,7 @@ class Sorting:
         for root, f in self._found.items():
             self._judge(root, f, checkpoint)
         self._unused: dict[str, list[Root]] = defaultdict(list)
-        for root in (root for root, f in self._found.items() if f.reason is Reason.UNUSED and not root.storages):
+        for root in (root for root, f in self._found.items() if f.reason is Reason.UNUSED and not (root.seen and root.storages)):
             self._unused[root.found.name.rpartition(".")[0]].append(root)
         for module, path in layers.unexplained:
             self._suspect(module, path)

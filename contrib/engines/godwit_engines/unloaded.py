@@ -32,12 +32,12 @@ class _Blank:
         self.kind, self.attributes = type(tensor), dict(vars(tensor))
         self.dtype, self.device, self.size = tensor.dtype, tensor.device, storage.nbytes()
         self.view = (tensor.storage_offset(), tensor.shape, tensor.stride())
-        self.first = bytes_of(storage).clone() if self.size <= SMALL_BYTES else None
+        # A large storage starts unfilled or with one value, which remains in its padding.
+        self.first = bytes_of(storage)[0 if self.size <= SMALL_BYTES else -tensor.element_size():].clone()
 
     def make(self, storages: dict[int, torch.Tensor], undo: list[tuple[torch.Tensor, torch.Tensor]]) -> torch.Tensor:
         if self.key not in storages:
-            storages[self.key] = (torch.zeros(self.size, dtype=torch.uint8, device=self.device) if self.first is None
-                                  else self.first.clone())
+            storages[self.key] = self.first.repeat(-(-self.size // max(len(self.first), 1)))
         data = torch.empty(0, dtype=self.dtype, device=self.device).set_(storages[self.key].untyped_storage(), *self.view)
         tensor = self.tensor()
         if isinstance(tensor, nn.Parameter) and tensor.device == self.device:  # a loader may have cached its parameters

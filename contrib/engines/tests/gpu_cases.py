@@ -30,7 +30,7 @@ NOT_RUN = {("sglang", gpu, case): why for gpu in ("sm90", "sm100") for case, why
     "qwen3/mxfp4": NO_DENSE_MXFP4,
     "glm4-moe/mxfp4": NotRun("must match the size of tensor", NO_PACKED_EXPERTS),
     "qwen3-next/mxfp4": NotRun("w2_weight_packed", NO_PACKED_EXPERTS),
-    **{f"{family}/mxfp4": NotRun("the engine ignores", NO_PACKED_EXPERTS)
-       for family in ("qwen3-moe", "deepseek-v3", "qwen3-235b", "deepseek-v3-671b")},
+    "qwen3-moe/mxfp4": NotRun("the engine ignores", NO_PACKED_EXPERTS),
+    "qwen3-235b/mxfp4": NotRun("two versions have the same tensors", NO_PACKED_EXPERTS),
 }.items()}
 """By engine, GPU and case."""

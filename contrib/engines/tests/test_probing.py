@@ -74,6 +74,17 @@ class Signed(Layer):
         return ((weight & 15) - 8 & 15) << 4 | (weight >> 4) - 8 & 15
 
 
+class FilledPadding(Layer):
+    """Its scales are the start of a large tensor of ones, as SGLang's are where gpt-oss is padded."""
+
+    def __init__(self, rank, ranks):
+        super().__init__(rank, ranks)
+        self.scale = nn.Parameter(torch.ones(1 << 15), requires_grad=False)
+
+    def load(self, name, tensor):
+        super().load(name, tensor) if name == "weight" else self.scale.data[:EXPERTS].copy_(tensor)
+
+
 class SplitBits(Layer):
     in_place = False
 
