@@ -24,10 +24,8 @@ class NotRun:
     reason: str
 
 
-NO_DENSE_MXFP4 = NotRun("No compressed-tensors compatible scheme", "stock SGLang has no dense layers in mxfp4")
 NO_PACKED_EXPERTS = "stock SGLang does not load this model's experts from mxfp4 in the layout of compressed-tensors"
 NOT_RUN = {("sglang", gpu, case): why for gpu in ("sm90", "sm100") for case, why in {
-    "qwen3/mxfp4": NO_DENSE_MXFP4,
     "glm4-moe/mxfp4": NotRun("must match the size of tensor", NO_PACKED_EXPERTS),
     "qwen3-next/mxfp4": NotRun("w2_weight_packed", NO_PACKED_EXPERTS),
     "qwen3-moe/mxfp4": NotRun("the engine ignores", NO_PACKED_EXPERTS),
