@@ -63,7 +63,7 @@ check-engine-releases: all
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
 
 # The Python code of these GPU libraries runs as it is. Of vLLM's wheel for GPUs, only its triton_kernels is needed.
-GPU_WHEELS = flashinfer-python==0.7.7 sglang-kernel==0.4.10 vllm==0.36.0 tabulate nvidia-cutlass-dsl==4.8.0 \
+GPU_WHEELS = flashinfer-python==0.7.7 sglang-kernel==0.4.10 vllm==0.36.0 quack-kernels==0.6.5 tabulate nvidia-cutlass-dsl==4.8.0 \
 	nvidia-cutlass-dsl-libs-base==4.8.0 nvidia-cutlass-dsl-libs-core==4.8.0 nvidia-cutlass-dsl-libs-cu13==4.8.0
 
 gpu-libraries/ready: $(VENV)/ready
