@@ -210,7 +210,7 @@ int godwit_engine_read_staged(struct godwit_engine *e, uint32_t segment, uint64_
  * offsets rise. After an error the commit is unprepared. Changes on a GPU take at most an eighth of serve.gpu_memory there. */
 int godwit_engine_add_changes(struct godwit_engine *e, uint64_t address, uint64_t bytes, int on_gpu, uint64_t count,
 			      const uint64_t *offsets, const uint8_t *old_bytes, const uint8_t *new_bytes);
-/* With out_of_memory the version is refused for now: the engine keeps its weights, and the daemon stages it again later. */
+/* With out_of_memory the version is not committed: the engine keeps its weights, and the daemon stages it again later. */
 int godwit_engine_prepared(struct godwit_engine *e, int out_of_memory);
 enum godwit_wrote {
 	GODWIT_WROTE_NOTHING = 0,   /* the copies are as they were */

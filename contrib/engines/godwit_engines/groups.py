@@ -21,8 +21,8 @@ from torch import nn
 from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
 from .unloaded import SMALL_BYTES, Unloaded
 
-__all__ = ["Group", "Load", "Only", "Pairs", "Tensors", "Untrusted", "batches", "copy_result", "is_out_of_memory", "loaded",
-           "remade"]
+__all__ = ["Group", "Load", "Only", "Pairs", "Tensors", "Untrusted", "batches", "copy_result", "is_out_of_memory", "load_groups",
+           "loaded", "remade"]
 
 Load = Callable[[list[tuple[str, torch.Tensor]], nn.Module], None]
 """Gives tensors to a model's `load_weights`, and runs the engine's code for after loading on the modules of an `Only`."""
@@ -147,6 +147,14 @@ def remade(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
                 for holder, state in serving[name]:
                     _check_numbers(name, state, contents(holder))
         yield [pair for group in groups for pair in _results(group, live, made)]
+
+
+def load_groups(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load: Load) -> int:
+    """Loads groups into the memory that the engine computes with, and returns the bytes of the results."""
+    with remade(groups, tensor, load) as pairs:
+        for old, new in pairs:
+            copy_result(old, new)
+    return sum(old.nbytes for old, _ in pairs)
 
 
 def _results(group: Group, live: Tensors, made: Tensors) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:

@@ -19,6 +19,7 @@ import torch
 from .geometry import Copy, windows
 from .lineage import Root, View
 from .placement import Plan
+from .reachable import digest
 
 __all__ = ["HostCopies", "Slice", "host_memory"]
 
@@ -84,6 +85,7 @@ class HostCopies:
         for piece in self._slices.values():
             piece.offset = self.size
             self.size += -(-piece.data.nbytes // _ALIGN) * _ALIGN
+        self._digests: dict[str, bytes] = {}
         self.plans: dict[str, Plan] = {}
         if self.size:
             self._segment = engine.segment(self.size)
@@ -107,12 +109,17 @@ class HostCopies:
     def values(self, name: str) -> torch.Tensor:
         return self._slices[name].data
 
-    def tensor(self, name: str, values: torch.Tensor) -> torch.Tensor:
-        """A private tensor of the checkpoint's shape, with these values in this worker's slice. Other pages are never touched."""
+    def tensor(self, name: str, values: torch.Tensor | None = None) -> torch.Tensor:
+        """A private tensor of the checkpoint's shape, with the copy or `values` in this worker's slice. Other pages stay untouched."""
         piece = self._slices[name]
         whole = torch.empty(piece.root.found.shape, dtype=piece.root.dtype, device="cpu")
-        piece.of(whole).copy_(values)
+        piece.of(whole).copy_(piece.data if values is None else values)
         return whole
+
+    def take_changes(self) -> set[str]:
+        """The tensors that have changed since the last call, or all at the first. It hashes them, so the plugin does not use it."""
+        before, self._digests = self._digests, {name: digest(piece.data) for name, piece in self._slices.items()}
+        return {name for name, value in self._digests.items() if value != before.get(name)}
 
     def _span(self, names: Sequence[str]) -> tuple[int, int]:
         """The offset and the size of a group's copies, which follow each other."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 import godwit
 import torch
 
-from .groups import Group, Load, Pairs, Untrusted, batches, copy_result, loaded, remade
+from .groups import Group, Load, Pairs, Untrusted, batches, load_groups, loaded, remade
 from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
@@ -113,7 +113,7 @@ class Model:
             for cache in caches:
                 cache.swap()
 
-    def updated(self, wrote: godwit.Wrote = godwit.Wrote.NOTHING, exchange: bool = True) -> int:
+    def updated(self, wrote: godwit.Wrote = godwit.Wrote.UNPREPARED, exchange: bool = True) -> int:
         """A commit is over. What is derived from the weights and was not prepared follows here. Returns the bytes loaded."""
         self.watched.caches.drop()
         torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
@@ -133,12 +133,10 @@ class Model:
 
     def load(self, groups: Sequence[Group], zeros: bool = False) -> int:
         """Has the engine's loader take these groups from the host copies, or (for a test) zeros. Returns the bytes of the results."""
-        with remade(groups, self._source(torch.zeros_like if zeros else torch.detach), self._load) as pairs:
-            for old, new in pairs:
-                copy_result(old, new)
+        size = load_groups(groups, self._source(torch.zeros_like if zeros else torch.detach), self._load)
         if replaced := [name for group in groups if group.captured for name in group.modules]:
             self._accept(replaced)
-        return sum(old.nbytes for old, _ in pairs)
+        return size
 
     def write(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
         """Takes a whole version the way that patches come, without the engine's reload. `updated` must follow."""

@@ -341,7 +341,7 @@ class Session:
         if "exchanging" not in states or states - {"exchanging", "serving"} or len(versions) > 1:
             return
         try:
-            self.pause_bytes += sum(model.updated() for model in self.models)
+            self.pause_bytes += sum(model.updated(godwit.Wrote.NOTHING) for model in self.models)
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
             self._must_exchange = False
