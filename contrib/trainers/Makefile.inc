@@ -7,6 +7,7 @@ venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
 
 check-trainers: $(LAB_TOOLS) venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hooks.py
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_shares.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_models.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
@@ -25,4 +26,6 @@ EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.
 EXTRA_DIST += contrib/trainers/godwit_trainers.pth contrib/trainers/godwit_trainers/py.typed
 EXTRA_DIST += contrib/trainers/godwit_trainers/pool.py contrib/trainers/godwit_trainers/verl_pool.py \
 	contrib/trainers/tests/test_pool.py contrib/trainers/tests/turns.py
+EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_trainers/shares.py \
+	contrib/trainers/godwit_trainers/straddling.py contrib/trainers/tests/test_shares.py
 .PHONY: check-trainers check-trainers-pool

@@ -302,6 +302,21 @@ int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms);
 
 /* Reads the bits once, where they lie; they are the caller's again on return. Several ranks may put the same part. */
 int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part);
+/* The same for several parts. Up to eight threads share the work, so this is faster for parts below 16 M elements. */
+int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count);
+
+/* What the checkpoint makes of master weights, and where they may be cut into slices. */
+struct godwit_slicing {
+	size_t size;            /* sizeof (struct godwit_slicing), set by the caller */
+	const char *dtype;      /* The checkpoint has them in this dtype. It is NULL if they are quantised. */
+	uint64_t rows, columns; /* So many share a scale, in the last two dimensions. 0 columns means all. */
+	uint32_t key;           /* It is the same for all names of a tensor, and for weights that need one `peak`. */
+	uint32_t fused;         /* So many weights need one `peak`. It is 0 if the format has none. */
+};
+
+/* Describes the tensor that is put under `name` with `dims` dimensions, in an open version. Stacked experts are described
+ * by their first matrix. A name that it does not know is an error, but leaves the version open. */
+int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out);
 /* Gives up the version; the other ranks are told the reason. */
 void godwit_publisher_abort(struct godwit_publisher *p, const char *reason);
 

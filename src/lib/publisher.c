@@ -45,8 +45,7 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	memcpy(&p->info, info, gw_min_u64(info->size, sizeof *info));
 	gw_arena_init(&p->texts, TEXTS_BYTES);
 	gw_arena_init(&p->list, LIST_BYTES);
-	gw_wr_init(&p->projected, PTRDIFF_MAX);
-	if (keep_texts(p) || gw_changes_buf_init(&p->writer.changes)) {
+	if (keep_texts(p) || gw_changes_buf_init(&p->writer.changes) || gw_put_work_new(p)) {
 		godwit_publisher_free(p);
 		return GW_ENOMEM;
 	}
@@ -67,7 +66,7 @@ void godwit_publisher_free(struct godwit_publisher *p)
 	gw_put_disconnect(p);
 	gw_put_forget_base(p);
 	gw_changes_buf_free(&p->writer.changes);
-	gw_wr_free(&p->projected);
+	gw_put_work_free(p);
 	gw_arena_reset(&p->texts);
 	free(p);
 }
@@ -161,20 +160,33 @@ int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigne
 	return outcome(p, err ? err : gw_put_send(p, &m));
 }
 
-int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)
+static int put_checked(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	if (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
+	    !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits))
+		return gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
+	return gw_put_renamed(p, part);
+}
+
+int godwit_publisher_put_many(struct godwit_publisher *p, const struct godwit_part *const *parts, size_t count)
 {
 	int err = reach(p, GW_PUT_OPEN);
 
-	if (!err && (!part || part->size < offsetof(struct godwit_part, bytes) + sizeof part->bytes || !part->name ||
-		     !part->dtype || (part->dims && !part->shape) || (part->bytes && !part->bits)))
-		err = gw_diag_set(&p->why, GW_EINVAL, "a part must have its size, name, dtype, shape and bits set");
-	return outcome(p, err ? err : gw_put_renamed(p, part));
+	for (size_t i = 0; !err && i < count; i++)
+		err = put_checked(p, parts ? parts[i] : NULL);
+	return outcome(p, err ? err : gw_put_release_bits(p));
+}
+
+int godwit_publisher_put(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	return godwit_publisher_put_many(p, &part, 1);
 }
 
 int godwit_publisher_end(struct godwit_publisher *p)
 {
 	int err = reach(p, GW_PUT_OPEN);
 
+	gw_put_work_stop(p, 0);
 	if (!err)
 		err = gw_put_drop_held(p, &p->why);
 	if (!err)

@@ -1,5 +1,5 @@
 /* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors,
- * publisher_project.c masters, publisher_rename.c experts and other names. */
+ * publisher_project.c masters, publisher_rename.c experts and other names, publisher_work.c threads. */
 #ifndef GW_LIB_PUBLISHER_H
 #define GW_LIB_PUBLISHER_H
 
@@ -11,7 +11,7 @@
 #include "io/os/memfd.h"
 #include "lib/godwit.h"
 #include "patch/assemble/batch.h"
-#include "weights/format.h"
+#include "weights/quantise.h"
 
 enum gw_put_state {
 	GW_PUT_IDLE,
@@ -39,6 +39,18 @@ struct gw_put_tensor {
 	uint64_t turn;		  /* in which it was put */
 	float peak;		  /* that it was made from then */
 	struct gw_put_held *held; /* masters that wait for those fused with them */
+};
+
+/* A part as the checkpoint stores it, and its previous version. */
+struct gw_put_target {
+	struct gw_batch_part part;
+	struct gw_box box;
+};
+
+/* What one thread does at a time. */
+struct gw_put_band {
+	struct gw_put_target values, scales;
+	struct gw_matrix masters; /* Without `p`, the values have their bits. Without `format`, fp32 is rounded. */
 };
 
 struct gw_put_progress {
@@ -80,7 +92,8 @@ struct godwit_publisher {
 	struct gw_put_progress progress;
 	/* projection */
 	const struct gw_format *format; /* info.project, or else that of the weight that is being put, or NULL */
-	struct gw_wr projected;		/* one band */
+	struct gw_put_held *held;	/* all that wait, in a list */
+	struct gw_put_work *work;
 };
 
 /* --- publisher_link.c --- */
@@ -98,8 +111,21 @@ int gw_put_take_tensors(struct godwit_publisher *p, const struct gw_m_pub_tensor
 void gw_put_forget_base(struct godwit_publisher *p);
 /* The tensor of the checkpoint, or NULL. */
 struct gw_put_tensor *gw_put_find(const struct godwit_publisher *p, const char *name);
-/* A part that is as the checkpoint stores it. One part of the caller's may become several of these. */
+/* Checks a part that is as the checkpoint stores it. One part of the caller's may become several of these. */
+int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out);
+/* Queues such a part. */
 int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part);
+
+/* --- publisher_work.c --- */
+int gw_put_work_new(struct godwit_publisher *p);
+/* Drops the queue and ends the threads, which a child of fork does not have. */
+void gw_put_work_stop(struct godwit_publisher *p, int is_child);
+void gw_put_work_free(struct godwit_publisher *p);
+/* The band's bits must last until the bands are finished. */
+int gw_put_queue(struct godwit_publisher *p, const struct gw_put_band *band);
+int gw_put_finish_bands(struct godwit_publisher *p);
+/* Like gw_quantise_peak, on all threads. */
+float gw_put_peak(struct godwit_publisher *p, const struct gw_matrix *m, float least);
 
 /* --- publisher_progress.c --- */
 void gw_put_progress_begin(struct godwit_publisher *p, int partial);
@@ -116,6 +142,10 @@ int gw_put_check_format(struct godwit_publisher *p);
 int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part);
 /* Whether masters of that name would be quantised. */
 int gw_put_is_quantised(struct godwit_publisher *p, const char *name);
+/* Fills in how the masters of a quantised weight may be sliced. p->format must be its format. */
+void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit_slicing *out);
+/* Afterwards nothing refers to the bits that were put. */
+int gw_put_release_bits(struct godwit_publisher *p);
 /* An error that names them, if there were any. */
 int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why);
 

@@ -318,6 +318,7 @@ void gw_put_disconnect(struct godwit_publisher *p)
 	if (p->channel && p->pid == getpid()) /* a child of fork shares the socket */
 		linger(p);
 	gw_bar_erase(&p->progress.bar);
+	gw_put_work_stop(p, p->pid != getpid());
 	(void)gw_put_drop_held(p, NULL);
 	gw_channel_free(p->channel);
 	(void)gw_shm_unmap(&p->ring);

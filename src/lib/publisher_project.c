@@ -4,7 +4,6 @@
 
 #include "lib/publisher.h"
 #include "weights/half.h"
-#include "weights/quantise.h"
 
 enum { BAND_ELEMENTS = 1 << 21 };
 
@@ -16,16 +15,10 @@ struct weight {
 };
 
 struct gw_put_held {
+	struct gw_put_held *next;
 	struct weight weight;
-	uint8_t masters[];
+	uint8_t *copy; /* of the masters, or NULL while the caller's still last */
 };
-
-static uint8_t *scratch(struct godwit_publisher *p, uint64_t bytes)
-{
-	p->projected.n = 0;
-	p->projected.err = 0;
-	return gw_wr_reserve(&p->projected, bytes);
-}
 
 static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t *shape)
 {
@@ -41,14 +34,15 @@ static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t
 	       bytes == part->bytes;
 }
 
-/* --- 16-bit floats --- */
+/* --- tensors that are not quantised --- */
 
 /* Also masters that need no rounding go in these bands, so that replicas are the same parts whatever their dtypes. */
-static int put_rounded(struct godwit_publisher *p, const struct godwit_part *part, unsigned width, enum gw_dtype to)
+static int put_in_bands(struct godwit_publisher *p, const struct godwit_part *part, unsigned width, enum gw_dtype to)
 {
 	uint64_t shape[GW_RANK_MAX] = {0}, start[GW_RANK_MAX] = {0}, rows = part->dims ? part->shape[0] : 1;
 	uint64_t inner = rows ? part->bytes / width / rows : 0;
-	struct godwit_part band = {sizeof band, part->name, gw_dtype_name(to), part->dims, shape, start, NULL, 0, NULL};
+	struct godwit_part slice = {sizeof slice, part->name, gw_dtype_name(to), part->dims, shape, start, NULL, 0, NULL};
+	struct gw_put_band band = {0};
 	int err = 0;
 
 	for (unsigned i = 0; i < part->dims; i++) {
@@ -57,18 +51,12 @@ static int put_rounded(struct godwit_publisher *p, const struct godwit_part *par
 	}
 	for (uint64_t row = 0; !err && inner && row < rows; row += shape[0], start[0] += shape[0]) {
 		shape[0] = gw_min_u64(gw_div_up(BAND_ELEMENTS, inner), rows - row);
-		band.bytes = 2 * shape[0] * inner;
-		band.bits = (const uint8_t *)part->bits + row * inner * width;
-		if (width == 4) {
-			if (!scratch(p, band.bytes))
-				return GW_ENOMEM;
-			if (to == GW_DT_BF16)
-				gw_rounding_best()->cast(band.bits, band.bytes / 2, p->projected.p);
-			else if (gw_half_round(band.bits, band.bytes / 2, p->projected.p))
-				return gw_diag_set(&p->why, GW_ELIMIT, "%s has a value that is too large for F16", part->name);
-			band.bits = p->projected.p;
-		}
-		err = gw_put_stored(p, &band);
+		slice.bytes = gw_dtype_width(to) * shape[0] * inner;
+		slice.bits = (const uint8_t *)part->bits + row * inner * width;
+		band.masters.p = width == gw_dtype_width(to) ? NULL : slice.bits;
+		err = gw_put_locate(p, &slice, &band.values);
+		if (!err)
+			err = gw_put_queue(p, &band);
 	}
 	return err;
 }
@@ -161,7 +149,7 @@ static void find_old_scales(struct weight *w)
 
 /* --- putting them --- */
 
-static int put_slice(struct godwit_publisher *p, const struct weight *w, enum gw_stored which, const uint8_t *bits)
+static int locate(struct godwit_publisher *p, const struct weight *w, enum gw_stored which, struct gw_put_target *out)
 {
 	struct godwit_part part = w->stored[which]->shown;
 	uint64_t shape[2], start[2];
@@ -170,34 +158,35 @@ static int put_slice(struct godwit_publisher *p, const struct weight *w, enum gw
 	(void)gw_format_shape(p->format, which, w->start, start);
 	part.shape = shape;
 	part.start = start;
-	part.bits = bits;
 	part.bytes = gw_format_bytes(p->format, which, w->m.size);
-	return gw_put_stored(p, &part);
+	return gw_put_locate(p, &part, out);
 }
 
 static int put_band(struct godwit_publisher *p, const struct weight *w)
 {
-	uint64_t values = gw_format_bytes(p->format, GW_STORED_VALUES, w->m.size);
-	uint8_t *out = scratch(p, values + gw_format_bytes(p->format, GW_STORED_SCALES, w->m.size));
-	int err = out ? gw_quantise(gw_rounding_best(), &w->m, out, out + values) : GW_ENOMEM;
+	struct gw_put_band band = {.masters = w->m};
+	int err = locate(p, w, GW_STORED_VALUES, &band.values);
 
-	if (err)
-		return gw_quantise_explain(&p->why, err, w->stored[GW_STORED_VALUES]->is.name);
-	err = put_slice(p, w, GW_STORED_VALUES, out);
-	return err ? err : put_slice(p, w, GW_STORED_SCALES, out + values);
+	if (!err)
+		err = locate(p, w, GW_STORED_SCALES, &band.scales);
+	return err ? err : gw_put_queue(p, &band);
 }
 
 /* What is of the whole weight. Every rank puts it, so that the daemon sees where they disagree. */
 static int put_once(struct godwit_publisher *p, struct gw_put_tensor *t, const uint8_t *bits)
 {
+	struct gw_put_target target;
 	struct godwit_part part;
+	int err;
 
 	if (!t || t->turn == p->turn)
 		return 0;
 	t->turn = p->turn;
 	part = t->shown;
 	part.bits = bits;
-	return gw_put_stored(p, &part);
+	err = gw_put_locate(p, &part, &target);
+	gw_put_progress_add(p, part.bytes);
+	return err ? err : gw_batch_put(&p->writer, &target.part);
 }
 
 static int put_weight(struct godwit_publisher *p, const struct weight *w)
@@ -239,11 +228,6 @@ static struct fused fused_with(const struct godwit_publisher *p, const char *wei
 	return f;
 }
 
-static float peak_of(const struct weight *w, float least)
-{
-	return gw_quantise_peak(w->m.p, w->m.width, w->m.size[0] * w->m.size[1], least);
-}
-
 static int put_under(struct godwit_publisher *p, struct weight *w, const struct fused *f, float peak)
 {
 	struct gw_put_tensor *own = w->stored[GW_STORED_GLOBAL];
@@ -263,35 +247,58 @@ static int put_under(struct godwit_publisher *p, struct weight *w, const struct 
 	return err ? err : put_weight(p, w);
 }
 
-static int hold(const struct weight *w, uint64_t bytes)
+static int hold(struct godwit_publisher *p, const struct weight *w)
 {
-	struct gw_put_held *h = malloc(sizeof *h + bytes);
+	struct gw_put_held *h = malloc(sizeof *h);
 
 	if (!h)
 		return GW_ENOMEM;
-	h->weight = *w;
-	h->weight.m.p = memcpy(h->masters, w->m.p, bytes);
-	w->stored[GW_STORED_GLOBAL]->held = h;
+	*h = (struct gw_put_held){p->held, *w, NULL};
+	p->held = w->stored[GW_STORED_GLOBAL]->held = h;
 	return 0;
 }
 
-static void drop(struct gw_put_tensor *t)
+int gw_put_release_bits(struct godwit_publisher *p)
 {
-	free(t->held);
-	t->held = NULL;
+	for (struct gw_put_held *h = p->held; h && !h->copy; h = h->next) {
+		struct gw_matrix *m = &h->weight.m;
+
+		h->copy = malloc(m->size[0] * m->size[1] * m->width);
+		if (!h->copy)
+			return GW_ENOMEM;
+		m->p = memcpy(h->copy, m->p, m->size[0] * m->size[1] * m->width);
+	}
+	return gw_put_finish_bands(p);
+}
+
+static void drop(struct godwit_publisher *p, struct gw_put_held *h)
+{
+	struct gw_put_held **at = &p->held;
+
+	while (*at != h)
+		at = &(*at)->next;
+	*at = h->next;
+	h->weight.stored[GW_STORED_GLOBAL]->held = NULL;
+	free(h->copy);
+	free(h);
 }
 
 static int put_with_held(struct godwit_publisher *p, struct weight *last, const struct fused *f)
 {
-	float peak = peak_of(last, 0);
+	float peak = gw_put_peak(p, &last->m, 0);
 	int err = 0;
 
 	for (unsigned i = 0; i < f->n; i++)
 		if (f->globals[i]->held)
-			peak = peak_of(&f->globals[i]->held->weight, peak);
+			peak = gw_put_peak(p, &f->globals[i]->held->weight.m, peak);
 	for (unsigned i = 0; !err && i < f->n; i++) {
-		err = put_under(p, f->globals[i]->held ? &f->globals[i]->held->weight : last, f, peak);
-		drop(f->globals[i]);
+		struct gw_put_held *h = f->globals[i]->held;
+
+		err = put_under(p, h ? &h->weight : last, f, peak);
+		if (!err && h && h->copy)
+			err = gw_put_finish_bands(p);
+		if (h)
+			drop(p, h);
 	}
 	return err;
 }
@@ -303,32 +310,44 @@ static int put_fused(struct godwit_publisher *p, const struct godwit_part *part,
 
 	if (w->stored[GW_STORED_GLOBAL]->held)
 		return gw_diag_set(&p->why, GW_EDUPLICATE, "%s was passed to put() twice", part->name);
-	if (peak && (!isfinite(*peak) || peak_of(w, 0) > *peak))
+	/* The other rows are checked while they are quantised. */
+	if (peak && (!isfinite(*peak) || gw_quantise_peak(w->m.p, w->m.width, w->m.size[1], 0) > *peak))
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "%s: the peak %g is not finite, or is below the largest magnitude in the values "
 				   "that were put", part->name, *peak);
-	if (peak)
+	if (peak) {
+		w->m.above = gw_f32_bits(fabsf(*peak)) + 1;
 		return put_under(p, w, &f, *peak);
+	}
 	if (memcmp(w->m.size, w->whole, sizeof w->whole))
 		return gw_diag_set(&p->why, GW_EINVAL,
 				   "to put a slice of %s, pass as peak the largest magnitude in the full tensor and "
 				   "in the tensors fused with it", part->name);
-	return f.held + 1 < f.n ? hold(w, part->bytes) : put_with_held(p, w, &f);
+	return f.held + 1 < f.n ? hold(p, w) : put_with_held(p, w, &f);
 }
 
 int gw_put_drop_held(struct godwit_publisher *p, struct gw_diag *why)
 {
 	int err = 0;
 
-	for (struct gw_put_tensor *t = p->tensors; p->listed && t < p->tensors + p->listed; t++) {
-		if (t->held)
-			err = gw_diag_set(why, GW_EINVAL,
-					  "%s shares a scale with weights that this rank did not put; put those too, "
-					  "or pass the peak",
-					  t->held->weight.stored[GW_STORED_VALUES]->is.name);
-		drop(t);
-	}
+	for (; p->held; drop(p, p->held))
+		err = gw_diag_set(why, GW_EINVAL,
+				  "%s shares a scale with weights that this rank did not put; put those too, "
+				  "or pass the peak",
+				  p->held->weight.stored[GW_STORED_VALUES]->is.name);
 	return err;
+}
+
+void gw_put_describe(struct godwit_publisher *p, const char *name, struct godwit_slicing *out)
+{
+	struct fused f = fused_with(p, name);
+
+	out->dtype = NULL;
+	out->rows = p->format->group_rows;
+	out->columns = p->format->group_cols;
+	out->fused = f.n;
+	if (f.n)
+		out->key = (uint32_t)(f.globals[0] - p->tensors);
 }
 
 /* --- which way a part goes --- */
@@ -374,6 +393,8 @@ static int put_widened(struct godwit_publisher *p, const struct godwit_part *par
 	wide.bits = bits;
 	wide.bytes *= 2;
 	err = gw_put_projected(p, &wide);
+	if (!err)
+		err = gw_put_release_bits(p);
 	free(bits);
 	return err;
 }
@@ -383,15 +404,14 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 	enum gw_dtype from = gw_dtype_parse(part->dtype, strlen(part->dtype));
 	const struct gw_put_tensor *t = gw_put_find(p, part->name);
 	enum gw_dtype to = t ? (enum gw_dtype)t->is.dtype : from;
+	int is_master = from == GW_DT_F32 || from == GW_DT_BF16 || from == GW_DT_F16;
+	int is_rounded = is_master && (to == GW_DT_BF16 || (to == GW_DT_F16 && from != GW_DT_BF16));
 
-	if (from != GW_DT_F32 && from != GW_DT_BF16 && from != GW_DT_F16)
-		return gw_put_stored(p, part);
-	if (gw_put_is_quantised(p, part->name))
+	if (is_master && gw_put_is_quantised(p, part->name))
 		return from == GW_DT_F16 ? put_widened(p, part) : put_quantised(p, part, gw_dtype_width(from));
-	if (!t || (to != GW_DT_BF16 && to != GW_DT_F16) || (from == GW_DT_BF16 && to == GW_DT_F16) ||
-	    !lies_in(part, t->is.rank, t->is.shape))
+	if (!t || to == GW_DT_F4 || !(is_rounded || (from == to && part->bytes)) || !lies_in(part, t->is.rank, t->is.shape))
 		return gw_put_stored(p, part);
-	return from == GW_DT_F16 && to != from ? put_widened(p, part) : put_rounded(p, part, gw_dtype_width(from), to);
+	return from == GW_DT_F16 && to != from ? put_widened(p, part) : put_in_bands(p, part, gw_dtype_width(from), to);
 }
 
 int gw_put_check_format(struct godwit_publisher *p)

@@ -159,12 +159,10 @@ static void use_copy(struct godwit_publisher *p, struct gw_put_tensor *t, struct
 	b->copy = c->bits;
 }
 
-int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
+int gw_put_locate(struct godwit_publisher *p, const struct godwit_part *part, struct gw_put_target *out)
 {
 	struct gw_put_tensor *t = gw_put_find(p, part->name);
-	struct gw_box box;
-	struct gw_batch_part b = {.box = &box, .bits = part->bits};
-	int err;
+	struct gw_batch_part b = {.box = &out->box, .bits = part->bits};
 
 	if (!t)
 		return gw_diag_set(&p->why, GW_ENOENT,
@@ -174,11 +172,19 @@ int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
 	b.tensor = (uint32_t)(t - p->tensors);
 	b.width = gw_dtype_width((enum gw_dtype)t->is.dtype);
 	b.base = t->is.p;
-	if (strcmp(part->dtype, t->shown.dtype) || box_of(&box, &t->is, part) || part->bytes != box.elements * b.width)
+	if (strcmp(part->dtype, t->shown.dtype) || box_of(&out->box, &t->is, part) ||
+	    part->bytes != out->box.elements * b.width)
 		return misfit(p, &t->shown, part);
-	if (!p->local && box.elements)
+	if (!p->local && out->box.elements)
 		use_copy(p, t, &b);
-	err = gw_batch_put(&p->writer, &b);
-	gw_put_progress_add(p, part->bytes);
-	return err ? err : gw_shm_check(&p->base);
+	out->part = b;
+	return 0;
+}
+
+int gw_put_stored(struct godwit_publisher *p, const struct godwit_part *part)
+{
+	struct gw_put_band band = {0};
+	int err = gw_put_locate(p, part, &band.values);
+
+	return err ? err : gw_put_queue(p, &band);
 }

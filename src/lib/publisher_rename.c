@@ -40,14 +40,16 @@ static int take(void *ctx, const struct gw_slice *piece)
 				   .start = piece->start,
 				   .bits = piece->p,
 				   .bytes = piece->bytes};
+	int is_temporary = (uintptr_t)piece->p - (uintptr_t)put->part->bits >= put->part->bytes, err;
 
 	if (put->part->size >= offsetof(struct godwit_part, peak) + sizeof part.peak)
 		part.peak = put->part->peak;
-	if (part.peak && piece->rank < put->part->dims)
+	if (part.peak && piece->rank < put->part->dims && put->part->shape[0] > 1)
 		return gw_diag_set(&put->p->why, GW_EINVAL,
 				   "%s holds several experts, so one peak cannot describe it; put whole experts",
 				   put->part->name);
-	return gw_put_projected(put->p, &part);
+	err = gw_put_projected(put->p, &part);
+	return err || !is_temporary ? err : gw_put_release_bits(put->p);
 }
 
 static int is_consistent(const struct gw_slice *s)
@@ -73,4 +75,22 @@ int gw_put_renamed(struct godwit_publisher *p, const struct godwit_part *part)
 	if (s.rank > GW_RANK_MAX || s.dtype == GW_DT_F4 || !is_consistent(&s))
 		return gw_put_stored(p, part); /* It reports what is wrong. */
 	return gw_rename(&(struct gw_renaming){find, take, &(struct putting){p, part}, 0}, &s);
+}
+
+int godwit_publisher_slicing(struct godwit_publisher *p, const char *name, unsigned dims, struct godwit_slicing *out)
+{
+	struct gw_renaming r = {.find = find, .ctx = &(struct putting){p, NULL}};
+	char stored[GW_FORMAT_NAME_MAX];
+	const struct gw_tensor *t;
+
+	if (!name || !out || out->size < sizeof *out)
+		return GW_EINVAL;
+	t = gw_rename_find(&r, name, dims, stored);
+	if (!t)
+		return GW_ENOENT;
+	*out = (struct godwit_slicing){
+		out->size, gw_dtype_name(t->dtype), 1, 1, (uint32_t)(gw_put_find(p, t->name) - p->tensors), 0};
+	if (gw_put_is_quantised(p, stored))
+		gw_put_describe(p, stored, out);
+	return 0;
 }

@@ -115,6 +115,8 @@ static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scal
 
 		if (s->peaks[g] >= GW_F32_INFINITY)
 			return GW_EMALFORMED;
+		if (s->m->above && s->peaks[g] >= s->m->above)
+			return GW_ELIMIT;
 		if (old && fits(peak, divisor_of(s->m, old + g * s->scale_width), least, most))
 			memcpy(scale, old + g * s->scale_width, s->scale_width);
 		else

@@ -15,6 +15,7 @@ struct gw_matrix {
 	unsigned width;			/* 4: fp32, 2: bf16 */
 	uint64_t size[2];
 	float global;	    /* nvfp4: of gw_quantise_global */
+	uint32_t above;	    /* If not 0, the bits of every magnitude in fp32 must be less, or GW_ELIMIT results. */
 	const uint8_t *old; /* scales that stay where they fit, or NULL */
 	uint64_t old_pitch; /* bytes from one row of them to the next */
 };

@@ -259,6 +259,17 @@ static int take_transposed(const struct gw_renaming *r, const struct gw_slice *s
 	return err;
 }
 
+const struct gw_tensor *gw_rename_find(const struct gw_renaming *r, const char *name, unsigned rank,
+				       char out[GW_FORMAT_NAME_MAX])
+{
+	const struct stacking *how = stacking_of(name, rank);
+	const struct gw_tensor *t = find_named(r, name, out);
+
+	for (size_t i = 0; !t && how && i < COUNT(how->apart); i++)
+		t = find_apart(r, name, 0, how->apart[i][0], out);
+	return t;
+}
+
 int gw_rename(const struct gw_renaming *r, const struct gw_slice *s)
 {
 	const struct stacking *how = stacking_of(s->name, s->rank);

@@ -6,6 +6,7 @@
 #define GW_WEIGHTS_RENAMING_H
 
 #include "weights/checkpoint.h"
+#include "weights/format.h"
 
 /* A tensor or a slice of one, in C order. `bytes` must agree with the dtype and the shape. */
 struct gw_slice {
@@ -31,6 +32,11 @@ struct gw_renaming {
 
 /* Calls `take` for each piece of the slice. A slice that needs no mapping, or has none, is passed on unchanged. */
 int gw_rename(const struct gw_renaming *r, const struct gw_slice *s);
+
+/* Writes the checkpoint's name for a tensor of that many dimensions, or for its first piece, and returns the tensor
+ * with its values. Only `find` and `ctx` are used. The result is NULL for an expert that the checkpoint has stacked. */
+const struct gw_tensor *gw_rename_find(const struct gw_renaming *r, const char *name, unsigned rank,
+				       char out[GW_FORMAT_NAME_MAX]);
 
 /* Whether the tensor holds one projection of all experts of a layer. */
 int gw_is_stacked(const char *name, unsigned rank);

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ctypes as c
+import functools
 import itertools
 import logging
 import math
 import os
+import sys
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -15,11 +17,13 @@ from typing import Any, NamedTuple
 from .errors import GodwitError
 from .hub import Checkpoint
 from .library import open_library
-from .tensors import Shape, Viewer, boxes, is_distributed, local_slices
+from .staging import BUFFER_BYTES, Staging, needs_staging
+from .tensors import Shape, View, Viewer, boxes, is_distributed, local_slices
 
 IN_DOUBT = -86
 """Code of the one error after which the version may be published: put it again under its number."""
 
+_NO_SUCH_TENSOR = -3
 _NONE = 2**64 - 1
 _PARTIAL, _REWIND = 1, 2
 _TIED = "lm_head.weight"  # a checkpoint that lacks it has it in its embeddings
@@ -32,6 +36,16 @@ class Spec(NamedTuple):
 
     dtype: str
     shape: Shape
+
+
+class Slicing(NamedTuple):
+    """What the checkpoint makes of master weights, and where they may be cut. See godwit_slicing in godwit.h."""
+
+    dtype: str | None
+    rows: int
+    columns: int
+    key: int
+    fused: int
 
 
 class Published(NamedTuple):
@@ -58,6 +72,11 @@ class _Part(c.Structure):
                 ("bytes", c.c_uint64), ("peak", c.POINTER(c.c_float))]
 
 
+class _Slicing(c.Structure):
+    _fields_ = [("size", c.c_size_t), ("dtype", c.c_char_p), ("rows", c.c_uint64), ("columns", c.c_uint64),
+                ("key", c.c_uint32), ("fused", c.c_uint32)]
+
+
 class _Result(c.Structure):
     _fields_ = [("run", c.c_uint8 * 16), ("version", c.c_uint64), ("changed", c.c_uint64), ("elements", c.c_uint64),
                 ("patch_bytes", c.c_uint64), ("already", c.c_int)]
@@ -70,12 +89,18 @@ def _load() -> c.CDLL:
         "begin": (c.c_int, [c.c_uint64, c.c_uint]), "put": (c.c_int, [c.POINTER(_Part)]), "end": (c.c_int, []),
         "wait": (c.c_int, [c.c_int]), "abort": (None, [c.c_char_p]), "tensor": (c.POINTER(_Part), [c.c_uint32]),
         "newest": (c.c_uint64, []), "result": (c.POINTER(_Result), []), "error": (c.c_char_p, []),
-        "note": (c.c_char_p, []),
+        "note": (c.c_char_p, []), "put_many": (c.c_int, [c.POINTER(c.POINTER(_Part)), c.c_size_t]),
+        "slicing": (c.c_int, [c.c_char_p, c.c_uint, c.POINTER(_Slicing)]),
     }
     for name, (result, arguments) in calls.items():
         function = getattr(lib, f"godwit_publisher_{name}")
         function.restype, function.argtypes = result, [c.c_void_p, *arguments]
     return lib
+
+
+def _put_many(lib: c.CDLL, handle: c.c_void_p, parts: list[_Part]) -> None:
+    if code := lib.godwit_publisher_put_many(handle, (c.POINTER(_Part) * len(parts))(*map(c.pointer, parts)), len(parts)):
+        raise GodwitError(code, lib.godwit_publisher_error(handle).decode(errors="replace"))
 
 
 def _number(version: int) -> int:
@@ -105,6 +130,10 @@ class Publisher:
                  keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
+        self.rank, self.ranks = rank, max(1, ranks)
+        self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
+        self._contents: _Contents | None = None
+        self._last_ended: tuple[bytes, int] | None = None
         base = Checkpoint(checkpoint, may_begin_run=rank == 0 and secret is None)
         texts = (None if text is None else os.fsencode(text) for text in (daemon, secret, policy, run, base.path))
         info = _Info(c.sizeof(_Info), *texts, _number(first_version), rank, ranks, math.ceil(min(1000 * timeout, 2**31)),
@@ -121,6 +150,7 @@ class Publisher:
     def _call(self, name: str, *arguments: Any) -> Any:
         if not self._free.alive:
             raise ValueError("the publisher is closed")
+        self._staging.pause()
         return getattr(self._lib, f"godwit_publisher_{name}")(self._handle, *arguments)
 
     def _do(self, name: str, *arguments: Any) -> int:
@@ -152,18 +182,24 @@ class Publisher:
         handed over, and an error comes from wait(), close() or the next version().
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
+        last_ended, self._last_ended = self._last_ended if self._ended else None, None
         try:
             self._ended = False
             self._do("begin", _NONE if number is None else _number(number), _PARTIAL * bool(partial) | _REWIND * bool(rewind))
             self._answer()
             self._begun += 1
+            run = bytes(self._call("result").contents.run)
+            if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
+                self._contents = None
             version = Version(self)
             yield version
+            self._staging.finish()
         except BaseException as e:
+            self._staging.discard()
             self._call("abort", f"{type(e).__name__}: {e}".encode(errors="replace"))
             raise
         self._do("end")
-        self._ended = True
+        self._ended, self._last_ended = True, (run, version.number)
         if wait:
             version.published = self.wait()
 
@@ -187,6 +223,7 @@ class Publisher:
             if self._ended and self._free.alive:
                 self.wait()
         finally:
+            self._staging.discard()
             self._free()
 
     def __enter__(self) -> Publisher:
@@ -196,6 +233,18 @@ class Publisher:
         self.close()
 
 
+class _Contents:
+    """The checkpoint's tensors. A mixture of experts has so many that listing them at every step would take a second."""
+
+    def __init__(self, publisher: Publisher) -> None:
+        rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
+        self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
+        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
+        has_head = _TIED in self.tensors or f"language_model.{_TIED}" in self.tensors
+        self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
+        self.slicings: dict[tuple[str, int], Slicing | None] = {}
+
+
 class Version:
     """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
 
@@ -203,16 +252,21 @@ class Version:
         self._publisher, self._turn = publisher, publisher._begun
         self.number: int = publisher._call("result").contents.version
         self.published: Published | None = None
-        rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
-        self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
-        embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
-        has_head = _TIED in self.tensors or f"language_model.{_TIED}" in self.tensors
-        self._tied_to = min(embeddings, key=len) if embeddings and not has_head else None
+        contents = publisher._contents = publisher._contents or _Contents(publisher)
+        self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
         self._tie_samples: dict[object, bytes] = {}
 
     def spec(self, name: str) -> Spec | None:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
         return self.tensors.get(self._tied_to if name == _TIED and self._tied_to else name)
+
+    def slicing(self, name: str, dims: int) -> Slicing | None:
+        """For a tensor with that many dimensions, under any name that put() takes. None means that nothing is known."""
+        if (name, dims) not in self._slicings:
+            s, stored = _Slicing(c.sizeof(_Slicing)), self._tied_to if name == _TIED and self._tied_to else name
+            failed = self._publisher._call("slicing", stored.encode(), dims, c.byref(s))
+            self._slicings[name, dims] = None if failed else Slicing(s.dtype and s.dtype.decode(), s.rows, s.columns, s.key, s.fused)
+        return self._slicings[name, dims]
 
     def is_quantised(self, name: str) -> bool:
         """Whether masters of that name become values and scales."""
@@ -268,7 +322,33 @@ class Version:
             self._check_tie(tensor, start)
             if name == _TIED:
                 return
-        view, spec = self._publisher._viewer.view(tensor), self.tensors.get(name)
+        if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
+            raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
+                              "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "
+                              "and run `godwit seed publish DIRECTORY --adapter NAME`")
+        if needs_staging(tensor):
+            self._stage(name, tensor.detach(), start, peak)
+        else:
+            view = self._publisher._viewer.view(tensor)
+            self._publisher._staging.wait()
+            self._publisher._do("put", c.byref(self._part(name, start, peak, view)))
+
+    def _stage(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None) -> None:
+        """Rounds on the tensor's device, and cuts what exceeds a buffer wherever the format allows it."""
+        torch, slicing, view = sys.modules["torch"], self.slicing(name, tensor.ndim), self._publisher._viewer.view
+        rounds = slicing and slicing.dtype == "BF16" and tensor.dtype in (torch.float32, torch.float16) and not tensor.is_cpu
+        pieces = [(tensor, start)]
+        if (slicing and slicing.dtype != "F4" and tensor.numel() > BUFFER_BYTES // 4 and len(start or tensor.shape) == tensor.ndim
+                and not (slicing.fused and tensor.ndim == 2 and peak is None)):
+            step, (first, *rest) = slicing.rows if tensor.ndim == 2 else 1, start or (0,) * tensor.ndim
+            rows = step * max(1, BUFFER_BYTES // 4 // (step * tensor.shape[1:].numel()))
+            pieces = [(tensor[row:row + rows], (first + row, *rest)) for row in range(0, len(tensor), rows)]
+        for piece, at in pieces:
+            self._publisher._staging.add(piece.to(torch.bfloat16) if rounds else piece,
+                                         lambda copy, at=at: self._part(name, at, peak, view(copy)))  # type: ignore[misc]
+
+    def _part(self, name: str, start: Sequence[int] | None, peak: float | None, view: View) -> _Part:
+        spec = self.tensors.get(name)
         dtype = spec.dtype if spec and view.dtype.startswith("U") else view.dtype
         if view.dtype == "U16" and self._takes_masters(name, view.dtype):
             dtype = "BF16"
@@ -284,4 +364,4 @@ class Version:
                      None if peak is None else c.pointer(c.c_float(peak)))
         if spec and spec.dtype == "F4" and spec.shape[-1] % 2 and start is None:  # its rows do not begin at a byte
             part.dims, part.shape = len(spec.shape), (c.c_uint64 * len(spec.shape))(*spec.shape)
-        self._publisher._do("put", c.byref(part))
+        return part

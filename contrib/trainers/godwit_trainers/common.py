@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import time
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import torch
 
@@ -13,17 +15,21 @@ from godwit_client import urlopen
 
 Tensors = Iterable[tuple[str, torch.Tensor]]
 
-_FLOATS = {"BF16": torch.bfloat16, "F16": torch.float16, "F32": torch.float32}
+_WIDENED = {("F32", torch.bfloat16): torch.float32, ("F32", torch.float16): torch.float32, ("F16", torch.bfloat16): torch.float16}
+
+
+def acceptable(version: Version, name: str, tensor: torch.Tensor) -> torch.Tensor:
+    """Casts a tensor that has less precision than the checkpoint, which Version.put would refuse."""
+    spec = version.spec(name)
+    if spec and (spec.dtype, tensor.dtype) in _WIDENED:
+        return tensor.detach().to(_WIDENED[spec.dtype, tensor.dtype])
+    return tensor
 
 
 def put_served(version: Version, tensors: Tensors) -> None:
     """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
     for name, tensor in tensors:
-        spec = version.spec(name)
-        may_overflow = spec and spec.dtype == "F16" and tensor.dtype == torch.float32  # The library checks for it.
-        if spec and spec.dtype in _FLOATS and tensor.dtype in _FLOATS.values() and not may_overflow:
-            tensor = tensor.detach().to(_FLOATS[spec.dtype])
-        version.put(name, tensor)
+        version.put(name, acceptable(version, name, tensor))
 
 
 def drain(tensors: Tensors) -> None:
@@ -57,3 +63,18 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
                 if time.monotonic() > end:
                     raise TimeoutError(f"version {done.version} is published, but {gate} does not serve it: {e}") from e
                 time.sleep(0.02)
+
+
+def in_background(work: Callable[[], Published]) -> Future[Published]:
+    """An error is logged at once, because the trainer looks at the result only at its next step."""
+    def logged() -> Published:
+        try:
+            return work()
+        except Exception:
+            logging.getLogger("godwit").exception("godwit: the last version was not published or is not served")
+            raise
+
+    thread = ThreadPoolExecutor(1, "godwit-update")
+    future = thread.submit(logged)
+    thread.shutdown(wait=False)
+    return future

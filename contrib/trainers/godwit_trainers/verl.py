@@ -4,7 +4,7 @@
     custom_backend_module: godwit_trainers.verl
     engine_kwargs: {godwit: {run: my-run, checkpoint: /models/base, pool: "http://127.0.0.1:8000"}}
 
-The actor's rank 0 publishes. verl's own engines get no weights from this hook, so rollouts must go to the pool, with
+The actor's ranks divide the tensors. verl's own engines get no weights from this hook, so rollouts must go to the pool, with
 rollout.name=godwit. contrib/docs/trainers.md gives all the settings.
 """
 
@@ -12,16 +12,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import Future
 from typing import Any
 
 import torch
+import torch.distributed as dist
 from verl.checkpoint_engine.base import CheckpointEngine, CheckpointEngineRegistry
 from verl.workers.rollout.replica import RolloutReplicaRegistry
 
-from godwit import Publisher
+from godwit import Published, Publisher
 
-from .common import Tensors, drain, publish_gathered, wait_served
+from .common import Tensors, drain, in_background, wait_served
 from .pool import Pool
+from .ranks import Ranks
 from .verl_pool import PoolReplica
 
 RolloutReplicaRegistry.register("godwit", lambda: PoolReplica)
@@ -34,15 +37,22 @@ _NO_WEIGHTS = ("the checkpoint engine godwit gives no weights to an engine that 
 @CheckpointEngineRegistry.register("godwit")
 class GodwitCheckpointEngine(CheckpointEngine):
     """gates: those that must serve a version before training goes on. pool, token_file: likewise, as Pool takes them.
-    external_rollouts: the user's word that no rollout comes from an engine that verl has started. Other options are Publisher's."""
+    external_rollouts: the user's word that no rollout comes from an engine that verl has started.
+    wait: if it is False, training goes on while any version but the job's first is encoded and spread, and each step's metrics
+    describe the step before. Other options are those of Ranks."""
 
     def __init__(self, bucket_size: int, is_master: bool = False, gates: Sequence[str] = (), partial: bool = False,
                  timeout: float = 600, pool: str | None = None, token_file: str | None = None, external_rollouts: bool = False,
-                 **options: Any) -> None:
+                 wait: bool = True, **options: Any) -> None:
         self._pool = Pool(pool, token_file, timeout) if pool and is_master else None
         self._external_rollouts, self._has_sent = external_rollouts, False
         self._gates, self._partial, self._timeout = gates, partial, timeout
-        self._publisher = Publisher(timeout=timeout, **options) if is_master else None
+        self._is_master, self._wait, self._options = is_master, wait, {"timeout": timeout, **options}
+        self._ranks: Ranks | None = None  # Rollout workers make this class too, so the actor's ranks meet at their first step.
+        self._update: Future[Published] | None = None
+        if is_master:  # The run begins now, so that the islands load the model while verl does.
+            remote = self._options.get("remote")
+            Publisher(**{key: value for key, value in self._options.items() if not remote or key not in ("remote", "secret")}).close()
 
     def prepare(self) -> dict[str, Any]:
         return {"external_rollouts": self._external_rollouts}
@@ -64,21 +74,35 @@ class GodwitCheckpointEngine(CheckpointEngine):
     async def send_weights(self, weights: Tensors, global_steps: int | None = None) -> dict[str, float]:
         """The version is the step; a job's first step rewinds the run if that has gone further. Returns metrics.
         A later step whose number is used gets the next free one, or is an error with a pool, where versions label the rollouts."""
-        if not self._publisher:
+        if not self._is_master and not (dist.is_initialized() and dist.get_rank()):
             drain(weights)
             return {}
-        is_free = global_steps is not None and global_steps > (self._publisher.newest or 0)
-        is_first = global_steps == 0 == self._publisher.newest  # The daemon confirms that the run began with these weights.
+        self._ranks = self._ranks or Ranks(**self._options)
+        if not self._is_master:
+            self._ranks.publish(weights)
+            return {}
+        publisher, (update, self._update) = self._ranks.publisher, (self._update, None)
+        assert publisher
+        done = await asyncio.wrap_future(update) if update else None
+        is_free = global_steps is not None and global_steps > (publisher.newest or 0)
+        is_first = global_steps == 0 == publisher.newest  # The daemon confirms that the run began with these weights.
         resumes = global_steps is not None and not (self._has_sent or is_free or is_first)
         number = global_steps if is_free or is_first or resumes or self._pool else None
-        publish_gathered(self._publisher, weights, number, self._partial, resumes)
-        done = await asyncio.to_thread(self._publisher.wait)
-        self._has_sent = True
-        await asyncio.to_thread(wait_served, self._gates, done, self._timeout)
-        if self._pool:
-            await asyncio.to_thread(self._pool.wait_served, done)
+        self._ranks.publish(weights, number, partial=self._partial, rewind=resumes)
+        if self._wait or not self._has_sent:
+            done = await asyncio.to_thread(self._serve, publisher)
+        else:
+            self._update = in_background(lambda: self._serve(publisher))
         return {"godwit/version": done.version, "godwit/patch_bytes": done.patch_bytes,
-                "godwit/changed": done.changed / max(1, done.elements)}
+                "godwit/changed": done.changed / max(1, done.elements)} if done else {}
+
+    def _serve(self, publisher: Publisher) -> Published:
+        done = publisher.wait()
+        self._has_sent = True
+        wait_served(self._gates, done, self._timeout)
+        if self._pool:
+            self._pool.wait_served(done)
+        return done
 
     async def receive_weights(self, global_steps: int | None = None) -> AsyncIterator[tuple[str, torch.Tensor]]:
         if not self._external_rollouts:

@@ -30,6 +30,18 @@ int gw_batch_flush(struct gw_batch_writer *w)
 	return err;
 }
 
+int gw_batch_append(struct gw_batch_writer *w, const struct gw_batch_writer *from)
+{
+	int err = w->n + from->n > GW_BATCH_MAX || w->compared > COMPARED_MAX ? gw_batch_flush(w) : 0;
+
+	if (err)
+		return err;
+	memcpy(w->p + w->n, from->p, from->n);
+	w->n += from->n;
+	w->compared += from->compared;
+	return 0;
+}
+
 /* Begins a record; *rest is room for so many bytes behind its number. */
 static int record(struct gw_batch_writer *w, enum gw_batch_record kind, uint32_t number, size_t bytes, uint8_t **rest)
 {

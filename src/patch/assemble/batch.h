@@ -43,6 +43,8 @@ struct gw_batch_part {
 /* Errors are those of send. */
 int gw_batch_put(struct gw_batch_writer *w, const struct gw_batch_part *part);
 int gw_batch_flush(struct gw_batch_writer *w);
+/* Adds the records that another writer holds. */
+int gw_batch_append(struct gw_batch_writer *w, const struct gw_batch_writer *from);
 
 /* The changes of n elements of a box from `first` on, numbered from 0; how many. */
 size_t gw_batch_scan(struct gw_changes_buf *b, const struct gw_box *box, uint64_t first, uint32_t n, unsigned width,

@@ -1,0 +1,107 @@
+"""The ranks of a trainer, publishing together."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import Any, TypeVar
+
+import torch
+import torch.distributed as dist
+from torch.distributed.tensor import DTensor
+
+from godwit import Published, Publisher
+
+from .common import Tensors, drain
+from .shares import Replicas, put_share
+
+T = TypeVar("T")
+
+
+def _place() -> tuple[object, ...]:
+    """Processes with the same answer reach the same daemon's socket."""
+    return socket.gethostname(), os.readlink("/proc/self/ns/mnt"), os.getuid(), os.environ.get("GODWIT_RUN")
+
+
+class Ranks:
+    """Every rank of `group` makes one, and then makes the same calls. Without torch.distributed there is one rank.
+
+    Rank 0 runs on the daemon's host. `remote` is the daemon's publish.listen, as HOST:PORT. Ranks on other hosts connect to it
+    with `secret`. Without it they only take part in gathering tensors for the others. Other options are Publisher's.
+    """
+
+    def __init__(self, run: str | None = None, group: dist.ProcessGroup | None = None, remote: str | None = None,
+                 **options: Any) -> None:
+        if remote and not options.get("secret"):
+            raise ValueError("remote needs secret, a file with the bytes of the daemon's publish.secret")
+        self._group = group
+        self.publisher: Publisher | None = None
+        self.rank: int = dist.get_rank(group) if dist.is_initialized() else 0
+        self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
+        places = self._exchange(_place())
+        if remote:
+            options.update({"secret": None} if places[self.rank] == places[0] else {"daemon": remote})
+        # Scales can be kept only by ranks that see the daemon's copy of the model.
+        reaches_all = bool(remote or options.get("secret")) and not options.get("keep_scales")
+        self._publishing = [rank for rank, place in enumerate(places) if reaches_all or place == places[0]]
+        if len(self._publishing) < self.count and not self.rank and not options.get("keep_scales"):
+            logging.getLogger("godwit").warning(
+                "godwit: only %d of %d ranks are on the daemon's host and share the work of publishing; give the options "
+                "remote and secret so that all do", len(self._publishing), self.count)
+        with self._together():
+            if self.rank in self._publishing:
+                self.publisher = Publisher(run, rank=self._publishing.index(self.rank), ranks=len(self._publishing), **options)
+
+    def _exchange(self, mine: T) -> list[T]:
+        answers = [mine] * self.count
+        if self.count > 1:
+            dist.all_gather_object(answers, mine, self._group)
+        return answers
+
+    @contextmanager
+    def _together(self) -> Iterator[None]:
+        """If the block fails on one rank, it fails on all."""
+        try:
+            yield
+        except Exception as e:
+            self._exchange(str(e))
+            raise
+        for rank, error in enumerate(self._exchange(None)):
+            if error is not None:
+                raise RuntimeError(f"rank {rank} cannot publish: {error}")
+
+    def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,
+                rewind: bool = False) -> int:
+        """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
+
+        The ranks of a DTensor's mesh put its shards. Any other tensor must be the same on all ranks, which divide it.
+        """
+        stream = iter(tensors.items() if isinstance(tensors, Mapping) else tensors)
+        number, partial, rewind = self._exchange((number, partial, rewind))[0]
+        everyone_publishes = len(self._publishing) == self.count
+        if not everyone_publishes:
+            stream = ((name, t.full_tensor() if isinstance(t, DTensor) else t) for name, t in stream)
+        with ExitStack() as stack:
+            with self._together():
+                if self.publisher:
+                    version = stack.enter_context(self.publisher.version(number, partial=partial, wait=False, rewind=rewind))
+            if number is None:
+                number = self._exchange(version.number if self.publisher else 0)[0]
+            if not self.publisher:
+                drain(stream)
+                return number
+            groups = (self._group or dist.group.WORLD,) if everyone_publishes and self.count > 1 else ()
+            put_share(version, stream, Replicas(self.publisher.rank, self.publisher.ranks, groups),
+                      isinstance(tensors, Mapping) and everyone_publishes)
+        return number
+
+    def wait(self) -> Published | None:
+        """As Publisher.wait. A rank without a publisher gets None."""
+        return self.publisher.wait() if self.publisher else None
+
+    def close(self) -> None:
+        if self.publisher:
+            self.publisher.close()

@@ -1,0 +1,168 @@
+"""Each rank puts its share of a version: its own shards, and an even part of what several ranks hold alike."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch.distributed.tensor import DTensor
+
+from godwit import Version
+from godwit.publisher import Slicing
+from godwit.tensors import Shape, local_slices
+
+from .common import Tensors, acceptable
+from .straddling import Piece, shard_groups, whole_groups
+
+PIECE_ELEMENTS = 1 << 20
+"""A tensor is not divided into pieces that are much smaller."""
+
+_MASTERS = (torch.float32, torch.bfloat16, torch.float16)
+_EXPERT = re.compile(r"\.experts\.\d+\.")
+_Put = tuple[str, torch.Tensor, Shape | None, float | None]
+
+
+class Replicas(NamedTuple):
+    """The ranks that hold the same values. `groups` connect them, or are empty if they cannot talk to each other."""
+
+    rank: int
+    size: int
+    groups: tuple[Any, ...] = ()
+
+
+@dataclass
+class _SharedScale:
+    """Weights that wait for the largest magnitude in all of them."""
+
+    pieces: dict[str, list[Piece]] = field(default_factory=dict)
+    peaks: list[torch.Tensor] = field(default_factory=list)
+    groups: list[Any] = field(default_factory=list)
+
+
+def _replicas_of(tensor: DTensor) -> Replicas:
+    mesh, rank, count, groups = tensor.device_mesh, 0, 1, []
+    for i, placement in enumerate(tensor.placements):
+        if placement.is_replicate() and mesh.size(i) > 1:
+            rank, count = rank * mesh.size(i) + mesh.get_local_rank(i), count * mesh.size(i)
+            groups.append(mesh.get_group(i))
+    return Replicas(rank, count, tuple(groups))
+
+
+def _steps(shape: Shape, slicing: Slicing) -> Shape:
+    """A stacked expert may consist of two matrices, whose groups begin anew in the middle."""
+    if len(shape) == 2:
+        return slicing.rows, slicing.columns or shape[1]
+    return 1, shape[1] if slicing.rows > 1 and shape[1] % (2 * slicing.rows) else slicing.rows, slicing.columns or shape[2]
+
+
+def _peaks(tensor: torch.Tensor, pieces: Sequence[Piece]) -> torch.Tensor:
+    """One for each stacked expert, or else a single one. The library reports values that are not finite when they are put."""
+    peaks = torch.zeros(len(tensor) if tensor.ndim == 3 else 1, device=tensor.device)
+    for piece, start in pieces:
+        for i, matrix in enumerate(piece, start[0]) if piece.ndim == 3 else [(0, piece)]:
+            peaks[i] = torch.maximum(peaks[i], torch.stack(matrix.aminmax()).abs().max())
+    return peaks.nan_to_num()
+
+
+class _Share:
+    def __init__(self, version: Version, everyone: Replicas, lasting: bool) -> None:
+        self._version, self._everyone, self._lasting = version, everyone, lasting
+        self._loads: dict[Replicas, list[int]] = {}
+        self._takers: dict[Hashable, list[int]] = {}
+        self._turns: Counter[Hashable] = Counter()
+        self._waiting: dict[int, _SharedScale] = defaultdict(_SharedScale)
+
+    def _divide(self, piece: Piece, replicas: Replicas, step: int, key: Hashable) -> list[Piece]:
+        """The least loaded replicas take ranges of `step` rows, or one takes all if that is 0. Equal keys get equal takers."""
+        (tensor, start), loads = piece, self._loads.setdefault(replicas, [0] * replicas.size)
+        if tensor.ndim < 2 or replicas.size == 1:  # Such a tensor may be a buffer in which the ranks differ.
+            return [] if replicas.rank else [piece]
+        units = -(-len(tensor) // step) if step else 1
+        count = max(1, min(replicas.size, units, tensor.numel() // PIECE_ELEMENTS))
+        if (takers := self._takers.get(key := (key, replicas, start, count))) is None:
+            takers = self._takers[key] = sorted(range(replicas.size), key=loads.__getitem__)[:count]
+        mine, first = [], 0
+        for i, taker in enumerate(takers):
+            rows = len(tensor) - first if i == count - 1 else step * (units // count + (i < units % count))
+            loads[taker] += rows * tensor.shape[1:].numel()
+            if taker == replicas.rank:
+                mine.append((tensor[first:first + rows], (start[0] + first, *start[1:])))
+            first += rows
+        return mine
+
+    def _held(self, tensor: torch.Tensor, groups: Slicing | None) -> list[Piece]:
+        if not isinstance(tensor, DTensor):
+            return [(tensor.detach(), (0,) * tensor.ndim)]
+        if not groups:
+            return list(local_slices(tensor))
+        self._turns[kind := (tensor.device_mesh, tensor.shape)] += 1
+        return whole_groups(tensor, _steps(tuple(tensor.shape), groups), self._turns[kind])
+
+    def _under_one_scale(self, name: str, slicing: Slicing, tensor: torch.Tensor, mine: list[Piece],
+                         groups: Sequence[Any]) -> Iterator[_Put]:
+        scale = self._waiting[slicing.key]
+        is_last = tensor.ndim == 3 or len(scale.pieces) + 1 == slicing.fused
+        scale.pieces[name] = mine if is_last or self._lasting else [(piece.clone(), start) for piece, start in mine]
+        scale.peaks.append(_peaks(tensor, mine if groups else self._held(tensor, None)))
+        scale.groups += [group for group in groups if group not in scale.groups]
+        if not is_last:
+            return
+        del self._waiting[slicing.key]
+        peaks = torch.stack([peak.to(tensor.device) for peak in scale.peaks]).amax(0)
+        for group in scale.groups:
+            peaks = peaks.to(peaks.device if "gloo" in dist.get_backend(group) else torch.accelerator.current_accelerator())
+            dist.all_reduce(peaks, dist.ReduceOp.MAX, group)
+        values = peaks.tolist()
+        for weight, pieces in scale.pieces.items():
+            for piece, start in pieces:
+                if piece.ndim == 2:
+                    yield weight, piece, start, values[0]
+                else:
+                    yield from ((weight, expert[None], (i, *start[1:]), values[i]) for i, expert in enumerate(piece, start[0]))
+
+    def _puts(self, name: str, tensor: torch.Tensor) -> Iterator[_Put]:
+        if isinstance(tensor, DTensor):
+            if tensor.device_mesh.get_coordinate() is None:
+                return
+            replicas, shards = _replicas_of(tensor), shard_groups(tensor)
+            are_matrices_whole = not shards or (tensor.ndim == 3 and all(p.is_replicate() or p.dim == 0 for p in tensor.placements))
+        else:
+            replicas, shards, are_matrices_whole = self._everyone, [], True
+        slicing = self._version.slicing(name, tensor.ndim)
+        groups = slicing if slicing and not slicing.dtype and tensor.dtype in _MASTERS and tensor.ndim in (2, 3) else None
+        # The library finds the peak of experts by itself, provided that one rank has all matrices of each.
+        finds_peak = are_matrices_whole and (tensor.ndim == 3 or replicas.size == 1 or _EXPERT.search(name))
+        if not slicing or (groups and groups.fused and finds_peak and tensor.ndim == 2):
+            step = 0
+        else:
+            step = groups.rows if groups and tensor.ndim == 2 else 1
+        mine = [part for piece in self._held(tensor, groups)
+                for part in self._divide(piece, replicas, step, slicing.key if slicing else name)]
+        if groups and groups.fused and not finds_peak:
+            yield from self._under_one_scale(name, groups, tensor, mine, [*shards, *replicas.groups])
+        else:
+            yield from ((name, piece, None if piece.shape == tensor.shape else start, None) for piece, start in mine)
+
+    def puts(self, tensors: Tensors) -> Iterator[_Put]:
+        for name, tensor in tensors:
+            yield from self._puts(name, tensor)
+        for scale in self._waiting.values():
+            raise ValueError(f"{next(iter(scale.pieces))} shares a scale with weights that were not given; publish those too")
+
+
+def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: bool = False) -> None:
+    """Every rank calls it. All of `everyone` give the same plain tensors, and the ranks of a mesh the same DTensors, in the
+    same order. `lasting` says that a tensor keeps its values while later ones are given."""
+    puts = _Share(version, everyone, lasting).puts(tensors)
+    try:
+        for name, piece, start, peak in puts:
+            version.put(name, acceptable(version, name, piece), start, peak=peak)
+    except Exception:
+        for _ in puts:  # The other ranks would otherwise wait for this one in a collective call.
+            pass
+        raise

@@ -1,0 +1,239 @@
+"""Four ranks publish one model in every format, from shards and from whole tensors. The arguments name cases.
+
+The daemon answers `already` if a version is put again with the same bits. So each version is put again from the output of
+`godwit project`, which is compared with the reference quantisers elsewhere.
+"""
+import multiprocessing
+import os
+import subprocess
+import sys
+from pathlib import Path
+from unittest import TestCase, mock
+
+import torch
+import torch.distributed as dist
+from safetensors.torch import load_file, save_file
+from torch.distributed.tensor import DTensor, Replicate, Shard, distribute_tensor, init_device_mesh
+from torch.distributed.tensor.placement_types import _StridedShard
+from torch.utils._pytree import tree_map_only
+
+sys.path[:0] = [str(Path(__file__).parents[3] / "tests/e2e"), str(Path(__file__).parents[1])]
+from common import BUILD, main  # noqa: E402
+from putting import check, from_afar, refused, trainer_host  # noqa: E402
+
+import godwit  # noqa: E402
+from godwit_trainers import ranks, shares  # noqa: E402
+
+FORMATS = ("bf16", "fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32")
+LAYER = {"self_attn.q_proj.weight": (300, 384), "self_attn.q_proj.bias": (300,), "self_attn.k_proj.weight": (66, 384),
+         "self_attn.v_proj.weight": (2, 384), "self_attn.o_proj.weight": (384, 640), "mlp.gate.weight": (6, 384),
+         "mlp.experts.gate_up_proj": (6, 512, 384), "mlp.experts.down_proj": (6, 384, 256)}
+SHAPES = {"model.embed_tokens.weight": (999, 384),
+          **{f"model.layers.{i}.{name}": shape for i in range(2) for name, shape in LAYER.items()}}
+raises = TestCase().assertRaisesRegex
+
+
+def masters(seed):
+    """Rows differ in magnitude, so that a scale made from only some of its group is wrong."""
+    generator = torch.Generator().manual_seed(seed)
+    return {name: torch.randn(shape, generator=generator) * torch.rand(*shape[:-1], 1, generator=generator)
+            for name, shape in SHAPES.items()}
+
+
+def projected(root, to, seed):
+    source, out = root / f"masters-{seed}", root / f"{to}-{seed}"
+    if not source.exists():
+        source.mkdir()
+        save_file(masters(seed), source / "model.safetensors")
+        (source / "config.json").write_text('{"model_type": "qwen3_moe"}')
+    if not out.exists():
+        subprocess.run([BUILD / "tools/godwit", "project", source, "-o", out, "--to", to], check=True, stdout=subprocess.DEVNULL,
+                       stderr=subprocess.DEVNULL)
+    return out
+
+
+def confirm(root, to, seed, number, what):
+    with godwit.Publisher() as p:
+        try:
+            check(p.publish(load_file(projected(root, to, seed) / "model.safetensors"), number).already, "it is a new version")
+        except godwit.GodwitError as e:
+            raise AssertionError(f"{what} gives other bits in {to}: {e}") from e
+
+
+def apart(tensors):
+    for name, tensor in tensors.items():
+        stem = name.rpartition(".")[0]
+        if name.endswith("gate_up_proj"):
+            for i, expert in enumerate(tensor):
+                yield from zip((f"{stem}.{i}.gate_proj.weight", f"{stem}.{i}.up_proj.weight"), expert.chunk(2), strict=True)
+        elif name.endswith("down_proj"):
+            yield from ((f"{stem}.{i}.down_proj.weight", expert) for i, expert in enumerate(tensor))
+        else:
+            yield name, tensor
+
+
+def fleeting(tensors):
+    """Each tensor is destroyed as soon as the next is asked for."""
+    for name, tensor in tensors:
+        yield name, (copy := tensor.clone())
+        copy.fill_(7)
+
+
+def layouts():
+    line, square = init_device_mesh("cpu", (4,)), init_device_mesh("cpu", (2, 2))
+    stages = init_device_mesh("cpu", (2, 2), mesh_dim_names=("stage", "shard"))
+
+    def cut(mesh, placements):
+        return lambda tensors: {name: distribute_tensor(t, mesh, placements(t), src_data_rank=None) for name, t in tensors.items()}
+
+    def pipeline(tensors):
+        mine = {name: t for name, t in tensors.items() if (".layers.1." in name) == bool(stages.get_local_rank(0))}
+        return cut(stages["shard"], lambda t: [Shard(0)])(mine)
+
+    return {
+        "shards of the first dimension": cut(line, lambda t: [Shard(0)]),
+        "whole tensors": lambda tensors: fleeting(tensors.items()),
+        "whole tensors with experts apart": lambda tensors: fleeting(apart(tensors)),
+        "replicated shards": lambda tensors: fleeting(cut(square, lambda t: [Replicate(), Shard(0)])(tensors).items()),
+        "shards of the last dimension": cut(line, lambda t: [Shard(t.ndim - 1)]),
+        "shards of two dimensions": cut(square, lambda t: [Shard(0), Shard(min(1, t.ndim - 1))]),
+        "strided shards": cut(square, lambda t: [_StridedShard(0, split_factor=2) if len(t) % 4 == 0 else Shard(0), Shard(0)]),
+        "pipeline stages": pipeline,
+    }
+
+
+def on_four_ranks(host, work):
+    def run(rank):
+        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+        dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=4)
+        shares.PIECE_ELEMENTS = 1 << 13
+        with mock.patch.object(ranks, "_place", lambda: rank // 2):  # Two ranks seem to be on another host.
+            work(rank)
+        dist.barrier()
+
+    processes = [multiprocessing.get_context("fork").Process(target=run, args=(rank,), daemon=True) for rank in range(4)]
+    for process in processes:
+        process.start()
+    host.lab.wait("the ranks have ended", 900, lambda: any(p.exitcode for p in processes) or not any(p.is_alive() for p in processes))
+    codes = [process.exitcode for process in processes]
+    for process in processes:
+        process.kill()
+    check(codes == [0] * 4, f"the ranks ended with {codes}")
+
+
+def all_ranks(host, to):
+    afar = from_afar(host)
+    return ranks.Ranks(to, checkpoint=projected(host.lab.root, to, 0), remote=afar["daemon"], secret=afar["secret"], timeout=120)
+
+
+def formats(host):
+    """No element is put twice or gathered, and the shares of whole tensors are even."""
+    def work(rank):
+        ways, put = layouts(), godwit.Version.put
+        for to in FORMATS:
+            together = all_ranks(host, to)
+            for number, (way, lay_out) in enumerate(ways.items(), 1):
+                with (mock.patch.object(godwit.Version, "put", side_effect=put, autospec=True) as puts,
+                      mock.patch.object(DTensor, "redistribute", side_effect=AssertionError("a tensor is gathered"))):
+                    check(together.publish(lay_out(masters(1 + number % 2))) == number, "the version has another number")
+                together.wait()
+                counts = [None] * 4
+                dist.all_gather_object(counts, sum(call.args[2].numel() for call in puts.call_args_list))
+                check(sum(counts) == sum(torch.Size(shape).numel() for shape in SHAPES.values()), f"{way} in {to}: {counts}")
+                check("whole" not in way or max(counts) <= 1.1 * sum(counts) / 4, f"{way} in {to} are divided unevenly: {counts}")
+                if not rank:
+                    confirm(host.lab.root, to, 1 + number % 2, number, way)
+            together.close()
+            if not rank:
+                print(f"- {to}: {len(ways)} layouts", flush=True)
+
+    for to in FORMATS:
+        projected(host.lab.root, to, 0)
+    on_four_ranks(host, work)
+
+
+def without_secret(host):
+    """The ranks of another host only take part in gathering."""
+    def work(rank):
+        together = ranks.Ranks("run", checkpoint=base, timeout=120)
+        check((together.publisher is None) == (rank >= 2), "the wrong ranks publish")
+        check(together.publish(layouts()["shards of the first dimension"](masters(1))) == 1, "the version has another number")
+        check((together.wait() is None) == (rank >= 2), "the wrong ranks have a result")
+        if not rank:
+            confirm(host.lab.root, "nvfp4", 1, 1, "gathering")
+
+    base = projected(host.lab.root, "nvfp4", 0)
+    on_four_ranks(host, work)
+
+
+def failures(host):
+    """An error reaches every rank, leaves none in a collective call, and does not spoil the next version."""
+    def work(rank):
+        together, sharded, broken = all_ranks(host, "nvfp4"), layouts()["shards of the last dimension"], masters(1)
+        broken["model.layers.0.self_attn.k_proj.weight"][0, -1] = torch.nan
+        with refused("k_proj", "NaN"):
+            together.publish(sharded(broken))
+            together.wait()
+        together.publish(sharded(masters(2)), 5)
+        together.wait()
+        with raises((godwit.GodwitError, RuntimeError), "version 3"):
+            together.publish(sharded(masters(1)), 3)
+        with raises(ValueError, "q_proj.weight shares a scale"):
+            together.publish({name: t for name, t in masters(1).items() if "q_proj" in name}, partial=True)
+        together.publish(sharded(masters(1)), 3, rewind=True)
+        together.wait()
+        if not rank:
+            confirm(host.lab.root, "nvfp4", 1, 3, "a version after errors")
+
+    projected(host.lab.root, "nvfp4", 0)
+    on_four_ranks(host, work)
+
+
+class OnDevice(torch.Tensor):
+    """A tensor that only PyTorch can read, like one on a GPU. It counts the bytes that are copied to the host."""
+
+    copied = 0
+
+    def __new__(cls, values):
+        return torch.Tensor._make_wrapper_subclass(cls, values.shape, values.stride(), dtype=values.dtype, device="meta")
+
+    def __init__(self, values):
+        self.values = values
+
+    @classmethod
+    def __torch_dispatch__(cls, function, types, args=(), kwargs=None):
+        result = function(*tree_map_only(cls, lambda t: t.values, args), **{k: v for k, v in (kwargs or {}).items() if k != "device"})
+        if function is torch.ops.aten.copy_.default and not isinstance(args[0], cls):
+            cls.copied += args[1].nbytes
+            return result
+        return tree_map_only(torch.Tensor, cls, result)
+
+
+def device(host):
+    """Tensors go through the two buffers in pieces, and those served in bf16 are rounded before they are copied."""
+    with mock.patch("godwit.staging.BUFFER_BYTES", 300_000), mock.patch("godwit.publisher.BUFFER_BYTES", 300_000):
+        for to in FORMATS:
+            with godwit.Publisher(to, checkpoint=projected(host.lab.root, to, 0)) as p:
+                OnDevice.copied, tensors = 0, masters(1)
+                p.publish({name: OnDevice(t) for name, t in tensors.items()})
+                check(to != "bf16" or 2 <= OnDevice.copied / sum(t.numel() for t in tensors.values()) < 2.05,
+                      f"{OnDevice.copied} bytes were copied")
+                confirm(host.lab.root, to, 1, 1, "a device")
+                with refused("no tensor odd"):
+                    p.publish({name: OnDevice(t) for name, t in {"odd": torch.ones(1), **tensors}.items()})
+                p.publish((name, OnDevice(t) if i % 3 else t) for i, (name, t) in enumerate(fleeting(apart(masters(2)))))
+                confirm(host.lab.root, to, 2, 2, "a device and the host in turn")
+    with godwit.Publisher() as p, refused("PEFT", "PublishCallback"):
+        p.publish({"base_model.model.model.embed_tokens.weight": torch.ones(1)})
+
+
+def test():
+    torch.set_num_threads(1)
+    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "device"):
+        with trainer_host() as host:
+            globals()[name](host)
+        print(f"{name}: the version has the bits of `godwit project`")
+
+
+if __name__ == "__main__":
+    main(test)
