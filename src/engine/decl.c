@@ -93,6 +93,7 @@ int gw_decl_hello(struct gw_decl *d, const struct gw_m_eng_hello *m, struct gw_d
 	i->ranks = m->ranks;
 	i->in_process = m->apply == 2;
 	i->loader_copies = m->loader_copies;
+	i->keeps_kv_cache = m->keeps_kv_cache;
 	i->batches = m->batches;
 	i->version = m->version;
 	i->doubt = m->doubt;

@@ -56,6 +56,7 @@ static int take_info(struct godwit_engine *e, const struct godwit_engine_info *g
 		return GW_EINVAL;
 	e->in_process = info->in_process != 0;
 	e->loader_copies = info->loader_copies != 0;
+	e->keeps_kv_cache = info->keeps_kv_cache != 0;
 	memcpy(e->instance, info->instance, sizeof e->instance);
 	memcpy(e->run, info->run, sizeof e->run);
 	e->version = info->version;

@@ -59,6 +59,7 @@ struct godwit_engine_info {
 	int loader_copies;          /* 1: this rank is not a worker. It holds copies of checkpoint tensors in host memory, or none. The
 				     * daemon patches and proves them; the engine hands them to its own loader between GODWIT_RESUME
 				     * and godwit_engine_resumed */
+	uint64_t keeps_kv_cache;    /* 1: a request that runs across a commit keeps the keys and values of the old version */
 };
 
 int godwit_engine_new(struct godwit_engine **out, const char *socket_path, const struct godwit_engine_info *info);

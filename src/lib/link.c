@@ -184,6 +184,7 @@ static int send_hello(struct godwit_engine *e)
 	h->device = text_of(e->device);
 	h->address = text_of(e->address);
 	h->loader_copies = e->loader_copies != 0;
+	h->keeps_kv_cache = e->keeps_kv_cache != 0;
 	h->batches = e->dev.ops->read != NULL;
 	h->pid = (uint32_t)getpid();
 	h->start_ticks = start_ticks();

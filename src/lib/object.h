@@ -50,7 +50,7 @@ struct godwit_engine {
 	char *path;
 	char engine[64], engine_version[64], quantisation[64], device[64], address[64];
 	uint32_t rank, ranks;
-	int in_process, loader_copies;
+	int in_process, loader_copies, keeps_kv_cache;
 	uint8_t instance[16], run[16];
 	uint64_t version; /* claimed at the first attach */
 

@@ -77,7 +77,7 @@ class Story:
 
     def islands_get_requests_once_their_servers_answer(self) -> None:
         for host in self.fleet.islands:
-            self.fleet.start_engine(host)
+            self.fleet.start_engine(host, keeps_kv_cache=host is self.v)
         self.fleet.wait_served(0)
         self.until(islands=3, ready_islands=0)
         assert self.ask("/generate", {}, 503).error()["type"] == "EngineUnavailable"
@@ -239,6 +239,19 @@ class Story:
             assert late.reply().status == 200
         self.ask("/pause_generation", {"mode": "sleep"}, 400)
 
+    def retracting_needs_engines_that_recompute(self) -> None:
+        """Only the engine of the third island says that it keeps its KV cache."""
+        held = [self.send("/v1/completions", {"hold": True}) for _ in range(3)]
+        self.running(3)
+        message = self.ask("/pause_generation", {"mode": "retract"}, 400).json()["message"]
+        assert self.v.name in message and "recompute" in message and not self.ask("/is_paused").json()["is_paused"], message
+        self.servers[self.v.island].release()
+        self.until(in_flight=2)
+        self.ask("/pause_generation", {"mode": "retract"})
+        self.ask("/continue_generation", {})
+        self.release()
+        assert [finish_reason(request.reply()) for request in held] == ["stop"] * 3
+
     def secrets_stay_with_the_engines(self) -> None:
         for path in "/server_info", "/server_info?config_format=json":
             assert self.ask(path).json() == {
@@ -291,6 +304,19 @@ class Story:
         self.ask("/update_weights_from_disk", {"model_path": "/local", "weight_version": "3"})
         self.fleet.folders[3] = V[3]
         self.fleet.prove(3)
+
+    def a_weight_transfer_names_a_published_version(self) -> None:
+        assert "godwit" in self.ask("/init_weight_transfer_engine", {"init_info": {"master_port": 1}}, 403).json()["message"]
+        self.ask("/init_weight_transfer_engine", {"init_info": {"backend": "godwit"}})
+        run_id = self.ask("/generate", {}).headers["policy-run"]
+        for wrong, words in [({"version": 4}, "not been published"), ({"run": "0" * 32}, "another daemon"),
+                             ({"run": "abc"}, "hexadecimal"), ({"version": None}, "whole number")]:
+            info = {"run": run_id, "version": 3} | wrong
+            assert words in self.ask("/update_weights", {"update_info": info}, 400).json()["message"]
+        self.ask("/start_weight_update", b"")
+        assert self.ask("/update_weights", {"update_info": {"run": run_id, "version": 3}}).json()["weight_version"] == "3"
+        self.ask("/finish_weight_update", b"")
+        self.ask("/shutdown_weight_transfer_engine", b"")
 
     def a_silent_island_gets_no_requests(self) -> None:
         self.until(ready_islands=2)

@@ -4,6 +4,7 @@
  *
  *     demo_engine --checkpoint DIR --socket RUN/godwitd.sock --listen PATH [--ranks N [--rank R --instance HEX]]
  *                 [--version V] [--run HEX] [--in-process] [--opaque TENSOR] [--memory gpu|mapped|private] [--digest]
+ *                 [--keeps-kv-cache]
  *
  * With --rank it is one worker process of N, else it holds all N ranks. --listen is a Unix socket for lines:
  *     gen SEED   {"version", "run", "digest", "sum", "matrices", "bytes", "ms"}; waits while paused
@@ -44,7 +45,7 @@ struct demo {
 	const char *checkpoint, *socket, *listen, *opaque;
 	int silent; /* --no-files: like an older plugin, it does not send its start-up files */
 	uint32_t ranks, rank, held; /* of the engine; ours, or held = ranks for all */
-	int one_rank, in_process, digest_only;
+	int one_rank, in_process, keeps_kv_cache, digest_only;
 	enum demo_memory memory;
 	uint8_t instance[16], run[16];
 	uint64_t version;
@@ -309,7 +310,8 @@ static int make_rank(struct demo *d, uint32_t i, struct gw_diag *why)
 {
 	struct godwit_engine_info info = {.size = sizeof info, .engine = "demo", .engine_version = godwit_library_version(),
 					  .rank = d->one_rank ? d->rank : i, .ranks = d->ranks,
-					  .in_process = d->in_process, .version = d->version};
+					  .in_process = d->in_process, .version = d->version,
+					  .keeps_kv_cache = d->keeps_kv_cache != 0};
 	struct demo_rank *r = &d->r[i];
 	struct stat st;
 	int err = demo_rank_plan(r, d->checkpoint, info.rank, d->ranks, why);
@@ -384,6 +386,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 		{"checkpoint", 1, NULL, 'c'}, {"socket", 1, NULL, 's'},   {"listen", 1, NULL, 'l'},
 		{"ranks", 1, NULL, 'n'},      {"rank", 1, NULL, 'r'},     {"instance", 1, NULL, 'i'},
 		{"version", 1, NULL, 'v'},    {"run", 1, NULL, 'u'},      {"in-process", 0, NULL, 'p'},
+		{"keeps-kv-cache", 0, NULL, 'K'},
 		{"digest", 0, NULL, 'd'},     {"opaque", 1, NULL, 'o'},   {"memory", 1, NULL, 'm'},
 		{"no-files", 0, NULL, 'f'},   {NULL, 0, NULL, 0},
 	};
@@ -406,6 +409,7 @@ static int parse(int argc, char **argv, struct demo *d, struct gw_diag *why)
 		case 'v': d->version = strtoull(optarg, NULL, 10); break;
 		case 'f': d->silent = 1; break;
 		case 'p': d->in_process = 1; break;
+		case 'K': d->keeps_kv_cache = 1; break;
 		case 'd': d->digest_only = 1; break;
 		case 'o': d->opaque = optarg; break;
 		case 'm':

@@ -41,9 +41,10 @@ class Fleet:
         self.lab.wait(f"{h.name} has a checkpoint", 60, path.exists)
         return path
 
-    def start_engine(self, h: Host, opaque: str = "") -> None:
+    def start_engine(self, h: Host, opaque: str = "", keeps_kv_cache: bool = False) -> None:
         """With two ranks on the first island, so that slices are shown as well. opaque: a tensor that it does not map."""
         e = self.engines[h.name] = Engine(h, self.current(h), ranks=2 if h is self.islands[0] else 1, opaque=opaque)
+        e.options += ["--keeps-kv-cache"] * keeps_kv_cache
         self.lab.at_end.callback(e.kill)
         self.lab.others.append(e.process)
         e.start()

@@ -64,7 +64,7 @@ def connect(options: Mapping[str, object], name: str, version: str, quantisation
         str(options.get("socket", SOCKET)), name=name, name_version=version, quantisation=quantisation,
         rank=rank, ranks=ranks, instance=instance, in_process=bool(options.get("in_process", False)), run=run,
         version=int(str(options.get("base_version", godwit.UNKNOWN))), address=str(options.get("address", "")),
-        loader_copies=loader_copies)
+        loader_copies=loader_copies, keeps_kv_cache=not options.get("recompute"))
 
 
 def _is_uniform(tensor: torch.Tensor) -> bool:

@@ -316,6 +316,7 @@ void gw_attach_status(const struct gw_attach *a, struct gw_attach_status *s)
 			const struct gw_decl_info *d = gw_decl_info(g->conns[i]->decl);
 
 			snprintf(s->engine, sizeof s->engine, "%s %s", d->engine, d->engine_version);
+			s->keeps_kv_cache |= d->keeps_kv_cache;
 			s->went_on |= d->computes;
 			if (d->address[0])
 				memcpy(s->address, d->address, sizeof s->address);

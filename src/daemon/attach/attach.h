@@ -132,6 +132,7 @@ struct gw_attach_status {
 	int must_load;                 /* it is poisoned, and only loading a version from disk can cure that */
 	int outdated;                  /* the same, and it was started with other files than its version needs */
 	int waits;
+	int keeps_kv_cache;            /* as in eng_hello */
 	int went_on;                   /* it computed without a daemon before it attached */
 	int may_compute;               /* … and nothing is proven yet */
 	uint64_t let_go_ns;            /* when ranks that live were last let go: they may compute; 0 never */

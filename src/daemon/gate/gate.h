@@ -46,6 +46,9 @@ void gw_gate_free(struct gw_gate *g);
 /* Hands a tunnel to the gate, from any thread. */
 void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end);
 
+/* Sets what the pools are told of the engine's KV cache (eng_hello); any thread. */
+void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps);
+
 /* SERVES, DOWN, PREPARE or NEWEST; any thread. now_ns is filled in. In force on return. */
 void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev);
 /* Whether the engine may change to that version now: PREPARE was told and READY answered, and nothing since took it back; any

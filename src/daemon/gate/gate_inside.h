@@ -73,6 +73,7 @@ struct gw_gate_handover {
 
 struct gw_gate {
 	struct gw_front front;
+	atomic_int keeps_kv_cache; /* written by the daemon's thread */
 	struct gw_gate_config cfg;
 
 	pthread_mutex_t lock;          /* over the machine and what it said that is not carried out yet */

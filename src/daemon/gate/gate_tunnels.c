@@ -35,6 +35,7 @@ static void say_state(struct gw_tunnel_link *l)
 				      .to = r->to,
 				      .any_newest = r->any_newest,
 				      .newest = r->newest,
+				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);
@@ -126,6 +127,11 @@ int gw_gate_tunnels_begin(struct gw_gate *g)
 		.before_sleep = before_sleep};
 
 	return gw_tunnel_set_init(&g->tunnels, &cfg);
+}
+
+void gw_gate_keeps_kv_cache(struct gw_gate *g, int keeps)
+{
+	g->keeps_kv_cache = keeps;
 }
 
 void gw_gate_take_tunnel(struct gw_gate *g, const struct gw_tunnel_end *end)

@@ -133,6 +133,7 @@ static void tell_serves(struct one *o, const struct gw_attach_status *st)
 	o->prepared = 0;
 	o->version = st->served;
 	memcpy(o->run, st->run, sizeof o->run);
+	gw_gate_keeps_kv_cache(o->gate, st->keeps_kv_cache);
 	gw_gate_tell(o->gate, &ev);
 }
 

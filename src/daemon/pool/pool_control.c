@@ -135,6 +135,28 @@ static int is_quiet(struct gw_pool_request *p)
 	return 0;
 }
 
+/* Returns 1 if it has refused the pause. A trainer may pause after the commit, as Miles does, so only an engine that
+ * computes its KV cache again at every commit keeps the promise of the mode retract. */
+static int refuse_retract(struct gw_pool_request *p)
+{
+	struct gw_target *t;
+	char text[512];
+
+	for (uint32_t i = 0; (t = gw_routing_target(gw_island_pool_of(p->client)->routing, i)); i++) {
+		if (!t->outstanding || !gw_pool_island_of(t)->keeps_kv_cache)
+			continue;
+		(void)snprintf(
+			text, sizeof text,
+			"the mode retract needs the KV cache to be computed again, but the engine on %s keeps that "
+			"of its running requests; start it with --model-loader-extra-config "
+			"'{\"recompute\": true}', or pause in the mode in_place or abort",
+			gw_link_of(t)->host);
+		gw_call_fail(p, 400, text);
+		return 1;
+	}
+	return 0;
+}
+
 /* Engines are never paused, since they must go on committing versions. Requests that are kept simply run on. */
 static void pause_in(struct gw_pool_request *p, const char *mode)
 {
@@ -145,6 +167,8 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 		gw_call_fail(p, 400, "the mode must be abort, wait, keep, in_place or retract");
 		return;
 	}
+	if (!strcmp(mode, "retract") && refuse_retract(p))
+		return;
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, 1);
 	if (p->aborts)
 		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
@@ -181,6 +205,18 @@ static void resume(struct gw_pool_request *p)
 {
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, 0);
 	succeed(p);
+}
+
+/* The trainer of any other backend would go on to wait for the engine in a rendezvous. */
+static void init_transfer(struct gw_pool_request *p)
+{
+	char backend[16];
+
+	(void)gw_pick_text(gw_pick(gw_pick(body_of(p), "init_info"), "backend"), backend, sizeof backend);
+	if (strcmp(backend, "godwit") != 0)
+		gw_call_fail(p, 403, "the pool takes weights only from the weight transfer backend godwit");
+	else
+		succeed(p);
 }
 
 /* --- looking --- */

@@ -22,6 +22,7 @@ struct gw_pool_island {
 	struct gw_target target;
 	int is_target;
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
+	int keeps_kv_cache;
 	struct gw_engine_load load;
 	/* Of pool_outliers.c: */
 	struct gw_tunnel_stream *probe;
@@ -193,6 +194,7 @@ void gw_call_end(struct gw_pool_request *p);
 /* pool_update.c */
 void gw_update_from_disk(struct gw_pool_request *p);
 void gw_update_by_pull(struct gw_pool_request *p);
+void gw_update_by_transfer(struct gw_pool_request *p);
 void gw_update_to_version(struct gw_pool_request *p);
 void gw_update_free(struct gw_update *u);
 

@@ -50,6 +50,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 		l->is_target = pool->islands_changed = 1;
 	}
 	l->is_leaving = s->leaving;
+	l->keeps_kv_cache = s->keeps_kv_cache;
 	memcpy(r.run, s->run, sizeof r.run);
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/hex.h"
 #include "base/log.h"
 #include "base/num.h"
 #include "base/utf8.h"
@@ -23,7 +24,7 @@ struct gw_update {
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char note[256];			 /* the daemon's remark on the version */
-	int has_version, rewinds, must_be_newest, is_published;
+	int has_version, has_run, rewinds, must_be_newest, is_published;
 	uint64_t version;
 	uint8_t run[16];
 	struct gw_pool_question *question; /* that is on its way, or NULL */
@@ -68,6 +69,10 @@ static void on_answer(void *ctx, const struct gw_pool_question *q)
 		return;
 	if (r->err) {
 		fail(u->call, 400, "%s", r->why.text[0] ? r->why.text : gw_err_text(r->err));
+	} else if (u->has_run && memcmp(u->run, r->run, sizeof u->run) != 0) {
+		fail(u->call, 400,
+		     "the trainer's run is not the pool's; it has been replaced, or the trainer publishes to another "
+		     "daemon or policy");
 	} else if (!q->path[0] && !has_come) {
 		fail(u->call, 400, "version %" PRIu64 " has not been published", u->version);
 	} else if (!q->path[0] && u->must_be_newest && r->version != u->version) {
@@ -260,7 +265,8 @@ static struct gw_bytes member(const struct gw_pool_request *p, const char *name)
 /* Returns NULL if the call has ended. */
 static struct gw_update *begin(struct gw_pool_request *p, const char *version_name, int needs_version)
 {
-	const struct gw_bytes given = member(p, version_name);
+	const struct gw_bytes info = member(p, "update_info");
+	const struct gw_bytes given = info.n ? gw_pick(info, version_name) : member(p, version_name);
 	struct gw_update *u = p->update = calloc(1, sizeof *u);
 
 	if (!u) {
@@ -323,5 +329,25 @@ void gw_update_by_pull(struct gw_pool_request *p)
 void gw_update_to_version(struct gw_pool_request *p)
 {
 	if (begin(p, "new_version", 1))
+		gw_call_wait(p, is_served);
+}
+
+/* The backend godwit names a version that it has published from memory, and prime-rl names a directory. */
+void gw_update_by_transfer(struct gw_pool_request *p)
+{
+	const struct gw_bytes info = member(p, "update_info");
+	struct gw_update *u;
+	char run[2 * sizeof u->run + 1];
+
+	if (!gw_pick_text(gw_pick(info, "run"), run, sizeof run)) {
+		gw_update_from_disk(p);
+		return;
+	}
+	if (!(u = begin(p, "version", 1)))
+		return;
+	u->has_run = 1;
+	if (gw_unhex(u->run, sizeof u->run, run))
+		fail(p, 400, "the run in update_info must have 32 hexadecimal digits");
+	else
 		gw_call_wait(p, is_served);
 }
