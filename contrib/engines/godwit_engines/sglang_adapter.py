@@ -31,6 +31,7 @@ from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
 from .notices import Notices
 from .session import ASLEEP, Session, Setup
+from .sglang_label import send_labels
 from .turns import Follower
 from .versions import SGLANG, Refused, how_known, require
 
@@ -208,6 +209,7 @@ class Inside:
         self._was_paused = False
         self.is_busy = False
         """Whether some rank had work to do for the next version at the last count."""
+        self.label = ""
 
     def wants_stop(self, delay: int = 1) -> bool:
         """The same on all ranks. Their votes are counted while the next `delay` steps run, so that no step waits for the count."""
@@ -245,8 +247,9 @@ class Inside:
     def version(self, version: int) -> None:
         internals.drop_image_embeddings()
         PREFIXES.begin(internals.not_begun(self._scheduler))
-        if hasattr(self._scheduler, "record_weight_version_change"):  # in older releases only the gate sets the label
-            self._scheduler.record_weight_version_change(new_version=str(version))
+        self.label = str(version)
+        if hasattr(self._scheduler, "record_weight_version_change"):  # Older releases list no versions for a request's tokens.
+            self._scheduler.record_weight_version_change(new_version=self.label)
 
     def resume(self) -> None:
         if not self._was_paused:  # by somebody else, who will resume it
@@ -274,6 +277,7 @@ class _Driver:
         self._inside = Inside(scheduler, recompute)
         self._follower = Follower(self._inside)
         self._steps_to_drain, self._has_left = 0, False
+        send_labels(scheduler, lambda: self._inside.label)
         if has_stages:
             may_launch = scheduler.pause_state.may_launch
             scheduler.pause_state.may_launch = lambda: not self._steps_to_drain and may_launch()
@@ -287,8 +291,14 @@ class _Driver:
 
     def leave(self, why: str) -> None:
         """All ranks do so at the same step, so none of them goes on to a stop that they have voted for."""
-        self._steps_to_drain, self._has_left = 0, True
+        self._steps_to_drain, self._has_left, self._inside.label = 0, True, ""
         self._session.leave(why)
+
+    def keep_label(self, requests: list[Any]) -> None:
+        """The gate's call to set one version's label can arrive after the next commit."""
+        for request in requests:
+            if self._inside.label and type(request).__name__ == "UpdateWeightVersionReqInput":
+                request.new_version = self._inside.label
 
     def step(self) -> None:
         failed_self_test = self._follower.served is None and self._session.state == "stopped"
@@ -328,6 +338,8 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
     def between_steps(original: Callable[..., Any], scheduler: Any, requests: list[Any]) -> None:
         if driver and (why := next(filter(None, map(_why_leave, requests)), "")):
             driver.leave(why)
+        if driver:
+            driver.keep_label(requests)
         original(scheduler, requests)
         if driver and not has_stages:
             driver.step()

@@ -10,12 +10,15 @@ RUNNERS: list[Any] = []
 
 
 def register() -> None:
+    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+
+    from .sglang_label import take_label
     from .start_files import note_engine_start
 
     note_engine_start()
+    HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
     if "sglang.srt.managers.scheduler" not in sys.modules:
-        return  # a process that has no model: nothing is imported for it
-    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+        return  # a process that has no model: the adapter is not imported for it
 
     def loader(original: Any, load_config: Any, *args: Any, **more: Any) -> Any:
         if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports

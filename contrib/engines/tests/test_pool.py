@@ -6,6 +6,7 @@ In the end the trainer begins a run of another model, which the engine can serve
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 import tempfile
@@ -28,8 +29,8 @@ CALLS = {
 
 
 class Pool:
-    def __init__(self, port: int) -> None:
-        self.port = port
+    def __init__(self, port: int, engine: str) -> None:
+        self.port, self.engine = port, engine
 
     def send(self, path: str, body: dict | None = None) -> Request:
         request = Request(("127.0.0.1", self.port), path, body, Authorization=f"Bearer {SECRET}", Content_Type="application/json")
@@ -45,7 +46,19 @@ class Pool:
         return self.send("/v1/completions", {"model": "tiny", "prompt": "t5 t6 t7", "max_tokens": tokens, "temperature": 0,
                                              "ignore_eos": True, "logprobs": 1} | more)
 
+    def labels(self) -> set[str]:
+        """Returns the engine's own labels in a whole reply, and at SGLang also in each event of a stream."""
+        if self.engine == "vllm":
+            spans = self.complete(4, return_weight_versions=True).reply().json()["choices"][0].get("weight_versions")
+            return {self.ask("/weight_info").json()["weight_version"]} if spans is None else {span["version"] for span in spans}
+        body = {"input_ids": [5, 6, 7], "sampling_params": {"max_new_tokens": 4, "ignore_eos": True}}
+        events = [event for event in self.ask("/generate", body | {"stream": True}).events if event.startswith("data: {")]
+        infos = [doc["meta_info"] for doc in (*(json.loads(event[5:]) for event in events), self.ask("/generate", body).json())]
+        assert len(infos) > 2 and "godwit" not in str(infos), infos
+        return {info["weight_version"] for info in infos}
+
     def scores(self, version: int) -> list[float]:
+        assert (labels := self.labels()) == {str(version)}, labels
         reply = self.complete(4).reply()
         assert reply.status == 200 and reply.stamp() == (version, version), reply
         return reply.json()["choices"][0]["logprobs"]["token_logprobs"]
@@ -55,6 +68,7 @@ def check_aborts(pool: Pool, path: str, body: dict) -> None:
     """More requests than the engine runs at once, so that some are still there when the first has finished."""
     requests = [pool.complete(120) for _ in range(24)]
     until("a request finishes", lambda: 0 < pool.ask("/load").json()["server_load"] < len(requests), 600)
+    assert "recompute" in pool.send("/pause_generation", {"mode": "retract"}).reply().json()["message"]
     pool.ask(path, body)
     replies = [request.reply() for request in requests]
     assert all(reply.status == 200 for reply in replies), replies
@@ -65,7 +79,7 @@ def check_aborts(pool: Pool, path: str, body: dict) -> None:
 
 def check(kind: type[Engine], work: Path) -> None:
     calls, dense, other = CALLS[kind.name], zoo.versions("qwen3", work), zoo.versions("qwen3-moe", work)
-    pool, for_cpu = Pool(free_port()), kind.command(Path("MODEL"), Setup(("--api-key", SECRET)), None)
+    pool, for_cpu = Pool(free_port(), kind.name), kind.command(Path("MODEL"), Setup(("--api-key", SECRET)), None)
     env = OFFLINE | kind.base_environment(work) | {"GODWIT_PYTHON": sys.executable, "VLLM_SERVER_DEV_MODE": "1"}
     with User(BUILD / "tools/godwit", env) as user:
         user.run("up", "--join", user.json("up", "--publish", "tiny", "--pool", pool.port, "--pool-root", work)["token"])
