@@ -1,0 +1,160 @@
+"""The trainer's side of vLLM's weight transfer backend `godwit`. Importing this module registers it.
+
+    engine = WeightTransferTrainerFactory.trainer_init(
+        GodwitTrainerInitInfo(rank=rank), client=HTTPVLLMWeightSyncClient(POOL), source=ModuleSource(model))
+    engine.send_weights()
+
+The weights go to the daemon. The client carries only their run and version, to the pool or to one engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, ClassVar
+
+import torch
+import torch.distributed as dist
+from torch.distributed.tensor import DeviceMesh, DTensor, Replicate, Shard
+from vllm.distributed.weight_transfer.base import TrainerInitInfo, TrainerWeightTransferEngine
+from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactory
+
+from godwit import Published
+
+from .common import Tensors
+from .ranks import Ranks
+
+
+@dataclass
+class GodwitTrainerInitInfo(TrainerInitInfo):
+    """run, checkpoint: as for a Publisher. By default the trainer continues the daemon's run, or begins one with the checkpoint
+    that its model was loaded from.
+    step: returns the trainer's step, which then is the version's number, also after a resume. Without it transfers are counted.
+    wait: if false, send_weights returns as soon as the weights are copied, and rollouts may come from the previous version
+    until the fleet has caught up. An error is then raised by the next call.
+    options: further arguments of Ranks."""
+
+    backend: ClassVar[str] = "godwit"
+
+    run: str | None = None
+    checkpoint: str | None = None
+    step: Callable[[], int] | None = None
+    wait: bool = True
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+class _Pieces:
+    """Gives a WeightSource the form that Ranks takes, in which a tensor is a DTensor unless all ranks hold it whole."""
+
+    def __init__(self, source: Any, ranks: Ranks) -> None:
+        self._source, self._rank = source, ranks.rank
+        self._all_publish = ranks.publisher is not None and ranks.publisher.ranks == ranks.count
+        self._meshes: dict[tuple[tuple[int, ...], tuple[int, ...]], DeviceMesh] = {}
+
+    def _mesh(self, owners: tuple[int, ...], shape: tuple[int, ...]) -> DeviceMesh:
+        """Making one is a collective. All ranks read the same metadata, so they make the same meshes in the same order."""
+        if len(owners) < dist.get_world_size() and not self._all_publish:
+            raise ValueError("some tensors are on only some ranks, so all ranks must publish; give the options remote and secret, "
+                             "and leave out keep_scales")
+        if (owners, shape) not in self._meshes:
+            device = "cuda" if "nccl" in str(dist.get_backend()) and torch.cuda.is_available() else "cpu"
+            self._meshes[owners, shape] = DeviceMesh(device, torch.tensor(owners).view(shape))
+        return self._meshes[owners, shape]
+
+    def tensors(self) -> Tensors:
+        source = self._source
+        if not hasattr(source, "iter_full"):  # In vLLM 0.32, a source is an iterable of whole tensors.
+            yield from source
+            return
+        is_local = source.implements_iter_local()
+        if not dist.is_initialized():
+            yield from source.iter_local() if is_local else source.iter_full()
+            return
+        metadata = source.metadata  # Reading it may be a collective, so it comes before the iteration.
+        stream = iter(source.iter_local() if is_local else source.iter_full())
+        for meta in metadata:
+            placements = meta.placements if is_local else None
+            is_everywhere = meta.owners is None or (placements is None and len(meta.owners) == dist.get_world_size())
+            mesh = None if is_everywhere else self._mesh(meta.owners, meta.mesh_shape)
+            if mesh is not None and self._rank not in meta.owners:
+                continue
+            name, tensor = next(stream, (None, None))
+            if name != meta.name or tensor is None:
+                raise ValueError(f"the weight source yields {name} where its metadata has {meta.name}")
+            if mesh is not None:
+                cuts = [Shard(p.dim) if hasattr(p, "dim") else Replicate() for p in placements or [None] * mesh.ndim]
+                whole = torch.empty(meta.shape, device="meta")
+                tensor = DTensor.from_local(tensor.detach(), mesh, cuts, run_check=False, shape=whole.shape, stride=whole.stride())
+            yield meta.name, tensor
+        for name, _ in stream:
+            raise ValueError(f"the weight source yields {name}, which its metadata lacks")
+
+
+def _loaded_from(source: Any) -> str | None:
+    """vLLM's ModuleSource keeps its model as `_module`, and a model of transformers remembers its checkpoint."""
+    return getattr(getattr(source, "_module", None), "name_or_path", None) or None
+
+
+class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
+    """As with vLLM's own backends, tensors that the source leaves out keep their values."""
+
+    init_info_cls = GodwitTrainerInitInfo
+
+    def __init__(self, init_info: GodwitTrainerInitInfo, client: Any, source: Any) -> None:
+        super().__init__(client=client, source=source, is_sender=init_info.is_sender)
+        self.rank, self._info = init_info.rank, init_info
+        self._ranks = Ranks(init_info.run, checkpoint=init_info.checkpoint or _loaded_from(source), **init_info.options)
+        self._pieces = _Pieces(source, self._ranks)
+        self._thread = ThreadPoolExecutor(1, "godwit-update")
+        self._update: Future[Published | None] | None = None
+        self.published: Published | None = None
+
+    @classmethod
+    def trainer_init(cls, init_info: GodwitTrainerInitInfo, *, client: Any, source: Any = None) -> GodwitTrainerEngine:
+        if source is None:
+            raise ValueError("the backend godwit needs a WeightSource")
+        if init_info.rank != (dist.get_rank() if dist.is_initialized() else 0):
+            raise ValueError(f"the rank {init_info.rank} is not that of this process in the default process group")
+        engine = cls(init_info, client, source)
+        if engine.is_sender:
+            client.init_weight_transfer_engine({"backend": "godwit"})
+        return engine
+
+    def tensors(self) -> Tensors:
+        return self._pieces.tensors()
+
+    def send_weights(self) -> None:
+        self.wait()
+        number = self._info.step() if self._info.step else None
+        resumes = number is not None and (not self.published or number < self.published.version)
+        self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes)
+        self._update = self._thread.submit(self._have_served)
+        if self._info.wait:
+            self.wait()
+
+    def _have_served(self) -> Published | None:
+        published = self._ranks.wait()
+        if self.is_sender and published:
+            self.client.start_weight_update()
+            self.client.update_weights({"run": published.run, "version": published.version})
+            self.client.finish_weight_update()
+        return published
+
+    def wait(self) -> None:
+        """Returns when the last version is published, and on rank 0 when it is served."""
+        update, self._update = self._update, None
+        if update:
+            self.published = update.result()
+
+    def shutdown(self) -> None:
+        try:
+            self.wait()
+        finally:
+            self._thread.shutdown()
+            self._ranks.close()
+
+
+with suppress(ValueError):  # vLLM's plugins may have done it.
+    WeightTransferTrainerFactory.register_engine("godwit", GodwitTrainerEngine)
