@@ -297,6 +297,15 @@ class Story:
         self.drain(self.b)
         self.export(3, "weight_v000003")
         assert self.a.name in self.ask("/pull_weights", pull | {"target_version": 3}, 504).json()["message"]
+
+        def gives_up() -> object:
+            """As a trainer does whose own timeout is the shorter one."""
+            request = self.send("/pull_weights", pull | {"target_version": 3})
+            select.select([request.http.sock], [], [], 1)
+            request.http.close()
+            return self.fleet.trainer.log_has("pool_update_failed", "the caller has stopped waiting", f"{self.a.name} ")
+
+        self.lab.wait("the log names the island that is behind", 60, gives_up)
         self.fleet.engines[self.a.name].process.send(signal.SIGCONT)
         self.drain(self.b, "--undo")
         self.fleet.wait_served(3)

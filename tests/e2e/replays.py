@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """The calls and files of slime, Miles, prime-rl and AReaL, in their order, against a pool and two islands with mock engines.
 
+Those of the first three were recorded from their own training loops, at the commits that contrib/docs/trainers.md names.
 Each job begins a new run. After every update, replies must be computed from the new weights and carry the trainer's number.
 """
 from __future__ import annotations
@@ -10,6 +11,7 @@ import http.client
 import itertools
 import json
 import shutil
+import socket
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -89,9 +91,9 @@ class Fleet:
         assert reply.status == status, f"{method} {path} {body}: {reply.status} {text!r}"
         return json.loads(text) if text and "json" in reply.getheader("Content-Type", "") else text
 
-    def succeeds(self, path: str, body: object, **headers: str) -> None:
+    def succeeds(self, path: str, body: object) -> None:
         """slime and Miles parse these replies as JSON, and Miles looks at `success`."""
-        assert self.call("POST", path, body, **headers)["success"] is True
+        assert self.call("POST", path, body)["success"] is True
 
     def serves(self, number: int, tensors: dict[str, Any], path: str, session: str = "X-SMG-Routing-Key") -> None:
         for key in range(4):
@@ -110,25 +112,44 @@ class Fleet:
         assert reply.status == 200 and b'"abort"' in reply.body, reply
 
 
-def abort_at_workers(fleet: Fleet) -> None:
-    assert [worker["url"] for worker in fleet.call("GET", "/workers")["workers"]] == [f"http://127.0.0.1:{fleet.port}"]
+def pull(fleet: Fleet, top: Path, number: int) -> None:
+    fleet.succeeds("/pull_weights", {"local_checkpoint_dir": "/unused", "source_dir": str(top), "target_version": number})
+
+
+def reload(fleet: Fleet, path: object, number: int, pause: object) -> None:
+    fleet.call("POST", "/pause_generation", pause)
+    fleet.call("GET", "/flush_cache")
+    fleet.succeeds("/update_weights_from_disk", {"model_path": str(path), "weight_version": str(number)})
+
+
+def abort_all(fleet: Fleet) -> None:
     fleet.ends_running_request("/generate", lambda: fleet.call("POST", "/abort_request", {"abort_all": True}))
+    fleet.lab.wait("the load is zero", 30, lambda: not any(
+        load["num_running_reqs"] + load["num_waiting_reqs"] for load in fleet.call("GET", "/v1/loads?include=core")["loads"]))
 
 
-def pull(fleet: Fleet, top: Path, number: int, **headers: str) -> None:
-    fleet.succeeds("/pull_weights", {"local_checkpoint_dir": "/local", "source_dir": str(top), "target_version": number}, **headers)
-
-
-def reload(fleet: Fleet, path: object, number: int, pause: object, **headers: str) -> None:
-    fleet.call("POST", "/pause_generation", pause, **headers)
-    fleet.call("GET", "/flush_cache", **headers)
-    fleet.succeeds("/update_weights_from_disk", {"model_path": str(path), "weight_version": str(number)}, **headers)
+def deltas(fleet: Fleet, top: Path, old: dict[str, Any], pause: object, end_rollout: Callable[[Fleet], None]) -> None:
+    for number in STEPS:
+        fleet.serves(number - 1, old, "/generate")
+        end_rollout(fleet)
+        new = weights()
+        delta(top, number, old, new)
+        pull(fleet, top, number)
+        reload(fleet, "/unused", number, pause)
+        fleet.call("POST", "/continue_generation", {})
+        old = new
+    fleet.serves(STEPS[-1], old, "/generate")
 
 
 def slime_starts(fleet: Fleet) -> None:
     information = fleet.call("GET", "/server_info")
     assert information["enable_memory_saver"] is False and information["tp_size"] == 1, information
     fleet.call("POST", "/workers", {"url": f"http://127.0.0.1:{fleet.port}", "worker_type": "regular"})
+
+
+def slime_ends_rollout(fleet: Fleet) -> None:
+    assert [worker["url"] for worker in fleet.call("GET", "/workers")["workers"]] == [f"http://127.0.0.1:{fleet.port}"]
+    abort_all(fleet)
 
 
 def slime_full(fleet: Fleet) -> None:
@@ -138,48 +159,44 @@ def slime_full(fleet: Fleet) -> None:
         new = weights()
         directory = sharded(fleet.root / f"full/weight_v{number:06}", new)
         reload(fleet, directory, number, {})
-        assert fleet.call("GET", "/get_weight_version")["weight_version"] == str(number)
+        assert fleet.call("GET", "/get_weight_version")["weight_version"] == str(number)  # only with --ci-test
         shutil.rmtree(directory)
         fleet.call("POST", "/continue_generation", {})
         fleet.serves(number, new, "/generate")
-        abort_at_workers(fleet)
-        fleet.lab.wait("the load is zero", 30, lambda: not any(
-            load["num_running_reqs"] + load["num_waiting_reqs"] for load in fleet.call("GET", "/v1/loads?include=core")["loads"]))
-
-
-def deltas(fleet: Fleet, top: Path, old: dict[str, Any], pause: object, **headers: str) -> None:
-    top.mkdir()
-    pull(fleet, top, 0, **headers)
-    fleet.serves(0, old, "/generate")
-    for number in STEPS:
-        new = weights()
-        delta(top, number, old, new)
-        pull(fleet, top, number, **headers)
-        reload(fleet, "/local", number, pause, **headers)
-        fleet.call("POST", "/continue_generation", {}, **headers)
-        assert fleet.call("GET", "/model_info", **headers)["weight_version"] == str(number)
-        fleet.serves(number, new, "/generate")
-        abort_at_workers(fleet)
-        old = new
+        slime_ends_rollout(fleet)
 
 
 def slime_delta(fleet: Fleet) -> None:
-    base = fleet.begin("slime-delta")
+    base, top = fleet.begin("slime-delta"), fleet.root / "slime"
     slime_starts(fleet)
-    deltas(fleet, fleet.root / "slime", base, {})
+    top.mkdir()
+    pull(fleet, top, 0)
+    deltas(fleet, top, base, {}, slime_ends_rollout)
+
+
+def slime_removes_its_worker(fleet: Fleet) -> None:
+    """Later versions do so while no island is ready, and never add it again."""
+    (worker,) = fleet.call("GET", "/workers")["workers"]
+    fleet.call("DELETE", f"/workers/{worker['id']}")
+    slime_ends_rollout(fleet)
 
 
 def miles(fleet: Fleet) -> None:
-    base, no_key = fleet.begin("miles"), {"Authorization": "Bearer None"}
+    base, top, no_key = fleet.begin("miles"), fleet.root / "miles", {"Authorization": "Bearer None"}
+    information = fleet.call("GET", "/server_info", **no_key)
+    assert information["internal_states"][0]["world_size"] == 1 and information["disaggregation_mode"] == "null", information
     fleet.poll("/health_generate", **no_key)
-    fleet.call("GET", "/flush_cache", **no_key)
-    information = fleet.call("GET", "/get_server_info")
-    expected = {"enable_memory_saver": False, "host": "127.0.0.1", "port": fleet.port, "nnodes": 1, "node_rank": 0, "gpu_id_step": 1,
-                "base_gpu_id": 0, "tp_size": 1, "dp_size": 1, "pp_size": 1, "ep_size": 1, "disaggregation_mode": "null"}
-    assert {name: information.get(name) for name in expected} == expected, information
-    assert information["internal_states"][0]["world_size"] == 1, information
-    assert fleet.call("GET", "/list_workers")["urls"] == [f"http://127.0.0.1:{fleet.port}"]
-    deltas(fleet, fleet.root / "miles", base, {"mode": "retract"}, **no_key)
+    top.mkdir()
+    pull(fleet, top, 0)
+    assert fleet.call("GET", "/model_info")["weight_version"] == "0"
+
+    # SGLang's router now adds the pool as a worker, and first tries whether it speaks gRPC.
+    with socket.create_connection(("127.0.0.1", fleet.port), timeout=90) as probe:
+        probe.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        assert probe.makefile("rb").readline().startswith(b"HTTP/1.1 505 ")
+    for path in ("/health", "/server_info", "/model_info"):
+        fleet.call("GET", path)
+    deltas(fleet, top, base, {"mode": "retract"}, abort_all)
 
 
 def areal(fleet: Fleet) -> None:
@@ -233,7 +250,7 @@ def replay(kind: str, *jobs: Callable[[Fleet], None]) -> None:
 
 
 def sglang() -> None:
-    replay("sglang", slime_full, slime_delta, miles, areal, restarted_job)
+    replay("sglang", slime_full, slime_delta, slime_removes_its_worker, miles, areal, restarted_job)
 
 
 def vllm() -> None:

@@ -349,14 +349,15 @@ static const struct gw_call_row rows[] = {
 /* HEAD counts as GET, so that it is never passed on to an engine. */
 const struct gw_call_row *gw_call_find(const struct gw_http_head *h)
 {
+	const int is_get = gw_http_is(h->method, "GET") || gw_http_is(h->method, "HEAD");
+
 	for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
 		const char *method = rows[i].method;
 
 		if (!gw_route_is(h->target, rows[i].path))
 			continue;
-		if (gw_http_is(h->method, "POST")
-			    ? method[0] != 'G'
-			    : method[0] != 'P' && (gw_http_is(h->method, "GET") || gw_http_is(h->method, "HEAD")))
+		if (is_get ? strchr("*G", method[0]) != NULL
+			   : gw_http_is(h->method, method[0] == '*' ? "POST" : method))
 			return &rows[i];
 	}
 	return NULL;

@@ -17,14 +17,14 @@
 
 #define AGAIN_NS 200000000ull
 
-enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6 };
+enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6, DELAY_BYTES = 1024 };
 
 struct gw_update {
 	struct gw_pool_request *call;
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char note[256];			 /* the daemon's remark on the version */
-	int has_version, has_run, rewinds, must_be_newest, is_published;
+	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands;
 	uint64_t version;
 	uint8_t run[16];
 	struct gw_pool_question *question; /* that is on its way, or NULL */
@@ -44,13 +44,6 @@ static void fail(struct gw_pool_request *p, unsigned status, const char *fmt, ..
 	(void)gw_utf8_clean(clean, sizeof clean, text);
 	GW_LOG(pool_update_failed, "error", clean, NULL);
 	gw_call_fail(p, status, clean);
-}
-
-void gw_update_free(struct gw_update *u)
-{
-	if (u && u->question)
-		u->question->answered = NULL;
-	free(u);
 }
 
 /* --- asking the publisher --- */
@@ -103,9 +96,11 @@ static int ask_publisher(struct gw_update *u, struct gw_island_pool *pool)
 
 /* --- waiting for the islands --- */
 
-static void fail_late(struct gw_update *u, const struct gw_island_pool *pool, const struct gw_routing_islands *n)
+static void describe_delay(char *out, const struct gw_update *u, const char *when)
 {
+	const struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
 	char names[NAMED_MAX * 128] = "";
+	struct gw_routing_islands n;
 	const struct gw_target *t;
 	unsigned named = 0;
 
@@ -122,10 +117,25 @@ static void fail_late(struct gw_update *u, const struct gw_island_pool *pool, co
 			       : is_of_run		? state
 							: "serves another run");
 	}
-	fail(u->call, 504,
-	     "version %" PRIu64 " is published, but within pool.update_timeout only %u of %u ready islands have come "
-	     "to serve it%s%s; see godwit health",
-	     u->version, n->serving, n->in_service, names, named ? ")" : "");
+	gw_routing_islands(pool->routing, u->run, u->version, &n);
+	(void)snprintf(out, DELAY_BYTES,
+		       "version %" PRIu64 " is published, but %s only %u of %u ready islands have come "
+		       "to serve it%s%s; see godwit health",
+		       u->version, when, n.serving, n.in_service, names, named ? ")" : "");
+}
+
+/* A trainer whose own timeout is shorter than pool.update_timeout never reads which islands are late. */
+void gw_update_free(struct gw_update *u)
+{
+	char text[DELAY_BYTES];
+
+	if (u && u->awaits_islands) {
+		describe_delay(text, u, "the caller has stopped waiting, and");
+		GW_LOG(pool_update_failed, "error", text, NULL);
+	}
+	if (u && u->question)
+		u->question->answered = NULL;
+	free(u);
 }
 
 /* Returns 1 if the call has failed. */
@@ -167,6 +177,7 @@ static int is_served(struct gw_pool_request *p)
 	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop);
 	struct gw_update *u = p->update;
 	struct gw_routing_islands n;
+	int is_behind;
 
 	if (!u->is_published)
 		return await_publisher(p, pool, now_ns);
@@ -174,10 +185,15 @@ static int is_served(struct gw_pool_request *p)
 		return 0;
 	p->again_ns = now_ns + AGAIN_NS;
 	gw_routing_islands(pool->routing, u->run, u->version, &n);
-	if (!n.serving || 100ull * n.serving < pool->update_share * n.in_service) {
-		if (now_ns < p->until_ns)
-			return 0;
-		fail_late(u, pool, &n);
+	is_behind = !n.serving || 100ull * n.serving < pool->update_share * n.in_service;
+	u->awaits_islands = is_behind && now_ns < p->until_ns;
+	if (u->awaits_islands)
+		return 0;
+	if (is_behind) {
+		char text[DELAY_BYTES];
+
+		describe_delay(text, u, "within pool.update_timeout");
+		fail(p, 504, "%s", text);
 		return 1;
 	}
 	gw_routing_set_floor(pool->routing, u->run, u->version);
