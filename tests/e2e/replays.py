@@ -225,12 +225,14 @@ def prime_rl(fleet: Fleet) -> None:
     assert fleet.call("GET", "/v1/models")["data"][0]["id"]
     for number, new in ((0, base), (1, weights()), (3, weights())):
         directory = sharded(fleet.root / f"broadcasts/step_{number}", new)
-        for marker in (".sender_ready", ".receiver_ready", ".started", ".finished"):
+        later_markers = (".sender_ready", ".receiver_ready", ".started", ".finished")
+        for marker in later_markers if number == 3 else ("STABLE", "NCCL_READY"):
             (directory / marker).touch()
         fleet.call("POST", "/pause?mode=keep&clear_cache=false")
         for _ in range(2):
             fleet.call("POST", "/update_weights", {"weight_dir": str(directory)})
         fleet.call("POST", "/resume")
+        fleet.call("GET", "/metrics")
         fleet.serves(number, new, "/inference/v1/generate", "X-Session-ID")
 
 
