@@ -70,6 +70,7 @@ class _Core:
         core._handle_client_request = self._handle_request
         self._gather, self._store = _other_cores(core)
         self._held: list[tuple[Any, Any]] | None = None
+        self._early_updates: list[tuple[Any, Any]] = []
         self._was_paused, self._pause_state = False, None
         self._ranks: list[dict[str, Any]] = []
         self._bell = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -91,11 +92,22 @@ class _Core:
         if self._held is not None and method and not str(name).startswith(_HARMLESS):
             self._held.append((kind, request))
             return
+        if name == "update_weights" and self._is_early(arguments):
+            self._early_updates.append((kind, request))
+            return
         # Sleep at level 0 only pauses. The other levels release the weights, and a checkpoint of the process may.
         releases = method == "checkpoint_prepare" or (method == "sleep" and (not arguments or arguments[0]))
         if releases and self._core.vllm_config.model_config.enable_sleep_mode:
             self._core.collective_rpc(vllm_adapter.leave)
         self._handle(kind, request)
+
+    def _is_early(self, arguments: Any) -> bool:
+        """Whether an update call of the backend godwit names a version that is still to come. A later run has a greater ID."""
+        info = (arguments[3] or {}).get("update_info") if len(arguments) > 3 else None
+        if not (isinstance(info, dict) and isinstance(info.get("run"), str) and isinstance(info.get("version"), int)):
+            return False
+        own = self._turn(False, 0)[0]
+        return bool(own["state"] != "alone" and (own["run"], own["version"]) < (info["run"], info["version"]))
 
     def _turn(self, stopped: bool, wait: float) -> list[dict[str, Any]]:
         ranks = list(self._core.collective_rpc(vllm_adapter.turn, args=(stopped, wait)))
@@ -128,7 +140,7 @@ class _Core:
             self._core.scheduler.set_pause_state(self._pause_state)
         else:
             self._core.resume_scheduler()
-        held, self._held = self._held or [], None
+        held, self._held, self._early_updates = self._early_updates + (self._held or []), None, []
         for kind, request in held:
             self._handle_request(kind, request)
 
@@ -217,6 +229,9 @@ def install() -> None:
     def create_engine_config(self: Any, *args: Any, **kwargs: Any) -> Any:
         """The replicas of a dense model know nothing of each other. They are told here that they are one engine."""
         config = configure(self, *args, **kwargs)
+        backend = getattr(getattr(config, "weight_transfer_config", None), "backend", None)
+        if backend == "godwit" and config.load_config.load_format == "auto":
+            config.load_config.load_format = "godwit"
         if config.load_config.load_format == "godwit":
             p = config.parallel_config
             spread = p.data_parallel_size_local < p.data_parallel_size and not (

@@ -3,6 +3,18 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
+
+
+def _register_transfer_backend() -> None:
+    """vLLM imports each side when it is first used. Older releases lack the trainer's registry, or both."""
+    with suppress(ImportError):
+        from vllm.distributed.weight_transfer import factory
+
+        for registry, module, name in (("WeightTransferEngineFactory", "godwit_engines.vllm_transfer", "GodwitEngine"),
+                                       ("WeightTransferTrainerFactory", "godwit_trainers.vllm_backend", "GodwitTrainerEngine")):
+            with suppress(AttributeError, ValueError):  # ValueError means that it is registered already.
+                getattr(factory, registry).register_engine("godwit", module, name)
 
 
 def register() -> None:
@@ -10,6 +22,7 @@ def register() -> None:
     from .versions import Refused
 
     note_engine_start()
+    _register_transfer_backend()
     log = logging.getLogger("godwit.vllm")
     try:
         from . import vllm_adapter, vllm_core

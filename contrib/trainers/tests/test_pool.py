@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The real code of AReaL, verl and TRL against the pool and two real vLLM islands. Arguments: families of zoo.py.
+"""AReaL, verl, TRL and vLLM's weight transfer against the pool and two real vLLM islands. Arguments: families of zoo.py.
 
 The frameworks take turns on one run. The replies' versions must advance with their steps. After each turn, both engines must
 equal a stock vLLM that has loaded the trainer's own save, in every tensor and log probability.
@@ -13,14 +13,14 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path[:0] = [str(Path(__file__).parents[2] / name) for name in ("engines/tests", "python", "trainers")]
+sys.path[:0] = [str(Path(__file__).parents[2] / name) for name in ("engines", "engines/tests", "python", "trainers")]
 os.environ.update(HF_HUB_OFFLINE="1", HF_HUB_DISABLE_TELEMETRY="1", TOKENIZERS_PARALLELISM="false", TORCHDYNAMO_DISABLE="1")
 
 import torch
 import zoo
 from engines import Setup, Vllm, differences
 from served import BUILD, end_on_signals, free_port, until
-from turns import Run, areal, trl_async, trl_sync, verl
+from turns import Run, areal, trl_async, trl_sync, verl, vllm_transfer
 from user import User
 
 import godwit
@@ -34,7 +34,7 @@ class Island(Vllm):
     def __init__(self, user: User, token: str, host: str, model: Path) -> None:
         user.run("up", "--join", token, "--name", host)
         self.words = [str(user.godwit), "serve", "--name", host, "--gate", f"127.0.0.1:{free_port()}", "vllm",
-                      "--served-model-name", str(model)]
+                      "--served-model-name", str(model), "--weight-transfer-config", '{"backend": "godwit"}']
         super().__init__(model, SETUP, godwit={}, forked=False,
                          env={"HOME": str(user.home), "GODWIT_PYTHON": sys.executable, "VLLM_SERVER_DEV_MODE": "1"})
 
@@ -58,6 +58,7 @@ def start(user: User, stack: ExitStack, model: Path) -> tuple[Run, list[Island]]
     for host in ("east", "west"):
         islands.append(stack.push(Island(user, re.search(r"--join (\S+)", said)[1], host, model)))
         stack.callback(islands[-1].stop)
+        run.engines.append(islands[-1].url)
     for island in islands:
         until("the gate", lambda island=island: island.count("serving policy at") or island.child.poll() is not None, 900)
         assert island.child.poll() is None, "the engine ended before it answered"
@@ -68,7 +69,7 @@ def test(family: str) -> None:
     with User(BUILD / "tools/godwit") as user, ExitStack() as stack:
         run, islands = start(user, stack, zoo.versions(family, user.home)[0])
         earlier = islands[0].observe()
-        for turn in (areal, verl, trl_sync, trl_async):
+        for turn in (areal, verl, trl_sync, trl_async, vllm_transfer):
             before = [island.count('"POST /v1/completions') for island in islands]
             saved = run.save(turn(run), user.home / f"saved-{turn.__name__}")
             answered = [island.count('"POST /v1/completions') - count for island, count in zip(islands, before, strict=True)]

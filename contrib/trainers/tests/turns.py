@@ -12,7 +12,7 @@ import os
 import shutil
 import threading
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -45,6 +45,8 @@ class Run:
     address: str
     sockets: Path
     directory: Path
+    engines: list[str] = field(default_factory=list)
+    """The URLs of the islands' own servers."""
 
     @property
     def url(self) -> str:
@@ -244,3 +246,36 @@ def trl_async(run: Run) -> Any:
     assert len({stamp for _, stamp in replies}) >= 2 and run.newest() == before + STEPS + 1, replies
     print(f"{len(replies)} replies came from versions {sorted({stamp for _, stamp in replies})}")
     return trainer.model
+
+
+# --- vLLM's weight transfer ---
+
+def vllm_transfer(run: Run) -> Any:
+    """vLLM's own factory, source and HTTP client, with nothing replaced and no setting but the address. A job fails during an update,
+    and the next one resumes from its first step. Then the same happens with an engine in the place of the pool."""
+    import requests
+    from vllm.distributed.weight_transfer import HTTPVLLMWeightSyncClient, ModuleSource, WeightTransferTrainerFactory
+
+    from godwit_engines.vllm_plugin import register
+
+    register()  # as vLLM does through the wheel's entry point
+    init_info = WeightTransferTrainerFactory._resolve_engine("godwit").init_info_cls(rank=0)
+
+    def job(url: str, first_step: int) -> Any:
+        model, client = run.load(), HTTPVLLMWeightSyncClient(url)
+        with mock.patch.dict(os.environ, GODWIT_RUN=str(run.sockets)):
+            engine = WeightTransferTrainerFactory.trainer_init(init_info, client=client, source=ModuleSource(model))
+        for number in range(first_step, STEPS):
+            step(model, [number])
+            engine.send_weights()
+            reply = requests.post(f"{url}/v1/completions", timeout=600,
+                                  json={"prompt": PROMPT, "max_tokens": TOKENS, "return_weight_versions": True}).json()
+            assert [span["version"] for span in reply["choices"][0]["weight_versions"]] == [str(run.newest())], reply
+        with TestCase().assertRaises(requests.HTTPError):
+            client.start_weight_update()
+            client.update_weights({"run": "0" * 32, "version": 0})
+        client.start_weight_update()  # The job fails before it has finished this update.
+        engine.shutdown()
+        return model
+
+    return [job(url, first_step) for url in (run.url, run.engines[0]) for first_step in (0, 1)][-1]
