@@ -119,7 +119,7 @@ def fallback(work):
         for checkpoint in (*checkpoints[1:], *checkpoints):
             fleet.publish(checkpoint)
         until("the patches", lambda: host.holds(host.serves, 5))
-        with Vllm(first, LORA, {"socket": str(socket)}) as server:
+        with Vllm(first, LORA, {"socket": str(socket)}, env=DEV_MODE) as server:
             wait_until_settled(host, server, 5)
             same_answers(server, checkpoints[2], LORA)
             assert Path(server.log.name).read_text().count("Reloading and processing weights took") <= 2, "one test, one reload"
@@ -127,6 +127,7 @@ def fallback(work):
             assert code == 0 and "LoRA" in text, text
             fleet.publish(checkpoints[1])
             assert route_of(wait_until_settled(host, server, 6)) == "reload"
+            assert server.ask("/weight_info")["weight_version"] == "6"
             same_answers(server, checkpoints[1], LORA)
 
 
@@ -140,6 +141,7 @@ def fallback_in_sglang(work):
                 fleet.publish(checkpoint)
             assert route_of(wait_until_settled(fleet.islands[0], server, number)) == "reload"
             assert not differences(server.observe(), Sglang.fresh(checkpoint, setup))
+            assert server.ask("/model_info")["weight_version"] == str(number), "the outputs have not set the server's label"
         code, text = trouble(fleet.islands[0], "engine_fallback")
         assert code == 0 and "--cpu-offload-gb 1" in text, text
 
