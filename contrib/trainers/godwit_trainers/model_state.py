@@ -1,0 +1,77 @@
+"""A trainer's model as the tensors of a checkpoint, with PEFT's adapters merged in. The model is left as it is."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch import nn
+from torch.distributed.tensor import DTensor
+
+_WRAPPERS = re.compile(r"\b(_orig_mod|_checkpoint_wrapped_module)\.")
+
+
+def whole(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a copy. For a sharded tensor, this is a collective."""
+    if hasattr(tensor, "ds_id"):  # DeepSpeed's ZeRO-3
+        with sys.modules["deepspeed"].zero.GatheredParameters([tensor]):
+            return tensor.detach().clone()
+    return (tensor.full_tensor() if isinstance(tensor, DTensor) else tensor).detach().clone()
+
+
+def _adapted(module: nn.Module, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yields the outermost layers that PEFT has put around the model's own, each with the beginning of its tensors' names."""
+    if hasattr(module, "adapter_layer_names"):
+        yield _WRAPPERS.sub("", prefix), module
+    else:
+        for name, child in module.named_children():
+            yield from _adapted(child, f"{prefix}{name}.")
+
+
+def _merge(layer: Any) -> dict[str, torch.Tensor]:
+    """Runs PEFT's own merge on copies of the parameters. Merging in place and unmerging would round the base weights."""
+    originals = [(module, name, p) for module in layer.modules() for name, p in module._parameters.items() if p is not None]
+    merged = [(module, list(module.merged_adapters)) for module in layer.modules() if "merged_adapters" in vars(module)]
+    try:
+        for module, name, parameter in originals:
+            module._parameters[name] = nn.Parameter(whole(parameter), requires_grad=False)
+        if hasattr(layer, "unload_and_optionally_merge_module"):
+            plain = layer.unload_and_optionally_merge_module(merge=True, safe_merge=False, adapter_names=None)
+        else:
+            layer.merge()
+            plain = layer.get_base_layer()
+        return {name: tensor.detach() for name, tensor in plain.state_dict().items()}
+    finally:
+        for module, name, parameter in originals:
+            module._parameters[name] = parameter
+        for module, adapters in merged:
+            module.merged_adapters[:] = adapters
+
+
+def _stream(state: dict[str, torch.Tensor], layers: dict[str, Any]) -> Iterator[tuple[str, torch.Tensor]]:
+    prefixes = tuple(layers)
+    for name, tensor in state.items():
+        if not name.startswith(prefixes):
+            yield name, whole(tensor) if hasattr(tensor, "ds_id") else tensor.detach()
+    for prefix, layer in layers.items():
+        with torch.no_grad():
+            tensors = _merge(layer)
+        yield from ((prefix + name, tensor) for name, tensor in tensors.items())
+
+
+def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, torch.Tensor]]:
+    """On every rank. DTensors stay sharded, but an adapted layer is gathered, and so is a parameter of ZeRO-3."""
+    if any(getattr(p, "_fsdp_flattened", False) for p in model.parameters()):
+        raise ValueError("the parameters of FSDP's first version cannot be published; set fsdp_config's version to 2")
+    is_peft = hasattr(model, "get_base_model")
+    base = model.get_base_model() if is_peft else model
+    layers = dict(_adapted(base))
+    if is_peft and not layers:
+        raise ValueError("this PEFT method changes no layer, so it cannot be merged into the weights")
+    state = {_WRAPPERS.sub("", name): tensor for name, tensor in base.state_dict(keep_vars=True).items()}
+    if layers or any(hasattr(tensor, "ds_id") for tensor in state.values()):
+        return _stream(state, layers)
+    return {name: tensor.detach() for name, tensor in state.items()}

@@ -1,0 +1,182 @@
+"""PublishCallback under the real Trainer and TRL's SFTTrainer. An island must hold what the trainer's own tools make of the model."""
+
+from __future__ import annotations
+
+import copy
+import multiprocessing
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+os.environ.update(HF_HUB_OFFLINE="1", HF_HUB_DISABLE_TELEMETRY="1", TORCHDYNAMO_DISABLE="1", GLOO_SOCKET_IFNAME="lo")
+
+import pyarrow
+import torch
+import torch.distributed as dist
+from datasets import Dataset
+from peft import LoraConfig, PeftModel, PromptTuningConfig, get_peft_model, get_peft_model_state_dict
+from safetensors.torch import load_file
+from test_hooks import Host, Island, bits, check, main, raises, trainer_host
+from tokenizers import Tokenizer, models
+from torch.distributed.fsdp import fully_shard
+from transformers import AutoModelForCausalLM, PreTrainedTokenizerFast, Qwen3MoeConfig, Trainer, TrainerState, TrainingArguments
+from trl import SFTConfig, SFTTrainer
+
+from godwit import Publisher
+from godwit_trainers.callback import PublishCallback
+
+ROWS = [list(range(n, n + 8)) for n in range(32)]
+DATA = Dataset(pyarrow.table({"input_ids": ROWS, "labels": ROWS}), fingerprint="rows")
+TRAINING = {"max_steps": 4, "save_steps": 2, "learning_rate": 1e-2, "per_device_train_batch_size": 2, "use_cpu": True, "bf16": False,
+            "gradient_checkpointing": False, "report_to": [], "disable_tqdm": True, "logging_strategy": "no"}
+
+
+def load(host: Host, dtype: torch.dtype = torch.float32) -> Any:
+    return AutoModelForCausalLM.from_pretrained(host.lab.root / "base", dtype=dtype, experts_implementation="eager")
+
+
+def lora(**more: Any) -> LoraConfig:
+    return LoraConfig(r=2, target_modules=["q_proj", "o_proj"], task_type="CAUSAL_LM", **more)
+
+
+def arguments(host: Host, kind: type = TrainingArguments, **more: Any) -> Any:
+    return kind(str(host.lab.root / "out"), **TRAINING | more)
+
+
+def saved_bits(model: Any, directory: Path) -> dict[str, Any]:
+    copy.deepcopy(model).bfloat16().save_pretrained(directory)
+    return bits(load_file(directory / "model.safetensors"))
+
+
+def serves(host: Host, version: int, weights: dict[str, Any]) -> str:
+    """Returns the run's ID."""
+    with Publisher() as publisher:
+        check(publisher.newest == version, f"the newest version is {publisher.newest}, not {version}")
+    island = Island(host)
+    island.equals(version, weights, run := host.must_status()["policies"][0]["run"])
+    return run
+
+
+def resumes(host: Host) -> None:
+    """A job without settings begins the run. The next resumes from step 2 with other data, and the third starts over."""
+    runs = set()
+    for steps, checkpoint in (4, None), (3, str(host.lab.root / "out/checkpoint-2")), (1, None):
+        model = load(host)
+        trainer = Trainer(model, arguments(host, max_steps=steps, seed=steps), train_dataset=DATA, callbacks=[PublishCallback()])
+        trainer.train(checkpoint)
+        runs.add(serves(host, steps, saved_bits(model, host.lab.root / f"saved-{steps}")))
+    check(len(runs) == 3, "a job has not rewound the run")
+
+
+def quantised(host: Host) -> None:
+    """The run has begun with a quantised checkpoint, which the default of `checkpoint` must not replace."""
+    def project(masters: Path) -> Path:
+        host.lab.tools.call("project", str(masters), "-o", f"{masters}-fp8", "--to", "fp8-channel")
+        return Path(f"{masters}-fp8")
+
+    Publisher("served", checkpoint=project(host.lab.root / "base")).close()
+    model = load(host, torch.bfloat16)
+    Trainer(model, arguments(host), train_dataset=DATA, callbacks=[PublishCallback()]).train()
+    saved_bits(model, host.lab.root / "trained")
+    serves(host, 4, bits(load_file(project(host.lab.root / "trained") / "model.safetensors")))
+
+
+def merges(host: Host) -> None:
+    """TRL's SFTTrainer on a bf16 base, which merging and unmerging in place would change; and LoRA's variants."""
+    tokenizer = PreTrainedTokenizerFast(tokenizer_object=Tokenizer(models.WordLevel({"end": 63}, "end")), eos_token="end")
+    experts = ["mlp.experts.gate_up_proj", "mlp.experts.down_proj"]
+    for n, config in enumerate((lora(use_dora=True, modules_to_save=["lm_head"]),
+                                lora(target_parameters=experts, trainable_token_indices=[3, 4]))):
+        model = load(host, torch.bfloat16)
+        before = [(p, p.detach().clone()) for p in model.parameters()]
+        trainer = SFTTrainer(model, arguments(host, SFTConfig, loss_type="nll", dataset_kwargs={"skip_prepare_dataset": True}),
+                             train_dataset=DATA, processing_class=tokenizer, peft_config=config, callbacks=[PublishCallback("sft")])
+        trainer.train()
+        check(all(torch.equal(p, old) for p, old in before), "the base weights have changed")
+        merged = saved_bits(trainer.model.merge_and_unload(), host.lab.root / f"merged-{n}")
+        base = bits(load_file(host.lab.root / "base/model.safetensors"))
+        check(sum(merged[name].tobytes() != base[name].tobytes() for name in base) >= 3, "training has changed too little")
+        serves(host, 4, merged)
+    with raises(ValueError, "cannot be merged"):
+        model = get_peft_model(load(host), PromptTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=2))
+        Trainer(model, arguments(host), train_dataset=DATA, callbacks=[PublishCallback("sft")]).train()
+
+
+def has_adapter(island: Island, version: int, model: PeftModel) -> None:
+    wanted = get_peft_model_state_dict(model, save_embedding_layers=False)
+
+    def is_there() -> bool:
+        files = (island.host.state / "adapters").glob(f"math@{version}.*/adapter_model.safetensors")
+        return any(got.keys() == wanted.keys() and all(torch.equal(got[k], wanted[k]) for k in got) for got in map(load_file, files))
+
+    island.host.lab.wait(f"the island has version {version} of the adapter", 60, is_there)
+
+
+def adapter(host: Host) -> None:
+    os.environ["GODWIT"], island = host.lab.tools.godwit, None
+    for steps, checkpoint in (4, None), (3, str(host.lab.root / "out/checkpoint-2")):
+        model = get_peft_model(load(host), lora())
+        trainer = Trainer(model, arguments(host, max_steps=steps), train_dataset=DATA, callbacks=[PublishCallback(adapter="math")])
+        trainer.train(checkpoint)
+        has_adapter(island := island or Island(host), steps, model)
+    island.equals(0, bits(load_file(host.lab.root / "base/model.safetensors")))
+    with raises(ValueError, "needs a PeftModel"):
+        Trainer(load(host), arguments(host), train_dataset=DATA, callbacks=[PublishCallback(adapter="math")]).train()
+
+
+def rank_main(host: Host, rank: int, seen: Any) -> None:
+    os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2", MASTER_ADDR="127.0.0.1",
+                      OMP_NUM_THREADS="1")
+    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    model, callback = load(host), PublishCallback("ranks")
+    Trainer(model, arguments(host, ddp_backend="gloo", max_steps=2), train_dataset=DATA, callbacks=[callback]).train()
+    if not rank:
+        saved_bits(model, host.lab.root / "v2")
+    seen.wait(600)
+    seen.wait(600)
+
+    # The Trainer offers FSDP only on accelerators, so the callback is called here as it would be there.
+    model = get_peft_model(load(host), lora(init_lora_weights=False))
+    for parameter in model.parameters():
+        dist.broadcast(parameter.data, 0)
+    merged = copy.deepcopy(model).merge_and_unload()
+    for module in (*model.get_base_model().model.layers, model):
+        fully_shard(module)
+    callback.on_train_begin(None, TrainerState(global_step=7), None, model=model)
+    callback.on_train_end(None, None, None)
+    model(torch.tensor(ROWS[:1]), labels=torch.tensor(ROWS[:1])).loss.backward()
+    if not rank:
+        saved_bits(merged, host.lab.root / "v7")
+    seen.wait(600)
+    seen.wait(600)
+
+
+def ranks(host: Host) -> None:
+    """Two ranks of DDP, and then of FSDP2 with LoRA."""
+    fork = multiprocessing.get_context("fork")
+    seen = fork.Barrier(3)
+    children = [fork.Process(target=rank_main, args=(host, rank, seen), daemon=True) for rank in range(2)]
+    for child in children:
+        child.start()
+    for version in 2, 7:
+        host.lab.wait("the ranks have published", 600, lambda: seen.n_waiting == 2 or any(child.exitcode for child in children))
+        check(not any(child.exitcode for child in children), "a rank has failed")
+        seen.wait(600)
+        serves(host, version, bits(load_file(host.lab.root / f"v{version}/model.safetensors")))
+        seen.wait(600)
+
+
+def test() -> None:
+    torch.set_num_threads(1)
+    config = Qwen3MoeConfig(vocab_size=64, hidden_size=32, moe_intermediate_size=16, num_hidden_layers=1, num_attention_heads=2,
+                            num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
+    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter"):  # The case that forks comes first.
+        with trainer_host() as host:
+            AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.lab.root / "base")
+            globals()[name](host)
+        print(f"{name}: the island has the trainer's bits")
+
+
+if __name__ == "__main__":
+    main(test)
