@@ -25,8 +25,8 @@
  *
  * Path: versions are nodes; transitions, skips (edges) and anchors (edges from nothing) weigh the bytes still to be
  * fetched, what is here weighs next to nothing. The cheapest path from the served version, or from nothing, to
- * the newest is told to the swarm as WANT, newest first (as far as one gets, while a manifest is missing); when its first step
- * is whole, PATH says so. A step whose staging failed is avoided for stage_retry, while another way exists. What is staged
+ * the newest is told to the swarm as WANT, newest first and anchors last (as far as one gets, while a manifest is
+ * missing); when its first step is whole, PATH says so. A step whose staging failed is avoided for stage_retry, while another way exists. What is staged
  * counts as served for the path, so that the next step can be staged over it. Where nothing leads on from there, since it was
  * too long ago, or nothing that anybody has sent for two minutes, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
  * chain: so it relays what its region needs. One that follows certain policies has no way in others; which of them others in

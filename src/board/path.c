@@ -666,7 +666,9 @@ void gw_board_paths(struct gw_board *b)
 	for (at = 0; (me = gw_map_next(&on_path, &at));) {
 		struct entry *e = me->value;
 
-		want(b, e, gw_max_u64(e->m.created_ns, 1));
+		/* An anchor ranks below every patch that is needed. Otherwise a host that lags behind would get its
+		 * patches only after a newer anchor had crossed the same border for a newcomer. */
+		want(b, e, gw_max_u64(e->m.created_ns / (e->m.kind == GW_KIND_ANCHOR ? 1000 : 1), 1));
 	}
 	for (at = 0; (me = gw_map_next(&b->entries, &at));) {
 		struct entry *e = me->value;

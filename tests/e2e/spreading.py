@@ -18,7 +18,7 @@ from procs import Failed
 from wan.lab import WanLab
 from wan.regions import Missing, enter_own_network
 
-MBIT = 8  # an anchor would take 11 s if it had the border to itself
+MBIT = 2  # an anchor would take 45 s if it had the border to itself
 
 
 class Story:
@@ -80,9 +80,12 @@ class Story:
                 raise Failed(f"an anchor was requested, but the answer is {said}")
             self.steps_overtake(what, self.version)
         requested, self.model.density = self.newest_anchor(), 0.1
-        while self.newest_anchor() == requested:
+        self.lab.far.set_rate(4 * MBIT)
+        while self.newest_anchor() == requested:  # A fast trainer leaves the island behind, with patches older than the anchor.
             self.publish()
         self.model.density = 0.002
+        self.fleet.wait_served(self.version, 120)
+        self.lab.far.set_rate(MBIT)
         self.steps_overtake("an anchor made in the background", self.newest_anchor())
 
 

@@ -78,7 +78,9 @@ class Regions:
         _do(f"ip link set far txqueuelen {WAITING} up")
         _do("ip route add default dev far table 100")
         for number, name in enumerate(names, 1):
-            self._add(name, number, f"root tbf rate {mbit:g}mbit burst {BURST} latency {round_trip_ms:g}ms")
+            self._add(name, number)
+        self.round_trip_ms = round_trip_ms
+        self.set_rate(mbit)
         self.delay.start([delay, "far", f"{round_trip_ms / 2:g}", f"{loss_percent:g}"])
 
     @staticmethod
@@ -86,7 +88,7 @@ class Regions:
         """The namespace that this process is in, as a path that holds it."""
         return f"/proc/{os.getpid()}/fd/{os.open('/proc/self/ns/net', os.O_RDONLY | os.O_CLOEXEC)}"
 
-    def _add(self, name: str, number: int, cap: str) -> None:
+    def _add(self, name: str, number: int) -> None:
         _unshare(CLONE_NEWNET)
         self.spaces[name] = space = self._space()
         self.enter(None)
@@ -99,8 +101,12 @@ class Regions:
         for command in ("ip link set lo up", "ip link set border up", f"ip addr add {self.address(name, 1)}/24 dev border",
                         f"ip route add default via {gateway}"):
             _do(command, self.inside(name))
-        _do(f"tc qdisc add dev {name} {cap}")
-        _do(f"tc qdisc add dev border {cap}", self.inside(name))
+
+    def set_rate(self, mbit: float) -> None:
+        cap = f"root tbf rate {mbit:g}mbit burst {BURST} latency {self.round_trip_ms:g}ms"
+        for name in self.names:
+            _do(f"tc qdisc replace dev {name} {cap}")
+            _do(f"tc qdisc replace dev border {cap}", self.inside(name))
 
     def enter(self, region: Optional[str]) -> None:
         """Moves the calling thread into that region, or back between the regions."""

@@ -15,6 +15,8 @@ START_TEST(a_fresh_host_takes_anchor_and_chain)
 		ck_assert(bn_wanted(&net, 1, k ? anchor + 2 * k - 1 : anchor));
 	/* Newest first. */
 	ck_assert_uint_gt(bn_told(&net, 1, anchor + 5)->key, bn_told(&net, 1, anchor + 3)->key);
+	/* The anchor also ranks below a patch that another host needs and that is a year older. */
+	ck_assert_uint_lt(bn_told(&net, 1, anchor)->key, BN_WALL - BN_S * 3600 * 24 * 365);
 	ck_assert_uint_eq(bn_policy(&net, 1).path_bytes, 103 * MIB);
 	bn_whole(&net, 1, anchor + 5);
 	ck_assert_uint_eq(net.hosts[1].paths, 0); /* the first step is not whole */
