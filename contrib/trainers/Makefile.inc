@@ -14,6 +14,9 @@ check-trainers: $(LAB_TOOLS) venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hub.py
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
 
+bench-trainer: $(LAB_TOOLS) venv-trainers/ready
+	@$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/tests/bench/trainer.py
+
 # TRAINERS_POOL_FLAGS=qwen3 leaves out the mixture of experts.
 check-trainers-pool: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_pool.py \
@@ -33,4 +36,5 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_
 EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/tests/test_vllm_backend.py \
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
-.PHONY: check-trainers check-trainers-pool
+EXTRA_DIST += tests/bench/trainer.py
+.PHONY: bench-trainer check-trainers check-trainers-pool

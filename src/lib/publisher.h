@@ -50,7 +50,7 @@ struct gw_put_target {
 /* What one thread does at a time. */
 struct gw_put_band {
 	struct gw_put_target values, scales;
-	struct gw_matrix masters; /* Without `p`, the values have their bits. Without `format`, fp32 is rounded. */
+	struct gw_matrix masters; /* If `p` is NULL, nothing is quantised and there are no scales. */
 };
 
 struct gw_put_progress {

@@ -36,6 +36,17 @@ static int lies_in(const struct godwit_part *part, unsigned dims, const uint64_t
 
 /* --- tensors that are not quantised --- */
 
+static int round_to_bf16(const uint8_t *bits, uint64_t n, uint8_t *out)
+{
+	gw_rounding_best()->cast(bits, n, out);
+	return 0;
+}
+
+static int round_to_f16(const uint8_t *bits, uint64_t n, uint8_t *out)
+{
+	return gw_half_round(bits, n, out) ? GW_ELIMIT : 0;
+}
+
 /* Also masters that need no rounding go in these bands, so that replicas are the same parts whatever their dtypes. */
 static int put_in_bands(struct godwit_publisher *p, const struct godwit_part *part, unsigned width, enum gw_dtype to)
 {
@@ -53,8 +64,9 @@ static int put_in_bands(struct godwit_publisher *p, const struct godwit_part *pa
 		shape[0] = gw_min_u64(gw_div_up(BAND_ELEMENTS, inner), rows - row);
 		slice.bytes = gw_dtype_width(to) * shape[0] * inner;
 		slice.bits = (const uint8_t *)part->bits + row * inner * width;
-		band.masters.p = width == gw_dtype_width(to) ? NULL : slice.bits;
 		err = gw_put_locate(p, &slice, &band.values);
+		if (width != gw_dtype_width(to))
+			band.values.part.round = to == GW_DT_BF16 ? round_to_bf16 : round_to_f16;
 		if (!err)
 			err = gw_put_queue(p, &band);
 	}

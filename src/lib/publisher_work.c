@@ -4,7 +4,6 @@
 #include "io/os/pool.h"
 #include "io/os/thread.h"
 #include "lib/publisher.h"
-#include "weights/half.h"
 
 enum {
 	THREADS_MAX = 8, /* Eight ranks share a host, and this many threads keep up with one GPU's link. */
@@ -18,7 +17,7 @@ struct worker {
 	int is_sending; /* It holds the lock. */
 	float peak;
 	struct godwit_publisher *p;
-	uint8_t records[GW_BATCH_MAX];
+	uint8_t records[GW_BATCH_MAX], rounded[GW_BATCH_STRETCH];
 };
 
 struct gw_put_work {
@@ -60,7 +59,7 @@ int gw_put_work_new(struct godwit_publisher *p)
 		struct worker *w = &p->work->workers[i];
 
 		w->p = p;
-		w->writer = (struct gw_batch_writer){.p = w->records, .send = pass_on, .ctx = w};
+		w->writer = (struct gw_batch_writer){.p = w->records, .send = pass_on, .ctx = w, .rounded = w->rounded};
 		gw_wr_init(&w->converted, PTRDIFF_MAX);
 		err = gw_changes_buf_init(&w->writer.changes);
 	}
@@ -107,36 +106,26 @@ static uint64_t bytes_of(const struct gw_put_target *t)
 	return t->box.elements * t->part.width;
 }
 
-static int convert(struct worker *w, struct gw_put_band *b)
+static int quantise(struct worker *w, struct gw_put_band *b)
 {
-	struct gw_batch_part *values = &b->values.part;
 	uint8_t *out;
 
-	if (!b->masters.p)
-		return 0;
 	w->converted.n = 0;
 	w->converted.err = 0;
-	values->bits = out = gw_wr_reserve(&w->converted, bytes_of(&b->values) + bytes_of(&b->scales));
+	b->values.part.bits = out = gw_wr_reserve(&w->converted, bytes_of(&b->values) + bytes_of(&b->scales));
 	if (!out)
 		return GW_ENOMEM;
-	if (b->masters.format) {
-		b->scales.part.bits = out + bytes_of(&b->values);
-		return gw_quantise(gw_rounding_best(), &b->masters, out, out + bytes_of(&b->values));
-	}
-	if (w->p->tensors[values->tensor].is.dtype == GW_DT_F16)
-		return gw_half_round(b->masters.p, b->values.box.elements, out) ? GW_ELIMIT : 0;
-	gw_rounding_best()->cast(b->masters.p, b->values.box.elements, out);
-	return 0;
+	b->scales.part.bits = out + bytes_of(&b->values);
+	return gw_quantise(gw_rounding_best(), &b->masters, out, out + bytes_of(&b->values));
 }
 
 static int explain(struct worker *w, const struct gw_put_band *b, int err)
 {
 	const char *name = w->p->tensors[b->values.part.tensor].is.name;
 
-	take_lock(w);
 	if (err != GW_ELIMIT)
 		return gw_quantise_explain(&w->p->why, err, name);
-	if (!b->masters.format)
+	if (!b->masters.p)
 		return gw_diag_set(&w->p->why, err, "%s has a value that is too large for F16", name);
 	return gw_diag_set(&w->p->why, GW_EINVAL,
 			   "%s: the peak %g is not finite, or is below the largest magnitude in the values "
@@ -155,17 +144,18 @@ static int work_on_band(void *arg, size_t i, unsigned worker)
 	struct gw_put_work *work = arg;
 	struct worker *w = &work->workers[worker];
 	struct gw_put_band *b = &work->queue[i];
-	int err = convert(w, b);
+	int err = b->masters.p ? quantise(w, b) : 0;
 
 	w->writer.n = w->writer.compared = 0;
-	err = err ? explain(w, b, err) : compare(w, &b->values);
-	if (!err && b->masters.format)
+	if (!err)
+		err = compare(w, &b->values);
+	if (!err && b->masters.p)
 		err = compare(w, &b->scales);
 	if (!err)
 		err = gw_batch_flush(&w->writer);
 	take_lock(w);
-	if (!work->failure)
-		work->failure = err;
+	if (err && !work->failure)
+		work->failure = explain(w, b, err);
 	gw_put_progress_add(w->p, bytes_of(&b->values) + bytes_of(&b->scales));
 	w->is_sending = 0;
 	(void)pthread_mutex_unlock(&work->lock);

@@ -31,6 +31,7 @@ static AVX2 void cast(const uint8_t *p, uint64_t n, uint8_t *out)
 	for (; n >= 16; n -= 16, p += 64, out += 32) {
 		__m256i a = load(p), b = load(p + 32);
 
+		__builtin_prefetch(p + 2048, 0, 3);
 		if (_mm256_movemask_ps(_mm256_cmp_ps((__m256)a, (__m256)b, _CMP_UNORD_Q)))
 			gw_rounding_scalar.cast(p, 16, out);
 		else

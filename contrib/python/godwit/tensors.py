@@ -80,10 +80,12 @@ def local_slices(tensor: Any) -> Iterator[tuple[Any, Shape]]:
     """What this rank holds of a DTensor, and where that starts."""
     if any(p.is_partial() for p in tensor.placements):
         raise ValueError("a DTensor with a Partial placement cannot be published; redistribute it first")
-    local = tensor.detach().to_local()
+    with sys.modules["torch"].no_grad():  # Detaching the DTensor itself would take as long as comparing a megabyte.
+        local = tensor.to_local().detach()
     if not local.numel():
         return
-    ranges = [_ranges(tensor.device_mesh, tensor.placements, tuple(tensor.shape), d) for d in range(tensor.ndim)]
+    mesh, placements, shape = tensor.device_mesh, tensor.placements, tuple(tensor.shape)
+    ranges = [_ranges(mesh, placements, shape, d) for d in range(len(shape))]
     if [r[-1][0].stop if r else 0 for r in ranges] != list(local.shape):
         raise ValueError(f"the local shard has shape {tuple(local.shape)}, which does not match the placements "
                          f"{tensor.placements} for a tensor of shape {tuple(tensor.shape)}")

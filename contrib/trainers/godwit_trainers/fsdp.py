@@ -13,7 +13,9 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch.distributed.checkpoint.state_dict import get_model_state_dict
+from torch.distributed.fsdp import FullyShardedDataParallel
 from torch.distributed.tensor import DTensor
+from torch.nn.parallel import DistributedDataParallel
 
 from godwit import Publisher
 
@@ -28,12 +30,19 @@ def publisher(run: str | None = None, **options: Any) -> Publisher:
     return Publisher(run, **options)
 
 
+def _state(model: torch.nn.Module) -> dict[str, Any]:
+    """get_model_state_dict takes as long as publishing a shard, so it is used only for the wrappers that need it."""
+    if any(isinstance(module, (FullyShardedDataParallel, DistributedDataParallel)) for module in model.modules()):
+        return get_model_state_dict(model)
+    return {name.replace("_orig_mod.", ""): tensor for name, tensor in model.state_dict(keep_vars=True).items()
+            if not getattr(tensor, "is_meta", False)}
+
+
 def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = None, *, wait: bool = True, rewind: bool = False,
             rename: Callable[[str], str | None] = lambda name: name) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
     rewind: the trainer has resumed from step `number`, as in Publisher.version."""
-    state: dict[str, Any] = get_model_state_dict(model)
-    state = {name: tensor for key, tensor in state.items() if (name := rename(key))}
+    state = {name: tensor for key, tensor in _state(model).items() if (name := rename(key))}
     addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
     buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
     groups = (dist.group.WORLD,) if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else ()

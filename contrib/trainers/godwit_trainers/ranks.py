@@ -73,6 +73,12 @@ class Ranks:
             if error is not None:
                 raise RuntimeError(f"rank {rank} cannot publish: {error}")
 
+    def _gathered(self, tensors: Tensors) -> Iterator[tuple[str, torch.Tensor]]:
+        for name, tensor in tensors:
+            if isinstance(tensor, DTensor) and tensor.device_mesh.size() < self.count:
+                raise ValueError(f"only some ranks hold {name}, so all must publish; give remote and secret")
+            yield name, tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
+
     def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,
                 rewind: bool = False) -> int:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
@@ -83,7 +89,7 @@ class Ranks:
         number, partial, rewind = self._exchange((number, partial, rewind))[0]
         everyone_publishes = len(self._publishing) == self.count
         if not everyone_publishes:
-            stream = ((name, t.full_tensor() if isinstance(t, DTensor) else t) for name, t in stream)
+            stream = self._gathered(stream)
         with ExitStack() as stack:
             with self._together():
                 if self.publisher:

@@ -44,9 +44,9 @@ class _SharedScale:
     groups: list[Any] = field(default_factory=list)
 
 
-def _replicas_of(tensor: DTensor) -> Replicas:
-    mesh, rank, count, groups = tensor.device_mesh, 0, 1, []
-    for i, placement in enumerate(tensor.placements):
+def _replicas_of(mesh: Any, placements: tuple[Any, ...]) -> Replicas:
+    rank, count, groups = 0, 1, []
+    for i, placement in enumerate(placements):
         if placement.is_replicate() and mesh.size(i) > 1:
             rank, count = rank * mesh.size(i) + mesh.get_local_rank(i), count * mesh.size(i)
             groups.append(mesh.get_group(i))
@@ -73,6 +73,7 @@ class _Share:
     def __init__(self, version: Version, everyone: Replicas, lasting: bool) -> None:
         self._version, self._everyone, self._lasting = version, everyone, lasting
         self._loads: dict[Replicas, list[int]] = {}
+        self._groups: dict[Hashable, tuple[Replicas, list[Any]]] = {}
         self._takers: dict[Hashable, list[int]] = {}
         self._turns: Counter[Hashable] = Counter()
         self._waiting: dict[int, _SharedScale] = defaultdict(_SharedScale)
@@ -95,20 +96,20 @@ class _Share:
             first += rows
         return mine
 
-    def _held(self, tensor: torch.Tensor, groups: Slicing | None) -> list[Piece]:
+    def _held(self, tensor: torch.Tensor, groups: Slicing | None = None, shards: Sequence[Any] = ()) -> list[Piece]:
         if not isinstance(tensor, DTensor):
             return [(tensor.detach(), (0,) * tensor.ndim)]
-        if not groups:
+        if not groups or not shards:
             return list(local_slices(tensor))
         self._turns[kind := (tensor.device_mesh, tensor.shape)] += 1
-        return whole_groups(tensor, _steps(tuple(tensor.shape), groups), self._turns[kind])
+        return whole_groups(tensor, list(shards), _steps(tuple(tensor.shape), groups), self._turns[kind])
 
     def _under_one_scale(self, name: str, slicing: Slicing, tensor: torch.Tensor, mine: list[Piece],
                          groups: Sequence[Any]) -> Iterator[_Put]:
         scale = self._waiting[slicing.key]
         is_last = tensor.ndim == 3 or len(scale.pieces) + 1 == slicing.fused
         scale.pieces[name] = mine if is_last or self._lasting else [(piece.clone(), start) for piece, start in mine]
-        scale.peaks.append(_peaks(tensor, mine if groups else self._held(tensor, None)))
+        scale.peaks.append(_peaks(tensor, mine if groups else self._held(tensor)))
         scale.groups += [group for group in groups if group not in scale.groups]
         if not is_last:
             return
@@ -129,7 +130,9 @@ class _Share:
         if isinstance(tensor, DTensor):
             if tensor.device_mesh.get_coordinate() is None:
                 return
-            replicas, shards = _replicas_of(tensor), shard_groups(tensor)
+            if (layout := (tensor.device_mesh, tensor.placements)) not in self._groups:
+                self._groups[layout] = _replicas_of(*layout), shard_groups(*layout)
+            replicas, shards = self._groups[layout]
             are_matrices_whole = not shards or (tensor.ndim == 3 and all(p.is_replicate() or p.dim == 0 for p in tensor.placements))
         else:
             replicas, shards, are_matrices_whole = self._everyone, [], True
@@ -141,7 +144,7 @@ class _Share:
             step = 0
         else:
             step = groups.rows if groups and tensor.ndim == 2 else 1
-        mine = [part for piece in self._held(tensor, groups)
+        mine = [part for piece in self._held(tensor, groups, shards)
                 for part in self._divide(piece, replicas, step, slicing.key if slicing else name)]
         if groups and groups.fused and not finds_peak:
             yield from self._under_one_scale(name, groups, tensor, mine, [*shards, *replicas.groups])

@@ -39,9 +39,8 @@ class _Plan(NamedTuple):
     """For each wanted box, the ranks that hold some of it, the numbers of their pieces, and what they hold."""
 
 
-def shard_groups(tensor: DTensor) -> list[dist.ProcessGroup]:
-    mesh = tensor.device_mesh
-    return [mesh.get_group(i) for i, p in enumerate(tensor.placements) if not p.is_replicate() and mesh.size(i) > 1]
+def shard_groups(mesh: Any, placements: tuple[Any, ...]) -> list[dist.ProcessGroup]:
+    return [mesh.get_group(i) for i, p in enumerate(placements) if not p.is_replicate() and mesh.size(i) > 1]
 
 
 _held: dict[_Layout, dict[int, list[_Box]]] = {}
@@ -90,12 +89,11 @@ def _cut(piece: Piece, box: _Box) -> torch.Tensor:
     return piece[0][tuple(slice(first - at, end - at) for (first, end), at in zip(box, piece[1], strict=True))]
 
 
-def whole_groups(tensor: DTensor, steps: Shape, turn: int) -> list[Piece]:
-    """This rank's pieces, with edges at multiples of `steps`. All ranks of the tensor's mesh call it with the same `turn`."""
+def whole_groups(tensor: DTensor, groups: list[dist.ProcessGroup], steps: Shape, turn: int) -> list[Piece]:
+    """This rank's pieces, with edges at multiples of `steps`. All ranks of the tensor's mesh call it with the same `turn`.
+    `groups` are its shard_groups."""
     pieces: list[Piece] = list(local_slices(tensor))
-    layout, groups = _Layout(tensor.device_mesh, tensor.placements, tuple(tensor.shape)), shard_groups(tensor)
-    if not groups:
-        return pieces
+    layout = _Layout(tensor.device_mesh, tensor.placements, tuple(tensor.shape))
     if layout not in _held:
         _learn_boxes(layout, pieces, groups)
     plan, me, device = _plan(layout, steps, turn), dist.get_rank(), tensor.device_mesh.device_type

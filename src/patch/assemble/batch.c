@@ -88,10 +88,13 @@ static int put_changes(struct gw_batch_writer *w, size_t count, uint32_t n, unsi
 
 static int put_stretch(struct gw_batch_writer *w, const struct gw_batch_part *t, uint64_t first, uint32_t n)
 {
-	const uint8_t *bits = t->bits + first * t->width;
+	const uint8_t *bits = t->round ? w->rounded : t->bits + first * t->width;
 	uint8_t *copy = t->copy ? t->copy + first * t->width : NULL;
 	size_t count = n, bytes = (size_t)n * t->width;
+	int err = t->round ? t->round(t->bits + 2 * first * t->width, n, w->rounded) : 0;
 
+	if (err)
+		return err;
 	if (t->base)
 		count = gw_batch_scan(&w->changes, t->box, first, n, t->width, t->base, bits);
 	else if (t->known)

@@ -27,6 +27,7 @@ struct gw_batch_writer {
 	int (*send)(void *ctx, struct gw_batch_writer *w);
 	void *ctx;
 	struct gw_changes_buf changes;
+	uint8_t *rounded; /* room for GW_BATCH_STRETCH bytes, if any part is rounded */
 };
 
 /* A part of a tensor, and what is known of its old bits: `base`, or `copy` if `known`, or nothing. */
@@ -38,9 +39,11 @@ struct gw_batch_part {
 	const uint8_t *base; /* the whole tensor, or NULL */
 	uint8_t *copy;	     /* the box's elements, or NULL; it becomes what was sent */
 	int known;
+	/* If not NULL, `bits` are twice as wide, and this rounds n of them into `out` while they are in the cache. */
+	int (*round)(const uint8_t *bits, uint64_t n, uint8_t *out);
 };
 
-/* Errors are those of send. */
+/* Errors are those of send and round. */
 int gw_batch_put(struct gw_batch_writer *w, const struct gw_batch_part *part);
 int gw_batch_flush(struct gw_batch_writer *w);
 /* Adds the records that another writer holds. */
