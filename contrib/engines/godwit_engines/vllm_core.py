@@ -166,10 +166,12 @@ class _Core:
         self._call(self._resume)
 
     def _wait_for_stop(self, number: int) -> None:
-        """Workers ring when the daemon wants one, and are asked every second besides. Other cores say so in vLLM's store."""
-        store, key = self._store, f"godwit/stop/{number}"
+        """Workers ring when the daemon wants one, and are also asked regularly. Other cores say so in vLLM's store."""
+        store, key, parallel = self._store, f"godwit/stop/{number}", self._core.vllm_config.parallel_config
+        # A worker spins for a second after every call, so only those that may be on other hosts are asked every second.
+        seconds = 1 if getattr(parallel, "nnodes", 1) > 1 or parallel.distributed_executor_backend not in ("mp", "uni") else 10
         while Follower.may_compute(self.turn(False, 0)):
-            for _ in range(50):
+            for _ in range(50 * seconds):
                 if store is not None and store.add(key, 0):
                     return
                 if any(rank["wants_turn"] for rank in self._ranks):  # A worker on another host cannot ring.
