@@ -20,11 +20,19 @@ from torch.nn.parallel import DistributedDataParallel
 from godwit import Publisher
 
 from .common import put_served
+from .ranks import Ranks
 from .shares import Replicas, put_share
 
 
 def publisher(run: str | None = None, **options: Any) -> Publisher:
-    """That of this rank of the default group. Ranks on other hosts than the daemon's give `daemon` and `secret`."""
+    """That of this rank of the default group. Ranks on other hosts than the daemon's give `daemon` and `secret`,
+    or all ranks give `remote` and `secret`, as for Ranks."""
+    if options.get("remote"):
+        if options.get("keep_scales"):
+            raise ValueError("keep_scales works only on the daemon's host, so it cannot be combined with remote")
+        ranks = Ranks(run, **options)
+        assert ranks.publisher
+        return ranks.publisher
     if dist.is_initialized():
         options.update(rank=dist.get_rank(), ranks=dist.get_world_size())
     return Publisher(run, **options)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Dict, Mapping
-from unittest import TestCase
+from unittest import TestCase, mock
 
 import torch
 import torch.distributed as dist
@@ -24,7 +24,7 @@ from common import BUILD, main  # noqa: E402
 from putting import Island, check, from_afar, refused, trainer_host  # noqa: E402
 
 from gated import GATE, HTTP  # noqa: E402
-from godwit import Publisher  # noqa: E402
+from godwit import Publisher, Version  # noqa: E402
 from godwit.tensors import DTYPES, Viewer  # noqa: E402
 from mesh import Host  # noqa: E402
 from procs import wait_for  # noqa: E402
@@ -152,6 +152,47 @@ def projected(host: Host) -> None:
         seen.wait(120)
 
 
+def trl_rank(host: Host, rank: int, seen: Any) -> None:
+    from accelerate import Accelerator
+    from torch.distributed.fsdp import fully_shard
+    from torch.distributed.tensor import DTensor
+    from trl.generation.vllm_generation import VLLMClient, VLLMGeneration
+
+    from godwit_trainers import shares
+    from godwit_trainers.trl import WeightTransfer
+
+    os.environ.update(GLOO_SOCKET_IFNAME="lo", RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2",
+                      MASTER_ADDR="127.0.0.1", OMP_NUM_THREADS="1")
+    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    shares.PIECE_ELEMENTS, transfer = 1 << 10, WeightTransfer("run", checkpoint=host.lab.root / "v0", timeout=120)
+    for model in quantisable(1), fully_shard(quantisable(2)):
+        with transfer.replacing_nccl(), mock.patch.object(VLLMClient, "__init__", lambda client, **_: None):
+            generation = VLLMGeneration(model, Accelerator(cpu=True), None, mode="server")
+        with (mock.patch.object(VLLMClient, "session", mock.MagicMock(), create=True),
+              mock.patch.object(DTensor, "full_tensor", side_effect=AssertionError("a tensor is gathered")),
+              mock.patch.object(Version, "put", side_effect=Version.put, autospec=True) as puts):
+            generation.sync_weights()
+        share = sum(call.args[2].numel() for call in puts.call_args_list) / sum(p.numel() for p in model.parameters())
+        check(0.45 < share < 0.55, f"rank {rank} has put {share:.2f} of the model")
+        seen.wait(120)
+        seen.wait(120)
+
+
+def trl_ranks(host: Host) -> None:
+    """GRPOTrainer's weight sync on two ranks, of whole tensors and of shards. Its client makes no connection."""
+    import trl.generation.vllm_generation  # noqa: F401
+
+    save(served(quantisable(0).state_dict()), host.lab.root / "v0")
+    fork = multiprocessing.get_context("fork")
+    seen = fork.Barrier(3)
+    for rank in range(2):
+        fork.Process(target=trl_rank, args=(host, rank, seen), daemon=True).start()
+    for number in 1, 2:
+        seen.wait(120)
+        Island(host).equals(number, bits(served(quantisable(number).state_dict())))
+        seen.wait(120)
+
+
 class Healthy(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -240,6 +281,12 @@ def verl(host: Host) -> None:
             step(model)
             check(asyncio.run(update(model.state_dict(), global_steps)) == global_steps, f"step {global_steps} has another number")
             island.equals(global_steps, bits(served(model.state_dict())))
+    master, reported = CheckpointEngineRegistry.new("godwit", is_master=True, wait=False, **options), []
+    for global_steps in 2, 3, 4:  # Only the first step of this job waits.
+        step(model)
+        reported.append(asyncio.run(master.send_weights(iter(model.state_dict().items()), global_steps)).get("godwit/version"))
+        island.equals(global_steps, bits(served(model.state_dict())))
+    check(reported == [2, None, 3], f"the metrics describe the versions {reported}")
 
 
 def slime(host: Host) -> None:
@@ -266,7 +313,7 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("fsdp", "projected", "dtypes", "slime", "trl", "verl"):  # who forks comes first
+    for name in sys.argv[1:] or ("fsdp", "projected", "trl_ranks", "dtypes", "slime", "trl", "verl"):  # who forks comes first
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the island serves the trainer's bits")

@@ -239,7 +239,8 @@ def trl_async(run: Run) -> Any:
     config = AsyncGRPOConfig(str(run.directory / "async"), vllm_server_base_url=run.url, max_concurrent_rollouts=8, max_staleness=1,
                              token_budget=64, **TRAINING)
     trainer = RecordingTrainer(str(run.model), high_tokens, config, CHATS)
-    trainer.weight_transfer, before = WeightTransfer(pool=run.url, **run.publisher), run.newest()
+    WeightTransfer(pool=run.url, wait=False, **run.publisher).attach(trainer)
+    before = run.newest()
     trainer.train()
     replies = [tuple(map(int, line.split())) for line in (run.directory / "async/replies").read_text().splitlines()]
     assert all(stamp - before >= label for label, stamp in replies), f"a reply is older than TRL believes: {replies}"
