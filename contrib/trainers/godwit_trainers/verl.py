@@ -22,12 +22,12 @@ from verl.workers.rollout.replica import RolloutReplicaRegistry
 
 from godwit import Published, Publisher
 
+from . import verl_pool  # It may be half imported: a Ray worker imports it first, and verl then imports this module.
 from .common import Tensors, drain, in_background, wait_served
 from .pool import Pool
 from .ranks import Ranks
-from .verl_pool import PoolReplica
 
-RolloutReplicaRegistry.register("godwit", lambda: PoolReplica)
+RolloutReplicaRegistry.register("godwit", lambda: verl_pool.PoolReplica)
 
 _NO_WEIGHTS = ("the checkpoint engine godwit gives no weights to an engine that verl has started, whose rollouts would then be "
                "labelled with a step that it does not hold; set rollout.name=godwit to use the pool, or "
