@@ -22,6 +22,12 @@ check-trainers-pool: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_pool.py \
 		$(TRAINERS_POOL_FLAGS)
 
+# It needs root, or user namespaces.
+check-verl: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_verl.py
+
+EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py
+
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
 	contrib/trainers/godwit_trainers/common.py contrib/trainers/godwit_trainers/fsdp.py \
 	contrib/trainers/godwit_trainers/slime.py contrib/trainers/godwit_trainers/trl.py \
@@ -37,4 +43,4 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
 EXTRA_DIST += tests/bench/trainer.py
-.PHONY: bench-trainer check-trainers check-trainers-pool
+.PHONY: bench-trainer check-trainers check-trainers-pool check-verl

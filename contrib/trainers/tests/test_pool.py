@@ -49,10 +49,10 @@ class Island(Vllm):
         self.child.wait()
 
 
-def start(user: User, stack: ExitStack, model: Path) -> tuple[Run, list[Island]]:
-    run = Run(model, f"127.0.0.1:{free_port()}", user.home / ".local/state/godwit/trainer/run", user.home)
+def start(user: User, stack: ExitStack, model: Path, address: str = "127.0.0.1", *more: str) -> tuple[Run, list[Island]]:
+    run = Run(model, f"{address}:{free_port()}", user.home / ".local/state/godwit/trainer/run", user.home)
     said = user.run("up", "--publish", "policy", "--advertise", "127.0.0.1", "--pool", run.address,
-                    "--pool-root", user.home)
+                    "--pool-root", user.home, *more)
     godwit.Publisher(**run.publisher).close()
     islands = []
     for host in ("east", "west"):
