@@ -45,7 +45,7 @@ class Ranks:
         if remote:
             options.update({"secret": None} if places[self.rank] == places[0] else {"daemon": remote})
         # Scales can be kept only by ranks that see the daemon's copy of the model.
-        reaches_all = bool(remote or options.get("secret")) and not options.get("keep_scales")
+        reaches_all = bool(remote) and not options.get("keep_scales")
         self._publishing = [rank for rank, place in enumerate(places) if reaches_all or place == places[0]]
         if len(self._publishing) < self.count and not self.rank and not options.get("keep_scales"):
             logging.getLogger("godwit").warning(
