@@ -82,6 +82,7 @@ struct pass {
 	uint32_t *peaks;
 	float *divisors;
 	struct gw_ramp *ramps; /* NULL: it divides */
+	float nvfp4_divisors[128]; /* by the code of the scale */
 };
 
 static struct pass pass_over(const struct gw_matrix *m)
@@ -128,6 +129,25 @@ static int choose_scales(const struct pass *s, const uint8_t *old, uint8_t *scal
 	return 0;
 }
 
+/* The same for fresh scales of nvfp4, which has one for every 16 values. The vector kernel rounds them like values. */
+static int choose_nvfp4_scales(const struct pass *s, uint8_t *scales)
+{
+	const uint32_t above = s->m->above ? s->m->above : GW_F32_INFINITY;
+	const uint8_t *peaks = (const uint8_t *)s->peaks;
+	const float divisor = 6 * s->m->global;
+	uint32_t largest = gw_f32_bits(gw_quantise_peak(peaks, 4, s->groups, 0));
+
+	if (largest >= above)
+		return largest >= GW_F32_INFINITY ? GW_EMALFORMED : GW_ELIMIT;
+	s->with->encode(&(struct gw_row){peaks, s->groups, 4, GW_ROW_ONE_GROUP, peaks}, GW_CODE_E4M3, &divisor, scales);
+	for (uint64_t g = 0; g < s->groups; g++) {
+		if (!scales[g])
+			fresh_scale(s->m, gw_f32_of(s->peaks[g]), scales + g);
+		s->divisors[g] = s->nvfp4_divisors[scales[g]];
+	}
+	return 0;
+}
+
 static void survey_row(const struct pass *s, uint64_t i)
 {
 	struct gw_row row;
@@ -143,7 +163,10 @@ static int quantise_groups(const struct pass *s, uint64_t k, uint8_t *values, ui
 {
 	const struct gw_matrix *m = s->m;
 	uint64_t rows = m->format->group_rows, end = gw_min_u64((k + 1) * rows, m->size[0]);
-	int err = choose_scales(s, m->old ? m->old + k * m->old_pitch : NULL, scales + k * s->groups * s->scale_width);
+	uint8_t *chosen = scales + k * s->groups * s->scale_width;
+	int err = m->format->scheme == GW_SCHEME_NVFP4 && !m->old
+			  ? choose_nvfp4_scales(s, chosen)
+			  : choose_scales(s, m->old ? m->old + k * m->old_pitch : NULL, chosen);
 
 	memset(s->peaks, 0, s->groups * sizeof *s->peaks);
 	for (uint64_t i = k * rows; !err && i < end; i++) {
@@ -165,6 +188,8 @@ int gw_quantise(const struct gw_rounding *with, const struct gw_matrix *m, uint8
 	int err;
 
 	s.with = with;
+	for (uint8_t code = 0; m->format->scheme == GW_SCHEME_NVFP4 && code < 128; code++)
+		s.nvfp4_divisors[code] = divisor_of(m, &code);
 	s.peaks = calloc(s.groups, sizeof *s.peaks);
 	s.divisors = calloc(s.groups, sizeof *s.divisors);
 	if (with->ramp && m->format->scheme == GW_SCHEME_FP8)

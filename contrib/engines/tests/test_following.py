@@ -21,7 +21,6 @@ from served import beside, end_on_signals, godwit, island, until
 from test_zoo import route_of, wait_until_settled
 
 PLAIN = Setup()
-LORA = Setup(("--enable-lora",))
 EXTENSION = Setup(("--worker-extension-cls", "godwit_engines.vllm_adapter.GodwitWorker"))
 DEV_MODE = {"VLLM_SERVER_DEV_MODE": "1"}
 
@@ -112,23 +111,23 @@ def quantised_while_loading(work):
 
 
 def fallback(work):
-    """An engine with LoRA falls back to reloading by itself, and skips the versions that it has missed."""
-    checkpoints = zoo.versions("qwen3", work)
+    """An engine that offloads weights falls back to reloading by itself, and skips the versions that it has missed."""
+    checkpoints, setup = zoo.versions("qwen3", work), Setup(("--offload-backend", "uva"))
     with island(checkpoints[0]) as (fleet, current, socket):
         host, first = fleet.islands[0], current.resolve()
         for checkpoint in (*checkpoints[1:], *checkpoints):
             fleet.publish(checkpoint)
         until("the patches", lambda: host.holds(host.serves, 5))
-        with Vllm(first, LORA, {"socket": str(socket)}, env=DEV_MODE) as server:
+        with Vllm(first, setup, {"socket": str(socket)}, env=DEV_MODE) as server:
             wait_until_settled(host, server, 5)
-            same_answers(server, checkpoints[2], LORA)
+            same_answers(server, checkpoints[2], setup)
             assert Path(server.log.name).read_text().count("Reloading and processing weights took") <= 2, "one test, one reload"
             code, text = trouble(host, "engine_fallback")
-            assert code == 0 and "LoRA" in text, text
+            assert code == 0 and "offload" in text, text
             fleet.publish(checkpoints[1])
             assert route_of(wait_until_settled(host, server, 6)) == "reload"
             assert server.ask("/weight_info")["weight_version"] == "6"
-            same_answers(server, checkpoints[1], LORA)
+            same_answers(server, checkpoints[1], setup)
 
 
 def fallback_in_sglang(work):

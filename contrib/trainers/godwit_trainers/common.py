@@ -7,12 +7,14 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TypeVar
 
 import torch
 
 from godwit import Published, Publisher, Version
 from godwit_client import urlopen
 
+T = TypeVar("T")
 Tensors = Iterable[tuple[str, torch.Tensor]]
 
 _WIDENED = {("F32", torch.bfloat16): torch.float32, ("F32", torch.float16): torch.float32, ("F16", torch.bfloat16): torch.float16}
@@ -65,9 +67,9 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
                 time.sleep(0.02)
 
 
-def in_background(work: Callable[[], Published]) -> Future[Published]:
+def in_background(work: Callable[[], T]) -> Future[T]:
     """An error is logged at once, because the trainer looks at the result only at its next step."""
-    def logged() -> Published:
+    def logged() -> T:
         try:
             return work()
         except Exception:

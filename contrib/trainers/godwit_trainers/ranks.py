@@ -5,15 +5,15 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
 from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
 from torch.distributed.tensor import DTensor
 
-from godwit import Published, Publisher
+from godwit import Published, Publisher, Version
 
 from .common import Tensors, drain
 from .shares import Replicas, put_share
@@ -51,9 +51,12 @@ class Ranks:
             logging.getLogger("godwit").warning(
                 "godwit: only %d of %d ranks are on the daemon's host and share the work of publishing; give the options "
                 "remote and secret so that all do", len(self._publishing), self.count)
-        with self._together():
+
+        def connect() -> None:
             if self.rank in self._publishing:
                 self.publisher = Publisher(run, rank=self._publishing.index(self.rank), ranks=len(self._publishing), **options)
+
+        self._together(connect)
 
     def _exchange(self, mine: T) -> list[T]:
         answers = [mine] * self.count
@@ -61,17 +64,18 @@ class Ranks:
             dist.all_gather_object(answers, mine, self._group)
         return answers
 
-    @contextmanager
-    def _together(self) -> Iterator[None]:
-        """If the block fails on one rank, it fails on all."""
+    def _together(self, work: Callable[[], T]) -> T:
+        """Returns rank 0's result. If the work fails on one rank, it fails on all."""
         try:
-            yield
+            result = work()
         except Exception as e:
-            self._exchange(str(e))
+            self._exchange((None, str(e)))
             raise
-        for rank, error in enumerate(self._exchange(None)):
+        answers: list[tuple[T, str | None]] = self._exchange((result, None))
+        for rank, (_, error) in enumerate(answers):
             if error is not None:
                 raise RuntimeError(f"rank {rank} cannot publish: {error}")
+        return answers[0][0]
 
     def _gathered(self, tensors: Tensors) -> Iterator[tuple[str, torch.Tensor]]:
         for name, tensor in tensors:
@@ -79,6 +83,7 @@ class Ranks:
                 raise ValueError(f"only some ranks hold {name}, so all must publish; give remote and secret")
             yield name, tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
 
+    @torch.no_grad()  # Sources of tensors run faster without autograd.
     def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,
                 rewind: bool = False) -> int:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
@@ -91,18 +96,22 @@ class Ranks:
         if not everyone_publishes:
             stream = self._gathered(stream)
         with ExitStack() as stack:
-            with self._together():
+            version: Version | None = None
+
+            def begin() -> int:
+                nonlocal version
                 if self.publisher:
                     version = stack.enter_context(self.publisher.version(number, partial=partial, wait=False, rewind=rewind))
-            if number is None:
-                number = self._exchange(version.number if self.publisher else 0)[0]
-            if not self.publisher:
+                return version.number if version else 0
+
+            begun = self._together(begin)
+            if not version or not self.publisher:
                 drain(stream)
-                return number
+                return begun
             groups = (self._group or dist.group.WORLD,) if everyone_publishes and self.count > 1 else ()
             put_share(version, stream, Replicas(self.publisher.rank, self.publisher.ranks, groups),
                       isinstance(tensors, Mapping) and everyone_publishes)
-        return number
+        return begun
 
     def wait(self) -> Published | None:
         """As Publisher.wait. A rank without a publisher gets None."""

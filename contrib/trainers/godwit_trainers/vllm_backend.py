@@ -10,7 +10,7 @@ The weights go to the daemon. The client carries only their run and version, to 
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
@@ -23,7 +23,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 
 from godwit import Published
 
-from .common import Tensors
+from .common import Tensors, in_background
 from .ranks import Ranks
 
 
@@ -107,7 +107,6 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         self.rank, self._info = init_info.rank, init_info
         self._ranks = Ranks(init_info.run, checkpoint=init_info.checkpoint or _loaded_from(source), **init_info.options)
         self._pieces = _Pieces(source, self._ranks)
-        self._thread = ThreadPoolExecutor(1, "godwit-update")
         self._update: Future[Published | None] | None = None
         self.published: Published | None = None
 
@@ -130,7 +129,7 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         number = self._info.step() if self._info.step else None
         resumes = number is not None and (not self.published or number < self.published.version)
         self._ranks.publish(self.tensors(), number, partial=True, rewind=resumes)
-        self._update = self._thread.submit(self._have_served)
+        self._update = in_background(self._have_served)
         if self._info.wait:
             self.wait()
 
@@ -152,7 +151,6 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         try:
             self.wait()
         finally:
-            self._thread.shutdown()
             self._ranks.close()
 
 
