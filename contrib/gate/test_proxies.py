@@ -6,7 +6,6 @@ from __future__ import annotations
 import http.client
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -79,11 +78,11 @@ def finds_versions(port: int, headers: bool = True) -> None:
 
 def streams(port: int, s: Site) -> None:
     """Events leave as they come, and who leaves has the engine stop."""
-    connection, start = http.client.HTTPConnection("127.0.0.1", port, timeout=20), time.monotonic()
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
     connection.request("POST", "/v1/completions", body_of("id=7 rate=5", tokens=100, stream=True),
                        {"Content-Type": "application/json"})
     reply = connection.getresponse()
-    assert reply.readline().startswith(b"data: ") and time.monotonic() - start < 1
+    assert reply.readline().startswith(b"data: ")  # The engine is still generating, as its "gone" shows below.
     reply.close()
     connection.close()
     until("the engine's end", lambda: any(line.startswith("gone 7") for engine in s.engines for line in engine.said), 5)

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), *(str(HERE.parents[1] / "tests" / d) for d in ("gate", "e2e"))]
@@ -103,19 +104,20 @@ def refusals() -> None:
         with again(lambda: complete(gate.port, Accept(min=2)), 20) as reply:
             assert Stamp.of(reply.headers, json.load(reply)) == Stamp(RUN, 2, 2, 2, 2)
         for accept, seconds in ((Accept(exact=1), 20.0), (Accept(exact=3), 0.5)):  # past; too late
-            start = time.monotonic()
             try:
-                again(partial(complete, gate.port, accept), seconds)
+                with mock.patch("godwit_client.time", wraps=time) as clock:
+                    again(partial(complete, gate.port, accept), seconds)
                 raise AssertionError("admitted")
             except urllib.error.HTTPError as error:
                 assert error.code == 409 and error.headers["Policy-Version"] == "2"
-                assert time.monotonic() - start < 1
+                assert sum(call.args[0] for call in clock.sleep.call_args_list) <= 0.5
     start = time.monotonic()
     try:
-        again(lambda: complete(gate.port, Accept()), 1, (urllib.error.URLError,))  # nobody is there any more
+        with mock.patch("godwit_client.time", wraps=time) as clock:
+            again(lambda: complete(gate.port, Accept()), 1, (urllib.error.URLError,))  # nobody is there any more
         raise AssertionError("answered")
     except urllib.error.URLError:
-        assert 0.4 < time.monotonic() - start < 1.5
+        assert time.monotonic() - start > 0.4 and sum(call.args[0] for call in clock.sleep.call_args_list) <= 1
 
 
 def proxies() -> None:
