@@ -207,6 +207,12 @@ class Fitting(Story):
         given = {name: x for name, x in new.items() if name != HEAD}
         self.every_way(self.save({**old, HEAD: old[EMBED]}), given, self.save({**new, HEAD: new[EMBED]}), keep=["lm_head"])
 
+    def tied_in_a_partial_version(self):
+        old, new = bf16(masters(0)), bf16(masters(1))
+        self.begin(self.save({**old, HEAD: old[EMBED]}))
+        godwit.Publisher().publish({EMBED: new[EMBED]}, partial=True)
+        self.is_newest(self.save({**old, EMBED: new[EMBED], HEAD: new[EMBED]}))
+
     def language_model_only(self):
         def nested(tensors):
             return {re.sub(r"^model\.", "model.language_model.", name): x for name, x in bf16(apart(tensors)).items()}
@@ -244,7 +250,8 @@ def test():
     with trainer_host() as host:
         s = Fitting(host)
         for part in (s.master_weights, s.experts, s.large_stacks, s.sharded_experts, s.quantised_experts, s.skipped_experts,
-                     s.other_quantisers, s.frozen_layers, s.tied_and_stored_twice, s.language_model_only, s.released_names,
+                     s.other_quantisers, s.frozen_layers, s.tied_and_stored_twice, s.tied_in_a_partial_version,
+                     s.language_model_only, s.released_names,
                      s.like_gpt2, s.second_copy_under_a_publisher):
             part()
             print(f"- {part.__name__}")

@@ -309,10 +309,13 @@ class Version:
             at += math.prod(size)
 
     def _check_tie(self, tensor: Any, start: Sequence[int] | None) -> None:
-        sample = self._publisher._viewer.view(tensor[::max(1, len(tensor) // _TIE_ROWS)])
-        bits = c.string_at(sample.address, sample.nbytes)
-        if self._tie_samples.setdefault((sample.dtype, len(tensor), None if start is None else tuple(start)), bits) != bits:
-            raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
+        samples = [rows := tensor[::max(1, len(tensor) // _TIE_ROWS)]]
+        if self.tensors[self._tied_to or ""].dtype == "BF16" and hasattr(rows, "bfloat16") and rows.is_floating_point():
+            samples.append(rows.detach().bfloat16())  # If the two have different dtypes, what is served has to agree.
+        for sample in map(self._publisher._viewer.view, samples):
+            bits = c.string_at(sample.address, sample.nbytes)
+            if self._tie_samples.setdefault((sample.dtype, len(tensor), None if start is None else tuple(start)), bits) != bits:
+                raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:

@@ -42,7 +42,8 @@ class _Adapter:
         self._thread = ThreadPoolExecutor(1, "godwit-adapter")
         self._pending: Future[None] | None = None
         if self._is_first:
-            with Publisher(run, **options) as publisher:  # This begins the run if there is none.
+            local = {key: value for key, value in options.items() if not options.get("remote") or key not in ("remote", "secret")}
+            with Publisher(run, **local) as publisher:  # This begins the run if there is none.
                 self._command.append(f"--bases={publisher.newest}")
 
     def publish(self, model: Any, step: int, rewind: bool) -> None:

@@ -10,6 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
 import torch
+from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher, Version
 from godwit_client import urlopen
@@ -32,6 +33,11 @@ def put_served(version: Version, tensors: Tensors) -> None:
     """Master weights are rounded to the checkpoint's dtype on their own device, so that half as much leaves it."""
     for name, tensor in tensors:
         version.put(name, acceptable(version, name, tensor))
+
+
+def gathered(tensor: torch.Tensor) -> torch.Tensor:
+    """For a DTensor this is a collective. Shards that are offloaded to the host first go back to their mesh's device."""
+    return tensor.to(tensor.device_mesh.device_type).full_tensor() if isinstance(tensor, DTensor) else tensor
 
 
 def drain(tensors: Tensors) -> None:

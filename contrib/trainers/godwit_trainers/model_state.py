@@ -9,7 +9,8 @@ from typing import Any
 
 import torch
 from torch import nn
-from torch.distributed.tensor import DTensor
+
+from .common import gathered
 
 _WRAPPERS = re.compile(r"\b(_orig_mod|_checkpoint_wrapped_module)\.")
 
@@ -19,7 +20,7 @@ def whole(tensor: torch.Tensor) -> torch.Tensor:
     if hasattr(tensor, "ds_id"):  # DeepSpeed's ZeRO-3
         with sys.modules["deepspeed"].zero.GatheredParameters([tensor]):
             return tensor.detach().clone()
-    return (tensor.full_tensor() if isinstance(tensor, DTensor) else tensor).detach().clone()
+    return gathered(tensor).detach().clone()
 
 
 def _adapted(module: nn.Module, prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -72,6 +73,11 @@ def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, to
     if is_peft and not layers:
         raise ValueError("this PEFT method changes no layer, so it cannot be merged into the weights")
     state = {_WRAPPERS.sub("", name): tensor for name, tensor in base.state_dict(keep_vars=True).items()}
+    if layers and getattr(getattr(base, "config", None), "tie_word_embeddings", False):
+        ends = base.get_input_embeddings(), base.get_output_embeddings()
+        if any(end in layers.values() for end in ends):  # The publisher compares the two only if they are laid out alike.
+            state |= {name: whole(tensor) for name, tensor in state.items()
+                      if any(tensor is getattr(end, "weight", None) for end in ends) and not name.startswith(tuple(layers))}
     if layers or any(hasattr(tensor, "ds_id") for tensor in state.values()):
         return _stream(state, layers)
     return {name: tensor.detach() for name, tensor in state.items()}

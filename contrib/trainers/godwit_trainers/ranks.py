@@ -15,7 +15,7 @@ from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher, Version
 
-from .common import Tensors, drain
+from .common import Tensors, drain, gathered
 from .shares import Replicas, put_share
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ class Ranks:
         for name, tensor in tensors:
             if isinstance(tensor, DTensor) and tensor.device_mesh.size() < self.count:
                 raise ValueError(f"only some ranks hold {name}, so all must publish; give remote and secret")
-            yield name, tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
+            yield name, gathered(tensor)
 
     @torch.no_grad()  # Sources of tensors run faster without autograd.
     def publish(self, tensors: Tensors | Mapping[str, torch.Tensor], number: int | None = None, *, partial: bool = False,

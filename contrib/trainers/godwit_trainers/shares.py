@@ -62,7 +62,7 @@ def _steps(shape: Shape, slicing: Slicing) -> Shape:
 
 def _peaks(tensor: torch.Tensor, pieces: Sequence[Piece]) -> torch.Tensor:
     """One for each stacked expert, or else a single one. The library reports values that are not finite when they are put."""
-    peaks = torch.zeros(len(tensor) if tensor.ndim == 3 else 1, device=tensor.device)
+    peaks = torch.zeros(len(tensor) if tensor.ndim == 3 else 1, dtype=torch.float32, device=tensor.device)
     for piece, start in pieces:
         for i, matrix in enumerate(piece, start[0]) if piece.ndim == 3 else [(0, piece)]:
             peaks[i] = torch.maximum(peaks[i], torch.stack(matrix.aminmax()).abs().max())
@@ -116,7 +116,7 @@ class _Share:
         del self._waiting[slicing.key]
         peaks = torch.stack([peak.to(tensor.device) for peak in scale.peaks]).amax(0)
         for group in scale.groups:
-            peaks = peaks.to(peaks.device if "gloo" in dist.get_backend(group) else torch.accelerator.current_accelerator())
+            peaks = peaks.to("cuda" if "nccl" in dist.get_backend_config(group) else peaks.device)
             dist.all_reduce(peaks, dist.ReduceOp.MAX, group)
         values = peaks.tolist()
         for weight, pieces in scale.pieces.items():

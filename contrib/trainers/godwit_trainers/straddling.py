@@ -53,6 +53,10 @@ def _learn_boxes(layout: _Layout, pieces: list[Piece], groups: list[dist.Process
         answers: list[Any] = [None] * group.size()
         dist.all_gather_object(answers, held, group)
         held = {rank: boxes for answer in answers for rank, boxes in answer.items()}
+        # NCCL needs all ranks of a group in its first call, and later some may have nothing to exchange.
+        dist.all_reduce(torch.zeros(1, device=layout.mesh.device_type), group=group)
+    if len(groups) > 1 and layout.mesh.size() == dist.get_world_size():  # The exchange then uses the default group.
+        dist.all_reduce(torch.zeros(1, device=layout.mesh.device_type))
     _held[layout] = held
 
 

@@ -59,13 +59,15 @@ class _Pieces:
             raise ValueError("some tensors are on only some ranks, so all ranks must publish; give the options remote and secret, "
                              "and leave out keep_scales")
         if (owners, shape) not in self._meshes:
-            device = "cuda" if "nccl" in str(dist.get_backend()) and torch.cuda.is_available() else "cpu"
+            device = "cuda" if "nccl" in dist.get_backend_config() and torch.cuda.is_available() else "cpu"
             self._meshes[owners, shape] = DeviceMesh(device, torch.tensor(owners).view(shape))
         return self._meshes[owners, shape]
 
     def tensors(self) -> Tensors:
         source = self._source
         if not hasattr(source, "iter_full"):  # In vLLM 0.32, a source is an iterable of whole tensors.
+            if getattr(source, "held_names", lambda: None)() is not None:
+                raise ValueError("a source whose ranks hold different tensors needs vLLM 0.36; upgrade the trainer's vLLM")
             yield from source
             return
         is_local = source.implements_iter_local()

@@ -25,6 +25,7 @@ from trl import SFTConfig, SFTTrainer
 
 from godwit import Publisher
 from godwit_trainers.callback import PublishCallback
+from godwit_trainers.model_state import merged_state
 
 ROWS = [list(range(n, n + 8)) for n in range(32)]
 DATA = Dataset(pyarrow.table({"input_ids": ROWS, "labels": ROWS}), fingerprint="rows")
@@ -151,6 +152,12 @@ def rank_main(host: Host, rank: int, seen: Any) -> None:
     seen.wait(600)
     seen.wait(600)
 
+    # An adapter on a tied head cannot be served. The publisher sees that only if it gets the embeddings whole as well.
+    torch.manual_seed(0)
+    tied = AutoModelForCausalLM.from_config(type(merged.config)(**{**merged.config.to_dict(), "tie_word_embeddings": True}))
+    state = dict(merged_state(fully_shard(get_peft_model(tied, LoraConfig(r=2, target_modules=["lm_head"])))))
+    check(type(state["model.embed_tokens.weight"]) is type(state["lm_head.weight"]) is torch.Tensor, "the two cannot be compared")
+
 
 def ranks(host: Host) -> None:
     """Two ranks of DDP, and then of FSDP2 with LoRA."""
@@ -165,6 +172,9 @@ def ranks(host: Host) -> None:
         seen.wait(600)
         serves(host, version, bits(load_file(host.lab.root / f"v{version}/model.safetensors")))
         seen.wait(600)
+    for child in children:
+        child.join(600)
+        check(child.exitcode == 0, f"a rank ended with {child.exitcode}")
 
 
 def test() -> None:

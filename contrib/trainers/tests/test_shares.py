@@ -223,6 +223,11 @@ def device(host):
                     p.publish({name: OnDevice(t) for name, t in {"odd": torch.ones(1), **tensors}.items()})
                 p.publish((name, OnDevice(t) if i % 3 else t) for i, (name, t) in enumerate(fleeting(apart(masters(2)))))
                 confirm(host.lab.root, to, 2, 2, "a device and the host in turn")
+    embeddings = masters(1)["model.embed_tokens.weight"]
+    with godwit.Publisher() as p:
+        p.publish({"model.embed_tokens.weight": embeddings.bfloat16(), "lm_head.weight": embeddings}, partial=True)
+        with raises(ValueError, "tied"):
+            p.publish({"model.embed_tokens.weight": embeddings.bfloat16(), "lm_head.weight": embeddings + 1}, partial=True)
     with godwit.Publisher() as p, refused("PEFT", "PublishCallback"):
         p.publish({"base_model.model.model.embed_tokens.weight": torch.ones(1)})
 

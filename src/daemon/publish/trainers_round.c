@@ -108,7 +108,7 @@ static int fill_gaps(struct gw_round *r)
 
 		if (source && source->name != t->name)
 			gw_assembly_tie(r->assembly, (uint32_t)(t - first), (uint32_t)(gw_checkpoint_find(c.base, source->name) - first));
-		else if (!source && gw_keep_tensor(&c.keep, t->name))
+		else if (!source && !r->begin.partial && gw_keep_tensor(&c.keep, t->name))
 			gw_assembly_keep(r->assembly, (uint32_t)(t - first));
 	}
 	gw_keep_remark(&c.keep, r->remark, sizeof r->remark);
@@ -123,7 +123,7 @@ static int complete(struct gw_job *job, unsigned worker)
 	int err = gw_assembly_drain(r->assembly, &r->newest.result.why);
 
 	(void)worker;
-	if (!err && !r->begin.partial)
+	if (!err)
 		err = fill_gaps(r);
 	return err ? err : gw_assembly_check(r->assembly, r->begin.partial, &r->newest.result.why);
 }
