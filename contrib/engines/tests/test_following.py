@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import sys
 import tempfile
 import threading
@@ -114,7 +115,7 @@ def fallback(work):
     """An engine that offloads weights falls back to reloading by itself, and skips the versions that it has missed."""
     checkpoints, setup = zoo.versions("qwen3", work), Setup(("--offload-backend", "uva"))
     with island(checkpoints[0]) as (fleet, current, socket):
-        host, first = fleet.islands[0], current.resolve()
+        host, first = fleet.islands[0], shutil.copytree(current, work / "first")  # The daemon deletes old checkpoints.
         for checkpoint in (*checkpoints[1:], *checkpoints):
             fleet.publish(checkpoint)
         until("the patches", lambda: host.holds(host.serves, 5))
