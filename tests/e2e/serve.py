@@ -21,6 +21,9 @@ from sanitizer import environment_for
 from user import User
 
 VERSIONS = series("lr1e-6/bf16", 2)
+# A user knows only the ports of that user's own hosts, and may take another's while its daemon starts. The stories run at once as
+# different users, so only one of them leaves the choice of its gate to Godwit, which looks below 8300.
+GATES = 8300 + 3 * (os.getpid() % 500)
 STAND_IN = '''
 """Holds the weights in the demonstration engine, and answers every request with its own arguments."""
 import http.server, json, os, subprocess, sys
@@ -172,7 +175,7 @@ def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
         log = user.home / "serve.log"
         user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
         user.run("seed", "publish", VERSIONS[0])
-        user.start(log, "serve", "vllm")
+        user.start(log, "serve", "--gate", GATES, "vllm")
         hung = get(f"{serving(log, 1)}/v1/models")["pid"]
         os.kill(hung, signal.SIGSTOP)
         os.kill(daemon_of(user), signal.SIGKILL)
@@ -189,11 +192,11 @@ def only_the_first_node_has_a_gate() -> None:
         assert "leave out --gate" in user.run("serve", "--name", "gpu1", "--gate", "9", "vllm", "--node-rank", "1", code=2)
 
         # The host has had a gate before.
-        first = user.start(logs[1], "serve", "--name", "gpu1", "vllm")
+        first = user.start(logs[1], "serve", "--name", "gpu1", "--gate", GATES + 1, "vllm")
         serving(logs[1], 1)
         first.terminate()
         first.wait(60)
-        user.start(logs[0], "serve", "--name", "gpu0", "vllm", "--nnodes", "2", "--node-rank", "0")
+        user.start(logs[0], "serve", "--name", "gpu0", "--gate", GATES + 2, "vllm", "--nnodes", "2", "--node-rank", "0")
         second = user.start(logs[1], "serve", "--name", "gpu1", "vllm", "-n", "2", "-r", "1")
         says(logs[1], "at the gate of the engine's first node")
         assert "--headless" not in get(f"{serving(logs[0], 1)}/v1/models")["words"]

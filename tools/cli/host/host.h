@@ -77,6 +77,9 @@ int port_is_free(unsigned port);
 /* Finds the first of `first`, `first + step` and so on that begins `count` ports that are free, and that none of this
  * user's other hosts is configured with. */
 int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, unsigned *out);
+/* Keeps other commands from choosing the same ports before the daemon has them. Returns -1 if the wait was in vain.
+ * ports_choose waits briefly for it, unless h->ports_lock is set. */
+int ports_lock(int wait_ms);
 
 /* --- the options of `godwit up` for addresses (listeners.c) --- */
 

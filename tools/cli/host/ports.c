@@ -51,15 +51,14 @@ void bypass_proxies(void)
 	free(list);
 }
 
-/* Keeps other commands from choosing the same ports before the daemon has them, but not for long. The lock is a name in
- * the abstract namespace, which has the same scope as the ports. */
-static int ports_lock(void)
+/* The lock is a name in the abstract namespace, which has the same scope as the ports. */
+int ports_lock(int wait_ms)
 {
 	const struct sockaddr_un at = {.sun_family = AF_UNIX, .sun_path = "\0godwit-ports"};
 	int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
 	for (int waited = 0; fd >= 0 && bind(fd, (const struct sockaddr *)&at, sizeof at); waited += POLL_MS) {
-		if (errno != EADDRINUSE || waited > LOCK_MS) {
+		if (errno != EADDRINUSE || waited > wait_ms) {
 			(void)close(fd);
 			return -1;
 		}
@@ -118,7 +117,7 @@ int ports_choose(struct host *h, unsigned first, unsigned step, unsigned count, 
 	uint8_t taken[PORTS] = {0};
 
 	if (h->ports_lock < 0)
-		h->ports_lock = ports_lock();
+		h->ports_lock = ports_lock(LOCK_MS);
 	mark_others(h, taken);
 	for (unsigned port = first; port < first + TRIES * step; port += step) {
 		unsigned n = 0;
