@@ -178,7 +178,8 @@ class Publisher:
                 rewind: bool = False) -> Iterator[Version]:
         """A version, the next by default; all ranks call it alike. It is published where the block ends without an exception.
 
-        partial: tensors that no rank puts stay as they are. Without `wait` the block ends as soon as this rank's part is
+        partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
+        Without `wait` the block ends as soon as this rank's part is
         handed over, and an error comes from wait(), close() or the next version().
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
