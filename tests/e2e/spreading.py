@@ -23,10 +23,10 @@ MBIT = 2  # an anchor would take 45 s if it had the border to itself
 
 class Story:
     def __init__(self, lab: WanLab) -> None:
-        self.lab, self.fleet = lab, Fleet(lab, {"us": 2})
+        self.lab, self.fleet = lab, Fleet(lab, {"us": 3})
         self.model = Drift(lab.tools, lab.root / "model", "16M", 0.002)
         self.trainer, self.island = self.fleet.trainer, self.fleet.islands[0]
-        self.neighbour = self.fleet.islands.pop()
+        self.newcomers = [self.fleet.islands.pop(), self.fleet.islands.pop()]
         self.version = 0
 
     def begin(self) -> None:
@@ -40,6 +40,9 @@ class Story:
         self.lab.at_end.callback(e.kill)
         e.start()
         self.fleet.wait_served(0)
+
+    def join_neighbour(self) -> None:
+        self.neighbour = self.newcomers.pop()
         self.neighbour.set("limits", rebuild="no")
         self.lab.join(self.neighbour, self.trainer)
 
@@ -54,7 +57,7 @@ class Story:
         return [o for o in self.neighbour.objects(POLICY) if o["from"] == o["to"]]
 
     def steps_overtake(self, what: str, version: int) -> None:
-        self.lab.wait(f"{what} is on its way", 60, lambda: any(o["to"] == version and o["have"] for o in self.anchors()))
+        self.lab.wait(f"{what} is on its way", 180, lambda: any(o["to"] == version and o["have"] for o in self.anchors()))
         took = []
         for _ in range(2):
             self.fleet.wait_served(self.version)
@@ -62,9 +65,9 @@ class Story:
             self.publish()
             self.fleet.wait_served(self.version)
             took.append(time.monotonic() - began)
-        self.fleet.prove(self.version)
         if any(o["to"] == version and o["have"] == o["pieces"] for o in self.anchors()):
             raise Failed(f"version {self.version} was served only after {what} had arrived")
+        self.fleet.prove(self.version)
         print(f"- steps were served within {max(took):.1f} s while {what} was spreading")
 
     def newest_anchor(self) -> int:
@@ -73,6 +76,7 @@ class Story:
 
     def play(self) -> None:
         self.begin()
+        self.join_neighbour()
         self.steps_overtake("the first anchor", 0)
         for changed, what in ((True, "a requested anchor"), (False, "a requested anchor of unchanged weights")):
             said = self.publish(anchor=True, changed=changed)
@@ -80,12 +84,15 @@ class Story:
                 raise Failed(f"an anchor was requested, but the answer is {said}")
             self.steps_overtake(what, self.version)
         requested, self.model.density = self.newest_anchor(), 0.1
-        self.lab.far.set_rate(4 * MBIT)
-        while self.newest_anchor() == requested:  # A fast trainer leaves the island behind, with patches older than the anchor.
+        # Large steps bring about the next anchor. They cross quickly while there is no neighbour, to which it could cross too.
+        self.neighbour.stop()
+        self.lab.far.set_rate(1000)
+        while self.newest_anchor() == requested:
             self.publish()
         self.model.density = 0.002
         self.fleet.wait_served(self.version, 120)
         self.lab.far.set_rate(MBIT)
+        self.join_neighbour()
         self.steps_overtake("an anchor made in the background", self.newest_anchor())
 
 
