@@ -137,8 +137,10 @@ static void told_pause(struct gw_engine_control *c, uint64_t now_ns, unsigned st
 static void judge(struct gw_engine_control *c, uint64_t now_ns)
 {
 	int paused = c->paused_ns && now_ns - c->paused_ns >= GW_ENGINE_PATIENCE * c->every_ns && !c->resume;
+	/* An engine attaches before its HTTP server listens, so one that has never answered gets no further rounds. */
+	int silent = c->silent >= (c->has_answered ? SILENT_ROUNDS : 1);
 
-	c->state = c->silent >= SILENT_ROUNDS ? GW_ENGINE_SILENT : paused ? GW_ENGINE_PAUSED : GW_ENGINE_WELL;
+	c->state = silent ? GW_ENGINE_SILENT : paused ? GW_ENGINE_PAUSED : GW_ENGINE_WELL;
 }
 
 void gw_engine_control_reply(struct gw_engine_control *c, uint64_t now_ns, unsigned status, const char *body, size_t n)

@@ -107,7 +107,7 @@ static void check_control(const uint8_t *p, size_t n)
 		assert(c.rests || (c.probes && !strcmp(ask.path, "/health")));
 		assert(ask.path[0] == '/' && !gw_engine_control_next(&c, now, &second));
 		gw_engine_control_reply(&c, now, statuses[p[i] % 4], (const char *)p + i + 2, len);
-		assert(c.state == GW_ENGINE_WELL || c.silent >= 3 || c.paused_ns);
+		assert(c.state == GW_ENGINE_WELL || c.silent >= (c.has_answered ? 3 : 1) || c.paused_ns);
 		i += 1 + len;
 	}
 }

@@ -110,9 +110,12 @@ START_TEST(an_engine_that_does_not_answer_is_silent_after_three_rounds)
 
 	begin(GW_KIND_VLLM);
 	gw_engine_control_serves(&c, now, 7);
+	/* A server that does not listen yet is silent at once. */
+	ck_assert_str_eq(ROUND({"/health", 0, ""}), "/health, silent");
+	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, /reset_encoder_cache, well");
 	for (int i = 0; i < 3; i++)
 		ck_assert_str_eq(ROUND({"/health", bad[i], ""}), i < 2 ? "/health, well" : "/health, silent");
-	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, /reset_encoder_cache, well");
+	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, well");
 	/* In a commit it may take its time. */
 	(void)ROUND({"/health", 0, ""});
 	(void)ROUND({"/health", 0, ""});
