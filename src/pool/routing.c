@@ -412,6 +412,7 @@ void gw_routing_update(struct gw_routing *r, struct gw_target *t, const struct g
 	if (gw_admit_rules_same(&t->rules, rules))
 		return;
 	t->rules = *rules;
+	t->has_caught_up = rules->takes_requests && (t->has_caught_up || !is_behind(r, t));
 	reopen_all(r);
 }
 
@@ -479,7 +480,7 @@ void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint6
 	for (uint32_t i = 0; i < r->target_n; i++) {
 		const struct gw_target *t = r->targets[i];
 
-		if (t->rules.takes_requests && !t->is_ejected) {
+		if (t->rules.takes_requests && !t->is_ejected && (t->has_caught_up || !is_behind(r, t))) {
 			one.in_service = 1;
 			one.ready |= !is_behind(r, t);
 			one.serving |= run && is_same(t->rules.run, run) && t->rules.served >= version;

@@ -59,6 +59,7 @@ struct gw_target {
 	struct gw_routed_list sent; /* those requests, the oldest first */
 	uint64_t test_turn;	    /* see gw_routing_test(); 0: none */
 	int has_freed_room, is_ejected;
+	int has_caught_up; /* It has reached the floor since it began to take requests. */
 	struct gw_track_record record;
 };
 
@@ -148,7 +149,7 @@ void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out
 
 struct gw_routing_islands {
 	uint32_t all;
-	uint32_t in_service; /* those that take requests, */
+	uint32_t in_service; /* those that take requests, apart from newcomers that are still catching up, */
 	uint32_t ready;	     /* and have reached the floor */
 	uint32_t serving;    /* those that take requests, and serve the given version or a later one of its run */
 };

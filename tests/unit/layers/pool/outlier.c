@@ -276,6 +276,33 @@ START_TEST(requests_that_hang_on_an_island_with_errors_are_moved)
 }
 END_TEST
 
+static unsigned awaited_after(unsigned island, int takes_requests, uint64_t version)
+{
+	struct gw_routing_islands n;
+
+	gw_routing_update(outliers.routing, &islands[island],
+			  &(struct gw_admit_rules){.takes_requests = (uint8_t)takes_requests, .served = version});
+	gw_routing_islands(outliers.routing, NULL, 0, &n);
+	return n.in_service;
+}
+
+START_TEST(updates_wait_for_a_slow_island_but_not_for_a_newcomer)
+{
+	static const uint8_t run[16];
+
+	begin(2);
+	gw_routing_set_floor(outliers.routing, run, 5);
+	ck_assert_uint_eq(awaited_after(0, 1, 5), 2);
+	ck_assert_uint_eq(awaited_after(1, 1, 3), 2);
+	ck_assert_uint_eq(awaited_after(1, 0, 0), 1); /* Its engine starts again from the base. */
+	ck_assert_uint_eq(awaited_after(1, 1, 0), 1);
+	ck_assert_uint_eq(awaited_after(1, 1, 4), 1);
+	ck_assert_uint_eq(awaited_after(1, 1, 5), 2);
+	gw_routing_set_floor(outliers.routing, run, 7);
+	ck_assert_uint_eq(awaited_after(1, 1, 6), 2);
+}
+END_TEST
+
 static Suite *outlier_suite(void)
 {
 	Suite *s = suite_create("outlier");
@@ -294,6 +321,7 @@ static Suite *outlier_suite(void)
 	tcase_add_test(t, a_full_engine_may_keep_a_probe_waiting);
 	tcase_add_loop_test(t, a_hang_of_all_islands_ejects_nobody, 0, 3);
 	tcase_add_test(t, requests_that_hang_on_an_island_with_errors_are_moved);
+	tcase_add_test(t, updates_wait_for_a_slow_island_but_not_for_a_newcomer);
 	suite_add_tcase(s, t);
 	return s;
 }
