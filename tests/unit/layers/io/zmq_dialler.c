@@ -159,7 +159,11 @@ static void open_lane_0(int offers)
 		say(&first, "");
 	lane_0_carries();
 	for (int i = 0; i < GW_PEERS_DIRECT_BYTES / BLOCK; i++) {
-		ck_assert(!gw_peers_send(a.peers, b.keys.curve_pk, GW_CHANNEL_BULK, block, BLOCK));
+		int err;
+
+		/* libzmq tells a sender only later that its queue has room again. */
+		TURN_UNTIL(loop, (err = gw_peers_send(a.peers, b.keys.curve_pk, GW_CHANNEL_BULK, block, BLOCK)) != GW_EAGAIN);
+		ck_assert_int_eq(err, 0);
 		(void)receive(&first, LONG_ADDS + BLOCK);
 	}
 }
