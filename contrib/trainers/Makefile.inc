@@ -26,6 +26,13 @@ check-trainers-pool: all venv-trainers/ready
 check-verl: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_verl.py
 
+# It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
+rehearsal: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers '$(VENV)/bin/python' \
+		$(srcdir)/contrib/trainers/tests/rehearsal/run.py $(REHEARSAL_FLAGS)
+
+EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
+	recompute.py report.py run.py)
 EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
@@ -43,4 +50,4 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
 EXTRA_DIST += tests/bench/trainer.py
-.PHONY: bench-trainer check-trainers check-trainers-pool check-verl
+.PHONY: bench-trainer check-trainers check-trainers-pool check-verl rehearsal
