@@ -32,16 +32,21 @@ tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.
 	tests/e2e/doctor.py tests/e2e/refusals.py tests/e2e/serve.py tests/e2e/up.py
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
 tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
-	tests/sim/flip_test tests/sim/gate_check tests/sim/island_test tests/sim/mesh_test tests/sim/sim_test \
+	tests/sim/flip_test tests/sim/gate_check tests/sim/mesh_test tests/sim/sim_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
 	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
 	tests/e2e/pool.py tests/sim/pool_test
-# Test scripts run the programs of the ordinary build, so a layer that has scripts builds those first.
-$(LAYERS:%=check-%) check-quick: check-%:
+# CI runs `make check-plain` without the sanitizers. Of the unit tests it has only those that depend on the kind of build.
+tests_of_plain = $(filter-out tests/unit/%,$(TESTS)) tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges \
+	tests/unit/weights tests/unit/wire
+SELECTIONS = $(LAYERS) plain quick
+# Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
+$(SELECTIONS:%=build-%): build-%:
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \
 		$(filter $(tests_of_$*),$(TESTS))
+$(SELECTIONS:%=check-%): check-%: build-%
 	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
-.PHONY: $(LAYERS:%=check-%) check-quick
+.PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
 
 check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
 	check-container check-wheel check-monitoring

@@ -53,34 +53,36 @@ allowed() {
 }
 pure="weights export patch trust wire report mesh swarm board engine island gate pool node"
 
-# The layer of a path as #include lines spell it.
+# Sets $layer to the layer of a path as #include lines spell it.
 layer_of() {
+	layer=${1%%/*}
 	case $1 in
-	io/os/* | io/zmq/* | io/http/* | daemon/*/*) echo "$1" | cut -d/ -f1-2 ;;
-	*) echo "${1%%/*}" ;;
+	io/os/* | io/zmq/* | io/http/* | daemon/*/*) below=${1#*/} layer=$layer/${below%%/*} ;;
 	esac
 }
 
 # --- what sources include ---
 files=$(cd "$src" && find src gpu tools -name '*.[chS]' -o -name '*.def' -o -name '*.cu' | sort)
 [ -n "$files" ] || bad "no sources below $src"
-for f in $files; do
-	from=$(layer_of "${f#src/}")
-	sed -n 's/^[[:space:]]*#[[:space:]]*include[[:space:]]*["<]\([^">]*\/[^">]*\)[">].*/\1/p' "$src/$f" >"$work/includes"
-	while read -r inc; do
-		to=$(layer_of "$inc")
-		case $f:$inc in tools/man/*:*.def) continue ;; esac # the manual is made from the tables of all layers
-		case $inc in
-		proto/*) to=wire ;; # tables that belong to the wire layer, and are fit for messages everywhere
-		../* | */../*) bad "$f includes $inc: write the path from the top" && continue ;;
-		*) [ -d "$src/src/$to" ] || [ -d "$src/$to" ] || continue ;; # a system header
-		esac
-		case " $from $(allowed "$from") " in
-		*" $to "*) ;;
-		*) [ "$inc" = proto/messages.def ] || bad "$f includes $inc: $from may not use $to" ;;
-		esac
-	done <"$work/includes"
-done
+(cd "$src" && grep -H '' /dev/null $files) |
+	sed -n 's/^\([^:]*\):[[:space:]]*#[[:space:]]*include[[:space:]]*["<]\([^">]*\/[^">]*\)[">].*/\1 \2/p' >"$work/includes"
+from=
+while read -r f inc; do
+	layer_of "${f#src/}"
+	[ "$layer" = "$from" ] || from=$layer may=$(allowed "$layer")
+	layer_of "$inc"
+	to=$layer
+	case $f:$inc in tools/man/*:*.def) continue ;; esac # the manual is made from the tables of all layers
+	case $inc in
+	proto/*) to=wire ;; # tables that belong to the wire layer, and are fit for messages everywhere
+	../* | */../*) bad "$f includes $inc: write the path from the top" && continue ;;
+	*) [ -d "$src/src/$to" ] || [ -d "$src/$to" ] || continue ;; # a system header
+	esac
+	case " $from $may " in
+	*" $to "*) ;;
+	*) [ "$inc" = proto/messages.def ] || bad "$f includes $inc: $from may not use $to" ;;
+	esac
+done <"$work/includes"
 
 # --- what libraries take from each other ---
 layers="base weights export patch trust wire report config mesh swarm board engine island gate pool node io/os io/http io/zmq gpu"

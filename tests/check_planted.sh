@@ -7,8 +7,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 failed=0
 
-fresh() {
-	rm -rf "$work/top" "$work/build"
+make_sound_tree() {
 	mkdir -p "$work/top/src/base" "$work/top/src/mesh" "$work/top/src/io/os" "$work/top/tools" "$work/top/gpu" \
 		"$work/top/src/node" "$work/top/src/daemon/state" "$work/top/src/daemon/net" "$work/build/.libs"
 	echo 'void gw_core_do(void) {}' >"$work/top/src/daemon/core.c"
@@ -35,11 +34,18 @@ build() {
 		dir=$work/top/src/$layer
 		[ -d "$dir" ] || dir=$work/top/$layer
 		for c in "$dir"/*.c; do
+			[ "$c" -nt "$work/built" ] || continue
 			sed '/#include "/d' "$c" >"$work/build/$(basename "$c")"
 			${CC:-cc} -w -O0 -ffreestanding -c -o "$work/build/$(basename "$c" .c).o" "$work/build/$(basename "$c")"
 			${AR:-ar} cr "$work/build/.libs/libgw_$name.a" "$work/build/$(basename "$c" .c).o" 2>/dev/null
 		done
 	done
+}
+
+# Restores the sound tree, whose files are so old that only those that are changed afterwards are compiled again.
+fresh() {
+	rm -rf "$work/top" "$work/build"
+	cp -a "$work/sound/top" "$work/sound/build" "$work"
 }
 
 # sound CHECK: nothing is planted, and the check passes.
@@ -62,33 +68,37 @@ finds() {
 	fi
 }
 
-fresh && build
+touch -d 2001-01-01 "$work/built"
+make_sound_tree && build
+find "$work/top" -type f -exec touch -r "$work/built" {} +
+mkdir "$work/sound"
+cp -a "$work/top" "$work/build" "$work/sound"
 sound check_layers.sh
 
 echo '#include "node/node.h"' >>"$work/top/src/mesh/do.c"
 finds check_layers.sh 'src/mesh/do.c includes node/node.h: mesh may not use node'
-fresh && build
+fresh
 echo '#  include <io/os/loop.h>' >>"$work/top/src/node/node.h"
 finds check_layers.sh 'src/node/node.h includes io/os/loop.h: node may not use io/os'
-fresh && build
+fresh
 for layer in node mesh; do
 	echo "#include \"$layer/$layer.h\"" >"$work/top/tools/more.c"
 	finds check_layers.sh "tools/more.c includes $layer/$layer.h: tools may not use $layer"
 done
-fresh && build
+fresh
 echo '#include "../io/os/loop.h"' >>"$work/top/src/mesh/do.c"
 finds check_layers.sh 'write the path from the top'
-fresh && build
+fresh
 rm "$work/build/.libs/libgw_mesh.a"
 finds check_layers.sh 'libgw_mesh.a: not there'
 fresh
 echo 'void gw_node_do(void); void gw_mesh_more(void) { gw_node_do(); }' >>"$work/top/src/mesh/do.c"
 build
 finds check_layers.sh 'mesh takes gw_node_do from a layer that mesh may not use'
-fresh && build
+fresh
 echo '#include "daemon/core.h"' >>"$work/top/src/daemon/net/links.c"
 finds check_layers.sh 'src/daemon/net/links.c includes daemon/core.h: daemon/net may not use daemon'
-fresh && build
+fresh
 echo '#include "daemon/net/links.h"' >>"$work/top/src/daemon/state/slots.c"
 finds check_layers.sh 'daemon/state may not use daemon/net'
 fresh

@@ -30,7 +30,7 @@ def until(what: str, check: Any, seconds: float = WAIT_S) -> Any:
         value = check()
         if value:
             return value
-        time.sleep(0.005)
+        time.sleep(min(0.1, 0.005 + (time.monotonic() - end + seconds) / 20))
     raise AssertionError(f"waited {seconds} s for {what}")
 
 

@@ -30,12 +30,15 @@ static void one(const uint8_t *p, size_t n)
 
 static void around(uint8_t *p, size_t n)
 {
+	const char *stride = getenv("FLIP_STRIDE");
+	const size_t given = stride ? strtoul(stride, NULL, 10) : 0, step = given ? given : 1;
+
 	one(p, n);
 	if (n > MUTATED_MAX)
 		return;
 	for (size_t cut = 0; cut < n; cut++)
 		one(p, cut);
-	for (size_t bit = 0; bit < 8 * n; bit++) {
+	for (size_t bit = 0; bit < 8 * n; bit += step) {
 		p[bit / 8] ^= (uint8_t)(1 << bit % 8);
 		one(p, n);
 		p[bit / 8] ^= (uint8_t)(1 << bit % 8);

@@ -1,9 +1,8 @@
 #!/bin/bash
 # Usage: wheel.sh [--all]
 #
-# Builds the wheel of contrib/python through its sdist, without optimisation to save time, and uses it in a fresh virtual
-# environment. With --all, the wheel is optimised and left in dist/, and the other ways to install are tested too.
-# That needs root and a git clone. BARE and KEEP are described in the README.
+# Checks that a build of contrib/python names what the machine lacks. With --all, it also builds the wheel through its sdist,
+# leaves it in dist/, and tests every way to install. That needs root and a git clone. BARE and KEEP are described in the README.
 set -euo pipefail
 # shellcheck source=tests/install/root.sh
 . "$(dirname "$0")/root.sh"
@@ -127,18 +126,16 @@ if [ "${1:-}" = --all ]; then
 	[ "$(id -u)" = 0 ] || fail "only root can make a root file system"
 	NVCC=${NVCC:-$(find_nvcc "$build/nvcc")}
 	export NVCC
-else
-	export CFLAGS=-O0
 fi
 "$python" -m venv tools
 step tools tools/bin/pip install --no-compile build 'pip>=22.3'
 
-builds_through_the_sdist
 names_all_missing_packages
 names_all_outdated_packages
-parts_are_independent
 [ "${1:-}" = --all ] || exit 0
 
+builds_through_the_sdist
+parts_are_independent
 upgrades_the_released_parts
 step mirror env top_builddir="$build" unshare --mount "$python" -B "$top/tests/install/wheel_mirror.py" "$work/wheel/bin"
 runs_where_there_is_only_python
