@@ -76,7 +76,7 @@ def rewards(*jobs: list[dict]) -> list[float]:
 def verdicts(record: dict, errors: list[dict]) -> Iterator[tuple[bool, str]]:
     replies = of_kind("reply", *record["jobs"]) + record["probes"]
     failed = [reply for reply in replies if reply["status"] != 200 or reply.get("repeated")]
-    yield not failed, f"{len(failed)} of {len(replies)} requests failed or were repeated by their client {failed or ''}"
+    yield not failed, f"{len(failed)} of {len(replies)} requests failed or were repeated by their client {failed or ''}".strip()
 
     def stamps(reply: dict) -> tuple[str, int]:
         return reply["run"], int(reply["body"]["weight_version_end"])
