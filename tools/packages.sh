@@ -9,7 +9,7 @@ TEST_PACKAGES="$RUN_PACKAGES check g++ python3-cryptography python3-h11 python3-
 git man-db mandoc openssl python3-xxhash python3-yaml tinyproxy-bin rsync systemd xz-utils chromium-headless-shell fonts-dejavu-core $PROXY_LIBRARIES"
 LINT_PACKAGES="clang-format clang-tidy git python3-venv shellcheck"
 # For a virtual environment with engines: make check-engines.
-ENGINE_PACKAGES="python3-venv python3-dev libibverbs1 iproute2"
+ENGINE_PACKAGES="python3-venv python3-dev curl libibverbs1 iproute2"
 # For make check-packages and check-container.
 DEBIAN_PACKAGES="build-essential debhelper dh-python lintian"
 CONTAINER_PACKAGES="buildah python3-venv python3-yaml"

@@ -87,6 +87,15 @@ def gate_after(starts: int, serve: subprocess.Popen, log: Path) -> int:
     return int(ports()[-1])
 
 
+def first_request(user: User, gate: int) -> None:
+    commands = re.search(r"^    godwit wait .*?\n(?=\n)", README, re.S | re.M)[0].replace(":8100/", f":{gate}/")
+    env = user.env | {"PATH": f"{user.godwit.parent}:{user.env['PATH']}", "no_proxy": "127.0.0.1"}
+    output = subprocess.check_output(["sh", "-ec", commands], env=env, text=True)
+    reply = json.loads(output[output.index("{"):])
+    assert reply["choices"][0]["text"] and (reply["weight_version_start"], reply["weight_version_end"]) == (3, 3), reply
+    print(output, flush=True)
+
+
 def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
     """Returns the answers of the last version."""
     up_trainer, up_island, serve_words = (shlex.split(line, comments=True) for line in re.findall(r"\w+\$ +godwit (.*)", README))
@@ -117,6 +126,7 @@ def follow(kind: type[Engine], programs: Path, saved: Path) -> list[dict]:
                 if version < 3:
                     print(file=trainer.stdin, flush=True)
         assert trainer.returncode == 0
+        first_request(user, gate_after(2, serve, log))
         print(user.run("health"), end="")
         return seen[-1]
 
