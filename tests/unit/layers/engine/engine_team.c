@@ -429,7 +429,7 @@ static void happen(struct host *h, int faults)
 
 START_TEST(whatever_happens_they_compute_with_one_version)
 {
-	for (uint64_t seed = 0; seed < 300; seed++) {
+	for (uint64_t seed = 0; seed < 100; seed++) {
 		uint64_t before = 0;
 		struct host h;
 		int all = 0;

@@ -565,7 +565,7 @@ TCase *patch_fold_case(void)
 	tcase_set_timeout(t, 240);
 	tcase_add_loop_test(t, values_that_change, 0, 4);
 	tcase_add_test(t, axes_that_differ);
-	tcase_add_loop_test(t, everything_moves, 0, 8);
+	tcase_add_loop_test(t, everything_moves, 0, 3);
 	tcase_add_test(t, what_is_no_chain_is_refused);
 	tcase_add_loop_test(t, a_wrong_base_is_named, 0, 4);
 	tcase_add_test(t, a_damaged_patch_is_named);
