@@ -39,7 +39,11 @@ tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash
 # CI runs `make check-plain` without the sanitizers. Of the unit tests it has only those that depend on the kind of build.
 tests_of_plain = $(filter-out tests/unit/%,$(TESTS)) tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges \
 	tests/unit/weights tests/unit/wire
-SELECTIONS = $(LAYERS) plain quick
+# These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
+tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
+	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
+	pool_continue pool_retries put_projected rented replays rewind small_disks stopping watch))
+SELECTIONS = $(LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 $(SELECTIONS:%=build-%): build-%:
 	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \
@@ -47,6 +51,9 @@ $(SELECTIONS:%=build-%): build-%:
 $(SELECTIONS:%=check-%): check-%: build-%
 	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
 .PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
+
+# `make SHORT=yes` gives the long checks the seeds and sizes of tools/check-release. Usage: $(call short_or_long,SHORT,LONG)
+short_or_long = $(if $(SHORT),$1,$2)
 
 check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
 	check-container check-wheel check-monitoring

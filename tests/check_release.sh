@@ -16,6 +16,8 @@ check-routers: ; echo it went wrong; false
 check-gpu: ; echo there is no GPU; exit 77
 check-monitoring: ; echo SKIP: one part
 check-engines: $(VENV)/ready ; echo environment $(VENV)
+check-long-sim: ; echo short=$(SHORT)
+check-handover: ; echo flags=$(HANDOVER_FLAGS)
 $(VENV)/ready: always ; echo the environment was rebuilt; false
 always:
 END
@@ -38,7 +40,7 @@ expect build-release/logs/routers.log 'it went wrong'
 expect output '^gpu +not run: there is no GPU '
 expect output '^upgrade +not run: it needs a git clone'
 expect output '^monitoring +passed \(1 skipped\) '
-expect output '^1 of 4 checks passed$'
+expect output '^1 of 4 checks passed in [0-9]+ minutes$'
 run 1 gpu
 
 run 0 --engines-venv venv engines
@@ -46,6 +48,13 @@ expect build-release/logs/engines.log '^environment /.*/venv$'
 run 2 --engines-venv tools engines
 run 2 no-such-check
 
+run 0 long-sim handover
+expect build-release/logs/long-sim.log '^short=yes$'
+expect build-release/logs/handover.log '^flags=vllm$'
+run 0 --long long-sim handover
+expect build-release/logs/long-sim.log '^short=$'
+expect build-release/logs/handover.log '^flags=$'
+
 # Every check that --help lists has a function, and the reverse.
 run 0 --help
-diff <(sed '1,/^Checks:/d' output | awk '{print $1}' | sort) <(sed -n 's/^check_\(.*\)() {.*/\1/p' tools/check-release | sort)
+diff <(sed '1,/^Checks:/d' output | awk '/^ / {print $1}' | sort) <(sed -n 's/^check_\(.*\)() {.*/\1/p' tools/check-release | sort)

@@ -2,8 +2,7 @@
 VENV = $(abs_top_builddir)/venv-engines
 
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
-	test_gpu_fallback test_hosts_toy test_following test_vllm test_vllm_serving test_sglang test_sglang_serving test_pool \
-	test_zoo
+	test_gpu_fallback test_hosts_toy test_following test_vllm test_vllm_serving test_sglang test_sglang_serving test_pool
 
 $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
@@ -12,7 +11,8 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
 		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py --eager
+	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_zoo.py \
+		$(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)
 	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_zoo.py --table
 
 # This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
@@ -44,7 +44,7 @@ check-next-job: all venv-trainers/ready
 		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
 
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
-ENGINE_RELEASES = 0.24.0:0.5.15.post1 0.26.0:0.5.15.post1 0.32.0:0.5.23
+ENGINE_RELEASES = 0.24.0:0.5.15.post1 $(call short_or_long,,0.26.0:0.5.15.post1 0.32.0:0.5.23)
 
 RELEASE_VENVS = $(abs_top_builddir)/venv-engine-releases
 
@@ -57,7 +57,8 @@ check-engine-releases: all
 		python=$$venv/bin/python; \
 		for release in vllm-$$vllm sglang-$$sglang; do \
 			test -e zoo-release-$$release.json || \
-			"$$python" "$$zoo" --engine $${release%%-*} --results zoo-release-$$release.json qwen3 qwen3-moe || status=1; \
+			"$$python" "$$zoo" --engine $${release%%-*} --results zoo-release-$$release.json \
+				qwen3 $(call short_or_long,,qwen3-moe) || status=1; \
 		done; \
 	done; \
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status

@@ -50,7 +50,8 @@ tests_crash_store_LDADD = libgw_os.la libgw_trust.la libgw_base.la $(SODIUM_LIBS
 endif
 
 check-long-crash: tests/crash/publish tests/crash/store tests/crash/inplace tests/crash/folders tests/crash/whole tests/crash/harm
-	for t in $^; do $(AM_TESTS_ENVIRONMENT) CK_TIMEOUT_MULTIPLIER=10 CRASH_STATES=256 $$t || exit 1; done
+	for t in $^; do $(AM_TESTS_ENVIRONMENT) \
+		CK_TIMEOUT_MULTIPLIER=10 $(call short_or_long,SEED=2,CRASH_STATES=256) $$t || exit 1; done
 
 EXTRA_DIST += tests/crash/README
 .PHONY: check-long-crash

@@ -19,11 +19,11 @@ bench-bucket: all
 	@$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/bucket_speed.py
 
 check-long-e2e: all tests/e2e/faults.la
-	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=200 $(srcdir)/tests/e2e/kills.py
-	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=200 $(srcdir)/tests/e2e/island.py
-	$(AM_TESTS_ENVIRONMENT) PUT_KILLS=200 $(srcdir)/tests/e2e/put_bad.py
-	$(AM_TESTS_ENVIRONMENT) KILLS=1000 $(srcdir)/tests/e2e/engine.py
-	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/soak.py
+	$(AM_TESTS_ENVIRONMENT) HOST_KILLS=$(call short_or_long,40,200) $(srcdir)/tests/e2e/kills.py
+	$(AM_TESTS_ENVIRONMENT) ISLAND_KILLS=$(call short_or_long,15,200) $(srcdir)/tests/e2e/island.py
+	$(AM_TESTS_ENVIRONMENT) PUT_KILLS=$(call short_or_long,40,200) $(srcdir)/tests/e2e/put_bad.py
+	$(AM_TESTS_ENVIRONMENT) KILLS=$(call short_or_long,200,1000) $(srcdir)/tests/e2e/engine.py
+	$(AM_TESTS_ENVIRONMENT) env SECONDS=$(call short_or_long,120,600) $(srcdir)/tests/e2e/soak.py
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/e2e/plateau.py
 
 check_LTLIBRARIES += tests/e2e/faults.la

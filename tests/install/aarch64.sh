@@ -3,6 +3,7 @@
 #
 # Builds Godwit for aarch64 with the wheels' toolchain. Under qemu it then runs the unit tests, which include the format vectors,
 # and a mesh whose hosts change between this build and the native one. TOOLCHAIN is described in the README.
+# With SHORT set, only the unit tests of the formats and the kernels run.
 set -euo pipefail
 # shellcheck source=tests/install/root.sh
 . "$(dirname "$0")/root.sh"
@@ -33,6 +34,7 @@ run_tests() {
 # tests/unit/privileges is about seccomp, core files, locked memory and /proc, which qemu does not pass on faithfully.
 # tests/unit/zmq and tests/unit/tunnels need the socket option SO_COOKIE, which qemu refuses.
 read -ra units < <(values_of "\$(filter-out %/privileges %/tunnels %/zmq,\$(filter tests/unit/%,\$(check_PROGRAMS)))")
+[ -z "${SHORT:-}" ] || units=(tests/unit/{base,patch_apply,patch_file,patch_list,patch_print,trust,weights,wire})
 read -ra programs < <(values_of "\$(LAB_TOOLS)")
 step build make -s -j"$(nproc)" "${units[@]}" "${programs[@]}"
 export CK_TIMEOUT_MULTIPLIER=10

@@ -73,28 +73,30 @@ tests_sim_island_test_SOURCES = tests/sim/island_test.c tests/sim/island.h tests
 	tests/sim/island_host.c
 tests_sim_island_test_LDADD = libgw_island.la libgw_engine.la libgw_base.la
 
+LONG_SIM_HOSTS = $(call short_or_long,300,1000)
+
 check-long-sim: tests/sim/cap_test tests/sim/many_test
 
 check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tests/sim/field_test tests/sim/store_test tests/sim/hostile_test tests/sim/scale tests/sim/island_test
-	HOSTS=2 FAULTS=2 LIMIT=3000000 tests/sim/island_test
-	HOSTS=2 FAULTS=3 LIMIT=2000000 LINGER=1 tests/sim/island_test
-	HOSTS=3 FAULTS=2 LIMIT=3000000 tests/sim/island_test
-	SEEDS=500 tests/sim/mesh_test
-	SEEDS=20 tests/sim/many_test
-	SEEDS=200 tests/sim/sim_test
-	SEEDS=20 tests/sim/health_test
-	SEEDS=10 tests/sim/cap_test
-	SEEDS=200 tests/sim/field_test
-	SEEDS=200 tests/sim/hostile_test
-	SEEDS=200 tests/sim/store_test
-	HOSTS=1000 STORY=idle SEED=1 tests/sim/sim_test
-	HOSTS=1000 STORY='few of many' SEED=1 FIGURES=1 $(SIM_MALLOC) tests/sim/field_test
-	HOSTS=1000 STORY='half replaced' SEED=1 $(SIM_MALLOC) tests/sim/field_test
-	HOSTS=1000 STORY='all restart' SEED=1 $(SIM_MALLOC) tests/sim/field_test
-	HOSTS=1000 REGIONS=4 ONLY=churn $(SIM_MALLOC) tests/sim/scale
-	HOSTS=1000 REGIONS=4 ONLY=restart $(SIM_MALLOC) tests/sim/scale
-	HOSTS=1000 ONLY=partition $(SIM_MALLOC) tests/sim/scale
-	HOSTS=1000 ONLY=hours $(SIM_MALLOC) tests/sim/scale
+	HOSTS=2 FAULTS=2 LIMIT=$(call short_or_long,300000,3000000) tests/sim/island_test
+	HOSTS=2 FAULTS=3 LIMIT=$(call short_or_long,200000,2000000) LINGER=1 tests/sim/island_test
+	HOSTS=3 FAULTS=2 LIMIT=$(call short_or_long,300000,3000000) tests/sim/island_test
+	SEEDS=$(call short_or_long,15,500) tests/sim/mesh_test
+	SEEDS=$(call short_or_long,2,20) tests/sim/many_test
+	SEEDS=$(call short_or_long,10,200) tests/sim/sim_test
+	SEEDS=$(call short_or_long,4,20) tests/sim/health_test
+	SEEDS=$(call short_or_long,2,10) tests/sim/cap_test
+	SEEDS=$(call short_or_long,2,200) tests/sim/field_test
+	SEEDS=$(call short_or_long,4,200) tests/sim/hostile_test
+	SEEDS=$(call short_or_long,2,200) tests/sim/store_test
+	HOSTS=$(LONG_SIM_HOSTS) STORY=idle SEED=1 tests/sim/sim_test
+	HOSTS=$(LONG_SIM_HOSTS) STORY='few of many' SEED=1 FIGURES=1 $(SIM_MALLOC) tests/sim/field_test
+	HOSTS=$(LONG_SIM_HOSTS) STORY='half replaced' SEED=1 $(SIM_MALLOC) tests/sim/field_test
+	HOSTS=$(LONG_SIM_HOSTS) STORY='all restart' SEED=1 $(SIM_MALLOC) tests/sim/field_test
+	HOSTS=$(LONG_SIM_HOSTS) REGIONS=4 ONLY=churn $(SIM_MALLOC) tests/sim/scale
+	HOSTS=$(LONG_SIM_HOSTS) REGIONS=4 ONLY=restart $(SIM_MALLOC) tests/sim/scale
+	HOSTS=$(LONG_SIM_HOSTS) ONLY=partition $(SIM_MALLOC) tests/sim/scale
+	HOSTS=$(LONG_SIM_HOSTS) ONLY=hours $(SIM_MALLOC) tests/sim/scale
 
 EXTRA_DIST += tests/sim/README
 .PHONY: bench-liars bench-sim check-long-sim
