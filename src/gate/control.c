@@ -49,8 +49,10 @@ void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint
 void gw_engine_control_changes(struct gw_engine_control *c)
 {
 	c->rests = c->resume = c->probes = 0;
-	c->silent = 0;
 	c->paused_ns = c->found_ns = 0;
+	if (!c->has_answered) /* A new engine may catch up before its HTTP server listens. */
+		return;
+	c->silent = 0;
 	c->state = GW_ENGINE_WELL;
 }
 
@@ -61,6 +63,8 @@ void gw_engine_control_probes(struct gw_engine_control *c)
 	gw_engine_control_changes(c);
 	c->probes = 1;
 	c->has_answered = 0;
+	c->silent = 0;
+	c->state = GW_ENGINE_WELL;
 }
 
 /* --- asking --- */

@@ -112,6 +112,9 @@ START_TEST(an_engine_that_does_not_answer_is_silent_after_three_rounds)
 	gw_engine_control_serves(&c, now, 7);
 	/* A server that does not listen yet is silent at once. */
 	ck_assert_str_eq(ROUND({"/health", 0, ""}), "/health, silent");
+	gw_engine_control_changes(&c);
+	ck_assert_str_eq(ROUND(RUNS), "silent");
+	gw_engine_control_serves(&c, now, 7);
 	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, /reset_encoder_cache, well");
 	for (int i = 0; i < 3; i++)
 		ck_assert_str_eq(ROUND({"/health", bad[i], ""}), i < 2 ? "/health, well" : "/health, silent");
