@@ -96,7 +96,7 @@ check-long-sim: tests/sim/health_test tests/sim/mesh_test tests/sim/sim_test tes
 	HOSTS=$(LONG_SIM_HOSTS) REGIONS=4 ONLY=churn $(SIM_MALLOC) tests/sim/scale
 	HOSTS=$(LONG_SIM_HOSTS) REGIONS=4 ONLY=restart $(SIM_MALLOC) tests/sim/scale
 	HOSTS=$(LONG_SIM_HOSTS) ONLY=partition $(SIM_MALLOC) tests/sim/scale
-	HOSTS=$(LONG_SIM_HOSTS) ONLY=hours $(SIM_MALLOC) tests/sim/scale
+	HOSTS=$(LONG_SIM_HOSTS) HOURS=$(call short_or_long,2,24) ONLY=hours $(SIM_MALLOC) tests/sim/scale
 
 EXTRA_DIST += tests/sim/README
 .PHONY: bench-liars bench-sim check-long-sim

@@ -163,5 +163,5 @@ int main(void)
 		{"liars", a_third_of_the_hosts_lies},
 	};
 
-	return getenv("FIGURES") ? figures(getenv("ONLY")) : stories_main(stories, sizeof stories / sizeof *stories, 1);
+	return getenv("FIGURES") ? figures(getenv("ONLY")) : stories_main(stories, sizeof stories / sizeof *stories, 2);
 }
