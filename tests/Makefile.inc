@@ -45,9 +45,10 @@ tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests
 	pool_continue pool_retries put_projected rented replays rewind small_disks stopping watch))
 SELECTIONS = $(LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
+# `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:
-	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),all $(check_LTLIBRARIES)) \
-		$(filter $(tests_of_$*),$(TESTS))
+	@$(if $(filter %.py %.sh,$(tests_of_$*)),$(MAKE) $(AM_MAKEFLAGS) all)
+	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),$(check_LTLIBRARIES)) $(filter $(tests_of_$*),$(TESTS))
 $(SELECTIONS:%=check-%): check-%: build-%
 	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
 .PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
