@@ -110,6 +110,11 @@ static int work_with_a_refusal(uint64_t call, int err)
 	crash_fs_fail_call(disk, 0, 0);
 	must(host_publish(&h, 2, 0, &more), &h);
 	host_settle(&h, &more);
+	/* A piece that could not be read for the mirror counts as damaged. An anchor replaces it after some seconds. */
+	for (int i = 0; i < 3 && host_mirrored(&h) != 2; i++) {
+		host_pass(&h);
+		host_settle(&h, &more);
+	}
 	must(host_publish(&h, 3, 0, &more), &h);
 	host_stop(&h);
 	crash_fs_reboot(disk, 1);

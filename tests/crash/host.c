@@ -423,9 +423,14 @@ static void check_folder(struct host *h, const struct host_told *told)
 	gw_table_free(t);
 }
 
+uint64_t host_mirrored(struct host *h)
+{
+	return mirror_check(h->disk, &world.root);
+}
+
 void host_check(struct host *h, const struct host_told *told)
 {
-	uint64_t mirrored = mirror_check(h->disk, &world.root);
+	uint64_t mirrored = host_mirrored(h);
 
 	ck_assert(mirrored == UINT64_MAX || mirrored <= gw_publisher_newest(h->core->publishers.v[0]));
 	check_known(h, told);

@@ -60,6 +60,8 @@ int host_revoke(struct host *h, struct host_told *told);
 int host_meet(struct host *h, struct host_told *told);
 /* One hears of the other, as by gossip. */
 void host_introduce(struct host *h, const struct host *other);
+/* Checks its mirror, and returns the newest version there. */
+uint64_t host_mirrored(struct host *h);
 /* Holds the host against what was told. */
 void host_check(struct host *h, const struct host_told *told);
 /* What it would send to others is right, or refused. */
