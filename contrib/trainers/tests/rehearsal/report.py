@@ -126,7 +126,7 @@ def draw(record: dict, file: Path) -> None:
     for time, fault in record["faults"]:
         top.text(minutes(time), 0.02, fault, color="firebrick", fontsize=8, rotation=90, horizontalalignment="right")
     with rc_context({"svg.fonttype": "none", "svg.hashsalt": "rehearsal"}):
-        figure.savefig(file, metadata={"Date": None, "Creator": None})
+        figure.savefig(file, metadata=dict.fromkeys(("Creator", "Date", "Format", "Type")))
 
 
 def main(directory: Path) -> int:
