@@ -1,5 +1,7 @@
 # By hand: needs PyTorch, vLLM and SGLang, which are fetched where VENV has none.
 VENV = $(abs_top_builddir)/venv-engines
+# Unlike other tests, these keep their bytecode, because compiling PyTorch and an engine takes longer than the rest of a start.
+RUN_IN_VENV = PYTHONDONTWRITEBYTECODE= '$(VENV)/bin/python'
 
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
 	test_gpu_fallback test_hosts_toy test_following test_vllm test_vllm_serving test_sglang test_sglang_serving test_pool
@@ -9,38 +11,38 @@ $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_ru
 
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
-		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
+		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_zoo.py \
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py \
 		$(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_zoo.py --table
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py --table
 
 # This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
 check-real-model: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_real_model.py $(REAL_MODEL_FLAGS)
 
 # THREE_COMMANDS_FLAGS='--wheel FILE --engine vllm' saves the build of the wheel, and one engine.
 check-three-commands: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
 check-base-model: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_base.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_base.py
 
 # HOSTS_FLAGS='--engine vllm tp' runs one case.
 check-engine-hosts: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_hosts.py $(HOSTS_FLAGS)
 
 # HANDOVER_FLAGS=vllm runs one engine.
 check-handover: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
 
 # NEXT_JOB_FLAGS='--wheel FILE' saves the build of the wheel.
 check-next-job: all venv-trainers/ready
-	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' '$(VENV)/bin/python' \
+	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH='$(abs_top_builddir)/venv-trainers' $(RUN_IN_VENV) \
 		$(srcdir)/contrib/engines/tests/test_next_job.py $(NEXT_JOB_FLAGS)
 
 # Each VLLM:SGLANG pair gets an environment in RELEASE_VENVS. The target goes on after a failure, and ends with a table.
@@ -57,8 +59,8 @@ check-engine-releases: all
 		python=$$venv/bin/python; \
 		for release in vllm-$$vllm sglang-$$sglang; do \
 			test -e zoo-release-$$release.json || \
-			"$$python" "$$zoo" --engine $${release%%-*} --results zoo-release-$$release.json \
-				qwen3 $(call short_or_long,,qwen3-moe) || status=1; \
+			PYTHONDONTWRITEBYTECODE= "$$python" "$$zoo" --engine $${release%%-*} \
+				--results zoo-release-$$release.json qwen3 $(call short_or_long,,qwen3-moe) || status=1; \
 		done; \
 	done; \
 	"$$python" "$$zoo" --table zoo-release-*.json && exit $$status
@@ -77,18 +79,18 @@ gpu-libraries/ready: $(VENV)/ready
 
 # GPU_PATHS_FLAGS='--engine vllm --gpu sm100 nvfp4' runs some of the cases, and --real the models of real shapes.
 check-gpu-paths: all gpu-libraries/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_vllm_lora.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm_lora.py
 
 bench-engines: all gpu-libraries/ready
 	for b in bench_moe bench_packed bench_attach bench_vllm; do \
-		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
+		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$b.py || exit 1; \
 	done
 
 check-quantisers: tools/godwit $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/tests/py/check_quantisers.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/tests/py/check_quantisers.py
 	for e in vllm sglang; do \
-		$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
+		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
 	done
 
 SCRIPT_TESTS += contrib/engines/tests/test_plain.py

@@ -6,29 +6,29 @@ venv-trainers/ready: contrib/trainers/packages.txt $(VENV)/ready
 	touch $@
 
 check-trainers: $(LAB_TOOLS) venv-trainers/ready
-	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hooks.py
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_shares.py
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
-	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_callback.py
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_models.py
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_hub.py
-	$(AM_TESTS_ENVIRONMENT) '$(VENV)/bin/python' $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hooks.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_shares.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_vllm_backend.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_callback.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_models.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_hub.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/trainers/grpo.py $(top_builddir)
 
 bench-trainer: $(LAB_TOOLS) venv-trainers/ready
-	@$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/tests/bench/trainer.py
+	@$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/tests/bench/trainer.py
 
 # TRAINERS_POOL_FLAGS=qwen3 leaves out the mixture of experts.
 check-trainers-pool: all venv-trainers/ready
-	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_pool.py \
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_pool.py \
 		$(TRAINERS_POOL_FLAGS)
 
 # It needs root, or user namespaces.
 check-verl: all venv-trainers/ready
-	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers '$(VENV)/bin/python' $(srcdir)/contrib/trainers/tests/test_verl.py
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl.py
 
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
 rehearsal: all venv-trainers/ready
-	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers '$(VENV)/bin/python' \
+	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
 		$(srcdir)/contrib/trainers/tests/rehearsal/run.py $(REHEARSAL_FLAGS)
 
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \

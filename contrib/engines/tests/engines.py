@@ -105,9 +105,8 @@ class Engine(Served):
 
     @classmethod
     def base_environment(cls, *more_paths: Path) -> dict[str, str]:
-        # The engines' bytecode is kept, although make turns that off: compiling it takes longer than all the rest of a start.
         return cls.environment | {"OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false", "PYTHONUNBUFFERED": "1",
-                                  "PYTHONDONTWRITEBYTECODE": "", "TORCHDYNAMO_DISABLE": "1",
+                                  "TORCHDYNAMO_DISABLE": "1",
                                   "PYTHONPATH": os.pathsep.join(map(str, (HERE / "stubs", HERE, *PATHS, *more_paths)))}
 
     def start_environment(self, stock: bool) -> dict[str, str]:

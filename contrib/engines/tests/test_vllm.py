@@ -20,7 +20,6 @@ from engines import interpret_triton  # noqa: E402
 from served import PATHS, Host, Served, beside, end_on_signals, godwit, island, until  # noqa: E402
 
 TOKENS = 24
-os.environ["PYTHONDONTWRITEBYTECODE"] = ""  # Compiling vLLM takes longer than all the rest of a start.
 
 
 class Vllm:

@@ -53,7 +53,7 @@ TINY_JOB = f"""trainer.nnodes=2 trainer.n_gpus_per_node=1 trainer.device=cpu tra
 def start_ray(stack: ExitStack, home: Path, second: list[str], address: str) -> dict[str, str]:
     """Returns the environment of a driver on the first node. Each node pretends to have one GPU."""
     env = os.environ | {
-        "HOME": str(home), "PYTHONPATH": os.pathsep.join(map(str, PATHS)), "PYTHONDONTWRITEBYTECODE": "", "OMP_NUM_THREADS": "1",
+        "HOME": str(home), "PYTHONPATH": os.pathsep.join(map(str, PATHS)), "OMP_NUM_THREADS": "1",
         "GLOO_SOCKET_IFNAME": "to1", "RAY_ADDRESS": f"{HEAD}:6379", "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secrets.token_hex(),
         "RAY_USAGE_STATS_ENABLED": "0", "RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first_driver": "0",
         "RAY_worker_niceness": "0", "VERL_USE_EXTERNAL_MODULES": "verl_cpu,godwit_trainers.verl", "VERL_LOGGING_LEVEL": "WARN"}
