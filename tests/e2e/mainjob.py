@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The main job (tools/lab/story.py) with fewer hosts and a smaller large anchor. The manual shows every kind of line that it says."""
+"""The main job (tools/lab/story.py) with fewer hosts and a smaller large anchor. tools/README shows every kind of line that it says."""
 from common import BUILD, KEEP, main, series
 
 from fleet import POLICY
@@ -13,7 +13,7 @@ class AsShown(MainJob):
     def say(self, text: str) -> None:
         super().say(text)
         if masked(f"[0 s] {text}")[0] not in quickstart_shown():
-            raise Failed("contrib/docs/getting-started.md does not show such a line of tools/quickstart")
+            raise Failed("tools/README does not show such a line of tools/quickstart")
 
 
 def test() -> None:

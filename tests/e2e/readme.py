@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The examples in contrib/docs/getting-started.md print what it shows, word for word. One that shows nothing must succeed.
 
-    readme.py -     also tools/quickstart, whose output is read from standard input; its numbers and digests do not count
+    readme.py -     also compares the output of tools/quickstart, on standard input, with tools/README, apart from numbers
 """
 import difflib
 import os
@@ -22,9 +22,9 @@ MASKS = [(r"\b[0-9a-f]{8,}\b", "#"), (r"\d+(\.\d+)?", "#"), (r"# [kMG]?B", "#"),
          (r"(\w+>\w+ #(, )?)+", "BORDERS"), (r" +", " ")]
 
 
-def examples() -> List[Tuple[str, str]]:
+def examples(path: str) -> List[Tuple[str, str]]:
     """Commands, each with what is shown below it."""
-    page = re.sub(r" \\\n +", " ", (TOP / PAGE).read_text())
+    page = re.sub(r" \\\n +", " ", (TOP / path).read_text())
     return re.findall(r"^    \$ (.*)\n((?:    (?!\$ ).*\n|\n)*)", page, re.M)
 
 
@@ -35,18 +35,18 @@ def masked(text: str) -> List[str]:
 
 
 def quickstart_shown() -> List[str]:
-    return masked(dict(examples())[QUICKSTART])
+    return masked(dict(examples("tools/README"))[QUICKSTART])
 
 
 def compare(what: str, shown: List[str], printed: List[str]) -> None:
     if shown != printed:
-        raise Failed(f"{what}:\n" + "\n".join(difflib.unified_diff(shown, printed, PAGE, "printed", lineterm="", n=0)))
+        raise Failed(f"{what}:\n" + "\n".join(difflib.unified_diff(shown, printed, "shown", "printed", lineterm="", n=0)))
     print(f"- as the manual shows: {what}")
 
 
 def test() -> None:
     env, status = {**os.environ, "PATH": f"{BUILD / 'tools'}:{os.environ['PATH']}"}, 0
-    others = [e for e in examples() if e[0] != QUICKSTART]
+    others = examples(PAGE)
     assert others
     with tempfile.TemporaryDirectory() as place:
         (Path(place) / "tests").symlink_to(TOP / "tests")

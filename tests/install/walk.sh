@@ -1,6 +1,6 @@
 #!/bin/bash
 # The newcomer's walk: the committed tree on a minimal Debian 12, the two commands of the README, and whether they and
-# the examples print what contrib/docs/getting-started.md shows. UNTIL=quickstart leaves tools/check out. BARE, KEEP: root.sh.
+# the examples print what tools/README and the manual show. UNTIL=quickstart leaves tools/check out. BARE, KEEP: root.sh.
 set -euo pipefail
 . "$(dirname "$0")/root.sh"
 
@@ -20,4 +20,4 @@ if [ "${UNTIL:-}" != quickstart ]; then
 	grep '^SKIP' "$work/check.log" || true
 	tail -n 1 "$work/check.log" | grep -Ex '[1-9][0-9]* passed, 0 failed, [0-9]+ skipped' || fail "tools/check has no closing line"
 fi
-[ $same = yes ] || fail "contrib/docs/getting-started.md does not show what is printed"
+[ $same = yes ] || fail "tools/README or contrib/docs/getting-started.md does not show what is printed"
