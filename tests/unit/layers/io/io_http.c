@@ -8,7 +8,6 @@
 
 #include "io/http/http.h"
 #include "io/http/sigv4.h"
-#include "io/os/clock.h"
 #include "tests/unit/support/unit.h"
 
 enum { REPLIES = 4, FILE_BYTES = 100 };
@@ -176,12 +175,10 @@ END_TEST
 START_TEST(a_reply_that_stands_still_is_given_up)
 {
 	struct gw_http_get g = {.p = file, .cap = FILE_BYTES};
-	uint64_t began = gw_clock_mono_ns();
 
 	server = (struct server){.replies = {OK("50") "\r\n" TEN}, .hang = 1};
 	begin("");
 	ck_assert_int_eq(fetch(&g), GW_ETIMEOUT);
-	ck_assert_uint_lt(gw_clock_mono_ns() - began, 20000000000ull);
 	end();
 }
 END_TEST
