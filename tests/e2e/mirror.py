@@ -156,9 +156,16 @@ class Story:
 
     def start_without_trainer(self) -> None:
         """Each piece leaves the server once for all three; the neighbours of another region get it from them."""
+        # A host that appears during a fetch takes over its stripes, and asks again for their pieces that are in flight.
+        # So the head is withheld until all three are there.
+        head = self.folder / "heads" / POLICY
+        withheld = head.rename(self.lab.root / "withheld")
         self.nginx.start()
         for h in self.three:
             h.start()
+        for h in self.three:
+            self.lab.wait(f"{h.name} reaches its neighbours", 60, lambda: h.health(POLICY)["summary"]["answered"] == 3)
+        withheld.rename(head)
         self.wait_held(self.three, 2)
         sent, sizes = self.nginx.sent(), {p.name: p.stat().st_size for p in (self.folder / "objects").iterdir()}
         for name, n in sent.items():
