@@ -20,6 +20,7 @@ check-long-sim: ; echo short=$(SHORT)
 check-handover: ; echo flags=$(HANDOVER_FLAGS)
 $(VENV)/ready: always ; echo the environment was rebuilt; false
 always:
+all tests/apply/libcuda.la: ; test ! -e broken
 END
 
 # expect FILE PATTERN
@@ -54,6 +55,10 @@ expect build-release/logs/handover.log '^flags=vllm$'
 run 0 --long long-sim handover
 expect build-release/logs/long-sim.log '^short=$'
 expect build-release/logs/handover.log '^flags=$'
+
+touch build-release/broken
+run 1 long-sim handover
+expect output 'the build failed, so no check was run'
 
 # Every check that --help lists has a function, and the reverse.
 run 0 --help

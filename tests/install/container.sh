@@ -16,6 +16,7 @@ cat "$work/schema.log"
 export BUILDAH_ISOLATION=chroot
 buildah=(buildah --root "$work/images" --runroot "$work/run" --storage-driver vfs)
 new_root "$work/base"
+[ -z "${SHORT:-}" ] || echo "APPEND CFLAGS -O0 -g0" >"$work/base/etc/dpkg/buildflags.conf"
 base=$("${buildah[@]}" from scratch)
 step add "${buildah[@]}" add "$base" "$work/base" /
 step base "${buildah[@]}" commit --rm "$base" base

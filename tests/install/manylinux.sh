@@ -73,6 +73,7 @@ runs_on_this_system() {
 }
 
 [ "$(id -u)" = 0 ] || fail "only root can run this test"
+[ $# != 0 ] || [ -z "${SHORT:-}" ] || set -- x86_64
 [ $# != 0 ] || set -- x86_64 aarch64
 install_packages "$EMULATOR_PACKAGES binutils"
 work=$(mktemp -d)

@@ -10,6 +10,7 @@ build=$(realpath "${top_builddir:-.}")
 python=${PYTHON3:-/usr/bin/python3}
 unset GODWIT_LIBRARY GODWIT_CUDA PYTHONPATH PYTHONDONTWRITEBYTECODE
 export PIP_DISABLE_PIP_VERSION_CHECK=1
+[ -z "${SHORT:-}" ] || export CFLAGS=-O0
 
 # new_venv NAME: makes an empty environment. One pip serves all of them, through `pip_in NAME ARGUMENT…`.
 new_venv() { "$python" -m venv --without-pip "$work/$1"; }
@@ -140,5 +141,6 @@ upgrades_the_released_parts
 step mirror env top_builddir="$build" unshare --mount "$python" -B "$top/tests/install/wheel_mirror.py" "$work/wheel/bin"
 runs_where_there_is_only_python
 installs_from_git
+[ -z "${SHORT:-}" ] || exit 0 # Nobody should distribute an unoptimised wheel.
 mkdir -p "$build/dist"
 cp -v "$work"/dist/* "$build/dist/"
