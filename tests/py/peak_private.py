@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Runs a command and reports its peak private memory: the Anonymous field of /proc/PID/smaps_rollup, read every 10 ms.
+"""Runs a command and reports its peak private memory: the RssAnon field of /proc/PID/status, read every 2 ms.
 Private_Dirty would also count pages of a mapped file that are in the page cache and not yet written to disk.
 
     peak_private.py LIMIT_MIB COMMAND…
@@ -15,8 +15,8 @@ from pathlib import Path
 
 def private_kib(pid: int) -> int:
     try:
-        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-            if line.startswith("Anonymous:"):
+        for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+            if line.startswith("RssAnon:"):
                 return int(line.split()[1])
     except (FileNotFoundError, ProcessLookupError):
         pass
@@ -30,7 +30,7 @@ def main() -> None:
     while child.poll() is None:
         peak = max(peak, private_kib(child.pid))
         looks += 1
-        time.sleep(0.01)
+        time.sleep(0.002)
     name = " ".join(command[:1] + [c for c in command[1:] if not c.startswith("/")])
     print(f"RESULT memory.private.{Path(command[0]).name}.{command[1]} {peak / 1024:.1f} MiB limit={limit} looks={looks}", flush=True)
     if child.returncode:
