@@ -118,6 +118,9 @@ class Request(Asked):
         self.http.request("GET" if body is None else "POST", path, encoded,
                           {name.replace("_", "-"): value for name, value in headers.items()})
 
+    def has_reply(self) -> bool:
+        return bool(select.select([self.http.sock], [], [], 0)[0])
+
 
 def finish_reason(reply: Reply) -> str:
     doc = reply.json()

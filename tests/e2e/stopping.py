@@ -10,6 +10,7 @@ import socket
 import struct
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -25,7 +26,8 @@ import pool_parts
 words = sys.argv[1:]
 after = lambda name: words[words.index(name) + 1]
 worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(after("--model-path")), "--socket",
-                           json.loads(after("--model-loader-extra-config"))["socket"], "--listen", f"engine-{os.getpid()}"])
+                           json.loads(after("--model-loader-extra-config"))["socket"], "--listen", f"engine-{os.getpid()}"],
+                          start_new_session="--lingering-worker" in words)
 
 class Handler(pool_parts.Handler):
     def do_GET(self):
@@ -94,11 +96,11 @@ class Island(Host):
         self.gate, self.engine = ("127.0.0.1", free_port()), ("127.0.0.1", free_port())
         user.run("up", "--join", token, "--name", name)
 
-    def start(self, stop_wait: str) -> None:
+    def start(self, stop_wait: str, *options: str) -> None:
         self.up(stop_wait)
         if not self.serve or self.serve.poll() is not None:
             self.serve = self.user.start(self.log, "serve", "--name", self.name, "--gate", self.gate[1], "sglang",
-                                         "--port", self.engine[1])
+                                         "--port", self.engine[1], *options)
         until("the island serves", lambda: status(self.gate, "/generate", {}) == 200)
 
     def ask_engine(self, path: str = "/") -> dict:
@@ -199,15 +201,30 @@ class Story:
             direct, pooled, has_stopped = self.a.hold(self.a.gate), self.hold_through_pool(), notice()
             reply = direct.reply()
             assert finish_reason(reply) == "abort" and reply.json()["text"], (name, reply)
-            self.finishes_on_b(pooled)
+            self.finishes_on(self.b, pooled)
             until(f"{name} stops", has_stopped)
 
-    def finishes_on_b(self, request: Request) -> None:
-        self.user.run("drain", "--undo", "--run", self.b.sockets.resolve())
-        until("the other island has the request", lambda: self.b.ask_engine()["running"] == 1)
-        self.b.ask_engine("/release")
+    def finishes_on(self, island: Island, request: Request) -> None:
+        self.user.run("drain", "--undo", "--run", island.sockets.resolve())
+        until("the island has the request", lambda: island.ask_engine()["running"] == 1 or request.has_reply())
+        island.ask_engine("/release")
         reply = request.reply()
-        assert (finish_reason(reply), reply.headers["policy-island"]) == ("stop", "b"), reply
+        assert reply.status == 200 and (finish_reason(reply), reply.headers["policy-island"]) == ("stop", island.name), reply
+
+    def a_request_outlasts_a_restart_of_the_only_engine(self) -> None:
+        """The worker outlives its HTTP server, as one with much memory does. The gate must stay closed meanwhile."""
+        self.a.start("300ms", "--lingering-worker")
+        worker = self.a.ask_engine()["worker"]
+        try:
+            pooled, has_stopped = self.hold_through_pool(), self.notices()["serve"]()
+            until("the HTTP server has ended", lambda: not status(self.a.engine, "/"))
+            time.sleep(0.5)
+            assert status(self.a.gate, "/readyz") == 503
+        finally:
+            os.kill(worker, signal.SIGKILL)
+        until("serve stops", has_stopped)
+        self.a.start(FOR_EVER)
+        self.finishes_on(self.a, pooled)
 
     def an_engine_that_cannot_abort_loses_no_request(self) -> None:
         """The second has lost its worker, as when every process is signalled, so waiting for its requests is useless."""
@@ -221,7 +238,7 @@ class Story:
                 os.kill(worker, signal.SIGTERM)
             reply = direct.reply()
             assert finish_reason(reply) == "abort" and not reply.json()["text"], reply
-            self.finishes_on_b(pooled)
+            self.finishes_on(self.b, pooled)
             until("serve stops", has_stopped)
 
     def a_pool_lets_its_requests_finish(self) -> None:
@@ -247,7 +264,8 @@ def test() -> None:
     with User(BUILD / "tools/godwit") as user:
         story = Story(user)
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
-                     story.a_drain_by_hand_outlasts_the_engine, story.the_rest_is_handed_over,
+                     story.a_drain_by_hand_outlasts_the_engine, story.a_request_outlasts_a_restart_of_the_only_engine,
+                     story.the_rest_is_handed_over,
                      story.an_engine_that_cannot_abort_loses_no_request, story.a_pool_lets_its_requests_finish):
             if sys.argv[1:] and part.__name__ not in sys.argv:
                 continue

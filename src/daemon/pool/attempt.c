@@ -217,8 +217,11 @@ static int is_handed_over(const struct gw_pool_request *p)
 	return gw_pool_island_of(p->routed.target)->is_leaving && may_repeat(p);
 }
 
-static void route_again(struct gw_pool_request *p, int avoid)
+/* A gate that is leaving is not avoided. It takes no requests now, and may come back with a new engine. */
+static void route_again(struct gw_pool_request *p, int has_failed)
 {
+	const int avoid = has_failed && !gw_pool_island_of(p->routed.target)->is_leaving;
+
 	close_stream(p);
 	gw_front_under_way(p->client, 0);
 	if (p->reply.body.done && p->reply.status >= 400) {
@@ -290,7 +293,7 @@ static void interrupt(struct gw_pool_request *p, enum gw_generation_verdict verd
 		if (obstacle)
 			gw_attempt_fail(p, "the request has had to leave its island", obstacle);
 		else
-			route_again(p, gw_pool_island_of(p->routed.target)->is_leaving);
+			route_again(p, 0);
 	} else if (may_retry(p) && !gw_continuation_interrupt(p)) {
 		retry(p, 1);
 	} else if (gw_gate_bytes_add(&r->content, "data: ", strlen("data: ")) ||

@@ -310,6 +310,19 @@ static int show_drain(void *ctx, int is_handing_over)
 	return !ending_is_urgent();
 }
 
+/* Killed workers stay attached until the kernel has freed their memory, which is after their HTTP server has ended. */
+static void await_detachment(struct supervisor *v)
+{
+	const uint64_t deadline_ns = gw_clock_mono_ns() + DETACHED_NS;
+
+	while (!ending_is_urgent() && gw_clock_mono_ns() < deadline_ns) {
+		observe(v->s, &v->now);
+		if (!v->now.is_verified)
+			return;
+		(void)poll(NULL, 0, POLL_MS);
+	}
+}
+
 /* The connection keeps the gate out of service until the engine has gone. */
 static void drain_and_stop(struct supervisor *v)
 {
@@ -328,6 +341,8 @@ static void drain_and_stop(struct supervisor *v)
 	if (!err && requests)
 		engine_kill(&s->engine);
 	engine_stop(&s->engine);
+	if (!err)
+		await_detachment(v);
 	if (is_open)
 		control_close(&c);
 }
