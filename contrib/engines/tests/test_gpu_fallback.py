@@ -69,7 +69,8 @@ def a_wrong_kernel(work):
 
 
 def one_rank_of_two(work):
-    follows(work, gpu("", "decode"), (0, 3, 0), "failed its self-test: decoding tiles", ranks=2)
+    """A tensor counts as patched in place if any rank holds a part of it in place (proto/ATTACH.md)."""
+    follows(work, gpu("", "decode"), (2, 1, 0), "failed its self-test: decoding tiles", ranks=2)
 
 
 def kernels_that_do_not_load(work):
