@@ -264,6 +264,18 @@ static void commit(struct gw_team *t, const struct gw_flip_action *a, struct gw_
 	t->failed = 0;
 }
 
+/* All engines of the front count as waiting at once. Otherwise level() would restart the first one that reports its
+ * stop, because the others still seem to serve its version. */
+static void note_stops(struct gw_team *t, const struct gw_team_actions *stops)
+{
+	for (size_t k = 0; k < stops->n; k++) {
+		struct gw_flip_local *l = &t->v[stops->v[k].engine].local;
+
+		l->waits = 1;
+		l->staged = GW_VERSION_NONE;
+	}
+}
+
 static void on_flip(struct gw_team *t, const struct gw_flip_action *a, struct gw_team_actions *out)
 {
 	switch (a->kind) {
@@ -280,6 +292,8 @@ static void on_flip(struct gw_team *t, const struct gw_flip_action *a, struct gw
 		for (uint32_t i = 0; i < GW_TEAM_MAX; i++)
 			if (t->busy ? t->v[i].part == GW_TEAM_ADOPTED : gw_team_is_front(t, i))
 				*down(out, i, a->kind) = *a;
+		if (a->kind == GW_FA_WAIT && !t->busy)
+			note_stops(t, out);
 		return;
 	case GW_FA_POISON:
 		for (uint32_t i = 0; i < GW_TEAM_MAX; i++)

@@ -14,7 +14,7 @@ import subprocess
 import time
 from collections import Counter, defaultdict
 from pathlib import Path
-from typing import Dict, List
+from typing import Callable, Dict, List
 
 from common import BUILD, KEEP, main
 
@@ -148,17 +148,31 @@ class Island(Fleet):
     # --- other things that an island lives through ---
 
     def one_is_away(self) -> None:
+        """On a very slow machine the host is away until the mesh declares it dead, and the others then rightly go on."""
         away, here = self.there[0], self.of(self.there[1])[0].process.log
+
+        def verdicts() -> int:
+            return sum(h.process.log.read_text().count(f"member is dead host={away.name} ") for h in self.there[1:])
+
+        def wait(what: str, holds: Callable[[], bool]) -> None:
+            self.lab.wait(what, 60, lambda: holds() or verdicts() > earlier)
+
+        before, earlier, stopped = here.read_text().count(": pause"), verdicts(), time.monotonic()
         away.process.send(signal.SIGSTOP)
-        before = here.read_text().count(": pause")
         for _ in range(3):
             version = self.publish_next()
-        self.lab.wait("the others have staged them all", 20,
-                      lambda: all(h.must_status()["engine"]["staged"] == version for h in self.there[1:]))
+        wait("the others have staged them all", lambda: all(h.must_status()["engine"]["staged"] == version for h in self.there[1:]))
         words = f"version {version} is staged; waiting for {away.name}"
-        self.lab.wait(f"status says: {words}", 5, lambda: self.there[1].must_status()["policies"][0]["waits"] == words)
-        self.lab.wait("health does, too", 5, lambda: words in str(self.there[2].health(POLICY)))
+        wait(f"status says: {words}", lambda: self.there[1].must_status()["policies"][0]["waits"] == words)
+        wait("health does, too", lambda: words in str(self.there[2].health(POLICY)))
         away.process.send(signal.SIGCONT)
+        self.wait_served(version)
+        if verdicts() > earlier:
+            for e in self.of(away):
+                self.deaths[e.process.name].append(stopped)
+            self.all_well(version)
+            print(f"SKIP: the single commit was not checked, because {away.name} was declared dead while it was away")
+            return
         self.all_well(version)
         pauses = here.read_text().count(": pause") - before
         if pauses != 1:

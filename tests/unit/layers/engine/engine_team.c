@@ -451,6 +451,27 @@ START_TEST(whatever_happens_they_compute_with_one_version)
 }
 END_TEST
 
+START_TEST(engines_that_are_behind_their_island_do_not_restart_each_other)
+{
+	struct gw_team_event ev = {.kind = GW_TE_LOCAL, .local = {.instance = {1}, .served = 4, .staged = GW_VERSION_NONE}};
+	const struct gw_flip_action stop = {.kind = GW_FA_WAIT};
+	struct gw_team_actions out;
+	struct gw_team team;
+
+	gw_team_init(&team);
+	for (ev.engine = 0; ev.engine < 2; ev.engine++)
+		gw_team_step(&team, &ev, &out);
+	gw_team_step(&team, &(struct gw_team_event){.kind = GW_TE_FLIP, .flip = &stop}, &out);
+	ck_assert_uint_eq(out.n, 2);
+	ev.local.waits = 1;
+	for (ev.engine = 0; ev.engine < 2; ev.engine++) {
+		gw_team_step(&team, &ev, &out);
+		ck_assert_uint_eq(out.n, 1);
+		ck_assert(out.v[0].up && out.v[0].event.local.waits);
+	}
+}
+END_TEST
+
 TCase *engine_team_tests(void)
 {
 	TCase *t = tcase_create("team");
@@ -459,6 +480,7 @@ TCase *engine_team_tests(void)
 	tcase_add_test(t, all_report_before_the_host_does);
 	tcase_add_loop_test(t, one_that_is_gone_is_left_out_of_the_next_attempt, 0, 2);
 	tcase_add_test(t, one_that_comes_late_computes_when_it_has_the_version);
+	tcase_add_test(t, engines_that_are_behind_their_island_do_not_restart_each_other);
 	tcase_add_loop_test(t, whatever_happens_they_compute_with_one_version, 0, 4);
 	return t;
 }
