@@ -88,9 +88,9 @@ def vllm_replica(number: int, first: str) -> str:
 
 CASES = {
     "vllm": {
-        "tp": Case("qwen3-moe", setup("--tensor-parallel-size 2", 2), vllm_node, True, (1, "paused")),
-        "ep": Case("qwen3-moe", setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "local_experts"), vllm_node, True,
-                   (0, "resumed")),
+        "tp": Case("qwen3-moe", setup("--tensor-parallel-size 2", 2, "gloo_collectives"), vllm_node, True, (1, "paused")),
+        "ep": Case("qwen3-moe", setup("--tensor-parallel-size 2 --enable-expert-parallel", 2, "gloo_collectives local_experts"),
+                   vllm_node, True, (0, "resumed")),
         "pp": Case("qwen3-moe", setup("--pipeline-parallel-size 2", 2), vllm_node, False, (0, "paused")),
         "dp": Case("qwen3-moe", setup("--data-parallel-size 2 --enable-expert-parallel", 2, "uneven_collectives local_experts"),
                    vllm_replica, False, (1, "resumed")),

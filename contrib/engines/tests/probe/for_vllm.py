@@ -53,6 +53,13 @@ def uneven_collectives() -> None:
     CpuCommunicator.all_gatherv, CpuCommunicator.reduce_scatterv = all_gatherv, reduce_scatterv
 
 
+def gloo_collectives() -> None:
+    """Sums with Gloo, as ranks on different hosts do. Without AVX-512 BF16, the kernel for shared memory truncates instead of rounding."""
+    from vllm.distributed.device_communicators.cpu_communicator import CpuCommunicator
+
+    CpuCommunicator._all_group_ranks_share_shm_group_name = lambda self: False
+
+
 def triton_fp8() -> None:
     """Chooses the Triton kernels for block fp8, as a GPU does, so that their post-load code runs. torch computes for them."""
     from vllm.model_executor.kernels import linear
@@ -96,7 +103,7 @@ def long_stops() -> None:
     _Core._turn, _Core._handle_request = turn_slowly, handle_and_note
 
 
-OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, triton_fp8, long_stops,
+OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, gloo_collectives, triton_fp8, long_stops,
                                                   report.weights_as_on_a_gpu)}
 
 
