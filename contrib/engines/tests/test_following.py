@@ -176,7 +176,7 @@ def control_command_alone(work):
     """Without the plugin only vllm_control makes vLLM follow. It is started late, killed, and started again."""
     checkpoints = zoo.versions("qwen3", work)
     with island(checkpoints[0]) as (fleet, current, socket), \
-            Vllm(current, EXTENSION, {"socket": str(socket)}, env=DEV_MODE | {"VLLM_PLUGINS": "probe"}) as server:
+            Vllm(current, EXTENSION, {"socket": str(socket)}, env=DEV_MODE | {"VLLM_PLUGINS": "probe,standalone_runner"}) as server:
         host = fleet.islands[0]
         for number, checkpoint in enumerate(checkpoints[:2]):
             if number:

@@ -63,7 +63,8 @@ def sglang_model(folder: Path) -> Iterator[Any]:
         distributed.init_distributed_environment(1, 0, f"file://{folder}.group", 0, "gloo")
         distributed.initialize_model_parallel(backend="gloo")
     config = ModelConfig(str(folder))
-    with mock.patch("torch.cuda.get_device_capability", return_value=(9, 0)):
+    with (mock.patch("torch.cuda.get_device_capability", return_value=(9, 0)),
+          mock.patch("sglang.srt.layers.quantization.compressed_tensors.compressed_tensors._is_cpu", False)):
         yield loader._initialize_model(config, LoadConfig(), loader._get_quantization_config(config, LoadConfig()))
 
 
@@ -90,14 +91,9 @@ def main(engine: str, work: Path) -> None:
     torch.set_default_dtype(torch.bfloat16)
     for to in FORMATS:
         folder = project(masters, to, "--leave", "layers.1.self_attn")
-        try:
-            with {"vllm": vllm_model, "sglang": sglang_model}[engine](folder) as model:
-                check(model, folder)
-            print(f"{engine} loads {to}", flush=True)
-        except NotImplementedError as e:
-            if (engine, to) != ("sglang", "mxfp4"):
-                raise
-            print(f"SGLang has mxfp4 for experts only, and refuses this dense model: {e}")
+        with {"vllm": vllm_model, "sglang": sglang_model}[engine](folder) as model:
+            check(model, folder)
+        print(f"{engine} loads {to}", flush=True)
 
 
 if __name__ == "__main__":

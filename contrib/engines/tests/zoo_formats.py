@@ -16,7 +16,7 @@ from served import BUILD
 FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32"}
 """The argument of `godwit project --to` for each format. It writes nvfp4-a16, and nvfp4 adds scales for the activations."""
 LEFT = {
-    # SGLang has mxfp4 for routed experts only.
+    # SGLang 0.5 has mxfp4 for routed experts only.
     ("qwen3-moe", "mxfp4"): "self_attn", ("qwen3-next", "mxfp4"): "_attn,shared_expert",
     **{(family, "mxfp4"): "self_attn,layers.0.mlp,shared_experts" for family in ("glm4-moe", "deepseek-v3")},
     ("deepseek-v3-671b", "mxfp4"): "self_attn,shared_experts",
