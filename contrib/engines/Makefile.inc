@@ -4,7 +4,7 @@ VENV = $(abs_top_builddir)/venv-engines
 RUN_IN_VENV = PYTHONDONTWRITEBYTECODE= '$(VENV)/bin/python'
 
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
-	test_gpu_fallback test_hosts_toy test_following test_vllm test_vllm_serving test_sglang test_sglang_serving test_pool
+	test_gpu_fallback test_hosts_toy test_following test_vllm_serving test_sglang test_sglang_serving test_pool
 
 $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
@@ -13,6 +13,7 @@ check-engines: all tests/apply/libcuda.la $(VENV)/ready
 	for t in $(ENGINE_TESTS); do \
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
 	done
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm.py $(call short_or_long,in-process http,)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py \
 		$(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py --table
