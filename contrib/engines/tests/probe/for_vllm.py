@@ -54,7 +54,7 @@ def uneven_collectives() -> None:
 
 
 def gloo_collectives() -> None:
-    """Sums with Gloo, as ranks on different hosts do. Without AVX-512 BF16, the kernel for shared memory truncates instead of rounding."""
+    """Sums with Gloo, as ranks on different hosts do. Without AVX-512 BF16, the kernel for shared memory truncates its sums."""
     from vllm.distributed.device_communicators.cpu_communicator import CpuCommunicator
 
     CpuCommunicator._all_group_ranks_share_shm_group_name = lambda self: False
