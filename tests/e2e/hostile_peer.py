@@ -56,6 +56,7 @@ class Story:
         self.trainer = lab.add_host("trainer", "eu", publishes=[POLICY])
         self.victims = [lab.add_host(f"us-{i}", "us") for i in (1, 2)]
         self.liars = [lab.add_host(f"{mode.split(',')[0]}-liar", "us") for mode in ["twin", *(mode for mode, _ in ROUNDS)]]
+        self.spares = [lab.add_host(f"spare-{i}-liar", "us") for i in range(4)]
         self.trainer.set("limits", rate="1M")  # long enough on the way to be disturbed
         self.trainer.set("publish", head_renew="1s")
 
@@ -77,9 +78,6 @@ class Story:
     def turn(self, h: Host) -> None:
         """It joins, takes part, and is a liar from then on."""
         self.lab.join(h, self.trainer)
-        self.take_over(h)
-
-    def take_over(self, h: Host) -> None:
         for one in (*self.victims, h):
             self.lab.wait(f"{one.name} holds the newest version", 60, lambda: one.holds(POLICY, self.newest["version"]))
         h.kill()
@@ -125,13 +123,13 @@ class Story:
         try:
             self.lab.wait(f"the victims say of {self.liar.name}, which is up to '{mode}': {says}", SECONDS + 10, named)
         except Failed:
-            # On a busy machine the victims can have the version before the liar is connected.
+            # On a busy machine the victims can have the version before the liar is connected, or give up on it for being late.
+            # They then avoid it for a minute, so another member has to take its place.
             a.kill()
-            if not retries:
+            if not retries or not self.spares:
                 raise
-            print(f"- {mode}: the liar was not named; trying with another version")
-            self.liar.start()
-            self.take_over(self.liar)
+            print(f"- {mode}: the liar was not named; trying with another member and version")
+            self.turn(self.spares.pop())
             return self.round(mode, says, retries - 1)
         if mode == LONGEST:
             a.popen.wait(SECONDS + 30)
