@@ -69,7 +69,9 @@ def numbers(text: str) -> set[str]:
 def check_figures() -> Iterator[str]:
     """One section of the performance page must have the command of a headline figure, and all of its numbers."""
     section = README.read_text().split("\nFigures\n")[1].split("\n---")[0]
-    figures = re.findall(r"^- .*\n(?:  .*\n)*", section, re.M)
+    rows = re.findall(r"^\|.*\n", section, re.M)[2:]
+    methods = re.findall(r"^- .*\n(?:  .*\n)*", section, re.M)
+    figures = [row + method for row, method in zip(rows, methods, strict=True)]
     if len(figures) != HEADLINE_FIGURES:
         yield f"has {len(figures)} headline figures, not {HEADLINE_FIGURES}"
     sections = (TOP / "contrib/docs/performance.md").read_text().split("\n## ")
