@@ -3,20 +3,24 @@ VENV = $(abs_top_builddir)/venv-engines
 # Unlike other tests, these keep their bytecode, because compiling PyTorch and an engine takes longer than the rest of a start.
 RUN_IN_VENV = PYTHONDONTWRITEBYTECODE= '$(VENV)/bin/python'
 
+# The short settings name some stories of the tests that start real engines, because every start takes most of a minute.
 ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded test_updates test_preparation \
-	test_gpu_fallback test_hosts_toy test_following test_vllm_serving test_sglang test_sglang_serving test_pool
+	test_gpu_fallback test_hosts_toy test_following \
+	'test_vllm $(call short_or_long,in-process http,)' \
+	'test_vllm_serving $(call short_or_long,pause room,)' \
+	'test_sglang $(call short_or_long,experts,)' \
+	'test_sglang_serving $(call short_or_long,direct_calls,)' \
+	'test_pool $(call short_or_long,sglang,)' \
+	'test_zoo $(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)' 'test_zoo --table'
 
 $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
 	PYTHON='$(PYTHON3)' $(srcdir)/contrib/engines/venv.sh '$(VENV)'
 
 check-engines: all tests/apply/libcuda.la $(VENV)/ready
-	for t in $(ENGINE_TESTS); do \
-		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/$$t.py || exit 1; \
+	$(AM_TESTS_ENVIRONMENT) for t in $(ENGINE_TESTS); do \
+		set -- $$t; script=$(srcdir)/contrib/engines/tests/$$1.py; shift; \
+		$(RUN_IN_VENV) $$script "$$@" || exit 1; \
 	done
-	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm.py $(call short_or_long,in-process http,)
-	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py \
-		$(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)
-	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_zoo.py --table
 
 # This downloads a model of 270 MB from Hugging Face. REAL_MODEL_FLAGS=--eager saves vLLM's five compilations.
 check-real-model: all $(VENV)/ready

@@ -2,7 +2,8 @@
 """SGLang serves a small model over HTTP, Godwit patches its resident weights over several versions, and what it then generates
 equals, in every token and every log probability, what a fresh SGLang does that is started from that version's folder. A request
 that runs across a commit goes on, told to compute its keys and values anew as the new version would have gone on from there; later
-ones find nothing of it. And an SGLang without Godwit is led from folder to folder. `make check-engines`; to be run by a Python that has sglang."""
+ones find nothing of it. And an SGLang without Godwit is led from folder to folder. `make check-engines`; to be run by a Python that has sglang.
+Arguments name the parts to run."""
 
 from __future__ import annotations
 
@@ -123,10 +124,13 @@ def main() -> None:
         (work / "plugin").mkdir()
         plugin(work / "plugin")
         qwen = small.versions(work, small.dense(work / "qwen3"), 3)
-        by_disk(work, qwen, story(work, "qwen3", qwen, 1))
-        story(work, "qwen3-experts", small.versions(work, small.dense(work / "experts", experts=8), 2), 1, recompute=True)
+        experts = small.versions(work, small.dense(work / "experts", experts=8), 2)
         llama = small.versions(work, small.dense(work / "llama", family="llama", tied=True), 2)
-        story(work, "llama-tied-two-ranks", llama, 2, in_process=True)
+        parts = {"qwen3": lambda: by_disk(work, qwen, story(work, "qwen3", qwen, 1)),
+                 "experts": lambda: story(work, "qwen3-experts", experts, 1, recompute=True),
+                 "two-ranks": lambda: story(work, "llama-tied-two-ranks", llama, 2, in_process=True)}
+        for name in sys.argv[1:] or parts:
+            parts[name]()
 
 
 if __name__ == "__main__":
