@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import secrets
 import statistics
 import tempfile
 import time
@@ -17,7 +18,7 @@ from pathlib import Path
 
 import torch
 import zoo
-from engines import ENGINES, Engine, Json
+from engines import ENGINES, Engine, Json, Setup
 from safetensors.torch import save_file
 from served import end_on_signals, island, until
 from test_zoo import route_of, wait_until_settled
@@ -57,8 +58,9 @@ def write_versions(work: Path) -> dict[str, list[Path]]:
 
 def measure_reloads(kind: type[Engine], checkpoints: list[Path]) -> tuple[float, list[Json]]:
     """Returns the median milliseconds of a stock server's reload, and the server's answers before its first reload."""
-    times = []
-    with kind(checkpoints[0], env={"VLLM_SERVER_DEV_MODE": "1"}) as server:
+    times, key = [], secrets.token_hex()
+    setup = Setup(arguments=("--admin-api-key", key) if kind.name == "sglang" else ())
+    with kind(checkpoints[0], setup, env={"VLLM_SERVER_DEV_MODE": "1"}) as server:
         answers = [server.generate()]
         for number in range(1, UPDATES + 1):
             path = checkpoints[number % 2]
@@ -69,7 +71,7 @@ def measure_reloads(kind: type[Engine], checkpoints: list[Path]) -> tuple[float,
             if kind.name == "vllm":
                 server.ask("/collective_rpc", method="reload_weights", kwargs={"weights_path": str(path)})
             else:
-                assert server.ask("/update_weights_from_disk", model_path=str(path))["success"]
+                assert server.ask("/update_weights_from_disk", {"Authorization": f"Bearer {key}"}, model_path=str(path))["success"]
             times.append((time.monotonic() - started) * 1e3)
             if kind.name == "vllm":
                 server.ask("/reset_prefix_cache", unused=True)  # The body only makes it a POST request.
