@@ -146,9 +146,11 @@ static int by_position(const void *a, const void *b)
 /* Sorted, and the parts of an element as one. */
 static void order_places(struct gw_stage_worker *w)
 {
-	size_t n = 0;
+	size_t n = 0, rising = 1;
 
-	if (w->place_n < 2)
+	while (rising < w->place_n && w->places[rising - 1].at < w->places[rising].at)
+		rising++;
+	if (rising >= w->place_n)
 		return;
 	qsort(w->places, w->place_n, sizeof *w->places, by_position);
 	for (size_t i = 1; i < w->place_n; i++) {
