@@ -11,7 +11,7 @@ const char *gw_phase_name(enum gw_phase phase)
 	return names[phase];
 }
 
-/* The wall clock may be set back, and the serial time falls when a round of parallel tasks ends. */
+/* The wall clock may be set back, and the serial time falls when a parallel task ends. */
 static uint64_t growth(uint64_t from, uint64_t to)
 {
 	return to > from ? to - from : 0;

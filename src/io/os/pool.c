@@ -16,6 +16,9 @@ struct round {
 	size_t failed; /* lowest index that failed */
 	int err;
 	uint64_t core_ns[GW_POOL_MODEL_WIDTH]; /* processor time of the tasks that each modelled core has taken */
+	uint64_t span_ns;                      /* the largest of those */
+	size_t counted;
+	int nested; /* inside another pool's task, whose time includes this round */
 };
 
 struct threads {
@@ -44,7 +47,7 @@ static uint64_t read_clock_ns(clockid_t clock)
 	return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
 }
 
-/* Gives the task to the modelled core that is free first. */
+/* Gives the task to the modelled core that is free first. It counts at once, since a reading may fall within a round. */
 static void count_task(struct round *r, uint64_t ns)
 {
 	unsigned first = 0;
@@ -53,21 +56,13 @@ static void count_task(struct round *r, uint64_t ns)
 		if (r->core_ns[i] < r->core_ns[first])
 			first = i;
 	r->core_ns[first] += ns;
-}
-
-static void count_round(const struct round *r)
-{
-	uint64_t sum = 0, longest = 0;
-
-	for (unsigned i = 0; i < GW_POOL_MODEL_WIDTH; i++) {
-		sum += r->core_ns[i];
-		if (r->core_ns[i] > longest)
-			longest = r->core_ns[i];
-	}
 	pthread_mutex_lock(&usage_lock);
-	usage.task_ns += sum;
-	usage.span_ns += longest;
-	usage.rounds++;
+	usage.task_ns += ns;
+	if (r->core_ns[first] > r->span_ns) {
+		usage.span_ns += r->core_ns[first] - r->span_ns;
+		r->span_ns = r->core_ns[first];
+	}
+	usage.rounds += r->counted++ == 0;
 	pthread_mutex_unlock(&usage_lock);
 }
 
@@ -104,7 +99,8 @@ static void work(struct threads *t, struct round *r, unsigned worker)
 		err = r->task(r->arg, i, worker);
 		ended = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
 		pthread_mutex_lock(&t->lock);
-		count_task(r, ended - began);
+		if (!r->nested)
+			count_task(r, ended - began);
 		if (err && (!r->err || i < r->failed)) {
 			r->err = err;
 			r->failed = i;
@@ -139,7 +135,7 @@ static void *run_thread(void *arg)
 static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct threads *t = pool->ctx;
-	struct round r = {n, 0, task, arg, SIZE_MAX, 0, {0}};
+	struct round r = {.n = n, .task = task, .arg = arg, .failed = SIZE_MAX, .nested = inside != NULL};
 
 	assert(inside != t);
 	pthread_mutex_lock(&t->turn);
@@ -158,8 +154,6 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 		pthread_cond_wait(&t->end, &t->lock);
 	pthread_mutex_unlock(&t->lock);
 	pthread_mutex_unlock(&t->turn);
-	if (!inside) /* a round inside another pool's task is already part of that task */
-		count_round(&r);
 	return r.err;
 }
 

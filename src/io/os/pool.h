@@ -28,9 +28,9 @@ void gw_pool_threads_free(struct gw_pool *pool);
 enum { GW_POOL_MODEL_WIDTH = 64 };
 struct gw_pool_usage {
 	uint64_t process_ns; /* of all threads, inside and outside tasks */
-	uint64_t task_ns;    /* inside the tasks of finished rounds; a round is one call of `run` */
-	uint64_t span_ns;    /* how long those rounds would last if GW_POOL_MODEL_WIDTH cores took the tasks in turn */
-	uint64_t rounds;
+	uint64_t task_ns;    /* inside finished tasks */
+	uint64_t span_ns;    /* how long their rounds would last if GW_POOL_MODEL_WIDTH cores took the tasks in turn */
+	uint64_t rounds;     /* a round is one call of `run` */
 };
 void gw_pool_usage_read(struct gw_pool_usage *out);
 

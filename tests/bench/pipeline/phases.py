@@ -71,7 +71,9 @@ def written_before_head(entry: Json) -> int | None:
 
 
 def serial_shares(entry: Json, island: str) -> dict[str, float]:
-    parts = {"publishing": recorded(entry, TRAINER), "staging": [p for p in recorded(entry, island) if p["name"] == "staging"]}
+    """Staging begins while the patch arrives, so its share covers both phases."""
+    parts = {"publishing": recorded(entry, TRAINER),
+             "staging": [p for p in recorded(entry, island) if p["name"] in ("fetching", "staging")]}
     return {name: sum(p["serial_ms"] for p in part) / sum(p["cpu_ms"] for p in part) for name, part in parts.items() if part}
 
 

@@ -340,6 +340,26 @@ START_TEST(a_pool_counts_its_rounds)
 }
 END_TEST
 
+static int read_usage_task(void *arg, size_t i, unsigned worker)
+{
+	(void)worker;
+	gw_pool_usage_read((struct gw_pool_usage *)arg + i);
+	return 0;
+}
+
+START_TEST(finished_tasks_count_before_their_round_ends)
+{
+	static struct gw_pool_usage seen[1000];
+	struct gw_pool pool;
+
+	ck_assert_int_eq(gw_pool_threads_init(&pool, 1, NULL), 0);
+	ck_assert_int_eq(pool.run(&pool, 1000, read_usage_task, seen), 0);
+	ck_assert_uint_gt(seen[999].task_ns, seen[0].task_ns);
+	ck_assert_uint_gt(seen[999].span_ns, seen[0].span_ns);
+	gw_pool_threads_free(&pool);
+}
+END_TEST
+
 START_TEST(a_pool_reports_the_lowest_failure)
 {
 	static struct count c;
@@ -676,6 +696,7 @@ static Suite *suite(void)
 	tcase_add_test(t, publishing_works_on_a_real_disk);
 	tcase_add_test(t, a_pool_runs_each_task_once);
 	tcase_add_test(t, a_pool_counts_its_rounds);
+	tcase_add_test(t, finished_tasks_count_before_their_round_ends);
 	tcase_add_test(t, a_pool_reports_the_lowest_failure);
 	tcase_add_test(t, two_callers_take_turns);
 	tcase_add_test(t, messages_keep_their_bounds_and_bring_descriptors);
