@@ -169,13 +169,15 @@ class Story:
 
     def fails(self) -> None:
         """In every way, twice."""
-        self.forget()
         self.server.faults = FAULTS + FAULTS
-        self.host.start()
-        self.wait_held()
-        if self.server.faults:
-            raise Failed(f"requests that never came: {self.server.faults}")
-        self.check()
+        # A redirected or endless reply carries the right bytes, so it can complete the object while faults remain.
+        while remaining := len(self.server.faults):
+            self.forget()
+            self.host.start()
+            self.wait_held()
+            if len(self.server.faults) == remaining:
+                raise Failed(f"requests that never came: {self.server.faults}")
+            self.check()
 
     def times_left_alone(self) -> int:
         return self.host.process.log.read_text(errors="replace").count("does not send the requested pieces")
