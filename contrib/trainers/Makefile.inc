@@ -33,7 +33,7 @@ rehearsal: all venv-trainers/ready
 
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
-EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py
+EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py contrib/trainers/tests/forked_ranks.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
 	contrib/trainers/godwit_trainers/common.py contrib/trainers/godwit_trainers/fsdp.py \

@@ -15,6 +15,7 @@ import pyarrow
 import torch
 import torch.distributed as dist
 from datasets import Dataset
+from forked_ranks import join_group
 from peft import LoraConfig, PeftModel, PromptTuningConfig, get_peft_model, get_peft_model_state_dict
 from safetensors.torch import load_file
 from test_hooks import Host, Island, bits, check, main, raises, trainer_host
@@ -129,7 +130,7 @@ def adapter(host: Host) -> None:
 def rank_main(host: Host, rank: int, seen: Any) -> None:
     os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2", MASTER_ADDR="127.0.0.1",
                       OMP_NUM_THREADS="1")
-    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    join_group(host.lab.root, rank, 2)
     model, callback = load(host), PublishCallback("ranks")
     Trainer(model, arguments(host, ddp_backend="gloo", max_steps=2), train_dataset=DATA, callbacks=[callback]).train()
     if not rank:

@@ -16,6 +16,7 @@ from unittest import TestCase, mock
 
 import torch
 import torch.distributed as dist
+from forked_ranks import join_group
 from safetensors.torch import load_file, save_file
 from torch import nn
 
@@ -78,7 +79,7 @@ def fsdp_rank(host: Host, rank: int) -> None:
     from godwit_trainers import fsdp
 
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=4)
+    join_group(host.lab.root, rank, 4)
     p = fsdp.publisher("run", checkpoint=host.lab.root / "v0", timeout=120, **(from_afar(host) if rank >= 2 else {}))
     line, square = init_device_mesh("cpu", (4,)), init_device_mesh("cpu", (2, 2), mesh_dim_names=("dp", "tp"))
     cut = parallelize_module(network(), square["tp"], {"0": ColwiseParallel(), "2": RowwiseParallel()})
@@ -128,7 +129,7 @@ def projected_rank(host: Host, rank: int, first: Dict[str, Path], seen: Any) -> 
     from godwit_trainers import fsdp
 
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    join_group(host.lab.root, rank, 2)
     for to, folder in first.items():
         fsdp.publish(fsdp.publisher(to, checkpoint=folder, project=to, timeout=120), fully_shard(quantisable(1)))
         seen.wait(120)
@@ -163,7 +164,7 @@ def trl_rank(host: Host, rank: int, seen: Any) -> None:
 
     os.environ.update(GLOO_SOCKET_IFNAME="lo", RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2",
                       MASTER_ADDR="127.0.0.1", OMP_NUM_THREADS="1")
-    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=2)
+    join_group(host.lab.root, rank, 2)
     shares.PIECE_ELEMENTS, transfer = 1 << 10, WeightTransfer("run", checkpoint=host.lab.root / "v0", timeout=120)
     for model in quantisable(1), fully_shard(quantisable(2)):
         with transfer.replacing_nccl(), mock.patch.object(VLLMClient, "__init__", lambda client, **_: None):

@@ -12,6 +12,7 @@ from unittest import TestCase, mock
 
 import torch
 import torch.distributed as dist
+from forked_ranks import join_group
 from safetensors.torch import load_file, save_file
 from torch.distributed.tensor import DTensor, Replicate, Shard, distribute_tensor, init_device_mesh
 from torch.distributed.tensor.placement_types import _StridedShard
@@ -105,7 +106,7 @@ def layouts():
 def on_four_ranks(host, work):
     def run(rank):
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-        dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=4)
+        join_group(host.lab.root, rank, 4)
         shares.PIECE_ELEMENTS = 1 << 13
         with mock.patch.object(ranks, "_place", lambda: rank // 2):  # Two ranks seem to be on another host.
             work(rank)

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 import torch._dynamo  # once, for all ranks
 import torch.distributed as dist
+from forked_ranks import join_group
 from safetensors.torch import load_file
 from test_hooks import Host, Island, bits, check, main, network, raises, save, served, step, trainer_host
 from torch.distributed.fsdp import fully_shard
@@ -68,7 +69,7 @@ class ShardedStages(Stages):
 
 def trainer(host: Host, rank: int, seen: Any) -> None:
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-    dist.init_process_group("gloo", init_method=f"file://{host.lab.root}/group", rank=rank, world_size=RANKS)
+    join_group(host.lab.root, rank, RANKS)
 
     def job(source: WeightSource, weights: Any, number: int, **settings: Any) -> None:
         client = Client()
