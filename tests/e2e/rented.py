@@ -128,6 +128,8 @@ def no_port(net: Internet) -> None:
     pid = Host(relays[0], "relay").daemon()
     os.kill(pid, signal.SIGKILL)
     until("the first relay is gone", lambda: is_gone(pid))
+    report = trainer.run("doctor", "--json", code=None)
+    assert "reached through the proxy" in report, f"a silent host hides the route to its region: {report}"
     publish_and_ask(trainer, pool, 2)
 
     island.env["https_proxy"] = trainer.env["https_proxy"].replace("secret", "wrong")

@@ -177,7 +177,8 @@ static void judge(const struct survey *s, const struct region *r)
 		doctor_found(d, FINDING_bulk_blocked,
 			     "%s: a host's control port is open, but its bulk port %s is not", r->name, blocked);
 	else if (r->answered < r->asked)
-		doctor_found(d, FINDING_hosts_silent, "%s: %u of %u hosts answer", r->name, r->answered, r->asked);
+		doctor_found(d, FINDING_hosts_silent, "%s: %u of %u hosts answer; %s", r->name, r->answered, r->asked,
+			     r->tried && !open ? "this host cannot connect to any that it tested" : route);
 	else if (r->tried && !open)
 		doctor_found(d, FINDING_control_blocked,
 			     "%s: hosts answer through the mesh, but this host cannot connect to %s", r->name,
