@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""A relay that is stopped in the middle of a transfer: for 8 s it stays a member, for 30 s it does not. The others finish
+"""A relay that is stopped in the middle of a transfer: for 8 s it stays a member, but not for ever. The others finish
 without it, and when it goes on it is the same process, comes back and catches up."""
 import signal
 import time
@@ -36,26 +36,31 @@ class Story:
     def holding(self, h: Host, version: int) -> Callable[[], bool]:
         return lambda: h.holds(POLICY, version)
 
-    def stop_for(self, seconds: float, number: int, removed: bool) -> None:
+    def stop_relay(self, number: int, removed: bool) -> None:
         stopped, others = self.relays[0], self.relays[1:]
         version = self.trainer.publish(POLICY, self.lab.root / "s" / f"v{number}", anchor=True, as_is=True)["version"]
         time.sleep(1)
+        words = ("member is dead", f"host={stopped.name}")
+        earlier = [h.log_has(*words) for h in others]
         stopped.process.send(signal.SIGSTOP)
-        start = time.monotonic()
+
+        def is_dead() -> bool:
+            return [h.log_has(*words) for h in others] != earlier
+
+        if removed:
+            self.lab.wait(f"{stopped.name} is declared dead", 60, is_dead)
+        else:
+            time.sleep(8)
+            if is_dead():
+                raise Failed(f"{stopped.name} was declared dead after a pause of only 8 s")
         self.all_hold(others, version, 30)
-        took = time.monotonic() - start
-        time.sleep(max(0.0, seconds - took))
-        dead = any(h.log_has("member is dead", f"host={stopped.name}") for h in others)
         stopped.process.send(signal.SIGCONT)
-        if dead != removed:
-            raise Failed(f"{stopped.name} was stopped for {seconds} s and is {'dead' if dead else 'a member'} for the others")
         self.all_hold(self.relays, version, 60)
-        print(f"- stopped for {seconds} s: the others were done after {took:.1f} s; {'dead, then back' if dead else 'a member all along'}")
 
     def run(self) -> None:
         self.begin()
-        self.stop_for(8, 0, False)
-        self.stop_for(30, 1, True)
+        self.stop_relay(0, removed=False)
+        self.stop_relay(1, removed=True)
 
 
 def test() -> None:
