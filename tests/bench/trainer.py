@@ -20,8 +20,9 @@ from safetensors.torch import load_file, save_file
 from torch.distributed.tensor import DTensor, Shard, init_device_mesh
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
-sys.path[:0] = [str(Path(__file__).parents[1] / "e2e"), str(Path(__file__).parents[2] / "contrib/trainers")]
+sys.path[:0] = [str(Path(__file__).parents[2] / part) for part in ("tests/e2e", "contrib/trainers", "contrib/trainers/tests")]
 from common import BUILD, main  # noqa: E402
+from forked_ranks import join_group  # noqa: E402
 from putting import check, trainer_host  # noqa: E402
 
 import godwit  # noqa: E402
@@ -121,7 +122,7 @@ def measure(publish, share, spare):
 def run_rank(rank, root, hooks, versions):
     os.environ.update(GLOO_SOCKET_IFNAME="lo", RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE=str(RANKS),
                       LOCAL_WORLD_SIZE=str(RANKS), MASTER_ADDR="127.0.0.1", OMP_NUM_THREADS="1")
-    dist.init_process_group("gloo", init_method=f"file://{root}/group", rank=rank, world_size=RANKS)
+    join_group(root, rank, RANKS)
     share = [t.chunk(RANKS)[rank] for t in versions[0].values()]
     spare, even = [t.clone() for t in share], sum(t.nbytes for t in share)
     for to in FORMATS:
