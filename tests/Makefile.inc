@@ -1,5 +1,5 @@
 # `make check-LAYER` builds and runs only the tests of one layer. A % matches any part of a test's name.
-LAYERS = base weights export patch trust wire report config mesh swarm board engine island gate node io device lib \
+TEST_LAYERS = base weights export patch trust wire report config mesh swarm board engine island gate node io device lib \
 	daemon cli
 tests_of_base = tests/unit/base tests/py/check_log.py
 tests_of_weights = tests/unit/weights tests/fuzz/safetensors tests/fuzz/index tests/py/check_safetensors.py \
@@ -43,7 +43,7 @@ tests_of_plain = $(filter-out tests/unit/%,$(TESTS)) tests/unit/patch_apply test
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
 	pool_continue pool_retries put_projected rented replays rewind small_disks stopping watch))
-SELECTIONS = $(LAYERS) further plain quick
+SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:
