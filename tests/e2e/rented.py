@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -94,6 +95,11 @@ def is_refused(relay: str, opening: bytes) -> bool:
             return True
 
 
+def relays_in(report: str) -> set[str]:
+    """The relays that the doctor names as routes. It lists them in no fixed order."""
+    return {relay for names in re.findall(r'through the relay ([^"]+)', report) for relay in names.split(" or ")}
+
+
 def no_port(net: Internet) -> None:
     (trainer, address), (island, _) = net.private(has_route=False), net.private()
     relays, pool = [net.public(relay.split(":")[0]) for relay in RELAYS], (address, POOL_PORT)
@@ -117,7 +123,7 @@ def no_port(net: Internet) -> None:
     for version in range(2):
         publish_and_ask(trainer, pool, version)
     report = trainer.run("doctor", "--json", code=None)
-    assert f"through the relay {RELAYS[0]}" in report and "reached through the proxy" in report, report
+    assert RELAYS[0] in relays_in(report) and "reached through the proxy" in report, report
     assert "secret" not in (trainer.home / ".local/state/godwit/trainer/godwitd.log").read_text() + report
     assert not [file for file in relays[0].home.rglob("objects/*") if file.is_file()], "the relay stores weights"
     for opening in (b"GWP1\2\0" + os.urandom(64), b"GWP1\3\0" + os.urandom(64), b"GET / HTTP/1.1\r\n\r\n"):
@@ -125,6 +131,7 @@ def no_port(net: Internet) -> None:
 
     relays[1].run("up")
     until("the island knows the second relay", lambda: RELAYS[1] in island.run("doctor", "--json", code=None))
+    until("the trainer knows both", lambda: relays_in(trainer.run("doctor", "--json", code=None)) == set(RELAYS))
     pid = Host(relays[0], "relay").daemon()
     os.kill(pid, signal.SIGKILL)
     until("the first relay is gone", lambda: is_gone(pid))
