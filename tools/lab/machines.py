@@ -35,7 +35,7 @@ class Internet(ExitStack):
 
     def __init__(self, godwit: Path) -> None:
         super().__init__()
-        self.godwit, self.count = godwit, 0
+        self.godwit, self.count, self.proxied_ports = godwit, 0, [443]
         Path("/proc/sys/net/ipv4/ip_forward").write_text("0")
 
     def _start(self, *command: str) -> subprocess.Popen[bytes]:
@@ -69,7 +69,8 @@ class Internet(ExitStack):
     def _proxy(self, address: str, directory: Path) -> str:
         file = directory / "tinyproxy.conf"
         file.write_text(
-            f"Listen {address}\nPort {PROXY_PORT}\nConnectPort 443\nMaxClients 200\nTimeout 600\n"
+            f"Listen {address}\nPort {PROXY_PORT}\nMaxClients 200\nTimeout 600\n"
+            + "".join(f"ConnectPort {port}\n" for port in self.proxied_ports) +
             f'BasicAuth {" ".join(PROXY_LOGIN)}\nLogFile "{directory}/tinyproxy.log"\nLogLevel Connect\n'
         )
         proxy = self._start("tinyproxy", "-d", "-c", os.fspath(file))

@@ -1,0 +1,9 @@
+# SEEDS=N runs that many seeds from SEED on. By default, and in the release check, it runs as many as cover every pair of options.
+# Its Python processes keep their bytecode, because compiling PyTorch takes longer than a seed.
+check-chaos: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) . $(srcdir)/tools/packages.sh; PYTHONDONTWRITEBYTECODE= $(srcdir)/tests/chaos/chaos.py \
+		--seeds $${SEEDS:-0} --torch-python '$(VENV)/bin/python' --released "$${OLD:-$${RELEASES##* }}" $(CHAOS_FLAGS)
+
+EXTRA_DIST += $(addprefix tests/chaos/,README clients.py digests.py engine.py hosts.py plan.py rank.py trainer.py)
+dist_check_SCRIPTS += tests/chaos/chaos.py
+.PHONY: check-chaos

@@ -1,0 +1,175 @@
+#!/usr/bin/python3
+"""Combines Godwit's features and faults at random, and checks that nothing goes wrong in silence. See README."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import traceback
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / name) for name in ("e2e", "gate", "py")]
+
+from common import BUILD, KEEP, main
+
+# isort: split
+import numpy as np
+from clients import Clients, fault_of
+from debian import program
+from hosts import PATIENCE_S, Fleet, until
+from machines import ip
+from plan import ALL_PAIRS, COSTLY, FAULTS, draw, pairs_of
+from procs import Failed, short_temp_dir
+from trainer import Trainer, new_weights, save
+from upgrade import old_build
+
+NAMESPACES = ["unshare", *["--map-root-user"] * bool(os.getuid()), "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+
+
+class Threads:
+    """Runs functions at the same time. The first that fails, or the first process that dies, ends the wait for all."""
+
+    def __init__(self, fleet):
+        self.fleet, self.errors = fleet, []
+
+    def start(self, function, *arguments, on=None):
+        def run():
+            try:
+                if on:
+                    on.enter()
+                function(*arguments)
+            except Exception as error:
+                self.errors.append(error)
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        return thread
+
+    def wait(self, threads):
+        for thread in threads:
+            while thread.is_alive() and not self.errors:
+                thread.join(1)
+                self.fleet.check_alive()
+        if self.errors:
+            raise self.errors[0]
+
+
+def play(events, apply, began):
+    for event in events:
+        time.sleep(max(0, began + event.at_s - time.monotonic()))
+        print(f"{time.monotonic() - began:5.2f} s  {event.what} ({event.target})")
+        apply(event)
+
+
+def run_plan(plan, root, arguments):
+    ip("link set lo up")
+    weights = new_weights(np.random.default_rng(plan.seed))
+    fleet = Fleet(plan, save(root / "base", weights, "{{ messages }}"), arguments.released)
+    trainer, threads = Trainer(plan.seed, weights, fleet, arguments.torch_python), Threads(fleet)
+    clients = Clients(fleet, trainer.record)
+    for host in fleet.hosts.values():
+        (root / host.name).symlink_to(host.machine.home)
+        (host.machine.home / "godwitd.log").symlink_to(host.directory / "godwitd.log")
+    try:
+        trainer.new_run()
+        threads.wait([threads.start(host.join) for host in fleet.serving if host.name != "late"])
+        asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
+                  for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
+        # A host's link, its disk and its processes fail independently. The events of each come one after the other.
+        lanes = defaultdict(list)
+        for event in plan.schedule:
+            kind = event.what if event.what in ("cut link", "long cut", "full disk") else "processes"
+            lanes[(event.target, kind) if event.what in FAULTS else "training"].append(event)
+        began = time.monotonic()
+        threads.wait([threads.start(play, lanes.pop("training"), trainer.apply, began, on=fleet.trainer),
+                      *(threads.start(play, events, fleet.apply, began) for events in lanes.values())])
+        trainer.end_job()
+        threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: clients.serves_newest(h), on=host)
+                      for host in fleet.hosts.values() if host.is_present or host is fleet.trainer])
+        clients.is_running = False
+        threads.wait(asking)
+    except Exception:
+        for host in fleet.hosts.values():
+            reports = [host.machine.run(command, code=None) for command in ("health", "status", "ledger")]
+            sizes = [f"{file.lstat().st_size:9} {file}" for file in sorted((host.directory / "state").rglob("*"))]
+            (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
+        raise
+    for exchange in clients.exchanges:
+        if fault := fault_of(exchange, trainer.record):
+            raise Failed(f"a reply looked successful, but {fault}: {exchange}")
+    fleet.shut_down()
+    fleet.check_alive()
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests")
+
+
+def run_inside(plan, arguments):
+    """Ends this process, and with it everything that it has started. The files stay for the caller."""
+    tempfile.tempdir = str(arguments.inside)
+    try:
+        run_plan(plan, arguments.inside, arguments)
+    except BaseException as error:
+        print(f"FAILED: {error}" if isinstance(error, Failed) else traceback.format_exc())
+        os._exit(1)
+    os._exit(0)
+
+
+def run_seed(plan, arguments):
+    root, began = Path(tempfile.mkdtemp(prefix=f"gw{plan.seed}-", dir=short_temp_dir())), time.monotonic()
+    with (root / "chaos.log").open("w") as log:
+        status = subprocess.run([*NAMESPACES, "timeout", str(4 * PATIENCE_S), sys.executable, __file__, *sys.argv[1:],
+                                 "--first", str(plan.seed), "--inside", root], stdout=log, stderr=log).returncode
+    said = (root / "chaos.log").read_text().rstrip()
+    if status:
+        print(f"FAILED with status {status}: {plan}\nWhat happened:\n{said}\nThe logs are in {root}.\n")
+    else:
+        print(f"seed {plan.seed} passed in {time.monotonic() - began:.0f} s: {said.splitlines()[-1]}")
+    if not status and not KEEP:
+        shutil.rmtree(root)
+    return not status
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--first", type=int, default=int(os.environ.get("SEED") or 1), help="the first seed (default: $SEED or 1)")
+    parser.add_argument("--seeds", type=int, default=3, help="how many seeds to run, or 0 for as many as cover every pair")
+    parser.add_argument("--jobs", type=int, default=3, help="how many seeds run at once")
+    parser.add_argument("--torch-python", help=f"a Python with PyTorch; without it these are never drawn: {', '.join(COSTLY)}")
+    parser.add_argument("--released", type=old_build, help="a released commit or its build, needed with --torch-python")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    arguments = parser.parse_args()
+    if bool(arguments.torch_python) != bool(arguments.released) or not (arguments.seeds or arguments.released):
+        parser.error("give both --torch-python and --released, which --seeds 0 needs, or neither")
+    return arguments
+
+
+def test():
+    arguments = parse_arguments()
+    without = () if arguments.torch_python else COSTLY
+    if arguments.inside:
+        run_inside(draw(arguments.first, without), arguments)
+    if (probe := subprocess.run([*NAMESPACES, "true"], capture_output=True, text=True)).returncode:
+        print(f"SKIP: this machine does not allow new namespaces: {probe.stderr}")
+        sys.exit(77)
+    program("nginx", BUILD)  # It may have to be downloaded, which a seed could not do.
+    plans, pairs = [], set()
+    while len(plans) < arguments.seeds if arguments.seeds else pairs != ALL_PAIRS:
+        plans.append(draw(arguments.first + len(plans), without))
+        pairs |= pairs_of(plans[-1].options)
+    with ThreadPoolExecutor(arguments.jobs) as pool:
+        failed = [plan.seed for plan, passed in zip(plans, pool.map(lambda plan: run_seed(plan, arguments), plans)) if not passed]
+    print(f"{len(plans) - len(failed)} of {len(plans)} seeds passed. They drew {len(pairs)} of {len(ALL_PAIRS)} pairs of options"
+          + (f", and were not allowed these: {', '.join(without)}." if without else "."))
+    if failed:
+        raise Failed(f"the seeds {' '.join(map(str, failed))}")
+
+
+if __name__ == "__main__":
+    main(test)

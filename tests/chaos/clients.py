@@ -1,0 +1,140 @@
+"""Clients that send requests all the time, and the judge of the replies that looked successful to them."""
+
+from __future__ import annotations
+
+import json
+import random
+import time
+from dataclasses import dataclass
+
+import digests
+from client import Asked, Reply
+from hosts import GATE_PORT, PATIENCE_S, POLICY, POOL_PORT
+from procs import Failed
+from trainer import ADAPTER
+
+PROMPT = [1, 2, 3]
+NATIVE = {"vllm": "/v1/completions", "sglang": "/generate"}
+
+
+@dataclass
+class Exchange:
+    """A request and its successful reply."""
+
+    host: str
+    path: str
+    length: int
+    wants_adapter: bool
+    accept: str
+    sent: float
+    received: float
+    reply: Reply
+    tokens: list[int]
+
+    @property
+    def run(self):
+        return self.reply.headers["policy-run"]
+
+    def __str__(self):
+        return (f"{self.path} at {self.host}, {self.length} tokens, adapter={self.wants_adapter}, accept='{self.accept}'\n"
+                f"{self.reply.headers}\n{self.reply.body[-1500:].decode()}")
+
+
+def body_for(kind, path, length, wants_adapter):
+    model = POLICY if not wants_adapter else ADAPTER if kind == "vllm" else f"{POLICY}:{ADAPTER}"
+    if path == "/generate":
+        return {"input_ids": PROMPT, "sampling_params": {"max_new_tokens": length}} | ({"lora_path": ADAPTER} if wants_adapter else {})
+    if path == "/v1/responses":
+        return {"model": model, "input": "2+2=", "max_output_tokens": length}
+    prompt = {"prompt": PROMPT} if path == "/v1/completions" else {"messages": [{"role": "user", "content": "2+2="}]}
+    return {"model": model, **prompt, "max_tokens": length}
+
+
+def text_of(path, reply):
+    """Returns None unless a careful client would take the reply for a success."""
+    if reply.status != 200 or not reply.whole:
+        return None
+    objects = [json.loads(line[6:]) for line in reply.events if line.startswith("data: {")] if reply.events else [reply.json()]
+    if not objects or any("error" in o or o.get("type") == "error" for o in objects):
+        return None
+    if path == "/generate":
+        return None if (objects[-1]["meta_info"]["finish_reason"] or {}).get("type") == "abort" else objects[-1]["text"]
+    if path == "/v1/responses":
+        response = objects[-1].get("response", objects[-1])
+        return response["output"][0]["content"][0]["text"] if response.get("status") == "completed" else None
+    choices = [o["choices"][0] for o in objects]
+    texts = (choice["text"] if "text" in choice else choice.get("delta", choice.get("message"))["content"] for choice in choices)
+    return None if choices[-1]["finish_reason"] == "abort" else "".join(texts)
+
+
+class Clients:
+    """Each method runs in a thread that has entered the host's network. The trainer's host stands for the pool."""
+
+    def __init__(self, fleet, record):
+        self.fleet, self.record, self.exchanges, self.failures, self.is_running = fleet, record, [], 0, True
+
+    def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept=""):
+        body, sent = body_for(self.fleet.kind, path, length, wants_adapter) | {"stream": is_stream}, time.monotonic()
+        try:
+            reply = Asked(POOL_PORT if host is self.fleet.trainer else GATE_PORT, json.dumps(body).encode(), accept, path,
+                          timeout=PATIENCE_S).reply()
+        except ConnectionError:
+            reply = Reply(0, {}, b"", False)
+        except TimeoutError:
+            raise Failed(f"a request to {path} at {host.name} has got no answer") from None
+        if (text := text_of(path, reply)) is None:
+            self.failures += 1
+            return None
+        exchange = Exchange(host.name, path, length, wants_adapter, accept, sent, time.monotonic(), reply, [*map(int, text.split())])
+        self.exchanges.append(exchange)
+        return exchange
+
+    def newest_adapter(self):
+        """Its number, if it fits the newest version."""
+        (run, version), number = self.record.newest, len(self.record.adapters)
+        adapter = self.record.adapters.get(number)
+        return number if adapter and adapter.run == run and version <= adapter.last_base else None
+
+    def keep_asking(self, host, seed):
+        rng, native = random.Random(seed), NATIVE[self.fleet.kind]
+        # A released gate passes an aborted reply of /v1/responses off as whole.
+        paths = [native, native, "/v1/chat/completions"] + ["/v1/responses"] * (host.name != "released")
+        while self.is_running:
+            if not self.ask(host, rng.choice(paths), rng.choice((4, 12, 60)), rng.random() < 0.5,
+                            rng.random() < 0.3 and bool(self.newest_adapter()), rng.choice(("", "", "", "span=single"))):
+                time.sleep(0.1)
+
+    def serves_newest(self, host):
+        adapter = self.newest_adapter()
+        exchange = self.ask(host, NATIVE[self.fleet.kind], 1, wants_adapter=bool(adapter))
+        return (exchange and (exchange.run, exchange.reply.stamp()[0]) == self.record.newest
+                and (not adapter or adapter_number(exchange) == adapter))
+
+
+def adapter_number(exchange):
+    label = exchange.reply.headers.get("policy-adapter")
+    return label and int(label.partition("@")[2].partition(".")[0])
+
+
+def fault_of(exchange, record):
+    """Says what is wrong with a successful reply, if anything is."""
+    if len(exchange.tokens) != exchange.length:
+        return f"it has only {len(exchange.tokens)} tokens"
+    start, end = exchange.reply.stamp()
+    if exchange.accept == "span=single" and start != end:
+        return "it spans versions"
+    adapter = record.adapters.get(adapter_number(exchange))
+    if bool(adapter) != exchange.wants_adapter:
+        return "its adapter is not the one that was asked for"
+    if adapter and not (adapter.run == exchange.run and adapter.first_base <= start and end <= adapter.last_base):
+        return "its adapter is not signed for its versions"
+    models = [model for (run, version), model in record.models.items() if run == exchange.run and start <= version <= end]
+    for position, token in enumerate(exchange.tokens, len(PROMPT)):
+        if all(token != digests.token(model, adapter.digest if adapter else "", position) for model in models):
+            return f"the token at position {position} is not from the weights, the adapter and the start-up files of its stamp"
+    if exchange.host == "trainer":
+        if any(at < exchange.sent and run == exchange.run and start < version for at, run, version in record.confirmed):
+            return "it is older than a version that the pool had confirmed"
+        if any(began < exchange.sent and exchange.received < ended for began, ended in record.pauses):
+            return "it was computed while the pool was paused"
+    return None

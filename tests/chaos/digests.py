@@ -1,0 +1,29 @@
+"""What the engine's tokens are made of. The engine and the judge of its replies both use this."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import xxhash
+
+START_UP_FILES = ("config.json", "chat_template.jinja")
+ADAPTER_FILE = "adapter_model.safetensors"
+
+
+def of_weights(tensors: Mapping[str, Any]) -> str:
+    return "".join(xxhash.xxh3_64_hexdigest(tensors[name]) for name in sorted(tensors))
+
+
+def of_start_up_files(directory: Path) -> str:
+    return xxhash.xxh3_64_hexdigest(b"".join((directory / name).read_bytes() for name in START_UP_FILES))
+
+
+def of_adapter(directory: Path) -> str:
+    return xxhash.xxh3_64_hexdigest((directory / ADAPTER_FILE).read_bytes())
+
+
+def token(model: str, adapter: str, position: int) -> int:
+    """`model` is the digest of the weights followed by that of the start-up files. The position counts the prompt."""
+    return xxhash.xxh3_64_intdigest(f"{model} {adapter} {position}".encode()) % 2**31

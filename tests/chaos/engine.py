@@ -1,0 +1,192 @@
+"""A light engine that `godwit serve` starts in place of vLLM or SGLang. Each token is a digest of what it holds at that moment.
+
+Its replies have the shapes of the real engines' replies, also after an abort: /v1/responses then still says "completed".
+"""
+
+from __future__ import annotations
+
+import json
+import queue
+import sys
+import threading
+import time
+import uuid
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import digests
+import godwit
+from godwit.demo.model import list_tensors
+from godwit_engines.turns import Rank
+
+TOKEN_S = 0.02
+TEXT_PROMPT = [0, 0, 0]  # Every prompt that is not given as token ids has these.
+OPAQUE = "model.norm.weight"
+
+
+def option(name):
+    return sys.argv[sys.argv.index(name) + 1]
+
+
+class Model:
+    def __init__(self, directory):
+        socket = json.loads(option("--model-loader-extra-config"))["socket"]
+        engine = godwit.Engine(socket, name="chaos", in_process="--in-process" in sys.argv)
+        self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
+        engine.directory(directory)
+        tensors = list_tensors(directory)
+        segment, offset = engine.segment(sum(tensor.size for tensor in tensors)), 0
+        for tensor in tensors:
+            if tensor.name == OPAQUE and "--reloads" in sys.argv:
+                engine.opaque(tensor.name, godwit.Opaque.VALUES_CHANGE)
+            else:
+                engine.place(tensor.name, tensor.dtype, tensor.shape, segment, offset)
+            self.memory[tensor.name] = segment.bytes[offset:offset + tensor.size]
+            offset += tensor.size
+        self.load(directory)
+
+    def load(self, directory):
+        for tensor in list_tensors(Path(directory)):
+            tensor.read_into(self.memory[tensor.name])
+
+    def attach(self):
+        """Like Godwit's plugins, it tries again after a refusal."""
+        while True:
+            try:
+                return self.rank.attach()
+            except godwit.GodwitError as error:
+                print(f"not attached: {error}", flush=True)
+                time.sleep(0.2)
+
+    def digest(self):
+        return digests.of_weights(self.memory) + self.files
+
+
+class Generation:
+    """Its queue gets each token, or the word "abort"."""
+
+    def __init__(self, prompt, length, adapter):
+        self.position, self.end, self.adapter, self.queue = len(prompt), len(prompt) + length, adapter, queue.SimpleQueue()
+
+    def advance(self, model):
+        self.queue.put(digests.token(model, self.adapter, self.position))
+        self.position += 1
+
+
+def describe(path, id_, prompt, tokens, new, reason, is_stream):
+    """One event of a stream, which brings the tokens `new`, or else a whole reply."""
+    text, new_text = ("".join(f" {token}" for token in some) for some in (tokens, new))
+    counts = {"prompt_tokens": len(prompt), "completion_tokens": len(tokens)}
+    if path == "/generate":
+        return {"text": text, "output_ids": tokens, "meta_info": {"id": id_, "finish_reason": reason and {"type": reason}, **counts}}
+    if path == "/v1/responses":
+        response = {"id": id_, "status": "completed", "output": [{"content": [{"text": text}]}]}
+        event = {"type": "response.completed", "response": response} if reason else {"type": "response.output_text.delta"}
+        return event | {"delta": new_text} if is_stream else response
+    if path == "/v1/completions":
+        choice = {"text": new_text, "token_ids": new, "prompt_token_ids": prompt if tokens == new else None}
+    else:
+        choice = {"delta" if is_stream else "message": {"content": new_text}}
+    return {"id": id_, "choices": [{"index": 0, **choice, "finish_reason": reason}], "usage": None if is_stream else counts}
+
+
+class Server(ThreadingHTTPServer):
+    daemon_threads, request_queue_size = True, 128
+
+    def __init__(self):
+        super().__init__((option("--host"), int(option("--port"))), Handler)
+        self.running, self.adapters = set(), {}
+
+    def handle_error(self, *details):
+        if not isinstance(sys.exc_info()[1], ConnectionError):
+            super().handle_error(*details)
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+
+    def log_message(self, *_):
+        pass
+
+    def begin(self, status, content_type, *framing):
+        self.send_response(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header(*framing)
+        self.end_headers()
+
+    def reply(self, document, status=200):
+        body = json.dumps(document, separators=(",", ":")).encode()
+        self.begin(status, "application/json", "Content-Length", str(len(body)))
+        self.wfile.write(body)
+
+    def chunk(self, text):
+        self.wfile.write(f"{len(text):x}\r\n{text}\r\n".encode())
+
+    def do_GET(self):
+        self.reply({"data": [{"id": option("--served-model-name")},
+                             *({"id": name, "root": path} for name, (path, _) in list(self.server.adapters.items()))]})
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
+        if self.path.startswith("/abort"):
+            for generation in list(self.server.running):
+                generation.queue.put("abort")
+        elif self.path.endswith("/load_lora_adapter"):
+            self.server.adapters[body["lora_name"]] = body["lora_path"], digests.of_adapter(Path(body["lora_path"]))
+        elif self.path.endswith("/unload_lora_adapter"):
+            self.server.adapters.pop(body["lora_name"], None)
+        elif self.path == "/generate" or self.path.startswith("/v1/"):
+            return self.generate(body)
+        self.reply({})
+
+    def generate(self, body):
+        base = option("--served-model-name")
+        name = body.get("lora_path") or body.get("model", base).rpartition(":")[2]
+        adapter = (None, "") if name == base else self.server.adapters.get(name)
+        if not adapter:
+            return self.reply({"error": {"message": f"there is no model {name}"}}, 404)
+        prompt = body.get("input_ids") or body.get("prompt")
+        prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
+        length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
+        generation = Generation(prompt, length, adapter[1])
+        self.server.running.add(generation)
+        try:
+            self.answer(generation, prompt, bool(body.get("stream")))
+        finally:
+            self.server.running.discard(generation)
+
+    def answer(self, generation, prompt, is_stream):
+        id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", [], None
+        if is_stream:
+            self.begin(200, "text/event-stream", "Transfer-Encoding", "chunked")
+        while not reason:
+            item = generation.queue.get()
+            new, reason = ([], item) if isinstance(item, str) else ([item], None)
+            tokens += new
+            if new and len(prompt) + len(tokens) == generation.end:
+                reason = "length"
+            if is_stream:
+                event = describe(self.path, id_, prompt, tokens, new, reason, True)
+                self.chunk(f"data: {json.dumps(event, separators=(',', ':'))}\n\n")
+        if not is_stream:
+            return self.reply(describe(self.path, id_, prompt, tokens, tokens, reason, False))
+        if self.path != "/v1/responses":
+            self.chunk("data: [DONE]\n\n")
+        self.chunk("")
+
+
+def main():
+    model = Model(Path(sys.argv[2]).resolve())
+    model.attach()
+    server = Server()
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    due = 0.0
+    while True:
+        is_serving = model.rank.turn(True, TOKEN_S)["state"] == "serving"
+        if is_serving and server.running and time.monotonic() > due:
+            due, digest = time.monotonic() + TOKEN_S / 2, model.digest()
+            for generation in list(server.running):
+                generation.advance(digest)
+
+
+main()

@@ -1,0 +1,321 @@
+"""The machines of a plan, each in its own network namespace and with its own disk, and the faults that happen to them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import secrets
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+from common import BUILD, TOP
+from debian import program
+from machines import Internet, ip
+from plan import HostPlan
+from procs import LIBC, Failed, wait_for
+from sanitizer import environment_for
+from wan.regions import CLONE_NEWNET
+
+POLICY = "tiny"
+PORT, POOL_PORT, GATE_PORT, RANKS_PORT, MIRROR_PORT = 443, 8000, 8100, 7604, 8080
+RELAY = f"10.99.0.1:{PORT}"
+UNREACHABLE = 3  # an exit code of `godwit`
+PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
+"""Whatever has not happened after this time is taken for a stall."""
+ENGINES = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins"),
+           "sglang": ("sglang/launch_server.py", "sglang.srt.plugins")}
+PLANNED_RESTART = re.compile(r"the new version has another|not the base")
+
+
+def until(what, condition):
+    return wait_for(what, PATIENCE_S, condition, every=0.1)
+
+
+def python_for(directory, source, build, python=sys.executable):
+    """Writes a script that runs Python with the packages and the library of one source tree and its build."""
+    places = [directory, Path(__file__).parent, *(source / "contrib" / name for name in ("python", "engines", "trainers"))]
+    variables = environment_for(build / ".libs/libgodwit.so.0") | {"PYTHONPATH": ":".join(map(str, places))}
+    script = directory / "python"
+    script.write_text(f'#!/bin/sh\nexec env {shlex.join(f"{k}={v}" for k, v in variables.items())} {shlex.quote(str(python))} "$@"\n')
+    script.chmod(0o755)
+    return script
+
+
+def install_engine(directory, kind):
+    module, plugins = ENGINES[kind]
+    (directory / module).parent.mkdir(parents=True)
+    (directory / kind / "__init__.py").touch()
+    (directory / module).symlink_to(Path(__file__).with_name("engine.py"))
+    info = directory / "plugin-0.dist-info"
+    info.mkdir()
+    (info / "METADATA").write_text("Name: plugin\nVersion: 0\n")
+    (info / "entry_points.txt").write_text(f"[{plugins}]\ngodwit = nothing:register\n")
+
+
+def processes():
+    """Yields the id, the name, the state and the wait status of each process."""
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            head, _, rest = file.read_text().rpartition(")")
+            yield int(file.parent.name), head.partition("(")[2], rest.split()[0], int(rest.split()[-1])
+
+
+class Host:
+    """A machine with a daemon."""
+
+    def __init__(self, name, machine, address, disk_bytes=1 << 30):
+        self.name, self.machine, self.address = name, machine, address
+        self.directory = machine.home / ".local/state/godwit" / name
+        self.killed = {}  # The name of each process that the test has killed, by its id.
+        self.is_present = False
+        self._cuts, self._link_lock, self._disk_lock = 0, threading.Lock(), threading.RLock()
+        (self.directory / "state").mkdir(parents=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_bytes},mode=700", "disk", self.directory / "state"], check=True)
+        self._network = machine.inside[-1].removeprefix("--net=") if machine.inside else "/proc/1/ns/net"
+
+    def enter(self):
+        """Moves the calling thread into the host's network."""
+        with open(self._network) as network:
+            assert not LIBC.setns(network.fileno(), CLONE_NEWNET)
+
+    def up(self, *options):
+        """The command may fail to reach the mesh while a link is cut, and whoever has typed it then repeats it."""
+        def attempt():
+            try:
+                with self._disk_lock:
+                    return self.machine.json("up", "--name", self.name, *options)
+            except Failed as error:
+                if f"exited with {UNREACHABLE} " not in str(error):
+                    raise
+
+        return until(f"{self.name} is up", attempt)
+
+    def configure(self, **sections):
+        file = self.machine.home / f".config/godwit/{self.name}.conf"
+        text = file.read_text()
+        for section, keys in sections.items():
+            text += "" if f"[{section}]\n" in text else f"\n[{section}]\n"
+            text = text.replace(f"[{section}]\n", f"[{section}]\n" + "".join(f"{k} = {v}\n" for k, v in keys.items()))
+        file.write_text(text)
+        self.up()
+
+    def running(self, *names):
+        """The processes with one of these names that were started on this machine."""
+        found = {}
+        for pid, name, state, _ in processes():
+            with contextlib.suppress(OSError):
+                if name in names and state != "Z" and f"HOME={self.machine.home}\0" in Path(f"/proc/{pid}/environ").read_text():
+                    found[pid] = name
+        return found
+
+    def kill(self, *names):
+        found = self.running(*names)
+        self.killed |= found
+        for pid in found:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        until(f"the killed processes of {self.name} end", lambda: not found.keys() & self.running(*names).keys())
+        return bool(found)
+
+    def kill_daemon(self, seconds):
+        """Nothing supervises this daemon, so the test takes the place of a service manager."""
+        self.kill("godwitd")
+        time.sleep(seconds)
+        self.up()
+
+    def cut_link(self, seconds):
+        self._count_cuts(1)
+        time.sleep(seconds)
+        self._count_cuts(-1)
+
+    def _count_cuts(self, more):
+        with self._link_lock:
+            self._cuts += more
+            ip(f"link set to{self.address.split('.')[2]} {'down' if self._cuts else 'up'}")
+
+    def full_disk(self, seconds):
+        """Another program takes whatever space is or becomes free."""
+        with self._disk_lock, tempfile.TemporaryFile(dir=self.directory / "state") as ballast:
+            end, size = time.monotonic() + seconds, 0
+            while time.monotonic() < end:
+                free = os.fstatvfs(ballast.fileno())
+                with contextlib.suppress(OSError):
+                    os.posix_fallocate(ballast.fileno(), size, free.f_bavail * free.f_frsize)
+                    size += free.f_bavail * free.f_frsize
+                time.sleep(0.05)
+
+    def deaths(self):
+        """Describes the processes that have ended although the test did not end them."""
+        log = self.directory / "godwitd.log"
+        lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+        return [f"{self.name}: {line}" for line in lines if re.search(r"Sanitizer|runtime error:", line)]
+
+    def down(self):
+        self.machine.run("down", "--name", self.name)
+
+
+class ServingHost(Host):
+    """Its daemon and its engine are kept running by `godwit serve`."""
+
+    def __init__(self, fleet, plan: HostPlan, disk_bytes):
+        self.fleet, self.plan, self.serve, self.logs = fleet, plan, None, []
+        super().__init__(plan.name, *fleet.net.private(has_route="proxy" not in plan.options), disk_bytes)
+        source, build = (fleet.released.parent, fleet.released) if "released daemon" in plan.options else (TOP, BUILD)
+        self.machine.godwit.write_text(self.machine.godwit.read_text().replace(str(BUILD), str(build)))
+        install_engine(self.machine.home / "site", fleet.kind)
+        self.machine.env["GODWIT_PYTHON"] = str(python_for(self.machine.home / "site", source, build))
+
+    def join(self, _seconds=0):
+        options, home = self.plan.options, self.machine.home
+        if "hub cache" in options:
+            put_in_cache(home / ".cache/huggingface/hub", self.fleet.base)
+        # A host that has an address uses no relay.
+        advertises = "advertises" in options and "proxy" not in options and "relay" not in self.fleet.options
+        self.up("--join", self.fleet.token, "--timeout", 5, "--region", self.plan.region, "--island", self.plan.island,
+                *(["--base", self.fleet.base] if "base directory" in options else []),
+                *(self.fleet.advertising(self.address) if advertises else []))
+        mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
+        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror)
+        self.start()
+
+    def start(self):
+        self.up()
+        self.logs.append(self.machine.home / f"serve-{len(self.logs)}.log")
+        flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads") if name in self.plan.options]
+        with self._disk_lock:
+            self.serve = self.machine.start(self.logs[-1], "serve", "--name", self.name, "--gate", GATE_PORT, self.fleet.kind, *flags)
+            self.await_line("godwit: (?!restarting the daemon)")
+        self.is_present = True
+
+    def await_line(self, pattern):
+        until(f"`serve` on {self.name} says '{pattern}'",
+              lambda: self.serve.poll() is not None or re.search(pattern, self.logs[-1].read_text()))
+
+    def leave(self, _seconds=0):
+        self.is_present = False
+        self.serve.terminate()
+        if status := self.serve.wait(PATIENCE_S):
+            raise Failed(f"`serve` on {self.name} ended with status {status} after SIGTERM")
+        self.down()
+
+    def lose(self, _seconds=0):
+        self.is_present = False
+        while self.kill("godwit") | self.kill("godwitd", "python", "python3"):
+            pass
+        self.serve.wait()
+
+    def stop(self, seconds):
+        self.leave()
+        time.sleep(seconds)
+        self.start()
+
+    def reboot(self, seconds):
+        self.lose()
+        time.sleep(seconds)
+        self.start()
+
+    def kill_daemon(self, _seconds):
+        self.kill("godwitd")
+
+    def kill_engine(self, _seconds):
+        self.await_line("godwit: serving")  # `serve` gives up on an engine that has never served.
+        self.kill("python3")
+
+    def deaths(self):
+        said, killed = "".join(log.read_text(errors="replace") for log in self.logs), list(self.killed.values())
+        deaths = [f"{self.name}: {line}" for line in re.findall(r".*has to be restarted.*", said) if not PLANNED_RESTART.search(line)]
+        for name, pattern in ("godwitd", "the daemon has died"), ("python3", "has ended with status"):
+            if len(lines := re.findall(f".*(?:{pattern}).*", said)) > killed.count(name):
+                deaths.append(f"{self.name}: the test has killed {name} {killed.count(name)} times, but `serve` says {lines}")
+        if self.is_present and self.serve.poll() is not None:
+            deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")
+        return deaths + super().deaths()
+
+
+def put_in_cache(cache, model):
+    """Lays the model out as huggingface_hub does."""
+    repository, revision = cache / "models--org--model", secrets.token_hex(20)
+    for directory in f"snapshots/{revision}", "blobs", "refs":
+        (repository / directory).mkdir(parents=True)
+    (repository / "refs/main").write_text(revision)
+    for file in model.iterdir():
+        blob = secrets.token_hex(32)
+        (repository / "blobs" / blob).write_bytes(file.read_bytes())
+        (repository / "snapshots" / revision / file.name).symlink_to(f"../../blobs/{blob}")
+
+
+class Fleet:
+    """This process must be the first of its own namespaces for processes, mounts and the network. They end with it."""
+
+    def __init__(self, plan, base, released):
+        self.options, self.base, self.released, self.net = plan.options, base, released, Internet(BUILD / "tools/godwit")
+        self.kind, = plan.options & ENGINES.keys()
+        Path("/proc/sys/net/ipv4/ip_forward").write_text(str(int("relay" not in self.options)))
+        self.hosts, self.net.proxied_ports = {}, range(PORT - 2, PORT + 1)
+        self._start_trainer()
+        self.serving = [ServingHost(self, host, self._disk_bytes(host)) for host in plan.hosts]
+        self.hosts |= {host.name: host for host in self.serving}
+
+    def _disk_bytes(self, host):
+        """A small disk is little more than what the manual asks for."""
+        starts_from_base = not host.options.isdisjoint(("base directory", "hub cache")) and "new model" not in self.options
+        models = 20 if "small disk" not in host.options else 0.6 if starts_from_base and "reloads" not in host.options else 2.5
+        return int(models * sum(file.stat().st_size for file in self.base.iterdir()))
+
+    def advertising(self, address):
+        """Of three ports, the last is the one that can carry everything."""
+        return ["--advertise", f"{address}:{PORT}"] if "one port" in self.options else ["--advertise", address, "--port", PORT - 2]
+
+    def _start_trainer(self):
+        has_relay = "relay" in self.options
+        trainer = Host("trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)), 128 << 20)
+        self.trainer = self.hosts["trainer"] = trainer
+        self.output, self.secret = trainer.machine.home / "out", trainer.machine.home / "secret"
+        self.output.mkdir()
+        self.secret.touch(0o600)
+        self.secret.write_text(secrets.token_hex(32))
+        made = trainer.up("--publish", POLICY, "--region", "home", "--pool", POOL_PORT, "--pool-root", self.output,
+                          *(["--via", RELAY] if has_relay else self.advertising(trainer.address)))
+        publish = {"listen": f"{trainer.address}:{RANKS_PORT}", "secret": self.secret,
+                   "compact": "yes" if "compact" in self.options else "no"}
+        trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}))
+        self.token = made["token"]
+        if has_relay:
+            self.hosts["relay"] = Host("relay", self.net.public(RELAY.split(":")[0]), RELAY)
+            self.hosts["relay"].up("--relay", "--advertise", RELAY, "--join", made["relay_tokens"][RELAY])
+
+    def _start_mirror(self):
+        directory = Path(tempfile.mkdtemp(prefix="mirror-"))
+        temporary = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        (directory / "conf").write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ access_log access.log; "
+                                        f"{temporary} server {{ listen {MIRROR_PORT}; root files; }} }}")
+        subprocess.Popen([program("nginx", BUILD), "-e", "error.log", "-p", directory, "-c", "conf"], cwd=directory)
+        return {"mirror": directory / "files"}
+
+    def apply(self, event):
+        host = self.hosts[event.target]
+        method = {"kill trainer's daemon": "kill daemon", "long cut": "cut link"}.get(event.what, event.what).replace(" ", "_")
+        getattr(host, method)(event.lasts_s)
+
+    def check_alive(self):
+        """A daemon that `serve` has not started is this process's child, and stays a zombie with its status."""
+        killed = {pid for host in self.hosts.values() for pid in host.killed}
+        deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, status in processes()
+                  if name == "godwitd" and state == "Z" and status and pid not in killed]
+        deaths += [death for host in self.hosts.values() for death in host.deaths()]
+        if deaths:
+            raise Failed("a process has died that the test did not kill:\n" + "\n".join(deaths))
+
+    def shut_down(self):
+        for host in self.hosts.values():
+            if host.is_present:
+                host.leave()
+            elif host not in self.serving:
+                host.down()

@@ -1,0 +1,135 @@
+"""Draws a fleet, ways of publishing and a schedule from a seed. It starts nothing."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+# A seed has one option of each of these groups.
+CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
+# The first serving host has all of these that were drawn, and each other host has some of them.
+HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "mirror", "proxy")
+FLEET_OPTIONS = ("two-host island", "compact", "released daemon")
+RANK_WAYS = ("local ranks", "remote ranks", "trainer hook")
+WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
+RANK_OPTIONS = ("partial", "wait=False")
+TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause", "refused step")
+FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine", "kill trainer's daemon", "cut link", "long cut",
+          "full disk")
+INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS)
+# These need PyTorch, a build of another commit, or half a minute.
+COSTLY = ("trainer hook", "released daemon", "long cut")
+
+SCHEDULE_S = 8
+LONG_CUT_S = 25  # The mesh declares a host dead after 20 s.
+
+
+@dataclass(frozen=True)
+class HostPlan:
+    name: str
+    region: str
+    island: str
+    options: frozenset[str]
+
+
+@dataclass(frozen=True, order=True)
+class Event:
+    """`target` is a host's name, or the way of publishing for a step and the other TRAINER_EVENTS."""
+
+    at_s: float
+    what: str
+    target: str
+    lasts_s: float = 0
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    options: frozenset[str]
+    hosts: list[HostPlan]
+    schedule: list[Event]
+
+    def __str__(self) -> str:
+        hosts = (f"  {h.name}, island {h.island} in {h.region}: {', '.join(sorted(h.options))}" for h in self.hosts)
+        events = (f"  {e.at_s:5.2f} s  {e.what} ({e.target}){f' for {e.lasts_s} s' * bool(e.lasts_s)}" for e in self.schedule)
+        return "\n".join([f"seed {self.seed}: {', '.join(sorted(self.options))}", *hosts, *events])
+
+
+def draw_options(rng: random.Random, without: Iterable[str]) -> set[str]:
+    options = {option for option in INDEPENDENT if rng.random() < (0.25 if option in COSTLY else 0.45)} - set(without)
+    options |= {rng.choice(group) for group in CHOICES}
+    if options.isdisjoint(WAYS):
+        options.add("directories")
+    if options.isdisjoint(RANK_WAYS):
+        options -= set(RANK_OPTIONS)
+    return options
+
+
+def draw_hosts(rng: random.Random, options: set[str]) -> list[HostPlan]:
+    def some() -> set[str]:
+        return {option for option in (*HOST_OPTIONS, "advertises") if option in options | {"advertises"} and rng.random() < 0.5}
+
+    def alone(name: str, own: set[str]) -> HostPlan:
+        return HostPlan(name, rng.choice(("home", "east", "west")), name, frozenset(own))
+
+    hosts = [HostPlan("a", "east", "a", frozenset(options & set(HOST_OPTIONS) | some()))]
+    if "two-host island" in options:  # One of its hosts must be able to dial the other.
+        hosts.append(HostPlan("a2", "east", "a", frozenset(some() - {"proxy"} | {"advertises"})))
+    hosts.append(alone("b", some()))
+    if options >= {"leave", "lose"}:
+        hosts.append(alone("c", some()))
+    if "join" in options:
+        hosts.append(alone("late", some()))
+    if "released daemon" in options:
+        hosts.append(alone("released", {"released daemon", "advertises"}))
+    return hosts
+
+
+def draw_training(rng: random.Random, options: set[str]) -> list[Event]:
+    """Each way of publishing is one job, which begins with a step. The jobs follow each other."""
+    ways = [way for way in WAYS if way in options]
+    rng.shuffle(ways)
+    jobs: dict[str, list[str]] = {way: [] for way in ways}
+    for what in [what for what in TRAINER_EVENTS if what in options for _ in range(rng.randint(1, 2))] + ["step"] * 5:
+        jobs[rng.choice(ways)].append(what)
+    events = [(what, way) for way, job in jobs.items() for what in ["step", *rng.sample(job, len(job))]]
+    times = sorted(rng.sample(range(100 * SCHEDULE_S), len(events)))
+    return [Event(at / 100, what, way) for at, (what, way) in zip(times, events)]
+
+
+def draw_faults(rng: random.Random, options: set[str], hosts: list[HostPlan], training: list[Event]) -> list[Event]:
+    """Most faults come just after a publication has begun, so that they meet a transfer or a commit."""
+    # A released daemon has faults that cannot be fixed any more, so only its link is cut.
+    serving = [h.name for h in hosts if h.name not in ("late", "released")]
+    events, gone_at_s = [], {}
+    for what in [what for what in FAULTS if what in options]:
+        is_final = what in ("join", "leave", "lose")
+        for _ in range(1 if is_final or what == "long cut" else rng.randint(1, 2)):
+            at_s = round(rng.choice(training).at_s + rng.expovariate(10), 2)
+            present = [name for name in serving if at_s < gone_at_s.get(name, math.inf)]
+            staying = [name for name in serving[1:] if name not in gone_at_s]
+            target = rng.choice({"join": ["late"], "leave": staying, "lose": staying, "kill trainer's daemon": ["trainer"],
+                                 "kill daemon": present + ["relay"] * ("relay" in options), "full disk": [*present, "trainer"],
+                                 "cut link": [*(h.name for h in hosts), "trainer"], "long cut": [*present, "trainer"]}.get(what, present))
+            if is_final:
+                gone_at_s[target] = at_s
+            lasts_s = 0 if is_final else LONG_CUT_S if what == "long cut" else round(rng.uniform(0.1, 4), 1)
+            events.append(Event(at_s, what, target, lasts_s))
+    return events
+
+
+def draw(seed: int, without: Iterable[str] = ()) -> Plan:
+    rng = random.Random(seed)
+    options = draw_options(rng, without)
+    hosts, training = draw_hosts(rng, options), draw_training(rng, options)
+    return Plan(seed, frozenset(options), hosts, sorted(training + draw_faults(rng, options, hosts, training)))
+
+
+def pairs_of(options: Iterable[str]) -> set[tuple[str, str]]:
+    return set(itertools.combinations(sorted(options), 2))
+
+
+ALL_PAIRS = pairs_of([*INDEPENDENT, *itertools.chain(*CHOICES)]).difference(*map(pairs_of, CHOICES))

@@ -1,0 +1,77 @@
+"""One of the two ranks of a trainer. It reads orders from standard input, one JSON object a line, and answers each with a line.
+
+Usage: rank.py RANK PUBLISHER-OPTIONS [RENDEZVOUS-FILE]. With the file it publishes through godwit_trainers, which needs PyTorch.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from pathlib import Path
+
+import godwit
+import numpy as np
+from godwit.demo.model import list_tensors
+
+RANK, RANKS, OPTIONS = int(sys.argv[1]), 2, json.loads(sys.argv[2])
+
+
+class Slices:
+    """Each rank holds half of every tensor."""
+
+    def __init__(self):
+        self.publisher = godwit.Publisher(rank=RANK, ranks=RANKS, **OPTIONS)
+
+    def hand_over(self, tensors, number, **flags):
+        with self.publisher.version(number, wait=False, **flags) as version:
+            for name, bits in tensors.items():
+                first = RANK * len(bits) // RANKS
+                version.put(name, bits[first:first + len(bits) // RANKS], (first, *[0] * (bits.ndim - 1)))
+
+
+class Replicas:
+    """Each rank holds every tensor, and the hook divides the work."""
+
+    def __init__(self):
+        import torch.distributed as dist
+        from godwit_trainers.ranks import Ranks
+
+        if not dist.is_initialized():
+            dist.init_process_group("gloo", f"file://{sys.argv[3]}", rank=RANK, world_size=RANKS)
+        self.publisher = Ranks(**OPTIONS)
+
+    def hand_over(self, tensors, number, **flags):
+        import torch
+
+        self.publisher.publish({name: torch.from_numpy(bits.view("i2")).view(torch.bfloat16) for name, bits in tensors.items()},
+                               number, **flags)
+
+
+def read(directory, names):
+    """`names` has pairs of the name under which the trainer holds a tensor, and its name in the directory."""
+    stored, tensors = {tensor.name: tensor for tensor in list_tensors(Path(directory))}, {}
+    for held, name in names:
+        memory = np.empty(stored[name].size, np.uint8)
+        stored[name].read_into(memory)
+        tensors[held] = stored[name].elements(memory)
+    return tensors
+
+
+trainer = None
+for line in sys.stdin:
+    order = json.loads(line)
+    try:
+        trainer = trainer or (Replicas if len(sys.argv) > 3 else Slices)()
+        tensors = read(order["directory"], order["names"][RANK])
+        trainer.hand_over(tensors, order["number"], partial=order["partial"], rewind=order["rewind"])
+        if order["then"] != "wait":  # The next step of training overwrites the weights.
+            for bits in tensors.values():
+                bits[...] = 0
+            time.sleep(0.02)
+        if order["then"] == "exit":
+            break
+        trainer.publisher.wait()
+        print("{}", flush=True)
+    except (godwit.GodwitError, RuntimeError, ValueError) as error:
+        print(json.dumps({"error": str(error), "has_publisher": bool(trainer)}), flush=True)
