@@ -7,39 +7,45 @@
 
 #define RETRY_NS 1000000000ull
 
-static struct gw_slot *slot_of(struct gw_slots *s, const char *name)
+struct gw_slot {
+	struct gw_slot *next;
+	const char *name; /* constant text */
+	size_t n;
+	uint8_t value[];
+};
+
+/* Returns the link that points to the slot's late value, or else the end of the list. */
+static struct gw_slot **find_late(struct gw_slots *s, const char *name)
 {
-	for (size_t i = 0; i < GW_SLOTS_MAX; i++) {
-		if (s->v[i].name && strcmp(s->v[i].name, name))
-			continue;
-		s->v[i].name = name;
-		return &s->v[i];
-	}
-	abort(); /* more slots than the machines have */
+	struct gw_slot **at = &s->late;
+
+	while (*at && strcmp((*at)->name, name))
+		at = &(*at)->next;
+	return at;
 }
 
-static int any_late(const struct gw_slots *s)
+static void remove_late(struct gw_slot **at)
 {
-	for (size_t i = 0; i < GW_SLOTS_MAX; i++)
-		if (s->v[i].p)
-			return 1;
-	return 0;
+	struct gw_slot *slot = *at;
+
+	if (slot)
+		*at = slot->next;
+	free(slot);
 }
 
 static void try_again(void *ctx)
 {
 	struct gw_slots *s = ctx;
 
-	for (size_t i = 0; i < GW_SLOTS_MAX; i++) {
-		struct gw_slot *slot = &s->v[i];
-
-		if (!slot->p || gw_store_put(s->store, slot->name, slot->p, slot->n, NULL))
+	for (struct gw_slot **at = &s->late; *at;) {
+		if (gw_store_put(s->store, (*at)->name, (*at)->value, (*at)->n, NULL)) {
+			at = &(*at)->next;
 			continue;
-		GW_LOG(state_durable, "slot", slot->name, NULL);
-		free(slot->p);
-		slot->p = NULL;
+		}
+		GW_LOG(state_durable, "slot", (*at)->name, NULL);
+		remove_late(at);
 	}
-	if (any_late(s))
+	if (s->late)
 		(void)gw_timer_set(s->loop, &s->timer, gw_loop_now_ns(s->loop) + RETRY_NS);
 	gw_sink_written(s->sink, gw_slots_error(s)); /* not at once: the step that this leads to may persist again */
 }
@@ -58,50 +64,48 @@ void gw_slots_end(struct gw_slots *s)
 {
 	if (s->loop)
 		gw_timer_stop(s->loop, &s->timer);
-	for (size_t i = 0; i < GW_SLOTS_MAX; i++)
-		free(s->v[i].p);
+	while (s->late)
+		remove_late(&s->late);
 	memset(s, 0, sizeof *s);
 }
 
-static int keep(struct gw_slots *s, struct gw_slot *slot, struct gw_bytes data)
+static int keep(struct gw_slots *s, const char *name, struct gw_bytes data)
 {
-	uint8_t *p = malloc(data.n ? data.n : 1);
+	struct gw_slot **at = find_late(s, name), *slot = malloc(sizeof *slot + data.n);
 
-	if (!p)
+	if (!slot)
 		return GW_ENOMEM;
+	remove_late(at);
+	*slot = (struct gw_slot){*at, name, data.n};
 	if (data.n)
-		memcpy(p, data.p, data.n);
-	free(slot->p);
-	slot->p = p;
-	slot->n = data.n;
+		memcpy(slot->value, data.p, data.n);
+	*at = slot;
 	return s->timer.node ? 0 : gw_timer_set(s->loop, &s->timer, gw_loop_now_ns(s->loop) + RETRY_NS);
 }
 
 int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data)
 {
-	struct gw_slot *slot = slot_of(s, name);
 	struct gw_diag why = {""};
 	int err = gw_store_put(s->store, name, data.p, data.n, &why);
 
 	if (!err) {
-		free(slot->p);
-		slot->p = NULL;
+		remove_late(find_late(s, name));
 		return 0;
 	}
 	GW_LOG(state_not_durable, "slot", name, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	s->err = err;
-	return keep(s, slot, data) ? GW_ENOMEM : err;
+	return keep(s, name, data) ? GW_ENOMEM : err;
 }
 
 int gw_slots_error(const struct gw_slots *s)
 {
-	return any_late(s) ? s->err : 0;
+	return s->late ? s->err : 0;
 }
 
 int gw_slots_late(const struct gw_slots *s, const char *name)
 {
-	for (size_t i = 0; i < GW_SLOTS_MAX; i++)
-		if (s->v[i].p && !strcmp(s->v[i].name, name))
+	for (const struct gw_slot *slot = s->late; slot; slot = slot->next)
+		if (!strcmp(slot->name, name))
 			return 1;
 	return 0;
 }

@@ -11,19 +11,13 @@
 #include "io/os/store.h"
 #include "wire/step.h"
 
-enum { GW_SLOTS_MAX = 4 };
-
 struct gw_slots {
 	struct gw_store *store;
 	struct gw_loop *loop;
 	struct gw_sink sink;
 	struct gw_timer timer;
-	int err; /* the last */
-	struct gw_slot {
-		const char *name; /* constant text */
-		uint8_t *p;       /* what is not durable yet, or NULL */
-		size_t n;
-	} v[GW_SLOTS_MAX];
+	int err;              /* the last */
+	struct gw_slot *late; /* a list of the values that are not durable yet; there may be any number of slots */
 };
 
 void gw_slots_init(struct gw_slots *s, struct gw_store *store, struct gw_loop *loop, struct gw_sink sink);

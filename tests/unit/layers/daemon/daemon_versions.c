@@ -420,6 +420,43 @@ START_TEST(a_slot_is_written_again_until_it_is_durable)
 }
 END_TEST
 
+START_TEST(any_number_of_slots_can_wait_for_the_disk)
+{
+	enum { SLOTS = 40 };
+	char names[SLOTS][16];
+	struct gw_store *store;
+	struct gw_slots slots;
+
+	shaky_ops = *gw_fs_os()->ops;
+	shaky_ops.rename = shaky_rename;
+	ck_assert_int_eq(gw_store_open(&store, &shaky, world_path(&w, "shaky"), 0, NULL), 0);
+	gw_slots_init(&slots, store, w.loop, world_sink(&w));
+	rename_err = GW_ENOSPACE;
+	for (int i = 0; i < SLOTS; i++) {
+		(void)snprintf(names[i], sizeof names[i], "slot%d", i);
+		ck_assert_int_eq(gw_slots_put(&slots, names[i], bytes_of("old")), GW_ENOSPACE);
+	}
+	rename_err = 0;
+	for (int i = 0; i < SLOTS; i += 2)
+		ck_assert_int_eq(gw_slots_put(&slots, names[i], bytes_of("new")), 0);
+	for (int i = 0; i < SLOTS; i++)
+		ck_assert_int_eq(gw_slots_late(&slots, names[i]), i % 2);
+	while (gw_slots_error(&slots))
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	for (int i = 0; i < SLOTS; i++) {
+		uint8_t *p;
+		size_t n;
+
+		ck_assert_int_eq(gw_store_get(store, names[i], &p, &n, NULL), 0);
+		ck_assert_uint_eq(n, 3);
+		ck_assert_mem_eq(p, i % 2 ? "old" : "new", 3);
+		free(p);
+	}
+	gw_slots_end(&slots);
+	gw_store_free(store);
+}
+END_TEST
+
 START_TEST(a_state_folder_has_one_process)
 {
 	struct gw_diag why = {""};
@@ -458,6 +495,7 @@ TCase *daemon_versions_tests(void)
 	tcase_add_test(t, another_run_has_folders_of_its_own);
 	tcase_add_test(t, strange_files_do_no_harm);
 	tcase_add_test(t, a_slot_is_written_again_until_it_is_durable);
+	tcase_add_test(t, any_number_of_slots_can_wait_for_the_disk);
 	tcase_add_test(t, a_state_folder_has_one_process);
 	return t;
 }
