@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/refusal.h"
@@ -169,4 +170,17 @@ int gw_diag_wrap(struct gw_diag *why, int err, const char *fmt, ...)
 	if (err == GW_EACCESS)
 		gw_diag_name_user(why);
 	return err;
+}
+
+static const char *_Atomic abort_cause;
+
+void gw_abort(const char *cause)
+{
+	abort_cause = cause;
+	abort();
+}
+
+const char *gw_abort_cause(void)
+{
+	return abort_cause;
 }

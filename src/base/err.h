@@ -42,4 +42,9 @@ int gw_diag_set(struct gw_diag *why, int err, const char *fmt, ...) __attribute_
 /* Puts "prefix: " before what is there (or the error's text where nothing is); returns err. */
 int gw_diag_wrap(struct gw_diag *why, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 
+/* Ends the process where going on would be wrong. godwitd logs and records the cause (daemon/crash.h). */
+_Noreturn void gw_abort(const char *cause);
+/* The cause, once gw_abort has been called, and else NULL. */
+const char *gw_abort_cause(void);
+
 #endif

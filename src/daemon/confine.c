@@ -72,18 +72,20 @@ static struct sock_filter program[] = {
 
 /* clang-format on */
 
-/* The call was not made. In a thread that blocks all signals, as libzmq's do, the kernel ends the process without
- * this. */
+static struct sigaction previous;
+
+/* The call was not made. In a thread that blocks SIGSYS, the kernel ends the process without this. */
 static void on_forbidden(int signo, siginfo_t *info, void *context)
 {
 	char number[16], pid[16];
 
-	(void)context;
 	(void)snprintf(number, sizeof number, "%d", info->si_syscall);
 	(void)snprintf(pid, sizeof pid, "%d", (int)getpid()); /* not the daemon's where a library started it */
 	GW_LOG(seccomp_violated, "number", number, "pid", pid, "remedy",
 	       "check for an intrusion; if a system library makes this call (ausyscall gives its name), set "
 	       "host.seccomp = no", NULL);
+	if (previous.sa_flags & SA_SIGINFO) /* crash.c */
+		previous.sa_sigaction(signo, info, context);
 	(void)raise(signo); /* comes when this function returns, and then nothing catches it */
 }
 
@@ -96,7 +98,7 @@ int gw_confine(struct gw_diag *why)
 	unsigned flags = SECCOMP_FILTER_FLAG_TSYNC | SECCOMP_FILTER_FLAG_SPEC_ALLOW;
 
 	(void)sigemptyset(&sa.sa_mask);
-	if (sigaction(SIGSYS, &sa, NULL) || prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ||
+	if (sigaction(SIGSYS, &sa, &previous) || prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ||
 	    syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &filter))
 		return gw_diag_set(why, GW_EUNSUP, "the kernel rejected the seccomp filter: %s", strerror(errno));
 	return 0;

@@ -21,11 +21,10 @@ struct gw_core_pending {
 };
 
 /* Crash-only: the machines may have lost something, the disk has not. */
-static void fail(struct gw_core *c, int err)
+static _Noreturn void fail(int err)
 {
 	GW_LOG(node_failed, "error", gw_err_text(err), NULL);
-	c->env.stopping = 1;
-	gw_loop_stop(c->env.loop, 1);
+	gw_abort(err == GW_ENOMEM ? "out of memory for the state of the mesh" : "a state machine of the mesh failed");
 }
 
 static void wait_in_line(struct gw_core *c, const struct gw_event *ev)
@@ -34,10 +33,8 @@ static void wait_in_line(struct gw_core *c, const struct gw_event *ev)
 	struct gw_core_pending *p = calloc(1, sizeof *p + have_n);
 
 	assert(!ev->msg && !ev->head && !ev->manifest && !ev->record && !ev->identity && !ev->raw.p);
-	if (!p) {
-		fail(c, GW_ENOMEM);
-		return;
-	}
+	if (!p)
+		fail(GW_ENOMEM);
 	p->ev = *ev;
 	if (have_n)
 		memcpy(p->have, ev->have, have_n);
@@ -76,7 +73,7 @@ static int persist(struct gw_core *c, const struct gw_action *act)
 	int err = gw_slots_put(&c->slots, act->slot, act->data);
 
 	if (err == GW_ENOMEM)
-		fail(c, err);
+		fail(err);
 	return err;
 }
 
@@ -92,7 +89,7 @@ static void act_on(struct gw_core *c, const struct gw_action *act, int *not_dura
 	switch (act->kind) {
 	case GW_ACT_TIMER:
 		if (gw_loop_at(c->env.loop, act->at_ns, fire, c, act->key))
-			fail(c, GW_ENOMEM);
+			fail(GW_ENOMEM);
 		break;
 	case GW_ACT_SEND:
 		if (*not_durable || !may_say(c, act->msg))
@@ -175,10 +172,8 @@ static void step(struct gw_core *c, const struct gw_event *given)
 		gw_rollout_report(c->rollout);
 	gw_actions_reset(&c->actions);
 	err = gw_node_step(c->env.node, &ev, &c->actions);
-	if (err || c->actions.err) {
-		fail(c, err ? err : c->actions.err);
-		return;
-	}
+	if (err || c->actions.err)
+		fail(err ? err : c->actions.err);
 	for (size_t i = 0; i < c->actions.n; i++)
 		act_on(c, &c->actions.v[i], &not_durable);
 }
@@ -245,6 +240,11 @@ struct gw_node_limits gw_core_limits(const struct gw_config *cfg)
 	return (struct gw_node_limits){cfg->limits_rate, cfg->limits_border_rate, cfg->limits_disk,
 				       cfg->limits_fallback_rate, cfg->limits_stall, cfg->limits_region_rate,
 				       cfg->limits_rebuild != 0};
+}
+
+void gw_core_report_exits(struct gw_core *c, const struct gw_exits *exits)
+{
+	gw_node_report_exits(c->env.node, exits);
 }
 
 void gw_core_reconfigured(struct gw_core *c)

@@ -13,9 +13,12 @@
 
 struct gw_control;
 struct gw_core;
+struct gw_exits;
 
 /* Reads the state folder and starts all parts. On error what was started is stopped. `cfg` stays the caller's. */
 int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, struct gw_config *cfg, struct gw_diag *why);
+/* Lets the host report how its earlier daemons ended. `exits` must outlive the core. */
+void gw_core_report_exits(struct gw_core *core, const struct gw_exits *exits);
 /* SIGHUP changed *cfg: the parts that hold a copy of a key take it over. */
 void gw_core_reconfigured(struct gw_core *core);
 /* Takes the gates and the pool out of service for good. Returns how many requests they still hold. */

@@ -23,6 +23,7 @@
 #include "daemon/confine.h"
 #include "daemon/control/control.h"
 #include "daemon/core.h"
+#include "daemon/crash.h"
 #include "daemon/publish/release.h"
 #include "daemon/state/identity.h"
 #include "daemon/state/bootstraps.h"
@@ -422,6 +423,7 @@ static void flush_log(void *ctx)
 static int start(struct host *h, struct gw_diag *why)
 {
 	struct gw_alone_config alone = {.fs = h->fs, .cfg = &h->cfg, .base = h->opt.base, .base_version = h->opt.base_version};
+	const struct gw_exits *exits = NULL;
 	int err = gw_trust_init();
 	char path[PATH_MAX];
 
@@ -429,6 +431,8 @@ static int start(struct host *h, struct gw_diag *why)
 		err = take_state(h, why);
 	if (!err)
 		gw_format_mark(h->fs, h->cfg.host_state);
+	if (!err)
+		exits = gw_crash_open_record(h->fs, h->cfg.host_state);
 	if (!err && !h->opt.join)
 		h->opt.join = brought_token(h, path, sizeof path);
 	if (!err && h->opt.join)
@@ -450,6 +454,7 @@ static int start(struct host *h, struct gw_diag *why)
 	err = gw_core_start(&h->core, h->loop, h->fs, &h->cfg, why);
 	if (err)
 		return err;
+	gw_core_report_exits(h->core, exits);
 	h->monitored = gw_core_monitored(h->core);
 	return gw_monitor_new(&h->monitor, &h->monitored, why);
 }
@@ -490,6 +495,7 @@ int main(int argc, char **argv)
 
 	gw_private_process(); /* it will hold keys */
 	gw_log_setup(GW_LOG_INFO, GW_LOG_TEXT, "godwitd");
+	gw_crash_catch();
 	h.fs = gw_fs_os();
 	if (err) {
 		(void)fprintf(stderr, "godwitd: %s\n", why.text);
@@ -533,14 +539,17 @@ int main(int argc, char **argv)
 		if (h.core)
 			gw_status_line_begin(&h.monitored);
 		err = gw_loop_run(h.loop);
-		if (err < 0)
+		if (err < 0) {
 			GW_LOG(loop_failed, "error", gw_err_text(err), NULL);
+			gw_abort("the event loop failed");
+		}
 	}
 	gw_monitor_free(h.monitor);
 	gw_core_stop(h.core);
 	gw_alone_stop(h.alone);
 	if (h.loop)
 		gw_loop_free(h.loop);
+	gw_crash_close_record();
 	gw_claim_release(h.claim);
 	gw_log_flush();
 	return err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */

@@ -99,6 +99,7 @@ struct gw_node {
 		enum gw_trouble trouble;
 	} *publishers;
 	size_t publisher_count;
+	const struct gw_exits *exits; /* or NULL */
 	int state_err, disk_err; /* as the owner reports; of this object: */
 	struct gw_digest disk_object;
 	struct gw_query *queries[GW_NODE_QUERIES_MAX];

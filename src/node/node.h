@@ -94,6 +94,9 @@ int gw_node_report(struct gw_node *n, const struct gw_r_host_status *status);
 void gw_node_report_pool(struct gw_node *n, const struct gw_r_host_status *status);
 /* Why what must be persisted cannot be, or 0. */
 void gw_node_report_disk(struct gw_node *n, int err);
+/* How this host's earlier daemons ended (report/exits.h). `exits` must outlive the node. */
+struct gw_exits;
+void gw_node_report_exits(struct gw_node *n, const struct gw_exits *exits);
 /* What is wrong with a policy that this host publishes, or GW_TROUBLE_NONE. */
 void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_trouble trouble, const char *text);
 /* What this host is waiting for in its island, as text for health; empty if nothing. */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "node/inner.h"
+#include "report/exits.h"
 
 enum { NAME_MAX_BYTES = 64, FLOW_MAX_BYTES = 1 + GW_MEMBER_TEXT_MAX + 10 };
 
@@ -95,6 +96,11 @@ void gw_node_report_disk(struct gw_node *n, int err)
 	n->state_err = err;
 }
 
+void gw_node_report_exits(struct gw_node *n, const struct gw_exits *exits)
+{
+	n->exits = exits;
+}
+
 /* --- a record --- */
 
 static uint8_t state_of(const struct gw_r_host_status *r, const struct gw_board_policy *p)
@@ -125,6 +131,8 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 	r->border_tx_bytes = border.tx_bytes;
 	r->rx_bytes_per_s = rates.rx_bytes;
 	r->tx_bytes_per_s = rates.tx_bytes;
+	if (n->exits)
+		gw_exits_summarise(n->exits, r);
 }
 
 static int has_pool_for(const struct gw_node *n, struct gw_text policy)

@@ -5,6 +5,7 @@
 
 #include "base/utf8.h"
 #include "node/inner.h"
+#include "report/exits.h"
 #include "trust/role.h"
 
 enum { WORDS = 2 * GW_RECORD_ERROR_MAX };
@@ -87,6 +88,12 @@ void gw_trouble_find(const struct gw_node *n, size_t i, const struct gw_board_po
 	char words[WORDS] = "";
 
 	r->trouble = (uint8_t)find(n, i, p, r, words);
+	/* What is wrong now comes first, and `serve` goes by the note about a reload. */
+	if (r->crashes && r->crash_age_s < GW_CRASH_UNHEALTHY_S && !gw_trouble_is_unhealthy(r->trouble) &&
+	    r->trouble != GW_TROUBLE_RELOADS && (r->trouble || !r->last_error.n)) {
+		r->trouble = GW_TROUBLE_CRASHED;
+		(void)snprintf(words, WORDS, "the daemon crashed: %.*s", (int)r->crash_cause.n, r->crash_cause.p);
+	}
 	if (words[0])
 		r->last_error = (struct gw_text){room, gw_utf8_clean(room, GW_RECORD_ERROR_MAX + 1, words)};
 	gw_trouble_mark_clone(n, GW_HOST_SELF, r, room);

@@ -2,6 +2,7 @@ noinst_LTLIBRARIES += libgw_report.la
 libgw_report_la_SOURCES = src/report/claims.c src/report/claims.h src/report/inside.h src/report/ledger.c \
 	src/report/ledger.h src/report/ledger_pack.c src/report/out.c src/report/out.h src/report/phases.c \
 	src/report/phases.h src/report/record.c src/report/record.h src/report/report.c src/report/report.h \
-	src/report/report_health.c src/report/report_ledger.c src/report/trouble.def
+	src/report/report_health.c src/report/report_ledger.c src/report/trouble.def \
+	src/report/exits.c src/report/exits.h
 
 EXTRA_DIST += src/report/README

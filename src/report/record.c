@@ -28,7 +28,7 @@ int gw_record_answered(const struct gw_r_host_status *r)
 
 void gw_record_drop_policy(struct gw_r_host_status *h)
 {
-	if (h->trouble != GW_TROUBLE_CLONED)
+	if (h->trouble != GW_TROUBLE_CLONED && h->trouble != GW_TROUBLE_CRASHED)
 		h->last_error.n = h->trouble = 0;
 	h->policy.n = h->island.n = h->engine.n = h->adapters.n = h->notice.n = 0;
 	h->bytes_in_place = h->bytes_by_loader = h->bytes_unverified = 0;
@@ -41,7 +41,7 @@ void gw_record_drop_policy(struct gw_r_host_status *h)
 size_t gw_record_extra(const struct gw_r_host_status *r)
 {
 	return r->name.n + r->region.n + r->island.n + r->policy.n + r->engine.n + r->last_error.n + r->release.n +
-	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n;
+	       r->flows.n + r->adapters.n + r->ledger.n + r->notice.n + r->crash_cause.n;
 }
 
 static void *put(uint8_t **at, const void *p, size_t n)
@@ -55,7 +55,7 @@ static void *put(uint8_t **at, const void *p, size_t n)
 void gw_record_move(struct gw_r_host_status *r, void *room)
 {
 	struct gw_text *texts[] = {&r->name,   &r->region,     &r->island, &r->policy,
-				   &r->engine, &r->last_error, &r->release, &r->notice};
+				   &r->engine, &r->last_error, &r->release, &r->notice, &r->crash_cause};
 	struct gw_bytes *lists[] = {&r->flows, &r->adapters, &r->ledger};
 	uint8_t *at = room;
 

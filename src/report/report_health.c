@@ -131,6 +131,18 @@ static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_end(w, "}");
 }
 
+static void put_crashes(struct gw_wr *w, const struct gw_r_host_status *h)
+{
+	gw_out(w, "crashes", h->crashes || h->kills ? "{" : "null");
+	if (!h->crashes && !h->kills)
+		return;
+	gw_out_u64(w, "crashed", h->crashes);
+	gw_out_u64(w, "killed", h->kills);
+	gw_out_count(w, "age_s", h->crashes ? (int64_t)h->crash_age_s : -1);
+	gw_out_text(w, "cause", h->crash_cause);
+	gw_out_end(w, "}");
+}
+
 static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t head)
 {
 	gw_out(w, NULL, "{");
@@ -158,6 +170,7 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 	else
 		gw_out(w, "notice", "null");
 	put_pool(w, h);
+	put_crashes(w, h);
 	put_trouble(w, trouble_of(h));
 	gw_out_end(w, "}");
 }

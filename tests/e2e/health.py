@@ -219,7 +219,7 @@ class Story(Fleet):
         self.lab.wait("the ledger is on the disk", 30, lambda: before["error"].encode() in (self.c.state / "ledger").read_bytes())
         self.c.kill()
         self.all_say([[self.trainer, self.a, self.b]])
-        self.truth.lives["c"] = Life()
+        self.truth.lives["c"] = Life(crashes={"crashed": 0, "killed": 1, "age_s": None, "cause": ""})
         self.c.start()
         self.wait_served(1)
         self.all_say()

@@ -59,6 +59,7 @@ class Life:
     samples: List[Tuple[float, float, Dict[str, int]]] = field(default_factory=list)  # taken between two instants
     pause_ms: object = 0
     apply_ms: object = 0
+    crashes: Optional[Json] = None  # of the daemons before it
 
     def sample(self, h: Host) -> None:
         before = time.monotonic()
@@ -91,7 +92,7 @@ class Truth:
                 **{k: life.count(k) for k in COUNTERS}, "rx_bytes_per_s": life.rate("rx_bytes"), "tx_bytes_per_s": life.rate("tx_bytes"),
                 "last_apply_ms": life.apply_ms if engine else 0, "last_pause_ms": life.pause_ms if engine else 0, "last_error": "",
                 "release": self.release, "clock_ahead_ms": 0, "draining": False, "adapters": [], "notice": None, "trouble": "",
-                "pool": None}
+                "pool": None, "crashes": life.crashes}
 
     def tensor_bytes(self) -> int:
         """Of a version: its files without their headers."""

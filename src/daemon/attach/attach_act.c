@@ -101,7 +101,8 @@ static void push_surely(struct gw_attach *a, const struct gw_engine_event *ev, i
 {
 	if (push(a, ev, first)) {
 		GW_LOG(commit_out_of_memory, NULL);
-		abort(); /* crash-only: the engine side puts the memory right, and a new daemon proves it */
+		/* The engine puts its memory right, and a new daemon verifies it. */
+		gw_abort("out of memory for an event of a commit");
 	}
 }
 
@@ -466,7 +467,7 @@ static int step(struct gw_attach *a, const struct gw_engine_event *ev)
 	err = gw_engine_step(a->engine, &e, &a->actions);
 	if (a->actions.err) {
 		GW_LOG(engine_out_of_memory, NULL);
-		abort(); /* as in push_surely */
+		gw_abort("out of memory for the state of an engine"); /* as in push_surely */
 	}
 	if (a->group)
 		count_unanswered(a->group, &e, owed, gw_engine_state(a->engine) != before);

@@ -22,7 +22,7 @@ static void on_sweep(void *ctx)
 	gw_front_sweep(f, gw_loop_now_ns(f->loop));
 	gw_front_settle(f);
 	if (gw_timer_set(f->loop, &f->sweep, gw_loop_now_ns(f->loop) + every_ns))
-		abort(); /* Without the timer, nobody would ever be late. */
+		gw_abort("out of memory for the timer that ends late requests");
 }
 
 static void *run(void *arg)
@@ -30,7 +30,7 @@ static void *run(void *arg)
 	struct gw_front *f = arg;
 
 	if (gw_loop_run(f->loop))
-		abort(); /* A daemon that starts again will serve, and this one would not. */
+		gw_abort("the event loop of an HTTP server failed"); /* A new daemon will serve again. */
 	return NULL;
 }
 

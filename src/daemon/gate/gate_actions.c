@@ -61,7 +61,7 @@ static void act(struct gw_gate *g, const struct gw_admit_action *a)
 		break;
 	case GW_AA_TIMER:
 		if (gw_timer_set(g->front.loop, &g->timer, a->at_ns))
-			abort(); /* as for all of a front's timers */
+			gw_abort("out of memory for a gate's timer");
 		break;
 	}
 }

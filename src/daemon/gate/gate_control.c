@@ -166,7 +166,7 @@ static void go_on(struct gw_gate *g)
 	else
 		at = gw_max_u64(c->machine.next_ns, now + 1000000);
 	if (gw_timer_set(g->front.loop, &c->timer, at))
-		abort(); /* as for all of the gate's timers */
+		gw_abort("out of memory for a gate's timer");
 }
 
 /* It did not answer in time, could not be asked, or it is time for the next round. */
@@ -189,7 +189,7 @@ void gw_gate_control_hand_over(struct gw_gate *g, const struct gw_engine_control
 	c->machine.asked = 0;
 	c->hands_over = 1;
 	if (gw_timer_set(g->front.loop, &c->timer, send_ask(g, ask) ? now : now + GW_HANDOVER_NS))
-		abort(); /* as for all of the gate's timers */
+		gw_abort("out of memory for a gate's timer");
 }
 
 /* --- versions --- */

@@ -10,7 +10,7 @@
 static void step(struct gw_gate *g, const struct gw_admit_event *ev)
 {
 	if (gw_admit_step(g->admit, ev, &g->said))
-		abort(); /* crash-only: a new daemon asks the engine what it serves */
+		gw_abort("out of memory for a gate's requests"); /* A new daemon asks the engine what it serves. */
 }
 
 /* --- told by others --- */

@@ -100,7 +100,7 @@ static void act(struct gw_front *f)
 		return;
 	pool->timer_ns = at_ns;
 	if (gw_timer_set(pool->front.loop, &pool->timer, at_ns))
-		abort(); /* as for all of a front's timers */
+		gw_abort("out of memory for the pool's timer");
 }
 
 static void on_timer(void *ctx)

@@ -27,7 +27,7 @@ static void host_out_of_memory(void *ctx)
 {
 	(void)ctx;
 	GW_LOG(commit_out_of_memory, NULL);
-	abort();
+	gw_abort("out of memory for an island's commit");
 }
 
 static void host_set_timer(void *ctx, uint64_t at_ns)

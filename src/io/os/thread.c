@@ -2,26 +2,57 @@
 
 #include <sched.h>
 #include <signal.h>
+#include <stdlib.h>
 
 #include "base/err.h"
 #include "base/num.h"
 #include "io/os/resources.h"
 
+const int gw_thread_faults[] = {SIGBUS, SIGSEGV, SIGFPE, SIGILL, SIGABRT, SIGTRAP, SIGSYS, 0};
+
+struct entry {
+	void *(*run)(void *arg);
+	void *arg;
+};
+
+void gw_thread_use_signal_stack(char stack[GW_THREAD_SIGNAL_STACK_BYTES])
+{
+	stack_t now;
+
+	if (!sigaltstack(NULL, &now) && now.ss_flags & SS_DISABLE)
+		(void)sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = GW_THREAD_SIGNAL_STACK_BYTES}, NULL);
+}
+
+static void *enter(void *arg)
+{
+	char signal_stack[GW_THREAD_SIGNAL_STACK_BYTES]; /* An overflow happens at the other end of the stack. */
+	const struct entry entry = *(struct entry *)arg;
+
+	free(arg);
+	gw_thread_use_signal_stack(signal_stack);
+	return entry.run(entry.arg);
+}
+
 int gw_thread_start(pthread_t *t, const char *name, void *(*run)(void *arg), void *arg)
 {
-	static const int faults[] = {SIGBUS, SIGSEGV, SIGFPE, SIGILL, SIGABRT, SIGTRAP, SIGSYS};
+	struct entry *entry = malloc(sizeof *entry);
 	sigset_t block, before;
 	int err;
 
+	if (!entry)
+		return GW_ENOMEM;
+	*entry = (struct entry){run, arg};
 	(void)sigfillset(&block);
-	for (size_t i = 0; i < sizeof faults / sizeof faults[0]; i++)
-		(void)sigdelset(&block, faults[i]);
+	for (const int *fault = gw_thread_faults; *fault; fault++)
+		(void)sigdelset(&block, *fault);
 	/* A thread inherits the mask of its maker. */
 	(void)pthread_sigmask(SIG_SETMASK, &block, &before);
-	err = pthread_create(t, NULL, run, arg);
+	err = pthread_create(t, NULL, enter, entry);
 	(void)pthread_sigmask(SIG_SETMASK, &before, NULL);
-	if (err)
+	if (err) {
+		free(entry);
 		return gw_err_from_errno(err);
+	}
 	(void)pthread_setname_np(*t, name);
 	return 0;
 }

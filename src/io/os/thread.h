@@ -7,6 +7,14 @@
 
 #include <pthread.h>
 
+enum { GW_THREAD_SIGNAL_STACK_BYTES = 64 * 1024 };
+
+/* The signals that a fault raises, and then 0. */
+extern const int gw_thread_faults[];
+
+/* Lets signal handlers of the calling thread run even if its stack has overflowed. Keeps a stack that it already has
+ * for that. Threads that gw_thread_start makes have one. */
+void gw_thread_use_signal_stack(char stack[GW_THREAD_SIGNAL_STACK_BYTES]);
 /* name: at most 15 characters. */
 int gw_thread_start(pthread_t *t, const char *name, void *(*run)(void *arg), void *arg);
 /* Processors this process may run on, at least 1. */

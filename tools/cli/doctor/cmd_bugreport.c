@@ -1,4 +1,5 @@
-/* `godwit bugreport`: one JSON file, of which every part has passed redact.h or is doctor's. */
+/* `godwit bugreport`: one JSON file, of which every part has passed redact.h, is doctor's, or is the
+ * record of crashes, which quotes only the program itself. */
 #include "config.h"
 
 #include <errno.h>
@@ -11,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/publish.h"
+#include "report/exits.h"
 #include "tools/cli/doctor/doctor.h"
 #include "tools/cli/keys/records.h"
 #include "tools/cli/doctor/redact.h"
@@ -114,6 +116,21 @@ static json_t *examine(struct doctor *d, struct args *a)
 	return doc;
 }
 
+static json_t *list_crashes(const struct doctor *d)
+{
+	json_t *list = json_array();
+	struct gw_exits exits;
+
+	gw_exits_read(&exits, d->a->fs, d->state);
+	for (const struct gw_exit *e = exits.v; e < exits.v + exits.n; e++)
+		if (e->kind != GW_EXIT_RUNNING || !d->runs)
+			json_array_append_new(list, json_pack("{s:s, s:o, s:s, s:s, s:s}", "kind",
+							      e->kind == GW_EXIT_CRASHED ? "crashed" : "killed", "time_ns",
+							      json_u64(e->wall_ns), "release", e->release, "cause",
+							      e->cause, "stack", e->stack));
+	return list;
+}
+
 static json_t *gather(struct args *a, json_t *log)
 {
 	struct doctor d;
@@ -123,11 +140,11 @@ static json_t *gather(struct args *a, json_t *log)
 
 	redact_json(status); /* only now: a long name of a policy does not survive it */
 	(void)uname(&u);
-	return json_pack("{s:s, s:o, s:{s:o, s:o, s:i}, s:o, s:o?, s:o?, s:o, s:o, s:o?}", "release", PACKAGE_VERSION,
+	return json_pack("{s:s, s:o, s:{s:o, s:o, s:i}, s:o, s:o?, s:o?, s:o, s:o, s:o, s:o?}", "release", PACKAGE_VERSION,
 			 "made_ns", json_u64(d.now_ns), "system", "kernel", json_clean(u.release), "machine",
 			 json_clean(u.machine), "cores", (int)sysconf(_SC_NPROCESSORS_ONLN), "doctor", findings,
 			 "config", d.configured ? redact_config(&d.cfg) : NULL, "status", status, "health", health,
-			 "ledger", ledger, "log", log);
+			 "ledger", ledger, "crashes", list_crashes(&d), "log", log);
 }
 
 static int save(struct args *a, const char *path, json_t *doc)

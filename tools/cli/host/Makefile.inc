@@ -6,3 +6,4 @@ VERBS += tools/cli/host/base.c tools/cli/host/cmd_demo.c tools/cli/host/meshes.c
 	tools/cli/host/relays.c
 VERBS += tools/cli/host/observe.c tools/cli/host/supervise.c tools/cli/host/supervise.h
 VERBS += tools/cli/host/ending.c tools/cli/host/ending.h
+VERBS += tools/cli/host/crashes.c

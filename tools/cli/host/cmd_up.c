@@ -635,8 +635,10 @@ static int bring_up(struct up *u, struct args *a, const char *name)
 	struct stat st;
 	const off_t logged = !err && !stat(h->log, &st) ? st.st_size : 0;
 
-	if (!err)
+	if (!err) {
 		err = daemon_apply(h, u->token_text[0] ? u->token_text : NULL, &u->started);
+		crashes_show(a, h->cfg.host_state, &(uint64_t){0});
+	}
 	if (!err && !h->cfg.publish_policy[0] &&
 	    (arg_value(a, "policy") || (!h->cfg.serve_policy[0] && h->cfg.host_island[0])))
 		err = choose_policy(u);

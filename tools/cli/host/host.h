@@ -121,6 +121,8 @@ int daemon_check_elsewhere(struct host *h);
 /* Saves the configuration and makes a daemon run with it, with a reload or a restart only if one is needed. If the
  * daemon refuses it, the file and the daemon are put back as they were. `token` may be NULL. */
 int daemon_apply(struct host *h, const char *token, int *started);
+/* Prints the crashes and kills of the last day that are newer than *shown_ns, and advances it (crashes.c). */
+void crashes_show(struct args *a, const char *state, uint64_t *shown_ns);
 /* Copies the log from that offset to standard error until the daemon has ended. A signal stops the daemon
  * (foreground.c). */
 int foreground(struct args *a, const char *name, const char *log, off_t from);

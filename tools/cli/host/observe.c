@@ -117,7 +117,7 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 				    out->trouble == GW_TROUBLE_RELOADS;
 
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
-	    out->trouble == GW_TROUBLE_ENGINE_GONE)
+	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_CRASHED)
 		return;
 	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", troubles[out->trouble].what, detail.n ? ": " : "",
 		       (int)detail.n, detail.n ? detail.p : "", is_about_engine ? "" : "; ",

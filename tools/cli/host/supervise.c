@@ -39,6 +39,7 @@ struct supervisor {
 	int is_starting; /* The engine has attached, perhaps, but its HTTP server is not up yet. */
 	unsigned daemon_restarts;
 	uint64_t daemon_restart_ns; /* when the daemon was last started from here */
+	uint64_t crash_shown_ns;
 };
 
 /* One start of the engine. */
@@ -157,6 +158,8 @@ static void pause_and_observe(struct supervisor *v, int ms)
 		observe(v->s, &v->now);
 	if (ending_signal())
 		return;
+	/* The daemon's process id would not tell of a restart: it may be in another container. */
+	crashes_show(v->s->a, v->s->cfg.host_state, &v->crash_shown_ns);
 	show_rejection(v);
 	if (v->now.daemon < 0)
 		keep_daemon(v);

@@ -113,6 +113,32 @@ static void say_troubles(struct sheet *s, const json_t *doc, enum ink ink, int a
 	json_decref(groups);
 }
 
+/* The trouble `crashed` passes, and may be hidden by another one. These lines stay for a day. */
+static void say_crashes(struct sheet *s, const json_t *doc, int all)
+{
+	size_t shown = 0;
+
+	for (struct walk w = {.doc = doc}; next_host(&w);) {
+		const json_t *c = json_object_get(w.host, "crashes");
+		const long long crashed = doc_int(c, "crashed"), killed = doc_int(c, "killed");
+
+		if (!json_is_object(c) || (!all && shown++ >= TROUBLED_SHOWN))
+			continue;
+		if (crashed)
+			sheet_say(s, INK_NOTE, 0, "the daemon of %s crashed %lld time%s in the last day, last %lld min ago: %s",
+				  doc_text(w.host, "name"), crashed, plural((size_t)crashed), doc_int(c, "age_s") / 60,
+				  doc_text(c, "cause"));
+		if (killed)
+			sheet_say(s, INK_NOTE, 0,
+				  "the daemon of %s was killed %lld time%s in the last day, by SIGKILL, for lack of "
+				  "memory or with its machine",
+				  doc_text(w.host, "name"), killed, plural((size_t)killed));
+	}
+	if (shown > TROUBLED_SHOWN)
+		sheet_say(s, INK_NOTE, 0, "--all lists %zu more hosts whose daemons crashed or were killed",
+			  shown - TROUBLED_SHOWN);
+}
+
 static void say_adapters(struct sheet *s, const json_t *doc, int all)
 {
 	json_t *groups = json_object(), *v;
@@ -249,6 +275,7 @@ void health_table(struct sheet *s, const json_t *doc, int all)
 	say_head(s, doc);
 	say_summary(s, doc);
 	say_pools(s, doc);
+	say_crashes(s, doc, all);
 	say_troubles(s, doc, INK_BAD, all);
 	say_troubles(s, doc, INK_NOTE, all);
 	sheet_gap(s);

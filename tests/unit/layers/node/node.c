@@ -4,6 +4,7 @@
 
 #include "base/num.h"
 #include "node/inner.h"
+#include "report/exits.h"
 #include "tests/unit/support/unit.h"
 
 #define SECOND GW_MESH_SECOND
@@ -191,6 +192,35 @@ START_TEST(a_host_says_what_was_reported)
 	end(&b);
 }
 END_TEST
+
+START_TEST(a_crash_is_a_trouble_for_ten_minutes_and_is_counted_for_a_day)
+{
+	static const struct gw_exits exits = {
+		3, {{.kind = GW_EXIT_KILLED}, {.kind = GW_EXIT_CRASHED, .cause = "new"}, {.kind = GW_EXIT_CRASHED, .cause = "old"}}};
+	static const struct {
+		uint64_t after_s;
+		enum gw_trouble other, shown;
+		uint32_t kills;
+	} cases[] = {{599, GW_TROUBLE_NONE, GW_TROUBLE_CRASHED, 1},   {599, GW_TROUBLE_NO_ENGINE, GW_TROUBLE_CRASHED, 1},
+		     {599, GW_TROUBLE_POISONED, GW_TROUBLE_POISONED, 1}, {599, GW_TROUBLE_RELOADS, GW_TROUBLE_RELOADS, 1},
+		     {600, GW_TROUBLE_NONE, GW_TROUBLE_NONE, 1},	 {86400, GW_TROUBLE_NONE, GW_TROUBLE_NONE, 0}};
+	struct gw_r_host_status out[GW_NODE_POLICIES_MAX];
+	struct gw_arena a;
+	struct bench b;
+
+	begin(&b, 2);
+	gw_arena_init(&a, 1 << 20);
+	gw_node_report_exits(b.n, &exits);
+	for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+		ck_assert(!gw_node_report(b.n, &(struct gw_r_host_status){.policy = {"p", 1}, .trouble = (uint8_t)cases[i].other}));
+		ck_assert_uint_eq(gw_node_status(b.n, cases[i].after_s * 1000000000, &a, out), 1);
+		ck_assert_uint_eq(out->trouble, cases[i].shown);
+		ck_assert(out->kills == cases[i].kills && out->crashes == 2 * cases[i].kills);
+		ck_assert(!gw_text_order(out->crash_cause, gw_text_of(out->crashes ? "new" : "")));
+	}
+	gw_arena_reset(&a);
+	end(&b);
+}
 
 START_TEST(traffic_is_counted_by_region)
 {
@@ -494,6 +524,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_link_in_use_is_not_given_up);
 	tcase_add_test(t, states_have_names);
 	tcase_add_test(t, a_host_says_what_was_reported);
+	tcase_add_test(t, a_crash_is_a_trouble_for_ten_minutes_and_is_counted_for_a_day);
 	tcase_add_test(t, traffic_is_counted_by_region);
 	tcase_add_test(t, a_question_goes_on_once_and_answers_go_back);
 	tcase_add_test(t, the_asker_counts_and_names_who_is_missing);
