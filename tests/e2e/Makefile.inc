@@ -59,7 +59,8 @@ SCRIPT_TESTS += tests/e2e/rented.py tests/e2e/stopping.py tests/e2e/base.py test
 SCRIPT_TESTS += tests/e2e/pool_retries.py
 SCRIPT_TESTS += tests/e2e/pool_continue.py
 SCRIPT_TESTS += tests/e2e/pool_broken.py tests/e2e/pool_cluster.py
-EXTRA_DIST += tests/e2e/pool_parts.py
+SCRIPT_TESTS += tests/e2e/crashes.py
+EXTRA_DIST += tests/e2e/holding.py tests/e2e/pool_parts.py tests/e2e/serving.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \

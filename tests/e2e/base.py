@@ -11,12 +11,12 @@ import shutil
 import signal
 from pathlib import Path
 
-from common import BUILD, KEEP, main, series, together
+from common import BUILD, KEEP, apart, main, series
 from demo import Engine
 from fleet import POLICY, Fleet
 from mesh import Lab
 from procs import wait_for
-from serve import begin, get, says, serving
+from serving import begin, get, says, serving
 from user import User
 
 VERSIONS = series("lr1e-6/bf16", 4)
@@ -160,5 +160,5 @@ def an_engine_reloads_from_a_base_that_is_read_only() -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: together(the_cache_is_searched_without_an_option, a_base_is_named_or_refused_with_a_reason,
-                          an_engine_reloads_from_a_base_that_is_read_only))
+    main(lambda: apart(the_cache_is_searched_without_an_option, a_base_is_named_or_refused_with_a_reason,
+                       an_engine_reloads_from_a_base_that_is_read_only))

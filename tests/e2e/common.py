@@ -1,8 +1,11 @@
 """What the end-to-end tests share: where build and data are, and how a test ends."""
+import functools
 import os
+import socket
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Callable
 
@@ -12,11 +15,26 @@ DATA = TOP / "tests" / "data"
 KEEP = bool(os.environ.get("KEEP"))  # the temporary folder with all logs
 sys.path.insert(0, str(TOP / "tools" / "lab"))
 
-from procs import Failed, end_on_signals  # noqa: E402
+from procs import Failed, end_on_signals, wait_for  # noqa: E402
+from wan.regions import Missing, enter_own_network  # noqa: E402
 
 
 def series(name: str, versions: int) -> "list[Path]":
     return [DATA / name / f"v{i}" for i in range(versions)]
+
+
+def expect(what: str, got: object, wanted: object) -> None:
+    if got != wanted:
+        raise Failed(f"{what}: {got!r}, expected {wanted!r}")
+
+
+def is_gone(pid: int) -> bool:
+    """A process is shown as a zombie as soon as its first thread has ended, while the others still hold its files."""
+    try:
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+        return state == "Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
+    except OSError:
+        return True
 
 
 def together(*stories: Callable[[], None]) -> None:
@@ -28,6 +46,36 @@ def together(*stories: Callable[[], None]) -> None:
         print(f"- {story.__name__.replace('_', ' ')}{': FAILED' if done.exception() else ''}")
     for done in runs:
         done.result()
+
+
+def apart(*stories: Callable[[], None]) -> None:
+    """Like together(), for stories that let Godwit choose ports. Such a port is free while its daemon restarts, and any other
+    story could take it, so each gets a network namespace. Where there are none, all such stories on the machine take turns."""
+    try:
+        enter_own_network()  # A user namespace, if one is needed, can only be entered before there are threads.
+        has_namespaces = True
+    except Missing as e:
+        print(f"The stories run one at a time, because: {e}")
+        has_namespaces = False
+
+    def isolate(story: Callable[[], None]) -> Callable[[], None]:
+        @functools.wraps(story)
+        def isolated() -> None:
+            with socket.socket(socket.AF_UNIX) as turn:
+                def take_turn() -> bool:
+                    with suppress(OSError):
+                        turn.bind("\0godwit-test-ports")
+                    return bool(turn.getsockname())
+
+                if has_namespaces:
+                    enter_own_network()  # This affects only the calling thread, and what it starts.
+                else:
+                    wait_for("the turn to choose ports", 3600, take_turn)
+                story()
+
+        return isolated
+
+    together(*map(isolate, stories))
 
 
 def main(test: Callable[[], None]) -> None:

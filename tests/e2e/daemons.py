@@ -13,18 +13,13 @@ import threading
 from pathlib import Path
 from typing import Dict, List, Optional
 
-from common import BUILD, KEEP, main, series
+from common import BUILD, KEEP, expect, main, series
 
 from mesh import JOIN, Host, Json, Lab
 from procs import Failed, run
 
 POLICY = "tiny-rl"
 VERSIONS = series("lr1e-6/bf16", 4)
-
-
-def expect(what: str, got: object, wanted: object) -> None:
-    if got != wanted:
-        raise Failed(f"{what}: {got!r}, expected {wanted!r}")
 
 
 class Manager:

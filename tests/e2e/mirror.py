@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Dict, List
 
-from common import BUILD, KEEP, TOP, main, series
+from common import BUILD, KEEP, TOP, expect, main, series
 
 sys.path.insert(0, str(TOP / "tests" / "py"))
 
@@ -25,11 +25,6 @@ POLICY, OTHER = "tiny-rl", "other"
 VERSIONS = series("lr1e-6/bf16", 4)
 LOGIN = "Bearer of-good-news"
 PORT = 17680
-
-
-def expect(what: str, got: object, wanted: object) -> None:
-    if got != wanted:
-        raise Failed(f"{what}: {got!r}, expected {wanted!r}")
 
 
 def call(*argv: object) -> None:

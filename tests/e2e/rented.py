@@ -11,10 +11,10 @@ import subprocess
 import sys
 import threading
 
-from common import BUILD, main, series
+from common import BUILD, is_gone, main, series
+from holding import Host, install_stand_in, until
 from machines import Internet, Machine
 from pool_parts import Request
-from stopping import Host, install_stand_in, is_gone, until
 from wan.regions import Missing, enter_own_network
 
 VERSIONS = series("lr1e-6/bf16", 3)

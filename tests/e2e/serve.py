@@ -6,90 +6,17 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import re
 import shutil
 import signal
 import socket
-import struct
-import sys
-import urllib.request
 from pathlib import Path
 
-from common import BUILD, TOP, main, series, together
+from common import BUILD, apart, is_gone, main, series
 from procs import wait_for
-from sanitizer import environment_for
+from serving import begin, daemon_of, get, install, says, serving, sockets
 from user import User
 
 VERSIONS = series("lr1e-6/bf16", 2)
-# A user knows only the ports of that user's own hosts, and may take another's while its daemon starts. The stories run at once as
-# different users, so only one of them leaves the choice of its gate to Godwit, which looks below 8300.
-GATES = 8300 + 3 * (os.getpid() % 500)
-STAND_IN = '''
-"""Holds the weights in the demonstration engine, and answers every request with its own arguments."""
-import http.server, json, os, subprocess, sys
-words = sys.argv[1:]
-if "--broken" in words:
-    sys.exit(9)
-after = lambda name: words[words.index(name) + 1]
-config = json.load(open(words[1] + "/config.json"))
-socket = json.loads(after("--model-loader-extra-config"))["socket"]
-worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(words[1]), "--socket", socket,
-                           "--listen", f"engine-{os.getpid()}"])
-
-if "--headless" in words:
-    json.dump(words, open("headless.json", "w"))
-    sys.exit(worker.wait())
-
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        if self.path == "/stop":
-            notice = f"import godwit; godwit.notice({socket!r}, godwit.Notice.STOPPED, 'a self-test changed the engine')"
-            subprocess.run([sys.executable, "-c", notice], env=os.environ | json.loads(os.environ["FOR_LIBRARY"]))
-        body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config}).encode()
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
-
-http.server.ThreadingHTTPServer((after("--host"), int(after("--port"))), Handler).serve_forever()
-'''
-
-
-def install(site: Path, module: str, plugins: str) -> None:
-    file = site / f"{module.replace('.', '/')}.py"
-    file.parent.mkdir(parents=True)
-    file.write_text(STAND_IN)
-    (site / module.split(".")[0] / "__init__.py").touch()
-    info = site / f"plugin_{plugins.replace('.', '_')}-0.dist-info"
-    info.mkdir()
-    (info / "METADATA").write_text(f"Name: {info.name.split('-')[0]}\nVersion: 0\n")
-    (info / "entry_points.txt").write_text(f"[{plugins}]\ngodwit = nothing:register\n")
-
-
-def get(url: str) -> dict:
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as reply:
-        return json.load(reply)
-
-
-def is_gone(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-    except OSError:
-        return True
-
-
-def serving(log: Path, times: int) -> str:
-    def gates() -> list[str]:
-        return re.findall(r"serving tiny at (\S+)", log.read_text())
-
-    try:
-        wait_for(f"start {times} of the engine", 120, lambda: len(gates()) >= times, [])
-    finally:
-        print(log.read_text() * (len(gates()) < times), end="")
-    return gates()[-1]
 
 
 def check_mistakes(user: User) -> None:
@@ -99,20 +26,6 @@ def check_mistakes(user: User) -> None:
         assert text in user.run("serve", *words, code=2), words
     assert "sglang is not installed" in user.run("serve", "sglang", code=1)
     assert "serves no policy" in user.run("serve", "--name", "trainer", "vllm", code=7)
-
-
-def sockets(user: User) -> Path:
-    return (user.home / ".local/state/godwit/gpu0/run").resolve()
-
-
-def daemon_of(user: User) -> int:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as control:
-        control.connect(str(sockets(user) / "control.sock"))
-        return struct.unpack("3i", control.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
-
-
-def says(log: Path, text: str) -> None:
-    wait_for(f"serve says: {text}", 120, lambda: text in log.read_text(), [])
 
 
 def check_supervision(user: User, log: Path) -> None:
@@ -160,22 +73,12 @@ def check_supervision(user: User, log: Path) -> None:
     wait_for("serve waits", 120, lambda: log.read_text().rstrip().endswith("until `godwit up` starts it again"), [])
 
 
-def begin(user: User) -> str:
-    """Installs the stand-in for vLLM, starts the trainer's host, and returns its token."""
-    site = user.home / "site"
-    install(site, "vllm.entrypoints.cli.main", "vllm.general_plugins")
-    user.env |= {"GODWIT_PYTHON": sys.executable, "PYTHONPATH": f"{site}:{TOP}/contrib/python",
-                 "DEMO_ENGINE": str(BUILD / "tools/demo_engine"),
-                 "FOR_LIBRARY": json.dumps(environment_for(BUILD / ".libs/libgodwit.so.0"))}
-    return user.json("up", "--publish", "tiny", "--advertise", "127.0.0.1")["token"]
-
-
 def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:
     with User(BUILD / "tools/godwit") as user:
         log = user.home / "serve.log"
         user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
         user.run("seed", "publish", VERSIONS[0])
-        user.start(log, "serve", "--gate", GATES, "vllm")
+        user.start(log, "serve", "vllm")
         hung = get(f"{serving(log, 1)}/v1/models")["pid"]
         os.kill(hung, signal.SIGSTOP)
         os.kill(daemon_of(user), signal.SIGKILL)
@@ -192,11 +95,11 @@ def only_the_first_node_has_a_gate() -> None:
         assert "leave out --gate" in user.run("serve", "--name", "gpu1", "--gate", "9", "vllm", "--node-rank", "1", code=2)
 
         # The host has had a gate before.
-        first = user.start(logs[1], "serve", "--name", "gpu1", "--gate", GATES + 1, "vllm")
+        first = user.start(logs[1], "serve", "--name", "gpu1", "vllm")
         serving(logs[1], 1)
         first.terminate()
         first.wait(60)
-        user.start(logs[0], "serve", "--name", "gpu0", "--gate", GATES + 2, "vllm", "--nnodes", "2", "--node-rank", "0")
+        user.start(logs[0], "serve", "--name", "gpu0", "--gate", 8300, "vllm", "--nnodes", "2", "--node-rank", "0")
         second = user.start(logs[1], "serve", "--name", "gpu1", "vllm", "-n", "2", "-r", "1")
         says(logs[1], "at the gate of the engine's first node")
         assert "--headless" not in get(f"{serving(logs[0], 1)}/v1/models")["words"]
@@ -270,5 +173,5 @@ def starts_and_restarts() -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: together(starts_and_restarts, only_the_first_node_has_a_gate,
-                          a_hung_engine_is_restarted_although_its_daemon_has_died))
+    main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate,
+                       a_hung_engine_is_restarted_although_its_daemon_has_died))

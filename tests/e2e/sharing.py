@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from common import BUILD, TOP, main, series
+from common import BUILD, TOP, is_gone, main, series
 from procs import wait_for
 from sanitizer import environment_for
 from user import User
@@ -32,13 +32,6 @@ def with_env(user, **env):
 
 def on_node(user, name, flock_errno=0):
     return with_env(user, LD_PRELOAD=str(BUILD / "tests/e2e/.libs/other_node.so"), GW_NODE=name, GW_FLOCK_ERRNO=str(flock_errno))
-
-
-def is_gone(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z" and len(os.listdir(f"/proc/{pid}/task")) == 1
-    except OSError:
-        return True
 
 
 def crash(host):

@@ -11,21 +11,16 @@ import time
 from pathlib import Path
 from typing import List
 
-from common import BUILD, KEEP, TOP, main, series
+from common import BUILD, KEEP, TOP, expect, main, series
 
 sys.path.append(str(TOP / "tests/py"))
 from mesh import JOIN, Host, Json, Lab
-from procs import Failed, Process, run
+from procs import Process, run
 from trust_ref import read_member
 
 POLICY = "tiny-rl"
 VERSIONS = series("lr1e-6/bf16", 4)
 WITHIN = 10  # seconds, for whatever is told to all
-
-
-def expect(what: str, got: object, wanted: object) -> None:
-    if got != wanted:
-        raise Failed(f"{what}: {got!r}, expected {wanted!r}")
 
 
 class Story:
