@@ -9,6 +9,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "config/keys.h"
+#include "daemon/attach/engines.h"
 #include "daemon/core_inside.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/gate/gates.h"
@@ -20,6 +21,9 @@
 #include "trust/role.h"
 
 enum { JOBS_MAX = 8192, WORKERS_MAX = 256 };
+
+_Static_assert(GW_NODE_POLICIES_MAX >= GW_CONFIG_PUBLISHED_MAX + 2, "a host must be able to report all its policies");
+_Static_assert((int)GW_ENGINES_MAX >= (int)GW_CONFIG_GATES_MAX, "every gate needs an engine");
 
 #define EXPIRE_NS 30000000000ull
 

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/err.h"
+#include "base/log.h"
 #include "node/inner.h"
 
 enum { LINK_TIMER = 2 };
@@ -82,6 +83,12 @@ static void on_up(struct gw_node *n, const struct gw_event *ev, struct gw_action
 		h = &n->island.v[n->island.count++];
 		*h = (struct gw_islander){.host = ev->host};
 		memcpy(h->id, e->record->identity, sizeof h->id);
+		if (n->island.count == GW_NODE_PEERS_MAX) {
+			struct gw_action *act = gw_actions_add(out, GW_ACT_LOG);
+
+			act->log = GW_LOGGED(island_too_large);
+			act->host = ev->host;
+		}
 	}
 	h->left_ns = 0;
 	dial(n, h, ev->now_ns, out);

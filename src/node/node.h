@@ -34,7 +34,7 @@
 enum {
 	GW_NODE_QUERIES_MAX = 4, /* of its own, under way */
 	GW_NODE_WAVES_MAX = 512, /* of others */
-	GW_NODE_POLICIES_MAX = 8,
+	GW_NODE_POLICIES_MAX = 10, /* all that a host can publish, the one that it serves, and that of its pool */
 	GW_NODE_PEERS_MAX = 256, /* of the island: one more than the commit protocol takes, so that it notices */
 	GW_NODE_WAIT_TEXT_BYTES = 256,
 	GW_NODE_CUSTODIANS = GW_SWARM_CUSTODIANS, /* in a region, and all where there are fewer */

@@ -36,6 +36,7 @@ class Story:
         self.host = lab.add_host("island", "eu", "island", "p")
         self.host.set("gate", listen=", ".join(f"127.0.0.1:{p}" for p in self.gates),
                       engine=", ".join(f"127.0.0.1:{p}" for p in self.https), kind="vllm", drain="10s")
+        self.host.set("serve", engines="1")  # Each gate gets its engine all the same.
         lab.start_forwarder()
         lab.start_first(self.trainer)
         lab.join(self.host, self.trainer)
@@ -93,6 +94,7 @@ class Story:
         assert self.is_open(1)
         self.health_says(4, "engine_gone")
         self.host.stop()
+        self.host.set("serve", engines="4")
         self.host.start()
         self.lab.wait("the other is back", 30, lambda: self.host.served() == self.version and self.is_open(1))
         self.health_says(4, "engine_gone")

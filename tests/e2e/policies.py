@@ -79,7 +79,19 @@ class Shared:
                       lambda: h.process.log.read_text().count("configuration reloaded") > said)
 
 
+def most_policies_on_one_host() -> None:
+    """It publishes as many as it may, and serves another."""
+    published = [f"p{i}" for i in range(8)]
+    with Lab(BUILD, ["eu"], [*published, ONE]) as lab:
+        host = lab.add_host("both", "eu", "island", ONE, publishes=published)
+        lab.start_forwarder()
+        lab.start_first(host)
+        troubles = {h["policy"]: (h["trouble"] or {}).get("code") for h in host.must_status()["health"]}
+        assert troubles == {**dict.fromkeys(published), ONE: "no_engine"}, troubles
+
+
 def test() -> None:
+    most_policies_on_one_host()
     with Lab(BUILD, ["eu", "us", "ap"], [ONE, OTHER]) as lab:
         story = Shared(lab)
         story.begin()

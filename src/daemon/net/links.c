@@ -1,6 +1,5 @@
 #include "daemon/net/links.h"
 
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -490,7 +489,8 @@ static int send_msg(struct gw_links *l, gw_host host, const struct gw_msg *msg, 
 		return GW_EUNREACH;
 	gw_wr_init(&w, 512 * 1024);
 	err = gw_msg_encode(msg, &w);
-	assert(err != GW_EUNKNOWN && err != GW_EINVAL);
+	if (err) /* Texts come from paths and engines, so one that is not UTF-8 must not end the daemon. */
+		GW_LOG(message_unsendable, "number", GW_LOG_U64(msg->type), "error", gw_err_text(err), NULL);
 	if (!err && (msg->type == GW_MSG_instance_check || is_clone_report_about(msg, p)))
 		err = gw_peers_send_both(l->peers, p->curve, w.p, w.n);
 	else if (!err)

@@ -187,10 +187,18 @@ static void local_changed(void *ctx)
 
 /* --- life --- */
 
+static uint32_t engines_allowed(const struct gw_config *cfg)
+{
+	struct gw_config_gates gates;
+
+	(void)gw_config_gates(&gates, cfg, NULL); /* The configuration has been checked. */
+	return gates.n > cfg->serve_engines ? gates.n : (uint32_t)cfg->serve_engines;
+}
+
 static int engines_new(struct gw_rollout *i, struct gw_diag *why)
 {
 	const struct gw_env *c = i->env;
-	uint32_t n = (uint32_t)c->cfg->serve_engines;
+	uint32_t n = engines_allowed(c->cfg);
 	char *path = gw_path_join(c->cfg->host_run, "godwitd.sock");
 	void *ctx[GW_ENGINES_MAX];
 	struct gw_attach_config cfg = {

@@ -11,7 +11,7 @@
 
 #define SEPARATORS ", \r\n"
 
-enum { LINE_BYTES = GW_ADDRESS_MAX + GW_Z85_CHARS + 1, FILE_BYTES = GW_BOOTSTRAPS_MAX * LINE_BYTES + 1 };
+enum { LINE_BYTES = GW_ADDRESS_MAX + GW_Z85_CHARS + 1, FILE_BYTES = GW_BOOTSTRAPS_KEPT * LINE_BYTES + 1 };
 
 /* The first mention of an address with a key holds. */
 static void add(struct gw_bootstraps *list, const struct gw_bootstrap *b)
@@ -82,7 +82,7 @@ void gw_bootstraps_remember(struct gw_fs *fs, const struct gw_config *c, const c
 	if (path && list.count) {
 		read_file(fs, path, before);
 		add_text(&list, before);
-		for (size_t i = 0; i < list.count; i++) {
+		for (size_t i = 0; i < list.count && i < GW_BOOTSTRAPS_KEPT; i++) {
 			char key[GW_Z85_CHARS];
 
 			at += (size_t)snprintf(text + at, sizeof text - at, "%s=%s\n", list.v[i].address,

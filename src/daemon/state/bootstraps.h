@@ -9,7 +9,10 @@
 #include "config/config.h"
 #include "trust/token.h"
 
-enum { GW_BOOTSTRAPS_MAX = 2 * GW_TOKEN_BOOTSTRAPS_MAX };
+enum {
+	GW_BOOTSTRAPS_KEPT = 2 * GW_TOKEN_BOOTSTRAPS_MAX, /* in the file */
+	GW_BOOTSTRAPS_MAX = GW_BOOTSTRAPS_KEPT + GW_CONFIG_TEXT_MAX / (sizeof "a:1," - 1),
+};
 
 struct gw_bootstraps {
 	size_t count;

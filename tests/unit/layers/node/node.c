@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/log.h"
 #include "base/num.h"
 #include "node/inner.h"
 #include "report/exits.h"
@@ -64,6 +65,7 @@ START_TEST(states_have_names)
 END_TEST
 
 struct bench {
+	int too_large; /* how often that was logged */
 	struct gw_node *n;
 	struct gw_actions out;
 	uint64_t now;
@@ -95,12 +97,13 @@ static void step(struct bench *b, struct gw_event *ev)
 	for (size_t i = 0; i < b->out.n; i++) {
 		ck_assert_int_ne(b->out.v[i].kind, GW_ACT_MEMBER);
 		ck_assert_int_ne(b->out.v[i].kind, GW_ACT_TELL);
+		b->too_large += b->out.v[i].kind == GW_ACT_LOG && b->out.v[i].log == GW_LOGGED(island_too_large);
 	}
 }
 
 static void begin(struct bench *b, int others)
 {
-	struct gw_member_record *v[8];
+	struct gw_member_record *v[2 * GW_NODE_PEERS_MAX + 3];
 	struct gw_node_config c = {.seed = 3};
 	struct gw_event ev = {.kind = GW_EV_START};
 	struct gw_diag why = {""};
@@ -109,6 +112,7 @@ static void begin(struct bench *b, int others)
 		v[i] = record(i);
 	c.mesh = (struct gw_mesh_config){.self = v[0], .bootstrap = v + 1, .bootstrap_count = (size_t)others};
 	b->now = SECOND;
+	b->too_large = 0;
 	gw_actions_init(&b->out);
 	ck_assert_int_eq(gw_node_new(&c, &b->n, &why), 0);
 	for (int i = 0; i <= others; i++)
@@ -392,6 +396,18 @@ static int count_told(const struct bench *b, enum gw_action_kind kind)
 }
 
 /* Hosts 1 and 3 are of another region. Host 4 has no engine by its certificate, and names the island all the same. */
+START_TEST(an_island_that_is_too_large_is_logged)
+{
+	struct bench b;
+
+	for (int is_over = 0; is_over <= 1; is_over++) {
+		begin(&b, 2 * (GW_NODE_PEERS_MAX + is_over)); /* Every second host is of this island, but for the relay. */
+		ck_assert_int_eq(b.too_large, is_over);
+		end(&b);
+	}
+}
+END_TEST
+
 START_TEST(only_hosts_of_the_island_reach_it)
 {
 	struct gw_msg m = {.type = GW_MSG_island_state};
@@ -530,6 +546,7 @@ static Suite *suite(void)
 	tcase_add_test(t, the_asker_counts_and_names_who_is_missing);
 	tcase_add_test(t, a_flood_of_questions_leaves_room_for_others);
 	tcase_add_test(t, too_many_questions_are_not_passed_on);
+	tcase_add_test(t, an_island_that_is_too_large_is_logged);
 	tcase_add_test(t, only_hosts_of_the_island_reach_it);
 	tcase_add_test(t, a_store_over_its_mark_is_emptied_to_seven_eighths);
 	tcase_add_test(t, what_somebody_asks_for_stays_a_minute);
