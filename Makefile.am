@@ -14,8 +14,7 @@ sbin_PROGRAMS =
 noinst_PROGRAMS =
 check_PROGRAMS =
 check_LTLIBRARIES =
-# Scripts that `make check` runs. It also runs every program in check_PROGRAMS.
-SCRIPT_TESTS =
+# `make check` runs the scripts that tests/Makefile.inc lists by layer, and every program in check_PROGRAMS.
 dist_check_SCRIPTS = $(SCRIPT_TESTS)
 TESTS = $(SCRIPT_TESTS) $(check_PROGRAMS)
 EXTRA_DIST = .clang-format .ci/run AUTHORS LICENSE README

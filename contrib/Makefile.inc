@@ -23,8 +23,6 @@ check-monitoring: $(LAB_TOOLS) tests/gate/engine$(EXEEXT)
 check-routers: tests/probe/gate$(EXEEXT) tests/gate/engine$(EXEEXT)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/contrib/gate/test_routers.py
 
-SCRIPT_TESTS += contrib/container/test_pod.py contrib/gate/test_proxies.py contrib/python/test_client.py \
-	contrib/python/test_godwit.py contrib/python/test_openai.py contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
 dist_check_SCRIPTS += contrib/gate/test_routers.py contrib/monitoring/test_prometheus.py
 EXTRA_DIST += .dockerignore contrib/README contrib/completions/README contrib/container/Containerfile \
 	contrib/container/README contrib/container/island.yaml contrib/debian contrib/gate/README \

@@ -1,35 +1,83 @@
-# `make check-LAYER` builds and runs only the tests of one layer. A % matches any part of a test's name.
-TEST_LAYERS = base weights export patch trust wire report config mesh swarm board engine island gate node io device lib \
-	daemon cli
-tests_of_base = tests/unit/base tests/py/check_log.py
-tests_of_weights = tests/unit/weights tests/fuzz/safetensors tests/fuzz/index tests/py/check_safetensors.py \
-	tests/py/check_checkpoints.py tests/py/check_project.py
-tests_of_export = tests/fuzz/delta tests/fuzz/model_config tests/fuzz/startup tests/unit/startup \
-	tests/e2e/start_files.py tests/e2e/folders.py tests/e2e/directories.py
-tests_of_patch = tests/unit/patch_% tests/crash/inplace tests/fuzz/patch tests/fuzz/tile tests/fuzz/diff \
-	tests/fuzz/redo tests/fuzz/list tests/fuzz/batch
-tests_of_trust = tests/unit/trust tests/fuzz/record tests/fuzz/root tests/fuzz/member tests/fuzz/token tests/fuzz/fresh
-tests_of_wire = tests/unit/wire tests/fuzz/message tests/check_messages.sh
-tests_of_report = tests/unit/report tests/fuzz/health
-tests_of_config = tests/unit/config tests/fuzz/config
-tests_of_mesh = tests/unit/mesh tests/sim/mesh_test
-tests_of_swarm = tests/unit/swarm tests/sim/sim_test
-tests_of_board = tests/unit/board tests/sim/store_test
-tests_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/engine tests/fuzz/client tests/apply/parallel
-tests_of_island = tests/unit/island tests/sim/island_test tests/sim/flip_test
-tests_of_gate = tests/unit/gate tests/unit/http tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/fuzz/gate \
-	tests/fuzz/calls tests/sim/pool_test tests/e2e/pool.py \
-	tests/fuzz/adapters tests/sim/gate_check tests/unit/outlier
-tests_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
-tests_of_io = tests/unit/os tests/unit/io_http tests/unit/zmq% tests/crash/store tests/fuzz/lane \
-	tests/fuzz/ports tests/e2e/rented.py \
-	tests/fuzz/channel
-tests_of_device = tests/apply/% tests/check_kernels.sh
-tests_of_lib = contrib/python/test_godwit.py tests/e2e/engine.py tests/e2e/put.py
-tests_of_daemon = tests/unit/daemon tests/unit/proxy tests/unit/gates tests/unit/web tests/unit/privileges \
-	tests/unit/tunnels tests/fuzz/state tests/fuzz/mirror tests/e2e/mainjob.py
-tests_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/config.py \
-	tests/e2e/doctor.py tests/e2e/refusals.py tests/e2e/serve.py tests/e2e/up.py
+# Every test belongs to a layer, and `make check-LAYER` builds and runs only that layer's. To add a script, name it in
+# scripts_of_LAYER, and nowhere else. A program of check_PROGRAMS must match a word of programs_of_LAYER, in which a % matches
+# any part of a name. `deploy` is the packages, containers and services, and `tree` is the sources, documents and benchmarks.
+TEST_LAYERS = base weights export patch trust wire report config mesh swarm board engine island gate pool node io \
+	device lib publish daemon cli deploy tree
+scripts_of_base = tests/py/check_log.py
+programs_of_base = tests/unit/base
+scripts_of_weights = tests/py/check_checkpoints.py tests/py/check_project.py tests/py/check_safetensors.py
+programs_of_weights = tests/unit/weights tests/fuzz/index tests/fuzz/safetensors
+scripts_of_export = tests/e2e/directories.py tests/e2e/folders.py tests/e2e/start_files.py
+programs_of_export = tests/unit/startup tests/fuzz/delta tests/fuzz/model_config tests/fuzz/startup
+scripts_of_patch = tests/check_places.sh tests/series.sh tests/py/check_patch.py
+programs_of_patch = tests/unit/patch_% tests/crash/inplace tests/fuzz/batch tests/fuzz/diff \
+	tests/fuzz/list tests/fuzz/patch tests/fuzz/redo tests/fuzz/tile
+scripts_of_trust = tests/check_trust.sh tests/e2e/hostile.py tests/e2e/trust.py
+programs_of_trust = tests/unit/trust tests/fuzz/fresh tests/fuzz/member tests/fuzz/record tests/fuzz/root \
+	tests/fuzz/token
+scripts_of_wire = tests/check_messages.sh
+programs_of_wire = tests/unit/wire tests/fuzz/message
+scripts_of_report = tests/e2e/crashes.py tests/e2e/health.py tests/e2e/health_screen.py
+programs_of_report = tests/unit/report tests/fuzz/health
+scripts_of_config = tests/e2e/config.py
+programs_of_config = tests/unit/config tests/fuzz/config tests/fuzz/s3
+scripts_of_mesh = tests/e2e/addresses.py tests/e2e/behind.py tests/e2e/churn.py tests/e2e/clones.py
+programs_of_mesh = tests/unit/mesh tests/sim/mesh_test tests/sim/many_test
+scripts_of_swarm = tests/e2e/borders.py tests/e2e/costs.py tests/e2e/slow.py tests/e2e/spreading.py
+programs_of_swarm = tests/unit/swarm tests/sim/cap_test tests/sim/field_test tests/sim/hostile_test \
+	tests/sim/sim_test
+scripts_of_board = tests/e2e/full.py tests/e2e/history.py tests/e2e/policies.py tests/e2e/runs.py \
+	tests/e2e/whole_run.py
+programs_of_board = tests/unit/board tests/sim/store_test
+scripts_of_engine = tests/e2e/draft.py tests/e2e/engine_lies.py tests/e2e/following.py tests/e2e/prepared.py
+programs_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/client tests/fuzz/engine tests/apply/parallel
+scripts_of_island = tests/e2e/arrival.py tests/e2e/base.py tests/e2e/early_staging.py tests/e2e/island.py \
+	tests/e2e/local.py tests/e2e/reload.py tests/e2e/small_disks.py
+programs_of_island = tests/unit/island tests/crash/folders tests/sim/flip_test tests/sim/island_test
+scripts_of_gate = tests/e2e/adapters.py tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py \
+	tests/e2e/gates.py tests/py/check_http.py tests/py/check_splice.py contrib/gate/test_proxies.py
+programs_of_gate = tests/unit/gate tests/unit/gates tests/unit/http tests/unit/proxy tests/fuzz/adapters \
+	tests/fuzz/gate tests/fuzz/http tests/fuzz/splice tests/fuzz/stamp tests/sim/gate_check
+scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_cluster.py tests/e2e/pool_continue.py \
+	tests/e2e/pool_elastic.py tests/e2e/pool_retries.py tests/e2e/replays.py tests/e2e/stopping.py
+programs_of_pool = tests/unit/generation tests/unit/outlier tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test
+scripts_of_node = tests/e2e/hostile_peer.py
+programs_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
+scripts_of_io = tests/e2e/lanes.py tests/e2e/rented.py tests/py/lanes_ref.py
+programs_of_io = tests/unit/io_http tests/unit/os tests/unit/zmq% tests/crash/store tests/fuzz/channel \
+	tests/fuzz/lane tests/fuzz/ports
+scripts_of_device = tests/check_kernels.sh tests/e2e/device.py tests/e2e/device_faults.py tests/e2e/gpu_selftest.py \
+	tests/e2e/real_driver.py
+programs_of_device = tests/apply/%
+scripts_of_lib = tests/e2e/engine.py tests/e2e/put.py contrib/engines/tests/test_plain.py \
+	contrib/python/test_client.py contrib/python/test_godwit.py contrib/python/test_openai.py
+scripts_of_publish = tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.py tests/e2e/damage.py \
+	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
+	tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
+programs_of_publish = tests/crash/publish tests/fuzz/mirror
+scripts_of_daemon = tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
+	tests/e2e/monitor.py tests/e2e/page.py tests/e2e/state.py
+programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/privileges tests/unit/web tests/crash/clocks \
+	tests/crash/fetch tests/crash/harm tests/crash/whole tests/fuzz/state
+scripts_of_cli = tests/cli_patch.sh tests/py/check_manual.py tests/py/check_study.py tests/e2e/bugreport.py \
+	tests/e2e/demo_command.py tests/e2e/doctor.py tests/e2e/progress.py tests/e2e/readme.py tests/e2e/refusals.py \
+	tests/e2e/serve.py tests/e2e/sharing.py tests/e2e/up.py
+scripts_of_deploy = contrib/container/test_pod.py contrib/systemd/test_boot.sh contrib/systemd/test_figures.py
+scripts_of_tree = tests/check_dist.sh tests/check_layers.sh tests/check_lint.sh tests/check_planted.sh \
+	tests/check_release.sh tests/py/check_docs.py tests/bench/check_codec.sh tests/bench/gpu_traffic.py \
+	tests/bench/pipeline/smoke.py
+# Automake must see each name here, so a loop will not do.
+SCRIPT_TESTS = $(scripts_of_base) $(scripts_of_weights) $(scripts_of_export) $(scripts_of_patch) $(scripts_of_trust) \
+	$(scripts_of_wire) $(scripts_of_report) $(scripts_of_config) $(scripts_of_mesh) $(scripts_of_swarm) \
+	$(scripts_of_board) $(scripts_of_engine) $(scripts_of_island) $(scripts_of_gate) $(scripts_of_pool) \
+	$(scripts_of_node) $(scripts_of_io) $(scripts_of_device) $(scripts_of_lib) $(scripts_of_publish) \
+	$(scripts_of_daemon) $(scripts_of_cli) $(scripts_of_deploy) $(scripts_of_tree)
+
+selected = $(filter $(scripts_of_$1) $(programs_of_$1) $(tests_of_$1),$(TESTS))
+STRAY_TESTS = $(filter-out $(foreach layer,$(TEST_LAYERS),$(call selected,$(layer))),$(TESTS))
+all-local:
+	@$(if $(STRAY_TESTS),echo "These tests belong to no layer; add them to one in tests/Makefile.inc: $(STRAY_TESTS)" >&2; exit 1)
+
 # `make check-quick` crosses all layers. CI runs it under the sanitizers, so each addition costs CI time.
 tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash/harm tests/crash/inplace \
 	tests/sim/flip_test tests/sim/gate_check tests/sim/mesh_test tests/sim/sim_test \
@@ -47,10 +95,10 @@ SELECTIONS = $(TEST_LAYERS) further plain quick
 # Test scripts run the programs of the ordinary build, so a selection that has scripts builds those first.
 # `all` starts another make, so a goal beside it would compile the same objects at the same time.
 $(SELECTIONS:%=build-%): build-%:
-	@$(if $(filter %.py %.sh,$(tests_of_$*)),$(MAKE) $(AM_MAKEFLAGS) all)
-	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(tests_of_$*)),$(check_LTLIBRARIES)) $(filter $(tests_of_$*),$(TESTS))
+	@$(if $(filter %.py %.sh,$(call selected,$*)),$(MAKE) $(AM_MAKEFLAGS) all)
+	@$(MAKE) $(AM_MAKEFLAGS) $(if $(filter %.py %.sh,$(call selected,$*)),$(check_LTLIBRARIES)) $(call selected,$*)
 $(SELECTIONS:%=check-%): check-%: build-%
-	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(filter $(tests_of_$*),$(TESTS))' check_PROGRAMS= check_LTLIBRARIES=
+	@$(MAKE) $(AM_MAKEFLAGS) check-TESTS TESTS='$(call selected,$*)' check_PROGRAMS= check_LTLIBRARIES=
 .PHONY: $(SELECTIONS:%=build-%) $(SELECTIONS:%=check-%)
 
 # `make SHORT=yes` gives the long checks the seeds and sizes of tools/check-release. Usage: $(call short_or_long,SHORT,LONG)
@@ -88,12 +136,9 @@ if SANITIZED
 AM_TESTS_ENVIRONMENT += export SANITIZE_FLAGS='$(SANITIZE_FLAGS)' CK_MAX_MSG_SIZE=1024 \
 	ASAN_OPTIONS="exitcode=86:quarantine_size_mb=16:verify_asan_link_order=0:$$ASAN_OPTIONS" \
 	UBSAN_OPTIONS="exitcode=86:print_stacktrace=1:$$UBSAN_OPTIONS";
-SCRIPT_TESTS += tests/check_sanitizers.sh
+scripts_of_tree += tests/check_sanitizers.sh
 endif
 
-SCRIPT_TESTS += tests/check_dist.sh tests/check_lint.sh tests/check_release.sh
-SCRIPT_TESTS += tests/check_kernels.sh tests/check_layers.sh tests/check_messages.sh tests/check_places.sh \
-	tests/check_planted.sh tests/check_trust.sh tests/cli_patch.sh tests/series.sh
 dist_check_SCRIPTS += tests/check_gpu.sh
 EXTRA_DIST += tests/README tests/data/README tests/data/lr1e-5 tests/data/lr1e-6 tests/data/state-1.tar.xz \
 	tests/huge.py tests/memory.sh

@@ -98,7 +98,6 @@ check-quantisers: tools/godwit $(VENV)/ready
 		$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_projected.py $$e || exit 1; \
 	done
 
-SCRIPT_TESTS += contrib/engines/tests/test_plain.py
 EXTRA_DIST += contrib/engines/README contrib/engines/godwit_engines contrib/engines/godwit_engines.pth \
 	contrib/engines/pyproject.toml contrib/engines/tests contrib/engines/venv.sh
 dist-hook:

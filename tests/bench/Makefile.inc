@@ -66,7 +66,6 @@ CLEANFILES += godwit-gpu-report.json
 bench-gpu: tools/godwit$(EXEEXT)
 	tools/godwit$(EXEEXT) doctor --gpu
 
-SCRIPT_TESTS += tests/bench/gpu_traffic.py
 bench-gpu-traffic: all tests/apply/libcuda.la
 	@top_builddir='$(top_builddir)' BOTH=1 EXPERTS="$${EXPERTS:-1 4}" $(top_srcdir)/tests/bench/gpu_traffic.py
 
@@ -136,7 +135,6 @@ tests_bench_members_LDADD = libgw_zmq.la libgw_http.la libgw_os.la libgw_trust.l
 bench-daemon: $(LAB_TOOLS) tests/bench/members$(EXEEXT)
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/daemon.py
 
-SCRIPT_TESTS += tests/bench/check_codec.sh
 EXTRA_DIST += tests/bench/README tests/bench/RESULTS.md tests/bench/STUDY.md tests/bench/border.py \
 	tests/bench/carry.py tests/bench/codec.sh \
 	tests/bench/codec.svg tests/bench/crowd.py tests/bench/daemon.py tests/bench/engine.sh \

@@ -33,33 +33,8 @@ tests_e2e_faults_la_LDFLAGS = $(AM_LDFLAGS) -rpath /nowhere -module -avoid-versi
 check_LTLIBRARIES += tests/e2e/other_node.la
 tests_e2e_other_node_la_SOURCES = tests/e2e/other_node.c
 tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
-SCRIPT_TESTS += tests/e2e/sharing.py
 
-SCRIPT_TESTS += tests/e2e/adapters.py tests/e2e/behind.py tests/e2e/borders.py tests/e2e/bridges.py tests/e2e/bugreport.py \
-	tests/e2e/churn.py tests/e2e/config.py tests/e2e/costs.py tests/e2e/daemons.py tests/e2e/device.py \
-	tests/e2e/arrival.py tests/e2e/compact.py tests/e2e/steps.py tests/e2e/directories.py tests/e2e/fitting.py \
-	tests/e2e/doctor.py tests/e2e/drills.py tests/e2e/engine.py tests/e2e/engine_lies.py tests/e2e/folders.py \
-	tests/e2e/gate.py tests/e2e/gate_island.py tests/e2e/gate_mesh.py tests/e2e/gates.py tests/e2e/health.py \
-	tests/e2e/health_screen.py tests/e2e/history.py tests/e2e/hostile.py tests/e2e/hostile_peer.py \
-	tests/e2e/island.py tests/e2e/kills.py tests/e2e/lanes.py tests/e2e/local.py tests/e2e/mainjob.py \
-	tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/monitor.py tests/e2e/page.py tests/e2e/policies.py \
-	tests/e2e/readme.py tests/e2e/refusals.py tests/e2e/reload.py tests/e2e/rewind.py \
-	tests/e2e/runs.py tests/e2e/seed.py tests/e2e/slow.py \
-	tests/e2e/gpu_selftest.py tests/e2e/state.py tests/e2e/trust.py tests/e2e/watch.py
-SCRIPT_TESTS += tests/e2e/draft.py tests/e2e/following.py tests/e2e/full.py tests/e2e/prepared.py \
-	tests/e2e/put.py tests/e2e/put_bad.py \
-	tests/e2e/progress.py tests/e2e/put_projected.py
-SCRIPT_TESTS += tests/e2e/demo_command.py tests/e2e/device_faults.py tests/e2e/real_driver.py
-SCRIPT_TESTS += tests/e2e/bucket.py tests/e2e/non_finite.py tests/e2e/damage.py tests/e2e/early_staging.py
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
-SCRIPT_TESTS += tests/e2e/addresses.py tests/e2e/clones.py tests/e2e/pool_elastic.py \
-	tests/e2e/spreading.py tests/e2e/whole_run.py
-SCRIPT_TESTS += tests/e2e/pool.py tests/e2e/replays.py tests/e2e/serve.py tests/e2e/start_files.py tests/e2e/up.py
-SCRIPT_TESTS += tests/e2e/rented.py tests/e2e/stopping.py tests/e2e/base.py tests/e2e/small_disks.py
-SCRIPT_TESTS += tests/e2e/pool_retries.py
-SCRIPT_TESTS += tests/e2e/pool_continue.py
-SCRIPT_TESTS += tests/e2e/pool_broken.py tests/e2e/pool_cluster.py
-SCRIPT_TESTS += tests/e2e/crashes.py
 EXTRA_DIST += tests/e2e/holding.py tests/e2e/pool_parts.py tests/e2e/serving.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \

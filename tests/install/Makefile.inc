@@ -17,7 +17,7 @@ check-aarch64: $(LAB_TOOLS)
 	$(AM_TESTS_ENVIRONMENT) $(srcdir)/tests/install/aarch64.sh
 
 if !SANITIZED
-SCRIPT_TESTS += tests/install/wheel.sh
+scripts_of_deploy += tests/install/wheel.sh
 endif
 
 dist_check_SCRIPTS += tests/install/container.sh

@@ -1,7 +1,6 @@
 bench-pipeline: $(LAB_TOOLS) libgodwit.la
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pipeline/main.py
 
-SCRIPT_TESTS += tests/bench/pipeline/smoke.py
 EXTRA_DIST += tests/bench/pipeline/baselines.py tests/bench/pipeline/course.py tests/bench/pipeline/main.py \
 	tests/bench/pipeline/meter.py tests/bench/pipeline/model.py tests/bench/pipeline/phases.py \
 	tests/bench/pipeline/rank.py tests/bench/pipeline/report.py tests/bench/pipeline/serving.py \
