@@ -43,7 +43,7 @@ int gw_diag_set(struct gw_diag *why, int err, const char *fmt, ...) __attribute_
 int gw_diag_wrap(struct gw_diag *why, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
 
 /* Ends the process where going on would be wrong. godwitd logs and records the cause (daemon/crash.h). */
-_Noreturn void gw_abort(const char *cause);
+void gw_abort(const char *cause) __attribute__((noreturn));
 /* The cause, once gw_abort has been called, and else NULL. */
 const char *gw_abort_cause(void);
 
