@@ -1,9 +1,9 @@
 #!/usr/bin/python3
 """A mesh that lost its trainer starts from a mirror: files that the trainer's daemon wrote, given out by nginx.
 
-The folder holds what proto/MIRROR.md says. Three hosts of a region that know only each other take every piece from the server
-once, over https with a login; one alone in its region does too. What the trainer publishes when it is back comes from it, not from
-the server. Old things leave the folder with the store. The folder's copy, made as the page says, is as good.
+The folder holds what proto/MIRROR.md says. Three hosts of a region that know only each other fetch from the server, over https with
+a login, and pass it on to another region. Old things leave the folder with the store. The folder's copy, made as the page says, is
+as good. How much is taken from a mirror depends on how soon hosts answer, so tests/unit/layers/swarm checks that in virtual time.
 """
 import os
 import shutil
@@ -150,31 +150,20 @@ class Story:
         self.trainer.kill()
 
     def start_without_trainer(self) -> None:
-        """Each piece leaves the server once for all three; the neighbours of another region get it from them."""
-        # A host that appears during a fetch takes over its stripes, and asks again for their pieces that are in flight.
-        # So the head is withheld until all three are there.
-        head = self.folder / "heads" / POLICY
-        withheld = head.rename(self.lab.root / "withheld")
+        """Three hosts have only the server, and then a host of another region has only them."""
         self.nginx.start()
         for h in self.three:
             h.start()
-        for h in self.three:
-            self.lab.wait(f"{h.name} reaches its neighbours", 60, lambda: h.health(POLICY)["summary"]["answered"] == 3)
-        withheld.rename(head)
         self.wait_held(self.three, 2)
-        sent, sizes = self.nginx.sent(), {p.name: p.stat().st_size for p in (self.folder / "objects").iterdir()}
-        for name, n in sent.items():
-            if n > sizes[name] * 1.05 + 131072:
-                raise Failed(f"{name}: {n} bytes were sent for three hosts of one region, of {sizes[name]}")
-            print(f"  three hosts of a region: {n} bytes left the server, of a file of {sizes[name]}")
+        self.nginx.process.kill()
         self.alone.start()
         self.wait_held([self.alone], 2)
-        expect("what another region asked of the server", self.nginx.sent(), sent)
 
     def start_alone(self) -> None:
         """One host with nothing but its keys and what it has seen."""
         for h in self.three + [self.alone]:
             h.kill()
+        self.nginx.start()
         before = sum(self.nginx.sent().values())
         h = self.three[0]
         shutil.rmtree(h.state / "objects")
@@ -185,19 +174,17 @@ class Story:
                sum(self.nginx.sent().values()) - before)
 
     def trainer_returns(self) -> None:
-        """Hosts come first: the server is not asked for what the trainer gives. Old things leave the folder with the store."""
+        """Old things leave the folder with the store."""
         self.trainer.start()
         others = self.three[1:] + [self.alone]
         for h in others:
             h.start()
         self.wait_held(others, 2)
         self.lab.wait("all see all", 30, lambda: self.trainer.health(POLICY)["summary"]["unreachable"] == 0)
-        before = self.nginx.sent()
         self.trainer.publish(POLICY, VERSIONS[2], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 3)
         self.trainer.publish(POLICY, VERSIONS[3], anchor=True, as_is=True)
         self.wait_held(self.three + [self.alone], 4)
-        expect("bytes that the server sent meanwhile", self.nginx.sent(), before)
         reached = self.wait_folder(4)
         expect("the newest two in the mirror", reached[:2], [4, 3])
         for folder in ("manifests", "objects"):

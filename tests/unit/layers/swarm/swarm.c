@@ -265,7 +265,7 @@ START_TEST(a_mirror_is_spared_where_a_host_has_all)
 	net_mirror(&net, 0);
 	net_want_all(&net, 0);
 	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
-	ck_assert_uint_eq(net.border_bytes[0][3][1], 0);
+	ck_assert_uint_eq(net.border_bytes[0][NET_MIRROR_REGION][1], 0);
 	ck_assert_uint_eq(net_into(&net, 0, 1), net_payload(&net, 0));
 	net_free(&net);
 }
@@ -300,11 +300,39 @@ START_TEST(a_mirror_gives_each_piece_once)
 	ck_assert(net_run(&net, 0, net.now + 60 * NET_S));
 	for (i = 0; i < 3; i++) {
 		ck_assert_uint_le(net_into(&net, 0, i), bound(payload));
-		given += net.border_bytes[0][3][i];
+		given += net.border_bytes[0][NET_MIRROR_REGION][i];
 	}
 	for (i = 0; i < net.n; i++)
 		ck_assert(!net.hosts[i].held[NET_MIRROR]); /* there is no link to keep */
+	ck_assert_uint_ge(given, payload);
 	ck_assert_uint_le(given, bound(payload)); /* the first region passes it on */
+	net_free(&net);
+}
+END_TEST
+
+/* One region has an object from the mirror. Then a host of another region wants it, and they answer soon or never. */
+START_TEST(a_latecomer_asks_the_mirror_only_if_hosts_do_not_answer)
+{
+	const int are_silent = _i;
+	int late;
+
+	net_init(&net, 31);
+	for (int i = 0; i < 3; i++)
+		net_add(&net, 0);
+	late = net_add(&net, 1);
+	net_meet(&net);
+	net_object(&net, 0, 200, 0, 128 * KIB);
+	net_mirror(&net, 0);
+	for (int i = 0; i < late; i++)
+		net_want(&net, i, 0, 1);
+	net_run(&net, 0, net.now + 30 * NET_S);
+	for (int i = 0; i < late; i++) {
+		ck_assert(net_whole(&net, i, 0));
+		net.hosts[i].remote_ns = are_silent ? 3600 * NET_S : 35 * NET_MS;
+	}
+	net_want(&net, late, 0, 1);
+	ck_assert(net_run(&net, 0, net.now + 30 * NET_S));
+	ck_assert_uint_eq(net.border_bytes[0][NET_MIRROR_REGION][1], are_silent ? net_payload(&net, 0) : 0);
 	net_free(&net);
 }
 END_TEST
@@ -444,6 +472,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_silent_source_holds_up_what_it_was_asked_for_alone);
 	tcase_add_test(t, a_mirror_is_spared_where_a_host_has_all);
 	tcase_add_test(t, a_mirror_gives_each_piece_once);
+	tcase_add_loop_test(t, a_latecomer_asks_the_mirror_only_if_hosts_do_not_answer, 0, 2);
 	tcase_add_test(t, a_mirror_that_lied_is_asked_again_much_later);
 	tcase_add_test(t, the_second_takes_over_when_the_owner_dies);
 	tcase_add_test(t, who_has_no_part_in_it_is_left_out);

@@ -429,7 +429,7 @@ void net_mirror(struct net *n, int object)
 {
 	int i;
 
-	n->hosts[NET_MIRROR].region = NET_REGIONS - 1;
+	n->hosts[NET_MIRROR].region = NET_MIRROR_REGION;
 	for (i = 0; i < (int)sizeof n->hosts[0].identity; i++)
 		n->hosts[NET_MIRROR].identity[i] = 0x33;
 	boot(n, NET_MIRROR);

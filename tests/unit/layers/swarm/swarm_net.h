@@ -13,6 +13,7 @@
 #include "trust/manifest.h"
 
 enum { NET_HOSTS = 24, NET_OBJECTS = 4, NET_PIECES = 2048, NET_REGIONS = 12, NET_LOGS = 64, NET_MIRROR = NET_HOSTS };
+enum { NET_MIRROR_REGION = NET_REGIONS - 1 };
 
 #define NET_MS 1000000ull
 #define NET_S 1000000000ull
@@ -58,7 +59,7 @@ struct net_host {
 };
 
 struct net {
-	struct net_host hosts[NET_HOSTS + 1]; /* the last is a mirror, in region 3 */
+	struct net_host hosts[NET_HOSTS + 1]; /* the last is a mirror */
 	int n;
 	struct net_object objects[NET_OBJECTS];
 	struct gw_heap events;
