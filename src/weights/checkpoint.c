@@ -323,11 +323,6 @@ const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const 
 	return c->served_count ? bsearch(&key, c->served, c->served_count, sizeof key, by_name) : NULL;
 }
 
-void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p)
-{
-	c->served[i].p = p;
-}
-
 void gw_checkpoint_restate(struct gw_checkpoint *c, struct gw_tensor *tensors, uint32_t n)
 {
 	c->served = tensors;

@@ -101,8 +101,6 @@ uint32_t gw_checkpoint_tensors(const struct gw_checkpoint *c);
 const struct gw_tensor *gw_checkpoint_tensor(const struct gw_checkpoint *c, uint32_t i);
 /* The served one of that name, or NULL. */
 const struct gw_tensor *gw_checkpoint_find(const struct gw_checkpoint *c, const char *name);
-/* From now on the bytes of served tensor i are those at p, which stay the caller's. Its shard's are as they were. */
-void gw_checkpoint_redirect(struct gw_checkpoint *c, uint32_t i, const uint8_t *p);
 
 /* Replaces the table of served tensors with the caller's, which is in order of names and must outlive its use. The
  * shards' headers do not describe these tensors, so the checkpoint can be read and projected, but not compared. */
