@@ -200,6 +200,13 @@ static void on_sanitizer_report(void)
 
 /* NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp): These names belong to the runtime. */
 void __sanitizer_set_death_callback(void (*callback)(void)) __attribute__((weak));
+void __ubsan_on_report(void);
+
+/* GCC keeps this sanitizer in a library of its own, which does not know the callback. Its reports are fatal here. */
+void __ubsan_on_report(void)
+{
+	on_sanitizer_report();
+}
 
 /* The C library's version prints a line that is no event of the log, and keeps the text to itself. */
 void __assert_fail(const char *assertion, const char *file, unsigned line, const char *function)

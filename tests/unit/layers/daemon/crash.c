@@ -135,6 +135,13 @@ static void overflow_heap(void)
 
 	p[1] = 1;
 }
+
+static void overflow_integer(void)
+{
+	volatile int n = INT32_MAX;
+
+	n = n + 1;
+}
 #else
 static void make_forbidden_call(void)
 {
@@ -157,6 +164,7 @@ static const struct {
 	{fault_in_libzmq_thread, SIGSEGV, "in the thread ZMQbg/IO"},
 #ifdef GW_SANITIZED
 	{overflow_heap, 0, "a sanitizer found"},
+	{overflow_integer, 0, "a sanitizer found"},
 #else
 	{make_forbidden_call, SIGSYS, "the seccomp filter forbids system call"},
 #endif
