@@ -86,6 +86,23 @@ def late_and_dead(host: Host, w: Weights) -> None:
             os.waitpid(child, 0)
 
 
+def reconnecting(host: Host, w: Weights) -> None:
+    """After each error a rank has no connection. A restarted trainer must not get the errors of its predecessor."""
+    first, late = (Publisher(rank=r, ranks=2, timeout=20) for r in range(2))
+    for step in range(3):
+        with suppress(ValueError), first.version():
+            raise ValueError(f"step {step}")
+    for step in range(3):
+        with refused(f"rank 0 aborted the version: ValueError: step {step}"):
+            late.publish(w)
+    first, early = Publisher(rank=0, ranks=2), Publisher(rank=1, ranks=2, timeout=0.2)
+    with suppress(ValueError), first.version():
+        raise ValueError("restarted")
+    for words in "restarted", "rank 0 of 2 has not begun":
+        with refused(words):
+            early.publish(w)
+
+
 def frame(*fields: Any) -> bytes:
     def one(f: Any) -> bytes:
         if isinstance(f, int):
@@ -255,7 +272,8 @@ def test() -> None:
         w = Weights(SPECS)
         good = Publisher(checkpoint=w.save(host.lab.root / "v0"))
         island = Island(host)
-        cases = (misfits, two_ranks, late_and_dead, liars, strangers, hung_daemon, rotten_scratch, full_disk, rotten_base)
+        cases = (misfits, two_ranks, late_and_dead, reconnecting, liars, strangers, hung_daemon, rotten_scratch, full_disk,
+                 rotten_base)
         for number, case in enumerate(cases, 1):
             case(host, w.step())
             check(good.publish(w.step()).version == number, f"{case.__name__}: something was published")

@@ -54,6 +54,16 @@ struct gw_rank {
 enum gw_round_phase { GW_ROUND_NONE, GW_ROUND_PREPARING, GW_ROUND_OPEN, GW_ROUND_SEALING, GW_ROUND_OVER };
 enum gw_seat { GW_SEAT_EMPTY, GW_SEAT_TAKEN, GW_SEAT_ENDED };
 
+/* A failed round of several ranks. It is kept for those that were not connected when it failed. */
+struct gw_round_failure {
+	uint64_t turn;
+	uint32_t ranks; /* 0 in an unused entry */
+	int err;
+	struct gw_diag why;
+};
+
+enum { GW_ROUND_FAILURES_MAX = 16 };
+
 struct gw_round {
 	struct gw_job job;
 	struct gw_trainers *all;
@@ -69,6 +79,7 @@ struct gw_round {
 	uint64_t opener_serial; /* of its rank 0 */
 	uint32_t ranks, ended;
 	uint8_t seats[GW_PUT_RANKS_MAX];
+	struct gw_round_failure failures[GW_ROUND_FAILURES_MAX]; /* indexed by the turn, modulo their number */
 	struct gw_publish_job newest; /* its result.why is the job's, and it has the base */
 	struct gw_assembly *assembly;
 	int working;	 /* the job is under way */

@@ -62,8 +62,20 @@ static int hello(struct gw_rank *k, const struct gw_m_pub_hello *m, int fd)
 
 /* --- a version --- */
 
+/* When a rank 0 begins a turn, failures of that turn and of later ones are those of an earlier trainer. */
+static void forget_failures(struct gw_round *r, uint64_t first_turn)
+{
+	for (size_t i = 0; i < GW_ROUND_FAILURES_MAX; i++)
+		if (r->failures[i].turn >= first_turn)
+			r->failures[i].ranks = 0;
+}
+
 static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
 {
+	const struct gw_round_failure *failure = &k->round->failures[m->turn % GW_ROUND_FAILURES_MAX];
+
+	if (!k->rank && k->ranks > 1)
+		forget_failures(k->round, m->turn);
 	k->begin = *m;
 	k->begun = gw_usage_now();
 	k->batches = 0;
@@ -71,6 +83,8 @@ static int begin(struct gw_rank *k, const struct gw_m_pub_begin *m)
 	k->state = GW_RANK_WAITING;
 	if (k->missed_err && k->missed_turn == m->turn)
 		gw_rank_refuse(k, k->missed_err, k->why.text);
+	else if (failure->turn == m->turn && failure->ranks == k->ranks)
+		gw_rank_refuse(k, failure->err, failure->why.text);
 	k->missed_err = 0;
 	k->why.text[0] = 0;
 	return 0;

@@ -37,8 +37,14 @@ static int is_expected(const struct gw_round *r, const struct gw_rank *k)
 static void refuse_all(struct gw_round *r, int err, const struct gw_diag *why)
 {
 	r->phase = GW_ROUND_OVER;
+	/* In the first turn, a rank that connects later cannot be told from one of a restarted trainer. */
+	if (r->ranks > 1 && r->begin.turn > 1)
+		r->failures[r->begin.turn % GW_ROUND_FAILURES_MAX] =
+			(struct gw_round_failure){r->begin.turn, r->ranks, err, *why};
 	for (struct gw_rank *k = r->all->ranks; k; k = k->next) {
 		if (is_expected(r, k) && k->state == GW_RANK_IDLE) {
+			if (k->missed_err && k->missed_turn < r->begin.turn)
+				continue; /* The rank has yet to hear of that failure, and finds this one in `failures`. */
 			k->missed_turn = r->begin.turn;
 			k->missed_err = r->seats[k->rank] == GW_SEAT_EMPTY ? err : 0;
 			k->why = *why;
