@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from . import at_exit
 from .errors import GodwitError
 from .hub import Checkpoint
 from .library import open_library
@@ -103,6 +104,40 @@ def _put_many(lib: c.CDLL, handle: c.c_void_p, parts: list[_Part]) -> None:
         raise GodwitError(code, lib.godwit_publisher_error(handle).decode(errors="replace"))
 
 
+def _is_answered(lib: c.CDLL, handle: c.c_void_p, timeout_ms: int) -> bool:
+    if (code := lib.godwit_publisher_wait(handle, timeout_ms)) < 0:
+        raise GodwitError(code, lib.godwit_publisher_error(handle).decode(errors="replace"))
+    return bool(code)
+
+
+def _wait_for_answer(lib: c.CDLL, handle: c.c_void_p) -> None:
+    while not _is_answered(lib, handle, 200):
+        pass
+
+
+_dropped: dict[object, list[c.c_void_p]] = {}
+"""Publishers that were garbage-collected before the result of their last version was read, by daemon and policy."""
+
+
+def _release(lib: c.CDLL, handle: c.c_void_p, target: object) -> None:
+    if at_exit.is_pending(handle.value):
+        _dropped.setdefault(target, []).append(handle)
+    else:
+        lib.godwit_publisher_free(handle)
+
+
+def _reap_dropped(lib: c.CDLL, target: object) -> None:
+    """A later version has begun, so the errors of these publishers are only logged."""
+    for handle in _dropped.pop(target, ()):
+        try:
+            if not at_exit.is_pending(handle.value) or _is_answered(lib, handle, 200):
+                at_exit.forget(handle.value)
+        except GodwitError as error:
+            at_exit.forget(handle.value)
+            logging.getLogger("godwit").error("godwit: an earlier version was not published: %s", error)
+        _release(lib, handle, target)
+
+
 def _number(version: int) -> int:
     if not 0 <= version < 2**63:
         raise ValueError(f"{version} is not a valid version number")
@@ -141,7 +176,8 @@ class Publisher:
                      (keep if isinstance(keep, str) else ",".join(keep)).encode(), progress, _REWIND * bool(rewind))
         if self._lib.godwit_publisher_new(c.byref(self._handle), c.byref(info)):
             raise MemoryError
-        self._free = weakref.finalize(self, self._lib.godwit_publisher_free, self._handle)
+        self._target = info.daemon, info.policy
+        self._free = weakref.finalize(self, _release, self._lib, self._handle, self._target)
         with base.explaining_errors():
             self._do("connect")
             # A caller that names neither a run nor a checkpoint has asked for the current run, so that is no surprise.
@@ -180,15 +216,18 @@ class Publisher:
 
         partial: tensors that no rank puts stay as they are, unless they are tied to one that is put.
         Without `wait` the block ends as soon as this rank's part is
-        handed over, and an error comes from wait(), close() or the next version().
+        handed over, and an error comes from wait(), close() or the next version(). If none is called,
+        the process waits at its exit, and exits with 1 after an error.
         rewind: the trainer has resumed from step `number`, so the run's versions from that one on are abandoned.
         """
         last_ended, self._last_ended = self._last_ended if self._ended else None, None
         try:
             self._ended = False
+            at_exit.forget(self._handle.value)
             self._do("begin", _NONE if number is None else _number(number), _PARTIAL * bool(partial) | _REWIND * bool(rewind))
             self._answer()
             self._begun += 1
+            _reap_dropped(self._lib, self._target)
             run = bytes(self._call("result").contents.run)
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
@@ -201,6 +240,7 @@ class Publisher:
             raise
         self._do("end")
         self._ended, self._last_ended = True, (run, version.number)
+        at_exit.wait_for(self._handle.value, functools.partial(_wait_for_answer, self._lib, self._handle))
         if wait:
             version.published = self.wait()
 
@@ -215,6 +255,7 @@ class Publisher:
         """Until the version that was ended last is published."""
         if not self._ended:
             raise ValueError("there is no result to wait for: no version was ended, or it was aborted")
+        at_exit.forget(self._handle.value)
         self._answer()
         r = self._call("result").contents
         return Published(bytes(r.run).hex(), r.version, r.changed, r.elements, r.patch_bytes, bool(r.already))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from transformers import TrainerCallback
 
 from godwit import Publisher
 
+from .common import in_background, result_of
 from .model_state import merged_state, whole
 from .ranks import Ranks
 
@@ -39,7 +40,6 @@ class _Adapter:
         self._directory, self._is_first = directory, not dist.is_initialized() or not dist.get_rank()
         self._command = [os.environ.get("GODWIT", "godwit"), "seed", "publish", "--adapter", name]
         self._command += [f"{flag}={options[key]}" for flag, key in (("--run", "daemon"), ("--policy", "policy")) if options.get(key)]
-        self._thread = ThreadPoolExecutor(1, "godwit-adapter")
         self._pending: Future[None] | None = None
         if self._is_first:
             local = {key: value for key, value in options.items() if not options.get("remote") or key not in ("remote", "secret")}
@@ -54,7 +54,7 @@ class _Adapter:
         active = model.active_adapter
         model.save_pretrained(str(self._directory), selected_adapters=[active], state_dict=state, save_embedding_layers=False)
         saved = self._directory if active == "default" else self._directory / active
-        self._pending = self._thread.submit(self._send, [str(saved), f"--version={step}", *["--rewind"] * rewind])
+        self._pending = in_background(lambda: self._send([str(saved), f"--version={step}", *["--rewind"] * rewind]))
 
     def _send(self, arguments: list[str]) -> None:
         done = subprocess.run(self._command + arguments, capture_output=True, text=True)
@@ -65,10 +65,9 @@ class _Adapter:
     def _wait(self) -> None:
         pending, self._pending = self._pending, None
         if pending:
-            pending.result()
+            result_of(pending)
 
     def close(self) -> None:
-        self._thread.shutdown()
         self._wait()
 
 

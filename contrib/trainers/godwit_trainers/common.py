@@ -12,7 +12,7 @@ from typing import TypeVar
 import torch
 from torch.distributed.tensor import DTensor
 
-from godwit import Published, Publisher, Version
+from godwit import Published, Publisher, Version, at_exit
 from godwit_client import urlopen
 
 T = TypeVar("T")
@@ -74,7 +74,8 @@ def wait_served(gates: Iterable[str], done: Published, seconds: float) -> None:
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:
-    """An error is logged at once, because the trainer looks at the result only at its next step."""
+    """An error is logged at once, because the trainer looks at the result only at its next step. Unless result_of is called,
+    the process waits for the work at its exit, and fails if the work does."""
     def logged() -> T:
         try:
             return work()
@@ -85,4 +86,11 @@ def in_background(work: Callable[[], T]) -> Future[T]:
     thread = ThreadPoolExecutor(1, "godwit-update")
     future = thread.submit(logged)
     thread.shutdown(wait=False)
+    at_exit.wait_for(future, future.result)
     return future
+
+
+def result_of(future: Future[T]) -> T:
+    """Waits for work of in_background, whose error is the caller's from now on."""
+    at_exit.forget(future)
+    return future.result()

@@ -17,7 +17,7 @@ from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher
 
-from .common import Tensors, in_background, publish_gathered, wait_served
+from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .pool import Pool
 from .ranks import Ranks
 
@@ -115,7 +115,7 @@ class WeightTransfer:
     def _finish_update(self) -> None:
         update, self._update = self._update, None
         if update:
-            update.result()
+            result_of(update)
 
     def resume(self) -> None:
         if self._wait:

@@ -23,7 +23,7 @@ from verl.workers.rollout.replica import RolloutReplicaRegistry
 from godwit import Published, Publisher
 
 from . import verl_pool  # It may be half imported: a Ray worker imports it first, and verl then imports this module.
-from .common import Tensors, drain, in_background, wait_served
+from .common import Tensors, drain, in_background, result_of, wait_served
 from .pool import Pool
 from .ranks import Ranks
 
@@ -83,7 +83,7 @@ class GodwitCheckpointEngine(CheckpointEngine):
             return {}
         publisher, (update, self._update) = self._ranks.publisher, (self._update, None)
         assert publisher
-        done = await asyncio.wrap_future(update) if update else None
+        done = await asyncio.to_thread(result_of, update) if update else None
         is_free = global_steps is not None and global_steps > (publisher.newest or 0)
         is_first = global_steps == 0 == publisher.newest  # The daemon confirms that the run began with these weights.
         resumes = global_steps is not None and not (self._has_sent or is_free or is_first)

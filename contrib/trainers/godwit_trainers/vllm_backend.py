@@ -23,7 +23,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 
 from godwit import Published
 
-from .common import Tensors, in_background
+from .common import Tensors, in_background, result_of
 from .ranks import Ranks
 
 
@@ -147,7 +147,7 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
         """Returns when the last version is published, and on rank 0 when it is served."""
         update, self._update = self._update, None
         if update:
-            self.published = update.result()
+            self.published = result_of(update)
 
     def shutdown(self) -> None:
         try:
