@@ -86,6 +86,23 @@ def three_ranks(host: Host, w: Weights, island: Island) -> None:
             island.equals(told[0].version, w)
 
 
+def tied_head(w: Weights, island: Island) -> None:
+    """In a partial version the head stands for the embeddings, whichever rank has it."""
+    head, name = "lm_head.weight", "l.embed_tokens.weight"
+    for names in [head], [head, name], [name, head]:
+        w[name] += 1
+        island.equals(Publisher().publish({n: w[name] for n in names}, partial=True).version, w)
+    stages = [Publisher(rank=r, ranks=2) for r in range(2)]
+    for first in [], [name]:
+        w[name] += 1
+        told = together(stages, lambda r, p: p.publish({n: w[name] for n in ([head] if r else first)}, partial=True))
+        island.equals(told[0].version, w)
+    with refused("different values"):
+        together(stages, lambda r, p: p.publish({head if r else name: w[name] + r}, partial=True))
+    with refused(f"a slice of {name} is missing"), Publisher().version(partial=True) as v:
+        v.put(head, w[name][:100], (0, 0))
+
+
 def stale_copies(host: Host, w: Weights, island: Island) -> None:
     """What a rank on another host has kept is not the base after a version that was given up, or somebody else's."""
     with Publisher(**from_afar(host)) as far:
@@ -148,6 +165,7 @@ def test() -> None:
         one_rank(p, w, island)
         print(f"one rank: {len(DTYPES)} dtypes, from no change to all")
         three_ranks(host, w, island)
+        tied_head(w, island)
         stale_copies(host, w, island)
         print("three ranks, one of them over TCP: by rows, columns, flat ranges, experts")
         host.lab.wait("an anchor is made of what was put", 30, lambda: any(o["from"] == o["to"] > 0 for o in host.objects(POLICY)))

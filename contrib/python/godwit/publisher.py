@@ -231,7 +231,7 @@ class Publisher:
             run = bytes(self._call("result").contents.run)
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
-            version = Version(self)
+            version = Version(self, partial)
             yield version
             self._staging.finish()
         except BaseException as e:
@@ -282,7 +282,7 @@ class _Contents:
         rows = itertools.takewhile(bool, (publisher._call("tensor", i) for i in itertools.count()))
         self.tensors = {t.name.decode(): Spec(t.dtype.decode(), tuple(t.shape[:t.dims])) for t in (r.contents for r in rows)}
         embeddings = [name for name in self.tensors if name.endswith(_EMBEDDINGS)]
-        has_head = _TIED in self.tensors or f"language_model.{_TIED}" in self.tensors
+        has_head = any(name.startswith((_TIED, f"language_model.{_TIED}", "embed_out.weight")) for name in self.tensors)
         self.tied_to = min(embeddings, key=len) if embeddings and not has_head else None
         self.slicings: dict[tuple[str, int], Slicing | None] = {}
 
@@ -290,13 +290,15 @@ class _Contents:
 class Version:
     """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
 
-    def __init__(self, publisher: Publisher) -> None:
+    def __init__(self, publisher: Publisher, partial: bool = False) -> None:
+        self._partial = partial
         self._publisher, self._turn = publisher, publisher._begun
         self.number: int = publisher._call("result").contents.version
         self.published: Published | None = None
         contents = publisher._contents = publisher._contents or _Contents(publisher)
         self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
         self._tie_samples: dict[object, bytes] = {}
+        self._tied_parts: dict[object, bool] = {}  # Whether each part of the embeddings came as the head.
 
     def spec(self, name: str) -> Spec | None:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
@@ -356,8 +358,15 @@ class Version:
             samples.append(rows.detach().bfloat16())  # If the two have different dtypes, what is served has to agree.
         for sample in map(self._publisher._viewer.view, samples):
             bits = c.string_at(sample.address, sample.nbytes)
-            if self._tie_samples.setdefault((sample.dtype, len(tensor), None if start is None else tuple(start)), bits) != bits:
+            if self._tie_samples.setdefault((sample.dtype, len(tensor), tuple(start or (0, 0))), bits) != bits:
                 raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
+
+    def _is_tied_part_needed(self, is_head: bool, shape: Shape, start: Sequence[int] | None) -> bool:
+        """In a partial version, no rank may have the embeddings. The head then stands for them, and the daemon compares copies."""
+        if not self._partial:
+            return not is_head
+        part = shape, tuple(start or (0,) * len(shape))
+        return self._tied_parts.setdefault(part, is_head) == is_head
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
@@ -365,8 +374,9 @@ class Version:
         renamed_embeddings = name not in self.tensors and name.endswith(_EMBEDDINGS)
         if self._tied_to and (name in (_TIED, self._tied_to) or renamed_embeddings):
             self._check_tie(tensor, start)
-            if name == _TIED:
+            if not self._is_tied_part_needed(name == _TIED, tuple(tensor.shape), start):
                 return
+            name = self._tied_to if name == _TIED else name
         if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
             raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
                               "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "
