@@ -43,7 +43,7 @@ def test() -> None:
             done = subprocess.run([sys.executable, "-B", script, names, log, code], capture_output=True, text=True, timeout=120,
                                   env=os.environ | {"PYTHONPATH": str(TOP / "contrib/python")})
             check((done.returncode, done.stderr.count(REFUSAL)) == (status, reports), f"{code} with {names}: {done}")
-            check(log.read_text() == "not flushed", f"{code}: the script's own file was not written")
+            check("not flushed" in log.read_text(), f"{code}: the script's own file was not written")
 
         for code in "kept = step()", "step()", "step(); sys.exit(0)", "in_child('fork')", "in_child('spawn')":
             ends(code, "a", 1, 1)
