@@ -19,6 +19,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from godwit import Publisher
 
+from .agreement import agreed
 from .common import put_served
 from .ranks import Ranks
 from .shares import Replicas, put_share
@@ -50,11 +51,11 @@ def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = N
             rename: Callable[[str], str | None] = lambda name: name) -> int:
     """On every rank; the version's number. rename: a tensor's name in the checkpoint, None where that lacks it.
     rewind: the trainer has resumed from step `number`, as in Publisher.version."""
-    state = {name: tensor for key, tensor in _state(model).items() if (name := rename(key))}
+    group = dist.group.WORLD if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else None
+    state = dict(agreed([(name, tensor) for key, tensor in _state(model).items() if (name := rename(key))], group))
     addresses = {buffer.data_ptr() for buffer in model.buffers() if not isinstance(buffer, DTensor)}
     buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
-    groups = (dist.group.WORLD,) if dist.is_initialized() and publisher.ranks == dist.get_world_size() > 1 else ()
     with publisher.version(number, wait=wait, rewind=rewind) as version:
-        put_share(version, state.items(), Replicas(publisher.rank, publisher.ranks, groups), lasting=True)
+        put_share(version, state.items(), Replicas(publisher.rank, publisher.ranks), lasting=True)
         put_served(version, () if publisher.rank else buffers)  # Buffers may differ between ranks.
     return version.number

@@ -15,10 +15,13 @@ from torch.distributed.tensor import DTensor
 
 from godwit import Published, Publisher, Version
 
+from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
 from .shares import Replicas, put_share
 
 T = TypeVar("T")
+
+_AT_HAND = (dict, list, tuple, type({}.items()))
 
 
 def _place() -> tuple[object, ...]:
@@ -89,12 +92,15 @@ class Ranks:
         """Hands a version over and returns its number. Rank 0's number and flags count, and wait() has the outcome.
 
         The ranks of a DTensor's mesh put its shards. Any other tensor must be the same on all ranks, which divide it.
+        If the ranks' tensors differ in names, dtypes or shapes, all raise ValueError. Those of an iterator need one order too.
         """
-        stream = iter(tensors.items() if isinstance(tensors, Mapping) else tensors)
-        number, partial, rewind = self._exchange((number, partial, rewind))[0]
+        stream = tensors.items() if isinstance(tensors, Mapping) else tensors
+        group = (self._group or dist.group.WORLD) if self.count > 1 else None
+        requests = self._exchange((number, partial, rewind, isinstance(tensors, _AT_HAND)))
+        number, partial, rewind, _ = requests[0]
+        if are_at_hand := all(request[-1] for request in requests):
+            stream = agreed(stream, group)
         everyone_publishes = len(self._publishing) == self.count
-        if not everyone_publishes:
-            stream = self._gathered(stream)
         with ExitStack() as stack:
             version: Version | None = None
 
@@ -105,11 +111,14 @@ class Ranks:
                 return version.number if version else 0
 
             begun = self._together(begin)
+            if not are_at_hand:
+                stream = stack.enter_context(agreed_afterwards(stream, group, daemon_reports=everyone_publishes))
+            if not everyone_publishes:
+                stream = self._gathered(stream)
             if not version or not self.publisher:
                 drain(stream)
                 return begun
-            groups = (self._group or dist.group.WORLD,) if everyone_publishes and self.count > 1 else ()
-            put_share(version, stream, Replicas(self.publisher.rank, self.publisher.ranks, groups),
+            put_share(version, stream, Replicas(self.publisher.rank, self.publisher.ranks),
                       isinstance(tensors, Mapping) and everyone_publishes)
         return begun
 

@@ -28,11 +28,11 @@ _Put = tuple[str, torch.Tensor, Shape | None, float | None]
 
 
 class Replicas(NamedTuple):
-    """The ranks that hold the same values. `groups` connect them, or are empty if they cannot talk to each other."""
+    """The ranks that hold the same values. `key` tells them from other such ranks, whose list of tensors may differ."""
 
     rank: int
     size: int
-    groups: tuple[Any, ...] = ()
+    key: Hashable = None
 
 
 @dataclass
@@ -45,12 +45,12 @@ class _SharedScale:
 
 
 def _replicas_of(mesh: Any, placements: tuple[Any, ...]) -> Replicas:
-    rank, count, groups = 0, 1, []
+    rank, count, dims = 0, 1, []
     for i, placement in enumerate(placements):
         if placement.is_replicate() and mesh.size(i) > 1:
             rank, count = rank * mesh.size(i) + mesh.get_local_rank(i), count * mesh.size(i)
-            groups.append(mesh.get_group(i))
-    return Replicas(rank, count, tuple(groups))
+            dims.append(i)
+    return Replicas(rank, count, (mesh, *dims))
 
 
 def _steps(shape: Shape, slicing: Slicing) -> Shape:
@@ -109,7 +109,7 @@ class _Share:
         scale = self._waiting[slicing.key]
         is_last = tensor.ndim == 3 or len(scale.pieces) + 1 == slicing.fused
         scale.pieces[name] = mine if is_last or self._lasting else [(piece.clone(), start) for piece, start in mine]
-        scale.peaks.append(_peaks(tensor, mine if groups else self._held(tensor)))
+        scale.peaks.append(_peaks(tensor, self._held(tensor)))  # Replicas that exchanged peaks would hang if their lists differed.
         scale.groups += [group for group in groups if group not in scale.groups]
         if not is_last:
             return
@@ -147,7 +147,7 @@ class _Share:
         mine = [part for piece in self._held(tensor, groups, shards)
                 for part in self._divide(piece, replicas, step, slicing.key if slicing else name)]
         if groups and groups.fused and not finds_peak:
-            yield from self._under_one_scale(name, groups, tensor, mine, [*shards, *replicas.groups])
+            yield from self._under_one_scale(name, groups, tensor, mine, shards)
         else:
             yield from ((name, piece, None if piece.shape == tensor.shape else start, None) for piece, start in mine)
 
@@ -160,7 +160,7 @@ class _Share:
 
 def put_share(version: Version, tensors: Tensors, everyone: Replicas, lasting: bool = False) -> None:
     """Every rank calls it. All of `everyone` give the same plain tensors, and the ranks of a mesh the same DTensors, in the
-    same order. `lasting` says that a tensor keeps its values while later ones are given."""
+    same order, which agreement.py checks. `lasting` says that a tensor keeps its values while later ones are given."""
     puts = _Share(version, everyone, lasting).puts(tensors)
     try:
         for name, piece, start, peak in puts:

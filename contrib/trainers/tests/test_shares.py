@@ -23,7 +23,7 @@ from common import BUILD, main  # noqa: E402
 from putting import check, from_afar, refused, trainer_host  # noqa: E402
 
 import godwit  # noqa: E402
-from godwit_trainers import ranks, shares  # noqa: E402
+from godwit_trainers import fsdp, ranks, shares  # noqa: E402
 
 FORMATS = ("bf16", "fp8-block128", "fp8-channel", "nvfp4", "mxfp4", "int4-g32")
 LAYER = {"self_attn.q_proj.weight": (300, 384), "self_attn.q_proj.bias": (300,), "self_attn.k_proj.weight": (66, 384),
@@ -190,6 +190,56 @@ def failures(host):
     on_four_ranks(host, work)
 
 
+def disagreements(host):
+    """In a partial version, the daemon cannot know that a tensor is missing. It is published, or all ranks get an error."""
+    def work(rank):
+        head, norm = "model.embed_tokens.weight", "model.layers.1.self_attn.q_proj.bias"
+        stages, sharded = layouts()["pipeline stages"], layouts()["shards of the last dimension"]
+
+        def turned(tensors):
+            return dict(reversed(tensors.items())) if rank % 2 else tensors
+
+        def without(name, tensors, on):
+            return {n: t for n, t in tensors.items() if n != name or rank not in on}
+
+        def broken():
+            yield from masters(1).items()
+            if rank == 3:
+                raise KeyError("the source is broken")
+
+        for to, is_remote in ("bf16", True), ("nvfp4", True), ("fp8-block128", False):
+            together = all_ranks(host, to) if is_remote else ranks.Ranks(to, checkpoint=projected(host.lab.root, to, 0))
+            for number, lay_out in enumerate((dict, sharded), 1):
+                together.publish(turned(lay_out(masters(number))), partial=True)
+                together.wait()
+                if not rank:
+                    confirm(host.lab.root, to, number, number, "another order")
+            narrow = masters(1) | ({norm: torch.ones(5)} if rank == 2 else {})
+            for words, tensors in ((f"rank 1 has {norm} .* rank 0 has not", without(norm, masters(1), [0])),
+                                   (f"rank 0 has {norm} .* rank 3 has not", without(norm, sharded(masters(1)), [3])),
+                                   (f"rank 3 has {norm} .* rank 2 has not", without(norm, stages(masters(1)), [2])),
+                                   ("rank 0 has .*300.* rank 2 has not", narrow),
+                                   (f"rank 0 has {head} .* where rank 1 has", iter(turned(masters(1)).items())),
+                                   ("rank 0 has .* rank 3 has not", iter(masters(1).items() if rank < 3 else ()))):
+                with raises((ValueError, godwit.GodwitError), words if isinstance(tensors, dict) else f"{words}|aborted"):
+                    together.publish(tensors, partial=True)
+                    together.wait()
+            with raises((KeyError, godwit.GodwitError, RuntimeError), "is broken|another rank"):
+                together.publish(broken(), partial=True)
+                together.wait()
+            check(together.publish(fleeting(masters(1).items()), partial=True) == 3, "a version was published despite an error")
+            together.close()
+            if not rank:
+                confirm(host.lab.root, to, 1, 3, "a version after errors")
+            dist.barrier()
+        with raises(ValueError, "rank 1 has bias"):
+            fsdp.publish(fsdp.publisher(), torch.nn.Linear(2, 2, bias=rank == 1))
+
+    for to in FORMATS:
+        projected(host.lab.root, to, 0)
+    on_four_ranks(host, work)
+
+
 class OnDevice(torch.Tensor):
     """A tensor that only PyTorch can read, like one on a GPU. It counts the bytes that are copied to the host."""
 
@@ -235,7 +285,7 @@ def device(host):
 
 def test():
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "device"):
+    for name in sys.argv[1:] or ("formats", "without_secret", "failures", "disagreements", "device"):
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the version has the bits of `godwit project`")
