@@ -50,5 +50,6 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/ranks.py contrib/trainers/godwit_
 EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/tests/test_vllm_backend.py \
 	contrib/trainers/godwit_trainers/skyrl.py contrib/trainers/godwit_trainers/callback.py \
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
+EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
 EXTRA_DIST += tests/bench/trainer.py
 .PHONY: bench-trainer check-trainers check-trainers-pool check-verl rehearsal

@@ -30,6 +30,10 @@ def _matches(name: str, patterns: Iterable[str]) -> bool:
     return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 
 
+def has_tokenizer(names: Iterable[str]) -> bool:
+    return any(_matches(name, _TOKENIZERS) for name in names)
+
+
 def _not_found(text: str) -> GodwitError:
     return GodwitError(-errno.ENOENT, text)
 
@@ -74,7 +78,7 @@ def _cached(name: str, revision: str, cache: str) -> Path | None:
     weights = weight_files(names, snapshot / INDEX if INDEX in names else None)
     if not weights or not all((snapshot / file).is_file() for file in weights):
         return None
-    if not any(_matches(file, _TOKENIZERS) for file in names):
+    if not has_tokenizer(names):
         logging.getLogger("godwit").warning("godwit: the cached copy of %s has no tokenizer, which engines will need", name)
     return snapshot
 

@@ -165,7 +165,7 @@ class Publisher:
                  keep_scales: bool = False, keep: str | Iterable[str] = (), progress: bool = True, rewind: bool = False) -> None:
         self._lib, self._handle, self._viewer = _load(), c.c_void_p(), Viewer()
         self._ended, self._begun, self.project, self._note = False, 0, project, b""
-        self.rank, self.ranks = rank, max(1, ranks)
+        self.rank, self.ranks, self.checkpoint = rank, max(1, ranks), checkpoint
         self._staging = Staging(functools.partial(_put_many, self._lib, self._handle))
         self._contents: _Contents | None = None
         self._last_ended: tuple[bytes, int] | None = None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from weakref import WeakSet
 
 import torch
 import torch.distributed as dist
@@ -23,6 +24,9 @@ from .agreement import agreed
 from .common import put_served
 from .ranks import Ranks
 from .shares import Replicas, put_share
+from .start_files import check_start_files
+
+_checked: WeakSet[Publisher] = WeakSet()
 
 
 def publisher(run: str | None = None, **options: Any) -> Publisher:
@@ -57,5 +61,8 @@ def publish(publisher: Publisher, model: torch.nn.Module, number: int | None = N
     buffers = [(name, state.pop(name)) for name, t in list(state.items()) if not isinstance(t, DTensor) and t.data_ptr() in addresses]
     with publisher.version(number, wait=wait, rewind=rewind) as version:
         put_share(version, state.items(), Replicas(publisher.rank, publisher.ranks), lasting=True)
+        if not publisher.rank and publisher not in _checked:  # No collective call follows, in which the others could hang.
+            check_start_files(publisher.checkpoint, getattr(getattr(model, "module", model), "config", None))
+            _checked.add(publisher)
         put_served(version, () if publisher.rank else buffers)  # Buffers may differ between ranks.
     return version.number

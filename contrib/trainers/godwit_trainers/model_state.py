@@ -63,16 +63,30 @@ def _stream(state: dict[str, torch.Tensor], layers: dict[str, Any]) -> Iterator[
         yield from ((prefix + name, tensor) for name, tensor in tensors.items())
 
 
-def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, torch.Tensor]]:
-    """On every rank. DTensors stay sharded, but an adapted layer is gathered, and so is a parameter of ZeRO-3."""
+def _state(model: nn.Module, prefix: str = "") -> dict[str, torch.Tensor]:
     if any(getattr(p, "_fsdp_flattened", False) for p in model.parameters()):
         raise ValueError("the parameters of FSDP's first version cannot be published; set fsdp_config's version to 2")
+    return {prefix + _WRAPPERS.sub("", name): tensor for name, tensor in model.state_dict(keep_vars=True).items()}
+
+
+def base_state(model: Any) -> dict[str, torch.Tensor]:
+    """The tensors of a PeftModel without its adapters, under the checkpoint's names."""
+    layers = dict(_adapted(model.get_base_model()))
+    prefixes = tuple(layers)
+    state = {name: tensor for name, tensor in _state(model.get_base_model()).items() if not name.startswith(prefixes)}
+    for prefix, layer in layers.items():
+        state |= _state(layer.original_module if hasattr(layer, "original_module") else layer.get_base_layer(), prefix)
+    return state
+
+
+def merged_state(model: Any) -> dict[str, torch.Tensor] | Iterator[tuple[str, torch.Tensor]]:
+    """On every rank. DTensors stay sharded, but an adapted layer is gathered, and so is a parameter of ZeRO-3."""
     is_peft = hasattr(model, "get_base_model")
     base = model.get_base_model() if is_peft else model
     layers = dict(_adapted(base))
     if is_peft and not layers:
         raise ValueError("this PEFT method changes no layer, so it cannot be merged into the weights")
-    state = {_WRAPPERS.sub("", name): tensor for name, tensor in base.state_dict(keep_vars=True).items()}
+    state = _state(base)
     if layers and getattr(getattr(base, "config", None), "tie_word_embeddings", False):
         ends = base.get_input_embeddings(), base.get_output_embeddings()
         if any(end in layers.values() for end in ends):  # The publisher compares the two only if they are laid out alike.

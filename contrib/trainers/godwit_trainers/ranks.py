@@ -18,15 +18,51 @@ from godwit import Published, Publisher, Version
 from .agreement import agreed, agreed_afterwards
 from .common import Tensors, drain, gathered
 from .shares import Replicas, put_share
+from .start_files import check_start_files
 
 T = TypeVar("T")
 
-_AT_HAND = (dict, list, tuple, type({}.items()))
+_AT_HAND: tuple[type, ...] = (dict, list, tuple, type({}.items()))
 
 
 def _place() -> tuple[object, ...]:
     """Processes with the same answer reach the same daemon's socket."""
     return socket.gethostname(), os.readlink("/proc/self/ns/mnt"), os.getuid(), os.environ.get("GODWIT_RUN")
+
+
+def _exchange(mine: T, group: dist.ProcessGroup | None) -> list[T]:
+    answers = [mine] * (dist.get_world_size(group) if dist.is_initialized() else 1)
+    if len(answers) > 1:
+        dist.all_gather_object(answers, mine, group)
+    return answers
+
+
+def together(work: Callable[[], T], group: dist.ProcessGroup | None = None) -> T:
+    """Returns rank 0's result. If the work fails on one rank, it fails on all."""
+    try:
+        result = work()
+    except Exception as e:
+        _exchange((None, str(e)), group)
+        raise
+    answers: list[tuple[T, str | None]] = _exchange((result, None), group)
+    for rank, (_, error) in enumerate(answers):
+        if error is not None:
+            raise RuntimeError(f"rank {rank} cannot publish: {error}")
+    return answers[0][0]
+
+
+def is_first_rank(group: dist.ProcessGroup | None = None) -> bool:
+    return not dist.is_initialized() or not dist.get_rank(group)
+
+
+def check_model(options: Mapping[str, Any], model: Any, processor: Any = None, sends_token_ids: bool = False) -> None:
+    """Every rank calls it with the options of Ranks, before it makes that. Rank 0 does check_start_files for all."""
+    def check() -> None:
+        if is_first_rank(options.get("group")):
+            check_start_files(options.get("checkpoint"), getattr(model, "config", None), processor, sends_token_ids=sends_token_ids,
+                              generation_config=None if sends_token_ids else getattr(model, "generation_config", None))
+
+    together(check, options.get("group"))
 
 
 class Ranks:
@@ -44,7 +80,7 @@ class Ranks:
         self.publisher: Publisher | None = None
         self.rank: int = dist.get_rank(group) if dist.is_initialized() else 0
         self.count: int = dist.get_world_size(group) if dist.is_initialized() else 1
-        places = self._exchange(_place())
+        places = _exchange(_place(), group)
         if remote:
             options.update({"secret": None} if places[self.rank] == places[0] else {"daemon": remote})
         # Scales can be kept only by ranks that see the daemon's copy of the model.
@@ -59,26 +95,7 @@ class Ranks:
             if self.rank in self._publishing:
                 self.publisher = Publisher(run, rank=self._publishing.index(self.rank), ranks=len(self._publishing), **options)
 
-        self._together(connect)
-
-    def _exchange(self, mine: T) -> list[T]:
-        answers = [mine] * self.count
-        if self.count > 1:
-            dist.all_gather_object(answers, mine, self._group)
-        return answers
-
-    def _together(self, work: Callable[[], T]) -> T:
-        """Returns rank 0's result. If the work fails on one rank, it fails on all."""
-        try:
-            result = work()
-        except Exception as e:
-            self._exchange((None, str(e)))
-            raise
-        answers: list[tuple[T, str | None]] = self._exchange((result, None))
-        for rank, (_, error) in enumerate(answers):
-            if error is not None:
-                raise RuntimeError(f"rank {rank} cannot publish: {error}")
-        return answers[0][0]
+        together(connect, group)
 
     def _gathered(self, tensors: Tensors) -> Iterator[tuple[str, torch.Tensor]]:
         for name, tensor in tensors:
@@ -96,7 +113,7 @@ class Ranks:
         """
         stream = tensors.items() if isinstance(tensors, Mapping) else tensors
         group = (self._group or dist.group.WORLD) if self.count > 1 else None
-        requests = self._exchange((number, partial, rewind, isinstance(tensors, _AT_HAND)))
+        requests = _exchange((number, partial, rewind, isinstance(tensors, _AT_HAND)), self._group)
         number, partial, rewind, _ = requests[0]
         if are_at_hand := all(request[-1] for request in requests):
             stream = agreed(stream, group)
@@ -110,7 +127,7 @@ class Ranks:
                     version = stack.enter_context(self.publisher.version(number, partial=partial, wait=False, rewind=rewind))
                 return version.number if version else 0
 
-            begun = self._together(begin)
+            begun = together(begin, self._group)
             if not are_at_hand:
                 stream = stack.enter_context(agreed_afterwards(stream, group, daemon_reports=everyone_publishes))
             if not everyone_publishes:

@@ -35,6 +35,8 @@ def _publish(folder: str, version: int) -> None:
     if done.returncode:
         raise RuntimeError(f"cannot publish version {version} from {folder}: {done.stderr.strip()}")
     _log.info("%s", done.stdout.strip())
+    if done.stderr.strip():  # For example, the directory has another configuration or chat template than the run.
+        _log.warning("%s", done.stderr.strip())
 
 
 def post_write(args: Namespace, version_dir: str, rollout_engines: object) -> None:

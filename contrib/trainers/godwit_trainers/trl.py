@@ -2,7 +2,8 @@
 
     WeightTransfer("my-run", checkpoint=folder, pool="http://127.0.0.1:8000", wait=False).attach(trainer)
 
-If it is only assigned to trainer.weight_transfer, the main process publishes everything.
+If it is only assigned to trainer.weight_transfer, the main process publishes everything, and the model's configuration is
+not checked.
 For the synchronous GRPOTrainer, see WeightTransfer.replacing_nccl.
 """
 
@@ -19,7 +20,7 @@ from godwit import Published, Publisher
 
 from .common import Tensors, in_background, publish_gathered, result_of, wait_served
 from .pool import Pool
-from .ranks import Ranks
+from .ranks import Ranks, check_model
 
 
 class WeightTransfer:
@@ -48,8 +49,10 @@ class WeightTransfer:
             self._publisher = Publisher(self._run, timeout=self._timeout, **self._options)
         return self._publisher
 
-    def _share(self, model: Any, gathered: Callable[[], Tensors], held: Callable[[], Tensors]) -> Callable[[], Tensors]:
+    def _share(self, model: Any, processor: Any, gathered: Callable[[], Tensors],
+               held: Callable[[], Tensors]) -> Callable[[], Tensors]:
         """Returns what replaces `gathered`, the one function of a transfer that TRL calls on every rank."""
+        check_model(self._options, model, processor, sends_token_ids=True)
         if not self._ranks:
             self.destroy()
             self._ranks = Ranks(self._run, timeout=self._timeout, **self._options)
@@ -70,7 +73,7 @@ class WeightTransfer:
         from trl.trainer import async_grpo_trainer
 
         model = trainer.accelerator.unwrap_model(trainer.model)
-        trainer._streaming_iter = self._share(model, trainer._streaming_iter,
+        trainer._streaming_iter = self._share(model, trainer.processing_class, trainer._streaming_iter,
                                               lambda: async_grpo_trainer._iter_vllm_named_params(model))
         if trainer.accelerator.is_main_process:
             trainer.weight_transfer = self
@@ -147,7 +150,8 @@ class WeightTransfer:
                 return ((generation._fix_param_name_to_vllm(name), p) for name, p in generation.model.named_parameters())
 
             if generation.mode == "server":
-                generation._iter_named_params = self._share(generation.model, generation._iter_named_params, held)
+                generation._iter_named_params = self._share(generation.model, generation.processing_class,
+                                                            generation._iter_named_params, held)
                 generation._weight_metadata = []  # TRL would otherwise gather the model once more to list its tensors.
             stock_connect(generation)
 

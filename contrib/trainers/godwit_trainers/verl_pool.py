@@ -5,14 +5,18 @@ godwit_trainers.verl registers it, and contrib/docs/trainers.md gives the settin
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 import aiohttp
 import ray
 from verl.utils import normalize_token_ids
+from verl.utils.config import omega_conf_to_dataclass
+from verl.workers.config import HFModelConfig
 from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutput
 
 from .pool import Pool
+from .start_files import check_start_files
 
 _MAX_REQUESTS = 16384
 """The default of pool.requests."""
@@ -59,6 +63,14 @@ class PoolReplica(RolloutReplica):
         self.rollout_mode = RolloutMode.STANDALONE
         await self.launch_servers()
 
+    def _check_model(self, checkpoint: str | None) -> None:
+        try:
+            model = omega_conf_to_dataclass(self.model_config, HFModelConfig)
+        except Exception as error:  # The driver's node need not have the model's files.
+            logging.getLogger("godwit").warning("godwit: cannot check the actor's configuration and tokenizer: %s", error)
+        else:
+            check_start_files(checkpoint, model.hf_config, model.get_processor(), sends_token_ids=True)
+
     async def launch_servers(self) -> None:
         engine = self.config.checkpoint_engine
         if self.rollout_mode != RolloutMode.STANDALONE:
@@ -68,6 +80,7 @@ class PoolReplica(RolloutReplica):
             raise ValueError("rollout.name=godwit needs checkpoint_engine.backend=godwit and engine_kwargs.godwit.pool")
         if self.config.enable_rollout_routing_replay:
             raise ValueError("rollout.name=godwit does not return routed experts, so it cannot replay them")
+        self._check_model(engine.engine_kwargs["godwit"].get("checkpoint"))
         self._server_address = engine.engine_kwargs["godwit"]["pool"].partition("://")[2]
         self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config)
         self.workers = [self._server_handle]

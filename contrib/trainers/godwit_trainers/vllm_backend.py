@@ -24,7 +24,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 from godwit import Published
 
 from .common import Tensors, in_background, result_of
-from .ranks import Ranks
+from .ranks import Ranks, check_model
 
 
 @dataclass
@@ -94,11 +94,6 @@ class _Pieces:
             raise ValueError(f"the weight source yields {name}, which its metadata lacks")
 
 
-def _loaded_from(source: Any) -> str | None:
-    """vLLM's ModuleSource keeps its model as `_module`, and a model of transformers remembers its checkpoint."""
-    return getattr(getattr(source, "_module", None), "name_or_path", None) or None
-
-
 class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     """As with vLLM's own backends, tensors that the source leaves out keep their values."""
 
@@ -107,7 +102,10 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     def __init__(self, init_info: GodwitTrainerInitInfo, client: Any, source: Any) -> None:
         super().__init__(client=client, source=source, is_sender=init_info.is_sender)
         self.rank, self._info = init_info.rank, init_info
-        self._ranks = Ranks(init_info.run, checkpoint=init_info.checkpoint or _loaded_from(source), **init_info.options)
+        model = getattr(source, "_module", None)  # That is where vLLM's ModuleSource keeps it.
+        options = {"checkpoint": init_info.checkpoint or getattr(model, "name_or_path", None) or None, **init_info.options}
+        check_model(options, getattr(source, "model", model))  # SkyRL's sources have a `model`.
+        self._ranks = Ranks(init_info.run, **options)
         self._pieces = _Pieces(source, self._ranks)
         self._update: Future[Published | None] | None = None
         self.published: Published | None = None

@@ -8,6 +8,7 @@ import os
 import sys
 from pathlib import Path
 from typing import Any
+from unittest import TestCase, mock
 
 os.environ.update(HF_HUB_OFFLINE="1", HF_HUB_DISABLE_TELEMETRY="1", TORCHDYNAMO_DISABLE="1", GLOO_SOCKET_IFNAME="lo")
 
@@ -21,12 +22,16 @@ from safetensors.torch import load_file
 from test_hooks import Host, Island, bits, check, main, raises, trainer_host
 from tokenizers import Tokenizer, models
 from torch.distributed.fsdp import fully_shard
-from transformers import AutoModelForCausalLM, PreTrainedTokenizerFast, Qwen3MoeConfig, Trainer, TrainerState, TrainingArguments
+from transformers import (AutoModelForCausalLM, AutoTokenizer, PreTrainedTokenizerFast, Qwen3MoeConfig, Trainer, TrainerCallback,
+                          TrainerState, TrainingArguments)
 from trl import SFTConfig, SFTTrainer
 
 from godwit import Publisher
+from godwit_trainers import fsdp
 from godwit_trainers.callback import PublishCallback
 from godwit_trainers.model_state import merged_state
+from godwit_trainers.trl import WeightTransfer
+from putting import POLICY
 
 ROWS = [list(range(n, n + 8)) for n in range(32)]
 DATA = Dataset(pyarrow.table({"input_ids": ROWS, "labels": ROWS}), fingerprint="rows")
@@ -127,6 +132,86 @@ def adapter(host: Host) -> None:
         Trainer(load(host), arguments(host), train_dataset=DATA, callbacks=[PublishCallback(adapter="math")]).train()
 
 
+def adapter_base(host: Host) -> None:
+    """After fine-tuning to version 2, only an adapter on those weights is published."""
+    def train(base: Any, config: Any = None, more: Any = (), **options: Any) -> Any:
+        model = get_peft_model(base, config or lora()) if not isinstance(base, PeftModel) else base
+        callbacks = [PublishCallback(adapter="math", **options), *more]
+        Trainer(model, arguments(host, max_steps=2), train_dataset=DATA, callbacks=callbacks).train()
+        return model
+
+    class Rewinds(TrainerCallback):
+        def on_step_begin(self, *_: Any, **__: Any) -> None:
+            host.lab.wait("the adapter is published", 60, lambda: not (host.lab.root / "out/godwit-adapter").exists())
+            Publisher(checkpoint=host.lab.root / "v2", rewind=True).close()
+
+    os.environ["GODWIT"], tuned = host.lab.tools.godwit, load(host)
+    Trainer(tuned, arguments(host, max_steps=2), train_dataset=DATA, callbacks=[PublishCallback()]).train()
+    saved_bits(tuned, host.lab.root / "v2")
+    for dtype in torch.float32, torch.float16:
+        with raises(ValueError, "version 2, .* is trained on other weights"):
+            train(load(host, dtype))
+    # This model still has the name of the original checkpoint.
+    model = train(tuned, lora(target_parameters=["mlp.experts.down_proj"]))
+    has_adapter(Island(host), 2, model)
+    with TestCase().assertLogs("godwit") as logs:
+        train(AutoModelForCausalLM.from_pretrained(host.lab.root / "v2", dtype=torch.float16, experts_implementation="eager"))
+    check(any("compared in its place" in line for line in logs.output), f"no warning about the precision: {logs.output}")
+    with raises(ValueError, "version 0, .* is trained on other weights"):  # PiSSA moves a part of the base into the adapter.
+        train(load(host), lora(init_lora_weights="pissa"), rewind=True)
+    with raises(ValueError, "model.norm.weight is trained"):
+        model = get_peft_model(load(host), lora())
+        model.get_base_model().model.norm.requires_grad_()
+        train(model)
+    with raises(RuntimeError, "has been rewound or replaced"):
+        train(load(host), more=[Rewinds()])
+
+
+def start_files(host: Host) -> None:
+    """The engines would use the checkpoint's template, tokenizer and configuration. The error's advice must work."""
+    def make(model: Any = None, tokenizer: Any = None, **settings: Any) -> Any:
+        config = arguments(host, SFTConfig, max_steps=1, loss_type="nll", dataset_kwargs={"skip_prepare_dataset": True}, **settings)
+        return SFTTrainer(model or load(host), config, train_dataset=DATA, processing_class=tokenizer)
+
+    def train(trainer: Any, run: str = "sft", **options: Any) -> None:
+        trainer.add_callback(PublishCallback(run, **options))
+        trainer.train()
+
+    def attach(model: Any, tokenizer: Any) -> None:
+        WeightTransfer(checkpoint=base).attach(mock.Mock(processing_class=tokenizer, **{"accelerator.unwrap_model": lambda _: model}))
+
+    base, template = host.lab.root / "base", host.lab.root / "other.jinja"
+    words = Tokenizer(models.WordLevel({"end": 0, "turn": 1, "unknown": 2}, "unknown"))
+    PreTrainedTokenizerFast(tokenizer_object=words, eos_token="end", chat_template="{{ messages }}").save_pretrained(base)
+    template.write_text("{{ messages[0] }}")
+    longer, padded = AutoTokenizer.from_pretrained(base), AutoTokenizer.from_pretrained(base)
+    longer.add_tokens(["<tool>"])
+    padded.add_special_tokens({"pad_token": "<pad>"})
+    stretched = AutoModelForCausalLM.from_pretrained(base, rope_parameters={"rope_type": "linear", "factor": 2.0, "rope_theta": 1e4})
+    for reason, trainer in (("the chat template differs", make(chat_template_path=str(template))),
+                            ("would not stop at the end token 'turn'", make(eos_token="turn")),
+                            ("vocabulary differs .* '<tool>'", make(tokenizer=longer)),
+                            ("rope_parameters.factor is 2.0", make(stretched))):
+        with raises(ValueError, reason):
+            train(trainer)
+    check(Publisher().newest is None, "a run has begun before the check")
+    train(make(tokenizer=padded))
+
+    with Publisher(checkpoint=base) as publisher, raises(ValueError, "rope_parameters"):
+        fsdp.publish(publisher, stretched)
+    with raises(ValueError, "rope_parameters"):
+        attach(stretched, padded)
+    with TestCase().assertLogs("godwit") as logs:
+        attach(load(host), longer)
+    check(any("vocabulary differs" in line for line in logs.output), f"TRL's hook does not warn: {logs.output}")
+
+    trainer = make(chat_template_path=str(template))
+    trainer.save_model(host.lab.root / "start")
+    train(trainer, "other", checkpoint=host.lab.root / "start")
+    served = Island(host).host.state / "checkpoints" / POLICY / "CURRENT/chat_template.jinja"
+    check(served.read_text() == template.read_text(), "the island has another template")
+
+
 def rank_main(host: Host, rank: int, seen: Any) -> None:
     os.environ.update(RANK=str(rank), LOCAL_RANK=str(rank), WORLD_SIZE="2", LOCAL_WORLD_SIZE="2", MASTER_ADDR="127.0.0.1",
                       OMP_NUM_THREADS="1")
@@ -145,6 +230,12 @@ def rank_main(host: Host, rank: int, seen: Any) -> None:
     merged = copy.deepcopy(model).merge_and_unload()
     for module in (*model.get_base_model().model.layers, model):
         fully_shard(module)
+    os.environ["GODWIT"], out = host.lab.tools.godwit, mock.Mock(output_dir=host.lab.root / "out")
+    with raises((ValueError, RuntimeError), "is trained on other weights"):
+        PublishCallback("ranks", adapter="math").on_train_begin(out, TrainerState(), None, model=model)
+    sharded = PublishCallback("lora", adapter="math")
+    sharded.on_train_begin(out, TrainerState(), None, model=model)
+    sharded.on_train_end(None, None, None)
     callback.on_train_begin(None, TrainerState(global_step=7), None, model=model)
     callback.on_train_end(None, None, None)
     model(torch.tensor(ROWS[:1]), labels=torch.tensor(ROWS[:1])).loss.backward()
@@ -182,7 +273,8 @@ def test() -> None:
     torch.set_num_threads(1)
     config = Qwen3MoeConfig(vocab_size=64, hidden_size=32, moe_intermediate_size=16, num_hidden_layers=1, num_attention_heads=2,
                             num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
-    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter"):  # The case that forks comes first.
+    # The case that forks comes first.
+    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter", "adapter_base", "start_files"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.lab.root / "base")
             globals()[name](host)

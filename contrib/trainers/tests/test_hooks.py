@@ -9,6 +9,7 @@ import threading
 from argparse import Namespace
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, Dict, Mapping
@@ -290,6 +291,25 @@ def verl(host: Host) -> None:
     check(reported == [2, None, 3], f"the metrics describe the versions {reported}")
 
 
+def verl_settings(host: Host) -> None:
+    """verl's override_config does not reach the islands."""
+    import hydra
+    from transformers import Qwen2Config
+    from verl.workers.rollout.replica import RolloutReplicaRegistry
+
+    importlib.import_module("godwit_trainers.verl")
+    Qwen2Config(architectures=["Qwen2ForCausalLM"]).save_pretrained(base := host.lab.root / "v0")
+    for setting, outcome in ("attention_dropout=0.1", nullcontext()), ("rms_norm_eps=0.1", raises(ValueError, "rms_norm_eps is 0.1")):
+        with hydra.initialize_config_module("verl.trainer.config", version_base=None):
+            config = hydra.compose("ppo_trainer", [
+                f"actor_rollout_ref.model.path={base}", f"+actor_rollout_ref.model.override_config.{setting}",
+                "actor_rollout_ref.rollout.name=godwit", "actor_rollout_ref.rollout.checkpoint_engine.backend=godwit",
+                f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit={{pool:unused,checkpoint:'{base}'}}"])
+        replica = RolloutReplicaRegistry.get("godwit")(0, config.actor_rollout_ref.rollout, config.actor_rollout_ref.model)
+        with mock.patch("ray.remote"), outcome:
+            asyncio.run(replica.init_standalone())
+
+
 def slime(host: Host) -> None:
     """Two jobs make the calls of slime and Miles, which need Megatron and GPUs; with whole versions."""
     import godwit_trainers.slime as hook
@@ -314,7 +334,7 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("fsdp", "projected", "trl_ranks", "dtypes", "slime", "trl", "verl"):  # who forks comes first
+    for name in sys.argv[1:] or ("fsdp", "projected", "trl_ranks", "dtypes", "slime", "trl", "verl", "verl_settings"):  # who forks comes first
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the island serves the trainer's bits")

@@ -1,0 +1,126 @@
+"""Compares the trainer's configuration and tokenizer with the checkpoint's, which are what the engines use.
+
+The hooks publish only tensors. transformers rewrites files when it saves them, so the checkpoint's files are loaded with the
+trainer's own classes, and the objects are compared.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import logging
+import os
+from collections.abc import Iterator
+from typing import Any
+
+from godwit.hub import has_tokenizer, resolve
+
+_log = logging.getLogger("godwit")
+
+# These settings record how a model was loaded, or matter only in training. Stop tokens are compared separately.
+_IGNORED = ("_*", "*dtype", "*_class", "*_implementation", "architectures", "auto_map", "model_type", "transformers_version",
+            "quantization_config", "id2label", "label2id", "problem_type", "return_dict", "output_*", "use_cache", "use_*_kernels",
+            "chunk_size_feed_forward", "gradient_checkpointing", "pretraining_tp", "initializer_range", "*dropout*", "*drop",
+            "*jitter*", "*loss*", "pad_token_id", "bos_token_id", "eos_token_id", "num_nextn_predict_layers", "mtp_*")
+_SAMPLE = " The  quick fox's 12345 CAFÉS,\n\n\tend. 你好"
+
+
+def _changed_settings(own: dict[str, Any], served: dict[str, Any], prefix: str = "") -> Iterator[str]:
+    """Trainers add attributes of their own, so at the top level only the checkpoint's keys count."""
+    for key in served | own if prefix else served:
+        mine, theirs = own.get(key), served.get(key)
+        if any(fnmatch.fnmatchcase(str(key), pattern) for pattern in _IGNORED):
+            continue
+        if isinstance(mine, dict) and isinstance(theirs, dict):
+            yield from _changed_settings(mine, theirs, "" if "model_type" in theirs else f"{prefix}{key}.")
+        elif mine != theirs and (prefix or key in own):
+            yield f"{prefix}{key} is {mine!r:.80} instead of {theirs!r:.80}"
+
+
+def _as_set(ids: int | list[int] | None) -> set[int]:
+    return {ids} if isinstance(ids, int) else set(ids or ())
+
+
+class _Checkpoint:
+    """It never downloads weights, and runs no code of the model that the trainer has not loaded."""
+
+    def __init__(self, given: str | os.PathLike[str]) -> None:
+        self.is_local = os.path.exists(given)
+        self.path, _, revision = (resolve(given), "", "") if self.is_local else os.fsdecode(given).partition("@")
+        self._revision = revision or "main"
+
+    def _load(self, kind: Any, **options: Any) -> Any:
+        return kind.from_pretrained(self.path, revision=self._revision, **options)
+
+    def config_changes(self, config: Any) -> Iterator[str]:
+        from transformers import AutoConfig
+
+        stored, _ = config.get_config_dict(self.path, revision=self._revision)
+        if "model_type" not in stored:
+            raise OSError("it has no config.json of transformers")
+        if stored["model_type"] == config.model_type:
+            served = self._load(type(config))
+        else:  # The trainer may have loaded only the language model.
+            config, served = config.get_text_config(), self._load(AutoConfig, trust_remote_code=False).get_text_config()
+        return _changed_settings(config.to_dict(), served.to_dict())
+
+    def _stop_tokens(self) -> set[int]:
+        from transformers import GenerationConfig
+
+        for name in "generation_config.json", "config.json":
+            try:
+                return _as_set(self._load(GenerationConfig, config_file_name=name).eos_token_id)
+            except OSError:
+                continue
+        return set()
+
+    def tokenizer_changes(self, processor: Any, generation_config: Any) -> Iterator[str]:
+        if self.is_local and not has_tokenizer(os.listdir(self.path)):
+            raise OSError("it has no tokenizer")
+        served = self._load(type(processor))
+        mine, theirs = getattr(processor, "tokenizer", processor), getattr(served, "tokenizer", served)
+        if (processor.chat_template or mine.chat_template) != (served.chat_template or theirs.chat_template):
+            yield "the chat template differs"
+        if mine is not processor:
+            yield from _changed_settings(processor.to_dict(), served.to_dict())
+        # A padding token, and an end token that is appended to each sample, are used only in training.
+        if tokens := {token for token, _ in mine.get_vocab().items() ^ theirs.get_vocab().items()} - {mine.pad_token}:
+            yield f"the vocabulary differs in {len(tokens)} of its tokens, such as {min(tokens)!r}"
+        elif mine.encode(_SAMPLE) not in (ids := theirs.encode(_SAMPLE), [*ids, mine.eos_token_id]):
+            yield "the tokenizer encodes text in another way"
+        stops = self._stop_tokens() | _as_set(theirs.eos_token_id)
+        if _as_set(mine.eos_token_id) - stops:
+            yield f"engines would not stop at the end token {mine.eos_token!r}"
+        elif added := _as_set(getattr(generation_config, "eos_token_id", None)) - stops:  # TRL adds a base model's end of turn.
+            _log.warning("godwit: the trainer's model also stops at the token IDs %s, but engines do so only for requests with "
+                         "stop_token_ids, unless you add them to generation_config.json in %s", sorted(added), self.path)
+
+
+def check_start_files(checkpoint: str | os.PathLike[str] | None, config: Any, processor: Any = None, *,
+                      generation_config: Any = None, sends_token_ids: bool = False) -> None:
+    """Raises ValueError if the engines would compute with other settings than the trainer, and warns if it cannot tell.
+
+    `config` counts only if it is of transformers, and names the default of `checkpoint`. `processor` may be a tokenizer.
+    `sends_token_ids` says that the trainer's rollouts do not depend on the engines' tokenizer, so a difference in it only warns.
+    """
+    if not hasattr(config, "get_config_dict") or not (checkpoint := checkpoint or config.name_or_path):
+        return
+    served = _Checkpoint(checkpoint)
+
+    def found(what: str, changes: Any, *arguments: Any) -> list[str]:
+        try:
+            return list(changes(*arguments))
+        except Exception as error:  # The types depend on the tokenizer's class, and on the HTTP library.
+            _log.warning("godwit: cannot check the trainer's %s against %s: %s", what, checkpoint, error)
+            return []
+
+    def described(changes: list[str]) -> str:
+        return (f"the trainer's policy is not that of {checkpoint}, whose files the engines use: {'; '.join(changes[:5])}. Save the "
+                "model and its tokenizer with save_pretrained before training, pass that directory as `checkpoint`, and choose a "
+                "new run name")
+
+    changes = found("configuration", served.config_changes, config)
+    of_tokenizer = found("tokenizer", served.tokenizer_changes, processor, generation_config) if processor is not None else []
+    if changes or (of_tokenizer and not sends_token_ids):
+        raise ValueError(described(changes + of_tokenizer))
+    if of_tokenizer:
+        _log.warning("godwit: rollouts from token IDs are right, but for requests with text, %s", described(of_tokenizer))
