@@ -195,6 +195,26 @@ def trl_ranks(host: Host) -> None:
         seen.wait(120)
 
 
+def last_step(host: Host) -> None:
+    """A job ends while the hook's thread waits for its last step. The exit code says whether that was published."""
+    from godwit_trainers.trl import WeightTransfer
+
+    def job(tensors: Tensors) -> None:
+        with mock.patch("godwit_trainers.trl.Pool"):
+            transfer = WeightTransfer("run", checkpoint=base, pool="unused", wait=False)
+        transfer.send_weights(tensors.items())
+        transfer.resume()
+
+    state = network().state_dict()
+    base = save(served(state), host.lab.root / "v0")
+    for tensors, code in ({}, 1), (state, 0):
+        process = multiprocessing.get_context("fork").Process(target=job, args=(tensors,), daemon=True)
+        process.start()
+        process.join(120)
+        check(process.exitcode == code, f"the job ended with {process.exitcode}, not {code}")
+    Island(host).equals(1, bits(served(state)))
+
+
 class Healthy(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -334,7 +354,8 @@ def slime(host: Host) -> None:
 
 def test() -> None:
     torch.set_num_threads(1)
-    for name in sys.argv[1:] or ("fsdp", "projected", "trl_ranks", "dtypes", "slime", "trl", "verl", "verl_settings"):  # who forks comes first
+    cases = ("fsdp", "projected", "trl_ranks", "last_step", "dtypes", "slime", "trl", "verl", "verl_settings")  # who forks comes first
+    for name in sys.argv[1:] or cases:
         with trainer_host() as host:
             globals()[name](host)
         print(f"{name}: the island serves the trainer's bits")
