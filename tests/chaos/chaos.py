@@ -31,7 +31,7 @@ from procs import Failed, short_temp_dir
 from trainer import Trainer, new_weights, save
 from upgrade import old_build
 
-NAMESPACES = ["unshare", *["--map-root-user"] * bool(os.getuid()), "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+NAMESPACES = ["unshare", *["--map-root-user"] * bool(os.getuid()), *"--net --mount --pid --fork --kill-child --mount-proc".split()]
 
 
 class Threads:

@@ -155,7 +155,7 @@ class Host:
         """Describes the processes that have ended although the test did not end them."""
         log = self.directory / "godwitd.log"
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-        return [f"{self.name}: {line}" for line in lines if re.search(r"Sanitizer|runtime error:", line)]
+        return [f"{self.name}: {line}" for line in lines if re.search(r"event=crashed|Sanitizer|runtime error:", line)]
 
     def down(self):
         self.machine.run("down", "--name", self.name)

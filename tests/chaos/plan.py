@@ -111,9 +111,10 @@ def draw_faults(rng: random.Random, options: set[str], hosts: list[HostPlan], tr
             at_s = round(rng.choice(training).at_s + rng.expovariate(10), 2)
             present = [name for name in serving if at_s < gone_at_s.get(name, math.inf)]
             staying = [name for name in serving[1:] if name not in gone_at_s]
-            target = rng.choice({"join": ["late"], "leave": staying, "lose": staying, "kill trainer's daemon": ["trainer"],
-                                 "kill daemon": present + ["relay"] * ("relay" in options), "full disk": [*present, "trainer"],
-                                 "cut link": [*(h.name for h in hosts), "trainer"], "long cut": [*present, "trainer"]}.get(what, present))
+            targets = {"join": ["late"], "leave": staying, "lose": staying, "kill trainer's daemon": ["trainer"],
+                       "kill daemon": present + ["relay"] * ("relay" in options), "full disk": [*present, "trainer"],
+                       "cut link": [*(h.name for h in hosts), "trainer"], "long cut": [*present, "trainer"]}
+            target = rng.choice(targets.get(what, present))
             if is_final:
                 gone_at_s[target] = at_s
             lasts_s = 0 if is_final else LONG_CUT_S if what == "long cut" else round(rng.uniform(0.1, 4), 1)
