@@ -80,6 +80,11 @@ enum gw_abort_form gw_abort_form_of(struct gw_http_text target)
 		       : GW_ABORTED_ERROR;
 }
 
+int gw_route_reports_abort(struct gw_http_text target)
+{
+	return gw_abort_form_of(target) != GW_ABORTED_ERROR || gw_route_is(target, "/v1/chat/completions/batch");
+}
+
 static void write_object(struct gw_wr *w, enum gw_abort_form form, const char *id, int stream)
 {
 	static const char usage[] = "\"prompt_tokens\": 0, \"completion_tokens\": 0";

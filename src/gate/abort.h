@@ -23,6 +23,9 @@ int gw_abort_means(const struct gw_abort *a, const char *id);
 enum gw_abort_form { GW_ABORTED_ERROR, GW_ABORTED_GENERATE, GW_ABORTED_COMPLETION, GW_ABORTED_CHAT };
 
 enum gw_abort_form gw_abort_form_of(struct gw_http_text target);
+/* Whether both engines are known to give every aborted generation of this route a finish reason that says so. On the
+ * other routes an aborted reply may look like a whole one. */
+int gw_route_reports_abort(struct gw_http_text target);
 /* Writes the whole reply: no tokens, and the finish reason "abort". Trainers take any error for a reason to send it
  * again. */
 void gw_aborted_write(struct gw_wr *w, enum gw_abort_form form, const char *id, int stream, int close);

@@ -251,7 +251,9 @@ int gw_generation_is_aborted(struct gw_bytes reply)
 		struct gw_skim r = {.p = reply.p, .n = reply.n, .at = (size_t)(at - reply.p) + strlen(name)};
 		const struct gw_bytes reason = gw_next_value(&r);
 
-		if (gw_bytes_are(reason, "\"abort\"") || gw_bytes_are(gw_pick(reason, "type"), "\"abort\""))
+		/* SGLang has the second word in chat completions of Kimi K3. */
+		if (gw_bytes_are(reason, "\"abort\"") || gw_bytes_are(reason, "\"server_interrupted\"") ||
+		    gw_bytes_are(gw_pick(reason, "type"), "\"abort\""))
 			return 1;
 		reply = (struct gw_bytes){reply.p + r.at, reply.n - r.at};
 	}

@@ -12,7 +12,17 @@ void gw_front_abort_note(struct gw_front_client *c)
 	c->can_abort = 1;
 }
 
-static void abort_one(struct gw_front_client *c)
+int gw_front_is_unfinished(const struct gw_front_client *c)
+{
+	return !c->begun || c->chunked || c->to_the_end;
+}
+
+int gw_front_may_hide_abort(const struct gw_front_client *c)
+{
+	return c->can_abort && !c->reports_abort && gw_front_is_unfinished(c);
+}
+
+void gw_front_abort_one(struct gw_front_client *c)
 {
 	if (c->begun) {
 		gw_front_break(c, GW_ANSWER_ABORTED, NULL);
@@ -33,7 +43,7 @@ uint32_t gw_front_abort(struct gw_front *f, const struct gw_abort *a,
 			continue;
 		c->is_aborted = 1;
 		if (!c->under_way || also(c, a)) {
-			abort_one(c);
+			gw_front_abort_one(c);
 			n++;
 		}
 	}

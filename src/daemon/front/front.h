@@ -72,6 +72,7 @@ struct gw_front_client {
 	uint8_t is_control_call;
 	uint8_t can_abort;
 	uint8_t is_aborted; /* An abort call has meant it, so it must not run again. */
+	uint8_t reports_abort; /* gw_route_reports_abort() */
 	enum gw_abort_form abort_form;
 	char request_id[GW_REQUEST_ID_BYTES]; /* that its client has chosen, or empty */
 
@@ -203,6 +204,12 @@ void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h);
 
 /* The body has been scanned, and from now on the request can be aborted. */
 void gw_front_abort_note(struct gw_front_client *c);
+/* Whether the engine may still be computing the reply. It is not if that has begun with its length. */
+int gw_front_is_unfinished(const struct gw_front_client *c);
+/* Whether an abort by the engine could leave the request with a reply that is cut short and looks whole. */
+int gw_front_may_hide_abort(const struct gw_front_client *c);
+/* Ends the request in the form in which its client expects an abort. */
+void gw_front_abort_one(struct gw_front_client *c);
 /* Ends the requests that the call means and that wait here, and those of the others for which `also` returns 1.
  * Returns how many. */
 uint32_t gw_front_abort(struct gw_front *f, const struct gw_abort *a,

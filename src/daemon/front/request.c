@@ -104,6 +104,7 @@ static void note_id(struct gw_front_client *c, const struct gw_http_head *h)
 	const struct gw_http_field *f = gw_http_find(h, "x-request-id");
 
 	c->abort_form = gw_abort_form_of(h->target);
+	c->reports_abort = (uint8_t)gw_route_reports_abort(h->target);
 	c->request_id[0] = 0;
 	if (f && f->value.n < sizeof c->request_id && gw_utf8_printable(f->value.p, f->value.n))
 		(void)snprintf(c->request_id, sizeof c->request_id, "%.*s", (int)f->value.n, f->value.p);

@@ -20,7 +20,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	int is_held;
 
 	c->route = route_of(c, h);
-	gated(c)->has_left = 0;
+	gated(c)->has_left = gated(c)->must_abort = 0;
 	is_held = c->route == GW_ROUTE_VERSIONED || is_abort(c);
 	if (c->route == GW_ROUTE_INFO)
 		dropped[1] = "accept-encoding";
@@ -58,12 +58,15 @@ static void end(struct gw_front_client *c)
 {
 	if (gated(c)->engine)
 		gw_gate_engine_release(gated(c)->engine, 0);
+	if (is_abort(c))
+		gw_gate_abort_end(c, 0);
 	gw_gate_rules_end(c);
 	gw_gate_adapter_end(c);
 }
 
 static void act(struct gw_front *f)
 {
+	gw_gate_aborts_act((struct gw_gate *)f);
 	gw_gate_rules_act((struct gw_gate *)f);
 }
 

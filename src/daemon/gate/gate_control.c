@@ -47,11 +47,10 @@ static void hang_up(struct gw_gate_control *c)
 	gw_wr_free(&c->in);
 }
 
-/* A JSON reply that has begun is finished already. */
 static int is_unfinished(const struct gw_front_client *c, const struct gw_abort *a)
 {
 	(void)a;
-	return !c->begun || c->has_events;
+	return gw_front_is_unfinished(c);
 }
 
 static void handover_answered(struct gw_gate *g, unsigned status)

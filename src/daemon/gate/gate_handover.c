@@ -21,6 +21,22 @@ static int is_due(struct gw_gate *g, enum gw_leave phase)
 	return phase == GW_HANDS_OVER || view.low == GW_WANT_ANY;
 }
 
+/* Ends the requests whose replies would not say that they were aborted. Their clients may send them again. */
+static void end_before_abort(struct gw_gate *g)
+{
+	static const char text[] = "the engine is stopping, and has not finished the request; send it again";
+
+	for (struct gw_front_client *c = g->front.clients, *following; c; c = following) {
+		following = c->next;
+		if (!gw_front_may_hide_abort(c))
+			continue;
+		if (c->begun)
+			gw_front_break(c, GW_ANSWER_NO_ISLAND, text);
+		else
+			gw_front_fail(c, GW_ANSWER_NO_ISLAND, text);
+	}
+}
+
 void gw_gate_handover_look(struct gw_gate *g)
 {
 	static const struct gw_engine_control_ask vllm = {"POST", "/abort_requests", "{}"},
@@ -41,5 +57,6 @@ void gw_gate_handover_look(struct gw_gate *g)
 	if (!h->again_ns)
 		GW_LOG(handover_begun, "engine", g->cfg.engine, "requests", GW_LOG_U64(g->front.under_way), NULL);
 	h->again_ns = now_ns + AGAIN_NS;
+	end_before_abort(g);
 	gw_gate_control_hand_over(g, g->cfg.kind == GW_KIND_VLLM || h->tries_vllm ? &vllm : &sglang);
 }

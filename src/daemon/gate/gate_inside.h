@@ -29,7 +29,12 @@ struct gw_gate_client {
 	uint8_t has_slot;
 	uint8_t has_left;              /* the engine may have got some of it */
 	uint8_t is_refused;            /* by the version rules */
+	uint8_t must_abort;            /* The engine may have aborted it, and its reply would not say so. */
 	struct gw_stamp stamp;
+
+	/* Of a call that aborts, while the engine has not answered it: */
+	struct gw_abort abort;
+	struct gw_gate_client *next_abort;
 };
 
 /* A connection to the engine: of a client, or idle. */
@@ -98,6 +103,8 @@ struct gw_gate {
 
 	struct gw_gate_control control;
 	struct gw_gate_handover handover;
+	struct gw_gate_client *aborts; /* the calls that the engine has not answered */
+	int has_ended_abort;           /* since gw_gate_aborts_act() */
 	struct gw_token_file engine_key;
 
 	struct gw_tunnel_set tunnels;
@@ -137,6 +144,12 @@ void gw_gate_abort_ask(struct gw_front_client *c);
 int gw_gate_abort_is_declined(const struct gw_front_client *c, unsigned status);
 /* Then the gate closes the requests' connections. */
 void gw_gate_abort_instead(struct gw_front_client *c);
+/* Whether the request's reply must not be read until the engine has answered such a call. */
+int gw_gate_abort_is_pending(const struct gw_front_client *c);
+/* If the request is such a call, it is over. Unless the engine has refused it, it counts as carried out. */
+void gw_gate_abort_end(struct gw_front_client *c, int is_refused);
+/* Ends or resumes the requests that have waited for those calls. */
+void gw_gate_aborts_act(struct gw_gate *g);
 
 /* gate_actions.c */
 void gw_gate_rules_act(struct gw_gate *g);

@@ -161,6 +161,8 @@ static void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 			gw_gate_abort_instead(c);
 			return;
 		}
+		if (h->status / 100 == 4)
+			gw_gate_abort_end(c, 1);
 		if (h->status >= 200) /* interim ones were for us */
 			begin(e, h);
 	}
@@ -237,7 +239,7 @@ void gw_gate_reply_ready(void *ctx, uint32_t events)
 		gw_gate_engine_free(e); /* it closed, or speaks unasked */
 	} else if (events & EPOLLOUT) {
 		gw_gate_engine_push(c);
-	} else if (gw_gate_bytes_left(&c->out)) {
+	} else if (gw_gate_bytes_left(&c->out) || gw_gate_abort_is_pending(c)) {
 		/* Nothing is read that the client does not take. Not even errors are waited for: they would come again
 		 * and again. */
 		gw_loop_unwatch(e->watch);

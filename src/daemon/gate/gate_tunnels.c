@@ -36,6 +36,7 @@ static void say_state(struct gw_tunnel_link *l)
 				      .any_newest = r->any_newest,
 				      .newest = r->newest,
 				      .keeps_kv_cache = gate_at(l)->keeps_kv_cache != 0,
+				      .reports_aborts = 1,
 				      .leaving = gate_at(l)->handover.told_leaving != 0};
 	memcpy(s->run, r->run, sizeof s->run);
 	memcpy(s->to_run, r->to_run, sizeof s->to_run);

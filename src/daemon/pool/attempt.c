@@ -265,6 +265,10 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 
 	if (!is_lost)
 		gw_pool_judge_failure(p, text);
+	if (c->is_aborted && !c->begun) {
+		gw_front_abort_one(c);
+		return;
+	}
 	if (may_retry(p) && !(obstacle = gw_continuation_interrupt(p))) {
 		retry(p, !is_lost);
 		return;
@@ -278,22 +282,28 @@ static void break_off(struct gw_pool_request *p, const char *text, int is_lost)
 	}
 }
 
+/* Lets another island answer, without counting a retry. */
+static void move(struct gw_pool_request *p)
+{
+	const char *obstacle = p->client->is_aborted ? "it was aborted" : gw_continuation_interrupt(p);
+
+	if (obstacle)
+		gw_attempt_fail(p, "the request has had to leave its island", obstacle);
+	else
+		route_again(p, 0);
+}
+
 /* The attempt is over although the island is in contact. It counts as a retry only if the engine has failed. */
 static void interrupt(struct gw_pool_request *p, enum gw_generation_verdict verdict)
 {
 	const struct gw_bytes error = gw_generation_error(p->generation);
 	struct gw_pool_reply *r = &p->reply;
-	const char *obstacle;
 
 	r->body.done = 0;
 	if (r->content.n && !pass_on(p, r, r->content.n))
 		return;
 	if (verdict == GW_GENERATION_AGAIN) {
-		obstacle = p->client->is_aborted ? "it was aborted" : gw_continuation_interrupt(p);
-		if (obstacle)
-			gw_attempt_fail(p, "the request has had to leave its island", obstacle);
-		else
-			route_again(p, 0);
+		move(p);
 	} else if (may_retry(p) && !gw_continuation_interrupt(p)) {
 		retry(p, 1);
 	} else if (gw_gate_bytes_add(&r->content, "data: ", strlen("data: ")) ||
@@ -362,6 +372,23 @@ static size_t ready_bytes(const struct gw_pool_request *p, size_t old_n)
 	return p->client->begun || !gw_island_pool_of(p->client)->retries_max ? r->content.n : 0;
 }
 
+/* A gate of release 0.2.0 or earlier passes on whatever its engine answers to a handover, and does not say when that
+ * begins. Returns 1 if the reply has been dropped for that reason. */
+static int drop_doubtful_reply(struct gw_pool_request *p)
+{
+	const struct gw_pool_island *island = gw_pool_island_of(p->routed.target);
+
+	if (!island->is_leaving || island->reports_aborts || p->reply.status != 200 ||
+	    !gw_front_may_hide_abort(p->client))
+		return 0;
+	if (may_retry(p))
+		move(p);
+	else
+		gw_attempt_fail(p, "the request's island is stopping, and may have cut the reply short; send it again",
+				NULL);
+	return 1;
+}
+
 static void on_data(void *owner, uint8_t *bytes, size_t n)
 {
 	struct gw_pool_request *p = owner;
@@ -379,6 +406,8 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		return;
 	}
 	gw_pool_judge_reply(p);
+	if (drop_doubtful_reply(p))
+		return;
 	if (gw_continuation_follow(p, is_handed_over(p), &verdict)) {
 		gw_front_gone(c);
 		return;
@@ -406,6 +435,10 @@ static void take_back(struct gw_pool_request *p, struct gw_bytes reply, int avoi
 {
 	struct gw_gate_bytes copy = {0};
 
+	if (p->client->is_aborted) {
+		gw_front_abort_one(p->client);
+		return;
+	}
 	if (reply.n && !gw_gate_bytes_add(&copy, reply.p, reply.n))
 		(void)take(p, copy.p, copy.n);
 	gw_gate_bytes_free(&copy);

@@ -53,10 +53,11 @@ static int speaks_vllm(const struct gw_target *t, const struct gw_abort *a)
 	return t->kind == GW_KIND_GENERIC ? a->is_vllm : t->kind == GW_KIND_VLLM;
 }
 
-/* The engine cannot abort a request that the call would overtake, nor by ids in the other engine's words. */
+/* The engine cannot abort a request that the call would overtake, nor by ids in the other engine's words. On some
+ * routes it would not tell the client. */
 static int only_the_pool_can(const struct gw_front_client *c, const struct gw_abort *a)
 {
-	return gw_gate_bytes_left(&gw_pool_request_of(c)->kept) ||
+	return gw_gate_bytes_left(&gw_pool_request_of(c)->kept) || gw_front_may_hide_abort(c) ||
 	       (!a->all && speaks_vllm(gw_pool_request_of(c)->routed.target, a) != a->is_vllm);
 }
 

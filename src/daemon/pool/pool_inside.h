@@ -22,7 +22,7 @@ struct gw_pool_island {
 	struct gw_target target;
 	int is_target;
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
-	int keeps_kv_cache;
+	int keeps_kv_cache, reports_aborts; /* as in pool_state */
 	struct gw_engine_load load;
 	/* Of pool_outliers.c: */
 	struct gw_tunnel_stream *probe;

@@ -51,6 +51,7 @@ static const char *take_state(struct gw_pool_island *l, const struct gw_m_pool_s
 	}
 	l->is_leaving = s->leaving;
 	l->keeps_kv_cache = s->keeps_kv_cache;
+	l->reports_aborts = s->reports_aborts;
 	memcpy(r.run, s->run, sizeof r.run);
 	memcpy(r.to_run, s->to_run, sizeof r.to_run);
 	memcpy(r.newest_run, s->newest_run, sizeof r.newest_run);
