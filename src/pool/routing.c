@@ -25,7 +25,8 @@ struct gw_routing {
 	struct gw_routed_list undecided, queued, waiting;
 	uint32_t in_flight;
 	uint64_t deadline_ns;
-	int paused, has_floor, any_newest;
+	enum gw_pause pause;
+	int has_floor, any_newest;
 	uint8_t floor_run[16], newest_run[16];
 	uint64_t floor;
 	struct place places[PLACES];
@@ -41,6 +42,7 @@ static void append(struct gw_routed_list *l, struct gw_routed *q)
 	*(l->last ? &l->last->next : &l->first) = q;
 	l->last = q;
 	l->n++;
+	l->tried_n += q->tries != 0;
 }
 
 static void unlink_request(struct gw_routed *q)
@@ -52,6 +54,7 @@ static void unlink_request(struct gw_routed *q)
 	*(q->before ? &q->before->next : &l->first) = q->next;
 	*(q->next ? &q->next->before : &l->last) = q->before;
 	l->n--;
+	l->tried_n -= q->tries != 0;
 	q->list = NULL;
 }
 
@@ -68,6 +71,7 @@ static void reopen(struct gw_routing *r, struct gw_routed_list *l)
 	*(to->first ? &to->first->before : &to->last) = l->last;
 	to->first = l->first;
 	to->n += l->n;
+	to->tried_n += l->tried_n;
 	*l = (struct gw_routed_list){0};
 }
 
@@ -129,6 +133,11 @@ static int is_avoided(const struct gw_routed *q, const struct gw_target *t)
 static int has_room(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q)
 {
 	return q->is_light || t->outstanding < r->cfg.target_requests;
+}
+
+static int is_held(const struct gw_routing *r, const struct gw_routed *q)
+{
+	return !q->is_light && (r->pause == GW_PAUSE_ALL || (r->pause == GW_PAUSE_NEW && !q->tries));
 }
 
 /* A version that may still come somewhere decides, and a target that serves nothing says least. */
@@ -240,7 +249,6 @@ static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *
 static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, struct gw_decision *d)
 {
 	struct place *p = place_of(r, q, now_ns);
-	const int is_held = r->paused && !q->is_light;
 	struct survey s;
 	uint64_t until_ns;
 
@@ -249,7 +257,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	survey(r, q, p ? p->serial : 0, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
 		return 1;
-	if (is_held || (s.idlest && !has_room(r, s.idlest, q))) {
+	if (is_held(r, q) || (s.idlest && !has_room(r, s.idlest, q))) {
 		q->waits_since_ns = 0;
 		append(&r->queued, q);
 		return 0;
@@ -276,11 +284,12 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 {
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
-		const int is_open = t->has_freed_room && !r->paused && t->outstanding < r->cfg.target_requests;
+		const int is_open = t->has_freed_room && (!r->pause || r->queued.tried_n) &&
+ t->outstanding < r->cfg.target_requests;
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
-			if (!refuses(r, t, q, &no) && !is_avoided(q, t))
+			if (!is_held(r, q) && !refuses(r, t, q, &no) && !is_avoided(q, t))
 				return q;
 		r->freed_n -= (uint32_t)t->has_freed_room;
 		t->has_freed_room = 0;
@@ -365,9 +374,9 @@ int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, in
 	return is_again;
 }
 
-void gw_routing_pause(struct gw_routing *r, int paused)
+void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)
 {
-	r->paused = paused;
+	r->pause = pause;
 	reopen_all(r);
 }
 
@@ -384,7 +393,7 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
 	r->any_newest = 1;
-	r->paused = 0;
+	r->pause = GW_PAUSE_NONE;
 	memcpy(r->newest_run, run, sizeof r->newest_run);
 	reopen_all(r);
 }
@@ -468,7 +477,10 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
 {
-	*out = (struct gw_routing_counts){r->undecided.n + r->queued.n + r->waiting.n, r->in_flight, r->paused};
+	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n,
+.in_flight = r->in_flight,
+.returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n,
+.paused = r->pause != GW_PAUSE_NONE};
 }
 
 void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,

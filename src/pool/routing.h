@@ -29,7 +29,7 @@ struct gw_routing_config {
 
 struct gw_routed_list {
 	struct gw_routed *first, *last;
-	uint32_t n;
+	uint32_t n, tried_n; /* all, and those that have been sent before */
 };
 
 /* How a target has behaved, for pool/outlier.h. A turn is the number that the routing gives each sending. */
@@ -124,7 +124,12 @@ void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);
 void gw_routing_end(struct gw_routing *r, struct gw_routed *q);
 
-void gw_routing_pause(struct gw_routing *r, int paused);
+enum gw_pause {
+	GW_PAUSE_NONE,
+	GW_PAUSE_NEW, /* A request that has been sent once may still go to another target. */
+	GW_PAUSE_ALL,
+};
+void gw_routing_pause(struct gw_routing *r, enum gw_pause pause);
 /* From now on, requests that set no upper bound and no run go only to targets that have reached this version. */
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version);
 /* From now on, those requests go only to targets that serve this run. A pause ends, since it was another job's. */
@@ -143,6 +148,7 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r);
 
 struct gw_routing_counts {
 	uint32_t waiting, in_flight;
+	uint32_t returned; /* of the waiting ones, those that are between two attempts */
 	int paused;
 };
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out);

@@ -236,7 +236,8 @@ static void check_choice(const struct client *c)
 {
 	const struct gw_target *chosen = c->routed.target, *t;
 
-	MUST(!w.paused && could_take(chosen, &c->routed.want) && chosen->outstanding <= LIMIT);
+	MUST(!w.paused || c->routed.tries > 1);
+	MUST(could_take(chosen, &c->routed.want) && chosen->outstanding <= LIMIT);
 	for (uint32_t i = 0; !c->routed.affinity && (t = gw_routing_target(w.router, i)); i++)
 		MUST(t == chosen || !could_take(t, &c->routed.want) || t->outstanding + 1 >= chosen->outstanding);
 	if (c->routed.affinity) {
@@ -250,7 +251,7 @@ static void check_nobody_could(const struct client *c, int even_if_full)
 {
 	const struct gw_target *t;
 
-	for (uint32_t i = 0; !w.paused && (t = gw_routing_target(w.router, i)); i++)
+	for (uint32_t i = 0; (!w.paused || c->routed.tries) && (t = gw_routing_target(w.router, i)); i++)
 		MUST(!could_take(t, &c->routed.want) || (!even_if_full && t->outstanding == LIMIT));
 }
 

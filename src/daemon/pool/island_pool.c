@@ -68,6 +68,7 @@ static void publish_counts(struct gw_island_pool *pool)
 	gw_routing_counts(pool->routing, &counts);
 	put(&pool->waiting, counts.waiting);
 	put(&pool->in_flight, counts.in_flight);
+	put(&pool->unfinished, (uint64_t)counts.in_flight + counts.returned);
 	put(&pool->paused, (uint64_t)counts.paused);
 	time_pause(pool, counts.paused);
 	if (!pool->islands_changed && !pool->outliers.has_changed)
@@ -113,13 +114,13 @@ static void on_timer(void *ctx)
 
 /* --- looking --- */
 
-/* `in_flight` covers the moment between two attempts, and `under_way` a reply that has yet to leave. */
+/* `under_way` covers a reply that has yet to leave. */
 uint32_t gw_island_pool_drain(struct gw_island_pool *pool)
 {
 	if (!pool)
 		return 0;
 	pool->is_stopping = 1;
-	return (uint32_t)gw_max_u64(pool->in_flight, pool->front.under_way);
+	return (uint32_t)gw_max_u64(pool->unfinished, pool->front.under_way);
 }
 
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out)

@@ -120,7 +120,7 @@ static int is_quiet(struct gw_pool_request *p)
 	struct gw_routing_counts counts;
 
 	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
-	if (!counts.in_flight || !counts.paused) {
+	if (!(counts.in_flight + counts.returned) || !counts.paused) {
 		succeed(p);
 		return 1;
 	}
@@ -161,16 +161,18 @@ static int refuse_retract(struct gw_pool_request *p)
 /* Engines are never paused, since they must go on committing versions. Requests that are kept simply run on. */
 static void pause_in(struct gw_pool_request *p, const char *mode)
 {
-	const int keeps = !strcmp(mode, "keep") || !strcmp(mode, "in_place") || !strcmp(mode, "retract");
+	const int retracts = !strcmp(mode, "retract");
+	const int keeps = !strcmp(mode, "keep") || !strcmp(mode, "in_place") || retracts;
 
 	p->aborts = !strcmp(mode, "abort");
 	if (!keeps && !p->aborts && strcmp(mode, "wait") != 0) {
 		gw_call_fail(p, 400, "the mode must be abort, wait, keep, in_place or retract");
 		return;
 	}
-	if (!strcmp(mode, "retract") && refuse_retract(p))
+	if (retracts && refuse_retract(p))
 		return;
-	gw_routing_pause(gw_island_pool_of(p->client)->routing, 1);
+	/* A request that loses its island must not move to an engine that would keep its KV cache. */
+	gw_routing_pause(gw_island_pool_of(p->client)->routing, retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW);
 	if (p->aborts)
 		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
@@ -204,7 +206,7 @@ static void pause_by_query(struct gw_pool_request *p)
 
 static void resume(struct gw_pool_request *p)
 {
-	gw_routing_pause(gw_island_pool_of(p->client)->routing, 0);
+	gw_routing_pause(gw_island_pool_of(p->client)->routing, GW_PAUSE_NONE);
 	succeed(p);
 }
 

@@ -119,6 +119,7 @@ struct gw_island_pool {
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;
 	_Atomic uint64_t waiting, in_flight, islands, ready_islands, paused, retries, reruns, continued, lost;
+	_Atomic uint64_t unfinished; /* requests that are in flight or between two attempts */
 };
 
 static inline struct gw_island_pool *gw_island_pool_of(const struct gw_front_client *c)
