@@ -90,6 +90,10 @@ void gw_outliers_succeeded(struct gw_outliers *o, struct gw_routed *q, uint64_t 
 	struct gw_target *t;
 
 	gw_outliers_progress(o, q->target, now_ns);
+	if (now_ns - q->sent_ns > o->longest_reply_ns) {
+		o->longest_reply_ns = now_ns - q->sent_ns;
+		o->forget_reply_ns = now_ns + SILENCE_MEMORY_NS;
+	}
 	(void)gw_routing_keeps_failing(o->routing, q, 0, now_ns);
 	r->errors = 0;
 	r->successes += r->successes < EJECT_ERRORS;
@@ -137,15 +141,32 @@ void gw_outliers_progress(struct gw_outliers *o, struct gw_target *t, uint64_t n
 {
 	const uint64_t silence_ns = now_ns - t->record.silent_since_ns;
 
-	if (t->is_ejected) {
-		t->record.silent_since_ns = now_ns;
-		return;
-	}
-	if (t->record.is_probed && silence_ns > o->longest_silence_ns) {
+	if (!t->is_ejected && t->record.is_probed && silence_ns > o->longest_silence_ns) {
 		o->longest_silence_ns = silence_ns;
 		o->forget_ns = now_ns + SILENCE_MEMORY_NS;
 	}
-	end_silence(&t->record, now_ns);
+	gw_outliers_alive(t, now_ns);
+}
+
+int gw_outliers_doubts(const struct gw_target *t)
+{
+	return t->rules.takes_requests && (t->is_ejected ? t->sent.first != NULL : t->record.is_probed);
+}
+
+void gw_outliers_alive(struct gw_target *t, uint64_t now_ns)
+{
+	if (t->is_ejected)
+		t->record.silent_since_ns = now_ns;
+	else
+		end_silence(&t->record, now_ns);
+}
+
+/* An opaque engine that is full of unstreamed requests looks like one that hangs, until the first of them ends. */
+static uint64_t hang_timeout(const struct gw_outliers *o, const struct gw_target *t)
+{
+	if (!t->record.is_opaque || !t->sent.first || t->sent.first->is_streamed)
+		return o->hang_ns;
+	return gw_max_u64(SILENCE_FACTOR * o->hang_ns, 2 * o->longest_reply_ns);
 }
 
 void gw_outliers_probed(struct gw_outliers *o, struct gw_target *t, unsigned status, uint64_t now_ns)
@@ -180,7 +201,7 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	const int fails_probes =
 		r->backoff_ns > BACKOFF_MIN_NS || (r->is_probed && now_ns - r->backoff_began_ns >= o->hang_ns);
 
-	if (o->hang_ns && t->sent.first && !is_needed && fails_probes && now_ns - r->silent_since_ns >= o->hang_ns)
+	if (o->hang_ns && t->sent.first && !is_needed && fails_probes && now_ns - r->silent_since_ns >= hang_timeout(o, t))
 		return GW_OUTLIER_HANGS;
 	if (!t->rules.takes_requests || now_ns - r->backoff_began_ns < wait_ns)
 		return GW_OUTLIER_NOTHING;
@@ -196,6 +217,8 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 
 	if (now_ns >= o->forget_ns)
 		o->longest_silence_ns = 0;
+	if (now_ns >= o->forget_reply_ns)
+		o->longest_reply_ns = 0;
 	if (!t->rules.takes_requests) /* Its gate has noticed, and the engine that comes back may be a new one. */
 		r->excused_turn = gw_routing_turn(o->routing);
 	if (t->is_ejected)
@@ -209,7 +232,7 @@ enum gw_outlier_action gw_outliers_tick(struct gw_outliers *o, struct gw_target 
 		r->is_probed = silence_ns >= o->hang_ns / SILENCE_FACTOR;
 		return r->is_probed ? GW_OUTLIER_PROBE : GW_OUTLIER_NOTHING;
 	}
-	if (silence_ns < gw_max_u64(o->hang_ns, SILENCE_FACTOR * o->longest_silence_ns) ||
+	if (silence_ns < gw_max_u64(hang_timeout(o, t), SILENCE_FACTOR * o->longest_silence_ns) ||
 	    !has_witness(o, t, is_livelier))
 		return GW_OUTLIER_NOTHING;
 	(void)snprintf(r->last_error, sizeof r->last_error,

@@ -19,6 +19,7 @@ struct gw_outliers {
 	uint64_t hang_ns; /* 0: no target is ejected for hanging */
 	/* The longest silence that a target has lately ended by itself, and when that is forgotten. */
 	uint64_t longest_silence_ns, forget_ns;
+	uint64_t longest_reply_ns, forget_reply_ns; /* the same for the time that a request has taken */
 	int has_changed; /* A target has been ejected or restored. The owner clears this. */
 };
 
@@ -30,6 +31,10 @@ enum gw_outlier_action {
 
 /* The target has sent a part of a generation's reply, or its engine has counted more tokens. */
 void gw_outliers_progress(struct gw_outliers *o, struct gw_target *t, uint64_t now_ns);
+/* Whether the owner should ask the target's engine if it is computing, by a means that does not wait in its queue. */
+int gw_outliers_doubts(const struct gw_target *t);
+/* The engine has said that it is. */
+void gw_outliers_alive(struct gw_target *t, uint64_t now_ns);
 /* The request's target has given a whole reply without an error. */
 void gw_outliers_succeeded(struct gw_outliers *o, struct gw_routed *q, uint64_t now_ns);
 /* It has answered with an error, which may be the request's fault, or has broken the reply off. */

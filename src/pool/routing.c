@@ -224,6 +224,7 @@ static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target 
 {
 	q->target = t;
 	q->tries++;
+	q->sent_ns = now_ns;
 	t->outstanding++;
 	q->turn = t->last_used = ++r->turns;
 	append(&t->sent, q);

@@ -41,6 +41,7 @@ struct gw_track_record {
 	uint64_t excused_turn; /* Errors up to this turn are no longer held against it. */
 	uint64_t silent_since_ns, backoff_began_ns, backoff_ns;
 	int is_probed; /* A probe has been sent, and there has been no sign of life since. */
+	int is_opaque; /* The owner sets this if nothing but replies can show that the engine is computing. */
 	char last_error[160];
 };
 
@@ -70,13 +71,14 @@ struct gw_routed {
 	struct gw_want want;
 	unsigned kinds; /* a bit for each kind of engine that has its route */
 	int is_light;	/* it computes nothing, so that neither a pause nor a full target holds it up */
+	int is_streamed;
 	enum gw_affinity affinity;
 	uint64_t key; /* of the session or the group */
 
 	struct gw_routed *next, *before;
 	struct gw_routed_list *list;
 	struct gw_target *target; /* while it is sent */
-	uint64_t waits_since_ns;
+	uint64_t waits_since_ns, sent_ns;
 	uint64_t avoided[GW_ROUTING_AVOIDED_MAX];
 	uint32_t avoided_n, tries;
 	uint64_t turn;					    /* of its last sending */

@@ -16,6 +16,15 @@
 #include "pool/generation.h"
 #include "pool/outlier.h"
 
+/* A request of pool_outliers.c, of whose reply only the status counts. */
+struct gw_pool_probe {
+	struct gw_pool_island *island;
+	void (*done)(struct gw_pool_island *island, unsigned status); /* The status is 0 if there is no answer. */
+	struct gw_tunnel_stream *stream;			      /* or NULL */
+	struct gw_gate_bytes kept;
+	char line[16]; /* the beginning of its reply */
+};
+
 /* One gate of an island. */
 struct gw_pool_island {
 	struct gw_tunnel_link link;
@@ -25,9 +34,8 @@ struct gw_pool_island {
 	int keeps_kv_cache, reports_aborts; /* as in pool_state */
 	struct gw_engine_load load;
 	/* Of pool_outliers.c: */
-	struct gw_tunnel_stream *probe;
-	struct gw_gate_bytes probe_kept;
-	char probe_line[16]; /* the beginning of its reply */
+	struct gw_pool_probe probe, health_check;
+	int lacks_health_check;
 	int was_ejected;
 };
 

@@ -80,60 +80,80 @@ void gw_pool_judge_reply(struct gw_pool_request *p)
 
 static void on_probe_data(void *owner, uint8_t *p, size_t n)
 {
-	struct gw_pool_island *island = owner;
-	char *line = island->probe_line;
+	struct gw_pool_probe *probe = owner;
+	const size_t had = strlen(probe->line);
 
-	(void)snprintf(line + strlen(line), sizeof island->probe_line - strlen(line), "%.*s", (int)n, (const char *)p);
-	gw_stream_consumed(island->probe);
+	(void)snprintf(probe->line + had, sizeof probe->line - had, "%.*s", (int)n, (const char *)p);
+	gw_stream_consumed(probe->stream);
 }
 
 static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes refusal)
 {
-	struct gw_pool_island *island = owner;
-	struct gw_island_pool *pool = island->link.set->cfg.hooks.thread;
-	const char *status = how == GW_STREAM_CLOSED ? strchr(island->probe_line, ' ') : NULL;
+	struct gw_pool_probe *probe = owner;
+	const char *status = how == GW_STREAM_CLOSED ? strchr(probe->line, ' ') : NULL;
 
 	(void)refusal;
-	island->probe = NULL;
-	gw_gate_bytes_free(&island->probe_kept);
-	gw_outliers_probed(&pool->outliers, &island->target, status ? (unsigned)strtoul(status, NULL, 10) : 0,
-			   now_of(pool));
+	probe->stream = NULL;
+	gw_gate_bytes_free(&probe->kept);
+	probe->done(probe->island, status ? (unsigned)strtoul(status, NULL, 10) : 0);
 }
 
-/* Token ids also suit an engine that was started without a tokenizer. */
-static void probe(struct gw_pool_island *island)
+/* It replaces the one that is under way. */
+static void send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe, const char *route, const char *body,
+		       void (*done)(struct gw_pool_island *island, unsigned status))
 {
 	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
+	char request[256];
+	const int n = snprintf(request, sizeof request,
+			       "%s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
+			       "Content-Length: %zu\r\n\r\n%s",
+			       route, strlen(body), body);
+
+	if (probe->stream)
+		gw_stream_close(probe->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
+	gw_gate_bytes_free(&probe->kept);
+	*probe = (struct gw_pool_probe){.island = island, .done = done};
+	if (gw_stream_open(island->link.tunnel, &probe->stream, &hooks, probe, &probe->kept))
+		on_probe_ended(probe, GW_STREAM_UNSENT, (struct gw_bytes){0});
+	else
+		(void)gw_stream_write(probe->stream, &(struct iovec){request, (size_t)n}, 1);
+}
+
+static void on_probed(struct gw_pool_island *island, unsigned status)
+{
+	struct gw_island_pool *pool = island->link.set->cfg.hooks.thread;
+
+	gw_outliers_probed(&pool->outliers, &island->target, status, now_of(pool));
+}
+
+static void on_health_checked(struct gw_pool_island *island, unsigned status)
+{
+	island->lacks_health_check = status / 100 == 4;
+	if (status == 200)
+		gw_outliers_alive(&island->target, now_of(island->link.set->cfg.hooks.thread));
+}
+
+/* The scheduler of vLLM and of SGLang answers /health_generate between two steps, however long its queue is. Token
+ * counters are better evidence, so an engine that has them is not asked. */
+int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
+{
+	/* Token ids also suit an engine that was started without a tokenizer. */
 	static const char *const bodies[] = {
 		[GW_KIND_GENERIC] = "{\"prompt\": \"Hi\", \"max_tokens\": 1}",
 		[GW_KIND_VLLM] = "{\"prompt\": [0], \"max_tokens\": 1}",
 		[GW_KIND_SGLANG] = "{\"input_ids\": [0], \"sampling_params\": {\"max_new_tokens\": 1}}",
 	};
-	const char *body = bodies[island->target.kind];
-	char request[256];
-	const int n =
-		snprintf(request, sizeof request,
-			 "POST %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
-			 "Content-Length: %zu\r\n\r\n%s",
-			 island->target.kind == GW_KIND_SGLANG ? "/generate" : "/v1/completions", strlen(body), body);
+	struct gw_target *t = &island->target;
+	enum gw_outlier_action action;
 
-	if (island->probe)
-		gw_stream_close(island->probe, GW_FRAME_CLOSE, (struct gw_bytes){0});
-	island->probe = NULL;
-	island->probe_line[0] = 0;
-	gw_gate_bytes_free(&island->probe_kept);
-	if (gw_stream_open(island->link.tunnel, &island->probe, &hooks, island, &island->probe_kept))
-		on_probe_ended(island, GW_STREAM_UNSENT, (struct gw_bytes){0});
-	else
-		(void)gw_stream_write(island->probe, &(struct iovec){request, (size_t)n}, 1);
-}
-
-int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
-{
-	const enum gw_outlier_action action = gw_outliers_tick(&pool->outliers, &island->target, now_of(pool));
-
+	t->record.is_opaque = !island->load.is_known && island->lacks_health_check;
+	action = gw_outliers_tick(&pool->outliers, t, now_of(pool));
 	if (action == GW_OUTLIER_PROBE)
-		probe(island);
+		send_probe(island, &island->probe, t->kind == GW_KIND_SGLANG ? "POST /generate" : "POST /v1/completions",
+			   bodies[t->kind], on_probed);
+	if (gw_outliers_doubts(t) && !island->load.is_known && !island->health_check.stream &&
+	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
+		send_probe(island, &island->health_check, "GET /health_generate", "", on_health_checked);
 	return action == GW_OUTLIER_HANGS;
 }
 

@@ -170,6 +170,7 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 	if (err)
 		return err;
 	gw_front_abort_note(c);
+	q->is_streamed = s->stream;
 	if (!q->affinity && s->prompt.to - s->prompt.from >= GROUP_PROMPT_BYTES) {
 		q->affinity = GW_AFFINITY_GROUP;
 		q->key = gw_siphash13(0, GW_AFFINITY_GROUP, c->held.p + s->prompt.from, s->prompt.to - s->prompt.from);
