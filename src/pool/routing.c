@@ -25,10 +25,7 @@ struct gw_routing {
 	struct gw_routed_list undecided, queued, waiting;
 	uint32_t in_flight;
 	uint64_t deadline_ns;
-	enum gw_pause pause;
-	int has_floor, any_newest;
-	uint8_t floor_run[16], newest_run[16];
-	uint64_t floor;
+	struct gw_routing_promises promised;
 	struct place places[PLACES];
 };
 
@@ -94,13 +91,13 @@ static int is_same(const uint8_t a[16], const uint8_t b[16])
 static int serves_old_run(const struct gw_routing *r, const struct gw_target *t)
 {
 	return (t->rules.any_newest && !is_same(t->rules.newest_run, t->rules.run)) ||
-	       (r->any_newest && !is_same(r->newest_run, t->rules.run));
+	       (r->promised.any_newest && !is_same(r->promised.newest_run, t->rules.run));
 }
 
 static int is_behind(const struct gw_routing *r, const struct gw_target *t)
 {
 	return serves_old_run(r, t) ||
-	       (r->has_floor && is_same(t->rules.run, r->floor_run) && t->rules.served < r->floor);
+	       (r->promised.has_floor && is_same(t->rules.run, r->promised.floor_run) && t->rules.served < r->promised.floor);
 }
 
 static int refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
@@ -137,7 +134,7 @@ static int has_room(const struct gw_routing *r, const struct gw_target *t, const
 
 static int is_held(const struct gw_routing *r, const struct gw_routed *q)
 {
-	return !q->is_light && (r->pause == GW_PAUSE_ALL || (r->pause == GW_PAUSE_NEW && !q->tries));
+	return !q->is_light && (r->promised.pause == GW_PAUSE_ALL || (r->promised.pause == GW_PAUSE_NEW && !q->tries));
 }
 
 /* A version that may still come somewhere decides, and a target that serves nothing says least. */
@@ -285,7 +282,7 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 {
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
-		const int is_open = t->has_freed_room && (!r->pause || r->queued.tried_n) &&
+		const int is_open = t->has_freed_room && (!r->promised.pause || r->queued.tried_n) &&
  t->outstanding < r->cfg.target_requests;
 		struct gw_admit_action no;
 
@@ -377,25 +374,25 @@ int gw_routing_keeps_failing(struct gw_routing *r, const struct gw_routed *q, in
 
 void gw_routing_pause(struct gw_routing *r, enum gw_pause pause)
 {
-	r->pause = pause;
+	r->promised.pause = pause;
 	reopen_all(r);
 }
 
 void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t version)
 {
-	if (r->has_floor && is_same(run, r->floor_run) && version <= r->floor)
+	if (r->promised.has_floor && is_same(run, r->promised.floor_run) && version <= r->promised.floor)
 		return;
-	r->has_floor = 1;
-	memcpy(r->floor_run, run, sizeof r->floor_run);
-	r->floor = version;
+	r->promised.has_floor = 1;
+	memcpy(r->promised.floor_run, run, sizeof r->promised.floor_run);
+	r->promised.floor = version;
 	reopen_all(r);
 }
 
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16])
 {
-	r->any_newest = 1;
-	r->pause = GW_PAUSE_NONE;
-	memcpy(r->newest_run, run, sizeof r->newest_run);
+	r->promised.any_newest = 1;
+	r->promised.pause = GW_PAUSE_NONE;
+	memcpy(r->promised.newest_run, run, sizeof r->promised.newest_run);
 	reopen_all(r);
 }
 
@@ -462,6 +459,11 @@ struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i)
 
 /* --- looking --- */
 
+const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r)
+{
+	return &r->promised;
+}
+
 const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 {
 	const struct gw_target *oldest = NULL;
@@ -481,7 +483,7 @@ void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out
 	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n,
 .in_flight = r->in_flight,
 .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n,
-.paused = r->pause != GW_PAUSE_NONE};
+.paused = r->promised.pause != GW_PAUSE_NONE};
 }
 
 void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,

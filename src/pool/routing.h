@@ -137,6 +137,15 @@ void gw_routing_set_floor(struct gw_routing *r, const uint8_t run[16], uint64_t 
 /* From now on, those requests go only to targets that serve this run. A pause ends, since it was another job's. */
 void gw_routing_set_newest_run(struct gw_routing *r, const uint8_t run[16]);
 
+/* What those three functions have set. */
+struct gw_routing_promises {
+	enum gw_pause pause;
+	int has_floor, any_newest;
+	uint8_t floor_run[16], newest_run[16];
+	uint64_t floor;
+};
+const struct gw_routing_promises *gw_routing_promises(const struct gw_routing *r);
+
 /* Returns 1 with a decision, or 0 if there is none. */
 int gw_routing_next(struct gw_routing *r, uint64_t now_ns, struct gw_decision *out);
 /* When gw_routing_next() must be called again at the latest, or UINT64_MAX. */

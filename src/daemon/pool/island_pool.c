@@ -18,12 +18,20 @@
 static void on_newest_run(struct gw_post *post)
 {
 	struct gw_island_pool *pool = (struct gw_island_pool *)((char *)post - offsetof(struct gw_island_pool, post));
+	const struct gw_routing_promises *promised = gw_routing_promises(pool->routing);
+	uint8_t run[16];
 
 	pthread_mutex_lock(&pool->lock);
 	pool->posted = 0;
-	gw_routing_set_newest_run(pool->routing, pool->newest_run);
+	memcpy(run, pool->newest_run, sizeof run);
 	pthread_mutex_unlock(&pool->lock);
-	pool->paused_since_ns = pool->last_pause_ns = 0;
+	/* After a restart it is usually the run of the promises that were restored. */
+	if (!promised->any_newest || memcmp(run, promised->newest_run, sizeof run) != 0) {
+		gw_routing_set_newest_run(pool->routing, run);
+		pool->paused_since_ns = pool->last_pause_ns = pool->pulled = 0;
+		pool->pulled_to[0] = 0;
+		pool->saver.changes++;
+	}
 	pool->islands_changed = 1;
 	gw_front_settle(&pool->front);
 }
@@ -97,6 +105,7 @@ static void act(struct gw_front *f)
 	} while (gw_calls_look(pool));
 	publish_counts(pool);
 	at_ns = gw_min_u64(gw_routing_deadline(pool->routing), pool->calls ? now_ns + CALLS_NS : UINT64_MAX);
+	at_ns = gw_min_u64(at_ns, gw_pool_promises_save(pool, now_ns));
 	if (at_ns >= pool->timer_ns)
 		return;
 	pool->timer_ns = at_ns;
@@ -205,6 +214,7 @@ static const struct gw_backend backend = {.client_bytes = sizeof(struct gw_pool_
 
 static void release(struct gw_island_pool *pool)
 {
+	gw_pool_promises_close(pool);
 	gw_front_close(&pool->front);
 	gw_tunnel_set_free(&pool->tunnels);
 	gw_front_free(&pool->front);
@@ -239,7 +249,13 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->outliers = (struct gw_outliers){.routing = pool->routing, .hang_ns = cfg->pool_hang_timeout};
 	if (!err)
 		err = gw_pool_islands_begin(pool);
-	return err ? err : gw_front_start(&pool->front, why);
+	if (!err)
+		err = gw_pool_promises_open(pool, pool->publisher.env->store, why);
+	if (err)
+		return err;
+	publish_counts(pool);
+	err = gw_front_start(&pool->front, why);
+	return err ? gw_diag_wrap(why, err, "pool.listen") : 0;
 }
 
 int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, const struct gw_publishers *publishers,
@@ -269,7 +285,7 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 	err = start(pool, cfg, &front, why);
 	if (err) {
 		release(pool);
-		return gw_diag_wrap(why, err, "pool.listen");
+		return err;
 	}
 	GW_LOG(pool_open, "address", cfg->pool_listen, "policy", pool->policy, NULL);
 	*out = pool;

@@ -121,7 +121,7 @@ static int is_quiet(struct gw_pool_request *p)
 
 	gw_routing_counts(gw_island_pool_of(p->client)->routing, &counts);
 	if (!(counts.in_flight + counts.returned) || !counts.paused) {
-		succeed(p);
+		gw_call_answer_when_saved(p, p->row->text);
 		return 1;
 	}
 	if (p->aborts && now_of(p) >= p->until_ns) {
@@ -173,11 +173,12 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 		return;
 	/* A request that loses its island must not move to an engine that would keep its KV cache. */
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW);
+	gw_pool_promise(p);
 	if (p->aborts)
 		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
 	if (keeps)
-		succeed(p);
+		gw_call_answer_when_saved(p, p->row->text);
 	else
 		gw_call_wait(p, is_quiet);
 }
@@ -207,7 +208,8 @@ static void pause_by_query(struct gw_pool_request *p)
 static void resume(struct gw_pool_request *p)
 {
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, GW_PAUSE_NONE);
-	succeed(p);
+	gw_pool_promise(p);
+	gw_call_answer_when_saved(p, p->row->text);
 }
 
 /* The trainer of any other backend would go on to wait for the engine in a rendezvous. */

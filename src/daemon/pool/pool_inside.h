@@ -2,8 +2,8 @@
  * What the files of the pool share. All of it belongs to the front's thread unless it says otherwise.
  *
  * Each file uses only those below it: island_pool.c, then pool_request.c and pool_islands.c, then pool_control.c and
- * attempt.c, then pool_update.c and continuation.c, and last pool_call.c, pool_errand.c, pool_outliers.c and
- * pool_publish.c.
+ * attempt.c, then pool_update.c and continuation.c, then pool_promises.c, and last pool_call.c, pool_errand.c,
+ * pool_outliers.c and pool_publish.c.
  */
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
@@ -88,11 +88,26 @@ struct gw_pool_request {
 	uint64_t again_ns, until_ns;
 	uint64_t version; /* of the island that was asked to describe itself */
 	int aborts;
+	uint64_t change;    /* of the promises, which must be saved */
+	const char *answer; /* that follows then */
 };
 
 struct gw_pool_client {
 	struct gw_front_client front;
 	struct gw_pool_request *request; /* or NULL */
+};
+
+/* Of pool_promises.c. The job's thread has `record` and `why` while it runs. */
+struct gw_pool_saver {
+	struct gw_job job;
+	struct gw_workers *writer;
+	struct gw_store *store;
+	struct gw_wr record;
+	struct gw_diag why;
+	uint64_t changes; /* Whoever changes a promise counts that here. */
+	uint64_t writing, saved, failed; /* values of that count */
+	uint64_t again_ns;
+	char error[sizeof(struct gw_diag)];
 };
 
 struct gw_island_pool {
@@ -102,6 +117,7 @@ struct gw_island_pool {
 	struct gw_outliers outliers;
 	struct gw_engine_load counted; /* the sums of the engines' counters */
 	struct gw_pool_publisher publisher;
+	struct gw_pool_saver saver;
 	struct gw_generation_budget kept_tokens;
 	struct gw_timer timer;
 	uint64_t timer_ns;
@@ -206,6 +222,18 @@ void gw_update_by_pull(struct gw_pool_request *p);
 void gw_update_by_transfer(struct gw_pool_request *p);
 void gw_update_to_version(struct gw_pool_request *p);
 void gw_update_free(struct gw_update *u);
+
+/* pool_promises.c */
+/* Restores the promises of the daemon's last run. Call it before the front starts. */
+int gw_pool_promises_open(struct gw_island_pool *pool, struct gw_store *store, struct gw_diag *why);
+/* Call it when the front's thread has ended. It may turn the front's loop. */
+void gw_pool_promises_close(struct gw_island_pool *pool);
+/* Begins to save what has changed. Returns when it must be called again at the latest, or UINT64_MAX. */
+uint64_t gw_pool_promises_save(struct gw_island_pool *pool, uint64_t now_ns);
+/* The call has changed a promise. */
+void gw_pool_promise(struct gw_pool_request *p);
+/* Answers with 200 once that is on disk, or fails. The text must last as long as the call. */
+void gw_call_answer_when_saved(struct gw_pool_request *p, const char *json);
 
 /* pool_call.c */
 enum { GW_CALL_ANSWER_MAX = 128 * 1024 };

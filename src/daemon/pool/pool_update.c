@@ -24,6 +24,7 @@ struct gw_update {
 	char path[DIRECTORY_BYTES];	 /* to publish; empty if the version must be published already */
 	char pulled_to[DIRECTORY_BYTES]; /* what the update that follows a pull will name */
 	char note[256];			 /* the daemon's remark on the version */
+	char answer[1024];
 	int has_version, has_run, rewinds, must_be_newest, is_published, awaits_islands;
 	uint64_t version;
 	uint8_t run[16];
@@ -163,12 +164,14 @@ static void succeed(struct gw_update *u, const struct gw_routing_islands *n)
 		       n->in_service, u->version, u->note[0] ? "; " : "", u->note);
 	gw_wr_init(&quoted, 6 * sizeof message);
 	gw_json_write_string(&quoted, message, strlen(message));
-	gw_call_answer(u->call, 200,
+	(void)snprintf(u->answer, sizeof u->answer,
 		       "{\"success\": true, \"status\": \"ok\", \"message\": %.*s, \"weight_version\": \"%" PRIu64
 		       "\", \"new_version\": \"%" PRIu64 "\", \"num_paused_requests\": 0}",
 		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version,
 		       u->version);
 	gw_wr_free(&quoted);
+	gw_pool_promise(u->call);
+	gw_call_answer_when_saved(u->call, u->answer);
 }
 
 static int is_served(struct gw_pool_request *p)
