@@ -172,6 +172,14 @@ class Story:
             self.finishes_on(self.b, pooled)
             until("serve stops", has_stopped)
 
+    def a_restart_hands_over_too(self) -> None:
+        self.a.log.write_text("")
+        self.a.start(FOR_EVER)
+        until("serve has seen its engine", lambda: "godwit: serving" in self.a.log.read_text())
+        held = self.a.hold(self.a.gate)
+        os.kill(self.a.ask_engine()["worker"], signal.SIGTERM)
+        assert finish_reason(held.reply()) == "abort"
+
     def a_pool_lets_its_requests_finish(self) -> None:
         self.user.run("down", "--name", "b")
         self.a.start(FOR_EVER)
@@ -197,7 +205,8 @@ def test() -> None:
         for part in (story.requests_finish_first, story.an_idle_host_does_not_wait, story.a_second_signal_stops_at_once,
                      story.a_drain_by_hand_outlasts_the_engine, story.a_request_outlasts_a_restart_of_the_only_engine,
                      story.the_rest_is_handed_over,
-                     story.an_engine_that_cannot_abort_loses_no_request, story.a_pool_lets_its_requests_finish):
+                     story.an_engine_that_cannot_abort_loses_no_request, story.a_restart_hands_over_too,
+                     story.a_pool_lets_its_requests_finish):
             if sys.argv[1:] and part.__name__ not in sys.argv:
                 continue
             part()

@@ -326,8 +326,9 @@ static void await_detachment(struct supervisor *v)
 	}
 }
 
-/* The connection keeps the gate out of service until the engine has gone. */
-static void drain_and_stop(struct supervisor *v)
+/* The connection keeps the gate out of service until the engine has gone. A restart hands its requests over at once,
+ * because vLLM aborts them at SIGTERM, and only the gate can keep their replies from looking whole. */
+static void drain_and_stop(struct supervisor *v, int is_restart)
 {
 	struct serve *s = v->s;
 	struct gw_diag why = {""};
@@ -337,14 +338,14 @@ static void drain_and_stop(struct supervisor *v)
 	int err = is_open ? 0 : GW_EUNREACH;
 
 	if (!err)
-		err = leave(&c, s->gate, 0, show_drain, v, &requests, &why);
+		err = leave(&c, s->gate, is_restart, is_restart ? NULL : show_drain, v, &requests, &why);
 	if (err && err != GW_EUNREACH)
 		(void)fprintf(stderr, "godwit: stopping without a drain: %s\n", why.text);
 	/* SGLang would wait for them in its turn, and keep a pool from running them elsewhere. */
 	if (!err && requests)
 		engine_kill(&s->engine);
 	engine_stop(&s->engine);
-	if (!err)
+	if (!err && !is_restart)
 		await_detachment(v);
 	if (is_open)
 		control_close(&c);
@@ -380,10 +381,8 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
 	else if (!err && !ending_signal())
 		(void)fprintf(stderr, "godwit: %s has ended with status %d\n", s->a->pos[0], status);
-	if (ending_signal() && s->engine.pid)
-		drain_and_stop(v);
-	else
-		engine_stop(&s->engine);
+	if (s->engine.pid)
+		drain_and_stop(v, !ending_signal());
 	gw_startup_free(&t->files);
 	s->a->exit_code = status;
 	return err;
