@@ -201,7 +201,8 @@ static enum gw_outlier_action tick_ejected(const struct gw_outliers *o, struct g
 	const int fails_probes =
 		r->backoff_ns > BACKOFF_MIN_NS || (r->is_probed && now_ns - r->backoff_began_ns >= o->hang_ns);
 
-	if (o->hang_ns && t->sent.first && !is_needed && fails_probes && now_ns - r->silent_since_ns >= hang_timeout(o, t))
+	if (o->hang_ns && t->sent.first && !is_needed && fails_probes &&
+	    now_ns - r->silent_since_ns >= hang_timeout(o, t))
 		return GW_OUTLIER_HANGS;
 	if (!t->rules.takes_requests || now_ns - r->backoff_began_ns < wait_ns)
 		return GW_OUTLIER_NOTHING;

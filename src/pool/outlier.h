@@ -20,7 +20,7 @@ struct gw_outliers {
 	/* The longest silence that a target has lately ended by itself, and when that is forgotten. */
 	uint64_t longest_silence_ns, forget_ns;
 	uint64_t longest_reply_ns, forget_reply_ns; /* the same for the time that a request has taken */
-	int has_changed; /* A target has been ejected or restored. The owner clears this. */
+	int has_changed;			    /* A target has been ejected or restored. The owner clears this. */
 };
 
 enum gw_outlier_action {

@@ -96,8 +96,8 @@ static int serves_old_run(const struct gw_routing *r, const struct gw_target *t)
 
 static int is_behind(const struct gw_routing *r, const struct gw_target *t)
 {
-	return serves_old_run(r, t) ||
-	       (r->promised.has_floor && is_same(t->rules.run, r->promised.floor_run) && t->rules.served < r->promised.floor);
+	return serves_old_run(r, t) || (r->promised.has_floor && is_same(t->rules.run, r->promised.floor_run) &&
+					t->rules.served < r->promised.floor);
 }
 
 static int refuses(const struct gw_routing *r, const struct gw_target *t, const struct gw_routed *q,
@@ -283,7 +283,7 @@ static struct gw_routed *next_for_freed_room(struct gw_routing *r)
 	for (uint32_t i = 0; r->freed_n && i < r->target_n; i++) {
 		struct gw_target *t = r->targets[i];
 		const int is_open = t->has_freed_room && (!r->promised.pause || r->queued.tried_n) &&
- t->outstanding < r->cfg.target_requests;
+				    t->outstanding < r->cfg.target_requests;
 		struct gw_admit_action no;
 
 		for (struct gw_routed *q = is_open ? r->queued.first : NULL; q; q = q->next)
@@ -481,9 +481,9 @@ const struct gw_target *gw_routing_oldest(const struct gw_routing *r)
 void gw_routing_counts(const struct gw_routing *r, struct gw_routing_counts *out)
 {
 	*out = (struct gw_routing_counts){.waiting = r->undecided.n + r->queued.n + r->waiting.n,
-.in_flight = r->in_flight,
-.returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n,
-.paused = r->promised.pause != GW_PAUSE_NONE};
+					  .in_flight = r->in_flight,
+					  .returned = r->undecided.tried_n + r->queued.tried_n + r->waiting.tried_n,
+					  .paused = r->promised.pause != GW_PAUSE_NONE};
 }
 
 void gw_routing_islands(const struct gw_routing *r, const uint8_t run[16], uint64_t version,

@@ -71,7 +71,7 @@ struct gw_front_client {
 	uint8_t expects;   /* 100 Continue */
 	uint8_t is_control_call;
 	uint8_t can_abort;
-	uint8_t is_aborted; /* An abort call has meant it, so it must not run again. */
+	uint8_t is_aborted;    /* An abort call has meant it, so it must not run again. */
 	uint8_t reports_abort; /* gw_route_reports_abort() */
 	enum gw_abort_form abort_form;
 	char request_id[GW_REQUEST_ID_BYTES]; /* that its client has chosen, or empty */

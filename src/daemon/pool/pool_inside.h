@@ -104,7 +104,7 @@ struct gw_pool_saver {
 	struct gw_store *store;
 	struct gw_wr record;
 	struct gw_diag why;
-	uint64_t changes; /* Whoever changes a promise counts that here. */
+	uint64_t changes;		 /* Whoever changes a promise counts that here. */
 	uint64_t writing, saved, failed; /* values of that count */
 	uint64_t again_ns;
 	char error[sizeof(struct gw_diag)];

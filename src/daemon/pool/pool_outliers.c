@@ -149,8 +149,9 @@ int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *is
 	t->record.is_opaque = !island->load.is_known && island->lacks_health_check;
 	action = gw_outliers_tick(&pool->outliers, t, now_of(pool));
 	if (action == GW_OUTLIER_PROBE)
-		send_probe(island, &island->probe, t->kind == GW_KIND_SGLANG ? "POST /generate" : "POST /v1/completions",
-			   bodies[t->kind], on_probed);
+		send_probe(island, &island->probe,
+			   t->kind == GW_KIND_SGLANG ? "POST /generate" : "POST /v1/completions", bodies[t->kind],
+			   on_probed);
 	if (gw_outliers_doubts(t) && !island->load.is_known && !island->health_check.stream &&
 	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
 		send_probe(island, &island->health_check, "GET /health_generate", "", on_health_checked);

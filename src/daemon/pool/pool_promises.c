@@ -132,10 +132,11 @@ static int is_saved(struct gw_pool_request *p)
 	if (s->saved >= p->change) {
 		gw_call_answer(p, 200, "%s", p->answer);
 	} else if (s->failed >= p->change) {
-		(void)snprintf(text, sizeof text,
-			       "the call has taken effect, but a restart of the daemon would undo it: %s; free space or "
-			       "repair the disk of host.state, and repeat the call",
-			       s->error);
+		(void)snprintf(
+			text, sizeof text,
+			"the call has taken effect, but a restart of the daemon would undo it: %s; free space or "
+			"repair the disk of host.state, and repeat the call",
+			s->error);
 		gw_call_fail(p, 500, text);
 	} else {
 		return 0;
