@@ -21,6 +21,8 @@
  *     lie=WORD  engine_reply.c
  *     model=1   the reply has the engines' own form, and comes from the model of engine_model.c
  *
+ * As at the real engines, an abort does not show at the end of a reply on some routes (engine_reply.c lists them).
+ *
  * A prompt may be token ids. Those below 256 are bytes, which may spell these words. The others are taken for the earlier
  * output of the same generation, and count as tokens for stall, hold and die.
  *
@@ -56,6 +58,7 @@ struct job {
 	uint64_t tokens, done, rate, late_ms, stall, hold, die, fill;
 	uint64_t due_ns;
 	char lie[16];
+	const struct ending *ending; /* of a route without finish reasons, or NULL */
 	int stream, held, close_after;
 	struct gw_wr versions; /* of each token, where the reply is no stream */
 	struct gw_wr prompt;   /* its token ids, as text */

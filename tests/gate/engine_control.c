@@ -80,6 +80,15 @@ static void health(struct engine *e, struct conn *c, const char *body)
 	answer(c, 200, "text/plain", "");
 }
 
+static int odd(struct engine *e, struct conn *c, const char *path);
+
+/* It does not wait in the queue, but fails or hangs if generating does. */
+static void health_generate(struct engine *e, struct conn *c, const char *body)
+{
+	if (!odd(e, c, "/generate"))
+		health(e, c, body);
+}
+
 /* vLLM: success, or not, both with status 200. SGLang: refused while anything runs. */
 static void flush(struct engine *e, struct conn *c, const char *body)
 {
@@ -152,7 +161,7 @@ static const struct {
 	{1 << SGLANG, "GET", "/model_info", model_info},
 	{1 << SGLANG, "GET", "/server_info", server_info},
 	{1 << SGLANG, "GET", "/get_server_info", server_info},
-	{1 << SGLANG, "GET", "/health_generate", health},
+	{1 << SGLANG, "GET", "/health_generate", health_generate},
 	{1 << SGLANG, "POST", "/abort_request", do_abort},
 	{1 << VLLM, "POST", "/abort_requests", do_abort},
 	{1 << VLLM | 1 << SGLANG, "POST", "/update_weight_version", label},

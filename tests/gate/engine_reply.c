@@ -60,6 +60,25 @@ static void compute(struct engine *e, struct conn *c)
 
 /* --- a reply's begin and end --- */
 
+/* How routes without finish reasons end: a whole reply, and an aborted one at vLLM and at SGLang. */
+static const struct ending {
+	const char *path, *whole, *at_vllm, *at_sglang;
+} endings[] = {
+	{"/v1/messages", "\"stop_reason\":\"end_turn\"", "\"stop_reason\":null", "\"stop_reason\":\"end_turn\""},
+	{"/v1/responses", "\"status\":\"completed\"", "\"status\":\"completed\"", "\"status\":\"failed\""},
+	{"/cohere/v2/chat", "\"finish_reason\":\"COMPLETE\"", "\"finish_reason\":\"COMPLETE\"", ""},
+	{"/api/chat", "\"done_reason\":\"stop\"", "", "\"done_reason\":\"stop\""},
+	{"/api/generate", "\"done_reason\":\"stop\"", "", "\"done_reason\":\"stop\""},
+};
+
+static const struct ending *ending_of(const char *path)
+{
+	for (size_t i = 0; i < sizeof endings / sizeof endings[0]; i++)
+		if (strcmp(endings[i].path, path) == 0)
+			return &endings[i];
+	return NULL;
+}
+
 static void begin_stream(struct conn *c)
 {
 	put(c, "HTTP/1.1 200 OK\r\nserver: uvicorn\r\ncontent-type: text/event-stream; charset=utf-8\r\n"
@@ -68,7 +87,7 @@ static void begin_stream(struct conn *c)
 		put(c, "zz\r\n\r\n");
 }
 
-static void whole_reply(struct engine *e, struct conn *c, const char *finish)
+static void whole_reply(struct engine *e, struct conn *c, const char *member)
 {
 	struct job *j = &c->job;
 	char head[512];
@@ -76,8 +95,8 @@ static void whole_reply(struct engine *e, struct conn *c, const char *finish)
 			 "{\"id\":\"cmpl-%" PRIu64
 			 "\",\"object\":\"text_completion\",\"model\":\"fake\",\"choices\":[{\"index\":0,"
 			 "\"text\":\"%" PRIu64
-			 " tokens\",\"finish_reason\":\"%s\"}],\"weight_version\":\"%s\",\"versions\":[",
-			 j->id, j->done, finish, e->label);
+			 " tokens\",%s}],\"weight_version\":\"%s\",\"versions\":[",
+			 j->id, j->done, member, e->label);
 	uint64_t length =
 		(uint64_t)n + j->versions.n + (j->fill ? strlen("],\"filler\":\"\"}") + j->fill : strlen("]}"));
 
@@ -97,12 +116,25 @@ static void whole_reply(struct engine *e, struct conn *c, const char *finish)
 
 static void end(struct engine *e, struct conn *c, const char *finish)
 {
+	const struct ending *ending = c->job.ending;
+	const int is_aborted = strcmp(finish, "abort") == 0;
+	char member[64], last[128];
+
+	(void)snprintf(member, sizeof member, "\"finish_reason\":\"%s\"", finish);
+	if (ending)
+		(void)snprintf(member, sizeof member, "%s",
+			       !is_aborted	   ? ending->whole
+			       : e->kind == SGLANG ? ending->at_sglang
+						   : ending->at_vllm);
+	(void)snprintf(last, sizeof last, "data: {\"choices\":[{\"index\":0,\"text\":\"\",%s}]}\n\n", member);
 	if (c->job.model)
 		model_end(e, c, finish);
+	else if (c->job.stream && (ending || is_aborted))
+		put(c, "%zx\r\n%s\r\n", strlen(last), last);
 	if (c->job.stream)
 		put(c, "e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n");
 	else if (!c->job.model)
-		whole_reply(e, c, finish);
+		whole_reply(e, c, member);
 	job_over(e, c);
 	c->job.stage = ENDING;
 }
@@ -227,6 +259,7 @@ void job_begin(struct engine *e, struct conn *c, const char *path, const char *h
 			  .hold = number(body, "hold=", UINT64_MAX),
 			  .die = number(body, "die=", UINT64_MAX),
 			  .fill = number(body, "bytes=", 0),
+			  .ending = ending_of(path),
 			  .prompt = prompt.prompt,
 			  .earlier = prompt.earlier,
 			  .returns_ids = strstr(body, "\"return_token_ids\":true") != NULL,

@@ -249,6 +249,42 @@ START_TEST(a_full_engine_may_keep_a_probe_waiting)
 }
 END_TEST
 
+START_TEST(an_engine_that_says_it_computes_is_no_hang)
+{
+	begin(2);
+	send_request(&held[0], 0);
+	for (int i = 0; i < 500; i++) {
+		ck_assert(!gw_outliers_doubts(&islands[0]));
+		ck_assert_uint_lt(seconds_until(GW_OUTLIER_PROBE, 100), HANG_S / 2);
+		ck_assert_uint_eq(seconds_until(GW_OUTLIER_NOTHING, 10), 10);
+		ck_assert(gw_outliers_doubts(&islands[0]));
+		gw_outliers_alive(&islands[0], now_ns);
+	}
+	ck_assert_uint_eq(seconds_until(GW_OUTLIER_PROBE, 100) + seconds_until(GW_OUTLIER_HANGS, 100), HANG_S);
+}
+END_TEST
+
+START_TEST(an_opaque_engine_gets_time_for_unstreamed_requests)
+{
+	static const struct {
+		int is_streamed;
+		unsigned longest_reply_s, timeout_s;
+	} rows[] = {{1, 600, HANG_S}, {0, 1, 4 * HANG_S}, {0, 600, 1200}};
+
+	begin(2);
+	for (int i = 0; i < 2; i++)
+		send_request(&held[i], 0);
+	now_ns += rows[_i].longest_reply_s * SECOND_NS;
+	for (int i = 0; i < 2; i++)
+		succeed(&held[i]);
+	send_request(&held[0], 0);
+	held[0].is_streamed = rows[_i].is_streamed;
+	islands[0].record.is_opaque = 1;
+	ck_assert_uint_eq(seconds_until(GW_OUTLIER_PROBE, 100) + seconds_until(GW_OUTLIER_HANGS, 2000),
+			  rows[_i].timeout_s);
+}
+END_TEST
+
 START_TEST(a_hang_of_all_islands_ejects_nobody)
 {
 	begin(1 + (unsigned)_i);
@@ -319,6 +355,8 @@ static Suite *outlier_suite(void)
 	tcase_add_test(t, probes_back_off_and_the_last_island_stays);
 	tcase_add_test(t, a_long_rollout_is_no_hang_but_an_unanswered_probe_is);
 	tcase_add_test(t, a_full_engine_may_keep_a_probe_waiting);
+	tcase_add_test(t, an_engine_that_says_it_computes_is_no_hang);
+	tcase_add_loop_test(t, an_opaque_engine_gets_time_for_unstreamed_requests, 0, 3);
 	tcase_add_loop_test(t, a_hang_of_all_islands_ejects_nobody, 0, 3);
 	tcase_add_test(t, requests_that_hang_on_an_island_with_errors_are_moved);
 	tcase_add_test(t, updates_wait_for_a_slow_island_but_not_for_a_newcomer);
