@@ -13,7 +13,7 @@ import threading
 import time
 import traceback
 from collections import defaultdict
-from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / name) for name in ("e2e", "gate", "py")]
@@ -31,7 +31,8 @@ from procs import Failed, short_temp_dir
 from trainer import Trainer, new_weights, save
 from upgrade import old_build
 
-NAMESPACES = ["unshare", *["--map-root-user"] * bool(os.getuid()), *"--net --mount --pid --fork --kill-child --mount-proc".split()]
+NAMESPACES = ["setpriv", "--pdeathsig", "KILL", "unshare", *["--map-root-user"] * bool(os.getuid()),
+              "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
 class Threads:
@@ -163,8 +164,9 @@ def test():
     while len(plans) < arguments.seeds if arguments.seeds else pairs != ALL_PAIRS:
         plans.append(draw(arguments.first + len(plans), without))
         pairs |= pairs_of(plans[-1].options)
-    with ThreadPoolExecutor(arguments.jobs) as pool:
-        failed = [plan.seed for plan, passed in zip(plans, pool.map(lambda plan: run_seed(plan, arguments), plans)) if not passed]
+    with ThreadPool(arguments.jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl-C.
+        results = pool.map(lambda plan: run_seed(plan, arguments), plans, chunksize=1)
+    failed = [plan.seed for plan, passed in zip(plans, results) if not passed]
     print(f"{len(plans) - len(failed)} of {len(plans)} seeds passed. They drew {len(pairs)} of {len(ALL_PAIRS)} pairs of options"
           + (f", and were not allowed these: {', '.join(without)}." if without else "."))
     if failed:
