@@ -306,9 +306,8 @@ class Fleet:
 
     def check_alive(self):
         """A daemon that `serve` has not started is this process's child, and stays a zombie with its status."""
-        killed = {pid for host in self.hosts.values() for pid in host.killed}
         deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, status in processes()
-                  if name == "godwitd" and state == "Z" and status and pid not in killed]
+                  if name == "godwitd" and state == "Z" and status and not any(pid in host.killed for host in self.hosts.values())]
         deaths += [death for host in self.hosts.values() for death in host.deaths()]
         if deaths:
             raise Failed("a process has died that the test did not kill:\n" + "\n".join(deaths))
