@@ -499,9 +499,10 @@ static void on_served(struct gw_board *b, const struct gw_event *ev)
 		b->served[i].version = ev->kind == GW_EV_SERVED ? ev->version : GW_VERSION_NONE;
 	b->served[i].staged = ev->kind == GW_EV_SERVED ? GW_VERSION_NONE : ev->version;
 	b->served[i].is_staged = ev->kind == GW_EV_STAGED;
+	/* An earlier run may be any policy's, because the bridges that tell arrive after the head that has ended it. */
 	for (i = 0; i < b->policy_count; i++)
 		if (memcmp(b->policies[i]->counters.run, ev->run, GW_RUN_BYTES) == 0 ||
-		    gw_board_past_run(b->policies[i], ev->run) >= 0)
+		    !gw_board_policy_of_run(b, ev->run))
 			memset(&b->policies[i]->path_told, 0, sizeof b->policies[i]->path_told);
 	b->reconsider = 1;
 }
