@@ -323,9 +323,28 @@ void gw_island_rest(struct gw_island_engine *e, uint64_t ns)
 	gw_island_wake(e->island, ns);
 }
 
+/* The board has chosen another route, and the store has evicted a step of the old one. The board is told where the
+ * engines really are, and so names the first step again. */
+static void start_over(struct gw_island *i)
+{
+	i->step_n = 0;
+	i->staged = GW_VERSION_NONE;
+	for (uint32_t k = 0; k < i->cfg.engines; k++)
+		(void)gw_island_order(&i->e[k], GW_IC_UNSTAGE);
+	tell(i, i->held != GW_VERSION_NONE ? GW_EV_HELD : GW_EV_SERVED, i->run,
+	     i->held != GW_VERSION_NONE ? i->held : i->served);
+}
+
+static int is_evicted(const struct gw_island *i, const struct gw_island_step *s)
+{
+	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, &s->object, NULL);
+
+	return !m || !is_stored(i, m);
+}
+
 static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)
 {
-	const struct gw_island *i = e->island;
+	struct gw_island *i = e->island;
 	struct gw_island_step next;
 	const int superseded = i->step_n < GW_ISLAND_STEPS_MAX && gw_island_kept_step(i, s->run, s->to, s->run, i->goal, &next);
 	int err;
@@ -338,6 +357,8 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *s, in
 		return;
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
+	if (err == GW_EAGAIN && i->step_n && is_evicted(i, s))
+		start_over(i);
 }
 
 /* --- what came to nothing --- */
