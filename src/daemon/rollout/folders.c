@@ -290,6 +290,24 @@ static int is_older(const struct gw_folders *f, const uint8_t run[16], uint64_t 
 	return parse(f->current, of, &there) && !memcmp(of, run, sizeof of) && version < there;
 }
 
+/* Whether an anchor would change nothing for the better: CURRENT is newer, or is the base and holds that very version. */
+static int is_needless(const struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew)
+{
+	char name[NAME_BYTES];
+
+	name_of(name, run, version);
+	return (!anew && is_older(f, run, version)) || (f->is_base && !strcmp(name, f->current));
+}
+
+/* A damaged directory is removed before it is written again, and that may fail. */
+static void forget_missing(struct gw_folders *f)
+{
+	struct gw_stat st;
+
+	if (f->current[0] && !f->is_unfinished && stat_entry(f, f->current, &st) == GW_ENOENT)
+		gw_folders_clear(f);
+}
+
 int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const uint8_t run[16], uint64_t version,
 		    int anew, struct gw_pool *pool, struct gw_diag *why)
 {
@@ -300,7 +318,7 @@ int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const u
 		err = gw_publish_folder(f->fs, f->dir, why);
 	if (err)
 		return err;
-	if (!anew && is_older(f, run, version))
+	if (is_needless(f, run, version, anew))
 		return 0;
 	name_of(name, run, version);
 	gw_versions_pin(f->versions, run, version);
@@ -308,16 +326,17 @@ int gw_folders_make(struct gw_folders *f, const struct gw_patch *anchor, const u
 	if (!err)
 		err = set_current(f, name, why);
 	if (err)
-		return err;
-	(void)gw_fs_list(f->fs, f->dir, remove_one, f);
-	return 0;
+		forget_missing(f);
+	else
+		(void)gw_fs_list(f->fs, f->dir, remove_one, f);
+	return err;
 }
 
 char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t version, int anew)
 {
 	char name[NAME_BYTES];
 
-	if ((!anew && is_older(f, run, version)) || gw_publish_folder(f->fs, f->all, NULL) ||
+	if (is_needless(f, run, version, anew) || gw_publish_folder(f->fs, f->all, NULL) ||
 	    gw_publish_folder(f->fs, f->dir, NULL))
 		return NULL;
 	name_of(name, run, version);
@@ -580,6 +599,28 @@ int gw_folders_forward_in_place(struct gw_folders *f, const struct gw_patch *con
 
 /* --- the base --- */
 
+/* Gives the base's link the name of its version in another run. CURRENT leads straight to the base meanwhile, because an
+ * engine may be starting from it. */
+static int rename_base_link(struct gw_folders *f, const char *base, const char *name, struct gw_diag *why)
+{
+	char *current = gw_path_join(f->dir, "CURRENT"), *path = gw_path_join(f->dir, name);
+	int err = current && path ? gw_publish_link(f->fs, base, current, why) : GW_ENOMEM;
+
+	if (!err) {
+		f->current[0] = f->before[0] = 0;
+		f->is_base = 0;
+		(void)gw_fs_list(f->fs, f->dir, remove_one, f);
+		err = gw_publish_link(f->fs, base, path, why);
+	}
+	if (!err)
+		err = gw_publish_link(f->fs, name, current, why);
+	if (err)
+		gw_folders_clear(f);
+	free(path);
+	free(current);
+	return err;
+}
+
 int gw_folders_link_base(struct gw_folders *f, const char *base, const uint8_t run[16], uint64_t version,
 			 struct gw_diag *why)
 {
@@ -590,16 +631,14 @@ int gw_folders_link_base(struct gw_folders *f, const char *base, const uint8_t r
 
 	name_of(name, run, version);
 	if (!err && (strcmp(name, f->current) != 0 || inode_of(f, name, &linked) || linked != st.inode)) {
-		if (f->is_base)
-			gw_folders_clear(f);
-		else if (is_link(f, f->before) || !strcmp(name, f->before))
+		if (!f->is_base && (is_link(f, f->before) || !strcmp(name, f->before)))
 			gw_folders_sweep(f);
-		gw_versions_pin(f->versions, run, version);
 		err = gw_publish_folder(f->fs, f->all, why);
 		if (!err)
 			err = gw_publish_folder(f->fs, f->dir, why);
 		if (!err)
-			err = gw_publish_link(f->fs, base, path, why);
+			err = f->is_base ? rename_base_link(f, base, name, why) : gw_publish_link(f->fs, base, path, why);
+		gw_versions_pin(f->versions, run, version);
 		if (!err)
 			err = set_current(f, name, why);
 	}

@@ -9,6 +9,7 @@
 #include "base/num.h"
 #include "board/board.h"
 #include "daemon/attach/table_files.h"
+#include "daemon/common/sink.h"
 #include "daemon/publish/sources.h"
 #include "daemon/rollout/candidates.h"
 #include "patch/fingerprint.h"
@@ -17,6 +18,7 @@
 /* A head arrives before the manifests that it leads to. */
 #define MANIFESTS_NS 10000000000ull
 #define RECHECK_NS 5000000000ull
+#define RETRY_NS 1000000000ull
 
 enum { OUTLINES_MAX = 8, SLOT_BYTES = 40 };
 
@@ -42,7 +44,7 @@ struct gw_local {
 
 	uint8_t head_run[GW_RUN_BYTES];
 	uint64_t head_ns; /* since when the head has been of that run; 0 without a head */
-	uint64_t recheck_ns, given_stamp, stamp_now;
+	uint64_t recheck_ns, retry_ns, given_stamp, stamp_now;
 
 	struct gw_model_outline outlines[OUTLINES_MAX];
 	size_t outline_count;
@@ -116,9 +118,20 @@ static int is_of_head(const struct gw_local *l, const uint8_t run[GW_RUN_BYTES])
 	return !memcmp(run, l->head_run, GW_RUN_BYTES);
 }
 
+static int knows_an_anchor(const struct gw_local *l)
+{
+	const struct gw_manifest *m;
+	size_t at = 0;
+
+	while ((m = next_version(l, &at)) && m->kind != GW_KIND_ANCHOR)
+		continue;
+	return m != NULL;
+}
+
+/* A daemon that starts while it is cut off has its stored head but no manifest, and must not give its base up. */
 static int are_manifests_here(const struct gw_local *l)
 {
-	return l->head_ns &&
+	return l->head_ns && knows_an_anchor(l) &&
 	       (!gw_board_awaits_manifests(board_of(l)) || gw_loop_now_ns(l->env->loop) >= l->head_ns + MANIFESTS_NS);
 }
 
@@ -229,9 +242,10 @@ static void keep_done(struct gw_job *job, int err)
 
 	if (!l)
 		return;
-	if (err) {
-		reject(l, l->candidate.path);
-		advance(l);
+	if (err) { /* The state directory is full or failing, which says nothing about the base. */
+		l->job.work = keep_work;
+		l->retry_ns = gw_loop_now_ns(l->env->loop) + RETRY_NS;
+		gw_sink_written(l->env->sink, err);
 		return;
 	}
 	l->stage = KNOWN;
@@ -419,12 +433,12 @@ void gw_local_look(struct gw_local *l)
 	const uint64_t now_ns = l ? gw_loop_now_ns(l->env->loop) : 0;
 
 	/* Reading takes minutes, and is of use to any run. */
-	if (!l || (l->is_busy && l->stage != READING))
+	if (!l || (l->is_busy && l->stage != READING) || now_ns < l->retry_ns)
 		return;
 	if (head && (!l->head_ns || !is_of_head(l, head->run))) {
 		memcpy(l->head_run, head->run, sizeof l->head_run);
 		l->head_ns = now_ns;
-		if (l->stage != READING && (l->stage >= KNOWN || l->has_searched_cache)) {
+		if (l->stage != READING && (l->stage >= KEEPING || l->has_searched_cache)) {
 			begin_search(l);
 			l->changed(l->ctx);
 			return;

@@ -14,6 +14,7 @@
 
 /* Each attempt writes a model. */
 #define RETRY_NS 60000000000ull
+#define LINK_RETRY_NS 1000000000ull
 
 /* A job: makes an anchor's folder and table; brings the folder forward along a trail, to a version that an engine shall load
  * then where `load` says so; or, with neither, removes older folders. */
@@ -46,8 +47,8 @@ struct gw_upkeep {
 	struct {
 		char path[PATH_MAX];
 		uint8_t run[GW_RUN_BYTES];
-		uint64_t version;
-	} base; /* that was linked last. It is not linked again if that failed, or if CURRENT has moved on. */
+		uint64_t version, again_ns;
+	} base; /* that was linked last. It is linked again only if the disk was full, and not if CURRENT has moved on. */
 };
 
 static void cut_trail(struct gw_upkeep *u, size_t n)
@@ -80,11 +81,12 @@ static int has_own_directory(const struct gw_upkeep *u)
 
 void gw_upkeep_use_base(struct gw_upkeep *u, const char *base, const uint8_t run[16], uint64_t version)
 {
+	const uint64_t now_ns = gw_loop_now_ns(u->env->loop);
 	struct gw_diag why = {""};
 	int err;
 
 	if (u->building || (base && !strcmp(base, u->base.path) && version == u->base.version &&
-			    !memcmp(run, u->base.run, sizeof u->base.run)))
+			    !memcmp(run, u->base.run, sizeof u->base.run) && now_ns < u->base.again_ns))
 		return;
 	(void)snprintf(u->base.path, sizeof u->base.path, "%s", base ? base : "");
 	if (!base && !gw_folders_current_is_base(u->folders))
@@ -94,6 +96,7 @@ void gw_upkeep_use_base(struct gw_upkeep *u, const char *base, const uint8_t run
 		memcpy(u->base.run, run, sizeof u->base.run);
 		u->base.version = version;
 		err = gw_folders_link_base(u->folders, base, run, version, &why);
+		u->base.again_ns = err == GW_ENOSPACE ? now_ns + LINK_RETRY_NS : UINT64_MAX;
 		if (!err)
 			GW_LOG(checkpoint_ready, GW_LOG_VERSION(u->env->cfg->serve_policy, run, version), NULL);
 		else if (why.text[0]) /* A base that is a single file cannot be CURRENT, and that is no fault. */
