@@ -191,9 +191,14 @@ static int has_wrong_base(const struct supervisor *v, const struct attempt *t)
 	       strcmp(base->path, t->base) != 0;
 }
 
+static int is_missing(const char *path)
+{
+	return access(path, F_OK) && errno == ENOENT;
+}
+
 static void await_checkpoint(struct supervisor *v)
 {
-	for (int ms = 0; !ending_signal() && access(checkpoint_of(v), F_OK) && errno == ENOENT; ms = POLL_MS) {
+	for (int ms = 0; !ending_signal() && is_missing(checkpoint_of(v)); ms = POLL_MS) {
 		pause_and_observe(v, ms);
 		if (v->now.has_answered && !v->now.cause[0] && !v->now.base.is_checking && !v->now.base.path[0])
 			show(v, "fetching the newest version, and writing its checkpoint");
@@ -356,12 +361,15 @@ static int run_once(struct supervisor *v, struct attempt *t)
 {
 	struct serve *s = v->s;
 	const char *checkpoint = checkpoint_of(v);
+	char loaded[PATH_MAX] = "";
 	int status = 0, err = engine_prepare(&s->engine, &s->cfg, checkpoint, s->address);
 
 	if (checkpoint != v->current)
 		(void)snprintf(t->base, sizeof t->base, "%s", checkpoint);
-	if (!realpath(checkpoint, t->compared) || read_files(v, t->compared, &t->files))
-		t->compared[0] = 0; /* The engine will say what is wrong with it. */
+	if (!realpath(checkpoint, loaded))
+		loaded[0] = 0;
+	else if (!read_files(v, loaded, &t->files)) /* Otherwise the engine will say what is wrong with it. */
+		memcpy(t->compared, loaded, sizeof t->compared);
 	if (!err)
 		err = engine_start(&s->engine);
 	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
@@ -372,10 +380,11 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		note_progress(v, t);
 		judge(v, t);
 	}
-	/* It may have failed because CURRENT moved while it was starting. */
+	/* It may have failed because CURRENT moved or went away while it was starting. */
 	if (!err && !ending_signal() && !t->reason[0]) {
 		compare_files(v, t);
-		t->is_planned = t->changed[0] || has_wrong_base(v, t);
+		t->is_planned = t->changed[0] || has_wrong_base(v, t) ||
+				(!t->has_attached && (is_missing(checkpoint) || (loaded[0] && is_missing(loaded))));
 	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
