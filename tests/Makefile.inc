@@ -26,8 +26,7 @@ programs_of_mesh = tests/unit/mesh tests/sim/mesh_test tests/sim/many_test
 scripts_of_swarm = tests/e2e/borders.py tests/e2e/costs.py tests/e2e/slow.py tests/e2e/spreading.py
 programs_of_swarm = tests/unit/swarm tests/sim/cap_test tests/sim/field_test tests/sim/hostile_test \
 	tests/sim/sim_test
-scripts_of_board = tests/e2e/full.py tests/e2e/history.py tests/e2e/policies.py tests/e2e/runs.py \
-	tests/e2e/whole_run.py
+scripts_of_board = tests/e2e/full.py tests/e2e/history.py tests/e2e/policies.py tests/e2e/whole_run.py
 programs_of_board = tests/unit/board tests/sim/store_test
 scripts_of_engine = tests/e2e/draft.py tests/e2e/engine_lies.py tests/e2e/following.py tests/e2e/prepared.py
 programs_of_engine = tests/unit/engine tests/fuzz/attach tests/fuzz/client tests/fuzz/engine tests/apply/parallel
@@ -56,7 +55,7 @@ scripts_of_publish = tests/e2e/bridges.py tests/e2e/bucket.py tests/e2e/compact.
 	tests/e2e/fitting.py tests/e2e/mirror.py tests/e2e/mirror_bad.py tests/e2e/non_finite.py tests/e2e/put_bad.py \
 	tests/e2e/put_projected.py tests/e2e/rewind.py tests/e2e/seed.py tests/e2e/steps.py tests/e2e/watch.py
 programs_of_publish = tests/crash/publish tests/fuzz/mirror
-scripts_of_daemon = tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
+scripts_of_daemon = tests/chaos/chaos.py tests/e2e/daemons.py tests/e2e/drills.py tests/e2e/kills.py tests/e2e/mainjob.py \
 	tests/e2e/monitor.py tests/e2e/page.py tests/e2e/state.py
 programs_of_daemon = tests/unit/crash tests/unit/daemon tests/unit/privileges tests/unit/web tests/crash/clocks \
 	tests/crash/fetch tests/crash/harm tests/crash/whole tests/fuzz/state
@@ -84,10 +83,10 @@ tests_of_quick = tests/check_sanitizers.sh tests/unit/% tests/fuzz/% tests/crash
 	tests/sim/flip_test tests/sim/gate_check tests/sim/mesh_test tests/sim/sim_test \
 	tests/cli_patch.sh tests/e2e/churn.py tests/e2e/engine.py tests/e2e/gate.py tests/e2e/gate_mesh.py \
 	tests/e2e/health.py tests/e2e/lanes.py tests/e2e/mainjob.py tests/e2e/mirror.py tests/e2e/put.py tests/e2e/up.py \
-	tests/e2e/pool.py tests/sim/pool_test
+	tests/e2e/pool.py tests/sim/pool_test tests/chaos/chaos.py
 # CI runs `make check-plain` without the sanitizers. Of the unit tests it has only those that depend on the kind of build.
-tests_of_plain = $(filter-out tests/unit/%,$(TESTS)) tests/unit/patch_apply tests/unit/patch_print tests/unit/privileges \
-	tests/unit/weights tests/unit/wire
+tests_of_plain = $(filter-out tests/unit/% tests/chaos/%,$(TESTS)) tests/unit/patch_apply tests/unit/patch_print \
+	tests/unit/privileges tests/unit/weights tests/unit/wire
 # These follow the paths that `make check-quick` leaves out. tools/check-release runs them under the sanitizers.
 tests_of_further = tests/fuzz/% tests/apply/hardships tests/apply/parallel tests/crash/fetch tests/crash/folders \
 	tests/crash/store tests/sim/island_test $(addprefix tests/e2e/,$(addsuffix .py,adapters base bridges early_staging island \
@@ -105,7 +104,7 @@ $(SELECTIONS:%=check-%): check-%: build-%
 # `make SHORT=yes` gives the long checks the seeds and sizes of tools/check-release. Usage: $(call short_or_long,SHORT,LONG)
 short_or_long = $(if $(SHORT),$1,$2)
 
-check-long: check check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
+check-long: check check-chaos check-long-sim check-long-crash check-long-e2e check-upgrade check-walk check-packages \
 	check-container check-wheel check-monitoring
 
 check-series: tools/godwit

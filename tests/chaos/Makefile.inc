@@ -5,5 +5,4 @@ check-chaos: all $(VENV)/ready
 		--seeds $${SEEDS:-0} --torch-python '$(VENV)/bin/python' --released "$${OLD:-$${RELEASES##* }}" $(CHAOS_FLAGS)
 
 EXTRA_DIST += $(addprefix tests/chaos/,README clients.py digests.py engine.py hosts.py plan.py rank.py trainer.py)
-dist_check_SCRIPTS += tests/chaos/chaos.py
 .PHONY: check-chaos

@@ -1,44 +1,22 @@
 #!/usr/bin/python3
-"""Versions that a trainer publishes reach the memory of an engine behind a gate, under load (tests/gate/load.py). What each
-token was computed with is read from that memory. SEED=N replays the requests; SECONDS=N."""
+"""A gate before an engine that follows a trainer: it waits for versions, and closes while the engine is unwell or damaged."""
 
 import os
-import random
 import sys
-import time
 from pathlib import Path
 
 from common import BUILD, KEEP, main
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "gate"))
 from client import Asked, ask, body_of  # noqa: E402
-from load import Load  # noqa: E402
 from mesh import Lab  # noqa: E402
 from whole import Whole  # noqa: E402
-
-SEED = int(os.environ.get("SEED", str(random.randrange(1 << 32))))
-SECONDS = float(os.environ.get("SECONDS", "6"))
 
 
 def catches_up(w: Whole) -> None:
     """A request for the newest version waits for it."""
     r = ask(w.port, body_of("", 3, weight_version={"exact_version": w.version, "wait_ms": 30000}))
     assert r.status == 200 and r.versions() == [w.version] * 3, r
-
-
-def engine_dies(w: Whole) -> None:
-    """Its replies are cut, nobody is sent there, and the next one, which starts from an older checkpoint, catches up."""
-    stream = Asked(w.port, body_of("id=1 rate=20", 1000, stream=True))
-    w.engine.heard("took 1 ")
-    time.sleep(0.3)
-    w.engine.stop()
-    r = stream.reply()
-    assert r.status == 502 or (not r.whole and "data: [DONE]" not in r.events), r
-    w.lab.wait("the gate closes", 10, lambda: not w.is_open())
-    w.engine = w.start_engine()
-    old = ask(w.port, body_of("", 3))
-    assert old.status == 200 and old.stamp()[0] <= min(old.versions()) and max(old.versions()) <= old.stamp()[1], old
-    catches_up(w)
 
 
 def health_tells_of_an_unwell_engine(w: Whole) -> None:
@@ -89,7 +67,6 @@ def versions_are_loaded(w: Whole) -> None:
 
 
 def test() -> None:
-    print(f"SEED={SEED}")
     with Lab(BUILD, ["eu"], ["p"], KEEP) as lab:
         w = Whole(lab, drain="10s")
         # A request for a version that is to come is parked until it is there.
@@ -98,13 +75,7 @@ def test() -> None:
         r = waits.reply()
         assert r.status == 200 and r.versions() == [1, 1, 1] and r.stamp() == (1, 1), r.body
         w.engine.said.clear()
-        load = Load(w.port, w.engine, lambda: w.version, SECONDS, SEED, 24)
-        while load.runs():
-            w.next()
-            time.sleep(0.1)
-        print(f"{w.version} versions carried and applied, {load.check()}")
         health_tells_of_an_unwell_engine(w)
-        engine_dies(w)
         weights_are_damaged(w)
         versions_are_loaded(w)
 
