@@ -229,10 +229,11 @@ class ServingHost(Host):
         self.kill("python3")
 
     def deaths(self):
-        said, killed = "".join(log.read_text(errors="replace") for log in self.logs), list(self.killed.values())
-        deaths = [f"{self.name}: {line}" for line in re.findall(r".*has to be restarted.*", said) if not PLANNED_RESTART.search(line)]
-        for name, pattern in ("godwitd", "the daemon has died"), ("python3", "has ended with status"):
-            if len(lines := re.findall(f".*(?:{pattern}).*", said)) > killed.count(name):
+        said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
+        killed = list(self.killed.values())
+        deaths = [f"{self.name}: {line}" for line in said if "has to be restarted" in line and not PLANNED_RESTART.search(line)]
+        for name, words in ("godwitd", "the daemon has died"), ("python3", "has ended with status"):
+            if len(lines := [line for line in said if words in line]) > killed.count(name):
                 deaths.append(f"{self.name}: the test has killed {name} {killed.count(name)} times, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
             deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")

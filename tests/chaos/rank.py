@@ -6,6 +6,7 @@ Usage: rank.py RANK PUBLISHER-OPTIONS [RENDEZVOUS-FILE]. With the file it publis
 from __future__ import annotations
 
 import json
+import os
 import sys
 import time
 from pathlib import Path
@@ -38,6 +39,7 @@ class Replicas:
         from godwit_trainers.ranks import Ranks
 
         if not dist.is_initialized():
+            os.environ["GLOO_SOCKET_IFNAME"] = "lo"  # The machine's name may mean nothing in this network namespace.
             dist.init_process_group("gloo", f"file://{sys.argv[3]}", rank=RANK, world_size=RANKS)
         self.publisher = Ranks(**OPTIONS)
 
