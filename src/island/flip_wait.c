@@ -66,12 +66,13 @@ int gw_flip_may_leave(const struct gw_flip *f, const uint8_t run[16], uint64_t v
 		if (f->hosts[i].used && !gw_flip_is_at_rest(&f->hosts[i]))
 			return 0;
 	for (size_t i = 0; i < GW_FLIP_HOSTS_MAX; i++) {
-		if ((h = engine_at(f, i, SAID_WAITS)) != NULL && compare(h->run, h->served, run, version) >= 0)
+		if ((h = engine_at(f, i, SAID_WAITS)) != NULL && against(f, h) > 0)
 			return 1; /* it computes as soon as nobody does with an earlier one */
 		any |= h != NULL || is_reloading(&f->hosts[i]);
 		if ((h = engine_at(f, i, SAID_OVER)) == NULL)
 			continue;
-		if ((h->staged == version && !memcmp(h->staged_run, run, 16)) || memcmp(h->id, f->self, sizeof h->id) < 0)
+		if ((h->staged != GW_VERSION_NONE && compare(h->staged_run, h->staged, run, version) >= 0) ||
+		    memcmp(h->id, f->self, sizeof h->id) < 0)
 			return 1;
 		any = 1;
 	}

@@ -27,11 +27,13 @@ struct gw_island_engine {
 	uint32_t index;
 	uint64_t not_before_ns; /* the end of its backoff */
 
-	uint8_t run[GW_RUN_BYTES]; /* the run of the next four versions */
+	uint8_t run[GW_RUN_BYTES]; /* the run of the next three versions */
 	uint64_t asked;		   /* is being staged */
 	uint64_t doubted;	   /* failed to stage, and the weights are being scrubbed to find out why */
-	uint64_t load;		   /* is to be loaded from the checkpoint directory */
 	uint64_t needs;		   /* with `load`: the first version that patches cannot reach */
+
+	uint8_t load_run[GW_RUN_BYTES];
+	uint64_t load; /* is to be loaded from the checkpoint directory: `needs` or a later version */
 
 	uint8_t next_run[GW_RUN_BYTES];
 	uint64_t next; /* the staged version for which its gate will drain */
@@ -143,6 +145,9 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 void gw_island_put_stage_failed(struct gw_island *i, const struct gw_digest *id, int err);
 /* Returns 0 if the board has no head of that run. */
 int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], struct gw_board_policy *p);
+/* Whether `version` of `run` is later than `other` of `other_run`. The head's run is later than any other. */
+int gw_island_is_later(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version,
+		       const uint8_t other_run[GW_RUN_BYTES], uint64_t other);
 /* Finds the complete patch in the store that leads farthest from `from` in `from_run` towards `to` in `run`. */
 int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN_BYTES], uint64_t from,
 			const uint8_t run[GW_RUN_BYTES], uint64_t to, struct gw_island_step *s);
@@ -156,8 +161,10 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 
 /* Whether an engine has left to reload, and may still come back. */
 int gw_island_loads(const struct gw_island *i);
+/* The engine will load that version, or whatever later one the directory holds by then. */
+void gw_island_plan_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version);
 /* Patches cannot take the engine to `needs`, so it will load the newest version that is here now. The choice is made
- * once, so that versions which keep arriving do not postpone the reload. */
+ * once for each run, so that versions which keep arriving do not postpone the reload. */
 void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs);
 /* Orders the reload once the directory holds the version and the island can serve without this engine. */
 void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_status *st);

@@ -2,7 +2,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/num.h"
 #include "island/inner.h"
 
 /* How long an engine may take to load a model, and the last one goes on computing for it. */
@@ -13,32 +12,33 @@ int gw_island_loads(const struct gw_island *i)
 	return i->left_ns && gw_island_now_ns(i) < i->left_ns + LOAD_NS;
 }
 
-/* Whether the island goes on without this one: another engine of the host computes, or waits with that version, or none that left for
- * it is still away and another host carries on. */
-static int may_leave(const struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+/* Whether the island goes on without this engine: another engine of the host serves or waits with a later version, or
+ * none that left is still away and another host carries on. */
+static int may_leave(const struct gw_island_engine *e, const struct gw_island_engine_status *own)
 {
 	struct gw_island *i = e->island;
 	struct gw_island_engine_status st;
 
 	for (uint32_t k = 0; k < i->cfg.engines; k++) {
 		gw_island_status(&i->e[k], &st);
-		if (k != e->index && st.holds != GW_VERSION_NONE && gw_island_same_run(st.run, run) && (!st.waits || st.holds >= version))
+		if (k != e->index && st.holds != GW_VERSION_NONE &&
+		    (!st.waits || gw_island_is_later(i, st.run, st.holds, own->run, own->holds)))
 			return 1;
 	}
 	if (gw_island_loads(i))
 		return 0;
-	return gw_flip_may_leave(i->flip, run, version);
+	return gw_flip_may_leave(i->flip, e->run, e->needs);
 }
 
-/* The patches that bring CURRENT to a version of that run, as far as they are here; how many. *reached is 0 if they
- * end in an earlier run. */
+/* The patches that bring CURRENT to a version of that run, as far as they are here; how many. *reached is
+ * GW_VERSION_NONE if they end in another run. */
 static size_t steps_from_folder(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to,
 				struct gw_digest steps[GW_ISLAND_CHAIN_MAX], uint64_t *reached)
 {
 	struct gw_island_step at, s;
 	size_t n = 0;
 
-	*reached = 0;
+	*reached = GW_VERSION_NONE;
 	if (!gw_island_checkpoint_version(i, at.run, &at.to))
 		return 0;
 	for (; n < GW_ISLAND_CHAIN_MAX && gw_island_kept_step(i, at.run, at.to, run, to, &s); at = s)
@@ -59,33 +59,58 @@ int gw_island_folder_leads_on(const struct gw_island *i)
 	       gw_island_kept_step(i, run, version, run, UINT64_MAX, &s);
 }
 
-/* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
-static uint64_t newest_to_load(const struct gw_island_engine *e, uint64_t needs)
+static void set_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	memcpy(e->load_run, run, sizeof e->load_run);
+	e->load = version;
+}
+
+void gw_island_plan_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	memcpy(e->run, run, sizeof e->run);
+	e->needs = version;
+	set_load(e, run, version);
+}
+
+/* Returns 0, and changes nothing, if that version is earlier than the one that the engine needs. */
+static int load_instead(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
+{
+	if (version == GW_VERSION_NONE || gw_island_is_later(e->island, e->run, e->needs, run, version))
+		return 0;
+	set_load(e, run, version);
+	return 1;
+}
+
+/* Aims at the newest version of the head's run to which the stored patches bring the directory, if there is one. */
+static void load_farthest(struct gw_island_engine *e)
 {
 	struct gw_digest steps[GW_ISLAND_CHAIN_MAX];
 	const struct gw_island *i = e->island;
-	uint8_t run[GW_RUN_BYTES];
+	const struct gw_head *head = gw_board_head(i->cfg.board, i->cfg.policy);
 	struct gw_board_policy p;
 	uint64_t version;
 
-	for (const struct gw_island_engine *o = i->e; o < i->e + i->cfg.engines; o++)
-		if (o != e && o->load != GW_VERSION_NONE && o->load >= needs && gw_island_same_run(o->run, e->run))
-			return o->load;
-	if (!gw_island_checkpoint_version(i, run, &version))
-		return needs;
-	if (!gw_island_same_run(run, e->run))
-		version = 0;
-	else if (gw_island_loads(i) && version >= needs)
-		return version;
-	if (gw_island_policy(i, e->run, &p) && p.fetched != GW_VERSION_NONE)
-		(void)steps_from_folder(i, e->run, p.fetched, steps, &version);
-	return gw_max_u64(version, needs);
+	if (!head || !gw_island_policy(i, head->run, &p) || p.fetched == GW_VERSION_NONE)
+		return;
+	(void)steps_from_folder(i, head->run, p.fetched, steps, &version);
+	(void)load_instead(e, head->run, version);
 }
 
+/* The engines of a host share one checkpoint directory, so an engine joins a reload that is under way if that goes far enough. */
 void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs)
 {
+	const struct gw_island *i = e->island;
+	uint8_t run[GW_RUN_BYTES];
+	uint64_t version;
+
 	e->needs = needs;
-	e->load = newest_to_load(e, needs);
+	set_load(e, e->run, needs);
+	for (const struct gw_island_engine *o = i->e; o < i->e + i->cfg.engines; o++)
+		if (o != e && load_instead(e, o->load_run, o->load))
+			return;
+	if (gw_island_checkpoint_version(i, run, &version) && load_instead(e, run, version) && gw_island_loads(i))
+		return;
+	load_farthest(e);
 }
 
 /* Brings CURRENT nearer to the version that the engine is to load. */
@@ -98,7 +123,7 @@ static void refresh(struct gw_island_engine *e)
 
 	if (gw_island_checkpoint_busy(i))
 		return;
-	n = steps_from_folder(i, e->run, e->load, steps, &version);
+	n = steps_from_folder(i, e->load_run, e->load, steps, &version);
 	if (n && i->cfg.ports->checkpoint.advance(i->cfg.ctx, steps, n))
 		return;
 	(void)snprintf(i->error, sizeof i->error,
@@ -119,14 +144,16 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
 	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_heads_durable(i))
 		return;
-	if (version < e->load || !gw_island_same_run(run, e->run)) { /* beyond it is as good: the others will come there */
+	/* The directory never goes back, and a new run's base or anchor may replace it at any time. */
+	if (gw_island_is_later(i, run, 0, e->load_run, 0)) {
+		set_load(e, run, version);
+		load_farthest(e);
+	}
+	if (gw_island_is_later(i, e->load_run, e->load, run, version)) { /* beyond it is as good: the others will come there */
 		refresh(e);
 		return;
 	}
-	/* Hosts may choose different versions. One that waits with any version that this engine needs can take over. */
-	if (!st->waits && st->holds != GW_VERSION_NONE && !may_leave(e, run, e->needs) && !may_leave(e, run, version))
-		return;
-	if (!st->waits && st->holds != GW_VERSION_NONE && !gw_island_gate_allows(e, run, version))
+	if (!st->waits && st->holds != GW_VERSION_NONE && (!may_leave(e, st) || !gw_island_gate_allows(e, run, version)))
 		return;
 	reload.version = version;
 	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
@@ -180,8 +207,7 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_islan
 			i->cfg.ports->checkpoint.follow(i->cfg.ctx, steps, n);
 		return;
 	}
-	e->load = e->needs = version;
-	memcpy(e->run, run, sizeof e->run);
+	gw_island_plan_load(e, run, version);
 	if (st->must_load)
 		(void)snprintf(i->error, sizeof i->error, "the engine's version is unknown, so it will reload version %llu",
 			       (unsigned long long)version);

@@ -106,6 +106,26 @@ static uint64_t newest(const struct gw_island *i)
 	return h ? h->newest : 0;
 }
 
+int gw_island_is_later(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version,
+		       const uint8_t other_run[GW_RUN_BYTES], uint64_t other)
+{
+	const struct gw_head *h = gw_board_head(i->cfg.board, i->cfg.policy);
+
+	if (gw_island_same_run(run, other_run))
+		return version > other;
+	if (h && (gw_island_same_run(h->run, run) || gw_island_same_run(h->run, other_run)))
+		return gw_island_same_run(h->run, run);
+	return memcmp(run, other_run, GW_RUN_BYTES) > 0;
+}
+
+static int leads_on_from(const struct gw_island *i, const struct gw_island_step *s, const uint8_t run[GW_RUN_BYTES],
+			 uint64_t version)
+{
+	if (s->anchor)
+		return gw_island_is_later(i, s->run, s->to, run, version);
+	return s->from == version && gw_island_same_run(s->from_run, run);
+}
+
 /* The steps that the front has taken are kept for the folder; what does not lead on from where it is, is of no use. */
 static void drop_steps(struct gw_island *i)
 {
@@ -120,7 +140,7 @@ static void drop_steps(struct gw_island *i)
 			n = k + 1;
 	for (size_t k = 0; k < n; k++)
 		i->trail_lost |= !i->cfg.ports->checkpoint.served(i->cfg.ctx, &i->steps[k].object);
-	if (!n && !i->steps[0].anchor && (i->steps[0].from != version || !gw_island_same_run(i->steps[0].from_run, run)))
+	if (!n && !leads_on_from(i, &i->steps[0], run, version))
 		n = i->step_n;
 	i->step_n -= n;
 	memmove(i->steps, i->steps + n, i->step_n * sizeof i->steps[0]);
@@ -205,7 +225,7 @@ void gw_island_anchor_written(struct gw_island *i, const struct gw_island_step *
 		gw_island_put_stage_failed(i, &anchor->object, err);
 	} else if (!gw_team_holds(&i->team, run, &version)) {
 		i->step_n = 0; /* they were for engines that are gone, and would lead those that come away from the folder */
-	} else if ((version < anchor->to || !gw_island_same_run(run, anchor->run)) &&
+	} else if (gw_island_is_later(i, anchor->run, anchor->to, run, version) &&
 		   !memcmp(&anchor->object, &i->anchor.object, sizeof anchor->object)) {
 		i->steps[0] = i->anchor;
 		i->step_n = 1;
@@ -308,12 +328,11 @@ static const struct gw_island_step *late_step(struct gw_island_engine *e, const 
 	uint64_t version = GW_VERSION_NONE;
 	uint8_t run[GW_RUN_BYTES];
 
-	if (!gw_team_holds(&e->island->team, run, &version) || (gw_island_same_run(run, st->run) && st->holds >= version))
+	if (!gw_team_holds(&e->island->team, run, &version) || !gw_island_is_later(e->island, run, version, st->run, st->holds))
 		return NULL;
 	if (gw_island_kept_step(e->island, st->run, st->holds, run, version, s))
 		return s;
-	e->load = e->needs = version;
-	memcpy(e->run, run, sizeof e->run);
+	gw_island_plan_load(e, run, version);
 	return NULL;
 }
 
