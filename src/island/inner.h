@@ -153,6 +153,8 @@ int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN
 			const uint8_t run[GW_RUN_BYTES], uint64_t to, struct gw_island_step *s);
 /* Whether more will be staged on top of what is staged, or the board has yet to say so. */
 int gw_island_goes_on(const struct gw_island_engine *e, const struct gw_island_engine_status *st);
+/* Drops the step that leads to that version, and all after it, and tells the board to find another route. */
+void gw_island_give_up_step(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to, int err);
 /* Backs off: the engine is asked nothing for that long. */
 void gw_island_rest(struct gw_island_engine *e, uint64_t ns);
 void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, const char *text);

@@ -113,6 +113,22 @@ void gw_island_load_newest(struct gw_island_engine *e, uint64_t needs)
 	load_farthest(e);
 }
 
+/* The directory cannot reach the version that the engine needs. The board does not know that, and prefers the patch for
+ * as long as it has not failed. */
+static void ask_for_anchor(struct gw_island_engine *e)
+{
+	struct gw_island *i = e->island;
+	const struct gw_head *h = gw_board_head(i->cfg.board, i->cfg.policy);
+
+	if (!h || gw_island_checkpoint_busy(i) || gw_board_is_starting(i->cfg.board))
+		return;
+	for (uint32_t k = 0; k < h->anchor_count; k++)
+		if (!gw_island_is_later(i, e->run, e->needs, h->run, h->anchors[k].to)) {
+			gw_island_give_up_step(i, e->run, e->needs, GW_EOPAQUE);
+			return;
+		}
+}
+
 /* Brings CURRENT nearer to the version that the engine is to load. */
 static void refresh(struct gw_island_engine *e)
 {
@@ -129,7 +145,9 @@ static void refresh(struct gw_island_engine *e)
 	(void)snprintf(i->error, sizeof i->error,
 		       "the engine must reload version %llu, but this host lacks the patches to build that checkpoint",
 		       (unsigned long long)e->load);
-	e->load = GW_VERSION_NONE; /* it is looked at anew; an anchor helps in any case */
+	if (!n)
+		ask_for_anchor(e);
+	e->load = GW_VERSION_NONE; /* it is looked at anew */
 	gw_island_rest(e, GW_ISLAND_RETRY_FAILED_NS);
 }
 
@@ -142,8 +160,12 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	int err;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
-	if (!gw_island_checkpoint_version(i, run, &version) || !gw_island_heads_durable(i))
+	if (!gw_island_heads_durable(i))
 		return;
+	if (!gw_island_checkpoint_version(i, run, &version)) {
+		ask_for_anchor(e);
+		return;
+	}
 	/* The directory never goes back, and a new run's base or anchor may replace it at any time. */
 	if (gw_island_is_later(i, run, 0, e->load_run, 0)) {
 		set_load(e, run, version);

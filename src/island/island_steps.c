@@ -382,8 +382,7 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *s, in
 
 /* --- what came to nothing --- */
 
-/* No engine can be told to take this step, nor those after it. */
-static void give_up_step(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to, int err)
+void gw_island_give_up_step(struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t to, int err)
 {
 	for (size_t k = 0; k < i->step_n; k++)
 		if (i->steps[k].to == to && gw_island_same_run(i->steps[k].run, run)) {
@@ -417,7 +416,7 @@ void gw_island_engine_scrubbed(struct gw_island *i, uint32_t engine, int err)
 
 	e->doubted = GW_VERSION_NONE;
 	if (version != GW_VERSION_NONE && !err)
-		give_up_step(e->island, e->run, version, GW_EBASE);
+		gw_island_give_up_step(e->island, e->run, version, GW_EBASE);
 	gw_island_wake(e->island, 0);
 }
 
@@ -434,7 +433,7 @@ void gw_island_failed(struct gw_island_engine *e, uint64_t version, int err, con
 		e->not_before_ns = 0;
 		gw_island_wake(i, 0);
 	} else if (staging && !gw_err_retryable(err) && !prove_first(e, version, err)) {
-		give_up_step(i, e->run, version, err);
+		gw_island_give_up_step(i, e->run, version, err);
 	}
 }
 

@@ -208,6 +208,23 @@ static void all_engines_reload(uint64_t seed)
 	sim_free(s);
 }
 
+/* A patch is cheaper than an anchor, but of no use to an engine that must reload on a host without a directory. */
+static void a_reload_needs_an_anchor(uint64_t seed)
+{
+	struct sim *s = world_at_version_0(seed, "a reload needs an anchor");
+	struct sim_islander *h = an_islander(s);
+
+	h->checkpoint = -1;
+	for (uint32_t k = 0; k < h->engine_count; k++)
+		h->engines[k].opaque = 1;
+	publish(s, 1);
+	sim_run(s, 3 * SECOND);
+	SIM_CHECK(s, h->host, !h->gave_up, "gave up the patch, although there is no other route");
+	(void)sim_publish(s, TRAINER, GW_KIND_ANCHOR, 0, 1, PIECES);
+	served_within(s, 30 * SECOND);
+	sim_free(s);
+}
+
 /* An engine restarts from an old checkpoint, and is patched up to the island's version before it serves. */
 static void an_engine_restarts(uint64_t seed)
 {
@@ -265,6 +282,7 @@ int main(void)
 		{"a patch does not fit", a_patch_does_not_fit},
 		{"steps are batched", steps_are_batched},
 		{"all engines reload", all_engines_reload},
+		{"a reload needs an anchor", a_reload_needs_an_anchor},
 		{"an engine restarts", an_engine_restarts},
 		{"requests hold the commit", requests_hold_the_commit},
 		{"the disks are full", the_disks_are_full},
