@@ -1,5 +1,5 @@
-/* An engine that has to reload while runs change, with a peer whose messages are written by hand. The board is empty, so
- * each test puts its step in place itself. A run is named by the first byte of its ID. */
+/* An engine that has to reload while runs change, with a peer whose messages are written by hand. The board is empty,
+ * so each test puts its step in place itself. A run is named by the first byte of its ID. */
 #include <string.h>
 
 #include "board/board.h"
