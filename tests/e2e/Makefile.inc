@@ -36,7 +36,7 @@ tests_e2e_other_node_la_SOURCES = tests/e2e/other_node.c
 tests_e2e_other_node_la_LDFLAGS = $(tests_e2e_faults_la_LDFLAGS)
 
 EXTRA_DIST += tests/e2e/bucket_speed.py tests/e2e/seaweed.py
-EXTRA_DIST += tests/e2e/holding.py tests/e2e/pool_parts.py tests/e2e/serving.py
+EXTRA_DIST += tests/e2e/holding.py tests/e2e/pool_parts.py tests/e2e/stand_in.py
 dist_check_SCRIPTS += tests/e2e/upgrade.py
 EXTRA_DIST += tests/e2e/README tests/e2e/browser.py tests/e2e/common.py tests/e2e/debian.py tests/e2e/exports.py \
 	tests/e2e/host.py tests/e2e/monitored.py tests/e2e/plateau.py tests/e2e/putting.py tests/e2e/soak.py \

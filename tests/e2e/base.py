@@ -16,7 +16,7 @@ from demo import Engine
 from fleet import POLICY, Fleet
 from mesh import Lab
 from procs import wait_for
-from serving import begin, get, says, serving
+from stand_in import begin, get, says, serving
 from user import User
 
 VERSIONS = series("lr1e-6/bf16", 4)

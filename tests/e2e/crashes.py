@@ -9,7 +9,7 @@ import signal
 
 from common import BUILD, apart, main, series
 from procs import wait_for
-from serving import begin, daemon_of, says, serving, sockets
+from stand_in import begin, daemon_of, says, serving, sockets
 from truth import hosts_of
 from user import User
 

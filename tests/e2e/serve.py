@@ -13,7 +13,7 @@ from pathlib import Path
 
 from common import BUILD, apart, is_gone, main, series
 from procs import wait_for
-from serving import begin, daemon_of, get, install, says, serving, sockets
+from stand_in import begin, daemon_of, get, install, says, serving, sockets
 from user import User
 
 VERSIONS = series("lr1e-6/bf16", 2)
