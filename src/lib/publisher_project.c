@@ -421,7 +421,7 @@ int gw_put_projected(struct godwit_publisher *p, const struct godwit_part *part)
 
 	if (is_master && gw_put_is_quantised(p, part->name))
 		return from == GW_DT_F16 ? put_widened(p, part) : put_quantised(p, part, gw_dtype_width(from));
-	if (!t || to == GW_DT_F4 || !(is_rounded || (from == to && part->bytes)) || !lies_in(part, t->is.rank, t->is.shape))
+	if (!t || to == GW_DT_F4 || !(from == to ? part->bytes != 0 : is_rounded) || !lies_in(part, t->is.rank, t->is.shape))
 		return gw_put_stored(p, part);
 	return from == GW_DT_F16 && to != from ? put_widened(p, part) : put_in_bands(p, part, gw_dtype_width(from), to);
 }

@@ -87,20 +87,26 @@ def three_ranks(host: Host, w: Weights, island: Island) -> None:
 
 
 def tied_head(w: Weights, island: Island) -> None:
-    """In a partial version the head stands for the embeddings, whichever rank has it."""
+    """In a partial version the embeddings win, however the head is cut and whichever rank has it. A head alone is refused."""
     head, name = "lm_head.weight", "l.embed_tokens.weight"
-    for names in [head], [head, name], [name, head]:
+    for names in [head, name], [name, head]:
+        old = w[name].copy()
+        w[name][1] += 1  # This row is not in the sample.
+        island.equals(Publisher().publish({n: old if n == head else w[name] for n in names}, partial=True).version, w)
+
+    def put(p: Publisher, embeddings: bool, rows: List[int]) -> Published:
+        with p.version(partial=True) as v:
+            for row in rows:
+                v.put(head, w[name][row:row + 100], (row, 0))
+            v.put_all({name: w[name]} if embeddings else {})
+        return p.wait()
+
+    for layout in [(True, [0, 100])], [(True, []), (False, [0, 100])], [(False, [0]), (True, [100])]:
         w[name] += 1
-        island.equals(Publisher().publish({n: w[name] for n in names}, partial=True).version, w)
-    stages = [Publisher(rank=r, ranks=2) for r in range(2)]
-    for first in [], [name]:
-        w[name] += 1
-        told = together(stages, lambda r, p: p.publish({n: w[name] for n in ([head] if r else first)}, partial=True))
-        island.equals(told[0].version, w)
-    with refused("different values"):
-        together(stages, lambda r, p: p.publish({head if r else name: w[name] + r}, partial=True))
-    with refused(f"a slice of {name} is missing"), Publisher().version(partial=True) as v:
-        v.put(head, w[name][:100], (0, 0))
+        ranks = [Publisher(rank=r, ranks=len(layout)) for r in range(len(layout))]
+        island.equals(together(ranks, lambda r, p: put(p, *layout[r]))[0].version, w)
+        with refused(f"tied to {name}, but no rank sent that"):
+            together(ranks, lambda r, p: put(p, False, layout[r][1]))
 
 
 def stale_copies(host: Host, w: Weights, island: Island) -> None:

@@ -231,7 +231,7 @@ class Publisher:
             run = bytes(self._call("result").contents.run)
             if last_ended != (run, self.newest):  # Only a version that came from elsewhere can have other tensors.
                 self._contents = None
-            version = Version(self, partial)
+            version = Version(self)
             yield version
             self._staging.finish()
         except BaseException as e:
@@ -290,15 +290,13 @@ class _Contents:
 class Version:
     """A version that is being put. `tensors` are those of the checkpoint; `published` is set where the block waited."""
 
-    def __init__(self, publisher: Publisher, partial: bool = False) -> None:
-        self._partial = partial
+    def __init__(self, publisher: Publisher) -> None:
         self._publisher, self._turn = publisher, publisher._begun
         self.number: int = publisher._call("result").contents.version
         self.published: Published | None = None
         contents = publisher._contents = publisher._contents or _Contents(publisher)
         self.tensors, self._tied_to, self._slicings = contents.tensors, contents.tied_to, contents.slicings
         self._tie_samples: dict[object, bytes] = {}
-        self._tied_parts: dict[object, bool] = {}  # Whether each part of the embeddings came as the head.
 
     def spec(self, name: str) -> Spec | None:
         """As the checkpoint has it; of a tied head that it lacks, as it has the embeddings."""
@@ -361,12 +359,12 @@ class Version:
             if self._tie_samples.setdefault((sample.dtype, len(tensor), tuple(start or (0, 0))), bits) != bits:
                 raise ValueError(f"{_TIED} differs from {self._tied_to}, but the two are tied in the checkpoint")
 
-    def _is_tied_part_needed(self, is_head: bool, shape: Shape, start: Sequence[int] | None) -> bool:
-        """In a partial version, no rank may have the embeddings. The head then stands for them, and the daemon compares copies."""
-        if not self._partial:
-            return not is_head
-        part = shape, tuple(start or (0,) * len(shape))
-        return self._tied_parts.setdefault(part, is_head) == is_head
+    def _require(self, name: str) -> None:
+        """A part without rows and columns makes the daemon refuse even a partial version in which no rank puts the tensor."""
+        zeros = (c.c_uint64 * len(self.tensors[name].shape))()
+        part = _Part(c.sizeof(_Part), name.encode(), self.tensors[name].dtype.encode(), len(zeros), zeros, zeros, c.addressof(zeros))
+        self._publisher._staging.wait()
+        self._publisher._do("put", c.byref(part))
 
     def _put(self, name: str, tensor: Any, start: Sequence[int] | None, peak: float | None = None) -> None:
         if self._turn != self._publisher._begun:
@@ -374,9 +372,8 @@ class Version:
         renamed_embeddings = name not in self.tensors and name.endswith(_EMBEDDINGS)
         if self._tied_to and (name in (_TIED, self._tied_to) or renamed_embeddings):
             self._check_tie(tensor, start)
-            if not self._is_tied_part_needed(name == _TIED, tuple(tensor.shape), start):
-                return
-            name = self._tied_to if name == _TIED else name
+            if name == _TIED:
+                return self._require(self._tied_to)
         if name not in self.tensors and (name.startswith("base_model.") or ".base_layer." in name or ".lora_" in name):
             raise GodwitError(_NO_SUCH_TENSOR, f"the checkpoint has no tensor {name}, which belongs to a PEFT model; use "
                               "godwit_trainers.callback.PublishCallback, put the state of a merged model, or save the adapter "

@@ -60,6 +60,7 @@ struct gw_assembly_tensor {
 	struct gw_assembly_tile *tiles;
 	struct gw_assembly_part *parts;
 	uint64_t covered; /* elements of parts that have ended, copies aside */
+	int is_required;  /* even in a partial version */
 };
 
 /* The part that a rank is in the middle of. */

@@ -74,6 +74,7 @@ static int begin_part(struct gw_assembly *a, uint32_t rank, uint32_t tensor, str
 	}
 	if (r->err || gw_box_settle(&k->box))
 		return GW_EMALFORMED;
+	a->tensors[tensor].is_required |= k->box.dims == 2 && !k->box.size[0] && !k->box.size[1];
 	if (!k->box.elements)
 		return 0;
 	p = gw_arena_alloc(&a->arena, sizeof *p + 2 * sizeof *p->ranges * k->box.dims);
@@ -315,6 +316,10 @@ int gw_assembly_check(struct gw_assembly *a, int partial, struct gw_diag *why)
 			return gw_diag_set(why, GW_ETRUNC,
 					   "a slice of %s is missing: only %llu of its %llu elements were sent",
 					   a->base->tensors[i].name, have, all);
+		if (partial && have < all && a->tensors[i].is_required)
+			return gw_diag_set(why, GW_ETRUNC,
+					   "a rank has a tensor that is tied to %s, but no rank sent that; put it too",
+					   a->base->tensors[i].name);
 		if (have < all)
 			a->complete[a->complete_count++] = i;
 	}
