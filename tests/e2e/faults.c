@@ -1,6 +1,6 @@
 /*
  * What happens to a machine, for one process that loads this first (LD_PRELOAD): its clock jumps and its disk is full, as the file
- * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, not 0 while the disk is full.
+ * named by GW_FAULTS says at that moment: 8 bytes, ns that the clock is ahead; 8 bytes, 1 while the disk is full, and 2 while it hangs.
  * In 8 more bytes for each it notes that the process has met it. With GW_FULL_PATH the disk is full only for new files and folders
  * that have those letters in their path.
  */
@@ -40,11 +40,13 @@ static int full(const char *path)
 {
 	const char *only = getenv("GW_FULL_PATH");
 
-	errno = ENOSPC;
 	if (!now()->full || (only && !strstr(path, only)))
 		return 0;
 	now()->met_full = 1;
-	return 1;
+	while (now()->full == 2)
+		(void)usleep(10000);
+	errno = ENOSPC;
+	return now()->full != 0;
 }
 
 int clock_gettime(clockid_t id, struct timespec *t)

@@ -25,6 +25,7 @@ from mesh import Host, Lab, Tools  # noqa: E402
 
 COMPLETIONS, CHAT, MESSAGES, RESPONSES = "/v1/completions", "/v1/chat/completions", "/v1/messages", "/v1/responses"
 TOKENS = 9
+WORKS, FULL, HANGS = range(3)  # states of the disk in faults.c
 
 
 def is_pending(request: Asked) -> bool:
@@ -193,13 +194,36 @@ class Story(Pooled):
         assert self.is_paused()
 
     def a_promise_that_cannot_be_saved_fails(self) -> None:
-        slot = self.trainer.state / "slots/pool"
-        slot.unlink()
-        slot.mkdir()
-        assert "slots/pool" in self.call("/resume", 500).json()["message"]
-        slot.rmdir()
-        self.lab.wait("it is saved after all", 60, slot.is_file)
+        def disk(state: int) -> None:
+            with faults.open("r+b") as file:
+                os.pwrite(file.fileno(), bytes([state]), 8)
+
+        faults = self.lab.root / "faults"
+        faults.write_bytes(bytes(32))
+        self.trainer.before = ["env", f"LD_PRELOAD={BUILD / 'tests/e2e/.libs/faults.so'}", f"GW_FAULTS={faults}",
+                               "GW_FULL_PATH=slots/.pool."]
         self.trainer.set("pool", hang_timeout="4s")
+        self.restart()
+        disk(FULL)
+        self.call("/pause?mode=keep")  # The pool is paused already, so this needs no disk.
+        for _ in range(2):  # The second changes nothing, but a restart would still bring the pause back.
+            assert "slots/" in self.call("/resume", 500).json()["message"]
+        for mode in "keep", "wait", "abort":
+            self.call(f"/pause?mode={mode}", 500)
+            assert not self.is_paused()
+        disk(WORKS)
+        self.call("/resume")
+        self.trainer.set("pool", update_timeout="1s")
+        self.restart()
+        assert not self.is_paused()
+        disk(HANGS)
+        self.call("/resume")
+        self.call("/pause?mode=keep", 504)
+        assert not self.is_paused()
+        self.call("/resume", 504)  # The write of the pause may yet succeed.
+        disk(WORKS)
+        self.lab.wait("the disk has caught up", 60, lambda: ask(self.port, path="/resume").status == 200)
+        self.trainer.before = []
         self.restart()
         assert not self.is_paused()
 

@@ -30,7 +30,7 @@ static void on_newest_run(struct gw_post *post)
 		gw_routing_set_newest_run(pool->routing, run);
 		pool->paused_since_ns = pool->last_pause_ns = pool->pulled = 0;
 		pool->pulled_to[0] = 0;
-		pool->saver.changes++;
+		(void)gw_pool_promise(pool);
 	}
 	pool->islands_changed = 1;
 	gw_front_settle(&pool->front);

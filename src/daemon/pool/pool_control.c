@@ -125,8 +125,7 @@ static int is_quiet(struct gw_pool_request *p)
 		return 1;
 	}
 	if (p->aborts && now_of(p) >= p->until_ns) {
-		gw_call_fail(p, 504,
-			     "the pool is paused, but some islands have not ended the requests that were aborted");
+		gw_call_fail_unpaused(p, 504, "some islands have not ended the requests that were aborted");
 		return 1;
 	}
 	if (p->aborts && now_of(p) >= p->again_ns) {
@@ -173,7 +172,8 @@ static void pause_in(struct gw_pool_request *p, const char *mode)
 		return;
 	/* A request that loses its island must not move to an engine that would keep its KV cache. */
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, retracts ? GW_PAUSE_ALL : GW_PAUSE_NEW);
-	gw_pool_promise(p);
+	p->pauses = 1;
+	p->change = gw_pool_promise(gw_island_pool_of(p->client));
 	if (p->aborts)
 		(void)gw_front_abort(p->client->front, &(struct gw_abort){.all = 1}, only_the_pool_can);
 	p->until_ns = now_of(p) + ANSWER_NS;
@@ -208,7 +208,7 @@ static void pause_by_query(struct gw_pool_request *p)
 static void resume(struct gw_pool_request *p)
 {
 	gw_routing_pause(gw_island_pool_of(p->client)->routing, GW_PAUSE_NONE);
-	gw_pool_promise(p);
+	p->change = gw_pool_promise(gw_island_pool_of(p->client));
 	gw_call_answer_when_saved(p, p->row->text);
 }
 

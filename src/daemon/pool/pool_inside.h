@@ -87,7 +87,7 @@ struct gw_pool_request {
 	struct gw_pool_request *next_waiting;
 	uint64_t again_ns, until_ns;
 	uint64_t version; /* of the island that was asked to describe itself */
-	int aborts;
+	int aborts, pauses;
 	uint64_t change;    /* of the promises, which must be saved */
 	const char *answer; /* that follows then */
 };
@@ -104,7 +104,9 @@ struct gw_pool_saver {
 	struct gw_store *store;
 	struct gw_wr record;
 	struct gw_diag why;
-	uint64_t changes;		 /* Whoever changes a promise counts that here. */
+	struct gw_wr wanted;		 /* the record as of the last change */
+	enum gw_pause granted;		 /* the pause that callers have been told of */
+	uint64_t changes;		 /* of the record */
 	uint64_t writing, saved, failed; /* values of that count */
 	uint64_t again_ns;
 	char error[sizeof(struct gw_diag)];
@@ -230,9 +232,11 @@ int gw_pool_promises_open(struct gw_island_pool *pool, struct gw_store *store, s
 void gw_pool_promises_close(struct gw_island_pool *pool);
 /* Begins to save what has changed. Returns when it must be called again at the latest, or UINT64_MAX. */
 uint64_t gw_pool_promises_save(struct gw_island_pool *pool, uint64_t now_ns);
-/* The call has changed a promise. */
-void gw_pool_promise(struct gw_pool_request *p);
-/* Answers with 200 once that is on disk, or fails. The text must last as long as the call. */
+/* Call it when a promise may have changed. Returns the change that must be saved for it to last. */
+uint64_t gw_pool_promise(struct gw_island_pool *pool);
+/* Fails a call, and takes back its pause unless another call wants one too. */
+void gw_call_fail_unpaused(struct gw_pool_request *p, unsigned status, const char *message);
+/* Answers with 200 once p->change is on disk, or fails. The text must last as long as the call. */
 void gw_call_answer_when_saved(struct gw_pool_request *p, const char *json);
 
 /* pool_call.c */

@@ -9,10 +9,12 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/num.h"
 #include "daemon/pool/pool_inside.h"
 
 #define SLOT "pool"
 #define RETRY_NS 1000000000ull
+#define SAVE_NS (60 * 1000000000ull) /* for a call to wait for the disk */
 
 enum { FORMAT = 1, HAS_RUN = 1, IS_PAUSED = 2, HAS_FLOOR = 4 };
 
@@ -124,34 +126,67 @@ uint64_t gw_pool_promises_save(struct gw_island_pool *pool, uint64_t now_ns)
 
 /* --- calls --- */
 
+uint64_t gw_pool_promise(struct gw_island_pool *pool)
+{
+	struct gw_pool_saver *s = &pool->saver;
+	struct gw_wr old = s->wanted;
+
+	encode(pool, &s->wanted);
+	/* After a failure, a call that changes nothing still gets an attempt of its own. */
+	s->changes +=
+		s->failed > s->saved || s->wanted.err || old.n != s->wanted.n || memcmp(old.p, s->wanted.p, old.n) != 0;
+	gw_wr_free(&old);
+	if (!gw_routing_promises(pool->routing)->pause) {
+		s->granted = GW_PAUSE_NONE;
+		for (struct gw_pool_request *p = pool->calls; p; p = p->next_waiting)
+			p->pauses = 0;
+	}
+	return s->changes;
+}
+
+void gw_call_fail_unpaused(struct gw_pool_request *p, unsigned status, const char *message)
+{
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	const struct gw_pool_request *other = pool->calls;
+
+	while (other && (other == p || !other->pauses))
+		other = other->next_waiting;
+	if (p->pauses && !other) {
+		gw_routing_pause(pool->routing, pool->saver.granted);
+		(void)gw_pool_promise(pool);
+	}
+	gw_call_fail(p, status, message);
+}
+
 static int is_saved(struct gw_pool_request *p)
 {
-	const struct gw_pool_saver *s = &gw_island_pool_of(p->client)->saver;
+	struct gw_island_pool *pool = gw_island_pool_of(p->client);
+	struct gw_pool_saver *s = &pool->saver;
+	const int has_failed = s->failed >= p->change;
 	char text[sizeof s->error + 160];
 
 	if (s->saved >= p->change) {
+		if (p->pauses)
+			s->granted = gw_routing_promises(pool->routing)->pause;
 		gw_call_answer(p, 200, "%s", p->answer);
-	} else if (s->failed >= p->change) {
-		(void)snprintf(
-			text, sizeof text,
-			"the call has taken effect, but a restart of the daemon would undo it: %s; free space or "
-			"repair the disk of host.state, and repeat the call",
-			s->error);
-		gw_call_fail(p, 500, text);
-	} else {
-		return 0;
+		return 1;
 	}
+	if (!has_failed && gw_loop_now_ns(pool->front.loop) < p->until_ns)
+		return 0;
+	(void)snprintf(text, sizeof text, "%s: %s; free space or repair the disk of host.state, and repeat the call",
+		       p->pauses ? "the pause is taken back, because it cannot be saved"
+				 : "the call has taken effect, but a restart of the daemon would undo it",
+		       has_failed ? s->error : "the disk has not answered in time");
+	gw_call_fail_unpaused(p, has_failed ? 500 : 504, text);
 	return 1;
-}
-
-void gw_pool_promise(struct gw_pool_request *p)
-{
-	p->change = ++gw_island_pool_of(p->client)->saver.changes;
 }
 
 void gw_call_answer_when_saved(struct gw_pool_request *p, const char *json)
 {
+	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
+
 	p->answer = json;
+	p->until_ns = gw_loop_now_ns(pool->front.loop) + gw_min_u64(SAVE_NS, pool->update_timeout_ns);
 	gw_call_stop_waiting(p);
 	gw_call_wait(p, is_saved);
 }
@@ -177,6 +212,8 @@ int gw_pool_promises_open(struct gw_island_pool *pool, struct gw_store *store, s
 	}
 	if (err && err != GW_ENOENT)
 		return err;
+	encode(pool, &s->wanted);
+	s->granted = gw_routing_promises(pool->routing)->pause;
 	s->store = store;
 	s->job = (struct gw_job){.work = write_slot, .done = on_written};
 	return gw_workers_new(&s->writer, pool->front.loop, 1, 1, why);
@@ -188,4 +225,5 @@ void gw_pool_promises_close(struct gw_island_pool *pool)
 
 	pool->saver.writer = NULL;
 	gw_workers_free(writer);
+	gw_wr_free(&pool->saver.wanted);
 }

@@ -170,7 +170,7 @@ static void succeed(struct gw_update *u, const struct gw_routing_islands *n)
 		       quoted.err ? 2 : (int)quoted.n, quoted.err ? "\"\"" : (const char *)quoted.p, u->version,
 		       u->version);
 	gw_wr_free(&quoted);
-	gw_pool_promise(u->call);
+	u->call->change = gw_pool_promise(gw_island_pool_of(u->call->client));
 	gw_call_answer_when_saved(u->call, u->answer);
 }
 
