@@ -5,23 +5,52 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import shutil
 import subprocess
+from collections import defaultdict
+from collections.abc import Mapping
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
 import torch
+from safetensors import safe_open
 
 from godwit import GodwitError, Publisher, Version
-from godwit.hub import resolve
+from godwit.hub import INDEX, resolve, weight_files
 from godwit.tensors import DTYPES
 
 from .common import Tensors, acceptable, drain, in_background, result_of
 from .model_state import base_state, whole
 from .ranks import is_first_rank, together
 
+_log = logging.getLogger("godwit")
+
 _OTHER_CONTENT = "already published with different content"
+_NUMBER = re.compile(r"(?<=\.)\d+(?=\.)")  # of a layer or an expert
+_SAMPLES = 16  # of each kind of tensor
+
+
+def _sample(dims: Mapping[str, int]) -> list[str]:
+    """Takes tensors of each kind from the first layer to the last, together with their neighbours, which may share a scale.
+
+    Stacked experts are so large that only the last of each kind are taken. `dims` has the tensors' numbers of dimensions."""
+    places = {name: tuple(map(int, _NUMBER.findall(name))) for name in dims}
+    kinds = defaultdict(list)
+    for name in sorted(dims, key=places.__getitem__):
+        kinds[_NUMBER.sub("", name)].append(places[name])
+    spread = {kind[i * (len(kind) - 1) // (_SAMPLES - 1)] for kind in kinds.values() for i in range(_SAMPLES)}
+    return [name for name in dims if places[name] in (spread if dims[name] < 3 else kinds[_NUMBER.sub("", name)][-1:])]
+
+
+def _stored_sample(checkpoint: str) -> Tensors:
+    directory = Path(resolve(checkpoint))
+    index = directory / INDEX
+    names = weight_files((path.name for path in directory.glob("*")), index if index.exists() else None)
+    files = {key: file for file in (safe_open(directory / name, "pt") for name in names) for key in file.keys()}
+    for key in _sample({key: len(file.get_slice(key).get_shape()) for key, file in files.items()}):
+        yield key, files[key].get_tensor(key)
 
 
 def _is_rounded(version: Version, name: str, tensor: torch.Tensor) -> bool:
@@ -47,8 +76,8 @@ class AdapterSender:
         for key, tensor in state.items():
             if tensor.requires_grad and not (has_biases and key.endswith(".bias")):
                 raise ValueError(f"{key} is trained, but is no part of the adapter; freeze it, or leave out adapter= to publish it")
-        frozen = ((key, whole(tensor)) for key, tensor in state.items() if not tensor.requires_grad)
-        stream = iter(()) if getattr(model, "is_quantized", False) else frozen
+        frozen = {key: len(getattr(tensor, "ds_shape", tensor.shape)) for key, tensor in state.items() if not tensor.requires_grad}
+        stream = ((key, whole(state[key])) for key in _sample({} if getattr(model, "is_quantized", False) else frozen))
 
         def find_base() -> int | None:
             try:
@@ -69,39 +98,43 @@ class AdapterSender:
         policy = [f"--policy={self._options['policy']}"] if self._options.get("policy") else []
         return self._godwit("seed", "publish", *arguments, *policy)
 
-    def _is_version(self, checkpoint: str, number: int) -> bool:
-        try:
-            self._seed(resolve(checkpoint), "--export", f"--version={number}")
-        except (RuntimeError, GodwitError):
-            return False
-        return True
+    def _compare(self, publisher: Publisher, tensors: Tensors, is_quantised_here: bool, are_stored: bool = False) -> bool:
+        """Publishes the newest version again under its number, which changes nothing and succeeds only with the same bits.
+
+        Returns False if that says too little, because the tensors are rounded or the version has none of them."""
+        has_compared = has_rounded = has_skipped = False
+        with publisher.version(publisher.newest or 0, partial=True) as version:
+            for name, tensor in tensors:
+                slicing = version.slicing(name, tensor.ndim)
+                is_plain = slicing and slicing.dtype and tensor.is_floating_point() and tensor.itemsize > 1 and "_scale" not in name
+                if not slicing or not (is_plain or is_quantised_here):
+                    has_skipped |= tensor.ndim > 1
+                elif not are_stored and _is_rounded(version, name, tensor):
+                    has_rounded |= tensor.ndim > 1
+                else:
+                    version.put(name, acceptable(version, name, tensor))
+                    has_compared = True
+        if has_skipped:
+            _log.warning("godwit: only a part of the adapter's base was compared with version %d, which has the rest quantised or "
+                         "under other names", version.number)
+        return has_compared and not has_rounded
 
     def _find_base(self, model: Any, frozen: Tensors) -> int:
-        """The newest version is published again under its number. That changes nothing, and succeeds only with the same bits."""
-        loaded_from, checkpoint = getattr(model, "name_or_path", None), self._options["checkpoint"]
-        is_complete = is_decisive = not getattr(model, "is_quantized", False)
+        checkpoint = os.fspath(self._options["checkpoint"] or "")
+        source = os.fspath(getattr(model, "name_or_path", None) or checkpoint)
+        is_quantised_here = checkpoint in ("", source)  # Another checkpoint may have been quantised by another program.
         with Publisher(self._run, **self._options) as publisher:  # This begins the run if there is none.
             newest = publisher.newest or 0
             try:
-                with publisher.version(newest, partial=True) as version:
-                    for name, tensor in frozen:
-                        if _is_rounded(version, name, tensor):
-                            is_complete &= tensor.ndim < 2
-                            continue
-                        if checkpoint != loaded_from and (slicing := version.slicing(name, tensor.ndim)) and not slicing.dtype:
-                            is_decisive = False  # Another program may have quantised the checkpoint.
-                        version.put(name, acceptable(version, name, tensor))
-                if is_complete:
+                if self._compare(publisher, frozen, is_quantised_here):
                     return newest
-                is_decisive = False
+                if source and self._compare(publisher, _stored_sample(source), is_quantised_here, are_stored=True):
+                    _log.warning("godwit: the adapter's base is in another precision than version %d, so %s was compared in its "
+                                 "place", newest, source)
+                    return newest
             except GodwitError as error:
                 if _OTHER_CONTENT not in str(error):
                     raise
-        for candidate in () if is_decisive else filter(None, dict.fromkeys((loaded_from, checkpoint))):
-            if self._is_version(candidate, newest):
-                logging.getLogger("godwit").warning("godwit: the adapter's base is in another precision than version %d, so %s was "
-                                                    "compared in its place", newest, candidate)
-                return newest
         raise ValueError(f"the adapter {self._name} would be served on version {newest}, the run's newest, but is trained on other "
                          "weights. Load that version as the base. To serve the trainer's base instead, pass it as `checkpoint` with "
                          "a new run name, or with rewind=True, which abandons the run's versions")

@@ -32,6 +32,8 @@ def _changed_settings(own: dict[str, Any], served: dict[str, Any], prefix: str =
             continue
         if isinstance(mine, dict) and isinstance(theirs, dict):
             yield from _changed_settings(mine, theirs, "" if "model_type" in theirs else f"{prefix}{key}.")
+        elif mine != theirs and key == "max_position_embeddings":  # Trainers lower it to the length of their samples.
+            _log.warning("godwit: the trainer's %s%s is %s, but the engines' checkpoint has %s", prefix, key, mine, theirs)
         elif mine != theirs and (prefix or key in own):
             yield f"{prefix}{key} is {mine!r:.80} instead of {theirs!r:.80}"
 
@@ -99,19 +101,24 @@ def check_start_files(checkpoint: str | os.PathLike[str] | None, config: Any, pr
                       generation_config: Any = None, sends_token_ids: bool = False) -> None:
     """Raises ValueError if the engines would compute with other settings than the trainer, and warns if it cannot tell.
 
-    `config` counts only if it is of transformers, and names the default of `checkpoint`. `processor` may be a tokenizer.
+    `config` counts only if it is of transformers. `processor` may be a tokenizer.
     `sends_token_ids` says that the trainer's rollouts do not depend on the engines' tokenizer, so a difference in it only warns.
     """
-    if not hasattr(config, "get_config_dict") or not (checkpoint := checkpoint or config.name_or_path):
+    if not hasattr(config, "get_config_dict"):
+        return
+    if not checkpoint:
+        _log.warning("godwit: the trainer's configuration and tokenizer have not been checked against the engines'; pass `checkpoint`")
         return
     served = _Checkpoint(checkpoint)
 
     def found(what: str, changes: Any, *arguments: Any) -> list[str]:
+        so_far: list[str] = []
         try:
-            return list(changes(*arguments))
+            for change in changes(*arguments):
+                so_far.append(change)
         except Exception as error:  # The types depend on the tokenizer's class, and on the HTTP library.
             _log.warning("godwit: cannot check the trainer's %s against %s: %s", what, checkpoint, error)
-            return []
+        return so_far
 
     def described(changes: list[str]) -> str:
         return (f"the trainer's policy is not that of {checkpoint}, whose files the engines use: {'; '.join(changes[:5])}. Save the "
@@ -121,6 +128,9 @@ def check_start_files(checkpoint: str | os.PathLike[str] | None, config: Any, pr
     changes = found("configuration", served.config_changes, config)
     of_tokenizer = found("tokenizer", served.tokenizer_changes, processor, generation_config) if processor is not None else []
     if changes or (of_tokenizer and not sends_token_ids):
-        raise ValueError(described(changes + of_tokenizer))
-    if of_tokenizer:
+        if os.environ.get("GODWIT_START_FILES") != "warn":
+            raise ValueError(f"{described(changes + of_tokenizer)}. If the engines are given the same changes, or these do not "
+                             "affect them, set GODWIT_START_FILES=warn in the trainer's environment")
+        _log.warning("godwit: %s", described(changes + of_tokenizer))
+    elif of_tokenizer:
         _log.warning("godwit: rollouts from token IDs are right, but for requests with text, %s", described(of_tokenizer))

@@ -28,8 +28,10 @@ from trl import SFTConfig, SFTTrainer
 
 from godwit import Publisher
 from godwit_trainers import fsdp
+from godwit_trainers.adapter import _sample
 from godwit_trainers.callback import PublishCallback
 from godwit_trainers.model_state import merged_state
+from godwit_trainers.start_files import _Checkpoint, check_start_files
 from godwit_trainers.trl import WeightTransfer
 from putting import POLICY
 
@@ -167,6 +169,39 @@ def adapter_base(host: Host) -> None:
         train(load(host), more=[Rewinds()])
 
 
+def adapter_precision(host: Host) -> None:
+    """Unrelated weights are refused, whichever side is quantised."""
+    def begin(directory: str, is_quantized: bool, **options: Any) -> None:
+        base = AutoModelForCausalLM.from_pretrained(root / directory)
+        base.is_quantized = is_quantized
+        base.register_buffer("unknown_to_the_checkpoint", torch.ones(2))
+        callback = PublishCallback(adapter="math", **options)
+        callback.on_train_begin(mock.Mock(output_dir=root / "out"), TrainerState(), None, model=get_peft_model(base, lora()))
+        callback.on_train_end(None, None, None)
+
+    os.environ["GODWIT"], root = host.lab.tools.godwit, host.lab.root
+    saved_bits(AutoModelForCausalLM.from_config(load(host).config), root / "other")
+    for to in "fp8-channel", "nvfp4":
+        host.lab.tools.call("project", str(root / "base"), "-o", str(root / to), "--to", to)
+    for served in "base", "fp8-channel", "nvfp4":
+        for is_quantized in False, True:
+            with raises(ValueError, "is trained on other weights"):
+                begin("other", is_quantized, run=served, checkpoint=root / served)
+            begin("base", is_quantized, run=served, checkpoint=root / served)
+    # Without `checkpoint`, Godwit has quantised the run, so a change in the quantised tensors alone shows too.
+    begin("base", False)
+    tuned = load(host)
+    tuned.model.layers[0].self_attn.v_proj.weight.data *= 2
+    saved_bits(tuned, root / "tuned")
+    with raises(ValueError, "is trained on other weights"):
+        begin("tuned", False, checkpoint=None)
+
+    dims = {f"layers.{n}.experts.{e}.{w}.weight": 2 for n in range(61) for e in range(384) for w in ("w1", "w3")}
+    sample = _sample(dims | {f"layers.{n}.stacked": 3 for n in range(61)} | {"layers.7.rare.weight": 2})
+    check(len(sample) == 34 and {"layers.0.experts.0.w1.weight", "layers.60.experts.383.w3.weight", "layers.60.stacked",
+                                 "layers.7.rare.weight"} <= set(sample), f"the sample is {sample}")
+
+
 def start_files(host: Host) -> None:
     """The engines would use the checkpoint's template, tokenizer and configuration. The error's advice must work."""
     def make(model: Any = None, tokenizer: Any = None, **settings: Any) -> Any:
@@ -199,8 +234,17 @@ def start_files(host: Host) -> None:
 
     with Publisher(checkpoint=base) as publisher, raises(ValueError, "rope_parameters"):
         fsdp.publish(publisher, stretched)
-    with raises(ValueError, "rope_parameters"):
+    with raises(ValueError, "rope_parameters.*GODWIT_START_FILES=warn"):
         attach(stretched, padded)
+    with TestCase().assertLogs("godwit") as logs:
+        fsdp.publish(Publisher(), stretched)
+        check_start_files(base, AutoModelForCausalLM.from_pretrained(base, max_position_embeddings=4096).config)
+        with mock.patch.dict(os.environ, GODWIT_START_FILES="warn"):
+            attach(stretched, padded)
+    for words in "have not been checked", "max_position_embeddings is 4096", "rope_parameters.factor is 2.0":
+        check(any(words in line for line in logs.output), f"no warning says {words!r}: {logs.output}")
+    with mock.patch.object(_Checkpoint, "_stop_tokens", side_effect=KeyError), raises(ValueError, "vocabulary differs"):
+        check_start_files(base, load(host).config, longer)
     with TestCase().assertLogs("godwit") as logs:
         attach(load(host), longer)
     check(any("vocabulary differs" in line for line in logs.output), f"TRL's hook does not warn: {logs.output}")
@@ -274,7 +318,8 @@ def test() -> None:
     config = Qwen3MoeConfig(vocab_size=64, hidden_size=32, moe_intermediate_size=16, num_hidden_layers=1, num_attention_heads=2,
                             num_key_value_heads=1, num_experts=2, num_experts_per_tok=2)
     # The case that forks comes first.
-    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter", "adapter_base", "start_files"):
+    for name in sys.argv[1:] or ("ranks", "resumes", "quantised", "merges", "adapter", "adapter_base", "adapter_precision",
+                                 "start_files"):
         with trainer_host() as host:
             AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(host.lab.root / "base")
             globals()[name](host)
