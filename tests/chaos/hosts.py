@@ -13,6 +13,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections import Counter
 from pathlib import Path
 
 from common import BUILD, TOP
@@ -31,6 +32,7 @@ PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 """Whatever has not happened after this time is taken for a stall."""
 ENGINES = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins"),
            "sglang": ("sglang/launch_server.py", "sglang.srt.plugins")}
+PYTHON = Path(sys.executable).name[:15]  # the name of an engine's process
 PLANNED_RESTART = re.compile(r"the new version has another|not the base")
 
 
@@ -166,6 +168,7 @@ class ServingHost(Host):
 
     def __init__(self, fleet, plan: HostPlan, disk_bytes):
         self.fleet, self.plan, self.serve, self.logs = fleet, plan, None, []
+        self.supervised_kills = Counter()  # of processes whose end `serve` reports
         super().__init__(plan.name, *fleet.net.private(has_route="proxy" not in plan.options), disk_bytes)
         source, build = (fleet.released.parent, fleet.released) if "released daemon" in plan.options else (TOP, BUILD)
         self.machine.godwit.write_text(self.machine.godwit.read_text().replace(str(BUILD), str(build)))
@@ -207,7 +210,7 @@ class ServingHost(Host):
 
     def lose(self, _seconds=0):
         self.is_present = False
-        while self.kill("godwit") | self.kill("godwitd", "python", "python3"):
+        while self.kill("godwit") | self.kill("godwitd", "python", "env", PYTHON):
             pass
         self.serve.wait()
 
@@ -222,19 +225,20 @@ class ServingHost(Host):
         self.start()
 
     def kill_daemon(self, _seconds):
-        self.kill("godwitd")
+        self.supervised_kills["godwitd"] += 1
+        until(f"{self.name} has a daemon to kill", lambda: self.kill("godwitd"))
 
     def kill_engine(self, _seconds):
         self.await_line("godwit: serving")  # `serve` gives up on an engine that has never served.
-        self.kill("python3")
+        self.supervised_kills[PYTHON] += 1
+        until(f"{self.name} has an engine to kill", lambda: self.kill(PYTHON))
 
     def deaths(self):
         said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
-        killed = list(self.killed.values())
         deaths = [f"{self.name}: {line}" for line in said if "has to be restarted" in line and not PLANNED_RESTART.search(line)]
-        for name, words in ("godwitd", "the daemon has died"), ("python3", "has ended with status"):
-            if len(lines := [line for line in said if words in line]) > killed.count(name):
-                deaths.append(f"{self.name}: the test has killed {name} {killed.count(name)} times, but `serve` says {lines}")
+        for name, words in ("godwitd", "the daemon has died"), (PYTHON, "has ended with status"):
+            if len(lines := [line for line in said if words in line]) > self.supervised_kills[name]:
+                deaths.append(f"{self.name}: the test has killed {name} {self.supervised_kills[name]} times, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
             deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")
         return deaths + super().deaths()
@@ -259,7 +263,7 @@ class Fleet:
         self.options, self.base, self.released, self.net = plan.options, base, released, Internet(BUILD / "tools/godwit")
         self.kind, = plan.options & ENGINES.keys()
         Path("/proc/sys/net/ipv4/ip_forward").write_text(str(int("relay" not in self.options)))
-        self.hosts, self.net.proxied_ports = {}, range(PORT - 2, PORT + 1)
+        self.hosts, self.mirror, self.net.proxied_ports = {}, None, range(PORT - 2, PORT + 1)
         self._start_trainer()
         self.serving = [ServingHost(self, host, self._disk_bytes(host)) for host in plan.hosts]
         self.hosts |= {host.name: host for host in self.serving}
@@ -295,9 +299,10 @@ class Fleet:
     def _start_mirror(self):
         directory = Path(tempfile.mkdtemp(prefix="mirror-"))
         temporary = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        (directory / "conf").write_text(f"daemon off; master_process off; pid pid; events {{}} http {{ access_log access.log; "
-                                        f"{temporary} server {{ listen {MIRROR_PORT}; root files; }} }}")
-        subprocess.Popen([program("nginx", BUILD), "-e", "error.log", "-p", directory, "-c", "conf"], cwd=directory)
+        (directory / "conf").write_text(
+            "user root; daemon off; master_process off; pid pid; events {} "
+            f"http {{ access_log access.log; {temporary} server {{ listen {MIRROR_PORT}; root files; }} }}")
+        self.mirror = subprocess.Popen([program("nginx", BUILD), "-e", "error.log", "-p", directory, "-c", "conf"], cwd=directory)
         return {"mirror": directory / "files"}
 
     def apply(self, event):
@@ -310,6 +315,8 @@ class Fleet:
         deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, status in processes()
                   if name == "godwitd" and state == "Z" and status and not any(pid in host.killed for host in self.hosts.values())]
         deaths += [death for host in self.hosts.values() for death in host.deaths()]
+        if self.mirror and self.mirror.poll() is not None:
+            deaths.append(f"the mirror's server has ended with status {self.mirror.returncode}")
         if deaths:
             raise Failed("a process has died that the test did not kill:\n" + "\n".join(deaths))
 

@@ -6,6 +6,7 @@ import contextlib
 import json
 import random
 import shutil
+import signal
 import subprocess
 import time
 from dataclasses import dataclass, field
@@ -24,6 +25,7 @@ EMBEDDINGS, HEAD, NORM = "model.embed_tokens.weight", "lm_head.weight", "model.n
 SHAPES = {EMBEDDINGS: (512, 256), NORM: (256,)} | {f"model.layers.{i}.mlp.up_proj.weight": (1280, 256) for i in range(5)}
 ADAPTER, ADAPTER_KIND = "math", 3
 NAN = 0x7FC0
+SANITIZER_STATUS = 86
 
 
 class Refused(Exception):
@@ -47,6 +49,12 @@ class Record:
     confirmed: list = field(default_factory=list)  # When the pool said that it serves which run and version.
     pauses: list = field(default_factory=list)  # When the pool said that it is paused, and when it was told to resume.
     newest: tuple = ()
+
+
+def no_crash(what, status):
+    if status < 0 or status == SANITIZER_STATUS:
+        raise Failed(f"{what} has crashed with status {status}")
+    return status
 
 
 def new_weights(rng):
@@ -86,8 +94,6 @@ class Ranks:
         lines = [process.stdout.readline() for process in self.processes]
         if order["then"] == "exit":
             statuses = self.end()
-            if min(statuses) < 0:
-                raise Failed(f"the ranks have ended with the statuses {statuses}")
             if any(lines) or any(statuses):
                 raise Refused(f"{lines} {statuses}")
         elif not all(lines):
@@ -101,7 +107,7 @@ class Ranks:
         self.have_ended = True
         for process in self.processes:
             process.stdin.close()
-        return [process.wait(PATIENCE_S) for process in self.processes]
+        return [no_crash("a rank", process.wait(PATIENCE_S)) for process in self.processes]
 
 
 class Trainer:
@@ -244,10 +250,12 @@ class Trainer:
         return delta(self.new_directory(), len(self.history) - 1, *self.history[-2:], encoding, checksum)
 
     def seed(self, *words):
-        said = self.machine.run("seed", *words, "--json", code=None)
-        if "{" not in said or "error" in (answer := json.JSONDecoder().raw_decode(said, said.index("{"))[0]):
-            raise Refused(said.strip())
-        return answer
+        """`seed status` exits with 4 if the last publication has failed."""
+        done = subprocess.run([self.machine.godwit, "seed", *map(str, words), "--json"], env=self.machine.env, capture_output=True,
+                              text=True, timeout=PATIENCE_S)
+        if no_crash(f"seed {words[0]}: {done.stderr}", done.returncode) not in ((0, 4) if words == ("status",) else (0,)):
+            raise Refused(done.stderr.strip())
+        return json.loads(done.stdout)
 
     def call(self, path, **body):
         try:
@@ -295,5 +303,6 @@ class Trainer:
             if self.watcher.poll() is not None:
                 raise Failed(f"the watcher has ended with status {self.watcher.returncode}")
             self.watcher.terminate()
-            self.watcher.wait()
+            if (status := self.watcher.wait()) != -signal.SIGTERM:
+                no_crash("the watcher", status)
         self.ranks = self.watcher = None
