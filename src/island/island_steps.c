@@ -376,7 +376,7 @@ static void stage(struct gw_island_engine *e, const struct gw_island_step *s, in
 		return;
 	e->asked = GW_VERSION_NONE;
 	gw_island_rest(e, err == GW_EAGAIN ? GW_ISLAND_RETRY_NS : GW_ISLAND_RETRY_FAILED_NS);
-	if (err == GW_EAGAIN && i->step_n && is_evicted(i, s))
+	if (err == GW_EAGAIN && s != &i->anchor && gw_team_is_front(&i->team, e->index) && is_evicted(i, s))
 		start_over(i);
 }
 
