@@ -177,6 +177,8 @@ int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state
 		gw_folders_free(f);
 		return err;
 	}
+	if (l.current && !f->current[0]) /* An earlier process has stopped in rename_base_link. */
+		(void)remove_entry(f, "CURRENT");
 	f->is_base = f->current[0] && is_link(f, f->current);
 	fill_in_files(f);
 	*out = f;
