@@ -382,9 +382,10 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	}
 	/* It may have failed because CURRENT moved or went away while it was starting. */
 	if (!err && !ending_signal() && !t->reason[0]) {
+		const int has_vanished = (!t->base[0] && is_missing(v->current)) || (loaded[0] && is_missing(loaded));
+
 		compare_files(v, t);
-		t->is_planned = t->changed[0] || has_wrong_base(v, t) ||
-				(!t->has_attached && (is_missing(checkpoint) || (loaded[0] && is_missing(loaded))));
+		t->is_planned = t->changed[0] || has_wrong_base(v, t) || (!t->has_attached && has_vanished);
 	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
