@@ -222,6 +222,8 @@ static void arrival_idle(void *ctx)
 
 void gw_upkeep_expect(struct gw_upkeep *u, const struct gw_manifest *anchor)
 {
+	if (!gw_space_fits_directory(u->space)) /* The directory before CURRENT may take the room that the anchor needs. */
+		gw_upkeep_sweep(u);
 	if (!must_replace_directory(u, anchor))
 		gw_arrival_follow(u->arrival, anchor);
 }
