@@ -157,6 +157,7 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 	uint64_t version;
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_island_command reload = {.kind = GW_IC_RELOAD, .run = run, .reason = i->error};
+	const int is_serving = !st->waits && st->holds != GW_VERSION_NONE;
 	int err;
 
 	gw_island_wake(i, GW_ISLAND_RETRY_NS);
@@ -175,11 +176,14 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 		refresh(e);
 		return;
 	}
-	if (!st->waits && st->holds != GW_VERSION_NONE && (!may_leave(e, st) || !gw_island_gate_allows(e, run, version)))
+	if (is_serving && !may_leave(e, st))
+		return;
+	/* A gate drains for one version at a time, and would otherwise be switched between this one and the staged one. */
+	(void)gw_island_order(e, GW_IC_UNSTAGE);
+	if (is_serving && !gw_island_gate_allows(e, run, version))
 		return;
 	reload.version = version;
 	reload.back_by_ns = gw_island_now_ns(i) + LOAD_NS;
-	(void)gw_island_order(e, GW_IC_UNSTAGE);
 	err = gw_island_command(e, reload);
 	if (!err)
 		i->left_ns = gw_island_now_ns(i);
