@@ -277,18 +277,17 @@ static int on_stage(struct gw_engine *e, const struct gw_engine_event *ev)
 	return 0;
 }
 
-/* What was staged before is staged still, or nothing is. */
+/* What was staged before is staged still, or nothing is. The failure is reported before the state, since the owner would
+ * take STAGED for success, might commit the earlier version, and would then take the failure for that commit's. */
 static void stage_failed(struct gw_engine *e, int err)
 {
-	uint64_t to = e->to;
-
+	gw_engine_tell_failed(e, e->to, err);
 	e->commit = 0;
 	e->to = e->staged;
 	if (e->staged != GW_VERSION_NONE)
 		gw_engine_enter(e, GW_ENGINE_STAGED);
 	else
 		gw_engine_rest(e);
-	gw_engine_tell_failed(e, to, err);
 }
 
 static int on_listed(struct gw_engine *e, const struct gw_engine_event *ev)

@@ -7,5 +7,5 @@ tests_unit_island_LDADD = libgw_island.la libgw_engine.la $(NODE_LIBS) $(SODIUM_
 check_PROGRAMS += tests/unit/island_reload
 tests_unit_island_reload_SOURCES = tests/unit/layers/island/reload.c tests/unit/support/unit.h
 tests_unit_island_reload_CFLAGS = $(tests_unit_island_CFLAGS)
-tests_unit_island_reload_LDADD = $(tests_unit_island_LDADD)
+tests_unit_island_reload_LDADD = libgw_island.la libgw_engine.la libgw_patch.la $(NODE_LIBS) $(SODIUM_LIBS) $(CHECK_LIBS)
 endif

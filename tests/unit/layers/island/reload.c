@@ -1,5 +1,6 @@
-/* An engine that has to reload while runs change, with a peer whose messages are written by hand. The board is empty,
- * so each test puts its step in place itself. A run is named by the first byte of its ID. */
+/* An engine that has to reload while runs change or while a version is staged. The peer's messages are written by hand.
+ * The board is empty, so each test puts its step in place itself. A run is named by the first byte of its ID. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "board/board.h"
@@ -16,11 +17,46 @@ struct version {
 static struct {
 	struct gw_island_engine_status engines[2];
 	struct version checkpoint, reloaded;
-	int stages, reloads;
+	int commands, stages, commits, reloads;
+	int gate_is_busy, drains;
+	uint64_t drains_for;
+
+	/* In some tests, the daemon's state machine stands behind engine 0. */
+	struct gw_engine *machine;
+	struct gw_engine_actions actions;
+	size_t told; /* of the actions */
+	uint64_t key;
 } there;
 static struct gw_board *board;
 static struct gw_island *island;
 static const uint8_t peer[32] = {2};
+
+/* Like daemon/attach, this reports the actions in their order after the step, and may be reentered meanwhile. */
+static int feed(struct gw_engine_event ev)
+{
+	struct gw_island_engine_status *st = &there.engines[0];
+	int err;
+
+	ev.key = there.key;
+	err = gw_engine_step(there.machine, &ev, &there.actions);
+	st->state = gw_engine_state(there.machine);
+	st->holds = gw_engine_served(there.machine);
+	st->staged = gw_engine_staged(there.machine);
+	while (there.told < there.actions.n) {
+		const struct gw_engine_action a = there.actions.v[there.told++];
+		const int is_staged = st->state == GW_ENGINE_STAGED;
+
+		if (a.kind == GW_EA_PROVE || a.kind == GW_EA_STAGE)
+			there.key = a.key;
+		if (a.kind == GW_EA_FAILED)
+			gw_island_engine_failed(island, 0, a.version, a.err, "the chat template differs");
+		if (a.kind == GW_EA_STATE)
+			gw_island_engine_changed(island, 0);
+		if (a.kind == GW_EA_STATE && is_staged)
+			gw_island_engine_staged(island, 0);
+	}
+	return err;
+}
 
 /* --- The ports --- */
 
@@ -71,7 +107,15 @@ static void status(void *ctx, uint32_t engine, struct gw_island_engine_status *o
 static int command(void *ctx, uint32_t engine, const struct gw_island_command *c)
 {
 	(void)ctx;
+	ck_assert_msg(++there.commands < 100, "the island gives commands without end");
 	there.stages += c->kind == GW_IC_STAGE;
+	there.commits += c->kind == GW_IC_COMMIT;
+	if (there.machine && c->kind == GW_IC_STAGE)
+		return feed((struct gw_engine_event){.kind = GW_EE_STAGE, .version = c->step->to});
+	if (there.machine && c->kind == GW_IC_UNSTAGE)
+		return feed((struct gw_engine_event){.kind = GW_EE_UNSTAGE});
+	if (there.machine && c->kind == GW_IC_COMMIT)
+		return feed((struct gw_engine_event){.kind = GW_EE_COMMIT});
 	if (c->kind == GW_IC_RELOAD) {
 		there.reloads++;
 		there.reloaded = (struct version){c->run[0], c->version};
@@ -81,10 +125,19 @@ static int command(void *ctx, uint32_t engine, const struct gw_island_command *c
 	return 0;
 }
 
+static void gate_update(void *ctx, uint32_t engine, int switching)
+{
+	(void)ctx;
+	if (engine == 0 && !switching)
+		there.drains_for = GW_VERSION_NONE;
+}
+
 static int gate_allows(void *ctx, uint32_t engine, const uint8_t run[GW_RUN_BYTES], uint64_t version)
 {
-	(void)ctx, (void)engine, (void)run, (void)version;
-	return 1;
+	(void)ctx, (void)engine, (void)run;
+	there.drains += version != there.drains_for;
+	there.drains_for = version;
+	return !there.gate_is_busy;
 }
 
 static int current(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version)
@@ -108,10 +161,11 @@ static void set_up(void)
 {
 	static const struct gw_island_ports ports = {
 		.host = {now_ns, set_timer, send_to_peer, post, store, is_durable, changed, NULL},
-		.engine = {.status = status, .command = command, .gate_allows = gate_allows},
+		.engine = {status, command, gate_update, gate_allows},
 		.checkpoint = {.current = current, .is_busy = is_busy},
 	};
-	struct gw_island_config cfg = {.policy = "policy", .engines = 2, .flip.self = {1}, .ports = &ports};
+	struct gw_island_config cfg = {
+		.policy = "policy", .engines = 2, .has_gates = 1, .flip.self = {1}, .ports = &ports};
 
 	memset(&there, 0, sizeof there);
 	for (size_t k = 0; k < 2; k++)
@@ -125,6 +179,8 @@ static void tear_down(void)
 {
 	gw_island_free(island);
 	gw_board_free(board);
+	gw_engine_free(there.machine);
+	free(there.actions.v);
 }
 
 static void engine_attaches(uint32_t engine, enum gw_engine_state state, struct version holds)
@@ -248,6 +304,59 @@ START_TEST(an_engine_in_a_later_run_waits_for_the_others_of_its_host)
 }
 END_TEST
 
+/* Version 6 is staged, but a request holds up its commit. Then the engine begins to stage version 7 on top of it. */
+static void stage_two_versions(int second_is_anchor)
+{
+	struct gw_engine_limits limits;
+
+	gw_engine_limits_default(&limits);
+	ck_assert_int_eq(gw_engine_new(&there.machine, &limits), 0);
+	there.checkpoint = (struct version){1, 7};
+	there.gate_is_busy = 1;
+	there.engines[0].instance[0] = there.engines[0].run[0] = there.engines[0].staged_run[0] = 1;
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_RANK_UP, .ranks = 1, .version = 5}), 0);
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_PROVED, .version = 5}), 0);
+	island->steps[island->step_n++] = (struct gw_island_step){.run = {1}, .from_run = {1}, .from = 5, .to = 6};
+	gw_island_tend(island);
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_LISTED}), 0);
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_TAKEN, .version = 6}), 0);
+	gw_island_tend(island);
+	ck_assert_uint_eq(there.drains_for, 6);
+	if (second_is_anchor)
+		island->step_n = 0;
+	island->steps[island->step_n++] =
+		(struct gw_island_step){.run = {1}, .from_run = {1}, .from = 6, .to = 7, .anchor = second_is_anchor};
+	gw_island_tend(island);
+	ck_assert_int_eq(there.engines[0].state, GW_ENGINE_STAGING);
+}
+
+START_TEST(a_failure_to_stage_does_not_end_the_commit_of_the_staged_version)
+{
+	stage_two_versions(_i);
+	there.gate_is_busy = 0;
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_LISTED, .err = GW_EOPAQUE}), 0);
+	ck_assert_int_eq(there.engines[0].state, GW_ENGINE_PAUSING);
+	ck_assert_int_eq(there.commits, 1);
+}
+END_TEST
+
+START_TEST(the_gate_drains_once_for_a_reload_although_a_version_is_staged)
+{
+	stage_two_versions(_i);
+	ck_assert_int_eq(feed((struct gw_engine_event){.kind = GW_EE_LISTED, .err = GW_EOPAQUE}), 0);
+	there.drains = 0;
+	for (int k = 0; k < 10; k++)
+		gw_island_tend(island);
+	ck_assert_int_eq(there.drains, 1);
+	ck_assert_uint_eq(there.drains_for, 7);
+	ck_assert_int_eq(there.reloads, 0);
+	there.gate_is_busy = 0;
+	gw_island_gate_ready(island, 0);
+	gw_island_tend(island);
+	check_one_reload(there.checkpoint);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("island_reload");
@@ -260,6 +369,8 @@ static Suite *suite(void)
 	tcase_add_test(t, the_last_host_leaves_for_a_peer_that_has_not_reached_the_new_run);
 	tcase_add_loop_test(t, an_anchor_that_the_engine_has_passed_is_dropped, 0, 2);
 	tcase_add_test(t, an_engine_in_a_later_run_waits_for_the_others_of_its_host);
+	tcase_add_loop_test(t, a_failure_to_stage_does_not_end_the_commit_of_the_staged_version, 0, 2);
+	tcase_add_loop_test(t, the_gate_drains_once_for_a_reload_although_a_version_is_staged, 0, 2);
 	suite_add_tcase(s, t);
 	return s;
 }
