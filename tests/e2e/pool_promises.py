@@ -166,8 +166,8 @@ class Story(Pooled):
         self.wait_ready(2)
 
     def promises_survive_a_restart(self) -> None:
-        lagging = Asked(self.gates[self.first], body_of("hold=3", TOKENS), "exact=0", timeout=300)
         self.engines[self.first].tell("holds 1")
+        lagging = Asked(self.gates[self.first], body_of("hold=3", TOKENS), "exact=0", timeout=300)
         self.engines[self.first].heard("held")
         write(self.lab.root / "pulls/weight_v000001", 1)
         self.call("/pull_weights", source_dir="pulls", target_version=1, local_checkpoint_dir="/local")
@@ -211,6 +211,13 @@ class Story(Pooled):
         for mode in "keep", "wait", "abort":
             self.call(f"/pause?mode={mode}", 500)
             assert not self.is_paused()
+        running, = self.hold((self.port, CHAT, False))
+        waiting = Asked(self.port, path="/pause?mode=wait")
+        self.lab.wait("the pause", 60, self.is_paused)
+        self.call("/pause?mode=keep", 500)
+        assert self.is_paused()  # Only the last call that wants the pause takes it back.
+        running.leave()
+        assert waiting.reply().status == 500 and not self.is_paused()
         disk(WORKS)
         self.call("/resume")
         self.trainer.set("pool", update_timeout="1s")
