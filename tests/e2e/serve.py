@@ -117,6 +117,22 @@ def only_the_first_node_has_a_gate() -> None:
         says(logs[2], "the only one of the island gpu2")
 
 
+def a_self_test_costs_one_restart_and_is_shown() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        log = user.home / "serve.log"
+        user.run("up", "--join", begin(user), "--region", "us", "--name", "gpu0")
+        user.run("seed", "publish", VERSIONS[0])
+        user.start(log, "serve", "vllm", "--faulty-gpu")
+        words = get(f"{serving(log, 1)}/v1/models")["words"]
+        assert log.read_text().count("starting vllm again") == 1
+
+        def is_shown() -> bool:
+            get(f"http://127.0.0.1:{words[words.index('--port') + 1]}/slow")
+            return "by a slower route than patching them in place: layers.0.scale is in doubt" in log.read_text()
+
+        wait_for("serve shows the notice", 120, is_shown, [])
+
+
 def starts_and_restarts() -> None:
     with User(BUILD / "tools/godwit") as user:
         site, log, token = user.home / "site", user.home / "serve.log", begin(user)
@@ -173,5 +189,5 @@ def starts_and_restarts() -> None:
 
 
 if __name__ == "__main__":
-    main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate,
+    main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate, a_self_test_costs_one_restart_and_is_shown,
                        a_hung_engine_is_restarted_although_its_daemon_has_died))

@@ -24,6 +24,15 @@ if "--broken" in words:
 after = lambda name: words[words.index(name) + 1]
 config = json.load(open(words[1] + "/config.json"))
 socket = json.loads(after("--model-loader-extra-config"))["socket"]
+
+def notice(kind, text):
+    code = f"import godwit; godwit.notice({socket!r}, godwit.Notice.{kind}, {text!r})"
+    subprocess.run([sys.executable, "-c", code], env=os.environ | json.loads(os.environ["FOR_LIBRARY"]))
+
+if "--faulty-gpu" in words and not os.path.exists("remembered"):
+    open("remembered", "w").close()
+    notice("FALLBACK", "the GPU has failed its self-test")
+    sys.exit(1)
 worker = subprocess.Popen([os.environ["DEMO_ENGINE"], "--checkpoint", os.path.realpath(words[1]), "--socket", socket,
                            "--listen", f"engine-{os.getpid()}"])
 
@@ -34,8 +43,9 @@ if "--headless" in words:
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/stop":
-            notice = f"import godwit; godwit.notice({socket!r}, godwit.Notice.STOPPED, 'a self-test changed the engine')"
-            subprocess.run([sys.executable, "-c", notice], env=os.environ | json.loads(os.environ["FOR_LIBRARY"]))
+            notice("STOPPED", "a self-test changed the engine")
+        if self.path == "/slow":
+            notice("FALLBACK", "layers.0.scale is in doubt")
         body = json.dumps({"words": words, "pid": os.getpid(), "worker": worker.pid, "config": config}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))

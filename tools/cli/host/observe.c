@@ -110,17 +110,20 @@ int is_alone_in_island(const struct serve *s)
 
 static void describe(const struct gw_r_host_status *h, struct observation *out)
 {
+	const int is_fallback = out->trouble == GW_TROUBLE_RELOADS && h->notice.n;
 	const struct gw_text detail =
-		h->notice.n && gw_trouble_is_engine_down(out->trouble) ? h->notice : h->last_error;
+		h->notice.n && (is_fallback || gw_trouble_is_engine_down(out->trouble)) ? h->notice : h->last_error;
+	const char *what = troubles[is_fallback ? GW_TROUBLE_ENGINE_FALLBACK : out->trouble].what;
 	/* These need nothing of the user: the supervisor is their remedy, or they pass. */
 	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
 				    out->trouble == GW_TROUBLE_RELOADS;
 
+	out->has_verdict = is_fallback || out->trouble == GW_TROUBLE_ENGINE_STOPPED;
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
 	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_CRASHED)
 		return;
-	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", troubles[out->trouble].what, detail.n ? ": " : "",
-		       (int)detail.n, detail.n ? detail.p : "", is_about_engine ? "" : "; ",
+	(void)snprintf(out->cause, sizeof out->cause, "%s%s%.*s%s%s", what, detail.n ? ": " : "", (int)detail.n,
+		       detail.n ? detail.p : "", is_about_engine ? "" : "; ",
 		       is_about_engine ? "" : troubles[out->trouble].remedy);
 }
 

@@ -49,6 +49,8 @@ struct attempt {
 	char compared[PATH_MAX]; /* the directory that they were last compared with */
 	char changed[256];	 /* the file that differs there, or "" */
 	char base[PATH_MAX];	 /* the directory that it was started from if that was not CURRENT, or "" */
+	char loaded[PATH_MAX];	 /* the real path of the directory that it was started from, or "" */
+	int was_without_verdict; /* No earlier engine's verdict is left, so one that comes now is this one's. */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
 	int has_attached, has_served;
 	int announced;	    /* It has served through the present daemon. */
@@ -280,9 +282,11 @@ static void judge(const struct supervisor *v, struct attempt *t)
 	else if ((t->is_planned = has_wrong_base(v, t)))
 		(void)snprintf(t->reason, sizeof t->reason, "it was started from a directory that is not the base");
 	/* The daemon poisons an engine that needs other files, and may still be writing their directory. */
-	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS)
+	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS) {
 		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
-	else if (problem && t->unwell_ns > patience_ns)
+		/* An engine that cannot reload safely takes each version by a restart. */
+		t->is_planned = strcmp(t->compared, t->loaded) != 0;
+	} else if (problem && t->unwell_ns > patience_ns)
 		(void)snprintf(t->reason, sizeof t->reason, "%s", problem);
 }
 
@@ -361,7 +365,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 {
 	struct serve *s = v->s;
 	const char *checkpoint = checkpoint_of(v);
-	char loaded[PATH_MAX] = "";
+	char *loaded = t->loaded;
 	int status = 0, err = engine_prepare(&s->engine, &s->cfg, checkpoint, s->address);
 
 	if (checkpoint != v->current)
@@ -374,6 +378,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		err = engine_start(&s->engine);
 	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
 		v->is_starting = !t->has_served;
+		t->was_without_verdict |= !v->now.has_verdict && v->now.has_answered;
 		pause_and_observe(v, t->announced ? 5 * POLL_MS : POLL_MS);
 		if (ending_signal())
 			break;
@@ -384,6 +389,7 @@ static int run_once(struct supervisor *v, struct attempt *t)
 	if (!err && !ending_signal() && !t->reason[0]) {
 		const int has_vanished = (!t->base[0] && is_missing(v->current)) || (loaded[0] && is_missing(loaded));
 
+		pause_and_observe(v, 0);
 		compare_files(v, t);
 		t->is_planned = t->changed[0] || has_wrong_base(v, t) || (!t->has_attached && has_vanished);
 	}
@@ -419,8 +425,10 @@ static int keep_engine(struct supervisor *v)
 		if (err || ending_signal())
 			return err;
 		/* It has wrong arguments or too little memory, and another start would not help. With several hosts it
-		 * may only have met what was left of the last start on another one. */
-		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts)
+		 * may only have met what was left of the last start on another one. A self-test that has ended it is
+		 * left out of the next start. */
+		if (!t.reason[0] && !t.is_planned && !t.has_attached && !has_served && !s->engine.spans_hosts &&
+		    (failures || !t.was_without_verdict || !v->now.has_verdict))
 			return gw_diag_set(&s->a->why, GW_ESTATE,
 					   "the engine ended before it served; its own output says why");
 		has_served |= t.has_attached || t.is_planned;

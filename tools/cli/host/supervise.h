@@ -26,6 +26,7 @@ struct observation {
 	enum gw_trouble trouble; /* of the host */
 	int is_working;		 /* The daemon is fetching or writing a version. */
 	char cause[1024];	 /* why the host does not serve or is unhealthy, or "" */
+	int has_verdict;	 /* An engine says that it has stopped, or that it takes a slower route. */
 	struct base_status base;
 
 	int is_attached; /* this engine, with all of its workers */
