@@ -7,14 +7,15 @@ attributes that it had before, and derives them again in its next forward pass.
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import torch
 from torch import nn
+from torch.multiprocessing.reductions import StorageWeakRef
 
-from .reachable import KV_CACHE, Holder, contents, holders, key_of, may_be_weights, put, tensors_in
+from .reachable import KV_CACHE, Holder, contents, holders, is_compiled, key_of, may_be_weights, put, tensors_in
 
 __all__ = ["Cache", "Caches"]
 
@@ -29,12 +30,8 @@ def _writes(tensor: torch.Tensor) -> int:
 class Cache:
     """The attributes of one holder that make up a cache, with the values that they had before there was one."""
 
-    module: str
     holder: Holder
     before: dict[Any, Any]
-
-    def __str__(self) -> str:
-        return f"{self.module}.{next(iter(self.before))}"
 
     def swap(self) -> None:
         """Drops the cache. A second call brings it back."""
@@ -44,32 +41,37 @@ class Cache:
 
 
 class _Module:
-    def __init__(self, name: str, module: nn.Module) -> None:
-        self.name, self.module = name, module
+    def __init__(self, module: nn.Module) -> None:
+        self.module = module
         # Parameters are left out, since this must not keep one alive that the engine replaces.
         self.holders = [(holder, contents(holder)) for holder in holders(module) if holder is not module._parameters]
         self.parameters = len(module._parameters)
-        self.buffers = [(t, _writes(t)) for _, state in self.holders for t in state.values()
-                        if isinstance(t, torch.Tensor) and not isinstance(t, nn.Parameter) and may_be_weights(t)]
+        self._buffers = [(t, _writes(t)) for _, state in self.holders for t in state.values()
+                         if isinstance(t, torch.Tensor) and not isinstance(t, nn.Parameter) and may_be_weights(t)]
 
-    def caches(self, weights: set[int]) -> list[Cache]:
-        changed = [(holder, before, contents(holder)) for holder, before in self.holders if not _same(holder, before)]
-        if not changed and self.parameters == len(self.module._parameters):
-            return []
-        own = self.module._parameters
-        changed.append((own, dict(list(own.items())[:self.parameters]), dict(own)))
-        new = [[name for name, value in now.items() if before.get(name, _ABSENT) is not value and name != KV_CACHE]
-               for _, before, now in changed]
-        made = [[name for name in names if any(may_be_weights(t) and key_of(t) not in weights for t in tensors_in(now[name]))]
-                for names, (_, _, now) in zip(new, changed, strict=True)]
-        if not any(made) and all(_writes(t) == count for t, count in self.buffers):
+    def written(self) -> list[torch.Tensor]:
+        return [t for t, count in self._buffers if _writes(t) != count]
+
+    def changes(self) -> list[tuple[Holder, dict[Any, Any], dict[Any, Any]]]:
+        """The holders that have changed, each with what it held before and with its new values."""
+        changed = [(holder, before) for holder, before in self.holders if not _same(holder, before)]
+        if self.parameters != len(own := self.module._parameters):
+            changed.append((own, dict(list(own.items())[:self.parameters])))
+        return [(holder, before, {name: value for name, value in contents(holder).items()
+                                  if before.get(name, _ABSENT) is not value and name != KV_CACHE}) for holder, before in changed]
+
+    def caches(self, is_known: Callable[[torch.Tensor], bool], scratch: set[tuple[int, Any]]) -> list[Cache]:
+        changes = self.changes()
+        made = [[name for name, value in new.items() if (id(holder), name) not in scratch and any(
+            may_be_weights(t) and not is_known(t) for t in tensors_in(value)) and not is_compiled(value)] for holder, _, new in changes]
+        if not changes or (not any(made) and all(map(is_known, self.written()))):
             return []
         out = []
-        for (holder, before, now), names, tensors in zip(changed, new, made, strict=True):
+        for (holder, before, new), tensors in zip(changes, made, strict=True):
             # A flag or a counter may say that the cache is there. vLLM's flag for "compiled" says no such thing.
-            flags = [name for name in names if isinstance(now[name], int) and "compile" not in str(name)]
+            flags = [name for name, value in new.items() if isinstance(value, int) and "compile" not in str(name)]
             if tensors or flags:
-                out.append(Cache(self.name, holder, {name: before.get(name, _ABSENT) for name in (*tensors, *flags)}))
+                out.append(Cache(holder, {name: before.get(name, _ABSENT) for name in (*tensors, *flags)}))
         return out
 
 
@@ -82,25 +84,43 @@ class Caches:
     """Made while the modules hold no caches. They are those that have checkpoint tensors in them or below them."""
 
     def __init__(self, modules: Mapping[str, nn.Module]) -> None:
-        self._modules = {name: _Module(name, module) for name, module in modules.items()}
-        self._weights: set[int] = set()
+        self._modules = {name: _Module(module) for name, module in modules.items()}
+        self._known: dict[int, StorageWeakRef] = {}
+        self._scratch: set[tuple[int, Any]] = set()
 
     def accept(self, names: Iterable[str] | None = None) -> None:
         """Takes what the modules hold now as loaded weights, not as caches. It follows whatever loads weights."""
+        self._known = {key: storage for key, storage in self._known.items() if not storage.expired()}
         for name in self._modules if names is None else self._modules.keys() & names:
             module = self._modules[name].module
-            self._modules[name] = _Module(name, module)
-            self._weights.update(key_of(t) for t in module._parameters.values() if t is not None)
+            self._modules[name] = _Module(module)
+            self.ignore(t for t in module._parameters.values() if t is not None)
+
+    def ignore(self, tensors: Iterable[torch.Tensor]) -> None:
+        """No view of these is a cache: they are kept up to date in another way, or do not come from weights."""
+        self._known |= {key_of(t): StorageWeakRef(t.untyped_storage()) for t in tensors if key_of(t)}
+
+    def ignore_attributes(self, keys: set[int]) -> None:
+        """Each forward pass makes these storages anew, so the attributes that hold nothing else are never caches."""
+        for holder, _, new in (change for module in self._modules.values() for change in module.changes()):
+            self._scratch.update((id(holder), name) for name, value in new.items()
+                                 if (held := set(map(key_of, tensors_in(value)))) and held <= keys)
 
     def forget(self, name: str) -> None:
         self._modules.pop(name, None)
 
-    def find(self, weights: Iterable[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
-        """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
-        known = self._weights | set(weights) if weights else self._weights
-        names = self._modules if modules is None else self._modules.keys() & modules
-        return [cache for name in names for cache in self._modules[name].caches(known)]
+    def written(self) -> list[torch.Tensor]:
+        return [t for module in self._modules.values() for t in module.written()]
 
-    def drop(self, weights: Iterable[int] = ()) -> None:
+    def new_values(self) -> list[Any]:
+        return [value for module in self._modules.values() for _, _, new in module.changes() for value in new.values()]
+
+    def find(self, weights: Collection[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
+        """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""
+        names = self._modules if modules is None else self._modules.keys() & modules
+        return [cache for name in names
+                for cache in self._modules[name].caches(lambda t: key_of(t) in self._known or key_of(t) in weights, self._scratch)]
+
+    def drop(self, weights: Collection[int] = ()) -> None:
         for cache in self.find(weights):
             cache.swap()

@@ -15,9 +15,9 @@ A tensor is patched in place if every storage that still holds something of it h
 from __future__ import annotations
 
 import gc
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Generic, TypeVar
 
 import godwit
 import torch
@@ -29,23 +29,22 @@ from .groups import Group, Load
 from .lineage import Found, Reason, Root
 from .placement import Declared, DeviceRefused, Placement, Plan, named_weights
 from .probing import Prober
-from .reachable import bytes_of, key_of, may_be_weights, name_of, own_modules, tensors_of
+from .reachable import Path, bytes_of, digest, key_of, layers_of, may_be_weights, name_of, own_modules, tensors_of
 from .recorder import Recorder
 from .sorting import Layers, Sorting
+from .unfilled import is_uniform, is_untouched
 from .unloaded import Unloaded
-
-if TYPE_CHECKING:
-    from .session import Session
 
 __all__ = ["OWN_KEYS", "SOCKET", "Watched", "Worker", "connect"]
 
-OWN_KEYS = ("socket", "in_process", "base_version", "plain_gemm", "recompute", "address", "instance", "replicas")
+OWN_KEYS = ("socket", "in_process", "base_version", "plain_gemm", "recompute", "trust", "address", "instance", "replicas")
 """Of the engines' --model-loader-extra-config; the others are theirs. The vLLM plugin sets the last two."""
 SOCKET = "/run/godwit/godwitd.sock"
+Session = TypeVar("Session")
 
 
 @dataclass
-class Worker:
+class Worker(Generic[Session]):
     """What became of the model that this process serves."""
 
     engine: godwit.Engine | None = None
@@ -67,13 +66,6 @@ def connect(options: Mapping[str, object], name: str, version: str, quantisation
         loader_copies=loader_copies, keeps_kv_cache=not options.get("recompute"))
 
 
-def _is_uniform(tensor: torch.Tensor) -> bool:
-    if not key_of(tensor):
-        return False
-    elements = tensor.detach().contiguous().reshape(-1).view(torch.uint8).view(tensor.numel(), -1)
-    return bool((elements == elements[0]).all())
-
-
 class Watched:
     """One model while it is loaded."""
 
@@ -85,6 +77,12 @@ class Watched:
         self.refusal: DeviceRefused | None = None
         """Why nothing is patched in place on the model's GPU. If it is set before `plan`, the GPU is not tried."""
         self.caches = Caches({})
+        self.storages: dict[int, StorageWeakRef] = {}
+        """All that the model reached when it was loaded."""
+        self.loaded_from_weights: set[int] = set()
+        """The keys of those that were made of the checkpoint, or may have been."""
+        self.constants: dict[str, bytes] = {}
+        """The digests that the other parameters and buffers had then."""
         self._layers = Layers({name: (module, Unloaded(module)) for name, module in own_modules(model).items()})
         self._before: dict[int, StorageWeakRef] | None = {
             key_of(t): StorageWeakRef(t.untyped_storage())
@@ -111,19 +109,39 @@ class Watched:
         """The engine has loaded and processed the weights, and has not computed with them yet."""
         if self._before is None:
             return
+        weights, layer_of, known = self.weights(), layers_of(self.model), dict[int, bytes]()
+        new: dict[int, list[tuple[str, Path, torch.Tensor]]] = {}
         for name, (module, unloaded) in self._layers.modules.items():
             unloaded.loaded()
             for path, tensor in tensors_of(module).items():
-                packed = tensor.dtype == torch.int32 and tensor.numel() > 1 and not tensor.is_meta  # as DeepGEMM's scales are
-                # A kernel's result may be uniform too: scales that are rounded to powers of two often are.
-                if key_of(tensor) not in self._before and not self.recorder.wrote(tensor) and (may_be_weights(tensor) or packed) \
-                        and not (self.recorder.accounts_for(tensor) and _is_uniform(tensor)):
-                    self._layers.unexplained.add((name, path))
-                    self.recorder.written_from_elsewhere(name_of(name, path))
+                if not (key := key_of(tensor)) or tensor.is_meta:
+                    continue
+                self.storages[key] = StorageWeakRef(tensor.untyped_storage())
+                packed = tensor.dtype == torch.int32 and tensor.numel() > 1  # as DeepGEMM's scales are
+                if key not in self._before and not self.recorder.wrote(tensor) and (may_be_weights(tensor) or packed):
+                    new.setdefault(key, []).append((name, path, tensor))
+                if key not in weights and path[0] in ("_parameters", "_buffers"):
+                    known[id(tensor)] = self.constants[name_of(name, path)] = known.get(id(tensor)) or digest(tensor)
+        self.loaded_from_weights = weights & self.storages.keys()
+        for key, places in new.items():
+            tensor, is_shared = places[0][2], len({layer_of[name] for name, _, _ in places if name in layer_of}) > 1
+            # A kernel's result may be uniform too: scales that are rounded to powers of two often are.
+            if not (is_shared or is_untouched(tensor) or (self.recorder.accounts_for(tensor) and is_uniform(tensor))):
+                self.loaded_from_weights.add(key)
+                self._layers.unexplained.update((name, path) for name, path, _ in places)
+                self.recorder.written_from_elsewhere(name_of(*places[0][:2]))
         self._before = None
         loaded = {name for key, s in self.recorder.storages.items() if s.roots for name in self._layers.first_owners.get(key, ())}
         above = {".".join(parts[:n]) for name in loaded for parts in [name.split(".")] for n in range(len(parts) + 1)}
         self.caches = Caches({name: module for name, (module, _) in self._layers.modules.items() if name in above})
+
+    def modules(self) -> dict[str, nn.Module]:
+        """Until `plan`, those that were loaded."""
+        return {name: module for name, (module, _) in self._layers.modules.items()}
+
+    def overrule(self, is_trusted: Callable[[str], bool]) -> None:
+        """The user knows that tensors of these names were not made of weights."""
+        self._layers.unexplained = {place for place in self._layers.unexplained if not is_trusted(name_of(*place))}
 
     def forget_removed(self) -> None:
         """Lets go of modules that the engine has taken out of the model, such as a draft model's own embedding."""

@@ -8,13 +8,15 @@ from dataclasses import replace
 
 import godwit
 import torch
+from torch.multiprocessing.reductions import StorageWeakRef
 
 from .groups import Group, Load, Pairs, Untrusted, batches, load_groups, loaded, remade
 from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
 from .placement import Plan
-from .reachable import key_of, may_be_weights, name_of, own_modules, tensors_of
+from .reachable import key_of, may_be_weights, memory_of, name_of, own_modules, tensors_of
+from .unfilled import Filling
 
 __all__ = ["Model", "Reload"]
 
@@ -37,10 +39,40 @@ class Model:
         """The reason, if any, why no group can be prepared before the pause."""
         self.unprepared: list[Group] = []
         """The groups that the version which was prepared last changes, but that have to be loaded in its pause."""
+        self._computed: list[tuple[StorageWeakRef, Callable[[], torch.Tensor]]] = []
+        self._doubted: dict[str, StorageWeakRef] = {}
         self._due: set[Group] = set()
         self._parameters: list[torch.Tensor] = []
 
     # --- setting up ---
+
+    def keep_up_to_date(self, tensor: torch.Tensor, compute: Callable[[], torch.Tensor]) -> None:
+        """After each update, `compute` gives the bytes of the tensor's storage."""
+        self._computed.append((StorageWeakRef(tensor.untyped_storage()), compute))
+        self.watched.caches.ignore([tensor])
+
+    def doubt(self, name: str, tensor: torch.Tensor, module: str, weights: set[int]) -> None:
+        """The tensor may come from these storages, or from any weights of its module or of the nearest above that has some."""
+        while not (roots := self.watched.beneath(module)) and module:
+            module = module.rpartition(".")[0]
+        storages = self.watched.recorder.storages
+        self.stale.update(root.found.name for some in (roots, *(storages[key].roots for key in weights & storages.keys()))
+                          for root in some)
+        self._doubted[name] = StorageWeakRef(tensor.untyped_storage())
+        self.watched.caches.ignore([tensor])
+
+    def from_weights(self) -> set[int]:
+        """The keys of the storages that an update has to change."""
+        return self.watched.weights() | self.watched.loaded_from_weights | {storage.cdata for storage, _ in self._computed}
+
+    def copies_of_weights(self) -> Iterator[tuple[str, torch.Tensor, list[int]]]:
+        """The live storages that a reload has to write, each with a name and with the offsets at which their parts begin."""
+        storages = self.watched.recorder.storages
+        keys = {key_of(area.bytes): key for key, area in self.watched.placement.areas.items() if key in storages}
+        for memory, offsets in self.watched.first_bytes():
+            known = storages[keys.get(key_of(memory), key_of(memory))]
+            yield known.name or min(root.found.name for root in known.roots), memory, offsets
+        yield from ((name, data, [0]) for name, storage in self._doubted.items() if (data := memory_of(storage)) is not None)
 
     def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
@@ -82,6 +114,7 @@ class Model:
         self.checkpoint = {}
         self.plans = {name: Plan(plan.found, plan.reason, plan.text) for name, plan in self.plans.items()}
         self.watched.recorder.storages.clear()
+        self.watched.storages.clear()
         for root in self.watched.recorder.roots.values():
             root.storages.clear()
             root.views.clear()
@@ -119,7 +152,13 @@ class Model:
         torch.autograd.graph.increment_version(self._parameters)  # some caches are keyed by how often a parameter was written
         due, self._due = self._due, set()
         due.update({godwit.Wrote.PREPARED: self.unprepared, godwit.Wrote.UNPREPARED: self.groups}.get(wrote, ()))
-        return sum(map(self.load, batches(group for group in self.groups if (exchange if group.exchanged else group in due))))
+        size = sum(map(self.load, batches(group for group in self.groups if (exchange if group.exchanged else group in due))))
+        return size + self.refresh()
+
+    def refresh(self) -> int:
+        """Computes what warm-up has derived from the weights again, in the memory that CUDA graphs read. Returns its bytes."""
+        with torch.inference_mode():
+            return sum(len(data.copy_(compute())) for storage, compute in self._computed if (data := memory_of(storage)) is not None)
 
     def _source(self, alter: Callable[[torch.Tensor], torch.Tensor]) -> Callable[[str], torch.Tensor]:
         copies = self.copies
@@ -159,7 +198,7 @@ class Model:
         self.watched.caches.drop()
         shared, wanted = self._shared(), self.watched.recorder.roots
         names = [*wanted, *(name for name in checkpoint if name not in self._names)]
-        with torch.no_grad():
+        with torch.no_grad(), Filling():
             self._reload((name, checkpoint[name]) for name in names)
         if moved := shared - self._shared():
             raise Untrusted(f"the reload moves {min(moved)[0]} to a different address")

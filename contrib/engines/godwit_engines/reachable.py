@@ -11,14 +11,16 @@ from typing import Any
 
 import torch
 from torch import nn
+from torch._subclasses.fake_tensor import FakeTensor
+from torch.multiprocessing.reductions import StorageWeakRef
 
 try:
     from xxhash import xxh3_128 as _hash
 except ImportError:  # the package is on PYTHONPATH without its dependencies
     _hash = hashlib.sha256  # type: ignore[assignment,misc,unused-ignore]
 
-__all__ = ["KV_CACHE", "Path", "bytes_of", "contents", "digest", "digests", "holders", "key_of", "may_be_weights", "name_of",
-           "own_modules", "put", "tensors_in", "tensors_of"]
+__all__ = ["KV_CACHE", "Path", "bytes_of", "contents", "digest", "digests", "holders", "is_compiled", "key_of", "layers_of",
+           "may_be_weights", "memory_of", "name_of", "own_modules", "put", "tensors_in", "tensors_of"]
 
 Path = tuple[Hashable, ...]
 """The attribute names, keys and indices that lead from a module to a tensor."""
@@ -48,9 +50,15 @@ def bytes_of(storage: torch.UntypedStorage) -> torch.Tensor:
     return out
 
 
+def memory_of(reference: StorageWeakRef) -> torch.Tensor | None:
+    """The bytes of a storage, unless it has been freed."""
+    storage = torch.UntypedStorage._new_with_weak_ptr(reference.cdata)
+    return None if storage is None else bytes_of(storage)
+
+
 def may_be_weights(tensor: torch.Tensor) -> bool:
-    """Indices, masks and lock words are the engine's bookkeeping. Any other tensor may have been made of weights."""
-    return tensor.numel() > 0 and not tensor.is_meta and tensor.dtype not in (torch.int32, torch.int64, torch.bool)
+    """Indices, masks, addresses and lock words are the engine's bookkeeping. Any other tensor may have been made of weights."""
+    return tensor.numel() > 0 and not tensor.is_meta and tensor.dtype not in (torch.int32, torch.int64, torch.uint64, torch.bool)
 
 
 def _is_leaf(value: Any) -> bool:
@@ -108,18 +116,37 @@ def _walk(start: Any) -> Iterator[tuple[Path, Any]]:
                 yield (*path, name), value
 
 
+def _is_tensor(value: Any) -> bool:
+    return isinstance(value, torch.Tensor) and not isinstance(value, FakeTensor)
+
+
 def tensors_of(module: nn.Module) -> dict[Path, torch.Tensor]:
     """The tensors of one module, without those of its children."""
-    return {path: value for path, value in _walk(module) if isinstance(value, torch.Tensor)}
+    return {path: value for path, value in _walk(module) if _is_tensor(value)}
 
 
 def tensors_in(value: Any) -> list[torch.Tensor]:
-    return [] if _is_leaf(value) or isinstance(value, nn.Module) else [v for _, v in _walk(value) if isinstance(v, torch.Tensor)]
+    return [] if _is_leaf(value) or isinstance(value, nn.Module) else [v for _, v in _walk(value) if _is_tensor(v)]
+
+
+def is_compiled(value: Any) -> bool:
+    """Whether it is the work of a compiler, which traces a model with tensors that have no contents."""
+    return not _is_leaf(value) and any(isinstance(v, FakeTensor) for _, v in _walk(value))
 
 
 def own_modules(model: nn.Module) -> dict[str, nn.Module]:
     """The model's modules by name, without the methods that count as part of a layer."""
     return {name: module for name, module in model.named_modules() if not any(part in _METHODS for part in name.split("."))}
+
+
+def layers_of(model: nn.Module) -> dict[str, str]:
+    """For each module inside a list of layers, the name of its layer."""
+    layers: dict[str, str] = {}
+    for name, module in model.named_modules():
+        if name not in layers and isinstance(module, (nn.ModuleList, nn.ModuleDict, nn.Sequential)):
+            for child, layer in module.named_children():
+                layers |= {inner: f"{name}.{child}" for inner, _ in layer.named_modules(prefix=f"{name}.{child}".lstrip("."))}
+    return layers
 
 
 def holders(module: nn.Module) -> list[Holder]:

@@ -35,6 +35,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from .geometry import Axis, Copy, Unclear, compose
 from .lineage import Found, Part, Reason, Root, Storage, roots_of
 from .moves import Packings, gathered
+from .unfilled import ALLOCATIONS, fill
 
 __all__ = ["DTYPES", "Found", "Reason", "Recorder"]
 
@@ -55,8 +56,6 @@ _VIEWS = {aten.detach.default, aten.select.int, aten.slice.Tensor, aten.view.def
 _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like.default, aten.full_like.default,
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
-_UNFILLED = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
-             aten.new_empty_strided.default}
 _GATHERS = {aten.index.Tensor, aten.index_select.default, aten.index_select.out}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
 _FIRST_UNREAD = _ONLY_SHAPES | _CONSTANTS | {aten.copy_.default, aten.index_put_.default, aten.lift_fresh.default}
@@ -260,7 +259,9 @@ class Recorder(TorchDispatchMode):
             return func(*args, **(kwargs or {}))
         with self._turn:
             out = self._operation(func, args, kwargs or {})
-            if func not in _VIEWS and func not in _UNFILLED:
+            if func in ALLOCATIONS:
+                fill(out)
+            elif func not in _VIEWS:
                 self._account(func, args, out)
             return out
 

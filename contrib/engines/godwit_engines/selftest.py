@@ -1,57 +1,33 @@
-"""Tests of every way to update a model that the daemon's fingerprints do not cover. They run before the engine serves.
+"""Tests of the loader route and the reload route, which the daemon's fingerprints do not cover. They run before the engine serves.
 
-Each test loads the current version again, and compares all reachable tensors and a fixed forward pass with what they were. That
+Each test loads the current version again, and compares the model's weights and a fixed forward pass with what they were. That
 alone would pass a loader that skips a derived tensor, so a byte of each such tensor is spoilt first: the loader has to repair it.
 
 Workers that compute together must run the same forward passes, so they agree on each test before it and on its result after it.
-A test during which any worker runs out of memory has shown nothing, and its result is not remembered.
 """
 
 from __future__ import annotations
 
-import hashlib
-import itertools
-import json
 import logging
-import os
-import sys
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
-import godwit
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .groups import Group, Untrusted, batches, is_out_of_memory
 from .models import Model
-from .placement import DeviceRefused
-from .reachable import bytes_of, digest, digests, key_of, name_of, tensors_of
+from .passes import Passes
+from .reachable import bytes_of, digest, key_of, memory_of, name_of, own_modules, tensors_of
+from .verdicts import FORWARD, PASSED, Memory, Trust, Verdict
 
-__all__ = ["Damaged", "SelfTest"]
+__all__ = ["SelfTest"]
 
 log = logging.getLogger("godwit")
 
-_PASSES = 4
-"""The forward pass is run so many times, to see by how much its results differ when the weights do not."""
-_NO_MEMORY = "there is too little free memory for the self-test; give less of the GPU to the engine's KV cache"
-
-
-class Damaged(Exception):
-    """A test has changed what the engine computes, so the engine must not serve."""
-
-
-def _agree(before: list[torch.Tensor], after: list[torch.Tensor]) -> bool:
-    """Whether two series of forward passes had the same weights.
-
-    Kernels that add with atomics give slightly different sums each time. The series may therefore be as far apart as twice the
-    spread within them. Where each series repeats bit for bit, they must be equal."""
-    def distance(pair: tuple[torch.Tensor, ...]) -> float:
-        return float((pair[0] - pair[1]).norm())
-    if not before or not after:
-        return len(before) == len(after)
-    spread = max(map(distance, (*itertools.combinations(before, 2), *itertools.combinations(after, 2))), default=0)
-    return all(t.isfinite().all() for t in after) and min(map(distance, itertools.product(before, after))) <= 2 * spread
+_NO_MEMORY = Verdict("there is too little free memory for the self-test; give less of the GPU to the engine's KV cache")
+_RAN_OUT = Verdict("the engine ran out of memory in the middle of it; give less of the GPU to the engine's KV cache")
+_OTHER_RESULT = Verdict("it changes the result of a forward pass", FORWARD)
 
 
 def _other_values(values: torch.Tensor) -> torch.Tensor:
@@ -66,205 +42,155 @@ def _spoil(memory: torch.Tensor, offsets: list[int]) -> None:
 
 
 class SelfTest:
-    """`forward` runs the fixed forward pass. `gather` gives the values of all workers that compute together."""
+    """`gather` gives the values of all workers that compute together."""
 
-    def __init__(self, models: Sequence[Model], settings: str, forward: Callable[[], torch.Tensor | None],
-                 gather: Callable[[Any], list[Any]]) -> None:
-        self._models, self._run_forward, self._gather = models, forward, gather
-        self._expected: list[torch.Tensor] = []
-        self._before: dict[str, bytes] = {}
-        self._no_forward, self._ran_out = "", False
-        self._in_pause = ""
-        self._file = _cache_directory() / f"{_identify(models, settings)}.json"
+    def __init__(self, models: Sequence[Model], passes: Passes, gather: Callable[[Any], list[Any]], memory: Memory,
+                 trust: Trust) -> None:
+        self._models, self._passes, self._gather, self._memory, self._trust = models, passes, gather, memory, trust
+        self._before: dict[tuple[int, str], bytes] = {}
+        self._marks: list[tuple[str, StorageWeakRef, list[int], torch.Tensor]] = []
+        """The bytes of each storage that the reload has to repair, as they were before any damage."""
+        self._in_pause = PASSED
+        self._is_midway = self._has_forward = False
+        self.damage = PASSED
+        """A test has changed what the engine computes, so it must not serve. A reload that passes its test repairs that."""
+        self.is_remembered = True
+        """Whether the next start will know of every failure."""
 
-    # --- the three tests; each gives the reason why the way cannot be used, or nothing ---
-
-    def caches(self) -> str:
-        """Tensors that appeared during warm-up must come back, with the same result, after they have been dropped."""
-        weights = {key for model in self._models for key in model.watched.weights()}
-        found = [(model, cache) for model in self._models for cache in model.watched.caches.find(weights)]
-        if not any(self._gather(bool(found))):
-            return ""
-        self._find_expected(drop=False)
-        for _, cache in found:
-            cache.swap()
-        same = self._computes_the_same() and not self._no_forward
-        again = {str(cache) for model in self._models for cache in model.watched.caches.find(weights)}
-        on_cpu = all(p.device.type == "cpu" for model in self._models for p in model.module.parameters())
-        why = ""
-        for model, cache in found:
-            if not (same and on_cpu and str(cache) in again):  # on a GPU, captured graphs would go on reading the old tensor
-                cache.swap()
-                model.watched.caches.accept([cache.module])
-                why = f"{cache} is created during warm-up and cannot be recreated"
-                model.stale |= {root.found.name for root in model.watched.beneath(cache.module)}
-        for model in self._models:
-            model.watched.caches.drop(weights)
-        return why
-
-    def loader(self) -> str:
+    def loader(self) -> Verdict:
         whole = any(self._gather(any(model.watched.refusal for model in self._models)))
-        why = self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
-                         self._load_groups)
+        verdict = self._test("loader for all tensors" if whole else "loader", any(model.groups for model in self._models),
+                             self._load_groups)
         for model in self._models:
-            model.in_pause = model.in_pause or self._in_pause
-        return why
+            model.in_pause = model.in_pause or self._in_pause.why
+        return verdict
 
-    def reload(self) -> str:
-        return self._test("reload", any(model.by_disk() for model in self._models), self._reload)
+    def reload(self) -> Verdict:
+        return self._test("reload", bool(self.damage) or any(model.by_disk() for model in self._models), self._reload)
 
-    # --- libgodwit's test of the GPU, which runs when the first weights are shared ---
+    def _first(self, verdict: Verdict) -> Verdict:
+        """The first failure of any worker."""
+        return next(filter(None, self._gather(verdict)), PASSED)
 
-    def earlier_refusal(self) -> DeviceRefused | None:
-        why = self._recall().get("device")
-        return DeviceRefused(godwit.DEVICE_FAILED, f"{why} (result cached in {self._file})") if why else None
-
-    def note_refusal(self, refusal: DeviceRefused) -> None:
-        """A kernel that faults takes the engine's CUDA context with it, so the next start must not run it again."""
-        if refusal.code == godwit.DEVICE_FAILED and "device" not in self._recall():
-            self._remember({"device": str(refusal)})
-
-    # --- what they share ---
-
-    def _test(self, way: str, needed: bool, load: Callable[[], str]) -> str:
+    def _test(self, way: str, needed: bool, load: Callable[[], Verdict]) -> Verdict:
         if not any(self._gather(needed)):
-            return ""
-        known = self._recall()
-        remembered = self._gather(known.get(way))
-        if None not in remembered:
-            self._in_pause = known.get("preparation", "")
-            why = next(filter(None, remembered), "")
-            return f"{why} (result cached in {self._file})" if why else ""
-        self._ran_out = False
-        self._find_expected()
-        self._before, usable = self._digests(), not self._no_forward
-        if any(self._gather(self._ran_out)):
+            return PASSED
+        remembered, passes = self._gather(self._memory.recall(way)), self._passes
+        if any(remembered) or (None not in remembered and not self.damage):
+            self._in_pause = self._memory.recall("preparation") or PASSED
+            return next(filter(None, remembered), PASSED)
+        passes.ran_out = self._is_midway = False
+        if not self.damage:
+            passes.find_expected()
+            self._has_forward = not passes.failure and not self._trust(FORWARD)
+            self._drop_caches()
+            self._before = self._digests()
+            self._marks = [(name, StorageWeakRef(data.untyped_storage()), offsets, data[offsets]) for model in self._models
+                           for name, data, offsets in model.copies_of_weights() if not self._trust(name)]
+        if any(self._gather(passes.ran_out)):
             return _NO_MEMORY
         # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
         replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
-        if why := next(filter(None, self._gather(self._no_forward if replaces else "")), ""):
-            return why
-        why = load()
-        damage = self._first_change()
-        if not self._computes_the_same() and usable and (replaces or not (self._ran_out and self._no_forward)):
-            damage = damage or "it changes the result of a forward pass"
-        self._drop_caches()
-        results = self._gather((why, damage, self._ran_out))
-        why, damage, ran_out = (next(filter(None, values), "") for values in zip(*results, strict=True))
-        if ran_out and damage:
-            raise Damaged("The engine ran out of memory in the middle of the self-test, so its weights may be incomplete. "
-                          "Restart the engine with less of the GPU for its KV cache.")
-        if ran_out:
+        if verdict := self._first(Verdict(passes.failure, FORWARD) if replaces and not self._trust(FORWARD) else PASSED):
+            return verdict
+        verdict = load()
+        damage = self._first_change(strictly=replaces) or (verdict if self._is_midway else PASSED)
+        verdict, damage, ran_out = self._first(verdict), self._first(damage), any(self._gather(passes.ran_out))
+        if ran_out and not damage:  # That has shown nothing, and is not remembered.
+            self.damage = PASSED
             return _NO_MEMORY
-        if way == "reload":
-            damage = damage or why
-        also = {"preparation": self._in_pause} if self._in_pause else {}
-        kept = self._remember({way: damage} | also) if damage or not why else True
-        if damage:
-            remedy = ("Restart the engine; it will then avoid this way of updating weights." if kept else
-                      "Set GODWIT_CACHE to a writable directory and restart the engine.")
-            raise Damaged(f"{'Reloading' if way == 'reload' else 'Loading parts of'} the current version failed the "
-                          f"self-test: {damage}. {remedy}")
-        return why
+        failure = _RAN_OUT if ran_out else damage or verdict
+        if failure:
+            failure = failure._replace(why=f"the {way.split()[0]} failed the self-test: {failure.why}")
+        self.damage = (self.damage or failure) if damage else PASSED
+        self.is_remembered &= self._memory.remember({way: failure, "preparation": self._in_pause}) or not damage
+        return failure
 
-    def _digests(self) -> dict[str, bytes]:
-        """A library's handle is a new number after each load, so of such modules only the tensors of weights count."""
-        groups = [group for model in self._models for group in model.watched.groups if group.captured]
-        handles = {name_of(name, path) for group in groups for name, (module, _) in group.modules.items()
-                   for path, t in tensors_of(module).items() if t.dtype == torch.int64 and t.numel() == 1}
+    def _digests(self) -> dict[tuple[int, str], bytes]:
+        """At first, of the tensors that come from weights or have been constant since loading. Later, of the same names."""
+        found: dict[tuple[int, str], bytes] = {}
         try:
-            found = digests(m.module for m in self._models)
+            for number, model in enumerate(self._models):
+                weights, known = model.from_weights(), dict[int, bytes]()
+                captured = {name for group in model.watched.groups if group.captured for name in group.modules}
+                for module_name, module in own_modules(model.module).items():
+                    for path, t in tensors_of(module).items():
+                        name = name_of(module_name, path)
+                        # A library's handle is a new number after each load.
+                        is_handle = module_name in captured and t.dtype == torch.int64 and t.numel() == 1
+                        matters, constant = key_of(t) in weights or (number, name) in self._before, model.watched.constants.get(name)
+                        if (matters or constant) and not (t.is_meta or is_handle or self._trust(name)):
+                            known[id(t)] = value = known.get(id(t)) or digest(t)
+                            if matters or value == constant:
+                                found[number, name] = value
         except Exception as error:
             if not is_out_of_memory(error):
                 raise
-            self._ran_out, found = True, {}
-        return {name: value for name, value in found.items() if name.removeprefix("the draft model's ") not in handles}
+            self._passes.ran_out = True
+        return found
 
-    def _first_change(self) -> str:
+    def _first_change(self, strictly: bool = False) -> Verdict:
+        """`strictly`: a forward pass that can no longer be run counts as a change even if it has only run out of memory."""
         now = self._digests()
-        return next((f"it changes {name}" for name, value in self._before.items() if now.get(name) != value), "")
+        name = next((name for (number, name), value in self._before.items() if now.get((number, name)) != value), "")
+        same = self._passes.are_as_expected() or not self._has_forward or (self._passes.ran_out and not strictly)
+        self._drop_caches()
+        return Verdict(f"it changes {name}", name) if name else PASSED if same else _OTHER_RESULT
 
-    def _explain(self, error: Exception) -> str:
-        self._ran_out |= is_out_of_memory(error)
-        return str(error) if isinstance(error, Untrusted) else f"the loader raised {type(error).__name__}: {str(error)[:120]}"
-
-    def _forward(self) -> list[torch.Tensor]:
-        """The results of several passes. A stage of a pipeline may have none."""
-        try:
-            return [out.detach().cpu().double().clone() for _ in range(_PASSES) if (out := self._run_forward()) is not None]
-        except Exception as error:  # the engine's dummy run is not part of its interface, and may be anything
-            self._ran_out |= is_out_of_memory(error)
-            if not self._no_forward:
-                log.warning("godwit: the self-test cannot run a forward pass, and compares tensors only", exc_info=True)
-            self._no_forward = f"the self-test cannot run a forward pass ({type(error).__name__})"
-            return []
-
-    def _computes_the_same(self) -> bool:
-        return _agree(self._expected, self._forward())
-
-    def _find_expected(self, drop: bool = True) -> None:
-        self._no_forward = ""
-        self._expected = self._forward()
-        # Sums in another order differ in their last bits. A pass that differs by far more depends on more than the weights.
-        if not all((out - self._expected[0]).norm() <= out.norm() / 8 and out.isfinite().all() for out in self._expected):
-            self._no_forward = "the engine's dummy forward pass does not give a repeatable result"
-            log.warning("godwit: the self-test compares tensors only, since %s", self._no_forward)
-        if drop:
-            self._drop_caches()
+    def _explain(self, error: Exception) -> Verdict:
+        self._passes.ran_out |= is_out_of_memory(error)
+        return Verdict(str(error) if isinstance(error, Untrusted) else f"it raised {type(error).__name__}: {str(error)[:120]}")
 
     def _drop_caches(self) -> None:
         for model in self._models:
             model.watched.caches.drop()
 
-    def _load_groups(self) -> str:
+    def _load_groups(self) -> Verdict:
         captured = [(model, [group for group in model.groups if group.captured]) for model in self._models]
-        why = self._rehearse()
+        verdict = self._rehearse()
         if any(self._gather(any(groups for _, groups in captured))):
-            why = self._load_zeros(captured) or why
+            verdict = self._load_zeros(captured) or verdict
         for model in self._models:
             for batch in batches(model.groups):
-                why = self._load_batch(model, batch) or why
-        return why
+                verdict = self._load_batch(model, batch) or verdict
+        return verdict
 
-    def _rehearse(self) -> str:
+    def _rehearse(self) -> Verdict:
         """A version is prepared while the one before it is served, so the loader must write nothing that the engine computes with."""
         batched = [(model, batch) for model in self._models for batch in batches(filter(model.can_prepare, model.groups))]
         if not any(self._gather(bool(batched))):
-            return ""
+            return PASSED
         try:
             for model, batch in batched:
                 model.rehearse(batch, _other_values)
         except Exception as error:
             self._in_pause = self._explain(error)
         changed = self._first_change()
-        if not self._computes_the_same() and not self._no_forward:
-            changed = changed or "it changes the result of a forward pass"
-        self._drop_caches()
         try:
             for model, batch in batched if changed else ():
-                self._in_pause = f"the loader cannot run beside the served weights: {changed}"
+                self._in_pause = Verdict(f"the loader cannot run beside the served weights: {changed.why}")
                 model.load(batch)
         except Exception as error:
             return self._explain(error)
-        return ""
+        return PASSED
 
-    def _load_zeros(self, captured: list[tuple[Model, list[Group]]]) -> str:
+    def _load_zeros(self, captured: list[tuple[Model, list[Group]]]) -> Verdict:
         """What a library holds cannot be spoilt or read. Other weights must at least give another result."""
-        def load(zeros: bool) -> str:
+        def load(zeros: bool) -> Verdict:
             try:
                 for model, groups in captured:
                     for batch in batches(groups):
                         model.load(batch, zeros)
             except Exception as error:
                 return self._explain(error)
-            return ""
-        why = load(zeros=True)
-        if self._computes_the_same() and captured[0][1]:
-            why = why or f"the forward pass does not use the loader's output for {captured[0][1][0].names[0]}"
+            return PASSED
+        verdict = load(zeros=True)
+        if self._passes.are_as_expected() and self._has_forward and captured[0][1]:
+            verdict = verdict or Verdict(f"the forward pass does not use its output for {captured[0][1][0].names[0]}", FORWARD)
         self._drop_caches()
-        return load(zeros=False) or why
+        return load(zeros=False) or verdict
 
-    def _load_batch(self, model: Model, batch: list[Group]) -> str:
+    def _load_batch(self, model: Model, batch: list[Group]) -> Verdict:
         """The results are first saved in host memory, so that a failure does no harm."""
         results: dict[str, torch.Tensor] = {}
         for group in batch:
@@ -280,8 +206,8 @@ class SelfTest:
                 for key, data in memory.items():
                     _spoil(data, offsets.get(key, [0]))
             model.load(batch)
-            return next((f"loading the same weights again gives different values for {name}" for name, t in sorted(results.items())
-                         if digest(t) != wanted[name]), "")
+            return next((Verdict(f"loading the same weights again gives different values for {name}", name)
+                         for name, t in sorted(results.items()) if digest(t) != wanted[name] and not self._trust(name)), PASSED)
         except Exception as error:
             log.warning("godwit: the engine's loader failed the self-test", exc_info=True)
             return self._explain(error)
@@ -289,59 +215,24 @@ class SelfTest:
             for key, data in saved.items():
                 memory[key].copy_(data)
 
-    def _reload(self) -> str:
-        spoilt, why = [], ""
+    def _reload(self) -> Verdict:
+        def spoil(storage: StorageWeakRef, offsets: list[int], wanted: torch.Tensor) -> None:
+            if (data := memory_of(storage)) is not None:
+                data[offsets] = wanted ^ 1
+
+        verdict = PASSED
         try:
-            for model in self._models:
-                for memory, offsets in model.watched.first_bytes():
-                    spoilt.append((StorageWeakRef(memory.untyped_storage()), offsets, memory[offsets]))
-                    _spoil(memory, offsets)
-            memory = torch.empty(0)
+            for _, storage, offsets, wanted in self._marks:
+                spoil(storage, offsets, wanted)
             for model in self._models:
                 model.reload(model.checkpoint)
+                model.refresh()
         except Exception as error:
             log.warning("godwit: the reload failed the self-test", exc_info=True)
-            why = self._explain(error)
-        for ref, offsets, wanted in spoilt:  # this finds copies that no module shows
-            storage = torch.UntypedStorage._new_with_weak_ptr(ref.cdata)
-            if storage is not None and not torch.equal(bytes_of(storage)[offsets], wanted):
-                why = why or "it leaves a stale copy of some weights"
-                bytes_of(storage)[offsets] = wanted  # a reload that was refused for want of memory has then done no harm
-        return why
-
-    # --- remembering ---
-
-    def _recall(self) -> dict[str, str]:
-        try:
-            return {str(way): str(why) for way, why in json.loads(self._file.read_text()).items()}
-        except (OSError, ValueError, AttributeError):
-            return {}
-
-    def _remember(self, results: dict[str, str]) -> bool:
-        try:
-            self._file.parent.mkdir(parents=True, exist_ok=True)
-            draft = self._file.with_suffix(f".{os.getpid()}")
-            draft.write_text(json.dumps(self._recall() | results))
-            draft.replace(self._file)
-        except OSError as error:
-            log.warning("godwit: cannot cache the result of the self-test: %s", error)
-            return False
-        return True
-
-
-def _cache_directory() -> Path:
-    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    return Path(os.environ.get("GODWIT_CACHE") or Path(base, "godwit"))
-
-
-def _identify(models: Sequence[Model], settings: str) -> str:
-    """A result holds for one build of the engine and of this package, one model, and one set of settings."""
-    classes = {type(part) for model in models for module in model.module.modules()
-               for part in (module, getattr(module, "quant_method", None))}
-    files = {getattr(sys.modules.get(kind.__module__), "__file__", None) for kind in classes}
-    out = hashlib.sha256(f"{torch.__version__} {settings} {sorted(kind.__name__ for kind in classes)}".encode())
-    for path in sorted({*map(str, Path(__file__).parent.glob("*.py")), *filter(None, files)}):
-        out.update(Path(path).read_bytes() if os.path.isfile(path) else b"")
-    for model in models:
-        out.update(repr(sorted((name, r.found.dtype, r.found.shape) for name, r in model.watched.recorder.roots.items())).encode())
-    return out.hexdigest()[:32]
+            verdict = self._explain(error)
+            self._is_midway = not self._passes.ran_out  # vLLM refuses a reload that does not fit before it begins.
+        for name, storage, offsets, wanted in self._marks:  # This finds copies that no module shows.
+            if (data := memory_of(storage)) is not None and not torch.equal(data[offsets], wanted):
+                verdict = verdict or Verdict(f"it leaves a stale copy in {name}", name)
+                data[offsets] = wanted  # If that is its only fault, the reload has then done no harm.
+        return verdict

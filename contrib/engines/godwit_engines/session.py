@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import select
 import socket
 import threading
 import time
-from collections import ChainMap
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -21,17 +19,20 @@ import godwit
 import torch
 
 from .checkpoint import Checkpoint
+from .choice import Choice
+from .derived import UseGraphs
 from .groups import Untrusted, is_out_of_memory
-from .host_copies import host_memory
 from .hosts import Setup, connect_worker
 from .loading import SOCKET
 from .models import Model
 from .notices import Notices
+from .origins import Watch
 from .placement import Declared, declare
 from .preparation import Preparation
-from .remainders import Remainders
-from .selftest import Damaged, SelfTest
+from .reachable import key_of
 from .turns import Rank
+from .unfilled import spare_pools
+from .verdicts import Trust, Verdict
 
 __all__ = ["ASLEEP", "Session", "Setup"]
 
@@ -40,8 +41,6 @@ log = logging.getLogger("godwit")
 ASLEEP = ("The engine was told to release its weights, so they are no longer known. Restart it to make it follow versions again, "
           "and do not put it to sleep.")
 _TIMED_OUT = -10
-_SWITCH = re.compile(r"(VLLM|SGLANG)_(.*_)?(USE|OPT|ENABLE|DISABLE|FORCE|BACKEND)(_|$)")
-"""Environment variables by which the engines choose kernels."""
 _UNDRIVEN_S = 20
 """A worker that is not asked for a turn for this long reports that its engine does not follow."""
 
@@ -92,10 +91,13 @@ class _Connection(Rank):
 class Session:
     def __init__(self, setup: Setup) -> None:
         self.setup, self.models = setup, list[Model]()
-        self.declared = Declared()
+        self.declared, self.watch, self._trust = Declared(), Watch(), Trust(setup.options.get("trust", []))
+        spare_pools()
         self.finished = self._together = self._exchanges_last = self._must_exchange = False
         self.ring: Callable[[], None] = lambda: None
         """Called from another thread when the daemon wants the engine stopped, and whenever `wants_turn` is true."""
+        self.after_update: Callable[[], None] = lambda: None
+        """Called in each pause when the weights have changed, for what the engine derives from them outside these models."""
         self.staged_bytes = self.pause_bytes = 0
         """What the last update changed in the host copies; and what its pause wrote to them and to the loader's results."""
         self._prepares, self._no_memory = False, ""
@@ -123,73 +125,45 @@ class Session:
         weights, copies, self._workers = connect_worker(self.setup, given)
         return _Connection(weights, self._reload), _Connection(copies, self._reload)
 
-    # --- after warm-up ---
+    # --- warm-up and the self-test ---
 
-    def finish(self, forward: Callable[[], torch.Tensor | None]) -> None:
+    def watch_warm_up(self) -> None:
+        """Called when a model has been loaded, in the thread that will call `finish`. Without it, more tensors are in doubt."""
+        self._note_loaded()
+        if not self._trust("*"):
+            self.watch.start()
+
+    def _note_loaded(self) -> None:
+        for watched in (model.watched for model in self.models):
+            written = {key_of(tensor) for tensor in watched.caches.written()} - watched.loaded_from_weights
+            self.watch.note_loaded((s for key, s in watched.storages.items() if key not in written), watched.loaded_from_weights)
+
+    def finish(self, forward: Callable[[], torch.Tensor | None], use_graphs: UseGraphs | None = None) -> None:
         """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
-        switches = sorted(item for item in os.environ.items() if _SWITCH.match(item[0]))
-        settings = f"{self.setup.name} {self.setup.version} {self.setup.settings} {switches}"
+        self.watch.stop()
+        self._note_loaded()
         with self._lock:
+            if any(self.setup.gather(any(root.exchanged for m in self.models for root in m.watched.recorder.roots.values()))):
+                self._exchanges_last = len(set(self.setup.hosts)) > 1
+                self._together = not self._exchanges_last
+            if self._exchanges_last:
+                self._no_reload = self._no_reload or "its loader exchanges values between hosts, which reload one after the other"
+            choice = Choice(self.setup, self.models, self._copies.engine, self._workers, self._trust, Verdict(self._no_reload))
             try:
-                self._test_and_declare(SelfTest(self.models, settings, forward, self.setup.gather))
-            except Damaged as error:
-                self._stop(str(error))
+                choice.make(self.watch, forward, use_graphs)
+            except Exception as error:
+                self._stop(f"The self-test has ended the engine with {type(error).__name__}. Restart the engine.")
+                raise
+            self._remainders, self._no_reload = choice.remainders, choice.no_reload.why
+            if choice.must_restart:
+                self._stop(choice.must_restart)
+            else:
+                self._declare()
+                self._notices.set(godwit.Notice.FALLBACK, choice.cost)
             for model in self.models:
                 model.ready()
             self.checkpoint, self.finished = {}, True
         threading.Thread(target=self._listen, name="godwit-listener", daemon=True).start()
-
-    def _test_and_declare(self, test: SelfTest) -> None:
-        unsupported = next(filter(None, self.setup.gather(self.setup.unsupported)), "")
-        if any(self.setup.gather(any(root.exchanged for m in self.models for root in m.watched.recorder.roots.values()))):
-            self._exchanges_last = len(set(self.setup.hosts)) > 1
-            self._together = not self._exchanges_last
-        if self._exchanges_last:
-            self._no_reload = self._no_reload or "its loader exchanges values between hosts, which reload one after the other"
-        stale = next(filter(None, self.setup.gather(test.caches())), "")
-        refusal = None if unsupported else test.earlier_refusal()
-        for model in self.models:
-            model.watched.refusal = refusal
-            if unsupported:
-                model.share_nothing(unsupported)
-            else:
-                model.share(self._copies.engine, [other for other in self.models if other is not model], self._workers,
-                            self.setup.replica[1])
-            if refusal := model.watched.refusal:
-                test.note_refusal(refusal)
-            model.watched.caches.accept()
-            model.leave_to_disk(model.stale, stale)
-        if why := test.loader():
-            for model in self.models:
-                model.leave_to_disk(model.by_loader(), why)
-        self._keep_remainders()
-        by_disk = {name: why for model in self.models for name, why in model.by_disk().items()}
-        for name in [] if unsupported else sorted(by_disk)[:20]:
-            log.info("godwit: needs a reload from disk: %s: %s", name, by_disk[name])
-        self._no_reload = self._no_reload or stale or test.reload()
-        self._declare()
-        no_gpu = f"Godwit does not patch weights on this GPU: {refusal}. " if refusal else ""
-        if no_gpu and not by_disk:
-            self._notices.set(godwit.Notice.FALLBACK, no_gpu + "Each version goes through the engine's loader, from host memory.")
-        if by_disk:
-            name, why = min(by_disk.items())
-            cause = (f"{self.setup.name} cannot be patched in place with {unsupported}, so each version" if unsupported else
-                     f"{name} ({why}) and {len(by_disk) - 1} more tensors cannot be updated from memory. A version "
-                     "that changes any of them")
-            self._notices.set(godwit.Notice.FALLBACK, no_gpu + cause + (
-                f" needs a restart of the engine, since its reload is not safe: {self._no_reload}." if self._no_reload else
-                " is reloaded from disk."))
-
-    def _keep_remainders(self) -> None:
-        self._remainders = Remainders(self.setup, [
-            *(plan for m in self.models for plan in m.plans.values() if plan.reason is None),
-            *(m.copies.plans[name] for m in self.models if m.copies for name in m.by_loader())])
-        if self._remainders.size * self.setup.replica[1] > host_memory() // 2:
-            for model in self.models:
-                model.leave_to_disk(self._remainders.names, "its parts on other hosts would take over half of this host's memory")
-        else:
-            self._remainders.allocate(self._copies.engine)
-            self._remainders.fill(ChainMap(*(m.checkpoint for m in self.models)))  # type: ignore[arg-type]  # it is only read
 
     def refuse_reloads(self, why: str) -> None:
         """The engine itself says that it cannot take new weights. To be called before `finish`."""
@@ -272,6 +246,7 @@ class Session:
 
     def close(self) -> None:
         """Leaves without a word, and ends the session's threads."""
+        self.watch.stop()
         self.leave("")
         self._notices.close()
 
@@ -321,6 +296,7 @@ class Session:
         wrote, self.staged_bytes, prepared = self._copies.engine.take_written() if self._prepares else (godwit.Wrote.NOTHING, 0, 0)
         try:
             loaded = sum(model.updated(wrote, not self._exchanges_last) for model in self.models)
+            self.after_update()
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
         except Exception as error:
@@ -342,6 +318,7 @@ class Session:
             return
         try:
             self.pause_bytes += sum(model.updated(godwit.Wrote.NOTHING) for model in self.models)
+            self.after_update()
             if torch.cuda.is_initialized():
                 torch.cuda.synchronize()
             self._must_exchange = False

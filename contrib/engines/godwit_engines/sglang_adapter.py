@@ -41,7 +41,7 @@ log = logging.getLogger("godwit.sglang")
 
 METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
-STATE = Worker()
+STATE = Worker[Session]()
 
 _IN_PLACE = {"enable_memory_saver": False, "enable_eplb": False, "init_expert_location": "trivial", "ep_num_redundant_experts": 0,
              "cpu_offload_gb": 0, "offload_group_size": -1, "weight_cache_mode": "off", "elastic_ep_backend": None}
@@ -87,7 +87,8 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
     if replica[1] > 1:  # all replicas are children of one controller, and have one HTTP server
         options = options | {"instance": hashlib.sha256(f"{os.getppid()} {args['host']} {args['port']}".encode()).hexdigest()[:32]}
     settings = {name: value for name, value in sorted(args.items()) if not name.startswith("_") and name.endswith(
-        ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion"))}
+        ("_backend", "_size", "dtype", "quantization", "device", "_algorithm", "_attention", "_fusion",
+         "mem_fraction_static", "max_total_tokens"))}
     device = torch.cuda.get_device_name() if args["device"] == "cuda" else ""
     session = Session(Setup("sglang", sglang.__version__, str(args.get("quantization") or ""), options, model_config.model_path,
                             f"{settings} {device} {STATE.refused}", internals.gather, internals.group().rank(), replica,
@@ -137,7 +138,7 @@ def loader(original: Callable[..., Any], load_config: LoadConfig, model_config: 
 def _load_some(model: nn.Module, dtype: torch.dtype, device: torch.device, weights: list[tuple[str, torch.Tensor]],
                only: nn.Module) -> None:
     only.load_weights, only.quant_config = model.load_weights, getattr(model, "quant_config", None)  # type: ignore[assignment]
-    with internals.weight_scope(model), set_default_torch_dtype(dtype):
+    with internals.weight_scope(model), set_default_torch_dtype(dtype), internals.without_memory_statistics():
         DefaultModelLoader.load_weights_and_postprocess(only, iter(weights), device)
 
 
@@ -166,6 +167,7 @@ class GodwitLoader(DefaultModelLoader):
     def load_weights_and_postprocess(self, model: nn.Module, weights: Any, target_device: Any) -> None:
         session = STATE.rank
         assert session is not None
+        session.watch.stop()
         watched = Watched(session.engine, model)
         with watched.recorder:
             super().load_weights_and_postprocess(model, watched.sources(weights), target_device)
@@ -173,6 +175,7 @@ class GodwitLoader(DefaultModelLoader):
         context = (model, self._config.dtype, target_device)
         session.models.append(Model(watched, session.checkpoint or dict(self._get_all_weights(self._config, model)),
                                     partial(_load_some, *context), partial(_reload, *context)))
+        session.watch_warm_up()
 
 
 # --- in the scheduler ---
@@ -243,13 +246,15 @@ class Inside:
         # A prefill server cannot take back what it is sending, and a pipeline has no batches before its first step.
         retract = self._recompute and internals.role(scheduler) != "prefill" and scheduler.forward_ct > 0
         scheduler.pause_generation(PauseGenerationReqInput(mode="retract" if retract else "in_place"))
+        internals.disarm_watchdog(scheduler)
 
     def version(self, version: int) -> None:
         internals.drop_image_embeddings()
         PREFIXES.begin(internals.not_begun(self._scheduler))
         self.label = str(version)
         if hasattr(self._scheduler, "record_weight_version_change"):  # Older releases list no versions for a request's tokens.
-            self._scheduler.record_weight_version_change(new_version=self.label)
+            with internals.tokens_in_flight(self._scheduler):
+                self._scheduler.record_weight_version_change(new_version=self.label)
 
     def resume(self) -> None:
         if not self._was_paused:  # by somebody else, who will resume it
@@ -325,12 +330,13 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
     def ready(original: Callable[..., Any], scheduler: Any) -> Any:
         nonlocal driver
         runner = scheduler.tp_worker.model_runner
+        session.watch.stop()
         if not session.models or session.models[0].module is not runner.model:
             _cannot_follow(dict(session.setup.options), "it loaded the model in a way that Godwit cannot trace")
         elif not session.finished:
             if why := next(filter(None, (internals.why_no_updates(model.module) for model in session.models)), ""):
                 session.refuse_reloads(why)
-            session.finish(partial(internals.forward, runner))
+            session.finish(partial(internals.forward, runner), internals.graph_switch(runner))
             STATE.declared = session.declared
             driver = _Driver(session, scheduler, recompute, has_stages)
         return original(scheduler)

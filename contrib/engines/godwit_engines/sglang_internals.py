@@ -7,8 +7,8 @@ import functools
 import importlib
 import inspect
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 from unittest import mock
 
@@ -19,8 +19,8 @@ from torch import nn
 from .reachable import key_of, may_be_weights, tensors_in, tensors_of
 from .sglang_plugin import RUNNERS
 
-__all__ = ["drop_image_embeddings", "forward", "gather", "group", "not_begun", "replica", "role", "server_args", "weight_scope",
-           "why_no_updates"]
+__all__ = ["disarm_watchdog", "drop_image_embeddings", "forward", "gather", "graph_switch", "group", "not_begun", "replica", "role",
+           "server_args", "tokens_in_flight", "weight_scope", "why_no_updates", "without_memory_statistics"]
 
 
 def _find(module: str, name: str) -> Any:
@@ -81,6 +81,43 @@ def not_begun(scheduler: Any) -> list[Any]:
         return []
     bootstrap = scheduler.disagg_prefill_bootstrap_queue if role(scheduler) == "prefill" else None
     return [*scheduler.waiting_queue, *getattr(bootstrap, "queue", ()), *getattr(bootstrap, "room_waiters", ())]
+
+
+def disarm_watchdog(scheduler: Any) -> None:
+    """SGLang ends a scheduler that has a current batch and makes no step for five minutes. Its next step sets the batch again."""
+    setattr(scheduler, "cur_batch_for_debug" if hasattr(scheduler, "cur_batch_for_debug") else "cur_batch", None)
+
+
+@contextmanager
+def tokens_in_flight(scheduler: Any) -> Iterator[None]:
+    """The overlap scheduler adds a step's tokens to its requests only after it has launched the next step. In this context they
+    have placeholders for them, so that SGLang counts them for the version that has computed them."""
+    lengths: dict[Any, int] = {}
+    for step in getattr(scheduler, "inflight_steps", ()):
+        accepted = getattr(step.result, "accept_lens", None)
+        for number, request in enumerate(step.batch.reqs):
+            if not (request.finished() or request.is_retracted or request is step.batch.chunked_req):
+                lengths.setdefault(request, len(request.output_ids))
+                request.output_ids.extend([0] * (1 if accepted is None else int(accepted[number])))
+    try:
+        yield
+    finally:
+        for request, length in lengths.items():
+            del request.output_ids[length:]
+
+
+def without_memory_statistics() -> AbstractContextManager[object]:
+    """For a line of its debug log, SGLang's loader measures the free memory twice, and empties torch's cache each time."""
+    return mock.patch("sglang.srt.model_loader.loader.get_available_gpu_memory", lambda *args, **kwargs: 0.0, create=True)
+
+
+def graph_switch(runner: Any) -> Callable[[bool], None] | None:
+    """The runner computes eagerly while it has no runners of graphs. Speculative decoding relies on them."""
+    graphs = {name: getattr(runner, name, None) for name in ("decode_cuda_graph_runner", "prefill_cuda_graph_runner")}
+    if not all(hasattr(runner, name) for name in graphs) or server_args().get("speculative_algorithm"):
+        return None
+    eager = getattr(runner, "eager_runner", None)
+    return lambda use: vars(runner).update({name: each if use or each is eager else None for name, each in graphs.items()})
 
 
 def _lora_wrappers(model: nn.Module) -> list[tuple[nn.Module, str, Any]]:

@@ -11,11 +11,13 @@ import inspect
 import logging
 import os
 import socket
+import sys
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import torch
 import vllm
@@ -29,6 +31,7 @@ from vllm.model_executor.model_loader.utils import process_weights_after_loading
 from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
+from .derived import UseGraphs
 from .loading import OWN_KEYS, Watched, Worker
 from .models import Model
 from .reachable import tensors_in
@@ -43,7 +46,7 @@ log = logging.getLogger("godwit.vllm")
 
 METHODS: set[str] = set()
 """For callers of Watched.plan, which needs no list of methods."""
-STATE = Worker()
+STATE = Worker[Session]()
 ALL_REPLICAS = "all_replicas"
 """The key under which vllm_core tells its processes how many replicas of a dense model one server has on several hosts."""
 UNDRIVEN = ("vLLM has loaded the model for Godwit, but nothing makes it follow versions. Install the package godwit in "
@@ -136,10 +139,37 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
             layerwise.finalize_layerwise_reload(model, model_config)
 
 
+@contextmanager
+def _real_tokens(runner: Any) -> Iterator[None]:
+    """A dummy batch is all token 0, and is marked as padding, which a router gives to no expert."""
+    kind = next(filter(None, (getattr(sys.modules[base.__module__], "InputBatch", None) for base in type(runner).__mro__)), None)
+    if (make := getattr(kind, "make_dummy", None)) is None:
+        yield
+        return
+
+    def make_real(*args: Any, **kwargs: Any) -> Any:
+        batch = make(*args, **kwargs)
+        batch.input_ids.copy_(torch.arange(3, 3 + len(batch.input_ids)))
+        if getattr(batch, "is_padding", None) is not None:
+            batch.is_padding[:batch.num_tokens] = False
+        return batch
+    with mock.patch.object(kind, "make_dummy", make_real):
+        yield
+
+
+def _graph_switch(runner: Any) -> UseGraphs | None:
+    """The runner computes eagerly while its manager has no graphs. A draft model's graphs have other managers."""
+    manager = getattr(runner, "cudagraph_manager", None)
+    if not getattr(manager, "_graphs_captured", False) or runner.vllm_config.speculative_config:
+        return None
+    return partial(setattr, manager, "_graphs_captured")
+
+
 def _forward() -> torch.Tensor | None:
     """vLLM's dummy run, as it uses for warm-up, on fixed tokens. A stage of a pipeline may have no result."""
     runner = DRIVER.worker.model_runner
-    with DRIVER.lora.swapped(), _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode():
+    with DRIVER.lora.swapped(), _as_when_loading(runner.vllm_config, runner.model_config), torch.inference_mode(), \
+            _real_tokens(runner):
         count = min(8, runner.max_num_tokens)
         if (tokens := getattr(getattr(runner, "input_ids", None), "gpu", None)) is not None:
             tokens[:count] = torch.arange(3, 3 + count)
@@ -210,7 +240,8 @@ class GodwitLoader(DefaultModelLoader):
         settings = (config.model_config.dtype, config.model_config.quantization, config.cache_config.cache_dtype,
                     config.model_config.enforce_eager, p.tensor_parallel_size, p.pipeline_parallel_size, p.data_parallel_size,
                     p.enable_expert_parallel, getattr(config, "kernel_config", None), self.godwit.get("plain_gemm"), STATE.refused,
-                    current_platform.get_device_name())
+                    current_platform.get_device_name(), config.cache_config.gpu_memory_utilization,
+                    getattr(config.cache_config, "kv_cache_memory_bytes", None))
         session = Session(Setup(
             "vllm", vllm.__version__, str(config.model_config.quantization or ""), self.godwit, model_config.model, repr(settings),
             _gather, get_world_group().rank_in_group, unsupported=STATE.refused, on_gpu=current_platform.is_cuda(),
@@ -266,6 +297,7 @@ def before_warm_up(worker: Any) -> None:
         model.watched.forget_removed()
     if hasattr(worker, "requested_memory"):  # A worker on a CPU has none.
         leave_room(worker, (model.module for model in _session().models))
+    _session().watch_warm_up()
 
 
 def finish(worker: Any) -> None:
@@ -277,8 +309,11 @@ def finish(worker: Any) -> None:
     if not session.finished:
         if worker.vllm_config.lora_config:
             DRIVER.lora = Wrappers(model.module for model in session.models)
+        runner = getattr(worker, "model_runner", None)
+        if hasattr(runner, "on_target_weights_replaced"):  # It renews a draft model's quantised copy of the head.
+            session.after_update = torch.inference_mode()(runner.on_target_weights_replaced)
         with DRIVER.lora.swapped():
-            session.finish(_forward)
+            session.finish(_forward, _graph_switch(runner))
         session.expect_turns(UNDRIVEN)
         STATE.declared = session.declared
 

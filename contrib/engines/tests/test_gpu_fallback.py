@@ -65,7 +65,7 @@ def in_place(work):
 def a_wrong_kernel(work):
     """The failure is remembered, because a kernel that faults would end the engine at each start."""
     follows(work, gpu("write"), (0, 3, 0), "failed its self-test: writing changes", "through the engine's loader")
-    follows(work, gpu(), (0, 3, 0), "failed its self-test: writing changes", "result cached in")
+    follows(work, gpu(), (0, 3, 0), "failed its self-test: writing changes", "result cached", '"trust": ["gpu"]')
 
 
 def one_rank_of_two(work):

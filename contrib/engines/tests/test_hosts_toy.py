@@ -28,7 +28,7 @@ from mesh import Lab  # noqa: E402
 from safetensors.torch import load_file  # noqa: E402
 from test_updates import BY_LOADER, IN_PLACE, TENSOR_BYTES, shares, trouble  # noqa: E402
 
-from godwit_engines import hosts, remainders, session  # noqa: E402
+from godwit_engines import choice, hosts, remainders, session  # noqa: E402
 from godwit_engines.loading import Watched  # noqa: E402
 from godwit_engines.models import Model  # noqa: E402
 from godwit_engines.turns import Follower  # noqa: E402
@@ -212,7 +212,7 @@ def one_host_too_old(work):
 def too_little_memory(work):
     """The hosts then reload one after the other, and the engine waits for both."""
     kinds = [toy.Plain, toy.PlusOne]
-    with two_hosts(work, kinds) as (fleet, pair, versions), mock.patch.object(session, "host_memory", lambda: TENSOR_BYTES):
+    with two_hosts(work, kinds) as (fleet, pair, versions), mock.patch.object(choice, "host_memory", lambda: TENSOR_BYTES):
         fleet.join(pair[1])
         with Engine(kinds, versions, [place(fleet.current(pair[n]), pair[n], base_version=0) for n in (0, 0, 1, 1)]) as engine:
             for version in range(3):

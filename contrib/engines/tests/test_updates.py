@@ -22,6 +22,7 @@ import torch  # noqa: E402
 import toy  # noqa: E402
 from safetensors.torch import load_file, save_file  # noqa: E402
 
+from godwit_engines import verdicts  # noqa: E402
 from godwit_engines.checkpoint import Checkpoint  # noqa: E402
 from godwit_engines.loading import Watched  # noqa: E402
 from godwit_engines.session import ASLEEP  # noqa: E402
@@ -90,16 +91,19 @@ def by_tested_reload(work, kinds, unsupported, named):
         assert shares(fleet.islands[0]) == ((0, 0, len(kinds)) if unsupported else (1, 1, 1))
 
 
-def reload_that_fails(work, kinds, unsupported, named):
-    """The first start stops. The second serves, until a version needs the reload. The third has loaded that version."""
+def reload_that_fails(work, kinds, unsupported, named, does_damage):
+    """The first start stops if the test has done damage. The second has lost its cache, and serves until a version needs the
+    reload. The third has loaded that version."""
     versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
     with island(versions[0]) as (fleet, current, socket):
         host = fleet.islands[0]
         with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
-            text = trouble(host, "engine_stopped")
-            assert named in text and "Restart the engine" in text, text
-            until("the stop", engine.computing.locked)
-            assert host.served() is None
+            text = trouble(host, "engine_stopped" if does_damage else "engine_fallback")
+            assert named in text and '"trust": [' in text and "estart" in text, text
+            if does_damage:
+                until("the stop", engine.computing.locked)
+                assert host.served() is None
+        os.environ["GODWIT_CACHE"] = "/proc/no cache"
         with toy.Engine(current, socket, kinds, unsupported=unsupported) as engine:
             check(engine, versions[0], kinds, 0)
             toy.LOADED.clear()
@@ -111,7 +115,8 @@ def reload_that_fails(work, kinds, unsupported, named):
 
 
 def out_of_memory(work, error, loads, named):
-    """The loader fails in the self-test, after `loads` tensors. The next start has enough memory, and must know nothing of that."""
+    """The loader fails in the self-test, after `loads` tensors. If that has cost a restart, it does not cost another. A start
+    with other settings has enough memory, and must know nothing of it."""
     kinds, load = [toy.Plain, toy.PlusOne], toy.Net.load
     versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
 
@@ -126,8 +131,9 @@ def out_of_memory(work, error, loads, named):
             assert named in trouble(fleet.islands[0], "engine_stopped" if loads else "engine_fallback")
             if not loads:
                 check(engine, versions[0], kinds, 0)
-        assert not list(work.glob("cache/*")), "running out of memory was remembered"
-        with toy.Engine(current, socket, kinds) as engine:
+        with mock.patch.object(toy.Net, "load", short), toy.Engine(current, socket, kinds) as engine:
+            check(engine, versions[0], kinds, 0)
+        with mock.patch.dict(os.environ, {"VLLM_USE_LESS": "1"} if loads else {}), toy.Engine(current, socket, kinds) as engine:
             fleet.publish(versions[1])
             check(engine, versions[1], kinds, 1)
             assert shares(fleet.islands[0]) == (1, 1, 0)
@@ -147,6 +153,42 @@ def unordered_sums(work):
                                  process=lambda layer: setattr(layer, "columns", torch.randperm(toy.WIDTH).tolist())), \
                 toy.Engine(current, socket, kinds, unsupported="another setting"):
             assert "changes the result of a forward pass" in trouble(fleet.islands[0], "engine_stopped")
+
+
+def loader_that_does_damage(work, trust):
+    """The loader overwrites another layer when it is given a part of the model. The reload repairs that, and takes its place."""
+    kinds, load = [toy.Plain, toy.PlusOne], toy.Net.load
+    versions = [toy.checkpoint(work / f"v{n}", kinds, n) for n in range(2)]
+
+    def careless(net, weights, only=None):
+        load(net, weights, only)
+        if only is not None and hasattr(net, "_godwit"):  # after the probing
+            (net.unused if trust else net.layers["Plain"].weight.data).add_(1)
+
+    def build(net, *arguments, build=toy.Net.__init__):
+        build(net, *arguments)
+        net.register_buffer("unused", torch.zeros(4), persistent=False)
+
+    with island(versions[0]) as (fleet, current, socket), mock.patch.multiple(toy.Net, load=careless, __init__=build), \
+            toy.Engine(current, socket, kinds, trust=trust) as engine:
+        fleet.publish(versions[1])
+        check(engine, versions[1], kinds, 1)
+        assert shares(fleet.islands[0]) == ((1, 1, 0) if trust else (1, 0, 1))
+        if not trust:
+            text = trouble(fleet.islands[0], "engine_fallback")
+            assert "reloaded from disk" in text and '"trust": ["layers.Plain.weight"]' in text, text
+
+
+def upgrade(work):
+    """A remembered failure holds for one build of libgodwit."""
+    library, verdict = work / "library", verdicts.Verdict("it failed")
+    with mock.patch.object(verdicts, "library_file", lambda: str(library)):
+        library.write_bytes(b"old")
+        assert verdicts.Memory([], "", str(work / "socket")).remember({"device": verdict})
+        assert verdicts.Memory([], "", str(work / "socket")).recall("device")
+        library.write_bytes(b"new")
+        assert verdicts.Memory([], "", str(work / "socket")).recall("device") is None
+    assert Path(verdicts.library_file()).samefile(os.environ["GODWIT_LIBRARY"])
 
 
 def new_tensor(work):
@@ -219,11 +261,14 @@ def main():
         "the same on two ranks, with caches that appear while serving": (from_memory, 2, False),
         "a copy outside the model": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Global], "", "Global"),
         "an unsupported setting": (by_tested_reload, [toy.Plain, toy.PlusOne, toy.Lazy], "a setting", "a setting"),
-        "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised"),
-        "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "failed the self-test"),
+        "a reload that changes a tensor": (reload_that_fails, [toy.Plain, toy.Requantised], "a setting", "layers.Requantised", True),
+        "a reload that leaves a stale copy": (reload_that_fails, [toy.Plain, toy.GlobalOnce], "", "stale copy", False),
         "a GPU without free memory": (out_of_memory, torch.OutOfMemoryError("CUDA"), 0, "too little free memory"),
         "a reload that vLLM refuses": (out_of_memory, RuntimeError(VLLM_REFUSAL), 0, "too little free memory"),
         "memory that runs out in the middle of a reload": (out_of_memory, MemoryError(), 1, "ran out of memory"),
+        "a loader that does damage": (loader_that_does_damage, []),
+        "damage that the user knows to be harmless": (loader_that_does_damage, ["unused"]),
+        "an upgrade": (upgrade,),
         "sums that are not repeatable": (unordered_sums,),
         "a tensor that is new": (new_tensor,),
         "an engine that is put to sleep": (asleep,),

@@ -11,11 +11,13 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import torch
 from safetensors.torch import load_file, save_file
 from torch import nn
+from torch.fx.experimental.proxy_tensor import make_fx
 
 from godwit_engines.loading import Watched
 from godwit_engines.models import Model
@@ -42,6 +44,9 @@ class Plain(nn.Module):
         self.weight.data.copy_(tensor[:, self.columns])
 
     def process(self) -> None:
+        pass
+
+    def warm_up(self) -> None:
         pass
 
     def matrix(self) -> torch.Tensor:
@@ -219,14 +224,26 @@ class Net(nn.Module):
                 module.process()
 
     def forward(self) -> torch.Tensor:
+        if graph := GRAPHS.get(self):
+            return graph()
         x = torch.linspace(-1, 1, WIDTH)
         for layer in self.layers.values():
             x = layer(x)
         return x
 
 
+GRAPHS: dict[Net, Callable[[], torch.Tensor] | None] = {}
+"""Like a CUDA graph, each repeats the operations of one pass on the tensors that those had, without running the layers' code."""
 LOADED: list[str] = []
 """The tensors that any loader has been given."""
+
+
+def capture(net: Net) -> Callable[[bool], None]:
+    """Returns the switch for the graph."""
+    torch.cuda.CUDAGraph.capture_begin(None)
+    graph = GRAPHS[net] = make_fx(lambda: net())()  # noqa: PLW0108 (It must not be taken for a module.)
+    torch.cuda.CUDAGraph.capture_end(None)
+    return lambda use: GRAPHS.update({net: graph if use else None})
 
 
 def checkpoint(directory: Path, kinds: Iterable[type[Plain]], versions: dict[str, int] | int) -> Path:
@@ -242,6 +259,8 @@ def checkpoint(directory: Path, kinds: Iterable[type[Plain]], versions: dict[str
 def fresh(directory: Path, kinds: Iterable[type[Plain]], rank: int = 0, ranks: int = 1) -> torch.Tensor:
     net = Net(kinds, rank, ranks)
     net.load(load_file(directory / "model.safetensors").items())
+    for layer in net.layers.values():
+        layer.warm_up()
     return net()
 
 
@@ -249,9 +268,11 @@ class Engine:
     """Ranks that compute independently, in one process. They follow in a thread, and compute when they are asked to."""
 
     def __init__(self, directory: Path, socket: Path, kinds: list[type[Plain]], ranks: int = 1, warm_up: bool = True,
-                 unsupported: str = "", to_gpu: Callable[[Net], None] | None = None) -> None:
+                 unsupported: str = "", to_gpu: Callable[[Net], None] | None = None, graphs: str = "",
+                 trust: list[str] | None = None) -> None:
+        """`graphs` is "optional" or "fixed" for an engine that captures one after its warm-up."""
         self.nets, self.sessions = [Net(kinds, rank, ranks) for rank in range(ranks)], []
-        options = {"socket": str(socket), "instance": np.random.default_rng().bytes(16).hex()}
+        options = {"socket": str(socket), "instance": np.random.default_rng().bytes(16).hex(), "trust": trust or []}
         for rank, net in enumerate(self.nets):
             session = Session(Setup("toy", "1", "", options, str(directory), unsupported, lambda value: [value], 0, (rank, ranks),
                                     unsupported, bool(to_gpu)))
@@ -263,9 +284,14 @@ class Engine:
                 net.load(watched.sources(load_file(directory / "model.safetensors").items()))
             watched.processed()
             session.models.append(Model(watched, session.checkpoint, net.load, net.load))
-            if warm_up:
-                net()
-            session.finish(net)
+            with mock.patch.multiple(torch.cuda.CUDAGraph, capture_begin=mock.Mock(), capture_end=mock.Mock()):
+                session.watch_warm_up()
+                if warm_up:
+                    for layer in net.layers.values():
+                        layer.warm_up()
+                    net()
+                switch = capture(net) if graphs else None
+                session.finish(net, switch if graphs == "optional" else None)
             self.sessions.append(session)
         self.computing, self.follower, self._ending = threading.Lock(), Follower(self), False
         self.after_turn: Callable[[Session, bool], None] = lambda session, stopped: None

@@ -13,3 +13,14 @@ def open_library() -> ctypes.CDLL:
     except OSError as error:
         raise OSError(f"{error}. Install Godwit's wheel, which contains the library, or install Godwit on the system and run "
                       f"ldconfig, or set GODWIT_LIBRARY to the path of {SONAME}.") from None
+
+
+def library_file() -> str:
+    """The path of the library that `open_library` loads."""
+    address = ctypes.cast(open_library().godwit_engine_notice, ctypes.c_void_p).value or 0
+    with open("/proc/self/maps", errors="surrogateescape") as maps:
+        for span, *rest in (line.rstrip("\n").split(maxsplit=5) for line in maps):
+            start, end = (int(number, 16) for number in span.split("-"))
+            if start <= address < end:
+                return rest[-1]
+    return ""

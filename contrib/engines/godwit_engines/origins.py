@@ -1,0 +1,255 @@
+"""Watches an engine warm up, and notes where the contents of each storage come from.
+
+An origin says whether torch has computed the contents from weights, and how much of that work it could show: a Triton kernel, for
+one, writes through a raw pointer. Where it has shown all, the operations are kept, so that they can be repeated on other weights.
+
+The watch stands aside while a model is compiled or a CUDA graph is captured, so both are what they would be without it. What a graph
+writes needs no watching, since it is written again at each replay.
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+from unittest import mock
+
+import torch
+from torch.multiprocessing.reductions import StorageWeakRef
+from torch.utils._python_dispatch import _disable_current_modes
+
+from .reachable import bytes_of, key_of, memory_of
+from .unfilled import ALLOCATIONS, Filling, fill
+
+__all__ = ["Hidden", "Origin", "Recipe", "Watch"]
+
+aten = torch.ops.aten
+_FILLS = {aten.zeros, aten.ones, aten.full, aten.zeros_like, aten.ones_like, aten.full_like, aten.new_zeros, aten.new_ones,
+          aten.new_full}
+_STEPS_MAX = 4096
+"""A longer computation is not kept. Activations soon exceed this, because a step counts once for each way that leads to it."""
+_LITERAL_BYTES_MAX = 1 << 20
+_BELOW_MODES = torch._C._dispatch_keyset_full_after(torch._C.DispatchKey.Python)
+_NUMBERS = itertools.count()
+
+
+class Hidden(enum.IntEnum):
+    """What may have gone into a storage without being seen."""
+
+    NOTHING = 0
+    OVERWRITING = 1
+    """It, or something that it was computed from, began as zeros or another constant, over which a kernel may have written."""
+    ANYTHING = 2
+
+
+@dataclass(eq=False, slots=True)
+class Origin:
+    """Of one storage. The reference is weak, and keeps the storage's key from being used again."""
+
+    storage: StorageWeakRef
+    is_found: bool
+    """The storage was not seen to be allocated."""
+    hidden: Hidden
+    from_weights: bool = False
+    last: _Step | None = None
+    """The last operation that has written it, unless `steps` exceeds the limit."""
+    steps: int = 0
+    writes: int = 0
+
+
+@dataclass(eq=False, slots=True)
+class _View:
+    origin: Origin
+    dtype: torch.dtype
+    place: tuple[Any, ...]
+
+    def within(self, memory: torch.Tensor) -> torch.Tensor:
+        return torch.empty(0, dtype=self.dtype, device=memory.device).set_(memory.untyped_storage(), *self.place)
+
+
+@dataclass(eq=False, slots=True)
+class _Step:
+    func: Callable[..., Any]
+    arguments: Any
+    inputs: list[Origin]
+    results: list[Origin | None]
+    earlier: list[_Step]
+    number: int = field(default_factory=_NUMBERS.__next__)
+
+
+def _map(value: Any, kind: type, change: Callable[[Any], Any]) -> Any:
+    if isinstance(value, kind):
+        return change(value)
+    if isinstance(value, dict):
+        return {name: _map(item, kind, change) for name, item in value.items()}
+    return [_map(item, kind, change) for item in value] if isinstance(value, (list, tuple)) else value
+
+
+def _tensors(value: Any) -> list[torch.Tensor]:
+    found: list[torch.Tensor] = []
+    _map(value, torch.Tensor, found.append)
+    return found
+
+
+class Recipe:
+    """The operations by which a storage was computed, as far as they were kept."""
+
+    def __init__(self, origin: Origin) -> None:
+        steps, todo = set(), [origin.last] if origin.last else []
+        while todo:
+            if (step := todo.pop()) not in steps:
+                steps.add(step)
+                todo += step.earlier
+        self._origin, self._steps = origin, sorted(steps, key=lambda step: step.number)
+        self._found = {each for step in steps for each in step.inputs if each.is_found}
+        self.weights = {each.storage.cdata for each in self._found | {origin} if each.from_weights and each.is_found}
+        """The keys of the weights that it reads."""
+
+    @torch.inference_mode()
+    def run(self, moved: Callable[[int], torch.Tensor | None]) -> torch.Tensor:
+        """Returns the storage's bytes for the present weights, in new memory. `moved` finds storages that have moved, by key."""
+        memory = {}
+        for origin in self._found:
+            if (data := moved(origin.storage.cdata)) is None and (data := memory_of(origin.storage)) is None:
+                raise LookupError("one of its inputs has been freed")
+            memory[origin] = data.clone() if origin.writes else data
+        for step in self._steps:
+            args, kwargs = _map(step.arguments, _View, lambda view: view.within(memory[view.origin]))
+            for result, tensor in zip(step.results, _tensors(step.func(*args, **kwargs)), strict=True):
+                if result:
+                    if step.func in ALLOCATIONS:
+                        fill(tensor)
+                    memory[result] = bytes_of(tensor.untyped_storage())
+        return memory[self._origin]
+
+
+class Watch(Filling):
+    """For all models of one worker, in the thread that loads them and warms them up."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.origins: dict[int, Origin] = {}
+        """By the key of a storage."""
+        self.inspected: set[int] = set()
+        """The keys of the weights of which the engine has made Python numbers."""
+        self.has_run = self.has_captured = False
+        self._running, self._capturing, self._sweep_at = ExitStack(), ExitStack(), 0
+
+    def note_loaded(self, storages: Iterable[StorageWeakRef], weights: set[int]) -> None:
+        """Those of a loaded model's storages that are not among the `weights` hold constants."""
+        for storage in storages:
+            self.origins.setdefault(storage.cdata, Origin(storage, True, Hidden.NOTHING)).from_weights |= storage.cdata in weights
+
+    def start(self) -> None:
+        def compiling(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+            with _disable_current_modes():  # torch does this itself when it compiles just in time.
+                return original(*args, **kwargs)
+
+        def begin_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+            original(*args, **kwargs)
+            self.has_captured = True
+            self._capturing.enter_context(_disable_current_modes())
+
+        def end_capture(original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+            self._capturing.close()
+            original(*args, **kwargs)
+
+        def to_list(original: Callable[..., Any], tensor: torch.Tensor) -> Any:
+            self._inspect([tensor])
+            return original(tensor)
+
+        self.stop()
+        with suppress(ImportError, AttributeError):  # Older releases of torch do not compile ahead of time.
+            from torch._dynamo import aot_compile
+            self._wrap(aot_compile, "aot_compile_fullgraph", compiling)
+        self._wrap(torch.cuda.CUDAGraph, "capture_begin", begin_capture)
+        self._wrap(torch.cuda.CUDAGraph, "capture_end", end_capture)
+        self._wrap(torch.Tensor, "tolist", to_list)
+        self._running.enter_context(self)
+        self.has_run = True
+
+    def stop(self) -> None:
+        self._capturing.close()
+        self._running.close()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        self.start()
+        try:
+            yield
+        finally:
+            self.stop()
+
+    def _wrap(self, owner: object, name: str, wrapper: Callable[..., Any]) -> None:
+        original = getattr(owner, name)
+        self._running.enter_context(mock.patch.object(owner, name, lambda *args, **kwargs: wrapper(original, *args, **kwargs)))
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        kwargs = kwargs or {}
+        if types or not isinstance(func, torch._ops.OpOverload) or torch.compiler.is_compiling():
+            return func(*args, **kwargs)
+        given = _tensors((args, kwargs))
+        if func.namespace == "aten" or not given or "c10d" in func.namespace:
+            out = super().__torch_dispatch__(func, types, args, kwargs)
+        else:  # Attention and experts are such operators, written in Python, and that is where layers derive their tensors.
+            keys = torch._C._dispatch_keys(given[0])
+            for tensor in given[1:]:
+                keys = keys | torch._C._dispatch_keys(tensor)
+            with self:
+                out = func.redispatch(keys & _BELOW_MODES, *args, **kwargs)
+        try:
+            self._note(func, args, kwargs, given, out)
+        except Exception:  # Tensors come in many kinds, and none of them may end the engine.
+            for tensor in _tensors(out):
+                self.origins.pop(key_of(tensor), None)
+        return out
+
+    def _origin(self, tensor: torch.Tensor, is_found: bool = True) -> Origin:
+        if (origin := self.origins.get(key := key_of(tensor))) is None:
+            if len(self.origins) > self._sweep_at:
+                self.origins = {key: each for key, each in self.origins.items() if not each.storage.expired()}
+                self._sweep_at = 2 * len(self.origins) + 4096
+            storage = tensor.untyped_storage() if key else torch.UntypedStorage()
+            origin = self.origins[key] = Origin(StorageWeakRef(storage), is_found, Hidden.ANYTHING if is_found else Hidden.NOTHING)
+        return origin
+
+    def _view(self, t: torch.Tensor) -> _View | torch.Tensor:
+        return t if t.is_meta else _View(self._origin(t), t.dtype, (t.storage_offset(), t.shape, t.stride()))
+
+    def _inspect(self, tensors: Iterable[torch.Tensor]) -> None:
+        for origin in filter(None, (self.origins.get(key_of(tensor)) for tensor in tensors)):
+            if origin.from_weights and origin.hidden < Hidden.ANYTHING:
+                self.inspected |= Recipe(origin).weights
+
+    def _note(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], given: list[torch.Tensor], out: Any) -> None:
+        results, old, hidden = _tensors(out), {key_of(tensor) for tensor in given}, Hidden.NOTHING
+        written = [tensor for number, argument in enumerate(func._schema.arguments if func._schema.is_mutable else ())
+                   if argument.alias_info and argument.alias_info.is_write
+                   for tensor in _tensors(args[number] if number < len(args) else kwargs.get(argument.name))]
+        is_repeatable = func.namespace == "aten"
+        if func is aten.lift_fresh.default:  # Python numbers, or else memory of NumPy's, which cannot be resized
+            is_repeatable = out.untyped_storage().resizable() and out.nbytes <= _LITERAL_BYTES_MAX
+            hidden, old, given = Hidden.NOTHING if out.untyped_storage().resizable() else Hidden.ANYTHING, set(), []
+            func, args = out.clone().clone if is_repeatable else func, ()
+        elif func in ALLOCATIONS or func.overloadpacket in _FILLS:
+            hidden = Hidden.ANYTHING if func in ALLOCATIONS else Hidden.OVERWRITING
+            if given:  # Only the shape of the argument is used.
+                args, kwargs, given = (torch.empty_like(args[0], device="meta"), *args[1:]), kwargs | {"device": out.device}, []
+        elif not is_repeatable:
+            hidden = Hidden.ANYTHING
+        elif isinstance(out, (bool, int, float)) and torch.Tag.data_dependent_output in func.tags:
+            self._inspect(given)
+        made = [None if key_of(tensor) in old else self._origin(tensor, is_found=False) for tensor in results]
+        if not written and not any(made):
+            return
+        inputs = [self._origin(tensor) for tensor in given]
+        steps = 1 + sum(origin.steps for origin in set(inputs)) if is_repeatable and 0 not in old else _STEPS_MAX + 1
+        step = None if steps > _STEPS_MAX else _Step(func, _map((args, kwargs), torch.Tensor, self._view), inputs, made,
+                                                     [origin.last for origin in inputs if origin.last])
+        hidden, from_weights = max([hidden, *(origin.hidden for origin in inputs)]), any(origin.from_weights for origin in inputs)
+        for origin in (*filter(None, made), *map(self._origin, written)):
+            origin.hidden, origin.from_weights = max(origin.hidden, hidden), origin.from_weights or from_weights
+            origin.last, origin.steps, origin.writes = step, min(steps, _STEPS_MAX + 1), origin.writes + 1

@@ -1,0 +1,83 @@
+"""Gives new memory known contents, so that a tensor which nothing has written can be told from the result of a kernel.
+
+It also makes two loads of the same weights equal in their padding and in their workspaces.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from .reachable import bytes_of, key_of
+
+__all__ = ["ALLOCATIONS", "Filling", "fill", "is_uniform", "is_untouched", "spare_pools"]
+
+aten = torch.ops.aten
+ALLOCATIONS = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
+               aten.new_empty_strided.default}
+_PATTERN = 0x11
+"""Zeros would not do, because weights may be zeros."""
+_BYTES_MAX = 1 << 30
+"""A larger allocation is a KV cache or a staging buffer, whose pages should not be touched."""
+_POOLS: list[int] = []
+"""The threads that are allocating from a pool of the engine's."""
+
+
+@functools.cache
+def spare_pools() -> None:
+    """A pool of the engine's own may hand out addresses that have no memory yet, as SGLang's for the KV cache does."""
+    use = torch.cuda.use_mem_pool
+
+    @contextmanager
+    def use_mem_pool(*args: Any, **kwargs: Any) -> Iterator[None]:
+        _POOLS.append(threading.get_ident())
+        try:
+            with use(*args, **kwargs):
+                yield
+        finally:
+            _POOLS.remove(threading.get_ident())
+
+    torch.cuda.use_mem_pool = torch.cuda.memory.use_mem_pool = use_mem_pool
+
+
+def fill(tensor: torch.Tensor) -> None:
+    """For the result of one of `ALLOCATIONS`."""
+    if type(tensor) is torch.Tensor and key_of(tensor) and not tensor.is_meta and tensor.untyped_storage().nbytes() <= _BYTES_MAX \
+            and threading.get_ident() not in _POOLS:
+        with torch._C._DisableTorchDispatch():
+            bytes_of(tensor.untyped_storage()).fill_(_PATTERN)
+
+
+def is_uniform(tensor: torch.Tensor) -> bool:
+    """Whether all elements have the same bits."""
+    if not key_of(tensor):
+        return False
+    elements = tensor.detach().contiguous().reshape(-1).view(torch.uint8).view(tensor.numel(), -1)
+    return torch.equal(elements.amin(0), elements.amax(0))
+
+
+def is_untouched(tensor: torch.Tensor) -> bool:
+    """Whether it still holds what `fill` has written."""
+    return bool(key_of(tensor)) and all(int(end) == _PATTERN for end in bytes_of(tensor.untyped_storage()).aminmax())
+
+
+class Filling(TorchDispatchMode):
+    """Fills what is allocated in its context."""
+
+    supports_higher_order_operators = True
+
+    @classmethod
+    def ignore_compile_internals(cls) -> bool:
+        return True
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
+        out = func(*args, **(kwargs or {}))
+        if func in ALLOCATIONS:
+            fill(out)
+        return out
