@@ -115,6 +115,7 @@ spec:
               until [ -e $current ]; do sleep 1; done
               exec python3 -m sglang.launch_server --model-path "`realpath $current`" --host 127.0.0.1 --port 8000 \
                 --model-loader-extra-config '{"socket": "/run/godwit/godwitd.sock", "in_process": true}'
+          env: [{name: HOME, value: /cache}]
           resources: {limits: {nvidia.com/gpu: "1"}}
           # Both hooks begin at once; the engine must outlive the requests under way.
           lifecycle:
@@ -125,7 +126,13 @@ spec:
           volumeMounts:
             - {name: state, mountPath: /var/lib/godwit, readOnly: true}
             - {name: run, mountPath: /run/godwit, readOnly: true}
+            - {name: shm, mountPath: /dev/shm}
+            - {name: cache, mountPath: /cache}
       volumes:
+        # Several GPUs need more shared memory than a container's 64 MiB.
+        - {name: shm, emptyDir: {medium: Memory}}
+        # Compiled kernels and the self-test's results outlast a restart of the engine's container.
+        - {name: cache, emptyDir: {}}
         - {name: run, emptyDir: {}}
         - {name: config, configMap: {name: godwit-island}}
         - {name: credentials, secret: {secretName: godwit-island, defaultMode: 0440}}

@@ -9,7 +9,7 @@ ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded tes
 	'test_vllm $(call short_or_long,in-process http,)' \
 	'test_vllm_serving $(call short_or_long,pause room,)' \
 	'test_sglang $(call short_or_long,experts,)' \
-	'test_sglang_serving $(call short_or_long,direct_calls,)' \
+	'test_sglang_serving $(call short_or_long,direct_calls long_stop,)' \
 	'test_pool $(call short_or_long,sglang,)' \
 	'test_zoo $(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)' 'test_zoo --table'
 
@@ -86,6 +86,7 @@ gpu-libraries/ready: $(VENV)/ready
 check-gpu-paths: all gpu-libraries/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_paths.py $(GPU_PATHS_FLAGS)
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_vllm_lora.py
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_gpu_warm_up.py
 
 bench-engines: all gpu-libraries/ready
 	for b in bench_moe bench_packed bench_attach bench_vllm; do \

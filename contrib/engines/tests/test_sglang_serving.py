@@ -14,6 +14,7 @@ import os
 import re
 import sys
 import tempfile
+import time
 import traceback
 import urllib.request
 from collections.abc import Iterator
@@ -145,6 +146,31 @@ def lora_by_loader(work: Path) -> None:
     lora(work, "--dtype float16", "bytes_by_loader")
 
 
+def long_stop(work: Path) -> None:
+    """A stop outlasts SGLang's watchdog while a request runs. The token that was in flight counts for the version that made it."""
+    checkpoints, hold = zoo.versions("qwen3", work), work / "hold"
+    with island(checkpoints[0], [setup("--watchdog-timeout 6", stand_in="hold_commits")], env={"PROBE_HOLD": str(hold)}) as here, \
+            ThreadPoolExecutor() as pool:
+        server, = here.servers
+        here.settle()
+        unchanged = scores(generate(here.gates[0], PROMPTS[0], 60))
+        post(f"{server.url}/flush_cache")
+        post(f"{server.url}/slow_down", forward_sleep_time=0.5)
+        running = pool.submit(generate, here.gates[0], PROMPTS[0], 60)
+        until("the request runs", lambda: len(re.findall(r"#new-token: 9,", server.text())) == 2, 120)
+        hold.write_text("resumed")
+        here.publish(checkpoints[1])
+        until("the stop", hold.with_suffix(".reached").exists, 120)
+        time.sleep(13)  # The watchdog looks every 3 s.
+        hold.unlink()
+        here.settle()
+        post(f"{server.url}/slow_down", forward_sleep_time=None)
+        reply = running.result()
+        assert "watchdog timeout" not in server.text() and "'disable_overlap_schedule': True" not in Path(server.log.name).read_text()
+    first_new = next(n for n, (got, old) in enumerate(zip(scores(reply), unchanged, strict=True)) if got != old)
+    assert [(span["version"], span["start"]) for span in reply["meta_info"]["weight_versions"]] == [("0", 0), ("1", first_new)]
+
+
 def pipeline(work: Path) -> None:
     """A request that runs across a commit has each token computed by one version in both stages. With its KV cache recomputed,
     it goes on as the new version would have from there."""
@@ -237,7 +263,7 @@ def direct_calls(work: Path) -> None:
         assert server.complete(PROMPTS[0], True, None) == fresh[0]["generated"][0]
 
 
-STORIES = {story.__name__: story for story in (lora, lora_by_loader, pipeline, prefill_and_decode, direct_calls)}
+STORIES = {story.__name__: story for story in (lora, lora_by_loader, long_stop, pipeline, prefill_and_decode, direct_calls)}
 
 
 def main() -> int:
