@@ -112,8 +112,11 @@ class Caches:
     def written(self) -> list[torch.Tensor]:
         return [t for module in self._modules.values() for t in module.written()]
 
-    def new_values(self) -> list[Any]:
-        return [value for module in self._modules.values() for _, _, new in module.changes() for value in new.values()]
+    def new_values(self, name: str) -> list[tuple[Any, Any]]:
+        """What a module has been given, each with its key in its holder, and the buffers that it has written."""
+        if (module := self._modules.get(name)) is None:
+            return []
+        return [*(item for _, _, new in module.changes() for item in new.items()), *(("", t) for t in module.written())]
 
     def find(self, weights: Collection[int] = (), modules: Iterable[str] | None = None) -> list[Cache]:
         """`weights`: the keys of more storages that are kept up to date, so that a view of one is no cache."""

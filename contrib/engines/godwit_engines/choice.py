@@ -66,7 +66,7 @@ class Choice:
         try:
             doubt = derived.doubt_all(earlier) if earlier else derived.judge(use_graphs)
         except Exception as error:  # It may be a fault of the GPU, after which this process can do nothing more.
-            self._memory.remember({"warm-up": Verdict(f"testing the tensors of warm-up raised {type(error).__name__}", "*")})
+            self._memory.remember({"warm-up": Verdict(f"testing the tensors of warm-up raised {type(error).__name__}", "warm-up")})
             raise
         watch.origins.clear()
         no_gpu = self._share(unsupported, doubt)
@@ -75,7 +75,7 @@ class Choice:
             for model in self._models:
                 model.leave_to_disk(model.by_loader(), no_loader.why)
         self._keep_remainders()
-        self.no_reload = self.no_reload or test.reload()
+        self.no_reload = next(filter(None, setup.gather(self.no_reload)), PASSED) or test.reload()
         if test.damage:
             self.must_restart = _notice("Restart the engine once" if test.is_remembered else
                                         "Set GODWIT_CACHE to a writable directory and restart the engine", test.damage)

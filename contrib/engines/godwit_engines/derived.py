@@ -25,6 +25,7 @@ from .models import Model
 from .origins import Hidden, Origin, Recipe, Watch
 from .passes import Passes
 from .reachable import Path, bytes_of, digest, is_compiled, key_of, layers_of, may_be_weights, name_of, tensors_in, tensors_of
+from .unfilled import checksum
 from .unloaded import SMALL_BYTES
 from .verdicts import PASSED, Trust, Verdict
 
@@ -39,6 +40,7 @@ class _Suspect:
     model: Model
     module: str
     owner: nn.Module
+    layer: nn.Module
     path: Path
     tensor: torch.Tensor
     origin: Origin | None
@@ -58,7 +60,7 @@ class _Suspect:
         self.model.doubt(self.name, self.tensor, self.module, Recipe(self.origin).weights if self.origin else set())
 
     def is_seen_from_weights(self) -> bool:
-        return self.origin is not None and self.origin.from_weights and self.origin.hidden < Hidden.ANYTHING
+        return self.origin is not None and self.origin.is_seen_from_weights()
 
 
 @contextmanager
@@ -79,16 +81,17 @@ class Derived:
     def __init__(self, models: Sequence[Model], setup: Setup, watch: Watch, passes: Passes, trust: Trust) -> None:
         self._models, self._setup, self._watch, self._passes, self._trust = models, setup, watch, passes, trust
         self._weights = {key for model in models for key in model.watched.loaded_from_weights}
+        self._was_watched = watch.has_run
         self.without_graphs = PASSED
         """The tensor, if any, for whose sake the engine no longer uses its CUDA graphs."""
 
     def judge(self, use_graphs: UseGraphs | None) -> Verdict:
         """Returns a tensor that is in doubt. The models know of all of them, and of those that they have to compute again."""
-        try:
-            return self._keep_up_to_date(self._find_derived(), use_graphs)
-        finally:
-            for model in self._models:
-                model.watched.caches.drop(self._weights)
+        has_graphs = self._any(self._watch.has_captured or (self._setup.on_gpu and not self._was_watched))
+        verdict = self._keep_up_to_date(self._find_derived(), has_graphs, use_graphs)
+        for model in self._models if self.without_graphs or not has_graphs else ():  # A graph may use whatever is there.
+            model.watched.caches.drop(self._weights)
+        return verdict
 
     def doubt_all(self, verdict: Verdict) -> Verdict:
         """Instead of `judge`, without any forward pass."""
@@ -97,8 +100,7 @@ class Derived:
                 suspect.doubt()
         return verdict
 
-    def _keep_up_to_date(self, derived: list[_Suspect], use_graphs: UseGraphs | None) -> Verdict:
-        has_graphs = self._any(self._watch.has_captured or (self._setup.on_gpu and not self._watch.has_run))
+    def _keep_up_to_date(self, derived: list[_Suspect], has_graphs: bool, use_graphs: UseGraphs | None) -> Verdict:
         if not self._any(derived) or (not has_graphs and not self._try_dropping(derived)):
             return PASSED
         for suspect in derived:
@@ -131,47 +133,56 @@ class Derived:
         """By the key of the storage."""
         suspects: dict[int, _Suspect] = {}
         layers: dict[int, set[tuple[Model, str]]] = {}
-        compiled: set[int] = set()
+        new, compiled = set[int](), set[int]()
         for model in self._models:
-            new, layer_of = [*model.watched.caches.new_values(), *model.watched.caches.written()], layers_of(model.module)
-            keys = {key_of(tensor) for value in new for tensor in tensors_in(value) if may_be_weights(tensor)}
-            compiled.update(key_of(tensor) for value in filter(is_compiled, new) for tensor in tensors_in(value))
-            for name, module in model.watched.modules().items():
-                for path, tensor in tensors_of(module).items():
-                    key, origin = key_of(tensor), self._watch.origins.get(key_of(tensor))
-                    suspect = _Suspect(model, name, module, path, tensor, origin, is_remote=key not in keys)
-                    if key and key not in self._weights and tensor.numel() and (key in keys or (origin and origin.from_weights)):
+            layer_of, modules = layers_of(model.module), model.watched.modules()
+            for name, module in modules.items():
+                tensors = tensors_of(module)
+                reached = set(map(key_of, tensors.values()))
+                for attribute, value in model.watched.caches.new_values(name):
+                    held = list(filter(may_be_weights, tensors_in(value)))
+                    new.update(map(key_of, held))
+                    compiled.update(map(key_of, held) if held and is_compiled(value) else ())
+                    tensors |= {(attribute, number): t for number, t in enumerate(held) if key_of(t) not in reached}
+                for path, tensor in tensors.items():
+                    if (key := key_of(tensor)) and key not in self._weights and tensor.numel():
                         if key not in suspects or len(path) < len(suspects[key].path):
-                            suspects[key] = suspect
-                        layers.setdefault(key, set()).update([(model, layer_of[name])] if layer_of.get(name) else ())
+                            suspects[key] = _Suspect(model, name, module, modules.get(layer_of.get(name, name), module), path, tensor,
+                                                     self._watch.origins.get(key))
+                        layers.setdefault(key, set()).update([(model, layer_of[name])] if name in layer_of else ())
         for key, suspect in suspects.items():
-            suspect.is_remote |= key in compiled or len(layers[key]) > 1
-        return suspects
+            suspect.is_remote = key not in new or key in compiled or len(layers[key]) > 1
+        return {key: suspect for key, suspect in suspects.items() if key in new or (suspect.origin and suspect.origin.from_weights)}
 
     def _may_matter(self, suspect: _Suspect) -> bool:
         origin = suspect.origin
         if self._trust(suspect.name):
             return False
-        if origin and origin.from_weights and (origin.last or suspect.is_seen_from_weights()):
+        if origin and origin.from_weights and (origin.last or origin.is_seen_from_weights()):
             return True
-        return not suspect.is_remote and (not origin or origin.hidden > Hidden.NOTHING or self._may_hold_numbers(suspect))
+        if suspect.is_remote or (origin and origin.writes == 1 and origin.unfilled is not None
+                                 and torch.equal(origin.unfilled, checksum(suspect.tensor))):
+            return False
+        return not origin or origin.hidden > Hidden.NOTHING or self._may_hold_numbers(suspect)
 
     def _is_inspected(self, suspect: _Suspect) -> bool:
-        """Whether the engine has made Python numbers of the weights of its module, on which any branch or factor may depend."""
-        return bool(self._watch.inspected) and any(
-            key_of(tensor) in self._watch.inspected for inner in suspect.owner.modules() for tensor in tensors_of(inner).values())
+        """Whether the engine has made Python numbers of the weights of its layer, on which any branch or factor may depend."""
+        inspected = self._watch.inspected()
+        return bool(inspected) and any(key_of(t) in inspected for inner in suspect.layer.modules() for t in tensors_of(inner).values())
 
     def _may_hold_numbers(self, suspect: _Suspect) -> bool:
-        return suspect.tensor.nbytes <= SMALL_BYTES and suspect.tensor.is_floating_point() and self._is_inspected(suspect)
+        return self._is_inspected(suspect) and (suspect.tensor.nbytes <= SMALL_BYTES or bool(suspect.memory().any()))
 
     def _find_recipe(self, suspect: _Suspect) -> None:
-        if suspect.origin and suspect.origin.last:
-            recipe = Recipe(suspect.origin)
-            if self._is_inspected(suspect) if suspect.origin.from_weights else self._may_hold_numbers(suspect):
-                return
-            with suppress(Exception):  # The operations are the engine's, and may also run out of memory.
-                if not recipe.weights & self._watch.inspected and torch.equal(self._again(recipe)(), suspect.memory()):
-                    suspect.recipe = recipe
+        if not (suspect.origin and suspect.origin.last):
+            return
+        recipe = Recipe(suspect.origin)
+        if recipe.has_unknown_input or recipe.weights & self._watch.inspected() or (
+                self._is_inspected(suspect) if suspect.origin.from_weights else self._may_hold_numbers(suspect)):
+            return
+        with suppress(Exception):  # The operations are the engine's, and may also run out of memory.
+            if torch.equal(self._again(recipe)(), suspect.memory()):
+                suspect.recipe = recipe
 
     def _find_derived(self) -> list[_Suspect]:
         """Tells the models' caches which tensors are harmless, and returns the others."""
@@ -189,7 +200,8 @@ class Derived:
 
     def _not_written_by_each_pass(self) -> tuple[dict[int, _Suspect], list[_Suspect]]:
         def state(suspect: _Suspect) -> tuple[int, bytes]:
-            return suspect.origin.writes if suspect.origin else 0, digest(suspect.tensor)
+            """Weights may share a storage with scratch memory, so for them other contents prove nothing."""
+            return suspect.origin.overwrites if suspect.origin else 0, b"" if suspect.is_seen_from_weights() else digest(suspect.tensor)
 
         with self._watch.running():
             self._passes.run(1)
@@ -205,17 +217,22 @@ class Derived:
     def _needed(self, suspects: list[_Suspect]) -> list[_Suspect]:
         """A kernel may write the same values in every pass, which shows only if they were cleared before."""
         cleared = [suspect for suspect in suspects if not suspect.is_remote]
-        foreign = [each for each in cleared if self._watch.has_run and not (each.origin and each.origin.writes)]
+        if not self._any(cleared):
+            return suspects
+        self._passes.find_expected()
+        has_results = self._passes.have_results()
+        wanted = {suspect: digest(suspect.tensor) for suspect in cleared if suspect.is_seen_from_weights()}
+        with _cleared(cleared):
+            self._passes.run(1)
+            written = [suspect for suspect in cleared if suspect.memory().any()
+                       and (suspect not in wanted or digest(suspect.tensor) == wanted[suspect])]
+        foreign = [each for each in cleared if self._was_watched and has_results and each not in written
+                   and each.model is self._models[0] and not (each.origin and each.origin.writes)]
         harmless: set[_Suspect] = set()
-        if self._any(cleared):
-            with _cleared(cleared):
-                self._passes.run(1)
-                harmless.update(suspect for suspect in cleared if suspect.memory().any())
-        if self._any(foreign := [suspect for suspect in foreign if suspect not in harmless]):
-            self._passes.find_expected()
-            with _cleared(foreign):
-                if self._passes.are_as_expected() and not self._passes.failure:
-                    harmless.update(foreign)
+        for some in (some for some in (written, foreign) if self._any(some)):
+            with _cleared(some):
+                if self._passes.are_as_expected() or not has_results:
+                    harmless.update(some)
         return [suspect for suspect in suspects if suspect not in harmless]
 
     def _try_dropping(self, suspects: list[_Suspect]) -> str:

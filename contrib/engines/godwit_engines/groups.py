@@ -19,7 +19,6 @@ import torch
 from torch import nn
 
 from .reachable import Path, bytes_of, contents, holders, key_of, may_be_weights, name_of, put, tensors_of
-from .unfilled import Filling
 from .unloaded import SMALL_BYTES, Unloaded
 
 __all__ = ["Group", "Load", "Only", "Pairs", "Tensors", "Untrusted", "batches", "copy_result", "is_out_of_memory", "load_groups",
@@ -124,11 +123,8 @@ def loaded(groups: Sequence[Group], tensor: Callable[[str], torch.Tensor], load:
             unused = {name: kind for group in groups for name, kind in group.unused.items()}
             zeros = {(shape, dtype): torch.zeros(shape, dtype=dtype, device=device if prod(shape) <= _ZEROS_ON_DEVICE else "cpu")
                      for shape, dtype in set(unused.values())}
-            given = [*((name, tensor(name)) for group in groups for name in group.names),
-                     *((name, zeros[kind].detach()) for name, kind in unused.items())]
-            with Filling():
-                load(given, Only(modules))
-            del given
+            load([*((name, tensor(name)) for group in groups for name in group.names),
+                  *((name, zeros[kind].detach()) for name, kind in unused.items())], Only(modules))
         yield {name: {path: t.detach() for path, t in tensors_of(module).items()} for name, module in modules.items()}
         undo = {group: parameters for group, parameters in undo.items() if not group.captured}
     finally:

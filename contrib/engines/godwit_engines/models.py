@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
 import godwit
@@ -27,7 +28,7 @@ Reload = Callable[[Iterable[tuple[str, torch.Tensor]]], None]
 class Model:
     def __init__(self, watched: Watched, checkpoint: Mapping[str, torch.Tensor], load: Load, reload: Reload) -> None:
         self.watched, self.module, self.checkpoint = watched, watched.model, checkpoint
-        self._load, self._reload = load, reload
+        self._engine_load, self._reload, self._is_ready = load, reload, False
         self._names = set(checkpoint)
         self.plans: dict[str, Plan] = {}
         """By checkpoint tensor. Those of `groups` have the reason why they are not patched in place."""
@@ -40,9 +41,15 @@ class Model:
         self.unprepared: list[Group] = []
         """The groups that the version which was prepared last changes, but that have to be loaded in its pause."""
         self._computed: list[tuple[StorageWeakRef, Callable[[], torch.Tensor]]] = []
-        self._doubted: dict[str, StorageWeakRef] = {}
+        self.doubted: dict[str, StorageWeakRef] = {}
+        self._beneath = functools.cache(watched.beneath)
         self._due: set[Group] = set()
         self._parameters: list[torch.Tensor] = []
+
+    def _load(self, weights: list[tuple[str, torch.Tensor]], only: torch.nn.Module) -> None:
+        """Probing and the self-test compare whole results, with the parts that the loader leaves unfilled."""
+        with nullcontext() if self._is_ready else Filling():
+            self._engine_load(weights, only)
 
     # --- setting up ---
 
@@ -53,12 +60,12 @@ class Model:
 
     def doubt(self, name: str, tensor: torch.Tensor, module: str, weights: set[int]) -> None:
         """The tensor may come from these storages, or from any weights of its module or of the nearest above that has some."""
-        while not (roots := self.watched.beneath(module)) and module:
+        while not (roots := self._beneath(module)) and module:
             module = module.rpartition(".")[0]
         storages = self.watched.recorder.storages
         self.stale.update(root.found.name for some in (roots, *(storages[key].roots for key in weights & storages.keys()))
                           for root in some)
-        self._doubted[name] = StorageWeakRef(tensor.untyped_storage())
+        self.doubted[name] = StorageWeakRef(tensor.untyped_storage())
         self.watched.caches.ignore([tensor])
 
     def from_weights(self) -> set[int]:
@@ -72,7 +79,7 @@ class Model:
         for memory, offsets in self.watched.first_bytes():
             known = storages[keys.get(key_of(memory), key_of(memory))]
             yield known.name or min(root.found.name for root in known.roots), memory, offsets
-        yield from ((name, data, [0]) for name, storage in self._doubted.items() if (data := memory_of(storage)) is not None)
+        yield from ((name, data, [0]) for name, storage in self.doubted.items() if (data := memory_of(storage)) is not None)
 
     def share(self, copies: godwit.Engine, others: Sequence[Model], workers: int, replicas: int = 1) -> None:
         """Gives the daemon the weights that it can patch, and host copies of those that go through the loader."""
@@ -111,7 +118,7 @@ class Model:
 
     def ready(self) -> None:
         """Ends the setting up, and lets go of the checkpoint's files and of all that only the setting up needed."""
-        self.checkpoint = {}
+        self.checkpoint, self._is_ready = {}, True
         self.plans = {name: Plan(plan.found, plan.reason, plan.text) for name, plan in self.plans.items()}
         self.watched.recorder.storages.clear()
         self.watched.storages.clear()
@@ -198,7 +205,7 @@ class Model:
         self.watched.caches.drop()
         shared, wanted = self._shared(), self.watched.recorder.roots
         names = [*wanted, *(name for name in checkpoint if name not in self._names)]
-        with torch.no_grad(), Filling():
+        with torch.no_grad(), nullcontext() if self._is_ready else Filling():
             self._reload((name, checkpoint[name]) for name in names)
         if moved := shared - self._shared():
             raise Untrusted(f"the reload moves {min(moved)[0]} to a different address")

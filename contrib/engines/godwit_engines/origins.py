@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import enum
 import itertools
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -19,16 +20,17 @@ from unittest import mock
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
-from torch.utils._python_dispatch import _disable_current_modes
+from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 
 from .reachable import bytes_of, key_of, memory_of
-from .unfilled import ALLOCATIONS, Filling, fill
+from .unfilled import ALLOCATIONS, checksum, fill, may_touch
 
 __all__ = ["Hidden", "Origin", "Recipe", "Watch"]
 
 aten = torch.ops.aten
 _FILLS = {aten.zeros, aten.ones, aten.full, aten.zeros_like, aten.ones_like, aten.full_like, aten.new_zeros, aten.new_ones,
           aten.new_full}
+_ONLY_SHAPES = {aten.is_same_size.default, aten.is_pinned.default, aten._has_compatible_shallow_copy_type.default}
 _STEPS_MAX = 4096
 """A longer computation is not kept. Activations soon exceed this, because a step counts once for each way that leads to it."""
 _LITERAL_BYTES_MAX = 1 << 20
@@ -58,6 +60,13 @@ class Origin:
     """The last operation that has written it, unless `steps` exceeds the limit."""
     steps: int = 0
     writes: int = 0
+    overwrites: int = 0
+    """How many of those writes were seen to cover all of it."""
+    unfilled: torch.Tensor | None = None
+    """Its checksum when it was allocated without contents."""
+
+    def is_seen_from_weights(self) -> bool:
+        return self.from_weights and self.hidden < Hidden.ANYTHING
 
 
 @dataclass(eq=False, slots=True)
@@ -107,6 +116,7 @@ class Recipe:
         self._found = {each for step in steps for each in step.inputs if each.is_found}
         self.weights = {each.storage.cdata for each in self._found | {origin} if each.from_weights and each.is_found}
         """The keys of the weights that it reads."""
+        self.has_unknown_input = any(each.hidden is Hidden.ANYTHING for each in self._found)
 
     @torch.inference_mode()
     def run(self, moved: Callable[[int], torch.Tensor | None]) -> torch.Tensor:
@@ -126,22 +136,38 @@ class Recipe:
         return memory[self._origin]
 
 
-class Watch(Filling):
+class Watch(TorchDispatchMode):
     """For all models of one worker, in the thread that loads them and warms them up."""
+
+    supports_higher_order_operators = True
+
+    @classmethod
+    def ignore_compile_internals(cls) -> bool:
+        return True
 
     def __init__(self) -> None:
         super().__init__()
         self.origins: dict[int, Origin] = {}
         """By the key of a storage."""
-        self.inspected: set[int] = set()
-        """The keys of the weights of which the engine has made Python numbers."""
+        self._inspected: set[int] = set()
+        self._unread: set[Origin] = set()
+        self._thread = 0
         self.has_run = self.has_captured = False
         self._running, self._capturing, self._sweep_at = ExitStack(), ExitStack(), 0
 
     def note_loaded(self, storages: Iterable[StorageWeakRef], weights: set[int]) -> None:
         """Those of a loaded model's storages that are not among the `weights` hold constants."""
         for storage in storages:
-            self.origins.setdefault(storage.cdata, Origin(storage, True, Hidden.NOTHING)).from_weights |= storage.cdata in weights
+            if not (storage.cdata in self.origins and self.origins[storage.cdata].is_found):  # A draft model is built under watch.
+                self.origins[storage.cdata] = Origin(storage, True, Hidden.NOTHING)
+            self.origins[storage.cdata].from_weights |= storage.cdata in weights
+
+    def inspected(self) -> set[int]:
+        """The keys of the weights of which the engine has made Python numbers. A scalar that no operation has read was one."""
+        gone = {origin for origin in self._unread if origin.storage.expired()}
+        self._unread -= gone
+        self._inspected.update(*(Recipe(origin).weights for origin in gone))
+        return self._inspected
 
     def start(self) -> None:
         def compiling(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -157,9 +183,9 @@ class Watch(Filling):
             self._capturing.close()
             original(*args, **kwargs)
 
-        def to_list(original: Callable[..., Any], tensor: torch.Tensor) -> Any:
+        def export(original: Callable[..., Any], tensor: torch.Tensor, **kwargs: Any) -> Any:
             self._inspect([tensor])
-            return original(tensor)
+            return original(tensor, **kwargs)
 
         self.stop()
         with suppress(ImportError, AttributeError):  # Older releases of torch do not compile ahead of time.
@@ -167,13 +193,17 @@ class Watch(Filling):
             self._wrap(aot_compile, "aot_compile_fullgraph", compiling)
         self._wrap(torch.cuda.CUDAGraph, "capture_begin", begin_capture)
         self._wrap(torch.cuda.CUDAGraph, "capture_end", end_capture)
-        self._wrap(torch.Tensor, "tolist", to_list)
-        self._running.enter_context(self)
-        self.has_run = True
+        self._wrap(torch.Tensor, "tolist", export)
+        self._wrap(torch.Tensor, "numpy", export)
+        self.__enter__()
+        self.has_run, self._thread = True, threading.get_ident()
 
     def stop(self) -> None:
         self._capturing.close()
         self._running.close()
+        if self._thread == threading.get_ident():  # In any other thread the mode stays, and passes all operations on.
+            self.__exit__(None, None, None)
+        self._thread = 0
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -189,11 +219,12 @@ class Watch(Filling):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         kwargs = kwargs or {}
-        if types or not isinstance(func, torch._ops.OpOverload) or torch.compiler.is_compiling():
+        if types or self._thread != threading.get_ident() or not isinstance(func, torch._ops.OpOverload) \
+                or torch.compiler.is_compiling() or func is aten.record_stream.default:
             return func(*args, **kwargs)
         given = _tensors((args, kwargs))
         if func.namespace == "aten" or not given or "c10d" in func.namespace:
-            out = super().__torch_dispatch__(func, types, args, kwargs)
+            out = func(*args, **kwargs)
         else:  # Attention and experts are such operators, written in Python, and that is where layers derive their tensors.
             keys = torch._C._dispatch_keys(given[0])
             for tensor in given[1:]:
@@ -221,8 +252,8 @@ class Watch(Filling):
 
     def _inspect(self, tensors: Iterable[torch.Tensor]) -> None:
         for origin in filter(None, (self.origins.get(key_of(tensor)) for tensor in tensors)):
-            if origin.from_weights and origin.hidden < Hidden.ANYTHING:
-                self.inspected |= Recipe(origin).weights
+            if origin.is_seen_from_weights():
+                self._inspected |= Recipe(origin).weights
 
     def _note(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any], given: list[torch.Tensor], out: Any) -> None:
         results, old, hidden = _tensors(out), {key_of(tensor) for tensor in given}, Hidden.NOTHING
@@ -230,6 +261,8 @@ class Watch(Filling):
                    if argument.alias_info and argument.alias_info.is_write
                    for tensor in _tensors(args[number] if number < len(args) else kwargs.get(argument.name))]
         is_repeatable = func.namespace == "aten"
+        if not is_repeatable:  # Kernels also declare weights as written. If they do write one, its recipe will not reproduce it.
+            written = [tensor for tensor in written if not self._origin(tensor).is_seen_from_weights()]
         if func is aten.lift_fresh.default:  # Python numbers, or else memory of NumPy's, which cannot be resized
             is_repeatable = out.untyped_storage().resizable() and out.nbytes <= _LITERAL_BYTES_MAX
             hidden, old, given = Hidden.NOTHING if out.untyped_storage().resizable() else Hidden.ANYTHING, set(), []
@@ -240,12 +273,13 @@ class Watch(Filling):
                 args, kwargs, given = (torch.empty_like(args[0], device="meta"), *args[1:]), kwargs | {"device": out.device}, []
         elif not is_repeatable:
             hidden = Hidden.ANYTHING
-        elif isinstance(out, (bool, int, float)) and torch.Tag.data_dependent_output in func.tags:
+        elif isinstance(out, (bool, int, float)) and func not in _ONLY_SHAPES:
             self._inspect(given)
         made = [None if key_of(tensor) in old else self._origin(tensor, is_found=False) for tensor in results]
         if not written and not any(made):
             return
         inputs = [self._origin(tensor) for tensor in given]
+        self._unread.difference_update(inputs)
         steps = 1 + sum(origin.steps for origin in set(inputs)) if is_repeatable and 0 not in old else _STEPS_MAX + 1
         step = None if steps > _STEPS_MAX else _Step(func, _map((args, kwargs), torch.Tensor, self._view), inputs, made,
                                                      [origin.last for origin in inputs if origin.last])
@@ -253,3 +287,10 @@ class Watch(Filling):
         for origin in (*filter(None, made), *map(self._origin, written)):
             origin.hidden, origin.from_weights = max(origin.hidden, hidden), origin.from_weights or from_weights
             origin.last, origin.steps, origin.writes = step, min(steps, _STEPS_MAX + 1), origin.writes + 1
+        for tensor in written if is_repeatable else ():
+            self._origin(tensor).overwrites += tensor.nbytes == tensor.untyped_storage().nbytes()
+        for result, tensor in zip(made, results, strict=True):
+            if result and func in ALLOCATIONS and may_touch(tensor):
+                result.unfilled = checksum(tensor)
+            elif result and step and tensor.numel() == 1 and result.is_seen_from_weights():
+                self._unread.add(result)

@@ -63,5 +63,8 @@ class Passes:
         if self.failure:
             log.warning("godwit: the self-test compares tensors only, since %s\n%s", self.failure, self._trace)
 
+    def have_results(self) -> bool:
+        return bool(self._expected) and not self.failure
+
     def are_as_expected(self) -> bool:
         return _agree(self._expected, self.run())

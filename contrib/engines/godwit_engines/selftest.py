@@ -66,15 +66,22 @@ class SelfTest:
         return verdict
 
     def reload(self) -> Verdict:
-        return self._test("reload", bool(self.damage) or any(model.by_disk() for model in self._models), self._reload)
+        way = " ".join(["reload", *sorted(name for model in self._models for name in model.doubted)])
+        return self._test(way, bool(self.damage) or any(model.by_disk() for model in self._models), self._reload)
 
     def _first(self, verdict: Verdict) -> Verdict:
         """The first failure of any worker."""
         return next(filter(None, self._gather(verdict)), PASSED)
 
     def _test(self, way: str, needed: bool, load: Callable[[], Verdict]) -> Verdict:
-        if not any(self._gather(needed)):
-            return PASSED
+        """`way` begins with "loader" or "reload", and goes on with whatever else its result depends on."""
+        try:
+            return self._run(way, load) if any(self._gather(needed)) else PASSED
+        except Exception as error:  # It may be a fault of the GPU, after which this process can do nothing more.
+            self._memory.remember({way: Verdict(f"the {way.split()[0]}'s self-test ended the engine with {type(error).__name__}")})
+            raise
+
+    def _run(self, way: str, load: Callable[[], Verdict]) -> Verdict:
         remembered, passes = self._gather(self._memory.recall(way)), self._passes
         if any(remembered) or (None not in remembered and not self.damage):
             self._in_pause = self._memory.recall("preparation") or PASSED
@@ -90,7 +97,7 @@ class SelfTest:
         if any(self._gather(passes.ran_out)):
             return _NO_MEMORY
         # Tensors alone are enough only where the loader's results are copied back, and nothing else is replaced.
-        replaces = way == "reload" or any(group.captured for model in self._models for group in model.groups)
+        replaces = way.startswith("reload") or any(group.captured for model in self._models for group in model.groups)
         if verdict := self._first(Verdict(passes.failure, FORWARD) if replaces and not self._trust(FORWARD) else PASSED):
             return verdict
         verdict = load()
@@ -103,7 +110,8 @@ class SelfTest:
         if failure:
             failure = failure._replace(why=f"the {way.split()[0]} failed the self-test: {failure.why}")
         self.damage = (self.damage or failure) if damage else PASSED
-        self.is_remembered &= self._memory.remember({way: failure, "preparation": self._in_pause}) or not damage
+        self.is_remembered &= self._memory.remember(
+            {way: failure} | ({"preparation": self._in_pause} if self._in_pause else {})) or not damage
         return failure
 
     def _digests(self) -> dict[tuple[int, str], bytes]:

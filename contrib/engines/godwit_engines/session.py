@@ -128,7 +128,7 @@ class Session:
     # --- warm-up and the self-test ---
 
     def watch_warm_up(self) -> None:
-        """Called when a model has been loaded, in the thread that will call `finish`. Without it, more tensors are in doubt."""
+        """Called when a model has been loaded, in the thread that will warm it up. Without it, more tensors are in doubt."""
         self._note_loaded()
         if not self._trust("*"):
             self.watch.start()

@@ -16,7 +16,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from .reachable import bytes_of, key_of
 
-__all__ = ["ALLOCATIONS", "Filling", "fill", "is_uniform", "is_untouched", "spare_pools"]
+__all__ = ["ALLOCATIONS", "Filling", "checksum", "fill", "is_uniform", "is_untouched", "may_touch", "spare_pools"]
 
 aten = torch.ops.aten
 ALLOCATIONS = {aten.empty.memory_format, aten.empty_strided.default, aten.empty_like.default, aten.new_empty.default,
@@ -46,12 +46,25 @@ def spare_pools() -> None:
     torch.cuda.use_mem_pool = torch.cuda.memory.use_mem_pool = use_mem_pool
 
 
-def fill(tensor: torch.Tensor) -> None:
+def may_touch(tensor: torch.Tensor) -> bool:
     """For the result of one of `ALLOCATIONS`."""
-    if type(tensor) is torch.Tensor and key_of(tensor) and not tensor.is_meta and tensor.untyped_storage().nbytes() <= _BYTES_MAX \
-            and threading.get_ident() not in _POOLS:
+    return (type(tensor) is torch.Tensor and bool(key_of(tensor)) and not tensor.is_meta and threading.get_ident() not in _POOLS
+            and tensor.untyped_storage().nbytes() <= _BYTES_MAX)
+
+
+def fill(tensor: torch.Tensor) -> None:
+    if may_touch(tensor):
         with torch._C._DisableTorchDispatch():
             bytes_of(tensor.untyped_storage()).fill_(_PATTERN)
+        if tensor.device.type == "cuda":  # The caller may write it from another stream, and does not know that it has to wait.
+            torch.cuda.current_stream(tensor.device).synchronize()
+
+
+def checksum(tensor: torch.Tensor) -> torch.Tensor:
+    """Of its storage, to see later whether anything has written it. Unlike `fill`, this neither writes nor waits."""
+    with torch._C._DisableTorchDispatch():
+        data = bytes_of(tensor.untyped_storage())
+        return data.view(torch.int64).sum() if len(data) and len(data) % 8 == 0 else data.sum()
 
 
 def is_uniform(tensor: torch.Tensor) -> bool:

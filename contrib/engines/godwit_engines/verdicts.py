@@ -62,7 +62,7 @@ class Memory:
     """A verdict holds for one build of Godwit and of the engine, one model, and one set of settings.
 
     A failed test may have cost a restart, and must not cost another in a container that has lost its cache. Failures are therefore
-    also kept beside the daemon's socket, or in /dev/shm if that is read-only. Both outlast the engine's container."""
+    also kept beside the daemon's socket, or in /dev/shm if that is read-only. In a pod, that outlasts the engine's container."""
 
     def __init__(self, models: Sequence[Model], settings: str, socket: str) -> None:
         name = f"{_identify(models, settings)}.json"
@@ -74,7 +74,8 @@ class Memory:
     def recall(self, way: str) -> Verdict | None:
         for file in (*self._spares, self._cache):
             if (verdict := _read(file).get(way)) is not None and (verdict or file is self._cache):
-                log.info("godwit: the result of the %s's self-test is cached in %s", way, file)
+                log.info("godwit: a result of the self-test is cached in %s", ", ".join(
+                    str(each) for each in (*self._spares, self._cache) if way in _read(each)))
                 return verdict._replace(why=f"{verdict.why} (result cached)") if verdict else verdict
         return None
 

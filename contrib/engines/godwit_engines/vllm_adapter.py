@@ -208,6 +208,7 @@ class GodwitLoader(DefaultModelLoader):
         if not self.watch:  # a draft model of its own, which no version changes
             model = super().load_model(vllm_config=vllm_config, model_config=model_config, prefix=prefix)
             return model
+        session.watch.stop()
         model_config = copy.copy(model_config)
         model_config.model = session.setup.directory
         # vLLM would tie an lm_head that equals the embedding. The next version's may not, so the two stay apart.
@@ -220,7 +221,9 @@ class GodwitLoader(DefaultModelLoader):
         context = (vllm_config, model_config, model)
         session.models.append(Model(watched, session.checkpoint or dict(self.get_all_weights(model_config, model)),
                                     partial(_load_some, *context), partial(_reload, *context)))
-        if not DRIVER.plugin:
+        if DRIVER.plugin:
+            session.watch_warm_up()
+        else:
             session.expect_turns(UNDRIVEN)
         return model
 

@@ -64,9 +64,7 @@ def cuda_compile_mode():
     from vllm.platforms.cpu import CpuPlatform
     from vllm.v1.worker.cpu_worker import CPUWorker
 
-    @around(CpuPlatform, "check_and_update_config")
-    def configure(original, *arguments):
-        config = arguments[-1]
+    def configure(_, config, original=CpuPlatform.check_and_update_config):
         original(config)
         compilation = config.compilation_config
         compilation.mode, compilation.backend, compilation.compile_sizes = CompilationMode.VLLM_COMPILE, "inductor", []
@@ -89,6 +87,7 @@ def cuda_compile_mode():
         say(f"the compiled function is {type(worker.model_runner.get_model().model.aot_compiled_fn).__name__}")
         return times
 
+    CpuPlatform.check_and_update_config = classmethod(configure)
     CpuPlatform.get_static_graph_wrapper_cls = classmethod(lambda cls: "vllm.compilation.cuda_graph.CUDAGraphWrapper")
     CpuPlatform.graph_pool_handle = staticmethod(lambda: (0, 0))
 

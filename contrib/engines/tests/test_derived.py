@@ -80,7 +80,7 @@ class Workspaces(Plain):
                                           table=torch.zeros(4))
             self.spaces.table[1:] = torch.arange(3)
         self.passes += 1
-        self.last = self.spaces.by_torch.copy_(x) * self.spaces.table[2]
+        self.spaces.last = self.last = self.spaces.by_torch.copy_(x) * self.spaces.table[2]
         torch.ops.toy.kernel(self.spaces.by_kernel, torch.ones(WIDTH))
         return super().forward(self.last).clamp(max=self.spaces.limit)
 
@@ -152,6 +152,40 @@ class ByNumber(Plain):
         return self.weight.float() * self.scale
 
 
+class ByList(ByNumber):
+    def matrix(self):
+        self.scale = torch.tensor([self.weight.float().max()]) if self.scale is None else self.scale
+        return super().matrix()
+
+
+class ByNumPy(ByNumber):
+    def matrix(self):
+        self.scale = torch.tensor(self.weight.float().numpy() * 2) if self.scale is None else self.scale
+        return super().matrix()
+
+
+class BesideScratch(Plain):
+    both = None
+
+    def forward(self, x):
+        if self.both is None:
+            self.both = torch.cat([self.weight.float() * 2, x[None]])
+        self.both[-1] = x
+        return x + torch.tanh(self.both[:-1] @ self.both[-1])
+
+
+class DeclaredAsWritten(toy.Lazy):
+    """Marlin's kernel for experts declares its weights so."""
+
+    def matrix(self):
+        super().matrix()
+        return torch.ops.toy.gemm(self.cache)
+
+
+OPERATORS.define("gemm(Tensor(a!) weight) -> Tensor")
+OPERATORS.impl("gemm", torch.clone, "CPU")
+
+
 class OnlyInWarmUp(Plain):
     def warm_up(self):
         self.cache = kernel(torch.empty_like(self.weight), self.weight)
@@ -172,7 +206,8 @@ class FalseAlarm(Plain):
 
 
 HARMLESS = [Communicating, AlsoCommunicating, Workspaces, Compiled, AllocatingLoader]
-SEEN = [toy.Lazy, toy.LazyInPlace, InOperator, Absorbed, Unreached]
+SEEN = [toy.Lazy, toy.LazyInPlace, InOperator, Absorbed, Unreached, DeclaredAsWritten]
+UNSEEN = [ByKernel, ByNumber, ByList, ByNumPy, BesideScratch]
 
 
 def follows(work, kinds, shares, *said, look=lambda engine, directory: None, **options):
@@ -206,11 +241,17 @@ def both_kinds(work, graphs):
 
 
 def dropped(work):
-    follows(work, [*HARMLESS, *SEEN, ByKernel, ByNumber], (len(HARMLESS + SEEN) + 1, 1, 0))
+    follows(work, [*HARMLESS, *SEEN, *UNSEEN], (len(HARMLESS + SEEN + UNSEEN) - 1, 1, 0))
 
 
 def without_graphs(work, kind, name):
     follows(work, [toy.Lazy, kind], (2, 0, 0), "without its CUDA graphs", f'"trust": ["{name}"]', graphs="optional")
+
+
+def unwatched(work):
+    """Without the installed plugin nobody watches vLLM's warm-up, so graphs have to be assumed on a GPU."""
+    with mock.patch.object(toy.Session, "watch_warm_up", lambda session: setattr(session.setup, "on_gpu", True)):
+        follows(work, [Plain, toy.Lazy], (2, 0, 0), "without its CUDA graphs", graphs="optional")
 
 
 def by_reload(work):
@@ -232,6 +273,17 @@ def by_restart(work, kind, graphs):
             assert "cannot load version 2" in updates.trouble(fleet.islands[0], "engine_stopped")
         with toy.Engine(current, socket, kinds, graphs=graphs) as engine:
             updates.check(engine, versions[2], kinds, 2)
+
+
+def new_doubt(work):
+    """The reload has passed its test, but without a tensor that the next start has."""
+    kinds = [Plain, toy.Global, FalseAlarm]
+    first = toy.checkpoint(work / "v0", kinds, 0)
+    with island(first) as (fleet, current, socket):
+        with toy.Engine(current, socket, kinds, warm_up=False):
+            assert "reloaded from disk" in updates.trouble(fleet.islands[0], "engine_fallback")
+        with toy.Engine(current, socket, kinds):
+            until("the new verdict", lambda: "needs a restart" in updates.trouble(fleet.islands[0], "engine_fallback"))
 
 
 def overruled(work):
@@ -261,9 +313,11 @@ def main():
         "what cannot be computed again is dropped": (dropped,),
         "a kernel's result under a graph": (without_graphs, ByKernel, "layers.ByKernel.cache"),
         "a Python number under a graph": (without_graphs, ByNumber, "layers.ByNumber.scale"),
+        "a warm-up that is not watched": (unwatched,),
         "a tensor that only the reload renews": (by_reload,),
         "a tensor that nothing renews": (by_restart, OnlyInWarmUp, ""),
         "graphs that cannot be turned off": (by_restart, ByKernel, "fixed"),
+        "a doubt that is new": (new_doubt,),
         "a false alarm that is overruled": (overruled,),
         "a fault in the test itself": (fault_in_the_test,),
     }.items():
