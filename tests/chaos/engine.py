@@ -6,17 +6,19 @@ Its replies have the shapes of the real engines' replies, also after an abort: /
 from __future__ import annotations
 
 import json
+import os
 import queue
 import sys
 import threading
 import time
+import traceback
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import digests
 import godwit
-from godwit.demo.model import list_tensors
+from godwit.demo.model import DemoError, list_tensors
 from godwit_engines.turns import Rank
 
 TOKEN_S = 0.02
@@ -176,7 +178,14 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def main():
-    model = Model(Path(sys.argv[2]).resolve())
+    directory = Path(sys.argv[2]).resolve()
+    try:
+        model = Model(directory)
+    except (FileNotFoundError, DemoError):
+        if directory.exists():
+            raise
+        traceback.print_exc()
+        sys.exit(os.EX_NOINPUT)
     model.attach()
     server = Server()
     threading.Thread(target=server.serve_forever, daemon=True).start()

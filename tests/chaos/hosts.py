@@ -33,7 +33,8 @@ PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 ENGINES = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins"),
            "sglang": ("sglang/launch_server.py", "sglang.srt.plugins")}
 PYTHON = Path(sys.executable).name[:15]  # the name of an engine's process
-PLANNED_RESTART = re.compile(r"the new version has another|not the base")
+PLANNED_RESTART = re.compile(r"the new version has another|not the base|while it was loading \(status 66\)")
+"""The daemon removes an outdated checkpoint for a new anchor. An engine that still wants to read it ends with status 66."""
 
 
 def until(what, condition):

@@ -392,6 +392,10 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		pause_and_observe(v, 0);
 		compare_files(v, t);
 		t->is_planned = t->changed[0] || has_wrong_base(v, t) || (!t->has_attached && has_vanished);
+		if (!t->has_attached && has_vanished)
+			(void)snprintf(t->reason, sizeof t->reason,
+				       "its checkpoint gave way to a newer one while it was loading (status %d)",
+				       status);
 	}
 	if (t->reason[0])
 		(void)fprintf(stderr, "godwit: %s has to be restarted: %s\n", s->a->pos[0], t->reason);
