@@ -30,10 +30,12 @@ def option(name):
     return sys.argv[sys.argv.index(name) + 1]
 
 
+SOCKET = json.loads(option("--model-loader-extra-config"))["socket"]
+
+
 class Model:
     def __init__(self, directory):
-        socket = json.loads(option("--model-loader-extra-config"))["socket"]
-        engine = godwit.Engine(socket, name="chaos", in_process="--in-process" in sys.argv)
+        engine = godwit.Engine(SOCKET, name="chaos", in_process="--in-process" in sys.argv)
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
         engine.directory(directory)
         tensors = list_tensors(directory)
@@ -178,7 +180,11 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def main():
-    directory = Path(sys.argv[2]).resolve()
+    directory, remembered = Path(sys.argv[2]).resolve(), Path.home() / "self-test"
+    if "--faulty-gpu" in sys.argv and not remembered.exists():
+        remembered.touch()
+        godwit.notice(SOCKET, godwit.Notice.FALLBACK, "the GPU has failed its self-test, which has ended the engine")
+        sys.exit(1)
     try:
         model = Model(directory)
     except (FileNotFoundError, DemoError):

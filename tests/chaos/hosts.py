@@ -187,12 +187,15 @@ class ServingHost(Host):
                 *(self.fleet.advertising(self.address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
         self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror)
+        self.supervised_kills[PYTHON] += "faulty gpu" in options
         self.start()
+        if "faulty gpu" in options:  # Only a daemon that is running can tell `serve` why the first start has ended.
+            self.await_line("godwit: serving")
 
     def start(self):
         self.up()
         self.logs.append(self.machine.home / f"serve-{len(self.logs)}.log")
-        flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads") if name in self.plan.options]
+        flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
         with self._disk_lock:
             self.serve = self.machine.start(self.logs[-1], "serve", "--name", self.name, "--gate", GATE_PORT, self.fleet.kind, *flags)
             self.await_line("godwit: (?!restarting the daemon)")

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 # A seed has one option of each of these groups.
 CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
 # The first serving host has all of these that were drawn, and each other host has some of them.
-HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "mirror", "proxy")
+HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "faulty gpu", "mirror", "proxy")
 FLEET_OPTIONS = ("two-host island", "compact", "released daemon")
 RANK_WAYS = ("local ranks", "remote ranks", "trainer hook")
 WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
@@ -82,7 +82,7 @@ def draw_hosts(rng: random.Random, options: set[str]) -> list[HostPlan]:
     if options >= {"leave", "lose"}:
         hosts.append(alone("c", some()))
     if "join" in options:
-        hosts.append(alone("late", some()))
+        hosts.append(alone("late", some() - {"faulty gpu"}))
     if "released daemon" in options:
         hosts.append(alone("released", {"released daemon", "advertises"}))
     return hosts

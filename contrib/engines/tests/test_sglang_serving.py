@@ -149,12 +149,11 @@ def lora_by_loader(work: Path) -> None:
 def long_stop(work: Path) -> None:
     """A stop outlasts SGLang's watchdog while a request runs. The token that was in flight counts for the version that made it."""
     checkpoints, hold = zoo.versions("qwen3", work), work / "hold"
-    with island(checkpoints[0], [setup("--watchdog-timeout 6", stand_in="hold_commits")], env={"PROBE_HOLD": str(hold)}) as here, \
-            ThreadPoolExecutor() as pool:
+    how = setup("--watchdog-timeout 6 --disable-radix-cache", stand_in="hold_commits")
+    with island(checkpoints[0], [how], env={"PROBE_HOLD": str(hold)}) as here, ThreadPoolExecutor() as pool:
         server, = here.servers
         here.settle()
         unchanged = scores(generate(here.gates[0], PROMPTS[0], 60))
-        post(f"{server.url}/flush_cache")
         post(f"{server.url}/slow_down", forward_sleep_time=0.5)
         running = pool.submit(generate, here.gates[0], PROMPTS[0], 60)
         until("the request runs", lambda: len(re.findall(r"#new-token: 9,", server.text())) == 2, 120)

@@ -64,6 +64,7 @@ static int ask_engine(const struct serve *s, struct control *c, struct observati
 			out->gate_is_ready = out->is_verified && !out->is_poisoned && !text_equals(e->state, "waiting");
 			out->has_error = is_only || e->last_error.n;
 		}
+		out->has_verdict |= e->notice_kind == GODWIT_NOTICE_STOPPED || e->notice_kind == GODWIT_NOTICE_FALLBACK;
 		if (is_only && e->notice_kind == GODWIT_NOTICE_STOPPED)
 			(void)snprintf(out->stopped, sizeof out->stopped, "%.*s", (int)e->notice.n, e->notice.p);
 		if (!e->more)
@@ -118,7 +119,6 @@ static void describe(const struct gw_r_host_status *h, struct observation *out)
 	const int is_about_engine = gw_trouble_is_engine_down(out->trouble) || out->trouble == GW_TROUBLE_POISONED ||
 				    out->trouble == GW_TROUBLE_RELOADS;
 
-	out->has_verdict = is_fallback || out->trouble == GW_TROUBLE_ENGINE_STOPPED;
 	if (out->trouble == GW_TROUBLE_NONE || out->trouble == GW_TROUBLE_NO_ENGINE ||
 	    out->trouble == GW_TROUBLE_ENGINE_GONE || out->trouble == GW_TROUBLE_CRASHED)
 		return;

@@ -374,6 +374,8 @@ static int run_once(struct supervisor *v, struct attempt *t)
 		loaded[0] = 0;
 	else if (!read_files(v, loaded, &t->files)) /* Otherwise the engine will say what is wrong with it. */
 		memcpy(t->compared, loaded, sizeof t->compared);
+	observe(s, &v->now);
+	t->was_without_verdict = !v->now.has_verdict;
 	if (!err)
 		err = engine_start(&s->engine);
 	while (!err && !ending_signal() && !t->reason[0] && !engine_has_ended(&s->engine, &status)) {
