@@ -62,8 +62,9 @@ class _Module:
 
     def caches(self, is_known: Callable[[torch.Tensor], bool], scratch: set[tuple[int, Any]]) -> list[Cache]:
         changes = self.changes()
-        made = [[name for name, value in new.items() if (id(holder), name) not in scratch and any(
-            may_be_weights(t) and not is_known(t) for t in tensors_in(value)) and not is_compiled(value)] for holder, _, new in changes]
+        made = [[name for name, value in new.items() if (id(holder), name) not in scratch
+                 and any(may_be_weights(t) and not is_known(t) for t in tensors_in(value)) and not is_compiled(value)]
+                for holder, _, new in changes]
         if not changes or (not any(made) and all(map(is_known, self.written()))):
             return []
         out = []

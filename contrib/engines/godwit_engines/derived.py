@@ -186,7 +186,7 @@ class Derived:
 
     def _find_derived(self) -> list[_Suspect]:
         """Tells the models' caches which tensors are harmless, and returns the others."""
-        suspects, left = self._suspects(), []
+        suspects, left = self._suspects(), list[_Suspect]()
         if self._any(any(map(self._may_matter, suspects.values()))):
             suspects, left = self._not_written_by_each_pass()
             for suspect in left:
@@ -201,7 +201,8 @@ class Derived:
     def _not_written_by_each_pass(self) -> tuple[dict[int, _Suspect], list[_Suspect]]:
         def state(suspect: _Suspect) -> tuple[int, bytes]:
             """Weights may share a storage with scratch memory, so for them other contents prove nothing."""
-            return suspect.origin.overwrites if suspect.origin else 0, b"" if suspect.is_seen_from_weights() else digest(suspect.tensor)
+            contents = b"" if suspect.is_seen_from_weights() else digest(suspect.tensor)
+            return suspect.origin.overwrites if suspect.origin else 0, contents
 
         with self._watch.running():
             self._passes.run(1)

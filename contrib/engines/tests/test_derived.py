@@ -234,7 +234,8 @@ def both_kinds(work, graphs):
         kept.append((GROUP.calls, GROUP.slab, layers["Workspaces"].spaces, layers["Compiled"].function))
         assert all(now is first for now, first in zip(kept[-1][1:], kept[0][1:], strict=True)), "an update has dropped something"
         assert graphs or len(kept) == 1 or kept[-1][0] > kept[-2][0], "an update has set a counter back"
-        assert torch.equal(layers["Unreached"].scales, 1 / toy.load_file(directory / "model.safetensors")["Unreached"].float().abs().amax(1))
+        weight = toy.load_file(directory / "model.safetensors")["Unreached"]
+        assert torch.equal(layers["Unreached"].scales, 1 / weight.float().abs().amax(1))
         assert not graphs or toy.GRAPHS[engine.nets[0]]
 
     follows(work, HARMLESS + SEEN, (len(HARMLESS + SEEN) - 1, 1, 0), look=look, graphs=graphs)

@@ -85,7 +85,7 @@ def gpu_runner(work):
         fleet.publish(checkpoints[1])
         settled(fleet.islands[0], server, 1, "mixed")
         log = log_of(server)
-    assert "vLLM's dummy run reaches 0 experts" in log and "Godwit's dummy run reaches 4 experts" in log, re.findall("as_on_gpu.*", log)
+    assert re.findall(r"(\S+) dummy run reaches (\d+) experts", log) == [("vLLM's", "0"), ("Godwit's", "4")]
     assert "the switch leads from PIECEWISE to NONE" in log and log.count("the draft model follows") > calls
 
 
