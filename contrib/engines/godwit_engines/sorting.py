@@ -150,6 +150,10 @@ class Sorting:
                 # A parameter that was only filled, such as a router's bias beside its experts, stays in place.
                 if storages[key].read or name not in first or key not in self._live:
                     edges[name].add(key)
+        # A module with its own view of a storage must get the new memory too, or the loader would write served weights through it.
+        for name, (_, unloaded) in self._layers.modules.items():
+            for key in unloaded.views() & edges.keys() if name not in self._given_up else ():
+                edges[key].add(name)
         for name, _ in self._layers.unexplained:
             for root in self._roots_beneath(name) if name in self._tensors else ():
                 edges[name].add(root)

@@ -70,6 +70,11 @@ class Unloaded:
         before = {v.key for _, state in self._before for v in state.values() if isinstance(v, _Blank)}
         return before - {key_of(t) for t in tensors_of(module).values()}
 
+    def views(self) -> set[int]:
+        """The storages that the module held before loading in tensors other than parameters."""
+        return {v.key for _, state in self._before for v in state.values()
+                if isinstance(v, _Blank) and not issubclass(v.kind, nn.Parameter)}
+
     def restore(self, fresh: Collection[int], storages: dict[int, torch.Tensor],
                 undo: list[tuple[torch.Tensor, torch.Tensor]]) -> None:
         """Tensors get new memory if their storage is in `fresh`. `undo` collects parameters with their live data."""

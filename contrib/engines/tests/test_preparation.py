@@ -166,6 +166,15 @@ def writes_served_memory(work):
             check(engine, versions[1], [toy.Plain, toy.Refilled], 1)
 
 
+def view_in_another_module(work):
+    kinds = [toy.Plain, toy.Fused]
+    with serving(work, kinds, 1) as (fleet, engine, versions, loads):
+        fleet.publish(versions[1])
+        until("the version", lambda: engine.follower.served == 1)
+        assert loads == each("before", ["Fused"], 1), loads
+        check(engine, versions[1], kinds, 1)
+
+
 def several_versions_at_once(work):
     """Three versions arrive while the engine is busy with another. Only the last of them is prepared."""
     with serving(work, ranks=1) as (fleet, engine, versions, loads):
@@ -211,7 +220,7 @@ def slow_loader(work):
 
 
 STORIES = (only_differences, undone, undone_on_a_gpu, changed_meanwhile, out_of_memory, too_many_changes, writes_served_memory,
-           several_versions_at_once, damaged_copy, slow_loader)
+           view_in_another_module, several_versions_at_once, damaged_copy, slow_loader)
 
 
 def main():

@@ -201,6 +201,21 @@ class Refilled(Plain):
         return self.helpers[0][0][0][0] - 1
 
 
+class Fused(Plain):
+    """Its weight is a view of a child's plain tensor, which it fills after loading, as vLLM's sparse attention does."""
+
+    def __init__(self, rank: int, ranks: int) -> None:
+        super().__init__(rank, ranks)
+        self.fused = nn.Module()
+        self.fused.rows = self.weight.data[:]
+
+    def process(self) -> None:
+        self.fused.rows.copy_(self.weight + 1)
+
+    def matrix(self) -> torch.Tensor:
+        return self.fused.rows.float() - 1
+
+
 class Unordered(Plain):
     """Its sums differ in the last bits from one pass to the next while `noise` is set, as those of kernels with atomics do."""
 
