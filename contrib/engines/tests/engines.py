@@ -7,7 +7,9 @@
 from __future__ import annotations
 
 import ast
+import base64
 import hashlib
+import io
 import json
 import os
 import random
@@ -22,6 +24,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from forkserver import ForkServer
+from PIL import Image
 from served import BUILD, OFFLINE, PATHS, Served
 
 HERE = Path(__file__).resolve().parent
@@ -46,6 +49,8 @@ class Setup:
     """The number of processes that hold a model."""
     stand_ins: tuple[str, ...] = ()
     """What the probe replaces because this CPU cannot run it; see OPTIONS in probe/for_vllm.py and probe/for_sglang.py."""
+    images: bool = False
+    """Whether the server is also asked about images. They are the same at each version, so that a stale embedding would show."""
 
     @property
     def loader_only(self) -> bool:
@@ -143,7 +148,20 @@ class Engine(Served):
 
     def generate(self) -> list[Json]:
         """Returns the greedy tokens and the log probabilities of prefill and decode, for each prompt on each replica."""
-        return [self.complete(prompt, prompt is PROMPTS[0], replica) for replica in self.replicas() for prompt in PROMPTS]
+        answers = [self.complete(prompt, prompt is PROMPTS[0], replica) for replica in self.replicas() for prompt in PROMPTS]
+        if self.setup.images:
+            answers += [self.describe_image(seed) for seed in range(2)]
+            assert answers[-1] != answers[-2], "the image has no effect"
+        return answers
+
+    def describe_image(self, seed: int) -> Json:
+        file = io.BytesIO()
+        Image.frombytes("RGB", (96, 64), random.Random(seed).randbytes(96 * 64 * 3)).save(file, "PNG")
+        content = [{"type": "image_url", "image_url": {"url": f"data:image/png;base64,{base64.b64encode(file.getvalue()).decode()}"}},
+                   {"type": "text", "text": "t5 t6"}]
+        answer = self.ask("/v1/chat/completions", messages=[{"role": "user", "content": content}], temperature=0,
+                          max_tokens=NEW_TOKENS, ignore_eos=True, logprobs=True, top_logprobs=4)
+        return {"decode": answer["choices"][0]["logprobs"]["content"]}
 
     def tensors(self) -> dict[str, str]:
         """Returns a digest of every tensor that is reachable from a target or draft model, by rank and path."""

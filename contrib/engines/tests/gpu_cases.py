@@ -7,12 +7,16 @@ from dataclasses import dataclass
 from real_shapes import MODELS
 
 FAMILIES = {"qwen3": "Qwen3", "qwen3-moe": "Qwen3-MoE", "glm4-moe": "GLM-4.5", "deepseek-v3": "DeepSeek-V3",
-            "qwen3-next": "Qwen3-Next", "gpt-oss": "gpt-oss"}
+            "qwen3-next": "Qwen3-Next", "gpt-oss": "gpt-oss", "deepseek-v3.2": "DeepSeek-V3.2", "glm5": "GLM-5",
+            "kimi-k2.5": "Kimi-K2.5", "qwen3.5": "Qwen3.5"}
 FORMATS = {"bf16": "bf16", "fp8": "block fp8", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4 weights only", "mxfp4": "mxfp4",
-           "int4": "int4"}
-CASES = {f"{family}/{form}": f"{FAMILIES[family]}, {FORMATS[form]}" for family in FAMILIES for form in FORMATS
-         if family != "gpt-oss" or form in ("bf16", "mxfp4")}
-"""The title of each case. gpt-oss stores its experts in a way of its own, which exists in two formats only."""
+           "int4": "int4", "fp8-ue8m0": "block fp8 with ue8m0 scales"}
+PROJECTED = ("bf16", "fp8", "nvfp4", "nvfp4-a16", "mxfp4", "int4")
+RELEASED = {"gpt-oss": ("bf16", "mxfp4"), "deepseek-v3.2": ("fp8-ue8m0", "nvfp4"), "glm5": ("bf16", "fp8", "nvfp4"),
+            "kimi-k2.5": ("int4", "nvfp4"), "qwen3.5": ("bf16", "fp8", "nvfp4")}
+"""These families are tested only in the formats in which they are released, by their makers or by NVIDIA."""
+CASES = {f"{family}/{form}": f"{FAMILIES[family]}, {FORMATS[form]}" for family in FAMILIES for form in RELEASED.get(family, PROJECTED)}
+"""The title of each case."""
 REAL_CASES = {f"{name}/{form}": f"{real.title}, {FORMATS[form]}" for name, real in MODELS.items() for form in real.formats}
 
 

@@ -115,25 +115,31 @@ def check_references(fresh: list[Json]) -> None:
 
 
 def run_case(engine: str, name: str, case: Case, work: Path, stock_only: bool) -> Json:
-    """A case that the stock engine cannot start is "not run". That fails too, because each listed case is known to run."""
+    """A case that the stock engine cannot start is "not run". That fails too, unless the case lists the engine's error."""
     setup, started, output = case.setups[engine], time.monotonic(), io.StringIO()
     result: Json = {"engine": engine, "release": version(engine).partition("+")[0], "case": name, "title": case.title,
                     "loader_only": setup.loader_only, "stand_ins": ENGINES[engine].stand_ins(setup), "outcome": "not run",
                     "route": None}
+    known = case.not_run.get(engine)
     try:
         with redirect_stdout(output):
             checkpoints = zoo.versions(case.family, work)
             fresh = [ENGINES[engine].fresh(checkpoint, setup) for checkpoint in checkpoints]
             result["outcome"] = "failed"
+            assert not known, f"it is listed as not run, with the error {known.error!r}, but the stock engine runs it"
             check_references(fresh)
             if not stock_only:
                 follow_versions(ENGINES[engine], name, checkpoints, fresh, result)
             result["outcome"] = "stock only" if stock_only else "ok"
     except Exception as error:  # noqa: BLE001 (The remaining cases still run, and the exit status tells.)
-        result["error"] = str(error)
-        print(output.getvalue(), traceback.format_exc(), sep="", end="")
+        if known and result["outcome"] == "not run" and known.error in output.getvalue():
+            result["reason"] = known.reason
+        else:
+            result["error"] = str(error)
+            print(output.getvalue(), traceback.format_exc(), sep="", end="")
     result["seconds"] = round(time.monotonic() - started, 1)
-    print(f"{result['outcome']}: {engine} {result['release']}, {name}: {cell(result)} ({result['seconds']} s)", flush=True)
+    print(f"{result['outcome']}: {engine} {result['release']}, {name}: {result.get('reason') or cell(result)} ({result['seconds']} s)",
+          flush=True)
     return result
 
 
@@ -175,7 +181,8 @@ def main() -> int:
             results.append(run_case(engine, name, CASES[name], Path(work), options.stock))
             options.results.write_text(json.dumps(results, indent=1))
     bad = [f"{result['engine']} {result['case']} ({result['outcome']})" for result in results if "error" in result]
-    print(f"{len(results) - len(bad)} of {len(results)} cases passed" + "".join(f"\n  {line}" for line in bad))
+    not_run = sum("reason" in result for result in results)
+    print(f"{len(results) - not_run - len(bad)} cases passed, {not_run} cannot be run, {len(bad)} failed", *bad, sep="\n  ")
     return 1 if bad else 0
 
 

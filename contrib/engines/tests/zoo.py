@@ -8,12 +8,14 @@ checkpoints store them, with the same dtypes, and config.json uses the same keys
 from __future__ import annotations
 
 import json
+import re
 import sys
 import zlib
 from pathlib import Path
 from typing import Any
 
 import torch
+import zoo_vision
 from safetensors.torch import save_file
 
 VOCAB, BLOCK = 1024, 128
@@ -29,6 +31,24 @@ QWEN_EXPERTS = {"num_experts": 4, "num_experts_per_tok": 2, "moe_intermediate_si
 DEEPSEEK_EXPERTS = {"n_routed_experts": 4, "n_shared_experts": 1, "num_experts_per_tok": 2, "moe_intermediate_size": 128,
                     "norm_topk_prob": True, "first_k_dense_replace": 1, "n_group": 1, "topk_group": 1}
 QWEN3_MOE = COMMON | QWEN_EXPERTS | {"architectures": ["Qwen3MoeForCausalLM"], "model_type": "qwen3_moe", "head_dim": 64}
+QWEN3_NEXT = COMMON | QWEN_EXPERTS | {
+    "architectures": ["Qwen3NextForCausalLM"], "model_type": "qwen3_next", "head_dim": 64, "partial_rotary_factor": 0.25,
+    "full_attention_interval": 2, "linear_conv_kernel_dim": 4, "linear_key_head_dim": 128, "linear_value_head_dim": 128,
+    "linear_num_key_heads": 2, "linear_num_value_heads": 4, "shared_expert_intermediate_size": 128}
+DEEPSEEK_V3 = COMMON | DEEPSEEK_EXPERTS | {
+    "architectures": ["DeepseekV3ForCausalLM"], "model_type": "deepseek_v3", "num_key_value_heads": 4, "q_lora_rank": 128,
+    "kv_lora_rank": 512, "qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128, "moe_layer_freq": 1,
+    "routed_scaling_factor": 2.5, "scoring_func": "sigmoid", "topk_method": "noaux_tc", "num_nextn_predict_layers": 0}
+YARN = {"rope_scaling": {"type": "yarn", "factor": 4.0, "original_max_position_embeddings": 128, "beta_fast": 32.0,
+                         "beta_slow": 1.0, "mscale": 1.0, "mscale_all_dim": 1.0}}
+INDEXER = {"index_head_dim": 128, "index_n_heads": 32, "index_topk": 2048}
+"""The indexer of sparse attention chooses the tokens that a query attends to."""
+VISION = {"qwen3.5": zoo_vision.qwen(COMMON["hidden_size"]), "kimi-k2.5": zoo_vision.kimi(COMMON["hidden_size"])}
+
+
+def with_vision(family: str, text_config: dict[str, Any]) -> dict[str, Any]:
+    return VISION[family].config | {"text_config": text_config, "tie_word_embeddings": False, "torch_dtype": "bfloat16"}
+
 
 FAMILIES: dict[str, dict[str, Any]] = {
     "qwen3": COMMON | {"architectures": ["Qwen3ForCausalLM"], "model_type": "qwen3", "head_dim": 64},
@@ -36,16 +56,8 @@ FAMILIES: dict[str, dict[str, Any]] = {
     "glm4-moe": COMMON | DEEPSEEK_EXPERTS | {
         "architectures": ["Glm4MoeForCausalLM"], "model_type": "glm4_moe", "head_dim": 64, "attention_bias": True,
         "partial_rotary_factor": 0.5, "use_qk_norm": True, "routed_scaling_factor": 2.5, "num_nextn_predict_layers": 1},
-    "deepseek-v3": COMMON | DEEPSEEK_EXPERTS | {
-        "architectures": ["DeepseekV3ForCausalLM"], "model_type": "deepseek_v3", "num_key_value_heads": 4, "q_lora_rank": 128,
-        "kv_lora_rank": 512, "qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128, "moe_layer_freq": 1,
-        "routed_scaling_factor": 2.5, "scoring_func": "sigmoid", "topk_method": "noaux_tc", "num_nextn_predict_layers": 0,
-        "rope_scaling": {"type": "yarn", "factor": 4.0, "original_max_position_embeddings": 128, "beta_fast": 32.0,
-                         "beta_slow": 1.0, "mscale": 1.0, "mscale_all_dim": 1.0}},
-    "qwen3-next": COMMON | QWEN_EXPERTS | {
-        "architectures": ["Qwen3NextForCausalLM"], "model_type": "qwen3_next", "head_dim": 64, "partial_rotary_factor": 0.25,
-        "full_attention_interval": 2, "linear_conv_kernel_dim": 4, "linear_key_head_dim": 128, "linear_value_head_dim": 128,
-        "linear_num_key_heads": 2, "linear_num_value_heads": 4, "shared_expert_intermediate_size": 128},
+    "deepseek-v3": DEEPSEEK_V3 | YARN,
+    "qwen3-next": QWEN3_NEXT,
     "gpt-oss": COMMON | {
         "architectures": ["GptOssForCausalLM"], "model_type": "gpt_oss", "head_dim": 64, "attention_bias": True,
         "intermediate_size": 384, "num_local_experts": 4, "num_experts_per_tok": 2, "experts_per_token": 2, "swiglu_limit": 7.0,
@@ -57,14 +69,32 @@ FAMILIES: dict[str, dict[str, Any]] = {
         "quantization_config": {"quant_method": "fp8", "fmt": "e4m3", "activation_scheme": "dynamic",
                                 "weight_block_size": [BLOCK, BLOCK],
                                 "modules_to_not_convert": ["lm_head", "model.layers.0.mlp.gate", "model.layers.1.mlp.gate"]}},
+    "deepseek-v3.2": DEEPSEEK_V3 | YARN | INDEXER | {"architectures": ["DeepseekV32ForCausalLM"], "model_type": "deepseek_v32"},
+    "glm5": DEEPSEEK_V3 | INDEXER | {
+        "architectures": ["GlmMoeDsaForCausalLM"], "model_type": "glm_moe_dsa", "qk_nope_head_dim": 192, "v_head_dim": 256,
+        "rope_interleave": True, "indexer_rope_interleave": True, "rope_parameters": {"rope_type": "default", "rope_theta": 10000.0}},
+    # FlashInfer's int4 experts need rows of at least 128 bytes.
+    "kimi-k2.5": with_vision("kimi-k2.5", DEEPSEEK_V3 | YARN | {"model_type": "kimi_k2", "moe_intermediate_size": 256}),
+    "qwen3.5": with_vision("qwen3.5", {key: value for key, value in QWEN3_NEXT.items() if key != "architectures"} | {
+        "model_type": "qwen3_5_moe_text", "attn_output_gate": True, "layer_types": ["linear_attention", "full_attention"],
+        "rope_parameters": {"rope_type": "default", "rope_theta": 10000.0, "partial_rotary_factor": 0.25, "mrope_interleaved": True,
+                            "mrope_section": [3, 3, 2]}}),
 }
 """The config.json of each family."""
 
 
 def checkpoint_shapes(config: dict[str, Any]) -> dict[str, tuple[int, ...]]:
     """Returns the name and shape of every tensor of the checkpoint, apart from the scales of a quantised one."""
-    from transformers import AutoConfig, AutoModelForCausalLM
+    from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
+    if config["model_type"] == "kimi_k25":
+        text = config["text_config"] | {"model_type": "deepseek_v3"}
+        return ({f"language_model.{name}": shape for name, shape in checkpoint_shapes(text).items()}
+                | zoo_vision.kimi_tower_shapes(text["hidden_size"]))
+    if config["model_type"] == "qwen3_5_moe":  # It is released as transformers holds it.
+        with torch.device("meta"):
+            model = AutoModelForImageTextToText.from_config(AutoConfig.for_model(**json.loads(json.dumps(config))))
+        return {name: tuple(tensor.shape) for name, tensor in model.state_dict().items()}
     # transformers does not build MTP layers. Each is one more decoder layer, with the few tensors that are added below.
     layers, mtp_layers = config["num_hidden_layers"], config.get("num_nextn_predict_layers", 0)
     settings = json.loads(json.dumps(config)) | {"num_hidden_layers": layers + mtp_layers}
@@ -74,7 +104,7 @@ def checkpoint_shapes(config: dict[str, Any]) -> dict[str, tuple[int, ...]]:
     shapes: dict[str, tuple[int, ...]] = {}
     for name, tensor in model.state_dict().items():
         prefix, fused, kind = name.partition(".experts.")
-        if not fused or config["model_type"] == "gpt_oss":  # Only gpt-oss is released with one tensor for all experts.
+        if not fused or config["model_type"] == "gpt_oss":  # gpt-oss is released with one tensor for all experts.
             shapes[name] = tuple(tensor.shape)
             continue
         experts, rows, columns = tensor.shape
@@ -96,11 +126,13 @@ def first_version(config: dict[str, Any]) -> Tensors:
     tensors: Tensors = {}
     for name, shape in checkpoint_shapes(config).items():
         noise = torch.randn(shape, generator=generator(name, 0))
-        # Gemma-style norms store their weight minus one. In Qwen3-Next, only the gated norm of linear attention does not.
-        gemma_style = config["model_type"] == "qwen3_next" and "linear_attn" not in name
+        # Gemma-style norms store their weight minus one. In these text models, only the gated norm of linear attention does not.
+        gemma_style = config["model_type"] in ("qwen3_next", "qwen3_5_moe") and "linear_attn" not in name and "visual" not in name
         if name.endswith("e_score_correction_bias"):
             tensors[name] = noise * 0.06
-        elif name.endswith("norm.weight"):
+        elif config["model_type"] == "qwen3_5_moe" and name.endswith(("A_log", "linear_attn.norm.weight")):
+            tensors[name] = noise * 0.1 + 1
+        elif re.search(r"norm\d?\.weight$", name):
             tensors[name] = (noise * 0.1 + (0 if gemma_style else 1)).bfloat16()
         elif "quantization_config" in config and name.endswith("_proj.weight"):
             blocks = noise.reshape(shape[0] // BLOCK, BLOCK, shape[1] // BLOCK, BLOCK) * 0.06
@@ -126,17 +158,26 @@ def next_version(tensors: Tensors, version: int) -> Tensors:
     return changed
 
 
-def write_tokenizer(directory: Path) -> None:
-    """Writes a word-level tokenizer in which the word `t17` is token 17."""
+def write_tokenizer(directory: Path, vision: zoo_vision.Vision | None = None) -> None:
+    """Writes a word-level tokenizer in which the word `t17` is token 17, and the image processor of a model that has one."""
     from tokenizers import Tokenizer, models, pre_tokenizers
 
     words = ["<unk>", "<s>", "</s>", *(f"t{i}" for i in range(3, VOCAB))]
+    content, image_tokens = "{{ message.content }}", list(vision.tokens if vision else ())
+    words[zoo_vision.FIRST_TOKEN:zoo_vision.FIRST_TOKEN + len(image_tokens)] = image_tokens
+    if vision:
+        # transformers reads Qwen3.5's vocabulary as single characters, and vLLM does not start if a chat has no token at all.
+        words[zoo_vision.FIRST_TOKEN - 1] = "t"
+        content = ("{% for part in message['content'] %}{% if part['type'] == 'text' %}{{ part['text'] }}{% else %}"
+                   + vision.placeholder + "{% endif %} {% endfor %}t")
+        (directory / "preprocessor_config.json").write_text(json.dumps(vision.processor))
     tokenizer = Tokenizer(models.WordLevel({word: i for i, word in enumerate(words)}, unk_token="<unk>"))
     tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
+    tokenizer.add_special_tokens(image_tokens)
     tokenizer.save(str(directory / "tokenizer.json"))
     (directory / "tokenizer_config.json").write_text(json.dumps({
         "tokenizer_class": "PreTrainedTokenizerFast", "unk_token": "<unk>", "bos_token": "<s>", "eos_token": "</s>",
-        "chat_template": "{% for message in messages %}{{ message.content }} {% endfor %}"}))
+        "chat_template": "{% for message in messages %}" + content + " {% endfor %}"}))
 
 
 def versions(family: str, directory: Path) -> list[Path]:
@@ -150,7 +191,7 @@ def versions(family: str, directory: Path) -> list[Path]:
         path.mkdir(parents=True, exist_ok=True)
         (path / "config.json").write_text(json.dumps(config, indent=1))
         save_file(tensors, str(path / "model.safetensors"), metadata={"format": "pt"})
-        write_tokenizer(path)
+        write_tokenizer(path, VISION.get(family))
     return paths
 
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from engines import ADAPTER, Setup
+from gpu_cases import NotRun
 
 
 @dataclass(frozen=True)
@@ -14,10 +15,16 @@ class Case:
     setups: dict[str, Setup]
     may_refuse: tuple[str, ...] = ()
     """The engines that pass if they stop serving and say why. In any other engine, a refusal is a regression."""
+    not_run: dict[str, NotRun] = field(default_factory=dict)
+    """The engines that cannot run the case on a CPU, even without Godwit."""
 
 
-def setup(arguments: str = "", ranks: int = 1, stand_in: str = "") -> Setup:
-    return Setup(tuple(arguments.split()), ranks, tuple(stand_in.split()))
+def setup(arguments: str = "", ranks: int = 1, stand_in: str = "", images: bool = False) -> Setup:
+    return Setup(tuple(arguments.split()), ranks, tuple(stand_in.split()), images=images)
+
+
+SPARSE_ATTENTION = {"vllm": setup(), "sglang": setup(stand_in="absorbed_mla dense_attention")}
+NO_SPARSE_ATTENTION = {"vllm": NotRun("Sparse Attention is not supported on CPU", "stock vLLM has no sparse attention for CPUs")}
 
 
 CASES = {
@@ -28,6 +35,14 @@ CASES = {
     "qwen3-next": Case("Qwen3-Next", "qwen3-next", {
         "vllm": setup("--no-enable-prefix-caching"), "sglang": setup("--disable-radix-cache", stand_in="no_linear_attention")}),
     "gpt-oss": Case("gpt-oss, bf16", "gpt-oss", {"vllm": setup(), "sglang": setup(stand_in="attention_sinks")}),
+    "deepseek-v3.2": Case("DeepSeek-V3.2", "deepseek-v3.2", SPARSE_ATTENTION, not_run=NO_SPARSE_ATTENTION),
+    "glm5": Case("GLM-5", "glm5", SPARSE_ATTENTION, not_run=NO_SPARSE_ATTENTION),
+    # SGLang's image processor for Kimi needs a GPU, and code from the model's repository.
+    "kimi-k2.5": Case("Kimi-K2.5, bf16", "kimi-k2.5", {
+        "vllm": setup(images=True), "sglang": setup("--disable-multimodal", stand_in="absorbed_mla")}),
+    "qwen3.5": Case("Qwen3.5", "qwen3.5", {
+        "vllm": setup("--no-enable-prefix-caching", images=True),
+        "sglang": setup("--disable-radix-cache", stand_in="stateless_linear_attention", images=True)}),
     "qwen3-moe-fp8": Case("Qwen3-MoE, block fp8", "qwen3-moe-fp8", {
         "vllm": setup(stand_in="triton_fp8"), "sglang": setup(stand_in="triton_fp8")}),
     "qwen3-moe-tp": Case("Qwen3-MoE, tensor parallel", "qwen3-moe", {

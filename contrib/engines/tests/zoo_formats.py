@@ -13,8 +13,9 @@ import zoo
 from safetensors.torch import load_file, save_file
 from served import BUILD
 
-FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32"}
-"""The argument of `godwit project --to` for each format. It writes nvfp4-a16, and nvfp4 adds scales for the activations."""
+FORMATS = {"bf16": "bf16", "fp8": "fp8-block128", "nvfp4": "nvfp4", "nvfp4-a16": "nvfp4", "mxfp4": "mxfp4", "int4": "int4-g32",
+           "fp8-ue8m0": "fp8-block128"}
+"""The argument of `godwit project --to` for each format. The functions of FINISH turn its output into some of them."""
 LEFT = {
     # SGLang 0.5 has mxfp4 for routed experts only.
     ("qwen3-moe", "mxfp4"): "self_attn", ("qwen3-next", "mxfp4"): "_attn,shared_expert",
@@ -25,6 +26,9 @@ LEFT = {
     # SGLang cannot load these layers in these formats.
     ("deepseek-v3", "int4"): "self_attn", ("qwen3-next", "int4"): "_attn",
     ("qwen3-next", "nvfp4"): "_attn,shared_expert", ("qwen3-next", "nvfp4-a16"): "_attn,shared_expert",
+    # Kimi is released so. The nvfp4 models leave attention alone, as NVIDIA's GLM-5 does.
+    ("kimi-k2.5", "int4"): "self_attn,layers.0.mlp,shared_experts", ("qwen3.5", "nvfp4"): "_attn,shared_expert",
+    **{(family, "nvfp4"): "self_attn" for family in ("deepseek-v3.2", "glm5", "kimi-k2.5")},
 }
 """The layers that stay bf16, as `godwit project --leave` names them."""
 WIDER = {"deepseek-v3": {"moe_intermediate_size": 256}}
@@ -64,12 +68,43 @@ def gpt_oss_mxfp4(config: dict, tensors: zoo.Tensors) -> tuple[dict, zoo.Tensors
     return config | {"quantization_config": {"quant_method": "mxfp4", "modules_to_not_convert": left}}, out
 
 
-def add_activation_scales(directory: Path, version: int) -> None:
-    config, tensors = json.loads((directory / "config.json").read_text()), load_file(directory / "model.safetensors")
+def add_activation_scales(config: dict, tensors: zoo.Tensors, version: int) -> None:
     config["quantization_config"]["quant_algo"] = "NVFP4"
-    scales = {name.replace("weight_scale_2", "input_scale"): torch.tensor(0.02 if version else 0.01)
-              for name in tensors if name.endswith("weight_scale_2")}
-    write(directory, config, {name: tensor.clone() for name, tensor in tensors.items()} | scales)
+    tensors |= {name.replace("weight_scale_2", "input_scale"): torch.tensor(0.02 if version else 0.01)
+                for name in tensors if name.endswith("weight_scale_2")}
+
+
+def as_nvidia_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """NVIDIA's GLM-5 also asks for a KV cache in fp8, for which the engines may choose other attention backends."""
+    add_activation_scales(config, tensors, version)
+    config["quantization_config"]["kv_cache_scheme"] = {"dynamic": False, "num_bits": 8, "type": "float"}
+
+
+def as_deepseek_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """The block scales are powers of two, the norms are fp32, and config.json does not list the layers that stay bf16."""
+    del config["quantization_config"]["modules_to_not_convert"]
+    config["quantization_config"]["scale_fmt"] = "ue8m0"
+    for name, tensor in list(tensors.items()):
+        if name.endswith("_scale_inv"):
+            weight = name.removesuffix("_scale_inv")
+            rows, columns = tensors[weight].shape
+            tensors[name] = tensor.log2().ceil().exp2()
+            ratios = (tensor / tensors[name])[torch.arange(rows) // zoo.BLOCK][:, torch.arange(columns) // zoo.BLOCK]
+            tensors[weight] = (tensors[weight].float() * ratios).to(torch.float8_e4m3fn)
+        elif "norm." in name:
+            tensors[name] = tensor.float() * 1.001  # They are not exact in bf16.
+
+
+def as_moonshot_releases(config: dict, tensors: zoo.Tensors, version: int) -> None:
+    """The quantisation is part of the text model's settings and names layers by patterns, and the shapes are int32."""
+    config["text_config"]["quantization_config"] = config.pop("quantization_config") | {
+        "ignore": ["lm_head", "re:.*self_attn.*", "re:.*shared_experts.*", r"re:.*mlp\.(gate|up|gate_up|down)_proj.*"]}
+    tensors |= {name: tensor.int() for name, tensor in tensors.items() if name.endswith("weight_shape")}
+
+
+FINISH = {"nvfp4": add_activation_scales, "fp8-ue8m0": as_deepseek_releases, "kimi-k2.5/int4": as_moonshot_releases,
+          **{f"{family}/nvfp4": as_nvidia_releases for family in ("deepseek-v3.2", "glm5", "kimi-k2.5", "qwen3.5")}}
+"""By case, or else by format. Each changes the configuration and the tensors that it is given."""
 
 
 def versions(family: str, form: str, work: Path) -> list[Path]:
@@ -82,6 +117,7 @@ def versions(family: str, form: str, work: Path) -> list[Path]:
         if not master.exists():
             write(master, config, step(load_file(masters[version - 1] / "model.safetensors"), version) if version
                   else zoo.first_version(config))
+            zoo.write_tokenizer(master, zoo.VISION.get(family))
         if path.exists():
             continue
         if (config["model_type"], form) == ("gpt_oss", "mxfp4"):
@@ -92,6 +128,9 @@ def versions(family: str, form: str, work: Path) -> list[Path]:
         subprocess.run([BUILD / "tools/godwit", "project", master, "-o", path, "--to", FORMATS[form],
                         *(("--leave", left) if left else ())], check=True,
                        capture_output=True)
-        if form == "nvfp4":
-            add_activation_scales(path, 0 if real else version)
+        if finish := FINISH.get(f"{family}/{form}", FINISH.get(form)):
+            projected = json.loads((path / "config.json").read_text())
+            tensors = {name: tensor.clone() for name, tensor in load_file(path / "model.safetensors").items()}
+            finish(projected, tensors, 0 if real else version)
+            write(path, projected, tensors)
     return paths

@@ -71,7 +71,7 @@ def install(directory: Path) -> None:
             transform_sf_into_required_layout=operators.transform_sf_into_required_layout,
             get_mn_major_tma_aligned_packed_ue8m0_tensor=operators.pack_ue8m0, align=operators.round_up,
             get_tma_aligned_size=lambda count, width: operators.round_up(count, 16 // width),
-            fp8_gemm_nt=operators.fp8_gemm_nt,
+            fp8_gemm_nt=operators.fp8_gemm_nt, get_num_sms=lambda: torch.cuda.get_device_properties().multi_processor_count,
             get_mk_alignment_for_contiguous_layout=lambda: 128, set_pdl=lambda enable: None)
 
     # triton_kernels is written for a newer Triton than torch brings.

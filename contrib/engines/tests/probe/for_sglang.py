@@ -79,6 +79,39 @@ def no_linear_attention() -> None:
     Qwen3GatedDeltaNet.forward = lambda self, hidden_states, *args, **kwargs: hidden_states
 
 
+def stateless_linear_attention() -> None:
+    """Lets Qwen3.5 answer. Its linear attention layers keep only their gate and output projection, and do not mix tokens."""
+    import sgl_kernel
+
+    no_linear_attention()
+    torch.ops.sgl_kernel.fused_sigmoid_mul_cpu = lambda x, gate: x.mul_(gate.reshape(x.shape).sigmoid())
+    for name in ("fused_qk_gemma_rmsnorm", "fused_qk_gemma_rmsnorm_with_gate", "fused_qkvzba_split_reshape_cat_contiguous"):
+        setattr(torch.ops.sgl_kernel, f"{name}_cpu", getattr(sgl_kernel, name))
+    from sglang.srt.models import qwen2_moe, qwen3_5
+    from sglang.srt.models.registry import ModelRegistry
+
+    ModelRegistry.models |= {kind.__name__: kind for kind in qwen3_5.EntryClass}  # The registry could not import them.
+
+    def forward(layer: Any, hidden_states: torch.Tensor, forward_batch: Any) -> Any:
+        values, gates = layer.in_proj_qkvz(hidden_states)[0][:, -2 * layer.value_dim:].chunk(2, -1)
+        return layer.out_proj(values * torch.nn.functional.silu(gates))[0]
+
+    qwen3_5.Qwen3_5GatedDeltaNet.forward = forward
+    qwen2_moe.fused_gate_sigmoid_mul_add = lambda x, gate, shared, routed: routed.add_((x @ gate.view(-1, 1)).sigmoid() * shared)
+    qwen3_5._is_cpu = False  # Full attention then uses torch's operators.
+
+
+def dense_attention() -> None:
+    """Lets a model with sparse attention attend to all tokens, as it does while there are fewer than its indexer chooses."""
+    from sglang.srt.arg_groups import model_hook
+    from sglang.srt.layers.attention.dsa.dsa_indexer import Indexer
+    from sglang.srt.layers.rotary_embedding import factory
+
+    factory.get_rope_cpu = lambda *args: factory.get_rope(*args[:-1])  # The one for CPUs has only DeepSeek's scaling.
+    model_hook._dsa_kv_cache_dtype_default = model_hook._dsa_split_backend_resolution = lambda view: {}  # They ask for a GPU.
+    Indexer.forward = lambda self, *args, **kwargs: None
+
+
 def no_speculation_kernels() -> None:
     """Lets a server with a draft model start. It cannot answer requests, because drafting and verifying need sgl_kernel."""
     from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend
@@ -104,6 +137,7 @@ def hold_commits() -> None:
 
 
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
+                                                  stateless_linear_attention, dense_attention,
                                                   no_linear_attention, no_speculation_kernels, hold_commits,
                                                   unpinned_memory, report.weights_as_on_a_gpu)}
 

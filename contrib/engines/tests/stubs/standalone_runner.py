@@ -71,6 +71,15 @@ def prepare_pos_seq_lens_cpu(idx_mapping, query_start_loc, computed, positions, 
         seq_lens[row] = computed[request] + end - start
 
 
+def prepare_mrope_positions_cpu(positions, prefill_positions, prefill_delta, idx_mapping, query_start_loc, prefill_len, computed):
+    """Each token has a position in time, height and width. After the prompt, all three follow from the token's index."""
+    for request, start, end in rows(idx_mapping, query_start_loc):
+        at = torch.arange(end - start) + computed[request]
+        in_prompt = computed[request] < prefill_len[request]
+        positions[:, start:end] = (prefill_positions.unflatten(0, (-1, len(positions)))[request][:, at] if in_prompt
+                                   else at + prefill_delta[request])
+
+
 def combine_sampled_and_draft_tokens_cpu(input_ids, idx_mapping, last_sampled_tokens, query_start_loc, seq_lens, prefill_len,
                                          draft_tokens, cu_num_logits, num_logits, num_new_sampled_tokens):
     assert num_logits == len(idx_mapping), "draft tokens are not implemented"
