@@ -60,6 +60,8 @@ class Passes:
         # Sums in another order differ in their last bits. A pass that differs by far more depends on more than the weights.
         if not all((out - self._expected[0]).norm() <= out.norm() / 8 and out.isfinite().all() for out in self._expected):
             self.failure = "the engine's dummy forward pass does not give a repeatable result"
+        elif not all(out.any() for out in self._expected):
+            self.failure = "the engine's dummy forward pass gives only zeros"
         if self.failure:
             log.warning("godwit: the self-test compares tensors only, since %s\n%s", self.failure, self._trace)
 

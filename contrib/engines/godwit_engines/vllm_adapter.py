@@ -12,7 +12,7 @@ import logging
 import os
 import socket
 import sys
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
@@ -141,19 +141,26 @@ def _reload(config: VllmConfig, model_config: ModelConfig, model: nn.Module, wei
 
 @contextmanager
 def _real_tokens(runner: Any) -> Iterator[None]:
-    """A dummy batch is all token 0, and is marked as padding, which a router gives to no expert."""
-    kind = next(filter(None, (getattr(sys.modules[base.__module__], "InputBatch", None) for base in type(runner).__mro__)), None)
-    if (make := getattr(kind, "make_dummy", None)) is None:
-        yield
-        return
-
-    def make_real(*args: Any, **kwargs: Any) -> Any:
-        batch = make(*args, **kwargs)
+    """A dummy batch is all token 0 and marked as padding, which a router gives to no expert. A multimodal model gets zeros."""
+    def fill_batch(batch: Any) -> None:
         batch.input_ids.copy_(torch.arange(3, 3 + len(batch.input_ids)))
         if getattr(batch, "is_padding", None) is not None:
             batch.is_padding[:batch.num_tokens] = False
-        return batch
-    with mock.patch.object(kind, "make_dummy", make_real):
+
+    def fill_embeddings(embeddings: torch.Tensor) -> None:
+        embeddings.copy_(torch.arange(embeddings.numel()).sin().view(embeddings.shape) / 16)
+
+    def filled(make: Callable[..., Any], fill: Callable[[Any], None], *args: Any, **kwargs: Any) -> Any:
+        if (made := make(*args, **kwargs)) is not None:
+            fill(made)
+        return made
+
+    batches = next(filter(None, (getattr(sys.modules[base.__module__], "InputBatch", None) for base in type(runner).__mro__)), None)
+    with ExitStack() as patches:
+        for owner, name, fill in ((batches, "make_dummy", fill_batch),
+                                  (getattr(runner, "model_state", None), "dummy_inputs_embeds", fill_embeddings)):
+            if hasattr(owner, name):
+                patches.enter_context(mock.patch.object(owner, name, partial(filled, getattr(owner, name), fill)))
         yield
 
 
