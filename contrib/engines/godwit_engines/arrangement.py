@@ -26,10 +26,10 @@ Digits = tuple[tuple[int, int], ...]
 
 def _offsets(digits: Digits, length: int) -> torch.Tensor:
     """The distance of each index from index 0."""
-    offsets = torch.zeros(1, dtype=torch.int64)
+    offsets = np.zeros(1, np.int64)
     for radix, stride in digits:
-        offsets = (torch.arange(radix)[:, None] * stride + offsets).flatten()
-    return offsets[:length]
+        offsets = (np.arange(radix)[:, None] * stride + offsets).ravel()
+    return torch.from_numpy(offsets[:length])
 
 
 def _digits(offsets: torch.Tensor) -> Digits:
@@ -98,10 +98,12 @@ class Arrangement:
                              codec=godwit.Codec.XOR if self.xor else godwit.Codec.SAME,
                              xor_bits=self.xor * ((1 << self.unit_bits) // 15))
 
-    def holds(self, memory: torch.Tensor, matrix: torch.Tensor) -> bool:
-        """`memory` is the bytes from the base on."""
-        units = self._units(memory[:self.size])
-        return all(torch.equal(units.index_select(0, index), values) for index, values in self._chunks(matrix, memory.device))
+    def hold(self, memory: torch.Tensor, matrices: torch.Tensor) -> list[bool]:
+        """For each matrix of a stack, whether it lies in its row of `memory`, which has the bytes from its base on."""
+        units, same = self._units(memory[:, :self.size]), torch.ones(len(matrices), dtype=torch.bool, device=memory.device)
+        for index, values in self._chunks(matrices, memory.device):
+            same &= (units.index_select(1, index) == values).all(1)
+        return same.tolist()
 
     def write(self, memory: torch.Tensor, matrix: torch.Tensor) -> None:
         units = self._units(memory[:self.size])
@@ -112,12 +114,14 @@ class Arrangement:
 
     def _units(self, data: torch.Tensor) -> torch.Tensor:
         """It is a view, except for half bytes."""
-        return torch.stack((data & 15, data >> 4), -1).flatten() if self.unit_bits == 4 else data.view(_INTEGERS[self.unit_bits])
+        flat = data.flatten()
+        units = torch.stack((flat & 15, flat >> 4), -1) if self.unit_bits == 4 else flat.view(_INTEGERS[self.unit_bits])
+        return units.view(*data.shape[:-1], -1)
 
     def _chunks(self, matrix: torch.Tensor, device: torch.device) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         kind = torch.int32 if self.size < 1 << 30 else torch.int64
         rows, cols = (offsets.to(device, kind) for offsets in map(_offsets, self.digits, self.shape))
         rows, step = rows + self.first, max(1, _CHUNK_UNITS // len(cols))
         for first in range(0, len(rows), step):
-            data = matrix[first:first + step].to(device) ^ self.xor * 17
-            yield (rows[first:first + step, None] + cols).flatten(), self._units(data.flatten())
+            data = matrix[..., first:first + step, :].to(device) ^ self.xor * 17
+            yield (rows[first:first + step, None] + cols).flatten(), self._units(data.flatten(-2))

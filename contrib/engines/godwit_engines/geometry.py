@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from math import prod
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from .arrangement import Arrangement
@@ -29,8 +29,7 @@ class Unclear(Exception):
     """Not a map that can be declared; the text says why."""
 
 
-@dataclass(frozen=True)
-class Axis:
+class Axis(NamedTuple):
     """One axis of a copy: elements, and the bytes from one to the next."""
 
     n: int
@@ -38,7 +37,7 @@ class Axis:
     target: int
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True, unsafe_hash=True)  # A frozen one takes four times as long to make.
 class Copy:
     """A box of elements of `width` bytes from one storage to another."""
 
@@ -56,7 +55,7 @@ class Copy:
 
     @property
     def elements(self) -> int:
-        return prod(a.n for a in self.axes)
+        return _measures(self.axes)[0]
 
     def merged(self) -> Copy:
         """The same without axes of one element, sorted by source pitch, with axes that follow each other made one."""
@@ -107,7 +106,13 @@ class Copy:
             *(range(0, a.n * a.target, a.target) if a.target else [0] * a.n for a in rest)))
 
     def target_end(self) -> int:
-        return self.target + sum((a.n - 1) * a.target for a in self.axes) + self.width
+        return self.target + _measures(self.axes)[1] + self.width
+
+
+@functools.lru_cache(1024)
+def _measures(axes: tuple[Axis, ...]) -> tuple[int, int]:
+    """The number of elements, and the bytes from the first to the last in the target."""
+    return prod(a.n for a in axes), sum((a.n - 1) * a.target for a in axes)
 
 
 def same_place(a: Copy, b: Copy) -> bool:
@@ -122,7 +127,7 @@ def overlap(a: Copy, b: Copy) -> bool:
     return _runs_overlap(Copy(a.width, 0, 0, a.axes), Copy(b.width, 0, b.target - a.target, b.axes))
 
 
-@functools.lru_cache(256)
+@functools.lru_cache(1 << 14)
 def _runs_overlap(a: Copy, b: Copy) -> bool:
     """The answer is the same for each expert of a model, and takes long where their rows are interleaved."""
     (m, starts), (n, others) = a.target_runs(), b.target_runs()
@@ -188,7 +193,7 @@ Digits = tuple[tuple[int, int], ...]
 """Radix and stride, the lowest first; the highest has radix 0."""
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Window:
     """As godwit.h's: base and pitches in bytes, the rest in elements of the checkpoint tensor."""
 
@@ -202,6 +207,10 @@ class Window:
     tensor_cols: int
     layout: tuple[Digits, Digits] | Arrangement | None = None
     """Of rows and columns, in elements, where pitches do not say it."""
+
+    def shifted(self, by: int) -> Window:
+        return Window(self.base + by, self.row_pitch, self.col_pitch, self.rows, self.cols, self.row0, self.col0, self.tensor_cols,
+                      self.layout)
 
 
 def _digits_of(axes: Sequence[Axis], width: int) -> Digits:

@@ -7,17 +7,18 @@ workers of a tensor-parallel engine hold each sharded tensor once between them.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import prod
 from pathlib import Path
 
 import godwit
 import torch
 
-from .geometry import Copy, windows
-from .lineage import Root, View
+from .geometry import Copy, Window, windows
+from .lineage import Found, Root, View
 from .placement import Plan
 from .reachable import digest
 
@@ -26,14 +27,15 @@ __all__ = ["HostCopies", "Slice", "host_memory"]
 _ALIGN = 64
 
 
-def host_memory() -> int:
-    """The bytes of memory that this host has, or that this process's control groups allow if that is less."""
+def host_memory(root: Path = Path("/")) -> int:
+    """The bytes of memory that this host has, or that this process's control groups (v1 or v2) allow if that is less."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     with contextlib.suppress(OSError):
-        group = Path(Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip())
-        for above in (group, *group.parents):
-            with contextlib.suppress(OSError, ValueError):  # "max" is no limit
-                limits.append(int(Path("/sys/fs/cgroup", above, "memory.max").read_text()))
+        for _, controllers, path in (line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines()):
+            group, name = Path(path.lstrip("/")), "memory.limit_in_bytes" if controllers else "memory.max"
+            for above in (group, *group.parents):  # A container may see its own group at the top.
+                with contextlib.suppress(OSError, ValueError):  # "max" is no limit
+                    limits.append(int((root / "sys/fs/cgroup" / controllers / above / name).read_text()))
     return min(limits)
 
 
@@ -49,6 +51,22 @@ def _extent(view: View | None, shape: tuple[int, ...], axis: int) -> tuple[int, 
     return (first // inner, last // inner + 1) if last < span else whole
 
 
+@functools.lru_cache(1024)
+def _slice(shape: tuple[int, ...], dtype: torch.dtype, views: frozenset[View | None]) -> tuple[int, int, int, torch.Tensor]:
+    best = (1.0, 0, 0, shape[0])
+    for axis in range(len(shape)) if views else ():
+        starts, ends = zip(*(_extent(view, shape, axis) for view in views), strict=True)
+        best = min(best, ((max(ends) - min(starts)) / shape[axis], axis, min(starts), max(ends) - min(starts)))
+    return *best[1:], torch.empty(shape, dtype=dtype, device="meta").narrow(*best[1:])
+
+
+@functools.lru_cache(1024)
+def _windows(shape: tuple[int, ...], width: int, sizes: tuple[int, ...], offset: int, strides: tuple[int, ...]) -> list[Window]:
+    """Of a slice that is packed at the start of a segment."""
+    packed = [prod(sizes[axis + 1:]) * width for axis in range(len(sizes))]
+    return windows(Copy.of(width, sizes, offset * width, [s * width for s in strides], 0, packed), shape, width)
+
+
 @dataclass
 class Slice:
     root: Root
@@ -60,20 +78,14 @@ class Slice:
 
     @staticmethod
     def read_of(root: Root) -> Slice:
-        shape = root.found.shape or (1,)
-        best = (1.0, 0, 0, shape[0])
-        for axis in range(len(shape)) if root.views else ():
-            starts, ends = zip(*(_extent(view, shape, axis) for view in root.views), strict=True)
-            best = min(best, ((max(ends) - min(starts)) / shape[axis], axis, min(starts), max(ends) - min(starts)))
-        _, axis, start, length = best
-        return Slice(root, axis, start, length, torch.empty(shape, dtype=root.dtype, device="meta").narrow(axis, start, length))
+        return Slice(root, *_slice(root.found.shape or (1,), root.dtype, frozenset(root.views)))
 
     def of(self, tensor: torch.Tensor) -> torch.Tensor:
         return tensor.reshape(self.root.found.shape or (1,)).narrow(self.axis, self.start, self.length)
 
     def within(self, memory: torch.Tensor, start: int = 0) -> torch.Tensor:
         """`memory` holds the bytes of the host copies from `start` on."""
-        return memory[self.offset - start:][:self.data.nbytes].view(self.data.dtype).view(self.data.shape)
+        return memory[self.offset - start:self.offset - start + self.data.nbytes].view(self.data.dtype).view(self.data.shape)
 
 
 class HostCopies:
@@ -98,9 +110,9 @@ class HostCopies:
     def _place(piece: Slice, segment: godwit.Segment, memory: torch.Tensor) -> Plan:
         found, source = piece.root.found, piece.data
         piece.data = piece.within(memory)
-        copy = Copy.of(found.width, source.shape, int(source.storage_offset()) * found.width,
-                       [s * found.width for s in source.stride()], piece.offset, [s * found.width for s in piece.data.stride()])
-        return Plan(replace(found, reason=None), None, "", [(segment, w) for w in windows(copy, found.shape, found.width)])
+        some = _windows(found.shape, found.width, source.shape, source.storage_offset(), source.stride())
+        return Plan(Found(found.name, found.dtype, found.shape, found.width), None, "",
+                    [(segment, w.shifted(piece.offset)) for w in some])
 
     def fill(self, checkpoint: Mapping[str, torch.Tensor]) -> None:
         for name, piece in self._slices.items():

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import enum
-from bisect import bisect_left, insort
+import gc
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import torch
@@ -12,7 +14,18 @@ from torch.multiprocessing.reductions import StorageWeakRef
 
 from .geometry import Copy, Unclear, Window, overlap, same_place
 
-__all__ = ["Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "roots_of"]
+__all__ = ["Found", "Part", "Parts", "Reason", "Root", "Storage", "View", "rare_collections", "roots_of"]
+
+
+@contextmanager
+def rare_collections() -> Iterator[None]:
+    """A record has millions of objects and no garbage. By default Python would walk over all of them again and again."""
+    before = gc.get_threshold()
+    gc.set_threshold(before[0] and max(before[0], 100_000))
+    try:
+        yield
+    finally:
+        gc.set_threshold(*before)
 
 
 class Reason(enum.Enum):
@@ -23,7 +36,7 @@ class Reason(enum.Enum):
     OPERATION = "the loader applies an operation that Godwit cannot trace"
 
 
-@dataclass
+@dataclass(slots=True)
 class Found:
     """What was found of a checkpoint tensor: copies into targets, or the reason why not."""
 
@@ -41,14 +54,14 @@ class Found:
     """Windows that probing has found, each with its storage's key. Their layouts are arrangements."""
 
     def storages(self) -> set[int]:
-        return {key for key, _ in (*self.copies, *self.widened)} | {key for key, _ in self.rearranged}
+        return {key for key, _ in (*self.copies, *self.widened, *self.rearranged)}
 
 
 View = tuple[int, tuple[int, ...], tuple[int, ...]]
 """The offset, shape and strides of a view, in elements."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Root:
     """A checkpoint tensor, as the origin of bytes."""
 
@@ -72,7 +85,7 @@ class Root:
     """An operation kept its values in something that is not a tensor, such as a oneDNN primitive."""
 
 
-@dataclass
+@dataclass(slots=True)
 class Part:
     """Bytes of a storage. They are a copy of `root`, or were computed from the tensors in `of`, or else are constant."""
 
@@ -92,6 +105,7 @@ class Parts:
 
     def __init__(self) -> None:
         self._sorted: list[Part] = []
+        self._starts: list[int] = []
         self._longest = 0
 
     def __iter__(self) -> Iterator[Part]:
@@ -100,25 +114,24 @@ class Parts:
     def __len__(self) -> int:
         return len(self._sorted)
 
-    def _range(self, box: Copy) -> slice:
-        return slice(bisect_left(self._sorted, box.target - self._longest + 1, key=_start),
-                     bisect_left(self._sorted, box.target_end(), key=_start))
+    def _range(self, start: int, end: int) -> slice:
+        return slice(bisect_left(self._starts, start - self._longest + 1), bisect_left(self._starts, end))
 
     def within(self, box: Copy) -> list[Part]:
         """The parts that may share a byte with the box's target."""
-        return [part for part in self._sorted[self._range(box)] if _may_overlap(part.copy, box)]
+        return [part for part in self._sorted[self._range(box.target, box.target_end())] if _may_overlap(part.copy, box)]
 
     def put(self, part: Part) -> None:
         """Writes the part over what was there. A constant only removes what it covers."""
-        near = self._range(part.copy)
-        self._sorted[near] = [left for old in self._sorted[near] if (left := _what_is_left(old, part.copy))]
+        start, end = part.copy.target, part.copy.target_end()
+        near = self._range(start, end)
+        if old := self._sorted[near]:
+            self._sorted[near] = kept = [left for each in old if (left := _what_is_left(each, part.copy))]
+            self._starts[near] = [left.copy.target for left in kept]
         if part.root or part.of:
-            self._longest = max(self._longest if self._sorted else 0, part.copy.target_end() - part.copy.target)
-            insort(self._sorted, part, key=_start)
-
-
-def _start(part: Part) -> int:
-    return part.copy.target
+            self._longest = max(self._longest if self._sorted else 0, end - start)
+            self._sorted.insert(at := bisect_right(self._starts, start), part)
+            self._starts.insert(at, start)
 
 
 def _covers(box: Copy, other: Copy) -> bool:
@@ -148,7 +161,7 @@ def _what_is_left(old: Part, written: Copy) -> Part | None:
     return Part(old.copy, None, roots_of([old]), why)
 
 
-@dataclass
+@dataclass(slots=True)
 class Storage:
     """A torch storage. The reference is weak, so it keeps no memory alive, but it keeps the key from being used again."""
 
@@ -165,6 +178,13 @@ class Storage:
     """An operation has computed or copied something from those values."""
     written: bool = False
     """An operation has written into it, if only a constant."""
+
+    def put(self, part: Part) -> None:
+        self.parts.put(part)
+        self.written, key = True, self.ref.cdata
+        for root in (part.root,) if part.root else part.of:
+            self.roots.add(root)
+            root.storages.add(key)
 
     def get(self) -> torch.UntypedStorage | None:
         """The storage, unless it has been freed."""

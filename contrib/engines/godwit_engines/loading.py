@@ -14,7 +14,6 @@ A tensor is patched in place if every storage that still holds something of it h
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
@@ -26,7 +25,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 
 from .caches import Caches
 from .groups import Group, Load
-from .lineage import Found, Reason, Root
+from .lineage import Reason, Root
 from .placement import Declared, DeviceRefused, Placement, Plan, named_weights
 from .probing import Prober
 from .reachable import Path, bytes_of, digest, key_of, layers_of, may_be_weights, name_of, own_modules, tensors_of
@@ -159,7 +158,6 @@ class Watched:
         `load`: the engine's loader for groups. With it, tensors that it only rearranges are found and patched in place."""
         self.processed()
         self.forget_removed()
-        gc.collect()
         shared = {key for w in others for key in w.weights()}
         sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, not self.refusal, Prober(checkpoint, load) if load else None)
         try:
@@ -168,22 +166,14 @@ class Watched:
             self.refusal = DeviceRefused(refusal.code, str(refusal))  # without the frames, which hold tensors
             sorting = Sorting(self.recorder, self._layers, checkpoint, shared, workers, in_place=False)
         self.groups = sorting.groups
-        gc.collect()
+        hidden = sorting.left_behind(self.placement.memory)
         plans = self.placement.plan(sorting.found, {})
         for plan in plans:
-            if plan.reason is None and self._has_hidden_view(plan.found):
+            if hidden and plan.reason is None and hidden & plan.found.storages():
                 plan.reason, plan.text = Reason.OPERATION, "something outside the model holds a view or a copy of it"
         self._layers = Layers({})
         self.model._godwit = _Keep(self.placement)  # type: ignore[assignment]  # lives as long as the weights are used
         return plans
-
-    def _has_hidden_view(self, found: Found) -> bool:
-        """Whether memory that the weights have moved out of is still in use."""
-        for key in found.storages():
-            if (storage := self.recorder.storages[key].get()) is not None:
-                if (shared := self.placement.memory(key)) is None or key_of(shared) != storage._cdata:
-                    return True
-        return False
 
     def weights(self) -> set[int]:
         """The keys of the storages that hold something of the checkpoint."""

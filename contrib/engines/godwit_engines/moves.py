@@ -6,6 +6,7 @@ comes out must be a box of steps, as tiles and interleaves are; whatever else it
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Callable
 from math import prod
@@ -84,7 +85,12 @@ def gathered(index: torch.Tensor) -> list[tuple[int, int, Steps]]:
     """The boxes that a gather by this index consists of, each with its first place in the source and in the target.
 
     There are none for an index without such a pattern. A step backwards, as between swapped halves, starts another box."""
-    order = index.to("cpu", torch.int64)
+    return _gathered(tuple(index.tolist()))
+
+
+@functools.lru_cache(16)
+def _gathered(index: tuple[int, ...]) -> list[tuple[int, int, Steps]]:
+    order = torch.tensor(index, dtype=torch.int64, device="cpu")
     if not len(order) or order.min() < 0 or (steps := _steps(order - order[0], backwards=True)) is None:
         return []
     back = [step for step in steps if step[1] < 0]

@@ -18,7 +18,8 @@ from torch import nn
 from torch.multiprocessing.reductions import StorageWeakRef
 
 from .arrangement import Arrangement
-from .geometry import Copy, Unclear, Window, windows_in_one_view
+from .comparing import differing
+from .geometry import Axis, Copy, Unclear, Window, windows_in_one_view
 from .reachable import bytes_of, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
@@ -55,7 +56,7 @@ class Declared:
     opaque: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass
+@dataclass(slots=True)
 class Plan:
     """Where a checkpoint tensor lies, or why that cannot be said."""
 
@@ -119,17 +120,9 @@ def matrix_of(tensor: torch.Tensor, w: Window) -> torch.Tensor:
     return tensor.detach().view(-1, w.tensor_cols).view(torch.uint8)[w.row0:w.row0 + w.rows, w.col0 * width:(w.col0 + w.cols) * width]
 
 
-def _rearranged(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tensor | None],
-                ) -> Iterator[tuple[Arrangement, torch.Tensor, torch.Tensor]]:
-    for key, w in found.rearranged:
-        if (there := memory(key)) is not None and isinstance(w.layout, Arrangement):
-            yield w.layout, there[w.base:], matrix_of(tensor, w)
-
-
 def holds(found: Found, tensor: torch.Tensor, memory: Callable[[int], torch.Tensor | None]) -> bool:
     """Whether the checkpoint tensor lies in all the places that were found for it."""
-    return (all(torch.equal(ours, theirs.to(ours.device)) for ours, theirs in pairs(found, tensor, memory))
-            and all(layout.holds(there, matrix) for layout, there, matrix in _rearranged(found, tensor, memory)))
+    return not differing([found], {found.name: tensor}, memory)
 
 
 def _return_freed_memory() -> None:
@@ -138,22 +131,18 @@ def _return_freed_memory() -> None:
         trim(0)
 
 
-_windows_from_zero = functools.lru_cache(256)(windows_in_one_view)
-"""The experts of a layer differ only in where they begin."""
-
-
-def _shifted(w: Window, by: int) -> Window:
-    return Window(w.base + by, w.row_pitch, w.col_pitch, w.rows, w.cols, w.row0, w.col0, w.tensor_cols, w.layout)
+@functools.lru_cache(1024)
+def _windows_from_zero(copies: tuple[tuple[int, int, tuple[Axis, ...], int], ...], shape: tuple[int, ...]) -> list[list[Window]]:
+    """The experts of all layers differ only in where they begin."""
+    return windows_in_one_view([(Copy(width, source, 0, axes), element) for width, source, axes, element in copies], shape)
 
 
 def windows_of(found: Found, keys: Container[int]) -> list[tuple[int, bool, Window]]:
     """The windows of a tensor's copies in these storages, each with its storage's key and whether it is widened."""
-    copies = [(key, widened, copy) for widened in (False, True) for key, copy in (found.copies, found.widened)[widened]
-              if key in keys]
-    each = _windows_from_zero(tuple([(Copy(c.width, c.source, 0, c.axes), found.width << widened) for _, widened, c in copies]),
-                              found.shape)
-    return [*((key, widened, _shifted(w, copy.target)) for (key, widened, copy), some in zip(copies, each, strict=True)
-              for w in some), *((key, False, w) for key, w in found.rearranged if key in keys)]
+    copies = [(key, widened, c) for widened, some in ((False, found.copies), (True, found.widened)) for key, c in some if key in keys]
+    each = _windows_from_zero(tuple([(c.width, c.source, c.axes, found.width << widened) for _, widened, c in copies]), found.shape)
+    out = [(key, widened, w.shifted(c.target)) for (key, widened, c), some in zip(copies, each, strict=True) for w in some]
+    return out + [(key, False, w) for key, w in found.rearranged if key in keys] if found.rearranged else out
 
 
 class Placement:
@@ -256,8 +245,9 @@ class Placement:
         """Puts a checkpoint tensor into all the places that were found for it."""
         for there, bits in pairs(found, tensor, self.memory):
             there.copy_(bits)
-        for layout, there, matrix in _rearranged(found, tensor, self.memory):
-            layout.write(there, matrix)
+        for key, w in found.rearranged:
+            if (memory := self.memory(key)) is not None and isinstance(w.layout, Arrangement):
+                w.layout.write(memory[w.base:], matrix_of(tensor, w))
 
     def plan(self, found: Sequence[Found], unsafe: Mapping[str, str], tensors: Mapping[str, torch.Tensor] | None = None,
              ) -> list[Plan]:
@@ -268,11 +258,11 @@ class Placement:
             plan = Plan(f, f.reason, f.text)
             if f.reason is None:
                 there = [(key, c) for key, c in (*f.copies, *f.widened) if key in self.areas]
-                hit = next((unsafe[u] for key, c in there if unsafe for u in self.users(key, c) if u in unsafe), None)
+                hit = next((unsafe[u] for key, c in there for u in self.users(key, c) if u in unsafe), None) if unsafe else None
                 try:
                     for key, widened, w in windows_of(f, self.areas):
                         area = self.areas[key]
-                        (plan.widened if widened else plan.windows).append((area.segment, _shifted(w, area.start)))
+                        (plan.widened if widened else plan.windows).append((area.segment, w.shifted(area.start)))
                     if hit is not None or ((f.copies or f.widened) and not there):
                         plan.reason, plan.text = Reason.OPERATION, hit or ("the memory that it was loaded into has "
                                                                            "been freed")
@@ -297,7 +287,7 @@ def _layout(w: Window, width: int, widened: bool) -> godwit.Layout | None:
 def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
     """Tells the daemon, of one model or of several that were loaded from the same checkpoint (a draft model beside its target)."""
     out = Declared()
-    layouts: dict[object, dict[str, int]] = {}
+    layouts: dict[object, int] = {}
     tensors: dict[str, list[Plan]] = {}
     for plan in itertools.chain(*models):
         tensors.setdefault(plan.found.name, []).append(plan)
@@ -314,8 +304,10 @@ def declare(engine: godwit.Engine, *models: Sequence[Plan]) -> Declared:
             key = (w.layout, w.row_pitch, w.col_pitch, plans[0].found.width, widened)
             if key not in layouts:
                 layout = _layout(w, plans[0].found.width, widened)
-                layouts[key] = {"layout": engine.layout(layout), "row_pitch": 0, "col_pitch": 0} if layout else {"layout": 0}
-            engine.window(number, segment, **vars(w) | layouts[key])
+                layouts[key] = engine.layout(layout) if layout else 0
+            pitches = (0, 0) if (known := layouts[key]) else (w.row_pitch, w.col_pitch)
+            engine.window(number, segment, base=w.base, row_pitch=pitches[0], col_pitch=pitches[1], rows=w.rows, cols=w.cols,
+                          row0=w.row0, col0=w.col0, tensor_cols=w.tensor_cols, layout=known)
             out.windows += 1
     return out
 

@@ -47,10 +47,11 @@ _LEAST_SHARE = 0.01
 _CHUNK_BYTES = 64 << 20
 _MARKS = 15
 """A half byte can be changed in so many ways."""
+_NUMBER = re.compile(r"\.\d+(?=\.|$)")
 
 
 def _in_any_layer(name: str) -> str:
-    return re.sub(r"\.\d+(?=\.|$)", ".#", name, count=1)
+    return _NUMBER.sub(".#", name, 1)
 
 
 def _matrices(piece: Slice) -> list[Window]:
@@ -204,7 +205,7 @@ class _Trials:
             """With the real matrices written over the random ones, the result must be the engine's."""
             windows = [(name, w, w.layout) for name in maps for where, w in maps[name]
                        if where == result and isinstance(w.layout, Arrangement)]
-            if not all(layout.holds(new[w.base:], matrix_of(self._given[name], w)) for name, w, layout in windows):
+            if not all(layout.hold(new[None, w.base:], matrix_of(self._given[name], w)[None])[0] for name, w, layout in windows):
                 return False
             for name, w, layout in windows:
                 layout.write(new[w.base:], matrix_of(self._checkpoint[name], w))
@@ -263,7 +264,7 @@ class Prober:
             *((_in_any_layer(name), type(module), type(getattr(module, "quant_method", None)))
               for name, (module, _) in group.modules.items()),
             *((path, t.dtype, t.shape, t.stride(), t.untyped_storage().nbytes()) for (_, path), t in live.items()))
-        if form not in self._known:
+        if (known := self._known.get(form)) is None:
             kinds: dict[Hashable, list[str]] = defaultdict(list)
             for name in (name for name, piece in slices.items() if name in candidates and piece.data.numel() and _matrices(piece)):
                 kinds[re.sub(r"\.\d+\.", ".#.", name), forms[name]].append(name)
@@ -275,8 +276,8 @@ class Prober:
                 log.warning("godwit: %s and the tensors beside it stay with the engine's loader, because probing it failed: %s: %s",
                             group.names[0], type(error).__name__, str(error)[:200])
                 maps = {}
-            self._known[form] = {_in_any_layer(name): [(list(live).index(result), window) for result, window in windows]
-                                 for name, windows in maps.items()}
+            known = self._known[form] = {_in_any_layer(name): [(list(live).index(result), window) for result, window in windows]
+                                         for name, windows in maps.items()}
         storages = list(live.values())
         return {name: [(storages[number], window) for number, window in windows]
-                for name in slices if (windows := self._known[form].get(_in_any_layer(name)))}
+                for name in slices if (windows := known.get(_in_any_layer(name)))}

@@ -20,11 +20,13 @@ With `execute=False` and sources from `lazy` nothing is read or written: the map
 
 from __future__ import annotations
 
+import functools
 import re
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import replace
+from types import MethodType
 from typing import Any
 from unittest import mock
 
@@ -33,13 +35,14 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from .geometry import Axis, Copy, Unclear, compose
-from .lineage import Found, Part, Reason, Root, Storage, roots_of
+from .lineage import Found, Part, Parts, Reason, Root, Storage, View, rare_collections, roots_of
 from .moves import Packings, gathered
 from .unfilled import ALLOCATIONS, fill
 
 __all__ = ["DTYPES", "Found", "Reason", "Recorder"]
 
 aten = torch.ops.aten
+_storage_id = torch._C._storage_id
 
 DTYPES: dict[torch.dtype, str] = {
     torch.bool: "BOOL", torch.uint8: "U8", torch.int8: "I8", torch.int16: "I16", torch.int32: "I32", torch.int64: "I64",
@@ -52,7 +55,8 @@ DTYPES: dict[torch.dtype, str] = {
 """As safetensors calls them."""
 
 _COPIES = {aten.clone.default, aten._to_copy.default}
-_VIEWS = {aten.detach.default, aten.select.int, aten.slice.Tensor, aten.view.default, aten.t.default, aten.alias.default}
+_VIEWS = {aten.detach.default, aten.select.int, aten.slice.Tensor, aten.view.default, aten.t.default, aten.alias.default,
+          aten.view.dtype}
 _ONLY_SHAPES = {aten.empty_like.default, aten.zeros_like.default, aten.ones_like.default, aten.full_like.default,
                 aten.new_empty.default, aten.new_zeros.default, aten.new_ones.default, aten.new_full.default,
                 aten.new_empty_strided.default, aten.is_same_size.default}
@@ -63,11 +67,19 @@ _COLLECTIVE = re.compile("c10d|all_?(reduce|gather)|reduce_scatter|all_?to_?all"
 _PAST_DISPATCH = [(torch.Tensor, "numpy"), (torch.Tensor, "tolist"), (torch.Tensor, "__dlpack__"),
                   (torch._ops.OpOverloadPacket, "__call__")]
 """Calls that read a tensor without reaching a dispatch mode. The last is for operations that are registered for all backends."""
+_VIEW_METHODS = ("narrow", "unsqueeze", "unbind", "chunk", "t", "transpose")
+"""These never copy. They are kept from the dispatch mode, in which each would take five times as long. `__getitem__` must stay
+out: once it has been set, Python takes tensors for sequences for good, and torch.tensor refuses a list of scalar ones."""
+_PLAIN = (torch.Tensor, torch.nn.Parameter)
+_FORMS_MAX = 1 << 14
+"""The geometry of a copy is worked out once for all layers that have the very same one, if a layer has no more than these."""
+_NO_PARTS, _NO_ROOTS, _NONE = Parts(), set[Root](), list[Any]()
+"""Shared by all roots and their storages, which never fill them. Each object for each tensor slows the engine's collections."""
 
 
 def _key(t: torch.Tensor) -> int | None:
     try:
-        return int(t.untyped_storage()._cdata)
+        return _storage_id(t)
     except (NotImplementedError, RuntimeError):
         return None
 
@@ -84,15 +96,54 @@ def _doubled(c: Copy) -> Copy:
 def _box(to: torch.Tensor, source: torch.Tensor | None = None) -> Copy:
     """A copy between two views; with one, onto itself."""
     source = to if source is None else source
-    w = to.element_size()
-    strides = [0 if source.size(i) == 1 and to.size(i) != 1 else source.stride(i) * w for i in range(to.dim())]
-    return Copy.of(w, to.shape, source.storage_offset() * w, strides, to.storage_offset() * w, [s * w for s in to.stride()])
+    return _box_of(to.element_size(), to.shape, to.storage_offset(), to.stride(), source.shape, source.storage_offset(),
+                   source.stride())[0]
+
+
+@functools.lru_cache(_FORMS_MAX)
+def _box_of(w: int, shape: Sequence[int], target: int, go: Sequence[int], source_shape: Sequence[int], source: int,
+            come: tuple[int, ...]) -> tuple[Copy, View]:
+    """The copy, and the view that it reads."""
+    strides = [0 if source_shape[i] == 1 else come[i] * w for i in range(len(shape))]
+    return Copy.of(w, shape, source * w, strides, target * w, [s * w for s in go]), (source, tuple(source_shape), come)
+
+
+@functools.lru_cache(_FORMS_MAX)
+def _carried(written: Copy, read: Copy) -> Copy:
+    """Where the bytes of one of a storage's parts go when that is copied."""
+    if (c := compose(_flip(read), _flip(written))) is None:
+        raise Unclear("the loader reads it back in a pattern that Godwit cannot trace")
+    return _flip(c)
 
 
 def _tensors(values: Any) -> list[torch.Tensor]:
-    if isinstance(values, (list, tuple, dict)):
-        return [t for v in (values.values() if isinstance(values, dict) else values) for t in _tensors(v)]
-    return [values] if isinstance(values, torch.Tensor) else []
+    out = []
+    for value in values if type(values) is tuple else (values,):
+        if isinstance(value, torch.Tensor):
+            out.append(value)
+        elif isinstance(value, (list, tuple, dict)) and value:
+            out += _tensors(tuple(value.values() if isinstance(value, dict) else value))
+    return out
+
+
+class _Shortcut:
+    """Replaces a method of plain tensors. A subclass may have a dispatch of its own, and engines have tables of torch's methods,
+    so both still get the original."""
+
+    def __init__(self, name: str, wrap: Callable[[Any], Callable[..., Any]]) -> None:
+        self._original = getattr(torch.Tensor, name)
+        self._call = wrap(self._original if callable(self._original) else self._original.__get__)
+
+    def __get__(self, tensor: Any, owner: type | None = None) -> Any:
+        return MethodType(self._call, tensor) if type(tensor) in _PLAIN else self._original.__get__(tensor, owner)
+
+
+class _AttributeShortcut(_Shortcut):
+    def __get__(self, tensor: Any, owner: type | None = None) -> Any:
+        return self._call(tensor) if type(tensor) in _PLAIN else self._original.__get__(tensor, owner)
+
+    def __set__(self, tensor: torch.Tensor, value: Any) -> None:
+        self._original.__set__(tensor, value)
 
 
 class _Deputy(TorchDispatchMode):
@@ -126,13 +177,22 @@ class Recorder(TorchDispatchMode):
         self._accounted: dict[int, StorageWeakRef] = {}
 
     def __enter__(self) -> Recorder:
-        run = threading.Thread.run
+        run, start, readers = threading.Thread.run, threading.Thread.start, set()
+
+        def started(thread: threading.Thread) -> None:
+            if torch._C._dispatch_tls_is_dispatch_key_excluded(torch._C.DispatchKey.Python):  # as while the files are read
+                readers.add(thread)
+            start(thread)
 
         def watched(thread: threading.Thread) -> None:
-            with _Deputy(self):
+            with nullcontext() if thread in readers else _Deputy(self):
                 run(thread)
         self._patches = ExitStack()
-        self._patches.enter_context(mock.patch.object(threading.Thread, "run", watched))
+        self._patches.enter_context(rare_collections())
+        self._patches.enter_context(mock.patch.multiple(threading.Thread, run=watched, start=started))
+        shortcuts: dict[str, Any] = {name: _Shortcut(name, self._viewing) for name in _VIEW_METHODS}
+        shortcuts.update(data=_AttributeShortcut("data", self._viewing), copy_=_Shortcut("copy_", self._copying))
+        self._patches.enter_context(mock.patch.multiple(torch.Tensor, **shortcuts))
         for owner, name in _PAST_DISPATCH:
             self._patches.enter_context(mock.patch.object(owner, name, self._reporting(getattr(owner, name), owner is torch.Tensor)))
         self._watching = True
@@ -144,9 +204,36 @@ class Recorder(TorchDispatchMode):
         self._watching = False  # threads may live on
         self._patches.close()
 
+    def _viewing(self, call: Callable[..., Any]) -> Callable[..., Any]:
+        storages, unwatched = self.storages, torch._C._DisableTorchDispatch
+
+        def view(tensor: torch.Tensor, /, *args: Any, **kwargs: Any) -> Any:
+            for argument in (*args, *kwargs.values()) if kwargs else args:
+                if type(argument) is not int:  # It may be read from a checkpoint tensor.
+                    return call(tensor, *args, **kwargs)
+            if (s := storages.get(_key(tensor) or 0)) and (root := s.root or s.clone_of):
+                root.seen = True
+            with unwatched():
+                return call(tensor, *args, **kwargs)
+        return view
+
+    def _copying(self, call: Callable[..., Any]) -> Callable[..., Any]:
+        def copy_(to: torch.Tensor, /, *args: Any, **kwargs: Any) -> Any:
+            """An engine may have a dispatch mode of its own that counts copies, so the recorder must be the only one."""
+            if args and type(args[0]) in _PLAIN and torch._C._len_torch_dispatch_stack() == 1 \
+                    and type(torch._C._get_dispatch_stack_at(0)) in (Recorder, _Deputy):
+                with self._turn, torch._C._DisableTorchDispatch():
+                    if self._loads(to, args[0]):
+                        return call(to, *args, **kwargs)
+            return call(to, *args, **kwargs)
+        return copy_
+
     def _reporting(self, call: Callable[..., Any], exports: bool) -> Callable[..., Any]:
         """A TorchFunctionMode would see these calls too, but it also sees every `.shape`, and doubles the time of a load."""
         def export(tensor: torch.Tensor, /, *args: Any, **kwargs: Any) -> Any:
+            if type(tensor) in _PLAIN and not self._known(tensor):
+                with torch._C._DisableTorchDispatch():
+                    return call(tensor, *args, **kwargs)
             with self._turn:
                 for root in self._roots_of([tensor]):
                     self._opaque(root, Reason.OPERATION, f"the loader reads it with {call.__name__}()")
@@ -188,11 +275,10 @@ class Recorder(TorchDispatchMode):
         tensor = tensor.detach()
         if tensor.is_meta or not tensor.is_contiguous():
             tensor = torch.empty_like(tensor, device="meta") if tensor.is_meta else tensor.contiguous()
-        size = tensor.numel() * tensor.element_size()
-        begin = tensor.storage_offset() * tensor.element_size()
-        if not tensor.is_meta and (tensor.untyped_storage().nbytes() != size or _key(tensor) in self.storages):
-            storage = tensor.untyped_storage()[begin:begin + size]
-            tensor = torch.empty(0, dtype=tensor.dtype, device=tensor.device).set_(storage, 0, tensor.shape)  # type: ignore[call-overload]
+        storage, size = tensor.untyped_storage(), tensor.nbytes
+        if not tensor.is_meta and (storage.nbytes() != size or storage._cdata in self.storages):
+            begin = tensor.storage_offset() * tensor.element_size()
+            tensor = tensor.new_empty(0).set_(storage[begin:begin + size], 0, tensor.shape)  # type: ignore[call-overload]
         self._root(name, tensor)
         return tensor
 
@@ -228,11 +314,12 @@ class Recorder(TorchDispatchMode):
     def _root(self, name: str, tensor: torch.Tensor) -> None:
         if name in self.roots:
             raise ValueError(f"the loader received checkpoint tensor {name} twice")
-        found = Found(name, DTYPES.get(tensor.dtype, ""), tuple(tensor.shape), tensor.element_size())
-        root = self.roots[name] = Root(found, tensor.dtype, _key(tensor) or 0, tensor.nbytes)
+        dtype, ref = tensor.dtype, StorageWeakRef(tensor.untyped_storage())
+        found = Found(name, DTYPES.get(dtype, ""), tuple(tensor.shape), dtype.itemsize, _NONE, None, "", _NONE, _NONE)
+        root = self.roots[name] = Root(found, dtype, ref.cdata, tensor.nbytes)
         if not found.dtype:
             self._opaque(root, Reason.OPERATION, f"its dtype {tensor.dtype} is not supported")
-        self._at(tensor).root = root
+        self.storages[root.key] = Storage(ref, "", False, root, None, _NO_PARTS, _NO_ROOTS)
 
     def _at(self, tensor: torch.Tensor) -> Storage:
         key = _key(tensor)
@@ -243,8 +330,7 @@ class Recorder(TorchDispatchMode):
         return self.storages[key]
 
     def _known(self, tensor: torch.Tensor) -> Storage | None:
-        key = _key(tensor)
-        return self.storages.get(key) if key is not None else None
+        return self.storages.get(_key(tensor) or 0)
 
     @staticmethod
     def _opaque(root: Root, reason: Reason, text: str) -> None:
@@ -257,13 +343,35 @@ class Recorder(TorchDispatchMode):
                            kwargs: dict[str, Any] | None = None) -> Any:
         if not self._watching:
             return func(*args, **(kwargs or {}))
+        if func in _VIEWS:  # most of what a loader does
+            if (s := self._known(args[0])) and (root := s.root or s.clone_of):
+                root.seen = True
+            return func(*args, **(kwargs or {}))
         with self._turn:
+            if func is aten.copy_.default and self._loads(*args[:2]):
+                return func(*args, **(kwargs or {}))
             out = self._operation(func, args, kwargs or {})
             if func in ALLOCATIONS:
                 fill(out)
-            elif func not in _VIEWS:
+            else:
                 self._account(func, args, out)
             return out
+
+    def _loads(self, to: torch.Tensor, source: Any) -> bool:
+        """Records a copy if it is of the commonest kind: from a checkpoint tensor into a parameter, as it is."""
+        try:
+            root, into = self.storages[_storage_id(source)].root, self.storages[_storage_id(to)]
+        except (KeyError, TypeError, RuntimeError):
+            return False
+        shape = source.shape
+        if not (root and into.target and self._execute and to.dtype is source.dtype is root.dtype and to.shape == shape) \
+                or 0 in shape or into.root or into.clone_of or source.is_meta or to.is_neg() or source.is_neg() or to.is_complex():
+            return False
+        copy, view = _box_of(to.itemsize, shape, to.storage_offset(), to.stride(), shape, source.storage_offset(), source.stride())
+        root.seen = True
+        root.views.add(view)
+        into.put(Part(copy, root))
+        return True
 
     def _account(self, func: Any, args: tuple[Any, ...], out: Any) -> None:
         if not isinstance(out, torch.Tensor) or self.wrote(out):
@@ -274,11 +382,7 @@ class Recorder(TorchDispatchMode):
             self._accounted.pop(_key(out) or 0, None)
 
     def _operation(self, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        if func in _VIEWS:  # most of what a loader does
-            if (s := self._known(args[0])) and (root := s.root or s.clone_of):
-                root.seen = True
-            return func(*args, **kwargs)
-        known = [(t, s) for t in _tensors((args, kwargs)) if (s := self._known(t))]
+        known = [(t, s) for t in _tensors((*args, kwargs)) if (s := self._known(t))]
         if not known or func in _ONLY_SHAPES:
             return func(*args, **kwargs)
         if func is aten.clone.default and known[0][1].root:
@@ -361,8 +465,7 @@ class Recorder(TorchDispatchMode):
 
     def _record_copy(self, to: torch.Tensor, source: torch.Tensor) -> None:
         source = source.expand(to.shape) if source.shape != to.shape else source
-        for part in self._read(to, source):
-            self._put(to, part)
+        self._put(to, *self._read(to, source))
 
     def _read(self, to: torch.Tensor, source: torch.Tensor) -> list[Part]:
         """What a copy brings."""
@@ -392,13 +495,8 @@ class Recorder(TorchDispatchMode):
         try:
             if len(parts) == 1 and (c := compose(parts[0].copy, read)) is not None:
                 return [replace(parts[0], copy=c)]
-            out, back = [Part(everything, None)], _flip(read)  # what no part brings is constant
-            for p in parts:
-                c = compose(back, _flip(p.copy))
-                if c is None:
-                    raise Unclear("the loader reads it back in a pattern that Godwit cannot trace")
-                out.append(Part(_flip(c), p.root, widened=p.widened))
-            return out
+            # What no part brings is constant.
+            return [Part(everything, None), *(Part(_carried(p.copy, read), p.root, (), "", p.widened) for p in parts)]
         except Unclear as e:
             return [Part(everything, None, roots, str(e))]
 
@@ -502,16 +600,14 @@ class Recorder(TorchDispatchMode):
         """Whatever may be in these views."""
         return roots_of(part for t in tensors if (s := self._known(t)) for part in self._parts_of(s, t))
 
-    def _put(self, to: torch.Tensor, part: Part) -> None:
-        """The part is in `to` now, over what was there."""
+    def _put(self, to: torch.Tensor, *parts: Part) -> None:
+        """The parts are in `to` now, over what was there."""
         s = self._at(to)
         if s.root:  # the loader writes into a checkpoint tensor
             s.root.written = True
-            for r in (s.root, *roots_of([part])):
+            for r in (s.root, *roots_of(parts)):
                 self._opaque(r, Reason.VALUES, "the loader writes into it")
-        elif part.copy.elements:
-            s.parts.put(part)
-            s.written = True
-            for root in roots_of([part]):
-                s.roots.add(root)
-                root.storages.add(int(s.ref.cdata))
+        else:
+            for part in parts:
+                if part.copy.elements:
+                    s.put(part)

@@ -23,6 +23,7 @@ from .choice import Choice
 from .derived import UseGraphs
 from .groups import Untrusted, is_out_of_memory
 from .hosts import Setup, connect_worker
+from .lineage import rare_collections
 from .loading import SOCKET
 from .models import Model
 from .notices import Notices
@@ -142,7 +143,7 @@ class Session:
         """Decides how each tensor is updated, tests those ways, and tells the daemon. All workers call it together."""
         self.watch.stop()
         self._note_loaded()
-        with self._lock:
+        with self._lock, rare_collections():
             if any(self.setup.gather(any(root.exchanged for m in self.models for root in m.watched.recorder.roots.values()))):
                 self._exchanges_last = len(set(self.setup.hosts)) > 1
                 self._together = not self._exchanges_last

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 
 import torch
 from torch import nn
 
+from .comparing import differing
 from .geometry import Unclear
 from .groups import Group
 from .lineage import Found, Reason, Root, roots_of
-from .placement import holds, windows_of
+from .placement import windows_of
 from .probing import Prober
 from .reachable import Path, bytes_of, key_of, name_of, tensors_of
 from .recorder import Recorder
@@ -38,6 +40,14 @@ class Layers:
     """Tensors that appeared during loading by a way that torch does not show, such as a Triton kernel."""
 
 
+def _alive(recorder: Recorder, keys: Iterable[int], expected: Container[int] = ()) -> set[int]:
+    """A collection takes seconds, so it is only made if garbage may be what keeps a storage alive."""
+    keys = {key for key in keys if recorder.storages[key].get() is not None}
+    if any(key not in expected for key in keys):
+        gc.collect()
+    return {key for key in keys if recorder.storages[key].get() is not None}
+
+
 class Sorting:
     """`shared`: the storages of the worker's other models. A draft model gives up its own embedding for its target's.
 
@@ -51,7 +61,7 @@ class Sorting:
         self._given_up = layers.removed | {name for name, tensors in self._tensors.items() for path, t in tensors.items()
                                            if path[0] == "_parameters" and key_of(t) in shared}
         self._owners = self._find_owners()
-        self._live = {key for key, s in recorder.storages.items() if len(s.parts) and s.get() is not None}
+        self._live = _alive(recorder, (key for key, s in recorder.storages.items() if not s.root and len(s.parts)), self._owners)
         self._on_host = {key for key in self._live if (s := recorder.storages[key].get()) is not None and s.device.type == "cpu"}
         for key in self._live:
             recorder.storages[key].target = True
@@ -59,6 +69,9 @@ class Sorting:
         self._found = {recorder.roots[f.name]: f for f in self.found}
         for root, f in self._found.items():
             self._judge(root, f, checkpoint)
+        changed = differing((f for f in self.found if f.reason is None and 0 not in f.shape), checkpoint, self._memory)
+        for f in (f for f in self.found if f.name in changed):
+            f.reason, f.text = Reason.VALUES, "its values are changed after loading"
         self._unused: dict[str, list[Root]] = defaultdict(list)
         for root in (root for root, f in self._found.items() if f.reason is Reason.UNUSED and not (root.seen and root.storages)):
             self._unused[root.found.name.rpartition(".")[0]].append(root)
@@ -69,15 +82,21 @@ class Sorting:
             if prober and in_place and not group.captured and not group.exchanged:
                 self._keep_rearranged(group, prober, checkpoint)
         self.groups = [group for group in self.groups if group.names]
+        self.found = list(self._found.values())
+        self._patched = {key for f in self.found if f.reason is None for key, _ in (*f.copies, *f.widened, *f.rearranged)}
 
     def take_tensors(self) -> list[torch.Tensor]:
         """All views of the storages that are patched in place. This object holds no tensor afterwards."""
-        keys = {key for f in self.found if f.reason is None for key in f.storages()}
+        keys = self._patched
         tensors, self._tensors = self._tensors, {}
         out = [t for module in tensors.values() for t in module.values() if key_of(t) in keys]
         # A copy that no module reaches can be patched where it lies on a GPU. On a CPU it cannot be moved.
         hidden = [self._recorder.storages[key].get() for key in keys - self._owners.keys()]
         return out + [bytes_of(storage) for storage in hidden if storage is not None and storage.device.type != "cpu"]
+
+    def left_behind(self, memory: Callable[[int], torch.Tensor | None]) -> set[int]:
+        """The storages of those tensors that are still in use, but are not the memory that the daemon writes."""
+        return _alive(self._recorder, (key for key in self._patched if (new := memory(key)) is None or key_of(new) != key))
 
     # --- one tensor ---
 
@@ -97,7 +116,7 @@ class Sorting:
         return None if storage is None else bytes_of(storage)
 
     def _judge(self, root: Root, found: Found, checkpoint: Mapping[str, torch.Tensor]) -> None:
-        first = {name for key in root.storages for name in self._layers.first_owners.get(key, ())}
+        first = self._given_up and {name for key in root.storages for name in self._layers.first_owners.get(key, ())}
         if first and first <= self._given_up and not root.storages & self._live:
             found.reason, found.text = Reason.UNUSED, ""
         elif root.key in self._owners:
@@ -107,14 +126,12 @@ class Sorting:
             return
         elif not self._in_place:
             found.reason, found.text = Reason.OPERATION, "Godwit does not use this GPU"
-        elif not found.storages() & self._live:
+        elif self._live.isdisjoint(found.storages()):
             found.reason, found.text = Reason.OPERATION, "the memory that it was loaded into has been freed"
         elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):
             found.reason, found.text = Reason.OPERATION, "the model is on a GPU, and has a copy of it in host memory"
         elif found.name not in checkpoint:
             found.reason, found.text = Reason.OPERATION, "the checkpoint has no tensor of this name"
-        elif not holds(found, checkpoint[found.name], self._memory):
-            found.reason, found.text = Reason.VALUES, "its values are changed after loading"
         else:
             try:
                 if len(windows_of(found, self._live)) > self._windows_max:
@@ -137,6 +154,8 @@ class Sorting:
     def _grow_groups(self) -> Iterator[Group]:
         """Tensors, storages and modules are nodes of a graph, and a group is all that can be reached from an opaque tensor."""
         storages = self._recorder.storages
+        if not (seeds := [root for root, found in self._found.items() if found.reason and found.reason is not Reason.UNUSED]):
+            return iter(())
         edges: dict[Root | int | str, set[Root | int | str]] = defaultdict(set)
         for root, found in self._found.items():
             if found.reason is not Reason.UNUSED:
@@ -160,7 +179,7 @@ class Sorting:
                 edges[root].add(name)
         groups: list[set[Root | int | str]] = []
         group_of: dict[Root | int | str, set[Root | int | str]] = {}
-        for seed in (root for root, found in self._found.items() if found.reason not in (None, Reason.UNUSED)):
+        for seed in seeds:
             members: set[Root | int | str] = set()
             todo: list[Root | int | str] = [] if seed in group_of else [seed]
             while todo:
@@ -203,18 +222,18 @@ class Sorting:
         kept = {}
         for name, windows in prober.rearranged(group, roots, candidates).items():
             root = self._recorder.roots[name]
-            kept[root] = replace(self._found[root], reason=None, text="", copies=[], widened=[],
-                                 rearranged=[(self._recorder.target(name, tensor), window) for tensor, window in windows])
+            kept[root] = Found(name, root.found.dtype, root.found.shape, root.found.width,
+                               rearranged=[(self._recorder.target(name, tensor), window) for tensor, window in windows])
         keys = {key for found in kept.values() for key in found.storages()}
         # The recorder's word counts too, because a probe shows only what some values do.
         seen = {(key, root) for key in self._live & {key for root in roots for key in root.storages}
                 for root in roots_of(self._recorder.storages[key].parts)}
-        if any((key in keys) != (root in kept) for key, root in seen) or not all(
-                len(found.rearranged) <= self._windows_max and holds(found, checkpoint[found.name], self._memory)
-                for found in kept.values()):
+        if any((key in keys) != (root in kept) for key, root in seen) or any(
+                len(found.rearranged) > self._windows_max for found in kept.values()) or differing(
+                kept.values(), checkpoint, self._memory):
             return
         for root, found in kept.items():
-            vars(self._found[root]).update(vars(found))
+            self._found[root] = found
             group.unused[found.name] = (found.shape, root.dtype)
         group.names = [root.found.name for root in roots if root not in kept]
         group.kept = {(name, path) for name in group.modules for path, t in self._tensors[name].items() if key_of(t) in keys}

@@ -19,8 +19,8 @@ from engines import ENGINES, Engine, write_distribution
 from served import end_on_signals, island
 from test_zoo import route_of, wait_until_settled
 
-LAYERS, EXPERTS, AIM_S = 61, 384, 60
-CONFIG = zoo.QWEN3_MOE | {"hidden_size": 64, "num_hidden_layers": LAYERS, "num_attention_heads": 2, "moe_intermediate_size": 32}
+LAYERS, EXPERTS, AIM = 61, 384, 1.5
+CONFIG = zoo.QWEN3_MOE | {"hidden_size": 64, "num_attention_heads": 2, "moe_intermediate_size": 32}
 
 
 def with_timer(kind: type[Engine]) -> type[Engine]:
@@ -46,22 +46,20 @@ def measure(kind: type[Engine], checkpoint: Path) -> tuple[float, dict[str, floa
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=list(ENGINES), help="measure only this engine")
+    parser.add_argument("--layers", type=int, default=LAYERS)
+    parser.add_argument("--experts", type=int, default=EXPERTS, help="in each layer")
     options = parser.parse_args()
     end_on_signals()
-    added: dict[str, float] = {}
     with tempfile.TemporaryDirectory(prefix="gw-bench-") as work:
-        for experts in (EXPERTS // 4, EXPERTS):
-            config = CONFIG | {"num_experts": experts}
-            tensors = zoo.first_version(config)
-            checkpoint = write_checkpoint(Path(work) / str(experts), config, tensors)
-            for name in [options.engine] if options.engine else ENGINES:
-                stock, phases = measure(with_timer(ENGINES[name]), checkpoint)
-                total = sum(phases.values())
-                compared = f" aim={AIM_S} growth={(total - stock) / added[name]:.2f}" if experts == EXPERTS else ""
-                added[name] = total - stock
-                print(f"RESULT engine.attach.{name}.{experts} {total:.1f} s stock={stock:.1f} added={added[name]:.1f}{compared}",
-                      *(f"{phase}={seconds:.1f}" for phase, seconds in phases.items()),
-                      f"tensors={len(tensors)} {name}={version(name)}", flush=True)
+        config = CONFIG | {"num_hidden_layers": options.layers, "num_experts": options.experts}
+        tensors = zoo.first_version(config)
+        checkpoint = write_checkpoint(Path(work) / "model", config, tensors)
+        for name in [options.engine] if options.engine else ENGINES:
+            stock, phases = measure(with_timer(ENGINES[name]), checkpoint)
+            total = sum(phases.values())
+            print(f"RESULT engine.attach.{name}.{options.experts} {total:.1f} s ratio={total / stock:.2f} aim={AIM} stock={stock:.1f}",
+                  *(f"{phase}={seconds:.1f}" for phase, seconds in phases.items()),
+                  f"tensors={len(tensors)} {name}={version(name)}", flush=True)
 
 
 if __name__ == "__main__":

@@ -133,6 +133,16 @@ class ScaleInside(Layer):
         return torch.cat((weight.flatten(), (1 / self.scale).view(torch.uint8)))
 
 
+class OddExpert(Layer):
+    """The second layer has the form of the first, which alone is probed, but one of its experts is packed in another way."""
+
+    def pack(self, weight):
+        packed = weight.transpose(1, 2).contiguous()
+        if self.number:
+            packed[1, -1] = packed[1, -1].flip(0)
+        return packed
+
+
 KINDS = [Layer, *Layer.__subclasses__()]
 
 
@@ -140,6 +150,8 @@ class Net(nn.Module):
     def __init__(self, rank, ranks):
         super().__init__()
         self.layers = nn.ModuleList(nn.ModuleDict({kind.__name__: kind(rank, ranks) for kind in KINDS}) for _ in range(2))
+        for number, layer in enumerate(self.layers):
+            layer["OddExpert"].number = number
 
     def load(self, weights, only=None):
         for name, tensor in weights:
@@ -183,6 +195,7 @@ def follow(work, ranks, on_gpu):
             model = session.models[0]
             found = {name for name, plan in model.plans.items() if plan.reason is None}
             wanted = {f"layers.{layer}.{kind.__name__}.weight" for layer in range(2) for kind in KINDS if kind.in_place}
+            wanted.remove("layers.1.OddExpert.weight")
             assert found == wanted and not model.by_disk(), (found ^ wanted, model.by_disk())
 
         def check(directory):
