@@ -26,6 +26,7 @@ from sglang.srt.model_loader.utils import set_default_torch_dtype
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 from torch import nn
 
+from . import cache_keys
 from . import sglang_internals as internals
 from .loading import OWN_KEYS, SOCKET, Watched, Worker
 from .models import Model
@@ -95,6 +96,8 @@ def _begin(options: dict[str, Any], plain: Any, model_config: Any) -> Session:
                             STATE.refused, on_gpu=args["device"] == "cuda",
                             address=str(args.get("dist_init_addr") or "").rpartition(":")[0].strip("[]")))
     STATE.engine, STATE.folder = session.engine, model_config.model_path
+    if device and session.checkpoint:
+        cache_keys.for_sglang(session.checkpoint)
     _listen(session, bool(options.get("recompute", False)), args.get("pp_size", 1) > 1)
     return session
 

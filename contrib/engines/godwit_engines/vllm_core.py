@@ -21,7 +21,7 @@ from typing import Any
 
 import torch.distributed
 
-from . import lifeline, vllm_adapter
+from . import cache_keys, lifeline, vllm_adapter
 from .turns import Follower, Turn
 from .versions import require
 
@@ -252,6 +252,7 @@ def install() -> None:
         if vllm_config.load_config.load_format != "godwit":
             return warm_up(self, vllm_config, *args, **kwargs)
         self.collective_rpc(vllm_adapter.before_warm_up)
+        self.collective_rpc(cache_keys.for_vllm)
         result = warm_up(self, vllm_config, *args, **kwargs)
         self.collective_rpc(vllm_adapter.finish)
         return result
