@@ -16,7 +16,7 @@ from .host_copies import HostCopies, host_memory
 from .lineage import Found, Reason
 from .loading import Watched
 from .placement import Plan
-from .reachable import key_of, may_be_weights, memory_of, name_of, own_modules, tensors_of
+from .reachable import is_on_gpu, key_of, may_be_weights, memory_of, name_of, own_modules, tensors_of
 from .unfilled import Filling
 
 __all__ = ["Model", "Reload"]
@@ -88,7 +88,7 @@ class Model:
         self.groups = self.watched.groups
         if self.watched.refusal and replicas * sum(group.size for group in self.groups) > host_memory() // 2:
             self.leave_to_disk(self.by_loader(), "copies of all weights would take over half of the host's memory")
-        on_gpu = any(p.device.type != "cpu" for p in self.module.parameters())
+        on_gpu = any(map(is_on_gpu, self.module.parameters()))
         if self.watched.refusal or (on_gpu and not self.watched.placement.areas):
             self.in_pause = "Godwit's kernels are not in use on this GPU"
         roots = self.watched.recorder.roots
@@ -217,4 +217,4 @@ class Model:
         """The addresses that the daemon writes to, and those on a GPU, which CUDA graphs may read."""
         return {(name_of(name, path), t.data_ptr()) for name, module in own_modules(self.module).items()
                 for path, t in tensors_of(module).items()
-                if key_of(t) in self.watched.placement.areas or (t.device.type != "cpu" and may_be_weights(t))}
+                if key_of(t) in self.watched.placement.areas or (is_on_gpu(t) and may_be_weights(t))}

@@ -20,7 +20,7 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from .arrangement import Arrangement
 from .comparing import differing
 from .geometry import Axis, Copy, Unclear, Window, windows_in_one_view
-from .reachable import bytes_of, key_of, own_modules, tensors_of
+from .reachable import bytes_of, is_on_gpu, key_of, own_modules, tensors_of
 from .recorder import Found, Reason, Recorder
 
 __all__ = ["Declared", "DeviceRefused", "Placement", "Plan", "declare", "holds", "matrix_of", "named_weights", "pairs",
@@ -171,7 +171,7 @@ class Placement:
         moving: list[list[torch.Tensor]] = []
         for key, same in views.items():
             storage = next(iter(same.values())).untyped_storage()
-            if self.in_place or storage.device.type != "cpu":
+            if self.in_place or is_on_gpu(storage):
                 self.areas[key] = _Area(self._device_segment(storage), bytes_of(storage))
             else:
                 moving.append(list(same.values()))

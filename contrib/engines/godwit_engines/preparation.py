@@ -15,7 +15,7 @@ import torch
 
 from .groups import Group, Pairs, batches, copy_result, is_out_of_memory
 from .models import Model
-from .reachable import bytes_of, key_of
+from .reachable import bytes_of, is_on_gpu, key_of
 
 __all__ = ["Preparation"]
 
@@ -27,10 +27,6 @@ _CHUNK_BYTES = 8 << 20
 """So many bytes are compared at once. If all differ, their offsets take eight times as much on the device."""
 _CHANGES_MIN = 64 << 20
 """A changed byte takes four in host memory. Beyond this many, the changes may take about as much as the host copies."""
-
-
-def _on_gpu(memory: torch.Tensor) -> bool:
-    return memory.device.type != "cpu"
 
 
 def _after(views: Pairs) -> torch.Tensor:
@@ -104,5 +100,5 @@ class Preparation:
                 chunk = slice(start, start + _CHUNK_BYTES)
                 offsets = (memory[chunk] != after[chunk]).nonzero().view(-1).add_(start)
                 self._changes_left -= len(offsets)
-                self._engine.add_changes(memory.data_ptr(), len(memory), _on_gpu(memory),
+                self._engine.add_changes(memory.data_ptr(), len(memory), is_on_gpu(memory),
                                          *(t.cpu().numpy() for t in (offsets, memory[offsets], after[offsets])))

@@ -19,8 +19,8 @@ try:
 except ImportError:  # the package is on PYTHONPATH without its dependencies
     _hash = hashlib.sha256  # type: ignore[assignment,misc,unused-ignore]
 
-__all__ = ["KV_CACHE", "Path", "bytes_of", "contents", "digest", "digests", "holders", "is_compiled", "key_of", "layers_of",
-           "may_be_weights", "memory_of", "name_of", "own_modules", "put", "tensors_in", "tensors_of"]
+__all__ = ["KV_CACHE", "Path", "bytes_of", "contents", "digest", "digests", "holders", "is_compiled", "is_on_gpu", "key_of",
+           "layers_of", "may_be_weights", "memory_of", "name_of", "own_modules", "put", "tensors_in", "tensors_of"]
 
 Path = tuple[Hashable, ...]
 """The attribute names, keys and indices that lead from a module to a tensor."""
@@ -48,6 +48,10 @@ def key_of(tensor: torch.Tensor) -> int:
 def bytes_of(storage: torch.UntypedStorage) -> torch.Tensor:
     out: torch.Tensor = torch.empty(0, dtype=torch.uint8, device=storage.device).set_(storage)  # type: ignore[call-overload]
     return out
+
+
+def is_on_gpu(memory: torch.Tensor | torch.UntypedStorage) -> bool:
+    return memory.device.type != "cpu"
 
 
 def memory_of(reference: StorageWeakRef) -> torch.Tensor | None:

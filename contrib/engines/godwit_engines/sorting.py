@@ -16,7 +16,7 @@ from .groups import Group
 from .lineage import Found, Reason, Root, roots_of
 from .placement import windows_of
 from .probing import Prober
-from .reachable import Path, bytes_of, key_of, name_of, tensors_of
+from .reachable import Path, bytes_of, is_on_gpu, key_of, name_of, tensors_of
 from .recorder import Recorder
 from .unloaded import Unloaded
 
@@ -62,7 +62,7 @@ class Sorting:
                                            if path[0] == "_parameters" and key_of(t) in shared}
         self._owners = self._find_owners()
         self._live = _alive(recorder, (key for key, s in recorder.storages.items() if not s.root and len(s.parts)), self._owners)
-        self._on_host = {key for key in self._live if (s := recorder.storages[key].get()) is not None and s.device.type == "cpu"}
+        self._on_host = {key for key in self._live if (s := recorder.storages[key].get()) is not None and not is_on_gpu(s)}
         for key in self._live:
             recorder.storages[key].target = True
         self.found = recorder.found()
@@ -92,7 +92,7 @@ class Sorting:
         out = [t for module in tensors.values() for t in module.values() if key_of(t) in keys]
         # A copy that no module reaches can be patched where it lies on a GPU. On a CPU it cannot be moved.
         hidden = [self._recorder.storages[key].get() for key in keys - self._owners.keys()]
-        return out + [bytes_of(storage) for storage in hidden if storage is not None and storage.device.type != "cpu"]
+        return out + [bytes_of(storage) for storage in hidden if storage is not None and is_on_gpu(storage)]
 
     def left_behind(self, memory: Callable[[int], torch.Tensor | None]) -> set[int]:
         """The storages of those tensors that are still in use, but are not the memory that the daemon writes."""
@@ -243,5 +243,5 @@ class Sorting:
         """The loader's results can only be put where a module shows them."""
         roots = [self._recorder.roots[name] for name in group.names]
         hidden = any(key in self._live and key not in self._owners for root in roots for key in root.storages)
-        on_gpu = any(t.device.type != "cpu" for name in group.modules for t in self._tensors[name].values())
+        on_gpu = any(is_on_gpu(t) for name in group.modules for t in self._tensors[name].values())
         return bool(group.modules) and not hidden and not (group.captured and on_gpu) and all(n in checkpoint for n in group.names)

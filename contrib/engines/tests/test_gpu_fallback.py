@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import tempfile
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from unittest import mock
 
@@ -19,6 +20,7 @@ from served import BUILD, end_on_signals, island
 
 KINDS = [toy.Plain, toy.Widened, toy.PlusOne]
 CUDA = ctypes.CDLL(str(BUILD / "tests/apply/.libs/libcuda.so.1"))
+ADDRESSES = set()
 
 
 def allocate(size):
@@ -28,6 +30,20 @@ def allocate(size):
     return address
 
 
+def on_device(like):
+    ADDRESSES.add(address := allocate(like.nbytes).value)
+    return torch.frombuffer((ctypes.c_uint8 * like.nbytes).from_address(address), dtype=like.dtype).view(like.shape).copy_(like)
+
+
+@contextmanager
+def as_device_memory():
+    """Torch takes the driver's memory for the host's, so the plugin has to be told."""
+    with ExitStack() as patches:
+        for module in ("models", "placement", "preparation", "sorting"):
+            patches.enter_context(mock.patch(f"godwit_engines.{module}.is_on_gpu", lambda memory: memory.data_ptr() in ADDRESSES))
+        yield
+
+
 def gpu(*wrong):
     """`wrong`: how the driver goes wrong for each rank."""
     ways = iter(wrong)
@@ -35,8 +51,7 @@ def gpu(*wrong):
     def move(net):
         os.environ["FAKE_CUDA_WRONG"] = next(ways, "")
         for p in net.parameters():
-            memory = (ctypes.c_uint8 * p.nbytes).from_address(allocate(p.nbytes).value)
-            p.data = torch.frombuffer(memory, dtype=p.dtype).view(p.shape).copy_(p)
+            p.data = on_device(p)
     return move
 
 
@@ -95,6 +110,30 @@ def a_later_segment_is_refused(work):
     follows(work, gpu(), (0, 2, 0), "not in the memory of this GPU", kinds=[toy.Plain, toy.CopiedInLoad])
 
 
+def copies_in_two_memories(work):
+    """A copy on the GPU that no module shows is patched where it lies. One in host memory goes through the loader."""
+    class Hidden(toy.Global):
+        def process(self):
+            if id(self) not in toy.ELSEWHERE:
+                toy.ELSEWHERE[id(self)] = on_device(self.weight)
+            toy.ELSEWHERE[id(self)].copy_(self.weight)
+
+        def matrix(self):
+            return toy.ELSEWHERE[id(self)].float()
+
+    with as_device_memory():
+        follows(work, gpu(), (2, 1, 0), kinds=[toy.Plain, Hidden, toy.CopiedInLoad])
+
+
+def a_reload_moves_a_tensor(work):
+    """A CUDA graph would go on reading the old address."""
+    kinds = [toy.Plain, toy.Repacked]
+    with as_device_memory(), island(toy.checkpoint(work / "v0", kinds, 0)) as (fleet, current, socket), \
+            mock.patch.object(toy.Repacked, "process", lambda layer: setattr(layer.weight, "data", on_device(layer.weight))), \
+            toy.Engine(current, socket, kinds, unsupported="a setting", to_gpu=gpu()):
+        assert "moves layers.Repacked.weight to a different address" in updates.trouble(fleet.islands[0], "engine_stopped")
+
+
 def too_little_host_memory(work):
     with mock.patch("godwit_engines.models.host_memory", return_value=4 * updates.TENSOR_BYTES):
         follows(work, gpu("check"), (0, 0, 3), "failed its self-test", "half of the host's memory", "reloaded from disk")
@@ -110,7 +149,7 @@ def main():
     end_on_signals()
     torch.set_num_threads(1)
     for story in (in_place, a_wrong_kernel, one_rank_of_two, kernels_that_do_not_load, no_gpu_memory, a_later_segment_is_refused,
-                  too_little_host_memory, a_fault):
+                  copies_in_two_memories, a_reload_moves_a_tensor, too_little_host_memory, a_fault):
         with tempfile.TemporaryDirectory(prefix="gw-gpu-") as work:
             os.environ["GODWIT_CACHE"] = f"{work}/cache"
             story(Path(work))

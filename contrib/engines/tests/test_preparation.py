@@ -111,7 +111,7 @@ def undone_on_a_gpu(work):
         memory = (ctypes.c_uint8 * shifted.nbytes).from_address(driver.allocate(shifted.nbytes).value)
         shifted.data = torch.frombuffer(memory, dtype=shifted.dtype).view(shifted.shape).copy_(shifted)
 
-    with mock.patch.object(preparation, "_on_gpu", return_value=True):
+    with mock.patch.object(preparation, "is_on_gpu", return_value=True):
         undone(work, kinds=driver.KINDS, to_gpu=move)
 
 
