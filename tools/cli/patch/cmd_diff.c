@@ -4,6 +4,7 @@
 
 #include "export/cover.h"
 #include "patch/diff/diff.h"
+#include "tools/cli/patch/overwrite.h"
 #include "tools/cli/patch/patch_report.h"
 
 static int open_checkpoint(struct args *a, const char *path, struct gw_checkpoint **out)
@@ -51,6 +52,8 @@ static int run(struct args *a)
 		err = open_checkpoint(a, a->pos[nothing ? 0 : 1], &new_);
 	if (!err && !arg_flag(a, "as-is"))
 		err = gw_cover_placeholders(new_, &a->why);
+	if (!err && arg_value(a, "overwrite"))
+		err = overwrite_in_memory(new_, arg_value(a, "overwrite"), &a->why);
 	if (!err)
 		tell_other_dtype(old, new_);
 	if (!err)
@@ -65,6 +68,7 @@ static const struct opt opts[] = {
 	{"o", "FILE", "patch file to write"},
 	{"from-nothing", NULL, "make a patch that contains all of NEW; omit OLD"},
 	{"as-is", NULL, "include every file, even hidden files, trainer state and second copies of the weights"},
+	{"overwrite", "FILE", "treat NEW as if it had the bytes that this JSON file lists"},
 	{"compact", NULL, "compress the patch's tables (patch format 2)"},
 	{"force", NULL, "overwrite FILE if it is an existing patch file"},
 	{"threads", "N", "maximum number of threads (default: one per usable core)"},
