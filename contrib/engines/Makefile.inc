@@ -30,6 +30,10 @@ check-real-model: all $(VENV)/ready
 check-three-commands: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_three_commands.py $(THREE_COMMANDS_FLAGS)
 
+# TRY_FLAGS='--wheel FILE --engine vllm stale' runs one case, and --source needs no wheel.
+check-try: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_try.py $(TRY_FLAGS)
+
 check-base-model: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_base.py
 
@@ -108,4 +112,4 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands
+	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import Any
 
@@ -19,6 +20,10 @@ def register() -> None:
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
     if "sglang.srt.managers.scheduler" not in sys.modules:
         return  # a process that has no model: the adapter is not imported for it
+    if "GODWIT_TRY" in os.environ:
+        from .trial.probe import watch_sglang
+
+        watch_sglang()
 
     def loader(original: Any, load_config: Any, *args: Any, **more: Any) -> Any:
         if not load_config.model_loader_extra_config:  # an engine without Godwit must not depend on the adapter's imports

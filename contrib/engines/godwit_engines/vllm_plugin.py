@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from contextlib import suppress
 
 
@@ -30,6 +31,10 @@ def register() -> None:
         log.warning("godwit: --load-format godwit is not available in this release of vLLM: %s", error)
         return
     vllm_adapter.register()
+    if "GODWIT_TRY" in os.environ:
+        from .trial.probe import watch_vllm
+
+        watch_vllm()
     try:
         vllm_core.install()
         vllm_adapter.DRIVER.plugin = True

@@ -95,6 +95,12 @@ int base_configure(struct host *h, const char *path);
 /* Waits briefly until the daemon knows its base and the space that it needs. Fails if the disk is too small. */
 int base_await(struct host *h, struct base_status *out);
 
+/* --- commands in Python (python.c) --- */
+
+/* Becomes the package's __main__, with this program's path, `option` and the verb's arguments. `option` may be NULL for
+ * a verb without arguments. It returns only with an error. */
+int python_take_over(struct args *a, const char *package, const char *option);
+
 /* --- relays (relays.c) --- */
 
 /* Makes a key for each address of --via, and lists the relays in network.bootstrap. */

@@ -12,10 +12,10 @@ class DemoError(Exception):
         self.exit_code = exit_code
 
 
-def complain(error: Exception) -> int:
+def complain(error: Exception, verb: str = "demo") -> int:
     """Reports an error, and returns the exit code for it."""
     with suppress(OSError):  # The terminal may be gone.
-        print(f"godwit demo: {error}", file=sys.stderr, flush=True)
+        print(f"godwit {verb}: {error}", file=sys.stderr, flush=True)
     return error.exit_code if isinstance(error, DemoError) else 1
 
 

@@ -1,4 +1,4 @@
-"""Runs the demo so that no process or file outlives it, even if it is killed.
+"""Runs `godwit demo` or `godwit try` so that no process or file outlives the command, even if it is killed.
 
 There are three processes. The user's process only passes on signals. Its child, the keeper, has a session of its own, so that it
 survives a SIGKILL of the user's job, and adopts the daemons that `godwit up` detaches. The keeper's child does the work, and
@@ -13,6 +13,7 @@ import shutil
 import signal
 import sys
 import tempfile
+import time
 import traceback
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -30,7 +31,7 @@ def _prctl(option: int, value: int) -> None:
         raise OSError(ctypes.get_errno(), f"prctl {option} failed: {os.strerror(ctypes.get_errno())}")
 
 
-def _fork(work: Callable[[], int], at_parents_death: signal.Signals) -> int:
+def _fork(work: Callable[[], int], at_parents_death: signal.Signals, verb: str) -> int:
     """Runs `work` in a child process, which exits with its result. Returns the child's id."""
     parent = os.getpid()
     if child := os.fork():
@@ -41,7 +42,7 @@ def _fork(work: Callable[[], int], at_parents_death: signal.Signals) -> int:
         if os.getppid() == parent:
             code = work()
     except (DemoError, OSError) as error:
-        code = complain(error)
+        code = complain(error, verb)
     except Exception:
         traceback.print_exc()
     finally:
@@ -57,28 +58,44 @@ def process_status(pid: int) -> tuple[str, int]:
     return state.decode(), int(parent)
 
 
-def _kill_descendants() -> None:
-    """The children of a process that is killed here become the keeper's, and are found in the next round."""
+def adopt_orphans(verb: str) -> None:
+    try:
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    except OSError as error:  # qemu's user mode refuses it.
+        print(f"godwit {verb}: this system has no subreapers ({error}), so daemons may outlive the command", file=sys.stderr)
+
+
+def _is_resource_tracker(pid: int) -> bool:
+    """Python's helper process ends after the processes that it serves, and first removes their files from /dev/shm."""
+    with suppress(OSError):
+        return b"multiprocessing.resource_tracker" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return False
+
+
+def kill_descendants() -> None:
+    """After `adopt_orphans`, the children of a process that is killed here become the caller's, and are found in the next round."""
+    rounds = 500  # A resource tracker gets five seconds.
     while children := [int(pid) for pid in os.listdir("/proc") if pid.isdigit() and process_status(int(pid))[1] == os.getpid()]:
-        for child in children:
+        killed = [child for child in children if not (rounds and _is_resource_tracker(child))]
+        if not killed:
+            rounds -= 1
+            time.sleep(0.01)
+        for child in killed:
             os.kill(child, signal.SIGKILL)
-        for child in children:
+        for child in killed:
             os.waitpid(child, 0)
 
 
-def _make_directory(cleanup: ExitStack, parent: str | None = None) -> Path:
-    directory = Path(tempfile.mkdtemp(prefix="godwit-demo-", dir=parent)).resolve()
+def _make_directory(cleanup: ExitStack, verb: str, parent: str | None = None) -> Path:
+    directory = Path(tempfile.mkdtemp(prefix=f"godwit-{verb}-", dir=parent)).resolve()
     cleanup.callback(shutil.rmtree, directory)
     return directory
 
 
-def _keep(work: Callable[[Path, Path], int]) -> int:
+def _keep(work: Callable[[Path, Path], int], verb: str) -> int:
     awaited = {*_ENDINGS, signal.SIGCHLD}
     os.setsid()
-    try:
-        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    except OSError as error:  # qemu's user mode refuses it.
-        print(f"godwit demo: this system has no subreapers ({error}), so daemons may outlive the demo", file=sys.stderr)
+    adopt_orphans(verb)
     signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 
     def start_work() -> int:
@@ -86,21 +103,21 @@ def _keep(work: Callable[[Path, Path], int]) -> int:
         return work(directory, short)
 
     with ExitStack() as cleanup:
-        directory = _make_directory(cleanup)
-        short = directory if len(os.fsencode(directory.parent)) <= _TEMPORARY_PATH_MAX else _make_directory(cleanup, "/tmp")
-        cleanup.callback(_kill_descendants)
-        worker = _fork(start_work, signal.SIGKILL)
+        directory = _make_directory(cleanup, verb)
+        short = directory if len(os.fsencode(directory.parent)) <= _TEMPORARY_PATH_MAX else _make_directory(cleanup, verb, "/tmp")
+        cleanup.callback(kill_descendants)
+        worker = _fork(start_work, signal.SIGKILL, verb)
         while signal.sigwait(awaited) == signal.SIGCHLD:
             ended, status = os.waitpid(worker, os.WNOHANG)
             if ended and os.WIFSIGNALED(status):
                 hint = "; the machine may have run out of memory" if os.WTERMSIG(status) == signal.SIGKILL else ""
-                raise DemoError(f"the trainer and engines were killed by signal {os.WTERMSIG(status)}{hint}")
+                raise DemoError(f"the process that does the work was killed by signal {os.WTERMSIG(status)}{hint}")
             if ended:
                 return os.WEXITSTATUS(status)
         raise DemoError("interrupted", 130)
 
 
-def run_and_clean_up(work: Callable[[Path, Path], int]) -> int:
+def run_and_clean_up(work: Callable[[Path, Path], int], verb: str = "demo") -> int:
     """Calls `work` in another process, and returns its exit code when nothing of it is left. It gets a directory in $TMPDIR,
     and one whose path is short enough for sockets. The two are usually the same."""
     def pass_on(*_: object) -> None:
@@ -109,10 +126,10 @@ def run_and_clean_up(work: Callable[[Path, Path], int]) -> int:
 
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_BLOCK, _ENDINGS)
-    keeper = _fork(lambda: _keep(work), signal.SIGTERM)
+    keeper = _fork(lambda: _keep(work, verb), signal.SIGTERM, verb)
     for number in _ENDINGS:
         if signal.getsignal(number) is not signal.SIG_IGN:  # It is ignored under nohup, for example.
             signal.signal(number, pass_on)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDINGS)
     code = os.waitstatus_to_exitcode(os.waitpid(keeper, 0)[1])
-    return code if code >= 0 else complain(DemoError(f"the process that cleans up was killed by signal {-code}"))
+    return code if code >= 0 else complain(DemoError(f"the process that cleans up was killed by signal {-code}"), verb)
