@@ -75,10 +75,12 @@ def failing_engine(work):
 def interruption(work):
     process = start(work, "sglang", MODEL, "--hang")
     until("the engine", (work / "started").exists)
+    foreign = tempfile.NamedTemporaryFile(dir="/dev/shm")
     held = [Path(name) for name in (work / "started").read_text().split()]
     assert all(map(Path.exists, held))
     os.killpg(process.pid, signal.SIGINT)
     expect(work, process, 130, "godwit try: interrupted")
+    assert Path(foreign.name).exists()
     assert not any(map(Path.exists, held)) and "interrupted" in json.loads((work / "godwit-try-report.json").read_text())["result"]
 
 

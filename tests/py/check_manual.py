@@ -81,7 +81,7 @@ def what_is_named_exists() -> None:
             assert key in keys, f"{page}: {key}"
         for line in re.findall(r"(?m)^ {11}(godwitd? .*)", text.partition("\nEXAMPLES\n")[2]):
             (command,) = [c for c in OPTIONS if f"{line} ".startswith(f"{c} ")]
-            own = re.split(" (?:vllm|sglang) ", line)[0] if command == "godwit serve" else line
+            own = re.split(" (?:vllm|sglang) ", line)[0] if command in ("godwit serve", "godwit try") else line
             assert {w for w in shlex.split(own) if re.match("-.", w)} <= set(OPTIONS[command]), f"{page}: {line}"
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from godwit import GodwitError
 from godwit.demo import DemoError, complain, human_bytes
-from godwit.demo.keeper import adopt_orphans, kill_descendants, run_and_clean_up
+from godwit.demo.keeper import Descendants, run_and_clean_up
 from godwit.hub import resolve
 
 from . import changes, verdict
@@ -34,7 +34,7 @@ class Trial:
     def __init__(self, command: list[str], arguments: Arguments, directory: Path, short: Path) -> None:
         godwit, self._report_file, self._kind, self._given = command[:4]
         self._arguments, self._changes = arguments, directory / "changes.json"
-        self._processes = Processes(godwit, directory, short, self._show_progress)
+        self._processes, self._descendants = Processes(godwit, directory, short, self._show_progress), Descendants("try")
         self._model, self._doubts = Path(), list[str]()
         self._report: dict[str, Any] = {
             "passed": False, "result": "The trial was interrupted, or is still running.", "engine": self._kind, "model": self._given,
@@ -75,7 +75,7 @@ class Trial:
     def _end_processes(self) -> None:
         """Returns when every worker has gone, and the GPUs' memory with it."""
         self._processes.running.clear()
-        kill_descendants()
+        self._descendants.kill()
 
     def _make_patch(self, by_reload: set[str]) -> Path:
         tensors, patch = changes.list_tensors(self._model), self._changes.with_name("patch")
@@ -194,14 +194,10 @@ class Trial:
 
 def main() -> int:
     """The arguments are the paths of the godwit command and of the report, the engine, the model, and the engine's arguments."""
-    def work(directory: Path, short: Path) -> int:
-        adopt_orphans("try")
-        return Trial(sys.argv[1:], arguments, directory, short).run()
-
     try:
         if sys.argv[4].startswith("-") or not sys.argv[4]:
             raise DemoError("name the model right after the engine, as a directory or a Hugging Face model name", 2)
         arguments = Arguments(sys.argv[3], sys.argv[5:])
     except DemoError as error:
         return complain(error, "try")
-    return run_and_clean_up(work, "try")
+    return run_and_clean_up(lambda directory, short: Trial(sys.argv[1:], arguments, directory, short).run(), "try")

@@ -13,7 +13,6 @@ import shutil
 import signal
 import sys
 import tempfile
-import time
 import traceback
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -58,32 +57,43 @@ def process_status(pid: int) -> tuple[str, int]:
     return state.decode(), int(parent)
 
 
-def adopt_orphans(verb: str) -> None:
-    try:
-        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    except OSError as error:  # qemu's user mode refuses it.
-        print(f"godwit {verb}: this system has no subreapers ({error}), so daemons may outlive the command", file=sys.stderr)
+def _children(parent: int) -> list[int]:
+    return [int(pid) for pid in os.listdir("/proc") if pid.isdigit() and process_status(int(pid))[1] == parent]
 
 
-def _is_resource_tracker(pid: int) -> bool:
-    """Python's helper process ends after the processes that it serves, and first removes their files from /dev/shm."""
-    with suppress(OSError):
-        return b"multiprocessing.resource_tracker" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    return False
+def _mapped_shared_memory(parent: int) -> set[int]:
+    """Returns the inodes of the files in /dev/shm that a process's descendants have mapped."""
+    inodes: set[int] = set()
+    for child in _children(parent):
+        with suppress(OSError):
+            lines = Path(f"/proc/{child}/maps").read_bytes().splitlines()
+            inodes.update(int(line.split()[4]) for line in lines if b" /dev/shm/" in line)
+        inodes |= _mapped_shared_memory(child)
+    return inodes
 
 
-def kill_descendants() -> None:
-    """After `adopt_orphans`, the children of a process that is killed here become the caller's, and are found in the next round."""
-    rounds = 500  # A resource tracker gets five seconds.
-    while children := [int(pid) for pid in os.listdir("/proc") if pid.isdigit() and process_status(int(pid))[1] == os.getpid()]:
-        killed = [child for child in children if not (rounds and _is_resource_tracker(child))]
-        if not killed:
-            rounds -= 1
-            time.sleep(0.01)
-        for child in killed:
-            os.kill(child, signal.SIGKILL)
-        for child in killed:
-            os.waitpid(child, 0)
+class Descendants:
+    """Makes this process adopt the orphans among its descendants, so that it can end them all."""
+
+    def __init__(self, verb: str) -> None:
+        self._earlier_files = set(Path("/dev/shm").glob("*"))
+        try:
+            _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        except OSError as error:  # qemu's user mode refuses it.
+            print(f"godwit {verb}: this system has no subreapers ({error}), so daemons may outlive the command", file=sys.stderr)
+
+    def kill(self) -> None:
+        """The children of a process that is killed here are found in the next round. Their new files in /dev/shm go too."""
+        mapped = _mapped_shared_memory(os.getpid())
+        while children := _children(os.getpid()):
+            for child in children:
+                os.kill(child, signal.SIGKILL)
+            for child in children:
+                os.waitpid(child, 0)
+        for file in set(Path("/dev/shm").glob("*")) - self._earlier_files:
+            with suppress(OSError):
+                if file.lstat().st_ino in mapped:
+                    file.unlink()
 
 
 def _make_directory(cleanup: ExitStack, verb: str, parent: str | None = None) -> Path:
@@ -95,7 +105,7 @@ def _make_directory(cleanup: ExitStack, verb: str, parent: str | None = None) ->
 def _keep(work: Callable[[Path, Path], int], verb: str) -> int:
     awaited = {*_ENDINGS, signal.SIGCHLD}
     os.setsid()
-    adopt_orphans(verb)
+    descendants = Descendants(verb)
     signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 
     def start_work() -> int:
@@ -105,7 +115,7 @@ def _keep(work: Callable[[Path, Path], int], verb: str) -> int:
     with ExitStack() as cleanup:
         directory = _make_directory(cleanup, verb)
         short = directory if len(os.fsencode(directory.parent)) <= _TEMPORARY_PATH_MAX else _make_directory(cleanup, verb, "/tmp")
-        cleanup.callback(kill_descendants)
+        cleanup.callback(descendants.kill)
         worker = _fork(start_work, signal.SIGKILL, verb)
         while signal.sigwait(awaited) == signal.SIGCHLD:
             ended, status = os.waitpid(worker, os.WNOHANG)
