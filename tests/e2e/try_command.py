@@ -23,6 +23,7 @@ import os, sys, time
 from multiprocessing import shared_memory
 print(*sys.argv, os.environ["HF_TOKEN"], flush=True)
 if "--hang" not in sys.argv:
+    print("WARNING: this may cause `OSError: too many open files`", flush=True)
     raise ValueError("the model is too large")
 if not os.fork():
     os.setsid()
@@ -65,7 +66,7 @@ def bad_arguments(work):
 
 def failing_engine(work):
     expect(work, start(work, "sglang", MODEL, "--api-key", "hush1", "--admin-api-key=hush2", "--max-total-tokens", "2048",
-                       "--model-loader-extra-config", '{"trust": true, "secret_key": "hush3"}'), 1, "the model is too large")
+                       "--model-loader-extra-config", '{"trust": true, "secret_key": "hush3"}'), 1, "says:\n    ValueError: the model")
     text = (work / "godwit-try-report.json").read_text()
     report = json.loads(text)
     assert "hush" not in text and not report["passed"] and report["arguments"] == ["--admin-api-key=***", "--max-total-tokens", "2048"]

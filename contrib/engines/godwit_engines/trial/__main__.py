@@ -49,7 +49,7 @@ class Trial:
             return list(map(clean, value)) if isinstance(value, list) else (
                 self._arguments.without_secrets(value) if isinstance(value, str) else value)
 
-        logs = {log.stem: end_of(log, 200) for log in sorted(self._processes.directory.glob("*.log"))}
+        logs = {log.stem: end_of(log, 400) for log in sorted(self._processes.directory.glob("*.log"))}
         try:
             Path(self._report_file).write_text(json.dumps(clean(self._report | {"daemon": self._processes.status, "logs": logs}),
                                                           indent=1) + "\n")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import socket
 import subprocess
 import sys
@@ -27,6 +28,8 @@ T = TypeVar("T")
 
 _POLL_S, _PROGRESS_S, _ROUNDS, _NEW_TOKENS = 0.25, 20, 3, 8
 _OTHER_PROMPT, *_PROMPTS = (random.Random(length).sample(range(100, 1000), length) for length in (5, 9, 100))
+_EXCEPTION = re.compile(r"(?:^|[])] )([\w.]*(?:Error|Exception): .*)")
+"""The last line of a traceback, after any prefix of the log. The first one is usually the cause of the others."""
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -68,9 +71,10 @@ class Processes:
     def check(self) -> None:
         for name, process in self.running.items():
             if process.poll() is not None:
-                lines = end_of(self.directory / f"{name}.log", 400)
-                cause = next((line for line in lines if "Error: " in line or "error: " in line), "".join(lines[-1:]))
-                raise DemoError(f"the {name} has ended with the status {process.returncode}: {cause}")
+                lines = end_of(self.directory / f"{name}.log", 10000)
+                errors = list(dict.fromkeys(found[1] for line in lines if (found := _EXCEPTION.search(line))))
+                causes = "".join(f"\n    {line}" for line in errors[:4] or lines[-3:])
+                raise DemoError(f"the {name} has ended with the status {process.returncode}, and its log says:{causes}")
         if "daemon" in self.running:
             with suppress(DemoError):  # It has no socket until it has read the model.
                 self.status = json.loads(self.godwit("engine", "status", "--json", "--run", self.short / "run"))
