@@ -111,6 +111,10 @@ class Sorting:
                     nearest[key_of(tensor)] = (distance, names | {name} if distance == best else {name})
         return {key: names for key, (_, names) in nearest.items()}
 
+    def _has_host_copy(self, root: Root) -> bool:
+        """Whether the model is on a GPU, and some of the tensor is not."""
+        return len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages)
+
     def _memory(self, key: int) -> torch.Tensor | None:
         storage = self._recorder.storages[key].get()
         return None if storage is None else bytes_of(storage)
@@ -128,7 +132,7 @@ class Sorting:
             found.reason, found.text = Reason.OPERATION, "Godwit does not use this GPU"
         elif self._live.isdisjoint(found.storages()):
             found.reason, found.text = Reason.OPERATION, "the memory that it was loaded into has been freed"
-        elif len(self._on_host) < len(self._live) and not self._on_host.isdisjoint(root.storages):
+        elif self._has_host_copy(root):
             found.reason, found.text = Reason.OPERATION, "the model is on a GPU, and has a copy of it in host memory"
         elif found.name not in checkpoint:
             found.reason, found.text = Reason.OPERATION, "the checkpoint has no tensor of this name"
@@ -218,7 +222,8 @@ class Sorting:
     def _keep_rearranged(self, group: Group, prober: Prober, checkpoint: Mapping[str, torch.Tensor]) -> None:
         """Takes the tensors out of a group whose bits the loader only moves. It gets zeros in their place from then on."""
         roots = [self._recorder.roots[name] for name in group.names]
-        candidates = {root.found.name for root in roots if self._found[root].reason is not Reason.VALUES}
+        candidates = {root.found.name for root in roots
+                      if self._found[root].reason is not Reason.VALUES and not self._has_host_copy(root)}
         kept = {}
         for name, windows in prober.rearranged(group, roots, candidates).items():
             root = self._recorder.roots[name]
