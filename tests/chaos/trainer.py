@@ -16,7 +16,7 @@ import numpy as np
 from client import Asked
 from common import BUILD, TOP
 from exports import delta, sharded, write_shard
-from hosts import PATIENCE_S, POOL_PORT, RANKS_PORT, UNREACHABLE, python_for
+from hosts import PATIENCE_S, POOL_PORT, RANKS_PORT, python_for
 from plan import RANK_WAYS
 from procs import Failed
 from trust_ref import read_manifest
@@ -266,9 +266,9 @@ class Trainer:
             raise Refused(f"{path}: {reply.status} {reply.body.decode()}")
 
     def through_watcher(self, directory):
-        """If the watcher does not publish the directory soon, it is written again. A watcher needs a daemon in order to start."""
-        if not self.watcher or (self.watcher.poll() == UNREACHABLE and not self.has_watched):
-            self.watched, self.has_watched = self.new_directory(), False
+        """If the watcher does not publish the directory soon, it is written again."""
+        if not self.watcher:
+            self.watched = self.new_directory()
             self.watched.mkdir()
             self.watcher = self.machine.start(self.watched.with_suffix(".log"), "seed", "watch", self.watched, "--preset", "hf")
         number = len(self.history) - 1
@@ -276,7 +276,6 @@ class Trainer:
         for _ in range(50):
             time.sleep(0.1)
             if self.seed("status")["version"] == number:
-                self.has_watched = True
                 return
         raise Refused("the watcher has not published it")
 

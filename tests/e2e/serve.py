@@ -133,6 +133,18 @@ def a_self_test_costs_one_restart_and_is_shown() -> None:
         wait_for("serve shows the notice", 120, is_shown, [])
 
 
+def a_watcher_finds_a_daemon_that_starts_after_it() -> None:
+    with User(BUILD / "tools/godwit") as user:
+        log, watched = user.home / "watch.log", user.home / "watched"
+        begin(user)
+        user.run("down", "--name", "trainer")
+        shutil.copytree(VERSIONS[0], watched / "checkpoint-0")
+        user.start(log, "seed", "watch", watched, "--preset", "hf", "--renamed")
+        says(log, "no daemon answers")
+        user.run("up", "--name", "trainer")
+        wait_for("the version", 120, lambda: user.json("seed", "status")["version"] == 0, [])
+
+
 def starts_and_restarts() -> None:
     with User(BUILD / "tools/godwit") as user:
         site, log, token = user.home / "site", user.home / "serve.log", begin(user)
@@ -190,4 +202,4 @@ def starts_and_restarts() -> None:
 
 if __name__ == "__main__":
     main(lambda: apart(starts_and_restarts, only_the_first_node_has_a_gate, a_self_test_costs_one_restart_and_is_shown,
-                       a_hung_engine_is_restarted_although_its_daemon_has_died))
+                       a_watcher_finds_a_daemon_that_starts_after_it, a_hung_engine_is_restarted_although_its_daemon_has_died))

@@ -204,7 +204,8 @@ int gw_home_publisher(const char *policy, const char *remedy, char out[PATH_MAX]
 	struct gw_home_hosts hosts;
 
 	gw_home_list(GW_HOME_PUBLISHING, &hosts);
-	if (!hosts.n)
+	/* A daemon that has died may be started again, but the system's daemon comes before it. */
+	if (!hosts.n && !access("/run/godwit/control.sock", F_OK))
 		return GW_ENOENT;
 	gw_home_list(GW_HOME_PUBLISHING | GW_HOME_OR_CRASHED, &hosts);
 	gw_home_keep_policy(&hosts, policy);

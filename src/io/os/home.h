@@ -54,7 +54,7 @@ void gw_home_keep_policy(struct gw_home_hosts *hosts, const char *policy);
 /* Returns GW_EINVAL with a message that names the hosts, each of which stands for a mesh. */
 int gw_home_refuse(const struct gw_home_hosts *hosts, const char *remedy, struct gw_diag *why);
 /* Writes the socket directory of the host that publishes. `policy` may be NULL. Returns GW_ENOENT, without a message,
- * if none runs, and GW_EINVAL if there are several. */
+ * if none runs or has died, and GW_EINVAL if there are several. */
 int gw_home_publisher(const char *policy, const char *remedy, char out[PATH_MAX], struct gw_diag *why);
 
 #endif

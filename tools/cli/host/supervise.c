@@ -28,6 +28,9 @@
 /* A process that has run for this long is not counted as failing over and over. */
 #define STABLE_NS (600 * SECOND_NS)
 
+/* How the plugin's notice begins when a version, and not the engine, is the reason for its stop. */
+#define CANNOT_LOAD "The engine cannot load version"
+
 enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30 };
 
 struct supervisor {
@@ -285,7 +288,8 @@ static void judge(const struct supervisor *v, struct attempt *t)
 	else if (now->stopped[0] && !now->is_poisoned && now_ns - t->began_ns > OLD_NOTICE_NS) {
 		(void)snprintf(t->reason, sizeof t->reason, "%s", now->stopped);
 		/* An engine that cannot reload safely takes each version by a restart. */
-		t->is_planned = strcmp(t->compared, t->loaded) != 0;
+		t->is_planned =
+			!strncmp(now->stopped, CANNOT_LOAD, strlen(CANNOT_LOAD)) && strcmp(t->compared, t->loaded) != 0;
 	} else if (problem && t->unwell_ns > patience_ns)
 		(void)snprintf(t->reason, sizeof t->reason, "%s", problem);
 }

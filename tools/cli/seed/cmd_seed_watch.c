@@ -13,6 +13,7 @@
 #include "base/num.h"
 #include "config/s3.h"
 #include "io/os/clock.h"
+#include "tools/cli/host/host.h"
 #include "tools/cli/seed/preset.h"
 #include "tools/cli/seed/seed.h"
 
@@ -47,6 +48,7 @@ struct watch {
 	int has_joined;			 /* it has said that it continues the run */
 	uint64_t abandoned;		 /* the lowest step that was just found to be so, or NONE */
 	uint64_t publications;
+	int has_answered;		 /* the daemon, once */
 	int has_caught_up;		 /* once */
 	int has_run, was_listed;	 /* was_listed: the adapter */
 	struct gw_map known;		 /* by name */
@@ -105,10 +107,14 @@ static int ask(struct watch *w)
 {
 	struct control c;
 	struct gw_msg r;
-	int err = control_open(&c, arg_value(w->a, "run"), &w->a->why);
+	/* If no daemon has answered yet, a host of `godwit up` may have been started since. */
+	int err = w->has_answered ? 0 : default_run(w->a);
 
+	if (!err)
+		err = control_open(&c, arg_value(w->a, "run"), &w->a->why);
 	if (err)
 		return err;
+	w->has_answered = 1;
 	err = seed_state(w->a, &c, &r);
 	if (!err)
 		err = take_state(w, &r.u.ctl_seed_state);
