@@ -58,6 +58,8 @@ def bad_arguments(work):
             (2, "name the model right after", "sglang", "--tp-size", "2"), (2, "expected one of the engine's", "sglang", MODEL, "2"),
             (2, "one host only", "sglang", MODEL, "--nnodes=2"), (2, "leave out --load-format", "vllm", MODEL, "--load_format", "pt"),
             (2, "must be a JSON object", "sglang", MODEL, "--model-loader-extra-config", "[1]"),
+            (2, "go before the engine's name", "sglang", MODEL, "-o", "report"),
+            (2, "leave out --config", "vllm", MODEL, "--config=a"),
             (1, "is not installed for", "vllm", MODEL), (2, "is not a directory", "sglang", "/no/model"),
             (1, "cannot write the report", "-o", "no/report", "sglang", MODEL),
             (1, "the daemon has ended", "sglang", work / "sglang")):
@@ -66,7 +68,8 @@ def bad_arguments(work):
 
 def failing_engine(work):
     expect(work, start(work, "sglang", MODEL, "--api-key", "hush1", "--admin-api-key=hush2", "--max-total-tokens", "2048",
-                       "--model-loader-extra-config", '{"trust": true, "secret_key": "hush3"}'), 1, "says:\n    ValueError: the model")
+                       "--model-loader-extra-config", '{"trust": true, "Authorization": "hush3"}'),
+           1, "says:\n    ValueError: the model")
     text = (work / "godwit-try-report.json").read_text()
     report = json.loads(text)
     assert "hush" not in text and not report["passed"] and report["arguments"] == ["--admin-api-key=***", "--max-total-tokens", "2048"]
@@ -101,11 +104,13 @@ def valid_changes(work):
     tensors = {"embed.weight": ("F16", ramp), "head.weight": ("F16", ramp), "q.weight_packed": ("I32", np.arange(64, dtype="i4")),
                "q.weight_shape": ("I32", np.array([8, 64], "i4")), "q.g_idx": ("I32", np.arange(64, dtype="i4")),
                "q.weight_scale": ("F32", np.array([0.25], "f4")), "k.weight_scale": ("F32", np.array([1e-45], "f4"))}
+    tensors["attention.k_scale"] = ("F32", np.array([0.5], "f4"))
     tensors |= {f"{n}.weight": ("F8_E4M3", np.array([n], "u1")) for n in range(255) if n != 127}
     tensors |= {f"{n}.scales": ("U8", np.array([n], "u1")) for n in range(255)}
     write_model(work / "old", tensors)
     chosen = changes.choose(changes.list_tensors(work / "old"))
-    assert tensors.keys() - chosen.keys() == {"q.weight_shape", "q.g_idx"} and chosen["embed.weight"] == chosen["head.weight"]
+    assert tensors.keys() - chosen.keys() == {"q.weight_shape", "q.g_idx", "attention.k_scale"}
+    assert chosen["embed.weight"] == chosen["head.weight"]
     original, changed = (work / "old/model.safetensors").read_bytes(), changes.Changed(work / "old", chosen)
     new = {name: changed.bytes_of(name).view(tensors[name][1].dtype) for name in chosen}
     assert all((new[name] != tensors[name][1]).any() and np.isfinite(new[name]).all() for name in new)
@@ -130,6 +135,7 @@ def rules(work):
     tensors = {"parameter": ("a b b b b", "equal"), "stale parameter": ("a a b b b", "wrong"),
                "parameter with padding": ("a b c d d", "undecided"), "derived wrongly": ("a b c c c", "wrong"),
                "derived and stale": ("a a b b b", "undecided"), "left by warm-up": ("a a b b x", "unused"),
+               "made wrongly after warm-up": ("a b c c x", "undecided"),
                "touched by the self-test": ("a a zeros zeros zeros", "unused"), "uninitialised": ("a a b c c", "ignored"),
                "counter": ("a b c c c", "ignored"), "graph input": ("- - b b -", "ignored")}
     before, after, first, second, loaded = (
@@ -139,7 +145,7 @@ def rules(work):
         return verdict.Observation([[[(1, score)]] for score in scores], digests, {name for name in tensors if "parameter" in name},
                                    {"counter"}, loaded)
 
-    starts = observed(before, -9, -9), observed(after, -2, -2), [observed(first, -1, -1), observed(second, -1.5, -1.5)]
+    starts = observed(before, -9, -9), observed(after, -2, -7), [observed(first, -1, -1), observed(second, -1.5, -1.5)]
     found = verdict.sort_tensors(*starts, answers_differ=False)
     assert all(name in found[kind] for name, (_, kind) in tensors.items()), found
     assert {"derived and stale", "left by warm-up"} < set(verdict.sort_tensors(*starts, answers_differ=True)["wrong"])

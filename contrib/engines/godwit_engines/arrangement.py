@@ -98,6 +98,9 @@ class Arrangement:
                              codec=godwit.Codec.XOR if self.xor else godwit.Codec.SAME,
                              xor_bits=self.xor * ((1 << self.unit_bits) // 15))
 
+    def holds(self, memory: torch.Tensor, matrix: torch.Tensor) -> bool:
+        return self.hold(memory[None], matrix[None])[0]
+
     def hold(self, memory: torch.Tensor, matrices: torch.Tensor) -> list[bool]:
         """For each matrix of a stack, whether it lies in its row of `memory`, which has the bytes from its base on."""
         units, same = self._units(memory[:, :self.size]), torch.ones(len(matrices), dtype=torch.bool, device=memory.device)

@@ -13,8 +13,9 @@ from typing import Any
 
 from .checkpoint import bytes_in
 from .reachable import contents, holders, own_modules
+from .session import Session
 
-__all__ = ["for_sglang", "for_vllm"]
+__all__ = ["code_in", "for_sglang", "for_vllm"]
 
 
 def _digest(value: object) -> str:
@@ -30,23 +31,29 @@ def _traits(model: Any) -> Iterator[object]:
                if isinstance(value, (bool, float)) and not str(key).endswith("_time")]
 
 
+def code_in(directory: str) -> str:
+    """A digest of the files that define the model's graph. The daemon may remove the directory once the engine has opened it."""
+    return _digest([(path.name, path.read_bytes()) for name in ("*.py", "*quant*.json")
+                    for path in sorted(Path(directory).glob(name))])
+
+
 def _changed(config: Any, **values: Any) -> Any:
     config = copy.copy(config)
     vars(config).update(values)
     return config
 
 
-def for_vllm(worker: Any) -> None:
-    """All workers call it together, between loading and compiling. They must all hit or all miss, because they tune together."""
-    from .vllm_adapter import STATE, _gather
+def for_vllm(worker: Any, session: Session, given: str, code: str) -> None:
+    """All workers call it together, between loading and compiling. They must all hit or all miss, because they tune together.
 
-    assert STATE.rank is not None
-    directory, kind = Path(STATE.rank.setup.directory), type(worker.vllm_config)
-    files = [(path.name, path.read_bytes()) for pattern in ("*.py", "*quant*.json") for path in sorted(directory.glob(pattern))]
-    identity = _digest(_gather(_digest((files, [list(_traits(model.module)) for model in STATE.rank.models]))))
+    `given` is the model's path as vLLM has it, and `code` what `code_in` has said of that before loading."""
+    if not session.checkpoint:  # The model is not given as a directory.
+        return
+    directory, kind = Path(session.setup.directory), type(worker.vllm_config)
+    identity = _digest(session.setup.gather(_digest((code, [list(_traits(model.module)) for model in session.models]))))
 
     def without_path(config: Any) -> Any:
-        if config is None or not directory.is_dir() or (config.model != STATE.folder and Path(config.model).resolve() != directory):
+        if config is None or (config.model != given and Path(config.model).resolve() != directory):
             return config  # for example a draft model of its own
         # Trainers rewrite these keys when they save. The daemon does not count them either (src/export/startup.def).
         tokens = ("pad_token_id", "bos_token_id") if config.runner_type != "pooling" and not config.is_multimodal_model else ()

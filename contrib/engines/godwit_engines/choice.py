@@ -11,6 +11,8 @@ import os
 import re
 from collections import ChainMap
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
 
 import godwit
 import torch
@@ -25,7 +27,7 @@ from .passes import Passes
 from .placement import DeviceRefused
 from .remainders import Remainders
 from .selftest import SelfTest
-from .verdicts import GPU, PASSED, Memory, Trust, Verdict
+from .verdicts import GPU, PASSED, LostWorker, Memory, Trust, Verdict
 
 __all__ = ["Choice"]
 
@@ -49,7 +51,14 @@ class Choice:
 
     def __init__(self, setup: Setup, models: Sequence[Model], copies: godwit.Engine, workers: int, trust: Trust,
                  no_reload: Verdict) -> None:
-        self._setup, self._models, self._copies, self._workers, self._trust = setup, models, copies, workers, trust
+        def gather(value: object) -> list[Any]:
+            try:
+                return setup.gather(value)
+            except Exception as error:
+                raise LostWorker(str(error)) from error
+
+        self._setup, self._models = replace(setup, gather=gather), models
+        self._copies, self._workers, self._trust = copies, workers, trust
         switches = sorted(item for item in os.environ.items() if _SWITCH.match(item[0]))
         self._memory = Memory(models, f"{setup.name} {setup.version} {setup.settings} {switches} {trust.patterns}",
                               str(setup.options.get("socket", SOCKET)))
@@ -65,6 +74,8 @@ class Choice:
         earlier = next(filter(None, setup.gather(self._memory.recall("warm-up"))), None)
         try:
             doubt = derived.doubt_all(earlier) if earlier else derived.judge(use_graphs)
+        except LostWorker:
+            raise
         except Exception as error:  # It may be a fault of the GPU, after which this process can do nothing more.
             self._memory.remember({"warm-up": Verdict(f"testing the tensors of warm-up raised {type(error).__name__}", "warm-up")})
             raise

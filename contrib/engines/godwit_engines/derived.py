@@ -5,7 +5,7 @@ Only those that were computed from weights matter. A tensor is harmless if
 - it was seen to be made of constants;
 - every forward pass writes it;
 - nothing shows that it comes from weights, and it belongs to a compiled graph or to several layers, as a communicator does; or
-- it was not seen to be made, and the forward pass does not need its contents.
+- it was not seen to be made or seems never to have been written, and the forward pass does not need its contents.
 
 The others are dropped at each update, so that their layers make them again. A CUDA graph would go on reading the old memory, so
 there they are computed again in place, by the operations that were seen. What neither way can keep up to date is in doubt.
@@ -58,6 +58,11 @@ class _Suspect:
 
     def doubt(self) -> None:
         self.model.doubt(self.name, self.tensor, self.module, Recipe(self.origin).weights if self.origin else set())
+
+    def seems_unwritten(self) -> bool:
+        """It may also have been given memory that already held the same result."""
+        origin = self.origin
+        return bool(origin and origin.writes == 1 and origin.unfilled is not None and origin.unfilled == checksum(self.tensor))
 
     def is_seen_from_weights(self) -> bool:
         return self.origin is not None and self.origin.is_seen_from_weights()
@@ -160,10 +165,7 @@ class Derived:
             return False
         if origin and origin.from_weights and (origin.last or origin.is_seen_from_weights()):
             return True
-        if suspect.is_remote or (origin and origin.writes == 1 and origin.unfilled is not None
-                                 and torch.equal(origin.unfilled, checksum(suspect.tensor))):
-            return False
-        return not origin or origin.hidden > Hidden.NOTHING or self._may_hold_numbers(suspect)
+        return not suspect.is_remote and (not origin or origin.hidden > Hidden.NOTHING or self._may_hold_numbers(suspect))
 
     def _is_inspected(self, suspect: _Suspect) -> bool:
         """Whether the engine has made Python numbers of the weights of its layer, on which any branch or factor may depend."""
@@ -227,10 +229,11 @@ class Derived:
             self._passes.run(1)
             written = [suspect for suspect in cleared if suspect.memory().any()
                        and (suspect not in wanted or digest(suspect.tensor) == wanted[suspect])]
+        unwritten = [each for each in cleared if each.seems_unwritten()]
         foreign = [each for each in cleared if self._was_watched and has_results and each not in written
                    and each.model is self._models[0] and not (each.origin and each.origin.writes)]
         harmless: set[_Suspect] = set()
-        for some in (some for some in (written, foreign) if self._any(some)):
+        for some in (some for some in (written, unwritten, foreign) if self._any(some)):
             with _cleared(some):
                 if self._passes.are_as_expected() or not has_results:
                     harmless.update(some)

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from math import prod
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .arrangement import Arrangement
@@ -29,7 +29,8 @@ class Unclear(Exception):
     """Not a map that can be declared; the text says why."""
 
 
-class Axis(NamedTuple):
+@dataclass(unsafe_hash=True)
+class Axis:
     """One axis of a copy: elements, and the bytes from one to the next."""
 
     n: int
@@ -37,7 +38,7 @@ class Axis(NamedTuple):
     target: int
 
 
-@dataclass(slots=True, unsafe_hash=True)  # A frozen one takes four times as long to make.
+@dataclass(unsafe_hash=True)  # A frozen one takes four times as long to make.
 class Copy:
     """A box of elements of `width` bytes from one storage to another."""
 
@@ -193,7 +194,7 @@ Digits = tuple[tuple[int, int], ...]
 """Radix and stride, the lowest first; the highest has radix 0."""
 
 
-@dataclass(slots=True, unsafe_hash=True)
+@dataclass(unsafe_hash=True)
 class Window:
     """As godwit.h's: base and pitches in bytes, the rest in elements of the checkpoint tensor."""
 

@@ -4,17 +4,27 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import select
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Any
 
 import godwit
 
-__all__ = ["Notices"]
+__all__ = ["Notices", "wait_for_input"]
 
 log = logging.getLogger("godwit")
 
 _EVERY_S = 2
 """The daemon forgets a notice after 10 s."""
+
+
+def wait_for_input(files: Iterable[Any], seconds: float) -> bool:
+    """select() would refuse descriptors above 1023, which a worker with hundreds of open shards has."""
+    poll = select.poll()
+    for file in files:
+        poll.register(file, select.POLLIN)
+    return bool(poll.poll(1000 * seconds))
 
 
 class Notices:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import enum
 import itertools
+import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,9 +28,11 @@ from .unfilled import ALLOCATIONS, checksum, fill, may_touch
 
 __all__ = ["Hidden", "Origin", "Recipe", "Watch"]
 
+log = logging.getLogger("godwit")
 aten = torch.ops.aten
 _FILLS = {aten.zeros, aten.ones, aten.full, aten.zeros_like, aten.ones_like, aten.full_like, aten.new_zeros, aten.new_ones,
           aten.new_full}
+_OVERWRITES = {aten.copy_, aten.fill_, aten.zero_}
 _ONLY_SHAPES = {aten.is_same_size.default, aten.is_pinned.default, aten._has_compatible_shallow_copy_type.default}
 _STEPS_MAX = 4096
 """A longer computation is not kept. Activations soon exceed this, because a step counts once for each way that leads to it."""
@@ -152,7 +155,7 @@ class Watch(TorchDispatchMode):
         self._inspected: set[int] = set()
         self._unread: set[Origin] = set()
         self._thread = 0
-        self.has_run = self.has_captured = False
+        self.has_run = self.has_captured = self._has_failed = False
         self._running, self._capturing, self._sweep_at = ExitStack(), ExitStack(), 0
 
     def note_loaded(self, storages: Iterable[StorageWeakRef], weights: set[int]) -> None:
@@ -234,6 +237,8 @@ class Watch(TorchDispatchMode):
         try:
             self._note(func, args, kwargs, given, out)
         except Exception:  # Tensors come in many kinds, and none of them may end the engine.
+            log.log(logging.DEBUG if self._has_failed else logging.WARNING, "godwit: cannot follow %s", func, exc_info=True)
+            self._has_failed = True
             for tensor in _tensors(out):
                 self.origins.pop(key_of(tensor), None)
         return out
@@ -287,7 +292,7 @@ class Watch(TorchDispatchMode):
         for origin in (*filter(None, made), *map(self._origin, written)):
             origin.hidden, origin.from_weights = max(origin.hidden, hidden), origin.from_weights or from_weights
             origin.last, origin.steps, origin.writes = step, min(steps, _STEPS_MAX + 1), origin.writes + 1
-        for tensor in written if is_repeatable else ():
+        for tensor in written if written and is_repeatable and ("out" in kwargs or func.overloadpacket in _OVERWRITES) else ():
             self._origin(tensor).overwrites += tensor.nbytes == tensor.untyped_storage().nbytes()
         for result, tensor in zip(made, results, strict=True):
             if result and func in ALLOCATIONS and may_touch(tensor):

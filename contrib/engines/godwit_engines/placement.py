@@ -56,7 +56,7 @@ class Declared:
     opaque: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass(slots=True)
+@dataclass
 class Plan:
     """Where a checkpoint tensor lies, or why that cannot be said."""
 

@@ -19,7 +19,7 @@ from .groups import Group, Untrusted, batches, is_out_of_memory
 from .models import Model
 from .passes import Passes
 from .reachable import bytes_of, digest, key_of, memory_of, name_of, own_modules, tensors_of
-from .verdicts import FORWARD, PASSED, Memory, Trust, Verdict
+from .verdicts import FORWARD, PASSED, LostWorker, Memory, Trust, Verdict
 
 __all__ = ["SelfTest"]
 
@@ -77,6 +77,8 @@ class SelfTest:
         """`way` begins with "loader" or "reload", and goes on with whatever else its result depends on."""
         try:
             return self._run(way, load) if any(self._gather(needed)) else PASSED
+        except LostWorker:
+            raise
         except Exception as error:  # It may be a fault of the GPU, after which this process can do nothing more.
             self._memory.remember({way: Verdict(f"the {way.split()[0]}'s self-test ended the engine with {type(error).__name__}")})
             raise

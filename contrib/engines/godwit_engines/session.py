@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import socket
 import threading
 import time
@@ -26,7 +25,7 @@ from .hosts import Setup, connect_worker
 from .lineage import rare_collections
 from .loading import SOCKET
 from .models import Model
-from .notices import Notices
+from .notices import Notices, wait_for_input
 from .origins import Watch
 from .placement import Declared, declare
 from .preparation import Preparation
@@ -220,7 +219,7 @@ class Session:
             if stopped and torch.cuda.is_initialized():
                 torch.cuda.synchronize()  # the last step may still run
             if wait and self.state not in ("serving", "reload"):
-                select.select([] if self._stopped or self._alone else [c.engine for c in self._connections], [], [], wait)
+                wait_for_input([] if self._stopped or self._alone else [c.engine for c in self._connections], wait)
             self._step(stopped)
             if self.wants_turn:
                 self._prepare()
@@ -374,7 +373,7 @@ class Session:
                 self.ring()
                 self._serving.wait(1)
                 continue
-            select.select([] if self._alone else [c.engine for c in self._connections], [], [], 0.5)
+            wait_for_input([] if self._alone else [c.engine for c in self._connections], 0.5)
             with self._lock:
                 if not self.wants_stop:
                     self._step(False)

@@ -64,7 +64,7 @@ def checksum(tensor: torch.Tensor) -> torch.Tensor:
     """Of its storage, to see later whether anything has written it. Unlike `fill`, this neither writes nor waits."""
     with torch._C._DisableTorchDispatch():
         data = bytes_of(tensor.untyped_storage())
-        return data.view(torch.int64).sum() if len(data) and len(data) % 8 == 0 else data.sum()
+        return data[:len(data) // 8 * 8].view(torch.int64).sum() if len(data) >= 8 else data.sum()
 
 
 def is_uniform(tensor: torch.Tensor) -> bool:

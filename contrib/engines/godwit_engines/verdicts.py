@@ -19,7 +19,7 @@ from godwit.library import library_file
 
 from .models import Model
 
-__all__ = ["FORWARD", "GPU", "PASSED", "Memory", "Trust", "Verdict"]
+__all__ = ["FORWARD", "GPU", "PASSED", "LostWorker", "Memory", "Trust", "Verdict"]
 
 log = logging.getLogger("godwit")
 
@@ -43,6 +43,10 @@ class Verdict(NamedTuple):
 
 
 PASSED = Verdict("")
+
+
+class LostWorker(Exception):
+    """Another worker has ended, which says nothing about the model."""
 
 
 class Trust:

@@ -31,6 +31,7 @@ from vllm.model_executor.model_loader.utils import process_weights_after_loading
 from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 
+from .cache_keys import code_in, for_vllm
 from .derived import UseGraphs
 from .loading import OWN_KEYS, Watched, Worker
 from .models import Model
@@ -64,6 +65,8 @@ class _Driver:
     worker: Any = None
     lora: Wrappers = field(default_factory=Wrappers)
     recompute: bool = False
+    code: str = ""
+    """For cache_keys.py."""
     settled: dict[str, Any] | None = None
     """The status at the end of the last stop, once the scheduling process has taken over."""
 
@@ -184,6 +187,9 @@ def _forward() -> torch.Tensor | None:
             for layer in runner.vllm_config.compilation_config.static_forward_context.values():
                 for state in tensors_in(getattr(layer, "kv_cache", None)):
                     state.zero_()
+        for hidden in getattr(getattr(runner, "intermediate_tensors", None), "tensors", {}).values():
+            if hidden.is_floating_point():  # A later stage would make zeros of zeros, whatever its weights.
+                hidden[:count] = torch.linspace(-1, 1, hidden.shape[-1], device=hidden.device)
         more = {"force_attention": True} if "force_attention" in inspect.signature(runner._dummy_run).parameters else {}
         hidden = runner._dummy_run(count, **more)[0]
         if not isinstance(hidden, torch.Tensor):
@@ -261,7 +267,7 @@ class GodwitLoader(DefaultModelLoader):
             session.refuse_reloads("with max_autotune, the compiler builds the weights into its graphs")
         if getattr(p, "enable_eplb", False):
             session.refuse_reloads("a reload would put the experts back where they were before load balancing")
-        STATE.engine = session.engine
+        STATE.engine, DRIVER.code = session.engine, code_in(session.setup.directory)
         return session
 
     def load_weights(self, model: nn.Module, model_config: ModelConfig) -> None:
@@ -308,6 +314,10 @@ def before_warm_up(worker: Any) -> None:
     if hasattr(worker, "requested_memory"):  # A worker on a CPU has none.
         leave_room(worker, (model.module for model in _session().models))
     _session().watch_warm_up()
+
+
+def share_caches(worker: Any) -> None:
+    for_vllm(worker, _session(), STATE.folder, DRIVER.code)
 
 
 def finish(worker: Any) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import logging
 import os
-import select
 import signal
 import socket
 import threading
@@ -21,7 +20,8 @@ from typing import Any
 
 import torch.distributed
 
-from . import cache_keys, lifeline, vllm_adapter
+from . import lifeline, vllm_adapter
+from .notices import wait_for_input
 from .turns import Follower, Turn
 from .versions import require
 
@@ -176,7 +176,7 @@ class _Core:
                     return
                 if any(rank["wants_turn"] for rank in self._ranks):  # A worker on another host cannot ring.
                     break
-                if select.select([self._bell], [], [], 0.02)[0]:
+                if wait_for_input([self._bell], 0.02):
                     self._bell.recv(1)
                     break
         if store is not None:
@@ -252,7 +252,7 @@ def install() -> None:
         if vllm_config.load_config.load_format != "godwit":
             return warm_up(self, vllm_config, *args, **kwargs)
         self.collective_rpc(vllm_adapter.before_warm_up)
-        self.collective_rpc(cache_keys.for_vllm)
+        self.collective_rpc(vllm_adapter.share_caches)
         result = warm_up(self, vllm_config, *args, **kwargs)
         self.collective_rpc(vllm_adapter.finish)
         return result

@@ -37,7 +37,7 @@ def vllm_key(scratch, engine, checkpoint, draft=None):
     from vllm.config import ModelConfig, SpeculativeConfig
     from vllm.engine.arg_utils import EngineArgs
 
-    from godwit_engines import cache_keys
+    from godwit_engines import vllm_adapter
 
     create, configs = EngineArgs.create_engine_config, []
 
@@ -52,7 +52,7 @@ def vllm_key(scratch, engine, checkpoint, draft=None):
     if draft:
         config.speculative_config = SpeculativeConfig(method="ngram", num_speculative_tokens=1, prompt_lookup_max=2)
         config.speculative_config.draft_model_config = ModelConfig(str(draft), skip_tokenizer_init=True)
-    cache_keys.for_vllm(SimpleNamespace(vllm_config=config))
+    vllm_adapter.share_caches(SimpleNamespace(vllm_config=config))
     key = aot_compile_hash_factors(config)
     assert config.model_config.model == str(checkpoint) and config.model_config.hf_config.bos_token_id is not None
     return key

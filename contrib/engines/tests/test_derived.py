@@ -20,7 +20,7 @@ from served import end_on_signals, island, until
 from torch._subclasses.fake_tensor import FakeTensorMode
 from toy import WIDTH, Plain
 
-from godwit_engines import derived
+from godwit_engines import derived, origins, unfilled
 
 OPERATORS = torch.library.Library("toy", "DEF")
 LAYERS = {}
@@ -174,6 +174,21 @@ class BesideScratch(Plain):
         return x + torch.tanh(self.both[:-1] @ self.both[-1])
 
 
+class BesideIndexedScratch(BesideScratch):
+    def forward(self, x):
+        if self.both is not None:
+            self.both[torch.tensor([WIDTH])] = x[None]
+        return super().forward(x)
+
+
+class IntoSameBytes(ByKernel):
+    """The allocator returns the memory of an earlier copy, so the kernel changes nothing in it."""
+
+    def matrix(self):
+        with mock.patch.object(origins, "checksum", lambda _: unfilled.checksum(self.weight.clone())):
+            return super().matrix()
+
+
 class DeclaredAsWritten(toy.Lazy):
     """Marlin's kernel for experts declares its weights so."""
 
@@ -207,7 +222,7 @@ class FalseAlarm(Plain):
 
 HARMLESS = [Communicating, AlsoCommunicating, Workspaces, Compiled, AllocatingLoader]
 SEEN = [toy.Lazy, toy.LazyInPlace, InOperator, Absorbed, Unreached, DeclaredAsWritten]
-UNSEEN = [ByKernel, ByNumber, ByList, ByNumPy, BesideScratch]
+UNSEEN = [ByKernel, ByNumber, ByList, ByNumPy, BesideScratch, BesideIndexedScratch, IntoSameBytes]
 
 
 def follows(work, kinds, shares, *said, look=lambda engine, directory: None, **options):

@@ -52,6 +52,7 @@ def settled(host, server, version, route):
     status = wait_until_settled(host, server, version)
     assert route_of(status) == route and not status["engine"]["notice"], status["engine"]
     assert "compares tensors only" not in log_of(server), "the self-test ran no forward pass"
+    assert "godwit: cannot follow" not in log_of(server)
 
 
 def compile_mode(work):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import platform
 import re
 import sys
@@ -47,7 +48,7 @@ class Trial:
             if isinstance(value, dict):
                 return {key: clean(item) for key, item in value.items()}
             return list(map(clean, value)) if isinstance(value, list) else (
-                self._arguments.without_secrets(value) if isinstance(value, str) else value)
+                self._arguments.without_secrets(value)[:2000] if isinstance(value, str) else value)
 
         logs = {log.stem: end_of(log, 400) for log in sorted(self._processes.directory.glob("*.log"))}
         try:
@@ -83,8 +84,8 @@ class Trial:
         self._report["change"] = {"tensors": len(chosen), "left_alone": sorted({
             f"{re.sub(r'[0-9]+', 'N', name)} ({t.dtype})" for name, t in tensors.items() if name not in chosen})}
         if by_reload:
-            self._doubts.append(f"{len(by_reload)} of {len(tensors)} tensors need a reload from a checkpoint on disk, which the "
-                                f"trial does not write, so they were not tried: {_some(sorted(by_reload))}")
+            self._doubts.append(f"{len(by_reload)} of {len(tensors)} tensors need a reload or a restart from a checkpoint on disk, "
+                                f"which the trial does not write, so they were not tried: {_some(sorted(by_reload))}")
         if not chosen:
             raise DemoError("".join(self._doubts) or "the model has no tensor that can be changed safely", _PARTLY_DONE)
         self._changes.write_text(json.dumps(chosen))
@@ -141,10 +142,18 @@ class Trial:
         self._end_processes()
         return observation
 
+    def _has_gpu(self) -> bool:
+        return any("gpu" in worker for worker in self._report["workers"])
+
+    def _answers_are_wrong(self) -> bool:
+        """On a GPU each start chooses its kernels by timing them, so a difference that is small beside the change proves nothing."""
+        p = self._report["log_probabilities"]
+        return bool(p["difference"] > max(2 * p["spread"], p["effect"] / 4 if self._has_gpu() else 0))
+
     def _compare(self, before: verdict.Observation, after: verdict.Observation, fresh: list[verdict.Observation]) -> bool:
         """Returns whether the result is so clear that a second fresh start would add nothing."""
         p = self._report["log_probabilities"] = verdict.compare_log_probabilities(before, after, fresh)
-        tensors = verdict.sort_tensors(before, after, fresh, p["difference"] > 2 * p["spread"])
+        tensors = verdict.sort_tensors(before, after, fresh, self._answers_are_wrong())
         self._report["tensors"] = tensors | {"equal": len(tensors["equal"])}
         return p["difference"] <= 2 * p["spread"] and not (tensors["wrong"] or tensors["undecided"] or tensors["unused"])
 
@@ -158,9 +167,11 @@ class Trial:
         if tensors["unused"]:
             print(f"  These differ, but were not made by loading, and the requests show no effect: {_some(tensors['unused'])}")
         faults = [f"these tensors are stale or wrong after the update: {_some(tensors['wrong'])}"] * bool(tensors["wrong"])
-        faults += ["the log probabilities differ from a fresh start's"] * (p["difference"] > 2 * p["spread"])
+        faults += ["the log probabilities differ from a fresh start's"] * self._answers_are_wrong()
         if faults:
             raise DemoError(f"{'; '.join(faults)}. Do not serve this model through Godwit with these arguments", _WRONG)
+        if not p["difference"] <= 2 * p["spread"]:
+            self._doubts.append("the log probabilities differ from a fresh start's by more than those of two fresh starts do")
         if tensors["undecided"]:
             self._doubts.append(f"these tensors may be stale, or may only hold uninitialised memory: {_some(tensors['undecided'])}")
         if not p["effect"] > 4 * p["spread"]:
@@ -179,6 +190,8 @@ class Trial:
             before, after = self._update()
             fresh = [self._start_fresh("fresh-start", f"Starting {self._kind} without Godwit, on the changed weights", False)]
             if not self._compare(before, after, fresh):
+                if self._has_gpu():  # It has to choose its kernels anew, as the first engine did.
+                    os.environ.update(dict.fromkeys(("VLLM_CACHE_ROOT", "SGLANG_CACHE_DIR"), str(self._changes.with_name("cache"))))
                 fresh.append(self._start_fresh("second-fresh-start", "Starting it again, to see how any two starts differ", True))
                 self._compare(before, after, fresh)
             code, result = 0, f"PASSED. {self._judge()}"

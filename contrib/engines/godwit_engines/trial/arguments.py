@@ -17,6 +17,8 @@ _PLUGINS = {"vllm": "vllm.general_plugins", "sglang": "sglang.srt.plugins"}
 _SECRET = r"(?:key|token|secret|password|credentials?)"
 _REFUSED = {
     r"--model(-path)?": "the model is the second argument",
+    r"--config": "the trial has to see the engine's options; give them on the command line",
+    r"-o|--output|-h|--help": "the trial's own options go before the engine's name",
     r"--load-format": "the trial chooses the loaders",
     r"--(uds|ssl-.*|grpc(-mode)?|headless|disaggregation-mode|skip-tokenizer-init)": "the trial sends its own requests over HTTP",
     rf"{EXTRA}\..*": f"the trial needs {EXTRA} as one JSON object",
@@ -49,9 +51,8 @@ class Arguments:
         if name in ("--nnodes", "-n") and values != ["1"]:
             raise DemoError(f"leave out {name}, because the trial runs on one host only; try a model that fits on one", 2)
         if re.search(f"[-.]{_SECRET}$", name) and name != "--api-key":
-            self._secrets += values
-        self._secrets += re.findall(rf'{_SECRET}"\s*:\s*"([^"]+)"', " ".join(values), re.I)
-        self._secrets += re.findall(r"://([^/@\s]+)@", " ".join(values))
+            self._secrets += [value for value in values if not re.fullmatch(r"[\d.]{1,6}", value)]
+        self._secrets += re.findall(r'(?:key|token|secret|passw|auth|credential)\w*"\s*:\s*"([^"]+)"', " ".join(values), re.I)
         if name == EXTRA:
             try:
                 self.extra = {**json.loads(" ".join(values))}
@@ -63,4 +64,4 @@ class Arguments:
     def without_secrets(self, text: str) -> str:
         for secret in sorted(filter(None, self._secrets), key=len, reverse=True):
             text = text.replace(secret, "***")
-        return text
+        return re.sub(r"://[^/@\s]+@", "://***@", text)

@@ -23,6 +23,8 @@ _FLOATS = {"F64": (8, 52), "F32": (4, 23), "F16": (2, 10), "BF16": (2, 7), "F8_E
 _CODES = {"U8": 1, "I8": 1, "F4": 1, "F8_E8M0": 1, "I32": 4, "U32": 4}
 _HOLDS_CODES = re.compile(r"(weight|packed|blocks|scales?|scale_inv|qzeros|zero_point)$")
 """Other tensors of integers are shapes, indices or text."""
+_BUILT_IN = re.compile(r"\.(k|v|q|kv|prob)_scale$")
+"""The engines make Python numbers of the KV cache's scales, so a version that changes one needs a restart."""
 _RUN, _RUNS_PER_SHAPE, _BYTES_PER_RUN = 8, 256, 8 << 20
 """Neighbouring elements change in runs, because each page that is touched has to be read and copied."""
 
@@ -61,7 +63,7 @@ def choose(tensors: dict[str, Stored], leave: Collection[str] = ()) -> Changes:
     alike, changes = Counter((t.dtype, t.size) for t in tensors.values()), {}
     for name, t in tensors.items():
         width = _FLOATS[t.dtype][0] if t.dtype in _FLOATS else _CODES.get(t.dtype) if _HOLDS_CODES.search(name) else None
-        if not width or not t.size or name in leave:
+        if not width or not t.size or name in leave or _BUILT_IN.search(name):
             continue
         run = min(_RUN * width, t.size)
         count = max(1, t.size // _BYTES_PER_RUN, min(_RUNS_PER_SHAPE // alike[t.dtype, t.size], t.size // run // 8))

@@ -32,6 +32,7 @@ _NOT_ENTERED = (str, bytes, int, float, type(None), types.ModuleType)
 _NO_WEIGHTS = re.compile(r"^godwit|^logging|\.distributed\b")
 """Objects of these packages are not entered. A communicator may map other GPUs' memory, which is not safe to read."""
 _altered: set[str] = set()
+_loaded: dict[str, str] = {}
 
 
 def _prefix(number: int) -> str:
@@ -115,14 +116,19 @@ def _digests(models: list[torch.nn.Module]) -> dict[str, str]:
     return digests
 
 
+def _note_loaded(models: list[torch.nn.Module]) -> None:
+    if _SETTINGS["digest_after_load"]:
+        _loaded.update(_digests(models))
+
+
 def _listen(rank: int, replica: int, state: Any, get_models: Callable[[], list[torch.nn.Module]]) -> None:
     """Answers each line with a JSON object. `state` is the adapter's, and the command asks only while the engine is idle."""
-    loaded = _digests(get_models()) if _SETTINGS["digest_after_load"] else {}
+    _note_loaded(get_models())
     gpu = torch.cuda.current_device() if torch.cuda.is_initialized() else None
 
     def describe(question: bytes) -> dict[str, Any]:
         if question == b"tensors\n":
-            return {"digests": _digests(get_models()), "after_load": loaded, "parameters": [
+            return {"digests": _digests(get_models()), "after_load": _loaded, "parameters": [
                 name for n, model in enumerate(get_models())
                 for name, _ in model.named_parameters(prefix=_prefix(n), remove_duplicate=False)]}
         followed = state.rank.models if state.rank else []
@@ -209,6 +215,8 @@ def watch_sglang() -> None:
             ranks = sglang_internals._ranks()
             _listen(torch.distributed.get_rank(), getattr(ranks, "ps", ranks).dp_rank or 0, sglang_adapter.STATE,
                     lambda: [each.model for each in RUNNERS])
+        else:
+            _note_loaded([each.model for each in RUNNERS])
 
     HookRegistry.register("sglang.srt.model_executor.model_runner.ModelRunner.load_model", load_and_listen, HookType.AROUND)
     HookRegistry.register("sglang.srt.model_loader.loader.DefaultModelLoader._get_weights_iterator", _read_changed, HookType.AROUND)

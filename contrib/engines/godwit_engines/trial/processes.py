@@ -36,7 +36,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 def end_of(log: Path, lines: int) -> list[str]:
     with log.open("rb") as stream:
         stream.seek(max(0, log.stat().st_size - (1 << 20)))
-        return [line[:500] for line in stream.read().decode(errors="replace").splitlines() if line.strip()][-lines:]
+        return [line for line in stream.read().decode(errors="replace").splitlines() if line.strip()][-lines:]
 
 
 class Processes:
@@ -79,6 +79,8 @@ class Processes:
             with suppress(DemoError):  # It has no socket until it has read the model.
                 self.status = json.loads(self.godwit("engine", "status", "--json", "--run", self.short / "run"))
             code = self.status.get("notice_code")
+            if code == "engine_stopped" and self.status["notice"].startswith("Restart the engine once"):
+                raise DemoError(f"{self.status['notice']} Run this command again, to try the slower route", 8)
             if code == "engine_stopped" or (code == "engine_not_following" and self.engine_answers):
                 raise DemoError(f"{code}: {self.status['notice']}")
             if self.status.get("state") == "poisoned" or (self.status.get("last_error") and self.status["state"] != "serving"):

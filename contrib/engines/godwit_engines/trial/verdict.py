@@ -36,9 +36,9 @@ def _distance(a: Round, b: Round) -> float:
 
 
 def compare_log_probabilities(before: Observation, after: Observation, fresh: list[Observation]) -> dict[str, float]:
-    """The spread is the largest distance between rounds on the same weights, within an engine or between the fresh starts."""
+    """The spread is the largest distance between rounds on the same weights, before the update or in the fresh starts."""
     stock = [each for start in fresh for each in start.rounds]
-    pairs = (pair for rounds in (before.rounds, after.rounds, stock) for pair in itertools.combinations(rounds, 2))
+    pairs = (pair for rounds in (before.rounds, stock) for pair in itertools.combinations(rounds, 2))
     return {"effect": min(_distance(a, b) for a in before.rounds for b in stock),
             "difference": min(_distance(a, b) for a in after.rounds for b in stock),
             "spread": max(_distance(a, b) for a, b in pairs)}
@@ -61,7 +61,8 @@ def sort_tensors(before: Observation, after: Observation, fresh: list[Observatio
         elif name in scratch or (got is None and (expected in held or not is_parameter)):
             kind = "ignored"
         elif is_repeatable:
-            kind = "wrong" if is_parameter or answers_differ or (is_loaded and was_updated) else "undecided" if is_loaded else "unused"
+            kind = ("wrong" if is_parameter or answers_differ or (is_loaded and was_updated) else
+                    "undecided" if is_loaded or was_updated else "unused")
         else:
             kind = "undecided" if is_parameter or (is_loaded and was_updated) else "ignored"
         results[kind].append(name)
