@@ -109,7 +109,7 @@ static void enqueue(struct gw_island *i, const struct gw_island_said *given)
 }
 
 /* Messages, commits and decisions rely on the record of decisions. While the disk refuses that record they are dropped,
- * and the protocol repeats them. */
+ * and the protocol repeats them or times out. It would do neither for a lone engine's commit, which needs no record. */
 static void step_flip(struct gw_island *i, struct gw_flip_event ev)
 {
 	const struct gw_island_host_ports *host = &i->cfg.ports->host;
@@ -121,7 +121,7 @@ static void step_flip(struct gw_island *i, struct gw_flip_event ev)
 	err = gw_flip_step(i->flip, &ev, out);
 	for (size_t k = 0; k < out->n && err != GW_ENOMEM; k++) {
 		const struct gw_flip_action *a = &out->v[k];
-		const int relies = a->kind == GW_FA_SEND || a->kind == GW_FA_COMMIT || a->kind == GW_FA_DECIDE;
+		const int relies = a->kind == GW_FA_SEND || (a->kind == GW_FA_COMMIT && a->held) || a->kind == GW_FA_DECIDE;
 
 		if (relies && !host->is_durable(i->cfg.ctx, GW_ISLAND_SLOT_DECISIONS))
 			continue;

@@ -281,9 +281,12 @@ static void on_flip(struct gw_team *t, const struct gw_flip_action *a, struct gw
 	switch (a->kind) {
 	case GW_FA_COMMIT: commit(t, a, out); return;
 	case GW_FA_DECIDE:
-		if (!t->busy) /* told again, when it was over */
-			up(out, GW_FE_OVER)->err = a->err ? a->err : GW_EDOUBT;
-		else if (a->decision == GW_DECISION_OLD && !t->failed)
+		/* It is over, or the order to commit never came. What is staged then stays so, and flip must hear that. */
+		if (!t->busy) {
+			rest(t, &(int){a->err ? a->err : GW_EDOUBT}, out);
+			return;
+		}
+		if (a->decision == GW_DECISION_OLD && !t->failed)
 			t->failed = a->err ? a->err : GW_EDOUBT;
 		decide(t, a, out);
 		return;

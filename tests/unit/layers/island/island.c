@@ -10,7 +10,9 @@ static struct {
 	struct gw_island_engine_status engine;
 	int gate_ready, gate_questions;
 	int told[GW_IC_RELOAD + 1];
-	uint64_t asks; /* the number of this host's last question to the peer */
+	int is_full;		   /* the disk */
+	uint64_t later_ns, staged; /* the time that has passed, and what this host last said that it has staged */
+	uint64_t asks;		   /* the number of this host's last question to the peer */
 } there;
 static struct gw_island *island;
 static const uint8_t peer[32] = {2};
@@ -20,7 +22,7 @@ static const uint8_t peer[32] = {2};
 static uint64_t now_ns(void *ctx)
 {
 	(void)ctx;
-	return 1000000000;
+	return 1000000000 + there.later_ns;
 }
 
 static void set_timer(void *ctx, uint64_t at_ns)
@@ -32,14 +34,22 @@ static void send_to_peer(void *ctx, const uint8_t identity[32], const struct gw_
 {
 	(void)ctx;
 	ck_assert_mem_eq(identity, peer, sizeof peer);
-	if (msg->type == GW_MSG_island_state)
+	if (msg->type == GW_MSG_island_state) {
 		there.asks = msg->u.island_state.asks;
+		there.staged = msg->u.island_state.staged;
+	}
+}
+
+static int store(void *ctx, const char *slot, struct gw_bytes data)
+{
+	(void)ctx, (void)slot, (void)data;
+	return there.is_full ? GW_ENOSPACE : 0;
 }
 
 static int is_durable(void *ctx, const char *slot)
 {
 	(void)ctx, (void)slot;
-	return 1;
+	return !there.is_full;
 }
 
 static void changed(void *ctx)
@@ -87,11 +97,16 @@ static int gate_allows(void *ctx, uint32_t engine, const uint8_t run[GW_RUN_BYTE
 static void set_up(void)
 {
 	static const struct gw_island_ports ports = {
-		.host = {.now_ns = now_ns, .set_timer = set_timer, .send = send_to_peer, .is_durable = is_durable,
+		.host = {.now_ns = now_ns,
+			 .set_timer = set_timer,
+			 .send = send_to_peer,
+			 .is_durable = is_durable,
+			 .store = store,
 			 .changed = changed},
 		.engine = {status, command, gate_update, gate_allows},
 	};
-	const struct gw_island_config cfg = {.policy = "", .engines = 1, .has_gates = 1, .flip.self = {1}, .ports = &ports};
+	const struct gw_island_config cfg = {
+		.policy = "", .engines = 1, .has_gates = 1, .flip.self = {1}, .ports = &ports};
 
 	memset(&there, 0, sizeof there);
 	ck_assert_int_eq(gw_island_new(&island, &cfg, NULL), 0);
@@ -115,14 +130,20 @@ static void engine_becomes(enum gw_engine_state state, uint64_t holds, uint64_t 
 }
 
 /* The peer's engine serves that version, and the peer answers this host's last question. */
-static void peer_serves(uint64_t version)
+static void peer_has(uint64_t version, uint64_t staged)
 {
 	static uint64_t order;
-	const struct gw_msg m = {.type = GW_MSG_island_state,
-				 .u.island_state = {.instance = {2}, .served = version, .staged = GW_VERSION_NONE,
-						    .answers = there.asks, .order = ++order}};
+	const struct gw_msg m = {
+		.type = GW_MSG_island_state,
+		.u.island_state = {
+			.instance = {2}, .served = version, .staged = staged, .answers = there.asks, .order = ++order}};
 
 	gw_island_act(island, &(struct gw_action){.kind = GW_ACT_PEER_MSG, .data = {peer, 32}, .event.msg = &m});
+}
+
+static void peer_serves(uint64_t version)
+{
+	peer_has(version, GW_VERSION_NONE);
 }
 
 static void peer_appears(uint64_t version)
@@ -196,7 +217,7 @@ START_TEST(what_is_staged_waits_for_the_island)
 	peer_appears(5);
 	engine_becomes(GW_ENGINE_STAGED, 5, 6);
 	ck_assert_int_eq(there.told[GW_IC_COMMIT], 0);
-	ck_assert_int_eq(there.gate_questions, 0);			     /* too early to drain */
+	ck_assert_int_eq(there.gate_questions, 0);				  /* too early to drain */
 	ck_assert_uint_eq(gw_island_describe_wait(island, text, sizeof text), 0); /* too early to report */
 }
 END_TEST
@@ -206,6 +227,33 @@ START_TEST(an_engine_that_is_behind_is_stopped)
 	engine_becomes(GW_ENGINE_SERVING, 5, GW_VERSION_NONE);
 	peer_appears(6);
 	ck_assert_int_gt(there.told[GW_IC_WAIT], 0);
+}
+END_TEST
+
+/* The disk refuses the attempt's record, so this host's engine is never told to commit. */
+START_TEST(an_attempt_that_never_reached_the_engine_leaves_its_version_staged)
+{
+	there.gate_ready = 1;
+	peer_appears(5);
+	engine_becomes(GW_ENGINE_STAGED, 5, 6);
+	there.is_full = 1;
+	peer_has(5, 6);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 0);
+	there.is_full = 0;
+	there.later_ns = 60000000000;
+	gw_island_timer(island);
+	ck_assert_uint_eq(there.staged, 6);
+	there.later_ns *= 2;
+	gw_island_timer(island);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 1);
+}
+END_TEST
+
+START_TEST(a_host_that_is_alone_commits_without_a_record)
+{
+	there.gate_ready = there.is_full = 1;
+	engine_becomes(GW_ENGINE_STAGED, 5, 6);
+	ck_assert_int_eq(there.told[GW_IC_COMMIT], 1);
 }
 END_TEST
 
@@ -221,6 +269,8 @@ static Suite *suite(void)
 	tcase_add_test(t, an_engine_computes_when_its_island_agrees);
 	tcase_add_test(t, what_is_staged_waits_for_the_island);
 	tcase_add_test(t, an_engine_that_is_behind_is_stopped);
+	tcase_add_test(t, an_attempt_that_never_reached_the_engine_leaves_its_version_staged);
+	tcase_add_test(t, a_host_that_is_alone_commits_without_a_record);
 	suite_add_tcase(s, t);
 	return s;
 }
