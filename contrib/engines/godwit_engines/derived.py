@@ -230,11 +230,13 @@ class Derived:
             written = [suspect for suspect in cleared if suspect.memory().any()
                        and (suspect not in wanted or digest(suspect.tensor) == wanted[suspect])]
         unwritten = [each for each in cleared if each.seems_unwritten()]
-        foreign = [each for each in cleared if self._was_watched and has_results and each not in written
-                   and each.model is self._models[0] and not (each.origin and each.origin.writes)]
+        foreign = [each for each in cleared if self._was_watched and has_results and each.model is self._models[0]
+                   and not (each.origin and each.origin.writes)]
         harmless: set[_Suspect] = set()
-        for some in (some for some in (written, unwritten, foreign) if self._any(some)):
-            with _cleared(some):
+        # The same attribute of all layers is tried together.
+        candidates = {*written, *unwritten, *foreign}
+        for path in sorted({path for some in self._setup.gather({repr(each.path) for each in candidates}) for path in some}):
+            with _cleared(some := [each for each in candidates if repr(each.path) == path]):
                 if self._passes.are_as_expected() or not has_results:
                     harmless.update(some)
         return [suspect for suspect in suspects if suspect not in harmless]
