@@ -35,6 +35,7 @@ ENGINES = {"vllm": ("vllm/entrypoints/cli/main.py", "vllm.general_plugins"),
 PYTHON = Path(sys.executable).name[:15]  # the name of an engine's process
 PLANNED_RESTART = re.compile(r"the new version has another|not the base|while it was loading \(status 66\)")
 """The daemon removes an outdated checkpoint for a new anchor. An engine that still wants to read it ends with status 66."""
+ENGINE_END = re.compile(r"has ended with status|while it was loading \(status (?!66\))")
 
 
 def until(what, condition):
@@ -239,9 +240,10 @@ class ServingHost(Host):
 
     def deaths(self):
         said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
-        deaths = [f"{self.name}: {line}" for line in said if "has to be restarted" in line and not PLANNED_RESTART.search(line)]
-        for name, words in ("godwitd", "the daemon has died"), (PYTHON, "has ended with status"):
-            if len(lines := [line for line in said if words in line]) > self.supervised_kills[name]:
+        deaths = [f"{self.name}: {line}" for line in said
+                  if "has to be restarted" in line and not (PLANNED_RESTART.search(line) or ENGINE_END.search(line))]
+        for name, pattern in ("godwitd", "the daemon has died"), (PYTHON, ENGINE_END):
+            if len(lines := [line for line in said if re.search(pattern, line)]) > self.supervised_kills[name]:
                 deaths.append(f"{self.name}: the test has killed {name} {self.supervised_kills[name]} times, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
             deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")
