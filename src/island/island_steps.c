@@ -190,6 +190,8 @@ static void take_anchor(struct gw_island *i, const struct gw_manifest *m)
 	i->anchor = step_of(i, m);
 	if (gw_island_checkpoint_busy(i) || i->cfg.ports->checkpoint.write_anchor(i->cfg.ctx, &i->anchor.object, replace))
 		later(i, &i->anchor.object, i->anchor.to);
+	else /* What was deferred is outdated. An anchor of an earlier run would replace this one. */
+		i->again.wanted = 0;
 }
 
 void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_t version)

@@ -7,5 +7,6 @@ tests_unit_island_LDADD = libgw_island.la libgw_engine.la $(NODE_LIBS) $(SODIUM_
 check_PROGRAMS += tests/unit/island_reload
 tests_unit_island_reload_SOURCES = tests/unit/layers/island/reload.c tests/unit/support/unit.h
 tests_unit_island_reload_CFLAGS = $(tests_unit_island_CFLAGS)
+tests_unit_island_reload_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=gw_board_manifest
 tests_unit_island_reload_LDADD = libgw_island.la libgw_engine.la libgw_patch.la $(NODE_LIBS) $(SODIUM_LIBS) $(CHECK_LIBS)
 endif

@@ -1,5 +1,6 @@
 /* An engine that has to reload while runs change or while a version is staged. The peer's messages are written by hand.
- * The board is empty, so each test puts its step in place itself. A run is named by the first byte of its ID. */
+ * The board has only anchors, so each test puts its step in place itself. A run is named by the first byte of its ID.
+ */
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,6 +21,8 @@ static struct {
 	int commands, stages, commits, reloads;
 	int gate_is_busy, drains;
 	uint64_t drains_for;
+	struct gw_manifest anchors[3]; /* by run, which is also the first byte of the ID */
+	int checkpoint_is_busy, anchor_writes;
 
 	/* In some tests, the daemon's state machine stands behind engine 0. */
 	struct gw_engine *machine;
@@ -152,7 +155,26 @@ static int current(void *ctx, uint8_t run[GW_RUN_BYTES], uint64_t *version)
 static int is_busy(void *ctx)
 {
 	(void)ctx;
+	return there.checkpoint_is_busy;
+}
+
+static int write_anchor(void *ctx, const struct gw_digest *anchor, int replace)
+{
+	(void)ctx, (void)replace;
+	there.anchor_writes++;
+	there.checkpoint.run = *(const uint8_t *)anchor;
 	return 0;
+}
+
+const struct gw_manifest *find_anchor(const struct gw_board *b, const struct gw_digest *id,
+				      struct gw_bytes *raw) __asm__("__wrap_gw_board_manifest");
+
+const struct gw_manifest *find_anchor(const struct gw_board *b, const struct gw_digest *id, struct gw_bytes *raw)
+{
+	const uint8_t run = *(const uint8_t *)id;
+
+	(void)b, (void)raw;
+	return run < 3 && there.anchors[run].policy[0] ? &there.anchors[run] : NULL;
 }
 
 /* --- The stories --- */
@@ -162,7 +184,7 @@ static void set_up(void)
 	static const struct gw_island_ports ports = {
 		.host = {now_ns, set_timer, send_to_peer, post, store, is_durable, changed, NULL},
 		.engine = {status, command, gate_update, gate_allows},
-		.checkpoint = {.current = current, .is_busy = is_busy},
+		.checkpoint = {.current = current, .is_busy = is_busy, .write_anchor = write_anchor},
 	};
 	struct gw_island_config cfg = {
 		.policy = "policy", .engines = 2, .has_gates = 1, .flip.self = {1}, .ports = &ports};
@@ -357,6 +379,27 @@ START_TEST(the_gate_drains_once_for_a_reload_although_a_version_is_staged)
 }
 END_TEST
 
+static void board_names_anchor(uint8_t run)
+{
+	struct gw_manifest *m = &there.anchors[run];
+
+	*m = (struct gw_manifest){.kind = GW_KIND_ANCHOR, .policy = "policy", .run = {run}, .to = 1};
+	memset(&m->id, run, sizeof m->id);
+	gw_island_path(island, &m->id, m->to);
+}
+
+START_TEST(a_deferred_anchor_does_not_replace_that_of_a_later_run)
+{
+	there.checkpoint_is_busy = 1;
+	board_names_anchor(1);
+	there.checkpoint_is_busy = 0;
+	board_names_anchor(2);
+	gw_island_tend(island);
+	ck_assert_int_eq(there.anchor_writes, 1);
+	ck_assert_int_eq(there.checkpoint.run, 2);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("island_reload");
@@ -371,6 +414,7 @@ static Suite *suite(void)
 	tcase_add_test(t, an_engine_in_a_later_run_waits_for_the_others_of_its_host);
 	tcase_add_loop_test(t, a_failure_to_stage_does_not_end_the_commit_of_the_staged_version, 0, 2);
 	tcase_add_loop_test(t, the_gate_drains_once_for_a_reload_although_a_version_is_staged, 0, 2);
+	tcase_add_test(t, a_deferred_anchor_does_not_replace_that_of_a_later_run);
 	suite_add_tcase(s, t);
 	return s;
 }
