@@ -99,6 +99,7 @@ struct gw_node {
 		enum gw_trouble trouble;
 	} *publishers;
 	size_t publisher_count;
+	char troubles[GW_TROUBLES][GW_RECORD_ERROR_MAX + 1]; /* from gw_node_report_trouble */
 	const struct gw_exits *exits; /* or NULL */
 	int state_err, disk_err; /* as the owner reports; of this object: */
 	struct gw_digest disk_object;

@@ -67,6 +67,9 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return GW_TROUBLE_CONTRADICTED;
 	if (own && gw_trouble_is_unhealthy(own->trouble))
 		return quote(own, words);
+	for (enum gw_trouble t = GW_TROUBLE_NONE; t < GW_TROUBLES; t++)
+		if (n->troubles[t][0] && snprintf(words, WORDS, "%s", n->troubles[t]) > 0)
+			return t;
 	if ((stalled = stall(n, i, p, words)))
 		return stalled;
 	if (gw_trouble_is_unhealthy(said))
@@ -132,6 +135,11 @@ void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_tro
 	}
 	own->trouble = trouble;
 	(void)gw_utf8_clean(own->text, sizeof own->text, text);
+}
+
+void gw_node_report_trouble(struct gw_node *n, enum gw_trouble trouble, const char *text)
+{
+	(void)gw_utf8_clean(n->troubles[trouble], sizeof n->troubles[trouble], text);
 }
 
 void gw_node_report_wait(struct gw_node *n, const char *text)
