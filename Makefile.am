@@ -48,6 +48,7 @@ include src/lib/Makefile.inc
 include src/mesh/Makefile.inc
 include src/node/Makefile.inc
 include src/patch/Makefile.inc
+include src/planner/Makefile.inc
 include src/pool/Makefile.inc
 include src/patch/assemble/Makefile.inc
 include src/patch/codec/Makefile.inc
@@ -94,6 +95,7 @@ include tests/sim/Makefile.inc
 include tests/unit/Makefile.inc
 include tests/unit/layers/base/Makefile.inc
 include tests/unit/layers/board/Makefile.inc
+include tests/unit/layers/planner/Makefile.inc
 include tests/unit/layers/config/Makefile.inc
 include tests/unit/layers/daemon/Makefile.inc
 include tests/unit/layers/engine/Makefile.inc

@@ -26,7 +26,9 @@ allowed() {
 	config) echo "base trust" ;;
 	patch | export) echo "base weights" ;;
 	report) echo "base trust wire" ;;
-	mesh | swarm | board | engine | gate) echo "base weights patch trust wire" ;;
+	planner) echo "base" ;;
+	mesh | swarm | engine | gate) echo "base weights patch trust wire" ;;
+	board) echo "base weights patch trust wire planner" ;;
 	pool) echo "base weights patch trust wire gate" ;;
 	island) echo "base weights patch trust wire mesh swarm board engine" ;;
 	node) echo "base weights patch trust wire report mesh swarm board" ;;
@@ -51,7 +53,7 @@ allowed() {
 	*) bad "$1: a layer that tests/check_layers.sh does not know" >&2 ;;
 	esac
 }
-pure="weights export patch trust wire report mesh swarm board engine island gate pool node"
+pure="weights export patch trust wire report planner mesh swarm board engine island gate pool node"
 
 # Sets $layer to the layer of a path as #include lines spell it.
 layer_of() {
@@ -85,7 +87,7 @@ while read -r f inc; do
 done <"$work/includes"
 
 # --- what libraries take from each other ---
-layers="base weights export patch trust wire report config mesh swarm board engine island gate pool node io/os io/http io/zmq gpu"
+layers="base weights export patch trust wire report config planner mesh swarm board engine island gate pool node io/os io/http io/zmq gpu"
 layers="$layers $(printf 'daemon/%s ' $subsystems)daemon"
 mkdir "$work/io" "$work/daemon"
 for layer in $layers; do
@@ -123,7 +125,7 @@ done
 
 # --- calls among the files of one directory ---
 # The object files of these layers call each other in one direction. To add a layer, list it here.
-acyclic="swarm pool daemon/tunnel daemon/front daemon/gate daemon/pool"
+acyclic="planner swarm pool daemon/tunnel daemon/front daemon/gate daemon/pool"
 for layer in $acyclic; do
 	[ -f "$work/$layer.nm" ] || continue
 	awk '{ n = split($1, path, ":"); file = path[n - 1] }

@@ -2,6 +2,7 @@
 
 #include "base/log.h"
 #include "board/inner.h"
+#include "trust/name.h"
 
 enum { MAGIC = 0x626f6172, MUTE_AFTER = 3, VERIFY_A_LINK = 32, NOWHERE_RETRIES = 10 };
 #define MUTE_NS (60 * SECOND)
@@ -37,6 +38,7 @@ int gw_board_new(struct gw_board **out, const struct gw_board_config *cfg, struc
 	b->cfg.follows = b->cfg.serves = NULL;
 	b->base.state = cfg->expects_held ? GW_BASE_READING : GW_BASE_NONE;
 	b->ask_first = GW_HOST_NONE;
+	b->fallback.version = GW_VERSION_NONE;
 	defaults(&b->cfg);
 	gw_rng_init(&b->rng, cfg->seed);
 	gw_map_init(&b->entries, gw_rng_u64(&b->rng));
@@ -87,6 +89,39 @@ void gw_board_timer(struct gw_board *b, uint64_t which, uint64_t *slot, uint64_t
 
 	a->at_ns = *slot = at_ns;
 	a->key = GW_KEY(GW_KEY_BOARD, which);
+}
+
+void gw_board_wake(struct gw_board *b, uint64_t at_ns)
+{
+	if (at_ns > b->now && (!b->plan_at || b->plan_at > at_ns))
+		gw_board_timer(b, TIMER_PLAN, &b->plan_at, at_ns);
+}
+
+int gw_board_follows(const struct gw_board *b, const char *policy)
+{
+	return !b->follows[strspn(b->follows, ", ")] || gw_name_listed(b->follows, policy);
+}
+
+static const struct served *served_of(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES])
+{
+	static const struct served nothing = {.version = GW_VERSION_NONE, .staged = GW_VERSION_NONE};
+
+	for (size_t i = 0; i < b->served_count; i++)
+		if (memcmp(b->served[i].run, run, GW_RUN_BYTES) == 0)
+			return &b->served[i];
+	return &nothing;
+}
+
+uint64_t gw_board_served_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES])
+{
+	return served_of(b, run)->version;
+}
+
+uint64_t gw_board_position(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES])
+{
+	const struct served *s = served_of(b, run);
+
+	return s->staged != GW_VERSION_NONE ? s->staged : s->version;
 }
 
 int gw_board_is_zero(const struct gw_digest *id)
@@ -456,8 +491,8 @@ static void on_timer(struct gw_board *b, const struct gw_event *ev)
 		b->ask_at = 0;
 		gw_board_ask_again(b);
 		b->reconsider = 1;
-	} else if ((ev->key & 0xff) == TIMER_SUPPLY && b->supply_at && b->now >= b->supply_at) {
-		b->supply_at = 0;
+	} else if ((ev->key & 0xff) == TIMER_PLAN && b->plan_at && b->now >= b->plan_at) {
+		b->plan_at = 0;
 		b->reconsider = 1;
 	}
 }
@@ -637,6 +672,11 @@ static void dispatch(struct gw_board *b, const struct gw_event *ev)
 	case GW_EV_BASE:
 		gw_board_on_base(b, ev);
 		break;
+	case GW_EV_FALLBACK:
+		memcpy(b->fallback.run, ev->run, GW_RUN_BYTES);
+		b->fallback.version = ev->version;
+		b->reconsider = 1;
+		break;
 	case GW_EV_SOUGHT:
 		on_sought(b);
 		break;
@@ -667,10 +707,10 @@ int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actio
 	b->out = out;
 	b->err = 0;
 	dispatch(b, ev);
-	if (b->reconsider) {
+	while (b->reconsider) {
 		b->reconsider = 0;
 		gw_board_reach(b);
-		gw_board_paths(b);
+		gw_board_plan(b);
 	}
 	b->out = NULL;
 	return b->err ? b->err : out->err;
@@ -697,7 +737,9 @@ void gw_board_policy(const struct gw_board *b, size_t i, uint64_t wall_ns, struc
 	out->steps = p->steps;
 	out->path_bytes = p->path_bytes;
 	out->no_path = p->no_path;
-	out->lost = p->lost;
+	out->lost = p->start == GW_PLANNER_FROM_OLDER_ANCHOR;
+	out->goes_back_to_base = p->start == GW_PLANNER_FROM_FALLBACK;
+	out->awaits_anchor = p->awaits_anchor;
 	out->contradicted = gw_board_contradicted(b, p);
 	out->followed = gw_board_is_followed(b, p);
 }
@@ -715,7 +757,16 @@ int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id)
 {
 	const struct entry *e = gw_board_entry(b, id);
 
-	return e && e->on_way;
+	return e && e->use.is_own;
+}
+
+int gw_board_is_awaited(const struct gw_board *b, const struct gw_digest *id)
+{
+	const struct entry *e = gw_board_entry(b, id);
+	const struct policy *p = e && e->use.is_own ? gw_board_policy_by_name(b, e->m.policy) : NULL;
+	const struct entry *front = p ? gw_board_entry(b, &p->front) : NULL;
+
+	return front && e->key >= front->key;
 }
 
 const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES], uint64_t version)
@@ -803,7 +854,7 @@ int gw_board_stored(const struct gw_board *b, size_t *at, struct gw_board_stored
 			continue;
 		out->manifest = &e->m;
 		out->whole = e->whole;
-		out->needed = e->key != 0 || e->kept || e->source || may_be_at(b, e);
+		out->needed = e->use.is_own || e->use.is_kept || e->use.is_source || may_be_at(b, e);
 		return 1;
 	}
 	return 0;

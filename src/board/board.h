@@ -23,30 +23,18 @@
  * Every digest_interval one link, at random, is told which heads are known here (the comparison goes both ways); at once, but
  * at most once a second, where a version is SOUGHT. That is one line a policy, 64 at most; hash buckets are for members (mesh/roster.h).
  *
- * Path: versions are nodes; transitions, skips (edges) and anchors (edges from nothing) weigh the bytes still to be
- * fetched, what is here weighs next to nothing. The cheapest path from the served version, or from nothing, to
- * the newest is told to the swarm as WANT, newest first and anchors last (as far as one gets, while a manifest is
- * missing); when its first step is whole, PATH says so. A step whose staging failed is avoided for stage_retry, while another way exists. What is staged
- * counts as served for the path, so that the next step can be staged over it. Where nothing leads on from there, since it was
- * too long ago, or nothing that anybody has sent for two minutes, the way begins at an anchor, which may be an older one. A host that serves nothing fetches an anchor and the
- * chain: so it relays what its region needs. One that follows certain policies has no way in others; which of them others in
- * its region follow it hears with the digests.
+ * Planning: after every change the board asks the planner (planner/planner.h) what to fetch, build and keep. It passes the answer on
+ * as WANT for the swarm, REBUILD for the owner, and PATH for the island when the first object of the chain is complete. What is
+ * staged counts as the host's position, so that the next patch can be staged on top of it. An object that failed to stage is
+ * avoided for stage_retry.
  *
- * Who needs longer for an anchor than the publisher takes to the next ones goes on with what it has begun, as long as less is
- * left of it and of the steps behind it than of a newer one. For that an anchor which no head lists any more stays, with the
- * steps and skips that lead on from it, where it is being fetched and where somebody asked for a piece of it within a minute; all
- * within the policy's steps.
+ * An object that no head refers to any more stays while this host is fetching it, or another host has asked for a piece of it
+ * within a minute. So do the patches that lead on from it, within the policy's share.
  *
  * A publisher that says two things: two manifests that contradict each other, or two heads for one place, are both refused
  * (contradict.c), and sent on to all links, since they are the proof. A new link gets what proofs there are.
  *
- * Keeping (proto/STORE.md, "What stays"): where KEEP says so, the way from the newest anchor to the newest version is
- * wanted too, after all else, and until it is whole here the way that is stays as well. gw_board_stored tells what nothing
- * needs here; COLLECT takes it away, and its manifest stays known.
- *
- * Rebuilding (proto/STORE.md): where KEEP allows it, a listed anchor or skip that can be built from stored objects is left out of
- * all ways and is not wanted. REBUILD orders one at a time, and what it is built from stays. If REBUILT reports an error, the
- * object is fetched.
+ * gw_board_stored tells which objects no plan needs. COLLECT deletes one, and its manifest stays known.
  *
  * Bridges (proto/MANIFEST.md) are edges from the base, or from a version of an earlier run, to the version of an anchor. What is
  * here of such a run stays while a bridge from it is reached, so a path may begin there (bridges.c). No host fetches an anchor
@@ -109,7 +97,7 @@ void gw_board_free(struct gw_board *b);
 
 /* Takes START, TIMER, MSG (piece_get too), LINK_UP, LINK_DOWN, MEMBER_UP, MEMBER_DOWN, MEMBER_FORGOTTEN,
  * HEAD, MANIFEST, REFUSED, OBJECT_OPEN,
- * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, BASE, SOUGHT, KEEP, COLLECT, NOWHERE, REBUILT; ignores the rest.
+ * PIECE_OK, OBJECT_WHOLE, SERVED, HELD, STAGED, STAGE_FAILED, BASE, FALLBACK, SOUGHT, KEEP, COLLECT, NOWHERE, REBUILT; ignores the rest.
  * GW_ENOMEM: the actions must be dropped and the process should restart. */
 int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actions *out);
 
@@ -124,6 +112,8 @@ struct gw_board_policy {
 	uint64_t path_bytes;	    /* still to be fetched for it when it was chosen */
 	int no_path;		    /* the newest cannot be reached with the manifests known */
 	int lost;		    /* nothing leads on from what this host is at: the way begins at an anchor, perhaps older */
+	int goes_back_to_base;	    /* The same, but it begins at the version of the event FALLBACK. */
+	int awaits_anchor;	    /* The host is waiting for an anchor that is to be built in its region. */
 	uint64_t contradicted;	    /* the newest version for which two contents are signed, or GW_VERSION_NONE */
 	int followed;		    /* by a host of this region, this one included, within the last hour */
 };
@@ -141,6 +131,8 @@ const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const stru
 const uint8_t *gw_board_from_run(const struct gw_board *b, const struct gw_manifest *m);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
+/* Whether this is the first incomplete object of that chain, or one that is fetched before it. */
+int gw_board_is_awaited(const struct gw_board *b, const struct gw_digest *id);
 /* The first object on the path to that policy's newest version, even if it is incomplete; or NULL. */
 const struct gw_manifest *gw_board_next_step(const struct gw_board *b, const char *policy);
 /* The manifest of that run that ends in this version: a transition rather than a skip or an anchor. */

@@ -286,8 +286,10 @@ static int install(struct gw_board *b, struct policy *p, const struct gw_event *
 		return GW_ENOMEM;
 	}
 	heed_outage(b, p, ev->head);
-	if (p->head && memcmp(p->head->run, ev->head->run, GW_RUN_BYTES) != 0)
+	if (p->head && memcmp(p->head->run, ev->head->run, GW_RUN_BYTES) != 0) {
 		p->pending_until_ns = p->needs_anchor_ns = 0;
+		p->memory = (struct gw_planner_memory){0};
+	}
 	*head = *ev->head;
 	if (ev->raw.n)
 		memcpy(raw, ev->raw.p, ev->raw.n);

@@ -12,6 +12,7 @@
 #include "base/num.h"
 #include "base/rng.h"
 #include "board/board.h"
+#include "planner/planner.h"
 #include "trust/freshness.h"
 
 enum {
@@ -26,7 +27,7 @@ enum {
 	DIGEST_HEADS_MAX = 64,
 	TIMER_DIGEST = 1,
 	TIMER_ASK = 2,
-	TIMER_SUPPLY = 3,
+	TIMER_PLAN = 3,
 	PAST_RUNS_MAX = 8, /* earlier runs of a policy that bridges lead from */
 	OFFERS_MAX = 16,   /* policies for which hosts of a region offer to build anchors */
 	OFFERS_SEEN = 64,
@@ -62,11 +63,8 @@ struct entry {
 	uint8_t reachable, was_reachable;
 	uint8_t past; /* it is reached only through a bridge */
 	uint8_t told; /* the swarm knows the object */
-	uint8_t kept; /* newcomers need it, and this host keeps it for them */
 	uint8_t refuted; /* another signed one contradicts it: no way goes over either */
-	uint8_t on_way; /* of this host */
-	uint8_t deferred; /* not fetched, because this host is going to rebuild it */
-	uint8_t source;	  /* the next anchor or skip will be rebuilt from it */
+	struct gw_planner_use use; /* by the latest plan */
 	uint8_t rebuilt;  /* enum rebuilt */
 	uint32_t pieces, here; /* of its object; 0: not opened yet */
 	uint64_t key; /* as the swarm was told */
@@ -94,8 +92,10 @@ struct policy {
 	uint64_t fetched, path_bytes;
 	uint32_t steps;
 	int no_path;
-	uint8_t lost; /* nothing leads on from the version that this host is at */
-	uint64_t lost_at_ns; /* it seems so, but a manifest or a step may yet come: from then on it is; 0 none */
+	struct gw_digest front; /* These four are from the latest plan. */
+	enum gw_planner_start start;
+	uint8_t awaits_anchor;
+	struct gw_planner_memory memory;
 	uint8_t refuted;     /* another head was signed for its place: followed no more, until a newer one comes */
 	uint8_t held;	     /* goes on when its manifest is here */
 	uint8_t chain_known; /* all that the head reaches is here: what it does not reach is over */
@@ -180,11 +180,12 @@ struct gw_board {
 		char path[GW_BASE_PATH_BYTES];
 		uint64_t stamp, renew_ns; /* of this host's offer */
 	} base;
+	struct served fallback; /* from the event FALLBACK */
 	struct offer offers[OFFERS_MAX];
 	uint64_t offers_seen[OFFERS_SEEN]; /* a ring */
 	size_t offers_seen_at;
 	uint64_t greeting_until_ns; /* No host of this region has said yet which offers stand. 0: there is no such host. */
-	uint64_t digest_at, ask_at, supply_at; /* timers set; 0 none */
+	uint64_t digest_at, ask_at, plan_at; /* timers set; 0 none */
 	uint64_t sought_ns;         /* when somebody was asked out of turn */
 	struct gw_digest last_rebuilt; /* the object of the last REBUILD, */
 	int is_rebuilding;	       /* which has not been answered yet */
@@ -200,6 +201,12 @@ struct gw_board {
 /* --- board.c --- */
 void gw_board_log(struct gw_board *b, gw_host host, const struct gw_log_event *event);
 void gw_board_timer(struct gw_board *b, uint64_t which, uint64_t *slot, uint64_t at_ns);
+/* Makes a new plan at that time, unless it has passed. */
+void gw_board_wake(struct gw_board *b, uint64_t at_ns);
+int gw_board_follows(const struct gw_board *b, const char *policy);
+uint64_t gw_board_served_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
+/* What is staged, or else served. */
+uint64_t gw_board_position(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
 struct link *gw_board_link(const struct gw_board *b, gw_host host);
 int gw_board_link_knows(const struct link *l, const struct gw_digest *id);
 void gw_board_link_learn(struct link *l, const struct gw_digest *id);
@@ -241,6 +248,8 @@ void gw_board_load_heads(struct gw_board *b);
 
 /* --- shelf.c --- */
 struct entry *gw_board_entry(const struct gw_board *b, const struct gw_digest *id);
+/* The entry of the newest anchor that the head lists, or NULL if its manifest is not here yet. */
+struct entry *gw_board_newest_anchor(const struct gw_board *b, const struct gw_head *h);
 void gw_board_entry_free(void *entry);
 void gw_board_on_manifest(struct gw_board *b, const struct gw_event *ev);
 void gw_board_on_manifest_ask(struct gw_board *b, struct link *l, const struct gw_m_manifest_ask *m);
@@ -256,7 +265,7 @@ void gw_board_asked_done(struct gw_board *b, const struct gw_digest *id);
 /* --- reach.c --- */
 /* Marks what the policy's head reaches, and asks for what is missing. */
 void gw_board_reach_policy(struct gw_board *b, struct policy *p);
-/* An anchor that somebody is fetching, this host itself or another from here. */
+/* An object that somebody is fetching, this host itself or another from here. */
 int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const struct entry *e);
 void gw_board_send_manifest(struct gw_board *b, struct link *l, const struct entry *e);
 
@@ -272,8 +281,9 @@ int gw_board_continues_a_run(const struct gw_board *b, const struct policy *p, c
 
 /* --- supply.c --- */
 void gw_board_on_base(struct gw_board *b, const struct gw_event *ev);
-/* Whether this host's directory leads to the newest anchor. */
-int gw_board_has_base(const struct gw_board *b, const struct policy *p);
+/* What turns this host's base into the newest anchor: a bridge, or else the anchor itself if it has the base's weights.
+ * A bridge is better, because it has the files that this host's copy may lack. NULL if the base is of no use. */
+struct entry *gw_board_from_base(const struct gw_board *b, const struct policy *p);
 /* Makes, renews or withdraws this host's offer. */
 void gw_board_make_offer(struct gw_board *b);
 /* Adds the standing offers to a digest for a new link. */
@@ -284,16 +294,13 @@ void gw_board_hear_news(struct gw_board *b, const struct link *l, const struct g
 void gw_board_expect_greeting(struct gw_board *b);
 void gw_board_supplier_down(struct gw_board *b, uint64_t host);
 void gw_board_anchor_is_whole(struct gw_board *b, struct entry *anchor);
-/* Whether a host of this region has said that it stores the anchor. */
-int gw_board_is_supplied(const struct gw_board *b, const struct entry *anchor);
-/* Whether the anchor must not be fetched yet. */
-int gw_board_awaits(struct gw_board *b, const struct policy *p, const struct entry *anchor);
+/* Whether this host's offer to build anchors stands. */
+int gw_board_is_supplier(const struct gw_board *b, const struct policy *p);
+/* Fills in what the region has said about the anchor, and plans again when that expires. */
+void gw_board_describe_supply(struct gw_board *b, const struct policy *p, const struct entry *anchor,
+			      struct gw_planner_object *out);
 /* This host cannot go on without the anchor that it awaits, unless the manifests that it lacks show a path. */
 void gw_board_request(struct gw_board *b, struct policy *p, struct entry *anchor, int may_find_patches);
-/* Builds the newest anchor if it is requested and this host's offer stands. */
-void gw_board_supply(struct gw_board *b, const struct policy *p);
-/* Whether this host has built the anchor from its base, and nobody has needed it for a while. */
-int gw_board_is_built_in_vain(struct gw_board *b, const struct policy *p, const struct entry *anchor);
 
 /* --- contradict.c --- */
 /* A new one, with all that are here. */
@@ -305,18 +312,8 @@ void gw_board_send_proof(struct gw_board *b, struct link *l);
 /* The newest version of the run for which two contents are signed, or GW_VERSION_NONE. */
 uint64_t gw_board_contradicted(const struct gw_board *b, const struct policy *p);
 
-/* --- path.c --- */
-/* Chooses the way for every policy and tells the swarm and, where a step is whole, the engine room. */
-void gw_board_paths(struct gw_board *b);
-/* The entry of the newest anchor that the head lists, or NULL if its manifest is not here yet. */
-struct entry *gw_board_newest_anchor(const struct gw_board *b, const struct gw_head *h);
-/* Whether e has not been tried yet, and nothing else is being rebuilt. */
-int gw_board_may_order(const struct gw_board *b, const struct entry *e);
-/* Orders e, and returns the action's data for the caller to fill in, with room for `count` patches; or NULL. */
-struct gw_rebuild_from *gw_board_order_rebuild(struct gw_board *b, struct entry *e, uint32_t count);
-int gw_board_follows(const struct gw_board *b, const char *policy);
-uint64_t gw_board_served_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
-/* What is staged, or else served. */
-uint64_t gw_board_position(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES]);
+/* --- planning.c --- */
+/* Plans every policy, and tells the swarm and the island. */
+void gw_board_plan(struct gw_board *b);
 
 #endif

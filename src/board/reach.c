@@ -86,10 +86,10 @@ static void reach_own(struct gw_board *b, struct policy *p, struct walk *w)
 
 int gw_board_is_fetched(const struct gw_board *b, const struct policy *p, const struct entry *e)
 {
-	return (e->m.kind == GW_KIND_ANCHOR || e->m.kind == GW_KIND_BRIDGE) && e->was_reachable &&
+	return e->m.kind != GW_KIND_ADAPTER && e->was_reachable &&
 	       memcmp(e->m.run, p->head->run, GW_RUN_BYTES) == 0 &&
 	       e->nowhere_until_ns <= b->now &&
-	       ((e->on_way && (e->here || e->whole)) || (e->asked_ns && b->now < e->asked_ns + FETCHED_NS));
+	       ((e->use.is_own && (e->here || e->whole)) || (e->asked_ns && b->now < e->asked_ns + FETCHED_NS));
 }
 
 /* How many steps later than an anchor are here and not reached otherwise; `mark`: now they are. */
@@ -137,7 +137,7 @@ static void reach_sources(struct gw_board *b, const struct policy *p, struct wal
 	while (w->left && (me = gw_map_next(&b->entries, &at))) {
 		struct entry *e = me->value;
 
-		if (e->reachable || !e->source || memcmp(e->m.run, p->head->run, GW_RUN_BYTES) != 0)
+		if (e->reachable || !e->use.is_source || memcmp(e->m.run, p->head->run, GW_RUN_BYTES) != 0)
 			continue;
 		e->reachable = 1;
 		w->left--;

@@ -12,6 +12,16 @@ struct entry *gw_board_entry(const struct gw_board *b, const struct gw_digest *i
 	return gw_map_get(&b->entries, id, sizeof *id);
 }
 
+struct entry *gw_board_newest_anchor(const struct gw_board *b, const struct gw_head *h)
+{
+	const struct gw_head_entry *best = NULL;
+
+	for (uint32_t i = 0; i < h->anchor_count; i++)
+		if (!best || h->anchors[i].to > best->to)
+			best = &h->anchors[i];
+	return best ? gw_board_entry(b, &best->manifest) : NULL;
+}
+
 void gw_board_entry_free(void *v)
 {
 	struct entry *e = v;
@@ -397,7 +407,7 @@ void gw_board_collect(struct gw_board *b, struct entry *e)
 	if (e->told)
 		tell(b, e, GW_EV_FORGET);
 	gw_actions_add(b->out, GW_ACT_OBJECT_DROP)->object = e->m.id;
-	e->mine = e->told = e->whole = e->kept = 0;
+	e->mine = e->told = e->whole = 0;
 	e->rebuilt = REBUILD_NOT_TRIED;
 	e->pieces = e->here = 0;
 	e->key = 0;

@@ -82,12 +82,6 @@ void gw_board_tell_offers(struct gw_board *b, struct gw_m_board_digest *m)
 	}
 }
 
-static void wake(struct gw_board *b, uint64_t at_ns)
-{
-	if (at_ns > b->now && (!b->supply_at || b->supply_at > at_ns))
-		gw_board_timer(b, TIMER_SUPPLY, &b->supply_at, at_ns);
-}
-
 /* --- Offers --- */
 
 /* The policy's offer, or else a free place for one, or else NULL. */
@@ -186,9 +180,7 @@ static int is_base(const struct gw_board *b, const struct gw_model_print *print)
 	return !memcmp(print, &b->base.print, sizeof *print);
 }
 
-/* What turns the base into the newest anchor: a bridge, or else the anchor itself if it has the base's weights. A
- * bridge is better, because it has the files that this host's copy may lack. NULL if the base is of no use. */
-static struct entry *way_from_base(const struct gw_board *b, const struct policy *p)
+struct entry *gw_board_from_base(const struct gw_board *b, const struct policy *p)
 {
 	struct entry *anchor = p->head && !p->refuted ? gw_board_newest_anchor(b, p->head) : NULL, *best;
 
@@ -205,11 +197,6 @@ static struct entry *way_from_base(const struct gw_board *b, const struct policy
 	return best;
 }
 
-int gw_board_has_base(const struct gw_board *b, const struct policy *p)
-{
-	return way_from_base(b, p) != NULL;
-}
-
 static enum news own_offer(const struct gw_board *b, const struct policy *p)
 {
 	const struct entry *anchor = p && p->head ? gw_board_newest_anchor(b, p->head) : NULL;
@@ -219,7 +206,7 @@ static enum news own_offer(const struct gw_board *b, const struct policy *p)
 		return NEWS_WITHDRAWN;
 	if (b->base.state == GW_BASE_READING || !anchor)
 		return NEWS_READING;
-	if (gw_board_has_base(b, p))
+	if (gw_board_from_base(b, p))
 		return anchor->rebuilt == REBUILD_FAILED ? NEWS_WITHDRAWN : NEWS_BASE;
 	return b->now < p->pending_until_ns ? NEWS_READING : NEWS_WITHDRAWN;
 }
@@ -243,7 +230,7 @@ void gw_board_make_offer(struct gw_board *b)
 		take_offer(b, o, &news, NULL);
 	}
 	if (news.kind != NEWS_WITHDRAWN)
-		wake(b, o->host == news.host ? b->base.renew_ns : o->stale_ns);
+		gw_board_wake(b, o->host == news.host ? b->base.renew_ns : o->stale_ns);
 }
 
 /* --- Requests and answers --- */
@@ -307,11 +294,14 @@ void gw_board_expect_greeting(struct gw_board *b)
 		b->greeting_until_ns = b->now + GREETING_NS;
 }
 
-/* --- Waiting and building --- */
+/* --- Facts for the planner --- */
 
-int gw_board_is_supplied(const struct gw_board *b, const struct entry *anchor)
+int gw_board_is_supplier(const struct gw_board *b, const struct policy *p)
 {
-	return anchor->supplied_ns && (b->now < anchor->supplied_ns || anchor->key);
+	for (const struct offer *o = b->offers; o < b->offers + OFFERS_MAX; o++)
+		if (!strcmp(o->policy, p->name))
+			return o->host == b->cfg.self && o->kind == NEWS_BASE && p->rebuilds;
+	return 0;
 }
 
 /* Until when the region is expected to supply anchors, or there may be a bridge. */
@@ -325,22 +315,22 @@ static uint64_t expected_until(const struct gw_board *b, const struct policy *p)
 	return until;
 }
 
-int gw_board_awaits(struct gw_board *b, const struct policy *p, const struct entry *anchor)
+void gw_board_describe_supply(struct gw_board *b, const struct policy *p, const struct entry *anchor,
+			      struct gw_planner_object *out)
 {
+	const uint64_t idle_ns = gw_max_u64(anchor->requested_ns, anchor->asked_ns) + BUILT_KEPT_NS;
 	uint64_t until = expected_until(b, p);
 
 	/* Offers are not signed, so a host waits only as long as building could take. */
 	if (p->needs_anchor_ns)
 		until = gw_min_u64(until, p->needs_anchor_ns + PATIENCE_NS +
 						  anchor->m.object_bytes / SLOWEST_BUILD_BYTES_PER_S * SECOND);
-	if (anchor->whole || b->now >= until || gw_board_is_supplied(b, anchor) ||
-	    (anchor->key && anchor->here > anchor->pieces / 2))
-		return 0;
-	/* The store has yet to say whether it is complete. */
-	if (anchor->mine && !anchor->pieces)
-		return 0;
-	wake(b, until);
-	return 1;
+	out->is_promised = b->now < until;
+	out->is_supplied = anchor->supplied_ns && (b->now < anchor->supplied_ns || anchor->key);
+	out->is_requested = anchor->requested_ns && b->now < anchor->requested_ns + STORED_NS;
+	out->is_idle = b->now >= idle_ns;
+	if (!anchor->whole || anchor->rebuilt == REBUILD_ORDERED)
+		gw_board_wake(b, anchor->whole ? idle_ns : until);
 }
 
 void gw_board_request(struct gw_board *b, struct policy *p, struct entry *anchor, int may_find_patches)
@@ -355,43 +345,7 @@ void gw_board_request(struct gw_board *b, struct policy *p, struct entry *anchor
 		p->request_ns = b->now + REQUEST_NS;
 		anchor->requested_ns = b->now + 1;
 		flood_about(b, anchor, NEWS_REQUESTED);
+		b->reconsider = 1; /* This host may be the one to build it. */
 	}
-	wake(b, p->request_ns);
-}
-
-void gw_board_supply(struct gw_board *b, const struct policy *p)
-{
-	struct entry *way = way_from_base(b, p), *anchor = way ? gw_board_newest_anchor(b, p->head) : NULL;
-	const struct offer *o = way ? offer_place(b, p->name) : NULL;
-	struct gw_rebuild_from *from;
-
-	if (!o || o->host != b->cfg.self || o->kind != NEWS_BASE || !p->rebuilds || anchor->whole ||
-	    !anchor->requested_ns || b->now >= anchor->requested_ns + STORED_NS || gw_board_is_supplied(b, anchor) ||
-	    anchor->key)
-		return;
-	if (way == anchor && b->now < p->pending_until_ns) { /* The bridge may be about to become known. */
-		wake(b, p->pending_until_ns);
-		return;
-	}
-	if (way != anchor)
-		way->kept = way->source = 1;
-	if ((way != anchor && !way->whole) || !gw_board_may_order(b, anchor))
-		return;
-	gw_board_collect(b, anchor); /* what was fetched of it before the offer was made */
-	from = gw_board_order_rebuild(b, anchor, way != anchor);
-	if (!from)
-		return;
-	memcpy(from->base, b->base.path, sizeof from->base);
-	if (way != anchor)
-		from->patches[0] = way->m.id;
-}
-
-int gw_board_is_built_in_vain(struct gw_board *b, const struct policy *p, const struct entry *anchor)
-{
-	const uint64_t until = gw_max_u64(anchor->requested_ns, anchor->asked_ns) + BUILT_KEPT_NS;
-
-	if (anchor->rebuilt != REBUILD_ORDERED || !anchor->whole || !gw_board_has_base(b, p))
-		return 0;
-	wake(b, until);
-	return b->now >= until;
+	gw_board_wake(b, p->request_ns);
 }

@@ -148,6 +148,7 @@ int gw_island_policy(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES],
 /* Whether `version` of `run` is later than `other` of `other_run`. The head's run is later than any other. */
 int gw_island_is_later(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES], uint64_t version,
 		       const uint8_t other_run[GW_RUN_BYTES], uint64_t other);
+int gw_island_is_stored(const struct gw_island *i, const struct gw_manifest *m);
 /* Finds the complete patch in the store that leads farthest from `from` in `from_run` towards `to` in `run`. */
 int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN_BYTES], uint64_t from,
 			const uint8_t run[GW_RUN_BYTES], uint64_t to, struct gw_island_step *s);

@@ -211,6 +211,28 @@ int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES]
 	return gw_island_policy(i, run, &p) && p.lost;
 }
 
+/* The engine reloads the base once the first patch from there has arrived, and serves its old version until then. */
+static int go_back_to_base(struct gw_island_engine *e, const struct gw_island_engine_status *st)
+{
+	struct gw_island *i = e->island;
+	const struct gw_head *head = gw_board_head(i->cfg.board, i->cfg.policy);
+	uint8_t run[GW_RUN_BYTES];
+	struct gw_board_policy p;
+	uint64_t version;
+
+	if (!head || !gw_island_policy(i, head->run, &p) || !p.goes_back_to_base ||
+	    !gw_island_checkpoint_version(i, run, &version))
+		return 0;
+	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
+	if ((st->holds == version && gw_island_same_run(st->run, run)) ||
+	    (p.steps && !gw_island_is_stored(i, gw_board_next_step(i->cfg.board, i->cfg.policy))))
+		return 1;
+	gw_island_plan_load(e, run, version);
+	(void)snprintf(i->error, sizeof i->error,
+		       "no patches lead on from the engine's version and no anchor fits, so it will reload its base");
+	return 1;
+}
+
 /* It is not taken back: the folder must be beyond what it holds, or there is nothing newer. */
 void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
@@ -222,6 +244,8 @@ void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_islan
 	uint64_t version;
 	size_t n;
 
+	if (go_back_to_base(e, st))
+		return;
 	if (!st->must_load && (holds == GW_VERSION_NONE || (st->forgotten == GW_VERSION_NONE && !gw_island_is_lost(i, st->run))))
 		return;
 	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);

@@ -205,7 +205,7 @@ void gw_island_path(struct gw_island *i, const struct gw_digest *object, uint64_
 	if (m->kind == GW_KIND_ANCHOR) {
 		take_anchor(i, m);
 	} else if (position(i, run) != m->from || !gw_island_same_run(run, from_run)) {
-		return; /* PATH comes again with what the engines hold */
+		gw_island_wake(i, 0); /* PATH comes again with what the engines hold, but they may have to reload first. */
 	} else if (!may_go_on(i, m) || !gw_island_heads_durable(i)) {
 		later(i, object, version);
 	} else {
@@ -261,7 +261,7 @@ static const struct gw_island_step *front_step(const struct gw_island *i, const 
 	return NULL;
 }
 
-static int is_stored(const struct gw_island *i, const struct gw_manifest *m)
+int gw_island_is_stored(const struct gw_island *i, const struct gw_manifest *m)
 {
 	struct gw_swarm_object o;
 
@@ -280,7 +280,7 @@ static const struct gw_manifest *bridge_out(const struct gw_island *i, const uin
 		const int arrives = gw_island_same_run(m->run, run);
 
 		if (!source || !gw_island_same_run(source, from_run) || gw_island_same_run(m->run, from_run) || m->from < from ||
-		    (arrives && m->to > to) || !is_stored(i, m))
+		    (arrives && m->to > to) || !gw_island_is_stored(i, m))
 			continue;
 		if (!best || (arrives != gw_island_same_run(best->run, run) ? arrives : m->from < best->from))
 			best = m;
@@ -308,7 +308,7 @@ int gw_island_kept_step(const struct gw_island *i, const uint8_t from_run[GW_RUN
 		const uint8_t *source = gw_board_from_run(i->cfg.board, m);
 
 		if ((m->kind == GW_KIND_TRANSITION || m->kind == GW_KIND_BRIDGE) && m->from == from && m->to > s->to && m->to <= to &&
-		    gw_island_same_run(m->run, from_run) && source && gw_island_same_run(source, from_run) && is_stored(i, m))
+		    gw_island_same_run(m->run, from_run) && source && gw_island_same_run(source, from_run) && gw_island_is_stored(i, m))
 			*s = step_of(i, m);
 	}
 	return s->to != from;
@@ -360,7 +360,7 @@ static int is_evicted(const struct gw_island *i, const struct gw_island_step *s)
 {
 	const struct gw_manifest *m = gw_board_manifest(i->cfg.board, &s->object, NULL);
 
-	return !m || !is_stored(i, m);
+	return !m || !gw_island_is_stored(i, m);
 }
 
 static void stage(struct gw_island_engine *e, const struct gw_island_step *s, int commit)

@@ -3,6 +3,7 @@
 #define GW_NODE_INNER_H
 
 #include "base/rng.h"
+#include "base/stall.h"
 #include "node/node.h"
 #include "report/ledger.h"
 #include "report/record.h"
@@ -58,10 +59,13 @@ struct gw_second {
 	struct gw_node_traffic traffic;
 };
 
-/* Since when a policy has waited for a piece, and for its engines to serve something newer; 0: it does not. */
+/* How a policy advances on this host. The times are those of the last look. */
 struct gw_waits {
 	uint8_t run[GW_RUN_BYTES];
-	uint64_t served, fetch_ns, apply_ns;
+	uint64_t pieces;		   /* that the next version was waiting for, and that have arrived */
+	uint64_t low_lag, high_lag, gains; /* in versions, since the lag last shrank; and how often it has */
+	struct gw_stall fetching, applying, catching_up;
+	uint64_t fetch_ns, apply_ns, behind_ns; /* for how long each has made no progress */
 };
 
 /* What a policy's chain of patches no longer shows of the catching up that is under way. */

@@ -168,6 +168,7 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 	case GW_EV_STAGED:
 	case GW_EV_STAGE_FAILED:
 	case GW_EV_BASE:
+	case GW_EV_FALLBACK:
 	case GW_EV_SOUGHT:
 	case GW_EV_KEEP:
 	case GW_EV_REBUILT:

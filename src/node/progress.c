@@ -1,6 +1,7 @@
 /* What this host notes of the events that pass: traffic, the ledger's first steps, and since when nothing moves. */
 #include <stdio.h>
 
+#include "base/num.h"
 #include "node/inner.h"
 
 /* --- traffic --- */
@@ -164,9 +165,14 @@ static void stored(struct gw_node *n, const struct gw_event *ev)
 	const struct gw_manifest *m = gw_board_manifest(n->board, &ev->object, NULL);
 
 	n->disk_err = 0;
-	for (size_t i = 0; m && i < gw_board_policy_count(n->board); i++)
-		if (!memcmp(n->waits[i].run, m->run, sizeof m->run))
-			n->waits[i].fetch_ns = 0;
+	if (!m || !gw_board_is_awaited(n->board, &ev->object))
+		return;
+	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
+		struct gw_board_policy p;
+
+		gw_board_policy(n->board, i, ev->wall_ns, &p);
+		n->waits[i].pieces += !strcmp(p.policy, m->policy);
+	}
 }
 
 void gw_progress_note(struct gw_node *n, const struct gw_event *ev)
@@ -194,18 +200,31 @@ int gw_progress_fetches(const struct gw_board_policy *p)
 	return p->head && p->fetched != p->head->newest && (p->steps || p->no_path);
 }
 
+/* A host gains ground if its lag returns to where it was, or clearly shrinks. One commit more or less is not clear. */
+static void note_lag(struct gw_waits *w, uint64_t lag)
+{
+	if (lag <= w->low_lag || (lag + 2 <= w->high_lag && lag <= w->high_lag - w->high_lag / 4)) {
+		w->low_lag = w->high_lag = lag;
+		w->gains++;
+	}
+	w->high_lag = gw_max_u64(w->high_lag, lag);
+}
+
 struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p)
 {
 	const struct gw_r_host_status *said = gw_status_said(n, gw_text_of(p->policy));
-	const struct gw_waits *was = &n->waits[i];
-	struct gw_waits w = {.served = p->served};
+	const int has_engine = said && said->ranks, serves = has_engine && p->head && p->served <= p->head->newest;
+	const int can_apply = p->fetched != GW_VERSION_NONE && (p->served == GW_VERSION_NONE || p->served < p->fetched);
+	const uint64_t lag = serves ? p->head->newest - p->served : 0;
+	struct gw_waits w = n->waits[i];
 
+	if (!w.catching_up.has_work || memcmp(w.run, p->run, sizeof w.run) != 0)
+		w.low_lag = UINT64_MAX;
 	memcpy(w.run, p->run, sizeof w.run);
-	if (gw_progress_fetches(p))
-		w.fetch_ns = was->fetch_ns ? was->fetch_ns : n->now_ns;
-	if (said && said->ranks && p->fetched != GW_VERSION_NONE &&
-	    (p->served == GW_VERSION_NONE || p->served < p->fetched))
-		w.apply_ns = was->apply_ns && was->served == p->served ? was->apply_ns : n->now_ns;
+	note_lag(&w, lag);
+	w.fetch_ns = gw_stall_observe(&w.fetching, gw_progress_fetches(p) && !p->awaits_anchor, w.pieces, n->now_ns);
+	w.apply_ns = gw_stall_observe(&w.applying, has_engine && can_apply, p->served, n->now_ns);
+	w.behind_ns = gw_stall_observe(&w.catching_up, lag != 0, w.gains, n->now_ns);
 	return w;
 }
 

@@ -8,11 +8,11 @@
 #include "report/exits.h"
 #include "trust/role.h"
 
-enum { WORDS = 2 * GW_RECORD_ERROR_MAX };
+enum { WORDS = 2 * GW_RECORD_ERROR_MAX, LAG_GROWTH = 3 };
 
-static int lasts(const struct gw_node *n, uint64_t since_ns)
+static int lasts(const struct gw_node *n, uint64_t waited_ns)
 {
-	return n->stall_ns && since_ns && n->now_ns - since_ns >= n->stall_ns;
+	return n->stall_ns && waited_ns >= n->stall_ns;
 }
 
 static int island_waits(const struct gw_node *n, char words[WORDS])
@@ -31,6 +31,19 @@ static enum gw_trouble stall(const struct gw_node *n, size_t i, const struct gw_
 	if (!lasts(n, w.fetch_ns))
 		return GW_TROUBLE_NONE;
 	return p->no_path ? GW_TROUBLE_NO_PATH : GW_TROUBLE_NOT_FETCHED;
+}
+
+static int falls_behind(const struct gw_node *n, size_t i, const struct gw_board_policy *p, char words[WORDS])
+{
+	const struct gw_waits w = gw_progress_waits(n, i, p);
+
+	if (!lasts(n, 2 * w.behind_ns) || w.high_lag < w.low_lag + LAG_GROWTH)
+		return 0;
+	return snprintf(words, WORDS, "the host's lag has grown from %llu to %llu versions in %llu s, because %s",
+			(unsigned long long)w.low_lag, (unsigned long long)(p->head->newest - p->served),
+			(unsigned long long)(w.behind_ns / GW_MESH_SECOND),
+			p->head->newest - p->fetched > p->fetched - p->served ? "patches arrive too slowly"
+									      : "its island applies them too slowly") > 0;
 }
 
 static struct gw_publisher_trouble *publisher_of(const struct gw_node *n, const char *policy)
@@ -76,12 +89,17 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 		return said;
 	if (p->stale)
 		return GW_TROUBLE_STALE;
+	if (said != GW_TROUBLE_RELOADS && falls_behind(n, i, p, words)) /* `serve` goes by that note */
+		return GW_TROUBLE_FALLING_BEHIND;
 	if (r->has_pool && n->pool->r.trouble && said != GW_TROUBLE_RELOADS) { /* `serve` goes by that note */
 		(void)snprintf(words, WORDS, "%.*s", (int)n->pool->r.last_error.n, n->pool->r.last_error.p);
 		return (enum gw_trouble)n->pool->r.trouble;
 	}
 	if (own && own->trouble && !r->last_error.n)
 		return quote(own, words);
+	if (p->awaits_anchor && !r->last_error.n &&
+	    snprintf(words, WORDS, "the host is waiting for an anchor that is being built in its region") > 0)
+		return said ? said : GW_TROUBLE_WAITS;
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }
 

@@ -84,6 +84,7 @@ enum gw_event_kind {
 	GW_EV_STAGED,       /* run, version: they have it staged over what they hold; SERVED and HELD end that */
 	GW_EV_STAGE_FAILED, /* object, err */
 	GW_EV_BASE,         /* key (enum gw_base_state), and once it is read fingerprint, raw (its path): this host's own checkpoint */
+	GW_EV_FALLBACK,     /* run, version: the base, if no anchor fits on the disk; else the version is UINT64_MAX */
 	GW_EV_SOUGHT,       /* a request waits for a version that is not known here: somebody may know it */
 	/* from the node, which knows members and disk */
 	GW_EV_KEEP,         /* run, key: a set of enum gw_keeping */

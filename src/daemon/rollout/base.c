@@ -26,6 +26,22 @@ static int prefers_base(const struct gw_rollout *r, uint8_t run[GW_RUN_BYTES], u
 	return memcmp(run, own_run, GW_RUN_BYTES) != 0 ? is_of_head(r, run) : *version > own_version;
 }
 
+/* An engine from whose version no patches lead on must go back to the base if no anchor fits. */
+static void tell_board_of_fallback(struct gw_rollout *r)
+{
+	const struct gw_folders *folders = gw_upkeep_folders(r->upkeep);
+	uint8_t run[GW_RUN_BYTES] = {0};
+	struct gw_event ev = {.kind = GW_EV_FALLBACK, .run = r->fallback.run, .version = GW_VERSION_NONE};
+
+	if (gw_folders_current_is_base(folders) && !gw_space_fits_anchor(r->space))
+		(void)gw_folders_current(folders, run, &ev.version);
+	if (ev.version == r->fallback.version && !memcmp(run, r->fallback.run, sizeof run))
+		return;
+	memcpy(r->fallback.run, run, sizeof run);
+	r->fallback.version = ev.version;
+	gw_env_post(r->env, &ev);
+}
+
 void gw_rollout_tend_disk(struct gw_rollout *r)
 {
 	uint8_t run[GW_RUN_BYTES];
@@ -38,6 +54,7 @@ void gw_rollout_tend_disk(struct gw_rollout *r)
 	if (!gw_local_is_open(r->local))
 		gw_upkeep_use_base(r->upkeep, uses_base ? gw_local_path(r->local) : NULL, run, version);
 	gw_space_look(r->space, uses_base || gw_folders_current_is_base(gw_upkeep_folders(r->upkeep)));
+	tell_board_of_fallback(r);
 }
 
 int gw_rollout_holds_back(struct gw_rollout *r, const struct gw_digest *object)

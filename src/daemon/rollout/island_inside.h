@@ -47,6 +47,10 @@ struct gw_rollout {
 		uint64_t version, bytes; /* of the newest; of the way to it */
 		int known, stale;
 	} newest; /* as the gates were told */
+	struct {
+		uint8_t run[GW_RUN_BYTES];
+		uint64_t version;
+	} fallback; /* as the board was told */
 	struct gw_rollout_leave {
 		uint64_t who; /* has announced the end of the gate's engine, or 0 */
 		enum gw_leave phase;

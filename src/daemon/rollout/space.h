@@ -35,6 +35,8 @@ struct gw_space_figures gw_space_figures(const struct gw_space *s);
 
 /* Whether another checkpoint directory can be written now. */
 int gw_space_fits_directory(const struct gw_space *s);
+/* Whether an anchor and its directory fit. */
+int gw_space_fits_anchor(const struct gw_space *s);
 /* Whether this anchor and its directory fit beside an older directory. */
 int gw_space_fits_second_anchor(const struct gw_space *s, const struct gw_manifest *anchor);
 

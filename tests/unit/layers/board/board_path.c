@@ -13,10 +13,10 @@ START_TEST(a_fresh_host_takes_anchor_and_chain)
 	bn_run(&net, BN_S);
 	for (k = 0; k < 4; k++)
 		ck_assert(bn_wanted(&net, 1, k ? anchor + 2 * k - 1 : anchor));
-	/* Newest first. */
-	ck_assert_uint_gt(bn_told(&net, 1, anchor + 5)->key, bn_told(&net, 1, anchor + 3)->key);
-	/* The anchor also ranks below a patch that another host needs and that is a year older. */
-	ck_assert_uint_lt(bn_told(&net, 1, anchor)->key, BN_WALL - BN_S * 3600 * 24 * 365);
+	/* Patches are fetched in the order in which they apply. */
+	ck_assert_uint_lt(bn_told(&net, 1, anchor + 5)->key, bn_told(&net, 1, anchor + 3)->key);
+	/* The anchor ranks below them, because the region may be waiting for this host's share of a patch. */
+	ck_assert_uint_lt(bn_told(&net, 1, anchor)->key, bn_told(&net, 1, anchor + 5)->key);
 	ck_assert_uint_eq(bn_policy(&net, 1).path_bytes, 103 * MIB);
 	bn_whole(&net, 1, anchor + 5);
 	ck_assert_uint_eq(net.hosts[1].paths, 0); /* the first step is not whole */
@@ -279,7 +279,7 @@ START_TEST(the_way_from_the_newest_anchor_stays)
 	bn_run(&net, 30 * BN_S);
 	ck_assert_uint_eq(newest(1), 12);
 	ck_assert(bn_wanted(&net, 1, anchor));
-	ck_assert(bn_wanted(&net, 1, last));
+	ck_assert_uint_eq(bn_policy(&net, 1).steps, 13);
 	bn_whole(&net, 1, anchor);
 	ck_assert_uint_gt(net.hosts[1].paths, 0);
 	bn_free(&net);

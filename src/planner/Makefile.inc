@@ -1,0 +1,5 @@
+noinst_LTLIBRARIES += libgw_planner.la
+libgw_planner_la_SOURCES = src/planner/build.c src/planner/chain.c src/planner/graph.c src/planner/keep.c src/planner/planner.c \
+	src/planner/planner.h src/planner/state.h
+
+EXTRA_DIST += src/planner/README

@@ -1,0 +1,79 @@
+/* What a host keeps for new hosts of its region (proto/STORE.md, "What stays"), and which anchors it deletes. */
+#include "base/num.h"
+#include "planner/state.h"
+
+#define SECOND_NS 1000000000ull
+
+/* Keeps the chain as far as it leads, because a version is announced before its patch is known. Returns whether it is
+ * complete up to the newest version. */
+static int keep_chain(struct planner *p, struct search search)
+{
+	struct destination end;
+	int is_whole_chain;
+
+	gw_planner_search(p, search);
+	end = gw_planner_farthest(p);
+	is_whole_chain = reaches(end, p->facts->newest);
+	p->scratch.length = 0;
+	gw_planner_trace(p, end.version, &p->scratch);
+	for (size_t i = 0; i < p->scratch.length; i++) {
+		p->plan->uses[p->scratch.objects[i]].is_kept = 1;
+		is_whole_chain &= is_complete(p, p->scratch.objects[i]);
+	}
+	return is_whole_chain;
+}
+
+/* A run that continues another costs a region only a patch. If the region cannot build its anchor, the first host that
+ * needs it fetches it. */
+static int is_left_to_a_newcomer(const struct planner *p, size_t anchor)
+{
+	return anchor != GW_PLANNER_NO_OBJECT && p->facts->anchor_continues_run &&
+	       p->facts->building >= GW_PLANNER_SUSPENDED && !is_complete(p, anchor) &&
+	       !p->plan->uses[anchor].is_awaited && !object_at(p, anchor)->is_supplied;
+}
+
+static void keep_for_newcomers(struct planner *p)
+{
+	const size_t anchor = p->facts->anchor;
+
+	/* A host that has begun with an older anchor needs the patches from there. */
+	for (size_t i = 0; i < p->facts->count; i++)
+		if (object_at(p, i)->kind == GW_PLANNER_ANCHOR && object_at(p, i)->is_in_demand && is_complete(p, i))
+			(void)keep_chain(p, (struct search){.anchors = ONE_ANCHOR, .anchor = i, .only_complete = 1});
+	if (!keep_chain(p, (struct search){.anchors = anchor == GW_PLANNER_NO_OBJECT ? ANY_ANCHOR : ONE_ANCHOR,
+					   .anchor = anchor,
+					   .only_complete = is_left_to_a_newcomer(p, anchor)}))
+		(void)keep_chain(p, (struct search){.anchors = ANY_ANCHOR, .only_complete = 1});
+}
+
+/* The anchor of an earlier run stays only while its successor may be built from it. One that was built from the base
+ * can be built again. */
+static int is_spare_anchor(const struct planner *p, const struct gw_planner_object *o)
+{
+	const struct gw_planner_facts *facts = p->facts;
+
+	if (o->kind != GW_PLANNER_ANCHOR || facts->anchor == GW_PLANNER_NO_OBJECT)
+		return 0;
+	if (is_current(o->to))
+		return o->build == GW_PLANNER_BUILT && o->is_idle && facts->from_base != GW_PLANNER_NO_OBJECT;
+	return is_complete(p, facts->anchor) || object_at(p, facts->anchor)->is_supplied ||
+	       (facts->building != GW_PLANNER_UNDECIDED && !gw_planner_may_rebuild(facts));
+}
+
+void gw_planner_choose_kept(struct planner *p)
+{
+	const struct gw_planner_facts *facts = p->facts;
+
+	if (facts->keeps_for_newcomers && facts->from_base == GW_PLANNER_NO_OBJECT)
+		keep_for_newcomers(p);
+	for (size_t i = 0; i < facts->count; i++) {
+		const struct gw_planner_object *o = object_at(p, i);
+		struct gw_planner_use *use = &p->plan->uses[i];
+
+		use->is_kept |= facts->keeps_for_newcomers && o->kind == GW_PLANNER_ADAPTER && o->is_listed;
+		use->is_kept &= !use->is_awaited;
+		if (use->is_kept && !use->is_own && (!p->is_far_behind || o->copy == GW_PLANNER_COMPLETE))
+			use->urgency = gw_max_u64(o->created_ns / SECOND_NS, 1);
+		use->is_deleted = !use->is_own && !use->is_kept && !use->is_source && is_spare_anchor(p, o);
+	}
+}

@@ -1,0 +1,108 @@
+#!/usr/bin/python3
+"""A host that is slow, or has missed too much, keeps advancing without help, and `health` says how it is doing."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from pathlib import Path
+
+from common import BUILD, KEEP, main, together
+from exports import seed
+from fleet import POLICY, Fleet
+from mesh import Host, Lab
+from procs import run
+
+
+def begin(lab: Lab, models_of_disk: float, **limits: str) -> tuple[Fleet, Host, list[Path]]:
+    """The host has the base, and serves version 0. A patch has about 25 kB."""
+    done = run([lab.tools.synth, str(lab.root / "series"), "--bytes", "4M", "--steps", "8", "--density", "0.01"])
+    assert not done.returncode, done.stderr
+    fleet, versions = Fleet(lab, {"us": 1}), [lab.root / "series" / f"v{i}" for i in range(9)]
+    (host,) = fleet.islands
+    fleet.trainer.set("limits", **limits)
+    host.set("serve", checkpoint=str(versions[0]))
+    host.set("limits", stall="6s", space=str(int(models_of_disk * sum(f.stat().st_size for f in versions[0].iterdir()))))
+    fleet.start_mesh()
+    fleet.publish(versions[0])
+    fleet.start_engine(host)
+    fleet.wait_served(0)
+    return fleet, host, versions
+
+
+def trouble(fleet: Fleet) -> str | None:
+    regions = fleet.trainer.health(POLICY)["regions"]
+    troubles = [h["trouble"] for region in regions for island in region["islands"] for h in island["hosts"]]
+    return next((t["code"] for t in troubles if t and t["unhealthy"]), None)
+
+
+def served_so_far(fleet: Fleet) -> list[int]:
+    (engine,) = fleet.engines.values()
+    return list(dict.fromkeys(map(int, re.findall(r"resume version (\d+)", engine.process.log.read_text()))))
+
+
+def rewind(fleet: Fleet, directory: Path, version: int) -> str:
+    fleet.folders[version] = directory
+    return seed(fleet.trainer, "publish", directory, "--version", version, "--rewind")["run"]
+
+
+def await_newest(fleet: Fleet, host: Host) -> None:
+    newest = seed(fleet.trainer, "status")
+    fleet.lab.wait("the host serves the newest version", 120,
+                   lambda: [host.must_status()["engine"][key] for key in ("run", "served")] == [newest["run"], newest["version"]])
+    fleet.wait_served(newest["version"])
+    fleet.prove(newest["version"])
+    fleet.lab.wait("health is content", 60, lambda: not trouble(fleet))
+
+
+def a_thin_link_is_used_in_order() -> None:
+    """The trainer always stays further ahead, so this does not depend on how fast the machine is."""
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, host, versions = begin(lab, 0.6, rate="40K")
+        directories, troubles = itertools.cycle(versions[1:] + versions[-2::-1]), set()
+
+        def falls_behind() -> bool:
+            while max(fleet.folders) < 3 * (host.served() or 0) + 12:
+                fleet.publish(next(directories))
+            troubles.add(trouble(fleet))
+            return "falling_behind" in troubles and len(served_so_far(fleet)) >= 5
+
+        lab.wait("the host advances, and is reported as falling behind", 120, falls_behind, every=0.3)
+        fleet.trainer.stop()
+        fleet.trainer.set("limits", rate="0")
+        fleet.trainer.start()
+        await_newest(fleet, host)
+        fleet.never_back()
+
+
+def a_host_without_room_for_an_anchor_goes_back_to_its_base() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, host, versions = begin(lab, 0.6)
+        for version in versions[1:4]:
+            fleet.publish(version)
+        fleet.wait_served(3)
+        host.stop()
+        rewind(fleet, versions[2], 2)
+        for number in 3, 4, 5, 6:
+            fleet.folders[number] = versions[number + 2]
+            fleet.trainer.publish(POLICY, fleet.folders[number], anchor=number < 6)
+        host.start()
+        await_newest(fleet, host)
+        assert not any(o["kind"] == "anchor" and o["have"] for o in host.objects(POLICY))
+
+
+def a_lagging_host_follows_rewinds() -> None:
+    with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
+        fleet, host, versions = begin(lab, 0.6, rate="100K")
+        for version in versions[1:7]:
+            fleet.publish(version)
+        for number in 4, 3, 2:
+            rewind(fleet, versions[number], number)
+            fleet.publish(versions[number + 3])
+        await_newest(fleet, host)
+        assert not host.log_has("object_unavailable")
+
+
+if __name__ == "__main__":
+    main(lambda: together(a_thin_link_is_used_in_order, a_host_without_room_for_an_anchor_goes_back_to_its_base,
+                          a_lagging_host_follows_rewinds))

@@ -1,0 +1,342 @@
+/* Checks the invariants of planner/planner.h on random facts, and that a host on a slow link keeps advancing. */
+#include <string.h>
+
+#include "base/num.h"
+#include "base/rng.h"
+#include "planner/planner.h"
+#include "tests/unit/support/unit.h"
+
+enum { OBJECTS_MAX = 1024, ROUNDS = 20000, EARLIER_RUNS = 3 };
+#define NONE GW_PLANNER_NO_OBJECT
+#define MIB (1ull << 20)
+/* Unlike ck_assert, this does not write to a pipe each time that it holds. */
+#define REQUIRE(condition) ((condition) ? (void)0 : (void)ck_abort_msg("round %d: %s", round_number, #condition))
+
+static struct gw_planner_object objects[OBJECTS_MAX];
+static struct gw_planner_facts facts;
+static struct gw_rng rng;
+static int round_number;
+
+static _Bool one_in(unsigned n)
+{
+	return !gw_rng_below(&rng, n);
+}
+
+static struct gw_planner_version current(uint64_t number)
+{
+	return (struct gw_planner_version){GW_PLANNER_CURRENT_RUN, number};
+}
+
+static int is_same(struct gw_planner_version a, struct gw_planner_version b)
+{
+	return a.run == b.run && (!a.run || a.number == b.number);
+}
+
+static size_t add(enum gw_planner_kind kind, struct gw_planner_version from, struct gw_planner_version to,
+		  uint64_t bytes)
+{
+	REQUIRE(facts.count < OBJECTS_MAX);
+	objects[facts.count] = (struct gw_planner_object){
+		.kind = kind, .from = from, .to = to, .bytes = bytes, .created_ns = facts.count << 40, .is_usable = 1};
+	return facts.count++;
+}
+
+static size_t add_anchor(struct gw_planner_version version, uint64_t bytes)
+{
+	return add(GW_PLANNER_ANCHOR, (struct gw_planner_version){0}, version, bytes);
+}
+
+static void begin(void)
+{
+	facts = (struct gw_planner_facts){
+		.objects = objects, .now_ns = 1, .anchor = NONE, .cumulative = NONE, .from_base = NONE, .follows = 1};
+}
+
+/* --- Random facts --- */
+
+/* Returns the run's last version. */
+static struct gw_planner_version draw_run(uint32_t run, struct gw_planner_version previous, uint64_t patch_bytes)
+{
+	struct gw_planner_version at = {run, gw_rng_below(&rng, 3)};
+
+	facts.anchor = add_anchor(at, 100 * patch_bytes);
+	if (previous.run && !one_in(4))
+		add(GW_PLANNER_BRIDGE, previous, at, 5 * patch_bytes);
+	for (uint64_t left = gw_rng_below(&rng, 16); left--; at.number++) {
+		const struct gw_planner_version next = {run, at.number + 1};
+
+		if (!one_in(30))
+			add(GW_PLANNER_PATCH, at, next, patch_bytes + gw_rng_below(&rng, patch_bytes));
+		if (one_in(12))
+			facts.anchor = add_anchor(next, 100 * patch_bytes);
+	}
+	return at;
+}
+
+static void draw_state(struct gw_planner_object *o, unsigned complete_in)
+{
+	o->copy = one_in(complete_in) ? GW_PLANNER_COMPLETE : (enum gw_planner_copy)gw_rng_below(&rng, 3);
+	o->stored_bytes = o->copy == GW_PLANNER_COMPLETE  ? o->bytes
+			  : o->copy == GW_PLANNER_PARTIAL ? gw_rng_below(&rng, o->bytes)
+							  : 0;
+	o->is_usable = !one_in(40);
+	o->is_unavailable = one_in(40);
+	o->is_in_demand = one_in(4);
+	o->was_fetched = one_in(4);
+	if (o->kind != GW_PLANNER_ANCHOR)
+		return;
+	o->is_promised = one_in(4);
+	o->is_supplied = one_in(8);
+	o->is_requested = one_in(2);
+	o->is_idle = one_in(2);
+	if (one_in(8))
+		o->build = o->copy == GW_PLANNER_COMPLETE ? GW_PLANNER_BUILT : GW_PLANNER_BUILDING;
+}
+
+static void draw_facts(void)
+{
+	const uint64_t patch_bytes = one_in(2) ? 50000 : 20 * MIB;
+	const unsigned complete_in = 1 + (unsigned)gw_rng_below(&rng, 4), shift = (unsigned)gw_rng_below(&rng, 3);
+	struct gw_planner_version last = {0};
+
+	begin();
+	for (uint32_t k = (uint32_t)gw_rng_below(&rng, EARLIER_RUNS + 1); k--;)
+		last = draw_run(1 + (k + shift) % EARLIER_RUNS, last, patch_bytes);
+	last = draw_run(GW_PLANNER_CURRENT_RUN, last, patch_bytes);
+	facts.newest = last.number;
+	objects[facts.anchor].is_listed = 1;
+	if (objects[facts.anchor].to.number < last.number && one_in(2)) {
+		facts.cumulative = add(GW_PLANNER_PATCH, objects[facts.anchor].to, last, 4 * patch_bytes);
+		objects[facts.cumulative].is_listed = 1;
+	}
+	if (one_in(2)) {
+		facts.from_base =
+			facts.anchor ? add(GW_PLANNER_BRIDGE, objects[0].to, objects[facts.anchor].to, 9 * patch_bytes)
+				     : 0;
+		facts.fallback = one_in(2) ? objects[0].to : facts.fallback;
+	}
+	if (!one_in(5))
+		facts.position = objects[gw_rng_below(&rng, facts.count)].to;
+	objects[gw_rng_below(&rng, facts.count)].was_front = one_in(2);
+	objects[add(GW_PLANNER_ADAPTER, last, last, patch_bytes)].is_listed = 1;
+	for (size_t i = 0; i < facts.count; i++)
+		draw_state(&objects[i], complete_in);
+	facts.building = (enum gw_planner_building)gw_rng_below(&rng, 4);
+	facts.memory =
+		(struct gw_planner_memory){.give_up_ns = gw_rng_below(&rng, 3), .has_abandoned_front = one_in(2)};
+	facts.is_serving = facts.position.run == GW_PLANNER_CURRENT_RUN;
+	facts.keeps_for_newcomers = one_in(2);
+	facts.lacks_patches = one_in(4);
+	facts.lacks_bridges = one_in(8);
+	facts.is_supplier = one_in(2);
+	facts.is_building = one_in(8);
+}
+
+/* --- The invariants --- */
+
+/* An obvious second search: whether patches and bridges lead from that version to the newest. */
+static int leads_to_newest(const struct gw_planner_plan *plan, struct gw_planner_version from, int needs_availability)
+{
+	for (size_t i = 0; !is_same(from, current(facts.newest)); i++) {
+		const struct gw_planner_object *o = &objects[i];
+
+		if (i == facts.count)
+			return 0;
+		if (o->is_usable && o->kind != GW_PLANNER_ADAPTER && from.run && is_same(o->from, from) &&
+		    !plan->uses[i].is_awaited &&
+		    !(needs_availability && o->is_unavailable && o->copy != GW_PLANNER_COMPLETE) &&
+		    leads_to_newest(plan, o->to, needs_availability))
+			break;
+	}
+	return 1;
+}
+
+static void check_chain(const struct gw_planner_plan *plan)
+{
+	struct gw_planner_version at = plan->start == GW_PLANNER_FROM_FALLBACK ? facts.fallback : facts.position;
+	const int may_be_held_back =
+		facts.memory.has_abandoned_front && plan->front != NONE && objects[plan->front].was_front;
+	uint64_t missing_bytes = 0;
+
+	for (size_t k = 0; k < plan->chain.length; k++) {
+		const struct gw_planner_object *o = &objects[plan->chain.objects[k]];
+
+		REQUIRE(o->is_usable && plan->uses[plan->chain.objects[k]].is_own);
+		REQUIRE(o->kind == GW_PLANNER_ANCHOR ? !k : is_same(o->from, at));
+		if (o->kind == GW_PLANNER_ANCHOR && plan->start == GW_PLANNER_FROM_POSITION)
+			REQUIRE(at.run != GW_PLANNER_CURRENT_RUN || o->to.number > at.number);
+		REQUIRE(o->kind != GW_PLANNER_ANCHOR || plan->start != GW_PLANNER_FROM_FALLBACK);
+		missing_bytes += o->bytes - o->stored_bytes;
+		at = o->to;
+	}
+	REQUIRE(missing_bytes == plan->missing_bytes);
+	REQUIRE(may_be_held_back || is_same(at, current(facts.newest)) == !plan->falls_short);
+	REQUIRE(!plan->falls_short || !leads_to_newest(plan, facts.position, 0));
+}
+
+static void check_order(const struct gw_planner_plan *plan)
+{
+	uint64_t last_urgency = UINT64_MAX, least_urgency = UINT64_MAX;
+	size_t fetched = 0, held_back = 0;
+
+	for (size_t k = 0; k < plan->chain.length; k++) {
+		const size_t i = plan->chain.objects[k];
+		const uint64_t urgency = plan->uses[i].urgency;
+
+		if (objects[i].copy == GW_PLANNER_COMPLETE)
+			continue;
+		REQUIRE(fetched ? !urgency || !held_back : urgency && i == plan->front);
+		fetched += urgency != 0;
+		held_back += !urgency;
+		least_urgency = urgency ? gw_min_u64(least_urgency, urgency) : least_urgency;
+		if (urgency && objects[i].kind != GW_PLANNER_ANCHOR) {
+			REQUIRE(urgency < last_urgency);
+			last_urgency = urgency;
+		}
+	}
+	REQUIRE(fetched <= GW_PLANNER_WINDOW);
+	for (size_t i = 0; i < facts.count; i++)
+		if (!plan->uses[i].is_own && objects[i].copy != GW_PLANNER_COMPLETE && plan->uses[i].urgency)
+			REQUIRE(plan->uses[i].is_kept && !held_back && plan->uses[i].urgency < least_urgency);
+}
+
+static void check_start(const struct gw_planner_plan *plan)
+{
+	const int is_patience_over = facts.memory.give_up_ns && facts.now_ns >= facts.memory.give_up_ns;
+
+	if (plan->start == GW_PLANNER_FROM_POSITION)
+		return;
+	REQUIRE(!leads_to_newest(plan, facts.position, is_patience_over));
+	REQUIRE(is_patience_over || (!facts.lacks_patches && !facts.lacks_bridges));
+	REQUIRE(plan->start != GW_PLANNER_FROM_FALLBACK || facts.fallback.run);
+}
+
+static void check_builds(const struct gw_planner_plan *plan)
+{
+	struct gw_planner_version at = plan->builds_from_base ? objects[0].to : (struct gw_planner_version){0};
+
+	for (size_t i = 0; i < facts.count; i++) {
+		const struct gw_planner_use *use = &plan->uses[i];
+
+		REQUIRE(!use->is_deleted || !(use->is_own || use->is_kept || use->is_source || use->urgency));
+		REQUIRE(!use->is_awaited || !use->urgency);
+	}
+	if (plan->build == NONE)
+		return;
+	REQUIRE(!facts.is_building && plan->uses[plan->build].is_awaited);
+	for (size_t k = 0; k < plan->sources.length; k++) {
+		const size_t i = plan->sources.objects[k];
+
+		REQUIRE(objects[i].copy == GW_PLANNER_COMPLETE && plan->uses[i].is_source &&
+			is_same(objects[i].from, at));
+		at = objects[i].to;
+	}
+	REQUIRE(is_same(at, objects[plan->build].to));
+}
+
+START_TEST(random_facts_keep_the_invariants)
+{
+	int starts[3] = {0}, builds = 0, deletions = 0;
+
+	gw_rng_init(&rng, unit_seed());
+	for (round_number = 0; round_number < ROUNDS; round_number++) {
+		struct gw_planner_plan plan;
+
+		draw_facts();
+		REQUIRE(!gw_planner_make_plan(&facts, &plan));
+		check_chain(&plan);
+		check_order(&plan);
+		check_start(&plan);
+		check_builds(&plan);
+		starts[plan.start]++;
+		builds += plan.build != NONE;
+		deletions += plan.uses[0].is_deleted;
+		gw_planner_free_plan(&plan);
+	}
+	ck_assert(starts[0] && starts[1] && starts[2] && builds && deletions);
+}
+END_TEST
+
+/* --- A slow link --- */
+
+enum { PATCH_BYTES = 1000000, MODEL_PATCHES = 30, STEPS = 700 };
+
+/* Every fourth step brings a cumulative patch, which replaces the one before, and every twelfth an anchor. */
+static void publish_step(void)
+{
+	const struct gw_planner_version newest = current(++facts.newest);
+	const uint64_t since_anchor = facts.newest - objects[facts.anchor].to.number;
+
+	add(GW_PLANNER_PATCH, current(facts.newest - 1), newest, PATCH_BYTES);
+	if (since_anchor == 12)
+		facts.anchor = add_anchor(newest, 1ull * MODEL_PATCHES * PATCH_BYTES);
+	else if (since_anchor % 4 == 0)
+		add(GW_PLANNER_PATCH, objects[facts.anchor].to, newest, since_anchor * PATCH_BYTES / 2);
+}
+
+/* The link shares its bytes equally among everything that is being fetched. Returns how many are left. */
+static uint64_t transfer(const struct gw_planner_plan *plan, uint64_t bytes)
+{
+	uint64_t count = 0, share = UINT64_MAX;
+
+	for (size_t i = 0; i < facts.count; i++) {
+		objects[i].was_front = i == plan->front;
+		objects[i].was_fetched = plan->uses[i].urgency && objects[i].copy != GW_PLANNER_COMPLETE;
+		count += objects[i].was_fetched;
+		if (objects[i].was_fetched)
+			share = gw_min_u64(share, objects[i].bytes - objects[i].stored_bytes);
+	}
+	share = count ? gw_min_u64(share, bytes / count) : 0;
+	for (struct gw_planner_object *o = objects; o < objects + facts.count; o++) {
+		o->stored_bytes += o->was_fetched ? share : 0;
+		if (o->was_fetched)
+			o->copy = o->stored_bytes == o->bytes ? GW_PLANNER_COMPLETE : GW_PLANNER_PARTIAL;
+	}
+	return share ? bytes - share * count : 0;
+}
+
+/* The longest wait is for two anchors, of which one is abandoned, and for the patches that are fetched beside them. */
+START_TEST(a_host_advances_on_any_link)
+{
+	const uint64_t percent = (uint64_t[]){20, 45, 70, 95}[_i / 2];
+	uint64_t advanced_at = 0, advances = 0;
+
+	begin();
+	facts.anchor = add_anchor(current(0), 1ull * MODEL_PATCHES * PATCH_BYTES);
+	facts.position = _i % 2 ? current(0) : facts.position;
+	facts.keeps_for_newcomers = 1;
+	while (facts.newest < STEPS) {
+		publish_step();
+		for (uint64_t left = PATCH_BYTES * percent / 100; left;) {
+			struct gw_planner_plan plan;
+
+			REQUIRE(!gw_planner_make_plan(&facts, &plan) && plan.start == GW_PLANNER_FROM_POSITION);
+			facts.memory = plan.memory;
+			if (!is_same(plan.stored, facts.position)) {
+				facts.position = plan.stored;
+				advanced_at = facts.newest;
+				advances++;
+			}
+			left = transfer(&plan, left);
+			gw_planner_free_plan(&plan);
+		}
+		ck_assert_uint_le((facts.newest - advanced_at) * percent / 100, 2 * MODEL_PATCHES);
+	}
+	ck_assert_uint_gt(advances, 0);
+	ck_assert_uint_ge(facts.position.number, STEPS * percent / 100 / 2);
+}
+END_TEST
+
+static Suite *suite(void)
+{
+	Suite *s = suite_create("planner");
+	TCase *t = tcase_create("properties");
+
+	tcase_set_timeout(t, 0);
+	tcase_add_test(t, random_facts_keep_the_invariants);
+	tcase_add_loop_test(t, a_host_advances_on_any_link, 0, 8);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(suite)
