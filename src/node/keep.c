@@ -14,6 +14,7 @@ enum { OBJECTS_HIGH = 1024, LOW_EIGHTHS = 7 }; /* each takes two descriptors */
 _Static_assert((int)GW_SWARM_OBJECTS_MAX >= (int)GW_BOARD_MANIFESTS_MAX, "what the board knows the swarm can follow");
 #define BUSY_NS (60 * GW_MESH_SECOND) /* since somebody asked for a piece of it */
 #define NOWHERE_NS (60 * GW_MESH_SECOND)
+#define DISOWNED_NS (4 * GW_MESH_SECOND)
 
 /* One that may go. */
 struct spare {
@@ -67,6 +68,18 @@ static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 	return o->wanted && !o->whole && o->here_ns && now >= o->here_ns + NOWHERE_NS;
 }
 
+/* Nobody has to keep what a head no longer lists of an earlier run, so the publisher's answer is believed soon. */
+static int is_lost_with_its_run(struct gw_node *n, const struct gw_manifest *m, const struct gw_swarm_object *o,
+				uint64_t now)
+{
+	const struct gw_head *h = o->wanted && !o->whole ? gw_board_head(n->board, m->policy) : NULL;
+
+	if (!h || !memcmp(h->run, m->run, sizeof h->run))
+		return 0;
+	n->keep_ns = gw_min_u64(n->keep_ns, now + DISOWNED_NS / 2);
+	return o->is_disowned && now >= o->here_ns + DISOWNED_NS;
+}
+
 /* From the newest anchor, over its skip, to the newest version. */
 static int is_on_newest_way(const struct gw_head *h, const struct gw_manifest *m)
 {
@@ -117,7 +130,8 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		s->count++;
 		s->bytes += room_of(o.manifest);
 		(void)gw_swarm_object(n->swarm, &o.manifest->id, &w);
-		if (!all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now))
+		if (is_lost_with_its_run(n, o.manifest, &w, now) ||
+		    (!all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now)))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
 		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
 			err = note(s, &o);

@@ -39,7 +39,8 @@ static int is_as_far_and_available(struct destination a, struct destination b)
 }
 
 /* The position is a dead end if a fresh start gets farther, or as far without an object that nobody sends. A fresh
- * start is expensive, so whatever may still appear is waited for. Returns the search that finds the chain. */
+ * start is expensive, so whatever may still appear is waited for, except for objects of earlier runs. Returns the
+ * search that finds the chain. */
 static struct search choose_start(struct planner *p)
 {
 	const struct gw_planner_facts *facts = p->facts;
@@ -66,8 +67,9 @@ static struct search choose_start(struct planner *p)
 	}
 	if (!memory->give_up_ns)
 		memory->give_up_ns = facts->now_ns + GW_PLANNER_PATIENCE_NS;
-	memory->has_given_up |= facts->now_ns >= memory->give_up_ns ||
-				(is_farther(fresh, onward) && !facts->lacks_patches && !facts->lacks_bridges);
+	memory->has_given_up |=
+		facts->now_ns >= memory->give_up_ns || ((is_farther(fresh, onward) || !is_current(facts->position)) &&
+							!facts->lacks_patches && !facts->lacks_bridges);
 	if (!memory->has_given_up)
 		return search;
 	p->plan->start = fresh_start;

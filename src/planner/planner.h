@@ -14,8 +14,8 @@
  * 3. Whatever is fetched for other hosts is less urgent than the chain, and waits while the chain exceeds the window.
  * 4. A front that has begun to arrive is abandoned for a larger one at most once before a front is complete. So a host
  *    advances on any link, however quickly new anchors and cumulative patches appear.
- * 5. The engines go back to an older version only if nothing leads on from their position, and missing manifests or
- *    objects have had GW_PLANNER_PATIENCE_NS to appear.
+ * 5. The engines go back to an older version only if nothing that anybody sends leads on from their position. Missing
+ *    manifests, and objects of the current run, first get GW_PLANNER_PATIENCE_NS to appear.
  * 6. An object is built only from complete objects, and is not fetched meanwhile. Nothing that is needed is deleted.
  */
 #ifndef GW_PLANNER_PLANNER_H

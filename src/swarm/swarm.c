@@ -326,6 +326,20 @@ void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t bord
 
 /* --- looking in --- */
 
+static int is_disowned(const struct object *o)
+{
+	int by_publisher = 0;
+
+	for (size_t i = 0; i < o->holder_count; i++) {
+		const struct holder *h = o->holders[i];
+
+		if (h->whole || h->count > o->have)
+			return 0;
+		by_publisher |= h->peer->publishes && h->answered && h->unknown;
+	}
+	return by_publisher;
+}
+
 int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, struct gw_swarm_object *out)
 {
 	const struct object *o = gw_swarm_object_get(s, object->b);
@@ -341,6 +355,7 @@ int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, st
 	out->wanted = o->key != 0;
 	for (f = o->flights; f; f = f->next)
 		out->in_flight++;
+	out->is_disowned = is_disowned(o);
 	return 0;
 }
 

@@ -48,7 +48,7 @@ def rewind(fleet: Fleet, directory: Path, version: int) -> str:
 
 def await_newest(fleet: Fleet, host: Host) -> None:
     newest = seed(fleet.trainer, "status")
-    fleet.lab.wait("the host serves the newest version", 120,
+    fleet.lab.wait("the host serves the newest version", 55,  # Before it would give up on an object that merely seems slow.
                    lambda: [host.must_status()["engine"][key] for key in ("run", "served")] == [newest["run"], newest["version"]])
     fleet.wait_served(newest["version"])
     fleet.prove(newest["version"])
@@ -91,18 +91,22 @@ def a_host_without_room_for_an_anchor_goes_back_to_its_base() -> None:
         assert not any(o["kind"] == "anchor" and o["have"] for o in host.objects(POLICY))
 
 
-def a_lagging_host_follows_rewinds() -> None:
+def a_host_follows_rewinds_whose_bridges_are_gone() -> None:
+    """The trainer's store is too small for earlier runs, but their manifests are still known."""
     with Lab(BUILD, ["eu", "us"], [POLICY], KEEP) as lab:
-        fleet, host, versions = begin(lab, 0.6, rate="100K")
-        for version in versions[1:7]:
+        fleet, host, versions = begin(lab, 0.6, disk="1")
+        fleet.publish(versions[1])
+        fleet.wait_served(1)
+        host.stop()
+        for version in versions[2:7]:
             fleet.publish(version)
-        for number in 4, 3, 2:
+        for number in 5, 4, 3:
             rewind(fleet, versions[number], number)
-            fleet.publish(versions[number + 3])
+        lab.wait("the trainer evicts the earlier runs", 60, lambda: not fleet.trainer.holds(POLICY, 6))
+        host.start()
         await_newest(fleet, host)
-        assert not host.log_has("object_unavailable")
 
 
 if __name__ == "__main__":
     main(lambda: together(a_thin_link_is_used_in_order, a_host_without_room_for_an_anchor_goes_back_to_its_base,
-                          a_lagging_host_follows_rewinds))
+                          a_host_follows_rewinds_whose_bridges_are_gone))

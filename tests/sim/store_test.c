@@ -186,10 +186,13 @@ static void ends_what_it_replaces(uint64_t seed, const char *story, uint16_t kin
 	}
 	s->hosts[host].expected_dead = 1;
 	sim_restart(s, host);
-	sim_run(s, 4 * SECOND);
-	gw_swarm_totals(gw_node_swarm(sim_node(&s->hosts[host])), &t);
-	before = t.rx_bytes;
-	SIM_CHECK(s, &s->hosts[host], before > PIECE && before < 4 * PIECES * PIECE, "the shorter way comes too early or too late: %llu",
+	before = 0;
+	for (int i = 0; i < 100 && before <= PIECE; i++) { /* A skip is of no use once the first step is applied. */
+		sim_run(s, SECOND / 10);
+		gw_swarm_totals(gw_node_swarm(sim_node(&s->hosts[host])), &t);
+		before = t.rx_bytes;
+	}
+	SIM_CHECK(s, &s->hosts[host], before > PIECE && before < PIECES * PIECE, "the shorter way comes too early or too late: %llu",
 		  (unsigned long long)before);
 	before += t.in_flight_bytes; /* too late to be taken back */
 	shorter = sim_publish(s, TRAINER, kind, kind == GW_KIND_ANCHOR ? 8 : 0, 8, PIECES);

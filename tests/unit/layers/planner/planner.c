@@ -206,7 +206,8 @@ static void check_start(const struct gw_planner_plan *plan)
 
 	if (plan->start == GW_PLANNER_FROM_POSITION)
 		return;
-	REQUIRE(!leads_to_newest(plan, facts.position, is_patience_over));
+	REQUIRE(!leads_to_newest(plan, facts.position,
+				 is_patience_over || facts.position.run != GW_PLANNER_CURRENT_RUN));
 	REQUIRE(is_patience_over || (!facts.lacks_patches && !facts.lacks_bridges));
 	REQUIRE(plan->start != GW_PLANNER_FROM_FALLBACK || facts.fallback.run);
 }
