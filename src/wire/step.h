@@ -53,7 +53,7 @@ enum gw_event_kind {
 	/* Between two hosts there is one link, usable by both, while either has asked to keep it. LINK_DOWN ends
 	 * what both asked: who still wants it asks again. */
 	GW_EV_BLOCKS_LOST,  /* host: one of the link's bulk connections has ended, perhaps with blocks on their way */
-	GW_EV_LEAVE,        /* this host is about to stop: say good-bye */
+	GW_EV_LEAVE,        /* this host is about to stop: say good-bye; or host, which is dead, has left for good */
 	GW_EV_HEALTH,       /* key, msg (a ctl_mesh, or NULL for all): how is the mesh? answered by the action HEALTH */
 	GW_EV_MEMBER_RECORD,/* record, host, key: a verified member record; answers VERIFY_MEMBER, or host is
 	                     * GW_HOST_NONE and it comes from the join socket or is this host's own, renewed */
