@@ -242,7 +242,7 @@ const char *godwit_engine_error(const struct godwit_engine *e);
  * A version is published when all ranks have ended it and every element was put; else all get the same error, which names
  * the rank or tensor. Any error of these calls gives the version up. The publisher stays usable: the next begin
  * connects again, also to a daemon that was restarted. Error -86 alone leaves open whether the version was published: put
- * it again under its number.
+ * it again under its number. If the daemon dies and comes back, the library sends the version again by itself.
  */
 
 #define GODWIT_VERSION_NEXT UINT64_MAX

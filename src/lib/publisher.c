@@ -1,5 +1,6 @@
 #include "lib/publisher.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -54,6 +55,9 @@ int godwit_publisher_new(struct godwit_publisher **out, const struct godwit_publ
 	p->local = !p->info.secret[0];
 	p->newest = GODWIT_VERSION_UNKNOWN;
 	p->pid = getpid();
+	p->writer.p = p->batch;
+	p->writer.send = gw_put_keep_batch;
+	p->writer.ctx = p;
 	p->progress.enabled = p->info.progress && !p->info.rank && gw_bar_has_terminal();
 	*out = p;
 	return 0;
@@ -77,6 +81,7 @@ void godwit_publisher_abort(struct godwit_publisher *p, const char *reason)
 	char clean[401];
 
 	m.u.pub_abort.text = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, reason ? reason : "")};
+	(void)gw_put_unwatch(p);
 	if (p->channel)
 		(void)gw_channel_send(p->channel, &m, -1);
 	gw_put_disconnect(p);
@@ -92,28 +97,47 @@ static int outcome(struct godwit_publisher *p, int err)
 	return err;
 }
 
-int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
+static int is_waiting(const struct godwit_publisher *p)
+{
+	return p->version.stage == GW_STAGE_ENDED || (p->version.stage != GW_STAGE_FILLING && p->state > GW_PUT_OPEN);
+}
+
+static int await_answer(struct godwit_publisher *p, int timeout_ms)
 {
 	uint64_t began = gw_clock_mono_ns();
-	int err = 0, waited = p->state > GW_PUT_OPEN;
+	int err = gw_put_unwatch(p), waited = is_waiting(p);
 
-	p->why.text[0] = 0;
-	for (int left = timeout_ms; !err && p->state > GW_PUT_OPEN;) {
+	if (!err)
+		p->why.text[0] = 0;
+	for (int left = timeout_ms; !err && is_waiting(p) && p->state != GW_PUT_ANSWERED;) {
 		err = gw_put_hear(p, left);
 		if (timeout_ms >= 0 && (left = timeout_ms - (int)((gw_clock_mono_ns() - began) / 1000000)) <= 0)
 			break;
 	}
-	if (waited && p->state <= GW_PUT_OPEN)
+	if (p->state == GW_PUT_ANSWERED)
+		gw_put_take_answer(p);
+	else if (p->state == GW_PUT_AWAY)
+		(void)snprintf(p->note, sizeof p->note, "the daemon at %.160s has ended; waiting until it is back",
+			       p->info.daemon);
+	if (waited && !is_waiting(p))
 		gw_bar_erase(&p->progress.bar);
-	return err ? outcome(p, err) : p->state <= GW_PUT_OPEN;
+	return err ? outcome(p, err) : !is_waiting(p);
+}
+
+int godwit_publisher_wait(struct godwit_publisher *p, int timeout_ms)
+{
+	const int result = await_answer(p, timeout_ms);
+
+	gw_put_watch(p);
+	return result;
 }
 
 /* What every call begins with. */
 static int reach(struct godwit_publisher *p, enum gw_put_state state)
 {
-	int err = godwit_publisher_wait(p, -1);
+	int err = await_answer(p, -1);
 
-	if (err < 0 || p->state == state)
+	if (err < 0 || (p->version.stage == GW_STAGE_FILLING) == (state == GW_PUT_OPEN))
 		return err < 0 ? err : 0;
 	return gw_diag_set(&p->why, GW_ESTATE, "%s",
 			   state == GW_PUT_OPEN ? "no version is open: none was begun, or it was aborted"
@@ -132,32 +156,32 @@ int godwit_publisher_connect(struct godwit_publisher *p)
 			gw_put_disconnect(p);
 		p->why.text[0] = 0;
 	}
+	if (!p->channel)
+		gw_put_progress_begin(p, 0);
 	return outcome(p, err || p->channel ? err : gw_put_connect(p));
 }
 
 int godwit_publisher_begin(struct godwit_publisher *p, uint64_t version, unsigned flags)
 {
-	struct gw_msg m = {.type = GW_MSG_pub_begin};
+	struct gw_m_pub_begin m = {.version = version,
+				   .partial = (flags & GODWIT_PARTIAL) != 0,
+				   .rewind = (flags & GODWIT_REWIND) != 0,
+				   .timeout_ms = p->info.timeout_ms,
+				   .wants_preview = 1};
 	int err = godwit_publisher_connect(p);
 
-	/* Also one that fails counts, as it does for the other ranks. */
-	m.u.pub_begin = (struct gw_m_pub_begin){.turn = ++p->turn,
-						.version = version,
-						.partial = (flags & GODWIT_PARTIAL) != 0,
-						.rewind = (flags & GODWIT_REWIND) != 0,
-						.timeout_ms = p->info.timeout_ms};
-	if (!err)
+	m.turn = ++p->turn; /* Also one that fails counts, as it does for the other ranks. */
+	if (!err && (p->state != GW_PUT_AWAY || !p->welcomed))
 		err = reach(p, GW_PUT_IDLE);
-	if (!err && flags & GODWIT_REWIND)
-		err = version == GODWIT_VERSION_NEXT
-			      ? gw_diag_set(&p->why, GW_EINVAL, "rewinding needs the number of the version to go back to")
-			      : gw_put_check_rewind(p);
+	if (!err && m.rewind && version == GODWIT_VERSION_NEXT)
+		err = gw_diag_set(&p->why, GW_EINVAL, "rewinding needs the number of the version to go back to");
 	if (!p->may_have_rewound)
-		memcpy(m.u.pub_begin.run, p->result.run, sizeof p->result.run);
+		memcpy(m.run, p->result.run, sizeof p->result.run);
 	p->flags = flags;
-	p->state = GW_PUT_BEGIN;
-	gw_put_progress_begin(p, m.u.pub_begin.partial);
-	return outcome(p, err ? err : gw_put_send(p, &m));
+	gw_put_progress_begin(p, m.partial);
+	if (!err)
+		p->version = (struct gw_put_version){.stage = GW_STAGE_ASKED, .begin = m};
+	return outcome(p, err || p->state == GW_PUT_AWAY ? err : gw_put_begin(p));
 }
 
 static int put_checked(struct godwit_publisher *p, const struct godwit_part *part)
@@ -193,13 +217,17 @@ int godwit_publisher_end(struct godwit_publisher *p)
 		err = gw_put_check_format(p);
 	if (!err)
 		err = gw_batch_flush(&p->writer);
+	p->version.stage = GW_STAGE_ENDED;
+	if (p->version.losses) /* The next daemon needs the memory. */
+		(void)gw_shm_unmap(&p->base);
 	if (!err)
-		err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+		err = gw_put_send_batches(p);
 	if (!err && !p->progress.partial)
 		p->progress.previous_bytes = p->progress.put_bytes;
 	p->may_have_rewound |= !err && p->flags & GODWIT_REWIND;
 	gw_bar_erase(&p->progress.bar); /* the caller need not wait for the answer */
-	p->state = GW_PUT_END;
+	if (!err)
+		gw_put_watch(p);
 	return outcome(p, err);
 }
 

@@ -1,8 +1,10 @@
 /* Inside a publisher: publisher.c has the calls of godwit.h, publisher_link.c the connection, publisher_put.c tensors,
- * publisher_project.c masters, publisher_rename.c experts and other names, publisher_work.c threads. */
+ * publisher_project.c masters, publisher_rename.c experts and other names, publisher_work.c threads, and
+ * publisher_resend.c what lets a version outlive its daemon. */
 #ifndef GW_LIB_PUBLISHER_H
 #define GW_LIB_PUBLISHER_H
 
+#include <pthread.h>
 #include <sys/types.h>
 
 #include "base/arena.h"
@@ -21,6 +23,31 @@ enum gw_put_state {
 	GW_PUT_BEGIN,
 	GW_PUT_LIST,
 	GW_PUT_END,
+	GW_PUT_AWAY,	 /* There is no connection, and the daemon is expected back. */
+	GW_PUT_ANSWERED, /* The version is published, and the caller has yet to be told. */
+};
+
+/* How far the caller is with a version. After a restart of the daemon, the connection has to catch up with that. */
+enum gw_put_stage { GW_STAGE_NONE, GW_STAGE_ASKED, GW_STAGE_FILLING, GW_STAGE_ENDED };
+
+/* All that is needed to send the version at hand again (proto/PUBLISH.md, "When the daemon dies"). */
+struct gw_put_version {
+	enum gw_put_stage stage;
+	struct gw_m_pub_begin begin;
+	uint8_t base_manifest[32];
+	struct gw_wr batches; /* each after its length in 4 bytes */
+	size_t sent_bytes;    /* of those, on this connection */
+	int is_incomplete;    /* They were too many, so those that were sent have been dropped. */
+	int may_be_published; /* A daemon has been sent the receipt. */
+	unsigned losses;      /* of connections on which it was begun */
+	struct gw_m_ctl_published answer; /* or its preview */
+	char note[256];
+};
+
+/* A thread that looks after the connection between two calls. It changes nothing that the accessors of godwit.h read. */
+struct gw_put_watcher {
+	pthread_t thread;
+	int is_running, stop_fd, err;
 };
 
 /* A rank on another host has no base to map, so it keeps what it put last. */
@@ -75,9 +102,15 @@ struct godwit_publisher {
 	struct gw_channel *channel; /* NULL: none */
 	enum gw_put_state state;
 	uint64_t pinged_ns; /* 0: no ping is out */
+	uint64_t instance;  /* of the daemon that has last welcomed this rank */
+	uint64_t lost_ns;   /* since when the daemon is expected back, or 0 */
+	int lost_err;
+	int is_broken; /* Nothing can be sent, but answers may be left to read. */
+	struct gw_put_watcher watcher;
 	struct gw_shm ring;
 	struct gw_batch_writer writer;
-	uint64_t sent, taken; /* batches of this version */
+	uint8_t batch[GW_BATCH_MAX]; /* the writer's */
+	uint64_t sent, taken;	     /* batches of this version */
 	/* the base */
 	uint64_t base_id, newest;
 	struct gw_shm base;
@@ -85,6 +118,7 @@ struct godwit_publisher {
 	struct gw_put_tensor *tensors;
 	uint32_t count, listed;
 	/* versions */
+	struct gw_put_version version;
 	uint64_t turn, published_turn;
 	uint8_t manifest[32]; /* that was published in that turn */
 	struct godwit_published result;
@@ -104,6 +138,23 @@ int gw_put_check_rewind(struct godwit_publisher *p);
 int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m);
 /* Hears the daemon once; 0 also where it said nothing in that time, or within a second. */
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms);
+/* Sends the version's pub_begin. */
+int gw_put_begin(struct godwit_publisher *p);
+/* Sends as many of the version's batches as there is room for, and after the last one the receipt. */
+int gw_put_send_batches(struct godwit_publisher *p);
+/* Makes the answer that has come the publisher's result. */
+void gw_put_take_answer(struct godwit_publisher *p);
+
+/* --- publisher_resend.c --- */
+/* The `send` of the publisher's writer. */
+int gw_put_keep_batch(void *publisher, struct gw_batch_writer *w);
+void gw_put_forget_version(struct godwit_publisher *p);
+/* The connection has failed, or could not be made. Returns whether to wait for the daemon. */
+int gw_put_expects_daemon(struct godwit_publisher *p, int err);
+/* Starts the watcher if a version is open or ended. */
+void gw_put_watch(struct godwit_publisher *p);
+/* Stops it, and returns the error that it has met. */
+int gw_put_unwatch(struct godwit_publisher *p);
 
 /* --- publisher_put.c --- */
 int gw_put_take_base(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd);

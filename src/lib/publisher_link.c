@@ -1,4 +1,5 @@
 /* A publisher's connection: making it, batches out, answers in. */
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,11 +15,11 @@
 #include "trust/key.h"
 
 enum { PING_MS = 1000, PATIENCE_MS = 3000 }; /* a daemon on a busy host is given so long in any case */
+enum { REDIAL_MS = 100, KEPT_LEAST_BYTES = 1 << 30 };
 
-/* The connection failed, and the daemon did not say why. */
-static int lost(struct godwit_publisher *p, int err)
+static int give_up(struct godwit_publisher *p, int err)
 {
-	if (p->state == GW_PUT_END)
+	if (p->version.may_be_published)
 		return gw_diag_set(
 			&p->why, GW_EDOUBT,
 			"the daemon did not confirm that version %llu was published (%s); publish it again with the "
@@ -26,7 +27,7 @@ static int lost(struct godwit_publisher *p, int err)
 			(unsigned long long)p->result.version, gw_err_text(err));
 	return gw_diag_set(&p->why, GW_EUNREACH, "cannot communicate with the daemon at %s: %s%s",
 			   p->info.daemon, gw_err_text(err),
-			   p->state != GW_PUT_HELLO ? ""
+			   p->state != GW_PUT_HELLO || p->version.losses ? ""
 			   : p->local		    ?
 				"; check that godwitd is running with publish.policy set, and that this user may use "
 				"its socket; `godwit up --publish POLICY` starts such a daemon"
@@ -35,11 +36,33 @@ static int lost(struct godwit_publisher *p, int err)
 					"secret its publish.secret");
 }
 
+static void hang_up(struct godwit_publisher *p)
+{
+	gw_channel_free(p->channel);
+	(void)gw_shm_unmap(&p->ring);
+	if (p->version.stage != GW_STAGE_FILLING)
+		(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */
+	p->channel = NULL;
+	p->pinged_ns = 0;
+	p->is_broken = 0;
+}
+
+/* The connection failed, and the daemon did not say why. Returns 0 if the daemon is expected back. */
+static int lost(struct godwit_publisher *p, int err)
+{
+	if (!gw_put_expects_daemon(p, err))
+		return give_up(p, p->version.losses ? p->lost_err : err);
+	hang_up(p);
+	p->state = GW_PUT_AWAY;
+	return 0;
+}
+
 /* --- in --- */
 
 static int list_on(struct godwit_publisher *p)
 {
 	p->state = p->listed < p->count ? GW_PUT_LIST : GW_PUT_OPEN;
+	p->version.stage = p->state == GW_PUT_OPEN ? GW_STAGE_FILLING : GW_STAGE_ASKED;
 	return p->state == GW_PUT_OPEN
 		       ? 0
 		       : gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_list, .u.pub_list.first = p->listed});
@@ -52,44 +75,96 @@ int gw_put_check_rewind(struct godwit_publisher *p)
 					       "the daemon is too old to rewind a run; upgrade it, or choose a new run name");
 }
 
+int gw_put_begin(struct godwit_publisher *p)
+{
+	if (p->version.begin.rewind && gw_put_check_rewind(p))
+		return GW_EVERSION;
+	p->state = GW_PUT_BEGIN;
+	return gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_begin, .u.pub_begin = p->version.begin});
+}
+
+/* The batches are changes to one base, and mean nothing on another. A daemon that has lost only this connection has
+ * already failed the version for all ranks. */
+static int resume_version(struct godwit_publisher *p, const struct gw_m_pub_welcome *m, int is_same_daemon)
+{
+	const struct gw_put_version *v = &p->version;
+
+	if (v->answer.is_preview && !memcmp(m->manifest, v->answer.manifest, sizeof m->manifest)) {
+		p->state = GW_PUT_ANSWERED;
+		return 0;
+	}
+	if (v->is_incomplete || (v->losses && is_same_daemon) ||
+	    (v->stage != GW_STAGE_ASKED && memcmp(m->manifest, v->base_manifest, sizeof m->manifest)))
+		return give_up(p, p->lost_err);
+	return gw_put_begin(p);
+}
+
 static int welcomed(struct godwit_publisher *p, const struct gw_m_pub_welcome *m)
 {
+	const int is_same_daemon = m->instance == p->instance;
+
+	p->instance = m->instance;
+	p->lost_ns = 0;
 	p->daemon_rewinds = m->knows_rewind;
+	if (p->version.stage != GW_STAGE_NONE)
+		return resume_version(p, m, is_same_daemon);
 	if (!p->welcomed && p->info.flags & GODWIT_REWIND && gw_put_check_rewind(p))
 		return GW_EVERSION;
 	p->newest = m->newest;
+	if (!p->welcomed) /* A trainer that connects again knows which run it continues. */
+		(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
 	p->welcomed = 1;
-	(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
 	p->state = GW_PUT_IDLE;
 	return 0;
 }
 
 static int begun(struct godwit_publisher *p, const struct gw_m_pub_begun *m, int fd)
 {
-	int err = gw_put_take_base(p, m, fd);
+	struct gw_put_version *v = &p->version;
+	int err;
 
+	p->sent = p->taken = v->sent_bytes = 0;
+	if (v->stage != GW_STAGE_ASKED) {
+		if (memcmp(m->manifest, v->base_manifest, sizeof m->manifest) || m->version != p->result.version)
+			return give_up(p, p->lost_err);
+		p->state = GW_PUT_OPEN;
+		return gw_put_send_batches(p);
+	}
+	err = gw_put_take_base(p, m, fd);
+	memcpy(v->base_manifest, m->manifest, sizeof m->manifest);
+	gw_wr_init(&v->batches, gw_max_u64(KEPT_LEAST_BYTES, m->base_bytes / 4 / p->info.ranks));
 	p->result = (struct godwit_published){.version = m->version};
 	memcpy(p->result.run, m->run, sizeof m->run);
 	p->newest = m->from;
-	p->sent = p->taken = p->writer.compared = p->writer.n = 0;
-	p->writer.p = p->ring.p;
+	p->writer.compared = p->writer.n = 0;
 	return err ? err : list_on(p);
 }
 
 static int published(struct godwit_publisher *p, const struct gw_m_ctl_published *m)
 {
+	p->version.answer = *m;
+	(void)snprintf(p->version.note, sizeof p->version.note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
+	if (!m->is_preview)
+		p->state = GW_PUT_ANSWERED;
+	return 0;
+}
+
+void gw_put_take_answer(struct godwit_publisher *p)
+{
+	const struct gw_m_ctl_published *m = &p->version.answer;
+
 	memcpy(p->result.run, m->run, sizeof m->run);
 	p->may_have_rewound = 0;
 	p->result.changed = m->changed;
 	p->result.elements = m->elements;
 	p->result.patch_bytes = m->patch_bytes;
 	p->result.already = m->already;
-	(void)snprintf(p->note, sizeof p->note, "%.*s", (int)m->note.n, m->note.n ? m->note.p : "");
+	memcpy(p->note, p->version.note, sizeof p->note);
 	p->newest = m->version;
 	p->published_turn = p->turn;
 	memcpy(p->manifest, m->manifest, sizeof p->manifest);
 	p->state = GW_PUT_IDLE;
-	return 0;
+	gw_put_forget_version(p);
 }
 
 static int refused(struct godwit_publisher *p, const struct gw_m_ctl_reply *m)
@@ -117,7 +192,7 @@ static int take(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 		err = p->state == GW_PUT_LIST ? gw_put_take_tensors(p, &m->u.pub_tensors) : GW_ESTATE;
 		return err ? err : list_on(p);
 	case GW_MSG_pub_taken:
-		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? 0 : GW_ESTATE;
+		return p->taken < p->sent && m->u.pub_taken.batches == ++p->taken ? gw_put_send_batches(p) : GW_ESTATE;
 	case GW_MSG_ctl_published:
 		return p->state == GW_PUT_END ? published(p, &m->u.ctl_published) : GW_ESTATE;
 	default:
@@ -140,13 +215,19 @@ static int mind_silence(struct godwit_publisher *p)
 int gw_put_hear(struct godwit_publisher *p, int timeout_ms)
 {
 	struct gw_msg m;
-	int fd, err = gw_seq_wait(gw_channel_fd(p->channel), 0,
-				  timeout_ms < 0 || timeout_ms > PING_MS ? PING_MS : timeout_ms);
+	int fd, err;
 
+	if (p->state == GW_PUT_AWAY) {
+		(void)poll(NULL, 0, timeout_ms < 0 || timeout_ms > REDIAL_MS ? REDIAL_MS : timeout_ms);
+		return gw_put_connect(p);
+	}
+	err = gw_seq_wait(gw_channel_fd(p->channel), 0, timeout_ms < 0 || timeout_ms > PING_MS ? PING_MS : timeout_ms);
 	if (err == GW_ETIMEOUT)
 		return p->state == GW_PUT_IDLE ? 0 : mind_silence(p);
 	if (!err)
 		err = gw_channel_receive(p->channel, &m, &fd);
+	if (err == GW_ECLOSED) /* A Unix socket reports a reset before the messages that came earlier. */
+		err = gw_channel_receive(p->channel, &m, &fd) ? err : 0;
 	if (err)
 		return err == GW_EAGAIN ? 0 : lost(p, err);
 	if (p->pinged_ns) /* it stands behind batches */
@@ -171,11 +252,12 @@ static int finish(struct godwit_publisher *p, int (*step)(struct gw_channel *c))
 
 static int send_with(struct godwit_publisher *p, const struct gw_msg *m, int fd)
 {
-	int err = gw_channel_send(p->channel, m, fd);
+	int err = p->is_broken ? 0 : gw_channel_send(p->channel, m, fd);
 
-	if (!err)
+	if (!err && !p->is_broken)
 		err = finish(p, gw_channel_flush);
-	return err ? lost(p, err) : 0;
+	p->is_broken |= err == GW_ECLOSED; /* Reading finds the end, after the daemon's last words. */
+	return err && !p->is_broken ? give_up(p, err) : 0;
 }
 
 int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m)
@@ -183,23 +265,28 @@ int gw_put_send(struct godwit_publisher *p, const struct gw_msg *m)
 	return send_with(p, m, -1);
 }
 
-/* Back-pressure: it returns when the next slot is free. */
-static int send_batch(void *ctx, struct gw_batch_writer *w)
+int gw_put_send_batches(struct godwit_publisher *p)
 {
-	struct godwit_publisher *p = ctx;
-	struct gw_msg m = {.type = GW_MSG_pub_batch};
-	int err;
+	struct gw_put_version *v = &p->version;
+	int err = 0;
 
-	if (p->local)
-		m.u.pub_batch = (struct gw_m_pub_batch){.slot = (uint32_t)(p->sent % GW_RING_SLOTS),
-							.slot_bytes = (uint32_t)w->n};
-	else
-		m.u.pub_batch.records = (struct gw_bytes){w->p, w->n};
-	err = gw_put_send(p, &m);
-	for (p->sent++; !err && p->sent - p->taken >= GW_RING_SLOTS;)
-		err = gw_put_hear(p, -1);
-	if (p->local)
-		w->p = p->ring.p + p->sent % GW_RING_SLOTS * GW_BATCH_MAX;
+	while (!err && p->state == GW_PUT_OPEN && v->sent_bytes < v->batches.n && p->sent - p->taken < GW_RING_SLOTS) {
+		const struct gw_bytes batch = {v->batches.p + v->sent_bytes + 4, gw_le32(v->batches.p + v->sent_bytes)};
+		const uint32_t slot = (uint32_t)(p->sent++ % GW_RING_SLOTS);
+		struct gw_msg m = {.type = GW_MSG_pub_batch, .u.pub_batch.records = batch};
+
+		if (p->local) {
+			memcpy(p->ring.p + (size_t)slot * GW_BATCH_MAX, batch.p, batch.n);
+			m.u.pub_batch = (struct gw_m_pub_batch){.slot = slot, .slot_bytes = (uint32_t)batch.n};
+		}
+		v->sent_bytes += 4 + batch.n;
+		err = gw_put_send(p, &m);
+	}
+	if (err || p->state != GW_PUT_OPEN || v->stage != GW_STAGE_ENDED || v->sent_bytes < v->batches.n)
+		return err;
+	err = gw_put_send(p, &(struct gw_msg){.type = GW_MSG_pub_receipt, .u.pub_receipt.batches = p->sent});
+	v->may_be_published |= !err && !p->is_broken;
+	p->state = GW_PUT_END;
 	return err;
 }
 
@@ -245,8 +332,6 @@ static int make_ring(struct godwit_publisher *p, int *fd)
 		err = gw_memfd_resize(*fd, GW_RING_BYTES);
 	if (!err)
 		err = gw_memfd_seal(*fd, GW_SEAL_SIZE);
-	p->writer.send = send_batch;
-	p->writer.ctx = p;
 	return err ? err : gw_shm_map(*fd, GW_RING_BYTES, 1, &p->ring);
 }
 
@@ -291,10 +376,9 @@ int gw_put_connect(struct godwit_publisher *p)
 	int ring = -1, err = make_ring(p, &ring);
 
 	p->state = GW_PUT_HELLO;
-	gw_put_progress_begin(p, 0);
 	if (!err)
 		err = p->local ? dial_local(p) : dial_remote(p);
-	if (!err)
+	if (!err && p->channel)
 		err = say_hello(p, ring);
 	gw_seq_close_fds(&ring, 1);
 	return err;
@@ -315,15 +399,14 @@ static void linger(struct godwit_publisher *p)
 
 void gw_put_disconnect(struct godwit_publisher *p)
 {
+	(void)gw_put_unwatch(p);
 	if (p->channel && p->pid == getpid()) /* a child of fork shares the socket */
 		linger(p);
 	gw_bar_erase(&p->progress.bar);
 	gw_put_work_stop(p, p->pid != getpid());
 	(void)gw_put_drop_held(p, NULL);
-	gw_channel_free(p->channel);
-	(void)gw_shm_unmap(&p->ring);
-	(void)gw_shm_unmap(&p->base); /* so that it goes with its daemon */
-	p->channel = NULL;
-	p->pinged_ns = 0;
+	gw_put_forget_version(p);
+	hang_up(p);
+	p->lost_ns = 0;
 	p->state = GW_PUT_IDLE;
 }

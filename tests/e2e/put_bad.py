@@ -8,7 +8,6 @@ import random
 import signal
 import socket
 import struct
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
@@ -18,7 +17,7 @@ import numpy as np
 from common import BUILD, main
 from putting import POLICY, PORT, Island, Specs, Weights, check, from_afar, refused, secret, together, trainer_host
 
-from godwit import IN_DOUBT, GodwitError, Publisher, Version
+from godwit import GodwitError, Publisher, Version
 from mesh import Host
 
 SPECS: Specs = {"a": ("BF16", (300, 400)), "b": ("F32", (64,))}
@@ -225,25 +224,22 @@ def hung_daemon(host: Host, w: Weights) -> None:
 
 
 def kills(host: Host, w: Weights, island: Island, times: int) -> None:
-    p, ends = Publisher(), []
+    p = Publisher()
     for _ in range(times):
         p.publish(w.step())
         began = time.monotonic()
         number = p.publish(w.step()).version + 1
-        killer = threading.Timer(random.uniform(0, time.monotonic() - began), host.kill)
-        killer.start()
-        try:
-            p.publish(w.step(), number)
-            told = "published"
-        except GodwitError as e:
-            told = "in doubt" if e.code == IN_DOUBT else "not published"
-        killer.join()
-        host.start()
-        was = "published" if p.publish(w, number).already else "not published"
-        check(told in (was, "in doubt"), f"the trainer was told '{told}', but it was {was}")
-        ends.append(was)
+        took = time.monotonic() - began
+        with ThreadPoolExecutor(1) as pool:
+            step = pool.submit(p.publish, w.step())
+            time.sleep(random.uniform(0, took))
+            host.kill()
+            host.start()
+        done = step.result()
+        check(done.version == number and not done.already, f"version {number} was published as {done}")
+        check(p.publish(w, number).already, "other bits were published than were put")
     island.equals(number, w)
-    print(f"{times} kills of the daemon: {ends.count('published')} after the version was durable")
+    print(f"{times} kills of the daemon, and each step was published once")
 
 
 def back_pressure(host: Host) -> None:
@@ -260,7 +256,7 @@ def back_pressure(host: Host) -> None:
             put.result()
         check(waited, "a put runs ahead of a daemon that stands still")
         check(host.publish(POLICY, w.save(host.lab.root / "large"))["already"], "other bits were published than were put")
-    with refused("closed"), Publisher().version() as v:
+    with refused("closed"), Publisher(timeout=2).version() as v:
         v.put("large", ~w["large"])
         host.stop()
     host.start()

@@ -198,7 +198,10 @@ class Publisher:
 
     def _answer(self, level: int = logging.WARNING) -> None:
         while not self._do("wait", 200):  # in between, signals are handled
-            pass
+            self._log_note(logging.WARNING)
+        self._log_note(level)
+
+    def _log_note(self, level: int) -> None:
         note, self._note = self._note, self._call("note")
         if self._note not in (note, b""):  # The same remark at every step is logged once.
             logging.getLogger("godwit").log(level, "godwit: %s", self._note.decode(errors="replace"))

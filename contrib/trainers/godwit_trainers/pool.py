@@ -4,13 +4,38 @@ from __future__ import annotations
 
 import contextlib
 import json
+import time
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from godwit import Published
 from godwit_client import bypass_proxies, urlopen
+
+T = TypeVar("T")
+
+_UNKNOWN_POOL_S = 15
+"""A pool that has never answered is waited for only this long, because its address may be wrong."""
+
+
+def _is_disconnection(error: BaseException | None) -> bool:
+    """HTTP clients wrap the error of the socket in their own."""
+    return error is not None and (isinstance(error, ConnectionError) or _is_disconnection(error.__cause__ or error.__context__))
+
+
+def across_restarts(call: Callable[[], T], seconds: float) -> T:
+    """Repeats a call to the pool, for at most that long, while its daemon is being started again."""
+    end = None
+    while True:
+        try:
+            return call()
+        except Exception as error:
+            end = end or time.monotonic() + seconds
+            if not _is_disconnection(error) or time.monotonic() > end:
+                raise
+        time.sleep(0.2)
 
 
 class Pool:
@@ -20,6 +45,7 @@ class Pool:
         self.url, self._token_file, self._timeout = url.rstrip("/"), token_file, timeout
         bypass_proxies(url)
         self._headers: dict[str, str] = {}
+        self._has_answered = False
         self._read_token()
 
     def _read_token(self) -> None:
@@ -53,6 +79,8 @@ class Pool:
         request = urllib.request.Request(self.url + path, json.dumps(body).encode(),
                                          {"Content-Type": "application/json", **self.headers})
         try:
-            urlopen(request, timeout=timeout).close()
+            across_restarts(lambda: urlopen(request, timeout=timeout).close(),
+                            self._timeout if self._has_answered else min(self._timeout, _UNKNOWN_POOL_S))
+            self._has_answered = True
         except urllib.error.HTTPError as e:
             raise RuntimeError(f"{self.url}{path} answered {e.code}: {e.read().decode(errors='replace')}") from e

@@ -24,6 +24,7 @@ from vllm.distributed.weight_transfer.factory import WeightTransferTrainerFactor
 from godwit import Published
 
 from .common import Tensors, in_background, result_of
+from .pool import across_restarts
 from .ranks import Ranks, check_model
 
 
@@ -136,10 +137,13 @@ class GodwitTrainerEngine(TrainerWeightTransferEngine[GodwitTrainerInitInfo]):
     def _have_served(self) -> Published | None:
         published = self._ranks.wait()
         if self.is_sender and published:
-            self.client.start_weight_update()
-            self.client.update_weights({"run": published.run, "version": published.version})
-            self.client.finish_weight_update()
+            across_restarts(lambda: self._update_pool(published), self._info.options.get("timeout", 600))
         return published
+
+    def _update_pool(self, published: Published) -> None:
+        self.client.start_weight_update()
+        self.client.update_weights({"run": published.run, "version": published.version})
+        self.client.finish_weight_update()
 
     def wait(self) -> None:
         """Returns when the last version is published, and on rank 0 when it is served."""

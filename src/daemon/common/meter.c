@@ -49,6 +49,7 @@ static int count_task(void *arg, size_t i, unsigned worker)
 	int err = r->task(r->arg, i, worker);
 
 	gw_meter_add(r->meter, r->task_bytes);
+	r->meter->tasks++;
 	return err;
 }
 
@@ -57,7 +58,7 @@ static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, 
 	struct gw_meter *m = pool->ctx;
 	uint64_t bytes = atomic_exchange(&m->next_run_bytes, 0);
 
-	if (!bytes || !n)
+	if (!n)
 		return m->real_pool->run(m->real_pool, n, task, arg);
 	return m->real_pool->run(m->real_pool, n, count_task, &(struct run){m, task, arg, gw_div_up(bytes, n)});
 }

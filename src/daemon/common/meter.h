@@ -17,6 +17,7 @@ struct gw_meter {
 	struct gw_pool pool, *real_pool;
 	atomic_uint activity;
 	_Atomic uint64_t began_ns, done, total, next_run_bytes;
+	_Atomic uint64_t tasks; /* that its pool has done, whether or not they count bytes */
 };
 
 /* Begins an activity of `bytes`, and returns the watch for the functions that do it, which may expect more. */

@@ -17,4 +17,5 @@ libgw_daemon_la_SOURCES += src/daemon/publish/publish.c src/daemon/publish/publi
 	src/daemon/publish/recognise.c src/daemon/publish/recognise.h src/daemon/publish/sources.c \
 	src/daemon/publish/sources.h \
 	src/daemon/publish/trainers.c src/daemon/publish/trainers.h src/daemon/publish/trainers_inside.h \
-	src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c src/daemon/publish/trainers_run.c
+	src/daemon/publish/trainers_rank.c src/daemon/publish/trainers_round.c src/daemon/publish/trainers_run.c \
+	src/daemon/publish/trainers_stall.c

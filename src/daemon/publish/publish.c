@@ -35,6 +35,7 @@ struct task {
 	size_t head_n;
 	struct gw_mirror_folder folder;
 	void (*done)(void *ctx, const struct gw_publish_result *res);
+	void (*preview)(void *ctx, const struct gw_publish_result *res);
 	void *ctx;
 };
 
@@ -484,6 +485,8 @@ static void task_done(struct gw_job *job, int err)
 	}
 	if (t->work.result.gave_up)
 		gw_publisher_lose_base(p, t->spare_version);
+	if (!err && !t->work.result.already && t->preview)
+		t->preview(t->ctx, &t->work.result);
 	if (!err && !t->work.result.already)
 		err = settle(p, t);
 	if (err && t->work.cleared)
@@ -651,6 +654,7 @@ int gw_publisher_publish(struct gw_publisher *p, const struct gw_publish_request
 	t->work.resident = &p->base;
 	t->work.watch = req->watch ? *req->watch : (struct gw_stopwatch){.since = gw_usage_now()};
 	t->done = done;
+	t->preview = req->preview;
 	t->ctx = ctx;
 	p->task = t;
 	gw_shortcuts_recall(p->shortcuts);

@@ -43,6 +43,7 @@
 struct gw_assembly;
 struct gw_config;
 struct gw_publish_job;
+struct gw_publish_result;
 struct gw_publisher;
 
 struct gw_publisher_config {
@@ -93,6 +94,8 @@ struct gw_publish_request {
 	const char *keep;   /* patterns for tensors that keep the base's bits if the directory lacks them, or NULL */
 	const char *note;   /* a remark with which the result's note begins, or NULL */
 	const struct gw_stopwatch *watch; /* has run since the version was handed over; NULL if that is now */
+	/* Is told the result just before the record that makes it true is written. May be NULL. */
+	void (*preview)(void *ctx, const struct gw_publish_result *res);
 };
 
 struct gw_publish_result {

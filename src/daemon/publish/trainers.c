@@ -232,9 +232,13 @@ int gw_trainers_new(struct gw_trainers **out, const struct gw_env *env, const st
 	t->publishers = publishers;
 	t->local = t->remote = (struct gw_listener){.all = t, .fd = -1};
 	t->tick = (struct gw_timer){.fire = tick, .ctx = t};
+	t->stall_check = (struct gw_timer){.fire = gw_trainers_check_stalls, .ctx = t};
+	t->instance = gw_fs_nonce(env->fs) | 1;
 	for (uint32_t i = 0; i < publishers->count; i++)
 		t->rounds[i] = (struct gw_round){.all = t, .publisher = publishers->v[i]};
 	err = gw_workers_new(&t->intake, env->loop, 1, CONNECTIONS_MAX, why);
+	if (!err)
+		err = gw_timer_set(env->loop, &t->stall_check, gw_trainers_in(t, TICK_MS));
 	if (!err)
 		err = gw_workers_new(&t->work, env->loop, publishers->count, 2 * GW_PUBLISHERS_MAX, why);
 	if (!err)
@@ -262,6 +266,7 @@ void gw_trainers_free(struct gw_trainers *t)
 	for (uint32_t i = 0; i < t->publishers->count; i++)
 		gw_assembly_free(t->rounds[i].assembly);
 	gw_timer_stop(t->env->loop, &t->tick);
+	gw_timer_stop(t->env->loop, &t->stall_check);
 	gw_loop_unwatch(t->local.watch);
 	gw_loop_unwatch(t->remote.watch);
 	if (t->local.fd >= 0)

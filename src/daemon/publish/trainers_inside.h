@@ -3,6 +3,7 @@
 #ifndef GW_DAEMON_TRAINERS_INSIDE_H
 #define GW_DAEMON_TRAINERS_INSIDE_H
 
+#include "base/stall.h"
 #include "daemon/publish/publish_base.h"
 #include "daemon/publish/publish_record.h"
 #include "daemon/publish/trainers.h"
@@ -62,7 +63,7 @@ struct gw_round_failure {
 	struct gw_diag why;
 };
 
-enum { GW_ROUND_FAILURES_MAX = 16 };
+enum { GW_ROUND_FAILURES_MAX = 16, GW_ROUND_LATE_BYTES = 320 };
 
 struct gw_round {
 	struct gw_job job;
@@ -85,6 +86,7 @@ struct gw_round {
 	int working;	 /* the job is under way */
 	unsigned taking; /* batches are */
 	int spoilt;	 /* the intake's: it has refused one */
+	struct gw_stall stall; /* of the policy's publications, also those of directories */
 };
 
 struct gw_listener {
@@ -100,7 +102,8 @@ struct gw_trainers {
 	struct gw_listener local, remote;
 	struct gw_channel_secret secret;
 	struct gw_workers *intake, *work;
-	struct gw_timer tick;
+	struct gw_timer tick, stall_check;
+	uint64_t instance; /* as in pub_welcome */
 	struct gw_rank *ranks; /* newest first */
 	uint64_t serial;       /* of the newest */
 	int stopping;
@@ -130,7 +133,13 @@ void gw_rank_seed(struct gw_rank *k);
 /* --- trainers_round.c --- */
 /* Does all that can be done now; after every event. */
 void gw_round_drive(struct gw_round *r);
+/* Writes which ranks have not finished the open round. */
+void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES]);
 /* Unless it is being sealed, or over: tells all its ranks. */
 void gw_round_fail(struct gw_round *r, int err, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+
+/* --- trainers_stall.c --- */
+/* Tells `health` of a publication that makes no progress, and sets the timer stall_check to do so again. */
+void gw_trainers_check_stalls(void *trainers);
 
 #endif

@@ -11,7 +11,7 @@
 #include "daemon/publish/trainers_inside.h"
 #include "export/cover.h"
 
-enum { NAMED_MAX = 8 }; /* late ranks in a message */
+enum { NAMED_MAX = GW_ROUND_LATE_BYTES / 40 }; /* late ranks in a message */
 /* A round that is silent for so long gives way to a later trainer. */
 enum { TAKEOVER_MS = 10000 };
 
@@ -91,6 +91,19 @@ static void sealed(void *ctx, const struct gw_publish_result *res)
 	gw_round_drive(r);
 }
 
+/* If this daemon dies before it has answered, a rank tells by the manifest whether its version was published. */
+static void preview(void *ctx, const struct gw_publish_result *res)
+{
+	const struct gw_round *r = ctx;
+	struct gw_msg m = {.type = GW_MSG_ctl_published};
+
+	gw_publish_result_pack(&m.u.ctl_published, gw_publisher_policy(r->publisher), res);
+	m.u.ctl_published.is_preview = 1;
+	for (struct gw_rank *k = r->all->ranks; k; k = k->next)
+		if (is_in(r, k) && k->begin.wants_preview)
+			gw_rank_send(k, &m, -1);
+}
+
 /* Tensors that nobody put follow the rules for directories: they may be tied to another one, or be kept. */
 static int fill_gaps(struct gw_round *r)
 {
@@ -137,7 +150,7 @@ static int complete(struct gw_job *job, unsigned worker)
 static void seal(struct gw_round *r)
 {
 	struct gw_publish_request req = {.assembly = r->assembly, .has_version = 1, .version = r->version, .note = r->remark,
-					 .rewind = r->begin.rewind, .watch = &r->newest.watch};
+					 .rewind = r->begin.rewind, .watch = &r->newest.watch, .preview = preview};
 	struct gw_diag why = {""};
 	int err;
 
@@ -171,15 +184,22 @@ static void give_way(struct gw_round *r)
 	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %d s while a later trainer was waiting", TAKEOVER_MS / 1000);
 }
 
-static void name_late(struct gw_round *r)
+void gw_round_list_late(const struct gw_round *r, char names[GW_ROUND_LATE_BYTES])
 {
-	char names[NAMED_MAX * 40] = "";
 	unsigned n = 0;
 
+	names[0] = 0;
 	for (uint32_t i = 0; i < r->ranks && n < NAMED_MAX; i++)
 		if (r->seats[i] != GW_SEAT_ENDED)
 			(void)sprintf(names + strlen(names), "%s rank %u has not %s", n++ ? "," : "", i,
 				      r->seats[i] == GW_SEAT_EMPTY ? "begun" : "ended");
+}
+
+static void name_late(struct gw_round *r)
+{
+	char names[GW_ROUND_LATE_BYTES];
+
+	gw_round_list_late(r, names);
 	gw_round_fail(r, GW_ETIMEOUT, "no data arrived for %u ms, and only %u of %u ranks have finished the version:%s",
 		      r->begin.timeout_ms,
 		      r->ended, r->ranks, names);

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "base/utf8.h"
+#include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
 #include "daemon/publish/trainers_inside.h"
 
@@ -26,6 +27,8 @@ static void welcome(struct gw_rank *k, const char *note)
 						: UINT64_MAX;
 	m.u.pub_welcome.note = (struct gw_text){clean, gw_utf8_clean(clean, sizeof clean, note)};
 	m.u.pub_welcome.knows_rewind = 1;
+	m.u.pub_welcome.instance = k->all->instance;
+	memcpy(m.u.pub_welcome.manifest, k->round->publisher->rec.manifest.b, sizeof m.u.pub_welcome.manifest);
 	k->state = GW_RANK_IDLE;
 	gw_rank_send(k, &m, -1);
 }

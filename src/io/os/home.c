@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "io/os/lock.h"
 #include "io/os/seqpacket.h"
 
 int gw_home_dir(enum gw_home_kind kind, char out[PATH_MAX])
@@ -89,6 +90,13 @@ int gw_home_is_here(const char *name)
 	return !read_link(name, "machine", last) && !strcmp(last, machine);
 }
 
+int gw_home_is_supervised(const char *run)
+{
+	char path[PATH_MAX];
+
+	return snprintf(path, sizeof path, "%s/" GW_HOME_SUPERVISOR, run) < PATH_MAX && gw_lock_is_held(path);
+}
+
 static int is_running(const char *name)
 {
 	char run[PATH_MAX], path[PATH_MAX];
@@ -101,11 +109,14 @@ static int is_running(const char *name)
 	return 1;
 }
 
-/* A daemon that is stopped removes its sockets. */
+/* A daemon that is stopped removes its sockets. So does one that fails to start, whose supervisor tries again. */
 static int is_active(unsigned filter, const char *base, const char *name)
 {
-	return (filter & GW_HOME_OR_CRASHED && has(base, name, "run/control.sock") && gw_home_is_here(name)) ||
-	       is_running(name);
+	char run[PATH_MAX];
+
+	return is_running(name) ||
+	       (filter & GW_HOME_OR_CRASHED && gw_home_is_here(name) &&
+		(has(base, name, "run/control.sock") || (below(run, base, name, "run") && gw_home_is_supervised(run))));
 }
 
 static int passes(unsigned filter, const char *base, const char *name)

@@ -10,6 +10,8 @@
 #include "base/err.h"
 
 #define GW_HOME_TRAINER "trainer" /* the default name of a host that publishes */
+/* In the socket directory. A supervisor holds a shared lock on it, and writes there why its last start has failed. */
+#define GW_HOME_SUPERVISOR "supervisor.lock"
 
 /* The end of a remedy for gw_home_refuse(). */
 #define GW_HOME_OR_STOP ", or stop the other hosts with `godwit down --name NAME`"
@@ -48,6 +50,8 @@ int gw_home_config(const char *name, char out[PATH_MAX]);
 int gw_home_linked_run(const char *name, char out[PATH_MAX]);
 /* Whether the host was last started on this machine, and not on another one that shares the home directory. */
 int gw_home_is_here(const char *name);
+/* Whether the daemon of that socket directory is started again if it dies. */
+int gw_home_is_supervised(const char *run);
 /* Drops the hosts that are known not to publish or serve the policy, unless none would be left. `policy` may be NULL.
  */
 void gw_home_keep_policy(struct gw_home_hosts *hosts, const char *policy);

@@ -109,3 +109,15 @@ int gw_file_is_in_use(const char *path)
 	(void)close(fd);
 	return is_in_use;
 }
+
+int gw_lock_is_held(const char *path)
+{
+	struct flock lock = {.l_type = F_WRLCK};
+	int fd = open(path, O_RDONLY | O_CLOEXEC), is_held;
+
+	if (fd < 0)
+		return 0;
+	is_held = !fcntl(fd, F_OFD_GETLK, &lock) && lock.l_type != F_UNLCK;
+	(void)close(fd);
+	return is_held;
+}

@@ -12,6 +12,9 @@ int gw_lock_folder(const char *dir, int *fd, struct gw_diag *why);
  * process holds it and wait is 0. On a file system that has no locks nobody is kept out. */
 int gw_lock_path(const char *path, int wait, int *fd, struct gw_diag *why);
 
+/* Whether anybody holds a lock of fcntl() on the file. Asking takes no lock. */
+int gw_lock_is_held(const char *path);
+
 /* Whether any process has this file of ours open or mapped. Returns 0 if the file system cannot tell. */
 int gw_file_is_in_use(const char *path);
 
