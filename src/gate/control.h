@@ -12,6 +12,9 @@
  * and for one that is no HTTP. To an engine that stays silent, or paused though no commit is under way, no requests
  * should be sent: they would hang. A pause that a commit left behind is ended; any other is somebody else's and only
  * told.
+ *
+ * An engine may also answer /health and generate nothing. When it has requests and no reply advances, it is asked for
+ * its token counters and for /health_generate, or else for one token. It is stalled if none of that shows progress.
  */
 #ifndef GW_GATE_CONTROL_H
 #define GW_GATE_CONTROL_H
@@ -19,15 +22,24 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/stall.h"
 #include "gate/route.h"
 
 enum { GW_ENGINE_PATIENCE = 5 };
 
-enum gw_engine_control_state { GW_ENGINE_WELL, GW_ENGINE_SILENT, GW_ENGINE_PAUSED };
+enum gw_engine_control_state { GW_ENGINE_WELL, GW_ENGINE_SILENT, GW_ENGINE_PAUSED, GW_ENGINE_STALLED };
 
 struct gw_engine_control_ask {
 	const char *method, *path;
 	char body[96]; /* JSON, or empty */
+};
+
+/* The owner updates this before it passes on a reply. */
+struct gw_engine_work {
+	uint64_t stall_ns;	       /* limits.stall */
+	uint64_t progress;	       /* rises with each part of a reply, and with the engine's token counters */
+	uint32_t requests, unanswered; /* at the engine; those of them whose reply has not begun */
+	int has_counters;
 };
 
 struct gw_engine_control {
@@ -51,12 +63,21 @@ struct gw_engine_control {
 	uint32_t tasks; /* a bit for each row of the table that a commit asks for */
 	uint32_t at;	/* the row that comes next */
 	int asked;	/* the one before is not answered yet */
+
+	struct gw_engine_work work;
+	struct gw_stall stall;
+	uint64_t watched_ns, replied_ns; /* the stall's clock, which stands while nobody looks; its last reading */
+	uint64_t signs_of_life;
+	uint8_t is_in_doubt, lacks_health_generate;
+	uint8_t has_failed_round; /* A round has ended in doubt, so the engine has had its chance to answer. */
 };
 
 void gw_engine_control_init(struct gw_engine_control *c, enum gw_engine_kind kind, uint64_t every_ns);
 void gw_engine_control_serves(struct gw_engine_control *c, uint64_t now_ns, uint64_t version);
 void gw_engine_control_changes(struct gw_engine_control *c);
 void gw_engine_control_probes(struct gw_engine_control *c);
+/* The request for one token, which the pool sends too. */
+void gw_engine_control_token_ask(enum gw_engine_kind kind, struct gw_engine_control_ask *ask);
 /* 1 and what to ask; 0: nothing now. */
 int gw_engine_control_next(struct gw_engine_control *c, uint64_t now_ns, struct gw_engine_control_ask *ask);
 /* body: the first bytes of it. */

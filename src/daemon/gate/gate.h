@@ -27,6 +27,7 @@ struct gw_gate_config {
 	uint64_t idle_ns;          /* a client's connection without a request */
 	uint64_t reuse_ns;         /* how long a connection to the engine may idle and still be used; 0: the default */
 	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
+	uint64_t stall_ns;         /* how long an engine with requests may generate nothing; 0: for ever */
 	unsigned unmet_status;     /* 409, 429 or 503 */
 	struct gw_admit_config admit;
 	struct gw_access access;
@@ -57,6 +58,8 @@ int gw_gate_is_ready(struct gw_gate *g, const uint8_t run[16], uint64_t version)
 void gw_gate_view(struct gw_gate *g, struct gw_admit_view *out);
 /* For how long a server has been answering at the engine's address while no engine is attached; any thread. */
 uint64_t gw_gate_unattached_ns(struct gw_gate *g);
+/* Whether the engine has requests and generates nothing. From now on the limit for that is `stall_ns`. Any thread. */
+int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns);
 /* Out of service, or back; in force on return. Returns how many requests the engine was sent whose reply has not left yet. */
 uint32_t gw_gate_drain(struct gw_gate *g, int on);
 /* The same for an engine whose end is announced. Repeat it while requests are left. With GW_STAYS, `is_drained` decides. */

@@ -24,11 +24,13 @@ static void tell(struct gw_gate *g)
 		[GW_ENGINE_WELL] = GW_LOGGED(engine_well),
 		[GW_ENGINE_SILENT] = GW_LOGGED(engine_silent),
 		[GW_ENGINE_PAUSED] = GW_LOGGED(engine_paused),
+		[GW_ENGINE_STALLED] = GW_LOGGED(engine_stalled),
 	};
 	struct gw_gate_control *c = &g->control;
 	struct gw_admit_event ev = {.kind = GW_AE_SILENT, .silent = c->machine.state != GW_ENGINE_WELL};
 
 	c->found_ns = c->machine.found_ns;
+	c->is_stalled = c->machine.state == GW_ENGINE_STALLED;
 	g->state_may_differ = 1;
 	if (c->silent == ev.silent)
 		return;
@@ -70,6 +72,24 @@ static void handover_answered(struct gw_gate *g, unsigned status)
 		       GW_LOG_U64(requests), NULL);
 }
 
+static struct gw_engine_work work_of(const struct gw_gate *g)
+{
+	const struct gw_gate_control *c = &g->control;
+	struct gw_engine_work w = {
+		.stall_ns = c->stall_ns,
+		.progress = c->reply_parts + c->load.v[GW_LOAD_PROMPT_TOKENS] + c->load.v[GW_LOAD_GENERATION_TOKENS],
+		.has_counters = c->load.is_known,
+	};
+
+	for (const struct gw_front_client *client = g->front.clients; client; client = client->next) {
+		const struct gw_gate_engine *e = client->route == GW_ROUTE_VERSIONED ? gated(client)->engine : NULL;
+
+		w.requests += e != NULL;
+		w.unanswered += e && !e->begun;
+	}
+	return w;
+}
+
 static void answered(struct gw_gate *g, unsigned status, const char *body, size_t n)
 {
 	hang_up(&g->control);
@@ -85,6 +105,7 @@ static void answered(struct gw_gate *g, unsigned status, const char *body, size_
 	if (g->control.asks_metrics && status == 200)
 		gw_engine_load_parse(&g->control.load, (struct gw_bytes){(const uint8_t *)body, n});
 	g->control.machine.wants_metrics = g->tunnels.links != NULL;
+	g->control.machine.work = work_of(g);
 	gw_engine_control_reply(&g->control.machine, gw_loop_now_ns(g->front.loop), status, body, n);
 	tell(g);
 	go_on(g);
@@ -227,11 +248,18 @@ uint64_t gw_gate_unattached_ns(struct gw_gate *g)
 	return since_ns ? gw_clock_mono_ns() - since_ns : 0;
 }
 
+int gw_gate_is_stalled(struct gw_gate *g, uint64_t stall_ns)
+{
+	g->control.stall_ns = stall_ns;
+	return g->control.is_stalled;
+}
+
 /* --- life --- */
 
 void gw_gate_control_init(struct gw_gate *g)
 {
 	g->control.fd = -1;
+	g->control.stall_ns = g->cfg.stall_ns;
 	g->control.timer = (struct gw_timer){.fire = on_timer, .ctx = g};
 	gw_engine_control_init(&g->control.machine, g->cfg.kind, g->cfg.health_ns);
 }

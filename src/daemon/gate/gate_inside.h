@@ -50,6 +50,7 @@ struct gw_gate_engine {
 	uint8_t used;                  /* it has answered a request before */
 	uint8_t begun;                 /* the head of this reply is whole */
 	uint8_t is_filtered;           /* its body is collected, and sent on without the secrets in it */
+	uint8_t is_generating;         /* its body shows that the engine computes */
 	uint8_t keep_alive;
 	uint8_t deaf;                  /* it takes no more of the request */
 };
@@ -67,6 +68,9 @@ struct gw_gate_control {
 	struct gw_wr in;
 	int asks_metrics;
 	struct gw_engine_load load; /* as last read */
+	uint64_t reply_parts;       /* that the engine has sent for generation requests */
+	_Atomic uint64_t stall_ns;  /* written by the daemon's thread */
+	atomic_int is_stalled;      /* the machine's, for other threads */
 };
 
 struct gw_gate_handover {

@@ -77,6 +77,7 @@ static void begin(struct gw_gate_engine *e, const struct gw_http_head *h)
 
 	e->begun = 1;
 	e->keep_alive = h->keep_alive;
+	e->is_generating = c->route == GW_ROUTE_VERSIONED && h->status < 400;
 	gw_http_body_init(&e->body, h);
 	e->is_filtered = c->route == GW_ROUTE_INFO && h->status == 200 && h->body != GW_BODY_NONE;
 	if (e->is_filtered) {
@@ -167,6 +168,7 @@ static void gw_gate_reply_take(struct gw_gate_engine *e, uint8_t *p, size_t n)
 			begin(e, h);
 	}
 	err = gw_front_gather(&e->body, p, n, &data, &used);
+	e->g->control.reply_parts += e->is_generating && data.n;
 	if (e->is_filtered) {
 		gw_wr_bytes(&c->held, data.p, data.n);
 		if (err || c->held.err || e->body.done)

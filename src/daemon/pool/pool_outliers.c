@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "daemon/pool/pool_inside.h"
+#include "gate/control.h"
 #include "gate/pick.h"
 
 static uint64_t now_of(const struct gw_island_pool *pool)
@@ -99,15 +100,16 @@ static void on_probe_ended(void *owner, enum gw_stream_end how, struct gw_bytes 
 }
 
 /* It replaces the one that is under way. */
-static void send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe, const char *route, const char *body,
+static void send_probe(struct gw_pool_island *island, struct gw_pool_probe *probe,
+		       const struct gw_engine_control_ask *ask,
 		       void (*done)(struct gw_pool_island *island, unsigned status))
 {
 	static const struct gw_stream_hooks hooks = {on_probe_data, NULL, on_probe_ended};
 	char request[256];
 	const int n = snprintf(request, sizeof request,
-			       "%s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
+			       "%s %s HTTP/1.1\r\nHost: pool\r\nContent-Type: application/json\r\n"
 			       "Content-Length: %zu\r\n\r\n%s",
-			       route, strlen(body), body);
+			       ask->method, ask->path, strlen(ask->body), ask->body);
 
 	if (probe->stream)
 		gw_stream_close(probe->stream, GW_FRAME_CLOSE, (struct gw_bytes){0});
@@ -137,24 +139,20 @@ static void on_health_checked(struct gw_pool_island *island, unsigned status)
  * counters are better evidence, so an engine that has them is not asked. */
 int gw_pool_judge_silence(struct gw_island_pool *pool, struct gw_pool_island *island)
 {
-	/* Token ids also suit an engine that was started without a tokenizer. */
-	static const char *const bodies[] = {
-		[GW_KIND_GENERIC] = "{\"prompt\": \"Hi\", \"max_tokens\": 1}",
-		[GW_KIND_VLLM] = "{\"prompt\": [0], \"max_tokens\": 1}",
-		[GW_KIND_SGLANG] = "{\"input_ids\": [0], \"sampling_params\": {\"max_new_tokens\": 1}}",
-	};
+	static const struct gw_engine_control_ask health_check = {"GET", "/health_generate", ""};
 	struct gw_target *t = &island->target;
+	struct gw_engine_control_ask ask;
 	enum gw_outlier_action action;
 
 	t->record.is_opaque = !island->load.is_known && island->lacks_health_check;
 	action = gw_outliers_tick(&pool->outliers, t, now_of(pool));
-	if (action == GW_OUTLIER_PROBE)
-		send_probe(island, &island->probe,
-			   t->kind == GW_KIND_SGLANG ? "POST /generate" : "POST /v1/completions", bodies[t->kind],
-			   on_probed);
+	if (action == GW_OUTLIER_PROBE) {
+		gw_engine_control_token_ask(t->kind, &ask);
+		send_probe(island, &island->probe, &ask, on_probed);
+	}
 	if (gw_outliers_doubts(t) && !island->load.is_known && !island->health_check.stream &&
 	    (!island->lacks_health_check || action == GW_OUTLIER_PROBE))
-		send_probe(island, &island->health_check, "GET /health_generate", "", on_health_checked);
+		send_probe(island, &island->health_check, &health_check, on_health_checked);
 	return action == GW_OUTLIER_HANGS;
 }
 

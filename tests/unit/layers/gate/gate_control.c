@@ -31,7 +31,7 @@ struct answer {
 
 static const char *round_of(const struct answer *answers, size_t n)
 {
-	static const char *const states[] = {"well", "silent", "paused"};
+	static const char *const states[] = {"well", "silent", "paused", "stalled"};
 	struct gw_engine_control_ask ask;
 
 	trace[0] = 0;
@@ -182,6 +182,57 @@ START_TEST(a_server_that_has_not_attached_is_only_probed)
 }
 END_TEST
 
+/* Returns after how many seconds an engine with that work and these answers is stalled, or 0 if not in an hour. */
+static uint64_t seconds_until_stalled(struct gw_engine_work work, unsigned tokens, unsigned health_generate, unsigned token)
+{
+	begin(GW_KIND_VLLM);
+	c.work = work;
+	c.work.stall_ns = 60 * S;
+	for (uint64_t seconds = 0; seconds < 3600; seconds += 2) {
+		if (seconds % 10 == 0) { /* Commits hide nothing. */
+			gw_engine_control_changes(&c);
+			gw_engine_control_serves(&c, now, seconds);
+		}
+		c.work.progress += tokens;
+		(void)ROUND(RUNS, {"/health_generate", health_generate, ""}, {"/v1/completions", token, ""});
+		if (c.state == GW_ENGINE_STALLED)
+			return seconds;
+	}
+	return 0;
+}
+
+START_TEST(only_an_engine_that_generates_nothing_is_stalled)
+{
+	const struct gw_engine_work idle = {0}, few = {.requests = 2, .unanswered = 2},
+				    full = {.requests = 200, .unanswered = 200},
+				    counted = {.requests = 200, .unanswered = 200, .has_counters = 1};
+
+	ck_assert_uint_eq(seconds_until_stalled(idle, 0, 503, 0), 0);
+	ck_assert_uint_eq(seconds_until_stalled(counted, 1, 404, 0), 0); /* long rollouts */
+	ck_assert_uint_eq(seconds_until_stalled(counted, 0, 200, 0), 0); /* a long prefill */
+	ck_assert_uint_eq(seconds_until_stalled(full, 0, 404, 200), 0);
+	ck_assert_uint_eq(seconds_until_stalled(full, 0, 404, 0), 600);
+	ck_assert_uint_eq(seconds_until_stalled(few, 0, 404, 0), 120);
+	ck_assert_uint_eq(seconds_until_stalled(counted, 0, 404, 0), 120);
+	ck_assert_uint_eq(seconds_until_stalled(full, 0, 503, 0), 60);
+
+	/* It stays so through a commit and after its clients have given up, until it computes again. */
+	gw_engine_control_changes(&c);
+	ck_assert_int_eq(c.state, GW_ENGINE_STALLED);
+	gw_engine_control_serves(&c, now, 1);
+	c.work.requests = c.work.unanswered = 0;
+	ck_assert_str_eq(ROUND(RUNS, {"/health_generate", 0, ""}),
+			 "/health, /is_paused, /reset_encoder_cache, /metrics, /health_generate, stalled");
+	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, /metrics, /health_generate, well");
+
+	/* A machine that was frozen has not watched its engine. */
+	c.work.requests = 1;
+	(void)ROUND(RUNS);
+	now += 3600 * S;
+	ck_assert_str_eq(ROUND(RUNS), "/health, /is_paused, well");
+}
+END_TEST
+
 TCase *gate_control_tests(void)
 {
 	TCase *t = tcase_create("control");
@@ -192,5 +243,6 @@ TCase *gate_control_tests(void)
 	tcase_add_test(t, a_pause_that_a_commit_left_behind_is_ended);
 	tcase_add_test(t, odd_answers_about_a_pause_are_none);
 	tcase_add_test(t, a_server_that_has_not_attached_is_only_probed);
+	tcase_add_test(t, only_an_engine_that_generates_nothing_is_stalled);
 	return t;
 }
