@@ -56,7 +56,8 @@ static struct gw_ledger_entry *entry_of(const struct gw_node *n, const struct gw
 static void count_border(struct gw_ledger_entry *e, const struct gw_manifest *m, uint64_t bytes)
 {
 	if (e)
-		*(m->created_ns == e->is.published_ns ? &e->is.border_bytes : &e->is.catch_up_bytes) += bytes;
+		*(m->created_ns == e->is.published_ns || m->kind == GW_KIND_BRIDGE ? &e->is.border_bytes
+										   : &e->is.catch_up_bytes) += bytes;
 }
 
 static struct gw_early *early_of(struct gw_node *n, const struct gw_digest *id)
@@ -129,11 +130,14 @@ static void heard(struct gw_node *n, const struct gw_event *ev)
 
 static void whole(struct gw_node *n, const struct gw_event *ev)
 {
-	struct gw_ledger_entry *e = entry_of(n, gw_board_manifest(n->board, &ev->object, NULL));
+	const struct gw_manifest *m = gw_board_manifest(n->board, &ev->object, NULL);
+	struct gw_ledger_entry *e = entry_of(n, m);
 
 	gw_activity_whole(n, &ev->object, ev->wall_ns);
 	if (!e || !e->is.at_ns[GW_LEDGER_HEARD])
 		return;
+	if (m->kind == GW_KIND_BRIDGE && !e->is.at_ns[GW_LEDGER_FETCHED]) /* It has taken the anchor's place. */
+		e->is.patch_bytes = m->object_bytes;
 	gw_ledger_reach(&n->ledger, e, GW_LEDGER_FETCHED, ev->wall_ns);
 	n->ledger.changed |= e->is.catch_up_bytes != 0;
 }

@@ -262,6 +262,18 @@ static void put_phases(struct merge *m)
 	gw_out_end(m->w, "]");
 }
 
+/* Hosts may have fetched a bridge in place of an anchor. The median host counts. */
+static uint64_t patch_bytes(struct merge *m)
+{
+	size_t n = 0;
+
+	for (const struct row *r = m->rows; m->version.anchor && r < m->rows + m->n; r++)
+		if (r->is.at_ns[GW_LEDGER_FETCHED])
+			m->sorted[n++] = (int64_t)gw_min_u64(r->is.patch_bytes, m->version.patch_bytes);
+	qsort(m->sorted, n, sizeof *m->sorted, by_size);
+	return n ? (uint64_t)m->sorted[n / 2] : m->version.patch_bytes;
+}
+
 static void put_version(struct merge *m)
 {
 	gw_out(m->w, NULL, "{");
@@ -270,7 +282,7 @@ static void put_version(struct merge *m)
 	gw_out_word(m->w, "kind", m->version.anchor ? "anchor" : "transition");
 	gw_out_u64(m->w, "published_ns", m->version.published_ns);
 	gw_out_count(m->w, "handed_over_ns", m->version.handed_ns ? (int64_t)m->version.handed_ns : -1);
-	gw_out_u64(m->w, "patch_bytes", m->version.patch_bytes);
+	gw_out_u64(m->w, "patch_bytes", patch_bytes(m));
 	put_totals(m, m->rows, m->n);
 	put_regions(m);
 	qsort(m->worst, m->n, sizeof *m->worst, worst_first);

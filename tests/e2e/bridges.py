@@ -3,6 +3,7 @@
 
 With OLD=BUILD, `released_hosts_take_anchors` runs as well, with a host of that build in a region of its own."""
 
+import json
 import os
 import shutil
 from collections.abc import Iterator
@@ -98,6 +99,11 @@ def new_runs_cost_a_patch() -> None:
             fleet.arrive(patched, reloading)
             fleet.put(4, 3)
             fleet.arrive(patched, reloading)
+        ledger = json.loads(lab.tools.call("ledger", "--json", "--version", "2", "--run", str(fleet.trainer.sockets)))
+        (rewound,) = [version for version in ledger["versions"] if version["run"] == fleet.run]
+        check(0 < rewound["patch_bytes"] < SIZE / 20 and rewound["border_bytes"] > 0, f"the ledger hides the bridge: {rewound}")
+        listed = lab.tools.call("status", "--run", str(fleet.trainer.sockets))
+        check(listed.count("transition") == 2 and f"run {fleet.run[:8]}: 1 transition, version 3" in listed, listed)
         with fleet.costs("the next job starts from the same base", "us", 0.05):
             fleet.trainer.kill()
             fleet.trainer.start()

@@ -100,7 +100,8 @@ static int ask_policies(struct control *c, struct args *a, json_t *doc, struct b
 
 static json_t *object_json(const struct gw_r_object_state *s)
 {
-	return json_pack("{s:o, s:o, s:s, s:o, s:o, s:o, s:I, s:I, s:o, s:o, s:o, s:o, s:o, s:o, s:o, s:o}", "manifest",
+	return json_pack("{s:o, s:o, s:o, s:s, s:o, s:o, s:o, s:I, s:I, s:o, s:o, s:o, s:o, s:o, s:o, s:o, s:o}", "run",
+			 hex(s->run, sizeof s->run), "manifest",
 			 hex(s->manifest, sizeof s->manifest), "policy", text(s->policy), "kind", manifest_kind_name((uint16_t)s->kind), "from",
 			 version(s->from), "to", version(s->to), "bytes", json_u64(s->bytes), "pieces", (json_int_t)s->pieces,
 			 "have", (json_int_t)s->have, "rx_bytes", json_u64(s->rx_bytes), "border_rx_bytes",
@@ -245,10 +246,50 @@ static void show_progress(const json_t *p)
 	(void)putchar('\n');
 }
 
+static int is_same_kind(const json_t *a, const json_t *b)
+{
+	return !strcmp(doc_text(a, "run"), doc_text(b, "run")) && !strcmp(doc_text(a, "kind"), doc_text(b, "kind")) &&
+	       !strcmp(doc_text(a, "policy"), doc_text(b, "policy"));
+}
+
+/* Prints one line for the objects of each run and kind of which the host has any piece. */
+static void show_objects(const json_t *objects)
+{
+	json_t *left = json_array();
+	const json_t *first;
+	char bytes[32];
+
+	for (size_t i = 0; i < json_array_size(objects); i++)
+		if (doc_int(json_array_get(objects, i), "have"))
+			(void)json_array_append(left, json_array_get(objects, i));
+	while ((first = json_array_get(left, 0))) {
+		long long count = 0, low = doc_int(first, "to"), high = low, size = 0, have = 0, pieces = 0;
+
+		for (size_t i = json_array_size(left); i--;) {
+			const json_t *o = json_array_get(left, i);
+
+			if (!is_same_kind(o, first))
+				continue;
+			count++;
+			low = doc_int(o, "to") < low ? doc_int(o, "to") : low;
+			high = doc_int(o, "to") > high ? doc_int(o, "to") : high;
+			size += doc_int(o, "bytes");
+			have += doc_int(o, "have");
+			pieces += doc_int(o, "pieces");
+			(void)json_array_remove(left, i);
+		}
+		(void)printf("  %s, run %.8s: %lld %s%s, ", doc_text(first, "policy"), doc_text(first, "run"), count,
+			     doc_text(first, "kind"), plural((size_t)count));
+		(void)printf(low == high ? "version %lld" : "versions %lld to %lld", low, high);
+		(void)printf(", %s, %lld of %lld pieces here\n", human_bytes(bytes, (uint64_t)size), have, pieces);
+	}
+	json_decref(left);
+}
+
 static void show(const json_t *doc, const struct base_status *base)
 {
 	const json_t *v;
-	char x[32], y[32], z[32], b[32];
+	char x[32], y[32], z[32];
 	size_t i;
 
 	json_array_foreach(json_object_get(doc, "engines"), i, v)
@@ -271,15 +312,7 @@ static void show(const json_t *doc, const struct base_status *base)
 		(void)printf(BASE_REJECTED "\n", base->rejection);
 	json_array_foreach(json_object_get(doc, "progress"), i, v)
 		show_progress(v);
-	json_array_foreach(json_object_get(doc, "objects"), i, v) {
-		(void)printf("  %-10s %-16s %s", string_of(v, "kind"), string_of(v, "policy"), number_of(y, v, "to"));
-		if (strcmp(string_of(v, "kind"), "anchor") != 0)
-			(void)printf(" from %s", number_of(x, v, "from"));
-		(void)printf("  %s, %lld of %lld pieces here\n",
-			     human_bytes(b, (uint64_t)json_integer_value(json_object_get(v, "bytes"))),
-			     (long long)json_integer_value(json_object_get(v, "have")),
-			     (long long)json_integer_value(json_object_get(v, "pieces")));
-	}
+	show_objects(json_object_get(doc, "objects"));
 }
 
 static int run(struct args *a)
