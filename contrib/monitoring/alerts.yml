@@ -92,7 +92,7 @@ groups:
           summary: "Data that {{ $labels.instance }} receives keeps failing verification ({{ $labels.stage }})."
           remedy: >-
             The log gives the reason. Compare clocks and godwit_root_version across hosts. If a host sends bad pieces,
-            remove it with godwit mesh revoke.
+            remove it with godwit mesh revoke --keep-token.
 
       - alert: GodwitPublishFailing
         expr: increase(godwit_publish_failures_total[10m]) > 0

@@ -347,6 +347,8 @@ static int on_request(void *ctx, uint64_t who, const struct gw_msg *m)
 	struct gw_diag why = {""};
 	int err;
 
+	if (m->type == GW_MSG_ctl_leave && m->u.ctl_leave.stops_host)
+		on_end(ctx, 0);
 	if (m->type != GW_MSG_ctl_config)
 		return GW_EUNKNOWN;
 	/* `godwit up` would otherwise take a daemon that is draining for one that stays. */

@@ -59,12 +59,22 @@ void gw_stopping_signal(struct gw_stopping *s, int signo, struct gw_loop *loop, 
 	const uint64_t now_ns = gw_clock_mono_ns();
 	char line[64];
 
-	if (!core || (s->phase != GW_STAYS && (signo != s->signo || now_ns - s->began_ns > GW_SAME_SIGNAL_NS)))
+	if (!s->signo) {
+		s->signo = signo;
+		s->signalled_ns = now_ns;
+	}
+	if (!core)
 		gw_loop_stop(loop, 0);
+	else if (signo && (signo != s->signo || now_ns - s->signalled_ns > GW_SAME_SIGNAL_NS) &&
+		 s->timer.fire != stop_loop)
+		leave_mesh(s);
 	if (!core || s->phase != GW_STAYS)
 		return;
-	*s = (struct gw_stopping){
-		.loop = loop, .core = core, .timer.ctx = s, .began_ns = now_ns, .wait_ns = wait_ns, .signo = signo};
+	s->loop = loop;
+	s->core = core;
+	s->timer.ctx = s;
+	s->began_ns = now_ns;
+	s->wait_ns = wait_ns;
 	(void)snprintf(line, sizeof line, "STOPPING=1\nEXTEND_TIMEOUT_USEC=%llu",
 		       (unsigned long long)((wait_ns + GW_HANDOVER_NS + EXIT_NS) / 1000));
 	(void)gw_notify(line);

@@ -11,12 +11,13 @@ struct gw_stopping {
 	struct gw_loop *loop;
 	struct gw_core *core;
 	struct gw_timer timer;
-	uint64_t began_ns, wait_ns;
+	uint64_t began_ns, signalled_ns, wait_ns;
 	enum gw_leave phase;
 	int signo, had_requests;
 };
 
-/* The first call begins to stop. A later one stops the loop at once, and so does one without a core. */
+/* The first call begins to stop, and a second signal leaves the mesh at once. A request to stop has the `signo` 0, and
+ * counts as no signal. Without a core, the loop stops at once. */
 void gw_stopping_signal(struct gw_stopping *s, int signo, struct gw_loop *loop, struct gw_core *core, uint64_t wait_ns);
 
 #endif

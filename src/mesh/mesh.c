@@ -201,6 +201,14 @@ static void leave(struct gw_mesh *m, uint64_t now, struct gw_actions *out)
 	gw_mesh_flush(m, now, out);
 }
 
+/* An operator says that a dead member has left. If it runs after all, it refutes that like any other statement. */
+static void write_off(struct gw_mesh *m, struct gw_roster_entry *e, uint64_t now, struct gw_actions *out)
+{
+	if (e && e->state == GW_MEMBER_DEAD)
+		gw_mesh_apply(m, e, &(struct gw_statement){.state = GW_MEMBER_LEFT, .incarnation = e->incarnation},
+			      GW_HOST_SELF, 0, now, out);
+}
+
 static void message(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions *out)
 {
 	const struct gw_msg *msg = ev->msg;
@@ -323,7 +331,10 @@ int gw_mesh_step(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions
 		gw_mesh_put_out(m, ev, out);
 		break;
 	case GW_EV_LEAVE:
-		leave(m, ev->now_ns, out);
+		if (ev->host == GW_HOST_SELF)
+			leave(m, ev->now_ns, out);
+		else
+			write_off(m, gw_roster_at(&m->roster, ev->host), ev->now_ns, out);
 		break;
 	default:
 		break;

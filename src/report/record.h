@@ -30,6 +30,9 @@ enum gw_trouble {
 /* Else it is only worth a note. */
 int gw_trouble_is_unhealthy(enum gw_trouble t);
 
+/* The last error of a host whose trouble is engine_silent for this reason. `godwit serve` goes by it. */
+#define GW_ENGINE_STALLED_TEXT "the engine answers /health, but generates nothing for the requests that it has"
+
 /* Whether an engine of the host may be out of service although the record names a served version. */
 static inline int gw_trouble_is_engine_down(enum gw_trouble t)
 {

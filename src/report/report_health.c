@@ -147,7 +147,10 @@ static void put_host(struct gw_wr *w, const struct gw_r_host_status *h, int64_t 
 {
 	gw_out(w, NULL, "{");
 	gw_out_text(w, "name", h->name);
-	gw_out_word(w, "state", is_stalled(h) ? "stalled" : gw_host_state_name(h->state));
+	gw_out_word(w, "state",
+		    is_stalled(h)				 ? "stalled"
+		    : h->draining && h->state == GW_HOST_SERVING ? "draining"
+								 : gw_host_state_name(h->state));
 	gw_out_count(w, "served", h->served);
 	gw_out_count(w, "staged", h->staged);
 	gw_out_count(w, "fetched", h->fetched);

@@ -211,7 +211,7 @@ class Story(Fleet):
         engine.start()
         self.wait_served(1)
         self.godwit(self.b, "drain")
-        self.all_say(b={"draining": True, "trouble": "draining"})
+        self.all_say(b={"draining": True, "state": "draining", "trouble": "draining"})
         self.godwit(self.b, "drain", "--undo")
 
     def a_host_is_killed(self) -> None:

@@ -27,9 +27,14 @@ class Handler(pool_parts.Handler):
     def do_GET(self):
         if self.path == "/release":
             self.server.release()
+        if self.path == "/deadlock":
+            self.server.is_deadlocked = True
         if self.path.startswith("/status/"):
             self.server.abort_status = int(self.path[-3:])
         self.whole({"running": len(self.server.running), "worker": worker.pid})
+
+    def generate(self, body):
+        super().generate(body | {"hold": True} if hasattr(self.server, "is_deadlocked") else body)
 
 pool_parts.Handler = Handler
 pool_parts.Server((after("--host"), int(after("--port"))), 200)

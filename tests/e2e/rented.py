@@ -132,6 +132,7 @@ def no_port(net: Internet) -> None:
     relays[1].run("up")
     until("the island knows the second relay", lambda: RELAYS[1] in island.run("doctor", "--json", code=None))
     until("the trainer knows both", lambda: relays_in(trainer.run("doctor", "--json", code=None)) == set(RELAYS))
+    relays[0].end_supervision("relay")
     pid = Host(relays[0], "relay").daemon()
     os.kill(pid, signal.SIGKILL)
     until("the first relay is gone", lambda: is_gone(pid))

@@ -33,9 +33,11 @@ def check_supervision(user: User, log: Path) -> None:
     gate = serving(log, 1)
     first = get(f"{gate}/v1/models")
 
-    # A daemon that dies is started again and reaped, and the engine goes on.
+    # A daemon that dies is started again and reaped, even if its supervisor has died too. The engine goes on.
     for times in (2, 3):
         daemon = daemon_of(user)
+        if times == 2:
+            user.end_supervision("gpu0")
         os.kill(daemon, signal.SIGKILL)
         serving(log, times)
     assert not Path(f"/proc/{daemon}").exists() and get(f"{gate}/v1/models")["pid"] == first["pid"]
@@ -43,7 +45,7 @@ def check_supervision(user: User, log: Path) -> None:
     # One that is stopped on purpose stays down.
     user.run("down", "--name", "gpu0")
     says(log, "waiting until `godwit up` starts it again")
-    assert log.read_text().count("the daemon has died") == 2
+    assert (user.home / ".local/state/godwit/gpu0/godwitd.log").read_text().count("event=daemon_died") == 2
     user.run("up", "--name", "gpu0")
     serving(log, 4)
 
@@ -67,10 +69,10 @@ def check_supervision(user: User, log: Path) -> None:
     format_file = user.home / ".local/state/godwit/gpu0/state/format"
     format_file.write_text("godwit-state 99\n")
     os.kill(daemon_of(user), signal.SIGKILL)
-    wait_for("two attempts", 120, lambda: log.read_text().count("the daemon did not start") >= 2, [])
-    says(log, "the daemon keeps failing")
+    says(log, "the daemon keeps failing: the daemon did not start")
     user.run("down", "--all")
     wait_for("serve waits", 120, lambda: log.read_text().rstrip().endswith("until `godwit up` starts it again"), [])
+    assert not user.supervisors("gpu0")
 
 
 def a_hung_engine_is_restarted_although_its_daemon_has_died() -> None:

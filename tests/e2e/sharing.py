@@ -76,6 +76,7 @@ def two_meshes_never_mix():
         user.run("down", "--name", "gpu")
 
         # A job whose daemon has died does not fall into the other mesh.
+        user.end_supervision("second")
         crash(second)
         assert "not running" in user.run("seed", "publish", VERSIONS[1], code=2) and names_both(newest_for_publisher(user))
         user.run("down", "--name", "second")
@@ -123,6 +124,7 @@ def a_job_moves_to_another_node():
         here.run("seed", "publish", VERSIONS[0])
 
         # On its own node, a daemon that has crashed is known to be gone.
+        user.end_supervision("trainer")
         crash(hosts[0])
         assert "claim_waiting" not in here.run(*PUBLISH)
         first = here.json(*PUBLISH)
@@ -157,6 +159,7 @@ def nothing_is_signed_without_the_claim():
     with User(GODWIT) as user:
         host = user.json(*PUBLISH)
         user.run("seed", "publish", VERSIONS[0])
+        user.end_supervision("trainer")
         Path(host["state"], "claim").rename(user.home / "taken")
         user.run("seed", "publish", VERSIONS[1], code=3)
         wait_for("the end of the daemon", 60, lambda: is_gone(host["pid"]))

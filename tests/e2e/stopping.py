@@ -193,7 +193,8 @@ class Story:
     def a_drain_by_hand_outlasts_the_engine(self) -> None:
         self.a.start(FOR_EVER)
         self.user.run("drain", "--run", self.a.sockets.resolve())
-        until("serve stops", self.notices()["serve"]())
+        self.a.serve.send_signal(signal.SIGINT)
+        self.a.serve.wait(120)
         assert b"drained" in Request(self.a.gate, "/generate", {}).reply().body
         self.user.run("drain", "--undo", "--run", self.a.sockets.resolve())
         assert b"drained" not in Request(self.a.gate, "/generate", {}).reply().body

@@ -201,12 +201,13 @@ def in_the_foreground() -> None:
         user.run("down")
         assert process.wait(60) == 0
 
-        for end, code in (lambda p: p.terminate(), 0), (lambda p: os.kill(user.json("up")["pid"], signal.SIGKILL), 1):
-            log.write_text("")
-            process = user.start(log, "up", "--foreground")
-            wait_for("the daemon's own log", 60, lambda: "event=ready" in log.read_text(), [])
-            end(process)
-            assert process.wait(60) == code and "No host" in user.run("down")
+        log.write_text("")
+        process = user.start(log, "up", "--foreground")
+        wait_for("the daemon's own log", 60, lambda: "event=ready" in log.read_text(), [])
+        os.kill(user.json("up")["pid"], signal.SIGKILL)
+        wait_for("the log of the next daemon", 60, lambda: log.read_text().count("event=ready") == 2, [])
+        process.terminate()
+        assert process.wait(60) == 0 and "No host" in user.run("down")
 
 
 def test() -> None:

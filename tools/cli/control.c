@@ -1,5 +1,6 @@
 #include "control.h"
 
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,17 +10,66 @@
 #include "base/buf.h"
 #include "base/publish.h"
 #include "base/refusal.h"
+#include "io/os/home.h"
 #include "io/os/seqpacket.h"
 #include "wire/codec.h"
 
-int control_open(struct control *c, const char *run, struct gw_diag *why)
+enum { DEATHS_MAX = 8, POLL_MS = 100 };
+
+static const char *run_or_default(const char *run)
 {
 	const char *env = getenv("GODWIT_RUN");
-	char *path = gw_path_join(run ? run : env && env[0] ? env : CONTROL_RUN_DEFAULT, "control.sock");
+
+	return run ? run : env && env[0] ? env : CONTROL_RUN_DEFAULT;
+}
+
+static void describe_restart(const char *run, struct gw_diag *why)
+{
+	char *path = gw_path_join(run, GW_HOME_SUPERVISOR), failure[sizeof why->text] = "";
+	FILE *f = path ? fopen(path, "re") : NULL;
+
+	if (f) {
+		failure[fread(failure, 1, sizeof failure - 1, f)] = 0;
+		(void)fclose(f);
+	}
+	free(path);
+	why->text[0] = 0;
+	if (failure[0])
+		(void)gw_diag_set(why, GW_EUNREACH, "the daemon keeps failing: %s", failure);
+	else
+		(void)gw_diag_set(why, GW_EUNREACH, "the daemon has died, and is being started again at %s", run);
+}
+
+int control_open(struct control *c, const char *run, struct gw_diag *why)
+{
+	char *path = gw_path_join(run = run_or_default(run), "control.sock");
 	int err = path ? control_open_at(c, path, why) : GW_ENOMEM;
 
+	if (err == GW_EUNREACH && why && !access(path, F_OK) && gw_home_is_supervised(run))
+		describe_restart(run, why);
 	free(path);
 	return err;
+}
+
+int control_await_restart(const char *run, int err, unsigned *deaths, uint64_t limit_ms, struct gw_diag *why)
+{
+	struct control c;
+
+	if (err != GW_EUNREACH || ++*deaths > DEATHS_MAX)
+		return 0;
+	for (uint64_t ms = 0; ms < limit_ms; ms += POLL_MS) {
+		(void)poll(NULL, 0, POLL_MS);
+		if (!gw_home_is_supervised(run_or_default(run)))
+			break;
+		if (!ms)
+			(void)fputs("godwit: the daemon has died; waiting until it is back\n", stderr);
+		why->text[0] = 0;
+		if (!control_open(&c, run, why)) {
+			control_close(&c);
+			return 1;
+		}
+	}
+	return 0;
 }
 
 /* If the socket's directory is closed to this user, its owner stands for the socket's. */

@@ -19,6 +19,9 @@ struct control {
 
 /* run: the folder of the sockets; NULL: $GODWIT_RUN, else the default. GW_EUNREACH where no daemon answers. */
 int control_open(struct control *c, const char *run, struct gw_diag *why);
+/* After a request has failed with `err`: if the daemon has died and is supervised, waits until it is back, clears the
+ * message and returns 1. *deaths begins at 0, and limits the repetitions. */
+int control_await_restart(const char *run, int err, unsigned *deaths, uint64_t limit_ms, struct gw_diag *why);
 /* Any socket that speaks these messages, such as a signer's. */
 int control_open_at(struct control *c, const char *path, struct gw_diag *why);
 int control_send(struct control *c, const struct gw_msg *request, struct gw_diag *why);

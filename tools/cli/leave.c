@@ -3,15 +3,14 @@
 #include <poll.h>
 
 #include "io/os/clock.h"
-#include "report/record.h"
 #include "wire/handover.h"
 
 enum { ANSWER_MS = 5000, POLL_MS = 50 };
 
-int leave(struct control *c, const char *gate, int at_once, leave_progress *progress, void *ctx, uint32_t *requests,
+int leave(struct control *c, struct gw_m_ctl_leave how, leave_progress *progress, void *ctx, uint32_t *requests,
 	  struct gw_diag *why)
 {
-	struct gw_msg request = {.type = GW_MSG_ctl_leave, .u.ctl_leave = {gw_text_of(gate), at_once != 0}}, answer;
+	struct gw_msg request = {.type = GW_MSG_ctl_leave, .u.ctl_leave = how}, answer;
 
 	*requests = 0;
 	for (const uint64_t began_ns = gw_clock_mono_ns();; (void)poll(NULL, 0, POLL_MS)) {
@@ -22,7 +21,7 @@ int leave(struct control *c, const char *gate, int at_once, leave_progress *prog
 		if (err)
 			return err;
 		*requests = answer.u.ctl_draining.requests;
-		wait_ns = at_once ? 0 : answer.u.ctl_draining.stop_wait_ns;
+		wait_ns = how.hand_over ? 0 : answer.u.ctl_draining.stop_wait_ns;
 		request.u.ctl_leave.hand_over = waited_ns >= wait_ns;
 		if (!*requests || waited_ns >= wait_ns + GW_HANDOVER_NS ||
 		    (progress && !progress(ctx, request.u.ctl_leave.hand_over)))

@@ -7,10 +7,10 @@
 /* Called while requests are left. Returns whether to go on waiting. */
 typedef int leave_progress(void *ctx, int is_handing_over);
 
-/* Drains the gate at that address, or all gates for "", and hands over what still runs after host.stop_wait, or at
- * once. *requests is how many are left in the end. The gates stay out of service until `c` is closed. `progress` may be
- * NULL. */
-int leave(struct control *c, const char *gate, int at_once, leave_progress *progress, void *ctx, uint32_t *requests,
+/* Drains the gates that `how` names, and hands over what still runs after host.stop_wait, or at once if it says so.
+ * *requests is how many are left in the end. The gates stay out of service until `c` is closed. `progress` may be NULL.
+ */
+int leave(struct control *c, struct gw_m_ctl_leave how, leave_progress *progress, void *ctx, uint32_t *requests,
 	  struct gw_diag *why);
 
 #endif

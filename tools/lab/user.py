@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from procs import Failed
+from procs import Failed, wait_for
 
 INHERITED_NEVER = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "GODWIT_RUN")
 
@@ -47,6 +49,22 @@ class User:
         if code is not None and done.returncode != code:
             raise Failed(f"godwit {' '.join(map(str, words))} exited with {done.returncode} instead of {code}:\n{done.stdout}")
         return done.stdout
+
+    def supervisors(self, name: str) -> list[int]:
+        """The processes that would start the daemon of this user's host again."""
+        found = []
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if ((process / "cmdline").read_bytes() == f"godwit\0supervise\0{name}\0".encode()
+                        and f"HOME={self.home}".encode() in (process / "environ").read_bytes().split(b"\0")):
+                    found.append(int(process.name))
+        return found
+
+    def end_supervision(self, name: str) -> None:
+        """The host's daemon then stays dead if it is killed."""
+        for pid in wait_for(f"the supervisor of {name}", 60, lambda: self.supervisors(name)):
+            os.kill(pid, signal.SIGKILL)
+        wait_for(f"the end of the supervisor of {name}", 60, lambda: not self.supervisors(name))
 
     def json(self, *words: object) -> Any:
         output = self.run(*words, "--json")

@@ -19,6 +19,7 @@
 #include "io/os/clock.h"
 
 enum { OBJECTS_A_MESSAGE = 128, POLICIES_MAX = 64, MEMBERS_A_MESSAGE = 64, WORDS_MAX = 96 };
+#define LEFT_LISTED_NS (120 * GW_MESH_SECOND)
 
 struct gw_requests {
 	struct gw_requests_targets to;
@@ -255,6 +256,7 @@ static void fill_object(const struct gw_swarm *swarm, const struct gw_manifest *
 	s->border_tx_bytes = o.border_tx_bytes;
 	s->created_ns = m->created_ns;
 	s->whole_ns = o.whole_ns;
+	memcpy(s->run, m->run, sizeof s->run);
 }
 
 static void objects(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_objects *m)
@@ -285,6 +287,7 @@ static void objects(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_o
 static void fill_member(const struct gw_roster_entry *e, const struct gw_standing *st, struct gw_r_member_state *s)
 {
 	const struct gw_member_record *r = e->record;
+	const uint64_t gone_ns = gw_roster_notes(e)->gone_ns;
 
 	memset(s, 0, sizeof *s);
 	memcpy(s->identity, r->identity, sizeof s->identity);
@@ -297,6 +300,7 @@ static void fill_member(const struct gw_roster_entry *e, const struct gw_standin
 	s->issued_ns = st->issued_ns;
 	s->expires_ns = r->expires_ns;
 	s->state = e->state;
+	s->left_long_ago = e->state == GW_MEMBER_LEFT && (!gone_ns || gw_clock_mono_ns() - gone_ns > LEFT_LISTED_NS);
 }
 
 static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_members *m)
@@ -327,6 +331,20 @@ static void members(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_m
 	gw_control_send(r->control, who, &out);
 }
 
+static void forget(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_forget *m)
+{
+	const struct gw_roster_entry *e = gw_roster_find(gw_mesh_roster(gw_node_mesh(r->to.env->node)), m->identity);
+	const struct gw_sink sink = r->to.env->sink;
+
+	if (!e || gw_roster_is_in(e) || e->host == GW_HOST_SELF) {
+		gw_control_reply(r->control, who, GW_ESTATE,
+				 "it is not known to be dead; a host that runs leaves with `godwit down`");
+		return;
+	}
+	sink.put(sink.ctx, &(struct gw_event){.kind = GW_EV_LEAVE, .host = e->host});
+	gw_control_reply(r->control, who, 0, "");
+}
+
 static void tell(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_notice *m)
 {
 	struct gw_diag why = {""};
@@ -348,6 +366,8 @@ static void leave(struct gw_requests *r, uint64_t who, const struct gw_m_ctl_lea
 {
 	struct gw_msg out = {.type = GW_MSG_ctl_draining, .u.ctl_draining.on = 1};
 
+	if (m->is_final)
+		gw_service_retire(r->to.rollout, m->gate);
 	out.u.ctl_draining.stop_wait_ns = r->to.env->cfg->host_stop_wait;
 	out.u.ctl_draining.requests =
 		gw_service_leave(r->to.rollout, who, m->gate, m->hand_over ? GW_HANDS_OVER : GW_LEAVES);
@@ -381,6 +401,9 @@ int gw_requests_handle(struct gw_requests *r, uint64_t who, const struct gw_msg 
 		return 0;
 	case GW_MSG_ctl_members:
 		members(r, who, &m->u.ctl_members);
+		return 0;
+	case GW_MSG_ctl_forget:
+		forget(r, who, &m->u.ctl_forget);
 		return 0;
 	case GW_MSG_ctl_notice:
 		tell(r, who, &m->u.ctl_notice);

@@ -52,6 +52,7 @@ struct gw_rollout {
 		enum gw_leave phase;
 	} leaves[GW_CONFIG_GATES_MAX];
 	int draining;             /* the gates are out of service by order: health says so */
+	uint64_t retired;         /* a bit for each gate whose engine was stopped for good; bit 0 without gates */
 	uint32_t expected;        /* engines: with fewer, one is gone */
 	uint64_t first_served_ns; /* since the epoch; 0: nothing yet in this life */
 };

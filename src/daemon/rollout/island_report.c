@@ -136,6 +136,16 @@ static void expect(struct gw_rollout *i, uint32_t present)
 		i->expected = present ? present : 1;
 }
 
+/* Whether the host is drained, or all of its engines are about to be stopped. */
+static int is_draining(const struct gw_rollout *i)
+{
+	uint32_t leaving = 0;
+
+	while (gw_gates_at(i->gates, leaving) && i->leaves[leaving].phase != GW_STAYS)
+		leaving++;
+	return i->draining || (leaving && !gw_gates_at(i->gates, leaving));
+}
+
 /* All that is unhealthy comes before what is only worth a note. */
 static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engines *all, int adapter_refused)
 {
@@ -149,7 +159,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_DISK;
 	if (any_gate(i->gates, GW_DOWN_SILENT))
 		return GW_TROUBLE_ENGINE_SILENT;
-	if (all->present < i->expected && !i->draining)
+	if (all->present + (uint32_t)__builtin_popcountll(i->retired) < i->expected && !all->s.draining)
 		return GW_TROUBLE_ENGINE_GONE;
 	if (all->refused || (all->error[0] && !all->loads))
 		return GW_TROUBLE_FAILED;
@@ -157,7 +167,7 @@ static enum gw_trouble trouble_of(const struct gw_rollout *i, const struct engin
 		return GW_TROUBLE_ADAPTER;
 	if (all->loads)
 		return GW_TROUBLE_RELOADS;
-	if (i->draining)
+	if (all->s.draining)
 		return GW_TROUBLE_DRAINING;
 	if (all->notice == GW_ENGINE_NOTICE_FALLBACK)
 		return GW_TROUBLE_RELOADS; /* with a notice, the asker shows it as engine_fallback */
@@ -175,7 +185,7 @@ static enum gw_host_state state_of(const struct gw_rollout *i, const struct engi
 
 static void report_served(struct gw_rollout *i)
 {
-	struct engines all = {.s = {.staged = -1, .for_engines = 1, .draining = i->draining != 0}};
+	struct engines all = {.s = {.staged = -1, .draining = (uint8_t)is_draining(i)}};
 	char engine[65]; /* the message's limit */
 	struct gw_weight_bytes bytes = gw_engines_bytes(i->engines);
 	struct gw_wr adapters;
@@ -184,6 +194,10 @@ static void report_served(struct gw_rollout *i)
 	for (uint32_t k = 0; k < gw_engines_count(i->engines); k++)
 		add_engine(&all, &i->e[k]);
 	expect(i, all.present);
+	all.s.for_engines = all.present || !i->retired || (uint32_t)__builtin_popcountll(i->retired) < i->expected;
+	for (uint32_t k = 0; gw_gates_at(i->gates, k); k++)
+		if (gw_gate_is_stalled(gw_gates_at(i->gates, k), i->env->cfg->limits_stall))
+			(void)snprintf(all.error, sizeof all.error, "%s", GW_ENGINE_STALLED_TEXT);
 	all.notice = notice_of(i, all.away, &notice);
 	if (gw_space_refusal(i->space)[0])
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_space_refusal(i->space));
@@ -291,6 +305,8 @@ static void note_present(struct gw_rollout_engine *e)
 			was = o;
 	}
 	was->back_by_ns = 0;
+	if (!e->proven.holds)
+		i->retired &= i->retired - 1; /* Only their number counts, so any bit may go. */
 	if (proven > i->expected)
 		i->expected = proven;
 }

@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "daemon/rollout/island_inside.h"
 #include "gate/refuse.h"
+#include "report/record.h"
 
 struct gw_service_engines gw_service_engines(struct gw_rollout *r)
 {
@@ -70,6 +71,18 @@ static uint32_t tell_gate(struct gw_rollout *r, uint32_t i, int is_drained)
 	return gw_gate_leave(gw_gates_at(r->gates, i), r->leaves[i].phase, is_drained);
 }
 
+static int is_meant(const struct gw_gate *g, struct gw_text address)
+{
+	return !address.n || !gw_text_order(address, gw_text_of(gw_gate_address(g)));
+}
+
+void gw_service_retire(struct gw_rollout *r, struct gw_text gate)
+{
+	r->retired |= !gw_gates_at(r->gates, 0);
+	for (uint32_t i = 0; gw_gates_at(r->gates, i); i++)
+		r->retired |= (uint64_t)is_meant(gw_gates_at(r->gates, i), gate) << i;
+}
+
 uint32_t gw_service_leave(struct gw_rollout *r, uint64_t who, struct gw_text gate, enum gw_leave phase)
 {
 	uint32_t requests = 0;
@@ -78,7 +91,7 @@ uint32_t gw_service_leave(struct gw_rollout *r, uint64_t who, struct gw_text gat
 	for (uint32_t i = 0; (g = gw_gates_at(r->gates, i)); i++) {
 		struct gw_rollout_leave *l = &r->leaves[i];
 
-		if (gate.n && (gate.n != strlen(gw_gate_address(g)) || memcmp(gate.p, gw_gate_address(g), gate.n) != 0))
+		if (!is_meant(g, gate))
 			continue;
 		if (l->who != GW_LEAVES_FOR_GOOD)
 			l->who = who;

@@ -26,5 +26,7 @@ int gw_service_is_draining(const struct gw_rollout *r);
  * gw_service_stay() names the same `who`, and is independent of a drain. Returns how many requests are under way there. */
 uint32_t gw_service_leave(struct gw_rollout *r, uint64_t who, struct gw_text gate, enum gw_leave phase);
 void gw_service_stay(struct gw_rollout *r, uint64_t who);
+/* That engine is not missed when it has gone. */
+void gw_service_retire(struct gw_rollout *r, struct gw_text gate);
 
 #endif

@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "tools/cli/host/ending.h"
 #include "tools/cli/host/host.h"
@@ -60,21 +59,6 @@ static int stop(struct args *a, const struct gw_home_hosts *hosts)
 	return err;
 }
 
-/* The socket that a daemon leaves when it dies keeps its mesh among those that a command could mean. */
-static int forget_crash(struct args *a, const char *name)
-{
-	char path[PATH_MAX];
-	struct host h;
-	int err = host_open_locked(&h, a, name);
-
-	if (!err)
-		err = daemon_check_elsewhere(&h);
-	if (!err && daemon_pid(h.cfg.host_run) < 0)
-		(void)unlink(host_path(path, h.dir, "run/control.sock"));
-	host_close(&h);
-	return err;
-}
-
 static int is_listed(unsigned filter, const char *name)
 {
 	struct gw_home_hosts hosts;
@@ -86,7 +70,21 @@ static int is_listed(unsigned filter, const char *name)
 	return 0;
 }
 
-/* `godwit serve` would start these daemons again. One that runs on another machine is left alone. */
+/* The socket that a daemon leaves when it dies keeps its mesh among those that a command could mean. */
+static int forget_crash(struct args *a, const char *name)
+{
+	struct host h;
+	int err = open_host(&h, a, name);
+
+	if (!err)
+		err = daemon_check_elsewhere(&h);
+	if (!err && !is_listed(GW_HOME_RUNNING, name))
+		err = daemon_await_end(&h, -1);
+	host_close(&h);
+	return err;
+}
+
+/* Their supervisors would start these daemons again. One that runs on another machine is left alone. */
 static void forget_crashes(struct args *a)
 {
 	struct gw_home_hosts hosts;
@@ -110,17 +108,17 @@ static int run(struct args *a)
 
 	if (name && arg_flag(a, "all"))
 		return gw_diag_set(&a->why, GW_EINVAL, "give either --name or --all");
-	if (name && is_listed(GW_HOME_RUNNING, name)) {
+	if (name && !is_listed(GW_HOME_CONFIGURED, name) && !is_listed(GW_HOME_RUNNING, name))
+		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
+	if (name && !is_listed(GW_HOME_RUNNING, name) && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
+		err = forget_crash(a, name);
+	if (err)
+		return err;
+	if (name && is_listed(GW_HOME_RUNNING, name)) { /* Its supervisor may just have started it again. */
 		hosts.n = 1;
 		(void)snprintf(hosts.name[0], sizeof hosts.name[0], "%s", name);
 		return stop(a, &hosts);
 	}
-	if (name && !is_listed(GW_HOME_CONFIGURED, name))
-		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", name);
-	if (name && is_listed(GW_HOME_RUNNING | GW_HOME_OR_CRASHED, name))
-		err = forget_crash(a, name);
-	if (err)
-		return err;
 	if (!name)
 		forget_crashes(a);
 	gw_home_list(GW_HOME_RUNNING, &hosts);

@@ -1,4 +1,4 @@
-/* `godwit serve`: finds the daemon and opens a gate for the engine. supervise.c keeps both running. */
+/* `godwit serve`: finds the daemon and opens a gate for the engine. supervise.c keeps the engine running. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -194,16 +194,38 @@ static int check_no_gate(struct serve *s, const char *file)
 	return s->lock < 0 ? take_gate(s, 0) : 0;
 }
 
+/* Returns the serving host that this command means if no daemon runs for it, as after an earlier SIGTERM. */
+static const char *stopped_host(struct serve *s, struct gw_home_hosts *hosts)
+{
+	struct args quiet = {.fs = s->a->fs};
+	unsigned kept = 0;
+	struct host h;
+
+	gw_home_list(GW_HOME_SERVING, hosts);
+	if (hosts->n || arg_value(s->a, "run") || getenv("GODWIT_RUN") || daemon_pid(CONTROL_RUN_DEFAULT) >= 0)
+		return NULL;
+	gw_home_list(GW_HOME_CONFIGURED, hosts);
+	for (unsigned i = 0; i < hosts->n; i++) {
+		if (!host_open(&h, &quiet, hosts->name[i]) && h.cfg.serve_policy[0] && gw_home_is_here(h.name))
+			memmove(hosts->name[kept++], hosts->name[i], sizeof hosts->name[0]);
+		host_close(&h);
+	}
+	hosts->n = kept;
+	return kept == 1 ? hosts->name[0] : NULL;
+}
+
 static int find_daemon(struct serve *s, char file[PATH_MAX])
 {
-	const char *name = arg_value(s->a, "name");
-	char run[PATH_MAX] = "";
 	struct gw_home_hosts hosts;
+	const char *name = arg_value(s->a, "name") ? arg_value(s->a, "name") : stopped_host(s, &hosts);
+	char run[PATH_MAX] = "";
 	struct host h;
-	int err = 0;
+	int err = 0, started;
 
 	if (name) {
-		err = host_open(&h, s->a, name);
+		err = host_open_locked(&h, s->a, name);
+		if (!err && h.cfg.serve_policy[0] && daemon_pid(h.cfg.host_run) < 0)
+			err = daemon_apply(&h, NULL, &started);
 		if (!err && (host_is_new(&h) || daemon_pid(h.cfg.host_run) < 0))
 			err = gw_diag_set(&s->a->why, GW_EUNREACH,
 					  "no host %s runs here; start it with `godwit up --name %s`", name, name);

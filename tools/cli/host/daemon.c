@@ -34,6 +34,13 @@ pid_t daemon_pid(const char *run)
 	return peer.pid;
 }
 
+int daemon_has_died(const char *run)
+{
+	char path[PATH_MAX];
+
+	return daemon_pid(run) < 0 && !access(host_path(path, run, "control.sock"), F_OK);
+}
+
 /* The link names the sockets of the running daemon even if host.run has been edited since it started. */
 static const char *linked_run(const struct host *h, char out[PATH_MAX])
 {
@@ -90,7 +97,7 @@ static int ask_settings(const char *run, int reload, struct gw_config *out, stru
 }
 
 /* A process that has ended stays a zombie in a container without an init, so its id cannot tell that it is gone. */
-static int has_ended(pid_t pid)
+int process_state(pid_t pid)
 {
 	char path[64], text[512] = "";
 	const char *name_end;
@@ -99,10 +106,10 @@ static int has_ended(pid_t pid)
 	(void)snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
 	fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0)
-		return kill(pid, 0) != 0;
+		return kill(pid, 0) ? 'Z' : 'R';
 	name_end = read(fd, text, sizeof text - 1) > 0 ? strrchr(text, ')') : NULL;
 	(void)close(fd);
-	return !name_end || name_end[2] == 'Z';
+	return name_end ? name_end[2] : 'Z';
 }
 
 int daemon_signal(struct host *h, pid_t *pid)
@@ -110,7 +117,7 @@ int daemon_signal(struct host *h, pid_t *pid)
 	char run[PATH_MAX];
 
 	*pid = daemon_pid(linked_run(h, run));
-	if (*pid < 0 || (*pid && !kill(*pid, SIGTERM)))
+	if (*pid < 0 || (*pid && !kill(*pid, SIGTERM) && (!kill(*pid, SIGCONT) || errno == ESRCH)))
 		return 0;
 	return gw_diag_set(&h->a->why, GW_EACCESS,
 			   "cannot stop the daemon of %s, because it runs in another container or as another user",
@@ -120,15 +127,15 @@ int daemon_signal(struct host *h, pid_t *pid)
 int daemon_await_end(struct host *h, pid_t pid)
 {
 	const int64_t limit_ms = STOP_MS + (int64_t)(h->cfg.host_stop_wait / 1000000);
+	char run[PATH_MAX], socket[PATH_MAX];
 
-	if (pid < 0)
-		return 0;
-	for (int waited = 0; !has_ended(pid) || holds_state(h->cfg.host_state); waited += POLL_MS) {
+	for (int waited = 0; pid >= 0 && (process_state(pid) != 'Z' || holds_state(h->cfg.host_state));
+	     waited += POLL_MS) {
 		if (waited == EXPLAIN_MS && !h->a->quiet)
 			(void)fprintf(stderr,
 				      "godwit: waiting for %s to stop, which lets its requests finish first%s\n",
 				      h->name, ending_signal() ? "; Ctrl-C stops it at once" : "");
-		if (ending_is_urgent() && !has_ended(pid))
+		if (ending_is_urgent() && process_state(pid) != 'Z')
 			(void)kill(pid, SIGTERM);
 		if (waited > limit_ms)
 			return gw_diag_set(&h->a->why, GW_ETIMEOUT,
@@ -136,7 +143,12 @@ int daemon_await_end(struct host *h, pid_t pid)
 					   h->log);
 		(void)poll(NULL, 0, POLL_MS);
 	}
-	(void)waitpid(pid, NULL, WNOHANG);
+	if (pid > 0)
+		(void)waitpid(pid, NULL, WNOHANG);
+	if (daemon_has_died(linked_run(h, run))) /* The supervisor would start it again. */
+		(void)unlink(host_path(socket, run, "control.sock"));
+	for (int waited = 0; waited < EXPLAIN_MS && gw_home_is_supervised(run); waited += POLL_MS)
+		(void)poll(NULL, 0, POLL_MS);
 	return 0;
 }
 
@@ -180,23 +192,31 @@ static void close_inherited_files(void)
 	(void)closedir(dir);
 }
 
-/* Runs in the child. The token goes through standard input, so that it is on no command line. */
-static void become_daemon(const struct host *h, int log, const char *token)
+/* Runs in a child that outlives the command. */
+static void detach(int in, int log)
 {
-	int in = token ? memfd_create("token", 0) : open("/dev/null", O_RDONLY);
-
-	if (setsid() < 0 || in < 0 || (token && pwrite(in, token, strlen(token), 0) < 0) ||
-	    dup2(in, STDIN_FILENO) < 0 || dup2(log, STDOUT_FILENO) < 0 || dup2(log, STDERR_FILENO) < 0 || chdir("/"))
+	if (setsid() < 0 || in < 0 || dup2(in, STDIN_FILENO) < 0 || dup2(log, STDOUT_FILENO) < 0 ||
+	    dup2(log, STDERR_FILENO) < 0 || chdir("/"))
 		_exit(1);
 	/* A caller that waits for the end of a pipe must not wait for the daemon. */
 	close_inherited_files();
 	(void)unsetenv("NOTIFY_SOCKET");
+}
+
+/* The token goes through standard input, so that it is on no command line. */
+static void become_daemon(const struct host *h, int log, const char *token)
+{
+	int in = token ? memfd_create("token", 0) : open("/dev/null", O_RDONLY);
+
+	if (token && pwrite(in, token, strlen(token), 0) < 0)
+		_exit(1);
+	detach(in, log);
 	exec_daemon(h, token != NULL);
 	(void)fprintf(stderr, "cannot run godwitd: %s\n", strerror(errno));
 	_exit(1);
 }
 
-static int open_log(struct host *h, int *fd)
+int daemon_open_log(struct host *h, int *fd)
 {
 	char old[PATH_MAX];
 	struct stat st;
@@ -286,7 +306,7 @@ static int await_start(struct host *h, pid_t pid, int log, off_t from)
 
 static int start(struct host *h, const char *token)
 {
-	int log, err = open_log(h, &log);
+	int log, err = daemon_open_log(h, &log);
 	off_t from;
 	pid_t pid;
 
@@ -315,7 +335,7 @@ static void roll_back(struct host *h, int was_running)
 	h->a->exit_code = code;
 }
 
-int daemon_apply(struct host *h, const char *token, int *started)
+int daemon_apply_unsupervised(struct host *h, const char *token, int *started)
 {
 	struct gw_diag ignored = {""};
 	struct gw_config now;
@@ -334,7 +354,7 @@ int daemon_apply(struct host *h, const char *token, int *started)
 	if (was_running && !keep && !h->a->quiet)
 		(void)fprintf(stderr, "godwit: restarting the daemon of %s, because its configuration has changed\n",
 			      h->name);
-	err = keep ? 0 : daemon_stop(h);
+	err = was_running && !keep ? daemon_stop(h) : 0;
 	if (err)
 		return err;
 	err = host_save(h);
@@ -343,5 +363,35 @@ int daemon_apply(struct host *h, const char *token, int *started)
 	if (err)
 		roll_back(h, was_running && !keep);
 	*started = !err && !keep;
+	return err;
+}
+
+/* The supervisor inherits its lock as standard input, so that it holds the lock from the start. */
+void daemon_supervise(struct host *h)
+{
+	char run[PATH_MAX], self[PATH_MAX] = "";
+	int lock, log;
+
+	if (gw_home_is_supervised(linked_run(h, run)) || readlink("/proc/self/exe", self, sizeof self - 1) <= 0 ||
+	    daemon_open_log(h, &log))
+		return;
+	lock = supervisor_lock(run);
+	(void)fflush(NULL);
+	if (!fork()) {
+		detach(lock, log);
+		(void)execl(self, "godwit", "supervise", h->name, (char *)NULL);
+		_exit(1);
+	}
+	gw_seq_close_fds((int[]){lock, log}, 2);
+}
+
+/* A daemon that was rolled back needs a supervisor too. */
+int daemon_apply(struct host *h, const char *token, int *started)
+{
+	const int err = daemon_apply_unsupervised(h, token, started);
+	char run[PATH_MAX];
+
+	if (daemon_pid(linked_run(h, run)) > 0)
+		daemon_supervise(h);
 	return err;
 }

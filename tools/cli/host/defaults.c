@@ -46,6 +46,8 @@ static int find_default(struct args *a, enum gw_home_filter filter, const char *
 	if (filter == GW_HOME_PUBLISHING)
 		return gw_home_publisher(policy, remedy, run, &a->why);
 	gw_home_list(filter, &running);
+	if (!running.n && filter == GW_HOME_RUNNING && daemon_pid(CONTROL_RUN_DEFAULT) < 0)
+		gw_home_list(filter | GW_HOME_OR_CRASHED, &running);
 	if (!running.n)
 		return GW_ENOENT;
 	gw_home_list(filter | GW_HOME_OR_CRASHED, &hosts);

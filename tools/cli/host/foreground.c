@@ -1,4 +1,5 @@
-/* `godwit up --foreground`: stands for the daemon, also across the restarts that other commands make. */
+/* `godwit up --foreground`: stands for the daemon, also across the restarts that its supervisor and other commands
+ * make. */
 #include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
@@ -31,17 +32,17 @@ static void copy_log(const char *path, off_t *at)
 /* A command that restarts the daemon holds the host's lock until the new one runs. */
 static int is_over(struct args *a, const char *name, int *err)
 {
-	char run[PATH_MAX], path[PATH_MAX];
+	char run[PATH_MAX];
 	struct host h;
 	int over;
 
 	(void)host_open_locked(&h, a, name);
 	a->why.text[0] = 0;
 	(void)gw_home_linked_run(name, run);
-	over = ending_signal() || daemon_pid(run) < 0;
+	over = ending_signal() || (daemon_pid(run) < 0 && !(daemon_has_died(run) && gw_home_is_supervised(run)));
 	if (ending_signal())
 		*err = daemon_stop(&h);
-	else if (over && !access(host_path(path, run, "control.sock"), F_OK))
+	else if (over && daemon_has_died(run))
 		*err = gw_diag_set(&a->why, GW_ESTATE, "the daemon has crashed or was killed");
 	host_close(&h);
 	return over;

@@ -231,6 +231,8 @@ static int link_run(struct host *h)
 	if (!err && !strcmp(run, path) && (lstat(run, &st) || !S_ISDIR(st.st_mode) || st.st_uid != geteuid()))
 		err = gw_diag_set(&h->a->why, GW_EACCESS, "%s belongs to another user; change host.run in %s", run,
 				  h->config);
+	if (!err && !gw_home_is_here(h->name)) /* A frozen machine may still hold the lock. */
+		(void)unlink(host_path(path, run, GW_HOME_SUPERVISOR));
 	gw_home_machine(machine);
 	if (!err)
 		err = gw_publish_link(h->a->fs, machine, host_path(path, h->dir, "machine"), &h->a->why);

@@ -116,9 +116,15 @@ int relay_install_kit(struct host *h, char *line);
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
  * runs. */
 pid_t daemon_pid(const char *run);
+/* A daemon that is stopped removes its socket, and one that dies leaves it. */
+int daemon_has_died(const char *run);
+/* Returns the state of a process as /proc has it. It is 'Z' for any process that has ended. */
+int process_state(pid_t pid);
+/* Opens the host's log for appending. */
+int daemon_open_log(struct host *h, int *fd);
 /* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */
 int daemon_signal(struct host *h, pid_t *pid);
-/* A second signal to this command (ending.h) is passed on. */
+/* Also ends the supervisor, even if `pid` is -1. A second signal to this command (ending.h) is passed on. */
 int daemon_await_end(struct host *h, pid_t pid);
 /* Both. */
 int daemon_stop(struct host *h);
@@ -127,6 +133,12 @@ int daemon_check_elsewhere(struct host *h);
 /* Saves the configuration and makes a daemon run with it, with a reload or a restart only if one is needed. If the
  * daemon refuses it, the file and the daemon are put back as they were. `token` may be NULL. */
 int daemon_apply(struct host *h, const char *token, int *started);
+/* The same for the supervisor itself, which daemon_apply() would start if the host had none. */
+int daemon_apply_unsupervised(struct host *h, const char *token, int *started);
+/* Starts `godwit supervise` for the host, unless it runs already. */
+void daemon_supervise(struct host *h);
+/* Takes the lock that shows that the daemon of `run` is supervised. Returns its descriptor, or -1 (cmd_supervise.c). */
+int supervisor_lock(const char *run);
 /* Prints the crashes and kills of the last day that are newer than *shown_ns, and advances it (crashes.c). */
 void crashes_show(struct args *a, const char *state, uint64_t *shown_ns);
 /* Copies the log from that offset to standard error until the daemon has ended. A signal stops the daemon

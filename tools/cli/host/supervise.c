@@ -13,7 +13,6 @@
 #include "base/num.h"
 #include "export/startup.h"
 #include "io/os/clock.h"
-#include "io/os/seqpacket.h"
 #include "tools/cli/host/ending.h"
 #include "tools/cli/leave.h"
 #include "tools/cli/status/follow.h"
@@ -31,6 +30,8 @@
 /* How the plugin's notice begins when a version, and not the engine, is the reason for its stop. */
 #define CANNOT_LOAD "The engine cannot load version"
 
+extern const struct cmd cmd_down;
+
 enum { POLL_MS = 200, RESTARTS_MAX = 5, BACKOFF_MAX_S = 30 };
 
 struct supervisor {
@@ -39,9 +40,9 @@ struct supervisor {
 	char shown[sizeof(struct observation){0}.cause];	 /* the last cause that was printed */
 	char current[PATH_MAX];					 /* the link to the newest checkpoint */
 	char rejection[sizeof(struct base_status){0}.rejection]; /* the last one that was printed */
-	int is_starting; /* The engine has attached, perhaps, but its HTTP server is not up yet. */
-	unsigned daemon_restarts;
-	uint64_t daemon_restart_ns; /* when the daemon was last started from here */
+	int is_starting;    /* The engine has attached, perhaps, but its HTTP server is not up yet. */
+	int has_seen_death; /* of the daemon, which has not answered since */
+	int has_left;	    /* The daemon has been told that the engine will not come back. */
 	uint64_t crash_shown_ns;
 };
 
@@ -57,13 +58,13 @@ struct attempt {
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
 	int has_attached, has_served;
 	int announced;	    /* It has served through the present daemon. */
+	pid_t announced_by; /* that daemon */
 	uint64_t unwell_ns; /* for how long it has had a problem that a restart would cure */
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };
 
-/* Returns 0, 1, 2, 4 and so on seconds. */
-static uint64_t backoff_ns(unsigned failures)
+uint64_t backoff_ns(unsigned failures)
 {
 	return gw_min_u64((1ull << gw_min_u64(failures, 32)) / 2, BACKOFF_MAX_S) * SECOND_NS;
 }
@@ -80,59 +81,62 @@ static void show(struct supervisor *v, const char *cause)
 
 /* --- The daemon --- */
 
-/* A daemon that is stopped removes its socket, and one that dies leaves it. */
-static int has_died(const char *run, char socket[PATH_MAX])
+/* The host's supervisor starts a daemon that has died. It may have been killed too. */
+static void await_daemon(struct supervisor *v)
 {
-	return daemon_pid(run) < 0 && !access(host_path(socket, run, "control.sock"), F_OK);
-}
-
-/* The host's lock keeps this from interfering with `godwit up` and `godwit down`. */
-static void restart_daemon(struct supervisor *v)
-{
-	struct args quiet = *v->s->a;
-	char socket[PATH_MAX];
+	const char *run = v->s->cfg.host_run;
+	struct args quiet = {.fs = v->s->a->fs};
+	struct control c;
 	struct host h;
-	int err, started, fd;
-
-	quiet.why.text[0] = 0;
-	err = host_open_locked(&h, &quiet, v->s->host);
-	if (!err && !host_is_new(&h) && has_died(v->s->cfg.host_run, socket)) {
-		show(v, "the daemon has died; starting it again");
-		err = daemon_apply(&h, NULL, &started);
-		/* A start that fails may remove the socket, but the host is still meant to run. */
-		if (err && access(socket, F_OK) && !gw_seq_listen(socket, 0600, &fd, NULL))
-			(void)close(fd);
-	}
-	host_close(&h);
-	if (err == GW_EINTR)
-		ending_begin(SIGTERM);
-	else if (err)
-		(void)fprintf(stderr, "godwit: %s; trying again\n",
-			      quiet.why.text[0] ? quiet.why.text : gw_err_text(err));
-}
-
-static void keep_daemon(struct supervisor *v)
-{
-	const uint64_t since_ns = gw_clock_mono_ns() - v->daemon_restart_ns;
-	char socket[PATH_MAX], cause[128];
 
 	if (!v->s->host[0]) {
 		show(v, "the daemon has stopped, so the gate is closed; waiting until it is started again");
-	} else if (!has_died(v->s->cfg.host_run, socket)) {
+	} else if (daemon_has_died(run)) {
+		if (!v->has_seen_death++) {
+			if (!host_open(&h, &quiet, v->s->host))
+				daemon_supervise(&h);
+			host_close(&h);
+		}
+		quiet.why.text[0] = 0;
+		if (!control_open(&c, run, &quiet.why))
+			control_close(&c);
+		show(v, quiet.why.text);
+	} else if (!gw_home_is_supervised(run)) {
 		show(v, "the daemon has stopped, so the gate is closed; waiting until `godwit up` starts it again");
-	} else if (since_ns >= backoff_ns(v->daemon_restarts)) {
-		v->daemon_restarts = since_ns > STABLE_NS ? 1 : v->daemon_restarts + 1;
-		restart_daemon(v);
-		v->daemon_restart_ns = gw_clock_mono_ns();
-	} else {
-		(void)snprintf(cause, sizeof cause,
-			       "the daemon keeps failing, so the gate is closed; its starts are now %llu s apart",
-			       (unsigned long long)(backoff_ns(v->daemon_restarts) / SECOND_NS));
-		show(v, cause);
 	}
 }
 
-/* Reaps daemons that were started from here, and workers that the engine has left behind. */
+/* SIGTERM says that the machine or the container is about to go. A daemon that has other work stays, unless it would
+ * be killed with this process. */
+static int stops_host(const struct serve *s)
+{
+	return ending_signal() && s->host[0] &&
+	       (getpid() == 1 || (ending_signal() == SIGTERM && !s->cfg.publish_policy[0] && !s->cfg.pool_listen[0] &&
+				  !strchr(s->cfg.gate_listen, ',')));
+}
+
+/* `pid` has been asked to stop, but a daemon that is older, or was being started again, has not heard that. */
+static void await_host_end(struct serve *s, pid_t pid)
+{
+	struct args quiet = {.fs = s->a->fs, .quiet = 1};
+	struct host h;
+
+	if (!host_open_locked(&h, &quiet, s->host)) {
+		const pid_t now = daemon_pid(s->cfg.host_run);
+		const int is_ours = now < 0 || pid < 0 || now == pid; /* `godwit up` may have started another. */
+
+		if (now > 0 && is_ours)
+			(void)kill(pid = now, SIGTERM);
+		if (pid && is_ours && !daemon_await_end(&h, pid))
+			(void)fprintf(stderr, "godwit: %s has left the mesh\n", s->host);
+	}
+	host_close(&h);
+	quiet.cmd = &cmd_down;
+	if (getpid() == 1 && arg_set(&quiet, "all", "")) /* The container ends with this process. */
+		(void)cmd_down.run(&quiet);
+}
+
+/* Reaps a daemon or its supervisor that was started from here, and workers that the engine has left behind. */
 static void reap_others(pid_t engine)
 {
 	siginfo_t info = {0};
@@ -166,8 +170,10 @@ static void pause_and_observe(struct supervisor *v, int ms)
 	/* The daemon's process id would not tell of a restart: it may be in another container. */
 	crashes_show(v->s->a, v->s->cfg.host_state, &v->crash_shown_ns);
 	show_rejection(v);
+	if (v->now.has_answered)
+		v->has_seen_death = 0;
 	if (v->now.daemon < 0)
-		keep_daemon(v);
+		await_daemon(v);
 	else if (!v->now.has_answered)
 		show(v, "the daemon does not answer; it is starting, overloaded or hung");
 	else if (v->is_starting && v->now.trouble == GW_TROUBLE_ENGINE_SILENT)
@@ -258,6 +264,8 @@ static const char *find_problem(const struct supervisor *v, const struct attempt
 	if (now->is_poisoned && !access(v->current, F_OK))
 		return now->stopped[0] ? now->stopped
 				       : "its weights cannot be verified, and no anchor has repaired them";
+	if (strstr(now->cause, GW_ENGINE_STALLED_TEXT)) /* The gate has already waited for limits.stall. */
+		*patience_ns = DETACHED_NS;
 	if ((now->trouble == GW_TROUBLE_ENGINE_NOT_FOLLOWING && now->has_error) ||
 	    (now->trouble == GW_TROUBLE_ENGINE_SILENT && t->has_served && !now->gate_is_ready))
 		return now->cause;
@@ -298,16 +306,17 @@ static void note_progress(const struct supervisor *v, struct attempt *t)
 {
 	const struct serve *s = v->s;
 
+	if (v->now.daemon != t->announced_by)
+		t->announced = 0;
 	if (v->now.is_verified) {
 		t->has_attached = 1;
 		t->verified_by = v->now.daemon;
 	}
-	if (v->now.daemon < 0)
-		t->announced = 0;
 	/* An engine attaches before its HTTP server is up. */
 	if (t->announced || !v->now.gate_is_ready || !(s->engine.is_headless || gate_answers(s, "/health")))
 		return;
 	t->announced = t->has_served = t->has_attached = 1;
+	t->announced_by = v->now.daemon;
 	if (s->engine.spans_hosts && is_alone_in_island(s))
 		(void)fprintf(
 			stderr,
@@ -344,6 +353,9 @@ static void await_detachment(struct supervisor *v)
 static void drain_and_stop(struct supervisor *v, int is_restart)
 {
 	struct serve *s = v->s;
+	const struct gw_m_ctl_leave how = {gw_text_of(s->gate), is_restart != 0, !is_restart,
+					   !is_restart && stops_host(s)};
+	const pid_t daemon = daemon_pid(s->cfg.host_run);
 	struct gw_diag why = {""};
 	uint32_t requests = 0;
 	struct control c;
@@ -351,17 +363,20 @@ static void drain_and_stop(struct supervisor *v, int is_restart)
 	int err = is_open ? 0 : GW_EUNREACH;
 
 	if (!err)
-		err = leave(&c, s->gate, is_restart, is_restart ? NULL : show_drain, v, &requests, &why);
+		err = leave(&c, how, is_restart ? NULL : show_drain, v, &requests, &why);
 	if (err && err != GW_EUNREACH)
 		(void)fprintf(stderr, "godwit: stopping without a drain: %s\n", why.text);
 	/* SGLang would wait for them in its turn, and keep a pool from running them elsewhere. */
 	if (!err && requests)
 		engine_kill(&s->engine);
 	engine_stop(&s->engine);
-	if (!err && !is_restart)
+	if (how.stops_host)
+		await_host_end(s, daemon);
+	else if (!err && !is_restart)
 		await_detachment(v);
 	if (is_open)
 		control_close(&c);
+	v->has_left = !is_restart;
 }
 
 /* Runs the engine until it ends or has to be restarted. */
@@ -471,6 +486,8 @@ int supervise(struct serve *s)
 			      s->engine.is_headless ? "without a gate" : "behind the gate at ", s->gate);
 		err = keep_engine(&v);
 	}
+	if (ending_signal() && !v.has_left)
+		drain_and_stop(&v, 0);
 	if (ending_signal())
 		s->a->exit_code = ending_signal() == SIGINT ? gw_err_exit_code(GW_EINTR) : 0;
 	else if (err)

@@ -1,4 +1,4 @@
-/* The part of `godwit serve` that keeps the daemon and the engine running. */
+/* The part of `godwit serve` that keeps the engine running. cmd_supervise.c does that for the daemon. */
 #ifndef GW_TOOLS_HOST_SUPERVISE_H
 #define GW_TOOLS_HOST_SUPERVISE_H
 
@@ -17,6 +17,8 @@ struct serve {
 
 /* Waits for the checkpoint, and runs the engine until a signal ends it or it fails too often (supervise.c). */
 int supervise(struct serve *s);
+/* How long to wait before a start after that many failures in a row: 0, 1, 2, 4 and so on seconds, up to 30. */
+uint64_t backoff_ns(unsigned failures);
 
 /* --- what the daemon knows (observe.c) --- */
 

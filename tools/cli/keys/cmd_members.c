@@ -12,10 +12,13 @@
 
 #define DAY_NS (24ull * 3600 * 1000000000)
 
+enum { ANSWER_MS = 15000 };
+
 /* --- mesh members --- */
 
 static const struct opt members_opts[] = {
 	{"region", "NAME", "list only the members in this region"},
+	{"all", NULL, "also list the hosts that left more than two minutes ago"},
 	{"json", NULL, "print the result as JSON"},
 	CONTROL_OPTION_RUN,
 	{NULL, NULL, NULL},
@@ -60,9 +63,14 @@ static int run_members(struct args *a)
 {
 	struct member_list l;
 	int err = members_ask(a, arg_value(a, "region"), &l);
+	size_t listed = 0;
 
 	if (err)
 		return err;
+	for (size_t i = 0; i < l.n; i++)
+		if (!l.v[i].left_long_ago || arg_flag(a, "all"))
+			l.v[listed++] = l.v[i];
+	l.n = listed;
 	if (arg_flag(a, "json")) {
 		json_t *list = json_array();
 
@@ -80,6 +88,50 @@ const struct cmd cmd_mesh_members = {"mesh members", "",
 				     "list the members of the mesh with their region, roles and expiry",
 				     0, 0, members_opts,
 				     run_members};
+
+/* --- mesh forget --- */
+
+static const struct opt forget_opts[] = {CONTROL_OPTION_RUN, {NULL, NULL, NULL}};
+
+static int forget(struct args *a, struct control *c, const struct member_line *m)
+{
+	struct gw_msg request = {.type = GW_MSG_ctl_forget}, answer;
+	int err;
+
+	memcpy(request.u.ctl_forget.identity, m->identity, sizeof m->identity);
+	err = control_ask(c, &request, GW_MSG_ctl_reply, ANSWER_MS, &answer, &a->why);
+	if (!err)
+		(void)printf("%s counts as having left. It stays a member, and may come back.\n", m->name);
+	return err ? gw_diag_wrap(&a->why, err, "cannot forget %s", m->name) : 0;
+}
+
+/* A host that has replaced a lost one may have its name, so all dead hosts of that name are meant. */
+static int run_forget(struct args *a)
+{
+	const struct member_line *named;
+	struct member_list l;
+	struct control c;
+	int err = members_ask(a, NULL, &l), found = 0;
+
+	if (err || (err = control_open(&c, arg_value(a, "run"), &a->why))) {
+		members_free(&l);
+		return err;
+	}
+	for (size_t i = 0; !err && i < l.n; i++)
+		if (!strcmp(l.v[i].state, "dead") && (!a->count || !strcmp(l.v[i].name, a->pos[0])) && ++found)
+			err = forget(a, &c, &l.v[i]);
+	if (!found && !a->count)
+		(void)puts("No host is known to be dead.");
+	else if (!found && !(err = members_find(a, &l, a->pos[0], &named)))
+		err = forget(a, &c, named);
+	control_close(&c);
+	members_free(&l);
+	return err;
+}
+
+const struct cmd cmd_mesh_forget = {"mesh forget", "[HOST|KEY]",
+				    "stop reporting a host that has vanished, or all such hosts",
+				    0, 1, forget_opts, run_forget};
 
 /* --- mesh revoke --- */
 
@@ -211,6 +263,13 @@ static int run_revoke(struct args *a)
 			      "spread %s\n"
 					   : "%s is revoked; all reachable hosts will know within seconds\n",
 					   a->pos[0], file);
+	if (!err && t.token && (arg_flag(a, "all") || !t.host))
+		(void)fputs("That includes the token, and every host that has joined with it.\n", stderr);
+	else if (!err && t.token && !arg_flag(a, "keep-token"))
+		(void)fputs("That includes the token with which it joined. Other hosts that have joined with it stay, but "
+			    "new ones need a new token from `godwit mesh invite`. --keep-token would have kept it.\n", stderr);
+	else if (!err)
+		(void)fputs("The token with which it joined stays valid.\n", stderr);
 	return err;
 }
 

@@ -38,6 +38,7 @@ static int add_lines(struct member_list *l, const struct gw_m_ctl_member_states 
 		to->issued_ns = s->issued_ns;
 		to->expires_ns = s->expires_ns;
 		to->state = states[s->state & 3];
+		to->left_long_ago = s->left_long_ago;
 	}
 	return 0;
 }

@@ -13,6 +13,7 @@ struct member_line {
 	uint32_t roles;
 	uint64_t issued_ns, expires_ns;
 	const char *state; /* "alive", "suspect", "dead", "left" */
+	int left_long_ago;
 };
 
 struct member_list {

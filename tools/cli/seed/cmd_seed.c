@@ -18,6 +18,7 @@
 /* A new run waits until what is made for the old one has stopped. */
 enum { NEW_RUN_TRIES = 600, NEW_RUN_PAUSE_US = 100000 };
 enum { REDRAW_MS = 200 };
+#define NOT_ASKED (UINT64_MAX - 1) /* All ones stands for a policy without versions. */
 
 static int mirror(struct args *a, struct gw_m_ctl_publish *p, char **path)
 {
@@ -153,25 +154,43 @@ static int ask_publish(struct args *a, struct control *c, const struct gw_msg *r
 	return err ? err : control_next(c, GW_MSG_ctl_published, -1, answer, &a->why);
 }
 
+/* Publishing the same directory again changes nothing, except that an anchor always gets a new version. So a repeated
+ * request asks for one only if the newest version is still `*newest`, which the first request notes. */
+static int publish_once(struct args *a, struct control *c, struct gw_msg *q, struct gw_msg *r, uint64_t *newest)
+{
+	struct gw_m_ctl_publish *p = &q->u.ctl_publish;
+	int err = 0;
+
+	if (p->anchor && !p->has_version && !(err = seed_state(a, c, r))) {
+		p->anchor = *newest == NOT_ASKED || r->u.ctl_seed_state.newest == *newest;
+		*newest = r->u.ctl_seed_state.newest;
+	}
+	if (!err)
+		err = ask_publish(a, c, q, r);
+	for (int i = 0; err == GW_EAGAIN && (p->run_name.n || p->rewind) && i < NEW_RUN_TRIES; i++) {
+		(void)usleep(NEW_RUN_PAUSE_US);
+		a->why.text[0] = 0;
+		err = ask_publish(a, c, q, r);
+	}
+	return err;
+}
+
 int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publish *how)
 {
 	struct gw_msg q = {.type = GW_MSG_ctl_publish, .u.ctl_publish = *how}, r;
 	struct control c;
 	char *path = NULL, *mirror_path = NULL;
-	int err = request(a, folder, &q.u.ctl_publish, &path, &mirror_path);
+	int err = request(a, folder, &q.u.ctl_publish, &path, &mirror_path), is_open = 0;
+	uint64_t newest = NOT_ASKED;
+	unsigned deaths = 0;
 
-	if (!err)
-		err = control_open(&c, arg_value(a, "run"), &a->why);
-	if (err) {
-		free(path);
-		free(mirror_path);
-		return err;
-	}
-	err = ask_publish(a, &c, &q, &r);
-	for (int i = 0; err == GW_EAGAIN && (q.u.ctl_publish.run_name.n || how->rewind) && i < NEW_RUN_TRIES; i++) {
-		(void)usleep(NEW_RUN_PAUSE_US);
-		a->why.text[0] = 0;
-		err = ask_publish(a, &c, &q, &r);
+	for (int again = !err; again;
+	     again = control_await_restart(arg_value(a, "run"), err, &deaths, SEED_RESTART_MS, &a->why)) {
+		if (is_open)
+			control_close(&c);
+		is_open = !(err = control_open(&c, arg_value(a, "run"), &a->why));
+		if (is_open)
+			err = publish_once(a, &c, &q, &r, &newest);
 	}
 	if (!err && r.u.ctl_published.note.n)
 		(void)fprintf(stderr, "godwit %s: %.*s\n", a->cmd->verb, (int)r.u.ctl_published.note.n, r.u.ctl_published.note.p);
@@ -181,7 +200,8 @@ int seed_publish(struct args *a, const char *folder, const struct gw_m_ctl_publi
 		show_adapter(&r.u.ctl_published, how->adapter.p);
 	else if (!err)
 		show(&r.u.ctl_published);
-	control_close(&c);
+	if (is_open)
+		control_close(&c);
 	free(path);
 	free(mirror_path);
 	return err;

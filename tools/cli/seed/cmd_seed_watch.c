@@ -492,9 +492,12 @@ static void say_if_nothing_fits(struct watch *w)
 
 static int follow(struct watch *w)
 {
-	for (;;) {
+	for (unsigned deaths = 0;;) {
 		int err = catch_up(w);
 
+		if (arg_flag(w->a, "once") &&
+		    control_await_restart(arg_value(w->a, "run"), err, &deaths, SEED_RESTART_MS, &w->a->why))
+			continue;
 		if (!err)
 			say_if_nothing_fits(w);
 		if (arg_flag(w->a, "once") ? err != GW_EAGAIN : err && !gw_err_retryable(err))

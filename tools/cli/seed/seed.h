@@ -17,6 +17,8 @@
 	{"keep", "PATTERN,PATTERN", "missing tensors whose names contain a match of a shell pattern keep their previous weights"}
 #define SEED_OPTION_BASES {"bases", "RANGE", "base versions that the adapter works with: 7, 7-12 or 7- (default: the newest)"}
 
+enum { SEED_RESTART_MS = 600000 }; /* how long a daemon that has died is waited for */
+
 /* NULL is empty. */
 static inline struct gw_text seed_text(const char *s)
 {

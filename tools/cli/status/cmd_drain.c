@@ -58,7 +58,7 @@ static int run(struct args *a)
 		return err;
 	err = until_idle(a, &c, timeout_ns, &state);
 	if (!err && state.requests && arg_flag(a, "hand-over"))
-		err = leave(&c, "", 1, NULL, NULL, &state.requests, &a->why);
+		err = leave(&c, (struct gw_m_ctl_leave){.gate = {"", 0}, .hand_over = 1}, NULL, NULL, &state.requests, &a->why);
 	control_close(&c);
 	return err ? err : show(a, &state);
 }

@@ -241,13 +241,17 @@ static int run(struct args *a)
 	struct waiting w = {.a = a, .timeout_ns = UINT64_MAX, .began_ns = gw_clock_mono_ns()};
 	int err = options(&w, a);
 
-	if (!err)
-		err = control_open(&w.c, arg_value(a, "run"), &a->why);
 	if (err)
 		return err;
-	err = until_met(&w);
-	progress_end();
-	control_close(&w.c);
+	for (unsigned deaths = 0;;) {
+		if (!(err = control_open(&w.c, arg_value(a, "run"), &a->why))) {
+			err = until_met(&w);
+			control_close(&w.c);
+		}
+		progress_end();
+		if (!control_await_restart(arg_value(a, "run"), err, &deaths, left_ms(&w), &a->why))
+			break;
+	}
 	if (err == GW_ENOTREADY)
 		(void)show(&w, 0);
 	return err ? err : show(&w, 1);

@@ -1,0 +1,152 @@
+#!/usr/bin/python3
+"""What `health`, `wait` and the table of members say about hosts that leave or vanish, and about an engine that hangs."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import textwrap
+
+from common import BUILD, TOP, apart, is_gone, main
+from holding import until
+from pool_parts import Request, finish_reason
+from stopping import FOR_EVER, Story, status
+from truth import hosts_of
+from user import User
+
+GODWIT = BUILD / "tools/godwit"
+
+
+class Fleet(Story):
+    def ask(self, *words, code=0):
+        return self.user.run(*words, "--run", self.trainer.sockets.resolve(), code=code)
+
+    def hosts(self):
+        return hosts_of(json.loads(self.ask("health", "--json", code=None)))
+
+    def trouble(self, name):
+        return (self.hosts()[name]["trouble"] or {}).get("code")
+
+    def members(self, *options):
+        return {member["name"]: member["state"] for member in json.loads(self.ask("mesh", "members", "--json", *options))["members"]}
+
+
+def a_host_that_stops_in_order_has_left():
+    with User(GODWIT) as user:
+        fleet = Fleet(user)
+        a, b = fleet.a, fleet.b
+        a.start(FOR_EVER)
+        b.start(FOR_EVER)
+
+        held = a.hold(a.gate)
+        a.serve.terminate()
+        a.await_drain()
+        assert (fleet.hosts()["a"]["state"], fleet.trouble("a")) == ("draining", "draining")
+        down = a.down()  # A second notice by another way does not cut the requests off.
+        a.ask_engine("/release")
+        assert finish_reason(held.reply()) == "stop" and a.serve.wait(120) == 0 and down.wait(120) == 0
+        until("a has left", lambda: fleet.members()["a"] == "left")
+        assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and "a" not in fleet.hosts()
+        fleet.ask("health")
+
+        # The same command brings the host back. Ctrl-C ends only the engine, which is not missed.
+        a.serve = user.start(a.log, "serve", "--name", "a", "sglang", "--port", a.engine[1])
+        until("a serves again", lambda: status(a.gate, "/generate", {}) == 200 and "a" in fleet.hosts())
+        assert fleet.hosts()["a"]["crashes"] is None
+        a.serve.send_signal(signal.SIGINT)
+        a.serve.wait(120)
+        assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and fleet.trouble("a") == "no_engine"
+        fleet.ask("health")
+
+        # A second signal is an orderly stop too, and a restart of the only host that is left forgets nothing.
+        user.run("down", "--name", "a")
+        b.hold(b.gate)
+        daemon = b.daemon()
+        os.kill(daemon, signal.SIGTERM)
+        b.await_drain()
+        os.kill(daemon, signal.SIGINT)
+        until("both have left", lambda: fleet.members() == {"trainer": "alive", "a": "left", "b": "left"})
+        user.run("down", "--name", "trainer")
+        user.run("up", "--name", "trainer")
+        fleet.ask("health")
+        assert fleet.members() == {"trainer": "alive"} and fleet.members("--all")["b"] == "left"
+        assert not user.supervisors("a") and not user.supervisors("b")
+
+
+def a_container_is_stopped():
+    """All other processes of a PID namespace are killed when its first one ends."""
+    if subprocess.run(["unshare", "--pid", "--mount-proc", "--fork", "true"], check=False).returncode:
+        print("NOT RUN: a container needs a PID namespace")
+        return
+    with User(GODWIT) as user:
+        fleet = Fleet(user)
+        a = fleet.a
+        user.run("down", "--name", "a")
+        script = f"{GODWIT} up --name a && exec {GODWIT} serve --name a --gate {a.gate[1]} sglang"
+        with subprocess.Popen(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", script], env=user.env, cwd=user.home,
+                              stdout=subprocess.DEVNULL) as container:
+            try:
+                until("the island serves", lambda: status(a.gate, "/generate", {}) == 200 and fleet.members()["a"] == "alive")
+                with open(f"/proc/{container.pid}/task/{container.pid}/children") as children:
+                    os.kill(int(children.read()), signal.SIGTERM)
+                assert container.wait(120) == 0
+            finally:
+                container.kill()
+        until("a has left", lambda: fleet.members()["a"] == "left")
+        fleet.ask("health")
+        assert "was killed" not in user.run("up", "--name", "a")
+
+
+def the_advice_about_a_vanished_host_does_no_harm():
+    with User(GODWIT) as user:
+        fleet = Fleet(user)
+        user.end_supervision("a")
+        until("the trainer knows both", lambda: len(fleet.members()) == 3)
+        assert "not known to be dead" in fleet.ask("mesh", "forget", "a", code=1)
+        os.kill(fleet.a.daemon(), signal.SIGKILL)
+        until("a is dead", lambda: fleet.members()["a"] == "dead")
+        fleet.ask(*re.search(r"`godwit (.*) HOST`", fleet.hosts()["a"]["trouble"]["remedy"])[1].split(), "a")
+        fleet.ask("health")
+        until("b has heard", lambda: " left " in user.run("mesh", "members", "--run", fleet.b.sockets.resolve()))
+        user.run("up", "--name", "a")
+        until("a is back", lambda: fleet.members()["a"] == "alive")
+        assert "stays valid" in fleet.ask("mesh", "revoke", "a", "--keep-token")
+        assert "new ones need a new token" in fleet.ask("mesh", "revoke", "b")
+
+
+def an_engine_that_generates_nothing_is_restarted():
+    with User(GODWIT) as user:
+        fleet = Fleet(user)
+        a, file = fleet.a, user.home / ".config/godwit/a.conf"
+        file.write_text(file.read_text() + "\n[limits]\nstall = 1s\n[gate]\nhealth = 500ms\n")
+        a.start(FOR_EVER)
+        until("serve has seen its engine", lambda: "godwit: serving" in a.log.read_text())
+        worker = a.ask_engine("/deadlock")["worker"]
+        request = Request(a.gate, "/generate", {})
+        until("health names the engine", lambda: "generates nothing" in fleet.hosts()["a"]["last_error"])
+        assert "engine_silent" in fleet.ask("health", code=4)
+        until("the restart", lambda: is_gone(worker) and status(a.gate, "/generate", {}) == 200)
+        assert finish_reason(request.reply()) == "abort" and "has to be restarted" in a.log.read_text()
+        until("health is content", lambda: fleet.trouble("a") is None)
+
+
+def the_slurm_recipe_passes_its_warning_on():
+    recipe = textwrap.dedent(re.search(r"^    #!/bin/sh\n(?:    .*\n)+", (TOP / "contrib/docs/rented.md").read_text(), re.M)[0])
+    with User(GODWIT) as user:
+        (user.home / "train.sh").write_text(f"trap '{GODWIT} status >saved; exit 7' TERM; : >training; while sleep 0.1; do :; done")
+        script = re.sub(r"export .*| --via \S+| --pool \d+", "", recipe).replace("python train.py", "sh train.sh")
+        with subprocess.Popen(["sh", "-c", script.replace("godwit ", f"{GODWIT} ")], env=user.env, cwd=user.home,
+                              stdout=subprocess.DEVNULL) as job:
+            until("the trainer runs", (user.home / "training").exists)
+            job.terminate()
+            assert job.wait(120) == 7
+            assert "engine:" in (user.home / "saved").read_text()
+        assert "No host" in user.run("down")
+
+
+if __name__ == "__main__":
+    main(lambda: apart(a_host_that_stops_in_order_has_left, a_container_is_stopped, the_advice_about_a_vanished_host_does_no_harm,
+                       an_engine_that_generates_nothing_is_restarted, the_slurm_recipe_passes_its_warning_on))
