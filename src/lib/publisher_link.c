@@ -221,14 +221,16 @@ static int dial_local(struct godwit_publisher *p)
 static int dial_remote(struct godwit_publisher *p)
 {
 	struct gw_channel_secret secret;
-	struct gw_stream_address at;
-	int fd, err = gw_stream_address_of(&at, p->info.daemon, &p->why);
+	enum { CONNECT_MS = 5000 };
+	struct gw_stream_address at[GW_STREAM_ADDRESSES_MAX];
+	size_t count;
+	int fd, err = gw_stream_addresses_of(at, GW_STREAM_ADDRESSES_MAX, &count, p->info.daemon, &p->why) ? GW_EINVAL : 0;
 
 	if (!err)
 		err = gw_channel_secret(&secret, gw_fs_os(), p->info.secret, &p->why);
 	if (err)
 		return err;
-	err = gw_stream_connect(&fd, &at);
+	err = count > 1 ? gw_stream_connect_any(&fd, at, count, CONNECT_MS, NULL) : gw_stream_connect(&fd, at);
 	if (!err)
 		err = gw_channel_new(&p->channel, fd, &secret, 0);
 	gw_wipe(&secret, sizeof secret);

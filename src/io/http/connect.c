@@ -9,6 +9,8 @@
 #include <string.h>
 #include <strings.h>
 
+#include "io/os/stream.h"
+
 enum { DIRECT_MS = 4000, PROXY_MS = 6000, URL_MAX = 320 };
 
 static const char *proxy_of_environment(void)
@@ -55,7 +57,10 @@ static CURLcode attempt(CURL *curl, const struct gw_connect *c, const char *prox
 	(void)curl_easy_setopt(curl, CURLOPT_PROXY, proxy);
 	(void)curl_easy_setopt(curl, CURLOPT_HTTPPROXYTUNNEL, 1L);
 	(void)curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
-	(void)curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT_MS, (long)(proxy[0] ? PROXY_MS : DIRECT_MS));
+	(void)curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT_MS,
+			       (long)(c->wait_ms ? c->wait_ms
+				      : proxy[0] ? PROXY_MS
+						 : DIRECT_MS));
 	(void)curl_easy_setopt(curl, CURLOPT_TIMEOUT_MS, (long)PROXY_MS);
 	(void)curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
 	(void)curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, is_cancelled);
@@ -65,12 +70,21 @@ static CURLcode attempt(CURL *curl, const struct gw_connect *c, const char *prox
 	return curl_easy_perform(curl);
 }
 
+static int explain(int err, struct gw_diag *why)
+{
+	return gw_diag_set(why, err == GW_ETIMEOUT ? err : GW_EUNREACH, "%s",
+			   err == GW_ENOENT	? "the name does not resolve"
+			   : err == GW_ETIMEOUT ? "no answer; a firewall may block the port"
+						: "no daemon listens there");
+}
+
 static int connect_by(int *fd, struct gw_connect *c, const char *proxy, struct gw_diag *why)
 {
 	CURL *curl = curl_easy_init();
 	const CURLcode code = curl ? attempt(curl, c, proxy) : CURLE_OUT_OF_MEMORY;
 	curl_socket_t socket = CURL_SOCKET_BAD;
 	long status = 0;
+	int err;
 
 	(void)curl_easy_getinfo(curl, CURLINFO_HTTP_CONNECTCODE, &status);
 	if (!code)
@@ -84,12 +98,27 @@ static int connect_by(int *fd, struct gw_connect *c, const char *proxy, struct g
 		return gw_diag_set(why, GW_EACCESS, "the proxy in https_proxy needs a login, or refused this one");
 	if (status >= 300)
 		return gw_diag_set(why, GW_EUNREACH, "the proxy in https_proxy answered with status %ld", status);
-	return gw_diag_set(why, code == CURLE_OPERATION_TIMEDOUT ? GW_ETIMEOUT : GW_EUNREACH, "%s%s",
-			   proxy[0]				? "with https_proxy set: "
-			   : code == CURLE_COULDNT_RESOLVE_HOST ? "the name does not resolve"
-			   : code == CURLE_OPERATION_TIMEDOUT	? "no answer; a firewall may block the port"
-								: "no daemon listens there",
-			   proxy[0] ? curl_easy_strerror(code) : "");
+	err = code == CURLE_OPERATION_TIMEDOUT ? GW_ETIMEOUT : GW_EUNREACH;
+	return proxy[0] ? gw_diag_set(why, err, "with https_proxy set: %s", curl_easy_strerror(code))
+			: explain(code == CURLE_COULDNT_RESOLVE_HOST ? GW_ENOENT : err, why);
+}
+
+/* libcurl would count a slow name server against the wait, but it knows how to bind to an address or an interface. */
+static int connect_directly(int *fd, struct gw_connect *c, struct gw_diag *why)
+{
+	struct gw_stream_address found[GW_STREAM_ADDRESSES_MAX];
+	size_t count;
+	int err;
+
+	if (c->source && c->source[0])
+		return connect_by(fd, c, "", why);
+	c->used_proxy = 0;
+	/* Other hosts choose the address, and must not lead this one to a Unix socket. */
+	if (gw_stream_addresses_of(found, GW_STREAM_ADDRESSES_MAX, &count, c->address, NULL) ||
+	    found[0].at.ss_family == AF_UNIX)
+		return explain(GW_ENOENT, why);
+	err = gw_stream_connect_any(fd, found, count, c->wait_ms ? c->wait_ms : DIRECT_MS, c->cancel);
+	return err ? explain(err, why) : 0;
 }
 
 int gw_connect(int *fd, struct gw_connect *c, struct gw_diag *why)
@@ -100,14 +129,14 @@ int gw_connect(int *fd, struct gw_connect *c, struct gw_diag *why)
 
 	(void)pthread_once(&once, start_libcurl);
 	if (!gw_connect_may_use_proxy(c->address))
-		return connect_by(fd, c, "", why);
+		return connect_directly(fd, c, why);
 	/* The socket would carry libcurl's TLS session with the proxy. */
 	if (!strncasecmp(proxy, "https://", strlen("https://")))
 		err = gw_diag_set(why, GW_EUNSUP,
 				  "https_proxy must begin with http://, since TLS to a proxy is not supported");
 	else
 		err = connect_by(fd, c, proxy, why);
-	if (!err || connect_by(fd, c, "", NULL))
+	if (!err || connect_directly(fd, c, NULL))
 		return err;
 	if (why)
 		why->text[0] = '\0';

@@ -4,9 +4,12 @@
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <string.h>
 #include <sys/un.h>
 #include <unistd.h>
+
+enum { ATTEMPT_DELAY_MS = 250 }; /* RFC 8305, section 5 */
 
 /* --- addresses --- */
 
@@ -119,4 +122,51 @@ int gw_stream_connect(int *out, const struct gw_stream_address *a)
 	}
 	*out = fd;
 	return 0;
+}
+
+/* The families take turns (RFC 8305, section 4). Returns the index of the next address, and adds it to `tried`. */
+static size_t next_to_try(const struct gw_stream_address *a, size_t count, unsigned *tried, int *family)
+{
+	size_t next = count;
+
+	for (size_t i = 0; i < count; i++)
+		if (!(*tried >> i & 1) && (next == count || (a[next].at.ss_family == *family && a[i].at.ss_family != *family)))
+			next = i;
+	*tried |= 1u << next;
+	*family = a[next].at.ss_family;
+	return next;
+}
+
+int gw_stream_connect_any(int *out, const struct gw_stream_address *a, size_t count, int wait_ms, const atomic_int *cancel)
+{
+	struct pollfd p[GW_STREAM_ADDRESSES_MAX];
+	size_t begun = 0, open = 0;
+	unsigned tried = 0;
+	int family = AF_UNSPEC;
+
+	*out = -1;
+	while (*out < 0 && (begun < count || (open && wait_ms > 0)) && !(cancel && atomic_load(cancel))) {
+		if (begun < count) {
+			begun++;
+			p[open].events = POLLOUT;
+			if (gw_stream_connect(&p[open].fd, &a[next_to_try(a, count, &tried, &family)]))
+				continue;
+			open++;
+		}
+		if (poll(p, open, ATTEMPT_DELAY_MS) <= 0) {
+			wait_ms -= begun == count ? ATTEMPT_DELAY_MS : 0;
+			continue;
+		}
+		for (size_t i = open; i-- && *out < 0;) {
+			if (p[i].revents && !(p[i].revents & (POLLERR | POLLHUP)))
+				*out = p[i].fd;
+			else if (p[i].revents)
+				(void)close(p[i].fd);
+			if (p[i].revents)
+				p[i] = p[--open];
+		}
+	}
+	for (size_t i = 0; i < open; i++)
+		(void)close(p[i].fd);
+	return *out >= 0 ? 0 : open ? GW_ETIMEOUT : GW_EUNREACH;
 }

@@ -2,9 +2,12 @@
 #ifndef GW_IO_OS_STREAM_H
 #define GW_IO_OS_STREAM_H
 
+#include <stdatomic.h>
 #include <sys/socket.h>
 
 #include "base/err.h"
+
+enum { GW_STREAM_ADDRESSES_MAX = 16 };
 
 struct gw_stream_address {
 	struct sockaddr_storage at;
@@ -18,5 +21,8 @@ int gw_stream_addresses_of(struct gw_stream_address *a, size_t max, size_t *coun
 /* Both do not block, and send small pieces at once. */
 int gw_stream_listen(int *out, const struct gw_stream_address *a, struct gw_diag *why);
 int gw_stream_connect(int *out, const struct gw_stream_address *a);
+/* Tries up to GW_STREAM_ADDRESSES_MAX addresses as RFC 8305 says, and blocks until the first has connected. The last one
+ * gets `wait_ms`. The error is GW_ETIMEOUT if any was silent, and otherwise GW_EUNREACH. `cancel` may be NULL. */
+int gw_stream_connect_any(int *out, const struct gw_stream_address *a, size_t count, int wait_ms, const atomic_int *cancel);
 
 #endif
