@@ -193,6 +193,31 @@ class Story(Pooled):
         self.restart()
         assert self.is_paused()
 
+    def an_island_that_is_never_used_is_named(self) -> None:
+        """A request at its gate keeps the first island from committing, while the pool confirms version after version."""
+        self.trainer.set("limits", stall="2s")
+        self.trainer.write_conf()
+        self.lab.tools.call("config", "reload", "--run", str(self.trainer.sockets))
+        self.call("/resume")
+        engine = self.engines[self.first]
+        engine.tell("holds 1")
+        before = engine.lines().count("held")
+        lagging = Asked(self.gates[self.first], body_of("hold=3", TOKENS), "exact=0", timeout=300)
+        self.lab.wait("it is held", 60, lambda: engine.lines().count("held") > before)
+
+        def is_named() -> bool:
+            self.version += 1
+            self.call("/update_weights_from_disk", model_path=str(write(self.lab.root / f"v{self.version}", self.version)))
+            assert ask(self.port, body_of("")).headers["policy-island"] == "second"
+            code, text = self.trouble() or ("", "")
+            return code == "island_unused" and text.startswith("first ")
+
+        self.lab.wait("the island is named", 60, is_named, every=0.5)
+        lagging.leave()
+        self.wait_ready(2)
+        self.lab.wait("health is content", 60, lambda: not self.trouble(), every=0.3)
+        self.call("/pause?mode=keep")
+
     def a_promise_that_cannot_be_saved_fails(self) -> None:
         def disk(state: int) -> None:
             with faults.open("r+b") as file:
@@ -270,6 +295,7 @@ def test() -> None:
         for step in (s.a_handover_cuts_no_reply_in_silence, s.an_abort_shows_on_every_route,
                      s.an_abort_that_is_refused_or_means_others_ends_nothing, s.a_pause_waits_for_the_requests_of_a_lost_island,
                      s.so_does_a_pool_that_is_stopping, s.promises_survive_a_restart, s.a_rewind_ends_them,
+                     s.an_island_that_is_never_used_is_named,
                      s.a_promise_that_cannot_be_saved_fails, s.a_full_engine_is_not_ejected_but_one_that_hangs_is):
             step()
             print(f"- {step.__name__.replace('_', ' ')}")

@@ -143,6 +143,7 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 				       char text[GW_ISLAND_POOL_TEXT_BYTES])
 {
 	const uint64_t since_ns = pool->paused_since_ns, paused_ns = since_ns ? gw_clock_mono_ns() - since_ns : 0;
+	enum gw_trouble found;
 
 	if (stall_ns &&
 	    paused_ns >= gw_max_u64(stall_ns, gw_min_u64(4 * pool->last_pause_ns, pool->update_timeout_ns))) {
@@ -153,8 +154,16 @@ enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t sta
 	}
 	pthread_mutex_lock(&pool->lock);
 	(void)gw_utf8_clean(text, GW_ISLAND_POOL_TEXT_BYTES, pool->ejected_text);
+	found = text[0] ? GW_TROUBLE_ISLAND_EJECTED : GW_TROUBLE_NONE;
+	if (!found && stall_ns && pool->unused_ns >= stall_ns && gw_clock_mono_ns() < pool->unused_until_ns) {
+		found = GW_TROUBLE_ISLAND_UNUSED;
+		(void)snprintf(text, GW_ISLAND_POOL_TEXT_BYTES,
+			       "%s has had no request for %llu s, because it stays behind the version that the pool "
+			       "has confirmed",
+			       pool->unused_island, pool->unused_ns / 1000000000ull);
+	}
 	pthread_mutex_unlock(&pool->lock);
-	return text[0] ? GW_TROUBLE_ISLAND_EJECTED : GW_TROUBLE_NONE;
+	return found;
 }
 
 void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)

@@ -8,6 +8,7 @@
 #ifndef GW_DAEMON_POOL_INSIDE_H
 #define GW_DAEMON_POOL_INSIDE_H
 
+#include "base/stall.h"
 #include "daemon/front/front.h"
 #include "daemon/pool/island_pool.h"
 #include "daemon/pool/pool_publish.h"
@@ -33,6 +34,9 @@ struct gw_pool_island {
 	int is_leaving; /* Its engine's end is announced, so what that aborts is to be continued elsewhere. */
 	int keeps_kv_cache, reports_aborts; /* as in pool_state */
 	struct gw_engine_load load;
+	/* While it gets no requests because it lags: its smallest lag, and the pool's floor and turn at that time. */
+	struct gw_stall unused;
+	uint64_t least_lag, unused_floor, unused_turn;
 	/* Of pool_outliers.c: */
 	struct gw_pool_probe probe, health_check;
 	int lacks_health_check;
@@ -141,6 +145,10 @@ struct gw_island_pool {
 	int any_newest, posted;
 	atomic_int is_stopping;			      /* The daemon's thread sets it. */
 	char ejected_text[GW_ISLAND_POOL_TEXT_BYTES]; /* The front's thread writes this one under the lock. */
+	/* These too: the island that has been unused for longest, for how long, and until when that is to be believed.
+	 */
+	char unused_island[GW_ISLAND_POOL_TEXT_BYTES / 2];
+	uint64_t unused_ns, unused_until_ns;
 
 	/* When the pause began or its last update call ended, or else 0; and how long the previous pause lasted. */
 	_Atomic uint64_t paused_since_ns, last_pause_ns, ejected_islands;

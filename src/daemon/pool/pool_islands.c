@@ -5,6 +5,8 @@
 #include "base/map.h"
 #include "daemon/pool/pool_inside.h"
 
+#define UNUSED_LASTS_NS 3000000000ull /* a few ticks */
+
 enum { SUSPECT_S = 3 }; /* An island that has been silent for so long gets no new requests. */
 
 static struct gw_island_pool *pool_at(const struct gw_pool_island *l)
@@ -71,6 +73,35 @@ static const char *on_message(void *ctx, const struct gw_msg *m)
 	return wrong ? wrong : take_state(ctx, &m->u.pool_state);
 }
 
+/* An island that advances no faster than the pool's lowest acceptable version never gets a request. Using it, or
+ * catching up, is progress. So that one slow update is no alarm, that version must also have risen by two. */
+static void judge_use(struct gw_island_pool *pool, struct gw_pool_island *l)
+{
+	const struct gw_routing_promises *promised = gw_routing_promises(pool->routing);
+	const struct gw_admit_rules *r = &l->target.rules;
+	const uint64_t now_ns = gw_loop_now_ns(pool->front.loop), turn = gw_routing_turn(pool->routing);
+	const int lags = r->takes_requests && !l->target.is_ejected && !l->target.outstanding && promised->has_floor &&
+			 !memcmp(r->run, promised->floor_run, sizeof r->run) && r->served < promised->floor;
+	const uint64_t lag = promised->floor - r->served;
+	const uint64_t unused_ns = gw_stall_observe(&l->unused, lags && (!l->unused.has_work || lag >= l->least_lag),
+						    l->target.last_used, now_ns);
+
+	if (!unused_ns) {
+		l->least_lag = lag;
+		l->unused_floor = promised->floor;
+		l->unused_turn = turn;
+	}
+	if (promised->floor < l->unused_floor + 2 || turn == l->unused_turn)
+		return;
+	pthread_mutex_lock(&pool->lock);
+	if (unused_ns >= pool->unused_ns || now_ns >= pool->unused_until_ns) {
+		(void)snprintf(pool->unused_island, sizeof pool->unused_island, "%s", l->link.island);
+		pool->unused_ns = unused_ns;
+		pool->unused_until_ns = now_ns + UNUSED_LASTS_NS;
+	}
+	pthread_mutex_unlock(&pool->lock);
+}
+
 static void on_tick(void *ctx, unsigned silent_s)
 {
 	struct gw_pool_island *l = ctx;
@@ -83,6 +114,7 @@ static void on_tick(void *ctx, unsigned silent_s)
 		while (l->target.sent.first)
 			gw_attempt_abandon((struct gw_pool_request *)((char *)l->target.sent.first -
 								      offsetof(struct gw_pool_request, routed)));
+	judge_use(pool, l);
 	if (silent_s < SUSPECT_S || !l->is_target)
 		return;
 	r.takes_requests = 0; /* Its next state takes this back. */

@@ -12,6 +12,7 @@
 #include "base/log.h"
 #include "base/map.h"
 #include "base/num.h"
+#include "base/stall.h"
 #include "config/config.h"
 #include "io/os/clock.h"
 #include "io/os/loop.h"
@@ -28,6 +29,7 @@
 enum {
 	/* An island that lost power dials again while the pool still has its old tunnels, hence twice the gates. */
 	SLOTS = 2 * GW_CONFIG_GATES_MAX,
+	NAMES_BYTES = 200,
 	DIALS_MAX = 32, /* A responder drops unauthenticated connections when it has too many (io/zmq/guard.h). */
 };
 
@@ -53,7 +55,8 @@ struct partner {
 	int unwanted;	   /* It has refused tunnels in this incarnation. */
 	unsigned wanted;   /* the number of gates; a pool assumes one until the island says more */
 	unsigned failures; /* in a row */
-	uint64_t retry_ns, missing_since_ns;
+	uint64_t retry_ns;
+	struct gw_stall undialled, unreached; /* A slot is free. A tunnel is not up. */
 	struct slot slots[SLOTS];
 };
 
@@ -356,11 +359,11 @@ static int is_candidate(const struct gw_tunnels *t, enum side side, const struct
 	       (e->follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(e->follows, t->sought[side]));
 }
 
-static int should_wait(const struct partner *p, const struct gw_roster_entry *e)
+static int should_wait(const struct partner *p, const struct gw_roster_entry *e, uint64_t waited_ns)
 {
 	const struct gw_tunnels *t = p->tunnels;
 
-	if (e->host == GW_HOST_SELF || now_of(t) - p->missing_since_ns >= PATIENCE_NS)
+	if (e->host == GW_HOST_SELF || waited_ns >= PATIENCE_NS)
 		return 0;
 	if (e->follows == GW_FOLLOWS_UNKNOWN)
 		return 1;
@@ -373,14 +376,9 @@ static void make_missing(struct partner *p, const struct gw_roster_entry *e)
 	struct gw_tunnels *t = p->tunnels;
 	const char *address = e->host == GW_HOST_SELF ? "" : t->c.address(t->c.ctx, e->record->identity);
 	unsigned used = count_used(p);
+	const uint64_t waited_ns = gw_stall_observe(&p->undialled, used < p->wanted, 0, now_of(t));
 
-	if (used >= p->wanted) {
-		p->missing_since_ns = 0;
-		return;
-	}
-	if (!p->missing_since_ns)
-		p->missing_since_ns = now_of(t);
-	if (p->unwanted || should_wait(p, e))
+	if (p->unwanted || should_wait(p, e, waited_ns))
 		return;
 	for (; used < p->wanted && p->retry_ns <= now_of(t); used++) {
 		if (e->host == GW_HOST_SELF)
@@ -420,6 +418,41 @@ static void find_partners(struct gw_tunnels *t, enum side side)
 	}
 }
 
+/* A filter that is unknown, or includes everything, does not show that the member has gates. */
+static int is_unreached(struct partner *p)
+{
+	const struct gw_tunnels *t = p->tunnels;
+	const struct gw_roster_entry *e = gw_roster_find_curve(t->c.roster, p->record->curve);
+	const int has_gates = e && gw_roster_is_in(e) && !p->unwanted && e->follows != GW_FOLLOWS_ALL &&
+			      gw_follows_includes(e->follows, t->sought[POOL]);
+	unsigned up = 0;
+
+	for (unsigned i = 0; i < SLOTS; i++)
+		up += p->slots[i].watch != NULL;
+	return gw_stall_observe(&p->unreached, has_gates && !up, 0, now_of(t)) >= *t->c.stall_ns && *t->c.stall_ns &&
+	       e && e->state == GW_MEMBER_ALIVE;
+}
+
+static void report_unreached(struct gw_tunnels *t)
+{
+	const struct gw_map_entry *entry;
+	char names[NAMES_BYTES] = "", text[2 * NAMES_BYTES] = "";
+	unsigned count = 0;
+	size_t at = 0;
+
+	while ((entry = gw_map_next(&t->partners[POOL], &at))) {
+		struct partner *p = entry->value;
+		const size_t n = strlen(names);
+
+		if (is_unreached(p))
+			(void)snprintf(names + n, sizeof names - n, "%s%s", count++ ? ", " : "", p->record->name);
+	}
+	if (count)
+		(void)snprintf(text, sizeof text, "the pool has no connection to %u serving host%s: %s", count,
+			       count == 1 ? "" : "s", names);
+	t->c.unreached(t->c.ctx, text);
+}
+
 static void poll_members(void *ctx)
 {
 	struct gw_tunnels *t = ctx;
@@ -430,6 +463,8 @@ static void poll_members(void *ctx)
 		review_partners(t, side);
 		find_partners(t, side);
 	}
+	if (t->c.unreached)
+		report_unreached(t);
 	(void)gw_timer_set(t->c.loop, &t->poll, now_of(t) + POLL_NS);
 }
 

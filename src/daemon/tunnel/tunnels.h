@@ -31,6 +31,9 @@ struct gw_tunnels_config {
 	/* These take the descriptor. They must shut the socket down when they are done with it. */
 	void (*to_pool)(void *ctx, const struct gw_tunnel_end *end);
 	void (*to_gate)(void *ctx, unsigned gate, const struct gw_tunnel_end *end);
+	/* Names the live hosts to whose gates the pool has lacked a tunnel for *stall_ns, or gives "". May be NULL. */
+	void (*unreached)(void *ctx, const char *text);
+	const uint64_t *stall_ns; /* 0 means never */
 };
 
 /* The bits that a host with these policies, which may be empty, adds to its filter (wire/follows.h). */

@@ -69,7 +69,7 @@ static void create(struct member *m, const char *name, uint32_t roles, int liste
 static void start(struct member *m, const char *pool_policy, const char *gate_policy, unsigned gates)
 {
 	const struct gw_tunnels_config c = {loop, m->host.peers, &m->roster, &m->self, pool_policy, gate_policy, gates,
-					    m,	  address_of,	 to_pool,    to_gate};
+					    m,	  address_of,	 to_pool,    to_gate,  NULL,	    NULL};
 
 	m->follows = gw_tunnels_follows(pool_policy, gate_policy);
 	ck_assert_int_eq(gw_tunnels_new(&m->tunnels, &c), 0);
