@@ -11,6 +11,7 @@
 #include "daemon/net/mirror.h"
 #include "daemon/net/notices.h"
 #include "daemon/net/rejoin.h"
+#include "daemon/net/relay_health.h"
 #include "daemon/net/surveys.h"
 #include "daemon/net/verify.h"
 #include "daemon/publish/publishers.h"
@@ -43,6 +44,7 @@ struct gw_core {
 	/* net */
 	struct gw_links *links;
 	struct gw_rejoin *rejoin;
+	struct gw_relay_health *relay_health;
 	struct gw_verify verify;
 	struct gw_mirror *mirror; /* NULL if none is configured */
 	struct gw_told told;

@@ -74,6 +74,11 @@ static void expelled(void *ctx, const uint8_t key[32])
 	gw_tunnels_expel(((struct gw_core *)ctx)->tunnels, key);
 }
 
+static void unreached(void *ctx, const char *text)
+{
+	gw_node_report_trouble(((struct gw_core *)ctx)->env.node, GW_TROUBLE_ISLAND_UNUSED, text);
+}
+
 static int make_tunnels(struct gw_core *c)
 {
 	struct gw_tunnels_config cfg = {
@@ -87,6 +92,8 @@ static int make_tunnels(struct gw_core *c)
 		.address = bulk_address,
 		.to_pool = to_pool,
 		.to_gate = to_gate,
+		.stall_ns = &c->env.cfg->limits_stall,
+		.unreached = unreached,
 	};
 
 	while (gw_gates_at(gw_rollout_gates(c->rollout), cfg.gates))
@@ -454,6 +461,8 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 	if (err)
 		return err;
 	err = gw_rejoin_new(&c->rejoin, &c->env, &c->identity, c->links);
+	if (!err)
+		err = gw_relay_health_new(&c->relay_health, &c->env, c->links);
 	if (err)
 		return err;
 	c->expire_timer.fire = expire;
@@ -512,6 +521,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_tunnels_free(c->tunnels);
 	c->tunnels = NULL;
 	gw_rejoin_free(c->rejoin);
+	gw_relay_health_free(c->relay_health);
 	gw_members_end(&c->members);
 	gw_told_end(&c->told);
 	gw_inventory_end(&c->inventory);

@@ -149,6 +149,8 @@ static struct gw_r_host_status absent(const struct gw_roster_entry *e)
 
 	r.state = e->state == GW_MEMBER_SUSPECT ? GW_HOST_SUSPECT : GW_HOST_UNREACHABLE;
 	r.trouble = e->state == GW_MEMBER_ALIVE ? GW_TROUBLE_SILENT : GW_TROUBLE_DOWN;
+	if (r.trouble == GW_TROUBLE_DOWN && e->record->dial & GW_DIAL_RELAY)
+		r.trouble = GW_TROUBLE_RELAY;
 	return r;
 }
 

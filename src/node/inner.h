@@ -101,6 +101,7 @@ struct gw_node {
 	size_t publisher_count;
 	char troubles[GW_TROUBLES][GW_RECORD_ERROR_MAX + 1]; /* from gw_node_report_trouble */
 	const struct gw_exits *exits; /* or NULL */
+	uint64_t relayed_bytes, relayed_bytes_per_s;
 	int state_err, disk_err; /* as the owner reports; of this object: */
 	struct gw_digest disk_object;
 	struct gw_query *queries[GW_NODE_QUERIES_MAX];

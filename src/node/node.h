@@ -101,6 +101,8 @@ void gw_node_report_exits(struct gw_node *n, const struct gw_exits *exits);
 void gw_node_report_publisher(struct gw_node *n, const char *policy, enum gw_trouble trouble, const char *text);
 /* Sets a trouble of the whole host, with its particulars; an empty text ends it. Each trouble has one reporter. */
 void gw_node_report_trouble(struct gw_node *n, enum gw_trouble trouble, const char *text);
+/* What this host has carried as a relay, which counts as traffic across its border in both directions. */
+void gw_node_report_relayed(struct gw_node *n, uint64_t bytes, uint64_t bytes_per_s);
 /* What this host is waiting for in its island, as text for health; empty if nothing. */
 void gw_node_report_wait(struct gw_node *n, const char *text);
 

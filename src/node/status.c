@@ -101,6 +101,12 @@ void gw_node_report_exits(struct gw_node *n, const struct gw_exits *exits)
 	n->exits = exits;
 }
 
+void gw_node_report_relayed(struct gw_node *n, uint64_t bytes, uint64_t bytes_per_s)
+{
+	n->relayed_bytes = bytes;
+	n->relayed_bytes_per_s = bytes_per_s;
+}
+
 /* --- a record --- */
 
 static uint8_t state_of(const struct gw_r_host_status *r, const struct gw_board_policy *p)
@@ -122,6 +128,8 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 {
 	struct gw_node_traffic border = gw_node_border(n), own = gw_node_traffic(n, 0), rates = gw_progress_rates(n);
 
+	border.rx_bytes += n->relayed_bytes;
+	border.tx_bytes += n->relayed_bytes;
 	gw_status_name(r, gw_node_self(n));
 	r->release = gw_text_of(PACKAGE_VERSION);
 	r->counts_bytes = 1;
@@ -129,8 +137,8 @@ static void fill_host(const struct gw_node *n, struct gw_r_host_status *r)
 	r->tx_bytes = own.tx_bytes + border.tx_bytes;
 	r->border_rx_bytes = border.rx_bytes;
 	r->border_tx_bytes = border.tx_bytes;
-	r->rx_bytes_per_s = rates.rx_bytes;
-	r->tx_bytes_per_s = rates.tx_bytes;
+	r->rx_bytes_per_s = rates.rx_bytes + n->relayed_bytes_per_s;
+	r->tx_bytes_per_s = rates.tx_bytes + n->relayed_bytes_per_s;
 	if (n->exits)
 		gw_exits_summarise(n->exits, r);
 }

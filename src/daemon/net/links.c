@@ -46,6 +46,7 @@ struct gw_links {
 	struct gw_peers *peers;
 	struct gw_join *join;
 	struct gw_shared_port *shared_port;
+	struct gw_relay_counts relay_counts;
 	size_t relays;
 	struct gw_map by_curve, by_identity;
 	struct gw_arena arena;
@@ -81,7 +82,7 @@ static int may_exchange(const struct gw_links *l, const struct peer *p, enum gw_
 
 /* --- relays --- */
 
-/* All hosts choose the relays that came last, and so the same ones. Calls try those that are linked first. */
+/* All hosts choose the relays that came last, and so the same ones. */
 static void choose_relays(struct gw_links *l)
 {
 	const int inlets[GW_SERVICES] = {gw_peers_inlet(l->peers, GW_CHANNEL_CONTROL),
@@ -102,15 +103,17 @@ static void choose_relays(struct gw_links *l)
 		chosen[i] = p;
 		n += n < GW_RELAYS_MAX;
 	}
-	l->relays = 0;
-	for (int is_linked = 1; is_linked >= 0; is_linked--)
-		for (size_t i = 0; i < n; i++) {
-			if (gw_peers_linked(l->peers, chosen[i]->curve, GW_CHANNEL_CONTROL) != is_linked)
-				continue;
-			memcpy(list[l->relays].address, chosen[i]->route.bulk + strlen(GW_ROUTE_SHARED), GW_ADDRESS_MAX);
-			memcpy(list[l->relays++].key, chosen[i]->curve, GW_NET_KEY);
-		}
-	gw_routes_set_relays(gw_peers_routes(l->peers), list, n, gw_member_address(&l->identity->member, "") ? NULL : inlets);
+	for (size_t i = 0; i < n; i++) {
+		memcpy(list[i].address, chosen[i]->route.bulk + strlen(GW_ROUTE_SHARED), GW_ADDRESS_MAX);
+		memcpy(list[i].key, chosen[i]->curve, GW_NET_KEY);
+	}
+	l->relays = n;
+	gw_relay_client_set(gw_routes_relays(gw_peers_routes(l->peers)), list, n, inlets);
+}
+
+const struct gw_relay_counts *gw_links_relay_counts(const struct gw_links *l)
+{
+	return &l->relay_counts;
 }
 
 /* The rule is that of gw_roster_dialable. */
@@ -205,10 +208,7 @@ static int take_block(void *ctx, uint32_t sender, const uint8_t *p, size_t n)
 static void on_link(struct gw_links *l, const uint8_t key[GW_NET_KEY], enum gw_event_kind kind)
 {
 	struct gw_event ev = {.kind = kind, .host = host_of(l, key)};
-	const struct peer *p = gw_map_get(&l->by_curve, key, 32);
 
-	if (p && p->is_relay)
-		choose_relays(l);
 	if (ev.host != GW_HOST_NONE)
 		gw_env_post(l->env, &ev);
 }
@@ -433,7 +433,7 @@ void gw_links_connect(struct gw_links *l, gw_host host)
 	if (p && !entry_of(l, p)->linked && gw_peers_linked(l->peers, p->curve, GW_CHANNEL_CONTROL))
 		on_up(l, p->curve);
 	if (p && route->control[0] && !gw_peers_connect(l->peers, p->curve, route->control, route->bulk, &why)) {
-		if (strcmp(p->region, l->identity->member.region))
+		if (strcmp(p->region, l->identity->member.region) && may_exchange(l, p, GW_MSG_block))
 			gw_peers_allow_lanes(l->peers, p->curve, (unsigned)l->env->cfg->network_border_connections);
 		return;
 	}
@@ -696,7 +696,7 @@ static int open_shared_port(struct gw_links *l, struct gw_diag *why)
 		.plain = !own_port(c, c->network_control) == !own_port(c, c->network_bulk) ? GW_SERVICE_JOIN
 			 : own_port(c, c->network_bulk)					   ? GW_SERVICE_CONTROL
 											   : GW_SERVICE_BULK,
-		.is_relay = c->network_relay != 0,
+		.relay = c->network_relay ? &l->relay_counts : NULL,
 		.seed = gw_clock_mono_ns(),
 	};
 

@@ -17,6 +17,7 @@ struct gw_objects;
 struct gw_parcel;
 struct gw_peers;
 struct gw_peers_counts;
+struct gw_relay_counts;
 
 /* Binds the sockets of the configuration. */
 int gw_links_new(struct gw_links **out, const struct gw_env *env, const struct gw_identity *identity,
@@ -25,6 +26,8 @@ int gw_links_new(struct gw_links **out, const struct gw_env *env, const struct g
 void gw_links_stop(struct gw_links *l);
 void gw_links_free(struct gw_links *l);
 void gw_links_counts(struct gw_links *l, struct gw_peers_counts *out);
+/* All zero unless this host is a relay. */
+const struct gw_relay_counts *gw_links_relay_counts(const struct gw_links *l);
 
 /* A member record that verified: its CURVE key is admitted, its addresses are remembered. Called before the node
  * hears of it, and for every record given to it at its start. */

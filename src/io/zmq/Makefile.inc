@@ -8,6 +8,6 @@ libgw_zmq_la_SOURCES = src/io/zmq/cipher.c src/io/zmq/cipher.h src/io/zmq/lane.c
 	src/io/zmq/pump.h src/io/zmq/tcp.c src/io/zmq/tcp.h src/io/zmq/throttle.c src/io/zmq/throttle.h \
 	src/io/zmq/adopt.c src/io/zmq/adopt.h src/io/zmq/opening.c src/io/zmq/opening.h src/io/zmq/relay.c \
 	src/io/zmq/relay.h src/io/zmq/routes.c src/io/zmq/routes.h src/io/zmq/shared_port.c src/io/zmq/shared_port.h \
-	src/io/zmq/zap.c src/io/zmq/zap.h
+	src/io/zmq/relay_client.c src/io/zmq/relay_client.h src/io/zmq/zap.c src/io/zmq/zap.h
 
 EXTRA_DIST += src/io/zmq/README

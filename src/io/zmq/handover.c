@@ -262,6 +262,7 @@ int gw_handover_dial_lane(struct direct *d)
 	if (!h)
 		return GW_ENOMEM;
 	h->greeting[0] = d->link->lane;
+	h->dialler.dial.is_lane = 1;
 	return dial(&d->handover, h, d->peer->key, d->link->address + strlen("tcp://"));
 }
 

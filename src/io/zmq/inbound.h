@@ -31,6 +31,7 @@ struct gw_inbound_conn {
 	/* the owner's */
 	void *owner;
 	unsigned lane, requests;
+	int is_relayed;
 	uint64_t done_ns; /* when it had its answer: a second later it is closed */
 };
 

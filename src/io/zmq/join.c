@@ -245,15 +245,20 @@ static int wait_for(void *socket, void *monitor, short what, uint64_t end_ns, co
 }
 
 static int exchange(void *socket, void *monitor, const struct gw_wr *request, uint64_t end_ns, const atomic_int *cancel,
-		    uint8_t **frame, size_t *n)
+		    uint8_t **frame, size_t *n, struct gw_diag *why)
 {
 	zmq_msg_t m;
 	int err = wait_for(socket, monitor, ZMQ_POLLOUT, end_ns, cancel);
 
 	if (!err && zmq_send(socket, request->p, request->n, ZMQ_DONTWAIT) < 0)
 		err = gw_net_error();
-	if (!err)
-		err = wait_for(socket, monitor, ZMQ_POLLIN, end_ns, cancel);
+	if (err)
+		return err;
+	err = wait_for(socket, monitor, ZMQ_POLLIN, end_ns, cancel);
+	/* The reply is the first message that fills a packet. */
+	if (err == GW_ETIMEOUT || err == GW_ECLOSED)
+		return gw_diag_set(why, err, "the handshake succeeded, but no reply came; unless that daemon is hung, the "
+				   "path drops large packets, so lower the MTU or set net.ipv4.tcp_mtu_probing=1 on both hosts");
 	if (err)
 		return err;
 	(void)zmq_msg_init(&m);
@@ -273,12 +278,13 @@ static int exchange(void *socket, void *monitor, const struct gw_wr *request, ui
 	return err;
 }
 
-/* One connection. With `cancel` it ends at the first failure; otherwise libzmq connects again until end_ns. */
+/* One connection. It ends at the first failure, unless libzmq dials and there is no `cancel`. */
 static int ask_once(void *context, const char *source, const struct gw_bootstrap *b, const struct gw_net_config *own,
 		    const struct gw_wr *request, uint64_t end_ns, const atomic_int *cancel, uint8_t **frame, size_t *n,
 		    struct gw_diag *why)
 {
-	const int events = ZMQ_EVENT_HANDSHAKE_FAILED_AUTH | (cancel ? ZMQ_EVENT_DISCONNECTED | ZMQ_EVENT_CONNECT_RETRIED : 0);
+	const int failures = cancel || !gw_route_is_plain(b->address) ? ZMQ_EVENT_DISCONNECTED | ZMQ_EVENT_CONNECT_RETRIED : 0;
+	const int events = ZMQ_EVENT_HANDSHAKE_FAILED_AUTH | failures;
 	void *socket, *monitor = NULL;
 	int err = gw_net_socket_in(context, GW_NET_JOIN_OUT, own, b->curve, &socket, why);
 
@@ -288,23 +294,25 @@ static int ask_once(void *context, const char *source, const struct gw_bootstrap
 	if (!err)
 		err = gw_route_connect_now(socket, b->address, source, cancel, why);
 	if (!err)
-		err = exchange(socket, monitor, request, end_ns, cancel, frame, n);
+		err = exchange(socket, monitor, request, end_ns, cancel, frame, n, why);
 	gw_net_monitor_close(socket, monitor);
 	(void)zmq_close(socket);
 	return err;
 }
 
-/* Comes back after a refusal: in a second there is room for one more from this address. */
+/* Comes back after a failure or a refusal: in a second there is room for one more from this address. */
 static int ask(void *context, const struct gw_bootstrap *b, const char *source, const struct gw_net_config *own,
 	       const struct gw_wr *request, int timeout_ms, uint8_t **frame, size_t *n, struct gw_diag *why)
 {
 	uint64_t end = gw_clock_mono_ns() + (uint64_t)timeout_ms * 1000000;
 	int err = ask_once(context, source, b, own, request, end, NULL, frame, n, why);
 
-	while (err == GW_EAGAIN && gw_clock_mono_ns() + SECOND_NS < end) {
+	while ((err == GW_EAGAIN || err == GW_EUNREACH || err == GW_ECLOSED) && gw_clock_mono_ns() + SECOND_NS < end) {
 		(void)zmq_poll(NULL, 0, 1000);
 		err = ask_once(context, source, b, own, request, end, NULL, frame, n, why);
 	}
+	if (!err && why)
+		why->text[0] = '\0';
 	return err;
 }
 
@@ -355,11 +363,11 @@ int gw_join_request(const struct gw_token *t, unsigned first, const char *source
 		gw_arena_reset(arena);
 		err = ask(context, b, source, own, &w, timeout_ms, frame, &n, why);
 		if (err)
-			(void)gw_diag_set(why, err, "%s did not answer: %s", b->address, gw_err_text(err));
+			(void)gw_diag_wrap(why, err, "%s did not answer", b->address);
 		else
 			err = read_reply(*frame, n, b->address, arena, reply, why);
 	}
-	if (err == GW_ETIMEOUT || err == GW_EAGAIN)
+	if (err == GW_ETIMEOUT || err == GW_EAGAIN || err == GW_ECLOSED)
 		err = GW_EUNREACH;
 	if (err) {
 		free(*frame);

@@ -287,12 +287,15 @@ int gw_net_bind(void *socket, const char *endpoint, struct gw_diag *why)
 	char name[GW_NET_ENDPOINT_MAX];
 	int err = zmq_bind(socket, endpoint) ? errno : 0;
 
-	/* libzmq resolves names only to connect, and then prefers IPv6. Peers that dial this name must find us there. */
+	/* libzmq resolves names only to connect. A peer that dials this name may have either family. */
 	if (err == ENODEV && port) {
+		int four;
+
 		(void)snprintf(name, sizeof name, "%.*s", (int)(port - address), address);
 		err = bind_name(socket, name, AF_INET6, port);
-		if (err && err != EADDRINUSE)
-			err = bind_name(socket, name, AF_INET, port);
+		four = err == EADDRINUSE ? err : bind_name(socket, name, AF_INET, port);
+		if (err || four == EADDRINUSE)
+			err = four;
 	}
 	if (!err)
 		return 0;

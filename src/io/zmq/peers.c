@@ -38,6 +38,7 @@ struct peer *gw_peers_find_or_add(struct gw_peers *p, const uint8_t key[GW_NET_K
 		peer->link[i].direct.link = &peer->link[i];
 		peer->link[i].channel = i ? GW_CHANNEL_BULK : GW_CHANNEL_CONTROL;
 		peer->link[i].lane = (uint8_t)(i ? i - GW_CHANNEL_BULK : 0);
+		peer->link[i].dialler.dial.is_lane = i >= CHANNELS;
 		peer->link[i].fd = -1;
 		peer->link[i].retry.fire = gw_peers_link_retry;
 		peer->link[i].retry.ctx = &peer->link[i];
@@ -231,6 +232,7 @@ static void occupy(struct inbox *b, struct peer *peer, struct gw_inbound_conn *c
 	if (c) {
 		c->owner = peer;
 		c->lane = lane;
+		c->is_relayed = gw_tcp_label(c->is.fd) != 0;
 	}
 	peer->conn[slot] = c;
 	if (replaces && b->channel == GW_CHANNEL_BULK)
@@ -448,10 +450,13 @@ static void let_go(void *bytes, void *hint)
 		free(bytes);
 }
 
-/* Lane 0 decides for all lanes whose connections are used: this side's, or the host's. */
+/* Lane 0 decides for all lanes whose connections are used: this side's, or the host's. Direct beats relayed. */
 static int uses_own(const struct peer *peer, enum gw_channel channel)
 {
-	return peer->link[channel].state == LINK_UP;
+	const struct link *own = &peer->link[channel];
+	const struct gw_inbound_conn *c = peer->conn[channel];
+
+	return own->state == LINK_UP && !(own->dialler.dial.is_relayed && c && !c->is_relayed && !c->kicked);
 }
 
 static int give_to_curve(struct peer *peer, unsigned slot, void *bytes, size_t n)

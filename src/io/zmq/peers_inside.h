@@ -32,7 +32,8 @@ enum link_state {
 /* A socket that dials, with its monitor. */
 struct dialler {
 	void *socket, *monitor;
-	int is_adopted; /* libzmq will not dial again. */
+	struct gw_routes *routes;
+	struct gw_dial dial;
 	struct gw_pump_socket frames, events;
 };
 

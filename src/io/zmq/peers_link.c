@@ -14,6 +14,7 @@
 #define RETRY_FIRST_NS (500 * MS)
 #define RETRY_MOST_NS (30000 * MS)
 #define STUCK_NS (60000 * MS) /* neither up nor refused for so long: made anew */
+#define DETOUR_NS (600000 * MS) /* After so long through a relay, a bulk link tries the host's address again. */
 
 enum { FIRST_LANES = 4, OPENING_MAX = 16 };
 
@@ -28,13 +29,14 @@ int gw_dialler_open(struct dialler *d, struct gw_peers *p, enum gw_net_use use, 
 	const enum gw_service service = use == GW_NET_CONTROL_OUT ? GW_SERVICE_CONTROL : GW_SERVICE_BULK;
 	int err = gw_net_socket(p->c.net, use, key, &d->socket, NULL);
 
+	d->routes = p->routes;
 	if (!err)
 		err = gw_net_monitor(gw_net_context(p->c.net, use), d->socket, watched, &d->monitor);
 	if (!err)
 		err = gw_pump_add(&p->pump, &d->frames, d->socket, frames, ctx);
 	if (!err)
 		err = gw_pump_add(&p->pump, &d->events, d->monitor, events, ctx);
-	return err ? err : gw_routes_connect(p->routes, d->socket, address, service, key, &d->is_adopted);
+	return err ? err : gw_routes_connect(p->routes, d->socket, address, service, key, &d->dial);
 }
 
 int gw_dialler_event(struct dialler *d, uint16_t *event, uint32_t *value)
@@ -47,6 +49,7 @@ int gw_dialler_event(struct dialler *d, uint16_t *event, uint32_t *value)
 		*event = ZMQ_EVENT_CONNECTED;
 	else if (*event == ZMQ_EVENT_ACCEPT_FAILED)
 		*event = ZMQ_EVENT_CONNECT_RETRIED;
+	gw_routes_observe(d->routes, &d->dial, *event, *value);
 	return 1;
 }
 
@@ -140,7 +143,7 @@ static void broken(struct link *l)
 {
 	/* Were libzmq to connect again, a block could leave before the greeting, and be taken for lane 0's; and an offer that
 	 * is still unread be taken for the next host's. */
-	if (l->lane || carries_bulk(l) || l->dialler.is_adopted) {
+	if (l->lane || carries_bulk(l) || l->dialler.dial.is_adopted) {
 		gw_peers_link_reopen_later(l);
 		return;
 	}
@@ -263,6 +266,11 @@ void gw_peers_link_retry(void *ctx)
 		gw_peers_link_reopen_later(l);
 }
 
+static int is_relayed(const struct peer *peer)
+{
+	return peer->link[GW_CHANNEL_BULK].dialler.dial.is_relayed;
+}
+
 /* Lane 0 is idle beside direct lanes, and counts as one of those with CURVE. */
 static unsigned further_lanes_wanted(const struct peer *peer)
 {
@@ -270,8 +278,9 @@ static unsigned further_lanes_wanted(const struct peer *peer)
 	const uint64_t needed = gw_max_u64(peer->path_lanes, peer->is_across_border ? FIRST_LANES : 1);
 	const unsigned lanes = (unsigned)gw_min_u64(peer->lanes ? peer->lanes : needed, most);
 
+	/* A lane takes two of a relay's descriptors, and most links carry only gossip. */
 	if (goes_direct(peer))
-		return peer->is_across_border || peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? lanes : 0;
+		return (peer->is_across_border && !is_relayed(peer)) || peer->carried_bytes >= GW_PEERS_DIRECT_BYTES ? lanes : 0;
 	return peer->offer && peer->busy_bytes >= GW_PEERS_BUSY_BYTES ? lanes - 1 : 0;
 }
 
@@ -279,12 +288,13 @@ static unsigned further_lanes_wanted(const struct peer *peer)
 static void open_further_lanes(struct peer *peer)
 {
 	const unsigned wanted = further_lanes_wanted(peer);
+	const char *route = is_relayed(peer) ? "tcp://" GW_ROUTE_RELAYED : peer->link[GW_CHANNEL_BULK].address;
 
 	for (unsigned lane = 1, opening = 0; lane <= wanted && opening < OPENING_MAX; lane++) {
 		struct link *further = &peer->link[GW_CHANNEL_BULK + lane];
 
 		if (further->state == LINK_OFF && !further->retry.node) {
-			memcpy(further->address, peer->link[GW_CHANNEL_BULK].address, sizeof further->address);
+			memmove(further->address, route, strlen(route) + 1);
 			gw_peers_link_retry(further);
 		}
 		opening += further->state == LINK_CONNECTING || further->direct.handover;
@@ -413,6 +423,9 @@ void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 	if (l->state == LINK_OFF && !l->retry.node)
 		gw_peers_link_reopen_later(l);
 	else if (l->state != LINK_OFF && l->state != LINK_UP && now_ns - l->began_ns > STUCK_NS)
+		gw_peers_link_reopen_later(l);
+	else if (is_first_lane(l) && l->state == LINK_UP && is_relayed(l->peer) && now_ns - l->began_ns > DETOUR_NS &&
+		 strcmp(l->address, "tcp://" GW_ROUTE_RELAYED) != 0)
 		gw_peers_link_reopen_later(l);
 	else if (has_too_much(l, now_ns))
 		drop_link(l, "the peer sent an oversized or unterminated message");

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/queue.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -13,7 +14,7 @@
 
 #define CALL_NS 3000000000ull
 
-enum { WAITING_MAX = 16, ENDS_EACH_MAX = 2048, COPY_BYTES = 256 << 10 };
+enum { WAITING_MAX = 16, COPY_BYTES = 256 << 10 };
 
 /* One connection. It is unpaired, and then in its callee's `unpaired`, or has a partner. */
 struct end {
@@ -38,6 +39,7 @@ struct member {
 struct gw_relay {
 	struct gw_loop *loop;
 	struct gw_net *net;
+	struct gw_relay_counts *counts;
 	struct gw_map members;
 	TAILQ_HEAD(, end) all;
 	uint8_t bytes[COPY_BYTES];
@@ -110,6 +112,7 @@ static int copy(struct end *from, struct end *to)
 	to->is_full = sent < n;
 	if (sent < 0)
 		return errno == EAGAIN ? 0 : GW_ECLOSED;
+	from->relay->counts->carried_bytes += (uint64_t)sent;
 	return recv(from->fd, bytes, (size_t)sent, MSG_TRUNC) == sent ? 0 : GW_ECLOSED;
 }
 
@@ -169,10 +172,25 @@ static void pair_or_queue(struct end *e, struct member *callee)
 		close_one(oldest);
 }
 
+/* A quarter of all descriptors is left to the rest of the daemon, so that hosts can still join and ask for its health.
+ * A new descriptor has the lowest number that is free. */
+static int has_room(const struct gw_relay *r, const struct member *owner, int fd)
+{
+	struct rlimit l;
+
+	if (!getrlimit(RLIMIT_NOFILE, &l) && (rlim_t)fd >= l.rlim_cur - l.rlim_cur / 4)
+		r->counts->out_of_files_ns = gw_loop_now_ns(r->loop);
+	else if (owner->ends >= GW_RELAY_ENDS_EACH_MAX)
+		r->counts->member_full_ns = gw_loop_now_ns(r->loop);
+	else
+		return 1;
+	return 0;
+}
+
 void gw_relay_take(struct gw_relay *r, int fd, const struct gw_opening *opening)
 {
 	struct member *owner = member_of(r, opening->caller), *callee;
-	struct end *e = owner && owner->ends < ENDS_EACH_MAX ? calloc(1, sizeof *e) : NULL;
+	struct end *e = owner && has_room(r, owner, fd) ? calloc(1, sizeof *e) : NULL;
 
 	if (!e) {
 		(void)close(fd);
@@ -200,7 +218,8 @@ void gw_relay_sweep(struct gw_relay *r)
 			(void)shutdown(e->fd, SHUT_RDWR);
 }
 
-int gw_relay_new(struct gw_relay **out, struct gw_loop *loop, struct gw_net *net, uint64_t seed)
+int gw_relay_new(struct gw_relay **out, struct gw_loop *loop, struct gw_net *net, struct gw_relay_counts *counts,
+		 uint64_t seed)
 {
 	struct gw_relay *r = calloc(1, sizeof *r);
 
@@ -208,6 +227,7 @@ int gw_relay_new(struct gw_relay **out, struct gw_loop *loop, struct gw_net *net
 		return GW_ENOMEM;
 	r->loop = loop;
 	r->net = net;
+	r->counts = counts;
 	gw_map_init(&r->members, seed);
 	TAILQ_INIT(&r->all);
 	*out = r;

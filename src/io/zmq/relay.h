@@ -5,12 +5,24 @@
 #ifndef GW_IO_ZMQ_RELAY_H
 #define GW_IO_ZMQ_RELAY_H
 
+#include <stdatomic.h>
+
 #include "io/os/loop.h"
 #include "io/zmq/opening.h"
 
+enum { GW_RELAY_ENDS_EACH_MAX = 16384 }; /* A trainer's host has a link, lanes and tunnels to each of 500 hosts. */
+
+/* Any thread may read these. */
+struct gw_relay_counts {
+	_Atomic uint64_t carried_bytes;
+	/* When it last refused a connection for lack of descriptors, and because one member had too many; or 0. */
+	_Atomic uint64_t out_of_files_ns, member_full_ns;
+};
+
 struct gw_relay;
 
-int gw_relay_new(struct gw_relay **out, struct gw_loop *loop, struct gw_net *net, uint64_t seed);
+int gw_relay_new(struct gw_relay **out, struct gw_loop *loop, struct gw_net *net, struct gw_relay_counts *counts,
+		 uint64_t seed);
 /* Closes all connections. NULL does nothing. */
 void gw_relay_free(struct gw_relay *r);
 /* Takes the descriptor of a caller that has proved its membership. */

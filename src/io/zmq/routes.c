@@ -1,136 +1,145 @@
 #include "io/zmq/routes.h"
 
-#include <errno.h>
-#include <poll.h>
-#include <sodium.h>
+#include <arpa/inet.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <unistd.h>
 #include <zmq.h>
 
 #include "base/log.h"
+#include "base/map.h"
 #include "base/num.h"
-#include "io/http/connect.h"
+#include "io/os/clock.h"
 #include "io/os/thread.h"
 #include "io/zmq/adopt.h"
 #include "io/zmq/tcp.h"
 
+#define MISLEADS_NS 60000000000ull /* for so long the relays come before an address at which handshakes keep failing   \
+				    */
+
 enum {
-	WAITERS_EACH = 4, /* connections that wait at one relay */
 	ATTEMPTS_MAX = 512,
-	ANSWER_MS = 5000,
-	TICK_MS = 250,
-	PAUSE_MAX_MS = 8000,
-	RENEW_MS = 240000, /* Proxies and load balancers close connections that are idle for longer. */
+	BAD_ROUTES_MAX = 16384,
+	BRIEF_MS = 500,
+	MISLEADS_AFTER = 3, /* A busy host drops a handshake now and then. */
 };
 
-struct waiter {
-	struct gw_routes *routes;
-	pthread_t thread;
-	int is_started;
-	struct gw_relay_address relay; /* under the lock; without an address while it has none */
+/* What has gone wrong on a direct route since its last handshake. */
+struct bad_route {
+	int is_silent;		    /* It took no connection, although the host answered through a relay. */
+	unsigned failed_handshakes; /* Private addresses are not unique, so another program may be there. */
+	uint64_t failed_ns;
 };
 
 struct gw_routes {
-	struct gw_net_config own;
 	const char *source;
 	atomic_int is_stopping;
-	int inlets[GW_SERVICES];
+	struct gw_relay_client *relays;
 	pthread_mutex_t lock; /* of all below */
 	pthread_cond_t attempt_ended;
 	unsigned attempts;
-	struct gw_relay_address relays[GW_RELAYS_MAX];
-	struct waiter waiters[GW_RELAYS_MAX * WAITERS_EACH];
+	struct gw_map bad_routes; /* by route_id */
 };
 
 struct attempt {
 	struct gw_routes *routes;
-	struct gw_opening opening;
-	int inlet;
+	enum gw_service service;
+	uint8_t key[GW_NET_KEY];
+	uint64_t route_id;
+	int inlet, may_fall_back;
 	char route[GW_NET_ENDPOINT_MAX];
 };
 
-/* --- Blocking steps, on the threads --- */
+/* --- What is known of direct routes --- */
 
-static int put(int fd, const void *bytes, size_t n)
+static struct bad_route recall(struct gw_routes *r, uint64_t id)
 {
-	return send(fd, bytes, n, MSG_NOSIGNAL) == (ssize_t)n ? 0 : GW_ECLOSED;
-}
-
-static int get(const struct gw_routes *r, int fd, uint8_t *bytes, size_t n, int ms)
-{
-	for (struct pollfd p = {.fd = fd, .events = POLLIN}; n && ms > 0 && !atomic_load(&r->is_stopping);) {
-		ssize_t got;
-
-		if (poll(&p, 1, TICK_MS) <= 0) {
-			ms -= TICK_MS;
-			continue;
-		}
-		got = recv(fd, bytes, n, 0);
-		if (got <= 0)
-			return GW_ECLOSED;
-		bytes += got;
-		n -= (size_t)got;
-	}
-	return n ? GW_ETIMEOUT : 0;
-}
-
-static int prove_membership(const struct gw_routes *r, int fd, const struct gw_opening *o, const uint8_t *relay_key)
-{
-	uint8_t challenge[GW_CHALLENGE_BYTES], proof[GW_PROOF_BYTES];
-	int err = get(r, fd, challenge, sizeof challenge, ANSWER_MS);
-
-	if (!err)
-		err = gw_opening_prove(proof, o, challenge, r->own.curve_sk, relay_key);
-	return err ? err : put(fd, proof, sizeof proof);
-}
-
-/* Returns the connection, or -1. `opening` and `relay_key` may be NULL. */
-static int open_stream(struct gw_routes *r, const char *address, const struct gw_opening *opening,
-		       const uint8_t *relay_key)
-{
-	struct gw_connect c = {.address = address, .source = r->source, .cancel = &r->is_stopping};
-	uint8_t bytes[GW_OPENING_BYTES];
-	struct gw_diag why = {""};
-	int fd;
-
-	if (gw_connect(&fd, &c, &why)) {
-		if (gw_connect_may_use_proxy(address) && !atomic_load(&r->is_stopping))
-			GW_LOG(proxy_failed, "address", address, "error", why.text, NULL);
-		return -1;
-	}
-	gw_tcp_keep_alive(fd);
-	if (!opening)
-		return fd;
-	gw_opening_write(bytes, opening);
-	if (!put(fd, bytes, sizeof bytes) && (!relay_key || !prove_membership(r, fd, opening, relay_key)))
-		return fd;
-	(void)close(fd);
-	return -1;
-}
-
-/* --- Calling --- */
-
-static int call(struct gw_routes *r, const struct gw_opening *opening)
-{
-	struct gw_relay_address relays[GW_RELAYS_MAX];
+	struct bad_route known = {0};
+	const struct bad_route *b;
 
 	pthread_mutex_lock(&r->lock);
-	memcpy(relays, r->relays, sizeof relays);
+	if ((b = gw_map_get(&r->bad_routes, &id, sizeof id)))
+		known = *b;
 	pthread_mutex_unlock(&r->lock);
-	for (size_t i = 0; i < GW_RELAYS_MAX && relays[i].address[0] && !atomic_load(&r->is_stopping); i++) {
-		const int fd = open_stream(r, relays[i].address, opening, relays[i].key);
-		uint8_t service;
+	return known;
+}
 
-		if (fd < 0)
-			continue;
-		if (!get(r, fd, &service, 1, ANSWER_MS))
-			return fd;
-		(void)close(fd);
+enum outcome { PROVEN, HANDSHAKE_FAILED, SILENT, HOST_IS_DOWN };
+
+static void remember(struct gw_routes *r, uint64_t id, enum outcome outcome)
+{
+	struct bad_route *b;
+
+	pthread_mutex_lock(&r->lock);
+	if (gw_map_count(&r->bad_routes) >= BAD_ROUTES_MAX) {
+		gw_map_free(&r->bad_routes, free);
+		gw_map_init(&r->bad_routes, id);
 	}
-	return -1;
+	b = gw_map_get(&r->bad_routes, &id, sizeof id);
+	if (outcome == PROVEN || outcome == HOST_IS_DOWN) {
+		free(gw_map_del(&r->bad_routes, &id, sizeof id));
+	} else if (b || ((b = calloc(1, sizeof *b)) && !gw_map_put(&r->bad_routes, &id, sizeof id, b, NULL))) {
+		b->is_silent = outcome == SILENT;
+		b->failed_handshakes = outcome == SILENT ? 0 : b->failed_handshakes + 1;
+		b->failed_ns = gw_clock_mono_ns();
+	} else {
+		free(b);
+	}
+	pthread_mutex_unlock(&r->lock);
+}
+
+/* A host that refuses this one's key has still proved its own. */
+void gw_routes_observe(struct gw_routes *r, struct gw_dial *dial, uint16_t event, uint32_t value)
+{
+	const int is_proof = event == ZMQ_EVENT_HANDSHAKE_SUCCEEDED || event == ZMQ_EVENT_HANDSHAKE_FAILED_AUTH;
+
+	if (event == ZMQ_EVENT_CONNECTED) {
+		dial->is_relayed = gw_tcp_label((int)value) != 0;
+		dial->is_unproven = !dial->is_relayed && !dial->is_lane;
+	} else if (dial->is_unproven) {
+		dial->is_unproven = 0;
+		remember(r, dial->route_id, is_proof ? PROVEN : HANDSHAKE_FAILED);
+	}
+}
+
+/* --- Attempts, each on its thread --- */
+
+static int dial_directly(const struct attempt *a, int wait_ms)
+{
+	const int is_shared = a->route[0] == GW_ROUTE_SHARED[0];
+	const struct gw_opening opening = {.kind = GW_OPENING_DIRECT, .service = a->service};
+	struct gw_connect to = {.address = a->route + is_shared,
+				.source = a->routes->source,
+				.cancel = &a->routes->is_stopping,
+				.wait_ms = wait_ms};
+
+	return gw_dial_with_opening(&to, is_shared ? &opening : NULL);
+}
+
+static int dial_with_fallback(const struct attempt *a)
+{
+	struct gw_routes *r = a->routes;
+	const struct bad_route bad = recall(r, a->route_id);
+	int fd, relayed;
+
+	if (bad.failed_handshakes >= MISLEADS_AFTER && gw_clock_mono_ns() - bad.failed_ns < MISLEADS_NS) {
+		relayed = gw_relay_client_call(r->relays, a->key, a->service);
+		return relayed >= 0 ? relayed : dial_directly(a, 0);
+	}
+	fd = dial_directly(a, bad.is_silent ? BRIEF_MS : 0);
+	if (fd >= 0)
+		return fd;
+	relayed = gw_relay_client_call(r->relays, a->key, a->service);
+	/* The host may only just have started. */
+	if (relayed >= 0 && !bad.is_silent && (fd = dial_directly(a, BRIEF_MS)) >= 0) {
+		(void)close(relayed);
+		return fd;
+	}
+	if (relayed >= 0 && !bad.is_silent)
+		GW_LOG(link_relayed, "address", a->route + (a->route[0] == GW_ROUTE_SHARED[0]), NULL);
+	remember(r, a->route_id, relayed >= 0 ? SILENT : HOST_IS_DOWN);
+	return relayed;
 }
 
 static void end_attempt(struct gw_routes *r)
@@ -145,11 +154,11 @@ static void *run_attempt(void *arg)
 {
 	struct attempt *a = arg;
 	struct gw_routes *r = a->routes;
-	const int is_shared = a->route[0] == GW_ROUTE_SHARED[0];
 
-	(void)gw_adopt(a->inlet, a->opening.kind == GW_OPENING_CALL
-					 ? call(r, &a->opening)
-					 : open_stream(r, a->route + is_shared, is_shared ? &a->opening : NULL, NULL));
+	(void)gw_adopt(a->inlet, !strcmp(a->route, GW_ROUTE_RELAYED)
+					 ? gw_relay_client_call(r->relays, a->key, a->service)
+				 : a->may_fall_back ? dial_with_fallback(a)
+						    : dial_directly(a, 0));
 	(void)close(a->inlet);
 	free(a);
 	end_attempt(r);
@@ -182,25 +191,34 @@ static int let_libzmq_dial(void *socket, const char *address, const char *source
 	return !err && zmq_connect(socket, endpoint) ? gw_net_error() : err;
 }
 
-int gw_routes_connect(struct gw_routes *r, void *socket, const char *route, enum gw_service service,
-		      const uint8_t key[GW_NET_KEY], int *is_adopted)
+/* libzmq would try only one address of a name, and hold up its other connections while it resolves it. */
+int gw_route_is_plain(const char *route)
 {
-	const int is_relayed = !strcmp(route, GW_ROUTE_RELAYED);
+	char host[INET_ADDRSTRLEN + 1];
+	struct in_addr v4;
+
+	(void)snprintf(host, sizeof host, "%.*s", (int)strcspn(route, ":"), route);
+	return (route[0] == '[' || inet_pton(AF_INET, host, &v4) == 1) && !gw_connect_may_use_proxy(route);
+}
+
+int gw_routes_connect(struct gw_routes *r, void *socket, const char *route, enum gw_service service,
+		      const uint8_t key[GW_NET_KEY], struct gw_dial *dial)
+{
+	const int may_fall_back = !dial->is_lane && gw_relay_client_can_call(r->relays, key);
 	struct attempt *a;
 	int err;
 
-	*is_adopted = is_relayed || route[0] == GW_ROUTE_SHARED[0] || gw_connect_may_use_proxy(route);
-	if (!*is_adopted)
+	*dial = (struct gw_dial){.is_lane = dial->is_lane,
+				 .is_adopted = may_fall_back || !gw_route_is_plain(route),
+				 .route_id = gw_siphash13(gw_le64(key), gw_le64(key + 8), route, strlen(route))};
+	if (!dial->is_adopted)
 		return let_libzmq_dial(socket, route, r->source);
-	a = calloc(1, sizeof *a);
+	a = malloc(sizeof *a);
 	if (!a)
 		return GW_ENOMEM;
-	a->routes = r;
-	a->opening = (struct gw_opening){.kind = is_relayed ? GW_OPENING_CALL : GW_OPENING_DIRECT, .service = service};
-	if (is_relayed) {
-		memcpy(a->opening.caller, r->own.curve_pk, GW_NET_KEY);
-		memcpy(a->opening.callee, key, GW_NET_KEY);
-	}
+	*a = (struct attempt){
+		.routes = r, .service = service, .route_id = dial->route_id, .may_fall_back = may_fall_back};
+	memcpy(a->key, key, GW_NET_KEY);
 	(void)snprintf(a->route, sizeof a->route, "%s", route);
 	err = gw_adopt_open(socket, &a->inlet);
 	if (!err && (err = start_attempt(a)))
@@ -216,7 +234,7 @@ int gw_route_connect_now(void *socket, const char *address, const char *source, 
 	struct gw_connect c = {.address = address, .source = source, .cancel = cancel};
 	int fd, inlet, err;
 
-	if (!gw_connect_may_use_proxy(address))
+	if (gw_route_is_plain(address))
 		return let_libzmq_dial(socket, address, source);
 	err = gw_adopt_open(socket, &inlet);
 	if (err)
@@ -226,113 +244,20 @@ int gw_route_connect_now(void *socket, const char *address, const char *source, 
 	return err;
 }
 
-/* --- Waiting for calls --- */
-
-static int is_same_relay(const struct gw_relay_address *a, const struct gw_relay_address *b)
+struct gw_relay_client *gw_routes_relays(const struct gw_routes *r)
 {
-	return !strcmp(a->address, b->address) && !memcmp(a->key, b->key, GW_NET_KEY);
-}
-
-/* Whether the waiter goes on with that relay. Otherwise *relay is its new one. */
-static int stays(struct waiter *w, struct gw_relay_address *relay)
-{
-	int is_same;
-
-	pthread_mutex_lock(&w->routes->lock);
-	is_same = is_same_relay(relay, &w->relay);
-	*relay = w->relay;
-	pthread_mutex_unlock(&w->routes->lock);
-	return is_same && !atomic_load(&w->routes->is_stopping);
-}
-
-/* Returns whether the relay kept the connection for a while, or passed a call on. */
-static int wait_for_call(struct waiter *w, struct gw_relay_address *relay)
-{
-	struct gw_routes *r = w->routes;
-	struct gw_opening opening = {.kind = GW_OPENING_WAIT};
-	int fd, ms = 0, err = GW_ETIMEOUT;
-	const int renew_ms = RENEW_MS - (int)randombytes_uniform(RENEW_MS / 4);
-	uint8_t service;
-
-	memcpy(opening.caller, r->own.curve_pk, GW_NET_KEY);
-	fd = open_stream(r, relay->address, &opening, relay->key);
-	if (fd < 0)
-		return 0;
-	for (; err == GW_ETIMEOUT && ms < renew_ms && stays(w, relay); ms += TICK_MS)
-		err = get(r, fd, &service, 1, TICK_MS);
-	if (!err && service < GW_SERVICES && r->inlets[service] >= 0)
-		(void)gw_adopt(r->inlets[service], fd);
-	else
-		(void)close(fd);
-	return !err || ms > PAUSE_MAX_MS;
-}
-
-static void *run_waiter(void *arg)
-{
-	struct waiter *w = arg;
-	struct gw_relay_address relay = {0};
-	int pause_ms = 0;
-
-	while (!atomic_load(&w->routes->is_stopping)) {
-		if (!stays(w, &relay) || (relay.address[0] && wait_for_call(w, &relay)))
-			pause_ms = 0;
-		else
-			pause_ms = (int)gw_min_u64((uint64_t)pause_ms * 2 + TICK_MS, PAUSE_MAX_MS);
-		for (int ms = 0; ms < pause_ms && stays(w, &relay); ms += TICK_MS)
-			(void)poll(NULL, 0, TICK_MS);
-	}
-	return NULL;
-}
-
-static int is_listed(const struct gw_relay_address *relay, const struct gw_relay_address *list, size_t n)
-{
-	while (n && !is_same_relay(relay, &list[n - 1]))
-		n--;
-	return n != 0;
-}
-
-/* Gives a relay to waiters that have none, until it has enough. Others keep their connections. */
-static void assign(struct gw_routes *r, const struct gw_relay_address *relay)
-{
-	struct waiter *const end = r->waiters + sizeof r->waiters / sizeof r->waiters[0];
-	unsigned count = 0;
-
-	for (const struct waiter *w = r->waiters; w < end; w++)
-		count += (unsigned)is_same_relay(&w->relay, relay);
-	for (struct waiter *w = r->waiters; w < end && count < WAITERS_EACH; w++) {
-		if (w->relay.address[0])
-			continue;
-		w->routes = r;
-		w->is_started = w->is_started || !gw_thread_start(&w->thread, "gw-wait", run_waiter, w);
-		if (w->is_started)
-			w->relay = *relay;
-		count++;
-	}
-}
-
-void gw_routes_set_relays(struct gw_routes *r, const struct gw_relay_address *relays, size_t n,
-			  const int inlets[GW_SERVICES])
-{
-	pthread_mutex_lock(&r->lock);
-	memset(r->relays, 0, sizeof r->relays);
-	memcpy(r->relays, relays, n * sizeof *relays);
-	if (inlets && !r->waiters[0].is_started)
-		memcpy(r->inlets, inlets, sizeof r->inlets);
-	for (size_t i = 0; i < sizeof r->waiters / sizeof r->waiters[0]; i++)
-		if (!inlets || !is_listed(&r->waiters[i].relay, relays, n))
-			memset(&r->waiters[i].relay, 0, sizeof r->waiters[i].relay);
-	for (size_t i = 0; inlets && i < n; i++)
-		assign(r, &relays[i]);
-	pthread_mutex_unlock(&r->lock);
+	return r->relays;
 }
 
 int gw_routes_new(struct gw_routes **out, const struct gw_net_config *own, const char *source)
 {
 	struct gw_routes *r = calloc(1, sizeof *r);
 
-	if (!r)
+	if (!r || gw_relay_client_new(&r->relays, own, source, &r->is_stopping)) {
+		free(r);
 		return GW_ENOMEM;
-	r->own = *own;
+	}
+	gw_map_init(&r->bad_routes, gw_clock_mono_ns());
 	r->source = source;
 	(void)pthread_mutex_init(&r->lock, NULL);
 	(void)pthread_cond_init(&r->attempt_ended, NULL);
@@ -345,15 +270,13 @@ void gw_routes_free(struct gw_routes *r)
 	if (!r)
 		return;
 	atomic_store(&r->is_stopping, 1);
-	for (size_t i = 0; i < sizeof r->waiters / sizeof r->waiters[0]; i++)
-		if (r->waiters[i].is_started)
-			(void)pthread_join(r->waiters[i].thread, NULL);
 	pthread_mutex_lock(&r->lock);
 	while (r->attempts)
 		pthread_cond_wait(&r->attempt_ended, &r->lock);
 	pthread_mutex_unlock(&r->lock);
 	(void)pthread_cond_destroy(&r->attempt_ended);
 	(void)pthread_mutex_destroy(&r->lock);
-	sodium_memzero(r, sizeof *r);
+	gw_relay_client_free(r->relays);
+	gw_map_free(&r->bad_routes, free);
 	free(r);
 }

@@ -1,44 +1,44 @@
 /*
  * Connects ZeroMQ sockets to other hosts: directly, through a proxy, to a shared port or through a relay
- * (proto/PORTS.md). It also keeps the connections with which this host waits for calls at the relays.
+ * (proto/PORTS.md).
  *
  * A route is "host:port" for a port with one service, GW_ROUTE_SHARED "host:port" for a shared port, or
- * GW_ROUTE_RELAYED. libzmq dials only the first kind, and only without a proxy. Every other attempt has a thread, which
- * hands the connection to libzmq (adopt.h) and is not repeated.
+ * GW_ROUTE_RELAYED. If an address does not lead to the host, the relays are tried. libzmq dials only a plain route, and
+ * only if there is no relay to fall back on. Every other attempt has a thread, which hands the connection to libzmq
+ * (adopt.h) and is not repeated.
  */
 #ifndef GW_IO_ZMQ_ROUTES_H
 #define GW_IO_ZMQ_ROUTES_H
 
-#include <stdatomic.h>
-
-#include "io/zmq/opening.h"
-#include "trust/member.h"
-
-enum { GW_RELAYS_MAX = 4 };
-
-struct gw_relay_address {
-	char address[GW_ADDRESS_MAX + 1];
-	uint8_t key[GW_NET_KEY];
-};
+#include "io/zmq/relay_client.h"
 
 struct gw_routes;
 
+/* What the caller of gw_routes_connect keeps about one connection. */
+struct gw_dial {
+	int is_lane;	 /* The caller sets this. A lane takes the route of its link, and no other. */
+	int is_adopted;	 /* libzmq does not dial, and so will not dial again either. */
+	int is_relayed;	 /* It is known once the socket has connected. */
+	int is_unproven; /* It is connected directly, and has not shown yet that the right host is there. */
+	uint64_t route_id;
+};
+
 /* `source` is the local address to come from, or NULL. It is kept, not copied. */
 int gw_routes_new(struct gw_routes **out, const struct gw_net_config *own, const char *source);
-/* Waits for the threads, which takes about a second at most. NULL does nothing. */
+/* Waits for the threads, which takes about a second unless a name server is slow. NULL does nothing. */
 void gw_routes_free(struct gw_routes *r);
+struct gw_relay_client *gw_routes_relays(const struct gw_routes *r);
 
-/* Sets *is_adopted if libzmq does not dial, and so will not dial again either. The socket's monitor must exist. */
+/* The socket's monitor must exist. */
 int gw_routes_connect(struct gw_routes *r, void *socket, const char *route, enum gw_service service,
-		      const uint8_t key[GW_NET_KEY], int *is_adopted);
+		      const uint8_t key[GW_NET_KEY], struct gw_dial *dial);
+/* Takes each event of that monitor, to learn which addresses lead to something other than their host. */
+void gw_routes_observe(struct gw_routes *r, struct gw_dial *dial, uint16_t event, uint32_t value);
 
-/* Calls try the relays in this order. With `inlets` (adopt.h, -1 for none) this host also waits at all of them. The
- * inlets must not change, and must stay open until gw_routes_free. */
-void gw_routes_set_relays(struct gw_routes *r, const struct gw_relay_address *relays, size_t n,
-			  const int inlets[GW_SERVICES]);
-
-/* Opens a connection to a port with one service for the socket, and blocks until it has. Without a proxy it only tells
- * libzmq to dial. */
+/* Whether it is a numeric address of a port with one service, and needs no proxy. */
+int gw_route_is_plain(const char *route);
+/* Opens a connection to a port with one service for the socket, and blocks until it has. With a plain route it only
+ * tells libzmq to dial. */
 int gw_route_connect_now(void *socket, const char *address, const char *source, const atomic_int *cancel,
 			 struct gw_diag *why);
 

@@ -11,7 +11,6 @@
 #include "io/os/stream.h"
 #include "io/os/thread.h"
 #include "io/zmq/adopt.h"
-#include "io/zmq/relay.h"
 #include "io/zmq/throttle.h"
 
 #define TICK_NS 250000000ull
@@ -171,9 +170,12 @@ static void on_connection(void *ctx, uint32_t events)
 		fd = accept4(l->throttle.listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
 		if (fd >= 0)
 			begin(l, fd);
-		else if (errno == EMFILE || errno == ENFILE)
-			(void)gw_loop_watch_events(l->watch, 0); /* until the next tick */
 	}
+	if (fd >= 0 || (errno != EMFILE && errno != ENFILE))
+		return;
+	if (l->port->c.relay)
+		l->port->c.relay->out_of_files_ns = gw_loop_now_ns(l->port->loop);
+	(void)gw_loop_watch_events(l->watch, 0); /* until the next tick */
 }
 
 static void tick(void *ctx)
@@ -237,8 +239,8 @@ int gw_shared_port_new(struct gw_shared_port **out, const struct gw_shared_port_
 		s->listeners[i].port = s;
 		err = listen_at(&s->listeners[i], c->listen[i], why);
 	}
-	if (!err && c->is_relay)
-		err = gw_relay_new(&s->relay, s->loop, c->net, c->seed);
+	if (!err && c->relay)
+		err = gw_relay_new(&s->relay, s->loop, c->net, c->relay, c->seed);
 	if (!err)
 		err = gw_timer_set(s->loop, &s->tick, 0);
 	if (!err)

@@ -7,7 +7,7 @@
 #ifndef GW_IO_ZMQ_SHARED_PORT_H
 #define GW_IO_ZMQ_SHARED_PORT_H
 
-#include "io/zmq/opening.h"
+#include "io/zmq/relay.h"
 
 enum { GW_SHARED_LISTENERS_MAX = 2 };
 
@@ -18,7 +18,7 @@ struct gw_shared_port_config {
 	const char *listen[GW_SHARED_LISTENERS_MAX]; /* "host:port", or NULL */
 	int inlets[GW_SERVICES];		     /* adopt.h; -1 for a service that this host lacks */
 	enum gw_service plain;			     /* for connections without an opening */
-	int is_relay;
+	struct gw_relay_counts *relay;		     /* NULL unless this host is a relay */
 	uint64_t seed;
 };
 

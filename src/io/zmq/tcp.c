@@ -1,9 +1,11 @@
 /* Apart from guard.c because <linux/tcp.h> and <netinet/tcp.h> exclude each other. */
 #include <arpa/inet.h>
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/tcp.h>
 #include <netdb.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/random.h>
@@ -15,6 +17,40 @@
 #include "io/zmq/tcp.h"
 
 #define LONG_PATH_NS 5000000ull /* the shortest round trip of a long path */
+
+/* A label is stored as a receive timeout of that many seconds more than this. No socket here blocks, so it has no effect. */
+enum { LABEL_BASE_S = 1 << 20 };
+
+void gw_tcp_set_label(int fd, unsigned label)
+{
+	const struct timeval t = {.tv_sec = (time_t)LABEL_BASE_S + label};
+
+	(void)setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &t, sizeof t);
+}
+
+unsigned gw_tcp_label(int fd)
+{
+	struct timeval t = {0};
+	socklen_t n = sizeof t;
+
+	return !getsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &t, &n) && t.tv_sec > LABEL_BASE_S ? (unsigned)(t.tv_sec - LABEL_BASE_S) : 0;
+}
+
+void gw_tcp_each_labelled(void (*visit)(void *ctx, int fd, unsigned label), void *ctx)
+{
+	DIR *all = opendir("/proc/self/fd");
+
+	if (!all)
+		return;
+	for (const struct dirent *e; (e = readdir(all));) {
+		const int fd = (int)strtol(e->d_name, NULL, 10);
+		const unsigned label = gw_tcp_label(fd);
+
+		if (label)
+			visit(ctx, fd, label);
+	}
+	(void)closedir(all);
+}
 
 int gw_tcp_consumed(int fd, uint64_t *bytes)
 {

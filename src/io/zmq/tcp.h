@@ -46,6 +46,12 @@ void gw_tcp_keep_alive(int fd);
 /* Lets only about a block wait unsent. On a long path it also asks for BBR, which the kernel may refuse. */
 void gw_tcp_tune(int fd);
 
+/* A label stays with a connection, whoever holds it and by whichever descriptor. Other descriptors have the label 0. */
+void gw_tcp_set_label(int fd, unsigned label);
+unsigned gw_tcp_label(int fd);
+/* Calls `visit` with each descriptor of this process that has a label. */
+void gw_tcp_each_labelled(void (*visit)(void *ctx, int fd, unsigned label), void *ctx);
+
 /* What the kernel received on a connection that was read from it. */
 int gw_tcp_consumed(int fd, uint64_t *bytes);
 /* As the kernel counts them: a payload of n bytes with what ZMTP and CURVE add, generously. */
