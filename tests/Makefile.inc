@@ -43,7 +43,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 programs_of_pool = tests/unit/generation tests/unit/outlier tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test
 scripts_of_node = tests/e2e/hostile_peer.py
 programs_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
-scripts_of_io = tests/e2e/lanes.py tests/e2e/rented.py tests/py/lanes_ref.py
+scripts_of_io = tests/e2e/lanes.py tests/e2e/rented.py tests/e2e/routes.py tests/py/lanes_ref.py
 programs_of_io = tests/unit/io_http tests/unit/os tests/unit/zmq% tests/crash/store tests/fuzz/channel \
 	tests/fuzz/lane tests/fuzz/ports
 scripts_of_device = tests/check_kernels.sh tests/e2e/device.py tests/e2e/device_faults.py tests/e2e/gpu_selftest.py \

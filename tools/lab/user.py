@@ -48,8 +48,8 @@ class User:
             raise Failed(f"godwit {' '.join(map(str, words))} exited with {done.returncode} instead of {code}:\n{done.stdout}")
         return done.stdout
 
-    def json(self, *words: object) -> Any:
-        output = self.run(*words, "--json")
+    def json(self, *words: object, code: int | None = 0) -> Any:
+        output = self.run(*words, "--json", code=code)
         return json.loads(output[output.index("{"):])
 
     def start(self, log: Path, *words: object) -> subprocess.Popen[bytes]:

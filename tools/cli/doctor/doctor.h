@@ -60,9 +60,10 @@ struct knock {
 	int used_proxy;
 	char address[GW_CONFIG_TEXT_MAX];
 	int open;
+	int lost_bytes; /* the size of a full TCP segment, if the path drops those and carries small ones */
 };
 enum { KNOCKS_MAX = 512 };
-/* All at once, from that local address unless it is empty, within three seconds. */
+/* All at once, from that local address unless it is empty, within a few seconds. */
 void doctor_knock(struct knock *v, size_t n, const char *source);
 
 /* The part of doctor_keys that checks the root record, this host's certificate and its key. */

@@ -1,7 +1,12 @@
 /* Whether this host can listen where it is to, and whether others listen. */
 #include <errno.h>
+#include <linux/sockios.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <poll.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "io/http/connect.h"
@@ -10,7 +15,8 @@
 #include "io/os/thread.h"
 #include "tools/cli/doctor/doctor.h"
 
-enum { KNOCK_MS = 3000 };
+/* With net.ipv4.tcp_mtu_probing, the kernel tries smaller segments after about three seconds. */
+enum { KNOCK_MS = 3000, ACKNOWLEDGE_MS = 6000, LOOK_MS = 10 };
 
 /* Also with ZeroMQ's * for any address or port. */
 static int resolve(struct gw_stream_address *a, const char *text)
@@ -61,6 +67,34 @@ static uint64_t deadline(void)
 	return gw_clock_mono_ns() + KNOCK_MS * 1000000ull;
 }
 
+/* Sends zeros, which no daemon takes for a greeting. A connection that the other side resets has carried them. */
+static int carries(int fd, size_t bytes)
+{
+	struct pollfd p = {.fd = fd};
+	void *zeros = calloc(1, bytes);
+	int unacknowledged = zeros && send(fd, zeros, bytes, MSG_NOSIGNAL) > 0;
+
+	free(zeros);
+	for (int ms = 0; unacknowledged && ms < ACKNOWLEDGE_MS; ms += LOOK_MS)
+		if (poll(&p, 1, LOOK_MS) > 0 || ioctl(fd, SIOCOUTQ, &unacknowledged))
+			return 1;
+	return !unacknowledged;
+}
+
+/* Looks for an MTU black hole (RFC 2923), on the way to the other host. */
+static int lost_segment_bytes(int fd, struct gw_connect *c)
+{
+	int bytes = 0, second;
+
+	if (getsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &bytes, &(socklen_t){sizeof bytes}) || bytes <= 0 ||
+	    carries(fd, (size_t)bytes) || gw_connect(&second, c, NULL))
+		return 0;
+	if (!carries(second, 1))
+		bytes = 0;
+	(void)close(second);
+	return bytes;
+}
+
 static void *knock(void *arg)
 {
 	struct knock *k = arg;
@@ -69,8 +103,10 @@ static void *knock(void *arg)
 
 	k->open = !gw_connect(&fd, &c, NULL);
 	k->used_proxy = c.used_proxy;
-	if (k->open)
-		(void)close(fd);
+	if (!k->open)
+		return NULL;
+	k->lost_bytes = lost_segment_bytes(fd, &c);
+	(void)close(fd);
 	return NULL;
 }
 

@@ -17,6 +17,7 @@ struct region {
 	char name[GW_NAME_MAX + 1];
 	struct knock *knocks; /* control and bulk of each host tried */
 	unsigned tried, asked, answered;
+	unsigned relays;
 	unsigned hidden; /* hosts that this one cannot dial, and that cannot dial it */
 	uint64_t rtt_ns;
 };
@@ -59,6 +60,8 @@ static void take_member(struct survey *s, const struct gw_member *m)
 
 	if (gw_member_is_relay(m))
 		(void)snprintf(s->relays + n, sizeof s->relays - n, "%s%s", n ? " or " : "", gw_member_shared(m));
+	if (r)
+		r->relays += (unsigned)gw_member_is_relay(m);
 	if (r)
 		r->hidden += !route.control[0] && !gw_member_address(&s->d->member, m->region);
 	if (!r || !route.control[0] || r->tried == TRIED)
@@ -136,19 +139,27 @@ static void ask_mesh(struct survey *s)
 		doctor_found(s->d, FINDING_hosts_silent, "cannot query the mesh: %s", gw_err_text(err));
 }
 
+static int may_be_relayed(const struct survey *s, const struct region *r)
+{
+	return s->relays[0] && !r->relays;
+}
+
 static void describe_route(char *out, size_t size, const struct survey *s, const struct region *r)
 {
-	const int is_relayed = r->hidden && s->relays[0];
-	int used_proxy = 0;
+	int used_proxy = 0, any_open = 0, is_direct, is_relayed;
 
-	for (unsigned i = 0; i < 2 * r->tried; i++)
+	for (unsigned i = 0; i < 2 * r->tried; i++) {
 		used_proxy |= r->knocks[i].open && r->knocks[i].used_proxy;
+		any_open |= r->knocks[i].open;
+	}
+	is_direct = r->tried && (any_open || !may_be_relayed(s, r));
+	is_relayed = s->relays[0] && (r->hidden || (r->tried && !is_direct));
 	(void)snprintf(out, size, "reached %s%s%s%s",
-		       r->tried	    ? (used_proxy ? "through the proxy" : "directly")
+		       is_direct    ? (used_proxy ? "through the proxy" : "directly")
 		       : is_relayed ? ""
 		       : r->hidden  ? "only through other hosts"
 				    : "over the connections that its hosts open",
-		       r->tried && is_relayed ? ", and " : "", is_relayed ? "through the relay " : "",
+		       is_direct && is_relayed ? ", and " : "", is_relayed ? "through the relay " : "",
 		       is_relayed ? s->relays : "");
 }
 
@@ -171,7 +182,7 @@ static void judge(const struct survey *s, const struct region *r)
 		doctor_found(d, FINDING_region_untried,
 			     "%s: no host there advertises an address that this host can use", r->name);
 	else if (!open && !r->answered)
-		doctor_found(d, FINDING_region_unreachable, "%s: cannot reach any host%s%s", r->name,
+		doctor_found(d, FINDING_region_unreachable, "%s: cannot reach any %s%s%s", r->name, r->relays ? "relay" : "host",
 			     r->tried ? "; one address tried was " : "", r->knocks->address);
 	else if (blocked)
 		doctor_found(d, FINDING_bulk_blocked,
@@ -179,7 +190,7 @@ static void judge(const struct survey *s, const struct region *r)
 	else if (r->answered < r->asked)
 		doctor_found(d, FINDING_hosts_silent, "%s: %u of %u hosts answer; %s", r->name, r->answered, r->asked,
 			     r->tried && !open ? "this host cannot connect to any that it tested" : route);
-	else if (r->tried && !open)
+	else if (r->tried && !open && !may_be_relayed(s, r))
 		doctor_found(d, FINDING_control_blocked,
 			     "%s: hosts answer through the mesh, but this host cannot connect to %s", r->name,
 			     r->knocks->address);
@@ -192,6 +203,19 @@ static void judge(const struct survey *s, const struct region *r)
 		doctor_fine(d, "%s: connected to %u of %u hosts tested; %s", r->name, open, r->tried, route);
 }
 
+static void judge_packets(struct doctor *d, const struct knock *v, size_t n)
+{
+	const struct knock *k = v;
+
+	while (k < v + n && !k->lost_bytes)
+		k++;
+	if (k < v + n)
+		doctor_found(d, FINDING_large_packets_lost,
+			     "the path to %s carries small packets but drops those with %d bytes of data, so its MTU is "
+			     "lower than this host's",
+			     k->address, k->lost_bytes);
+}
+
 void doctor_regions(struct doctor *d)
 {
 	struct survey s = {.d = d};
@@ -200,6 +224,7 @@ void doctor_regions(struct doctor *d)
 		return;
 	read_members(&s);
 	doctor_knock(s.knocks, s.n * 2 * TRIED, d->cfg.network_source);
+	judge_packets(d, s.knocks, s.n * 2 * TRIED);
 	if (d->answers)
 		ask_mesh(&s);
 	for (size_t i = 0; i < s.n; i++)

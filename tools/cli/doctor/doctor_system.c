@@ -23,6 +23,8 @@ enum {
 	PATH_BYTES = 47000000, /* 2.5 Gb/s over 150 ms, a typical path between cloud regions */
 	LANES_MAX = 64,        /* where network.border_connections is 0 */
 	MESH_FILES = 1024,
+	RELAYED_HOSTS = 500,
+	RELAY_FILES_EACH = 120, /* about 90 for a host's links, lanes and tunnel, and the relay's reserve of a quarter */
 	BACKLOG = 1024,
 };
 
@@ -201,6 +203,11 @@ static void check_limits(struct doctor *d)
 	files = number(text, "Max open files", 1); /* the daemon raises the soft limit */
 	if (!text[0])
 		doctor_found(d, FINDING_system_unseen, "cannot read the resource limits of the process");
+	else if (d->cfg.network_relay && files < wanted + (uint64_t)RELAYED_HOSTS * RELAY_FILES_EACH)
+		doctor_found(d, FINDING_relay_files_limited,
+			     "the limit on open files is %llu, which lets this relay serve about %llu hosts; %d need %llu",
+			     (unsigned long long)files, (unsigned long long)files / RELAY_FILES_EACH, RELAYED_HOSTS,
+			     (unsigned long long)wanted + (unsigned long long)RELAYED_HOSTS * RELAY_FILES_EACH);
 	else if (files < wanted)
 		doctor_found(d, FINDING_files_limited, "the limit on open files is %llu, but the daemon may need %llu",
 			     (unsigned long long)files, (unsigned long long)wanted);

@@ -279,6 +279,18 @@ static int configure_island(struct up *u)
 													: "");
 }
 
+/* Several relays must differ in health. */
+static int name_relay(struct host *h)
+{
+	char name[GW_NAME_MAX + 1], host[GW_CONFIG_TEXT_MAX];
+	const char *address = h->cfg.network_shared_any;
+
+	(void)snprintf(name, sizeof name, "relay-%.50s-%u", host_of(host, address), port_of(address) & 0xffff);
+	for (char *p = name; (p = strpbrk(p, "[]:%"));)
+		*p = '_';
+	return HOST_SET(h, host_name, "%s", name);
+}
+
 /* A relay follows no policy, so it stores no weights. */
 static int configure_relay(struct up *u)
 {
@@ -296,6 +308,8 @@ static int configure_relay(struct up *u)
 		err = configure_network(h, "");
 	if (!err && !h->cfg.network_shared_any[0])
 		err = gw_diag_set(&h->a->why, GW_EINVAL, "a relay needs --advertise HOST:PORT");
+	if (!err && host_is_new(h) && !arg_value(h->a, "name"))
+		err = name_relay(h);
 	return !err && u->relay_kit[0] && !is_member(h) ? relay_install_kit(h, u->relay_kit) : err;
 }
 
@@ -338,11 +352,12 @@ static int await_trainer(struct up *u, struct gw_diag *cause)
 		if (gw_clock_mono_ns() - began_ns >= u->timeout_ns)
 			return gw_diag_set(
 				&a->why, GW_EUNREACH,
-				"gave up waiting for the trainer's host at %s; start it with `godwit up`, and "
-				"check its --advertise address",
+				"gave up waiting for the trainer's host or its relay at %s; run `godwit up` on the "
+				"machine that has this address",
 				cause->text);
 		if (strcmp(shown.text, cause->text) != 0)
-			(void)fprintf(stderr, "godwit: waiting for the trainer's host at %s\n", cause->text);
+			(void)fprintf(stderr, "godwit: waiting for the trainer's host at %s, or for its relay there\n",
+				      cause->text);
 		shown = *cause;
 		(void)poll(NULL, 0, PROBE_PAUSE_MS);
 		reread_token(u, arg_value(a, "join"));

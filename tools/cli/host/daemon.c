@@ -241,12 +241,13 @@ static int report_failure(struct host *h, int log, off_t from, int status)
 	else
 		cause_in(text, cause, sizeof cause);
 	h->a->exit_code = WIFEXITED(status) && WEXITSTATUS(status) ? WEXITSTATUS(status) : 1;
-	return gw_diag_set(&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
-			   h->a->exit_code == gw_err_exit_code(GW_EUNREACH)
-				   ? "; check that the trainer's host is up, and that the token is of the mesh that "
-				     "runs there now"
-				   : "",
-			   h->log);
+	return gw_diag_set(
+		&h->a->why, GW_ESTATE, "the daemon did not start: %s%s (its log is %s)", cause,
+		h->a->exit_code == gw_err_exit_code(GW_EUNREACH)
+			? "; check that the trainer's host or its relay is up, and that the token is of the mesh that "
+			  "runs there now"
+			: "",
+		h->log);
 }
 
 static volatile sig_atomic_t interrupted;

@@ -46,12 +46,30 @@ static int set_address(struct host *h, unsigned key, const char *host, unsigned 
 }
 #define SET_ADDRESS(h, key, host, port) set_address(h, GW_CONFIG_KEY_##key, host, port)
 
+/* Whether others may dial that host by IPv6, and this machine has it. A socket at [::] takes IPv4 too. */
+static int needs_ipv6(const char *host)
+{
+	struct gw_stream_address found[GW_STREAM_ADDRESSES_MAX];
+	char address[GW_CONFIG_TEXT_MAX + 2];
+	size_t count;
+	int fd = -1;
+
+	(void)snprintf(address, sizeof address, "%s:1", host);
+	if (host[0] == '[' || gw_stream_addresses_of(found, GW_STREAM_ADDRESSES_MAX, &count, address, NULL))
+		return host[0] == '[';
+	while (count && found[count - 1].at.ss_family != AF_INET6)
+		count--;
+	if (count)
+		fd = socket(AF_INET6, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	return fd >= 0 && !close(fd);
+}
+
 /* A loopback address is also the only one that the host listens at. With three ports, which released hosts need, the
  * one that they dial first is also the shared port. */
 static int set_addresses(struct host *h, const struct outside *out, const struct inside *in)
 {
 	const char *local = !strcmp(out->host, "localhost") ? "127.0.0.1" : out->host;
-	const char *listen = is_loopback(local) ? local : local[0] == '[' ? "[::]" : "0.0.0.0";
+	const char *listen = is_loopback(local) ? local : needs_ipv6(local) ? "[::]" : "0.0.0.0";
 	const unsigned shared = !local[0] ? 0 : in->join ? in->join : in->control;
 	char own[GW_CONFIG_TEXT_MAX];
 	int err;
@@ -98,30 +116,56 @@ static int read_advertised(struct args *a, struct outside *out)
 	return 0;
 }
 
+enum { VALUE_BYTES = 128 };
+
+/* Providers set their variables for the container's first process, from which an SSH shell inherits nothing. The value
+ * is empty if the variable is not set. */
+static const char *provider_variable(char value[VALUE_BYTES], const char *name)
+{
+	const char *own = getenv(name);
+	FILE *first = !own && getenv("SSH_CONNECTION") ? fopen("/proc/1/environ", "re") : NULL;
+	const size_t n = strlen(name);
+	char *entry = NULL;
+	size_t cap = 0;
+
+	(void)snprintf(value, VALUE_BYTES, "%s", own ? own : "");
+	while (first && !value[0] && getdelim(&entry, &cap, '\0', first) > 0)
+		if (!strncmp(entry, name, n) && entry[n] == '=')
+			(void)snprintf(value, VALUE_BYTES, "%s", entry + n + 1);
+	if (first)
+		(void)fclose(first);
+	free(entry);
+	return value;
+}
+
 static unsigned mapped_port(const char *prefix, unsigned inner)
 {
-	char name[64], address[16];
+	char name[64], value[VALUE_BYTES], address[VALUE_BYTES + 1];
 
 	(void)snprintf(name, sizeof name, "%s%u", prefix, inner);
-	(void)snprintf(address, sizeof address, ":%s", getenv(name) ? getenv(name) : "");
+	(void)snprintf(address, sizeof address, ":%s", provider_variable(value, name));
 	return port_of(address);
 }
 
 /* Both providers have a variable for each inner port. The number 70000 stands for one that is equal on both sides. */
 static void ask_provider(struct outside *out, uint64_t *inner)
 {
-	static const char *const providers[][2] = {{"RUNPOD_PUBLIC_IP", "RUNPOD_TCP_PORT_"},
-						   {"PUBLIC_IPADDR", "VAST_TCP_PORT_"}};
+	static const struct {
+		const char *address, *port_prefix;
+		int is_never_updated; /* so an address that the user has corrected stays, until the port changes */
+	} providers[] = {{"RUNPOD_PUBLIC_IP", "RUNPOD_TCP_PORT_", 0}, {"PUBLIC_IPADDR", "VAST_TCP_PORT_", 1}};
+	char value[VALUE_BYTES];
 
 	for (size_t i = 0; i < sizeof providers / sizeof providers[0]; i++) {
-		const char *host = getenv(providers[i][0]);
+		const char *host = provider_variable(value, providers[i].address);
 		const unsigned wanted = *inner ? (unsigned)*inner : FIRST_BLOCK + 1;
-		const unsigned mapped = mapped_port(providers[i][1], wanted),
-			       equal = mapped_port(providers[i][1], 70000);
+		const unsigned mapped = mapped_port(providers[i].port_prefix, wanted),
+			       equal = mapped_port(providers[i].port_prefix, 70000);
 
-		if (!host || !host[0] || (!mapped && (!equal || (*inner && *inner != equal))))
+		if (!host[0] || (!mapped && (!equal || (*inner && *inner != equal))))
 			continue;
-		(void)snprintf(out->host, sizeof out->host, "%.*s", (int)strcspn(host, " \n"), host);
+		if (!providers[i].is_never_updated || out->port != (mapped ? mapped : equal))
+			(void)snprintf(out->host, sizeof out->host, "%.*s", (int)strcspn(host, " \n"), host);
 		out->port = mapped ? mapped : equal;
 		*inner = mapped ? wanted : equal;
 		return;

@@ -21,7 +21,9 @@ static int hear_greeting(const char *address, struct gw_diag *why)
 		return err;
 	(void)send(p.fd, &byte, 1, MSG_NOSIGNAL); /* A shared port waits for it. */
 	if (poll(&p, 1, ANSWER_MS) <= 0)
-		err = gw_diag_set(why, GW_ETIMEOUT, "no answer; a firewall may block the port");
+		err = gw_diag_set(why, GW_ETIMEOUT,
+				  "it takes the connection but does not answer; the daemon there may be hung or out of "
+				  "open files");
 	else if (read(p.fd, &byte, 1) != 1 || byte != ZMTP_SIGNATURE)
 		err = gw_diag_set(why, GW_EUNREACH, "no daemon listens there");
 	(void)close(p.fd);
