@@ -15,8 +15,8 @@
 #include "io/zmq/adopt.h"
 #include "io/zmq/tcp.h"
 
-#define MISLEADS_NS 60000000000ull /* for so long the relays come before an address at which handshakes keep failing   \
-				    */
+/* For so long the relays come before an address at which handshakes keep failing. */
+#define MISLEADS_NS 60000000000ull
 
 enum {
 	ATTEMPTS_MAX = 512,
