@@ -66,8 +66,8 @@ class User:
             os.kill(pid, signal.SIGKILL)
         wait_for(f"the end of the supervisor of {name}", 60, lambda: not self.supervisors(name))
 
-    def json(self, *words: object) -> Any:
-        output = self.run(*words, "--json")
+    def json(self, *words: object, code: int | None = 0) -> Any:
+        output = self.run(*words, "--json", code=code)
         return json.loads(output[output.index("{"):])
 
     def start(self, log: Path, *words: object) -> subprocess.Popen[bytes]:
