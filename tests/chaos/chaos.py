@@ -22,6 +22,8 @@ from common import BUILD, KEEP, main
 
 # isort: split
 import numpy as np
+import thin_link
+import watch
 from clients import Clients, fault_of
 from debian import program
 from hosts import PATIENCE_S, Fleet, until
@@ -82,19 +84,23 @@ def run_plan(plan, root, arguments):
     try:
         trainer.new_run()
         threads.wait([threads.start(host.join) for host in fleet.serving if host.name != "late"])
+        if plan is thin_link.PLAN:
+            threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
         asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
                   for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
+        asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
         for event in plan.schedule:
-            kind = event.what if event.what in ("cut link", "long cut", "full disk") else "processes"
+            kind = event.what if event.what in ("cut link", "long cut", "slow link", "full disk") else "processes"
             lanes[(event.target, kind) if event.what in FAULTS else "training"].append(event)
         began = time.monotonic()
-        threads.wait([threads.start(play, lanes.pop("training"), trainer.apply, began, on=fleet.trainer),
+        threads.wait([threads.start(play, lanes.pop("training", []), trainer.apply, began, on=fleet.trainer),
                       *(threads.start(play, events, fleet.apply, began) for events in lanes.values())])
         trainer.end_job()
         threads.wait([threads.start(until, f"{host.name} serves the newest version", lambda h=host: clients.serves_newest(h), on=host)
                       for host in fleet.hosts.values() if host.is_present or host is fleet.trainer])
+        threads.wait([threads.start(watch.await_content, fleet)])
         clients.is_running = False
         threads.wait(asking)
     except Exception:
@@ -131,7 +137,7 @@ def run_seed(plan, arguments):
     if status:
         print(f"FAILED with status {status}: {plan}\nWhat happened:\n{said}\nThe logs are in {root}.\n")
     else:
-        print(f"seed {plan.seed} passed in {time.monotonic() - began:.0f} s: {said.splitlines()[-1]}")
+        print(f"seed {plan.seed} passed in {time.monotonic() - began:.0f} s: {' '.join(said.splitlines()[-1 if plan.seed else -2:])}")
     if not status and not KEEP:
         shutil.rmtree(root)
     return not status
@@ -139,7 +145,8 @@ def run_seed(plan, arguments):
 
 def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--first", type=int, default=int(os.environ.get("SEED") or 1), help="the first seed (default: $SEED or 1)")
+    parser.add_argument("--first", type=int, default=int(os.environ.get("SEED") or 1),
+                        help="the first seed (default: $SEED or 1); seed 0 is the run over a thin link")
     parser.add_argument("--seeds", type=int, default=3, help="how many seeds to run, or 0 for as many as cover every pair")
     parser.add_argument("--jobs", type=int, default=3, help="how many seeds run at once")
     parser.add_argument("--torch-python", help=f"a Python with PyTorch; without it these are never drawn: {', '.join(COSTLY)}")
@@ -155,14 +162,14 @@ def test():
     arguments = parse_arguments()
     without = () if arguments.torch_python else COSTLY
     if arguments.inside:
-        run_inside(draw(arguments.first, without), arguments)
+        run_inside(draw(arguments.first, without) if arguments.first else thin_link.PLAN, arguments)
     if (probe := subprocess.run([*NAMESPACES, "true"], capture_output=True, text=True)).returncode:
         print(f"SKIP: this machine does not allow new namespaces: {probe.stderr}")
         sys.exit(77)
     program("nginx", BUILD)  # It may have to be downloaded, which a seed could not do.
     plans, pairs = [], set()
     while len(plans) < arguments.seeds if arguments.seeds else pairs != ALL_PAIRS:
-        plans.append(draw(arguments.first + len(plans), without))
+        plans.append(draw(seed, without) if (seed := arguments.first + len(plans)) else thin_link.PLAN)
         pairs |= pairs_of(plans[-1].options)
     with ThreadPool(arguments.jobs) as pool:  # Unlike an executor, it does not wait for its threads after Ctrl-C.
         results = pool.map(lambda plan: run_seed(plan, arguments), plans, chunksize=1)

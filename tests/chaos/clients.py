@@ -100,7 +100,7 @@ class Clients:
         # A released gate passes an aborted reply of /v1/responses off as whole.
         paths = [native, native, "/v1/chat/completions"] + ["/v1/responses"] * (host.name != "released")
         while self.is_running:
-            if not self.ask(host, rng.choice(paths), rng.choice((4, 12, 60)), rng.random() < 0.5,
+            if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
                             rng.random() < 0.3 and bool(self.newest_adapter()), rng.choice(("", "", "", "span=single"))):
                 time.sleep(0.1)
 

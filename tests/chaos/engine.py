@@ -21,7 +21,7 @@ import godwit
 from godwit.demo.model import DemoError, list_tensors
 from godwit_engines.turns import Rank
 
-TOKEN_S = 0.02
+TOKEN_S = 0.04
 TEXT_PROMPT = [0, 0, 0]  # Every prompt that is not given as token ids has these.
 OPAQUE = "model.norm.weight"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import secrets
@@ -13,20 +14,22 @@ import sys
 import tempfile
 import threading
 import time
-from collections import Counter
+from dataclasses import dataclass
 from pathlib import Path
 
 from common import BUILD, TOP
 from debian import program
 from machines import Internet, ip
-from plan import HostPlan
+from plan import LOSE_MESSAGES, HostPlan
 from procs import LIBC, Failed, wait_for
 from sanitizer import environment_for
 from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
 PORT, POOL_PORT, GATE_PORT, RANKS_PORT, MIRROR_PORT = 443, 8000, 8100, 7604, 8080
-RELAY = f"10.99.0.1:{PORT}"
+RELAYS = {"relay": f"10.99.0.1:{PORT}", "relay2": f"10.99.0.2:{PORT}"}
+BLACK_HOLE = "10.77.0"  # Packets to these addresses vanish.
+STALL_S, SLOW_BYTES_PER_S = 10, 40000
 UNREACHABLE = 3  # an exit code of `godwit`
 PATIENCE_S = int(os.environ.get("PATIENCE") or 180)
 """Whatever has not happened after this time is taken for a stall."""
@@ -71,14 +74,27 @@ def processes():
             yield int(file.parent.name), head.partition("(")[2], rest.split()[0], int(rest.split()[-1])
 
 
+@dataclass
+class Report:
+    """What `godwit health` has said."""
+
+    is_content: bool
+    run: str | None
+    hosts: dict
+
+    @property
+    def troubles(self):
+        return {name: row["trouble"]["code"] for name, row in self.hosts.items() if row["trouble"] and row["trouble"]["unhealthy"]}
+
+
 class Host:
     """A machine with a daemon."""
 
-    def __init__(self, name, machine, address, disk_bytes=1 << 30):
-        self.name, self.machine, self.address = name, machine, address
+    def __init__(self, fleet, name, machine, address, disk_bytes=1 << 30):
+        self.fleet, self.name, self.machine, self.address = fleet, name, machine, address
         self.directory = machine.home / ".local/state/godwit" / name
         self.killed = {}  # The name of each process that the test has killed, by its id.
-        self.is_present = False
+        self.is_present = self.has_left = self.expects_restart = False
         self._cuts, self._link_lock, self._disk_lock = 0, threading.Lock(), threading.RLock()
         (self.directory / "state").mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_bytes},mode=700", "disk", self.directory / "state"], check=True)
@@ -128,11 +144,46 @@ class Host:
         until(f"the killed processes of {self.name} end", lambda: not found.keys() & self.running(*names).keys())
         return bool(found)
 
-    def kill_daemon(self, seconds):
-        """Nothing supervises this daemon, so the test takes the place of a service manager."""
-        self.kill("godwitd")
-        time.sleep(seconds)
-        self.up()
+    def kill_daemon(self, _seconds):
+        until(f"{self.name} has a daemon to kill", lambda: self.kill("godwitd"))
+
+    @contextlib.contextmanager
+    def frozen(self, name):
+        def send(number):
+            for pid in found:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+
+        found = until(f"{self.name} has a process {name} to freeze", lambda: self.running(name))
+        send(signal.SIGSTOP)
+        yield lambda: found.keys() & self.running(name).keys()
+        send(signal.SIGCONT)
+
+    def frozen_daemon(self, seconds):
+        with self.frozen("godwitd"):
+            time.sleep(seconds)
+
+    def await_complaint(self, is_there):
+        """A frozen process must be named by `health`, unless Godwit replaces it first."""
+        self.expects_restart = True
+        until(f"`health` names {self.name}, which has a frozen process",
+              lambda: any(name.partition("-")[0] == self.name for name in self.fleet.health().troubles) or not is_there() or time.sleep(0.5))
+
+    def stuck_daemon(self, _seconds):
+        with self.frozen("godwitd") as is_there:
+            self.await_complaint(is_there)
+
+    @contextlib.contextmanager
+    def limited_link(self, bytes_per_s):
+        """It limits what the host receives."""
+        device = ["dev", f"to{self.address.split('.')[2]}", "root"]
+        subprocess.run(["tc", "qdisc", "add", *device, "tbf", "rate", f"{bytes_per_s:.0f}bps", "burst", "4k", "latency", "400ms"], check=True)
+        yield
+        subprocess.run(["tc", "qdisc", "del", *device], check=True)
+
+    def slow_link(self, seconds):
+        with self.limited_link(SLOW_BYTES_PER_S):
+            time.sleep(seconds)
 
     def cut_link(self, seconds):
         self._count_cuts(1)
@@ -159,7 +210,8 @@ class Host:
         """Describes the processes that have ended although the test did not end them."""
         log = self.directory / "godwitd.log"
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-        return [f"{self.name}: {line}" for line in lines if re.search(r"event=crashed|Sanitizer|runtime error:", line)]
+        killed = [line for line in lines if "event=was_killed" in line][[*self.killed.values()].count("godwitd") + self.expects_restart:]
+        return [f"{self.name}: {line}" for line in lines if line in killed or re.search(r"event=crashed|Sanitizer|runtime error:", line)]
 
     def down(self):
         self.machine.run("down", "--name", self.name)
@@ -169,9 +221,8 @@ class ServingHost(Host):
     """Its daemon and its engine are kept running by `godwit serve`."""
 
     def __init__(self, fleet, plan: HostPlan, disk_bytes):
-        self.fleet, self.plan, self.serve, self.logs = fleet, plan, None, []
-        self.supervised_kills = Counter()  # of processes whose end `serve` reports
-        super().__init__(plan.name, *fleet.net.private(has_route="proxy" not in plan.options), disk_bytes)
+        self.plan, self.serve, self.logs, self.engine_kills = plan, None, [], 0
+        super().__init__(fleet, plan.name, *fleet.net.private(has_route="proxy" not in plan.options), disk_bytes)
         source, build = (fleet.released.parent, fleet.released) if "released daemon" in plan.options else (TOP, BUILD)
         self.machine.godwit.write_text(self.machine.godwit.read_text().replace(str(BUILD), str(build)))
         install_engine(self.machine.home / "site", fleet.kind)
@@ -181,14 +232,16 @@ class ServingHost(Host):
         options, home = self.plan.options, self.machine.home
         if "hub cache" in options:
             put_in_cache(home / ".cache/huggingface/hub", self.fleet.base)
-        # A host that has an address uses no relay.
-        advertises = "advertises" in options and "proxy" not in options and "relay" not in self.fleet.options
+        address = self.address.replace("10.88", BLACK_HOLE).rpartition(".")[0] if "unreachable address" in options else self.address
+        advertises = not options.isdisjoint(("advertises", "unreachable address")) and "proxy" not in options
+        if "released daemon" in options and "relay" in self.fleet.options:  # It uses no relay if it has an address.
+            advertises = False
         self.up("--join", self.fleet.token, "--timeout", 5, "--region", self.plan.region, "--island", self.plan.island,
                 *(["--base", self.fleet.base] if "base directory" in options else []),
-                *(self.fleet.advertising(self.address) if advertises else []))
+                *(self.fleet.advertising(address) if advertises else []))
         mirror = {"mirror": f"http://{self.address[:-1]}1:{MIRROR_PORT}", "mirror_poll": "500ms"} if "mirror" in options else {}
-        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror)
-        self.supervised_kills[PYTHON] += "faulty gpu" in options
+        self.configure(host={"stop_wait": "200ms"}, gate={"drain": "500ms"}, network=mirror, limits={"stall": f"{STALL_S}s"})
+        self.engine_kills += "faulty gpu" in options
         self.start()
         if "faulty gpu" in options:  # Only a daemon that is running can tell `serve` why the first start has ended.
             self.await_line("godwit: serving")
@@ -207,14 +260,14 @@ class ServingHost(Host):
               lambda: self.serve.poll() is not None or re.search(pattern, self.logs[-1].read_text()))
 
     def leave(self, _seconds=0):
-        self.is_present = False
+        self.is_present, self.has_left = False, True
         self.serve.terminate()
         if status := self.serve.wait(PATIENCE_S):
             raise Failed(f"`serve` on {self.name} ended with status {status} after SIGTERM")
         self.down()
 
     def lose(self, _seconds=0):
-        self.is_present = False
+        self.is_present = self.has_left = False
         while self.kill("godwit") | self.kill("godwitd", "python", "env", PYTHON):
             pass
         self.serve.wait()
@@ -229,22 +282,27 @@ class ServingHost(Host):
         time.sleep(seconds)
         self.start()
 
-    def kill_daemon(self, _seconds):
-        self.supervised_kills["godwitd"] += 1
-        until(f"{self.name} has a daemon to kill", lambda: self.kill("godwitd"))
-
     def kill_engine(self, _seconds):
         self.await_line("godwit: serving")  # `serve` gives up on an engine that has never served.
-        self.supervised_kills[PYTHON] += 1
+        self.engine_kills += 1
         until(f"{self.name} has an engine to kill", lambda: self.kill(PYTHON))
+
+    def frozen_engine(self, seconds):
+        with self.frozen(PYTHON):
+            time.sleep(seconds)
+
+    def stuck_engine(self, _seconds):
+        self.await_line("godwit: serving")
+        with self.frozen(PYTHON) as is_there:
+            self.await_complaint(is_there)
 
     def deaths(self):
         said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
         deaths = [f"{self.name}: {line}" for line in said
                   if "has to be restarted" in line and not (PLANNED_RESTART.search(line) or ENGINE_END.search(line))]
-        for name, pattern in ("godwitd", "the daemon has died"), (PYTHON, ENGINE_END):
-            if len(lines := [line for line in said if re.search(pattern, line)]) > self.supervised_kills[name]:
-                deaths.append(f"{self.name}: the test has killed {name} {self.supervised_kills[name]} times, but `serve` says {lines}")
+        del deaths[:self.expects_restart]
+        if len(lines := [line for line in said if ENGINE_END.search(line)]) > self.engine_kills:
+            deaths.append(f"{self.name}: the test has killed {self.engine_kills} engines, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
             deaths.append(f"{self.name}: `serve` has ended with status {self.serve.returncode}")
         return deaths + super().deaths()
@@ -269,6 +327,8 @@ class Fleet:
         self.options, self.base, self.released, self.net = plan.options, base, released, Internet(BUILD / "tools/godwit")
         self.kind, = plan.options & ENGINES.keys()
         Path("/proc/sys/net/ipv4/ip_forward").write_text(str(int("relay" not in self.options)))
+        ip(f"route add blackhole {BLACK_HOLE}.0/24")
+        self.may_lose_messages = not self.options.isdisjoint(LOSE_MESSAGES)
         self.hosts, self.mirror, self.net.proxied_ports = {}, None, range(PORT - 2, PORT + 1)
         self._start_trainer()
         self.serving = [ServingHost(self, host, self._disk_bytes(host)) for host in plan.hosts]
@@ -286,21 +346,22 @@ class Fleet:
 
     def _start_trainer(self):
         has_relay = "relay" in self.options
-        trainer = Host("trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)), 128 << 20)
+        relays = dict([*RELAYS.items()][:has_relay * (1 + ("stuck daemon" in self.options or "frozen daemon" in self.options))])
+        trainer = Host(self, "trainer", *self.net.private(has_route=not (has_relay and "proxy" in self.options)), 128 << 20)
         self.trainer = self.hosts["trainer"] = trainer
         self.output, self.secret = trainer.machine.home / "out", trainer.machine.home / "secret"
         self.output.mkdir()
         self.secret.touch(0o600)
         self.secret.write_text(secrets.token_hex(32))
         made = trainer.up("--publish", POLICY, "--region", "home", "--pool", POOL_PORT, "--pool-root", self.output,
-                          *(["--via", RELAY] if has_relay else self.advertising(trainer.address)))
+                          *(["--via", ",".join(relays.values())] if has_relay else self.advertising(trainer.address)))
         publish = {"listen": f"{trainer.address}:{RANKS_PORT}", "secret": self.secret,
                    "compact": "yes" if "compact" in self.options else "no"}
-        trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}))
+        trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}), limits={"stall": f"{STALL_S}s"})
         self.token = made["token"]
-        if has_relay:
-            self.hosts["relay"] = Host("relay", self.net.public(RELAY.split(":")[0]), RELAY)
-            self.hosts["relay"].up("--relay", "--advertise", RELAY, "--join", made["relay_tokens"][RELAY])
+        for name, address in relays.items():
+            self.hosts[name] = Host(self, name, self.net.public(address.split(":")[0]), address)
+            self.hosts[name].up("--relay", "--advertise", address, "--join", made["relay_tokens"][address])
 
     def _start_mirror(self):
         directory = Path(tempfile.mkdtemp(prefix="mirror-"))
@@ -316,8 +377,15 @@ class Fleet:
         method = {"kill trainer's daemon": "kill daemon", "long cut": "cut link"}.get(event.what, event.what).replace(" ", "_")
         getattr(host, method)(event.lasts_s)
 
+    def health(self):
+        done = subprocess.run([self.trainer.machine.godwit, "health", "--json", "--policy", POLICY], env=self.trainer.machine.env,
+                              capture_output=True, text=True, timeout=PATIENCE_S)
+        report = json.loads(done.stdout or "{}")
+        rows = [row for region in report.get("regions", ()) for island in region["islands"] for row in island["hosts"]]
+        return Report(not done.returncode, report.get("run"), {row["name"]: row for row in rows})
+
     def check_alive(self):
-        """A daemon that `serve` has not started is this process's child, and stays a zombie with its status."""
+        """A daemon that `up` has started is this process's child, and stays a zombie with its status."""
         deaths = [f"the daemon {pid} has ended with the wait status {status}" for pid, name, state, status in processes()
                   if name == "godwitd" and state == "Z" and status and not any(pid in host.killed for host in self.hosts.values())]
         deaths += [death for host in self.hosts.values() for death in host.deaths()]

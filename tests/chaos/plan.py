@@ -11,17 +11,20 @@ from dataclasses import dataclass
 # A seed has one option of each of these groups.
 CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
 # The first serving host has all of these that were drawn, and each other host has some of them.
-HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "faulty gpu", "mirror", "proxy")
+HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "faulty gpu", "mirror", "proxy",
+                "unreachable address")
 FLEET_OPTIONS = ("two-host island", "compact", "released daemon")
 RANK_WAYS = ("local ranks", "remote ranks", "trainer hook")
 WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
 RANK_OPTIONS = ("partial", "wait=False")
-TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause", "refused step")
+TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause", "refused step", "hung mount")
 FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine", "kill trainer's daemon", "cut link", "long cut",
-          "full disk")
+          "slow link", "full disk", "frozen daemon", "frozen engine", "stuck daemon", "stuck engine")
 INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS)
-# These need PyTorch, a build of another commit, or half a minute.
-COSTLY = ("trainer hook", "released daemon", "long cut")
+# These need PyTorch, a build of another commit, FUSE, or a wait for a timeout.
+COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine")
+# A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.
+LOSE_MESSAGES = ("cut link", "long cut", "slow link", "kill daemon", "kill trainer's daemon", "frozen daemon", "stuck daemon")
 
 SCHEDULE_S = 8
 LONG_CUT_S = 25  # The mesh declares a host dead after 20 s.
@@ -77,7 +80,7 @@ def draw_hosts(rng: random.Random, options: set[str]) -> list[HostPlan]:
 
     hosts = [HostPlan("a", "east", "a", frozenset(options & set(HOST_OPTIONS) | some()))]
     if "two-host island" in options:  # One of its hosts must be able to dial the other.
-        hosts.append(HostPlan("a2", "east", "a", frozenset(some() - {"proxy"} | {"advertises"})))
+        hosts.append(HostPlan("a2", "east", "a", frozenset(some() - {"proxy", "unreachable address"} | {"advertises"})))
     hosts.append(alone("b", some()))
     if options >= {"leave", "lose"}:
         hosts.append(alone("c", some()))
@@ -104,20 +107,22 @@ def draw_faults(rng: random.Random, options: set[str], hosts: list[HostPlan], tr
     """Most faults come just after a publication has begun, so that they meet a transfer or a commit."""
     # A released daemon has faults that cannot be fixed any more, so only its link is cut.
     serving = [h.name for h in hosts if h.name not in ("late", "released")]
-    events, gone_at_s = [], {}
+    events, gone_at_s, relays = [], {}, ["relay"] * ("relay" in options)
     for what in [what for what in FAULTS if what in options]:
         is_final = what in ("join", "leave", "lose")
-        for _ in range(1 if is_final or what == "long cut" else rng.randint(1, 2)):
+        for _ in range(1 if is_final or what in COSTLY else rng.randint(1, 2)):
             at_s = round(rng.choice(training).at_s + rng.expovariate(10), 2)
             present = [name for name in serving if at_s < gone_at_s.get(name, math.inf)]
             staying = [name for name in serving[1:] if name not in gone_at_s]
             targets = {"join": ["late"], "leave": staying, "lose": staying, "kill trainer's daemon": ["trainer"],
-                       "kill daemon": present + ["relay"] * ("relay" in options), "full disk": [*present, "trainer"],
-                       "cut link": [*(h.name for h in hosts), "trainer"], "long cut": [*present, "trainer"]}
+                       "kill daemon": present + relays, "full disk": [*present, "trainer"],
+                       "cut link": [*(h.name for h in hosts), "trainer"], "long cut": [*present, "trainer"],
+                       "slow link": [*present, "trainer"], "frozen daemon": [*present, "trainer", *relays],
+                       "stuck daemon": present + relays}
             target = rng.choice(targets.get(what, present))
             if is_final:
                 gone_at_s[target] = at_s
-            lasts_s = 0 if is_final else LONG_CUT_S if what == "long cut" else round(rng.uniform(0.1, 4), 1)
+            lasts_s = 0 if is_final or "stuck" in what else LONG_CUT_S if what == "long cut" else round(rng.uniform(0.1, 4), 1)
             events.append(Event(at_s, what, target, lasts_s))
     return events
 

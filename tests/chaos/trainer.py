@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import digests
@@ -16,7 +17,8 @@ import numpy as np
 from client import Asked
 from common import BUILD, TOP
 from exports import delta, sharded, write_shard
-from hosts import PATIENCE_S, POOL_PORT, RANKS_PORT, python_for
+from hosts import PATIENCE_S, POOL_PORT, RANKS_PORT, python_for, until
+from hung_mount import hung
 from plan import RANK_WAYS
 from procs import Failed
 from trust_ref import read_manifest
@@ -118,7 +120,7 @@ class Trainer:
         self.random, self.rng = random.Random(seed), np.random.default_rng(seed)
         self.record, self.count, self.way, self.ranks, self.watcher = Record(), 0, "directories", None, None
         self.history, self.template, self.run_name = [weights], "{{ messages }}", ""
-        self.base_weights, self.manifests = weights, {}
+        self.base_weights, self.manifests, self.density = weights, {}, 0.005
 
     def apply(self, event):
         if event.target != self.way:
@@ -132,13 +134,16 @@ class Trainer:
 
     # --- events ---
 
-    def step(self, way=None):
-        names = self.random.sample(sorted(SHAPES), self.random.randint(3, len(SHAPES)))
-        self.history.append(self.history[-1] | {name: self.trained(self.history[-1][name]) for name in names})
+    def step(self, way=None, is_whole_model=False):
+        self.train(len(SHAPES) if is_whole_model else self.random.randint(3, len(SHAPES)))
         self.publish(way or self.way)
 
+    def train(self, tensors):
+        names = self.random.sample(sorted(SHAPES), tensors)
+        self.history.append(self.history[-1] | {name: self.trained(self.history[-1][name]) for name in names})
+
     def trained(self, bits):
-        return bits ^ (self.rng.random(bits.shape, np.float32) < max(0.005, 4 / bits.size))
+        return bits ^ (self.rng.random(bits.shape, np.float32) < max(self.density, 4 / bits.size))
 
     def anchor(self):
         self.step("anchor")
@@ -168,6 +173,24 @@ class Trainer:
             self.history.pop()
         else:
             raise Failed(f"the trainer ({self.way}) was told that a version with NaN is published")
+
+    def hung_mount(self):
+        """The mount under an update call hangs. Only that call may wait, and `health` must name the cause."""
+        def update():
+            with contextlib.suppress(Refused):
+                self.call("/update_weights_from_disk", model_path=str(directory), weight_version=str(len(self.history) - 1))
+
+        def is_named():
+            if not calls or calls[-1].done():  # The daemon may have been killed.
+                calls.append(executor.submit(update))
+            return self.fleet.health().troubles.get("trainer") == "file_system" or time.sleep(0.5)
+
+        self.train(3)
+        directory, calls = save(self.new_directory(), self.history[-1], self.template), []
+        with ThreadPoolExecutor(1) as executor, hung(directory):  # Its thread is in this thread's network.
+            until("`health` names the hung mount", is_named)
+            self.insist("a call beside the hung one", lambda _: self.call("/resume"))
+        self.publish("directories")
 
     def adapter(self):
         directory, (run, base), number = self.new_directory(), self.record.newest, len(self.record.adapters) + 1

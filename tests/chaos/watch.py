@@ -1,0 +1,41 @@
+"""Judges `godwit health`: it names work that does not advance, and is content when nothing needs a person."""
+
+from __future__ import annotations
+
+import time
+
+from hosts import STALL_S, until
+from procs import Failed
+
+SILENCE_S = 4 * STALL_S
+"""For this long a host may be behind without advancing while `health` is content."""
+
+
+def keep_watching(fleet, record, clients):
+    """Runs as long as the clients do."""
+    seen = {}  # For each host that is behind: how far it had come, and since when.
+    while clients.is_running:
+        newest, asked_at, report = record.newest, time.monotonic(), fleet.health()
+        hosts = report.hosts if report.is_content else {}
+        behind = {host.name: (report.run, row["served"], row["staged"], row["rx_bytes"]) for host in fleet.serving
+                  if host.is_present and (row := hosts.get(host.name)) and (report.run, row["served"]) != newest}
+        seen = {name: seen[name] if name in seen and seen[name][0] == at else (at, time.monotonic()) for name, at in behind.items()}
+        for name, (at, since) in seen.items():
+            if asked_at - since > SILENCE_S:
+                raise Failed(f"{name} has stayed at {at} instead of {newest} for {SILENCE_S} s, and `health` was content")
+        time.sleep(2)
+
+
+def await_content(fleet):
+    """A host that has vanished needs a person, who follows the advice. One that has left in order does not."""
+    lost = [host.name for host in fleet.serving if not host.is_present and not host.has_left]
+    unheard = [host.name for host in fleet.serving if not host.is_present and host.has_left and fleet.may_lose_messages]
+    until(f"`health` reports that {lost} are down", lambda: all(fleet.health().troubles.get(name) == "down" for name in lost))
+
+    def is_content():
+        report = fleet.health()
+        for name in (name for name in lost + unheard if report.troubles.get(name) == "down"):
+            fleet.trainer.machine.run("mesh", "forget", name, code=None)
+        return report.is_content or time.sleep(0.5)
+
+    until("`health` is content", is_content)
