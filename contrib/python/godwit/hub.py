@@ -84,14 +84,14 @@ def _cached(name: str, revision: str, cache: str) -> Path | None:
 
 
 def _check_room(name: str, files: Iterable[Any], cache: str) -> None:
-    """The cache names a large file by its SHA-256, and shares it between revisions."""
+    """The cache names a large file by its SHA-256, and shares it between revisions. A partial download is not resumed."""
     blobs = _directory(name, cache) / "blobs"
     needed = sum(file.lfs.size for file in files if file.lfs and not (blobs / file.lfs.sha256).exists())
-    needed -= sum(part.stat().st_size for part in blobs.glob("*.incomplete"))
     disk = shutil.disk_usage(next(path for path in (blobs, *blobs.absolute().parents) if path.exists()))
     if disk.total and needed > disk.free:
+        left_over = f", or remove {blobs}/*.incomplete if no download is running" if any(blobs.glob("*.incomplete")) else ""
         raise GodwitError(-errno.ENOSPC, f"downloading {name} needs {needed / 1e9:.3g} GB, but {cache} has only "
-                                         f"{disk.free / 1e9:.3g} GB free; set HF_HOME to a larger disk")
+                                         f"{disk.free / 1e9:.3g} GB free; set HF_HOME to a larger disk{left_over}")
 
 
 def _download(name: str, revision: str) -> Path:
