@@ -16,6 +16,7 @@ enum { PAIRS_MAX = 16, LINE_BYTES = 4096, VALUES_BYTES = 3200 };
 static _Atomic enum gw_log_level limit = GW_LOG_INFO;
 static _Atomic enum gw_log_form form = GW_LOG_TEXT;
 static const char *_Atomic process;
+static void (*_Atomic diverted)(const char *line, size_t n);
 
 /* Cut rather than allocated for: logging must work when memory is gone. */
 struct line {
@@ -97,6 +98,7 @@ static void start(struct line *l, const struct gw_log_event *e)
 static void say(const struct gw_log_event *e, const char *const keys[], const char *const values[], size_t n)
 {
 	struct line l = {.value_max = VALUES_BYTES / (n ? n : 1), .json = form == GW_LOG_JSON};
+	void (*const output)(const char *line, size_t n) = diverted;
 	ssize_t r;
 
 	start(&l, e);
@@ -105,6 +107,10 @@ static void say(const struct gw_log_event *e, const char *const keys[], const ch
 	if (!l.json)
 		put_pair(&l, "event", e->name);
 	put(&l, l.json ? "}\n" : "\n");
+	if (output) {
+		output(l.text, l.n);
+		return;
+	}
 	r = write(STDERR_FILENO, l.text, l.n);
 	(void)r; /* there is nowhere left to say that the log cannot be written */
 }
@@ -114,6 +120,11 @@ void gw_log_setup(enum gw_log_level max, enum gw_log_form f, const char *who)
 	limit = max;
 	form = f;
 	process = who;
+}
+
+void gw_log_output(void (*output)(const char *line, size_t n))
+{
+	diverted = output;
 }
 
 int gw_log_enabled(enum gw_log_level level)

@@ -230,7 +230,7 @@ int gw_config_set(struct gw_config *c, const struct gw_config_key *k, const char
 	if (parse_value(k, text, &v))
 		return gw_diag_set(why, GW_ECONFIG,
 				   "%s.%s = %.80s: expected %s", k->section, name, text, type_name(k->type));
-	if (v < k->min || v > k->max)
+	if ((v < k->min && (v || strcmp(k->def, "0"))) || v > k->max)
 		return gw_diag_set(why, GW_ECONFIG,
 				   "%s.%s = %s: out of range; the limits are %s to %s", k->section, name, text,
 				   format_value(low, sizeof low, k->type, k->min),

@@ -81,6 +81,7 @@ static void on_forbidden(int signo, siginfo_t *info, void *context)
 
 	(void)snprintf(number, sizeof number, "%d", info->si_syscall);
 	(void)snprintf(pid, sizeof pid, "%d", (int)getpid()); /* not the daemon's where a library started it */
+	gw_log_output(NULL); /* The queue's lock may be held. */
 	GW_LOG(seccomp_violated, "number", number, "pid", pid, "remedy",
 	       "check for an intrusion; if a system library makes this call (ausyscall gives its name), set "
 	       "host.seccomp = no", NULL);

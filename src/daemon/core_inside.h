@@ -17,6 +17,7 @@
 #include "daemon/publish/rebuilder.h"
 #include "daemon/publish/trainers.h"
 #include "daemon/rollout/island.h"
+#include "daemon/state/disk_share.h"
 #include "daemon/state/history.h"
 #include "daemon/state/identity.h"
 #include "daemon/state/inventory.h"
@@ -31,6 +32,7 @@ struct gw_core {
 	struct gw_env env;
 	struct gw_pool pool;
 	struct gw_trim trim;
+	uint64_t transit_bytes; /* what limits.memory comes to */
 
 	/* state */
 	struct gw_slots slots;
@@ -39,6 +41,7 @@ struct gw_core {
 	struct gw_inventory inventory;
 	struct gw_members members;
 	struct gw_history *history;
+	struct gw_disk_share disk_share;
 
 	/* net */
 	struct gw_links *links;

@@ -147,6 +147,7 @@ static void report(const char *cause)
 	while (atomic_flag_test_and_set(&is_taken))
 		(void)nanosleep(&second, NULL);
 	limit_time();
+	gw_log_output(NULL);
 	(void)prctl(PR_GET_NAME, thread);
 	(void)snprintf(e.cause, sizeof e.cause, "%.220s, in the thread %s", cause, thread);
 	write_own_line(&e); /* Reading a damaged stack may be fatal. */

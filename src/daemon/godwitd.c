@@ -11,6 +11,7 @@
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/hex.h"
@@ -32,15 +33,22 @@
 #include "daemon/monitor/monitor.h"
 #include "daemon/monitor/status_line.h"
 #include "daemon/common/trim.h"
+#include "io/os/background.h"
 #include "io/os/claim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
+#include "io/os/fs_waits.h"
 #include "io/os/lock.h"
+#include "io/os/log_queue.h"
 #include "io/os/notify.h"
 #include "io/os/private.h"
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
 enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
+enum { RELOADS_MAX = 64 };
+
+/* How long a file system may not answer before the log says so, and a daemon that is ending goes without it. */
+#define HUNG_NS 5000000000ull
 
 struct options {
 	const char *config, *state, *run, *join, *base;
@@ -52,6 +60,12 @@ struct options {
 struct host {
 	struct options opt;
 	struct gw_config cfg;
+	const char *config_file; /* that was read last, or NULL */
+	struct gw_workers *config_reader;
+	struct gw_periodic fs_observer;
+	int has_logged_stall; /* of that thread */
+	_Atomic int has_stopped_serving;
+	int exit_code; /* from then on */
 	struct gw_fs *fs;
 	struct gw_loop *loop;
 	struct gw_core *core;   /* in a mesh, */
@@ -140,17 +154,14 @@ static int take_path(char *out, size_t cap, const char *option, const char *valu
 	return 0;
 }
 
-static const char *config_file(const struct host *h)
+static int load_config(const struct host *h, struct gw_config *cfg, const char **file, struct gw_diag *why)
 {
-	return gw_config_file(h->fs, h->opt.config);
-}
+	int err;
 
-static int load_config(const struct host *h, struct gw_config *cfg, struct gw_diag *why)
-{
-	int err = gw_config_load(cfg, h->fs, config_file(h), why);
-
+	*file = gw_config_file(h->fs, h->opt.config);
+	err = gw_config_load(cfg, h->fs, *file, why);
 	if (!err && !h->opt.base && gw_config_check_sockets(cfg, why))
-		err = gw_diag_wrap(why, GW_ECONFIG, "%s", config_file(h));
+		err = gw_diag_wrap(why, GW_ECONFIG, "%s", *file);
 	if (!err)
 		err = take_path(cfg->host_state, sizeof cfg->host_state, "--state", h->opt.state, why);
 	if (!err)
@@ -284,37 +295,6 @@ static void on_end(void *ctx, int signo)
 
 /* --- reloading --- */
 
-static int reload(struct host *h, struct gw_diag *why)
-{
-	struct gw_config *next = malloc(sizeof *next);
-	char line[64];
-	int err = next ? load_config(h, next, why) : GW_ENOMEM;
-
-	(void)snprintf(line, sizeof line, "RELOADING=1\nMONOTONIC_USEC=%llu", (unsigned long long)(gw_clock_mono_ns() / 1000));
-	(void)gw_notify(line);
-	if (!err)
-		err = gw_config_reload(&h->cfg, next, why);
-	if (!err)
-		setup_log(&h->cfg);
-	if (!err && h->core)
-		gw_core_reconfigured(h->core);
-	if (err)
-		GW_LOG(config_refused, "error", why->text[0] ? why->text : gw_err_text(err), NULL);
-	else
-		GW_LOG(config_reloaded, NULL);
-	(void)gw_notify("READY=1");
-	free(next);
-	return err;
-}
-
-static void on_reload(void *ctx, int signo)
-{
-	struct gw_diag why = {""};
-
-	(void)signo;
-	(void)reload(ctx, &why); /* the log has the outcome */
-}
-
 static struct gw_control *control_of(const struct host *h)
 {
 	return h->core ? gw_core_control(h->core) : gw_alone_control(h->alone);
@@ -324,7 +304,7 @@ static struct gw_control *control_of(const struct host *h)
 static int tell_config(const struct host *h, uint64_t who, int whole, struct gw_diag *why)
 {
 	struct gw_msg m = {.type = GW_MSG_ctl_config_text};
-	const char *file = config_file(h);
+	const char *file = h->config_file;
 	char clean[500];
 	struct gw_wr w;
 	int err;
@@ -342,23 +322,125 @@ static int tell_config(const struct host *h, uint64_t who, int whole, struct gw_
 	return err;
 }
 
+struct reload {
+	struct gw_job job;
+	struct host *host;
+	uint64_t who; /* asked for it, or 0 after a signal */
+	struct gw_config next;
+	const char *file;
+	struct gw_diag why;
+};
+
+static int read_config(struct gw_job *job, unsigned worker)
+{
+	struct reload *r = (struct reload *)(void *)job;
+
+	(void)worker;
+	return load_config(r->host, &r->next, &r->file, &r->why);
+}
+
+static void apply_config(struct gw_job *job, int err)
+{
+	struct reload *r = (struct reload *)(void *)job;
+	struct host *h = r->host;
+
+	if (!err)
+		err = gw_config_reload(&h->cfg, &r->next, &r->why);
+	if (err) {
+		GW_LOG(config_refused, "error", r->why.text[0] ? r->why.text : gw_err_text(err), NULL);
+	} else {
+		h->config_file = r->file;
+		setup_log(&h->cfg);
+		if (h->core)
+			gw_core_reconfigured(h->core);
+		GW_LOG(config_reloaded, NULL);
+		err = tell_config(h, r->who, 0, &r->why);
+	}
+	(void)gw_notify("READY=1");
+	if (err)
+		gw_control_reply(control_of(h), r->who, err, r->why.text[0] ? r->why.text : gw_err_text(err));
+	free(r);
+}
+
+static int reload(struct host *h, uint64_t who)
+{
+	struct reload *r = calloc(1, sizeof *r);
+	char line[64];
+	int err;
+
+	if (!r)
+		return GW_ENOMEM;
+	r->job = (struct gw_job){.work = read_config, .done = apply_config};
+	r->host = h;
+	r->who = who;
+	(void)snprintf(line, sizeof line, "RELOADING=1\nMONOTONIC_USEC=%llu", (unsigned long long)(gw_clock_mono_ns() / 1000));
+	(void)gw_notify(line);
+	err = h->config_reader ? 0 : gw_workers_new(&h->config_reader, h->loop, 1, RELOADS_MAX, &r->why);
+	if (!err)
+		err = gw_workers_submit(h->config_reader, &r->job);
+	if (err)
+		apply_config(&r->job, err);
+	return 0;
+}
+
+static void on_reload(void *ctx, int signo)
+{
+	struct host *h = ctx;
+
+	(void)signo;
+	if (!h->has_stopped_serving)
+		(void)reload(h, 0); /* the log has the outcome */
+}
+
 static int on_request(void *ctx, uint64_t who, const struct gw_msg *m)
 {
+	struct host *h = ctx;
 	struct gw_diag why = {""};
 	int err;
 
 	if (m->type != GW_MSG_ctl_config)
 		return GW_EUNKNOWN;
 	/* `godwit up` would otherwise take a daemon that is draining for one that stays. */
-	if (m->u.ctl_config.reload && ((struct host *)ctx)->stopping.phase != GW_STAYS)
+	if (m->u.ctl_config.reload && (h->stopping.phase != GW_STAYS || h->has_stopped_serving))
 		err = gw_diag_set(&why, GW_ESTATE, "the daemon is stopping; start it again when it has ended");
 	else
-		err = m->u.ctl_config.reload ? reload(ctx, &why) : 0;
-	if (!err)
-		err = tell_config(ctx, who, !m->u.ctl_config.reload, &why);
+		err = m->u.ctl_config.reload ? reload(h, who) : tell_config(h, who, 1, &why);
 	if (err)
-		gw_control_reply(control_of(ctx), who, err, why.text[0] ? why.text : gw_err_text(err));
+		gw_control_reply(control_of(h), who, err, why.text[0] ? why.text : gw_err_text(err));
 	return 0;
+}
+
+/* --- file systems that do not answer --- */
+
+/* The threads that wait cannot be joined. What they have not finished is repaired as after a kill. */
+static _Noreturn void end_without_waiting(const struct host *h)
+{
+	static const char *const sockets[] = {"control.sock", "godwitd.sock", "publish.sock"};
+	char path[PATH_MAX];
+
+	gw_crash_close_record();
+	gw_log_queue_drain();
+	for (size_t i = 0; i < sizeof sockets / sizeof *sockets; i++) {
+		(void)snprintf(path, sizeof path, "%s/%s", h->cfg.host_run, sockets[i]);
+		(void)gw_fs_unlink(h->fs, path);
+	}
+	_exit(h->exit_code);
+}
+
+/* It has a thread of its own, so that the log also names what the event loop or the start is waiting for. */
+static void observe_file_systems(void *ctx)
+{
+	char text[GW_FS_WAITS_TEXT_BYTES];
+	struct host *h = ctx;
+	int is_hung;
+
+	gw_fs_waits_observe();
+	is_hung = gw_fs_waits_longest_ns(text) >= HUNG_NS;
+	if (is_hung && !h->has_logged_stall)
+		GW_LOG(file_system_stalled, "error", text, NULL);
+	h->has_logged_stall = is_hung;
+	if (is_hung && h->has_stopped_serving)
+		end_without_waiting(h);
 }
 
 /* --- start and end --- */
@@ -505,7 +587,7 @@ int main(int argc, char **argv)
 		return gw_config_print(stdout) ? 1 : 0;
 	(void)gethostname(h.system_name, sizeof h.system_name);
 	h.system_name[GW_NAME_MAX] = 0; /* Linux allows one byte more than a member record */
-	err = load_config(&h, &h.cfg, &why);
+	err = load_config(&h, &h.cfg, &h.config_file, &why);
 	if (!err)
 		err = gw_format_check(h.fs, h.cfg.host_state, &why);
 	if (!err && h.opt.check)
@@ -515,16 +597,22 @@ int main(int argc, char **argv)
 		return 7;
 	}
 	if (h.opt.check)
-		return printf("%s: good\n", config_file(&h) ? config_file(&h) :
+		return printf("%s: good\n", h.config_file ? h.config_file :
 			      "no configuration file, so the defaults apply") < 0;
 	setup_log(&h.cfg);
 	umask(h.cfg.serve_group ? 0027 : 0077);
+	tzset(); /* Otherwise the first date that is formatted would read files. */
 	gw_trim_setup();
 	raise_descriptors();
 	check_locking();
 	(void)signal(SIGPIPE, SIG_IGN);
 	confine(&h.cfg);
-	err = start(&h, &why);
+	err = gw_log_queue_start(getenv("GODWIT_LOG_FILE"));
+	gw_fs_waits_enable(h.cfg.host_state);
+	if (!err)
+		err = gw_periodic_start(&h.fs_observer, "gw-fs-observer", GW_FS_WAITS_TICK_MS, observe_file_systems, &h);
+	if (!err)
+		err = start(&h, &why);
 	if (err) {
 		GW_LOG(start_failed, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	} else {
@@ -544,13 +632,18 @@ int main(int argc, char **argv)
 			gw_abort("the event loop failed");
 		}
 	}
+	h.exit_code = err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */
+	h.has_stopped_serving = 1;
+	gw_workers_free(h.config_reader);
 	gw_monitor_free(h.monitor);
 	gw_core_stop(h.core);
 	gw_alone_stop(h.alone);
 	if (h.loop)
 		gw_loop_free(h.loop);
+	gw_periodic_stop(&h.fs_observer);
 	gw_crash_close_record();
 	gw_claim_release(h.claim);
 	gw_log_flush();
-	return err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */
+	gw_log_queue_drain();
+	return h.exit_code;
 }

@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/publish.h"
+#include "config/budgets.h"
 #include "config/keys.h"
 #include "daemon/attach/engines.h"
 #include "daemon/core_inside.h"
@@ -16,6 +17,7 @@
 #include "daemon/rollout/local.h"
 #include "io/os/clock.h"
 #include "io/os/pool.h"
+#include "io/os/resources.h"
 #include "io/os/thread.h"
 #include "io/zmq/peers.h"
 #include "trust/role.h"
@@ -208,8 +210,8 @@ static int make_node(struct gw_core *c, struct gw_diag *why)
 		cfg.publishes = c->env.cfg->publish_policy;
 		cfg.swarm.costs = cost;
 		cfg.swarm.mirror_cost = (uint32_t)c->env.cfg->network_mirror_cost;
-		cfg.swarm.budget_bytes = c->env.cfg->limits_memory / 2;
-		cfg.swarm.window_max_bytes = gw_max_u64(c->env.cfg->limits_memory / 8 * 3, 16 << 20);
+		cfg.swarm.budget_bytes = c->transit_bytes / 2;
+		cfg.swarm.window_max_bytes = gw_max_u64(c->transit_bytes / 8 * 3, 16 << 20);
 		cfg.swarm.eager_max_bytes = c->env.cfg->limits_eager_max;
 		err = gw_node_new(&cfg, &c->env.node, why);
 	}
@@ -369,12 +371,14 @@ static int make_rollout(struct gw_core *c, struct gw_diag *why)
 static int make_parts(struct gw_core *c, struct gw_diag *why)
 {
 	struct gw_objects_config objects = {
-		.loop = c->env.loop, .root = gw_notices_root(c->identity.notices), .gather_max_bytes = c->env.cfg->limits_memory / 2,
+		.loop = c->env.loop, .root = gw_notices_root(c->identity.notices), .gather_max_bytes = c->transit_bytes / 2,
 		.sink = gw_core_sink(c), .fs = c->env.fs, .give = give_block, .post = post_block, .pause = pause_blocks, .links_ctx = c};
 	int err = gw_workers_new(&c->env.workers, c->env.loop, worker_count(c->env.cfg), JOBS_MAX, why);
 
-	if (!err)
+	if (!err) {
+		gw_workers_replace_stalled(c->env.workers);
 		err = gw_pool_threads_init(&c->pool, worker_count(c->env.cfg), why);
+	}
 	if (!err)
 		err = gw_store_open(&c->env.store, c->env.fs, c->env.cfg->host_state, 0, why); /* the node sees to limits.disk */
 	if (c->env.store)
@@ -445,6 +449,8 @@ static int begin(struct gw_core *c, struct gw_diag *why)
 	if (c->mirror)
 		gw_mirror_begin(c->mirror);
 	gw_rollout_report(c->rollout);
+	if (c->env.cfg->publish_policy[0] || !c->env.cfg->serve_policy[0])
+		gw_disk_share_begin(&c->disk_share, &c->env);
 	say_join_address(c);
 	err = gw_inventory_begin(&c->inventory, why);
 	if (err)
@@ -484,6 +490,7 @@ int gw_core_start(struct gw_core **out, struct gw_loop *loop, struct gw_fs *fs, 
 	c->members.env = c->inventory.env = &c->env;
 	c->inventory.identity = &c->identity;
 	c->last = &c->first;
+	c->transit_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).transit;
 	gw_actions_init(&c->actions);
 	err = make_folders(cfg, fs, why);
 	if (!err)
@@ -517,6 +524,7 @@ void gw_core_stop(struct gw_core *c)
 	gw_inventory_end(&c->inventory);
 	gw_timer_stop(c->env.loop, &c->expire_timer);
 	gw_trim_end(&c->trim);
+	gw_disk_share_end(&c->disk_share);
 	gw_rollout_stop(c->rollout);
 	gw_mirror_free(c->mirror);
 	gw_links_stop(c->links);

@@ -201,6 +201,19 @@ static int read_models(struct gw_adapter_table *t, struct gw_bytes body)
 	return j.err;
 }
 
+static int says(struct gw_bytes body, const char *text)
+{
+	return body.n && memmem(body.p, body.n, text, strlen(text));
+}
+
+/* Both engines use the same words. Without the variable, vLLM does not have the route at all. */
+static const char *advice_for(const struct gw_adapter_table *t, unsigned status, struct gw_bytes body)
+{
+	if (t->kind != GW_KIND_SGLANG && status == 404 && says(body, "\"Not Found\""))
+		return "start the engine with --enable-lora and VLLM_ALLOW_RUNTIME_LORA_UPDATING=1";
+	return says(body, "LoRA is not enabled") ? "start the engine with --enable-lora" : NULL;
+}
+
 void gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const struct gw_adapter_ask *ask,
 			    unsigned status, struct gw_bytes body)
 {
@@ -210,6 +223,8 @@ void gw_adapter_table_reply(struct gw_adapter_table *t, uint64_t now_ns, const s
 		r->users--;
 		r->loaded = ask->verb == GW_ADAPTER_LOAD && status == 200; /* the next list has the last word */
 		r->retry_ns = status == 200 ? 0 : now_ns + RETRY_NS;
+		if (ask->verb == GW_ADAPTER_LOAD)
+			t->advice = advice_for(t, status, body);
 		if (r->loaded)
 			retire_others(t, r);
 	} else {

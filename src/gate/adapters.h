@@ -49,6 +49,7 @@ struct gw_adapter_table {
 	uint64_t base;
 	uint64_t list_ns; /* when it is asked again what it has */
 	int answers;	  /* it said so the last time */
+	const char *advice; /* how to start the engine, if its last refusal to load one tells; or NULL */
 	uint32_t n;	  /* rows beyond are free */
 	struct gw_adapter_row rows[GW_ADAPTER_ROWS];
 };

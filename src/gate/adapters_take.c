@@ -66,6 +66,8 @@ static int refuse(const struct gw_adapter_table *t, const struct word *w, struct
 			return unbound(&r->is, GW_ENOTREADY, why);
 		if (r->is.ready && t->base > r->is.to)
 			return unbound(&r->is, GW_EBASE, why);
+		if (r->retry_ns && t->advice)
+			return gw_diag_set(why, GW_ENOTREADY, "adapter %s was refused by the engine; %s", r->is.label, t->advice);
 		return gw_diag_set(why, GW_ENOTREADY, "adapter %s %s", r->is.label,
 				   r->retry_ns ? "was refused by the engine" : "is not loaded yet");
 	}

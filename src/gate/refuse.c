@@ -25,6 +25,7 @@ static const char *reason(unsigned status)
 		{404, "Not Found"},
 		{409, "Conflict"},
 		{413, "Content Too Large"},
+		{415, "Unsupported Media Type"},
 		{429, "Too Many Requests"},
 		{431, "Request Header Fields Too Large"},
 		{500, "Internal Server Error"},
@@ -122,6 +123,7 @@ static struct reply answer_of(enum gw_answer what, const char *text)
 		[GW_ANSWER_ADDRESS] = {403, "Forbidden", "the address of this client is not in gate.allow or pool.allow", 0, 0, 0, ""},
 		[GW_ANSWER_NO_ISLAND] = {503, "EngineUnavailable", "no island that could serve the request is ready",
 					 SOON_NS, 0, 0, ""},
+		[GW_ANSWER_ENCODING] = {415, "BadRequest", "the request body is compressed", 0, 0, 0, ""},
 		[GW_ANSWER_ABORTED] = {503, "RequestAborted", "the request was aborted", 0, 1, 0, ""},
 	};
 	struct reply r = rows[what];

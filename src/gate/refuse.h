@@ -23,6 +23,7 @@ enum gw_answer {
 	GW_ANSWER_NO_ISLAND,   /* 503, of a pool */
 	GW_ANSWER_ABORTED,     /* 503 RequestAborted */
 	GW_ANSWER_ADDRESS,     /* 403: the client is not in the allow-list */
+	GW_ANSWER_ENCODING,    /* 415: the body is compressed */
 };
 
 /* Writes a whole reply, head and JSON body, to a request. text: for people, or NULL for the table's. close: it ends the

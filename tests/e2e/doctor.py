@@ -26,7 +26,7 @@ LIMITS = "Max open files  1024  {}  files\nMax locked memory  {}  unlimited  byt
 SYSTEM = {  # each file as it is well, as it is not, and what is found then
     "proc/meminfo": ("MemTotal: 9 kB\nMemAvailable:  600000 kB\n", "MemAvailable:  500000 kB\n", "memory_low"),
     "proc/self/cgroup": ("0::/a/b\n", "", ""),
-    "sys/fs/cgroup/a/memory.max": ("max\n", "500000000\n", "memory_low"),
+    "sys/fs/cgroup/a/memory.max": ("max\n", "100000000\n", "memory_low"),
     "proc/self/limits": (LIMITS.format(65536, "unlimited"), LIMITS.format(4096, 0), "files_limited locking_limited"),
     "proc/sys/net/core/somaxconn": ("4096\n", "128\n", "backlog_short"),
     "proc/sys/net/ipv4/tcp_wmem": ("4096\t16384\t4194304\n", "4096\t16384\t1000000\n", "window_small"),

@@ -38,6 +38,7 @@ def of_machine(h: Host) -> Truth:
         "process_start_time_seconds": (BEGAN, time.time()),
         "process_cpu_seconds_total": near((int(stat[13]) + int(stat[14])) / os.sysconf("SC_CLK_TCK"), 0.05),
         "process_resident_memory_bytes": (resident / 2, resident * 2),
+        "godwit_log_dropped_lines_total": 0,
         "godwit_disk_size_bytes": disk.f_blocks * disk.f_frsize,
         "godwit_disk_available_bytes": near(disk.f_bavail * disk.f_frsize, 64 << 20),
     }

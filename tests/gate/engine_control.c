@@ -181,7 +181,7 @@ static int odd(struct engine *e, struct conn *c, const char *path)
 		} else if (status == 0) {
 			c->job = (struct job){.stage = SILENT};
 		} else {
-			answer(c, status, "text/plain", "odd");
+			answer(c, status, "text/plain", status == 404 ? "{\"detail\":\"Not Found\"}" : "odd");
 		}
 		return 1;
 	}

@@ -8,6 +8,7 @@
 #include "base/arena.h"
 #include "base/buf.h"
 #include "base/log.h"
+#include "io/os/socket_file.h"
 #include "wire/codec.h"
 
 enum { FDS_MAX = 2, ARENA_BYTES = 8 << 20, RECEIVE_TURN = 64 };
@@ -36,6 +37,7 @@ struct gw_server {
 	char *path;
 	struct gw_loop *loop;
 	int fd;
+	struct gw_socket_file *file;
 	struct gw_watch *watch;
 	struct gw_peer *peers;
 	size_t n, backlog_bytes;
@@ -211,12 +213,15 @@ int gw_server_new(struct gw_server **out, struct gw_loop *l, const struct gw_ser
 	err = gw_seq_listen(cfg->path, cfg->group ? 0660 : 0600, &s->fd, why);
 	if (err)
 		goto err0;
-	err = gw_loop_watch(l, s->fd, EPOLLIN, listener_ready, s, &s->watch);
+	err = gw_socket_file_keep(&s->file, s->fd);
+	if (!err)
+		err = gw_loop_watch(l, gw_socket_file_watched(s->file, s->fd), EPOLLIN, listener_ready, s, &s->watch);
 	if (err)
 		goto err1;
 	*out = s;
 	return 0;
 err1:
+	gw_socket_file_free(s->file);
 	close(s->fd);
 err0:
 	free(s->frame);
@@ -232,6 +237,7 @@ void gw_server_free(struct gw_server *s)
 	gw_loop_unwatch(s->watch);
 	while (s->peers)
 		close_peer(s->peers);
+	gw_socket_file_free(s->file);
 	close(s->fd);
 	unlink(s->path);
 	gw_arena_reset(&s->arena);

@@ -168,6 +168,12 @@ void gw_front_cut(struct gw_front_client *c)
 
 /* --- sending --- */
 
+/* How long a pool's client may take to read is for the pool's setting to say. */
+static void restart_deadline(struct gw_front_client *c)
+{
+	c->deadline_ns = c->is_of_pool && is_sending(c) ? GW_GATE_NEVER : gw_loop_now_ns(c->front->loop) + c->front->cfg.idle_ns;
+}
+
 void gw_front_put(struct gw_front_client *c, const struct iovec *v, int n)
 {
 	uint64_t bytes = 0;
@@ -182,7 +188,7 @@ void gw_front_put(struct gw_front_client *c, const struct iovec *v, int n)
 	if (c->stream ? gw_stream_write(c->stream, v, n) : gw_gate_socket_send(c->fd, &c->out, v, n)) {
 		gw_front_gone(c);
 	} else if (is_sending(c)) {
-		c->deadline_ns = gw_loop_now_ns(c->front->loop) + c->front->cfg.idle_ns;
+		restart_deadline(c);
 		gw_front_watch(c);
 	}
 }
@@ -193,7 +199,7 @@ void gw_front_flush(struct gw_front_client *c)
 		gw_front_gone(c);
 		return;
 	}
-	c->deadline_ns = gw_loop_now_ns(c->front->loop) + c->front->cfg.idle_ns;
+	restart_deadline(c);
 	if (is_sending(c))
 		return;
 	gw_gate_bytes_free(&c->out);

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "io/os/socket_file.h"
 #include "io/os/thread.h"
 
 #define SWEEP_MIN_NS 10000000ull
@@ -71,6 +72,7 @@ void gw_front_free(struct gw_front *f)
 {
 	gw_front_free_dead(f);
 	gw_loop_free(f->loop);
+	gw_socket_file_free(f->socket_file);
 	if (f->listen_fd >= 0)
 		(void)close(f->listen_fd);
 	gw_wr_free(&f->text);

@@ -101,6 +101,7 @@ struct gw_backend {
 
 struct gw_front_config {
 	const char *listen;
+	const char *host;  /* its name, or NULL */
 	uint32_t requests; /* at most */
 	uint64_t body_max_bytes, body_budget_bytes;
 	uint64_t idle_ns;	   /* of a connection without a request */
@@ -118,6 +119,7 @@ struct gw_front {
 	pthread_t thread;
 
 	int listen_fd, deaf; /* While it is deaf, no client is accepted. */
+	struct gw_socket_file *socket_file;
 	struct gw_watch *listen;
 	struct gw_front_client *clients, *going_on, *dead;
 	struct gw_timer sweep;

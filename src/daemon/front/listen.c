@@ -1,5 +1,7 @@
 /* Who comes, and who is late. */
 #include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <sys/epoll.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
@@ -7,8 +9,10 @@
 
 #include "base/num.h"
 #include "daemon/front/front.h"
+#include "io/os/socket_file.h"
 
 #define GRACE_NS 1000000000ull
+#define UNREAD_MIN_NS 60000000000ull
 
 enum { RESERVED_FDS = 64 };
 
@@ -90,13 +94,20 @@ static void on_listen(void *ctx, uint32_t events)
 
 int gw_front_listen(struct gw_front *f, struct gw_diag *why)
 {
+	/* The kernel also resets a connection whose client does not read for this long (tcp(7)). */
+	const unsigned unread_ms = (unsigned)(gw_max_u64(f->cfg.idle_ns, UNREAD_MIN_NS) / 1000000);
 	struct gw_stream_address a;
 	int err = gw_stream_address_of(&a, f->cfg.listen, why);
 
 	if (!err)
 		err = gw_stream_listen(&f->listen_fd, &a, why);
+	if (!err) {
+		(void)setsockopt(f->listen_fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unread_ms, sizeof unread_ms);
+		err = gw_socket_file_keep(&f->socket_file, f->listen_fd);
+	}
 	if (!err)
-		err = gw_loop_watch(f->loop, f->listen_fd, EPOLLIN, on_listen, f, &f->listen);
+		err = gw_loop_watch(f->loop, gw_socket_file_watched(f->socket_file, f->listen_fd), EPOLLIN, on_listen, f,
+				    &f->listen);
 	return err ? gw_diag_wrap(why, err, "cannot listen on %s", f->cfg.listen) : 0;
 }
 

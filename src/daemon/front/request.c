@@ -21,6 +21,38 @@ static void malformed(struct gw_front_client *c, int err, const char *why)
 	gw_front_fail(c, what, why);
 }
 
+static void refuse_as_too_large(struct gw_front_client *c)
+{
+	const struct gw_front_config *cfg = &c->front->cfg;
+	char text[256];
+
+	(void)snprintf(text, sizeof text, "the request body is larger than %llu bytes, which is gate.body_max on %s%.64s",
+		       (unsigned long long)cfg->body_max_bytes, cfg->host ? "the host " : "this host",
+		       cfg->host ? cfg->host : "");
+	gw_front_fail(c, GW_ANSWER_BODY_MAX, text);
+}
+
+/* Returns 1 if it has refused the request. Some clients name a character set there, which does no harm. */
+static int refuse_compressed(struct gw_front_client *c, const struct gw_http_head *h)
+{
+	static const char *const codings[] = {"gzip", "deflate", "zstd", "compress", "br"};
+	const struct gw_http_field *f = gw_http_find(h, "content-encoding");
+	char text[128];
+
+	if (!f)
+		return 0;
+	(void)snprintf(text, sizeof text, "%.*s", (int)f->value.n, f->value.p);
+	for (size_t i = 0; i < sizeof codings / sizeof *codings; i++) {
+		if (!strcasestr(text, codings[i]))
+			continue;
+		(void)snprintf(text, sizeof text, "Content-Encoding: %s is not supported; send the body uncompressed",
+			       codings[i]);
+		gw_front_fail(c, GW_ANSWER_ENCODING, text);
+		return 1;
+	}
+	return 0;
+}
+
 /* --- heads --- */
 
 static void put(struct gw_wr *w, struct gw_http_text t)
@@ -126,7 +158,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 	gw_trace_id(c->trace_id, h);
 	if (h->upgrade)
 		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
-	else if (!c->is_of_pool && !gw_access_admits(access, c->is_listed, h, gw_loop_now_ns(c->front->loop)))
+	else if (!c->is_of_pool && !gw_access_admits(access, c->is_listed, h))
 		gw_front_fail(c, access->token.path[0] ? GW_ANSWER_TOKEN : GW_ANSWER_ADDRESS, NULL);
 	else if (accepted(c, h, &why))
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
@@ -141,9 +173,11 @@ void gw_front_hold(struct gw_front_client *c, const struct gw_http_head *h)
 	uint64_t max = c->front->cfg.body_max_bytes;
 
 	if (h->body == GW_BODY_LENGTH && h->length > max) {
-		gw_front_fail(c, GW_ANSWER_BODY_MAX, NULL);
+		refuse_as_too_large(c);
 		return;
 	}
+	if ((c->route == GW_ROUTE_VERSIONED || c->is_control_call) && refuse_compressed(c, h))
+		return;
 	gw_wr_init(&c->held, max);
 	if (h->body == GW_BODY_LENGTH && gw_wr_reserve(&c->held, h->length))
 		c->held.n = 0; /* grown once, and touched as it comes */
@@ -191,7 +225,10 @@ static size_t take_body(struct gw_front_client *c, const uint8_t *p, size_t n)
 	err = c->stage == GW_GATE_HOLD ? hold(c, data) : pass(c, data);
 	if (err == GW_ELIMIT || err == GW_EAGAIN) {
 		c->body.done = 0;
-		gw_front_fail(c, err == GW_ELIMIT ? GW_ANSWER_BODY_MAX : GW_ANSWER_BUDGET, NULL);
+		if (err == GW_ELIMIT)
+			refuse_as_too_large(c);
+		else
+			gw_front_fail(c, GW_ANSWER_BUDGET, NULL);
 	} else if (err) {
 		gw_front_gone(c);
 	}

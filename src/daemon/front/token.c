@@ -2,15 +2,27 @@
 
 #include <sodium.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 
 #include "base/log.h"
 #include "base/utf8.h"
 #include "gate/route.h"
+#include "io/os/background.h"
 #include "io/os/fs_os.h"
 
-#define READ_AGAIN_NS 200000000ull
+enum { READ_AGAIN_MS = 200 };
+
+struct gw_token_reader {
+	struct gw_fs *fs;
+	char path[GW_CONFIG_TEXT_MAX];
+	size_t min_bytes;
+	int is_unreadable;
+	struct gw_periodic thread;
+	pthread_mutex_t lock; /* over the text */
+	char text[GW_TOKEN_FILE_MAX + 1];
+};
 
 static int read_file(struct gw_fs *fs, const char *path, char text[GW_TOKEN_FILE_MAX], size_t *n, struct gw_diag *why)
 {
@@ -35,7 +47,7 @@ static int read_file(struct gw_fs *fs, const char *path, char text[GW_TOKEN_FILE
 }
 
 /* After an error the token is as it was. */
-static int read_token(struct gw_token_file *t, struct gw_diag *why)
+static int read_token(struct gw_token_reader *t, struct gw_diag *why)
 {
 	char text[GW_TOKEN_FILE_MAX];
 	const char *p = text;
@@ -50,34 +62,62 @@ static int read_token(struct gw_token_file *t, struct gw_diag *why)
 				  "%s must hold one token of %zu to %d characters without spaces; `openssl rand -hex "
 				  "32` makes one",
 				  t->path, t->min_bytes, GW_TOKEN_FILE_MAX);
+	pthread_mutex_lock(&t->lock);
 	if (!err)
 		(void)snprintf(t->text, sizeof t->text, "%.*s", (int)n, p);
+	pthread_mutex_unlock(&t->lock);
 	sodium_memzero(text, sizeof text);
 	return err;
+}
+
+/* Reading is as cheap as watching, and also notices a mounted secret whose symbolic link was replaced. */
+static void read_again(void *ctx)
+{
+	struct gw_token_reader *t = ctx;
+	struct gw_diag why = {""};
+	const int err = read_token(t, &why);
+
+	if (err && !t->is_unreadable)
+		GW_LOG(token_unreadable, "error", why.text, NULL);
+	t->is_unreadable = err != 0;
 }
 
 int gw_token_file_open(struct gw_token_file *t, struct gw_fs *fs, const char *path, size_t min_bytes,
 		       struct gw_diag *why)
 {
-	*t = (struct gw_token_file){.fs = fs, .min_bytes = min_bytes};
+	int err;
+
+	*t = (struct gw_token_file){.reader = path[0] ? malloc(sizeof *t->reader) : NULL};
+	if (!t->reader)
+		return path[0] ? GW_ENOMEM : 0;
+	*t->reader = (struct gw_token_reader){.fs = fs, .min_bytes = min_bytes, .lock = PTHREAD_MUTEX_INITIALIZER};
 	(void)snprintf(t->path, sizeof t->path, "%s", path);
-	return path[0] ? read_token(t, why) : 0;
+	memcpy(t->reader->path, t->path, sizeof t->path);
+	err = read_token(t->reader, why);
+	if (!err)
+		err = gw_periodic_start(&t->reader->thread, "gw-token", READ_AGAIN_MS, read_again, t->reader);
+	if (err)
+		gw_token_file_close(t);
+	return err;
 }
 
-/* Reading is as cheap as watching, and also notices a mounted secret whose symbolic link was replaced. */
-const char *gw_token_file_text(struct gw_token_file *t, uint64_t now_ns)
+void gw_token_file_close(struct gw_token_file *t)
 {
-	if (!t->path[0])
-		return NULL;
-	if (now_ns - t->read_ns >= READ_AGAIN_NS) {
-		struct gw_diag why = {""};
-		const int err = read_token(t, &why);
+	if (!t->reader)
+		return;
+	gw_periodic_stop(&t->reader->thread);
+	sodium_memzero(t->reader, sizeof *t->reader);
+	free(t->reader);
+	t->reader = NULL;
+}
 
-		if (err && !t->is_unreadable)
-			GW_LOG(token_unreadable, "error", why.text, NULL);
-		t->is_unreadable = err != 0;
-		t->read_ns = now_ns;
-	}
+const char *gw_token_file_text(struct gw_token_file *t)
+{
+	if (!t->reader)
+		return NULL;
+	pthread_mutex_lock(&t->reader->lock);
+	memcpy(t->text, t->reader->text, strlen(t->reader->text) + 1);
+	pthread_mutex_unlock(&t->reader->lock);
 	return t->text;
 }
 
@@ -98,10 +138,10 @@ static int has_token(const struct gw_http_head *h, const char *token)
 	return !sodium_memcmp(given, wanted, sizeof given);
 }
 
-int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h, uint64_t now_ns)
+int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h)
 {
 	if (is_listed || (!a->token.path[0] && !a->allow.n) || gw_route_is(h->target, "/livez") ||
 	    gw_route_is(h->target, "/readyz") || gw_route_is(h->target, "/health"))
 		return 1;
-	return a->token.path[0] && has_token(h, gw_token_file_text(&a->token, now_ns));
+	return a->token.path[0] && has_token(h, gw_token_file_text(&a->token));
 }

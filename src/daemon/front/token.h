@@ -9,20 +9,19 @@
 
 enum { GW_TOKEN_FILE_MAX = 4096, GW_CLIENT_TOKEN_MIN = 16 };
 
-/* It belongs to one thread, and may be copied for another. */
+/* It belongs to one thread, and may be copied for another. A thread of its own reads the file again. */
 struct gw_token_file {
-	struct gw_fs *fs;
+	struct gw_token_reader *reader;
 	char path[GW_CONFIG_TEXT_MAX]; /* empty if there is no token */
-	size_t min_bytes;
-	uint64_t read_ns;
-	int is_unreadable;
 	char text[GW_TOKEN_FILE_MAX + 1];
 };
 
 int gw_token_file_open(struct gw_token_file *t, struct gw_fs *fs, const char *path, size_t min_bytes,
 		       struct gw_diag *why);
+/* Ends the use of all copies too. A zeroed structure is fine. */
+void gw_token_file_close(struct gw_token_file *t);
 /* Returns the file's present token, or its last valid one. Returns NULL if there is no file. */
-const char *gw_token_file_text(struct gw_token_file *t, uint64_t now_ns);
+const char *gw_token_file_text(struct gw_token_file *t);
 
 /* If both are empty, every client is admitted. Otherwise either is enough. */
 struct gw_access {
@@ -31,6 +30,6 @@ struct gw_access {
 };
 
 /* `is_listed`: the client's address is in the allow-list. */
-int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h, uint64_t now_ns);
+int gw_access_admits(struct gw_access *a, int is_listed, const struct gw_http_head *h);
 
 #endif

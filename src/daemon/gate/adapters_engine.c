@@ -98,7 +98,7 @@ static void on_engine(void *ctx, uint32_t events)
 static int send_ask(struct gw_adapter_engine *e)
 {
 	int fd, err = gw_gate_control_write(&e->out, e->ask.method, e->ask.path, e->ask.body,
-					    gw_token_file_text(&e->key, gw_loop_now_ns(e->loop)));
+					    gw_token_file_text(&e->key));
 
 	gw_wr_init(&e->in, ANSWER_MAX);
 	if (!err)
@@ -120,7 +120,7 @@ static void go_on(struct gw_adapter_engine *e)
 	asks = gw_adapter_table_next(&e->g->adapters, now, v.run, v.low == v.high ? v.low : GW_WANT_ANY, &e->ask);
 	pthread_mutex_unlock(&e->g->lock);
 	if (asks)
-		e->deadline_ns = send_ask(e) ? now : now + PATIENCE_NS;
+		e->deadline_ns = send_ask(e) ? now : now + gw_max_u64(PATIENCE_NS, e->g->cfg.engine_timeout_ns);
 }
 
 void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapter *listed, size_t n)
@@ -155,6 +155,12 @@ enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const
 		state = row->loaded ? GW_ADAPTER_LOADED : GW_ADAPTER_REFUSED;
 	pthread_mutex_unlock(&e->g->lock);
 	return state;
+}
+
+/* Only this thread changes it. */
+const char *gw_adapter_engine_advice(const struct gw_adapter_engine *e)
+{
+	return e->g->adapters.advice;
 }
 
 int gw_adapter_engine_new(struct gw_adapter_engine **out, struct gw_loop *loop, struct gw_gate *gate, const char *dir)

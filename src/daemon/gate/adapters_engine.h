@@ -21,5 +21,7 @@ void gw_adapter_engine_offer(struct gw_adapter_engine *e, const struct gw_adapte
 int gw_adapter_engine_uses(struct gw_adapter_engine *e, const char *label);
 /* Of one that is verified. */
 enum gw_adapter_state gw_adapter_engine_state(struct gw_adapter_engine *e, const char *label);
+/* How to start an engine that cannot load any adapter, or NULL. */
+const char *gw_adapter_engine_advice(const struct gw_adapter_engine *e);
 
 #endif

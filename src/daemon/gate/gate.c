@@ -60,6 +60,7 @@ static int find_engine(struct gw_gate *g, struct gw_diag *why)
 int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct gw_diag *why)
 {
 	const struct gw_front_config front = {.listen = cfg->listen,
+					      .host = cfg->host,
 					      .requests = cfg->admit.slots,
 					      .body_max_bytes = cfg->body_max_bytes,
 					      .body_budget_bytes = cfg->body_budget_bytes,

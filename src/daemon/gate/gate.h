@@ -31,6 +31,7 @@ struct gw_gate_config {
 	struct gw_admit_config admit;
 	struct gw_access access;
 	struct gw_token_file engine_key; /* as at the start; each thread works with a copy */
+	const char *host;             /* its name, or NULL; stays as long as the gate */
 	const char *policy;           /* that it serves; stays as long as the gate */
 	/* On the gate's thread. */
 	void (*ready)(void *ctx, const uint8_t run[16], uint64_t version);

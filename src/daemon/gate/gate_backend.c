@@ -28,8 +28,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 		gw_front_fail(c, GW_ANSWER_BLOCKED, NULL);
 	else if (!is_held && c->route != GW_ROUTE_PASSED && c->route != GW_ROUTE_INFO)
 		gw_gate_own(c, h);
-	else if (gw_front_request_head(c, h, is_held, dropped,
-				       gw_token_file_text(&gate_of(c)->engine_key, gw_loop_now_ns(c->front->loop))))
+	else if (gw_front_request_head(c, h, is_held, dropped, gw_token_file_text(&gate_of(c)->engine_key)))
 		gw_front_gone(c);
 	else if (is_held)
 		gw_front_hold(c, h);

@@ -142,7 +142,7 @@ static int send_ask(struct gw_gate *g, const struct gw_engine_control_ask *ask)
 	c->asks_metrics = !strcmp(ask->path, "/metrics");
 	gw_gate_bytes_free(&c->out);
 	err = gw_gate_control_write(&c->out, ask->method, ask->path, ask->body,
-				    gw_token_file_text(&g->engine_key, gw_loop_now_ns(g->front.loop)));
+				    gw_token_file_text(&g->engine_key));
 	if (!err)
 		err = gw_upstream_connect(g->engine, &c->fd);
 	if (err) {

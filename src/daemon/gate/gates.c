@@ -6,7 +6,9 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "config/budgets.h"
 #include "io/os/fs_os.h"
+#include "io/os/resources.h"
 
 #define NO_ENGINE UINT32_MAX
 
@@ -31,6 +33,7 @@ struct one {
 struct gw_gates {
 	struct gw_loop *loop;
 	struct gw_gates_hooks hooks;
+	struct gw_token_file token, engine_key;
 	struct gw_attach_status engines[GW_ENGINES_MAX];
 	struct one v[GW_CONFIG_GATES_MAX];
 	uint32_t n;
@@ -205,19 +208,21 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 		.listen = listen,
 		.engine = o->address,
 		.body_max_bytes = cfg->gate_body_max,
-		.body_budget_bytes = cfg->gate_body_budget,
+		.body_budget_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).gate,
 		.engine_timeout_ns = cfg->gate_engine_timeout,
 		.idle_ns = cfg->gate_idle,
 		.health_ns = cfg->gate_health,
 		.unmet_status = (unsigned)cfg->gate_unmet_status,
 		.admit = {(uint32_t)cfg->gate_requests, (uint32_t)cfg->gate_waiting, cfg->gate_wait, cfg->gate_wait_max, cfg->gate_drain,
 			  !strcmp(cfg->gate_stale, "refuse")},
+		.access.token = o->gates->token,
+		.engine_key = o->gates->engine_key,
+		.host = cfg->host_name,
 		.policy = cfg->serve_policy,
 		.ready = on_ready,
 		.wake = on_wake,
 		.ctx = o,
 	};
-	int err = gw_token_file_open(&c.access.token, gw_fs_os(), cfg->gate_token_file, GW_CLIENT_TOKEN_MIN, why);
 
 	o->engine = NO_ENGINE;
 	o->down = -1;
@@ -227,10 +232,17 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 	pthread_mutex_init(&o->lock, NULL);
 	(void)gw_engine_kind_of(cfg->gate_kind, &c.kind); /* was checked */
 	(void)gw_allow_parse(&c.access.allow, cfg->gate_allow, NULL);
+	return gw_gate_new(&o->gate, &c, why);
+}
+
+static int open_secrets(struct gw_gates *g, const struct gw_config *cfg, struct gw_diag *why)
+{
+	int err = gw_token_file_open(&g->token, gw_fs_os(), cfg->gate_token_file, GW_CLIENT_TOKEN_MIN, why);
+
 	if (err)
 		return gw_diag_wrap(why, err, "gate.token_file");
-	err = gw_token_file_open(&c.engine_key, gw_fs_os(), cfg->gate_engine_key_file, 1, why);
-	return err ? gw_diag_wrap(why, err, "gate.engine_key_file") : gw_gate_new(&o->gate, &c, why);
+	err = gw_token_file_open(&g->engine_key, gw_fs_os(), cfg->gate_engine_key_file, 1, why);
+	return err ? gw_diag_wrap(why, err, "gate.engine_key_file") : 0;
 }
 
 int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_config *cfg, const struct gw_gates_hooks *hooks,
@@ -248,6 +260,7 @@ int gw_gates_new(struct gw_gates **out, struct gw_loop *loop, const struct gw_co
 		return GW_ENOMEM;
 	g->loop = loop;
 	g->hooks = *hooks;
+	err = open_secrets(g, cfg, why);
 	for (uint32_t i = 0; !err && i < a.n; i++) {
 		g->v[i].gates = g;
 		err = open_one(&g->v[i], cfg, a.listen[i], a.engine[i], why);
@@ -276,5 +289,7 @@ void gw_gates_free(struct gw_gates *g)
 		gw_gate_free(g->v[i].gate); /* NULL where it did not open */
 		pthread_mutex_destroy(&g->v[i].lock);
 	}
+	gw_token_file_close(&g->token);
+	gw_token_file_close(&g->engine_key);
 	free(g);
 }

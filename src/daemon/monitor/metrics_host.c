@@ -18,6 +18,7 @@
 #include "daemon/rollout/service.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "io/os/log_queue.h"
 #include "io/zmq/peers.h"
 
 #define SECOND 1000000000ull
@@ -36,6 +37,7 @@ static void process(struct gw_fs *fs, struct gw_scrape *s)
 	unsigned long pages;
 	struct timespec t;
 
+	plain(s, GW_M_godwit_log_dropped_lines_total, gw_log_queue_dropped());
 	if (!clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &t))
 		gw_scrape_real(s, GW_M_process_cpu_seconds_total, GW_NO_LABELS,
 			       (double)t.tv_sec + (double)t.tv_nsec / 1e9);

@@ -13,7 +13,7 @@
 #include "io/os/clock.h"
 #include "trust/member.h"
 
-enum { RANKS = 6 /* doublings of the time between polls */, LOGIN_MAX = 2048 };
+enum { RANKS = 6 /* doublings of the time between polls */, LOGIN_MAX = 2048, READ_AGAIN_MS = 500 };
 #define FIRST_POLL_NS 1000000000ull
 
 /* --- heads --- */
@@ -106,7 +106,35 @@ static int read_login(const struct gw_env *env, char login[LOGIN_MAX + 1], struc
 					   "TOKEN, or Basic followed by the base64 of USER:PASSWORD", path);
 }
 
-/* The credentials are not read yet: another program may provide them later. */
+static void read_credentials(void *ctx)
+{
+	struct gw_mirror *m = ctx;
+	struct gw_diag why = {""};
+	int err;
+
+	m->readers_s3.fresh_until_ns = 0;
+	err = gw_s3_signer_refresh(&m->readers_s3, &why);
+	pthread_mutex_lock(&m->lock);
+	m->credentials = m->readers_s3.credentials;
+	m->credentials_err = err;
+	m->credentials_why = why;
+	pthread_mutex_unlock(&m->lock);
+}
+
+static int take_credentials(void *ctx, struct gw_diag *why)
+{
+	struct gw_mirror *m = ctx;
+	int err;
+
+	pthread_mutex_lock(&m->lock);
+	m->s3.credentials = m->credentials;
+	err = m->credentials_err;
+	*why = m->credentials_why;
+	pthread_mutex_unlock(&m->lock);
+	return err;
+}
+
+/* The credentials may be missing for now: another program may provide them later. */
 static int use_bucket(struct gw_mirror *m, struct gw_http_config *http, char base[GW_HTTP_URL_MAX], struct gw_diag *why)
 {
 	int err = gw_s3_resolve(&m->s3, m->env->cfg, m->env->fs, m->env->cfg->network_mirror, why);
@@ -119,7 +147,12 @@ static int use_bucket(struct gw_mirror *m, struct gw_http_config *http, char bas
 	http->base = base;
 	http->ca = m->s3.ca;
 	http->signer = gw_s3_signer(&m->s3);
-	return err;
+	http->signer.refresh = take_credentials;
+	http->signer.ctx = m;
+	m->readers_s3 = m->s3;
+	m->credentials_err = gw_diag_set(&m->credentials_why, GW_ECONFIG, "the credentials have not been read yet");
+	(void)pthread_mutex_init(&m->lock, NULL);
+	return err ? err : gw_periodic_start(&m->reader, "gw-credentials", READ_AGAIN_MS, read_credentials, m);
 }
 
 int gw_mirror_new(struct gw_mirror **out, const struct gw_env *env, gw_mirror_publishes *publishes, void *ctx,
@@ -161,6 +194,7 @@ void gw_mirror_free(struct gw_mirror *m)
 	gw_timer_stop(m->env->loop, &m->poll_timer);
 	gw_mirror_drop(m);
 	gw_http_free(m->http);
-	gw_wipe(&m->s3, sizeof m->s3);
+	gw_periodic_stop(&m->reader);
+	gw_wipe(m, sizeof *m);
 	free(m);
 }

@@ -7,6 +7,7 @@
 #include "daemon/common/env.h"
 #include "daemon/net/mirror.h"
 #include "io/http/http.h"
+#include "io/os/background.h"
 
 enum { MIRROR_ABSENT_MAX = 16 };
 
@@ -41,6 +42,13 @@ struct gw_mirror {
 	void *publishes_ctx;
 	struct gw_http *http;
 	struct gw_s3 s3; /* if the mirror is a bucket */
+	/* Another thread reads the credentials into its own copy, and then leaves the outcome here. */
+	struct gw_periodic reader;
+	struct gw_s3 readers_s3;
+	pthread_mutex_t lock;
+	struct gw_s3_credentials credentials;
+	int credentials_err;
+	struct gw_diag credentials_why;
 	struct gw_http_backoff backoff;
 	struct gw_digest identity; /* of its address: ranks are by it */
 	struct mirror_errand *first, **last;

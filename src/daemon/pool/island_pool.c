@@ -6,10 +6,12 @@
 #include "base/log.h"
 #include "base/num.h"
 #include "base/utf8.h"
+#include "config/budgets.h"
 #include "config/keys.h"
 #include "daemon/common/metrics.h"
 #include "daemon/pool/pool_inside.h"
 #include "io/os/clock.h"
+#include "io/os/resources.h"
 
 #define CALLS_NS 100000000ull /* how often calls that wait look at the time */
 
@@ -214,10 +216,13 @@ static const struct gw_backend backend = {.client_bytes = sizeof(struct gw_pool_
 
 static void release(struct gw_island_pool *pool)
 {
+	gw_workers_free(pool->lookups);
+	pool->lookups = NULL;
 	gw_pool_promises_close(pool);
 	gw_front_close(&pool->front);
 	gw_tunnel_set_free(&pool->tunnels);
 	gw_front_free(&pool->front);
+	gw_token_file_close(&pool->front.cfg.access.token);
 	gw_pool_questions_free(&pool->publisher);
 	gw_routing_free(pool->routing);
 	(void)pthread_mutex_destroy(&pool->lock);
@@ -241,7 +246,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 	pool->update_share = cfg->pool_update_share;
 	pool->update_timeout_ns = cfg->pool_update_timeout;
 	pool->unmet_status = (unsigned)cfg->gate_unmet_status;
-	pool->kept_tokens.max_bytes = cfg->pool_body_budget;
+	pool->kept_tokens.max_bytes = front->body_budget_bytes;
 	pool->retries_max = (unsigned)cfg->pool_retries;
 	err = gw_front_init(&pool->front, front, &backend, why);
 	if (!err)
@@ -251,8 +256,12 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 		err = gw_pool_islands_begin(pool);
 	if (!err)
 		err = gw_pool_promises_open(pool, pool->publisher.env->store, why);
+	if (!err && pool->root[0])
+		err = gw_workers_new(&pool->lookups, pool->front.loop, 1, cfg->pool_requests, why);
 	if (err)
 		return err;
+	if (pool->lookups)
+		gw_workers_replace_stalled(pool->lookups);
 	publish_counts(pool);
 	err = gw_front_start(&pool->front, why);
 	return err ? gw_diag_wrap(why, err, "pool.listen") : 0;
@@ -263,9 +272,10 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 {
 	const struct gw_config *cfg = env->cfg;
 	struct gw_front_config front = {.listen = cfg->pool_listen,
+					.host = cfg->host_name,
 					.requests = (uint32_t)cfg->pool_requests,
 					.body_max_bytes = cfg->gate_body_max,
-					.body_budget_bytes = cfg->pool_body_budget,
+					.body_budget_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).pool,
 					.idle_ns = cfg->gate_idle,
 					.has_reserve = 1};
 	struct gw_island_pool *pool;
@@ -279,8 +289,10 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 	if (err)
 		return gw_diag_wrap(why, err, "pool.token_file");
 	pool = calloc(1, sizeof *pool);
-	if (!pool)
+	if (!pool) {
+		gw_token_file_close(&front.access.token);
 		return GW_ENOMEM;
+	}
 	pool->publisher = (struct gw_pool_publisher){&pool->front, env, publishers, pool->policy, NULL};
 	err = start(pool, cfg, &front, why);
 	if (err) {

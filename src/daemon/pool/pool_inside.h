@@ -128,6 +128,7 @@ struct gw_island_pool {
 	unsigned kinds; /* a bit for each kind of engine that an island runs */
 
 	char policy[GW_CONFIG_TEXT_MAX], root[GW_CONFIG_TEXT_MAX];
+	struct gw_workers *lookups; /* of directories below the root; NULL without a root */
 	uint64_t update_share, update_timeout_ns, island_wait_ns;
 	unsigned unmet_status, retries_max;
 	/* The last /pull_weights, which the update that follows it names by its local directory. */

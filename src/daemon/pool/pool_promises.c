@@ -14,7 +14,6 @@
 
 #define SLOT "pool"
 #define RETRY_NS 1000000000ull
-#define SAVE_NS (60 * 1000000000ull) /* for a call to wait for the disk */
 
 enum { FORMAT = 1, HAS_RUN = 1, IS_PAUSED = 2, HAS_FLOOR = 4 };
 
@@ -186,7 +185,7 @@ void gw_call_answer_when_saved(struct gw_pool_request *p, const char *json)
 	const struct gw_island_pool *pool = gw_island_pool_of(p->client);
 
 	p->answer = json;
-	p->until_ns = gw_loop_now_ns(pool->front.loop) + gw_min_u64(SAVE_NS, pool->update_timeout_ns);
+	p->until_ns = gw_loop_now_ns(pool->front.loop) + pool->update_timeout_ns;
 	gw_call_stop_waiting(p);
 	gw_call_wait(p, is_saved);
 }

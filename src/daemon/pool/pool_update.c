@@ -13,11 +13,21 @@
 #include "daemon/pool/pool_inside.h"
 #include "gate/pick.h"
 #include "io/os/fs_os.h"
+#include "io/os/fs_waits.h"
 #include "weights/json.h"
 
 #define AGAIN_NS 200000000ull
 
 enum { DIRECTORY_BYTES = GW_POOL_DIRECTORY_BYTES, NAMED_MAX = 6, DELAY_BYTES = 1024 };
+
+/* Finds the directory that a call names, on another thread. */
+struct lookup {
+	struct gw_job job;
+	struct gw_update *update; /* NULL once the call has ended */
+	const char *given_root;
+	char named[DIRECTORY_BYTES + 32], root[PATH_MAX], directory[PATH_MAX];
+	char outside[NAME_MAX + 1]; /* an entry of the directory that leads out of the root */
+};
 
 struct gw_update {
 	struct gw_pool_request *call;
@@ -29,6 +39,7 @@ struct gw_update {
 	uint64_t version;
 	uint8_t run[16];
 	struct gw_pool_question *question; /* that is on its way, or NULL */
+	struct lookup *lookup;		   /* the same */
 };
 
 static void fail(struct gw_pool_request *p, unsigned status, const char *fmt, ...)
@@ -136,6 +147,8 @@ void gw_update_free(struct gw_update *u)
 	}
 	if (u && u->question)
 		u->question->answered = NULL;
+	if (u && u->lookup)
+		u->lookup->update = NULL;
 	free(u);
 }
 
@@ -143,10 +156,12 @@ void gw_update_free(struct gw_update *u)
 static int await_publisher(struct gw_pool_request *p, struct gw_island_pool *pool, uint64_t now_ns)
 {
 	struct gw_update *u = p->update;
-	int err = !u->question && now_ns >= p->again_ns ? ask_publisher(u, pool) : 0;
+	int err = !u->question && !u->lookup && now_ns >= p->again_ns ? ask_publisher(u, pool) : 0;
 
 	if (err)
 		fail(p, 500, "cannot ask the publisher: %s", gw_err_text(err));
+	else if (now_ns >= p->until_ns && u->lookup)
+		fail(p, 504, "the file system of %s did not answer within pool.update_timeout", u->lookup->named);
 	else if (now_ns >= p->until_ns)
 		fail(p, 504, "the version was not published within pool.update_timeout");
 	else
@@ -211,11 +226,6 @@ static int is_served(struct gw_pool_request *p)
 
 /* --- reading the call --- */
 
-struct place {
-	char root[PATH_MAX], directory[PATH_MAX];
-	char outside[NAME_MAX + 1]; /* an entry of the directory that leads out of the root */
-};
-
 static int is_below(const char *real, const char *root)
 {
 	const size_t n = strlen(root);
@@ -223,37 +233,90 @@ static int is_below(const char *real, const char *root)
 	return !strncmp(real, root, n) && (n == 1 || real[n] == '/');
 }
 
+static int resolve(const char *path, char real[PATH_MAX])
+{
+	GW_FS_WAIT(path);
+
+	return realpath(path, real) != NULL;
+}
+
 static int check_entry(void *ctx, const char *name)
 {
-	struct place *p = ctx;
+	struct lookup *p = ctx;
 	char path[2 * PATH_MAX], real[PATH_MAX];
 
 	(void)snprintf(path, sizeof path, "%s/%s", p->directory, name);
-	if (!realpath(path, real) || is_below(real, p->root))
+	if (!resolve(path, real) || is_below(real, p->root))
 		return 0;
 	(void)snprintf(p->outside, sizeof p->outside, "%s", name);
 	return GW_EACCESS;
 }
 
 /* Links are resolved first, so that none leads out of the root. A relative path begins at the root. */
-static int find_directory(struct gw_update *u, const char *root, const char *named)
+static int look_up(struct gw_job *job, unsigned worker)
 {
-	char joined[2 * PATH_MAX];
-	struct place p = {.outside = ""};
+	struct lookup *p = (struct lookup *)(void *)job;
+	const int is_absolute = p->named[0] == '/';
+	char joined[2 * PATH_MAX] = "";
 
-	(void)snprintf(joined, sizeof joined, "%s%s%s", named[0] == '/' ? "" : root, named[0] == '/' ? "" : "/", named);
-	if (!root[0]) {
-		fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
-	} else if (!realpath(root, p.root) || !realpath(joined, p.directory) || !is_below(p.directory, p.root) ||
-		   strlen(p.directory) >= sizeof u->path) {
-		fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)", named, root);
-	} else if (gw_fs_list(gw_fs_os(), p.directory, check_entry, &p) && p.outside[0]) {
-		fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p.outside, named, root);
-	} else {
-		memcpy(u->path, p.directory, strlen(p.directory) + 1);
-		return 0;
+	(void)worker;
+	(void)snprintf(joined, sizeof joined, "%s%s%s", is_absolute ? "" : p->given_root, is_absolute ? "" : "/",
+		       p->named);
+	if (!resolve(p->given_root, p->root) || !resolve(joined, p->directory) || !is_below(p->directory, p->root) ||
+	    strlen(p->directory) >= DIRECTORY_BYTES)
+		return GW_ENOENT;
+	return gw_fs_list(gw_fs_os(), p->directory, check_entry, p) && p->outside[0] ? GW_EACCESS : 0;
+}
+
+static void looked_up(struct gw_job *job, int err)
+{
+	struct lookup *p = (struct lookup *)(void *)job;
+	struct gw_update *u = p->update;
+
+	if (u) {
+		struct gw_front *front = u->call->client->front;
+
+		u->lookup = NULL;
+		if (err == GW_ENOENT)
+			fail(u->call, 403, "%s does not exist on the pool's host, or is not below pool.root (%s)",
+			     p->named, p->given_root);
+		else if (err == GW_EACCESS)
+			fail(u->call, 403, "%s in %s is a link that leads out of pool.root (%s)", p->outside, p->named,
+			     p->given_root);
+		else if (err)
+			fail(u->call, 503, "cannot look for %s: %s", p->named, gw_err_text(err));
+		else
+			memcpy(u->path, p->directory, strlen(p->directory) + 1);
+		gw_front_settle(front);
 	}
-	return GW_EACCESS;
+	free(p);
+}
+
+/* Returns an error if the call has ended. */
+static int find_directory(struct gw_update *u, const char *named)
+{
+	const struct gw_island_pool *pool = gw_island_pool_of(u->call->client);
+	struct lookup *p;
+	int err = GW_ENOMEM;
+
+	if (!pool->lookups) {
+		fail(u->call, 403, "the pool publishes no directories, because pool.root is not set");
+		return GW_EACCESS;
+	}
+	p = malloc(sizeof *p);
+	if (p) {
+		*p = (struct lookup){
+			.job = {.work = look_up, .done = looked_up}, .update = u, .given_root = pool->root};
+		(void)snprintf(p->named, sizeof p->named, "%s", named);
+		err = gw_workers_submit(pool->lookups, &p->job);
+	}
+	if (err) {
+		free(p);
+		fail(u->call, 503, "cannot look for %s: %s", named, gw_err_text(err));
+		return err;
+	}
+	u->lookup = p;
+	return 0;
 }
 
 /* prime-rl and AReaL give the number only in the directory's name. */
@@ -319,7 +382,7 @@ void gw_update_from_disk(struct gw_pool_request *p)
 	}
 	if (u->has_version && u->version == pool->pulled && !strcmp(named, pool->pulled_to))
 		u->must_be_newest = 1;
-	else if (find_directory(u, pool->root, named))
+	else if (find_directory(u, named))
 		return;
 	if (!u->has_version)
 		u->has_version = number_in_name(named, &u->version);
@@ -341,7 +404,7 @@ void gw_update_by_pull(struct gw_pool_request *p)
 	(void)snprintf(named, sizeof named, "%s/weight_v%06" PRIu64, source, u->version);
 	/* Version 0 is the base, which has no directory there. */
 	u->must_be_newest = 1;
-	if (!u->version || !find_directory(u, gw_island_pool_of(p->client)->root, named))
+	if (!u->version || !find_directory(u, named))
 		gw_call_wait(p, is_served);
 }
 

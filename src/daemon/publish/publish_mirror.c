@@ -1,5 +1,6 @@
 #include "daemon/publish/publish_mirror.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +11,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "io/os/background.h"
 #include "io/os/clock.h"
 
 enum { COPY_BYTES = 1 << 20, ID_CHARS = 64 };
@@ -392,6 +394,7 @@ struct gw_mirror_keeper {
 	/* The job does not touch these. */
 	struct gw_diag failure;
 	uint64_t began_ns, newest;
+	int is_swept;
 	void (*ended)(void *ctx);
 	void *ctx;
 };
@@ -401,6 +404,13 @@ static int work(struct gw_job *job, unsigned worker)
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 
 	(void)worker;
+	for (size_t i = 0; !k->is_swept && !k->folder.bucket && i < sizeof folders / sizeof *folders; i++) {
+		char *path = gw_path_join(k->dir, folders[i]);
+
+		(void)(path && gw_publish_sweep(k->folder.fs, path));
+		free(path);
+	}
+	k->is_swept = 1;
 	return gw_mirror_folder_write(&k->folder, k->now.p, k->now.n, &k->why);
 }
 
@@ -469,11 +479,24 @@ void gw_mirror_keeper_trouble(const struct gw_mirror_keeper *k, uint64_t slow_ns
 			       (unsigned long long)(took_ns / 1000000000));
 }
 
+struct trial {
+	struct gw_fs *fs;
+	char dir[PATH_MAX];
+	struct gw_diag why;
+};
+
+static int try_folder(void *arg)
+{
+	struct trial *t = arg;
+
+	return make_folders(&(struct gw_mirror_folder){.fs = t->fs, .dir = t->dir}, &(unsigned){0}, &t->why);
+}
+
 int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,
 			 void (*ended)(void *ctx), void *ctx, struct gw_diag *why)
 {
 	struct gw_mirror_keeper *k = calloc(1, sizeof *k);
-	unsigned mode;
+	struct trial trial = {.fs = folder->fs};
 	int err;
 
 	if (!k) {
@@ -486,16 +509,11 @@ int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_f
 	k->ctx = ctx;
 	k->folder = *folder;
 	k->folder.dir = k->dir = strdup(folder->dir);
-	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : make_folders(&k->folder, &mode, why);
-	for (size_t i = 0; !err && !folder->bucket && i < sizeof folders / sizeof *folders; i++) {
-		char *path = gw_path_join(k->dir, folders[i]);
-
-		(void)(path && gw_publish_sweep(k->folder.fs, path));
-		free(path);
-	}
-	if (err) {
+	(void)snprintf(trial.dir, sizeof trial.dir, "%s", folder->dir);
+	err = !k->dir ? GW_ENOMEM : folder->bucket ? 0 : gw_call_briefly(try_folder, &trial, sizeof trial);
+	if (err && err != GW_ETIMEOUT) { /* Every update makes the directories too. */
 		gw_mirror_keeper_free(k);
-		return err;
+		return gw_diag_set(why, err, "%s", trial.why.text[0] ? trial.why.text : gw_err_text(err));
 	}
 	*out = k;
 	return 0;

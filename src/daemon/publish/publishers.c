@@ -134,6 +134,8 @@ void gw_publishers_stop(struct gw_publishers *all)
 		atomic_store(&all->v[i]->uploads_stopped, 1); /* They end side by side. */
 	for (uint32_t i = 0; i < all->count; i++)
 		gw_publisher_stop_uploads(all->v[i]);
+	gw_workers_free(all->key_reader);
+	all->key_reader = NULL;
 }
 
 void gw_publishers_close(struct gw_publishers *all)
@@ -154,6 +156,8 @@ struct gw_publisher *gw_publishers_find(const struct gw_publishers *all, const c
 	return NULL;
 }
 
+enum { KEY_READINGS_MAX = 16 };
+
 static int check_release_key(const struct gw_publishers *all, const struct gw_root *root, const struct gw_release *key,
 			     struct gw_diag *why)
 {
@@ -165,28 +169,65 @@ static int check_release_key(const struct gw_publishers *all, const struct gw_ro
 	return err;
 }
 
-/* The operator may have put the next key in place before distributing the root that names it. */
-static void reload_release_key(struct gw_publishers *all, const struct gw_root *root)
+static void apply_root(struct gw_publishers *all)
 {
-	struct gw_diag why = {""};
-	struct gw_release *next = NULL;
-
-	if (gw_release_open(&next, all->env->fs, all->env->cfg, &why) || check_release_key(all, root, next, &why)) {
-		gw_release_free(next);
-		GW_LOG(release_key_lost, "error", why.text, NULL);
-		return;
-	}
-	next->before = all->release;
-	all->release = next;
-	GW_LOG(release_key_changed, NULL);
+	for (uint32_t i = 0; i < all->count; i++)
+		gw_publisher_trust(all->v[i], all->root, &all->release->signer);
 }
 
+struct key_reading {
+	struct gw_job job;
+	struct gw_publishers *all;
+	struct gw_release *next;
+	struct gw_diag why;
+};
+
+static int read_key(struct gw_job *job, unsigned worker)
+{
+	struct key_reading *r = (struct key_reading *)(void *)job;
+
+	(void)worker;
+	return gw_release_open(&r->next, r->all->env->fs, r->all->env->cfg, &r->why);
+}
+
+static void key_read(struct gw_job *job, int err)
+{
+	struct key_reading *r = (struct key_reading *)(void *)job;
+	struct gw_publishers *all = r->all;
+
+	if (err || check_release_key(all, all->root, r->next, &r->why)) {
+		gw_release_free(r->next);
+		GW_LOG(release_key_lost, "error", r->why.text[0] ? r->why.text : gw_err_text(err), NULL);
+	} else {
+		r->next->before = all->release;
+		all->release = r->next;
+		GW_LOG(release_key_changed, NULL);
+	}
+	if (!all->env->stopping)
+		apply_root(all);
+	free(r);
+}
+
+/* The operator may have put the next key in place before distributing the root that names it. */
 void gw_publishers_trust(struct gw_publishers *all, const struct gw_root *root)
 {
-	if (check_release_key(all, root, all->release, NULL))
-		reload_release_key(all, root);
+	struct key_reading *r;
+	int err;
+
+	all->root = root;
+	r = check_release_key(all, root, all->release, NULL) && !all->env->stopping ? malloc(sizeof *r) : NULL;
+	if (!r) {
+		apply_root(all);
+		return;
+	}
 	for (uint32_t i = 0; i < all->count; i++)
-		gw_publisher_trust(all->v[i], root, &all->release->signer);
+		all->v[i]->cfg.root = root;
+	*r = (struct key_reading){.job = {.work = read_key, .done = key_read}, .all = all};
+	err = all->key_reader ? 0 : gw_workers_new(&all->key_reader, all->env->loop, 1, KEY_READINGS_MAX, NULL);
+	if (!err)
+		err = gw_workers_submit(all->key_reader, &r->job);
+	if (err)
+		key_read(&r->job, err);
 }
 
 void gw_publishers_reconfigure(struct gw_publishers *all)

@@ -14,6 +14,8 @@ struct gw_publishers {
 	struct gw_release *release; /* NULL if this host publishes nothing */
 	struct gw_publisher *v[GW_PUBLISHERS_MAX];
 	uint32_t count;
+	const struct gw_root *root;    /* the newest that gw_publishers_trust was given */
+	struct gw_workers *key_reader; /* NULL until the key has to be read again */
 };
 
 /* Call gw_publishers_close even if this fails. */

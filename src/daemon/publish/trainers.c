@@ -10,6 +10,7 @@
 #include "daemon/publish/trainers_inside.h"
 #include "io/os/pidfd.h"
 #include "io/os/seqpacket.h"
+#include "io/os/socket_file.h"
 #include "io/os/stream.h"
 
 enum {
@@ -191,7 +192,10 @@ static void tick(void *ctx)
 
 static int watch(struct gw_listener *l)
 {
-	return gw_loop_watch(l->all->env->loop, l->fd, EPOLLIN, listener_ready, l, &l->watch);
+	const int err = gw_socket_file_keep(&l->file, l->fd);
+
+	return err ? err : gw_loop_watch(l->all->env->loop, gw_socket_file_watched(l->file, l->fd), EPOLLIN, listener_ready,
+					 l, &l->watch);
 }
 
 static int listen_local(struct gw_trainers *t, struct gw_diag *why)
@@ -264,6 +268,8 @@ void gw_trainers_free(struct gw_trainers *t)
 	gw_timer_stop(t->env->loop, &t->tick);
 	gw_loop_unwatch(t->local.watch);
 	gw_loop_unwatch(t->remote.watch);
+	gw_socket_file_free(t->local.file);
+	gw_socket_file_free(t->remote.file);
 	if (t->local.fd >= 0)
 		gw_seq_unlisten(t->path, t->local.fd);
 	gw_seq_close_fds(&t->remote.fd, 1);

@@ -88,6 +88,7 @@ struct gw_round {
 };
 
 struct gw_listener {
+	struct gw_socket_file *file;
 	struct gw_trainers *all;
 	struct gw_watch *watch;
 	int fd;

@@ -253,6 +253,14 @@ int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w)
 	return refused;
 }
 
+const char *gw_adapters_advice(const struct gw_adapters *a)
+{
+	for (uint32_t k = 0; a && k < a->engine_count; k++)
+		if (gw_adapter_engine_advice(a->engines[k]))
+			return gw_adapter_engine_advice(a->engines[k]);
+	return "";
+}
+
 /* --- life --- */
 
 /* Engines have another working directory. */

@@ -22,5 +22,7 @@ void gw_adapters_free(struct gw_adapters *a);
 void gw_adapters_look(struct gw_adapters *a);
 /* How far each is, as health says it (proto/HEALTH.md); returns whether one is refused. */
 int gw_adapters_pack(const struct gw_adapters *a, struct gw_wr *w);
+/* How to start an engine that cannot load any adapter, or an empty text. */
+const char *gw_adapters_advice(const struct gw_adapters *a);
 
 #endif

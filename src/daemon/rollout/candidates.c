@@ -8,6 +8,7 @@
 #include "base/publish.h"
 #include "daemon/common/startup_files.h"
 #include "daemon/publish/sources.h"
+#include "io/os/fs_waits.h"
 
 enum { REVISION_CHARS = 40 };
 
@@ -85,9 +86,13 @@ static int cache_path(char path[PATH_MAX])
 
 		if (!value || !value[0])
 			continue;
-		return snprintf(given, sizeof given, "%s%s%s", is_in_home ? home : "", value + is_in_home,
-				places[i][1]) < PATH_MAX &&
-		       realpath(given, path);
+		if (snprintf(given, sizeof given, "%s%s%s", is_in_home ? home : "", value + is_in_home, places[i][1]) <
+		    PATH_MAX) {
+			GW_FS_WAIT(given);
+
+			return realpath(given, path) != NULL;
+		}
+		break;
 	}
 	return 0;
 }
@@ -95,6 +100,7 @@ static int cache_path(char path[PATH_MAX])
 /* Returns 0 if there is none. Otherwise the caller frees the result. */
 static int list_snapshots(const char *cache, glob_t *out)
 {
+	GW_FS_WAIT(cache);
 	char pattern[2 * PATH_MAX + 32];
 	size_t n = 0;
 

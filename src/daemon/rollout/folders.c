@@ -1,6 +1,7 @@
 #include "daemon/rollout/folders.h"
 
 #include <assert.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,6 +10,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "daemon/attach/table_files.h"
+#include "io/os/background.h"
 #include "io/os/lock.h"
 #include "patch/diff/fold.h"
 #include "patch/disk/disk.h"
@@ -123,6 +125,32 @@ static int look_at(void *ctx, const char *name)
 	return 0;
 }
 
+struct probe {
+	struct gw_fs *fs;
+	char path[PATH_MAX];
+};
+
+static int probe_path(void *arg)
+{
+	struct probe *p = arg;
+
+	return gw_fs_stat(p->fs, p->path, &(struct gw_stat){0}) == GW_ETIMEOUT ? GW_ETIMEOUT : 0;
+}
+
+/* A base that does not answer is treated like one that is gone. It is linked again once it has been read. */
+static int unlink_hung_base(void *ctx, const char *name)
+{
+	struct gw_folders *f = ctx;
+	struct probe p = {.fs = f->fs};
+	uint64_t version;
+	uint8_t run[16];
+
+	(void)snprintf(p.path, sizeof p.path, "%s/%s/.", f->dir, name);
+	if (parse(name, run, &version) && is_link(f, name) && gw_call_briefly(probe_path, &p, sizeof p) == GW_ETIMEOUT)
+		(void)remove_entry(f, name);
+	return 0;
+}
+
 static int look_for_unfinished(void *ctx, const char *name)
 {
 	struct gw_folders *f = ctx;
@@ -166,8 +194,10 @@ int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state
 	f->versions = versions;
 	f->all = gw_path_join(state, "checkpoints");
 	f->dir = f->all ? gw_path_join(f->all, policy) : NULL;
-	if (f->dir)
+	if (f->dir) {
+		(void)gw_fs_list(fs, f->dir, unlink_hung_base, f);
 		err = inode_of(f, "CURRENT/.", &l.current);
+	}
 	if (!err || err == GW_ENOENT) /* where nothing can be read now, there may be one all the same */
 		err = gw_fs_list(fs, f->dir, look_at, &l);
 	if (!err && !f->current[0])

@@ -11,6 +11,7 @@
 #include "daemon/rollout/island_inside.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "io/os/fs_waits.h"
 #include "report/ledger.h"
 #include "report/record.h"
 
@@ -191,6 +192,8 @@ static void report_served(struct gw_rollout *i)
 		(void)gw_utf8_clean(all.error, sizeof all.error, gw_island_view(i->island).error);
 	gw_wr_init(&adapters, GW_RECORD_ADAPTERS_MAX);
 	all.s.trouble = (uint8_t)trouble_of(i, &all, gw_adapters_pack(i->adapters, &adapters));
+	if (!all.error[0] && all.s.trouble == GW_TROUBLE_ADAPTER)
+		(void)gw_utf8_clean(all.error, sizeof all.error, gw_adapters_advice(i->adapters));
 	if (!all.error[0]) /* for askers that do not know the field `notice` */
 		(void)gw_utf8_clean(all.error, sizeof all.error, notice);
 	all.s.notice = gw_text_of(notice);
@@ -230,12 +233,22 @@ void gw_rollout_describe_wait(const struct gw_rollout *i, char *out, size_t cap)
 	(void)gw_island_describe_wait(i->island, out, cap);
 }
 
+static void report_file_system(const struct gw_env *env)
+{
+	char text[GW_FS_WAITS_TEXT_BYTES];
+	const uint64_t limit_ns = env->cfg->limits_stall;
+	const int is_stalled = limit_ns && gw_fs_waits_stalled() && gw_fs_waits_longest_ns(text) >= limit_ns;
+
+	gw_node_report_trouble(env->node, GW_TROUBLE_FILE_SYSTEM, is_stalled ? text : "");
+}
+
 void gw_rollout_report(struct gw_rollout *i)
 {
 	char wait[GW_NODE_WAIT_TEXT_BYTES];
 
 	gw_rollout_describe_wait(i, wait, sizeof wait);
 	gw_node_report_wait(i->env->node, wait);
+	report_file_system(i->env);
 	gw_node_report_disk(i->env->node, gw_slots_error(i->cfg.slots));
 	if (i->env->cfg->serve_policy[0])
 		report_served(i);

@@ -12,6 +12,8 @@
 #include "daemon/common/sink.h"
 #include "daemon/publish/sources.h"
 #include "daemon/rollout/candidates.h"
+#include "io/os/background.h"
+#include "io/os/fs_waits.h"
 #include "patch/fingerprint.h"
 
 #define SLOT "base"
@@ -19,6 +21,8 @@
 #define MANIFESTS_NS 10000000000ull
 #define RECHECK_NS 5000000000ull
 #define RETRY_NS 1000000000ull
+/* Nobody has asked for the cache to be used, so the host goes on without one that does not answer. */
+#define CACHE_PATIENCE_NS 10000000000ull
 
 enum { OUTLINES_MAX = 8, SLOT_BYTES = 40 };
 
@@ -51,6 +55,7 @@ struct gw_local {
 	struct gw_candidates found;
 	size_t next;
 	int has_searched_cache;
+	int is_cache_late; /* The job that searches it still runs. */
 
 	struct gw_candidate candidate; /* Its path is empty if there is none. */
 	int has_version;
@@ -373,6 +378,7 @@ static void list_done(struct gw_job *job, int err)
 
 	if (!l)
 		return;
+	l->is_cache_late = 0;
 	if (!l->has_searched_cache)
 		l->given_stamp = l->stamp_now;
 	if (!l->found.n && l->why.text[0])
@@ -432,6 +438,12 @@ void gw_local_look(struct gw_local *l)
 	const struct gw_head *head = l ? gw_board_head(board_of(l), l->env->cfg->serve_policy) : NULL;
 	const uint64_t now_ns = l ? gw_loop_now_ns(l->env->loop) : 0;
 
+	if (l && l->is_busy && l->stage == LISTING && l->has_searched_cache && !l->is_cache_late && gw_fs_waits_stalled() &&
+	    gw_fs_waits_longest_ns(NULL) >= CACHE_PATIENCE_NS) {
+		l->is_cache_late = 1;
+		(void)gw_diag_set(&l->rejection, GW_EBASE, "the Hugging Face cache does not answer");
+		l->changed(l->ctx);
+	}
 	/* Reading takes minutes, and is of use to any run. */
 	if (!l || (l->is_busy && l->stage != READING) || now_ns < l->retry_ns)
 		return;
@@ -460,7 +472,7 @@ void gw_local_look(struct gw_local *l)
 
 int gw_local_is_open(const struct gw_local *l)
 {
-	return l && l->stage < KNOWN;
+	return l && l->stage < KNOWN && !l->is_cache_late;
 }
 
 int gw_local_version(const struct gw_local *l, uint8_t run[16], uint64_t *version)
@@ -490,11 +502,17 @@ const char *gw_local_rejection(const struct gw_local *l)
 	return l ? l->rejection.text : "";
 }
 
+static int has_cache(void *path)
+{
+	return gw_hub_cache(path);
+}
+
+/* A cache that is slow to answer may still have the base. */
 int gw_local_is_possible(const struct gw_config *cfg)
 {
-	char cache[PATH_MAX];
+	char cache[PATH_MAX] = "";
 
-	return cfg->serve_policy[0] && (cfg->serve_checkpoint[0] || gw_hub_cache(cache));
+	return cfg->serve_policy[0] && (cfg->serve_checkpoint[0] || gw_call_briefly(has_cache, cache, sizeof cache));
 }
 
 int gw_local_new(struct gw_local **out, const struct gw_env *env, struct gw_versions *versions, struct gw_slots *slots,

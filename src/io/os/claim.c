@@ -18,6 +18,7 @@
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/os/home.h"
+#include "io/os/log_queue.h"
 #include "io/os/thread.h"
 
 #define FREE "free"
@@ -262,6 +263,7 @@ static int renew(struct gw_claim *c, struct gw_diag *why)
 		GW_LOG(claim_lost, "path", c->path, "remedy",
 		       "start this host again if no other copy of it runs, or else give it a directory of its own",
 		       NULL);
+		gw_log_queue_drain();
 		_exit(1);
 	}
 	return err ? gw_diag_set(why, err, "cannot check the claim %s: %s", c->path, gw_err_text(err)) : 0;

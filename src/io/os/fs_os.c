@@ -19,11 +19,13 @@
 
 #include "base/refusal.h"
 #include "io/os/clock.h"
+#include "io/os/fs_waits.h"
 #include "io/os/guard.h"
 
 struct gw_file {
 	int fd;
 	pthread_mutex_t *turn; /* for writing, or NULL */
+	char path[];
 };
 
 /* The kernel lets one thread at a time write to a file, and the others spin meanwhile. Here they sleep. */
@@ -43,8 +45,9 @@ static int last_error(void)
 
 static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw_file **out)
 {
+	GW_FS_WAIT(path);
 	int how = O_CLOEXEC | O_NOCTTY, fd;
-	struct gw_file *f = malloc(sizeof *f);
+	struct gw_file *f = malloc(sizeof *f + strlen(path) + 1);
 
 	(void)fs;
 	if (!f)
@@ -63,6 +66,7 @@ static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw
 		return errno == ELOOP ? GW_EACCESS : last_error();
 	}
 	f->fd = fd;
+	memcpy(f->path, path, strlen(path) + 1);
 	f->turn = flags & GW_OPEN_CROWDED ? turn_of(fd) : NULL;
 	*out = f;
 	return 0;
@@ -70,9 +74,12 @@ static int os_open(struct gw_fs *fs, const char *path, unsigned flags, struct gw
 
 static void os_close(struct gw_fs *fs, struct gw_file *f)
 {
+	const char *outer = gw_fs_wait_begin(f->path);
+
 	(void)fs;
 	/* Not retried on EINTR: on Linux the descriptor is gone. Whoever cares for errors has synced. */
 	(void)close(f->fd);
+	gw_fs_wait_end(&outer);
 	free(f);
 }
 
@@ -86,6 +93,7 @@ static size_t chunk(size_t n)
 
 static int os_pread(struct gw_fs *fs, struct gw_file *f, void *p, size_t n, uint64_t at)
 {
+	GW_FS_WAIT(f->path);
 	uint8_t *b = p;
 
 	(void)fs;
@@ -127,6 +135,7 @@ static int write_all(struct gw_file *f, const uint8_t *b, size_t n, uint64_t at)
 
 static int os_pwrite(struct gw_fs *fs, struct gw_file *f, const void *p, size_t n, uint64_t at)
 {
+	GW_FS_WAIT(f->path);
 	int err;
 
 	(void)fs;
@@ -146,6 +155,7 @@ static void os_shed(struct gw_fs *fs, const struct gw_mapping *m, size_t at, siz
 
 static int os_resize(struct gw_fs *fs, struct gw_file *f, uint64_t size)
 {
+	GW_FS_WAIT(f->path);
 	int r;
 
 	(void)fs;
@@ -159,6 +169,8 @@ static int os_resize(struct gw_fs *fs, struct gw_file *f, uint64_t size)
 
 static int os_sync(struct gw_fs *fs, struct gw_file *f)
 {
+	GW_FS_WAIT(f->path);
+
 	(void)fs;
 	/* Never again after a failure: the kernel may have thrown the pages away and report success. EINTR included,
 	 * since nothing says how far it came. */
@@ -183,6 +195,7 @@ static void fill_stat(struct gw_stat *out, const struct stat *st)
 
 static int os_fstat(struct gw_fs *fs, struct gw_file *f, struct gw_stat *out)
 {
+	GW_FS_WAIT(f->path);
 	struct stat st;
 
 	(void)fs;
@@ -194,6 +207,7 @@ static int os_fstat(struct gw_fs *fs, struct gw_file *f, struct gw_stat *out)
 
 static int os_stat(struct gw_fs *fs, const char *path, struct gw_stat *out)
 {
+	GW_FS_WAIT(path);
 	struct stat st;
 
 	(void)fs;
@@ -205,6 +219,7 @@ static int os_stat(struct gw_fs *fs, const char *path, struct gw_stat *out)
 
 static int os_map(struct gw_fs *fs, struct gw_file *f, struct gw_mapping *out)
 {
+	GW_FS_WAIT(f->path);
 	static const uint8_t nothing[1];
 	struct gw_stat st = {0};
 	struct gw_guard *g;
@@ -229,6 +244,7 @@ static int os_map(struct gw_fs *fs, struct gw_file *f, struct gw_mapping *out)
 		(void)munmap(p, (size_t)st.size);
 		return err;
 	}
+	gw_fs_waits_note_mapping(f->path);
 	out->p = p;
 	out->n = (size_t)st.size;
 	out->priv = g;
@@ -288,11 +304,13 @@ static int by_bytes(const void *a, const void *b)
 
 static int read_names(const char *dir, struct names *s)
 {
+	GW_FS_WAIT(dir);
 	DIR *d = opendir(dir); /* close-on-exec by itself */
 	struct dirent *e;
 	int err = d ? 0 : last_error();
 
 	while (!err) {
+		(void)gw_fs_wait_begin(dir); /* Each entry is progress. */
 		errno = 0;
 		e = readdir(d);
 		if (!e) {
@@ -323,18 +341,24 @@ static int os_list(struct gw_fs *fs, const char *dir, int (*each)(void *ctx, con
 
 static int os_mkdir(struct gw_fs *fs, const char *path)
 {
+	GW_FS_WAIT(path);
+
 	(void)fs;
 	return mkdir(path, 0777) ? last_error() : 0;
 }
 
 static int os_chmod(struct gw_fs *fs, const char *path, unsigned mode)
 {
+	GW_FS_WAIT(path);
+
 	(void)fs;
 	return chmod(path, mode) ? last_error() : 0;
 }
 
 static int os_unlink(struct gw_fs *fs, const char *path)
 {
+	GW_FS_WAIT(path);
+
 	(void)fs;
 	if (!unlink(path))
 		return 0;
@@ -345,18 +369,23 @@ static int os_unlink(struct gw_fs *fs, const char *path)
 
 static int os_rename(struct gw_fs *fs, const char *from, const char *to)
 {
+	GW_FS_WAIT(to);
+
 	(void)fs;
 	return rename(from, to) ? last_error() : 0;
 }
 
 static int os_symlink(struct gw_fs *fs, const char *target, const char *path)
 {
+	GW_FS_WAIT(path);
+
 	(void)fs;
 	return symlink(target, path) ? last_error() : 0;
 }
 
 static int os_sync_dir(struct gw_fs *fs, const char *dir)
 {
+	GW_FS_WAIT(dir);
 	int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC), err = 0;
 
 	(void)fs;
@@ -422,6 +451,7 @@ int gw_fs_os_fd(const struct gw_file *f)
  */
 static int is_mounted_secret(const char *path, unsigned mode)
 {
+	GW_FS_WAIT(path);
 	struct statfs fs;
 	struct stat st, run;
 

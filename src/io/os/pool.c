@@ -7,6 +7,8 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/stall.h"
+#include "io/os/fs_waits.h"
 #include "io/os/thread.h"
 
 struct round {
@@ -28,6 +30,8 @@ struct threads {
 	struct round *round; /* NULL between rounds */
 	uint64_t number;     /* of the round, so that a thread joins each once */
 	unsigned busy;       /* threads in the round */
+	uint64_t finished;   /* tasks of all rounds */
+	struct gw_stall stall;
 	int quit;
 	unsigned count, named;
 	pthread_t ids[];
@@ -87,6 +91,7 @@ static void work(struct threads *t, struct round *r, unsigned worker)
 {
 	const struct threads *outer = inside;
 	uint64_t began = 0, ended = 0;
+	GW_FS_WAIT_MAPPED();
 
 	inside = t;
 	while (r->next < r->n && !r->err) {
@@ -99,6 +104,7 @@ static void work(struct threads *t, struct round *r, unsigned worker)
 		err = r->task(r->arg, i, worker);
 		ended = read_clock_ns(CLOCK_THREAD_CPUTIME_ID);
 		pthread_mutex_lock(&t->lock);
+		t->finished++;
 		if (!r->nested)
 			count_task(r, ended - began);
 		if (err && (!r->err || i < r->failed)) {
@@ -132,13 +138,43 @@ static void *run_thread(void *arg)
 	return NULL;
 }
 
+/* Returns 0 instead if the round that has the turn waits for a file system. */
+static int take_turn(struct threads *t)
+{
+	for (uint64_t wait_ns = 0;; wait_ns = GW_FS_STALLED_NS / 4) {
+		const uint64_t until_ns = read_clock_ns(CLOCK_REALTIME) + wait_ns;
+		uint64_t stalled_ns;
+
+		if (!pthread_mutex_timedlock(&t->turn, &(struct timespec){(time_t)(until_ns / 1000000000), (long)(until_ns % 1000000000)}))
+			return 1;
+		pthread_mutex_lock(&t->lock);
+		stalled_ns = gw_stall_observe(&t->stall, 1, t->number + t->finished, read_clock_ns(CLOCK_MONOTONIC));
+		pthread_mutex_unlock(&t->lock);
+		if (stalled_ns >= GW_FS_STALLED_NS && gw_fs_waits_stalled())
+			return 0;
+	}
+}
+
+static int run_on_new_threads(unsigned width, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
+{
+	struct gw_pool spare;
+	int err = gw_pool_threads_init(&spare, n && n < width ? (unsigned)n : width, NULL);
+
+	if (err)
+		return err;
+	err = spare.run(&spare, n, task, arg);
+	gw_pool_threads_free(&spare);
+	return err;
+}
+
 static int run(struct gw_pool *pool, size_t n, int (*task)(void *arg, size_t i, unsigned worker), void *arg)
 {
 	struct threads *t = pool->ctx;
 	struct round r = {.n = n, .task = task, .arg = arg, .failed = SIZE_MAX, .nested = inside != NULL};
 
 	assert(inside != t);
-	pthread_mutex_lock(&t->turn);
+	if (!take_turn(t))
+		return run_on_new_threads(t->count + 1, n, task, arg);
 	pthread_mutex_lock(&t->lock);
 	t->round = &r;
 	t->number++;

@@ -69,12 +69,21 @@ static void read_hierarchy(struct gw_resources *r, const char *root, char *line)
 
 struct gw_resources gw_resources_read(const char *root)
 {
+	return gw_resources_of(root, 0);
+}
+
+struct gw_resources gw_resources_of(const char *root, long pid)
+{
 	static const char key[] = "MemAvailable:";
 	struct gw_resources r = {UINT_MAX, (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE),
 				 UINT64_MAX};
-	FILE *f = open_in(root, "proc/self/cgroup");
 	char line[PATH_MAX];
+	FILE *f;
 
+	(void)snprintf(line, sizeof line, "proc/%ld/cgroup", pid);
+	f = pid ? open_in(root, line) : NULL;
+	if (!f)
+		f = open_in(root, "proc/self/cgroup");
 	while (f && fgets(line, sizeof line, f))
 		read_hierarchy(&r, root, line);
 	if (f)

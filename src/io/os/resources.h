@@ -14,5 +14,7 @@ struct gw_resources {
 
 /* `root` precedes /proc and /sys. It is "" except in tests. */
 struct gw_resources gw_resources_read(const char *root);
+/* The same for another process, if it can be seen. */
+struct gw_resources gw_resources_of(const char *root, long pid);
 
 #endif

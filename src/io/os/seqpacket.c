@@ -48,9 +48,9 @@ static int address(const char *path, struct sockaddr_un *a, struct gw_diag *why)
 	return 0;
 }
 
-static int new_socket(int *fd)
+static int new_socket(int *fd, int type)
 {
-	*fd = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+	*fd = socket(AF_UNIX, type | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
 	return *fd < 0 ? error_of(errno) : 0;
 }
 
@@ -66,7 +66,7 @@ static int remove_dead(const char *path, const struct sockaddr_un *a, struct gw_
 	if (!S_ISSOCK(st.st_mode))
 		return gw_diag_set(why, GW_EEXIST, "%s exists and is not a socket; remove it or choose another path",
 				   path);
-	err = new_socket(&fd);
+	err = new_socket(&fd, SOCK_SEQPACKET);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	refusal = connect(fd, (const struct sockaddr *)a, sizeof *a) ? errno : 0;
@@ -87,13 +87,18 @@ static int remove_dead(const char *path, const struct sockaddr_un *a, struct gw_
 
 int gw_seq_listen(const char *path, mode_t mode, int *fd, struct gw_diag *why)
 {
+	return gw_unix_listen(path, SOCK_SEQPACKET, mode, fd, why);
+}
+
+int gw_unix_listen(const char *path, int type, mode_t mode, int *fd, struct gw_diag *why)
+{
 	struct sockaddr_un a;
 	int err = address(path, &a, why);
 
 	if (!err)
 		err = remove_dead(path, &a, why);
 	if (!err)
-		err = new_socket(fd);
+		err = new_socket(fd, type);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	/* Linux makes the file with the socket's own mode less the umask: narrow from the first moment on; chmod then
@@ -145,7 +150,7 @@ int gw_seq_connect(const char *path, int *fd, struct gw_diag *why)
 	int err = address(path, &a, why);
 
 	if (!err)
-		err = new_socket(fd);
+		err = new_socket(fd, SOCK_SEQPACKET);
 	if (err)
 		return gw_diag_set(why, err, "%s: %s", path, gw_err_text(err));
 	if (connect(*fd, (const struct sockaddr *)&a, sizeof a)) {

@@ -27,6 +27,8 @@ struct gw_seq_peer {
 /* Makes the socket file with these permission bits. A dead socket file is replaced; one that somebody still
  * answers is GW_EEXIST, anything else at that path too. The path is limited to 107 bytes. */
 int gw_seq_listen(const char *path, mode_t mode, int *fd, struct gw_diag *why);
+/* The same for any type of socket. */
+int gw_unix_listen(const char *path, int type, mode_t mode, int *fd, struct gw_diag *why);
 /* Closes it, and removes the file. */
 void gw_seq_unlisten(const char *path, int fd);
 /* The next connection, or GW_EAGAIN. GW_ELIMIT: out of descriptors; stop watching for a while. */

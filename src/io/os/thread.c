@@ -6,6 +6,7 @@
 
 #include "base/err.h"
 #include "base/num.h"
+#include "io/os/fs_waits.h"
 #include "io/os/resources.h"
 
 const int gw_thread_faults[] = {SIGBUS, SIGSEGV, SIGFPE, SIGILL, SIGABRT, SIGTRAP, SIGSYS, 0};
@@ -27,10 +28,14 @@ static void *enter(void *arg)
 {
 	char signal_stack[GW_THREAD_SIGNAL_STACK_BYTES]; /* An overflow happens at the other end of the stack. */
 	const struct entry entry = *(struct entry *)arg;
+	void *result;
 
 	free(arg);
 	gw_thread_use_signal_stack(signal_stack);
-	return entry.run(entry.arg);
+	gw_fs_waits_add_thread();
+	result = entry.run(entry.arg);
+	gw_fs_waits_remove_thread();
+	return result;
 }
 
 int gw_thread_start(pthread_t *t, const char *name, void *(*run)(void *arg), void *arg)

@@ -4,16 +4,25 @@
 #include <pthread.h>
 #include <stdlib.h>
 
+#include "base/num.h"
+#include "io/os/fs_waits.h"
 #include "io/os/thread.h"
+
+#define GROW_NS 250000000ull
+
+enum { EXTRA_MAX = 64 };
 
 struct gw_workers {
 	struct gw_loop *loop;
 	size_t max_jobs, pending; /* pending: not yet called back; the loop's thread alone looks at it */
+	unsigned threads;         /* that were asked for */
+	struct gw_timer grow;
 	pthread_mutex_t lock;     /* over what follows */
 	pthread_cond_t more;
 	struct gw_job *first, **last;
 	int quit;
 	unsigned count, named;
+	unsigned running, running_max;
 	pthread_t ids[];
 };
 
@@ -38,6 +47,13 @@ static struct gw_job *take(struct gw_workers *w)
 	return j;
 }
 
+static void run_job(struct gw_job *j, unsigned number)
+{
+	GW_FS_WAIT_MAPPED();
+
+	j->err = j->work(j, number);
+}
+
 static void *run_thread(void *arg)
 {
 	struct gw_workers *w = arg;
@@ -46,19 +62,48 @@ static void *run_thread(void *arg)
 	pthread_mutex_lock(&w->lock);
 	number = w->named++;
 	while (!w->quit) {
-		struct gw_job *j = take(w);
+		struct gw_job *j = w->running < w->running_max ? take(w) : NULL;
 
 		if (!j) {
 			pthread_cond_wait(&w->more, &w->lock);
 			continue;
 		}
+		w->running++;
 		pthread_mutex_unlock(&w->lock);
-		j->err = j->work(j, number);
+		run_job(j, number);
 		gw_loop_post(w->loop, &j->post);
 		pthread_mutex_lock(&w->lock);
+		w->running--;
 	}
 	pthread_mutex_unlock(&w->lock);
 	return NULL;
+}
+
+static void plan_growth(struct gw_workers *w)
+{
+	if (w->grow.fire && !w->grow.node && w->pending > w->threads)
+		(void)gw_timer_set(w->loop, &w->grow, gw_loop_now_ns(w->loop) + GROW_NS);
+}
+
+/* A job may also wait for a stalled thread of the thread pool, so all stalled threads of the process count. */
+static void grow(void *ctx)
+{
+	struct gw_workers *w = ctx;
+	const unsigned most = w->threads + (unsigned)gw_min_u64(gw_fs_waits_stalled(), EXTRA_MAX);
+
+	while (w->count < gw_min_u64(most, w->pending) && !gw_thread_start(&w->ids[w->count], "gw-worker", run_thread, w))
+		w->count++;
+	pthread_mutex_lock(&w->lock);
+	if (most > w->running_max)
+		pthread_cond_broadcast(&w->more);
+	w->running_max = most;
+	pthread_mutex_unlock(&w->lock);
+	plan_growth(w);
+}
+
+void gw_workers_replace_stalled(struct gw_workers *w)
+{
+	w->grow = (struct gw_timer){.fire = grow, .ctx = w};
 }
 
 int gw_workers_submit(struct gw_workers *w, struct gw_job *j)
@@ -74,6 +119,7 @@ int gw_workers_submit(struct gw_workers *w, struct gw_job *j)
 	w->last = &j->next;
 	pthread_cond_signal(&w->more);
 	pthread_mutex_unlock(&w->lock);
+	plan_growth(w);
 	return 0;
 }
 
@@ -98,6 +144,7 @@ void gw_workers_free(struct gw_workers *w)
 
 	if (!w)
 		return;
+	gw_timer_stop(w->loop, &w->grow);
 	join_all(w);
 	while ((j = take(w))) {
 		j->err = GW_EINTR;
@@ -121,11 +168,12 @@ int gw_workers_new(struct gw_workers **out, struct gw_loop *l, unsigned threads,
 	if (!threads || threads > 1024 || !max_jobs)
 		return gw_diag_set(why, GW_EINVAL, "cannot start %u worker threads: the number must be 1 to 1024",
 				   threads);
-	w = calloc(1, sizeof *w + threads * sizeof w->ids[0]);
+	w = calloc(1, sizeof *w + (threads + EXTRA_MAX) * sizeof w->ids[0]);
 	if (!w)
 		return GW_ENOMEM;
 	w->loop = l;
 	w->max_jobs = max_jobs;
+	w->threads = w->running_max = threads;
 	w->last = &w->first;
 	(void)pthread_mutex_init(&w->lock, NULL);
 	(void)pthread_cond_init(&w->more, NULL);

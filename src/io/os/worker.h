@@ -26,6 +26,8 @@ struct gw_job {
 };
 
 int gw_workers_new(struct gw_workers **out, struct gw_loop *l, unsigned threads, size_t max_jobs, struct gw_diag *why);
+/* From now on, further threads stand in for those that wait for a file system (fs_waits.h). Their numbers are higher. */
+void gw_workers_replace_stalled(struct gw_workers *w);
 /* Waits for the jobs that run; those that have not begun are done with GW_EINTR; all are called back before
  * this returns. On the loop's thread, before the loop is freed. */
 void gw_workers_free(struct gw_workers *w);

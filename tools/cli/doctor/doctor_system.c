@@ -12,6 +12,8 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "config/budgets.h"
+#include "io/os/resources.h"
 #include "tools/cli/doctor/doctor.h"
 #include "trust/freshness.h"
 
@@ -151,42 +153,24 @@ void doctor_disk(struct doctor *d)
 
 /* --- memory --- */
 
-/* The least memory.max of its control group (version 2) and those above. */
-static uint64_t group_limit(const struct doctor *d)
-{
-	char text[2048], max[32], *group, *end;
-	uint64_t least = UINT64_MAX;
-
-	process_file(d, text, sizeof text, "cgroup");
-	group = strstr(text, "0::/");
-	for (end = group ? strchr(group, '\n') : NULL; end; end = strrchr(group, '/')) {
-		*end = 0;
-		(void)doctor_system_file(d, max, sizeof max, "sys/fs/cgroup%s/memory.max", group + 3);
-		least = gw_min_u64(least, number(max, "", 0));
-	}
-	return least;
-}
-
 void doctor_memory(struct doctor *d)
 {
-	uint64_t wanted = IDLE_BYTES + d->cfg.limits_memory + gate_count(d) * d->cfg.gate_body_budget;
-	uint64_t limit = group_limit(d), kib;
-	char text[1024], have[32], want[32];
+	const struct gw_resources r = gw_resources_of(arg_flag(d->a, "system") ? arg_value(d->a, "system") : "", d->pid);
+	const uint64_t wanted = IDLE_BYTES + gw_config_budgets(&d->cfg, r.memory).total;
+	char have[32], want[32];
 
-	(void)doctor_system_file(d, text, sizeof text, "proc/meminfo");
-	kib = number(text, "MemAvailable:", 0);
 	(void)human_bytes(want, wanted);
-	if (limit < wanted)
-		doctor_found(d, FINDING_memory_low, "the daemon may need %s, but its control group allows only %s",
-			     want, human_bytes(have, limit));
-	else if (kib == UINT64_MAX)
+	if (r.memory < wanted)
+		doctor_found(d, FINDING_memory_low, "the daemon may need %s, but its control group or the machine allows only %s",
+			     want, human_bytes(have, r.memory));
+	else if (r.available == UINT64_MAX)
 		doctor_found(d, FINDING_system_unseen, "cannot read /proc/meminfo");
-	else if (kib < wanted / 1024)
+	else if (r.available < wanted)
 		doctor_found(d, FINDING_memory_low, "the daemon may need %s, but only %s is available", want,
-			     human_bytes(have, kib * 1024));
+			     human_bytes(have, r.available));
 	else
 		doctor_fine(d, "the daemon may need %s, and %s is available", want,
-			    human_bytes(have, gw_min_u64(limit, kib * 1024)));
+			    human_bytes(have, gw_min_u64(r.memory, r.available)));
 }
 
 /* --- the kernel --- */

@@ -40,7 +40,7 @@ static const char *linked_run(const struct host *h, char out[PATH_MAX])
 	return !gw_home_linked_run(h->name, out) ? out : host_path(out, h->dir, "run");
 }
 
-static int holds_state(const char *state)
+int holds_state(const char *state)
 {
 	char path[PATH_MAX];
 	int fd = open(host_path(path, state, "lock"), O_RDWR | O_CLOEXEC), held;
@@ -191,6 +191,7 @@ static void become_daemon(const struct host *h, int log, const char *token)
 	/* A caller that waits for the end of a pipe must not wait for the daemon. */
 	close_inherited_files();
 	(void)unsetenv("NOTIFY_SOCKET");
+	(void)setenv("GODWIT_LOG_FILE", h->log, 1);
 	exec_daemon(h, token != NULL);
 	(void)fprintf(stderr, "cannot run godwitd: %s\n", strerror(errno));
 	_exit(1);

@@ -38,7 +38,7 @@ static int is_over(struct args *a, const char *name, int *err)
 	(void)host_open_locked(&h, a, name);
 	a->why.text[0] = 0;
 	(void)gw_home_linked_run(name, run);
-	over = ending_signal() || daemon_pid(run) < 0;
+	over = ending_signal() || (daemon_pid(run) < 0 && !holds_state(h.cfg.host_state));
 	if (ending_signal())
 		*err = daemon_stop(&h);
 	else if (over && !access(host_path(path, run, "control.sock"), F_OK))

@@ -116,6 +116,8 @@ int relay_install_kit(struct host *h, char *line);
 /* Returns the process id of the daemon in that socket directory, 0 if it is in another PID namespace, or -1 if none
  * runs. */
 pid_t daemon_pid(const char *run);
+/* Whether a daemon runs on that state directory. This is also right while its sockets have been removed. */
+int holds_state(const char *state);
 /* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */
 int daemon_signal(struct host *h, pid_t *pid);
 /* A second signal to this command (ending.h) is passed on. */

@@ -3,6 +3,7 @@
  * nothing on disk: where to go on is what the daemon has published, and the daemon also remembers what each step's
  * directory held.
  */
+#include <limits.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,8 +12,11 @@
 
 #include "base/map.h"
 #include "base/num.h"
+#include "base/publish.h"
 #include "config/s3.h"
+#include "io/os/background.h"
 #include "io/os/clock.h"
+#include "io/os/fs_waits.h"
 #include "tools/cli/host/host.h"
 #include "tools/cli/seed/preset.h"
 #include "tools/cli/seed/seed.h"
@@ -127,6 +131,8 @@ static int ask(struct watch *w)
 /* Polling finds whatever this misses, so a failure only costs time. */
 static int notice_changes(const struct watch *w, const char *dir)
 {
+	GW_FS_WAIT(dir);
+
 	return inotify_add_watch(w->inotify, dir, IN_ONLYDIR | IN_CREATE | IN_MOVED_TO | IN_CLOSE_WRITE);
 }
 
@@ -528,15 +534,48 @@ static int options(struct watch *w, struct args *a)
 	return seed_adapter(a, &w->how);
 }
 
+struct observer {
+	struct args *a;
+	struct gw_periodic thread;
+	int has_asked;
+};
+
+/* When the directory hangs, the daemon is asked to look at it too. It then waits as well, and health names the mount. */
+static void observe_directory(void *ctx)
+{
+	struct observer *o = ctx;
+	struct gw_msg ask = {.type = GW_MSG_ctl_recognise};
+	const char *top = o->a->pos[0];
+	char cwd[PATH_MAX], *path;
+	struct gw_diag ignored = {""};
+	struct control c;
+
+	gw_fs_waits_observe();
+	o->has_asked &= gw_fs_waits_stalled() != 0;
+	if (o->has_asked || !gw_fs_waits_stalled() || control_open(&c, arg_value(o->a, "run"), &ignored))
+		return;
+	path = top[0] != '/' && getcwd(cwd, sizeof cwd) ? gw_path_join(cwd, top) : NULL;
+	ask.u.ctl_recognise.policy = seed_text(arg_value(o->a, "policy"));
+	ask.u.ctl_recognise.path = seed_text(path ? path : top);
+	o->has_asked = !control_send(&c, &ask, &ignored);
+	control_close(&c);
+	free(path);
+}
+
 static int run(struct args *a)
 {
+	struct observer observer = {.a = a};
 	struct watch w = {.a = a, .every_ns = SECOND / 4, .abandoned = NONE};
 	int err = options(&w, a);
 
 	gw_map_init(&w.known, gw_fs_nonce(a->fs));
 	w.inotify = arg_flag(a, "once") ? -1 : inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
+	gw_fs_waits_enable(a->pos[0]);
+	if (!err)
+		err = gw_periodic_start(&observer.thread, "gw-fs-observer", GW_FS_WAITS_TICK_MS, observe_directory, &observer);
 	if (!err)
 		err = follow(&w);
+	gw_periodic_stop(&observer.thread);
 	if (w.inotify >= 0)
 		close(w.inotify);
 	gw_map_free(&w.known, free);

@@ -1,0 +1,15 @@
+/* The memory budgets that apply: those that are set, and for the others a share of what the daemon may use. */
+#ifndef GW_CONFIG_BUDGETS_H
+#define GW_CONFIG_BUDGETS_H
+
+#include "config/config.h"
+
+/* All are in bytes. */
+struct gw_budgets {
+	uint64_t transit, gate, pool; /* limits.memory, gate.body_budget and pool.body_budget */
+	uint64_t total;		      /* the memory that they may take together on this host */
+};
+
+struct gw_budgets gw_config_budgets(const struct gw_config *c, uint64_t memory_bytes);
+
+#endif
