@@ -1,0 +1,263 @@
+#!/usr/bin/python3
+"""No thread that serves waits for a file system or a log, and a daemon copes if its sockets are removed."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from common import BUILD, KEEP, TOP, main, together
+
+sys.path[:0] = [str(TOP / "tests/gate"), str(TOP / "tests/py")]
+from client import Asked, ask, body_of  # noqa: E402
+from hung_mount import NoMounts, enter_own_mounts, hung, hung_reads  # noqa: E402
+from parts import free_port  # noqa: E402
+from pooled import Pooled  # noqa: E402
+from procs import Process  # noqa: E402
+from versions import write  # noqa: E402
+
+from mesh import Host, Lab  # noqa: E402
+
+POLICY = "tiny"
+# Every other thread counts as one that serves.
+MAY_WAIT = {"gw-worker", "gw-pool", "gw-token", "gw-credentials", "gw-socket", "gw-log", "gw-fs-observer", "gw-probe", "claim"}
+# What serving threads still touch once the daemon is ready, all in its own state directory. Only remove entries.
+STILL_TOUCHED = {
+    "godwitd": r"""
+        (\.?members[^/]*)?                 # the list of members, and the size of the disk for the metrics
+        | slots(/.*)? | claim(/.*)?        # what must be durable or confirmed before a message or a signature leaves
+        | objects/.*                       # mapping objects, and reading their manifests
+        | checkpoints/[^/]+(/[^/]+)?       # the link CURRENT, and the link to a base
+        | publish/[^/]+/[^/]+              # moving aside a base that is no longer used
+    """,
+    "gw-lane-in": r"objects/.*",
+    "gw-lane-out": r"objects/.*",
+}
+
+
+def troubles(asked: Host) -> dict[str, tuple[str, str]]:
+    return {h["name"]: (h["trouble"]["code"], h["last_error"]) for r in asked.health(POLICY)["regions"] for i in r["islands"]
+            for h in i["hosts"] if h["trouble"]}
+
+
+def await_named(h: Host, path: Path) -> None:
+    def is_named() -> bool:
+        code, text = troubles(h).get(h.name, ("", ""))
+        return code == "file_system" and str(path) in text
+
+    h.lab.wait(f"health names {path}", 60, is_named, every=0.5)
+
+
+def secret(path: Path, text: str) -> str:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(text)
+    path.chmod(0o600)
+    return str(path)
+
+
+class Fleet(Pooled):
+    """A trainer with a pool, and one island. Both have only one worker."""
+
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab)
+        self.island, self.user = self.add("island", "eu"), lab.root / "user"
+        for name in "root", "mirror", "cache/models--a--b/snapshots/c":
+            (self.user / name).mkdir(parents=True)
+        self.trainer.set("pool", root=str(self.user / "root"), allow="127.0.0.0/8",
+                         token_file=secret(self.user / "secrets/token", "a-token-for-the-pool"))
+        self.island.set("gate", engine_key_file=secret(self.user / "secrets/key", "a-key"))
+        self.island.before = ["env", f"HF_HUB_CACHE={self.user}/cache"]
+        for h in self.trainer, self.island:
+            h.set("limits", workers="1", stall="2s")
+        lab.start_forwarder()
+
+    def run(self) -> None:
+        self.begin()
+        self.start(self.island)
+        self.wait_ready(1)
+
+    def update(self, name: str) -> Asked:
+        return Asked(self.port, json.dumps({"model_path": name}).encode(), path="/update_weights_from_disk", timeout=120)
+
+    def serves_the_next_version(self) -> None:
+        self.publish()
+        reply = ask(self.port, body_of("id=1"), f"min={self.version}, wait=30000ms")
+        assert reply.status == 200 and reply.stamp()[0] == self.version, reply
+
+
+def only_the_work_that_needs_a_hung_mount_waits() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        f = Fleet(lab)
+        f.trainer.set("publish", mirror=str(f.user / "mirror"))
+        f.trainer.conf = f.user / "secrets/trainer.conf"
+        f.run()
+        write(f.user / "root/next", 2)
+        with hung(f.user / "root"):
+            call = f.update("next")
+            await_named(f.trainer, f.user / "root")
+            assert ask(f.port, path="/health", method="GET").status == 200
+            f.serves_the_next_version()
+        assert call.reply().json()["weight_version"] == "2"
+        f.version = 2
+        with hung(f.user / "secrets"), hung(f.user / "mirror"):
+            f.trainer.process.send(signal.SIGHUP)
+            for h in f.trainer, f.island:
+                await_named(h, f.user / "secrets")
+            f.serves_the_next_version()
+            f.serves_the_next_version()
+        lab.wait("the reload goes on", 60, lambda: f.trainer.log_has("config_reloaded"))
+        lab.wait("health is content", 60, lambda: not troubles(f.trainer), every=0.5)
+        watcher = Process("watch", lab.logs / "watch.log")
+        lab.at_end.callback(watcher.kill)
+        with hung(f.user / "cache"):
+            watcher.start([lab.tools.godwit, "seed", "watch", str(f.user / "cache"), "--preset", "prime-rl", "--run",
+                           str(f.trainer.sockets)])
+            await_named(f.trainer, f.user / "cache")
+            watcher.kill()
+        with hung(f.user / "mirror"):
+            f.trainer.kill()
+            f.trainer.start()
+            await_named(f.trainer, f.user / "mirror")
+            f.serves_the_next_version()
+            f.trainer.stop()
+        assert not list(f.trainer.sockets.iterdir())
+
+
+def a_hung_page_fault_holds_up_no_other_policy() -> None:
+    with Lab(BUILD, ["eu"], [POLICY, "other"], KEEP) as lab, ThreadPoolExecutor(1) as background:
+        trainer = lab.add_host("trainer", "eu", publishes=lab.policies)
+        trainer.set("limits", workers="1", stall="2s")
+        lab.start_forwarder()
+        lab.start_first(trainer)
+        trainer.publish(POLICY, write(lab.root / "v0", 0))
+        with hung_reads(write(lab.root / "v1", 1), 256 << 10) as answers:
+            stuck = background.submit(trainer.publish, POLICY, lab.root / "v1")
+            await_named(trainer, lab.root / "v1")
+            assert trainer.publish("other", lab.root / "v0")["version"] == 0 and not stuck.done()
+            answers.set()
+            assert stuck.result()["version"] == 1
+
+
+def a_host_starts_while_its_cache_or_its_base_hangs() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        f = Fleet(lab)
+        with hung(f.user / "cache"):
+            f.run()
+            await_named(f.island, f.user / "cache")
+            f.serves_the_next_version()
+        f.kill(f.island)
+        base = write(f.user / "base", 1)
+        shutil.rmtree(f.island.state / "checkpoints")
+        f.island.set("serve", checkpoint=str(base))
+        f.start(f.island)
+        current = f.island.state / "checkpoints" / POLICY / "CURRENT"
+        assert current.resolve() == base.resolve()
+        f.island.kill()
+        with hung(base):
+            f.island.start()
+            await_named(f.island, lab.root)
+        lab.wait("the base is used again", 60, lambda: current.exists() and current.resolve() == base.resolve())
+
+
+def touched_files(h: Host) -> set[tuple[str, str]]:
+    """The thread and the path of each call since the daemon became ready."""
+    assert h.process.popen
+    calls = re.findall(r"^(\d+) +\w+\((.*)", (h.dir / "trace").read_text().partition("event=ready")[2], re.MULTILINE)
+    names = {task.name: (task / "comm").read_text().strip() for task in Path(f"/proc/{h.process.popen.pid}/task").iterdir()}
+    return {(names.get(thread, "one that has ended"), path) for thread, arguments in calls
+            for path in re.findall(r"^\d+<(/[^>]*)>" if arguments[:1].isdigit() else r'"(/[^"]*)"', arguments)
+            if not re.match("/(proc|sys|dev|memfd)", path)}
+
+
+def serving_threads_touch_only_the_listed_files() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        f, monitor = Fleet(lab), free_port()
+        f.trainer.set("publish", mirror=str(f.user / "mirror"))
+        f.trainer.set("gate", idle="10m")
+        f.trainer.set("monitor", listen=f"127.0.0.1:{monitor}")
+        f.island.set("network", mirror="s3://bucket/prefix", mirror_poll="100ms")
+        f.island.set("s3", endpoint=f"http://127.0.0.1:{monitor}", credentials=secret(
+            f.user / "secrets/s3", "[default]\naws_access_key_id = a\naws_secret_access_key = b\n"))
+        calls = "%file,write,read,pread64,pwrite64,fsync,fdatasync,ftruncate,getdents64,sendto,setsockopt"
+        for h in f.trainer, f.island:
+            h.before += ["strace", "-Dfy", "-s200", "-o", str(h.dir / "trace"), f"--trace={calls}"]
+        f.run()
+        write(f.user / "root/next", 1)
+        assert f.update("next").reply().status == 200
+        f.version = 1
+        f.serves_the_next_version()
+        assert ask(monitor, path="/metrics", method="GET").status == 200
+        for h in f.trainer, f.island:
+            lab.tools.call("config", "reload", "--run", str(h.sockets))
+            assert h.status() and h.health(POLICY)
+        lab.wait("the island has asked its mirror", 60, lambda: "GET /bucket/" in (f.island.dir / "trace").read_text())
+        for h in f.trainer, f.island:
+            touched = touched_files(h)
+            assert any(thread == "gw-token" and "secrets" in path for thread, path in touched), touched
+            wrong = {(thread, path) for thread, path in touched if thread not in MAY_WAIT and not (
+                thread in STILL_TOUCHED and re.fullmatch(rf"{h.state}(/|$)({STILL_TOUCHED[thread]})", path, re.VERBOSE))}
+            assert not wrong, (h.name, sorted(wrong))
+        assert "TCP_USER_TIMEOUT, [600000]" in (f.trainer.dir / "trace").read_text()
+
+
+def a_log_that_nobody_reads_loses_only_lines() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        f, monitor, pipe = Fleet(lab), free_port(), lab.root / "log"
+        os.mkfifo(pipe)
+        with open(os.open(pipe, os.O_RDWR | os.O_NONBLOCK), "rb", buffering=0) as log:
+            fcntl.fcntl(log, fcntl.F_SETPIPE_SZ, 4096)
+            f.trainer.before = ["sh", "-c", f'exec "$@" 2>{pipe}', "-"]
+            f.trainer.set("monitor", listen=f"127.0.0.1:{monitor}")
+            f.run()
+            for _ in range(400):
+                assert f.update("x" * 1000).reply().status == 403
+            f.serves_the_next_version()
+            metrics = ask(monitor, path="/metrics", method="GET").body.decode()
+            assert re.search(r"^godwit_log_dropped_lines_total [1-9]", metrics, re.MULTILINE), metrics
+            text = bytearray()
+            lab.wait("the log counts what it has dropped", 60,
+                     lambda: text.extend(log.read(1 << 16) or b"") or b"event=lines_dropped" in text, every=0.002)
+            assert all(line.count(b"godwitd: ") == 1 for line in text.splitlines())
+
+
+def removed_runtime_files_come_back() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        f = Fleet(lab)
+        f.run()
+        for h in f.trainer, f.island:
+            before = {path: path.stat().st_mode for path in (h.sockets, *h.sockets.iterdir())}
+            h.sockets.rename(h.dir / "removed")
+            shutil.rmtree(h.dir / "removed")
+            (h.state / "lock").unlink()
+            lab.wait("the sockets are back", 60,
+                     lambda h=h, before=before: h.process.log.read_text().count("socket_restored") == len(before) - 1)
+            assert {path: path.stat().st_mode for path in before} == before
+            second = subprocess.run([lab.tools.godwitd, "--config", h.conf], capture_output=True, text=True, timeout=60, check=False)
+            assert "in use by another process" in second.stderr, second
+        f.engines.pop(f.island).stop()
+        f.island.token.touch()
+        f.island.start = lambda: None  # Only its engine starts again.
+        f.start(f.island)
+        f.serves_the_next_version()
+
+
+def test() -> None:
+    stories = [a_log_that_nobody_reads_loses_only_lines, removed_runtime_files_come_back]
+    try:
+        enter_own_mounts()
+        stories += [only_the_work_that_needs_a_hung_mount_waits, a_hung_page_fault_holds_up_no_other_policy,
+                    a_host_starts_while_its_cache_or_its_base_hangs, serving_threads_touch_only_the_listed_files]
+    except NoMounts as e:  # Only root can trace a daemon, too.
+        print(f"NOT RUN: hung mounts and the trace of file calls, because: {e}")
+    together(*stories)
+
+
+main(test)
