@@ -122,6 +122,8 @@ int daemon_has_died(const char *run);
 int process_state(pid_t pid);
 /* Opens the host's log for appending. */
 int daemon_open_log(struct host *h, int *fd);
+/* Whether a daemon runs on that state directory. This is also right while its sockets have been removed. */
+int holds_state(const char *state);
 /* Tells the daemon to stop, which it does after its requests. *pid is -1 if none runs. */
 int daemon_signal(struct host *h, pid_t *pid);
 /* Also ends the supervisor, even if `pid` is -1. A second signal to this command (ending.h) is passed on. */
