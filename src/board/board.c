@@ -438,8 +438,11 @@ static void on_piece(struct gw_board *b, const struct gw_event *ev)
 {
 	struct entry *e = gw_board_entry(b, &ev->object);
 
-	if (e && e->here < e->pieces)
-		e->here++;
+	if (!e)
+		return;
+	e->here += e->here < e->pieces;
+	b->reconsider |= e->nowhere_until_ns > b->now;
+	e->nowhere_until_ns = 0;
 }
 
 static void on_msg(struct gw_board *b, const struct gw_event *ev)
@@ -707,9 +710,10 @@ int gw_board_step(struct gw_board *b, const struct gw_event *ev, struct gw_actio
 	b->out = out;
 	b->err = 0;
 	dispatch(b, ev);
+	if (b->reconsider)
+		gw_board_reach(b);
 	while (b->reconsider) {
 		b->reconsider = 0;
-		gw_board_reach(b);
 		gw_board_plan(b);
 	}
 	b->out = NULL;
@@ -739,7 +743,8 @@ void gw_board_policy(const struct gw_board *b, size_t i, uint64_t wall_ns, struc
 	out->no_path = p->no_path;
 	out->lost = p->start == GW_PLANNER_FROM_OLDER_ANCHOR;
 	out->goes_back_to_base = p->start == GW_PLANNER_FROM_FALLBACK;
-	out->awaits_anchor = p->awaits_anchor;
+	out->build_ns = p->build_ns;
+	out->front = &p->front;
 	out->contradicted = gw_board_contradicted(b, p);
 	out->followed = gw_board_is_followed(b, p);
 }
@@ -760,13 +765,18 @@ int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id)
 	return e && e->use.is_own;
 }
 
-int gw_board_is_awaited(const struct gw_board *b, const struct gw_digest *id)
+size_t gw_board_policy_advanced_by(const struct gw_board *b, const struct gw_digest *id)
 {
 	const struct entry *e = gw_board_entry(b, id);
-	const struct policy *p = e && e->use.is_own ? gw_board_policy_by_name(b, e->m.policy) : NULL;
-	const struct entry *front = p ? gw_board_entry(b, &p->front) : NULL;
 
-	return front && e->key >= front->key;
+	for (size_t i = 0; e && i < b->policy_count; i++) {
+		const struct policy *p = b->policies[i];
+		const struct entry *front = strcmp(p->name, e->m.policy) ? NULL : gw_board_entry(b, &p->front);
+
+		if (p->build_ns ? e->use.is_source && !strcmp(p->name, e->m.policy) : front && e->use.is_own && e->key >= front->key)
+			return i;
+	}
+	return SIZE_MAX;
 }
 
 const struct gw_manifest *gw_board_version(const struct gw_board *b, const uint8_t run[GW_RUN_BYTES], uint64_t version)

@@ -85,7 +85,7 @@ struct gw_board_config {
 	uint64_t ask_timeout_ns;     /* 2 s: then another link is asked for a manifest */
 	uint64_t stage_retry_ns;     /* 60 s */
 	const char *follows;	     /* the policies whose versions this host fetches for itself, with commas; NULL or none: all. Copied. */
-	const char *serves;	     /* the policy to which the event BASE refers; may be NULL. Copied. */
+	const char *serves;	     /* the policy of this host's engines, and of BASE and FALLBACK; may be NULL. Copied. */
 	uint64_t self;		     /* the first 8 bytes of this host's identity */
 	int expects_held;	     /* this host has no way before SERVED or HELD: what it has may need no anchor */
 	uint32_t retain;	     /* 320: steps behind the newest that are kept in any case */
@@ -113,7 +113,8 @@ struct gw_board_policy {
 	int no_path;		    /* the newest cannot be reached with the manifests known */
 	int lost;		    /* nothing leads on from what this host is at: the way begins at an anchor, perhaps older */
 	int goes_back_to_base;	    /* The same, but it begins at the version of the event FALLBACK. */
-	int awaits_anchor;	    /* The host is waiting for an anchor that is to be built in its region. */
+	uint64_t build_ns;	    /* While the host waits for an anchor to be built in its region: how long that may take. */
+	const struct gw_digest *front; /* the first incomplete object of the chain, or zero */
 	uint64_t contradicted;	    /* the newest version for which two contents are signed, or GW_VERSION_NONE */
 	int followed;		    /* by a host of this region, this one included, within the last hour */
 };
@@ -131,8 +132,8 @@ const struct gw_manifest *gw_board_manifest(const struct gw_board *b, const stru
 const uint8_t *gw_board_from_run(const struct gw_board *b, const struct gw_manifest *m);
 /* Whether this host needs the object itself, to reach the newest version. */
 int gw_board_is_on_way(const struct gw_board *b, const struct gw_digest *id);
-/* Whether this is the first incomplete object of that chain, or one that is fetched before it. */
-int gw_board_is_awaited(const struct gw_board *b, const struct gw_digest *id);
+/* The index of the policy whose next version is waiting for pieces of this object, or SIZE_MAX. */
+size_t gw_board_policy_advanced_by(const struct gw_board *b, const struct gw_digest *id);
 /* The first object on the path to that policy's newest version, even if it is incomplete; or NULL. */
 const struct gw_manifest *gw_board_next_step(const struct gw_board *b, const char *policy);
 /* The manifest of that run that ends in this version: a transition rather than a skip or an anchor. */

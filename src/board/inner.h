@@ -94,7 +94,7 @@ struct policy {
 	int no_path;
 	struct gw_digest front; /* These four are from the latest plan. */
 	enum gw_planner_start start;
-	uint8_t awaits_anchor;
+	uint64_t build_ns;
 	struct gw_planner_memory memory;
 	uint8_t refuted;     /* another head was signed for its place: followed no more, until a newer one comes */
 	uint8_t held;	     /* goes on when its manifest is here */
@@ -294,6 +294,8 @@ void gw_board_hear_news(struct gw_board *b, const struct link *l, const struct g
 void gw_board_expect_greeting(struct gw_board *b);
 void gw_board_supplier_down(struct gw_board *b, uint64_t host);
 void gw_board_anchor_is_whole(struct gw_board *b, struct entry *anchor);
+/* The longest that building the anchor should take. */
+uint64_t gw_board_build_ns(const struct entry *anchor);
 /* Whether this host's offer to build anchors stands. */
 int gw_board_is_supplier(const struct gw_board *b, const struct policy *p);
 /* Fills in what the region has said about the anchor, and plans again when that expires. */

@@ -62,9 +62,10 @@ static struct gw_planner_object describe_object(struct gw_board *b, const struct
 		.created_ns = e->m.created_ns,
 		.copy = copy_of(e),
 		.build = attempt_of(e),
+		.is_retired = e->past != 0,
 		.is_unavailable = b->now < e->nowhere_until_ns,
 		.is_in_demand = gw_board_is_fetched(b, p, e) != 0,
-		.was_fetched = e->key != 0,
+		.was_wanted = e->key != 0,
 		.was_front = gw_digest_equal(&e->m.id, &p->front) != 0,
 	};
 
@@ -140,6 +141,7 @@ static void describe_policy(struct gw_board *b, const struct policy *p, struct v
 		.fallback = version_of(p, strcmp(p->name, b->serves) ? NULL : b->fallback.run, b->fallback.version),
 		.building = building_of(b, p),
 		.follows = gw_board_follows(b, p->name) != 0,
+		.has_engines = !strcmp(p->name, b->serves),
 		.is_serving = gw_board_served_version(b, p->head->run) != GW_VERSION_NONE,
 		.keeps_for_newcomers = p->keeps != 0,
 		.is_position_unknown = b->cfg.expects_held != 0,
@@ -225,7 +227,7 @@ static void carry_out(struct gw_board *b, struct policy *p, const struct view *v
 		order_build(b, v, plan);
 	announce_chain(b, p, v, plan);
 	p->memory = plan->memory;
-	p->awaits_anchor = (uint8_t)plan->awaits_anchor;
+	p->build_ns = plan->awaits_anchor ? gw_board_build_ns(v->entries[v->facts.anchor]) : 0;
 	if (plan->awaits_anchor && v->objects[v->facts.anchor].is_promised &&
 	    v->objects[v->facts.anchor].build != GW_PLANNER_BUILDING)
 		gw_board_request(b, p, v->entries[v->facts.anchor], v->facts.position.run == GW_PLANNER_CURRENT_RUN);
@@ -259,8 +261,8 @@ static void plan_policy(struct gw_board *b, struct policy *p, struct view *v)
 {
 	struct gw_planner_plan plan;
 
-	p->steps = p->awaits_anchor = 0;
-	p->path_bytes = 0;
+	p->steps = 0;
+	p->path_bytes = p->build_ns = 0;
 	p->no_path = 0;
 	if (!p->head || p->refuted)
 		return;

@@ -296,6 +296,11 @@ void gw_board_expect_greeting(struct gw_board *b)
 
 /* --- Facts for the planner --- */
 
+uint64_t gw_board_build_ns(const struct entry *anchor)
+{
+	return PATIENCE_NS + anchor->m.object_bytes / SLOWEST_BUILD_BYTES_PER_S * SECOND;
+}
+
 int gw_board_is_supplier(const struct gw_board *b, const struct policy *p)
 {
 	for (const struct offer *o = b->offers; o < b->offers + OFFERS_MAX; o++)
@@ -323,8 +328,7 @@ void gw_board_describe_supply(struct gw_board *b, const struct policy *p, const 
 
 	/* Offers are not signed, so a host waits only as long as building could take. */
 	if (p->needs_anchor_ns)
-		until = gw_min_u64(until, p->needs_anchor_ns + PATIENCE_NS +
-						  anchor->m.object_bytes / SLOWEST_BUILD_BYTES_PER_S * SECOND);
+		until = gw_min_u64(until, p->needs_anchor_ns + gw_board_build_ns(anchor));
 	out->is_promised = b->now < until;
 	out->is_supplied = anchor->supplied_ns && (b->now < anchor->supplied_ns || anchor->key);
 	out->is_requested = anchor->requested_ns && b->now < anchor->requested_ns + STORED_NS;

@@ -34,6 +34,7 @@ struct gw_island_engine {
 
 	uint8_t load_run[GW_RUN_BYTES];
 	uint64_t load; /* is to be loaded from the checkpoint directory: `needs` or a later version */
+	int loads_base; /* `load` is the base, to which the board goes back. */
 
 	uint8_t next_run[GW_RUN_BYTES];
 	uint64_t next; /* the staged version for which its gate will drain */
@@ -175,6 +176,8 @@ void gw_island_load(struct gw_island_engine *e, const struct gw_island_engine_st
 void gw_island_look_for_folder(struct gw_island_engine *e, const struct gw_island_engine_status *st);
 /* Whether this host has to start again from an anchor in that run. */
 int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES]);
+/* Whether its chain begins at the base instead. Fills in `p` if so. */
+int gw_island_goes_back(const struct gw_island *i, struct gw_board_policy *p);
 /* Whether the store has a patch that starts from the directory's version. */
 int gw_island_folder_leads_on(const struct gw_island *i);
 /* Lets the directory catch up with the served version after it has missed patches. */

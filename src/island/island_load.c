@@ -63,6 +63,7 @@ static void set_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES]
 {
 	memcpy(e->load_run, run, sizeof e->load_run);
 	e->load = version;
+	e->loads_base = 0;
 }
 
 void gw_island_plan_load(struct gw_island_engine *e, const uint8_t run[GW_RUN_BYTES], uint64_t version)
@@ -211,23 +212,41 @@ int gw_island_is_lost(const struct gw_island *i, const uint8_t run[GW_RUN_BYTES]
 	return gw_island_policy(i, run, &p) && p.lost;
 }
 
-/* The engine reloads the base once the first patch from there has arrived, and serves its old version until then. */
+int gw_island_goes_back(const struct gw_island *i, struct gw_board_policy *p)
+{
+	const struct gw_head *head = gw_board_head(i->cfg.board, i->cfg.policy);
+
+	return head && gw_island_policy(i, head->run, p) && p->goes_back_to_base;
+}
+
+/* Whether the stored patches lead from the base beyond the engine's version, or the disk has no room for more. */
+static int is_worth_going_back(const struct gw_island *i, const struct gw_board_policy *p,
+			       const struct gw_island_engine_status *st)
+{
+	struct gw_swarm_object front;
+
+	if (gw_swarm_object(i->cfg.swarm, p->front, &front)) /* The chain is complete. */
+		return 1;
+	return gw_island_is_stored(i, gw_board_next_step(i->cfg.board, i->cfg.policy)) &&
+	       (st->holds == GW_VERSION_NONE || !front.is_open ||
+		(p->fetched != GW_VERSION_NONE && gw_island_is_later(i, p->run, p->fetched, st->run, st->holds)));
+}
+
+/* The engine serves its old version for as long as it can. */
 static int go_back_to_base(struct gw_island_engine *e, const struct gw_island_engine_status *st)
 {
 	struct gw_island *i = e->island;
-	const struct gw_head *head = gw_board_head(i->cfg.board, i->cfg.policy);
 	uint8_t run[GW_RUN_BYTES];
 	struct gw_board_policy p;
 	uint64_t version;
 
-	if (!head || !gw_island_policy(i, head->run, &p) || !p.goes_back_to_base ||
-	    !gw_island_checkpoint_version(i, run, &version))
+	if (!gw_island_goes_back(i, &p) || !gw_island_checkpoint_version(i, run, &version))
 		return 0;
 	gw_island_wake(i, GW_ISLAND_RETRY_FAILED_NS);
-	if ((st->holds == version && gw_island_same_run(st->run, run)) ||
-	    (p.steps && !gw_island_is_stored(i, gw_board_next_step(i->cfg.board, i->cfg.policy))))
+	if ((st->holds == version && gw_island_same_run(st->run, run)) || !is_worth_going_back(i, &p, st))
 		return 1;
 	gw_island_plan_load(e, run, version);
+	e->loads_base = 1;
 	(void)snprintf(i->error, sizeof i->error,
 		       "no patches lead on from the engine's version and no anchor fits, so it will reload its base");
 	return 1;

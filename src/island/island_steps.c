@@ -447,6 +447,7 @@ static void tend_engine(struct gw_island_engine *e)
 	const struct gw_island_step *s = NULL;
 	struct gw_island_engine_status st;
 	struct gw_island_step late;
+	struct gw_board_policy p;
 
 	gw_island_status(e, &st);
 	if (gw_island_now_ns(i) < e->not_before_ns) {
@@ -457,12 +458,16 @@ static void tend_engine(struct gw_island_engine *e)
 	    (st.state != GW_ENGINE_SERVING && st.state != GW_ENGINE_STAGED && st.state != GW_ENGINE_WAITING &&
 	     st.state != GW_ENGINE_POISONED))
 		return;
+	if (e->loads_base && e->load != GW_VERSION_NONE && !gw_island_goes_back(i, &p)) {
+		e->load = GW_VERSION_NONE;
+		i->error[0] = 0;
+	}
 	if (e->load == GW_VERSION_NONE) {
 		if (st.state == GW_ENGINE_POISONED && st.forgotten == GW_VERSION_NONE && !st.must_load)
 			s = i->anchor.to != GW_VERSION_NONE ? &i->anchor : NULL;
 		else if (gw_team_is_front(&i->team, e->index))
 			s = front_step(i, &st);
-		else if (st.waits)
+		else if (st.waits && !gw_island_goes_back(i, &p))
 			s = late_step(e, &st, &late);
 		if (!s)
 			gw_island_look_for_folder(e, &st);

@@ -64,6 +64,7 @@ struct gw_waits {
 	uint8_t run[GW_RUN_BYTES];
 	uint64_t pieces;		   /* that the next version was waiting for, and that have arrived */
 	uint64_t low_lag, high_lag, gains; /* in versions, since the lag last shrank; and how often it has */
+	uint64_t served_at_high;
 	struct gw_stall fetching, applying, catching_up;
 	uint64_t fetch_ns, apply_ns, behind_ns; /* for how long each has made no progress */
 };
@@ -94,6 +95,7 @@ struct gw_node {
 	struct gw_second seconds[RATE_SECONDS + 1];
 	struct gw_waits waits[GW_BOARD_POLICIES_MAX];
 	struct gw_catch_up catch_ups[GW_BOARD_POLICIES_MAX];
+	struct gw_stall disowned; /* since when a publisher has disowned an object that is wanted */
 	uint64_t stall_ns, started_wall_ns;
 	struct gw_ledger ledger;
 	struct gw_early early[EARLY_OBJECTS];

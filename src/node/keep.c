@@ -65,19 +65,14 @@ static int note(struct stock *s, const struct gw_board_stored *o)
 /* Nobody sends any of what this host waits for, though it waits for nothing else: the board may know another way. */
 static int is_nowhere(const struct gw_swarm_object *o, uint64_t now)
 {
-	return o->wanted && !o->whole && o->here_ns && now >= o->here_ns + NOWHERE_NS;
+	return o->wanted && o->is_open && !o->whole && now >= o->here_ns + NOWHERE_NS;
 }
 
-/* Nobody has to keep what a head no longer lists of an earlier run, so the publisher's answer is believed soon. */
-static int is_lost_with_its_run(struct gw_node *n, const struct gw_manifest *m, const struct gw_swarm_object *o,
-				uint64_t now)
+static int is_wanted_of_earlier_run(const struct gw_node *n, const struct gw_manifest *m, const struct gw_swarm_object *o)
 {
 	const struct gw_head *h = o->wanted && !o->whole ? gw_board_head(n->board, m->policy) : NULL;
 
-	if (!h || !memcmp(h->run, m->run, sizeof h->run))
-		return 0;
-	n->keep_ns = gw_min_u64(n->keep_ns, now + DISOWNED_NS / 2);
-	return o->is_disowned && now >= o->here_ns + DISOWNED_NS;
+	return h && memcmp(h->run, m->run, sizeof h->run) != 0;
 }
 
 /* From the newest anchor, over its skip, to the newest version. */
@@ -117,10 +112,11 @@ static int is_newest_here(const struct gw_node *n, const struct gw_manifest *m)
 
 static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 {
+	const int believes_publisher = gw_stall_observe(&n->disowned, n->disowned.has_work, 0, now) >= DISOWNED_NS;
 	struct gw_swarm_totals all;
 	struct gw_board_stored o;
 	size_t at = 0;
-	int err = 0;
+	int err = 0, any_disowned = 0;
 
 	gw_swarm_totals(n->swarm, &all);
 	while (!err && gw_board_stored(n->board, &at, &o)) {
@@ -130,12 +126,19 @@ static int take_stock(struct gw_node *n, uint64_t now, struct stock *s)
 		s->count++;
 		s->bytes += room_of(o.manifest);
 		(void)gw_swarm_object(n->swarm, &o.manifest->id, &w);
-		if (is_lost_with_its_run(n, o.manifest, &w, now) ||
-		    (!all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now)))
+		/* Nobody has to keep the objects of an earlier run, so the publisher's answer is believed soon. */
+		if (is_wanted_of_earlier_run(n, o.manifest, &w)) {
+			n->keep_ns = gw_min_u64(n->keep_ns, now + DISOWNED_NS / 2);
+			any_disowned |= w.is_disowned;
+			if (w.is_disowned && believes_publisher && now >= w.here_ns + DISOWNED_NS)
+				err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
+		}
+		if (!err && !all.in_flight_bytes && !gw_progress_disk(n) && is_nowhere(&w, now))
 			err = gw_node_tell(n, &nowhere, GW_KEY_NODE);
 		if (!err && !o.needed && !is_newest_here(n, o.manifest) && (!w.asked_ns || now >= w.asked_ns + BUSY_NS))
 			err = note(s, &o);
 	}
+	(void)gw_stall_observe(&n->disowned, any_disowned, 0, now);
 	return err;
 }
 

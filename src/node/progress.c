@@ -4,6 +4,8 @@
 #include "base/num.h"
 #include "node/inner.h"
 
+enum { STEADY_VERSIONS = 8 };
+
 /* --- traffic --- */
 
 struct gw_node_traffic gw_node_traffic(const struct gw_node *n, uint32_t region)
@@ -166,17 +168,11 @@ int gw_progress_disk(const struct gw_node *n)
 
 static void stored(struct gw_node *n, const struct gw_event *ev)
 {
-	const struct gw_manifest *m = gw_board_manifest(n->board, &ev->object, NULL);
+	const size_t policy = gw_board_policy_advanced_by(n->board, &ev->object);
 
 	n->disk_err = 0;
-	if (!m || !gw_board_is_awaited(n->board, &ev->object))
-		return;
-	for (size_t i = 0; i < gw_board_policy_count(n->board); i++) {
-		struct gw_board_policy p;
-
-		gw_board_policy(n->board, i, ev->wall_ns, &p);
-		n->waits[i].pieces += !strcmp(p.policy, m->policy);
-	}
+	if (policy != SIZE_MAX)
+		n->waits[policy].pieces++;
 }
 
 void gw_progress_note(struct gw_node *n, const struct gw_event *ev)
@@ -204,14 +200,21 @@ int gw_progress_fetches(const struct gw_board_policy *p)
 	return p->head && p->fetched != p->head->newest && (p->steps || p->no_path);
 }
 
-/* A host gains ground if its lag returns to where it was, or clearly shrinks. One commit more or less is not clear. */
-static void note_lag(struct gw_waits *w, uint64_t lag)
+/* A host holds its ground if its lag returns to where it was, clearly shrinks, or has not risen for many versions. */
+static void note_lag(struct gw_waits *w, uint64_t served, uint64_t lag)
 {
-	if (lag <= w->low_lag || (lag + 2 <= w->high_lag && lag <= w->high_lag - w->high_lag / 4)) {
-		w->low_lag = w->high_lag = lag;
+	const int has_shrunk = lag + 2 <= w->high_lag && lag <= w->high_lag - w->high_lag / 4;
+	const int is_steady = lag <= w->high_lag && served - w->served_at_high >= gw_max_u64(w->high_lag, STEADY_VERSIONS);
+
+	if (lag <= w->low_lag || has_shrunk || is_steady) {
+		w->low_lag = lag;
+		w->high_lag = 0;
 		w->gains++;
 	}
-	w->high_lag = gw_max_u64(w->high_lag, lag);
+	if (lag > w->high_lag) {
+		w->high_lag = lag;
+		w->served_at_high = served;
+	}
 }
 
 struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struct gw_board_policy *p)
@@ -225,8 +228,9 @@ struct gw_waits gw_progress_waits(const struct gw_node *n, size_t i, const struc
 	if (!w.catching_up.has_work || memcmp(w.run, p->run, sizeof w.run) != 0)
 		w.low_lag = UINT64_MAX;
 	memcpy(w.run, p->run, sizeof w.run);
-	note_lag(&w, lag);
-	w.fetch_ns = gw_stall_observe(&w.fetching, gw_progress_fetches(p) && !p->awaits_anchor, w.pieces, n->now_ns);
+	note_lag(&w, p->served, lag);
+	w.fetch_ns = gw_stall_observe(&w.fetching, gw_progress_fetches(p), 2 * w.pieces + !p->build_ns, n->now_ns);
+	w.fetch_ns -= gw_min_u64(w.fetch_ns, p->build_ns);
 	w.apply_ns = gw_stall_observe(&w.applying, has_engine && can_apply, p->served, n->now_ns);
 	w.behind_ns = gw_stall_observe(&w.catching_up, lag != 0, w.gains, n->now_ns);
 	return w;

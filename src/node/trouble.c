@@ -42,7 +42,7 @@ static int falls_behind(const struct gw_node *n, size_t i, const struct gw_board
 	return snprintf(words, WORDS, "the host's lag has grown from %llu to %llu versions in %llu s, because %s",
 			(unsigned long long)w.low_lag, (unsigned long long)(p->head->newest - p->served),
 			(unsigned long long)(w.behind_ns / GW_MESH_SECOND),
-			p->head->newest - p->fetched > p->fetched - p->served ? "patches arrive too slowly"
+			p->fetched == GW_VERSION_NONE || p->fetched < p->served + (p->head->newest - p->served) / 2 ? "patches arrive too slowly"
 									      : "its island applies them too slowly") > 0;
 }
 
@@ -97,8 +97,8 @@ static enum gw_trouble find(const struct gw_node *n, size_t i, const struct gw_b
 	}
 	if (own && own->trouble && !r->last_error.n)
 		return quote(own, words);
-	if (p->awaits_anchor && !r->last_error.n &&
-	    snprintf(words, WORDS, "the host is waiting for an anchor that is being built in its region") > 0)
+	if (p->build_ns && !r->last_error.n &&
+	    snprintf(words, WORDS, "the host is waiting for a host of its region to build an anchor") > 0)
 		return said ? said : GW_TROUBLE_WAITS;
 	return r->ranks && !r->last_error.n && island_waits(n, words) ? GW_TROUBLE_WAITS : said;
 }

@@ -1,6 +1,6 @@
 /*
  * Anchors and cumulative patches that need not cross a border (proto/STORE.md, "Rebuilding" and "Regions that have the
- * base"). They are marked as awaited, which leaves them out of every chain that is chosen afterwards.
+ * base"). Marking them leaves them out of every chain that is chosen afterwards.
  */
 #include "planner/state.h"
 
@@ -38,16 +38,17 @@ static size_t await_own_builds(struct planner *p)
 		const struct gw_planner_object *o = object_at(p, i);
 
 		if (o->is_listed && o->is_usable && (o->kind == GW_PLANNER_ANCHOR || o->kind == GW_PLANNER_PATCH))
-			uses[i].is_awaited = o->build == GW_PLANNER_BUILDING ||
-					     (o->build == GW_PLANNER_NOT_TRIED && o->copy == GW_PLANNER_ABSENT);
-		count += uses[i].is_awaited;
+			uses[i].will_be_built = o->build == GW_PLANNER_BUILDING ||
+						(o->build == GW_PLANNER_NOT_TRIED && o->copy == GW_PLANNER_ABSENT);
+		count += uses[i].will_be_built;
 	}
 	if (count)
 		gw_planner_search(p, (struct search){.anchors = ANY_ANCHOR});
 	for (size_t i = 0; count && i < p->facts->count; i++) {
-		if (!uses[i].is_awaited || object_at(p, i)->build == GW_PLANNER_BUILDING || is_cheaper_to_build(p, i))
+		if (!uses[i].will_be_built || object_at(p, i)->build == GW_PLANNER_BUILDING ||
+		    is_cheaper_to_build(p, i))
 			continue;
-		uses[i].is_awaited = 0;
+		uses[i].will_be_built = 0;
 		count--;
 	}
 	return count;
@@ -61,26 +62,26 @@ static int may_order(const struct planner *p, size_t index)
 static void order(struct planner *p, size_t index)
 {
 	p->plan->build = index;
-	p->plan->uses[index].is_source = p->plan->uses[index].is_awaited = 1;
+	p->plan->uses[index].is_source = p->plan->uses[index].will_be_built = 1;
 	for (size_t i = 0; i < p->plan->sources.length; i++)
 		p->plan->uses[p->plan->sources.objects[i]].is_source = 1;
 }
 
-static int is_awaited(const struct planner *p, size_t index)
+static int will_be_built(const struct planner *p, size_t index)
 {
-	return index != GW_PLANNER_NO_OBJECT && p->plan->uses[index].is_awaited;
+	return index != GW_PLANNER_NO_OBJECT && p->plan->uses[index].will_be_built;
 }
 
 static int must_be_fetched(const struct planner *p, size_t index)
 {
-	return index != GW_PLANNER_NO_OBJECT && !is_complete(p, index) && !is_awaited(p, index);
+	return index != GW_PLANNER_NO_OBJECT && !is_complete(p, index) && !will_be_built(p, index);
 }
 
 /* The newest anchor comes first, because the cumulative patch is built from it. */
 static void build_from_store(struct planner *p)
 {
 	const size_t anchor = p->facts->anchor, awaited_count = await_own_builds(p);
-	const size_t next = is_awaited(p, anchor) ? anchor : p->facts->cumulative;
+	const size_t next = will_be_built(p, anchor) ? anchor : p->facts->cumulative;
 	const int has_anchor = anchor != GW_PLANNER_NO_OBJECT && is_complete(p, anchor);
 	struct search search = {.anchors = has_anchor ? ONE_ANCHOR : ANY_ANCHOR, .anchor = anchor};
 
@@ -95,7 +96,7 @@ static void build_from_store(struct planner *p)
 		use->is_source = awaited_count || is_complete(p, p->scratch.objects[i]);
 		use->is_kept = awaited_count != 0;
 	}
-	if (!is_awaited(p, next) || !may_order(p, next))
+	if (!will_be_built(p, next) || !may_order(p, next))
 		return;
 	search.only_complete = 1;
 	gw_planner_search(p, search);
@@ -110,7 +111,7 @@ static void build_from_base(struct planner *p)
 	const struct gw_planner_object *anchor = object_at(p, facts->anchor);
 	const int needs_bridge = facts->from_base != facts->anchor;
 
-	if (anchor->copy == GW_PLANNER_COMPLETE || !anchor->is_requested || anchor->is_supplied || anchor->was_fetched)
+	if (anchor->copy == GW_PLANNER_COMPLETE || !anchor->is_requested || anchor->is_supplied || anchor->was_wanted)
 		return;
 	if (needs_bridge)
 		p->plan->uses[facts->from_base].is_kept = p->plan->uses[facts->from_base].is_source = 1;
@@ -127,7 +128,7 @@ static int is_left_to_region(const struct gw_planner_object *anchor)
 {
 	return anchor->is_promised && !anchor->is_supplied && anchor->copy != GW_PLANNER_COMPLETE &&
 	       anchor->copy != GW_PLANNER_UNEXAMINED &&
-	       !(anchor->was_fetched && anchor->stored_bytes > anchor->bytes / 2);
+	       !(anchor->was_wanted && anchor->stored_bytes > anchor->bytes / 2);
 }
 
 void gw_planner_choose_builds(struct planner *p)
@@ -141,6 +142,6 @@ void gw_planner_choose_builds(struct planner *p)
 
 		p->plan->uses[i].is_source |= o->build == GW_PLANNER_BUILDING;
 		if (o->kind == GW_PLANNER_ANCHOR && o->is_usable)
-			p->plan->uses[i].is_awaited |= o->build == GW_PLANNER_BUILDING || is_left_to_region(o);
+			p->plan->uses[i].will_be_built |= o->build == GW_PLANNER_BUILDING || is_left_to_region(o);
 	}
 }

@@ -12,6 +12,8 @@ enum { BEHIND_ANCHOR_SHARE = 4 };
 #define ADAPTER_URGENCY (1ull << 57)
 #define PATCH_URGENCY (1ull << 62)
 #define RUN_URGENCY (1ull << 56)
+#define SERVED_POLICY_URGENCY (1ull << 61)
+#define FIRST_URGENCY (1ull << 63)
 
 static struct search search_from(const struct gw_planner_facts *facts, enum gw_planner_start start)
 {
@@ -48,6 +50,7 @@ static struct search choose_start(struct planner *p)
 	enum gw_planner_start fresh_start = GW_PLANNER_FROM_OLDER_ANCHOR;
 	struct search search = search_from(facts, GW_PLANNER_FROM_POSITION);
 	struct destination onward, fresh = destination_of(p, search_from(facts, fresh_start));
+	int is_dead_end;
 
 	/* Without a chain from the fallback, an anchor stays in the plan, and the host reports that it cannot fit. */
 	if (facts->fallback.run) {
@@ -60,11 +63,15 @@ static struct search choose_start(struct planner *p)
 		}
 	}
 	onward = destination_of(p, search);
-	if (!is_farther(fresh, onward) && !is_as_far_and_available(fresh, onward)) {
+	is_dead_end = is_farther(fresh, onward) || is_as_far_and_available(fresh, onward);
+	if (!is_dead_end || memory->position.run != facts->position.run ||
+	    memory->position.number != facts->position.number) {
+		memory->position = facts->position;
 		memory->give_up_ns = 0;
 		memory->has_given_up = 0;
-		return search;
 	}
+	if (!is_dead_end)
+		return search;
 	if (!memory->give_up_ns)
 		memory->give_up_ns = facts->now_ns + GW_PLANNER_PATIENCE_NS;
 	memory->has_given_up |=
@@ -123,7 +130,7 @@ static void finish_previous_front(struct planner *p, struct search search)
 static void rank_chain(struct planner *p)
 {
 	const struct gw_planner_chain *chain = &p->plan->chain;
-	uint64_t run_urgency = PATCH_URGENCY;
+	uint64_t run_urgency = PATCH_URGENCY + (p->facts->has_engines ? SERVED_POLICY_URGENCY : 0);
 
 	for (size_t i = chain->length; i--;) {
 		const struct gw_planner_object *o = object_at(p, chain->objects[i]);
@@ -143,7 +150,7 @@ static void apply_window(struct planner *p)
 {
 	const struct gw_planner_chain *chain = &p->plan->chain;
 	const size_t front = p->plan->front;
-	const int awaits_anchor = front != GW_PLANNER_NO_OBJECT && object_at(p, front)->kind == GW_PLANNER_ANCHOR;
+	const int front_is_anchor = front != GW_PLANNER_NO_OBJECT && object_at(p, front)->kind == GW_PLANNER_ANCHOR;
 	uint64_t fetched_bytes = 0, earlier_bytes = 0;
 	size_t fetched = 0;
 
@@ -154,7 +161,7 @@ static void apply_window(struct planner *p)
 		if (o->copy != GW_PLANNER_COMPLETE) {
 			p->is_far_behind |=
 				fetched == GW_PLANNER_WINDOW || (fetched >= 2 && fetched_bytes >= WINDOW_BYTES) ||
-				(awaits_anchor && earlier_bytes > object_at(p, front)->bytes / BEHIND_ANCHOR_SHARE);
+				(front_is_anchor && earlier_bytes > object_at(p, front)->bytes / BEHIND_ANCHOR_SHARE);
 			if (p->is_far_behind)
 				p->plan->uses[index].urgency = 0;
 			fetched += !p->is_far_behind;
@@ -163,6 +170,8 @@ static void apply_window(struct planner *p)
 		earlier_bytes += o->kind == GW_PLANNER_ANCHOR ? 0 : o->bytes;
 		p->plan->missing_bytes += missing_bytes(p, index);
 	}
+	if (front_is_anchor && p->is_far_behind) /* The patches in the window are not the region's newest then. */
+		p->plan->uses[front].urgency = FIRST_URGENCY;
 }
 
 /* Adapters give way to steps, unless steps would always fill the link. */
@@ -172,7 +181,7 @@ static void rank_adapters(struct planner *p)
 		if (object_at(p, i)->kind != GW_PLANNER_ADAPTER || !object_at(p, i)->is_listed)
 			continue;
 		p->plan->uses[i].is_own = 1;
-		p->plan->uses[i].urgency = p->is_far_behind ? 2 * PATCH_URGENCY : ADAPTER_URGENCY;
+		p->plan->uses[i].urgency = p->is_far_behind ? FIRST_URGENCY : ADAPTER_URGENCY;
 	}
 }
 
@@ -189,7 +198,7 @@ void gw_planner_choose_chain(struct planner *p)
 		end = destination_of(p, search);
 		plan->falls_short = !reaches(end, facts->newest);
 		plan->awaits_anchor =
-			facts->anchor != GW_PLANNER_NO_OBJECT && plan->uses[facts->anchor].is_awaited &&
+			facts->anchor != GW_PLANNER_NO_OBJECT && plan->uses[facts->anchor].will_be_built &&
 			(!reaches(end, object_at(p, facts->anchor)->to.number) || end.cost >= UNAVAILABLE_COST);
 		gw_planner_trace(p, end.version, &plan->chain);
 		p->scratch.length = 0;

@@ -56,11 +56,11 @@ static struct node *find_node(const struct graph *g, struct gw_planner_version v
 	return bsearch(&version, g->nodes, g->node_count, sizeof *g->nodes, compare_versions);
 }
 
-/* Nobody keeps the anchor of an earlier run for others, so it counts only where it is stored. */
+/* Nobody keeps a retired anchor for others, so it counts only where it is stored. */
 static int is_edge(const struct gw_planner_object *o)
 {
 	return o->is_usable && o->kind != GW_PLANNER_ADAPTER &&
-	       (o->kind != GW_PLANNER_ANCHOR || is_current(o->to) || o->copy == GW_PLANNER_COMPLETE ||
+	       (o->kind != GW_PLANNER_ANCHOR || !o->is_retired || o->copy == GW_PLANNER_COMPLETE ||
 		o->copy == GW_PLANNER_UNEXAMINED);
 }
 
@@ -131,13 +131,13 @@ void gw_planner_graph_free(struct graph *graph)
 static int may_begin_with(const struct search *search, const struct gw_planner_object *anchor, size_t index)
 {
 	if (search->anchors == NEWER_ANCHOR)
-		return is_current(anchor->to) && compare_versions(&anchor->to, &search->start) > 0;
+		return !anchor->is_retired && compare_versions(&anchor->to, &search->start) > 0;
 	return search->anchors == ANY_ANCHOR || (search->anchors == ONE_ANCHOR && index == search->anchor);
 }
 
 static int may_follow(const struct planner *p, const struct node *from, size_t index)
 {
-	return from->cost != UNREACHED && !p->plan->uses[index].is_awaited &&
+	return from->cost != UNREACHED && !p->plan->uses[index].will_be_built &&
 	       (from->version.run || may_begin_with(&p->graph->search, object_at(p, index), index));
 }
 

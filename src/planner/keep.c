@@ -29,7 +29,7 @@ static int is_left_to_a_newcomer(const struct planner *p, size_t anchor)
 {
 	return anchor != GW_PLANNER_NO_OBJECT && p->facts->anchor_continues_run &&
 	       p->facts->building >= GW_PLANNER_SUSPENDED && !is_complete(p, anchor) &&
-	       !p->plan->uses[anchor].is_awaited && !object_at(p, anchor)->is_supplied;
+	       !p->plan->uses[anchor].will_be_built && !object_at(p, anchor)->is_supplied;
 }
 
 static void keep_for_newcomers(struct planner *p)
@@ -46,7 +46,7 @@ static void keep_for_newcomers(struct planner *p)
 		(void)keep_chain(p, (struct search){.anchors = ANY_ANCHOR, .only_complete = 1});
 }
 
-/* The anchor of an earlier run stays only while its successor may be built from it. One that was built from the base
+/* A retired anchor stays only while its successor may be built from it. One that was built from the base
  * can be built again. */
 static int is_spare_anchor(const struct planner *p, const struct gw_planner_object *o)
 {
@@ -54,10 +54,20 @@ static int is_spare_anchor(const struct planner *p, const struct gw_planner_obje
 
 	if (o->kind != GW_PLANNER_ANCHOR || facts->anchor == GW_PLANNER_NO_OBJECT)
 		return 0;
-	if (is_current(o->to))
+	if (!o->is_retired)
 		return o->build == GW_PLANNER_BUILT && o->is_idle && facts->from_base != GW_PLANNER_NO_OBJECT;
 	return is_complete(p, facts->anchor) || object_at(p, facts->anchor)->is_supplied ||
 	       (facts->building != GW_PLANNER_UNDECIDED && !gw_planner_may_rebuild(facts));
+}
+
+/* Invariant 3. */
+static int must_wait(const struct planner *p, size_t index)
+{
+	const int is_needed_source =
+		p->plan->uses[index].is_source && (p->plan->awaits_anchor || index == p->facts->from_base);
+
+	return p->is_far_behind && !object_at(p, p->plan->front)->is_unavailable && !is_complete(p, index) &&
+	       !is_needed_source;
 }
 
 void gw_planner_choose_kept(struct planner *p)
@@ -71,8 +81,8 @@ void gw_planner_choose_kept(struct planner *p)
 		struct gw_planner_use *use = &p->plan->uses[i];
 
 		use->is_kept |= facts->keeps_for_newcomers && o->kind == GW_PLANNER_ADAPTER && o->is_listed;
-		use->is_kept &= !use->is_awaited;
-		if (use->is_kept && !use->is_own && (!p->is_far_behind || o->copy == GW_PLANNER_COMPLETE))
+		use->is_kept &= !use->will_be_built;
+		if (use->is_kept && !use->is_own && !must_wait(p, i))
 			use->urgency = gw_max_u64(o->created_ns / SECOND_NS, 1);
 		use->is_deleted = !use->is_own && !use->is_kept && !use->is_source && is_spare_anchor(p, o);
 	}

@@ -8,14 +8,16 @@
  * Invariants, which tests/unit/layers/planner checks on random inputs:
  *
  * 1. The chain is connected and has only usable objects. It begins at the engines' position, at an anchor, or at the
- *    fallback, and it ends in the newest version unless the plan says that it cannot.
+ *    fallback. It is the cheapest to the newest version that can be reached, unless invariant 4 forbids that.
  * 2. A patch is more urgent than every later patch of the chain. The front is fetched, and at most GW_PLANNER_WINDOW
  *    objects of the chain are fetched at once, so a peer that ignores urgency cannot starve it either.
- * 3. Whatever is fetched for other hosts is less urgent than the chain, and waits while the chain exceeds the window.
+ * 3. Whatever is fetched for other hosts is less urgent than the chain. It waits while the chain exceeds the window and
+ *    can advance, unless it is the source of an anchor that a host is waiting for.
  * 4. A front that has begun to arrive is abandoned for a larger one at most once before a front is complete. So a host
  *    advances on any link, however quickly new anchors and cumulative patches appear.
- * 5. The engines go back to an older version only if nothing that anybody sends leads on from their position. Missing
- *    manifests, and objects of the current run, first get GW_PLANNER_PATIENCE_NS to appear.
+ * 5. The engines go back to an older version only if no usable objects that anybody sends lead from their position to
+ *    the newest version. If manifests are missing, or only the senders of the current run's objects, these first get
+ *    GW_PLANNER_PATIENCE_NS to appear.
  * 6. An object is built only from complete objects, and is not fetched meanwhile. Nothing that is needed is deleted.
  */
 #ifndef GW_PLANNER_PLANNER_H
@@ -49,10 +51,11 @@ struct gw_planner_object {
 	enum gw_planner_copy copy;
 	enum gw_planner_attempt build;
 	unsigned is_usable : 1;	     /* It is not contradicted, and has not just failed to apply. */
+	unsigned is_retired : 1;     /* The head refers to it only through a bridge. */
 	unsigned is_listed : 1;	     /* The head names it as an anchor, a bridge, a cumulative patch or an adapter. */
 	unsigned is_unavailable : 1; /* Nobody has sent any of it for a long time. */
 	unsigned is_in_demand : 1;   /* This host is fetching it, or another one is fetching it from here. */
-	unsigned was_fetched : 1;    /* The previous plan gave it an urgency. */
+	unsigned was_wanted : 1;     /* The previous plan gave it an urgency. */
 	unsigned was_front : 1;
 	/* These describe an anchor in this host's region: */
 	unsigned is_promised : 1;  /* A host that has the base will build it on request, or a bridge may yet appear. */
@@ -68,6 +71,7 @@ enum gw_planner_building { GW_PLANNER_UNDECIDED, GW_PLANNER_NEVER_BUILDS, GW_PLA
 struct gw_planner_memory {
 	uint64_t give_up_ns; /* when the position will count as a dead end, or 0 if it leads on */
 	int has_given_up;
+	struct gw_planner_version position; /* to which these two refer */
 	int has_abandoned_front;
 };
 
@@ -81,7 +85,7 @@ struct gw_planner_facts {
 	size_t anchor, cumulative;	    /* the newest anchor, and the cumulative patch from there */
 	size_t from_base; /* the bridge from this host's base to that anchor, or the anchor if they are equal */
 	enum gw_planner_building building;
-	unsigned follows : 1, is_serving : 1, keeps_for_newcomers : 1;
+	unsigned follows : 1, has_engines : 1, is_serving : 1, keeps_for_newcomers : 1;
 	unsigned is_position_unknown : 1;  /* The host is about to find out, and may need no anchor. */
 	unsigned lacks_patches : 1;	   /* Manifests of the current run are still missing. */
 	unsigned lacks_bridges : 1;	   /* Those of bridges and earlier runs are. */
@@ -95,8 +99,8 @@ struct gw_planner_use {
 	uint64_t urgency;     /* The largest is fetched first, and 0 is not fetched. It rarely changes between plans. */
 	unsigned is_own : 1;  /* This host's engines need it. */
 	unsigned is_kept : 1; /* Other hosts need it. */
-	unsigned is_source : 1;	 /* It is being built, or something will be built from it. */
-	unsigned is_awaited : 1; /* It is not fetched because this host or its region will build it. */
+	unsigned is_source : 1;	    /* It is being built, or something will be built from it. */
+	unsigned will_be_built : 1; /* It is not fetched because this host or its region will build it. */
 	unsigned is_deleted : 1;
 };
 

@@ -20,8 +20,8 @@ struct search {
 	struct gw_planner_version start;
 	enum {
 		NO_ANCHOR,
-		NEWER_ANCHOR, /* one of the current run that is later than `start` */
-		ANY_ANCHOR,   /* also one of an earlier run, if it is stored */
+		NEWER_ANCHOR, /* one that is later than `start`, and not retired */
+		ANY_ANCHOR,   /* also a retired one, if it is stored */
 		ONE_ANCHOR,
 	} anchors;
 	size_t anchor; /* for ONE_ANCHOR */
@@ -59,7 +59,7 @@ static inline int reaches(struct destination destination, uint64_t number)
 	return is_current(destination.version) && destination.version.number >= number;
 }
 
-/* graph.c. The last three functions describe the latest search, which leaves out the objects that are awaited. */
+/* graph.c. The last three functions describe the latest search, which leaves out the objects that will be built. */
 struct graph *gw_planner_graph_new(const struct gw_planner_facts *facts);
 void gw_planner_graph_free(struct graph *graph);
 void gw_planner_search(struct planner *p, struct search search);

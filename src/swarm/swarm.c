@@ -326,7 +326,14 @@ void gw_swarm_cap(struct gw_swarm *s, uint64_t upload_bytes_per_s, uint64_t bord
 
 /* --- looking in --- */
 
-static int is_disowned(const struct object *o)
+static int may_publish(const struct gw_swarm *s, const struct peer *p, const char *policy)
+{
+	const uint64_t follows = p->publishes && s->cfg.follows ? s->cfg.follows(s->cfg.follows_ctx, p->host) : GW_FOLLOWS_UNKNOWN;
+
+	return p->publishes && (follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, gw_follows_filter(policy)));
+}
+
+static int is_disowned(const struct gw_swarm *s, const struct object *o)
 {
 	int by_publisher = 0;
 
@@ -335,7 +342,7 @@ static int is_disowned(const struct object *o)
 
 		if (h->whole || h->count > o->have)
 			return 0;
-		by_publisher |= h->peer->publishes && h->answered && h->unknown;
+		by_publisher |= h->answered && h->unknown && may_publish(s, h->peer, o->m.policy);
 	}
 	return by_publisher;
 }
@@ -355,7 +362,8 @@ int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, st
 	out->wanted = o->key != 0;
 	for (f = o->flights; f; f = f->next)
 		out->in_flight++;
-	out->is_disowned = is_disowned(o);
+	out->is_open = o->opened;
+	out->is_disowned = is_disowned(s, o);
 	return 0;
 }
 
@@ -392,16 +400,9 @@ int gw_swarm_has_publisher(const struct gw_swarm *s, const char *policy)
 {
 	const struct region *r = &s->regions[0];
 
-	for (size_t i = 0; r->publishers && i < r->n; i++) {
-		const struct peer *p = r->members[i];
-		uint64_t follows;
-
-		if (!p->publishes)
-			continue;
-		follows = s->cfg.follows ? s->cfg.follows(s->cfg.follows_ctx, p->host) : GW_FOLLOWS_UNKNOWN;
-		if (follows == GW_FOLLOWS_UNKNOWN || gw_follows_includes(follows, gw_follows_filter(policy)))
+	for (size_t i = 0; r->publishers && i < r->n; i++)
+		if (may_publish(s, r->members[i], policy))
 			return 1;
-	}
 	return 0;
 }
 

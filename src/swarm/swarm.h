@@ -192,7 +192,8 @@ struct gw_swarm_object {
 	/* Monotonic: when a piece was last verified here, or it was opened or wanted anew; when somebody last asked for one. */
 	uint64_t here_ns, asked_ns;
 	int whole, wanted;
-	int is_disowned; /* A publisher has said that it does not have it, and no host has offered any of it. */
+	int is_open;	 /* The store has opened it. Until then nobody is asked for it. */
+	int is_disowned; /* Its publisher has said that it lacks it, and no host has more pieces than this one. */
 };
 /* GW_ENOENT where the object is not known. */
 int gw_swarm_object(const struct gw_swarm *s, const struct gw_digest *object, struct gw_swarm_object *out);

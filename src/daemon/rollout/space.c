@@ -307,7 +307,7 @@ int gw_space_fits_directory(const struct gw_space *s)
 
 int gw_space_fits_anchor(const struct gw_space *s)
 {
-	return !s || allowance(s) >= tenths(s, NEEDED_WITHOUT_BASE);
+	return !s || allowance(s) >= s->model_bytes + tenths(s, DIRECTORY);
 }
 
 int gw_space_fits_second_anchor(const struct gw_space *s, const struct gw_manifest *anchor)

@@ -80,9 +80,10 @@ static void draw_state(struct gw_planner_object *o, unsigned complete_in)
 			  : o->copy == GW_PLANNER_PARTIAL ? gw_rng_below(&rng, o->bytes)
 							  : 0;
 	o->is_usable = !one_in(40);
+	o->is_retired = o->to.run != GW_PLANNER_CURRENT_RUN;
 	o->is_unavailable = one_in(40);
 	o->is_in_demand = one_in(4);
-	o->was_fetched = one_in(4);
+	o->was_wanted = one_in(4);
 	if (o->kind != GW_PLANNER_ANCHOR)
 		return;
 	o->is_promised = one_in(4);
@@ -124,6 +125,7 @@ static void draw_facts(void)
 	facts.building = (enum gw_planner_building)gw_rng_below(&rng, 4);
 	facts.memory =
 		(struct gw_planner_memory){.give_up_ns = gw_rng_below(&rng, 3), .has_abandoned_front = one_in(2)};
+	facts.memory.position = facts.position;
 	facts.is_serving = facts.position.run == GW_PLANNER_CURRENT_RUN;
 	facts.keeps_for_newcomers = one_in(2);
 	facts.lacks_patches = one_in(4);
@@ -143,7 +145,7 @@ static int leads_to_newest(const struct gw_planner_plan *plan, struct gw_planner
 		if (i == facts.count)
 			return 0;
 		if (o->is_usable && o->kind != GW_PLANNER_ADAPTER && from.run && is_same(o->from, from) &&
-		    !plan->uses[i].is_awaited &&
+		    !plan->uses[i].will_be_built &&
 		    !(needs_availability && o->is_unavailable && o->copy != GW_PLANNER_COMPLETE) &&
 		    leads_to_newest(plan, o->to, needs_availability))
 			break;
@@ -197,7 +199,8 @@ static void check_order(const struct gw_planner_plan *plan)
 	REQUIRE(fetched <= GW_PLANNER_WINDOW);
 	for (size_t i = 0; i < facts.count; i++)
 		if (!plan->uses[i].is_own && objects[i].copy != GW_PLANNER_COMPLETE && plan->uses[i].urgency)
-			REQUIRE(plan->uses[i].is_kept && !held_back && plan->uses[i].urgency < least_urgency);
+			REQUIRE(plan->uses[i].is_kept && plan->uses[i].urgency < least_urgency &&
+				(!held_back || plan->uses[i].is_source || objects[plan->front].is_unavailable));
 }
 
 static void check_start(const struct gw_planner_plan *plan)
@@ -220,11 +223,12 @@ static void check_builds(const struct gw_planner_plan *plan)
 		const struct gw_planner_use *use = &plan->uses[i];
 
 		REQUIRE(!use->is_deleted || !(use->is_own || use->is_kept || use->is_source || use->urgency));
-		REQUIRE(!use->is_awaited || !use->urgency);
+		REQUIRE(!use->will_be_built || !use->urgency);
+		REQUIRE(i != facts.from_base || !use->is_source || !use->is_kept || use->is_own || use->urgency);
 	}
 	if (plan->build == NONE)
 		return;
-	REQUIRE(!facts.is_building && plan->uses[plan->build].is_awaited);
+	REQUIRE(!facts.is_building && plan->uses[plan->build].will_be_built);
 	for (size_t k = 0; k < plan->sources.length; k++) {
 		const size_t i = plan->sources.objects[k];
 
@@ -275,22 +279,27 @@ static void publish_step(void)
 		add(GW_PLANNER_PATCH, objects[facts.anchor].to, newest, since_anchor * PATCH_BYTES / 2);
 }
 
-/* The link shares its bytes equally among everything that is being fetched. Returns how many are left. */
-static uint64_t transfer(const struct gw_planner_plan *plan, uint64_t bytes)
+/* The link shares its bytes equally among everything that is being fetched, or among the most urgent. Returns how many
+ * are left. */
+static uint64_t transfer(const struct gw_planner_plan *plan, uint64_t bytes, int heeds_urgency)
 {
-	uint64_t count = 0, share = UINT64_MAX;
+	uint64_t count = 0, share = UINT64_MAX, least_urgency = 1;
 
+	for (size_t i = 0; heeds_urgency && i < facts.count; i++)
+		if (objects[i].copy != GW_PLANNER_COMPLETE)
+			least_urgency = gw_max_u64(least_urgency, plan->uses[i].urgency);
 	for (size_t i = 0; i < facts.count; i++) {
 		objects[i].was_front = i == plan->front;
-		objects[i].was_fetched = plan->uses[i].urgency && objects[i].copy != GW_PLANNER_COMPLETE;
-		count += objects[i].was_fetched;
-		if (objects[i].was_fetched)
+		objects[i].was_wanted =
+			plan->uses[i].urgency >= least_urgency && objects[i].copy != GW_PLANNER_COMPLETE;
+		count += objects[i].was_wanted;
+		if (objects[i].was_wanted)
 			share = gw_min_u64(share, objects[i].bytes - objects[i].stored_bytes);
 	}
 	share = count ? gw_min_u64(share, bytes / count) : 0;
 	for (struct gw_planner_object *o = objects; o < objects + facts.count; o++) {
-		o->stored_bytes += o->was_fetched ? share : 0;
-		if (o->was_fetched)
+		o->stored_bytes += o->was_wanted ? share : 0;
+		if (o->was_wanted)
 			o->copy = o->stored_bytes == o->bytes ? GW_PLANNER_COMPLETE : GW_PLANNER_PARTIAL;
 	}
 	return share ? bytes - share * count : 0;
@@ -299,7 +308,7 @@ static uint64_t transfer(const struct gw_planner_plan *plan, uint64_t bytes)
 /* The longest wait is for two anchors, of which one is abandoned, and for the patches that are fetched beside them. */
 START_TEST(a_host_advances_on_any_link)
 {
-	const uint64_t percent = (uint64_t[]){20, 45, 70, 95}[_i / 2];
+	const uint64_t percent = (uint64_t[]){20, 45, 70, 95}[_i / 4];
 	uint64_t advanced_at = 0, advances = 0;
 
 	begin();
@@ -318,7 +327,7 @@ START_TEST(a_host_advances_on_any_link)
 				advanced_at = facts.newest;
 				advances++;
 			}
-			left = transfer(&plan, left);
+			left = transfer(&plan, left, _i & 2);
 			gw_planner_free_plan(&plan);
 		}
 		ck_assert_uint_le((facts.newest - advanced_at) * percent / 100, 2 * MODEL_PATCHES);
@@ -335,7 +344,7 @@ static Suite *suite(void)
 
 	tcase_set_timeout(t, 0);
 	tcase_add_test(t, random_facts_keep_the_invariants);
-	tcase_add_loop_test(t, a_host_advances_on_any_link, 0, 8);
+	tcase_add_loop_test(t, a_host_advances_on_any_link, 0, 16);
 	suite_add_tcase(s, t);
 	return s;
 }
