@@ -193,10 +193,14 @@ def a_daemon_that_hangs_is_replaced():
             until("health names the publication", lambda: trouble() == "not_published")
             assert "rank 0 has not ended" in trainer.own()["last_error"]
             os.kill(frozen, signal.SIGSTOP)
+            with suppress(BlockingIOError):  # Probes and other commands fill the queue of its socket.
+                while True:
+                    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as probe:
+                        probe.connect(f"{trainer.made['run']}/control.sock")
             version.put_all(trainer.w)
         assert version.published.version == 1 and is_gone(frozen)
         until("health is content", lambda: trouble() is None)
-        assert len(user.supervisors("trainer")) == 1
+        assert len(user.supervisors("trainer")) == 1 and "already has a supervisor" in user.run("supervise", "trainer", code=1)
 
         user.end_supervision("trainer")
         os.kill(trainer.daemon(), signal.SIGKILL)

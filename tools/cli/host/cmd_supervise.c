@@ -6,6 +6,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -46,7 +47,7 @@ int supervisor_lock(const char *run)
 
 static void take_over(int fd, int as)
 {
-	if (fd >= 0 && dup2(fd, as) >= 0)
+	if (fd >= 0 && fd != as && dup2(fd, as) >= 0)
 		(void)close(fd);
 }
 
@@ -62,6 +63,17 @@ static void reopen_log(struct supervisor *s)
 	host_close(&h);
 }
 
+/* The queue of a daemon that accepts no connections fills up, also with earlier questions. */
+static int is_queue_full(const char *run)
+{
+	char path[PATH_MAX];
+	int fd, err = gw_seq_connect(host_path(path, run, "control.sock"), &fd, NULL);
+
+	if (!err)
+		(void)close(fd);
+	return err == GW_EAGAIN;
+}
+
 /* Returns whether the daemon has left a question unanswered. After an answer it waits, unless the daemon ends. */
 static int is_silent(struct supervisor *s)
 {
@@ -71,8 +83,8 @@ static int is_silent(struct supervisor *s)
 	int err = control_open(&c, s->run, &ignored);
 
 	if (err)
-		return 0;
-	if (!gw_home_is_supervised(s->run)) /* The file has been removed, or a user has started this command. */
+		return is_queue_full(s->run) && !poll(NULL, 0, ASK_EVERY_MS);
+	if (!gw_home_is_supervised(s->run)) /* The file has been removed. */
 		take_over(supervisor_lock(s->run), LOCK);
 	err = settings_ask(&c, 0, &s->cfg, file, &ignored);
 	if (err != GW_ETIMEOUT)
@@ -136,6 +148,20 @@ static int has_stopped(const struct supervisor *s)
 	return daemon_pid(s->run) <= 0;
 }
 
+/* A user who starts this command passes no lock. */
+static int take_lock(const struct supervisor *s)
+{
+	char path[PATH_MAX];
+	struct stat have, want;
+
+	if (!gw_home_is_supervised(s->run))
+		take_over(supervisor_lock(s->run), LOCK);
+	else if (fstat(LOCK, &have) || stat(host_path(path, s->run, GW_HOME_SUPERVISOR), &want) ||
+		 have.st_ino != want.st_ino || have.st_dev != want.st_dev)
+		return gw_diag_set(&s->a->why, GW_EEXIST, "the host %s already has a supervisor", s->name);
+	return 0;
+}
+
 static int run(struct args *a)
 {
 	struct supervisor s = {.a = a, .name = a->pos[0]};
@@ -143,6 +169,8 @@ static int run(struct args *a)
 	gw_config_defaults(&s.cfg);
 	if (gw_home_linked_run(s.name, s.run))
 		return gw_diag_set(&a->why, GW_ENOENT, "`godwit up` has made no host named %s", s.name);
+	if (take_lock(&s))
+		return GW_EEXIST;
 	for (; !gw_home_linked_run(s.name, s.run) && gw_home_is_here(s.name); (void)poll(NULL, 0, POLL_MS)) {
 		const uint64_t since_ns = gw_clock_mono_ns() - s.restart_ns;
 		const pid_t pid = daemon_pid(s.run);
