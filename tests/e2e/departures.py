@@ -52,8 +52,8 @@ def a_host_that_stops_in_order_has_left():
         assert "1 of 1 islands" in fleet.ask("wait", "--version", 0, "--timeout", 120) and "a" not in fleet.hosts()
         fleet.ask("health")
 
-        # The same command brings the host back. Ctrl-C ends only the engine, which is not missed.
-        a.serve = user.start(a.log, "serve", "--name", "a", "sglang", "--port", a.engine[1])
+        # The next command brings the host back, however it names it. Ctrl-C ends only the engine, which is not missed.
+        a.serve = user.start(a.log, "serve", "--run", a.sockets.resolve(), "sglang", "--port", a.engine[1])
         until("a serves again", lambda: status(a.gate, "/generate", {}) == 200 and "a" in fleet.hosts())
         assert fleet.hosts()["a"]["crashes"] is None
         a.serve.send_signal(signal.SIGINT)

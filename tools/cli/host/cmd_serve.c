@@ -198,11 +198,12 @@ static int check_no_gate(struct serve *s, const char *file)
 static const char *stopped_host(struct serve *s, struct gw_home_hosts *hosts)
 {
 	struct args quiet = {.fs = s->a->fs};
+	const char *run = arg_value(s->a, "run") ? arg_value(s->a, "run") : getenv("GODWIT_RUN");
 	unsigned kept = 0;
 	struct host h;
 
 	gw_home_list(GW_HOME_SERVING, hosts);
-	if (hosts->n || arg_value(s->a, "run") || getenv("GODWIT_RUN") || daemon_pid(CONTROL_RUN_DEFAULT) >= 0)
+	if ((hosts->n && !run) || daemon_pid(run ? run : CONTROL_RUN_DEFAULT) >= 0)
 		return NULL;
 	gw_home_list(GW_HOME_CONFIGURED, hosts);
 	for (unsigned i = 0; i < hosts->n; i++) {
@@ -211,7 +212,7 @@ static const char *stopped_host(struct serve *s, struct gw_home_hosts *hosts)
 		host_close(&h);
 	}
 	hosts->n = kept;
-	return kept == 1 ? hosts->name[0] : NULL;
+	return run ? chosen_host(s->a, hosts) : kept == 1 ? hosts->name[0] : NULL;
 }
 
 static int find_daemon(struct serve *s, char file[PATH_MAX])

@@ -112,7 +112,7 @@ static int stops_host(const struct serve *s)
 {
 	return ending_signal() && s->host[0] &&
 	       (getpid() == 1 || (ending_signal() == SIGTERM && !s->cfg.publish_policy[0] && !s->cfg.pool_listen[0] &&
-				  !strchr(s->cfg.gate_listen, ',')));
+				  !s->cfg.network_relay && !strchr(s->cfg.gate_listen, ',')));
 }
 
 /* `pid` has been asked to stop, but a daemon that is older, or was being started again, has not heard that. */
