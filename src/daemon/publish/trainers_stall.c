@@ -33,7 +33,7 @@ static void describe(const struct gw_round *r, uint64_t stalled_ns, struct gw_di
 
 	if (r->phase == GW_ROUND_OPEN && r->ended < r->ranks && !r->taking)
 		gw_round_list_late(r, cause);
-	else if (!gw_publisher_is_busy(r->publisher))
+	else if (!gw_publisher_is_busy(r->publisher) && !gw_publisher_is_repairing(r->publisher))
 		(void)snprintf(cause, sizeof cause, " rank %u is waiting for rank 0", waiting_rank(r)->rank);
 	else
 		(void)snprintf(cause, sizeof cause, " the daemon is %s",
