@@ -176,10 +176,13 @@ class Host:
     @contextlib.contextmanager
     def limited_link(self, bytes_per_s):
         """It limits what the host receives."""
-        device = ["dev", f"to{self.address.split('.')[2]}", "root"]
-        subprocess.run(["tc", "qdisc", "add", *device, "tbf", "rate", f"{bytes_per_s:.0f}bps", "burst", "4k", "latency", "400ms"], check=True)
+        def change(verb, *words):
+            subprocess.run(["nsenter", "--net=/proc/1/ns/net", "tc", "qdisc", verb, "dev", f"to{self.address.split('.')[2]}", "root", *words],
+                           check=True)
+
+        change("add", "tbf", "rate", f"{bytes_per_s:.0f}bps", "burst", "4k", "latency", "400ms")
         yield
-        subprocess.run(["tc", "qdisc", "del", *device], check=True)
+        change("del")
 
     def slow_link(self, seconds):
         with self.limited_link(SLOW_BYTES_PER_S):
