@@ -614,10 +614,11 @@ int gw_peers_send_both(struct gw_peers *p, const uint8_t key[GW_NET_KEY], const 
 	struct gw_inbound_conn *c = peer ? peer->conn[GW_CHANNEL_CONTROL] : NULL;
 	zmq_msg_t frame;
 
-	if (!c || c->kicked || !uses_own(peer, GW_CHANNEL_CONTROL) || zmq_msg_init_size(&frame, n))
+	if (!c || c->kicked || peer->link[GW_CHANNEL_CONTROL].state != LINK_UP || zmq_msg_init_size(&frame, n))
 		return err;
 	memcpy(zmq_msg_data(&frame), bytes, n);
-	if (!send_by_conn(&p->inbox[GW_CHANNEL_CONTROL], c, &frame))
+	if (!(uses_own(peer, GW_CHANNEL_CONTROL) ? send_by_conn(&p->inbox[GW_CHANNEL_CONTROL], c, &frame)
+						 : send_by_link(&peer->link[GW_CHANNEL_CONTROL], &frame)))
 		err = 0;
 	(void)zmq_msg_close(&frame);
 	return err;
