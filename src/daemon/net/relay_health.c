@@ -49,15 +49,22 @@ static int describe_limit(const struct gw_relay_counts *counts, uint64_t now_ns,
 	return 0;
 }
 
-static int is_any_member_missing(const struct gw_roster *roster)
+/* A relay that is down has its own line in health. One that left in order is missed only by a host without an address. */
+static int may_be_cut_off(const struct gw_roster *roster)
 {
+	int is_any_missing = 0, needs_relay = !gw_roster_at(roster, GW_HOST_SELF)->record->dial;
+
 	for (gw_host host = 1; host < roster->n; host++) {
 		const struct gw_roster_entry *e = gw_roster_at(roster, host);
 
-		if (e && !e->out && (e->state == GW_MEMBER_SUSPECT || e->state == GW_MEMBER_DEAD))
-			return 1;
+		if (!e || e->out || e->state == GW_MEMBER_LEFT)
+			continue;
+		if (e->record->dial & GW_DIAL_RELAY)
+			needs_relay = 1;
+		else
+			is_any_missing |= e->state != GW_MEMBER_ALIVE;
 	}
-	return 0;
+	return is_any_missing && needs_relay;
 }
 
 /* Relays that do not answer are no trouble to a host that reaches everybody without them. */
@@ -66,7 +73,7 @@ static int describe_outage(const struct gw_relay_health *h, const struct gw_rost
 	struct gw_relay_outage outage;
 
 	gw_relay_client_outage(gw_routes_relays(gw_peers_routes(gw_links_peers(h->links))), &outage);
-	if (!outage.addresses[0] || (!outage.has_stuck_connections && !is_any_member_missing(roster)))
+	if (!outage.addresses[0] || (!outage.has_stuck_connections && !may_be_cut_off(roster)))
 		return 0;
 	return snprintf(text, TEXT_BYTES, "no relay answers at %s, so hosts behind it are cut off", outage.addresses);
 }
@@ -77,7 +84,7 @@ static int describe_unstarted(const struct gw_relay_health *h, const struct gw_r
 {
 	const struct gw_config *cfg = h->env->cfg;
 
-	if (!cfg->publish_policy[0] || gw_roster_at(roster, GW_HOST_SELF)->record->dial || roster->relays)
+	if (!cfg->publish_policy[0] || gw_roster_at(roster, GW_HOST_SELF)->record->dial || roster->in > 1)
 		return 0;
 	for (const struct gw_bootstrap *b = h->bootstraps.v; b < h->bootstraps.v + h->bootstraps.count; b++)
 		if (strstr(cfg->network_bootstrap, b->address) && !sodium_is_zero(b->curve, sizeof b->curve) &&
