@@ -1,6 +1,7 @@
 #include "io/zmq/routes.h"
 
 #include <arpa/inet.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,11 +18,14 @@
 
 /* For so long the relays come before an address at which handshakes keep failing. */
 #define MISLEADS_NS 60000000000ull
+#define MUTE_NS 4000000000ull /* A handshake that fails so late has timed out. */
 
 enum {
 	ATTEMPTS_MAX = 512,
 	BAD_ROUTES_MAX = 16384,
 	BRIEF_MS = 500,
+	PATIENT_MS = 4000,
+	ZMTP_SIGNATURE = 0xff,
 	MISLEADS_AFTER = 3, /* A busy host drops a handshake now and then. */
 };
 
@@ -29,6 +33,7 @@ enum {
 struct bad_route {
 	int is_silent;		    /* It took no connection, although the host answered through a relay. */
 	unsigned failed_handshakes; /* Private addresses are not unique, so another program may be there. */
+	int is_mute;		    /* The last of them timed out, as it also does if the host is frozen. */
 	uint64_t failed_ns;
 };
 
@@ -65,7 +70,7 @@ static struct bad_route recall(struct gw_routes *r, uint64_t id)
 	return known;
 }
 
-enum outcome { PROVEN, HANDSHAKE_FAILED, SILENT, HOST_IS_DOWN };
+enum outcome { PROVEN, HANDSHAKE_FAILED, MUTE, SILENT, HOST_IS_DOWN };
 
 static void remember(struct gw_routes *r, uint64_t id, enum outcome outcome)
 {
@@ -81,6 +86,7 @@ static void remember(struct gw_routes *r, uint64_t id, enum outcome outcome)
 		free(gw_map_del(&r->bad_routes, &id, sizeof id));
 	} else if (b || ((b = calloc(1, sizeof *b)) && !gw_map_put(&r->bad_routes, &id, sizeof id, b, NULL))) {
 		b->is_silent = outcome == SILENT;
+		b->is_mute = outcome == MUTE;
 		b->failed_handshakes = outcome == SILENT ? 0 : b->failed_handshakes + 1;
 		b->failed_ns = gw_clock_mono_ns();
 	} else {
@@ -97,9 +103,12 @@ void gw_routes_observe(struct gw_routes *r, struct gw_dial *dial, uint16_t event
 	if (event == ZMQ_EVENT_CONNECTED) {
 		dial->is_relayed = gw_tcp_label((int)value) != 0;
 		dial->is_unproven = !dial->is_relayed && !dial->is_lane;
+		dial->connected_ns = gw_clock_mono_ns();
 	} else if (dial->is_unproven) {
+		const int is_late = gw_clock_mono_ns() - dial->connected_ns >= MUTE_NS;
+
 		dial->is_unproven = 0;
-		remember(r, dial->route_id, is_proof ? PROVEN : HANDSHAKE_FAILED);
+		remember(r, dial->route_id, is_proof ? PROVEN : is_late ? MUTE : HANDSHAKE_FAILED);
 	}
 }
 
@@ -117,16 +126,46 @@ static int dial_directly(const struct attempt *a, int wait_ms)
 	return gw_dial_with_opening(&to, is_shared ? &opening : NULL);
 }
 
+/* Returns the connection if libzmq begins to greet on it in time, and otherwise closes it and returns -1. */
+static int await_greeting(const struct attempt *a, int fd, int wait_ms)
+{
+	struct pollfd p = {.fd = fd, .events = POLLIN};
+	uint8_t first;
+
+	if (fd < 0)
+		return -1;
+	while (wait_ms > 0 && !atomic_load(&a->routes->is_stopping) && poll(&p, 1, BRIEF_MS) <= 0)
+		wait_ms -= BRIEF_MS;
+	if (recv(fd, &first, 1, MSG_PEEK | MSG_DONTWAIT) == 1 && first == ZMTP_SIGNATURE)
+		return fd;
+	(void)close(fd);
+	return -1;
+}
+
+/* A mute address is given up only if it is still mute once the host has spoken through a relay. */
+static int dial_relay_first(const struct attempt *a, int is_mute)
+{
+	int fd, relayed = gw_relay_client_call(a->routes->relays, a->key, a->service);
+
+	if (is_mute)
+		relayed = await_greeting(a, relayed, PATIENT_MS);
+	if (relayed < 0)
+		return dial_directly(a, 0);
+	fd = is_mute ? await_greeting(a, dial_directly(a, 2 * BRIEF_MS), 2 * BRIEF_MS) : -1;
+	if (fd < 0)
+		return relayed;
+	(void)close(relayed);
+	return fd;
+}
+
 static int dial_with_fallback(const struct attempt *a)
 {
 	struct gw_routes *r = a->routes;
 	const struct bad_route bad = recall(r, a->route_id);
 	int fd, relayed;
 
-	if (bad.failed_handshakes >= MISLEADS_AFTER && gw_clock_mono_ns() - bad.failed_ns < MISLEADS_NS) {
-		relayed = gw_relay_client_call(r->relays, a->key, a->service);
-		return relayed >= 0 ? relayed : dial_directly(a, 0);
-	}
+	if (bad.failed_handshakes >= MISLEADS_AFTER && gw_clock_mono_ns() - bad.failed_ns < MISLEADS_NS)
+		return dial_relay_first(a, bad.is_mute);
 	fd = dial_directly(a, bad.is_silent ? BRIEF_MS : 0);
 	if (fd >= 0)
 		return fd;

@@ -20,7 +20,7 @@ struct gw_dial {
 	int is_adopted;	 /* libzmq does not dial, and so will not dial again either. */
 	int is_relayed;	 /* It is known once the socket has connected. */
 	int is_unproven; /* It is connected directly, and has not shown yet that the right host is there. */
-	uint64_t route_id;
+	uint64_t route_id, connected_ns;
 };
 
 /* `source` is the local address to come from, or NULL. It is kept, not copied. */
