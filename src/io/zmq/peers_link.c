@@ -14,7 +14,6 @@
 #define RETRY_FIRST_NS (500 * MS)
 #define RETRY_MOST_NS (30000 * MS)
 #define STUCK_NS (60000 * MS) /* neither up nor refused for so long: made anew */
-#define DETOUR_NS (600000 * MS) /* After so long through a relay, a bulk link tries the host's address again. */
 
 enum { FIRST_LANES = 4, OPENING_MAX = 16 };
 
@@ -424,8 +423,8 @@ void gw_peers_link_sweep(struct link *l, uint64_t now_ns)
 		gw_peers_link_reopen_later(l);
 	else if (l->state != LINK_OFF && l->state != LINK_UP && now_ns - l->began_ns > STUCK_NS)
 		gw_peers_link_reopen_later(l);
-	else if (is_first_lane(l) && l->state == LINK_UP && is_relayed(l->peer) && now_ns - l->began_ns > DETOUR_NS &&
-		 strcmp(l->address, "tcp://" GW_ROUTE_RELAYED) != 0)
+	else if (is_first_lane(l) && l->state == LINK_UP &&
+		 gw_routes_is_detour(l->peer->peers->routes, l->address + strlen("tcp://"), &l->dialler.dial))
 		gw_peers_link_reopen_later(l);
 	else if (has_too_much(l, now_ns))
 		drop_link(l, "the peer sent an oversized or unterminated message");

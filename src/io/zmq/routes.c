@@ -18,7 +18,9 @@
 
 /* For so long the relays come before an address at which handshakes keep failing. */
 #define MISLEADS_NS 60000000000ull
-#define MUTE_NS 4000000000ull /* A handshake that fails so late has timed out. */
+#define PROBE_NS 30000000000ull	 /* how often a silent address is probed */
+#define RETRY_NS 600000000000ull /* how often one at which handshakes fail is tried again */
+#define MUTE_NS 4000000000ull	 /* A handshake that fails so late has timed out. */
 
 enum {
 	ATTEMPTS_MAX = 512,
@@ -52,7 +54,8 @@ struct attempt {
 	enum gw_service service;
 	uint8_t key[GW_NET_KEY];
 	uint64_t route_id;
-	int inlet, may_fall_back;
+	int inlet; /* -1 for a probe */
+	int may_fall_back;
 	char route[GW_NET_ENDPOINT_MAX];
 };
 
@@ -70,7 +73,7 @@ static struct bad_route recall(struct gw_routes *r, uint64_t id)
 	return known;
 }
 
-enum outcome { PROVEN, HANDSHAKE_FAILED, MUTE, SILENT, HOST_IS_DOWN };
+enum outcome { WORKS, HANDSHAKE_FAILED, MUTE, SILENT, HOST_IS_DOWN };
 
 static void remember(struct gw_routes *r, uint64_t id, enum outcome outcome)
 {
@@ -82,7 +85,7 @@ static void remember(struct gw_routes *r, uint64_t id, enum outcome outcome)
 		gw_map_init(&r->bad_routes, id);
 	}
 	b = gw_map_get(&r->bad_routes, &id, sizeof id);
-	if (outcome == PROVEN || outcome == HOST_IS_DOWN) {
+	if (outcome == WORKS || outcome == HOST_IS_DOWN) {
 		free(gw_map_del(&r->bad_routes, &id, sizeof id));
 	} else if (b || ((b = calloc(1, sizeof *b)) && !gw_map_put(&r->bad_routes, &id, sizeof id, b, NULL))) {
 		b->is_silent = outcome == SILENT;
@@ -103,12 +106,12 @@ void gw_routes_observe(struct gw_routes *r, struct gw_dial *dial, uint16_t event
 	if (event == ZMQ_EVENT_CONNECTED) {
 		dial->is_relayed = gw_tcp_label((int)value) != 0;
 		dial->is_unproven = !dial->is_relayed && !dial->is_lane;
-		dial->connected_ns = gw_clock_mono_ns();
+		dial->connected_ns = dial->probed_ns = gw_clock_mono_ns();
 	} else if (dial->is_unproven) {
 		const int is_late = gw_clock_mono_ns() - dial->connected_ns >= MUTE_NS;
 
 		dial->is_unproven = 0;
-		remember(r, dial->route_id, is_proof ? PROVEN : is_late ? MUTE : HANDSHAKE_FAILED);
+		remember(r, dial->route_id, is_proof ? WORKS : is_late ? MUTE : HANDSHAKE_FAILED);
 	}
 }
 
@@ -189,16 +192,26 @@ static void end_attempt(struct gw_routes *r)
 	pthread_mutex_unlock(&r->lock);
 }
 
+static int open_connection(const struct attempt *a)
+{
+	if (!strcmp(a->route, GW_ROUTE_RELAYED))
+		return gw_relay_client_call(a->routes->relays, a->key, a->service);
+	return a->may_fall_back ? dial_with_fallback(a) : dial_directly(a, 0);
+}
+
 static void *run_attempt(void *arg)
 {
 	struct attempt *a = arg;
 	struct gw_routes *r = a->routes;
+	int fd;
 
-	(void)gw_adopt(a->inlet, !strcmp(a->route, GW_ROUTE_RELAYED)
-					 ? gw_relay_client_call(r->relays, a->key, a->service)
-				 : a->may_fall_back ? dial_with_fallback(a)
-						    : dial_directly(a, 0));
-	(void)close(a->inlet);
+	if (a->inlet >= 0) {
+		(void)gw_adopt(a->inlet, open_connection(a));
+		(void)close(a->inlet);
+	} else if ((fd = dial_directly(a, PATIENT_MS)) >= 0) {
+		(void)close(fd);
+		remember(r, a->route_id, WORKS);
+	}
 	free(a);
 	end_attempt(r);
 	return NULL;
@@ -265,6 +278,27 @@ int gw_routes_connect(struct gw_routes *r, void *socket, const char *route, enum
 	if (err)
 		free(a);
 	return err;
+}
+
+int gw_routes_is_detour(struct gw_routes *r, const char *route, struct gw_dial *dial)
+{
+	const uint64_t now_ns = gw_clock_mono_ns();
+	struct bad_route bad;
+	struct attempt *a;
+
+	if (!dial->is_relayed || !strcmp(route, GW_ROUTE_RELAYED) || now_ns - dial->connected_ns < PROBE_NS)
+		return 0;
+	bad = recall(r, dial->route_id);
+	if (!bad.is_silent)
+		return !bad.failed_handshakes || now_ns - dial->connected_ns >= RETRY_NS;
+	if (now_ns - dial->probed_ns < PROBE_NS || !(a = malloc(sizeof *a)))
+		return 0;
+	dial->probed_ns = now_ns;
+	*a = (struct attempt){.routes = r, .service = GW_SERVICE_BULK, .route_id = dial->route_id, .inlet = -1};
+	(void)snprintf(a->route, sizeof a->route, "%s", route);
+	if (start_attempt(a))
+		free(a);
+	return 0;
 }
 
 int gw_route_connect_now(void *socket, const char *address, const char *source, const atomic_int *cancel,

@@ -20,7 +20,7 @@ struct gw_dial {
 	int is_adopted;	 /* libzmq does not dial, and so will not dial again either. */
 	int is_relayed;	 /* It is known once the socket has connected. */
 	int is_unproven; /* It is connected directly, and has not shown yet that the right host is there. */
-	uint64_t route_id, connected_ns;
+	uint64_t route_id, connected_ns, probed_ns;
 };
 
 /* `source` is the local address to come from, or NULL. It is kept, not copied. */
@@ -34,6 +34,9 @@ int gw_routes_connect(struct gw_routes *r, void *socket, const char *route, enum
 		      const uint8_t key[GW_NET_KEY], struct gw_dial *dial);
 /* Takes each event of that monitor, to learn which addresses lead to something other than their host. */
 void gw_routes_observe(struct gw_routes *r, struct gw_dial *dial, uint16_t event, uint32_t value);
+/* Whether a bulk connection goes through a relay although its route may work by now. Call it every second or so, since
+ * it probes a silent address in the background. */
+int gw_routes_is_detour(struct gw_routes *r, const char *route, struct gw_dial *dial);
 
 /* Whether it is a numeric address of a port with one service, and needs no proxy. */
 int gw_route_is_plain(const char *route);
