@@ -129,6 +129,17 @@ def missing_and_full_relays(net: Internet) -> None:
     eventually("the limit is named", lambda: reports(trainer, name_of(RELAYS[0]), "relay", f"{files * 4 // 3} open files"))
 
 
+def a_relay_that_nobody_needs(net: Internet) -> None:
+    trainer = net.public("10.99.0.9")
+    made = trainer.json("up", "--publish", "tiny", "--advertise", "10.99.0.9", "--via", RELAYS[0])
+    pid, name = Host(start_relay(net, RELAYS[0], made), "relay").daemon(), name_of(RELAYS[0])
+    eventually("the relay is known", lambda: name in hosts(trainer))
+    os.kill(pid, signal.SIGKILL)
+    eventually("the dead relay is named", lambda: reports(trainer, name, "relay"))
+    time.sleep(2)  # The trainer's host looks every second.
+    assert not reports(trainer, "trainer", "relay"), "nobody is cut off"
+
+
 def run_with(machine: Machine, *wrapper: str) -> None:
     machine.godwit.write_text(f'#!/bin/sh\nexec {shlex.join([*machine.inside, *wrapper, str(BUILD / "tools/godwit")])} "$@"\n')
 
@@ -179,7 +190,8 @@ def provider_variables(net: Internet) -> None:
 
 
 def test() -> None:
-    stories = (frozen_relays, missing_and_full_relays, both_families, large_packets, provider_variables)
+    stories = (frozen_relays, missing_and_full_relays, a_relay_that_nobody_needs, both_families, large_packets,
+               provider_variables)  # fmt: skip
     for story in stories:
         if story.__name__ in sys.argv[1:] or not sys.argv[1:]:
             try:

@@ -49,7 +49,8 @@ static int describe_limit(const struct gw_relay_counts *counts, uint64_t now_ns,
 	return 0;
 }
 
-/* A relay that is down has its own line in health. One that left in order is missed only by a host without an address. */
+/* A relay that is down has its own line in health. One that left in order is missed only by a host without an address.
+ */
 static int may_be_cut_off(const struct gw_roster *roster)
 {
 	int is_any_missing = 0, needs_relay = !gw_roster_at(roster, GW_HOST_SELF)->record->dial;
