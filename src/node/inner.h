@@ -111,6 +111,7 @@ struct gw_node {
 	int rebuilds;
 	uint64_t space_bytes; /* These two are from gw_node_limit_space. */
 	int is_small;
+	uint64_t room_bytes; /* from gw_node_share_disk */
 	char publishes[256]; /* with commas */
 	uint64_t disk_bytes, keep_ns; /* keep_ns: when the store is looked at next */
 	uint64_t told_ns;	      /* until when the board may still be told what is there */

@@ -196,6 +196,22 @@ static uint64_t store_limit(const struct gw_node *n)
 	return gw_min_u64(n->disk_bytes ? n->disk_bytes : UINT64_MAX, n->space_bytes ? n->space_bytes : UINT64_MAX);
 }
 
+void gw_node_share_disk(struct gw_node *n, uint64_t room_bytes)
+{
+	n->room_bytes = room_bytes;
+}
+
+/* What must stay does not count, or a large anchor would push out the patches that hosts a few steps behind need. */
+static int leave_room(struct gw_node *n, struct stock *s)
+{
+	uint64_t kept = s->bytes, share;
+
+	for (size_t i = 0; i < s->n; i++)
+		kept -= s->v[i].bytes;
+	share = (gw_max_u64(n->room_bytes, kept) - kept) / 3;
+	return collect(n, s, s->bytes - kept > share ? kept + share / 8 * LOW_EIGHTHS : s->bytes);
+}
+
 int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 {
 	struct stock s = {0};
@@ -209,6 +225,8 @@ int gw_node_keep_room(struct gw_node *n, const struct gw_event *ev)
 		err = collect(n, &s, s.bytes / 8 * LOW_EIGHTHS);
 	else if (!err && s.bytes > store_limit(n))
 		err = collect(n, &s, store_limit(n) / 8 * LOW_EIGHTHS);
+	else if (!err && n->room_bytes && !n->disk_bytes)
+		err = leave_room(n, &s);
 	else if (!err && s.count > OBJECTS_HIGH)
 		err = collect(n, &s, s.bytes);
 	free(s.v);

@@ -76,6 +76,9 @@ void gw_node_limit(struct gw_node *n, const struct gw_node_limits *l);
 /* A second limit on the store, which follows from the size of the disk. A host with a small disk keeps and rebuilds
  * nothing for other hosts. */
 void gw_node_limit_space(struct gw_node *n, uint64_t store_bytes, int is_small);
+/* Without limits.disk, objects that nothing needs may take a third of the room that the others leave. `room_bytes` is
+ * the store and the disk's free space together, or 0 if that is unknown. */
+void gw_node_share_disk(struct gw_node *n, uint64_t room_bytes);
 /* No room is made in the store within the next second: while the board is told what is there, half a way looks like none. */
 void gw_node_keep_later(struct gw_node *n, uint64_t now_ns);
 

@@ -90,12 +90,15 @@ def a_refusal_names_its_cause() -> None:
 
 
 def a_publisher_leaves_room_on_its_disk() -> None:
-    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
-        trainer = lab.add_host("trainer", "eu", publishes=[POLICY])
+    with Lab(BUILD, ["eu"], [POLICY, "large"], KEEP) as lab:
+        trainer = lab.add_host("trainer", "eu", publishes=lab.policies)
         lab.start_forwarder()
         state = trainer.state
-        trainer.before = with_mount(f"cd {state}; mount -t tmpfs -o size=24m none {state}; cp -a . {state}; cd /")
+        trainer.before = with_mount(f"cd {state}; mount -t tmpfs -o size=36m none {state}; cp -a . {state}; cd /")
         lab.start_first(trainer)
+        header = b'{"weight":{"dtype":"U8","shape":[%d],"data_offsets":[0,%d]}}' % (12 * MIB, 12 * MIB)
+        (write(lab.root / "large", 0) / "model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + os.urandom(12 * MIB))
+        trainer.publish("large", lab.root / "large")
         for version in range(14):
             with (write(lab.root / f"v{version}", 0) / "model.safetensors").open("r+b") as weights:
                 weights.seek(-MIB - 8, os.SEEK_END)
@@ -103,8 +106,9 @@ def a_publisher_leaves_room_on_its_disk() -> None:
             trainer.publish(POLICY, lab.root / f"v{version}", anchor=version == 13)
         assert trainer.process.popen
         disk = f"/proc/{trainer.process.popen.pid}/root{trainer.state}"
-        lab.wait("half of the disk is free", 60, lambda: shutil.disk_usage(disk).free > 12 * MIB, every=0.5)
-        assert trainer.holds(POLICY, 13)
+        lab.wait("old patches give way", 60, lambda: shutil.disk_usage(disk).free > 15 * MIB, every=0.5)
+        assert trainer.holds(POLICY, 13) and not trainer.holds(POLICY, 1)
+        assert trainer.holds(POLICY, 12), "a large anchor has pushed out recent patches, although there is room"
 
 
 def the_log_of_a_running_daemon_is_rotated() -> None:

@@ -14,9 +14,9 @@ static int measure(struct gw_job *job, unsigned worker)
 	GW_FS_WAIT(d->env->cfg->host_state);
 
 	(void)worker;
-	d->store_bytes = statvfs(d->env->cfg->host_state, &fs) || !fs.f_blocks
-				 ? 0
-				 : (gw_store_bytes(d->env->store) + (uint64_t)fs.f_bavail * fs.f_frsize) / 3 + 1;
+	d->room_bytes = 0;
+	if (!statvfs(d->env->cfg->host_state, &fs) && fs.f_blocks)
+		d->room_bytes = gw_store_bytes(d->env->store) + (uint64_t)fs.f_bavail * fs.f_frsize;
 	return 0;
 }
 
@@ -27,7 +27,7 @@ static void measured(struct gw_job *job, int err)
 	if (d->env->stopping)
 		return;
 	if (!err)
-		gw_node_limit_space(d->env->node, d->env->cfg->limits_disk ? 0 : d->store_bytes, 0);
+		gw_node_share_disk(d->env->node, d->room_bytes);
 	(void)gw_timer_set(d->env->loop, &d->timer, gw_loop_now_ns(d->env->loop) + MEASURE_NS);
 }
 
