@@ -249,8 +249,24 @@ def removed_runtime_files_come_back() -> None:
         f.serves_the_next_version()
 
 
+def a_mirror_is_swept_only_at_the_start() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab:
+        trainer, objects = lab.add_host("trainer", "eu", publishes=[POLICY]), lab.root / "mirror/objects"
+        trainer.set("publish", mirror=str(objects.parent))
+        lab.start_forwarder()
+        lab.start_first(trainer)
+        of_another_policy = objects / ".a.tmp-1"
+        of_another_policy.touch()
+        trainer.publish(POLICY, write(lab.root / "v0", 0))
+        lab.wait("the mirror has the head", 60, (objects.parent / "heads" / POLICY).exists)
+        assert of_another_policy.exists()
+        trainer.stop()
+        trainer.start()
+        lab.wait("the file is removed", 60, lambda: not of_another_policy.exists())
+
+
 def test() -> None:
-    stories = [a_log_that_nobody_reads_loses_only_lines, removed_runtime_files_come_back]
+    stories = [a_log_that_nobody_reads_loses_only_lines, removed_runtime_files_come_back, a_mirror_is_swept_only_at_the_start]
     try:
         enter_own_mounts()
         stories += [only_the_work_that_needs_a_hung_mount_waits, a_hung_page_fault_holds_up_no_other_policy,

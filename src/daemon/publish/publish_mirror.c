@@ -394,7 +394,6 @@ struct gw_mirror_keeper {
 	/* The job does not touch these. */
 	struct gw_diag failure;
 	uint64_t began_ns, newest;
-	int is_swept;
 	void (*ended)(void *ctx);
 	void *ctx;
 };
@@ -404,13 +403,6 @@ static int work(struct gw_job *job, unsigned worker)
 	struct gw_mirror_keeper *k = (struct gw_mirror_keeper *)(void *)job;
 
 	(void)worker;
-	for (size_t i = 0; !k->is_swept && !k->folder.bucket && i < sizeof folders / sizeof *folders; i++) {
-		char *path = gw_path_join(k->dir, folders[i]);
-
-		(void)(path && gw_publish_sweep(k->folder.fs, path));
-		free(path);
-	}
-	k->is_swept = 1;
 	return gw_mirror_folder_write(&k->folder, k->now.p, k->now.n, &k->why);
 }
 
@@ -485,11 +477,20 @@ struct trial {
 	struct gw_diag why;
 };
 
+/* Once the daemon has gone on without this, a temporary file may belong to an update that is under way. */
 static int try_folder(void *arg)
 {
+	const uint64_t until_ns = gw_clock_mono_ns() + GW_BRIEF_S * 1000000000ull;
 	struct trial *t = arg;
+	const int err = make_folders(&(struct gw_mirror_folder){.fs = t->fs, .dir = t->dir}, &(unsigned){0}, &t->why);
 
-	return make_folders(&(struct gw_mirror_folder){.fs = t->fs, .dir = t->dir}, &(unsigned){0}, &t->why);
+	for (size_t i = 0; !err && i < sizeof folders / sizeof *folders && gw_clock_mono_ns() < until_ns; i++) {
+		char *path = gw_path_join(t->dir, folders[i]);
+
+		(void)(path && gw_publish_sweep(t->fs, path));
+		free(path);
+	}
+	return err;
 }
 
 int gw_mirror_keeper_new(struct gw_mirror_keeper **out, const struct gw_mirror_folder *folder, struct gw_workers *workers,

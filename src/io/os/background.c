@@ -12,8 +12,6 @@
 #include "base/err.h"
 #include "io/os/thread.h"
 
-enum { BRIEF_S = 2 };
-
 static void *repeat(void *arg)
 {
 	const struct gw_periodic *p = arg;
@@ -76,7 +74,7 @@ int gw_call_briefly(int (*call)(void *arg), void *arg, size_t n)
 	b->call = call;
 	memcpy(b->arg, arg, n);
 	(void)clock_gettime(CLOCK_REALTIME, &until);
-	until.tv_sec += BRIEF_S;
+	until.tv_sec += GW_BRIEF_S;
 	err = gw_thread_start(&thread, "gw-probe", call_once, b);
 	if (!err && pthread_timedjoin_np(thread, NULL, &until)) {
 		(void)pthread_detach(thread);
@@ -84,6 +82,7 @@ int gw_call_briefly(int (*call)(void *arg), void *arg, size_t n)
 			return GW_ETIMEOUT; /* NOLINT(clang-analyzer-unix.Malloc): The thread frees it. */
 	}
 	memcpy(arg, b->arg, n);
+	explicit_bzero(b->arg, n); /* It may hold a secret. */
 	err = err ? err : b->result;
 	free(b);
 	return err;

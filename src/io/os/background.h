@@ -18,8 +18,10 @@ int gw_periodic_start(struct gw_periodic *p, const char *name, int every_ms, voi
 /* Waits for a call that is under way. */
 void gw_periodic_stop(struct gw_periodic *p);
 
+enum { GW_BRIEF_S = 2 };
+
 /* For start-up. Calls the function with a copy of the `n` bytes at `arg`, copies them back, and returns its result.
- * After two seconds it returns GW_ETIMEOUT instead, and the call goes on unheeded. */
+ * After GW_BRIEF_S it returns GW_ETIMEOUT instead, and the call goes on unheeded. */
 int gw_call_briefly(int (*call)(void *arg), void *arg, size_t n);
 
 #endif
