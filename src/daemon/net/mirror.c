@@ -121,6 +121,11 @@ static void read_credentials(void *ctx)
 	pthread_mutex_unlock(&m->lock);
 }
 
+static int read_first_credentials(void *s3)
+{
+	return gw_s3_signer_refresh(s3, NULL);
+}
+
 static int take_credentials(void *ctx, struct gw_diag *why)
 {
 	struct gw_mirror *m = ctx;
@@ -149,8 +154,10 @@ static int use_bucket(struct gw_mirror *m, struct gw_http_config *http, char bas
 	http->signer = gw_s3_signer(&m->s3);
 	http->signer.refresh = take_credentials;
 	http->signer.ctx = m;
+	if (gw_call_briefly(read_first_credentials, &m->s3, sizeof m->s3)) /* The first request may precede the thread. */
+		m->credentials_err = gw_diag_set(&m->credentials_why, GW_ECONFIG, "the credentials have not been read yet");
+	m->credentials = m->s3.credentials;
 	m->readers_s3 = m->s3;
-	m->credentials_err = gw_diag_set(&m->credentials_why, GW_ECONFIG, "the credentials have not been read yet");
 	(void)pthread_mutex_init(&m->lock, NULL);
 	return err ? err : gw_periodic_start(&m->reader, "gw-credentials", READ_AGAIN_MS, read_credentials, m);
 }
