@@ -19,6 +19,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "io/os/clock.h"
+#include "io/os/log_queue.h"
 #include "io/os/thread.h"
 
 enum { FRAMES_MAX = 32, REPORT_LIMIT_S = 5 };
@@ -153,6 +154,7 @@ static void report(const char *cause)
 	write_own_line(&e); /* Reading a damaged stack may be fatal. */
 	describe_stack(e.stack, sizeof e.stack);
 	write_own_line(&e);
+	gw_log_queue_drain();
 	GW_LOG(crashed, "cause", e.cause, "release", e.release, "stack", e.stack, NULL);
 	(void)setitimer(ITIMER_REAL, &(struct itimerval){0}, NULL);
 }

@@ -24,9 +24,10 @@
 
 enum { QUEUE_BYTES = 256 << 10, FILE_BYTES = 16 << 20 };
 
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* over the next two lines */
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* over changes to the next three lines */
 static char queue[QUEUE_BYTES];
-static uint64_t queued, written, allowance_ns = ALLOWANCE_NS;
+static _Atomic uint64_t queued, written;
+static uint64_t allowance_ns = ALLOWANCE_NS;
 static pthread_cond_t has_lines = PTHREAD_COND_INITIALIZER, has_written;
 static _Atomic uint64_t dropped;
 static const char *file;
@@ -96,7 +97,8 @@ static void enqueue(const char *line, size_t n)
 		uint64_t waited_ns;
 
 		for (size_t i = 0; i < n; i++)
-			queue[queued++ % QUEUE_BYTES] = line[i];
+			queue[(queued + i) % QUEUE_BYTES] = line[i];
+		queued += n;
 		pthread_cond_signal(&has_lines);
 		waited_ns = await_writer(allowance_ns);
 		allowance_ns -= gw_min_u64(waited_ns, allowance_ns);
@@ -158,9 +160,10 @@ int gw_log_queue_start(const char *path)
 
 void gw_log_queue_drain(void)
 {
-	pthread_mutex_lock(&lock);
-	(void)await_writer(SECOND_NS);
-	pthread_mutex_unlock(&lock);
+	const uint64_t end = queued, until_ns = gw_clock_mono_ns() + SECOND_NS;
+
+	while (written < end && gw_clock_mono_ns() < until_ns)
+		(void)poll(NULL, 0, 1);
 }
 
 uint64_t gw_log_queue_dropped(void)

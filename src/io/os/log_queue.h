@@ -9,7 +9,7 @@
 
 /* If `path` is not NULL, standard error is that file. At 16 MiB it then becomes PATH.1, and a new one begins. */
 int gw_log_queue_start(const char *path);
-/* Waits for the queued lines to be written, for at most a second. */
+/* Waits for the queued lines to be written, for at most a second. A signal handler may call it. */
 void gw_log_queue_drain(void);
 uint64_t gw_log_queue_dropped(void);
 
