@@ -354,10 +354,10 @@ static void apply_config(struct gw_job *job, int err)
 		if (h->core)
 			gw_core_reconfigured(h->core);
 		GW_LOG(config_reloaded, NULL);
-		err = tell_config(h, r->who, 0, &r->why);
+		err = r->who ? tell_config(h, r->who, 0, &r->why) : 0;
 	}
 	(void)gw_notify("READY=1");
-	if (err)
+	if (err && r->who)
 		gw_control_reply(control_of(h), r->who, err, r->why.text[0] ? r->why.text : gw_err_text(err));
 	free(r);
 }
@@ -420,7 +420,8 @@ static _Noreturn void end_without_waiting(const struct host *h)
 
 	gw_crash_close_record();
 	gw_log_queue_drain();
-	for (size_t i = 0; i < sizeof sockets / sizeof *sockets; i++) {
+	/* After a start that failed, they may be another daemon's. */
+	for (size_t i = 0; (h->core || h->alone) && i < sizeof sockets / sizeof *sockets; i++) {
 		(void)snprintf(path, sizeof path, "%s/%s", h->cfg.host_run, sockets[i]);
 		(void)gw_fs_unlink(h->fs, path);
 	}
@@ -607,8 +608,8 @@ int main(int argc, char **argv)
 	check_locking();
 	(void)signal(SIGPIPE, SIG_IGN);
 	confine(&h.cfg);
-	err = gw_log_queue_start(getenv("GODWIT_LOG_FILE"));
 	gw_fs_waits_enable(h.cfg.host_state);
+	err = gw_log_queue_start(getenv("GODWIT_LOG_FILE"));
 	if (!err)
 		err = gw_periodic_start(&h.fs_observer, "gw-fs-observer", GW_FS_WAITS_TICK_MS, observe_file_systems, &h);
 	if (!err)
