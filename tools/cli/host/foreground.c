@@ -11,21 +11,32 @@
 
 enum { POLL_MS = 200 };
 
-/* Copies what the daemon has logged since `*at`. A log that has become shorter is a new one. */
+static void copy_rest(int fd, off_t *at)
+{
+	char text[4096];
+
+	for (ssize_t n; (n = pread(fd, text, sizeof text, *at)) > 0; *at += n)
+		(void)fwrite(text, 1, (size_t)n, stderr);
+}
+
+/* Copies what the daemon has logged since `*at`. The file stays open, so that a rotation loses no lines. */
 static void copy_log(const char *path, off_t *at)
 {
-	int fd = open(path, O_RDONLY | O_CLOEXEC);
-	char text[4096];
-	struct stat st;
-	ssize_t n;
+	static int previous = -1;
+	const int fd = open(path, O_RDONLY | O_CLOEXEC);
+	struct stat st, old;
 
+	if (previous >= 0)
+		copy_rest(previous, at);
 	if (fd < 0)
 		return;
-	if (!fstat(fd, &st) && st.st_size < *at)
+	if (!fstat(fd, &st) &&
+	    (st.st_size < *at || (previous >= 0 && !fstat(previous, &old) && old.st_ino != st.st_ino)))
 		*at = 0;
-	for (; (n = pread(fd, text, sizeof text, *at)) > 0; *at += n)
-		(void)fwrite(text, 1, (size_t)n, stderr);
-	(void)close(fd);
+	if (previous >= 0)
+		(void)close(previous);
+	previous = fd;
+	copy_rest(fd, at);
 }
 
 /* A command that restarts the daemon holds the host's lock until the new one runs. */
