@@ -97,7 +97,8 @@ def a_publisher_leaves_room_on_its_disk() -> None:
         trainer.before = with_mount(f"cd {state}; mount -t tmpfs -o size=36m none {state}; cp -a . {state}; cd /")
         lab.start_first(trainer)
         header = b'{"weight":{"dtype":"U8","shape":[%d],"data_offsets":[0,%d]}}' % (12 * MIB, 12 * MIB)
-        (write(lab.root / "large", 0) / "model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + os.urandom(12 * MIB))
+        large = len(header).to_bytes(8, "little") + header + os.urandom(12 * MIB)
+        (write(lab.root / "large", 0) / "model.safetensors").write_bytes(large)
         trainer.publish("large", lab.root / "large")
         for version in range(14):
             with (write(lab.root / f"v{version}", 0) / "model.safetensors").open("r+b") as weights:
