@@ -42,6 +42,7 @@
 #include "io/os/log_queue.h"
 #include "io/os/notify.h"
 #include "io/os/private.h"
+#include "io/os/socket_file.h"
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
 enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
@@ -420,6 +421,7 @@ static _Noreturn void end_without_waiting(const struct host *h)
 
 	gw_crash_close_record();
 	gw_log_queue_drain();
+	gw_socket_files_give_up();
 	/* After a start that failed, they may be another daemon's. */
 	for (size_t i = 0; (h->core || h->alone) && i < sizeof sockets / sizeof *sockets; i++) {
 		(void)snprintf(path, sizeof path, "%s/%s", h->cfg.host_run, sockets[i]);

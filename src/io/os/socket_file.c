@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <libgen.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -26,6 +27,13 @@ struct gw_socket_file {
 	int epoll_fd; /* An event loop would lose a descriptor whose socket is replaced, so it watches this one. */
 	struct gw_periodic checker;
 };
+
+static atomic_int is_ending;
+
+void gw_socket_files_give_up(void)
+{
+	is_ending = 1;
+}
 
 static int restore_directory(struct gw_socket_file *s, struct gw_diag *why)
 {
@@ -67,7 +75,7 @@ static void check(void *ctx)
 	int err;
 	GW_FS_WAIT(s->path);
 
-	if (!lstat(s->path, &st) || errno != ENOENT)
+	if (!lstat(s->path, &st) || errno != ENOENT || is_ending)
 		return;
 	err = listen_again(s, &why);
 	if (!err)

@@ -13,5 +13,7 @@ int gw_socket_file_keep(struct gw_socket_file **out, int fd);
 int gw_socket_file_watched(const struct gw_socket_file *s, int fd);
 /* Leaves the file in place. */
 void gw_socket_file_free(struct gw_socket_file *s);
+/* For a process that ends without freeing them: no file that is removed from now on comes back. */
+void gw_socket_files_give_up(void);
 
 #endif
