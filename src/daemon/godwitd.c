@@ -42,6 +42,7 @@
 #include "io/os/log_queue.h"
 #include "io/os/notify.h"
 #include "io/os/private.h"
+#include "io/os/socket_file.h"
 
 enum { SECRET_BYTES = 64 * 1024 }; /* all keys, each in pages of its own */
 enum { CONFIG_TEXT_BYTES = 16384 }; /* of ctl_config_text */
@@ -354,10 +355,10 @@ static void apply_config(struct gw_job *job, int err)
 		if (h->core)
 			gw_core_reconfigured(h->core);
 		GW_LOG(config_reloaded, NULL);
-		err = tell_config(h, r->who, 0, &r->why);
+		err = r->who ? tell_config(h, r->who, 0, &r->why) : 0;
 	}
 	(void)gw_notify("READY=1");
-	if (err)
+	if (err && r->who)
 		gw_control_reply(control_of(h), r->who, err, r->why.text[0] ? r->why.text : gw_err_text(err));
 	free(r);
 }
@@ -422,7 +423,9 @@ static _Noreturn void end_without_waiting(const struct host *h)
 
 	gw_crash_close_record();
 	gw_log_queue_drain();
-	for (size_t i = 0; i < sizeof sockets / sizeof *sockets; i++) {
+	gw_socket_files_give_up();
+	/* After a start that failed, they may be another daemon's. */
+	for (size_t i = 0; (h->core || h->alone) && i < sizeof sockets / sizeof *sockets; i++) {
 		(void)snprintf(path, sizeof path, "%s/%s", h->cfg.host_run, sockets[i]);
 		(void)gw_fs_unlink(h->fs, path);
 	}
@@ -609,8 +612,8 @@ int main(int argc, char **argv)
 	check_locking();
 	(void)signal(SIGPIPE, SIG_IGN);
 	confine(&h.cfg);
-	err = gw_log_queue_start(getenv("GODWIT_LOG_FILE"));
 	gw_fs_waits_enable(h.cfg.host_state);
+	err = gw_log_queue_start(getenv("GODWIT_LOG_FILE"));
 	if (!err)
 		err = gw_periodic_start(&h.fs_observer, "gw-fs-observer", GW_FS_WAITS_TICK_MS, observe_file_systems, &h);
 	if (!err)
