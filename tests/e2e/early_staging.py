@@ -82,7 +82,7 @@ class Story(Fleet):
             check(h.log_has("event=early_staging_used", f" version={self.version} "), f"{h.name} staged the patch twice")
 
     def rewind(self):
-        """The trainer resumes from the served version. Its anchor is smaller than the patch on its way and the bridge back."""
+        """The trainer resumes from the served version. Its anchor is cheaper than the patches and the bridge back."""
         return self.lab.tools.json("seed", "publish", str(self.weights(self.version)), "--policy", POLICY, "--rewind",
                                    "--version", str(self.version), "--run", str(self.trainer.sockets))["run"]
 
@@ -155,6 +155,8 @@ def a_rewind_supersedes_the_patch(s):
         s.trainer.kill()
         s.trainer.set("limits", rate="16K")
         s.trainer.start()
+    for more in 2, 3:
+        s.publish(s.weights(s.version + more))
     new_run = s.rewind()
     for h in s.islands:
         s.lab.wait(f"{h.name} drops its lists", 60,

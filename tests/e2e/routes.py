@@ -132,8 +132,10 @@ def missing_and_full_relays(net: Internet) -> None:
 def a_relay_that_nobody_needs(net: Internet) -> None:
     trainer = net.public("10.99.0.9")
     made = trainer.json("up", "--publish", "tiny", "--advertise", "10.99.0.9", "--via", RELAYS[0])
-    pid, name = Host(start_relay(net, RELAYS[0], made), "relay").daemon(), name_of(RELAYS[0])
+    relay = start_relay(net, RELAYS[0], made)
+    pid, name = Host(relay, "relay").daemon(), name_of(RELAYS[0])
     eventually("the relay is known", lambda: name in hosts(trainer))
+    relay.end_supervision("relay")
     os.kill(pid, signal.SIGKILL)
     eventually("the dead relay is named", lambda: reports(trainer, name, "relay"))
     time.sleep(2)  # The trainer's host looks every second.

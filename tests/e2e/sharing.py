@@ -8,6 +8,7 @@ import errno
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -130,7 +131,10 @@ def a_job_moves_to_another_node():
         first = here.json(*PUBLISH)
 
         # A socket cannot be reached from another node.
-        Path(first["run"], "control.sock").unlink()
+        user.end_supervision("trainer")
+        with socket.socket(socket.AF_UNIX) as dead:
+            dead.bind(f"{first['run']}/dead.sock")
+        Path(first["run"], "dead.sock").replace(Path(first["run"], "control.sock"))
         try:
             config = Path(first["config"]).read_bytes()
             said = there.run(*PUBLISH, "--region", "eu", code=1)
