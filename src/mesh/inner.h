@@ -188,6 +188,8 @@ void gw_mesh_borders_tick(struct gw_mesh *m, uint64_t now);
 /* --- probe.c --- */
 /* Anything came from that host. */
 void gw_mesh_heard(struct gw_mesh *m, gw_host from, uint64_t now, struct gw_actions *out);
+/* A member without an address is watched only by the hosts that it has dialled, and these may all have restarted. */
+void gw_mesh_suspect_unwatched(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out);
 void gw_mesh_probe_tick(struct gw_mesh *m, uint64_t now, struct gw_actions *out);
 /* A link came up: errands that waited for it. */
 void gw_mesh_probe_link_up(struct gw_mesh *m, gw_host host, struct gw_actions *out);

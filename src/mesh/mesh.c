@@ -327,6 +327,9 @@ int gw_mesh_step(struct gw_mesh *m, const struct gw_event *ev, struct gw_actions
 	case GW_EV_NOTICE:
 		gw_mesh_notice_taken(m, ev, out);
 		break;
+	case GW_EV_UNANSWERED:
+		gw_mesh_suspect_unwatched(m, ev->host, ev->now_ns, out);
+		break;
 	case GW_EV_MEMBER_OUT:
 		gw_mesh_put_out(m, ev, out);
 		break;

@@ -254,6 +254,19 @@ static void accuse(struct gw_mesh *m, struct gw_mesh_link *l, uint64_t now, stru
 		gw_roster_note(&m->roster, e)->suspicion.since_ns -= GW_MESH_WAITED;
 }
 
+void gw_mesh_suspect_unwatched(struct gw_mesh *m, gw_host host, uint64_t now, struct gw_actions *out)
+{
+	struct gw_roster_entry *e = gw_roster_at(&m->roster, host);
+	struct gw_statement s = {.state = GW_MEMBER_SUSPECT, .by = m->self->record->identity};
+
+	if (!e || e == m->self || e->state != GW_MEMBER_ALIVE || e->link >= 0 || gw_roster_dialable(&m->roster, e) ||
+	    isolated(m, now))
+		return;
+	s.incarnation = e->incarnation;
+	gw_mesh_note(out, GW_LOGGED(member_suspected), host);
+	gw_mesh_apply(m, e, &s, GW_HOST_SELF, 0, now, out);
+}
+
 static void enter(struct gw_mesh *m, struct gw_mesh_link *l, enum probe_phase phase, uint64_t now,
 		  struct gw_actions *out)
 {

@@ -13,7 +13,8 @@
 enum { BY_REGION, EVERYWHERE, ANY_RELEASE, ROUNDS };
 static const uint64_t round_at[ROUNDS] = {0, 600 * MS, 1100 * MS};
 
-enum { KEPT_MAX = 32 << 20, WANTED_MIN = 64, WANTED_MAX = 512 };
+enum { KEPT_MAX = 32 << 20, WANTED_MIN = 64, WANTED_MAX = 512, UNANSWERED_MAX = 64 };
+#define REDIAL_NS (30 * GW_MESH_SECOND)
 
 struct gw_query {
 	uint64_t key;			    /* of the event */
@@ -296,6 +297,20 @@ static void begin(struct gw_node *n, const struct gw_event *ev, struct gw_action
 	gw_health_soon(n, out);
 }
 
+/* Members need time to dial a host that has just started. If many are silent, the query has failed rather than they. */
+static void report_unanswered(struct gw_node *n, const struct gw_query *q, struct gw_actions *out)
+{
+	size_t count = 0;
+
+	for (gw_host h = 0; missing(n, q, &h); h++)
+		count++;
+	if (count > UNANSWERED_MAX || q->began_wall_ns < n->started_wall_ns + REDIAL_NS)
+		return;
+	for (gw_host h = 0; missing(n, q, &h); h++)
+		if (gw_node_tell(n, &(struct gw_event){.kind = GW_EV_UNANSWERED, .host = h}, GW_KEY_NODE))
+			out->err = GW_ENOMEM;
+}
+
 /* One answer a step: two might not fit its arena. */
 static void tick(struct gw_node *n, struct gw_actions *out)
 {
@@ -310,6 +325,7 @@ static void tick(struct gw_node *n, struct gw_actions *out)
 		gw_health_soon(n, out);
 		if (!missing(n, q, &h) || n->now_ns >= q->began_ns + GW_NODE_HEALTH_WAIT) {
 			deliver(n, q, out);
+			report_unanswered(n, q, out);
 			query_free(q);
 			n->queries[i] = NULL;
 			return;

@@ -154,6 +154,7 @@ static unsigned goes_by_kind(const struct gw_event *ev)
 		return message_goes_to(ev->msg->type);
 	case GW_EV_MEMBER_RECORD:
 	case GW_EV_MEMBER_OUT:
+	case GW_EV_UNANSWERED:
 	case GW_EV_NOTICE:
 	case GW_EV_LEAVE:
 		return TO_MESH;

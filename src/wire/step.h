@@ -59,6 +59,7 @@ enum gw_event_kind {
 	                     * GW_HOST_NONE and it comes from the join socket or is this host's own, renewed */
 	GW_EV_NOTICE,       /* raw, host: a notice (trust/notice.h) that was verified and is kept; host GW_HOST_SELF: told here */
 	GW_EV_MEMBER_OUT,   /* identity: revoked, or the root no longer stands for it */
+	GW_EV_UNANSWERED,   /* host: it has not answered a health query */
 	/* from mesh to the others, through the node */
 	GW_EV_MEMBER_UP,    /* host, region, region_name, identity: a member that is alive; also when its region or
 	                     * roles changed, and when it is suspected no longer */

@@ -96,20 +96,28 @@ static int ask_settings(const char *run, int reload, struct gw_config *out, stru
 	return err;
 }
 
-/* A process that has ended stays a zombie in a container without an init, so its id cannot tell that it is gone. */
-int process_state(pid_t pid)
+char *process_stat(pid_t pid, char text[PROCESS_STAT_BYTES])
 {
-	char path[64], text[512] = "";
-	const char *name_end;
+	char path[64], *name_end;
 	int fd;
 
 	(void)snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+	memset(text, 0, PROCESS_STAT_BYTES);
 	fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0)
-		return kill(pid, 0) ? 'Z' : 'R';
-	name_end = read(fd, text, sizeof text - 1) > 0 ? strrchr(text, ')') : NULL;
+		return NULL;
+	name_end = read(fd, text, PROCESS_STAT_BYTES - 1) > 0 ? strrchr(text, ')') : NULL;
 	(void)close(fd);
-	return name_end ? name_end[2] : 'Z';
+	return name_end ? name_end + 2 : NULL;
+}
+
+/* A process that has ended stays a zombie in a container without an init, so its id cannot tell that it is gone. */
+int process_state(pid_t pid)
+{
+	char text[PROCESS_STAT_BYTES];
+	const char *state = process_stat(pid, text);
+
+	return state ? state[0] : kill(pid, 0) ? 'Z' : 'R';
 }
 
 int daemon_signal(struct host *h, pid_t *pid)

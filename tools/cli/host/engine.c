@@ -1,5 +1,6 @@
 #include "tools/cli/host/engine.h"
 
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -133,6 +134,26 @@ int engine_has_ended(struct engine *e, int *status)
 	e->pid = 0;
 	*status = info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;
 	return 1;
+}
+
+/* proc_pid_stat(5) numbers the fields. The second is the name, which may contain spaces. */
+uint64_t engine_ticks(const struct engine *e)
+{
+	enum { GROUP = 5, USER_TIME = 14, SYSTEM_TIME = 15 };
+	DIR *all = opendir("/proc");
+	uint64_t ticks = 0;
+
+	for (const struct dirent *entry; all && (entry = readdir(all));) {
+		char text[PROCESS_STAT_BYTES], *at = process_stat((pid_t)strtol(entry->d_name, NULL, 10), text);
+		uint64_t fields[SYSTEM_TIME + 1] = {0};
+
+		for (int i = 4; at && i <= SYSTEM_TIME; i++)
+			fields[i] = strtoull(at + 1, &at, 10);
+		ticks += fields[GROUP] == (uint64_t)e->pid ? fields[USER_TIME] + fields[SYSTEM_TIME] : 0;
+	}
+	if (all)
+		(void)closedir(all);
+	return ticks;
 }
 
 void engine_kill(struct engine *e)

@@ -31,6 +31,8 @@ int engine_start(struct engine *e);
 /* Returns 1, with the status as a shell reports it, if the engine has ended. Its remaining processes are then killed.
  */
 int engine_has_ended(struct engine *e, int *status);
+/* Returns the processor time of all its processes together, in clock ticks. */
+uint64_t engine_ticks(const struct engine *e);
 void engine_kill(struct engine *e);
 /* Asks the engine to end, and kills it if that takes too long or a second signal comes (ending.h). */
 void engine_stop(struct engine *e);

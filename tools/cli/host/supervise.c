@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "base/stall.h"
 #include "export/startup.h"
 #include "io/os/clock.h"
 #include "tools/cli/host/ending.h"
@@ -59,6 +60,7 @@ struct attempt {
 	int has_attached, has_served;
 	int announced;	    /* It has served through the present daemon. */
 	pid_t announced_by; /* that daemon */
+	struct gw_stall reloading; /* The processor time of an engine is the only sign of life while it reloads. */
 	uint64_t unwell_ns; /* for how long it has had a problem that a restart would cure */
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
@@ -250,13 +252,18 @@ static void compare_files(const struct supervisor *v, struct attempt *t)
 /* --- The engine --- */
 
 /* Returns the engine's problem if a restart would cure it, and how long it may last before that is tried. */
-static const char *find_problem(const struct supervisor *v, const struct attempt *t, uint64_t *patience_ns)
+static const char *find_problem(const struct supervisor *v, struct attempt *t, uint64_t *patience_ns)
 {
 	const struct observation *now = &v->now;
+	const int reloads = !now->is_verified && now->trouble == GW_TROUBLE_RELOADS && v->s->cfg.limits_stall;
 
 	*patience_ns = HUNG_NS;
 	if (!t->has_attached)
 		return NULL;
+	if (gw_stall_observe(&t->reloading, reloads, reloads ? engine_ticks(&v->s->engine) : 0, gw_clock_mono_ns())) {
+		*patience_ns = gw_max_u64(v->s->cfg.limits_stall, DETACHED_NS);
+		return "it should be reloading its weights, but does nothing";
+	}
 	if (!now->is_attached && now->trouble != GW_TROUBLE_RELOADS) {
 		*patience_ns = now->daemon == t->verified_by ? DETACHED_NS : HUNG_NS;
 		return "it has lost a worker, or a worker does not attach to the daemon again";
