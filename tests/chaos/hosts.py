@@ -94,7 +94,7 @@ class Host:
         self.fleet, self.name, self.machine, self.address = fleet, name, machine, address
         self.directory = machine.home / ".local/state/godwit" / name
         self.killed = {}  # The name of each process that the test has killed, by its id.
-        self.is_present = self.has_left = self.expects_restart = False
+        self.is_present = self.has_left = False
         self._cuts, self._link_lock, self._disk_lock = 0, threading.Lock(), threading.RLock()
         (self.directory / "state").mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_bytes},mode=700", "disk", self.directory / "state"], check=True)
@@ -165,12 +165,12 @@ class Host:
 
     def await_complaint(self, is_there):
         """A frozen process must be named by `health`, unless Godwit replaces it first."""
-        self.expects_restart = True
         until(f"`health` names {self.name}, which has a frozen process",
               lambda: any(name.partition("-")[0] == self.name for name in self.fleet.health().troubles) or not is_there() or time.sleep(0.5))
 
     def stuck_daemon(self, _seconds):
         with self.frozen("godwitd") as is_there:
+            self.killed |= self.running("godwitd")  # Its supervisor may do that.
             self.await_complaint(is_there)
 
     @contextlib.contextmanager
@@ -213,7 +213,7 @@ class Host:
         """Describes the processes that have ended although the test did not end them."""
         log = self.directory / "godwitd.log"
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
-        killed = [line for line in lines if "event=was_killed" in line][[*self.killed.values()].count("godwitd") + self.expects_restart:]
+        killed = [line for line in lines if "event=was_killed" in line][[*self.killed.values()].count("godwitd"):]
         return [f"{self.name}: {line}" for line in lines if line in killed or re.search(r"event=crashed|Sanitizer|runtime error:", line)]
 
     def down(self):
@@ -224,7 +224,7 @@ class ServingHost(Host):
     """Its daemon and its engine are kept running by `godwit serve`."""
 
     def __init__(self, fleet, plan: HostPlan, disk_bytes):
-        self.plan, self.serve, self.logs, self.engine_kills = plan, None, [], 0
+        self.plan, self.serve, self.logs, self.engine_kills, self.was_stuck = plan, None, [], 0, False
         super().__init__(fleet, plan.name, *fleet.net.private(has_route="proxy" not in plan.options), disk_bytes)
         source, build = (fleet.released.parent, fleet.released) if "released daemon" in plan.options else (TOP, BUILD)
         self.machine.godwit.write_text(self.machine.godwit.read_text().replace(str(BUILD), str(build)))
@@ -296,6 +296,7 @@ class ServingHost(Host):
 
     def stuck_engine(self, _seconds):
         self.await_line("godwit: serving")
+        self.was_stuck = True  # `serve` may restart it.
         with self.frozen(PYTHON) as is_there:
             self.await_complaint(is_there)
 
@@ -303,7 +304,7 @@ class ServingHost(Host):
         said = [line for log in self.logs for line in log.read_text(errors="replace").splitlines()]
         deaths = [f"{self.name}: {line}" for line in said
                   if "has to be restarted" in line and not (PLANNED_RESTART.search(line) or ENGINE_END.search(line))]
-        del deaths[:self.expects_restart]
+        del deaths[:self.was_stuck]
         if len(lines := [line for line in said if ENGINE_END.search(line)]) > self.engine_kills:
             deaths.append(f"{self.name}: the test has killed {self.engine_kills} engines, but `serve` says {lines}")
         if self.is_present and self.serve.poll() is not None:
