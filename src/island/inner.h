@@ -33,7 +33,7 @@ struct gw_island_engine {
 	uint64_t needs;		   /* with `load`: the first version that patches cannot reach */
 
 	uint8_t load_run[GW_RUN_BYTES];
-	uint64_t load; /* is to be loaded from the checkpoint directory: `needs` or a later version */
+	uint64_t load;	/* is to be loaded from the checkpoint directory: `needs` or a later version */
 	int loads_base; /* `load` is the base, to which the board goes back. */
 
 	uint8_t next_run[GW_RUN_BYTES];

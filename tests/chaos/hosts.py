@@ -165,8 +165,10 @@ class Host:
 
     def await_complaint(self, is_there):
         """A frozen process must be named by `health`, unless Godwit replaces it first."""
-        until(f"`health` names {self.name}, which has a frozen process",
-              lambda: any(name.partition("-")[0] == self.name for name in self.fleet.health().troubles) or not is_there() or time.sleep(0.5))
+        def is_named():
+            return any(name.partition("-")[0] == self.name for name in self.fleet.health().troubles)
+
+        until(f"`health` names {self.name}, which has a frozen process", lambda: is_named() or not is_there() or time.sleep(0.5))
 
     def stuck_daemon(self, _seconds):
         with self.frozen("godwitd") as is_there:
@@ -177,8 +179,8 @@ class Host:
     def limited_link(self, bytes_per_s):
         """It limits what the host receives."""
         def change(verb, *words):
-            subprocess.run(["nsenter", "--net=/proc/1/ns/net", "tc", "qdisc", verb, "dev", f"to{self.address.split('.')[2]}", "root", *words],
-                           check=True)
+            device = f"to{self.address.split('.')[2]}"
+            subprocess.run(["nsenter", "--net=/proc/1/ns/net", "tc", "qdisc", verb, "dev", device, "root", *words], check=True)
 
         change("add", "tbf", "rate", f"{bytes_per_s:.0f}bps", "burst", "4k", "latency", "400ms")
         yield
@@ -214,7 +216,8 @@ class Host:
         log = self.directory / "godwitd.log"
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
         killed = [line for line in lines if "event=was_killed" in line][[*self.killed.values()].count("godwitd"):]
-        return [f"{self.name}: {line}" for line in lines if line in killed or re.search(r"event=crashed|Sanitizer|runtime error:", line)]
+        return [f"{self.name}: {line}" for line in lines
+                if line in killed or re.search(r"event=crashed|Sanitizer|runtime error:", line)]
 
     def down(self):
         self.machine.run("down", "--name", self.name)
@@ -361,7 +364,8 @@ class Fleet:
                           *(["--via", ",".join(relays.values())] if has_relay else self.advertising(trainer.address)))
         publish = {"listen": f"{trainer.address}:{RANKS_PORT}", "secret": self.secret,
                    "compact": "yes" if "compact" in self.options else "no"}
-        trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}), limits={"stall": f"{STALL_S}s"})
+        trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}),
+                          limits={"stall": f"{STALL_S}s"})
         self.token = made["token"]
         for name, address in relays.items():
             self.hosts[name] = Host(self, name, self.net.public(address.split(":")[0]), address)

@@ -58,10 +58,10 @@ struct attempt {
 	int was_without_verdict; /* No earlier engine's verdict is left, so one that comes now is this one's. */
 	pid_t verified_by;	 /* the daemon that has last verified it, or -1 */
 	int has_attached, has_served;
-	int announced;	    /* It has served through the present daemon. */
-	pid_t announced_by; /* that daemon */
+	int announced;		   /* It has served through the present daemon. */
+	pid_t announced_by;	   /* that daemon */
 	struct gw_stall reloading; /* The processor time of an engine is the only sign of life while it reloads. */
-	uint64_t unwell_ns; /* for how long it has had a problem that a restart would cure */
+	uint64_t unwell_ns;	   /* for how long it has had a problem that a restart would cure */
 	char reason[sizeof(struct observation){0}.cause]; /* why it has to be restarted */
 	int is_planned;					  /* The restart is for new files, and is no failure. */
 };
