@@ -298,9 +298,11 @@ START_TEST(control_does_not_wait_behind_bulk)
 	ck_assert_int_eq(gw_net_admit(slow.net, a.keys.curve_pk), 0);
 	link_to(&a, &slow);
 	TURN_UNTIL(loop, linked(&a, &slow));
-	while (!gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block))
-		sent += (unsigned)(gw_loop_turn(loop, 1) == 0);
-	ck_assert_uint_gt(sent, 256);
+	/* The short queue on this side is also full whenever ZeroMQ's thread has not run for a moment. */
+	for (int is_full = 0; !is_full || sent <= 256; (void)gw_loop_turn(loop, 1)) {
+		is_full = gw_peers_send(a.peers, slow.keys.curve_pk, GW_CHANNEL_BULK, block, sizeof block) != 0;
+		sent += !is_full;
+	}
 	ck_assert_int_eq(send_to(&a, &slow, GW_CHANNEL_CONTROL, "now"), 0);
 	turn_for(loop, 300);
 	TURN_UNTIL(own, slow.control_at);
