@@ -2,6 +2,7 @@
 
 #include <assert.h>
 #include <limits.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,7 +23,17 @@ enum { NAME_BYTES = 64 };
 /* A change in place keeps its patch under the name of its result with this suffix, until CURRENT names the result. */
 #define PATCH_SUFFIX ".patch"
 
+/* What the event loop may know of CURRENT while a job changes the directories. */
+struct shown {
+	char name[NAME_BYTES];
+	int is_base;
+	uint64_t since_ns;
+};
+
+static pthread_mutex_t shown_lock = PTHREAD_MUTEX_INITIALIZER;
+
 struct gw_folders {
+	struct shown shown;
 	struct gw_fs *fs;
 	struct gw_versions *versions;
 	struct gw_meter *meter;   /* may be NULL */
@@ -70,6 +81,28 @@ static int stat_entry(const struct gw_folders *f, const char *name, struct gw_st
 
 	free(path);
 	return err;
+}
+
+/* Call this after each change of `current`, `is_base` or the link. */
+static void show(struct gw_folders *f)
+{
+	struct gw_stat st;
+	struct shown now = {.is_base = f->is_base, .since_ns = stat_entry(f, "CURRENT", &st) ? 0 : st.mtime_ns};
+
+	memcpy(now.name, f->current, sizeof now.name);
+	pthread_mutex_lock(&shown_lock);
+	f->shown = now;
+	pthread_mutex_unlock(&shown_lock);
+}
+
+static struct shown shown(const struct gw_folders *f)
+{
+	struct shown now;
+
+	pthread_mutex_lock(&shown_lock);
+	now = f->shown;
+	pthread_mutex_unlock(&shown_lock);
+	return now;
 }
 
 static int is_link(const struct gw_folders *f, const char *name)
@@ -210,6 +243,7 @@ int gw_folders_open(struct gw_folders **out, struct gw_fs *fs, const char *state
 	if (l.current && !f->current[0]) /* An earlier process has stopped in rename_base_link. */
 		(void)remove_entry(f, "CURRENT");
 	f->is_base = f->current[0] && is_link(f, f->current);
+	show(f);
 	fill_in_files(f);
 	*out = f;
 	return 0;
@@ -306,11 +340,12 @@ static int set_current(struct gw_folders *f, const char *name, struct gw_diag *w
 	free(link);
 	if (!err)
 		f->is_base = is_link(f, name);
-	if (err || !strcmp(name, f->current))
-		return err;
-	memcpy(f->before, f->current, sizeof f->before);
-	(void)snprintf(f->current, sizeof f->current, "%s", name);
-	return 0;
+	if (!err && strcmp(name, f->current) != 0) {
+		memcpy(f->before, f->current, sizeof f->before);
+		(void)snprintf(f->current, sizeof f->current, "%s", name);
+	}
+	show(f);
+	return err;
 }
 
 /* Than what is there of the same run. */
@@ -379,17 +414,14 @@ char *gw_folders_place(struct gw_folders *f, const uint8_t run[16], uint64_t ver
 
 int gw_folders_current(const struct gw_folders *f, uint8_t run[16], uint64_t *version)
 {
-	return parse(f->current, run, version);
+	const struct shown now = shown(f);
+
+	return parse(now.name, run, version);
 }
 
 uint64_t gw_folders_current_since_ns(const struct gw_folders *f)
 {
-	char *link = gw_path_join(f->dir, "CURRENT");
-	struct gw_stat st;
-	int err = link ? gw_fs_stat(f->fs, link, &st) : GW_ENOMEM;
-
-	free(link);
-	return err ? 0 : st.mtime_ns;
+	return shown(f).since_ns;
 }
 
 /* Without a base, it changes `next` in place. */
@@ -573,6 +605,7 @@ int gw_folders_finish(struct gw_folders *f, struct gw_pool *pool, struct gw_diag
 	int err = next && path && patch ? 0 : GW_ENOMEM;
 
 	(void)remove_entry(f, "CURRENT");
+	show(f);
 	if (!err && gw_fs_stat(f->fs, path, &st)) {
 		err = apply_file(f, patch, NULL, next, pool, why);
 		if (!err)
@@ -584,6 +617,7 @@ int gw_folders_finish(struct gw_folders *f, struct gw_pool *pool, struct gw_diag
 		f->is_unfinished = 0;
 		if (err)
 			f->current[0] = 0;
+		show(f);
 		(void)gw_fs_list(f->fs, f->dir, remove_one, f);
 	}
 	free(patch);
@@ -681,7 +715,7 @@ int gw_folders_link_base(struct gw_folders *f, const char *base, const uint8_t r
 
 int gw_folders_current_is_base(const struct gw_folders *f)
 {
-	return f->is_base;
+	return shown(f).is_base;
 }
 
 void gw_folders_clear(struct gw_folders *f)
@@ -689,6 +723,7 @@ void gw_folders_clear(struct gw_folders *f)
 	(void)remove_entry(f, "CURRENT");
 	f->current[0] = f->before[0] = 0;
 	f->is_base = f->is_unfinished = 0;
+	show(f);
 	(void)gw_fs_list(f->fs, f->dir, remove_one, f);
 }
 

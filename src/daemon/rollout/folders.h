@@ -11,7 +11,8 @@
  * a newer one is made, but by gw_folders_sweep, when an engine is known to be through; older ones go at once. The tables
  * of all folders that are there are pinned in `versions`, however many versions later an engine starts from one.
  *
- * Not thread-safe, but for gw_folders_path: the caller lets one job at a time make or sweep.
+ * The caller lets one job at a time make or sweep. Meanwhile, other threads may call only gw_folders_path and the
+ * functions gw_folders_current*, which do not touch the disk.
  */
 #ifndef GW_DAEMON_FOLDERS_H
 #define GW_DAEMON_FOLDERS_H
