@@ -169,15 +169,16 @@ static void refuse(struct gw_space *s, uint64_t needed)
 		GW_LOG(disk_too_small, "policy", s->env->cfg->serve_policy, "error", s->refusal, NULL);
 }
 
+static int is_same_object(void *wanted, const struct gw_digest *id)
+{
+	return gw_digest_equal(wanted, id) ? GW_EEXIST : 0;
+}
+
 static int is_stored(const struct gw_space *s, const struct gw_digest *object)
 {
-	uint8_t *manifest;
-	size_t n;
+	struct gw_digest wanted = *object;
 
-	if (gw_store_manifest(s->env->store, object, &manifest, &n))
-		return 0;
-	free(manifest);
-	return 1;
+	return gw_store_list(s->env->store, is_same_object, &wanted) == GW_EEXIST;
 }
 
 static struct gw_board_policy served_policy(const struct gw_space *s)
