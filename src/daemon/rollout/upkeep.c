@@ -17,7 +17,7 @@
 #define LINK_RETRY_NS 1000000000ull
 
 /* A job: makes an anchor's folder and table; brings the folder forward along a trail, to a version that an engine shall load
- * then where `load` says so; or, with neither, removes older folders. */
+ * then where `load` says so; or, with neither, removes older folders or links the base. */
 struct build {
 	struct gw_job job;
 	struct gw_upkeep *upkeep;
@@ -79,33 +79,54 @@ static int has_own_directory(const struct gw_upkeep *u)
 	return gw_folders_current(u->folders, run, &version) && !gw_folders_current_is_base(u->folders);
 }
 
+static int link_work(struct gw_job *job, unsigned worker)
+{
+	struct build *b = (struct build *)(void *)job;
+	const struct gw_upkeep *u = b->upkeep;
+
+	(void)worker;
+	if (u->base.path[0])
+		return gw_folders_link_base(u->folders, u->base.path, u->base.run, u->base.version, &b->why);
+	gw_folders_clear(u->folders);
+	return 0;
+}
+
+static void link_done(struct gw_job *job, int err)
+{
+	struct build *b = (struct build *)(void *)job;
+	struct gw_upkeep *u = b->upkeep;
+	const char *policy = u->env->cfg->serve_policy;
+
+	u->building = NULL;
+	u->base.again_ns = err == GW_ENOSPACE ? gw_loop_now_ns(u->env->loop) + LINK_RETRY_NS : UINT64_MAX;
+	if (!err && u->base.path[0])
+		GW_LOG(checkpoint_ready, GW_LOG_VERSION(policy, u->base.run, u->base.version), NULL);
+	else if (b->why.text[0]) /* A base that is a single file cannot be CURRENT, and that is no fault. */
+		GW_LOG(checkpoint_failed, GW_LOG_VERSION(policy, u->base.run, u->base.version), "error", b->why.text,
+		       NULL);
+	free(b);
+	if (!u->env->stopping)
+		u->hooks.changed(u->hooks.ctx);
+}
+
 void gw_upkeep_use_base(struct gw_upkeep *u, const char *base, const uint8_t run[16], uint64_t version)
 {
-	const uint64_t now_ns = gw_loop_now_ns(u->env->loop);
-	struct gw_diag why = {""};
-	int err;
+	struct build *b;
 
 	if (u->building || (base && !strcmp(base, u->base.path) && version == u->base.version &&
-			    !memcmp(run, u->base.run, sizeof u->base.run) && now_ns < u->base.again_ns))
+			    !memcmp(run, u->base.run, sizeof u->base.run) && gw_loop_now_ns(u->env->loop) < u->base.again_ns))
 		return;
 	(void)snprintf(u->base.path, sizeof u->base.path, "%s", base ? base : "");
 	if (!base && !gw_folders_current_is_base(u->folders))
 		return;
 	cut_trail(u, 0);
-	if (base) {
+	if (base)
 		memcpy(u->base.run, run, sizeof u->base.run);
-		u->base.version = version;
-		err = gw_folders_link_base(u->folders, base, run, version, &why);
-		u->base.again_ns = err == GW_ENOSPACE ? now_ns + LINK_RETRY_NS : UINT64_MAX;
-		if (!err)
-			GW_LOG(checkpoint_ready, GW_LOG_VERSION(u->env->cfg->serve_policy, run, version), NULL);
-		else if (why.text[0]) /* A base that is a single file cannot be CURRENT, and that is no fault. */
-			GW_LOG(checkpoint_failed, GW_LOG_VERSION(u->env->cfg->serve_policy, run, version), "error",
-			       why.text, NULL);
-	} else {
-		gw_folders_clear(u->folders);
-	}
-	u->hooks.changed(u->hooks.ctx);
+	u->base.version = version;
+	u->base.again_ns = 0;
+	b = calloc(1, sizeof *b);
+	if (b && submit(u, b, link_work, link_done))
+		free(b);
 }
 
 /* --- anchors --- */
