@@ -21,6 +21,7 @@
 #include "base/utf8.h"
 #include "config/keys.h"
 #include "daemon/alone.h"
+#include "daemon/common/bounded.h"
 #include "daemon/confine.h"
 #include "daemon/control/control.h"
 #include "daemon/core.h"
@@ -618,6 +619,8 @@ int main(int argc, char **argv)
 		err = gw_periodic_start(&h.fs_observer, "gw-fs-observer", GW_FS_WAITS_TICK_MS, observe_file_systems, &h);
 	if (!err)
 		err = start(&h, &why);
+	if (!err)
+		err = gw_bounded_begin();
 	if (err) {
 		GW_LOG(start_failed, "error", why.text[0] ? why.text : gw_err_text(err), NULL);
 	} else {
@@ -639,6 +642,7 @@ int main(int argc, char **argv)
 	}
 	h.exit_code = err > 0 ? 1 : gw_err_exit_code(err); /* a part that stopped the loop said why */
 	h.has_stopped_serving = 1;
+	gw_bounded_end();
 	gw_workers_free(h.config_reader);
 	gw_monitor_free(h.monitor);
 	gw_core_stop(h.core);

@@ -28,7 +28,8 @@ from mesh import Host, Lab  # noqa: E402
 
 POLICY = "tiny"
 # Every other thread counts as one that serves.
-MAY_WAIT = {"gw-worker", "gw-pool", "gw-token", "gw-credentials", "gw-socket", "gw-log", "gw-fs-observer", "gw-probe", "claim"}
+MAY_WAIT = {"gw-worker", "gw-pool", "gw-token", "gw-credentials", "gw-socket", "gw-log", "gw-fs-observer", "gw-probe", "gw-state",
+            "claim"}
 # What serving threads still touch once the daemon is ready, all in its own state directory. Only remove entries.
 STILL_TOUCHED = {
     "godwitd": r"""

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/num.h"
+#include "daemon/common/bounded.h"
 #include "daemon/monitor/monitored.h"
 #include "daemon/publish/publishers.h"
 #include "daemon/state/identity.h"
@@ -18,6 +19,7 @@
 #include "daemon/rollout/service.h"
 #include "daemon/common/tally.h"
 #include "io/os/clock.h"
+#include "io/os/fs_waits.h"
 #include "io/os/log_queue.h"
 #include "io/zmq/peers.h"
 
@@ -48,16 +50,30 @@ static void process(struct gw_fs *fs, struct gw_scrape *s)
 	gw_fs_close(fs, statm);
 }
 
+struct disk_size {
+	const char *path;
+	struct statvfs v;
+};
+
+static int measure_disk(void *arg, struct gw_diag *why)
+{
+	struct disk_size *d = arg;
+	GW_FS_WAIT(d->path);
+
+	(void)why;
+	return statvfs(d->path, &d->v) ? GW_EIO : 0;
+}
+
 static void disk(const struct gw_monitored *host, struct gw_scrape *s)
 {
-	struct statvfs v;
+	struct disk_size d = {.path = host->env->cfg->host_state};
 
 	plain(s, GW_M_godwit_store_bytes, gw_store_bytes(host->env->store));
 	plain(s, GW_M_godwit_store_objects, gw_store_count(host->env->store));
-	if (statvfs(host->env->cfg->host_state, &v))
+	if (gw_bounded_call(measure_disk, &d, sizeof d, NULL))
 		return;
-	plain(s, GW_M_godwit_disk_size_bytes, (uint64_t)v.f_blocks * v.f_frsize);
-	plain(s, GW_M_godwit_disk_available_bytes, (uint64_t)v.f_bavail * v.f_frsize);
+	plain(s, GW_M_godwit_disk_size_bytes, (uint64_t)d.v.f_blocks * d.v.f_frsize);
+	plain(s, GW_M_godwit_disk_available_bytes, (uint64_t)d.v.f_bavail * d.v.f_frsize);
 }
 
 /* --- trust --- */
