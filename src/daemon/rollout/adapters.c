@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "board/board.h"
+#include "daemon/common/bounded.h"
 #include "daemon/gate/adapters_engine.h"
 #include "daemon/rollout/held.h"
 #include "patch/disk/disk.h"
@@ -17,7 +18,7 @@
 
 #define TICK_NS 100000000ull
 #define RETRY_NS 10000000000ull
-enum { SWEEP_TICKS = 10, DIR_MAX = 900 };
+enum { SWEEP_TICKS = 10, DIR_MAX = 900, NAMES_BYTES = 16384 };
 
 struct listed {
 	struct gw_adapter is[GW_HEAD_ADAPTERS_MAX];
@@ -156,16 +157,51 @@ static void unpack(struct gw_adapters *a, const struct gw_head *h, uint32_t i)
 	submit(a, it->label);
 }
 
-static int sweep(void *ctx, const char *name)
+/* Names that do not fit are found by a later sweep. */
+struct listing {
+	struct gw_fs *fs;
+	size_t n;
+	char dir[DIR_MAX], names[NAMES_BYTES];
+};
+
+static int note_name(void *ctx, const char *name)
 {
-	struct gw_adapters *a = ctx;
+	struct listing *l = ctx;
+	const size_t n = strlen(name) + 1;
+
+	if (n > sizeof l->names - l->n)
+		return GW_ELIMIT;
+	memcpy(l->names + l->n, name, n);
+	l->n += n;
+	return 0;
+}
+
+static int list_names(void *arg, struct gw_diag *why)
+{
+	struct listing *l = arg;
+
+	(void)why;
+	return gw_fs_list(l->fs, l->dir, note_name, l);
+}
+
+static void remove_unused(struct gw_adapters *a, const char *name)
+{
 	int used = place_of(&a->listed, name) < a->listed.n;
 
 	for (uint32_t i = 0; !used && i < a->engine_count; i++)
 		used = gw_adapter_engine_uses(a->engines[i], name);
 	if (!used)
 		submit(a, name);
-	return a->busy;
+}
+
+static void sweep(struct gw_adapters *a)
+{
+	struct listing l = {.fs = a->env->fs};
+
+	memcpy(l.dir, a->dir, sizeof l.dir);
+	(void)gw_bounded_call(list_names, &l, sizeof l, NULL);
+	for (size_t at = 0; at < l.n && !a->busy; at += strlen(l.names + at) + 1)
+		remove_unused(a, l.names + at);
 }
 
 /* --- following the head --- */
@@ -206,7 +242,7 @@ static void tick(void *ctx)
 	for (uint32_t i = 0; i < a->engine_count; i++)
 		gw_adapter_engine_offer(a->engines[i], a->listed.is, a->listed.n);
 	if (!a->busy && a->turn++ % SWEEP_TICKS == 0)
-		(void)gw_fs_list(a->env->fs, a->dir, sweep, a);
+		sweep(a);
 	for (uint32_t i = 0; !a->busy && i < a->listed.n; i++)
 		if (!a->listed.is[i].ready && now >= a->listed.retry_ns[i])
 			unpack(a, h, i);
