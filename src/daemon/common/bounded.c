@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/publish.h"
 #include "io/os/thread.h"
 
 /* Each call that is too slow doubles the wait for a while, so that a disk that is merely slow still gets work done. */
@@ -114,4 +115,48 @@ int gw_bounded_call(int (*call)(void *arg, struct gw_diag *why), void *arg, size
 		return gw_diag_set(why, GW_EAGAIN, "the state directory does not answer");
 	memcpy(arg, turn.arg, n);
 	return turn.why.text[0] ? gw_diag_set(why, turn.err, "%s", turn.why.text) : turn.err;
+}
+
+struct writing {
+	struct gw_fs *fs;
+	struct gw_store *store; /* NULL unless a slot is written */
+	size_t n;
+	char bytes[]; /* the contents, and then the path or the slot's name */
+};
+
+static int write_now(void *arg, struct gw_diag *why)
+{
+	const struct writing *w = arg;
+	const char *name = w->bytes + w->n;
+
+	return w->store ? gw_store_put(w->store, name, w->bytes, w->n, why)
+			: gw_publish_bytes(w->fs, name, GW_PUBLISH_REPLACE, w->bytes, w->n, why);
+}
+
+static int write_copy(struct gw_fs *fs, struct gw_store *store, const char *name, const void *p, size_t n,
+		      struct gw_diag *why)
+{
+	const size_t name_bytes = strlen(name) + 1, size = sizeof(struct writing) + n + name_bytes;
+	struct writing *w = malloc(size);
+	int err;
+
+	if (!w)
+		return GW_ENOMEM;
+	*w = (struct writing){fs, store, n};
+	if (w->n)
+		memcpy(w->bytes, p, w->n);
+	memcpy(w->bytes + w->n, name, name_bytes);
+	err = gw_bounded_call(write_now, w, size, why);
+	free(w);
+	return err;
+}
+
+int gw_bounded_write(struct gw_fs *fs, const char *path, const void *p, size_t n, struct gw_diag *why)
+{
+	return write_copy(fs, NULL, path, p, n, why);
+}
+
+int gw_bounded_put(struct gw_store *store, const char *name, const void *p, size_t n, struct gw_diag *why)
+{
+	return write_copy(NULL, store, name, p, n, why);
 }

@@ -20,5 +20,9 @@ void gw_bounded_end(void);
 
 /* Calls the function with a copy of the `n` bytes at `arg`, and copies them back if it returns in time. */
 int gw_bounded_call(int (*call)(void *arg, struct gw_diag *why), void *arg, size_t n, struct gw_diag *why);
+/* Replaces a file durably, as gw_publish_bytes does. */
+int gw_bounded_write(struct gw_fs *fs, const char *path, const void *p, size_t n, struct gw_diag *why);
+/* The same as gw_store_put. */
+int gw_bounded_put(struct gw_store *store, const char *name, const void *p, size_t n, struct gw_diag *why);
 
 #endif

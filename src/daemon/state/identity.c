@@ -7,6 +7,7 @@
 #include "base/num.h"
 #include "base/publish.h"
 #include "base/refusal.h"
+#include "daemon/common/bounded.h"
 #include "io/os/claim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
@@ -690,7 +691,7 @@ int gw_identity_save_members(struct gw_fs *fs, const struct gw_config *c, const 
 	}
 	err = path ? w.err : GW_ENOMEM;
 	if (!err)
-		err = gw_publish_bytes(fs, path, GW_PUBLISH_REPLACE, w.p, w.n, why);
+		err = gw_bounded_write(fs, path, w.p, w.n, why);
 	gw_wr_free(&w);
 	free(path);
 	return err;

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "daemon/common/bounded.h"
 #include "daemon/common/env.h"
 #include "daemon/state/identity.h"
 
@@ -62,10 +63,9 @@ static int keep_these(struct gw_members *m, const struct gw_bytes *v, size_t n, 
 		return 0;
 	if (!err)
 		err = gw_identity_save_members(m->env->fs, m->env->cfg, v, n, why);
-	if (!err)
-		m->file = all;
+	m->file = err ? (struct gw_digest){0} : all; /* A write that has failed may still reach the disk. */
 	if (!err && n > LONG_FILE) /* where this fails, the next start takes longer */
-		(void)gw_store_put(m->env->store, "members", all.b, sizeof all.b, NULL);
+		(void)gw_bounded_put(m->env->store, "members", all.b, sizeof all.b, NULL);
 	return err;
 }
 
