@@ -258,12 +258,13 @@ static void report_file_system(const struct gw_env *env)
 
 void gw_rollout_report(struct gw_rollout *i)
 {
+	const int disk_err = gw_slots_error(i->cfg.slots);
 	char wait[GW_NODE_WAIT_TEXT_BYTES];
 
 	gw_rollout_describe_wait(i, wait, sizeof wait);
 	gw_node_report_wait(i->env->node, wait);
 	report_file_system(i->env);
-	gw_node_report_disk(i->env->node, gw_slots_error(i->cfg.slots));
+	gw_node_report_disk(i->env->node, disk_err == GW_EAGAIN ? 0 : disk_err); /* A hang is reported above. */
 	if (i->env->cfg->serve_policy[0])
 		report_served(i);
 	if (i->cfg.island_pool)

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "daemon/common/bounded.h"
 
 #define RETRY_NS 1000000000ull
 
@@ -38,7 +39,7 @@ static void try_again(void *ctx)
 	struct gw_slots *s = ctx;
 
 	for (struct gw_slot **at = &s->late; *at;) {
-		if (gw_store_put(s->store, (*at)->name, (*at)->value, (*at)->n, NULL)) {
+		if (gw_bounded_put(s->store, (*at)->name, (*at)->value, (*at)->n, NULL)) {
 			at = &(*at)->next;
 			continue;
 		}
@@ -86,7 +87,7 @@ static int keep(struct gw_slots *s, const char *name, struct gw_bytes data)
 int gw_slots_put(struct gw_slots *s, const char *name, struct gw_bytes data)
 {
 	struct gw_diag why = {""};
-	int err = gw_store_put(s->store, name, data.p, data.n, &why);
+	int err = gw_bounded_put(s->store, name, data.p, data.n, &why);
 
 	if (!err) {
 		remove_late(find_late(s, name));

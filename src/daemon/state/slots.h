@@ -1,7 +1,8 @@
 /*
- * The slots that the node's machines persist. A value that the disk refuses is kept and tried again every second,
- * the newest of each slot; until it is durable, whoever relies on it asks gw_slots_late and waits. While the disk is
- * full each of these tries tells the node so. On the loop's thread.
+ * The slots that the node's machines persist. A value that the disk refuses, or does not take in time (GW_EAGAIN), is
+ * kept and tried again every second, the newest of each slot; until it is durable, whoever relies on it asks
+ * gw_slots_late and waits. While the disk is full each of these tries tells the node so.
+ * On the loop's thread.
  */
 #ifndef GW_DAEMON_SLOTS_H
 #define GW_DAEMON_SLOTS_H
