@@ -6,6 +6,7 @@
 #include <time.h>
 
 #include "base/publish.h"
+#include "io/os/claim.h"
 #include "io/os/thread.h"
 
 /* Each call that is too slow doubles the wait for a while, so that a disk that is merely slow still gets work done. */
@@ -159,4 +160,15 @@ int gw_bounded_write(struct gw_fs *fs, const char *path, const void *p, size_t n
 int gw_bounded_put(struct gw_store *store, const char *name, const void *p, size_t n, struct gw_diag *why)
 {
 	return write_copy(NULL, store, name, p, n, why);
+}
+
+static int confirm_now(void *unused, struct gw_diag *why)
+{
+	(void)unused;
+	return gw_claim_confirm(why);
+}
+
+int gw_bounded_confirm(struct gw_diag *why)
+{
+	return gw_bounded_call(confirm_now, &(char){0}, 1, why);
 }

@@ -24,5 +24,7 @@ int gw_bounded_call(int (*call)(void *arg, struct gw_diag *why), void *arg, size
 int gw_bounded_write(struct gw_fs *fs, const char *path, const void *p, size_t n, struct gw_diag *why);
 /* The same as gw_store_put. */
 int gw_bounded_put(struct gw_store *store, const char *name, const void *p, size_t n, struct gw_diag *why);
+/* The same as gw_claim_confirm. */
+int gw_bounded_confirm(struct gw_diag *why);
 
 #endif

@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "base/publish.h"
 #include "base/utf8.h"
+#include "daemon/common/bounded.h"
 #include "daemon/publish/publish_anchor.h"
 #include "daemon/publish/publish_inside.h"
 #include "daemon/publish/recognise.h"
@@ -17,6 +18,7 @@
 /* The head's sequence is made durable in strides, ahead of use: a renewal every few seconds costs no sync. */
 enum { SEQUENCE_STRIDE = 1024 };
 
+#define RENEW_RETRY_NS 1000000000ull
 #define BASE_KEPT_NS 3600000000000ull /* after its last use */
 
 struct task {
@@ -117,6 +119,11 @@ void gw_publisher_renew(void *ctx)
 {
 	struct gw_publisher *p = ctx;
 
+	/* Signing and recording would wait for as long as the state directory hangs. */
+	if (gw_bounded_confirm(NULL) == GW_EAGAIN) {
+		(void)gw_timer_set(p->cfg.loop, &p->renew, gw_loop_now_ns(p->cfg.loop) + RENEW_RETRY_NS);
+		return;
+	}
 	gw_publisher_retire(p);
 	announce(p);
 	gw_publisher_changed(p);
