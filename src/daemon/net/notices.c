@@ -5,11 +5,11 @@
 
 #include "base/log.h"
 #include "base/num.h"
+#include "daemon/common/bounded.h"
 #include "daemon/common/env.h"
 #include "daemon/net/links.h"
 #include "daemon/net/verify.h"
 #include "daemon/state/identity.h"
-#include "io/os/claim.h"
 #include "io/os/clock.h"
 
 #define REVIEW_NS 200000000ull
@@ -128,7 +128,7 @@ static int renew_one(struct gw_told *t, const struct gw_member_record *r, const 
 	d.expires_ns = now + (r->expires_ns - s->issued_ns);
 	d.join_until_ns = gw_min_u64(now + JOIN_NS, d.expires_ns);
 	gw_wr_init(&w, GW_DELEGATION_MAX);
-	err = gw_claim_confirm(NULL);
+	err = gw_bounded_confirm(NULL);
 	if (!err)
 		err = gw_delegation_sign(&d, t->admission->sk, &w, NULL);
 	if (!err)

@@ -8,7 +8,6 @@
 #include "base/publish.h"
 #include "base/refusal.h"
 #include "daemon/common/bounded.h"
-#include "io/os/claim.h"
 #include "io/os/clock.h"
 #include "io/os/fs_os.h"
 #include "io/zmq/join.h"
@@ -210,7 +209,7 @@ int gw_identity_save_notices(struct gw_fs *fs, const struct gw_config *c, const 
 	gw_wr_init(&w, GW_NOTICES_BYTES_MAX);
 	err = gw_notices_write(s, &w);
 	if (!err)
-		err = path ? gw_publish_bytes(fs, path, GW_PUBLISH_REPLACE, w.p, w.n, why) : GW_ENOMEM;
+		err = path ? gw_bounded_write(fs, path, w.p, w.n, why) : GW_ENOMEM;
 	gw_wr_free(&w);
 	free(path);
 	return err;
@@ -245,7 +244,7 @@ static int load_notices(struct gw_notices *s, struct gw_fs *fs, const struct gw_
 static int store_member(struct gw_fs *fs, const struct gw_config *c, const void *p, size_t n, struct gw_diag *why)
 {
 	char *path = place(c, c->trust_certificate, "member");
-	int err = path ? gw_publish_bytes(fs, path, GW_PUBLISH_REPLACE, p, n, why) : GW_ENOMEM;
+	int err = path ? gw_bounded_write(fs, path, p, n, why) : GW_ENOMEM;
 
 	free(path);
 	return err;
@@ -286,7 +285,7 @@ int gw_identity_refresh(struct gw_identity *id, struct gw_fs *fs, const struct g
 		return 0;
 	want.stamp_ns = gw_max_u64(next_stamp(id), above_ns + 1);
 	gw_wr_init(&w, GW_MEMBER_MAX);
-	err = gw_claim_confirm(why);
+	err = gw_bounded_confirm(why);
 	if (!err)
 		err = gw_member_renew(&want, id->member_bytes, id->member_n, id->key->sk, &w, why);
 	if (!err)
@@ -304,7 +303,7 @@ int gw_identity_renew(struct gw_identity *id, struct gw_fs *fs, const struct gw_
 
 	if (d->expires_ns <= id->member.expires_ns)
 		return GW_EEXIST;
-	err = gw_claim_confirm(why);
+	err = gw_bounded_confirm(why);
 	if (err)
 		return err;
 	want.delegation = *d;
