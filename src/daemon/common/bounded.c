@@ -115,7 +115,9 @@ int gw_bounded_call(int (*call)(void *arg, struct gw_diag *why), void *arg, size
 	if (!has_ended)
 		return gw_diag_set(why, GW_EAGAIN, "the state directory does not answer");
 	memcpy(arg, turn.arg, n);
-	return turn.why.text[0] ? gw_diag_set(why, turn.err, "%s", turn.why.text) : turn.err;
+	if (why && !why->text[0])
+		*why = turn.why;
+	return turn.err;
 }
 
 struct writing {
