@@ -32,16 +32,16 @@ MAY_WAIT = {"gw-worker", "gw-pool", "gw-token", "gw-credentials", "gw-socket", "
             "claim"}
 # What serving threads still touch once the daemon is ready, all in its own state directory. Only remove entries.
 STILL_TOUCHED = {
-    "godwitd": r"""
-        (\.?members[^/]*)?                 # the list of members, and the size of the disk for the metrics
-        | slots(/.*)? | claim(/.*)?        # what must be durable or confirmed before a message or a signature leaves
-        | objects/.*                       # mapping objects, and reading their manifests
-        | checkpoints/[^/]+(/[^/]+)?       # the link CURRENT, and the link to a base
-        | publish/[^/]+/[^/]+              # moving aside a base that is no longer used
-    """,
+    "godwitd": r"objects/[^/]+/data",  # mapping a file that is already open
     "gw-lane-in": r"objects/.*",
     "gw-lane-out": r"objects/.*",
 }
+# The same for the event loop of a trainer's host, between two jobs of a publication.
+TOUCHED_TO_PUBLISH = r"""
+    slots(/\.?(publish|sources|bridges)[^/]*)? | claim/.*  # its records, and the claim before the head is signed
+    | objects/[^/]+/manifest
+    | publish/[^/]+/[^/]+                                  # moving aside a base that is no longer used
+"""
 
 
 def troubles(asked: Host) -> dict[str, tuple[str, str]]:
@@ -72,6 +72,8 @@ class Fleet(Pooled):
         self.island, self.user = self.add("island", "eu"), lab.root / "user"
         for name in "root", "mirror", "cache/models--a--b/snapshots/c":
             (self.user / name).mkdir(parents=True)
+        self.island.state.mkdir(0o700, parents=True, exist_ok=True)
+        (self.island.state / "adapters").mkdir()  # It is then swept every second.
         self.trainer.set("pool", root=str(self.user / "root"), allow="127.0.0.0/8",
                          token_file=secret(self.user / "secrets/token", "a-token-for-the-pool"))
         self.island.set("gate", engine_key_file=secret(self.user / "secrets/key", "a-key"))
@@ -130,6 +132,37 @@ def only_the_work_that_needs_a_hung_mount_waits() -> None:
             f.serves_the_next_version()
             f.trainer.stop()
         assert not list(f.trainer.sockets.iterdir())
+
+
+def a_host_goes_on_serving_while_its_state_directory_hangs() -> None:
+    with Lab(BUILD, ["eu"], [POLICY], KEEP) as lab, ThreadPoolExecutor(1) as background:
+        f = Fleet(lab)
+        monitors = {h: free_port() for h in (f.trainer, f.island)}
+        for h, port in monitors.items():
+            h.set("monitor", listen=f"127.0.0.1:{port}")
+        f.trainer.set("publish", head_renew="500ms")
+        f.run()
+
+        def served(least: int) -> int:
+            reply = ask(f.port, body_of("id=1"), f"min={least}, wait=30000ms")
+            assert reply.status == 200, reply
+            return reply.stamp()[0]
+
+        for h, peer in (f.island, f.trainer), (f.trainer, f.island):
+            old = served(f.version)
+            with hung(h.state):
+                await_named(h, h.state)
+                publication = background.submit(f.publish)
+                if h is f.island:
+                    publication.result()
+                    lab.wait("the head is not durable", 60, lambda: f.island.log_has("state_not_durable"))
+                assert ask(monitors[h], path="/metrics", method="GET").status == 200 and h.status()
+                lab.wait("its peer hears why", 60, lambda h=h, peer=peer: troubles(peer).get(h.name, ("",))[0] == "file_system")
+                f.wait_ready(1)
+                assert served(old) == old
+            publication.result()
+            assert served(old + 1) == old + 1
+            lab.wait("health is content", 60, lambda h=h: not troubles(h), every=0.5)
 
 
 def a_hung_page_fault_holds_up_no_other_policy() -> None:
@@ -203,9 +236,11 @@ def serving_threads_touch_only_the_listed_files() -> None:
         for h in f.trainer, f.island:
             touched = touched_files(h)
             assert any(thread == "gw-token" and "secrets" in path for thread, path in touched), touched
-            wrong = {(thread, path) for thread, path in touched if thread not in MAY_WAIT and not (
-                thread in STILL_TOUCHED and re.fullmatch(rf"{h.state}(/|$)({STILL_TOUCHED[thread]})", path, re.VERBOSE))}
+            allowed = [*STILL_TOUCHED.items(), *([("godwitd", TOUCHED_TO_PUBLISH)] if h is f.trainer else [])]
+            wrong = {(thread, path) for thread, path in touched if thread not in MAY_WAIT and not any(
+                thread == name and re.fullmatch(rf"{h.state}/({files})", path, re.VERBOSE) for name, files in allowed)}
             assert not wrong, (h.name, sorted(wrong))
+        assert ("gw-state", f"{f.island.state}/adapters") in touched_files(f.island)
         assert "TCP_USER_TIMEOUT, [600000]" in (f.trainer.dir / "trace").read_text()
 
 
@@ -271,6 +306,7 @@ def test() -> None:
     try:
         enter_own_mounts()
         stories += [only_the_work_that_needs_a_hung_mount_waits, a_hung_page_fault_holds_up_no_other_policy,
+                    a_host_goes_on_serving_while_its_state_directory_hangs,
                     a_host_starts_while_its_cache_or_its_base_hangs, serving_threads_touch_only_the_listed_files]
     except NoMounts as e:  # Only root can trace a daemon, too.
         print(f"NOT RUN: hung mounts and the trace of file calls, because: {e}")

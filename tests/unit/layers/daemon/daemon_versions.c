@@ -1,8 +1,10 @@
 /* Tables of versions, the folders that engines start from, slots that the disk refuses, and the lock. */
+#include <semaphore.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "daemon.h"
+#include "daemon/common/bounded.h"
 #include "daemon/rollout/folders.h"
 #include "daemon/state/slots.h"
 #include "daemon/attach/versions.h"
@@ -420,6 +422,46 @@ START_TEST(a_slot_is_written_again_until_it_is_durable)
 }
 END_TEST
 
+static sem_t disk_answers;
+
+static int hanging_rename(struct gw_fs *fs, const char *from, const char *to)
+{
+	while (sem_wait(&disk_answers))
+		continue;
+	(void)sem_post(&disk_answers);
+	return gw_fs_os()->ops->rename(fs, from, to);
+}
+
+START_TEST(a_write_that_hung_does_not_replace_a_newer_value)
+{
+	struct gw_store *store;
+	struct gw_slots slots;
+	uint8_t *p;
+	size_t n;
+
+	shaky_ops = *gw_fs_os()->ops;
+	shaky_ops.rename = hanging_rename;
+	ck_assert_int_eq(sem_init(&disk_answers, 0, 0), 0);
+	ck_assert_int_eq(gw_store_open(&store, &shaky, world_path(&w, "shaky"), 0, NULL), 0);
+	gw_slots_init(&slots, store, w.loop, world_sink(&w));
+	ck_assert_int_eq(gw_bounded_begin(), 0);
+	ck_assert_int_eq(gw_slots_put(&slots, "board", bytes_of("old")), GW_EAGAIN);
+	ck_assert_int_eq(gw_slots_put(&slots, "board", bytes_of("new")), GW_EAGAIN);
+	ck_assert_int_eq(gw_bounded_confirm(NULL), GW_EAGAIN);
+	ck_assert(gw_slots_late(&slots, "board"));
+	ck_assert_int_eq(sem_post(&disk_answers), 0);
+	while (gw_slots_late(&slots, "board"))
+		ck_assert_int_eq(gw_loop_turn(w.loop, 100), 0);
+	gw_bounded_end();
+	ck_assert_int_eq(gw_store_get(store, "board", &p, &n, NULL), 0);
+	ck_assert_uint_eq(n, 3);
+	ck_assert_mem_eq(p, "new", 3);
+	free(p);
+	gw_slots_end(&slots);
+	gw_store_free(store);
+}
+END_TEST
+
 START_TEST(any_number_of_slots_can_wait_for_the_disk)
 {
 	enum { SLOTS = 40 };
@@ -495,6 +537,7 @@ TCase *daemon_versions_tests(void)
 	tcase_add_test(t, another_run_has_folders_of_its_own);
 	tcase_add_test(t, strange_files_do_no_harm);
 	tcase_add_test(t, a_slot_is_written_again_until_it_is_durable);
+	tcase_add_test(t, a_write_that_hung_does_not_replace_a_newer_value);
 	tcase_add_test(t, any_number_of_slots_can_wait_for_the_disk);
 	tcase_add_test(t, a_state_folder_has_one_process);
 	return t;
