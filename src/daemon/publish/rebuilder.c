@@ -1,13 +1,11 @@
 #include "daemon/publish/rebuilder.h"
 
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
 #include "base/publish.h"
-#include "daemon/common/bounded.h"
 #include "daemon/publish/shortcuts.h"
 
 /* The directory for the work that starts from one anchor. Its name is never used again, so it can be removed at
@@ -77,28 +75,7 @@ void gw_rebuilder_dropped(struct gw_rebuilder *r, const struct gw_digest *object
 		place_free(p);
 }
 
-struct new_directory {
-	struct gw_fs *fs;
-	char path[PATH_MAX];
-};
-
-static int mkdir_now(void *arg, struct gw_diag *why)
-{
-	const struct new_directory *d = arg;
-
-	(void)why;
-	return gw_fs_mkdir(d->fs, d->path);
-}
-
-static int make_directory(struct gw_fs *fs, const char *path)
-{
-	struct new_directory d = {.fs = fs};
-
-	if (snprintf(d.path, sizeof d.path, "%s", path) >= (int)sizeof d.path)
-		return GW_ELIMIT;
-	return gw_bounded_call(mkdir_now, &d, sizeof d, NULL);
-}
-
+/* The job that uses the directory creates it. */
 static int place_make(struct gw_rebuilder *r, const struct gw_digest *anchor, struct place **out)
 {
 	struct gw_fs *fs = r->env->fs;
@@ -110,9 +87,7 @@ static int place_make(struct gw_rebuilder *r, const struct gw_digest *anchor, st
 		return GW_ENOMEM;
 	(void)snprintf(name, sizeof name, "%llx", (unsigned long long)gw_fs_nonce(fs));
 	*p = (struct place){.fs = fs, .anchor = *anchor, .path = gw_path_join(r->dir, name)};
-	err = p->path ? make_directory(fs, r->dir) : GW_ENOMEM;
-	if (!err || err == GW_EEXIST)
-		err = make_directory(fs, p->path);
+	err = p->path ? 0 : GW_ENOMEM;
 	if (err)
 		place_free(p);
 	else

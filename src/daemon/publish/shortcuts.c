@@ -82,6 +82,17 @@ static int make_anchor(struct gw_shortcut_order *o, const char *path)
 	return err;
 }
 
+static int make_directory(const struct gw_publish_job *j)
+{
+	char *parent = gw_path_dir(j->dir);
+	int err = parent ? gw_fs_mkdir(j->fs, parent) : GW_ENOMEM;
+
+	if (!err || err == GW_EEXIST)
+		err = gw_fs_mkdir(j->fs, j->dir);
+	free(parent);
+	return err == GW_EEXIST ? 0 : err;
+}
+
 static int work(struct gw_job *job, unsigned worker)
 {
 	struct gw_shortcuts *s = (struct gw_shortcuts *)(void *)job;
@@ -92,6 +103,8 @@ static int work(struct gw_job *job, unsigned worker)
 
 	(void)worker;
 	s->order.work.pool = &alone;
+	if (!err && s->order.work.rebuilds_from)
+		err = make_directory(&s->order.work);
 	if (!err)
 		err = s->order.kind == GW_SHORTCUT_SKIP ? make_skip(s, path) : make_anchor(&s->order, path);
 	if (path)
