@@ -74,7 +74,8 @@ static int persist(struct gw_core *c, const struct gw_action *act)
 
 	if (err == GW_ENOMEM)
 		fail(err);
-	return err;
+	/* A refutation is sent only once, and a host whose disk hangs must not be taken for dead. See may_say. */
+	return err == GW_EAGAIN && !strcmp(act->slot, "mesh") ? 0 : err;
 }
 
 /* What the board says relies on its counters, in later steps too. That
