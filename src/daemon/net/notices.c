@@ -214,6 +214,8 @@ void gw_told_end(struct gw_told *t)
 		return;
 	gw_timer_stop(t->env->loop, &t->review);
 	gw_timer_stop(t->env->loop, &t->renew);
+	if (t->late)
+		keep(t);
 	gw_secret_free(t->admission);
 	t->admission = NULL;
 }
