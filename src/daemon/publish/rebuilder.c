@@ -75,6 +75,7 @@ void gw_rebuilder_dropped(struct gw_rebuilder *r, const struct gw_digest *object
 		place_free(p);
 }
 
+/* The job that uses the directory creates it. */
 static int place_make(struct gw_rebuilder *r, const struct gw_digest *anchor, struct place **out)
 {
 	struct gw_fs *fs = r->env->fs;
@@ -86,9 +87,7 @@ static int place_make(struct gw_rebuilder *r, const struct gw_digest *anchor, st
 		return GW_ENOMEM;
 	(void)snprintf(name, sizeof name, "%llx", (unsigned long long)gw_fs_nonce(fs));
 	*p = (struct place){.fs = fs, .anchor = *anchor, .path = gw_path_join(r->dir, name)};
-	err = p->path ? gw_fs_mkdir(fs, r->dir) : GW_ENOMEM;
-	if (!err || err == GW_EEXIST)
-		err = gw_fs_mkdir(fs, p->path);
+	err = p->path ? 0 : GW_ENOMEM;
 	if (err)
 		place_free(p);
 	else
