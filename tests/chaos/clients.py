@@ -102,7 +102,7 @@ class Clients:
         while self.is_running:
             if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
                             rng.random() < 0.3 and bool(self.newest_adapter()), rng.choice(("", "", "", "span=single"))):
-                time.sleep(0.1)
+                time.sleep(0.25)
 
     def serves_newest(self, host):
         adapter = self.newest_adapter()
