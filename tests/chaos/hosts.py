@@ -254,7 +254,9 @@ class ServingHost(Host):
 
     def start(self):
         self.up()
-        self.logs.append(self.machine.home / f"serve-{len(self.logs)}.log")
+        log = self.machine.home / f"serve-{len(self.logs)}.log"
+        log.touch()  # Another thread reads it as soon as it is listed.
+        self.logs.append(log)
         flags = [f"--{name.replace(' ', '-')}" for name in ("in process", "reloads", "faulty gpu") if name in self.plan.options]
         with self._disk_lock:
             self.serve = self.machine.start(self.logs[-1], "serve", "--name", self.name, "--gate", GATE_PORT, self.fleet.kind, *flags)
