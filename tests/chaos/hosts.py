@@ -106,14 +106,15 @@ class Host:
             assert not LIBC.setns(network.fileno(), CLONE_NEWNET)
 
     def up(self, *options):
-        """The command may fail to reach the mesh while a link is cut, and whoever has typed it then repeats it."""
+        """The command fails while a link is cut or the trainer's disk is full, and whoever has typed it then repeats it."""
         def attempt():
             try:
                 with self._disk_lock:
                     return self.machine.json("up", "--name", self.name, *options)
             except Failed as error:
-                if f"exited with {UNREACHABLE} " not in str(error):
+                if f"exited with {UNREACHABLE} " not in str(error) and "cannot save the new member's record" not in str(error):
                     raise
+                print(f"`up` on {self.name} failed: {str(error).splitlines()[-1]}")
 
         return until(f"{self.name} is up", attempt)
 
