@@ -139,7 +139,7 @@ static int take_credentials(void *ctx, struct gw_diag *why)
 	return err;
 }
 
-/* The credentials may be missing for now: another program may provide them later. */
+/* Missing credentials are no error, because another program may write them while the daemon runs. */
 static int use_bucket(struct gw_mirror *m, struct gw_http_config *http, char base[GW_HTTP_URL_MAX], struct gw_diag *why)
 {
 	int err = gw_s3_resolve(&m->s3, m->env->cfg, m->env->fs, m->env->cfg->network_mirror, why);
