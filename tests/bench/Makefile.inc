@@ -88,6 +88,11 @@ bench-relay: all tools/lab/wan/delay
 EXTRA_DIST += tests/bench/relay.py
 .PHONY: bench-relay
 
+bench-rollouts: all tools/lab/wan/delay
+	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/rollouts.py
+EXTRA_DIST += tests/bench/rollouts.py tests/bench/rollouts_engine.py
+.PHONY: bench-rollouts
+
 bench-pool: all
 	@$(AM_TESTS_ENVIRONMENT) $(PYTHON3) $(top_srcdir)/tests/bench/pool.py
 
