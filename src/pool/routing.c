@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/map.h"
 #include "base/num.h"
 
 #define GROUP_NS (60 * 1000000000ull)	  /* how long a group is remembered after its last request, */
@@ -11,10 +12,15 @@
 
 enum { PLACES = 1 << 16, WAYS = 4 };
 
+/* A shorter prompt does not fill one block of a prefix cache, so there is nothing to gain from keeping its samples
+ * together. A prefix is also this much longer than the one before, or a 512th of its length if that is more. */
+enum { PREFIX_STEP_BYTES = 128, PREFIX_STEPS = 512 };
+
 /* Where the last request of a session or a group went. */
 struct place {
 	uint64_t key, serial, until_ns;
 	int has_failed;
+	unsigned followers; /* of a prefix */
 };
 
 struct gw_routing {
@@ -26,7 +32,7 @@ struct gw_routing {
 	uint32_t in_flight;
 	uint64_t deadline_ns;
 	struct gw_routing_promises promised;
-	struct place places[PLACES];
+	struct place places[PLACES], prefixes[PLACES];
 };
 
 /* --- lists --- */
@@ -192,29 +198,76 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 /* --- deciding --- */
 
 /* Returns the key's place, or else the one of its set that would be forgotten first, emptied. */
-static struct place *place_of(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
+static struct place *place_in(struct place *table, uint64_t key, uint64_t now_ns)
 {
-	struct place *set = &r->places[q->key % (PLACES / WAYS) * WAYS], *p = set;
+	struct place *set = &table[key % (PLACES / WAYS) * WAYS], *p = set;
 
-	if (q->affinity == GW_AFFINITY_NONE)
-		return NULL;
 	for (unsigned i = 0; i < WAYS; i++) {
-		if (set[i].key == q->key && set[i].until_ns > now_ns)
+		if (set[i].key == key && set[i].until_ns > now_ns)
 			return &set[i];
 		p = set[i].until_ns < p->until_ns ? &set[i] : p;
 	}
-	*p = (struct place){.key = q->key};
+	*p = (struct place){.key = key};
 	return p;
 }
 
-static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s)
+static struct place *place_of(struct gw_routing *r, const struct gw_routed *q, uint64_t now_ns)
+{
+	return q->affinity == GW_AFFINITY_NONE ? NULL : place_in(r->places, q->key, now_ns);
+}
+
+static int is_known_prefix(const struct gw_routing *r, uint64_t key)
+{
+	for (unsigned i = 0; i < WAYS; i++)
+		if (r->prefixes[key % (PLACES / WAYS) * WAYS + i].key == key)
+			return 1;
+	return 0;
+}
+
+/* The last byte of a prompt closes its list or string, so the next turn does not repeat it. The earlier prefix is
+ * shorter than the prompt's own, which it may share with other short questions after the same system prompt. */
+void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_bytes prompt)
+{
+	size_t at = 0;
+
+	if (prompt.n < PREFIX_STEP_BYTES)
+		return;
+	for (size_t step; (step = gw_max_u64(at / PREFIX_STEPS, PREFIX_STEP_BYTES)) < prompt.n - at; at += step) {
+		if (is_known_prefix(r, q->prefix))
+			q->earlier_prefix = q->prefix;
+		q->prefix = gw_siphash13(q->prefix, 0, prompt.p + at, step);
+	}
+	q->affinity = GW_AFFINITY_GROUP;
+	q->key = gw_siphash13(q->prefix, GW_AFFINITY_GROUP, prompt.p + at, prompt.n - at);
+}
+
+/* Many sessions may begin with one prompt. They follow it in batches, each of which begins at the idlest target. */
+static uint64_t serial_to_follow(const struct place *earlier)
+{
+	return earlier->followers < GW_ROUTING_FOLLOWERS ? earlier->serial : 0;
+}
+
+static void note_prefixes(struct gw_routing *r, const struct gw_routed *q, struct place *earlier, uint64_t now_ns)
+{
+	struct place *own;
+
+	if (earlier && !serial_to_follow(earlier))
+		*earlier = (struct place){earlier->key, q->target->serial, now_ns + SESSION_NS, 0, 0};
+	if (earlier)
+		earlier->followers++;
+	if (!q->prefix)
+		return;
+	own = place_in(r->prefixes, q->prefix, now_ns);
+	own->serial = q->target->serial;
+	own->until_ns = now_ns + SESSION_NS;
+}
+
+static struct gw_target *choose(const struct gw_routing *r, const struct gw_routed *q, const struct survey *s,
+				int is_session)
 {
 	if (!s->own || s->own->test_turn || !load_of(r, s->idlest, q) || !has_room(r, s->own, q))
 		return s->idlest;
-	return q->affinity == GW_AFFINITY_SESSION ||
-			       s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK
-		       ? s->own
-		       : s->idlest;
+	return is_session || s->own->outstanding < s->idlest->outstanding + GW_ROUTING_GROUP_SLACK ? s->own : s->idlest;
 }
 
 static void send_to(struct gw_routing *r, struct gw_routed *q, struct gw_target *t, struct place *p, uint64_t now_ns)
@@ -247,12 +300,14 @@ static uint64_t patience_of(const struct gw_routing *r, const struct gw_routed *
 static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, struct gw_decision *d)
 {
 	struct place *p = place_of(r, q, now_ns);
+	struct place *earlier =
+		p && !p->until_ns && q->earlier_prefix ? place_in(r->prefixes, q->earlier_prefix, now_ns) : NULL;
 	struct survey s;
 	uint64_t until_ns;
 
 	d->request = q;
 	d->kind = GW_DECIDE_GIVE_UP;
-	survey(r, q, p ? p->serial : 0, &s, d);
+	survey(r, q, earlier ? serial_to_follow(earlier) : p ? p->serial : 0, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
 		return 1;
 	if (is_held(r, q) || (s.idlest && !has_room(r, s.idlest, q))) {
@@ -262,7 +317,8 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	}
 	if (s.idlest) {
 		d->kind = GW_DECIDE_SEND;
-		send_to(r, q, choose(r, q, &s), p, now_ns);
+		send_to(r, q, choose(r, q, &s, earlier || q->affinity == GW_AFFINITY_SESSION), p, now_ns);
+		note_prefixes(r, q, earlier, now_ns);
 		return 1;
 	}
 	if (!q->waits_since_ns)

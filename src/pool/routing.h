@@ -13,10 +13,12 @@
 #define GW_POOL_ROUTING_H
 
 #include "gate/admit.h"
+#include "wire/msg.h"
 
 enum {
 	GW_ROUTING_AVOIDED_MAX = 8, /* targets that may turn one request away for a reason of their own */
 	GW_ROUTING_TRIES_MAX = 64,
+	GW_ROUTING_FOLLOWERS = 16,   /* sessions in a row that follow one earlier prompt to the same target */
 	GW_ROUTING_GROUP_SLACK = 32, /* how many more requests than the idlest target a group's target may have */
 };
 
@@ -74,6 +76,7 @@ struct gw_routed {
 	int is_streamed;
 	enum gw_affinity affinity;
 	uint64_t key; /* of the session or the group */
+	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */
 
 	struct gw_routed *next, *before;
 	struct gw_routed_list *list;
@@ -121,6 +124,9 @@ uint64_t gw_routing_turn(const struct gw_routing *r);
 /* Returns NULL beyond the last one. */
 struct gw_target *gw_routing_target(const struct gw_routing *r, uint32_t i);
 
+/* Makes a request without a session one of the group that has the same prompt. If the prompt begins with an earlier
+ * one, the request is also taken for the next turn of that session. Call it before gw_routing_ask(). */
+void gw_routing_note_prompt(const struct gw_routing *r, struct gw_routed *q, struct gw_bytes prompt);
 void gw_routing_ask(struct gw_routing *r, struct gw_routed *q);
 /* The target has certainly not begun the request. `avoid`: its rules do not tell why, so it is not tried again. */
 void gw_routing_returned(struct gw_routing *r, struct gw_routed *q, int avoid);

@@ -6,10 +6,6 @@
 #include "base/map.h"
 #include "daemon/pool/pool_inside.h"
 
-/* A shorter prompt does not fill one block of a prefix cache, so there is nothing to gain from keeping its samples
- * together. */
-enum { GROUP_PROMPT_BYTES = 128 };
-
 static struct gw_pool_request *request_of(struct gw_routed *q)
 {
 	return (struct gw_pool_request *)((char *)q - offsetof(struct gw_pool_request, routed));
@@ -171,10 +167,9 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 		return err;
 	gw_front_abort_note(c);
 	q->is_streamed = s->stream;
-	if (!q->affinity && s->prompt.to - s->prompt.from >= GROUP_PROMPT_BYTES) {
-		q->affinity = GW_AFFINITY_GROUP;
-		q->key = gw_siphash13(0, GW_AFFINITY_GROUP, c->held.p + s->prompt.from, s->prompt.to - s->prompt.from);
-	}
+	if (!q->affinity)
+		gw_routing_note_prompt(gw_island_pool_of(c)->routing, q,
+				       (struct gw_bytes){c->held.p + s->prompt.from, s->prompt.to - s->prompt.from});
 	return 0;
 }
 

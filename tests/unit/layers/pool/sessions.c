@@ -1,0 +1,146 @@
+/* The routing of sessions that have no header, and are recognised by their prompts. */
+#include <check.h>
+#include <string.h>
+
+#include "base/rng.h"
+#include "pool/routing.h"
+#include "tests/unit/support/unit.h"
+
+enum { ISLANDS = 4, SESSIONS = 256, TASK_BYTES = 4000, TURN_BYTES = 300, TURNS = 5 };
+
+struct session {
+	struct gw_routed request;
+	uint8_t prompt[TASK_BYTES + TURNS * TURN_BYTES + 1];
+	size_t n;
+	const struct gw_target *island;
+};
+
+static struct gw_routing *routing;
+static struct gw_target islands[ISLANDS];
+static struct session sessions[SESSIONS];
+
+static void setup(void)
+{
+	ck_assert(!gw_routing_new(&routing, &(struct gw_routing_config){.target_requests = 1000}));
+	memset(sessions, 0, sizeof sessions);
+	for (unsigned i = 0; i < ISLANDS; i++) {
+		islands[i] = (struct gw_target){.island = i};
+		ck_assert(!gw_routing_add(routing, &islands[i]));
+		gw_routing_update(routing, &islands[i], &(struct gw_admit_rules){.takes_requests = 1});
+	}
+}
+
+static void teardown(void)
+{
+	gw_routing_free(routing);
+}
+
+static void extend(struct session *s, uint64_t seed, size_t n)
+{
+	while (n--)
+		s->prompt[s->n++] = (uint8_t)gw_splitmix64(&seed);
+}
+
+/* Returns 1 if the session has moved. */
+static unsigned ask(struct session *s)
+{
+	const struct gw_target *before = s->island;
+	struct gw_decision d;
+
+	s->request = (struct gw_routed){.kinds = ~0U};
+	s->prompt[s->n] = ']';
+	gw_want_any(&s->request.want);
+	gw_routing_note_prompt(routing, &s->request, (struct gw_bytes){s->prompt, s->n + 1});
+	gw_routing_ask(routing, &s->request);
+	ck_assert(gw_routing_next(routing, 1, &d) && d.kind == GW_DECIDE_SEND);
+	s->island = s->request.target;
+	return before && before != s->island;
+}
+
+/* All sessions take a turn, either at once or one after the other. Returns how many have moved. */
+static unsigned take_turn(unsigned turn, int is_at_once)
+{
+	unsigned moved = 0;
+
+	for (unsigned i = 0; i < SESSIONS; i++) {
+		moved += ask(&sessions[i]);
+		extend(&sessions[i], (turn + 1) * SESSIONS + i, TURN_BYTES);
+		if (!is_at_once)
+			gw_routing_end(routing, &sessions[i].request);
+	}
+	for (unsigned i = 0; i < SESSIONS; i++)
+		gw_routing_end(routing, &sessions[i].request);
+	return moved;
+}
+
+static void check_balance(unsigned tolerance)
+{
+	unsigned counts[ISLANDS] = {0};
+
+	for (unsigned i = 0; i < SESSIONS; i++)
+		counts[sessions[i].island - islands]++;
+	for (unsigned i = 0; i < ISLANDS; i++)
+		ck_assert_uint_le(counts[i], SESSIONS / ISLANDS + tolerance);
+}
+
+/* Groups of 1, 8, 64 or 256 sessions have one task, and all tasks begin with one system prompt. */
+START_TEST(sessions_stay_where_they_are_and_do_not_pile_up)
+{
+	const unsigned group = (const unsigned[]){1, 8, 64, SESSIONS}[_i / 2];
+
+	for (unsigned i = 0; i < SESSIONS; i++) {
+		extend(&sessions[i], UINT32_MAX, TASK_BYTES / 2);
+		extend(&sessions[i], i / group, TASK_BYTES / 2);
+	}
+	for (unsigned turn = 0; turn < TURNS; turn++) {
+		const unsigned moved = take_turn(turn, _i % 2);
+
+		ck_assert(!moved || (turn == 1 && group > GW_ROUTING_FOLLOWERS));
+		if (turn)
+			check_balance(GW_ROUTING_FOLLOWERS);
+	}
+}
+END_TEST
+
+START_TEST(short_questions_after_one_system_prompt_are_spread)
+{
+	for (unsigned i = 0; i < SESSIONS; i++) {
+		extend(&sessions[i], UINT32_MAX, TASK_BYTES);
+		extend(&sessions[i], i, 20);
+	}
+	(void)take_turn(0, 1);
+	check_balance(0);
+}
+END_TEST
+
+START_TEST(a_session_stays_at_the_island_to_which_it_had_to_move)
+{
+	struct session *s = &sessions[0];
+	struct gw_target *first = NULL;
+
+	for (unsigned turn = 0; turn < TURNS; turn++) {
+		extend(s, turn, TURN_BYTES);
+		if (first)
+			gw_routing_eject(routing, first, turn == 2);
+		ck_assert_uint_eq(ask(s), turn == 2);
+		first = first ? first : s->request.target;
+		gw_routing_end(routing, &s->request);
+	}
+}
+END_TEST
+
+static Suite *suite(void)
+{
+	Suite *s = suite_create("sessions");
+	TCase *t = tcase_create("all");
+
+	tcase_set_timeout(t, 30);
+	tcase_add_checked_fixture(t, setup, teardown);
+	tcase_add_loop_test(t, sessions_stay_where_they_are_and_do_not_pile_up, 0, 8);
+	tcase_add_test(t, short_questions_after_one_system_prompt_are_spread);
+	tcase_add_test(t, a_session_stays_at_the_island_to_which_it_had_to_move);
+	suite_add_tcase(s, t);
+	return s;
+}
+
+UNIT_MAIN(suite)
