@@ -7,6 +7,7 @@
 /* All are in bytes. */
 struct gw_budgets {
 	uint64_t transit, gate, pool; /* limits.memory, gate.body_budget and pool.body_budget */
+	uint64_t tunnels;	      /* limits.tunnel_memory */
 	uint64_t total;		      /* the memory that they may take together on this host */
 };
 

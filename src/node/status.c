@@ -158,6 +158,8 @@ static void fill_pool(const struct gw_node *n, struct gw_r_host_status *r)
 	r->pool_islands = n->pool->r.pool_islands;
 	r->pool_ready_islands = n->pool->r.pool_ready_islands;
 	r->pool_paused = n->pool->r.pool_paused;
+	r->pool_rollout_bytes = n->pool->r.pool_rollout_bytes;
+	r->pool_wire_bytes = n->pool->r.pool_wire_bytes;
 }
 
 /* GW_VERSION_NONE is -1. */

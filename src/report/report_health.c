@@ -128,6 +128,8 @@ static void put_pool(struct gw_wr *w, const struct gw_r_host_status *h)
 	gw_out_u64(w, "islands", h->pool_islands);
 	gw_out_u64(w, "ready_islands", h->pool_ready_islands);
 	gw_out_flag(w, "paused", h->pool_paused);
+	gw_out_count(w, "rollout_bytes", h->pool_wire_bytes ? (int64_t)h->pool_rollout_bytes : -1);
+	gw_out_count(w, "wire_bytes", h->pool_wire_bytes ? (int64_t)h->pool_wire_bytes : -1);
 	gw_out_end(w, "}");
 }
 

@@ -28,7 +28,7 @@ from clients import Clients, fault_of
 from debian import program
 from hosts import PATIENCE_S, Fleet, until
 from machines import ip
-from plan import ALL_PAIRS, COSTLY, FAULTS, draw, pairs_of
+from plan import ALL_PAIRS, COSTLY, FAULTS, SESSION_OPTIONS, draw, pairs_of
 from procs import Failed, short_temp_dir
 from trainer import Trainer, new_weights, save
 from upgrade import old_build
@@ -88,6 +88,8 @@ def run_plan(plan, root, arguments):
             threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
         asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
                   for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
+        asking += [threads.start(clients.keep_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
+                   for option, size in SESSION_OPTIONS.items() if option in plan.options]
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
@@ -114,7 +116,8 @@ def run_plan(plan, root, arguments):
             raise Failed(f"a reply looked successful, but {fault}: {exchange}")
     fleet.shut_down()
     fleet.check_alive()
-    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests")
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, "
+          f"{clients.turns} turns of sessions, {clients.failures} failed requests")
 
 
 def run_inside(plan, arguments):

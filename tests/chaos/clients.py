@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import random
 import time
@@ -72,6 +73,7 @@ class Clients:
 
     def __init__(self, fleet, record):
         self.fleet, self.record, self.exchanges, self.failures, self.is_running = fleet, record, [], 0, True
+        self.turns = 0
 
     def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept=""):
         body, sent = body_for(self.fleet.kind, path, length, wants_adapter) | {"stream": is_stream}, time.monotonic()
@@ -103,6 +105,31 @@ class Clients:
             if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
                             rng.random() < 0.3 and bool(self.newest_adapter()), rng.choice(("", "", "", "span=single"))):
                 time.sleep(0.25)
+
+    def take_turn(self, prompt, is_stream):
+        """The reply repeats the prompt in the form of routed experts, which shows that both have arrived unchanged."""
+        path = NATIVE[self.fleet.kind]
+        body = {name: value for name, value in body_for(self.fleet.kind, path, 3, False).items() if name not in ("prompt", "input_ids")}
+        body |= {"text" if path == "/generate" else "prompt": prompt, "repeat_prompt": True, "stream": is_stream}
+        try:
+            reply = Asked(POOL_PORT, json.dumps(body).encode(), "", path, timeout=PATIENCE_S).reply()
+        except ConnectionError:
+            return
+        if text_of(path, reply) is not None:
+            self.turns += 1
+            if b'"%s"' % digests.repetition(prompt).encode() not in reply.body:
+                raise Failed(f"a prompt of {len(prompt)} characters or its reply has changed on its way: {reply.headers}")
+
+    def keep_sessions(self, size, seed):
+        """Each session takes five turns through the pool."""
+        rng = random.Random(seed)
+        while self.is_running:
+            prompt = ""
+            for new in size, 600, 600, 600, 600:
+                prompt += base64.b64encode(rng.randbytes(new * 3 // 4)).decode()
+                if self.is_running:
+                    self.take_turn(prompt, rng.random() < 0.3)
+                    time.sleep(0.2 + size / 2e6)
 
     def serves_newest(self, host):
         adapter = self.newest_adapter()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -27,3 +28,8 @@ def of_adapter(directory: Path) -> str:
 def token(model: str, adapter: str, position: int) -> int:
     """`model` is the digest of the weights followed by that of the start-up files. The position counts the prompt."""
     return xxhash.xxh3_64_intdigest(f"{model} {adapter} {position}".encode()) % 2**31
+
+
+def repetition(prompt):
+    """Base64 of a 32-bit number for each character, which is how SGLang sends routed experts."""
+    return base64.b64encode(prompt.encode("utf-32-le")).decode()

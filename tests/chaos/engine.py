@@ -155,11 +155,13 @@ class Handler(BaseHTTPRequestHandler):
         generation = Generation(prompt, length, adapter[1])
         self.server.running.add(generation)
         try:
-            self.answer(generation, prompt, bool(body.get("stream")))
+            more = {"repeated": digests.repetition(body.get("text") or body["prompt"])} if body.get("repeat_prompt") else {}
+            self.answer(generation, prompt, bool(body.get("stream")), more)
         finally:
             self.server.running.discard(generation)
 
-    def answer(self, generation, prompt, is_stream):
+    def answer(self, generation, prompt, is_stream, more):
+        """The last event, or the whole reply, also has the members of `more`."""
         id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", [], None
         if is_stream:
             self.begin(200, "text/event-stream", "Transfer-Encoding", "chunked")
@@ -170,10 +172,10 @@ class Handler(BaseHTTPRequestHandler):
             if new and len(prompt) + len(tokens) == generation.end:
                 reason = "length"
             if is_stream:
-                event = describe(self.path, id_, prompt, tokens, new, reason, True)
+                event = describe(self.path, id_, prompt, tokens, new, reason, True) | (more if reason else {})
                 self.chunk(f"data: {json.dumps(event, separators=(',', ':'))}\n\n")
         if not is_stream:
-            return self.reply(describe(self.path, id_, prompt, tokens, tokens, reason, False))
+            return self.reply(describe(self.path, id_, prompt, tokens, tokens, reason, False) | more)
         if self.path != "/v1/responses":
             self.chunk("data: [DONE]\n\n")
         self.chunk("")

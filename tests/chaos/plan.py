@@ -14,13 +14,15 @@ CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
 HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "faulty gpu", "mirror", "proxy",
                 "unreachable address")
 FLEET_OPTIONS = ("two-host island", "compact", "released daemon")
+# The first prompt of each such session has so many characters, and its reply has five times as many.
+SESSION_OPTIONS = {"growing sessions": 30_000, "large bodies": 1_000_000}
 RANK_WAYS = ("local ranks", "remote ranks", "trainer hook")
 WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
 RANK_OPTIONS = ("partial", "wait=False")
 TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause", "refused step", "hung mount")
 FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine", "kill trainer's daemon", "cut link", "long cut",
           "slow link", "full disk", "frozen daemon", "frozen engine", "stuck daemon", "stuck engine")
-INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS)
+INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS, *SESSION_OPTIONS)
 # These need PyTorch, a build of another commit, FUSE, or a wait for a timeout.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine")
 # A host cannot say that it is leaving while one of these hits it, or the hosts that it is connected to.

@@ -50,7 +50,7 @@ def budgets_follow_the_control_group() -> None:
         assert client.recv(12) == b"HTTP/1.1 429"
         lab.wait("64 MiB of requests wait", 60, lambda: f.metric("waiting") == 8)
         said = run([*in_512_mib, lab.tools.godwit, "doctor", "--json", "--run", str(f.trainer.sockets)]).stdout
-        assert re.search(r"may need 33\d(\.\d)? MB", said), said
+        assert re.search(r"may need 36\d(\.\d)? MB", said), said
 
 
 def doctor_knows_both_kinds_of_control_group() -> None:

@@ -38,6 +38,7 @@ class Story:
         self.fleet.trainer.set("pool", listen=f"{self.address[0]}:{POOL}", token_file=str(token), root=str(self.root), wait="200ms",
                                engine_requests=str(ENGINE_REQUESTS), requests=str(2 * ENGINE_REQUESTS + 3),
                                update_share="50", update_timeout="8s")
+        self.fleet.trainer.set("limits", tunnel_memory="8M")
         for host in self.fleet.islands:
             open_gate(host)
             host.set("gate", kind="vllm" if host is self.v else "sglang", token_file=str(token))

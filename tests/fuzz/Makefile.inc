@@ -81,6 +81,11 @@ tests_fuzz_calls_SOURCES = tests/fuzz/calls.c tests/fuzz/replay.c tests/fuzz/fuz
 tests_fuzz_calls_LDADD = libgw_daemon.la libgw_gate.la libgw_weights.la libgw_base.la $(SODIUM_LIBS)
 EXTRA_DIST += tests/fuzz/calls.hex
 
+check_PROGRAMS += tests/fuzz/compression
+tests_fuzz_compression_SOURCES = tests/fuzz/compression.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_compression_LDADD = libgw_daemon.la libgw_base.la $(SODIUM_LIBS) $(ZSTD_LIBS)
+EXTRA_DIST += tests/fuzz/compression.hex
+
 check_PROGRAMS += tests/fuzz/splice tests/fuzz/stamp
 tests_fuzz_splice_SOURCES = tests/fuzz/splice.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_splice_LDADD = libgw_gate.la libgw_weights.la libgw_base.la

@@ -51,6 +51,8 @@ void gw_front_reply_begin(struct gw_front_client *c, const struct gw_http_head *
 		write_text(w, "Transfer-Encoding: chunked\r\n");
 	write_text(w, connection_line(c));
 	write_text(w, "\r\n");
+	if (is_sized && c->stream)
+		gw_stream_cork(c->stream);
 	c->begun = 1;
 	c->deadline_ns = GW_GATE_NEVER;
 }

@@ -23,6 +23,7 @@ struct gw_gate_config {
 	enum gw_engine_kind kind;
 	uint64_t body_max_bytes;   /* of a request on a versioned route */
 	uint64_t body_budget_bytes;/* of all that are held, and of heads that are not whole */
+	uint64_t tunnel_memory_bytes;
 	uint64_t engine_timeout_ns;/* until the first byte of a reply; 0: none */
 	uint64_t idle_ns;          /* a client's connection without a request */
 	uint64_t reuse_ns;         /* how long a connection to the engine may idle and still be used; 0: the default */

@@ -124,6 +124,7 @@ int gw_gate_tunnels_begin(struct gw_gate *g)
 		.loop = g->front.loop,
 		.policy = g->cfg.policy,
 		.link_bytes = sizeof(struct gw_tunnel_link),
+		.memory_bytes = g->cfg.tunnel_memory_bytes,
 		.hooks = {.message = on_message, .opened = on_opened, .tick = on_tick, .settle = settle, .thread = g},
 		.before_sleep = before_sleep};
 

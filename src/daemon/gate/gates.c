@@ -209,6 +209,7 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 		.engine = o->address,
 		.body_max_bytes = cfg->gate_body_max,
 		.body_budget_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).gate,
+		.tunnel_memory_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).tunnels,
 		.engine_timeout_ns = cfg->gate_engine_timeout,
 		.idle_ns = cfg->gate_idle,
 		.health_ns = cfg->gate_health,

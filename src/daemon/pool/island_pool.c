@@ -138,7 +138,8 @@ void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_co
 {
 	*out = (struct gw_island_pool_counts){(uint32_t)pool->waiting, (uint32_t)pool->in_flight,
 					      (uint32_t)pool->islands, (uint32_t)pool->ready_islands,
-					      pool->paused != 0};
+					      pool->paused != 0, pool->tunnels.shared.stream_bytes,
+					      pool->tunnels.shared.wire_bytes};
 }
 
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,
@@ -183,6 +184,8 @@ void gw_island_pool_metrics(struct gw_island_pool *pool, struct gw_scrape *s)
 	gw_scrape_u64(s, GW_M_godwit_pool_reruns_total, l, pool->reruns);
 	gw_scrape_u64(s, GW_M_godwit_pool_continued_total, l, pool->continued);
 	gw_scrape_u64(s, GW_M_godwit_pool_lost_total, l, pool->lost);
+	gw_scrape_u64(s, GW_M_godwit_pool_rollout_bytes_total, l, pool->tunnels.shared.stream_bytes);
+	gw_scrape_u64(s, GW_M_godwit_pool_wire_bytes_total, l, pool->tunnels.shared.wire_bytes);
 }
 
 static void write_engine_load(struct gw_island_pool *pool, struct gw_wr *w)
@@ -262,7 +265,7 @@ static int start(struct gw_island_pool *pool, const struct gw_config *cfg, const
 		err = gw_routing_new(&pool->routing, &routing);
 	pool->outliers = (struct gw_outliers){.routing = pool->routing, .hang_ns = cfg->pool_hang_timeout};
 	if (!err)
-		err = gw_pool_islands_begin(pool);
+		err = gw_pool_islands_begin(pool, gw_config_budgets(cfg, gw_resources_read("").memory).tunnels);
 	if (!err)
 		err = gw_pool_promises_open(pool, pool->publisher.env->store, why);
 	if (!err && pool->root[0])

@@ -34,6 +34,7 @@ uint32_t gw_island_pool_drain(struct gw_island_pool *pool);
 struct gw_island_pool_counts {
 	uint32_t waiting, in_flight, islands, ready_islands;
 	int paused;
+	uint64_t rollout_bytes, wire_bytes;
 };
 
 /* These may be called on any thread. A pause is a trouble after `stall_ns` at the earliest, and never if that is 0. */

@@ -178,7 +178,7 @@ static inline const struct gw_tunnel_link *gw_link_of(const struct gw_target *t)
 }
 
 /* pool_islands.c */
-int gw_pool_islands_begin(struct gw_island_pool *pool);
+int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes);
 
 /* pool_request.c */
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h);

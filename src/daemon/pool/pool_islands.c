@@ -136,12 +136,13 @@ static void settle(void *pool)
 	gw_front_settle(pool);
 }
 
-int gw_pool_islands_begin(struct gw_island_pool *pool)
+int gw_pool_islands_begin(struct gw_island_pool *pool, uint64_t memory_bytes)
 {
 	const struct gw_tunnel_set_config cfg = {
 		.loop = pool->front.loop,
 		.policy = pool->policy,
 		.link_bytes = sizeof(struct gw_pool_island),
+		.memory_bytes = memory_bytes,
 		.hooks = {.message = on_message, .tick = on_tick, .lost = on_lost, .settle = settle, .thread = pool}};
 
 	return gw_tunnel_set_init(&pool->tunnels, &cfg);

@@ -237,6 +237,8 @@ static void report_pool(struct gw_rollout *i)
 	s.pool_islands = n.islands;
 	s.pool_ready_islands = n.ready_islands;
 	s.pool_paused = n.paused != 0;
+	s.pool_rollout_bytes = n.rollout_bytes;
+	s.pool_wire_bytes = n.wire_bytes;
 	s.trouble = (uint8_t)gw_island_pool_trouble(i->cfg.island_pool, i->env->cfg->limits_stall, text);
 	s.last_error = gw_text_of(text);
 	gw_node_report_pool(i->env->node, &s);

@@ -1,4 +1,6 @@
-libgw_daemon_la_SOURCES += src/daemon/tunnel/tunnel.c src/daemon/tunnel/tunnel.h \
+libgw_daemon_la_SOURCES += src/daemon/tunnel/chunk_cache.c src/daemon/tunnel/chunk_cache.h \
+	src/daemon/tunnel/tunnel.c src/daemon/tunnel/tunnel.h \
+	src/daemon/tunnel/tunnel_codec.c src/daemon/tunnel/tunnel_codec.h \
 	src/daemon/tunnel/tunnel_end.h src/daemon/tunnel/tunnel_record.c src/daemon/tunnel/tunnel_record.h \
 	src/daemon/tunnel/tunnel_set.c src/daemon/tunnel/tunnel_set.h src/daemon/tunnel/tunnels.c \
 	src/daemon/tunnel/tunnels.h

@@ -3,9 +3,10 @@
  * "Tunnels").
  *
  * Each request is a stream with a window of its own, so a client that does not read holds up no other. Streams that
- * have more to send than the connection takes go in turns. Nothing is sent before gw_tunnel_flush(), which the owner
- * calls when its loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to
- * the loop's thread.
+ * have much to send go in turns, and only as fast as the kernel sends, so that small writes overtake them. Bodies are
+ * compressed if the other side can decode them. Nothing is sent before gw_tunnel_flush(), which the owner calls when its
+ * loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to the loop's
+ * thread.
  */
 #ifndef GW_DAEMON_TUNNEL_H
 #define GW_DAEMON_TUNNEL_H
@@ -17,6 +18,15 @@
 
 struct gw_tunnel;
 struct gw_tunnel_stream;
+
+/* What the tunnels of one gate or pool have in common. The owner sets the first two members and zeroes the rest. */
+struct gw_tunnel_shared {
+	struct gw_tunnel_codec *codec;
+	uint64_t memory_bytes; /* half for received chunks, a quarter for the index of sent ones, and one for windows */
+	uint64_t tunnels, cache_bytes, window_bytes;
+	/* Any thread may read these: the bytes of requests and replies in both directions, and those of the records. */
+	_Atomic uint64_t stream_bytes, wire_bytes;
+};
 
 enum gw_stream_end {
 	GW_STREAM_CLOSED,  /* by the other side */
@@ -52,12 +62,12 @@ struct gw_tunnel_hooks {
 };
 
 /* Takes the descriptor, also after an error. */
-int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, const struct gw_tunnel_end *end,
-		  const struct gw_tunnel_hooks *hooks);
+int gw_tunnel_new(struct gw_tunnel **out, struct gw_loop *loop, struct gw_tunnel_shared *shared,
+		  const struct gw_tunnel_end *end, const struct gw_tunnel_hooks *hooks);
 /* Ends all streams, calls `lost`, and frees it. Not from one of its own hooks. */
 void gw_tunnel_end(struct gw_tunnel *t, const char *reason);
 void gw_tunnel_say(struct gw_tunnel *t, const struct gw_msg *m);
-/* Returns 1 if it has called hooks, which may have left more to send. The tunnel may be gone then. */
+/* Returns 1 if it has called hooks or has more to do. The tunnel may be gone then. */
 int gw_tunnel_flush(struct gw_tunnel *t);
 
 /* `kept` holds what cannot be sent yet, and must outlive the stream. */
@@ -66,6 +76,8 @@ int gw_stream_open(struct gw_tunnel *t, struct gw_tunnel_stream **out, const str
 void gw_stream_adopt(struct gw_tunnel_stream *s, const struct gw_stream_hooks *hooks, void *owner,
 		     struct gw_gate_bytes *kept);
 int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n);
+/* The rest of the stream is of use only as a whole, so its last few KiB may wait for the next write or the close. */
+void gw_stream_cork(struct gw_tunnel_stream *s);
 /* The owner is done with all data so far. */
 void gw_stream_consumed(struct gw_tunnel_stream *s);
 /* Frees the stream without calling its hooks. `last` is the frame that tells the other side, or 0 if that needs none.

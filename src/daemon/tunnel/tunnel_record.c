@@ -61,8 +61,12 @@ void gw_tunnel_frame_head(uint8_t head[GW_TUNNEL_FRAME_HEAD], enum gw_tunnel_fra
 
 int gw_tunnel_frame_read(struct gw_tunnel_frame *f, uint8_t *p, size_t n)
 {
+	size_t max;
+
 	if (n < GW_TUNNEL_FRAME_HEAD)
 		return GW_EMALFORMED;
 	*f = (struct gw_tunnel_frame){p[0], (uint32_t)load(p + 1, 4), p + GW_TUNNEL_FRAME_HEAD, load(p + 5, 2)};
-	return f->n > GW_TUNNEL_FRAME_MAX || f->n > n - GW_TUNNEL_FRAME_HEAD ? GW_EMALFORMED : 0;
+	max = f->kind == GW_FRAME_CHUNKS || f->kind == GW_FRAME_EVENT ? GW_TUNNEL_COMPRESSED_FRAME_MAX
+								      : GW_TUNNEL_FRAME_MAX;
+	return f->n > max || f->n > n - GW_TUNNEL_FRAME_HEAD ? GW_EMALFORMED : 0;
 }

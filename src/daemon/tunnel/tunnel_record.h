@@ -13,7 +13,10 @@ enum {
 	GW_RECORD_MAX = 64 * 1024, /* bytes of frames in one record */
 	GW_TUNNEL_FRAME_HEAD = 1 + 4 + 2,
 	GW_TUNNEL_FRAME_MAX = 16 * 1024,
-	GW_TUNNEL_WINDOW = 512 * 1024, /* bytes of one stream that may be on their way */
+	GW_TUNNEL_COMPRESSED_FRAME_MAX = 60 * 1024, /* of the kinds GW_FRAME_CHUNKS and GW_FRAME_EVENT */
+	GW_TUNNEL_EXPANDED_FRAME_MAX = 56 * 1024,   /* bytes that one such frame may stand for, */
+	GW_TUNNEL_EXPANDED_RECORD_MAX = 1 << 20,    /* and all those of one record */
+	GW_TUNNEL_WINDOW = 512 * 1024,		    /* bytes of one stream that may be on their way at first */
 };
 
 enum gw_tunnel_frame_kind {
@@ -24,6 +27,9 @@ enum gw_tunnel_frame_kind {
 	GW_FRAME_CLOSE,
 	GW_FRAME_REFUSAL, /* the whole reply to a request that the gate's rules kept from the engine */
 	GW_FRAME_FAILURE, /* the same for any other reason that another gate may not have */
+	GW_FRAME_LIMITS,  /* the sizes of the chunk caches; only a side that has sent this gets the next two */
+	GW_FRAME_CHUNKS,  /* data, as tunnel_codec.h encodes them */
+	GW_FRAME_EVENT,
 };
 
 struct gw_tunnel_frame {

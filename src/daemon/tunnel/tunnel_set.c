@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "daemon/tunnel/tunnel_codec.h"
 #include "trust/key.h"
 
 /* A tunnel on its way to the owner's thread. */
@@ -51,7 +52,7 @@ static void open_link(struct gw_tunnel_set *set, const struct gw_tunnel_end *end
 	hooks.ctx = l;
 	if (!l)
 		close_end(end);
-	if (!l || gw_tunnel_new(&l->tunnel, set->cfg.loop, end, &hooks)) {
+	if (!l || gw_tunnel_new(&l->tunnel, set->cfg.loop, &set->shared, end, &hooks)) {
 		GW_LOG(tunnel_down, "host", end->host, "reason", "out of memory", NULL);
 		free(l);
 		return;
@@ -125,7 +126,9 @@ int gw_tunnel_set_init(struct gw_tunnel_set *set, const struct gw_tunnel_set_con
 {
 	*set = (struct gw_tunnel_set){.cfg = *cfg, .arrival.fn = on_arrival};
 	(void)pthread_mutex_init(&set->lock, NULL);
-	return gw_loop_idle(cfg->loop, flush_all, set);
+	set->shared.memory_bytes = cfg->memory_bytes;
+	set->shared.codec = gw_tunnel_codec_new();
+	return set->shared.codec ? gw_loop_idle(cfg->loop, flush_all, set) : GW_ENOMEM;
 }
 
 void gw_tunnel_set_free(struct gw_tunnel_set *set)
@@ -135,5 +138,6 @@ void gw_tunnel_set_free(struct gw_tunnel_set *set)
 	take_arrivals(set, 0);
 	while (set->links)
 		gw_tunnel_end(set->links->tunnel, "the daemon is stopping");
+	gw_tunnel_codec_free(set->shared.codec);
 	(void)pthread_mutex_destroy(&set->lock);
 }

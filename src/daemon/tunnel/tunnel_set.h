@@ -19,6 +19,7 @@ struct gw_tunnel_set_config {
 	struct gw_loop *loop;
 	const char *policy;
 	size_t link_bytes;
+	uint64_t memory_bytes; /* as in gw_tunnel_shared */
 	/* Their `ctx` is the link. `tick` also comes when a tunnel opens, and `lost` may be NULL. */
 	struct gw_tunnel_hooks hooks;
 	/* Comes with hooks.thread before the tunnels are flushed. May be NULL. */
@@ -27,6 +28,7 @@ struct gw_tunnel_set_config {
 
 struct gw_tunnel_set {
 	struct gw_tunnel_set_config cfg;
+	struct gw_tunnel_shared shared;
 	struct gw_tunnel_link *links;
 	pthread_mutex_t lock; /* over the arrivals */
 	struct gw_tunnel_arrival *arrivals;

@@ -3,8 +3,10 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/sock_diag.h>
 #include <linux/tcp.h>
 #include <netdb.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -90,6 +92,34 @@ void gw_tcp_tune(int fd)
 	if (is_long)
 		(void)setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "bbr", sizeof "bbr" - 1);
 	(void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent_bytes, sizeof unsent_bytes);
+}
+
+/* What is left of a limit when a sixteenth of it is kept free. */
+static uint64_t room_below(uint64_t limit, uint64_t used)
+{
+	return gw_max_u64(limit - limit / 16, used) - used;
+}
+
+size_t gw_tcp_send_room(int fd)
+{
+	enum { QUEUES_PER_S = 200 }; /* 5 ms of data may wait unsent. */
+	uint32_t memory[SK_MEMINFO_VARS];
+	struct tcp_info info = {0};
+	socklen_t info_n = sizeof info, memory_n = sizeof memory;
+	uint64_t room, queued;
+
+	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_n) ||
+	    getsockopt(fd, SOL_SOCKET, SO_MEMINFO, memory, &memory_n))
+		return SIZE_MAX;
+	queued = info.tcpi_notsent_bytes + (uint64_t)info.tcpi_unacked * info.tcpi_snd_mss;
+	room = room_below(info.tcpi_pacing_rate / QUEUES_PER_S + info.tcpi_snd_mss, info.tcpi_notsent_bytes);
+	room = gw_min_u64(room, room_below(memory[SK_MEMINFO_SNDBUF], memory[SK_MEMINFO_WMEM_QUEUED]));
+	if (info.tcpi_snd_wnd) /* Linux reports it from 5.4 on. */
+		room = gw_min_u64(room, room_below(info.tcpi_snd_wnd, queued));
+	/* The kernel enlarges a send buffer only after somebody has found it full. */
+	if (!room)
+		(void)poll(&(struct pollfd){.fd = fd, .events = POLLOUT}, 1, 0);
+	return room;
 }
 
 void gw_tcp_keep_alive(int fd)

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "tools/cli/cmd.h"
 #include "tools/cli/status/survey.h"
 
 enum { HOSTS_SHOWN = 40, TROUBLED_SHOWN = 20, NAMED = 4, ADAPTERS_SHOWN = 48 };
@@ -63,12 +64,20 @@ static void say_summary(struct sheet *s, const json_t *doc)
 
 static void say_pools(struct sheet *s, const json_t *doc)
 {
-	char text[DOC_POOL_MAX];
+	char text[DOC_POOL_MAX], before[32], after[32], weights[32];
 
-	for (struct walk w = {.doc = doc}; next_host(&w);)
+	(void)human_bytes(weights, (uint64_t)doc_int(json_object_get(doc, "summary"), "border_rx_bytes"));
+	for (struct walk w = {.doc = doc}; next_host(&w);) {
+		const json_t *pool = json_object_get(w.host, "pool");
+
 		if (doc_pool(w.host, text))
-			sheet_say(s, doc_int(json_object_get(w.host, "pool"), "ready_islands") ? INK_PLAIN : INK_NOTE, 0,
-				  "pool on %s: %s", doc_text(w.host, "name"), text);
+			sheet_say(s, doc_int(pool, "ready_islands") ? INK_PLAIN : INK_NOTE, 0, "pool on %s: %s",
+				  doc_text(w.host, "name"), text);
+		if (doc_int(pool, "rollout_bytes") > 0)
+			sheet_say(s, INK_PLAIN, 2, "rollouts: %s, sent as %s; weights across borders: %s",
+				  human_bytes(before, (uint64_t)doc_int(pool, "rollout_bytes")),
+				  human_bytes(after, (uint64_t)doc_int(pool, "wire_bytes")), weights);
+	}
 }
 
 static void file_under(json_t *groups, const char *key, json_t *item)

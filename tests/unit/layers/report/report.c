@@ -277,9 +277,11 @@ END_TEST
 START_TEST(a_pool_is_shown_only_for_its_policy)
 {
 	struct gw_r_host_status h = {
-		.has_pool = 1, .pool_waiting = 7, .pool_in_flight = 5, .pool_islands = 3, .pool_ready_islands = 2};
-	json_t *doc = host_document(&h), *expected = json_pack("{s:i, s:i, s:i, s:i, s:b}", "waiting", 7, "in_flight", 5,
-							       "islands", 3, "ready_islands", 2, "paused", 0);
+		.has_pool = 1, .pool_waiting = 7, .pool_in_flight = 5, .pool_islands = 3, .pool_ready_islands = 2,
+		.pool_rollout_bytes = 900, .pool_wire_bytes = 11};
+	json_t *doc = host_document(&h), *expected = json_pack("{s:i, s:i, s:i, s:i, s:b, s:i, s:i}", "waiting", 7, "in_flight", 5,
+							       "islands", 3, "ready_islands", 2, "paused", 0,
+							       "rollout_bytes", 900, "wire_bytes", 11);
 
 	ck_assert(json_equal(json_object_get(doc, "pool"), expected));
 	json_decref(expected);
