@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import http.client
 import json
 import multiprocessing
@@ -33,9 +34,9 @@ WAYS = os.environ.get("WAYS", "pool relay").split()
 LOADS = os.environ.get("LOADS", "reply30 reply200 vllm30 request30 ids chat experts").split()
 MBIT, ROUND_TRIP_MS = float(os.environ.get("MBIT", "1000")), float(os.environ.get("ROUND_TRIP_MS", "150"))
 GODWIT = Path(os.environ.get("OLD") or BUILD) / "tools/godwit"
-SESSIONS, FIRST_TOKENS, SYSTEM_TOKENS, TURN_TOKENS, STREAMS, IDLE_S = 256, 45_000, 2000, 400, 8, 4
+SESSIONS, FIRST_TOKENS, SYSTEM_TOKENS, TURN_TOKENS, STREAMS, IDLE_S = 256, 45_000, 2000, 400, 8, 3
 TOKEN_BYTES = {"sglang": LAYERS * TOP_K * 16 // 3, "vllm": LAYERS * TOP_K * 4 // 3}
-POOL, SHORT = ("127.0.0.1", 8000), b'{"input_ids":[1,2,3],"sampling_params":{"max_new_tokens":77}%s}'
+POOL, SHORT = ("127.0.0.1", 8000), b'{"input_ids":[1,2,3],"sampling_params":{"max_new_tokens":100}%s}'
 Address = tuple[str, int]
 Figures = dict[str, float]
 
@@ -87,6 +88,12 @@ class Prompts:
         return bodies
 
 
+@functools.cache
+def three_turns(*, is_chat: bool) -> list[list[bytes]]:
+    prompts = Prompts(is_chat=is_chat)
+    return [prompts.next_turn() for _ in range(3)]
+
+
 class Way:
     """The client's connections to the engine or the pool, which stay open. Each load returns the figures of its parts."""
 
@@ -95,10 +102,16 @@ class Way:
         self.engine = http.client.HTTPConnection(regions.address("island", 1), DIRECT_PORT, timeout=300)
         self.clients = [http.client.HTTPConnection(*address, timeout=300) for _ in range(SESSIONS)]
 
+    def count_border(self) -> int:
+        self.regions.enter(None)
+        count = sum(self.regions.crossed()["island"])
+        self.regions.enter("trainer")
+        return count
+
     def crossed(self, work: Callable[[], int]) -> tuple[int, int]:
         """Returns the bytes of the bodies, and those at the island's border in both directions."""
-        before = sum(self.regions.crossed()["island"])
-        return work(), sum(self.regions.crossed()["island"]) - before
+        before = self.count_border()
+        return work(), self.count_border() - before
 
     def beside_streams(self, work: Callable[[], int]) -> Figures:
         ours, theirs = multiprocessing.Pipe()
@@ -142,8 +155,9 @@ class Way:
     def experts(self) -> dict[str, Figures]:
         """Every reply of this session has the experts of its whole context."""
         self.seed += 1
-        with self.experts_reply("sglang", FIRST_TOKENS) as work:
-            work()
+        if self.address == POOL:
+            with self.experts_reply("sglang", FIRST_TOKENS) as work:
+                work()
         with self.experts_reply("sglang", FIRST_TOKENS + TURN_TOKENS) as work:
             later = self.beside_streams(work)
         if self.address == POOL:
@@ -172,10 +186,12 @@ class Way:
 
     def sessions(self, path: str) -> dict[str, Figures]:
         """The bytes of later turns are counted in a turn without token streams."""
-        prompts = Prompts(is_chat="chat" in path)
-        first, later = (self.beside_streams(self.requests(path, prompts.next_turn())) for _ in range(2))
-        size, border = self.crossed(self.requests(path, prompts.next_turn()))
-        return {".first": first, ".later": later | {"border": border / size}}
+        turns = three_turns(is_chat="chat" in path)
+        first, later = (self.beside_streams(self.requests(path, bodies)) for bodies in turns[:2])
+        if self.address == POOL:
+            size, border = self.crossed(self.requests(path, turns[2]))
+            later["border"] = border / size
+        return {".first": first, ".later": later}
 
     def run(self, name: str, direct: dict[str, Figures]) -> dict[str, Figures]:
         loads: dict[str, Callable[[], dict[str, Figures]]] = {
@@ -193,7 +209,7 @@ class Way:
             for part, figures in loads[load]().items():
                 results[load + part] = figures
                 ratios = {"over_direct": figures["s"] / direct[load + part]["s"]} if direct else {}
-                shown = ratios | figures | {"token_p99_over_idle": figures["token_p99_ms"] / idle["token_p99_ms"]}
+                shown = ratios | figures | {"token_p99_over_idle": figures["token_p99_ms"] / idle["token_p50_ms"]}
                 print(f"RESULT rollouts.{name}.{load}{part} {shown.pop('s'):.3g} s", *(f"{k}={v:.3g}" for k, v in shown.items()), flush=True)
         return results
 

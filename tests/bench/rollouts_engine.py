@@ -22,7 +22,7 @@ from typing import Any
 import numpy as np
 
 LAYERS, TOP_K, EXPERTS, VOCABULARY = 78, 8, 256, 150_000
-DIRECT_PORT, TOKEN_S, OUTPUT_TOKENS = 9000, 0.02, 77
+DIRECT_PORT, TOKEN_S, OUTPUT_TOKENS, STREAM_TOKENS = 9000, 0.02, 77, 30
 prepared: dict[str, bytes] = {}
 
 
@@ -84,7 +84,7 @@ class Handler(BaseHTTPRequestHandler):
             prepared["experts"] = routed_experts(*mock["prepare"])
             self.reply(b"%d" % zlib.crc32(prepared["experts"]))
         elif mock.get("stream"):
-            self.stream(ids)
+            self.stream(ids[:STREAM_TOKENS])
         elif mock.get("experts"):
             before, after = describe(uuid.uuid4().hex, ids, is_last=True, routed_experts="@").split(b"@")
             self.reply(before, prepared["experts"], after)

@@ -225,6 +225,9 @@ void gw_front_reply_head(struct gw_front_client *c, const struct gw_http_head *h
 void gw_front_reply_begin(struct gw_front_client *c, const struct gw_http_head *h, uint64_t length);
 /* Sends the head if it has not left, and at most GW_FRONT_PARTS_MAX parts of the body. */
 void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts, size_t n, int is_last);
+/* Sends the head, and takes over the buffer of a large body, since a copy would stop the loop. Returns 0 if the caller
+ * must send the body in the usual way. */
+int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body);
 /* Finds the content in the next n bytes of a body, and closes up what lies between its chunks. */
 int gw_front_gather(struct gw_http_body *b, uint8_t *p, size_t n, struct gw_bytes *all, size_t *used);
 /* Reads a reply as far as it has come. Returns 1 if it is whole, or is not HTTP, in which case *status is not set. */

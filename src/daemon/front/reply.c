@@ -84,6 +84,24 @@ void gw_front_reply_send(struct gw_front_client *c, const struct gw_bytes *parts
 		gw_front_gone(c); /* There was no memory for its head. */
 }
 
+int gw_front_reply_give(struct gw_front_client *c, struct gw_gate_bytes *body)
+{
+	enum { LARGE_BYTES = 1 << 20 };
+
+	if (body->n < LARGE_BYTES || c->chunked || c->stream)
+		return 0;
+	gw_front_reply_send(c, NULL, 0, 0);
+	if (c->stage == GW_GATE_GONE || gw_gate_bytes_left(&c->out))
+		return c->stage == GW_GATE_GONE; /* The body has then been freed with its request. */
+	gw_gate_count(&c->front->tx_bytes, body->n);
+	gw_gate_bytes_free(&c->out);
+	c->out = *body;
+	*body = (struct gw_gate_bytes){0};
+	c->deadline_ns = gw_loop_now_ns(c->front->loop) + c->front->cfg.idle_ns;
+	gw_front_watch(c);
+	return 1;
+}
+
 int gw_front_gather(struct gw_http_body *b, uint8_t *p, size_t n, struct gw_bytes *all, size_t *used)
 {
 	uint8_t *end = p;

@@ -171,7 +171,10 @@ static int pass_on(struct gw_pool_request *p, struct gw_pool_reply *r, size_t n)
 		write_head(p, r);
 	if (!is_followed_stream(p, r))
 		gw_continuation_free(p);
-	gw_front_reply_send(c, &(struct gw_bytes){r->content.p, n}, 1, is_whole);
+	if (n == r->content.n && gw_front_reply_give(c, &r->content))
+		n = 0;
+	else
+		gw_front_reply_send(c, &(struct gw_bytes){r->content.p, n}, 1, is_whole);
 	if (is_whole)
 		gw_front_done(c);
 	if (is_whole || c->stage == GW_GATE_GONE)

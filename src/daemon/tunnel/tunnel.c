@@ -646,13 +646,16 @@ void gw_tunnel_end(struct gw_tunnel *t, const char *reason)
 	release(t);
 }
 
-/* Tokens leave at once. A Unix socket has none of these options. */
+/* Tokens leave at once. Where take_turns() limits what waits in the kernel, the socket must not refuse a write too,
+ * since it would not be writable again until a third of its buffer is free. A Unix socket has none of these options. */
 static int prepare_socket(int fd)
 {
-	const int yes = 1, flags = fcntl(fd, F_GETFL);
+	const int yes = 1, unlimited = INT32_MAX, flags = fcntl(fd, F_GETFL);
 
 	(void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
 	gw_tcp_tune(fd);
+	if (gw_tcp_send_room(fd) != SIZE_MAX)
+		(void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unlimited, sizeof unlimited);
 	return flags < 0 || fcntl(fd, F_SETFL, flags | O_NONBLOCK) ? GW_EIO : 0;
 }
 

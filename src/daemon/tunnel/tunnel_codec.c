@@ -17,6 +17,7 @@ enum {
 	BOUNDARY_BITS = 10, /* A chunk has about 2 KiB. */
 	STRIDE = 16,	    /* Base64 of 32-bit numbers repeats its pattern every 16 characters. */
 	STRIDE_SAMPLE = 512,
+	COLUMN_BLOCKS_MIN = 16 * 1024, /* With fewer bytes, a code for each column costs as much as it saves. */
 };
 
 struct gw_tunnel_codec {
@@ -96,16 +97,25 @@ static size_t chunk_length(const struct gw_tunnel_codec *c, const uint8_t *p, si
 	return end == GW_CHUNK_MAX ? end : 0;
 }
 
-/* Ends the frame with these bytes, compressed. */
-static int finish_frame(struct gw_tunnel_codec *c, const uint8_t *p, size_t n, struct gw_bytes *frame)
+/* Ends the frame with these bytes, compressed in blocks of equal size. Each block has a Huffman code of its own. */
+static int finish_frame(struct gw_tunnel_codec *c, struct gw_bytes in, size_t blocks, struct gw_bytes prefix,
+			struct gw_bytes *frame)
 {
-	const size_t room = n ? ZSTD_compressBound(n) : 0, before = c->frame.n;
-	uint8_t *to = n ? gw_wr_reserve(&c->frame, room) : NULL;
-	const size_t length = to ? ZSTD_compress2(c->compressor, to, room, p, n) : 0;
+	ZSTD_outBuffer out = {.size = GW_TUNNEL_COMPRESSED_FRAME_MAX, .pos = c->frame.n};
+	ZSTD_inBuffer block = {.src = in.p};
 
-	if (c->frame.err || ZSTD_isError(length))
+	if (!gw_wr_reserve(&c->frame, out.size - out.pos) ||
+	    ZSTD_isError(ZSTD_CCtx_reset(c->compressor, ZSTD_reset_session_only)) ||
+	    ZSTD_isError(ZSTD_CCtx_refPrefix(c->compressor, prefix.p, prefix.n)) ||
+	    ZSTD_isError(ZSTD_CCtx_setPledgedSrcSize(c->compressor, in.n)))
 		return GW_ENOMEM;
-	*frame = (struct gw_bytes){c->frame.p, before + length};
+	out.dst = c->frame.p;
+	for (size_t i = 1; in.n && i <= blocks; i++) {
+		block.size = i < blocks ? i * (in.n / blocks) : in.n;
+		if (ZSTD_compressStream2(c->compressor, &out, &block, i < blocks ? ZSTD_e_flush : ZSTD_e_end))
+			return GW_ENOMEM;
+	}
+	*frame = (struct gw_bytes){c->frame.p, out.pos};
 	return 0;
 }
 
@@ -175,7 +185,8 @@ int gw_encode_chunks(struct gw_tunnel_codec *c, struct gw_chunk_cache *cache, st
 	gw_wr_varint(&c->frame, (uint64_t)is_transposed);
 	if (is_transposed)
 		transpose(c->columns, c->literals, new_bytes, new_bytes / STRIDE, STRIDE);
-	return finish_frame(c, is_transposed ? c->columns : c->literals, new_bytes, frame);
+	return finish_frame(c, (struct gw_bytes){is_transposed ? c->columns : c->literals, new_bytes},
+			    is_transposed && new_bytes >= COLUMN_BLOCKS_MIN ? STRIDE : 1, (struct gw_bytes){0}, frame);
 }
 
 int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, struct gw_bytes in,
@@ -184,12 +195,8 @@ int gw_encode_event(struct gw_tunnel_codec *c, struct gw_gate_bytes *previous, s
 	assert(in.n && in.n <= GW_TUNNEL_FRAME_MAX);
 	c->frame.n = 0;
 	c->frame.err = 0;
-	(void)ZSTD_CCtx_reset(c->compressor, ZSTD_reset_session_only);
-	if (ZSTD_isError(ZSTD_CCtx_refPrefix(c->compressor, previous->p, previous->n)) ||
-	    finish_frame(c, in.p, in.n, frame)) {
-		(void)ZSTD_CCtx_refPrefix(c->compressor, NULL, 0);
+	if (finish_frame(c, in, 1, (struct gw_bytes){previous->p, previous->n}, frame))
 		return GW_ENOMEM;
-	}
 	previous->n = 0;
 	return gw_gate_bytes_add(previous, in.p, in.n);
 }

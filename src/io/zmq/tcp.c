@@ -108,12 +108,14 @@ size_t gw_tcp_send_room(int fd)
 	socklen_t info_n = sizeof info, memory_n = sizeof memory;
 	uint64_t room, queued;
 
-	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_n) ||
+	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_n) || 1000ull * info.tcpi_min_rtt < LONG_PATH_NS ||
 	    getsockopt(fd, SOL_SOCKET, SO_MEMINFO, memory, &memory_n))
 		return SIZE_MAX;
 	queued = info.tcpi_notsent_bytes + (uint64_t)info.tcpi_unacked * info.tcpi_snd_mss;
 	room = room_below(info.tcpi_pacing_rate / QUEUES_PER_S + info.tcpi_snd_mss, info.tcpi_notsent_bytes);
 	room = gw_min_u64(room, room_below(memory[SK_MEMINFO_SNDBUF], memory[SK_MEMINFO_WMEM_QUEUED]));
+	/* This exceeds the congestion window a little, because an algorithm learns only from a window that is full. */
+	room = gw_min_u64(room, gw_max_u64((info.tcpi_snd_cwnd + 2ull) * info.tcpi_snd_mss, queued) - queued);
 	if (info.tcpi_snd_wnd) /* Linux reports it from 5.4 on. */
 		room = gw_min_u64(room, room_below(info.tcpi_snd_wnd, queued));
 	/* The kernel enlarges a send buffer only after somebody has found it full. */

@@ -46,7 +46,7 @@ void gw_tcp_keep_alive(int fd);
 /* Lets only about a block wait unsent. On a long path it also asks for BBR, which the kernel may refuse. */
 void gw_tcp_tune(int fd);
 /* How many more bytes the kernel would send within a few milliseconds, and still have room for a small write after them.
- * It is SIZE_MAX for another kind of socket. */
+ * It is SIZE_MAX on a short path, and for another kind of socket. */
 size_t gw_tcp_send_room(int fd);
 
 /* A label stays with a connection, whoever holds it and by whichever descriptor. Other descriptors have the label 0. */
