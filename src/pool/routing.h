@@ -75,7 +75,7 @@ struct gw_routed {
 	int is_light;	/* it computes nothing, so that neither a pause nor a full target holds it up */
 	int is_streamed;
 	enum gw_affinity affinity;
-	uint64_t key; /* of the session or the group */
+	uint64_t key;			 /* of the session or the group */
 	uint64_t prefix, earlier_prefix; /* see gw_routing_note_prompt(); 0: none */
 
 	struct gw_routed *next, *before;

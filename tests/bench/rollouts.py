@@ -125,7 +125,8 @@ class Way:
         ours.send("stop")
         p50, p99 = np.percentile([delay for sent, delay in ours.recv() if began <= sent <= ended], [50, 99])
         streams.join()
-        return {"s": ended - began, "token_p50_ms": p50 * 1000, "token_p99_ms": p99 * 1000} | ({"border": border / size} if size else {})
+        figures = {"s": ended - began, "token_p50_ms": p50 * 1000, "token_p99_ms": p99 * 1000}
+        return figures | {"border": border / size} if size else figures
 
     def idle(self) -> Figures:
         def wait() -> int:
@@ -210,7 +211,8 @@ class Way:
                 results[load + part] = figures
                 ratios = {"over_direct": figures["s"] / direct[load + part]["s"]} if direct else {}
                 shown = ratios | figures | {"token_p99_over_idle": figures["token_p99_ms"] / idle["token_p50_ms"]}
-                print(f"RESULT rollouts.{name}.{load}{part} {shown.pop('s'):.3g} s", *(f"{k}={v:.3g}" for k, v in shown.items()), flush=True)
+                more = " ".join(f"{key}={value:.3g}" for key, value in shown.items() if key != "s")
+                print(f"RESULT rollouts.{name}.{load}{part} {figures['s']:.3g} s {more}", flush=True)
         return results
 
 

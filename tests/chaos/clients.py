@@ -109,7 +109,7 @@ class Clients:
     def take_turn(self, prompt, is_stream):
         """The reply repeats the prompt in the form of routed experts, which shows that both have arrived unchanged."""
         path = NATIVE[self.fleet.kind]
-        body = {name: value for name, value in body_for(self.fleet.kind, path, 3, False).items() if name not in ("prompt", "input_ids")}
+        body = {name: value for name, value in body_for(self.fleet.kind, path, 3, False).items() if value is not PROMPT}
         body |= {"text" if path == "/generate" else "prompt": prompt, "repeat_prompt": True, "stream": is_stream}
         try:
             reply = Asked(POOL_PORT, json.dumps(body).encode(), "", path, timeout=PATIENCE_S).reply()

@@ -1,6 +1,6 @@
-/* The compressed frames of a tunnel. Any input that is decoded as a frame stays within the bounds on expansion and memory.
- * The input is also a script of writes on two streams and of changes to the cache's limit, all of which must arrive
- * unchanged. */
+/* The compressed frames of a tunnel. Any input that is decoded as a frame stays within the bounds on expansion and
+ * memory. The input is also a script of writes on two streams and of changes to the cache's limit, all of which must
+ * arrive unchanged. */
 #include "fuzz.h"
 
 #include <assert.h>

@@ -136,10 +136,10 @@ uint32_t gw_island_pool_drain(struct gw_island_pool *pool)
 
 void gw_island_pool_counts(struct gw_island_pool *pool, struct gw_island_pool_counts *out)
 {
-	*out = (struct gw_island_pool_counts){(uint32_t)pool->waiting, (uint32_t)pool->in_flight,
-					      (uint32_t)pool->islands, (uint32_t)pool->ready_islands,
-					      pool->paused != 0, pool->tunnels.shared.stream_bytes,
-					      pool->tunnels.shared.wire_bytes};
+	*out = (struct gw_island_pool_counts){
+		(uint32_t)pool->waiting,	(uint32_t)pool->in_flight, (uint32_t)pool->islands,
+		(uint32_t)pool->ready_islands,	pool->paused != 0,	   pool->tunnels.shared.stream_bytes,
+		pool->tunnels.shared.wire_bytes};
 }
 
 enum gw_trouble gw_island_pool_trouble(struct gw_island_pool *pool, uint64_t stall_ns,

@@ -43,7 +43,7 @@ struct gw_tunnel_stream {
 	struct gw_gate_bytes *kept;
 	struct gw_tunnel_stream *next, **link; /* among those that wait for their turn */
 	uint64_t credit;
-	uint64_t window, unconsumed, window_since_ns; /* of what it receives */
+	uint64_t window, unconsumed, window_since_ns;	     /* of what it receives */
 	struct gw_gate_bytes tail, last_sent, last_received; /* for tunnel_codec.h */
 	uint64_t written_to; /* the position in the connection of its last byte so far */
 	int is_known;	     /* to the other side */
@@ -70,6 +70,7 @@ struct gw_tunnel {
 	size_t open_at;		  /* where that begins; SIZE_MAX if there is none */
 	uint64_t sent;		  /* bytes that the kernel has taken */
 	int is_full;
+	size_t unpaced;	      /* bytes of small writes since the last turn; many of them must take turns too */
 	size_t open_expanded; /* bytes that the compressed frames of the open record stand for */
 	uint8_t *in;
 	size_t in_n;
@@ -78,7 +79,7 @@ struct gw_tunnel {
 
 	struct gw_chunk_cache sent_chunks, received_chunks;
 	int compresses;
-	uint64_t offer, confirmed_offer;     /* of memory for received chunks */
+	uint64_t offer, confirmed_offer;  /* of memory for received chunks */
 	uint64_t their_offer, seen_offer; /* the other side's newest, and the last that this side has confirmed */
 };
 
@@ -238,7 +239,8 @@ int gw_stream_write(struct gw_tunnel_stream *s, const struct iovec *v, int n)
 	for (int i = 0; i < n; i++)
 		bytes += v[i].iov_len;
 	if (!gw_gate_bytes_left(s->kept) && !s->tail.n && bytes <= gw_min_u64(s->credit, sizeof small) &&
-	    has_room(s->t)) {
+	    has_room(s->t) && s->t->unpaced < BACKLOG_BYTES) {
+		s->t->unpaced += bytes;
 		for (int i = 0; i < n; at += v[i++].iov_len)
 			if (v[i].iov_len)
 				memcpy(small + at, v[i].iov_base, v[i].iov_len);
@@ -280,6 +282,8 @@ static int take_turns(struct gw_tunnel *t)
 		if (s->hooks->drained)
 			s->hooks->drained(s->owner);
 	}
+	if (taken)
+		t->unpaced = 0;
 	if (!taken && t->turns && !t->is_full && gw_timer_set(t->loop, &t->pace, gw_loop_now_ns(t->loop) + PACE_NS))
 		t->broken = "out of memory";
 	return taken != 0;
@@ -352,8 +356,8 @@ int gw_stream_open(struct gw_tunnel *t, struct gw_tunnel_stream **out, const str
 	return 0;
 }
 
-/* The window follows the stream's rate, and not TCP's round trip, which ends at the first relay or proxy. It grows by at
- * most half of the budget that is left, and credit that has been given is never taken back. */
+/* The window follows the stream's rate, and not TCP's round trip, which ends at the first relay or proxy. It grows by
+ * at most half of the budget that is left, and credit that has been given is never taken back. */
 void gw_stream_consumed(struct gw_tunnel_stream *s)
 {
 	struct gw_tunnel_shared *all = s->t->shared;
@@ -435,8 +439,9 @@ static const char *take_compressed(struct gw_tunnel *t, struct gw_tunnel_stream 
 	const struct gw_bytes frame = {f->p, f->n};
 	struct gw_tunnel_codec *codec = t->shared->codec;
 	struct gw_tunnel_frame data = {0};
-	const int err = f->kind == GW_FRAME_EVENT ? gw_decode_event(codec, &s->last_received, frame, &data.p, &data.n)
-						  : gw_decode_chunks(codec, &t->received_chunks, frame, &data.p, &data.n);
+	const int err = f->kind == GW_FRAME_EVENT
+				? gw_decode_event(codec, &s->last_received, frame, &data.p, &data.n)
+				: gw_decode_chunks(codec, &t->received_chunks, frame, &data.p, &data.n);
 
 	if (err)
 		return err == GW_ENOMEM ? "out of memory" : "a compressed frame is malformed";
@@ -533,7 +538,8 @@ static const char *take_records(struct gw_tunnel *t)
 	const char *wrong = NULL;
 	int err = 0;
 
-	while (!wrong && expanded < FLUSH_BYTES && !(err = gw_record_open(&t->receiving, t->in + at, t->in_n - at, &n))) {
+	while (!wrong && expanded < FLUSH_BYTES &&
+	       !(err = gw_record_open(&t->receiving, t->in + at, t->in_n - at, &n))) {
 		t->silent_s = 0;
 		wrong = take_record(t, t->in + at + GW_RECORD_HEAD, n);
 		at += GW_RECORD_HEAD + n;

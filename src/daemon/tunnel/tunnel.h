@@ -4,8 +4,8 @@
  *
  * Each request is a stream with a window of its own, so a client that does not read holds up no other. Streams that
  * have much to send go in turns, and only as fast as the kernel sends, so that small writes overtake them. Bodies are
- * compressed if the other side can decode them. Nothing is sent before gw_tunnel_flush(), which the owner calls when its
- * loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to the loop's
+ * compressed if the other side can decode them. Nothing is sent before gw_tunnel_flush(), which the owner calls when
+ * its loop is about to sleep, so that one record carries all that a turn has produced. Everything belongs to the loop's
  * thread.
  */
 #ifndef GW_DAEMON_TUNNEL_H

@@ -1,9 +1,11 @@
 /*
- * Compresses the bodies that cross tunnels (proto/POOL.md, "Compression"). It knows nothing of routes, JSON or sessions.
+ * Compresses the bodies that cross tunnels (proto/POOL.md, "Compression"). It knows nothing of routes, JSON or
+ * sessions.
  *
- * A large body is cut into chunks at places that depend only on the bytes just before them (Xia et al., "FastCDC", 2016),
- * so a part that an earlier body had too is cut in the same way wherever it stands. A chunk that the other side still has
- * travels as its number, and the others are compressed with zstd. A small event is compressed against the one before it.
+ * A large body is cut into chunks at places that depend only on the bytes just before them (Xia et al., "FastCDC",
+ * 2016), so a part that an earlier body had too is cut in the same way wherever it stands. A chunk that the other side
+ * still has travels as its number, and the others are compressed with zstd. A small event is compressed against the one
+ * before it.
  *
  * One codec serves all tunnels of a thread, since it keeps nothing between calls. What an encoding function returns is
  * valid until the next encoding, and likewise for decoding. After any error the tunnel must end. No I/O.
