@@ -12,6 +12,7 @@ import select
 import socket
 import sys
 import threading
+from unittest import mock
 
 from common import BUILD, KEEP, TOP, main
 from monitored import port_of, scrape
@@ -127,7 +128,7 @@ class Story(Pooled):
 
     def shows(self, **counts: int) -> None:
         """The metrics, `status`, and `health` on another host agree."""
-        expected = {"paused": False, **counts}
+        expected = {"paused": False, "rollout_bytes": mock.ANY, "wire_bytes": mock.ANY, **counts}
 
         def in_health() -> list[object]:
             regions = self.second.health(self.policy)["regions"]
