@@ -155,9 +155,9 @@ class Story(Pooled):
         stream.leave()
 
     def requests_are_not_readable_on_the_wire(self) -> None:
-        before, prompt = self.tap.size(), "a confidential prompt " * 5000
+        before, prompt = self.tap.size(), f"a confidential prompt {os.urandom(50_000).hex()}"
         assert ask(self.port, body_of(prompt, 20, stream=True)).whole
-        assert self.tap.size() - before > len(prompt), "the request did not pass the tap"
+        assert self.tap.size() - before > len(prompt) / 2, "the request did not pass the tap"
         for text in (b"confidential", b"/v1/completions", b"text_completion"):
             assert not any(text in bytes(record) for record in self.tap.records), text
 
