@@ -23,6 +23,7 @@ enum {
 	SWEEP_MS = 1000,
 	THROTTLE_MS = 50,
 	QUOTA_MS = 5,
+	UNREPORTED_MAX = 8, /* Each of a socket's listeners has at most one connection that it has yet to report. */
 };
 
 enum state { STRANGER, KNOWN, DROPPED };
@@ -47,6 +48,8 @@ struct gw_guard {
 	size_t live, strangers_n, max_strangers, in_group[GROUPS]; /* live: but for those that were dropped */
 	uint64_t max_undelivered, dropped, salt, swept_ns;
 	uint64_t quota, quota_ns; /* bytes, 0 for none; when it was last enforced */
+	uint64_t unreported[UNREPORTED_MAX]; /* the kernel's numbers of sockets whose messages were discarded */
+	unsigned unreported_at;
 	struct gw_rng rng;
 	struct gw_throttle throttle;
 };
@@ -135,6 +138,19 @@ static void look_at_end(int fd, const char *address, struct gw_tcp_end *out)
 		out->socket = 0;
 }
 
+/*
+ * libzmq reports a connection only after it has given it to another I/O thread, which may finish the handshake and deliver the
+ * first message before that. Such a message is discarded, since it looks like the last one of a closed connection. The peer
+ * never repeats its greeting, so the connection is shut down as soon as it is reported, and the peer dials again.
+ */
+static int has_lost_a_message(const struct gw_guard *g, uint64_t socket)
+{
+	for (size_t i = 0; socket && i < UNREPORTED_MAX; i++)
+		if (g->unreported[i] == socket)
+			return 1;
+	return 0;
+}
+
 static void begin(struct gw_guard *g, int fd, const char *address)
 {
 	struct conn *c = calloc(1, sizeof *c);
@@ -143,7 +159,7 @@ static void begin(struct gw_guard *g, int fd, const char *address)
 	/* An end that was not reported: the descriptor is new, so the old one is gone. */
 	end(g, fd);
 	look_at_end(fd, address, &other);
-	if (!c || gw_map_put(&g->conns, &fd, sizeof fd, c, NULL)) {
+	if (!c || has_lost_a_message(g, other.socket) || gw_map_put(&g->conns, &fd, sizeof fd, c, NULL)) {
 		(void)gw_tcp_shutdown(fd, other.socket);
 		free(c);
 		return;
@@ -321,6 +337,7 @@ void gw_guard_stop(struct gw_guard *g)
 
 int gw_guard_take(struct gw_guard *g, int fd, struct gw_guard_conn *out)
 {
+	const uint64_t socket = gw_tcp_number(fd);
 	struct conn *c;
 	int err = GW_ENOENT;
 
@@ -332,6 +349,8 @@ int gw_guard_take(struct gw_guard *g, int fd, struct gw_guard_conn *out)
 		c->state = KNOWN;
 		*out = c->is;
 		err = 0;
+	} else if (!c && socket && !has_lost_a_message(g, socket)) {
+		g->unreported[g->unreported_at++ % UNREPORTED_MAX] = socket;
 	}
 	pthread_mutex_unlock(&g->lock);
 	return err;

@@ -50,8 +50,8 @@ int gw_guard_start(struct gw_guard **out, const struct gw_guard_config *c);
 /* Before the socket is closed. NULL does nothing. */
 void gw_guard_stop(struct gw_guard *g);
 
-/* A message came by this descriptor: its connection is no stranger's from now on. GW_ENOENT where it was dropped, or is
- * over. */
+/* A message came by this descriptor: its connection is no stranger's from now on. GW_ENOENT where it was dropped, is
+ * over, or has not been reported by libzmq yet. In the last case it is shut down when it is reported. */
 int gw_guard_take(struct gw_guard *g, int fd, struct gw_guard_conn *out);
 /* The next of those that were taken whose end libzmq has told; 0 when there is none. */
 int gw_guard_ended(struct gw_guard *g, struct gw_guard_conn *out);

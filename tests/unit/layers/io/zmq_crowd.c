@@ -12,6 +12,8 @@
 #include "crowd.h"
 #include "curve_client.h"
 #include "io/os/thread.h"
+#include "io/zmq/adopt.h"
+#include "io/zmq/guard.h"
 #include "io/zmq/peers.h"
 #include "io/zmq/tcp.h"
 #include "io/zmq/throttle.h"
@@ -349,6 +351,50 @@ START_TEST(a_descriptor_that_is_used_again_is_left_alone)
 }
 END_TEST
 
+/* Returns one end of a new TCP connection, and the other in *accepted. */
+static int connect_pair(int *accepted)
+{
+	struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+	socklen_t n = sizeof at;
+	const int listener = socket(AF_INET, SOCK_STREAM, 0), fd = socket(AF_INET, SOCK_STREAM, 0);
+
+	ck_assert(!bind(listener, (struct sockaddr *)&at, n) && !listen(listener, 1));
+	ck_assert(!getsockname(listener, (struct sockaddr *)&at, &n) && !connect(fd, (struct sockaddr *)&at, n));
+	*accepted = accept(listener, NULL, NULL);
+	ck_assert_int_ge(*accepted, 0);
+	(void)close(listener);
+	return fd;
+}
+
+/* Adoption lets the test choose when libzmq reports a connection. */
+START_TEST(a_connection_that_spoke_before_it_was_reported_is_shut_down)
+{
+	struct gw_guard_config c = {.context = gw_net_context(server.net, GW_NET_BULK_IN), .use = GW_NET_BULK_IN, .max_conns = 8};
+	struct gw_guard *guard;
+	struct gw_guard_conn taken;
+	int inlet, early_end, timely_end;
+	const int early = connect_pair(&early_end), timely = connect_pair(&timely_end);
+	const int never = 0;
+	uint64_t dropped;
+	size_t conns = 0;
+	char greeting[64];
+
+	ck_assert_int_eq(gw_net_socket(server.net, c.use, NULL, &c.socket, NULL), 0);
+	ck_assert_int_eq(zmq_setsockopt(c.socket, ZMQ_HANDSHAKE_IVL, &never, sizeof never), 0);
+	ck_assert_int_eq(gw_guard_start(&guard, &c), 0);
+	ck_assert_int_eq(gw_adopt_open(c.socket, &inlet), 0);
+	ck_assert_int_eq(gw_guard_take(guard, early_end, &taken), GW_ENOENT);
+	ck_assert(!gw_adopt(inlet, timely_end) && !gw_adopt(inlet, early_end));
+	while (recv(early, greeting, sizeof greeting, 0) > 0)
+		;
+	gw_guard_counts(guard, &conns, &dropped);
+	ck_assert_uint_eq(conns, 1);
+	ck_assert(!is_closed(timely));
+	gw_guard_stop(guard);
+	ck_assert(!zmq_close(c.socket) && !close(inlet) && !close(early) && !close(timely));
+}
+END_TEST
+
 TCase *zmq_crowd_case(void)
 {
 	TCase *t = tcase_create("crowd");
@@ -363,5 +409,6 @@ TCase *zmq_crowd_case(void)
 	tcase_add_test(t, who_shakes_no_hands_is_gone_after_a_while);
 	tcase_add_test(t, a_key_has_one_connection_a_socket);
 	tcase_add_test(t, a_descriptor_that_is_used_again_is_left_alone);
+	tcase_add_test(t, a_connection_that_spoke_before_it_was_reported_is_shut_down);
 	return t;
 }
