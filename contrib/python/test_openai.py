@@ -70,6 +70,13 @@ def streams_are_stamped() -> None:
         assert (bounds.start, bounds.end) == (1, 1) and Stamp.of(raw.headers) == Stamp(RUN, 1, 2)
 
 
+def the_last_chunk_has_the_versions() -> None:
+    with serving() as (_, gate), client(gate) as ai:
+        *earlier, last = ai.completions.create(model="fake", prompt="model=1", max_tokens=5, stream=True)
+        assert last.choices[0].finish_reason and (last.weight_version_start, last.weight_version_end) == (1, 1), last
+        assert earlier and not any("weight_version_end" in chunk.model_extra for chunk in earlier)
+
+
 def async_streams_are_stamped() -> None:
     async def story(gate: Gate) -> None:
         async with AsyncOpenAI(base_url=f"http://127.0.0.1:{gate.port}/v1", api_key="none", max_retries=0) as ai:
@@ -113,5 +120,5 @@ def a_version_that_ends_is_an_error() -> None:
 
 if __name__ == "__main__":
     tell([(story.__name__.replace("_", " "), story)
-          for story in (replies_are_stamped, streams_are_stamped, async_streams_are_stamped, refusals_are_retried,
-                        a_version_that_ends_is_an_error)])
+          for story in (replies_are_stamped, streams_are_stamped, the_last_chunk_has_the_versions, async_streams_are_stamped,
+                        refusals_are_retried, a_version_that_ends_is_an_error)])

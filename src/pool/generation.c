@@ -210,6 +210,7 @@ static void make_seam(struct gw_generation *g)
 	keep_spans(g);
 	write_part(g, g->tokens, &g->kept[GW_KEPT_PARTS]);
 	g->seam.tokens = g->tokens;
+	g->seam.start = g->start;
 	g->end = g->part.end;
 }
 

@@ -21,6 +21,7 @@ enum rule {
 	PROMPT_COUNT,
 	CACHED_COUNT,
 	OUTPUT_COUNT,
+	START,	/* Of a stream's events only the last ones have it, so it cannot be taken from the first. */
 	FINISH, /* SGLang's names the limit that was reached. */
 };
 
@@ -176,6 +177,8 @@ static void join_value(const struct gw_fields *f, enum gw_field i, const struct 
 		gw_wr_print(out, "%" PRIu64, gw_min_u64(gw_number_of(value), prompt_tokens(f, seam)));
 	} else if (rule == PROMPT_COUNT) {
 		gw_wr_print(out, "%" PRIu64, first.n ? gw_number_of(first) : prompt_tokens(f, seam));
+	} else if (rule == START) {
+		gw_wr_print(out, "%" PRIu64, seam->start);
 	} else if (rule == OUTPUT_COUNT) {
 		gw_wr_print(out, "%" PRIu64, gw_number_of(value) + seam->tokens);
 	} else if (rule == FINISH && gw_pick(value, "length").n) {

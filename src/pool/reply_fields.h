@@ -25,6 +25,7 @@ struct gw_fields {
 /* What came before the part whose reply is being rewritten. */
 struct gw_seam {
 	uint64_t tokens;
+	uint64_t start;		/* the lower bound on the versions of all parts */
 	struct gw_fields first; /* the generation's first object, as the engine sent it */
 	struct gw_fields last;	/* the last one before the seam, as the client sees it */
 	struct gw_bytes spans;	/* the elements of the engine's `weight_versions` */

@@ -110,11 +110,12 @@ def run_plan(plan, root, arguments):
             (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
         raise
     for exchange in clients.exchanges:
-        if fault := fault_of(exchange, trainer.record):
+        if fault := fault_of(exchange, trainer.record, plan.options):
             raise Failed(f"a reply looked successful, but {fault}: {exchange}")
     fleet.shut_down()
     fleet.check_alive()
-    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests")
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
+          f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version")
 
 
 def run_inside(plan, arguments):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import digests
 from client import Asked, Reply
-from hosts import GATE_PORT, PATIENCE_S, POLICY, POOL_PORT
+from hosts import DEFAULT_CACHE_AGE, GATE_PORT, PATIENCE_S, POLICY, POOL_PORT
 from procs import Failed
 from trainer import ADAPTER
 
@@ -30,10 +30,15 @@ class Exchange:
     received: float
     reply: Reply
     tokens: list[int]
+    max_cache_age: int
 
     @property
     def run(self):
         return self.reply.headers["policy-run"]
+
+    @property
+    def cache_age(self):
+        return int(self.reply.headers.get("policy-cache-age", 0))
 
     def __str__(self):
         return (f"{self.path} at {self.host}, {self.length} tokens, adapter={self.wants_adapter}, accept='{self.accept}'\n"
@@ -73,11 +78,17 @@ class Clients:
     def __init__(self, fleet, record):
         self.fleet, self.record, self.exchanges, self.failures, self.is_running = fleet, record, [], 0, True
 
-    def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept=""):
+    def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept="", max_cache_age=0, session=""):
+        """A `max_cache_age` of None leaves it to the setting, which only the pool's host has."""
+        headers = {"X-Session-Id": session} if session else {}
+        if max_cache_age is None:
+            max_cache_age = DEFAULT_CACHE_AGE * (host is self.fleet.trainer and "kept caches" in self.fleet.options)
+        else:
+            headers["Policy-Max-Cache-Age"] = str(max_cache_age)
         body, sent = body_for(self.fleet.kind, path, length, wants_adapter) | {"stream": is_stream}, time.monotonic()
         try:
             reply = Asked(POOL_PORT if host is self.fleet.trainer else GATE_PORT, json.dumps(body).encode(), accept, path,
-                          timeout=PATIENCE_S).reply()
+                          timeout=PATIENCE_S, more_headers=headers).reply()
         except ConnectionError:
             reply = Reply(0, {}, b"", False)
         except TimeoutError:
@@ -85,7 +96,8 @@ class Clients:
         if (text := text_of(path, reply)) is None:
             self.failures += 1
             return None
-        exchange = Exchange(host.name, path, length, wants_adapter, accept, sent, time.monotonic(), reply, [*map(int, text.split())])
+        exchange = Exchange(host.name, path, length, wants_adapter, accept, sent, time.monotonic(), reply, [*map(int, text.split())],
+                            max_cache_age)
         self.exchanges.append(exchange)
         return exchange
 
@@ -99,9 +111,14 @@ class Clients:
         rng, native = random.Random(seed), NATIVE[self.fleet.kind]
         # A released gate passes an aborted reply of /v1/responses off as whole.
         paths = [native, native, "/v1/chat/completions"] + ["/v1/responses"] * (host.name != "released")
+        keeps = "kept caches" in self.fleet.options
         while self.is_running:
+            accept = rng.choice(("", "", "", "span=single", f"min={max(0, self.record.newest[1] - 1)}" if keeps else ""))
+            # The clients share a few sessions, so that each has a turn under most versions.
+            age = rng.choice((None, 0, 1, 100, 100)) if keeps else 0
+            cache = {"max_cache_age": age, "session": f"{age} {accept[:3]}"} if age != 0 else {}
             if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
-                            rng.random() < 0.3 and bool(self.newest_adapter()), rng.choice(("", "", "", "span=single"))):
+                            rng.random() < 0.3 and bool(self.newest_adapter()), accept, **cache):
                 time.sleep(0.25)
 
     def serves_newest(self, host):
@@ -116,24 +133,38 @@ def adapter_number(exchange):
     return label and int(label.partition("@")[2].partition(".")[0])
 
 
-def fault_of(exchange, record):
+def fault_of(exchange, record, options):
     """Says what is wrong with a successful reply, if anything is."""
     if len(exchange.tokens) != exchange.length:
         return f"it has only {len(exchange.tokens)} tokens"
     start, end = exchange.reply.stamp()
+    if exchange.reply.events:
+        last = json.loads([line for line in exchange.reply.events if line.startswith("data: {")][-1][6:])
+        # A released gate adds no members to events.
+        if "weight_version_end" in last or "released daemon" not in options:
+            if last.get("weight_version_start") != start or not start <= last["weight_version_end"] <= end:
+                return "the versions in its last event are not those of its stamp"
+            end = last["weight_version_end"]
     if exchange.accept == "span=single" and start != end:
         return "it spans versions"
+    if exchange.accept.startswith("min=") and start < int(exchange.accept.removeprefix("min=")):
+        return "it is older than its constraint allows"
+    if exchange.cache_age > exchange.max_cache_age:
+        return "its cache is older than it allowed"
+    admitted = start + exchange.cache_age
     adapter = record.adapters.get(adapter_number(exchange))
     if bool(adapter) != exchange.wants_adapter:
         return "its adapter is not the one that was asked for"
     if adapter and not (adapter.run == exchange.run and adapter.first_base <= start and end <= adapter.last_base):
         return "its adapter is not signed for its versions"
-    models = [model for (run, version), model in record.models.items() if run == exchange.run and start <= version <= end]
+    stamped = {version: model for (run, version), model in record.models.items() if run == exchange.run and start <= version <= end}
+    caches = ["", *stamped.values()] if exchange.max_cache_age else [""]
+    models = [model + cache for version, model in stamped.items() if version >= admitted for cache in caches]
     for position, token in enumerate(exchange.tokens, len(PROMPT)):
         if all(token != digests.token(model, adapter.digest if adapter else "", position) for model in models):
-            return f"the token at position {position} is not from the weights, the adapter and the start-up files of its stamp"
+            return f"the token at position {position} is not from the weights, the cache, the adapter and the start-up files of its stamp"
     if exchange.host == "trainer":
-        if any(at < exchange.sent and run == exchange.run and start < version for at, run, version in record.confirmed):
+        if any(at < exchange.sent and run == exchange.run and admitted < version for at, run, version in record.confirmed):
             return "it is older than a version that the pool had confirmed"
         if any(began < exchange.sent and exchange.received < ended for began, ended in record.pauses):
             return "it was computed while the pool was paused"

@@ -25,5 +25,6 @@ def of_adapter(directory: Path) -> str:
 
 
 def token(model: str, adapter: str, position: int) -> int:
-    """`model` is the digest of the weights followed by that of the start-up files. The position counts the prompt."""
+    """`model` is the digest of the weights followed by that of the start-up files. With a kept cache, the same digest of the
+    model that has computed that cache follows. The position counts the prompt."""
     return xxhash.xxh3_64_intdigest(f"{model} {adapter} {position}".encode()) % 2**31

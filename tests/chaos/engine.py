@@ -15,6 +15,7 @@ import traceback
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import ClassVar
 
 import digests
 import godwit
@@ -35,7 +36,7 @@ SOCKET = json.loads(option("--model-loader-extra-config"))["socket"]
 
 class Model:
     def __init__(self, directory):
-        engine = godwit.Engine(SOCKET, name="chaos", in_process="--in-process" in sys.argv)
+        engine = godwit.Engine(SOCKET, name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True)
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
         engine.directory(directory)
         tensors = list_tensors(directory)
@@ -69,10 +70,16 @@ class Model:
 class Generation:
     """Its queue gets each token, or the word "abort"."""
 
-    def __init__(self, prompt, length, adapter):
+    kept_caches: ClassVar = {}
+    """The model that has computed each cache that the gate wants kept. Nothing is ever evicted, not even for a new run."""
+
+    def __init__(self, prompt, length, adapter, cache_name):
+        self.cache_name = cache_name
         self.position, self.end, self.adapter, self.queue = len(prompt), len(prompt) + length, adapter, queue.SimpleQueue()
 
     def advance(self, model):
+        if "godwit-kept-" in self.cache_name:
+            model += self.kept_caches.setdefault((self.cache_name, self.adapter), model)
         self.queue.put(digests.token(model, self.adapter, self.position))
         self.position += 1
 
@@ -152,7 +159,7 @@ class Handler(BaseHTTPRequestHandler):
         prompt = body.get("input_ids") or body.get("prompt")
         prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
         length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
-        generation = Generation(prompt, length, adapter[1])
+        generation = Generation(prompt, length, adapter[1], body.get("cache_salt") or body.get("extra_key") or "")
         self.server.running.add(generation)
         try:
             self.answer(generation, prompt, bool(body.get("stream")))

@@ -27,6 +27,7 @@ from wan.regions import CLONE_NEWNET
 
 POLICY = "tiny"
 PORT, POOL_PORT, GATE_PORT, RANKS_PORT, MIRROR_PORT = 443, 8000, 8100, 7604, 8080
+DEFAULT_CACHE_AGE = 2
 RELAYS = {"relay": f"10.99.0.1:{PORT}", "relay2": f"10.99.0.2:{PORT}"}
 BLACK_HOLE = "10.77.0"  # Packets to these addresses vanish.
 STALL_S, SLOW_BYTES_PER_S = 10, 40000
@@ -368,6 +369,7 @@ class Fleet:
         publish = {"listen": f"{trainer.address}:{RANKS_PORT}", "secret": self.secret,
                    "compact": "yes" if "compact" in self.options else "no"}
         trainer.configure(publish=publish | (self._start_mirror() if "mirror" in self.options else {}),
+                          gate={"max_cache_age": DEFAULT_CACHE_AGE * ("kept caches" in self.options)},
                           limits={"stall": f"{STALL_S}s"})
         self.token = made["token"]
         for name, address in relays.items():

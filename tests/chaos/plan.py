@@ -13,7 +13,7 @@ CHOICES = [("three ports", "one port", "relay"), ("vllm", "sglang")]
 # The first serving host has all of these that were drawn, and each other host has some of them.
 HOST_OPTIONS = ("base directory", "hub cache", "small disk", "in process", "reloads", "faulty gpu", "mirror", "proxy",
                 "unreachable address")
-FLEET_OPTIONS = ("two-host island", "compact", "released daemon")
+FLEET_OPTIONS = ("two-host island", "compact", "released daemon", "kept caches")
 RANK_WAYS = ("local ranks", "remote ranks", "trainer hook")
 WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
 RANK_OPTIONS = ("partial", "wait=False")

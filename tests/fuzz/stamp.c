@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/rng.h"
+#include "gate/event_stamp.h"
 #include "gate/stamp.h"
 
 const char fuzz_name[] = "stamp";
@@ -44,6 +45,44 @@ static size_t stamp(uint8_t *to, const char *type, const uint8_t *p, size_t n, s
 	}
 	gw_stamp_end(&s, &span, &out);
 	return put(to, sent, &out);
+}
+
+static void stamp_events(struct gw_wr *to, const uint8_t *p, size_t n, size_t step)
+{
+	struct gw_event_stamp s;
+
+	gw_event_stamp_init(&s);
+	gw_wr_init(to, SIZE_MAX);
+	for (size_t at = 0; at < n; at += step) {
+		struct gw_bytes piece = {p + at, step < n - at ? step : n - at};
+		struct gw_wr out;
+
+		gw_wr_init(&out, SIZE_MAX);
+		piece = gw_event_stamp_pass(&s, piece, at + step >= n, &span, &out);
+		if (piece.n)
+			gw_wr_bytes(to, piece.p, piece.n);
+		gw_wr_free(&out);
+	}
+}
+
+/* Events gain the same members however they are cut, only before a closing brace, and lose nothing. */
+static void check_event_members(const uint8_t *p, size_t n, size_t step)
+{
+	static const char added[] = ",\"weight_version_start\":1,\"weight_version_end\":2}";
+	struct gw_wr whole, pieces;
+	size_t at = 0;
+
+	stamp_events(&whole, p, n, n);
+	stamp_events(&pieces, p, n, step);
+	assert(whole.n == pieces.n && !memcmp(whole.p, pieces.p, whole.n));
+	for (size_t i = 0; i < n; i++, at++) {
+		if (p[i] == '}' && whole.n - at >= strlen(added) && !memcmp(whole.p + at, added, strlen(added)))
+			at += strlen(added) - 1;
+		assert(at < whole.n && whole.p[at] == p[i]);
+	}
+	assert(at == whole.n);
+	gw_wr_free(&whole);
+	gw_wr_free(&pieces);
 }
 
 /* Whether an event begins at p[i]: before it ends a line, and before that an empty one. */
@@ -85,6 +124,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *p, size_t n)
 
 	if (n <= 2)
 		return 0;
+	if (events)
+		check_event_members(p + 2, n - 2, 1 + p[1] % 32u);
 	whole_n = stamp(whole, type, p + 2, n - 2, OUT_MAX, 0);
 	assert(stamp(pieces, type, p + 2, n - 2, 1 + p[1] % 32, p[1]) == whole_n);
 	assert(!memcmp(whole, pieces, whole_n));

@@ -48,9 +48,9 @@ class Asked:
     """A request that is on its way."""
 
     def __init__(self, port: int, body: bytes = b"", accept: str = "", path: str = "/v1/completions", method: str = "POST",
-                 timeout: float = 30) -> None:
+                 timeout: float = 30, more_headers: dict[str, str] | None = None) -> None:
         self.http = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
-        headers = {"Content-Type": "application/json"}
+        headers = {"Content-Type": "application/json", **(more_headers or {})}
         if accept:
             headers["Policy-Version-Accept"] = accept
         self.http.request(method, path, body or None, headers)

@@ -33,7 +33,7 @@ from .models import Model
 from .notices import Notices
 from .session import ASLEEP, Session, Setup
 from .sglang_label import send_labels
-from .turns import Follower
+from .turns import KEPT_CACHE, Follower
 from .versions import SGLANG, Refused, how_known, require
 
 __all__ = ["GodwitLoader", "Inside", "loader", "without_own_keys"]
@@ -185,7 +185,8 @@ class GodwitLoader(DefaultModelLoader):
 
 class Prefixes:
     """Keeps the prefix cache apart for each version, as vllm_prefixes.py does: SGLang drops it only while no request runs. Requests
-    that run go on under the name that theirs has; those that begin, or begin again, take another."""
+    that run go on under the name that theirs has; those that begin, or begin again, take another, unless the gate has given
+    them a kept cache. Separate prefill and decode servers keep none, since the reply is stamped by only one of their gates."""
 
     def __init__(self) -> None:
         self._name = ""
@@ -198,6 +199,8 @@ class Prefixes:
 
     def apart(self, request: Any, keeps_cache: bool = False) -> None:
         """`keeps_cache`: a request that has been queued before brings its keys and values with it."""
+        if KEPT_CACHE in (request.extra_key or "") and request.bootstrap_room is None:
+            return
         if self._name and not (keeps_cache and "godwit_own_key" in request.__dict__):
             own = request.__dict__.setdefault("godwit_own_key", request.extra_key)
             request.extra_key = f"{self._name} {own or ''}"

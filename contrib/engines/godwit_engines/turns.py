@@ -18,6 +18,9 @@ __all__ = ["Control", "Follower", "Rank", "Turn"]
 
 log = logging.getLogger("godwit")
 
+KEPT_CACHE = "godwit-kept-"
+"""Marks the gate's name for a prefix cache that is to outlast commits (src/gate/kept_cache.h)."""
+
 
 class Rank:
     """One worker's engine object. To be used by one thread, and often: between steps, every few milliseconds while stopped.

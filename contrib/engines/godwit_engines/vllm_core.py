@@ -126,9 +126,11 @@ class _Core:
         if self._ranks[0]["recompute"]:
             with suppress(RuntimeError):  # It has preempted the requests, but blocks that are in transfer stay in the cache.
                 core.reset_prefix_cache(True, False)
+        core.scheduler.godwit_is_committing = True
         # In this order: the second way is open to all.
         if not any(core.reset_prefix_cache(running, True) for running in (False, True)):
             raise RuntimeError("vLLM did not clear its prefix cache")
+        core.scheduler.godwit_is_committing = False
         if core.vllm_config.model_config.is_multimodal_model:
             core.reset_encoder_cache()
         if hasattr(core, "set_weight_version"):

@@ -59,6 +59,7 @@ struct gw_front_client {
 	enum gw_route route;
 	struct gw_http_body body;
 	struct gw_want want;
+	uint64_t max_cache_age; /* in versions */
 	struct gw_splice splice;
 	struct gw_wr held;
 	uint64_t held_bytes;	      /* of the budget */
@@ -106,6 +107,7 @@ struct gw_front_config {
 	uint64_t body_max_bytes, body_budget_bytes;
 	uint64_t idle_ns;	   /* of a connection without a request */
 	uint64_t reply_timeout_ns; /* the shortest deadline that the backend sets, or 0 */
+	uint64_t max_cache_age;	   /* for requests that state none */
 	struct gw_access access;
 	int has_reserve; /* of descriptors and memory, for control calls */
 };

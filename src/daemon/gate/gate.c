@@ -1,6 +1,7 @@
 /* One gate's life. */
 #include "daemon/gate/gate.h"
 
+#include <sodium.h>
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -66,6 +67,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 					      .body_budget_bytes = cfg->body_budget_bytes,
 					      .idle_ns = cfg->idle_ns,
 					      .reply_timeout_ns = cfg->engine_timeout_ns,
+					      .max_cache_age = cfg->max_cache_age,
 					      .access = cfg->access};
 	struct gw_gate *g = calloc(1, sizeof *g);
 	int err;
@@ -74,6 +76,7 @@ int gw_gate_new(struct gw_gate **out, const struct gw_gate_config *cfg, struct g
 		return GW_ENOMEM;
 	g->cfg = *cfg;
 	g->engine_key = cfg->engine_key;
+	randombytes_buf(&g->cache_epoch, sizeof g->cache_epoch);
 	g->post.fn = gw_gate_rules_told;
 	g->on_engine = gw_gate_reply_ready;
 	gw_gate_control_init(g);

@@ -28,6 +28,7 @@ struct gw_gate_config {
 	uint64_t reuse_ns;         /* how long a connection to the engine may idle and still be used; 0: the default */
 	uint64_t health_ns;        /* how often the engine is looked after (gate/control.h); 0: never */
 	uint64_t stall_ns;         /* how long an engine with requests may generate nothing; 0: for ever */
+	uint64_t max_cache_age;    /* in versions, for requests that state none */
 	unsigned unmet_status;     /* 409, 429 or 503 */
 	struct gw_admit_config admit;
 	struct gw_access access;

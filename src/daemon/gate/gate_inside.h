@@ -12,6 +12,8 @@
 #include "daemon/tunnel/tunnel_set.h"
 #include "gate/adapters.h"
 #include "gate/control.h"
+#include "gate/event_stamp.h"
+#include "gate/kept_cache.h"
 #include "gate/stamp.h"
 #include "io/os/upstream.h"
 #include "pool/engine_load.h"
@@ -30,7 +32,12 @@ struct gw_gate_client {
 	uint8_t has_left;              /* the engine may have got some of it */
 	uint8_t is_refused;            /* by the version rules */
 	uint8_t must_abort;            /* The engine may have aborted it, and its reply would not say so. */
+	uint8_t stamps_events;
 	struct gw_stamp stamp;
+	struct gw_event_stamp event_stamp;
+	uint64_t session;              /* a hash of the header that names it, or 0 */
+	uint64_t cache_since;          /* the version at which its kept cache was begun, or GW_WANT_ANY */
+	uint64_t cache_age;            /* of that cache, when the request was admitted */
 
 	/* Of a call that aborts, while the engine has not answered it: */
 	struct gw_abort abort;
@@ -92,6 +99,7 @@ struct gw_gate {
 	int posted;
 	atomic_int drained;            /* as the machine was told */
 	struct gw_adapter_table adapters; /* under the same lock */
+	uint64_t cache_epoch;          /* under the same lock; a change ends all kept caches */
 
 	struct gw_admit_actions doing;
 	int asked;                     /* the machine may have said something */
@@ -99,6 +107,8 @@ struct gw_gate {
 	struct gw_front_client **by_slot;
 	uint32_t *slots;               /* free ones first, then those that rest until what was said of them is past */
 	uint32_t slot_n, resting_n;
+
+	struct gw_kept_caches kept_caches;
 
 	struct gw_upstream *engine;
 	void (*on_engine)(void *engine, uint32_t events); /* reads from a connection to it */
@@ -169,6 +179,7 @@ void gw_gate_rules_give_back(struct gw_front_client *c);
 int gw_gate_rules_ask(struct gw_front_client *c);
 /* The request is over, asked, admitted or neither. */
 void gw_gate_rules_end(struct gw_front_client *c);
+/* The request's bounds so far, including the versions that its cache may hold. */
 void gw_gate_rules_span(struct gw_front_client *c, struct gw_admit_span *span);
 int gw_gate_rules_would(struct gw_gate *g, const struct gw_want *want, struct gw_admit_action *refusal);
 

@@ -14,6 +14,7 @@ struct pieces {
 	size_t n;
 	uint8_t own[2 * sizeof(struct gw_stamp)];
 	size_t own_n;
+	struct gw_wr events; /* those that have gained the bounds */
 };
 
 _Static_assert(2 * GW_STAMP_PARTS_MAX <= (int)GW_FRONT_PARTS_MAX, "a stamped reply is sent in one go");
@@ -45,6 +46,7 @@ static void start_stamp(struct gw_front_client *c, const struct gw_http_head *h)
 		gw_stamp_init(&gated(c)->stamp, type ? type->value.p : "", type ? type->value.n : 0, length,
 			      gw_http_find(h, "content-encoding") != NULL);
 	c->has_events = gated(c)->stamp.kind == GW_STAMP_EVENTS;
+	gw_event_stamp_init(&gated(c)->event_stamp);
 }
 
 static void write_policy(struct gw_front_client *c, struct gw_wr *w)
@@ -55,6 +57,8 @@ static void write_policy(struct gw_front_client *c, struct gw_wr *w)
 	gw_gate_rules_span(c, &span);
 	gw_gate_view(gate_of(c), &view);
 	gw_policy_headers(w, &span, view.newest);
+	if (gated(c)->cache_since != GW_WANT_ANY)
+		gw_wr_print(w, "Policy-Cache-Age: %llu\r\n", (unsigned long long)gated(c)->cache_age);
 	if (gated(c)->adapter)
 		gw_wr_print(w, "Policy-Adapter: %s\r\n", gated(c)->adapter_label);
 }
@@ -105,6 +109,8 @@ static void stamp(struct gw_front_client *c, struct pieces *o, struct gw_bytes d
 	/* A pool that loses this gate bounds the tokens that it has got by the last state that it was told. */
 	if (c->stream && span.end > (told->changing ? told->to : told->served))
 		gw_gate_tunnels_tell(gate_of(c));
+	if (c->has_events && gated(c)->stamps_events)
+		data = gw_event_stamp_pass(&gated(c)->event_stamp, data, end, &span, &o->events);
 	gw_stamp_pass(&gated(c)->stamp, data.p, data.n, &span, &out);
 	add_stamped(o, &gated(c)->stamp, &out);
 	if (end) {
@@ -119,8 +125,13 @@ static void send_on(struct gw_front_client *c, struct gw_bytes data, int end)
 	struct pieces o;
 
 	o.n = o.own_n = 0;
+	gw_wr_init(&o.events, SIZE_MAX);
 	stamp(c, &o, data, end);
-	gw_front_reply_send(c, o.v, o.n, end);
+	if (o.events.err)
+		gw_front_gone(c);
+	else
+		gw_front_reply_send(c, o.v, o.n, end);
+	gw_wr_free(&o.events);
 }
 
 /* The engine's description of itself has been collected. */

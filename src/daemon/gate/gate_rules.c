@@ -18,9 +18,15 @@ static void step(struct gw_gate *g, const struct gw_admit_event *ev)
 void gw_gate_tell(struct gw_gate *g, const struct gw_admit_event *ev)
 {
 	struct gw_admit_event now = *ev;
+	struct gw_admit_view before;
 
 	now.now_ns = gw_clock_mono_ns();
 	pthread_mutex_lock(&g->lock);
+	gw_admit_view(g->admit, &before);
+	/* Caches are kept only while the same verified engine moves forward in one run. `high` is GW_WANT_ANY while it
+	 * is down. */
+	if (ev->kind == GW_AE_SERVES && (ev->version < before.high || memcmp(ev->run, before.run, sizeof ev->run) != 0))
+		g->cache_epoch++;
 	step(g, &now);
 	if (!g->posted) {
 		g->posted = 1;
@@ -123,6 +129,7 @@ void gw_gate_rules_span(struct gw_front_client *c, struct gw_admit_span *span)
 	pthread_mutex_lock(&gate_of(c)->lock);
 	gw_admit_span(gate_of(c)->admit, gated(c)->slot, span);
 	pthread_mutex_unlock(&gate_of(c)->lock);
+	span->start = gw_min_u64(span->start, gated(c)->cache_since);
 }
 
 /* --- what it says --- */

@@ -44,6 +44,33 @@ void gw_gate_versioned_ask(struct gw_front_client *c)
 	}
 }
 
+/* Returns 0 if the request keeps no cache. An engine that computes its KV cache again at each commit keeps none. */
+static int name_kept_cache(struct gw_front_client *c, char name[GW_KEPT_CACHE_NAME_BYTES])
+{
+	struct gw_gate *g = gate_of(c);
+	struct gw_admit_span span;
+	struct gw_admit_view view;
+	struct gw_kept_request request = {
+		.span = &span,
+		.want = &c->want,
+		.max_age = c->max_cache_age,
+		.session = gated(c)->session,
+		.prompt = {c->held.p + c->splice.prompt.from, c->splice.prompt.to - c->splice.prompt.from},
+		.adapter = gated(c)->adapter ? gated(c)->adapter_label : ""};
+
+	if (!c->max_cache_age || !g->keeps_kv_cache || !gw_engine_kind_salt(g->cfg.kind))
+		return 0;
+	pthread_mutex_lock(&g->lock);
+	gw_admit_span(g->admit, gated(c)->slot, &span);
+	gw_admit_view(g->admit, &view);
+	request.epoch = g->cache_epoch;
+	pthread_mutex_unlock(&g->lock);
+	request.newest = view.newest;
+	gated(c)->cache_since = gw_kept_cache_choose(&g->kept_caches, &request, name);
+	gated(c)->cache_age = span.start - gated(c)->cache_since;
+	return 1;
+}
+
 /* The engine's cache is split by what computed it. */
 void gw_gate_versioned_admitted(struct gw_front_client *c)
 {
@@ -53,8 +80,9 @@ void gw_gate_versioned_admitted(struct gw_front_client *c)
 	int err;
 
 	gw_gate_rules_span(c, &span);
-	(void)snprintf(name, sizeof name, "%02x%02x%02x%02x:%llu", span.run[0], span.run[1], span.run[2], span.run[3],
-		       (unsigned long long)span.start);
+	if (!name_kept_cache(c, name))
+		(void)snprintf(name, sizeof name, "%02x%02x%02x%02x:%llu", span.run[0], span.run[1], span.run[2],
+			       span.run[3], (unsigned long long)span.start);
 	gw_splice_edit(&edit, &c->splice, c->held.p, c->held.n, gw_engine_kind_salt(gate_of(c)->cfg.kind), name);
 	err = gw_gate_bytes_add(
 		&c->request, line,

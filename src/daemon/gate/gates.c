@@ -213,6 +213,7 @@ static int open_one(struct one *o, const struct gw_config *cfg, const char *list
 		.idle_ns = cfg->gate_idle,
 		.health_ns = cfg->gate_health,
 		.stall_ns = cfg->limits_stall,
+		.max_cache_age = cfg->gate_max_cache_age,
 		.unmet_status = (unsigned)cfg->gate_unmet_status,
 		.admit = {(uint32_t)cfg->gate_requests, (uint32_t)cfg->gate_waiting, cfg->gate_wait, cfg->gate_wait_max, cfg->gate_drain,
 			  !strcmp(cfg->gate_stale, "refuse")},

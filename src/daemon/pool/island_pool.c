@@ -286,6 +286,7 @@ int gw_island_pool_open(struct gw_island_pool **out, const struct gw_env *env, c
 					.body_max_bytes = cfg->gate_body_max,
 					.body_budget_bytes = gw_config_budgets(cfg, gw_resources_read("").memory).pool,
 					.idle_ns = cfg->gate_idle,
+					.max_cache_age = cfg->gate_max_cache_age,
 					.has_reserve = 1};
 	struct gw_island_pool *pool;
 	int err;

@@ -124,7 +124,8 @@ static struct gw_pool_request *new_request(struct gw_front_client *c)
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	/* The pool keeps its own token from the islands. */
-	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL};
+	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL,
+					"policy-max-cache-age"};
 	const struct gw_call_row *row = gw_call_find(h);
 	struct gw_pool_request *p;
 	unsigned kinds = 0;
@@ -178,6 +179,22 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 	return 0;
 }
 
+/* These are headers of their own, because older gates refuse an unknown part of a version constraint. */
+static int add_gate_headers(struct gw_front_client *c)
+{
+	static const char stamp_events[] = "Policy-Stamp-Events: 1\r\n";
+	char age[64];
+	int err = 0;
+
+	if (c->max_cache_age) {
+		(void)snprintf(age, sizeof age, "Policy-Max-Cache-Age: %llu\r\n", (unsigned long long)c->max_cache_age);
+		err = gw_gate_bytes_add(&c->request, age, strlen(age));
+	}
+	if (!err && gw_pool_request_of(c)->routed.is_streamed)
+		err = gw_gate_bytes_add(&c->request, stamp_events, strlen(stamp_events));
+	return err;
+}
+
 void gw_pool_request_ask(struct gw_front_client *c)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(c);
@@ -199,7 +216,7 @@ void gw_pool_request_ask(struct gw_front_client *c)
 		gw_front_fail(c, GW_ANSWER_BUDGET, "the pool already holds pool.requests requests; retry shortly");
 	} else if (!p->routed.is_light && read_body(c, &why)) {
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
-	} else if (gw_continuation_begin(p) || gw_front_request_append(c)) {
+	} else if (add_gate_headers(c) || gw_continuation_begin(p) || gw_front_request_append(c)) {
 		gw_front_gone(c);
 	} else {
 		p->body_at = c->request.n - c->held.n;

@@ -236,6 +236,79 @@ START_TEST(a_drained_gate_finishes_what_it_began)
 }
 END_TEST
 
+/* One turn of a session that has this header. Returns the name of its cache, which is valid until the next call. */
+static const char *turn(const char *header, unsigned start, unsigned end)
+{
+	static char name[64];
+	char text[256];
+
+	(void)snprintf(text, sizeof text, POST "X-Session-Id: a\r\n%sContent-Length: 2\r\n\r\n{}", header);
+	client = proxy_client();
+	proxy_say(client, text);
+	engine = proxy_engine();
+	(void)proxy_hear_until(engine, "{\"cache_salt\":\"");
+	(void)snprintf(name, sizeof name, "%s", proxy_hear_until(engine, "\""));
+	proxy_say(engine, "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n"
+			  "Content-Length: 2\r\n\r\n{}");
+	(void)snprintf(text, sizeof text, "Policy-Version: %u\r\n", start);
+	(void)proxy_hear_until(client, text);
+	(void)snprintf(text, sizeof text, "Policy-Cache-Age: %u\r\n", end - start);
+	if (!strncmp(name, "godwit-kept-", strlen("godwit-kept-")))
+		proxy_hear(client, text);
+	(void)snprintf(text, sizeof text, "\"weight_version_start\": %20u, \"weight_version_end\": %20u}", start, end);
+	(void)proxy_hear_until(client, text);
+	return name;
+}
+
+#define AGE "Policy-Max-Cache-Age: 2\r\n"
+
+START_TEST(a_kept_cache_is_in_the_stamp)
+{
+	char first[64];
+
+	ck_assert_str_eq(turn(AGE, 5, 5), "1f3a0000:5\""); /* This engine computes its cache again at each commit. */
+	gw_gate_keeps_kv_cache(proxy.gate, 1);
+	(void)snprintf(first, sizeof first, "%s", turn(AGE, 5, 5));
+	proxy_tell(GW_AE_PREPARE, 7);
+	proxy_tell(GW_AE_SERVES, 7);
+	ck_assert_str_eq(turn(AGE, 5, 7), first);
+	ck_assert_str_eq(turn("", 7, 7), "1f3a0000:7\"");
+	ck_assert_str_ne(turn(AGE "Policy-Version-Accept: min=6\r\n", 7, 7), first);
+	proxy_say(client, POST "Policy-Max-Cache-Age: -1\r\nContent-Length: 2\r\n\r\n{}");
+	proxy_hear(client, "HTTP/1.1 400 ");
+}
+END_TEST
+
+/* The engine comes back to version 5 after it was down, had a later version, or had another run. */
+START_TEST(a_kept_cache_ends_unless_the_engine_moves_forward)
+{
+	char first[64];
+
+	gw_gate_keeps_kv_cache(proxy.gate, 1);
+	(void)snprintf(first, sizeof first, "%s", turn(AGE, 5, 5));
+	if (_i < 2)
+		proxy_tell(_i ? GW_AE_SERVES : GW_AE_DOWN, 6);
+	else
+		gw_gate_tell(proxy.gate, &(struct gw_admit_event){.kind = GW_AE_SERVES, .run = {2}, .version = 5});
+	proxy_tell(GW_AE_SERVES, 5);
+	ck_assert_str_ne(turn(AGE, 5, 5), first);
+}
+END_TEST
+
+START_TEST(the_setting_is_the_default_age)
+{
+	proxy_stop();
+	proxy_config();
+	proxy.cfg.max_cache_age = 1;
+	proxy_start();
+	gw_gate_keeps_kv_cache(proxy.gate, 1);
+	(void)turn("", 5, 5);
+	proxy_tell(GW_AE_SERVES, 6);
+	(void)turn("", 5, 6);
+	ck_assert_str_eq(turn("Policy-Max-Cache-Age: 0\r\n", 6, 6), "1f3a0000:6\"");
+}
+END_TEST
+
 static void start(void)
 {
 	proxy_config();
@@ -255,6 +328,9 @@ TCase *proxy_versioned(void)
 	tcase_add_test(t, a_stream_that_spans_says_so);
 	tcase_add_test(t, a_stream_that_may_not_span_is_ended);
 	tcase_add_test(t, one_that_has_not_begun_is_told_so);
+	tcase_add_test(t, a_kept_cache_is_in_the_stamp);
+	tcase_add_loop_test(t, a_kept_cache_ends_unless_the_engine_moves_forward, 0, 3);
+	tcase_add_test(t, the_setting_is_the_default_age);
 	tcase_add_test(t, bodies_have_a_budget);
 	tcase_add_test(t, probes_ask_without_a_request);
 	tcase_add_test(t, trace_context_passes_unchanged);

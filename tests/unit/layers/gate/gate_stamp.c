@@ -4,6 +4,7 @@
 
 #include "base/rng.h"
 #include "gate.h"
+#include "gate/event_stamp.h"
 #include "gate/stamp.h"
 #include "tests/unit/support/unit.h"
 
@@ -133,6 +134,52 @@ START_TEST(events_leave_as_they_come)
 }
 END_TEST
 
+/* Each '@' in `marked` is a place where the members are to be added. */
+static void gains_members(const char *marked)
+{
+	static const char members[] = ",\"weight_version_start\":121,\"weight_version_end\":122";
+	struct sent stream = {.n = 0}, want = {.n = 0};
+
+	for (const uint8_t *p = (const uint8_t *)marked; *p; p++) {
+		const struct gw_bytes added = {(const uint8_t *)members, strlen(members)}, one = {p, 1};
+
+		send(&want, &(struct gw_stamp_out){{*p == '@' ? added : one}, 1});
+		send(&stream, &(struct gw_stamp_out){{one}, *p != '@'});
+	}
+	for (size_t piece = 1; piece <= stream.n; piece++) {
+		struct sent got = {.n = 0};
+		struct gw_event_stamp s;
+
+		gw_event_stamp_init(&s);
+		for (size_t at = 0; at < stream.n; at += piece) {
+			const int is_last = at + piece >= stream.n;
+			const struct gw_bytes data = {(uint8_t *)stream.text + at, is_last ? stream.n - at : piece};
+			struct gw_wr out;
+
+			gw_wr_init(&out, sizeof got.text);
+			send(&got, &(struct gw_stamp_out){{gw_event_stamp_pass(&s, data, is_last, &span, &out)}, 1});
+			gw_wr_free(&out);
+		}
+		ck_assert_str_eq(got.text, want.text);
+	}
+}
+
+START_TEST(the_last_events_gain_two_members)
+{
+	gains_members("data: {\"choices\":[{\"finish_reason\":null}]}\n\n"
+		      "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"stop\"}]@}\n\n"
+		      "data: {\"choices\":[],\"usage\":{\"total_tokens\":3}@}\n\ndata: [DONE]\n\n");
+	gains_members("data:{\"meta_info\": {\"finish_reason\": {\"type\": \"length\"}}@}\r\n\r\n");
+	gains_members("event: message_start\ndata: {\"message\":{\"stop_reason\":null}}\n\n"
+		      "event: message_delta\ndata: {\"delta\":{\"stop_reason\":\"end_turn\"}@}\n\n");
+	gains_members("data: {\"type\":\"response.created\"}\n\ndata: {\"type\":\"response.completed\"@}\n\n");
+	gains_members("data: {\"type\":\"response.incomplete\"@}\n\n");
+	gains_members("data: {\"text\":\"{\\\"finish_reason\\\":\\\"stop\\\"}\"}\n\n");
+	/* An empty object, a comment, other data and an event that is cut short stay as they are. */
+	gains_members("data: {\"finish_reason\":\"stop\"@}\n\ndata: { }\n\n: {a}\n\ndata: [{\"a\":1}\n\ndata: {\"a\":{\"b\":1}");
+}
+END_TEST
+
 START_TEST(others_pass)
 {
 	static const struct {
@@ -167,6 +214,7 @@ TCase *gate_stamp_tests(void)
 	tcase_add_test(t, objects_gain_two_members);
 	tcase_add_test(t, streams_gain_a_comment);
 	tcase_add_test(t, events_leave_as_they_come);
+	tcase_add_test(t, the_last_events_gain_two_members);
 	tcase_add_test(t, others_pass);
 	return t;
 }
