@@ -45,6 +45,16 @@ check-engine-hosts: all $(VENV)/ready
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
+venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
+	rm -rf venv-verifiers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-verifiers \
+		-r $(srcdir)/contrib/engines/tests/verifiers.txt
+	touch $@
+
+# AGENTS_FLAGS=vllm runs one engine.
+check-agents: all venv-verifiers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-verifiers $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_agents.py $(AGENTS_FLAGS)
+
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
@@ -112,4 +122,4 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try
+	check-agents check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try

@@ -70,7 +70,7 @@ class Stamp:
 
     run: str
     version: int
-    """Served when the request was admitted."""
+    """Served when the request was admitted, or when its kept cache was begun."""
     latest: int | None = None
     """The newest that the gate knew then."""
     start: int | None = None
