@@ -26,6 +26,9 @@ check-trainers-pool: all venv-trainers/ready
 check-verl: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl.py
 
+check-verl-rollouts: all venv-trainers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-trainers $(RUN_IN_VENV) $(srcdir)/contrib/trainers/tests/test_verl_rollouts.py
+
 # It needs the same. REHEARSAL_FLAGS='--wheel FILE' saves the build of the wheel.
 rehearsal: all venv-trainers/ready
 	$(AM_TESTS_ENVIRONMENT) TRAINERS_PATH=venv-trainers $(RUN_IN_VENV) \
@@ -33,6 +36,7 @@ rehearsal: all venv-trainers/ready
 
 EXTRA_DIST += contrib/trainers/train_with_trl.py $(addprefix contrib/trainers/tests/rehearsal/,faults.py hosts.py observe.py \
 	recompute.py report.py run.py)
+EXTRA_DIST += contrib/trainers/tests/test_verl_rollouts.py
 EXTRA_DIST += contrib/trainers/tests/test_verl.py contrib/trainers/tests/verl_cpu.py contrib/trainers/tests/forked_ranks.py
 
 EXTRA_DIST += contrib/trainers/README contrib/trainers/godwit_trainers/__init__.py \
@@ -52,4 +56,4 @@ EXTRA_DIST += contrib/trainers/godwit_trainers/vllm_backend.py contrib/trainers/
 	contrib/trainers/godwit_trainers/model_state.py contrib/trainers/tests/test_callback.py
 EXTRA_DIST += contrib/trainers/godwit_trainers/adapter.py contrib/trainers/godwit_trainers/start_files.py
 EXTRA_DIST += tests/bench/trainer.py
-.PHONY: bench-trainer check-trainers check-trainers-pool check-verl rehearsal
+.PHONY: bench-trainer check-trainers check-trainers-pool check-verl check-verl-rollouts rehearsal

@@ -8,6 +8,7 @@
 #include "base/num.h"
 #include "gate/pick.h"
 #include "pool/generation_inside.h"
+#include "pool/routed_experts.h"
 #include "weights/json.h"
 
 enum { BUFFER_MAX_BYTES = 1 << 30, CHARACTER_MAX_TOKENS = 4, TOKEN_MAX_BYTES = 16 };
@@ -16,6 +17,8 @@ enum gw_generation_route gw_generation_route_of(struct gw_http_text target)
 {
 	if (gw_route_is(target, "/v1/completions"))
 		return GW_GENERATION_COMPLETIONS;
+	if (gw_route_is(target, "/v1/chat/completions"))
+		return GW_GENERATION_CHAT;
 	if (gw_route_is(target, "/inference/v1/generate"))
 		return GW_GENERATION_TOKENS;
 	return gw_route_is(target, "/generate") ? GW_GENERATION_SGLANG : GW_GENERATION_OTHER;
@@ -50,6 +53,11 @@ void gw_generation_free(struct gw_generation *g)
 		gw_wr_free(&g->kept[i]);
 	g->budget->used_bytes -= g->charged_bytes;
 	free(g);
+}
+
+void gw_generation_hold(struct gw_generation *g)
+{
+	g->is_held = 1;
 }
 
 static uint64_t memory_of(const struct gw_generation *g, int *has_failed)
@@ -119,32 +127,67 @@ int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f)
 	return 0;
 }
 
-void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined)
+int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step)
+{
+	uint64_t start;
+
+	if (gw_pick_number(gw_pick(step, "start"), &start) && start == g->tokens)
+		return 1;
+	gw_generation_give_up(g, g->seam.tokens ? "the next island's engine has not resumed the request"
+						: "the engine cannot resume this request");
+	g->part.is_unjoinable = 1;
+	return 0;
+}
+
+void gw_generation_keep_step(struct gw_generation *g, struct gw_bytes step)
+{
+	const uint64_t n = gw_count_numbers(gw_pick(step, "token_ids"));
+
+	g->tokens += n;
+	if (n && gw_generation_can_continue(g)) {
+		gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
+		gw_append(&g->kept[GW_KEPT_IDS], step);
+	}
+}
+
+/* Returns 0 if the object has no tokens. */
+static int keep_token_ids(struct gw_generation *g, const struct gw_fields *f)
 {
 	const struct gw_bytes ids = gw_fields_token_ids(f);
 	const uint64_t n = gw_count_numbers(ids);
 
 	if (!n)
-		return;
+		return 0;
 	if (g->seam.is_cumulative) {
 		g->tokens = g->seam.tokens;
 		g->kept[GW_KEPT_IDS].n = gw_min_u64(g->part.ids_from, g->kept[GW_KEPT_IDS].n);
 	}
 	g->tokens += n;
 	if (!gw_generation_can_continue(g))
-		return;
-	if (!g->kept[GW_KEPT_FIRST].n)
-		gw_append(&g->kept[GW_KEPT_FIRST], f->all);
+		return 1;
 	if (!g->kept[GW_KEPT_PROMPT].n)
 		gw_append(&g->kept[GW_KEPT_PROMPT], gw_inside(f->value[GW_FIELD_prompt_token_ids]));
 	gw_wr_u8(&g->kept[GW_KEPT_IDS], ',');
 	gw_append(&g->kept[GW_KEPT_IDS], gw_inside(ids));
-	g->kept[GW_KEPT_LAST].n = 0;
-	gw_append(&g->kept[GW_KEPT_LAST], joined);
 	if (!g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_SGLANG)
 		gw_generation_give_up(g, "the engine did not return the prompt's token ids");
 	if (!f->value[GW_FIELD_text].n && g->kept[GW_KEPT_STOPS].n)
 		gw_generation_give_up(g, "the request has stop strings, but its reply has no text");
+	return 1;
+}
+
+void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined)
+{
+	if (g->route == GW_GENERATION_CHAT)
+		gw_generation_keep_step(g, f->value[GW_FIELD_godwit_resume]);
+	else if (!keep_token_ids(g, f))
+		return;
+	if (!gw_generation_can_continue(g))
+		return;
+	if (!g->kept[GW_KEPT_FIRST].n)
+		gw_append(&g->kept[GW_KEPT_FIRST], f->all);
+	g->kept[GW_KEPT_LAST].n = 0;
+	gw_append(&g->kept[GW_KEPT_LAST], joined);
 }
 
 int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text)
@@ -210,6 +253,7 @@ static void make_seam(struct gw_generation *g)
 	keep_spans(g);
 	write_part(g, g->tokens, &g->kept[GW_KEPT_PARTS]);
 	g->seam.tokens = g->tokens;
+	g->seam.is_resumed = g->route == GW_GENERATION_CHAT;
 	g->end = g->part.end;
 }
 
@@ -218,6 +262,7 @@ static void forget_tokens(struct gw_generation *g)
 	for (int i = GW_KEPT_IDS; i < GW_KEPT_BUFFERS; i++)
 		gw_wr_free(&g->kept[i]);
 	g->tokens = 0;
+	g->has_sent = g->is_between_seams = 0;
 	g->seam = (struct gw_seam){0};
 }
 
@@ -230,7 +275,7 @@ const char *gw_generation_interrupt(struct gw_generation *g)
 	if (gw_generation_can_continue(g) && g->tokens > g->seam.tokens)
 		make_seam(g);
 	gw_generation_account(g);
-	if (!gw_generation_can_continue(g) && g->has_sent)
+	if (!gw_generation_can_continue(g) && !gw_generation_can_restart(g))
 		return g->obstacle;
 	if (!gw_generation_can_continue(g))
 		forget_tokens(g);
@@ -300,6 +345,18 @@ static int ends_at_seam(struct gw_generation *g, const struct gw_fields *f)
 	       !(text->n >= 3 && !memcmp(text->p + text->n - 3, replacement, 3));
 }
 
+/* Returns 0, and gives up, unless a whole reply follows the earlier parts. */
+static int can_join_whole(struct gw_generation *g, const struct gw_fields *f)
+{
+	if (g->route == GW_GENERATION_CHAT && !gw_generation_can_join_step(g, f->value[GW_FIELD_godwit_resume]))
+		return 0;
+	if (!g->tokens || gw_experts_fit(gw_inside(g->seam.last.value[GW_FIELD_routed_experts]),
+					 gw_inside(f->value[GW_FIELD_routed_experts])))
+		return 1;
+	gw_generation_give_up(g, "the routed experts of its parts do not fit together");
+	return 0;
+}
+
 static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_bytes reply, int is_handed_over,
 					     struct gw_wr *out)
 {
@@ -327,6 +384,8 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 		forget_tokens(g);
 		return GW_GENERATION_AGAIN;
 	}
+	if ((is_handed_over && !gw_count_numbers(gw_fields_token_ids(&f))) || !can_join_whole(g, &f))
+		return GW_GENERATION_AGAIN;
 	g->seam.is_cumulative = 1;
 	g->part.end = gw_max_u64(g->part.start, gw_number_of(f.value[GW_FIELD_weight_version_end]));
 	gw_fields_join(&f, &g->seam, out);

@@ -20,6 +20,7 @@
 /* The memory of all generations. One that would exceed it frees its tokens, and can no longer be continued. */
 struct gw_generation_budget {
 	uint64_t used_bytes, max_bytes;
+	uint64_t held_max_bytes; /* of one stream that is held */
 };
 
 /* What the head of a successful reply says. */
@@ -42,7 +43,13 @@ enum gw_generation_verdict {
 	GW_GENERATION_FAILED, /* The same, but the engine has sent an error event: gw_generation_error(). */
 };
 
-enum gw_generation_route { GW_GENERATION_OTHER, GW_GENERATION_COMPLETIONS, GW_GENERATION_TOKENS, GW_GENERATION_SGLANG };
+enum gw_generation_route {
+	GW_GENERATION_OTHER,
+	GW_GENERATION_COMPLETIONS,
+	GW_GENERATION_TOKENS,
+	GW_GENERATION_SGLANG,
+	GW_GENERATION_CHAT,
+};
 
 struct gw_generation;
 
@@ -51,6 +58,10 @@ enum gw_generation_route gw_generation_route_of(struct gw_http_text target);
 struct gw_generation *gw_generation_new(enum gw_generation_route route, struct gw_bytes body,
 					const struct gw_want *want, struct gw_generation_budget *budget);
 void gw_generation_free(struct gw_generation *g);
+/* Nothing of a stream comes out before its end, so that it can be started again, unless it outgrows the budget. */
+void gw_generation_hold(struct gw_generation *g);
+/* Notes why the generation cannot be continued, unless there is a reason already. */
+void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* The number of tokens that the next attempt need not compute. */
 uint64_t gw_generation_kept_tokens(const struct gw_generation *g);

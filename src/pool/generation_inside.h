@@ -12,7 +12,7 @@ enum gw_generation_buffer {
 	GW_KEPT_BODY,
 	GW_KEPT_STOPS,	/* the stop strings, each followed by a NUL */
 	GW_KEPT_PROMPT, /* its token ids, without brackets */
-	GW_KEPT_IDS,	/* those of the output, each after a comma */
+	GW_KEPT_IDS,	/* those of the output, or a chat's steps, each after a comma */
 	GW_KEPT_LAST,	/* the latest object as the client sees it */
 	GW_KEPT_TEXT,	/* the UTF-8 of this attempt's events */
 	/* These are needed for the rest of this attempt. */
@@ -23,6 +23,7 @@ enum gw_generation_buffer {
 	GW_KEPT_PARTS, /* the stamp's objects for the parts that are over, with commas between them */
 	GW_KEPT_ADAPTER,
 	GW_KEPT_EVENTS, /* those that are held back, and then the beginning of the next one */
+	GW_KEPT_OUTPUT, /* what the client is to get of a stream that is held */
 	GW_KEPT_BUFFERS
 };
 
@@ -37,7 +38,7 @@ struct gw_held_event {
 /* The state of one attempt. */
 struct gw_generation_part {
 	int is_lookup; /* It only asks SGLang for the token ids of a prompt that is text. */
-	int has_events, has_text, has_ended, holds_malformed;
+	int has_events, has_text, has_ended, holds_malformed, reports_steps;
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */
@@ -57,6 +58,7 @@ struct gw_generation {
 	struct gw_generation_budget *budget;
 	uint64_t charged_bytes;
 	enum gw_generation_route route;
+	enum gw_engine_kind kind; /* of the latest attempt */
 	char obstacle[128]; /* why it cannot be continued, or "" */
 	struct gw_wr kept[GW_KEPT_BUFFERS];
 
@@ -67,8 +69,9 @@ struct gw_generation {
 	int wants_token_ids;
 
 	uint64_t tokens;      /* that the client has, or that are kept for it */
-	int has_sent;	      /* The client has a part of the stream, */
+	int has_sent;	      /* A part of the stream has been written, */
 	int is_between_seams; /* and another engine could not go on from its end. */
+	int is_held;	      /* It has been written to GW_KEPT_OUTPUT, and not to the client. */
 	enum gw_stream_mode mode;
 	uint8_t run[16];
 	uint64_t start, end; /* the bounds on the versions of the parts that are over */
@@ -81,10 +84,13 @@ static inline int gw_generation_can_continue(const struct gw_generation *g)
 	return !g->obstacle[0];
 }
 
+static inline int gw_generation_can_restart(const struct gw_generation *g)
+{
+	return !g->has_sent || g->is_held;
+}
+
 /* generation_request.c */
 void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body);
-/* Notes why the generation cannot be continued, unless there is a reason already. */
-void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* generation.c */
 /* Settles with the budget. Memory is freed only here, so that nothing vanishes in the middle of a call. */
@@ -93,6 +99,9 @@ void gw_generation_account(struct gw_generation *g);
 int gw_generation_can_join(struct gw_generation *g, const struct gw_fields *f);
 /* Keeps what another attempt would need. `joined` is the object as the client sees it. */
 void gw_generation_keep(struct gw_generation *g, const struct gw_fields *f, struct gw_bytes joined);
+/* Returns 0, and gives up, unless the engine reports a step of a chat completion that follows the kept tokens. */
+int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step);
+void gw_generation_keep_step(struct gw_generation *g, struct gw_bytes step);
 /* Whether a stop string could begin in this text and end after it. */
 int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text);
 /* Whether a reply of any generation route has the finish reason "abort". */

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/hex.h"
-#include "base/map.h"
 #include "base/num.h"
 #include "gate/pick.h"
 #include "pool/generation_inside.h"
@@ -31,7 +30,7 @@ int gw_generation_needs(const struct gw_generation *g, struct gw_want *want)
 	want->min = g->end;
 	want->max = want->single ? g->end : want->max;
 	want->wait_ns = GW_WANT_ANY - 1; /* as long as the pool allows, because work is at stake */
-	return g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM;
+	return (int)g->kind;
 }
 
 /* What a member of a request means for a continuation. */
@@ -45,11 +44,11 @@ enum role {
 	KEEPS_STOP,
 	OUTPUT_MODE,
 	RETURN_IDS,
+	EXPERTS_START,
 	/* A continuation has these in another form, or not at all. */
 	PROMPT,
 	MAX_TOKENS,
 	MIN_TOKENS,
-	SEED,
 	ID,
 	FIRST_ONLY,
 	STREAM,
@@ -63,6 +62,7 @@ enum {
 	SGLANG = 4,
 	VLLM_SAMPLING = 8,
 	SGLANG_SAMPLING = 16,
+	CHAT = 32, /* The engine says whether it can resume a chat completion, so its other members do not matter. */
 	VLLM = COMPLETIONS | TOKENS,
 	ANY_SAMPLING = VLLM_SAMPLING | SGLANG_SAMPLING,
 };
@@ -79,7 +79,8 @@ static const struct {
 	{TOKENS | SGLANG, SAMPLING, " sampling_params "},
 	{VLLM | SGLANG, STREAM, " stream "},
 	{VLLM | SGLANG, SAME, " model priority cache_salt "},
-	{VLLM | SGLANG, FIRST_ONLY, " weight_version logprob_start_len "},
+	{VLLM | SGLANG | CHAT, FIRST_ONLY, " weight_version logprob_start_len "},
+	{CHAT, PROMPT, " godwit_resume "},
 	{VLLM, SAME, " stream_options user session_id add_special_tokens return_tokens_as_token_ids "},
 	{VLLM, SAME, " return_weight_versions length_penalty "},
 	{VLLM, ID, " request_id "},
@@ -90,11 +91,12 @@ static const struct {
 	{SGLANG, SAME,
 	 " return_logprob top_logprobs_num token_ids_logprob return_text_in_logprobs lora_path extra_key "},
 	{SGLANG, SAME, " return_prompt_token_ids return_sampling_mask sampling_logprobs_mode log_metrics no_logs "},
-	{SGLANG, SAME, " routing_key routed_dp_rank data_parallel_rank custom_labels routed_experts_start_len "},
+	{SGLANG, SAME, " routing_key routed_dp_rank data_parallel_rank custom_labels return_routed_experts "},
+	{SGLANG, EXPERTS_START, " routed_experts_start_len "},
 	{ANY_SAMPLING, SAME, " temperature top_p top_k min_p logit_bias stop_token_ids ignore_eos stream_interval "},
 	{ANY_SAMPLING, SAME, " skip_special_tokens spaces_between_special_tokens "},
 	{ANY_SAMPLING, STOP, " stop "},
-	{ANY_SAMPLING, ZERO, " presence_penalty frequency_penalty routed_experts_prompt_start "},
+	{ANY_SAMPLING, ZERO, " presence_penalty frequency_penalty "},
 	{ANY_SAMPLING, ONE, " n best_of "},
 	/* vLLM's repetition penalty treats the tokens of the prompt and of the output alike, and SGLang's does not. */
 	{VLLM_SAMPLING, SAME,
@@ -103,11 +105,12 @@ static const struct {
 	{VLLM_SAMPLING, MAX_TOKENS, " max_tokens "},
 	{VLLM_SAMPLING, MIN_TOKENS, " min_tokens "},
 	{VLLM_SAMPLING, KEEPS_STOP, " include_stop_str_in_output "},
-	{VLLM_SAMPLING, SEED, " seed "},
+	/* Both engines mix a token's position into the seed, so the same seed gives the uninterrupted sample. */
+	{VLLM_SAMPLING, SAME, " seed routed_experts_prompt_start "},
 	{VLLM_SAMPLING, FIRST_ONLY, " prompt_logprobs "},
 	{SGLANG_SAMPLING, MAX_TOKENS, " max_new_tokens "},
 	{SGLANG_SAMPLING, MIN_TOKENS, " min_new_tokens "},
-	{SGLANG_SAMPLING, SAME, " no_stop_trim sampling_seed "}, /* SGLang mixes the token's position into the seed. */
+	{SGLANG_SAMPLING, SAME, " no_stop_trim sampling_seed "},
 };
 
 static const struct {
@@ -121,6 +124,7 @@ static const struct {
 				  "\"generate-tokens-", UINT64_MAX},
 	[GW_GENERATION_SGLANG] = {SGLANG, SGLANG_SAMPLING, "input_ids", "max_new_tokens", "min_new_tokens", "rid", "\"",
 				  128},
+	[GW_GENERATION_CHAT] = {.top = CHAT, .prompt = "godwit_resume", .default_max_tokens = UINT64_MAX},
 };
 
 static enum role role_of(struct gw_bytes name, unsigned place)
@@ -170,7 +174,8 @@ static void read_members(struct gw_generation *g, struct gw_bytes object, unsign
 	while (gw_next_member(&r, &name) && (value = gw_next_value(&r)).n) {
 		const enum role role = role_of(name, place);
 
-		if (role == MAX_TOKENS)
+		/* On the completion route, vLLM takes null to mean the default. */
+		if (role == MAX_TOKENS && !(is_off(value) && g->route == GW_GENERATION_COMPLETIONS))
 			g->max_tokens = is_off(value) ? UINT64_MAX : gw_number_of(value);
 		if (is_off(value))
 			continue;
@@ -211,9 +216,11 @@ void gw_generation_read_request(struct gw_generation *g, struct gw_bytes body)
 	int is_held_back;
 
 	g->max_tokens = routes[g->route].default_max_tokens;
-	read_members(g, body, routes[g->route].top, values);
-	read_members(g, values[SAMPLING], routes[g->route].sampling, values);
-	read_prompt(g, values[PROMPT]);
+	if (g->route != GW_GENERATION_CHAT) {
+		read_members(g, body, routes[g->route].top, values);
+		read_members(g, values[SAMPLING], routes[g->route].sampling, values);
+		read_prompt(g, values[PROMPT]);
+	}
 	g->min_tokens = gw_number_of(values[MIN_TOKENS]);
 	g->wants_token_ids = g->route != GW_GENERATION_COMPLETIONS || values[RETURN_IDS].n;
 	is_held_back = g->route != GW_GENERATION_SGLANG && !values[KEEPS_STOP].n;
@@ -248,7 +255,12 @@ static void copy_members(const struct gw_generation *g, struct gw_bytes object, 
 			values[role] = is_off(value) ? (struct gw_bytes){0} : value;
 			continue;
 		}
-		gw_wr_bytes(out, name.p - 1, (size_t)(value.p - name.p) + 1 + value.n);
+		gw_wr_bytes(out, name.p - 1, (size_t)(value.p - name.p) + 1);
+		if (role == EXPERTS_START && gw_bytes_are(value, "-1") && g->kept[GW_KEPT_PROMPT].n)
+			/* It means the last token of the prompt, which is now longer. */
+			gw_wr_print(out, "%" PRIu64, gw_count_numbers(gw_written(&g->kept[GW_KEPT_PROMPT])) - 1);
+		else
+			gw_append(out, value);
 		gw_wr_u8(out, ',');
 	}
 }
@@ -259,18 +271,15 @@ static void end_object(struct gw_wr *out)
 	gw_wr_u8(out, '}');
 }
 
-static void write_sampling(const struct gw_generation *g, struct gw_bytes seed, struct gw_wr *out)
+static void write_sampling(const struct gw_generation *g, struct gw_wr *out)
 {
 	if (g->part.is_lookup || g->max_tokens != UINT64_MAX)
 		gw_wr_print(out, "\"%s\":%" PRIu64 ",", routes[g->route].max_tokens,
 			    g->part.is_lookup ? 0 : g->max_tokens - g->tokens);
-	else if (g->route != GW_GENERATION_TOKENS)
+	else if (g->route == GW_GENERATION_SGLANG)
 		gw_wr_print(out, "\"%s\":null,", routes[g->route].max_tokens);
 	if (g->min_tokens > g->tokens && !g->part.is_lookup)
 		gw_wr_print(out, "\"%s\":%" PRIu64 ",", routes[g->route].min_tokens, g->min_tokens - g->tokens);
-	/* The same seed would draw the random numbers of the first tokens again. vLLM takes -1 to mean no seed. */
-	if (seed.n && !gw_bytes_are(seed, "-1"))
-		gw_wr_print(out, "\"seed\":%" PRIu64 ",", gw_siphash13(0, g->tokens, seed.p, seed.n) >> 33);
 }
 
 static void write_constraint(const struct gw_generation *g, struct gw_wr *out)
@@ -306,7 +315,11 @@ static void write_id(const struct gw_generation *g, struct gw_wr *out)
 static void write_continuation(const struct gw_generation *g, struct gw_bytes *values, struct gw_wr *out)
 {
 	write_constraint(g, out);
-	if (g->part.is_lookup) {
+	if (g->route == GW_GENERATION_CHAT) {
+		gw_wr_print(out, "\"%s\":[", routes[g->route].prompt);
+		gw_wr_bytes(out, g->kept[GW_KEPT_IDS].p + 1, g->kept[GW_KEPT_IDS].n - 1);
+		gw_wr_u8(out, ']');
+	} else if (g->part.is_lookup) {
 		gw_wr_print(out, "\"return_prompt_token_ids\":true,");
 	} else {
 		write_id(g, out);
@@ -319,7 +332,7 @@ static void write_continuation(const struct gw_generation *g, struct gw_bytes *v
 		gw_wr_print(out, "\"sampling_params\":{");
 		copy_members(g, values[SAMPLING], routes[g->route].sampling, values, out);
 	}
-	write_sampling(g, values[SEED], out);
+	write_sampling(g, out);
 	if (routes[g->route].sampling)
 		end_object(out);
 }
@@ -328,11 +341,12 @@ void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, st
 {
 	struct gw_bytes values[ROLES] = {{0}};
 
-	if (kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
+	g->kind = kind;
+	if (g->route != GW_GENERATION_CHAT && kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
 		gw_generation_give_up(g, "the pool does not know this route of this kind of engine");
-	g->part.is_lookup = g->tokens && !g->kept[GW_KEPT_PROMPT].n;
+	g->part.is_lookup = g->tokens && !g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_CHAT;
 	g->seam.hides_token_ids = gw_generation_can_continue(g) && !g->wants_token_ids;
-	if (!g->tokens && !g->seam.hides_token_ids && !g->has_sent)
+	if (!g->tokens && !g->seam.hides_token_ids && gw_generation_can_restart(g))
 		return;
 	gw_wr_u8(body, '{');
 	copy_members(g, gw_written(&g->kept[GW_KEPT_BODY]), routes[g->route].top, values, body);

@@ -7,6 +7,8 @@
  *
  * vLLM sends a token's id at once, but with stop strings its text lags by a fixed number of characters. The text of
  * all tokens up to an event thus ends `text_lag` characters after that event's text, and later events tell what it is.
+ *
+ * In a chat completion, the engine marks each seam itself with a comment that describes the step before it.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -18,6 +20,7 @@
 #include "pool/generation_inside.h"
 
 #define NOT_KNOWN SIZE_MAX
+#define STEP_COMMENT ": resume "
 
 static size_t held_bytes(const struct gw_generation *g)
 {
@@ -69,6 +72,8 @@ static int is_seam(const struct gw_generation *g, unsigned event)
 
 static int reads_events(const struct gw_generation *g)
 {
+	if (g->route == GW_GENERATION_CHAT && g->kept[GW_KEPT_FIRST].n)
+		return g->seam.tokens != 0;
 	return gw_generation_can_continue(g) || g->seam.tokens || g->seam.hides_token_ids;
 }
 
@@ -168,9 +173,12 @@ static enum gw_generation_verdict take_data(struct gw_generation *g, struct gw_b
 	struct gw_generation_part *part = &g->part;
 	struct gw_held_event held = {.end = held_bytes(g) + event.n, .text_end = g->kept[GW_KEPT_TEXT].n};
 	struct gw_fields f;
-	const int is_data = reads_events(g) && event.p[0] != ':', is_read = is_data && gw_fields_read(&f, event);
+	const int is_data = g->route != GW_GENERATION_CHAT && reads_events(g) && event.p[0] != ':';
+	const int is_read = is_data && gw_fields_read(&f, event);
 	unsigned n;
 
+	if (g->route == GW_GENERATION_CHAT && !part->reports_steps)
+		(void)gw_generation_can_join_step(g, (struct gw_bytes){0});
 	/* An event that an engine's death has cut short is followed by the gate's error, and is then dropped. */
 	if (part->holds_malformed || is_read)
 		(void)gw_generation_can_join(g, part->holds_malformed ? NULL : &f);
@@ -185,6 +193,23 @@ static enum gw_generation_verdict take_data(struct gw_generation *g, struct gw_b
 	if (awaits_mode(g))
 		n = 0;
 	release(g, n ? n : part->held_n == GW_HELD_EVENTS_MAX, is_read ? &f : NULL, out);
+	return GW_GENERATION_PASS;
+}
+
+/* The first comment of a part has no tokens, and only says where the engine begins. */
+static enum gw_generation_verdict take_step(struct gw_generation *g, struct gw_bytes line, size_t bytes,
+					    struct gw_wr *out)
+{
+	const struct gw_bytes step = {line.p + strlen(STEP_COMMENT), line.n - strlen(STEP_COMMENT)};
+	const uint64_t tokens = g->tokens;
+
+	g->part.reports_steps = 1;
+	if ((!gw_generation_can_join_step(g, step) || g->part.is_unjoinable) && g->seam.tokens)
+		return GW_GENERATION_AGAIN;
+	release(g, g->part.held_n, NULL, out);
+	gw_generation_keep_step(g, step);
+	g->is_between_seams &= g->tokens == tokens;
+	g->part.released += bytes;
 	return GW_GENERATION_PASS;
 }
 
@@ -240,6 +265,8 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 	const int is_stamp = gw_bytes_begin(line, ": policy-version ");
 	const int is_error = gw_bytes_begin(line, "data: {\"error\":");
 
+	if (g->route == GW_GENERATION_CHAT && gw_bytes_begin(line, STEP_COMMENT))
+		return take_step(g, line, event.n, out);
 	if (event.p[0] == ':' && !is_stamp && !g->part.held_n) {
 		g->has_sent = 1; /* a keepalive */
 	} else if (!g->part.has_ended) {
@@ -251,7 +278,7 @@ static enum gw_generation_verdict take_event(struct gw_generation *g, struct gw_
 		if (is_error) {
 			g->part.error = (struct gw_bytes){line.p + strlen("data: "), line.n - strlen("data: ")};
 			if (is_failure(gw_pick(g->part.error, "error")) &&
-			    (gw_generation_can_continue(g) || !g->has_sent))
+			    (gw_generation_can_continue(g) || gw_generation_can_restart(g)))
 				return GW_GENERATION_FAILED;
 		}
 		if (take_end(g, is_stamp ? event : (struct gw_bytes){0}, out))
@@ -283,12 +310,33 @@ static struct gw_bytes next_event(struct gw_generation *g)
 	return (struct gw_bytes){0};
 }
 
+/* Keeps what has just been written of a held stream, or gives all of it to the client. */
+static void hold_output(struct gw_generation *g, size_t from, int is_over, struct gw_wr *out)
+{
+	struct gw_wr *held = &g->kept[GW_KEPT_OUTPUT];
+
+	if (!g->is_held || out->err)
+		return;
+	if (out->n > from)
+		gw_wr_bytes(held, out->p + from, out->n - from);
+	out->n = from;
+	out->err = held->err;
+	/* Half of the budget is left for tokens. */
+	if (is_over || held->n > g->budget->held_max_bytes ||
+	    (held->n && g->budget->used_bytes + held->cap > g->budget->max_bytes / 2)) {
+		gw_append(out, gw_written(held));
+		gw_wr_free(held);
+		g->is_held = 0;
+	}
+}
+
 enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct gw_bytes data,
 						const struct gw_generation_news *news, struct gw_wr *out)
 {
 	struct gw_generation_part *part = &g->part;
 	struct gw_wr *events = &g->kept[GW_KEPT_EVENTS];
 	enum gw_generation_verdict verdict = GW_GENERATION_PASS;
+	const uint64_t tokens = g->tokens;
 	const size_t from = out->n;
 	struct gw_bytes event;
 
@@ -296,7 +344,7 @@ enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct 
 	while (!verdict && (event = next_event(g)).n)
 		verdict = take_event(g, event, news, out);
 	/* The gate ends a request that asks for one version, or for a highest one, before it serves another. */
-	if (out->n > from && !g->want.single)
+	if ((out->n > from || g->tokens > tokens) && !g->want.single)
 		part->end = gw_max_u64(part->end, gw_min_u64(news->highest_version, g->want.max));
 	if (!verdict && part->released) {
 		memmove(events->p, events->p + part->released, events->n - part->released);
@@ -304,6 +352,7 @@ enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct 
 		part->scanned -= part->released;
 		part->released = 0;
 	}
+	hold_output(g, from, !verdict && part->error.n, out);
 	gw_generation_account(g);
 	return events->err ? GW_GENERATION_AGAIN : verdict;
 }
@@ -311,11 +360,13 @@ enum gw_generation_verdict gw_generation_events(struct gw_generation *g, struct 
 enum gw_generation_verdict gw_generation_end(struct gw_generation *g, struct gw_wr *out)
 {
 	const struct gw_wr *events = &g->kept[GW_KEPT_EVENTS];
+	const size_t from = out->n;
 
 	if (!g->part.has_ended && take_end(g, (struct gw_bytes){0}, out))
 		return GW_GENERATION_AGAIN;
 	if (events->n > g->part.released)
 		gw_wr_bytes(out, events->p + g->part.released, events->n - g->part.released);
+	hold_output(g, from, 1, out);
 	return GW_GENERATION_PASS;
 }
 

@@ -5,18 +5,21 @@
 
 #include "base/num.h"
 #include "gate/pick.h"
+#include "pool/routed_experts.h"
 
 enum rule {
 	OBJECT,	 /* Its members are looked at. */
 	CHOICES, /* The same for its only element. */
 	FIRST,
 	LAST,
-	NEVER, /* It cannot be joined unless it is null. */
+	STEP, /* of a chat completion; it is meant only for the pool */
+	EXPERTS,
 	TEXT,
 	LIST, /* an element for each token */
 	TOKEN_IDS,
 	OFFSETS, /* for each token, the number of characters in the tokens before it */
 	SPANS,	 /* objects with a version, and the numbers of the tokens at which it starts and ends */
+	PROMPT_SPANS,
 	PROMPT_IDS,
 	PROMPT_COUNT,
 	CACHED_COUNT,
@@ -48,8 +51,7 @@ static enum gw_field find_field(struct gw_bytes name)
 static int note_field(struct gw_fields *f, enum gw_field i, struct gw_bytes name, struct gw_bytes value)
 {
 	/* SGLang's statistics of speculative decoding have lists too, but they are not about tokens. */
-	if (i == GW_FIELDS ? gw_bytes_begin(value, "[") && value.n > 2 && !gw_bytes_begin(name, "spec_")
-			   : fields[i].rule == NEVER && !gw_bytes_are(value, "null"))
+	if (i == GW_FIELDS && gw_bytes_begin(value, "[") && value.n > 2 && !gw_bytes_begin(name, "spec_"))
 		f->unjoinable = name;
 	if (i == GW_FIELDS)
 		return 1;
@@ -92,6 +94,8 @@ int gw_fields_read(struct gw_fields *f, struct gw_bytes object)
 
 struct gw_bytes gw_fields_token_ids(const struct gw_fields *f)
 {
+	if (f->value[GW_FIELD_godwit_resume].n)
+		return gw_pick(f->value[GW_FIELD_godwit_resume], "token_ids");
 	return f->value[f->value[GW_FIELD_output_ids].n ? GW_FIELD_output_ids : GW_FIELD_token_ids];
 }
 
@@ -118,7 +122,8 @@ static uint64_t next_text_offset(const struct gw_fields *last)
 	return n + gw_number_of(last_element(last->value[GW_FIELD_text_offset]));
 }
 
-static void join_list(struct gw_bytes before, struct gw_bytes list, enum rule rule, uint64_t shift, struct gw_wr *out)
+/* If `shift` is not 0, it is added to each element. */
+static void join_list(struct gw_bytes before, struct gw_bytes list, uint64_t shift, struct gw_wr *out)
 {
 	struct gw_bytes element = {0};
 
@@ -127,28 +132,48 @@ static void join_list(struct gw_bytes before, struct gw_bytes list, enum rule ru
 	for (int follows = before.n != 0; gw_next_element(list, &element); follows = 1) {
 		if (follows)
 			gw_wr_u8(out, ',');
-		if (rule == OFFSETS) {
-			gw_wr_print(out, "%" PRIu64, gw_number_of(element) + shift);
-		} else if (rule == SPANS) {
-			gw_wr_print(out, "{\"version\":");
-			gw_append(out, gw_pick(element, "version"));
-			gw_wr_print(out, "%s,\"start\":%" PRIu64 ",\"end\":%" PRIu64 "}",
-				    gw_pick(element, "version").n ? "" : "null",
-				    gw_number_of(gw_pick(element, "start")) + shift,
-				    gw_number_of(gw_pick(element, "end")) + shift);
-		} else {
+		if (!shift) {
 			gw_append(out, gw_inside(list));
 			break;
 		}
+		gw_wr_print(out, "%" PRIu64, gw_number_of(element) + shift);
 	}
 	gw_wr_u8(out, ']');
+}
+
+/* Shifts the spans of the list, and keeps what then lies between `from` and `to`. */
+static void join_spans(struct gw_bytes before, struct gw_bytes list, uint64_t shift, uint64_t from, uint64_t to,
+		       struct gw_wr *out)
+{
+	struct gw_bytes element = {0};
+
+	gw_wr_u8(out, '[');
+	gw_append(out, before);
+	for (int follows = before.n != 0; gw_next_element(list, &element);) {
+		const uint64_t start = gw_max_u64(gw_number_of(gw_pick(element, "start")) + shift, from);
+		const uint64_t end = gw_min_u64(gw_number_of(gw_pick(element, "end")) + shift, to);
+		const struct gw_bytes version = gw_pick(element, "version");
+
+		if (start >= end)
+			continue;
+		gw_wr_print(out, "%s{\"version\":", follows++ ? "," : "");
+		gw_append(out, version);
+		gw_wr_print(out, "%s,\"start\":%" PRIu64 ",\"end\":%" PRIu64 "}", version.n ? "" : "null", start, end);
+	}
+	gw_wr_u8(out, ']');
+}
+
+/* How many tokens of the output the engine takes for a part of the prompt. */
+static uint64_t shift_of(const struct gw_seam *seam)
+{
+	return seam->is_resumed ? 0 : seam->tokens;
 }
 
 static uint64_t prompt_tokens(const struct gw_fields *f, const struct gw_seam *seam)
 {
 	const uint64_t n = gw_number_of(f->value[GW_FIELD_prompt_tokens]);
 
-	return n - gw_min_u64(n, seam->tokens);
+	return n - gw_min_u64(n, shift_of(seam));
 }
 
 static void join_value(const struct gw_fields *f, enum gw_field i, const struct gw_seam *seam, struct gw_wr *out)
@@ -162,12 +187,18 @@ static void join_value(const struct gw_fields *f, enum gw_field i, const struct 
 		gw_wr_u8(out, '"');
 		gw_append(out, seam->is_cumulative ? before : seam->text);
 		gw_wr_bytes(out, value.p + 1, value.n - 1);
-	} else if ((rule == LIST || rule == TOKEN_IDS) && (is_list || before.n)) {
-		join_list(before, value, rule, 0, out);
+	} else if ((rule == LIST || (rule == TOKEN_IDS && !seam->is_resumed)) && (is_list || before.n)) {
+		join_list(before, value, 0, out);
 	} else if (rule == OFFSETS && is_list) {
-		join_list(before, value, rule, next_text_offset(&seam->last), out);
+		join_list(before, value, next_text_offset(&seam->last), out);
 	} else if (rule == SPANS && is_list) {
-		join_list(seam->spans, value, rule, seam->tokens, out);
+		join_spans(seam->spans, value, shift_of(seam), seam->tokens, UINT64_MAX, out);
+	} else if (rule == PROMPT_SPANS && is_list) {
+		join_spans((struct gw_bytes){0}, first.n ? first : value, 0, 0, prompt_tokens(f, seam), out);
+	} else if (rule == EXPERTS && before.n && gw_experts_fit(before, gw_inside(value))) {
+		gw_wr_u8(out, '"');
+		gw_experts_join(before, gw_inside(value), out);
+		gw_wr_u8(out, '"');
 	} else if (rule == PROMPT_IDS && seam->has_prompt_once) {
 		gw_wr_print(out, "null");
 	} else if ((rule == FIRST || rule == PROMPT_IDS || rule == CACHED_COUNT) && first.n) {
@@ -177,7 +208,7 @@ static void join_value(const struct gw_fields *f, enum gw_field i, const struct 
 	} else if (rule == PROMPT_COUNT) {
 		gw_wr_print(out, "%" PRIu64, first.n ? gw_number_of(first) : prompt_tokens(f, seam));
 	} else if (rule == OUTPUT_COUNT) {
-		gw_wr_print(out, "%" PRIu64, gw_number_of(value) + seam->tokens);
+		gw_wr_print(out, "%" PRIu64, gw_number_of(value) + shift_of(seam));
 	} else if (rule == FINISH && gw_pick(value, "length").n) {
 		gw_wr_print(out, "{\"type\":\"length\",\"length\":%" PRIu64 "}",
 			    gw_number_of(gw_pick(value, "length")) + seam->tokens);
@@ -192,8 +223,9 @@ void gw_fields_join(const struct gw_fields *f, const struct gw_seam *seam, struc
 
 	for (unsigned k = 0; k < f->found; k++) {
 		const enum gw_field i = f->order[k];
+		const enum rule rule = fields[i].rule;
 		const int is_hidden =
-			seam->hides_token_ids && (fields[i].rule == TOKEN_IDS || fields[i].rule == PROMPT_IDS);
+			rule == STEP || (seam->hides_token_ids && (rule == TOKEN_IDS || rule == PROMPT_IDS));
 
 		if (!is_hidden && !seam->tokens)
 			continue;

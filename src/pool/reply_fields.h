@@ -30,6 +30,7 @@ struct gw_seam {
 	struct gw_bytes spans;	/* the elements of the engine's `weight_versions` */
 	struct gw_bytes text;	/* escaped text of earlier tokens that the client has not got yet */
 	int is_cumulative;	/* Each object repeats all output so far, as a whole reply does. */
+	int is_resumed;		/* The engine counts the earlier tokens as output, and not as a part of the prompt. */
 	int has_prompt_once;	/* Only the first event has the prompt's token ids. */
 	int hides_token_ids;	/* The pool has asked for them, and the client has not. */
 };
@@ -38,7 +39,7 @@ struct gw_seam {
 int gw_fields_read(struct gw_fields *f, struct gw_bytes object);
 /* Writes the object as it would be if one engine had computed the whole generation. */
 void gw_fields_join(const struct gw_fields *f, const struct gw_seam *seam, struct gw_wr *out);
-/* The generated token ids, with their brackets. */
+/* The token ids that this part has generated, with their brackets. */
 struct gw_bytes gw_fields_token_ids(const struct gw_fields *f);
 
 #endif

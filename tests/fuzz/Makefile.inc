@@ -87,6 +87,10 @@ tests_fuzz_splice_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
 tests_fuzz_stamp_SOURCES = tests/fuzz/stamp.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_stamp_LDADD = libgw_gate.la libgw_base.la
 
+check_PROGRAMS += tests/fuzz/generation
+tests_fuzz_generation_SOURCES = tests/fuzz/generation.c tests/fuzz/replay.c tests/fuzz/fuzz.h
+tests_fuzz_generation_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la
+
 check_PROGRAMS += tests/fuzz/gate
 tests_fuzz_gate_SOURCES = tests/fuzz/gate.c tests/fuzz/replay.c tests/fuzz/fuzz.h
 tests_fuzz_gate_LDADD = libgw_gate.la libgw_weights.la libgw_base.la
@@ -154,5 +158,5 @@ EXTRA_DIST += tests/fuzz/README tests/fuzz/adapters.hex tests/fuzz/attach.hex te
 	tests/fuzz/patch.hex tests/fuzz/record.hex tests/fuzz/redo.hex tests/fuzz/root.hex tests/fuzz/run.sh \
 	tests/fuzz/safetensors.dict tests/fuzz/safetensors.hex tests/fuzz/splice.dict tests/fuzz/splice.hex \
 	tests/fuzz/stamp.dict tests/fuzz/stamp.hex tests/fuzz/state.hex tests/fuzz/targets tests/fuzz/tile.hex \
-	tests/fuzz/token.hex tests/fuzz/channel.hex tests/fuzz/health.hex
+	tests/fuzz/token.hex tests/fuzz/channel.hex tests/fuzz/health.hex tests/fuzz/generation.hex
 .PHONY: fuzz fuzz-build fuzz-coverage

@@ -33,6 +33,7 @@ from .models import Model
 from .notices import Notices
 from .session import ASLEEP, Session, Setup
 from .sglang_label import send_labels
+from .sglang_resumption import restore_output
 from .turns import Follower
 from .versions import SGLANG, Refused, how_known, require
 
@@ -364,6 +365,7 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
 
     def queued(original: Callable[..., Any], scheduler: Any, request: Any, *more: Any, **named: Any) -> None:
         PREFIXES.apart(request, keeps_cache=internals.role(scheduler) == "decode")
+        restore_output(scheduler, request)
         original(scheduler, request, *more, **named)
 
     hooks: dict[str, Callable[..., Any]] = {

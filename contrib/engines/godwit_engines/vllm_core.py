@@ -214,6 +214,16 @@ def _add_abort_route() -> None:
         log.warning("godwit: this vLLM cannot hand over the tokens of running requests when it stops: %s", error)
 
 
+def _add_resumption(is_server: bool) -> None:
+    try:
+        from . import vllm_resumption
+
+        (vllm_resumption.install_in_server if is_server else vllm_resumption.install_in_core)()
+    except (ImportError, AttributeError, Refused) as error:
+        if is_server:
+            log.warning("godwit: a pool cannot continue this vLLM's chat completions on another island: %s", error)
+
+
 def install() -> None:
     """Once a process. Raises Refused if this release of vLLM lacks a hook."""
     from vllm.engine.arg_utils import EngineArgs
@@ -224,6 +234,7 @@ def install() -> None:
     require("vLLM", EngineCoreProc, "_initialize_kv_caches", "_process_input_queue", "_handle_client_request", "pause_scheduler",
             "resume_scheduler", "is_scheduler_paused", "collective_rpc", "reset_prefix_cache")
     EngineCoreProc.godwit = None
+    _add_resumption(is_server=False)
     configure, warm_up, take_input = (EngineArgs.create_engine_config, EngineCore._initialize_kv_caches,
                                       EngineCoreProc._process_input_queue)
 
@@ -245,6 +256,7 @@ def install() -> None:
                 **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
                 "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
             _add_abort_route()
+            _add_resumption(is_server=True)
         return config
 
     @wraps(warm_up)

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""The pool's control calls against real engines that `godwit serve` runs: `test_pool.py [vllm|sglang]...`.
+"""The pool against real engines that `godwit serve` runs: `test_pool.py [vllm|sglang]... [calls|rollouts]...`.
 
-In the end the trainer begins a run of another model, which the engine can serve only after a restart.
+The story `calls` makes the control calls. In the end its trainer begins a run of another model, which the engine can serve only
+after a restart. The other story is in rollouts.py.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+import rollouts
 import zoo
 from engines import ENGINES, Engine, Setup, write_distribution
 from served import BUILD, OFFLINE, PATHS, end_on_signals, free_port, until
@@ -112,8 +114,11 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="gw-pool-") as work:
         project = tomllib.loads((PATHS[0] / "pyproject.toml").read_text())["project"]
         write_distribution(Path(work), project["name"], project["version"], project["entry-points"])
-        for name in sys.argv[1:] or ENGINES:
-            check(ENGINES[name], Path(work))
+        stories, words = {"calls": check, "rollouts": rollouts.check}, set(sys.argv[1:])
+        assert words <= {*ENGINES, *stories}, __doc__
+        for name in sorted(words & set(ENGINES)) or ENGINES:
+            for story in sorted(words & set(stories)) or stories:
+                stories[story](ENGINES[name], Path(work))
 
 
 if __name__ == "__main__":

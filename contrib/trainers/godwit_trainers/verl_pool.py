@@ -5,15 +5,21 @@ godwit_trainers.verl registers it, and contrib/docs/trainers.md gives the settin
 
 from __future__ import annotations
 
+import asyncio
+import base64
+import functools
+import io
 import logging
 from typing import Any
 
 import aiohttp
+import numpy as np
 import ray
 from verl.utils import normalize_token_ids
 from verl.utils.config import omega_conf_to_dataclass
 from verl.workers.config import HFModelConfig
 from verl.workers.rollout.replica import RolloutMode, RolloutReplica, TokenOutput
+from verl.workers.rollout.utils import qwen2_5_vl_dedup_image_tokens
 
 from .pool import Pool
 from .start_files import check_start_files
@@ -22,29 +28,58 @@ _MAX_REQUESTS = 16384
 """The default of pool.requests."""
 
 
+def _image_part(image: Any) -> dict[str, str]:
+    """PNG keeps every pixel, so the engine sees the image that the actor sees."""
+    image.save(file := io.BytesIO(), "PNG", compress_level=1)
+    return {"type": "image_url", "url": f"data:image/png;base64,{base64.b64encode(file.getvalue()).decode()}"}
+
+
 class PoolServer:
     """The Ray actor that verl takes for an engine and for the worker beside it."""
 
-    def __init__(self, config: Any) -> None:
+    def __init__(self, config: Any, model_config: Any = None) -> None:
         options = config.checkpoint_engine.engine_kwargs["godwit"]
-        self._config, self._pool = config, Pool(options["pool"], options.get("token_file"))
+        self._config, self._model_config, self._pool = config, model_config, Pool(options["pool"], options.get("token_file"))
 
-    async def generate(self, prompt_ids: list[int], sampling_params: dict[str, Any], request_id: str, **more: Any) -> TokenOutput:
-        if unsupported := [name for name, value in more.items() if value is not None]:
-            raise NotImplementedError(f"the rollout backend godwit takes only token ids, but got {', '.join(unsupported)}")
-        prompt, config = normalize_token_ids(prompt_ids), self._config
-        room = min(config.response_length, config.prompt_length + config.response_length - len(prompt))
-        body = {"ignore_eos": config.ignore_eos, **sampling_params, "prompt": prompt, "return_token_ids": True}
-        body.setdefault("max_tokens", body.pop("max_new_tokens", max(1, room)))
-        body["logprobs"] = 0 if body.get("logprobs") else None
-        async with aiohttp.request("POST", f"{self._pool.url}/v1/completions", json=body, headers=self._pool.headers,
+    @functools.cached_property
+    def _processor(self) -> Any:
+        return omega_conf_to_dataclass(self._model_config, HFModelConfig).processor
+
+    async def _post(self, path: str, body: dict[str, Any], request_id: str) -> Any:
+        async with aiohttp.request("POST", self._pool.url + path, json=body, headers=self._pool.headers,
                                    timeout=aiohttp.ClientTimeout()) as response:
             if response.status != 200:
                 raise RuntimeError(f"the pool answered request {request_id} with {response.status}: {await response.text()}")
-            reply = await response.json()
+            return await response.json()
+
+    async def generate(self, prompt_ids: list[int], sampling_params: dict[str, Any], request_id: str,
+                       image_data: list[Any] | None = None, mm_processor_kwargs: dict[str, Any] | None = None,
+                       **more: Any) -> TokenOutput:
+        if unsupported := [name for name, value in more.items() if value is not None]:
+            raise NotImplementedError(f"the rollout backend godwit takes only token ids and images, but got {', '.join(unsupported)}")
+        prompt, config = normalize_token_ids(prompt_ids), self._config
+        room = min(config.response_length, config.prompt_length + config.response_length - len(prompt))
+        sampling = {"ignore_eos": config.ignore_eos, **sampling_params}
+        sampling.setdefault("max_tokens", sampling.pop("max_new_tokens", max(1, room)))
+        sampling["logprobs"] = 0 if sampling.get("logprobs") else None
+        if image_data:  # vLLM expands each image's placeholder itself.
+            reply = await self._post("/inference/v1/generate", {
+                "token_ids": qwen2_5_vl_dedup_image_tokens(prompt, self._processor), "sampling_params": sampling,
+                "content_parts": await asyncio.to_thread(lambda: [*map(_image_part, image_data)]),
+                "mm_processor_kwargs": mm_processor_kwargs}, request_id)
+        else:
+            reply = await self._post("/v1/completions", sampling | {"prompt": prompt, "return_token_ids": True}, request_id)
         choice, first, last = reply["choices"][0], reply["weight_version_start"], reply["weight_version_end"]
-        return TokenOutput(token_ids=choice["token_ids"],
-                           log_probs=None if body["logprobs"] is None else choice["logprobs"]["token_logprobs"],
+        tokens, scores, experts = choice["token_ids"], choice.get("logprobs") or {}, None
+        if tokens and image_data and reply["usage"]["prompt_tokens"] != len(prompt):
+            raise RuntimeError(f"the island made {reply['usage']['prompt_tokens']} tokens of request {request_id}, and verl made "
+                               f"{len(prompt)}; give both the same settings for the image processor")
+        if tokens and config.enable_rollout_routing_replay:
+            if not choice.get("routed_experts"):
+                raise RuntimeError("routing replay needs islands that run `godwit serve vllm --enable-return-routed-experts`")
+            experts = np.load(io.BytesIO(base64.b64decode(choice["routed_experts"])))
+        log_probs = scores.get("token_logprobs") or [row["logprob"] for row in scores.get("content") or ()]
+        return TokenOutput(token_ids=tokens, log_probs=None if sampling["logprobs"] is None else log_probs, routed_experts=experts,
                            stop_reason="aborted" if choice["finish_reason"] == "abort" else "completed",
                            extra_fields={"global_steps": first, "min_global_steps": first, "max_global_steps": last})
 
@@ -78,9 +113,7 @@ class PoolReplica(RolloutReplica):
                              "actor_rollout_ref.hybrid_engine=False")
         if engine.backend != "godwit" or not engine.engine_kwargs.get("godwit", {}).get("pool"):
             raise ValueError("rollout.name=godwit needs checkpoint_engine.backend=godwit and engine_kwargs.godwit.pool")
-        if self.config.enable_rollout_routing_replay:
-            raise ValueError("rollout.name=godwit does not return routed experts, so it cannot replay them")
         self._check_model(engine.engine_kwargs["godwit"].get("checkpoint"))
         self._server_address = engine.engine_kwargs["godwit"]["pool"].partition("://")[2]
-        self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config)
+        self._server_handle = ray.remote(PoolServer).options(max_concurrency=_MAX_REQUESTS).remote(self.config, self.model_config)
         self.workers = [self._server_handle]

@@ -31,11 +31,11 @@ SETUP = Setup(("--logprobs-mode", "processed_logprobs"))
 class Island(Vllm):
     """A host of `godwit up` with `godwit serve vllm`."""
 
-    def __init__(self, user: User, token: str, host: str, model: Path) -> None:
+    def __init__(self, user: User, token: str, host: str, model: Path, setup: Setup = SETUP) -> None:
         user.run("up", "--join", token, "--name", host)
         self.words = [str(user.godwit), "serve", "--name", host, "--gate", f"127.0.0.1:{free_port()}", "vllm",
                       "--served-model-name", str(model), "--weight-transfer-config", '{"backend": "godwit"}']
-        super().__init__(model, SETUP, godwit={}, forked=False,
+        super().__init__(model, setup, godwit={}, forked=False,
                          env={"HOME": str(user.home), "GODWIT_PYTHON": sys.executable, "VLLM_SERVER_DEV_MODE": "1"})
 
     def command(self, checkpoint: Path, setup: Setup, godwit: object) -> list[str]:
@@ -49,14 +49,15 @@ class Island(Vllm):
         self.child.wait()
 
 
-def start(user: User, stack: ExitStack, model: Path, address: str = "127.0.0.1", *more: str) -> tuple[Run, list[Island]]:
+def start(user: User, stack: ExitStack, model: Path, address: str = "127.0.0.1", *more: str,
+          hosts: tuple[str, ...] = ("east", "west"), setup: Setup = SETUP) -> tuple[Run, list[Island]]:
     run = Run(model, f"{address}:{free_port()}", user.home / ".local/state/godwit/trainer/run", user.home)
     said = user.run("up", "--publish", "policy", "--advertise", "127.0.0.1", "--pool", run.address,
                     "--pool-root", user.home, *more)
     godwit.Publisher(**run.publisher).close()
     islands = []
-    for host in ("east", "west"):
-        islands.append(stack.push(Island(user, re.search(r"--join (\S+)", said)[1], host, model)))
+    for host in hosts:
+        islands.append(stack.push(Island(user, re.search(r"--join (\S+)", said)[1], host, model, setup)))
         stack.callback(islands[-1].stop)
         run.engines.append(islands[-1].url)
     for island in islands:

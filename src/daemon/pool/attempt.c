@@ -156,6 +156,8 @@ static void write_head(struct gw_pool_request *p, const struct gw_pool_reply *r)
 		length = r->body.done ? r->content.n : h->length;
 	gw_front_reply_head(c, h);
 	gw_wr_print(&c->front->text, "Policy-Island: %s\r\n", r->island);
+	if (p->restarts)
+		gw_wr_print(&c->front->text, "Policy-Restarts: %u\r\n", p->restarts);
 	gw_front_reply_begin(c, h, length);
 	c->has_events = (uint8_t)r->has_events;
 	gw_front_sent(c);
@@ -426,6 +428,8 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		retry(p, 1);
 	else if (is_misfit)
 		fail_with_reply(p, r);
+	else if (r->status >= 400 && r->status < 500 && may_repeat(p) && gw_continuation_restart(p))
+		route_again(p, 0);
 	else
 		(void)pass_on(p, r, ready);
 }

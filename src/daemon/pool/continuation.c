@@ -10,7 +10,8 @@
 
 int gw_continuation_begin(struct gw_pool_request *p)
 {
-	const struct gw_front_client *c = p->client;
+	static const char resumable[] = "Policy-Resumable: true\r\n";
+	struct gw_front_client *c = p->client;
 	struct gw_island_pool *pool = gw_island_pool_of(c);
 
 	if (p->routed.is_light || !pool->retries_max)
@@ -18,7 +19,12 @@ int gw_continuation_begin(struct gw_pool_request *p)
 	p->kinds = p->routed.kinds;
 	p->generation = gw_generation_new(p->generation_route, (struct gw_bytes){c->held.p, c->held.n}, &c->want,
 					  &pool->kept_tokens);
-	return p->generation ? gw_gate_bytes_add(&p->request_head, c->request.p, c->request.n) : GW_ENOMEM;
+	if (!p->generation ||
+	    (p->generation_route == GW_GENERATION_CHAT && gw_gate_bytes_add(&c->request, resumable, strlen(resumable))))
+		return GW_ENOMEM;
+	if (p->holds_stream)
+		gw_generation_hold(p->generation);
+	return gw_gate_bytes_add(&p->request_head, c->request.p, c->request.n);
 }
 
 void gw_continuation_free(struct gw_pool_request *p)
@@ -124,6 +130,7 @@ const char *gw_continuation_interrupt(struct gw_pool_request *p)
 	}
 	p->kept_tokens = gw_generation_kept_tokens(p->generation);
 	if (!p->kept_tokens) {
+		p->restarts++;
 		gw_gate_bytes_free(&p->first_head);
 	} else if (!p->first_head.n) {
 		p->first_head = p->reply.head;
@@ -132,4 +139,12 @@ const char *gw_continuation_interrupt(struct gw_pool_request *p)
 	kind = gw_generation_needs(p->generation, &p->routed.want);
 	p->routed.kinds = kind < 0 ? p->kinds : 1u << kind;
 	return NULL;
+}
+
+int gw_continuation_restart(struct gw_pool_request *p)
+{
+	if (!p->generation || !p->kept_tokens || p->client->begun)
+		return 0;
+	gw_generation_give_up(p->generation, "no island has continued it");
+	return !gw_continuation_interrupt(p);
 }

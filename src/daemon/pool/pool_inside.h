@@ -79,6 +79,8 @@ struct gw_pool_request {
 	struct gw_gate_bytes first_head;   /* of the reply that the kept tokens began with */
 	uint64_t kept_tokens;		   /* when this attempt began */
 	unsigned kinds;			   /* of engine that have its route */
+	unsigned restarts;		   /* attempts that an engine had begun, and of which nothing was kept */
+	int holds_stream;
 
 	/* Of a control call: */
 	const struct gw_call_row *row;
@@ -135,6 +137,7 @@ struct gw_island_pool {
 	struct gw_workers *lookups; /* of directories below the root; NULL without a root */
 	uint64_t update_share, update_timeout_ns, island_wait_ns;
 	unsigned unmet_status, retries_max;
+	int holds_streams;
 	/* The last /pull_weights, which the update that follows it names by its local directory. */
 	char pulled_to[1024];
 	uint64_t pulled;
@@ -210,6 +213,8 @@ void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *
 int gw_continuation_follow(struct gw_pool_request *p, int is_leaving, enum gw_generation_verdict *verdict);
 /* Prepares the next attempt and returns NULL, or else returns why there can be none. */
 const char *gw_continuation_interrupt(struct gw_pool_request *p);
+/* Drops the kept tokens, so that the next attempt starts again. Returns 0 if there are none, or the client has them. */
+int gw_continuation_restart(struct gw_pool_request *p);
 void gw_continuation_free(struct gw_pool_request *p);
 
 /* pool_outliers.c: only the first outcome of an attempt counts */

@@ -121,11 +121,22 @@ static struct gw_pool_request *new_request(struct gw_front_client *c)
 	return p;
 }
 
+/* Returns 0 if the header has neither value. */
+static int read_hold(const struct gw_http_head *h, int *holds_stream)
+{
+	const struct gw_http_field *f = gw_http_find(h, "policy-hold-stream");
+
+	if (f)
+		*holds_stream = gw_http_is(f->value, "true");
+	return !f || *holds_stream || gw_http_is(f->value, "false");
+}
+
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	/* The pool keeps its own token from the islands. */
 	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL};
 	const struct gw_call_row *row = gw_call_find(h);
+	int holds_stream = gw_island_pool_of(c)->holds_streams;
 	struct gw_pool_request *p;
 	unsigned kinds = 0;
 
@@ -141,12 +152,15 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		gw_front_alive(c);
 	} else if (!row && gw_island_pool_of(c)->kinds && !(gw_island_pool_of(c)->kinds & kinds)) {
 		gw_front_fail(c, GW_ANSWER_BLOCKED, "this route is for another kind of engine than the islands run");
+	} else if (!read_hold(h, &holds_stream)) {
+		gw_front_fail(c, GW_ANSWER_WORDS, "Policy-Hold-Stream must be true or false");
 	} else if (!(p = new_request(c)) || (!row && gw_front_request_head(c, h, 1, dropped, NULL))) {
 		gw_front_gone(c);
 	} else {
 		p->row = row;
 		c->is_control_call = row != NULL;
 		p->is_stored = gw_route_is(h->target, "/v1/responses");
+		p->holds_stream = holds_stream && !p->is_stored;
 		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
@@ -217,6 +231,8 @@ void gw_pool_request_decided(const struct gw_decision *d)
 
 	if (d->kind == GW_DECIDE_SEND) {
 		gw_attempt_begin(p);
+	} else if (d->kind == GW_DECIDE_REFUSE && gw_continuation_restart(p)) {
+		gw_routing_ask(gw_island_pool_of(p->client)->routing, &p->routed);
 	} else if (d->kind == GW_DECIDE_GIVE_UP) {
 		gw_attempt_give_up(p);
 	} else if (p->client->begun) {

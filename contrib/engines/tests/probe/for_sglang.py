@@ -132,6 +132,13 @@ def unpinned_memory() -> None:
     torch.tensor, torch.zeros = unpinned(torch.tensor), unpinned(torch.zeros)
 
 
+def routed_experts() -> None:
+    """SGLang captures experts on a CPU too, but registers their buffer with CUDA."""
+    from sglang.srt.mem_cache.pool_host import common
+
+    common._cuda_host_register = lambda *args: None
+
+
 def hold_commits() -> None:
     hold.register()
 
@@ -139,7 +146,7 @@ def hold_commits() -> None:
 OPTIONS = {option.__name__: option for option in (absorbed_mla, attention_sinks, triton_fp8, local_experts, padded_batches,
                                                   stateless_linear_attention, dense_attention,
                                                   no_linear_attention, no_speculation_kernels, hold_commits,
-                                                  unpinned_memory, report.weights_as_on_a_gpu)}
+                                                  unpinned_memory, routed_experts, report.weights_as_on_a_gpu)}
 
 
 def rank_name(runner: Any) -> str:

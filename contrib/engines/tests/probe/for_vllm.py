@@ -76,6 +76,54 @@ def triton_fp8() -> None:
         torch_kernels.block_fp8_experts(layer, x, topk_weights, topk_ids))
 
 
+def routed_experts() -> None:
+    """Connects the standalone runner to vLLM's capture of routed experts, which only the runner that needs Triton calls."""
+    import numpy as np
+    from vllm.config import VllmConfig
+    from vllm.distributed.aux_output_connector.worker import get_aux_output_connector
+    from vllm.v1.worker.cpu.standalone_model_runner import StandaloneCPUModelRunner as Runner
+
+    unsupported = VllmConfig._get_standalone_cpu_model_runner_unsupported_features
+    VllmConfig._get_standalone_cpu_model_runner_unsupported_features = lambda config: [
+        feature for feature in unsupported(config) if "routed-expert" not in feature]
+    initialize, update, sample = Runner.initialize_kv_cache, Runner.update_requests, Runner.sample_tokens
+
+    def initialize_kv_cache(runner: Any, config: Any, *args: Any, **kwargs: Any) -> None:
+        initialize(runner, config, *args, **kwargs)
+        runner.aux_output_connector = get_aux_output_connector(runner.model, runner.vllm_config)
+        runner.aux_output_connector.initialize_output_storage(config)
+
+    def update_requests(runner: Any, step: Any) -> None:
+        update(runner, step)
+        runner.aux_output_connector.begin_step(step.aux_output_connector_metadata)
+
+    def sample_tokens(runner: Any, grammar: Any) -> Any:
+        state = runner.execute_model_state
+        pending = state and runner.aux_output_connector.prepare_output(state.input_batch)
+        if pending:
+            pending.token_starts = pending.token_starts.copy()
+        output = sample(runner, grammar)
+        if pending:
+            sampled = np.array([len(tokens) for tokens in output.sampled_token_ids])
+            pending.enqueue_cpu_copy(sampled, np.zeros_like(sampled))
+            output.aux_output_connector_output = pending.process_output()
+        return output
+
+    Runner.initialize_kv_cache, Runner.update_requests, Runner.sample_tokens = initialize_kv_cache, update_requests, sample_tokens
+
+
+def logit_bias() -> None:
+    """Adds the part of a sampling operator that applies biases. The compiled CPU kernels are too old to have it."""
+    from vllm import _cpu_ops
+
+    def apply(logits: torch.Tensor, requests: torch.Tensor, _positions: Any, _allowed_counts: Any, _allowed: Any,
+              counts: torch.Tensor, tokens: torch.Tensor, biases: torch.Tensor, *_: Any) -> None:
+        for row, request in enumerate(requests.tolist()):
+            logits[row, tokens[request, :counts[request]].long()] += biases[request, :counts[request]]
+
+    _cpu_ops.apply_logit_bias_cpu = apply
+
+
 def long_stops() -> None:
     """Makes Godwit's stops last while the file `hold` exists, and lists in the file `events` what happens during them."""
     from godwit_engines.vllm_core import _Core
@@ -104,7 +152,7 @@ def long_stops() -> None:
 
 
 OPTIONS = {option.__name__: option for option in (local_experts, uneven_collectives, gloo_collectives, triton_fp8, long_stops,
-                                                  report.weights_as_on_a_gpu)}
+                                                  routed_experts, logit_bias, report.weights_as_on_a_gpu)}
 
 
 def models(runner: Any) -> dict[str, Any]:

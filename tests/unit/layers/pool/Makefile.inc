@@ -7,5 +7,5 @@ tests_unit_outlier_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_ba
 check_PROGRAMS += tests/unit/generation
 tests_unit_generation_SOURCES = tests/unit/layers/pool/generation.c tests/unit/support/unit.h
 tests_unit_generation_CFLAGS = $(AM_CFLAGS) $(CHECK_CFLAGS)
-tests_unit_generation_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(CHECK_LIBS)
+tests_unit_generation_LDADD = libgw_pool.la libgw_gate.la libgw_weights.la libgw_base.la $(SODIUM_LIBS) $(CHECK_LIBS)
 endif

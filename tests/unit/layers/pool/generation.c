@@ -1,9 +1,11 @@
 /* Generations that are interrupted and continued. In the JSON here, ' stands for a quote and | ends an event. */
 #include "pool/generation.h"
 
+#include <sodium.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "pool/routed_experts.h"
 #include "tests/unit/support/unit.h"
 
 #define RUN "1f000000000000000000000000000000"
@@ -45,7 +47,7 @@ static struct gw_bytes json(const char *text)
 
 static void setup(void)
 {
-	budget = (struct gw_generation_budget){.max_bytes = 1 << 20};
+	budget = (struct gw_generation_budget){.max_bytes = 1 << 20, .held_max_bytes = 1000};
 	g = NULL;
 	gw_want_any(&want);
 	gw_wr_init(&out, 1 << 20);
@@ -143,7 +145,7 @@ START_TEST(limits_usage_and_stamps_count_the_whole)
 }
 END_TEST
 
-START_TEST(a_single_version_stays_single_and_a_seed_changes)
+START_TEST(a_single_version_stays_single_and_a_seed_stays)
 {
 	struct gw_want next;
 
@@ -154,8 +156,7 @@ START_TEST(a_single_version_stays_single_and_a_seed_changes)
 	events("data: {'choices':[{'token_ids':[7,8]}]}|");
 	go_on(3);
 	ck_assert_ptr_nonnull(strstr(written(), "\"min_version\":3,\"single\":true,\"max_version\":3,\"max_lag\":2}"));
-	ck_assert_ptr_nonnull(strstr((const char *)out.p, "[1,7,8],\"sampling_params\":{\"seed\":"));
-	ck_assert_ptr_null(strstr((const char *)out.p, "123456789012"));
+	ck_assert_ptr_nonnull(strstr((const char *)out.p, "[1,7,8],\"sampling_params\":{\"seed\":123456789012}"));
 	ck_assert_int_eq(gw_generation_needs(g, &next), GW_KIND_VLLM);
 	ck_assert(next.single && next.min == 3 && next.max == 3 && next.run_digits == 32 && next.run[0] == 0x1f);
 }
@@ -334,13 +335,167 @@ END_TEST
 START_TEST(a_stream_goes_on_beyond_the_budget_without_its_tokens)
 {
 	budget.max_bytes = 2000;
-	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':null,'return_token_ids':true}");
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':2000,'return_token_ids':true}");
 	for (int i = 0; i < 1000; i++) {
 		ck_assert_int_eq(events(EVENT("a", "7")), PASS);
 		assert_written(EVENT("a", "7"));
 		ck_assert_uint_le(budget.used_bytes, budget.max_bytes);
 	}
 	ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "no room"));
+}
+END_TEST
+
+START_TEST(a_null_limit_is_the_default_only_for_completions)
+{
+	ask(GW_GENERATION_COMPLETIONS, "{'prompt':[1],'max_tokens':null}");
+	events(FIRST("a", "7"));
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), "\"max_tokens\":15}"));
+	ask(GW_GENERATION_SGLANG, "{'input_ids':[1],'sampling_params':{'max_new_tokens':null}}");
+	events(SGLANG("a", "7", 1));
+	go_on(3);
+	ck_assert_ptr_nonnull(strstr(written(), "\"max_new_tokens\":null}"));
+}
+END_TEST
+
+START_TEST(sglang_reports_about_the_prompt_of_the_client)
+{
+	ask(GW_GENERATION_SGLANG, "{'input_ids':[1,2,3],'return_routed_experts':true,'routed_experts_start_len':-1}");
+	events(SGLANG("a", "7", 1) SGLANG("b", "8", 2));
+	go_on(4);
+	ck_assert_ptr_nonnull(strstr(written(), "\"routed_experts_start_len\":2,"));
+	events("data: {'output_ids':[9],'meta_info':{'prompt_tokens':5,'routed_experts':'AQID','prefill_weight_versions':"
+	       "[{'version':'3','start':0,'end':4},{'version':'4','start':4,'end':5}]}}|");
+	assert_written("data: {'output_ids':[9],'meta_info':{'prompt_tokens':3,'routed_experts':'AQID',"
+		       "'prefill_weight_versions':[{'version':'3','start':0,'end':3}]}}|");
+}
+END_TEST
+
+#define DELTA(id, text) "data: {'id':'" id "','choices':[{'delta':{'content':'" text "'}}]}|"
+#define BEGINS(start) ": resume {'start':" #start "}|"
+#define STEP(start, ids) ": resume {'start':" #start ",'token_ids':[" ids "]}|"
+
+START_TEST(a_chat_stream_goes_on_after_its_last_whole_step)
+{
+	ask(GW_GENERATION_CHAT, "{'messages':[],'frequency_penalty':1,'max_tokens':9,'weight_version':null}");
+	assert_written("");
+	events(BEGINS(0) DELTA("a", ""));
+	assert_written("");
+	events(DELTA("a", "x") STEP(0, "7") STEP(1, "8,9") DELTA("a", "lost"));
+	assert_written(DELTA("a", "") DELTA("a", "x"));
+	go_on(4);
+	assert_written("{'messages':[],'frequency_penalty':1,'max_tokens':9," AT_LEAST(
+		3) "'godwit_resume':[{'start':0,'token_ids':[7]}|,{'start':1,'token_ids':[8,9]}|]}");
+	events(BEGINS(3) DELTA("b", "y")
+		       STEP(3, "5") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
+				    "[{'version':'4','start':0,'end':5}]}],'usage':{'prompt_tokens':2,'completion_tokens':5}}|"
+		       STEP(4, "6") STAMP(4, 4));
+	assert_written(DELTA("a", "y") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
+				       "[{'version':'3','start':0,'end':3},{'version':'4','start':3,'end':5}]}],"
+				       "'usage':{'prompt_tokens':2,'completion_tokens':5}}|: policy-version-parts "
+				       "[{'tokens':3,'start':3,'end':3,'island':'a'},"
+				       "{'tokens':2,'start':4,'end':4,'island':'b'}]|" STAMP(3, 4));
+}
+END_TEST
+
+START_TEST(a_chat_that_starts_afresh_is_not_joined)
+{
+	ask(GW_GENERATION_CHAT, "{'messages':[]}");
+	if (_i & 2)
+		gw_generation_hold(g);
+	events(BEGINS(0) DELTA("a", "x") STEP(0, "7"));
+	go_on(3);
+	written();
+	ck_assert_int_eq(events(_i & 1 ? BEGINS(0) : DELTA("b", "x")), AGAIN);
+	assert_written("");
+	if (_i & 2) {
+		go_on(5);
+		assert_written("");
+		events(BEGINS(0) DELTA("c", "z") STEP(0, "7") STAMP(5, 5));
+		gw_generation_end(g, &out);
+		assert_written(DELTA("c", "z") STAMP(5, 5));
+	} else {
+		ck_assert_ptr_nonnull(strstr(gw_generation_interrupt(g), "has not resumed"));
+	}
+}
+END_TEST
+
+START_TEST(a_whole_chat_joins_log_probabilities_and_experts)
+{
+	ask(GW_GENERATION_CHAT, "{}");
+	news.is_leaving = 1;
+	whole("{'id':'a','choices':[{'message':{'content':'x'},'logprobs':{'content':[1]},'finish_reason':'abort',"
+	      "'routed_experts':'AQI='}],'usage':{'prompt_tokens':2},'godwit_resume':{'start':0,'token_ids':[7]},"
+	      "'weight_version_end':3}");
+	go_on(3);
+	news.is_leaving = 1;
+	ck_assert_int_eq(whole("{'choices':[{'token_ids':[],'finish_reason':'abort'}]}"), AGAIN);
+	go_on(3);
+	ck_assert_int_eq(whole("{'id':'b','choices':[{'message':{'content':'xy'},'logprobs':{'content':[2]},"
+			       "'token_ids':[7,8],'routed_experts':'AAADBA=='}],'usage':{'completion_tokens':2},"
+			       "'godwit_resume':{'start':1,'token_ids':[8]}}"),
+			 PASS);
+	assert_written("{'id':'a','choices':[{'message':{'content':'xy'},'logprobs':{'content':[1,2]},"
+		       "'token_ids':[7,8],'routed_experts':'AQIDBA=='}],'usage':{'completion_tokens':2},"
+		       "'godwit_resume':null, 'weight_version_parts': [{'tokens':1,'start':3,'end':3,'island':'a'},"
+		       "{'tokens':1,'start':3,'end':3,'island':'b'}]}");
+}
+END_TEST
+
+START_TEST(a_held_stream_starts_again_until_it_is_too_large)
+{
+	ask(GW_GENERATION_OTHER, "{}");
+	gw_generation_hold(g);
+	ck_assert_int_eq(events(DELTA("a", "x") "data: {'error': {'code': 500}}|"), FAILED);
+	assert_written("");
+	go_on(3);
+	while (!out.n)
+		events(DELTA("b", "y"));
+	ck_assert_uint_gt(out.n, budget.held_max_bytes);
+	ck_assert_uint_lt(out.n, budget.held_max_bytes + 100);
+	ck_assert_ptr_null(strchr(written(), 'x'));
+	ck_assert_ptr_nonnull(gw_generation_interrupt(g));
+}
+END_TEST
+
+START_TEST(a_held_stream_that_its_gate_has_ended_does_not_start_again)
+{
+	ask(GW_GENERATION_OTHER, "{}");
+	gw_generation_hold(g);
+	events(DELTA("a", "x") "data: {'error': {'type': 'WeightVersionEnded', 'code': 503}}|");
+	assert_written(DELTA("a", "x") "data: {'error': {'type': 'WeightVersionEnded', 'code': 503}}|");
+	ck_assert_ptr_nonnull(gw_generation_interrupt(g));
+}
+END_TEST
+
+static struct gw_bytes base64_of(char text[128], const uint8_t *p, size_t n)
+{
+	return (struct gw_bytes){(uint8_t *)text,
+				 strlen(sodium_bin2base64(text, 128, p, n, sodium_base64_VARIANT_ORIGINAL))};
+}
+
+/* With a header of each length modulo 3, and without one. */
+START_TEST(experts_are_joined_at_every_bit_of_a_digit)
+{
+	const size_t header = _i ? 10 + (size_t)_i : 0;
+	uint8_t earlier[40], later[40], joined[40];
+	char texts[3][128];
+
+	for (size_t i = 0; i < sizeof later; i++)
+		later[i] = (uint8_t) ~(earlier[i] = (uint8_t)(i * 89 + 41));
+	if (header) {
+		memcpy(earlier, (uint8_t[]){0x93, 'N', 'U', 'M', 'P', 'Y', 1, 0, (uint8_t)_i, 0}, 10);
+		memcpy(later, earlier, 10);
+	}
+	for (size_t n = header + !header; n < 30; n++) {
+		for (size_t all = n + 1; all < n + 5; all++) {
+			memcpy(joined, later, all);
+			memcpy(joined + header, earlier + header, n - header);
+			gw_experts_join(base64_of(texts[0], earlier, n), base64_of(texts[1], later, all), &out);
+			ck_assert_str_eq(written(), (const char *)base64_of(texts[2], joined, all).p);
+		}
+		ck_assert(!gw_experts_fit(base64_of(texts[0], earlier, n), base64_of(texts[1], later, n)));
+	}
 }
 END_TEST
 
@@ -352,7 +507,7 @@ static Suite *generation_suite(void)
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_add_test(t, an_uninterrupted_stream_is_as_the_client_asked_for_it);
 	tcase_add_test(t, limits_usage_and_stamps_count_the_whole);
-	tcase_add_test(t, a_single_version_stays_single_and_a_seed_changes);
+	tcase_add_test(t, a_single_version_stays_single_and_a_seed_stays);
 	tcase_add_test(t, no_seam_is_within_a_character);
 	tcase_add_test(t, no_seam_is_within_a_stop_string_and_held_text_is_not_lost);
 	tcase_add_loop_test(t, sglang_is_asked_for_the_prompt_and_its_mode_is_learnt, 0, 2);
@@ -364,6 +519,14 @@ static Suite *generation_suite(void)
 	tcase_add_loop_test(t, a_stream_that_was_aborted_in_the_queue_is_handed_over, 0, 2);
 	tcase_add_test(t, another_adapter_is_not_joined);
 	tcase_add_test(t, a_stream_goes_on_beyond_the_budget_without_its_tokens);
+	tcase_add_test(t, a_null_limit_is_the_default_only_for_completions);
+	tcase_add_test(t, sglang_reports_about_the_prompt_of_the_client);
+	tcase_add_test(t, a_chat_stream_goes_on_after_its_last_whole_step);
+	tcase_add_loop_test(t, a_chat_that_starts_afresh_is_not_joined, 0, 4);
+	tcase_add_test(t, a_whole_chat_joins_log_probabilities_and_experts);
+	tcase_add_test(t, a_held_stream_starts_again_until_it_is_too_large);
+	tcase_add_test(t, a_held_stream_that_its_gate_has_ended_does_not_start_again);
+	tcase_add_loop_test(t, experts_are_joined_at_every_bit_of_a_digit, 0, 4);
 	suite_add_tcase(s, t);
 	return s;
 }

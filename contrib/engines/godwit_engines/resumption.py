@@ -1,0 +1,91 @@
+"""Lets a pool move a chat completion to another engine (proto/POOL.md, "Chat completions").
+
+The engine reports each step of the generation. Given those steps, another engine takes the request as if it had been preempted
+after them, so its sampler, grammar and detokenizer go on where the first ones stopped. Its parsers for reasoning and tool calls
+are fed the same pieces of text again, and the events that they make of them are dropped, because the client has those.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from array import array
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing
+from typing import Any
+
+__all__ = ["KEY", "Intercepted", "Resumption", "check_tokens"]
+
+KEY = "godwit_resume"
+"""Names the steps in a request, a step in a whole reply, and the token ids on their way to the scheduler."""
+
+
+def check_tokens(tokens: Any, vocabulary: int, max_tokens: int) -> None:
+    """The scheduler calls this, because a token that the model does not have would end the engine."""
+    if not isinstance(tokens, list) or len(tokens) >= max_tokens or not all(type(t) is int and 0 <= t < vocabulary for t in tokens):
+        raise ValueError(f"{KEY} must have fewer than {max_tokens} token ids, each from 0 to {vocabulary - 1}")
+
+
+class Intercepted:
+    """Stands for an object, except for the given methods."""
+
+    def __init__(self, target: Any, **methods: Callable[..., Any]) -> None:
+        vars(self).update(methods, _target=target)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._target, name)
+
+
+class Resumption:
+    """One chat request of a pool. `tokens` is the output that earlier engines have computed."""
+
+    def __init__(self, steps: Any) -> None:
+        try:
+            self._steps = [(list(array("q", step["token_ids"])), int(step["characters"])) for step in steps or ()]
+            self._first: dict[str, Any] = steps[0] if steps else {}
+        except (TypeError, KeyError, ValueError, OverflowError):
+            raise ValueError(f"{KEY} must be a list of the steps that an engine has reported") from None
+        self.tokens: list[int] = []
+        self.count = self.characters = 0
+        self.id = self._origin = self._earlier = self._latest = ""
+        self._is_replaying = False
+
+    def begin(self, prompt: list[int] | str, *setup: object) -> None:
+        """Takes over the earlier tokens and their request's id. With another prompt or setup, the request starts afresh."""
+        digest = hashlib.sha256(repr(setup).encode())
+        digest.update(prompt.encode(errors="replace") if isinstance(prompt, str) else array("q", prompt))
+        self._origin = digest.hexdigest()[:32]
+        if self._first.get("origin") == self._origin:
+            self.tokens, self.id = [token for tokens, _ in self._steps for token in tokens], str(self._first.get("id"))
+
+    def replay(self) -> Iterator[tuple[int, int, int, int]]:
+        """Yields where each earlier step starts and ends in the tokens, and in the text."""
+        self._is_replaying = True
+        for tokens, characters in self._steps:
+            yield self.count, self.count + len(tokens), self.characters, self.characters + characters
+            self.count, self.characters = self.count + len(tokens), self.characters + characters
+        self._is_replaying = False
+
+    def step(self, tokens: list[int], characters: int = 0) -> dict[str, Any]:
+        step: dict[str, Any] = {"start": self.count, "token_ids": tokens, "characters": characters}
+        step |= {} if self.count else {"origin": self._origin, "id": self.id}
+        self.count, self.characters = self.count + len(tokens), self.characters + characters
+        return step
+
+    def note(self, tokens: list[int], characters: int, is_last: bool) -> None:
+        """Call it before a stream's parsers get a step. Nothing can follow the last one, so it is not reported."""
+        self._earlier, self._latest = self._earlier + self._latest, ""
+        if tokens and not is_last:
+            self._latest = f": resume {json.dumps(self.step(tokens, characters), separators=(',', ':'))}\n\n"
+
+    async def relay(self, events: AsyncGenerator[str, None]) -> AsyncGenerator[str, None]:
+        """`events` has an item with the role, and then at most one for each step. A step's comment follows its events."""
+        async with aclosing(events):
+            is_first = True
+            async for event in events:
+                if is_first:
+                    yield f': resume {{"start":{len(self.tokens)}}}\n\n' + ("" if self._is_replaying else event)
+                elif not self._is_replaying:
+                    text, self._earlier, self._latest = self._earlier + event + self._latest, "", ""
+                    yield text
+                is_first = False

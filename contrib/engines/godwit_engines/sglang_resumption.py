@@ -1,0 +1,108 @@
+"""Resumes chat completions in SGLang; see resumption.py."""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from typing import Any
+
+from .resumption import KEY, Intercepted, Resumption, check_tokens
+from .versions import parse
+
+__all__ = ["handle_chat", "restore_output"]
+
+_LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
+
+
+def restore_output(scheduler: Any, request: Any) -> None:
+    """In the scheduler, when a request is queued. Its grammar has been compiled by then."""
+    tokens = (request.sampling_params.custom_params or {}).pop(KEY, None)
+    if not tokens or request.to_finish or request.finished():
+        return
+    try:
+        check_tokens(tokens, scheduler.model_config.vocab_size, request.sampling_params.max_new_tokens)
+        for token in tokens if request.grammar else ():
+            request.grammar.accept_token(token)
+        # SGLang reports an abort even if the token of that step has ended the generation.
+        trial = copy.copy(request)
+        trial.output_ids = request.output_ids[:0]
+        trial.output_ids.extend(tokens)
+        trial.update_finish_state()
+        if trial.finished():
+            raise ValueError(f"the last token of {KEY} ends the generation")
+    except ValueError as error:
+        request.set_finish_with_abort(str(error))
+        return
+    request.output_ids, request.is_retracted, request.logprob_start_len = trial.output_ids, True, -1
+    scheduler.batch_result_processor._maybe_update_reasoning_tokens(request, tokens)
+    if request.return_logprob:  # These lists are indexed by the position in the output.
+        request.logprob.output_token_logprobs_val.extend([0.0] * len(tokens))
+        request.logprob.output_token_logprobs_idx.extend(tokens)
+        if request.logprob.top_logprobs_num:
+            request.logprob.output_top_logprobs_val.extend([[]] * len(tokens))
+            request.logprob.output_top_logprobs_idx.extend([[]] * len(tokens))
+
+
+class _Chat(Resumption):
+    async def generate(self, handler: Any, release: str, request: Any, raw_request: Any) -> AsyncGenerator[Any, None]:
+        manager = handler.tokenizer_manager
+        is_incremental = request.stream and manager.incremental_streaming_output
+        self.begin(request.input_ids or request.text, release, handler.reasoning_parser, handler.tool_call_parser)
+        if self.tokens:
+            request.rid = self.id
+            request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
+        async with aclosing(manager.generate_request(request, raw_request)) as results:
+            async for result in results:
+                meta, kept, self.id = result["meta_info"], len(self.tokens), result["meta_info"]["id"]
+                if self.count < kept and result["output_ids"][:kept] != self.tokens:
+                    self.tokens = []  # The scheduler has not taken them.
+                if self.count < len(self.tokens):
+                    for start, end, left, right in self.replay() if request.stream else ():
+                        yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],
+                               "meta_info": meta | {"finish_reason": None, "completion_tokens": end, "output_token_logprobs_length": end}
+                               | {name: [] for name in _LOGPROBS}}
+                    self.count = kept
+                    if is_incremental or not request.stream:
+                        meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
+                    if is_incremental:
+                        result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
+                if is_incremental:
+                    self.note(list(result["output_ids"]), len(result["text"]), bool(meta["finish_reason"]))
+                elif request.stream:  # The list of ids may have grown since the text was taken.
+                    self.note(list(result["output_ids"][self.count:meta["completion_tokens"]]), len(result["text"]) - self.characters,
+                              bool(meta["finish_reason"]))
+                yield result
+
+    def build_reply(self, build: Callable[..., Any], request: Any, results: list[Any], *more: Any, **named: Any) -> Any:
+        is_aborted = results[0]["meta_info"]["finish_reason"]["type"] == "abort"
+        reply = build(request, results, *more, **named)
+        if (self.tokens or is_aborted) and hasattr(reply, "metadata"):
+            reply.metadata[KEY] = self.step(list(results[0]["output_ids"][self.count:]))
+        return reply
+
+
+async def _as_one_item(generate: Callable[..., Any], **arguments: Any) -> AsyncGenerator[str, None]:
+    if events := [event async for event in generate(**arguments)]:
+        yield "".join(events)
+
+
+async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, raw_request: Any) -> Any:
+    """In the server, around OpenAIServingChat.handle_request."""
+    from sglang import __version__
+
+    if (raw_request is None or "policy-resumable" not in raw_request.headers or (parse(__version__) or (1, 0, 1)) < (1, 0, 1)
+            or request.n > 1 or request.return_meta_info or request.return_hidden_states or request.bootstrap_room is not None):
+        return await original(handler, request, raw_request)
+    try:
+        chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)
+    except ValueError as error:
+        return handler.create_error_response(str(error))
+    own.tokenizer_manager = Intercepted(handler.tokenizer_manager, generate_request=functools.partial(chat.generate, handler, __version__))
+    own._generate_stream_content = functools.partial(_as_one_item, handler._generate_stream_content)
+    own._build_chat_response = functools.partial(chat.build_reply, handler._build_chat_response)
+    reply = await original(own, request, raw_request)
+    if hasattr(reply, "body_iterator"):
+        reply.body_iterator = chat.relay(reply.body_iterator)
+    return reply

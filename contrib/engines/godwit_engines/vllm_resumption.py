@@ -1,0 +1,137 @@
+"""Resumes chat completions in vLLM; see resumption.py."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from functools import wraps
+from typing import Any
+
+import numpy as np
+import vllm
+
+from .resumption import KEY, Intercepted, Resumption, check_tokens
+from .versions import Refused, parse, require
+
+__all__ = ["install_in_core", "install_in_server"]
+
+
+def _tokens_of(request: Any) -> Any:
+    return request.sampling_params and (request.sampling_params.extra_args or {}).get(KEY)
+
+
+def install_in_core() -> None:
+    """Raises Refused if this release cannot resume requests."""
+    from vllm.v1.core.sched.scheduler import Scheduler
+    from vllm.v1.engine.core import EngineCore
+    from vllm.v1.request import RequestStatus
+
+    if (parse(vllm.__version__) or (0, 36)) < (0, 36):
+        raise Refused("before 0.36, vLLM has a model runner that ignores the output tokens of a new request")
+    require("vLLM", Scheduler, "_handle_blocked_waiting_request")
+    preprocess, unblock = EngineCore.preprocess_add_request, Scheduler._handle_blocked_waiting_request
+    if hasattr(preprocess, "godwit"):
+        return
+
+    @wraps(preprocess)
+    def preprocess_add_request(core: Any, message: Any) -> Any:
+        request, wave = preprocess(core, message)
+        if tokens := _tokens_of(request):
+            model = core.vllm_config.model_config
+            check_tokens(tokens, model.get_vocab_size(), min(request.max_tokens, model.max_model_len - request.num_prompt_tokens))
+            request.append_output_token_ids(tokens)
+        return request, wave
+
+    @wraps(unblock)
+    def advance_grammar(scheduler: Any, request: Any) -> Any:
+        if request.status == RequestStatus.WAITING_FOR_STRUCTURED_OUTPUT_GRAMMAR and (tokens := _tokens_of(request)):
+            if (grammar := request.structured_output_request.grammar) is None:
+                return False
+            if not isinstance(grammar, Exception) and not scheduler.structured_output_manager.accept_tokens(request, tokens):
+                request.structured_output_request.grammar = ValueError(f"the grammar rejects the tokens of {KEY}")
+        return unblock(scheduler, request)
+
+    preprocess_add_request.godwit = True  # type: ignore[attr-defined]
+    EngineCore.preprocess_add_request, Scheduler._handle_blocked_waiting_request = preprocess_add_request, advance_grammar
+
+
+def _piece(result: Any, **members: Any) -> Any:
+    piece = copy.copy(result)
+    piece.outputs = [copy.copy(result.outputs[0])]
+    vars(piece.outputs[0]).update(members)
+    return piece
+
+
+class _Chat(Resumption):
+    whole_step: dict[str, Any] | None = None
+
+    async def generate(self, handler: Any, is_streamed: bool, prompt: Any, params: Any, request_id: str,
+                       **more: Any) -> AsyncGenerator[Any, None]:
+        parsers = [getattr(handler.parser_cls, name, None) for name in ("reasoning_parser_cls", "tool_parser_cls")]
+        self.id = request_id
+        self.begin(handler._extract_prompt_components(prompt).token_ids, vllm.__version__, parsers)
+        if self.tokens:
+            params.extra_args = (params.extra_args or {}) | {KEY: self.tokens}
+        async with aclosing(handler.engine_client.generate(prompt, params, self.id, **more)) as results:
+            async for result in results:
+                output = result.outputs[0]
+                if not is_streamed:
+                    self._take_whole(result, output, params.routed_experts_prompt_start)
+                elif self.count < len(self.tokens):
+                    for start, end, left, right in self.replay():
+                        yield _piece(result, token_ids=self.tokens[start:end], text=output.text[left:right],
+                                     logprobs=[None] * (end - start), finish_reason=None)
+                    output.text = output.text[self.characters:]
+                if is_streamed:
+                    self.note(list(output.token_ids), len(output.text), result.finished)
+                yield result
+
+    def _take_whole(self, result: Any, output: Any, experts_start: int) -> None:
+        """vLLM returns no log probabilities and experts for the earlier tokens. The pool has them."""
+        self.count = kept = len(self.tokens)
+        if kept or output.finish_reason == "abort":
+            self.whole_step = self.step(list(output.token_ids[kept:]))
+        if kept and output.logprobs is not None:
+            output.logprobs = [None] * kept + list(output.logprobs)
+        if kept and output.routed_experts is not None:
+            missing = len(result.prompt_token_ids) + kept - 1 - experts_start
+            output.routed_experts = np.pad(output.routed_experts, ((missing, 0), (0, 0), (0, 0)))
+
+
+def install_in_server() -> None:
+    """Raises Refused if this release cannot resume requests."""
+    from vllm.entrypoints.openai.chat_completion.serving import OpenAIServingChat
+    from vllm.v1.engine.output_processor import RequestState
+
+    install_in_core()
+    create, new_state = OpenAIServingChat.create_chat_completion, RequestState.from_new_request
+    if hasattr(create, "godwit"):
+        return
+
+    def from_new_request(**arguments: Any) -> Any:
+        state = new_state(**arguments)
+        if tokens := _tokens_of(arguments["request"]):
+            state.detokenizer.update(tokens, False)
+            state.sent_tokens_offset = len(tokens)
+        return state
+
+    @wraps(create)
+    async def create_chat_completion(handler: Any, request: Any, raw_request: Any = None) -> Any:
+        if (raw_request is None or "policy-resumable" not in raw_request.headers or (request.n or 1) > 1 or request.use_beam_search
+                or request.echo or request.prompt_logprobs is not None or request.kv_transfer_params or request.ec_transfer_params):
+            return await create(handler, request, raw_request)
+        chat, own = _Chat(request.model_extra.pop(KEY, None)), copy.copy(handler)
+        own.engine_client = Intercepted(handler.engine_client, generate=lambda *args, **more: chat.generate(
+            handler, bool(request.stream), *args, **more))
+        reply = await create(own, request, raw_request)
+        if isinstance(reply, AsyncGenerator):
+            return chat.relay(reply)
+        if chat.whole_step and hasattr(reply, "choices"):
+            setattr(reply, KEY, chat.whole_step)
+            if logprobs := reply.choices[0].logprobs:
+                del logprobs.content[:len(chat.tokens)]
+        return reply
+
+    create_chat_completion.godwit = True  # type: ignore[attr-defined]
+    OpenAIServingChat.create_chat_completion, RequestState.from_new_request = create_chat_completion, staticmethod(from_new_request)

@@ -1,0 +1,265 @@
+"""The story `rollouts` of test_pool.py: chat completions and routed experts of a tiny mixture of experts, across handovers.
+
+There is one engine. It aborts its requests as a preempted island does, and then gets them back from the pool.
+"""
+
+from __future__ import annotations
+
+import base64
+import io
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import zoo
+from engines import PROBE_ENTRY_POINTS, Engine, Setup, write_distribution
+from served import BUILD, OFFLINE, free_port, until
+from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+from user import User
+
+# isort: split
+from pool_parts import Request
+
+Json = dict[str, Any]
+ARGUMENTS = {
+    "vllm": "--max-model-len 512 --max-num-seqs 8 --enable-auto-tool-choice --tool-call-parser hermes --enable-prefix-caching",
+    "sglang": "--max-total-tokens 8192 --max-running-requests 8 --tool-call-parser qwen",
+}
+STAND_INS = {"vllm": "routed_experts logit_bias", "sglang": "routed_experts"}
+MARKERS = ["<unk>", "<s>", "</s>", "<think>", "</think>", "<tool_call>", "</tool_call>"]
+END_OF_THOUGHT = MARKERS.index("</think>")
+NOTE = {"text": "Pfuhlschnepfen fliegen 11.000 km von Alaska nach Neuseeland, ohne Rast. 斑尾塍鹬 ist ihr Name in China."}
+TOOL = {"type": "function", "function": {"name": "note", "strict": True, "parameters": {
+    "type": "object", "properties": {"text": {"const": NOTE["text"]}}, "required": ["text"], "additionalProperties": False}}}
+CHAT = "/v1/chat/completions"
+
+
+def write_tokenizer(directory: Path) -> Tokenizer:
+    """A token is a marker, a byte or a word, so a random model often stops within a character."""
+    words = [*MARKERS, *sorted(pre_tokenizers.ByteLevel.alphabet())]
+    words += [f"Ġw{i}" for i in range(len(words), zoo.VOCAB)]
+    tokenizer = Tokenizer(models.BPE({word: i for i, word in enumerate(words)}, []))
+    tokenizer.pre_tokenizer, tokenizer.decoder = pre_tokenizers.ByteLevel(add_prefix_space=False), decoders.ByteLevel()
+    tokenizer.add_special_tokens(MARKERS[:3])
+    tokenizer.add_tokens(MARKERS[3:])
+    tokenizer.save(str(directory / "tokenizer.json"))
+    config = json.loads((directory / "tokenizer_config.json").read_text())
+    config["chat_template"] = "{% for message in messages %}{{ message.content }}{% endfor %}<think>"
+    (directory / "tokenizer_config.json").write_text(json.dumps(config))
+    return tokenizer
+
+
+class Turn:
+    """What a client makes of a reply."""
+
+    def __init__(self, path: str, body: Json, **headers: str) -> None:
+        self.path, self.body, self.request_headers = path, body, headers
+        self.objects: list[Json] = []
+        self.parts: list[Json] = []
+
+    def run(self, address: tuple[str, int]) -> Turn:
+        request = Request(address, self.path, self.body, Content_Type="application/json", **self.request_headers)
+        request.http.sock.settimeout(900)
+        reply = request.http.getresponse()
+        assert reply.status == 200, reply.read()
+        self.restarts = int(reply.getheader("Policy-Restarts", 0))
+        for line in (line.decode() for line in reply) if self.body.get("stream") else ["data: " + reply.read().decode()]:
+            assert not line.startswith(": resume") or "Policy_Resumable" in self.request_headers, line
+            if line.startswith("data: {"):
+                self.objects.append(json.loads(line[6:]))
+                assert "error" not in self.objects[-1], line
+                self.parts = self.objects[-1].get("weight_version_parts", self.parts)
+            elif line.startswith(": policy-version-parts "):
+                self.parts = json.loads(line.split(maxsplit=2)[2])
+        return self
+
+    def all(self, *names: str) -> list[Any]:
+        """The values of the members with these names, at any depth, that are not null."""
+        def walk(value: Any) -> Iterator[Any]:
+            for name, member in value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ():
+                yield from [member] if name in names and member is not None else walk(member)
+
+        return list(walk(list(self.objects)))
+
+    def text(self, *names: str) -> str:
+        return "".join(value for value in self.all(*names) if isinstance(value, str))
+
+    def tokens(self) -> list[int]:
+        return [int(token) for ids in self.all("token_ids", "output_ids") for token in np.ravel(ids)]
+
+    def prompt(self) -> list[int]:
+        return self.all("prompt_token_ids", "input_ids")[0]
+
+    def scores(self) -> list[float]:
+        return [row["logprob"] for logprobs in self.all("logprobs") for row in logprobs["content"]]
+
+    def experts(self) -> np.ndarray:
+        data = base64.b64decode(self.all("routed_experts")[0], validate=True)
+        if data.startswith(b"\x93NUMPY"):
+            return np.load(io.BytesIO(data))
+        return np.frombuffer(data, np.int32).reshape(-1, zoo.QWEN3_MOE["num_hidden_layers"], zoo.QWEN3_MOE["num_experts_per_tok"])
+
+
+class Story:
+    def __init__(self, engine: str, user: User, checkpoints: list[Path]) -> None:
+        self.is_vllm, self.user, self.checkpoints, self.version = engine == "vllm", user, checkpoints, 0
+        self.pool, self.direct, self.threads = ("127.0.0.1", free_port()), ("127.0.0.1", free_port()), ThreadPoolExecutor(8)
+        self.tokenizer = [write_tokenizer(checkpoint) for checkpoint in checkpoints][0]
+
+    def chat(self, prompt: str, stream: bool, headers: Json | None = None, **more: Any) -> Turn:
+        ids = ({"return_token_ids": True, "return_weight_versions": True} if self.is_vllm
+               else {"return_input_ids_in_sglext": True, "return_output_ids_in_sglext": True})
+        usage = {"stream_options": {"include_usage": True}} if stream else {}
+        return Turn(CHAT, {"model": "tiny", "messages": [{"role": "user", "content": prompt}], "stream": stream, "temperature": 1,
+                           "top_p": 1, "logprobs": True, "top_logprobs": 2, **ids, **usage, **more}, **headers or {})
+
+    def native(self, prompt: list[int], tokens: int, **more: Any) -> Turn:
+        sampling = {"temperature": 0, "ignore_eos": True}
+        if self.is_vllm:
+            return Turn("/v1/completions", {"model": "tiny", "prompt": prompt, "max_tokens": tokens, "return_token_ids": True,
+                                            **sampling, **more})
+        return Turn("/generate", {"input_ids": prompt, "return_routed_experts": True, **more,
+                                  "sampling_params": sampling | {"max_new_tokens": tokens}})
+
+    def at(self, host: str) -> tuple[str, Path]:
+        return "--run", (self.user.home / f".local/state/godwit/{host}/run").resolve()
+
+    def update(self) -> None:
+        self.version += 1
+        self.user.run("seed", "publish", self.checkpoints[self.version % len(self.checkpoints)], *self.at("trainer"))
+        until("the new version", lambda: self.user.json("status", *self.at("island"))["engine"]["served"] == self.version, 600)
+
+    def hand_over(self, meanwhile: Callable[[], None] = lambda: None) -> None:
+        self.user.run("drain", *self.at("island"), "--hand-over", "--timeout", "0", code=None)
+        meanwhile()
+        self.user.run("drain", *self.at("island"), "--undo")
+
+    def check_whole(self, turn: Turn) -> None:
+        tokens, usage = turn.tokens(), turn.all("usage")[-1]
+        assert len(turn.parts) > 1 and not turn.restarts and sum(part["tokens"] for part in turn.parts) == len(tokens), turn.parts
+        assert (usage["prompt_tokens"], usage["completion_tokens"]) == (len(turn.prompt()), len(tokens)), usage
+        assert len(turn.scores()) == len(tokens) and all(-999 < score for score in turn.scores()), turn.scores()
+        assert len({doc["id"] for doc in turn.objects}) == len(turn.all("role")) == len(turn.all("finish_reason")) == 1
+        assert not turn.all("godwit_resume")
+        end = tokens.index(END_OF_THOUGHT) if END_OF_THOUGHT in tokens else len(tokens)
+        thought, wanted = turn.text("reasoning", "reasoning_content"), self.tokenizer.decode(tokens[:end])
+        assert thought.replace("\ufffd", "").strip() == wanted.replace("\ufffd", "").strip(), (thought, wanted)
+        for spans in turn.all("weight_versions"):
+            assert ([int(span["version"]) for span in spans for _ in range(span["start"], span["end"])] ==
+                    [part["start"] for part in turn.parts for _ in range(part["tokens"])]), (spans, turn.parts)
+
+    def prefill(self, turn: Turn) -> list[float]:
+        tokens, n = turn.prompt() + turn.tokens(), len(turn.tokens())
+        if not self.is_vllm:
+            rows = self.native(tokens, 1, return_logprob=True, logprob_start_len=0).run(self.pool).all("input_token_logprobs")[0]
+            return [row[0] for row in rows[-n:]]
+        rows = self.native(tokens, 1, prompt_logprobs=0).run(self.pool).all("prompt_logprobs")[0]
+        return [row[str(token)]["logprob"] for row, token in zip(rows[-n:], tokens[-n:], strict=True)]
+
+    def check_chats(self) -> None:
+        """A grammar forces the call, so it is right only if the grammar and the parsers go on where they were."""
+        no_markers = {str(token): -100 for token in range(len(MARKERS))}
+        calls = [self.chat("call", stream, max_tokens=400, tools=[TOOL], tool_choice={"type": "function", "function": {"name": "note"}},
+                           logit_bias=no_markers | {str(END_OF_THOUGHT): 4.5} | {
+                               str(self.tokenizer.encode(space).ids[0]): -50 for space in " \n\t\r"}) for stream in (True, False)]
+        thoughts = [self.chat("think", stream, max_tokens=200, stop=[" w300 w301"], logit_bias=no_markers) for stream in (True, False)]
+        held = self.chat("two", True, {"Policy_Hold_Stream": "true"}, n=2, max_tokens=60, logit_bias=no_markers)
+        runs = [self.threads.submit(turn.run, self.pool) for turn in (held, *reversed(calls), *reversed(thoughts))]
+        for has_come in lambda: len(thoughts[0].objects) > 8, lambda: len(calls[0].text("arguments")) > 20:
+            until("the streams go on", lambda has_come=has_come: has_come() or any(run.done() for run in runs[1:]), 600)
+            self.hand_over()
+        for run in runs:
+            run.result()
+        for turn in calls + thoughts:
+            self.check_whole(turn)
+        for turn in calls:
+            assert json.loads(turn.text("arguments")) == NOTE and turn.all("name") == ["note"], turn.all("tool_calls")
+        for turn in thoughts:
+            errors = np.abs(np.subtract(turn.scores(), self.prefill(turn)))
+            assert len(errors) == 200 and errors.mean() < 0.05, errors
+        assert held.restarts and not held.parts and len(held.tokens()) == 120 and len(held.all("role")) == 2, held.objects
+        print(f"  ok: chats of {[[part['tokens'] for part in turn.parts] for turn in calls + thoughts]} tokens, and a held stream",
+              flush=True)
+
+    def check_bad_steps(self) -> None:
+        """Any client of an engine can send steps, so they must not end it."""
+        first = self.chat("bad", True, {"Policy_Resumable": "true"}, max_tokens=4, ignore_eos=True)
+        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        for steps in "x", [{}], [step | {"token_ids": [zoo.VOCAB + 5]}], [step | {"token_ids": [9] * 4}]:
+            reply = Request(self.direct, CHAT, first.body | {"stream": False, "stream_options": None, "godwit_resume": steps},
+                            Content_Type="application/json", **first.request_headers).reply()
+            assert reply.status >= 400, reply
+        print("  ok: bad steps are refused", flush=True)
+
+    def check_experts(self) -> None:
+        seen = []
+        for _ in range(2):
+            pooled, direct = (self.native([*range(20, 60)], 20).run(address).experts() for address in (self.pool, self.direct))
+            assert len(pooled) == 59 and np.array_equal(pooled, direct) and len(np.unique(pooled)) > 2
+            seen.append(pooled)
+            self.update()
+        assert not np.array_equal(*seen)
+        print("  ok: the experts equal those of a direct call, before and after an update", flush=True)
+
+    def check_continued_experts(self, make: Callable[[], Turn], prompt: list[int], tokens: int, skipped: int = 0) -> None:
+        """Each part must have the rows of a direct call under its own version."""
+        began = time.monotonic()
+        old = make().run(self.direct)
+        duration, turn = time.monotonic() - began, make()
+        run = self.threads.submit(turn.run, self.pool)
+        time.sleep(duration / 3)
+        self.hand_over(self.update)
+        experts, (first, second) = run.result().experts(), turn.parts
+        assert second["start"] == first["end"] + 1 and turn.tokens()[:first["tokens"]] == old.tokens()[:first["tokens"]]
+        new = self.native(prompt + turn.tokens()[:first["tokens"]], second["tokens"]).run(self.direct).experts()[skipped:]
+        seam = len(prompt) + first["tokens"] - 1 - skipped
+        assert len(experts) == len(prompt) + tokens - 1 - skipped and not np.array_equal(experts[:seam], new[:seam])
+        assert np.array_equal(experts[:seam], old.experts()[:seam]) and np.array_equal(experts[seam:], new[seam:])
+        if turn.path == CHAT:
+            self.check_whole(turn)
+        print(f"  ok: {turn.path} has the experts of both versions, {seam} and {len(experts) - seam} rows", flush=True)
+
+    def run(self) -> None:
+        self.check_bad_steps()
+        self.check_chats()
+        self.check_experts()
+        prompt, start = [*range(70, 80)], {"routed_experts_prompt_start": 9} if self.is_vllm else {"routed_experts_start_len": -1}
+        self.check_continued_experts(lambda: self.native(prompt, 150, **start), prompt, 150, skipped=9)
+        self.check_continued_experts(lambda: self.chat("experts", False, temperature=0, max_tokens=150, ignore_eos=True,
+                                                       return_routed_experts=True), self.tokenizer.encode("experts<think>").ids, 150)
+
+
+@contextmanager
+def started(kind: type[Engine], work: Path) -> Iterator[Story]:
+    (probe := work / f"probe-{kind.name}").mkdir()
+    write_distribution(probe, "probe", "0", PROBE_ENTRY_POINTS)
+    env = OFFLINE | kind.base_environment(work, probe) | {
+        "GODWIT_PYTHON": sys.executable, "PROBE_OPTIONS": STAND_INS[kind.name], "PROBE_SOCKETS": str(probe), "PROBE_STOCK": ""}
+    words = kind.command(Path("MODEL"), Setup((*ARGUMENTS[kind.name].split(), "--reasoning-parser", "qwen3",
+                                               "--enable-return-routed-experts")), None)
+    with User(BUILD / "tools/godwit", env) as user:
+        story, log = Story(kind.name, user, zoo.versions("qwen3-moe", probe)), user.home / "serve.log"
+        token = user.json("up", "--publish", "tiny", "--pool", story.pool[1])["token"]
+        user.run("seed", "publish", story.checkpoints[0])
+        user.run("up", "--join", token, "--name", "island")
+        serve = user.start(log, "serve", "--name", "island", kind.name, "--port", story.direct[1], *words[words.index("MODEL") + 1:])
+        try:
+            until("the pool is ready", lambda: serve.poll() is not None or Request(story.pool, "/health").reply().status == 200, 900)
+            assert serve.poll() is None
+            yield story
+        except Exception:
+            print(log.read_text(errors="replace")[-6000:])
+            raise
+
+
+def check(kind: type[Engine], work: Path) -> None:
+    with started(kind, work) as story:
+        story.run()
+    print(f"ok: {kind.title}'s rollouts behind the pool", flush=True)
