@@ -254,6 +254,7 @@ static void make_seam(struct gw_generation *g)
 	write_part(g, g->tokens, &g->kept[GW_KEPT_PARTS]);
 	g->seam.tokens = g->tokens;
 	g->seam.is_resumed = g->route == GW_GENERATION_CHAT;
+	g->seam.start = g->start;
 	g->end = g->part.end;
 }
 
