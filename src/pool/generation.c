@@ -100,7 +100,8 @@ void gw_generation_begin(struct gw_generation *g, const struct gw_generation_ori
 	struct gw_wr *adapter = &g->kept[GW_KEPT_ADAPTER];
 
 	(void)snprintf(g->part.island, sizeof g->part.island, "%s", origin->island);
-	g->part.start = g->part.end = origin->version;
+	g->part.start = origin->version;
+	g->part.admitted = g->part.end = origin->version + origin->cache_age;
 	if (!g->tokens) {
 		memcpy(g->run, origin->run, sizeof g->run);
 		g->start = origin->version;
@@ -228,9 +229,9 @@ static void keep_spans(struct gw_generation *g)
 	if (listed.n && !g->has_sent) {
 		spans->n = 0;
 		gw_append(spans, listed);
-	} else if (g->part.start == g->part.end) {
+	} else if (g->part.admitted == g->part.end) {
 		gw_wr_print(spans, "%s{\"version\":\"%" PRIu64 "\",\"start\":%" PRIu64 ",\"end\":%" PRIu64 "}",
-			    spans->n ? "," : "", g->part.start, g->seam.tokens, g->tokens);
+			    spans->n ? "," : "", g->part.admitted, g->seam.tokens, g->tokens);
 	}
 	g->seam.spans = gw_written(spans);
 }

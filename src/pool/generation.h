@@ -26,7 +26,7 @@ struct gw_generation_budget {
 /* What the head of a successful reply says. */
 struct gw_generation_origin {
 	uint8_t run[16];
-	uint64_t version;
+	uint64_t version, cache_age;
 	const char *island;
 	struct gw_http_text adapter; /* Policy-Adapter, or empty */
 };

@@ -42,6 +42,7 @@ struct gw_generation_part {
 	int is_unjoinable; /* Its reply cannot follow an earlier part. */
 	char island[65];
 	uint64_t start, end;   /* the bounds on its versions */
+	uint64_t admitted;     /* the version at its beginning, which is after `start` if it has a kept cache */
 	uint64_t seen_tokens;  /* including those of held events */
 	size_t seen_text;      /* the length of the last cumulative event's escaped text */
 	size_t ids_from;       /* where its token ids begin in GW_KEPT_IDS */

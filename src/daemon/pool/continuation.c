@@ -61,7 +61,7 @@ int gw_continuation_send(struct gw_pool_request *p)
 void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *h)
 {
 	const struct gw_http_field *run = gw_http_find(h, "policy-run"), *version = gw_http_find(h, "policy-version");
-	const struct gw_http_field *adapter = gw_http_find(h, "policy-adapter");
+	const struct gw_http_field *adapter = gw_http_find(h, "policy-adapter"), *age = gw_http_find(h, "policy-cache-age");
 	struct gw_generation_origin origin = {.island = p->reply.island};
 	char digits[33] = "";
 
@@ -74,6 +74,8 @@ void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *
 	if (version)
 		(void)gw_pick_number((struct gw_bytes){(const uint8_t *)version->value.p, version->value.n},
 				     &origin.version);
+	if (age)
+		(void)gw_pick_number((struct gw_bytes){(const uint8_t *)age->value.p, age->value.n}, &origin.cache_age);
 	if (adapter)
 		origin.adapter = adapter->value;
 	gw_generation_begin(p->generation, &origin);

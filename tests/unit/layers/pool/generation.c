@@ -398,6 +398,22 @@ START_TEST(a_chat_stream_goes_on_after_its_last_whole_step)
 }
 END_TEST
 
+START_TEST(the_last_event_starts_at_the_kept_cache_of_the_first_part)
+{
+	ask(GW_GENERATION_CHAT, "{'messages':[]}");
+	gw_generation_begin(g, &(struct gw_generation_origin){.run = {0x1f}, .version = 1, .cache_age = 2, .island = "a"});
+	events(BEGINS(0) DELTA("a", "x") STEP(0, "7"));
+	go_on(4);
+	(void)written();
+	events(BEGINS(1) "data: {'choices':[{'finish_reason':'stop','weight_versions':[{'version':'4','start':0,'end':2}]}],"
+			 "'weight_version_start':4,'weight_version_end':4}|" STAMP(4, 4));
+	assert_written("data: {'choices':[{'finish_reason':'stop','weight_versions':[{'version':'3','start':0,'end':1},"
+		       "{'version':'4','start':1,'end':2}]}],'weight_version_start':1,'weight_version_end':4}|"
+		       ": policy-version-parts [{'tokens':1,'start':1,'end':3,'island':'a'},"
+		       "{'tokens':0,'start':4,'end':4,'island':'b'}]|" STAMP(1, 4));
+}
+END_TEST
+
 START_TEST(a_chat_that_starts_afresh_is_not_joined)
 {
 	ask(GW_GENERATION_CHAT, "{'messages':[]}");
@@ -522,6 +538,7 @@ static Suite *generation_suite(void)
 	tcase_add_test(t, a_null_limit_is_the_default_only_for_completions);
 	tcase_add_test(t, sglang_reports_about_the_prompt_of_the_client);
 	tcase_add_test(t, a_chat_stream_goes_on_after_its_last_whole_step);
+	tcase_add_test(t, the_last_event_starts_at_the_kept_cache_of_the_first_part);
 	tcase_add_loop_test(t, a_chat_that_starts_afresh_is_not_joined, 0, 4);
 	tcase_add_test(t, a_whole_chat_joins_log_probabilities_and_experts);
 	tcase_add_test(t, a_held_stream_starts_again_until_it_is_too_large);
