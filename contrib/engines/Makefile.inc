@@ -45,6 +45,10 @@ check-engine-hosts: all $(VENV)/ready
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
 
+# ROLLOUTS_FLAGS=vllm runs one engine.
+check-rollouts: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts $(ROLLOUTS_FLAGS)
+
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
@@ -112,4 +116,5 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try
+	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try \
+	check-rollouts

@@ -209,6 +209,8 @@ static enum gw_generation_verdict take_step(struct gw_generation *g, struct gw_b
 	release(g, g->part.held_n, NULL, out);
 	gw_generation_keep_step(g, step);
 	g->is_between_seams &= g->tokens == tokens;
+	if (gw_pick(step, "is_last").n)
+		gw_generation_give_up(g, "only the end of the reply is missing");
 	g->part.released += bytes;
 	return GW_GENERATION_PASS;
 }

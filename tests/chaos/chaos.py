@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -116,6 +117,9 @@ def run_plan(plan, root, arguments):
     fleet.check_alive()
     print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version")
+    continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
+    print(f"{len(continued)} replies were continued, of which {sum('chat' in exchange.path for exchange in continued)} were chats, "
+          f"and {sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} were started again")
 
 
 def run_inside(plan, arguments):

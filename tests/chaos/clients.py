@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import random
+import struct
 import time
 from dataclasses import dataclass
 
@@ -78,14 +80,16 @@ class Clients:
     def __init__(self, fleet, record):
         self.fleet, self.record, self.exchanges, self.failures, self.is_running = fleet, record, [], 0, True
 
-    def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept="", max_cache_age=0, session=""):
+    def ask(self, host, path, length, is_stream=False, wants_adapter=False, accept="", max_cache_age=0, session="",
+            is_held=False, is_resumable=True):
         """A `max_cache_age` of None leaves it to the setting, which only the pool's host has."""
-        headers = {"X-Session-Id": session} if session else {}
+        headers = ({"X-Session-Id": session} if session else {}) | ({"Policy-Hold-Stream": "true"} if is_held else {})
         if max_cache_age is None:
             max_cache_age = DEFAULT_CACHE_AGE * (host is self.fleet.trainer and "kept caches" in self.fleet.options)
         else:
             headers["Policy-Max-Cache-Age"] = str(max_cache_age)
         body, sent = body_for(self.fleet.kind, path, length, wants_adapter) | {"stream": is_stream}, time.monotonic()
+        body |= {} if is_resumable else {"echo": True}
         try:
             reply = Asked(POOL_PORT if host is self.fleet.trainer else GATE_PORT, json.dumps(body).encode(), accept, path,
                           timeout=PATIENCE_S, more_headers=headers).reply()
@@ -118,7 +122,8 @@ class Clients:
             age = rng.choice((None, 0, 1, 100, 100)) if keeps else 0
             cache = {"max_cache_age": age, "session": f"{age} {accept[:3]}"} if age != 0 else {}
             if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
-                            rng.random() < 0.3 and bool(self.newest_adapter()), accept, **cache):
+                            rng.random() < 0.3 and bool(self.newest_adapter()), accept, **cache,
+                            is_held=rng.random() < 0.3, is_resumable=rng.random() < 0.8):
                 time.sleep(0.25)
 
     def serves_newest(self, host):
@@ -137,6 +142,12 @@ def fault_of(exchange, record, options):
     """Says what is wrong with a successful reply, if anything is."""
     if len(exchange.tokens) != exchange.length:
         return f"it has only {len(exchange.tokens)} tokens"
+    if any(line.startswith(": resume") for line in exchange.reply.events):
+        return "it shows the steps that were meant for the pool"
+    if not exchange.reply.events:
+        experts = base64.b64decode(exchange.reply.json()["routed_experts"])
+        if [*struct.unpack(f"<{len(experts) // 4}i", experts)] != [0] * (len(PROMPT) - 1) + exchange.tokens:
+            return "its routed experts are not those that computed its tokens"
     start, end = exchange.reply.stamp()
     if exchange.reply.events:
         last = json.loads([line for line in exchange.reply.events if line.startswith("data: {")][-1][6:])

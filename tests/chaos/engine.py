@@ -5,9 +5,11 @@ Its replies have the shapes of the real engines' replies, also after an abort: /
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import queue
+import struct
 import sys
 import threading
 import time
@@ -20,6 +22,7 @@ from typing import ClassVar
 import digests
 import godwit
 from godwit.demo.model import DemoError, list_tensors
+from godwit_engines.resumption import KEY, Resumption
 from godwit_engines.turns import Rank
 
 TOKEN_S = 0.04
@@ -82,6 +85,12 @@ class Generation:
             model += self.kept_caches.setdefault((self.cache_name, self.adapter), model)
         self.queue.put(digests.token(model, self.adapter, self.position))
         self.position += 1
+
+
+def experts_of(prompt, tokens):
+    """The row of each position that has been decoded here has the token that followed it. Those of a prefill have 0."""
+    rows = [0] * (len(prompt) - 1) + tokens
+    return base64.b64encode(struct.pack(f"<{len(rows)}i", *rows)).decode()
 
 
 def describe(path, id_, prompt, tokens, new, reason, is_stream):
@@ -159,17 +168,25 @@ class Handler(BaseHTTPRequestHandler):
         prompt = body.get("input_ids") or body.get("prompt")
         prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
         length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
-        generation = Generation(prompt, length, adapter[1], body.get("cache_salt") or body.get("extra_key") or "")
+        chat = Resumption(body.get(KEY)) if "Policy-Resumable" in self.headers and not body.get("echo") else None
+        if chat:
+            chat.begin(prompt)
+            chat.count = len(chat.tokens)
+        kept = chat.tokens if chat else []
+        generation = Generation(prompt + kept, length - len(kept), adapter[1], body.get("cache_salt") or body.get("extra_key") or "")
         self.server.running.add(generation)
         try:
-            self.answer(generation, prompt, bool(body.get("stream")))
+            self.answer(generation, prompt, bool(body.get("stream")), chat)
         finally:
             self.server.running.discard(generation)
 
-    def answer(self, generation, prompt, is_stream):
-        id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", [], None
+    def answer(self, generation, prompt, is_stream, chat):
+        kept = chat.tokens if chat else []
+        id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", list(kept), None
         if is_stream:
             self.begin(200, "text/event-stream", "Transfer-Encoding", "chunked")
+        if is_stream and chat:
+            self.chunk(f': resume {{"start":{len(kept)}}}\n\n')
         while not reason:
             item = generation.queue.get()
             new, reason = ([], item) if isinstance(item, str) else ([item], None)
@@ -179,8 +196,12 @@ class Handler(BaseHTTPRequestHandler):
             if is_stream:
                 event = describe(self.path, id_, prompt, tokens, new, reason, True)
                 self.chunk(f"data: {json.dumps(event, separators=(',', ':'))}\n\n")
+            if is_stream and chat:
+                self.chunk(f": resume {json.dumps(chat.step(new) | ({'is_last': True} if reason else {}))}\n\n")
         if not is_stream:
-            return self.reply(describe(self.path, id_, prompt, tokens, tokens, reason, False))
+            whole, own = describe(self.path, id_, prompt, tokens, tokens, reason, False), tokens[len(kept):]
+            whole["routed_experts"] = experts_of(prompt + kept, own)
+            return self.reply(whole | ({KEY: chat.step(own)} if chat and (kept or reason == "abort") else {}))
         if self.path != "/v1/responses":
             self.chunk("data: [DONE]\n\n")
         self.chunk("")

@@ -26,6 +26,10 @@ def check_tokens(tokens: Any, vocabulary: int, max_tokens: int) -> None:
         raise ValueError(f"{KEY} must have fewer than {max_tokens} token ids, each from 0 to {vocabulary - 1}")
 
 
+def _comment(step: dict[str, Any]) -> str:
+    return f": resume {json.dumps(step, separators=(',', ':'))}\n\n"
+
+
 class Intercepted:
     """Stands for an object, except for the given methods."""
 
@@ -47,7 +51,7 @@ class Resumption:
             raise ValueError(f"{KEY} must be a list of the steps that an engine has reported") from None
         self.tokens: list[int] = []
         self.count = self.characters = 0
-        self.id = self._origin = self._earlier = self._latest = ""
+        self.id = self._origin = self._earlier = self._latest = self._last = ""
         self._is_replaying = False
 
     def begin(self, prompt: list[int] | str, *setup: object) -> None:
@@ -73,10 +77,12 @@ class Resumption:
         return step
 
     def note(self, tokens: list[int], characters: int, is_last: bool) -> None:
-        """Call it before a stream's parsers get a step. Nothing can follow the last one, so it is not reported."""
+        """Call it before a stream's parsers get a step. The last one is reported only at the end, for its count."""
         self._earlier, self._latest = self._earlier + self._latest, ""
-        if tokens and not is_last:
-            self._latest = f": resume {json.dumps(self.step(tokens, characters), separators=(',', ':'))}\n\n"
+        if is_last:
+            self._last = _comment(self.step(tokens, characters) | {"is_last": True})
+        elif tokens:
+            self._latest = _comment(self.step(tokens, characters))
 
     async def relay(self, events: AsyncGenerator[str, None]) -> AsyncGenerator[str, None]:
         """`events` has an item with the role, and then at most one for each step. A step's comment follows its events."""
@@ -84,7 +90,9 @@ class Resumption:
             is_first = True
             async for event in events:
                 if is_first:
-                    yield f': resume {{"start":{len(self.tokens)}}}\n\n' + ("" if self._is_replaying else event)
+                    yield _comment({"start": len(self.tokens)}) + ("" if self._is_replaying else event)
+                elif event.startswith("data: [DONE]"):
+                    yield self._earlier + self._last + event
                 elif not self._is_replaying:
                     text, self._earlier, self._latest = self._earlier + event + self._latest, "", ""
                     yield text

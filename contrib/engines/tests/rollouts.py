@@ -171,7 +171,11 @@ class Story:
         thoughts = [self.chat("think", stream, max_tokens=200, stop=[" w300 w301"], logit_bias=no_markers) for stream in (True, False)]
         held = self.chat("two", True, {"Policy_Hold_Stream": "true"}, n=2, max_tokens=60, logit_bias=no_markers)
         runs = [self.threads.submit(turn.run, self.pool) for turn in (held, *reversed(calls), *reversed(thoughts))]
-        for has_come in lambda: len(thoughts[0].objects) > 8, lambda: len(calls[0].text("arguments")) > 20:
+
+        def is_in_call() -> bool:
+            return "</think>" in [row["token"] for logprobs in calls[0].all("logprobs") for row in logprobs["content"]][:-60]
+
+        for has_come in lambda: len(thoughts[0].objects) > 8, is_in_call:
             until("the streams go on", lambda has_come=has_come: has_come() or any(run.done() for run in runs[1:]), 600)
             self.hand_over()
         for run in runs:

@@ -389,7 +389,7 @@ START_TEST(a_chat_stream_goes_on_after_its_last_whole_step)
 	events(BEGINS(3) DELTA("b", "y")
 		       STEP(3, "5") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
 				    "[{'version':'4','start':0,'end':5}]}],'usage':{'prompt_tokens':2,'completion_tokens':5}}|"
-		       STEP(4, "6") STAMP(4, 4));
+		       ": resume {'start':4,'token_ids':[6],'is_last':true}|" STAMP(4, 4));
 	assert_written(DELTA("a", "y") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
 				       "[{'version':'3','start':0,'end':3},{'version':'4','start':3,'end':5}]}],"
 				       "'usage':{'prompt_tokens':2,'completion_tokens':5}}|: policy-version-parts "
