@@ -47,7 +47,7 @@ check-handover: all $(VENV)/ready
 
 # ROLLOUTS_FLAGS=vllm runs one engine.
 check-rollouts: all $(VENV)/ready
-	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts $(ROLLOUTS_FLAGS)
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts images $(ROLLOUTS_FLAGS)
 
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready

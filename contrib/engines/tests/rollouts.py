@@ -1,4 +1,4 @@
-"""The story `rollouts` of test_pool.py: chat completions and routed experts of a tiny mixture of experts, across handovers.
+"""The stories `rollouts` and `images` of test_pool.py: chat completions and routed experts across handovers.
 
 There is one engine. It aborts its requests as a preempted island does, and then gets them back from the pool.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import io
 import json
+import random
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from typing import Any
 import numpy as np
 import zoo
 from engines import PROBE_ENTRY_POINTS, Engine, Setup, write_distribution
+from PIL import Image
 from served import BUILD, OFFLINE, free_port, until
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 from user import User
@@ -27,13 +29,19 @@ from user import User
 from pool_parts import Request
 
 Json = dict[str, Any]
-ARGUMENTS = {
-    "vllm": "--max-model-len 512 --max-num-seqs 8 --enable-auto-tool-choice --tool-call-parser hermes --enable-prefix-caching",
-    "sglang": "--max-total-tokens 8192 --max-running-requests 8 --tool-call-parser qwen",
+BOTH = ("--reasoning-parser", "qwen3", "--enable-return-routed-experts")
+SETUPS = {
+    "vllm": Setup((*BOTH, "--max-model-len", "512", "--max-num-seqs", "8", "--enable-prefix-caching", "--enable-auto-tool-choice",
+                   "--tool-call-parser", "hermes"), stand_ins=("routed_experts", "logit_bias")),
+    "sglang": Setup((*BOTH, "--max-total-tokens", "8192", "--max-running-requests", "8", "--tool-call-parser", "qwen"),
+                    stand_ins=("routed_experts",)),
 }
-STAND_INS = {"vllm": "routed_experts logit_bias", "sglang": "routed_experts"}
+IMAGE_SETUPS = {"vllm": Setup(("--no-enable-prefix-caching",), images=True),
+                "sglang": Setup(("--disable-radix-cache", "--incremental-streaming-output"), stand_ins=("stateless_linear_attention",),
+                                images=True)}
 MARKERS = ["<unk>", "<s>", "</s>", "<think>", "</think>", "<tool_call>", "</tool_call>"]
 END_OF_THOUGHT = MARKERS.index("</think>")
+NO_MARKERS = {str(token): -100 for token in range(len(MARKERS))}
 NOTE = {"text": "Pfuhlschnepfen fliegen 11.000 km von Alaska nach Neuseeland, ohne Rast. 斑尾塍鹬 ist ihr Name in China."}
 TOOL = {"type": "function", "function": {"name": "note", "strict": True, "parameters": {
     "type": "object", "properties": {"text": {"const": NOTE["text"]}}, "required": ["text"], "additionalProperties": False}}}
@@ -107,10 +115,11 @@ class Turn:
 
 
 class Story:
-    def __init__(self, engine: str, user: User, checkpoints: list[Path]) -> None:
+    def __init__(self, engine: str, user: User, checkpoints: list[Path], has_images: bool) -> None:
         self.is_vllm, self.user, self.checkpoints, self.version = engine == "vllm", user, checkpoints, 0
         self.pool, self.direct, self.threads = ("127.0.0.1", free_port()), ("127.0.0.1", free_port()), ThreadPoolExecutor(8)
-        self.tokenizer = [write_tokenizer(checkpoint) for checkpoint in checkpoints][0]
+        for checkpoint in () if has_images else checkpoints:
+            self.tokenizer = write_tokenizer(checkpoint)
 
     def chat(self, prompt: str, stream: bool, headers: Json | None = None, **more: Any) -> Turn:
         ids = ({"return_token_ids": True, "return_weight_versions": True} if self.is_vllm
@@ -118,6 +127,11 @@ class Story:
         usage = {"stream_options": {"include_usage": True}} if stream else {}
         return Turn(CHAT, {"model": "tiny", "messages": [{"role": "user", "content": prompt}], "stream": stream, "temperature": 1,
                            "top_p": 1, "logprobs": True, "top_logprobs": 2, **ids, **usage, **more}, **headers or {})
+
+    def call(self, stream: bool, **more: Any) -> Turn:
+        bias = NO_MARKERS | {str(END_OF_THOUGHT): 4.5} | {str(self.tokenizer.encode(space).ids[0]): -50 for space in " \n\t\r"}
+        return self.chat("call", stream, max_tokens=300, tools=[TOOL], tool_choice={"type": "function", "function": {"name": "note"}},
+                         logit_bias=bias, **more)
 
     def native(self, prompt: list[int], tokens: int, **more: Any) -> Turn:
         sampling = {"temperature": 0, "ignore_eos": True}
@@ -164,12 +178,9 @@ class Story:
 
     def check_chats(self) -> None:
         """A grammar forces the call, so it is right only if the grammar and the parsers go on where they were."""
-        no_markers = {str(token): -100 for token in range(len(MARKERS))}
-        calls = [self.chat("call", stream, max_tokens=400, tools=[TOOL], tool_choice={"type": "function", "function": {"name": "note"}},
-                           logit_bias=no_markers | {str(END_OF_THOUGHT): 4.5} | {
-                               str(self.tokenizer.encode(space).ids[0]): -50 for space in " \n\t\r"}) for stream in (True, False)]
-        thoughts = [self.chat("think", stream, max_tokens=200, stop=[" w300 w301"], logit_bias=no_markers) for stream in (True, False)]
-        held = self.chat("two", True, {"Policy_Hold_Stream": "true"}, n=2, max_tokens=60, logit_bias=no_markers)
+        calls = [self.call(stream) for stream in (True, False)]
+        thoughts = [self.chat("think", stream, max_tokens=200, stop=[" w300 w301"], logit_bias=NO_MARKERS) for stream in (True, False)]
+        held = self.chat("two", True, {"Policy_Hold_Stream": "true"}, n=2, max_tokens=60, logit_bias=NO_MARKERS)
         runs = [self.threads.submit(turn.run, self.pool) for turn in (held, *reversed(calls), *reversed(thoughts))]
 
         def is_in_call() -> bool:
@@ -190,6 +201,33 @@ class Story:
         assert held.restarts and not held.parts and len(held.tokens()) == 120 and len(held.all("role")) == 2, held.objects
         print(f"  ok: chats of {[[part['tokens'] for part in turn.parts] for turn in calls + thoughts]} tokens, and a held stream",
               flush=True)
+
+    def check_plain_stream(self) -> None:
+        """Without log probabilities and token ids, many steps have no event. The version changes at the handover."""
+        call = self.call(True, logprobs=False, top_logprobs=None, return_token_ids=False)
+        clock = self.chat("clock", True, max_tokens=300, logit_bias=NO_MARKERS)
+        runs = [self.threads.submit(turn.run, self.pool) for turn in (call, clock)]
+        until("the streams go on", lambda: len(clock.scores()) > 80 or any(run.done() for run in runs), 600)
+        self.hand_over(self.update)
+        for run, turn in zip(runs, (call, clock), strict=True):
+            last = run.result().objects[-1]
+            assert len(turn.parts) == 2 and (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
+        self.check_whole(clock)
+        assert json.loads(call.text("arguments")) == NOTE and call.all("name") == ["note"], call.all("tool_calls")
+        print(f"  ok: a plain stream of {[part['tokens'] for part in call.parts]} tokens has both versions", flush=True)
+
+    def check_like_uninterrupted(self, **more: Any) -> None:
+        """A prefill rounds otherwise, so the two may part at a close choice, but their log probabilities agree until then."""
+        whole, turn = (self.chat("same", True, temperature=0, max_tokens=150, ignore_eos=True, **more) for _ in range(2))
+        whole.run(self.direct)
+        run = self.threads.submit(turn.run, self.pool)
+        until("the stream goes on", lambda: len(turn.scores()) > 10 or run.done(), 600)
+        self.hand_over()
+        seam, ours, theirs = run.result().parts[0]["tokens"], turn.tokens(), whole.tokens()
+        common = next((i for i in range(len(ours)) if ours[i] != theirs[i]), len(ours))
+        errors = np.abs(np.subtract(turn.scores(), whole.scores()))[seam:common + 1]
+        assert common > seam and errors.mean() < 0.02, (seam, common, errors)
+        print(f"  ok: with {', '.join(more)}, {common - seam} tokens after the handover equal an uninterrupted chat's", flush=True)
 
     def check_bad_steps(self) -> None:
         """Any client of an engine can send steps, so they must not end it."""
@@ -233,6 +271,8 @@ class Story:
     def run(self) -> None:
         self.check_bad_steps()
         self.check_chats()
+        self.check_plain_stream()
+        self.check_like_uninterrupted(frequency_penalty=2, presence_penalty=2)
         self.check_experts()
         prompt, start = [*range(70, 80)], {"routed_experts_prompt_start": 9} if self.is_vllm else {"routed_experts_start_len": -1}
         self.check_continued_experts(lambda: self.native(prompt, 150, **start), prompt, 150, skipped=9)
@@ -241,15 +281,14 @@ class Story:
 
 
 @contextmanager
-def started(kind: type[Engine], work: Path) -> Iterator[Story]:
-    (probe := work / f"probe-{kind.name}").mkdir()
+def started(kind: type[Engine], work: Path, family: str, setup: Setup) -> Iterator[Story]:
+    (probe := work / f"{kind.name}-{family}").mkdir()
     write_distribution(probe, "probe", "0", PROBE_ENTRY_POINTS)
     env = OFFLINE | kind.base_environment(work, probe) | {
-        "GODWIT_PYTHON": sys.executable, "PROBE_OPTIONS": STAND_INS[kind.name], "PROBE_SOCKETS": str(probe), "PROBE_STOCK": ""}
-    words = kind.command(Path("MODEL"), Setup((*ARGUMENTS[kind.name].split(), "--reasoning-parser", "qwen3",
-                                               "--enable-return-routed-experts")), None)
+        "GODWIT_PYTHON": sys.executable, "PROBE_OPTIONS": " ".join(setup.stand_ins), "PROBE_SOCKETS": str(probe), "PROBE_STOCK": ""}
+    words = kind.command(Path("MODEL"), setup, None)
     with User(BUILD / "tools/godwit", env) as user:
-        story, log = Story(kind.name, user, zoo.versions("qwen3-moe", probe)), user.home / "serve.log"
+        story, log = Story(kind.name, user, zoo.versions(family, probe), setup.images), user.home / "serve.log"
         token = user.json("up", "--publish", "tiny", "--pool", story.pool[1])["token"]
         user.run("seed", "publish", story.checkpoints[0])
         user.run("up", "--join", token, "--name", "island")
@@ -264,6 +303,14 @@ def started(kind: type[Engine], work: Path) -> Iterator[Story]:
 
 
 def check(kind: type[Engine], work: Path) -> None:
-    with started(kind, work) as story:
+    with started(kind, work, "qwen3-moe", SETUPS[kind.name]) as story:
         story.run()
     print(f"ok: {kind.title}'s rollouts behind the pool", flush=True)
+
+
+def check_images(kind: type[Engine], work: Path) -> None:
+    Image.frombytes("RGB", (96, 64), random.Random(1).randbytes(96 * 64 * 3)).save(file := io.BytesIO(), "PNG")
+    image = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{base64.b64encode(file.getvalue()).decode()}"}}
+    with started(kind, work, "qwen3.5", IMAGE_SETUPS[kind.name]) as story:
+        story.check_like_uninterrupted(messages=[{"role": "user", "content": [image, {"type": "text", "text": "t5 t6"}]}])
+    print(f"ok: {kind.title} continues a chat about an image", flush=True)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""The pool against real engines that `godwit serve` runs: `test_pool.py [vllm|sglang]... [calls|rollouts]...`.
+"""The pool against real engines that `godwit serve` runs: `test_pool.py [vllm|sglang]... [calls|rollouts|images]...`.
 
 The story `calls` makes the control calls. In the end its trainer begins a run of another model, which the engine can serve only
-after a restart. The other story is in rollouts.py.
+after a restart. The other stories are in rollouts.py.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="gw-pool-") as work:
         project = tomllib.loads((PATHS[0] / "pyproject.toml").read_text())["project"]
         write_distribution(Path(work), project["name"], project["version"], project["entry-points"])
-        stories, words = {"calls": check, "rollouts": rollouts.check}, set(sys.argv[1:])
+        stories, words = {"calls": check, "rollouts": rollouts.check, "images": rollouts.check_images}, set(sys.argv[1:])
         assert words <= {*ENGINES, *stories}, __doc__
         for name in sorted(words & set(ENGINES)) or ENGINES:
             for story in sorted(words & set(stories)) or stories:
