@@ -55,6 +55,10 @@ venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
 check-agents: all venv-verifiers/ready
 	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-verifiers $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_agents.py $(AGENTS_FLAGS)
 
+# ROLLOUTS_FLAGS=vllm runs one engine.
+check-rollouts: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts images $(ROLLOUTS_FLAGS)
+
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_rented.py $(RENTED_FLAGS)
@@ -122,4 +126,5 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-agents check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try
+	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try \
+	check-agents check-rollouts
