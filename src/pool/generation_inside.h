@@ -60,7 +60,7 @@ struct gw_generation {
 	uint64_t charged_bytes;
 	enum gw_generation_route route;
 	enum gw_engine_kind kind; /* of the latest attempt */
-	char obstacle[128]; /* why it cannot be continued, or "" */
+	char obstacle[128];	  /* why it cannot be continued, or "" */
 	struct gw_wr kept[GW_KEPT_BUFFERS];
 
 	/* From the request: */

@@ -173,7 +173,7 @@ def fault_of(exchange, record, options):
     models = [model + cache for version, model in stamped.items() if version >= admitted for cache in caches]
     for position, token in enumerate(exchange.tokens, len(PROMPT)):
         if all(token != digests.token(model, adapter.digest if adapter else "", position) for model in models):
-            return f"the token at position {position} is not from the weights, the cache, the adapter and the start-up files of its stamp"
+            return f"the token at position {position} is not from the weights, cache, adapter and start-up files of its stamp"
     if exchange.host == "trainer":
         if any(at < exchange.sent and run == exchange.run and admitted < version for at, run, version in record.confirmed):
             return "it is older than a version that the pool had confirmed"

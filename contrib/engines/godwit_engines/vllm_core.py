@@ -23,7 +23,7 @@ import torch.distributed
 from . import lifeline, vllm_adapter
 from .notices import wait_for_input
 from .turns import Follower, Turn
-from .versions import require
+from .versions import Refused, require
 
 __all__ = ["install"]
 

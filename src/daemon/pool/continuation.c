@@ -61,7 +61,8 @@ int gw_continuation_send(struct gw_pool_request *p)
 void gw_continuation_head(struct gw_pool_request *p, const struct gw_http_head *h)
 {
 	const struct gw_http_field *run = gw_http_find(h, "policy-run"), *version = gw_http_find(h, "policy-version");
-	const struct gw_http_field *adapter = gw_http_find(h, "policy-adapter"), *age = gw_http_find(h, "policy-cache-age");
+	const struct gw_http_field *adapter = gw_http_find(h, "policy-adapter"),
+				   *age = gw_http_find(h, "policy-cache-age");
 	struct gw_generation_origin origin = {.island = p->reply.island};
 	char digits[33] = "";
 

@@ -364,7 +364,8 @@ START_TEST(sglang_reports_about_the_prompt_of_the_client)
 	events(SGLANG("a", "7", 1) SGLANG("b", "8", 2));
 	go_on(4);
 	ck_assert_ptr_nonnull(strstr(written(), "\"routed_experts_start_len\":2,"));
-	events("data: {'output_ids':[9],'meta_info':{'prompt_tokens':5,'routed_experts':'AQID','prefill_weight_versions':"
+	events("data: "
+	       "{'output_ids':[9],'meta_info':{'prompt_tokens':5,'routed_experts':'AQID','prefill_weight_versions':"
 	       "[{'version':'3','start':0,'end':4},{'version':'4','start':4,'end':5}]}}|");
 	assert_written("data: {'output_ids':[9],'meta_info':{'prompt_tokens':3,'routed_experts':'AQID',"
 		       "'prefill_weight_versions':[{'version':'3','start':0,'end':3}]}}|");
@@ -386,10 +387,10 @@ START_TEST(a_chat_stream_goes_on_after_its_last_whole_step)
 	go_on(4);
 	assert_written("{'messages':[],'frequency_penalty':1,'max_tokens':9," AT_LEAST(
 		3) "'godwit_resume':[{'start':0,'token_ids':[7]}|,{'start':1,'token_ids':[8,9]}|]}");
-	events(BEGINS(3) DELTA("b", "y")
-		       STEP(3, "5") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
-				    "[{'version':'4','start':0,'end':5}]}],'usage':{'prompt_tokens':2,'completion_tokens':5}}|"
-		       ": resume {'start':4,'token_ids':[6],'is_last':true}|" STAMP(4, 4));
+	events(BEGINS(3) DELTA("b", "y") STEP(
+		3, "5") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
+			"[{'version':'4','start':0,'end':5}]}],'usage':{'prompt_tokens':2,'completion_tokens':5}}|"
+			": resume {'start':4,'token_ids':[6],'is_last':true}|" STAMP(4, 4));
 	assert_written(DELTA("a", "y") "data: {'choices':[{'finish_reason':'stop','token_ids':[6],'weight_versions':"
 				       "[{'version':'3','start':0,'end':3},{'version':'4','start':3,'end':5}]}],"
 				       "'usage':{'prompt_tokens':2,'completion_tokens':5}}|: policy-version-parts "
@@ -401,12 +402,14 @@ END_TEST
 START_TEST(the_last_event_starts_at_the_kept_cache_of_the_first_part)
 {
 	ask(GW_GENERATION_CHAT, "{'messages':[]}");
-	gw_generation_begin(g, &(struct gw_generation_origin){.run = {0x1f}, .version = 1, .cache_age = 2, .island = "a"});
+	gw_generation_begin(g,
+			    &(struct gw_generation_origin){.run = {0x1f}, .version = 1, .cache_age = 2, .island = "a"});
 	events(BEGINS(0) DELTA("a", "x") STEP(0, "7"));
 	go_on(4);
 	(void)written();
-	events(BEGINS(1) "data: {'choices':[{'finish_reason':'stop','weight_versions':[{'version':'4','start':0,'end':2}]}],"
-			 "'weight_version_start':4,'weight_version_end':4}|" STAMP(4, 4));
+	events(BEGINS(
+		1) "data: {'choices':[{'finish_reason':'stop','weight_versions':[{'version':'4','start':0,'end':2}]}],"
+		   "'weight_version_start':4,'weight_version_end':4}|" STAMP(4, 4));
 	assert_written("data: {'choices':[{'finish_reason':'stop','weight_versions':[{'version':'3','start':0,'end':1},"
 		       "{'version':'4','start':1,'end':2}]}],'weight_version_start':1,'weight_version_end':4}|"
 		       ": policy-version-parts [{'tokens':1,'start':1,'end':3,'island':'a'},"
