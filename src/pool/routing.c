@@ -147,6 +147,7 @@ struct survey {
 	struct gw_target *idlest; /* of those that accept the request */
 	struct gw_target *own;	  /* the one with that serial, if it accepts the request */
 	int any_avoided;
+	int is_own_behind; /* That target is in service, and will accept the request when it has reached the floor. */
 };
 
 /* The target with the lowest number is chosen. */
@@ -176,6 +177,8 @@ static void survey(const struct gw_routing *r, const struct gw_routed *q, uint64
 		if (!is_idler && t->serial != serial)
 			continue;
 		if (refuses(r, t, q, &no)) {
+			s->is_own_behind |= t->serial == serial && no.refusal == GW_REFUSE_DOWN && is_behind(r, t) &&
+					    t->rules.takes_requests && !t->is_ejected && !serves_old_run(r, t);
 			if (weight_of(no.refusal) > weight_of(d->refusal.refusal)) {
 				d->refusal = no;
 				d->by = t;
@@ -255,6 +258,12 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	survey(r, q, p ? p->serial : 0, &s, d);
 	if (q->tries >= GW_ROUTING_TRIES_MAX || q->avoided_n == GW_ROUTING_AVOIDED_MAX || (!s.idlest && s.any_avoided))
 		return 1;
+	if ((q->waits_since_ns ? now_ns - q->waits_since_ns : 0) >= patience_of(r, q, GW_REFUSE_DOWN))
+		q->awaits_own_target = 0;
+	if (q->awaits_own_target && s.is_own_behind) {
+		s.idlest = NULL;
+		d->refusal.refusal = GW_REFUSE_DOWN;
+	}
 	if (is_held(r, q) || (s.idlest && !has_room(r, s.idlest, q))) {
 		q->waits_since_ns = 0;
 		append(&r->queued, q);

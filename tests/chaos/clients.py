@@ -118,13 +118,19 @@ class Clients:
         keeps = "kept caches" in self.fleet.options
         while self.is_running:
             accept = rng.choice(("", "", "", "span=single", f"min={max(0, self.record.newest[1] - 1)}" if keeps else ""))
-            # The clients share a few sessions, so that each has a turn under most versions.
             age = rng.choice((None, 0, 1, 100, 100)) if keeps else 0
             cache = {"max_cache_age": age, "session": f"{age} {accept[:3]}"} if age != 0 else {}
             if not self.ask(host, rng.choice(paths), rng.choice((3, 6, 30)), rng.random() < 0.5,
                             rng.random() < 0.3 and bool(self.newest_adapter()), accept, **cache,
                             is_held=rng.random() < 0.3, is_resumable=rng.random() < 0.8):
                 time.sleep(0.25)
+
+    def keep_sessions(self, host):
+        """The sessions that the other clients share get a short turn under nearly every version, so that their caches grow old."""
+        while self.is_running:
+            for age, accept in (100, ""), (1, ""), (None, ""), (100, "min=0"):
+                self.ask(host, NATIVE[self.fleet.kind], 1, accept=accept, max_cache_age=age, session=f"{age} {accept[:3]}")
+            time.sleep(0.1)
 
     def serves_newest(self, host):
         adapter = self.newest_adapter()

@@ -73,7 +73,7 @@ class Fleet:
         trainer = net.enter_context(Machine(net.godwit, []))
         token = trainer.json("up", "--publish", MODEL, "--region", "home", "--advertise", TRAINER, "--pool", POOL[1],
                              "--pool-root", work)["token"]
-        configure(trainer, "trainer", "pool", f"wait = {PATIENCE}s\nupdate_share = 100")
+        configure(trainer, "trainer", "pool", f"wait = {PATIENCE}s")
         trainer.run("up")
         trainer.run("seed", "publish", checkpoints[0])
         self.machines, self.serves = [trainer], []

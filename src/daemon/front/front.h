@@ -59,6 +59,7 @@ struct gw_front_client {
 	enum gw_route route;
 	struct gw_http_body body;
 	struct gw_want want;
+	uint64_t session;	/* a hash of the header that names it, or 0 */
 	uint64_t max_cache_age; /* in versions */
 	struct gw_splice splice;
 	struct gw_wr held;

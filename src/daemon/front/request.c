@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/map.h"
 #include "base/utf8.h"
 #include "daemon/front/front.h"
 #include "gate/pick.h"
@@ -131,14 +132,23 @@ static int accepted(struct gw_front_client *c, const struct gw_http_head *h, str
 	return found ? gw_want_header(&c->want, found->value.p, found->value.n, why) : 0;
 }
 
-/* A pool's requests get the default of the pool's host, where the trainer has set it, and never that of an island. */
-static int read_max_cache_age(struct gw_front_client *c, const struct gw_http_head *h, struct gw_diag *why)
+/* A pool's requests get the default age of the pool's host, where the trainer has set it, not that of an island. */
+static int read_session(struct gw_front_client *c, const struct gw_http_head *h, struct gw_diag *why)
 {
-	const struct gw_http_field *f = gw_http_find(h, "policy-max-cache-age");
+	const struct gw_http_field *name = gw_http_find(h, "x-session-id");
+	unsigned ages = 0;
 
+	if (!name)
+		name = gw_http_find(h, "x-smg-routing-key");
+	c->session = name && name->value.n ? gw_siphash13(0, 0, name->value.p, name->value.n) : 0;
 	c->max_cache_age = c->is_of_pool ? 0 : c->front->cfg.max_cache_age;
-	if (f && !gw_pick_number((struct gw_bytes){(const uint8_t *)f->value.p, f->value.n}, &c->max_cache_age))
-		return gw_diag_set(why, GW_EMALFORMED, "Policy-Max-Cache-Age must be a non-negative integer below 2^63");
+	for (size_t i = 0; i < h->field_n; i++) {
+		const struct gw_bytes value = {(const uint8_t *)h->fields[i].value.p, h->fields[i].value.n};
+
+		if (gw_http_is(h->fields[i].name, "policy-max-cache-age") &&
+		    (ages++ || !gw_pick_number(value, &c->max_cache_age) || value.p[0] == '"'))
+			return gw_diag_set(why, GW_EMALFORMED, "Policy-Max-Cache-Age must be one non-negative integer");
+	}
 	return 0;
 }
 
@@ -172,7 +182,7 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 		malformed(c, GW_EUNSUP, "protocol upgrades are not supported");
 	else if (!c->is_of_pool && !gw_access_admits(access, c->is_listed, h))
 		gw_front_fail(c, access->token.path[0] ? GW_ANSWER_TOKEN : GW_ANSWER_ADDRESS, NULL);
-	else if (accepted(c, h, &why) || read_max_cache_age(c, h, &why))
+	else if (accepted(c, h, &why) || read_session(c, h, &why))
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
 	else
 		c->front->backend->begin(c, h);

@@ -1,5 +1,4 @@
 /* The gate as a backend of the HTTP front: where each request goes. */
-#include "base/map.h"
 #include "daemon/gate/gate_inside.h"
 
 static int is_abort(const struct gw_front_client *c)
@@ -15,15 +14,6 @@ static enum gw_route route_of(const struct gw_front_client *c, const struct gw_h
 											       : route;
 }
 
-static uint64_t session_of(const struct gw_http_head *h)
-{
-	const struct gw_http_field *f = gw_http_find(h, "x-session-id");
-
-	if (!f)
-		f = gw_http_find(h, "x-smg-routing-key");
-	return f && f->value.n ? gw_siphash13(0, 0, f->value.p, f->value.n) : 0;
-}
-
 static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	const char *dropped[2] = {"policy-version-accept"};
@@ -31,7 +21,6 @@ static void begin(struct gw_front_client *c, const struct gw_http_head *h)
 
 	c->route = route_of(c, h);
 	gated(c)->has_left = gated(c)->must_abort = 0;
-	gated(c)->session = session_of(h);
 	gated(c)->cache_since = GW_WANT_ANY;
 	/* An older pool would pass on the bounds of a continued stream's last part as those of the whole. */
 	gated(c)->stamps_events = !c->is_of_pool || gw_http_find(h, "policy-stamp-events");

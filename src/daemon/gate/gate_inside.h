@@ -35,7 +35,6 @@ struct gw_gate_client {
 	uint8_t stamps_events;
 	struct gw_stamp stamp;
 	struct gw_event_stamp event_stamp;
-	uint64_t session;              /* a hash of the header that names it, or 0 */
 	uint64_t cache_since;          /* the version at which its kept cache was begun, or GW_WANT_ANY */
 	uint64_t cache_age;            /* of that cache, when the request was admitted */
 

@@ -54,7 +54,7 @@ static int name_kept_cache(struct gw_front_client *c, char name[GW_KEPT_CACHE_NA
 		.span = &span,
 		.want = &c->want,
 		.max_age = c->max_cache_age,
-		.session = gated(c)->session,
+		.session = c->session,
 		.prompt = {c->held.p + c->splice.prompt.from, c->splice.prompt.to - c->splice.prompt.from},
 		.adapter = gated(c)->adapter ? gated(c)->adapter_label : ""};
 

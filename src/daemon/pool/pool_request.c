@@ -76,18 +76,6 @@ static enum gw_route find_route(const struct gw_http_head *h, unsigned *kinds)
 		       : found;
 }
 
-static void note_session(struct gw_routed *q, const struct gw_http_head *h)
-{
-	const struct gw_http_field *f = gw_http_find(h, "x-session-id");
-
-	if (!f)
-		f = gw_http_find(h, "x-smg-routing-key");
-	if (!f || !f->value.n)
-		return;
-	q->affinity = GW_AFFINITY_SESSION;
-	q->key = gw_siphash13(0, GW_AFFINITY_SESSION, f->value.p, f->value.n);
-}
-
 /* A call's answer may name the address at which its client has reached the pool. */
 static void note_call(struct gw_pool_request *p, const struct gw_http_head *h)
 {
@@ -165,7 +153,9 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
-		note_session(&p->routed, h);
+		p->routed.affinity = c->session ? GW_AFFINITY_SESSION : GW_AFFINITY_NONE;
+		p->routed.key = c->session;
+		p->routed.awaits_own_target = c->session && c->max_cache_age;
 		if (row)
 			note_call(p, h);
 		gw_front_hold(c, h);

@@ -274,7 +274,19 @@ START_TEST(a_kept_cache_is_in_the_stamp)
 	ck_assert_str_eq(turn(AGE, 5, 7), first);
 	ck_assert_str_eq(turn("", 7, 7), "1f3a0000:7\"");
 	ck_assert_str_ne(turn(AGE "Policy-Version-Accept: min=6\r\n", 7, 7), first);
-	proxy_say(client, POST "Policy-Max-Cache-Age: -1\r\nContent-Length: 2\r\n\r\n{}");
+}
+END_TEST
+
+static const char *const bad_ages[] = {"", "-1", "1.5", "1, 2", "\"45", "18446744073709551616",
+				       "1\r\nPolicy-Max-Cache-Age: 2"};
+
+START_TEST(a_bad_age_is_refused)
+{
+	char text[256];
+
+	(void)snprintf(text, sizeof text, POST "Policy-Max-Cache-Age: %s\r\nContent-Length: 2\r\n\r\n{}", bad_ages[_i]);
+	client = proxy_client();
+	proxy_say(client, text);
 	proxy_hear(client, "HTTP/1.1 400 ");
 }
 END_TEST
@@ -330,6 +342,7 @@ TCase *proxy_versioned(void)
 	tcase_add_test(t, one_that_has_not_begun_is_told_so);
 	tcase_add_test(t, a_kept_cache_is_in_the_stamp);
 	tcase_add_loop_test(t, a_kept_cache_ends_unless_the_engine_moves_forward, 0, 3);
+	tcase_add_loop_test(t, a_bad_age_is_refused, 0, sizeof bad_ages / sizeof bad_ages[0]);
 	tcase_add_test(t, the_setting_is_the_default_age);
 	tcase_add_test(t, bodies_have_a_budget);
 	tcase_add_test(t, probes_ask_without_a_request);

@@ -9,7 +9,7 @@
 
 #define SECOND_NS UINT64_C(1000000000)
 
-enum { ISLANDS = 4, HELD = 64, HANG_S = 30 };
+enum { ISLANDS = 4, HELD = 64, HANG_S = 30, WAIT_S = 60 };
 
 static struct gw_outliers outliers;
 static struct gw_target islands[ISLANDS];
@@ -19,8 +19,10 @@ static uint64_t now_ns, draws;
 
 static void begin(unsigned n)
 {
+	const struct gw_routing_config cfg = {.target_requests = 1000, .island_wait_ns = WAIT_S * SECOND_NS};
+
 	outliers = (struct gw_outliers){.hang_ns = HANG_S * SECOND_NS};
-	ck_assert(!gw_routing_new(&outliers.routing, &(struct gw_routing_config){.target_requests = 1000}));
+	ck_assert(!gw_routing_new(&outliers.routing, &cfg));
 	island_n = n;
 	now_ns = 1000 * SECOND_NS;
 	for (unsigned i = 0; i < n; i++) {
@@ -339,6 +341,36 @@ START_TEST(updates_wait_for_a_slow_island_but_not_for_a_newcomer)
 }
 END_TEST
 
+/* The session's island catches up, stays behind, or leaves. Only a session that keeps its cache waits for it. */
+START_TEST(a_session_waits_once_for_the_island_with_its_cache)
+{
+	static const uint8_t run[16];
+	struct gw_routed q;
+	struct gw_decision d;
+
+	begin(2);
+	send_request(&q, 7);
+	ck_assert_uint_eq(q.target->island, 0);
+	succeed(&q);
+	(void)awaited_after(1, 1, 1);
+	gw_routing_set_floor(outliers.routing, run, 1);
+	q = (struct gw_routed){.kinds = ~0u, .affinity = GW_AFFINITY_SESSION, .key = 7, .awaits_own_target = _i < 3};
+	gw_want_any(&q.want);
+	gw_routing_ask(outliers.routing, &q);
+	if (_i < 3) {
+		ck_assert(!gw_routing_next(outliers.routing, now_ns, &d));
+		ck_assert_uint_eq(gw_routing_deadline(outliers.routing), now_ns + WAIT_S * SECOND_NS);
+	}
+	if (_i == 1)
+		now_ns += WAIT_S * SECOND_NS;
+	else
+		(void)awaited_after(0, _i != 2, _i == 0);
+	ck_assert(is_sent());
+	ck_assert_uint_eq(q.target->island, _i != 0);
+	succeed(&q);
+}
+END_TEST
+
 static Suite *outlier_suite(void)
 {
 	Suite *s = suite_create("outlier");
@@ -360,6 +392,7 @@ static Suite *outlier_suite(void)
 	tcase_add_loop_test(t, a_hang_of_all_islands_ejects_nobody, 0, 3);
 	tcase_add_test(t, requests_that_hang_on_an_island_with_errors_are_moved);
 	tcase_add_test(t, updates_wait_for_a_slow_island_but_not_for_a_newcomer);
+	tcase_add_loop_test(t, a_session_waits_once_for_the_island_with_its_cache, 0, 4);
 	suite_add_tcase(s, t);
 	return s;
 }
