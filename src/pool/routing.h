@@ -71,7 +71,8 @@ struct gw_routed {
 	struct gw_want want;
 	unsigned kinds; /* a bit for each kind of engine that has its route */
 	int is_light;	/* it computes nothing, so that neither a pause nor a full target holds it up */
-	int awaits_own_target; /* Its session keeps a cache there, so it waits once for that to reach the floor. */
+	/* Its session's target has its cache, so it waits once for that to reach the floor. */
+	int awaits_own_target;
 	int is_streamed;
 	enum gw_affinity affinity;
 	uint64_t key; /* of the session or the group */

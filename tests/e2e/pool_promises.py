@@ -47,6 +47,7 @@ class Story(Pooled):
     def __init__(self, lab: Lab) -> None:
         super().__init__(lab)
         self.first, self.second = (self.add(name, "eu", "sglang") for name in ("first", "second"))
+        self.engine_options = ["--keeps-kv-cache"]
         self.first.set("host", stop_wait="1s")
         self.trainer.set("pool", update_share="50", root=str(lab.root))
         lab.start_forwarder()
@@ -95,6 +96,22 @@ class Story(Pooled):
         self.engines.pop(self.first).stop()
         self.start(self.first)
         self.wait_ready(2)
+
+    def keep_a_cache(self, is_kept: bool) -> None:
+        """An older pool passes the age on, and an older gate ignores it. With either, only the comment has a stream's bounds."""
+        def turn(stream: bool) -> Reply:
+            return Asked(self.port, body_of("", TOKENS, stream), f"min={first}",
+                         more_headers={"X-Session-Id": "agent", "Policy-Max-Cache-Age": "1"}).reply()
+
+        first = self.version
+        with self.only_first():
+            assert turn(False).stamp() == (first, first)
+            self.version += 1
+            self.call("/update_weights_from_disk", model_path=str(write(self.lab.root / f"v{self.version}", self.version)))
+            for reply in turn(False), turn(True):
+                assert reply.stamp() == (first if is_kept else self.version, self.version), reply
+                assert reply.headers.get("policy-cache-age") == ("1" if is_kept else None), reply
+                assert set(reply.versions()) == {self.version} and "weight_version_end" not in "".join(reply.events), reply
 
     def through_the_pool(self) -> dict[tuple[int, str, bool], str]:
         return {(self.port, CHAT, False): "whole", (self.port, MESSAGES, False): "whole", (self.port, "/api/chat", False): "whole",
@@ -279,6 +296,7 @@ class Story(Pooled):
             self.lab.tools = current
             self.wait_ready(2)
             if tools is older:
+                self.keep_a_cache(is_kept=h is self.trainer)
                 self.hand_over(self.through_the_pool())
 
 

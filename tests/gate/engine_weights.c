@@ -10,13 +10,13 @@
 struct weights {
 	struct demo_rank rank;
 	const uint8_t *version;
-	int stopped;
+	int stopped, keeps_kv_cache;
 };
 
 static int prepare(struct weights *w, const char *socket, const char *checkpoint, const char *address, struct gw_diag *why)
 {
-	struct godwit_engine_info info = {
-		.size = sizeof info, .engine = "fake", .ranks = 1, .version = GODWIT_VERSION_UNKNOWN, .address = address};
+	struct godwit_engine_info info = {.size = sizeof info, .engine = "fake", .ranks = 1, .version = GODWIT_VERSION_UNKNOWN,
+					  .address = address, .keeps_kv_cache = w->keeps_kv_cache != 0};
 	int err = demo_rank_plan(&w->rank, checkpoint, 0, 1, why);
 
 	if (!err)
@@ -38,7 +38,8 @@ static int prepare(struct weights *w, const char *socket, const char *checkpoint
 	return err ? err : w->version ? 0 : gw_diag_set(why, GW_ENOENT, "%s has no tensor \"version\"", checkpoint);
 }
 
-struct weights *weights_attach(const char *socket, const char *checkpoint, const char *address, const char *opaque)
+struct weights *weights_attach(const char *socket, const char *checkpoint, const char *address, const char *opaque,
+			       int keeps_kv_cache)
 {
 	struct weights *w = calloc(1, sizeof *w);
 	struct gw_diag why = {""};
@@ -46,6 +47,7 @@ struct weights *weights_attach(const char *socket, const char *checkpoint, const
 
 	if (!err) {
 		w->rank.opaque = opaque;
+		w->keeps_kv_cache = keeps_kv_cache;
 		err = prepare(w, socket, checkpoint, address, &why);
 	}
 

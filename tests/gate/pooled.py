@@ -29,6 +29,7 @@ class Pooled:
         self.gates: dict[Host, int] = {}
         self.engine_ports: dict[Host, int] = {}
         self.kinds: dict[Host, str] = {}
+        self.engine_options: list[str] = []
         self.engines: dict[Host, Engine] = {}
         self.all_engines: list[tuple[Host, Engine]] = []  # including those that were stopped
         self.ids = itertools.count(1)
@@ -57,7 +58,7 @@ class Pooled:
         current = h.state / "checkpoints" / self.policy / "CURRENT"
         self.lab.wait(f"{h.name} has a checkpoint", 60, current.exists)
         self.engines[h] = Engine(self.lab.logs, "--socket", str(h.sockets / "godwitd.sock"), "--checkpoint", str(current),
-                                 "--kind", self.kinds[h], port=self.engine_ports[h])
+                                 "--kind", self.kinds[h], *self.engine_options, port=self.engine_ports[h])
         self.all_engines.append((h, self.engines[h]))
         self.lab.at_end.callback(self.engines[h].stop)
 
