@@ -16,7 +16,6 @@ import time
 import traceback
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from importlib.util import find_spec
 from pathlib import Path
 from typing import ClassVar
 
@@ -25,9 +24,10 @@ import godwit
 from godwit.demo.model import DemoError, list_tensors
 from godwit_engines.turns import Rank
 
-CAN_RESUME = bool(find_spec("godwit_engines.resumption"))  # A released host has the plugin of its own release.
-if CAN_RESUME:
+try:
     from godwit_engines.resumption import KEY, Resumption
+except ModuleNotFoundError:  # The released host has the released plugins.
+    Resumption = None
 
 TOKEN_S = 0.04
 TEXT_PROMPT = [0, 0, 0]  # Every prompt that is not given as token ids has these.
@@ -172,7 +172,7 @@ class Handler(BaseHTTPRequestHandler):
         prompt = body.get("input_ids") or body.get("prompt")
         prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
         length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
-        chat = Resumption(body.get(KEY)) if CAN_RESUME and "Policy-Resumable" in self.headers and not body.get("echo") else None
+        chat = Resumption(body.get(KEY)) if Resumption and "Policy-Resumable" in self.headers and not body.get("echo") else None
         if chat:
             chat.begin(prompt)
             chat.count = len(chat.tokens)
