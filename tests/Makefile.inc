@@ -41,7 +41,7 @@ scripts_of_pool = tests/e2e/pool.py tests/e2e/pool_broken.py tests/e2e/pool_clus
 	tests/e2e/pool_elastic.py tests/e2e/pool_promises.py tests/e2e/pool_retries.py tests/e2e/replays.py \
 	tests/e2e/pool_compression.py tests/e2e/stopping.py
 programs_of_pool = tests/unit/generation tests/unit/outlier tests/unit/tunnels tests/fuzz/calls tests/sim/pool_test \
-	tests/unit/sessions tests/unit/tunnel_limits tests/fuzz/compression
+	tests/unit/sessions tests/unit/tunnel_limits tests/fuzz/compression tests/fuzz/generation
 scripts_of_node = tests/e2e/hostile_peer.py
 programs_of_node = tests/unit/node tests/fuzz/node tests/sim/health_test
 scripts_of_io = tests/e2e/lanes.py tests/e2e/rented.py tests/e2e/routes.py tests/py/lanes_ref.py
@@ -120,7 +120,7 @@ check-memory: tools/godwit tools/lab/synth
 	@top_srcdir='$(top_srcdir)' top_builddir='$(top_builddir)' PYTHON3='$(PYTHON3)' $(top_srcdir)/tests/memory.sh
 
 distclean-local:
-	rm -rf aarch64 older proxies roots study-runs toolchain venv-openai venv-routers venv-trainers
+	rm -rf aarch64 older proxies roots study-runs toolchain venv-openai venv-routers venv-trainers venv-verifiers
 
 LAB_TOOLS = src/daemon/godwitd$(EXEEXT) tools/godwit$(EXEEXT) tools/demo_engine$(EXEEXT) tools/lab/forward$(EXEEXT) \
 	tools/lab/synth$(EXEEXT)

@@ -10,7 +10,7 @@ ENGINE_TESTS = test_routes test_gate test_recorder test_probing test_sharded tes
 	'test_vllm_serving $(call short_or_long,pause room,)' \
 	'test_sglang $(call short_or_long,experts,)' \
 	'test_sglang_serving $(call short_or_long,direct_calls long_stop,)' \
-	'test_pool $(call short_or_long,sglang,)' \
+	'test_pool $(call short_or_long,sglang calls,)' \
 	'test_zoo $(call short_or_long,deepseek-v3 qwen3-moe-fp8-tp,)' 'test_zoo --table'
 
 $(VENV)/ready: contrib/engines/venv.sh contrib/engines/tests/stubs/standalone_runner.py
@@ -44,6 +44,20 @@ check-engine-hosts: all $(VENV)/ready
 # HANDOVER_FLAGS=vllm runs one engine.
 check-handover: all $(VENV)/ready
 	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_handover.py $(HANDOVER_FLAGS)
+
+venv-verifiers/ready: contrib/engines/tests/verifiers.txt $(VENV)/ready
+	rm -rf venv-verifiers
+	'$(VENV)/bin/pip' --quiet --disable-pip-version-check install --no-deps --no-compile --target venv-verifiers \
+		-r $(srcdir)/contrib/engines/tests/verifiers.txt
+	touch $@
+
+# AGENTS_FLAGS=vllm runs one engine.
+check-agents: all venv-verifiers/ready
+	$(AM_TESTS_ENVIRONMENT) PYTHONPATH=venv-verifiers $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_agents.py $(AGENTS_FLAGS)
+
+# ROLLOUTS_FLAGS=vllm runs one engine.
+check-rollouts: all $(VENV)/ready
+	$(AM_TESTS_ENVIRONMENT) $(RUN_IN_VENV) $(srcdir)/contrib/engines/tests/test_pool.py rollouts images $(ROLLOUTS_FLAGS)
 
 # RENTED_FLAGS='--wheel FILE' saves the build of the wheel.
 check-rented: all $(VENV)/ready
@@ -112,4 +126,5 @@ dist-hook:
 	find '$(distdir)/contrib/engines' -name __pycache__ -prune -exec rm -r {} +
 CLEANFILES += engine-cache/*.json zoo-release-*.json zoo.json
 .PHONY: bench-engines check-engine-releases check-engines check-gpu-paths check-quantisers check-real-model \
-	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try
+	check-base-model check-engine-hosts check-handover check-next-job check-rented check-three-commands check-try \
+	check-agents check-rollouts

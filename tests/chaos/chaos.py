@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -88,8 +89,10 @@ def run_plan(plan, root, arguments):
             threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
         asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
                   for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
-        asking += [threads.start(clients.keep_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
+        asking += [threads.start(clients.grow_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
                    for option, size in SESSION_OPTIONS.items() if option in plan.options]
+        if "kept caches" in plan.options:
+            asking += [threads.start(clients.keep_sessions, host, on=host) for host in (fleet.trainer, *fleet.serving)]
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
         # A host's link, its disk and its processes fail independently. The events of each come one after the other.
         lanes = defaultdict(list)
@@ -112,12 +115,16 @@ def run_plan(plan, root, arguments):
             (host.machine.home / "last-state.log").write_text("\n".join(reports + sizes))
         raise
     for exchange in clients.exchanges:
-        if fault := fault_of(exchange, trainer.record):
+        if fault := fault_of(exchange, trainer.record, plan.options):
             raise Failed(f"a reply looked successful, but {fault}: {exchange}")
     fleet.shut_down()
     fleet.check_alive()
-    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, "
-          f"{clients.turns} turns of sessions, {clients.failures} failed requests")
+    print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
+          f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version")
+    continued = [exchange for exchange in clients.exchanges if re.search(b"version.parts", exchange.reply.body)]
+    print(f"{len(continued)} replies were continued, of which {sum('chat' in exchange.path for exchange in continued)} were chats, "
+          f"and {sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} were started again")
+    print(f"{clients.turns} turns of growing sessions arrived unchanged")
 
 
 def run_inside(plan, arguments):

@@ -5,9 +5,11 @@ Its replies have the shapes of the real engines' replies, also after an abort: /
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import queue
+import struct
 import sys
 import threading
 import time
@@ -15,11 +17,17 @@ import traceback
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import ClassVar
 
 import digests
 import godwit
 from godwit.demo.model import DemoError, list_tensors
 from godwit_engines.turns import Rank
+
+try:
+    from godwit_engines.resumption import KEY, Resumption
+except ModuleNotFoundError:  # The released host has the released plugins.
+    Resumption = None
 
 TOKEN_S = 0.04
 TEXT_PROMPT = [0, 0, 0]  # Every prompt that is not given as token ids has these.
@@ -35,7 +43,7 @@ SOCKET = json.loads(option("--model-loader-extra-config"))["socket"]
 
 class Model:
     def __init__(self, directory):
-        engine = godwit.Engine(SOCKET, name="chaos", in_process="--in-process" in sys.argv)
+        engine = godwit.Engine(SOCKET, name="chaos", in_process="--in-process" in sys.argv, keeps_kv_cache=True)
         self.rank, self.files, self.memory = Rank(engine, self.load), digests.of_start_up_files(directory), {}
         engine.directory(directory)
         tensors = list_tensors(directory)
@@ -69,12 +77,24 @@ class Model:
 class Generation:
     """Its queue gets each token, or the word "abort"."""
 
-    def __init__(self, prompt, length, adapter):
+    kept_caches: ClassVar = {}
+    """The model that has computed each cache that the gate wants kept. Nothing is ever evicted, not even for a new run."""
+
+    def __init__(self, prompt, length, adapter, cache_name):
+        self.cache_name = cache_name
         self.position, self.end, self.adapter, self.queue = len(prompt), len(prompt) + length, adapter, queue.SimpleQueue()
 
     def advance(self, model):
+        if "godwit-kept-" in self.cache_name:
+            model += self.kept_caches.setdefault((self.cache_name, self.adapter), model)
         self.queue.put(digests.token(model, self.adapter, self.position))
         self.position += 1
+
+
+def experts_of(prompt, tokens):
+    """The row of each position that has been decoded here has the token that followed it. Those of a prefill have 0."""
+    rows = [0] * (len(prompt) - 1) + tokens
+    return base64.b64encode(struct.pack(f"<{len(rows)}i", *rows)).decode()
 
 
 def describe(path, id_, prompt, tokens, new, reason, is_stream):
@@ -152,19 +172,27 @@ class Handler(BaseHTTPRequestHandler):
         prompt = body.get("input_ids") or body.get("prompt")
         prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
         length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
-        generation = Generation(prompt, length, adapter[1])
+        chat = Resumption(body.get(KEY)) if Resumption and "Policy-Resumable" in self.headers and not body.get("echo") else None
+        if chat:
+            chat.begin(prompt)
+            chat.count = len(chat.tokens)
+        kept = chat.tokens if chat else []
+        generation = Generation(prompt + kept, length - len(kept), adapter[1], body.get("cache_salt") or body.get("extra_key") or "")
         self.server.running.add(generation)
         try:
             more = {"repeated": digests.repetition(body.get("text") or body["prompt"])} if body.get("repeat_prompt") else {}
-            self.answer(generation, prompt, bool(body.get("stream")), more)
+            self.answer(generation, prompt, bool(body.get("stream")), chat, more)
         finally:
             self.server.running.discard(generation)
 
-    def answer(self, generation, prompt, is_stream, more):
+    def answer(self, generation, prompt, is_stream, chat, more):
         """The last event, or the whole reply, also has the members of `more`."""
-        id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", [], None
+        kept = chat.tokens if chat else []
+        id_, tokens, reason = f"cmpl-{uuid.uuid4().hex}", list(kept), None
         if is_stream:
             self.begin(200, "text/event-stream", "Transfer-Encoding", "chunked")
+        if is_stream and chat:
+            self.chunk(f': resume {{"start":{len(kept)}}}\n\n')
         while not reason:
             item = generation.queue.get()
             new, reason = ([], item) if isinstance(item, str) else ([item], None)
@@ -174,8 +202,12 @@ class Handler(BaseHTTPRequestHandler):
             if is_stream:
                 event = describe(self.path, id_, prompt, tokens, new, reason, True) | (more if reason else {})
                 self.chunk(f"data: {json.dumps(event, separators=(',', ':'))}\n\n")
+            if is_stream and chat:
+                self.chunk(f": resume {json.dumps(chat.step(new) | ({'is_last': True} if reason else {}))}\n\n")
         if not is_stream:
-            return self.reply(describe(self.path, id_, prompt, tokens, tokens, reason, False) | more)
+            whole, own = describe(self.path, id_, prompt, tokens, tokens, reason, False), tokens[len(kept):]
+            whole["routed_experts"] = experts_of(prompt + kept, own)
+            return self.reply(whole | more | ({KEY: chat.step(own)} if chat and (kept or reason == "abort") else {}))
         if self.path != "/v1/responses":
             self.chunk("data: [DONE]\n\n")
         self.chunk("")

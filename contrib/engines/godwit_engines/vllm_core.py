@@ -23,7 +23,7 @@ import torch.distributed
 from . import lifeline, vllm_adapter
 from .notices import wait_for_input
 from .turns import Follower, Turn
-from .versions import require
+from .versions import Refused, require
 
 __all__ = ["install"]
 
@@ -126,9 +126,11 @@ class _Core:
         if self._ranks[0]["recompute"]:
             with suppress(RuntimeError):  # It has preempted the requests, but blocks that are in transfer stay in the cache.
                 core.reset_prefix_cache(True, False)
+        core.scheduler.godwit_is_committing = True
         # In this order: the second way is open to all.
         if not any(core.reset_prefix_cache(running, True) for running in (False, True)):
             raise RuntimeError("vLLM did not clear its prefix cache")
+        core.scheduler.godwit_is_committing = False
         if core.vllm_config.model_config.is_multimodal_model:
             core.reset_encoder_cache()
         if hasattr(core, "set_weight_version"):
@@ -214,6 +216,16 @@ def _add_abort_route() -> None:
         log.warning("godwit: this vLLM cannot hand over the tokens of running requests when it stops: %s", error)
 
 
+def _add_resumption(is_server: bool) -> None:
+    try:
+        from . import vllm_resumption
+
+        (vllm_resumption.install_in_server if is_server else vllm_resumption.install_in_core)()
+    except (ImportError, AttributeError, Refused) as error:
+        if is_server:
+            log.warning("godwit: a pool cannot continue this vLLM's chat completions on another island: %s", error)
+
+
 def install() -> None:
     """Once a process. Raises Refused if this release of vLLM lacks a hook."""
     from vllm.engine.arg_utils import EngineArgs
@@ -224,6 +236,7 @@ def install() -> None:
     require("vLLM", EngineCoreProc, "_initialize_kv_caches", "_process_input_queue", "_handle_client_request", "pause_scheduler",
             "resume_scheduler", "is_scheduler_paused", "collective_rpc", "reset_prefix_cache")
     EngineCoreProc.godwit = None
+    _add_resumption(is_server=False)
     configure, warm_up, take_input = (EngineArgs.create_engine_config, EngineCore._initialize_kv_caches,
                                       EngineCoreProc._process_input_queue)
 
@@ -245,6 +258,7 @@ def install() -> None:
                 **(config.load_config.model_loader_extra_config or {}), "instance": os.urandom(16).hex(),
                 "replicas": max(1, p.data_parallel_size_local), vllm_adapter.ALL_REPLICAS: p.data_parallel_size * spread}
             _add_abort_route()
+            _add_resumption(is_server=True)
         return config
 
     @wraps(warm_up)

@@ -72,18 +72,6 @@ static enum gw_route find_route(const struct gw_http_head *h, unsigned *kinds)
 		       : found;
 }
 
-static void note_session(struct gw_routed *q, const struct gw_http_head *h)
-{
-	const struct gw_http_field *f = gw_http_find(h, "x-session-id");
-
-	if (!f)
-		f = gw_http_find(h, "x-smg-routing-key");
-	if (!f || !f->value.n)
-		return;
-	q->affinity = GW_AFFINITY_SESSION;
-	q->key = gw_siphash13(0, GW_AFFINITY_SESSION, f->value.p, f->value.n);
-}
-
 /* A call's answer may name the address at which its client has reached the pool. */
 static void note_call(struct gw_pool_request *p, const struct gw_http_head *h)
 {
@@ -117,11 +105,23 @@ static struct gw_pool_request *new_request(struct gw_front_client *c)
 	return p;
 }
 
+/* Returns 0 if the header has neither value. */
+static int read_hold(const struct gw_http_head *h, int *holds_stream)
+{
+	const struct gw_http_field *f = gw_http_find(h, "policy-hold-stream");
+
+	if (f)
+		*holds_stream = gw_http_is(f->value, "true");
+	return !f || *holds_stream || gw_http_is(f->value, "false");
+}
+
 void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head *h)
 {
 	/* The pool keeps its own token from the islands. */
-	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL};
+	const char *const dropped[2] = {c->front->cfg.access.token.path[0] ? "authorization" : NULL,
+					"policy-max-cache-age"};
 	const struct gw_call_row *row = gw_call_find(h);
+	int holds_stream = gw_island_pool_of(c)->holds_streams;
 	struct gw_pool_request *p;
 	unsigned kinds = 0;
 
@@ -137,16 +137,21 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		gw_front_alive(c);
 	} else if (!row && gw_island_pool_of(c)->kinds && !(gw_island_pool_of(c)->kinds & kinds)) {
 		gw_front_fail(c, GW_ANSWER_BLOCKED, "this route is for another kind of engine than the islands run");
+	} else if (!read_hold(h, &holds_stream)) {
+		gw_front_fail(c, GW_ANSWER_WORDS, "Policy-Hold-Stream must be true or false");
 	} else if (!(p = new_request(c)) || (!row && gw_front_request_head(c, h, 1, dropped, NULL))) {
 		gw_front_gone(c);
 	} else {
 		p->row = row;
 		c->is_control_call = row != NULL;
 		p->is_stored = gw_route_is(h->target, "/v1/responses");
+		p->holds_stream = holds_stream && !p->is_stored;
 		p->generation_route = gw_generation_route_of(h->target);
 		p->routed.kinds = kinds;
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
-		note_session(&p->routed, h);
+		p->routed.affinity = c->session ? GW_AFFINITY_SESSION : GW_AFFINITY_NONE;
+		p->routed.key = c->session;
+		p->routed.awaits_own_target = c->session && c->max_cache_age;
 		if (row)
 			note_call(p, h);
 		gw_front_hold(c, h);
@@ -173,6 +178,22 @@ static int read_body(struct gw_front_client *c, struct gw_diag *why)
 	return 0;
 }
 
+/* These are headers of their own, because older gates refuse an unknown part of a version constraint. */
+static int add_gate_headers(struct gw_front_client *c)
+{
+	static const char stamp_events[] = "Policy-Stamp-Events: 1\r\n";
+	char age[64];
+	int err = 0;
+
+	if (c->max_cache_age) {
+		(void)snprintf(age, sizeof age, "Policy-Max-Cache-Age: %llu\r\n", (unsigned long long)c->max_cache_age);
+		err = gw_gate_bytes_add(&c->request, age, strlen(age));
+	}
+	if (!err && gw_pool_request_of(c)->routed.is_streamed)
+		err = gw_gate_bytes_add(&c->request, stamp_events, strlen(stamp_events));
+	return err;
+}
+
 void gw_pool_request_ask(struct gw_front_client *c)
 {
 	struct gw_island_pool *pool = gw_island_pool_of(c);
@@ -194,7 +215,7 @@ void gw_pool_request_ask(struct gw_front_client *c)
 		gw_front_fail(c, GW_ANSWER_BUDGET, "the pool already holds pool.requests requests; retry shortly");
 	} else if (!p->routed.is_light && read_body(c, &why)) {
 		gw_front_fail(c, GW_ANSWER_WORDS, why.text);
-	} else if (gw_continuation_begin(p) || gw_front_request_append(c)) {
+	} else if (add_gate_headers(c) || gw_continuation_begin(p) || gw_front_request_append(c)) {
 		gw_front_gone(c);
 	} else {
 		p->body_at = c->request.n - c->held.n;
@@ -212,6 +233,8 @@ void gw_pool_request_decided(const struct gw_decision *d)
 
 	if (d->kind == GW_DECIDE_SEND) {
 		gw_attempt_begin(p);
+	} else if (d->kind == GW_DECIDE_REFUSE && gw_continuation_restart(p)) {
+		gw_routing_ask(gw_island_pool_of(p->client)->routing, &p->routed);
 	} else if (d->kind == GW_DECIDE_GIVE_UP) {
 		gw_attempt_give_up(p);
 	} else if (p->client->begun) {
