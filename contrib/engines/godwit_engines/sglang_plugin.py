@@ -14,11 +14,12 @@ def register() -> None:
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
     from .sglang_label import take_label
-    from .sglang_resumption import handle_chat
+    from .sglang_resumption import abort_only_own, handle_chat
     from .start_files import note_engine_start
 
     note_engine_start()
     HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager._handle_batch_output", take_label, HookType.AROUND)
+    HookRegistry.register("sglang.srt.managers.tokenizer_manager.TokenizerManager.create_abort_task", abort_only_own, HookType.AROUND)
     HookRegistry.register("sglang.srt.entrypoints.openai.serving_chat.OpenAIServingChat.handle_request", handle_chat, HookType.AROUND)
     if "sglang.srt.managers.scheduler" not in sys.modules:
         return  # a process that has no model: the adapter is not imported for it

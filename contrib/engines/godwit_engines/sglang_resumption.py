@@ -11,7 +11,7 @@ from typing import Any
 from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import parse
 
-__all__ = ["handle_chat", "restore_output"]
+__all__ = ["abort_only_own", "handle_chat", "restore_output"]
 
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
 
@@ -43,6 +43,15 @@ def restore_output(scheduler: Any, request: Any) -> None:
         if request.logprob.top_logprobs_num:
             request.logprob.output_top_logprobs_val.extend([[]] * len(tokens))
             request.logprob.output_top_logprobs_idx.extend([[]] * len(tokens))
+
+
+def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
+    """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it."""
+    def abort_request(rid: str) -> None:
+        if not request.is_single or manager.rid_to_state[rid].obj is request:
+            manager.abort_request(rid)
+
+    return original(Intercepted(manager, abort_request=abort_request), request)
 
 
 class _Chat(Resumption):

@@ -224,8 +224,10 @@ class Story:
         until("the stream goes on", lambda: len(turn.scores()) > 10 or run.done(), 600)
         self.hand_over()
         seam, ours, theirs = run.result().parts[0]["tokens"], turn.tokens(), whole.tokens()
+        assert len(ours) == len(theirs), turn.all("finish_reason")
         common = next((i for i in range(len(ours)) if ours[i] != theirs[i]), len(ours))
-        errors = np.abs(np.subtract(turn.scores(), whole.scores()))[seam:common + 1]
+        # Without a parser, SGLang drops the log probability of a token that has no text.
+        errors = np.abs([a - b for a, b in zip(turn.scores(), whole.scores(), strict=False)])[seam:min(common, seam + 10)]
         assert common > seam and errors.mean() < 0.02, (seam, common, errors)
         print(f"  ok: with {', '.join(more)}, {common - seam} tokens after the handover equal an uninterrupted chat's", flush=True)
 
@@ -292,7 +294,8 @@ def started(kind: type[Engine], work: Path, family: str, setup: Setup) -> Iterat
         token = user.json("up", "--publish", "tiny", "--pool", story.pool[1])["token"]
         user.run("seed", "publish", story.checkpoints[0])
         user.run("up", "--join", token, "--name", "island")
-        serve = user.start(log, "serve", "--name", "island", kind.name, "--port", story.direct[1], *words[words.index("MODEL") + 1:])
+        serve = user.start(log, "serve", "--name", "island", "--gate", free_port(), kind.name, "--port", story.direct[1],
+                           *words[words.index("MODEL") + 1:])
         try:
             until("the pool is ready", lambda: serve.poll() is not None or Request(story.pool, "/health").reply().status == 200, 900)
             assert serve.poll() is None
