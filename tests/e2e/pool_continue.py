@@ -25,9 +25,11 @@ LENGTH, SEAMS, STOP = 80, range(12, 44, 2), " <end"
 class Case:
     path: str
     body: dict[str, Any]
+    is_held: bool = False
 
     def send(self, port: int) -> Asked:
-        return Asked(port, json.dumps(self.body, separators=(",", ":")).encode(), path=self.path, timeout=90)
+        return Asked(port, json.dumps(self.body, separators=(",", ":")).encode(), path=self.path, timeout=90,
+                     more_headers={"Policy-Hold-Stream": "true"} if self.is_held else {})
 
 
 def cases(kind: str, seam: int, stream: bool) -> list[Case]:
@@ -114,7 +116,7 @@ class Story(Pooled):
         asked = [case.send(self.port) for case in held]
         self.lab.wait("all requests are held", 60, lambda: self.engines[first].lines().count("held") == len(held))
         for case, request in zip(held, asked):
-            assert not case.body["stream"] or select.select([request.http.sock], [], [], 60)[0]
+            assert not case.body["stream"] or case.is_held or select.select([request.http.sock], [], [], 60)[0]
         self.drain(second, "--undo")
         self.publish()
         assert ask(self.gates[second], b"{}", f"min={self.version}, wait=60s").status == 200
@@ -163,14 +165,21 @@ class Story(Pooled):
         body = {"prompt": "model=1 hold=20", "max_tokens": LENGTH, "logprobs": 0}
         held = [Case(COMPLETIONS, {**body, "stream": stream, "frequency_penalty": 0.5}) for stream in (True, False)]
         held.append(Case(COMPLETIONS, {**body, "stream": True, "weight_version": {"single": True}}))
+        held += [Case(COMPLETIONS, held[i].body, is_held=True) for i in (0, 2)]
+        held.append(Case(COMPLETIONS, {**body, "stream": True}, is_held=True))
         first = self.pairs["vllm"][0]
         asked = self.hold("vllm", held)
         self.kill(first)
-        streamed, whole, single = (request.reply() for request in asked)
+        streamed, whole, single, *again, continued = (request.reply() for request in asked)
         assert not streamed.whole and "frequency_penalty" in error_of(streamed), streamed
-        assert read(whole, False).versions == [self.version] * LENGTH
+        for reply in whole, *again:
+            g = read(reply, False)
+            assert g.versions == [self.version] * LENGTH and not g.parts and reply.headers["policy-restarts"] == "1", reply
+            check_stamp(reply, g)
+        check_stamp(continued, g := read(continued, False))
+        assert len(g.parts) == 2 and "policy-restarts" not in continued.headers, continued
         assert not single.whole and "version" in error_of(single), single
-        print("- penalties start again or fail, and a single version is not continued by another")
+        print("- penalties, and a single version that has passed, start again if the reply is held, and fail otherwise")
 
 
 def hold_of(case: Case) -> int:

@@ -89,11 +89,12 @@ class Resumption:
         async with aclosing(events):
             is_first = True
             async for event in events:
+                is_new = not self._is_replaying or event.startswith('data: {"error"')
                 if is_first:
-                    yield _comment({"start": len(self.tokens)}) + ("" if self._is_replaying else event)
+                    yield _comment({"start": len(self.tokens)}) + (event if is_new else "")
                 elif event.startswith("data: [DONE]"):
                     yield self._earlier + self._last + event
-                elif not self._is_replaying:
+                elif is_new:
                     text, self._earlier, self._latest = self._earlier + event + self._latest, "", ""
                     yield text
                 is_first = False

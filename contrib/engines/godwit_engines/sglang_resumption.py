@@ -48,7 +48,8 @@ def restore_output(scheduler: Any, request: Any) -> None:
 def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
     """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it."""
     def abort_request(rid: str) -> None:
-        if not request.is_single or manager.rid_to_state[rid].obj is request:
+        state = manager.rid_to_state.get(rid)
+        if not state or not request.is_single or state.obj is request:
             manager.abort_request(rid)
 
     return original(Intercepted(manager, abort_request=abort_request), request)
@@ -66,7 +67,10 @@ class _Chat(Resumption):
             async for result in results:
                 meta, kept, self.id = result["meta_info"], len(self.tokens), result["meta_info"]["id"]
                 if self.count < kept and result["output_ids"][:kept] != self.tokens:
-                    self.tokens = []  # The scheduler has not taken them.
+                    if request.stream and (meta["finish_reason"] or {}).get("type") == "abort":
+                        self.count = kept  # It was still in the queue, so the pool may send the same steps elsewhere.
+                    else:
+                        self.tokens = []  # The scheduler has not taken them.
                 if self.count < len(self.tokens):
                     for start, end, left, right in self.replay() if request.stream else ():
                         yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],

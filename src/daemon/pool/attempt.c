@@ -289,7 +289,9 @@ static void move(struct gw_pool_request *p)
 {
 	const char *obstacle = p->client->is_aborted ? "it was aborted" : gw_continuation_interrupt(p);
 
-	if (obstacle)
+	if (p->client->is_aborted && !p->client->begun)
+		gw_front_abort_one(p->client);
+	else if (obstacle)
 		gw_attempt_fail(p, "the request has had to leave its island", obstacle);
 	else
 		route_again(p, 0);

@@ -1,0 +1,92 @@
+#!/usr/bin/env python3
+"""What the plugins write around a chat's events, in the cases that a real engine cannot be made to show."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+from godwit_engines.resumption import Resumption
+from godwit_engines.sglang_resumption import _Chat, abort_only_own
+
+ERROR, DONE = 'data: {"error": {}}\n\n', "data: [DONE]\n\n"
+
+
+def relayed(chat: Resumption, events: AsyncGenerator[str, None]) -> list[Any]:
+    """A step's comment becomes its start and its tokens."""
+    async def collect() -> str:
+        return "".join([text async for text in chat.relay(events)])
+
+    return [(step["start"], step.get("token_ids")) if line.startswith(": resume") and (step := json.loads(line[9:])) else line + "\n\n"
+            for line in asyncio.run(collect()).split("\n\n")[:-1]]
+
+
+def first_step(*origin: Any) -> dict[str, Any]:
+    (chat := Resumption(None)).begin(*origin)
+    return chat.step([7], 1)
+
+
+def test_a_step_without_an_event_is_reported_before_the_next_event() -> None:
+    async def events() -> AsyncGenerator[str, None]:
+        chat.note([7], 1, False)
+        yield "role\n\n"
+        chat.note([8], 1, False)
+        yield "text\n\n"
+        chat.note([9], 1, True)
+        yield "end\n\n"
+        yield DONE
+
+    chat = Resumption(None)
+    assert relayed(chat, events()) == [(0, None), "role\n\n", (0, [7]), "text\n\n", (1, [8]), "end\n\n", (2, [9]), DONE]
+
+
+def test_an_error_during_the_replay_is_not_dropped() -> None:
+    async def events() -> AsyncGenerator[str, None]:
+        next(chat.replay())
+        for event in "role\n\n", "old\n\n", ERROR, DONE:
+            yield event
+
+    (chat := Resumption([first_step([1])])).begin([1])
+    assert relayed(chat, events()) == [(1, None), ERROR, DONE]
+
+
+def test_another_prompt_or_parser_starts_afresh() -> None:
+    for origin, tokens in (([1], "a"), [7]), (([2], "a"), []), (([1], "b"), []):
+        (chat := Resumption([first_step([1], "a")])).begin(*origin)
+        assert chat.tokens == tokens
+
+
+def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> None:
+    async def generate_request(*_: Any) -> AsyncGenerator[Any, None]:
+        yield {"output_ids": ids, "text": "", "meta_info": {"id": "a", "finish_reason": reason, "completion_tokens": len(ids)}}
+
+    async def events() -> AsyncGenerator[str, None]:
+        async for _ in chat.generate(handler, "1", SimpleNamespace(stream=True, input_ids=[1], sampling_params={}), None):
+            yield "role\n\n"
+
+    handler = SimpleNamespace(reasoning_parser=None, tool_call_parser=None,
+                              tokenizer_manager=SimpleNamespace(incremental_streaming_output=False, generate_request=generate_request))
+    for ids, reason, start in ([], {"type": "abort"}, 1), ([5], None, 0):  # noqa: B007 (generate_request reads them)
+        chat = _Chat([first_step([1], "1", None, None)])
+        assert relayed(chat, events())[0] == (start, None)
+
+
+def test_an_ended_stream_does_not_abort_its_successor() -> None:
+    old, new, aborted = SimpleNamespace(is_single=True), SimpleNamespace(is_single=True), list[str]()
+    manager = SimpleNamespace(rid_to_state={"a": SimpleNamespace(obj=new)}, abort_request=aborted.append)
+    for request, wanted in (old, []), (new, ["a"]):
+        abort_only_own(lambda own, _: own.abort_request("a"), manager, request)
+        assert aborted == wanted
+
+
+if __name__ == "__main__":
+    for name, test in list(globals().items()):
+        if name.startswith("test_"):
+            test()
+            print(f"ok: {name}")
