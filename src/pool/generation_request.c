@@ -342,7 +342,8 @@ void gw_generation_attempt(struct gw_generation *g, enum gw_engine_kind kind, st
 	struct gw_bytes values[ROLES] = {{0}};
 
 	g->kind = kind;
-	if (g->route != GW_GENERATION_CHAT && kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
+	if (g->route != GW_GENERATION_CHAT &&
+	    kind != (g->route == GW_GENERATION_SGLANG ? GW_KIND_SGLANG : GW_KIND_VLLM))
 		gw_generation_give_up(g, "the pool does not know this route of this kind of engine");
 	g->part.is_lookup = g->tokens && !g->kept[GW_KEPT_PROMPT].n && g->route != GW_GENERATION_CHAT;
 	g->seam.hides_token_ids = gw_generation_can_continue(g) && !g->wants_token_ids;

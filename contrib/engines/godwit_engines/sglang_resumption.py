@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any
 
@@ -65,28 +65,35 @@ class _Chat(Resumption):
             request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
         async with aclosing(manager.generate_request(request, raw_request)) as results:
             async for result in results:
-                meta, kept, self.id = result["meta_info"], len(self.tokens), result["meta_info"]["id"]
-                if self.count < kept and result["output_ids"][:kept] != self.tokens:
-                    if request.stream and (meta["finish_reason"] or {}).get("type") == "abort":
-                        self.count = kept  # It was still in the queue, so the pool may send the same steps elsewhere.
-                    else:
-                        self.tokens = []  # The scheduler has not taken them.
+                meta, self.id = result["meta_info"], result["meta_info"]["id"]
                 if self.count < len(self.tokens):
-                    for start, end, left, right in self.replay() if request.stream else ():
-                        yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],
-                               "meta_info": meta | {"finish_reason": None, "completion_tokens": end, "output_token_logprobs_length": end}
-                               | {name: [] for name in _LOGPROBS}}
-                    self.count = kept
-                    if is_incremental or not request.stream:
-                        meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
-                    if is_incremental:
-                        result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
+                    for piece in self._split_first(result, request.stream, is_incremental):
+                        yield piece
                 if is_incremental:
                     self.note(list(result["output_ids"]), len(result["text"]), bool(meta["finish_reason"]))
                 elif request.stream:  # The list of ids may have grown since the text was taken.
                     self.note(list(result["output_ids"][self.count:meta["completion_tokens"]]), len(result["text"]) - self.characters,
                               bool(meta["finish_reason"]))
                 yield result
+
+    def _split_first(self, result: Any, is_streamed: bool, is_incremental: bool) -> Iterator[Any]:
+        """The first result has the earlier output too. This yields it step by step, and leaves what is new."""
+        meta, kept = result["meta_info"], len(self.tokens)
+        if result["output_ids"][:kept] != self.tokens:
+            if is_streamed and (meta["finish_reason"] or {}).get("type") == "abort":
+                self.count = kept  # It was still in the queue, so the pool may send the same steps elsewhere.
+            else:
+                self.tokens = []  # The scheduler has not taken them.
+            return
+        for start, end, left, right in self.replay() if is_streamed else ():
+            so_far = {"finish_reason": None, "completion_tokens": end, "output_token_logprobs_length": end}
+            yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],
+                   "meta_info": meta | so_far | {name: [] for name in _LOGPROBS}}
+        self.count = kept
+        if is_incremental or not is_streamed:
+            meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
+        if is_incremental:
+            result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
 
     def build_reply(self, build: Callable[..., Any], request: Any, results: list[Any], *more: Any, **named: Any) -> Any:
         is_aborted = results[0]["meta_info"]["finish_reason"]["type"] == "abort"
@@ -112,7 +119,8 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
         chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)
     except ValueError as error:
         return handler.create_error_response(str(error))
-    own.tokenizer_manager = Intercepted(handler.tokenizer_manager, generate_request=functools.partial(chat.generate, handler, __version__))
+    own.tokenizer_manager = Intercepted(handler.tokenizer_manager,
+                                        generate_request=functools.partial(chat.generate, handler, __version__))
     own._generate_stream_content = functools.partial(_as_one_item, handler._generate_stream_content)
     own._build_chat_response = functools.partial(chat.build_reply, handler._build_chat_response)
     reply = await original(own, request, raw_request)

@@ -211,7 +211,8 @@ class Story:
         self.hand_over(self.update)
         for run, turn in zip(runs, (call, clock), strict=True):
             last = run.result().objects[-1]
-            assert len(turn.parts) == 2 and (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
+            assert len(turn.parts) == 2, turn.parts
+            assert (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
         self.check_whole(clock)
         assert json.loads(call.text("arguments")) == NOTE and call.all("name") == ["note"], call.all("tool_calls")
         print(f"  ok: a plain stream of {[part['tokens'] for part in call.parts]} tokens has both versions", flush=True)

@@ -39,7 +39,8 @@ def ask_directly(island: Island, image: Any) -> tuple[list[int], list[int], list
     content: list[Any] = [{"type": "text", "text": "t5 t6"}]
     if image:
         image.save(file := io.BytesIO(), "BMP")
-        content.insert(0, {"type": "image_url", "image_url": {"url": f"data:image/bmp;base64,{base64.b64encode(file.getvalue()).decode()}"}})
+        url = f"data:image/bmp;base64,{base64.b64encode(file.getvalue()).decode()}"
+        content.insert(0, {"type": "image_url", "image_url": {"url": url}})
     reply = island.ask("/v1/chat/completions", messages=[{"role": "user", "content": content}], temperature=0, max_tokens=TOKENS,
                        ignore_eos=True, logprobs=True, return_token_ids=True)
     choice = reply["choices"][0]
@@ -77,7 +78,8 @@ def test() -> None:
         import_external_libs("godwit_trainers.verl")
         with hydra.initialize_config_module("verl.trainer.config", version_base=None):
             config = hydra.compose("ppo_trainer", [
-                "trainer.v1.trainer_mode=separate_async", "actor_rollout_ref.hybrid_engine=False", f"actor_rollout_ref.model.path={model}",
+                "trainer.v1.trainer_mode=separate_async", "actor_rollout_ref.hybrid_engine=False",
+                f"actor_rollout_ref.model.path={model}",
                 f"+actor_rollout_ref.rollout.checkpoint_engine.engine_kwargs.godwit.pool={run.url}",
                 *(f"actor_rollout_ref.rollout.{setting}" for setting in (
                     "name=godwit", "nnodes=1", "n_gpus_per_node=1", "tensor_model_parallel_size=1", "checkpoint_engine.backend=godwit",
