@@ -22,8 +22,12 @@ from typing import ClassVar
 import digests
 import godwit
 from godwit.demo.model import DemoError, list_tensors
-from godwit_engines.resumption import KEY, Resumption
 from godwit_engines.turns import Rank
+
+try:
+    from godwit_engines.resumption import KEY, Resumption
+except ModuleNotFoundError:  # The released host has the released plugins.
+    Resumption = None
 
 TOKEN_S = 0.04
 TEXT_PROMPT = [0, 0, 0]  # Every prompt that is not given as token ids has these.
@@ -168,7 +172,7 @@ class Handler(BaseHTTPRequestHandler):
         prompt = body.get("input_ids") or body.get("prompt")
         prompt = prompt if isinstance(prompt, list) else TEXT_PROMPT
         length = body.get("max_tokens") or body.get("max_output_tokens") or body["sampling_params"]["max_new_tokens"]
-        chat = Resumption(body.get(KEY)) if "Policy-Resumable" in self.headers and not body.get("echo") else None
+        chat = Resumption(body.get(KEY)) if Resumption and "Policy-Resumable" in self.headers and not body.get("echo") else None
         if chat:
             chat.begin(prompt)
             chat.count = len(chat.tokens)

@@ -297,6 +297,20 @@ class ServingHost(Host):
         self.engine_kills += 1
         until(f"{self.name} has an engine to kill", lambda: self.kill(PYTHON))
 
+    def handovers(self, seconds):
+        """The daemon may still be starting after an earlier fault."""
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            self.machine.run("drain", "--hand-over", "--timeout", 0, code=None)
+            until(f"{self.name} is back in service", lambda: self.try_to("drain", "--undo"))
+            time.sleep(0.5)
+
+    def try_to(self, *words):
+        with contextlib.suppress(Failed):
+            self.machine.run(*words)
+            return True
+        return False
+
     def frozen_engine(self, seconds):
         with self.frozen(PYTHON):
             time.sleep(seconds)

@@ -19,7 +19,7 @@ WAYS = ("directories", "watcher", "deltas", "pool calls", *RANK_WAYS)
 RANK_OPTIONS = ("partial", "wait=False")
 TRAINER_EVENTS = ("rewind", "new run", "new model", "anchor", "adapter", "pause", "refused step", "hung mount")
 FAULTS = ("join", "leave", "lose", "stop", "reboot", "kill daemon", "kill engine", "kill trainer's daemon", "cut link", "long cut",
-          "slow link", "full disk", "frozen daemon", "frozen engine", "stuck daemon", "stuck engine")
+          "slow link", "full disk", "frozen daemon", "frozen engine", "stuck daemon", "stuck engine", "handovers")
 INDEPENDENT = (*HOST_OPTIONS, *FLEET_OPTIONS, *WAYS, *RANK_OPTIONS, *TRAINER_EVENTS, *FAULTS)
 # These need PyTorch, a build of another commit, FUSE, or a wait for a timeout.
 COSTLY = ("trainer hook", "released daemon", "long cut", "hung mount", "stuck daemon", "stuck engine")
