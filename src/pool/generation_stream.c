@@ -204,7 +204,7 @@ static enum gw_generation_verdict take_step(struct gw_generation *g, struct gw_b
 	const uint64_t tokens = g->tokens;
 
 	g->part.reports_steps = 1;
-	if ((!gw_generation_can_join_step(g, step) || g->part.is_unjoinable) && g->seam.tokens)
+	if ((!gw_generation_can_join_step(g, step) || g->part.is_unjoinable) && g->seam.tokens && !g->part.has_ended)
 		return GW_GENERATION_AGAIN;
 	release(g, g->part.held_n, NULL, out);
 	gw_generation_keep_step(g, step);
