@@ -255,13 +255,17 @@ class Story:
 
     def check_continued_experts(self, make: Callable[[], Turn], prompt: list[int], tokens: int, skipped: int = 0) -> None:
         """Each part must have the rows of a direct call under its own version."""
-        began = time.monotonic()
-        old = make().run(self.direct)
-        duration, turn = time.monotonic() - began, make()
-        run = self.threads.submit(turn.run, self.pool)
-        time.sleep(duration / 3)
-        self.hand_over(self.update)
-        experts, (first, second) = run.result().experts(), turn.parts
+        for _ in range(8):  # An unstreamed reply does not show how far it is, so the handover may come too early or too late.
+            began = time.monotonic()
+            old = make().run(self.direct)
+            duration, turn = time.monotonic() - began, make()
+            run = self.threads.submit(turn.run, self.pool)
+            time.sleep(duration / 3)
+            self.hand_over(self.update)
+            if run.result().parts:
+                break
+            print(f"  the handover missed the generation, which started again {turn.restarts} times", flush=True)
+        experts, (first, second) = turn.experts(), turn.parts
         assert second["start"] == first["end"] + 1 and turn.tokens()[:first["tokens"]] == old.tokens()[:first["tokens"]]
         new = self.native(prompt + turn.tokens()[:first["tokens"]], second["tokens"]).run(self.direct).experts()[skipped:]
         seam = len(prompt) + first["tokens"] - 1 - skipped
