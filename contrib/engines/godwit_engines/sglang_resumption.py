@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from typing import Any
 
 from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import parse
 
-__all__ = ["handle_chat", "restore_output"]
+__all__ = ["abort_only_own", "handle_chat", "restore_output"]
 
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
 
@@ -45,6 +45,16 @@ def restore_output(scheduler: Any, request: Any) -> None:
             request.logprob.output_top_logprobs_idx.extend([[]] * len(tokens))
 
 
+def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
+    """Around TokenizerManager.create_abort_task. SGLang aborts a stream's id 2 s after its end, when a continuation may have it."""
+    def abort_request(rid: str) -> None:
+        state = manager.rid_to_state.get(rid)
+        if not state or not request.is_single or state.obj is request:
+            manager.abort_request(rid)
+
+    return original(Intercepted(manager, abort_request=abort_request), request)
+
+
 class _Chat(Resumption):
     async def generate(self, handler: Any, release: str, request: Any, raw_request: Any) -> AsyncGenerator[Any, None]:
         manager = handler.tokenizer_manager
@@ -55,25 +65,35 @@ class _Chat(Resumption):
             request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
         async with aclosing(manager.generate_request(request, raw_request)) as results:
             async for result in results:
-                meta, kept, self.id = result["meta_info"], len(self.tokens), result["meta_info"]["id"]
-                if self.count < kept and result["output_ids"][:kept] != self.tokens:
-                    self.tokens = []  # The scheduler has not taken them.
+                meta, self.id = result["meta_info"], result["meta_info"]["id"]
                 if self.count < len(self.tokens):
-                    for start, end, left, right in self.replay() if request.stream else ():
-                        yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],
-                               "meta_info": meta | {"finish_reason": None, "completion_tokens": end, "output_token_logprobs_length": end}
-                               | {name: [] for name in _LOGPROBS}}
-                    self.count = kept
-                    if is_incremental or not request.stream:
-                        meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
-                    if is_incremental:
-                        result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
+                    for piece in self._split_first(result, request.stream, is_incremental):
+                        yield piece
                 if is_incremental:
                     self.note(list(result["output_ids"]), len(result["text"]), bool(meta["finish_reason"]))
                 elif request.stream:  # The list of ids may have grown since the text was taken.
                     self.note(list(result["output_ids"][self.count:meta["completion_tokens"]]), len(result["text"]) - self.characters,
                               bool(meta["finish_reason"]))
                 yield result
+
+    def _split_first(self, result: Any, is_streamed: bool, is_incremental: bool) -> Iterator[Any]:
+        """The first result has the earlier output too. This yields it step by step, and leaves what is new."""
+        meta, kept = result["meta_info"], len(self.tokens)
+        if result["output_ids"][:kept] != self.tokens:
+            if is_streamed and (meta["finish_reason"] or {}).get("type") == "abort":
+                self.count = kept  # It was still in the queue, so the pool may send the same steps elsewhere.
+            else:
+                self.tokens = []  # The scheduler has not taken them.
+            return
+        for start, end, left, right in self.replay() if is_streamed else ():
+            so_far = {"finish_reason": None, "completion_tokens": end, "output_token_logprobs_length": end}
+            yield {"output_ids": self.tokens[start * is_incremental:end], "text": result["text"][left * is_incremental:right],
+                   "meta_info": meta | so_far | {name: [] for name in _LOGPROBS}}
+        self.count = kept
+        if is_incremental or not is_streamed:
+            meta |= {name: meta[name][kept:] for name in _LOGPROBS if name in meta}
+        if is_incremental:
+            result |= {"output_ids": result["output_ids"][kept:], "text": result["text"][self.characters:]}
 
     def build_reply(self, build: Callable[..., Any], request: Any, results: list[Any], *more: Any, **named: Any) -> Any:
         is_aborted = results[0]["meta_info"]["finish_reason"]["type"] == "abort"
@@ -99,7 +119,8 @@ async def handle_chat(original: Callable[..., Any], handler: Any, request: Any, 
         chat, own = _Chat((await raw_request.json()).get(KEY)), copy.copy(handler)
     except ValueError as error:
         return handler.create_error_response(str(error))
-    own.tokenizer_manager = Intercepted(handler.tokenizer_manager, generate_request=functools.partial(chat.generate, handler, __version__))
+    own.tokenizer_manager = Intercepted(handler.tokenizer_manager,
+                                        generate_request=functools.partial(chat.generate, handler, __version__))
     own._generate_stream_content = functools.partial(_as_one_item, handler._generate_stream_content)
     own._build_chat_response = functools.partial(chat.build_reply, handler._build_chat_response)
     reply = await original(own, request, raw_request)

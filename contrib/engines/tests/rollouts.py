@@ -211,7 +211,8 @@ class Story:
         self.hand_over(self.update)
         for run, turn in zip(runs, (call, clock), strict=True):
             last = run.result().objects[-1]
-            assert len(turn.parts) == 2 and (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
+            assert len(turn.parts) == 2, turn.parts
+            assert (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
         self.check_whole(clock)
         assert json.loads(call.text("arguments")) == NOTE and call.all("name") == ["note"], call.all("tool_calls")
         print(f"  ok: a plain stream of {[part['tokens'] for part in call.parts]} tokens has both versions", flush=True)
@@ -224,8 +225,10 @@ class Story:
         until("the stream goes on", lambda: len(turn.scores()) > 10 or run.done(), 600)
         self.hand_over()
         seam, ours, theirs = run.result().parts[0]["tokens"], turn.tokens(), whole.tokens()
+        assert len(ours) == len(theirs), turn.all("finish_reason")
         common = next((i for i in range(len(ours)) if ours[i] != theirs[i]), len(ours))
-        errors = np.abs(np.subtract(turn.scores(), whole.scores()))[seam:common + 1]
+        # Without a parser, SGLang drops the log probability of a token that has no text.
+        errors = np.abs([a - b for a, b in zip(turn.scores(), whole.scores(), strict=False)])[seam:min(common, seam + 10)]
         assert common > seam and errors.mean() < 0.02, (seam, common, errors)
         print(f"  ok: with {', '.join(more)}, {common - seam} tokens after the handover equal an uninterrupted chat's", flush=True)
 
@@ -252,13 +255,17 @@ class Story:
 
     def check_continued_experts(self, make: Callable[[], Turn], prompt: list[int], tokens: int, skipped: int = 0) -> None:
         """Each part must have the rows of a direct call under its own version."""
-        began = time.monotonic()
-        old = make().run(self.direct)
-        duration, turn = time.monotonic() - began, make()
-        run = self.threads.submit(turn.run, self.pool)
-        time.sleep(duration / 3)
-        self.hand_over(self.update)
-        experts, (first, second) = run.result().experts(), turn.parts
+        for _ in range(8):  # An unstreamed reply does not show how far it is, so the handover may come too early or too late.
+            began = time.monotonic()
+            old = make().run(self.direct)
+            duration, turn = time.monotonic() - began, make()
+            run = self.threads.submit(turn.run, self.pool)
+            time.sleep(duration / 3)
+            self.hand_over(self.update)
+            if run.result().parts:
+                break
+            print(f"  the handover missed the generation, which started again {turn.restarts} times", flush=True)
+        experts, (first, second) = turn.experts(), turn.parts
         assert second["start"] == first["end"] + 1 and turn.tokens()[:first["tokens"]] == old.tokens()[:first["tokens"]]
         new = self.native(prompt + turn.tokens()[:first["tokens"]], second["tokens"]).run(self.direct).experts()[skipped:]
         seam = len(prompt) + first["tokens"] - 1 - skipped
@@ -292,7 +299,8 @@ def started(kind: type[Engine], work: Path, family: str, setup: Setup) -> Iterat
         token = user.json("up", "--publish", "tiny", "--pool", story.pool[1])["token"]
         user.run("seed", "publish", story.checkpoints[0])
         user.run("up", "--join", token, "--name", "island")
-        serve = user.start(log, "serve", "--name", "island", kind.name, "--port", story.direct[1], *words[words.index("MODEL") + 1:])
+        serve = user.start(log, "serve", "--name", "island", "--gate", free_port(), kind.name, "--port", story.direct[1],
+                           *words[words.index("MODEL") + 1:])
         try:
             until("the pool is ready", lambda: serve.poll() is not None or Request(story.pool, "/health").reply().status == 200, 900)
             assert serve.poll() is None
