@@ -130,12 +130,13 @@ void gw_tunnel_say(struct gw_tunnel *t, const struct gw_msg *m)
 }
 
 /* A tunnel offers an equal share of the memory for received chunks, as far as the others have given it back. It makes
- * one offer at a time, and counts the larger of the old and the new one until the other side has confirmed. */
+ * one offer at a time, and counts the larger of the old and the new one until the other side has confirmed. Release
+ * 0.2.0 would never confirm, so the offer stays 0 until the other side has sent limits too. */
 static void say_limits(struct gw_tunnel *t, int is_first)
 {
 	struct gw_tunnel_shared *all = t->shared;
 	const uint64_t budget = all->memory_bytes / 2, index = all->memory_bytes / 4 / all->tunnels;
-	const uint64_t offer = t->offer != t->confirmed_offer
+	const uint64_t offer = !t->compresses || t->offer != t->confirmed_offer
 				       ? t->offer
 				       : gw_min_u64(budget / all->tunnels, budget - all->cache_bytes + t->offer);
 	const uint64_t limit = gw_min_u64(t->their_offer, index * (1 + GW_CHUNK_MIN / GW_CHUNK_OVERHEAD));

@@ -164,6 +164,7 @@ static void setup(void)
 	stream_n = 0;
 	consumes = 0;
 	connect_peer(&peers[0]);
+	ck_assert(send_limits(&peers[0], 0, 0));
 }
 
 static void teardown(void)
@@ -180,12 +181,25 @@ START_TEST(a_tunnel_gets_memory_only_when_the_others_have_given_it_back)
 	ck_assert_uint_eq(peers[0].offer, MEMORY / 2);
 	ck_assert(send_limits(&peers[0], MEMORY / 2, MEMORY / 2));
 	connect_peer(&peers[1]);
+	ck_assert(send_limits(&peers[1], 0, 0));
 	ck_assert(peers[0].offer == MEMORY / 4 && peers[1].offer == 0);
 	ck_assert(send_limits(&peers[0], MEMORY / 4, MEMORY / 4));
 	ck_assert_uint_eq(peers[1].offer, MEMORY / 4);
 	ck_assert(!shutdown(peers[1].fd, SHUT_RDWR));
 	turn();
 	ck_assert_uint_eq(peers[0].offer, MEMORY / 2);
+}
+END_TEST
+
+/* The released side comes when all of the memory is free, and never sends limits. */
+START_TEST(a_released_side_keeps_no_memory_from_the_others)
+{
+	ck_assert(!close(peers[0].fd));
+	turn();
+	connect_peer(&peers[0]);
+	connect_peer(&peers[1]);
+	ck_assert(send_limits(&peers[1], 0, 0));
+	ck_assert(peers[0].offer == 0 && peers[1].offer == MEMORY / 4);
 }
 END_TEST
 
@@ -232,6 +246,7 @@ static Suite *suite(void)
 	tcase_set_timeout(t, 30);
 	tcase_add_checked_fixture(t, setup, teardown);
 	tcase_add_test(t, a_tunnel_gets_memory_only_when_the_others_have_given_it_back);
+	tcase_add_test(t, a_released_side_keeps_no_memory_from_the_others);
 	tcase_add_loop_test(t, a_side_that_takes_more_memory_than_was_offered_is_dropped, 0, 2);
 	tcase_add_test(t, a_record_may_not_expand_without_bound);
 	tcase_add_test(t, a_window_counts_expanded_bytes);
