@@ -305,6 +305,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	struct place *p = place_of(r, q, now_ns);
 	struct place *earlier =
 		p && !p->until_ns && q->earlier_prefix ? place_in(r->prefixes, q->earlier_prefix, now_ns) : NULL;
+	const int is_session = earlier || q->affinity == GW_AFFINITY_SESSION;
 	struct survey s;
 	uint64_t until_ns;
 
@@ -315,7 +316,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 		return 1;
 	if ((q->waits_since_ns ? now_ns - q->waits_since_ns : 0) >= patience_of(r, q, GW_REFUSE_DOWN))
 		q->awaits_own_target = 0;
-	if (q->awaits_own_target && s.is_own_behind) {
+	if (q->awaits_own_target && is_session && s.is_own_behind) {
 		s.idlest = NULL;
 		d->refusal.refusal = GW_REFUSE_DOWN;
 	}
@@ -326,7 +327,7 @@ static int decide(struct gw_routing *r, struct gw_routed *q, uint64_t now_ns, st
 	}
 	if (s.idlest) {
 		d->kind = GW_DECIDE_SEND;
-		send_to(r, q, choose(r, q, &s, earlier || q->affinity == GW_AFFINITY_SESSION), p, now_ns);
+		send_to(r, q, choose(r, q, &s, is_session), p, now_ns);
 		note_prefixes(r, q, earlier, now_ns);
 		return 1;
 	}

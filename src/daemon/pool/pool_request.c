@@ -151,7 +151,7 @@ void gw_pool_request_begin(struct gw_front_client *c, const struct gw_http_head 
 		p->routed.is_light = c->route == GW_ROUTE_PASSED;
 		p->routed.affinity = c->session ? GW_AFFINITY_SESSION : GW_AFFINITY_NONE;
 		p->routed.key = c->session;
-		p->routed.awaits_own_target = c->session && c->max_cache_age;
+		p->routed.awaits_own_target = c->max_cache_age != 0;
 		if (row)
 			note_call(p, h);
 		gw_front_hold(c, h);

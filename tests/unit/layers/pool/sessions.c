@@ -21,7 +21,7 @@ static struct session sessions[SESSIONS];
 
 static void setup(void)
 {
-	ck_assert(!gw_routing_new(&routing, &(struct gw_routing_config){.target_requests = 1000}));
+	ck_assert(!gw_routing_new(&routing, &(struct gw_routing_config){.target_requests = 1000, .island_wait_ns = 9}));
 	memset(sessions, 0, sizeof sessions);
 	for (unsigned i = 0; i < ISLANDS; i++) {
 		islands[i] = (struct gw_target){.island = i};
@@ -41,17 +41,22 @@ static void extend(struct session *s, uint64_t seed, size_t n)
 		s->prompt[s->n++] = (uint8_t)gw_splitmix64(&seed);
 }
 
+static void submit(struct session *s, int keeps_cache)
+{
+	s->request = (struct gw_routed){.kinds = ~0U, .awaits_own_target = keeps_cache};
+	s->prompt[s->n] = ']';
+	gw_want_any(&s->request.want);
+	gw_routing_note_prompt(routing, &s->request, (struct gw_bytes){s->prompt, s->n + 1});
+	gw_routing_ask(routing, &s->request);
+}
+
 /* Returns 1 if the session has moved. */
 static unsigned ask(struct session *s)
 {
 	const struct gw_target *before = s->island;
 	struct gw_decision d;
 
-	s->request = (struct gw_routed){.kinds = ~0U};
-	s->prompt[s->n] = ']';
-	gw_want_any(&s->request.want);
-	gw_routing_note_prompt(routing, &s->request, (struct gw_bytes){s->prompt, s->n + 1});
-	gw_routing_ask(routing, &s->request);
+	submit(s, 0);
 	ck_assert(gw_routing_next(routing, 1, &d) && d.kind == GW_DECIDE_SEND);
 	s->island = s->request.target;
 	return before && before != s->island;
@@ -129,6 +134,34 @@ START_TEST(a_session_stays_at_the_island_to_which_it_had_to_move)
 }
 END_TEST
 
+/* Only the other islands have reached the floor. A second sample of the first prompt is no later turn, and does not wait. */
+START_TEST(a_later_turn_that_keeps_its_cache_waits_for_its_island)
+{
+	const struct gw_admit_rules updated = {.takes_requests = 1, .served = 1};
+	struct session *s = &sessions[0];
+	struct gw_target *own;
+	struct gw_decision d;
+
+	extend(s, 0, TASK_BYTES);
+	(void)ask(s);
+	own = s->request.target;
+	gw_routing_end(routing, &s->request);
+	for (unsigned i = 0; i < ISLANDS; i++)
+		if (&islands[i] != own)
+			gw_routing_update(routing, &islands[i], &updated);
+	gw_routing_set_floor(routing, updated.run, 1);
+	extend(s, 1, _i ? TURN_BYTES : 0);
+	submit(s, 1);
+	if (_i) {
+		ck_assert(!gw_routing_next(routing, 1, &d));
+		gw_routing_update(routing, own, &updated);
+	}
+	ck_assert(gw_routing_next(routing, 1, &d) && d.kind == GW_DECIDE_SEND);
+	ck_assert_int_eq(s->request.target == own, _i);
+	gw_routing_end(routing, &s->request);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("sessions");
@@ -139,6 +172,7 @@ static Suite *suite(void)
 	tcase_add_loop_test(t, sessions_stay_where_they_are_and_do_not_pile_up, 0, 8);
 	tcase_add_test(t, short_questions_after_one_system_prompt_are_spread);
 	tcase_add_test(t, a_session_stays_at_the_island_to_which_it_had_to_move);
+	tcase_add_loop_test(t, a_later_turn_that_keeps_its_cache_waits_for_its_island, 0, 2);
 	suite_add_tcase(s, t);
 	return s;
 }
