@@ -29,7 +29,8 @@ enum {
 	BACKLOG_MAX = 64 << 20,	    /* A side that asks and never reads is dropped. */
 	READ_BYTES = 4 * (GW_RECORD_HEAD + GW_RECORD_MAX),
 	FLUSH_BYTES = 512 * 1024, /* The loop looks at its other work after so much has been compressed. */
-	TURN_MIN = 8 * 1024,
+	TURN_BYTES = 512 * 1024,  /* Most requests cross in one turn, so the engine can begin before the next arrives. */
+	SLICE_MIN = 8 * 1024,
 	WINDOW_MAX = 64 << 20,
 	EVENT_MIN = 64, /* Compression would make a shorter write longer. */
 	LIMITS_BYTES = 3 * sizeof(uint64_t),
@@ -42,7 +43,7 @@ struct gw_tunnel_stream {
 	void *owner;
 	struct gw_gate_bytes *kept;
 	struct gw_tunnel_stream *next, **link; /* among those that wait for their turn */
-	uint64_t credit;
+	uint64_t credit, turn_bytes;
 	uint64_t window, unconsumed, window_since_ns;	     /* of what it receives */
 	struct gw_gate_bytes tail, last_sent, last_received; /* for tunnel_codec.h */
 	uint64_t written_to; /* the position in the connection of its last byte so far */
@@ -226,6 +227,7 @@ static void await_turn(struct gw_tunnel_stream *s)
 	if (s->link || !s->credit || !gw_gate_bytes_left(s->kept))
 		return;
 	s->next = NULL;
+	s->turn_bytes = 0;
 	s->link = s->t->last_turn;
 	*s->link = s;
 	s->t->last_turn = &s->next;
@@ -270,12 +272,14 @@ static int take_turns(struct gw_tunnel *t)
 		struct gw_tunnel_stream *s = t->turns;
 		const size_t left = gw_gate_bytes_left(s->kept);
 		const size_t most = is_compressing(s) ? GW_CODEC_INPUT_MAX : GW_TUNNEL_FRAME_MAX;
-		const size_t n = gw_min_u64(gw_min_u64(s->credit, left), gw_min_u64(most, gw_max_u64(room, TURN_MIN)));
+		const size_t n = gw_min_u64(gw_min_u64(s->credit, left), gw_min_u64(most, gw_max_u64(room, SLICE_MIN)));
 
-		leave_turns(s);
 		put_data(s, (struct gw_bytes){s->kept->p + s->kept->at, n}, 0, n == left);
 		s->kept->at += n;
+		s->turn_bytes += n;
 		taken += n;
+		if (n == left || !s->credit || s->turn_bytes >= TURN_BYTES)
+			leave_turns(s);
 		await_turn(s);
 		if (n < left)
 			continue;

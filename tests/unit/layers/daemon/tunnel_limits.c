@@ -8,7 +8,7 @@
 #include "daemon/tunnel/tunnel_set.h"
 #include "tests/unit/support/unit.h"
 
-enum { MEMORY = 8 << 20, STREAMS_MAX = 16 };
+enum { MEMORY = 8 << 20, STREAMS_MAX = 16, BODIES = 3 };
 
 struct peer {
 	int fd;
@@ -22,7 +22,8 @@ static struct gw_loop *loop;
 static struct gw_tunnel_set set;
 static struct peer peers[2];
 static struct gw_tunnel_stream *streams[STREAMS_MAX];
-static struct gw_gate_bytes kept;
+static struct gw_gate_bytes kept, bodies[BODIES];
+static uint64_t drained_at[BODIES]; /* the bytes that all streams had sent when a body had left */
 static unsigned stream_n;
 static int consumes;
 
@@ -238,6 +239,36 @@ START_TEST(windows_grow_within_their_budget)
 }
 END_TEST
 
+static void note_drained(void *owner)
+{
+	const struct gw_gate_bytes *own = owner;
+
+	drained_at[own - bodies] = set.shared.stream_bytes;
+}
+
+/* A huge body is first, and has credit for all of it. The bodies behind it still cross soon, and one after the other. */
+START_TEST(a_request_crosses_in_one_turn_and_a_huge_one_in_many)
+{
+	static const struct gw_stream_hooks hooks = {on_data, note_drained, on_ended};
+	static char body[4 << 20] = "POST / HTTP/1.1\r\n\r\n";
+	const size_t usual = 300000;
+	struct gw_tunnel_stream *s;
+
+	for (unsigned i = 0; i < BODIES; i++) {
+		ck_assert(!gw_stream_open(set.links->tunnel, &s, &hooks, &bodies[i], &bodies[i]));
+		if (!i) {
+			add_frame(&peers[0], GW_FRAME_WINDOW, 1, "\0\0\0\1", 4);
+			ck_assert(send_record(&peers[0]));
+		}
+		ck_assert(!gw_stream_write(s, &(struct iovec){body, i ? usual : sizeof body}, 1));
+	}
+	while (!drained_at[0])
+		turn();
+	ck_assert(drained_at[1] > usual && drained_at[1] < sizeof body / 4);
+	ck_assert_uint_eq(drained_at[2] - drained_at[1], usual);
+}
+END_TEST
+
 static Suite *suite(void)
 {
 	Suite *s = suite_create("tunnel_limits");
@@ -251,6 +282,7 @@ static Suite *suite(void)
 	tcase_add_test(t, a_record_may_not_expand_without_bound);
 	tcase_add_test(t, a_window_counts_expanded_bytes);
 	tcase_add_test(t, windows_grow_within_their_budget);
+	tcase_add_test(t, a_request_crosses_in_one_turn_and_a_huge_one_in_many);
 	suite_add_tcase(s, t);
 	return s;
 }
