@@ -89,6 +89,8 @@ def run_plan(plan, root, arguments):
             threads.wait([threads.start(thin_link.publish_over_thin_link, fleet, trainer, clients, on=fleet.trainer)])
         asking = [threads.start(clients.keep_asking, host, f"{plan.seed} {i}", on=host)
                   for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
+        asking += [threads.start(clients.keep_chatting, is_stream, is_held, on=fleet.trainer)
+                   for is_stream, is_held in ((False, False), (True, False), (True, True))]
         if "kept caches" in plan.options:
             asking += [threads.start(clients.keep_sessions, host, on=host) for host in (fleet.trainer, *fleet.serving)]
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))

@@ -132,6 +132,12 @@ class Clients:
                 self.ask(host, NATIVE[self.fleet.kind], 1, accept=accept, max_cache_age=age, session=f"{age} {accept[:3]}")
             time.sleep(0.1)
 
+    def keep_chatting(self, is_stream, is_held):
+        """Nearly every handover or loss of an island then meets a chat that the pool can continue."""
+        while self.is_running:
+            if not self.ask(self.fleet.trainer, "/v1/chat/completions", 40, is_stream, is_held=is_held):
+                time.sleep(0.25)
+
     def serves_newest(self, host):
         adapter = self.newest_adapter()
         exchange = self.ask(host, NATIVE[self.fleet.kind], 1, wants_adapter=bool(adapter))
