@@ -33,7 +33,7 @@ from .models import Model
 from .notices import Notices
 from .session import ASLEEP, Session, Setup
 from .sglang_label import send_labels
-from .sglang_resumption import restore_output
+from .sglang_resumption import finish_before_abort, restore_output
 from .turns import KEPT_CACHE, Follower
 from .versions import SGLANG, Refused, how_known, require
 
@@ -376,4 +376,5 @@ def _listen(session: Session, recompute: bool, has_stages: bool) -> None:
         "maybe_sleep_on_idle": idle, **({"_pp_ingest_requests": before_stage_step} if has_stages else {})}
     for method, hook in hooks.items():
         HookRegistry.register(f"sglang.srt.managers.scheduler.Scheduler.{method}", hook, HookType.AROUND)
+    HookRegistry.register("sglang.srt.managers.schedule_batch.Req.update_finish_state", finish_before_abort, HookType.AROUND)
     HookRegistry.apply_hooks()

@@ -11,31 +11,25 @@ from typing import Any
 from .resumption import KEY, Intercepted, Resumption, check_tokens
 from .versions import parse
 
-__all__ = ["abort_only_own", "handle_chat", "restore_output"]
+__all__ = ["abort_only_own", "finish_before_abort", "handle_chat", "restore_output"]
 
 _LOGPROBS = ("output_token_logprobs", "output_top_logprobs")
 
 
 def restore_output(scheduler: Any, request: Any) -> None:
     """In the scheduler, when a request is queued. Its grammar has been compiled by then."""
-    tokens = (request.sampling_params.custom_params or {}).pop(KEY, None)
-    if not tokens or request.to_finish or request.finished():
+    tokens = (request.sampling_params.custom_params or {}).get(KEY)
+    if not tokens or request.output_ids or request.to_finish or request.finished():
         return
     try:
         check_tokens(tokens, scheduler.model_config.vocab_size, request.sampling_params.max_new_tokens)
         for token in tokens if request.grammar else ():
             request.grammar.accept_token(token)
-        # SGLang reports an abort even if the token of that step has ended the generation.
-        trial = copy.copy(request)
-        trial.output_ids = request.output_ids[:0]
-        trial.output_ids.extend(tokens)
-        trial.update_finish_state()
-        if trial.finished():
-            raise ValueError(f"the last token of {KEY} ends the generation")
     except ValueError as error:
         request.set_finish_with_abort(str(error))
         return
-    request.output_ids, request.is_retracted, request.logprob_start_len = trial.output_ids, True, -1
+    request.output_ids.extend(tokens)
+    request.is_retracted, request.logprob_start_len = True, -1
     scheduler.batch_result_processor._maybe_update_reasoning_tokens(request, tokens)
     if request.return_logprob:  # These lists are indexed by the position in the output.
         request.logprob.output_token_logprobs_val.extend([0.0] * len(tokens))
@@ -43,6 +37,15 @@ def restore_output(scheduler: Any, request: Any) -> None:
         if request.logprob.top_logprobs_num:
             request.logprob.output_top_logprobs_val.extend([[]] * len(tokens))
             request.logprob.output_top_logprobs_idx.extend([[]] * len(tokens))
+
+
+def finish_before_abort(original: Callable[..., Any], request: Any, new_accepted_len: int = 1) -> None:
+    """Around Req.update_finish_state. SGLang lets an abort hide an end in the same step, and a pool would go on past that end."""
+    if (abort := request.to_finish) and new_accepted_len and request.output_ids and getattr(abort, "message", "") == "Aborted":
+        request.to_finish = None
+        original(request, new_accepted_len)
+        request.to_finish = None if request.finished() else abort
+    original(request, new_accepted_len)
 
 
 def abort_only_own(original: Callable[..., Any], manager: Any, request: Any) -> Any:
@@ -64,9 +67,17 @@ class _Chat(Resumption):
             request.rid = self.id
             request.sampling_params["custom_params"] = (request.sampling_params.get("custom_params") or {}) | {KEY: self.tokens}
         async with aclosing(manager.generate_request(request, raw_request)) as results:
+            waiting: Any = None
             async for result in results:
                 meta, self.id = result["meta_info"], result["meta_info"]["id"]
                 if self.count < len(self.tokens):
+                    if waiting and is_incremental:
+                        result |= {name: waiting[name] + result[name] for name in ("text", "output_ids")}
+                        meta |= {name: waiting["meta_info"][name] + meta[name] for name in _LOGPROBS if name in meta}
+                    # Within a character, SGLang holds back the text after the last space, of which the client has a part.
+                    if not meta["finish_reason"] and len(result["text"]) < sum(characters for _, characters in self._steps):
+                        waiting = result
+                        continue
                     for piece in self._split_first(result, request.stream, is_incremental):
                         yield piece
                 if is_incremental:

@@ -6,6 +6,7 @@ There is one engine. It aborts its requests as a preempted island does, and then
 from __future__ import annotations
 
 import base64
+import functools
 import io
 import json
 import random
@@ -61,6 +62,29 @@ def write_tokenizer(directory: Path) -> Tokenizer:
     config["chat_template"] = "{% for message in messages %}{{ message.content }}{% endfor %}<think>"
     (directory / "tokenizer_config.json").write_text(json.dumps(config))
     return tokenizer
+
+
+class MissedError(Exception):
+    """A handover came before a generation had tokens, or after its end."""
+
+
+def repeated(check: Callable[..., None]) -> Callable[..., None]:
+    """The engine does not wait for the test, so a check whose handover has missed runs again."""
+    @functools.wraps(check)
+    def run(*arguments: Any, **named: Any) -> None:
+        for _ in range(8):
+            try:
+                return check(*arguments, **named)
+            except MissedError as error:
+                print(f"  {check.__name__} runs again, because {error}", flush=True)
+        raise AssertionError(f"{check.__name__} has never seen its generations continue")
+
+    return run
+
+
+def need_continued(*turns: Turn) -> None:
+    if not all(turn.parts and not turn.restarts for turn in turns):
+        raise MissedError(f"its turns had these numbers of parts and restarts: {[(len(turn.parts), turn.restarts) for turn in turns]}")
 
 
 class Turn:
@@ -176,6 +200,7 @@ class Story:
         rows = self.native(tokens, 1, prompt_logprobs=0).run(self.pool).all("prompt_logprobs")[0]
         return [row[str(token)]["logprob"] for row, token in zip(rows[-n:], tokens[-n:], strict=True)]
 
+    @repeated
     def check_chats(self) -> None:
         """A grammar forces the call, so it is right only if the grammar and the parsers go on where they were."""
         calls = [self.call(stream) for stream in (True, False)]
@@ -191,6 +216,9 @@ class Story:
             self.hand_over()
         for run in runs:
             run.result()
+        need_continued(*calls, *thoughts)
+        if not held.restarts:
+            raise MissedError("the held stream did not start again")
         for turn in calls + thoughts:
             self.check_whole(turn)
         for turn in calls:
@@ -198,10 +226,11 @@ class Story:
         for turn in thoughts:
             errors = np.abs(np.subtract(turn.scores(), self.prefill(turn)))
             assert len(errors) == 200 and errors.mean() < 0.05, errors
-        assert held.restarts and not held.parts and len(held.tokens()) == 120 and len(held.all("role")) == 2, held.objects
+        assert not held.parts and len(held.tokens()) == 120 and len(held.all("role")) == 2, held.objects
         print(f"  ok: chats of {[[part['tokens'] for part in turn.parts] for turn in calls + thoughts]} tokens, and a held stream",
               flush=True)
 
+    @repeated
     def check_plain_stream(self) -> None:
         """Without log probabilities and token ids, many steps have no event. The version changes at the handover."""
         call = self.call(True, logprobs=False, top_logprobs=None, return_token_ids=False)
@@ -209,14 +238,16 @@ class Story:
         runs = [self.threads.submit(turn.run, self.pool) for turn in (call, clock)]
         until("the streams go on", lambda: len(clock.scores()) > 80 or any(run.done() for run in runs), 600)
         self.hand_over(self.update)
-        for run, turn in zip(runs, (call, clock), strict=True):
-            last = run.result().objects[-1]
+        need_continued(*[run.result() for run in runs])
+        for turn in call, clock:
+            last = turn.objects[-1]
             assert len(turn.parts) == 2, turn.parts
             assert (last["weight_version_start"], last["weight_version_end"]) == (self.version - 1, self.version)
         self.check_whole(clock)
         assert json.loads(call.text("arguments")) == NOTE and call.all("name") == ["note"], call.all("tool_calls")
         print(f"  ok: a plain stream of {[part['tokens'] for part in call.parts]} tokens has both versions", flush=True)
 
+    @repeated
     def check_like_uninterrupted(self, **more: Any) -> None:
         """A prefill rounds otherwise, so the two may part at a close choice, but their log probabilities agree until then."""
         whole, turn = (self.chat("same", True, temperature=0, max_tokens=150, ignore_eos=True, **more) for _ in range(2))
@@ -224,7 +255,8 @@ class Story:
         run = self.threads.submit(turn.run, self.pool)
         until("the stream goes on", lambda: len(turn.scores()) > 10 or run.done(), 600)
         self.hand_over()
-        seam, ours, theirs = run.result().parts[0]["tokens"], turn.tokens(), whole.tokens()
+        need_continued(run.result())
+        seam, ours, theirs = turn.parts[0]["tokens"], turn.tokens(), whole.tokens()
         assert len(ours) == len(theirs), turn.all("finish_reason")
         common = next((i for i in range(len(ours)) if ours[i] != theirs[i]), len(ours))
         # Without a parser, SGLang drops the log probability of a token that has no text.
@@ -243,6 +275,15 @@ class Story:
             assert reply.status >= 400, reply
         print("  ok: bad steps are refused", flush=True)
 
+    def check_seam_before_a_partial_character(self) -> None:
+        first = self.chat("seam", True, {"Policy_Resumable": "true"}, max_tokens=100, logit_bias={"300": 100})
+        lines = Request(self.direct, CHAT, first.body, Content_Type="application/json", **first.request_headers).reply().events
+        step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
+        rest = self.chat("seam", True, first.request_headers, max_tokens=len(step["token_ids"]) + 4, godwit_resume=[step],
+                         logit_bias={str(self.tokenizer.encode("斑").ids[0]): 100}).run(self.direct)
+        assert step["characters"] and rest.text("reasoning", "reasoning_content", "content") == "\ufffd" * 4, rest.objects
+        print("  ok: a partial character after the seam does not repeat the last word", flush=True)
+
     def check_experts(self) -> None:
         seen = []
         for _ in range(2):
@@ -253,18 +294,16 @@ class Story:
         assert not np.array_equal(*seen)
         print("  ok: the experts equal those of a direct call, before and after an update", flush=True)
 
+    @repeated
     def check_continued_experts(self, make: Callable[[], Turn], prompt: list[int], tokens: int, skipped: int = 0) -> None:
         """Each part must have the rows of a direct call under its own version."""
-        for _ in range(8):  # An unstreamed reply does not show how far it is, so the handover may come too early or too late.
-            began = time.monotonic()
-            old = make().run(self.direct)
-            duration, turn = time.monotonic() - began, make()
-            run = self.threads.submit(turn.run, self.pool)
-            time.sleep(duration / 3)
-            self.hand_over(self.update)
-            if run.result().parts:
-                break
-            print(f"  the handover missed the generation, which started again {turn.restarts} times", flush=True)
+        began = time.monotonic()
+        old = make().run(self.direct)
+        duration, turn = time.monotonic() - began, make()
+        run = self.threads.submit(turn.run, self.pool)
+        time.sleep(duration / 3)  # An unstreamed reply does not show how far it is.
+        self.hand_over(self.update)
+        need_continued(run.result())
         experts, (first, second) = turn.experts(), turn.parts
         assert second["start"] == first["end"] + 1 and turn.tokens()[:first["tokens"]] == old.tokens()[:first["tokens"]]
         new = self.native(prompt + turn.tokens()[:first["tokens"]], second["tokens"]).run(self.direct).experts()[skipped:]
@@ -277,6 +316,7 @@ class Story:
 
     def run(self) -> None:
         self.check_bad_steps()
+        self.check_seam_before_a_partial_character()
         self.check_chats()
         self.check_plain_stream()
         self.check_like_uninterrupted(frequency_penalty=2, presence_penalty=2)

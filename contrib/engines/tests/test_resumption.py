@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from array import array
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,7 +14,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 from godwit_engines.resumption import Resumption
-from godwit_engines.sglang_resumption import _Chat, abort_only_own
+from godwit_engines.sglang_resumption import _Chat, abort_only_own, finish_before_abort
 
 ERROR, DONE = 'data: {"error": {}}\n\n', "data: [DONE]\n\n"
 
@@ -64,7 +65,7 @@ def test_another_prompt_or_parser_starts_afresh() -> None:
 
 def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> None:
     async def generate_request(*_: Any) -> AsyncGenerator[Any, None]:
-        yield {"output_ids": ids, "text": "", "meta_info": {"id": "a", "finish_reason": reason, "completion_tokens": len(ids)}}
+        yield {"output_ids": ids, "text": "x" * len(ids), "meta_info": {"id": "a", "finish_reason": reason, "completion_tokens": len(ids)}}
 
     async def events() -> AsyncGenerator[str, None]:
         async for _ in chat.generate(handler, "1", SimpleNamespace(stream=True, input_ids=[1], sampling_params={}), None):
@@ -77,12 +78,41 @@ def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> N
         assert relayed(chat, events())[0] == (start, None)
 
 
+def test_sglang_replays_only_when_it_has_all_of_the_earlier_text() -> None:
+    async def generate_request(*_: Any) -> AsyncGenerator[Any, None]:
+        for count, (ids, text) in enumerate([([7, 8], ""), ([9], "aé")], 2):
+            yield {"output_ids": ids, "text": text,
+                   "meta_info": {"id": "a", "finish_reason": None, "completion_tokens": count, "output_token_logprobs": ids}}
+
+    async def pieces() -> list[Any]:
+        results = chat.generate(handler, "1", SimpleNamespace(stream=True, input_ids=[1], sampling_params={}), None)
+        return [(result["output_ids"], result["text"], result["meta_info"]["output_token_logprobs"]) async for result in results]
+
+    handler = SimpleNamespace(reasoning_parser=None, tool_call_parser=None,
+                              tokenizer_manager=SimpleNamespace(incremental_streaming_output=True, generate_request=generate_request))
+    chat = _Chat([first_step([1], "1", None, None)])
+    assert asyncio.run(pieces()) == [([7], "a", []), ([8, 9], "é", [8, 9])]
+
+
 def test_an_ended_stream_does_not_abort_its_successor() -> None:
     old, new, aborted = SimpleNamespace(is_single=True), SimpleNamespace(is_single=True), list[str]()
     manager = SimpleNamespace(rid_to_state={"a": SimpleNamespace(obj=new)}, abort_request=aborted.append)
     for request, wanted in (old, []), (new, ["a"]):
         abort_only_own(lambda own, _: own.abort_request("a"), manager, request)
         assert aborted == wanted
+
+
+def test_an_abort_does_not_hide_the_end_of_a_generation() -> None:
+    from sglang.srt.managers.schedule_batch import FINISH_ABORT, Req
+    from sglang.srt.sampling.sampling_params import SamplingParams
+
+    for tokens, error, wanted in ([5, 2], None, "stop"), ([2, 5], None, "stop"), ([5, 6], None, "abort"), ([5, 2], "failed", "abort"):
+        (sampling := SamplingParams(max_new_tokens=9)).normalize(None)
+        request = Req("a", "", array("q", [1]), sampling, eos_token_ids={2}, vocab_size=10)
+        request.output_ids.extend(tokens)
+        request.to_finish = FINISH_ABORT(error)
+        finish_before_abort(Req.update_finish_state, request, len(tokens))
+        assert request.finished_reason.to_json()["type"] == wanted and not request.to_finish
 
 
 if __name__ == "__main__":
