@@ -366,7 +366,9 @@ static enum gw_generation_verdict take_whole(struct gw_generation *g, struct gw_
 	struct gw_fields f;
 
 	if (!is_handed_over && !g->tokens) {
-		if (g->seam.hides_token_ids && gw_fields_read(&f, reply))
+		const int has_step = g->route == GW_GENERATION_CHAT && gw_generation_is_aborted(reply);
+
+		if ((g->seam.hides_token_ids || has_step) && gw_fields_read(&f, reply))
 			gw_fields_join(&f, &g->seam, out);
 		return GW_GENERATION_PASS;
 	}

@@ -63,6 +63,8 @@ void gw_generation_hold(struct gw_generation *g);
 /* Notes why the generation cannot be continued, unless there is a reason already. */
 void gw_generation_give_up(struct gw_generation *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
+/* Whether a reply of any generation route has the finish reason "abort". */
+int gw_generation_is_aborted(struct gw_bytes reply);
 /* The number of tokens that the next attempt need not compute. */
 uint64_t gw_generation_kept_tokens(const struct gw_generation *g);
 /* The version constraint of the next attempt. Returns the only kind of engine that can take it, or -1 for any. */

@@ -105,8 +105,6 @@ int gw_generation_can_join_step(struct gw_generation *g, struct gw_bytes step);
 void gw_generation_keep_step(struct gw_generation *g, struct gw_bytes step);
 /* Whether a stop string could begin in this text and end after it. */
 int gw_generation_may_stop(const struct gw_generation *g, struct gw_bytes text);
-/* Whether a reply of any generation route has the finish reason "abort". */
-int gw_generation_is_aborted(struct gw_bytes reply);
 /* Writes the stamp's list of parts. The present one is the last, and ends after `tokens` tokens in all. */
 void gw_generation_write_parts(const struct gw_generation *g, uint64_t tokens, struct gw_wr *out);
 

@@ -99,6 +99,7 @@ class Story(Pooled):
         for h in self.gates:
             h.set("host", stop_wait="1s")
             h.set("gate", drain="60s")
+        self.trainer.set("gate", body_max="1M")
         lab.start_forwarder()
         self.begin()
         for h in self.gates:
@@ -116,7 +117,7 @@ class Story(Pooled):
         asked = [case.send(self.port) for case in held]
         self.lab.wait("all requests are held", 60, lambda: self.engines[first].lines().count("held") == len(held))
         for case, request in zip(held, asked):
-            assert not case.body["stream"] or case.is_held or select.select([request.http.sock], [], [], 60)[0]
+            assert not case.body["stream"] or case.is_held or not hold_of(case) or select.select([request.http.sock], [], [], 60)[0]
         self.drain(second, "--undo")
         self.publish()
         assert ask(self.gates[second], b"{}", f"min={self.version}, wait=60s").status == 200
@@ -166,6 +167,7 @@ class Story(Pooled):
         held = [Case(COMPLETIONS, {**body, "stream": stream, "frequency_penalty": 0.5}) for stream in (True, False)]
         held.append(Case(COMPLETIONS, {**body, "stream": True, "weight_version": {"single": True}}))
         held += [Case(COMPLETIONS, held[i].body, is_held=True) for i in (0, 2)]
+        held.append(Case(COMPLETIONS, {**body, "stream": True, "prompt": "model=1 hold=0"}))
         held.append(Case(COMPLETIONS, {**body, "stream": True}, is_held=True))
         first = self.pairs["vllm"][0]
         asked = self.hold("vllm", held)
@@ -180,6 +182,14 @@ class Story(Pooled):
         assert len(g.parts) == 2 and "policy-restarts" not in continued.headers, continued
         assert not single.whole and "version" in error_of(single), single
         print("- penalties, and a single version that has passed, start again if the reply is held, and fail otherwise")
+        self.restore("vllm")
+
+    def too_large_to_hold(self) -> None:
+        (request,) = self.hold("vllm", [Case(COMPLETIONS, {"prompt": "bytes=3000000 hold=20", "max_tokens": LENGTH, "stream": False})])
+        self.announce_end(self.pairs["vllm"][0])
+        reply = request.reply()
+        assert reply.versions() == [self.version] * LENGTH and reply.headers["policy-restarts"] == "1", reply.body[:400]
+        print("- an aborted reply that is too large to hold starts again")
 
 
 def hold_of(case: Case) -> int:
@@ -194,6 +204,7 @@ def test() -> None:
             for is_announced in False, True:
                 story.interrupt(kind, is_announced, is_incremental)
         story.what_cannot_be_continued()
+        story.too_large_to_hold()
 
 
 main(test)

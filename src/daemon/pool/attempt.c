@@ -393,6 +393,13 @@ static int drop_doubtful_reply(struct gw_pool_request *p)
 	return 1;
 }
 
+/* An aborted reply that is too large to hold must run again. Its finish reason comes before its routed experts. */
+static int is_large_handover(const struct gw_pool_request *p)
+{
+	return p->generation && !p->client->begun && !p->reply.body.done && !p->reply.has_events && is_handed_over(p) &&
+	       gw_generation_is_aborted(bytes_of(&p->reply.content));
+}
+
 static void on_data(void *owner, uint8_t *bytes, size_t n)
 {
 	struct gw_pool_request *p = owner;
@@ -430,6 +437,8 @@ static void on_data(void *owner, uint8_t *bytes, size_t n)
 		retry(p, 1);
 	else if (is_misfit)
 		fail_with_reply(p, r);
+	else if (is_large_handover(p))
+		move(p);
 	else if (r->status >= 400 && r->status < 500 && may_repeat(p) && gw_continuation_restart(p))
 		route_again(p, 0);
 	else

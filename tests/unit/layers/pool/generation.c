@@ -461,6 +461,15 @@ START_TEST(a_whole_chat_joins_log_probabilities_and_experts)
 }
 END_TEST
 
+START_TEST(a_chat_that_its_client_has_aborted_does_not_show_its_step)
+{
+	ask(GW_GENERATION_CHAT, "{}");
+	ck_assert_int_eq(whole("{'choices':[{'token_ids':[7],'finish_reason':'abort'}],'godwit_resume':{'start':0}}"),
+			 PASS);
+	assert_written("{'choices':[{'token_ids':[7],'finish_reason':'abort'}],'godwit_resume':null}");
+}
+END_TEST
+
 START_TEST(a_held_stream_starts_again_until_it_is_too_large)
 {
 	ask(GW_GENERATION_OTHER, "{}");
@@ -544,6 +553,7 @@ static Suite *generation_suite(void)
 	tcase_add_test(t, the_last_event_starts_at_the_kept_cache_of_the_first_part);
 	tcase_add_loop_test(t, a_chat_that_starts_afresh_is_not_joined, 0, 4);
 	tcase_add_test(t, a_whole_chat_joins_log_probabilities_and_experts);
+	tcase_add_test(t, a_chat_that_its_client_has_aborted_does_not_show_its_step);
 	tcase_add_test(t, a_held_stream_starts_again_until_it_is_too_large);
 	tcase_add_test(t, a_held_stream_that_its_gate_has_ended_does_not_start_again);
 	tcase_add_loop_test(t, experts_are_joined_at_every_bit_of_a_digit, 0, 4);
