@@ -91,6 +91,8 @@ def run_plan(plan, root, arguments):
                   for i, host in enumerate([fleet.trainer] * 4 + fleet.serving)]
         asking += [threads.start(clients.grow_sessions, size, f"{plan.seed} {option}", on=fleet.trainer)
                    for option, size in SESSION_OPTIONS.items() if option in plan.options]
+        asking += [threads.start(clients.keep_chatting, is_stream, is_held, on=fleet.trainer)
+                   for is_stream, is_held in ((False, False), (True, False), (True, True))]
         if "kept caches" in plan.options:
             asking += [threads.start(clients.keep_sessions, host, on=host) for host in (fleet.trainer, *fleet.serving)]
         asking.append(threads.start(watch.keep_watching, fleet, trainer.record, clients))
