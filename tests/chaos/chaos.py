@@ -125,7 +125,8 @@ def run_plan(plan, root, arguments):
     print(f"{len(trainer.record.models)} versions, {len(clients.exchanges)} replies, {clients.failures} failed requests, "
           f"{sum(bool(exchange.cache_age) for exchange in clients.exchanges)} replies from the cache of an older version, "
           f"{len(continued)} continued ({sum('chat' in exchange.path for exchange in continued)} chats), "
-          f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, {clients.turns} growing turns")
+          f"{sum('policy-restarts' in exchange.reply.headers for exchange in clients.exchanges)} started again, "
+          f"{clients.turns} growing turns")
 
 
 def run_inside(plan, arguments):

@@ -29,7 +29,7 @@ enum {
 	BACKLOG_MAX = 64 << 20,	    /* A side that asks and never reads is dropped. */
 	READ_BYTES = 4 * (GW_RECORD_HEAD + GW_RECORD_MAX),
 	FLUSH_BYTES = 512 * 1024, /* The loop looks at its other work after so much has been compressed. */
-	TURN_BYTES = 512 * 1024,  /* Most requests cross in one turn, so the engine can begin before the next arrives. */
+	TURN_BYTES = 512 * 1024,  /* Most requests cross in one turn, so the engine can begin them sooner. */
 	SLICE_MIN = 8 * 1024,
 	WINDOW_MAX = 64 << 20,
 	EVENT_MIN = 64, /* Compression would make a shorter write longer. */

@@ -246,7 +246,7 @@ static void note_drained(void *owner)
 	drained_at[own - bodies] = set.shared.stream_bytes;
 }
 
-/* A huge body is first, and has credit for all of it. The bodies behind it still cross soon, and one after the other. */
+/* A huge body is first, and has credit for all of it. The others still cross soon, one after the other. */
 START_TEST(a_request_crosses_in_one_turn_and_a_huge_one_in_many)
 {
 	static const struct gw_stream_hooks hooks = {on_data, note_drained, on_ended};

@@ -134,7 +134,7 @@ START_TEST(a_session_stays_at_the_island_to_which_it_had_to_move)
 }
 END_TEST
 
-/* Only the other islands have reached the floor. A second sample of the first prompt is no later turn, and does not wait. */
+/* Only the other islands have reached the floor. A second sample of the same prompt does not wait. */
 START_TEST(a_later_turn_that_keeps_its_cache_waits_for_its_island)
 {
 	const struct gw_admit_rules updated = {.takes_requests = 1, .served = 1};
