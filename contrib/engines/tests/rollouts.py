@@ -281,7 +281,8 @@ class Story:
         step = next(json.loads(line.split(maxsplit=2)[2]) for line in lines if '"origin"' in line)
         rest = self.chat("seam", True, first.request_headers, max_tokens=len(step["token_ids"]) + 4, godwit_resume=[step],
                          logit_bias={str(self.tokenizer.encode("斑").ids[0]): 100}).run(self.direct)
-        assert step["characters"] and rest.text("reasoning", "reasoning_content", "content") == "\ufffd" * 4, rest.objects
+        assert step["characters"] and len(rest.scores()) == 4, rest.objects
+        assert not rest.text("reasoning", "reasoning_content", "content").strip("\ufffd"), rest.objects
         print("  ok: a partial character after the seam does not repeat the last word", flush=True)
 
     def check_experts(self) -> None:

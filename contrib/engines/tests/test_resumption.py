@@ -65,7 +65,8 @@ def test_another_prompt_or_parser_starts_afresh() -> None:
 
 def test_sglang_keeps_the_steps_of_a_stream_that_was_aborted_in_its_queue() -> None:
     async def generate_request(*_: Any) -> AsyncGenerator[Any, None]:
-        yield {"output_ids": ids, "text": "x" * len(ids), "meta_info": {"id": "a", "finish_reason": reason, "completion_tokens": len(ids)}}
+        yield {"output_ids": ids, "text": "x" * len(ids),
+               "meta_info": {"id": "a", "finish_reason": reason, "completion_tokens": len(ids)}}
 
     async def events() -> AsyncGenerator[str, None]:
         async for _ in chat.generate(handler, "1", SimpleNamespace(stream=True, input_ids=[1], sampling_params={}), None):
