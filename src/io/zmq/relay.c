@@ -13,6 +13,7 @@
 #include "io/zmq/tcp.h"
 
 #define CALL_NS 3000000000ull
+#define RETRY_NS 2000000ull
 
 enum { WAITING_MAX = 16, COPY_BYTES = 256 << 10 };
 
@@ -23,6 +24,7 @@ struct end {
 	struct gw_opening opening;
 	int fd;
 	struct gw_watch *watch;
+	struct gw_timer retry;
 	uint32_t events;
 	uint64_t began_ns;
 	struct end *partner;
@@ -82,6 +84,7 @@ static void close_one(struct end *e)
 	leave_queue(e);
 	TAILQ_REMOVE(&e->relay->all, e, all);
 	gw_loop_unwatch(e->watch);
+	gw_timer_stop(e->relay->loop, &e->retry);
 	(void)close(e->fd);
 	e->owner->ends--;
 	forget_if_idle(e->relay, e->owner);
@@ -95,7 +98,8 @@ static void close_both(struct end *e)
 	close_one(e);
 }
 
-/* Only what the other socket has taken is consumed. */
+/* Only what the other socket has taken is consumed. Linux calls a socket writable only while a third of its buffer is
+ * free, which would make this hop slower than the one before. A socket that has taken some is therefore tried again. */
 static int copy(struct end *from, struct end *to)
 {
 	uint8_t *bytes = from->relay->bytes;
@@ -112,6 +116,8 @@ static int copy(struct end *from, struct end *to)
 	to->is_full = sent < n;
 	if (sent < 0)
 		return errno == EAGAIN ? 0 : GW_ECLOSED;
+	if (to->is_full)
+		(void)gw_timer_set(to->relay->loop, &to->retry, gw_loop_now_ns(to->relay->loop) + RETRY_NS);
 	from->relay->counts->carried_bytes += (uint64_t)sent;
 	return recv(from->fd, bytes, (size_t)sent, MSG_TRUNC) == sent ? 0 : GW_ECLOSED;
 }
@@ -139,6 +145,11 @@ static void on_ready(void *ctx, uint32_t events)
 		err = copy(e, e->partner);
 	if (err || watch_for_work(e) || watch_for_work(e->partner))
 		close_both(e);
+}
+
+static void on_retry(void *ctx)
+{
+	on_ready(ctx, EPOLLOUT);
 }
 
 static void pair(struct end *a, struct end *b)
@@ -198,6 +209,7 @@ void gw_relay_take(struct gw_relay *r, int fd, const struct gw_opening *opening)
 		return;
 	}
 	*e = (struct end){.relay = r, .owner = owner, .opening = *opening, .fd = fd, .events = EPOLLIN};
+	e->retry = (struct gw_timer){.fire = on_retry, .ctx = e};
 	e->began_ns = gw_loop_now_ns(r->loop);
 	owner->ends++;
 	TAILQ_INSERT_TAIL(&r->all, e, all);
