@@ -1,6 +1,7 @@
 /*
  * synth OUT-DIR (--params N | --bytes SIZE) --steps K --density D [--seed S] [--shards M] [--jobs J]
  *       [--dtype bf16 | f8_e4m3]
+ * synth OUT-DIR --dtype nvfp4 --layers L --experts E [--hidden H] [--ffn F] --steps K --density D ...
  *
  * Makes K + 1 consecutive checkpoints OUT-DIR/v0 … vK of a synthetic model, in which about D of all elements change
  * from each to the next: see synth_stats.h, and synth_model.h for fp8, where D is of the elements in fp8. The same
@@ -23,7 +24,7 @@ enum { USAGE = 2 };
 
 struct options {
 	const char *dir;
-	uint64_t params, steps, shards, jobs, seed;
+	uint64_t params, steps, shards, jobs, seed, layers, experts, hidden, ffn;
 	double density;
 	int bytes; /* params are bytes of elements so far */
 	enum synth_view view;
@@ -35,9 +36,10 @@ static void usage(FILE *to)
 		to,
 		"usage: synth OUT-DIR (--params N | --bytes SIZE) --steps K --density D [--seed S] [--shards M]\n"
 		"             [--jobs J] [--dtype bf16 | f8_e4m3]\n"
+		"       synth OUT-DIR --dtype nvfp4 --layers L --experts E [--hidden 7168] [--ffn 2048] --steps K ...\n"
 		"Makes consecutive checkpoints OUT-DIR/v0 ... vK. N and SIZE take K, M, G (powers of 1000 for N, of\n"
 		"1024 for SIZE); D is the share of elements that change in a step, such as 0.0035 (f8_e4m3: of those\n"
-		"in fp8).\n");
+		"in fp8; nvfp4: of the bytes of codes, at most 0.05).\n");
 }
 
 /* Digits and perhaps K, M or G. */
@@ -74,7 +76,7 @@ static int parse_density(const char *text, double *out)
 
 static int parse_view(const char *text, enum synth_view *out)
 {
-	*out = strcmp(text, "f8_e4m3") ? SYNTH_VIEW_BF16 : SYNTH_VIEW_FP8;
+	*out = !strcmp(text, "f8_e4m3") ? SYNTH_VIEW_FP8 : !strcmp(text, "nvfp4") ? SYNTH_VIEW_NVFP4 : SYNTH_VIEW_BF16;
 	return *out == SYNTH_VIEW_BF16 && strcmp(text, "bf16") ? GW_EINVAL : 0;
 }
 
@@ -98,6 +100,14 @@ static int parse_one(struct options *o, int option)
 		return parse_size(optarg, 1000, &o->shards);
 	case 'j':
 		return parse_size(optarg, 1000, &o->jobs);
+	case 'L':
+		return parse_size(optarg, 1000, &o->layers);
+	case 'E':
+		return parse_size(optarg, 1000, &o->experts);
+	case 'H':
+		return parse_size(optarg, 1000, &o->hidden);
+	case 'F':
+		return parse_size(optarg, 1000, &o->ffn);
 	default:
 		return GW_EINVAL;
 	}
@@ -110,6 +120,8 @@ static int parse(struct options *o, int argc, char **argv)
 		{"steps", required_argument, NULL, 'k'},  {"density", required_argument, NULL, 'd'},
 		{"seed", required_argument, NULL, 's'},	  {"shards", required_argument, NULL, 'm'},
 		{"jobs", required_argument, NULL, 'j'},	  {"dtype", required_argument, NULL, 't'},
+		{"layers", required_argument, NULL, 'L'}, {"experts", required_argument, NULL, 'E'},
+		{"hidden", required_argument, NULL, 'H'}, {"ffn", required_argument, NULL, 'F'},
 		{"help", no_argument, NULL, 'h'},	  {NULL, 0, NULL, 0},
 	};
 	int option;
@@ -126,7 +138,10 @@ static int parse(struct options *o, int argc, char **argv)
 			return GW_EINVAL;
 		}
 	}
-	if (optind + 1 != argc || !o->params || o->steps > SYNTH_STEPS_MAX || o->shards > GW_CHECKPOINT_SHARDS_MAX ||
+	if (o->view == SYNTH_VIEW_NVFP4 ? o->params || o->density > SYNTH_NVFP4_DENSITY_MAX
+					: !o->params || o->layers || o->experts)
+		return GW_EINVAL;
+	if (optind + 1 != argc || o->steps > SYNTH_STEPS_MAX || o->shards > GW_CHECKPOINT_SHARDS_MAX ||
 	    o->jobs > GW_POOL_WIDTH_MAX || (o->steps && !(o->density > 0)))
 		return GW_EINVAL;
 	if (o->bytes)
@@ -138,19 +153,25 @@ static int parse(struct options *o, int argc, char **argv)
 static int make(const struct options *o, struct gw_diag *why)
 {
 	struct synth_stats *s = malloc(sizeof *s);
-	struct synth_model m = {0};
+	struct synth_model m = {.layers = o->layers, .experts = o->experts, .hidden = o->hidden, .ffn = o->ffn};
 	struct gw_pool pool = {0};
 	double expected = 0;
 	int err = s ? 0 : GW_ENOMEM;
 
-	if (!err)
+	if (!err && o->view == SYNTH_VIEW_NVFP4)
+		err = synth_model_make_experts(&m, (uint32_t)o->shards, why);
+	else if (!err)
 		err = synth_model_make(&m, o->view, o->params, (uint32_t)o->shards, why);
 	if (!err)
 		synth_stats_init(s, o->seed);
-	if (!err && o->steps)
+	if (!err && o->view == SYNTH_VIEW_NVFP4) {
+		expected = o->density;
+		s->rate = (float)o->density;
+	} else if (!err && o->steps) {
 		err = synth_stats_solve(s, &m, o->density, &expected);
-	if (err == GW_EINVAL)
-		(void)gw_diag_set(why, err, "no rate changes %g of the elements in a step", o->density);
+		if (err == GW_EINVAL)
+			(void)gw_diag_set(why, err, "no rate changes %g of the elements in a step", o->density);
+	}
 	if (!err)
 		err = gw_pool_threads_init(&pool, (unsigned)o->jobs, why);
 	if (!err)
@@ -168,7 +189,7 @@ static int make(const struct options *o, struct gw_diag *why)
 
 int main(int argc, char **argv)
 {
-	struct options o = {.shards = 1, .seed = 1};
+	struct options o = {.shards = 1, .seed = 1, .hidden = 7168, .ffn = 2048};
 	struct gw_diag why = {""};
 	int err;
 

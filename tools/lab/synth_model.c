@@ -158,6 +158,61 @@ int synth_model_make(struct synth_model *m, enum synth_view view, uint64_t param
 	return 0;
 }
 
+static void add_matrix(struct synth_model *m, const char *expert, const char *matrix, uint64_t rows, uint64_t cols)
+{
+	struct synth_tensor *t = &m->tensors[m->count];
+
+	add(m, SYNTH_LINEAR, rows, cols / 2, "%s.%s.weight", expert, matrix);
+	add(m, SYNTH_SCALE, rows, cols / 16, "%s.%s.weight_scale", expert, matrix);
+	add(m, SYNTH_SCALAR, 1, 0, "%s.%s.weight_scale_2", expert, matrix);
+	add(m, SYNTH_SCALAR, 1, 0, "%s.%s.input_scale", expert, matrix);
+	t[0].dtype = GW_DT_U8;
+	t[0].scale = m->count - 3;
+	t[1].dtype = GW_DT_F8_E4M3;
+	t[2].dtype = t[3].dtype = GW_DT_F32;
+	t[2].rank = t[3].rank = 0;
+}
+
+int synth_model_make_experts(struct synth_model *m, uint32_t shards, struct gw_diag *why)
+{
+	const uint64_t most = 1 << 16, matrices = 3 * m->layers * m->experts;
+	uint64_t in_shard = 0;
+
+	if (!m->layers || !m->experts || m->layers > most || m->experts > most || matrices > UINT32_MAX / 4)
+		return gw_diag_set(why, GW_EINVAL, "cannot make %" PRIu64 " layers of %" PRIu64 " experts", m->layers,
+				   m->experts);
+	if (!m->hidden || !m->ffn || m->hidden % 16 || m->ffn % 16 || m->hidden > most || m->ffn > most)
+		return gw_diag_set(why, GW_EINVAL, "an expert's widths must be multiples of 16, up to %" PRIu64, most);
+	if (!shards || shards > matrices)
+		return gw_diag_set(why, GW_EINVAL, "%u shards for %" PRIu64 " matrices", shards, matrices);
+	m->view = SYNTH_VIEW_NVFP4;
+	m->shards = shards;
+	m->tensors = calloc(4 * matrices, sizeof *m->tensors);
+	if (!m->tensors)
+		return GW_ENOMEM;
+	for (uint64_t i = 0; i < m->layers * m->experts; i++) {
+		char expert[64];
+
+		(void)snprintf(expert, sizeof expert, "model.layers.%" PRIu64 ".mlp.experts.%" PRIu64, i / m->experts,
+			       i % m->experts);
+		add_matrix(m, expert, "gate_proj", m->ffn, m->hidden);
+		add_matrix(m, expert, "up_proj", m->ffn, m->hidden);
+		add_matrix(m, expert, "down_proj", m->hidden, m->ffn);
+	}
+	/* The four tensors of a matrix stay in one shard. */
+	for (uint32_t i = 0; i < m->count; i++) {
+		struct synth_tensor *t = &m->tensors[i];
+
+		t->shard = (uint32_t)((uint64_t)(i / 4) * shards / matrices);
+		if (i && t->shard != t[-1].shard)
+			in_shard = 0;
+		t->shard_offset = in_shard;
+		in_shard += t->elements * gw_dtype_width(t->dtype);
+		m->bytes += t->elements * gw_dtype_width(t->dtype);
+	}
+	return 0;
+}
+
 void synth_model_free(struct synth_model *m)
 {
 	free(m->tensors);
@@ -219,6 +274,13 @@ void synth_index_json(const struct synth_model *m, struct gw_wr *w)
 
 void synth_config_json(const struct synth_model *m, struct gw_wr *w)
 {
+	if (m->view == SYNTH_VIEW_NVFP4) {
+		print(w, "{\n \"hidden_size\": %" PRIu64 ",\n \"moe_intermediate_size\": %" PRIu64 ",\n", m->hidden,
+		      m->ffn);
+		print(w, " \"num_hidden_layers\": %" PRIu64 ",\n \"n_routed_experts\": %" PRIu64 "\n}\n", m->layers,
+		      m->experts);
+		return;
+	}
 	print(w, "{\n \"architectures\": [\n  \"LlamaForCausalLM\"\n ],\n \"model_type\": \"llama\",\n "
 		 "\"torch_dtype\": \"bfloat16\",\n");
 	print(w, " \"hidden_size\": %" PRIu64 ",\n \"intermediate_size\": %" PRIu64 ",\n", m->hidden, m->ffn);

@@ -74,6 +74,15 @@ static void make_scales(float out[SYNTH_SCALES], double by, double spread)
 		out[i] = (float)(by * exponential(spread * ((2.0 * i + 1) / SYNTH_SCALES - 1)));
 }
 
+static void make_codes(uint8_t out[256])
+{
+	static const uint8_t in_128[8] = {9, 17, 16, 15, 19, 20, 18, 14}; /* by magnitude */
+
+	for (unsigned code = 0, n = 0; code < 16; code++)
+		for (unsigned i = 0; i < in_128[code & 7]; i++)
+			out[n++] = (uint8_t)code;
+}
+
 void synth_stats_init(struct synth_stats *s, uint64_t seed)
 {
 	memset(s, 0, sizeof *s);
@@ -84,6 +93,7 @@ void synth_stats_init(struct synth_stats *s, uint64_t seed)
 	make_scales(s->row_scale, 0.02, 0.6);
 	make_scales(s->row_factor, 1, 0.43);
 	make_scales(s->tensor_factor, 1, 0.7);
+	make_codes(s->code);
 }
 
 /* --- elements ------------------------------------------------------------------------------------ */
@@ -225,6 +235,63 @@ void synth_quantise(const float *masters, size_t rows, size_t cols, uint8_t *out
 			for (size_t c = left; c < end; c++)
 				out[r * cols + c] =
 					to_e4m3(float_of(to_bf16(masters[r * cols + c]) << 16) / scales[block]);
+	}
+}
+
+/* --- NVFP4 --------------------------------------------------------------------------------------- */
+
+void synth_nvfp4_groups(const struct synth_stats *s, uint32_t tensor, uint64_t first, size_t n, uint8_t *codes,
+			uint8_t *scales)
+{
+	uint64_t key = stream(s, tensor, STREAM_WEIGHT);
+
+	for (size_t i = 0; i < n; i++) {
+		uint64_t low = at(key, first + i), high = mix(low), h = mix(high);
+
+		for (unsigned k = 0; k < 8; k++)
+			codes[8 * i + k] = (uint8_t)(s->code[low >> 8 * k & 255] | s->code[high >> 8 * k & 255] << 4);
+		scales[i] = (uint8_t)(0x6c + (h & 7) + (h >> 8 & 7));
+	}
+}
+
+/* Moves one of a group's 16 codes to a neighbour. The codes from 1 to 4 move about three times as often as the rest. */
+static void move_code(uint8_t *group, uint64_t h)
+{
+	static const uint8_t in_16[8] = {5, 3, 12, 13, 16, 13, 15, 7};
+	unsigned which, shift, code, size, next;
+
+	do {
+		h = mix(h + 1);
+		which = h & 15;
+		shift = 4 * (which & 1);
+		code = group[which / 2] >> shift & 15U;
+		size = code & 7;
+	} while ((h >> 8 & 15) >= in_16[size]);
+	if (size == 7 || (h >> 16 & 1))
+		next = size ? code - 1 : code ^ 8;
+	else
+		next = code + 1;
+	group[which / 2] ^= (uint8_t)((code ^ next) << shift);
+}
+
+void synth_nvfp4_step(const struct synth_stats *s, uint32_t tensor, uint64_t first, size_t n, uint64_t step,
+		      uint8_t *codes, uint8_t *scales)
+{
+	enum { TAKEN_ALONG = 4 };
+	/* The mean of the tensors' factors is 1.08. */
+	double rate = (double)s->rate * (double)s->tensor_factor[at(stream(s, tensor, STREAM_TENSOR), 0) & 255] / 1.08;
+	uint64_t key = stream(s, tensor, STREAM_STEP + step), scale_below = (uint64_t)(rate / 2 * 0x1p32);
+	uint64_t any_below = scale_below + (uint64_t)(rate * 6.4 * 0x1p32);
+
+	for (size_t i = 0; i < n; i++) {
+		uint64_t h = at(key, first + i), chance = h >> 32;
+
+		if (chance >= any_below)
+			continue;
+		if (chance < scale_below)
+			scales[i] = (uint8_t)(scales[i] >= F8_LARGEST || (h & 1) ? scales[i] - 1 : scales[i] + 1);
+		for (unsigned k = 0; k < (chance < scale_below ? TAKEN_ALONG : 1); k++)
+			move_code(codes + 8 * i, at(h, k));
 	}
 }
 

@@ -28,6 +28,7 @@ struct synth_stats {
 	float normal[SYNTH_QUANTILES + 1];  /* quantiles of |N(0,1)|, at equal steps of probability */
 	float clipped[SYNTH_QUANTILES + 1]; /* the same, at most 3 */
 	float row_scale[SYNTH_SCALES], row_factor[SYNTH_SCALES], tensor_factor[SYNTH_SCALES];
+	uint8_t code[256]; /* NVFP4 codes, each as often as in real weights */
 };
 
 void synth_stats_init(struct synth_stats *s, uint64_t seed);
@@ -50,5 +51,20 @@ void synth_cast(const float *masters, size_t n, uint8_t *out);
  * SYNTH_SCALE_BLOCK columns, divided by scales[block], the block's largest magnitude over 448, and rounded to nearest
  * even. As trainers do that hold a bf16 copy: scales hardly ever change, since large weights do not. */
 void synth_quantise(const float *masters, size_t rows, size_t cols, uint8_t *out, float *scales);
+
+/*
+ * NVFP4 is drawn without masters, which would take minutes for a gigabyte. The codes, and which of them change, follow
+ * the histograms of a real series. A change moves a code or a scale to its neighbour. Scales change half as often as
+ * bytes of codes, and each takes a few codes of its group along. Matrices differ in their rates, by up to four times.
+ * The global scales never change, as in Godwit's own projection. s->rate is the share of bytes of codes that change in
+ * a step, and at most SYNTH_NVFP4_DENSITY_MAX.
+ *
+ * Both functions work on n groups of a weight from group `first` on. A group has 8 bytes of codes and one scale.
+ */
+#define SYNTH_NVFP4_DENSITY_MAX 0.05
+void synth_nvfp4_groups(const struct synth_stats *s, uint32_t tensor, uint64_t first, size_t n, uint8_t *codes,
+			uint8_t *scales);
+void synth_nvfp4_step(const struct synth_stats *s, uint32_t tensor, uint64_t first, size_t n, uint64_t step,
+		      uint8_t *codes, uint8_t *scales);
 
 #endif

@@ -77,10 +77,46 @@ static int write_rows(void *arg, size_t i, unsigned worker)
 	return err;
 }
 
+/* One block of a weight in NVFP4 and its scales, in all versions. */
+static int write_groups(void *arg, size_t i, unsigned worker)
+{
+	struct writer *w = arg;
+	const struct synth_tensor *t = &w->m->tensors[w->tensor], *scale = &w->m->tensors[t->scale];
+	uint8_t *codes = w->scratch[worker].bytes, *scales = codes + BLOCK;
+	uint64_t first = (uint64_t)i * (BLOCK / 8);
+	size_t n = (size_t)gw_min_u64(BLOCK / 8, scale->elements - first);
+	int err = 0;
+
+	synth_nvfp4_groups(w->s, w->tensor, first, n, codes, scales);
+	for (unsigned v = 0; v < w->versions && !err; v++) {
+		if (v)
+			synth_nvfp4_step(w->s, w->tensor, first, n, v, codes, scales);
+		err = gw_fs_pwrite(w->fs, w->files[v], codes, 8 * n, w->header_bytes + t->shard_offset + 8 * first);
+		if (!err)
+			err = gw_fs_pwrite(w->fs, w->files[v], scales, n, w->header_bytes + scale->shard_offset + first);
+	}
+	return err;
+}
+
+static int write_scalar(struct writer *w, const struct synth_tensor *t)
+{
+	uint8_t bytes[4];
+	int err = 0;
+
+	gw_put_le32(bytes, 0x38000000 | (w->tensor * 0x9e3779b9U) >> 9); /* from 2^-15 to 2^-14 */
+	for (unsigned v = 0; v < w->versions && !err; v++)
+		err = gw_fs_pwrite(w->fs, w->files[v], bytes, sizeof bytes, w->header_bytes + t->shard_offset);
+	return err;
+}
+
 static int write_tensor(struct writer *w, struct gw_pool *pool, const struct synth_tensor *t)
 {
 	if (t->kind == SYNTH_SCALE)
 		return 0;
+	if (t->kind == SYNTH_SCALAR)
+		return write_scalar(w, t);
+	if (t->dtype == GW_DT_U8)
+		return pool->run(pool, (size_t)gw_div_up(t->elements, BLOCK), write_groups, w);
 	if (t->dtype == GW_DT_F8_E4M3)
 		return pool->run(pool, (size_t)gw_div_up(t->shape[0], SYNTH_SCALE_BLOCK), write_rows, w);
 	return pool->run(pool, (size_t)gw_div_up(t->elements, BLOCK), write_block, w);
