@@ -191,7 +191,7 @@ int synth_model_make_experts(struct synth_model *m, uint32_t shards, struct gw_d
 	if (!m->tensors)
 		return GW_ENOMEM;
 	for (uint64_t i = 0; i < m->layers * m->experts; i++) {
-		char expert[64];
+		char expert[72];
 
 		(void)snprintf(expert, sizeof expert, "model.layers.%" PRIu64 ".mlp.experts.%" PRIu64, i / m->experts,
 			       i % m->experts);

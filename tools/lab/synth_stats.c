@@ -282,9 +282,10 @@ void synth_nvfp4_step(const struct synth_stats *s, uint32_t tensor, uint64_t fir
 	double rate = (double)s->rate * (double)s->tensor_factor[at(stream(s, tensor, STREAM_TENSOR), 0) & 255] / 1.08;
 	uint64_t key = stream(s, tensor, STREAM_STEP + step), scale_below = (uint64_t)(rate / 2 * 0x1p32);
 	uint64_t any_below = scale_below + (uint64_t)(rate * 6.4 * 0x1p32);
+	size_t certain = first ? n : mix(key) % n;
 
 	for (size_t i = 0; i < n; i++) {
-		uint64_t h = at(key, first + i), chance = h >> 32;
+		uint64_t h = at(key, first + i), chance = i == certain ? 0 : h >> 32;
 
 		if (chance >= any_below)
 			continue;

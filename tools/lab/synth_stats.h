@@ -56,6 +56,7 @@ void synth_quantise(const float *masters, size_t rows, size_t cols, uint8_t *out
  * NVFP4 is drawn without masters, which would take minutes for a gigabyte. The codes, and which of them change, follow
  * the histograms of a real series. A change moves a code or a scale to its neighbour. Scales change half as often as
  * bytes of codes, and each takes a few codes of its group along. Matrices differ in their rates, by up to four times.
+ * One scale of every matrix changes in any case, because a matrix of the real size never stands still.
  * The global scales never change, as in Godwit's own projection. s->rate is the share of bytes of codes that change in
  * a step, and at most SYNTH_NVFP4_DENSITY_MAX.
  *

@@ -2,10 +2,12 @@
 
 For each version number on standard input, it publishes that version and prints the number. Its weights are the mapped files.
 """
+import math
 import os
 import sys
 from pathlib import Path
 
+import numpy as np
 from sanitizer import preload_runtime
 
 import example
@@ -13,7 +15,8 @@ from godwit import Publisher
 
 
 def main(sockets: str, *folders: str) -> None:
-    sides = [{name: bits.view("u2").reshape(shape) for name, _, shape, bits in example.checkpoint(Path(f))} for f in folders]
+    sides = [{name: np.ndarray(shape, f"u{len(bits) // math.prod(shape)}", bits) for name, _, shape, bits in example.checkpoint(Path(f))}
+             for f in folders]
     for side in sides:
         for bits in side.values():
             bits.reshape(-1)[::2048].max()  # A trainer's weights cause no page faults.

@@ -1,0 +1,136 @@
+#!/usr/bin/python3
+"""What a step costs for an NVFP4 mixture of experts. tests/bench/README describes the method and the variables."""
+import json
+import os
+import statistics
+import sys
+import tempfile
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "e2e"))
+from common import BUILD, KEEP, main  # isort: skip
+
+import phases
+import scale_report
+from course import MANY_WORKERS, Course
+from main import setting
+from meter import Account, Meter, read
+from model import Model, must_run
+from putting import POLICY, check
+from scale_report import Run, Stage, Step
+from serving import pid_of, restart
+from upgrade import old_build
+from ways import WAYS, Directory
+
+from mesh import Lab, Tools
+from procs import short_temp_dir
+
+RELEASE, DENSITY = "e799bf64", 0.002
+# The layers, the experts in each, and an expert's two widths.
+SHAPES = {"many-tenth": (6, 384, 64, 32), "many": (61, 384, 64, 32), "real-tenth": (1, 4, 7168, 2048), "real": (2, 20, 7168, 2048)}
+
+
+class Experts(Model):
+    def __init__(self, tools: Tools, root: Path, name: str) -> None:
+        layers, experts, hidden, ffn = SHAPES[name]
+        must_run(tools.synth, root / "series", "--dtype", "nvfp4", "--layers", layers, "--experts", experts, "--hidden", hidden,
+                 "--ffn", ffn, "--shards", layers, "--steps", 1, "--density", DENSITY)
+        self.tools, self.root, self.tensors = tools, root, 12 * layers * experts
+        self.bytes = self.tensors // 4 * (hidden * ffn * 9 // 16 + 8)
+        self.digests = [json.loads(must_run(tools.engine, "--checkpoint", self.folder(v), "--digest"))["digest"] for v in (0, 1)]
+
+    def warm(self, version: int) -> None:
+        """The files have just been written, so they are in the page cache."""
+
+
+def take_step(course: Course, way: Directory) -> Step:
+    """The daemons' stages are the ledger's phases. What else they do until both are idle is their `background`."""
+    course.version += 1
+    way.prepare(course.version)
+    engine, start = pid_of(course.island.engine), way.account.sample()
+    engine_before = read(engine).cpu
+    passage = course.publish(way)
+    caller, entry = way.account.between(start, way.account.sample()), course.entry(course.version)
+    stages = {("caller", way.name): Stage(caller.cpu, 0, caller.private, caller.written)}
+    for host, account, total in ((phases.TRAINER, course.meter.trainer, passage.trainer["total"]),
+                                 ("island", course.meter.island, passage.island["total"])):
+        for phase in phases.recorded(entry, host):
+            began = entry["handed_over_ns"] / 1e9 + phase["start_ms"] / 1e3
+            stage = stages.setdefault((host, phase["name"]), Stage())
+            stage.cpu += phase["cpu_ms"] / 1e3
+            stage.serial += phase["serial_ms"] / 1e3
+            stage.written += phase["written_bytes"]
+            stage.private = max(stage.private, account.between(began, began + phase["wall_ms"] / 1e3).private)
+        own = [stage for (where, _), stage in stages.items() if where == host]
+        stages[host, "background"] = Stage(max(0, total.cpu - sum(s.cpu for s in own)), 0, total.private,
+                                           max(0, total.written - sum(s.written for s in own)))
+    stages["engine", "applying"] = Stage(read(engine).cpu - engine_before)
+    return Step(stages, passage.wall, passage.object_bytes)
+
+
+def take_steps(course: Course, ways: list[Directory], count: int) -> dict[str, list[Step]]:
+    """The first step of each way is left out, since it loads the base or lists the tensors."""
+    steps = {}
+    for way in ways:
+        steps[way.name] = [take_step(course, way) for _ in range(1 + count)][1:]
+    return steps
+
+
+def measure(model: Experts, names: list[str], count: int, serial_count: int) -> dict[str, Run]:
+    with Lab(model.tools.build, ["eu"], [POLICY], KEEP) as lab, Meter() as meter, ExitStack() as stack:
+        course = Course(lab, meter, model)
+        anchor = course.publish(Directory(model, course.trainer, Account())).object_bytes
+        ways = [stack.enter_context(closing(WAYS[name](model, course.trainer, Account()))) for name in names]
+        steps, wide = take_steps(course, ways, count), {}
+        if serial_count:
+            for host in (course.trainer, course.island.host):
+                host.set("limits", workers=MANY_WORKERS)
+            restart(course.island.host, meter.island)
+            course.restart()
+            course.island.wait_for(course.version)
+            wide = take_steps(course, ways, serial_count)
+        if course.version % 2 == 0:  # After an even number of steps, an engine that ignored them would pass.
+            take_step(course, ways[0])
+        course.island.verify(model, course.version)
+    runs = {}
+    for name in names:
+        step = sorted(steps[name], key=Step.cpu)[(count - 1) // 2]
+        for key, stage in step.stages.items():
+            stage.serial = statistics.median([s.stages.get(key, Stage()).serial for s in wide.get(name, [])] or [0])
+            stage.private = max(s.stages.get(key, Stage()).private for s in steps[name])
+        runs[name] = Run(model.tensors, model.bytes, anchor, step)
+    return runs
+
+
+def bench() -> None:
+    models, ways = setting("MODELS", " ".join(SHAPES)), setting("WAYS", "directory publisher")
+    count, serial_count = int(setting("STEPS", "3")[0]), int(setting("SERIAL_STEPS", "1")[0])
+    check(set(models) <= set(SHAPES), f"MODELS must name some of {', '.join(SHAPES)}")
+    check(set(ways) <= {"directory", "publisher"}, "WAYS must name directory, publisher or both")
+    check(count > 0 and serial_count >= 0, "STEPS must be at least 1, and SERIAL_STEPS at least 0")
+    old = os.environ.get("OLD") or RELEASE
+    rival = None if old == "none" else next((name for name in ("many", "many-tenth") if name in models), None)
+    release = Tools(old_build(old)) if rival else None
+    runs: dict[str, dict[str, Run]] = {way: {} for way in ways}
+    for name in models:
+        with tempfile.TemporaryDirectory(prefix="godwit-", dir=short_temp_dir()) as root:
+            model = Experts(Tools(BUILD), Path(root), name)
+            for way, run in measure(model, ways, count, serial_count).items():
+                runs[way][name] = run
+                scale_report.table(f"{name}, {way}", run)
+            if release and name == rival:
+                model.tools = release
+                released = measure(model, ways[:1], count, serial_count)[ways[0]]
+                scale_report.table(f"{name}, {ways[0]}, the release", released)
+                scale_report.aims(name, ways[0], runs[ways[0]][name], released)
+    for way in ways:
+        scale_report.growth(way, runs[way])
+        if len(runs[way]) == len(SHAPES) and serial_count:
+            scale_report.budget(way, runs[way])
+    if len(runs[ways[0]]) == len(SHAPES):
+        scale_report.sizing(runs[ways[0]])
+
+
+if __name__ == "__main__":
+    main(bench)

@@ -1,0 +1,120 @@
+"""Prints what scale.py measured: the stages, the aims, the growth, the budget for the real model, and the manual's sizing."""
+from collections.abc import Callable
+from dataclasses import dataclass
+
+MB, GB = 1e6, 1e9
+REAL_BYTES, CORES, RANKS, GOAL_SECONDS = 580 * GB, 64, 32 * 8, 4
+DAEMONS = ("trainer", "island")
+
+
+@dataclass
+class Stage:
+    """Seconds of processor time, and bytes. Memory is the peak of the process."""
+
+    cpu: float = 0
+    serial: float = 0
+    private: float = 0
+    written: float = 0
+
+
+@dataclass(frozen=True)
+class Step:
+    """The stages are keyed by process and name."""
+
+    stages: dict[tuple[str, str], Stage]
+    wall: float
+    patch_bytes: int
+
+    def of(self, *processes: str) -> list[Stage]:
+        return [stage for (process, _), stage in self.stages.items() if process in processes]
+
+    def cpu(self) -> float:
+        return sum(stage.cpu for stage in self.of(*DAEMONS))
+
+    def serial(self) -> float:
+        return sum(stage.serial for stage in self.of(*DAEMONS))
+
+    def private(self, process: str) -> float:
+        return max(stage.private for stage in self.of(process))
+
+
+@dataclass(frozen=True)
+class Run:
+    tensors: int
+    bytes: int
+    anchor_bytes: int
+    step: Step
+
+
+def result(figure: str, value: float, unit: str, **keys: object) -> None:
+    words = (f"{key}={v:.4g}" if isinstance(v, float) else f"{key}={v}" for key, v in keys.items())
+    print(f"RESULT scale.{figure} {value:.4g} {unit}", *words, flush=True)
+
+
+def aim(figure: str, value: float, most: float, unit: str, **keys: object) -> None:
+    result(figure, value, unit, aim=most, met="yes" if value <= most else "no", **keys)
+
+
+def table(title: str, run: Run) -> None:
+    step = run.step
+    print(f"\n{title}: {run.tensors} tensors, {run.bytes / GB:.3g} GB, a patch of {step.patch_bytes / MB:.3g} MB, "
+          f"serving after {step.wall:.3f} s")
+    print(f"  {'process':9}{'stage':12}{'core-s':>9}{'serial s':>10}{'private MB':>12}{'written MB':>12}")
+    for (process, name), s in step.stages.items():
+        print(f"  {process:9}{name:12}{s.cpu:9.3f}{s.serial:10.3f}{s.private / MB:12.0f}{s.written / MB:12.1f}")
+    print(f"  {'both daemons':21}{step.cpu():9.3f}{step.serial():10.3f}", flush=True)
+
+
+def aims(model: str, way: str, run: Run, released: Run) -> None:
+    new, old = run.step, released.step
+    print()
+    aim("step.cpu", new.cpu() / old.cpu(), 0.25, "of_release", core_s=new.cpu(), release_core_s=old.cpu(), model=model, way=way)
+    if old.serial():
+        aim("step.serial", new.serial() / old.serial(), 0.15, "of_release", s=new.serial(), release_s=old.serial(), model=model, way=way)
+    aim("island.memory", new.private("island") / run.tensors, 1000, "bytes_per_tensor", release=old.private("island") / run.tensors,
+        model=model, way=way)
+
+
+def growth(way: str, runs: dict[str, Run]) -> None:
+    """A cost that grows linearly gives 1, and fixed costs give less."""
+    for name in ("many", "real"):
+        if (whole := runs.get(name)) and (tenth := runs.get(f"{name}-tenth")):
+            result("growth", whole.step.cpu() / tenth.step.cpu() * tenth.bytes / whole.bytes, "of_linear", model=name, way=way)
+
+
+def at_real_size(runs: dict[str, Run], figure: Callable[[Run], float]) -> float:
+    """The model with many tensors has the fixed costs and those of the count. The two with real experts give those of a byte."""
+    large, small = runs["real"], runs["real-tenth"]
+    return figure(runs["many"]) + max(0, figure(large) - figure(small)) / (large.bytes - small.bytes) * REAL_BYTES
+
+
+def stage_at_real_size(runs: dict[str, Run], key: tuple[str, str]) -> Stage:
+    return Stage(at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).cpu),
+                 at_real_size(runs, lambda run: run.step.stages.get(key, Stage()).serial))
+
+
+def budget(way: str, runs: dict[str, Run]) -> None:
+    """Each daemon has one host. Only the ranks' work is spread over the trainer's 32 hosts, with one core for each rank."""
+    print(f"\nBudget for 580 GB, {way}: computed, without the wire's time")
+    print(f"  {'process':9}{'stage':12}{'core-s':>9}{'serial s':>10}{'cores':>7}{'seconds':>9}")
+    seconds = {}
+    for key in runs["many"].step.stages:
+        if key[1] in ("background", "advancing"):  # The version does not wait for these.
+            continue
+        s, cores = stage_at_real_size(runs, key), RANKS if key == ("caller", "publisher") else CORES
+        serial = min(s.serial, s.cpu)
+        seconds[key] = serial + (s.cpu - serial) / cores
+        print(f"  {key[0]:9}{key[1]:12}{s.cpu:9.1f}{serial:10.2f}{cores:7}{seconds[key]:9.2f}")
+    largest = max(seconds, key=lambda key: seconds[key])
+    aim("budget", sum(seconds.values()), GOAL_SECONDS, "s", largest=".".join(largest), largest_s=seconds[largest], way=way)
+
+
+def sizing(runs: dict[str, Run]) -> None:
+    def daemon(process: str) -> list[str]:
+        cpu = at_real_size(runs, lambda run: sum(stage.cpu for stage in run.step.of(process)))
+        return [f"{cpu:.0f} core-s", f"{at_real_size(runs, lambda run: run.step.private(process)) / GB:.1f} GB"]
+
+    cells = [f"{at_real_size(runs, lambda run: run.step.patch_bytes) / GB:.1f} GB",
+             f"{at_real_size(runs, lambda run: run.anchor_bytes) / GB:.0f} GB", *daemon("trainer"), *daemon("island")]
+    print('\nThe row for NVFP4 under "Sizing" in contrib/docs/operations.md:\n')
+    print(f"| {' | '.join(cells)} |")
